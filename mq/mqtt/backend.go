@@ -231,7 +231,8 @@ func (c *conn) drain(reason error) bool {
 	if s != nil {
 		s.Held = true
 	}
-	if s == nil || (len(c.mu.acks) == 0 && !c.mu.writing && !s.Exchanging()) {
+	idle := s == nil || (len(c.mu.acks) == 0 && !c.mu.writing && !s.Exchanging())
+	if idle {
 		c.stopLocked(reason)
 	}
 	return c.mu.stopped

@@ -283,7 +283,7 @@ func (c *conn) wakeSharesLocked() {
 	}
 }
 
-// failure returns what the client is told of an error. It logs what it does not tell.
+// failure converts an error to the one that the client receives. It logs an error that it hides from the client.
 func (c *conn) failure(err error) *packet.Error {
 	if c.ctx.Err() != nil {
 		err = context.Cause(c.ctx)

@@ -49,13 +49,13 @@ func (d *dates) now() session.Time {
 	return session.Time{Local: now.Now, Ensemble: now.Steady + told.lead, Steady: now.Steady}
 }
 
-// earlier returns the date that both clocks have reached, by which sessions end.
+// earlier returns the earlier of the local date and the ensemble's. Sessions expire by this date.
 func (d *dates) earlier() int64 {
 	now := d.now()
 	return min(now.Local, now.Ensemble)
 }
 
-// later returns the date that neither clock has passed, by which a client leaves.
+// later returns the later of the local date and the ensemble's. Disconnections are recorded with this date.
 func (d *dates) later() int64 {
 	now := d.now()
 	return max(now.Local, now.Ensemble)

@@ -72,7 +72,7 @@ func (d *device) talk(conn net.Conn, will string) {
 	d.resume(ack, will, send)
 	heard, due := time.Now(), time.Now()
 	end := due.Add(time.Duration(d.random.IntN(10_000)) * time.Millisecond)
-	for patience := time.Duration(300+d.random.IntN(3000)) * time.Millisecond; time.Since(heard) < patience && due.Before(end); {
+	for timeout := time.Duration(300+d.random.IntN(3000)) * time.Millisecond; time.Since(heard) < timeout && due.Before(end); {
 		if !time.Now().Before(due) {
 			due = time.Now().Add(time.Duration(10+d.random.IntN(200)) * time.Millisecond)
 			_ = conn.SetDeadline(due)

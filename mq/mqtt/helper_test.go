@@ -174,8 +174,8 @@ func (c *client) send(p packet.Packet) {
 	require.NoError(c.s, err)
 }
 
-func (c *client) read(patience time.Duration) (packet.Packet, error) {
-	require.NoError(c.s, c.conn.SetReadDeadline(time.Now().Add(patience)))
+func (c *client) read(timeout time.Duration) (packet.Packet, error) {
+	require.NoError(c.s, c.conn.SetReadDeadline(time.Now().Add(timeout)))
 	return c.reader.Read()
 }
 

@@ -28,8 +28,8 @@ func (c *Config) storedBytesMax() int { return c.MemoryBytesMax / 2 }
 const (
 	// packetCopies is how many times its size a packet takes while it is read and decoded.
 	packetCopies = 2
-	// packetsMin is how many of the largest packets a budget must equal, so that one fits the eighth which it keeps
-	// free of subscriptions.
+	// packetsMin is the smallest budget, as a multiple of the largest packet. One such packet then fits into the eighth
+	// of the budget that subscriptions may not use.
 	packetsMin = 8 * packetCopies
 	// packetTimeout is how long a packet may stay incomplete while the budget is exhausted.
 	packetTimeout = 10 * time.Second

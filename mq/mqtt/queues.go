@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	// queueBytesMax bounds the messages that wait in memory for one client, and queueBytesMin does while the queues
+	// queueBytesMax bounds the messages that wait in memory for one client. queueBytesMin is the bound while the queues
 	// are full.
 	queueBytesMax, queueBytesMin = 1 << 20, 16 << 10
 	// queueBytesFree is what a client may hold without counting towards full queues. The gateway never takes that back,

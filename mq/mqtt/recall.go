@@ -6,7 +6,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 )
 
-// hold has the index keep the messages of a stored session. state is nil if the session has ended.
+// hold makes the index keep the messages of a stored session. state is nil if the session has ended.
 func (f *feed) hold(name string, state *session.State) {
 	var filters []string
 	var needed session.Offsets

@@ -133,7 +133,8 @@ func (t *retained) take(r *mq.Record) bool {
 	t.advanceLocked(r.Offset + 1)
 	t.endReservationLocked(name)
 	own := t.mu.expiring[name]
-	if (expires && len(r.Value) == 0 && own != key) || !packet.ValidString(name) || filter.CheckName(name) != nil {
+	staleTombstone := expires && len(r.Value) == 0 && own != key
+	if staleTombstone || !packet.ValidString(name) || filter.CheckName(name) != nil {
 		delete(t.mu.replaced, key)
 		return true
 	}
@@ -176,7 +177,7 @@ func (t *retained) advanceLocked(next int64) {
 
 // await waits until the copy has the records below an offset. It returns false if ctx ends first, or if no record comes
 // for the given time.
-func (t *retained) await(ctx context.Context, end int64, patience time.Duration) bool {
+func (t *retained) await(ctx context.Context, end int64, timeout time.Duration) bool {
 	for {
 		t.mu.Lock()
 		if t.mu.next >= end {
@@ -190,7 +191,7 @@ func (t *retained) await(ctx context.Context, end int64, patience time.Duration)
 		t.mu.Unlock()
 		select {
 		case <-changed:
-		case <-time.After(patience):
+		case <-time.After(timeout):
 			return false
 		case <-ctx.Done():
 			return false

@@ -30,9 +30,9 @@ const (
 	// memberCredit is how many of those messages one member may hold. Once the members together hold half of
 	// shareCredit, the credit drops to 1, so that stuck members cannot take the rest.
 	memberCredit = 16
-	// When a gateway has waited for its members for sharePatience in all, it gives back the messages that it has
+	// When a gateway has waited for its members for shareWaitMax in all, it gives back the messages that it has
 	// fetched ahead, since another gateway's members may be idle. It does so for shareYield at most.
-	sharePatience, shareYield = time.Second, 100 * time.Millisecond
+	shareWaitMax, shareYield = time.Second, 100 * time.Millisecond
 )
 
 func isShared(subscription string) bool {
@@ -320,7 +320,7 @@ func (s *share) receive(ctx context.Context, topic string) error {
 	// With a context that has ended, Settle does not wait. If the verdict is lost, the message comes again.
 	ended, cancel := context.WithCancel(ctx)
 	cancel()
-	patience := sharePatience
+	waitLeft := shareWaitMax
 	var yielded *mq.Message // the first message that was given back
 	var yieldEnd time.Time
 	for m, err := range q.Messages(ctx) {
@@ -338,7 +338,8 @@ func (s *share) receive(ctx context.Context, topic string) error {
 		}
 		r := &mq.Record{Topic: topic, Timestamp: m.Timestamp, Key: m.Key, Value: m.Value, Headers: m.Headers}
 		_ = q.Grant(ahead.next(recordSize(r), s.b.cfg.queuesBytesMax()/2/int(receivers.Load())))
-		if yielded != nil && ((m.Partition == yielded.Partition && m.Offset <= yielded.Offset) || time.Now().After(yieldEnd)) {
+		yieldOver := yielded != nil && ((m.Partition == yielded.Partition && m.Offset <= yielded.Offset) || time.Now().After(yieldEnd))
+		if yieldOver {
 			yielded = nil
 		}
 		switch name := nameOf(r); {
@@ -346,28 +347,28 @@ func (s *share) receive(ctx context.Context, topic string) error {
 			settle(true)
 		case yielded != nil:
 			settle(false)
-		case !s.deal(ctx, messageOf("", name, r, &s.b.dates), settle, &patience):
+		case !s.deal(ctx, messageOf("", name, r, &s.b.dates), settle, &waitLeft):
 			settle(false)
-			patience, yielded, yieldEnd = sharePatience, m, time.Now().Add(shareYield)
+			waitLeft, yielded, yieldEnd = shareWaitMax, m, time.Now().Add(shareYield)
 		}
 	}
 	return nil
 }
 
-// deal gives a message to the next member that has credit. It subtracts its waiting time from patience, and returns
-// false when patience is used up.
-func (s *share) deal(ctx context.Context, m *session.Message, settle func(finished bool), patience *time.Duration) bool {
+// deal gives a message to the next member that has credit. It subtracts its waiting time from waitLeft, and returns
+// false when waitLeft is used up.
+func (s *share) deal(ctx context.Context, m *session.Message, settle func(finished bool), waitLeft *time.Duration) bool {
 	for !s.offer(m, settle) {
-		if *patience <= 0 || ctx.Err() != nil {
+		if *waitLeft <= 0 || ctx.Err() != nil {
 			return false
 		}
 		began := time.Now()
 		select {
 		case <-s.spaceFreed:
-		case <-time.After(*patience):
+		case <-time.After(*waitLeft):
 		case <-ctx.Done():
 		}
-		*patience -= time.Since(began)
+		*waitLeft -= time.Since(began)
 	}
 	return true
 }

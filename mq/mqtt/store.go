@@ -137,7 +137,7 @@ func (l *lock) take(ctx context.Context, info ClientInfo) error {
 		if taken, err := l.try(ctx, info); taken || err != nil {
 			return err
 		}
-		if err := gateway.Again(ctx, func() error { return l.dislodge(ctx, info) }); gateway.Ignore(err, zk.ErrNoNode) != nil {
+		if err := gateway.Again(ctx, func() error { return l.evictHolder(ctx, info) }); gateway.Ignore(err, zk.ErrNoNode) != nil {
 			return err
 		}
 	}
@@ -151,9 +151,9 @@ func (l *lock) checkOwner(owner string) error {
 	return nil
 }
 
-// dislodge asks the lock's holder to leave, and replaces the holder if it stays. The replacement is atomic. Otherwise
-// the sweeper of a gateway that cannot reach the brokers could take the lock in between, again and again.
-func (l *lock) dislodge(ctx context.Context, info ClientInfo) error {
+// evictHolder asks the lock's holder to leave, and replaces the holder if it stays. The replacement is atomic.
+// Otherwise the sweeper of a gateway that cannot reach the brokers could take the lock in between, again and again.
+func (l *lock) evictHolder(ctx context.Context, info ClientInfo) error {
 	path, gone := l.s.Path(clientsDir, l.name), make(chan struct{}, 1)
 	data, stat, err := l.s.Client.Get(ctx, path, zk.Watch(func(zk.Event) { wake.Up(gone) }))
 	if err != nil {

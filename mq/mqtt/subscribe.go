@@ -12,7 +12,8 @@ import (
 // storedFilterBytesMax bounds the subscriptions of a stored session, which must fit a znode with the rest.
 const storedFilterBytesMax = 512 << 10
 
-// storedSubscriptionBytesMax bounds them with the offsets at which they begin, which are stored until they are passed.
+// storedSubscriptionBytesMax bounds those subscriptions together with their start offsets, which are stored until the
+// session has passed them.
 const storedSubscriptionBytesMax = 768 << 10
 
 // subscribe holds the client's messages back until it has replied, so that retained messages come before newer ones.

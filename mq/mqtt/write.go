@@ -9,7 +9,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 )
 
-// flushLocked has the session's output written.
+// flushLocked makes sure that the writing goroutine runs, unless the connection is stopped.
 func (c *conn) flushLocked() {
 	if !c.mu.stopped {
 		c.startWriterLocked()

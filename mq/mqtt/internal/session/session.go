@@ -65,7 +65,7 @@ type Limits struct {
 	AliasesMax     int
 }
 
-// flight is a Sent with what only this connection knows.
+// flight is an unacknowledged delivery: its stored Sent, and the state that only this connection has.
 type flight struct {
 	Sent
 	size   int
@@ -312,7 +312,7 @@ func (s *Session) Skip() {
 	case f.QoS == 2:
 		f.Released, f.again = true, nil
 	default:
-		s.land(s.find(f.ID))
+		s.endFlight(s.find(f.ID))
 	}
 }
 
@@ -347,7 +347,7 @@ func (s *Session) Send(dst []byte, d *Delivery, now Time) (_ []byte, sent bool) 
 		p.ID, p.Dup = again.ID, true
 		s.refresh(again)
 	} else {
-		p.ID = s.launch(s.pop())
+		p.ID = s.beginFlight(s.pop())
 	}
 
 	if m.Large() {
@@ -369,8 +369,8 @@ func (s *Session) alias(p *packet.Publish) {
 	}
 }
 
-// launch notes that a delivery is being sent, and returns its packet id.
-func (s *Session) launch(d Delivery) uint16 {
+// beginFlight notes that a delivery is being sent, and returns its packet id.
+func (s *Session) beginFlight(d Delivery) uint16 {
 	if d.QoS == 0 {
 		if d.Settle != nil {
 			d.Settle(true)
@@ -415,8 +415,8 @@ func (s *Session) refresh(f *flight) {
 	}
 }
 
-// land ends a flight.
-func (s *Session) land(i int) {
+// endFlight removes a delivery from those that await an acknowledgement.
+func (s *Session) endFlight(i int) {
 	f := &s.flights[i]
 	s.refresh(f)
 	s.sentBytes -= f.size
@@ -434,7 +434,7 @@ func (s *Session) land(i int) {
 // Puback ends a delivery of QoS 1. Like Pubcomp it ignores an id that awaits no such packet.
 func (s *Session) Puback(id uint16) {
 	if i := s.find(id); i >= 0 && s.flights[i].QoS == 1 {
-		s.land(i)
+		s.endFlight(i)
 	}
 }
 
@@ -446,7 +446,7 @@ func (s *Session) Pubrec(id uint16, code packet.ReasonCode) {
 			s.Reply(&packet.Pubrel{ID: id, Code: packet.PacketIdentifierNotFound})
 		}
 	case code.Failed():
-		s.land(i)
+		s.endFlight(i)
 	default:
 		s.flights[i].Released = true
 		s.refresh(&s.flights[i])
@@ -457,7 +457,7 @@ func (s *Session) Pubrec(id uint16, code packet.ReasonCode) {
 // Pubcomp ends a delivery of QoS 2.
 func (s *Session) Pubcomp(id uint16) {
 	if i := s.find(id); i >= 0 && s.flights[i].Released {
-		s.land(i)
+		s.endFlight(i)
 	}
 }
 

@@ -89,7 +89,8 @@ func (s *Session) pruneOwed() {
 // Owed returns the subscription whose retained messages the caller must Supply before any message is sent, or nil.
 // They follow the backlog, so that an older message of a topic does not replace its current state.
 func (s *Session) Owed() *Subscription {
-	if s.Held || s.RetainedHeld || len(s.owed) == 0 || len(s.retained) > 0 {
+	mustWait := s.Held || s.RetainedHeld
+	if mustWait || len(s.owed) == 0 || len(s.retained) > 0 {
 		return nil
 	}
 
