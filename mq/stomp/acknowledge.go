@@ -9,6 +9,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/stomp/internal/frame"
 )
 
+// A cumulative ACK covers one subscription in STOMP but a whole channel in package exchange, and a STOMP connection may
+// have several open transactions.
+//
+// The invariant is that an ACK or a NACK settles only deliveries of the subscription that it names. findDelivery
+// resolves the frame to a delivery, and settle settles the covered deliveries one by one. A transaction holds its
+// frames until COMMIT, which publishes first and acknowledges afterwards.
+
 const (
 	// transactionsMax bounds a connection's open transactions, and pendingAcksMax the ACK and NACK frames in them. The
 	// model bounds their messages.

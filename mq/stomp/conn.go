@@ -15,6 +15,17 @@ import (
 	"github.com/vivarium-go/vivarium/mq/stomp/internal/frame"
 )
 
+// A client takes a RECEIPT as proof that its earlier frames have had their effect, but the cluster stores publications
+// and acknowledgements asynchronously.
+//
+// The invariant is that a receipt is sent only after the cluster has stored the frame's effect, and never after the
+// cluster has failed to store an earlier frame. A connection takes these steps:
+//
+//  1. read handles the buffered frames. The receipt of a SEND waits for Confirm, and most others are deferred.
+//  2. Before the next read of the socket, sendReceipts waits for the cluster and queues the deferred receipts.
+//  3. write sends the queued output. Deliveries and reading pause while too much of their output waits.
+//  4. finish sends the receipts that are due, requeues unacknowledged messages, and queues the last frame.
+
 const (
 	// stepTimeout bounds a login, and what a connection does at its end.
 	stepTimeout = 10 * time.Second
@@ -51,7 +62,7 @@ type conn struct {
 	channel         *exchange.Channel // for all but the publications of transactions
 	ctx             context.Context   // ends drainTimeout after a stop
 	cancel          context.CancelFunc
-	outputMemory    *gateway.Account // has the output until it is written
+	outputMemory    *gateway.Account // is charged for the output until it is written
 	writable        chan struct{}    // capacity 1: there is output
 	written         chan struct{}    // capacity 1: the writer has taken the output
 
@@ -64,7 +75,7 @@ type conn struct {
 	declared       map[string]exchange.QueueSpec
 	transactions   map[string]*transaction
 	pendingAcks    int              // of all transactions
-	txMemory       exchange.Holding // likewise, without their messages
+	txMemory       exchange.Holding // of all transactions, without their messages
 
 	mu struct {
 		sync.Mutex
@@ -80,7 +91,7 @@ type conn struct {
 		delivered     uint64                   // the last delivery tag
 
 		paused  bool  // the model awaits Resume
-		closing bool  // it will not get one
+		closing bool  // Resume will not be called any more
 		reason  error // why reading stops
 		done    bool  // no output follows out
 	}
@@ -150,7 +161,7 @@ func (c *conn) read() (last *frame.Frame, _ error) {
 	}
 }
 
-// handle has a receipt sent only for a frame that succeeds.
+// handle executes a frame. Only a frame that succeeds gets a receipt.
 func (c *conn) handle(f *frame.Frame) (err error) {
 	switch f.Command {
 	case "SEND":
@@ -222,7 +233,7 @@ func (in input) Read(p []byte) (int, error) {
 	c.intake.EndRead()
 	switch {
 	case n > 0 || err == nil:
-		return n, nil // an error comes again
+		return n, nil // the next read repeats any error
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		return 0, fatal("Heartbeat missed", "nothing has come from the client for %v", silenceMax)
 	}
@@ -340,7 +351,7 @@ func (c *conn) write() {
 			}
 		}
 		c.outputMemory.Release(counted)
-		if cap(out) > exchange.SmallBytes/2 { // an idle connection keeps two of these
+		if cap(out) > exchange.SmallBytes/2 { // an idle connection keeps two buffers
 			out = nil
 		}
 	}
@@ -349,7 +360,7 @@ func (c *conn) write() {
 func (c *conn) writeAll(out []byte) error {
 	for part := range slices.Chunk(out, outputBytes) {
 		c.mu.Lock()
-		if !c.mu.done { // or finish has set the last deadline
+		if !c.mu.done { // otherwise finish has set the last deadline
 			_ = c.socket.SetWriteDeadline(time.Now().Add(writeTimeout)) // if it fails, so does the write
 		}
 		c.mu.Unlock()
@@ -442,11 +453,11 @@ func (c *conn) finish(last *frame.Frame, reason error) {
 		c.receiptLocked(id)
 	}
 
-	patience := gateway.FarewellTimeout
+	timeout := gateway.FarewellTimeout
 	if reason == errDisconnect { // the client may have messages to read before its receipt
-		patience = stepTimeout
+		timeout = stepTimeout
 	}
-	_ = c.socket.SetWriteDeadline(time.Now().Add(patience)) // if it fails, so does the write
+	_ = c.socket.SetWriteDeadline(time.Now().Add(timeout)) // if it fails, so does the write
 	c.mu.done = true
 	wake.Up(c.writable)
 }

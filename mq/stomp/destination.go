@@ -31,7 +31,7 @@ type destination struct {
 	exchange, key string
 }
 
-// parseDestination takes a text that does not begin with a slash for the name of a queue.
+// parseDestination parses a destination. A text that does not begin with a slash is the name of a queue.
 func parseDestination(text string) (destination, error) {
 	d, rest := destination{}, ""
 	if !strings.HasPrefix(text, "/") {
@@ -83,7 +83,7 @@ func formatDestination(exchange, key string) string {
 	return string(kindExchange) + "/" + escapeName(exchange) + "/" + escapeName(key)
 }
 
-// formatReplyTo returns a reply-to to which a client can SEND. AMQP's is the name of a queue.
+// formatReplyTo converts the reply-to of AMQP, which is the name of a queue, to a destination for a SEND.
 func formatReplyTo(replyTo string) string {
 	for _, k := range kinds {
 		if k != kindTemp && strings.HasPrefix(replyTo, string(k)+"/") {
@@ -93,7 +93,8 @@ func formatReplyTo(replyTo string) string {
 	return string(kindReply) + "/" + replyTo
 }
 
-// unescapeName knows only the escape of a slash, although escapeName writes more. RabbitMQ does both so.
+// unescapeName decodes only the escape of a slash, although escapeName writes other escapes too. RabbitMQ does the
+// same.
 func unescapeName(name string) string { return strings.ReplaceAll(name, "%2F", "/") }
 
 func escapeName(name string) string {

@@ -9,7 +9,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/stomp/internal/frame"
 )
 
-// Summaries that several refusals have. All summaries are RabbitMQ's, where it has one, since programs compare them.
+// Several refusals share these summaries. Programs compare summaries, so the gateway uses RabbitMQ's where one exists.
 const (
 	badConnect    = "Bad CONNECT"
 	invalidHeader = "Invalid header"
@@ -49,7 +49,7 @@ func failureOf(err error) *failure {
 	return &failure{summary: strings.ToLower(e.Code.String()), detail: e.Text, fatal: true}
 }
 
-// about makes the failure name the frame that caused it, if that has asked for a receipt.
+// about makes the failure name the frame that caused it, if the frame has asked for a receipt.
 func (f *failure) about(cause *frame.Frame) *failure {
 	if id, found := cause.Get("receipt"); found {
 		f.headers = []frame.Header{{Name: "receipt-id", Value: id}}

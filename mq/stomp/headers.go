@@ -81,7 +81,7 @@ func setProperty(p *amqpfield.Properties, h frame.Header) error {
 	return nil
 }
 
-// addProperties gives a MESSAGE the headers of its properties. They replace none that the gateway has set.
+// addProperties adds the properties to a MESSAGE as headers. It replaces no header that the gateway has set.
 func addProperties(f *frame.Frame, p amqpfield.Properties) {
 	present := p.Present()
 	if present&amqpfield.HasReplyTo != 0 {
@@ -141,7 +141,7 @@ var queueArguments = map[string]amqpfield.Kind{
 	"x-stream-max-segment-size-bytes": amqpfield.KindInt64,
 }
 
-// consumerArguments are those that become arguments of a consumer.
+// consumerArguments are the headers that become arguments of a consumer.
 var consumerArguments = map[string]amqpfield.Kind{
 	"x-priority":         amqpfield.KindInt64,
 	"x-consumer-timeout": amqpfield.KindInt64,

@@ -102,8 +102,8 @@ func (c *client) do(f string) {
 	c.expect("RECEIPT", "receipt-id:done")
 }
 
-func (c *client) read(patience time.Duration) (*frame.Frame, error) {
-	_ = c.conn.SetReadDeadline(time.Now().Add(patience)) // a closed pipe refuses, and then does not block
+func (c *client) read(timeout time.Duration) (*frame.Frame, error) {
+	_ = c.conn.SetReadDeadline(time.Now().Add(timeout)) // a closed pipe refuses, and then does not block
 	return c.reader.Read()
 }
 

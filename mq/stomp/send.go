@@ -70,7 +70,7 @@ func (c *conn) send(f *frame.Frame) error {
 	return c.channel.Publish(c.ctx, m, mandatory)
 }
 
-// Confirm sends the receipts that are due. A failed publication gets an ERROR, also if it has asked for no receipt.
+// Confirm sends the receipts that are due. A failed publication gets an ERROR even if it has asked for no receipt.
 func (c *conn) Confirm(number uint64, _, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -114,7 +114,8 @@ func (c *conn) declare(f *frame.Frame, name string) error {
 		spec = before
 	}
 	same := spec.Durable == before.Durable && spec.Exclusive == before.Exclusive && spec.AutoDelete == before.AutoDelete
-	if known && same && spec.Arguments.Equal(before.Arguments) && f.Command == "SEND" {
+	alreadyDeclared := known && same && spec.Arguments.Equal(before.Arguments)
+	if alreadyDeclared && f.Command == "SEND" {
 		return nil
 	}
 	if _, err := c.channel.DeclareQueue(c.ctx, spec); err != nil {
@@ -147,8 +148,8 @@ func (c *conn) forget(queue string) {
 // specBytes estimates the memory of a remembered queue.
 func specBytes(spec exchange.QueueSpec) int { return 128 + len(spec.Name) + 4*spec.Arguments.Size() }
 
-// queueSpec returns a queue as the headers of a frame change it. A queue that is not durable is by default exclusive
-// and auto-delete, unless the defaults name one of these.
+// queueSpec applies a frame's headers to the defaults of a queue. A queue that is not durable is by default exclusive
+// and auto-delete, unless the defaults set one of the two.
 func queueSpec(f *frame.Frame, spec exchange.QueueSpec) (_ exchange.QueueSpec, err error) {
 	if spec.Arguments, err = argumentsOf(f, queueArguments); err != nil {
 		return spec, err

@@ -12,6 +12,12 @@ import (
 	"github.com/vivarium-go/vivarium/mq/stomp/internal/frame"
 )
 
+// STOMP has subscriptions, while package exchange has consumers that share the delivery tags of one channel.
+//
+// The invariant is that each unacknowledged delivery belongs to one subscription until it is settled or requeued.
+// subscribe declares the queue if necessary, and starts a consumer. Deliver records each tag in the subscription. After
+// an UNSUBSCRIBE or the deletion of the queue, requeueEnded requeues the deliveries that remain.
+
 const (
 	// subscriptionsMax bounds a connection's subscriptions, with those of its temporary queues.
 	subscriptionsMax = 2047
@@ -195,7 +201,7 @@ func (c *conn) bindOwnQueue(f *frame.Frame, d destination) (string, error) {
 		return "", err
 	}
 	if err := c.channel.DeclareExchange(c.ctx, exchange.ExchangeSpec{Name: d.exchange, Passive: true}); err != nil {
-		return "", err // and no queue is left behind
+		return "", err // checking the exchange first leaves no queue behind
 	}
 	if _, err := c.channel.DeclareQueue(c.ctx, spec); err != nil {
 		return "", err
@@ -203,7 +209,8 @@ func (c *conn) bindOwnQueue(f *frame.Frame, d destination) (string, error) {
 	return name, c.channel.Bind(c.ctx, exchange.BindingSpec{Source: d.exchange, Destination: name, Key: d.key})
 }
 
-// findableQueue returns the name of a subscription's own queue, if the frame determines it. keyOf has checked that.
+// findableQueue returns the name of a subscription's own queue, and whether the frame determines that name. keyOf has
+// already validated the headers.
 func findableQueue(f *frame.Frame, d destination) (string, bool) {
 	if name, found := f.Get("x-queue-name"); found {
 		return name, true
