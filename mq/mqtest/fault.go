@@ -149,7 +149,8 @@ func (c *Cluster) Inject(key kmsg.Key, f Fault) *Injected {
 	injected := &Injected{c, c.faults.Add(c.t, rule)}
 	ctx, cancel := c.context()
 	defer cancel()
-	if !rule.Observes && (key == AnyRequest || key == kmsg.Fetch || key == kmsg.ShareFetch) {
+	coversFetches := key == AnyRequest || key == kmsg.Fetch || key == kmsg.ShareFetch
+	if !rule.Observes && coversFetches {
 		for _, end := range c.fetchEnders.Range {
 			end.(func(context.Context))(ctx)
 		}
@@ -195,7 +196,9 @@ func (f *Fault) refusal(r *Request, code mq.Error) intercept.Refusal {
 
 func (f *Fault) matches(r *Request) bool {
 	refusal := f.refusal(r, f.Err)
-	return (f.Broker == 0 || f.Broker == r.Broker) && (f.ClientID == "" || f.ClientID == r.ClientID) &&
+	brokerMatches := f.Broker == 0 || f.Broker == r.Broker
+	clientMatches := f.ClientID == "" || f.ClientID == r.ClientID
+	return brokerMatches && clientMatches &&
 		refusal.Matches(r.Body) && (f.Err == 0 || refusal.Fits(r.Body)) && (f.When == nil || f.When(r))
 }
 

@@ -50,7 +50,7 @@ func (c *Cluster) do(what string, step func(ctx context.Context, client *mq.Clie
 	}
 }
 
-// await repeats a check until it returns nil. Its error says what is there instead.
+// await repeats a check until it returns nil. The check's error describes the state that it has found instead.
 func (c *Cluster) await(what string, check func(ctx context.Context, client *mq.Client) error) {
 	c.t.Helper()
 	c.do(fmt.Sprintf("waited %v for %s", c.patience(), what), func(ctx context.Context, client *mq.Client) error {

@@ -53,7 +53,7 @@ func (c *Cluster) AMQPURL(config ...amqp.Config) string {
 	return scheme + "://guest:guest@" + c.AMQP(config...).Addr() + "/%2F"
 }
 
-// AMQP is MQTT for a gateway of AMQP 0-9-1. The Nth listens on the host amqp-N.
+// AMQP starts a gateway for AMQP 0-9-1, as [Cluster.MQTT] does for MQTT. The Nth listens on the host amqp-N.
 func (c *Cluster) AMQP(config ...amqp.Config) *amqp.Gateway {
 	c.t.Helper()
 	cfg, address := atMostOne(c, "AMQP", config), fmt.Sprintf("amqp-%d:5672", c.gateways.amqp.Add(1))
@@ -64,8 +64,8 @@ func (c *Cluster) AMQP(config ...amqp.Config) *amqp.Gateway {
 	return startGateway(c, amqp.Start, cfg)
 }
 
-// STOMP is MQTT for a gateway of STOMP, which has the exchanges and queues of AMQP. The Nth listens on the host
-// stomp-N.
+// STOMP starts a gateway for STOMP, as [Cluster.MQTT] does for MQTT. It shares the exchanges and queues of AMQP. The
+// Nth listens on the host stomp-N.
 func (c *Cluster) STOMP(config ...stomp.Config) *stomp.Gateway {
 	c.t.Helper()
 	cfg, address := atMostOne(c, "STOMP", config), fmt.Sprintf("stomp-%d:61613", c.gateways.stomp.Add(1))
