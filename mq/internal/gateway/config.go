@@ -34,7 +34,9 @@ func (e Endpoint) Check() error {
 	if e.Address == "" && (e.TLS != nil || e.Network != nil) {
 		errs = append(errs, fmt.Errorf("%s: Config.TLS and Config.Network need an Address", e.Package))
 	}
-	if t := e.TLS; t != nil && len(t.Certificates) == 0 && t.GetCertificate == nil && t.GetConfigForClient == nil {
+	t := e.TLS
+	lacksCertificate := t != nil && len(t.Certificates) == 0 && t.GetCertificate == nil && t.GetConfigForClient == nil
+	if lacksCertificate {
 		errs = append(errs, fmt.Errorf("%s: Config.TLS has no certificate", e.Package))
 	}
 	if e.Address == "" || e.Network != nil { // only its listener tells where another network leads
@@ -126,7 +128,8 @@ func (c Cluster) Check(pkg string) error {
 	if c.Cluster == nil && c.Node == nil && len(c.Kafka.Seeds) == 0 {
 		errs = append(errs, fmt.Errorf("%s: Config needs Cluster, Node or Kafka.Seeds", pkg))
 	}
-	if len(c.Zookeeper.Servers) == 0 && c.Node == nil && (c.Cluster == nil || c.Cluster.Ensemble() == nil) {
+	noOwnEnsemble := c.Node == nil && (c.Cluster == nil || c.Cluster.Ensemble() == nil)
+	if len(c.Zookeeper.Servers) == 0 && noOwnEnsemble {
 		errs = append(errs, fmt.Errorf("%s: Config needs Zookeeper.Servers, unless Node or Cluster has the ensemble", pkg))
 	}
 	for _, entry := range c.Zookeeper.Servers {

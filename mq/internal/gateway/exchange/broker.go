@@ -234,7 +234,7 @@ type backend struct {
 		quotas  []mq.Quota
 		sources map[*source]struct{} // those with a receiver
 		letters []*letter
-		// letterBytes has the size of the outlets' batches under way, by virtual host.
+		// letterBytes has the size of the letter writers' batches under way, by virtual host.
 		letterBytes map[string]int
 		// routing is set while routeLetters runs. readsLetters and readsDelayed are set once the gateway reads
 		// lettersTopic and delayedTopic.

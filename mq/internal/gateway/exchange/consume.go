@@ -187,7 +187,9 @@ func (k *consumer) start(ok func(tag string)) (err error) {
 	if k.s, err = q.sourceLocked(ch.c.user, false); err != nil {
 		return err
 	}
-	if others := k.s.consumers; q.exclusive() && len(others) > 0 && (k.exclusive || others[0].exclusive) {
+	others := k.s.consumers
+	conflicts := len(others) > 0 && (k.exclusive || others[0].exclusive)
+	if q.exclusive() && conflicts {
 		return inExclusiveUse(q)
 	}
 	ch.c.account.Charge(k.bytes())
@@ -277,7 +279,8 @@ func (b *backend) unregister(ctx context.Context, k *consumer) error {
 		q.awaitSurplus(ctx)
 	}
 	err := b.remove(topology.ConsumersDir, k.znode)
-	if err == nil && (q.def.AutoDelete || q.options().ExpiresMillis != topology.None) && b.queue(q.def.VirtualHost, q.def.Name) == q {
+	mayBeDeleted := err == nil && (q.def.AutoDelete || q.options().ExpiresMillis != topology.None)
+	if mayBeDeleted && b.queue(q.def.VirtualHost, q.def.Name) == q {
 		return b.tendQueue(ctx, q.znode())
 	}
 	return err

@@ -370,8 +370,8 @@ func (q *queue) keepLocked(m *sealed) error {
 	}
 
 	s.expireLocked()
-	if o.Overflow != topology.DropHead && o.Exceeded(int64(len(s.ready)+1), s.bytes+int64(len(m.Body))) &&
-		(len(s.ready) > 0 || !s.wantedLocked()) {
+	full := o.Overflow != topology.DropHead && o.Exceeded(int64(len(s.ready)+1), s.bytes+int64(len(m.Body)))
+	if full && (len(s.ready) > 0 || !s.wantedLocked()) {
 		q.refusedLocked(m)
 		return errOverflow
 	}

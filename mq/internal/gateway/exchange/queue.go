@@ -47,7 +47,7 @@ type queue struct {
 	// used is when a client last declared an exclusive queue, got from it or stopped consuming it.
 	used            time.Time
 	limiter         limiter
-	outlet          outlet
+	letterWriter    letterWriter
 	nextLockCheck   time.Time // see watchLocksLocked
 	consumerStarted time.Time // of the latest one in this gateway
 	// expiries are the times at which messages that this gateway has stored expire, in order.
@@ -397,7 +397,9 @@ func (c *Connection) createShared(ctx context.Context, def topology.Queue) error
 		err = b.sync(ctx)
 	}
 
-	if e := b.entry(topology.QueuesDir, q.znode()); err == nil && e != nil && e.Queue != nil && e.Queue.State == topology.Deleted {
+	e := b.entry(topology.QueuesDir, q.znode())
+	markedDeleted := e != nil && e.Queue != nil && e.Queue.State == topology.Deleted
+	if err == nil && markedDeleted {
 		err = b.setState(def, topology.Creating)
 	} else if err == nil {
 		err = b.create(topology.QueuesDir, q.znode(), topology.Znode{Queue: &def}, zk.Persistent)

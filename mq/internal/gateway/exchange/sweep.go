@@ -90,12 +90,13 @@ func (w *sweeper) sweepQueuesLocked() {
 			continue
 		}
 		n, q := znodeName{topology.QueuesDir, key}, b.mu.queues[e.Queue.ID]
+		needsWatching := func() bool { return q.broken || e.Queue.Consumed || q.options().ExpiresMillis != topology.None }
 		switch {
 		case e.Queue.State != topology.Ready || e.Queue.Closing:
 			if e.olderThan(graceTime) {
 				w.beginLocked(n, func(ctx context.Context) error { return b.tendQueue(ctx, key) })
 			}
-		case q == nil || (!q.broken && !e.Queue.Consumed && q.options().ExpiresMillis == topology.None):
+		case q == nil || !needsWatching():
 			delete(b.mu.watched, key)
 		case !q.exclusive():
 			if q.broken || q.dueLocked(e) {
@@ -195,10 +196,12 @@ func (b *backend) markMaybeDanglingLocked(n znodeName, before topology.Znode) {
 func (w *sweeper) sweepBindingsLocked() {
 	b := w.b
 	for n := range b.mu.maybeDangling {
-		switch e := b.mu.znodes[n.dir][n.name]; {
+		e := b.mu.znodes[n.dir][n.name]
+		wasBound := e != nil && e.Exchange != nil && e.Exchange.Bound
+		switch {
 		case e != nil && e.Binding != nil && b.lostEndLocked(e.Binding) != "":
 			w.beginLocked(n, func(ctx context.Context) error { return b.removeDangling(ctx, e.Binding) })
-		case e != nil && e.Exchange != nil && e.Exchange.Bound && !b.mu.table.IsSource(e.Exchange):
+		case wasBound && !b.mu.table.IsSource(e.Exchange):
 			w.beginLocked(n, func(ctx context.Context) error { return b.autoDelete(ctx, e.Exchange.VirtualHost, e.Exchange.Name) })
 		default:
 			delete(b.mu.maybeDangling, n)

@@ -58,7 +58,7 @@ func Builtin(vhost, name string) *Exchange {
 
 const (
 	exchangeWord = "exchange."
-	// topicBytesMax leaves a topic room for the suffix of a priority.
+	// topicBytesMax leaves space in a topic name for the suffix of a priority.
 	topicBytesMax = 230
 )
 
@@ -114,7 +114,9 @@ func escape(name string, strict bool) string {
 	}
 	var out []byte
 	for i := range len(name) {
-		if c := name[i]; plain(c) || (c == '-' && (i+1 == len(name) || plain(name[i+1]))) {
+		c := name[i]
+		plainHyphen := c == '-' && (i+1 == len(name) || plain(name[i+1]))
+		if plain(c) || plainHyphen {
 			out = append(out, c)
 		} else {
 			out = fmt.Appendf(out, "--%02x", c)

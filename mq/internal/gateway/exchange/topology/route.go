@@ -259,10 +259,11 @@ func matchTopic(pattern, key string) bool {
 	for p.more || k.more {
 		want, restP := p.next()
 		word, restK := k.next()
+		bothHaveWord := p.more && k.more
 		switch {
 		case p.more && want == "#":
 			p, backP, backK = restP, restP, k
-		case p.more && k.more && (want == "*" || want == word):
+		case bothHaveWord && (want == "*" || want == word):
 			p, k = restP, restK
 		case backK.more:
 			_, backK = backK.next()

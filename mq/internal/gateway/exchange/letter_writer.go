@@ -9,9 +9,9 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 )
 
-// outlet puts letters into one queue, in order and one batch at a time. So a queue that does not respond has only that
-// batch in the gateway's producer, and its other letters fail at once.
-type outlet struct {
+// letterWriter puts letters into one queue, in order and one batch at a time. So a queue that does not respond has only
+// that batch in the gateway's producer, and its other letters fail at once.
+type letterWriter struct {
 	waiting []put
 	running bool
 	stalled bool // the batch under way is older than stallTime
@@ -20,25 +20,26 @@ type outlet struct {
 const (
 	// stallTime outlasts the usual change of a leader, because the letters of a stalled batch may arrive twice.
 	stallTime = 5 * time.Second
-	// outletBatchBytes is the size at which a batch takes no further letter.
-	outletBatchBytes = 256 << 10
+	// letterWriterBatchBytes is the size at which a batch takes no further letter.
+	letterWriterBatchBytes = 256 << 10
 	// hostBatchesBytes bounds the batches under way in one virtual host, well within the producer's buffer.
 	hostBatchesBytes = 12 << 20
 )
 
 var errStalled = errors.New("the queue does not respond")
 
-// offerLocked queues a letter in the outlet without blocking. The put fails if the queue takes nothing for stallTime.
+// offerLocked queues a letter in the letter writer without blocking. The put fails if the queue takes nothing for
+// stallTime.
 func (q *queue) offerLocked(p put) {
-	o := &q.outlet
-	if o.stalled {
+	w := &q.letterWriter
+	if w.stalled {
 		p.done(errStalled)
 		return
 	}
 
-	o.waiting = append(o.waiting, p)
-	if !o.running {
-		o.running = true
+	w.waiting = append(w.waiting, p)
+	if !w.running {
+		w.running = true
 		q.b.goLocked(func() {
 			for batch := q.nextLetters(); len(batch) > 0; batch = q.nextLetters() {
 				q.putLetters(batch)
@@ -51,16 +52,16 @@ func (q *queue) offerLocked(p put) {
 func (q *queue) nextLetters() []put {
 	q.b.mu.Lock()
 	defer q.b.mu.Unlock()
-	o := &q.outlet
+	w := &q.letterWriter
 
 	n := 0
-	for size := 0; n < len(o.waiting) && size < outletBatchBytes; n++ {
-		size += o.waiting[n].size
+	for size := 0; n < len(w.waiting) && size < letterWriterBatchBytes; n++ {
+		size += w.waiting[n].size
 	}
-	batch := o.waiting[:n]
-	*o = outlet{waiting: o.waiting[n:], running: true}
+	batch := w.waiting[:n]
+	*w = letterWriter{waiting: w.waiting[n:], running: true}
 	if n == 0 {
-		*o = outlet{}
+		*w = letterWriter{}
 	}
 	return batch
 }
@@ -85,10 +86,10 @@ func (q *queue) putLetters(batch []put) {
 		for i := range batch {
 			reportLocked(i, errStalled)
 		}
-		for _, p := range q.outlet.waiting {
+		for _, p := range q.letterWriter.waiting {
 			p.done(errStalled)
 		}
-		q.outlet.waiting, q.outlet.stalled = nil, true
+		q.letterWriter.waiting, q.letterWriter.stalled = nil, true
 	})
 	defer stall.Stop()
 
@@ -121,7 +122,7 @@ func (q *queue) beginBatch(bytes int) bool {
 	b := q.b
 	for attempts := 1; ; attempts++ {
 		b.mu.Lock()
-		stalled := q.outlet.stalled
+		stalled := q.letterWriter.stalled
 		fits := !stalled && b.mu.letterBytes[q.def.VirtualHost] < hostBatchesBytes
 		if fits {
 			b.mu.letterBytes[q.def.VirtualHost] += bytes
