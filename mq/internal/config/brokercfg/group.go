@@ -183,7 +183,8 @@ func isStreamsText(value string) bool { return len(value) <= 1000 }
 func streamsNumber(name string, kind kmsg.ConfigType, def string, least int64) groupKey {
 	return plainKey(name, kind, def, streamsDoc, fmt.Sprintf("a whole number of %d or more", least), func(v string) bool {
 		n, err := strconv.ParseInt(v, 10, 64)
-		return err == nil && n >= least && (kind == kmsg.ConfigTypeLong || n <= math.MaxInt32)
+		fitsType := kind == kmsg.ConfigTypeLong || n <= math.MaxInt32
+		return err == nil && n >= least && fitsType
 	})
 }
 
@@ -218,7 +219,10 @@ func (k *groupKey) wanted(c *Config, value string) string {
 		return k.want(value)
 	}
 	least, most := k.bounds(c)
-	if n, err := strconv.ParseInt(value, 10, 32); err != nil || ((n < least || n > most) && (n != 0 || !k.optional)) {
+	n, err := strconv.ParseInt(value, 10, 32)
+	outOfRange := n < least || n > most
+	unset := n == 0 && k.optional
+	if err != nil || (outOfRange && !unset) {
 		return fmt.Sprintf("a whole number from %d to %d", least, most)
 	}
 	return ""

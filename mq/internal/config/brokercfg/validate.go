@@ -88,7 +88,8 @@ func (c Config) validateListeners(v *violations) {
 			}
 		}
 		_, overTCP := l.Network.(*TCPNetwork)
-		if err == nil && overTCP && !loopback.IsHost(host) && !c.IsSecure(&l) && !c.AllowInsecureNonLoopback {
+		exposed := err == nil && overTCP && !loopback.IsHost(host)
+		if exposed && !c.IsSecure(&l) && !c.AllowInsecureNonLoopback {
 			v.addf("Listeners[%d].Address %q is reachable from other machines without TLS or authentication; set AllowInsecureNonLoopback to permit it", i, l.Address)
 		}
 	}

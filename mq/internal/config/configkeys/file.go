@@ -251,14 +251,16 @@ func (f *File) Fill(config any, defaults bool) map[string]string {
 		}
 		switch k.Use {
 		case InField:
-			if !f.has(from) && (!defaults || k.safer || value == "") {
+			keepsOwnDefault := !defaults || k.safer || value == ""
+			if !f.has(from) && keepsOwnDefault {
 				continue
 			}
 			if err := k.setFromFile(config, value); err != nil {
 				f.Fail(from, "%w", err)
 			}
 		case InProperties, stored:
-			if (f.has(from) && !k.Secret()) || (defaults && Find(from).Use == InField) {
+			defaultsToField := defaults && Find(from).Use == InField
+			if (f.has(from) && !k.Secret()) || defaultsToField {
 				rest[k.Name] = value
 			}
 		}

@@ -207,14 +207,16 @@ func (k *Key) parseAtRunTime(name, value string, least float64) (string, error) 
 		if k.Type == int32s {
 			bits = 32
 		}
-		switch n, err := strconv.ParseInt(value, 10, bits); {
+		n, err := strconv.ParseInt(value, 10, bits)
+		invalid := err != nil || float64(n) < least
+		switch {
 		case k.choices != nil:
 			if err != nil || !slices.Contains(k.choices, strconv.FormatInt(n, 10)) {
 				return wrong(strings.Join(k.choices, " or "))
 			}
-		case k.dynamicMax != 0 && (err != nil || float64(n) < least || float64(n) > k.dynamicMax):
+		case k.dynamicMax != 0 && (invalid || float64(n) > k.dynamicMax):
 			return wrong(fmt.Sprintf("a whole number from %.0f to %.0f", least, k.dynamicMax))
-		case err != nil || float64(n) < least:
+		case invalid:
 			return wrong(fmt.Sprintf("a whole number of %.0f or more", least))
 		}
 	case fraction:

@@ -238,11 +238,13 @@ func (f *File) soleVoter(id int32, own endpoint) []string {
 
 	_, advertised := f.advertised()
 	announced := slices.ContainsFunc(advertised, func(e endpoint) bool {
-		return strings.EqualFold(e.host, host) && (port == own.port || (e.sameName(own) && port == e.port))
+		samePort := port == own.port || (e.sameName(own) && port == e.port)
+		return strings.EqualFold(e.host, host) && samePort
 	})
 
 	local := loopback.IsHost(host) && (own.host == "" || own.isWildcard() || loopback.IsHost(own.host))
-	if len(servers) == 1 && (announced || (port == own.port && (local || strings.EqualFold(own.host, host)))) {
+	listensThere := port == own.port && (local || strings.EqualFold(own.host, host))
+	if len(servers) == 1 && (announced || listensThere) {
 		return []string{fmt.Sprint(id, "@", servers[0])}
 	}
 	f.Fail(bootstrapKey, "can be translated from KRaft only if it names this node alone: list all nodes in %s, as ID@HOST:PORT", votersKey)

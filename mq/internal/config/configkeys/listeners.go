@@ -139,7 +139,8 @@ func (f *File) CheckPorts() {
 	for i, e := range bound {
 		for _, other := range bound[:i] {
 			everywhere := e.host == "" || other.host == "" || e.isWildcard() || other.isWildcard()
-			if number(e.port) != 0 && number(e.port) == number(other.port) && (everywhere || strings.EqualFold(e.host, other.host)) {
+			samePort := number(e.port) != 0 && number(e.port) == number(other.port)
+			if samePort && (everywhere || strings.EqualFold(e.host, other.host)) {
 				f.Fail(key, "%s and %s are both at port %s", other.name, e.name, e.port)
 			}
 		}
