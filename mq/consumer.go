@@ -213,7 +213,7 @@ func (c *Client) NewConsumer(cfg ConsumerConfig) (*Consumer, error) {
 	k.noteTopicsLocked(c.cluster.View(), true)
 	k.mu.fetchers = make(map[int32]*consumerFetcher)
 	k.committing <- struct{}{}
-	k.reminder = commitReminder{log: c.alerts.Logger, group: cfg.Group, dismissed: cfg.Group == "" || cfg.AutoCommitInterval > 0}
+	k.reminder = commitReminder{log: c.alerts.Logger, group: cfg.Group, armed: cfg.Group != "" && cfg.AutoCommitInterval == 0}
 	if cfg.Group != "" {
 		k.group = newConsumerGroup(k)
 	}

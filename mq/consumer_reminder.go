@@ -9,21 +9,21 @@ import (
 // commitPatience is how long a group's consumer may handle records before the log says that it commits none.
 const commitPatience = time.Minute
 
-// commitReminder warns once of a group's consumer that handles records and never commits.
+// commitReminder warns once of a group's consumer that handles records and never commits. The zero value is silent.
 type commitReminder struct {
 	log   *slog.Logger
 	group string
 
-	mu        sync.Mutex
-	dismissed bool        // the consumer needs no warning, or has had it
-	timer     *time.Timer // nil until the first record
+	mu    sync.Mutex
+	armed bool        // the consumer has neither committed nor had the warning
+	timer *time.Timer // nil until the first record
 }
 
 // noteRecords is called when the consumer is about to yield records.
 func (r *commitReminder) noteRecords() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !r.dismissed && r.timer == nil {
+	if r.armed && r.timer == nil {
 		r.timer = time.AfterFunc(commitPatience, r.remind)
 	}
 }
@@ -32,11 +32,11 @@ func (r *commitReminder) noteRecords() {
 func (r *commitReminder) dismiss() (pending bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	pending = !r.dismissed && r.timer != nil
+	pending = r.armed && r.timer != nil
 	if pending {
 		r.timer.Stop()
 	}
-	r.dismissed = true
+	r.armed = false
 	return pending
 }
 

@@ -13,9 +13,9 @@ import (
 
 func TestGroupThatNeverCommitsIsLoggedOnce(t *testing.T) {
 	withDefaultLog(t, func(ctx context.Context, t *testing.T, client *Client, log *testlog.Buffer) {
-		jobQueueWith(ctx, t, client, "t", "a")
+		jobQueueWith(ctx, t, client, "orders", "a")
 		readOne := func(cfg ConsumerConfig) *Consumer {
-			cfg.Topics = []string{"t"}
+			cfg.Topics = []string{"orders"}
 			c, err := client.NewConsumer(cfg)
 			require.NoError(t, err)
 			for _, err := range c.Records(ctx) {
@@ -27,7 +27,7 @@ func TestGroupThatNeverCommitsIsLoggedOnce(t *testing.T) {
 		readOne(ConsumerConfig{})
 		readOne(ConsumerConfig{Group: "automatic", AutoCommitInterval: time.Hour})
 		require.NoError(t, readOne(ConsumerConfig{Group: "manual"}).Commit(ctx))
-		_, err := client.NewConsumer(ConsumerConfig{Group: "idle", Topics: []string{"t"}})
+		_, err := client.NewConsumer(ConsumerConfig{Group: "idle", Topics: []string{"orders"}})
 		require.NoError(t, err)
 		readOne(ConsumerConfig{Group: "running"})
 		require.Empty(t, log.String())

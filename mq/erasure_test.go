@@ -53,10 +53,10 @@ func testErasure(ctx context.Context, t *testing.T, packFrom, restart string) {
 		"compacted": {"cleanup.policy": "compact", "max.compaction.lag.ms": "1000"}, "expired": {"retention.ms": "5000"}, "cut": nil, "deleted": nil,
 	} {
 		require.NoError(t, client.CreateTopic(ctx, TopicSpec{Name: topic, Partitions: 1, Replicas: 2, Configs: configs}))
-		require.NoError(t, p.SendSync(ctx, &Record{Topic: topic, Key: []byte("a"), Value: []byte("private")}, &Record{Topic: topic, Key: []byte("b"), Value: []byte("public " + topic)}))
+		require.NoError(t, p.SendSync(ctx, &Record{Topic: topic, Key: []byte("a"), Value: []byte("confidential")}, &Record{Topic: topic, Key: []byte("b"), Value: []byte("public " + topic)}))
 	}
 	require.NoError(t, p.SendSync(ctx, &Record{Topic: "compacted", Key: []byte("a")}))
-	require.NotEmpty(t, filesWith(disk, "data", "private"))
+	require.NotEmpty(t, filesWith(disk, "data", "confidential"))
 	testwait.Sleep(12 * time.Second)
 	require.NoError(t, client.DeleteTopics(ctx, "deleted"))
 	_, err = client.DeleteRecords(ctx, "cut", map[int32]int64{0: 1})
@@ -74,7 +74,7 @@ func testErasure(ctx context.Context, t *testing.T, packFrom, restart string) {
 		require.NoError(t, c.Settle(ctx))
 	}
 	testwait.Sleep(15 * time.Second)
-	for _, gone := range []string{"private", "public expired", "public deleted"} {
+	for _, gone := range []string{"confidential", "public expired", "public deleted"} {
 		require.Empty(t, filesWith(disk, "data", gone), gone)
 	}
 	for _, id := range c.IDs() {
