@@ -43,7 +43,7 @@ func TestCuratorTests(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes minutes")
 	}
-	u := newJUnit(t, harness.MavenJars(t, "curator-tests-5.7.1", curatorTestsPOM), "testdata/curator/org/apache/curator/test/*.java")
+	u := newJUnit(t, harness.MavenJars(t, "curator-tests-5.7.1-junit-1.13.4", curatorTestsPOM), "testdata/curator/org/apache/curator/test/*.java")
 	u.Without = curatorRacesPattern()
 	for _, classes := range []string{
 		"imps.TestEnsureContainers imps.TestTransactionsNew imps.TestWatchesBuilder imps.TestWithCluster",
@@ -71,7 +71,7 @@ const curatorTestsPOM = `<project xmlns="http://maven.apache.org/POM/4.0.0"><mod
 <dependency><groupId>org.apache.curator</groupId><artifactId>curator-recipes</artifactId><version>5.7.1</version><classifier>tests</classifier><type>test-jar</type></dependency>
 <dependency><groupId>org.apache.curator</groupId><artifactId>curator-framework</artifactId><version>5.7.1</version><classifier>tests</classifier><type>test-jar</type></dependency>
 <dependency><groupId>org.apache.curator</groupId><artifactId>curator-test</artifactId><version>5.7.1</version><exclusions><exclusion><groupId>org.junit.jupiter</groupId><artifactId>*</artifactId></exclusion></exclusions></dependency>
-<dependency><groupId>org.junit.platform</groupId><artifactId>junit-platform-console-standalone</artifactId><version>1.10.2</version></dependency>
+<dependency><groupId>org.junit.platform</groupId><artifactId>junit-platform-console-standalone</artifactId><version>1.13.4</version></dependency>
 <dependency><groupId>org.mockito</groupId><artifactId>mockito-core</artifactId><version>4.9.0</version></dependency>
 <dependency><groupId>org.assertj</groupId><artifactId>assertj-core</artifactId><version>3.23.1</version></dependency>
 <dependency><groupId>org.awaitility</groupId><artifactId>awaitility</artifactId><version>4.1.1</version></dependency>
