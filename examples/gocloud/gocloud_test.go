@@ -97,7 +97,7 @@ func converts[T any](as func(any) bool) error {
 	return nil
 }
 
-func (conversions) Name() string { return "mq" }
+func (conversions) Name() string                     { return "mq" }
 func (conversions) TopicCheck(t *pubsub.Topic) error { return converts[mq.Queue](t.As) }
 
 func (conversions) SubscriptionCheck(s *pubsub.Subscription) error { return converts[mq.Queue](s.As) }

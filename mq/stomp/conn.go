@@ -18,8 +18,8 @@ import (
 // A client takes a RECEIPT as proof that its earlier frames have had their effect, but the cluster stores publications
 // and acknowledgements asynchronously.
 //
-// The invariant is that a receipt is sent only after the cluster has stored the frame's effect, and never after the
-// cluster has failed to store an earlier frame. A connection takes these steps:
+// The invariant is that outside a transaction a receipt is sent only after the cluster has stored the frame's effect.
+// An earlier failure has by then got its ERROR, or has ended all receipts. A connection takes these steps:
 //
 //  1. read handles the buffered frames. The receipt of a SEND waits for Confirm, and most others are deferred.
 //  2. Before the next read of the socket, sendReceipts waits for the cluster and queues the deferred receipts.

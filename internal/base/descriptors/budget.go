@@ -169,8 +169,8 @@ func (s *Slot) leaveLocked() {
 	s.element, s.counter = nil, nil
 }
 
-// Listener returns l within the budget, for a server of short requests such as probes of health. It serves connections
-// provisional too, so it responds while clients hold all their slots.
+// Listener returns l within the budget, for a server of short requests such as probes of health. It serves provisional
+// connections too, so it responds while clients hold all their slots.
 func Listener(l net.Listener) net.Listener { return &listener{Listener: l} }
 
 type listener struct {

@@ -21,7 +21,7 @@ import (
 // A starting node may be new, may have lost its disk, or may have a new address. It must neither begin a second cluster
 // nor take the place of a node that runs.
 //
-// The node first checks that its start does no harm (checkStart). It waits until its server has a leader
+// A node without data first checks that its start does no harm (checkStart). Every node waits for a leader
 // (awaitEnsemble), and becomes a member at its current address (enter). If the ensemble has moved, the node also waits
 // until the brokers at the former addresses are no longer registered (awaitFormerBrokers).
 
