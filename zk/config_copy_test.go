@@ -114,7 +114,8 @@ func TestEveryFieldIsPassedOn(t *testing.T) {
 	cfg := filled(Config{
 		Clients: []Endpoint{filled(Endpoint{Network: network})}, Peers: network, FS: vfs.OS, Logger: slog.Default(),
 		AuthSchemes: map[string]AuthScheme{"own": scheme}, OnMembership: func(m Membership) { told = append(told, m) },
-		MayWrite: func([]ID, Perm, string) bool { return true },
+		MayWrite:     func([]ID, Perm, string) bool { return true },
+		SASLPassword: func(string) (string, bool) { return "", false },
 	})
 	inner := cfg.internal()
 	passedOn(t, cfg, inner)

@@ -60,15 +60,15 @@ func (s *story) report(test string) string {
 
 // commandFor returns the shell command that runs only one test, with the build tags of this binary.
 func commandFor(test string) string {
-	command := "go test"
+	tags := ""
 	if info, ok := debug.ReadBuildInfo(); ok {
 		for _, setting := range info.Settings {
 			if setting.Key == "-tags" {
-				command += " -tags " + setting.Value
+				tags = " -tags " + setting.Value
 			}
 		}
 	}
 
 	pattern := strings.NewReplacer("/", "$/^", "'", `'\''`).Replace(regexp.QuoteMeta(test))
-	return command + " -run '^" + pattern + "$'"
+	return "go test" + tags + " -run '^" + pattern + "$'"
 }
