@@ -33,6 +33,7 @@ func TestEveryListenerIsOnLoopback(t *testing.T) {
 	command, err := Installation("x").Server(node)
 	require.NoError(t, err)
 	require.Regexp(t, `-start_epmd false -kernel inet_dist_use_interface \{127,0,0,1}`, command)
+	require.Regexp(t, `-start_epmd false -kernel inet_dist_use_interface \{127,0,0,1}`, Installation("x").Eval(node, "ok."))
 	require.Subset(t, Installation("x").Mapper(4), []string{"-address", "127.0.0.1"})
 	config, err := os.ReadFile(filepath.Join(node.Dir, "rabbitmq.conf"))
 	require.NoError(t, err)
