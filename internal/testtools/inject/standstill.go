@@ -32,12 +32,15 @@ const (
 // bubbles watches the bubbles in which a test has started servers.
 var bubbles watchdog
 
+// stderr is read once, because package testing and tests assign to os.Stderr while the watchdog runs.
+var stderr = os.Stderr
+
 // The timer starts here, because one that is started inside a bubble runs in virtual time.
 func init() { time.AfterFunc(lookPeriod, patrol) }
 
 func patrol() {
-	if test := bubbles.look(os.Stderr); test != "" {
-		fmt.Fprintf(os.Stderr, "--- FAIL: %s (its virtual time has stood still for %v)\n", test, fatalLooks*lookPeriod)
+	if test := bubbles.look(stderr); test != "" {
+		fmt.Fprintf(stderr, "--- FAIL: %s (its virtual time has stood still for %v)\n", test, fatalLooks*lookPeriod)
 		os.Exit(1)
 	}
 	time.AfterFunc(lookPeriod, patrol)
