@@ -12,18 +12,18 @@ type amqpLoad func(env *Env, c *amqpClient, queue string) (float64, error)
 
 // amqpRows compares the AMQP gateway with RabbitMQ.
 func amqpRows() []Row {
-	ours := func(name string, role Role, t Target, load amqpLoad) Subject {
-		return Subject{Name: name, Role: role, Target: t, Start: onCluster("gateways", ourNodes(3), load)}
+	ours := func(name string, role Role, load amqpLoad) Subject {
+		return Subject{Name: name, Role: role, Start: onCluster("gateways", ourNodes(3), load)}
 	}
 	rabbit := func(name string, load amqpLoad) Subject {
 		return Subject{Name: name, Role: Peer, Start: onCluster("RabbitMQ", rabbitNodes(3), load)}
 	}
 	both := func(load amqpLoad) []Subject {
-		return []Subject{ours("gateway", Ours, Target{Ratio: 1}, load), rabbit("RabbitMQ", load)}
+		return []Subject{ours("gateway", Ours, load), rabbit("RabbitMQ", load)}
 	}
 	return []Row{
 		{Name: "amqp/start", Title: "from the start of one node to its first confirm", Unit: "ms", Lower: true, Subjects: []Subject{
-			{Name: "embedded, in memory", Target: Target{Value: 50}, Start: firstConfirm(startEmbeddedAMQP)},
+			{Name: "embedded, in memory", Start: firstConfirm(startEmbeddedAMQP)},
 			{Name: "a process, on disk", Start: firstConfirm(ourNodes(1))},
 			{Name: "RabbitMQ", Role: Peer, Start: firstConfirm(rabbitNodes(1))},
 		}},
@@ -32,8 +32,8 @@ func amqpRows() []Row {
 		{Name: "amqp/deliver", Title: "deliveries, each acknowledged, prefetch 256", Unit: "messages/s", Subjects: both(deliveryRate(amqpWindow, 20_000))},
 		{Name: "amqp/deliver-1", Title: "deliveries, each acknowledged, prefetch 1", Unit: "messages/s", Subjects: both(deliveryRate(1, 500))},
 		{Name: "amqp/reply-queues", Title: "a temporary queue with its consumer and one reply", Unit: "µs", Lower: true, Subjects: []Subject{
-			ours("gateway, the last 100 of 1,000", Ours, Target{Ratio: 1, Versus: []string{"gateway"}}, replyQueueTime(900)),
-			ours("gateway, the first 100", Peer, Target{}, replyQueueTime(0)),
+			ours("gateway, the last 100 of 1,000", Ours, replyQueueTime(900)),
+			ours("gateway, the first 100", Peer, replyQueueTime(0)),
 			rabbit("RabbitMQ, the last 100", replyQueueTime(900)),
 			rabbit("RabbitMQ, the first 100", replyQueueTime(0)),
 		}},

@@ -38,21 +38,11 @@ type Row struct {
 
 // Subject is one of those measured.
 type Subject struct {
-	Name   string
-	Role   Role
-	Target Target // of ours
+	Name string
+	Role Role
 	// Start prepares one repetition. An error that is ErrMissing leaves the
 	// subject out.
 	Start func(ctx context.Context, env *Env) (*Bench, error)
-}
-
-// Target is what one of our subjects is meant to reach.
-type Target struct {
-	Value     float64  // in the row's unit, on the machine of the figures; 0: none. Where it is set it decides
-	Ratio     float64  // times better than the best of the peers; 0: none
-	OfCeiling bool     // Ratio is against the ceiling
-	Versus    []string // the peers that count, by the beginning of their names; nil: all
-	Figure    string   // what that is on a quiet machine
 }
 
 // Bench is a subject that is ready to be measured.

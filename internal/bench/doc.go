@@ -21,14 +21,11 @@
 // alternate: ours, peer, peer, ours, … with a different one first each time, so
 // that what else the machine does hits all of them.
 //
-// Behind each peer stands how many times better ours is than it, and under
-// "ours/best peer" what it is to the best of them: for rates ours divided by
+// Behind each peer stands how many times better ours is than it:
+// for rates ours divided by
 // theirs, for times theirs divided by ours, so that more is always better. A
 // ceiling is what the machine could do with nothing around it; behind it stands
 // the part of it that ours reached or, for times, by how much ours took longer.
-// The target is what we set out to reach: a figure, or a ratio to the best peer
-// or to the ceiling with, in brackets, what it came to on the machine on which
-// the peers' figures were taken. "Of target" is in bold where we miss it.
 //
 // # Noise
 //

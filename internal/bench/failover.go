@@ -19,32 +19,30 @@ type mortal interface {
 
 func failoverRows() []Row {
 	const unit = "ms"
-	subject := func(name string, role Role, t Target, start func(context.Context, *Env) (*Bench, error)) Subject {
-		return Subject{Name: name, Role: role, Target: t, Start: start}
+	subject := func(name string, role Role, start func(context.Context, *Env) (*Bench, error)) Subject {
+		return Subject{Name: name, Role: role, Start: start}
 	}
-	quick := Target{Ratio: 7, Versus: []string{"ZooKeeper"}, Figure: "100"}
-	cold := Target{Ratio: 7, Versus: []string{"ZooKeeper", "hashicorp/raft"}, Figure: "150"}
 	return []Row{
 		{Name: "failover/leader", Title: "leader killed → first write", Unit: unit, Lower: true, Subjects: []Subject{
-			subject("vivarium in memory", Ours, quick, failover(oursInMemory.start)),
-			subject("vivarium, fsync", Ours, quick, failover(oursOnDisk.start)),
-			subject("hashicorp/raft", Peer, Target{}, failover(startRaft(false))),
-			subject("raft, 100 ms timeouts", Peer, Target{}, failover(startRaft(true))),
-			subject("ZooKeeper", Peer, Target{}, failover(startApacheAnew)),
+			subject("vivarium in memory", Ours, failover(oursInMemory.start)),
+			subject("vivarium, fsync", Ours, failover(oursOnDisk.start)),
+			subject("hashicorp/raft", Peer, failover(startRaft(false))),
+			subject("raft, 100 ms timeouts", Peer, failover(startRaft(true))),
+			subject("ZooKeeper", Peer, failover(startApacheAnew)),
 		}},
 		{Name: "failover/broker", Title: "broker killed → first acknowledged write, R3", Unit: unit, Lower: true, Subjects: []Subject{
-			subject("vivarium in memory", Ours, Target{Figure: "session of 1 s + 200"}, brokerFailover),
+			subject("vivarium in memory", Ours, brokerFailover),
 		}},
 		{Name: "cold/3", Title: "cold start of 3 → first write", Unit: unit, Lower: true, Subjects: []Subject{
-			subject("vivarium in memory", Ours, cold, coldStart(oursInMemory.start)),
-			subject("vivarium, fsync", Ours, cold, coldStart(oursOnDisk.start)),
-			subject("hashicorp/raft", Peer, Target{}, coldStart(startRaft(false))),
-			subject("ZooKeeper", Peer, Target{}, coldStart(startApacheAnew)),
+			subject("vivarium in memory", Ours, coldStart(oursInMemory.start)),
+			subject("vivarium, fsync", Ours, coldStart(oursOnDisk.start)),
+			subject("hashicorp/raft", Peer, coldStart(startRaft(false))),
+			subject("ZooKeeper", Peer, coldStart(startApacheAnew)),
 		}},
 		{Name: "cold/3+3", Title: "cold start of 3 servers and 3 brokers → first message", Unit: unit, Lower: true, Subjects: []Subject{
-			subject("vivarium in memory", Ours, Target{Figure: "50"}, coldBrokers(startBrokers(brokersOf{rf: 3}))),
-			subject("vivarium, fsync", Ours, Target{Figure: "150"}, coldBrokers(startBrokers(brokersOf{rf: 3, tcp: true, disk: true, fsync: true}))),
-			subject("NATS R3 (3 servers)", Peer, Target{}, coldBrokers(natsR3.start)),
+			subject("vivarium in memory", Ours, coldBrokers(startBrokers(brokersOf{rf: 3}))),
+			subject("vivarium, fsync", Ours, coldBrokers(startBrokers(brokersOf{rf: 3, tcp: true, disk: true, fsync: true}))),
+			subject("NATS R3 (3 servers)", Peer, coldBrokers(natsR3.start)),
 		}},
 	}
 }

@@ -17,7 +17,6 @@ func kafkaRows() []Row {
 	ours := func(name string, of commandOf) messageKind {
 		return messageKind{name: "vivarium " + name, start: startCommand(of)}
 	}
-	kafkaTimes := func(ratio float64) Target { return Target{Ratio: ratio, Versus: []string{"Kafka"}} }
 	var (
 		memory      = ours("in memory", commandOf{rf: 3})
 		cached      = ours("× 3, page cache", commandOf{rf: 3, disk: true, apart: true})
@@ -33,17 +32,17 @@ func kafkaRows() []Row {
 		return r
 	}
 	return append([]Row{
-		messageRow("kafka/async-100B", "produce 100 B, R3", rate, produceMany(100), memory.is(kafkaTimes(2)), cached, synced.is(kafkaTimes(1.5)), kafka, kafkaSynced, natsR3, null),
-		besideDisk(messageRow("kafka/async-1KB", "produce 1 KB, R3", rate, produceMany(1000), memory.is(kafkaTimes(3)), cached, synced.is(kafkaTimes(2)), kafka, kafkaSynced), threeFiles(1000)),
-		messageRow("kafka/raw-read", "read 1 MiB batches, R1", "MB/s", readBatches, ours("in memory", commandOf{rf: 1}).is(kafkaTimes(1.3)),
-			ours("× 3, page cache", commandOf{rf: 1, disk: true, apart: true}).is(kafkaTimes(1.3)), messageKind{name: "Kafka", role: Peer, start: startKafka(1, false)},
+		messageRow("kafka/async-100B", "produce 100 B, R3", rate, produceMany(100), memory, cached, synced, kafka, kafkaSynced, natsR3, null),
+		besideDisk(messageRow("kafka/async-1KB", "produce 1 KB, R3", rate, produceMany(1000), memory, cached, synced, kafka, kafkaSynced), threeFiles(1000)),
+		messageRow("kafka/raw-read", "read 1 MiB batches, R1", "MB/s", readBatches, ours("in memory", commandOf{rf: 1}),
+			ours("× 3, page cache", commandOf{rf: 1, disk: true, apart: true}), messageKind{name: "Kafka", role: Peer, start: startKafka(1, false)},
 			messageKind{name: "null broker with sendfile", role: Ceiling, start: startSendfile}),
-		besideDisk(messageRow("kafka/raw-write", "write 1 MiB batches, R3", "MB/s", writeBatches, synced.is(Target{Ratio: 0.8, OfCeiling: true}), kafkaSynced), threeFiles(1e6)),
-		messageRow("kafka/sync", "produce 100 B one by one, R3, p50", "µs", produceOneByOne, memory.is(kafkaTimes(1/0.3)), cached, kafka, natsR3, null),
-		besideDisk(messageRow("kafka/sync-synced", "produce 100 B one by one, R3, synced, p50", "µs", produceOneByOne, synced.is(kafkaTimes(1/0.7)), kafka, kafkaSynced), threeSyncs),
-		messageRow("kafka/embedded-produce", "our client in process: produce 100 B, R1", rate, produceMany(100), oursRF1.is(Target{Ratio: 2}), kfakeInMemory),
-		messageRow("kafka/embedded-consume", "our client in process: consume 100 B, R1", rate, consumeAll(100), oursRF1.is(Target{Ratio: 2.5}), kfakeInMemory),
-		messageRow("kafka/memory", "resident memory of a broker at 20,000 × 1 KiB a second, R3", "MB", residentUnderLoad, syncedApart.is(Target{Value: 60}), kafka),
+		besideDisk(messageRow("kafka/raw-write", "write 1 MiB batches, R3", "MB/s", writeBatches, synced, kafkaSynced), threeFiles(1e6)),
+		messageRow("kafka/sync", "produce 100 B one by one, R3, p50", "µs", produceOneByOne, memory, cached, kafka, natsR3, null),
+		besideDisk(messageRow("kafka/sync-synced", "produce 100 B one by one, R3, synced, p50", "µs", produceOneByOne, synced, kafka, kafkaSynced), threeSyncs),
+		messageRow("kafka/embedded-produce", "our client in process: produce 100 B, R1", rate, produceMany(100), oursRF1, kfakeInMemory),
+		messageRow("kafka/embedded-consume", "our client in process: consume 100 B, R1", rate, consumeAll(100), oursRF1, kfakeInMemory),
+		messageRow("kafka/memory", "resident memory of a broker at 20,000 × 1 KiB a second, R3", "MB", residentUnderLoad, syncedApart, kafka),
 	}, steadyRows()...)
 }
 

@@ -34,9 +34,9 @@ func steadyRows() []Row {
 		kafkaSynced = messageKind{name: "Kafka synced", role: Peer, start: startKafkaWarmedBy("the steady load", (*apacheKafka).warmSteadily, 3, true)}
 	)
 	cost := messageRow("kafka/steady-processor", "processor time of three brokers at 20,000 × 1 KiB a second, R3", "ms/s", processorTime,
-		relaxed.is(Target{Ratio: 3, Versus: []string{"Kafka"}}), synced.is(Target{Ratio: 2, Versus: []string{"Kafka"}}), kafka, kafkaSynced)
+		relaxed, synced, kafka, kafkaSynced)
 	tail := messageRow("kafka/steady-p99", "the producer's p99 at 20,000 × 1 KiB a second, R3", "ms", producerP99,
-		relaxed, synced.is(Target{Ratio: 1.0 / 3, OfCeiling: true}))
+		relaxed, synced)
 	tail.Subjects = append(tail.Subjects, Subject{Name: "three files", Role: Ceiling, Start: threeSteadyFiles})
 	cost.Lower, tail.Lower = true, true
 	return []Row{cost, tail}

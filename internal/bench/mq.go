@@ -50,15 +50,9 @@ const (
 
 // messageKind starts messageLogs of one kind.
 type messageKind struct {
-	name   string
-	role   Role
-	target Target
-	start  func(ctx context.Context, env *Env) (messageLog, error)
-}
-
-func (k messageKind) is(t Target) messageKind {
-	k.target = t
-	return k
+	name  string
+	role  Role
+	start func(ctx context.Context, env *Env) (messageLog, error)
 }
 
 var (
@@ -84,7 +78,7 @@ var (
 func messageRow(name, title, unit string, work messageWork, kinds ...messageKind) Row {
 	r := Row{Name: name, Title: title, Unit: unit, Lower: unit == "µs" || unit == "MB"}
 	for _, k := range kinds {
-		r.Subjects = append(r.Subjects, Subject{Name: k.name, Role: k.role, Target: k.target, Start: func(ctx context.Context, env *Env) (*Bench, error) {
+		r.Subjects = append(r.Subjects, Subject{Name: k.name, Role: k.role, Start: func(ctx context.Context, env *Env) (*Bench, error) {
 			l, err := k.start(ctx, env)
 			if err != nil {
 				return nil, err
@@ -102,20 +96,20 @@ func messageRow(name, title, unit string, work messageWork, kinds ...messageKind
 func mqRows() []Row {
 	const rate = "messages/s"
 	return []Row{
-		messageRow("mq/async-100B", "produce 100 B, R1, no fsync", rate, produceMany(100), oursRF1.is(Target{Ratio: 1.9, Figure: "5M"}), oursRF1TCP.is(Target{Ratio: 1, Figure: "2.6M"}),
-			oursRF1Franz.is(Target{Ratio: 1, Figure: "2.6M"}), oursRF1Disk.is(Target{Ratio: 1, Figure: "2.6M"}), kfakeInMemory, natsR1),
-		messageRow("mq/async-1KB", "produce 1 KB, R1, no fsync", rate, produceMany(1000), oursRF1Franz.is(Target{Ratio: 1, Figure: "750k"}), kfakeInMemory, natsR1),
-		messageRow("mq/async-100B-R3", "produce 100 B, R3", rate, produceMany(100), oursRF3.is(Target{Ratio: 12, Figure: "1.3M"}), oursRF3Franz.is(Target{Ratio: 12, Figure: "1.3M"}),
-			oursRF3Disk.is(Target{Ratio: 12, Figure: "1.3M"}), oursRF3Fsync.is(Target{Ratio: 8, Figure: "0.8M"}), natsR3),
-		messageRow("mq/consume-100B", "consume 100 B, R1", rate, consumeAll(100), oursRF1.is(Target{Ratio: 2.5, Figure: "10M"}), oursRF1TCP.is(Target{Ratio: 1.5, Figure: "6M"}),
-			oursRF1Franz.is(Target{Ratio: 1.5, Figure: "6M"}), kfakeInMemory, natsR1),
-		messageRow("mq/consume-1KB", "consume 1 KB, R1", rate, consumeAll(1000), oursRF1Franz.is(Target{Ratio: 1.9, Figure: "1.1M"}), kfakeInMemory, natsR1),
-		messageRow("mq/sync", "produce 100 B one by one, R1, p50", "µs", produceOneByOne, oursRF1.is(Target{Ratio: 2.2, Versus: []string{"NATS in process"}, Figure: "8"}),
-			oursRF1TCP.is(Target{Ratio: 1, Versus: []string{"kfake"}, Figure: "43"}), oursRF1Franz.is(Target{Ratio: 1, Versus: []string{"kfake"}, Figure: "43"}),
+		messageRow("mq/async-100B", "produce 100 B, R1, no fsync", rate, produceMany(100), oursRF1, oursRF1TCP,
+			oursRF1Franz, oursRF1Disk, kfakeInMemory, natsR1),
+		messageRow("mq/async-1KB", "produce 1 KB, R1, no fsync", rate, produceMany(1000), oursRF1Franz, kfakeInMemory, natsR1),
+		messageRow("mq/async-100B-R3", "produce 100 B, R3", rate, produceMany(100), oursRF3, oursRF3Franz,
+			oursRF3Disk, oursRF3Fsync, natsR3),
+		messageRow("mq/consume-100B", "consume 100 B, R1", rate, consumeAll(100), oursRF1, oursRF1TCP,
+			oursRF1Franz, kfakeInMemory, natsR1),
+		messageRow("mq/consume-1KB", "consume 1 KB, R1", rate, consumeAll(1000), oursRF1Franz, kfakeInMemory, natsR1),
+		messageRow("mq/sync", "produce 100 B one by one, R1, p50", "µs", produceOneByOne, oursRF1,
+			oursRF1TCP, oursRF1Franz,
 			kfakeInMemory, natsR1, natsR1InProcess),
-		messageRow("mq/sync-R3", "produce 100 B one by one, R3, p50", "µs", produceOneByOne, oursRF3.is(Target{Ratio: 2, Figure: "80"}), oursRF3Franz.is(Target{Ratio: 2, Figure: "80"}), natsR3),
-		messageRow("mq/sync-fsync", "produce 100 B one by one, R1, fsync, p50", "µs", produceOneByOne, oursRF1Fsync.is(Target{Ratio: 1.7, Figure: "220"}), kfakeFsync, natsR1Fsync),
-		messageRow("mq/sync-R3-fsync", "produce 100 B one by one, R3 (kfake: R1), fsync, p50", "µs", produceOneByOne, oursRF3Fsync.is(Target{Ratio: 0.95, Figure: "600"}), kfakeFsync),
+		messageRow("mq/sync-R3", "produce 100 B one by one, R3, p50", "µs", produceOneByOne, oursRF3, oursRF3Franz, natsR3),
+		messageRow("mq/sync-fsync", "produce 100 B one by one, R1, fsync, p50", "µs", produceOneByOne, oursRF1Fsync, kfakeFsync, natsR1Fsync),
+		messageRow("mq/sync-R3-fsync", "produce 100 B one by one, R3 (kfake: R1), fsync, p50", "µs", produceOneByOne, oursRF3Fsync, kfakeFsync),
 	}
 }
 

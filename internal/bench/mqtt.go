@@ -15,8 +15,8 @@ type mqttLoad func(ctx context.Context, env *Env, s *mqttServer) (float64, error
 
 // mqttRows compares the MQTT gateway with Mosquitto.
 func mqttRows() []Row {
-	subject := func(name string, role Role, t Target, start mqttStarter, load mqttLoad) Subject {
-		return Subject{Name: name, Role: role, Target: t, Start: func(ctx context.Context, env *Env) (*Bench, error) {
+	subject := func(name string, role Role, start mqttStarter, load mqttLoad) Subject {
+		return Subject{Name: name, Role: role, Start: func(ctx context.Context, env *Env) (*Bench, error) {
 			s, err := startMQTT(ctx, env, start)
 			if err != nil {
 				return nil, err
@@ -24,27 +24,27 @@ func mqttRows() []Row {
 			return &Bench{Close: s.Close, Run: func(ctx context.Context) (float64, error) { return load(ctx, env, s) }}, nil
 		}}
 	}
-	both := func(t Target, load mqttLoad) []Subject {
-		return []Subject{subject("gateway", Ours, t, startGateway, load), subject("Mosquitto", Peer, Target{}, startMosquitto, load)}
+	both := func(load mqttLoad) []Subject {
+		return []Subject{subject("gateway", Ours, startGateway, load), subject("Mosquitto", Peer, startMosquitto, load)}
 	}
 	return []Row{
-		{Name: "mqtt/publish", Title: "QoS 1 from 100 publishers, 1 in flight each", Unit: "messages/s", Subjects: both(Target{Ratio: 1}, publishRate(1))},
-		{Name: "mqtt/publish-16", Title: "QoS 1 from 100 publishers, 16 in flight each", Unit: "messages/s", Subjects: both(Target{Ratio: 1}, publishRate(16))},
-		{Name: "mqtt/fanout", Title: "one message to 1,000 subscribers, QoS 1", Unit: "µs", Lower: true, Subjects: both(Target{Ratio: 1 / 1.5}, fanoutTime(1))},
-		{Name: "mqtt/fanout-qos0", Title: "one message to 1,000 subscribers, QoS 0", Unit: "µs", Lower: true, Subjects: both(Target{Ratio: 1 / 1.5}, fanoutTime(0))},
-		{Name: "mqtt/idle", Title: "resident memory for each of 10,000 idle devices", Unit: "KB", Lower: true, Subjects: both(Target{Value: 30}, idleMemory)},
+		{Name: "mqtt/publish", Title: "QoS 1 from 100 publishers, 1 in flight each", Unit: "messages/s", Subjects: both(publishRate(1))},
+		{Name: "mqtt/publish-16", Title: "QoS 1 from 100 publishers, 16 in flight each", Unit: "messages/s", Subjects: both(publishRate(16))},
+		{Name: "mqtt/fanout", Title: "one message to 1,000 subscribers, QoS 1", Unit: "µs", Lower: true, Subjects: both(fanoutTime(1))},
+		{Name: "mqtt/fanout-qos0", Title: "one message to 1,000 subscribers, QoS 0", Unit: "µs", Lower: true, Subjects: both(fanoutTime(0))},
+		{Name: "mqtt/idle", Title: "resident memory for each of 10,000 idle devices", Unit: "KB", Lower: true, Subjects: both(idleMemory)},
 		{Name: "mqtt/fleet", Title: "the server's processor time for each sleeping device: two minutes, a kill and the return", Unit: "µs", Lower: true, Durs: 200, Subjects: []Subject{
-			subject("gateway, 10,000 devices", Ours, Target{Ratio: 10.0 / 12, Versus: []string{"gateway"}}, persistent(startGateway), fleetCost(10_000, syscall.SIGKILL)),
-			subject("gateway, 1,000", Peer, Target{}, persistent(startGateway), fleetCost(1000, syscall.SIGKILL)),
+			subject("gateway, 10,000 devices", Ours, persistent(startGateway), fleetCost(10_000, syscall.SIGKILL)),
+			subject("gateway, 1,000", Peer, persistent(startGateway), fleetCost(1000, syscall.SIGKILL)),
 			// A kill would lose what Mosquitto has not saved, so it gets to save.
-			subject("Mosquitto, 10,000", Peer, Target{}, persistent(startMosquitto), fleetCost(10_000, syscall.SIGTERM)),
-			subject("Mosquitto, 1,000", Peer, Target{}, persistent(startMosquitto), fleetCost(1000, syscall.SIGTERM)),
+			subject("Mosquitto, 10,000", Peer, persistent(startMosquitto), fleetCost(10_000, syscall.SIGTERM)),
+			subject("Mosquitto, 1,000", Peer, persistent(startMosquitto), fleetCost(1000, syscall.SIGTERM)),
 		}},
 		{Name: "mqtt/subscriptions", Title: "the server's processor time for a message", Unit: "µs", Lower: true, Subjects: []Subject{
-			subject("gateway, 100,000 subscriptions", Ours, Target{Ratio: 1, Versus: []string{"gateway"}}, startGateway, matchingCost(100)),
-			subject("gateway, 10,000", Peer, Target{}, startGateway, matchingCost(10)),
-			subject("Mosquitto, 100,000", Peer, Target{}, startMosquitto, matchingCost(100)),
-			subject("Mosquitto, 10,000", Peer, Target{}, startMosquitto, matchingCost(10)),
+			subject("gateway, 100,000 subscriptions", Ours, startGateway, matchingCost(100)),
+			subject("gateway, 10,000", Peer, startGateway, matchingCost(10)),
+			subject("Mosquitto, 100,000", Peer, startMosquitto, matchingCost(100)),
+			subject("Mosquitto, 10,000", Peer, startMosquitto, matchingCost(10)),
 		}},
 	}
 }

@@ -37,8 +37,8 @@ const (
 
 func queueRows() []Row {
 	type prepare func(context.Context, bus) (func() error, error)
-	subject := func(name string, role Role, t Target, start func(context.Context, *Env) (bus, error), work prepare) Subject {
-		return Subject{Name: name, Role: role, Target: t, Start: func(ctx context.Context, env *Env) (*Bench, error) {
+	subject := func(name string, role Role, start func(context.Context, *Env) (bus, error), work prepare) Subject {
+		return Subject{Name: name, Role: role, Start: func(ctx context.Context, env *Env) (*Bench, error) {
 			b, err := start(ctx, env)
 			if err != nil {
 				return nil, err
@@ -53,9 +53,9 @@ func queueRows() []Row {
 			return &Bench{Close: b.Close, Run: func(context.Context) (float64, error) { return latency(env.Dur, func(int) error { return step() }) }}, nil
 		}}
 	}
-	row := func(name, title string, t Target, work prepare) Row {
+	row := func(name, title string, work prepare) Row {
 		return Row{Name: "queue/" + name, Title: title + ", p50", Unit: "µs", Lower: true, Subjects: []Subject{
-			subject("vivarium in process", Ours, t, startOurBus, work), subject("NATS in process", Peer, Target{}, startNATSBus, work),
+			subject("vivarium in process", Ours, startOurBus, work), subject("NATS in process", Peer, startNATSBus, work),
 		}}
 	}
 	job := func(waiting int) prepare {
@@ -68,15 +68,15 @@ func queueRows() []Row {
 		return func(ctx context.Context, b bus) (func() error, error) { return publishToAll(ctx, b, how) }
 	}
 	return []Row{
-		row("job", "send, receive and acknowledge a job", Target{Ratio: 1, Figure: "70"}, job(0)),
-		row("job-10", "the same while 10 wait", Target{Ratio: 1, Figure: "70"}, job(10)),
-		row("job-100k", "the same while 100,000 wait", Target{Ratio: 1, Figure: "70"}, job(100_000)),
-		row("request", "request and reply, not stored, one connection", Target{Ratio: 0.5, Figure: "35"}, request(oneConn)),
-		row("request-apart", "the same, two connections", Target{Ratio: 0.5, Figure: "35"}, request(apart)),
-		row("request-stored", "the same, both stored and the question acknowledged", Target{Ratio: 0.5, Figure: "150"}, request(stored)),
-		row("fan-out", "one message to 100 subscribers, not stored, one connection", Target{Ratio: 1, Figure: "100"}, fanOut(oneConn)),
-		row("fan-out-apart", "the same, a connection each", Target{Ratio: 1, Figure: "400"}, fanOut(apart)),
-		row("fan-out-stored", "the same, stored", Target{Ratio: 1, Figure: "1000"}, fanOut(stored)),
+		row("job", "send, receive and acknowledge a job", job(0)),
+		row("job-10", "the same while 10 wait", job(10)),
+		row("job-100k", "the same while 100,000 wait", job(100_000)),
+		row("request", "request and reply, not stored, one connection", request(oneConn)),
+		row("request-apart", "the same, two connections", request(apart)),
+		row("request-stored", "the same, both stored and the question acknowledged", request(stored)),
+		row("fan-out", "one message to 100 subscribers, not stored, one connection", fanOut(oneConn)),
+		row("fan-out-apart", "the same, a connection each", fanOut(apart)),
+		row("fan-out-stored", "the same, stored", fanOut(stored)),
 	}
 }
 

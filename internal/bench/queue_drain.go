@@ -18,16 +18,16 @@ import (
 // timed from the first handler until the server has the last acknowledgement.
 func drainRows() (rows []Row) {
 	for _, disk := range []bool{false, true} {
-		name, where, ratio := "memory", "in memory", 1.5
+		name, where := "memory", "in memory"
 		if disk {
-			name, where, ratio = "disk", "on disk", 1
+			name, where = "disk", "on disk"
 		}
 		for _, workers := range []int{1, 16, 256} {
 			d := drain{disk, workers}
 			rows = append(rows, Row{
 				Name: fmt.Sprintf("drain/%s-%d", name, workers), Title: fmt.Sprintf("drain a backlog %s, workers: %d", where, workers), Unit: "jobs/s",
 				Subjects: []Subject{
-					{Name: "vivarium in process", Role: Ours, Target: Target{Ratio: ratio}, Start: d.startOurs},
+					{Name: "vivarium in process", Role: Ours, Start: d.startOurs},
 					{Name: "NATS in process", Role: Peer, Start: d.startNATS},
 				},
 			})

@@ -17,8 +17,8 @@ import (
 // manyQueueRows measures how the cost of a queue depends on the others. A row has 1,000 queues from a Dur of 1 s on.
 func manyQueueRows() []Row {
 	type measure = func(ctx context.Context, f *fleet, n int) (float64, error)
-	subject := func(name string, role Role, t Target, of brokersOf, oneTopic bool, m measure) Subject {
-		return Subject{Name: name, Role: role, Target: t, Start: func(ctx context.Context, env *Env) (*Bench, error) {
+	subject := func(name string, role Role, of brokersOf, oneTopic bool, m measure) Subject {
+		return Subject{Name: name, Role: role, Start: func(ctx context.Context, env *Env) (*Bench, error) {
 			f, err := startFleet(ctx, env, of, oneTopic)
 			if err != nil {
 				return nil, err
@@ -30,20 +30,20 @@ func manyQueueRows() []Row {
 	one := brokersOf{rf: 1}
 	growth := func(name, title, unit, other string, oneTopic bool, m func(before bool) measure) Row {
 		return Row{Name: "many/" + name, Title: title, Unit: unit, Lower: true, Subjects: []Subject{
-			subject(other, Ours, Target{Ratio: 1 / 1.5}, one, oneTopic, m(true)), subject("the first", Peer, Target{}, one, oneTopic, m(false)),
+			subject(other, Ours, one, oneTopic, m(true)), subject("the first", Peer, one, oneTopic, m(false)),
 		}}
 	}
-	each := func(name, title, unit string, t Target, m measure) Row {
+	each := func(name, title, unit string, m measure) Row {
 		return Row{Name: "many/" + name, Title: title, Unit: unit, Lower: true, Subjects: []Subject{
-			subject("a topic each", Ours, t, one, false, m), subject("one topic", Ours, t, one, true, m), subject("three brokers", Ours, t, brokersOf{rf: 3}, false, m),
+			subject("a topic each", Ours, one, false, m), subject("one topic", Ours, one, true, m), subject("three brokers", Ours, brokersOf{rf: 3}, false, m),
 		}}
 	}
 	return []Row{
 		growth("open", "open a queue with its own topic, processor time", "µs", "with 800 open", false, openingCost),
 		growth("open-filtered", "open a queue with a filter on a common topic, processor time", "µs", "with 800 open", true, openingCost),
 		growth("deleted", "open, use and delete a queue, the client's traffic", "B", "after 280 were deleted", false, temporaryTraffic),
-		each("first-message", "from NewQueue to the first message, with 800 open", "µs", Target{Value: 5000}, firstMessage),
-		each("idle", "1,000 idle queues", "% of a core", Target{Value: 1}, idleCost),
+		each("first-message", "from NewQueue to the first message, with 800 open", "µs", firstMessage),
+		each("idle", "1,000 idle queues", "% of a core", idleCost),
 	}
 }
 

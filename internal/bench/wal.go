@@ -81,7 +81,7 @@ const (
 type walWork func(env *Env, l walLog) (float64, error)
 
 func walRows() []Row {
-	row := func(name, title, unit string, syncs syncing, trimmed bool, target Target, work walWork, more ...walKind) Row {
+	row := func(name, title, unit string, syncs syncing, trimmed bool, work walWork, more ...walKind) Row {
 		r := Row{Name: "wal/" + name, Title: "WAL: " + title, Unit: unit, Lower: unit == "µs"}
 		for _, k := range slices.Concat(walKinds, more) {
 			if syncs == never && !k.unsynced || trimmed && !k.trims {
@@ -103,26 +103,23 @@ func walRows() []Row {
 				run := func(context.Context) (float64, error) { return work(env, l) }
 				return &Bench{Run: run, Close: func() error { return errors.Join(l.Close(), remove()) }}, nil
 			}}
-			if s.Role == Ours {
-				s.Target = target
-			}
 			r.Subjects = append(r.Subjects, s)
 		}
 		return r
 	}
 	const rate = "records/s"
 	return []Row{
-		row("append-100B", "append 100 B, no sync, 100 at a time", rate, never, false, Target{Value: 8e6}, walAppend(100, walBatch)),
-		row("append-1KB", "append 1 KB, no sync, 100 at a time", rate, never, false, Target{Value: 2e6}, walAppend(1000, walBatch)),
-		row("append-100B-single", "append 100 B, no sync, one at a time", rate, never, false, Target{Value: 1.5e6}, walAppend(100, 1), walMapped),
-		row("append-1KB-single", "append 1 KB, no sync, one at a time", rate, never, false, Target{}, walAppend(1000, 1), walMapped),
-		row("recycle-100B", "append 100 B, no sync, 100 at a time, trimmed", rate, never, true, Target{Value: 8e6}, walTrimmed(100, walBatch)),
-		row("recycle-1KB", "append 1 KB, no sync, 100 at a time, trimmed", rate, never, true, Target{Value: 2e6}, walTrimmed(1000, walBatch)),
-		row("sync-1", "append 100 B, sync each, 1 goroutine, p50", "µs", always, false, Target{Ratio: 0.95, OfCeiling: true}, walPut(100, 1)),
-		row("sync-64", "append 100 B, sync each, 64 goroutines", rate, always, false, Target{Ratio: 40, Figure: "180k"}, walPut(100, walWriters)),
-		row("sync-64-1KB", "append 1 KB, sync each, 64 goroutines", rate, always, false, Target{Ratio: 40, Figure: "140k"}, walPut(1000, walWriters), walRecycling),
-		row("read-100B", "sequential read, 100 B", rate, ifItMust, false, Target{Value: 15e6}, walRead(100)),
-		row("read-1KB", "sequential read, 1 KB", rate, ifItMust, false, Target{Value: 3.5e6}, walRead(1000)),
+		row("append-100B", "append 100 B, no sync, 100 at a time", rate, never, false, walAppend(100, walBatch)),
+		row("append-1KB", "append 1 KB, no sync, 100 at a time", rate, never, false, walAppend(1000, walBatch)),
+		row("append-100B-single", "append 100 B, no sync, one at a time", rate, never, false, walAppend(100, 1), walMapped),
+		row("append-1KB-single", "append 1 KB, no sync, one at a time", rate, never, false, walAppend(1000, 1), walMapped),
+		row("recycle-100B", "append 100 B, no sync, 100 at a time, trimmed", rate, never, true, walTrimmed(100, walBatch)),
+		row("recycle-1KB", "append 1 KB, no sync, 100 at a time, trimmed", rate, never, true, walTrimmed(1000, walBatch)),
+		row("sync-1", "append 100 B, sync each, 1 goroutine, p50", "µs", always, false, walPut(100, 1)),
+		row("sync-64", "append 100 B, sync each, 64 goroutines", rate, always, false, walPut(100, walWriters)),
+		row("sync-64-1KB", "append 1 KB, sync each, 64 goroutines", rate, always, false, walPut(1000, walWriters), walRecycling),
+		row("read-100B", "sequential read, 100 B", rate, ifItMust, false, walRead(100)),
+		row("read-1KB", "sequential read, 1 KB", rate, ifItMust, false, walRead(1000)),
 	}
 }
 

@@ -38,15 +38,9 @@ type pipelined interface {
 
 // coordinatorKind starts coordinators of one kind.
 type coordinatorKind struct {
-	name   string
-	role   Role
-	target Target
-	start  func(ctx context.Context, env *Env) (coordinator, error)
-}
-
-func (k coordinatorKind) is(t Target) coordinatorKind {
-	k.target = t
-	return k
+	name  string
+	role  Role
+	start func(ctx context.Context, env *Env) (coordinator, error)
 }
 
 var (
@@ -75,7 +69,7 @@ func zkRows() []Row {
 	row := func(name, title, unit string, work coordinatorWork, kinds ...coordinatorKind) Row {
 		r := Row{Name: "zk/" + name, Title: title, Unit: unit, Lower: unit == "µs" || unit == "ms"}
 		for _, k := range kinds {
-			r.Subjects = append(r.Subjects, Subject{Name: k.name, Role: k.role, Target: k.target, Start: func(ctx context.Context, env *Env) (*Bench, error) {
+			r.Subjects = append(r.Subjects, Subject{Name: k.name, Role: k.role, Start: func(ctx context.Context, env *Env) (*Bench, error) {
 				c, err := k.start(ctx, env)
 				if err != nil {
 					return nil, err
@@ -86,39 +80,39 @@ func zkRows() []Row {
 		return r
 	}
 	const rate = "ops/s"
-	tcp := func(name, title, unit string, work coordinatorWork, t Target, more ...coordinatorKind) Row {
-		return row("tcp/"+name, title+", TCP, no fsync", unit, work, append([]coordinatorKind{oursOverTCP.is(t), zookeeper, null}, more...)...)
+	tcp := func(name, title, unit string, work coordinatorWork, more ...coordinatorKind) Row {
+		return row("tcp/"+name, title+", TCP, no fsync", unit, work, append([]coordinatorKind{oursOverTCP, zookeeper, null}, more...)...)
 	}
-	disk := func(name, title, unit string, work coordinatorWork, t Target) Row {
-		return row("fsync/"+name, title+", TCP, fsync", unit, work, oursOnDisk.is(t), zookeeperOnDisk, etcdOnDisk)
+	disk := func(name, title, unit string, work coordinatorWork) Row {
+		return row("fsync/"+name, title+", TCP, fsync", unit, work, oursOnDisk, zookeeperOnDisk, etcdOnDisk)
 	}
-	memory := func(name, title, unit string, work coordinatorWork, t Target, more ...coordinatorKind) Row {
-		return row("memory/"+name, title+", in process", unit, work, append([]coordinatorKind{oursInMemory.is(t), raftInMemory, nullInMemory}, more...)...)
+	memory := func(name, title, unit string, work coordinatorWork, more ...coordinatorKind) Row {
+		return row("memory/"+name, title+", in process", unit, work, append([]coordinatorKind{oursInMemory, raftInMemory, nullInMemory}, more...)...)
 	}
 	return []Row{
-		memory("set-1-leader", "set, 1 client on the leader, p50", "µs", oneClient(0, doSet), Target{Ratio: 1.7, Figure: "15"}),
-		memory("set-1-follower", "set, 1 client on a follower, p50", "µs", oneClient(1, doSet), Target{Ratio: 1, Figure: "25"}),
-		memory("set-64", "set, 64 goroutines", rate, goroutines(64, doSet), Target{Ratio: 3.2, Figure: "250k"}, oursAlone),
-		memory("set-256", "set, 256 goroutines", rate, goroutines(256, doSet), Target{Ratio: 3.8, Figure: "250k"}, oursAlone),
-		memory("read-64", "linearizable get (ours: sync and get), 64 goroutines", rate, goroutines(64, doRead), Target{}),
+		memory("set-1-leader", "set, 1 client on the leader, p50", "µs", oneClient(0, doSet)),
+		memory("set-1-follower", "set, 1 client on a follower, p50", "µs", oneClient(1, doSet)),
+		memory("set-64", "set, 64 goroutines", rate, goroutines(64, doSet), oursAlone),
+		memory("set-256", "set, 256 goroutines", rate, goroutines(256, doSet), oursAlone),
+		memory("read-64", "linearizable get (ours: sync and get), 64 goroutines", rate, goroutines(64, doRead)),
 		row("memory/get-64", "get, 64 goroutines, in process", rate, goroutines(64, doGet),
-			oursInMemory.is(Target{Ratio: 0.8, OfCeiling: true, Figure: "1M"}), nullInMemory),
-		row("memory/pipelined-set", "set, 6 pipelined sessions, in process", rate, pipeline(doGoSet), oursInMemory.is(Target{Figure: "300k"}), nullInMemory),
-		row("memory/pipelined-get", "get, 6 pipelined sessions, in process", rate, pipeline(doGoGet), oursInMemory.is(Target{Figure: "1.5M"}), nullInMemory),
-		tcp("set-1", "set, 1 client, p50", "µs", oneOnEach(doSet), Target{Ratio: 8, Figure: "65"}, etcd),
-		tcp("set-64", "set, 64 goroutines", rate, goroutines(64, doSet), Target{Ratio: 5, Figure: "60k"}, etcd),
-		tcp("set-256", "set, 256 goroutines", rate, goroutines(256, doSet), Target{Ratio: 5, Figure: "80k"}, etcd),
-		tcp("get-64", "get, 64 goroutines", rate, goroutines(64, doGet), Target{Ratio: 0.8, OfCeiling: true}, etcd),
-		tcp("mixed-64", "90 % get, 10 % set, 64 goroutines", rate, goroutines(64, doMixed), Target{Ratio: 4, Figure: "70k"}, etcd),
-		tcp("pipelined-set", "set, 6 pipelined sessions", rate, pipeline(doGoSet), Target{Ratio: 16, Figure: "300k"}),
-		tcp("pipelined-get", "get, 6 pipelined sessions", rate, pipeline(doGoGet), Target{Ratio: 50, Figure: "1.5M"}),
+			oursInMemory, nullInMemory),
+		row("memory/pipelined-set", "set, 6 pipelined sessions, in process", rate, pipeline(doGoSet), oursInMemory, nullInMemory),
+		row("memory/pipelined-get", "get, 6 pipelined sessions, in process", rate, pipeline(doGoGet), oursInMemory, nullInMemory),
+		tcp("set-1", "set, 1 client, p50", "µs", oneOnEach(doSet), etcd),
+		tcp("set-64", "set, 64 goroutines", rate, goroutines(64, doSet), etcd),
+		tcp("set-256", "set, 256 goroutines", rate, goroutines(256, doSet), etcd),
+		tcp("get-64", "get, 64 goroutines", rate, goroutines(64, doGet), etcd),
+		tcp("mixed-64", "90 % get, 10 % set, 64 goroutines", rate, goroutines(64, doMixed), etcd),
+		tcp("pipelined-set", "set, 6 pipelined sessions", rate, pipeline(doGoSet)),
+		tcp("pipelined-get", "get, 6 pipelined sessions", rate, pipeline(doGoGet)),
 		row("tcp/watch-1000", "watch: 1 set → 1,000 sessions, the last one, TCP, no fsync", "ms", fanOut,
-			oursOverTCP.is(Target{Ratio: 0.83, OfCeiling: true}), zookeeper, null),
+			oursOverTCP, zookeeper, null),
 		row("memory/watch-1000", "watch: 1 set → 1,000 sessions, the last one, in process", "ms", fanOut,
-			oursInMemory.is(Target{Ratio: 0.83, OfCeiling: true, Figure: "1"}), nullInMemory),
-		disk("set-1", "set, 1 client, p50", "µs", oneOnEach(doSet), Target{Ratio: 1.8, Figure: "500"}),
-		disk("set-64", "set, 64 goroutines", rate, goroutines(64, doSet), Target{Ratio: 5, Figure: "45k"}),
-		disk("set-256", "set, 256 goroutines", rate, goroutines(256, doSet), Target{Ratio: 4.5, Figure: "60k"}),
+			oursInMemory, nullInMemory),
+		disk("set-1", "set, 1 client, p50", "µs", oneOnEach(doSet)),
+		disk("set-64", "set, 64 goroutines", rate, goroutines(64, doSet)),
+		disk("set-256", "set, 256 goroutines", rate, goroutines(256, doSet)),
 	}
 }
 
