@@ -46,7 +46,7 @@ var layers = map[string][]string{
 	"zk/internal/watch":                    {"zk/internal/jute", "internal/base/invariant"},
 	"zk/internal/zab":                      {"internal/base/invariant"},
 	"zk/internal/migrate":                  {"zk/internal/apache", "zk/internal/jute", "zk/internal/tree", "zk/internal/zab", "internal/storage", "wal/vfs"},
-	"zk/internal/diskhealth":               {"wal/vfs"},
+	"zk/internal/diskhealth":               {"internal/base/stall", "wal/vfs"},
 	"zk/internal/admission":                {"wal/vfs"},
 	"mq/internal/cluster/znodeacl":         {"mq/internal/cluster/acl", "mq/internal/cluster/zklayout", "zk", "internal/base/retry"},
 	"internal/base/owner":                  {"wal/vfs"},
@@ -200,6 +200,9 @@ func TestLayers(t *testing.T) {
 
 func mayImport(dir, target string) bool {
 	if target == "internal/base/lazy" { // it stands for an initialized variable, which any package may have
+		return true
+	}
+	if target == "internal/base/binread" { // it stands for encoding/binary
 		return true
 	}
 	best, allowed := "", []string(nil)

@@ -65,8 +65,9 @@ func loadRetained(ctx context.Context, b *backend, info mq.TopicInfo, deadline t
 
 	b.wg.Go(func() {
 		defer consumer.Close()
-		for wait := positionPoll; b.ctx.Err() == nil; wait = min(2*wait, time.Second) {
-			b.readFor(b.ctx, wait, consumer, t.take)
+		backoff := retry.Backoff{First: positionPoll, Max: time.Second}
+		for round := 1; b.ctx.Err() == nil; round++ {
+			b.readFor(b.ctx, backoff.Delay(round), consumer, t.take)
 			at, _ := consumer.Position(tp) // negative with an error
 			t.mu.Lock()
 			t.advanceLocked(at)

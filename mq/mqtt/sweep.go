@@ -309,7 +309,8 @@ func (b *backend) sendWill(ctx context.Context, l *lock, state *session.State) e
 
 // tidy runs the periodic maintenance tasks.
 func (b *backend) tidy() {
-	for wait := checkPeriod; retry.Sleep(b.ctx, wait) == nil; wait = min(2*wait, tidyPeriod) {
+	backoff := retry.Backoff{First: checkPeriod, Max: tidyPeriod}
+	for round := 1; retry.Sleep(b.ctx, backoff.Delay(round)) == nil; round++ {
 		for _, task := range []func(context.Context) error{b.recheckDate, b.widenTopics, b.retained.sweep, b.sweepShares, b.store.sweepProgress} {
 			ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
 			if err := task(ctx); err != nil && b.ctx.Err() == nil {

@@ -9,6 +9,7 @@ import (
 	"regexp"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -103,8 +104,9 @@ func (s store) last(ctx context.Context, from, end int64) (last *mq.Record, err 
 	}
 	defer c.Close()
 
-	for at, wait := from, time.Millisecond; at < end; at, _ = c.Position(tp) {
-		poll, cancel := context.WithTimeout(ctx, wait)
+	backoff := retry.Backoff{First: time.Millisecond, Max: endPoll}
+	for at, round := from, 1; at < end; at, _ = c.Position(tp) {
+		poll, cancel := context.WithTimeout(ctx, backoff.Delay(round))
 		for last, err = range c.Records(poll) {
 			if err != nil {
 				break
@@ -114,7 +116,7 @@ func (s store) last(ctx context.Context, from, end int64) (last *mq.Record, err 
 		if err != nil || ctx.Err() != nil {
 			return nil, cmp.Or(err, ctx.Err())
 		}
-		wait = min(2*wait, endPoll)
+		round++
 	}
 	return last, nil
 }

@@ -1,6 +1,10 @@
 package memnet
 
-import "time"
+import (
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+)
 
 // As in Linux, the pause before a retransmission doubles from retransmitFirst, or from synFirst for a dial, up to
 // retransmitMax.
@@ -18,8 +22,9 @@ func (n *Network) BackOff() { n.backOff.Store(true) }
 // untilRetransmission returns the time until something that was first sent at since is sent again.
 func untilRetransmission(since time.Time, first time.Duration) time.Duration {
 	left := -time.Since(since)
-	for pause := first; left <= 0; pause = min(2*pause, retransmitMax) {
-		left += pause
+	backoff := retry.Backoff{First: first, Max: retransmitMax}
+	for attempt := 1; left <= 0; attempt++ {
+		left += backoff.Delay(attempt)
 	}
 	return left
 }

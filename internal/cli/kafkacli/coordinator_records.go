@@ -72,7 +72,7 @@ func transactionValue(r *fields, _ int64) object {
 		if tags[tag] == nil {
 			return nil
 		}
-		return object{name, (&fields{rest: tags[tag]}).number(size)}
+		return object{name, newFields(tags[tag]).number(size)}
 	}
 	return slices.Concat(id, tagged("previousProducerId", 0, 8), tagged("nextProducerId", 1, 8), epoch, tagged("nextProducerEpoch", 3, 2), rest, tagged("clientTransactionVersion", 2, 2))
 }
@@ -85,7 +85,7 @@ type stateRecord struct {
 }
 
 func (types recordTypes) read(r *mq.Record) (s stateRecord, _ error) {
-	key, value := &fields{rest: r.Key}, &fields{rest: r.Value}
+	key, value := newFields(r.Key), newFields(r.Value)
 	s.kind = key.number(2)
 	if t, ok := types[s.kind]; ok {
 		s.key = t.key(key)
@@ -95,7 +95,7 @@ func (types recordTypes) read(r *mq.Record) (s stateRecord, _ error) {
 			s.value = t.value(value, s.version)
 		}
 	}
-	if key.short || value.short {
+	if key.Err() != nil || value.Err() != nil {
 		return stateRecord{}, errors.New("the record is not one of a coordinator, or is cut short")
 	}
 	return s, nil

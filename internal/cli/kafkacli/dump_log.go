@@ -347,7 +347,7 @@ func (f *apacheFile) whole(header, entry int64) (*fields, error) {
 	}
 	b := make([]byte, f.size)
 	_, err := io.ReadFull(f, b)
-	return &fields{rest: b}, err
+	return newFields(b), err
 }
 
 // indexEntry maps the last offset of a batch to its position or its maximum timestamp.
@@ -376,7 +376,7 @@ func (d *dump) index(f *apacheFile, size int64, format string, read func(*fields
 	}
 
 	var entries []indexEntry
-	for len(r.rest) > 0 {
+	for r.Len() > 0 {
 		e := read(r)
 		if e.offset == 0 && len(entries) > 0 {
 			break // preallocated space
@@ -422,7 +422,7 @@ func (d *dump) index(f *apacheFile, size int64, format string, read func(*fields
 
 func (d *dump) txnIndex(f *apacheFile) error {
 	r, err := f.whole(0, 34)
-	for err == nil && len(r.rest) > 0 {
+	for err == nil && r.Len() > 0 {
 		d.printf("version: %d producerId: %d firstOffset: %d lastOffset: %d lastStableOffset: %d\n", r.number(2), r.number(8), r.number(8), r.number(8), r.number(8))
 	}
 	return err
@@ -433,11 +433,11 @@ func (d *dump) producers(f *apacheFile) error {
 	if err != nil {
 		return err
 	}
-	if version, sum := r.number(2), uint32(r.number(4)); version != 1 || sum != crc32.Checksum(r.rest, castagnoli) {
+	if version, sum := r.number(2), uint32(r.number(4)); version != 1 || sum != crc32.Checksum(r.Rest(), castagnoli) {
 		return errors.New("the snapshot is damaged, or not of version 1")
 	}
 
-	for r.take(4); len(r.rest) > 0; {
+	for r.Bytes(4); r.Len() > 0; {
 		id, epoch, sequence, offset, delta, at, coordinator, open := r.number(8), r.number(2), r.number(4), r.number(8), r.number(4), r.number(8), r.number(4), r.number(8)
 		first := since(d.c, kafka3, "OptionalLong.empty", "None")
 		if open >= 0 {

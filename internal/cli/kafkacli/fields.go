@@ -2,42 +2,29 @@ package kafkacli
 
 import (
 	"bytes"
-	"encoding/binary"
 	"encoding/json"
+	"io"
+
+	"github.com/vivarium-go/vivarium/internal/base/binread"
 )
 
-// fields decodes values in Kafka's wire encoding. Once the input has run out, short is set and all values are zero.
+// fields decodes values in Kafka's wire encoding.
 type fields struct {
-	rest     []byte
+	binread.Reader
 	flexible bool // lengths are varints, and structures end in tagged fields (KIP-482)
-	short    bool
 }
 
-func (r *fields) take(n int64) (b []byte) {
-	if n < 0 || n > int64(len(r.rest)) {
-		r.rest, r.short = nil, true
-		return nil
-	}
-	b, r.rest = r.rest[:n], r.rest[n:]
-	return b
-}
+func newFields(b []byte) *fields { return &fields{Reader: binread.New(b, io.ErrUnexpectedEOF)} }
 
 // number reads a big-endian signed integer of size bytes.
 func (r *fields) number(size int64) (n int64) {
-	for _, b := range r.take(size) {
+	for _, b := range r.Bytes(size) {
 		n = n<<8 | int64(b)
 	}
 	return n << (64 - 8*size) >> (64 - 8*size)
 }
 
-func (r *fields) varint() int64 {
-	n, size := binary.Uvarint(r.rest)
-	if size == 0 {
-		size = -1
-	}
-	r.take(int64(size))
-	return int64(n)
-}
+func (r *fields) varint() int64 { return int64(r.Uvarint()) }
 
 // length reads the length of a string, byte array or array, which is negative for null.
 func (r *fields) length(size int64) int64 {
@@ -50,14 +37,14 @@ func (r *fields) length(size int64) int64 {
 // text returns a string, or nil.
 func (r *fields) text() any {
 	if n := r.length(2); n >= 0 {
-		return string(r.take(n))
+		return string(r.Bytes(n))
 	}
 	return nil
 }
 
 func (r *fields) bytes() []byte {
 	if n := r.length(4); n >= 0 {
-		return r.take(n)
+		return r.Bytes(n)
 	}
 	return nil
 }
@@ -67,7 +54,7 @@ func (r *fields) array(item func() any) (items []any) {
 	if n >= 0 {
 		items = []any{}
 	}
-	for ; n > 0 && !r.short; n-- {
+	for ; n > 0 && r.Err() == nil; n-- {
 		items = append(items, item())
 	}
 	return items
@@ -79,9 +66,9 @@ func (r *fields) tags() map[int64][]byte {
 		return nil
 	}
 	all := make(map[int64][]byte)
-	for n := r.varint(); n > 0 && !r.short; n-- {
+	for n := r.varint(); n > 0 && r.Err() == nil; n-- {
 		tag := r.varint()
-		all[tag] = r.take(r.varint())
+		all[tag] = r.Bytes(r.varint())
 	}
 	return all
 }

@@ -10,6 +10,8 @@ import (
 	"fmt"
 	"slices"
 	"unicode/utf16"
+
+	"github.com/vivarium-go/vivarium/internal/base/binread"
 )
 
 const (
@@ -45,20 +47,20 @@ func readJKS(data []byte, p passwords) (*Store, error) {
 		return nil, ErrPassword
 	}
 
-	r := jksReader{rest: body[4:]}
-	r.version = r.uint32()
+	r := jksReader{Reader: binread.New(body[4:], errJKSDamaged)}
+	r.version = r.Uint32()
 	if r.version != 1 && r.version != 2 {
 		return nil, fmt.Errorf("JKS of version %d is not supported", r.version)
 	}
 
 	s := new(Store)
-	for range r.uint32() {
-		tag := r.uint32()
+	for range r.Uint32() {
+		tag := r.Uint32()
 		r.text() // the alias
-		r.take(8)
+		r.Bytes(8)
 		switch {
-		case r.err != nil:
-			return nil, r.err
+		case r.Err() != nil:
+			return nil, r.Err()
 		case tag == jksTrusted:
 			s.Trusted = append(s.Trusted, r.certificate())
 		case tag == jksKey && len(s.Keys) == keysMax:
@@ -74,75 +76,50 @@ func readJKS(data []byte, p passwords) (*Store, error) {
 		}
 	}
 
-	if r.err == nil && len(r.rest) > 0 {
-		r.err = errJKSDamaged
-	}
-	if r.err != nil {
-		return nil, r.err
+	r.Require(r.Len() == 0)
+	if r.Err() != nil {
+		return nil, r.Err()
 	}
 	return s, nil
 }
 
-// jksReader decodes the fields of a JKS store. After the first error it returns zero values.
+// jksReader decodes the fields of a JKS store.
 type jksReader struct {
-	rest    []byte
+	binread.Reader
 	version uint32
-	err     error
 }
 
-func (r *jksReader) take(n uint32) []byte {
-	if r.err == nil && uint64(n) > uint64(len(r.rest)) {
-		r.err = errJKSDamaged
-	}
-	if r.err != nil {
-		return nil
-	}
-	b := r.rest[:n]
-	r.rest = r.rest[n:]
-	return b
-}
-
-func (r *jksReader) uint32() uint32 {
-	if b := r.take(4); b != nil {
-		return binary.BigEndian.Uint32(b)
-	}
-	return 0
-}
-
-func (r *jksReader) text() string {
-	if b := r.take(2); b != nil {
-		return string(r.take(uint32(binary.BigEndian.Uint16(b))))
-	}
-	return ""
-}
+func (r *jksReader) text() string { return string(r.Bytes(int64(r.Uint16()))) }
 
 func (r *jksReader) certificate() *x509.Certificate {
 	if r.version == 2 {
-		if kind := r.text(); r.err == nil && kind != "X.509" {
-			r.err = fmt.Errorf("a certificate of type %.20q, not X.509", kind)
+		if kind := r.text(); kind != "X.509" {
+			r.Fail(fmt.Errorf("a certificate of type %.20q, not X.509", kind))
 		}
 	}
-	der := r.take(r.uint32())
-	if r.err != nil {
+	der := r.Bytes(int64(r.Uint32()))
+	if r.Err() != nil {
 		return nil
 	}
 	c, err := x509.ParseCertificate(der)
-	r.err = err
+	if err != nil {
+		r.Fail(err)
+	}
 	return c
 }
 
 func (r *jksReader) key(secret []byte) (Key, error) {
-	sealed := r.take(r.uint32())
+	sealed := r.Bytes(int64(r.Uint32()))
 	var chain []*x509.Certificate
-	for range r.uint32() {
+	for range r.Uint32() {
 		chain = append(chain, r.certificate())
-		if r.err != nil {
+		if r.Err() != nil {
 			break
 		}
 	}
 
-	if r.err != nil {
-		return Key{}, r.err
+	if r.Err() != nil {
+		return Key{}, r.Err()
 	}
 	der, err := openJKSKey(sealed, secret)
 	if err != nil {

@@ -16,6 +16,8 @@ import (
 	"math"
 	"strings"
 	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/binread"
 )
 
 // Magic begins every backup. The version follows it.
@@ -129,11 +131,11 @@ func (z *Znode) appendTo(b []byte) []byte {
 // EachZnode calls fn with the znodes in the payload of a frame, until fn fails. A znode is valid during its call, and
 // fn may change its fields.
 func EachZnode(payload []byte, fn func(*Znode) error) error {
-	f := fields{rest: payload}
+	f := fields{binread.New(payload, ErrDamaged)}
 	var z Znode
-	for len(f.rest) > 0 {
+	for f.Len() > 0 {
 		z = Znode{Path: string(f.bytes(pathBytesMax)), Data: f.bytes(math.MaxInt32), ACL: z.ACL[:0]}
-		for range f.within(0, int64(min(len(f.rest)/3, aclEntriesMax))) {
+		for range f.within(0, int64(min(f.Len()/3, aclEntriesMax))) {
 			z.ACL = append(z.ACL, ACL{f.int32(), string(f.bytes(math.MaxInt32)), string(f.bytes(math.MaxInt32))})
 		}
 		for _, n := range [...]*int64{&z.Czxid, &z.Mzxid, &z.Pzxid, &z.Ctime, &z.Mtime} {
@@ -141,7 +143,7 @@ func EachZnode(payload []byte, fn func(*Znode) error) error {
 		}
 		z.Version, z.Aversion, z.Creates = f.int32(), f.int32(), f.int32()
 		z.Container, z.TTL = f.within(0, 1) == 1, f.within(0, math.MaxInt64)
-		if f.bad || !strings.HasPrefix(z.Path, "/") {
+		if f.Err() != nil || !strings.HasPrefix(z.Path, "/") {
 			return Damaged("the znode %.200q cannot be decoded", z.Path)
 		}
 		if err := fn(&z); err != nil {
@@ -151,30 +153,22 @@ func EachZnode(payload []byte, fn func(*Znode) error) error {
 	return nil
 }
 
-// fields is a sticky reader of varints and byte strings.
-type fields struct {
-	rest []byte
-	bad  bool
-}
+// fields decodes the signed varints and the byte strings of a znode.
+type fields struct{ binread.Reader }
 
 func (f *fields) within(least, most int64) int64 {
-	v, n := binary.Varint(f.rest)
-	if n <= 0 || v < least || v > most {
-		f.rest, f.bad = nil, true
+	v := f.Varint()
+	if !f.Require(least <= v && v <= most) {
 		return 0
 	}
-	f.rest = f.rest[n:]
 	return v
 }
 
 func (f *fields) int32() int32 { return int32(f.within(math.MinInt32, math.MaxInt32)) }
 
-func (f *fields) bytes(most int64) (b []byte) {
-	switch n := f.within(-1, most); {
-	case n > int64(len(f.rest)):
-		f.rest, f.bad = nil, true
-	case n >= 0:
-		b, f.rest = f.rest[:n:n], f.rest[n:]
+func (f *fields) bytes(most int64) []byte {
+	if n := f.within(-1, most); n >= 0 {
+		return f.Bytes(n)
 	}
-	return b
+	return nil
 }

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/stall"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -54,50 +55,50 @@ func (c *Condition) State() (string, error) {
 	return OK, nil
 }
 
-// watchdogLooks is how often a Watchdog must find the same operation in progress. One look is not enough: a process
-// that was paused wakes up with all its timers due.
-const watchdogLooks = 4
+// watchdogTicks is the number of a Watchdog's ticks within its limit. One tick is not enough: a process that was paused
+// wakes up with all its timers due.
+const watchdogTicks = 4
 
-// Watchdog notices that a goroutine is stuck in a disk operation. It has no timer running while there are none.
+// Watchdog ticks a stall.Detector for one goroutine's disk operations. It has no timer running while there are none.
 type Watchdog struct {
 	period time.Duration
 	stuck  func()
 
-	edges atomic.Uint64 // counts Enter and Leave, so it is odd during an operation
-	armed atomic.Bool
+	detector stall.Detector
+	call     stall.Call
+	ticking  atomic.Bool // whoever sets it may tick the detector
 }
 
 // NewWatchdog returns a Watchdog that calls stuck, once and on a goroutine of its own, for each operation that takes
 // longer than limit.
 func NewWatchdog(limit time.Duration, stuck func()) *Watchdog {
-	return &Watchdog{period: limit / watchdogLooks, stuck: stuck}
+	return &Watchdog{period: limit / watchdogTicks, stuck: stuck}
 }
 
-// Enter begins an operation. One goroutine at a time calls Enter and Leave.
+// Enter begins an operation. One goroutine at a time calls Enter and Leave, and operations do not nest.
 func (w *Watchdog) Enter() {
-	at := w.edges.Add(1)
-	if !w.armed.Load() && !w.armed.Swap(true) {
-		w.watch(at, 1)
+	w.call = w.detector.Begin()
+	if !w.ticking.Load() && !w.ticking.Swap(true) {
+		w.tick()
 	}
 }
 
 // Leave ends the operation.
-func (w *Watchdog) Leave() { w.edges.Add(1) }
+func (w *Watchdog) Leave() { w.call.End() }
 
-func (w *Watchdog) watch(seen uint64, looks int) {
-	time.AfterFunc(w.period, func() {
-		w.armed.Store(false) // first, so that an Enter from now on is not missed
-		switch at := w.edges.Load(); {
-		case at%2 == 0:
-		case at == seen && looks == watchdogLooks:
-			w.stuck()
-		case w.armed.Swap(true):
-		case at == seen:
-			w.watch(at, looks+1)
-		default:
-			w.watch(at, 1)
+func (w *Watchdog) tick() {
+	if w.detector.Idle() {
+		w.ticking.Store(false)
+		if w.detector.Idle() || w.ticking.Swap(true) { // an Enter may have come between
+			return
 		}
-	})
+	}
+
+	age := w.detector.Tick()
+	time.AfterFunc(w.period, w.tick)
+	if age == watchdogTicks {
+		w.stuck()
+	}
 }
 
 // spaceWait is how long Space.Free waits for the file system.

@@ -4,6 +4,8 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+
+	"github.com/vivarium-go/vivarium/internal/base/binread"
 )
 
 // The encoding of a message:
@@ -107,13 +109,13 @@ func appendZxid(dst []byte, z Zxid) []byte { return binary.BigEndian.AppendUint6
 // therefore belongs to the message from now on. It allocates at most 8 bytes for each byte of b. It is safe for
 // concurrent use. Errors wrap ErrMessage.
 func DecodeMessage(b []byte) (Message, error) {
-	r := reader{b: b}
-	m := Message{Type: MessageType(r.byte()), Flags: Flags(r.byte()), State: State(r.byte())}
-	fields := r.byte()
+	r := reader{binread.New(b, errShort)}
+	m := Message{Type: MessageType(r.Uint8()), Flags: Flags(r.Uint8()), State: State(r.Uint8())}
+	fields := r.Uint8()
 	m.From, m.To = ServerID(r.uvarint(maxID)), ServerID(r.uvarint(maxID))
 
 	if fields&hasSession != 0 {
-		m.Session = r.nonzero(r.uint64())
+		m.Session = r.nonzero(r.Uint64())
 	}
 	if fields&hasRound != 0 {
 		m.Round = r.nonzero(r.uvarint(1<<64 - 1))
@@ -141,82 +143,48 @@ func DecodeMessage(b []byte) (Message, error) {
 	if fields&hasList != 0 {
 		r.list(&m)
 	}
-	r.check(len(r.b) == 0, "bytes after the end")
-	if r.err != nil {
-		return Message{}, fmt.Errorf("%w: %w", ErrMessage, r.err)
+	r.check(r.Len() == 0, "bytes after the end")
+	if r.Err() != nil {
+		return Message{}, fmt.Errorf("%w: %w", ErrMessage, r.Err())
 	}
 	return m, nil
 }
 
 const maxID = 1<<63 - 1
 
-// reader reads from the front of b; after the first error it yields zeros.
-type reader struct {
-	b   []byte
-	err error
-}
+// reader decodes the fields of a message.
+type reader struct{ binread.Reader }
 
 var errShort = errors.New("too short")
 
-func (r *reader) fail(err error) {
-	if r.err == nil {
-		r.err = err
-	}
-	r.b = nil
-}
-
 func (r *reader) check(ok bool, what string) {
-	if !ok && r.err == nil {
-		r.fail(errors.New(what))
+	if !ok && r.Err() == nil {
+		r.Fail(errors.New(what))
 	}
-}
-
-func (r *reader) bytes(n uint64) []byte {
-	if uint64(len(r.b)) < n {
-		r.fail(errShort)
-		return nil
-	}
-	b := r.b[:n:n]
-	r.b = r.b[n:]
-	return b
-}
-
-func (r *reader) byte() byte {
-	if b := r.bytes(1); b != nil {
-		return b[0]
-	}
-	return 0
-}
-
-func (r *reader) uint64() uint64 {
-	if b := r.bytes(8); b != nil {
-		return binary.BigEndian.Uint64(b)
-	}
-	return 0
 }
 
 func (r *reader) zxid() Zxid {
-	z := Zxid(r.uint64())
+	z := Zxid(r.Uint64())
 	r.check(z >= 0, "negative zxid")
 	return z
 }
 
 func (r *reader) uvarint(limit uint64) uint64 {
-	v, n := binary.Uvarint(r.b)
+	v, n := binary.Uvarint(r.Rest())
 	switch {
-	case r.err != nil:
+	case r.Err() != nil:
 		return 0
 	case n <= 0:
-		r.fail(errShort)
+		r.Fail(errShort)
 		return 0
 	case v > limit:
-		r.fail(fmt.Errorf("number %d above %d", v, limit))
+		r.Fail(fmt.Errorf("number %d above %d", v, limit))
 		return 0
-	case n > 1 && r.b[n-1] == 0:
-		r.fail(errors.New("number is not in its shortest form"))
+	case n > 1 && r.Rest()[n-1] == 0:
+		r.Fail(errors.New("number is not in its shortest form"))
 		return 0
 	}
-	r.b = r.b[n:]
+	r.Bytes(int64(n))
 	return v
 }
 
@@ -230,13 +198,13 @@ func (r *reader) list(m *Message) {
 	if m.Type == MsgAckEpoch {
 		size = 8
 	}
-	n := r.nonzero(r.uvarint(uint64(len(r.b)) / size))
-	if r.err != nil {
+	n := r.nonzero(r.uvarint(uint64(r.Len()) / size))
+	if r.Err() != nil {
 		return
 	}
 	if m.Type == MsgAckEpoch {
 		r.check(n <= tailsMax, "too many tails")
-		for i := uint64(0); i < n && r.err == nil; i++ {
+		for i := uint64(0); i < n && r.Err() == nil; i++ {
 			m.Tails = append(m.Tails, r.zxid())
 		}
 		return
@@ -245,8 +213,8 @@ func (r *reader) list(m *Message) {
 	for i := range m.Entries {
 		e := &m.Entries[i]
 		e.Zxid = r.zxid()
-		if size := r.uvarint(uint64(len(r.b))); size > 0 {
-			e.Data = r.bytes(size)
+		if size := r.uvarint(uint64(r.Len())); size > 0 {
+			e.Data = r.Bytes(int64(size))
 		}
 	}
 }

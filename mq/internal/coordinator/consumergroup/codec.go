@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/internal/base/binread"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 )
 
@@ -77,74 +78,26 @@ func appendHeld(b []byte, list []held, epochs bool) []byte {
 // errTruncated is returned for a record that is truncated or contains an impossible length.
 var errTruncated = errors.New("consumergroup: a record is cut, or damaged")
 
-// reader decodes a record. After the first error, err is set and all methods return zero values.
-type reader struct {
-	b   []byte
-	err error
-}
+// reader decodes a record.
+type reader struct{ binread.Reader }
 
-func (r *reader) take(n int) []byte {
-	if n < 0 || n > len(r.b) {
-		r.b, r.err = nil, errTruncated
-		return nil
-	}
-	out := r.b[:n]
-	r.b = r.b[n:]
-	return out
-}
+func newReader(b []byte) reader { return reader{binread.New(b, errTruncated)} }
 
-func (r *reader) uvarint() uint64 {
-	v, n := binary.Uvarint(r.b)
-	if n <= 0 {
-		r.b, r.err = nil, errTruncated
-		return 0
-	}
-	r.b = r.b[n:]
-	return v
-}
-
-func (r *reader) int8() int8 {
-	if b := r.take(1); b != nil {
-		return int8(b[0])
-	}
-	return 0
-}
-
-func (r *reader) int16() int16 {
-	if b := r.take(2); b != nil {
-		return int16(binary.BigEndian.Uint16(b))
-	}
-	return 0
-}
-
-func (r *reader) int32() int32 {
-	if b := r.take(4); b != nil {
-		return int32(binary.BigEndian.Uint32(b))
-	}
-	return 0
-}
-
-func (r *reader) int64() int64 {
-	if b := r.take(8); b != nil {
-		return int64(binary.BigEndian.Uint64(b))
-	}
-	return 0
-}
+func (r *reader) int8() int8   { return int8(r.Uint8()) }
+func (r *reader) int16() int16 { return int16(r.Uint16()) }
+func (r *reader) int32() int32 { return int32(r.Uint32()) }
+func (r *reader) int64() int64 { return int64(r.Uint64()) }
 
 // length reads an array's length, and checks that so many elements of size bytes can follow. It returns 0 for null.
-func (r *reader) length(size int) int {
-	v := r.uvarint()
-	if v == 0 {
+func (r *reader) length(size int) int64 {
+	v := r.Uvarint()
+	if v == 0 || !r.Require(v-1 <= uint64(r.Len()/size)) {
 		return 0
 	}
-	if v-1 > uint64(len(r.b)/size) {
-		r.b, r.err = nil, errTruncated
-		return 0
-	}
-	return int(v - 1)
+	return int64(v - 1)
 }
 
-func (r *reader) text() string { return string(r.take(r.length(1))) }
+func (r *reader) text() string { return string(r.Bytes(r.length(1))) }
 
 func (r *reader) texts() []string {
 	var out []string
@@ -164,17 +117,14 @@ func (r *reader) int32s() []int32 {
 
 // tags reads tagged fields, and calls fn with each.
 func (r *reader) tags(fn func(tag uint64, value *reader)) {
-	for n := r.uvarint(); n > 0 && r.err == nil; n-- {
-		tag, size := r.uvarint(), r.uvarint()
-		if size > uint64(len(r.b)) {
-			r.b, r.err = nil, errTruncated
+	for n := r.Uvarint(); n > 0 && r.Err() == nil; n-- {
+		tag := r.Uvarint()
+		value := newReader(r.Bytes(r.Count(1)))
+		if r.Err() != nil {
 			return
 		}
-		value := &reader{b: r.take(int(size))}
-		fn(tag, value)
-		if value.err != nil {
-			r.b, r.err = nil, value.err
-		}
+		fn(tag, &value)
+		r.Require(value.Err() == nil)
 	}
 }
 
@@ -185,7 +135,7 @@ func (r *reader) held() []held {
 	var out []held
 	for range r.length(18) {
 		var id zklayout.ID
-		copy(id[:], r.take(len(id)))
+		copy(id[:], r.Bytes(int64(len(id))))
 		var since []int32
 		indexes := r.int32s()
 		r.tags(func(tag uint64, value *reader) {

@@ -83,8 +83,8 @@ func TestTagsOfMembers(t *testing.T) {
 		"01000c" + "01000003e8" + "02" + "0272020700" + "00": {session: 1000, protocols: []classicgroup.Protocol{{Name: "r", Metadata: []byte{7}}}},
 		"02000100" + "904e04000003e8":                        {session: 1000},
 	} {
-		r, got := reader{b: p.appendTags(nil)}, profile{}
-		require.Equal(t, want, hex.EncodeToString(r.b))
+		r, got := newReader(p.appendTags(nil)), profile{}
+		require.Equal(t, want, hex.EncodeToString(r.Rest()))
 		r.tags(got.loadTag)
 		require.Equal(t, p, got)
 	}

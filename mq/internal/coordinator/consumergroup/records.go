@@ -68,15 +68,15 @@ func appendKey(b []byte, group string, k recordKey) []byte {
 
 // parseKey decodes a key for which Owns returns true.
 func parseKey(b []byte) (group string, k recordKey, err error) {
-	r := reader{b: b}
+	r := newReader(b)
 	k.kind = r.int16()
-	group = string(r.take(int(r.int16())))
+	group = string(r.Bytes(int64(r.int16())))
 	switch k.kind {
 	case keyGroup, keyTargetEpoch, keyTopics:
 	default:
-		k.name = string(r.take(int(r.int16())))
+		k.name = string(r.Bytes(int64(r.int16())))
 	}
-	return group, k, r.err
+	return group, k, r.Err()
 }
 
 // takeUnsaved returns and clears the keys of the records to write, in write order.
@@ -177,7 +177,7 @@ func (p *profile) loadTag(tag uint64, r *reader) {
 	switch {
 	case tag == sessionTag:
 		p.session = int64(r.int32())
-	case tag == classicTag && r.uvarint() > 0:
+	case tag == classicTag && r.Uvarint() > 0:
 		p.session = int64(r.int32())
 		for range r.length(3) {
 			p.protocols = append(p.protocols, classicgroup.Protocol{Name: r.text(), Metadata: []byte(r.text())})
@@ -188,9 +188,9 @@ func (p *profile) loadTag(tag uint64, r *reader) {
 
 // load reads one record of the group. finishLoading combines them.
 func (g *Group) load(k recordKey, value []byte) error {
-	r := reader{b: value}
+	r := newReader(value)
 	if value == nil {
-		r.b = make([]byte, 32) // a tombstone decodes as zeros
+		r = newReader(make([]byte, 32)) // a tombstone decodes as zeros
 	}
 	if version := r.int16(); version != 0 {
 		return fmt.Errorf("consumergroup: record of kind %d has value version %d, want 0", k.kind, version)
@@ -209,26 +209,26 @@ func (g *Group) load(k recordKey, value []byte) error {
 				emptySince = value.int64()
 			}
 		})
-		if r.err == nil {
+		if r.Err() == nil {
 			g.epoch, g.hash, g.autoUpgraded, g.emptySince = epoch, hash, autoUpgraded, emptySince
 		}
-		return r.err
+		return r.Err()
 	case keyTargetEpoch:
 		epoch := r.int32()
 		r.tags(ignore)
-		if r.err == nil {
+		if r.Err() == nil {
 			g.target = epoch
 		}
-		return r.err
+		return r.Err()
 	case keyRegex:
 		p := &pattern{topics: r.texts()}
 		_, p.at = r.int64(), r.int64()
 		r.tags(ignore)
 		delete(g.patterns, k.name)
-		if value != nil && r.err == nil {
+		if value != nil && r.Err() == nil {
 			g.patterns[k.name] = p
 		}
-		return r.err
+		return r.Err()
 	}
 	return g.loadMember(k, value, &r)
 }
@@ -258,8 +258,8 @@ func (g *Group) loadMember(k recordKey, value []byte, r *reader) error {
 		next.assigned, next.toRevoke = r.held(), r.held()
 	}
 	r.tags(tag)
-	if r.err != nil {
-		return r.err
+	if r.Err() != nil {
+		return r.Err()
 	}
 
 	*m = next

@@ -142,13 +142,13 @@ func isShareKey(key []byte) bool {
 
 // load takes a record for which isShareKey holds.
 func (g *shareGroups) load(key, value []byte) error {
-	k, v := reader{b: key}, reader{b: value}
-	kind, name, id := k.int16(), string(k.take(int(k.int16()))), ""
+	k, v := newReader(key), newReader(value)
+	kind, name, id := k.int16(), string(k.Bytes(int64(k.int16()))), ""
 	if kind == keyShareMember {
-		id = string(k.take(int(k.int16())))
+		id = string(k.Bytes(int64(k.int16())))
 	}
-	if k.err != nil {
-		return k.err
+	if k.Err() != nil {
+		return k.Err()
 	}
 	v.int16() // the version
 	s := g.add(name)
@@ -164,5 +164,5 @@ func (g *shareGroups) load(key, value []byte) error {
 	default:
 		s.members[id] = &shareMember{rack: v.text(), clientID: v.text(), clientHost: v.text(), topics: v.texts()}
 	}
-	return v.err
+	return v.Err()
 }

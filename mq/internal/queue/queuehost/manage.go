@@ -324,12 +324,14 @@ func (t *task) purgeIn(ctx context.Context, p *partition) {
 // await polls until the partition has its state and holds returns true. It calls holds under the mutex. It gives up
 // after requestTimeout, and when the partition ends.
 func (p *partition) await(ctx context.Context, holds func(*share.Partition) bool) bool {
-	for pause, deadline := time.Millisecond, time.Now().Add(requestTimeout); ; pause = min(2*pause, retryPause) {
+	backoff := retry.Backoff{First: time.Millisecond, Max: retryPause}
+	deadline := time.Now().Add(requestTimeout)
+	for attempt := 1; ; attempt++ {
 		p.mu.Lock()
 		ok := p.mu.core != nil && holds(p.mu.core)
 		p.mu.Unlock()
 		over := ok || p.ended.Load()
-		if over || !time.Now().Before(deadline) || retry.Sleep(ctx, pause) != nil {
+		if over || !time.Now().Before(deadline) || retry.Sleep(ctx, backoff.Delay(attempt)) != nil {
 			return ok
 		}
 	}

@@ -2,8 +2,10 @@ package queuehost
 
 import (
 	"slices"
+	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/clock"
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
@@ -29,8 +31,9 @@ type watch struct {
 	state   share.State
 	known   bool
 	retryAt int64 // after a failure
-	// backoff is the current pause between checks that find no change, and backoffUntil is its end.
-	backoff, backoffUntil int64
+	// idleChecks counts the consecutive checks that have found no change. The next one is due at backoffUntil.
+	idleChecks   int
+	backoffUntil int64
 	// expiring lists the unfinished messages with a time to live below the offset scanned. dueAt is the earliest expiry
 	// that the sweeper has not acted on.
 	expiring       []expiry
@@ -63,7 +66,7 @@ func (w *watch) workAt() int64 {
 }
 
 // resetBackoff ends the backoff, because the log, the group's progress or its settings may have changed.
-func (w *watch) resetBackoff() { w.backoff, w.backoffUntil = 0, 0 }
+func (w *watch) resetBackoff() { w.idleChecks, w.backoffUntil = 0, 0 }
 
 // checkAndBackOff checks the watch, and doubles its backoff if nothing has changed.
 func (w *watch) checkAndBackOff() {
@@ -73,8 +76,9 @@ func (w *watch) checkAndBackOff() {
 		w.resetBackoff()
 		return
 	}
-	w.backoff = min(max(2*w.backoff, sweepPeriod.Milliseconds()), backoffMillisMax)
-	w.backoffUntil = w.s.now() + w.backoff
+	w.idleChecks++
+	pause := retry.Backoff{First: sweepPeriod, Max: backoffMillisMax * time.Millisecond}.Delay(w.idleChecks)
+	w.backoffUntil = w.s.now() + pause.Milliseconds()
 }
 
 // followSleeper moves the scan past the records that a sleeping group does not want, and reports whether that leaves

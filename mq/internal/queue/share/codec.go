@@ -6,6 +6,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/internal/base/binread"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
@@ -79,71 +80,35 @@ func appendMarks(b []byte, s *State) []byte {
 	return b
 }
 
-// reader is sticky: after a missing or out-of-range value it sets err and returns zeros.
-type reader struct {
-	b   []byte
-	err error
-}
+// reader decodes the formats above.
+type reader struct{ binread.Reader }
 
 func newReader(b []byte) *reader {
-	r := &reader{b: b}
-	if string(r.take(int64(len(format)))) != format {
-		r.fail()
-	}
+	r := &reader{binread.New(b, errFormat)}
+	r.Require(string(r.Bytes(int64(len(format)))) == format)
 	return r
 }
 
-func (r *reader) fail() { r.b, r.err = nil, errFormat }
-
-func (r *reader) take(n int64) (out []byte) {
-	if n > int64(len(r.b)) {
-		r.fail()
-		return nil
-	}
-	out, r.b = r.b[:n], r.b[n:]
-	return out
-}
-
-func (r *reader) bits() uint64 {
-	v, n := binary.Uvarint(r.b)
-	if n <= 0 {
-		r.fail()
-		return 0
-	}
-	r.b = r.b[n:]
-	return v
-}
-
-// upTo reads a number from 0 to most.
-func (r *reader) upTo(most int64) int64 {
-	v := r.bits()
-	if most < 0 || v > uint64(most) {
-		r.fail()
-		return 0
-	}
-	return int64(v)
-}
-
-func (r *reader) int64() int64           { return r.upTo(math.MaxInt64) }
-func (r *reader) int32() int32           { return int32(r.upTo(math.MaxInt32)) }
-func (r *reader) text(most int64) string { return string(r.take(r.upTo(most))) }
+func (r *reader) int64() int64           { return r.UpTo(math.MaxInt64) }
+func (r *reader) int32() int32           { return int32(r.UpTo(math.MaxInt32)) }
+func (r *reader) text(most int64) string { return string(r.Bytes(r.UpTo(most))) }
 
 func (r *reader) part() (p Part) {
-	copy(p.Topic[:], r.take(int64(len(p.Topic))))
+	copy(p.Topic[:], r.Bytes(int64(len(p.Topic))))
 	p.Index = r.int32()
 	return p
 }
 
 func (r *reader) state() (s State) {
 	s.Next = r.int64()
-	s.Recall = s.Next - r.upTo(s.Next)
+	s.Recall = s.Next - r.UpTo(s.Next)
 	from, space := int64(0), int64(PendingMax)
-	for n := r.upTo(space); n > 0 && r.err == nil; n-- {
-		first := from + r.upTo(s.Next-from-1)
-		from = first + r.upTo(min(s.Next-first, space)-1) + 1
+	for n := r.UpTo(space); n > 0 && r.Err() == nil; n-- {
+		first := from + r.UpTo(s.Next-from-1)
+		from = first + r.UpTo(min(s.Next-first, space)-1) + 1
 		space -= from - first
 		s.Runs = append(s.Runs, Run{
-			First: first, Last: from - 1, Fate: Fate(r.upTo(int64(Expired))), Count: int16(r.upTo(math.MaxInt16 - 1)), Due: r.int64(), Key: r.bits(),
+			First: first, Last: from - 1, Fate: Fate(r.UpTo(int64(Expired))), Count: int16(r.UpTo(math.MaxInt16 - 1)), Due: r.int64(), Key: r.Uvarint(),
 		})
 	}
 	return s
@@ -151,14 +116,14 @@ func (r *reader) state() (s State) {
 
 // marks reads the marks of a state, if there are any.
 func (r *reader) marks(s *State) {
-	if len(r.b) == 0 {
+	if r.Len() == 0 {
 		return
 	}
-	s.Window, s.SuspectsEnd, s.Backlogged = r.upTo(min(windowMax, math.MaxInt64-s.Next)), r.int64(), r.upTo(math.MaxInt64-PendingMax)
-	for i, m := range r.take(int64(len(s.Runs))) {
+	s.Window, s.SuspectsEnd, s.Backlogged = r.UpTo(min(windowMax, math.MaxInt64-s.Next)), r.int64(), r.UpTo(math.MaxInt64-PendingMax)
+	for i, m := range r.Bytes(int64(len(s.Runs))) {
 		s.Runs[i].Suspect, s.Runs[i].More = m&markSuspect != 0, m&markMore != 0
 	}
-	if len(r.b) > 0 {
+	if r.Len() > 0 {
 		s.Dropped = r.int64()
 	}
 }
@@ -169,8 +134,8 @@ func encodeKey(group string, p Part, slot int) []byte {
 
 func parseKey(b []byte) (group string, p Part, slot int, err error) {
 	r := newReader(b)
-	group, p, slot = r.text(math.MaxInt16), r.part(), int(r.upTo(slotsMax))
-	return group, p, slot, r.err
+	group, p, slot = r.text(math.MaxInt16), r.part(), int(r.UpTo(slotsMax))
+	return group, p, slot, r.Err()
 }
 
 func encodeVersion(v *version) []byte {
@@ -179,9 +144,9 @@ func encodeVersion(v *version) []byte {
 
 func parseVersion(b []byte) (version, error) {
 	r := newReader(b)
-	v := version{r.int32(), r.bits(), r.int64(), r.state()}
+	v := version{r.int32(), r.Uvarint(), r.int64(), r.state()}
 	r.marks(&v.state)
-	return v, r.err
+	return v, r.Err()
 }
 
 // Encode returns what ParseCall reads.
@@ -193,9 +158,9 @@ func (c *Call) Encode() []byte {
 // ParseCall reads another broker's call.
 func ParseCall(b []byte) (Call, error) {
 	r := newReader(b)
-	c := Call{Op(r.upTo(int64(Read))), r.text(math.MaxInt16), r.part(), r.int32(), r.bits(), r.int64(), r.int64(), r.state()}
+	c := Call{Op(r.UpTo(int64(Read))), r.text(math.MaxInt16), r.part(), r.int32(), r.Uvarint(), r.int64(), r.int64(), r.state()}
 	r.marks(&c.State)
-	return c, r.err
+	return c, r.Err()
 }
 
 // Encode returns what ParseResponse reads.
@@ -210,12 +175,12 @@ func (a *Response) Encode() []byte {
 // ParseResponse reads another broker's response.
 func ParseResponse(b []byte) (Response, error) {
 	r := newReader(b)
-	a := Response{Code: kerr.Code(r.upTo(math.MaxUint16)), State: r.state()}
-	for n := r.int64(); n > 0 && r.err == nil; n-- {
+	a := Response{Code: kerr.Code(r.UpTo(math.MaxUint16)), State: r.state()}
+	for n := r.int64(); n > 0 && r.Err() == nil; n-- {
 		a.Progress = append(a.Progress, Progress{r.part(), r.int32(), r.int64(), r.int64()})
 	}
 	r.marks(&a.State)
-	return a, r.err
+	return a, r.Err()
 }
 
 // Encode returns what ParseRemark reads.
@@ -230,8 +195,8 @@ func (m *Remark) Encode() []byte {
 // ParseRemark reads the tagged field RemarkTag.
 func ParseRemark(b []byte) (Remark, error) {
 	r := newReader(b)
-	m := Remark{r.upTo(waitMax), r.upTo(1) == 1, r.text(ReasonBytesMax)}
-	return m, r.err
+	m := Remark{r.UpTo(waitMax), r.UpTo(1) == 1, r.text(ReasonBytesMax)}
+	return m, r.Err()
 }
 
 // CallTag is the tagged field of WriteShareGroupState in which brokers exchange a Call and its Response. Kafka's own
@@ -257,7 +222,7 @@ func (s *State) Encode() []byte {
 func ParseState(b []byte) (State, error) {
 	r := newReader(b)
 	in := r.state()
-	if r.err != nil || len(r.b) > 0 {
+	if r.Err() != nil || r.Len() > 0 {
 		return State{}, errFormat
 	}
 	out := State{Next: in.Next, Recall: in.Recall}

@@ -1,6 +1,10 @@
 package share
 
-import "encoding/binary"
+import (
+	"encoding/binary"
+
+	"github.com/vivarium-go/vivarium/internal/base/binread"
+)
 
 // RenewalTag is the tagged field of a ShareGroupHeartbeat that stands for the heartbeats of many members, to which the
 // coordinator would respond as it did last time. The request holds their Renewals one after another, and no other field
@@ -27,11 +31,11 @@ func (n *Renewal) AppendTo(b []byte) []byte {
 
 // ParseRenewals reads the value of RenewalTag in a request.
 func ParseRenewals(b []byte) (list []Renewal, err error) {
-	r := &reader{b: b}
-	for len(r.b) > 0 && len(list) < RenewalsMax {
-		list = append(list, Renewal{r.text(renewalTextMax), r.text(renewalTextMax), r.text(renewalTextMax), r.bits()})
+	r := &reader{binread.New(b, errFormat)}
+	for r.Len() > 0 && len(list) < RenewalsMax {
+		list = append(list, Renewal{r.text(renewalTextMax), r.text(renewalTextMax), r.text(renewalTextMax), r.Uvarint()})
 	}
-	if r.err != nil || len(r.b) > 0 {
+	if r.Err() != nil || r.Len() > 0 {
 		return nil, errFormat
 	}
 	return list, nil
@@ -51,9 +55,9 @@ func EncodeRenewed(now int64, granted []bool) []byte {
 
 // ParseRenewed reads the response to n Renewals. If it is malformed, none is granted.
 func ParseRenewed(b []byte, n int) (now int64, granted []bool) {
-	r := &reader{b: b}
+	r := &reader{binread.New(b, errFormat)}
 	now, granted = r.int64(), make([]bool, n)
-	for i, mark := range r.take(int64(n)) {
+	for i, mark := range r.Bytes(int64(n)) {
 		granted[i] = mark == 1
 	}
 	return now, granted

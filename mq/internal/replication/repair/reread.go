@@ -8,6 +8,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 )
 
@@ -16,15 +17,16 @@ const rereadPauseMax = time.Hour
 
 // reread is the progress of another attempt to read a log after an I/O error.
 type reread struct {
-	pause       time.Duration
+	attempts    int // how many have been scheduled
 	notBefore   time.Time
 	offset, end int64
 }
 
 // later schedules the next attempt, from the beginning.
 func (r *reread) later() {
-	r.pause = min(max(2*r.pause, repairRetry), rereadPauseMax)
-	r.notBefore, r.offset = time.Now().Add(r.pause), 0
+	r.attempts++
+	pause := retry.Backoff{First: repairRetry, Max: rereadPauseMax}.Delay(r.attempts)
+	r.notBefore, r.offset = time.Now().Add(pause), 0
 }
 
 // reread finds out whether the last replica in sync can be read again after an I/O error. No repair could end that
@@ -37,7 +39,7 @@ func (r *Repairer) reread(img *metadata.Image, d *damage) (more bool) {
 
 	_, mp := r.assigned(img, d.key)
 	p := r.cfg.Find(d.key)
-	if s.pause == 0 {
+	if s.attempts == 0 {
 		s.later()
 	}
 	lastCopy := mp != nil && p != nil && r.isLastCopy(mp)

@@ -9,39 +9,12 @@ import (
 	"sync/atomic"
 
 	"github.com/vivarium-go/vivarium/internal/base/sendfile"
+	"github.com/vivarium-go/vivarium/internal/base/stall"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
 // bulkBytes is the amount of unsynced data above which a sync may take long even on a healthy disk.
 const bulkBytes = 32 << 20
-
-// calls finds out for how long calls have been outstanding, without reading a clock for each. A call counts itself in
-// one of two rounds, and tick starts the next round only when the previous one has drained.
-type calls struct {
-	round atomic.Uint32
-	open  [2]atomic.Int32
-	age   int // ticks since the round began; tick owns it
-}
-
-// begin counts a call. The caller passes the result to end.
-func (c *calls) begin() *atomic.Int32 {
-	n := &c.open[c.round.Load()%2]
-	n.Add(1)
-	return n
-}
-
-func end(n *atomic.Int32) { n.Add(-1) }
-
-// tick returns a lower bound of the age of the oldest outstanding call, in ticks. A paused process does not tick, and
-// so does not mistake the pause for a slow call.
-func (c *calls) tick() int {
-	c.age++
-	if c.open[(c.round.Load()+1)%2].Load() == 0 {
-		c.round.Add(1)
-		c.age = 0
-	}
-	return c.age
-}
 
 // watchedDisk counts the calls of a disk. The vital ones are those that appends, reads and test writes wait for. The
 // others prove no stall by themselves: they concern the directory's own small files, or move or free so many bytes that
@@ -55,7 +28,7 @@ type watchedDisk struct {
 }
 
 // kind returns the counter for the calls that concern a name. Calls that move many bytes count as other regardless.
-func (d watchedDisk) kind(name string) *calls {
+func (d watchedDisk) kind(name string) *stall.Detector {
 	c := d.condition
 	rest, inside := strings.CutPrefix(filepath.ToSlash(name), c.root)
 	if inside && !strings.HasPrefix(rest, topicsDir) && !strings.HasPrefix(rest, probeFile) {
@@ -70,7 +43,7 @@ func (d watchedDisk) Unwrap() vfs.FS { return d.disk }
 func (d watchedDisk) Boot() string { return vfs.Boot(d.disk) }
 
 func (d watchedDisk) OpenFile(name string, flag int, perm fs.FileMode) (vfs.File, error) {
-	defer end(d.kind(name).begin())
+	defer d.kind(name).Begin().End()
 	if d.condition.fenced.Load() {
 		return nil, ErrOffline
 	}
@@ -86,7 +59,7 @@ func (d watchedDisk) OpenFile(name string, flag int, perm fs.FileMode) (vfs.File
 }
 
 func (d watchedDisk) Rename(oldName, newName string) error {
-	defer end(d.kind(newName).begin())
+	defer d.kind(newName).Begin().End()
 	if d.condition.fenced.Load() {
 		return ErrOffline
 	}
@@ -94,7 +67,7 @@ func (d watchedDisk) Rename(oldName, newName string) error {
 }
 
 func (d watchedDisk) Remove(name string) error {
-	defer end(d.condition.other.begin())
+	defer d.condition.other.Begin().End()
 	if d.condition.fenced.Load() {
 		return ErrOffline
 	}
@@ -102,12 +75,12 @@ func (d watchedDisk) Remove(name string) error {
 }
 
 func (d watchedDisk) ReadDir(name string) ([]string, error) {
-	defer end(d.kind(name).begin())
+	defer d.kind(name).Begin().End()
 	return d.disk.ReadDir(name)
 }
 
 func (d watchedDisk) MkdirAll(name string, perm fs.FileMode) error {
-	defer end(d.kind(name).begin())
+	defer d.kind(name).Begin().End()
 	if d.condition.fenced.Load() {
 		return ErrOffline
 	}
@@ -119,7 +92,7 @@ func (d watchedDisk) SyncDir(name string) error {
 	if d.shared {
 		kind = &d.condition.other
 	}
-	defer end(kind.begin())
+	defer kind.Begin().End()
 	if d.condition.fenced.Load() {
 		return ErrOffline
 	}
@@ -129,17 +102,17 @@ func (d watchedDisk) SyncDir(name string) error {
 // watchedFile is a file of a watchedDisk.
 type watchedFile struct {
 	file        vfs.File
-	kind, other *calls
+	kind, other *stall.Detector
 	unsynced    atomic.Int64 // bytes that the next sync may have to write
 }
 
 func (f *watchedFile) ReadAt(p []byte, off int64) (int, error) {
-	defer end(f.kind.begin())
+	defer f.kind.Begin().End()
 	return f.file.ReadAt(p, off)
 }
 
 func (f *watchedFile) WriteAt(p []byte, off int64) (int, error) {
-	defer end(f.kind.begin())
+	defer f.kind.Begin().End()
 	f.unsynced.Add(int64(len(p)))
 	return f.file.WriteAt(p, off)
 }
@@ -149,22 +122,22 @@ func (f *watchedFile) Sync() error {
 	if f.unsynced.Swap(0) >= bulkBytes {
 		kind = f.other
 	}
-	defer end(kind.begin())
+	defer kind.Begin().End()
 	return f.file.Sync()
 }
 
 func (f *watchedFile) Truncate(size int64) error {
-	defer end(f.other.begin())
+	defer f.other.Begin().End()
 	return f.file.Truncate(size)
 }
 
 func (f *watchedFile) Size() (int64, error) {
-	defer end(f.kind.begin())
+	defer f.kind.Begin().End()
 	return f.file.Size()
 }
 
 func (f *watchedFile) Close() error {
-	defer end(f.other.begin())
+	defer f.other.Begin().End()
 	return f.file.Close()
 }
 
@@ -173,7 +146,7 @@ func (f *watchedFile) SendfileSource() *os.File { return sendfile.Of(f.file) }
 
 func (f *watchedFile) DropCache() error {
 	if d, ok := f.file.(vfs.CacheDropper); ok {
-		defer end(f.other.begin())
+		defer f.other.Begin().End()
 		return d.DropCache()
 	}
 	return errors.ErrUnsupported
@@ -181,7 +154,7 @@ func (f *watchedFile) DropCache() error {
 
 func (f *watchedFile) Reserve(n int64) error {
 	if r, ok := f.file.(vfs.Reserver); ok {
-		defer end(f.other.begin())
+		defer f.other.Begin().End()
 		return r.Reserve(n)
 	}
 	return errors.ErrUnsupported

@@ -37,7 +37,7 @@ func (d *Dir) openPack(cfg *brokercfg.Config) {
 
 // syncAll is packfs.Config.SyncAll. It counts as a call of the disk, like the syncs that it replaces.
 func (d *Dir) syncAll(dir string, syncs int) bool {
-	defer end(d.condition.other.begin())
+	defer d.condition.other.Begin().End()
 	return d.shared != nil && d.shared.SyncAll(dir, syncs)
 }
 

@@ -3,6 +3,7 @@ package logdir
 import (
 	"sync/atomic"
 
+	"github.com/vivarium-go/vivarium/internal/base/stall"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
@@ -20,7 +21,7 @@ const (
 // slow disk does not count as recovered merely because its partitions have moved away.
 type condition struct {
 	root         string // the directory's path, with slashes and one at the end
-	vital, other calls
+	vital, other stall.Detector
 
 	slow, hung, stalled, failing atomic.Bool
 	suspect, wanted              atomic.Bool // a test write is due: after an error, or for TestSoon
@@ -33,9 +34,7 @@ type condition struct {
 }
 
 // idle reports whether no call is outstanding.
-func (c *condition) idle() bool {
-	return c.vital.open[0].Load()+c.vital.open[1].Load()+c.other.open[0].Load()+c.other.open[1].Load() == 0
-}
+func (c *condition) idle() bool { return c.vital.Idle() && c.other.Idle() }
 
 // watch returns a view of a disk whose calls count for the condition.
 func (c *condition) watch(disk vfs.FS) vfs.FS { return watchedDisk{disk: disk, condition: c} }
@@ -50,7 +49,7 @@ func (c *condition) watchShared(disk vfs.FS) vfs.FS {
 // directory is not tested, but needs its ticks for Hung.
 func (d *Dir) Tick(limit int) (test bool) {
 	c := &d.condition
-	age, otherAge, slow := c.vital.tick(), c.other.tick(), (limit+1)/2
+	age, otherAge, slow := c.vital.Tick(), c.other.Tick(), (limit+1)/2
 	c.sinceTest++
 	c.calm = c.calm && age < slow
 	c.slow.Store(age >= slow)

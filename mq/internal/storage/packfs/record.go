@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"io/fs"
 	"strings"
+
+	"github.com/vivarium-go/vivarium/internal/base/binread"
 )
 
 // kind is what a change does. Journals store these numbers.
@@ -46,50 +48,30 @@ func appendRecord(b []byte, dir string, changes ...change) []byte {
 	return b
 }
 
-// fields is a sticky reader of a record.
-type fields struct {
-	rest []byte
-	bad  bool
-}
+var errMalformed = errors.New("a malformed record")
 
-func (f *fields) number() int {
-	v, n := binary.Uvarint(f.rest)
-	if n <= 0 || v > fileBytesMax {
-		f.rest, f.bad = nil, true
-		return 0
-	}
-	f.rest = f.rest[n:]
-	return int(v)
-}
-
-func (f *fields) text() (text []byte) {
-	n := f.number()
-	if n > len(f.rest) {
-		f.rest, f.bad = nil, true
-		return nil
-	}
-	text, f.rest = f.rest[:n], f.rest[n:]
-	return text
-}
+func readText(r *binread.Reader) []byte { return r.Bytes(r.UpTo(fileBytesMax)) }
 
 // parseRecord appends a record's changes to changes. Their data is part of b.
 func parseRecord(b []byte, changes []change) (dir string, _ []change, err error) {
-	f := fields{rest: b}
-	dir = string(f.text())
-	for len(f.rest) > 0 {
-		c := change{kind: kind(f.rest[0])}
+	r := binread.New(b, errMalformed)
+	validPaths := true
+	dir = string(readText(&r))
+	for r.Len() > 0 {
+		c := change{kind: kind(r.Uint8())}
 		if c.kind < begin || c.kind > remove {
 			return "", nil, fmt.Errorf("a change of kind %d, which this version does not know", c.kind)
 		}
-		f.rest = f.rest[1:]
-		c.name, c.offset, c.data = string(f.text()), int64(f.number()), f.text()
+		c.name, c.offset, c.data = string(readText(&r)), r.UpTo(fileBytesMax), readText(&r)
 		badName := c.kind > drop && !fs.ValidPath(c.name)
 		badTarget := c.kind == rename && !fs.ValidPath(string(c.data))
-		f.bad = f.bad || badName || badTarget
+		validPaths = validPaths && !badName && !badTarget
 		changes = append(changes, c)
 	}
-	if f.bad || !fs.ValidPath(dir) || strings.Count(dir, "/") != 1 {
-		return "", nil, errors.New("a malformed record")
+
+	validDir := fs.ValidPath(dir) && strings.Count(dir, "/") == 1
+	if r.Err() != nil || !validPaths || !validDir {
+		return "", nil, errMalformed
 	}
 	return dir, changes, nil
 }

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"github.com/vivarium-go/vivarium/internal/base/binread"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -59,14 +60,14 @@ func decodeAges(b []byte) (*ages, error) {
 	if err != nil {
 		return nil, err
 	}
-	f := fields{b: b}
-	a, before := &ages{clampFrom: f.int()}, stamp{0, math.MinInt64}
-	for range f.count(2) {
-		s := stamp{f.int(), f.int()}
-		f.bad = f.bad || s.end <= before.end || s.time < before.time
+	f := fields{binread.New(b, ErrCorrupt)}
+	a, before := &ages{clampFrom: f.Varint()}, stamp{0, math.MinInt64}
+	for range f.Count(2) {
+		s := stamp{f.Varint(), f.Varint()}
+		f.Require(s.end > before.end && s.time >= before.time)
 		a.stamps, before = append(a.stamps, s), s
 	}
-	if f.bad || len(f.b) != 0 || a.clampFrom < 0 {
+	if f.Err() != nil || f.Len() != 0 || a.clampFrom < 0 {
 		return nil, fmt.Errorf("%w: ages file", ErrCorrupt)
 	}
 	return a, nil

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"hash/crc32"
 	"slices"
+
+	"github.com/vivarium-go/vivarium/internal/base/binread"
 )
 
 // MarkerFile is the commit marker file: a directory without it is not a partition.
@@ -179,72 +181,37 @@ func (p *producer) encode(b []byte) []byte {
 	return b
 }
 
-// fields is a sticky reader of a checkpoint.
-type fields struct {
-	b   []byte
-	bad bool
-}
-
-func (f *fields) int() int64 {
-	v, n := binary.Varint(f.b)
-	if n <= 0 {
-		f.b, f.bad = nil, true
-		return 0
-	}
-	f.b = f.b[n:]
-	return v
-}
-
-// count reads a number of elements of at least size bytes each.
-func (f *fields) count(size int) int {
-	v, n := binary.Uvarint(f.b)
-	if n <= 0 || v > uint64(len(f.b)-n)/uint64(size) {
-		f.b, f.bad = nil, true
-		return 0
-	}
-	f.b = f.b[n:]
-	return int(v)
-}
-
-// raw reads n bytes.
-func (f *fields) raw(n int) []byte {
-	if len(f.b) < n {
-		f.b, f.bad = nil, true
-		return make([]byte, n)
-	}
-	b := f.b[:n]
-	f.b = f.b[n:]
-	return b
-}
+// fields decodes the body of a file beside the log.
+type fields struct{ binread.Reader }
 
 func decodeState(b []byte) (*state, error) {
 	format, b, err := unseal(stateMagic, formatV3, b)
 	if err != nil {
 		return nil, err
 	}
-	f := fields{b: b}
-	s := newState(f.int(), indexBytes)
-	s.lastBase = f.int()
-	s.lastEpoch = int32(f.int())
-	s.lastCRC = binary.BigEndian.Uint32(f.raw(4))
-	s.maxTime = f.int()
+	f := fields{binread.New(b, ErrCorrupt)}
+	s := newState(f.Varint(), indexBytes)
+	s.lastBase = f.Varint()
+	s.lastEpoch = int32(f.Varint())
+	s.lastCRC = f.Uint32()
+	s.maxTime = f.Varint()
 
-	for range f.count(2) {
-		s.epochs = append(s.epochs, epochStart{Epoch: int32(f.int()), Start: f.int()})
+	for range f.Count(2) {
+		s.epochs = append(s.epochs, epochStart{Epoch: int32(f.Varint()), Start: f.Varint()})
 	}
 	var ids []int64
-	for range f.count(6) {
-		ids = append(ids, f.int())
+	for range f.Count(6) {
+		ids = append(ids, f.Varint())
 		s.producers[ids[len(ids)-1]] = f.producer()
 	}
-	for range f.count(2) {
-		s.index = append(s.index, indexEntry{Offset: f.int(), Max: f.int()})
+	for range f.Count(2) {
+		s.index = append(s.index, indexEntry{Offset: f.Varint(), Max: f.Varint()})
 	}
 
-	s.sinceIndex = f.int()
+	s.sinceIndex = f.Varint()
 	s.untimed = s.end
 	if format >= formatV2 { // earlier formats trusted batch headers
-		s.untimed = f.int()
+		s.untimed = f.Varint()
 	}
 	if format >= formatV3 {
 		f.txns(s, ids)
@@ -253,7 +220,7 @@ func decodeState(b []byte) (*state, error) {
 	s.findOpen()
 	negative := s.end < 0 || s.lastBase < -1
 	badOffsets := negative || (s.lastBase >= s.end && s.end > 0)
-	if f.bad || len(f.b) != 0 || badOffsets {
+	if f.Err() != nil || f.Len() != 0 || badOffsets {
 		return nil, fmt.Errorf("%w: checkpoint", ErrCorrupt)
 	}
 	return s, nil
@@ -261,14 +228,14 @@ func decodeState(b []byte) (*state, error) {
 
 func (f *fields) producer() *producer {
 	p := &producer{
-		epoch: int16(f.int()), lastTimestamp: f.int(), txnStart: f.int(), coordinatorEpoch: int32(f.int()), marker: -1, n: f.raw(1)[0],
+		epoch: int16(f.Varint()), lastTimestamp: f.Varint(), txnStart: f.Varint(), coordinatorEpoch: int32(f.Varint()), marker: -1, n: f.Uint8(),
 	}
-	if p.n > windowLen {
-		f.b, f.bad, p.n = nil, true, 0
+	if !f.Require(p.n <= windowLen) {
+		p.n = 0
 	}
 	for i := range p.n {
 		p.window[i] = sequenceRange{
-			First: int32(f.int()), Last: int32(f.int()), Base: f.int(), End: f.int(), Timestamp: f.int(),
+			First: int32(f.Varint()), Last: int32(f.Varint()), Base: f.Varint(), End: f.Varint(), Timestamp: f.Varint(),
 		}
 	}
 	return p

@@ -10,6 +10,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/internal/base/binread"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -96,17 +97,17 @@ func decodeInherited(b []byte) (inherited, error) {
 	if err != nil {
 		return inherited{}, err
 	}
-	f := fields{b: b}
-	in := inherited{f.int(), map[int64]*producer{}}
-	for len(f.b) > 0 {
-		id, p := f.int(), f.producer()
-		p.marker = f.int()
+	f := fields{binread.New(b, ErrCorrupt)}
+	in := inherited{f.Varint(), map[int64]*producer{}}
+	for f.Len() > 0 {
+		id, p := f.Varint(), f.producer()
+		p.marker = f.Varint()
 		if p.end() > in.below || p.txnStart >= in.below {
 			return inherited{}, fmt.Errorf("%w: producer id %d is not below offset %d", ErrCorrupt, id, in.below)
 		}
 		in.producers[id] = p
 	}
-	if f.bad || in.below < 0 {
+	if f.Err() != nil || in.below < 0 {
 		return inherited{}, fmt.Errorf("%w: list of producers", ErrCorrupt)
 	}
 	return in, nil

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/base/binread"
 	"github.com/vivarium-go/vivarium/internal/base/crcfix"
 	"github.com/vivarium-go/vivarium/wal"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -365,16 +366,16 @@ func (s *Salvage) resume(b []byte) bool {
 	if err != nil {
 		return false
 	}
-	f, next := fields{b: b}, *s
-	next.meta, err = decodeMeta(f.raw(f.count(1)))
+	f, next := fields{binread.New(b, ErrCorrupt)}, *s
+	next.meta, err = decodeMeta(f.Bytes(f.Count(1)))
 	next.rewrite, next.End = true, next.meta.end
-	next.changed, next.Unbounded = f.raw(1)[0] == 1, f.raw(1)[0] == 1
+	next.changed, next.Unbounded = f.Uint8() == 1, f.Uint8() == 1
 	for _, ranges := range []*[]Range{&next.Lost, &next.Aborted} {
-		for range f.count(2) {
-			*ranges = append(*ranges, Range{f.int(), f.int()})
+		for range f.Count(2) {
+			*ranges = append(*ranges, Range{f.Varint(), f.Varint()})
 		}
 	}
-	if err != nil || f.bad {
+	if err != nil || f.Err() != nil {
 		return false
 	}
 	*s = next

@@ -170,13 +170,13 @@ func (s *state) encodeTxns(b []byte, ids []int64) []byte {
 // txns reads what encodeTxns wrote. ids are those of the producers, in the file's order.
 func (f *fields) txns(s *state, ids []int64) {
 	for _, id := range ids {
-		s.producers[id].marker = f.int()
+		s.producers[id].marker = f.Varint()
 	}
-	for range f.count(2) {
-		s.txns.ended = append(s.txns.ended, endedTxn{f.int(), f.int(), 1})
+	for range f.Count(2) {
+		s.txns.ended = append(s.txns.ended, endedTxn{f.Varint(), f.Varint(), 1})
 	}
-	for range f.count(4) {
-		s.txns.aborted = append(s.txns.aborted, abortedTxn{batch.AbortedTxn{Producer: f.int(), First: f.int()}, f.int(), f.int()})
+	for range f.Count(4) {
+		s.txns.aborted = append(s.txns.aborted, abortedTxn{batch.AbortedTxn{Producer: f.Varint(), First: f.Varint()}, f.Varint(), f.Varint()})
 	}
 }
 
