@@ -7,7 +7,7 @@ import (
 	"sync"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwatch"
-	"github.com/vivarium-go/vivarium/mq/internal/broker"
+	"github.com/vivarium-go/vivarium/mq/internal/broker/localcluster"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
@@ -58,7 +58,7 @@ type ClusterConfig struct {
 // Cluster is a set of brokers in this process, with or without an ensemble of their own. All methods are safe for
 // concurrent use.
 type Cluster struct {
-	cluster *broker.Cluster
+	cluster *localcluster.Cluster
 	logger  *slog.Logger
 	ctx     context.Context // ends when the cluster was closed, and the clients of Connect with it
 	cancel  context.CancelFunc
@@ -73,7 +73,7 @@ type Cluster struct {
 //
 // A service that keeps its data on one disk should use [Open]: three brokers would write each record there three times.
 func StartCluster(ctx context.Context, cfg ClusterConfig) (*Cluster, error) {
-	c, err := broker.StartCluster(ctx, cfg.internal())
+	c, err := localcluster.Start(ctx, cfg.internal())
 	if err != nil {
 		return nil, err
 	}
@@ -83,9 +83,9 @@ func StartCluster(ctx context.Context, cfg ClusterConfig) (*Cluster, error) {
 	return out, nil
 }
 
-// internal converts the configuration for package broker.
-func (c ClusterConfig) internal() broker.ClusterConfig {
-	out := broker.ClusterConfig{
+// internal converts the configuration for package localcluster.
+func (c ClusterConfig) internal() localcluster.Config {
+	out := localcluster.Config{
 		Brokers:   c.Brokers,
 		Servers:   c.Servers,
 		Ensemble:  c.Ensemble,

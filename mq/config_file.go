@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/vivarium-go/vivarium/mq/internal/broker"
+	"github.com/vivarium-go/vivarium/mq/internal/broker/datadir"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/sasl"
@@ -222,7 +223,7 @@ func (f *FileConfig) kraftNode() (NodeConfig, error) {
 		return NodeConfig{}, err
 	}
 	started := c.internal() // with the directory that StartNode derives, so that log.dirs is shown as it was written
-	started.DataDir = cmp.Or(started.DataDir, broker.BrokerDir(node.DataDir, node.ID))
+	started.DataDir = cmp.Or(started.DataDir, datadir.BrokerDir(node.DataDir, node.ID))
 	c.file = brokercfg.NewFile(read.Written(), started, true)
 	return node, nil
 }
@@ -233,10 +234,10 @@ func (c *NodeConfig) setDirs(f *configkeys.File) {
 	c.DataDir = metadata
 	own := slices.IndexFunc(logs, func(dir string) bool { return filepath.Clean(dir) == filepath.Clean(metadata) })
 	if own < 0 {
-		own, c.Broker.DataDir = 0, broker.BrokerDir(logs[0], c.ID)
+		own, c.Broker.DataDir = 0, datadir.BrokerDir(logs[0], c.ID)
 	}
 	for _, dir := range slices.Delete(logs, own, own+1) {
-		c.Broker.ExtraDataDirs = append(c.Broker.ExtraDataDirs, broker.BrokerDir(dir, c.ID))
+		c.Broker.ExtraDataDirs = append(c.Broker.ExtraDataDirs, datadir.BrokerDir(dir, c.ID))
 	}
 }
 

@@ -6,7 +6,7 @@ import (
 	"log/slog"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwatch"
-	"github.com/vivarium-go/vivarium/mq/internal/broker"
+	"github.com/vivarium-go/vivarium/mq/internal/broker/node"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -72,20 +72,20 @@ type NodeConfig struct {
 // another node or of Apache Kafka in DataDir. It changes no file.
 func (c NodeConfig) Validate() error { return c.internal().Validate() }
 
-func (c NodeConfig) internal() broker.NodeConfig {
-	return broker.NodeConfig{
+func (c NodeConfig) internal() node.Config {
+	return node.Config{
 		ID: c.ID, Hosts: c.Hosts, Voters: c.Voters, DataDir: c.DataDir, FS: c.FS, Network: c.Network, ListenHost: c.ListenHost,
 		TLS: c.TLS, AllowInsecure: c.AllowInsecure, Broker: c.Broker.internal(), Server: c.Server, Logger: c.Logger,
 	}
 }
 
 // ErrNodeRemoved is the error of a node that Client.RemoveNode has taken out of its cluster.
-var ErrNodeRemoved = broker.ErrNodeRemoved
+var ErrNodeRemoved = node.ErrRemoved
 
 // Node is a ZooKeeper server and a broker that share a process and a data directory. If one of them ends, the whole
 // node ends. All methods are safe for concurrent use.
 type Node struct {
-	node   *broker.Node
+	node   *node.Node
 	broker Broker
 	logger *slog.Logger
 	ctx    context.Context // ends when the node was closed, and the clients of Connect with it
@@ -108,7 +108,7 @@ type Node struct {
 //
 // [The page on nodes]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/nodes.md
 func StartNode(ctx context.Context, cfg NodeConfig) (*Node, error) {
-	n, err := broker.StartNode(ctx, cfg.internal())
+	n, err := node.Start(ctx, cfg.internal())
 	if err != nil {
 		return nil, err
 	}

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/vivarium-go/vivarium/mq/internal/broker"
+	"github.com/vivarium-go/vivarium/mq/internal/broker/datadir"
 	"github.com/vivarium-go/vivarium/mq/internal/client/address"
 )
 
@@ -85,7 +85,7 @@ func openEmbedded(ctx context.Context, dir string, cfg ClientConfig) (*Client, e
 	clusterConfig := ClusterConfig{Brokers: 1, Servers: 1, DataDir: dir, Logger: cfg.Logger}
 	clusterConfig.Broker.AutoCreateTopicsEnable = true // as on Apache Kafka, for a producer that asks
 	if dir != "" {
-		size, err := broker.StoredSize(dir)
+		size, err := datadir.StoredSize(dir)
 		if err != nil {
 			return nil, fmt.Errorf("mq: open: %w", err)
 		}

@@ -7,6 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
@@ -64,7 +65,7 @@ func (s *Server) createACLs(cl *call, req *kmsg.CreateACLsRequest) {
 		resp := response[*kmsg.CreateACLsResponse](cl)
 		resp.Results = make([]kmsg.CreateACLsResponseResult, len(req.Creations))
 		result := func(at int, out backend.Outcome) {
-			resp.Results[at].ErrorCode, resp.Results[at].ErrorMessage = int16(out.Code), optional(out.Text)
+			resp.Results[at].ErrorCode, resp.Results[at].ErrorMessage = int16(out.Code), apimsg.Optional(out.Text)
 		}
 		places, added := map[acl.Resource][]int{}, map[acl.Resource][]acl.Entry{}
 		for i := range req.Creations {
@@ -98,7 +99,7 @@ func (s *Server) deleteACLs(cl *call, req *kmsg.DeleteACLsRequest) {
 		for i := range req.Filters {
 			f := &req.Filters[i]
 			out := s.checkACLs(len(req.Filters), acl.CheckFilter(f))
-			result := kmsg.DeleteACLsResponseResult{ErrorCode: int16(out.Code), ErrorMessage: optional(out.Text)}
+			result := kmsg.DeleteACLsResponseResult{ErrorCode: int16(out.Code), ErrorMessage: apimsg.Optional(out.Text)}
 			if out.Code == kerr.None {
 				for _, r := range s.selected(f) {
 					s.deleteEntries(r, f, &result)
@@ -113,7 +114,7 @@ func (s *Server) deleteACLs(cl *call, req *kmsg.DeleteACLsRequest) {
 // selected returns the resources with ACLs that a filter selects. It always includes a resource that the filter names
 // exactly, since another broker may have just written that.
 func (s *Server) selected(f *acl.Filter) []acl.Resource {
-	if f.ResourceType != kmsg.ACLResourceTypeAny && text(f.ResourceName) != "" && f.ResourcePatternType >= acl.Literal {
+	if f.ResourceType != kmsg.ACLResourceTypeAny && apimsg.Text(f.ResourceName) != "" && f.ResourcePatternType >= acl.Literal {
 		return []acl.Resource{{Type: f.ResourceType, Pattern: f.ResourcePatternType, Name: *f.ResourceName}}
 	}
 	set := s.backend.Metadata.Image().ACLs
@@ -124,11 +125,11 @@ func (s *Server) selected(f *acl.Filter) []acl.Resource {
 func (s *Server) deleteEntries(r acl.Resource, f *acl.Filter, result *kmsg.DeleteACLsResponseResult) {
 	gone, out := s.backend.Security.UpdateACLs(s.ctx, r, acl.Change{Remove: f})
 	if out.Code != kerr.None && len(gone) == 0 {
-		result.ErrorCode, result.ErrorMessage = int16(out.Code), optional(out.Text)
+		result.ErrorCode, result.ErrorMessage = int16(out.Code), apimsg.Optional(out.Text)
 	}
-	for _, e := range distinct(gone) {
+	for _, e := range apimsg.Distinct(gone) {
 		result.MatchingACLs = append(result.MatchingACLs, kmsg.DeleteACLsResponseResultMatchingACL{
-			ErrorCode: int16(out.Code), ErrorMessage: optional(out.Text), ResourceType: r.Type, ResourceName: r.Name, ResourcePatternType: r.Pattern,
+			ErrorCode: int16(out.Code), ErrorMessage: apimsg.Optional(out.Text), ResourceType: r.Type, ResourceName: r.Name, ResourcePatternType: r.Pattern,
 			Principal: e.Principal, Host: e.Host, Operation: e.Operation, PermissionType: e.Permission,
 		})
 	}

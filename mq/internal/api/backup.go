@@ -30,12 +30,6 @@ func (s *Server) offerBackup(req *kmsg.ApiVersionsRequest, resp *kmsg.ApiVersion
 	}
 }
 
-// backup denies every client but a super user, for whom no rule runs. No ACL grants access to passwords and znodes.
-func (a *access) backup(_ *backupwire.Request, denied *backupwire.Response) bool {
-	denied.Code, denied.Body = kerr.ClusterAuthorizationFailed, []byte("a backup needs a super user, and "+a.client.Principal+" is none")
-	return false
-}
-
 func (s *Server) backup(cl *call, req *backupwire.Request) {
 	c := cl.c
 	if c.backup.Load() == nil {

@@ -7,12 +7,12 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"slices"
 	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api/authz"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
@@ -46,7 +46,7 @@ type call struct {
 	// session is set if the response may overtake those of other sessions.
 	session *sessionCalls
 	// access and metered are nil unless ACLs and quotas apply. forwarded is the client of a request in an Envelope.
-	access    *access
+	access    *authz.Access
 	metered   *metered
 	forwarded *acl.Client
 
@@ -175,9 +175,7 @@ func (cl *call) release() {
 func (cl *call) reply(resp kmsg.Response) {
 	resp.SetVersion(cl.version)
 	if cl.access != nil {
-		for _, change := range cl.access.amendments {
-			change(resp)
-		}
+		cl.access.Amend(resp)
 	}
 	if cl.metered != nil {
 		cl.metered.setThrottle(resp)
@@ -201,7 +199,7 @@ func (cl *call) appendResponse(dst []byte, resp kmsg.Response) []byte {
 
 // replyNothing completes a request that has no response, so that later responses can be sent.
 func (cl *call) replyNothing() {
-	if cl.access != nil && len(cl.access.amendments) > 0 {
+	if cl.access != nil && cl.access.HasAmendments() {
 		cl.c.close() // a part was refused, and there is no other way to tell the client
 	}
 	cl.buf = getBuffer(false)
@@ -217,24 +215,6 @@ func response[T kmsg.Response](cl *call) T {
 	return r.(T)
 }
 
-// distinctBy removes repeats from a list, in place. Otherwise a small request that names one thing a million times
-// would get a million large results.
-func distinctBy[T any, K comparable](list []T, key func(*T) K) []T {
-	if len(list) < 2 {
-		return list
-	}
-	seen := make(map[K]struct{})
-	return slices.DeleteFunc(list, func(v T) bool {
-		k := key(&v)
-		_, again := seen[k]
-		seen[k] = struct{}{}
-		return again
-	})
-}
-
-// distinct is distinctBy for elements that are their own keys.
-func distinct[T comparable](list []T) []T { return distinctBy(list, func(v *T) T { return *v }) }
-
 // background runs the rest of a handler on its own goroutine, for work that blocks on something other than records or
 // group members. The connection's limit of requests in flight bounds the number of these goroutines.
 func (cl *call) background(fn func()) {
@@ -245,22 +225,6 @@ func (cl *call) background(fn func()) {
 		defer cl.c.s.decoded.put(held)
 		fn()
 	})
-}
-
-// text returns *p, or "" for nil.
-func text(p *string) string {
-	if p == nil {
-		return ""
-	}
-	return *p
-}
-
-// optional returns a pointer to s, or nil for "".
-func optional(s string) *string {
-	if s == "" {
-		return nil
-	}
-	return new(s) // &s would also allocate for empty strings
 }
 
 // backgroundFor is background with a context that ends after timeout, or with the server.

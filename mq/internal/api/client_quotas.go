@@ -7,6 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/quota"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
@@ -28,7 +29,7 @@ func (s *Server) describeClientQuotas(cl *call, req *kmsg.DescribeClientQuotasRe
 		var entry kmsg.DescribeClientQuotasResponseEntry
 		for _, kind := range quota.Types {
 			if part := e.Part(kind); part.Given {
-				entry.Entity = append(entry.Entity, kmsg.DescribeClientQuotasResponseEntryEntity{Type: kind, Name: optional(part.Name)})
+				entry.Entity = append(entry.Entity, kmsg.DescribeClientQuotasResponseEntryEntity{Type: kind, Name: apimsg.Optional(part.Name)})
 			}
 		}
 		for kind, key := range quota.Keys {
@@ -96,18 +97,10 @@ func (s *Server) alterClientQuotas(cl *call, req *kmsg.AlterClientQuotasRequest)
 	cl.background(func() {
 		resp := response[*kmsg.AlterClientQuotasResponse](cl)
 		for i := range req.Entries {
-			resp.Entries = append(resp.Entries, alteredQuota(&req.Entries[i], s.alterQuota(&req.Entries[i], req.ValidateOnly)))
+			resp.Entries = append(resp.Entries, apimsg.AlteredQuota(&req.Entries[i], s.alterQuota(&req.Entries[i], req.ValidateOnly)))
 		}
 		cl.reply(resp)
 	})
-}
-
-func alteredQuota(entry *kmsg.AlterClientQuotasRequestEntry, out backend.Outcome) kmsg.AlterClientQuotasResponseEntry {
-	r := kmsg.AlterClientQuotasResponseEntry{ErrorCode: int16(out.Code), ErrorMessage: optional(out.Text)}
-	for _, part := range entry.Entity {
-		r.Entity = append(r.Entity, kmsg.AlterClientQuotasResponseEntryEntity{Type: part.Type, Name: part.Name})
-	}
-	return r
 }
 
 // alterQuota changes the quotas of one entity, all or none.

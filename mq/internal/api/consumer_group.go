@@ -6,6 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/consumergroup"
@@ -17,8 +18,8 @@ func (s *Server) consumerGroupHeartbeat(cl *call, req *kmsg.ConsumerGroupHeartbe
 	session, tagged := wire.SessionTimeout(&req.UnknownTags)
 	reply := func(r consumergroup.HeartbeatReply) {
 		resp := response[*kmsg.ConsumerGroupHeartbeatResponse](cl)
-		resp.ErrorCode, resp.ErrorMessage = int16(r.Code), optional(r.Message)
-		resp.MemberID, resp.MemberEpoch, resp.HeartbeatIntervalMillis = optional(r.MemberID), r.Epoch, int32(r.Interval)
+		resp.ErrorCode, resp.ErrorMessage = int16(r.Code), apimsg.Optional(r.Message)
+		resp.MemberID, resp.MemberEpoch, resp.HeartbeatIntervalMillis = apimsg.Optional(r.MemberID), r.Epoch, int32(r.Interval)
 		if tagged {
 			wire.SetSessionTimeout(&resp.UnknownTags, int32(r.SessionTimeout))
 		}
@@ -51,7 +52,7 @@ func (s *Server) consumerGroupHeartbeat(cl *call, req *kmsg.ConsumerGroupHeartbe
 	}
 
 	hb := consumergroup.Heartbeat{
-		MemberID: req.MemberID, Epoch: req.MemberEpoch, InstanceID: text(req.InstanceID), ClientID: cl.clientID, ClientHost: cl.c.memberHost(),
+		MemberID: req.MemberID, Epoch: req.MemberEpoch, InstanceID: apimsg.Text(req.InstanceID), ClientID: cl.clientID, ClientHost: cl.c.memberHost(),
 		RebalanceTimeout: int64(req.RebalanceTimeoutMillis), Rack: req.RackID, Topics: req.SubscribedTopicNames,
 		Regex: req.SubscribedTopicRegex, Assignor: req.ServerAssignor, SessionTimeout: int64(session),
 	}
@@ -96,7 +97,7 @@ func (s *Server) consumerGroupDescribe(cl *call, req *kmsg.ConsumerGroupDescribe
 		wire.SetSessionTimeout(&resp.UnknownTags, millis)
 	}
 
-	for _, name := range distinct(req.Groups) {
+	for _, name := range apimsg.Distinct(req.Groups) {
 		g := kmsg.NewConsumerGroupDescribeResponseGroup()
 		g.Group = name
 		d, code := s.backend.Consumers.DescribeConsumer(name)
@@ -105,9 +106,9 @@ func (s *Server) consumerGroupDescribe(cl *call, req *kmsg.ConsumerGroupDescribe
 		}
 		g.ErrorCode = int16(code)
 		if code == kerr.GroupIDNotFound {
-			g.ErrorMessage = optional(fmt.Sprintf("Group %.1024s is not a consumer group.", name))
+			g.ErrorMessage = apimsg.Optional(fmt.Sprintf("Group %.1024s is not a consumer group.", name))
 			if classic, _ := s.backend.Groups.Describe(name); classic.State == classicgroup.Dead { // Kafka's tool prints these words
-				g.ErrorMessage = optional(fmt.Sprintf("Group %.1024s not found.", name))
+				g.ErrorMessage = apimsg.Optional(fmt.Sprintf("Group %.1024s not found.", name))
 			}
 		}
 		if code == kerr.None {
@@ -118,7 +119,7 @@ func (s *Server) consumerGroupDescribe(cl *call, req *kmsg.ConsumerGroupDescribe
 		}
 		for i := range d.Members {
 			m, r := &d.Members[i], kmsg.NewConsumerGroupDescribeResponseGroupMember()
-			r.MemberID, r.InstanceID, r.RackID, r.MemberEpoch = m.MemberID, optional(m.InstanceID), optional(m.Rack), m.Epoch
+			r.MemberID, r.InstanceID, r.RackID, r.MemberEpoch = m.MemberID, apimsg.Optional(m.InstanceID), apimsg.Optional(m.Rack), m.Epoch
 			r.ClientID, r.ClientHost, r.SubscribedTopics, r.SubscribedTopicRegex = m.ClientID, shownHost(m.ClientHost), m.Topics, &m.Regex
 			r.Assignment.TopicPartitions, r.TargetAssignment.TopicPartitions = s.named(m.Assigned), s.named(m.Target)
 			r.MemberType = 1

@@ -5,6 +5,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
@@ -13,7 +14,7 @@ func (s *Server) createPartitions(cl *call, req *kmsg.CreatePartitionsRequest) {
 	cl.backgroundFor(adminTimeout(req.TimeoutMillis), func(ctx context.Context) {
 		resp := response[*kmsg.CreatePartitionsResponse](cl)
 		one := func(topic string, out backend.Outcome) {
-			r := kmsg.CreatePartitionsResponseTopic{Topic: topic, ErrorCode: int16(out.Code), ErrorMessage: optional(out.Text)}
+			r := kmsg.CreatePartitionsResponseTopic{Topic: topic, ErrorCode: int16(out.Code), ErrorMessage: apimsg.Optional(out.Text)}
 			resp.Topics = append(resp.Topics, r)
 		}
 		fail := func(code kerr.Code) {

@@ -6,6 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/bulkio"
@@ -36,7 +37,7 @@ func checkCreateLimits(req *kmsg.CreateTopicsRequest) string {
 // createTopics responds to CreateTopics when every topic has leaders or has failed.
 func (s *Server) createTopics(cl *call, req *kmsg.CreateTopicsRequest) {
 	cl.backgroundFor(adminTimeout(req.TimeoutMillis), func(ctx context.Context) {
-		why := optional(checkCreateLimits(req))
+		why := apimsg.Optional(checkCreateLimits(req))
 		fail := func(code kerr.Code) {
 			resp := response[*kmsg.CreateTopicsResponse](cl)
 			for i := range req.Topics {
@@ -117,7 +118,7 @@ func (s *Server) createTopic(ctx context.Context, t *kmsg.CreateTopicsRequestTop
 // createdTopic describes a created topic. From version 5 on that includes its configuration, which Java's client needs.
 func (s *Server) createdTopic(t *kmsg.CreateTopicsRequestTopic, out backend.Outcome) kmsg.CreateTopicsResponseTopic {
 	r := kmsg.NewCreateTopicsResponseTopic()
-	r.Topic, r.ErrorCode, r.ErrorMessage = t.Topic, int16(out.Code), optional(out.Text)
+	r.Topic, r.ErrorCode, r.ErrorMessage = t.Topic, int16(out.Code), apimsg.Optional(out.Text)
 	if out.Code != kerr.None {
 		return r
 	}
@@ -127,7 +128,7 @@ func (s *Server) createdTopic(t *kmsg.CreateTopicsRequestTopic, out backend.Outc
 	}
 	own := map[string]string{}
 	for i := range t.Configs {
-		own[t.Configs[i].Name] = text(t.Configs[i].Value)
+		own[t.Configs[i].Name] = apimsg.Text(t.Configs[i].Value)
 	}
 	backend.GuardConfig(t.Topic, own)
 	for _, d := range s.backend.Metadata.TopicDefaults(int(r.ReplicationFactor)) {

@@ -5,6 +5,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
@@ -22,7 +23,7 @@ func (s *Server) deleteTopics(cl *call, req *kmsg.DeleteTopicsRequest) {
 		}
 		resp := response[*kmsg.DeleteTopicsResponse](cl)
 		one := func(t *kmsg.DeleteTopicsRequestTopic, out backend.Outcome) {
-			r := kmsg.DeleteTopicsResponseTopic{Topic: t.Topic, TopicID: t.TopicID, ErrorCode: int16(out.Code), ErrorMessage: optional(out.Text)}
+			r := kmsg.DeleteTopicsResponseTopic{Topic: t.Topic, TopicID: t.TopicID, ErrorCode: int16(out.Code), ErrorMessage: apimsg.Optional(out.Text)}
 			resp.Topics = append(resp.Topics, r)
 		}
 		fail := func(code kerr.Code) {

@@ -5,6 +5,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
@@ -22,7 +23,7 @@ func (s *Server) describeCluster(cl *call, req *kmsg.DescribeClusterRequest) {
 		if kind == endpointControllers {
 			resp.ErrorCode = int16(kerr.MismatchedEndpointType)
 		}
-		resp.ErrorMessage = optional(fmt.Sprintf("endpoint type is %d, want %d: this is a broker", kind, endpointBrokers))
+		resp.ErrorMessage = apimsg.Optional(fmt.Sprintf("endpoint type is %d, want %d: this is a broker", kind, endpointBrokers))
 		cl.reply(resp)
 		return
 	}

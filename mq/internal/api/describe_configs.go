@@ -9,6 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
@@ -28,7 +29,7 @@ func (s *Server) describeConfigs(cl *call, req *kmsg.DescribeConfigsRequest) {
 }
 
 func (s *Server) describeResources(ctx context.Context, req *kmsg.DescribeConfigsRequest, resp *kmsg.DescribeConfigsResponse) {
-	req.Resources = distinctBy(req.Resources, func(r *kmsg.DescribeConfigsRequestResource) backend.Resource {
+	req.Resources = apimsg.DistinctBy(req.Resources, func(r *kmsg.DescribeConfigsRequestResource) backend.Resource {
 		return backend.Resource{Type: r.ResourceType, Name: r.ResourceName}
 	})
 
@@ -69,7 +70,7 @@ func (s *Server) describeResources(ctx context.Context, req *kmsg.DescribeConfig
 		if code == kerr.None {
 			s.awaitSettings(ctx, backend.Resource{Type: rr.ResourceType, Name: rr.ResourceName})
 		}
-		out.ErrorCode, out.ErrorMessage = int16(code), optional(why)
+		out.ErrorCode, out.ErrorMessage = int16(code), apimsg.Optional(why)
 		out.Configs = describedConfigs(req, rr, values, own)
 		resp.Resources = append(resp.Resources, out)
 	}
@@ -117,7 +118,7 @@ func describedConfigs(req *kmsg.DescribeConfigsRequest, rr *kmsg.DescribeConfigs
 		c := kmsg.NewDescribeConfigsResponseResourceConfig()
 		c.Name, c.Value, c.ReadOnly, c.IsSensitive, c.ConfigType = v.Name, shown(v.Value), v.ReadOnly, v.Sensitive, v.Type
 		if req.IncludeDocumentation {
-			c.Documentation = optional(v.Doc)
+			c.Documentation = apimsg.Optional(v.Doc)
 		}
 		given := v.Given
 		if o, ok := own[v.Name]; ok {

@@ -5,6 +5,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
@@ -15,7 +16,7 @@ const describeErrorVersion = 6
 // describeGroups handles DescribeGroups. Like Kafka, it describes a missing or non-classic group as Dead.
 func (s *Server) describeGroups(cl *call, req *kmsg.DescribeGroupsRequest) {
 	resp := response[*kmsg.DescribeGroupsResponse](cl)
-	for _, name := range distinct(req.Groups) {
+	for _, name := range apimsg.Distinct(req.Groups) {
 		g := kmsg.NewDescribeGroupsResponseGroup()
 		snap, code := s.backend.Groups.Describe(name)
 		if code == kerr.None && snap.State == classicgroup.Dead && cl.version < describeErrorVersion {
@@ -30,7 +31,7 @@ func (s *Server) describeGroups(cl *call, req *kmsg.DescribeGroupsRequest) {
 			g.Members = describedMembers(snap)
 		}
 		if code == kerr.None && snap.State == classicgroup.Dead && cl.version >= describeErrorVersion {
-			g.ErrorCode, g.ErrorMessage = int16(kerr.GroupIDNotFound), optional(fmt.Sprintf("Group %.1024s not found.", name))
+			g.ErrorCode, g.ErrorMessage = int16(kerr.GroupIDNotFound), apimsg.Optional(fmt.Sprintf("Group %.1024s not found.", name))
 		}
 		if req.IncludeAuthorizedOperations && g.ErrorCode == 0 {
 			g.AuthorizedOperations = groupOperations
@@ -44,7 +45,7 @@ func describedMembers(snap classicgroup.Snapshot) []kmsg.DescribeGroupsResponseG
 	var out []kmsg.DescribeGroupsResponseGroupMember
 	for i := range snap.Members {
 		m := &snap.Members[i]
-		r := kmsg.DescribeGroupsResponseGroupMember{MemberID: m.MemberID, InstanceID: optional(m.InstanceID), ClientID: m.ClientID, ClientHost: shownHost(m.ClientHost)}
+		r := kmsg.DescribeGroupsResponseGroupMember{MemberID: m.MemberID, InstanceID: apimsg.Optional(m.InstanceID), ClientID: m.ClientID, ClientHost: shownHost(m.ClientHost)}
 		r.ProtocolMetadata, r.MemberAssignment = []byte{}, append([]byte{}, m.Assignment...)
 		if snap.State == classicgroup.Stable { // during a rebalance the members' metadata is about to change
 			r.ProtocolMetadata = append(r.ProtocolMetadata, m.Metadata...)

@@ -6,6 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
@@ -13,9 +14,9 @@ import (
 // describeProducers handles DescribeProducers: the partitions' active producers, and where their transactions began.
 func (s *Server) describeProducers(cl *call, req *kmsg.DescribeProducersRequest) {
 	resp := response[*kmsg.DescribeProducersResponse](cl)
-	for _, rt := range distinctBy(req.Topics, func(t *kmsg.DescribeProducersRequestTopic) string { return t.Topic }) {
+	for _, rt := range apimsg.DistinctBy(req.Topics, func(t *kmsg.DescribeProducersRequestTopic) string { return t.Topic }) {
 		out := kmsg.DescribeProducersResponseTopic{Topic: rt.Topic}
-		for _, index := range distinct(rt.Partitions) {
+		for _, index := range apimsg.Distinct(rt.Partitions) {
 			po := kmsg.DescribeProducersResponseTopicPartition{Partition: index}
 			p, code := s.backend.Logs.Find(rt.Topic, index)
 			if p != nil {

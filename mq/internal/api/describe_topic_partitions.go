@@ -5,6 +5,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
@@ -27,7 +28,7 @@ func (s *Server) describeTopicPartitions(cl *call, req *kmsg.DescribeTopicPartit
 	if req.Cursor != nil {
 		if from = *req.Cursor; from.Partition < 0 || (len(names) > 0 && !slices.Contains(names, from.Topic)) {
 			for i := range names {
-				resp.Topics = append(resp.Topics, describedPage(new(unknownTopic(&names[i], [16]byte{}, kerr.InvalidRequest))))
+				resp.Topics = append(resp.Topics, apimsg.DescribedPage(new(apimsg.UnknownTopic(&names[i], [16]byte{}, kerr.InvalidRequest))))
 			}
 			return
 		}
@@ -53,26 +54,9 @@ func (s *Server) describeTopicPartitions(cl *call, req *kmsg.DescribeTopicPartit
 			t.Partitions = t.Partitions[:free]
 		}
 		free -= len(t.Partitions)
-		resp.Topics = append(resp.Topics, describedPage(&t))
+		resp.Topics = append(resp.Topics, apimsg.DescribedPage(&t))
 		if resp.NextCursor != nil {
 			return
 		}
 	}
-}
-
-// describedPage converts a topic of Metadata. These brokers have no eligible leaders outside the ISR.
-func describedPage(t *kmsg.MetadataResponseTopic) kmsg.DescribeTopicPartitionsResponseTopic {
-	out := kmsg.DescribeTopicPartitionsResponseTopic{
-		ErrorCode: t.ErrorCode, Topic: t.Topic, TopicID: t.TopicID, IsInternal: t.IsInternal, AuthorizedOperations: t.AuthorizedOperations,
-	}
-	for _, p := range t.Partitions {
-		if p.ErrorCode != 0 {
-			p.Leader = -1
-		}
-		out.Partitions = append(out.Partitions, kmsg.DescribeTopicPartitionsResponseTopicPartition{
-			Partition: p.Partition, LeaderID: p.Leader, LeaderEpoch: p.LeaderEpoch, Replicas: p.Replicas, ISR: p.ISR,
-			EligibleLeaderReplicas: []int32{}, LastKnownELR: []int32{}, OfflineReplicas: p.OfflineReplicas,
-		})
-	}
-	return out
 }

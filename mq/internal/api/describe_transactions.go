@@ -6,13 +6,14 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/txn"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
 func (s *Server) describeTransactions(cl *call, req *kmsg.DescribeTransactionsRequest) {
 	resp := response[*kmsg.DescribeTransactionsResponse](cl)
-	for _, id := range distinct(req.TransactionalIDs) {
+	for _, id := range apimsg.Distinct(req.TransactionalIDs) {
 		out := kmsg.DescribeTransactionsResponseTransactionState{TransactionalID: id}
 		t, code := txn.Transaction{}, kerr.InvalidRequest
 		if id != "" {
@@ -47,7 +48,7 @@ func (s *Server) listTransactions(cl *call, req *kmsg.ListTransactionsRequest) {
 		}
 	}
 	var pattern *regexp.Regexp
-	if text(req.TransactionalIDPattern) != "" {
+	if apimsg.Text(req.TransactionalIDPattern) != "" {
 		var err error
 		if pattern, err = regexp.Compile("^(?:" + *req.TransactionalIDPattern + ")$"); err != nil {
 			resp.ErrorCode, resp.UnknownStateFilters = int16(kerr.InvalidRegularExpression), nil

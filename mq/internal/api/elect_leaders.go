@@ -7,6 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
@@ -87,7 +88,7 @@ func (s *Server) elect(ctx context.Context, topics []kmsg.ElectLeadersRequestTop
 				o := s.backend.Admin.ElectLeader(ctx, t.Topic, partition, unclean)
 				rp := &rt.Partitions[j]
 				*rp = kmsg.NewElectLeadersResponseTopicPartition()
-				rp.Partition, rp.ErrorCode, rp.ErrorMessage = partition, int16(o.Code), optional(o.Text)
+				rp.Partition, rp.ErrorCode, rp.ErrorMessage = partition, int16(o.Code), apimsg.Optional(o.Text)
 				return nil
 			})
 		}

@@ -8,16 +8,13 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
 // The versions of Fetch that change how a request is handled.
-const (
-	fetchIDsVersion          = 13 // topics are named by id
-	fetchReplicaStateVersion = 15 // a follower sends its incarnation
-	fetchHintsVersion        = 16 // an error names the current leader
-)
+const fetchHintsVersion = 16 // an error names the current leader
 
 // fetchOp serves a connection's Fetch requests one at a time, except those of a follower's session. It keeps watching
 // their partitions between requests, because a consumer fetches the same ones again.
@@ -80,7 +77,7 @@ func (s *Server) fetch(cl *call, req *kmsg.FetchRequest) {
 	}
 
 	who := backend.Read{Follower: req.ReplicaID, Incarnation: -1, Committed: req.IsolationLevel == readCommitted, Rack: cl.keep(req.Rack), Listener: cl.c.listener}
-	if cl.version >= fetchReplicaStateVersion {
+	if cl.version >= apimsg.FetchReplicaStateVersion {
 		who.Follower, who.Incarnation = req.ReplicaState.ID, req.ReplicaState.Epoch
 		if who.Follower >= 0 && req.SessionEpoch >= 0 && s.fetchInSession(cl, req) {
 			return
@@ -153,8 +150,8 @@ func (op *fetchOp) find(s *Server, who *backend.Read) {
 		r := &part.read
 		r.Regions = plain && !op.follower
 		r.Follower, r.Incarnation, r.Committed, r.Rack, r.Listener, r.Again = who.Follower, who.Incarnation, who.Committed, who.Rack, who.Listener, false
-		if part.p, part.code = nil, op.cl.access.needFetch(part.topicRef, op.follower); part.code == kerr.None {
-			part.p, part.code = s.findPartition(part.partitionRef, op.cl.version >= fetchIDsVersion)
+		if part.p, part.code = nil, op.cl.access.NeedFetch(part.name, part.id, op.follower); part.code == kerr.None {
+			part.p, part.code = s.findPartition(part.partitionRef, op.cl.version >= apimsg.FetchIDsVersion)
 		}
 		requested = min(requested+r.MaxBytes, op.bytesMax)
 	}
@@ -318,11 +315,11 @@ func (op *fetchOp) resume() { op.cl.c.poll(op.again) }
 
 // reauthorize fails the partitions for which the client has lost its rights while the request waited.
 func (op *fetchOp) reauthorize() {
-	if !op.cl.access.renew() {
+	if !op.cl.access.Renew() {
 		return
 	}
 	for _, part := range op.parts {
-		if code := op.cl.access.needFetch(part.topicRef, op.follower); code != kerr.None {
+		if code := op.cl.access.NeedFetch(part.name, part.id, op.follower); code != kerr.None {
 			part.p, part.code = nil, code
 		}
 	}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
@@ -31,7 +32,7 @@ const (
 
 // enterSession starts, continues or ends the connection's session. In a session it sets op.parts to the session's.
 func (op *fetchOp) enterSession(req *kmsg.FetchRequest) kerr.Code {
-	c, byID := op.cl.c, req.Version >= fetchIDsVersion
+	c, byID := op.cl.c, req.Version >= apimsg.FetchIDsVersion
 	f, forgotten := c.consumer, req.ForgottenTopics
 	known, begins := f != nil && f.id == req.SessionID, req.SessionEpoch == epochNewSession
 	switch {

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/vivarium-go/vivarium/internal/base/clock"
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
@@ -132,7 +133,7 @@ func (w *fetchWriter) clockTag(r clock.Report) {
 
 // topic begins a topic, and returns the position of its partition count.
 func (w *fetchWriter) topic(t topicRef) (countAt int) {
-	if w.version >= fetchIDsVersion {
+	if w.version >= apimsg.FetchIDsVersion {
 		w.b = append(w.b, t.id[:]...)
 	} else {
 		w.text(t.name)

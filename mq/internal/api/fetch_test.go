@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
@@ -192,7 +193,7 @@ func (p *deletedLog) Read(dst []byte, _ *backend.Read) ([]byte, backend.ReadResu
 // or its follower would start without them.
 func TestFetchResponseBoundsProducers(t *testing.T) {
 	log := &deletedLog{producers: make([]byte, producerBytesMax/2)}
-	w := fetchWriter{version: fetchReplicaStateVersion}
+	w := fetchWriter{version: apimsg.FetchReplicaStateVersion}
 	w.setCount(w.header(0), 1)
 	w.setCount(w.topic(topicRef{}), 3)
 	for range 3 {

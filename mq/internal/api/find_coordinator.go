@@ -6,33 +6,24 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// The coordinator types of FindCoordinator.
-const (
-	coordinatorGroup       = 0
-	coordinatorTransaction = 1
-)
-
-const (
-	// findManyVersion is the first version that asks for many keys (KIP-699).
-	findManyVersion = 4
-	// findManyWait is how long such a request waits in total for coordinators to be elected.
-	findManyWait = 3 * time.Second
-)
+// findManyWait is how long a request for many keys waits in total for coordinators to be elected.
+const findManyWait = 3 * time.Second
 
 // findCoordinator handles FindCoordinator in the background, since a cluster's first one creates the internal topic.
 func (s *Server) findCoordinator(cl *call, req *kmsg.FindCoordinatorRequest) {
 	cl.background(func() {
 		resp := response[*kmsg.FindCoordinatorResponse](cl)
-		if cl.version < findManyVersion {
+		if cl.version < apimsg.FindManyVersion {
 			c := s.coordinatorFor(s.ctx, cl, req.CoordinatorType, req.CoordinatorKey)
 			resp.ErrorCode, resp.NodeID, resp.Host, resp.Port = c.ErrorCode, c.NodeID, c.Host, c.Port
 		}
 		ctx, cancel := context.WithTimeout(s.ctx, findManyWait)
 		defer cancel()
-		for _, key := range distinct(req.CoordinatorKeys) {
+		for _, key := range apimsg.Distinct(req.CoordinatorKeys) {
 			resp.Coordinators = append(resp.Coordinators, s.coordinatorFor(ctx, cl, req.CoordinatorType, key))
 		}
 		cl.reply(resp)
@@ -44,9 +35,9 @@ func (s *Server) coordinatorFor(ctx context.Context, cl *call, kind int8, key st
 	c := kmsg.FindCoordinatorResponseCoordinator{Key: key, NodeID: -1, Port: -1}
 	id, code := int32(-1), kerr.InvalidRequest
 	switch kind {
-	case coordinatorGroup:
+	case apimsg.CoordinatorGroup:
 		id, code = s.backend.Groups.Coordinator(ctx, key)
-	case coordinatorTransaction:
+	case apimsg.CoordinatorTransaction:
 		id, code = s.backend.Txns.TxnCoordinator(ctx, key)
 	}
 	img := cl.clientImage()

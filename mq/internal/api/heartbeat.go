@@ -3,6 +3,7 @@ package api
 import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
@@ -13,7 +14,7 @@ func (s *Server) heartbeat(cl *call, req *kmsg.HeartbeatRequest) {
 		cl.reply(resp)
 		return
 	}
-	code := s.backend.Members.Heartbeat(req.Group, req.MemberID, text(req.InstanceID), req.Generation)
+	code := s.backend.Members.Heartbeat(req.Group, req.MemberID, apimsg.Text(req.InstanceID), req.Generation)
 	if code == kerr.CoordinatorLoadInProgress {
 		code = kerr.None // as in Kafka: the member's session begins when its group has been loaded
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/api/intercept"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/relay"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
@@ -110,7 +111,7 @@ func (r *reader) intercept(cl *call, body []byte) (taken bool, err error) {
 	}
 
 	img := r.s.backend.Metadata.Image()
-	intercept.NameTopics(req, func(id [16]byte) string { return topicName(img, id) })
+	intercept.NameTopics(req, func(id [16]byte) string { return apimsg.TopicName(img, id) })
 	respond := hook.Intercept(&intercept.Request{
 		Broker: r.s.backend.Metadata.Self(), ClientID: cl.clientID, Host: r.host, Body: req,
 		TopicID: func(name string) [16]byte {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
@@ -30,7 +31,7 @@ func (s *Server) incrementalAlterConfigs(cl *call, req *kmsg.IncrementalAlterCon
 			if out.Code == kerr.None {
 				out = s.alterConfig(backend.Resource{Type: rr.ResourceType, Name: rr.ResourceName}, changes, false, req.ValidateOnly)
 			}
-			r := kmsg.IncrementalAlterConfigsResponseResource{ResourceType: rr.ResourceType, ResourceName: rr.ResourceName, ErrorCode: int16(out.Code), ErrorMessage: optional(out.Text)}
+			r := kmsg.IncrementalAlterConfigsResponseResource{ResourceType: rr.ResourceType, ResourceName: rr.ResourceName, ErrorCode: int16(out.Code), ErrorMessage: apimsg.Optional(out.Text)}
 			resp.Resources = append(resp.Resources, r)
 		}
 		cl.reply(resp)
@@ -59,7 +60,7 @@ func (s *Server) increments(rr *kmsg.IncrementalAlterConfigsRequestResource) (ma
 	}
 	for i := range rr.Configs {
 		c := &rr.Configs[i]
-		list, given := backend.SplitList(present[c.Name]), backend.SplitList(text(c.Value))
+		list, given := backend.SplitList(present[c.Name]), backend.SplitList(apimsg.Text(c.Value))
 		if (c.Op == kmsg.IncrementalAlterConfigOpAppend || c.Op == kmsg.IncrementalAlterConfigOpSubtract) && !lists[c.Name] {
 			return nil, backend.Outcome{Code: kerr.InvalidConfig, Text: fmt.Sprintf("configuration %q is no list to append to or to subtract from", c.Name)}
 		}

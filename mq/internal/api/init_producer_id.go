@@ -3,13 +3,14 @@ package api
 import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/txn"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
 // initProducerID handles InitProducerID. As in Kafka, a producer without a transactional id always gets a new id.
 func (s *Server) initProducerID(cl *call, req *kmsg.InitProducerIDRequest) {
-	r := txn.Init{ID: text(req.TransactionalID), Timeout: int64(req.TransactionTimeoutMillis), Producer: txn.None, Epoch: txn.None}
+	r := txn.Init{ID: apimsg.Text(req.TransactionalID), Timeout: int64(req.TransactionTimeoutMillis), Producer: txn.None, Epoch: txn.None}
 	if cl.version >= 3 {
 		r.Producer, r.Epoch = req.ProducerID, req.ProducerEpoch
 	}

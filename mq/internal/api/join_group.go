@@ -6,6 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
@@ -17,7 +18,7 @@ func (s *Server) joinGroup(cl *call, req *kmsg.JoinGroupRequest) {
 		return
 	}
 	j := classicgroup.Join{
-		MemberID: req.MemberID, InstanceID: text(req.InstanceID), RequireKnownMemberID: cl.version >= 4, SkipsAssignment: cl.version >= 9,
+		MemberID: req.MemberID, InstanceID: apimsg.Text(req.InstanceID), RequireKnownMemberID: cl.version >= 4, SkipsAssignment: cl.version >= 9,
 		ClientID: cl.clientID, ClientHost: cl.c.memberHost(),
 		SessionTimeout: int64(req.SessionTimeoutMillis), RebalanceTimeout: int64(req.RebalanceTimeoutMillis),
 		ProtocolType: req.ProtocolType, Protocols: make([]classicgroup.Protocol, len(req.Protocols)),
@@ -38,7 +39,7 @@ const reasonBytesMax = 255
 
 // logReason logs the reason that a client gives for joining or leaving (KIP-800).
 func (s *Server) logReason(what, name, member string, reason *string) {
-	if why := text(reason); why != "" {
+	if why := apimsg.Text(reason); why != "" {
 		s.cfg.Logger.Debug(what, "group", name, "member", member, "reason", why[:min(len(why), reasonBytesMax)])
 	}
 }
@@ -47,13 +48,13 @@ func (cl *call) joinReply(r classicgroup.JoinReply) {
 	resp := response[*kmsg.JoinGroupResponse](cl)
 	resp.ErrorCode, resp.Generation, resp.LeaderID, resp.MemberID = int16(r.Code), r.Generation, r.Leader, r.MemberID
 	resp.SkipAssignment = r.SkipAssignment
-	resp.ProtocolType = optional(r.ProtocolType)
-	resp.Protocol = optional(r.Protocol)
+	resp.ProtocolType = apimsg.Optional(r.ProtocolType)
+	resp.Protocol = apimsg.Optional(r.Protocol)
 	if resp.Protocol == nil && cl.version < 7 {
 		resp.Protocol = new(string)
 	}
 	for _, m := range r.Members {
-		out := kmsg.JoinGroupResponseMember{MemberID: m.MemberID, InstanceID: optional(m.InstanceID), ProtocolMetadata: m.Metadata}
+		out := kmsg.JoinGroupResponseMember{MemberID: m.MemberID, InstanceID: apimsg.Optional(m.InstanceID), ProtocolMetadata: m.Metadata}
 		resp.Members = append(resp.Members, out)
 	}
 	cl.reply(resp)

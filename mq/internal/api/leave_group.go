@@ -5,6 +5,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
@@ -22,7 +23,7 @@ func (s *Server) leaveGroup(cl *call, req *kmsg.LeaveGroupRequest) {
 		leavers = []classicgroup.Leaver{{MemberID: req.MemberID}}
 	}
 	for i := range req.Members {
-		leavers = append(leavers, classicgroup.Leaver{MemberID: req.Members[i].MemberID, InstanceID: text(req.Members[i].InstanceID)})
+		leavers = append(leavers, classicgroup.Leaver{MemberID: req.Members[i].MemberID, InstanceID: apimsg.Text(req.Members[i].InstanceID)})
 		s.logReason("a member leaves its group", req.Group, cmp.Or(leavers[i].MemberID, leavers[i].InstanceID), req.Members[i].Reason)
 	}
 	code, codes := s.backend.Members.Leave(req.Group, leavers)
@@ -32,7 +33,7 @@ func (s *Server) leaveGroup(cl *call, req *kmsg.LeaveGroupRequest) {
 	}
 	if cl.version >= 3 && code == kerr.None {
 		for i, l := range leavers {
-			m := kmsg.LeaveGroupResponseMember{MemberID: l.MemberID, InstanceID: optional(l.InstanceID), ErrorCode: int16(codes[i])}
+			m := kmsg.LeaveGroupResponseMember{MemberID: l.MemberID, InstanceID: apimsg.Optional(l.InstanceID), ErrorCode: int16(codes[i])}
 			resp.Members = append(resp.Members, m)
 		}
 	}

@@ -7,13 +7,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
-
-func (a *access) listConfigResources(_ *kmsg.ListConfigResourcesRequest, denied *kmsg.ListConfigResourcesResponse) bool {
-	return permits(&denied.ErrorCode, a.needCluster(acl.DescribeConfigs))
-}
 
 // listConfigResources handles ListConfigResources (KIP-1142), by which tools find configured groups without members.
 // Version 0 asks only for metrics subscriptions. These brokers have none, and no loggers either.

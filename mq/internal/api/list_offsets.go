@@ -3,6 +3,7 @@ package api
 import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
@@ -25,7 +26,7 @@ func (s *Server) listOffsets(cl *call, req *kmsg.ListOffsetsRequest) {
 	for i := range req.Topics {
 		rt := &req.Topics[i]
 		out := kmsg.ListOffsetsResponseTopic{Topic: rt.Topic}
-		rt.Partitions = distinctBy(rt.Partitions, func(p *kmsg.ListOffsetsRequestTopicPartition) int32 { return p.Partition })
+		rt.Partitions = apimsg.DistinctBy(rt.Partitions, func(p *kmsg.ListOffsetsRequestTopicPartition) int32 { return p.Partition })
 		for j := range rt.Partitions {
 			rp := &rt.Partitions[j]
 			po := kmsg.NewListOffsetsResponseTopicPartition()

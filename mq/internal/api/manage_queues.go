@@ -1,17 +1,14 @@
 package api
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"slices"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
 // manageQueues authorizes and handles the value of queueadmin.Tag.
@@ -28,7 +25,7 @@ func (s *Server) manageQueues(ctx context.Context, cl *call, img *metadata.Image
 	var refused []queueadmin.Result
 	var allowed []queueadmin.Queue
 	for _, q := range r.Queues {
-		if err := cl.access.needQueue(img, r.Op, &q); err != nil {
+		if err := cl.access.NeedQueue(img, r.Op, &q); err != nil {
 			refused = append(refused, queueadmin.Result{Name: q.Name, Error: err})
 		} else {
 			allowed = append(allowed, q)
@@ -40,90 +37,10 @@ func (s *Server) manageQueues(ctx context.Context, cl *call, img *metadata.Image
 	}
 	results := s.backend.QueueAdmin.Manage(ctx, r, cl)
 	results = slices.DeleteFunc(results, func(r queueadmin.Result) bool {
-		return r.Name != "" && r.Definition != nil && !cl.access.can(acl.Describe, acl.Group, string(r.Name))
+		return r.Name != "" && r.Definition != nil && !cl.access.Can(acl.Describe, acl.Group, string(r.Name))
 	})
 	for i := range results {
-		cl.access.screenQueue(img, &allowed[0], &results[i])
+		cl.access.ScreenQueue(img, &allowed[0], &results[i])
 	}
 	return &queueadmin.Response{Results: append(results, refused...)}
-}
-
-// needEach is need for several resources, with an error that names the first that is denied.
-func (a *access) needEach(op acl.Operation, t acl.Type, names ...string) *queueadmin.Error {
-	for _, name := range names {
-		if code := a.need(op, t, name); code != kerr.None {
-			return queueadmin.Refusal(code, "%s on %s %.250q", acl.Operations[op], acl.Types[t], name)
-		}
-	}
-	return nil
-}
-
-// needQueue authorizes an operation on a queue. Where a lesser right will do with less effect, it changes q instead.
-func (a *access) needQueue(img *metadata.Image, op queueadmin.Op, q *queueadmin.Queue) *queueadmin.Error {
-	name := string(q.Name)
-	if len(name) > backend.GroupNameMax {
-		return queueadmin.Refusal(kerr.InvalidGroupID, "the name has %d bytes", len(name))
-	}
-	if name == "" { // all queues
-		return nil
-	}
-
-	group := func(op acl.Operation) *queueadmin.Error { return a.needEach(op, acl.Group, name) }
-	topics := func(op acl.Operation) *queueadmin.Error { return a.needEach(op, acl.Topic, q.Topics...) }
-
-	var needs []*queueadmin.Error
-	switch op {
-	case queueadmin.CountDelayed, queueadmin.CountMessages:
-		needs = append(needs, topics(countRight(img, q)))
-	case queueadmin.CountDead:
-		needs = append(needs, a.needEach(acl.Describe, acl.Topic, q.DeadLetters))
-	case queueadmin.ListDelayed:
-		needs = append(needs, topics(acl.Read))
-	case queueadmin.CancelDelayed:
-		needs = append(needs, group(acl.Read), topics(acl.Read), topics(acl.Delete))
-	case queueadmin.PurgeDelayed, queueadmin.Purge: // any member could accept these messages unhandled
-		needs = append(needs, group(acl.Read), topics(acl.Read))
-		q.Unused = slices.DeleteFunc(q.Unused, func(topic string) bool { return !a.can(acl.Delete, acl.Topic, topic) })
-	case queueadmin.ListRunning, queueadmin.ListRetrying, queueadmin.RetryNow: // the lists have the errors of its members
-		needs = append(needs, group(acl.Read), topics(acl.Read))
-	case queueadmin.MarkLetters:
-		return cmp.Or(a.needEach(acl.Read, acl.Group, name+share.RedriveSuffix), a.needEach(acl.Read, acl.Topic, q.DeadLetters))
-	case queueadmin.Users:
-		q.Topics = slices.DeleteFunc(q.Topics, func(topic string) bool { return !a.canDescribe(topic) })
-		if q.Deleting && q.DeadLetters != "" {
-			needs = append(needs, a.needEach(acl.Delete, acl.Group, name+share.RedriveSuffix), a.needEach(acl.Describe, acl.Topic, q.DeadLetters))
-		}
-	}
-	if op == queueadmin.Delete || q.Deleting {
-		needs = append(needs, group(acl.Delete), group(acl.AlterConfigs))
-	}
-	return cmp.Or(group(acl.Describe), cmp.Or(needs...))
-}
-
-// countRight returns the right on its topics that counting a queue takes. A count under a filter tells about headers.
-// So Describe is enough only for a queue without one, or for one that a reader of these topics has declared.
-func countRight(img *metadata.Image, q *queueadmin.Queue) acl.Operation {
-	config := img.GroupConfig(string(q.Name))
-	if q.Assumed != nil && config[share.KeyReset] == "" && len(q.Assumed.Subjects)+len(q.Assumed.Headers) > 0 {
-		return acl.Read
-	}
-	declared := slices.Collect(share.Sources(config[share.KeyTopics]))
-	foreign := func(topic string) bool {
-		return !slices.Contains(declared, topic) && !slices.Contains(declared, share.BaseTopic(topic))
-	}
-	if config[share.KeyFilter]+config[share.KeyReceivers] != "" && slices.ContainsFunc(q.Topics, foreign) {
-		return acl.Read
-	}
-	return acl.Describe
-}
-
-// screenQueue applies the rights that depend on a result. q is the first queue of the request.
-func (a *access) screenQueue(img *metadata.Image, q *queueadmin.Queue, r *queueadmin.Result) {
-	if d := r.Definition; d != nil && slices.ContainsFunc(d.Topics, func(topic string) bool { return !a.canDescribe(topic) }) {
-		r.Definition, r.Error = nil, queueadmin.Refusal(kerr.TopicAuthorizationFailed, "Describe on the queue's topics")
-	}
-	if q.Deleting && r.Error == nil { // the deletion must not fail halfway
-		r.Unused = slices.DeleteFunc(r.Unused, func(topic string) bool { return img.Topics.Get(topic) == nil && !a.can(acl.Delete, acl.Topic, topic) })
-		r.Error = a.needEach(acl.Delete, acl.Topic, r.Unused...)
-	}
 }

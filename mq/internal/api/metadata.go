@@ -6,6 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
@@ -46,14 +47,14 @@ func (s *Server) metadata(cl *call, req *kmsg.MetadataRequest) {
 		name string
 		id   [16]byte
 	}
-	req.Topics = distinctBy(req.Topics, func(t *kmsg.MetadataRequestTopic) subject {
+	req.Topics = apimsg.DistinctBy(req.Topics, func(t *kmsg.MetadataRequestTopic) subject {
 		if t.TopicID != [16]byte{} { // the id decides
 			return subject{id: t.TopicID}
 		}
-		return subject{name: text(t.Topic)}
+		return subject{name: apimsg.Text(t.Topic)}
 	})
 	for i := range req.Topics {
-		resp.Topics = append(resp.Topics, s.requestedTopic(img, &req.Topics[i], create && cl.access.autoCreates(text(req.Topics[i].Topic)), cl.c.listener))
+		resp.Topics = append(resp.Topics, s.requestedTopic(img, &req.Topics[i], create && cl.access.CanAutoCreate(apimsg.Text(req.Topics[i].Topic)), cl.c.listener))
 	}
 	if cl.version == 0 {
 		withoutOffline(resp.Topics)
@@ -78,6 +79,23 @@ func (s *Server) metadata(cl *call, req *kmsg.MetadataRequest) {
 	cl.reply(resp)
 }
 
+// describeGatewayLogin responds to wire.GatewayTag.
+func (s *Server) describeGatewayLogin(gateway string, cl *call, resp *kmsg.MetadataResponse) {
+	if s.cfg.Authorizer == nil || !s.backend.Metadata.Image().PrivateTopics() {
+		return
+	}
+
+	resp.UnknownTags.Set(wire.GatewayTag, []byte(cl.c.client.Principal))
+	if cl.access == nil || !cl.access.ReliesOnWildcards(gateway) {
+		return
+	}
+
+	resp.UnknownTags.Set(wire.WildcardTag, []byte{1})
+	if cl.access.IsBarred(acl.Describe, acl.Topic, gateway+acl.RelaySuffix) {
+		resp.UnknownTags.Set(wire.BarredTag, []byte{1})
+	}
+}
+
 // narrowTo reduces the authorized operations on topics to those of another principal on the client's host. A client
 // that may not see the ACLs gets no topics.
 func (s *Server) narrowTo(principal string, cl *call, resp *kmsg.MetadataResponse) {
@@ -85,15 +103,12 @@ func (s *Server) narrowTo(principal string, cl *call, resp *kmsg.MetadataRespons
 	if s.cfg.Authorizer == nil {
 		return
 	}
-	var other *access
-	if !slices.Contains(s.cfg.Authorizer.SuperUsers, principal) {
-		other = &access{cl: cl, client: acl.Client{Principal: principal, Host: cl.c.client.Host}, img: s.backend.Metadata.Image()}
-	}
-	if !cl.access.canCluster(acl.Describe) {
+	other := s.authorizer.Access(acl.Client{Principal: principal, Host: cl.c.client.Host}, cl.key, cl.version)
+	if !cl.access.CanCluster(acl.Describe) {
 		resp.Topics = nil
 	}
 	for i := range resp.Topics {
-		other.narrow(&resp.Topics[i].AuthorizedOperations, acl.Topic, text(resp.Topics[i].Topic))
+		other.Narrow(&resp.Topics[i].AuthorizedOperations, acl.Topic, apimsg.Text(resp.Topics[i].Topic))
 	}
 }
 
@@ -145,10 +160,10 @@ func (s *Server) requestedTopic(img *metadata.Image, req *kmsg.MetadataRequestTo
 		if t := img.TopicByID(id); t != nil {
 			return topicFor(img, t, listener)
 		}
-		return unknownTopic(nil, req.TopicID, kerr.UnknownTopicID)
+		return apimsg.UnknownTopic(nil, req.TopicID, kerr.UnknownTopicID)
 	}
 	if req.Topic == nil {
-		return unknownTopic(nil, req.TopicID, kerr.InvalidTopicException)
+		return apimsg.UnknownTopic(nil, req.TopicID, kerr.InvalidTopicException)
 	}
 	name := *req.Topic
 	if t := img.Topics.Get(name); t != nil {
@@ -160,19 +175,13 @@ func (s *Server) requestedTopic(img *metadata.Image, req *kmsg.MetadataRequestTo
 	} else if (create || name == delay.Topic) && s.backend.Admin.AutoCreate(name) {
 		code = kerr.LeaderNotAvailable
 	}
-	return unknownTopic(req.Topic, req.TopicID, code)
-}
-
-func unknownTopic(name *string, id [16]byte, code kerr.Code) kmsg.MetadataResponseTopic {
-	t := kmsg.NewMetadataResponseTopic()
-	t.ErrorCode, t.Topic, t.TopicID = int16(code), name, id
-	return t
+	return apimsg.UnknownTopic(req.Topic, req.TopicID, code)
 }
 
 // brokerFor describes a live broker to the clients of a listener. It returns false if the broker has no such listener.
 func brokerFor(b *metadata.Broker, listener string) (kmsg.MetadataResponseBroker, bool) {
 	e, ok := b.Endpoint(listener)
-	return kmsg.MetadataResponseBroker{NodeID: b.ID, Host: e.Host, Port: e.Port, Rack: optional(b.Rack)}, ok
+	return kmsg.MetadataResponseBroker{NodeID: b.ID, Host: e.Host, Port: e.Port, Rack: apimsg.Optional(b.Rack)}, ok
 }
 
 func topicFor(img *metadata.Image, t *metadata.Topic, listener string) kmsg.MetadataResponseTopic {
@@ -213,14 +222,6 @@ type partitionRef struct {
 	index int32
 }
 
-// topicName returns the name of the topic with an id, or "".
-func topicName(img *metadata.Image, id [16]byte) string {
-	if t := img.TopicByID(id); t != nil {
-		return t.Name
-	}
-	return ""
-}
-
 // findPartition returns the broker's replica of a partition, or nil and an error code.
 func (s *Server) findPartition(p partitionRef, byID bool) (backend.Partition, kerr.Code) {
 	if byID {
@@ -240,7 +241,7 @@ func (h *leaderHints) leader(topic topicRef, index int32, refusal kerr.Code) (id
 	m := h.c.s.backend.Metadata
 	img := m.Image()
 	if topic.name == "" {
-		topic.name = topicName(img, topic.id)
+		topic.name = apimsg.TopicName(img, topic.id)
 	}
 	p := img.Partition(topic.name, index)
 	if p == nil || p.Version < 0 {

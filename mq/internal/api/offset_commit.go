@@ -5,6 +5,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
@@ -12,17 +13,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
-const (
-	// commitEpochsVersion is the first version whose clients know groups of the consumer protocol.
-	commitEpochsVersion = 9
-	// offsetIDsVersion is the first version of OffsetCommit and OffsetFetch that names topics by id.
-	offsetIDsVersion = 10
-)
+// commitEpochsVersion is the first version whose clients know groups of the consumer protocol.
+const commitEpochsVersion = 9
 
 // offsetCommit responds to OffsetCommit when the offsets are replicated.
 func (s *Server) offsetCommit(cl *call, req *kmsg.OffsetCommitRequest) {
-	c := s.newCommit(cl.version >= offsetIDsVersion, classicgroup.Commit{
-		Group: req.Group, Member: req.MemberID, Instance: text(req.InstanceID), Generation: req.Generation,
+	c := s.newCommit(cl.version >= apimsg.OffsetIDsVersion, classicgroup.Commit{
+		Group: req.Group, Member: req.MemberID, Instance: apimsg.Text(req.InstanceID), Generation: req.Generation,
 		Retention: req.RetentionTimeMillis, Epochs: cl.version >= commitEpochsVersion,
 		Renewal: wire.Tagged(&req.UnknownTags, wire.RenewalTag) != nil,
 	})
@@ -31,7 +28,7 @@ func (s *Server) offsetCommit(cl *call, req *kmsg.OffsetCommitRequest) {
 			if cl.version < 6 {
 				p.LeaderEpoch = -1
 			}
-			c.add(t.Topic, t.TopicID, p.Partition, classicgroup.Offset{Offset: p.Offset, LeaderEpoch: p.LeaderEpoch, Metadata: text(p.Metadata)})
+			c.add(t.Topic, t.TopicID, p.Partition, classicgroup.Offset{Offset: p.Offset, LeaderEpoch: p.LeaderEpoch, Metadata: apimsg.Text(p.Metadata)})
 		}
 	}
 	reply := func(code kerr.Code) {
@@ -74,7 +71,7 @@ func (s *Server) newCommit(byID bool, c classicgroup.Commit) *commit {
 
 func (c *commit) add(topic string, id zklayout.ID, partition int32, o classicgroup.Offset) {
 	if c.byID {
-		topic = topicName(c.img, id)
+		topic = apimsg.TopicName(c.img, id)
 	}
 	code := kerr.None
 	switch {

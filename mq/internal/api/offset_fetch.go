@@ -5,13 +5,11 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
-
-// offsetFetchGroupsVersion is the first version that asks for many groups.
-const offsetFetchGroupsVersion = 8
 
 // offsetFetch handles OffsetFetch. From version 2 on, null topics select all of the group's offsets. From version 7 on,
 // clients can require offsets that no pending commit is about to replace.
@@ -20,8 +18,8 @@ func (s *Server) offsetFetch(cl *call, req *kmsg.OffsetFetchRequest) {
 	if wire.Tagged(&req.UnknownTags, wire.RetentionTag) != nil {
 		resp.UnknownTags.Set(wire.RetentionTag, binary.BigEndian.AppendUint64(nil, uint64(s.cfg.OffsetsRetention.Milliseconds())))
 	}
-	if cl.version >= offsetFetchGroupsVersion {
-		for _, g := range distinctBy(req.Groups, func(g *kmsg.OffsetFetchRequestGroup) string { return g.Group }) {
+	if cl.version >= apimsg.OffsetFetchGroupsVersion {
+		for _, g := range apimsg.DistinctBy(req.Groups, func(g *kmsg.OffsetFetchRequestGroup) string { return g.Group }) {
 			resp.Groups = append(resp.Groups, s.offsetFetchGroup(cl, &g, req.RequireStable))
 		}
 		cl.reply(resp)
@@ -36,7 +34,7 @@ func (s *Server) offsetFetch(cl *call, req *kmsg.OffsetFetchRequest) {
 			requested = append(requested, classicgroup.TopicPartition{Topic: req.Topics[i].Topic, Partition: p})
 		}
 	}
-	requested = distinct(requested)
+	requested = apimsg.Distinct(requested)
 	if cl.version == 0 {
 		cl.background(func() {
 			offsets, code := s.backend.ZnodeOffsets.FetchFromZnodes(s.ctx, req.Group, requested)
@@ -82,12 +80,12 @@ func (s *Server) offsetFetchGroup(cl *call, g *kmsg.OffsetFetchRequestGroup, sta
 	if g.Topics != nil {
 		requested = []classicgroup.TopicPartition{}
 	}
-	img, byID := s.backend.Metadata.Image(), cl.version >= offsetIDsVersion
+	img, byID := s.backend.Metadata.Image(), cl.version >= apimsg.OffsetIDsVersion
 	var unknown []kmsg.OffsetFetchResponseGroupTopic
 	for i := range g.Topics {
 		t := &g.Topics[i]
 		if byID {
-			if t.Topic = topicName(img, t.TopicID); t.Topic == "" {
+			if t.Topic = apimsg.TopicName(img, t.TopicID); t.Topic == "" {
 				unknown = append(unknown, refusedOffsets(t, kerr.UnknownTopicID))
 				continue
 			}
@@ -96,10 +94,10 @@ func (s *Server) offsetFetchGroup(cl *call, g *kmsg.OffsetFetchRequestGroup, sta
 			requested = append(requested, classicgroup.TopicPartition{Topic: g.Topics[i].Topic, Partition: p})
 		}
 	}
-	requested = distinct(requested)
+	requested = apimsg.Distinct(requested)
 
 	var offsets []classicgroup.OffsetFetched
-	code := s.backend.Consumers.ValidateFetch(g.Group, text(g.MemberID), g.MemberEpoch)
+	code := s.backend.Consumers.ValidateFetch(g.Group, apimsg.Text(g.MemberID), g.MemberEpoch)
 	if code == kerr.None {
 		offsets, code = s.backend.Offsets.Fetch(g.Group, requested, stable)
 	}
@@ -128,13 +126,13 @@ func (s *Server) offsetFetchGroup(cl *call, g *kmsg.OffsetFetchRequestGroup, sta
 func refusedOffsets(t *kmsg.OffsetFetchRequestGroupTopic, code kerr.Code) kmsg.OffsetFetchResponseGroupTopic {
 	out := kmsg.OffsetFetchResponseGroupTopic{Topic: t.Topic, TopicID: t.TopicID}
 	for _, index := range t.Partitions {
-		out.Partitions = append(out.Partitions, noOffset(index, code))
+		out.Partitions = append(out.Partitions, apimsg.NoOffset(index, code))
 	}
 	return out
 }
 
 func fetchedOffset(o *classicgroup.OffsetFetched) kmsg.OffsetFetchResponseGroupTopicPartition {
-	p := noOffset(o.Partition, kerr.None)
+	p := apimsg.NoOffset(o.Partition, kerr.None)
 	switch {
 	case o.Unstable:
 		p.ErrorCode = int16(kerr.UnstableOffsetCommit)
@@ -142,9 +140,4 @@ func fetchedOffset(o *classicgroup.OffsetFetched) kmsg.OffsetFetchResponseGroupT
 		p.Offset, p.LeaderEpoch, p.Metadata = o.Offset.Offset, o.LeaderEpoch, &o.Metadata
 	}
 	return p
-}
-
-// noOffset is the response for a partition that has no committed offset, or an error.
-func noOffset(partition int32, code kerr.Code) kmsg.OffsetFetchResponseGroupTopicPartition {
-	return kmsg.OffsetFetchResponseGroupTopicPartition{Partition: partition, Offset: -1, LeaderEpoch: -1, Metadata: new(string), ErrorCode: int16(code)}
 }

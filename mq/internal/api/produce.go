@@ -8,6 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
@@ -35,10 +36,7 @@ const pendingCode = 1<<15 - 1
 // produceVersionMin is the first version with record batches. Earlier ones carry formats 0 and 1, which are refused.
 const produceVersionMin = 3
 
-const (
-	produceHintsVersion = 10 // an error names the current leader
-	produceIDsVersion   = 13 // topics are named by id
-)
+const produceHintsVersion = 10 // an error names the current leader
 
 // produceTimeoutMax bounds the timeout that a client may ask for.
 const produceTimeoutMax = 10 * time.Minute
@@ -68,8 +66,8 @@ func (s *Server) produce(cl *call, req *kmsg.ProduceRequest) {
 		rt, out := &req.Topics[i], &op.resp.Topics[i]
 		*out = kmsg.NewProduceResponseTopic()
 		out.Topic = cl.keep(rt.Topic)
-		if cl.version >= produceIDsVersion {
-			out.Topic, out.TopicID = topicName(s.backend.Metadata.Image(), rt.TopicID), rt.TopicID
+		if cl.version >= apimsg.ProduceIDsVersion {
+			out.Topic, out.TopicID = apimsg.TopicName(s.backend.Metadata.Image(), rt.TopicID), rt.TopicID
 		}
 		out.Partitions = make([]kmsg.ProduceResponseTopicPartition, len(rt.Partitions))
 		op.left += len(rt.Partitions)
@@ -171,7 +169,7 @@ func appendJoined(p backend.Partition, join *backend.Joined, records []byte, bud
 
 // target returns the partition that a batch is for, or nil and the reason why the request may not append to it.
 func (op *produceOp) target(s *Server, topic *kmsg.ProduceResponseTopic, rp *kmsg.ProduceRequestTopicPartition, acks int16) (backend.Partition, kerr.Code) {
-	byID := op.cl.version >= produceIDsVersion
+	byID := op.cl.version >= apimsg.ProduceIDsVersion
 	if byID && topic.Topic == "" {
 		return nil, kerr.UnknownTopicID
 	}

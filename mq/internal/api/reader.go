@@ -316,7 +316,7 @@ func (r *reader) dispatch(cl *call) error {
 		}
 	}
 	if cl.access != nil {
-		if ok, err := cl.access.authorize(); !ok {
+		if ok, err := cl.authorize(); !ok {
 			return err
 		}
 	}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
@@ -29,7 +30,7 @@ func (s *Server) alterReassignments(cl *call, req *kmsg.AlterPartitionAssignment
 			for i, p := range t.Partitions {
 				moving.Go(func() {
 					out := s.backend.Placement.Reassign(ctx, t.Topic, p.Partition, p.Replicas, !req.AllowReplicationFactorChange)
-					responses[i].Partition, responses[i].ErrorCode, responses[i].ErrorMessage = p.Partition, int16(out.Code), optional(out.Text)
+					responses[i].Partition, responses[i].ErrorCode, responses[i].ErrorMessage = p.Partition, int16(out.Code), apimsg.Optional(out.Text)
 				})
 			}
 		}
@@ -111,7 +112,7 @@ func (s *Server) removeNode(cl *call, req *kmsg.RemoveRaftVoterRequest) {
 			out = s.cfg.RemoveNode(ctx, req.VoterID)
 		}
 		resp := response[*kmsg.RemoveRaftVoterResponse](cl)
-		resp.ErrorCode, resp.ErrorMessage = int16(out.Code), optional(out.Text)
+		resp.ErrorCode, resp.ErrorMessage = int16(out.Code), apimsg.Optional(out.Text)
 		cl.reply(resp)
 	})
 }

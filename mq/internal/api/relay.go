@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/nowait"
+	"github.com/vivarium-go/vivarium/mq/internal/api/authz"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/backup/backupwire"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
@@ -76,12 +77,6 @@ func offerRelay(req *kmsg.ApiVersionsRequest, resp *kmsg.ApiVersionsResponse) {
 	if req.ClientSoftwareName == relay.Software {
 		resp.ApiKeys = append(resp.ApiKeys, kmsg.ApiVersionsResponseApiKey{ApiKey: keyRelay})
 	}
-}
-
-// relay leaves the individual operations to authorizeLocked.
-func (a *access) relay(req *relay.Request, denied *relay.Response) bool {
-	denied.Code = a.need(acl.Describe, acl.Topic, string(req.Topic))
-	return denied.Code == kerr.None
 }
 
 func (s *Server) relay(cl *call, req *relay.Request) {
@@ -165,29 +160,29 @@ func (l *relayLink) leave() {
 }
 
 // authorizeLocked computes the client's rights, once for each image.
-func (l *relayLink) authorizeLocked(a *access) {
-	if l.rights.Subscribe != nil && (a == nil || a.img == l.authorizedBy) {
+func (l *relayLink) authorizeLocked(a *authz.Access) {
+	if l.rights.Subscribe != nil && (a == nil || a.Image() == l.authorizedBy) {
 		return
 	}
 	writes := func(topic string) kerr.Code {
-		if a.can(acl.Write, acl.Topic, topic) {
+		if a.Can(acl.Write, acl.Topic, topic) {
 			return kerr.None
 		}
 		return kerr.TopicAuthorizationFailed
 	}
 	l.rights.Refusals = relay.Refusals{Publish: writes(l.topic), Reply: writes(l.topic + relay.RepliesSuffix)}
 	l.rights.Subscribe = func(group string) kerr.Code {
-		if code := a.need(acl.Read, acl.Topic, l.topic); code != kerr.None || group == "" {
+		if code := a.Need(acl.Read, acl.Topic, l.topic); code != kerr.None || group == "" {
 			return code
 		}
-		return a.need(acl.Read, acl.Group, group)
+		return a.Need(acl.Read, acl.Group, group)
 	}
 	if a != nil {
 		l.rights.Ask = kerr.None
-		if a.img.ACLs.Judge(a.client, acl.Read, acl.Topic, l.topic+relay.RepliesSuffix) == acl.Denied {
+		if a.DeniesReplies(l.topic) {
 			l.rights.Ask = kerr.TopicAuthorizationFailed
 		}
-		l.authorizedBy = a.img
+		l.authorizedBy = a.Image()
 		l.hub.core.Review(l.member, &l.rights)
 	}
 }

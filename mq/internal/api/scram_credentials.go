@@ -7,6 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/quota"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
@@ -44,17 +45,6 @@ func (s *Server) describeUserSCRAMCredentials(cl *call, req *kmsg.DescribeUserSC
 		resp.Results = append(resp.Results, r)
 	}
 	cl.reply(resp)
-}
-
-// alteredUsers returns the distinct users that a request names.
-func alteredUsers(req *kmsg.AlterUserSCRAMCredentialsRequest) (users []string) {
-	for i := range req.Deletions {
-		users = append(users, req.Deletions[i].Name)
-	}
-	for i := range req.Upsertions {
-		users = append(users, req.Upsertions[i].Name)
-	}
-	return distinct(users)
 }
 
 // saltBytesMax bounds a salt, which the broker sends to every client that names the user.
@@ -112,7 +102,7 @@ func (p *passwordChanges) apply() func(map[string]string) backend.Outcome {
 }
 
 func (s *Server) alterUserSCRAMCredentials(cl *call, req *kmsg.AlterUserSCRAMCredentialsRequest) {
-	users, changes := alteredUsers(req), map[string]*passwordChanges{}
+	users, changes := apimsg.AlteredUsers(req), map[string]*passwordChanges{}
 	for _, user := range users {
 		changes[user] = &passwordChanges{credentials: map[string]string{}}
 	}
@@ -129,7 +119,7 @@ func (s *Server) alterUserSCRAMCredentials(cl *call, req *kmsg.AlterUserSCRAMCre
 			if out.Code == kerr.None {
 				out = s.backend.Security.UpdateClientConfig(s.ctx, quota.Entity{User: quota.Named(user)}, changes[user].apply())
 			}
-			resp.Results = append(resp.Results, kmsg.AlterUserSCRAMCredentialsResponseResult{User: user, ErrorCode: int16(out.Code), ErrorMessage: optional(out.Text)})
+			resp.Results = append(resp.Results, kmsg.AlterUserSCRAMCredentialsResponseResult{User: user, ErrorCode: int16(out.Code), ErrorMessage: apimsg.Optional(out.Text)})
 		}
 		cl.reply(resp)
 	})

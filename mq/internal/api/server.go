@@ -14,6 +14,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/clock"
 	"github.com/vivarium-go/vivarium/internal/base/descriptors"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/api/authz"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/api/intercept"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
@@ -82,6 +83,8 @@ type Server struct {
 	ctx     context.Context // ends with the server
 	cancel  context.CancelFunc
 	wg      sync.WaitGroup
+	// authorizer is nil if cfg.Authorizer is.
+	authorizer *authz.Authorizer
 	// queued budgets frames, and decoded their decoded form. A reader always takes from queued first.
 	queued, decoded budget
 	// responses budgets unsent fetch responses. Nobody waits for it: responses get smaller when it runs out.
@@ -123,6 +126,10 @@ func New(cfg Config, b backend.Backend) *Server {
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.meter = meter{began: time.Now(), seed: maphash.MakeSeed(), window: cfg.QuotaWindow, buckets: map[bucketKey]quota.Bucket{}}
 	s.connLog, s.accessLog = limitedLog{logger: cfg.Logger, clock: s.meter.now}, limitedLog{logger: cfg.Logger, clock: s.meter.now}
+	if cfg.Authorizer != nil {
+		s.authorizer = &authz.Authorizer{Policy: *cfg.Authorizer, AutoCreates: cfg.AutoCreates, Metadata: b.Metadata, Shares: b.ShareMembers, Log: s.accessLog.log}
+	}
+
 	s.queued.init(cfg.QueuedBytesMax)
 	s.decoded.init(cfg.QueuedBytesMax)
 	s.responses.init(cfg.QueuedBytesMax)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/consumergroup"
@@ -38,15 +39,15 @@ func (s *Server) shareGroupHeartbeat(cl *call, req *kmsg.ShareGroupHeartbeatRequ
 		return
 	}
 
-	receiverConfig, malformed := receiverConfigOf(&req.UnknownTags)
+	receiverConfig, malformed := apimsg.ReceiverConfigOf(&req.UnknownTags)
 	var agreement *share.Agreement
 	reply := func(r consumergroup.HeartbeatReply) {
 		resp := response[*kmsg.ShareGroupHeartbeatResponse](cl)
 		if agreement != nil {
 			resp.UnknownTags.Set(share.ReceiverConfigTag, []byte(share.JSON(agreement)))
 		}
-		resp.ErrorCode, resp.ErrorMessage = int16(r.Code), optional(r.Message)
-		resp.MemberID, resp.MemberEpoch, resp.HeartbeatIntervalMillis = optional(r.MemberID), r.Epoch, int32(r.Interval)
+		resp.ErrorCode, resp.ErrorMessage = int16(r.Code), apimsg.Optional(r.Message)
+		resp.MemberID, resp.MemberEpoch, resp.HeartbeatIntervalMillis = apimsg.Optional(r.MemberID), r.Epoch, int32(r.Interval)
 		if r.Assignment != nil {
 			resp.Assignment = &kmsg.ShareGroupHeartbeatResponseAssignment{}
 			for topic, indexes := range byTopic(r.Assignment) {
@@ -116,34 +117,21 @@ func (s *Server) renewMembers(cl *call, encoded []byte) {
 	resp := response[*kmsg.ShareGroupHeartbeatResponse](cl)
 	renewals, err := share.ParseRenewals(encoded)
 	if err != nil {
-		resp.ErrorCode, resp.ErrorMessage = int16(kerr.InvalidRequest), optional("the list of members is malformed")
+		resp.ErrorCode, resp.ErrorMessage = int16(kerr.InvalidRequest), apimsg.Optional("the list of members is malformed")
 		cl.reply(resp)
 		return
 	}
 	granted := make([]bool, len(renewals))
 	for i, n := range renewals {
-		granted[i] = cl.access.can(acl.Read, acl.Group, n.Group) && cl.access.can(acl.Describe, acl.Topic, n.Topic) && s.backend.ShareMembers.Renew(n)
+		granted[i] = cl.access.Can(acl.Read, acl.Group, n.Group) && cl.access.Can(acl.Describe, acl.Topic, n.Topic) && s.backend.ShareMembers.Renew(n)
 	}
 	resp.UnknownTags.Set(share.RenewalTag, share.EncodeRenewed(s.cfg.Clock.Now(), granted))
 	cl.reply(resp)
 }
 
-// receiverConfigOf returns the receiver config in a request, or nil, and why it is malformed, or "".
-func receiverConfigOf(tags *kmsg.Tags) (*share.ReceiverConfig, string) {
-	b := wire.Tagged(tags, share.ReceiverConfigTag)
-	if b == nil {
-		return nil, ""
-	}
-	receiverConfig, err := share.ParseReceiverConfig(b)
-	if err != nil {
-		return nil, "the receiver's configuration is malformed: " + err.Error()
-	}
-	return receiverConfig, ""
-}
-
 func (s *Server) shareGroupDescribe(cl *call, req *kmsg.ShareGroupDescribeRequest) {
 	resp := response[*kmsg.ShareGroupDescribeResponse](cl)
-	for _, name := range distinct(req.GroupIDs) {
+	for _, name := range apimsg.Distinct(req.GroupIDs) {
 		d, code := s.backend.ShareMembers.DescribeShare(name)
 		g := kmsg.NewShareGroupDescribeResponseGroup()
 		g.GroupID, g.ErrorCode, g.ErrorMessage = name, int16(code), shareMessage(name, code)
@@ -154,7 +142,7 @@ func (s *Server) shareGroupDescribe(cl *call, req *kmsg.ShareGroupDescribeReques
 		for i := range d.Members {
 			m := &d.Members[i]
 			r := kmsg.ShareGroupDescribeResponseGroupMember{
-				MemberID: m.MemberID, RackID: optional(m.Rack), MemberEpoch: m.Epoch, ClientID: m.ClientID, ClientHost: shownHost(m.ClientHost), SubscribedTopicNames: m.Topics,
+				MemberID: m.MemberID, RackID: apimsg.Optional(m.Rack), MemberEpoch: m.Epoch, ClientID: m.ClientID, ClientHost: shownHost(m.ClientHost), SubscribedTopicNames: m.Topics,
 			}
 			for _, t := range s.named(m.Assigned) {
 				r.Assignment.TopicPartitions = append(r.Assignment.TopicPartitions, kmsg.ShareGroupDescribeResponseGroupMemberAssignmentTopicPartition(t))
@@ -170,9 +158,9 @@ func (s *Server) shareGroupDescribe(cl *call, req *kmsg.ShareGroupDescribeReques
 func shareMessage(group string, code kerr.Code) *string {
 	switch code {
 	case kerr.GroupIDNotFound:
-		return optional(fmt.Sprintf("there is no share group %.1024q", group))
+		return apimsg.Optional(fmt.Sprintf("there is no share group %.1024q", group))
 	case kerr.NonEmptyGroup:
-		return optional(fmt.Sprintf("the share group %.1024q has members", group))
+		return apimsg.Optional(fmt.Sprintf("the share group %.1024q has members", group))
 	}
 	return nil
 }

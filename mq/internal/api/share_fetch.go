@@ -8,6 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
@@ -74,7 +75,7 @@ func shareAck(b kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch) 
 // shareFetch responds as soon as there is a record, whatever MinBytes says, since an acquired record should not wait.
 func (s *Server) shareFetch(cl *call, req *kmsg.ShareFetchRequest) {
 	op := newShareOp(cl, backend.ShareRequest{
-		Group: text(req.GroupID), Member: text(req.MemberID), Epoch: req.ShareSessionEpoch, Adds: true, Renews: req.IsRenewAck,
+		Group: apimsg.Text(req.GroupID), Member: apimsg.Text(req.MemberID), Epoch: req.ShareSessionEpoch, Adds: true, Renews: req.IsRenewAck,
 		Records: int(req.MaxRecords), Batch: int(req.BatchSize), Strict: req.ShareAcquireMode == 1,
 	})
 	op.notice = op.Epoch == backend.ShareOpen && wire.Tagged(&req.UnknownTags, share.NoticeTag) != nil
@@ -103,7 +104,7 @@ func (s *Server) shareFetch(cl *call, req *kmsg.ShareFetchRequest) {
 
 	var malformed string
 	if op.Epoch == backend.ShareOpen {
-		op.ReceiverConfig, malformed = receiverConfigOf(&req.UnknownTags)
+		op.ReceiverConfig, malformed = apimsg.ReceiverConfigOf(&req.UnknownTags)
 	}
 	switch {
 	case malformed != "":
@@ -119,7 +120,7 @@ func (s *Server) shareFetch(cl *call, req *kmsg.ShareFetchRequest) {
 }
 
 func (s *Server) shareAcknowledge(cl *call, req *kmsg.ShareAcknowledgeRequest) {
-	op := newShareOp(cl, backend.ShareRequest{Group: text(req.GroupID), Member: text(req.MemberID), Epoch: req.ShareSessionEpoch, Renews: req.IsRenewAck})
+	op := newShareOp(cl, backend.ShareRequest{Group: apimsg.Text(req.GroupID), Member: apimsg.Text(req.MemberID), Epoch: req.ShareSessionEpoch, Renews: req.IsRenewAck})
 	for _, t := range req.Topics {
 		for _, p := range t.Partitions {
 			named := op.name(t.TopicID, p.Partition)
@@ -137,9 +138,9 @@ func (s *Server) shareAcknowledge(cl *call, req *kmsg.ShareAcknowledgeRequest) {
 
 func (op *shareOp) refuse(code kerr.Code, why string) {
 	if op.Adds {
-		op.cl.reply(&kmsg.ShareFetchResponse{ErrorCode: int16(code), ErrorMessage: optional(why)})
+		op.cl.reply(&kmsg.ShareFetchResponse{ErrorCode: int16(code), ErrorMessage: apimsg.Optional(why)})
 	} else {
-		op.cl.reply(&kmsg.ShareAcknowledgeResponse{ErrorCode: int16(code), ErrorMessage: optional(why)})
+		op.cl.reply(&kmsg.ShareAcknowledgeResponse{ErrorCode: int16(code), ErrorMessage: apimsg.Optional(why)})
 	}
 }
 
@@ -278,8 +279,8 @@ func (op *shareOp) wait(wait time.Duration) {
 		if cl := op.cl; cl.session != nil && op.fetching {
 			op.waited, op.fetching = time.Since(cl.c.s.meter.began)-cl.arrived, !cl.c.silent()
 		}
-		op.cl.access.renew() // Fetch checks only the topics
-		op.fetching = op.fetching && op.cl.access.can(acl.Read, acl.Group, op.Group)
+		op.cl.access.Renew() // Fetch checks only the topics
+		op.fetching = op.fetching && op.cl.access.Can(acl.Read, acl.Group, op.Group)
 	}
 }
 
@@ -325,7 +326,7 @@ func (op *shareOp) delivered(results []backend.ShareResult, lock int32) *kmsg.Sh
 			t.TopicID, t.Partitions = r.Topic, t.Partitions[:0]
 		}
 		p := kmsg.ShareFetchResponseTopicPartition{
-			Partition: r.Index, ErrorCode: int16(r.Code), AcknowledgeErrorCode: int16(r.AckCode), AcknowledgeErrorMessage: optional(r.AckMessage),
+			Partition: r.Index, ErrorCode: int16(r.Code), AcknowledgeErrorCode: int16(r.AckCode), AcknowledgeErrorMessage: apimsg.Optional(r.AckMessage),
 			Records: r.Records, AcquiredRecords: r.Acquired, CurrentLeader: op.leaderOf(&r, &resp.NodeEndpoints),
 		}
 		if p.Records == nil {
@@ -351,7 +352,7 @@ func (op *shareOp) acknowledged(results []backend.ShareResult, lock int32) *kmsg
 		}
 		t := &resp.Topics[len(resp.Topics)-1]
 		t.Partitions = append(t.Partitions, kmsg.ShareAcknowledgeResponseTopicPartition{
-			Partition: r.Index, ErrorCode: int16(r.AckCode), ErrorMessage: optional(r.AckMessage),
+			Partition: r.Index, ErrorCode: int16(r.AckCode), ErrorMessage: apimsg.Optional(r.AckMessage),
 			CurrentLeader: kmsg.ShareAcknowledgeResponseTopicPartitionCurrentLeader(op.leaderOf(&r, &nodes)),
 		})
 	}
@@ -381,7 +382,7 @@ func (op *shareOp) leaderOf(r *backend.ShareResult, nodes *[]kmsg.ShareFetchResp
 	if e, ok := b.Endpoint(op.cl.c.listener); ok {
 		out.LeaderID, out.LeaderEpoch = b.ID, p.State.LeaderEpoch
 		if !slices.ContainsFunc(*nodes, func(n kmsg.ShareFetchResponseNodeEndpoint) bool { return n.NodeID == b.ID }) {
-			*nodes = append(*nodes, kmsg.ShareFetchResponseNodeEndpoint{NodeID: b.ID, Host: e.Host, Port: e.Port, Rack: optional(b.Rack)})
+			*nodes = append(*nodes, kmsg.ShareFetchResponseNodeEndpoint{NodeID: b.ID, Host: e.Host, Port: e.Port, Rack: apimsg.Optional(b.Rack)})
 		}
 	}
 	return out

@@ -8,6 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
@@ -34,7 +35,7 @@ func (s *Server) describeShareGroupOffsets(cl *call, req *kmsg.DescribeShareGrou
 			resp.UnknownTags.Set(queueadmin.Tag, queueadmin.JSON(s.manageQueues(ctx, cl, img, b)))
 			return resp
 		}
-		for _, rg := range distinctBy(req.Groups, func(g *kmsg.DescribeShareGroupOffsetsRequestGroup) string { return g.GroupID }) {
+		for _, rg := range apimsg.DistinctBy(req.Groups, func(g *kmsg.DescribeShareGroupOffsetsRequestGroup) string { return g.GroupID }) {
 			if wire.Tagged(&req.UnknownTags, share.CountsTag) != nil {
 				resp.Groups = append(resp.Groups, s.shareCounts(img, rg.GroupID))
 				continue
@@ -50,7 +51,7 @@ func (s *Server) describeShareGroupOffsets(cl *call, req *kmsg.DescribeShareGrou
 			for _, rt := range rg.Topics {
 				t := s.shareOffsetsOf(ctx, img, rt, a.Progress)
 				// A state has the hashes of keys, so Describe on the topic is not enough.
-				if wire.Tagged(&req.UnknownTags, share.StateTag) != nil && cl.access.can(acl.Read, acl.Topic, t.Topic) {
+				if wire.Tagged(&req.UnknownTags, share.StateTag) != nil && cl.access.Can(acl.Read, acl.Topic, t.Topic) {
 					s.addShareStates(ctx, rg.GroupID, &t)
 				}
 				g.Topics = append(g.Topics, t)
@@ -79,7 +80,7 @@ func sharedTopics(img *metadata.Image, progress []share.Progress) (out []kmsg.De
 func (s *Server) shareOffsetsOf(ctx context.Context, img *metadata.Image, rt kmsg.DescribeShareGroupOffsetsRequestGroupTopic, progress []share.Progress) (t kmsg.DescribeShareGroupOffsetsResponseGroupTopic) {
 	t.Topic = rt.Topic
 	t.TopicID, _, _ = img.Topic(rt.Topic)
-	for _, index := range distinct(rt.Partitions) {
+	for _, index := range apimsg.Distinct(rt.Partitions) {
 		part := share.Part{Topic: t.TopicID, Index: index}
 		p := kmsg.DescribeShareGroupOffsetsResponseGroupTopicPartition{Partition: index, StartOffset: -1, Lag: -1}
 		if i, ok := slices.BinarySearchFunc(progress, part, share.Progress.Compare); ok {
@@ -155,13 +156,13 @@ func (s *Server) resetShare(ctx context.Context, group string, topic zklayout.ID
 	if tag := wire.Tagged(&rp.UnknownTags, share.StateTag); tag != nil {
 		var err error
 		if state, err = share.ParseState(tag); err != nil || state.Start() != rp.StartOffset {
-			p.ErrorCode, p.ErrorMessage = int16(kerr.InvalidRequest), optional("the state is malformed, or has another start offset")
+			p.ErrorCode, p.ErrorMessage = int16(kerr.InvalidRequest), apimsg.Optional("the state is malformed, or has another start offset")
 			return p
 		}
 		p.UnknownTags.Set(share.StateTag, []byte{1})
 	}
 	if rp.StartOffset < 0 {
-		p.ErrorCode, p.ErrorMessage = int16(kerr.InvalidRequest), optional("the start offset is negative")
+		p.ErrorCode, p.ErrorMessage = int16(kerr.InvalidRequest), apimsg.Optional("the start offset is negative")
 		return p
 	}
 	p.ErrorCode = int16(s.backend.ShareStates.Call(ctx, &share.Call{Op: share.Reset, Group: group, Part: share.Part{Topic: topic, Index: rp.Partition}, State: state}).Code)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
@@ -48,9 +49,9 @@ func (r *reader) dispatchShared(cl *call) error {
 	drop := false
 	switch req := cl.req.(type) {
 	case *kmsg.ShareFetchRequest:
-		name = sessionName{text(req.GroupID), text(req.MemberID)}
+		name = sessionName{apimsg.Text(req.GroupID), apimsg.Text(req.MemberID)}
 	case *kmsg.ShareAcknowledgeRequest:
-		name = sessionName{text(req.GroupID), text(req.MemberID)}
+		name = sessionName{apimsg.Text(req.GroupID), apimsg.Text(req.MemberID)}
 		drop = req.UnknownTags.Len() > 0 && wire.Tagged(&req.UnknownTags, wire.DropTag) != nil
 	}
 	if err := r.enqueueShared(cl, name); err != nil {

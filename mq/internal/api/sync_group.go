@@ -5,6 +5,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
@@ -12,8 +13,8 @@ import (
 // syncGroup responds to SyncGroup when the leader's assignment is replicated.
 func (s *Server) syncGroup(cl *call, req *kmsg.SyncGroupRequest) {
 	sy := classicgroup.Sync{
-		MemberID: req.MemberID, InstanceID: text(req.InstanceID), Generation: req.Generation,
-		ProtocolType: text(req.ProtocolType), Protocol: text(req.Protocol),
+		MemberID: req.MemberID, InstanceID: apimsg.Text(req.InstanceID), Generation: req.Generation,
+		ProtocolType: apimsg.Text(req.ProtocolType), Protocol: apimsg.Text(req.Protocol),
 	}
 	for i := range req.GroupAssignment {
 		a := &req.GroupAssignment[i]
@@ -25,7 +26,7 @@ func (s *Server) syncGroup(cl *call, req *kmsg.SyncGroupRequest) {
 		}
 		resp := response[*kmsg.SyncGroupResponse](cl)
 		resp.ErrorCode, resp.MemberAssignment = int16(r.Code), r.Assignment
-		resp.ProtocolType, resp.Protocol = optional(r.ProtocolType), optional(r.Protocol)
+		resp.ProtocolType, resp.Protocol = apimsg.Optional(r.ProtocolType), apimsg.Optional(r.Protocol)
 		if resp.MemberAssignment == nil {
 			resp.MemberAssignment = []byte{}
 		}

@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/quota"
@@ -131,7 +132,7 @@ type metered struct {
 
 // startMeter counts a request and its bytes. It returns nil for brokers' requests: throttling those harms every client.
 func (cl *call) startMeter(table *quota.Table, bytes int) *metered {
-	if cl.forwarded != nil || (amongBrokers(cl.req) && cl.access.can(acl.ClusterAction, acl.Cluster, acl.ClusterName)) {
+	if cl.forwarded != nil || (amongBrokers(cl.req) && cl.access.Can(acl.ClusterAction, acl.Cluster, acl.ClusterName)) {
 		return nil
 	}
 	m := &metered{c: cl.c, table: table, user: strings.TrimPrefix(cl.c.client.Principal, acl.UserPrefix), client: cl.clientID, began: time.Now()}
@@ -152,9 +153,9 @@ func (cl *call) startMeter(table *quota.Table, bytes int) *metered {
 func amongBrokers(req kmsg.Request) bool {
 	switch r := req.(type) {
 	case *kmsg.FetchRequest:
-		return isFollower(r)
+		return apimsg.IsFollower(r)
 	case *kmsg.AddPartitionsToTxnRequest:
-		return r.Version >= brokersJoinVersion
+		return r.Version >= apimsg.BrokersJoinVersion
 	}
 	key := kmsg.Key(req.Key())
 	return key == kmsg.WriteTxnMarkers || apis.Get()[key].hidden
@@ -225,7 +226,7 @@ func mutations(cl *call) (n int) {
 			n += has(name)
 		}
 		for _, t := range req.Topics {
-			n += max(has(text(t.Topic)), has(topicName(cl.c.s.backend.Metadata.Image(), t.TopicID)))
+			n += max(has(apimsg.Text(t.Topic)), has(apimsg.TopicName(cl.c.s.backend.Metadata.Image(), t.TopicID)))
 		}
 	}
 	return n

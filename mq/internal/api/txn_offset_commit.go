@@ -3,6 +3,7 @@ package api
 import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
@@ -15,21 +16,19 @@ const (
 	txnOffsetsAbortableVersion = 4
 	// txnOffsetsJoinVersion is the first version that adds the group's partition without an AddOffsetsToTxn.
 	txnOffsetsJoinVersion = 5
-	// txnOffsetsByIDVersion is the first version with topic ids, GROUP_ID_NOT_FOUND and STALE_MEMBER_EPOCH (KIP-1319).
-	txnOffsetsByIDVersion = 6
 )
 
 // txnOffsetCommit responds when the offsets are replicated. They become visible when the transaction commits.
 func (s *Server) txnOffsetCommit(cl *call, req *kmsg.TxnOffsetCommitRequest) {
-	byID := cl.version >= txnOffsetsByIDVersion
-	c := s.newCommit(byID, classicgroup.Commit{Group: req.Group, Member: req.MemberID, Instance: text(req.InstanceID), Generation: req.Generation, Epochs: byID})
+	byID := cl.version >= apimsg.TxnOffsetsByIDVersion
+	c := s.newCommit(byID, classicgroup.Commit{Group: req.Group, Member: req.MemberID, Instance: apimsg.Text(req.InstanceID), Generation: req.Generation, Epochs: byID})
 	txn := backend.Txn{
 		ID: req.TransactionalID, Producer: req.ProducerID, ProducerEpoch: req.ProducerEpoch, Sequence: -1,
 		Add: cl.version >= txnOffsetsJoinVersion, Abortable: cl.version >= txnOffsetsAbortableVersion,
 	}
 	for _, t := range req.Topics {
 		for _, p := range t.Partitions {
-			c.add(t.Topic, t.TopicID, p.Partition, classicgroup.Offset{Offset: p.Offset, LeaderEpoch: p.LeaderEpoch, Metadata: text(p.Metadata)})
+			c.add(t.Topic, t.TopicID, p.Partition, classicgroup.Offset{Offset: p.Offset, LeaderEpoch: p.LeaderEpoch, Metadata: apimsg.Text(p.Metadata)})
 		}
 	}
 

@@ -15,10 +15,17 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/broker/changelog"
+	"github.com/vivarium-go/vivarium/mq/internal/broker/clockwatch"
+	"github.com/vivarium-go/vivarium/mq/internal/broker/listeners"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/admin"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/grouphost"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/locate"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/txnhost"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
 	"github.com/vivarium-go/vivarium/mq/internal/replication/replicahost"
@@ -27,23 +34,32 @@ import (
 )
 
 // Broker is one server of a cluster: it keeps replicas of partitions, serves clients over the Kafka protocol, and takes
-// part in the election of the cluster's controller. It is one of several that share an ensemble; StartCluster starts
+// part in the election of the cluster's controller. It is one of several that share an ensemble; localcluster starts
 // them together. All methods are safe for concurrent use.
 type Broker struct {
-	parts
+	cfg    brokercfg.Config
+	alerts *slog.Logger // cfg.Logger, or the default logger if the program has set none
+	random *random
+	ctx    context.Context // ends with the broker
 	cancel context.CancelFunc
-	wg     sync.WaitGroup // the session loop, the log of changes and the watch of clocks
-	dirs   *logdir.Set
-	groups *groupCoordinator
-	txns   *txnCoordinator
-	queues *queueHost
-	server *api.Server
-	bound  []boundListener
+	wg     sync.WaitGroup // the goroutines of start
+
+	// The parts, in the order in which start makes them. After a failed start the later ones are nil.
+	dirs      *logdir.Set
+	dialer    *peer.Dialer
+	view      *zksession.View
+	listeners *listeners.Set
+	host      *replicahost.Host
+	admin     *admin.Admin
+	txns      *txnhost.Host
+	queues    *queueHost
+	groups    *grouphost.Host
+	server    *api.Server
 
 	began    time.Time
 	events   events
-	changes  *changeLog
-	clocks   *clockWatch
+	changes  *changelog.Log
+	clocks   *clockwatch.Watch
 	stopLog  func()
 	stopping atomic.Bool // Shutdown has begun
 
@@ -62,11 +78,11 @@ type Broker struct {
 // Errors: those of Config.Validate; the ensemble cannot be reached, or is older than 3.6; an address is in use; the
 // data directory is locked, or belongs to another broker or cluster; another broker is registered under this id.
 func Start(ctx context.Context, cfg brokercfg.Config) (*Broker, error) {
-	return startWith(ctx, cfg, func() {})
+	return StartWith(ctx, cfg, func() {})
 }
 
-// startWith is Start with a callback for Broker.registered.
-func startWith(ctx context.Context, cfg brokercfg.Config, registered func()) (*Broker, error) {
+// StartWith is Start with a function that the broker calls whenever it has registered, before it stands for controller.
+func StartWith(ctx context.Context, cfg brokercfg.Config, registered func()) (*Broker, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
@@ -76,7 +92,7 @@ func startWith(ctx context.Context, cfg brokercfg.Config, registered func()) (*B
 			return nil, fmt.Errorf("mq: finding the broker's id: %w", err)
 		}
 	}
-	b := &Broker{parts: parts{cfg: cfg.WithDefaults(), random: newRandom(cfg.Seed, cfg.BrokerID)}, registered: registered, ended: make(chan struct{})}
+	b := &Broker{cfg: cfg.WithDefaults(), random: newRandom(cfg.Seed, cfg.BrokerID), registered: registered, ended: make(chan struct{})}
 	id := slog.Int("broker", int(cfg.BrokerID))
 	if b.cfg.Logger == brokercfg.NoLogger {
 		b.alerts, b.stopLog = loglimit.Wrap(slog.Default().With(id))
@@ -85,7 +101,7 @@ func startWith(ctx context.Context, cfg brokercfg.Config, registered func()) (*B
 		b.alerts = b.cfg.Logger
 	}
 	b.cfg.Clock = clock.New(memnet.Attached[clock.Machines](b.cfg.Network)[int64(cfg.BrokerID)], b.alerts)
-	b.changes = newChangeLog(cfg.BrokerID, b.cfg.Logger)
+	b.changes = changelog.New(cfg.BrokerID, b.cfg.Logger)
 	if id := b.cfg.NodeID; id != brokercfg.AnyID && id != cfg.BrokerID {
 		b.cfg.Logger.Warn("node.id has no effect: the broker has another id, from BrokerID or from its data directory", "node.id", id)
 	}
@@ -108,34 +124,33 @@ func (b *Broker) start(ctx context.Context) error {
 	b.view = zksession.NewView(b.ctx, zksession.Config{
 		Broker: &b.cfg, Dialer: b.dialer, Random: b.random.source, JoinCluster: dirs.JoinCluster, Changed: b.imageChanged,
 	})
-	if err := b.listen(ctx); err != nil {
+	b.listeners, err = listeners.Bind(ctx, &b.cfg, b.view.Image)
+	if err != nil {
 		return err
 	}
 
 	b.host = replicahost.New(b.ctx, &b.cfg, b.dirs, b.dialer, b.view)
 	b.admin = admin.New(b.ctx, &b.cfg, b.view, b.dialer)
-	b.txns, b.queues = newTxnCoordinator(&b.parts), startQueues(&b.parts)
-	b.groups = newGroupCoordinator(&b.parts, b.queues)
-	b.clocks = newClockWatch(&b.parts, b.queues.ClockStepped)
-	b.host.Hooks = replicahost.Hooks{ConfirmTxn: b.txns.confirm, TxnEnded: b.groups.txnEnded, RoleChanged: func(p *replicahost.Replica, role replicastate.Role) {
-		b.groups.roleChanged(p, role)
-		b.txns.roleChanged(p, role)
-		b.queues.roleChanged(p, role)
-	}}
-	b.queues.groups, b.host.KeepsUnfinished = b.groups, b.queues.KeepsUnfinished
+	b.wireCoordinators()
+	b.clocks = clockwatch.New(b.ctx, clockwatch.Config{
+		BrokerID: b.cfg.BrokerID, Clock: b.cfg.Clock, Dialer: b.dialer, Pace: memnet.Pace(b.cfg.Network), Alerts: b.alerts,
+		Image: b.view.Image, Stepped: b.queues.ClockStepped,
+	})
+	b.host.Hooks = replicahost.Hooks{ConfirmTxn: b.txns.Confirm, TxnEnded: b.groups.TxnEnded, RoleChanged: b.roleChanged}
+	b.host.KeepsUnfinished = b.queues.KeepsUnfinished
 	b.host.Unblock = func() { b.server.Disconnect() } // called only after a replica has served, so there is a server
 
-	b.groups.shards.Start()
-	b.txns.shards.Start()
+	b.groups.Start()
+	b.txns.Start()
 	b.host.Start()
-	b.wg.Go(func() { b.changes.run(b.ctx) })
-	b.wg.Go(b.clocks.run)
+	b.wg.Go(func() { b.changes.Run(b.ctx) })
+	b.wg.Go(b.clocks.Run)
 
 	session, err := b.firstSession(ctx)
 	if err != nil {
 		return err
 	}
-	b.logListening()
+	b.listeners.LogListening(b.began)
 	b.reportForgotten()
 	if open := b.openZnodes(); open != "" {
 		b.cfg.Logger.Warn(open)
@@ -149,6 +164,34 @@ func (b *Broker) start(ctx context.Context) error {
 	})
 }
 
+// wireCoordinators makes the hosts of transactions, queues and groups.
+func (b *Broker) wireCoordinators() {
+	finder := locate.Finder{View: b.view, EnsureTopic: b.admin.EnsureStateTopic, ClientImage: b.host.ClientImage}
+	b.txns = txnhost.New(b.ctx, txnhost.Config{Broker: &b.cfg, View: b.view, Finder: finder, Dialer: b.dialer, FindPartition: b.host.Find})
+	b.queues = b.startQueues()
+	b.groups = grouphost.New(grouphost.Config{
+		Broker: &b.cfg, Finder: finder, Configs: b.admin, Queues: b.queues.Service,
+		Image: b.view.Image, FindPartition: b.host.Find, Rand: b.random.source(),
+	})
+	b.queues.groups = b.groups
+}
+
+// roleChanged passes each role of a replica on to the coordinators, in order. It never blocks.
+func (b *Broker) roleChanged(p *replicahost.Replica, role replicastate.Role) {
+	leads := role.Kind == replicastate.Leader
+	switch {
+	case p.Topic() == backend.OffsetsTopic && leads:
+		b.groups.Lead(p.Key().Index, p.StateLog(), role.Epoch)
+	case p.Topic() == backend.OffsetsTopic:
+		b.groups.Resign(p.Key().Index)
+	case p.Topic() == backend.TxnTopic && leads:
+		b.txns.Lead(p.Key().Index, p.StateLog(), role.Epoch)
+	case p.Topic() == backend.TxnTopic:
+		b.txns.Resign(p.Key().Index)
+	}
+	b.queues.roleChanged(p, role)
+}
+
 // imageChanged passes a new image on to the replicas, the counters, the log and the groups.
 func (b *Broker) imageChanged(before, img *metadata.Image, changed []string) {
 	if was, now := b.cfg.Dynamic(before), b.cfg.Dynamic(img); was.Equal(&now) {
@@ -157,10 +200,10 @@ func (b *Broker) imageChanged(before, img *metadata.Image, changed []string) {
 		b.host.ChangedAll() // the defaults of all topics have changed
 	}
 	b.events.count(b.cfg.BrokerID, before, img, changed)
-	b.changes.see(before, img, changed)
-	b.groups.topicsChanged(before, img, changed)
+	b.changes.ImageChanged(before, img, changed)
+	b.groups.ImageChanged(before, img, changed)
 	b.queues.ImageChanged()
-	b.clocks.imageChanged(before, img)
+	b.clocks.ImageChanged(before, img)
 }
 
 // ID is the broker's id.
@@ -170,13 +213,13 @@ func (b *Broker) ID() int32 { return b.cfg.BrokerID }
 func (b *Broker) Addr() string { return b.Addrs()[0] }
 
 // Addrs are the host:port that clients are told, in the order of Config.Listeners.
-func (b *Broker) Addrs() []string {
-	out := make([]string, len(b.bound))
-	for i, l := range b.bound {
-		out[i] = peer.HostPort(l.host, l.port)
-	}
-	return out
-}
+func (b *Broker) Addrs() []string { return b.listeners.Addrs() }
+
+// BoundAddr returns the address at which a listener accepts connections.
+func (b *Broker) BoundAddr(listener int) string { return b.listeners.BoundAddr(listener) }
+
+// Certificates returns the certificates that the broker presents on new connections.
+func (b *Broker) Certificates() []listeners.Certificate { return b.listeners.Certificates() }
 
 // ClusterID is the cluster's id, as in /cluster/id.
 func (b *Broker) ClusterID() string { return b.view.ClusterID() }
@@ -211,20 +254,23 @@ func (b *Broker) Shutdown(ctx context.Context) error {
 		b.handOver(ctx)
 		b.linger(ctx)
 	}
-	b.groups.shards.Retire() // or Drain would wait for joins, which last as long as members like
-	b.txns.shards.Retire()
+	b.groups.Retire() // or Drain would wait for joins, which last as long as members like
+	b.txns.Retire()
 	err := b.server.Drain(ctx)
 	b.admin.FoldACLs(ctx) // an earlier release may be the next to start
 	return errors.Join(err, b.end(kerr.ErrClosed, err == nil))
 }
 
+// RetireQueues is the first step of Shutdown, for a cluster that is about to stop all its brokers.
+func (b *Broker) RetireQueues(ctx context.Context) { b.queues.Retire(ctx) }
+
 // Close ends the broker abruptly, as a kill would: connections break, nothing is handed over, the cluster learns of it
 // when its port refuses or its session times out. It returns when no goroutine and no file of the broker is left.
 func (b *Broker) Close() error { return b.end(kerr.ErrClosed, false) }
 
-// drop breaks every connection at once without ending the broker, so that nothing it does reaches anybody. Close must
+// Drop breaks every connection at once without ending the broker, so that nothing it does reaches anybody. Close must
 // follow.
-func (b *Broker) drop() {
+func (b *Broker) Drop() {
 	if b.server != nil {
 		b.server.Drop()
 	}
@@ -240,10 +286,8 @@ func (b *Broker) end(why error, clean bool) error {
 	b.endOnce.Do(func() {
 		if b.server != nil {
 			b.server.Drop()
-		} else {
-			for _, l := range b.bound {
-				_ = l.nl.Close()
-			}
+		} else if b.listeners != nil {
+			b.listeners.Close()
 		}
 		b.cancel()
 		b.wg.Wait()
@@ -251,14 +295,13 @@ func (b *Broker) end(why error, clean bool) error {
 			b.view.End(clean)
 		}
 		if b.groups != nil {
-			b.groups.shards.Close()
-			b.groups.forgetting.Wait()
-			b.txns.shards.Close()
+			b.groups.Close()
+			b.txns.Close()
 			b.queues.close()
 		}
 		if b.host != nil {
 			err = b.host.Close(clean)
-			b.txns.wait() // closing the replicas has failed the markers that were being written
+			b.txns.Wait() // closing the replicas has failed the markers that were being written
 		}
 		if b.server != nil {
 			b.server.Close()
@@ -300,8 +343,6 @@ const (
 	handOverMax   = 5 * time.Second
 	handOverTries = 3
 )
-
-const lingerKey = "controlled.shutdown.linger.ms"
 
 // linger keeps serving after the handover, so that busy clients learn their new leaders and coordinators. A client that
 // finds the broker gone backs off for seconds.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
@@ -51,11 +52,14 @@ func (b *Broker) openZnodes() string {
 
 // Ready waits until the broker is healthy and has caught up.
 func (b *Broker) Ready(ctx context.Context) error {
-	return awaitServing(ctx, func() error { return b.check(true) })
+	return AwaitServing(ctx, b.CaughtUp)
 }
 
-// awaitServing repeats a check while it returns an ErrNotServing. It checks once even if ctx has ended.
-func awaitServing(ctx context.Context, check func() error) error {
+// CaughtUp is nil while the broker is healthy, its replicas are in sync and the cluster has a controller.
+func (b *Broker) CaughtUp() error { return b.check(true) }
+
+// AwaitServing repeats a check while it returns an ErrNotServing. It checks once even if ctx has ended.
+func AwaitServing(ctx context.Context, check func() error) error {
 	for {
 		err := check()
 		if !errors.Is(err, ErrNotServing) {
@@ -93,4 +97,19 @@ func (b *Broker) check(inSync bool) error {
 		}
 	}
 	return fmt.Errorf("%w: broker %d: %s", ErrNotServing, b.cfg.BrokerID, why)
+}
+
+// ClockOffset is mq.BrokerStats.ClockOffset.
+func (b *Broker) ClockOffset() time.Duration {
+	own, _ := b.cfg.Clock.Offsets()
+	return own
+}
+
+// describeClock puts a ClockOffset other than 0 into words.
+func describeClock(ahead time.Duration) string {
+	side := "ahead of"
+	if ahead < 0 {
+		side = "behind"
+	}
+	return fmt.Sprintf("its clock is %v %s most brokers', whose time it uses instead", ahead.Abs(), side)
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 	"strings"
 
@@ -13,7 +12,6 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
-	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -31,7 +29,7 @@ func (b *Broker) firstSession(ctx context.Context) (*zksession.Session, error) {
 		session, err := b.view.Begin(ctx)
 		if err == nil {
 			if b.server == nil {
-				if err = b.shareSaltSecret(ctx, session.ZK); err == nil {
+				if err = b.listeners.ShareSaltSecret(ctx, session.ZK, b.view.ClusterID()); err == nil {
 					b.serve() // only now is there metadata to serve
 				}
 			}
@@ -124,7 +122,7 @@ func (b *Broker) join(ctx context.Context, s *zksession.Session, first bool) err
 }
 
 func (b *Broker) register(ctx context.Context, s *zksession.Session, first bool) error {
-	endpoints, lock := b.endpoints(), b.dirs.Lock()
+	endpoints, lock := b.listeners.Endpoints(), b.dirs.Lock()
 	if first {
 		if err := s.CheckCluster(ctx, &zksession.Registration{Endpoints: endpoints, Lock: lock}, b.dirs.Among); err != nil {
 			return err
@@ -153,73 +151,6 @@ func (b *Broker) register(ctx context.Context, s *zksession.Session, first bool)
 			StagedDelays: true, KeyBacklogs: true, Backups: true, ACLJournals: true,
 		}},
 	})
-}
-
-// IsDataDir reports whether a broker has used a directory of the operating system.
-func IsDataDir(dir string) bool {
-	used, _ := logdir.Used(vfs.OS, dir)
-	return used
-}
-
-// StoredID returns the id of the broker that has used the configured directories, or brokercfg.AnyID. Start reports a
-// directory that cannot be read.
-func StoredID(cfg brokercfg.Config) int32 {
-	if id, found, _ := logdir.BrokerID(&cfg); found {
-		return id
-	}
-	return brokercfg.AnyID
-}
-
-// findID returns the id of a broker that was given none: the one in its directories, or node.id, or a new one.
-func findID(ctx context.Context, cfg brokercfg.Config) (int32, error) {
-	switch id, found, err := logdir.BrokerID(&cfg); {
-	case found:
-		return id, nil
-	case cfg.NodeID != brokercfg.AnyID && (err == nil || errors.Is(err, logdir.ErrIdentityDamaged)):
-		return cfg.NodeID, nil // the cluster then has its say about a damaged identity
-	case errors.Is(err, logdir.ErrIdentityDamaged):
-		return 0, fmt.Errorf("%w: set broker.id to the id that this broker had", err)
-	case err != nil:
-		return 0, err
-	case !cfg.BrokerIDGenerationEnable:
-		return 0, errors.New("broker.id is not set, and broker.id.generation.enable is false")
-	}
-	for {
-		id, err := generateID(ctx, &cfg)
-		if !interrupted(err) || retry.Sleep(ctx, zksession.RetryPause) != nil {
-			return id, err
-		}
-		cfg.ZookeeperConnectionTimeout = 0 // the ensemble has responded
-	}
-}
-
-// generateID returns an id above reserved.broker.max.id that no broker has had. It has to check, because node.id may
-// lie in that range.
-func generateID(ctx context.Context, cfg *brokercfg.Config) (int32, error) {
-	c, err := zksession.Connect(ctx, cfg)
-	if err != nil {
-		return 0, err
-	}
-	defer c.Close()
-	if err := c.EnsurePath(ctx, zklayout.SeqIDPath, cfg.Znodes.ACL(zklayout.SeqIDPath)...); err != nil {
-		return 0, err
-	}
-	for {
-		st, err := c.Set(ctx, zklayout.SeqIDPath, nil, zk.AnyVersion)
-		if err != nil {
-			return 0, err
-		}
-		id := cfg.ReservedBrokerIDMax + int64(st.Version)
-		if id > math.MaxInt32 {
-			return 0, errors.New("no id is left above reserved.broker.max.id")
-		}
-		switch _, _, err := c.Get(ctx, zklayout.IncarnationPath(int32(id))); {
-		case errors.Is(err, zk.ErrNoNode):
-			return int32(id), nil
-		case err != nil:
-			return 0, err
-		}
-	}
 }
 
 // offersConsumerGroups reports whether the consumer protocol is enabled here. The cluster offers it while every live

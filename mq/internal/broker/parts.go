@@ -1,87 +1,46 @@
 package broker
 
 import (
-	"context"
-	"log/slog"
-	"math/rand/v2"
-	"sync"
-	"time"
-
+	"github.com/vivarium-go/vivarium/internal/base/clock"
+	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/admin"
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
-	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/grouphost"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/txnhost"
 	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
 	"github.com/vivarium-go/vivarium/mq/internal/replication/replicahost"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 )
 
-// coordinatorWait is how long a FindCoordinator request waits for a coordinator to be elected.
-const coordinatorWait = 3 * time.Second
+// These methods show the parts of a started broker to its cluster or node, to the metrics, and to package clustertest.
 
-// statePartition returns the partition of an internal topic that holds the state of a group or a transactional id. It
-// returns false if the topic does not exist yet.
-func statePartition(img *metadata.Image, topic, name string) (int32, bool) {
-	t := img.Topics.Get(topic)
-	if t == nil || len(t.Partitions) == 0 {
-		return 0, false
-	}
-	return classicgroup.PartitionFor(name, int32(len(t.Partitions))), true
-}
+// Clock returns the broker's source of time.
+func (b *Broker) Clock() *clock.Clock { return b.cfg.Clock }
 
-// coordinatorOf returns the leader of the statePartition for name. The first request creates the topic.
-func (b *parts) coordinatorOf(ctx context.Context, name, topic string, partitions int32, replicas int16) (int32, kerr.Code) {
-	ctx, cancel := context.WithTimeout(ctx, coordinatorWait)
-	defer cancel()
-	if b.admin.EnsureStateTopic(ctx, topic, partitions, replicas) != kerr.None {
-		return -1, kerr.CoordinatorNotAvailable
-	}
-	b.view.AwaitFailover(false)
-	leader := int32(-1)
-	err := b.view.Await(ctx, func(newest *metadata.Image) bool {
-		img, _ := b.host.ClientImage()
-		index, ok := statePartition(img, topic, name)
-		if ok {
-			leader = img.Leader(&img.Topics.Get(topic).Partitions[index])
-		}
-		return leader >= 0 || img != newest // without a session no election will show
-	})
-	if err != nil || leader < 0 {
-		return -1, kerr.CoordinatorNotAvailable
-	}
-	return leader, kerr.None
-}
+// Config returns the configuration with its defaults. The caller must not change it.
+func (b *Broker) Config() *brokercfg.Config { return &b.cfg }
 
-// parts are the parts of a broker that the coordinators of groups, transactions and queues use.
-type parts struct {
-	ctx    context.Context // ends with the broker
-	cfg    brokercfg.Config
-	alerts *slog.Logger // cfg.Logger, or the default logger if the program has set none
-	random *random
-	dialer *peer.Dialer
-	view   *zksession.View
-	host   *replicahost.Host
-	admin  *admin.Admin
-}
+// View returns the metadata and the ZooKeeper session.
+func (b *Broker) View() *zksession.View { return b.view }
 
-// random is the source of the broker's random choices, such as ids. It is not for secrets.
-type random struct {
-	mu  sync.Mutex
-	rng *rand.Rand
-}
+// Admin returns the part that changes the cluster.
+func (b *Broker) Admin() *admin.Admin { return b.admin }
 
-// newRandom takes a seed, or 0 for a random one.
-func newRandom(seed uint64, broker int32) *random {
-	if seed == 0 {
-		seed = rand.Uint64() //nolint:gosec // no secrets
-	}
-	return &random{rng: rand.New(rand.NewPCG(seed, uint64(broker)))} //nolint:gosec // likewise
-}
+// Dialer returns the part that connects to other brokers.
+func (b *Broker) Dialer() *peer.Dialer { return b.dialer }
 
-// source returns a new source, for use by one goroutine or under one mutex.
-func (r *random) source() *rand.Rand {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return rand.New(rand.NewPCG(r.rng.Uint64(), r.rng.Uint64())) //nolint:gosec // likewise
-}
+// Dirs returns the data directories.
+func (b *Broker) Dirs() *logdir.Set { return b.dirs }
+
+// ReplicaHost returns the part that runs the replicas.
+func (b *Broker) ReplicaHost() *replicahost.Host { return b.host }
+
+// Groups returns the group coordinator.
+func (b *Broker) Groups() *grouphost.Host { return b.groups }
+
+// Txns returns the transaction coordinator.
+func (b *Broker) Txns() *txnhost.Host { return b.txns }
+
+// Server returns the part that serves connections.
+func (b *Broker) Server() *api.Server { return b.server }

@@ -8,10 +8,11 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/admin"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/consumergroup"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/grouphost"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/queue/queuehost"
@@ -24,15 +25,17 @@ import (
 // queueHost runs the service of package queuehost, and implements its Cluster.
 type queueHost struct {
 	*queuehost.Service
-	*parts
+	cfg   *brokercfg.Config
+	view  *zksession.View
+	admin *admin.Admin
 	// Calls to share-state stores have their own connections. Acknowledgements wait for those calls, and must not wait
 	// behind a write of dead letters.
 	calls, others *peer.Sender[*peer.Call]
-	groups        *groupCoordinator // set before the first image
+	groups        *grouphost.Host // set before the first image
 }
 
-func startQueues(b *parts) *queueHost {
-	q := &queueHost{parts: b}
+func (b *Broker) startQueues() *queueHost {
+	q := &queueHost{cfg: &b.cfg, view: b.view, admin: b.admin}
 	q.calls = peer.NewSender(b.ctx, b.dialer, b.view.Image, peer.Pipeline)
 	q.others = peer.NewSender(b.ctx, b.dialer, b.view.Image, peer.Pipeline)
 	q.Service = queuehost.Start(b.ctx, queuehost.Config{
@@ -82,26 +85,7 @@ func (q *queueHost) Rules(img *metadata.Image, t *metadata.Topic) queuehost.Rule
 
 // Positions implements queuehost.Cluster.
 func (q *queueHost) Positions(topics map[string]int32, except string, keep func(topic string, index int32, offset int64)) (covered []int32) {
-	for _, s := range q.groups.shards.Shards() {
-		code := s.Do(func(groups *consumergroup.Groups, _ int64) {
-			own := map[classicgroup.TopicPartition]bool{}
-			if except != "" {
-				for _, o := range groups.Committed(except+share.RedriveSuffix, nil, false) {
-					own[o.TopicPartition] = true
-				}
-			}
-			groups.EachPosition(topics, func(tp classicgroup.TopicPartition, offset int64) {
-				if !own[tp] {
-					keep(tp.Topic, tp.Partition, offset)
-				}
-				delete(own, tp)
-			})
-		})
-		if code == kerr.None {
-			covered = append(covered, s.Partition())
-		}
-	}
-	return covered
+	return q.groups.Positions(topics, except, keep)
 }
 
 // Create implements queuehost.Cluster.

@@ -92,8 +92,8 @@ func (b *Broker) Stats() Stats {
 		ISRShrinks: b.events.shrinks.Load(), ISRExpands: b.events.expands.Load(), UncleanElections: b.events.unclean.Load(),
 		SessionsExpired: b.events.expired.Load(), RecordsSetAside: b.host.RecordsSetAside(), QueueMessagesLost: b.queues.Lost(), Repair: b.host.RepairStats(),
 	}
-	for _, l := range b.bound {
-		s.Connections[l.cfg.Name] += 0
+	for _, l := range b.cfg.Listeners {
+		s.Connections[l.Name] += 0
 	}
 	s.Resignations, s.Disks = b.host.Resignations(), b.disks()
 	s.RefusedLogins = b.server.RefusedLogins()

@@ -1,6 +1,6 @@
 // Package backupwire is the request by which a backup takes one consistent cut of a cluster and reads it. Package
-// backup sends it, and package broker serves it. The broker keeps a backup's state with its connection, and drops it
-// when that ends.
+// backup sends it, and package backuphost serves it. The broker keeps a backup's state with its connection, and drops
+// it when that ends.
 //
 //  1. Begin, to every broker: pin the logs that you lead. If the broker of step 3 has no ZooKeeper server in its
 //     process, then Copy, to that one: walk the znodes, and watch them (package zkmirror).

@@ -8,7 +8,6 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/broker"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
 	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
@@ -52,7 +51,7 @@ func (o offsets) of(topic string, index int32) int64 {
 	return unknown
 }
 
-func (p *page) cluster(s broker.Scrape) {
+func (p *page) cluster(s clusterScrape) {
 	oldest, newest := offsets{}, offsets{}
 	p.family("vivarium_cluster_scrape_complete", "1 if the broker answered all questions of this scrape.")
 	for _, b := range s.Brokers {
@@ -85,7 +84,7 @@ func (p *page) cluster(s broker.Scrape) {
 
 // groups writes the series of consumer groups. It deduplicates groups by name, because two brokers may report the same
 // group while its coordinator changes.
-func (p *page) groups(s broker.Scrape, newest offsets) {
+func (p *page) groups(s clusterScrape, newest offsets) {
 	members, committed := map[string]int{}, map[string][]kmsg.OffsetFetchResponseGroupTopic{}
 	for _, b := range s.Brokers {
 		maps.Copy(members, b.Members)
@@ -119,7 +118,7 @@ func (p *page) groups(s broker.Scrape, newest offsets) {
 	table(p, sums, progressSumColumns)
 }
 
-func (p *page) shareGroups(s broker.Scrape) {
+func (p *page) shareGroups(s clusterScrape) {
 	members, shared := map[string]int{}, map[string][]kmsg.DescribeShareGroupOffsetsResponseGroupTopic{}
 	for _, b := range s.Brokers {
 		maps.Copy(members, b.ShareMembers)

@@ -72,11 +72,12 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 	// Only one broker exports the cluster's series, because dashboards either sum them over all targets or expect all
 	// of them on one target.
-	controller := slices.IndexFunc(running, (*broker.Broker).Controls)
+	controller := slices.IndexFunc(running, func(b *broker.Broker) bool { return b.Admin().Controls() })
 	exportsCluster := controller >= 0 || h.several
 	if scope == "cluster" || (scope == "" && exportsCluster) {
 		ctx, cancel := context.WithTimeout(r.Context(), scrapeMax)
 		defer cancel()
-		p.cluster(running[max(controller, 0)].Scrape(ctx))
+		b := running[max(controller, 0)]
+		p.cluster(scrapeCluster(ctx, b.Dialer(), b.View().Image, b.Config().Listeners[0].Name))
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"strconv"
 	"time"
@@ -11,6 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -224,4 +226,33 @@ func (s *Session) formerZnodeOps(ctx context.Context, r *Registration) []zklayou
 		ops = append(ops, zklayout.Check(zklayout.ControllerEpochPath, c.EpochVersion), zklayout.Delete(zklayout.ControllerPath, zklayout.AnyVersion))
 	}
 	return ops
+}
+
+// GenerateBrokerID returns an id above reserved.broker.max.id that no broker has had. It has to check, because node.id
+// may lie in that range.
+func GenerateBrokerID(ctx context.Context, cfg *brokercfg.Config) (int32, error) {
+	c, err := Connect(ctx, cfg)
+	if err != nil {
+		return 0, err
+	}
+	defer c.Close()
+	if err := c.EnsurePath(ctx, zklayout.SeqIDPath, cfg.Znodes.ACL(zklayout.SeqIDPath)...); err != nil {
+		return 0, err
+	}
+	for {
+		st, err := c.Set(ctx, zklayout.SeqIDPath, nil, zk.AnyVersion)
+		if err != nil {
+			return 0, err
+		}
+		id := cfg.ReservedBrokerIDMax + int64(st.Version)
+		if id > math.MaxInt32 {
+			return 0, errors.New("no id is left above reserved.broker.max.id")
+		}
+		switch _, _, err := c.Get(ctx, zklayout.IncarnationPath(int32(id))); {
+		case errors.Is(err, zk.ErrNoNode):
+			return int32(id), nil
+		case err != nil:
+			return 0, err
+		}
+	}
 }

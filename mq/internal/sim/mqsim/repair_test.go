@@ -12,7 +12,7 @@ import (
 )
 
 // The fault of this file makes a broker find a replica damaged, on any number of brokers at once (R19). The model has
-// the steps of the repair, and no damaged bytes: package broker tests what is read from those.
+// the steps of the repair, and no damaged bytes: package clustertest tests what is read from those.
 
 // repairStage is what a disk says about a replica's repair.
 type repairStage struct {

@@ -1,0 +1,13 @@
+// Package authz decides what a client may do, by the cluster's ACLs.
+//
+// A request often names many resources, of which the client may use only some. Its handler must not act on the others,
+// and its response must not reveal them. So each request passes three steps:
+//
+//  1. Access.Authorize applies the API's rule (rules.go), which removes the denied resources from the request.
+//  2. The handler serves what is left.
+//  3. Access.Amend adds an error for each denied resource to the response, and removes what the client may not see.
+//
+// A request without a rule is refused. A handler that learns of a resource only later, as in a fetch session, asks the
+// Access itself. Package acl matches the ACLs. This package adds that no internal or derived topic leads around them
+// (R24): see payloads.go and private.go.
+package authz

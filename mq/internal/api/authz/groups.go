@@ -1,0 +1,225 @@
+package authz
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+)
+
+// The rules for groups and their offsets.
+
+func (a *Access) findCoordinator(req *kmsg.FindCoordinatorRequest, denied *kmsg.FindCoordinatorResponse) bool {
+	check := func(key *string) kerr.Code {
+		switch req.CoordinatorType {
+		case apimsg.CoordinatorGroup:
+			return a.Need(acl.Describe, acl.Group, *key)
+		case apimsg.CoordinatorTransaction:
+			return a.Need(acl.Describe, acl.Txn, *key)
+		}
+		return a.needCluster(acl.ClusterAction)
+	}
+	if req.Version < apimsg.FindManyVersion {
+		denied.NodeID, denied.Port = -1, -1
+		return permits(&denied.ErrorCode, check(&req.CoordinatorKey))
+	}
+	req.CoordinatorKeys = apimsg.Distinct(req.CoordinatorKeys)
+	denied.Coordinators = removeDenied(&req.CoordinatorKeys, check, func(key *string, code int16) kmsg.FindCoordinatorResponseCoordinator {
+		return kmsg.FindCoordinatorResponseCoordinator{Key: *key, NodeID: -1, Port: -1, ErrorCode: code}
+	})
+	return mergeDenied(a, len(req.CoordinatorKeys), denied, func(r *kmsg.FindCoordinatorResponse) *[]kmsg.FindCoordinatorResponseCoordinator {
+		return &r.Coordinators
+	})
+}
+
+func (a *Access) joinGroup(req *kmsg.JoinGroupRequest, denied *kmsg.JoinGroupResponse) bool {
+	return permits(&denied.ErrorCode, a.Need(acl.Read, acl.Group, req.Group))
+}
+
+func (a *Access) syncGroup(req *kmsg.SyncGroupRequest, denied *kmsg.SyncGroupResponse) bool {
+	return permits(&denied.ErrorCode, a.Need(acl.Read, acl.Group, req.Group))
+}
+
+func (a *Access) heartbeat(req *kmsg.HeartbeatRequest, denied *kmsg.HeartbeatResponse) bool {
+	return permits(&denied.ErrorCode, a.Need(acl.Read, acl.Group, req.Group))
+}
+
+func (a *Access) leaveGroup(req *kmsg.LeaveGroupRequest, denied *kmsg.LeaveGroupResponse) bool {
+	return permits(&denied.ErrorCode, a.Need(acl.Read, acl.Group, req.Group))
+}
+
+// needSubscription checks that the client may be a member of a group with these topics.
+func (a *Access) needSubscription(group string, topics []string) kerr.Code {
+	code := a.Need(acl.Read, acl.Group, group)
+	for i := 0; code == kerr.None && i < len(topics); i++ {
+		code = a.Need(acl.Describe, acl.Topic, topics[i])
+	}
+	return code
+}
+
+// consumerGroupHeartbeat also hides assigned topics that the member may not describe, which a regex can match.
+func (a *Access) consumerGroupHeartbeat(req *kmsg.ConsumerGroupHeartbeatRequest, denied *kmsg.ConsumerGroupHeartbeatResponse) bool {
+	amend(a, func(resp *kmsg.ConsumerGroupHeartbeatResponse) {
+		if resp.Assignment == nil {
+			return
+		}
+		img := a.cfg.Metadata.Image() // the assignment may be newer than the request
+		resp.Assignment.Topics = slices.DeleteFunc(resp.Assignment.Topics, func(t kmsg.ConsumerGroupHeartbeatResponseAssignmentTopic) bool {
+			return !a.canDescribe(apimsg.TopicName(img, t.TopicID))
+		})
+	})
+	return permits(&denied.ErrorCode, a.needSubscription(req.Group, req.SubscribedTopicNames))
+}
+
+func (a *Access) needDescribeGroup(name *string) kerr.Code {
+	return a.Need(acl.Describe, acl.Group, *name)
+}
+
+func (a *Access) consumerGroupDescribe(req *kmsg.ConsumerGroupDescribeRequest, denied *kmsg.ConsumerGroupDescribeResponse) bool {
+	refusal := func(name *string, code int16) kmsg.ConsumerGroupDescribeResponseGroup {
+		g := kmsg.NewConsumerGroupDescribeResponseGroup()
+		g.Group, g.ErrorCode = *name, code
+		return g
+	}
+	req.Groups = apimsg.Distinct(req.Groups)
+	denied.Groups = removeDenied(&req.Groups, a.needDescribeGroup, refusal)
+	hidden := func(t kmsg.AssignmentTopicPartition) bool { return !a.canDescribe(t.Topic) }
+	amend(a, func(resp *kmsg.ConsumerGroupDescribeResponse) {
+		for i := range resp.Groups {
+			g := &resp.Groups[i]
+			a.Narrow(&g.AuthorizedOperations, acl.Group, g.Group)
+			if slices.ContainsFunc(g.Members, func(m kmsg.ConsumerGroupDescribeResponseGroupMember) bool {
+				return slices.ContainsFunc(m.Assignment.TopicPartitions, hidden) || slices.ContainsFunc(m.TargetAssignment.TopicPartitions, hidden)
+			}) {
+				*g = refusal(&g.Group, int16(kerr.TopicAuthorizationFailed))
+			}
+		}
+	})
+	return mergeDenied(a, len(req.Groups), denied, func(r *kmsg.ConsumerGroupDescribeResponse) *[]kmsg.ConsumerGroupDescribeResponseGroup {
+		return &r.Groups
+	})
+}
+
+func (a *Access) describeGroups(req *kmsg.DescribeGroupsRequest, denied *kmsg.DescribeGroupsResponse) bool {
+	req.Groups = apimsg.Distinct(req.Groups)
+	denied.Groups = removeDenied(&req.Groups, a.needDescribeGroup, func(name *string, code int16) kmsg.DescribeGroupsResponseGroup {
+		g := kmsg.NewDescribeGroupsResponseGroup()
+		g.Group, g.ErrorCode = *name, code
+		return g
+	})
+	amend(a, func(resp *kmsg.DescribeGroupsResponse) {
+		for i := range resp.Groups {
+			a.Narrow(&resp.Groups[i].AuthorizedOperations, acl.Group, resp.Groups[i].Group)
+		}
+	})
+	return mergeDenied(a, len(req.Groups), denied, func(r *kmsg.DescribeGroupsResponse) *[]kmsg.DescribeGroupsResponseGroup { return &r.Groups })
+}
+
+func (a *Access) listGroups(_ *kmsg.ListGroupsRequest, _ *kmsg.ListGroupsResponse) bool {
+	if !a.CanCluster(acl.Describe) {
+		amend(a, func(resp *kmsg.ListGroupsResponse) {
+			resp.Groups = slices.DeleteFunc(resp.Groups, func(g kmsg.ListGroupsResponseGroup) bool { return !a.Can(acl.Describe, acl.Group, g.Group) })
+		})
+	}
+	return true
+}
+
+func (a *Access) deleteGroups(req *kmsg.DeleteGroupsRequest, denied *kmsg.DeleteGroupsResponse) bool {
+	denied.Groups = removeDenied(&req.Groups, func(name *string) kerr.Code {
+		return a.Need(acl.Delete, acl.Group, *name)
+	}, func(name *string, code int16) kmsg.DeleteGroupsResponseGroup {
+		return kmsg.DeleteGroupsResponseGroup{Group: *name, ErrorCode: code}
+	})
+	return mergeDenied(a, len(req.Groups), denied, func(r *kmsg.DeleteGroupsResponse) *[]kmsg.DeleteGroupsResponseGroup { return &r.Groups })
+}
+
+func (a *Access) offsetCommit(req *kmsg.OffsetCommitRequest, denied *kmsg.OffsetCommitResponse) bool {
+	whole := a.Need(acl.Read, acl.Group, req.Group)
+	denied.Topics = removeDenied(&req.Topics, func(t *kmsg.OffsetCommitRequestTopic) kerr.Code {
+		return cmp.Or(whole, a.needTopic(acl.Read, t.Topic, t.TopicID, apimsg.OffsetIDsVersion))
+	}, func(t *kmsg.OffsetCommitRequestTopic, code int16) kmsg.OffsetCommitResponseTopic {
+		out := kmsg.OffsetCommitResponseTopic{Topic: t.Topic, TopicID: t.TopicID}
+		for _, p := range t.Partitions {
+			out.Partitions = append(out.Partitions, kmsg.OffsetCommitResponseTopicPartition{Partition: p.Partition, ErrorCode: code})
+		}
+		return out
+	})
+	return whole == kerr.None && mergeDenied(a, len(req.Topics), denied, func(r *kmsg.OffsetCommitResponse) *[]kmsg.OffsetCommitResponseTopic { return &r.Topics })
+}
+
+// offsetFetch checks groups before the handler, and topics after it. A denied topic gets an error if the request names
+// it, and is omitted otherwise.
+func (a *Access) offsetFetch(req *kmsg.OffsetFetchRequest, denied *kmsg.OffsetFetchResponse) bool {
+	if req.Version >= apimsg.OffsetFetchGroupsVersion {
+		return a.offsetFetchGroups(req, denied)
+	}
+	if !permits(&denied.ErrorCode, a.needDescribeGroup(&req.Group)) {
+		for i := 0; req.Version < 2 && i < len(req.Topics); i++ { // these versions have no top-level error code
+			out := kmsg.OffsetFetchResponseTopic{Topic: req.Topics[i].Topic}
+			for _, p := range req.Topics[i].Partitions {
+				out.Partitions = append(out.Partitions, kmsg.OffsetFetchResponseTopicPartition(apimsg.NoOffset(p, kerr.GroupAuthorizationFailed)))
+			}
+			denied.Topics = append(denied.Topics, out)
+		}
+		return false
+	}
+	amend(a, func(resp *kmsg.OffsetFetchResponse) {
+		resp.Topics = slices.DeleteFunc(resp.Topics, func(t kmsg.OffsetFetchResponseTopic) bool { return req.Topics == nil && !a.canDescribe(t.Topic) })
+		for _, t := range resp.Topics {
+			code := a.Need(acl.Describe, acl.Topic, t.Topic)
+			for i := 0; code != kerr.None && i < len(t.Partitions); i++ {
+				t.Partitions[i] = kmsg.OffsetFetchResponseTopicPartition(apimsg.NoOffset(t.Partitions[i].Partition, code))
+			}
+		}
+	})
+	return true
+}
+
+func (a *Access) offsetFetchGroups(req *kmsg.OffsetFetchRequest, denied *kmsg.OffsetFetchResponse) bool {
+	req.Groups = apimsg.DistinctBy(req.Groups, func(g *kmsg.OffsetFetchRequestGroup) string { return g.Group })
+	denied.Groups = removeDenied(&req.Groups, func(g *kmsg.OffsetFetchRequestGroup) kerr.Code {
+		return a.needDescribeGroup(&g.Group)
+	}, func(g *kmsg.OffsetFetchRequestGroup, code int16) kmsg.OffsetFetchResponseGroup {
+		return kmsg.OffsetFetchResponseGroup{Group: g.Group, ErrorCode: code}
+	})
+	amend(a, func(resp *kmsg.OffsetFetchResponse) {
+		for i := range resp.Groups {
+			g, all := &resp.Groups[i], req.Groups[i].Topics == nil
+			g.Topics = slices.DeleteFunc(g.Topics, func(t kmsg.OffsetFetchResponseGroupTopic) bool {
+				return all && !a.canDescribe(cmp.Or(t.Topic, apimsg.TopicName(a.img, t.TopicID)))
+			})
+			for _, t := range g.Topics {
+				code := a.needTopic(acl.Describe, t.Topic, t.TopicID, apimsg.OffsetIDsVersion)
+				for j := 0; code != kerr.None && j < len(t.Partitions); j++ {
+					t.Partitions[j] = apimsg.NoOffset(t.Partitions[j].Partition, code)
+				}
+			}
+		}
+	})
+	return mergeDenied(a, len(req.Groups), denied, func(r *kmsg.OffsetFetchResponse) *[]kmsg.OffsetFetchResponseGroup { return &r.Groups })
+}
+
+func (a *Access) offsetDelete(req *kmsg.OffsetDeleteRequest, denied *kmsg.OffsetDeleteResponse) bool {
+	if !permits(&denied.ErrorCode, a.Need(acl.Delete, acl.Group, req.Group)) {
+		return false
+	}
+	refused := removeDenied(&req.Topics, func(t *kmsg.OffsetDeleteRequestTopic) kerr.Code {
+		return a.Need(acl.Read, acl.Topic, t.Topic)
+	}, func(t *kmsg.OffsetDeleteRequestTopic, code int16) kmsg.OffsetDeleteResponseTopic {
+		out := kmsg.OffsetDeleteResponseTopic{Topic: t.Topic}
+		for _, p := range t.Partitions {
+			out.Partitions = append(out.Partitions, kmsg.OffsetDeleteResponseTopicPartition{Partition: p.Partition, ErrorCode: code})
+		}
+		return out
+	})
+	amend(a, func(resp *kmsg.OffsetDeleteResponse) {
+		if resp.ErrorCode == 0 {
+			resp.Topics = append(resp.Topics, refused...)
+		}
+	})
+	return true
+}

@@ -1,0 +1,128 @@
+package authz
+
+import (
+	"strconv"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/relay"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// The rules for topics that hold payloads of other topics. A client that may not read the source may not read these.
+
+// canTopic is Can for a topic.
+func (a *Access) canTopic(op acl.Operation, name string) bool {
+	holdsOtherTopics := name == delay.Topic || name == backend.ShareTopic
+	switch {
+	case name == delay.Topic && (op == acl.Write || op == acl.Describe): // each message needs Write on its own topic
+		return a.img.ACLs.Judge(a.client, op, acl.Topic, name) != acl.Denied
+	case holdsOtherTopics && op != acl.Describe && op != acl.DescribeConfigs:
+		return a.canEveryTopic(op) // these hold the messages, and the hashes of the keys, of any topic
+	case op == acl.Read:
+		return a.readsOwn(name) && a.readsLetterSources(name)
+	}
+	return a.granted(op, name)
+}
+
+// granted reports what a topic's own ACLs allow.
+func (a *Access) granted(op acl.Operation, topic string) bool {
+	return a.grants(a.img.ACLs.Judge(a.client, op, acl.Topic, topic))
+}
+
+// canEveryTopic reports whether the client may do something to every topic, present or future.
+func (a *Access) canEveryTopic(op acl.Operation) bool {
+	return a.grants(a.img.ACLs.JudgeEvery(a.client, op, acl.Topic))
+}
+
+// readsOwn reports whether the client may read a topic, ignoring its dead letters. A queue's reply and priority topics
+// are created on demand and often have no ACLs. So a wildcard, or the lack of an ACL, opens them only to users of the
+// queue's topic. An ACL that names them always applies.
+func (a *Access) readsOwn(topic string) bool {
+	if !a.granted(acl.Read, topic) {
+		return false
+	}
+	queue, replies := queueTopicOf(topic)
+	return queue == "" || a.img.Topics.Get(queue) == nil || a.granted(acl.Read, queue) || (replies && a.granted(acl.Write, queue)) ||
+		a.img.ACLs.JudgeNamed(a.client, acl.Read, acl.Topic, topic, len(queue)) == acl.Allowed
+}
+
+// queueTopicOf returns the queue's topic for the name of a reply or priority topic, and otherwise "".
+func queueTopicOf(topic string) (queue string, replies bool) {
+	dot := strings.LastIndexByte(topic, '.')
+	if dot < 0 {
+		return "", false
+	}
+	if topic[dot:] == relay.RepliesSuffix {
+		return topic[:dot], true
+	}
+	if level, ok := strings.CutPrefix(topic[dot:], share.PriorityInfix); ok {
+		if _, err := strconv.ParseUint(level, 10, 31); err == nil || share.BaseTopic(topic) != topic {
+			return topic[:dot], false
+		}
+	}
+	return "", false
+}
+
+// readsLetterSources reports whether the client may read every source of the dead letters in a topic.
+func (a *Access) readsLetterSources(topic string) bool {
+	t := a.img.Topics.Get(topic)
+	if t == nil {
+		return true
+	}
+	for source := range share.Sources(t.Config[share.KeyLetterSources]) {
+		if source == share.AllSources || backend.InternalTopic(source) {
+			return a.canEveryTopic(acl.Read)
+		}
+		if !a.readsOwn(source) {
+			return false
+		}
+	}
+	return true
+}
+
+// needAlterConfigs authorizes changes to the configuration of a resource. A nil value removes a key.
+func (a *Access) needAlterConfigs(of backend.Resource, changes map[string]*string) kerr.Code {
+	if code := a.needConfigs(acl.AlterConfigs, of.Type, of.Name); code != kerr.None {
+		return code
+	}
+	if v, named := changes[share.KeyLetterSources]; named && v == nil && !a.canEveryTopic(acl.Read) {
+		// Checking the listed sources would not do: a broker may add one before the removal takes effect.
+		return kerr.TopicAuthorizationFailed
+	}
+	if of.Type != kmsg.ConfigResourceTypeGroupConfig {
+		return kerr.None
+	}
+	topics := apimsg.Text(changes[share.KeyTopics])
+	if registry, _ := share.ParseRegistry(apimsg.Text(changes[share.KeyReceivers])); registry != nil {
+		topics = strings.Join(append(registry.Topics(), topics), ",")
+	}
+	if code := a.needQueueTopics(of.Name, topics); code != kerr.None {
+		return code
+	}
+	for _, topic := range affectedLetterTopics(a.img.GroupConfig(of.Name), changes) {
+		if code := a.Need(acl.Write, acl.Topic, topic); code != kerr.None {
+			return code // brokers write only where the client could write itself
+		}
+	}
+	return kerr.None
+}
+
+// affectedLetterTopics returns the dead-letter topics to which changes of a group's configuration can send more data.
+func affectedLetterTopics(config map[string]string, changes map[string]*string) []string {
+	_, relisted := changes[share.KeyLettersFrom]
+	copies := strings.EqualFold(strings.TrimSpace(apimsg.Text(changes[share.KeyLetterCopy])), "true")
+	return share.LetterTopics(func(key string) string {
+		copyTarget := copies && key == share.KeyLetterTopic
+		if v, named := changes[key]; named || (!relisted && !copyTarget) {
+			return apimsg.Text(v)
+		}
+		return config[key]
+	})
+}

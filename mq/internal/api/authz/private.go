@@ -1,0 +1,40 @@
+package authz
+
+import (
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// The rules for the topics and groups that gateways keep for themselves: see acl.KeyPrivate.
+
+// IsBarred reports whether a resource is private to gateways, and closed to the client whatever wildcards grant.
+func (a *Access) IsBarred(op acl.Operation, t acl.Type, name string) bool {
+	gateway, ok := acl.GatewayOf(t, share.BaseTopic(name)) // a receiver also reads the topics of further priorities
+	if !ok {
+		return false
+	}
+	marked := a.img.Topics.Get(gateway + acl.RelaySuffix)
+	if marked == nil || marked.Config[acl.KeyPrivate] == "" {
+		return false
+	}
+	return !a.isNamed(op, t, name) && !acl.Exempts(marked.Config[acl.KeyPrivate], a.client.Principal)
+}
+
+// isNamed reports whether an ACL with the resource's literal name allows an operation, or the client is a broker.
+// Brokers append the dead letters and the delayed messages, and can act as any principal anyway.
+func (a *Access) isNamed(op acl.Operation, t acl.Type, name string) bool {
+	return a.img.ACLs.JudgeNamed(a.client, op, t, name, len(name)) == acl.Allowed ||
+		a.img.ACLs.Judge(a.client, acl.ClusterAction, acl.Cluster, acl.ClusterName) == acl.Allowed
+}
+
+// ReliesOnWildcards reports whether the client has a right to a private resource that it keeps only if it is exempt.
+func (a *Access) ReliesOnWildcards(gateway string) bool {
+	for _, r := range acl.Private(gateway) {
+		for _, op := range []acl.Operation{acl.Read, acl.Write, acl.Create, acl.Delete, acl.DescribeConfigs, acl.AlterConfigs} {
+			if a.grants(a.img.ACLs.Judge(a.client, op, r.Type, r.Name)) && !a.isNamed(op, r.Type, r.Name) {
+				return true
+			}
+		}
+	}
+	return false
+}

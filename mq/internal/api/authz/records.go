@@ -1,0 +1,133 @@
+package authz
+
+import (
+	"cmp"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/relay"
+)
+
+// The rules for the records of partitions.
+
+func (a *Access) produce(req *kmsg.ProduceRequest, denied *kmsg.ProduceResponse) bool {
+	whole := kerr.None
+	if req.TransactionID != nil {
+		whole = a.Need(acl.Write, acl.Txn, *req.TransactionID)
+	}
+	denied.Topics = removeDenied(&req.Topics, func(t *kmsg.ProduceRequestTopic) kerr.Code {
+		return cmp.Or(whole, a.needTopic(acl.Write, t.Topic, t.TopicID, apimsg.ProduceIDsVersion))
+	}, func(t *kmsg.ProduceRequestTopic, code int16) kmsg.ProduceResponseTopic {
+		out := kmsg.ProduceResponseTopic{Topic: strings.Clone(t.Topic), TopicID: t.TopicID}
+		for i := range t.Partitions {
+			p := kmsg.NewProduceResponseTopicPartition()
+			p.Partition, p.ErrorCode, p.BaseOffset = t.Partitions[i].Partition, code, -1
+			out.Partitions = append(out.Partitions, p)
+		}
+		return out
+	})
+	return mergeDenied(a, len(req.Topics), denied, func(r *kmsg.ProduceResponse) *[]kmsg.ProduceResponseTopic { return &r.Topics })
+}
+
+// fetch refuses followers that are not brokers. For consumers the handler calls NeedFetch, because a fetch session has
+// partitions that the request does not name.
+func (a *Access) fetch(req *kmsg.FetchRequest, denied *kmsg.FetchResponse) bool {
+	if !apimsg.IsFollower(req) || a.needCluster(acl.ClusterAction) == kerr.None {
+		return true
+	}
+	if req.SessionEpoch > 0 {
+		return permits(&denied.ErrorCode, kerr.FetchSessionIDNotFound)
+	}
+	for _, t := range req.Topics {
+		out := kmsg.FetchResponseTopic{Topic: t.Topic, TopicID: t.TopicID}
+		for i := range t.Partitions {
+			p := kmsg.NewFetchResponseTopicPartition()
+			p.Partition, p.ErrorCode, p.HighWatermark, p.RecordBatches = t.Partitions[i].Partition, int16(kerr.TopicAuthorizationFailed), -1, []byte{}
+			out.Partitions = append(out.Partitions, p)
+		}
+		denied.Topics = append(denied.Topics, out)
+	}
+	return false
+}
+
+// NeedFetch checks that a Fetch which has passed its rule may read a topic.
+func (a *Access) NeedFetch(name string, id [16]byte, follower bool) kerr.Code {
+	if a == nil || follower {
+		return kerr.None
+	}
+	return a.needTopic(acl.Read, name, id, apimsg.FetchIDsVersion)
+}
+
+func (a *Access) listOffsets(req *kmsg.ListOffsetsRequest, denied *kmsg.ListOffsetsResponse) bool {
+	denied.Topics = removeDenied(&req.Topics, func(t *kmsg.ListOffsetsRequestTopic) kerr.Code {
+		return a.Need(acl.Describe, acl.Topic, t.Topic)
+	}, func(t *kmsg.ListOffsetsRequestTopic, code int16) kmsg.ListOffsetsResponseTopic {
+		out := kmsg.ListOffsetsResponseTopic{Topic: t.Topic}
+		for i := range t.Partitions {
+			p := kmsg.NewListOffsetsResponseTopicPartition()
+			p.Partition, p.ErrorCode = t.Partitions[i].Partition, code
+			out.Partitions = append(out.Partitions, p)
+		}
+		return out
+	})
+	return mergeDenied(a, len(req.Topics), denied, func(r *kmsg.ListOffsetsResponse) *[]kmsg.ListOffsetsResponseTopic { return &r.Topics })
+}
+
+func (a *Access) offsetForLeaderEpoch(req *kmsg.OffsetForLeaderEpochRequest, denied *kmsg.OffsetForLeaderEpochResponse) bool {
+	if a.CanCluster(acl.ClusterAction) {
+		return true
+	}
+	denied.Topics = removeDenied(&req.Topics, func(t *kmsg.OffsetForLeaderEpochRequestTopic) kerr.Code {
+		return a.Need(acl.Describe, acl.Topic, t.Topic)
+	}, func(t *kmsg.OffsetForLeaderEpochRequestTopic, code int16) kmsg.OffsetForLeaderEpochResponseTopic {
+		out := kmsg.OffsetForLeaderEpochResponseTopic{Topic: t.Topic}
+		for i := range t.Partitions {
+			p := kmsg.NewOffsetForLeaderEpochResponseTopicPartition()
+			p.Partition, p.ErrorCode = t.Partitions[i].Partition, code
+			out.Partitions = append(out.Partitions, p)
+		}
+		return out
+	})
+	return mergeDenied(a, len(req.Topics), denied, func(r *kmsg.OffsetForLeaderEpochResponse) *[]kmsg.OffsetForLeaderEpochResponseTopic { return &r.Topics })
+}
+
+func (a *Access) deleteRecords(req *kmsg.DeleteRecordsRequest, denied *kmsg.DeleteRecordsResponse) bool {
+	denied.Topics = removeDenied(&req.Topics, func(t *kmsg.DeleteRecordsRequestTopic) kerr.Code {
+		return a.Need(acl.Delete, acl.Topic, t.Topic)
+	}, func(t *kmsg.DeleteRecordsRequestTopic, code int16) kmsg.DeleteRecordsResponseTopic {
+		out := kmsg.DeleteRecordsResponseTopic{Topic: t.Topic}
+		for _, p := range t.Partitions {
+			out.Partitions = append(out.Partitions, kmsg.DeleteRecordsResponseTopicPartition{Partition: p.Partition, LowWatermark: -1, ErrorCode: code})
+		}
+		return out
+	})
+	return mergeDenied(a, len(req.Topics), denied, func(r *kmsg.DeleteRecordsResponse) *[]kmsg.DeleteRecordsResponseTopic { return &r.Topics })
+}
+
+func (a *Access) describeProducers(req *kmsg.DescribeProducersRequest, denied *kmsg.DescribeProducersResponse) bool {
+	denied.Topics = removeDenied(&req.Topics, func(t *kmsg.DescribeProducersRequestTopic) kerr.Code {
+		return a.Need(acl.Read, acl.Topic, t.Topic)
+	}, func(t *kmsg.DescribeProducersRequestTopic, code int16) kmsg.DescribeProducersResponseTopic {
+		out := kmsg.DescribeProducersResponseTopic{Topic: t.Topic}
+		for _, p := range apimsg.Distinct(t.Partitions) {
+			out.Partitions = append(out.Partitions, kmsg.DescribeProducersResponseTopicPartition{Partition: p, ErrorCode: code})
+		}
+		return out
+	})
+	return mergeDenied(a, len(req.Topics), denied, func(r *kmsg.DescribeProducersResponse) *[]kmsg.DescribeProducersResponseTopic { return &r.Topics })
+}
+
+// relay leaves the individual operations to authorizeLocked.
+func (a *Access) relay(req *relay.Request, denied *relay.Response) bool {
+	denied.Code = a.Need(acl.Describe, acl.Topic, string(req.Topic))
+	return denied.Code == kerr.None
+}
+
+// DeniesReplies reports whether an ACL expressly denies the client the replies to its requests on a relay topic.
+func (a *Access) DeniesReplies(topic string) bool {
+	return a.img.ACLs.Judge(a.client, acl.Read, acl.Topic, topic+relay.RepliesSuffix) == acl.Denied
+}

@@ -1,0 +1,140 @@
+package authz
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+)
+
+// The rules for topics as a whole. A client that may not describe a topic does not learn whether it exists.
+
+// needCreate checks that the client may create a topic.
+func (a *Access) needCreate(topic string) kerr.Code {
+	if a.CanCluster(acl.Create) && !a.IsBarred(acl.Describe, acl.Topic, topic) {
+		return kerr.None
+	}
+	return a.Need(acl.Create, acl.Topic, topic)
+}
+
+// CanAutoCreate reports whether the client's Metadata request may create a topic.
+func (a *Access) CanAutoCreate(topic string) bool {
+	return a == nil || (a.canDescribe(topic) && (a.CanCluster(acl.Create) || a.Can(acl.Create, acl.Topic, topic)))
+}
+
+// metadata lets the handler describe everything, and then removes what the client may not see. See also CanAutoCreate.
+func (a *Access) metadata(req *kmsg.MetadataRequest, _ *kmsg.MetadataResponse) bool {
+	all := len(req.Topics) == 0
+	creates := a.cfg.AutoCreates && (req.AllowAutoTopicCreation || req.Version < 4)
+	amend(a, func(resp *kmsg.MetadataResponse) {
+		a.narrowCluster(&resp.AuthorizedOperations)
+		if all {
+			resp.Topics = slices.DeleteFunc(resp.Topics, func(t kmsg.MetadataResponseTopic) bool { return !a.canDescribe(apimsg.Text(t.Topic)) })
+		}
+		for i := range resp.Topics {
+			t := &resp.Topics[i]
+			if t.Topic == nil {
+				continue
+			}
+			code := a.Need(acl.Describe, acl.Topic, *t.Topic)
+			if code == kerr.None && creates && t.ErrorCode == int16(kerr.UnknownTopicOrPartition) {
+				code = a.needCreate(*t.Topic)
+			}
+			if code == kerr.None {
+				a.Narrow(&t.AuthorizedOperations, acl.Topic, *t.Topic)
+			} else { // the response is in the order of the request, so this reveals nothing new
+				*t = apimsg.UnknownTopic(req.Topics[i].Topic, req.Topics[i].TopicID, code)
+			}
+		}
+	})
+	return true
+}
+
+// describeTopicPartitions rewrites a request for all topics to name the visible ones: a cursor would reveal others.
+func (a *Access) describeTopicPartitions(req *kmsg.DescribeTopicPartitionsRequest, denied *kmsg.DescribeTopicPartitionsResponse) bool {
+	if len(req.Topics) == 0 {
+		for _, name := range a.img.TopicNames() {
+			if a.canDescribe(name) {
+				req.Topics = append(req.Topics, kmsg.DescribeTopicPartitionsRequestTopic{Topic: name})
+			}
+		}
+	} else if req.Cursor != nil && !slices.ContainsFunc(req.Topics, func(t kmsg.DescribeTopicPartitionsRequestTopic) bool { return t.Topic == req.Cursor.Topic }) {
+		req.Cursor.Partition = -1 // the handler refuses it
+	}
+	from := cmp.Or(req.Cursor, &kmsg.DescribeTopicPartitionsRequestCursor{})
+	req.Topics = slices.DeleteFunc(req.Topics, func(t kmsg.DescribeTopicPartitionsRequestTopic) bool {
+		return from.Partition >= 0 && t.Topic < from.Topic
+	})
+	denied.Topics = removeDenied(&req.Topics, func(t *kmsg.DescribeTopicPartitionsRequestTopic) kerr.Code {
+		return a.Need(acl.Describe, acl.Topic, t.Topic)
+	}, func(t *kmsg.DescribeTopicPartitionsRequestTopic, code int16) kmsg.DescribeTopicPartitionsResponseTopic {
+		return apimsg.DescribedPage(new(apimsg.UnknownTopic(new(t.Topic), [16]byte{}, kerr.Code(code))))
+	})
+	if from.Partition >= 0 && !slices.ContainsFunc(req.Topics, func(t kmsg.DescribeTopicPartitionsRequestTopic) bool { return t.Topic == from.Topic }) {
+		req.Cursor = nil
+	}
+	amend(a, func(resp *kmsg.DescribeTopicPartitionsResponse) {
+		for i := range resp.Topics {
+			a.Narrow(&resp.Topics[i].AuthorizedOperations, acl.Topic, apimsg.Text(resp.Topics[i].Topic))
+		}
+		resp.Topics = append(resp.Topics, denied.Topics...)
+	})
+	return len(req.Topics) > 0
+}
+
+func (a *Access) createTopics(req *kmsg.CreateTopicsRequest, denied *kmsg.CreateTopicsResponse) bool {
+	denied.Topics = removeDenied(&req.Topics, func(t *kmsg.CreateTopicsRequestTopic) kerr.Code {
+		return a.needCreate(t.Topic)
+	}, func(t *kmsg.CreateTopicsRequestTopic, code int16) kmsg.CreateTopicsResponseTopic {
+		out := kmsg.NewCreateTopicsResponseTopic()
+		out.Topic, out.ErrorCode = t.Topic, code
+		return out
+	})
+	amend(a, func(resp *kmsg.CreateTopicsResponse) {
+		for i := range resp.Topics {
+			if t := &resp.Topics[i]; t.ErrorCode == 0 && !a.Can(acl.DescribeConfigs, acl.Topic, t.Topic) {
+				t.ConfigErrorCode, t.Configs, t.NumPartitions, t.ReplicationFactor = int16(kerr.TopicAuthorizationFailed), nil, -1, -1
+			}
+		}
+	})
+	return mergeDenied(a, len(req.Topics), denied, func(r *kmsg.CreateTopicsResponse) *[]kmsg.CreateTopicsResponseTopic { return &r.Topics })
+}
+
+func (a *Access) deleteTopics(req *kmsg.DeleteTopicsRequest, denied *kmsg.DeleteTopicsResponse) bool {
+	byName := removeDenied(&req.TopicNames, func(name *string) kerr.Code {
+		return a.needDelete(*name)
+	}, func(name *string, code int16) kmsg.DeleteTopicsResponseTopic {
+		return kmsg.DeleteTopicsResponseTopic{Topic: new(*name), ErrorCode: code}
+	})
+	denied.Topics = append(byName, removeDenied(&req.Topics, func(t *kmsg.DeleteTopicsRequestTopic) kerr.Code {
+		switch {
+		case t.Topic == nil:
+			return cmp.Or(a.needTopic(acl.Describe, "", t.TopicID, 0), a.needTopic(acl.Delete, "", t.TopicID, 0))
+		case t.TopicID != [16]byte{}:
+			return kerr.InvalidRequest // name and id might refer to two topics
+		}
+		return a.needDelete(*t.Topic)
+	}, func(t *kmsg.DeleteTopicsRequestTopic, code int16) kmsg.DeleteTopicsResponseTopic {
+		out := kmsg.DeleteTopicsResponseTopic{Topic: t.Topic, TopicID: t.TopicID, ErrorCode: code}
+		if name := apimsg.TopicName(a.img, t.TopicID); t.Topic == nil && a.canDescribe(name) {
+			out.Topic = apimsg.Optional(name)
+		}
+		return out
+	})...)
+	return mergeDenied(a, len(req.Topics)+len(req.TopicNames), denied, func(r *kmsg.DeleteTopicsResponse) *[]kmsg.DeleteTopicsResponseTopic { return &r.Topics })
+}
+
+func (a *Access) needDelete(topic string) kerr.Code { return a.Need(acl.Delete, acl.Topic, topic) }
+
+func (a *Access) createPartitions(req *kmsg.CreatePartitionsRequest, denied *kmsg.CreatePartitionsResponse) bool {
+	denied.Topics = removeDenied(&req.Topics, func(t *kmsg.CreatePartitionsRequestTopic) kerr.Code {
+		return a.Need(acl.Alter, acl.Topic, t.Topic)
+	}, func(t *kmsg.CreatePartitionsRequestTopic, code int16) kmsg.CreatePartitionsResponseTopic {
+		return kmsg.CreatePartitionsResponseTopic{Topic: t.Topic, ErrorCode: code}
+	})
+	return mergeDenied(a, len(req.Topics), denied, func(r *kmsg.CreatePartitionsResponse) *[]kmsg.CreatePartitionsResponseTopic { return &r.Topics })
+}

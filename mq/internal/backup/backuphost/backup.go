@@ -1,0 +1,301 @@
+package backuphost
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/storage/backupfile"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/backup/backupwire"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicahost"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+const (
+	// readBytes is how much of a log one response has, unless a batch is larger.
+	readBytes = 1 << 20
+	// checkPeriod is how often the bounds of a backup are checked.
+	checkPeriod = 250 * time.Millisecond
+	// commitPause is how often a cut looks whether its ends are committed.
+	commitPause = 5 * time.Millisecond
+)
+
+// View is the part of zksession.View that a backup reads.
+type View interface {
+	Image() *metadata.Image
+	Session() *zksession.Session
+}
+
+// Replicas is the part of replicahost.Host that a backup uses.
+type Replicas interface {
+	All() []*replicahost.Replica
+	HoldAppends(lease time.Duration) (release func() bool)
+}
+
+// backup implements backend.Backup: it is this broker's part in one attempt of a backup. Package backupwire has the
+// steps.
+type backup struct {
+	cfg        *brokercfg.Config
+	view       View
+	replicas   Replicas
+	ctx        context.Context // ends with the connection, or at a bound
+	cancel     context.CancelFunc
+	privileged bool
+	wg         sync.WaitGroup // the copier and the writer of the znodes
+
+	// lock is held while a request is served or the bounds are checked, and guards the rest.
+	lock    chan struct{}
+	next    backupwire.Op // the first of the steps Begin to Cut that may still come
+	bounds  backupwire.Args
+	began   time.Time
+	logs    map[backupwire.Part]*pinnedLog
+	release func() bool // of the appends; nil unless Hold has come
+	copy    *znodeCopy  // nil unless Copy has come
+	znodes  *backupfile.Reader
+	ended   error // why nothing is pinned any more
+}
+
+// pinnedLog is a partition that the broker leads.
+type pinnedLog struct {
+	backupwire.Log
+	replica *replicahost.Replica // nil, like pin, if the replica did not lead
+	pin     *partition.Pin
+	done    bool // the pin is released
+}
+
+// finalError is an error after which a backup does not begin again.
+type finalError struct {
+	code kerr.Code
+	error
+}
+
+// New returns the backup of one connection, whose context is ctx. A privileged client may read all znodes.
+func New(ctx context.Context, cfg *brokercfg.Config, view View, replicas Replicas, privileged bool) backend.Backup {
+	ctx, cancel := context.WithCancel(ctx)
+	return &backup{
+		cfg: cfg, view: view, replicas: replicas, ctx: ctx, cancel: cancel, privileged: privileged,
+		lock: make(chan struct{}, 1), logs: map[backupwire.Part]*pinnedLog{},
+	}
+}
+
+// Run implements backend.Backup.
+func (b *backup) Run() {
+	for live := true; live; {
+		live = retry.Sleep(b.ctx, checkPeriod) == nil
+		b.lock <- struct{}{}
+		if !live {
+			b.end(kerr.ErrClosed)
+		} else if err := b.checkBounds(); err != nil {
+			b.cfg.Logger.Warn("a backup is given up", "err", err)
+			b.end(finalError{kerr.PolicyViolation, err})
+		}
+		live = b.ended == nil
+		<-b.lock
+	}
+	b.wg.Wait()
+}
+
+// end frees the appends, the logs and the snapshot of the znodes.
+func (b *backup) end(why error) {
+	b.cancel()
+	b.ended = why
+	if b.release != nil {
+		b.release()
+	}
+	for _, l := range b.logs {
+		l.unpin()
+	}
+	clear(b.logs)
+	b.copy = nil
+}
+
+func (l *pinnedLog) unpin() {
+	l.done = true
+	if l.pin != nil {
+		l.pin.Release()
+	}
+}
+
+// checkBounds returns why the backup cannot go on, or nil. The time counts even if no log is pinned, since a client
+// that hangs would keep the snapshot of the znodes, and its place among the backups that a broker serves.
+func (b *backup) checkBounds() error {
+	if b.next > backupwire.Begin && time.Since(b.began).Milliseconds() > b.bounds.KeepMillis {
+		return fmt.Errorf("it has taken longer than the %v for which segments are kept (KeepMax, --keep-ms)", time.Duration(b.bounds.KeepMillis)*time.Millisecond)
+	}
+	kept := int64(0)
+	for _, l := range b.logs {
+		if l.done || l.pin == nil {
+			continue
+		}
+		n := l.pin.Kept()
+		kept += n
+		switch {
+		case kept > b.bounds.KeepBytes:
+			return fmt.Errorf("it keeps more than %d bytes from retention and compaction (KeepBytesMax, --keep-bytes)", b.bounds.KeepBytes)
+		case n > 0 && l.replica.Dir().Full():
+			return fmt.Errorf("it keeps segments from retention, and the disk of %s is full", l.replica.Dir().Label())
+		}
+	}
+	return nil
+}
+
+// Serve implements backend.Backup.
+func (b *backup) Serve(dst []byte, req *backupwire.Args) []byte {
+	b.lock <- struct{}{}
+	defer func() { <-b.lock }()
+	out, err := b.serve(new(backupwire.Response).AppendTo(dst), req)
+	if err == nil {
+		return out
+	}
+	resp := backupwire.Response{Code: kerr.BrokerNotAvailable, Body: []byte(err.Error())}
+	if refusal, ok := errors.AsType[finalError](err); ok {
+		resp.Code = refusal.code
+	}
+	return resp.AppendTo(dst)
+}
+
+func (b *backup) serve(dst []byte, req *backupwire.Args) ([]byte, error) {
+	switch {
+	case b.ended != nil:
+		return nil, b.ended
+	case req.Op <= backupwire.Cut && req.Op < b.next, req.Op != backupwire.Begin && b.next == backupwire.Begin:
+		return nil, fmt.Errorf("step %d of a backup is out of order", req.Op)
+	case req.Op == backupwire.Copy:
+		return b.awaitCopy(dst)
+	}
+	b.next = max(b.next, min(req.Op, backupwire.Cut)+1)
+	switch req.Op {
+	case backupwire.Begin:
+		return b.begin(dst, req)
+	case backupwire.Hold:
+		if b.release = b.replicas.HoldAppends(backupwire.Lease); b.release == nil {
+			return nil, errors.New("another backup is taking its cut")
+		}
+		b.pinLeaders()
+		return dst, nil
+	case backupwire.Snapshot:
+		return b.snapshot(dst)
+	case backupwire.Cut:
+		return b.cut(dst)
+	case backupwire.Znodes:
+		return b.readZnodes(dst)
+	}
+
+	l := b.logs[req.Part]
+	switch {
+	case l == nil || l.Problem != "":
+		return nil, fmt.Errorf("partition %d of topic %v is not in the cut", req.Part.Index, req.Part.Topic)
+	case req.Op == backupwire.Producers:
+		return append(dst, l.pin.Producers...), nil
+	case req.Op == backupwire.Batches && !l.done:
+		return l.read(dst, req.From)
+	}
+	return nil, fmt.Errorf("step %d of a backup is unknown, or out of order", req.Op)
+}
+
+func appendJSON[T any](dst []byte, value T) ([]byte, error) {
+	body, err := json.Marshal(value)
+	return append(dst, body...), err
+}
+
+func (b *backup) begin(dst []byte, req *backupwire.Args) ([]byte, error) {
+	b.bounds, b.began = *req, time.Now()
+	if s := b.view.Session(); s == nil || s.ZK.State() != zk.StateConnected {
+		return nil, errors.New("it has no connection to the ensemble")
+	}
+	begun := b.pinLeaders()
+	begun.Copies = b.cfg.BackUpZnodes == nil
+	return appendJSON(dst, begun)
+}
+
+// pinLeaders pins the logs that the broker has begun to lead since the last call. It lists those that it ought to lead
+// too, so that a partition which is not listed is known to have had no append here.
+func (b *backup) pinLeaders() (seen backupwire.Begun) {
+	for _, p := range b.replicas.All() {
+		part := backupwire.Part(p.Key())
+		if epoch, _, leads := p.Leadership(); leads && (b.logs[part] == nil || b.logs[part].pin == nil) {
+			pin := p.Log().Pin()
+			b.logs[part] = &pinnedLog{Log: backupwire.Log{Part: part, Epoch: epoch, Start: pin.Start, HasProducers: len(pin.Producers) > 0}, replica: p, pin: pin}
+		}
+	}
+	img := b.view.Image()
+	for _, t := range img.Topics.All() {
+		for i := range t.Partitions {
+			p, part := &t.Partitions[i], backupwire.Part{Topic: t.ID, Index: int32(i)}
+			leader := img.Leader(p)
+			if p.Version >= 0 && p.State.Leader == b.cfg.BrokerID && b.logs[part] == nil {
+				b.logs[part], leader = &pinnedLog{Log: backupwire.Log{Part: part, Problem: "its leader does not serve it"}}, zklayout.NoLeader
+			}
+			if leader == zklayout.NoLeader && p.Version >= 0 {
+				seen.Missing = fmt.Sprintf("%s-%d", t.Name, i)
+			} else if leader != zklayout.NoLeader && !slices.Contains(seen.Leaders, leader) {
+				seen.Leaders = append(seen.Leaders, leader)
+			}
+		}
+	}
+	return seen
+}
+
+// cut notes the ends of the logs, lets appends go on, and waits until those ends are committed.
+func (b *backup) cut(dst []byte) ([]byte, error) {
+	var waiting []*pinnedLog
+	for _, l := range b.logs {
+		if l.pin != nil {
+			l.End, waiting = l.replica.Log().LEO(), append(waiting, l)
+		}
+	}
+	if b.release == nil || !b.release() {
+		return nil, fmt.Errorf("the brokers did not all respond within the %v for which appends are held", backupwire.Lease)
+	}
+	ctx, cancel := context.WithTimeout(b.ctx, backupwire.CommitWait)
+	defer cancel()
+	for waiting = slices.DeleteFunc(waiting, settled); len(waiting) > 0 && retry.Sleep(ctx, commitPause) == nil; {
+		waiting = slices.DeleteFunc(waiting, settled)
+	}
+	for _, l := range waiting {
+		l.Problem = "its last records are not replicated: too few replicas are in sync"
+	}
+	logs := make([]backupwire.Log, 0, len(b.logs))
+	for _, l := range b.logs {
+		logs = append(logs, l.Log)
+		if l.Problem != "" || l.Start == l.End {
+			l.unpin()
+		}
+	}
+	return appendJSON(dst, logs)
+}
+
+// settled reports whether the end of a log is committed, or can no longer be in the epoch of its pin.
+func settled(l *pinnedLog) bool {
+	epoch, committed, leads := l.replica.Leadership()
+	if !leads || epoch != l.Epoch {
+		l.Problem = "its leader has changed"
+	}
+	return l.Problem != "" || committed >= l.End || l.Start == l.End
+}
+
+// read appends batches, and releases the pin after the last.
+func (l *pinnedLog) read(dst []byte, from int64) ([]byte, error) {
+	out, err := l.pin.Read(slices.Grow(dst, readBytes), from, readBytes, l.End)
+	if err != nil {
+		l.replica.StateLog().Unreadable(err)
+		return nil, err
+	}
+	if len(out) > len(dst) && batch.End(out[len(dst):]) >= l.End {
+		l.unpin()
+	}
+	return out, nil
+}

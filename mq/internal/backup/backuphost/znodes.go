@@ -1,0 +1,218 @@
+package backuphost
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/storage/backupfile"
+	"github.com/vivarium-go/vivarium/mq/internal/backup/backupwire"
+	"github.com/vivarium-go/vivarium/mq/internal/backup/zkmirror"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// copyPause is how long a request waits for the copy of the znodes.
+const copyPause = 100 * time.Millisecond
+
+// znodeCopy is the znodes of an ensemble in other processes. The other fields are valid once walked is closed.
+type znodeCopy struct {
+	*zkmirror.Mirror
+	client *zk.Client
+	walked chan struct{}
+	err    error
+}
+
+// awaitCopy begins to copy the znodes at its first call, and appends whether that has ended.
+func (b *backup) awaitCopy(dst []byte) ([]byte, error) {
+	if b.next != backupwire.Hold {
+		return nil, errors.New("the copy of the znodes comes before the hold")
+	}
+	if b.copy == nil {
+		c := &znodeCopy{walked: make(chan struct{})}
+		b.copy = c
+		b.wg.Go(func() {
+			c.err = b.copyZnodes(c, b.cfg.Chroot())
+			close(c.walked)
+		})
+	}
+	select {
+	case <-b.copy.walked:
+		if b.copy.err != nil {
+			return nil, explainCopy(b.copy.err)
+		}
+		return appendJSON(dst, true)
+	case <-time.After(copyPause):
+		return appendJSON(dst, false)
+	}
+}
+
+// copyZnodes fills c with the whole tree, in which the brokers have this chroot. With the chroot "" it copies the tree
+// as the brokers see it. The session is a new one, since a long list of children may break its connection.
+func (b *backup) copyZnodes(c *znodeCopy, chroot string) (err error) {
+	cfg := *b.cfg
+	cfg.Znodes, cfg.Zookeeper.ShowKinds = nil, true
+	if chroot != "" {
+		if cfg.Zookeeper.Servers, _, err = zk.ParseConnectString(strings.Join(cfg.Zookeeper.Servers, ",")); err != nil {
+			return err
+		}
+		cfg.Zookeeper.Chroot = ""
+	}
+	connecting, cancel := context.WithTimeout(b.ctx, zksession.CallTimeout)
+	defer cancel()
+	if c.client, err = zksession.Connect(connecting, &cfg); err != nil {
+		return err
+	}
+	b.wg.Go(func() {
+		select {
+		case <-b.ctx.Done():
+		case <-c.client.WhileConnected().Done(): // or calls would wait for an ensemble that is away
+		}
+		c.client.Abandon() // it has no ephemerals
+	})
+	c.Mirror = zkmirror.New(c.client, zkmirror.Config{Chroot: chroot, Public: !b.privileged, BytesMax: b.bounds.KeepBytes})
+	return c.Walk(b.ctx)
+}
+
+// write writes a backup of the frozen copy.
+func (c *znodeCopy) write(out *backupfile.Writer) error {
+	c.client.Abandon()
+	err := c.Each(out.Znode)
+	if err == nil {
+		_, err = out.Close()
+	}
+	return err
+}
+
+// explainCopy marks the errors that another attempt would have too.
+func explainCopy(err error) error {
+	switch {
+	case errors.Is(err, zk.ErrNoAuth):
+		return finalError{kerr.ClusterAuthorizationFailed, fmt.Errorf("the broker's login to the ensemble may not read all znodes: %w", err)}
+	case errors.Is(err, zkmirror.ErrTooLarge):
+		return finalError{kerr.PolicyViolation, fmt.Errorf("%w (KeepBytesMax, --keep-bytes)", err)}
+	}
+	return err
+}
+
+// freezeCopy brings the copy up to date, and returns the function that writes it.
+func (b *backup) freezeCopy(ctx context.Context) (func(context.Context, io.Writer) error, error) {
+	c, h := b.copy, backupfile.Header{ID: rand.Text(), Time: time.Now()}
+	select {
+	case <-c.walked:
+	default:
+		return nil, errors.New("it has not copied the znodes yet")
+	}
+	err := c.err
+	if err == nil {
+		h.Zxid, h.Warning, err = c.Freeze(ctx)
+	}
+	return func(_ context.Context, w io.Writer) error {
+		out := backupfile.NewWriter(w)
+		defer out.Abort()
+		return cmp.Or(backupfile.JSON(out, backupfile.KindHeader, &h), c.write(out))
+	}, explainCopy(err)
+}
+
+// copyLate serves a backup client of an earlier release, which sends no Copy and shows no warning. Such a client
+// expects a copy of the chroot alone, made after the cut.
+func (b *backup) copyLate(ctx context.Context, w io.Writer, zxid int64) error {
+	out, c := backupfile.NewWriter(w), new(znodeCopy)
+	defer out.Abort()
+	if err := backupfile.JSON(out, backupfile.KindHeader, &backupfile.Header{ID: rand.Text(), Time: time.Now(), Zxid: zxid}); err != nil {
+		return err
+	}
+	if err := b.copyZnodes(c, ""); err != nil {
+		return err
+	}
+	if _, _, err := c.Freeze(ctx); err != nil {
+		return err
+	}
+	return c.write(out)
+}
+
+// snapshot pins the znodes as of after a sync: those of the server in this process, or else the copy.
+func (b *backup) snapshot(dst []byte) (_ []byte, err error) {
+	session := b.view.Session()
+	if session == nil {
+		return nil, errors.New("it has no session with the ensemble")
+	}
+	ctx, cancel := context.WithTimeout(b.ctx, backupwire.Lease)
+	defer cancel()
+	if err := session.ZK.Sync(ctx, "/"); err != nil {
+		return nil, err
+	}
+	synced, write, chroot := session.ZK.LastZxid(), b.cfg.BackUpZnodes, b.cfg.Chroot()
+	if b.copy != nil {
+		if write, err = b.freezeCopy(ctx); err != nil {
+			return nil, err
+		}
+		b.copy = nil // the writer has it for as long as it is needed
+	} else if write == nil {
+		write, chroot = func(ctx context.Context, w io.Writer) error { return b.copyLate(ctx, w, synced) }, ""
+	}
+	r, w := io.Pipe()
+	context.AfterFunc(b.ctx, func() { _ = r.Close() })
+	b.wg.Go(func() { w.CloseWithError(write(b.ctx, w)) })
+	znodes := backupfile.NewReader(r)
+	if _, _, err := znodes.Next(nil); err != nil {
+		return nil, err
+	}
+	h := znodes.Header
+	if h.Zxid < synced {
+		return nil, errors.New("its ZooKeeper server lags behind")
+	}
+	b.znodes, h.Chroot, h.Brokers = znodes, chroot, countBrokers(b.view.Image())
+	return appendJSON(dst, h)
+}
+
+// countBrokers counts the brokers that run or have replicas.
+func countBrokers(img *metadata.Image) int {
+	ids := img.BrokerIDs()
+	for _, t := range img.Topics.All() {
+		for i := range t.Partitions {
+			for _, id := range t.Partitions[i].Replicas {
+				if !slices.Contains(ids, id) {
+					ids = append(ids, id)
+				}
+			}
+		}
+	}
+	return len(ids)
+}
+
+// readZnodes appends the next znodes. A client that is not known to be a super user gets none that ZooKeeper would
+// keep from it.
+func (b *backup) readZnodes(dst []byte) ([]byte, error) {
+	if b.znodes == nil {
+		return nil, errors.New("it has no snapshot of the znodes")
+	}
+	_, payload, err := b.znodes.Next(nil)
+	switch {
+	case errors.Is(err, io.EOF):
+		b.znodes = nil
+		return dst, nil
+	case err != nil:
+		err = explainCopy(err)
+	case !b.privileged:
+		err = backupfile.EachZnode(payload, func(z *backupfile.Znode) error {
+			if zkmirror.ReadableByAll(z.ACL) {
+				return nil
+			}
+			return finalError{kerr.ClusterAuthorizationFailed, errors.New(
+				"some znodes are not readable by everybody, so a backup needs a super user: give the brokers an authorizer, and name this client in super.users")}
+		})
+	}
+	if err != nil {
+		b.znodes = nil
+	}
+	return append(dst, payload...), err
+}

@@ -1,0 +1,267 @@
+package changelog
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/loglimit"
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+)
+
+const (
+	// The changes of one event come in many images. They are written once none has come for changesPause, and after
+	// changesPausesMax such pauses at the latest.
+	changesPause     = 200 * time.Millisecond
+	changesPausesMax = 10
+	// changedTopicsMax is how many topics get a line of their own for one kind of change; the others share one.
+	changedTopicsMax = 20
+	// changedRangesMax is how many ranges of partitions a line lists.
+	changedRangesMax = 8
+)
+
+// changeKind is a kind of change of service, and the message of its line.
+type changeKind string
+
+const (
+	brokerLeft      changeKind = "a broker left"
+	brokerJoined    changeKind = "a broker joined"
+	controllerMoved changeKind = "the controller moved"
+	isrShrank       changeKind = "the ISR shrank"
+	isrGrew         changeKind = "the ISR grew"
+	leaderMoved     changeKind = "the leader moved"
+	leaderLost      changeKind = "partitions lost their leader"
+	leaderRegained  changeKind = "partitions regained a leader"
+)
+
+// level warns only of a loss of service: brokers leave and ISRs shrink at every deployment.
+func (k changeKind) level() slog.Level {
+	if k == leaderLost {
+		return slog.LevelWarn
+	}
+	return slog.LevelInfo
+}
+
+// change is one line: what has happened to some partitions of a topic or, without a topic, to the cluster.
+type change struct {
+	kind       changeKind
+	topic      string
+	partitions map[int32]bool
+	from, to   []int32 // the brokers that have lost a role, and those that have got one
+}
+
+// Log writes the cluster's changes of service to the log, if this broker is the controller.
+type Log struct {
+	self int32
+	log  *slog.Logger
+	wake chan struct{}
+
+	mu sync.Mutex
+	// reported is the last image whose changes a controller has seen. It does not advance while there is no controller,
+	// so that the next controller reports the loss of the previous one.
+	reported *metadata.Image
+	pending  []*change
+	byTopic  map[changeKey]*change
+}
+
+type changeKey struct {
+	kind  changeKind
+	topic string
+}
+
+// New returns the log of the broker self. It writes nothing until Run is called.
+func New(self int32, log *slog.Logger) *Log {
+	return &Log{self: self, log: log, wake: make(chan struct{}, 1), byTopic: map[changeKey]*change{}}
+}
+
+// ImageChanged takes a new image, in which these topics differ from before.
+func (c *Log) ImageChanged(before, img *metadata.Image, topics []string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	old := c.reported
+	// A controller that resigns moves its leaders first. It may see both in one image, and its successor in two.
+	resigned := old != nil && old.Controller == c.self && img.Controller != c.self && sameIncarnation(old, img, c.self)
+	if old != nil && img.Brokers[img.Controller] == nil && !resigned {
+		return
+	}
+	c.reported = img
+	anotherReports := img.Controller != c.self && !resigned
+	if old == nil || anotherReports || !c.log.Enabled(context.Background(), slog.LevelWarn) {
+		return
+	}
+	if old != before {
+		topics = img.TopicNames()
+	}
+	if !resigned {
+		c.compareBrokersLocked(old, img)
+	}
+	for _, name := range topics {
+		was, now := old.Topics.Get(name), img.Topics.Get(name)
+		if was == nil || now == nil || was.ID != now.ID {
+			continue
+		}
+		for i := range min(len(was.Partitions), len(now.Partitions)) {
+			if p, q := &was.Partitions[i], &now.Partitions[i]; p.Version >= 0 && q.Version > p.Version {
+				c.compareStatesLocked(name, int32(i), &p.State, &q.State)
+			}
+		}
+	}
+	if len(c.pending) > 0 {
+		wake.Up(c.wake)
+	}
+}
+
+// sameIncarnation reports whether a broker has the same registration in two images.
+func sameIncarnation(a, b *metadata.Image, id int32) bool {
+	return a.Brokers[id] != nil && b.Brokers[id] != nil && a.Brokers[id].Czxid == b.Brokers[id].Czxid
+}
+
+func (c *Log) compareBrokersLocked(old, img *metadata.Image) {
+	for _, id := range old.BrokerIDs() {
+		if !sameIncarnation(old, img, id) {
+			c.pending = append(c.pending, &change{kind: brokerLeft, from: []int32{id}})
+		}
+	}
+	for _, id := range img.BrokerIDs() {
+		if !sameIncarnation(old, img, id) {
+			c.pending = append(c.pending, &change{kind: brokerJoined, to: []int32{id}})
+		}
+	}
+	if old.Controller != img.Controller {
+		c.pending = append(c.pending, &change{kind: controllerMoved, from: known(old.Controller), to: known(img.Controller)})
+	}
+}
+
+// known returns a broker as a list, which is empty for NoLeader.
+func known(broker int32) []int32 {
+	if broker == zklayout.NoLeader {
+		return nil
+	}
+	return []int32{broker}
+}
+
+// serving returns the broker that serves a partition, if one does.
+func serving(s *zklayout.PartitionState) []int32 {
+	if s.Pending != "" {
+		return nil
+	}
+	return known(s.Leader)
+}
+
+// without returns the brokers that are not among others.
+func without(brokers, others []int32) []int32 {
+	return slices.DeleteFunc(slices.Clone(brokers), func(b int32) bool { return slices.Contains(others, b) })
+}
+
+func (c *Log) compareStatesLocked(topic string, index int32, was, now *zklayout.PartitionState) {
+	note := func(kind changeKind, from, to []int32) {
+		ch := c.byTopic[changeKey{kind, topic}]
+		if ch == nil {
+			ch = &change{kind: kind, topic: topic, partitions: map[int32]bool{}}
+			c.byTopic[changeKey{kind, topic}], c.pending = ch, append(c.pending, ch)
+		}
+		ch.partitions[index] = true
+		ch.from, ch.to = append(ch.from, without(from, ch.from)...), append(ch.to, without(to, ch.to)...)
+	}
+	switch from, to := serving(was), serving(now); {
+	case slices.Equal(from, to):
+	case to == nil:
+		note(leaderLost, from, nil)
+	case from == nil:
+		note(leaderRegained, nil, to)
+	default:
+		note(leaderMoved, from, to)
+	}
+	if left := without(was.ISR, now.ISR); len(left) > 0 {
+		note(isrShrank, left, nil)
+	}
+	if joined := without(now.ISR, was.ISR); len(joined) > 0 {
+		note(isrGrew, nil, joined)
+	}
+}
+
+// Run writes the changes until ctx ends.
+func (c *Log) Run(ctx context.Context) {
+	defer c.write(loglimit.Exempt(ctx))
+	for ctx.Err() == nil {
+		select {
+		case <-c.wake:
+		case <-ctx.Done():
+		}
+		for pauses := 1; retry.Sleep(ctx, changesPause) == nil && pauses < changesPausesMax && len(c.wake) > 0; pauses++ {
+			<-c.wake
+		}
+		c.write(loglimit.Exempt(ctx))
+	}
+}
+
+// write logs the pending changes in the order in which they began.
+func (c *Log) write(ctx context.Context) {
+	c.mu.Lock()
+	pending := c.pending
+	c.pending, c.byTopic = nil, map[changeKey]*change{}
+	c.mu.Unlock()
+	topics, morePartitions := map[changeKind]int{}, map[changeKind]int{}
+	for _, ch := range pending {
+		if ch.topic != "" {
+			topics[ch.kind]++
+			if topics[ch.kind] > changedTopicsMax {
+				morePartitions[ch.kind] += len(ch.partitions)
+				continue
+			}
+		}
+		c.log.LogAttrs(ctx, ch.kind.level(), string(ch.kind), ch.attrs()...)
+	}
+	for _, kind := range slices.Sorted(maps.Keys(morePartitions)) {
+		c.log.LogAttrs(ctx, kind.level(), string(kind), slog.Int("more topics", topics[kind]-changedTopicsMax), slog.Int("partitions", morePartitions[kind]))
+	}
+}
+
+func (ch *change) attrs() (attrs []slog.Attr) {
+	if ch.topic != "" {
+		which := ranges(slices.Sorted(maps.Keys(ch.partitions)))
+		attrs = append(attrs, slog.String("topic", ch.topic), slog.Int("partitions", len(ch.partitions)), slog.String("which", which))
+	}
+	from, to := "from", "to"
+	switch ch.kind {
+	case brokerLeft, brokerJoined:
+		from, to = "id", "id"
+	case isrShrank, isrGrew:
+		from, to = "left", "joined"
+	}
+	if len(ch.from) > 0 {
+		attrs = append(attrs, slog.String(from, ranges(slices.Sorted(slices.Values(ch.from)))))
+	}
+	if len(ch.to) > 0 {
+		attrs = append(attrs, slog.String(to, ranges(slices.Sorted(slices.Values(ch.to)))))
+	}
+	return attrs
+}
+
+// ranges writes ascending numbers like "0-2,5,6", and cuts a long list short.
+func ranges(numbers []int32) string {
+	var parts []string
+	for len(numbers) > 0 && len(parts) < changedRangesMax {
+		n := 1
+		for n < len(numbers) && numbers[n] == numbers[n-1]+1 {
+			n++
+		}
+		if n < 3 {
+			parts, numbers = append(parts, fmt.Sprint(numbers[0])), numbers[1:]
+		} else {
+			parts, numbers = append(parts, fmt.Sprintf("%d-%d", numbers[0], numbers[n-1])), numbers[n:]
+		}
+	}
+	if len(numbers) > 0 {
+		parts = append(parts, "...")
+	}
+	return strings.Join(parts, ",")
+}

@@ -1,0 +1,151 @@
+package clockwatch
+
+import (
+	"context"
+	"log/slog"
+	"maps"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/base/beat"
+	"github.com/vivarium-go/vivarium/internal/base/clock"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
+)
+
+// clockPeriod is the time between two comparisons of clocks.
+const clockPeriod = 2 * time.Second
+
+// Config is what a Watch needs from its broker.
+type Config struct {
+	BrokerID int32
+	Clock    *clock.Clock
+	Dialer   *peer.Dialer
+	Pace     *beat.Pace
+	Alerts   *slog.Logger
+	// Image returns the newest metadata.
+	Image func() *metadata.Image
+	// Stepped is called after each step of the clock.
+	Stepped func()
+}
+
+// Watch gets the reports for this broker's clock that its fetches do not bring, since it does not follow every
+// other broker. A report is always part of a response, so only registered brokers have a vote.
+type Watch struct {
+	ctx  context.Context
+	cfg  Config
+	wake chan struct{}
+	// mute maps the brokers that give no independent clock report to their sessions. They run in this process, or
+	// are of an earlier release.
+	mute map[int32]int64
+	// named has the brokers whose clocks the log has named as wrong.
+	named map[int32]bool
+}
+
+// New returns a watch, which compares nothing until Run is called. ctx ends with the broker.
+func New(ctx context.Context, cfg Config) *Watch {
+	return &Watch{ctx: ctx, cfg: cfg, wake: make(chan struct{}, 1), mute: map[int32]int64{}, named: map[int32]bool{}}
+}
+
+// ImageChanged triggers a comparison when the registered brokers have changed.
+func (w *Watch) ImageChanged(before, img *metadata.Image) {
+	if before.BrokersMark() != img.BrokersMark() {
+		wake.Up(w.wake)
+	}
+}
+
+// Run compares the clocks until the broker ends.
+func (w *Watch) Run() {
+	sender := peer.NewSender(w.ctx, w.cfg.Dialer, w.cfg.Image, peer.Pipeline)
+	defer sender.Close()
+	tick := w.cfg.Pace.New(clockPeriod)
+	defer tick.Stop()
+	for {
+		var ageMax time.Duration // after an event every broker is asked
+		select {
+		case <-tick.C:
+			tick.Again()
+			ageMax = clockPeriod * 3 / 4
+		case <-w.wake:
+		case <-w.cfg.Clock.Stepped():
+			w.cfg.Stepped()
+		case <-w.ctx.Done():
+			return
+		}
+		if img := w.cfg.Image(); len(img.Brokers) > 0 {
+			w.compare(sender, img, ageMax)
+			w.nameWrongClocks()
+		}
+	}
+}
+
+// clockResponse is the outcome of asking one registration of a broker.
+type clockResponse struct {
+	broker         int32
+	session        int64
+	heard, witness bool
+}
+
+// compare asks all witnesses at once, except those with a report that is younger than ageMax.
+func (w *Watch) compare(sender *peer.Sender[*peer.Call], img *metadata.Image, ageMax time.Duration) {
+	var asked []*clockResponse
+	var wg sync.WaitGroup
+	for id, b := range img.Brokers {
+		if id != w.cfg.BrokerID && w.mute[id] != b.Owner && !w.cfg.Clock.HeardWithin(int64(id), ageMax) {
+			r := &clockResponse{broker: id, session: b.Owner}
+			asked = append(asked, r)
+			wg.Go(func() { r.heard, r.witness = w.ask(sender, id) })
+		}
+	}
+	wg.Wait()
+
+	absent := 0
+	for _, r := range asked {
+		switch {
+		case !r.heard:
+			absent++
+		case r.witness:
+			delete(w.mute, r.broker)
+		default:
+			w.mute[r.broker] = r.session
+		}
+	}
+	for id := range img.Features {
+		if id != w.cfg.BrokerID && img.Brokers[id] == nil && w.mute[id] == 0 {
+			absent++
+		}
+	}
+	w.cfg.Clock.Asked(absent)
+}
+
+// ask passes a broker's report to the clock.
+func (w *Watch) ask(sender *peer.Sender[*peer.Call], broker int32) (heard, witness bool) {
+	ctx, cancel := context.WithTimeout(w.ctx, clock.ReportAgeMax)
+	defer cancel()
+	req := kmsg.NewPtrApiVersionsRequest()
+	req.Version, req.ClientSoftwareName, req.ClientSoftwareVersion = wire.ClockVersion, "vivarium-clock", "1"
+	req.UnknownTags.Set(wire.ClockTag, []byte{0})
+	began := time.Now()
+	resp, err := peer.Ask(ctx, sender, broker, req)
+	if err != nil || time.Since(began) > clock.ReportAgeMax { // this process may have been paused with the response in hand
+		return false, false
+	}
+	report, ok := clock.ParseReport(wire.Tagged(&resp.(*kmsg.ApiVersionsResponse).UnknownTags, wire.ClockTag))
+	return true, ok && w.cfg.Clock.Hear(int64(broker), report)
+}
+
+// nameWrongClocks logs each broker once when its clock begins to differ from the time that this one goes by.
+func (w *Watch) nameWrongClocks() {
+	_, offsets := w.cfg.Clock.Offsets()
+	maps.DeleteFunc(w.named, func(id int32, _ bool) bool { return offsets[int64(id)] == 0 })
+	for id, ahead := range offsets {
+		if !w.named[int32(id)] {
+			w.named[int32(id)] = true
+			w.cfg.Alerts.Warn("the clock of another broker differs", "other broker", id, "ahead by", ahead)
+		}
+	}
+}

@@ -1,0 +1,66 @@
+package datadir
+
+import (
+	"cmp"
+	"fmt"
+	"path/filepath"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/internal/storage/clusterdir"
+	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// BrokerName is the name of a broker's directory. It is also the broker's host name on a network in memory.
+func BrokerName(id int32) string { return fmt.Sprintf("mq-%d", id) }
+
+// ServerName is the name of a ZooKeeper server's directory.
+func ServerName(id int32) string { return fmt.Sprint("zk-", id) }
+
+// BrokerDir returns the directory of a node's broker below dir.
+func BrokerDir(dir string, id int32) string { return filepath.Join(dir, BrokerName(id)) }
+
+// Roots returns the directories that hold zk-ID and mq-ID. That is dir, except where an earlier release of
+// "vivarium up" has put them into its subdirectories zk and mq. disk may be nil.
+func Roots(disk vfs.FS, dir string) (servers, brokers string) {
+	has := func(names ...string) bool {
+		_, err := cmp.Or(disk, vfs.OS).ReadDir(filepath.Join(dir, filepath.Join(names...)))
+		return err == nil // the start reports a directory that cannot be read
+	}
+	hasSplitLayout := dir != "" && has("zk") && has("mq", BrokerName(1))
+	if hasSplitLayout && !has(BrokerName(1)) {
+		return filepath.Join(dir, "zk"), filepath.Join(dir, "mq")
+	}
+	return dir, dir
+}
+
+// StoredSize returns the size of the cluster in dir, which is one broker and one server if dir holds none yet. It
+// refuses a directory with only a part of a cluster, since new members would start empty beside that part.
+func StoredSize(dir string) (clusterdir.Size, error) {
+	members := logdir.Members(vfs.OS, dir)
+	names := append(clusterdir.Names(dir), members...)
+	size := clusterdir.SizeOf(names)
+	hasFirst := slices.Contains(names, BrokerName(1)) || slices.Contains(names, ServerName(1))
+	looksAlone := size.Servers == 1 && len(members) == 0
+	switch {
+	case slices.ContainsFunc(names, configkeys.IsApacheData):
+		return size, fmt.Errorf("%s is the data of an Apache Kafka: name an empty directory, and move the topics with vivarium copy", dir)
+	case slices.Contains(names, "broker.json"):
+		return size, fmt.Errorf("%s is the directory of one broker: name the directory that holds mq-1 and zk-1", dir)
+	case size.Brokers > 0 && size.Servers == 0:
+		return size, fmt.Errorf("%s has brokers but no directory zk-1: restore that, or give StartCluster the brokers' ensemble", dir)
+	case size.Servers > 0 && !hasFirst, looksAlone && hasOtherVoters(dir):
+		return size, fmt.Errorf("%s belongs to one node of several: start the nodes, and open kafka://HOST:PORT", dir)
+	}
+	return clusterdir.Size{Brokers: max(size.Brokers, 1), Servers: max(size.Servers, 1)}, nil
+}
+
+// hasOtherVoters reports whether the files of server 1 in dir say that its ensemble has further voters. It reads the
+// server's whole log, and changes nothing. The start reports files that cannot be read.
+func hasOtherVoters(dir string) bool {
+	serverRoot, _ := Roots(vfs.OS, dir)
+	found, _ := zk.RepairDataDir(filepath.Join(serverRoot, ServerName(1)), "", false)
+	return found.Voters > 1
+}

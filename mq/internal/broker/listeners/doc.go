@@ -1,0 +1,2 @@
+// Package listeners binds a broker's addresses, and sets up their TLS and SASL. Package api accepts the connections.
+package listeners

@@ -1,0 +1,238 @@
+package listeners
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/loopback"
+	"github.com/vivarium-go/vivarium/internal/security/jaas"
+	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
+	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/quota"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/sasl"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/tlsconn"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// boundListener is a listener with its advertised address.
+type boundListener struct {
+	cfg      brokercfg.Listener
+	security api.Listener
+	nl       net.Listener
+	host     string
+	port     int32
+}
+
+// Set is a broker's listeners, in the order of their configuration. It does not change after Bind.
+type Set struct {
+	cfg   *brokercfg.Config
+	image func() *metadata.Image
+	bound []boundListener
+}
+
+// Bind binds every listener of cfg, or none. Where the system chooses a port, Bind writes it to the listener's
+// advertised address in cfg. image returns the newest metadata, which has the SCRAM credentials.
+func Bind(ctx context.Context, cfg *brokercfg.Config, image func() *metadata.Image) (*Set, error) {
+	s := &Set{cfg: cfg, image: image}
+	if err := s.bind(ctx); err != nil {
+		s.Close()
+		return nil, err
+	}
+	return s, nil
+}
+
+// Serve hands the listeners to a server, which closes them when it ends.
+func (s *Set) Serve(server *api.Server) {
+	for _, l := range s.bound {
+		server.Serve(l.nl, l.security)
+	}
+}
+
+// Close closes listeners that no server has taken.
+func (s *Set) Close() {
+	for _, l := range s.bound {
+		_ = l.nl.Close()
+	}
+}
+
+// BoundAddr returns the address at which a listener accepts connections.
+func (s *Set) BoundAddr(index int) string { return s.bound[index].nl.Addr().String() }
+
+// Addrs are the host:port that clients are told, in the order of Config.Listeners.
+func (s *Set) Addrs() []string {
+	out := make([]string, len(s.bound))
+	for i, l := range s.bound {
+		out[i] = peer.HostPort(l.host, l.port)
+	}
+	return out
+}
+
+func (s *Set) bind(ctx context.Context) error {
+	tlsrenew.LogTo(s.cfg.InterBrokerTLS, s.cfg.Logger)
+	tlsrenew.LogTo(s.cfg.Zookeeper.TLS, s.cfg.Logger)
+	if login := s.cfg.InterBrokerSASL; login != nil {
+		tlsrenew.LogTo(login.TokenTLS, s.cfg.Logger)
+	}
+
+	s.cfg.Listeners = slices.Clone(s.cfg.Listeners)
+	for i, l := range s.cfg.Listeners {
+		tlsrenew.LogTo(l.TLS, s.cfg.Logger)
+		if l.SASL != nil && l.SASL.OAuth != nil {
+			tlsrenew.LogTo(l.SASL.OAuth.JWKSTLS, s.cfg.Logger)
+		}
+		security, err := s.secure(ctx, &l)
+		if err != nil {
+			return fmt.Errorf("listener %s: %w", l.Name, err)
+		}
+		nl, err := l.Network.Listen(ctx, "tcp", l.Address)
+		if err != nil {
+			return fmt.Errorf("listener %s: %w", l.Name, err)
+		}
+		s.logExposure(&l, security.SASL, nl.Addr())
+		bl := boundListener{cfg: l, security: security, nl: nl}
+		s.bound = append(s.bound, bl)
+		host, port, err := net.SplitHostPort(nl.Addr().String())
+		if err != nil {
+			return fmt.Errorf("listener %s: bound address: %w", l.Name, err)
+		}
+		if l.Advertised != "" {
+			advertised := ""
+			if host, advertised, err = net.SplitHostPort(l.Advertised); err == nil && advertised != "0" {
+				port = advertised
+			}
+		}
+		n, err := strconv.ParseInt(port, 10, 32)
+		if err != nil {
+			return fmt.Errorf("listener %s: port %q: %w", l.Name, port, err)
+		}
+		last := &s.bound[len(s.bound)-1]
+		last.host, last.port = host, int32(n)
+		if strings.HasSuffix(cmp.Or(l.Advertised, l.Address), ":0") { // DescribeConfigs tells the port that the system chose
+			s.cfg.Listeners[i].Advertised = net.JoinHostPort(host, port)
+		}
+	}
+	return nil
+}
+
+// logExposure reports an unprotected listener that other machines reach. Validation refuses one on the default network.
+// On a program's own network only the bound address tells, and the broker keeps serving. logins may be nil.
+func (s *Set) logExposure(l *brokercfg.Listener, logins *sasl.Server, at net.Addr) {
+	if !loopback.IsExposed(at) {
+		return
+	}
+
+	log := s.cfg.Logger.With("listener", l.Name, "address", at.String())
+	if logins != nil && logins.TakesUnsignedTokens() {
+		log.Warn("INSECURE: other machines reach a listener that takes unsigned tokens: any client can be any user")
+	}
+	if !s.cfg.IsSecure(l) && !s.cfg.AllowInsecureNonLoopback {
+		log.Error("INSECURE: other machines reach a listener without TLS or authentication; set AllowInsecureNonLoopback if that is meant")
+	}
+}
+
+// secure sets up a listener's TLS and SASL. As in Kafka, the inter-broker listener is exempt from the connection rate
+// if clients have another one.
+func (s *Set) secure(ctx context.Context, l *brokercfg.Listener) (security api.Listener, err error) {
+	security = api.Listener{Name: l.Name, TLS: l.TLS, InterBroker: l.Name == s.cfg.InterBrokerListenerName}
+	security.Unmetered = security.InterBroker && len(s.cfg.Listeners) > 1
+	if security.Rules, err = tlsconn.ParseRules(l.PrincipalMappingRules); err == nil && l.SASL != nil {
+		logins := *l.SASL
+		if own := s.cfg.InterBrokerSASL; own != nil && security.InterBroker {
+			security.BrokerUser = own.User
+			logins.PlainPassword = jaas.Except(logins.PlainPassword, own.User)
+		}
+		security.SASL, err = sasl.NewServer(ctx, logins, func(user string) map[string]string {
+			return s.image().ClientConfigs.Get(quota.Entity{User: quota.Named(user)})
+		})
+	}
+	return security, err
+}
+
+// Endpoints are the addresses to register.
+func (s *Set) Endpoints() []zklayout.Endpoint {
+	out := make([]zklayout.Endpoint, len(s.bound))
+	for i, l := range s.bound {
+		out[i] = zklayout.Endpoint{Listener: l.cfg.Name, Host: l.host, Port: l.port, Protocol: l.cfg.Protocol()}
+	}
+	return out
+}
+
+// Certificate describes a certificate that a broker presents.
+type Certificate struct {
+	Use      string // listener, inter-broker or zookeeper
+	Listener string // the listener's name, if Use is listener
+	Expiry   time.Time
+}
+
+// Certificates returns the certificates that the broker presents on new connections.
+func (s *Set) Certificates() (all []Certificate) {
+	add := func(use, listener string, c *tls.Config) {
+		if end, ok := tlsrenew.Expiry(c); ok {
+			all = append(all, Certificate{use, listener, end})
+		}
+	}
+	for _, l := range s.cfg.Listeners {
+		add("listener", l.Name, l.TLS)
+	}
+	add("inter-broker", "", s.cfg.InterBrokerTLS)
+	add("zookeeper", "", s.cfg.Zookeeper.TLS)
+	return all
+}
+
+// LogListening logs the addresses, and the time since the broker's start began.
+func (s *Set) LogListening(began time.Time) {
+	for _, l := range s.bound {
+		s.cfg.Logger.Info("listening", "listener", l.cfg.Name, "address", l.nl.Addr().String(), "advertised", peer.HostPort(l.host, l.port),
+			"after", time.Since(began).Round(time.Millisecond))
+	}
+}
+
+// ShareSaltSecret gives the listeners with SCRAM the cluster's secret for salts, before they serve.
+func (s *Set) ShareSaltSecret(ctx context.Context, c *zk.Client, clusterID string) error {
+	listeners := slices.DeleteFunc(slices.Clone(s.bound), func(l boundListener) bool { return l.security.SASL == nil || !l.security.SASL.HasSCRAM() })
+	if len(listeners) == 0 {
+		return nil
+	}
+	secret, err := saltSecret(ctx, c)
+	if errors.Is(err, zk.ErrNoAuth) || errors.Is(err, zk.ErrQuotaExceeded) {
+		s.cfg.Logger.Warn("the secret for SCRAM salts is out of reach: a client that knows the cluster's id can tell which users exist", "err", err)
+		secret, err = []byte(clusterID), nil
+	}
+	if err != nil {
+		return fmt.Errorf("the secret for SCRAM salts: %w", err)
+	}
+	for _, l := range listeners {
+		if err := l.security.SASL.SetSaltSecret(secret); err != nil {
+			return fmt.Errorf("listener %s: %w", l.cfg.Name, err)
+		}
+	}
+	return nil
+}
+
+// saltSecret returns the data of /config/users, which the first broker fills with random text. That znode is as closed
+// as the hashed passwords below it, and neither Kafka nor earlier releases read its data.
+func saltSecret(ctx context.Context, c *zk.Client) ([]byte, error) {
+	for {
+		data, stat, err := c.Get(ctx, zklayout.UserConfigsPath)
+		if err != nil || len(data) > 0 {
+			return data, err
+		}
+		data = fmt.Appendf(nil, `{"version":1,"salt_secret":%q}`, rand.Text())
+		if _, err = c.Set(ctx, zklayout.UserConfigsPath, data, stat.Version); !errors.Is(err, zk.ErrBadVersion) {
+			return data, err
+		}
+	}
+}

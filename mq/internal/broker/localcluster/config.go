@@ -1,0 +1,160 @@
+package localcluster
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"log/slog"
+	"maps"
+	"path/filepath"
+	"reflect"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/broker/datadir"
+	"github.com/vivarium-go/vivarium/mq/internal/broker/faultproxy"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/config/nestedcfg"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// Config is mq.ClusterConfig, where every field is documented.
+type Config struct {
+	Brokers   int
+	Servers   int
+	Ensemble  *zk.Ensemble
+	Zookeeper zk.ClientConfig
+	Network   brokercfg.Network
+	DataDir   string
+	FS        vfs.FS
+	Broker    brokercfg.Config
+	Listen    func(id int32) []brokercfg.Listener
+	Backup    io.Reader
+	Seed      uint64
+	Logger    *slog.Logger
+
+	MemoryBytesMax int64
+}
+
+// takeNested uses or refuses the directory in Broker, and warns of its other fields that the cluster sets.
+func (c *Config) takeNested() error {
+	b := &c.Broker
+	if c.DataDir == "" && b.DataDir != "" {
+		c.DataDir, c.FS = b.DataDir, cmp.Or(c.FS, b.FS)
+	}
+	var o nestedcfg.Overridden
+	o.Note("Broker.BrokerID", b.BrokerID > 0)
+	o.Note("Broker.FS", nestedcfg.Differs(b.FS, c.FS) || (b.FS != nil && c.DataDir == ""))
+	o.Note("Broker.Network", nestedcfg.Differs(b.Network, c.Network))
+	o.Note("Broker.Zookeeper", !reflect.ValueOf(b.Zookeeper).IsZero())
+	o.Note("Broker.Seed", nestedcfg.Differs(b.Seed, c.Seed))
+	o.Note("Broker.Logger", nestedcfg.Differs(b.Logger, c.Logger) && reflect.ValueOf(b.File).IsZero())
+	o.Note("Broker.Listeners", c.Listen == nil && slices.ContainsFunc(b.Listeners, func(l brokercfg.Listener) bool {
+		return l.Address+l.Advertised != "" || l.Network != nil || l.TLS != nil || l.SASL != nil
+	}))
+	o.Warn("ClusterConfig", c.Logger, b.Logger)
+	switch {
+	case c.MemoryBytesMax < 0:
+		return fmt.Errorf("MemoryBytesMax is negative: %d", c.MemoryBytesMax)
+	case c.MemoryBytesMax > 0 && c.DataDir != "":
+		return fmt.Errorf("MemoryBytesMax is for a cluster in memory, and this one is in %q", c.DataDir)
+	}
+	return nestedcfg.CheckDir("Broker.DataDir", b.DataDir, c.DataDir, datadir.BrokerDir(c.DataDir, 1))
+}
+
+// listeners returns a broker's listeners.
+func (c *Cluster) listeners(id int32) []brokercfg.Listener {
+	switch {
+	case c.cfg.Listen != nil:
+		return c.cfg.Listen(id)
+	case c.memory != nil:
+		return []brokercfg.Listener{{Address: fmt.Sprintf("%s:9092", datadir.BrokerName(id))}}
+	}
+	return []brokercfg.Listener{{Address: "127.0.0.1:0"}}
+}
+
+// ensembleClient returns how the brokers reach the ensemble in this process, without their chroot.
+func (c *Cluster) ensembleClient() zk.ClientConfig {
+	cfg := c.ensemble.ClientConfig()
+	cfg.Auth = c.cfg.Zookeeper.Auth
+	if !c.owned { // the cluster's own ensemble has no SASL users
+		cfg.SASL = c.cfg.Zookeeper.SASL
+	}
+	return cfg
+}
+
+// config is one broker's configuration.
+func (c *Cluster) config(m *clusterBroker) brokercfg.Config {
+	cfg := c.cfg.Broker
+	cfg.BrokerID, cfg.Listeners, cfg.Logger = m.id, m.listen, c.cfg.Logger
+	cfg.Properties = map[string]string{"controlled.shutdown.linger.ms": "0"} // tests stop brokers often
+	maps.Copy(cfg.Properties, c.cfg.Broker.Properties)
+	cfg.Network, cfg.Owner = c.network, c.owner()
+
+	cfg.Zookeeper = c.cfg.Zookeeper
+	if c.ensemble != nil {
+		cfg.Zookeeper, cfg.BackUpZnodes = c.ensembleClient(), c.backUpEnsemble
+		cfg.Zookeeper.Chroot = c.chroot
+	}
+	if c.memory != nil {
+		cfg.Network = c.memory.Host(datadir.BrokerName(m.id))
+		if cfg.Zookeeper.Network == zk.Network(c.memory) {
+			cfg.Zookeeper.Network = cfg.Network
+		}
+	}
+	if proxy, ok := c.network.(*faultproxy.Network); ok {
+		cfg.Network = proxy.Through(datadir.BrokerName(m.id), proxy)
+		cfg.Zookeeper.Network = proxy.Through(datadir.BrokerName(m.id), cfg.Zookeeper.Network)
+	}
+	c.mu.Lock()
+	cfg.Seed = c.mu.rng.Uint64()
+	c.mu.Unlock()
+
+	if m.disk != nil {
+		cfg.DataDir, cfg.FS = "", m.disk
+	} else {
+		cfg.DataDir, cfg.FS = datadir.BrokerDir(c.brokerRoot, m.id), c.cfg.FS
+	}
+	cfg.ExtraDataDirs = slices.Clone(cfg.ExtraDataDirs)
+	for i, dir := range cfg.ExtraDataDirs {
+		if dir != "" { // an empty name stays empty, for Validate to refuse
+			cfg.ExtraDataDirs[i] = filepath.Join(dir, datadir.BrokerName(m.id))
+		}
+	}
+	return cfg
+}
+
+// Token returns the token by which a client shows that it ends with the cluster.
+func (c *Cluster) Token() string { return c.token }
+
+// owner is what the cluster adds to each broker.
+func (c *Cluster) owner() brokercfg.Owner {
+	o := brokercfg.Owner{
+		Token: c.token, Cluster: true,
+		OwnNetwork: c.cfg.Network == nil && c.cfg.Ensemble == nil && c.cfg.Listen == nil,
+	}
+	if c.owned && cmp.Or(c.cfg.FS, vfs.OS) == vfs.OS {
+		o.Root = c.cfg.DataDir
+	}
+	if c.cfg.MemoryBytesMax > 0 {
+		o.MemoryFull = c.memoryFull
+	}
+	return o
+}
+
+// memoryFull says why a batch does not fit into MemoryBytesMax, if each broker should get a copy. The reserves take
+// space on the disks, but no memory.
+func (c *Cluster) memoryFull(batchBytes int) string {
+	reserves := logdir.ReserveBytes * int64(1+len(c.cfg.Broker.ExtraDataDirs))
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	used := int64(0)
+	for _, m := range c.mu.brokers {
+		used += max(m.disk.Used()-reserves, 0)
+	}
+	if used+int64(batchBytes*len(c.mu.brokers)) <= c.cfg.MemoryBytesMax {
+		return ""
+	}
+	return fmt.Sprintf("the cluster's memory is full: its logs take %d bytes, and MemoryBytesMax is %d; delete records or shorten their retention", used, c.cfg.MemoryBytesMax)
+}

@@ -1,0 +1,114 @@
+package localcluster
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/mq/internal/broker/datadir"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// This file has what a cluster does so that it can start again on its data directory.
+
+// saveMembers tells a later repair which directories belong to a cluster that has its ensemble in its DataDir.
+func (c *Cluster) saveMembers() {
+	if root := c.owner().Root; root == "" || root != c.brokerRoot {
+		return
+	}
+	var names []string
+	for _, id := range c.IDs() {
+		names = append(names, datadir.BrokerName(id))
+	}
+	for _, id := range c.ensemble.IDs() {
+		names = append(names, datadir.ServerName(int32(id)))
+	}
+	_ = logdir.SaveMembers(vfs.OS, c.cfg.DataDir, names) // a full disk must not fail the start
+}
+
+// warnOfOtherBrokers logs the directories of brokers beyond those that the cluster starts. They are no error, since
+// those brokers may have been drained, or may follow by AddBroker.
+func (c *Cluster) warnOfOtherBrokers() {
+	if c.brokerRoot == "" {
+		return
+	}
+	names, _ := cmp.Or(c.cfg.FS, vfs.OS).ReadDir(c.brokerRoot) // the start reports a directory that cannot be read
+	names = slices.DeleteFunc(names, func(name string) bool {
+		id, _ := strconv.Atoi(strings.TrimPrefix(name, "mq-"))
+		return id <= c.cfg.Brokers || name != datadir.BrokerName(int32(id))
+	})
+	if len(names) > 0 {
+		cmp.Or(c.cfg.Logger, slog.Default()).Warn("the data is of more brokers than are started, and their replicas stay offline: raise ClusterConfig.Brokers",
+			"brokers", c.cfg.Brokers, "directories", strings.Join(names, ", "))
+	}
+}
+
+// resumeEnsemble prepares an ensemble in this process for brokers that have run before, while none of them runs. It
+// finds the chroot of a restored cluster, and deletes the registrations that the brokers have left. In a copy of the
+// directories those name the original's brokers, which the copy must not dial. After an error a broker waits for its
+// former session, or reports the error itself.
+func (c *Cluster) resumeEnsemble(ctx context.Context) {
+	if used, _ := logdir.Used(cmp.Or(c.cfg.FS, vfs.OS), datadir.BrokerDir(c.brokerRoot, 1)); c.ensemble == nil || c.cfg.DataDir == "" || !used {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, zksession.CallTimeout)
+	defer cancel()
+	z, err := zk.Connect(ctx, c.ensembleClient())
+	if err != nil {
+		return
+	}
+	defer z.Close()
+	if c.chroot == "" {
+		c.chroot, _ = zksession.RestoredChroot(ctx, z)
+	}
+	if !c.owned && c.ensembleConnections() > 1 { // any but z may be the original of a copy
+		return
+	}
+	for _, id := range c.IDs() {
+		zksession.DropRegistration(ctx, z, c.chroot, id, func(st zk.Stat) bool { return c.owned || c.leftBehind(ctx, z, id, st) })
+	}
+}
+
+// ensembleConnections counts the clients' connections to the ensemble in this process.
+func (c *Cluster) ensembleConnections() (n int) {
+	for _, id := range c.ensemble.IDs() {
+		if s := c.ensemble.Server(id); s != nil {
+			n += s.Stats().Connections
+		}
+	}
+	return n
+}
+
+// leftBehind reports whether a former process of this cluster has left a registration in a shared ensemble. Such a
+// registration predates the ensemble's last start or election, and names an idle directory of this cluster.
+func (c *Cluster) leftBehind(ctx context.Context, z *zk.Client, id int32, registration zk.Stat) bool {
+	data, _, err := z.Get(ctx, c.chroot+zklayout.IncarnationPath(id))
+	if err != nil || registration.Czxid>>32 == z.LastZxid()>>32 {
+		return false
+	}
+	former, err := zklayout.DecodeIncarnation(data)
+	return err == nil && logdir.IdleAmong(cmp.Or(c.cfg.FS, vfs.OS), datadir.BrokerDir(c.brokerRoot, id), former.Directories)
+}
+
+// ensembleError is an error of the own ensemble's start. Its advice names the cluster's whole directory in place of the
+// server's, because only a repair of both can tell which topics the damage costs.
+type ensembleError struct {
+	err              error
+	root, serverRoot string
+}
+
+func (e ensembleError) Error() string {
+	const command = "vivarium repair "
+	text := strings.Replace(e.err.Error(), command+filepath.Join(e.serverRoot, datadir.ServerName(1))+" ", command+e.root+" ", 1)
+	return "mq: the cluster's ensemble: " + text
+}
+
+func (e ensembleError) Unwrap() error { return e.err }

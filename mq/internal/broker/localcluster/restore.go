@@ -1,0 +1,65 @@
+package localcluster
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+
+	"github.com/vivarium-go/vivarium/mq/internal/backup/restore"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// prepare gives the cluster its ensemble, and its brokers, which do not run yet.
+func (c *Cluster) prepare(ctx context.Context) (err error) {
+	var restored map[int32]*vfs.Mem
+	if c.cfg.Backup != nil {
+		restored, err = c.restore(ctx)
+	} else {
+		c.warnOfOtherBrokers()
+		err = c.useEnsemble(ctx, nil)
+	}
+	for i := 0; i < c.cfg.Brokers && err == nil; i++ {
+		if id := c.AddStopped(); restored[id] != nil {
+			c.mu.brokers[id].disk = restored[id] // nobody else has the cluster yet
+		}
+	}
+	return err
+}
+
+// restore is useEnsemble for a cluster that starts from a backup. It returns the brokers' disks if they are in memory.
+func (c *Cluster) restore(ctx context.Context) (map[int32]*vfs.Mem, error) {
+	if c.cfg.Ensemble != nil || len(c.cfg.Zookeeper.Servers) > 0 {
+		return nil, errors.New("mq: a cluster that starts from a Backup needs an ensemble of its own")
+	}
+	disks, dirs := map[int32]*vfs.Mem{}, map[int32]restore.Dir{}
+	for id := int32(1); int(id) <= c.cfg.Brokers; id++ {
+		m := &clusterBroker{id: id}
+		if c.cfg.DataDir == "" {
+			m.disk = vfs.NewMem()
+		}
+		cfg := c.config(m)
+		disk, paths := cfg.Storage()
+		disks[id], dirs[id] = m.disk, restore.Dir{FS: disk, Path: paths[0]}
+	}
+	info, err := restore.Run(ctx, c.cfg.Backup, restore.Plan{
+		Brokers: c.cfg.Brokers, Name: rand.Text(), Dirs: dirs,
+		Ensemble: func(znodes []byte) error { return c.useEnsemble(ctx, bytes.NewReader(znodes)) },
+	})
+	if err != nil {
+		return nil, fmt.Errorf("mq: restore: %w", err)
+	}
+	c.chroot = info.Chroot
+	return disks, nil
+}
+
+// backUpEnsemble is brokercfg.Config.BackUpZnodes for an ensemble in this process.
+func (c *Cluster) backUpEnsemble(ctx context.Context, w io.Writer) error {
+	leader := c.ensemble.Server(c.ensemble.Leader())
+	if leader == nil {
+		return errors.New("the ensemble has no leader")
+	}
+	return leader.WriteBackup(ctx, w)
+}

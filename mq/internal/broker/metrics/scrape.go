@@ -1,0 +1,184 @@
+package metrics
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
+)
+
+// clusterScrape is the state of the whole cluster as one broker collects it for metrics.
+type clusterScrape struct {
+	Image *metadata.Image
+	// Listener is the name of the scraping broker's first listener.
+	Listener string
+	Brokers  []brokerScrape
+	// Queues lacks those whose coordinator has not responded.
+	Queues []*queueadmin.Info
+}
+
+// brokerScrape is what one broker reports of the partitions that it leads and the groups that it coordinates. If Err is
+// set, parts are missing.
+type brokerScrape struct {
+	ID             int32
+	Err            error
+	Oldest, Newest map[classicgroup.TopicPartition]int64
+	Offsets        []kmsg.OffsetFetchResponseGroup
+	Shares         []kmsg.DescribeShareGroupOffsetsResponseGroup
+	// Members and ShareMembers count the members of each consumer group and share group.
+	Members, ShareMembers map[string]int
+}
+
+// The most groups, and the most topics, that a scrape names in one request.
+const scrapeGroupsMax, scrapeTopicsMax = 100, 1000
+
+// scrapeCluster queries all live brokers concurrently, this one included, as a client would. It does not retry.
+func scrapeCluster(ctx context.Context, dialer *peer.Dialer, image func() *metadata.Image, listener string) clusterScrape {
+	s := clusterScrape{Image: image(), Listener: listener}
+	s.Brokers = make([]brokerScrape, len(s.Image.Brokers))
+	var wg sync.WaitGroup
+	if s.Image.Management() && s.Image.Topics.Get(backend.OffsetsTopic) != nil {
+		wg.Go(func() { s.Queues = scrapeQueues(ctx, dialer, image, s.Image.BrokerIDs()) })
+	}
+	for i, id := range s.Image.BrokerIDs() {
+		q := &scraper{brokerScrape: &s.Brokers[i]}
+		q.ID, q.Members, q.ShareMembers = id, map[string]int{}, map[string]int{}
+		wg.Go(func() {
+			if q.conn, q.Err = dialer.DialBroker(ctx, s.Image, id, dialer.ClientID(), peer.ResponseBytesMax); q.Err != nil {
+				return
+			}
+			defer q.conn.Close()
+			defer context.AfterFunc(ctx, q.conn.Close)()
+			q.Oldest, q.Newest = q.offsets(s.Image, backend.OffsetEarliest), q.offsets(s.Image, backend.OffsetLatest)
+			q.groups()
+		})
+	}
+	wg.Wait()
+	return s
+}
+
+// scrapeQueues counts the messages of all queues, over connections of its own.
+func scrapeQueues(ctx context.Context, dialer *peer.Dialer, image func() *metadata.Image, brokers []int32) []*queueadmin.Info {
+	ctx, cancel := context.WithCancel(ctx)
+	sender := peer.NewSender(ctx, dialer, image, peer.Pipeline)
+	defer sender.Close()
+	defer cancel()
+	cluster := queueadmin.Cluster{Brokers: brokers, Send: func(ctx context.Context, broker int32, req kmsg.Request) (kmsg.Response, error) {
+		return peer.Ask(ctx, sender, broker, req)
+	}}
+	queues, _ := cluster.Count(ctx)
+	return queues
+}
+
+// scraper queries one broker.
+type scraper struct {
+	*brokerScrape
+	conn *peer.Conn
+}
+
+// scrapeAsk sends a request. On failure it records the error and returns an empty response.
+func scrapeAsk[R kmsg.Response](q *scraper, req kmsg.Request) R {
+	resp, err := q.conn.Ask(req)
+	if err != nil {
+		q.conn.Close()
+		q.Err, resp = errors.Join(q.Err, err), req.ResponseKind()
+	}
+	return resp.(R)
+}
+
+// ok reports whether a code is None, and records the first one that is not.
+func (q *scraper) ok(code int16) bool {
+	if code != 0 && q.Err == nil {
+		q.Err = fmt.Errorf("refused: %v", kerr.Code(code))
+	}
+	return code == 0
+}
+
+func (q *scraper) offsets(img *metadata.Image, at int64) map[classicgroup.TopicPartition]int64 {
+	var topics []kmsg.ListOffsetsRequestTopic
+	for _, t := range img.Topics.All() {
+		asked := kmsg.ListOffsetsRequestTopic{Topic: t.Name}
+		for i := range t.Partitions {
+			if img.Leader(&t.Partitions[i]) == q.ID {
+				asked.Partitions = append(asked.Partitions, kmsg.ListOffsetsRequestTopicPartition{Partition: int32(i), Timestamp: at})
+			}
+		}
+		if asked.Partitions != nil {
+			topics = append(topics, asked)
+		}
+	}
+	found := map[classicgroup.TopicPartition]int64{}
+	for some := range slices.Chunk(topics, scrapeTopicsMax) {
+		for _, t := range scrapeAsk[*kmsg.ListOffsetsResponse](q, &kmsg.ListOffsetsRequest{Version: 1, ReplicaID: -1, Topics: some}).Topics {
+			for _, p := range t.Partitions {
+				if q.ok(p.ErrorCode) {
+					found[classicgroup.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = p.Offset
+				}
+			}
+		}
+	}
+	return found
+}
+
+func (q *scraper) groups() {
+	list, byType := scrapeAsk[*kmsg.ListGroupsResponse](q, &kmsg.ListGroupsRequest{Version: 5}), map[string][]string{}
+	q.ok(list.ErrorCode)
+	for _, g := range list.Groups {
+		byType[g.GroupType] = append(byType[g.GroupType], g.Group)
+	}
+
+	for names := range slices.Chunk(byType["classic"], scrapeGroupsMax) {
+		for _, g := range scrapeAsk[*kmsg.DescribeGroupsResponse](q, &kmsg.DescribeGroupsRequest{Version: 5, Groups: names}).Groups {
+			if q.ok(g.ErrorCode) {
+				q.Members[g.Group] = len(g.Members)
+			}
+		}
+		q.committed(names)
+	}
+
+	for names := range slices.Chunk(byType["consumer"], scrapeGroupsMax) {
+		for _, g := range scrapeAsk[*kmsg.ConsumerGroupDescribeResponse](q, &kmsg.ConsumerGroupDescribeRequest{Groups: names}).Groups {
+			if q.ok(g.ErrorCode) {
+				q.Members[g.Group] = len(g.Members)
+			}
+		}
+		q.committed(names)
+	}
+
+	for names := range slices.Chunk(byType["share"], scrapeGroupsMax) {
+		req := &kmsg.DescribeShareGroupOffsetsRequest{Version: 1}
+		for _, g := range scrapeAsk[*kmsg.ShareGroupDescribeResponse](q, &kmsg.ShareGroupDescribeRequest{Version: 1, GroupIDs: names}).Groups {
+			if q.ok(g.ErrorCode) {
+				q.ShareMembers[g.GroupID] = len(g.Members)
+				req.Groups = append(req.Groups, kmsg.DescribeShareGroupOffsetsRequestGroup{GroupID: g.GroupID})
+			}
+		}
+		for _, g := range scrapeAsk[*kmsg.DescribeShareGroupOffsetsResponse](q, req).Groups {
+			if q.ok(g.ErrorCode) {
+				q.Shares = append(q.Shares, g)
+			}
+		}
+	}
+}
+
+func (q *scraper) committed(names []string) {
+	req := &kmsg.OffsetFetchRequest{Version: 8}
+	for _, name := range names {
+		req.Groups = append(req.Groups, kmsg.OffsetFetchRequestGroup{Group: name})
+	}
+	for _, g := range scrapeAsk[*kmsg.OffsetFetchResponse](q, req).Groups {
+		if q.ok(g.ErrorCode) {
+			q.Offsets = append(q.Offsets, g)
+		}
+	}
+}

@@ -1,0 +1,123 @@
+package node
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/internal/base/lazy"
+	"github.com/vivarium-go/vivarium/mq/internal/broker/datadir"
+	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/packfs"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// dataPattern matches what nodes, clusters and brokers keep in their directories.
+var dataPattern = lazy.Regexp{Expr: `^((zk|mq)(-\d+)?|broker\.json)$`}
+
+// fresh reports whether the node's broker has never run on its directory. Another node's data there is an error: this
+// node would start empty beside it.
+func (c *Config) fresh() (bool, error) {
+	used, err := logdir.Used(c.FS, c.Broker.DataDir)
+	if err != nil {
+		return false, err
+	}
+	servers, brokers := datadir.Roots(c.FS, c.DataDir)
+	own := []string{servers, brokers, c.Server.DataDir, c.Broker.DataDir}
+	for _, dir := range slices.Compact([]string{c.DataDir, brokers, servers}) {
+		names, err := c.FS.ReadDir(dir)
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return false, err
+		}
+		for _, name := range names {
+			unitesServers := c.ID == 1 && used && dir == servers
+			switch path := filepath.Join(dir, name); {
+			case configkeys.IsApacheData(name):
+				return false, fmt.Errorf("%s is the data of an Apache Kafka (KRaft or ZooKeeper mode), which a node cannot read: name an empty directory, and move the topics with vivarium copy", path)
+			case unitesServers && strings.HasPrefix(name, "zk-"): // see uniteServers
+			case dataPattern.Get().MatchString(name) && !slices.Contains(own, path):
+				return false, fmt.Errorf("%s is not the data of node %d: each node needs a directory of its own, and only a cluster of one broker becomes a node", path, c.ID)
+			}
+		}
+	}
+	return !used, nil
+}
+
+// The names of the directory that uniteServers makes, while it is written and when it is complete.
+const unitingName, unitedName = "uniting", "united"
+
+// uniteServers turns the ensemble of a cluster with one broker into the single server of node 1. None of its servers
+// need hold all that was acknowledged, so the ensemble runs once more and its leader's state is kept. The former
+// directories stay as former-zk-ID. After a crash the next call continues.
+func (c *Config) uniteServers(ctx context.Context) error {
+	root := filepath.Dir(c.Server.DataDir)
+	names, _ := c.FS.ReadDir(root) // fresh has read it
+	names = slices.DeleteFunc(names, func(name string) bool {
+		return name != unitedName && !(strings.HasPrefix(name, "zk-") && dataPattern.Get().MatchString(name))
+	})
+	if !slices.Contains(names, unitedName) {
+		if len(names) < 2 {
+			return nil
+		}
+		if err := c.snapshotServers(ctx, root, len(names)); err != nil {
+			return fmt.Errorf("making one server of the %d in %s: %w", len(names), root, err)
+		}
+	}
+	for _, name := range names {
+		if name != unitedName {
+			if err := c.FS.Rename(filepath.Join(root, name), filepath.Join(root, "former-"+name)); err != nil {
+				return err
+			}
+		}
+	}
+	if err := vfs.SyncDir(c.FS, root); err != nil {
+		return err
+	}
+	c.Logger.Info("the cluster's ZooKeeper servers have become this node's server: their directories former-zk-* may be deleted", "directory", root)
+	return vfs.Rename(c.FS, filepath.Join(root, unitedName), c.Server.DataDir)
+}
+
+// snapshotServers runs the ensemble in root, and makes the directory unitedName of its state.
+func (c *Config) snapshotServers(ctx context.Context, root string, servers int) error {
+	ensemble, err := zk.StartEnsemble(ctx, zk.EnsembleConfig{Servers: servers, DataDir: root, FS: c.FS})
+	if err != nil {
+		return err
+	}
+	var state bytes.Buffer
+	_, err = ensemble.Server(cmp.Or(ensemble.Leader(), 1)).WriteSnapshot(ctx, &state)
+	if err = errors.Join(err, ensemble.Shutdown(ctx)); err != nil {
+		return err
+	}
+	next := filepath.Join(root, unitingName)
+	if err := packfs.RemoveAll(c.FS, next); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if _, err := zk.Restore(zk.Config{ID: 1, Servers: []zk.ServerSpec{{ID: 1, Peer: "localhost:0"}}, DataDir: next, FS: c.FS}, &state); err != nil {
+		return err
+	}
+	return vfs.Rename(c.FS, next, filepath.Join(root, unitedName))
+}
+
+// inOneDir reports whether the node's server and broker keep their files directly below its DataDir.
+func (c *Config) inOneDir() bool {
+	return c.Server.DataLogDir == "" && c.Broker.DataDir == datadir.BrokerDir(c.DataDir, c.ID)
+}
+
+// saveMembers records a node's directories for a later repair, if the node is alone and has all its files in its
+// DataDir. A node with peers records none, since its directory does not hold the whole cluster.
+func (n *Node) saveMembers(servers int) {
+	c := &n.cfg
+	var names []string
+	if servers == 1 && c.Broker.Owner.Root != "" {
+		names = []string{datadir.BrokerName(c.ID), datadir.ServerName(c.ID)}
+	}
+	_ = logdir.SaveMembers(c.FS, c.DataDir, names) // a full disk must not fail the start
+}

@@ -1,0 +1,391 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"path"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// A starting node may be new, may have lost its disk, or may have a new address. It must neither begin a second cluster
+// nor take the place of a node that runs.
+//
+// A node without data first checks that its start does no harm (checkStart). Every node waits for a leader
+// (awaitEnsemble), and becomes a member at its current address (enter). If the ensemble has moved, the node also waits
+// until the brokers at the former addresses are no longer registered (awaitFormerBrokers).
+
+// nodesPath holds, in decimal, the number of nodes to which the cluster has finished growing. An ephemeral child, named
+// by an id, holds the line that a node at a new address wants in the ensemble's configuration. Persistent children
+// record removals, see departures.
+const nodesPath = zklayout.NodesPath
+
+// nodePatience is how long a start waits for other nodes that may be down. It is longer than a server's pause between
+// two dials.
+const nodePatience = 1500 * time.Millisecond
+
+func (n *Node) spec() zk.ServerSpec { return n.hosts[slices.IndexFunc(n.hosts, n.cfg.isOwn)].spec() }
+
+// memberOf returns a server's entry in the ensemble's configuration.
+func memberOf(m zk.Membership, id int64) (zk.ServerSpec, bool) {
+	if i := slices.IndexFunc(m.Servers, func(s zk.ServerSpec) bool { return s.ID == id }); i >= 0 {
+		return m.Servers[i], true
+	}
+	return zk.ServerSpec{}, false
+}
+
+func samePlace(a, b zk.ServerSpec) bool { return a.Peer == b.Peer && a.Client == b.Client }
+
+// checkStart finds what would make an empty node's start fail or do harm, before the node becomes a member of anything.
+func (n *Node) checkStart(ctx context.Context, fresh bool) error {
+	if !fresh {
+		return nil
+	}
+	network := cmp.Or[brokercfg.Network](n.cfg.Network, &brokercfg.TCPNetwork{})
+	l, err := network.Listen(ctx, "tcp", n.cfg.Broker.Listeners[0].Address)
+	if err != nil {
+		return err
+	}
+	_ = l.Close()
+	if len(n.hosts) > 1 {
+		return n.claimPlace(ctx, true)
+	}
+	return n.checkAlone(ctx, network)
+}
+
+// checkAlone listens for other servers. The first node of a cluster that has grown may have lost its disk while its
+// configuration still lists only itself. It would then begin a second cluster at an address that clients know.
+func (n *Node) checkAlone(ctx context.Context, network brokercfg.Network) error {
+	l, err := network.Listen(ctx, "tcp", n.cfg.Server.PeerListen)
+	if err != nil {
+		return err
+	}
+	// Accept fails before Close has freed the address, which the server needs next. So a second call must wait.
+	closeListener := sync.OnceFunc(func() { _ = l.Close() })
+	defer closeListener()
+	bounded, cancel := context.WithTimeout(ctx, nodePatience)
+	defer cancel()
+	context.AfterFunc(bounded, closeListener)
+	for {
+		c, err := l.Accept()
+		if err != nil {
+			return ctx.Err()
+		}
+		_ = c.SetReadDeadline(time.Now().Add(nodeTick))
+		spoke, _ := c.Read(make([]byte, 1)) // a port probe sends nothing
+		_ = c.Close()
+		if spoke > 0 {
+			return fmt.Errorf("it has no data and lists only itself, but another node (%s) looks for it: list all hosts", c.RemoteAddr())
+		}
+	}
+}
+
+// awaitEnsemble waits until the server has a leader.
+func (n *Node) awaitEnsemble(ctx context.Context, fresh bool) error {
+	for {
+		bounded, cancel := context.WithTimeout(ctx, nodePatience)
+		err := n.Server.Ready(bounded)
+		cancel()
+		if err == nil || n.Server.Err() != nil {
+			return err
+		}
+		if ctx.Err() != nil {
+			return fmt.Errorf("waiting for the other nodes: %w: %v", ctx.Err(), n.Server.Health())
+		}
+		if len(n.hosts) == 1 {
+			continue
+		}
+		if err := n.claimPlace(ctx, fresh); err != nil {
+			return err
+		}
+	}
+}
+
+// claimPlace asks the other nodes, if they serve, to look for this node at its current address. Servers reach a member
+// only at its configured address, so the node has to ask as a client. It fails if another node runs under the same id,
+// or if a fresh node lacks the brokers' login.
+func (n *Node) claimPlace(ctx context.Context, fresh bool) error {
+	if len(n.cfg.Voters) > 0 {
+		return nil // see followVoters
+	}
+
+	own, cfg := n.spec(), n.cfg.Broker.Zookeeper
+	cfg.Servers, cfg.Network, cfg.TLS, cfg.Logger, cfg.OnState = nil, n.cfg.Network, n.cfg.TLS, nil, nil
+	for _, s := range n.cfg.Server.Servers {
+		if s.ID != own.ID {
+			cfg.Servers = append(cfg.Servers, s.Client)
+		}
+	}
+
+	connecting, cancel := context.WithTimeout(ctx, 2*nodeTick)
+	defer cancel()
+	c, err := zk.Connect(connecting, cfg)
+	if errors.Is(err, zk.ErrAuthFailed) && fresh && n.cfg.Broker.ZookeeperSetACL {
+		return fmt.Errorf("the other nodes refuse this broker's login to the ensemble: %w", err)
+	}
+	if err != nil {
+		return nil
+	}
+	defer c.Close()
+
+	expiry := zksession.NewExpiry(c, n.cfg.Broker.ZookeeperSessionTimeout)
+	asking, cancel := context.WithTimeout(ctx, expiry.Limit()+2*nodePatience)
+	defer cancel()
+	if found, _ := n.findChroot(asking, c); found { // after an error the next call fails too
+		return n.claimPlace(ctx, fresh)
+	}
+	// The quorum port of closed nodes would refuse this one without saying why.
+	if _, _, err := c.Children(asking, zklayout.BrokerIDsPath); errors.Is(err, zk.ErrNoAuth) && fresh {
+		return zksession.ExplainNoAuth(err)
+	}
+	if n.cfg.Broker.Znodes.Probe(asking, c) != nil {
+		return nil
+	}
+
+	for ; ; _ = retry.Sleep(asking, nodeTick) {
+		members, _, err := c.Config(asking)
+		was, ok := memberOf(members, own.ID)
+		if err != nil || !ok || was.Peer == own.Peer {
+			return nil
+		}
+		if !fresh && n.movesMajority(members) {
+			n.log.Warn("a cluster serves at addresses that this node does not list: it stays out, and waits for a majority with its own list", "held at", was.Peer)
+			return nil
+		}
+		overdue := expiry.Overdue(asking)
+		if _, _, err := c.Get(asking, zklayout.BrokerPath(n.cfg.ID)); err == nil && overdue {
+			return fmt.Errorf("another node runs under this id, at %s", was.Peer)
+		}
+		_, err = c.Create(asking, path.Join(nodesPath, fmt.Sprint(own.ID)), []byte(own.String()), zk.Ephemeral, n.cfg.Broker.Znodes.ACL(nodesPath)...)
+		if err == nil {
+			n.log.Info("asking the cluster to take this node's new address", "from", was.Peer, "to", own.Peer)
+		} else if errors.Is(err, zk.ErrNoAuth) {
+			return zksession.ExplainNoAuth(err)
+		}
+	}
+}
+
+// movesMajority reports whether this node lists so many voters at other addresses that the rest are no majority. Then
+// it is part of a move, or of a copy, and must not take a place in the cluster that it has left.
+func (n *Node) movesMajority(members zk.Membership) bool {
+	voters, moved := 0, 0
+	for _, s := range members.Servers {
+		given, listed := memberOf(zk.Membership{Servers: n.cfg.Server.Servers}, s.ID)
+		voters, moved = voters+oneIf(!s.Observer), moved+oneIf(!s.Observer && listed && given.Peer != s.Peer)
+	}
+	return 2*(voters-moved) <= voters
+}
+
+// warnOfUnlisted warns of the voters that the configuration does not list, but for those in warned. It returns them
+// all.
+func (n *Node) warnOfUnlisted(warned []int64) (unlisted []int64) {
+	for _, s := range n.Server.Membership().Servers {
+		if _, listed := memberOf(zk.Membership{Servers: n.cfg.Server.Servers}, s.ID); listed || s.Observer {
+			continue
+		}
+		unlisted = append(unlisted, s.ID)
+		if !slices.Contains(warned, s.ID) {
+			n.log.Warn("a node that is not among the hosts still has a vote, and counts for the majority: list it, or remove it with vivarium remove-node (Client.RemoveNode)",
+				"voter", s.ID, "address", s.Peer)
+		}
+	}
+	return unlisted
+}
+
+// awaitFormerBrokers waits for the end of the registrations from before the ensemble's last move. In a copy they name
+// the original's brokers, from which this node's broker would fetch, and to which it would send its clients.
+func (n *Node) awaitFormerBrokers(ctx context.Context) error {
+	movedAt := n.Server.Status().MovedAt
+	var expiry *zksession.Expiry
+	for told := false; movedAt != 0; _ = retry.Sleep(ctx, nodeTick) {
+		former := false
+		err := n.asSuper(ctx, func(ctx context.Context, _ zk.Membership) (err error) {
+			if expiry == nil {
+				expiry = zksession.NewExpiry(n.super, n.cfg.Broker.ZookeeperSessionTimeout)
+			}
+			if !expiry.Overdue(ctx) { // else their processes have followed the ensemble
+				former, err = n.registeredBefore(ctx, movedAt)
+			}
+			return err
+		})
+		stopped := func() bool { return n.Server.Err() != nil || ctx.Err() != nil }
+		switch err = cmp.Or(n.Server.Err(), ctx.Err(), err); {
+		case err == nil && !former:
+			return nil
+		case err == nil && !told:
+			told = true
+			n.log.Info("waiting for the sessions of the brokers at the former addresses to end")
+		case err != nil && (!passing(err) || stopped()):
+			return fmt.Errorf("waiting for the sessions of the brokers at the former addresses to end: %w", err)
+		case err != nil:
+			expiry = nil // its session may be gone
+		}
+	}
+	return nil
+}
+
+// registeredBefore reports whether a broker's registration is older than a zxid.
+func (n *Node) registeredBefore(ctx context.Context, zxid int64) (bool, error) {
+	names, _, err := n.super.Children(ctx, zklayout.BrokerIDsPath)
+	for _, name := range names {
+		_, st, err := n.super.Get(ctx, path.Join(zklayout.BrokerIDsPath, name))
+		if !errors.Is(err, zk.ErrNoNode) && (err != nil || st.Czxid < zxid) {
+			return true, err
+		}
+	}
+	if errors.Is(err, zk.ErrNoNode) {
+		err = nil
+	}
+	return false, err
+}
+
+// asSuper calls fn with the node's super user session, which it begins if needed, and the ensemble's configuration.
+func (n *Node) asSuper(ctx context.Context, fn func(context.Context, zk.Membership) error) error {
+	ctx, cancel := context.WithTimeout(ctx, zksession.CallTimeout)
+	defer cancel()
+	if n.super != nil && n.super.Err() != nil {
+		n.super.Abandon()
+		n.super = nil
+	}
+	if n.super == nil {
+		cfg := n.cfg.Broker.Zookeeper
+		cfg.Auth, cfg.OnState = append(slices.Clone(cfg.Auth), zk.DigestAuth("node", n.password)), nil
+		c, err := zk.Connect(ctx, cfg)
+		if err != nil {
+			return err
+		}
+		n.super = c
+	}
+	members, _, err := n.super.Config(ctx)
+	if err == nil && members.Version == 0 {
+		err = zk.ErrReconfigInProgress // the first leader is writing it
+	}
+	if err != nil {
+		return err
+	}
+	return fn(ctx, members)
+}
+
+// reconfigure adds servers to members, or replaces their entries. It fails if members is no longer in force.
+func (n *Node) reconfigure(ctx context.Context, members zk.Membership, servers ...zk.ServerSpec) error {
+	change := zk.Reconfiguration{Joining: servers, Version: members.Version}
+	// ZooKeeper accepts a server without a client address only in a whole list.
+	if slices.ContainsFunc(servers, func(s zk.ServerSpec) bool { return s.Client == "" }) {
+		kept := slices.DeleteFunc(slices.Clone(members.Servers), func(old zk.ServerSpec) bool {
+			return slices.ContainsFunc(servers, func(s zk.ServerSpec) bool { return s.ID == old.ID })
+		})
+		change.Joining, change.Members = nil, append(kept, servers...)
+	}
+	_, _, err := n.super.Reconfig(ctx, change)
+	return err
+}
+
+// passing reports whether an error of the ensemble is worth a retry.
+func passing(err error) bool {
+	if errors.Is(err, ErrRemoved) {
+		return false
+	}
+	return zksession.OutcomeOf(err) == zklayout.Unknown || errors.Is(err, zk.ErrBadVersion) || errors.Is(err, zk.ErrReconfigInProgress) || errors.Is(err, zk.ErrNewConfigNoQuorum)
+}
+
+// enter makes the node a member at its current address. A new member is an observer, on which no quorum depends, until
+// keep gives it a vote.
+func (n *Node) enter(ctx context.Context, fresh bool) error {
+	for ; ; _ = retry.Sleep(ctx, zksession.RetryPause) {
+		err := n.asSuper(ctx, func(ctx context.Context, members zk.Membership) error {
+			if found, err := n.findChroot(ctx, n.super); err != nil || found {
+				n.super.Abandon()
+				return cmp.Or[error](err, zk.ErrSessionMoved) // the next session has the chroot
+			}
+			if err := n.cfg.Broker.Znodes.Probe(ctx, n.super); err != nil {
+				return err
+			}
+			if _, err := n.readGrown(ctx, members); err != nil {
+				return err
+			}
+			own := n.spec()
+			was, member := memberOf(members, own.ID)
+			if err := n.checkReturn(ctx, member, fresh); err != nil {
+				return err
+			}
+			if member && !fresh && len(members.Servers) == 1 { // the ensemble has ended with the former broker
+				zksession.DropRegistration(ctx, n.super, "", n.cfg.ID, func(zk.Stat) bool { return true })
+			}
+			if member && samePlace(was, own) {
+				return nil
+			}
+			own.Observer = !member || was.Observer
+			return n.reconfigure(ctx, members, own)
+		})
+		if err == nil {
+			return nil
+		}
+		if err = cmp.Or(n.Server.Err(), ctx.Err(), err); !passing(err) || n.Server.Err() != nil || ctx.Err() != nil {
+			return fmt.Errorf("joining the ensemble: %w", err)
+		}
+	}
+}
+
+// readGrown reads nodesPath and its children. The first node creates that znode, before any node can have joined the
+// initial ones.
+func (n *Node) readGrown(ctx context.Context, members zk.Membership) (zk.Stat, error) {
+	for {
+		data, st, err := n.super.Get(ctx, nodesPath)
+		if err == nil {
+			grown, _ := strconv.Atoi(string(data)) // an unreadable value makes the cluster grow again
+			var gone *departures
+			if gone, err = readDepartures(ctx, n.super, st); err == nil {
+				n.departures.Store(gone)
+				n.grown.Store(int64(grown))
+			}
+		}
+		if !errors.Is(err, zk.ErrNoNode) {
+			return st, err
+		}
+		if err := n.createGrown(ctx, len(members.Servers)); err != nil && !errors.Is(err, zk.ErrNodeExists) {
+			return st, err
+		}
+	}
+}
+
+// createGrown creates nodesPath. No node has started its broker yet, so any brokers on record are those of a Cluster or
+// a restore that has made the data. If they are fewer than the nodes, the cluster has yet to grow.
+func (n *Node) createGrown(ctx context.Context, nodes int) error {
+	brokers, _, err := n.super.Children(ctx, zklayout.IncarnationsPath)
+	if err != nil && !errors.Is(err, zk.ErrNoNode) {
+		return err
+	}
+	if len(brokers) > 0 {
+		nodes = min(nodes, len(brokers))
+	}
+	if err := zksession.EnsurePaths(ctx, &n.cfg.Broker, n.super, path.Dir(nodesPath)); err != nil {
+		return err
+	}
+	_, err = n.super.Create(ctx, nodesPath, fmt.Append(nil, nodes), zk.Persistent, n.cfg.Broker.Znodes.ACL(nodesPath)...)
+	return err
+}
+
+// findChroot adopts the chroot of a restored cluster if the node has none configured. If it returns true, the caller
+// must replace z by a client with that chroot. Only the node's start calls it.
+func (n *Node) findChroot(ctx context.Context, z *zk.Client) (found bool, _ error) {
+	b := &n.cfg.Broker
+	if b.Zookeeper.Chroot != "" {
+		return false, nil
+	}
+	chroot, err := zksession.RestoredChroot(ctx, z)
+	b.Zookeeper.Chroot = chroot
+	if chroot != "" {
+		b.Znodes.SetChroot(chroot)
+	}
+	return chroot != "", err
+}

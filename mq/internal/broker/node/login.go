@@ -1,0 +1,79 @@
+package node
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"slices"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/internal/security/jaas"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/znodeacl"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// closeEnsemble carries out ZookeeperSetACL: the server learns the broker's login, keeps the broker's znodes for that
+// login, and asks servers that it does not know to prove it.
+func (c *Config) closeEnsemble() error {
+	s, client := &c.Server, &c.Broker.Zookeeper
+	if !c.Broker.ZookeeperSetACL {
+		return nil
+	}
+
+	var owners []zk.ID
+	var secret []byte
+	if login := client.SASL; login != nil {
+		if password, listed := s.SASLUsers[login.User]; listed && password != login.Password {
+			return fmt.Errorf("the broker logs in as %.60q (Broker.Zookeeper.SASL, or the JAAS section Client), "+
+				"and the server has another password for that user (Server.SASLUsers, or the section Server)", login.User)
+		}
+		users := map[string]string{login.User: login.Password}
+		maps.Copy(users, s.SASLUsers)
+		s.SASLPassword = jaas.Except(s.SASLPassword, login.User)
+		s.SASLUsers, owners, secret = users, []zk.ID{zk.SASLACL(0, login.User).ID}, []byte(login.User+":"+login.Password)
+	}
+	for _, auth := range client.Auth {
+		ids, err := identitiesOf(auth, s)
+		if err != nil {
+			return fmt.Errorf("Broker.Zookeeper.Auth: scheme %.40q: %w", auth.Scheme, err)
+		}
+		if secret == nil && len(ids) > 0 {
+			secret = auth.Data
+		}
+		owners = append(owners, slices.DeleteFunc(ids, func(id zk.ID) bool { return slices.Contains(owners, id) })...)
+	}
+	if len(owners) == 0 {
+		return errors.New("ZookeeperSetACL needs a login: Broker.Zookeeper.SASL, or Broker.Zookeeper.Auth")
+	}
+
+	policy, own := znodeacl.New(client.Chroot, owners...), s.MayWrite
+	c.Broker.Znodes = policy
+	s.MayWrite = func(who []zk.ID, perm zk.Perm, path string) bool {
+		return policy.MayWrite(who, perm, path) && (own == nil || own(who, perm, path))
+	}
+	if len(s.PeerJoinSecret) == 0 {
+		s.PeerJoinSecret = secret
+	}
+	return nil
+}
+
+// identitiesOf returns the identities that the server gives to a client with this credential.
+func identitiesOf(auth zk.Auth, server *zk.Config) (ids []zk.ID, err error) {
+	if auth.Scheme == "digest" {
+		user, password, ok := strings.Cut(string(auth.Data), ":")
+		if !ok {
+			return nil, errors.New("want USER:PASSWORD, as zk.DigestAuth makes it")
+		}
+		return []zk.ID{zk.DigestACL(0, user, password).ID}, nil
+	}
+	authenticate := server.AuthSchemes[auth.Scheme].Authenticate
+	if authenticate == nil {
+		return nil, nil
+	}
+	names, err := authenticate(zk.AuthPeer{Addr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)}}, auth.Data)
+	for _, name := range names {
+		ids = append(ids, zk.ID{Scheme: auth.Scheme, ID: name})
+	}
+	return ids, err
+}

@@ -1,0 +1,307 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/loglimit"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq/internal/broker"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/sasl"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// Node implements mq.Node, except for its clients: a server of an ensemble, and a broker on it.
+//
+// It runs two goroutines: keep, until the node begins to end, and watch, which ends the node if one of its parts fails.
+type Node struct {
+	Server *zk.Server
+	Broker *broker.Broker
+
+	cfg   Config
+	hosts []nodeHost
+	log   *slog.Logger
+	// super is a session that may reconfigure the ensemble. It belongs to the start, then to keep. Its password never
+	// leaves the process.
+	super    *zk.Client
+	password string
+	// grown is the value of nodesPath as keep last saw it.
+	grown atomic.Int64
+	// departures are the children of nodesPath as keep last saw them.
+	departures atomic.Pointer[departures]
+	// serving is set once Server and Broker are.
+	serving atomic.Bool
+	// joined is when keep, which owns it, first saw a second broker.
+	joined time.Time
+
+	ctx     context.Context // ends when the node begins to end
+	cancel  context.CancelCauseFunc
+	wg      sync.WaitGroup
+	once    wake.Once
+	ended   chan struct{}
+	stopLog func()
+}
+
+// Start is mq.StartNode.
+func Start(ctx context.Context, cfg Config) (*Node, error) {
+	n := &Node{cfg: cfg, password: rand.Text(), ended: make(chan struct{})}
+	var err error
+	if n.hosts, err = n.cfg.complete(n.password); err != nil {
+		return nil, err
+	}
+	n.cfg.Broker.Owner = brokercfg.Owner{Token: rand.Text(), IsNode: n.isNode, RemoveNode: n.remove}
+	if n.cfg.FS == vfs.OS && n.cfg.inOneDir() {
+		n.cfg.Broker.Owner.Root = n.cfg.DataDir
+	}
+	n.departures.Store(new(departures))
+	n.log, n.stopLog = loglimit.Wrap(n.cfg.Logger.With("node", cfg.ID))
+	n.ctx, n.cancel = context.WithCancelCause(context.Background())
+	if err := n.start(ctx); err != nil {
+		_ = n.Close()
+		return nil, fmt.Errorf("mq: starting node %d: %w", cfg.ID, err)
+	}
+	go n.watch()
+	return n, nil
+}
+
+// start starts the parts. If it fails, the caller ends those that have started.
+func (n *Node) start(ctx context.Context) error {
+	fresh, err := n.cfg.fresh()
+	if err != nil {
+		return err
+	}
+	if err := n.checkStart(ctx, fresh); err != nil {
+		return err
+	}
+	if err := n.cfg.uniteServers(ctx); err != nil {
+		return err
+	}
+
+	if err := n.startServer(ctx, fresh); err != nil {
+		return err
+	}
+	n.warnOfMovedVoters()
+	warned := n.warnOfUnlisted(nil)
+	if err := n.awaitEnsemble(ctx, fresh); err != nil {
+		return err
+	}
+	if err := n.enter(ctx, fresh); err != nil {
+		return err
+	}
+	n.warnOfUnlisted(warned)
+	if err := n.awaitFormerBrokers(ctx); err != nil {
+		return err
+	}
+
+	n.cfg.Broker.BackUpZnodes = n.Server.WriteBackup
+	if n.Broker, err = broker.Start(ctx, n.cfg.Broker); err != nil {
+		return err
+	}
+	n.saveMembers(len(n.Server.Membership().Servers))
+	n.serving.Store(true)
+	n.wg.Go(n.keep)
+
+	// Wait for the other brokers: the caller is about to create topics, which get replicas only on registered brokers.
+	if fresh && !n.cfg.Server.Bootstrap {
+		n.awaitBrokers(ctx, zksession.CallTimeout, func(img *metadata.Image, id int32) bool { return img.Features[id].Reassignments }) // it has registered once
+	}
+	n.awaitBrokers(ctx, nodePatience, func(img *metadata.Image, id int32) bool { return img.Brokers[id] != nil })
+	return ctx.Err()
+}
+
+// startServer starts the node's server. A node that is alone begins a new ensemble if it is fresh, or if a repair has
+// found its server's files gone.
+func (n *Node) startServer(ctx context.Context, fresh bool) (err error) {
+	c, alone := &n.cfg, len(n.hosts) == 1
+	renewed := alone && !fresh && logdir.ReadConsent(c.FS, c.Broker.DataDir).NewCluster
+	if renewed {
+		if err := n.checkStart(ctx, true); err != nil {
+			return err
+		}
+	}
+
+	mayBootstrap := alone || c.Server.Bootstrap
+	c.Server.Bootstrap = renewed || (fresh && mayBootstrap)
+	n.Server, err = zk.StartServer(ctx, c.Server)
+	if errors.Is(err, zk.ErrNoState) && len(logdir.Members(c.FS, c.DataDir)) > 0 {
+		return fmt.Errorf("%w: restore that directory, or run vivarium repair %s", err, c.DataDir)
+	}
+	return err
+}
+
+// awaitBrokers waits, within a limit, for a controller and for the broker of every voter.
+func (n *Node) awaitBrokers(ctx context.Context, limit time.Duration, there func(*metadata.Image, int32) bool) {
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	_ = n.Broker.View().Await(ctx, func(img *metadata.Image) bool {
+		away := func(s zk.ServerSpec) bool { return !s.Observer && !there(img, n.brokerOf(s)) }
+		return img.Brokers[img.Controller] != nil && !slices.ContainsFunc(n.Server.Membership().Servers, away)
+	})
+}
+
+func (n *Node) watch() {
+	select {
+	case <-n.ctx.Done():
+	case <-n.Server.Done():
+	case <-n.Broker.Done():
+	}
+	if n.ctx.Err() == nil {
+		n.cancel(cmp.Or(n.Server.Err(), n.Broker.Err()))
+		_ = n.Close()
+	} else if context.Cause(n.ctx) == ErrRemoved {
+		ctx, cancel := context.WithTimeout(context.Background(), zksession.CallTimeout)
+		defer cancel()
+		_ = n.Shutdown(ctx) // it has nothing left to lose
+	}
+}
+
+// Token returns the token by which a client shows that it ends with the node.
+func (n *Node) Token() string { return n.cfg.Broker.Owner.Token }
+
+// brokerOf returns the id of the broker that runs beside a server.
+func (n *Node) brokerOf(s zk.ServerSpec) int32 {
+	for _, h := range n.hosts {
+		if configkeys.ServerID(h.id) == s.ID {
+			return h.id
+		}
+	}
+	// An unlisted node has joined since this one started, or was retired. Its id may have wrapped around.
+	known := n.Broker.View().Image().Features
+	if _, ok := known[int32(s.ID)]; !ok {
+		for _, id := range slices.Sorted(maps.Keys(known)) {
+			if configkeys.ServerID(id) == s.ID {
+				return id
+			}
+		}
+	}
+	return int32(s.ID)
+}
+
+// ownListener returns the index of the listener that the node's own clients use.
+func (n *Node) ownListener() int {
+	if cfg := n.Broker.Config(); len(n.cfg.Voters) > 0 {
+		return slices.IndexFunc(cfg.Listeners, func(l brokercfg.Listener) bool { return l.Name == cfg.InterBrokerListenerName })
+	}
+	return 0
+}
+
+// Seeds are the addresses of the brokers that the configuration names, and that are in the cluster now. At another
+// host the original of a copied cluster may run, with the same cluster id.
+func (n *Node) Seeds() (seeds []string) {
+	if len(n.cfg.Voters) > 0 {
+		return []string{n.Broker.Addrs()[n.ownListener()]}
+	}
+	img := n.Broker.View().Image()
+	for _, h := range n.hosts {
+		if n.cfg.isOwn(h) || img.Brokers[h.id] != nil {
+			seeds = append(seeds, peer.HostPort(h.name, h.kafka))
+		}
+	}
+	return seeds
+}
+
+// Access returns what the node uses to reach the Seeds.
+func (n *Node) Access() (brokercfg.Network, *tls.Config, *sasl.Login) {
+	secure, login := n.Broker.Config().Credentials(n.Broker.Config().Listeners[n.ownListener()].Name)
+	return n.cfg.Network, secure, login
+}
+
+// Zookeeper returns the configuration by which a client in this process reaches the node's server.
+func (n *Node) Zookeeper() zk.ClientConfig {
+	return zk.ClientConfig{Servers: []string{brokercfg.OwnServer}, Network: n.cfg.Broker.Zookeeper.Network, Logger: n.cfg.Logger}
+}
+
+// Health reports the health of the server and the broker.
+func (n *Node) Health() error {
+	if err := n.Err(); err != nil {
+		return err
+	}
+	if err := n.Server.Health(); err != nil {
+		return fmt.Errorf("%w: %w", broker.ErrNotServing, err)
+	}
+	return n.Broker.Health()
+}
+
+// Ready waits until the broker is ready, and the cluster has finished growing.
+func (n *Node) Ready(ctx context.Context) error {
+	return broker.AwaitServing(ctx, func() error {
+		if err := n.Health(); err != nil {
+			return err
+		}
+		members := n.Server.Membership()
+		if want := len(members.Servers) + n.awaited(members); int(n.grown.Load()) < want {
+			return fmt.Errorf("%w: the cluster is growing to %d nodes, of which %d have joined", broker.ErrNotServing, want, len(members.Servers))
+		}
+		if _, lacking := widen(n.Broker.Config(), n.Broker.View().Image(), nodesMax, n.liveNodes(members, n.Broker.View().Image())); lacking > 0 {
+			return fmt.Errorf("%w: %d partitions of internal topics are being copied", broker.ErrNotServing, lacking)
+		}
+		return n.Broker.CaughtUp()
+	})
+}
+
+// awaited counts the hosts that have yet to join.
+func (n *Node) awaited(members zk.Membership) (count int) {
+	gone := n.departures.Load()
+	for _, h := range n.hosts {
+		_, member := memberOf(members, h.spec().ID)
+		count += oneIf(!member && !gone.has(h.id))
+	}
+	return count
+}
+
+// Done is closed when the node has ended.
+func (n *Node) Done() <-chan struct{} { return n.ended }
+
+// Err is nil until the node has ended, and then says why.
+func (n *Node) Err() error {
+	select {
+	case <-n.ended:
+		return context.Cause(n.ctx)
+	default:
+		return nil
+	}
+}
+
+// Shutdown ends the broker gracefully, then the server.
+func (n *Node) Shutdown(ctx context.Context) error {
+	n.cancel(kerr.ErrClosed)
+	return errors.Join(n.Broker.Shutdown(ctx), n.Server.Shutdown(ctx), n.Close())
+}
+
+// Close ends both abruptly.
+func (n *Node) Close() (err error) {
+	n.cancel(kerr.ErrClosed)
+	n.once.Do(func() {
+		if n.Broker != nil {
+			err = n.Broker.Close()
+		}
+		n.wg.Wait()
+		if n.super != nil {
+			n.super.Abandon()
+		}
+		if n.Server != nil {
+			err = errors.Join(err, n.Server.Close())
+		}
+		n.stopLog()
+		close(n.ended)
+	})
+	return err
+}

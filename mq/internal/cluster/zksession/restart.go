@@ -1,0 +1,36 @@
+package zksession
+
+import (
+	"context"
+	"errors"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// This file has what a cluster or a node does in its own ensemble before it starts its brokers again.
+
+// RestoredChroot returns the chroot that a restore has noted in an ensemble, or "". It counts only while there is no
+// cluster at the root, so that nobody can lead brokers away from theirs. z has no chroot.
+func RestoredChroot(ctx context.Context, z *zk.Client) (string, error) {
+	found, err := z.MultiRead(ctx, zk.GetOp(zklayout.ChrootPath), zk.GetOp(zklayout.IncarnationsPath))
+	if err != nil || found[0].Err != nil || !errors.Is(found[1].Err, zk.ErrNoNode) {
+		return "", err
+	}
+	return string(found[0].Data), nil
+}
+
+// DropRegistration deletes a broker's registration if it is dead, and with it that session's claim to be the
+// controller. z sees them below chroot. After an error the broker waits for that session.
+func DropRegistration(ctx context.Context, z *zk.Client, chroot string, id int32, dead func(zk.Stat) bool) {
+	own, controller := chroot+zklayout.BrokerPath(id), chroot+zklayout.ControllerPath
+	found, err := z.MultiRead(ctx, zk.GetOp(own), zk.GetOp(controller))
+	if err != nil || found[0].Err != nil || !dead(found[0].Stat) {
+		return
+	}
+	ops := []zk.Op{zk.DeleteOp(own, zk.AnyVersion)}
+	if c, err := zklayout.DecodeController(found[1].Data); err == nil && found[1].Stat.EphemeralOwner == found[0].Stat.EphemeralOwner {
+		ops = append(ops, zk.CheckOp(chroot+zklayout.ControllerEpochPath, c.EpochVersion), zk.DeleteOp(controller, zk.AnyVersion))
+	}
+	_, _ = z.Multi(ctx, ops...)
+}

@@ -1,0 +1,47 @@
+package nestedcfg
+
+import (
+	"cmp"
+	"fmt"
+	"log/slog"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"strings"
+)
+
+// CheckDir refuses a directory in a nested configuration unless it is empty or one of allowed. The first of those is
+// the outer directory.
+func CheckDir(field, nested string, allowed ...string) error {
+	absolute := func(dir string) string {
+		full, _ := filepath.Abs(dir) // empty without a working directory
+		return cmp.Or(full, filepath.Clean(dir))
+	}
+	if nested == "" || slices.ContainsFunc(allowed, func(dir string) bool { return absolute(dir) == absolute(nested) }) {
+		return nil
+	}
+	return fmt.Errorf("%s is %q, but the data is in %q: set only the outer DataDir", field, nested, allowed[0])
+}
+
+// Overridden collects the fields of a nested configuration that have no effect.
+type Overridden []string
+
+// Note adds a field if the program has set it.
+func (o *Overridden) Note(field string, set bool) {
+	if set {
+		*o = append(*o, field)
+	}
+}
+
+// Warn logs the fields to the first logger that is not nil. outer names the type that overrides them.
+func (o Overridden) Warn(outer string, loggers ...*slog.Logger) {
+	if log := cmp.Or(loggers...); log != nil && len(o) > 0 {
+		log.Warn("these fields have no effect, since "+outer+" decides them", "fields", strings.Join(o, ", "))
+	}
+}
+
+// Differs reports whether a nested field is set, and to something other than the outer one.
+func Differs[T comparable](nested, outer T) bool {
+	v := reflect.ValueOf(nested)
+	return v.IsValid() && !v.IsZero() && (!v.Comparable() || nested != outer)
+}

@@ -1,0 +1,297 @@
+package grouphost
+
+import (
+	"cmp"
+	"context"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/consumergroup"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/locate"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// Config is what a Host needs from its broker.
+type Config struct {
+	Broker  *brokercfg.Config
+	Finder  locate.Finder
+	Configs Configs
+	Queues  Queues
+	// Image returns the newest metadata.
+	Image func() *metadata.Image
+	// FindPartition returns a partition that this broker leads.
+	FindPartition func(topic string, index int32) (backend.Partition, kerr.Code)
+	// Rand makes member ids. It belongs to the host.
+	Rand *rand.Rand
+}
+
+// Configs changes the configurations of groups. Package admin implements it.
+type Configs interface {
+	AlterConfig(ctx context.Context, of backend.Resource, changes map[string]*string, replace, validateOnly bool) backend.Outcome
+	AwaitGroupConfig(ctx context.Context, group string)
+}
+
+// Queues holds the progress and the messages of share groups. Package queuehost implements it.
+type Queues interface {
+	Call(ctx context.Context, c *share.Call) share.Response
+	Manage(ctx context.Context, r *queueadmin.Request, rights backend.Rights) []queueadmin.Result
+}
+
+// Host coordinates the groups in those partitions of __consumer_offsets that this broker leads (R13). It
+// implements the Members, Offsets, Groups, Consumers and ShareMembers of package backend.
+type Host struct {
+	cfg    Config
+	shards *coordinator.Coordinator[*consumergroup.Groups]
+
+	groupLocks groupLocks
+
+	mu struct {
+		sync.RWMutex
+		// deleted says when topics were deleted, in milliseconds, for partitions that are loaded later.
+		deleted map[string]int64
+		swept   int // the size of deleted after old entries were last removed
+	}
+	// metadata is the size in bytes of all members' metadata: the count of the last tick, plus what has arrived since.
+	metadata atomic.Int64
+	// forgetting are the goroutines that remove the offsets of deleted topics.
+	forgetting sync.WaitGroup
+	// rngMu guards cfg.Rand.
+	rngMu sync.Mutex
+}
+
+// New returns a host without shards.
+func New(cfg Config) *Host {
+	g := &Host{cfg: cfg, groupLocks: newGroupLocks()}
+	g.mu.deleted = map[string]int64{}
+	classic := classicgroup.Config{
+		MembersMax: g.cfg.Broker.GroupMaxSize, SessionTimeoutMin: g.cfg.Broker.GroupMinSessionTimeout.Milliseconds(),
+		SessionTimeoutMax: g.cfg.Broker.GroupMaxSessionTimeout.Milliseconds(), InitialRebalanceDelay: g.cfg.Broker.GroupInitialRebalanceDelay.Milliseconds(),
+		KeptSuffix:       share.RedriveSuffix,
+		OffsetsRetention: g.cfg.Broker.OffsetsRetention.Milliseconds(), ExpiryCheckInterval: g.cfg.Broker.OffsetsRetentionCheckInterval.Milliseconds(),
+		GroupsMax: g.cfg.Broker.GroupsMax, HasEnded: g.hasEnded,
+	}
+	g.shards = coordinator.New(coordinator.Config[*consumergroup.Groups]{
+		New: func() *consumergroup.Groups { return consumergroup.NewGroups(g.consumerGroupConfig(), classic) },
+		Loaded: func(groups *consumergroup.Groups, now int64) {
+			groups.SetTopics(g.cfg.Image())
+			for topic, at := range g.deletedTopics() {
+				groups.ForgetTopic(now, topic, at)
+			}
+		},
+		Ticked: g.countMetadata, Pace: memnet.Pace(g.cfg.Broker.Network),
+		Clock:  g.cfg.Broker.Clock,
+		Logger: g.cfg.Broker.Logger.With("topic", backend.OffsetsTopic),
+	})
+	return g
+}
+
+// countMetadata recounts the members' metadata, and gives the groups the newest topics.
+func (g *Host) countMetadata() {
+	metadata := int64(0)
+	for _, s := range g.Shards() {
+		s.Do(func(groups *consumergroup.Groups, _ int64) {
+			groups.SetTopics(g.cfg.Image())
+			metadata += groups.MetadataBytes()
+		})
+	}
+	g.metadata.Store(metadata)
+}
+
+// Lead loads a partition of __consumer_offsets, which this broker has begun to lead. It never blocks.
+func (g *Host) Lead(partition int32, log coordinator.Log, epoch int32) {
+	g.shards.Lead(partition, log, epoch)
+}
+
+// Resign unloads a partition that this broker no longer leads. It never blocks.
+func (g *Host) Resign(partition int32) { g.shards.Resign(partition) }
+
+// Start starts the timers of the shards.
+func (g *Host) Start() { g.shards.Start() }
+
+// Retire sends waiting and later requests to the next coordinator.
+func (g *Host) Retire() { g.shards.Retire() }
+
+// Close unloads all shards, and returns when no goroutine is left.
+func (g *Host) Close() {
+	g.shards.Close()
+	g.forgetting.Wait()
+}
+
+// Shard has the groups of one partition.
+type Shard = coordinator.Shard[*consumergroup.Groups]
+
+// Shards returns the shards of all partitions that this broker leads.
+func (g *Host) Shards() []*Shard { return g.shards.Shards() }
+
+// Shard returns the shard of a group, or the code that says why it is not here.
+func (g *Host) Shard(name string) (*Shard, kerr.Code) {
+	if len(name) > backend.GroupNameMax {
+		return nil, kerr.InvalidGroupID
+	}
+	t := g.cfg.Image().Topics.Get(backend.OffsetsTopic)
+	if t == nil {
+		return nil, kerr.NotCoordinator
+	}
+	s := g.shards.Shard(classicgroup.PartitionFor(name, int32(len(t.Partitions))))
+	if s == nil {
+		return nil, kerr.NotCoordinator
+	}
+	return s, s.Available()
+}
+
+// do calls fn with the state of a group's shard, or returns why the shard is not here.
+func (g *Host) do(name string, fn func(groups *consumergroup.Groups, now int64)) kerr.Code {
+	s, code := g.Shard(name)
+	if code != kerr.None {
+		return code
+	}
+	return s.Do(fn)
+}
+
+// askGroups is do for a request whose reply comes later.
+func askGroups[R any](g *Host, name string, request func(groups *consumergroup.Groups, now int64, token fsm.Token), done func(R)) kerr.Code {
+	s, code := g.Shard(name)
+	if code != kerr.None {
+		return code
+	}
+	return coordinator.Ask(s, request, done)
+}
+
+// Coordinator implements backend.Groups: the leader of the group's partition. The first request creates the topic.
+func (g *Host) Coordinator(ctx context.Context, name string) (int32, kerr.Code) {
+	if len(name) > backend.GroupNameMax {
+		return -1, kerr.InvalidGroupID
+	}
+	return g.cfg.Finder.Coordinator(ctx, name, backend.OffsetsTopic, g.cfg.Broker.OffsetsTopicNumPartitions, g.cfg.Broker.OffsetsTopicReplicationFactor)
+}
+
+// DeleteGroup implements backend.Groups.
+func (g *Host) DeleteGroup(ctx context.Context, name string) kerr.Code {
+	if code := g.deleteShare(ctx, name); code != kerr.GroupIDNotFound {
+		return code
+	}
+	return g.await(ctx, name, func(groups *consumergroup.Groups, now int64, token fsm.Token) { groups.Delete(now, token, name) })
+}
+
+// await is askGroups that waits for the reply.
+func (g *Host) await(ctx context.Context, name string, request func(groups *consumergroup.Groups, now int64, token fsm.Token)) kerr.Code {
+	reply := make(chan kerr.Code, 1)
+	if code := askGroups(g, name, request, func(code kerr.Code) { reply <- code }); code != kerr.None {
+		return code
+	}
+	select {
+	case code := <-reply:
+		return code
+	case <-ctx.Done():
+		return kerr.RequestTimedOut
+	}
+}
+
+// Describe implements backend.Groups. A group that does not exist is described as Dead.
+func (g *Host) Describe(name string) (classicgroup.Snapshot, kerr.Code) {
+	var snap classicgroup.Snapshot
+	code := g.do(name, func(groups *consumergroup.Groups, _ int64) { snap = groups.Describe(name) })
+	return snap, code
+}
+
+// List implements backend.Groups.
+func (g *Host) List() ([]consumergroup.Listed, kerr.Code) {
+	var out []consumergroup.Listed
+	for _, s := range g.Shards() {
+		if code := s.Do(func(groups *consumergroup.Groups, _ int64) { out = append(out, groups.List()...) }); code != kerr.None {
+			return nil, code
+		}
+	}
+	return out, kerr.None
+}
+
+// consumerGroupConfig has the limits of groups of the consumer protocol.
+func (g *Host) consumerGroupConfig() consumergroup.Config {
+	cfg := g.cfg.Broker.ConsumerLimits()
+	cfg.Settings = g.consumerGroupSettings
+	cfg.Share = func(group string) consumergroup.ShareLimits { return g.cfg.Broker.ShareLimits(g.cfg.Image(), group) }
+	return cfg
+}
+
+// consumerGroupSettings returns what is set for a group of the consumer protocol.
+func (g *Host) consumerGroupSettings(group string) consumergroup.Settings {
+	return g.cfg.Broker.Group(g.cfg.Image(), group).ConsumerSettings()
+}
+
+// GroupConfigs implements backend.Consumers.
+func (g *Host) GroupConfigs(name string) []backend.ConfigValue {
+	img := g.cfg.Image()
+	return slices.DeleteFunc(g.cfg.Broker.Group(img, name).Describe(), func(v backend.ConfigValue) bool {
+		return v.Name == share.KeyQueueLocks && !img.LargeQueues()
+	})
+}
+
+// DescribeConsumer implements backend.Consumers.
+func (g *Host) DescribeConsumer(name string) (consumergroup.Description, kerr.Code) {
+	var d consumergroup.Description
+	known := false
+	code := g.do(name, func(groups *consumergroup.Groups, _ int64) { d, known = groups.DescribeConsumer(name) })
+	if code == kerr.None && !known {
+		code = kerr.GroupIDNotFound
+	}
+	return d, code
+}
+
+// DescribeAsClassic implements backend.Consumers.
+func (g *Host) DescribeAsClassic(name string) (snap classicgroup.Snapshot, code kerr.Code) {
+	code = g.do(name, func(groups *consumergroup.Groups, _ int64) { snap = groups.DescribeAsClassic(name) })
+	return snap, code
+}
+
+// DescribeShare implements backend.ShareMembers.
+func (g *Host) DescribeShare(name string) (d consumergroup.Description, code kerr.Code) {
+	known := false
+	code = g.do(name, func(groups *consumergroup.Groups, _ int64) { d, known = groups.DescribeShare(name) })
+	if !known {
+		code = cmp.Or(code, kerr.GroupIDNotFound)
+	}
+	return d, code
+}
+
+// VacantShare implements backend.ShareMembers.
+func (g *Host) VacantShare(ctx context.Context, name string, create bool) kerr.Code {
+	return g.await(ctx, name, func(groups *consumergroup.Groups, now int64, token fsm.Token) {
+		groups.VacantShare(now, token, name, create)
+	})
+}
+
+// deleteShare deletes a share group's progress, and then the group. After a failure in between, the group still exists
+// and can be deleted again.
+func (g *Host) deleteShare(ctx context.Context, name string) kerr.Code {
+	ctx, cancel := context.WithTimeout(ctx, zksession.CallTimeout)
+	defer cancel()
+	if code := g.VacantShare(ctx, name, false); code != kerr.None {
+		return code
+	}
+	if g.cfg.Image().GroupConfig(name)[share.KeyReceivers] != "" { // the queue is no longer declared
+		undeclared := map[string]*string{share.KeyReceivers: nil, share.KeyTopics: nil}
+		if out := g.cfg.Configs.AlterConfig(ctx, backend.Resource{Type: kmsg.ConfigResourceTypeGroupConfig, Name: name}, undeclared, false, false); out.Code != kerr.None {
+			return kerr.CoordinatorNotAvailable
+		}
+	}
+	if code := g.cfg.Queues.Call(ctx, &share.Call{Op: share.Delete, Group: name}).Code; code != kerr.None {
+		return code
+	}
+	return g.await(ctx, name, func(groups *consumergroup.Groups, now int64, token fsm.Token) {
+		groups.DeleteShare(now, token, name)
+	})
+}

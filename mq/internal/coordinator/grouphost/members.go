@@ -1,0 +1,106 @@
+package grouphost
+
+import (
+	"cmp"
+	"encoding/hex"
+
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/consumergroup"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+)
+
+// NewMemberID implements backend.Members: the name and 128 random bits.
+func (g *Host) NewMemberID(name string) string {
+	var b [16]byte
+	g.rngMu.Lock()
+	hi, lo := g.cfg.Rand.Uint64(), g.cfg.Rand.Uint64()
+	g.rngMu.Unlock()
+	for i := range 8 {
+		b[i], b[8+i] = byte(hi>>(8*i)), byte(lo>>(8*i))
+	}
+	return name[:min(len(name), 255)] + "-" + hex.EncodeToString(b[:])
+}
+
+// Join implements backend.Members.
+func (g *Host) Join(name string, j classicgroup.Join, done func(classicgroup.JoinReply)) {
+	_, code := g.Shard(name)
+	if size := j.MetadataBytes(); code == kerr.None && g.metadata.Add(size) > g.cfg.Broker.QueuedRequestBytesMax {
+		g.metadata.Add(-size)
+		code = kerr.CoordinatorNotAvailable
+	}
+	if code == kerr.None {
+		code = askGroups(g, name, func(groups *consumergroup.Groups, now int64, token fsm.Token) {
+			j.Token = token
+			groups.Join(now, name, j)
+		}, done)
+	}
+	if code != kerr.None {
+		done(classicgroup.JoinReply{Code: code, Generation: -1, MemberID: j.MemberID})
+	}
+}
+
+// Sync implements backend.Members.
+func (g *Host) Sync(name string, sy classicgroup.Sync, done func(classicgroup.SyncReply)) {
+	code := askGroups(g, name, func(groups *consumergroup.Groups, now int64, token fsm.Token) {
+		sy.Token = token
+		groups.Sync(now, name, sy)
+	}, done)
+	if code != kerr.None {
+		done(classicgroup.SyncReply{Code: code})
+	}
+}
+
+// Heartbeat implements backend.Members.
+func (g *Host) Heartbeat(name, member, instance string, generation int32) kerr.Code {
+	var response kerr.Code
+	code := g.do(name, func(groups *consumergroup.Groups, now int64) {
+		response = groups.Heartbeat(now, name, member, instance, generation)
+	})
+	return cmp.Or(code, response)
+}
+
+// Leave implements backend.Members.
+func (g *Host) Leave(name string, leavers []classicgroup.Leaver) (kerr.Code, []kerr.Code) {
+	var codes []kerr.Code
+	code := g.do(name, func(groups *consumergroup.Groups, now int64) { codes = groups.Leave(now, name, leavers) })
+	return code, codes
+}
+
+// ConsumerHeartbeat implements backend.Consumers.
+func (g *Host) ConsumerHeartbeat(name string, hb consumergroup.Heartbeat, done func(consumergroup.HeartbeatReply)) {
+	g.heartbeat(name, hb, done, (*consumergroup.Groups).ConsumerHeartbeat)
+}
+
+// ShareHeartbeat implements backend.ShareMembers.
+func (g *Host) ShareHeartbeat(name string, hb consumergroup.Heartbeat, done func(consumergroup.HeartbeatReply)) {
+	g.heartbeat(name, hb, done, (*consumergroup.Groups).ShareHeartbeat)
+}
+
+// heartbeat passes a heartbeat to take, if the budget for members' metadata allows it.
+func (g *Host) heartbeat(name string, hb consumergroup.Heartbeat, done func(consumergroup.HeartbeatReply), take func(*consumergroup.Groups, int64, string, consumergroup.Heartbeat)) {
+	_, code := g.Shard(name)
+	if size := hb.Bytes(); code == kerr.None && size > 0 && g.metadata.Add(size) > g.cfg.Broker.QueuedRequestBytesMax {
+		g.metadata.Add(-size)
+		code = kerr.CoordinatorNotAvailable
+	}
+	if code == kerr.None {
+		code = askGroups(g, name, func(groups *consumergroup.Groups, now int64, token fsm.Token) {
+			hb.Token = token
+			groups.SetTopics(g.cfg.Image())
+			take(groups, now, name, hb)
+		}, done)
+	}
+	if code != kerr.None {
+		done(consumergroup.HeartbeatReply{Code: code})
+	}
+}
+
+// ValidateFetch implements backend.Consumers.
+func (g *Host) ValidateFetch(name, member string, epoch int32) kerr.Code {
+	var response kerr.Code
+	if code := g.do(name, func(groups *consumergroup.Groups, _ int64) { response = groups.ValidateFetch(name, member, epoch) }); code != kerr.None {
+		return code
+	}
+	return response
+}

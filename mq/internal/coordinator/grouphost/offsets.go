@@ -1,0 +1,124 @@
+package grouphost
+
+import (
+	"context"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/consumergroup"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/locate"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// MetadataBytesMax implements backend.Offsets.
+func (g *Host) MetadataBytesMax(name string) int {
+	if strings.HasSuffix(name, share.RedriveSuffix) { // a copy of the cluster commits what markLetters has stored
+		return share.RedrivenBytesMax
+	}
+	return g.cfg.Broker.OffsetMetadataBytesMax
+}
+
+// Commit implements backend.Offsets.
+func (g *Host) Commit(c classicgroup.Commit, done func(kerr.Code)) {
+	if s, code := g.Shard(c.Group); code == kerr.CoordinatorLoadInProgress {
+		s.AwaitLoad(locate.WaitMax) // librdkafka tries a commit three times, and hands this code to its caller
+	}
+	code := askGroups(g, c.Group, func(groups *consumergroup.Groups, now int64, token fsm.Token) { groups.Commit(now, token, c) }, done)
+	if code != kerr.None {
+		done(code)
+	}
+}
+
+// CommitTxn implements backend.Offsets. It first has the group's partition join the transaction, or verifies that it
+// has.
+func (g *Host) CommitTxn(t backend.Txn, c classicgroup.Commit, done func(kerr.Code)) {
+	s, code := g.Shard(c.Group)
+	var p backend.Partition
+	if code == kerr.None {
+		p, code = g.cfg.FindPartition(backend.OffsetsTopic, s.Partition())
+	}
+	if code != kerr.None {
+		done(joinCode(code))
+		return
+	}
+	p.Join(&t, func(j backend.Joined) {
+		code := joinCode(j.Code)
+		if code == kerr.None {
+			code = coordinator.Ask(s, func(groups *consumergroup.Groups, now int64, token fsm.Token) {
+				groups.CommitTxn(now, token, t.Producer, t.ProducerEpoch, j.Guard, c)
+			}, func(code kerr.Code) {
+				if code == kerr.InvalidTxnState && t.Abortable { // the transaction has ended meanwhile
+					code = kerr.TransactionAbortable
+				}
+				done(code)
+			})
+		}
+		if code != kerr.None {
+			done(code)
+		}
+	})
+}
+
+// joinCode translates the error of a group's partition that could not join a transaction. The client that commits
+// offsets knows only the coordinator, not the partition.
+func joinCode(code kerr.Code) kerr.Code {
+	switch code {
+	case kerr.NotLeaderOrFollower, kerr.UnknownTopicOrPartition:
+		return kerr.NotCoordinator
+	case kerr.NotEnoughReplicas: // the transaction's coordinator did not respond; the client should retry here
+		return kerr.CoordinatorLoadInProgress
+	}
+	return code
+}
+
+// TxnEnded tells the groups of a partition that the marker of a producer's transaction is replicated there. Once it
+// returns, an OffsetFetch either sees the outcome or is told to retry. It does not wait.
+func (g *Host) TxnEnded(partition int32, producer, markerOffset int64, commit bool) {
+	if s := g.shards.Shard(partition); s != nil { // otherwise the next coordinator reads the marker from the log
+		s.Report(func(groups *consumergroup.Groups, now int64) { groups.EndTxn(now, producer, markerOffset, commit) })
+	}
+}
+
+// Fetch implements backend.Offsets.
+func (g *Host) Fetch(name string, partitions []classicgroup.TopicPartition, stable bool) ([]classicgroup.OffsetFetched, kerr.Code) {
+	var offsets []classicgroup.OffsetFetched
+	code := g.do(name, func(groups *consumergroup.Groups, _ int64) { offsets = groups.Committed(name, partitions, stable) })
+	return offsets, code
+}
+
+// Delete implements backend.Offsets.
+func (g *Host) Delete(ctx context.Context, name string, partitions []classicgroup.TopicPartition) ([]kerr.Code, kerr.Code) {
+	var codes []kerr.Code
+	code := g.await(ctx, name, func(groups *consumergroup.Groups, now int64, token fsm.Token) {
+		codes = groups.DeleteOffsets(now, token, name, partitions)
+	})
+	return codes, code
+}
+
+// Positions is queuehost.Cluster.Positions for the groups of this coordinator.
+func (g *Host) Positions(topics map[string]int32, except string, keep func(topic string, index int32, offset int64)) (covered []int32) {
+	for _, s := range g.Shards() {
+		code := s.Do(func(groups *consumergroup.Groups, _ int64) {
+			own := map[classicgroup.TopicPartition]bool{}
+			if except != "" {
+				for _, o := range groups.Committed(except+share.RedriveSuffix, nil, false) {
+					own[o.TopicPartition] = true
+				}
+			}
+			groups.EachPosition(topics, func(tp classicgroup.TopicPartition, offset int64) {
+				if !own[tp] {
+					keep(tp.Topic, tp.Partition, offset)
+				}
+				delete(own, tp)
+			})
+		})
+		if code == kerr.None {
+			covered = append(covered, s.Partition())
+		}
+	}
+	return covered
+}

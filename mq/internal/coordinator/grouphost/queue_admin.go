@@ -1,0 +1,222 @@
+package grouphost
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/consumergroup"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// storeWait bounds how long a description of queues waits for the stores of undeclared ones.
+const storeWait = 500 * time.Millisecond
+
+// Manage implements backend.QueueAdmin. It does the coordinator's part, and leaves the leader's to package queuehost.
+func (g *Host) Manage(ctx context.Context, r *queueadmin.Request, rights backend.Rights) []queueadmin.Result {
+	q := &r.Queues[0]
+	outcome := func(err *queueadmin.Error) []queueadmin.Result {
+		return []queueadmin.Result{{Name: q.Name, Error: err}}
+	}
+	switch r.Op {
+	case queueadmin.Describe:
+		return g.describeQueues(ctx, r.Queues)
+	case queueadmin.MarkLetters:
+		return []queueadmin.Result{{Name: q.Name, Error: g.markLetters(ctx, q), RedrivenBytesMax: share.RedrivenBytesMax}}
+	case queueadmin.Delete:
+		return outcome(g.deleteQueue(ctx, string(q.Name)))
+	case queueadmin.Users:
+		if err := g.deletable(q); err != nil {
+			return outcome(err)
+		}
+	}
+	results := g.cfg.Queues.Manage(ctx, r, rights)
+	for i := 0; r.Op == queueadmin.CountDelayed && i < len(results); i++ {
+		results[i].Redriven, _ = g.redriven(&r.Queues[i])
+	}
+	return results
+}
+
+// hasGroups reports whether any group can exist.
+func hasGroups(img *metadata.Image) bool { return img.Topics.Get(backend.OffsetsTopic) != nil }
+
+func (g *Host) describeQueues(ctx context.Context, queues []queueadmin.Queue) (results []queueadmin.Result) {
+	ctx, cancel := context.WithTimeout(ctx, storeWait)
+	defer cancel()
+	img := g.cfg.Image()
+	if queues[0].Name == "" {
+		var listing queueadmin.Result
+		queues, listing = g.listQueues(img)
+		results = append(results, listing)
+	}
+	for i := range queues {
+		name := string(queues[i].Name)
+		members, code := g.DescribeShare(name)
+		if code == kerr.None || code == kerr.GroupIDNotFound || !hasGroups(img) {
+			r := g.describeQueue(ctx, img, &queues[i], members.Members)
+			r.Definition.Exists = r.Definition.Exists || code == kerr.None
+			results = append(results, r)
+		}
+	}
+	return results
+}
+
+// listQueues returns the share groups of this coordinator and all declared queues, and a result that says which
+// partitions of backend.OffsetsTopic that covers.
+func (g *Host) listQueues(img *metadata.Image) (queues []queueadmin.Queue, listing queueadmin.Result) {
+	_, size, _ := img.Topic(backend.OffsetsTopic)
+	listing.Sizes = map[string]int32{backend.OffsetsTopic: int32(size)}
+	names := slices.DeleteFunc(img.ConfiguredGroups(), func(name string) bool { return img.GroupConfig(name)[share.KeyTopics] == "" })
+	for _, s := range g.Shards() {
+		var all []consumergroup.Listed
+		if s.Do(func(groups *consumergroup.Groups, _ int64) { all = groups.List() }) == kerr.None {
+			listing.Parts = append(listing.Parts, queueadmin.Part{Place: queueadmin.Place{Topic: backend.OffsetsTopic, Index: s.Partition()}})
+		}
+		for _, l := range all {
+			if l.Type == "share" {
+				names = append(names, l.Group)
+			}
+		}
+	}
+	slices.Sort(names)
+	for _, name := range slices.Compact(names) {
+		queues = append(queues, queueadmin.Queue{Name: queueadmin.Name(name)})
+	}
+	return queues, listing
+}
+
+// describeQueue finds a queue's topics in its declaration and its members' subscriptions. Without a declaration, the
+// topics in which it has progress count too.
+func (g *Host) describeQueue(ctx context.Context, img *metadata.Image, q *queueadmin.Queue, members []consumergroup.MemberDescription) queueadmin.Result {
+	name := string(q.Name)
+	set, declared := g.cfg.Broker.ShareSettings(img, name), img.GroupConfig(name)[share.KeyTopics]
+	d := &queueadmin.Definition{Exists: declared != "", DeadLetters: cmp.Or(set.DeadLetters, q.DeadLetters), Paused: set.Paused}
+	r, readers := queueadmin.Result{Name: q.Name, Definition: d}, map[string]int{}
+	for _, base := range slices.AppendSeq(slices.Clone(q.Topics), share.Sources(declared)) {
+		for level := range share.PrioritiesMax {
+			if topic := share.LevelTopic(base, level); level == 0 || img.Topics.Get(topic) != nil {
+				readers[topic] = 0
+			}
+		}
+	}
+	if declared == "" && img.Topics.Get(backend.ShareTopic) != nil {
+		a := g.cfg.Queues.Call(ctx, &share.Call{Op: share.List, Group: name})
+		r.Error = queueadmin.Refusal(a.Code, "the queue's progress cannot be read")
+		for _, p := range a.Progress {
+			if t := img.TopicByID(p.Topic); t != nil {
+				readers[t.Name], d.Exists = 0, true
+			}
+		}
+	}
+	for i := range members { // a receiver is one member for each priority
+		for _, topic := range members[i].Topics {
+			readers[topic]++
+		}
+	}
+	d.Topics = slices.Sorted(maps.Keys(readers))
+	bases, _ := d.Bases()
+	for _, topic := range bases {
+		d.Receivers += readers[topic]
+	}
+	d.Receivers = min(d.Receivers, len(members))
+	return r
+}
+
+// redriven returns which dead letters a queue has dealt with, or nil unless this broker coordinates that.
+func (g *Host) redriven(q *queueadmin.Queue) (map[int32]queueadmin.Position, kerr.Code) {
+	offsets, code := g.Fetch(string(q.Name)+share.RedriveSuffix, nil, false)
+	if code != kerr.None && code != kerr.InvalidGroupID && hasGroups(g.cfg.Image()) { // the name may be too long for the suffix
+		return nil, code
+	}
+	positions := map[int32]queueadmin.Position{}
+	for _, o := range offsets {
+		if o.Topic == q.DeadLetters {
+			positions[o.Partition] = queueadmin.Position{Offset: o.Offset.Offset, Metadata: o.Metadata}
+		}
+	}
+	return positions, kerr.None
+}
+
+// markLetters joins a queue's stored share.Redriven with those of a request. Concurrent requests take turns, so that
+// none undoes another.
+func (g *Host) markLetters(ctx context.Context, q *queueadmin.Queue) *queueadmin.Error {
+	name := string(q.Name) + share.RedriveSuffix
+	lock := g.groupLocks[classicgroup.PartitionFor(name, int32(len(g.groupLocks)))]
+	select {
+	case lock <- struct{}{}:
+		defer func() { <-lock }()
+	case <-ctx.Done():
+		return queueadmin.Refusal(kerr.CoordinatorNotAvailable, "the coordinator is busy")
+	}
+	stored, code := g.redriven(q)
+	if code != kerr.None {
+		return queueadmin.Refusal(code, "reading the offsets of group %s", name)
+	}
+	commit := classicgroup.Commit{Group: name, Generation: -1, Retention: share.RedrivenKeptMillis}
+	for index, at := range q.Redriven {
+		done, err := share.ParseRedriven(stored[index].Offset, stored[index].Metadata)
+		more, errMore := share.ParseRedriven(at.Offset, at.Metadata)
+		if err := cmp.Or(err, errMore); err != nil || len(at.Metadata) > share.RedrivenBytesMax {
+			return queueadmin.Refusal(kerr.InvalidRequest, "the progress in partition %d is malformed or too long (%v)", index, err)
+		}
+		done.Join(&more)
+		o := classicgroup.Offset{LeaderEpoch: -1}
+		if o.Offset, o.Metadata = done.Encode(); len(o.Metadata) > share.RedrivenBytesMax {
+			return queueadmin.Refusal(kerr.OffsetMetadataTooLarge, "the progress in partition %d", index)
+		}
+		if g.cfg.Image().Partition(q.DeadLetters, index) == nil {
+			return queueadmin.Refusal(kerr.UnknownTopicOrPartition, "partition %d of %s", index, q.DeadLetters)
+		}
+		commit.Offsets = append(commit.Offsets, classicgroup.OffsetCommit{TopicPartition: classicgroup.TopicPartition{Topic: q.DeadLetters, Partition: index}, Offset: o})
+	}
+	code = g.await(ctx, name, func(groups *consumergroup.Groups, now int64, token fsm.Token) { groups.Commit(now, token, commit) })
+	return queueadmin.Refusal(code, "committing the offsets of group %s", name)
+}
+
+// deletable returns why a queue cannot be deleted, if the request asks that. The broker is its coordinator.
+func (g *Host) deletable(q *queueadmin.Queue) *queueadmin.Error {
+	if !q.Deleting {
+		return nil
+	}
+	name := string(q.Name)
+	d, code := g.DescribeShare(name)
+	if len(d.Members) > 0 {
+		return queueadmin.Refusal(kerr.NonEmptyGroup, "the queue has receivers")
+	}
+	if code != kerr.GroupIDNotFound {
+		return queueadmin.Refusal(code, "looking for receivers")
+	}
+	other, code := g.DescribeAsClassic(name)
+	if code == kerr.None && !strings.EqualFold(other.State.String(), "Dead") {
+		code = kerr.GroupIDNotFound
+	}
+	return queueadmin.Refusal(code, "the name is not that of a queue")
+}
+
+// deleteQueue deletes a share group with its progress and its configuration. It first creates a missing group, since a
+// queue can have the rest without it.
+func (g *Host) deleteQueue(ctx context.Context, name string) *queueadmin.Error {
+	code := g.VacantShare(ctx, name, true)
+	if code == kerr.None {
+		code = g.deleteShare(ctx, name)
+	}
+	if code != kerr.None {
+		return queueadmin.Refusal(code, "deleting the group")
+	}
+	out := g.cfg.Configs.AlterConfig(ctx, backend.Resource{Type: kmsg.ConfigResourceTypeGroupConfig, Name: name}, nil, true, false)
+	if out.Code == kerr.NotController { // the broker has no session
+		out.Code = kerr.CoordinatorNotAvailable
+	}
+	return queueadmin.Refusal(out.Code, "%s", strings.TrimSpace("deleting the group's configuration "+out.Text))
+}

@@ -1,0 +1,236 @@
+package txnhost
+
+import (
+	"context"
+	"slices"
+	"sync"
+
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/locate"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/txn"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// Config is what a Host needs from its broker.
+type Config struct {
+	Broker *brokercfg.Config
+	View   View
+	Finder locate.Finder
+	Dialer *peer.Dialer
+	// FindPartition returns a partition that this broker leads.
+	FindPartition func(topic string, index int32) (backend.Partition, kerr.Code)
+}
+
+// View is the part of zksession.View that a Host reads.
+type View interface {
+	Image() *metadata.Image
+	Session() *zksession.Session
+}
+
+// Host coordinates the transactions in those partitions of __transaction_state that this broker leads. It
+// implements backend.Transactions.
+type Host struct {
+	ctx      context.Context // ends with the broker
+	cfg      Config
+	shards   *coordinator.Coordinator[*txn.Transactions]
+	markers  *peer.Sender[*markerRequest]
+	confirms *peer.Sender[*confirmRequest]
+	ending   sync.WaitGroup // goroutines that write markers
+}
+
+// txnShard has the transactions of one partition.
+type txnShard = coordinator.Shard[*txn.Transactions]
+
+// New returns a host without shards. ctx ends with the broker.
+func New(ctx context.Context, cfg Config) *Host {
+	t := &Host{ctx: ctx, cfg: cfg}
+	limits := txn.Config{TimeoutMax: cfg.Broker.TxnTimeoutMax.Milliseconds(), Expiration: cfg.Broker.TxnIDExpiration.Milliseconds(), IDsMax: cfg.Broker.TransactionalIDsMax}
+	t.shards = coordinator.New(coordinator.Config[*txn.Transactions]{
+		New:        func() *txn.Transactions { return txn.New(limits) },
+		Effect:     func(s *txnShard, effect any) { t.complete(s, effect.(txn.Markers)) },
+		Replicated: true, // markers cannot be taken back
+		Pace:       memnet.Pace(cfg.Broker.Network),
+		Clock:      cfg.Broker.Clock,
+		Logger:     cfg.Broker.Logger.With("topic", backend.TxnTopic),
+	})
+	t.markers = peer.NewSender(ctx, cfg.Dialer, cfg.View.Image, sendMarkers)
+	t.confirms = peer.NewSender(ctx, cfg.Dialer, cfg.View.Image, sendConfirms)
+	return t
+}
+
+// Lead loads a partition of __transaction_state, which this broker has begun to lead. It never blocks.
+func (t *Host) Lead(partition int32, log coordinator.Log, epoch int32) {
+	t.shards.Lead(partition, log, epoch)
+}
+
+// Resign unloads a partition that this broker no longer leads. It never blocks.
+func (t *Host) Resign(partition int32) { t.shards.Resign(partition) }
+
+// Start starts the timers of the shards.
+func (t *Host) Start() { t.shards.Start() }
+
+// Retire sends waiting and later requests to the next coordinator.
+func (t *Host) Retire() { t.shards.Retire() }
+
+// Close unloads all shards. Markers that are being written end only with their replicas: see Wait.
+func (t *Host) Close() { t.shards.Close() }
+
+// Wait returns when no goroutine is left. The broker's context, the shards and the replicas have ended.
+func (t *Host) Wait() {
+	t.ending.Wait()
+	t.markers.Close()
+	t.confirms.Close()
+}
+
+// TxnCoordinator implements backend.Transactions.
+func (t *Host) TxnCoordinator(ctx context.Context, id string) (int32, kerr.Code) {
+	if !t.cfg.View.Image().Transactional() {
+		return -1, kerr.CoordinatorNotAvailable
+	}
+	return t.cfg.Finder.Coordinator(ctx, id, backend.TxnTopic, t.cfg.Broker.TxnTopicNumPartitions, t.cfg.Broker.TxnTopicReplicationFactor)
+}
+
+// shard returns the shard of a transactional id, or the code that says why it is not here.
+func (t *Host) shard(id string) (*txnShard, kerr.Code) {
+	index, ok := locate.Partition(t.cfg.View.Image(), backend.TxnTopic, id)
+	if !ok {
+		return nil, kerr.NotCoordinator
+	}
+	s := t.shards.Shard(index)
+	if s == nil {
+		return nil, kerr.NotCoordinator
+	}
+	return s, s.Available()
+}
+
+// askTxns passes a request to the shard of a transactional id. failed turns an error code into a reply.
+func askTxns[R kerr.Code | txn.Granted](t *Host, id string, request func(m *txn.Transactions, now int64, token fsm.Token), done func(R), failed func(kerr.Code) R) {
+	s, code := t.shard(id)
+	if code == kerr.None {
+		code = coordinator.Ask(s, request, func(reply R) {
+			if fatalRefusal(reply) {
+				t.ifCurrent(s, func() { done(reply) }, func(code kerr.Code) { done(failed(code)) })
+			} else {
+				done(reply)
+			}
+		})
+	}
+	if code != kerr.None {
+		done(failed(code))
+	}
+}
+
+// fatalRefusal reports whether a reply aborts the producer's transaction or fences the producer.
+func fatalRefusal[R kerr.Code | txn.Granted](reply R) bool {
+	code, bare := any(reply).(kerr.Code)
+	if !bare {
+		code = any(reply).(txn.Granted).Code
+	}
+	switch code {
+	case kerr.InvalidTxnState, kerr.TransactionAbortable, kerr.ProducerFenced, kerr.InvalidProducerEpoch, kerr.InvalidProducerIDMapping:
+		return true
+	}
+	return false
+}
+
+// ifCurrent calls refuse once the ensemble has confirmed that the shard has no successor, and otherwise failed. A
+// refusal writes nothing, so no follower would reveal to a replaced coordinator that the transaction has gone on
+// elsewhere.
+func (t *Host) ifCurrent(s *txnShard, refuse func(), failed func(kerr.Code)) {
+	session, p := t.cfg.View.Session(), t.cfg.View.Image().Partition(backend.TxnTopic, s.Partition())
+	if session == nil || p == nil || p.State.LeaderEpoch != s.Epoch() {
+		failed(kerr.NotCoordinator)
+		return
+	}
+	ctx, cancel := context.WithTimeout(session.Context(), t.cfg.Broker.ZookeeperSessionTimeout)
+	session.ZK.GoMulti(ctx, func(_ []zk.OpResult, err error) {
+		cancel()
+		if err != nil {
+			failed(kerr.NotCoordinator)
+		} else {
+			refuse()
+		}
+	}, zk.CheckOp(zklayout.StatePath(backend.TxnTopic, s.Partition()), p.Version))
+}
+
+func notGranted(code kerr.Code) txn.Granted {
+	return txn.Granted{Code: code, Producer: txn.None, Epoch: txn.None}
+}
+
+// InitTxns implements backend.Transactions.
+func (t *Host) InitTxns(r txn.Init, done func(txn.Granted)) {
+	if !t.cfg.View.Image().Transactional() {
+		done(notGranted(kerr.CoordinatorNotAvailable))
+		return
+	}
+	askTxns(t, r.ID, func(m *txn.Transactions, now int64, token fsm.Token) { m.Init(now, token, r) }, done, notGranted)
+}
+
+// JoinTxn implements backend.Transactions.
+func (t *Host) JoinTxn(r txn.Join, done func(kerr.Code)) {
+	askTxns(t, r.ID, func(m *txn.Transactions, now int64, token fsm.Token) { m.Join(now, token, r) }, done,
+		func(code kerr.Code) kerr.Code { return code })
+}
+
+// VerifyTxn implements backend.Transactions.
+func (t *Host) VerifyTxn(r txn.Join, done func([]kerr.Code)) {
+	var codes []kerr.Code
+	failed := func(code kerr.Code) { done(slices.Repeat([]kerr.Code{code}, len(r.Partitions))) }
+	s, code := t.shard(r.ID)
+	if code == kerr.None {
+		code = s.Do(func(m *txn.Transactions, _ int64) { codes = m.Verify(r) })
+	}
+	switch {
+	case code != kerr.None:
+		failed(code)
+	case slices.ContainsFunc(codes, fatalRefusal):
+		t.ifCurrent(s, func() { done(codes) }, failed)
+	default:
+		done(codes)
+	}
+}
+
+// EndTxn implements backend.Transactions.
+func (t *Host) EndTxn(r txn.End, done func(txn.Granted)) {
+	askTxns(t, r.ID, func(m *txn.Transactions, now int64, token fsm.Token) { m.End(now, token, r) }, done, notGranted)
+}
+
+// DescribeTxn implements backend.Transactions.
+func (t *Host) DescribeTxn(id string) (txn.Transaction, kerr.Code) {
+	var out txn.Transaction
+	known := false
+	s, code := t.shard(id)
+	if code == kerr.None {
+		code = s.Do(func(m *txn.Transactions, _ int64) { out, known = m.Describe(id) })
+	}
+	if code == kerr.None && !known {
+		code = kerr.TransactionalIDNotFound
+	}
+	return out, code
+}
+
+// ListTxns implements backend.Transactions.
+func (t *Host) ListTxns() ([]txn.Transaction, kerr.Code) {
+	var out []txn.Transaction
+	for _, s := range t.shards.Shards() {
+		if code := s.Do(func(m *txn.Transactions, _ int64) { out = append(out, m.List()...) }); code != kerr.None {
+			return nil, code
+		}
+	}
+	return out, kerr.None
+}
+
+// OffsetsOf implements backend.Transactions.
+func (t *Host) OffsetsOf(group string) txn.Partition {
+	index, _ := locate.Partition(t.cfg.View.Image(), backend.OffsetsTopic, group)
+	return txn.Partition{Topic: backend.OffsetsTopic, Index: index}
+}

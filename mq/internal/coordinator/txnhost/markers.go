@@ -1,0 +1,201 @@
+package txnhost
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/txn"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// Readers of committed records wait at an open transaction until its commit or abort marker is in the partition. So a
+// transaction is complete only when each of its partitions has the marker or was deleted.
+//
+// The coordinator sends the marker to the partitions' leaders (writeMarkers), retries where that failed, and then
+// reports to the transaction's shard (complete). A coordinator that is fenced or loses the shard stops, and its
+// successor writes the markers.
+
+const (
+	// The pause before failed markers are retried doubles from markerPause to markerPauseMax.
+	markerPause, markerPauseMax = 10 * time.Millisecond, time.Second
+	// markerWarnAfter is how long markers may keep failing before that is logged.
+	markerWarnAfter = 30 * time.Second
+)
+
+// markerRequest asks another broker to write a transaction's marker to partitions that it leads.
+type markerRequest struct {
+	markers    txn.Markers
+	epoch      int32 // the coordinator's
+	partitions []txn.Partition
+	done       func(txn.Partition, kerr.Code)
+}
+
+func (p *markerRequest) Fail(error) {
+	for _, part := range p.partitions {
+		p.done(part, kerr.NetworkException)
+	}
+}
+
+// complete writes a transaction's markers in the background, and then reports that to the shard.
+func (t *Host) complete(s *txnShard, m txn.Markers) {
+	t.ending.Go(func() {
+		began, warned := time.Now(), false
+		left := m.Partitions
+		for failures := 1; ; failures++ {
+			var fenced bool
+			if left, fenced = t.writeMarkers(s.Epoch(), &m, left); fenced || s.Available() != kerr.None {
+				return // the next coordinator writes them
+			}
+			if len(left) == 0 {
+				s.Do(func(all *txn.Transactions, now int64) { all.Marked(now, m.ID, m.Producer, m.Epoch) })
+				return
+			}
+			if !warned && time.Since(began) > markerWarnAfter {
+				warned = true
+				t.cfg.Broker.Logger.Warn("a transaction has ended, but partitions cannot be told: readers of committed records wait there",
+					"transactional id", m.ID, "partitions", fmt.Sprint(left))
+			}
+			_ = retry.Sleep(t.ctx, retry.Backoff{First: markerPause, Max: markerPauseMax}.Delay(failures))
+		}
+	})
+}
+
+// writeMarkers writes a transaction's marker to partitions, and returns those where it failed. fenced says that another
+// coordinator has taken over.
+func (t *Host) writeMarkers(epoch int32, m *txn.Markers, to []txn.Partition) (left []txn.Partition, fenced bool) {
+	type result struct {
+		part txn.Partition
+		code kerr.Code
+	}
+	results := make(chan result, len(to))
+	done := func(part txn.Partition, code kerr.Code) { results <- result{part, code} }
+
+	img := t.cfg.View.Image()
+	remote := map[int32][]txn.Partition{}
+	for _, part := range to {
+		p, leader := img.Partition(part.Topic, part.Index), int32(-1)
+		if p != nil {
+			leader = img.Leader(p)
+		}
+		switch {
+		case p == nil:
+			done(part, kerr.UnknownTopicOrPartition)
+		case leader < 0:
+			done(part, kerr.LeaderNotAvailable)
+		case leader == t.cfg.Broker.BrokerID:
+			t.writeLocalMarker(epoch, m, part, done)
+		default:
+			remote[leader] = append(remote[leader], part)
+		}
+	}
+	for leader, parts := range remote {
+		t.markers.Send(leader, &markerRequest{markers: *m, epoch: epoch, partitions: parts, done: done})
+	}
+
+	for range to {
+		switch a := <-results; a.code {
+		case kerr.None, kerr.InvalidProducerEpoch: // a newer producer epoch means that the marker was written long ago
+		case kerr.TransactionCoordinatorFenced:
+			fenced = true
+		case kerr.UnknownTopicOrPartition:
+			if !t.isDeleted(a.part) {
+				left = append(left, a.part)
+			}
+		default:
+			left = append(left, a.part)
+		}
+	}
+	return left, fenced
+}
+
+// writeLocalMarker writes a marker to a partition that this broker leads.
+func (t *Host) writeLocalMarker(epoch int32, m *txn.Markers, part txn.Partition, done func(txn.Partition, kerr.Code)) {
+	p, code := t.cfg.FindPartition(part.Topic, part.Index)
+	if p == nil {
+		done(part, code)
+		return
+	}
+	marker := batch.Marker{Type: batch.Abort, CoordinatorEpoch: epoch, Timestamp: t.cfg.Broker.Clock.Now()}
+	if m.Commit {
+		marker.Type = batch.Commit
+	}
+	p.AppendMarker(m.Producer, m.Epoch, marker, m.Bumps, func(code kerr.Code) { done(part, code) })
+}
+
+// isDeleted reports whether a partition's topic was deleted, and perhaps created anew without that partition. It asks
+// ZooKeeper, since this broker's image may be stale.
+func (t *Host) isDeleted(part txn.Partition) bool {
+	session := t.cfg.View.Session()
+	if session == nil {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(t.ctx, zksession.CallTimeout)
+	defer cancel()
+	path := zklayout.TopicPath(part.Topic)
+	if err := session.ZK.Sync(ctx, path); err != nil {
+		return false
+	}
+	data, _, err := session.ZK.Get(ctx, path)
+	if err != nil {
+		return errors.Is(err, zk.ErrNoNode)
+	}
+	topic, err := zklayout.DecodeTopic(data)
+	return err == nil && int(part.Index) >= len(topic.Replicas)
+}
+
+const (
+	// markersVersion is the version of WriteTxnMarkers between brokers.
+	markersVersion = 2
+	// bumpingTxnVersion is the transaction.version of Kafka in which each transaction has an epoch of its own.
+	bumpingTxnVersion = 2
+)
+
+// sendMarkers sends markerRequests to another broker in one request.
+func sendMarkers(c *peer.Conn, requests []*markerRequest) error {
+	req := kmsg.NewPtrWriteTxnMarkersRequest()
+	req.SetVersion(markersVersion)
+	for _, p := range requests {
+		m := kmsg.NewWriteTxnMarkersRequestMarker()
+		m.ProducerID, m.ProducerEpoch, m.Committed, m.CoordinatorEpoch = p.markers.Producer, p.markers.Epoch, p.markers.Commit, p.epoch
+		if p.markers.Bumps {
+			m.TransactionVersion = bumpingTxnVersion
+		}
+		for _, part := range p.partitions {
+			m.Topics = append(m.Topics, kmsg.WriteTxnMarkersRequestMarkerTopic{Topic: part.Topic, Partitions: []int32{part.Index}})
+		}
+		req.Markers = append(req.Markers, m)
+	}
+
+	got, err := c.Ask(req)
+	if err != nil {
+		return err
+	}
+
+	resp := got.(*kmsg.WriteTxnMarkersResponse)
+	for i, p := range requests {
+		if i >= len(resp.Markers) || len(resp.Markers[i].Topics) != len(p.partitions) {
+			return fmt.Errorf("mq: broker's answer about markers of producer id %d has not %d partitions", p.markers.Producer, len(p.partitions))
+		}
+		for _, topic := range resp.Markers[i].Topics {
+			if len(topic.Partitions) != 1 {
+				return fmt.Errorf("mq: broker's answer about markers of producer id %d has not one partition a topic", p.markers.Producer)
+			}
+		}
+	}
+	for i, p := range requests {
+		for j, topic := range resp.Markers[i].Topics {
+			p.done(p.partitions[j], kerr.Code(topic.Partitions[0].ErrorCode))
+		}
+	}
+	return nil
+}
