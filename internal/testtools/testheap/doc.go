@@ -1,2 +1,2 @@
-// Package testheap measures the memory of a test's process.
+// Package testheap measures and caps the memory of a test's process.
 package testheap
