@@ -58,7 +58,7 @@ func TestShortLivedBrokersClean(t *testing.T) {
 						require.NoError(t, c.Restart(ctx, 1))
 						pause(ctx, 8*time.Second)
 					}
-					return []int{storedRecords(t, logOf(c, 1, "future")), storedRecords(t, logOf(c, 1, "table")), len(logOf(c, 1, "producer").Producers())}
+					return []int{storedRecords(t, logOf(c, 1, "future")), storedRecords(t, logOf(c, 1, "table")), len(logOf(c, 1, "producer").Txns.Producers())}
 				}
 				pause(ctx, 6*time.Second) // the high watermarks are saved
 				require.Equal(t, []int{2, 2, 1}, left(1))

@@ -69,9 +69,9 @@ func TestProducersAreForgotten(t *testing.T) {
 		r.mustProduce("t", 0, -1, records(&producerState{id: 7}, "a"))
 		p := c.Broker(1).ReplicaHost().OfTopic("t")[0]
 		pause(ctx, 6900*time.Millisecond)
-		require.Len(t, p.Log().Producers(), 1)
+		require.Len(t, p.Log().Txns.Producers(), 1)
 		pause(ctx, 1200*time.Millisecond)
-		require.Empty(t, p.Log().Producers())
+		require.Empty(t, p.Log().Txns.Producers())
 	})
 }
 

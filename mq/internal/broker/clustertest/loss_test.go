@@ -395,7 +395,7 @@ func TestBestLogDeletesWhatOthersHave(t *testing.T) {
 		bad := s.order[0]
 		lateStage(t, s)
 		p := s.c.Broker(bad).ReplicaHost().All()[0]
-		require.NoError(t, p.Log().DeleteRecordsBefore(3))
+		require.NoError(t, p.Log().Retention.DeleteRecordsBefore(3))
 		s.stop(bad)
 		s.start(s.order...)
 		testwait.Until(t, "all are in sync", func() bool { return len(s.c.InSync("t", 0)) == 3 })

@@ -109,11 +109,11 @@ func TestProducersExpire(t *testing.T) {
 		require.Equal(t, kerr.None, x.send("t", 0, "v"))
 		log := c.Broker(1).ReplicaHost().OfTopic("t")[0].Log()
 		pause(ctx, 3*time.Second)
-		require.Len(t, log.Producers(), 1)
+		require.Len(t, log.Txns.Producers(), 1)
 		require.Equal(t, kerr.None, x.end(true))
 		pause(ctx, time.Second)
-		require.Len(t, log.Producers(), 1)
-		testwait.Until(t, "the producer is forgotten", func() bool { return len(log.Producers()) == 0 })
+		require.Len(t, log.Txns.Producers(), 1)
+		testwait.Until(t, "the producer is forgotten", func() bool { return len(log.Txns.Producers()) == 0 })
 	})
 }
 

@@ -27,7 +27,7 @@ func (r *Repairer) Report(p *Replica, err error) bool {
 	}
 
 	p.SetDamaged(true)
-	if err := p.Log.MarkDamaged(err); err != nil && !errors.Is(err, partition.ErrClosed) {
+	if err := p.Log.Integrity.RecordDamage(err); err != nil && !errors.Is(err, partition.ErrClosed) {
 		r.log.Warn("the damage cannot be noted on disk", "topic", p.Topic, "partition", p.Key.Index, "err", err)
 	}
 	return true
@@ -162,10 +162,10 @@ func (r *Repairer) Fault(mp *metadata.Partition, key logdir.Key) string {
 func (r *Repairer) clearDamage(p *Replica, d *damage) {
 	_, mp := r.assigned(r.cfg.Image(), p.Key)
 	lastCopy := mp != nil && r.isLastCopy(mp)
-	if !lastCopy || p.salvaged.Load() || p.Log.ClearDamage() != nil {
+	if !lastCopy || p.salvaged.Load() || p.Log.Integrity.ClearDamage() != nil {
 		return
 	}
-	if cause, err := p.Log.Damage(); cause != nil || err != nil {
+	if cause, err := p.Log.Integrity.Damage(); cause != nil || err != nil {
 		return
 	}
 

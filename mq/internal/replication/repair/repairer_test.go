@@ -109,7 +109,7 @@ func (b *testBroker) open() {
 	log, err := partition.Open(b.dir.LogConfig(testKey))
 	require.NoError(b.t, err)
 	require.NoError(b.t, log.Follow(0))
-	mark, err := log.Damage()
+	mark, err := log.Integrity.Damage()
 	require.NoError(b.t, err)
 	b.replica = &Replica{Control: b, Topic: "t", Key: testKey, Log: log}
 	b.damaged = b.Resume(b.replica, &replicastate.Log{}, mark)

@@ -58,7 +58,7 @@ func (r *Repairer) reread(img *metadata.Image, d *damage) (more bool) {
 		if s.offset >= s.end {
 			s.offset = math.MaxInt64 // skip the newer records, or fast producers would keep this going
 		}
-		s.offset, n, err = p.Log.Scrub(s.offset, scrubPieceBytes)
+		s.offset, n, err = p.Log.Integrity.Scrub(s.offset, scrubPieceBytes)
 	}
 
 	s.later()

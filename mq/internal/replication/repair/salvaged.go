@@ -24,7 +24,7 @@ func (r *Repairer) AcceptSalvaged(ctx context.Context, s Session, img *metadata.
 
 		_, err := s.AmendState(ctx, t, p.Key.Index, EndSuspicion(r.self))
 		if err == nil {
-			err = p.Log.ClearDamage()
+			err = p.Log.Integrity.ClearDamage()
 		}
 		if err != nil {
 			return fmt.Errorf("accepting the salvaged log of %s-%d: %w", p.Topic, p.Key.Index, err)

@@ -51,7 +51,7 @@ func (r *Repairer) Scrub(ctx context.Context, d *logdir.Dir, replicas func() []*
 // scrubReplica verifies a log from an offset to where it ends now.
 func (r *Repairer) scrubReplica(s *scrubber, p *Replica, from int64) {
 	known, copying := r.table.of(p.Key)
-	hasFiles, packed := p.Log.HasFiles()
+	hasFiles, packed := p.Log.Integrity.HasFiles()
 	// The journal is verified as a whole, and a new copy by its repair.
 	verifiedElsewhere := (packed && known == nil) || copying != nil
 	if !hasFiles || verifiedElsewhere || p.Condition().Failed {
@@ -64,7 +64,7 @@ func (r *Repairer) scrubReplica(s *scrubber, p *Replica, from int64) {
 		if offset >= end {
 			offset = math.MaxInt64 // producers may be faster than the scrub
 		}
-		if offset, read, err = p.Log.Scrub(offset, int(min(scrubPieceBytes, s.bytesPerSecond))); err == nil {
+		if offset, read, err = p.Log.Integrity.Scrub(offset, int(min(scrubPieceBytes, s.bytesPerSecond))); err == nil {
 			r.scrubbed.Add(read)
 			err = s.Pace(int(read))
 		}

@@ -86,7 +86,7 @@ func (r *Repairer) requestTurn(rd *round, d *damage) {
 	}
 	if p := r.cfg.Find(d.key); p != nil && !d.sealed && r.isLastCopy(mp) {
 		d.sealed = true
-		_ = p.Log.SealDamage() // the log reports a lasting failure to its replica
+		_ = p.Log.Integrity.SealDamage() // the log reports a lasting failure to its replica
 	}
 
 	if _, turn := replicastate.BeginRepair(mp.State, r.self, repairers(rd.img, mp)); !turn || d.dir.Failure() != nil {

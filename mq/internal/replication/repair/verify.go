@@ -75,7 +75,7 @@ func (r *Repairer) verify(c *newCopy, p *Replica, mp *metadata.Partition) (done 
 		if read >= repairStepBytes {
 			return false, nil
 		}
-		c.readBack, n, err = p.Log.Scrub(c.readBack, scrubPieceBytes)
+		c.readBack, n, err = p.Log.Integrity.Scrub(c.readBack, scrubPieceBytes)
 		if errors.Is(err, io.EOF) || (err == nil && c.readBack > c.caughtUp) {
 			c.readBack, err = math.MaxInt64, nil
 		}

@@ -188,7 +188,7 @@ func (p *Replica) endAppendLocked() {
 	c.EndAppend(p.log.LEO())
 	c.Synced(p.log.SyncedEnd())
 	p.use()
-	if p.mu.retains && p.log.RetentionDue() {
+	if p.mu.retains && p.log.Retention.Due() {
 		p.host.upkeep.RetainSoon(&p.upkeep)
 	}
 }

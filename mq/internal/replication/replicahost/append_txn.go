@@ -22,7 +22,7 @@ func (p *Replica) Join(t *backend.Txn, done func(backend.Joined)) {
 		done(backend.Joined{Code: kerr.NotLeaderOrFollower})
 		return
 	}
-	if p.log.Fenced(t.Producer, t.ProducerEpoch) {
+	if p.log.Txns.Fenced(t.Producer, t.ProducerEpoch) {
 		done(backend.Joined{Code: kerr.InvalidProducerEpoch})
 		return
 	}
@@ -31,7 +31,7 @@ func (p *Replica) Join(t *backend.Txn, done func(backend.Joined)) {
 	if t.Add { // each transaction has its own epoch and starts at sequence 0; earlier batches may have gone to the last leader
 		first = min(first, 0)
 	}
-	joined := backend.Joined{LeaderEpoch: role.Epoch, Guard: p.log.GuardSequence(t.Producer, t.ProducerEpoch, first)}
+	joined := backend.Joined{LeaderEpoch: role.Epoch, Guard: p.log.Txns.GuardSequence(t.Producer, t.ProducerEpoch, first)}
 	switch {
 	case joined.Guard == 0:
 		done(joined)
@@ -41,10 +41,10 @@ func (p *Replica) Join(t *backend.Txn, done func(backend.Joined)) {
 		p.host.ConfirmTxn(t.ID, t.Producer, t.ProducerEpoch, p.topic, p.key.Index, t.Add, func(code kerr.Code, coordinator int32) {
 			switch {
 			case code == kerr.InvalidProducerEpoch:
-				p.log.DropGuard(t.Producer, joined.Guard)
+				p.log.Txns.DropGuard(t.Producer, joined.Guard)
 			case code == kerr.InvalidTxnState && t.Abortable:
 				code = kerr.TransactionAbortable
-			case code == kerr.None && p.log.CoordinatorEpoch(t.Producer) > coordinator: // a newer coordinator may have aborted the transaction
+			case code == kerr.None && p.log.Txns.CoordinatorEpoch(t.Producer) > coordinator: // a newer coordinator may have aborted the transaction
 				code = kerr.NotEnoughReplicas
 			}
 			joined.Code = code
@@ -117,7 +117,7 @@ func (p *Replica) Producers() ([]kmsg.DescribeProducersResponseTopicPartitionAct
 		return nil, kerr.NotLeaderOrFollower
 	}
 
-	all := p.log.Producers()
+	all := p.log.Txns.Producers()
 	out := make([]kmsg.DescribeProducersResponseTopicPartitionActiveProducer, 0, len(all))
 	for _, q := range all {
 		a := kmsg.NewDescribeProducersResponseTopicPartitionActiveProducer()

@@ -47,7 +47,7 @@ func (p *Replica) takeFetched(req replicastate.FetchRequest, rp *kmsg.FetchRespo
 	if resp.Code == kerr.None && resp.DivergingEpoch < 0 {
 		p.followStart(resp.LogStart)
 		if req.Offset < resp.HighWatermark && resp.HighWatermark <= p.log.LEO() {
-			p.log.CaughtUp()
+			p.log.Compactor.CaughtUp()
 		}
 	}
 
@@ -72,7 +72,7 @@ func (p *Replica) followStart(start int64) {
 	if start = min(start, p.highWatermark()); start <= p.log.LogStart() {
 		return
 	}
-	if err := p.log.DeleteRecordsBefore(start); p.reportDamage(err) {
+	if err := p.log.Retention.DeleteRecordsBefore(start); p.reportDamage(err) {
 		return
 	} else if err != nil {
 		p.host.log.Warn("deleting what the leader deleted failed", "topic", p.topic, "partition", p.key.Index, "before", start, "err", err)

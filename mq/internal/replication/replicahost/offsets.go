@@ -27,7 +27,7 @@ func (p *Replica) ListOffset(currentEpoch int32, at int64, follower, committed b
 	p.mu.Unlock()
 
 	if committed {
-		hw = p.log.LastStable(hw)
+		hw = p.log.Txns.LastStable(hw)
 	}
 	switch {
 	case code != kerr.None:
@@ -76,9 +76,9 @@ func (p *Replica) LogEnd() backend.ListedOffset {
 // searchByTime finds a record below upTo.
 func (p *Replica) searchByTime(at, upTo int64) (partition.Found, bool, error) {
 	if at == backend.OffsetMaxTimestamp {
-		return p.log.OffsetOfMaxTimestamp(upTo)
+		return p.log.Reader.OffsetOfMaxTimestamp(upTo)
 	}
-	return p.log.OffsetForTimestamp(at, upTo)
+	return p.log.Reader.OffsetForTimestamp(at, upTo)
 }
 
 // EpochEnd implements backend.Leader.
@@ -113,7 +113,7 @@ func (p *Replica) DeleteRecords(offset int64) (int64, kerr.Code) {
 		return -1, kerr.OffsetOutOfRange
 	}
 
-	if err := p.log.DeleteRecordsBefore(offset); err != nil {
+	if err := p.log.Retention.DeleteRecordsBefore(offset); err != nil {
 		p.reportDamage(err)
 		return -1, kerr.KafkaStorageError
 	}

@@ -55,7 +55,7 @@ func (h *Host) open(name string, key logdir.Key, s *brokercfg.TopicSettings, rep
 		d.ProbeSoon()
 		return nil, err
 	}
-	marked, err := log.Damage()
+	marked, err := log.Integrity.Damage()
 	if err != nil {
 		log.Abort()
 		return nil, err

@@ -77,7 +77,7 @@ func (p *Replica) readConsumer(dst []byte, r *backend.Read) ([]byte, backend.Rea
 		return dst, res
 	}
 
-	start, stable := p.log.LogStart(), p.log.LastStable(hw)
+	start, stable := p.log.LogStart(), p.log.Txns.LastStable(hw)
 	if r.LastEpoch >= 0 { // the consumer may have read what another leader has truncated (KIP-595)
 		epoch, ends := p.log.EndOffsetFor(r.LastEpoch)
 		if epoch >= 0 && (epoch < r.LastEpoch || ends < r.Offset) {
@@ -118,9 +118,9 @@ func (p *Replica) readLog(dst []byte, r *backend.Read, upTo int64, res backend.R
 	var regions []backend.FileRegion
 	switch {
 	case r.Committed && r.Follower < 0:
-		out, res.Aborted, err = p.log.ReadCommitted(dst, nil, r.Offset, max(r.MaxBytes, 1), upTo)
+		out, res.Aborted, err = p.log.Reader.ReadCommitted(dst, nil, r.Offset, max(r.MaxBytes, 1), upTo)
 	case r.Regions:
-		out, err = p.log.ReadWithRegions(dst, r.Offset, max(r.MaxBytes, 1), upTo, func(at int, rest wal.Extent) {
+		out, err = p.log.Reader.ReadWithRegions(dst, r.Offset, max(r.MaxBytes, 1), upTo, func(at int, rest wal.Extent) {
 			regions = append(regions, backend.FileRegion{At: at, Len: rest.Len(), From: rest})
 		})
 	default:
@@ -244,5 +244,5 @@ func (p *Replica) producersFor(r *backend.Read, res *backend.ReadResult) []byte 
 // broker may have been down when the others began to use them. As a leader it would show aborted records to readers of
 // committed ones, and a controller of its release would elect it, so the leader keeps it out of the ISR.
 func (p *Replica) tooOldToFollow(follower int32) bool {
-	return !p.host.view.Image().Features[follower].Transactions && (p.topic == backend.TxnTopic || p.log.HasTransactions())
+	return !p.host.view.Image().Features[follower].Transactions && (p.topic == backend.TxnTopic || p.log.Txns.Used())
 }

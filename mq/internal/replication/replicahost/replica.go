@@ -150,7 +150,7 @@ func (p *Replica) beginLeading(role *replicastate.Role) error {
 		return err
 	}
 	if role.LogStart > p.log.LogStart() {
-		if err := p.log.DeleteRecordsBefore(role.LogStart); err != nil {
+		if err := p.log.Retention.DeleteRecordsBefore(role.LogStart); err != nil {
 			return err
 		}
 	}

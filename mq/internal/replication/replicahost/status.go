@@ -77,7 +77,7 @@ func (p *Replica) status() (ReplicaStatus, error) {
 		LogStart: p.log.LogStart(), HighWatermark: hw, LogEnd: p.log.LEO(),
 	}
 	var err error
-	s.Checksum, err = p.log.Checksum(s.LogStart, s.LogEnd)
+	s.Checksum, err = p.log.Reader.Checksum(s.LogStart, s.LogEnd)
 	p.reportDamage(err)
 	return s, err
 }
@@ -185,7 +185,7 @@ func (h *Host) Stats(t *metadata.Topic, index int32) ReplicaStats {
 	s.HighWatermark, _ = p.mu.core.HighWatermark()
 	p.mu.Unlock()
 
-	s.LogStart, s.LastStable, s.LogEnd, s.Bytes = p.log.LogStart(), p.log.LastStable(s.HighWatermark), p.log.LEO(), p.log.Size()
+	s.LogStart, s.LastStable, s.LogEnd, s.Bytes = p.log.LogStart(), p.log.Txns.LastStable(s.HighWatermark), p.log.LEO(), p.log.Size()
 	if p.dir.Load().Condition() != zklayout.DiskStalled {
 		s.Bytes = p.log.StoredSize() // which may open the log
 	}

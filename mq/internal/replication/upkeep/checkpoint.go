@@ -52,7 +52,7 @@ func (s *Scheduler) checkpoint() {
 		if err := p.Log.Checkpoint(); p.isNewError(err) {
 			s.log.Warn("a checkpoint failed", "topic", p.Topic, "partition", p.Key.Index, "err", err)
 		}
-		p.Log.LastStable(p.UpkeepStatus().HighWatermark) // makes the log forget the transactions that have ended
+		p.Log.Txns.LastStable(p.UpkeepStatus().HighWatermark) // makes the log forget the transactions that have ended
 	}
 }
 
@@ -73,7 +73,7 @@ func (s *Scheduler) settleLogs() {
 
 		due := map[*Replica]int64{}
 		for _, p := range s.cfg.Replicas() {
-			if n, d := p.Log.Unsettled(), p.Dir(); n >= settleBytes && !d.Full() && !d.InMemory() {
+			if n, d := p.Log.Checkpoints.Unsettled(), p.Dir(); n >= settleBytes && !d.Full() && !d.InMemory() {
 				due[p] = n
 			}
 		}
@@ -82,7 +82,7 @@ func (s *Scheduler) settleLogs() {
 			if i == settleMax || s.ctx.Err() != nil {
 				break
 			}
-			if err := p.Log.Settle(); p.isNewError(err) {
+			if err := p.Log.Checkpoints.Settle(); p.isNewError(err) {
 				s.log.Warn("a checkpoint failed", "topic", p.Topic, "partition", p.Key.Index, "err", err)
 			}
 		}

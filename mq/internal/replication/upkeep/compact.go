@@ -61,7 +61,7 @@ func (c *compactor) run() {
 
 		all, dirty := c.toCompact(), int64(0)
 		for _, p := range all {
-			dirty += p.Log.DirtyBytes()
+			dirty += p.Log.Compactor.DirtyBytes()
 		}
 		c.progress.with(func(s *CompactionStats) { s.DirtyBytes = dirty })
 
@@ -93,7 +93,7 @@ func (c *compactor) compact(p *Replica, nowMillis int64) {
 
 	before, began := p.Log.Size(), time.Now()
 	pace := pacer{ctx: c.ctx, since: began}
-	removed, err := p.Log.Compact(nowMillis, p.UpkeepStatus().HighWatermark, func(bytes int) error {
+	removed, err := p.Log.Compactor.Compact(nowMillis, p.UpkeepStatus().HighWatermark, func(bytes int) error {
 		c.progress.with(func(s *CompactionStats) {
 			s.Topic, s.Partition, s.BytesRead = p.Topic, p.Key.Index, s.BytesRead+int64(bytes)
 		})

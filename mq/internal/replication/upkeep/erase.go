@@ -83,7 +83,7 @@ func (e *eraser) erase(p *Replica, budget *eraseBudget) (left bool) {
 		return true
 	}
 
-	left, err := p.Log.Erase(budget)
+	left, err := p.Log.Eraser.Erase(budget)
 	if !p.isNewError(err) || e.ctx.Err() != nil {
 		return left
 	}

@@ -37,7 +37,7 @@ func (s *Scheduler) olderThan(age time.Duration) []*Replica {
 		if s.ctx.Err() != nil {
 			return true
 		}
-		old, err := p.Log.AppendedBefore(before)
+		old, err := p.Log.Retention.AppendedBefore(before)
 		return !old && err == nil
 	})
 }
@@ -47,7 +47,7 @@ func (s *Scheduler) expireProducers(all []*Replica) {
 		if s.ctx.Err() != nil {
 			return
 		}
-		s.warnOfAges(p, p.Log.ExpireProducers(s.cfg.Broker.Clock.Read().Safe, s.cfg.Broker.ProducerIDExpiration.Milliseconds()))
+		s.warnOfAges(p, p.Log.ProducerExpiry.Expire(s.cfg.Broker.Clock.Read().Safe, s.cfg.Broker.ProducerIDExpiration.Milliseconds()))
 	}
 }
 
@@ -55,7 +55,7 @@ func (s *Scheduler) expireProducers(all []*Replica) {
 func (s *Scheduler) saveLastAppends() {
 	for _, p := range s.cfg.Replicas() {
 		if s.ctx.Err() == nil && !p.Dir().Full() {
-			s.warnOfAges(p, p.Log.SaveLastAppend())
+			s.warnOfAges(p, p.Log.Retention.SaveLastAppend())
 		}
 	}
 }

@@ -13,7 +13,7 @@ func (s *Scheduler) retain(all []*Replica) {
 	for _, p := range all {
 		s.retainOne(p)
 		if p.Log.LogStart() == p.Log.LEO() {
-			_ = p.Log.Shrink() // the log reports a lasting failure to its replica
+			_ = p.Log.Retention.Shrink() // the log reports a lasting failure to its replica
 		}
 	}
 }
@@ -21,7 +21,7 @@ func (s *Scheduler) retain(all []*Replica) {
 // Shrink makes the logs give back the disk space that they can do without.
 func (s *Scheduler) Shrink() {
 	for _, p := range s.cfg.Replicas() {
-		_ = p.Log.Shrink() // the log reports a lasting failure to its replica
+		_ = p.Log.Retention.Shrink() // the log reports a lasting failure to its replica
 	}
 }
 
@@ -68,9 +68,9 @@ func (s *Scheduler) retainOne(p *Replica) {
 		p.retentionOwed.Store(false)
 	}
 
-	apply := p.Log.ApplyRetention
+	apply := p.Log.Retention.Apply
 	if !leads || s.cfg.KeepsUnfinished(p.Topic) {
-		apply = p.Log.ApplySizeRetention
+		apply = p.Log.Retention.ApplyBySize
 	}
 
 	before := p.Log.LogStart()

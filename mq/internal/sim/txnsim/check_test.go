@@ -80,7 +80,7 @@ func committed(log []byte, aborted []batch.AbortedTxn, from int64, yield func(of
 
 // read reads on.
 func (r *reader) read(log *partition.Partition, hw int64, bytesMax int) {
-	stable := log.LastStable(hw)
+	stable := log.Txns.LastStable(hw)
 	if stable < r.stable {
 		r.w.failf("P13: the last stable offset is %d after %d", stable, r.stable)
 	}
@@ -88,7 +88,7 @@ func (r *reader) read(log *partition.Partition, hw int64, bytesMax int) {
 	if r.last == nil {
 		r.last, r.values = map[string]string{}, map[string]bool{}
 	}
-	b, aborted, err := log.ReadCommitted(nil, nil, r.offset, bytesMax, stable)
+	b, aborted, err := log.Reader.ReadCommitted(nil, nil, r.offset, bytesMax, stable)
 	r.w.must(err)
 	r.w.must(committed(b, aborted, r.offset, func(offset int64, key, value string) {
 		if offset >= stable {
@@ -119,7 +119,7 @@ func (r *reader) read(log *partition.Partition, hw int64, bytesMax int) {
 // as the readers were told, whatever has been compacted.
 func (w *world) final() {
 	for _, p := range w.parts {
-		if p.hw != p.leader().LEO() || p.leader().LastStable(p.hw) != p.hw {
+		if p.hw != p.leader().LEO() || p.leader().Txns.LastStable(p.hw) != p.hw {
 			w.failf("a transaction is left open: %v", p)
 			return
 		}
@@ -156,7 +156,7 @@ func (w *world) final() {
 func (p *part) sameProducers() {
 	var known [2][]partition.Producer
 	for i, l := range p.logs {
-		known[i] = l.Producers()
+		known[i] = l.Txns.Producers()
 		for j := range known[i] {
 			known[i][j].LastTimestamp = 0 // that of a batch changes with the records that it loses
 		}

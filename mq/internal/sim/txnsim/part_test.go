@@ -161,7 +161,7 @@ func (p *part) run() {
 func (p *part) compact(i int) {
 	l := p.logs[i]
 	p.w.must(l.Flush())
-	removed, err := l.Compact(p.w.now(), min(p.hw, l.LEO()), func(int) error { return nil })
+	removed, err := l.Compactor.Compact(p.w.now(), min(p.hw, l.LEO()), func(int) error { return nil })
 	p.w.must(err)
 	if removed > 0 {
 		p.w.e.Mark("compacted")
@@ -213,7 +213,7 @@ func (p *part) produce(c *client, spec batch.Spec, records []byte, reply func(ke
 // join calls then once the coordinator has confirmed a client's transaction, as a broker does; else it replies.
 func (p *part) join(c *client, spec batch.Spec, reply func(kerr.Code), then func(guard uint64)) {
 	epoch := p.epoch
-	guard := p.leader().GuardSequence(spec.ProducerID, spec.ProducerEpoch, spec.BaseSequence)
+	guard := p.leader().Txns.GuardSequence(spec.ProducerID, spec.ProducerEpoch, spec.BaseSequence)
 	finish := func() {
 		if p.epoch != epoch {
 			reply(kerr.NotLeaderOrFollower)
@@ -228,7 +228,7 @@ func (p *part) join(c *client, spec batch.Spec, reply func(kerr.Code), then func
 	asked := p.w.asked()
 	call(p.w, false, func(reply func(kerr.Code)) { asked.confirm(c, spec, p.n, reply) }, func(code kerr.Code, ok bool) {
 		switch {
-		case !ok || (code == kerr.None && p.leader().CoordinatorEpoch(spec.ProducerID) > asked.epoch):
+		case !ok || (code == kerr.None && p.leader().Txns.CoordinatorEpoch(spec.ProducerID) > asked.epoch):
 			reply(kerr.NotEnoughReplicas)
 		case code != kerr.None:
 			reply(code)
@@ -253,5 +253,5 @@ func (p *part) mark(producer int64, epoch int16, m batch.Marker, strict bool, re
 }
 
 func (p *part) String() string {
-	return fmt.Sprintf("partition %d: log end %d, high watermark %d, last stable offset %d", p.n, p.leader().LEO(), p.hw, p.leader().LastStable(p.hw))
+	return fmt.Sprintf("partition %d: log end %d, high watermark %d, last stable offset %d", p.n, p.leader().LEO(), p.hw, p.leader().Txns.LastStable(p.hw))
 }

@@ -146,7 +146,7 @@ func (m *Missing) accounts(log *partition.Partition, h *batch.Header, want, has 
 // transaction, which compaction has not passed, or else at the log's end. The records that are still absent then are
 // missing.
 func (m *Missing) search(log *partition.Partition, bytesMax int64) (done bool, err error) {
-	end := log.StableEnd()
+	end := log.Txns.StableEnd()
 	for buf := []byte(nil); len(m.absent) > 0 && max(m.searched, log.LogStart()) < end; bytesMax -= int64(len(buf)) {
 		if bytesMax <= 0 {
 			return false, nil
@@ -185,7 +185,7 @@ func (m *Missing) search(log *partition.Partition, bytesMax int64) (done bool, e
 
 // isAborted reports whether a log counts a batch of records as aborted.
 func isAborted(log *partition.Partition, h *batch.Header) bool {
-	return h.IsTransactional() && slices.ContainsFunc(log.Aborted(nil, h.BaseOffset, h.NextOffset()), func(a batch.AbortedTxn) bool {
+	return h.IsTransactional() && slices.ContainsFunc(log.Txns.Aborted(nil, h.BaseOffset, h.NextOffset()), func(a batch.AbortedTxn) bool {
 		return a.Producer == h.ProducerID && a.First <= h.BaseOffset
 	})
 }

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 
 	"github.com/vivarium-go/vivarium/internal/base/binread"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -157,52 +158,25 @@ func (store *ageStore) truncate(end int64) error {
 	})
 }
 
-// clampFuture lowers ages.clampFrom to the first of p.headers that is dated in the future, before that is appended.
-// The caller holds changeMu.
-func (p *Partition) clampFuture() error {
-	present := p.cfg.Clock.Now() + aheadSlack
-	for i := range p.headers {
-		h := &p.headers[i]
-		if h.MaxTimestamp <= present {
+// timeUnknown takes the place of the time for a caller of clampFuture that has not read the clock.
+const timeUnknown = 0
+
+// clampFuture lowers ages.clampFrom to the first batch that is dated in the future, before the batches are appended. It
+// reads the clock only if a batch is ahead of now, the caller's time in milliseconds.
+func (store *ageStore) clampFuture(headers []batch.Header, now int64) error {
+	for i := range headers {
+		h := &headers[i]
+		if h.MaxTimestamp > now+aheadSlack {
+			now = store.dir.cfg.Clock.Now()
+		}
+		if h.MaxTimestamp <= now+aheadSlack {
 			continue
 		}
-		if a := p.ages.cached.Load(); a != nil && a.clampFrom <= h.BaseOffset {
+		if a := store.cached.Load(); a != nil && a.clampFrom <= h.BaseOffset {
 			return nil
 		}
-		return p.ages.update(func(a *ages) { a.clampFrom = min(a.clampFrom, h.BaseOffset) })
+		return store.update(func(a *ages) { a.clampFrom = min(a.clampFrom, h.BaseOffset) })
 	}
-	return nil
-}
-
-// SaveLastAppend stores the time of the last append if retention or compaction goes by it. After a kill the wal would
-// otherwise date those batches to the restart, and again at each further kill. It needs free space on the disk.
-func (p *Partition) SaveLastAppend() error {
-	p.upkeepMu.lock()
-	defer p.upkeepMu.unlock()
-	l, s := p.log.Load(), p.settings.Load()
-	p.mu.Lock()
-	now, untimed := position{p.mu.gen, p.mu.st.end}, p.mu.st.untimed > p.logStart.Load()
-	p.mu.Unlock()
-	if l == nil || now == p.saved || p.usable() != nil {
-		return nil
-	}
-
-	needed := s.Compacts && s.Compaction.LagMin > 0
-	if !needed && s.RetentionMillis > 0 {
-		a, err := p.ages.load()
-		if err != nil {
-			return err
-		}
-		needed = untimed || a.clampFrom < now.offset
-	}
-	if !needed {
-		return nil
-	}
-
-	if err := l.Checkpoint(); err != nil {
-		return p.fail(err)
-	}
-	p.saved = now
 	return nil
 }
 
@@ -212,67 +186,6 @@ type position struct {
 	offset int64
 }
 
-// AppendedBefore reports whether the log has a batch that was appended at or before a time, in milliseconds. It also
-// returns true if a clock that was ahead has dated the first segment. It opens the log.
-func (p *Partition) AppendedBefore(millis int64) (bool, error) {
-	p.mu.Lock()
-	empty := p.mu.st.lastBase < 0
-	p.mu.Unlock()
-	if empty {
-		return false, nil
-	}
-
-	l, err := p.wal()
-	if err != nil {
-		return false, err
-	}
-	segments := l.Segments()
-	if len(segments) == 0 {
-		return false, nil
-	}
-	return segments[0].FirstAppend <= millis || datedAhead(segments[0].LastAppend, p.cfg.Clock.Now()), nil
-}
-
-// ExpireProducers forgets the producers that have no open transaction, and have appended nothing for longer than
-// idleMax. Times are in milliseconds. It measures idleness with the stamps in the ages file, so a producer may stay for
-// idleMax/32 longer. An error means that a stamp could not be stored; the next call tries again.
-func (p *Partition) ExpireProducers(now, idleMax int64) error {
-	p.upkeepMu.lock()
-	defer p.upkeepMu.unlock()
-	p.mu.Lock()
-	p.mu.guards.expire(now, idleMax)
-	p.mu.Unlock()
-
-	p.changeMu.lock()
-	newest := p.state().producers.end()
-	stored := p.exists
-	p.changeMu.unlock()
-	if newest < 0 || !stored || p.usable() != nil {
-		return nil
-	}
-	err := p.dropStampsAhead()
-	if err != nil {
-		return err
-	}
-	a := p.ages.cached.Load()
-	if n := len(a.stamps); n == 0 || (newest > a.stamps[n-1].end && now-a.stamps[n-1].time >= idleMax/stampsPerExpiry) {
-		err = p.stampEnd(now, idleMax)
-	}
-	a = p.ages.cached.Load()
-	if i := a.lastExpired(now, idleMax); i >= 0 {
-		p.forgetProducers(a.stamps[i].end)
-	}
-	return err
-}
-
-// dropStampsAhead removes the stamps of a clock that was ahead. No producer would expire until their date.
-func (p *Partition) dropStampsAhead() error {
-	now := p.cfg.Clock.Now()
-	return p.ages.update(func(a *ages) {
-		a.stamps = slices.DeleteFunc(a.stamps, func(s stamp) bool { return datedAhead(s.time, now) })
-	})
-}
-
 // lastExpired returns the index of the newest stamp that is older than idleMax, or -1.
 func (a *ages) lastExpired(now, idleMax int64) int {
 	i := len(a.stamps) - 1
@@ -280,36 +193,4 @@ func (a *ages) lastExpired(now, idleMax int64) int {
 		i--
 	}
 	return i
-}
-
-// stampEnd adds a stamp for the log's end. Of the expired stamps it keeps the newest, since a replay after a kill
-// brings forgotten producers back. The caller holds upkeepMu.
-func (p *Partition) stampEnd(now, idleMax int64) error {
-	l, err := p.wal()
-	if err != nil {
-		return err
-	}
-	s := stamp{p.leo.Load(), now}
-	if segments := l.Segments(); len(segments) > 0 {
-		s.time = p.times.lastAppend(segments[len(segments)-1:])
-	}
-	return p.ages.update(func(a *ages) {
-		last := stamp{0, math.MinInt64}
-		if n := len(a.stamps); n > 0 {
-			last = a.stamps[n-1]
-		}
-		if s.end > last.end {
-			a.stamps = append(a.stamps, stamp{s.end, max(s.time, last.time)})
-			a.stamps = a.stamps[max(a.lastExpired(now, idleMax), len(a.stamps)-stampsMax, 0):]
-		}
-	})
-}
-
-// forgetProducers drops the producers without an open transaction that have no batch from an offset on.
-func (p *Partition) forgetProducers(below int64) {
-	p.changeMu.lock()
-	defer p.changeMu.unlock()
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.state().producers.forgetBelow(below)
 }

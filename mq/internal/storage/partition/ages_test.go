@@ -27,7 +27,7 @@ func millis() int64 { return time.Now().UnixMilli() }
 func pass(ms int64) { testwait.Sleep(time.Duration(ms) * time.Millisecond) }
 
 // expireIn expires the producers that will have been idle for over an hour after the given milliseconds.
-func (b *bench) expireIn(ms int64) { require.NoError(b.tb, b.ExpireProducers(millis()+ms, hour)) }
+func (b *bench) expireIn(ms int64) { require.NoError(b.tb, b.ProducerExpiry.Expire(millis()+ms, hour)) }
 
 // kill reopens the partition after a loss of power.
 func (b *bench) kill() {
@@ -83,7 +83,7 @@ func TestRetentionOfTheFuture(t *testing.T) {
 			require.NoError(t, b.Flush())
 			pass(hour)
 			b.add(1, plain(1, 10, ts()))
-			require.NoError(t, b.SaveLastAppend())
+			require.NoError(t, b.Retention.SaveLastAppend())
 			for range 3 {
 				pass(hour)
 				restart()
@@ -124,7 +124,7 @@ func TestRetentionOfAStoredFuture(t *testing.T) {
 		}).lead(1)
 		b.add(1, plain(1, 200, millis()+year))
 		require.NoError(t, b.Close())
-		require.NoError(t, b.fs.Remove(b.dir.path(agesFile)))
+		require.NoError(t, b.fs.Remove(b.store.dir.path(agesFile)))
 		b.open()
 		b.lead(1).add(1, plain(1, 200, millis()+year))
 		for range 30 {
@@ -134,7 +134,7 @@ func TestRetentionOfAStoredFuture(t *testing.T) {
 		require.Zero(t, b.retain(millis()))
 		require.Zero(t, b.retain(millis()))
 		require.Equal(t, 1, strings.Count(logged.String(), `"below offset"=1`), logged.String())
-		require.NoError(t, b.DeleteRecordsBefore(1))
+		require.NoError(t, b.Retention.DeleteRecordsBefore(1))
 		require.Equal(t, b.LEO(), b.retain(millis()))
 	})
 }
@@ -188,7 +188,7 @@ func TestCompactionBetweenTheLags(t *testing.T) {
 		for i := range int64(24) {
 			b.add(1, dated("a", "value", millis()))
 			b.add(1, dated("a", "value", millis()))
-			require.NoError(t, b.SaveLastAppend())
+			require.NoError(t, b.Retention.SaveLastAppend())
 			pass(hour)
 			restart()
 			b.clean(millis())
@@ -211,7 +211,7 @@ func TestCompactionOfACopy(t *testing.T) {
 		require.Zero(t, leader.clean(millis()))
 		_, err := follower.AppendAsFollower(1, leader.all())
 		require.NoError(t, err)
-		follower.CaughtUp()
+		follower.Compactor.CaughtUp()
 		require.Zero(t, follower.clean(millis()-1))
 		require.Equal(t, 1, follower.clean(millis()))
 	})
@@ -244,7 +244,7 @@ func TestCompactionOfTheEndCrashesEverywhere(t *testing.T) {
 	for i, disk := range crashes {
 		b.crash(disk)
 		require.EqualValues(t, 3, b.LEO(), "crash %d", i)
-		require.Len(t, b.Producers(), 1, "crash %d", i)
+		require.Len(t, b.Txns.Producers(), 1, "crash %d", i)
 		b.clean(later + 2*hour)
 		b.clean(later + 3*hour)
 		require.Len(t, b.kept(t), 1, "crash %d", i)
@@ -259,14 +259,14 @@ func TestProducersExpireAcrossRestarts(t *testing.T) {
 		for i := range int32(8) {
 			b.add(1, idempotent(2, 0, i, 1))
 			b.expireIn(0)
-			known = append(known, len(b.Producers()))
+			known = append(known, len(b.Txns.Producers()))
 			pass(hour / 4)
 			restart()
 		}
 		require.Equal(t, []int{2, 2, 2, 2, 2, 1, 1, 1}, known)
 		b.expireIn(0)
-		require.EqualValues(t, 2, b.Producers()[0].ID)
-		stored, err := readAges(b.fs, b.dir.path(agesFile))
+		require.EqualValues(t, 2, b.Txns.Producers()[0].ID)
+		stored, err := readAges(b.fs, b.store.dir.path(agesFile))
 		require.NoError(t, err)
 		require.Len(t, stored.stamps, 6, "one that has expired, and those of the last hour")
 	})
@@ -286,11 +286,11 @@ func TestAgesAfterAClockWasAhead(t *testing.T) {
 		b.add(1, idempotent(2, 0, 0, 1))
 		b.add(1, plain(1, 10, millis()+500*hour))
 		b.expireIn(0)
-		require.Len(t, b.Producers(), 2)
+		require.Len(t, b.Txns.Producers(), 2)
 
 		pass(hour + 1)
 		b.expireIn(0)
-		require.Empty(t, b.Producers())
+		require.Empty(t, b.Txns.Producers())
 		require.EqualValues(t, 3, b.retain(millis()))
 	})
 }
@@ -308,8 +308,8 @@ func TestTruncationTakesStampsBack(t *testing.T) {
 		b.lead(3).add(3, idempotent(2, 0, 0, 1))
 		b.kill()
 		b.expireIn(0)
-		require.Len(t, b.Producers(), 1)
-		require.EqualValues(t, 2, b.Producers()[0].ID)
+		require.Len(t, b.Txns.Producers(), 1)
+		require.EqualValues(t, 2, b.Txns.Producers()[0].ID)
 	})
 }
 
@@ -318,18 +318,18 @@ func TestDamagedAges(t *testing.T) {
 	b := newBench(t, vfs.NewMem(), nil).lead(1)
 	b.add(1, idempotent(1, 0, 0, 1))
 	require.NoError(t, b.Close())
-	require.NoError(t, vfs.WriteFile(b.fs, b.dir.path(agesFile), []byte("damaged")))
+	require.NoError(t, vfs.WriteFile(b.fs, b.store.dir.path(agesFile), []byte("damaged")))
 	var damaged []string
 	Check(b.fs, b.cfg.Dir, 0, func(path, _ string, err error) {
 		if err != nil {
 			damaged = append(damaged, path)
 		}
 	})
-	require.Equal(t, []string{b.dir.path(agesFile)}, damaged)
+	require.Equal(t, []string{b.store.dir.path(agesFile)}, damaged)
 	b.open()
 	b.expireIn(2 * hour)
-	require.Empty(t, b.Producers())
-	_, err := readAges(b.fs, b.dir.path(agesFile))
+	require.Empty(t, b.Txns.Producers())
+	_, err := readAges(b.fs, b.store.dir.path(agesFile))
 	require.NoError(t, err)
 }
 

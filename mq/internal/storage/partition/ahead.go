@@ -26,14 +26,13 @@ func (s *futureTime) of(stored, now int64) int64 {
 	return s.seen
 }
 
-// segmentTimes caches what retention and compaction have found out about the age of a log's segments.
+// segmentTimes tells the ages of a log's segments, and seals the active one when it is old. upkeepMu guards it.
 type segmentTimes struct {
-	clock      *clock.Clock
-	active     activeSegment
-	oldest     segmentTime
-	firstDirty firstDirty
-	// appendAhead and tombstonesAhead correct the times of the last append and of the tombstones' compaction.
-	appendAhead, tombstonesAhead futureTime
+	clock *clock.Clock
+	fail  func(error) error // see logStore.fail
+
+	active      activeSegment
+	appendAhead futureTime // corrects the time of the last append
 }
 
 // lastAppend returns the time of the last append to segments[0]. segments must reach to the log's end. If that time
@@ -49,13 +48,4 @@ func (t *segmentTimes) lastAppend(segments []wal.SegmentInfo) int64 {
 		}
 	}
 	return t.appendAhead.of(segments[len(segments)-1].LastAppend, now)
-}
-
-// firstExpired reports whether segments[0] has expired, even if its times lie in the future. segments must reach to the
-// log's end.
-func (p *Partition) firstExpired(l *wal.Log, segments []wal.SegmentInfo, next, cutoff int64) (bool, error) {
-	if last := p.times.lastAppend(segments); last != segments[0].LastAppend && last < cutoff {
-		return true, nil
-	}
-	return p.expired(l, &segments[0], next, cutoff)
 }

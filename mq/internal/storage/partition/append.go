@@ -27,10 +27,10 @@ import (
 // (KIP-98). The caller may acknowledge the append once SyncedEnd or the high watermark has reached Appended.NextOffset.
 func (p *Partition) AppendAsLeader(epoch int32, in Inspected, now int64) (Appended, error) {
 	s := in.settings
-	p.changeMu.lock()
+	p.store.changeMu.lock()
 	res, err := p.appendLeading(epoch, &in, now)
-	end := p.leo.Load()
-	p.changeMu.unlock()
+	end := p.live.leo.Load()
+	p.store.changeMu.unlock()
 	if err == nil && !res.Duplicate {
 		p.countCached(s, end)
 	}
@@ -40,7 +40,7 @@ func (p *Partition) AppendAsLeader(epoch int32, in Inspected, now int64) (Append
 // appendLeading does the work of AppendAsLeader. The caller holds changeMu.
 func (p *Partition) appendLeading(epoch int32, in *Inspected, now int64) (Appended, error) {
 	s := in.settings
-	res := Appended{LogAppendTime: -1, LogStart: p.logStart.Load()}
+	res := Appended{LogAppendTime: -1, LogStart: p.live.logStart.Load()}
 	if err := p.checkRole("append", epoch, true); err != nil {
 		return res, err
 	}
@@ -55,7 +55,7 @@ func (p *Partition) appendLeading(epoch int32, in *Inspected, now int64) (Append
 		res.Duplicate = true
 		return res, nil
 	}
-	return res, p.write(s, false)
+	return res, p.write(s, now, false)
 }
 
 // assignOffsets checks each batch, skips duplicates, gives the others their offsets, and puts them into p.headers and
@@ -63,7 +63,7 @@ func (p *Partition) appendLeading(epoch int32, in *Inspected, now int64) (Append
 func (p *Partition) assignOffsets(in *Inspected, epoch int32, now int64, res *Appended) error {
 	s := in.settings
 	p.headers, p.records, p.staged = p.headers[:0], p.records[:0], p.staged[:0]
-	next := p.leo.Load()
+	next := p.live.leo.Load()
 	for rest, first := in.records, true; len(rest) > 0; first = false {
 		h, b, after, err := batch.Cut(rest)
 		if err != nil {
@@ -73,10 +73,10 @@ func (p *Partition) assignOffsets(in *Inspected, epoch int32, now int64, res *Ap
 
 		base := next
 		if h.IsIdempotent() {
-			q := p.staged.find(p.state().producers, h.ProducerID)
+			q := p.staged.find(p.live.st.producers, h.ProducerID)
 			v, was, err := q.check(&h)
 			if v == fresh {
-				if err := p.checkTxn(q, &h, in.guard); err != nil {
+				if err := p.Txns.check(q, &h, in.guard); err != nil {
 					return err
 				}
 			}
@@ -104,7 +104,7 @@ func (p *Partition) assignOffsets(in *Inspected, epoch int32, now int64, res *Ap
 			return err
 		}
 		if h.IsIdempotent() && len(rest) > 0 {
-			p.staged.add(p.state().producers, &h)
+			p.staged.add(p.live.st.producers, &h)
 		}
 
 		next = h.NextOffset()
@@ -118,64 +118,63 @@ func (p *Partition) assignOffsets(in *Inspected, epoch int32, now int64, res *Ap
 	return nil
 }
 
-// write appends p.records to the log, applies them to the state, and requests a sync if one is due. With now, it syncs
-// on the caller's goroutine where it can.
-func (p *Partition) write(s *Settings, now bool) error {
+// write appends p.records to the log, applies them to the state, and requests a sync if one is due. With syncNow, it
+// syncs on the caller's goroutine where it can. now is the time in milliseconds, or timeUnknown.
+func (p *Partition) write(s *Settings, now int64, syncNow bool) error {
 	size := 0
 	for i := range p.records {
 		size += len(p.records[i].Payload)
 	}
 
-	l, err := p.prepareWrite(size)
+	l, err := p.store.prepareWrite(size)
 	if err != nil {
-		return p.refuse(err)
+		return p.store.refuse(err)
 	}
-	if err := p.clampFuture(); err != nil {
-		return p.refuse(err)
+	if err := p.ages.clampFuture(p.headers, now); err != nil {
+		return p.store.refuse(err)
 	}
 	if err := l.Append(p.records...); err != nil {
-		return p.refuse(err)
+		return p.store.refuse(err)
 	}
 
 	sync, kept := s.durable(), l.Kept()
-	p.mu.Lock()
-	st := p.mu.st
-	st.txns.replicated(p.mu.hw)
+	p.live.mu.Lock()
+	st := p.live.st
+	p.Txns.forgetReplicatedLocked()
 	for i := range p.headers {
 		if err := st.apply(&p.headers[i], p.records[i].Payload); err != nil {
-			p.mu.Unlock()
-			return p.fail(err) // the caller has checked the batch, so the log and the state differ now
+			p.live.mu.Unlock()
+			return p.store.fail(err) // the caller has checked the batch, so the log and the state differ now
 		}
-		p.mu.guards.batchAppended(&p.headers[i])
+		p.Txns.guards.batchAppended(&p.headers[i])
 		p.unsynced += int64(p.headers[i].Count)
 	}
-	p.sinceCheckpoint += int64(size)
 	end := st.end
-	p.leo.Store(end)
-	p.unsettled.Add(int64(size))
-	p.grown.Add(int64(size))
+	p.live.leo.Store(end)
+	p.Checkpoints.appended(int64(size))
+	p.Retention.appended(int64(size))
 
 	if !sync && p.unsynced >= s.FlushMessages {
 		sync = true
 	}
-	now = now && s.durable() && kept
-	if !now && (sync || !kept) {
-		p.mu.pending.push(end)
+	syncNow = syncNow && s.durable() && kept
+	if !syncNow && (sync || !kept) {
+		p.pending.push(end)
 	}
 	if sync {
 		p.unsynced = 0
 	}
-	p.mu.Unlock()
+	p.live.mu.Unlock()
 
 	clear(p.records) // they point into the caller's buffer
 	switch {
-	case now:
+	case syncNow:
 		if err := l.Sync(); err != nil {
-			return p.fail(err)
+			return p.store.fail(err)
 		}
-		p.mu.Lock()
+		p.live.mu.Lock()
 		p.syncedEnd.Store(end)
-		p.mu.Unlock()
+		p.live.mu.Unlock()
 	case sync:
 		l.SyncAsync(p.onSynced)
 	case !kept:
@@ -200,7 +199,7 @@ func (p *Partition) AppendAsFollowerNow(epoch int32, records []byte) (int64, err
 	return p.appendCopy(epoch, records, true)
 }
 
-func (p *Partition) appendCopy(epoch int32, records []byte, now bool) (int64, error) {
+func (p *Partition) appendCopy(epoch int32, records []byte, syncNow bool) (int64, error) {
 	for rest := records; len(rest) > 0; {
 		h, b, after, err := batch.Cut(rest)
 		if errors.Is(err, batch.ErrPartial) {
@@ -208,19 +207,19 @@ func (p *Partition) appendCopy(epoch int32, records []byte, now bool) (int64, er
 			break
 		}
 		if err != nil {
-			return p.leo.Load(), err
+			return p.live.leo.Load(), err
 		}
 		if err := h.VerifyCRC(b); err != nil {
-			return p.leo.Load(), err
+			return p.live.leo.Load(), err
 		}
 		rest = after
 	}
 
-	s := p.settings.Load()
-	p.changeMu.lock()
-	err := p.appendFollowing(epoch, records, s, now)
-	end := p.leo.Load()
-	p.changeMu.unlock()
+	s := p.store.settings.Load()
+	p.store.changeMu.lock()
+	err := p.appendFollowing(epoch, records, s, syncNow)
+	end := p.live.leo.Load()
+	p.store.changeMu.unlock()
 	if err == nil && len(records) > 0 {
 		p.countCached(s, end)
 	}
@@ -228,7 +227,7 @@ func (p *Partition) appendCopy(epoch int32, records []byte, now bool) (int64, er
 }
 
 // appendFollowing does the work of AppendAsFollower. The caller holds changeMu.
-func (p *Partition) appendFollowing(epoch int32, records []byte, s *Settings, now bool) error {
+func (p *Partition) appendFollowing(epoch int32, records []byte, s *Settings, syncNow bool) error {
 	if err := p.checkRole("replicate", epoch, false); err != nil {
 		return err
 	}
@@ -237,15 +236,15 @@ func (p *Partition) appendFollowing(epoch int32, records []byte, s *Settings, no
 	}
 
 	p.headers, p.records = p.headers[:0], p.records[:0]
-	next := p.leo.Load()
-	latest := p.state().epochs.truncateEnd(next).latest() // the latest epoch with records
+	next := p.live.leo.Load()
+	latest := p.live.st.epochs.truncateEnd(next).latest() // the latest epoch with records
 	for rest := records; len(rest) > 0; {
 		h, b, after, err := batch.Cut(rest)
 		if err != nil {
 			return err
 		}
 		rest = after
-		firstOfLog := len(p.headers) == 0 && p.state().lastBase < 0
+		firstOfLog := len(p.headers) == 0 && p.live.st.lastBase < 0
 		if firstOfLog && h.BaseOffset < next && next < h.NextOffset() {
 			if err := p.restartAt(h.BaseOffset); err != nil {
 				return err
@@ -270,21 +269,21 @@ func (p *Partition) appendFollowing(epoch int32, records []byte, s *Settings, no
 		p.headers = append(p.headers, h)
 		p.records = append(p.records, wal.Record{Key: uint64(h.BaseOffset), Payload: b})
 	}
-	return p.write(s, now)
+	return p.write(s, timeUnknown, syncNow)
 }
 
 // restartAt lets an empty log begin at an offset below its log start.
 func (p *Partition) restartAt(base int64) error {
-	l, err := p.prepareWrite(0)
+	l, err := p.store.prepareWrite(0)
 	if err != nil {
-		return p.refuse(err)
+		return p.store.refuse(err)
 	}
 	if err := l.Reset(uint64(base)); err != nil {
-		return p.fail(err)
+		return p.store.fail(err)
 	}
-	p.mu.Lock()
-	p.mu.st.end = base
-	p.mu.Unlock()
-	p.discarded() // the batch that follows has records below the log start
+	p.live.mu.Lock()
+	p.live.st.end = base
+	p.live.mu.Unlock()
+	p.store.discarded() // the batch that follows has records below the log start
 	return nil
 }

@@ -35,7 +35,7 @@ func TestZerosAheadAreFew(t *testing.T) {
 	for range 20 {
 		b.add(1, plain(1, 60<<10, 1000))
 		require.NoError(t, b.Flush())
-		segment := b.log.Load().Segments()[0]
+		segment := b.store.log.Load().Segments()[0]
 		file, err := os.Stat(filepath.Join(dir, logDir, segment.File))
 		require.NoError(t, err)
 		most = max(most, file.Size()-segment.Bytes)

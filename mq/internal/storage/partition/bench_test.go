@@ -61,7 +61,7 @@ func BenchmarkAppend(b *testing.B) {
 						total += len(rec)
 						if total > logMax {
 							total = 0
-							require.NoError(b, p.DeleteRecordsBefore(p.LEO()))
+							require.NoError(b, p.Retention.DeleteRecordsBefore(p.LEO()))
 						}
 					}
 					require.NoError(b, p.Flush())

@@ -3,6 +3,7 @@ package partition
 import (
 	"errors"
 	"io/fs"
+	"sync/atomic"
 
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
@@ -70,11 +71,39 @@ func (c *checkpointFiles) dropAbove(end int64) error {
 	return nil
 }
 
+// Checkpointer decides when a log's state is written to disk, and rebuilds the state from the newest checkpoint.
+type Checkpointer struct {
+	store *logStore
+	live  *liveState
+
+	files           checkpointFiles // guarded by upkeepMu
+	sinceCheckpoint int64           // bytes appended since the last checkpoint; guarded by changeMu
+	unsettled       atomic.Int64    // see Unsettled
+}
+
+// appended counts the bytes of an append. The caller holds changeMu.
+func (cp *Checkpointer) appended(bytes int64) {
+	cp.sinceCheckpoint += bytes
+	cp.unsettled.Add(bytes)
+}
+
+// makeDue records that the state differs from the last checkpoint even without an append. The caller holds changeMu.
+func (cp *Checkpointer) makeDue() { cp.sinceCheckpoint = max(cp.sinceCheckpoint, 1) }
+
+// writeLast leaves a checkpoint at the end of a log that has been closed.
+func (cp *Checkpointer) writeLast() error {
+	st := cp.live.st
+	if cp.files.newest == st.end && cp.sinceCheckpoint == 0 {
+		return nil
+	}
+	return cp.files.write(st.encode(), st.end)
+}
+
 // readState returns a checkpoint as a state to which batches can be applied, or nil if the file does not exist.
-func (p *Partition) readState(name string) (*state, error) {
-	st, err := p.checkpoints.read(name)
+func (cp *Checkpointer) readState(name string) (*state, error) {
+	st, err := cp.files.read(name)
 	if st != nil {
-		st.indexEvery = indexEvery(p.settings.Load().SegmentBytes)
+		st.indexEvery = indexEvery(cp.store.settings.Load().SegmentBytes)
 	}
 	return st, err
 }
@@ -82,66 +111,66 @@ func (p *Partition) readState(name string) (*state, error) {
 // Checkpoint writes the state to disk if a replay since the last checkpoint would take long. It also closes the cached
 // cursors. The caller calls it every few seconds, and most calls write nothing.
 func (p *Partition) Checkpoint() error {
-	p.upkeepMu.lock()
-	defer p.upkeepMu.unlock()
-	closeCursors(p.takeCursors())
-	return p.checkpoint(checkpointBytes)
+	p.store.upkeepMu.lock()
+	defer p.store.upkeepMu.unlock()
+	p.cursors.closeIdle()
+	return p.Checkpoints.writeAfter(checkpointBytes)
 }
 
-// checkpoint writes the state if at least atLeast bytes were appended since the last checkpoint. It holds changeMu only
+// writeAfter writes the state if at least atLeast bytes were appended since the last checkpoint. It holds changeMu only
 // while it encodes the state. The caller holds upkeepMu, which excludes truncations.
-func (p *Partition) checkpoint(atLeast int64) error {
-	p.changeMu.lock()
-	if err := p.usable(); err != nil || p.sinceCheckpoint < atLeast || p.sinceCheckpoint == 0 {
-		p.changeMu.unlock()
+func (cp *Checkpointer) writeAfter(atLeast int64) error {
+	cp.store.changeMu.lock()
+	if err := cp.store.usable(); err != nil || cp.sinceCheckpoint < atLeast || cp.sinceCheckpoint == 0 {
+		cp.store.changeMu.unlock()
 		return err
 	}
-	b, end := p.state().encode(), p.state().end
-	p.sinceCheckpoint = 0
-	p.changeMu.unlock()
-	return p.checkpoints.write(b, end)
+	b, end := cp.live.st.encode(), cp.live.st.end
+	cp.sinceCheckpoint = 0
+	cp.store.changeMu.unlock()
+	return cp.files.write(b, end)
 }
 
-// checkpointNow writes a checkpoint even if nothing was appended since the last. The caller holds upkeepMu.
-func (p *Partition) checkpointNow() error {
-	p.changeMu.lock()
-	p.sinceCheckpoint = max(p.sinceCheckpoint, 1)
-	p.changeMu.unlock()
-	return p.checkpoint(1)
+// writeNow writes a checkpoint even if nothing was appended since the last. The caller holds upkeepMu.
+func (cp *Checkpointer) writeNow() error {
+	cp.store.changeMu.lock()
+	cp.makeDue()
+	cp.store.changeMu.unlock()
+	return cp.writeAfter(1)
 }
 
 // saveProducers writes a checkpoint before batches are deleted, because a replay would no longer find their producers.
 // It only logs a failure: the disk may be full, and then the deletion must go on.
-func (p *Partition) saveProducers() {
-	p.changeMu.lock()
-	due := len(p.state().producers) > 0 && p.checkpoints.newest != p.state().end
+func (cp *Checkpointer) saveProducers() {
+	cp.store.changeMu.lock()
+	due := len(cp.live.st.producers) > 0 && cp.files.newest != cp.live.st.end
 	if due {
-		p.sinceCheckpoint = max(p.sinceCheckpoint, 1) // replayed bytes are not counted
+		cp.makeDue() // replayed bytes are not counted
 	}
-	p.changeMu.unlock()
+	cp.store.changeMu.unlock()
 	if !due {
 		return
 	}
-	if err := p.checkpoint(1); err != nil {
-		p.cfg.Logger.Warn("a checkpoint failed", "dir", p.cfg.Dir, "err", err)
+	if err := cp.writeAfter(1); err != nil {
+		cp.store.cfg.Logger.Warn("a checkpoint failed", "dir", cp.store.cfg.Dir, "err", err)
 	}
 }
 
 // Unsettled is how many bytes were appended or recovered since the last Settle. A start
 // after a kill may have to read them.
-func (p *Partition) Unsettled() int64 { return p.unsettled.Load() }
+func (cp *Checkpointer) Unsettled() int64 { return cp.unsettled.Load() }
 
 // Settle syncs the log and writes checkpoints of it and of the state, so that a start after
 // a kill reads none of the batches that it has now.
-func (p *Partition) Settle() error {
-	p.upkeepMu.lock()
-	defer p.upkeepMu.unlock()
-	l := p.log.Load()
-	if err := p.usable(); p.unsettled.Swap(0) == 0 || err != nil || l == nil {
+func (cp *Checkpointer) Settle() error {
+	cp.store.upkeepMu.lock()
+	defer cp.store.upkeepMu.unlock()
+	l := cp.store.log.Load()
+	if err := cp.store.usable(); cp.unsettled.Swap(0) == 0 || err != nil || l == nil {
 		return err
 	}
 	if err := l.Checkpoint(); err != nil {
-		return p.fail(err)
+		return cp.store.fail(err)
 	}
-	return p.checkpointNow()
+	return cp.writeNow()
 }

@@ -2,21 +2,41 @@ package partition
 
 import (
 	"errors"
+	"io"
 	"math"
+	"sync/atomic"
 
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/wal"
 )
 
 // A compacted topic needs only the last record of each key. Invariant: a replay of the compacted log gives the same
 // leader epochs, producers and log end, so a replica that copies it later needs no other file.
 //
-//  1. planCompaction chooses sealed segments below the last stable offset, and copies what the run needs of the state.
+//  1. plan chooses sealed segments below the last stable offset, and copies what the run needs of the state.
 //  2. The run finds the last record of each key, and writes what stays to new segments (compaction.go). Appends go on.
-//  3. commitCompaction replaces the old segments in one step, unless the log was truncated meanwhile.
+//  3. commit replaces the old segments in one step, unless the log was truncated meanwhile.
 //
 // A tombstone is removed delete.retention.ms after the values before it. A follower that missed it would keep the
 // value, so fetch responses carry Partition.Erased, and a follower whose log ends below that copies the log anew.
 // compact_txns.go has the rules for transactions.
+
+// Compactor plans and commits the compactions of one log.
+type Compactor struct {
+	store       *logStore
+	live        *liveState
+	checkpoints *Checkpointer
+	cursors     *cursorCache
+	pins        *pinSet
+	times       *segmentTimes
+	lastStable  func(hw int64) int64
+
+	caughtUpEnd atomic.Int64 // the log end at Open or CaughtUp
+
+	// upkeepMu guards these fields.
+	firstDirty      firstDirty
+	tombstonesAhead futureTime // corrects compacted.since
+}
 
 // Compact removes superseded records and expired tombstones, if the settings make that due at now (milliseconds), and
 // returns how many. Records without a key stay. It considers only sealed segments below upTo, the high watermark, and
@@ -26,18 +46,18 @@ import (
 // end, so that state remains a function of the log, on followers too.
 //
 // pace is called with the bytes read since the last call, and may block; its error ends the compaction.
-func (p *Partition) Compact(now, upTo int64, pace func(bytes int) error) (removed int, err error) {
-	p.compactMu.lock()
-	defer p.compactMu.unlock()
-	if removed, err = p.compact(now, upTo, pace, true); errors.Is(err, errCannotSort) {
-		return p.compact(now, upTo, pace, false)
+func (co *Compactor) Compact(now, upTo int64, pace func(bytes int) error) (removed int, err error) {
+	co.store.compactMu.lock()
+	defer co.store.compactMu.unlock()
+	if removed, err = co.compact(now, upTo, pace, true); errors.Is(err, errCannotSort) {
+		return co.compact(now, upTo, pace, false)
 	}
 	return removed, err
 }
 
 // compact is one run. Unless it may sort, it takes only as many keys as its table holds.
-func (p *Partition) compact(now, upTo int64, pace func(bytes int) error, sorts bool) (removed int, err error) {
-	c, err := p.planCompaction(now, upTo)
+func (co *Compactor) compact(now, upTo int64, pace func(bytes int) error, sorts bool) (removed int, err error) {
+	c, err := co.plan(now, upTo)
 	if c == nil || err != nil {
 		return 0, err
 	}
@@ -64,90 +84,90 @@ func (p *Partition) compact(now, upTo int64, pace func(bytes int) error, sorts b
 	if all := c.log.Segments(); len(all) == 0 || int64(all[0].First) > c.from {
 		return 0, nil // retention was quicker, and a pass may have missed records
 	}
-	err = p.commitCompaction(c, r)
+	err = co.commit(c, r)
 	return c.removed, err
 }
 
-// planCompaction returns nil if there is nothing to do yet.
-func (p *Partition) planCompaction(now, upTo int64) (*compaction, error) {
-	s := p.settings.Load()
-	unusedAndEmpty := p.log.Load() == nil && p.leo.Load() == p.logStart.Load()
-	if !s.Compacts || p.pinnedFrom() != math.MaxInt64 || unusedAndEmpty {
+// plan returns nil if there is nothing to do yet.
+func (co *Compactor) plan(now, upTo int64) (*compaction, error) {
+	s := co.store.settings.Load()
+	unusedAndEmpty := co.store.log.Load() == nil && co.live.leo.Load() == co.live.logStart.Load()
+	if !s.Compacts || co.pins.lowest() != math.MaxInt64 || unusedAndEmpty {
 		return nil, nil
 	}
 
-	p.upkeepMu.lock()
-	defer p.upkeepMu.unlock()
-	if err := p.usable(); err != nil {
+	co.store.upkeepMu.lock()
+	defer co.store.upkeepMu.unlock()
+	if err := co.store.usable(); err != nil {
 		return nil, err
 	}
 
-	stored := p.meta.compacted
-	stored.since = p.times.tombstonesAhead.of(stored.since, now)
+	stored := co.store.meta.compacted
+	stored.since = co.tombstonesAhead.of(stored.since, now)
 	expiredBelow := stored.expiredBelow(now, s.Compaction.DeleteRetention)
-	if expiredBelow == 0 && p.meta.done >= p.leo.Load() {
+	if expiredBelow == 0 && co.store.meta.done >= co.live.leo.Load() {
 		return nil, nil
 	}
 
-	l, err := p.wal()
+	l, err := co.store.wal()
 	if err != nil {
 		return nil, err
 	}
-	overdue, err := p.overdueByTimestamp(l, s.Compaction.LagMax, now)
+	overdue, err := co.overdueByTimestamp(l, s.Compaction.LagMax, now)
 	if err != nil {
 		return nil, err
 	}
 	// Expired tombstones may be in the active segment after a restart, because a Roll is not durable.
-	if err := p.endOldSegment(l, s, now, max(overdue, expiredBelow)); err != nil {
+	if err := co.times.endOldSegment(l, s, now, max(overdue, expiredBelow)); err != nil {
 		return nil, err
 	}
 
-	upTo = p.LastStable(upTo)
-	c := &compaction{dir: &p.dir, closed: p.isClosed, log: l, settings: s, was: p.meta.compacted, now: now, expiredBelow: expiredBelow, epoch: noEpoch - 1}
-	p.mu.Lock()
-	c.lastBase, c.end = p.mu.st.lastBase, p.mu.st.end
-	p.mu.Unlock()
-	if !c.plan(l.Segments(), &p.times, upTo, overdue > 0) {
+	upTo = co.lastStable(upTo)
+	c := &compaction{dir: &co.store.dir, closed: co.store.isClosed, log: l, settings: s, was: co.store.meta.compacted, now: now, expiredBelow: expiredBelow, epoch: noEpoch - 1}
+	co.live.mu.Lock()
+	c.lastBase, c.end = co.live.st.lastBase, co.live.st.end
+	co.live.mu.Unlock()
+	if !c.plan(l.Segments(), co.times, upTo, overdue > 0) {
 		return nil, nil
 	}
 
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	c.gen, c.lastBatches, c.txns = p.mu.gen, newLastBatches(p.mu.st.producers, c.to), newTxnCleaner(p.mu.st, c.to, upTo)
+	co.live.mu.Lock()
+	defer co.live.mu.Unlock()
+	c.gen, c.lastBatches, c.txns = co.live.gen, newLastBatches(co.live.st.producers, c.to), newTxnCleaner(co.live.st, c.to, upTo)
 	return c, nil
 }
 
-// commitCompaction swaps the replacement in. The meta file gets the removed tombstones before the swap, and the
+// commit swaps the replacement in. The meta file gets the removed tombstones before the swap, and the
 // progress after it, so that a crash in between errs on the safe side.
-func (p *Partition) commitCompaction(c *compaction, r *wal.Replacement) error {
-	p.upkeepMu.lock()
-	defer p.upkeepMu.unlock()
-	if err := p.markDirty(); err != nil {
+func (co *Compactor) commit(c *compaction, r *wal.Replacement) error {
+	co.store.upkeepMu.lock()
+	defer co.store.upkeepMu.unlock()
+	if err := co.store.markDirty(); err != nil {
 		return err
 	}
 
-	p.mu.Lock()
-	cut := c.gen != p.mu.gen
-	p.mu.Unlock()
+	co.live.mu.Lock()
+	cut := c.gen != co.live.gen
+	co.live.mu.Unlock()
 	if cut {
 		c.removed = 0
 		return nil
 	}
 
-	m := p.meta
+	m := co.store.meta
 	if c.removed > 0 {
 		if c.erased > m.erased {
 			m.erased = c.erased
-			if err := p.writeMeta(m); err != nil {
+			if err := co.store.writeMeta(m); err != nil {
 				return err
 			}
 		}
 		if c.erased > 0 {
-			if err := p.endInheritedTxns(); err != nil {
+			if err := co.endInheritedTxns(); err != nil {
 				return err
 			}
 		}
-		if err := p.forgetAborted(c.txns.removedAborts); err != nil {
+		if err := co.forgetAborted(c.txns.removedAborts); err != nil {
 			return err
 		}
 
@@ -157,14 +177,14 @@ func (p *Partition) commitCompaction(c *compaction, r *wal.Replacement) error {
 			return nil // retention was quicker
 		}
 		if errors.Is(err, wal.ErrPoisoned) {
-			return p.fail(err)
+			return co.store.fail(err)
 		}
 		if err != nil {
 			return err
 		}
-		closeCursors(p.takeCursors())
-		p.updateLastBatch(c)
-		p.discarded()
+		co.cursors.closeIdle()
+		co.updateLastBatch(c)
+		co.store.discarded()
 	}
 
 	m.done = max(m.done, c.covered)
@@ -174,39 +194,117 @@ func (p *Partition) commitCompaction(c *compaction, r *wal.Replacement) error {
 			m.tombstones, m.since = m.done, c.now
 		}
 	}
-	if err := p.writeMeta(m); err != nil {
+	if err := co.store.writeMeta(m); err != nil {
 		return err
 	}
 	// A checkpoint that ends within the replaced segments no longer matches the log.
-	return p.checkpoint(1)
+	return co.checkpoints.writeAfter(1)
 }
 
 // updateLastBatch gives the state the checksum that the log's last batch has after a compaction, and makes a checkpoint
 // due.
-func (p *Partition) updateLastBatch(c *compaction) {
-	p.changeMu.lock()
-	defer p.changeMu.unlock()
-	p.sinceCheckpoint = max(p.sinceCheckpoint, 1)
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if c.lastBase < c.to && p.mu.st.lastBase == c.lastBase {
-		p.mu.st.lastCRC = c.lastCRC
+func (co *Compactor) updateLastBatch(c *compaction) {
+	co.store.changeMu.lock()
+	defer co.store.changeMu.unlock()
+	co.checkpoints.makeDue()
+	co.live.mu.Lock()
+	defer co.live.mu.Unlock()
+	if c.lastBase < c.to && co.live.st.lastBase == c.lastBase {
+		co.live.st.lastCRC = c.lastCRC
 	}
 }
 
 // forgetAborted forgets the aborted transactions whose markers are about to be removed, in the checkpoints too. Their
 // records are gone already. A consumer that was told of such a transaction would never see its end, and would skip the
 // producer's later records.
-func (p *Partition) forgetAborted(markers []int64) error {
+func (co *Compactor) forgetAborted(markers []int64) error {
 	if len(markers) == 0 {
 		return nil
 	}
-	p.changeMu.lock()
-	p.mu.Lock()
-	p.mu.st.txns.forgetAborted(markers)
-	p.mu.forgot++
-	p.mu.Unlock()
-	p.sinceCheckpoint++ // makes a checkpoint due
-	p.changeMu.unlock()
-	return p.checkpoints.dropAbove(-1)
+	co.store.changeMu.lock()
+	co.live.mu.Lock()
+	co.live.st.txns.forgetAborted(markers)
+	co.live.forgot++
+	co.live.mu.Unlock()
+	co.checkpoints.makeDue()
+	co.store.changeMu.unlock()
+	return co.checkpoints.files.dropAbove(-1)
+}
+
+// CaughtUp tells the log of a follower that it has copied batches which the leader got some time ago.
+func (co *Compactor) CaughtUp() { co.caughtUpEnd.Store(co.live.leo.Load()) }
+
+// firstDirty caches the timestamp of the first batch that is not compacted.
+type firstDirty struct {
+	at        position
+	known     bool
+	timestamp int64
+}
+
+// overdueByTimestamp returns the offset below which compaction is overdue according to the records' timestamps, or 0.
+// The caller holds upkeepMu.
+//
+// Compaction normally uses the times of the appends. Those are too late for batches that a follower has copied late, or
+// that an earlier release has stored. So the batches that the log had at Open or CaughtUp are also judged by the
+// timestamp of the first dirty batch. Later batches are not, or a producer of old records would cause constant
+// rewrites.
+func (co *Compactor) overdueByTimestamp(l *wal.Log, lagMax, now int64) (int64, error) {
+	co.live.mu.Lock()
+	at := position{co.live.gen, co.store.meta.done}
+	co.live.mu.Unlock()
+	inherited := min(co.caughtUpEnd.Load(), co.live.leo.Load())
+	if lagMax <= 0 || at.offset >= inherited {
+		return 0, nil
+	}
+
+	if d := &co.firstDirty; !d.known || d.at != at {
+		h, err := headerAt(l, at.offset)
+		if errors.Is(err, io.EOF) {
+			return 0, nil
+		}
+		if err != nil {
+			return 0, err
+		}
+		*d = firstDirty{at, true, h.MaxTimestamp}
+		if d.timestamp == batch.NoTimestamp {
+			d.timestamp = math.MaxInt64
+		}
+	}
+	if co.firstDirty.timestamp > now-lagMax {
+		return 0, nil
+	}
+	return inherited, nil
+}
+
+// DirtyBytes is the size of the full segments that wait to be compacted.
+func (co *Compactor) DirtyBytes() (n int64) {
+	l := co.store.log.Load()
+	if l == nil || !co.store.settings.Load().Compacts {
+		return 0
+	}
+	co.store.upkeepMu.lock()
+	defer co.store.upkeepMu.unlock()
+	for _, s := range l.Segments() {
+		if s.Sealed && int64(s.Last) >= co.store.meta.done {
+			n += s.Bytes
+		}
+	}
+	return n
+}
+
+// endInheritedTxns takes the transactions that have ended out of the file, before compaction removes their markers. The
+// caller holds upkeepMu.
+func (co *Compactor) endInheritedTxns() error {
+	in, ended := co.store.dir.loadInherited(), false
+	co.live.mu.Lock()
+	for id, old := range in.producers {
+		if now := co.live.st.producers[id]; old.txnStart >= 0 && (now == nil || now.txnStart != old.txnStart) {
+			old.txnStart, ended = -1, true
+		}
+	}
+	co.live.mu.Unlock()
+	if !ended {
+		return nil
+	}
+	return co.store.dir.saveInherited(in)
 }

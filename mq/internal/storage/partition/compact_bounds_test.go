@@ -19,7 +19,7 @@ import (
 
 // seal ends the segment, so that all records so far can be compacted.
 func (b *bench) seal() {
-	require.NoError(b.tb, b.log.Load().Roll())
+	require.NoError(b.tb, b.store.log.Load().Roll())
 	b.add(1, keyed(batch.NewSpec(), batch.None, [2]string{"last", "value"}))
 	require.NoError(b.tb, b.Flush())
 }
@@ -35,15 +35,15 @@ func TestCompactionRemembersFewKeys(t *testing.T) {
 	b.seal()
 	want, _ := b.entries(t, keys)
 	for range 2 * keys / keysMax {
-		require.Positive(t, b.DirtyBytes())
-		c, err := b.planCompaction(0, b.LEO())
+		require.Positive(t, b.Compactor.DirtyBytes())
+		c, err := b.Compactor.plan(0, b.LEO())
 		require.NoError(t, err)
 		c.pace = free
 		require.NoError(t, c.scanKeys(compactKeysMax))
 		require.Len(t, c.latest, keysMax)
 		b.clean(0)
 	}
-	require.Zero(t, b.DirtyBytes())
+	require.Zero(t, b.Compactor.DirtyBytes())
 	got, _ := b.entries(t, 0)
 	require.Equal(t, want, got)
 }
@@ -57,10 +57,10 @@ func TestCompactionLeavesLessToRead(t *testing.T) {
 		b.fill(10, 1)
 	}
 	b.seal()
-	bytes, segments := len(b.all()), len(b.log.Load().Segments())
+	bytes, segments := len(b.all()), len(b.store.log.Load().Segments())
 	require.Positive(t, b.clean(0))
 	require.Less(t, len(b.all()), bytes/2)
-	require.Less(t, len(b.log.Load().Segments()), segments/2)
+	require.Less(t, len(b.store.log.Load().Segments()), segments/2)
 }
 
 // A coordinator loads its log while it is compacted: wherever the reader stands, it arrives at the same values.
@@ -107,7 +107,7 @@ func TestCompactionSortsManyKeys(t *testing.T) {
 		b.seal()
 		all, _ := b.entries(t, 0)
 		runs := 0
-		for ; b.DirtyBytes() > 0; runs++ {
+		for ; b.Compactor.DirtyBytes() > 0; runs++ {
 			b.clean(0)
 		}
 		require.Positive(t, writes)
@@ -132,10 +132,10 @@ func TestRetentionDuringACompactionThatSorts(t *testing.T) {
 		want, _ := b.entries(t, start)
 		want = slices.DeleteFunc(want, func(e entry) bool { return e.offset == keys-1 })
 		left := at
-		_, err := b.Compact(0, b.LEO(), func(bytes int) error {
+		_, err := b.Compactor.Compact(0, b.LEO(), func(bytes int) error {
 			left -= min(bytes, 1)
 			if left < 0 {
-				return b.DeleteRecordsBefore(start)
+				return b.Retention.DeleteRecordsBefore(start)
 			}
 			return nil
 		})

@@ -89,14 +89,14 @@ func TestCompact(t *testing.T) {
 	b.add(1, keyed(batch.NewSpec(), batch.None, [2]string{"a", ""}))
 	require.NoError(t, b.Flush())
 
-	removed, err := b.Compact(0, 10, free)
+	removed, err := b.Compactor.Compact(0, 10, free)
 	require.NoError(t, err)
 	require.Zero(t, removed, "no full segment is below the high watermark")
 
-	require.NoError(t, b.log.Load().Roll())
+	require.NoError(t, b.store.log.Load().Roll())
 	b.add(1, keyed(batch.NewSpec(), batch.None, [2]string{"b", "last"}))
 	require.NoError(t, b.Flush())
-	removed, err = b.Compact(5000, b.LEO(), free)
+	removed, err = b.Compactor.Compact(5000, b.LEO(), free)
 	require.NoError(t, err)
 	require.Equal(t, 70, removed)
 	got, empty := b.entries(t, 0)
@@ -108,11 +108,11 @@ func TestCompact(t *testing.T) {
 	want = append(want, entry{80, "a", ""}, entry{81, "b", "last"})
 	require.Equal(t, want, got)
 
-	removed, err = b.Compact(5999, b.LEO(), free)
+	removed, err = b.Compactor.Compact(5999, b.LEO(), free)
 	require.NoError(t, err)
 	require.Zero(t, removed, "tombstones stay for the sake of readers")
 	require.Zero(t, b.Erased())
-	removed, err = b.Compact(6000, b.LEO(), free)
+	removed, err = b.Compactor.Compact(6000, b.LEO(), free)
 	require.NoError(t, err)
 	require.Equal(t, 1, removed)
 	require.EqualValues(t, 81, b.Erased())
@@ -134,7 +134,7 @@ func TestCompactionEnds(t *testing.T) {
 	before := b.all()
 	enough := errors.New("enough")
 	left := 50
-	_, err := b.Compact(0, b.LEO(), func(int) error {
+	_, err := b.Compactor.Compact(0, b.LEO(), func(int) error {
 		left--
 		if left == 0 {
 			return enough
@@ -144,13 +144,13 @@ func TestCompactionEnds(t *testing.T) {
 	require.ErrorIs(t, err, enough)
 	require.Equal(t, before, b.all())
 	closed := make(chan error, 1)
-	_, err = b.Compact(0, b.LEO(), func(int) error {
+	_, err = b.Compactor.Compact(0, b.LEO(), func(int) error {
 		left++
 		if left == 50 {
 			go func() { closed <- b.Close() }()
 		}
 		if left >= 50 {
-			for !b.isClosed() { // Close makes the compaction give up before it waits for it
+			for !b.store.isClosed() { // Close makes the compaction give up before it waits for it
 				select {
 				case err := <-closed:
 					closed <- err
@@ -181,12 +181,12 @@ func TestCompactionOnAFullDisk(t *testing.T) {
 	require.NoError(t, b.Flush())
 	before := b.all()
 	full = true
-	_, err := b.Compact(0, b.LEO(), free)
+	_, err := b.Compactor.Compact(0, b.LEO(), free)
 	require.ErrorIs(t, err, syscall.ENOSPC)
 	full = false
 	require.NoError(t, b.Err())
 	require.Equal(t, before, b.all())
-	removed, err := b.Compact(0, b.LEO(), free)
+	removed, err := b.Compactor.Compact(0, b.LEO(), free)
 	require.NoError(t, err)
 	require.Positive(t, removed)
 }
@@ -317,7 +317,7 @@ func (h *compactedHistory) append() {
 
 func (h *compactedHistory) compact() {
 	erased := h.Erased()
-	removed, err := h.Compact(h.now, h.hw, free)
+	removed, err := h.Compactor.Compact(h.now, h.hw, free)
 	require.NoError(h.t, err)
 	if removed > 0 {
 		h.marks["removed"]++
@@ -326,12 +326,12 @@ func (h *compactedHistory) compact() {
 		h.marks["erased"]++
 	}
 	for _, e := range h.model {
-		if _, ok := h.passed[e.offset]; !ok && e.value == "" && e.offset < h.meta.done {
+		if _, ok := h.passed[e.offset]; !ok && e.value == "" && e.offset < h.store.meta.done {
 			h.passed[e.offset] = h.now
 		}
 	}
 	if h.rng.IntN(2) == 0 {
-		_, err := h.follower.Compact(h.now, min(h.hw, h.follower.LEO()), free)
+		_, err := h.follower.Compactor.Compact(h.now, min(h.hw, h.follower.LEO()), free)
 		require.NoError(h.t, err)
 	}
 }
@@ -373,7 +373,7 @@ func (h *compactedHistory) crash() {
 	h.Abort()
 	if h.rng.IntN(2) == 0 {
 		for _, name := range []string{stateFile, oldStateFile} {
-			require.NoError(h.t, removeFile(h.mem, h.dir.path(name)))
+			require.NoError(h.t, removeFile(h.mem, h.store.dir.path(name)))
 		}
 	}
 	end := h.LEO()

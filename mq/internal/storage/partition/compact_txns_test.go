@@ -21,7 +21,7 @@ func (b *bench) own(epoch int32, producer int64, key, value string) Appended {
 	s, guard := batch.NewSpec(), uint64(0)
 	if producer > 0 {
 		s.ProducerID, s.ProducerEpoch, s.Attributes = producer, 0, batch.Transactional
-		guard = b.Guard(producer, 0)
+		guard = b.Txns.Guard(producer, 0)
 	}
 	in, err := b.InspectOwn(keyed(s, batch.None, [2]string{key, value}), 0)
 	require.NoError(b.tb, err)
@@ -33,7 +33,7 @@ func (b *bench) own(epoch int32, producer int64, key, value string) Appended {
 // committed reads the log as clients do that want committed records only.
 func (b *bench) committed() (out []entry) {
 	b.tb.Helper()
-	log, aborted, err := b.ReadCommitted(nil, nil, b.LogStart(), math.MaxInt32, b.LastStable(b.LEO()))
+	log, aborted, err := b.Reader.ReadCommitted(nil, nil, b.LogStart(), math.MaxInt32, b.Txns.LastStable(b.LEO()))
 	require.NoError(b.tb, err)
 	slices.SortFunc(aborted, func(a, b batch.AbortedTxn) int { return cmp.Compare(a.First, b.First) })
 	passing := map[int64]bool{}
@@ -84,10 +84,10 @@ func TestCompactionOfTransactions(t *testing.T) {
 		b.end(1, 8, 0, batch.Commit)
 	}
 	compact := func(now int64) {
-		require.NoError(t, b.log.Load().Roll())
+		require.NoError(t, b.store.log.Load().Roll())
 		b.own(1, 0, "last", fmt.Sprint(now))
 		require.NoError(t, b.Flush())
-		_, err := b.Compact(now, b.LEO(), free)
+		_, err := b.Compactor.Compact(now, b.LEO(), free)
 		require.NoError(t, err)
 	}
 	compact(0)
@@ -100,7 +100,7 @@ func TestCompactionOfTransactions(t *testing.T) {
 	require.Equal(t, 23, b.markers(), "delete.retention.ms is not over")
 	compact(2000)
 	require.Equal(t, 3, b.markers(), "of b, of c, and the last of producer 7")
-	require.Len(t, b.Aborted(nil, 0, b.LEO()), 1)
+	require.Len(t, b.Txns.Aborted(nil, 0, b.LEO()), 1)
 	for range 2 {
 		got, _ = b.entries(t, 0)
 		require.Equal(t, got, b.committed())
@@ -172,7 +172,7 @@ func (h *txnHistory) step() {
 		}
 		require.NoError(h.t, b.Flush())
 		before := b.markers()
-		_, err := b.Compact(h.now, b.LEO(), free)
+		_, err := b.Compactor.Compact(h.now, b.LEO(), free)
 		require.NoError(h.t, err)
 		if b.markers() < before {
 			h.marks["markers gone"]++
@@ -194,7 +194,7 @@ func (h *txnHistory) restart() {
 	require.NoError(h.t, h.Flush())
 	h.Abort()
 	for _, name := range []string{stateFile, oldStateFile}[:h.rng.IntN(3)] {
-		require.NoError(h.t, removeFile(h.fs, h.dir.path(name)))
+		require.NoError(h.t, removeFile(h.fs, h.store.dir.path(name)))
 	}
 	h.bench.open()
 	h.lead(1)
@@ -221,7 +221,7 @@ func (h *txnHistory) check(b *bench) {
 	for _, open := range h.open {
 		stable = min(stable, open[0].offset)
 	}
-	require.Equal(h.t, stable, b.LastStable(b.LEO()))
+	require.Equal(h.t, stable, b.Txns.LastStable(b.LEO()))
 	want := map[string]entry{}
 	for _, e := range h.counts {
 		if e.offset < stable && e.offset >= want[e.key].offset {

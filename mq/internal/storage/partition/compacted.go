@@ -39,20 +39,4 @@ func (c compacted) cut(end int64) compacted {
 // Erased returns the offset below which compaction may have removed tombstones. A follower whose log ends below it may
 // still have the values that they deleted, and would bring them back as a leader. Such a follower copies the log anew,
 // and takes over the leader's Erased.
-func (p *Partition) Erased() int64 { return p.erased.Load() }
-
-// DirtyBytes is the size of the full segments that wait to be compacted.
-func (p *Partition) DirtyBytes() (n int64) {
-	l := p.log.Load()
-	if l == nil || !p.settings.Load().Compacts {
-		return 0
-	}
-	p.upkeepMu.lock()
-	defer p.upkeepMu.unlock()
-	for _, s := range l.Segments() {
-		if s.Sealed && int64(s.Last) >= p.meta.done {
-			n += s.Bytes
-		}
-	}
-	return n
-}
+func (p *Partition) Erased() int64 { return p.store.erased.Load() }

@@ -51,11 +51,11 @@ type Settings struct {
 	// cache, as soon as the next process would find their segment.
 	FlushMessages int64
 	// RetentionBytes and RetentionMillis bound the log, in whole segments, when
-	// ApplyRetention is called. 0 or less: no bound.
+	// Retention.Apply is called. 0 or less: no bound.
 	RetentionBytes  int64
 	RetentionMillis int64
 	// DeleteDelay is how long, in milliseconds, the bytes of a record may stay in the files once the log no longer has
-	// the record (file.delete.delay.ms). See Partition.Erase.
+	// the record (file.delete.delay.ms). See Eraser.Erase.
 	DeleteDelay int64
 }
 

@@ -2,6 +2,7 @@ package partition
 
 import (
 	"slices"
+	"sync"
 
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/wal"
@@ -49,47 +50,80 @@ func closeCursors(cs []*cursor) {
 	}
 }
 
-// cursorCache holds up to cursorsMax idle cursors, the least recently used first.
-type cursorCache []*cursor
+// cursorCache holds up to cursorsMax idle cursors. The zero value is empty. It is safe for concurrent use.
+type cursorCache struct {
+	mu     sync.Mutex
+	idle   []*cursor // the least recently used first
+	gen    uint64    // cursors of an earlier generation are not taken back
+	closed bool
+}
 
 // take removes and returns the cursor at an offset. If there is none, a full cache gives up its oldest cursor, which
-// the caller repositions. Otherwise take returns nil.
-func (cache *cursorCache) take(offset int64) *cursor {
-	all := *cache
+// the caller repositions. Otherwise take returns nil, and the caller makes a cursor of the generation gen.
+func (cache *cursorCache) take(offset int64) (c *cursor, gen uint64) {
+	cache.mu.Lock()
+	defer cache.mu.Unlock()
+	all := cache.idle
 	i := len(all) - 1
 	for i >= 0 && all[i].next != offset {
 		i--
 	}
 	if i < 0 && len(all) < cursorsMax {
-		return nil
+		return nil, cache.gen
 	}
 
 	i = max(i, 0)
-	c := all[i]
-	*cache = append(all[:i], all[i+1:]...)
-	return c
+	c = all[i]
+	cache.idle = append(all[:i], all[i+1:]...)
+	return c, cache.gen
 }
 
-// put adds a cursor, and returns false if the cache is full.
+// put keeps a cursor for the next read. If it returns false, the caller closes the cursor.
 func (cache *cursorCache) put(c *cursor) bool {
-	if len(*cache) == cursorsMax {
+	cache.mu.Lock()
+	defer cache.mu.Unlock()
+	if cache.closed || c.gen != cache.gen || len(cache.idle) == cursorsMax {
 		return false
 	}
-	*cache = append(*cache, c)
+	cache.idle = append(cache.idle, c)
 	return true
 }
 
+// invalidate begins a new generation, after a truncation or a move. The caller closes the returned cursors.
+func (cache *cursorCache) invalidate() []*cursor {
+	cache.mu.Lock()
+	defer cache.mu.Unlock()
+	idle := cache.idle
+	cache.idle = nil
+	cache.gen++
+	return idle
+}
+
+// closeIdle closes the idle cursors, which keep their segments open.
+func (cache *cursorCache) closeIdle() {
+	cache.mu.Lock()
+	idle := cache.idle
+	cache.idle = nil
+	cache.mu.Unlock()
+	closeCursors(idle)
+}
+
+// close closes the idle cursors, and makes put refuse all others.
+func (cache *cursorCache) close() {
+	cache.mu.Lock()
+	cache.closed = true
+	cache.mu.Unlock()
+	cache.closeIdle()
+}
+
 // takeCursor returns a cursor at the batch that contains from, or at the batch before it.
-func (p *Partition) takeCursor(from int64) (*cursor, error) {
-	l, err := p.wal()
+func (rd *Reader) takeCursor(from int64) (*cursor, error) {
+	l, err := rd.store.wal()
 	if err != nil {
 		return nil, err
 	}
 
-	p.mu.Lock()
-	gen := p.mu.gen
-	c := p.mu.cursors.take(from)
-	p.mu.Unlock()
+	c, gen := rd.cursors.take(from)
 	if c != nil && c.next == from {
 		return c, nil
 	}
@@ -108,23 +142,4 @@ func (p *Partition) takeCursor(from int64) (*cursor, error) {
 	}
 	c.next = int64(key)
 	return c, nil
-}
-
-// putCursor keeps a cursor for the next Read.
-func (p *Partition) putCursor(c *cursor) {
-	p.mu.Lock()
-	keep := !p.mu.closed && c.gen == p.mu.gen && p.mu.cursors.put(c)
-	p.mu.Unlock()
-	if !keep {
-		c.close()
-	}
-}
-
-// takeCursors returns all remembered cursors, to be closed.
-func (p *Partition) takeCursors() []*cursor {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	cs := p.mu.cursors
-	p.mu.cursors = nil
-	return cs
 }

@@ -27,10 +27,20 @@ func Create(cfg Config) error {
 	return vfs.WriteFile(cfg.FS, filepath.Join(cfg.Dir, metaFile), m.encode())
 }
 
+// Integrity looks for damage in the files of an open partition, and keeps its DamagedFile.
+type Integrity struct {
+	store       *logStore
+	live        *liveState
+	checkpoints *Checkpointer
+	ages        *ageStore
+
+	damageMu ioMutex // for the DamagedFile; no other ioMutex is taken while it is held
+}
+
 // Damage returns the cause that the partition's mark names, or nil if it has no mark. err says that the mark could not
 // be read.
-func (p *Partition) Damage() (cause, err error) {
-	err = p.withMark(func(fsys vfs.FS, name string) error {
+func (ig *Integrity) Damage() (cause, err error) {
+	err = ig.withDamageFile(func(fsys vfs.FS, name string) error {
 		text, err := vfs.ReadFile(fsys, name, smallFileMax)
 		if string(text) == salvagedText {
 			cause = ErrSalvaged
@@ -45,9 +55,9 @@ func (p *Partition) Damage() (cause, err error) {
 	return nil, err
 }
 
-// MarkDamaged records durably that the partition's files are damaged. It may be called from Config.OnError.
-func (p *Partition) MarkDamaged(cause error) error {
-	return p.withMark(func(fsys vfs.FS, name string) error {
+// RecordDamage records durably that the partition's files are damaged. It may be called from Config.OnError.
+func (ig *Integrity) RecordDamage(cause error) error {
+	return ig.withDamageFile(func(fsys vfs.FS, name string) error {
 		if err := vfs.MakeDir(fsys, filepath.Dir(name)); err != nil {
 			return err
 		}
@@ -57,16 +67,14 @@ func (p *Partition) MarkDamaged(cause error) error {
 }
 
 // ClearDamage removes the mark.
-func (p *Partition) ClearDamage() error { return p.withMark(removeFile) }
+func (ig *Integrity) ClearDamage() error { return ig.withDamageFile(removeFile) }
 
-// withMark calls fn with the name of the mark, unless the partition is closed.
-func (p *Partition) withMark(fn func(fsys vfs.FS, name string) error) error {
-	p.damageMu.lock()
-	defer p.damageMu.unlock()
-	p.mu.Lock()
-	fsys, name, closed := p.cfg.FS, p.dir.path(DamagedFile), p.mu.closed
-	p.mu.Unlock()
-	if closed {
+// withDamageFile calls fn with the name of the mark, unless the partition is closed.
+func (ig *Integrity) withDamageFile(fn func(fsys vfs.FS, name string) error) error {
+	ig.damageMu.lock()
+	defer ig.damageMu.unlock()
+	fsys, name := ig.store.locate(DamagedFile)
+	if ig.store.isClosed() {
 		return ErrClosed
 	}
 	return fn(fsys, name)
@@ -74,29 +82,29 @@ func (p *Partition) withMark(fn func(fsys vfs.FS, name string) error) error {
 
 // SealDamage lets a damaged log go on: new batches get a new segment, and a start after a kill need not read the old
 // ones.
-func (p *Partition) SealDamage() error {
-	if err := p.markDirty(); err != nil {
+func (ig *Integrity) SealDamage() error {
+	if err := ig.store.markDirty(); err != nil {
 		return err
 	}
-	l, err := p.wal()
+	l, err := ig.store.wal()
 	if err == nil {
 		err = l.Roll()
 	}
 	if err != nil {
 		return err
 	}
-	p.unsettled.Add(1)
-	return p.Settle()
+	ig.checkpoints.unsettled.Add(1)
+	return ig.checkpoints.Settle()
 }
 
 // Scrub verifies about bytesMax of the log's files, from the batch at or after an offset on. It returns the offset at
 // which to go on and how many bytes it has read. At the log's end it returns io.EOF, after it has checked the small
 // files: those that are damaged it writes anew from memory. IsDamage tells damage from other errors.
-func (p *Partition) Scrub(from int64, bytesMax int) (next, read int64, err error) {
-	if err := p.usable(); err != nil {
+func (ig *Integrity) Scrub(from int64, bytesMax int) (next, read int64, err error) {
+	if err := ig.store.usable(); err != nil {
 		return from, 0, err
 	}
-	l, err := p.wal()
+	l, err := ig.store.wal()
 	if err != nil {
 		return from, 0, err
 	}
@@ -104,28 +112,28 @@ func (p *Partition) Scrub(from int64, bytesMax int) (next, read int64, err error
 	key, read, err := l.Scrub(uint64(from), bytesMax)
 	switch {
 	case errors.Is(err, io.EOF):
-		if failed := p.mendFiles(); failed != nil {
+		if failed := ig.rewriteDamagedFiles(); failed != nil {
 			err = failed
 		}
-	case err != nil && p.interrupted(err):
+	case err != nil && ig.store.interrupted(err):
 		err = nil
 	}
 	return int64(key), read, err
 }
 
 // HasFiles reports whether the partition has a directory, and packed whether that is in a journal.
-func (p *Partition) HasFiles() (has, packed bool) {
-	p.changeMu.lock()
-	defer p.changeMu.unlock()
-	return p.exists, p.cfg.Pack.Find(p.cfg.Dir) != nil
+func (ig *Integrity) HasFiles() (has, packed bool) {
+	ig.store.changeMu.lock()
+	defer ig.store.changeMu.unlock()
+	return ig.store.exists, ig.store.cfg.Pack.Find(ig.store.cfg.Dir) != nil
 }
 
-// mendFiles replaces the damaged files beside the log.
-func (p *Partition) mendFiles() error {
-	p.upkeepMu.lock()
-	defer p.upkeepMu.unlock()
-	if has, _ := p.HasFiles(); !has || p.usable() != nil {
-		return p.usable()
+// rewriteDamagedFiles replaces the damaged files beside the log.
+func (ig *Integrity) rewriteDamagedFiles() error {
+	ig.store.upkeepMu.lock()
+	defer ig.store.upkeepMu.unlock()
+	if has, _ := ig.HasFiles(); !has || ig.store.usable() != nil {
+		return ig.store.usable()
 	}
 
 	for _, f := range []struct {
@@ -134,25 +142,25 @@ func (p *Partition) mendFiles() error {
 		decode func([]byte) error
 		mend   func() error
 	}{
-		{metaFile, true, errorOf(decodeMeta), func() error { return p.writeMeta(p.meta) }},
-		{oldStateFile, false, errorOf(decodeState), func() error { return removeFile(p.cfg.FS, p.dir.path(oldStateFile)) }},
+		{metaFile, true, errorOf(decodeMeta), func() error { return ig.store.writeMeta(ig.store.meta) }},
+		{oldStateFile, false, errorOf(decodeState), func() error { return removeFile(ig.store.cfg.FS, ig.store.dir.path(oldStateFile)) }},
 		{stateFile, false, errorOf(decodeState), func() error {
-			p.checkpoints.newest = -1 // the damaged file must not replace the older checkpoint
-			return p.checkpoints.write(p.state().encode(), p.state().end)
+			ig.checkpoints.files.newest = -1 // the damaged file must not replace the older checkpoint
+			return ig.checkpoints.files.write(ig.live.st.encode(), ig.live.st.end)
 		}},
-		{agesFile, false, errorOf(decodeAges), p.ages.rewrite},
-		{inheritedFile, false, errorOf(decodeInherited), func() error { return p.dir.saveInherited(p.state().producersBelow(p.logStart.Load())) }},
+		{agesFile, false, errorOf(decodeAges), ig.ages.rewrite},
+		{inheritedFile, false, errorOf(decodeInherited), func() error { return ig.store.dir.saveInherited(ig.live.st.producersBelow(ig.live.logStart.Load())) }},
 	} {
-		b, err := vfs.ReadFile(p.cfg.FS, p.dir.path(f.name), stateFileMax)
+		b, err := vfs.ReadFile(ig.store.cfg.FS, ig.store.dir.path(f.name), stateFileMax)
 		if err == nil {
 			err = f.decode(b)
 		}
 		switch missing := errors.Is(err, fs.ErrNotExist); {
 		case missing && f.needed, IsDamage(err):
-			p.cfg.Logger.Warn("a damaged file of a partition is written anew", "file", p.dir.path(f.name), "err", err)
-			p.changeMu.lock()
+			ig.store.cfg.Logger.Warn("a damaged file of a partition is written anew", "file", ig.store.dir.path(f.name), "err", err)
+			ig.store.changeMu.lock()
 			err = f.mend()
-			p.changeMu.unlock()
+			ig.store.changeMu.unlock()
 		case missing:
 			err = nil
 		}

@@ -14,9 +14,9 @@
 // Every append and truncation carries the epoch it belongs to, and is refused in
 // any other. Config.OnSynced tells how far the log is durable.
 //
-// The first batch of a transaction needs a number from [Partition.Guard], which the caller takes before it asks the
-// coordinator to confirm the transaction. [Partition.AppendMarker] ends the transaction. [Partition.LastStable] and
-// [Partition.ReadCommitted] serve consumers that read only committed records.
+// The first batch of a transaction needs a number from [Transactions.Guard], which the caller takes before it asks the
+// coordinator to confirm the transaction. [Partition.AppendMarker] ends the transaction. [Transactions.LastStable] and
+// [Reader.ReadCommitted] serve consumers that read only committed records.
 //
 // # State and log
 //
@@ -49,11 +49,10 @@
 // # Concurrency
 //
 // All methods may be called concurrently. Changes take turns through ioMutexes, for which readers of an open log do not
-// wait. No other mutex is held across I/O. The Partition takes the locks, and its parts hold the rules:
+// wait. No other mutex is held across I/O.
 //
-//	producers.go, guard.go, txns.go    sequences, and the beginning and end of transactions
-//	checkpoints.go, ages.go            the files beside the log
-//	compact.go, compaction.go          compaction
-//	erase.go, erase_head.go            the removal of deleted records from the files
-//	pin.go, move.go                    backups, and moves to another directory
+// # Parts
+//
+// Two types lie at the bottom: logStore has the files and their locks, and liveState has the state in memory. The
+// exported fields of [Partition] are the parts above them, each with one job. No part refers to the Partition.
 package partition

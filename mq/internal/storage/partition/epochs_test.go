@@ -49,7 +49,7 @@ func TestEndOffsetFor(t *testing.T) {
 	require.False(t, ok)
 	b.sameAsReplay()
 
-	require.NoError(t, b.DeleteRecordsBefore(12))
+	require.NoError(t, b.Retention.DeleteRecordsBefore(12))
 	ask(2, 2, 12) // older than all here: (asked epoch, log start)
 	ask(5, 5, 20)
 	b.reopen()
@@ -169,10 +169,10 @@ func TestTruncateUsesCheckpoints(t *testing.T) {
 		for range 5 {
 			b.add(1, plain(2, 100, 0))
 		}
-		require.NoError(t, b.checkpoint(1))
+		require.NoError(t, b.Checkpoints.writeAfter(1))
 	}
 	have := func(file string) int64 {
-		st, err := b.readState(file)
+		st, err := b.Checkpoints.readState(file)
 		require.NoError(t, err)
 		if st == nil {
 			return -1
@@ -214,8 +214,8 @@ func TestTruncateEdgeCases(t *testing.T) {
 	_, err = b.TruncateTo(4, -1)
 	require.ErrorIs(t, err, ErrOffsetOutOfRange)
 	require.ErrorIs(t, b.TruncateFullyAndStartAt(4, -1, 0, nil), ErrOffsetOutOfRange)
-	require.ErrorIs(t, b.DeleteRecordsBefore(6), ErrOffsetOutOfRange)
-	require.NoError(t, b.DeleteRecordsBefore(3))
+	require.ErrorIs(t, b.Retention.DeleteRecordsBefore(6), ErrOffsetOutOfRange)
+	require.NoError(t, b.Retention.DeleteRecordsBefore(3))
 	end, err = b.TruncateTo(4, 4) // inside the only batch
 	require.NoError(t, err)
 	require.EqualValues(t, 3, end)

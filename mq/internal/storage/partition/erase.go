@@ -26,6 +26,17 @@ func (s *Settings) EraseWait() time.Duration {
 	return time.Duration(min(s.DeleteDelay/3, eraseWaitMax.Milliseconds())) * time.Millisecond
 }
 
+// Eraser removes dead records from the files of one log.
+type Eraser struct {
+	store       *logStore
+	live        *liveState
+	checkpoints *Checkpointer
+	cursors     *cursorCache
+	pins        *pinSet
+
+	erasure erasure // guarded by compactMu
+}
+
 // erasure is what Erase remembers between calls. None of it is stored: after Open, whatever is dead is overdue.
 type erasure struct {
 	begun bool   // what Open found has been erased
@@ -36,47 +47,40 @@ type erasure struct {
 	since   time.Time
 }
 
-// discarded reports that records have left the log.
-func (p *Partition) discarded() {
-	if p.cfg.OnDiscard != nil {
-		p.cfg.OnDiscard()
-	}
-}
-
 // Erase removes dead records from the log's files, once they have been dead for Settings.EraseWait. The first call
 // after Open does not wait. If it returns true, work is left and the caller calls it again soon. Otherwise the caller
 // waits for Config.OnDiscard.
 //
 // Appends and reads continue. After an error or a crash the log has the same records, epochs and producers.
-func (p *Partition) Erase(budget packfs.Budget) (left bool, err error) {
-	if !p.compactMu.tryLock() {
+func (er *Eraser) Erase(budget packfs.Budget) (left bool, err error) {
+	if !er.store.compactMu.tryLock() {
 		return true, nil
 	}
-	defer p.compactMu.unlock()
+	defer er.store.compactMu.unlock()
 
-	p.changeMu.lock()
-	p.mu.Lock()
-	exists, start, gen := p.exists, p.logStart.Load(), p.mu.gen
-	p.mu.Unlock()
-	p.changeMu.unlock()
-	if err := p.usable(); err != nil {
+	er.store.changeMu.lock()
+	er.live.mu.Lock()
+	exists, start, gen := er.store.exists, er.live.logStart.Load(), er.live.gen
+	er.live.mu.Unlock()
+	er.store.changeMu.unlock()
+	if err := er.store.usable(); err != nil {
 		return false, err
 	}
-	if p.pinnedFrom() < start {
+	if er.pins.lowest() < start {
 		return true, nil
 	}
 
-	e := &p.erasure
+	e := &er.erasure
 	if e.gen != gen {
 		e.gen, e.done, e.waiting = gen, 0, min(e.waiting, start)
 	}
 	if exists {
-		left, err = p.erase(start, budget)
+		left, err = er.erase(start, budget)
 	}
 
 	switch {
 	case errors.Is(err, wal.ErrPoisoned):
-		return false, p.fail(err)
+		return false, er.store.fail(err)
 	case errors.Is(err, wal.ErrGone): // retention or a truncation came between
 		return true, nil
 	case err != nil:
@@ -87,18 +91,18 @@ func (p *Partition) Erase(budget packfs.Budget) (left bool, err error) {
 }
 
 // erase is Erase for a partition that has files.
-func (p *Partition) erase(start int64, budget packfs.Budget) (left bool, err error) {
-	if done, err := p.eraseUnopened(start, budget); done || err != nil {
+func (er *Eraser) erase(start int64, budget packfs.Budget) (left bool, err error) {
+	if done, err := er.eraseUnopened(start, budget); done || err != nil {
 		return false, err
 	}
-	l, err := p.wal()
+	l, err := er.store.wal()
 	if err != nil {
 		return true, err
 	}
 
-	e, wait := &p.erasure, time.Duration(0)
+	e, wait := &er.erasure, time.Duration(0)
 	if e.begun {
-		wait = p.settings.Load().EraseWait()
+		wait = er.store.settings.Load().EraseWait()
 	}
 	first, ok := l.First()
 	left = ok && start > max(int64(first), e.done)
@@ -108,7 +112,7 @@ func (p *Partition) erase(start int64, budget packfs.Budget) (left bool, err err
 		}
 		if time.Since(e.since) >= wait {
 			var rewritten bool
-			if rewritten, err = p.eraseHead(l, start, budget); err == nil {
+			if rewritten, err = er.eraseHead(l, start, budget); err == nil {
 				e.done, left = start, false
 			}
 			if rewritten {
@@ -123,34 +127,34 @@ func (p *Partition) erase(start int64, budget packfs.Budget) (left bool, err err
 
 // eraseUnopened purges a log that has not been used since a clean start, and leaves it closed. It reports whether that
 // was all there is to do.
-func (p *Partition) eraseUnopened(start int64, budget packfs.Budget) (done bool, err error) {
-	p.openMu.lock()
-	defer p.openMu.unlock()
-	if p.log.Load() != nil {
+func (er *Eraser) eraseUnopened(start int64, budget packfs.Budget) (done bool, err error) {
+	er.store.openMu.lock()
+	defer er.store.openMu.unlock()
+	if er.store.log.Load() != nil {
 		return false, nil
 	}
-	l, err := p.openLog(&p.cfg)
+	l, err := er.store.openLog(&er.store.cfg)
 	if err != nil {
 		return false, err
 	}
 	_, err = l.Purge(0)
 	dead := false
 	if err == nil {
-		dead, err = logHead{l, start, budget, p.isClosed}.hasDead()
+		dead, err = logHead{l, start, budget, er.store.isClosed}.hasDead()
 	}
 	return !dead, errors.Join(err, l.Close())
 }
 
 // eraseHead replaces the segments that hold records below start, and reports whether there were any.
-func (p *Partition) eraseHead(l *wal.Log, start int64, budget packfs.Budget) (rewritten bool, err error) {
-	head := logHead{l, start, budget, p.isClosed}
+func (er *Eraser) eraseHead(l *wal.Log, start int64, budget packfs.Budget) (rewritten bool, err error) {
+	head := logHead{l, start, budget, er.store.isClosed}
 	if dead, err := head.hasDead(); !dead || err != nil {
 		return false, err
 	}
 	if err := budget.Reserve(0); err != nil {
 		return false, err
 	}
-	if err := p.markDirty(); err != nil {
+	if err := er.store.markDirty(); err != nil {
 		return false, err
 	}
 
@@ -159,63 +163,63 @@ func (p *Partition) eraseHead(l *wal.Log, start int64, budget packfs.Budget) (re
 		return false, err
 	}
 	defer r.Abort()
-	p.mu.Lock()
-	stubs := newStubs(p.mu.st.producers)
-	p.mu.Unlock()
+	er.live.mu.Lock()
+	stubs := newStubs(er.live.st.producers)
+	er.live.mu.Unlock()
 	if err := head.copyTo(r, stubs); err != nil {
 		return false, err
 	}
-	err = p.commitHead(l, r, start)
+	err = er.commitHead(l, r, start)
 	return err == nil, err
 }
 
 // commitHead swaps the replacement in, unless the log was truncated since Erase began.
-func (p *Partition) commitHead(l *wal.Log, r *wal.Replacement, start int64) error {
-	p.upkeepMu.lock()
-	defer p.upkeepMu.unlock()
-	p.mu.Lock()
-	truncated := p.mu.gen != p.erasure.gen
-	p.mu.Unlock()
+func (er *Eraser) commitHead(l *wal.Log, r *wal.Replacement, start int64) error {
+	er.store.upkeepMu.lock()
+	defer er.store.upkeepMu.unlock()
+	er.live.mu.Lock()
+	truncated := er.live.gen != er.erasure.gen
+	er.live.mu.Unlock()
 	if truncated {
 		return wal.ErrGone
 	}
 
 	// The last checkpoint may end with a batch that is removed now. It would become unusable, and the producers of
 	// deleted segments would be lost with it.
-	if err := p.checkpointNow(); err != nil {
+	if err := er.checkpoints.writeNow(); err != nil {
 		return err
 	}
-	if err := p.advanceInherited(start); err != nil {
+	if err := er.advanceInherited(start); err != nil {
 		return err
 	}
 
 	if err := r.Commit(); err != nil {
 		return err
 	}
-	closeCursors(p.takeCursors())
-	if reduced, err := p.rereadLast(l, start); !reduced || err != nil {
+	er.cursors.closeIdle()
+	if reduced, err := er.rereadLast(l, start); !reduced || err != nil {
 		return err
 	}
-	return p.checkpointNow() // earlier releases would ignore a checkpoint with the old checksum
+	return er.checkpoints.writeNow() // earlier releases would ignore a checkpoint with the old checksum
 }
 
 // advanceInherited brings the inherited producers up to start. Otherwise the file might show a transaction as open
 // whose marker is about to be removed.
-func (p *Partition) advanceInherited(start int64) error {
-	if old := p.dir.loadInherited(); len(old.producers) == 0 || old.below >= start {
+func (er *Eraser) advanceInherited(start int64) error {
+	if old := er.store.dir.loadInherited(); len(old.producers) == 0 || old.below >= start {
 		return nil
 	}
-	p.mu.Lock()
-	now := p.mu.st.producersBelow(start)
-	p.mu.Unlock()
-	return p.dir.saveInherited(now)
+	er.live.mu.Lock()
+	now := er.live.st.producersBelow(start)
+	er.live.mu.Unlock()
+	return er.store.dir.saveInherited(now)
 }
 
 // rereadLast updates the state's checksum of the last batch if that begins below start, and reports whether it does.
-func (p *Partition) rereadLast(l *wal.Log, start int64) (bool, error) {
-	p.changeMu.lock()
-	defer p.changeMu.unlock()
-	st := p.state()
+func (er *Eraser) rereadLast(l *wal.Log, start int64) (bool, error) {
+	er.store.changeMu.lock()
+	defer er.store.changeMu.unlock()
+	st := er.live.st
 	if st.lastBase >= start {
 		return false, nil
 	}
@@ -223,8 +227,8 @@ func (p *Partition) rereadLast(l *wal.Log, start int64) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
+	er.live.mu.Lock()
+	defer er.live.mu.Unlock()
 	st.lastCRC = h.CRC
 	return true, nil
 }

@@ -57,11 +57,11 @@ func numbered(s batch.Spec, base int64, n int) []byte {
 
 // inFiles returns the offsets below end whose values are somewhere in the log's files.
 func (b *bench) inFiles(end int64) (offsets []int64) {
-	names, err := b.fs.ReadDir(b.dir.path(logDir))
+	names, err := b.fs.ReadDir(b.store.dir.path(logDir))
 	require.NoError(b.tb, err)
 	var all []byte
 	for _, name := range names {
-		data, err := vfs.ReadFile(b.fs, b.dir.path(logDir+"/"+name), 1<<30)
+		data, err := vfs.ReadFile(b.fs, b.store.dir.path(logDir+"/"+name), 1<<30)
 		require.NoError(b.tb, err)
 		all = append(all, data...)
 	}
@@ -76,7 +76,7 @@ func (b *bench) inFiles(end int64) (offsets []int64) {
 // eraseAll erases all that is due, and demands that no value below the log start is left.
 func (b *bench) eraseAll() {
 	b.tb.Helper()
-	left, err := b.Erase(&eraseMeter{})
+	left, err := b.Eraser.Erase(&eraseMeter{})
 	require.NoError(b.tb, err)
 	require.False(b.tb, left)
 	require.Empty(b.tb, b.inFiles(b.LogStart()))
@@ -93,9 +93,9 @@ type observed struct {
 }
 
 func (b *bench) observe() observed {
-	o := observed{start: b.LogStart(), end: b.LEO(), stable: b.LastStable(b.LEO()), epochs: slices.Clone(b.state().epochs)}
+	o := observed{start: b.LogStart(), end: b.LEO(), stable: b.Txns.LastStable(b.LEO()), epochs: slices.Clone(b.state().epochs)}
 	var err error
-	o.checksum, err = b.Checksum(o.start, o.end)
+	o.checksum, err = b.Reader.Checksum(o.start, o.end)
 	require.NoError(b.tb, err)
 	require.Equal(b.tb, o.start < o.end, o.checksum != 0)
 	for rest := b.all(); len(rest) > 0; {
@@ -114,7 +114,7 @@ func (b *bench) observe() observed {
 		}
 		rest = after
 	}
-	for _, a := range b.Aborted(nil, o.start, o.end) {
+	for _, a := range b.Txns.Aborted(nil, o.start, o.end) {
 		o.aborted = append(o.aborted, a.Producer)
 	}
 	for id, p := range b.state().producers {
@@ -138,7 +138,7 @@ func mixedLog(t *testing.T, disk vfs.FS, segmentBytes int64) *bench {
 		guard := uint64(0)
 		if id > 1 {
 			s.Attributes = batch.Transactional
-			guard = b.GuardSequence(id, 0, s.BaseSequence)
+			guard = b.Txns.GuardSequence(id, 0, s.BaseSequence)
 		}
 		_, err := b.guarded(epoch, guard, numbered(s, b.LEO(), n))
 		require.NoError(t, err)
@@ -172,15 +172,15 @@ func TestErase(t *testing.T) {
 	for start := range int64(54) {
 		disk := vfs.NewMem()
 		b := mixedLog(t, disk, 1<<20)
-		require.NoError(t, b.DeleteRecordsBefore(start))
+		require.NoError(t, b.Retention.DeleteRecordsBefore(start))
 		want := b.observe()
 		b.eraseAll()
 		require.Equal(t, want, b.observe(), start)
 		b.reopen()
 		b.eraseAll()
-		require.Nil(t, b.log.Load(), "a log with nothing to erase stays closed")
+		require.Nil(t, b.store.log.Load(), "a log with nothing to erase stays closed")
 		require.Equal(t, want, b.observe(), start)
-		require.NoError(t, b.checkpoints.dropAbove(-1))
+		require.NoError(t, b.Checkpoints.files.dropAbove(-1))
 		b.crash(recycling{disk.Clone()})
 		require.Equal(t, want, b.observe(), start)
 		require.EqualValues(t, 53, b.lead(3).add(3, plain(1, 1, 1)).BaseOffset)
@@ -203,7 +203,7 @@ func TestEraseCrashes(t *testing.T) {
 				}
 				return nil
 			}), 1500)
-			require.NoError(t, b.DeleteRecordsBefore(start))
+			require.NoError(t, b.Retention.DeleteRecordsBefore(start))
 			want := b.observe()
 			mu.Lock()
 			crashes = []*vfs.Mem{}
@@ -234,11 +234,11 @@ func TestEraseErrorWalk(t *testing.T) {
 					}
 					return nil
 				}), 1500)
-				require.NoError(t, b.DeleteRecordsBefore(51))
+				require.NoError(t, b.Retention.DeleteRecordsBefore(51))
 				want := b.observe()
 				synctest.Wait()
 				left.Store(at)
-				_, _ = b.Erase(&eraseMeter{})
+				_, _ = b.Eraser.Erase(&eraseMeter{})
 				reached = left.Swap(0) <= 0
 				if b.Err() != nil {
 					b.crash(recycling{disk.Clone()})
@@ -266,15 +266,15 @@ func TestEraseBesideChanges(t *testing.T) {
 		"reset": func(b *bench) error { return b.follow(3).TruncateFullyAndStartAt(3, 60, 0, nil) },
 		"deletion": func(b *bench) error {
 			_, err := b.produce(2, plain(2, 1, 1), 0)
-			return errors.Join(err, b.DeleteRecordsBefore(54))
+			return errors.Join(err, b.Retention.DeleteRecordsBefore(54))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			disk := vfs.NewMem()
 			b := mixedLog(t, disk, 1<<20)
-			require.NoError(t, b.DeleteRecordsBefore(30))
+			require.NoError(t, b.Retention.DeleteRecordsBefore(30))
 			var want observed
-			_, err := b.Erase(&eraseMeter{meanwhile: func() error {
+			_, err := b.Eraser.Erase(&eraseMeter{meanwhile: func() error {
 				require.NoError(t, change(b))
 				want = b.observe()
 				return b.Flush()
@@ -294,7 +294,7 @@ func TestEraseCopiedBatch(t *testing.T) {
 		discards := 0
 		b := newBench(t, vfs.NewMem(), func(c *Config) { c.OnDiscard = func() { discards++ } }).follow(1)
 		require.NoError(t, b.TruncateFullyAndStartAt(1, 12, 0, nil))
-		_, err := b.Erase(&eraseMeter{})
+		_, err := b.Eraser.Erase(&eraseMeter{})
 		require.NoError(t, err)
 		s, before := batch.NewSpec(), discards
 		s.BaseOffset, s.LeaderEpoch = 10, 1
@@ -320,12 +320,12 @@ func TestEraseInheritedTransaction(t *testing.T) {
 	b.end(4, 4, 0, batch.Commit)
 	b.add(4, idempotent(9, 0, 1, 1))
 	b.add(4, plain(1, 1, 1))
-	b.forgetProducers(56)
-	require.NoError(t, b.DeleteRecordsBefore(57))
+	b.ProducerExpiry.forgetProducers(56)
+	require.NoError(t, b.Retention.DeleteRecordsBefore(57))
 	b.eraseAll()
-	require.NoError(t, b.checkpoints.dropAbove(-1))
+	require.NoError(t, b.Checkpoints.files.dropAbove(-1))
 	b.crash(disk.Clone())
-	require.EqualValues(t, 58, b.LastStable(58))
+	require.EqualValues(t, 58, b.Txns.LastStable(58))
 }
 
 // Erase waits while the process runs, and not after a restart.
@@ -335,8 +335,8 @@ func TestEraseWaits(t *testing.T) {
 		b.cfg.Settings.DeleteDelay = 60_000
 		b.Configure(b.cfg.Settings)
 		waits := func(start int64) {
-			require.NoError(t, b.DeleteRecordsBefore(start))
-			left, err := b.Erase(&eraseMeter{})
+			require.NoError(t, b.Retention.DeleteRecordsBefore(start))
+			left, err := b.Eraser.Erase(&eraseMeter{})
 			require.NoError(t, err)
 			require.True(t, left)
 			require.NotEmpty(t, b.inFiles(start))
@@ -371,8 +371,8 @@ func TestEraseOfABusyLogCopiesLittle(t *testing.T) {
 				meter, records := &eraseMeter{}, plain(1, batchBytes, 1)
 				for i := range int64(2*kept - 10) {
 					b.add(1, records)
-					require.NoError(t, b.DeleteRecordsBefore(max(0, i-kept)))
-					_, err := b.Erase(meter)
+					require.NoError(t, b.Retention.DeleteRecordsBefore(max(0, i-kept)))
+					_, err := b.Eraser.Erase(meter)
 					require.NoError(t, err)
 					testwait.Sleep(time.Second)
 				}
@@ -387,16 +387,16 @@ func TestEraseOfABusyLogCopiesLittle(t *testing.T) {
 func TestEraseBehindAnOldCheckpoint(t *testing.T) {
 	b := mixedLog(t, vfs.NewMem(), 1<<20)
 	b.add(2, idempotent(9, 0, 0, 1))
-	require.NoError(t, b.Settle())
+	require.NoError(t, b.Checkpoints.Settle())
 	b.end(2, 2, 0, batch.Commit)
 	b.end(2, 4, 0, batch.Commit)
 	for i := range int32(3) {
 		b.add(2, idempotent(9, 0, 1+i, 1))
 	}
-	b.forgetProducers(56)
-	require.NoError(t, b.DeleteRecordsBefore(57))
+	b.ProducerExpiry.forgetProducers(56)
+	require.NoError(t, b.Retention.DeleteRecordsBefore(57))
 	b.eraseAll()
 	_, err := b.follow(3).TruncateTo(3, 58)
 	require.NoError(t, err)
-	require.EqualValues(t, 58, b.LastStable(58))
+	require.EqualValues(t, 58, b.Txns.LastStable(58))
 }

@@ -143,7 +143,7 @@ func FuzzLogContent(f *testing.F) {
 		out, err := p.Read(nil, p.LogStart(), math.MaxInt32, math.MaxInt64)
 		require.NoError(t, err)
 		require.Len(t, out, len(b1)+len(b2))
-		_, _, _ = p.OffsetForTimestamp(0, math.MaxInt64)
+		_, _, _ = p.Reader.OffsetForTimestamp(0, math.MaxInt64)
 		require.NoError(t, p.StartEpoch(math.MaxInt32))
 		_, _ = p.produce(math.MaxInt32, plain(1, 1, 0), 0)
 		require.NoError(t, p.Err())
@@ -158,13 +158,13 @@ func scenario(p *Partition) (synced int64, err error) {
 		func() error { _, err := p.produce(1, plain(3, 100, 0), 0); return err },
 		func() error { _, err := p.produce(1, idempotent(1, 0, 0, 3), 0); return err },
 		p.Flush,
-		func() error { return p.checkpoint(1) },
+		func() error { return p.Checkpoints.writeAfter(1) },
 		func() error { _, err := p.produce(1, plain(3, 600, 0), 0); return err },
 		func() error { return p.Follow(2) },
 		func() error { _, err := p.AppendAsFollower(2, placed(9, 2, 3)); return err },
 		p.Flush,
-		func() error { return p.DeleteRecordsBefore(4) },
-		func() error { return p.checkpoint(1) },
+		func() error { return p.Retention.DeleteRecordsBefore(4) },
+		func() error { return p.Checkpoints.writeAfter(1) },
 		func() error { _, err := p.TruncateTo(2, 10); return err },
 		func() error { _, err := p.AppendAsFollower(2, placed(9, 2, 2)); return err },
 		p.Flush,

@@ -141,16 +141,16 @@ func (b *bench) all() []byte {
 // replayed is the state that the log alone gives.
 func (b *bench) replayed() *state {
 	b.tb.Helper()
-	if !b.exists {
-		return b.newState(b.LEO())
+	if !b.store.exists {
+		return b.store.newState(b.LEO())
 	}
-	l, err := b.wal()
+	l, err := b.store.wal()
 	require.NoError(b.tb, err)
 	first, ok := l.First()
 	if !ok {
-		return b.newState(b.LEO())
+		return b.store.newState(b.LEO())
 	}
-	st := b.newState(int64(first))
+	st := b.store.newState(int64(first))
 	require.NoError(b.tb, replay(l, st, math.MaxInt64))
 	st.raiseStart(b.LogStart())
 	return st
@@ -164,7 +164,7 @@ func (b *bench) sameAsReplay() {
 	require.Equal(b.tb, want.lastBase, got.lastBase)
 	require.Equal(b.tb, want.lastCRC, got.lastCRC)
 	first := uint64(0)
-	if l := b.log.Load(); l != nil {
+	if l := b.store.log.Load(); l != nil {
 		var ok bool
 		if first, ok = l.First(); !ok {
 			first = uint64(b.LEO())
@@ -215,3 +215,5 @@ func (b *bench) sameProducers(want, got map[int64]*producer, first int64) {
 		require.Contains(b.tb, got, id)
 	}
 }
+
+func (p *Partition) state() *state { return p.live.st }

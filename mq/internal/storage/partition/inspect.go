@@ -40,7 +40,7 @@ func (p *Partition) InspectOwn(records []byte, now int64) (Inspected, error) {
 }
 
 func (p *Partition) inspect(records []byte, now int64, own bool, budget *codec.Budget) (Inspected, error) {
-	s := p.settings.Load()
+	s := p.store.settings.Load()
 	if len(records) == 0 {
 		return Inspected{}, fmt.Errorf("%w: no batch", ErrInvalidRecord)
 	}

@@ -57,16 +57,16 @@ func TestHeaderTimestampsAreCorrected(t *testing.T) {
 			require.Equal(t, 1000*i+9, h.MaxTimestamp)
 			rest = after
 		}
-		found, ok, err := b.OffsetForTimestamp(33_004, math.MaxInt64)
+		found, ok, err := b.Reader.OffsetForTimestamp(33_004, math.MaxInt64)
 		require.NoError(t, err)
 		require.True(t, ok)
 		require.Equal(t, Found{Offset: 334, Timestamp: 33_004}, found)
-		_, ok, err = b.OffsetForTimestamp(40_000, math.MaxInt64)
+		_, ok, err = b.Reader.OffsetForTimestamp(40_000, math.MaxInt64)
 		require.NoError(t, err)
 		require.False(t, ok)
 
 		b.Configure(Settings{RetentionMillis: 50_000})
-		start, err := b.ApplyRetention(50_000, math.MaxInt64)
+		start, err := b.Retention.Apply(50_000, math.MaxInt64)
 		require.NoError(t, err)
 		require.Zero(t, start, "all records are young enough")
 		b.sameAsReplay()
@@ -163,20 +163,20 @@ func TestOldLogs(t *testing.T) {
 			}
 			b.open()
 			for _, i := range []int{0, 1, 77, 199} {
-				found, ok, err := b.OffsetForTimestamp(at(i), math.MaxInt64)
+				found, ok, err := b.Reader.OffsetForTimestamp(at(i), math.MaxInt64)
 				require.NoError(t, err)
 				require.True(t, ok)
 				require.Equal(t, Found{Offset: int64(i), Timestamp: at(i)}, found)
 			}
-			_, ok, err := b.OffsetForTimestamp(at(200), math.MaxInt64)
+			_, ok, err := b.Reader.OffsetForTimestamp(at(200), math.MaxInt64)
 			require.NoError(t, err)
 			require.False(t, ok)
 
 			b.Configure(Settings{RetentionMillis: time.Hour.Milliseconds()})
-			first, err := b.ApplyRetention(at(60), math.MaxInt64)
+			first, err := b.Retention.Apply(at(60), math.MaxInt64)
 			require.NoError(t, err)
 			require.Zero(t, first, "nothing is older than an hour")
-			first, err = b.ApplyRetention(at(160), math.MaxInt64)
+			first, err = b.Retention.Apply(at(160), math.MaxInt64)
 			require.NoError(t, err)
 			require.LessOrEqual(t, first, int64(100))
 			require.Greater(t, first, int64(50), "they do not stay for ever")
@@ -189,7 +189,7 @@ func TestOldLogs(t *testing.T) {
 // asFormatV1 writes the checkpoint of a closed partition anew as format 1 has it:
 // without the last field, which is of two bytes here.
 func asFormatV1(t *testing.T, b *bench) {
-	name := b.dir.path(stateFile)
+	name := b.store.dir.path(stateFile)
 	file, err := vfs.ReadFile(b.fs, name, stateFileMax)
 	require.NoError(t, err)
 	_, body, err := unseal(stateMagic, formatV2, file)

@@ -14,11 +14,11 @@ import (
 // can then be recognized. It is not appended twice, and fails with ErrInvalidProducerEpoch once the next transaction
 // has begun (K19).
 func (p *Partition) AppendMarker(epoch int32, producer int64, producerEpoch int16, m batch.Marker, strict bool) (Appended, error) {
-	s := p.settings.Load()
-	p.changeMu.lock()
+	s := p.store.settings.Load()
+	p.store.changeMu.lock()
 	res, err := p.appendMarker(epoch, producer, producerEpoch, m, strict, s)
-	end := p.leo.Load()
-	p.changeMu.unlock()
+	end := p.live.leo.Load()
+	p.store.changeMu.unlock()
 	if err == nil && !res.Duplicate {
 		p.countCached(s, end)
 	}
@@ -27,7 +27,7 @@ func (p *Partition) AppendMarker(epoch int32, producer int64, producerEpoch int1
 
 // appendMarker does the work of AppendMarker. The caller holds changeMu.
 func (p *Partition) appendMarker(epoch int32, producer int64, producerEpoch int16, m batch.Marker, strict bool, s *Settings) (Appended, error) {
-	res := Appended{LogAppendTime: -1, LogStart: p.logStart.Load()}
+	res := Appended{LogAppendTime: -1, LogStart: p.live.logStart.Load()}
 	if err := p.checkRole("append", epoch, true); err != nil {
 		return res, err
 	}
@@ -36,7 +36,7 @@ func (p *Partition) appendMarker(epoch int32, producer int64, producerEpoch int1
 		return res, fmt.Errorf("%w: marker of type %d for producer id %d, epoch %d", ErrInvalidRecord, m.Type, producer, producerEpoch)
 	}
 
-	q := p.state().producers[producer]
+	q := p.live.st.producers[producer]
 	again, err := q.checkMarker(producer, producerEpoch, m, strict)
 	if err != nil {
 		return res, err
@@ -46,7 +46,7 @@ func (p *Partition) appendMarker(epoch int32, producer int64, producerEpoch int1
 		return res, nil
 	}
 
-	base := p.leo.Load()
+	base := p.live.leo.Load()
 	b := batch.AppendMarker(nil, batch.Spec{BaseOffset: base, LeaderEpoch: epoch, ProducerID: producer, ProducerEpoch: producerEpoch}, m)
 	if s.LogAppendTime {
 		batch.SetLogAppendTime(b, m.Timestamp)
@@ -60,12 +60,10 @@ func (p *Partition) appendMarker(epoch int32, producer int64, producerEpoch int1
 	res.BaseOffset, res.NextOffset = base, base+1
 	p.headers = append(p.headers[:0], h)
 	p.records = append(p.records[:0], wal.Record{Key: uint64(base), Payload: b})
-	if err := p.write(s, false); err != nil {
+	if err := p.write(s, timeUnknown, false); err != nil {
 		return res, err
 	}
 
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.mu.guards.markerAppended(producer, producerEpoch, strict)
+	p.Txns.markerAppended(producer, producerEpoch, strict)
 	return res, nil
 }

@@ -49,10 +49,10 @@ func (p *Partition) Move(to Config, mover Mover) error {
 	if p.LEO() == p.LogStart() {
 		p.Warm(0) // it may have no files yet
 	}
-	if err := p.usable(); err != nil {
+	if err := p.store.usable(); err != nil {
 		return err
 	}
-	l, err := p.wal()
+	l, err := p.store.wal()
 	if err != nil {
 		return err
 	}
@@ -60,21 +60,21 @@ func (p *Partition) Move(to Config, mover Mover) error {
 		return err
 	}
 
-	m := &move{from: &p.dir, usable: p.usable, log: l, to: to, mover: mover, copies: map[string]wal.SegmentInfo{}, buf: make([]byte, movePiece)}
+	m := &move{from: &p.store.dir, usable: p.store.usable, log: l, to: to, mover: mover, copies: map[string]wal.SegmentInfo{}, buf: make([]byte, movePiece)}
 	for before := int64(math.MaxInt64); ; {
 		if err := m.copySegments(); err != nil {
 			return err
 		}
-		p.compactMu.lock()
+		p.store.compactMu.lock()
 		rest := m.bytesLeft()
 		if rest <= movePiece || (rest >= before && rest <= moveRestMax) {
 			break
 		}
-		p.compactMu.unlock()
+		p.store.compactMu.unlock()
 		before = rest
 	}
 
-	defer p.compactMu.unlock()
+	defer p.store.compactMu.unlock()
 	return p.finishMove(m)
 }
 
@@ -202,39 +202,36 @@ func (m *move) copyOthers(dir string) error {
 // finishMove closes the log, copies the rest, and opens the copy. The caller holds compactMu.
 func (p *Partition) finishMove(m *move) error {
 	_ = m.log.Sync() // so that Close, which reports a failure too, has little to do
-	for _, lock := range []*ioMutex{&p.upkeepMu, &p.changeMu, &p.openMu} {
+	for _, lock := range []*ioMutex{&p.store.upkeepMu, &p.store.changeMu, &p.store.openMu} {
 		lock.lock()
 		defer lock.unlock()
 	}
-	if err := p.usable(); err != nil {
+	if err := p.store.usable(); err != nil {
 		return err
 	}
-	if !p.exists {
+	if !p.store.exists {
 		return errors.New("partition: its directory cannot be created")
 	}
 
-	p.mu.Lock()
-	p.mu.gen++
-	p.mu.Unlock()
-	closeCursors(p.takeCursors())
+	p.live.mu.Lock()
+	p.live.gen++
+	p.live.mu.Unlock()
+	closeCursors(p.cursors.invalidate())
 	if err := m.log.Close(); err != nil {
-		return p.fail(err)
+		return p.store.fail(err)
 	}
 
-	l, err := m.commit(p.openLog)
-	p.log.Store(l) // nil after an error, so that the next use opens the old log again
+	l, err := m.commit(p.store.openLog)
+	p.store.log.Store(l) // nil after an error, so that the next use opens the old log again
 	if errors.Is(err, ErrInDoubt) {
-		return errors.Join(err, p.fail(err))
+		return errors.Join(err, p.store.fail(err))
 	}
 	if err != nil {
 		return err
 	}
 
-	p.packed.Store(nil)
-	p.mu.Lock()
-	p.cfg.Dir, p.cfg.FS, p.cfg.Pack, p.cfg.Flusher = m.to.Dir, m.to.FS, m.to.Pack, m.to.Flusher
-	p.mu.Unlock()
-	_ = l.SetSegmentBytes(p.segmentBytes(p.settings.Load())) // Configure may have found the closed log
+	p.store.relocate(&m.to)
+	_ = l.SetSegmentBytes(p.store.segmentBytes(p.store.settings.Load())) // Configure may have found the closed log
 	return nil
 }
 
@@ -251,15 +248,4 @@ func (m *move) commit(open func(*Config) (*wal.Log, error)) (*wal.Log, error) {
 		return nil, errors.Join(err, l.Close())
 	}
 	return l, nil
-}
-
-// interrupted reports whether an operation should be retried, because the log was truncated or moved meanwhile. It
-// waits for the move to end.
-func (p *Partition) interrupted(err error) bool {
-	if !errors.Is(err, wal.ErrClosed) {
-		return errors.Is(err, wal.ErrGone)
-	}
-	p.openMu.lock()
-	defer p.openMu.unlock()
-	return p.usable() == nil
 }

@@ -37,9 +37,9 @@ func TestMoveWhileTheLogChanges(t *testing.T) {
 				case 0:
 					_, err = b.TruncateTo(1, b.LEO()-some)
 				case 1:
-					err = b.DeleteRecordsBefore(b.LogStart() + some)
+					err = b.Retention.DeleteRecordsBefore(b.LogStart() + some)
 				case 2:
-					_, err = b.Compact(5000, b.LEO(), free)
+					_, err = b.Compactor.Compact(5000, b.LEO(), free)
 				case 3:
 					err = b.TruncateFullyAndStartAt(1, b.LEO()+5, 0, nil)
 				default:
@@ -78,7 +78,7 @@ func TestMoveIsNotNoticed(t *testing.T) {
 		func() error { _, err := b.Read(nil, b.LEO()/2, 1<<20, math.MaxInt64); return err },
 		func() error {
 			b.Configure(b.cfg.Settings)
-			_, _, err := b.OffsetForTimestamp(1000, math.MaxInt64)
+			_, _, err := b.Reader.OffsetForTimestamp(1000, math.MaxInt64)
 			return err
 		},
 	} {

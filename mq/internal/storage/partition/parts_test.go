@@ -55,9 +55,18 @@ func TestFullCursorCacheGivesUpItsOldest(t *testing.T) {
 	for offset := range int64(cursorsMax + 1) {
 		require.Equal(t, offset < cursorsMax, cache.put(&cursor{next: offset}))
 	}
-	require.Zero(t, cache.take(99).next)
-	require.Nil(t, cache.take(99))
-	require.EqualValues(t, 2, cache.take(2).next)
+	oldest, _ := cache.take(99)
+	require.Zero(t, oldest.next)
+	none, _ := cache.take(99)
+	require.Nil(t, none)
+	exact, _ := cache.take(2)
+	require.EqualValues(t, 2, exact.next)
+
+	require.Len(t, cache.invalidate(), cursorsMax-2)
+	require.False(t, cache.put(exact), "it was in use during a truncation")
+	_, gen := cache.take(0)
+	cache.close()
+	require.False(t, cache.put(&cursor{gen: gen}))
 }
 
 func TestSegmentDatedAheadAgesFromNow(t *testing.T) {

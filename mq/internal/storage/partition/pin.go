@@ -20,37 +20,51 @@ type Pin struct {
 	Start     int64
 	Producers []byte
 
-	p   *Partition
+	store     *logStore
+	live      *liveState
+	set       *pinSet
+	reader    *Reader
+	retention *Retention
+
 	end int64 // the log end at that time
-	// The partition's mutex guards these: the first offset that is still needed, and the lowest truncation so far.
+	// live.mu guards these fields: the first offset that is still needed, and the lowest truncation so far.
 	from, cutAt int64
 }
 
 // Pin pins the log from its start on. It waits for no I/O.
 func (p *Partition) Pin() *Pin {
-	p.mu.Lock()
-	start := p.logStart.Load()
-	k := &Pin{Start: start, p: p, end: p.leo.Load(), from: start, cutAt: math.MaxInt64}
-	p.mu.pins = append(p.mu.pins, k)
-	p.mu.Unlock()
+	p.live.mu.Lock()
+	start := p.live.logStart.Load()
+	k := &Pin{
+		Start: start, end: p.live.leo.Load(), from: start, cutAt: math.MaxInt64,
+		store: p.store, live: p.live, set: &p.pins, reader: &p.Reader, retention: &p.Retention,
+	}
+	p.pins.all = append(p.pins.all, k)
+	p.live.mu.Unlock()
 	k.Producers = p.ProducersBelow(start)
 	return k
 }
 
-// pinnedFrom returns the lowest offset that a pin needs, or math.MaxInt64 if there is no pin.
-func (p *Partition) pinnedFrom() int64 {
-	p.mu.Lock()
-	defer p.mu.Unlock()
+// pinSet holds the pins of one log.
+type pinSet struct {
+	live *liveState
+	all  []*Pin // guarded by live.mu
+}
+
+// lowest returns the lowest offset that a pin needs, or math.MaxInt64 if there is no pin.
+func (ps *pinSet) lowest() int64 {
+	ps.live.mu.Lock()
+	defer ps.live.mu.Unlock()
 	from := int64(math.MaxInt64)
-	for _, k := range p.mu.pins {
+	for _, k := range ps.all {
 		from = min(from, k.from)
 	}
 	return from
 }
 
-// cutPinsLocked tells the pins about a truncation. st is the state after it.
-func (p *Partition) cutPinsLocked(st *state) {
-	for _, k := range p.mu.pins {
+// truncatedLocked tells the pins about a truncation. st is the state after it.
+func (ps *pinSet) truncatedLocked(st *state) {
+	for _, k := range ps.all {
 		k.cutAt = min(k.cutAt, st.end)
 		if st.lastBase < 0 {
 			k.cutAt = 0
@@ -61,19 +75,18 @@ func (p *Partition) cutPinsLocked(st *state) {
 // Read is Partition.Read that also reaches below the log start. It gives up the batches below from, and leaves out the
 // records below Start. It fails if the log has been truncated below upTo.
 func (k *Pin) Read(dst []byte, from int64, maxBytes int, upTo int64) ([]byte, error) {
-	p := k.p
-	p.mu.Lock()
+	k.live.mu.Lock()
 	passed := from < k.from
 	k.from = max(k.from, from)
-	p.mu.Unlock()
+	k.live.mu.Unlock()
 	if passed {
 		return dst, ErrOffsetOutOfRange
 	}
 
-	out, err := p.readRetrying(dst, from, maxBytes, upTo, nil, true)
-	p.mu.Lock()
+	out, err := k.reader.readRetrying(dst, from, maxBytes, upTo, nil, true)
+	k.live.mu.Lock()
 	cut := k.cutAt < upTo
-	p.mu.Unlock()
+	k.live.mu.Unlock()
 	if cut {
 		return dst, errPinCut
 	}
@@ -94,11 +107,10 @@ func (k *Pin) Read(dst []byte, from int64, maxBytes int, upTo int64) ([]byte, er
 // Kept returns the size of the segments that the pin may be keeping: those below the log start, and those that a
 // compacted log has begun since it was pinned.
 func (k *Pin) Kept() (bytes int64) {
-	p := k.p
-	p.mu.Lock()
+	k.live.mu.Lock()
 	from := k.from
-	p.mu.Unlock()
-	l, start, compacts := p.log.Load(), p.logStart.Load(), p.settings.Load().Compacts
+	k.live.mu.Unlock()
+	l, start, compacts := k.store.log.Load(), k.live.logStart.Load(), k.store.settings.Load().Compacts
 	if l == nil || (from >= start && !compacts) {
 		return 0
 	}
@@ -116,23 +128,15 @@ func (k *Pin) Kept() (bytes int64) {
 
 // Release ends the pin, and frees the segments that it has kept. It may be called again.
 func (k *Pin) Release() {
-	p := k.p
-	p.mu.Lock()
-	i := slices.Index(p.mu.pins, k)
+	k.live.mu.Lock()
+	i := slices.Index(k.set.all, k)
 	if i >= 0 {
-		p.mu.pins = slices.Delete(p.mu.pins, i, i+1)
+		k.set.all = slices.Delete(k.set.all, i, i+1)
 	}
-	p.mu.Unlock()
-	if i < 0 || p.logStart.Load() <= k.Start {
+	k.live.mu.Unlock()
+	if i < 0 || k.live.logStart.Load() <= k.Start {
 		return
 	}
 
-	p.upkeepMu.lock()
-	defer p.upkeepMu.unlock()
-	if l := p.log.Load(); l != nil && p.usable() == nil {
-		if err := p.free(l, p.logStart.Load()); err != nil {
-			p.cfg.Logger.Warn("the segments that a backup has kept cannot be freed yet", "dir", p.cfg.Dir, "err", err)
-		}
-		p.discarded()
-	}
+	k.retention.freeUnpinned()
 }

@@ -119,9 +119,9 @@ func (p *Partition) ProducersBelow(offset int64) []byte {
 	if offset <= 0 {
 		return nil
 	}
-	p.mu.Lock()
-	in := p.mu.st.producersBelow(offset)
-	p.mu.Unlock()
+	p.live.mu.Lock()
+	in := p.live.st.producersBelow(offset)
+	p.live.mu.Unlock()
 	if len(in.producers) == 0 {
 		return nil
 	}
@@ -140,7 +140,7 @@ func (p *Partition) leadersProducers(offset int64, sent []byte) inherited {
 		err = fmt.Errorf("they are those below offset %d, not %d", in.below, offset)
 	}
 	if err != nil {
-		p.cfg.Logger.Warn("the leader's producers are ignored", "dir", p.cfg.Dir, "err", err)
+		p.store.cfg.Logger.Warn("the leader's producers are ignored", "dir", p.store.cfg.Dir, "err", err)
 		return inherited{}
 	}
 	return in
@@ -190,23 +190,6 @@ func (d *directory) loadInherited() inherited {
 		d.cfg.Logger.Warn("partition checkpoint ignored", "dir", d.cfg.Dir, "file", inheritedFile, "err", err)
 	}
 	return in
-}
-
-// endInheritedTxns takes the transactions that have ended out of the file, before compaction removes their markers. The
-// caller holds upkeepMu.
-func (p *Partition) endInheritedTxns() error {
-	in, ended := p.dir.loadInherited(), false
-	p.mu.Lock()
-	for id, old := range in.producers {
-		if now := p.mu.st.producers[id]; old.txnStart >= 0 && (now == nil || now.txnStart != old.txnStart) {
-			old.txnStart, ended = -1, true
-		}
-	}
-	p.mu.Unlock()
-	if !ended {
-		return nil
-	}
-	return p.dir.saveInherited(in)
 }
 
 // dropInheritedAbove removes the file if it reaches above the end of a recovered log: other batches will get those

@@ -15,7 +15,7 @@ import (
 )
 
 func (b *bench) sortedProducers() []Producer {
-	return slices.SortedFunc(slices.Values(b.Producers()), func(a, b Producer) int { return cmp.Compare(a.ID, b.ID) })
+	return slices.SortedFunc(slices.Values(b.Txns.Producers()), func(a, b Producer) int { return cmp.Compare(a.ID, b.ID) })
 }
 
 // comebacks are the ways in which a partition on a vfs.Mem comes back.
@@ -42,7 +42,7 @@ func leaderOfDeleted(t *testing.T, start int64) *bench {
 	_, err = b.produceTxn(0, 4, 0, 0, 2)
 	require.NoError(t, err)
 	b.add(0, idempotent(1, 0, 4, 2))
-	require.NoError(t, b.DeleteRecordsBefore(start))
+	require.NoError(t, b.Retention.DeleteRecordsBefore(start))
 	return b
 }
 
@@ -65,7 +65,7 @@ func TestCopyInheritsProducers(t *testing.T) {
 				require.NoError(t, b.copyFrom(leader))
 				restart(b)
 				require.Equal(t, leader.state().producers, b.state().producers, "from %d", start)
-				require.Equal(t, leader.LastStable(12), b.LastStable(12))
+				require.Equal(t, leader.Txns.LastStable(12), b.Txns.LastStable(12))
 
 				b.lead(1)
 				require.Equal(t, Appended{BaseOffset: 2, NextOffset: 4, LogAppendTime: -1, LogStart: b.LogStart(), Duplicate: true}, b.add(1, idempotent(2, 3, 0, 2)))
@@ -79,7 +79,7 @@ func TestCopyInheritsProducers(t *testing.T) {
 				want := b.sortedProducers()
 				restart(b)
 				require.Equal(t, want, b.sortedProducers())
-				require.EqualValues(t, 15, b.LastStable(15))
+				require.EqualValues(t, 15, b.Txns.LastStable(15))
 			}
 		})
 	}
@@ -92,7 +92,7 @@ func TestTruncationKeepsProducersOfDeletedBatches(t *testing.T) {
 			for _, cut := range []int64{6, 8} {
 				b := newBench(t, vfs.NewMem(), nil)
 				require.NoError(t, b.copyFrom(leaderOfDeleted(t, 4)))
-				require.NoError(t, b.DeleteRecordsBefore(6))
+				require.NoError(t, b.Retention.DeleteRecordsBefore(6))
 				_, err := b.follow(1).TruncateTo(1, cut)
 				require.NoError(t, err)
 				restart(b)
@@ -114,7 +114,7 @@ func TestCopyWithoutProducers(t *testing.T) {
 		require.NoError(t, b.copyFrom(leaderOfDeleted(t, 6)))
 		require.NoError(t, b.TruncateFullyAndStartAt(0, 12, 0, sent))
 		comebacks["power loss"](b)
-		require.Empty(t, b.Producers())
+		require.Empty(t, b.Txns.Producers())
 		require.EqualValues(t, 12, b.lead(1).add(1, idempotent(1, 0, 20, 1)).BaseOffset)
 	}
 }
@@ -145,8 +145,8 @@ func TestCopyOfProducersIsCrashSafe(t *testing.T) {
 			moved++
 			require.Equal(t, leader.sortedProducers(), b.sortedProducers())
 		} else {
-			require.Empty(t, b.Producers())
-			require.Empty(t, b.dir.loadInherited().producers)
+			require.Empty(t, b.Txns.Producers())
+			require.Empty(t, b.store.dir.loadInherited().producers)
 		}
 	}
 	require.Greater(t, moved, 1)
@@ -191,7 +191,7 @@ func TestCompactionOfInheritedTransactions(t *testing.T) {
 			b := newBench(t, disk, func(c *Config) { c.Settings = deadline(0, hour) }).follow(3)
 			require.NoError(t, b.TruncateFullyAndStartAt(3, 53, 0, mixedLog(t, vfs.NewMem(), 1<<20).ProducersBelow(53)))
 			b.lead(4).add(4, dated("a", "value", 1))
-			require.NoError(t, b.Settle())
+			require.NoError(t, b.Checkpoints.Settle())
 			b.end(4, 2, 0, how)
 			b.end(4, 4, 0, how)
 			b.add(4, dated("b", "value", 1))
@@ -201,10 +201,10 @@ func TestCompactionOfInheritedTransactions(t *testing.T) {
 			require.Zero(t, b.clean(later))
 			require.Equal(t, 2, b.clean(later+hour))
 			for _, name := range lost {
-				_ = disk.Remove(b.dir.path(name)) // compaction may have removed it
+				_ = disk.Remove(b.store.dir.path(name)) // compaction may have removed it
 			}
 			b.crash(disk.Clone())
-			require.EqualValues(t, 57, b.LastStable(57), "%v without %v", how, lost)
+			require.EqualValues(t, 57, b.Txns.LastStable(57), "%v without %v", how, lost)
 			require.Contains(t, b.state().producers, int64(1), "%v without %v", how, lost)
 		}
 	}

@@ -54,13 +54,13 @@ func TestIdempotence(t *testing.T) {
 	ok(1, 0, 1, 10, true)
 	require.Equal(t, []Producer{
 		{ID: 7, Epoch: 1, LastSequence: 0, LastTimestamp: 1000, CoordinatorEpoch: -1, TxnStart: -1},
-	}, b.Producers())
+	}, b.Txns.Producers())
 	b.sameAsReplay()
 	ok(1, 1, 1, 11, false)
 	b.expireIn(0)
-	require.Len(t, b.Producers(), 1)
+	require.Len(t, b.Txns.Producers(), 1)
 	b.expireIn(2 * hour)
-	require.Empty(t, b.Producers())
+	require.Empty(t, b.Txns.Producers())
 	ok(1, 5, 1, 12, false) // nothing is known of it: any sequence will do
 	bad(1, 7, 1, ErrOutOfOrderSequence)
 }
@@ -117,15 +117,15 @@ func TestMarkers(t *testing.T) {
 	s.LeaderEpoch, s.ProducerID, s.ProducerEpoch, s.BaseSequence, s.Attributes = 0, 5, 1, 0, batch.Transactional
 	_, err := b.AppendAsFollower(0, build(s, 3, 10, 0, batch.None))
 	require.NoError(t, err)
-	require.EqualValues(t, 0, b.Producers()[0].TxnStart)
+	require.EqualValues(t, 0, b.Txns.Producers()[0].TxnStart)
 	b.expireIn(2 * hour)
-	require.Len(t, b.Producers(), 1)
+	require.Len(t, b.Txns.Producers(), 1)
 	s.BaseOffset, s.ProducerEpoch = 3, 2
 	_, err = b.AppendAsFollower(0, batch.AppendMarker(nil, s, batch.Marker{Type: batch.Abort, CoordinatorEpoch: 4, Timestamp: 9}))
 	require.NoError(t, err)
 	require.Equal(t, []Producer{
 		{ID: 5, Epoch: 2, LastSequence: -1, LastTimestamp: 9, CoordinatorEpoch: 4, TxnStart: -1},
-	}, b.Producers())
+	}, b.Txns.Producers())
 	b.sameAsReplay()
 	s.BaseOffset, s.Attributes = 4, batch.Control
 	_, err = b.AppendAsFollower(0, build(s, 1, 10, 0, batch.None))

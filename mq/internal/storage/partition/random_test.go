@@ -82,8 +82,8 @@ func (h *history) step() {
 	case k < 14:
 		h.truncate()
 	case k < 15:
-		require.NoError(h.t, h.checkpoint(1))
-		if h.checkpoints.newest >= 0 {
+		require.NoError(h.t, h.Checkpoints.writeAfter(1))
+		if h.Checkpoints.files.newest >= 0 {
 			h.marks["checkpoint used"]++
 		}
 	case k < 16:
@@ -111,7 +111,7 @@ func (h *history) check() {
 	}
 	require.Equal(h.t, end, h.LEO())
 	require.LessOrEqual(h.t, h.SyncedEnd(), end)
-	if l := h.log.Load(); h.lossy && l != nil {
+	if l := h.store.log.Load(); h.lossy && l != nil {
 		kept := make(chan struct{})
 		l.KeepAsync(func(uint64, error) { close(kept) })
 		<-kept
@@ -285,7 +285,7 @@ func (h *history) deleteRecords() {
 		return
 	}
 	to := h.LogStart() + h.rng.Int64N(h.LEO()-h.LogStart()+1)
-	require.NoError(h.t, h.DeleteRecordsBefore(to))
+	require.NoError(h.t, h.Retention.DeleteRecordsBefore(to))
 	require.Equal(h.t, to, h.LogStart())
 	h.marks["delete records"]++
 }
@@ -339,7 +339,7 @@ func TestConcurrentUse(t *testing.T) {
 				return
 			default:
 			}
-			_, _, err := b.OffsetForTimestamp(i%50, math.MaxInt64)
+			_, _, err := b.Reader.OffsetForTimestamp(i%50, math.MaxInt64)
 			if err != nil {
 				t.Errorf("timestamp: %v", err)
 			}
@@ -357,7 +357,7 @@ func TestConcurrentUse(t *testing.T) {
 		_, err := b.TruncateTo(2*i+1, b.LEO()-int64(i%20))
 		require.NoError(t, err)
 		if i%10 == 9 {
-			require.NoError(t, b.DeleteRecordsBefore(b.LEO()-50))
+			require.NoError(t, b.Retention.DeleteRecordsBefore(b.LEO()-50))
 		}
 	}
 	close(done)

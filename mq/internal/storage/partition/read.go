@@ -2,7 +2,6 @@ package partition
 
 import (
 	"errors"
-	"fmt"
 	"hash/crc32"
 	"io"
 
@@ -10,34 +9,59 @@ import (
 	"github.com/vivarium-go/vivarium/wal"
 )
 
+// Reader reads a log by offset or by timestamp. It does not wait for appends, and begins anew if a truncation or a move
+// interrupts it.
+type Reader struct {
+	store   *logStore
+	live    *liveState
+	cursors *cursorCache
+}
+
 // Read appends whole batches to dst, beginning with the one that contains the offset from, and returns the extended
 // slice. It takes the batches that end at or below upTo and fit into maxBytes. The first one need not fit (KIP-74).
 //
 // upTo is the high watermark, the last stable offset or the log end. A dst with capacity for maxBytes saves copies.
 // Read returns ErrOffsetOutOfRange if from is below LogStart or above LEO.
 func (p *Partition) Read(dst []byte, from int64, maxBytes int, upTo int64) ([]byte, error) {
-	return p.ReadWithRegions(dst, from, maxBytes, upTo, nil)
+	return p.Reader.ReadWithRegions(dst, from, maxBytes, upTo, nil)
 }
 
 // ReadWithRegions is like Read, but may leave the bodies of long batches in their files (wal.Reader.AppendHead). The
 // result then has undefined bytes after such a batch's header, and region is called with their position and the part of
 // the file that belongs there. After an error the caller must ignore those calls. A nil region copies everything.
-func (p *Partition) ReadWithRegions(dst []byte, from int64, maxBytes int, upTo int64, region func(at int, rest wal.Extent)) ([]byte, error) {
-	return p.readRetrying(dst, from, maxBytes, upTo, region, false)
+func (rd *Reader) ReadWithRegions(dst []byte, from int64, maxBytes int, upTo int64, region func(at int, rest wal.Extent)) ([]byte, error) {
+	return rd.readRetrying(dst, from, maxBytes, upTo, region, false)
+}
+
+// ReadCommitted is Read for a consumer that skips the records of aborted transactions. It appends to aborted the
+// transactions that have records in the result. upTo must not exceed the last stable offset.
+func (rd *Reader) ReadCommitted(dst []byte, aborted []batch.AbortedTxn, from int64, maxBytes int, upTo int64) ([]byte, []batch.AbortedTxn, error) {
+	for range readTries {
+		before := rd.live.forgetCount()
+		out, err := rd.ReadWithRegions(dst, from, maxBytes, upTo, nil)
+		if err != nil || len(out) == len(dst) {
+			return out, aborted, err
+		}
+		found := rd.live.aborted(aborted, from, batch.End(out[len(dst):]))
+		if rd.live.forgetCount() == before { // otherwise the result may hold aborted records whose transactions are no longer listed
+			return out, found, nil
+		}
+	}
+	return dst, aborted, nil
 }
 
 // readRetrying is ReadWithRegions. With pinned it does not check from: a Pin keeps the batches there.
-func (p *Partition) readRetrying(dst []byte, from int64, maxBytes int, upTo int64, region func(int, wal.Extent), pinned bool) ([]byte, error) {
+func (rd *Reader) readRetrying(dst []byte, from int64, maxBytes int, upTo int64, region func(int, wal.Extent), pinned bool) ([]byte, error) {
 	for range readTries {
-		out, err := p.read(dst, from, maxBytes, upTo, region, pinned)
+		out, err := rd.read(dst, from, maxBytes, upTo, region, pinned)
 		if err == nil {
 			return out, nil
 		}
-		if p.isClosed() {
+		if rd.store.isClosed() {
 			return dst, ErrClosed
 		}
 		// Truncated while reading: the range is checked anew.
-		if !p.interrupted(err) {
+		if !rd.store.interrupted(err) {
 			return dst, err
 		}
 	}
@@ -49,11 +73,11 @@ const checksumChunk = 1 << 20
 
 // Checksum returns the CRC-32C of the batches between two offsets. It leaves out the records of the first batch that
 // lie below start, because each replica erases those at its own time.
-func (p *Partition) Checksum(start, end int64) (sum uint32, err error) {
+func (rd *Reader) Checksum(start, end int64) (sum uint32, err error) {
 	table := crc32.MakeTable(crc32.Castagnoli)
 	var buf []byte
 	for next := start; next < end; {
-		if buf, err = p.Read(buf[:0], next, checksumChunk, end); err != nil || len(buf) == 0 {
+		if buf, err = rd.ReadWithRegions(buf[:0], next, checksumChunk, end, nil); err != nil || len(buf) == 0 {
 			return sum, err
 		}
 		for rest := buf; len(rest) > 0; {
@@ -71,28 +95,18 @@ func (p *Partition) Checksum(start, end int64) (sum uint32, err error) {
 // readTries is how often a read begins anew because the log was truncated.
 const readTries = 3
 
-// inRange checks an offset to read from.
-func (p *Partition) inRange(from int64) error {
-	// The start is loaded first, so that it cannot lie above the end.
-	start, end := p.logStart.Load(), p.leo.Load()
-	if from < start || from > end {
-		return fmt.Errorf("%w: %d, log from %d to %d", ErrOffsetOutOfRange, from, start, end)
-	}
-	return nil
-}
-
-func (p *Partition) read(dst []byte, from int64, maxBytes int, upTo int64, region func(int, wal.Extent), pinned bool) ([]byte, error) {
-	if p.isClosed() {
+func (rd *Reader) read(dst []byte, from int64, maxBytes int, upTo int64, region func(int, wal.Extent), pinned bool) ([]byte, error) {
+	if rd.store.isClosed() {
 		return dst, ErrClosed
 	}
-	if err := p.inRange(from); err != nil && !pinned {
+	if err := rd.live.inRange(from); err != nil && !pinned {
 		return dst, err
 	}
-	if upTo = min(upTo, p.leo.Load()); from >= upTo {
+	if upTo = min(upTo, rd.live.leo.Load()); from >= upTo {
 		return dst, nil
 	}
 
-	c, err := p.takeCursor(from)
+	c, err := rd.takeCursor(from)
 	if err != nil {
 		return dst, err
 	}
@@ -113,7 +127,7 @@ func (p *Partition) read(dst []byte, from int64, maxBytes int, upTo int64, regio
 		}
 		beginsLater := len(dst) == start && h.BaseOffset > from
 		if err == nil && beginsLater && !pinned {
-			err = p.inRange(from) // retention may have deleted the offset meanwhile
+			err = rd.live.inRange(from) // retention may have deleted the offset meanwhile
 		}
 		if err != nil || h.NextOffset() > upTo {
 			c.close()
@@ -131,7 +145,9 @@ func (p *Partition) read(dst []byte, from int64, maxBytes int, upTo int64, regio
 			}
 		}
 	}
-	p.putCursor(c)
+	if !rd.cursors.put(c) {
+		c.close()
+	}
 	return dst, nil
 }
 

@@ -20,12 +20,12 @@ import (
 
 // recover opens the log and rebuilds the state from it. Only Open calls it.
 func (p *Partition) recover() (err error) {
-	if p.dir.listing, err = p.cfg.FS.ReadDir(p.cfg.Dir); err != nil {
+	if p.store.dir.listing, err = p.store.cfg.FS.ReadDir(p.store.cfg.Dir); err != nil {
 		return err
 	}
-	defer func() { p.dir.listing = nil }()
+	defer func() { p.store.dir.listing = nil }()
 
-	l, err := p.wal()
+	l, err := p.store.wal()
 	if err != nil {
 		return err
 	}
@@ -39,32 +39,32 @@ func (p *Partition) recover() (err error) {
 	}
 
 	last, _ := l.Last()
-	logStart := max(p.meta.logStart, int64(first))
-	st, err := p.rebuild(l, int64(first), int64(last)+1)
+	logStart := max(p.store.meta.logStart, int64(first))
+	st, err := p.Checkpoints.rebuild(l, int64(first), int64(last)+1)
 	if err != nil {
 		return err
 	}
-	p.cfg.Logger.Debug("partition recovered", "dir", p.cfg.Dir, "start", logStart, "end", st.end)
+	p.store.cfg.Logger.Debug("partition recovered", "dir", p.store.cfg.Dir, "start", logStart, "end", st.end)
 	if st.end < logStart {
 		// The topic relaxes flush, and the log start was raised into a tail that is now lost. No record is left.
 		if err := l.Reset(uint64(logStart)); err != nil {
 			return err
 		}
-		st = p.newState(logStart)
+		st = p.store.newState(logStart)
 	}
 
-	if err := p.checkpoints.dropAbove(st.end); err != nil {
+	if err := p.Checkpoints.files.dropAbove(st.end); err != nil {
 		return err
 	}
 	if err := p.ages.truncate(st.end); err != nil { // an unsynced tail may be lost
 		return err
 	}
-	if err := p.dir.dropInheritedAbove(st.end); err != nil {
+	if err := p.store.dir.dropInheritedAbove(st.end); err != nil {
 		return err
 	}
 
-	if p.checkpoints.newest != st.end {
-		p.unsettled.Store(l.Size())
+	if p.Checkpoints.files.newest != st.end {
+		p.Checkpoints.unsettled.Store(l.Size())
 	}
 	p.adopt(st, logStart)
 	return nil
@@ -72,25 +72,25 @@ func (p *Partition) recover() (err error) {
 
 // recoverEmpty is recover for a log without a record.
 func (p *Partition) recoverEmpty(l *wal.Log) error {
-	end := max(int64(l.Next()), p.meta.logStart)
+	end := max(int64(l.Next()), p.store.meta.logStart)
 	if uint64(end) > l.Next() {
 		if err := l.Reset(uint64(end)); err != nil {
 			return err
 		}
 	}
 
-	if err := p.checkpoints.dropAbove(-1); err != nil {
+	if err := p.Checkpoints.files.dropAbove(-1); err != nil {
 		return err
 	}
 	if err := p.ages.truncate(end); err != nil {
 		return err
 	}
-	if err := p.dir.dropInheritedAbove(end); err != nil {
+	if err := p.store.dir.dropInheritedAbove(end); err != nil {
 		return err
 	}
 
-	st := p.newState(end)
-	if before := p.dir.loadInherited(); before.below == end {
+	st := p.store.newState(end)
+	if before := p.store.dir.loadInherited(); before.below == end {
 		st.inherit(before)
 	}
 	p.adopt(st, end)
@@ -99,26 +99,26 @@ func (p *Partition) recoverEmpty(l *wal.Log) error {
 
 // rebuild returns the state of the log's batches with base offsets from first to
 // below end, beginning at the newest checkpoint that fits the log.
-func (p *Partition) rebuild(l *wal.Log, first, end int64) (*state, error) {
-	st := p.newState(first)
+func (cp *Checkpointer) rebuild(l *wal.Log, first, end int64) (*state, error) {
+	st := cp.store.newState(first)
 	for _, name := range []string{stateFile, oldStateFile} {
-		c, err := p.readState(name)
+		c, err := cp.readState(name)
 		if err != nil {
-			p.cfg.Logger.Warn("partition checkpoint ignored", "dir", p.cfg.Dir, "file", name, "err", err)
+			cp.store.cfg.Logger.Warn("partition checkpoint ignored", "dir", cp.store.cfg.Dir, "file", name, "err", err)
 			continue
 		}
 		// Erasure and compaction may have removed the marker of a transaction that is open in an old checkpoint.
-		if c != nil && len(c.txns.open) > 0 && c.end < max(p.meta.logStart, p.meta.erased) {
+		if c != nil && len(c.txns.open) > 0 && c.end < max(cp.store.meta.logStart, cp.store.meta.erased) {
 			continue
 		}
-		if c != nil && c.end > st.end && c.fits(l, p.meta.logStart, end) {
+		if c != nil && c.end > st.end && c.fits(l, cp.store.meta.logStart, end) {
 			st = c
 		}
 	}
 
 	// The inherited producers help unless the checkpoint is newer, or batches above them have been deleted since.
-	before := p.dir.loadInherited()
-	helps := before.below >= st.end || (st.lastBase < 0 && before.below >= p.meta.logStart)
+	before := cp.store.dir.loadInherited()
+	helps := before.below >= st.end || (st.lastBase < 0 && before.below >= cp.store.meta.logStart)
 	if len(before.producers) > 0 && helps {
 		if err := replay(l, st, min(before.below, end)); err != nil {
 			return st, err

@@ -4,109 +4,138 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"sync/atomic"
 
 	"github.com/vivarium-go/vivarium/wal"
 )
+
+// Old records leave a log from its start. Invariant: the new log start is durable before any segment is deleted, so a
+// crash does not bring back a part of the deleted records.
+//
+//  1. A client names the new log start, or Apply chooses it by size and age (retention_age.go).
+//  2. raiseStart stores it in the meta file, publishes it, and writes a checkpoint of the producers.
+//  3. free deletes the segments below it, except those that a backup has pinned.
+
+// Retention raises the start of one log, and frees the segments below it.
+type Retention struct {
+	store       *logStore
+	live        *liveState
+	checkpoints *Checkpointer
+	cursors     *cursorCache
+	pins        *pinSet
+	ages        *ageStore
+	times       *segmentTimes
+
+	grown atomic.Int64 // bytes appended since Due last returned true
+
+	// upkeepMu guards these fields.
+	oldest      segmentTime // what has been read of the oldest segment
+	saved       position    // the log end at the last SaveLastAppend
+	warnedEarly bool        // see warnOfEarlyExpiry
+}
+
+// appended counts the bytes of an append.
+func (ret *Retention) appended(bytes int64) { ret.grown.Add(bytes) }
 
 // DeleteRecordsBefore raises the log start offset (KIP-107), durably, and frees
 // the segments that are wholly below it. An offset at or below the log start
 // changes nothing; one above the log end is ErrOffsetOutOfRange. The caller keeps
 // it at or below the high watermark.
-func (p *Partition) DeleteRecordsBefore(offset int64) error {
-	p.upkeepMu.lock()
-	defer p.upkeepMu.unlock()
-	return p.raiseStart(offset)
+func (ret *Retention) DeleteRecordsBefore(offset int64) error {
+	ret.store.upkeepMu.lock()
+	defer ret.store.upkeepMu.unlock()
+	return ret.raiseStart(offset)
 }
 
 // raiseStart does the work of DeleteRecordsBefore. The caller holds upkeepMu.
-func (p *Partition) raiseStart(offset int64) error {
-	if err := p.usable(); err != nil {
+func (ret *Retention) raiseStart(offset int64) error {
+	if err := ret.store.usable(); err != nil {
 		return err
 	}
-	if offset <= p.logStart.Load() {
+	if offset <= ret.live.logStart.Load() {
 		return nil
 	}
-	if end := p.leo.Load(); offset > end {
+	if end := ret.live.leo.Load(); offset > end {
 		return fmt.Errorf("%w: records before %d to be deleted, log end %d", ErrOffsetOutOfRange, offset, end)
 	}
 
 	// Once the partition is marked as dirty, upkeepMu alone guards meta.
-	if err := p.markDirty(); err != nil {
+	if err := ret.store.markDirty(); err != nil {
 		return err
 	}
-	m := p.meta
+	m := ret.store.meta
 	m.logStart = offset
-	if err := p.writeMeta(m); err != nil {
-		return fmt.Errorf("partition %s: %w", p.cfg.Dir, err)
+	if err := ret.store.writeMeta(m); err != nil {
+		return fmt.Errorf("partition %s: %w", ret.store.cfg.Dir, err)
 	}
 
-	p.mu.Lock()
-	p.logStart.Store(offset)
-	if p.mu.st.raiseStart(offset) {
-		p.mu.forgot++
+	ret.live.mu.Lock()
+	ret.live.logStart.Store(offset)
+	if ret.live.st.raiseStart(offset) {
+		ret.live.forgot++
 	}
-	p.mu.Unlock()
-	defer p.discarded()
+	ret.live.mu.Unlock()
+	defer ret.store.discarded()
 
-	l, err := p.wal()
+	l, err := ret.store.wal()
 	if err != nil {
 		return err
 	}
-	p.saveProducers()
-	return p.free(l, offset)
+	ret.checkpoints.saveProducers()
+	return ret.free(l, offset)
 }
 
 // free deletes the segments below the batch that contains offset. It keeps pinned segments, and always the last batch,
 // which holds the latest leader epoch.
-func (p *Partition) free(l *wal.Log, offset int64) error {
-	key, ok, err := l.Floor(uint64(min(offset, p.pinnedFrom())))
+func (ret *Retention) free(l *wal.Log, offset int64) error {
+	key, ok, err := l.Floor(uint64(min(offset, ret.pins.lowest())))
 	if err != nil || !ok {
 		return err
 	}
 	if last, ok := l.Last(); ok {
 		key = min(key, last)
 	}
-	closeCursors(p.takeCursors()) // they may hold segments
+	ret.cursors.closeIdle() // they may hold segments
 	if err := l.TruncateBefore(key); err != nil {
 		if errors.Is(err, wal.ErrPoisoned) {
-			return p.fail(err)
+			return ret.store.fail(err)
 		}
 		return err
 	}
 	return nil
 }
 
-// ApplyRetention raises the log start over whole segments, and returns it. The oldest segment is deleted if the rest of
+// Apply raises the log start over whole segments, and returns it. The oldest segment is deleted if the rest of
 // the log still has RetentionBytes, or if all its records are older than RetentionMillis at now, in milliseconds.
 //
 // The active segment expires by age only, and its file is freed once it is full. Records from upTo on, which is the
 // high watermark, stay.
-func (p *Partition) ApplyRetention(now, upTo int64) (int64, error) {
-	return p.applyRetention(true, now, upTo)
+func (ret *Retention) Apply(now, upTo int64) (int64, error) {
+	return ret.apply(true, now, upTo)
 }
 
-// ApplySizeRetention is ApplyRetention that removes nothing for its age. It still ends an old segment.
-func (p *Partition) ApplySizeRetention(now, upTo int64) (int64, error) {
-	return p.applyRetention(false, now, upTo)
+// ApplyBySize is Retention.Apply that removes nothing for its age. It still ends an old segment.
+func (ret *Retention) ApplyBySize(now, upTo int64) (int64, error) {
+	return ret.apply(false, now, upTo)
 }
 
-func (p *Partition) applyRetention(byAge bool, now, upTo int64) (int64, error) {
-	s := p.settings.Load()
-	p.upkeepMu.lock()
-	defer p.upkeepMu.unlock()
-	if (s.RetentionBytes <= 0 && s.RetentionMillis <= 0) || p.leo.Load() == p.logStart.Load() {
-		return p.logStart.Load(), p.usable()
+func (ret *Retention) apply(byAge bool, now, upTo int64) (int64, error) {
+	s := ret.store.settings.Load()
+	ret.store.upkeepMu.lock()
+	defer ret.store.upkeepMu.unlock()
+	if (s.RetentionBytes <= 0 && s.RetentionMillis <= 0) || ret.live.leo.Load() == ret.live.logStart.Load() {
+		return ret.live.logStart.Load(), ret.store.usable()
 	}
 
-	l, err := p.wal()
+	l, err := ret.store.wal()
 	if err != nil {
-		return p.logStart.Load(), err
+		return ret.live.logStart.Load(), err
 	}
-	if err := p.endOldSegment(l, s, now, 0); err != nil {
-		return p.logStart.Load(), err
+	if err := ret.times.endOldSegment(l, s, now, 0); err != nil {
+		return ret.live.logStart.Load(), err
 	}
 
-	start, end := p.logStart.Load(), p.leo.Load()
+	start, end := ret.live.logStart.Load(), ret.live.leo.Load()
 	segments := l.Segments()
 	size := l.Size()
 	for i := range segments {
@@ -119,39 +148,51 @@ func (p *Partition) applyRetention(byAge bool, now, upTo int64) (int64, error) {
 			break
 		}
 		if !large {
-			old, err := p.firstExpired(l, segments[i:], next, now-s.RetentionMillis)
+			old, err := ret.firstExpired(l, segments[i:], next, now-s.RetentionMillis)
 			if err != nil {
-				err = errors.Join(err, p.raiseStart(start))
-				return p.logStart.Load(), err
+				err = errors.Join(err, ret.raiseStart(start))
+				return ret.live.logStart.Load(), err
 			}
 			if !old {
 				break
 			}
 			if next > start {
-				p.warnOfEarlyExpiry(s, &segments[i], now)
+				ret.warnOfEarlyExpiry(s, &segments[i], now)
 			}
 		}
 		size -= segments[i].Bytes
 		start = max(start, next)
 	}
 
-	if err := p.raiseStart(start); err != nil {
-		return p.logStart.Load(), err
+	if err := ret.raiseStart(start); err != nil {
+		return ret.live.logStart.Load(), err
 	}
-	return p.logStart.Load(), nil
+	return ret.live.logStart.Load(), nil
 }
 
 // grownMin is the least growth after which retention is due again, however small the segments are.
 const grownMin = 1 << 20
 
-// RetentionDue reports whether the log has grown by a segment since RetentionDue last returned true. ApplyRetention may
+// Due reports whether the log has grown by a segment since Due last returned true. Retention.Apply may
 // then find something to free.
-func (p *Partition) RetentionDue() bool {
-	n := p.segmentBytes(p.settings.Load())
+func (ret *Retention) Due() bool {
+	n := ret.store.segmentBytes(ret.store.settings.Load())
 	n = cmp.Or(n, wal.SegmentBytesDefault)
-	if p.grown.Load() < max(n, grownMin) {
+	if ret.grown.Load() < max(n, grownMin) {
 		return false
 	}
-	p.grown.Store(0)
+	ret.grown.Store(0)
 	return true
+}
+
+// freeUnpinned deletes the segments below the log start that a pin no longer keeps.
+func (ret *Retention) freeUnpinned() {
+	ret.store.upkeepMu.lock()
+	defer ret.store.upkeepMu.unlock()
+	if l := ret.store.log.Load(); l != nil && ret.store.usable() == nil {
+		if err := ret.free(l, ret.live.logStart.Load()); err != nil {
+			ret.store.cfg.Logger.Warn("the segments that a backup has kept cannot be freed yet", "dir", ret.store.cfg.Dir, "err", err)
+		}
+		ret.store.discarded()
+	}
 }

@@ -10,52 +10,52 @@ func (p *Partition) StartEpoch(epoch int32) error {
 	if err := p.capErased(); err != nil {
 		return err
 	}
-	p.changeMu.lock()
-	defer p.changeMu.unlock()
-	if err := p.usable(); err != nil {
+	p.store.changeMu.lock()
+	defer p.store.changeMu.unlock()
+	if err := p.store.usable(); err != nil {
 		return err
 	}
-	begunLater := epoch < p.epoch || epoch < p.state().epochs.latest()
+	begunLater := epoch < p.epoch || epoch < p.live.st.epochs.latest()
 	followsInIt := epoch == p.epoch && !p.leading
 	if epoch < 0 || begunLater || followsInIt {
 		return p.fenced("lead", epoch)
 	}
 
 	if epoch > p.epoch {
-		p.dropGuards()
+		p.Txns.dropGuards()
 	}
 	p.epoch, p.leading = epoch, true
-	p.mu.Lock()
-	p.mu.st.epochs = p.mu.st.epochs.assign(epoch, p.leo.Load())
-	p.mu.Unlock()
+	p.live.mu.Lock()
+	p.live.st.epochs = p.live.st.epochs.assign(epoch, p.live.leo.Load())
+	p.live.mu.Unlock()
 	return nil
 }
 
 // capErased lowers Erased to the log end. It lies above the end if this replica is elected before it has finished
 // copying another leader's log. Its followers would then be told to start over again and again.
 func (p *Partition) capErased() error {
-	if p.erased.Load() <= p.leo.Load() {
+	if p.store.erased.Load() <= p.live.leo.Load() {
 		return nil
 	}
-	p.upkeepMu.lock()
-	defer p.upkeepMu.unlock()
-	if err := p.usable(); err != nil {
+	p.store.upkeepMu.lock()
+	defer p.store.upkeepMu.unlock()
+	if err := p.store.usable(); err != nil {
 		return err
 	}
-	if !p.exists {
-		p.meta.compacted = p.meta.cut(p.leo.Load())
-		p.erased.Store(p.meta.erased)
+	if !p.store.exists {
+		p.store.meta.compacted = p.store.meta.cut(p.live.leo.Load())
+		p.store.erased.Store(p.store.meta.erased)
 		return nil
 	}
-	return p.lowerMeta(p.meta.logStart, p.leo.Load())
+	return p.lowerMeta(p.store.meta.logStart, p.live.leo.Load())
 }
 
 // Follow makes the replica a follower of the leader of an epoch. It returns
 // ErrFencedEpoch if a later epoch, or this one as the leader, was begun before.
 func (p *Partition) Follow(epoch int32) error {
-	p.changeMu.lock()
-	defer p.changeMu.unlock()
-	if err := p.usable(); err != nil {
+	p.store.changeMu.lock()
+	defer p.store.changeMu.unlock()
+	if err := p.store.usable(); err != nil {
 		return err
 	}
 	leadsInIt := epoch == p.epoch && p.leading
@@ -63,7 +63,7 @@ func (p *Partition) Follow(epoch int32) error {
 		return p.fenced("follow", epoch)
 	}
 	p.epoch, p.leading = epoch, false
-	p.dropGuards()
+	p.Txns.dropGuards()
 	return nil
 }
 
@@ -78,7 +78,7 @@ func (p *Partition) fenced(what string, epoch int32) error {
 // checkRole returns an error unless the partition is usable, and leads or follows in this epoch. The caller holds
 // changeMu.
 func (p *Partition) checkRole(what string, epoch int32, leading bool) error {
-	if err := p.usable(); err != nil {
+	if err := p.store.usable(); err != nil {
 		return err
 	}
 	if epoch != p.epoch || leading != p.leading || epoch == noEpoch {
@@ -89,24 +89,24 @@ func (p *Partition) checkRole(what string, epoch int32, leading bool) error {
 
 // LatestEpoch is the last leader epoch of the log, -1 if it has none.
 func (p *Partition) LatestEpoch() int32 {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.mu.st.epochs.latest()
+	p.live.mu.Lock()
+	defer p.live.mu.Unlock()
+	return p.live.st.epochs.latest()
 }
 
 // EpochStart returns the offset at which an epoch's records begin; ok is false
 // if the log has none of that epoch.
 func (p *Partition) EpochStart(epoch int32) (offset int64, ok bool) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.mu.st.epochs.startOf(epoch)
+	p.live.mu.Lock()
+	defer p.live.mu.Unlock()
+	return p.live.st.epochs.startOf(epoch)
 }
 
 // EpochAt returns the leader epoch at an offset, -1 if it is not known.
 func (p *Partition) EpochAt(offset int64) int32 {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.mu.st.epochs.at(offset)
+	p.live.mu.Lock()
+	defer p.live.mu.Unlock()
+	return p.live.st.epochs.at(offset)
 }
 
 // EndOffsetFor answers OffsetForLeaderEpoch (KIP-101, KIP-279): the largest epoch
@@ -114,7 +114,7 @@ func (p *Partition) EpochAt(offset int64) int32 {
 // is (-1, -1) if the asked epoch is newer than all in the log; one older than all
 // in the log ends where the log begins.
 func (p *Partition) EndOffsetFor(epoch int32) (int32, int64) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.mu.st.epochs.endFor(epoch, p.leo.Load())
+	p.live.mu.Lock()
+	defer p.live.mu.Unlock()
+	return p.live.st.epochs.endFor(epoch, p.live.leo.Load())
 }

@@ -1,13 +1,6 @@
 package partition
 
-import (
-	"errors"
-	"io"
-	"math"
-
-	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
-	"github.com/vivarium-go/vivarium/wal"
-)
+import "github.com/vivarium-go/vivarium/wal"
 
 // segmentAge is the age in milliseconds at which the active segment is sealed; 0 or less: none.
 func (s *Settings) segmentAge() int64 {
@@ -42,57 +35,12 @@ func (t *segmentTimes) rollDue(segments []wal.SegmentInfo, age, now, due int64) 
 }
 
 // endOldSegment seals the active segment if that is due. The caller holds upkeepMu.
-func (p *Partition) endOldSegment(l *wal.Log, s *Settings, now, due int64) error {
-	if !p.times.rollDue(l.Segments(), s.segmentAge(), now, due) {
+func (t *segmentTimes) endOldSegment(l *wal.Log, s *Settings, now, due int64) error {
+	if !t.rollDue(l.Segments(), s.segmentAge(), now, due) {
 		return nil
 	}
 	if err := l.Roll(); err != nil {
-		return p.fail(err)
+		return t.fail(err)
 	}
 	return nil
-}
-
-// CaughtUp tells the log of a follower that it has copied batches which the leader got some time ago.
-func (p *Partition) CaughtUp() { p.caughtUpEnd.Store(p.leo.Load()) }
-
-// firstDirty caches the timestamp of the first batch that is not compacted.
-type firstDirty struct {
-	at        position
-	known     bool
-	timestamp int64
-}
-
-// overdueByTimestamp returns the offset below which compaction is overdue according to the records' timestamps, or 0.
-// The caller holds upkeepMu.
-//
-// Compaction normally uses the times of the appends. Those are too late for batches that a follower has copied late, or
-// that an earlier release has stored. So the batches that the log had at Open or CaughtUp are also judged by the
-// timestamp of the first dirty batch. Later batches are not, or a producer of old records would cause constant
-// rewrites.
-func (p *Partition) overdueByTimestamp(l *wal.Log, lagMax, now int64) (int64, error) {
-	p.mu.Lock()
-	at := position{p.mu.gen, p.meta.done}
-	p.mu.Unlock()
-	inherited := min(p.caughtUpEnd.Load(), p.leo.Load())
-	if lagMax <= 0 || at.offset >= inherited {
-		return 0, nil
-	}
-
-	if d := &p.times.firstDirty; !d.known || d.at != at {
-		h, err := headerAt(l, at.offset)
-		if errors.Is(err, io.EOF) {
-			return 0, nil
-		}
-		if err != nil {
-			return 0, err
-		}
-		*d = firstDirty{at, true, h.MaxTimestamp}
-		if d.timestamp == batch.NoTimestamp {
-			d.timestamp = math.MaxInt64
-		}
-	}
-	if p.times.firstDirty.timestamp > now-lagMax {
-		return 0, nil
-	}
-	return inherited, nil
 }

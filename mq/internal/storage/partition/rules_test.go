@@ -28,7 +28,7 @@ func TestMutants(t *testing.T) {
 
 // retain applies retention and returns the log's start.
 func (b *bench) retain(now int64) int64 {
-	start, err := b.ApplyRetention(now, math.MaxInt64)
+	start, err := b.Retention.Apply(now, math.MaxInt64)
 	require.NoError(b.tb, err)
 	return start
 }
@@ -53,7 +53,7 @@ func (b *bench) fill(n, keys int) {
 
 // clean compacts, and returns how many records went.
 func (b *bench) clean(now int64) int {
-	removed, err := b.Compact(now, b.LEO(), free)
+	removed, err := b.Compactor.Compact(now, b.LEO(), free)
 	require.NoError(b.tb, err)
 	return removed
 }

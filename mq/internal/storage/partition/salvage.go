@@ -33,7 +33,7 @@ const (
 	salvagedText = "salvaged by vivarium repair: the log is readable, and lacks records"
 )
 
-// ErrSalvaged is what Partition.Damage returns for a salvaged log that lacks records.
+// ErrSalvaged is what Integrity.Damage returns for a salvaged log that lacks records.
 var ErrSalvaged = fmt.Errorf("%w: %s", ErrCorrupt, salvagedText)
 
 // Range is the offsets from From to below End.

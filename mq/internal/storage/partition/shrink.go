@@ -11,19 +11,19 @@ const shrinkBytesMin = 64 << 10
 
 // Shrink frees the disk space that deleted records still take in an idle log. A log with appends does not need it: they
 // reuse the spare file, and begin a new segment, after which the old one can be deleted.
-func (p *Partition) Shrink() error {
-	p.upkeepMu.lock()
-	defer p.upkeepMu.unlock()
-	l := p.log.Load()
-	if l == nil || p.usable() != nil {
+func (ret *Retention) Shrink() error {
+	ret.store.upkeepMu.lock()
+	defer ret.store.upkeepMu.unlock()
+	l := ret.store.log.Load()
+	if l == nil || ret.store.usable() != nil {
 		return nil
 	}
 	l.RemoveSpare()
 
-	p.changeMu.lock()
-	defer p.changeMu.unlock()
+	ret.store.changeMu.lock()
+	defer ret.store.changeMu.unlock()
 	key, ok := l.Last()
-	if !ok || min(p.logStart.Load(), p.pinnedFrom()) < p.leo.Load() || l.Size() < shrinkBytesMin {
+	if !ok || min(ret.live.logStart.Load(), ret.pins.lowest()) < ret.live.leo.Load() || l.Size() < shrinkBytesMin {
 		return nil
 	}
 
@@ -35,12 +35,12 @@ func (p *Partition) Shrink() error {
 		return err
 	}
 
-	if _, err := p.prepareWrite(0); err != nil {
+	if _, err := ret.store.prepareWrite(0); err != nil {
 		return err
 	}
-	closeCursors(p.takeCursors())
+	ret.cursors.closeIdle()
 	if err := keepOnly(l, last); err != nil {
-		return p.fail(err)
+		return ret.store.fail(err)
 	}
 	return nil
 }

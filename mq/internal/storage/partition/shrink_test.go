@@ -27,15 +27,15 @@ func TestShrink(t *testing.T) {
 		b.add(3, plain(2, 10_000, 1))
 	}
 	size := b.Size()
-	require.NoError(t, b.DeleteRecordsBefore(19))
-	require.NoError(t, b.Shrink())
+	require.NoError(t, b.Retention.DeleteRecordsBefore(19))
+	require.NoError(t, b.Retention.Shrink())
 	require.Equal(t, size, b.Size())
 
-	require.NoError(t, b.DeleteRecordsBefore(20))
+	require.NoError(t, b.Retention.DeleteRecordsBefore(20))
 	mu.Lock()
 	crashes = []*vfs.Mem{}
 	mu.Unlock()
-	require.NoError(t, b.Shrink())
+	require.NoError(t, b.Retention.Shrink())
 	require.Less(t, b.Size(), size/5)
 	mu.Lock()
 	during := crashes
@@ -66,8 +66,8 @@ func TestProducersOutliveTheirSegments(t *testing.T) {
 		b.add(1, plain(1, 10_000, 1))
 	}
 	kill(2)
-	require.NoError(t, b.DeleteRecordsBefore(20))
-	require.NoError(t, b.Shrink())
+	require.NoError(t, b.Retention.DeleteRecordsBefore(20))
+	require.NoError(t, b.Retention.Shrink())
 	require.Less(t, b.Size(), int64(20_000))
 	kill(3)
 	require.Zero(t, b.add(3, idempotent(7, 0, 0, 2)).BaseOffset)

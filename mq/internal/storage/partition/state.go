@@ -56,8 +56,8 @@ func newState(offset, indexEvery int64) *state {
 }
 
 // newState is the state of an empty log of this partition.
-func (p *Partition) newState(offset int64) *state {
-	return newState(offset, indexEvery(p.settings.Load().SegmentBytes))
+func (ls *logStore) newState(offset int64) *state {
+	return newState(offset, indexEvery(ls.settings.Load().SegmentBytes))
 }
 
 // apply adds the batch b with header h. If its offset, epoch or marker is invalid, apply returns an error and changes

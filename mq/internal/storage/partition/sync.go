@@ -32,50 +32,50 @@ func (q *pendingSyncs) truncate(end int64) {
 
 // requestSync starts a background sync of everything that was appended so far.
 func (p *Partition) requestSync() error {
-	p.changeMu.lock()
-	defer p.changeMu.unlock()
-	l := p.log.Load()
-	if l == nil || p.isClosed() {
+	p.store.changeMu.lock()
+	defer p.store.changeMu.unlock()
+	l := p.store.log.Load()
+	if l == nil || p.store.isClosed() {
 		return nil
 	}
 
-	p.mu.Lock()
-	p.mu.pending.push(p.leo.Load())
-	p.mu.Unlock()
+	p.live.mu.Lock()
+	p.pending.push(p.live.leo.Load())
+	p.live.mu.Unlock()
 	l.SyncAsync(p.onSynced)
 	return nil
 }
 
 // synced is called by the wal when the oldest pending sync has ended.
 func (p *Partition) synced(_ uint64, err error) {
-	p.mu.Lock()
-	end := p.mu.pending.pop()
+	p.live.mu.Lock()
+	end := p.pending.pop()
 	advanced := err == nil && end > p.syncedEnd.Load()
 	if advanced {
 		p.syncedEnd.Store(end)
 	}
-	p.mu.Unlock()
+	p.live.mu.Unlock()
 
 	if err != nil {
-		_ = p.fail(err)
+		_ = p.store.fail(err)
 		return
 	}
-	if advanced && p.cfg.OnSynced != nil {
-		p.cfg.OnSynced(end)
+	if advanced && p.store.cfg.OnSynced != nil {
+		p.store.cfg.OnSynced(end)
 	}
 }
 
 // Flush syncs everything appended before the call (flush.ms).
 func (p *Partition) Flush() error {
-	l := p.log.Load()
+	l := p.store.log.Load()
 	if l == nil {
-		return p.usable()
+		return p.store.usable()
 	}
-	if err := p.usable(); err != nil {
+	if err := p.store.usable(); err != nil {
 		return err
 	}
-	if err := l.Sync(); err != nil && !p.interrupted(err) { // a move has synced it
-		return p.fail(err)
+	if err := l.Sync(); err != nil && !p.store.interrupted(err) { // a move has synced it
+		return p.store.fail(err)
 	}
 	return nil
 }
@@ -83,17 +83,17 @@ func (p *Partition) Flush() error {
 // countCached advances SyncedEnd to end, if the topic relaxes flush. It does nothing while the next process would not
 // find the newest segment: the append has then asked the wal to call synced.
 func (p *Partition) countCached(s *Settings, end int64) {
-	if l := p.log.Load(); s.durable() || (l != nil && !l.Kept()) {
+	if l := p.store.log.Load(); s.durable() || (l != nil && !l.Kept()) {
 		return
 	}
-	p.mu.Lock()
-	end = min(end, p.leo.Load()) // a truncation may have come between
+	p.live.mu.Lock()
+	end = min(end, p.live.leo.Load()) // a truncation may have come between
 	advanced := end > p.syncedEnd.Load()
 	if advanced {
 		p.syncedEnd.Store(end)
 	}
-	p.mu.Unlock()
-	if advanced && p.cfg.OnSynced != nil {
-		p.cfg.OnSynced(end)
+	p.live.mu.Unlock()
+	if advanced && p.store.cfg.OnSynced != nil {
+		p.store.cfg.OnSynced(end)
 	}
 }

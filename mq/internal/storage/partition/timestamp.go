@@ -13,33 +13,33 @@ import (
 // OffsetForTimestamp returns the first record between the log start and upTo whose timestamp is ts, in milliseconds, or
 // later. ok is false if there is none. It decompresses only the matching batch, and batches of old logs whose headers
 // have no timestamp. If the matching batch cannot be decoded, it returns that batch's first offset.
-func (p *Partition) OffsetForTimestamp(ts, upTo int64) (found Found, ok bool, err error) {
+func (rd *Reader) OffsetForTimestamp(ts, upTo int64) (found Found, ok bool, err error) {
 	for tries := 0; tries < readTries || errors.Is(err, wal.ErrClosed); tries++ { // a retry after a move does not count
-		found, ok, err = p.offsetForTimestamp(ts, upTo)
-		if !p.interrupted(err) {
+		found, ok, err = rd.offsetForTimestamp(ts, upTo)
+		if !rd.store.interrupted(err) {
 			break
 		}
 	}
-	if err != nil && p.isClosed() {
+	if err != nil && rd.store.isClosed() {
 		err = ErrClosed
 	}
 	return found, ok, err
 }
 
-func (p *Partition) offsetForTimestamp(ts, upTo int64) (found Found, ok bool, err error) {
-	if p.isClosed() {
+func (rd *Reader) offsetForTimestamp(ts, upTo int64) (found Found, ok bool, err error) {
+	if rd.store.isClosed() {
 		return Found{}, false, ErrClosed
 	}
 
-	p.mu.Lock()
-	logStart := p.logStart.Load()
-	from := p.mu.st.seekTime(ts, logStart)
-	later := p.mu.st.maxTime >= ts
-	untimed := p.mu.st.untimed
-	p.mu.Unlock()
-	upTo = min(upTo, p.leo.Load())
+	rd.live.mu.Lock()
+	logStart := rd.live.logStart.Load()
+	from := rd.live.st.seekTime(ts, logStart)
+	later := rd.live.st.maxTime >= ts
+	untimed := rd.live.st.untimed
+	rd.live.mu.Unlock()
+	upTo = min(upTo, rd.live.leo.Load())
 	if untimed > logStart {
-		at, ok, err := p.seekUntimed(ts, untimed)
+		at, ok, err := rd.seekUntimed(ts, untimed)
 		if err != nil {
 			return Found{}, false, err
 		}
@@ -51,7 +51,7 @@ func (p *Partition) offsetForTimestamp(ts, upTo int64) (found Found, ok bool, er
 		return Found{}, false, nil
 	}
 
-	c, err := p.takeCursor(from)
+	c, err := rd.takeCursor(from)
 	if err != nil {
 		return Found{}, false, err
 	}
@@ -82,8 +82,8 @@ func (p *Partition) offsetForTimestamp(ts, upTo int64) (found Found, ok bool, er
 // seekUntimed is like seekTime, for the batches below untimed, which the index does not cover. It assumes that no
 // record is dated after its append, and returns the start of the first segment with an append at or after ts. ok is
 // false if there is none.
-func (p *Partition) seekUntimed(ts, untimed int64) (at int64, ok bool, err error) {
-	l, err := p.wal()
+func (rd *Reader) seekUntimed(ts, untimed int64) (at int64, ok bool, err error) {
+	l, err := rd.store.wal()
 	if err != nil {
 		return 0, false, err
 	}

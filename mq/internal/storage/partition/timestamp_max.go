@@ -11,14 +11,14 @@ import (
 // OffsetOfMaxTimestamp returns the first of the records with the largest timestamp
 // among those below upTo and at or above the log start; ok is false if none has a
 // timestamp.
-func (p *Partition) OffsetOfMaxTimestamp(upTo int64) (found Found, ok bool, err error) {
+func (rd *Reader) OffsetOfMaxTimestamp(upTo int64) (found Found, ok bool, err error) {
 	for tries := 0; tries < readTries || errors.Is(err, wal.ErrClosed); tries++ { // a retry after a move does not count
-		found, err = p.offsetOfMaxTimestamp(min(upTo, p.leo.Load()))
-		if !p.interrupted(err) {
+		found, err = rd.offsetOfMaxTimestamp(min(upTo, rd.live.leo.Load()))
+		if !rd.store.interrupted(err) {
 			break
 		}
 	}
-	if err != nil && p.isClosed() {
+	if err != nil && rd.store.isClosed() {
 		err = ErrClosed
 	}
 	return found, err == nil && found.Timestamp >= 0, err
@@ -26,35 +26,35 @@ func (p *Partition) OffsetOfMaxTimestamp(upTo int64) (found Found, ok bool, err 
 
 // offsetOfMaxTimestamp uses the time index up to its last entry, and reads the rest of the log. It reads the whole log
 // only if the record with the index's maximum has been deleted, or if the index does not cover all batches.
-func (p *Partition) offsetOfMaxTimestamp(upTo int64) (Found, error) {
-	p.mu.Lock()
-	from := p.logStart.Load()
+func (rd *Reader) offsetOfMaxTimestamp(upTo int64) (Found, error) {
+	rd.live.mu.Lock()
+	from := rd.live.logStart.Load()
 	var last indexEntry
-	for _, e := range p.mu.st.index {
-		if e.Offset <= upTo && p.mu.st.untimed <= from {
+	for _, e := range rd.live.st.index {
+		if e.Offset <= upTo && rd.live.st.untimed <= from {
 			last = e
 		}
 	}
-	p.mu.Unlock()
+	rd.live.mu.Unlock()
 
-	best, err := p.scanForMax(max(from, last.Offset), upTo)
+	best, err := rd.scanForMax(max(from, last.Offset), upTo)
 	if err != nil || last.Offset <= from || best.Timestamp > last.Max {
 		return best, err
 	}
-	if found, ok, err := p.offsetForTimestamp(last.Max, upTo); ok || err != nil {
+	if found, ok, err := rd.offsetForTimestamp(last.Max, upTo); ok || err != nil {
 		return found, err
 	}
-	return p.scanForMax(from, upTo)
+	return rd.scanForMax(from, upTo)
 }
 
 // scanForMax returns the record with the largest timestamp between two offsets. It decodes only the batches that may
 // raise the maximum.
-func (p *Partition) scanForMax(from, upTo int64) (Found, error) {
+func (rd *Reader) scanForMax(from, upTo int64) (Found, error) {
 	best := Found{Timestamp: batch.NoTimestamp}
 	if from >= upTo {
 		return best, nil
 	}
-	c, err := p.takeCursor(from)
+	c, err := rd.takeCursor(from)
 	if err != nil {
 		return best, err
 	}

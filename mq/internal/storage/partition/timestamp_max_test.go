@@ -24,10 +24,10 @@ func TestOffsetOfMaxTimestamp(t *testing.T) {
 		}
 		require.Greater(t, len(b.state().index), 5)
 		for start := int64(0); start < b.LEO(); start += 23 {
-			require.NoError(t, b.DeleteRecordsBefore(start))
+			require.NoError(t, b.Retention.DeleteRecordsBefore(start))
 			var want Found
 			for upTo := start; upTo <= b.LEO(); upTo++ {
-				got, ok, err := b.OffsetOfMaxTimestamp(upTo)
+				got, ok, err := b.Reader.OffsetOfMaxTimestamp(upTo)
 				require.NoError(t, err)
 				require.Equal(t, upTo > start, ok)
 				if ok {

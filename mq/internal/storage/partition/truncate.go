@@ -17,30 +17,30 @@ import (
 // log end, which is below offset if that lies inside a batch. An offset at or above the log end only drops the epochs
 // without records.
 func (p *Partition) TruncateTo(epoch int32, offset int64) (int64, error) {
-	p.upkeepMu.lock()
-	defer p.upkeepMu.unlock()
-	p.changeMu.lock()
-	defer p.changeMu.unlock()
+	p.store.upkeepMu.lock()
+	defer p.store.upkeepMu.unlock()
+	p.store.changeMu.lock()
+	defer p.store.changeMu.unlock()
 	if err := p.checkRole("truncate", epoch, false); err != nil {
-		return p.leo.Load(), err
+		return p.live.leo.Load(), err
 	}
 	if offset < 0 {
-		return p.leo.Load(), fmt.Errorf("%w: truncation to %d", ErrOffsetOutOfRange, offset)
+		return p.live.leo.Load(), fmt.Errorf("%w: truncation to %d", ErrOffsetOutOfRange, offset)
 	}
 
-	if offset >= p.leo.Load() {
-		p.mu.Lock()
-		p.mu.st.dropEmptyEpochs()
-		p.mu.Unlock()
-		return p.leo.Load(), nil
+	if offset >= p.live.leo.Load() {
+		p.live.mu.Lock()
+		p.live.st.dropEmptyEpochs()
+		p.live.mu.Unlock()
+		return p.live.leo.Load(), nil
 	}
-	if offset <= p.logStart.Load() {
-		return offset, p.startAt(offset, p.state().producersBelow(offset))
+	if offset <= p.live.logStart.Load() {
+		return offset, p.startAt(offset, p.live.st.producersBelow(offset))
 	}
 	if err := p.truncate(offset); err != nil {
-		return p.leo.Load(), p.fail(err)
+		return p.live.leo.Load(), p.store.fail(err)
 	}
-	return p.leo.Load(), nil
+	return p.live.leo.Load(), nil
 }
 
 // TruncateFullyAndStartAt durably empties the log of a follower in the given epoch, and lets it begin at offset, which
@@ -50,36 +50,36 @@ func (p *Partition) TruncateTo(epoch int32, offset int64) (int64, error) {
 //
 // producers is the result of the leader's ProducersBelow, or nil if it sent none.
 func (p *Partition) TruncateFullyAndStartAt(epoch int32, offset, erased int64, producers []byte) error {
-	p.upkeepMu.lock()
-	defer p.upkeepMu.unlock()
-	p.changeMu.lock()
-	defer p.changeMu.unlock()
+	p.store.upkeepMu.lock()
+	defer p.store.upkeepMu.unlock()
+	p.store.changeMu.lock()
+	defer p.store.changeMu.unlock()
 	if err := p.checkRole("truncate", epoch, false); err != nil {
 		return err
 	}
 	if offset < 0 {
 		return fmt.Errorf("%w: truncation to %d", ErrOffsetOutOfRange, offset)
 	}
-	if err := p.startAt(offset, p.leadersProducers(offset, producers)); err != nil || erased == p.meta.erased {
+	if err := p.startAt(offset, p.leadersProducers(offset, producers)); err != nil || erased == p.store.meta.erased {
 		return err
 	}
 
-	m := p.meta
+	m := p.store.meta
 	m.erased = erased
-	if !p.exists { // the first append writes it
-		p.meta = m
-		p.erased.Store(erased)
+	if !p.store.exists { // the first append writes it
+		p.store.meta = m
+		p.store.erased.Store(erased)
 		return nil
 	}
-	if err := p.writeMeta(m); err != nil {
-		return p.fail(err)
+	if err := p.store.writeMeta(m); err != nil {
+		return p.store.fail(err)
 	}
 	return nil
 }
 
 // truncate cuts the log at an offset above its start and below its end.
 func (p *Partition) truncate(offset int64) error {
-	l, err := p.prepareWrite(0)
+	l, err := p.store.prepareWrite(0)
 	if err != nil {
 		return err
 	}
@@ -88,18 +88,18 @@ func (p *Partition) truncate(offset int64) error {
 		return err
 	}
 	if keep < 0 {
-		start := min(offset, p.logStart.Load())
-		return p.startAt(start, p.state().producersBelow(start))
+		start := min(offset, p.live.logStart.Load())
+		return p.startAt(start, p.live.st.producersBelow(start))
 	}
 
-	logStart := min(p.logStart.Load(), end)
+	logStart := min(p.live.logStart.Load(), end)
 	if err := p.lowerMeta(logStart, end); err != nil {
 		return err
 	}
-	if err := p.dir.saveInherited(p.state().producersBelow(logStart)); err != nil {
+	if err := p.store.dir.saveInherited(p.live.st.producersBelow(logStart)); err != nil {
 		return err
 	}
-	if err := p.checkpoints.dropAbove(end); err != nil {
+	if err := p.Checkpoints.files.dropAbove(end); err != nil {
 		return err
 	}
 
@@ -108,7 +108,7 @@ func (p *Partition) truncate(offset int64) error {
 	}
 
 	first, _ := l.First()
-	st, err := p.rebuild(l, int64(first), end)
+	st, err := p.Checkpoints.rebuild(l, int64(first), end)
 	if err != nil {
 		return err
 	}
@@ -143,31 +143,31 @@ func lastBatchBelow(l *wal.Log, offset int64) (base, end int64, err error) {
 // startAt empties the log and lets it begin at offset, with the producers of earlier batches. If there is neither a
 // directory nor such a producer, it leaves the disk to the first append.
 func (p *Partition) startAt(offset int64, before inherited) error {
-	if p.exists || len(before.producers) > 0 {
-		l, err := p.prepareWrite(0)
+	if p.store.exists || len(before.producers) > 0 {
+		l, err := p.store.prepareWrite(0)
 		if err == nil {
-			err = p.dir.saveInherited(before)
+			err = p.store.dir.saveInherited(before)
 		}
 		if err == nil {
 			err = p.lowerMeta(offset, 0)
 		}
 		if err == nil {
-			err = p.checkpoints.dropAbove(-1)
+			err = p.Checkpoints.files.dropAbove(-1)
 		}
 		if err == nil {
 			err = l.Reset(uint64(offset))
 		}
-		if err == nil && p.meta.logStart < offset {
-			m := p.meta
+		if err == nil && p.store.meta.logStart < offset {
+			m := p.store.meta
 			m.logStart = offset
-			err = p.writeMeta(m)
+			err = p.store.writeMeta(m)
 		}
 		if err != nil {
-			return p.fail(err)
+			return p.store.fail(err)
 		}
 	}
 
-	st := p.newState(offset)
+	st := p.store.newState(offset)
 	st.inherit(before)
 	p.replaceState(st, offset)
 	return nil
@@ -179,35 +179,34 @@ func (p *Partition) lowerMeta(start, end int64) error {
 	if err := p.ages.truncate(end); err != nil {
 		return err
 	}
-	m := p.meta
+	m := p.store.meta
 	m.logStart = min(m.logStart, start)
 	m.compacted = m.compacted.cut(end)
-	if m == p.meta {
+	if m == p.store.meta {
 		return nil
 	}
-	return p.writeMeta(m)
+	return p.store.writeMeta(m)
 }
 
 // replaceState publishes what a truncation left.
 func (p *Partition) replaceState(st *state, logStart int64) {
-	p.mu.Lock()
-	p.mu.st = st
-	p.cutPinsLocked(st)
-	p.mu.gen++
-	p.mu.forgot++
-	p.mu.hw = min(p.mu.hw, st.end)
-	cursors := p.mu.cursors
-	p.mu.cursors = nil
-	p.mu.pending.truncate(st.end)
+	p.live.mu.Lock()
+	p.live.st = st
+	p.pins.truncatedLocked(st)
+	p.live.gen++
+	p.live.forgot++
+	p.Txns.truncatedLocked(st.end)
+	cursors := p.cursors.invalidate()
+	p.pending.truncate(st.end)
 
 	p.syncedEnd.Store(min(p.syncedEnd.Load(), st.end))
 	if st.lastBase < 0 {
 		p.syncedEnd.Store(st.end)
 	}
-	p.logStart.Store(logStart)
-	p.leo.Store(st.end)
-	p.mu.Unlock()
+	p.live.logStart.Store(logStart)
+	p.live.leo.Store(st.end)
+	p.live.mu.Unlock()
 
 	closeCursors(cursors)
-	p.discarded()
+	p.store.discarded()
 }

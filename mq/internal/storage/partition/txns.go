@@ -90,7 +90,7 @@ func (t *txns) endedBelow(hw int64) int {
 	return sort.Search(len(t.ended), func(i int) bool { return t.ended[i].marker >= hw })
 }
 
-// lastStable is like Partition.LastStable, but ignores the log start.
+// lastStable is like Transactions.LastStable, but ignores the log start.
 func (t *txns) lastStable(hw int64) int64 {
 	for _, e := range t.ended[t.endedBelow(hw):] {
 		hw = min(hw, e.first)

@@ -20,7 +20,7 @@ func inTxn(id int64, epoch int16, seq int32, n int) []byte {
 
 // produceTxn appends a transactional batch as a broker does whose coordinator confirms everything.
 func (b *bench) produceTxn(epoch int32, id int64, producerEpoch int16, seq int32, n int) (Appended, error) {
-	guard := b.GuardSequence(id, producerEpoch, seq)
+	guard := b.Txns.GuardSequence(id, producerEpoch, seq)
 	return b.guarded(epoch, guard, inTxn(id, producerEpoch, seq, n))
 }
 
@@ -107,7 +107,7 @@ func (h *history) checkTxns(log []byte) {
 		}
 	}
 	want = max(want, h.LogStart())
-	got := h.LastStable(h.hw)
+	got := h.Txns.LastStable(h.hw)
 	first := end // of what is there to read
 	if len(log) > 0 {
 		head, err := batch.ParseHeader(log)
@@ -125,7 +125,7 @@ func (h *history) checkTxns(log []byte) {
 	}
 	from := h.LogStart() + h.rng.Int64N(end-h.LogStart()+1)
 	to := from + h.rng.Int64N(end-from+1)
-	aborted := h.Aborted(nil, from, to)
+	aborted := h.Txns.Aborted(nil, from, to)
 	for _, x := range all {
 		if x.aborted && x.marker >= from && x.First < to {
 			require.True(h.t, slices.ContainsFunc(aborted, func(a batch.AbortedTxn) bool {
@@ -145,7 +145,7 @@ func (h *history) appendTxns() {
 	for range 1 + h.rng.IntN(6) {
 		id := 11 + h.rng.Int64N(3)
 		q := Producer{ID: id, LastSequence: -1, TxnStart: -1}
-		for _, p := range h.Producers() {
+		for _, p := range h.Txns.Producers() {
 			if p.ID == id {
 				q = p
 			}
@@ -179,15 +179,15 @@ func TestGuards(t *testing.T) {
 		require.Equal(t, end, b.LEO())
 	}
 	refused(0, inTxn(5, 0, 0, 1), ErrTxnState)
-	guard := b.Guard(5, 0)
+	guard := b.Txns.Guard(5, 0)
 	require.NotZero(t, guard)
-	require.Equal(t, guard, b.Guard(5, 0), "both batches are of the same transaction")
+	require.Equal(t, guard, b.Txns.Guard(5, 0), "both batches are of the same transaction")
 	refused(guard+1, inTxn(5, 0, 0, 1), ErrTxnState)
 	refused(guard, inTxn(6, 0, 0, 1), ErrTxnState)
 	refused(guard, inTxn(5, 1, 0, 1), ErrTxnState)
 	_, err := b.guarded(0, guard, inTxn(5, 0, 0, 1))
 	require.NoError(t, err)
-	require.Zero(t, b.Guard(5, 0), "it is open")
+	require.Zero(t, b.Txns.Guard(5, 0), "it is open")
 	_, err = b.guarded(0, 0, inTxn(5, 0, 1, 1))
 	require.NoError(t, err)
 	refused(0, idempotent(5, 0, 2, 1), ErrTxnState) // amid its transaction
@@ -196,21 +196,21 @@ func TestGuards(t *testing.T) {
 	// K18: the Produce comes when the transaction has been aborted.
 	refused(0, inTxn(5, 0, 2, 1), ErrTxnState)
 	refused(guard, inTxn(5, 0, 2, 1), ErrTxnState)
-	guard = b.Guard(5, 0)
+	guard = b.Txns.Guard(5, 0)
 	b.end(0, 5, 0, batch.Abort)
 	refused(guard, inTxn(5, 0, 2, 1), ErrTxnState)
 	// A newer epoch has begun to ask.
-	guard = b.Guard(5, 0)
-	newer := b.Guard(5, 1)
+	guard = b.Txns.Guard(5, 0)
+	newer := b.Txns.Guard(5, 1)
 	refused(guard, inTxn(5, 0, 2, 1), ErrTxnState)
-	refused(b.Guard(5, 0), inTxn(5, 0, 2, 1), ErrTxnState)
+	refused(b.Txns.Guard(5, 0), inTxn(5, 0, 2, 1), ErrTxnState)
 	_, err = b.guarded(0, newer, inTxn(5, 1, 0, 1))
 	require.NoError(t, err)
 	b.end(0, 5, 1, batch.Abort)
 	// The producer has an epoch for each transaction, and the marker of the previous one arrives late.
 	_, err = b.produceTxn(0, 6, 0, 0, 1)
 	require.NoError(t, err)
-	guard = b.Guard(6, 1)
+	guard = b.Txns.Guard(6, 1)
 	require.NotZero(t, guard, "what is open is of the epoch before")
 	refused(0, inTxn(6, 1, 0, 1), ErrTxnState)
 	_, err = b.AppendMarker(0, 6, 1, batch.Marker{Type: batch.Abort}, true)
@@ -218,13 +218,13 @@ func TestGuards(t *testing.T) {
 	_, err = b.guarded(0, guard, inTxn(6, 1, 0, 1))
 	require.NoError(t, err)
 	// Another leader epoch.
-	guard = b.Guard(5, 1)
+	guard = b.Txns.Guard(5, 1)
 	b.lead(0)
-	require.Equal(t, guard, b.Guard(5, 1))
+	require.Equal(t, guard, b.Txns.Guard(5, 1))
 	b.lead(1)
 	refused(guard, inTxn(5, 1, 1, 1), ErrTxnState)
 	// One that is never used is forgotten.
-	guard = b.Guard(5, 1)
+	guard = b.Txns.Guard(5, 1)
 	b.expireIn(0)
 	b.expireIn(2 * hour)
 	refused(guard, inTxn(5, 1, 1, 1), ErrTxnState)
@@ -235,8 +235,8 @@ func TestGuardedSequences(t *testing.T) {
 	for _, first := range []int32{0, 7, math.MaxInt32} {
 		second := batch.AddSequence(first, 1)
 		b := newBench(t, vfs.NewMem(), nil).lead(0)
-		b.GuardSequence(5, 0, second)
-		b.GuardSequence(5, 0, first)
+		b.Txns.GuardSequence(5, 0, second)
+		b.Txns.GuardSequence(5, 0, first)
 		_, err := b.produceTxn(0, 5, 0, second, 1)
 		require.ErrorIs(t, err, ErrOutOfOrderSequence)
 		_, err = b.produceTxn(0, 5, 0, first, 1)
@@ -245,7 +245,7 @@ func TestGuardedSequences(t *testing.T) {
 		require.NoError(t, err)
 		// A repetition that comes when all is over does not hold up the next transaction.
 		b.end(0, 5, 0, batch.Commit)
-		b.GuardSequence(5, 0, first)
+		b.Txns.GuardSequence(5, 0, first)
 		_, err = b.produceTxn(0, 5, 0, batch.AddSequence(first, 2), 1)
 		require.NoError(t, err)
 	}
@@ -286,22 +286,22 @@ func TestAppendMarker(t *testing.T) {
 	_, err = mark(4, 1, true)
 	require.ErrorIs(t, err, ErrInvalidProducerEpoch)
 	b.expireIn(2 * hour)
-	require.Len(t, b.Producers(), 1, "its transaction is open")
-	require.EqualValues(t, 6, b.LastStable(8))
+	require.Len(t, b.Txns.Producers(), 1, "its transaction is open")
+	require.EqualValues(t, 6, b.Txns.LastStable(8))
 	_, err = b.AppendMarker(0, 5, 5, batch.Marker{Type: 7}, true)
 	require.ErrorIs(t, err, ErrInvalidRecord)
 	_, err = b.AppendMarker(1, 5, 5, batch.Marker{}, true)
 	require.ErrorIs(t, err, ErrFencedEpoch)
 	_, err = mark(5, 2, true)
 	require.NoError(t, err)
-	require.EqualValues(t, 9, b.LastStable(9))
+	require.EqualValues(t, 9, b.Txns.LastStable(9))
 	b.sameAsReplay()
 	before := b.state().encode()
 	b.reopen()
 	require.Equal(t, before, b.state().encode())
 	b.lead(0)
 	b.expireIn(2 * hour)
-	require.Empty(t, b.Producers())
+	require.Empty(t, b.Txns.Producers())
 	_, err = mark(1, 0, true)
 	require.NoError(t, err, "nothing is known of it")
 }
@@ -318,7 +318,7 @@ func TestOwnBatches(t *testing.T) {
 	require.NoError(t, err)
 	_, err = b.AppendAsLeader(0, in, 0)
 	require.ErrorIs(t, err, ErrTxnState)
-	guard := b.Guard(5, 2)
+	guard := b.Txns.Guard(5, 2)
 	for range 3 {
 		_, err = b.AppendAsLeader(0, in.Guarded(guard), 0)
 		require.NoError(t, err)
@@ -326,7 +326,7 @@ func TestOwnBatches(t *testing.T) {
 	res, err := b.AppendMarker(0, 5, 3, batch.Marker{Type: batch.Commit}, true)
 	require.NoError(t, err)
 	require.EqualValues(t, 3, res.BaseOffset)
-	_, err = b.AppendAsLeader(0, in.Guarded(b.Guard(5, 2)), 0)
+	_, err = b.AppendAsLeader(0, in.Guarded(b.Txns.Guard(5, 2)), 0)
 	require.ErrorIs(t, err, ErrInvalidProducerEpoch)
 	b.sameAsReplay()
 }
@@ -366,10 +366,10 @@ func TestReadCommitted(t *testing.T) {
 	b.end(0, 3, 0, batch.Abort)
 	b.end(0, 1, 0, batch.Commit)
 	b.end(0, 0, 0, batch.Abort)
-	require.EqualValues(t, 4, b.LastStable(b.LEO()))
+	require.EqualValues(t, 4, b.Txns.LastStable(b.LEO()))
 	read := func(from int64, max int, upTo int64) []batch.AbortedTxn {
 		t.Helper()
-		_, aborted, err := b.ReadCommitted(nil, nil, from, max, upTo)
+		_, aborted, err := b.Reader.ReadCommitted(nil, nil, from, max, upTo)
 		require.NoError(t, err)
 		return aborted
 	}
@@ -380,7 +380,7 @@ func TestReadCommitted(t *testing.T) {
 	require.Equal(t, []batch.AbortedTxn{{Producer: 3, First: 6}, {Producer: 0, First: 0}, {Producer: 2, First: 4}}, read(0, 1<<20, b.LEO()))
 	require.Equal(t, []batch.AbortedTxn{{Producer: 0, First: 0}}, read(0, 1, b.LEO()), "one batch is read")
 	require.Equal(t, []batch.AbortedTxn{{Producer: 2, First: 4}}, read(11, 1<<20, b.LEO()))
-	require.NoError(t, b.DeleteRecordsBefore(9))
+	require.NoError(t, b.Retention.DeleteRecordsBefore(9))
 	require.Equal(t, []batch.AbortedTxn{{Producer: 0, First: 0}, {Producer: 2, First: 4}}, read(9, 1<<20, b.LEO()))
 	b.sameAsReplay()
 }

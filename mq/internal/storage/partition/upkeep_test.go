@@ -37,14 +37,14 @@ func TestOffsetForTimestamp(t *testing.T) {
 					break
 				}
 			}
-			got, found, err := b.OffsetForTimestamp(ts, upTo)
+			got, found, err := b.Reader.OffsetForTimestamp(ts, upTo)
 			require.NoError(t, err)
 			require.Equal(t, ok, found, ts)
 			require.Equal(t, want, got, ts)
 		}
 	}
 	check()
-	require.NoError(t, b.DeleteRecordsBefore(101))
+	require.NoError(t, b.Retention.DeleteRecordsBefore(101))
 	check()
 	b.reopen()
 	check()
@@ -53,7 +53,7 @@ func TestOffsetForTimestamp(t *testing.T) {
 	require.NoError(t, err)
 	model = model[:b.LEO()]
 	check()
-	_, ok, err := b.OffsetForTimestamp(math.MaxInt64, math.MaxInt64)
+	_, ok, err := b.Reader.OffsetForTimestamp(math.MaxInt64, math.MaxInt64)
 	require.NoError(t, err)
 	require.False(t, ok)
 }
@@ -63,7 +63,7 @@ func TestTimestampInABadBatch(t *testing.T) {
 	b := newBench(t, vfs.NewMem(), nil).follow(0)
 	_, err := b.AppendAsFollower(0, notGzip(500))
 	require.NoError(t, err)
-	got, ok, err := b.OffsetForTimestamp(400, math.MaxInt64)
+	got, ok, err := b.Reader.OffsetForTimestamp(400, math.MaxInt64)
 	require.NoError(t, err)
 	require.True(t, ok)
 	require.Equal(t, Found{Offset: 0, Timestamp: 500}, got)
@@ -77,16 +77,16 @@ func TestTimeIndex(t *testing.T) {
 	}
 	require.Greater(t, len(b.state().index), 5)
 	for i := range int64(60) {
-		got, ok, err := b.OffsetForTimestamp(i*100+3, math.MaxInt64)
+		got, ok, err := b.Reader.OffsetForTimestamp(i*100+3, math.MaxInt64)
 		require.NoError(t, err)
 		require.True(t, ok)
 		require.Equal(t, Found{Offset: i*10 + 3, Timestamp: i*100 + 3}, got)
 	}
 	require.Greater(t, b.state().seekTime(5000, 0), int64(400))
 	entries := len(b.state().index)
-	require.NoError(t, b.DeleteRecordsBefore(450))
+	require.NoError(t, b.Retention.DeleteRecordsBefore(450))
 	require.Less(t, len(b.state().index), entries)
-	got, ok, err := b.OffsetForTimestamp(0, math.MaxInt64)
+	got, ok, err := b.Reader.OffsetForTimestamp(0, math.MaxInt64)
 	require.NoError(t, err)
 	require.True(t, ok)
 	require.EqualValues(t, 450, got.Offset)
@@ -100,8 +100,8 @@ func TestDeleteRecords(t *testing.T) {
 	}
 	require.NoError(t, b.Flush())
 	size := b.Size()
-	require.NoError(t, b.DeleteRecordsBefore(51))
-	require.NoError(t, b.DeleteRecordsBefore(20)) // lower: nothing
+	require.NoError(t, b.Retention.DeleteRecordsBefore(51))
+	require.NoError(t, b.Retention.DeleteRecordsBefore(20)) // lower: nothing
 	require.EqualValues(t, 51, b.LogStart())
 	require.Less(t, b.Size(), size)
 	_, err := b.Read(nil, 50, 100, 100)
@@ -116,7 +116,7 @@ func TestDeleteRecords(t *testing.T) {
 	require.True(t, b.Unclean())
 	require.EqualValues(t, 51, b.LogStart())
 	require.EqualValues(t, 100, b.LEO())
-	require.NoError(t, b.DeleteRecordsBefore(100))
+	require.NoError(t, b.Retention.DeleteRecordsBefore(100))
 	require.EqualValues(t, 100, b.LogStart())
 	require.Empty(t, b.all())
 	require.EqualValues(t, 0, b.LatestEpoch())
@@ -134,35 +134,35 @@ func TestRetention(t *testing.T) {
 	for i := range int64(60) {
 		b.add(0, plain(2, 200, i*100))
 	}
-	segments := b.log.Load().Segments()
+	segments := b.store.log.Load().Segments()
 	require.Greater(t, len(segments), 4)
-	start, err := b.ApplyRetention(1<<40, math.MaxInt64)
+	start, err := b.Retention.Apply(1<<40, math.MaxInt64)
 	require.NoError(t, err)
 	require.Zero(t, start, "no limit is set")
 
 	b.Configure(Settings{RetentionMillis: 1000})
-	start, err = b.ApplyRetention(3000, math.MaxInt64) // older than 2000: the first 20 batches
+	start, err = b.Retention.Apply(3000, math.MaxInt64) // older than 2000: the first 20 batches
 	require.NoError(t, err)
 	require.Greater(t, start, int64(0))
 	require.LessOrEqual(t, start, int64(40))
-	require.Equal(t, start, int64(b.log.Load().Segments()[0].First))
+	require.Equal(t, start, int64(b.store.log.Load().Segments()[0].First))
 
 	b.Configure(Settings{RetentionBytes: 10 << 10})
 	before := start
-	start, err = b.ApplyRetention(0, before) // bounded by the high watermark
+	start, err = b.Retention.Apply(0, before) // bounded by the high watermark
 	require.NoError(t, err)
 	require.Equal(t, before, start)
-	start, err = b.ApplyRetention(0, math.MaxInt64)
+	start, err = b.Retention.Apply(0, math.MaxInt64)
 	require.NoError(t, err)
 	require.Greater(t, start, before)
 	require.GreaterOrEqual(t, b.Size(), int64(10<<10))
 	require.Less(t, b.Size(), int64(15<<10))
 
 	b.Configure(Settings{RetentionBytes: 1, RetentionMillis: 1})
-	start, err = b.ApplyRetention(1<<40, math.MaxInt64)
+	start, err = b.Retention.Apply(1<<40, math.MaxInt64)
 	require.NoError(t, err)
 	require.Equal(t, b.LEO(), start, "all of it is old")
-	require.Len(t, b.log.Load().Segments(), 1)
+	require.Len(t, b.store.log.Load().Segments(), 1)
 	b.reopen()
 	require.Equal(t, start, b.LogStart())
 }
@@ -175,7 +175,7 @@ func TestRetentionOfOneSegment(t *testing.T) {
 	b.add(0, plain(2, 20, 3000))
 	b.Configure(Settings{RetentionMillis: 1000})
 	for _, c := range []struct{ now, upTo, want int64 }{{3500, 4, 0}, {5000, 3, 0}, {5000, 4, 4}} {
-		start, err := b.ApplyRetention(c.now, c.upTo)
+		start, err := b.Retention.Apply(c.now, c.upTo)
 		require.NoError(t, err)
 		require.Equal(t, c.want, start, c)
 	}
@@ -196,12 +196,12 @@ func TestRetentionWithMicroseconds(t *testing.T) {
 		if earlierRelease {
 			b.ages.cached.Store(noAges()) // it noted no record from the future
 		}
-		require.Greater(t, len(b.log.Load().Segments()), 2)
+		require.Greater(t, len(b.store.log.Load().Segments()), 2)
 		b.Configure(Settings{RetentionMillis: 60_000})
-		start, err := b.ApplyRetention(now, math.MaxInt64)
+		start, err := b.Retention.Apply(now, math.MaxInt64)
 		require.NoError(t, err)
 		require.Zero(t, start)
-		start, err = b.ApplyRetention(now+3600_000, math.MaxInt64)
+		start, err = b.Retention.Apply(now+3600_000, math.MaxInt64)
 		require.NoError(t, err)
 		require.Equal(t, b.LEO(), start)
 	}
@@ -216,7 +216,7 @@ func TestUnclean(t *testing.T) {
 	b.lead(0).add(0, plain(1, 1, 1))
 	b.reopen()
 	require.False(t, b.Unclean())
-	require.Nil(t, b.log.Load(), "a clean start opens no log")
+	require.Nil(t, b.store.log.Load(), "a clean start opens no log")
 	b.all() // reading changes nothing
 	b.crash(fsys.CrashClone(rand.New(rand.NewPCG(1, 1))))
 	require.False(t, b.Unclean())
@@ -277,15 +277,15 @@ func TestMemoryFollowsRetention(t *testing.T) {
 	for range 80 {
 		b.add(0, plain(1, 1_000_000, 1000))
 		require.NoError(t, b.Flush())
-		if b.RetentionDue() {
-			_, err := b.ApplyRetention(2000, b.LEO())
+		if b.Retention.Due() {
+			_, err := b.Retention.Apply(2000, b.LEO())
 			require.NoError(t, err)
 		}
 		use := fsys.Use()
 		require.LessOrEqual(t, use.Files+use.Undo, int64(retained+2*memorySegmentBytes+1<<20))
 	}
 	b.Configure(Settings{RetentionMillis: 1000})
-	start, err := b.ApplyRetention(5000, b.LEO())
+	start, err := b.Retention.Apply(5000, b.LEO())
 	require.NoError(t, err)
 	require.Equal(t, b.LEO(), start)
 	use := fsys.Use()

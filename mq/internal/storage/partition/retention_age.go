@@ -29,11 +29,11 @@ const warnAhead = 60_000
 // The time index usually decides. But its bound also covers deleted records, and up to indexBytes of later ones, which
 // on a quiet topic may span months. So a segment that the index would keep is read once, if it is small or was written
 // before the cutoff.
-func (p *Partition) expired(l *wal.Log, seg *wal.SegmentInfo, next, cutoff int64) (bool, error) {
-	p.mu.Lock()
-	bound, gen := p.mu.st.latest(seg, next), p.mu.gen
-	p.mu.Unlock()
-	start := p.logStart.Load()
+func (ret *Retention) expired(l *wal.Log, seg *wal.SegmentInfo, next, cutoff int64) (bool, error) {
+	ret.live.mu.Lock()
+	bound, gen := ret.live.st.latest(seg, next), ret.live.gen
+	ret.live.mu.Unlock()
+	start := ret.live.logStart.Load()
 	if bound < cutoff || next <= start {
 		return true, nil
 	}
@@ -41,7 +41,7 @@ func (p *Partition) expired(l *wal.Log, seg *wal.SegmentInfo, next, cutoff int64
 		return false, nil
 	}
 
-	a, err := p.ages.load()
+	a, err := ret.ages.load()
 	if err != nil {
 		return false, err
 	}
@@ -49,7 +49,7 @@ func (p *Partition) expired(l *wal.Log, seg *wal.SegmentInfo, next, cutoff int64
 		return true, nil
 	}
 
-	t := &p.times.oldest
+	t := &ret.oldest
 	start = max(start, int64(seg.First))
 	if t.id != seg.ID || t.gen != gen || t.start != start {
 		*t = segmentTime{id: seg.ID, gen: gen, start: start, next: int64(seg.First), largest: math.MinInt64}
@@ -60,8 +60,8 @@ func (p *Partition) expired(l *wal.Log, seg *wal.SegmentInfo, next, cutoff int64
 
 	if !t.warned && t.largest >= cutoff && t.largest > seg.LastAppend+warnAhead {
 		t.warned = true
-		p.cfg.Logger.Warn("retention waits for a record that an earlier release stored with a date in the future; DeleteRecords removes it",
-			"dir", p.cfg.Dir, "below offset", t.next, "timestamp", time.UnixMilli(t.largest).UTC())
+		ret.store.cfg.Logger.Warn("retention waits for a record that an earlier release stored with a date in the future; DeleteRecords removes it",
+			"dir", ret.store.cfg.Dir, "below offset", t.next, "timestamp", time.UnixMilli(t.largest).UTC())
 	}
 	return t.largest < cutoff && (!t.untimed || seg.LastAppend < cutoff), nil
 }
@@ -96,12 +96,74 @@ func (t *segmentTime) read(l *wal.Log, seg *wal.SegmentInfo, next, cutoff, clamp
 
 // warnOfEarlyExpiry logs the first segment that expires by its timestamps before it has been stored for half of the
 // retention. The caller holds upkeepMu.
-func (p *Partition) warnOfEarlyExpiry(s *Settings, seg *wal.SegmentInfo, now int64) {
+func (ret *Retention) warnOfEarlyExpiry(s *Settings, seg *wal.SegmentInfo, now int64) {
 	stored := now - seg.FirstAppend
-	if p.warnedEarly || stored < 0 || stored+warnAhead > s.RetentionMillis/2 {
+	if ret.warnedEarly || stored < 0 || stored+warnAhead > s.RetentionMillis/2 {
 		return
 	}
-	p.warnedEarly = true
-	p.cfg.Logger.Warn("retention removes records that have arrived lately, because their timestamps are old; "+
+	ret.warnedEarly = true
+	ret.store.cfg.Logger.Warn("retention removes records that have arrived lately, because their timestamps are old; "+
 		"if a producer's clock is behind, correct it or set message.timestamp.type=LogAppendTime", "topic", s.Topic)
+}
+
+// firstExpired reports whether segments[0] has expired, even if its times lie in the future. segments must reach to the
+// log's end.
+func (ret *Retention) firstExpired(l *wal.Log, segments []wal.SegmentInfo, next, cutoff int64) (bool, error) {
+	if last := ret.times.lastAppend(segments); last != segments[0].LastAppend && last < cutoff {
+		return true, nil
+	}
+	return ret.expired(l, &segments[0], next, cutoff)
+}
+
+// SaveLastAppend stores the time of the last append if retention or compaction goes by it. After a kill the wal would
+// otherwise date those batches to the restart, and again at each further kill. It needs free space on the disk.
+func (ret *Retention) SaveLastAppend() error {
+	ret.store.upkeepMu.lock()
+	defer ret.store.upkeepMu.unlock()
+	l, s := ret.store.log.Load(), ret.store.settings.Load()
+	ret.live.mu.Lock()
+	now, untimed := position{ret.live.gen, ret.live.st.end}, ret.live.st.untimed > ret.live.logStart.Load()
+	ret.live.mu.Unlock()
+	if l == nil || now == ret.saved || ret.store.usable() != nil {
+		return nil
+	}
+
+	needed := s.Compacts && s.Compaction.LagMin > 0
+	if !needed && s.RetentionMillis > 0 {
+		a, err := ret.ages.load()
+		if err != nil {
+			return err
+		}
+		needed = untimed || a.clampFrom < now.offset
+	}
+	if !needed {
+		return nil
+	}
+
+	if err := l.Checkpoint(); err != nil {
+		return ret.store.fail(err)
+	}
+	ret.saved = now
+	return nil
+}
+
+// AppendedBefore reports whether the log has a batch that was appended at or before a time, in milliseconds. It also
+// returns true if a clock that was ahead has dated the first segment. It opens the log.
+func (ret *Retention) AppendedBefore(millis int64) (bool, error) {
+	ret.live.mu.Lock()
+	empty := ret.live.st.lastBase < 0
+	ret.live.mu.Unlock()
+	if empty {
+		return false, nil
+	}
+
+	l, err := ret.store.wal()
+	if err != nil {
+		return false, err
+	}
+	segments := l.Segments()
+	if len(segments) == 0 {
+		return false, nil
+	}
+	return segments[0].FirstAppend <= millis || datedAhead(segments[0].LastAppend, ret.store.cfg.Clock.Now()), nil
 }

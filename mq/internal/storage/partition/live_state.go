@@ -1,0 +1,44 @@
+package partition
+
+import (
+	"fmt"
+	"sync"
+	"sync/atomic"
+
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+)
+
+// liveState publishes a log's current state to the Partition and its parts.
+type liveState struct {
+	leo, logStart atomic.Int64
+
+	// mu guards the fields below, and is never held across I/O. It also guards what has to change in one step with
+	// the state: the pending syncs, the pins and the transactions' guards.
+	mu     sync.Mutex
+	st     *state // writers hold changeMu too, so either lock is enough for reading
+	gen    uint64 // the log's generation, which each truncation or move raises
+	forgot uint64 // how often aborted transactions were forgotten
+}
+
+// inRange checks an offset to read from.
+func (live *liveState) inRange(from int64) error {
+	// The start is loaded first, so that it cannot lie above the end.
+	start, end := live.logStart.Load(), live.leo.Load()
+	if from < start || from > end {
+		return fmt.Errorf("%w: %d, log from %d to %d", ErrOffsetOutOfRange, from, start, end)
+	}
+	return nil
+}
+
+func (live *liveState) aborted(dst []batch.AbortedTxn, from, to int64) []batch.AbortedTxn {
+	live.mu.Lock()
+	defer live.mu.Unlock()
+	return live.st.txns.appendAborted(dst, from, to)
+}
+
+// forgetCount changes whenever aborted transactions have been forgotten.
+func (live *liveState) forgetCount() uint64 {
+	live.mu.Lock()
+	defer live.mu.Unlock()
+	return live.forgot
+}

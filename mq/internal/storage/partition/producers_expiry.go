@@ -1,0 +1,85 @@
+package partition
+
+import (
+	"math"
+	"slices"
+)
+
+// ProducerExpiry keeps the stamps of the ages file, and uses them to forget idle producers.
+type ProducerExpiry struct {
+	store        *logStore
+	live         *liveState
+	ages         *ageStore
+	times        *segmentTimes
+	expireGuards func(now, idleMax int64)
+}
+
+// Expire forgets the producers that have no open transaction, and have appended nothing for longer than
+// idleMax. Times are in milliseconds. It measures idleness with the stamps in the ages file, so a producer may stay for
+// idleMax/32 longer. An error means that a stamp could not be stored; the next call tries again.
+func (ex *ProducerExpiry) Expire(now, idleMax int64) error {
+	ex.store.upkeepMu.lock()
+	defer ex.store.upkeepMu.unlock()
+	ex.expireGuards(now, idleMax)
+
+	ex.store.changeMu.lock()
+	newest := ex.live.st.producers.end()
+	stored := ex.store.exists
+	ex.store.changeMu.unlock()
+	if newest < 0 || !stored || ex.store.usable() != nil {
+		return nil
+	}
+	err := ex.dropStampsAhead()
+	if err != nil {
+		return err
+	}
+	a := ex.ages.cached.Load()
+	if n := len(a.stamps); n == 0 || (newest > a.stamps[n-1].end && now-a.stamps[n-1].time >= idleMax/stampsPerExpiry) {
+		err = ex.stampEnd(now, idleMax)
+	}
+	a = ex.ages.cached.Load()
+	if i := a.lastExpired(now, idleMax); i >= 0 {
+		ex.forgetProducers(a.stamps[i].end)
+	}
+	return err
+}
+
+// dropStampsAhead removes the stamps of a clock that was ahead. No producer would expire until their date.
+func (ex *ProducerExpiry) dropStampsAhead() error {
+	now := ex.store.cfg.Clock.Now()
+	return ex.ages.update(func(a *ages) {
+		a.stamps = slices.DeleteFunc(a.stamps, func(s stamp) bool { return datedAhead(s.time, now) })
+	})
+}
+
+// stampEnd adds a stamp for the log's end. Of the expired stamps it keeps the newest, since a replay after a kill
+// brings forgotten producers back. The caller holds upkeepMu.
+func (ex *ProducerExpiry) stampEnd(now, idleMax int64) error {
+	l, err := ex.store.wal()
+	if err != nil {
+		return err
+	}
+	s := stamp{ex.live.leo.Load(), now}
+	if segments := l.Segments(); len(segments) > 0 {
+		s.time = ex.times.lastAppend(segments[len(segments)-1:])
+	}
+	return ex.ages.update(func(a *ages) {
+		last := stamp{0, math.MinInt64}
+		if n := len(a.stamps); n > 0 {
+			last = a.stamps[n-1]
+		}
+		if s.end > last.end {
+			a.stamps = append(a.stamps, stamp{s.end, max(s.time, last.time)})
+			a.stamps = a.stamps[max(a.lastExpired(now, idleMax), len(a.stamps)-stampsMax, 0):]
+		}
+	})
+}
+
+// forgetProducers drops the producers without an open transaction that have no batch from an offset on.
+func (ex *ProducerExpiry) forgetProducers(below int64) {
+	ex.store.changeMu.lock()
+	defer ex.store.changeMu.unlock()
+	ex.live.mu.Lock()
+	defer ex.live.mu.Unlock()
+	ex.live.st.producers.forgetBelow(below)
+}

@@ -1,0 +1,288 @@
+package partition
+
+import (
+	"errors"
+	"fmt"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+
+	"github.com/vivarium-go/vivarium/mq/internal/storage/packfs"
+	"github.com/vivarium-go/vivarium/wal"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// logStore owns a partition's wal and meta file. It creates and opens them when they are first needed, and refuses
+// changes after a failure or a close. Whoever changes the partition's files takes its ioMutexes, in the order below.
+type logStore struct {
+	cfg      Config // relocate changes Dir, FS, Pack and Flusher
+	dir      directory
+	inMemory bool
+	settings atomic.Pointer[Settings]
+	live     *liveState
+
+	compactMu ioMutex // for a compaction or an erasure
+	upkeepMu  ioMutex // for checkpoints, the log start and truncation
+	changeMu  ioMutex // for appends, truncation and epochs
+	openMu    ioMutex // for opening the wal
+
+	log    atomic.Pointer[wal.Log]    // nil until needed
+	packed atomic.Pointer[packfs.Dir] // nil unless the directory was packed in this run
+
+	// changeMu guards these fields.
+	exists bool        // the directory exists
+	fresh  bool        // the wal is new, and has yet to be reset to the log end
+	dirty  atomic.Bool // meta says that the log may have changed; Cold reads it without the lock
+
+	meta   meta         // guarded by changeMu until dirty is set, and then by upkeepMu
+	erased atomic.Int64 // a copy of meta.erased
+
+	mu struct {
+		sync.Mutex
+		closed bool
+		err    error // why the log is poisoned
+	}
+}
+
+func newLogStore(cfg Config, live *liveState) *logStore {
+	ls := &logStore{cfg: cfg, inMemory: vfs.InMemory(cfg.FS), live: live, meta: meta{topicID: cfg.TopicID}}
+	ls.dir.cfg = &ls.cfg
+	ls.settings.Store(new(cfg.Settings))
+	ls.packed.Store(cfg.Pack.Find(cfg.Dir))
+	return ls
+}
+
+// relocate switches to the directory to which the files have moved. The caller holds all four ioMutexes.
+func (ls *logStore) relocate(to *Config) {
+	ls.packed.Store(nil)
+	ls.mu.Lock()
+	defer ls.mu.Unlock()
+	ls.cfg.Dir, ls.cfg.FS, ls.cfg.Pack, ls.cfg.Flusher = to.Dir, to.FS, to.Pack, to.Flusher
+}
+
+// locate returns where a file beside the log is, for a caller that holds no lock against a move.
+func (ls *logStore) locate(name string) (vfs.FS, string) {
+	ls.mu.Lock()
+	defer ls.mu.Unlock()
+	return ls.cfg.FS, ls.dir.path(name)
+}
+
+// markDirty marks the partition as not cleanly closed, unless it has that mark.
+func (ls *logStore) markDirty() error {
+	ls.changeMu.lock()
+	defer ls.changeMu.unlock()
+	_, err := ls.prepareWrite(0)
+	return err
+}
+
+// prepareWrite returns the log, ready for a change that appends size bytes. It creates the directory if there is none,
+// and marks it as not cleanly closed. The caller holds changeMu.
+func (ls *logStore) prepareWrite(size int) (*wal.Log, error) {
+	if !ls.exists {
+		packed, err := ls.cfg.Pack.Add(ls.cfg.Dir, size)
+		if err != nil {
+			return nil, err
+		}
+		ls.packed.Store(packed)
+		if err := vfs.MakeDir(ls.cfg.FS, ls.cfg.Dir); err != nil {
+			return nil, err
+		}
+		ls.fresh = true
+	}
+
+	if !ls.dirty.Load() {
+		m := ls.meta
+		m.dirty, m.logStart = true, ls.live.logStart.Load()
+		if err := ls.writeMeta(m); err != nil {
+			return nil, err
+		}
+		ls.exists = true
+		ls.dirty.Store(true)
+	}
+
+	if packed := ls.packed.Load(); packed.Outgrows(size) {
+		if err := packed.Unpack(); err != nil {
+			return nil, err
+		}
+	}
+
+	l, err := ls.wal()
+	if err != nil {
+		return nil, err
+	}
+	if leo := ls.live.leo.Load(); ls.fresh && leo > 0 {
+		if err := l.Reset(uint64(leo)); err != nil {
+			return nil, err
+		}
+	}
+	ls.fresh = false
+	return l, nil
+}
+
+// wal returns the log, opening it when first needed.
+func (ls *logStore) wal() (*wal.Log, error) {
+	if l := ls.log.Load(); l != nil {
+		return l, nil
+	}
+	ls.openMu.lock()
+	defer ls.openMu.unlock()
+	if l := ls.log.Load(); l != nil {
+		return l, nil
+	}
+	if ls.isClosed() {
+		return nil, ErrClosed
+	}
+	l, err := ls.openLog(&ls.cfg)
+	ls.log.Store(l)
+	return l, err
+}
+
+// preallocateBytes bounds how many zeros a log writes ahead of its records at a time. It is small because the append
+// that writes them waits for their sync, and evenly loaded partitions all do so at about the same time.
+const preallocateBytes = 256 << 10
+
+// openLog opens the log in the place that at names.
+func (ls *logStore) openLog(at *Config) (*wal.Log, error) {
+	cfg := wal.Config{FS: at.FS, SegmentBytes: ls.segmentBytes(ls.settings.Load()), Flusher: at.Flusher, Logger: ls.cfg.Logger, NoLock: true}
+	cfg.Clock = ls.cfg.Clock
+	if !ls.inMemory {
+		cfg.PreallocateBytes = preallocateBytes
+	}
+	l, err := wal.Open(filepath.Join(at.Dir, logDir), cfg)
+	if err != nil {
+		return nil, err
+	}
+	if err := ls.verify(l); err != nil {
+		return nil, errors.Join(err, l.Close())
+	}
+	return l, nil
+}
+
+// verify compares a newly opened log with the state that was loaded from a checkpoint. During recover there is no such
+// state yet.
+func (ls *logStore) verify(l *wal.Log) error {
+	ls.live.mu.Lock()
+	st := ls.live.st
+	base, end := st.lastBase, st.end
+	ls.live.mu.Unlock()
+	if base < 0 {
+		return nil
+	}
+	if last, ok := l.Last(); !ok || last != uint64(base) {
+		return fmt.Errorf("%w: closed cleanly with a last batch at %d and log end %d, but the log's last batch is at %d",
+			ErrCorrupt, base, end, last)
+	}
+	return nil
+}
+
+// memorySegmentBytes bounds the segments of a log in memory. Retention frees whole segments only, and memory is scarcer
+// than disk space.
+const memorySegmentBytes = 4 << 20
+
+// segmentBytes is the size of a segment that the settings ask for.
+func (ls *logStore) segmentBytes(s *Settings) int64 {
+	n := s.SegmentBytes
+	if ls.inMemory && (n == 0 || n > memorySegmentBytes) {
+		n = memorySegmentBytes
+	}
+	return n
+}
+
+// writeMeta replaces the meta file. The caller holds the lock that guards p.meta.
+func (ls *logStore) writeMeta(m meta) error {
+	if err := vfs.WriteFile(ls.cfg.FS, ls.dir.path(metaFile), m.encode()); err != nil {
+		return err
+	}
+	ls.meta = m
+	ls.erased.Store(m.erased)
+	return nil
+}
+
+// failure returns why the partition takes no appends any more, nil if it does.
+func (ls *logStore) failure() error {
+	ls.mu.Lock()
+	defer ls.mu.Unlock()
+	return ls.mu.err
+}
+
+func (ls *logStore) isClosed() bool {
+	ls.mu.Lock()
+	defer ls.mu.Unlock()
+	return ls.mu.closed
+}
+
+// usable returns why the partition cannot be changed, nil if it can.
+func (ls *logStore) usable() error {
+	ls.mu.Lock()
+	defer ls.mu.Unlock()
+	if ls.mu.closed {
+		return ErrClosed
+	}
+	return ls.mu.err
+}
+
+// refuse is like fail, unless the system has only run out of descriptors, memory or disk space. The log is then
+// unchanged, and takes appends again once the shortage is over.
+func (ls *logStore) refuse(err error) error {
+	if vfs.Exhausted(err) && !errors.Is(err, wal.ErrPoisoned) {
+		return fmt.Errorf("partition %s: nothing was appended: %w", ls.cfg.Dir, err)
+	}
+	return ls.fail(err)
+}
+
+// fail poisons the partition: after a failed write or sync the log's end is not
+// known, so nothing may be appended to it until it is opened anew (K15).
+func (ls *logStore) fail(err error) error {
+	ls.mu.Lock()
+	if ls.mu.closed || ls.mu.err != nil {
+		if ls.mu.err != nil {
+			err = ls.mu.err
+		}
+		ls.mu.Unlock()
+		return err
+	}
+
+	dir := ls.cfg.Dir
+	err = fmt.Errorf("partition %s: log failed: %w", dir, err)
+	ls.mu.err = err
+	ls.mu.Unlock()
+	if ls.cfg.OnError == nil || !IsDamage(err) { // otherwise OnError logs the damage, and what becomes of the replica
+		ls.cfg.Logger.Error("partition log failed", "dir", dir, "err", err)
+	}
+	if ls.cfg.OnError != nil {
+		ls.cfg.OnError(err)
+	}
+	return err
+}
+
+// markClosed waits for the changes under way, and keeps new ones from beginning. It returns false if it was called
+// before.
+func (ls *logStore) markClosed() bool {
+	ls.upkeepMu.lock()
+	defer ls.upkeepMu.unlock()
+	ls.changeMu.lock()
+	defer ls.changeMu.unlock()
+	ls.mu.Lock()
+	defer ls.mu.Unlock()
+	ended := ls.mu.closed
+	ls.mu.closed = true
+	return !ended
+}
+
+// interrupted reports whether an operation should be retried, because the log was truncated or moved meanwhile. It
+// waits for the move to end.
+func (ls *logStore) interrupted(err error) bool {
+	if !errors.Is(err, wal.ErrClosed) {
+		return errors.Is(err, wal.ErrGone)
+	}
+	ls.openMu.lock()
+	defer ls.openMu.unlock()
+	return ls.usable() == nil
+}
+
+// discarded reports that records have left the log.
+func (ls *logStore) discarded() {
+	if ls.cfg.OnDiscard != nil {
+		ls.cfg.OnDiscard()
+	}
+}
