@@ -33,6 +33,7 @@ type change struct {
 	name   string
 	offset int64
 	data   []byte
+	dataAt int // where parseRecord has found data in the record
 }
 
 func appendText[T string | []byte](b []byte, text T) []byte {
@@ -63,6 +64,7 @@ func parseRecord(b []byte, changes []change) (dir string, _ []change, err error)
 			return "", nil, fmt.Errorf("a change of kind %d, which this version does not know", c.kind)
 		}
 		c.name, c.offset, c.data = string(readText(&r)), r.UpTo(fileBytesMax), readText(&r)
+		c.dataAt = len(b) - r.Len() - len(c.data)
 		badName := c.kind > drop && !fs.ValidPath(c.name)
 		badTarget := c.kind == rename && !fs.ValidPath(string(c.data))
 		validPaths = validPaths && !badName && !badTarget

@@ -124,8 +124,7 @@ func parseDamaged(l wal.Loss) (dir string, changes []change, ok bool) {
 	}
 	for i, c := range changes {
 		if c.kind == write {
-			at := cap(l.Likely) - cap(c.data)
-			changes[i].data = l.Payload[at : at+len(c.data)]
+			changes[i].data = l.Payload[c.dataAt : c.dataAt+len(c.data)]
 		}
 	}
 	return dir, changes, true
