@@ -62,10 +62,10 @@ func (p *Replica) drainLocked() effects {
 	fx.markDirty = p.mu.core.Role().Kind == replicastate.Follower
 	if !p.mu.behind && p.mu.core.Behind() {
 		p.mu.behind = true
-		p.host.behind.Add(p)
+		p.shared.behind.Add(p)
 	}
 	if fx.hw {
-		p.host.watermarks.dirty.Store(true)
+		p.shared.watermarks.dirty.Store(true)
 	}
 	return fx
 }
@@ -87,7 +87,7 @@ func (p *Replica) carryOut(fx *effects) {
 		ack.done(ack.res)
 	}
 	if fx.role {
-		p.host.wg.Go(func() { // whoever locks the log next applies the role; this makes sure that somebody does
+		p.shared.wg.Go(func() { // whoever locks the log next applies the role; this makes sure that somebody does
 			p.lockLog()
 			p.unlockLog()
 		})
@@ -102,7 +102,7 @@ func (p *Replica) carryOut(fx *effects) {
 		p.markDirty()
 	}
 	if fx.read {
-		p.readState()
+		p.shared.readState(p)
 	}
 }
 

@@ -29,7 +29,7 @@ func (p *Replica) Cold(size int) bool { return p.log.Cold(size) }
 
 // Append implements backend.Partition.
 func (p *Replica) Append(records []byte, budget *codec.Budget, acks int16, done func(backend.AppendResult)) {
-	in, err := p.log.Inspect(records, p.host.cfg.Clock.Now(), budget)
+	in, err := p.log.Inspect(records, p.shared.cfg.Clock.Now(), budget)
 	if err != nil {
 		done(p.failedAppend(err))
 		return
@@ -70,7 +70,7 @@ func (p *Replica) appendToLog(epoch int32, in partition.Inspected) (partition.Ap
 	}
 
 	end := p.log.LEO()
-	a, err := p.log.AppendAsLeader(epoch, in, p.host.cfg.Clock.Now())
+	a, err := p.log.AppendAsLeader(epoch, in, p.shared.cfg.Clock.Now())
 	if err == nil && !a.Duplicate {
 		p.traffic.recordsIn.Add(p.log.LEO() - end)
 		p.traffic.bytesIn.Add(int64(in.Len()))
@@ -80,14 +80,14 @@ func (p *Replica) appendToLog(epoch int32, in partition.Inspected) (partition.Ap
 
 // appendWith calls change between the core's BeginAppend and EndAppend.
 func (p *Replica) appendWith(epoch int32, acks int16, change func(epoch int32) (partition.Appended, error), done func(backend.AppendResult)) {
-	p.host.pace.Wake()
+	p.shared.pace.Wake()
 	if p.skipsHungDisk() { // the connection may carry records for other directories
 		p.traffic.produced(kerr.KafkaStorageError)
 		done(refused(kerr.KafkaStorageError))
 		return
 	}
 
-	p.host.hold.wait()
+	p.shared.hold.wait()
 	p.lockLog()
 	p.mu.Lock()
 	if p.mu.closed {
@@ -189,7 +189,7 @@ func (p *Replica) endAppendLocked() {
 	c.Synced(p.log.SyncedEnd())
 	p.use()
 	if p.mu.retains && p.log.Retention.Due() {
-		p.host.upkeep.RetainSoon(&p.upkeep)
+		p.shared.upkeep.RetainSoon(&p.upkeep)
 	}
 }
 

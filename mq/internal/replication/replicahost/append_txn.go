@@ -38,7 +38,7 @@ func (p *Replica) Join(t *backend.Txn, done func(backend.Joined)) {
 	case t.ID == "":
 		done(backend.Joined{Code: kerr.InvalidRequest})
 	default:
-		p.host.ConfirmTxn(t.ID, t.Producer, t.ProducerEpoch, p.topic, p.key.Index, t.Add, func(code kerr.Code, coordinator int32) {
+		p.shared.hooks.ConfirmTxn(t.ID, t.Producer, t.ProducerEpoch, p.topic, p.key.Index, t.Add, func(code kerr.Code, coordinator int32) {
 			switch {
 			case code == kerr.InvalidProducerEpoch:
 				p.log.Txns.DropGuard(t.Producer, joined.Guard)
@@ -55,7 +55,7 @@ func (p *Replica) Join(t *backend.Txn, done func(backend.Joined)) {
 
 // AppendTxn implements backend.Partition.
 func (p *Replica) AppendTxn(j backend.Joined, records []byte, budget *codec.Budget, acks int16, done func(backend.AppendResult)) {
-	in, err := p.log.Inspect(records, p.host.cfg.Clock.Now(), budget)
+	in, err := p.log.Inspect(records, p.shared.cfg.Clock.Now(), budget)
 	if err != nil {
 		done(p.failedAppend(err))
 		return
@@ -72,7 +72,7 @@ func (p *Replica) AppendTxn(j backend.Joined, records []byte, budget *codec.Budg
 // batch belongs to a producer's transaction.
 func (l StateLog) appendOwn(epoch int32, records []byte, guard uint64, done func(backend.AppendResult)) {
 	p := l.p
-	in, err := p.log.InspectOwn(records, p.host.cfg.Clock.Now())
+	in, err := p.log.InspectOwn(records, p.shared.cfg.Clock.Now())
 	if err != nil {
 		done(p.failedAppend(err))
 		return
@@ -91,7 +91,7 @@ func (p *Replica) AppendMarker(producer int64, producerEpoch int16, m batch.Mark
 		return p.log.AppendMarker(epoch, producer, producerEpoch, m, strict)
 	}, func(r backend.AppendResult) {
 		if r.Code == kerr.None && p.topic == backend.OffsetsTopic {
-			p.host.TxnEnded(p.key.Index, producer, r.BaseOffset, m.Type == batch.Commit)
+			p.shared.hooks.TxnEnded(p.key.Index, producer, r.BaseOffset, m.Type == batch.Commit)
 		}
 		done(r.Code)
 	})

@@ -22,7 +22,7 @@
 //
 // During a reassignment, brokers see the new assignment and the new state one after the other. So a leader's high
 // watermark stands still while the ISR has a member that it does not know as assigned, and a broker deletes a replica
-// only after closing it and reading the assignment again (strays.go). That is the one deletion without a tombstone
+// only after closing it and reading the assignment again (delete.go). That is the one deletion without a tombstone
 // (R12).
 //
 // # Trust in data

@@ -112,6 +112,6 @@ func (p *Replica) changeFetcher() {
 	role, closed := p.mu.applied, p.mu.closed
 	p.mu.Unlock()
 	if !closed {
-		p.host.fetchers.assign(p, role)
+		p.shared.assignFetcher(p, role)
 	}
 }

@@ -41,7 +41,7 @@ func (p *Replica) takeFetched(req replicastate.FetchRequest, rp *kmsg.FetchRespo
 	if err := p.change(action, req.LeaderEpoch, rp, syncNow); err != nil {
 		failed = true
 		if !errors.Is(err, logdir.ErrFull) && !errors.Is(err, errSetAsideLater) && !p.reportDamage(err) { // these are logged where they arise
-			p.host.log.Warn("following failed", "topic", p.topic, "partition", p.key.Index, "err", err)
+			p.shared.log.Warn("following failed", "topic", p.topic, "partition", p.key.Index, "err", err)
 		}
 	}
 	if resp.Code == kerr.None && resp.DivergingEpoch < 0 {
@@ -54,7 +54,7 @@ func (p *Replica) takeFetched(req replicastate.FetchRequest, rp *kmsg.FetchRespo
 	p.mu.Lock()
 	more := p.drainLocked()
 	if p.mu.savedMax > p.mu.core.Checkpoint() { // the replica had lost records, and has caught up with a leader that lacks them too
-		p.host.watermarks.dirty.Store(true)
+		p.shared.watermarks.dirty.Store(true)
 	}
 	p.mu.Unlock()
 	p.applyRole()
@@ -75,7 +75,7 @@ func (p *Replica) followStart(start int64) {
 	if err := p.log.Retention.DeleteRecordsBefore(start); p.reportDamage(err) {
 		return
 	} else if err != nil {
-		p.host.log.Warn("deleting what the leader deleted failed", "topic", p.topic, "partition", p.key.Index, "before", start, "err", err)
+		p.shared.log.Warn("deleting what the leader deleted failed", "topic", p.topic, "partition", p.key.Index, "before", start, "err", err)
 		return
 	}
 	p.mu.Lock()
@@ -108,10 +108,10 @@ func (p *Replica) change(action replicastate.Action, epoch int32, rp *kmsg.Fetch
 		}
 		p.traffic.replicationIn.Add(int64(len(records)))
 	case replicastate.Truncate:
-		p.host.log.Debug("dropping records that the new leader never got", "topic", p.topic, "partition", p.key.Index, "from", action.Offset, "end", p.log.LEO())
+		p.shared.log.Debug("dropping records that the new leader never got", "topic", p.topic, "partition", p.key.Index, "from", action.Offset, "end", p.log.LEO())
 		end, err = p.log.TruncateTo(epoch, action.Offset)
 	case replicastate.Reset:
-		p.host.log.Info("copying the log anew from where the leader's begins", "topic", p.topic, "partition", p.key.Index, "at", action.Offset, "end", p.log.LEO())
+		p.shared.log.Info("copying the log anew from where the leader's begins", "topic", p.topic, "partition", p.key.Index, "at", action.Offset, "end", p.log.LEO())
 		err = p.log.TruncateFullyAndStartAt(epoch, action.Offset, action.Erased, backend.FetchedProducers(rp))
 	case replicastate.Ignore, replicastate.Stale:
 		return nil

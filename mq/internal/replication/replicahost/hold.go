@@ -8,7 +8,9 @@ import (
 // HoldAppends makes every append that a leader begins from now on wait, until release is called or the lease ends.
 // Appends under way and replication go on. release reports whether appends were still being held. HoldAppends returns
 // nil if they are held already.
-func (h *Host) HoldAppends(lease time.Duration) (release func() bool) { return h.hold.begin(lease) }
+func (h *Host) HoldAppends(lease time.Duration) (release func() bool) {
+	return h.services.hold.begin(lease)
+}
 
 // appendHold stops the leaders' appends while a backup chooses its offsets.
 type appendHold struct {

@@ -12,7 +12,6 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/beat"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
@@ -72,8 +71,13 @@ type Host struct {
 
 	replicas   *registry
 	fetchers   *fetcherPool
+	services   *services
 	states     *stateReader
-	marks      *offlineMarks
+	relaxed    *relaxedTopics
+	deleter    *deleter
+	trust      *trustCheck
+	supervisor *dirSupervisor
+	offline    *offlineReporter
 	reopener   *reopener
 	moves      *mover
 	watermarks *watermarkFiles
@@ -87,18 +91,12 @@ type Host struct {
 		sync.Mutex
 		topics map[string]struct{} // topics that have changed
 		all    bool                // every topic counts as changed
-		synced []zklayout.ID       // topics that syncHardened has synced
-		strays []string            // topics for dropStrays
 	}
 	wake     chan struct{}
 	applying chan struct{} // held by run while it applies an image; see pauseRun
 
-	ticks  atomic.Int64       // the clock of the replicas' cores
-	behind wake.Set[*Replica] // the replicas that need ticks, such as leaders whose followers lag
-
-	leaderThrottle *throttle
-	hold           appendHold
-	setAside       atomic.Int64 // how many records the replicas have set aside
+	ticks    atomic.Int64 // the clock of the replicas' cores
+	setAside atomic.Int64 // how many records the replicas have set aside
 }
 
 // shouldPack reports whether new partitions are to be packed: the broker has many replicas, and every broker supports
@@ -113,12 +111,12 @@ func (h *Host) Start() {
 	h.wg.Go(h.tick)
 	h.wg.Go(h.states.run)
 	h.upkeep.Start(h.wg)
-	h.wg.Go(h.marks.run)
+	h.wg.Go(h.offline.run)
 	h.wg.Go(h.moves.run)
 	h.wg.Go(func() { h.repairs.Run(h.reopener.round) })
 	h.wg.Go(func() { h.reopener.retryOpens(h.ChangedAll) })
 	for _, d := range h.dirs.All() {
-		h.wg.Go(func() { h.superviseDir(d) })
+		h.wg.Go(func() { h.supervisor.supervise(d) })
 	}
 }
 
@@ -130,7 +128,7 @@ func (h *Host) tick() {
 	for wake.Wait(h.ctx, tick.C) {
 		tick.Again()
 		h.watchdog.Check(int(h.ticks.Add(1)))
-		for p := range h.behind.Take() {
+		for p := range h.services.behind.Take() {
 			h.pace.Wake()
 			p.mu.Lock()
 			p.mu.behind = false // drainLocked sets it again if a follower still lags
@@ -170,11 +168,11 @@ func (h *Host) run() {
 
 		resume := h.pauseRun()
 		h.pending.Lock()
-		topics, all, synced := h.pending.topics, h.pending.all, h.pending.synced
-		h.pending.topics, h.pending.all, h.pending.synced = map[string]struct{}{}, false, nil
+		topics, all := h.pending.topics, h.pending.all
+		h.pending.topics, h.pending.all = map[string]struct{}{}, false
 		h.pending.Unlock()
 		h.watchdog.BeginApply(h.ticks.Load())
-		h.forgetHardened(synced) // before anything is relaxed again
+		h.relaxed.forgetHardened() // before anything is relaxed again
 
 		img := h.view.Image()
 		if all {
@@ -192,14 +190,14 @@ func (h *Host) run() {
 			}
 		})
 		h.closeFailed(topics)
-		h.noteRelaxed(img, slices.Collect(maps.Keys(topics)))
+		h.relaxed.note(img, slices.Collect(maps.Keys(topics)))
 		for name := range topics {
 			h.applyTopic(img, name, session.Incarnation())
 		}
 		h.replicas.progressed()
 
-		h.dropTombstoned(img, session)
-		h.dropStrays(img, session)
+		h.deleter.dropTombstoned(img, session)
+		h.deleter.dropStrays(img, session)
 		h.repairs.DiscardJournals(func() bool { return h.replicas.hasBroken(img, h.self) })
 		h.watchdog.EndApply()
 		resume()
@@ -210,16 +208,6 @@ func (h *Host) run() {
 func (h *Host) pauseRun() (resume func()) {
 	h.applying <- struct{}{}
 	return func() { <-h.applying }
-}
-
-// roleChanged is called after a role has been applied to a replica's log. The log is locked.
-func (h *Host) roleChanged(p *Replica, role replicastate.Role) {
-	h.log.Debug("role", "topic", p.topic, "partition", p.key.Index, "role", role.Kind.String(), "leader", role.Leader, "epoch", role.Epoch)
-	h.fetchers.assign(p, role)
-	if role.Kind == replicastate.Failed {
-		h.reopener.add(p)
-	}
-	p.announce(true)
 }
 
 // Register tells every replica that the broker has a new incarnation.

@@ -1,23 +1,15 @@
 package replicahost
 
 import (
-	"errors"
 	"fmt"
-	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/setaside"
 )
 
-// setAsideRetry is the pause after records could not be set aside: each attempt may fill the disk.
-const setAsideRetry = 10 * time.Second
-
-// errSetAsideLater is returned until setAsideRetry has passed.
-var errSetAsideLater = errors.New("records are set aside later")
-
 // prepareTruncation does what has to be durable before a follower's log is truncated or reset. The log is locked.
 func (p *Replica) prepareTruncation(action replicastate.Action) error {
-	if time.Now().Before(p.setAsideAfter) {
+	if p.tail.paused() {
 		return errSetAsideLater
 	}
 	if err := p.lowerWatermark(); err != nil || !action.SetAside {
@@ -25,40 +17,17 @@ func (p *Replica) prepareTruncation(action replicastate.Action) error {
 	}
 
 	tail := setaside.Tail{Topic: p.key.Topic, Partition: p.key.Index, From: max(action.AsideFrom, p.log.LogStart()), End: p.log.LEO()}
-	end, err := p.setTailAside(p.log, tail)
+	end, err := p.tail.save(p.dir.Load(), p.log, tail)
 	if err == nil && end < tail.End {
-		p.host.log.Error("the rest of these records is deleted: it exceeds log.set.aside.bytes",
+		p.shared.log.Error("the rest of these records is deleted: it exceeds log.set.aside.bytes",
 			"topic", p.topic, "partition", p.key.Index, "from", tail.From, "end", tail.End, "kept below", end)
 	}
 	return err
 }
 
-// setTailAside writes records that the leader lacks to a file, and returns the offset at which the file ends. The log
-// is locked.
-func (p *Replica) setTailAside(from setaside.Log, tail setaside.Tail) (end int64, err error) {
-	saved, err := p.dir.Load().Aside().Save(from, tail, time.UnixMilli(p.host.cfg.Clock.Now()))
-	if p.reportDamage(err) { // the repair sets aside the records that are intact
-		return 0, err
-	}
-	log := p.host.log.With("topic", p.topic, "partition", p.key.Index, "from", tail.From, "end", tail.End)
-	if err != nil {
-		p.setAsideAfter = time.Now().Add(setAsideRetry)
-		log.Error("records that the leader lacks cannot be set aside: this replica keeps them, and stays out of sync", "err", err)
-		return 0, errSetAsideLater
-	}
-
-	p.host.setAside.Add(saved.Records)
-	log.Error("dropping records that the leader lacks and that may have been acknowledged: they are set aside",
-		"records", saved.Records, "to read them", "vivarium dump-log --print-data-log --files "+saved.Path)
-	for _, name := range saved.Evicted {
-		p.host.log.Warn("deleted older records that were set aside, for log.set.aside.bytes", "file", name)
-	}
-	return saved.End, nil
-}
-
 // logComparison tells the operator what a comparison of logs has found, if the write is the outcome of one.
 func (p *Replica) logComparison(w *replicastate.StateWrite) {
-	log, index := p.host.log, p.key.Index
+	log, index := p.shared.log, p.key.Index
 	switch w.Reason {
 	case replicastate.Yield:
 		log.Info("another replica has a better log, and takes over", "topic", p.topic, "partition", index, "best", w.State.ISR, "end here", p.log.LEO())

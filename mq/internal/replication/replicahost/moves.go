@@ -36,7 +36,7 @@ type mover struct {
 	replicas   *registry
 	watermarks *watermarkFiles
 	repairing  func(logdir.Key) bool
-	markSoon   func() // wakes offlineMarks
+	reportSoon func() // wakes offlineReporter
 	applySoon  func() // wakes Host.run
 
 	wake chan struct{}
@@ -200,7 +200,7 @@ func (ms *mover) move(m *dirMove) {
 		log.Info("moved a replica to another data directory", "bytes", m.p.log.Size())
 		m.p.changeFetcher()
 		m.p.failWithDisk()
-		ms.markSoon()
+		ms.reportSoon()
 	case !errors.Is(ms.abortReason(m), context.Canceled):
 		log.Error("a replica could not be moved to another data directory", "err", err)
 		from.ProbeSoon()

@@ -22,9 +22,9 @@ func (p *Replica) failWithDisk() {
 	}
 }
 
-// offlineMarks records in the partitions' states which of this broker's replicas are offline or damaged. The controller
-// elects none of those, and clients see them in the metadata.
-type offlineMarks struct {
+// offlineReporter records in the partitions' states which of this broker's replicas are offline or damaged. The
+// controller elects none of those, and clients see them in the metadata.
+type offlineReporter struct {
 	env
 	replicas *registry
 	repairs  *repair.Repairer
@@ -32,10 +32,10 @@ type offlineMarks struct {
 }
 
 // updateSoon makes run check all partitions.
-func (m *offlineMarks) updateSoon() { wake.Up(m.wake) }
+func (m *offlineReporter) updateSoon() { wake.Up(m.wake) }
 
 // run writes the amendments that are due, until the host ends.
-func (m *offlineMarks) run() {
+func (m *offlineReporter) run() {
 	for wake.Wait(m.ctx, m.wake) {
 		session, img := m.view.Session(), m.view.Image()
 		var writing bulkio.Group
@@ -59,7 +59,7 @@ func (m *offlineMarks) run() {
 
 // due returns the amendment that brings a partition's state in line with the condition of this broker's replica. It
 // returns nil if none is needed.
-func (m *offlineMarks) due(img *metadata.Image, t *metadata.Topic, index int32) zksession.Amendment {
+func (m *offlineReporter) due(img *metadata.Image, t *metadata.Topic, index int32) zksession.Amendment {
 	mp, key := &t.Partitions[index], logdir.Key{Topic: t.ID, Index: index}
 	if mp.Version < 0 || !slices.Contains(mp.Replicas, m.self) {
 		return nil

@@ -23,21 +23,20 @@ func (h *Host) live(broker int32) bool {
 	return img.Brokers[broker] != nil && !img.Suspected(broker)
 }
 
-// openLog opens a log that reports to p, which may be nil.
+// openLog opens a log that reports to p.
 func (h *Host) openLog(d *logdir.Dir, key logdir.Key, s *brokercfg.TopicSettings, p *Replica) (*partition.Partition, error) {
 	cfg := d.LogConfig(key)
 	cfg.Settings, cfg.Logger = s.Log, h.log
-	if p != nil {
-		cfg.Clock = h.cfg.Clock
-		cfg.OnSynced, cfg.OnError = func(int64) { p.synced() }, p.Fail
-		cfg.OnDiscard = func() { h.upkeep.EraseLater(&p.upkeep) }
-	}
+	cfg.Clock = h.cfg.Clock
+	cfg.OnSynced, cfg.OnError = func(int64) { p.synced() }, p.Fail
+	cfg.OnDiscard = func() { h.upkeep.EraseLater(&p.upkeep) }
 	return partition.Open(cfg)
 }
 
 // open opens a replica and makes it visible to requests.
 func (h *Host) open(name string, key logdir.Key, s *brokercfg.TopicSettings, replicas []int32, incarnation int64) (*Replica, error) {
-	p := &Replica{host: h, topic: name, key: key, logLock: make(chan struct{}, 1)}
+	p := &Replica{shared: h.services, topic: name, key: key, logLock: make(chan struct{}, 1)}
+	p.tail = tailSaver{topic: name, log: h.log, clock: h.cfg.Clock, total: &h.setAside, reportDamage: p.reportDamage}
 	p.repair = repair.Replica{Control: control{p}, Topic: name, Key: key}
 	p.upkeep = upkeep.Replica{Control: control{p}, Topic: name, Key: key}
 

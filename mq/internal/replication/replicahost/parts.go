@@ -5,6 +5,7 @@ import (
 	"sync"
 
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/replication/health"
@@ -21,25 +22,28 @@ func New(ctx context.Context, cfg *brokercfg.Config, dirs *logdir.Set, dialer *p
 	e := env{ctx: ctx, cfg: cfg, self: cfg.BrokerID, log: cfg.Logger, dirs: dirs, view: view, pace: memnet.Pace(cfg.Network), wg: new(sync.WaitGroup)}
 	replicas := newRegistry()
 	h := &Host{
-		env: e, replicas: replicas, leaderThrottle: newThrottle(brokercfg.LeaderThrottle),
+		env: e, replicas: replicas,
 		wake: make(chan struct{}, 1), applying: make(chan struct{}, 1),
 	}
 	h.pending.topics = map[string]struct{}{}
 	dirs.PackWhen(h.shouldPack)
 
-	h.fetchers = newFetcherPool(fetchConfig{env: e, dialer: dialer, ticks: &h.ticks, throttle: newThrottle(brokercfg.FollowerThrottle)})
+	h.fetchers = newFetcherPool(fetchConfig{env: e, dialer: dialer, ticks: &h.ticks, throttle: newThrottle(cfg, view.Image, brokercfg.FollowerThrottle)})
 	h.states = &stateReader{env: e, wake: make(chan struct{}, 1)}
 	h.forgotten = &forgottenTopics{image: view.Image}
 	h.watermarks = &watermarkFiles{env: e, replicas: replicas, forgotten: h.forgotten}
+	h.relaxed = &relaxedTopics{env: e, replicas: replicas, applySoon: h.wakeUp}
+	h.deleter = &deleter{env: e, replicas: replicas, watermarks: h.watermarks, release: h.release, applySoon: h.wakeUp}
+	h.trust = &trustCheck{env: e, replicas: replicas}
 
 	h.repairs = repair.New(ctx, repair.Config{
 		Broker: cfg, Dirs: dirs, Image: view.Image, Session: e.repairSession, Find: replicas.findForRepair,
-		MarkSoon: func() { h.marks.updateSoon() }, ApplySoon: h.wakeUp,
+		MarkSoon: func() { h.offline.updateSoon() }, ApplySoon: h.wakeUp,
 	})
-	h.marks = &offlineMarks{env: e, replicas: replicas, repairs: h.repairs, wake: make(chan struct{}, 1)}
-	h.reopener = &reopener{env: e, replicas: replicas, repairs: h.repairs, marks: h.marks, applySoon: h.wakeUp, openFailed: make(chan struct{}, 1)}
+	h.offline = &offlineReporter{env: e, replicas: replicas, repairs: h.repairs, wake: make(chan struct{}, 1)}
+	h.reopener = &reopener{env: e, replicas: replicas, repairs: h.repairs, offline: h.offline, applySoon: h.wakeUp, openFailed: make(chan struct{}, 1)}
 	h.moves = &mover{
-		env: e, replicas: replicas, watermarks: h.watermarks, repairing: h.repairs.Pending, markSoon: h.marks.updateSoon, applySoon: h.wakeUp,
+		env: e, replicas: replicas, watermarks: h.watermarks, repairing: h.repairs.Pending, reportSoon: h.offline.updateSoon, applySoon: h.wakeUp,
 		wake: make(chan struct{}, 1), lock: make(chan struct{}, 1),
 	}
 
@@ -55,9 +59,21 @@ func New(ctx context.Context, cfg *brokercfg.Config, dirs *logdir.Set, dialer *p
 		KeepsUnfinished: func(topic string) bool { return h.KeepsUnfinished != nil && h.KeepsUnfinished(topic) },
 		AfterCheckpoint: func() {
 			h.watermarks.saveIfDirty()
-			h.syncHardened()
+			h.relaxed.syncHardened()
 		},
 	})
+
+	h.supervisor = &dirSupervisor{
+		env: e, replicas: replicas, repairs: h.repairs, offline: h.offline, trust: h.trust, deleter: h.deleter, loop: h,
+		saveWatermarks: h.watermarks.save, stopFetchers: h.fetchers.closeDir, shrinkLogs: h.upkeep.Shrink,
+		moveSoon: func() { wake.Up(h.moves.wake) },
+	}
+	h.services = &services{
+		env: e, hooks: &h.Hooks, ticks: &h.ticks, upkeep: h.upkeep, repairs: h.repairs, watermarks: h.watermarks,
+		assignFetcher: h.fetchers.assign, readState: h.states.add, reopenLater: h.reopener.add,
+		reportOffline: h.offline.updateSoon, wakeRequests: replicas.progressed,
+		leaderThrottle: newThrottle(cfg, view.Image, brokercfg.LeaderThrottle),
+	}
 	return h
 }
 
@@ -101,7 +117,7 @@ func (p control) SetDamaged(damaged bool) {
 }
 
 func (p control) SetTailAside(from setaside.Log, tail setaside.Tail) (int64, error) {
-	return p.setTailAside(from, tail)
+	return p.tail.save(p.dir.Load(), from, tail)
 }
 
 func (p control) Condition() repair.Condition {

@@ -22,7 +22,7 @@ import (
 
 // bareReplica returns a replica of broker 1 that has a core, and no log.
 func bareReplica(log replicastate.Log) *Replica {
-	p := &Replica{host: &Host{env: env{self: 1}}, topic: "t", key: logdir.Key{Topic: zklayout.ID{1}}}
+	p := &Replica{shared: &services{env: env{self: 1}}, topic: "t", key: logdir.Key{Topic: zklayout.ID{1}}}
 	p.mu.core = replicastate.New(replicastate.Config{Broker: 1, Replicas: []int32{1, 2}}, log, &replicastate.EpochList{})
 	return p
 }
@@ -119,7 +119,7 @@ func TestBrokenReplicaIsMarkedOfflineOnce(t *testing.T) {
 	p := bareReplica(replicastate.Log{})
 	e, replicas := twoDirs(t, p)
 	replicas.remove(p)
-	marks := offlineMarks{env: e, replicas: replicas, repairs: repair.New(e.ctx, repair.Config{Broker: e.cfg})}
+	marks := offlineReporter{env: e, replicas: replicas, repairs: repair.New(e.ctx, repair.Config{Broker: e.cfg})}
 	topic := &metadata.Topic{ID: p.key.Topic, Partitions: []metadata.Partition{{Replicas: []int32{1, 2}}}}
 	state, img := &topic.Partitions[0].State, e.view.Image()
 	state.ISR = []int32{1, 2}

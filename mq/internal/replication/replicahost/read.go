@@ -29,8 +29,8 @@ func (p *Replica) Read(dst []byte, r *backend.Read) ([]byte, backend.ReadResult)
 // referLocked returns the follower that a consumer should read from, if one is in the consumer's rack and the leader is
 // not (KIP-392).
 func (p *Replica) referLocked(r *backend.Read) (follower int32, ok bool) {
-	img := p.host.view.Image()
-	if self := img.Brokers[p.host.self]; self == nil || self.Rack == r.Rack {
+	img := p.shared.view.Image()
+	if self := img.Brokers[p.shared.self]; self == nil || self.Rack == r.Rack {
 		return 0, false
 	}
 
@@ -96,7 +96,7 @@ func (p *Replica) readConsumer(dst []byte, r *backend.Read) ([]byte, backend.Rea
 
 	res.HighWatermark, res.LastStable, res.LogStart = hw, stable, start
 	res.ReadReplica, res.Referred = follower, referred
-	if referred || p.host.repairs.BlocksReads(&p.repair) {
+	if referred || p.shared.repairs.BlocksReads(&p.repair) {
 		return dst, res
 	}
 	if r.Committed {
@@ -139,7 +139,7 @@ func (p *Replica) readLog(dst []byte, r *backend.Read, upTo int64, res backend.R
 		res.Code = kerr.KafkaStorageError
 		return dst, res
 	default:
-		p.host.log.Error("reading a partition failed", "topic", p.topic, "partition", p.key.Index, "offset", r.Offset, "err", err)
+		p.shared.log.Error("reading a partition failed", "topic", p.topic, "partition", p.key.Index, "offset", r.Offset, "err", err)
 		res.Code = kerr.KafkaStorageError
 		return dst, res
 	}
@@ -172,7 +172,7 @@ func (p *Replica) readFollower(dst []byte, r *backend.Read) ([]byte, backend.Rea
 		resp = replicastate.FetchResponse{Code: p.mu.core.CheckFollower(r.CurrentEpoch), DivergingEpoch: -1, HighWatermark: hw, LogStart: p.log.LogStart(), LogEnd: end}
 	} else {
 		resp = p.coreLocked().Fetch(replicastate.FetchRequest{
-			Replica: r.Follower, Incarnation: r.Incarnation, Leader: p.host.self, LeaderEpoch: r.CurrentEpoch, Offset: r.Offset,
+			Replica: r.Follower, Incarnation: r.Incarnation, Leader: p.shared.self, LeaderEpoch: r.CurrentEpoch, Offset: r.Offset,
 			LastEpoch: r.LastEpoch, LogStart: r.LogStart,
 		})
 	}
@@ -195,7 +195,7 @@ func (p *Replica) readFollower(dst []byte, r *backend.Read) ([]byte, backend.Rea
 		return dst, res
 	}
 
-	if outside && r.Offset < resp.LogEnd && p.host.leaderThrottle.spend(p, 0) {
+	if outside && r.Offset < resp.LogEnd && p.shared.leaderThrottle.spend(p.key, 0) {
 		res.Code = kerr.ThrottlingQuotaExceeded // the follower retries after a pause
 		return dst, res
 	}
@@ -206,7 +206,7 @@ func (p *Replica) readFollower(dst []byte, r *backend.Read) ([]byte, backend.Rea
 	dst, res = p.readLog(dst, r, resp.LogEnd, res)
 	p.traffic.replicationOut.Add(int64(len(dst) - at))
 	if outside {
-		p.host.leaderThrottle.spend(p, len(dst)-at)
+		p.shared.leaderThrottle.spend(p.key, len(dst)-at)
 	}
 	if erased := p.log.Erased(); erased > r.Offset { // checked after the read, since a compaction may have run just before it
 		res.Erased = erased
@@ -244,5 +244,5 @@ func (p *Replica) producersFor(r *backend.Read, res *backend.ReadResult) []byte 
 // broker may have been down when the others began to use them. As a leader it would show aborted records to readers of
 // committed ones, and a controller of its release would elect it, so the leader keeps it out of the ISR.
 func (p *Replica) tooOldToFollow(follower int32) bool {
-	return !p.host.view.Image().Features[follower].Transactions && (p.topic == backend.TxnTopic || p.log.Txns.Used())
+	return !p.shared.view.Image().Features[follower].Transactions && (p.topic == backend.TxnTopic || p.log.Txns.Used())
 }

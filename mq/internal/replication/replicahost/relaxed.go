@@ -1,8 +1,10 @@
 package replicahost
 
 import (
+	"maps"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
@@ -12,21 +14,30 @@ import (
 // must know which topics that concerns, even if their settings have changed since. Invariant: the data directories list
 // a topic as relaxed for as long as it may have such records.
 //
-//  1. noteRelaxed lists the topic. Only then does settingsOf let it relax flush.
+//  1. note lists the topic. Only then does settingsOf let it relax flush.
 //  2. When the topic is hardened, which means that it syncs again, syncHardened syncs its logs.
 //  3. forgetHardened takes it off the list.
 
-// noteRelaxed records on disk which of these topics relax flush and have a replica here.
-func (h *Host) noteRelaxed(img *metadata.Image, topics []string) {
+// relaxedTopics keeps the data directories' lists of relaxed topics up to date.
+type relaxedTopics struct {
+	env
+	replicas  *registry
+	applySoon func() // wakes Host.run, which calls forgetHardened
+
+	synced wake.Set[zklayout.ID] // the topics that syncHardened has synced
+}
+
+// note records on disk which of these topics relax flush and have a replica here.
+func (rt *relaxedTopics) note(img *metadata.Image, topics []string) {
 	var relaxed []zklayout.ID
 	for _, name := range topics {
 		t := img.Topics.Get(name)
-		here := func(p metadata.Partition) bool { return slices.Contains(p.Replicas, h.self) }
+		here := func(p metadata.Partition) bool { return slices.Contains(p.Replicas, rt.self) }
 		exists := t != nil && !t.ID.IsZero()
-		if !exists || h.dirs.Relaxes(t.ID) || !slices.ContainsFunc(t.Partitions, here) {
+		if !exists || rt.dirs.Relaxes(t.ID) || !slices.ContainsFunc(t.Partitions, here) {
 			continue
 		}
-		if s := h.cfg.TopicSettings(img, t); !s.Durable {
+		if s := rt.cfg.TopicSettings(img, t); !s.Durable {
 			relaxed = append(relaxed, t.ID)
 		}
 	}
@@ -34,15 +45,15 @@ func (h *Host) noteRelaxed(img *metadata.Image, topics []string) {
 		return
 	}
 
-	if err := h.dirs.NoteRelaxed(relaxed); err != nil {
-		h.log.Error("records are synced before they are acknowledged, against the configuration of their topics: these cannot be noted", "topics", len(relaxed), "err", err)
+	if err := rt.dirs.NoteRelaxed(relaxed); err != nil {
+		rt.log.Error("records are synced before they are acknowledged, against the configuration of their topics: these cannot be noted", "topics", len(relaxed), "err", err)
 	}
 }
 
 // settingsOf returns a topic's settings, with flush relaxed only if the data directories have recorded that.
-func (h *Host) settingsOf(img *metadata.Image, t *metadata.Topic) brokercfg.TopicSettings {
-	s := h.cfg.TopicSettings(img, t)
-	if !s.Durable && !h.dirs.Relaxes(t.ID) {
+func (rt *relaxedTopics) settingsOf(img *metadata.Image, t *metadata.Topic) brokercfg.TopicSettings {
+	s := rt.cfg.TopicSettings(img, t)
+	if !s.Durable && !rt.dirs.Relaxes(t.ID) {
 		s.Harden()
 	}
 	return s
@@ -50,13 +61,13 @@ func (h *Host) settingsOf(img *metadata.Image, t *metadata.Topic) brokercfg.Topi
 
 // syncHardened syncs the replicas of topics that are recorded as relaxed but no longer are. Then run removes those
 // topics from the record.
-func (h *Host) syncHardened() {
-	noted := h.dirs.RelaxedTopics()
-	if len(noted) == 0 || h.registeredSession() == nil {
+func (rt *relaxedTopics) syncHardened() {
+	noted := rt.dirs.RelaxedTopics()
+	if len(noted) == 0 || rt.registeredSession() == nil {
 		return // without an incarnation the replicas may not be open yet
 	}
 
-	relaxing, synced := h.replicas.relaxing(), map[zklayout.ID]bool{}
+	relaxing, synced := rt.replicas.relaxing(), map[zklayout.ID]bool{}
 	for id := range noted {
 		if !relaxing[id] {
 			synced[id] = true
@@ -66,7 +77,7 @@ func (h *Host) syncHardened() {
 		return
 	}
 
-	for _, p := range h.All() {
+	for _, p := range rt.replicas.all() {
 		if !synced[p.key.Topic] {
 			continue
 		}
@@ -80,22 +91,21 @@ func (h *Host) syncHardened() {
 		return
 	}
 
-	h.pending.Lock()
 	for id := range synced {
-		h.pending.synced = append(h.pending.synced, id)
+		rt.synced.Add(id)
 	}
-	h.pending.Unlock()
-	h.wakeUp()
+	rt.applySoon()
 }
 
 // forgetHardened removes synced topics from the record of relaxed ones, unless they have been relaxed again.
-func (h *Host) forgetHardened(synced []zklayout.ID) {
+func (rt *relaxedTopics) forgetHardened() {
+	synced := slices.Collect(maps.Keys(rt.synced.Take()))
 	if len(synced) == 0 {
 		return
 	}
-	relaxing := h.replicas.relaxing()
+	relaxing := rt.replicas.relaxing()
 	synced = slices.DeleteFunc(synced, func(id zklayout.ID) bool { return relaxing[id] })
-	if err := h.dirs.ForgetRelaxed(synced); err != nil {
-		h.log.Warn("topics stay noted as relaxed", "topics", len(synced), "err", err) // until the next checkpoint
+	if err := rt.dirs.ForgetRelaxed(synced); err != nil {
+		rt.log.Warn("topics stay noted as relaxed", "topics", len(synced), "err", err) // until the next checkpoint
 	}
 }

@@ -33,7 +33,7 @@ type reopener struct {
 	env
 	replicas  *registry
 	repairs   *repair.Repairer // its goroutine calls round
-	marks     *offlineMarks
+	offline   *offlineReporter
 	applySoon func() // wakes Host.run
 
 	openFailed chan struct{} // wakes retryOpens
@@ -127,7 +127,7 @@ func (r *reopener) reopenReady(session *zksession.Session, failed map[*Replica]s
 			works[d] = d.Revive()
 		}
 		switch t, mp := r.assigned(img, p.key); {
-		case mp == nil || !works[d] || r.marks.due(img, t, p.key.Index) != nil:
+		case mp == nil || !works[d] || r.offline.due(img, t, p.key.Index) != nil:
 		case p.mayReopen(mp):
 			ready = append(ready, p)
 			delete(failed, p)
@@ -149,7 +149,7 @@ func (r *reopener) reopenReady(session *zksession.Session, failed map[*Replica]s
 // mayReopen reports whether the partition has moved on from the failed replica. The log may come back without its
 // unsynced tail, so it must neither stay in an ISR that others can lead, nor write in its old epoch again.
 func (p *Replica) mayReopen(mp *metadata.Partition) bool {
-	s, self, epoch := mp.State, p.host.self, p.Role().Epoch
+	s, self, epoch := mp.State, p.shared.self, p.Role().Epoch
 	sharesISR := len(s.ISR) > 1 && slices.Contains(s.ISR, self)
 	epochEnded := s.LeaderEpoch > epoch || (s.LeaderEpoch == epoch && s.Leader != self)
 	return epochEnded && !sharesISR
@@ -158,12 +158,12 @@ func (p *Replica) mayReopen(mp *metadata.Partition) bool {
 // endEpoch is the amendment that ends the epoch of a failed leader which is alone in sync. The controller elects it
 // again.
 func (p *Replica) endEpoch(s zklayout.PartitionState) (zklayout.PartitionState, bool) {
-	if s.Leader != p.host.self || s.LeaderEpoch != p.Role().Epoch {
+	if s.Leader != p.shared.self || s.LeaderEpoch != p.Role().Epoch {
 		return s, false
 	}
-	next, _ := replicastate.Leave(s, p.host.self)
+	next, _ := replicastate.Leave(s, p.shared.self)
 	if len(s.ISR) < 2 {
-		next.Suspect = s.Suspect // it has synced all that it acknowledged, or offlineMarks has made it suspect
+		next.Suspect = s.Suspect // it has synced all that it acknowledged, or offlineReporter has made it suspect
 	}
 	return next, true
 }

@@ -4,7 +4,6 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
@@ -22,7 +21,7 @@ import (
 // guards the core and is never held across I/O. It may be taken while the log is locked, but not the other way round.
 // When the core changes its role, the next goroutine that locks the log applies the role to it first (applyRole).
 type Replica struct {
-	host    *Host
+	shared  *services
 	topic   string
 	key     logdir.Key
 	log     *partition.Partition
@@ -36,9 +35,8 @@ type Replica struct {
 	// suspensionChanges counts the beginnings and ends of suspensions.
 	suspensionChanges atomic.Int64
 	announcing        sync.Mutex // keeps the calls of Hooks.RoleChanged in order
-	// setAsideAfter is when to try again after records could not be set aside. The log's lock guards it.
-	setAsideAfter time.Time
 
+	tail   tailSaver
 	repair repair.Replica
 	upkeep upkeep.Replica
 
@@ -51,7 +49,7 @@ type Replica struct {
 		applied     replicastate.Role
 		version     int32 // of the partition's state when the watchers were last woken
 		savedMax    int64 // an upper bound of the saved high watermark
-		behind      bool  // whether it is in Host.behind
+		behind      bool  // whether it is in services.behind
 		settings    brokercfg.TopicSettings
 		replicas    []int32 // the assignment
 		acks        map[uint64]ackWaiter
@@ -131,16 +129,22 @@ func (p *Replica) applyRole() {
 		// broker is registered, before it learns the new incarnation.
 	}
 	if err != nil {
-		p.host.log.Error("a change of role failed", "topic", p.topic, "partition", p.key.Index, "role", role.Kind.String(), "err", err)
+		p.shared.log.Error("a change of role failed", "topic", p.topic, "partition", p.key.Index, "role", role.Kind.String(), "err", err)
 	}
 
 	p.mu.Lock()
 	compared := p.mu.applied.Kind == replicastate.Comparing
 	p.mu.applied = *role
 	p.mu.Unlock()
-	p.host.roleChanged(p, *role)
+
+	p.shared.log.Debug("role", "topic", p.topic, "partition", p.key.Index, "role", role.Kind.String(), "leader", role.Leader, "epoch", role.Epoch)
+	p.shared.assignFetcher(p, *role)
+	if role.Kind == replicastate.Failed {
+		p.shared.reopenLater(p)
+	}
+	p.announce(true)
 	if compared {
-		p.host.replicas.progressed()
+		p.shared.wakeRequests()
 	}
 }
 
@@ -205,12 +209,12 @@ func (p *Replica) call(fn func(core *replicastate.Replica)) effects {
 
 // coreLocked sets the core's clock and returns the core.
 func (p *Replica) coreLocked() *replicastate.Replica {
-	p.mu.core.At(int(p.host.ticks.Load()))
+	p.mu.core.At(int(p.shared.ticks.Load()))
 	return p.mu.core
 }
 
 // use records that the log was read or written since the last checkpoint.
-func (p *Replica) use() { p.host.upkeep.Used(&p.upkeep) }
+func (p *Replica) use() { p.shared.upkeep.Used(&p.upkeep) }
 
 // synced is called by the log when more of it is on disk.
 func (p *Replica) synced() {
@@ -220,13 +224,13 @@ func (p *Replica) synced() {
 // Fail takes the replica out of service because its log takes no more appends.
 func (p *Replica) Fail(err error) {
 	if !p.reportDamage(err) {
-		p.host.log.Error("a partition's log failed", "topic", p.topic, "partition", p.key.Index, "err", err)
+		p.shared.log.Error("a partition's log failed", "topic", p.topic, "partition", p.key.Index, "err", err)
 	}
 	p.with(func(c *replicastate.Replica) { c.Fail() })
 	if err := p.dir.Load().Distrust(); err != nil {
-		p.host.log.Warn("the disk cannot be marked as failed", "err", err)
+		p.shared.log.Warn("the disk cannot be marked as failed", "err", err)
 	}
-	p.host.marks.updateSoon() // the failed disk may lose the note, so it goes into the partition's state too
+	p.shared.reportOffline() // the failed disk may lose the note, so it goes into the partition's state too
 }
 
 // failed reports whether the replica's log has failed, so that it cannot lead.
@@ -291,7 +295,7 @@ func (p *Replica) configure(s *brokercfg.TopicSettings, replicas []int32, lagTic
 
 	p.with(func(c *replicastate.Replica) {
 		p.mu.retains, p.mu.flushMillis = s.Retains, s.FlushMillis
-		p.host.upkeep.Configure(&p.upkeep, s)
+		p.shared.upkeep.Configure(&p.upkeep, s)
 		// Durable is set for every topic, since the log decides which records count as synced (partition.SyncedEnd).
 		c.Configure(replicastate.Config{Replicas: replicas, MinInsync: s.MinInsync, Durable: true, LagTicks: lagTicks})
 	})
@@ -318,4 +322,4 @@ func (p *Replica) lag() int64 {
 }
 
 // reportDamage begins the replica's repair if err says that its files are damaged, and returns whether err says so.
-func (p *Replica) reportDamage(err error) bool { return p.host.repairs.Report(&p.repair, err) }
+func (p *Replica) reportDamage(err error) bool { return p.shared.repairs.Report(&p.repair, err) }

@@ -195,7 +195,7 @@ func (f *fetchLoop) inspect(p *Replica, copied bool) {
 			f.drop(p.key)
 		}
 	case f.paused[p] != nil && !f.paused[p].until.IsZero():
-	case old == nil && outside && f.throttle.spend(p, 0):
+	case old == nil && outside && f.throttle.spend(p.key, 0):
 		f.pauseAt(p, req.LeaderEpoch, false)
 	case !unchanged || old.state != state:
 		f.unsent[p.key] = &position{p, req, state, outside}
@@ -469,7 +469,7 @@ func (f *fetchLoop) takePartition(q *position, rp *kmsg.FetchResponseTopicPartit
 		f.markDirty(q.p)
 	}
 	if q.outside {
-		f.throttle.spend(q.p, len(rp.RecordBatches))
+		f.throttle.spend(q.p.key, len(rp.RecordBatches))
 	}
 	if q.p.takeFetched(q.req, rp, syncNow) {
 		f.pauseAt(q.p, q.req.LeaderEpoch, kerr.Code(rp.ErrorCode) == kerr.UnknownTopicID)

@@ -1,6 +1,7 @@
 package replicahost
 
 import (
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -17,10 +18,10 @@ import (
 // partition that its session knows. So the follower must take the partition out of the session, also if the epoch
 // changes while the request that opens the session is in flight.
 func TestUnverifiedReplicaAsksAnewInAnOpeningSession(t *testing.T) {
-	h := &Host{env: env{cfg: &brokercfg.Config{}, self: 1}}
-	p := &Replica{host: h}
+	e := env{cfg: &brokercfg.Config{}, self: 1}
+	p := &Replica{}
 	p.mu.core = replicastate.New(replicastate.Config{Broker: 1, Replicas: []int32{2, 1}}, replicastate.Log{Reopened: true}, &replicastate.EpochList{})
-	f := newFetchLoop(&fetcher{fetchConfig: &fetchConfig{env: h.env, ticks: &h.ticks}, fetcherKey: fetcherKey{leader: 2}})
+	f := newFetchLoop(&fetcher{fetchConfig: &fetchConfig{env: e, ticks: new(atomic.Int64)}, fetcherKey: fetcherKey{leader: 2}})
 	elect := func(epoch int32) {
 		p.mu.core.SetState(zklayout.PartitionState{Leader: 2, LeaderEpoch: epoch, ISR: []int32{1, 2}}, epoch)
 		f.inspect(p, true)

@@ -18,14 +18,14 @@ import (
 
 // writeState starts a conditional write of the partition's state.
 func (p *Replica) writeState(w *replicastate.StateWrite) {
-	session := p.host.view.Session()
+	session := p.shared.view.Session()
 	if session == nil {
 		p.with(func(c *replicastate.Replica) { c.WriteDone(w.ID, zklayout.Unknown) })
 		return
 	}
 
 	id := w.ID
-	p.host.log.Debug("partition state", "topic", p.topic, "partition", p.key.Index, "reason", w.Reason, "isr", w.State.ISR, "version", w.Version)
+	p.shared.log.Debug("partition state", "topic", p.topic, "partition", p.key.Index, "reason", w.Reason, "isr", w.State.ISR, "version", w.Version)
 	ops := replicastate.StateOps(p.topic, p.key.Topic, p.key.Index, w.State, w.Version, w.Joins)
 	if w.Reason.ChoosesISR() {
 		check, assigned := p.assignmentCheck(w.State.ISR)
@@ -41,13 +41,7 @@ func (p *Replica) writeState(w *replicastate.StateWrite) {
 			p.logComparison(w)
 		}
 		p.with(func(c *replicastate.Replica) { c.WriteDone(id, zksession.OutcomeOf(err)) })
-	}, zksession.Ops(p.host.cfg, ops)...)
-}
-
-// readState asks the stateReader to read the partition's state, and to pass it to the core.
-func (p *Replica) readState() {
-	p.host.states.stale.Add(p)
-	wake.Up(p.host.states.wake)
+	}, zksession.Ops(p.shared.cfg, ops)...)
 }
 
 // stateReader reads partitions' states for the replicas. After an election thousands of them ask at once, and share one
@@ -56,6 +50,12 @@ type stateReader struct {
 	env
 	stale wake.Set[*Replica]
 	wake  chan struct{}
+}
+
+// add asks for a partition's state to be read, and passed to the replica's core.
+func (r *stateReader) add(p *Replica) {
+	r.stale.Add(p)
+	wake.Up(r.wake)
 }
 
 func (r *stateReader) run() {
@@ -121,7 +121,7 @@ func (p *Replica) stateRead(data []byte, version int32, err error) {
 
 // readLater reports a failed read after a pause, which makes the core ask again.
 func (p *Replica) readLater() {
-	if retry.Sleep(p.host.ctx, zksession.RetryPause) == nil {
+	if retry.Sleep(p.shared.ctx, zksession.RetryPause) == nil {
 		p.with(func(c *replicastate.Replica) { c.ReadDone(false) })
 	}
 }
@@ -140,7 +140,7 @@ func (p *Replica) staleEpoch(code kerr.Code) {
 	if code != kerr.UnknownLeaderEpoch {
 		return
 	}
-	if session := p.host.view.Session(); session != nil {
+	if session := p.shared.view.Session(); session != nil {
 		session.Reread(zklayout.StatePath(p.topic, p.key.Index))
 	}
 }
@@ -148,7 +148,7 @@ func (p *Replica) staleEpoch(code kerr.Code) {
 // assignmentCheck returns a ZooKeeper check that holds while all these brokers are assigned. It returns false if one of
 // them is not.
 func (p *Replica) assignmentCheck(brokers []int32) (zklayout.Op, bool) {
-	t := p.host.view.Image().TopicByID(p.key.Topic)
+	t := p.shared.view.Image().TopicByID(p.key.Topic)
 	if t == nil || int(p.key.Index) >= len(t.Partitions) {
 		return zklayout.Op{}, false
 	}

@@ -18,10 +18,10 @@ func (p *Replica) announce(logLocked bool) {
 		role = replicastate.Role{Kind: replicastate.Waiting, Leader: zklayout.NoLeader, Epoch: role.Epoch}
 	}
 	if !closed && (logLocked || role.Kind != replicastate.Leader) {
-		p.host.RoleChanged(p, role)
+		p.shared.hooks.RoleChanged(p, role)
 	}
 	if role.Kind == replicastate.Leader {
-		p.host.upkeep.BeganLeading(&p.upkeep)
+		p.shared.upkeep.BeganLeading(&p.upkeep)
 	}
 }
 
@@ -31,7 +31,7 @@ func (p *Replica) announceSuspension() {
 		p.announce(false)
 		return
 	}
-	p.host.wg.Go(func() {
+	p.shared.wg.Go(func() {
 		p.lockLog()
 		defer p.unlockLog()
 		p.announce(true)
@@ -39,7 +39,7 @@ func (p *Replica) announceSuspension() {
 }
 
 // skipsHungDisk reports whether work that serves several directories must skip the replica, because its disk hangs.
-func (p *Replica) skipsHungDisk() bool { return p.dir.Load().Hung() && p.host.dirs.Several() }
+func (p *Replica) skipsHungDisk() bool { return p.dir.Load().Hung() && p.shared.dirs.Several() }
 
 // rejectsRequests reports whether requests must be rejected without trying the replica: it is suspended, or it does not
 // lead and its disk hangs. p may be nil.

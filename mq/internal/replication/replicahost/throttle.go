@@ -6,7 +6,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 )
 
 // throttleCredit is how long a throttle saves up its unused rate. It exceeds a fetcher's longest pause, or the rate
@@ -16,6 +18,8 @@ const throttleCredit = time.Second
 // throttle limits the bytes that a broker sends to replicas that catch up, or fetches as one (KIP-73). Replicas in the
 // ISR are never throttled.
 type throttle struct {
+	cfg         *brokercfg.Config
+	image       func() *metadata.Image
 	limit       brokercfg.Throttle
 	replicasKey string // the topic configuration that lists the throttled replicas
 
@@ -24,25 +28,25 @@ type throttle struct {
 	at   time.Time
 }
 
-func newThrottle(limit brokercfg.Throttle) *throttle {
-	return &throttle{limit: limit, replicasKey: strings.TrimSuffix(string(limit), "rate") + "replicas"}
+func newThrottle(cfg *brokercfg.Config, image func() *metadata.Image, limit brokercfg.Throttle) *throttle {
+	return &throttle{cfg: cfg, image: image, limit: limit, replicasKey: strings.TrimSuffix(string(limit), "rate") + "replicas"}
 }
 
 // rate returns a replica's limit in bytes a second, or 0 if it is not throttled.
-func (t *throttle) rate(p *Replica) float64 {
-	img := p.host.view.Image()
-	topic := img.TopicByID(p.key.Topic)
+func (t *throttle) rate(key logdir.Key) float64 {
+	img := t.image()
+	topic := img.TopicByID(key.Topic)
 	if topic == nil || topic.Config[t.replicasKey] == "" {
 		return 0
 	}
 
-	now := p.host.cfg.Dynamic(img)
+	now := t.cfg.Dynamic(img)
 	rate := now.Rate(t.limit)
 	if rate == 0 {
 		return 0
 	}
 
-	self := fmt.Sprintf("%d:%d", p.key.Index, p.host.self)
+	self := fmt.Sprintf("%d:%d", key.Index, t.cfg.BrokerID)
 	for named := range strings.SplitSeq(topic.Config[t.replicasKey], ",") {
 		if named = strings.TrimSpace(named); named == "*" || named == self {
 			return rate
@@ -52,8 +56,8 @@ func (t *throttle) rate(p *Replica) float64 {
 }
 
 // spend counts bytes that are copied for a replica, and reports whether the next ones have to wait.
-func (t *throttle) spend(p *Replica, bytes int) (wait bool) {
-	rate := t.rate(p)
+func (t *throttle) spend(key logdir.Key, bytes int) (wait bool) {
+	rate := t.rate(key)
 	if rate == 0 {
 		return false
 	}

@@ -39,7 +39,7 @@ func (h *Host) hasCurrentSettings(name string) bool {
 	if t == nil {
 		return true
 	}
-	return h.replicas.hasSettings(name, h.settingsOf(img, t))
+	return h.replicas.hasSettings(name, h.relaxed.settingsOf(img, t))
 }
 
 // same reports whether a partition is unchanged between two images of its topic. Images share the slices that have not
@@ -61,7 +61,7 @@ func (h *Host) openAll(img *metadata.Image, incarnation int64) {
 		if t.ID.IsZero() || img.Tombstones[t.ID] != nil {
 			continue
 		}
-		s := h.settingsOf(img, t)
+		s := h.relaxed.settingsOf(img, t)
 		for i := range t.Partitions {
 			key, replicas := logdir.Key{Topic: t.ID, Index: int32(i)}, t.Partitions[i].Replicas
 			if slices.Contains(replicas, h.self) && h.ByKey(key) == nil {
@@ -92,7 +92,7 @@ func (h *Host) applyTopic(img *metadata.Image, name string, incarnation int64) {
 		return
 	}
 
-	s := h.settingsOf(img, t)
+	s := h.relaxed.settingsOf(img, t)
 	if settings != s {
 		applied = nil
 	}
@@ -101,8 +101,8 @@ func (h *Host) applyTopic(img *metadata.Image, name string, incarnation int64) {
 	for i := range t.Partitions {
 		if applied == nil || !same(applied, t, i) || t.Factor(int32(i)) != t.Factor(0) {
 			done = h.applyPartition(img, t, int32(i), &s, incarnation) && done
-			if h.marks.due(img, t, int32(i)) != nil {
-				h.marks.updateSoon()
+			if h.offline.due(img, t, int32(i)) != nil {
+				h.offline.updateSoon()
 			}
 		}
 	}
@@ -127,7 +127,7 @@ func (h *Host) applyPartition(img *metadata.Image, t *metadata.Topic, i int32, s
 			h.release(p, true)
 		}
 		if p != nil || h.replicas.isBroken(key) {
-			h.mayHaveStrays(t.Name)
+			h.deleter.mayHaveStrays(t.Name)
 		}
 		return true
 	}

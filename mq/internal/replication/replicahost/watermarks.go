@@ -43,7 +43,7 @@ func (p *Replica) lowerWatermark() error {
 	if !tooHigh {
 		return nil
 	}
-	return p.host.watermarks.save(p.dir.Load())
+	return p.shared.watermarks.save(p.dir.Load())
 }
 
 // save writes the high watermarks of one data directory.

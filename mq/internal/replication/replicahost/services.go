@@ -1,0 +1,30 @@
+package replicahost
+
+import (
+	"sync/atomic"
+
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/repair"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/upkeep"
+)
+
+// services is what the replicas of a broker share, and all that a Replica can reach outside itself.
+type services struct {
+	env
+	hooks      *Hooks
+	ticks      *atomic.Int64 // the clock of the replicas' cores
+	upkeep     *upkeep.Scheduler
+	repairs    *repair.Repairer
+	watermarks *watermarkFiles
+
+	assignFetcher func(*Replica, replicastate.Role)
+	readState     func(*Replica) // has the partition's state read from ZooKeeper
+	reopenLater   func(*Replica)
+	reportOffline func() // has failed replicas recorded in their partitions' states
+	wakeRequests  func() // wakes the requests that wait for a replica to lead
+
+	behind         wake.Set[*Replica] // the replicas that need ticks, such as leaders whose followers lag
+	hold           appendHold
+	leaderThrottle *throttle
+}

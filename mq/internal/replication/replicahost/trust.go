@@ -1,0 +1,152 @@
+package replicahost
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/repair"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
+)
+
+// trustCheck takes the broker out of the ISRs for which its data may be incomplete. It serves a starting broker
+// (recover.go) and a data directory that returns (outage.go). The last member of an ISR cannot leave it. The
+// partition's state lists it as suspect instead, and only an unclean election lets it lead.
+type trustCheck struct {
+	env
+	replicas *registry
+}
+
+// lastCopy names a partition that no other broker has in sync; "" if there is none.
+func (tc *trustCheck) lastCopy() string {
+	img := tc.view.Image()
+	for _, name := range img.TopicNames() {
+		for i, mp := range img.Topics.Get(name).Partitions {
+			if mp.Version >= 0 && slices.Contains(mp.Replicas, tc.self) && mp.LastCopyOn(tc.self) {
+				return fmt.Sprintf("%s-%d", name, i)
+			}
+		}
+	}
+	return ""
+}
+
+// leaveUntrusted takes the broker out of every ISR for which its data may have changed since it joined (R9): the
+// directory is a different one, or the machine went down while the topic relaxed flush. If the broker has the last copy
+// and an operator has accepted it with vivarium repair, the broker stays, and is no longer suspect.
+func (tc *trustCheck) leaveUntrusted(ctx context.Context, s *zksession.Session, judge func(logdir.Key) (*logdir.Dir, string)) error {
+	img := tc.view.Image()
+	for _, name := range img.TopicNames() {
+		t := img.Topics.Get(name)
+		if t.ID.IsZero() {
+			continue
+		}
+		settings := tc.cfg.TopicSettings(img, t)
+		for i := range t.Partitions {
+			p, key := &t.Partitions[i], logdir.Key{Topic: t.ID, Index: int32(i)}
+			if !slices.Contains(p.Replicas, tc.self) || p.Version < 0 {
+				continue
+			}
+
+			d, missing := judge(key)
+			lostPageCache := d != nil && !d.Survived()
+			if lostPageCache && (!settings.Durable || d.Relaxes(t.ID)) {
+				missing = tc.unclean(d, key, &settings)
+			}
+			if p.LastCopyOn(tc.self) && tc.dirs.Trusts(key) {
+				if _, err := s.AmendState(ctx, t, key.Index, repair.EndSuspicion(tc.self)); err != nil {
+					return fmt.Errorf("accepting %s-%d as it is: %w", name, i, err)
+				}
+				continue
+			}
+			if missing == "" {
+				continue
+			}
+			if err := tc.leave(ctx, s, t, int32(i), missing); err != nil {
+				return fmt.Errorf("leaving the in-sync set of %s-%d: %w", name, i, err)
+			}
+		}
+	}
+	return nil
+}
+
+// unclean describes the unsynced records that a log may have lost with the page cache. It returns "" if it lost none.
+func (tc *trustCheck) unclean(d *logdir.Dir, key logdir.Key, s *brokercfg.TopicSettings) (missing string) {
+	log, err := (*partition.Partition)(nil), error(nil)
+	if p := tc.replicas.byKey(key); p != nil { // opened by an earlier attempt to start, which lost its session
+		log = p.log
+	} else if log, err = tc.peekLog(d, key, s); err != nil {
+		return "unknown: the log cannot be opened"
+	} else {
+		defer log.Abort()
+	}
+	if !log.Unclean() {
+		return ""
+	}
+	return fmt.Sprintf("what was written from offset %d on and not synced when the machine went down, or the disk failed or went away", log.LEO())
+}
+
+// leave takes the broker out of one ISR, or marks it suspect if it is the only member. missing describes what its data
+// may lack.
+func (tc *trustCheck) leave(ctx context.Context, s *zksession.Session, t *metadata.Topic, index int32, missing string) error {
+	next, err := s.AmendState(ctx, t, index, func(state zklayout.PartitionState) (zklayout.PartitionState, bool) {
+		return replicastate.Leave(state, tc.self)
+	})
+	switch {
+	case next == nil:
+	case slices.Contains(next.Suspect, tc.self):
+		tc.logOffline(t.Name, index, missing)
+	default:
+		tc.log.Info("this replica copies what it lacks from the others", "topic", t.Name, "partition", index, "isr", next.ISR, "missing", missing)
+	}
+	return err
+}
+
+// logOffline logs what an operator has to know to decide about a partition that no other broker has in sync.
+func (tc *trustCheck) logOffline(topic string, index int32, missing string) {
+	tc.log.Error("a partition is offline: its last in-sync replica is this one, which may have lost records", "topic", topic, "partition", index,
+		"missing", missing, "to accept it as it is", electAdvice(topic, index))
+}
+
+// acceptComplete ends the suspicion against each last replica in sync whose log has come back with all its records.
+func (tc *trustCheck) acceptComplete(ctx context.Context, ends map[logdir.Key]logEnd, session *zksession.Session, d *logdir.Dir) error {
+	img := tc.view.Image()
+	for key, had := range ends {
+		t, mp := tc.assigned(img, key)
+		if mp == nil || !slices.Contains(mp.State.Suspect, tc.self) {
+			continue
+		}
+
+		settings, complete := tc.cfg.TopicSettings(img, t), false
+		if log, err := tc.peekLog(d, key, &settings); err == nil {
+			complete = log.LEO() >= had.End && (had.Epoch < 0 || log.EpochAt(had.End-1) == had.Epoch)
+			log.Abort()
+		}
+		if !complete {
+			tc.logOffline(t.Name, key.Index, "what was written while its data directory was unmounted or replaced")
+			continue
+		}
+
+		_, err := session.AmendState(ctx, t, key.Index, func(s zklayout.PartitionState) (zklayout.PartitionState, bool) {
+			next := s.Clone()
+			next.Suspect = slices.DeleteFunc(next.Suspect, func(b int32) bool { return b == tc.self })
+			return next, s.LeaderEpoch == had.leaderEpoch && !next.Equal(s)
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// peekLog opens a log that is only examined. The caller aborts it.
+func (tc *trustCheck) peekLog(d *logdir.Dir, key logdir.Key, s *brokercfg.TopicSettings) (*partition.Partition, error) {
+	cfg := d.LogConfig(key)
+	cfg.Settings, cfg.Logger = s.Log, tc.log
+	return partition.Open(cfg)
+}
