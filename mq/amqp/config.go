@@ -90,30 +90,22 @@ func (c Config) Validate() error {
 	return err
 }
 
-// fill gives the fields that are zero their defaults, and reports what Validate does. It returns the model's part.
-func (c *Config) fill() (exchange.Config, error) {
-	model := exchange.Config{
-		Protocol: "AMQP", Users: c.Users, ACL: c.ACL, Name: c.Name, VirtualHosts: c.VirtualHosts,
-		Definitions: c.Definitions, SkipDefinedUsers: c.SkipDefinedUsers,
-		Logger: cmp.Or(c.Logger, slog.New(slog.DiscardHandler)), LimitLogger: c.Logger,
-		Cluster:        gateway.Cluster{Cluster: c.Cluster, Node: c.Node, Kafka: c.Kafka, Zookeeper: c.Zookeeper},
+// fill gives AMQP's own fields their defaults, and reports what Validate does. It returns the other settings.
+func (c *Config) fill() (exchange.Settings, error) {
+	settings, err := exchange.Config{
+		Cluster: c.Cluster, Node: c.Node, Kafka: c.Kafka, Users: c.Users, Zookeeper: c.Zookeeper, ACL: c.ACL,
+		Name: c.Name, VirtualHosts: c.VirtualHosts, Definitions: c.Definitions, SkipDefinedUsers: c.SkipDefinedUsers,
+		Address: c.Address, Network: c.Network, TLS: c.TLS, AllowInsecure: c.AllowInsecure, Logger: c.Logger,
 		ConnectionsMax: c.ConnectionsMax, MessageBytesMax: c.MessageBytesMax, QueuesMax: c.QueuesMax,
 		BindingsMax: c.BindingsMax, MemoryBytesMax: c.MemoryBytesMax, UserMemoryBytesMax: c.UserMemoryBytesMax,
-	}
-	errs := []error{c.endpoint().Check(), model.Check(), gateway.FillLimits("amqp", []gateway.Limit{
+	}.Check("AMQP")
+
+	errs := []error{err, gateway.FillLimits("amqp", []gateway.Limit{
 		{Name: "ChannelsMax", Value: &c.ChannelsMax, Default: 2047, Least: 1, Most: math.MaxUint16},
 	})}
-	c.MessageBytesMax, c.Heartbeat = model.MessageBytesMax, cmp.Or(c.Heartbeat, time.Minute)
+	c.Heartbeat = cmp.Or(c.Heartbeat, time.Minute)
 	if c.Heartbeat < 0 || c.Heartbeat > math.MaxUint16*time.Second || c.Heartbeat%time.Second != 0 {
 		errs = append(errs, fmt.Errorf("amqp: Config.Heartbeat is %v, want 1 to 65,535 whole seconds", c.Heartbeat))
 	}
-	return model, errors.Join(errs...)
-}
-
-// endpoint returns the rule for other machines. Only the brokers can tell whether they have logins.
-func (c *Config) endpoint() gateway.Endpoint {
-	return gateway.Endpoint{
-		Package: "amqp", Address: c.Address, Network: c.Network, TLS: c.TLS, AllowInsecure: c.AllowInsecure,
-		HasLogins: true, Logins: "brokers with logins",
-	}
+	return settings, errors.Join(errs...)
 }

@@ -62,8 +62,8 @@ func (c *conn) run() {
 		defer close(written)
 		c.write()
 	}()
-	defer context.AfterFunc(c.g.front.Context, func() { gateway.HangUp(c.socket) })()
-	defer context.AfterFunc(c.g.front.Server.Open(), func() { c.inTurn(func() { c.fail(errShutdown, 0) }) })()
+	defer context.AfterFunc(c.g.shell.Context, func() { gateway.HangUp(c.socket) })()
+	defer context.AfterFunc(c.g.shell.Server.Open(), func() { c.inTurn(func() { c.fail(errShutdown, 0) }) })()
 	defer context.AfterFunc(c.model.Context(), func() {
 		cause := c.model.Cause(errLost)
 		c.cancel(cause)
@@ -114,7 +114,7 @@ func (c *conn) write() {
 func (c *conn) noteTimeout(err error, reason string) {
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		c.g.timeouts.Add(1)
-		c.g.front.Log.Info("the AMQP gateway disconnects a client", "address", c.address, "user", c.user, "reason", reason)
+		c.g.shell.Log.Info("the AMQP gateway disconnects a client", "address", c.address, "user", c.user, "reason", reason)
 	}
 }
 
@@ -295,7 +295,7 @@ func (g *Gateway) report(client *peer, e *exchange.Error) {
 	case exchange.FrameError, exchange.CommandInvalid, exchange.ChannelError, exchange.UnexpectedFrame:
 		g.violations.Add(1)
 	}
-	if g.front.Server.Open().Err() == nil {
-		g.front.Log.Info("the AMQP gateway disconnects a client", "address", client.address, "user", client.user, "reason", e.Text)
+	if g.shell.Server.Open().Err() == nil {
+		g.shell.Log.Info("the AMQP gateway disconnects a client", "address", client.address, "user", client.user, "reason", e.Text)
 	}
 }

@@ -3,7 +3,6 @@ package amqp
 import (
 	"context"
 	"errors"
-	"fmt"
 	"net"
 	"net/http"
 	"sync/atomic"
@@ -16,8 +15,9 @@ import (
 
 // Gateway serves AMQP clients. All methods are safe for concurrent use.
 type Gateway struct {
-	cfg   Config
-	front exchange.Front
+	shell       exchange.Shell
+	channelsMax int
+	heartbeat   time.Duration
 
 	waiting     context.Context // when it ends, connections no longer wait for the cluster
 	stopWaiting context.CancelCauseFunc
@@ -41,70 +41,59 @@ type ClientInfo struct {
 // Errors: a Config that is invalid or insecure, an address that cannot be listened on, credentials or rights that the
 // cluster refuses, and ctx's.
 func Start(ctx context.Context, cfg Config) (*Gateway, error) {
-	model, err := cfg.fill()
-	if err = errors.Join(err, model.Cluster.Check("amqp")); err != nil {
+	settings, err := cfg.fill()
+	if err = errors.Join(err, settings.CheckCluster()); err != nil {
 		return nil, err
 	}
-	g := &Gateway{cfg: cfg}
+	g := &Gateway{channelsMax: cfg.ChannelsMax, heartbeat: cfg.Heartbeat}
 	g.waiting, g.stopWaiting = context.WithCancelCause(context.Background())
-	if err := g.front.Start(ctx, model, cfg.endpoint(), g.admit); err != nil {
+	if err := g.shell.Start(ctx, settings, g.admit); err != nil {
 		return nil, err
 	}
 	return g, nil
 }
 
 // Addr returns the address that the gateway listens on, with the port that it got. It is empty without Config.Address.
-func (g *Gateway) Addr() string { return g.front.Addr }
+func (g *Gateway) Addr() string { return g.shell.Addr }
 
 // Serve serves the clients of another listener until it or the gateway is closed, and closes it. Config.TLS does not
 // apply: use tls.NewListener. After Shutdown or Close it returns mq.ErrClosed.
-func (g *Gateway) Serve(l net.Listener) error { return g.front.Server.Serve(l) }
+func (g *Gateway) Serve(l net.Listener) error { return g.shell.Server.Serve(l) }
 
 // ServeConn serves one client, and returns when it has closed the connection. The connection counts as encrypted if it
 // is a *tls.Conn, and as local if its remote address is on loopback, in memory, a pipe or a Unix socket.
-func (g *Gateway) ServeConn(conn net.Conn) { g.front.Server.ServeConn(conn, nil) }
+func (g *Gateway) ServeConn(conn net.Conn) { g.shell.Server.ServeConn(conn, nil) }
 
 // Clients returns the clients that are connected to this gateway, the oldest first.
-func (g *Gateway) Clients() (clients []ClientInfo) {
-	for _, c := range g.front.Broker.Clients() {
-		clients = append(clients, ClientInfo{c.ID, c.Name, c.User, c.VirtualHost, c.Address, c.Since})
-	}
-	return clients
-}
+func (g *Gateway) Clients() []ClientInfo { return exchange.Clients[ClientInfo](&g.shell) }
 
 // Queue returns the configuration with which [mq.Client.NewQueue] reads and writes a queue that a client has declared.
 // It names the queue's topic. An exclusive queue has none, and is an error like one that does not exist.
 func (g *Gateway) Queue(ctx context.Context, virtualHost, name string) (mq.QueueConfig, error) {
-	cfg, err := g.front.Broker.Queue(ctx, virtualHost, name)
-	if err != nil {
-		return mq.QueueConfig{}, fmt.Errorf("amqp: %w", err)
-	}
-	return cfg, nil
+	cfg, err := g.shell.Broker.Queue(ctx, virtualHost, name)
+	return cfg, g.shell.Wrap(err)
 }
 
 // AddVirtualHost adds a virtual host while the gateway runs, for example one for each test. The cluster stores it, and
 // all gateways with this Config.Name serve it. It is no error if the virtual host exists.
 func (g *Gateway) AddVirtualHost(ctx context.Context, name string) error {
-	if err := g.front.Broker.AddVirtualHost(ctx, name); err != nil {
-		return fmt.Errorf("amqp: %w", err)
-	}
-	return nil
+	return g.shell.Wrap(g.shell.Broker.AddVirtualHost(ctx, name))
 }
 
 // Health returns nil while the gateway serves clients, mq.ErrClosed after its end, and otherwise what it waits for. It
 // does not block.
-func (g *Gateway) Health() error { return g.front.Health() }
+func (g *Gateway) Health() error { return g.shell.Health() }
 
 // MetricsHandler serves the gateway's metrics in Prometheus's text format. Their names begin with vivarium_amqp_.
-func (g *Gateway) MetricsHandler() http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		gateway.WriteMetrics(w, "vivarium_amqp_", append(g.front.Broker.Metrics(),
-			gateway.Gauge("channels", g.channels.Load(), "Open channels."),
-			gateway.Gauge("connections_blocked", g.blocked.Load(), "Connections whose publication has waited for a second or more."),
-			gateway.Counter("protocol_errors_total", g.violations.Load(), "Connections ended for a malformed or misplaced frame."),
-			gateway.Counter("timeouts_total", g.timeouts.Load(), "Connections ended for missed heartbeats, or for not reading."),
-		))
-	})
+func (g *Gateway) MetricsHandler() http.Handler { return g.shell.MetricsHandler(g.metrics) }
+
+func (g *Gateway) metrics() []gateway.Metric {
+	return []gateway.Metric{
+		gateway.Gauge("channels", g.channels.Load(), "Open channels."),
+		gateway.Gauge("connections_blocked", g.blocked.Load(), "Connections whose publication has waited for a second or more."),
+		gateway.Counter("protocol_errors_total", g.violations.Load(), "Connections ended for a malformed or misplaced frame."),
+		gateway.Counter("timeouts_total", g.timeouts.Load(), "Connections ended for missed heartbeats, or for not reading."),
+	}
 }
 
 // Shutdown closes the listeners, and reads no further from clients. It waits up to 5 s for the confirms and
@@ -114,12 +103,12 @@ func (g *Gateway) Shutdown(ctx context.Context) error {
 	stopWaiting := func() { g.stopWaiting(errShutdown) }
 	defer time.AfterFunc(exchange.DrainTimeout, stopWaiting).Stop()
 	defer context.AfterFunc(ctx, stopWaiting)()
-	return g.front.Shutdown(ctx)
+	return g.shell.Shutdown(ctx)
 }
 
 // Close ends the gateway without waiting for clients or the cluster. A publication that is not confirmed may be lost,
 // and a message whose acknowledgement was under way may be delivered again. It is idempotent.
 func (g *Gateway) Close() error {
 	g.stopWaiting(errShutdown)
-	return g.front.Close()
+	return g.shell.Close()
 }

@@ -90,11 +90,7 @@ func (g *Gateway) admit(pending *gateway.PendingConn) (run func()) {
 }
 
 func (h *handshake) run() error {
-	from, err := h.pending.Origin()
-	if gateway.IsRefusedTLS(err) {
-		h.g.front.Broker.CountRefusal()
-		h.g.front.Log.Warn("the TLS handshake of an AMQP client has failed", "address", from.Address, "err", err)
-	}
+	from, err := h.g.shell.Origin(h.pending)
 	if err != nil {
 		return err
 	}
@@ -110,16 +106,10 @@ func (h *handshake) run() error {
 	}
 
 	h.pending.LoginReceived()
-	if !h.g.cfg.endpoint().Admits(from) {
-		h.g.front.Broker.CountRefusal()
-		return exchange.Refuse(exchange.AccessRefused, "a client on another machine needs TLS")
-	}
-
-	credentials.Remote = !from.Local && !h.g.cfg.AllowInsecure
 	deadline, _ := h.pending.Context.Deadline()
 	ctx, cancel := context.WithDeadline(h.pending.Context, deadline.Add(-gateway.FarewellTimeout)) // leaves time to say why
 	defer cancel()
-	model, loginErr := h.g.front.Broker.Login(ctx, credentials)
+	model, loginErr := h.g.shell.Login(ctx, from, credentials)
 	if loginErr == nil {
 		h.model = model
 	} else if refusal(loginErr).Code == exchange.AccessRefused {
@@ -151,7 +141,7 @@ func (h *handshake) greet() error {
 		return h.send(start())
 	}
 	h.g.violations.Add(1)
-	h.g.front.Log.Info("the AMQP gateway refuses a client that does not speak AMQP 0-9-1", "address", h.address, "header", fmt.Sprintf("%q", protocol))
+	h.g.shell.Log.Info("the AMQP gateway refuses a client that does not speak AMQP 0-9-1", "address", h.address, "header", fmt.Sprintf("%q", protocol))
 	if _, err := h.pending.Socket.Write([]byte(frame.Protocol)); err == nil {
 		gateway.Linger(h.pending.Socket)
 	}
@@ -207,8 +197,7 @@ func parseLogin(mechanism, response string) (exchange.Credentials, error) {
 
 // tune negotiates the limits.
 func (h *handshake) tune() error {
-	cfg := &h.g.cfg
-	if err := h.send(&frame.Tune{ChannelMax: uint16(cfg.ChannelsMax), FrameMax: frameMax, Heartbeat: uint16(cfg.Heartbeat / time.Second)}); err != nil {
+	if err := h.send(&frame.Tune{ChannelMax: uint16(h.g.channelsMax), FrameMax: frameMax, Heartbeat: uint16(h.g.heartbeat / time.Second)}); err != nil {
 		return err
 	}
 	m, err := expect[*frame.TuneOK](h, "tuning")
@@ -219,7 +208,7 @@ func (h *handshake) tune() error {
 		return err
 	}
 	h.channelsMax, h.frameMax, h.heartbeat = int(m.ChannelMax), int(m.FrameMax), time.Duration(m.Heartbeat)*time.Second
-	return checkNegotiated("channel_max", uint32(m.ChannelMax), 1, uint32(cfg.ChannelsMax))
+	return checkNegotiated("channel_max", uint32(m.ChannelMax), 1, uint32(h.g.channelsMax))
 }
 
 func checkNegotiated(name string, value, least, most uint32) error {

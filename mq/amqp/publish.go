@@ -57,7 +57,7 @@ func (ch *channel) takeHeader(f frame.Frame) error {
 		return unexpectedFrame("expected content header for class 60, got non content header frame instead")
 	}
 	header, err := f.Header()
-	switch limit := ch.c.g.cfg.MessageBytesMax; {
+	switch limit := ch.c.g.shell.Settings.MessageBytesMax; {
 	case err != nil:
 		return err
 	case header.Class != frame.ClassBasic:

@@ -1,48 +1,38 @@
 package stomp
 
 import (
-	"cmp"
 	"crypto/tls"
-	"errors"
 	"log/slog"
 
 	"github.com/vivarium-go/vivarium/mq"
-	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+const protocol = "STOMP"
+
 // Config describes a Gateway. It needs Cluster, Node, or Kafka.Seeds with Zookeeper.Servers. Gateways for AMQP and
 // STOMP with one Name on one cluster serve the same exchanges and queues, and should have the same VirtualHosts and
-// limits.
+// limits. Each field is as in [github.com/vivarium-go/vivarium/mq/amqp.Config], which has the details.
 type Config struct {
 	// Cluster or Node is a cluster in this process. Shut the gateway down first.
 	Cluster *mq.Cluster
 	Node    *mq.Node
-	// Kafka is how the gateway connects to brokers for its own work. With Cluster or Node, unset fields are as in their
-	// ConnectWith.
+	// Kafka is how the gateway connects to brokers for its own work.
 	Kafka mq.ClientConfig
-	// Users is how the gateway connects for a client, to a listener that takes passwords. The User and Password of its
-	// SASL are the client's. No Seeds: the gateway's own listener if it logs in there, and otherwise the brokers' first
-	// with SASL. If they have none, any user and password pass. To find that out, the gateway needs DescribeConfigs on
-	// the cluster.
+	// Users is how the gateway connects to brokers with a client's password. No Seeds: it finds a listener itself.
 	Users mq.ClientConfig
-	// Zookeeper is how the gateway connects to the ensemble. If Servers is empty, it uses the ensemble of Cluster or
-	// Node. The SessionTimeout is how long the exclusive queues of a dead gateway's clients keep their names.
+	// Zookeeper is how the gateway connects to the ensemble. No Servers: to that of Cluster or Node.
 	Zookeeper zk.ClientConfig
-	// ACL guards the gateway's znodes. Nil: only its own login has access if Zookeeper has Auth or SASL, and otherwise
-	// everybody. Znodes that have been open to everybody get it once no gateway without an ACL is running.
+	// ACL guards the gateway's znodes. Nil: only its own login has access, if it has one.
 	ACL []zk.ACL
 	// Name is the prefix of the gateway's topics and the root of its znodes: letters, digits, - and _. Empty: "amqp".
 	Name string
 	// VirtualHosts are those that the header "host" may name besides "/".
 	VirtualHosts []string
-	// Definitions is the content of a definitions.json of RabbitMQ. Before its first client the gateway stores the
-	// virtual hosts and policies for all gateways, and declares the exchanges, queues and bindings that are missing. It
-	// deletes nothing. Validate and Start name what cannot be honoured. Nil: none.
+	// Definitions is the content of a definitions.json of RabbitMQ, which the gateway applies at its start. Nil: none.
 	Definitions []byte
-	// SkipDefinedUsers lets Definitions have users and permissions although the brokers take passwords. They are never
-	// imported: the brokers' users and ACLs apply.
+	// SkipDefinedUsers lets Definitions have users, which are never imported, although the brokers take passwords.
 	SkipDefinedUsers bool
 
 	// Address is the host:port to listen on; port 0 picks a free one. Empty: only Serve and ServeConn bring clients.
@@ -63,10 +53,7 @@ type Config struct {
 	QueuesMax int
 	// BindingsMax bounds the bindings of all gateways, and likewise the consumers. 0: 100,000.
 	BindingsMax int
-	// MemoryBytesMax bounds the sum of what clients make this gateway hold: connections, channels, consumers,
-	// declarations and messages. Near it the gateway refuses new ones, and ends connections whose messages stay
-	// incomplete. Declarations may take half. One connection may take a quarter for its exclusive queues and open
-	// transactions, and half for its unacknowledged deliveries. 0: 512 MiB.
+	// MemoryBytesMax bounds the sum of what clients make this gateway hold. 0: 512 MiB.
 	MemoryBytesMax int
 	// UserMemoryBytesMax is the share of MemoryBytesMax that the clients of one user may take. 0: all of it.
 	UserMemoryBytesMax int
@@ -78,29 +65,6 @@ type Config struct {
 // Validate reports every violation that shows without listening or connecting. It does not ask for a cluster, so a
 // program can check its settings before it starts one.
 func (c Config) Validate() error {
-	_, err := c.fill()
+	_, err := exchange.Config(c).Check(protocol)
 	return err
-}
-
-// fill gives the fields that are zero their defaults, and reports what Validate does. It returns the model's part.
-func (c *Config) fill() (exchange.Config, error) {
-	model := exchange.Config{
-		Protocol: "STOMP", Users: c.Users, ACL: c.ACL, Name: c.Name, VirtualHosts: c.VirtualHosts,
-		Definitions: c.Definitions, SkipDefinedUsers: c.SkipDefinedUsers,
-		Logger: cmp.Or(c.Logger, slog.New(slog.DiscardHandler)), LimitLogger: c.Logger,
-		Cluster:        gateway.Cluster{Cluster: c.Cluster, Node: c.Node, Kafka: c.Kafka, Zookeeper: c.Zookeeper},
-		ConnectionsMax: c.ConnectionsMax, MessageBytesMax: c.MessageBytesMax, QueuesMax: c.QueuesMax,
-		BindingsMax: c.BindingsMax, MemoryBytesMax: c.MemoryBytesMax, UserMemoryBytesMax: c.UserMemoryBytesMax,
-	}
-	err := errors.Join(c.endpoint().Check(), model.Check())
-	c.MessageBytesMax = model.MessageBytesMax
-	return model, err
-}
-
-// endpoint returns the rule for other machines. Only the brokers can tell whether they have logins.
-func (c *Config) endpoint() gateway.Endpoint {
-	return gateway.Endpoint{
-		Package: "stomp", Address: c.Address, Network: c.Network, TLS: c.TLS, AllowInsecure: c.AllowInsecure,
-		HasLogins: true, Logins: "brokers with logins",
-	}
 }

@@ -115,11 +115,11 @@ func newConn(g *Gateway, socket net.Conn) *conn {
 // run serves a client that has logged in, and closes its connection.
 func (c *conn) run() {
 	defer gateway.HangUp(c.socket)
-	c.ctx, c.cancel = context.WithCancel(c.g.front.Context)
+	c.ctx, c.cancel = context.WithCancel(c.g.shell.Context)
 	defer c.cancel()
 	defer c.outputMemory.Close()
-	defer context.AfterFunc(c.g.front.Context, func() { gateway.HangUp(c.socket) })()
-	defer context.AfterFunc(c.g.front.Server.Open(), c.drain)()
+	defer context.AfterFunc(c.g.shell.Context, func() { gateway.HangUp(c.socket) })()
+	defer context.AfterFunc(c.g.shell.Server.Open(), c.drain)()
 	defer context.AfterFunc(c.session.Context(), func() { c.stop(c.session.Cause(errLostCluster)) })()
 	var writing sync.WaitGroup
 	writing.Go(c.write)
@@ -427,20 +427,20 @@ func (c *conn) finish(last *frame.Frame, reason error) {
 	}
 	c.mu.Unlock()
 
-	ctx, cancel := context.WithTimeout(c.g.front.Context, stepTimeout)
+	ctx, cancel := context.WithTimeout(c.g.shell.Context, stepTimeout)
 	defer cancel()
 	if err := c.sendReceipts(ctx); err != nil && reason == errDisconnect {
 		reason = err
 	}
 
-	ctx, cancel = context.WithTimeout(c.g.front.Context, stepTimeout)
+	ctx, cancel = context.WithTimeout(c.g.shell.Context, stepTimeout)
 	defer cancel()
 	c.session.Close(ctx)
 	var farewell *frame.Frame
 	if reason != errDisconnect && reason != errGone {
 		why := failureOf(reason).about(last)
 		c.g.counts.failedConnections.Add(1)
-		c.g.front.Log.Info("the STOMP gateway disconnects a client", "address", c.address, "reason", why)
+		c.g.shell.Log.Info("the STOMP gateway disconnects a client", "address", c.address, "reason", why)
 		farewell = why.frame()
 	}
 

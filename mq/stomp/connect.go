@@ -32,12 +32,7 @@ func (g *Gateway) connect(pending *gateway.PendingConn) (run func()) {
 	defer pending.Leave()
 	c := newConn(g, pending.Socket)
 	var first *frame.Frame
-	from, err := pending.Origin()
-	if gateway.IsRefusedTLS(err) {
-		g.front.Log.Warn("the TLS handshake of a STOMP client has failed", "address", from.Address, "err", err)
-		g.front.Broker.CountRefusal()
-	}
-
+	from, err := g.shell.Origin(pending)
 	c.address = from.Address
 	if err == nil {
 		c.reader = frame.Reader{Source: bufio.NewReader(input{c}), BodyBytesMax: loginBodyBytesMax}
@@ -62,7 +57,7 @@ func (g *Gateway) connect(pending *gateway.PendingConn) (run func()) {
 func (g *Gateway) refuse(socket net.Conn, from gateway.Origin, why *failure) {
 	defer gateway.HangUp(socket)
 	g.counts.refusedConnections.Add(1)
-	g.front.Log.Info("the STOMP gateway refuses a client", "address", from.Address, "reason", why)
+	g.shell.Log.Info("the STOMP gateway refuses a client", "address", from.Address, "reason", why)
 	_ = socket.SetWriteDeadline(time.Now().Add(gateway.FarewellTimeout)) // if it fails, so does the write
 	if _, err := socket.Write(why.frame().Append(nil, frame.V10)); err == nil {
 		gateway.Linger(socket)
@@ -71,11 +66,8 @@ func (g *Gateway) refuse(socket net.Conn, from gateway.Origin, why *failure) {
 
 // login opens the connection in the model, and queues the CONNECTED.
 func (c *conn) login(f *frame.Frame, from gateway.Origin) (err error) {
-	switch {
-	case f.Command != "CONNECT" && f.Command != "STOMP":
+	if f.Command != "CONNECT" && f.Command != "STOMP" {
 		return fatal("Illegal command", "the first frame is %.32q, want CONNECT or STOMP", f.Command)
-	case !c.g.cfg.endpoint().Admits(from):
-		return fatal(badConnect, "a client on another machine needs TLS and a login, unless the gateway has AllowInsecure")
 	}
 	if c.version, err = negotiate(f); err != nil {
 		return err
@@ -94,11 +86,9 @@ func (c *conn) login(f *frame.Frame, from gateway.Origin) (err error) {
 		return err
 	}
 
-	ctx, cancel := context.WithTimeout(c.g.front.Server.Open(), stepTimeout)
+	ctx, cancel := context.WithTimeout(c.g.shell.Server.Open(), stepTimeout)
 	defer cancel()
-	c.session, err = c.g.front.Broker.Login(ctx, exchange.Credentials{
-		User: header("login", "guest"), Password: header("passcode", "guest"), Remote: !from.Local && !c.g.cfg.AllowInsecure,
-	})
+	c.session, err = c.g.shell.Login(ctx, from, exchange.Credentials{User: header("login", "guest"), Password: header("passcode", "guest")})
 	if err != nil {
 		return fatal(badConnect, "%.1000s", exchange.AsError(err).Text)
 	}
@@ -114,7 +104,7 @@ func (c *conn) login(f *frame.Frame, from gateway.Origin) (err error) {
 
 	c.outputMemory, c.declaredMemory, c.txMemory = c.session.NewAccount(), c.session.NewHolding(), c.session.NewHolding()
 	c.id = "session-" + rand.Text()
-	c.reader.Version, c.reader.BodyBytesMax = c.version, c.g.cfg.MessageBytesMax
+	c.reader.Version, c.reader.BodyBytesMax = c.version, c.g.shell.Settings.MessageBytesMax
 	c.reply(&frame.Frame{Command: "CONNECTED", Headers: []frame.Header{
 		{Name: "server", Value: "vivarium"},
 		{Name: "session", Value: c.id},

@@ -14,8 +14,7 @@ import (
 
 // Gateway serves STOMP clients. All methods are safe for concurrent use.
 type Gateway struct {
-	cfg   Config
-	front exchange.Front
+	shell exchange.Shell
 
 	counts struct{ refusedConnections, failedConnections, refusedFrames atomic.Int64 }
 }
@@ -36,65 +35,60 @@ type ClientInfo struct {
 // Errors: a Config that is invalid or insecure, an address that cannot be listened on, credentials or rights that the
 // cluster refuses, and ctx's.
 func Start(ctx context.Context, cfg Config) (*Gateway, error) {
-	model, err := cfg.fill()
-	if err = errors.Join(err, model.Cluster.Check("stomp")); err != nil {
+	settings, err := exchange.Config(cfg).Check(protocol)
+	if err = errors.Join(err, settings.CheckCluster()); err != nil {
 		return nil, err
 	}
-	g := &Gateway{cfg: cfg}
-	if err := g.front.Start(ctx, model, cfg.endpoint(), g.connect); err != nil {
+	g := &Gateway{}
+	if err := g.shell.Start(ctx, settings, g.connect); err != nil {
 		return nil, err
 	}
 	return g, nil
 }
 
 // Addr returns the address that the gateway listens on, with the port that it got. It is empty without Config.Address.
-func (g *Gateway) Addr() string { return g.front.Addr }
+func (g *Gateway) Addr() string { return g.shell.Addr }
 
 // Serve serves the clients of another listener until it or the gateway is closed, and closes it. Config.TLS does not
 // apply: use tls.NewListener. After Shutdown or Close it returns mq.ErrClosed.
-func (g *Gateway) Serve(l net.Listener) error { return g.front.Server.Serve(l) }
+func (g *Gateway) Serve(l net.Listener) error { return g.shell.Server.Serve(l) }
 
 // ServeConn serves one client, and returns when it has closed the connection. The connection counts as encrypted if it
 // is a *tls.Conn, and as local if its remote address is on loopback, in memory, a pipe or a Unix socket. Any web
 // page can make a browser on this machine connect to loopback, so give a WebSocket to ServeUpgraded.
-func (g *Gateway) ServeConn(conn net.Conn) { g.front.Server.ServeConn(conn, nil) }
+func (g *Gateway) ServeConn(conn net.Conn) { g.shell.Server.ServeConn(conn, nil) }
 
 // ServeUpgraded is ServeConn for a connection that an HTTP request has opened, such as a WebSocket. The request tells
 // the client's address and its TLS state. It is not local if it has a header of a proxy, such as X-Forwarded-For, or
 // comes from a web page whose Origin is not localhost or a loopback address.
 func (g *Gateway) ServeUpgraded(conn net.Conn, r *http.Request) {
-	g.front.Server.ServeConn(conn, new(gateway.OriginOfRequest(r)))
+	g.shell.Server.ServeConn(conn, new(gateway.OriginOfRequest(r)))
 }
 
 // Clients returns the clients that are connected to this gateway, the oldest first.
-func (g *Gateway) Clients() (clients []ClientInfo) {
-	for _, c := range g.front.Broker.Clients() {
-		clients = append(clients, ClientInfo{c.ID, c.Name, c.User, c.VirtualHost, c.Address, c.Since})
-	}
-	return clients
-}
+func (g *Gateway) Clients() []ClientInfo { return exchange.Clients[ClientInfo](&g.shell) }
 
 // Health returns nil while the gateway serves clients, mq.ErrClosed after its end, and otherwise what it waits for. It
 // does not block.
-func (g *Gateway) Health() error { return g.front.Health() }
+func (g *Gateway) Health() error { return g.shell.Health() }
 
 // MetricsHandler serves the gateway's metrics in Prometheus's text format. Their names begin with vivarium_stomp_.
-func (g *Gateway) MetricsHandler() http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		gateway.WriteMetrics(w, "vivarium_stomp_", append(g.front.Broker.Metrics(),
-			gateway.Counter("connect_errors_total", g.counts.refusedConnections.Load(), "First frames that got an ERROR."),
-			gateway.Counter("frame_errors_total", g.counts.refusedFrames.Load(), "Frames that got an ERROR, after which the connection went on."),
-			gateway.Counter("fatal_errors_total", g.counts.failedConnections.Load(), "Connections that ended with an ERROR."),
-		))
-	})
+func (g *Gateway) MetricsHandler() http.Handler { return g.shell.MetricsHandler(g.metrics) }
+
+func (g *Gateway) metrics() []gateway.Metric {
+	return []gateway.Metric{
+		gateway.Counter("connect_errors_total", g.counts.refusedConnections.Load(), "First frames that got an ERROR."),
+		gateway.Counter("frame_errors_total", g.counts.refusedFrames.Load(), "Frames that got an ERROR, after which the connection went on."),
+		gateway.Counter("fatal_errors_total", g.counts.failedConnections.Load(), "Connections that ended with an ERROR."),
+	}
 }
 
 // Shutdown closes the listeners, ends the deliveries, and gives clients a second to acknowledge what they hold. It then
 // sends the receipts that are due, requeues the other messages, and ends each connection with the ERROR
 // "connection_forced". After 7 s it goes on as Close does. It does so too if ctx ends, and then returns ctx's error.
 // It is idempotent.
-func (g *Gateway) Shutdown(ctx context.Context) error { return g.front.Shutdown(ctx) }
+func (g *Gateway) Shutdown(ctx context.Context) error { return g.shell.Shutdown(ctx) }
 
 // Close ends the gateway without a word to its clients. A SEND without a receipt may be lost, and a message
 // whose acknowledgement was under way may be delivered again. It is idempotent.
-func (g *Gateway) Close() error { return g.front.Close() }
+func (g *Gateway) Close() error { return g.shell.Close() }

@@ -3,54 +3,12 @@ package exchange
 import (
 	"errors"
 	"fmt"
-	"log/slog"
 
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
-	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/definitions"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
-	"github.com/vivarium-go/vivarium/zk"
 )
-
-// Config describes a Broker. Its fields have the names that they have in the Config of a gateway.
-type Config struct {
-	// Protocol is "AMQP" or "STOMP". Errors begin with it in lower case.
-	Protocol string
-	// Gateway is this gateway's name in the znodes of its connections.
-	Gateway string
-	Cluster gateway.Cluster
-	// Users is how clients reach a listener of the brokers that takes passwords; User and Password of its SASL come
-	// from each client. Without Seeds the gateway uses its own listener if it logs in there, and otherwise the first
-	// one with SASL that the brokers describe. If there is none, any user and password pass.
-	Users mq.ClientConfig
-	// ACL is that of the znodes. Empty: see gateway.Cluster.ACL.
-	ACL []zk.ACL
-	// Name is the prefix of topics and the root of znodes. Empty: "amqp".
-	Name string
-	// VirtualHosts are those besides "/".
-	VirtualHosts []string
-	// Definitions is a definitions.json of RabbitMQ, or nil. SkipDefinedUsers lets it have users on a secured cluster.
-	Definitions      []byte
-	SkipDefinedUsers bool
-	// Logger must not be nil. LimitLogger gets the limits that clients reach; nil stands for slog.Default.
-	Logger, LimitLogger *slog.Logger
-
-	// ConnectionsMax bounds this gateway's connections. 0: 10,000, or half of the file descriptors if that is less.
-	ConnectionsMax int
-	// MessageBytesMax bounds a message's body. 0: 6 MiB, which is also the most.
-	MessageBytesMax int
-	// QueuesMax bounds the queues of all gateways, and likewise the exchanges. 0: 20,000.
-	QueuesMax int
-	// BindingsMax bounds the bindings of all gateways, and likewise the consumers. 0: 100,000.
-	BindingsMax int
-	// MemoryBytesMax bounds the sum of what clients make this gateway hold: see memory.go. 0: 512 MiB.
-	MemoryBytesMax int
-	// UserMemoryBytesMax is the share of MemoryBytesMax that the clients of one user may take. 0: all of it.
-	UserMemoryBytesMax int
-
-	defined *definitions.File // Check sets it
-}
 
 // Code is a reply code of AMQP 0-9-1.
 type Code uint16

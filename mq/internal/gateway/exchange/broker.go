@@ -14,11 +14,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/base/descriptors"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
-	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -34,37 +32,9 @@ const (
 	outageMax = 30 * time.Second
 )
 
-// Check fills in the defaults, and reports every violation that shows without connecting, except in Cluster.
-func (cfg *Config) Check() error {
-	pkg := strings.ToLower(cfg.Protocol)
-	cfg.Name, cfg.ACL = cmp.Or(cfg.Name, "amqp"), cfg.Cluster.ACL(cfg.ACL)
-	errs := []error{gateway.CheckName(pkg, cfg.Name), gateway.FillLimits(pkg, []gateway.Limit{
-		{Name: "ConnectionsMax", Value: &cfg.ConnectionsMax, Default: min(10_000, descriptors.Limit()/2), Least: 1, Most: 1 << 30},
-		{Name: "MessageBytesMax", Value: &cfg.MessageBytesMax, Default: messageBytesMax, Least: 1, Most: messageBytesMax},
-		{Name: "QueuesMax", Value: &cfg.QueuesMax, Default: 20_000, Least: 1, Most: 1 << 30},
-		{Name: "BindingsMax", Value: &cfg.BindingsMax, Default: 100_000, Least: 1, Most: 1 << 30},
-		{Name: "MemoryBytesMax", Value: &cfg.MemoryBytesMax, Default: 512 << 20, Least: 4 << 10, Most: 1<<31 - 1},
-	})}
-	if cfg.UserMemoryBytesMax != 0 {
-		share := gateway.Limit{Name: "UserMemoryBytesMax", Value: &cfg.UserMemoryBytesMax, Least: 1 << 20, Most: cfg.MemoryBytesMax}
-		errs = append(errs, gateway.FillLimits(pkg, []gateway.Limit{share}))
-	}
-
-	for _, vhost := range cfg.VirtualHosts {
-		if vhost == "" || topology.CheckName(vhost) != nil {
-			errs = append(errs, fmt.Errorf("%s: Config.VirtualHosts has %.60q, want 1 to %d bytes of UTF-8", pkg, vhost, amqpfield.ShortMax))
-		}
-	}
-
-	if err := cfg.parseDefinitions(); err != nil {
-		errs = append(errs, fmt.Errorf("%s: Config.Definitions: %w", pkg, err))
-	}
-	return errors.Join(errs...)
-}
-
 // Broker is what one gateway knows of the model. All methods are safe for concurrent use.
 type Broker struct {
-	cfg      Config
+	cfg      Settings
 	ctx      context.Context
 	cancel   context.CancelFunc
 	backends *gateway.Supervisor[*backend]
@@ -76,12 +46,12 @@ type Broker struct {
 	delayed, postponed                                         atomic.Int64
 }
 
-// New returns a broker that connects to its cluster in the background. Config.Check must have passed.
-func New(cfg Config) *Broker {
-	br := &Broker{cfg: cfg, limits: gateway.NewLimitLog(cfg.Protocol, cfg.LimitLogger)}
+// New returns a broker that connects to its cluster in the background.
+func New(cfg Settings) *Broker {
+	br := &Broker{cfg: cfg, limits: gateway.NewLimitLog(cfg.protocol, cfg.limitLogger)}
 	br.cfg.VirtualHosts = append([]string{"/"}, cfg.VirtualHosts...)
 	br.ctx, br.cancel = context.WithCancel(context.Background())
-	br.backends = gateway.NewSupervisor(cfg.Protocol, cfg.Logger, br.newBackend)
+	br.backends = gateway.NewSupervisor(cfg.protocol, cfg.Logger, br.newBackend)
 	br.backends.Start(br.ctx)
 	return br
 }
@@ -204,7 +174,7 @@ func (br *Broker) newBudget() *gateway.Budget {
 // backend is all that a broker has for the life of one ZooKeeper session.
 type backend struct {
 	br     *Broker
-	cfg    *Config
+	cfg    *Settings
 	log    *slog.Logger
 	id     string
 	ctx    context.Context
@@ -267,14 +237,14 @@ func (br *Broker) newBackend() *backend {
 func (b *backend) Open() error {
 	ctx, cancel := context.WithTimeout(b.ctx, 3*stepTimeout)
 	defer cancel()
-	client, err := b.cfg.Cluster.ConnectZookeeper(ctx)
+	client, err := b.cfg.cluster().ConnectZookeeper(ctx)
 	if err != nil {
 		return err
 	}
 
 	b.znodes.Client, b.znodes.Root, b.znodes.Wanted = client, "/"+b.cfg.Name, b.cfg.ACL
 	b.wg.Go(func() { b.cancel(gateway.WatchSession(b.ctx, client)) })
-	if b.own, err = b.connect(ctx, b.cfg.Cluster.Kafka); err != nil {
+	if b.own, err = b.connect(ctx, b.cfg.Kafka); err != nil {
 		return err
 	}
 	if b.delays.producer, err = newProducer(b.own.kafka); err != nil {
@@ -303,7 +273,7 @@ func (b *backend) Open() error {
 		}
 		b.br.imported = true
 	}
-	b.wg.Go(func() { b.znodes.Guard(b.ctx, b.cfg.Protocol, b.log, b.cancel) })
+	b.wg.Go(func() { b.znodes.Guard(b.ctx, b.cfg.protocol, b.log, b.cancel) })
 	return nil
 }
 
@@ -352,7 +322,7 @@ func (b *backend) goLocked(fn func()) {
 // warn logs a failure of the background work, unless the backend's end has caused it.
 func (b *backend) warn(what string, err error, args ...any) {
 	if err != nil && b.ctx.Err() == nil {
-		b.log.Warn("the "+b.cfg.Protocol+" gateway "+what, append(args, "err", err)...)
+		b.log.Warn("the "+b.cfg.protocol+" gateway "+what, append(args, "err", err)...)
 	}
 }
 

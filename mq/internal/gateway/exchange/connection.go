@@ -92,7 +92,7 @@ func (br *Broker) Login(ctx context.Context, who Credentials) (_ *Connection, er
 // newConnection returns a connection that the backend does not count yet. name is the one that the client has given.
 func (b *backend) newConnection(u *user, principal, name string) *Connection {
 	c := &Connection{b: b, user: u, principal: principal, channels: map[*Channel]struct{}{}, queues: map[*queue]struct{}{}}
-	c.info = ClientInfo{ID: rand.Text(), Protocol: b.cfg.Protocol, Gateway: b.cfg.Gateway, User: name, Since: time.Now()}
+	c.info = ClientInfo{ID: rand.Text(), Protocol: b.cfg.protocol, Gateway: b.cfg.gatewayName, User: name, Since: time.Now()}
 	c.ctx, c.cancel = context.WithCancelCause(b.ctx)
 	c.account = c.NewAccount()
 	c.messages = c.NewHolding()

@@ -99,7 +99,7 @@ func TestCutOffGatewayDoesNotRouteByOldBindings(t *testing.T) {
 func TestCutOffGatewaySendsItsClientsAway(t *testing.T) {
 	withStage(t, 1, func(s *stage) {
 		var cfg exchange.Config
-		cfg.Cluster.Zookeeper.SessionTimeout = 10 * time.Second
+		cfg.Zookeeper.SessionTimeout = 10 * time.Second
 		g := s.startWith(cfg)
 		c := g.connect()
 		defer g.cut()()
@@ -113,7 +113,7 @@ func TestCutOffGatewaySendsItsClientsAway(t *testing.T) {
 func TestSilentGatewayIsTakenForDead(t *testing.T) {
 	withStage(t, 1, func(s *stage) {
 		var cfg exchange.Config
-		cfg.Cluster.Zookeeper.SessionTimeout = 30 * time.Second
+		cfg.Zookeeper.SessionTimeout = 30 * time.Second
 		g := s.startWith(cfg)
 		a, b := g.connect(), s.start().connect()
 		mine := a.declareAs(exchange.QueueSpec{Exclusive: true})
@@ -469,7 +469,7 @@ func runUnderFaults(s *stage, random *rand.Rand) {
 func TestKilledGatewayLocksNobodyOut(t *testing.T) {
 	withStage(t, 1, func(s *stage) {
 		var cfg exchange.Config
-		cfg.Cluster.Zookeeper.SessionTimeout = 15 * time.Second
+		cfg.Zookeeper.SessionTimeout = 15 * time.Second
 		inbox, jobs := exchange.QueueSpec{Name: "inbox", Exclusive: true}, exchange.ConsumerSpec{Queue: "jobs", Exclusive: true}
 		g := s.startWith(cfg)
 		before := g.connect()

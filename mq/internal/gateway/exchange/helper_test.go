@@ -105,15 +105,15 @@ func (s *stage) launch(cfg exchange.Config) *gateway {
 	s.gateways++
 	host := fmt.Sprint("gw-", s.gateways)
 	network := s.cluster.Network.Host(host)
-	cfg.Protocol, cfg.Logger = "AMQP", cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
-	cfg.Cluster.Kafka.Seeds, cfg.Cluster.Kafka.Network, cfg.Cluster.Kafka.Logger = s.seeds, network, cfg.Logger
-	cfg.Cluster.Zookeeper.Servers, cfg.Cluster.Zookeeper.Network, cfg.Cluster.Zookeeper.SessionTimeout = s.servers, network, cmp.Or(cfg.Cluster.Zookeeper.SessionTimeout, sessionTimeout)
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
+	cfg.Kafka.Seeds, cfg.Kafka.Network, cfg.Kafka.Logger = s.seeds, network, cfg.Logger
+	cfg.Zookeeper.Servers, cfg.Zookeeper.Network, cfg.Zookeeper.SessionTimeout = s.servers, network, cmp.Or(cfg.Zookeeper.SessionTimeout, sessionTimeout)
 	if *verbose {
 		cfg.Logger = slog.New(slog.NewTextHandler(s.Output(), nil)).With("host", host)
 	}
-	cfg.LimitLogger = cfg.Logger
-	require.NoError(s, cfg.Check())
-	br := exchange.New(cfg)
+	settings, err := cfg.Check("AMQP")
+	require.NoError(s, err)
+	br := exchange.New(settings)
 	s.Cleanup(br.Close)
 	return &gateway{br, s, host}
 }

@@ -15,7 +15,7 @@ import (
 )
 
 // parseDefinitions reads Definitions, if there are any.
-func (cfg *Config) parseDefinitions() (err error) {
+func (cfg *Settings) parseDefinitions() (err error) {
 	if cfg.Definitions == nil {
 		if cfg.SkipDefinedUsers {
 			return errors.New("it is nil, and SkipDefinedUsers is set")
@@ -31,7 +31,7 @@ func (cfg *Config) parseDefinitions() (err error) {
 }
 
 // checkCounts returns an error if a file's objects, added to the existing objects, would exceed a limit.
-func (cfg *Config) checkCounts(file *definitions.File, existing func(dir string) int) error {
+func (cfg *Settings) checkCounts(file *definitions.File, existing func(dir string) int) error {
 	check := func(dir string, added int, limit string, most int) error {
 		if total := existing(dir) + added; added > 0 && total > most {
 			return fmt.Errorf("%s: there would be %d, and %s is %d", dir, total, limit, most)
@@ -164,7 +164,7 @@ func (b *backend) absentDefinitions(file *definitions.File) (*definitions.File, 
 }
 
 func (b *backend) warnOfSkipped(file *definitions.File) {
-	subject := "the " + b.cfg.Protocol + " gateway "
+	subject := "the " + b.cfg.protocol + " gateway "
 	if file.HasUsers && !b.cfg.SkipDefinedUsers {
 		b.log.Warn(subject + "skips the users and permissions of its definitions")
 	}
@@ -230,6 +230,6 @@ func (b *backend) judgeDeclaration(place string, err error) error {
 	case AsError(err).Fatal():
 		return fmt.Errorf("%s: %w", place, err)
 	}
-	cmp.Or(b.cfg.LimitLogger, slog.Default()).Error("the "+b.cfg.Protocol+" gateway serves without an object of its definitions", "place", place, "err", err)
+	cmp.Or(b.cfg.limitLogger, slog.Default()).Error("the "+b.cfg.protocol+" gateway serves without an object of its definitions", "place", place, "err", err)
 	return nil
 }

@@ -30,7 +30,7 @@ const (
 )
 
 // budgetBytes returns the size of the budget, through which the largest message must be able to pass.
-func (cfg *Config) budgetBytes() int {
+func (cfg *Settings) budgetBytes() int {
 	return max(cfg.MemoryBytesMax, 2*cfg.MessageBytesMax+amqpfield.SizeMax)
 }
 

@@ -132,9 +132,6 @@ func isRefusedLogin(err error) bool {
 	return errors.Is(err, mq.ErrSASLAuthenticationFailed) || errors.Is(err, mq.ErrUnsupportedSASLMechanism)
 }
 
-// CountRefusal counts a client that is refused before Login, as for its certificate.
-func (br *Broker) CountRefusal() { br.refusedLogins.Add(1) }
-
 // watchPasswords ends the connections whose password the brokers no longer take. The brokers close the user's own
 // connections, but a client that is idle or has only exclusive queues would not notice that.
 func (b *backend) watchPasswords() {

@@ -135,7 +135,7 @@ func (b *backend) suspect(id string) {
 	b.peers.suspects[id] = true
 	b.goLocked(func() {
 		if b.evict(id) {
-			b.log.Warn("the "+b.cfg.Protocol+" gateway takes another for dead, which does not respond", "gateway", id)
+			b.log.Warn("the "+b.cfg.protocol+" gateway takes another for dead, which does not respond", "gateway", id)
 		}
 		b.mu.Lock()
 		defer b.mu.Unlock()

@@ -15,7 +15,7 @@ import (
 // close them warns and serves, unless they are closed to itself and it needs them to reach other gateways.
 func (b *backend) protectTopics() error {
 	private := &gateway.PrivateTopics{
-		Name: b.cfg.Name, Protocol: b.cfg.Protocol, ID: b.id, GatewaysDir: topology.GatewaysDir,
+		Name: b.cfg.Name, Protocol: b.cfg.protocol, ID: b.id, GatewaysDir: topology.GatewaysDir,
 		Kafka: b.own.kafka, Znodes: &b.znodes, Log: b.log,
 	}
 	failing := false

@@ -28,7 +28,7 @@ func withWildcards(t *testing.T, fn func(s *stage)) {
 func (s *stage) startAs(user string) (*gateway, *testlog.Buffer) {
 	log := new(testlog.Buffer)
 	cfg := exchange.Config{Logger: log.Logger()}
-	cfg.Cluster.Kafka.SASL = &mq.SASLLogin{Mechanism: "PLAIN", User: user, Password: user + "-secret"}
+	cfg.Kafka.SASL = &mq.SASLLogin{Mechanism: "PLAIN", User: user, Password: user + "-secret"}
 	return s.startWith(cfg), log
 }
 

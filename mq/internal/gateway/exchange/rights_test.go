@@ -199,7 +199,7 @@ func TestGroupRightsApplyWithoutPasswords(t *testing.T) {
 				s.pass(6 * time.Second)
 			}
 			var gw exchange.Config
-			gw.Cluster.Kafka.TLS = secure
+			gw.Kafka.TLS = secure
 			c := s.startWith(gw).connect()
 			if open {
 				c.declare("q")
@@ -287,13 +287,14 @@ func TestGatewayThatCannotSeeTheListenersAdmitsNobody(t *testing.T) {
 	cfg.Broker.Authorizer = &mq.AuthorizerConfig{SuperUsers: []string{"User:root"}}
 	cfg.Broker.InterBrokerSASL = &mq.SASLLogin{Mechanism: "PLAIN", User: "root", Password: "root-secret"}
 	withCluster(t, cfg, func(s *stage) {
-		gw := exchange.Config{Protocol: "AMQP", Logger: slog.New(slog.DiscardHandler)}
-		gw.Cluster.Cluster, gw.Cluster.Kafka.Seeds = s.cluster.Cluster, []string{"mq-1:9093"}
-		require.NoError(s, gw.Check())
-		br := exchange.New(gw)
+		gw := exchange.Config{Logger: slog.New(slog.DiscardHandler)}
+		gw.Cluster, gw.Kafka.Seeds = s.cluster.Cluster, []string{"mq-1:9093"}
+		settings, err := gw.Check("AMQP")
+		require.NoError(s, err)
+		br := exchange.New(settings)
 		defer br.Close()
 		require.ErrorContains(s, br.AwaitStart(s.ctx), "Config.Users")
-		_, err := br.Login(s.ctx, exchange.Credentials{User: "guest", Password: "guest"})
+		_, err = br.Login(s.ctx, exchange.Credentials{User: "guest", Password: "guest"})
 		require.Error(s, err)
 	})
 }

@@ -50,7 +50,7 @@ func (b *backend) noteTwinLocked(def *topology.Queue) {
 	}
 	b.goLocked(func() {
 		if hasACLs, err := b.hasACLs(b.ctx); hasACLs && err == nil {
-			b.log.Warn("the "+b.cfg.Protocol+" gateway has a queue that the ACLs on its usual topic do not cover, because that name collides with another",
+			b.log.Warn("the "+b.cfg.protocol+" gateway has a queue that the ACLs on its usual topic do not cover, because that name collides with another",
 				"vhost", def.VirtualHost, "queue", def.Name, "topic", def.Topic, "usual", usual)
 		}
 	})

@@ -48,7 +48,7 @@ const (
 )
 
 func (b *backend) connect(ctx context.Context, cfg mq.ClientConfig) (*user, error) {
-	cluster := b.cfg.Cluster
+	cluster := b.cfg.cluster()
 	cluster.Kafka = cfg
 	kafka, err := cluster.ConnectKafka(ctx, b.cfg.Name)
 	if err != nil {
