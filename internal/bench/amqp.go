@@ -21,7 +21,7 @@ func amqpRows() []Row {
 	both := func(load amqpLoad) []Subject {
 		return []Subject{ours("gateway", Ours, load), rabbit("RabbitMQ", load)}
 	}
-	return []Row{
+	return append([]Row{
 		{Name: "amqp/start", Title: "from the start of one node to its first confirm", Unit: "ms", Lower: true, Subjects: []Subject{
 			{Name: "embedded, in memory", Start: firstConfirm(startEmbeddedAMQP)},
 			{Name: "a process, on disk", Start: firstConfirm(ourNodes(1))},
@@ -37,7 +37,7 @@ func amqpRows() []Row {
 			rabbit("RabbitMQ, the last 100", replyQueueTime(900)),
 			rabbit("RabbitMQ, the first 100", replyQueueTime(0)),
 		}},
-	}
+	}, amqpQueueRows()...)
 }
 
 // firstConfirm measures a start, a connection, the declaration of a queue and a publication.

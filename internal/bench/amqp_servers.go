@@ -23,6 +23,8 @@ type amqpServer struct {
 	addr  string    // of the first node
 	began time.Time // when the first process was started, after any build or installation
 	stop  func() error
+
+	processes *processes // nil in this process
 }
 
 func (s *amqpServer) Close() error { return s.stop() }
@@ -40,7 +42,7 @@ func startEmbeddedAMQP(ctx context.Context, _ *Env) (*amqpServer, error) {
 	if err != nil {
 		return nil, errors.Join(err, cluster.Close())
 	}
-	return &amqpServer{gateway.Addr(), began, func() error { return errors.Join(gateway.Close(), cluster.Close()) }}, nil
+	return &amqpServer{addr: gateway.Addr(), began: began, stop: func() error { return errors.Join(gateway.Close(), cluster.Close()) }}, nil
 }
 
 // asProcesses returns a starter whose start function runs processes. They are killed if it fails.
@@ -50,7 +52,7 @@ func asProcesses(start func(ctx context.Context, env *Env, ps *processes, s *amq
 		if err != nil {
 			return nil, err
 		}
-		s := &amqpServer{stop: ps.Close}
+		s := &amqpServer{stop: ps.Close, processes: ps}
 		if err := start(ctx, env, ps, s); err != nil {
 			return nil, errors.Join(err, ps.Close())
 		}
