@@ -9,6 +9,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
+// A client lists delayed messages by reading Topic itself. It collects every message, replays the leader's records into
+// a Ledger, and drops the messages that the Ledger reports as delivered or cancelled.
+
 // Waiting is a delayed message that has not been delivered.
 type Waiting struct {
 	batch.Record
@@ -21,15 +24,15 @@ type Waiting struct {
 }
 
 // Backlog computes the waiting messages from the batches of a partition of Topic, for readers other than its leader.
-// A staged message counts from its commit, since its adoption may wait long for another transaction.
+// A staged message (one of a transaction) counts from its commit, even before the leader has appended it again.
 type Backlog struct {
 	// Wanted selects messages by their target topic.
 	Wanted func(topic string) bool
 	// Next is the offset to read next.
-	Next     int64
-	ledger   Ledger
-	messages []Waiting
-	open     map[int64][]Waiting // the staged messages of open transactions, by producer id
+	Next        int64
+	ledger      Ledger
+	messages    []Waiting
+	uncommitted map[int64][]Waiting // the staged messages of open transactions, by producer id
 }
 
 // Read consumes batches that cover Next; the last may be truncated. It stops as soon as the backlog is Complete.
@@ -67,10 +70,10 @@ func (b *Backlog) readBatch(h batch.Header, section []byte) error {
 			b.ledger.Note(&record)
 		case !b.Wanted(string(a.Topic)):
 		case e.Staged:
-			if b.open == nil {
-				b.open = map[int64][]Waiting{}
+			if b.uncommitted == nil {
+				b.uncommitted = map[int64][]Waiting{}
 			}
-			b.open[h.ProducerID] = append(b.open[h.ProducerID], Waiting{Record: record, Address: a, staged: true})
+			b.uncommitted[h.ProducerID] = append(b.uncommitted[h.ProducerID], Waiting{Record: record, Address: a, staged: true})
 		default:
 			b.messages = append(b.messages, Waiting{Record: record, Address: a, Moved: h.ProducerID >= share.FirstProducerID})
 		}
@@ -86,9 +89,9 @@ func (b *Backlog) readMarker(h batch.Header, whole []byte) error {
 	}
 	b.Next = h.NextOffset()
 	if marker.Type == batch.Commit {
-		b.messages = append(b.messages, b.open[h.ProducerID]...)
+		b.messages = append(b.messages, b.uncommitted[h.ProducerID]...)
 	}
-	delete(b.open, h.ProducerID)
+	delete(b.uncommitted, h.ProducerID)
 	return nil
 }
 
@@ -97,8 +100,8 @@ func (b *Backlog) Skip(start int64) {
 	b.Next = max(b.Next, start)
 	gone := func(w Waiting) bool { return w.Offset < start }
 	b.messages = slices.DeleteFunc(b.messages, gone)
-	for producer, staged := range b.open {
-		b.open[producer] = slices.DeleteFunc(staged, gone)
+	for producer, staged := range b.uncommitted {
+		b.uncommitted[producer] = slices.DeleteFunc(staged, gone)
 	}
 }
 

@@ -65,7 +65,7 @@ func FuzzPlan(f *testing.F) {
 
 func TestBatchInDoubtGoesBackInTheEnd(t *testing.T) {
 	o, to := NewOutbox(1, 50, []*PendingBatch{{BatchID: 7, Target: Target{Topic: "t"}, Offsets: []int64{3}}}), []string(nil)
-	for _, now := range []int64{patience - retryWait, patience - 1, patience + 1, patience + 1} {
+	for _, now := range []int64{inDoubtWaitMax - retryWait, inDoubtWaitMax - 1, inDoubtWaitMax + 1, inDoubtWaitMax + 1} {
 		lines := o.SendQueues(now)
 		for _, l := range lines {
 			l.Send(func(s *PendingBatch) Outcome { to = append(to, s.Topic); return Away })
@@ -82,7 +82,7 @@ func TestTheLargestPlanFitsIntoABatch(t *testing.T) {
 	}
 	o.Add(1, out, func(string) int { return 1000 })
 	_, value := o.Plan(Progress{}).Encode()
-	require.Less(t, len(value)+2*doubtedMax*4, 2*MessageBytesMax, "with four bytes for each further offset")
+	require.Less(t, len(value)+2*inDoubtMax*4, 2*MessageBytesMax, "with four bytes for each further offset")
 }
 
 func TestAMillionWaitInFewSpans(t *testing.T) {

@@ -15,6 +15,8 @@ import (
 //  2. The caller saves the Plan.
 //  3. SendQueue.Send appends each target's batches in order.
 //  4. Report drops the batches that have arrived, keeps those in doubt, and returns the others to the log.
+//
+// A batch is "in doubt" if an attempt to append it may have succeeded, as after a timeout.
 
 // Times are in milliseconds.
 const (
@@ -25,15 +27,15 @@ const (
 	firstRefusedWait = 11 * refusedWait
 	// retryWait is the pause before a pending batch is sent again.
 	retryWait = 250
-	// patience is how long a batch in doubt keeps its batch id. Meanwhile it holds back the log start offset.
-	patience = 60_000
+	// inDoubtWaitMax is how long a batch in doubt keeps its batch id. Meanwhile it holds back the log start offset.
+	inDoubtWaitMax = 60_000
 )
 
 const (
-	// pendingMax bounds the batches for target partitions, and doubtedMax the messages in doubt, so a Plan fits a
+	// pendingMax bounds the batches for target partitions, and inDoubtMax the messages in doubt, so a Plan fits a
 	// batch.
 	pendingMax = 4096
-	doubtedMax = 100_000
+	inDoubtMax = 100_000
 	// growthMax is the most bytes that a record grows by in a pending batch.
 	growthMax = 16
 )
@@ -52,9 +54,9 @@ type PendingBatch struct {
 	NotBefore int64
 	Offsets   []int64
 
-	doubted   int64 // since when the batch may have arrived; 0: it certainly has not
-	inherited bool  // from an earlier leader
-	ended     bool
+	inDoubtSince int64 // since when the batch may have arrived; 0: it certainly has not
+	inherited    bool  // from an earlier leader
+	ended        bool
 }
 
 // Outcome is the result of an attempt to append a pending batch.
@@ -72,28 +74,30 @@ const (
 // Outbox holds the batches that are not known to have arrived. The caller saves the Plan while it is Unsaved, sends the
 // SendQueues and calls Report, until nothing is left. It is not safe for concurrent use.
 type Outbox struct {
-	pending []*PendingBatch // each sender's batches are in batch id order
-	next    share.BatchID
-	triedAt int64 // of the last failure
+	pending  []*PendingBatch // each sender's batches are in batch id order
+	nextID   share.BatchID
+	failedAt int64 // of the last failure
 	// Unsaved is set when the Plan has changed. The caller clears it after saving.
 	Unsaved bool
 }
 
 // NewOutbox continues with the pending batches of a log's last Plan.
 func NewOutbox(now int64, first share.BatchID, pending []*PendingBatch) *Outbox {
-	for _, s := range pending {
-		s.doubted, s.inherited = now, true
+	for _, p := range pending {
+		p.inDoubtSince, p.inherited = now, true
 	}
-	return &Outbox{pending: pending, next: first}
+	return &Outbox{pending: pending, nextID: first}
 }
 
 // Plan returns the plan to save. The caller has added all messages that p counts as having left.
 func (o *Outbox) Plan(p Progress) *Plan { return &Plan{p, o.pending} }
 
-func (o *Outbox) open(to Target, notBefore int64) *PendingBatch {
-	s := &PendingBatch{BatchID: o.next, Target: to, NotBefore: notBefore}
-	o.pending, o.next = append(o.pending, s), o.next+1
-	return s
+// newBatch adds an empty batch with the next batch id.
+func (o *Outbox) newBatch(to Target, notBefore int64) *PendingBatch {
+	p := &PendingBatch{BatchID: o.nextID, Target: to, NotBefore: notBefore}
+	o.pending = append(o.pending, p)
+	o.nextID++
+	return p
 }
 
 // Add packs messages into batches within their topics' size limits. Messages for a partition with a batch in doubt go
@@ -108,26 +112,29 @@ func (o *Outbox) Add(now int64, out []Leaving, bytesMax func(topic string) int) 
 		free int
 	}
 
-	stuck, open := map[Target]bool{}, map[way]filling{}
-	for _, s := range o.pending {
-		stuck[s.Target] = true
+	hasPending := map[Target]bool{}
+	open := map[way]filling{}
+	for _, p := range o.pending {
+		hasPending[p.Target] = true
 	}
 	slices.SortStableFunc(out, func(a, b Leaving) int { return cmp.Compare(a.Due, b.Due) })
 	for _, l := range out {
-		w, size := way{Target: Target{string(l.Topic), l.Partition}}, len(l.Raw)+l.Gain+growthMax
-		if l.IsDue && stuck[w.Target] {
+		w := way{Target: Target{string(l.Topic), l.Partition}}
+		size := len(l.Raw) + l.Gain + growthMax
+		if l.IsDue && hasPending[w.Target] {
 			w = way{notBefore: now + refusedWait}
 		} else if !l.IsDue || len(o.pending) >= pendingMax {
 			w = way{}
 		}
 		f := open[w]
 		if f.free < size {
-			f = (filling{o.open(w.Target, w.notBefore), MessageBytesMax})
+			f = (filling{o.newBatch(w.Target, w.notBefore), MessageBytesMax})
 			if w.Topic != "" {
 				f.free = min(f.free, bytesMax(w.Topic)-batch.HeaderLen)
 			}
 		}
-		f.Offsets, f.free = append(f.Offsets, l.Offset), f.free-size
+		f.Offsets = append(f.Offsets, l.Offset)
+		f.free -= size
 		open[w] = f
 	}
 	o.Unsaved = true
@@ -138,10 +145,10 @@ func (o *Outbox) WakeAt(now int64) int64 {
 	switch {
 	case len(o.pending) == 0:
 		return share.Never
-	case now < o.triedAt: // the clock was set back
+	case now < o.failedAt: // the clock was set back
 		return now
 	}
-	return o.triedAt + retryWait
+	return o.failedAt + retryWait
 }
 
 // SendQueue holds the pending batches for one target. Different queues may be sent concurrently.
@@ -154,65 +161,67 @@ type SendQueue struct {
 // SendQueues returns what is to be sent now.
 func (o *Outbox) SendQueues(now int64) (queues []*SendQueue) {
 	byTarget, again := map[Target]*SendQueue{}, now >= o.WakeAt(now)
-	for _, s := range o.pending {
-		l := byTarget[s.Target]
-		if l == nil {
-			l = new(SendQueue)
-			byTarget[s.Target] = l
-			if again || s.doubted == 0 {
-				queues = append(queues, l)
+	for _, p := range o.pending {
+		q := byTarget[p.Target]
+		if q == nil {
+			q = new(SendQueue)
+			byTarget[p.Target] = q
+			if again || p.inDoubtSince == 0 {
+				queues = append(queues, q)
 			}
 		}
-		l.pending = append(l.pending, s)
+		q.pending = append(q.pending, p)
 	}
 	return queues
 }
 
 // Send appends the batches in order, and stops at the first failure. Every leader does the same, so if an inherited
 // batch is fenced by a later batch id, the batch has already arrived.
-func (l *SendQueue) Send(attempt func(*PendingBatch) Outcome) {
-	for _, s := range l.pending {
-		if l.outcome = attempt(s); l.outcome != Arrived && (l.outcome != Fenced || !s.inherited) {
+func (q *SendQueue) Send(attempt func(*PendingBatch) Outcome) {
+	for _, p := range q.pending {
+		if q.outcome = attempt(p); q.outcome != Arrived && (q.outcome != Fenced || !p.inherited) {
 			return
 		}
-		l.arrived++
+		q.arrived++
 	}
 }
 
 // Report applies the outcomes of sent queues. Messages that certainly did not arrive go back into the log, so that an
 // unavailable partition blocks no other.
 func (o *Outbox) Report(now int64, queues []*SendQueue) {
-	doubted := 0
-	for _, l := range queues {
-		for i, s := range l.pending {
-			failed := i == l.arrived
-			mustResend := l.outcome == Unknown || s.Topic == ""
-			if failed && l.outcome == Fenced {
-				o.next = o.next.Skip()
-			} else if failed && s.doubted == 0 && mustResend {
-				s.doubted = now
+	inDoubt := 0
+	for _, q := range queues {
+		for i, p := range q.pending {
+			failed := i == q.arrived
+			mustResend := q.outcome == Unknown || p.Topic == ""
+			if failed && q.outcome == Fenced {
+				o.nextID = o.nextID.Skip()
+			} else if failed && p.inDoubtSince == 0 && mustResend {
+				p.inDoubtSince = now
 			}
-			forOwnLog := s.Topic == "" && l.outcome != Fenced
-			keepInDoubt := s.doubted != 0 && now-s.doubted < patience && doubted < doubtedMax
+			forOwnLog := p.Topic == "" && q.outcome != Fenced
+			keepInDoubt := p.inDoubtSince != 0 && now-p.inDoubtSince < inDoubtWaitMax && inDoubt < inDoubtMax
 			switch {
-			case i < l.arrived:
+			case i < q.arrived:
 			case forOwnLog || keepInDoubt:
-				o.triedAt, doubted = now, doubted+len(s.Offsets)
+				o.failedAt = now
+				inDoubt += len(p.Offsets)
 				continue
 			default:
-				o.takeBack(now, s.Offsets, failed && l.outcome == Refused)
+				o.requeue(now, p.Offsets, failed && q.outcome == Refused)
 			}
-			s.ended, o.Unsaved = true, true
+			p.ended, o.Unsaved = true, true
 		}
 	}
-	o.pending = slices.DeleteFunc(o.pending, func(s *PendingBatch) bool { return s.ended })
+	o.pending = slices.DeleteFunc(o.pending, func(p *PendingBatch) bool { return p.ended })
 }
 
-func (o *Outbox) takeBack(now int64, offsets []int64, refused bool) {
+// requeue queues messages to be appended to the delay log again, with a short delay.
+func (o *Outbox) requeue(now int64, offsets []int64, refused bool) {
 	if refused { // the first message may be the cause, and must not block the others forever
-		o.open(Target{}, now+firstRefusedWait).Offsets, offsets = offsets[:1], offsets[1:]
+		o.newBatch(Target{}, now+firstRefusedWait).Offsets, offsets = offsets[:1], offsets[1:]
 	}
 	if len(offsets) > 0 {
-		o.open(Target{}, now+refusedWait).Offsets = offsets
+		o.newBatch(Target{}, now+refusedWait).Offsets = offsets
 	}
 }

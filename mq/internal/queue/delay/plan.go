@@ -9,6 +9,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
+// The leader of a partition of Topic saves its progress as a record in that same log, and the next leader continues
+// from the last such record. A message has "left" once the leader has taken it from the log for delivery.
+
 // The keys of a Plan's record, which has no headers, so that no client can write one. Its value is the six numbers of
 // the Progress, big-endian. Under planKey the pending batches follow, each as varints (batch id, partition, not before,
 // length of the topic, number of offsets, offset deltas) and then the topic.
@@ -46,7 +49,8 @@ func (p *Plan) Encode() (key, value []byte) {
 		}
 		last := int64(0)
 		for _, offset := range s.Offsets {
-			b, last = binary.AppendVarint(b, offset-last), offset
+			b = binary.AppendVarint(b, offset-last)
+			last = offset
 		}
 		b = append(b, s.Topic...)
 	}
@@ -60,7 +64,8 @@ func PlanOf(r *batch.Record) (_ Plan, ok bool) {
 	}
 	var p Plan
 	n, err := binary.Decode(r.Value, binary.BigEndian, &p.Progress)
-	b, ok := r.Value[n:], err == nil
+	b := r.Value[n:]
+	ok = err == nil
 	between := func(least, most int64) int64 {
 		v, n := binary.Varint(b)
 		ok = ok && n > 0
@@ -81,7 +86,9 @@ func PlanOf(r *batch.Record) (_ Plan, ok bool) {
 			s.Offsets = append(s.Offsets, last)
 		}
 		if ok = ok && length <= int64(len(b)); ok {
-			s.Topic, b, p.Pending = string(b[:length]), b[length:], append(p.Pending, s)
+			s.Topic = string(b[:length])
+			b = b[length:]
+			p.Pending = append(p.Pending, s)
 		}
 	}
 	return p, ok

@@ -9,6 +9,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
+// A client delays a message by writing it to Topic, with headers that name its real destination and its wait. This file
+// defines and reads those headers.
+
 // Topic is where delayed messages wait. Its brokers stamp each record with the time of its append.
 const Topic = "__delayed_messages"
 
@@ -46,11 +49,11 @@ func addressOf(r *batch.Record, waitHeader string) (a Address, ok bool) {
 	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
 		switch string(k) {
 		case waitHeader:
-			wait = number(v, math.MaxInt64/1024)
+			wait = parseNumber(v, math.MaxInt64/1024)
 		case HeaderTopic:
 			a.Topic = v
 		case HeaderPartition:
-			partition = number(v, math.MaxInt32)
+			partition = parseNumber(v, math.MaxInt32)
 		}
 	}
 	a.Partition, a.Due = int32(partition), r.Timestamp+wait+1 // the timestamp is rounded down
@@ -70,7 +73,7 @@ func SetWait(now int64, r *batch.Record) bool {
 		case HeaderWait:
 			wait = v
 		case HeaderAt:
-			at = number(v, math.MaxInt64/1024)
+			at = parseNumber(v, math.MaxInt64/1024)
 		}
 	}
 	if at < 0 || len(wait) != WaitDigits {
@@ -85,27 +88,11 @@ func WaitText(millis int64) []byte {
 	return fmt.Appendf(nil, "%0*d", WaitDigits, min(max(millis, 0), math.MaxInt64/1024))
 }
 
-func number(text []byte, most int64) int64 {
+// parseNumber parses a decimal number. The result is negative if the text is malformed or exceeds most.
+func parseNumber(text []byte, most int64) int64 {
 	n, err := strconv.ParseInt(string(text), 10, 64)
 	if err != nil || n > most {
 		return -1
 	}
 	return n
-}
-
-// Cut is the messages below an offset that are due by a time.
-type Cut struct{ End, Time int64 }
-
-func (c Cut) has(offset, due int64) bool { return offset < c.End && due <= c.Time }
-
-// Progress says which messages have left: all below Floor, those of Done, and those of Round below At.
-type Progress struct {
-	Floor       int64
-	Done, Round Cut
-	At          int64
-}
-
-func (p *Progress) left(offset, due int64) bool {
-	inRound := offset < p.At && p.Round.has(offset, due)
-	return offset < p.Floor || p.Done.has(offset, due) || inRound
 }

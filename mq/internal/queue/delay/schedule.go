@@ -27,7 +27,7 @@ type Limits struct {
 // further behind, a round moves all messages beyond the cut instead.
 const clockSlack = 10_000
 
-// span has the messages that wait from offset first to before end.
+// span summarizes the waiting messages in the offsets [first, end): their earliest due time, and their number.
 type span struct{ first, end, due, count int64 }
 
 func (s *span) add(t span) {
@@ -50,11 +50,12 @@ type Schedule struct {
 	newest        int64 // the latest timestamp since the last Check
 	redate        bool  // see Redate
 
-	// A round is at offset cursor in spans[visit]; rest is what stays of that span.
-	moving bool
-	visit  int
-	cursor int64
-	rest   span
+	// The state of the current round. It is at offset cursor in spans[spanIndex], and remainder collects the messages
+	// of that span that go on waiting. With movesAll it also takes the messages that are not due, to append them again.
+	movesAll  bool
+	spanIndex int
+	cursor    int64
+	remainder span
 }
 
 // New continues from the last Progress of a log. The caller indexes the log up to that record, or further, before the
@@ -70,11 +71,12 @@ func (s *Schedule) Indexed() int64 { return s.indexed }
 func (s *Schedule) Index(page *share.Page) {
 	for i := range page.Records {
 		r := &page.Records[i]
-		if a, ok := AddressOf(&r.Record); ok && !s.left(r.Offset, a.Due) && !s.Cancellations.cancelled[r.Offset] {
+		if a, ok := AddressOf(&r.Record); ok && !s.hasLeft(r.Offset, a.Due) && !s.Cancellations.cancelled[r.Offset] {
 			if len(s.spans) == s.limits.Spans {
 				s.coarsen()
 			}
-			s.spans, s.wakeAt = append(s.spans, span{r.Offset, r.Offset + 1, a.Due, 1}), min(s.wakeAt, a.Due)
+			s.spans = append(s.spans, span{r.Offset, r.Offset + 1, a.Due, 1})
+			s.wakeAt = min(s.wakeAt, a.Due)
 			s.newest = max(s.newest, r.Timestamp)
 		}
 	}
@@ -113,32 +115,36 @@ func (s *Schedule) Begin(now int64) bool {
 	if now < s.WakeAt(now) {
 		return false
 	}
-	s.visit, s.cursor, s.moving = 0, 0, false
+	s.spanIndex = 0
+	s.cursor = 0
+	s.movesAll = false
 	switch {
-	case s.At > 0:
-	case now < s.Done.Time:
-		s.Round, s.moving = s.Done, true
+	case s.At > 0: // the previous leader's round continues
+	case now < s.Done.Time: // the clock was set back
+		s.Round, s.movesAll = s.Done, true
 	default:
 		waiting := int64(0)
 		for _, t := range s.spans {
 			waiting += t.count
 		}
-		s.Round, s.moving = Cut{s.indexed, now}, s.redate || s.indexed-s.spans[0].first > 2*waiting+s.limits.Slack
+		s.Round = Cut{s.indexed, now}
+		s.movesAll = s.redate || s.indexed-s.spans[0].first > 2*waiting+s.limits.Slack
 	}
-	s.redate = s.redate && !s.moving
+	s.redate = s.redate && !s.movesAll
 	return true
 }
 
 // Wants returns the offset that the round's next page has to cover, or ends the round.
 func (s *Schedule) Wants() (int64, bool) {
-	for ; s.visit < len(s.spans); s.visit++ {
-		if t := s.spans[s.visit]; s.moving || s.Round.has(t.first, t.due) {
+	for ; s.spanIndex < len(s.spans); s.spanIndex++ {
+		if t := s.spans[s.spanIndex]; s.movesAll || s.Round.has(t.first, t.due) {
 			s.cursor = max(s.cursor, t.first)
 			return s.cursor, true
 		}
 	}
 	s.spans = slices.DeleteFunc(s.spans, func(t span) bool { return t.count == 0 })
-	s.Progress, s.wakeAt = Progress{Floor: s.indexed, Done: s.Round}, share.Never
+	s.Progress = Progress{Floor: s.indexed, Done: s.Round}
+	s.wakeAt = share.Never
 	for _, t := range s.spans {
 		s.Floor, s.wakeAt = min(s.Floor, t.first), min(s.wakeAt, t.due)
 	}
@@ -161,28 +167,28 @@ type Leaving struct {
 
 // Read processes the page that Wants has asked for, and appends the departing messages to out.
 func (s *Schedule) Read(out []Leaving, page *share.Page) []Leaving {
-	t := &s.spans[s.visit]
+	t := &s.spans[s.spanIndex]
 	records := page.Since(s.cursor)
 	for i := 0; i < len(records) && records[i].Offset < t.end; i++ {
 		r := &records[i]
 		a, ok := AddressOf(&r.Record)
 		switch isDue := s.Round.has(r.Offset, a.Due); {
-		case !ok || s.left(r.Offset, a.Due) || s.Cancellations.cancelled[r.Offset]:
-		case isDue || s.moving:
+		case !ok || s.hasLeft(r.Offset, a.Due) || s.Cancellations.cancelled[r.Offset]:
+		case isDue || s.movesAll:
 			out = append(out, Leaving{r, a, isDue, batch.SizeOf(nil, nil, s.Cancellations.Headers(r.Offset, a.Topic)) - batch.SizeOf(nil, nil, nil)})
 		default:
-			s.rest.add(span{r.Offset, r.Offset + 1, a.Due, 1})
+			s.remainder.add(span{r.Offset, r.Offset + 1, a.Due, 1})
 		}
 	}
 
 	s.cursor = min(page.To, t.end)
 	s.At = max(s.At, s.cursor)
-	if s.moving {
+	if s.movesAll {
 		s.Floor = s.cursor
 	}
 	if s.cursor == t.end {
-		*t, s.rest = s.rest, span{}
-		s.visit++
+		*t, s.remainder = s.remainder, span{}
+		s.spanIndex++
 	}
 	return out
 }

@@ -31,7 +31,9 @@ func (s SendTimes) Index(page *share.Page) {
 			byDue = map[int64]int64{}
 			s[string(a.Topic)] = byDue
 		}
-		due := a.Due | (1<<max(bits.Len64(uint64(a.Due-r.Timestamp))-2, 10) - 1)
+
+		roundedBits := max(bits.Len64(uint64(a.Due-r.Timestamp))-2, 10) // about a second at least
+		due := a.Due | (1<<roundedBits - 1)
 		if before, ok := byDue[due]; !ok || sent < before {
 			byDue[due] = sent
 		}

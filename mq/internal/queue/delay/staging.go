@@ -7,6 +7,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
+// A delayed message that was sent in a transaction must not be delivered unless the transaction commits.
+//
+//  1. Stage renames one of its headers before the append. The message is then "staged": the Schedule ignores it.
+//  2. Staging.Index notes the range of offsets that has staged messages.
+//  3. Staging.Adopt reads that range as far as it is committed. The Outbox appends those messages again, unstaged.
+//  4. Staging.Save returns the record that tells the next leader how far that has come.
+
 // HeaderStaged takes the place of HeaderWait in a message of a transaction. A Schedule, and a broker of an earlier
 // release, ignore a record without a HeaderWait. Both names have the same length.
 const HeaderStaged = HeaderPrefix + "tx"
@@ -89,7 +96,8 @@ func (s *Staging) Adopt(out []Leaving, page *share.Page) []Leaving {
 	for i := range records {
 		r := &records[i]
 		if a, ok := stagedAddressOf(&r.Record); ok {
-			out, s.unsaved = append(out, Leaving{Record: r, Address: a}), true
+			out = append(out, Leaving{Record: r, Address: a})
+			s.unsaved = true
 		}
 		s.since = r.Timestamp
 	}

@@ -7,9 +7,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
-// A message is due by its timestamp, so a clock that is set back would lengthen its wait. Cuts rely on due times that
-// never change. So after such a step a round moves all messages, which get new timestamps and what is left of their
-// waits.
+// A step is a jump of the wall clock. A message is due at its timestamp plus its wait, so a step back would lengthen
+// the wait. The due time of a record cannot be changed, because the saved Progress depends on it. So after a step back
+// the leader "moves" all waiting messages: it appends them again, with new timestamps and their remaining waits.
 
 // Levels remembers the clock's level at the time when messages were appended. The level is the sum of the clock's
 // steps. The zero value is empty.
@@ -28,7 +28,8 @@ type pastLevel struct{ end, level int64 }
 func (l *Levels) Observe(level, end, floor int64) (back bool) {
 	l.past = slices.DeleteFunc(l.past, func(p pastLevel) bool { return p.end <= floor })
 	if l.known && level != l.level {
-		l.past, back = append(l.past, pastLevel{end, l.level}), level < l.level
+		l.past = append(l.past, pastLevel{end, l.level})
+		back = level < l.level
 	}
 	l.known, l.level = true, level
 	return back
@@ -38,7 +39,7 @@ func (l *Levels) Observe(level, end, floor int64) (back bool) {
 // message's original wait, unless the message has a HeaderAt, which follows the clock.
 func (l *Levels) Left(r *batch.Record, now, level int64) int64 {
 	due := DueOf(r)
-	if hasDate(r) {
+	if hasAbsoluteTime(r) {
 		return max(due-now, 0)
 	}
 	back := max(r.Timestamp-now, 0)
@@ -48,7 +49,7 @@ func (l *Levels) Left(r *batch.Record, now, level int64) int64 {
 	return max(due-back-now, 0)
 }
 
-func hasDate(r *batch.Record) bool {
+func hasAbsoluteTime(r *batch.Record) bool {
 	for k, _, rest, ok := r.Headers.Next(); ok; k, _, rest, ok = rest.Next() {
 		if string(k) == HeaderAt {
 			return true
@@ -70,4 +71,4 @@ func (s *Schedule) Check(now int64) {
 }
 
 // Pause returns how long the messages of a batch that goes back into the log have to wait at least.
-func (s *PendingBatch) Pause(now int64) int64 { return min(s.NotBefore-now, firstRefusedWait) }
+func (p *PendingBatch) Pause(now int64) int64 { return min(p.NotBefore-now, firstRefusedWait) }

@@ -18,6 +18,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
+// This file is the caller's side of queue management. No broker has all of a queue's state, so Cluster sends each
+// request to every broker, merges the partial results, and reports the partitions for which none has responded.
+
 // Message returns the request that carries r.
 func (r *Request) Message() kmsg.Request {
 	req := new(kmsg.DescribeShareGroupOffsetsRequest)
@@ -71,7 +74,7 @@ func (c *Cluster) Do(ctx context.Context, op Op, queues ...Queue) (map[Name]*Res
 
 	for _, q := range queues {
 		if merged[q.Name] == nil {
-			merged[q.Name] = &Result{Name: q.Name, Error: c.missing(kerr.CoordinatorNotAvailable, "no broker has answered for the queue")}
+			merged[q.Name] = &Result{Name: q.Name, Error: c.incompleteError(kerr.CoordinatorNotAvailable, "no broker has answered for the queue")}
 		}
 	}
 
@@ -90,7 +93,8 @@ func (c *Cluster) broadcast(ctx context.Context, r *Request) ([]Result, error) {
 		defer cancel()
 	}
 
-	results, errs := make([][]Result, len(c.Brokers)), make([]error, len(c.Brokers))
+	results := make([][]Result, len(c.Brokers))
+	errs := make([]error, len(c.Brokers))
 	var wg sync.WaitGroup
 	for i, id := range c.Brokers {
 		wg.Go(func() {
@@ -115,7 +119,8 @@ func (c *Cluster) broadcast(ctx context.Context, r *Request) ([]Result, error) {
 	return slices.Concat(results...), nil
 }
 
-func (c *Cluster) missing(code kerr.Code, text string) *Error {
+// incompleteError returns the error for an incomplete result. It names the first broker that has failed, if any has.
+func (c *Cluster) incompleteError(code kerr.Code, text string) *Error {
 	if c.failure != nil {
 		text += " (" + c.failure.Error() + ")"
 	}
@@ -154,7 +159,7 @@ func (c *Cluster) finish(r *Result) {
 				r.Parts = append(r.Parts, p)
 			}
 			if (!ok || p.Unfinished) && r.Error == nil {
-				r.Error = c.missing(kerr.LeaderNotAvailable, fmt.Sprintf("no leader has done its part in partition %d of %s", index, topic))
+				r.Error = c.incompleteError(kerr.LeaderNotAvailable, fmt.Sprintf("no leader has done its part in partition %d of %s", index, topic))
 			}
 		}
 	}
@@ -172,7 +177,8 @@ type Info struct {
 func (d *Definition) Bases() (bases []string, priorities int) {
 	for _, topic := range d.Topics {
 		if base, level := share.SplitLevel(topic); level == 0 || !slices.Contains(d.Topics, base) {
-			bases, priorities = append(bases, topic), max(priorities, 1)
+			bases = append(bases, topic)
+			priorities = max(priorities, 1)
 		} else {
 			priorities = max(priorities, level+1)
 		}
@@ -208,7 +214,8 @@ func (c *Cluster) Count(ctx context.Context, asked ...Queue) (infos []*Info, err
 		if i := slices.IndexFunc(asked, func(q Queue) bool { return q.Name == name }); i >= 0 {
 			q.Assumed = asked[i].Assumed
 		}
-		queues, counted = append(queues, q), append(counted, info)
+		queues = append(queues, q)
+		counted = append(counted, info)
 	}
 
 	if err := c.count(ctx, queues, counted); err != nil {
@@ -239,7 +246,7 @@ func (c *Cluster) count(ctx context.Context, queues []Queue, infos []*Info) erro
 			if op == CountDelayed && info.DeadLetters != "" {
 				queues[i].Redriven = r.Redriven
 				if r.Redriven == nil {
-					info.Error = cmp.Or(info.Error, c.missing(kerr.CoordinatorNotAvailable, "no broker knows which dead letters were dealt with"))
+					info.Error = cmp.Or(info.Error, c.incompleteError(kerr.CoordinatorNotAvailable, "no broker knows which dead letters were dealt with"))
 				}
 			}
 		}

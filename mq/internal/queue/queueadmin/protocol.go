@@ -11,6 +11,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
+// This file defines the JSON requests and responses by which queues are counted, listed, purged and deleted. Each
+// broker responds only for the partitions that it leads and the groups that it coordinates.
+
 // Tag is the tagged field of DescribeShareGroupOffsets that holds a Request, or its Response.
 const Tag = 10_060
 
@@ -81,13 +84,14 @@ type Queue struct {
 	DeadLetters string   `json:"deadLetters,omitempty"`
 	// Assumed is the filter of a caller that will declare the queue. It applies while the queue is undeclared.
 	Assumed *share.Filter `json:"assumed,omitempty"`
-	// Redriven is by partition of DeadLetters.
+	// Redriven says which dead letters were already resent or dropped, by partition of DeadLetters.
 	Redriven map[int32]Position `json:"redriven,omitempty"`
 	// Cursor has the offsets from which ListDelayed goes on, by partition. A negative one means the end.
 	Cursor map[int32]int64 `json:"cursor,omitempty"`
 	// Cancel has delay.Entry.First of messages, by partition.
 	Cancel map[int32][]int64 `json:"cancel,omitempty"`
-	Unused []string          `json:"unused,omitempty"`
+	// Unused lists the topics that no other group uses, as the operation Users has reported them.
+	Unused []string `json:"unused,omitempty"`
 	// From is like Cursor, for ListRunning and ListRetrying. RetryNow skips the partitions with a negative one.
 	From ByPartition[int64] `json:"from,omitempty"`
 	// Chosen has the offsets for RetryNow. Empty: all.

@@ -10,6 +10,9 @@ import (
 
 // Queues use the wall clock (the date), since their times are stored and compared with timestamps. This file has what
 // partitions and the sweeper do when the date steps; package delay has the same for delayed messages.
+//
+// A step is a jump of the wall clock, and the clock's level is the sum of its steps so far. The core is a partition's
+// share.Partition.
 
 // now returns the date in milliseconds.
 func (s *Service) now() int64 { return s.cfg.Clock.Now() }
@@ -37,17 +40,17 @@ func (s *Service) ClockStepped() {
 	for _, p := range s.mu.partitions {
 		p.work.Wake()
 	}
-	for _, w := range s.mu.statuses {
-		w.work.Wake()
+	for _, status := range s.mu.statuses {
+		status.work.Wake()
 	}
 }
 
 // nowLocked returns the date to pass to the core. If the clock has stepped, it tells the core first.
 func (p *partition) nowLocked() int64 {
 	now := p.s.cfg.Clock.Read()
-	if now.Level != p.mu.level {
-		p.mu.core.Step(now.Level - p.mu.level)
-		p.mu.level, p.mu.forgetAt = now.Level, 0
+	if now.Level != p.mu.clockLevel {
+		p.mu.core.Step(now.Level - p.mu.clockLevel)
+		p.mu.clockLevel, p.mu.forgetAt = now.Level, 0
 		p.work.Wake()
 	}
 	p.mu.core.ExpiryLag = now.Now - now.Expiry
@@ -57,10 +60,12 @@ func (p *partition) nowLocked() int64 {
 // followStep makes all work due after a step, since the dates for which it was put off mean nothing any more.
 func (k *sweeper) followStep(now clock.Reading) {
 	disputed := now.Expiry != now.Now
-	if now.Level == k.level && disputed == k.disputed {
+	if now.Level == k.clockLevel && disputed == k.clocksDisagree {
 		return
 	}
-	k.level, k.disputed, k.findAt = now.Level, disputed, 0
+	k.clockLevel = now.Level
+	k.clocksDisagree = disputed
+	k.findAt = 0
 	for _, l := range k.logs {
 		l.workAt, l.deleteAt = 0, 0
 		for _, w := range l.watches {
@@ -84,8 +89,8 @@ func (s *Service) newExpiry(r *share.Record, date int64) expiry {
 	return expiry{offset: r.Offset, date: date, steadyEnd: now.Now - now.Level + min(r.TTL(), share.Never/4), quiet: r.Quiet()}
 }
 
-// at returns the last moment at which the message may be delivered.
-func (e *expiry) at(now clock.Reading) int64 {
+// deadline returns the last moment at which the message may be delivered.
+func (e *expiry) deadline(now clock.Reading) int64 {
 	lag := now.Now - now.Expiry
 	return min(e.date, e.steadyEnd+now.Level-lag) + lag
 }

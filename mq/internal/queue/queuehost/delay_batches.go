@@ -13,6 +13,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
+// This file is the sending half of a mover, which delivers the delayed messages of one partition of delay.Topic. Before
+// it sends any batch, it saves a plan with the batch's id and offsets in its own log. The next leader can then resend
+// the same batch, and the target drops the copy. A batch without a topic goes back into the mover's own log.
+
 // send appends due messages to their target partitions, or back to this log.
 func (m *mover) send(out []delay.Leaving) error {
 	img := m.s.cfg.Cluster.Image()
@@ -54,25 +58,25 @@ func (m *mover) flush(read map[int64]*share.Record) error {
 			return nil
 		}
 		var wg sync.WaitGroup
-		var own error // only one send queue is for this log
+		var ownLogErr error // only one send queue is for this log
 		for _, queue := range queues {
 			wg.Go(func() {
-				queue.Send(func(s *delay.PendingBatch) delay.Outcome {
-					err := m.attempt(s, read)
+				queue.Send(func(pending *delay.PendingBatch) delay.Outcome {
+					err := m.appendBatch(pending, read)
 					switch outcome := outcomeOf(err); {
 					case outcome == delay.Arrived || outcome == delay.Fenced:
-					case s.Topic == "":
-						own = err
+					case pending.Topic == "":
+						ownLogErr = err
 					case m.s.ctx.Err() == nil:
-						m.s.cfg.Logger.Warn("delayed messages cannot be appended, and are tried again", "topic", s.Topic, "partition", s.Partition, "err", err)
+						m.s.cfg.Logger.Warn("delayed messages cannot be appended, and are tried again", "topic", pending.Topic, "partition", pending.Partition, "err", err)
 					}
 					return outcomeOf(err)
 				})
 			})
 		}
 		wg.Wait()
-		if own != nil {
-			return own
+		if ownLogErr != nil {
+			return ownLogErr
 		}
 		m.outbox.Report(m.s.now(), queues)
 	}
@@ -81,7 +85,7 @@ func (m *mover) flush(read map[int64]*share.Record) error {
 // appendOwn appends to this log while the mover's epoch lasts.
 func (m *mover) appendOwn(records []byte) error {
 	result := make(chan kerr.Code, 1)
-	m.own.Append(m.epoch, records, 0, func(_ int64, code kerr.Code) { result <- code })
+	m.appender.Append(m.epoch, records, 0, func(_ int64, code kerr.Code) { result <- code })
 	select {
 	case code := <-result:
 		return errorOf(code)
@@ -90,14 +94,15 @@ func (m *mover) appendOwn(records []byte) error {
 	}
 }
 
-func (m *mover) attempt(s *delay.PendingBatch, read map[int64]*share.Record) (err error) {
-	t := m.s.cfg.Cluster.Image().Topics.Get(s.Topic)
-	if s.Topic != "" && (t == nil || len(t.Partitions) == 0) {
-		m.s.cfg.Logger.Info("delayed messages of a deleted topic are dropped", "topic", s.Topic, "messages", len(s.Offsets))
+// appendBatch builds a pending batch from its records, and makes one attempt to append it.
+func (m *mover) appendBatch(pending *delay.PendingBatch, read map[int64]*share.Record) (err error) {
+	t := m.s.cfg.Cluster.Image().Topics.Get(pending.Topic)
+	if pending.Topic != "" && (t == nil || len(t.Partitions) == 0) {
+		m.s.cfg.Logger.Info("delayed messages of a deleted topic are dropped", "topic", pending.Topic, "messages", len(pending.Offsets))
 		return nil
 	}
-	if read[s.Offsets[0]] == nil {
-		if read, err = m.reread(s.Offsets); err != nil {
+	if read[pending.Offsets[0]] == nil {
+		if read, err = m.reread(pending.Offsets); err != nil {
 			return err
 		}
 	}
@@ -105,22 +110,22 @@ func (m *mover) attempt(s *delay.PendingBatch, read map[int64]*share.Record) (er
 	var b batch.Builder
 	reading := m.s.cfg.Clock.Read()
 	now := reading.Now
-	for _, offset := range s.Offsets {
+	for _, offset := range pending.Offsets {
 		var next message
 		if r := read[offset]; r == nil { // an administrator has deleted it
 			continue
-		} else if s.Topic != "" {
+		} else if pending.Topic != "" {
 			next = messageOf(r, delay.HeaderPrefix)
 		} else {
 			next = messageOf(r, delay.HeaderWait)
 			next.headers = slices.DeleteFunc(next.headers, func(h batch.RecordHeader) bool { return h.Key == delay.HeaderStaged })
-			next.add(delay.HeaderWait, strconv.FormatInt(max(m.levels.Left(&r.Record, now, reading.Level), s.Pause(now)), 10))
+			next.add(delay.HeaderWait, strconv.FormatInt(max(m.levels.Left(&r.Record, now, reading.Level), pending.Pause(now)), 10))
 			if first, moved := delay.FirstOf(&r.Record); !moved {
 				next.add(delay.HeaderFirst, strconv.FormatInt(first, 10))
 			}
 		}
 
-		next.headers = append(next.headers, m.gains(read[offset])...)
+		next.headers = append(next.headers, m.skipHeaders(read[offset])...)
 		if sent, hasID := share.SentAt(read[offset]); hasID { // duplicates go by the time of sending
 			next.headers = slices.DeleteFunc(next.headers, func(h batch.RecordHeader) bool { return h.Key == share.HeaderDelayed })
 			next.add(share.HeaderDelayed, strconv.FormatInt(max(now-sent, 1), 10))
@@ -132,19 +137,19 @@ func (m *mover) attempt(s *delay.PendingBatch, read map[int64]*share.Record) (er
 
 	// The requested partition selects the batch id's stream: if the topic has shrunk, two send queues share one
 	// partition.
-	records := b.Build(s.BatchID.Spec(s.Partition))
+	records := b.Build(pending.BatchID.Spec(pending.Partition))
 	switch {
 	case b.Count() == 0:
 		return nil
-	case s.Topic == "":
+	case pending.Topic == "":
 		return m.appendOwn(records)
 	default:
-		return m.s.produce(t.Name, s.Partition%int32(len(t.Partitions)), records)
+		return m.s.produce(t.Name, pending.Partition%int32(len(t.Partitions)), records)
 	}
 }
 
-// gains returns the headers that cancellations add to a message.
-func (m *mover) gains(r *share.Record) []batch.RecordHeader {
+// skipHeaders returns the headers that cancellations add to a message.
+func (m *mover) skipHeaders(r *share.Record) []batch.RecordHeader {
 	a, _ := delay.AddressOf(&r.Record)
 	return m.Cancellations.Headers(r.Offset, a.Topic)
 }
@@ -152,16 +157,16 @@ func (m *mover) gains(r *share.Record) []batch.RecordHeader {
 // reread returns copies of records, which keep no pages in memory.
 func (m *mover) reread(offsets []int64) (map[int64]*share.Record, error) {
 	read := make(map[int64]*share.Record, len(offsets))
-	var g *page
+	var pg *page
 	for _, offset := range slices.Sorted(slices.Values(offsets)) {
-		if !g.covers(offset) {
+		if !pg.covers(offset) {
 			var code kerr.Code
-			if g, code = readPage(m.log, m.epoch, offset, spanBytes, false); g == nil {
+			if pg, code = readPage(m.log, m.epoch, offset, spanBytes, false); pg == nil {
 				return nil, fmt.Errorf("offset %d cannot be read: %v", offset, code)
 			}
 		}
-		if r := g.At(offset); r != nil {
-			clone := batch.NewReader(g.batches[r.Batch].Header, slices.Clone(r.Raw))
+		if r := pg.At(offset); r != nil {
+			clone := batch.NewReader(pg.batches[r.Batch].Header, slices.Clone(r.Raw))
 			clone.Next()
 			read[offset] = &share.Record{Record: clone.Record()}
 		}

@@ -34,16 +34,16 @@ const (
 
 // mover delivers the delayed messages of one partition of delay.Topic, for one leader epoch.
 type mover struct {
-	s     *Service
-	log   backend.Partition
-	own   coordinator.Log // the same log
-	epoch int32
+	s        *Service
+	log      backend.Partition
+	appender coordinator.Log // the same log, for appending
+	epoch    int32
 	*delay.Schedule
 	outbox          *delay.Outbox
 	staging         delay.Staging
 	status          *moverStatus
 	levels          delay.Levels
-	trimmed, trimAt int64
+	trimmed, trimAt int64 // the offset of the last trim, and the earliest time of the next
 }
 
 // LeadDelays starts a mover for a partition of delay.Topic, which runs until the epoch ends. It does not block.
@@ -61,8 +61,8 @@ func (s *Service) LeadDelays(log backend.Partition, own coordinator.Log, epoch i
 		defer log.Unwatch(grown)
 		for failures := 1; ; failures++ {
 			// After an error the mover's memory is ahead of the log, so a new mover starts over from the log.
-			err := (&mover{s: s, log: log, own: own, epoch: epoch}).run(grown)
-			if retry.Sleep(s.ctx, writeBackoff.Delay(failures)) != nil || s.resigned(leadership{log, epoch}) {
+			err := (&mover{s: s, log: log, appender: own, epoch: epoch}).run(grown)
+			if retry.Sleep(s.ctx, writeBackoff.Delay(failures)) != nil || s.leadershipEnded(leadership{log, epoch}) {
 				return
 			}
 			s.cfg.Logger.Warn("delayed messages are held up", "err", err)
@@ -76,8 +76,8 @@ type leadership struct {
 	epoch int32
 }
 
-// resigned reports whether a leadership is over, and forgets it if so.
-func (s *Service) resigned(l leadership) bool {
+// leadershipEnded reports whether a leadership is over, and forgets it if so.
+func (s *Service) leadershipEnded(l leadership) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if logEnd(l.log, l.epoch).Code != kerr.None {
@@ -89,8 +89,8 @@ func (s *Service) resigned(l leadership) bool {
 func (m *mover) run(grown *backend.Waiter) error {
 	// A new leader does not know at first how much of its log is replicated, and would miss the last plan.
 	replicated := make(chan bool, 1)
-	_, end := m.own.Bounds()
-	m.own.Replicated(m.epoch, end, func(ok bool) { replicated <- ok })
+	_, end := m.appender.Bounds()
+	m.appender.Replicated(m.epoch, end, func(ok bool) { replicated <- ok })
 	select {
 	case ok := <-replicated:
 		if !ok {
@@ -102,12 +102,12 @@ func (m *mover) run(grown *backend.Waiter) error {
 
 	var last delay.Plan
 	var cancellations delay.Cancellations
-	err := m.scan(0, func(g *share.Page) {
-		m.staging.Index(g)
-		for i := range g.Records {
-			if p, ok := delay.PlanOf(&g.Records[i].Record); ok {
+	err := m.scan(0, func(pg *share.Page) {
+		m.staging.Index(pg)
+		for i := range pg.Records {
+			if p, ok := delay.PlanOf(&pg.Records[i].Record); ok {
 				last = p
-			} else if cancellation, ok := delay.CancellationOf(&g.Records[i].Record); ok {
+			} else if cancellation, ok := delay.CancellationOf(&pg.Records[i].Record); ok {
 				cancellations.Add(&cancellation)
 			}
 		}
@@ -167,12 +167,12 @@ func (m *mover) followClock(indexed int64) {
 func (m *mover) scan(from int64, take func(*share.Page)) error {
 	end := logEnd(m.log, m.epoch)
 	for from < end.Offset && m.s.ctx.Err() == nil {
-		g, code := readPage(m.log, m.epoch, from, pageBytes, false)
-		if g == nil {
+		pg, code := readPage(m.log, m.epoch, from, pageBytes, false)
+		if pg == nil {
 			return errorOf(code)
 		}
-		take(&g.Page)
-		from = g.To
+		take(&pg.Page)
+		from = pg.To
 	}
 	return cmp.Or(m.s.ctx.Err(), errorOf(end.Code))
 }
@@ -187,13 +187,14 @@ func (m *mover) adopt(again *backend.Waiter) error {
 			again.Wake()
 			break
 		}
-		g, code := readPage(m.log, m.epoch, from, pageBytes, true)
+		pg, code := readPage(m.log, m.epoch, from, pageBytes, true)
 		if code != kerr.None {
 			return fmt.Errorf("offset %d cannot be read: %v", from, code)
-		} else if g == nil { // a transaction is open
+		} else if pg == nil { // a transaction is open
 			break
 		}
-		out, held = m.staging.Adopt(out, &g.Page), held+g.bytes
+		out = m.staging.Adopt(out, &pg.Page)
+		held += pg.bytes
 	}
 
 	if out = m.Cancellations.Uncancelled(out); len(out) == 0 {
@@ -221,12 +222,13 @@ func (m *mover) trim() int64 {
 	return share.Never
 }
 
+// round reads the spans of the log that have due messages, and sends those messages.
 func (m *mover) round() error {
 	var out []delay.Leaving
-	var g *page
+	var pg *page
 	held := 0
 	for from, ok := m.Wants(); ok; from, ok = m.Wants() {
-		if !g.covers(from) {
+		if !pg.covers(from) {
 			if held >= heldBytesMax {
 				if err := m.send(out); err != nil {
 					return err
@@ -234,12 +236,12 @@ func (m *mover) round() error {
 				out, held = nil, 0
 			}
 			read, code := readPage(m.log, m.epoch, from, spanBytes, false)
-			if g = read; g == nil {
+			if pg = read; pg == nil {
 				return fmt.Errorf("offset %d cannot be read: %v", from, code)
 			}
-			held += g.bytes
+			held += pg.bytes
 		}
-		out = m.Read(out, &g.Page)
+		out = m.Read(out, &pg.Page)
 	}
 	return m.send(out)
 }
@@ -261,13 +263,16 @@ func (s *Service) CheckDelayed(records []byte, rights backend.Rights) (res backe
 	if h.ProducerID >= share.FirstProducerID { // the log would take a broker's own batch for a duplicate of this one
 		return backend.AppendResult{Code: kerr.InvalidRecord, Message: "the producer id is reserved for brokers"}
 	}
-	img, topic, rules := s.cfg.Cluster.Image(), "", Rules{}
+	img := s.cfg.Cluster.Image()
+	topic := ""
+	rules := Rules{}
 	bytesMax := delay.MessageBytesMax
 	if img.LargeQueues() {
 		bytesMax = delay.LargeMessageBytesMax
 	}
 
-	r, changed := batch.NewReader(h, batch.Section(records)), false
+	r := batch.NewReader(h, batch.Section(records))
+	changed := false
 	for i, rest := int32(0), r.Rest(); r.Next(); i, rest = i+1, r.Rest() {
 		rec := r.Record()
 		changed = delay.SetWait(s.now(), &rec) || changed
@@ -296,7 +301,8 @@ func (s *Service) CheckDelayed(records []byte, rights backend.Rights) (res backe
 		default:
 			continue
 		}
-		res.Code, res.Records = kerr.InvalidRecord, []int32{i}
+		res.Code = kerr.InvalidRecord
+		res.Records = []int32{i}
 		break
 	}
 

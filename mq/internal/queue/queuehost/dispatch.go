@@ -19,8 +19,8 @@ import (
 //  2. dispatch reads new records, and wakes the groups that may want one, or whose settings have changed.
 //  3. catchUp moves a woken group past the records that it has slept through.
 
-// dispatchFrom is the number of groups on a log from which a dispatcher saves more than its extra hop costs.
-const dispatchFrom = 8
+// dispatchGroupsMin is the number of groups on a log from which a dispatcher saves more than its extra hop costs.
+const dispatchGroupsMin = 8
 
 type dispatcherKey struct {
 	log   backend.Partition
@@ -34,8 +34,8 @@ type dispatcher struct {
 	topic string
 	work  *backend.Waiter
 	users atomic.Int32 // running partitions; changed under Service.mu
-	// backlog is the last long page that one of many groups has read. Groups that start together need the same one.
-	backlog atomic.Pointer[page]
+	// sharedPage is the last long page that one of many groups has read. Groups that start together need the same one.
+	sharedPage atomic.Pointer[page]
 
 	mu struct {
 		sync.Mutex
@@ -57,8 +57,8 @@ type sleeper struct {
 	from int64
 }
 
-// passed is a range of offsets in which a group wants no record.
-type passed struct{ from, to int64 }
+// skippedRange is a range of offsets in which a group wants no record.
+type skippedRange struct{ from, to int64 }
 
 // dispatcherLocked returns the dispatcher of a new partition.
 func (s *Service) dispatcherLocked(p *partition) *dispatcher {
@@ -72,32 +72,32 @@ func (s *Service) dispatcherLocked(p *partition) *dispatcher {
 	return d
 }
 
-// backlogMin is the number of records from which a page is worth keeping for other groups.
-const backlogMin = 64
+// sharedPageRecordsMin is the number of records from which a page is worth keeping for other groups.
+const sharedPageRecordsMin = 64
 
 // read is readPage for one of the log's groups. now is the steady time.
 func (d *dispatcher) read(now, from int64, committed bool) (*page, kerr.Code) {
-	last := d.backlog.Load()
+	last := d.sharedPage.Load()
 	if last.covers(from) && last.committed == committed && last.readAt > now-pageAgeMax {
 		return last, kerr.None
 	}
-	g, code := readPage(d.log, d.epoch, from, pageBytes, committed)
-	if g != nil && !g.removed {
-		g.readAt = now
+	pg, code := readPage(d.log, d.epoch, from, pageBytes, committed)
+	if pg != nil && !pg.removed {
+		pg.readAt = now
 	}
-	if g != nil && len(g.Records) >= backlogMin && d.users.Load() >= dispatchFrom {
-		d.backlog.Store(g)
+	if pg != nil && len(pg.Records) >= sharedPageRecordsMin && d.users.Load() >= dispatchGroupsMin {
+		d.sharedPage.Store(pg)
 		if last != nil && last.To == from && last.bytes < 4*pageBytes { // the next group reads both as one page
-			d.backlog.Store(nil)
+			d.sharedPage.Store(nil)
 		}
 	}
-	return g, code
+	return pg, code
 }
 
 // sleep puts a partition to sleep, if that is worthwhile. Its fetch has found nothing below the offset from.
 func (d *dispatcher) sleep(p *partition, f *share.Fetch, from int64) {
 	// A group with a key pattern shares its log with all other MQTT topics, so it wants few of the records.
-	worthwhile := d.users.Load() >= dispatchFrom || p.settings.of(d.s.cfg.Cluster, p.group).KeyPattern != ""
+	worthwhile := d.users.Load() >= dispatchGroupsMin || p.settings.get(d.s.cfg.Cluster, p.group).KeyPattern != ""
 	if !worthwhile || d.topic == "" {
 		return
 	}
@@ -105,7 +105,7 @@ func (d *dispatcher) sleep(p *partition, f *share.Fetch, from int64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	img := d.s.cfg.Cluster.Image() // first, so that the settings are no older
-	set := p.settings.of(d.s.cfg.Cluster, p.group)
+	set := p.settings.get(d.s.cfg.Cluster, p.group)
 	in, selective := set.Interest(f.Filter)
 	ineligible := !selective || !set.Committed || p.ended.Load()
 	behind := len(d.mu.sleepers) > 0 && d.mu.next > from
@@ -115,25 +115,27 @@ func (d *dispatcher) sleep(p *partition, f *share.Fetch, from int64) {
 
 	if len(d.mu.sleepers) == 0 {
 		d.mu.next, d.mu.img = from, img
-		d.mu.sleepers, d.mu.bySubject, d.mu.byFilter = map[string]*sleeper{}, map[string]map[*sleeper]struct{}{}, map[*sleeper]struct{}{}
+		d.mu.sleepers = map[string]*sleeper{}
+		d.mu.bySubject = map[string]map[*sleeper]struct{}{}
+		d.mu.byFilter = map[*sleeper]struct{}{}
 		d.work.Wake() // for what has come since the fetch
 	}
 
-	z := &sleeper{in, p, from}
-	d.mu.sleepers[p.group] = z
+	sl := &sleeper{in, p, from}
+	d.mu.sleepers[p.group] = sl
 	for _, subject := range in.Subjects {
 		if d.mu.bySubject[subject] == nil {
 			d.mu.bySubject[subject] = map[*sleeper]struct{}{}
 		}
-		d.mu.bySubject[subject][z] = struct{}{}
+		d.mu.bySubject[subject][sl] = struct{}{}
 	}
 
 	if len(in.Filters) > 0 {
-		d.mu.byFilter[z] = struct{}{}
+		d.mu.byFilter[sl] = struct{}{}
 	}
 	if pattern := string(in.KeyPattern); pattern != "" {
 		others, _ := d.mu.byKey.Get(pattern)
-		d.mu.byKey.Set(pattern, append(others, z))
+		d.mu.byKey.Set(pattern, append(others, sl))
 	}
 
 	p.asleep.Store(true)
@@ -148,55 +150,55 @@ func (d *dispatcher) sleep(p *partition, f *share.Fetch, from int64) {
 func (d *dispatcher) wake(p *partition) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if z := d.mu.sleepers[p.group]; z != nil && z.p == p {
-		d.wakeLocked(z, d.mu.next)
+	if sl := d.mu.sleepers[p.group]; sl != nil && sl.p == p {
+		d.wakeLocked(sl, d.mu.next)
 	}
 }
 
-// wakeLocked ends a sleep. The group wants no record from z.from to before offset.
-func (d *dispatcher) wakeLocked(z *sleeper, offset int64) {
-	delete(d.mu.sleepers, z.p.group)
-	delete(d.mu.byFilter, z)
-	for _, subject := range z.Subjects {
-		delete(d.mu.bySubject[subject], z)
+// wakeLocked ends a sleep. The group wants no record from sl.from to before offset.
+func (d *dispatcher) wakeLocked(sl *sleeper, offset int64) {
+	delete(d.mu.sleepers, sl.p.group)
+	delete(d.mu.byFilter, sl)
+	for _, subject := range sl.Subjects {
+		delete(d.mu.bySubject[subject], sl)
 		if len(d.mu.bySubject[subject]) == 0 {
 			delete(d.mu.bySubject, subject)
 		}
 	}
 
-	if pattern := string(z.KeyPattern); pattern != "" {
+	if pattern := string(sl.KeyPattern); pattern != "" {
 		all, _ := d.mu.byKey.Get(pattern)
-		if others := slices.DeleteFunc(all, func(other *sleeper) bool { return other == z }); len(others) > 0 {
+		if others := slices.DeleteFunc(all, func(other *sleeper) bool { return other == sl }); len(others) > 0 {
 			d.mu.byKey.Set(pattern, others)
 		} else {
 			d.mu.byKey.Delete(pattern)
 		}
 	}
 
-	if offset > z.from {
-		z.p.passed.Store(&passed{z.from, offset})
+	if offset > sl.from {
+		sl.p.skipped.Store(&skippedRange{sl.from, offset})
 	}
-	z.p.asleep.Store(false)
-	d.log.Watch(&z.p.waitQueue, false)
+	sl.p.asleep.Store(false)
+	d.log.Watch(&sl.p.waitQueue, false)
 	if len(d.mu.sleepers) == 0 {
 		d.work.Wake()
 	}
 }
 
 // wakeFetchesLocked is wakeLocked that also wakes the partition's waiting fetches.
-func (d *dispatcher) wakeFetchesLocked(z *sleeper, offset int64) {
-	d.wakeLocked(z, offset)
-	z.p.waitQueue.wakeAll()
+func (d *dispatcher) wakeFetchesLocked(sl *sleeper, offset int64) {
+	d.wakeLocked(sl, offset)
+	sl.p.waitQueue.wakeAll()
 }
 
-// unwanted returns the offsets that a sleeping partition has skipped so far. The range is empty if it is awake.
-func (d *dispatcher) unwanted(p *partition) passed {
+// skippedSoFar returns the offsets that a sleeping partition has skipped so far. The range is empty if it is awake.
+func (d *dispatcher) skippedSoFar(p *partition) skippedRange {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if z := d.mu.sleepers[p.group]; z != nil && z.p == p {
-		return passed{z.from, d.mu.next}
+	if sl := d.mu.sleepers[p.group]; sl != nil && sl.p == p {
+		return skippedRange{sl.from, d.mu.next}
 	}
-	return passed{}
+	return skippedRange{}
 }
 
 // run dispatches until nobody sleeps.
@@ -213,8 +215,8 @@ func (d *dispatcher) run() {
 		}
 		d.mu.Unlock()
 		if end := logEnd(d.log, d.epoch); end.Code != kerr.None || end.Offset != from {
-			if g, code := readPage(d.log, d.epoch, from, pageBytes, true); g != nil || code != kerr.None {
-				d.dispatch(g)
+			if pg, code := readPage(d.log, d.epoch, from, pageBytes, true); pg != nil || code != kerr.None {
+				d.dispatch(pg)
 				continue
 			}
 		}
@@ -226,39 +228,39 @@ func (d *dispatcher) run() {
 	}
 }
 
-// dispatch wakes the sleepers that may want a record of a page. If the log could not be read, g is nil, and all wake to
-// find out why.
-func (d *dispatcher) dispatch(g *page) {
+// dispatch wakes the sleepers that may want a record of a page. If the log could not be read, pg is nil, and all wake
+// to find out why.
+func (d *dispatcher) dispatch(pg *page) {
 	img := d.s.cfg.Cluster.Image() // it has every change of settings that came before the page's records
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if g == nil || g.removed || img.BrokersMark() != d.mu.img.BrokersMark() {
-		for _, z := range d.mu.sleepers {
-			d.wakeFetchesLocked(z, d.mu.next)
+	if pg == nil || pg.removed || img.BrokersMark() != d.mu.img.BrokersMark() {
+		for _, sl := range d.mu.sleepers {
+			d.wakeFetchesLocked(sl, d.mu.next)
 		}
 		return
 	}
 
 	for _, group := range img.ChangedGroups(d.mu.img) {
-		if z := d.mu.sleepers[group]; z != nil {
-			d.wakeFetchesLocked(z, d.mu.next)
+		if sl := d.mu.sleepers[group]; sl != nil {
+			d.wakeFetchesLocked(sl, d.mu.next)
 		}
 	}
 
 	d.mu.img = img
-	if g.From != d.mu.next { // all have woken during the read, and another has begun to sleep
+	if pg.From != d.mu.next { // all have woken during the read, and another has begun to sleep
 		return
 	}
-	for i := range g.Records {
-		d.dispatchLocked(&g.Records[i])
+	for i := range pg.Records {
+		d.dispatchLocked(&pg.Records[i])
 	}
-	d.mu.next = g.To
+	d.mu.next = pg.To
 }
 
 func (d *dispatcher) dispatchLocked(r *share.Record) {
-	offer := func(z *sleeper) {
-		if z != nil && r.Offset >= z.from {
-			d.wakeFetchesLocked(z, r.Offset)
+	offer := func(sl *sleeper) {
+		if sl != nil && r.Offset >= sl.from {
+			d.wakeFetchesLocked(sl, r.Offset)
 		}
 	}
 
@@ -268,17 +270,17 @@ func (d *dispatcher) dispatchLocked(r *share.Record) {
 		return
 	}
 
-	for z := range d.mu.bySubject[string(subject)] {
-		offer(z)
+	for sl := range d.mu.bySubject[string(subject)] {
+		offer(sl)
 	}
-	for _, z := range d.matchKeyLocked(r.Key) {
-		offer(d.mu.sleepers[z.p.group]) // nil the second time, if a key with a wildcard has matched twice
+	for _, sl := range d.matchKeyLocked(r.Key) {
+		offer(d.mu.sleepers[sl.p.group]) // nil the second time, if a key with a wildcard has matched twice
 	}
 
-	for z := range d.mu.byFilter {
-		for _, f := range z.Filters {
+	for sl := range d.mu.byFilter {
+		for _, f := range sl.Filters {
 			if f.Matches(subject, r.Headers) {
-				offer(z)
+				offer(sl)
 				break
 			}
 		}
@@ -305,18 +307,18 @@ func (p *partition) sleepsThrough(f *share.Fetch) bool {
 	if !p.asleep.Load() {
 		return false
 	}
-	spared := p.dispatcher.unwanted(p)
+	skipped := p.dispatcher.skippedSoFar(p)
 
 	set := p.lock()
 	defer p.mu.Unlock()
 	core := p.mu.core
 	serving := core != nil && core.Has(p.mu.confirmed) && !p.ended.Load()
-	if set.KeyPattern == "" || !serving || spared.to-spared.from > unsavedMax {
+	if set.KeyPattern == "" || !serving || skipped.to-skipped.from > unsavedMax {
 		return false
 	}
 	offset, wants := core.Wants(f)
-	asleep := spared != (passed{})
-	return asleep && wants && offset >= spared.from
+	asleep := skipped != (skippedRange{})
+	return asleep && wants && offset >= skipped.from
 }
 
 // catchUp ends the partition's sleep, and moves the group past the records that the dispatcher has skipped for it.
@@ -324,12 +326,12 @@ func (p *partition) catchUp() {
 	if p.asleep.Load() {
 		p.dispatcher.wake(p)
 	}
-	if p.passed.Load() != nil {
-		p.pass(p.passed.Swap(nil))
+	if p.skipped.Load() != nil {
+		p.skip(p.skipped.Swap(nil))
 	}
 }
 
-func (p *partition) pass(r *passed) {
+func (p *partition) skip(r *skippedRange) {
 	p.mu.Lock()
 	defer p.unlock()
 	if r != nil && p.mu.core != nil {

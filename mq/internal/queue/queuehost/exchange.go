@@ -22,12 +22,12 @@ import (
 type exchange struct {
 	*backend.ShareRequest
 	s        *Service
-	m        *session
+	session  *session
 	parts    []share.Part
 	queuedIn []*partition // for each of parts, the partition in whose wait queue the request is
 	results  []backend.ShareResult
 	named    int // results[:named] are for the partitions that the request names, ascending
-	unsaved  []unsaved
+	unsaved  []pendingChange
 	refused  bool // an acknowledgement was refused, which the member should learn soon
 	// released is set if the request reports a failed delivery. The response then repeats the delivery limit, which the
 	// member needs to tell whether that delivery was the last. The limit may so far be only in the response to a later
@@ -38,8 +38,8 @@ type exchange struct {
 // noResult is the unsaved.result of a change that the response waits for, and does not report on.
 const noResult = -1
 
-// unsaved is a result whose acknowledgements or locks wait for a state change to be saved.
-type unsaved struct {
+// pendingChange is a result whose acknowledgements or locks wait for a state change to be saved.
+type pendingChange struct {
 	p      *partition
 	change int64
 	result int
@@ -48,27 +48,28 @@ type unsaved struct {
 
 // Begin implements backend.Queues.
 func (s *Service) Begin(r *backend.ShareRequest) (backend.ShareExchange, kerr.Code) {
-	m, code := s.session(r)
+	sess, code := s.sessionFor(r)
 	if code != kerr.None {
 		return nil, code
 	}
 	if r.Epoch == backend.ShareOpen {
-		s.adopt(m, r.ReceiverConfig)
-		m.told.Store(0)
+		s.setReceiverConfig(sess, r.ReceiverConfig)
+		sess.sentDeliveriesMax.Store(0)
 	}
 
 	if r.Epoch == backend.ShareOpen || r.Mode != share.Plain {
-		m.mode.Store(int32(r.Mode))
+		sess.mode.Store(int32(r.Mode))
 	}
-	r.Mode, r.Paused = share.Mode(m.mode.Load()), &m.paused
+	r.Mode = share.Mode(sess.mode.Load())
+	r.Paused = &sess.paused
 	x, _ := r.Ended.(*exchange)
 	if x == nil {
 		x = new(exchange)
 	}
 
-	*x = exchange{ShareRequest: r, s: s, m: m, queuedIn: x.queuedIn[:0], results: x.results[:0], unsaved: x.unsaved[:0]}
+	*x = exchange{ShareRequest: r, s: s, session: sess, queuedIn: x.queuedIn[:0], results: x.results[:0], unsaved: x.unsaved[:0]}
 	if r.Adds && r.Epoch != backend.ShareClose {
-		x.parts = m.update(r, s.cfg.Cluster.Image())
+		x.parts = sess.updateParts(r, s.cfg.Cluster.Image())
 		x.queuedIn = append(x.queuedIn, make([]*partition, len(x.parts))...)
 	}
 
@@ -88,29 +89,29 @@ func (s *Service) Begin(r *backend.ShareRequest) (backend.ShareExchange, kerr.Co
 
 	x.named = len(x.results)
 	if r.Epoch == backend.ShareClose {
-		x.unsaved = append(x.unsaved, m.end(true)...)
+		x.unsaved = append(x.unsaved, sess.end(true)...)
 	}
 	return x, kerr.None
 }
 
-func (x *exchange) use(part share.Part) (*partition, kerr.Code) {
+func (x *exchange) partitionFor(part share.Part) (*partition, kerr.Code) {
 	if code := x.Rights.NeedRead(part.Topic); code != kerr.None {
 		return nil, code
 	}
-	return x.s.use(x.m, part, x.Rights)
+	return x.s.partitionFor(x.session, part, x.Rights)
 }
 
 func (x *exchange) acknowledge(named backend.ShareAcks) (kerr.Code, string) {
 	if err := share.CheckAcks(named.Acks, x.Renews); err != nil {
 		return kerr.InvalidRequest, err.Error()
 	}
-	p, code := x.use(named.Part)
+	p, code := x.partitionFor(named.Part)
 	if code != kerr.None {
 		return code, ""
 	}
-	change, code, why := p.acknowledge(x.m.holder, named.Acks, len(x.Parts) == 1) // the changes of several partitions are better appended together
+	change, code, why := p.acknowledge(x.session.holder, named.Acks, len(x.Parts) == 1) // the changes of several partitions are better appended together
 	if change > 0 {
-		x.unsaved = append(x.unsaved, unsaved{p, change, len(x.results), false})
+		x.unsaved = append(x.unsaved, pendingChange{p, change, len(x.results), false})
 	}
 	x.released = x.released || slices.ContainsFunc(named.Acks, func(a share.Ack) bool { return !a.Untouched && slices.Contains(a.Verdicts, share.Release) })
 	return code, why
@@ -119,16 +120,16 @@ func (x *exchange) acknowledge(named backend.ShareAcks) (kerr.Code, string) {
 // Fetch implements backend.ShareExchange. Each request of a session starts at another partition, so that none starves.
 // It hashes the epoch for that, because every second request may be an acknowledgement.
 func (x *exchange) Fetch(bytesMax int) (bytes int, due, unsure bool) {
-	if x.m.holdsBack(x.Waiter) {
+	if x.session.mustAwaitConfig(x.Waiter) {
 		return 0, false, true
 	}
 	records, turn := x.Records, int(uint32(x.Epoch)*2654435761>>16)
 	hasBudget := func() bool { return records > 0 && bytes < bytesMax }
 	for n := 0; n < len(x.parts) && hasBudget() && !x.Notice.Suspects; n++ {
 		i := (turn + n) % len(x.parts)
-		out := packer{ranges: x.Batch}
-		p, code := x.use(x.parts[i])
-		f := share.Fetch{Holder: x.m.holder, Filter: x.m.filter.Load(), Mode: x.Mode, Records: records, Bytes: bytesMax - bytes, Strict: x.Strict}
+		out := packer{rangeRecords: x.Batch}
+		p, code := x.partitionFor(x.parts[i])
+		f := share.Fetch{Holder: x.session.holder, Filter: x.session.filter.Load(), Mode: x.Mode, Records: records, Bytes: bytesMax - bytes, Strict: x.Strict}
 		if code == kerr.None {
 			x.enqueue(i, p)
 			x.Notice.NoLetterTopic = x.Notice.NoLetterTopic || p.noLetterTopic.Load()
@@ -143,10 +144,13 @@ func (x *exchange) Fetch(bytesMax int) (bytes int, due, unsure bool) {
 		if code != kerr.None || len(out.acquired) > 0 {
 			at := x.result(x.parts[i])
 			r := &x.results[at]
-			r.Code, r.Records, r.Acquired, due = code, out.records, out.acquired, true
+			r.Code = code
+			r.Records = out.records
+			r.Acquired = out.acquired
+			due = true
 			r.Expiring = f.Expiring
 			if f.Change > 0 {
-				x.unsaved = append(x.unsaved, unsaved{p, f.Change, at, true})
+				x.unsaved = append(x.unsaved, pendingChange{p, f.Change, at, true})
 			}
 		}
 	}
@@ -181,7 +185,7 @@ func (x *exchange) Settled() bool {
 	for i := range x.queuedIn {
 		x.enqueue(i, nil)
 	}
-	x.unsaved = slices.DeleteFunc(x.unsaved, func(u unsaved) bool {
+	x.unsaved = slices.DeleteFunc(x.unsaved, func(u pendingChange) bool {
 		code, known := u.p.outcome(u.change, x.Waiter)
 		switch {
 		case u.result == noResult:
@@ -189,7 +193,9 @@ func (x *exchange) Settled() bool {
 			x.results[u.result].AckCode = code
 		case known && code != kerr.None:
 			r := &x.results[u.result]
-			r.Code, r.Records, r.Acquired = code, nil, nil
+			r.Code = code
+			r.Records = nil
+			r.Acquired = nil
 		}
 		return known
 	})
@@ -202,13 +208,13 @@ func (x *exchange) End() ([]backend.ShareResult, int32) {
 	for _, u := range x.unsaved {
 		if u.locks {
 			r := &x.results[u.result]
-			u.p.withdraw(x.m.holder, r.Acquired)
+			u.p.withdraw(x.session.holder, r.Acquired)
 			r.Records, r.Acquired = nil, nil
 		}
 	}
 	slices.SortFunc(x.results, func(a, b backend.ShareResult) int { return a.Compare(b.Part) })
-	set := x.m.settings.of(x.s.cfg.Cluster, x.Group)
-	if x.Mode != share.Plain && (x.m.told.Swap(int32(set.DeliveriesMax)) != int32(set.DeliveriesMax) || x.released) {
+	set := x.session.settings.get(x.s.cfg.Cluster, x.Group)
+	if x.Mode != share.Plain && (x.session.sentDeliveriesMax.Swap(int32(set.DeliveriesMax)) != int32(set.DeliveriesMax) || x.released) {
 		x.Notice.DeliveriesMax = set.DeliveriesMax
 	}
 	return x.results, int32(set.LockDuration)

@@ -19,8 +19,8 @@ import (
 const (
 	// indexIdleMillis is how long an index that nobody uses is kept.
 	indexIdleMillis = 10 * 60 * 1000
-	// markedMax bounds the offsets of a recordIndex, which take a bit each.
-	markedMax = 1 << 27
+	// indexedOffsetsMax bounds the offsets of a recordIndex, which take a bit each.
+	indexedOffsetsMax = 1 << 27
 )
 
 // indexCache gives each index to one request at a time. A concurrent request builds its own.
@@ -63,60 +63,62 @@ func (c *indexCache[K, V]) prune() bool {
 	return len(c.entries) > 0
 }
 
-// led is a partition that the broker leads, with the offsets that can be read.
-type led struct {
+// ledPartition is a partition that the broker leads, with the offsets that can be read.
+type ledPartition struct {
 	share.Part
-	topic      string
-	log        backend.Partition
-	epoch      int32
-	start, end int64
-	high       int64 // the high watermark; end may be lower while a transaction is open
-	committed  bool
+	topic         string
+	log           backend.Partition
+	epoch         int32
+	start, end    int64
+	highWatermark int64 // the high watermark; end may be lower while a transaction is open
+	committed     bool
 }
 
 // scan reads from an offset towards the end. It stops at a deadline, but not before it has read a page.
-func (l *led) scan(from int64, deadline time.Time, take func(*share.Page) (more bool)) kerr.Code {
+func (l *ledPartition) scan(from int64, deadline time.Time, take func(*share.Page) (more bool)) kerr.Code {
 	for more := true; more && from < l.end; more = more && time.Now().Before(deadline) {
-		g, code := readPage(l.log, l.epoch, from, pageBytes, l.committed)
-		if g == nil {
+		pg, code := readPage(l.log, l.epoch, from, pageBytes, l.committed)
+		if pg == nil {
 			return code
 		}
-		more, from = take(&g.Page), g.To
+		more = take(&pg.Page)
+		from = pg.To
 	}
 	return kerr.None
 }
 
-// abortions returns a function that reports whether the record at an offset is known to be aborted.
-func (l *led) abortions() func(offset int64) bool {
+// abortChecker returns a function that reports whether the record at an offset is known to be aborted.
+func (l *ledPartition) abortChecker() func(offset int64) bool {
 	stable := l.log.ListOffset(l.epoch, int64(share.Latest), false, true).Offset
-	var g *page
+	var pg *page
 	return func(offset int64) bool {
-		if offset < stable && !g.covers(offset) {
-			g, _ = readPage(l.log, l.epoch, offset, spanBytes, true)
+		if offset < stable && !pg.covers(offset) {
+			pg, _ = readPage(l.log, l.epoch, offset, spanBytes, true)
 		}
-		return g.covers(offset) && g.At(offset) == nil
+		return pg.covers(offset) && pg.At(offset) == nil
 	}
 }
 
 // recordIndex is a bitmap of a log's selected records, from the offset from to before next.
 type recordIndex struct {
 	epoch      int32
-	selection  string
+	selection  string // identifies the filter by which the records were selected
 	from, next int64
 	words      []uint64 // bit 0 of the first is the offset from, rounded down to a multiple of 64
 }
 
 // update drops what lies below an offset, and marks new records.
-func (x *recordIndex) update(l *led, selection string, from int64, deadline time.Time, selects func(*share.Record) bool) kerr.Code {
+func (x *recordIndex) update(l *ledPartition, selection string, from int64, deadline time.Time, selects func(*share.Record) bool) kerr.Code {
 	outdated := x.epoch != l.epoch || x.selection != selection
 	if outdated || from < x.from || from >= x.next {
 		*x = recordIndex{epoch: l.epoch, selection: selection, from: from, next: from}
 	}
-	x.words, x.from = x.words[min(int(from/64-x.from/64), len(x.words)):], from
-	return l.scan(x.next, deadline, func(g *share.Page) bool {
-		to := min(g.To, x.from+markedMax)
-		for i := range g.Records {
-			if r := &g.Records[i]; r.Offset < to && selects(r) {
+	x.words = x.words[min(int(from/64-x.from/64), len(x.words)):]
+	x.from = from
+	return l.scan(x.next, deadline, func(pg *share.Page) bool {
+		to := min(pg.To, x.from+indexedOffsetsMax)
+		for i := range pg.Records {
+			if r := &pg.Records[i]; r.Offset < to && selects(r) {
 				word := int(r.Offset/64 - x.from/64)
 				x.words = append(x.words, make([]uint64, max(word+1-len(x.words), 0))...)
 				x.words[word] |= 1 << (r.Offset % 64)
@@ -127,7 +129,7 @@ func (x *recordIndex) update(l *led, selection string, from int64, deadline time
 	})
 }
 
-func (x *recordIndex) full() bool { return x.next-x.from >= markedMax }
+func (x *recordIndex) full() bool { return x.next-x.from >= indexedOffsetsMax }
 
 // count returns how many records in [from, to) are marked, and the first such offset or -1. Offsets that are not
 // indexed count as marked.
@@ -175,33 +177,36 @@ type delayEntry struct {
 }
 
 // update brings the lists of some queues up to date, in one pass over the log.
-func (x *delayIndex) update(l *led, queues []*managed, deadline time.Time) kerr.Code {
+func (x *delayIndex) update(l *ledPartition, queues []*managedQueue, deadline time.Time) kerr.Code {
 	if x.queues == nil || x.epoch != l.epoch {
 		*x = delayIndex{epoch: l.epoch, queues: map[string]*delayList{}}
 	}
 	type reader struct {
-		*managed
+		*managedQueue
 		list  *delayList
 		topic int
 	}
 
-	now, from, readers := time.Now(), x.next, map[string][]reader{}
+	now := time.Now()
+	from := x.next
+	readers := map[string][]reader{}
 	maps.DeleteFunc(x.queues, func(_ string, list *delayList) bool { return now.Sub(list.usedAt).Milliseconds() > indexIdleMillis })
 	for _, q := range queues {
 		if list, selection := x.queues[q.name], q.selection(); list == nil || list.selection != selection {
 			x.queues[q.name] = &delayList{selection: selection}
 		}
 		list := x.queues[q.name]
-		list.usedAt, from = now, min(from, list.next)
+		list.usedAt = now
+		from = min(from, list.next)
 		for i, topic := range q.Topics {
 			readers[topic] = append(readers[topic], reader{q, list, i})
 		}
 	}
 
 	reached := max(from, l.start)
-	code := l.scan(reached, deadline, func(g *share.Page) bool {
-		for i := range g.Records {
-			r := &g.Records[i]
+	code := l.scan(reached, deadline, func(pg *share.Page) bool {
+		for i := range pg.Records {
+			r := &pg.Records[i]
 			e, a, ok := delay.EntryOf(&r.Record)
 			if !ok && r.Offset >= x.next {
 				x.ledger.Note(&r.Record)
@@ -212,12 +217,12 @@ func (x *delayIndex) update(l *led, queues []*managed, deadline time.Time) kerr.
 				}
 			}
 		}
-		reached = g.To
+		reached = pg.To
 		return true
 	})
 
 	x.next = max(x.next, reached)
-	aborted := l.abortions()
+	aborted := l.abortChecker()
 	for _, q := range queues {
 		list := x.queues[q.name]
 		list.next = max(list.next, reached)

@@ -14,18 +14,22 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
+// A "source" is a topic whose records end up in a dead-letter topic. Dead letters must not bypass ACLs, so this file
+// has two checks. A reader of the letters needs Read on all their sources (protectLetters). And a member cannot add a
+// source unless somebody with Write on the dead-letter topic has allowed it (mayAddSource).
+
 // sourceList is a dead-letter topic, and the sources that its brokers are known to list.
 type sourceList struct {
 	topic   zklayout.ID
 	sources string
 }
 
-// noteSource denies a dead-letter topic to clients that may not read the source topic, or that topic's own sources. A
-// handler's error is protected like a payload, since it often quotes the message.
+// protectLetters denies a dead-letter topic to clients that may not read the source topic, or that topic's own sources.
+// A handler's error is protected like a payload, since it often quotes the message.
 //
 // Each broker authorizes by its own image, so every in-sync replica must have the change before it gets a letter.
-// noteSource does not wrap errors, since no batch was refused.
-func (p *partition) noteSource(to, from *metadata.Topic) error {
+// protectLetters does not wrap errors, since no batch was refused.
+func (p *partition) protectLetters(to, from *metadata.Topic) error {
 	want := sourceList{to.ID, share.JoinSources(from.Name, from.Config[share.KeyLetterSources])}
 	if !listsSources(to.Config[share.KeyLetterSources], want.sources) {
 		p.sourceList = sourceList{}
@@ -84,10 +88,10 @@ func (s *Service) confirmSources(broker int32, topic, sources string) error {
 
 // mayAddSource reports whether the first or the second rule admits a topic.
 func (s *Service) mayAddSource(rights backend.Rights, set *share.Settings, topic zklayout.ID) bool {
-	return !slices.ContainsFunc(set.LetterTopics, func(name string) bool { return !rights.CanWrite(name) }) || s.listed(set, topic)
+	return !slices.ContainsFunc(set.LetterTopics, func(name string) bool { return !rights.CanWrite(name) }) || s.isListedSource(set, topic)
 }
 
-func (s *Service) listed(set *share.Settings, topic zklayout.ID) bool {
+func (s *Service) isListedSource(set *share.Settings, topic zklayout.ID) bool {
 	t := s.cfg.Cluster.Image().TopicByID(topic)
 	return t != nil && share.HasSource(set.LettersFrom, t.Name)
 }
@@ -97,15 +101,15 @@ func (s *Service) admitByState(ctx context.Context, set *share.Settings, group s
 	if set.LettersFrom != "" {
 		return kerr.TopicAuthorizationFailed
 	}
-	a := s.Call(ctx, &share.Call{Op: share.List, Group: group})
-	if a.Code == kerr.None && !slices.ContainsFunc(a.Progress, func(p share.Progress) bool { return p.Topic == topic }) {
+	resp := s.Call(ctx, &share.Call{Op: share.List, Group: group})
+	if resp.Code == kerr.None && !slices.ContainsFunc(resp.Progress, func(p share.Progress) bool { return p.Topic == topic }) {
 		return kerr.TopicAuthorizationFailed
 	}
-	return a.Code
+	return resp.Code
 }
 
-// deny logs the right that a client lacks for adding a source, and returns the error code for that client.
-func deny(rights backend.Rights, set *share.Settings) kerr.Code {
+// denySource logs the right that a client lacks for adding a source, and returns the error code for that client.
+func denySource(rights backend.Rights, set *share.Settings) kerr.Code {
 	for _, name := range set.LetterTopics {
 		rights.NeedWrite(name)
 	}
@@ -122,7 +126,7 @@ func (s *Service) AdmitSource(ctx context.Context, group string, topic zklayout.
 	if code := s.admitByState(ctx, set, group, topic); code != kerr.TopicAuthorizationFailed {
 		return code
 	}
-	return deny(rights, set)
+	return denySource(rights, set)
 }
 
 // authorizeSource records that a member has admitted the partition as a source for this dead-letter topic.
@@ -137,5 +141,5 @@ func (p *partition) authorizeSource(set *share.Settings) {
 func (p *partition) sourceAuthorized(set *share.Settings) bool {
 	last := p.authorizedUnder.Load()
 	byMember := last != nil && last.DeadLetters == set.DeadLetters
-	return set.DeadLetters == "" || byMember || p.s.listed(set, p.Topic)
+	return set.DeadLetters == "" || byMember || p.s.isListedSource(set, p.Topic)
 }

@@ -47,7 +47,7 @@ func (p *partition) writeLetters() {
 			return
 		}
 
-		n, err := p.write(set, letters, batchID)
+		n, err := p.writeLetterBatch(set, letters, batchID)
 		p.lock()
 		switch c, outcome := p.mu.core, outcomeOf(err); {
 		case err == nil && batchID == 0:
@@ -78,8 +78,8 @@ func (p *partition) writeLetters() {
 	}
 }
 
-// write writes letters as one batch. Without a batch id it only returns how many fit into one.
-func (p *partition) write(set *share.Settings, letters []share.Letter, batchID share.BatchID) (int, error) {
+// writeLetterBatch writes letters as one batch. Without a batch id it only returns how many fit into one.
+func (p *partition) writeLetterBatch(set *share.Settings, letters []share.Letter, batchID share.BatchID) (int, error) {
 	if set.DeadLetters == "" { // the group no longer has a dead-letter topic
 		return len(letters), nil
 	}
@@ -98,24 +98,25 @@ func (p *partition) write(set *share.Settings, letters []share.Letter, batchID s
 	}
 
 	if set.LetterCopies || slices.ContainsFunc(letters, func(l share.Letter) bool { return l.Reason != "" }) {
-		if err := p.noteSource(to, from); err != nil {
+		if err := p.protectLetters(to, from); err != nil {
 			return 0, err
 		}
 	}
 
 	var b batch.Builder
-	var g *page
-	now, bytesMax := p.s.now(), min(p.s.cfg.Cluster.Rules(img, to).BatchBytesMax, heldBytesMax)
+	var pg *page
+	now := p.s.now()
+	bytesMax := min(p.s.cfg.Cluster.Rules(img, to).BatchBytesMax, heldBytesMax)
 	for _, l := range letters {
 		var m message
-		if set.LetterCopies && !g.covers(l.Offset) {
+		if set.LetterCopies && !pg.covers(l.Offset) {
 			read, code := readPage(p.log, p.epoch, l.Offset, pageBytes, false)
-			if g = read; g == nil {
+			if pg = read; pg == nil {
 				return 0, fmt.Errorf("offset %d cannot be read yet: %v", l.Offset, code)
 			}
 		}
 		if set.LetterCopies {
-			if r := g.At(l.Offset); r != nil {
+			if r := pg.At(l.Offset); r != nil {
 				m = messageOf(r, share.LetterPrefix)
 			} else {
 				l.Reason = share.ReasonGone
@@ -141,7 +142,8 @@ func (p *partition) write(set *share.Settings, letters []share.Letter, batchID s
 // may have been. If that is not enough, and LetterTopicGrows is set, sendLetters raises the topic's max.message.bytes
 // to fit the letter and the source topic's limit.
 func (p *partition) sendLetters(set *share.Settings, b *batch.Builder, batchID share.BatchID, from, to *metadata.Topic) (err error) {
-	img, records := p.s.cfg.Cluster.Image(), b.Build(batchID.Spec(0))
+	img := p.s.cfg.Cluster.Image()
+	records := b.Build(batchID.Spec(0))
 	most := p.s.cfg.Cluster.Rules(img, to).BatchBytesMax
 	if len(records) > min(most, heldBytesMax) {
 		records, err = b.BuildCompressed(batchID.Spec(0), batch.Zstd, func(dst, src []byte) ([]byte, error) { return codec.Compress(dst, src, batch.Zstd, 0) })

@@ -18,6 +18,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
+// This file serves the requests that count, list and purge queues (package queueadmin). The client sends each request
+// to all brokers. Manage runs one task for each queue in each partition that this broker leads. A task that fails or
+// runs out of time reports its part as Unfinished, and the client asks again.
+
 const (
 	// countTime is how long a request for counts reads logs. Beyond it counts are estimates, until later requests have
 	// caught up.
@@ -26,17 +30,19 @@ const (
 	changeTime = time.Second
 )
 
-// managed is a queue in a request of package queueadmin.
-type managed struct {
+// managedQueue is a queue in a request of package queueadmin.
+type managedQueue struct {
 	*queueadmin.Queue
 	name     string
 	settings []*share.Settings // by topic
-	// kept reports that the queue has a configuration. Only such queues are cached, so max.groups bounds the caches.
-	kept   bool
-	result *queueadmin.Result
+	// cacheable reports that the queue has a configuration. Only such queues are cached, so max.groups bounds the
+	// caches.
+	cacheable bool
+	result    *queueadmin.Result
 }
 
-func (q *managed) selection() string {
+// selection returns a text that changes when the queue's topics or filters do, which invalidates its indexes.
+func (q *managedQueue) selection() string {
 	var b strings.Builder
 	for i, topic := range q.Topics {
 		b.WriteString(topic + " " + q.settings[i].Selection() + "\n")
@@ -44,13 +50,14 @@ func (q *managed) selection() string {
 	return b.String()
 }
 
-func (s *Service) managed(img *metadata.Image, q *queueadmin.Queue, result *queueadmin.Result) *managed {
-	config, set := img.GroupConfig(string(q.Name)), s.cfg.Cluster.Settings(img, string(q.Name))
+func (s *Service) newManagedQueue(img *metadata.Image, q *queueadmin.Queue, result *queueadmin.Result) *managedQueue {
+	config := img.GroupConfig(string(q.Name))
+	set := s.cfg.Cluster.Settings(img, string(q.Name))
 	if q.Assumed != nil && config[share.KeyReset] == "" { // as the first receiver will set them
 		set.Start, set.Committed, set.Filter = share.Earliest, true, *q.Assumed
 	}
 	*result = queueadmin.Result{Name: q.Name, Sizes: map[string]int32{}}
-	m := &managed{Queue: q, name: string(q.Name), kept: len(config) > 0, result: result}
+	m := &managedQueue{Queue: q, name: string(q.Name), cacheable: len(config) > 0, result: result}
 	for _, topic := range q.Topics {
 		m.settings = append(m.settings, set.For(topic))
 	}
@@ -60,9 +67,11 @@ func (s *Service) managed(img *metadata.Image, q *queueadmin.Queue, result *queu
 // Manage does the part of a request that concerns the partitions which the broker leads. The caller has authorized it.
 func (s *Service) Manage(ctx context.Context, r *queueadmin.Request, rights backend.Rights) []queueadmin.Result {
 	defer s.sweepWork.Wake() // it prunes the caches
-	img, results, queues := s.cfg.Cluster.Image(), make([]queueadmin.Result, len(r.Queues)), make([]*managed, len(r.Queues))
+	img := s.cfg.Cluster.Image()
+	results := make([]queueadmin.Result, len(r.Queues))
+	queues := make([]*managedQueue, len(r.Queues))
 	for i := range r.Queues {
-		queues[i] = s.managed(img, &r.Queues[i], &results[i])
+		queues[i] = s.newManagedQueue(img, &r.Queues[i], &results[i])
 	}
 
 	deadline := time.Now().Add(changeTime)
@@ -86,8 +95,8 @@ func (s *Service) Manage(ctx context.Context, r *queueadmin.Request, rights back
 	return results
 }
 
-// ledOf returns the partitions of a topic that the broker leads, and the topic's partition count.
-func (s *Service) ledOf(img *metadata.Image, topic string, committed bool) (out []*led, size int32) {
+// ledPartitions returns the partitions of a topic that the broker leads, and the topic's partition count.
+func (s *Service) ledPartitions(img *metadata.Image, topic string, committed bool) (out []*ledPartition, size int32) {
 	t := img.Topics.Get(topic)
 	if t == nil {
 		return nil, 0
@@ -105,9 +114,11 @@ func (s *Service) ledOf(img *metadata.Image, topic string, committed bool) (out 
 			return log.ListOffset(epoch.LeaderEpoch, int64(at), false, committed)
 		}
 		// high is read before end, so a record between end and high is in an open transaction, or behind one.
-		start, high, end := offset(share.Earliest, false), offset(share.Latest, false), offset(share.Latest, committed)
+		start := offset(share.Earliest, false)
+		high := offset(share.Latest, false)
+		end := offset(share.Latest, committed)
 		if cmp.Or(epoch.Code, start.Code, high.Code, end.Code) == kerr.None {
-			out = append(out, &led{share.Part{Topic: t.ID, Index: int32(i)}, topic, log, epoch.LeaderEpoch, start.Offset, end.Offset, high.Offset, committed})
+			out = append(out, &ledPartition{share.Part{Topic: t.ID, Index: int32(i)}, topic, log, epoch.LeaderEpoch, start.Offset, end.Offset, high.Offset, committed})
 		}
 	}
 	return out, int32(len(t.Partitions))
@@ -115,9 +126,9 @@ func (s *Service) ledOf(img *metadata.Image, topic string, committed bool) (out 
 
 // task is the work of a request for one queue in one partition.
 type task struct {
-	*led
+	*ledPartition
 	s        *Service
-	q        *managed
+	q        *managedQueue
 	set      *share.Settings
 	compacts bool
 	deadline time.Time
@@ -127,21 +138,23 @@ type task struct {
 }
 
 // eachPart runs a task for each partition of the queues' topics, or for CountDead of their dead letters.
-func (s *Service) eachPart(img *metadata.Image, op queueadmin.Op, queues []*managed, deadline time.Time, do func(*task)) {
+func (s *Service) eachPart(img *metadata.Image, op queueadmin.Op, queues []*managedQueue, deadline time.Time, do func(*task)) {
 	var tasks []*task
 	var running errgroup.Group
 	running.SetLimit(sweepsAtOnce)
 	for _, q := range queues {
 		topics, settings := q.Topics, q.settings
 		if op == queueadmin.CountDead {
-			topics, settings = []string{q.DeadLetters}, []*share.Settings{{}}
+			topics = []string{q.DeadLetters}
+			settings = []*share.Settings{{}}
 		}
 		for i, topic := range topics {
-			var logs []*led
-			logs, q.result.Sizes[topic] = s.ledOf(img, topic, settings[i].Committed)
+			var logs []*ledPartition
+			logs, q.result.Sizes[topic] = s.ledPartitions(img, topic, settings[i].Committed)
 			for _, l := range logs {
-				t := &task{led: l, s: s, q: q, set: settings[i], compacts: s.cfg.Cluster.Rules(img, img.Topics.Get(topic)).NeedsKeys, deadline: deadline}
-				t.part, tasks = queueadmin.Part{Place: queueadmin.Place{Topic: topic, Index: l.Index}, Epoch: l.epoch, Unfinished: true}, append(tasks, t)
+				t := &task{ledPartition: l, s: s, q: q, set: settings[i], compacts: s.cfg.Cluster.Rules(img, img.Topics.Get(topic)).NeedsKeys, deadline: deadline}
+				t.part = queueadmin.Part{Place: queueadmin.Place{Topic: topic, Index: l.Index}, Epoch: l.epoch, Unfinished: true}
+				tasks = append(tasks, t)
 				running.Go(func() error { do(t); return nil })
 			}
 		}
@@ -160,11 +173,11 @@ func (s *Service) eachPart(img *metadata.Image, op queueadmin.Op, queues []*mana
 func (t *task) withIndex(selection string, from int64, selects func(*share.Record) bool, use func(*recordIndex)) {
 	key := partitionKey{t.q.name, t.Part}
 	x := t.s.recordIndexes.take(key)
-	if x.update(t.led, selection, from, t.deadline, selects) == kerr.None {
+	if x.update(t.ledPartition, selection, from, t.deadline, selects) == kerr.None {
 		use(x)
 	}
 	reusable := !t.compacts || x.next < t.end
-	if t.q.kept && x.next > x.from && reusable { // compaction removes marked records
+	if t.q.cacheable && x.next > x.from && reusable { // compaction removes marked records
 		t.s.recordIndexes.put(key, x)
 	}
 }
@@ -197,8 +210,8 @@ func (t *task) count(ctx context.Context, op queueadmin.Op) {
 // countUnstable counts the messages from the start of an open transaction on, which the queue cannot read yet.
 func (t *task) countUnstable() int64 {
 	var x recordIndex
-	all := *t.led
-	all.end, all.committed = t.high, false
+	all := *t.ledPartition
+	all.end, all.committed = t.highWatermark, false
 	x.update(&all, "", t.end, t.deadline, t.takes) // offsets that cannot be read count as messages
 	n, _ := x.count(t.end, all.end)
 	return n
@@ -222,18 +235,18 @@ func (t *task) inspect(ctx context.Context, read func(core *share.Partition, now
 		}
 	}
 
-	a := share.Response{Code: kerr.UnknownTopicOrPartition}
+	resp := share.Response{Code: kerr.UnknownTopicOrPartition}
 	if t.s.storeOf(t.q.name) >= 0 {
-		a = t.s.callOnce(ctx, &share.Call{Op: share.Read, Group: t.q.name, Part: t.Part})
+		resp = t.s.callOnce(ctx, &share.Call{Op: share.Read, Group: t.q.name, Part: t.Part})
 	}
-	if a.Code == kerr.UnknownTopicOrPartition { // the queue has not begun here
-		a = share.Response{State: share.State{Next: t.s.startOf(t.log, t.epoch, t.set)}}
+	if resp.Code == kerr.UnknownTopicOrPartition { // the queue has not begun here
+		resp = share.Response{State: share.State{Next: t.s.startOf(t.log, t.epoch, t.set)}}
 	}
-	if a.Code != kerr.None || a.State.Next < 0 {
+	if resp.Code != kerr.None || resp.State.Next < 0 {
 		return false
 	}
 	now := t.s.now()
-	read(share.NewPartition(now, t.q.name, t.set, a.State), now)
+	read(share.NewPartition(now, t.q.name, t.set, resp.State), now)
 	return true
 }
 
@@ -242,8 +255,8 @@ func (t *task) ageOf(offset int64) int64 {
 	if offset < 0 {
 		return 0
 	}
-	if g, _ := readPage(t.log, t.epoch, offset, 1, t.committed); g != nil && len(g.Records) > 0 && g.Records[0].Timestamp > 0 {
-		return max(t.s.now()-share.ArrivedAt(&g.Records[0]), 0)
+	if pg, _ := readPage(t.log, t.epoch, offset, 1, t.committed); pg != nil && len(pg.Records) > 0 && pg.Records[0].Timestamp > 0 {
+		return max(t.s.now()-share.ArrivedAt(&pg.Records[0]), 0)
 	}
 	return 0
 }
@@ -287,16 +300,16 @@ func (t *task) purge(ctx context.Context, rights backend.Rights) {
 func (t *task) asGuest(ctx context.Context, rights backend.Rights, change func(*partition)) {
 	guest := t.s.newGuest(t.q.name)
 	defer guest.end(true)
-	p, code := t.s.use(guest, t.Part, rights)
+	p, code := t.s.partitionFor(guest, t.Part, rights)
 	if code == kerr.None && p.epoch == t.epoch && p.await(ctx, func(c *share.Partition) bool { return c.Has(p.mu.confirmed) }) {
 		change(p)
-	} else if code == kerr.TopicAuthorizationFailed || (p != nil && p.refused.Load()) {
+	} else if code == kerr.TopicAuthorizationFailed || (p != nil && p.sourceDenied.Load()) {
 		t.refusal = queueadmin.Refusal(kerr.TopicAuthorizationFailed, "%s is not among the queue's own topics", t.topic)
 	}
 }
 
 func (t *task) purgeIn(ctx context.Context, p *partition) {
-	p.removed(t.start)
+	p.finishRemoved(t.start)
 	p.mu.Lock()
 	next := p.mu.core.Tally(p.nowLocked(), t.start).Next
 	p.mu.Unlock()
@@ -339,11 +352,11 @@ func (p *partition) await(ctx context.Context, holds func(*share.Partition) bool
 
 // findUsers asks the cluster which of a queue's topics other groups use. A topic without share.KeyOwned counts as used:
 // whoever created it may read it without a group.
-func (s *Service) findUsers(img *metadata.Image, q *managed) {
+func (s *Service) findUsers(img *metadata.Image, q *managedQueue) {
 	query := &share.NeedsQuery{Positions: q.Topics, Except: []byte(q.name)}
 	needs := s.queryCluster(img, query)
 	s.addConfigNeeds(img, query, needs)
-	if len(q.Topics) > 0 && !complete(img, needs, backend.OffsetsTopic, backend.ShareTopic) {
+	if len(q.Topics) > 0 && !allResponded(img, needs, backend.OffsetsTopic, backend.ShareTopic) {
 		q.result.Error = queueadmin.Refusal(kerr.CoordinatorNotAvailable, "some coordinator has not said which topics its groups use")
 		return
 	}

@@ -11,6 +11,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
+// This file lists the running or retrying messages of a queue in one partition, and retries them on request. An attempt
+// is the current or next delivery of a message. Lists come in pages: the cursor is the next offset, or -1 at the end.
+
 // The bounds of a response that lists running or retrying messages.
 const (
 	// attemptsMax is for each partition.
@@ -41,15 +44,15 @@ func (t *task) listAttempts(ctx context.Context, op queueadmin.Op, size *atomic.
 // readAttempts adds as many messages to the result as fit, and moves its cursor. It reports whether the log was
 // readable.
 func (t *task) readAttempts(attempts []share.Attempt, size *atomic.Int64) bool {
-	var g *page
+	var pg *page
 	for _, a := range attempts {
-		if !g.covers(a.Offset) {
-			g, _ = readPage(t.log, t.epoch, a.Offset, spanBytes, false)
+		if !pg.covers(a.Offset) {
+			pg, _ = readPage(t.log, t.epoch, a.Offset, spanBytes, false)
 		}
-		if g == nil {
+		if pg == nil {
 			return false
 		}
-		if r := g.At(a.Offset); r != nil { // retention or compaction may have removed it
+		if r := pg.At(a.Offset); r != nil { // retention or compaction may have removed it
 			t.part.Messages = append(t.part.Messages, listedAttempt(t.part.Place, a, r))
 			size.Add(int64(len(r.Raw) + attemptBytes))
 		}

@@ -16,12 +16,16 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
+// This file counts, lists and cancels a queue's delayed messages. A request reads each partition of delay.Topic through
+// a cached delayIndex. It leaves cancellations to the partition's mover, the goroutine that delivers the messages, so
+// that no message is both delivered and cancelled.
+
 // A page of delayed messages from one partition ends at either bound.
 const listedMax, listedBytesMax = 500, 1 << 20
 
 // eachDelayIndex calls use for each partition of delay.Topic that the broker leads.
-func (s *Service) eachDelayIndex(img *metadata.Image, queues []*managed, use func(*led, *delayIndex)) {
-	logs, size := s.ledOf(img, delay.Topic, false)
+func (s *Service) eachDelayIndex(img *metadata.Image, queues []*managedQueue, use func(*ledPartition, *delayIndex)) {
+	logs, size := s.ledPartitions(img, delay.Topic, false)
 	for _, q := range queues {
 		q.result.Sizes[delay.Topic] = size
 	}
@@ -29,7 +33,7 @@ func (s *Service) eachDelayIndex(img *metadata.Image, queues []*managed, use fun
 		x := s.delayIndexes.take(l.Part)
 		use(l, x)
 		for _, q := range queues {
-			if !q.kept {
+			if !q.cacheable {
 				delete(x.queues, q.name)
 			}
 		}
@@ -37,8 +41,8 @@ func (s *Service) eachDelayIndex(img *metadata.Image, queues []*managed, use fun
 	}
 }
 
-func (s *Service) countDelayed(img *metadata.Image, queues []*managed, deadline time.Time) {
-	s.eachDelayIndex(img, queues, func(l *led, x *delayIndex) {
+func (s *Service) countDelayed(img *metadata.Image, queues []*managedQueue, deadline time.Time) {
+	s.eachDelayIndex(img, queues, func(l *ledPartition, x *delayIndex) {
 		if x.update(l, queues, deadline) != kerr.None {
 			return
 		}
@@ -56,9 +60,9 @@ func (s *Service) countDelayed(img *metadata.Image, queues []*managed, deadline 
 }
 
 // changeDelayed lists, cancels or purges a queue's delayed messages.
-func (s *Service) changeDelayed(ctx context.Context, img *metadata.Image, op queueadmin.Op, q *managed, deadline time.Time) {
-	q.kept = true // a long log takes several requests
-	s.eachDelayIndex(img, []*managed{q}, func(l *led, x *delayIndex) {
+func (s *Service) changeDelayed(ctx context.Context, img *metadata.Image, op queueadmin.Op, q *managedQueue, deadline time.Time) {
+	q.cacheable = true // a long log takes several requests
+	s.eachDelayIndex(img, []*managedQueue{q}, func(l *ledPartition, x *delayIndex) {
 		part := queueadmin.Part{Place: queueadmin.Place{Topic: delay.Topic, Index: l.Index}, Epoch: l.epoch, Cursor: -1}
 		switch {
 		case op == queueadmin.ListDelayed && q.Cursor[l.Index] >= 0:
@@ -71,15 +75,15 @@ func (s *Service) changeDelayed(ctx context.Context, img *metadata.Image, op que
 }
 
 // catchUp reports whether a queue's list has reached the present end of the log.
-func (x *delayIndex) catchUp(l *led, q *managed, deadline time.Time) bool {
+func (x *delayIndex) catchUp(l *ledPartition, q *managedQueue, deadline time.Time) bool {
 	end := l.log.ListOffset(l.epoch, int64(share.Latest), false, false)
 	l.end = end.Offset
-	return end.Code == kerr.None && x.update(l, []*managed{q}, deadline) == kerr.None && x.queues[q.name].next >= l.end
+	return end.Code == kerr.None && x.update(l, []*managedQueue{q}, deadline) == kerr.None && x.queues[q.name].next >= l.end
 }
 
 // listDelayed adds a page of messages to part. It returns false if the log cannot be read.
-func listDelayed(l *led, entries []delayEntry, q *managed, part *queueadmin.Part) bool {
-	var g *page
+func listDelayed(l *ledPartition, entries []delayEntry, q *managedQueue, part *queueadmin.Part) bool {
+	var pg *page
 	size := 0
 	for _, e := range entries[sort.Search(len(entries), func(i int) bool { return entries[i].Offset >= q.Cursor[l.Index] }):] {
 		if !e.wanted {
@@ -89,13 +93,13 @@ func listDelayed(l *led, entries []delayEntry, q *managed, part *queueadmin.Part
 			part.Cursor = e.Offset
 			break
 		}
-		if !g.covers(e.Offset) {
-			if g, _ = readPage(l.log, l.epoch, e.Offset, spanBytes, false); g == nil {
+		if !pg.covers(e.Offset) {
+			if pg, _ = readPage(l.log, l.epoch, e.Offset, spanBytes, false); pg == nil {
 				return false
 			}
 		}
 
-		r := g.At(e.Offset)
+		r := pg.At(e.Offset)
 		if r == nil { // it has just been delivered or moved
 			return false
 		}
@@ -109,14 +113,15 @@ func listDelayed(l *led, entries []delayEntry, q *managed, part *queueadmin.Part
 				m.Headers = append(m.Headers, queueadmin.Header{Key: queueadmin.Name(k), Value: slices.Clone(v)})
 			}
 		}
-		part.Messages, size = append(part.Messages, m), size+len(r.Raw)
+		part.Messages = append(part.Messages, m)
+		size += len(r.Raw)
 	}
 	return true
 }
 
 // chooser returns a function that reports whether an operation affects a message, and whether it cancels the message
 // for all readers or only for this queue. A purge skips the messages that are sent after it has begun.
-func chooser(op queueadmin.Op, q *managed, l *led) func(*delayEntry) (affected, forAll bool) {
+func chooser(op queueadmin.Op, q *managedQueue, l *ledPartition) func(*delayEntry) (affected, forAll bool) {
 	end, named := l.end, slices.Sorted(slices.Values(q.Cancel[l.Index]))
 	return func(e *delayEntry) (bool, bool) {
 		if op == queueadmin.CancelDelayed {
@@ -129,7 +134,7 @@ func chooser(op queueadmin.Op, q *managed, l *led) func(*delayEntry) (affected, 
 
 // cancelAll asks the mover to cancel the chosen messages, until the log shows none. A message that is being sent or
 // moved cannot be cancelled: a later pass finds it gone, or at its new offset.
-func (s *Service) cancelAll(ctx context.Context, l *led, x *delayIndex, q *managed, choose func(*delayEntry) (affected, forAll bool), deadline time.Time) (cancelled int64, unfinished bool) {
+func (s *Service) cancelAll(ctx context.Context, l *ledPartition, x *delayIndex, q *managedQueue, choose func(*delayEntry) (affected, forAll bool), deadline time.Time) (cancelled int64, unfinished bool) {
 	for x.catchUp(l, q, deadline) {
 		chosen := map[string][]delay.Entry{}
 		for _, e := range x.queues[q.name].entries {
@@ -160,19 +165,19 @@ type cancelCall struct {
 	reply    chan int
 }
 
-func (s *Service) askMover(ctx context.Context, l *led, call *cancelCall) (cancelled int64) {
+func (s *Service) askMover(ctx context.Context, l *ledPartition, call *cancelCall) (cancelled int64) {
 	s.mu.Lock()
-	w := s.mu.statuses[l.log]
+	status := s.mu.statuses[l.log]
 	s.mu.Unlock()
-	if w == nil || w.epoch != l.epoch {
+	if status == nil || status.epoch != l.epoch {
 		return 0
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	select {
-	case w.cancellations <- call:
-		w.work.Wake()
+	case status.cancellations <- call:
+		status.work.Wake()
 	case <-ctx.Done():
 	}
 

@@ -66,26 +66,29 @@ func (m *mover) index(page *share.Page) {
 
 // publish tells QueryNeeds that the mover has indexed what its log had at a time.
 func (m *mover) publish(at int64) {
-	w := m.status
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.indexed, w.indexedAt, w.delivered = m.Indexed(), at, delay.DeliveredBefore(m.Schedule, m.outbox)
+	status := m.status
+	status.mu.Lock()
+	defer status.mu.Unlock()
+	status.indexed, status.indexedAt, status.delivered = m.Indexed(), at, delay.DeliveredBefore(m.Schedule, m.outbox)
 	if staged, ok := m.staging.Wants(); ok { // the send times lack staged messages
-		w.indexed, w.indexedAt = min(w.indexed, staged), min(at, m.staging.Since())
+		status.indexed, status.indexedAt = min(status.indexed, staged), min(at, m.staging.Since())
 	}
-	if at >= w.pruneAt { // a busy mover passes here for every message
-		w.Delivered(w.delivered)
-		w.pruneAt = at + trimPeriod
+	if at >= status.pruneAt { // a busy mover passes here for every message
+		status.Delivered(status.delivered)
+		status.pruneAt = at + trimPeriod
 	}
 }
 
 // QueryNeeds implements backend.ShareStates.
 func (s *Service) QueryNeeds(q *share.NeedsQuery) *share.Needs {
-	img, n := s.cfg.Cluster.Image(), share.NewNeeds()
-	names, partitions := map[zklayout.ID]string{}, map[string]int32{}
+	img := s.cfg.Cluster.Image()
+	n := share.NewNeeds()
+	names := map[zklayout.ID]string{}
+	partitions := map[string]int32{}
 	for _, name := range q.Positions {
 		if t := img.Topics.Get(name); t != nil {
-			names[t.ID], partitions[name] = name, int32(len(t.Partitions))
+			names[t.ID] = name
+			partitions[name] = int32(len(t.Partitions))
 		}
 	}
 	if len(q.Positions) > 0 {
@@ -123,25 +126,26 @@ func (s *Service) addStoreNeeds(names map[zklayout.ID]string, except string, n *
 func (s *Service) addDelayNeeds(index int32, topics []string, n *share.Needs) {
 	log, code := s.cfg.Logs.Find(delay.Topic, index)
 	s.mu.Lock()
-	w := s.mu.statuses[log]
+	status := s.mu.statuses[log]
 	s.mu.Unlock()
-	if code != kerr.None || w == nil {
+	if code != kerr.None || status == nil {
 		return
 	}
 
-	now, end := s.now(), logEnd(log, w.epoch)
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if end.Code != kerr.None || w.indexedAt == 0 {
+	now := s.now()
+	end := logEnd(log, status.epoch)
+	status.mu.Lock()
+	defer status.mu.Unlock()
+	if end.Code != kerr.None || status.indexedAt == 0 {
 		return
 	}
-	if w.indexed < end.Offset {
-		now = w.indexedAt
+	if status.indexed < end.Offset {
+		now = status.indexedAt
 	}
 
-	w.Delivered(w.delivered)
+	status.Delivered(status.delivered)
 	for _, topic := range topics {
-		n.Await(topic, w.Oldest(topic, now))
+		n.Await(topic, status.Oldest(topic, now))
 	}
 	n.Covered[delay.Topic] = append(n.Covered[delay.Topic], index)
 }
@@ -181,7 +185,8 @@ func (s *Service) queryCluster(img *metadata.Image, q *share.NeedsQuery) *share.
 }
 
 func (s *Service) queryBroker(ctx context.Context, broker int32, query []byte) *share.Needs {
-	req, n := kmsg.NewPtrWriteShareGroupStateRequest(), new(share.Needs)
+	req := kmsg.NewPtrWriteShareGroupStateRequest()
+	n := new(share.Needs)
 	req.UnknownTags.Set(share.NeedsQueryTag, query)
 	resp, err := s.cfg.Cluster.Ask(ctx, broker, req)
 	if err != nil || json.Unmarshal(wire.Tagged(&resp.(*kmsg.WriteShareGroupStateResponse).UnknownTags, share.NeedsQueryTag), n) != nil {
@@ -190,8 +195,8 @@ func (s *Service) queryBroker(ctx context.Context, broker int32, query []byte) *
 	return n
 }
 
-// complete reports whether every partition of some internal topics has responded.
-func complete(img *metadata.Image, n *share.Needs, topics ...string) bool {
+// allResponded reports whether every partition of some internal topics has responded.
+func allResponded(img *metadata.Image, n *share.Needs, topics ...string) bool {
 	for _, name := range topics {
 		if _, count, _ := img.Topic(name); len(n.Covered[name]) < count {
 			return false

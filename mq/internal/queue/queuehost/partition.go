@@ -22,6 +22,8 @@ import (
 //  2. Fetches and acknowledgements change the core under the mutex.
 //  3. serve saves each change, and wakes the requests that wait for it.
 //  4. When the leader epoch ends, handOver tries to save that the records in flight are not suspects.
+//
+// The core is the pure state machine, a share.Partition. A suspect is a record that may have caused a crash.
 
 type partitionKey struct {
 	group string
@@ -35,25 +37,25 @@ type partition struct {
 	s         *Service
 	log       backend.Partition
 	epoch     int32
-	settings  settings
+	settings  settingsCache
 	waitQueue waitQueue
 	work      *backend.Waiter // wakes run
 	ended     atomic.Bool
 	dirty     atomic.Bool // see markDirty
-	// asleep is set while the dispatcher watches the log for the group, and passed is the result of the last sleep.
+	// asleep is set while the dispatcher watches the log for the group, and skipped is the result of the last sleep.
 	dispatcher *dispatcher
 	asleep     atomic.Bool
-	passed     atomic.Pointer[passed]
+	skipped    atomic.Pointer[skippedRange]
 	// authorizedUnder holds the settings under which a member last authorized the topic as a source of dead letters.
-	// refused is set if the partition ended because nobody did. See letter_sources.go.
+	// sourceDenied is set if the partition ended because nobody did. See letter_sources.go.
 	authorizedUnder atomic.Pointer[share.Settings]
-	refused         atomic.Bool
+	sourceDenied    atomic.Bool
 	// noLetterTopic is set while dead letters wait for their topic. Responses report it, so that members declare the
 	// topic.
 	noLetterTopic atomic.Bool
 	// limitReported is when reportLimit last wrote, or nil.
 	limitReported atomic.Pointer[time.Time]
-	// writeLetters owns these: the next batch id, the consecutive failures, and what noteSource has confirmed.
+	// writeLetters owns these: the next batch id, the consecutive failures, and what protectLetters has confirmed.
 	batchID        share.BatchID
 	letterFailures int
 	sourceList     sourceList
@@ -69,7 +71,7 @@ type partition struct {
 		saving         []*backend.Waiter // requests that wait for the change in flight, or the next
 		wakeAt         int64             // when run wakes by itself
 		forgetAt       int64             // the sweeper leaves the ids alone until then
-		level          int64             // of the clock, as the core knows it
+		clockLevel     int64             // of the clock, as the core knows it
 		writingLetters bool
 		pages          []*page // least recently used first
 	}
@@ -80,7 +82,8 @@ const pagesPerFetch = 64
 
 func newPartition(s *Service, key partitionKey, log backend.Partition, epoch int32) *partition {
 	p := &partition{partitionKey: key, s: s, log: log, epoch: epoch, work: backend.NewWaiter(), batchID: share.FirstBatchID(random())}
-	p.settings.topic, p.mu.users = key.Topic, map[share.Holder]bool{}
+	p.settings.topic = key.Topic
+	p.mu.users = map[share.Holder]bool{}
 	return p
 }
 
@@ -100,7 +103,7 @@ func (p *partition) alive() bool {
 
 // lock locks the mutex, passes the group's newest settings to the core, and returns them.
 func (p *partition) lock() *share.Settings {
-	set := p.settings.of(p.s.cfg.Cluster, p.group)
+	set := p.settings.get(p.s.cfg.Cluster, p.group)
 	p.mu.Lock()
 	if p.mu.core != nil {
 		p.mu.core.Configure(set)
@@ -145,7 +148,7 @@ func (p *partition) confirm() {
 
 // leave removes a session, and returns the change of share.Partition.CloseWindow.
 func (p *partition) leave(h share.Holder, closed bool, mode share.Mode) (change int64) {
-	p.pass(new(p.dispatcher.unwanted(p)))
+	p.skip(new(p.dispatcher.skippedSoFar(p)))
 	p.lock()
 	defer p.unlock()
 	delete(p.mu.users, h)
@@ -198,10 +201,10 @@ func (p *partition) changeLocked() *share.Call {
 }
 
 // storeResponded handles the store's response to a change. After a failure, run sends the change again.
-func (p *partition) storeResponded(a share.Response) {
+func (p *partition) storeResponded(resp share.Response) {
 	var unjudged []share.GivenUp
 	p.mu.Lock()
-	if p.mu.failed = a.Code != kerr.None; !p.mu.failed {
+	if p.mu.failed = resp.Code != kerr.None; !p.mu.failed {
 		unjudged = p.mu.core.Saved(p.nowLocked())
 		p.wakeLocked(p.mu.change.Number == p.mu.confirmed)
 	}
@@ -261,18 +264,18 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 			return !requeuing, kerr.None
 		}
 
-		g := p.pageLocked(offset, set.Committed, read)
-		if g != nil {
-			p.mu.core.Acquire(p.nowLocked(), f, &g.Page)
+		pg := p.pageLocked(offset, set.Committed, read)
+		if pg != nil {
+			p.mu.core.Acquire(p.nowLocked(), f, &pg.Page)
 			p.waitQueue.setSelective(p.mu.core.Selective())
 		}
 		p.unlock()
 
 		read = nil
-		if g != nil {
+		if pg != nil {
 			p.markDirty()
-			out.add(g, f.Got)
-			if g.cut && len(f.Got) > 0 { // a response must not contain a batch twice
+			out.add(pg, f.Got)
+			if pg.endsMidBatch && len(f.Got) > 0 { // a response must not contain a batch twice
 				return true, kerr.None
 			}
 		} else if end := logEnd(p.log, p.epoch); end.Code == kerr.None && end.Offset == offset {
@@ -286,7 +289,7 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 			}
 			return true, code
 		} else if read.removed {
-			p.removed(read.To)
+			p.finishRemoved(read.To)
 		}
 	}
 	w.Wake()
@@ -345,15 +348,17 @@ func (p *partition) claim() bool {
 	p.s.catchUp(p.s.ctx, p.group)
 	p.awaitHandOver()
 	p.s.awaitClock()
-	set, start := p.settings.of(p.s.cfg.Cluster, p.group), int64(-1)
-	var trouble retry.Lasting
+	set := p.settings.get(p.s.cfg.Cluster, p.group)
+	start := int64(-1)
+	var failures retry.Lasting
 	for p.alive() {
-		admitted, topic := kerr.None, p.topicName()
+		admitted := kerr.None
+		topic := p.topicName()
 		if !p.sourceAuthorized(set) {
 			admitted = p.s.admitByState(p.s.ctx, set, p.group, p.Topic)
 		}
 		if admitted == kerr.TopicAuthorizationFailed {
-			p.refused.Store(true)
+			p.sourceDenied.Store(true)
 			break
 		}
 
@@ -363,16 +368,17 @@ func (p *partition) claim() bool {
 		ready := admitted == kerr.None && topic != "" && start >= 0
 		if end := logEnd(p.log, p.epoch); ready && end.Code == kerr.None {
 			owner := random() | 1
-			a := p.s.callOnce(p.s.ctx, &share.Call{
+			resp := p.s.callOnce(p.s.ctx, &share.Call{
 				Op: share.Claim, Group: p.group, Part: p.Part, LeaderEpoch: p.epoch, Owner: owner, End: end.Offset, State: share.State{Next: start, Recall: start},
 			})
-			if a.Code == kerr.None {
+			if resp.Code == kerr.None {
 				inherited := p.inheritedEnd(end.Offset)
 				p.mu.Lock()
 				now := p.s.cfg.Clock.Read()
-				p.mu.core, p.mu.level = share.NewPartition(now.Now, p.group, set, a.State), now.Level
+				p.mu.core = share.NewPartition(now.Now, p.group, set, resp.State)
+				p.mu.clockLevel = now.Level
 				p.mu.core.Topic = topic
-				p.mu.core.Recover(a.State, inherited)
+				p.mu.core.Recover(resp.State, inherited)
 				if p.s.retired.Load() {
 					p.mu.core.Retire()
 				}
@@ -381,7 +387,7 @@ func (p *partition) claim() bool {
 				p.waitQueue.wakeAll()
 				return true
 			}
-			p.storeFailed(&trouble, a.Code)
+			p.storeFailed(&failures, resp.Code)
 		}
 		if retry.Sleep(p.s.ctx, retryPause) != nil {
 			break
@@ -399,8 +405,8 @@ func (p *partition) topicName() string {
 }
 
 // storeFailed logs a store that keeps failing. Members only see fetches without records meanwhile.
-func (p *partition) storeFailed(trouble *retry.Lasting, code kerr.Code) {
-	if lasted, report := trouble.Failed(time.Now()); report {
+func (p *partition) storeFailed(failures *retry.Lasting, code kerr.Code) {
+	if lasted, report := failures.Failed(time.Now()); report {
 		p.s.cfg.Logger.Warn("a queue is held up, because its progress cannot be read or saved",
 			"group", p.group, "topic", p.topicName(), "partition", p.Index, "for", lasted, "err", code.String())
 	}
@@ -449,9 +455,9 @@ func (p *partition) step() (*share.Call, int64) {
 
 // save sends a change until the store accepts it. It returns false if the partition is to end.
 func (p *partition) save(c *share.Call) bool {
-	var trouble retry.Lasting
+	var failures retry.Lasting
 	for code := p.s.callOnce(p.s.ctx, c).Code; code != kerr.None; code = p.s.callOnce(p.s.ctx, c).Code {
-		p.storeFailed(&trouble, code)
+		p.storeFailed(&failures, code)
 		if !retriable(code) || !p.alive() || retry.Sleep(p.s.ctx, retryPause) != nil {
 			return false
 		}
@@ -490,59 +496,4 @@ func (p *partition) end() {
 	defer p.mu.Unlock()
 	p.keepPagesLocked(0)
 	p.wakeLocked(true)
-}
-
-// waitQueue holds the fetches that wait for a group's records in a partition, oldest first. Wake wakes only the first,
-// which wakes the next when it leaves. So members take turns, and one record does not wake them all.
-type waitQueue struct {
-	mu      sync.Mutex
-	waiters []*backend.Waiter
-	// selective makes Wake wake all, because the members have different filters.
-	selective atomic.Bool
-}
-
-func (l *waitQueue) setSelective(on bool) {
-	if l.selective.Load() != on {
-		l.selective.Store(on)
-		l.wakeAll()
-	}
-}
-
-func (l *waitQueue) join(w *backend.Waiter) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.waiters = append(l.waiters, w)
-}
-
-func (l *waitQueue) leave(w *backend.Waiter) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	i := slices.Index(l.waiters, w)
-	if l.waiters = slices.Delete(l.waiters, i, i+1); i == 0 && len(l.waiters) > 0 {
-		l.waiters[0].Wake()
-	}
-}
-
-// Wake implements backend.Watcher.
-func (l *waitQueue) Wake() {
-	if l.selective.Load() {
-		l.wakeAll()
-		return
-	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if len(l.waiters) > 0 {
-		l.waiters[0].Wake()
-	}
-}
-
-// Note implements backend.Watcher.
-func (l *waitQueue) Note() {}
-
-func (l *waitQueue) wakeAll() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for _, w := range l.waiters {
-		w.Wake()
-	}
 }

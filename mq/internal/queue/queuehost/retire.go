@@ -21,10 +21,10 @@ func (s *Service) Retire(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	s.retired.Store(true)
-	var changes []unsaved
+	var changes []pendingChange
 	for _, p := range s.livePartitions() {
 		if change := p.retire(); change > 0 {
-			changes = append(changes, unsaved{p: p, change: change})
+			changes = append(changes, pendingChange{p: p, change: change})
 		}
 	}
 

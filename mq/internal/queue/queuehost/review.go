@@ -7,8 +7,11 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 )
 
-// reviewPause is the shortest time between two reviews. It may delay a handOver, for which awaitHandOver waits twice as
-// long.
+// A fetch may wait for minutes, and its log wakes it only for new records. The review goroutine compares each new
+// metadata image with the last one, and wakes the partitions that the difference concerns.
+
+// reviewPause is the shortest time between two reviews. It may delay a former leader's last save (handOver), for which
+// the next leader waits twice as long.
 const reviewPause = 50 * time.Millisecond
 
 // Demoted tells the service that a replica of the topic is not the leader. It does not block.
@@ -31,7 +34,8 @@ func (s *Service) review() {
 			return
 		}
 
-		img, groups := s.cfg.Cluster.Image(), map[string]bool{}
+		img := s.cfg.Cluster.Image()
+		groups := map[string]bool{}
 		for _, group := range img.ChangedGroups(before) {
 			groups[group] = true
 		}

@@ -20,11 +20,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
@@ -100,7 +97,7 @@ type Service struct {
 	mu struct {
 		sync.Mutex
 		closed      bool
-		holders     share.Holder
+		lastHolder  share.Holder
 		full        retry.Lasting // sessions are refused
 		sessions    map[sessionKey]*session
 		partitions  map[partitionKey]*partition
@@ -123,9 +120,12 @@ const (
 // Start returns a service that runs until ctx ends.
 func Start(ctx context.Context, cfg Config) *Service {
 	s := &Service{cfg: cfg, ctx: ctx, sweepWork: backend.NewWaiter(), reviewWork: backend.NewWaiter()}
-	s.mu.dispatchers, s.mu.demoted = map[dispatcherKey]*dispatcher{}, map[zklayout.ID]bool{}
+	s.mu.dispatchers = map[dispatcherKey]*dispatcher{}
+	s.mu.demoted = map[zklayout.ID]bool{}
 	s.mu.statuses = map[backend.Partition]*moverStatus{}
-	s.mu.sessions, s.mu.partitions, s.mu.movers = map[sessionKey]*session{}, map[partitionKey]*partition{}, map[leadership]bool{}
+	s.mu.sessions = map[sessionKey]*session{}
+	s.mu.partitions = map[partitionKey]*partition{}
+	s.mu.movers = map[leadership]bool{}
 	newStore := func() *share.Store {
 		store := share.NewStore()
 		store.GroupsMax = cfg.GroupsMax
@@ -161,68 +161,6 @@ func (s *Service) catchUp(ctx context.Context, group string) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	s.cfg.CatchUp(ctx, group)
-}
-
-// storeOf returns the partition of backend.ShareTopic that holds a group's states, or -1 if that topic is missing.
-func (s *Service) storeOf(name string) int32 {
-	if _, n, _ := s.cfg.Cluster.Image().Topic(backend.ShareTopic); n > 0 {
-		return classicgroup.PartitionFor(name, int32(n))
-	}
-	return -1
-}
-
-// Serve implements backend.ShareStates.
-func (s *Service) Serve(c *share.Call, done func(share.Response)) {
-	code := kerr.NotCoordinator
-	if shard := s.Stores.Shard(s.storeOf(c.Group)); shard != nil {
-		code = coordinator.Ask(shard, func(m *share.Store, now int64, token fsm.Token) { m.Serve(now, token, c) }, done)
-	}
-	if code != kerr.None {
-		done(share.Response{Code: code})
-	}
-}
-
-// Call implements backend.ShareStates.
-func (s *Service) Call(ctx context.Context, c *share.Call) share.Response {
-	for {
-		if a := s.callOnce(ctx, c); !retriable(a.Code) {
-			return a
-		}
-		if retry.Sleep(ctx, retryPause) != nil {
-			return share.Response{Code: kerr.CoordinatorNotAvailable}
-		}
-	}
-}
-
-// retriable reports whether a store's error code is worth another attempt.
-func retriable(code kerr.Code) bool {
-	return code == kerr.NotCoordinator || code == kerr.CoordinatorNotAvailable || code == kerr.CoordinatorLoadInProgress
-}
-
-func (s *Service) callOnce(ctx context.Context, c *share.Call) share.Response {
-	unavailable := share.Response{Code: kerr.CoordinatorNotAvailable}
-	if s.storeOf(c.Group) < 0 && s.cfg.Cluster.Create(ctx, backend.ShareTopic) != kerr.None {
-		return unavailable
-	}
-	index := s.storeOf(c.Group)
-	if s.Stores.Shard(index) != nil {
-		response := make(chan share.Response, 1)
-		s.Serve(c, func(a share.Response) { response <- a })
-		return <-response // a store responds by its deadline, or when it closes
-	}
-
-	req := kmsg.NewPtrWriteShareGroupStateRequest()
-	req.UnknownTags.Set(share.CallTag, c.Encode())
-	resp, err := s.requestLeader(ctx, backend.ShareTopic, index, req)
-	if err != nil {
-		return unavailable
-	}
-
-	a, err := share.ParseResponse(wire.Tagged(&resp.(*kmsg.WriteShareGroupStateResponse).UnknownTags, share.CallTag))
-	if err != nil {
-		return unavailable
-	}
-	return a
 }
 
 var errNoLeader = errors.New("has no leader")
@@ -328,9 +266,9 @@ func (s *Service) Counts(group string) map[share.Part]share.Counts {
 		}
 	}
 
-	for key, m := range s.mu.sessions {
+	for key, sess := range s.mu.sessions {
 		if key.group == group {
-			members[m.holder] = key.member
+			members[sess.holder] = key.member
 		}
 	}
 	s.mu.Unlock()

@@ -9,10 +9,18 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
-	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
+
+// A share session (KIP-932) is what a broker remembers of one group member between its requests: the partitions that it
+// fetches from, its filter, and the holder id under which it locks records. A session's requests carry consecutive
+// epochs, so a lost or repeated request is noticed. "The image" is this broker's copy of the cluster's metadata.
+//
+//  1. sessionFor opens the session, or finds it and checks the request's epoch.
+//  2. setReceiverConfig stores the member's filter, and updateParts its list of partitions.
+//  3. partitionFor joins the session to each partition at its first use.
+//  4. end leaves those partitions, when the member closes the session or its connection is lost.
 
 type sessionKey struct{ group, member string }
 
@@ -20,16 +28,17 @@ type sessionKey struct{ group, member string }
 type session struct {
 	sessionKey
 	holder   share.Holder
-	settings settings
+	settings settingsCache
 	ended    atomic.Bool
-	// filter is the member's own, or nil. catchingUp is set while the image lacks the member's receiver config, and
-	// heldBack is the last fetch that had to wait for it.
-	filter     atomic.Pointer[share.Filter]
-	catchingUp atomic.Bool
-	heldBack   atomic.Pointer[backend.Waiter]
-	// mode is a share.Mode, and told the last Notice.DeliveriesMax.
-	mode, told atomic.Int32
-	paused     atomic.Int64 // see backend.ShareRequest.Paused
+	// filter is the member's own filter, or nil.
+	filter atomic.Pointer[share.Filter]
+	// catchingUp is set while the image lacks the member's receiver config. blockedFetch is the last fetch that waits
+	// for it.
+	catchingUp        atomic.Bool
+	blockedFetch      atomic.Pointer[backend.Waiter]
+	mode              atomic.Int32 // a share.Mode
+	sentDeliveriesMax atomic.Int32 // the delivery limit that the member was last sent
+	paused            atomic.Int64 // until when a quota pauses the session; see backend.ShareRequest.Paused
 	// Service.mu guards conn and epoch, which is the epoch of the next request.
 	conn  any
 	epoch int32
@@ -37,102 +46,71 @@ type session struct {
 	mu struct {
 		sync.Mutex
 		parts []share.Part // to fetch from, ascending; replaced, never changed
-		// used includes the partitions that the member has forgotten, since it may still hold locks there.
-		used map[share.Part]*partition
+		// joined has the partitions that the session has joined. It keeps those that the member has removed from parts,
+		// since the member may still hold locks there.
+		joined map[share.Part]*partition
 	}
 }
 
-// settings caches a group's settings for the newest image. They stay the same *share.Settings while only other groups
-// and topics change.
-type settings struct {
-	topic zklayout.ID // zero in a session, which needs no receiver configs
-	last  atomic.Pointer[settingsAt]
-}
-
-type settingsAt struct {
-	img, brokers metadata.Mark
-	version      int64 // metadata.Image.GroupVersion
-	named        bool  // the image had the topic
-	*share.Settings
-}
-
-func (c *settings) of(cluster Cluster, group string) *share.Settings {
-	last, img := c.last.Load(), cluster.Image()
-	if last != nil && last.img == img.Mark() {
-		return last.Settings
-	}
-	t := img.TopicByID(c.topic)
-	next := &settingsAt{img: img.Mark(), brokers: img.BrokersMark(), version: img.GroupVersion(group), named: t != nil}
-	sameConfig := last != nil && last.brokers == next.brokers && last.version == next.version
-	if sameConfig && last.named == next.named {
-		next.Settings = last.Settings
-	} else {
-		next.Settings = cluster.Settings(img, group)
-		if t != nil {
-			next.Settings = next.For(t.Name)
-		}
-	}
-	c.last.Store(next)
-	return next.Settings
-}
-
-// session returns a request's session, and advances its epoch. A member that reopens its session keeps its locks.
-func (s *Service) session(r *backend.ShareRequest) (*session, kerr.Code) {
+// sessionFor returns a request's session, and advances its epoch. A member that reopens its session keeps its locks.
+func (s *Service) sessionFor(r *backend.ShareRequest) (*session, kerr.Code) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	key := sessionKey{r.Group, r.Member}
-	m := s.mu.sessions[key]
+	sess := s.mu.sessions[key]
 	switch {
-	case m == nil && r.Epoch != backend.ShareOpen:
+	case sess == nil && r.Epoch != backend.ShareOpen:
 		return nil, kerr.ShareSessionNotFound
-	case m == nil && len(s.mu.sessions) >= s.cfg.SessionsMax:
+	case sess == nil && len(s.mu.sessions) >= s.cfg.SessionsMax:
 		if _, report := s.mu.full.Failed(time.Now()); report {
 			s.cfg.Logger.Warn("receivers are refused: the broker has reached group.share.max.share.sessions", "group", r.Group, "sessions", len(s.mu.sessions))
 		}
 		return nil, kerr.ShareSessionLimitReached
-	case m == nil:
-		s.mu.holders++
-		m = &session{sessionKey: key, holder: s.mu.holders}
-		m.mu.used, s.mu.sessions[key] = map[share.Part]*partition{}, m
+	case sess == nil:
+		s.mu.lastHolder++
+		sess = &session{sessionKey: key, holder: s.mu.lastHolder}
+		sess.mu.joined, s.mu.sessions[key] = map[share.Part]*partition{}, sess
 	case r.Epoch == backend.ShareClose:
 		delete(s.mu.sessions, key)
-	case r.Epoch != backend.ShareOpen && r.Epoch != m.epoch:
+	case r.Epoch != backend.ShareOpen && r.Epoch != sess.epoch:
 		return nil, kerr.InvalidShareSessionEpoch
 	}
-	m.conn, m.epoch = r.Conn, r.Epoch%math.MaxInt32+1
-	return m, kerr.None
+	sess.conn = r.Conn
+	sess.epoch = r.Epoch%math.MaxInt32 + 1
+	return sess, kerr.None
 }
 
-// adopt gives a session its member's filter. The coordinator has stored the receiver config before the member got
-// partitions, so an image without it is behind, and the session takes no records until the image has caught up.
-func (s *Service) adopt(m *session, receiverConfig *share.ReceiverConfig) {
+// setReceiverConfig gives a session its member's filter. The coordinator has stored the receiver config before the
+// member got partitions, so an image without it is behind, and the session takes no records until the image has caught
+// up.
+func (s *Service) setReceiverConfig(sess *session, receiverConfig *share.ReceiverConfig) {
 	if receiverConfig == nil {
-		m.filter.Store(nil)
+		sess.filter.Store(nil)
 		return
 	}
-	m.filter.Store(&receiverConfig.Filter)
-	if m.settings.of(s.cfg.Cluster, m.group).Honors(receiverConfig) {
+	sess.filter.Store(&receiverConfig.Filter)
+	if sess.settings.get(s.cfg.Cluster, sess.group).Honors(receiverConfig) {
 		return
 	}
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !s.mu.closed && !m.catchingUp.Swap(true) {
+	if !s.mu.closed && !sess.catchingUp.Swap(true) {
 		s.wg.Go(func() {
-			s.catchUp(s.ctx, m.group)
-			m.catchingUp.Store(false)
-			if w := m.heldBack.Swap(nil); w != nil {
+			s.catchUp(s.ctx, sess.group)
+			sess.catchingUp.Store(false)
+			if w := sess.blockedFetch.Swap(nil); w != nil {
 				w.Wake()
 			}
 		})
 	}
 }
 
-// holdsBack reports whether the image still lacks the member's receiver config. If so, w will be woken.
-func (m *session) holdsBack(w *backend.Waiter) bool {
+// mustAwaitConfig reports whether the image still lacks the member's receiver config. If so, w will be woken.
+func (m *session) mustAwaitConfig(w *backend.Waiter) bool {
 	if m.catchingUp.Load() {
-		m.heldBack.Store(w)
-		return m.catchingUp.Load() // or adopt may have missed w
+		m.blockedFetch.Store(w)
+		return m.catchingUp.Load() // checked again: the catch-up may have ended before it could see w
 	}
 	return false
 }
@@ -140,8 +118,8 @@ func (m *session) holdsBack(w *backend.Waiter) bool {
 // unknownPartsMax bounds a session's partitions that are not in the image. Some are allowed, since the image may lag.
 const unknownPartsMax = 1000
 
-// update adds and removes the partitions that a fetch names, and returns all of the session's.
-func (m *session) update(r *backend.ShareRequest, img *metadata.Image) []share.Part {
+// updateParts adds and removes the partitions that a fetch names, and returns all of the session's.
+func (m *session) updateParts(r *backend.ShareRequest, img *metadata.Image) []share.Part {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if r.Epoch == backend.ShareOpen {
@@ -152,7 +130,7 @@ func (m *session) update(r *backend.ShareRequest, img *metadata.Image) []share.P
 	for _, named := range r.Parts {
 		if !contains(m.mu.parts, named.Part) {
 			parts = append(parts, named.Part)
-			if p := m.mu.used[named.Part]; p != nil {
+			if p := m.mu.joined[named.Part]; p != nil {
 				p.confirm()
 			}
 		}
@@ -163,7 +141,8 @@ func (m *session) update(r *backend.ShareRequest, img *metadata.Image) []share.P
 	}
 	slices.SortFunc(r.Forgotten, share.Part.Compare)
 	unknown := 0
-	m.mu.parts = slices.DeleteFunc(slices.Compact(slices.SortedFunc(slices.Values(parts), share.Part.Compare)), func(p share.Part) bool {
+	parts = slices.Compact(slices.SortedFunc(slices.Values(parts), share.Part.Compare))
+	m.mu.parts = slices.DeleteFunc(parts, func(p share.Part) bool {
 		if t := img.TopicByID(p.Topic); t == nil || img.Partition(t.Name, p.Index) == nil {
 			unknown++
 			if unknown > unknownPartsMax {
@@ -180,24 +159,24 @@ func contains(ascending []share.Part, p share.Part) bool {
 	return ok
 }
 
-// use returns a session's partition. It fails if this broker does not lead the partition, or if the client may not make
-// the topic a source of the group's dead letters.
-func (s *Service) use(m *session, part share.Part, rights backend.Rights) (_ *partition, code kerr.Code) {
-	set := m.settings.of(s.cfg.Cluster, m.group)
+// partitionFor returns a session's partition. It fails if this broker does not lead the partition, or if the client may
+// not make the topic a source of the group's dead letters.
+func (s *Service) partitionFor(sess *session, part share.Part, rights backend.Rights) (_ *partition, code kerr.Code) {
+	set := sess.settings.get(s.cfg.Cluster, sess.group)
 	mayAddSource := s.mayAddSource(rights, set, part.Topic)
-	m.mu.Lock()
-	p := m.mu.used[part]
-	refused := p != nil && p.refused.Load()
+	sess.mu.Lock()
+	p := sess.mu.joined[part]
+	refused := p != nil && p.sourceDenied.Load()
 	if refused {
-		delete(m.mu.used, part) // the next request asks the store again
+		delete(sess.mu.joined, part) // the next request asks the store again
 	}
-	m.mu.Unlock()
+	sess.mu.Unlock()
 	if !mayAddSource && (refused || set.LettersFrom != "") {
-		return nil, deny(rights, set)
+		return nil, denySource(rights, set)
 	}
 
 	if p == nil || !p.alive() {
-		if p, code = s.open(m, part); code != kerr.None {
+		if p, code = s.joinPartition(sess, part); code != kerr.None {
 			return nil, code
 		}
 	}
@@ -207,8 +186,8 @@ func (s *Service) use(m *session, part share.Part, rights backend.Rights) (_ *pa
 	return p, kerr.None
 }
 
-// open adds a session to a partition, which it starts if no other session uses it.
-func (s *Service) open(m *session, part share.Part) (*partition, kerr.Code) {
+// joinPartition adds a session to a partition, which it starts if no other session uses it.
+func (s *Service) joinPartition(sess *session, part share.Part) (*partition, kerr.Code) {
 	log, code := s.cfg.Logs.FindByID(part.Topic, part.Index)
 	if code != kerr.None {
 		return nil, code
@@ -218,40 +197,39 @@ func (s *Service) open(m *session, part share.Part) (*partition, kerr.Code) {
 		return nil, kerr.NotLeaderOrFollower
 	}
 
-	m.mu.Lock()
-	defer m.mu.Unlock()
+	sess.mu.Lock()
+	defer sess.mu.Unlock()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.mu.closed || m.ended.Load() {
+	if s.mu.closed || sess.ended.Load() {
 		return nil, kerr.NotLeaderOrFollower
 	}
 
-	key := partitionKey{m.group, part}
+	key := partitionKey{sess.group, part}
 	p := s.mu.partitions[key]
-	if p == nil || p.epoch < end.LeaderEpoch || !p.join(m.holder) {
+	if p == nil || p.epoch < end.LeaderEpoch || !p.join(sess.holder) {
 		p = newPartition(s, key, log, end.LeaderEpoch)
-		p.join(m.holder)
+		p.join(sess.holder)
 		s.mu.partitions[key], p.dispatcher = p, s.dispatcherLocked(p)
 		s.wg.Go(p.run)
 		p.markDirty()
 	}
-	m.mu.used[part] = p
+	sess.mu.joined[part] = p
 	return p, kerr.None
 }
 
-// end releases the session's records. closed reports that the member closed the session itself. It returns the changes
-// of share.Partition.CloseWindow. Once they are saved, a crash no longer makes suspects of records that the member
-// never fetched.
-func (m *session) end(closed bool) (changes []unsaved) {
+// end leaves the session's partitions, which releases its records. closed reports that the member closed the session
+// itself. end returns the state changes which record that the member fetches no more (share.Partition.CloseWindow).
+func (m *session) end(closed bool) (changes []pendingChange) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.ended.Store(true)
-	for _, p := range m.mu.used {
+	for _, p := range m.mu.joined {
 		if change := p.leave(m.holder, closed, share.Mode(m.mode.Load())); change > 0 {
-			changes = append(changes, unsaved{p: p, change: change, result: noResult})
+			changes = append(changes, pendingChange{p: p, change: change, result: noResult})
 		}
 	}
-	clear(m.mu.used)
+	clear(m.mu.joined)
 	return changes
 }
 
@@ -259,28 +237,28 @@ func (m *session) end(closed bool) (changes []unsaved) {
 func (s *Service) Disconnected(conn any) {
 	var ended []*session
 	s.mu.Lock()
-	for key, m := range s.mu.sessions {
-		if m.conn == conn {
+	for key, sess := range s.mu.sessions {
+		if sess.conn == conn {
 			delete(s.mu.sessions, key)
-			ended = append(ended, m)
+			ended = append(ended, sess)
 		}
 	}
 	s.mu.Unlock()
-	for _, m := range ended {
-		m.end(false)
+	for _, sess := range ended {
+		sess.end(false)
 	}
 }
 
 // Drop implements backend.Queues.
 func (s *Service) Drop(conn any, group, member string) {
 	s.mu.Lock()
-	m := s.mu.sessions[sessionKey{group, member}]
-	own := m != nil && m.conn == conn
+	sess := s.mu.sessions[sessionKey{group, member}]
+	own := sess != nil && sess.conn == conn
 	if own {
-		delete(s.mu.sessions, m.sessionKey)
+		delete(s.mu.sessions, sess.sessionKey)
 	}
 	s.mu.Unlock()
 	if own {
-		m.end(false)
+		sess.end(false)
 	}
 }

@@ -29,8 +29,8 @@ import (
 const (
 	// sweepPeriod is the shortest pause between two sweeps.
 	sweepPeriod = time.Second
-	// heldMillis is how long the sweeper waits before it retries work that was held back, such as a deletion.
-	heldMillis = 5000
+	// retryMillis is how long the sweeper waits before it retries work that was held back, such as a deletion.
+	retryMillis = 5000
 	// sweepsAtOnce bounds the partitions that a sweep works on at a time.
 	sweepsAtOnce = 8
 )
@@ -120,15 +120,15 @@ type sweeper struct {
 	logs map[share.Part]*sweptLog
 	// img is the image from which logs was built. findAt is when the sweeper rebuilds logs even if the image is
 	// unchanged.
-	img    *metadata.Image
-	findAt int64
-	level  int64 // of the clock in the last round
-	// disputed is set if the brokers' clocks disagreed in the last round, so that expiry used an earlier date.
-	disputed bool
+	img        *metadata.Image
+	findAt     int64
+	clockLevel int64 // of the clock in the last round
+	// clocksDisagree is set if the brokers' clocks disagreed in the last round, so that expiry used an earlier date.
+	clocksDisagree bool
 	// unready lists the topics with a replica that does not lead although the image says so.
 	unready map[string]bool
-	// remembering has the running partitions that may have ids to forget.
-	remembering map[*partition]struct{}
+	// withIDs has the running partitions that may have ids to forget.
+	withIDs map[*partition]struct{}
 }
 
 // sweptLog is a partition of a topic with declared queues, for one leader epoch.
@@ -159,10 +159,10 @@ func (l *sweptLog) Note() {}
 
 // sweep runs the sweeper until the service ends.
 func (s *Service) sweep() {
-	k := &sweeper{s: s, img: &metadata.Image{}, logs: map[share.Part]*sweptLog{}, unready: map[string]bool{}, remembering: map[*partition]struct{}{}}
+	k := &sweeper{s: s, img: &metadata.Image{}, logs: map[share.Part]*sweptLog{}, unready: map[string]bool{}, withIDs: map[*partition]struct{}{}}
 	defer func() {
 		for part := range k.logs {
-			k.keepLog(part, nil)
+			k.setLog(part, nil)
 		}
 	}()
 
@@ -196,7 +196,7 @@ func (k *sweeper) waitWhileIdle() {
 	end := now + backoffMillisMax
 	for _, l := range k.logs {
 		for _, w := range l.watches {
-			if w.known {
+			if w.hasState {
 				end = min(end, w.dueAt)
 			}
 		}
@@ -255,7 +255,7 @@ func (k *sweeper) round(img *metadata.Image) (wakeAt int64) {
 func (k *sweeper) check(logs []*sweptLog, now int64) {
 	var due []*watch
 	for _, l := range logs {
-		if l.changed.Swap(false) && !l.measure() {
+		if l.changed.Swap(false) && !l.readBounds() {
 			k.unready[l.topic.Name] = false
 			continue
 		}
@@ -287,11 +287,11 @@ func (k *sweeper) endRound(logs []*sweptLog, now int64) (wakeAt int64) {
 	}
 	for _, l := range logs {
 		l.workAt = share.Never
-		if l.deletes && l.finished() > l.start {
+		if l.deletes && l.finishedBelow() > l.start {
 			l.workAt = l.deleteAt
 		}
 		for _, w := range l.watches {
-			w.leave()
+			w.endVisit()
 			l.workAt = min(l.workAt, w.workAt())
 		}
 		wakeAt = min(wakeAt, l.workAt)
@@ -308,7 +308,7 @@ func (k *sweeper) collectDirty() {
 	for _, p := range dirty {
 		p.dirty.Store(false)
 		p.dropPages()
-		k.remembering[p] = struct{}{}
+		k.withIDs[p] = struct{}{}
 		if l := k.logs[p.Part]; l != nil && l.watches[p.group] != nil {
 			l.watches[p.group].resetBackoff()
 			l.workAt = 0
@@ -320,7 +320,8 @@ func (k *sweeper) collectDirty() {
 // changed, or whose queues have.
 func (k *sweeper) findLogs(img *metadata.Image, all bool) {
 	before, topics := k.img, k.unready
-	k.img, k.unready = img, map[string]bool{}
+	k.img = img
+	k.unready = map[string]bool{}
 	for _, name := range img.ChangedTopics(before) {
 		topics[name] = false
 	}
@@ -360,7 +361,7 @@ func (k *sweeper) findLogs(img *metadata.Image, all bool) {
 func (k *sweeper) findLogsOf(before, t *metadata.Topic, groups []string, reconfigured bool) {
 	for i := 0; before != nil && i < len(before.Partitions); i++ {
 		if t == nil || t.ID != before.ID || i >= len(t.Partitions) {
-			k.keepLog(share.Part{Topic: before.ID, Index: int32(i)}, nil)
+			k.setLog(share.Part{Topic: before.ID, Index: int32(i)}, nil)
 		}
 	}
 	for i := 0; t != nil && i < len(t.Partitions); i++ {
@@ -373,12 +374,12 @@ func (k *sweeper) findLogsOf(before, t *metadata.Topic, groups []string, reconfi
 				l.setQueues(k.s, t, groups, reconfigured)
 			}
 		}
-		k.keepLog(part, l)
+		k.setLog(part, l)
 	}
 }
 
-// keepLog sets the log of a partition, or removes it if l is nil, and stops watching the one that it replaces.
-func (k *sweeper) keepLog(part share.Part, l *sweptLog) {
+// setLog sets the log of a partition, or removes it if l is nil, and stops watching the one that it replaces.
+func (k *sweeper) setLog(part share.Part, l *sweptLog) {
 	if old := k.logs[part]; old != nil && old != l {
 		old.log.Unwatch(old)
 	}
@@ -394,7 +395,8 @@ func (k *sweeper) logOf(part share.Part) *sweptLog {
 	if log == nil {
 		return nil
 	}
-	end, l := logEnd(log, -1), k.logs[part]
+	end := logEnd(log, -1)
+	l := k.logs[part]
 	if end.Code != kerr.None {
 		return nil
 	}
@@ -420,9 +422,10 @@ func (l *sweptLog) setQueues(s *Service, t *metadata.Topic, groups []string, rec
 	}
 }
 
-// measure reads the log's bounds. It returns false if the epoch is over.
-func (l *sweptLog) measure() bool {
-	start, end := l.log.ListOffset(l.epoch, int64(share.Earliest), false, false), logEnd(l.log, l.epoch)
+// readBounds reads the log's bounds. It returns false if the epoch is over.
+func (l *sweptLog) readBounds() bool {
+	start := l.log.ListOffset(l.epoch, int64(share.Earliest), false, false)
+	end := logEnd(l.log, l.epoch)
 	if start.Code != kerr.None || end.Code != kerr.None {
 		return false
 	}
@@ -435,8 +438,8 @@ func (l *sweptLog) measure() bool {
 	return true
 }
 
-// finished returns the offset below which the log's declared queues need nothing.
-func (l *sweptLog) finished() int64 {
+// finishedBelow returns the offset below which the log's declared queues need nothing.
+func (l *sweptLog) finishedBelow() int64 {
 	floor := l.end
 	for _, w := range l.watches {
 		floor = min(floor, w.state.Needs())
@@ -451,8 +454,9 @@ func (k *sweeper) release(img *metadata.Image, due []*sweptLog) (wakeAt int64) {
 	var logs []*sweptLog
 	now := k.s.now()
 	for _, l := range due {
-		if l.deletes && now >= l.deleteAt && l.finished() > l.start {
-			logs, q.Positions = append(logs, l), append(q.Positions, l.topic.Name)
+		if l.deletes && now >= l.deleteAt && l.finishedBelow() > l.start {
+			logs = append(logs, l)
+			q.Positions = append(q.Positions, l.topic.Name)
 		}
 	}
 
@@ -463,19 +467,20 @@ func (k *sweeper) release(img *metadata.Image, due []*sweptLog) (wakeAt int64) {
 				continue
 			}
 			if p := w.running(); p != nil { // the visit of this round may have recalled ids
-				k.remembering[p] = struct{}{}
+				k.withIDs[p] = struct{}{}
 			}
 		}
 	}
 
 	wakeAt = share.Never
-	for p := range k.remembering {
+	for p := range k.withIDs {
 		at := p.oldIDsAt()
 		wakeAt = min(wakeAt, at)
 		if at == share.Never {
-			delete(k.remembering, p)
+			delete(k.withIDs, p)
 		} else if t := img.TopicByID(p.Topic); t != nil && now >= at {
-			stale[p], q.Delays = t.Name, append(q.Delays, t.Name)
+			stale[p] = t.Name
+			q.Delays = append(q.Delays, t.Name)
 		}
 	}
 
@@ -491,14 +496,14 @@ func (k *sweeper) release(img *metadata.Image, due []*sweptLog) (wakeAt int64) {
 
 	for p, topic := range stale {
 		needs.Await(topic, min(now, k.s.cfg.Clock.Read().Safe))
-		if !img.ReceiverConfigs() || complete(img, needs, delay.Topic) {
+		if !img.ReceiverConfigs() || allResponded(img, needs, delay.Topic) {
 			p.forget(now, needs.Sent[topic]-transitMillis)
 		}
 	}
 
 	for _, l := range logs {
-		if complete(img, needs, backend.OffsetsTopic, backend.ShareTopic) {
-			k.deleteBelow(l, needs.Floor(l.topic.Name, l.Index, l.finished()))
+		if allResponded(img, needs, backend.OffsetsTopic, backend.ShareTopic) {
+			k.deleteBelow(l, needs.Floor(l.topic.Name, l.Index, l.finishedBelow()))
 		}
 	}
 	return wakeAt
@@ -506,7 +511,7 @@ func (k *sweeper) release(img *metadata.Image, due []*sweptLog) (wakeAt int64) {
 
 func (k *sweeper) deleteBelow(l *sweptLog, floor int64) {
 	if floor <= l.start {
-		l.deleteAt = k.s.now() + heldMillis
+		l.deleteAt = k.s.now() + retryMillis
 		return
 	}
 	img := k.s.cfg.Cluster.Image() // a queue may have been declared during the query
@@ -534,7 +539,7 @@ func (p *partition) forget(now, sent int64) {
 	end := logEnd(p.log, p.epoch)
 	p.lock()
 	defer p.unlock()
-	p.mu.forgetAt = now + heldMillis
+	p.mu.forgetAt = now + retryMillis
 	if end.Code == kerr.None {
 		p.mu.core.Forget(end.Offset, sent)
 	}

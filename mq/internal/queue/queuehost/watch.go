@@ -10,6 +10,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
+// The sweeper (sweep.go) keeps a watch for each queue in each log, so that messages expire and losses are reported
+// without a receiver. Starting the queue's partition costs a write, so a check does that only if there is work:
+//
+//  1. readProgress gets the queue's state, from memory or from the store.
+//  2. scan searches the unfinished records for times to live.
+//  3. If messages have expired or were removed, or old ids may be forgotten, visit joins the partition as a guest: a
+//     member that takes no records. expireAndReport then updates the state.
+
 const (
 	// busyOffsets is the progress since the last sweep at which a group counts as busy. The sweeper does not search a
 	// busy group's backlog, because its fetches soon reach the expired messages.
@@ -28,9 +36,9 @@ type watch struct {
 	s     *Service
 	group string
 	// state is the group's progress when the sweeper last looked. Its zero value needs the whole log.
-	state   share.State
-	known   bool
-	retryAt int64 // after a failure
+	state    share.State
+	hasState bool
+	retryAt  int64 // after a failure
 	// idleChecks counts the consecutive checks that have found no change. The next one is due at backoffUntil.
 	idleChecks   int
 	backoffUntil int64
@@ -39,7 +47,7 @@ type watch struct {
 	expiring       []expiry
 	scanned, dueAt int64
 	checkedStart   int64 // the log start offset at the last look for lost messages
-	recallAt       int64
+	recallAt       int64 // when to read the ids of the duplicate window again
 	recallPause    int64 // the last pause before ids were reread; 0 after any progress
 	// guest keeps the group's partition running until the end of a sweep after a visit, so that it can forget ids.
 	guest *session
@@ -53,10 +61,10 @@ func (w *watch) workAt() int64 {
 	}
 	logMoved := w.scanned < w.end || w.start > w.checkedStart
 	holdsDeletion := w.deletes && w.state.Needs() < w.end
-	if !w.known || logMoved || holdsDeletion {
+	if !w.hasState || logMoved || holdsDeletion {
 		at = w.backoffUntil
 	}
-	if w.known && w.dueAt < at {
+	if w.hasState && w.dueAt < at {
 		at = w.dueAt + 1
 	}
 	if w.state.Recall < w.state.Next {
@@ -88,10 +96,10 @@ func (w *watch) followSleeper(now int64) bool {
 	if p == nil || !p.asleep.Load() {
 		return false
 	}
-	r := p.dispatcher.unwanted(p)
+	r := p.dispatcher.skippedSoFar(p)
 	if w.deletes || w.start > w.checkedStart { // then its progress matters
-		p.pass(&r)
-	} else if w.known && max(w.scanned, w.state.Unfinished(w.scanned)) >= r.from {
+		p.skip(&r)
+	} else if w.hasState && max(w.scanned, w.state.Unfinished(w.scanned)) >= r.from {
 		w.scanned = max(w.scanned, r.to)
 		return w.dueAt > now && w.state.Recall >= w.state.Next
 	}
@@ -107,22 +115,23 @@ func (w *watch) running() *partition {
 
 // check looks at the group's progress, and visits its partition if there is something to do in it.
 func (w *watch) check() {
-	cache, before := &settings{topic: w.Topic}, w.state
+	cache := &settingsCache{topic: w.Topic}
+	before := w.state
 	if p := w.running(); p != nil {
 		cache = &p.settings
 	}
-	set := cache.of(w.s.cfg.Cluster, w.group)
-	live, code := w.look()
+	set := cache.get(w.s.cfg.Cluster, w.group)
+	live, code := w.readProgress()
 	// Only a receiver can add a source of dead letters, so a guest would be refused at every attempt.
-	unlisted := set.DeadLetters != "" && set.LettersFrom != "" && !w.s.listed(set, w.Topic)
+	unlisted := set.DeadLetters != "" && set.LettersFrom != "" && !w.s.isListedSource(set, w.Topic)
 	needsState := code == kerr.UnknownTopicOrPartition && set.Start == share.Earliest
 	if needsState && !unlisted && w.stillDeclared() { // only a stored state reveals later losses
 		w.visit(func(*partition) {})
-		live, code = w.look()
+		live, code = w.readProgress()
 	}
 
-	if w.known = code == kerr.None; !w.known {
-		w.state, w.retryAt = (share.State{}), w.s.now()+heldMillis
+	if w.hasState = code == kerr.None; !w.hasState {
+		w.state, w.retryAt = (share.State{}), w.s.now()+retryMillis
 		if code != kerr.UnknownTopicOrPartition {
 			w.resetBackoff() // the store may be back soon
 		}
@@ -137,11 +146,11 @@ func (w *watch) check() {
 	}
 	reading := w.s.cfg.Clock.Read()
 	now := reading.Now
-	due, fresh := w.due(reading)
+	due, fresh := w.expired(reading)
 	lost := w.start > w.checkedStart && w.state.Start() < w.start
 	recalls := !live && w.state.Recall < w.state.Next && now >= w.recallAt
 	if live {
-		w.recallAt = now + heldMillis
+		w.recallAt = now + retryMillis
 	}
 
 	if w.state.Recall != before.Recall || w.state.Next != before.Next {
@@ -151,8 +160,8 @@ func (w *watch) check() {
 		w.checkedStart = w.start
 		return
 	}
-	if !w.visit(func(p *partition) { w.act(p, due) }) {
-		w.retryAt, w.dueAt = now+heldMillis, 0
+	if !w.visit(func(p *partition) { w.expireAndReport(p, due) }) {
+		w.retryAt, w.dueAt = now+retryMillis, 0
 	}
 }
 
@@ -162,8 +171,8 @@ func (w *watch) stillDeclared() bool {
 	return w.s.cfg.Cluster.Image().GroupConfig(w.group)[share.KeyTopics] != ""
 }
 
-// look reads the group's progress, from memory if its partition is running.
-func (w *watch) look() (live bool, _ kerr.Code) {
+// readProgress reads the group's progress, from memory if its partition is running.
+func (w *watch) readProgress() (live bool, _ kerr.Code) {
 	if p := w.running(); p != nil {
 		p.mu.Lock()
 		if live = p.mu.core != nil && !p.ended.Load(); live {
@@ -174,16 +183,16 @@ func (w *watch) look() (live bool, _ kerr.Code) {
 	if live {
 		return true, kerr.None
 	}
-	a := w.s.callOnce(w.s.ctx, &share.Call{Op: share.Read, Group: w.group, Part: w.Part})
-	w.state = a.State
-	return false, a.Code
+	resp := w.s.callOnce(w.s.ctx, &share.Call{Op: share.Read, Group: w.group, Part: w.Part})
+	w.state = resp.State
+	return false, resp.Code
 }
 
 // scan searches the unfinished records for times to live, a bounded number at a time.
 func (w *watch) scan(set *share.Settings) {
-	var unwanted passed
+	var unwanted skippedRange
 	if p := w.running(); p != nil {
-		unwanted = p.dispatcher.unwanted(p)
+		unwanted = p.dispatcher.skippedSoFar(p)
 	}
 	for range pagesPerFetch {
 		if w.scanned = w.state.Unfinished(max(w.scanned, w.start)); w.scanned >= unwanted.from {
@@ -192,39 +201,41 @@ func (w *watch) scan(set *share.Settings) {
 		if w.scanned >= w.end || len(w.expiring) >= share.PendingMax {
 			return
 		}
-		g, _ := readPage(w.log, w.epoch, w.scanned, pageBytes, set.Committed)
-		if g == nil {
+		pg, _ := readPage(w.log, w.epoch, w.scanned, pageBytes, set.Committed)
+		if pg == nil {
 			return
 		}
-		for i := range g.Records {
-			if at := set.ExpiresAt(w.group, w.topic.Name, &g.Records[i]); at != share.Never {
-				w.expiring, w.dueAt = append(w.expiring, w.s.newExpiry(&g.Records[i], at)), min(w.dueAt, at)
+		for i := range pg.Records {
+			if at := set.ExpiresAt(w.group, w.topic.Name, &pg.Records[i]); at != share.Never {
+				w.expiring = append(w.expiring, w.s.newExpiry(&pg.Records[i], at))
+				w.dueAt = min(w.dueAt, at)
 			}
 		}
-		w.scanned = g.To
+		w.scanned = pg.To
 	}
 }
 
-// due returns the unfinished messages that have expired, ascending, and whether any of them has expired since the last
-// call.
-func (w *watch) due(now clock.Reading) (offsets []int64, fresh bool) {
+// expired returns the unfinished messages that have expired, ascending, and whether any of them has expired since the
+// last call.
+func (w *watch) expired(now clock.Reading) (offsets []int64, fresh bool) {
 	w.expiring = slices.DeleteFunc(w.expiring, func(e expiry) bool { return w.state.Unfinished(e.offset) != e.offset })
 	since := w.dueAt
 	w.dueAt = share.Never
 	for _, e := range w.expiring {
-		if at := e.at(now); now.Now <= at {
+		if at := e.deadline(now); now.Now <= at {
 			w.dueAt = min(w.dueAt, at)
 		} else {
-			offsets, fresh = append(offsets, e.offset), fresh || at >= since
+			offsets = append(offsets, e.offset)
+			fresh = fresh || at >= since
 		}
 	}
 	return offsets, fresh
 }
 
-// act reports lost messages, and gives up the expired ones. It reads no further than to the last of those, because a
-// receiver that starts later may have a wider filter.
-func (w *watch) act(p *partition, due []int64) {
-	p.removed(w.start)
+// expireAndReport reports lost messages, and gives up the expired ones. It reads no further than to the last of those,
+// because a receiver that starts later may have a wider filter.
+func (w *watch) expireAndReport(p *partition, due []int64) {
+	p.finishRemoved(w.start)
 	end, before := int64(0), w.state.Next
 	if len(due) > 0 {
 		end = due[len(due)-1] + 1
@@ -245,7 +256,7 @@ func (w *watch) act(p *partition, due []int64) {
 	if w.state, w.checkedStart = c.State(), w.start; w.state.Next < end { // the group tracks no more records until some are finished
 		w.dueAt = 0
 		if w.state.Next == before {
-			w.retryAt = now + heldMillis
+			w.retryAt = now + retryMillis
 		}
 	}
 
@@ -263,7 +274,7 @@ func (w *watch) visit(fn func(*partition)) (ok bool) {
 	if w.guest == nil {
 		w.guest = w.s.newGuest(w.group)
 	}
-	p, code := w.s.open(w.guest, w.Part)
+	p, code := w.s.joinPartition(w.guest, w.Part)
 	if ok = code == kerr.None && p.await(w.s.ctx, func(c *share.Partition) bool { return c.Has(p.mu.confirmed) }); ok {
 		fn(p)
 	}
@@ -274,14 +285,14 @@ func (w *watch) visit(fn func(*partition)) (ok bool) {
 func (s *Service) newGuest(group string) *session {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.mu.holders++
-	guest := &session{sessionKey: sessionKey{group: group}, holder: s.mu.holders}
-	guest.mu.used = map[share.Part]*partition{}
+	s.mu.lastHolder++
+	guest := &session{sessionKey: sessionKey{group: group}, holder: s.mu.lastHolder}
+	guest.mu.joined = map[share.Part]*partition{}
 	return guest
 }
 
-// leave ends a visit.
-func (w *watch) leave() {
+// endVisit ends a visit.
+func (w *watch) endVisit() {
 	if w.guest != nil {
 		w.guest.end(true)
 		w.guest = nil
@@ -290,12 +301,12 @@ func (w *watch) leave() {
 
 // readAhead has the group read the log below an offset, without delivering.
 func (p *partition) readAhead(end int64) {
-	var g *page
+	var pg *page
 	for p.s.ctx.Err() == nil {
 		set := p.lock()
 		offset, behind := p.mu.core.Behind(end)
-		if behind && g.covers(offset) {
-			p.mu.core.ReadAhead(p.nowLocked(), &g.Page, end)
+		if behind && pg.covers(offset) {
+			p.mu.core.ReadAhead(p.nowLocked(), &pg.Page, end)
 			p.unlock()
 			continue
 		}
@@ -303,19 +314,19 @@ func (p *partition) readAhead(end int64) {
 		if !behind {
 			break
 		}
-		if g, _ = readPage(p.log, p.epoch, offset, pageBytes, set.Committed); g == nil {
+		if pg, _ = readPage(p.log, p.epoch, offset, pageBytes, set.Committed); pg == nil {
 			break
-		} else if g.removed {
-			p.removed(g.To)
+		} else if pg.removed {
+			p.finishRemoved(pg.To)
 		}
 	}
 	p.waitQueue.Wake()
 }
 
-// removed finishes what the group has left unfinished below the start of the log, and reports it.
-func (p *partition) removed(logStart int64) {
-	p.pass(new(p.dispatcher.unwanted(p)))
-	p.pass(p.passed.Swap(nil))
+// finishRemoved finishes what the group has left unfinished below the start of the log, and reports it.
+func (p *partition) finishRemoved(logStart int64) {
+	p.skip(new(p.dispatcher.skippedSoFar(p)))
+	p.skip(p.skipped.Swap(nil))
 	p.lock()
 	lost := p.mu.core.Removed(logStart)
 	p.unlock()

@@ -6,13 +6,17 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
+// A member ends each delivery with a verdict, which Kafka calls an acknowledge type. This file checks verdicts and
+// applies them to the locked records of a Partition. A verdict takes effect when the next numbered change of the state
+// is saved, so the functions return that number for the caller to wait on.
+
 // The verdicts of members, as the protocol numbers them.
 const (
-	Gap int8 = iota
-	Accept
-	Release
-	Reject
-	Renew
+	Gap     int8 = iota // the offset has no record
+	Accept              // the record is finished
+	Release             // deliver the record again
+	Reject              // give the record up
+	Renew               // extend the lock
 )
 
 // Ack has a member's verdicts on the records from First to Last: one for all, or one for each.
@@ -119,9 +123,9 @@ func (p *Partition) Acknowledge(now int64, h Holder, acks []Ack) (change int64, 
 			switch e := &p.entries[j]; {
 			case !e.heldBy(h):
 			case a.verdict(e.offset) == Renew:
-				change = max(change, p.hold(now, e))
+				change = max(change, p.extendLock(now, e))
 			default:
-				p.judge(now, e, a)
+				p.applyVerdict(now, e, a)
 				change = p.sent + 1
 			}
 		}
@@ -147,17 +151,17 @@ func (p *Partition) refusal(h Holder, a *Ack) string {
 		switch v := a.verdict(offset); {
 		case v != Gap && !held:
 			return fmt.Sprintf("the member does not hold the lock of offset %d", offset)
-		case v == Renew && !p.set.Renew:
+		case v == Renew && !p.settings.Renew:
 			return KeyRenew + " is false for the group"
 		}
 	}
 	return ""
 }
 
-// judge ends a delivery as its member says.
-func (p *Partition) judge(now int64, e *entry, a *Ack) {
+// applyVerdict ends a delivery as its member says.
+func (p *Partition) applyVerdict(now int64, e *entry, a *Ack) {
 	v := a.verdict(e.offset)
-	p.outcomes.note(e.offset, v, &a.Remark)
+	p.stats.note(e.offset, v, &a.Remark)
 	unhandled := v == Release && a.Untouched && a.Wait == 0
 	e.suspect = e.suspect && unhandled // otherwise its handler has returned
 	switch {
@@ -171,39 +175,39 @@ func (p *Partition) judge(now int64, e *entry, a *Ack) {
 			due = now + a.Wait + 1 // now is rounded down
 		}
 		if a.Untouched {
-			e.count--
+			e.deliveries--
 		}
 		p.unlock(e, Open, due)
 	}
 
-	e.unjudged = Open
+	e.brokerFate = Open
 	if e.fate > Done && a.Reason != "" {
 		p.reasons[e.offset] = a.Reason
 	}
 }
 
-// hold begins or renews a lock. It returns the change that has to be saved before the member is told, or 0.
-func (p *Partition) hold(now int64, e *entry) (change int64) {
-	e.due = now + p.set.LockDuration
+// extendLock begins or renews a lock. It returns the change that has to be saved before the member is told, or 0.
+func (p *Partition) extendLock(now int64, e *entry) (change int64) {
+	e.due = now + p.settings.LockDuration
 	p.wakeAt = min(p.wakeAt, e.due)
-	if !p.set.DurableLocks {
+	if !p.settings.DurableLocks {
 		return 0
 	}
-	p.held = append(p.held, e.offset)
+	p.alsoToSave = append(p.alsoToSave, e.offset)
 	return p.Confirm()
 }
 
 // unlock ends a delivery.
 func (p *Partition) unlock(e *entry, fate Fate, due int64) {
 	p.locks--
-	e.count = min(e.count, countMax-1) + 1
+	e.deliveries = min(e.deliveries, countMax-1) + 1
 	p.decide(e, fate, due)
 }
 
 // Leave releases the records of a session that has ended. If the member has not closed the session, it may still be
 // handling the records, so durable locks are left to expire.
 func (p *Partition) Leave(h Holder, closed bool) {
-	if p.set.DurableLocks && !closed {
+	if p.settings.DurableLocks && !closed {
 		return
 	}
 	for i := range p.entries {
@@ -212,7 +216,7 @@ func (p *Partition) Leave(h Holder, closed bool) {
 		case closed:
 			p.unlock(e, Open, 0)
 		default:
-			p.cutShort(e)
+			p.interrupt(e)
 		}
 	}
 }

@@ -15,6 +15,8 @@ import (
 //  2. The caller reads a Page that covers the offset.
 //  3. Acquire uses the page to restore ids, to refill a backlog, or to lock records: free entries before new ones.
 //  4. The caller repeats these steps until Wants returns false.
+//
+// An entry is the in-memory state of an unfinished record. It is "free" while any member may lock it.
 
 // Page is the log from offset From to before To. An offset without a record has none to deliver: it is a marker's, or
 // was aborted, compacted or deleted.
@@ -63,10 +65,10 @@ type Fetch struct {
 	// which may apply a time to live of its own.
 	Expiring bool
 
-	from  int64
-	taken int
-	limit int // bounds taken, see throttle; 0: no limit
-	over  bool
+	from     int64 // the pass has looked at the free entries below this offset
+	taken    int   // how many records it has locked
+	limit    int   // bounds taken, see throttle; 0: no limit
+	complete bool
 }
 
 // Delivery is a record that a member has locked, for the Count-th time.
@@ -78,12 +80,12 @@ type Delivery struct {
 
 // Wants returns the offset that the next page of a fetch has to cover; false if the fetch is complete.
 func (p *Partition) Wants(f *Fetch) (int64, bool) {
-	suspended := p.set.Paused || p.Requeuing()
-	if f.over || !p.hasCapacity(f) || suspended {
+	suspended := p.settings.Paused || p.Requeuing()
+	if f.complete || !p.hasCapacity(f) || suspended {
 		return 0, false
 	}
-	if p.recall < p.next {
-		return p.recall, true
+	if p.idsReadTo < p.next {
+		return p.idsReadTo, true
 	}
 	if p.backlogs.starving > 0 {
 		return p.backlogs.starvedAt(), true
@@ -91,7 +93,7 @@ func (p *Partition) Wants(f *Fetch) (int64, bool) {
 	if offset, ok := p.firstFree(f); ok {
 		return offset, true
 	}
-	return p.next, !p.full() && (f.Mode != Alone || p.next < p.exposure.below)
+	return p.next, !p.full() && (f.Mode != Alone || p.next < p.window.suspectsEnd)
 }
 
 // Requeuing reports whether a release without a wait is being saved. Nothing is handed out meanwhile, so that the
@@ -100,14 +102,14 @@ func (p *Partition) Requeuing() bool { return !p.Has(p.requeuedIn) }
 
 func (p *Partition) hasCapacity(f *Fetch) bool {
 	hasBudget := f.Records > 0 && f.Bytes > 0
-	return hasBudget && p.locks < p.set.LocksMax && !p.exposure.retired
+	return hasBudget && p.locks < p.settings.LocksMax && !p.window.retired
 }
 
 // Acquire locks records of the page that Wants has just asked for: first those that come again, then new ones.
 func (p *Partition) Acquire(now int64, f *Fetch, page *Page) {
 	f.Got = f.Got[:0]
-	if p.recall < p.next {
-		p.recallIDs(now, page)
+	if p.idsReadTo < p.next {
+		p.rebuildIDs(now, page)
 		return
 	}
 	if p.backlogs.starving > 0 {
@@ -115,67 +117,71 @@ func (p *Partition) Acquire(now int64, f *Fetch, page *Page) {
 		return
 	}
 
-	p.takeFree(now, f, page)
+	p.acquireFree(now, f, page)
 	switch next := p.next; {
-	case f.over || next >= page.To:
-	case next < p.exposure.below: // the fetch meets these records again, as free entries
-		p.ReadAhead(now, page, p.exposure.below)
-		f.from, f.over = next, len(f.Got) > 0 // a response must not contain a batch twice
+	case f.complete || next >= page.To:
+	case next < p.window.suspectsEnd: // the fetch meets these records again, as free entries
+		p.ReadAhead(now, page, p.window.suspectsEnd)
+		f.from, f.complete = next, len(f.Got) > 0 // a response must not contain a batch twice
 		return
 	case f.Mode != Alone:
-		p.advance(now, f, page)
+		p.acquireNew(now, f, page)
 	}
 	f.from = page.To
 }
 
-// takeFree locks the free entries of a page.
-func (p *Partition) takeFree(now int64, f *Fetch, page *Page) {
+// acquireFree locks the free entries of a page.
+func (p *Partition) acquireFree(now int64, f *Fetch, page *Page) {
 	first, _ := slices.BinarySearch(p.free, max(f.from, page.From)) // entries before the page are for other members
 	i, kept := first, first
 	for ; i < len(p.free) && p.free[i] < page.To; i++ {
-		e, r := p.at(p.free[i]), page.At(p.free[i])
+		e := p.entryAt(p.free[i])
+		r := page.At(p.free[i])
 		if r == nil {
 			p.decide(e, Done, 0)
 			continue
 		}
-		l := labelsOf(r, p.Topic)
-		if f.passes(e) || !p.takes(f, r, l) {
-			if f.passes(e) || p.leave(f, e, r, l) {
-				p.free[kept], kept = e.offset, kept+1
+		headers := queueHeadersOf(r, p.Topic)
+		if f.modeSkips(e) || !p.takes(f, r, headers) {
+			if f.modeSkips(e) || p.leaveOrDrop(f, e, r, headers) {
+				p.free[kept] = e.offset
+				kept++
 			}
 			continue
 		}
 		f.Suspects = e.suspect && f.Mode == Careful
-		if f.over = f.Suspects || !p.fits(f, r) || !p.throttle(f, e); f.over {
+		if f.complete = f.Suspects || !p.fits(f, r) || !p.throttle(f, e); f.complete {
 			break
 		}
-		p.deliver(now, f, e, r, l, kept)
+		p.deliver(now, f, e, r, headers, kept)
 	}
 	p.free = slices.Delete(p.free, kept, i)
 }
 
-// advance reads records that the group has not seen.
-func (p *Partition) advance(now int64, f *Fetch, page *Page) {
-	known, next := len(p.entries), page.To
+// acquireNew reads records that the group has not seen.
+func (p *Partition) acquireNew(now int64, f *Fetch, page *Page) {
+	known := len(p.entries)
+	next := page.To
 	records := page.Since(p.next)
 	for i := range records {
 		r := &records[i]
-		if f.over = p.full() || !p.fits(f, r); f.over {
+		if f.complete = p.full() || !p.fits(f, r); f.complete {
 			next = r.Offset
 			break
 		}
-		l := labelsOf(r, p.Topic)
-		mine := p.filterOf(f).Matches(l.subject, r.Headers)
-		key, ok := p.admits(now, r, l, mine)
+		headers := queueHeadersOf(r, p.Topic)
+		mine := p.filterOf(f).Matches(headers.subject, r.Headers)
+		key, ok := p.admits(now, r, headers, mine)
 		if !ok || p.addToBacklog(r, key) {
 			continue
 		}
 		switch e, first := p.add(entry{offset: r.Offset, key: key}); {
 		case !first:
-		case mine || (l.queue != nil && p.takes(f, r, l)):
-			p.deliver(now, f, e, r, l, 0)
-		case p.leave(f, e, r, l):
-			e.phase, p.free = free, append(p.free, e.offset)
+		case mine || (headers.queue != nil && p.takes(f, r, headers)):
+			p.deliver(now, f, e, r, headers, 0)
+		case p.leaveOrDrop(f, e, r, headers):
+			e.phase = free
+			p.free = append(p.free, e.offset)
 		}
 	}
 
@@ -184,27 +190,27 @@ func (p *Partition) advance(now int64, f *Fetch, page *Page) {
 		added[i].cohort = int32(len(added))
 	}
 	if len(added) == 0 && next > p.next { // no verdict will save this progress
-		p.wanted = true
+		p.needsSave = true
 	}
-	p.next, p.recall = next, next
+	p.next, p.idsReadTo = next, next
 }
 
 // admits reports whether a record is for this group, notes its id, and returns the key that orders it. mine says that
 // the record matches the filter of the fetching member.
-func (p *Partition) admits(now int64, r *Record, l labels, mine bool) (key uint64, ok bool) {
-	if l.queue == nil && !p.set.KeyPattern.matches(r) {
+func (p *Partition) admits(now int64, r *Record, headers queueHeaders, mine bool) (key uint64, ok bool) {
+	if headers.queue == nil && !p.settings.KeyPattern.matches(r) {
 		return 0, false
 	}
 
-	g := p.set.guarantees()
+	g := p.settings.guarantees()
 	if !mine {
-		g, mine = p.set.wants(r, l)
+		g, mine = p.settings.wants(r, headers)
 	}
-	if l.queue != nil {
-		ok = string(l.queue) == p.group
-	} else if !l.skips || !Skips(r, p.group, p.Topic) {
-		noDedup := g.DuplicateWindow == 0 || len(l.id) == 0
-		ok = mine && (noDedup || !p.ids.repeats(now, r, l, g))
+	if headers.queue != nil {
+		ok = string(headers.queue) == p.group
+	} else if !headers.skips || !Skips(r, p.group, p.Topic) {
+		noDedup := g.DuplicateWindow == 0 || len(headers.id) == 0
+		ok = mine && (noDedup || !p.ids.addAndCheck(now, r, headers, g))
 	}
 	if ok && g.Ordered {
 		key = keyOf(r)
@@ -212,13 +218,13 @@ func (p *Partition) admits(now int64, r *Record, l labels, mine bool) (key uint6
 	return key, ok
 }
 
-// recallIDs rebuilds the previous leader's duplicate window from a page.
-func (p *Partition) recallIDs(now int64, page *Page) {
-	records := page.Since(p.recall)
+// rebuildIDs rebuilds the previous leader's duplicate window from a page.
+func (p *Partition) rebuildIDs(now int64, page *Page) {
+	records := page.Since(p.idsReadTo)
 	for i := 0; i < len(records) && records[i].Offset < p.next; i++ {
-		p.admits(now, &records[i], labelsOf(&records[i], p.Topic), false)
+		p.admits(now, &records[i], queueHeadersOf(&records[i], p.Topic), false)
 	}
-	p.recall = min(page.To, p.next)
+	p.idsReadTo = min(page.To, p.next)
 }
 
 // keyOf returns the hash by which a record is ordered, or 0 if it has no key. Two keys with the same hash merely wait
@@ -247,34 +253,37 @@ func (p *Partition) fits(f *Fetch, r *Record) bool {
 // neighbours' deliveries: in the second half of its deliveries a record comes in ever smaller fetches, and for the last
 // delivery it comes alone.
 func (p *Partition) throttle(f *Fetch, e *entry) bool {
-	most := p.set.DeliveriesMax
-	if most > 2 && e.count == most-1 {
+	most := p.settings.DeliveriesMax
+	if most > 2 && e.deliveries == most-1 {
 		f.limit = 1
 		return f.taken == 0
 	}
-	if half := max(2, (most+1)/2); e.count >= half && f.limit == 0 {
-		f.limit = max(1, int(e.cohort)>>(e.count-half+1))
+	if half := max(2, (most+1)/2); e.deliveries >= half && f.limit == 0 {
+		f.limit = max(1, int(e.cohort)>>(e.deliveries-half+1))
 	}
 	return true
 }
 
 // deliver locks a record, unless it has expired. left is the number of lower entries that the fetch has left free.
-func (p *Partition) deliver(now int64, f *Fetch, e *entry, r *Record, l labels, left int) {
-	e.quiet = l.quiet
-	if l.ttl > 0 && now-p.ExpiryLag > l.expiresAt(&r.Record) {
+func (p *Partition) deliver(now int64, f *Fetch, e *entry, r *Record, headers queueHeaders, left int) {
+	e.quiet = headers.quiet
+	if headers.ttl > 0 && now-p.ExpiryLag > headers.expiresAt(&r.Record) {
 		p.decide(e, Expired, 0)
 		return
 	}
-	f.Change = max(f.Change, p.expose(f, e, left))
+	f.Change = max(f.Change, p.coverDelivery(f, e, left))
 	if e.phase == free {
-		p.exposure.taken++
+		p.window.taken++
 	}
-	e.phase, e.holder, e.since, e.mode = locked, f.Holder, now, f.Mode
-	f.Change = max(f.Change, p.hold(now, e))
+	e.phase = locked
+	e.holder = f.Holder
+	e.since = now
+	e.mode = f.Mode
+	f.Change = max(f.Change, p.extendLock(now, e))
 	p.locks++
-	f.Expiring = f.Expiring || l.ttl > 0 || f.Mode == Relaying
+	f.Expiring = f.Expiring || headers.ttl > 0 || f.Mode == Relaying
 	f.taken++
 	f.Records--
 	f.Bytes -= len(r.Raw)
-	f.Got = append(f.Got, Delivery{r, e.count + 1, e.suspect && f.Mode != Plain})
+	f.Got = append(f.Got, Delivery{r, e.deliveries + 1, e.suspect && f.Mode != Plain})
 }

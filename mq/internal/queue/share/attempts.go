@@ -6,11 +6,14 @@ import (
 	"unique"
 )
 
+// This file serves administrators: it lists a partition's running and retrying records with their last errors, and ends
+// the wait before a retry on request. The errors are kept only in memory.
+
 // lastErrorBytesMax bounds the error that is kept for each unfinished record.
 const lastErrorBytesMax = 256
 
-// outcomes is what a Partition remembers of past deliveries, for administrators.
-type outcomes struct {
+// deliveryStats is what a Partition remembers of past deliveries, for administrators.
+type deliveryStats struct {
 	dropped         int64 // see State.Dropped
 	handled, failed int64 // deliveries since NewPartition
 	// lastErrors is by offset. In an outage thousands of records fail with the same text, which they then share.
@@ -18,7 +21,7 @@ type outcomes struct {
 }
 
 // note records a member's verdict on a record.
-func (o *outcomes) note(offset int64, verdict int8, remark *Remark) {
+func (o *deliveryStats) note(offset int64, verdict int8, remark *Remark) {
 	if verdict == Accept {
 		o.handled++
 		return
@@ -28,7 +31,7 @@ func (o *outcomes) note(offset int64, verdict int8, remark *Remark) {
 	}
 }
 
-func (o *outcomes) noteFailure(offset int64, text string) {
+func (o *deliveryStats) noteFailure(offset int64, text string) {
 	o.failed++
 	if o.lastErrors == nil {
 		o.lastErrors = map[int64]unique.Handle[string]{}
@@ -39,7 +42,7 @@ func (o *outcomes) noteFailure(offset int64, text string) {
 	o.lastErrors[offset] = unique.Make(text)
 }
 
-func (o *outcomes) lastError(offset int64) string {
+func (o *deliveryStats) lastError(offset int64) string {
 	if text, ok := o.lastErrors[offset]; ok {
 		return text.Value()
 	}
@@ -61,7 +64,7 @@ type Attempt struct {
 func (p *Partition) Running(from int64, n int) (list []Attempt) {
 	for i := p.index(from); i < len(p.entries) && len(list) < n; i++ {
 		if e := &p.entries[i]; e.phase == locked {
-			list = append(list, Attempt{e.offset, e.since, int(e.count) + 1, p.outcomes.lastError(e.offset)})
+			list = append(list, Attempt{e.offset, e.since, int(e.deliveries) + 1, p.stats.lastError(e.offset)})
 		}
 	}
 	return list
@@ -71,7 +74,7 @@ func (p *Partition) Running(from int64, n int) (list []Attempt) {
 func (p *Partition) Retrying(from int64, n int) (list []Attempt) {
 	for i := p.index(from); i < len(p.entries) && len(list) < n; i++ {
 		if e := &p.entries[i]; e.phase == waiting {
-			list = append(list, Attempt{e.offset, p.dueOf(e), int(e.count), p.outcomes.lastError(e.offset)})
+			list = append(list, Attempt{e.offset, p.dueOf(e), int(e.deliveries), p.stats.lastError(e.offset)})
 		}
 	}
 	return list
@@ -82,10 +85,10 @@ func (p *Partition) RetryNow(now int64, chosen func(offset int64) bool) (retried
 	for i := range p.entries {
 		e := &p.entries[i]
 		// An earlier leader's durable lock was saved as a wait, and its member may still be at work.
-		mayBeLocked := p.set.DurableLocks && e.holder == 0 && p.dueOf(e) <= now+p.set.LockDuration
+		mayBeLocked := p.settings.DurableLocks && e.holder == 0 && p.dueOf(e) <= now+p.settings.LockDuration
 		if e.phase == waiting && !mayBeLocked && chosen(e.offset) {
 			e.due = 0
-			p.held = append(p.held, e.offset)
+			p.alsoToSave = append(p.alsoToSave, e.offset)
 			p.place(now, e)
 			retried++
 		}

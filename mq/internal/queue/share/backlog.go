@@ -6,12 +6,14 @@ import (
 	"slices"
 )
 
+// An entry is the in-memory state of an unfinished record, and a Partition has a limited number of them.
+//
 // In an ordered group, one busy key could fill all entries with blocked records, and stall the other keys. So once half
 // of the entries are in use, such records stay only in the log, as the key's backlog. A backlog holds all records of
 // its key after the key's last entry, so saving Run.More on that entry is enough.
 //
 //  1. addToBacklog starts or extends a backlog, instead of adding an entry.
-//  2. When the key's last entry reaches the front, it becomes starved instead of free.
+//  2. When the key's last entry reaches the front, it becomes "starved": it is not delivered before step 3.
 //  3. reread finds the key's next records in the log, gives them entries, and frees the starved entry.
 
 // backlog stands for the unfinished records of one key that have no entries.
@@ -35,7 +37,7 @@ type backlogs struct {
 
 // backlogAfter returns the backlog that follows an entry, or nil.
 func (p *Partition) backlogAfter(e *entry) *backlog {
-	if len(p.backlogs.byKey) == 0 || e.behind != 0 {
+	if len(p.backlogs.byKey) == 0 || e.nextOfKey != 0 {
 		return nil
 	}
 	return p.backlogs.byKey[e.key]
@@ -43,9 +45,11 @@ func (p *Partition) backlogAfter(e *entry) *backlog {
 
 func (s *backlogs) open(key uint64, from, to int64) {
 	if len(s.byKey) == 0 {
-		s.byKey, s.from = map[uint64]*backlog{}, from
+		s.byKey = map[uint64]*backlog{}
+		s.from = from
 	}
-	s.byKey[key], s.from = &backlog{from: from, to: to}, min(s.from, from)
+	s.byKey[key] = &backlog{from: from, to: to}
+	s.from = min(s.from, from)
 }
 
 func (s *backlogs) setStarving(b *backlog, on bool) {
@@ -74,7 +78,7 @@ func (s *Settings) pendingMax() int { return cmp.Or(s.EntriesMax, PendingMax) }
 func (p *Partition) tracked() int { return len(p.entries) - p.gone + len(p.backlogs.byKey) }
 
 // AtLimit reports whether the group has as many unfinished records as it can keep track of.
-func (p *Partition) AtLimit() bool { return p.tracked() >= p.set.pendingMax() }
+func (p *Partition) AtLimit() bool { return p.tracked() >= p.settings.pendingMax() }
 
 // full reports whether the group reads no new records. That is also the case if a new id would evict one that reread
 // needs to recognize a duplicate in a backlog.
@@ -100,17 +104,17 @@ func (p *Partition) addToBacklog(r *Record, key uint64) bool {
 	if key == 0 && r.Key != nil {
 		s.unordered = r.Offset + 1
 	}
-	if key == 0 || !p.set.Backlogs || p.tracked() < p.set.pendingMax()/2 {
+	if key == 0 || !p.settings.Backlogs || p.tracked() < p.settings.pendingMax()/2 {
 		return false
 	}
 
 	last, ok := p.lastOfKey[key]
-	if !ok || last < s.unordered || p.at(last).phase != blocked {
+	if !ok || last < s.unordered || p.entryAt(last).phase != blocked {
 		return false
 	}
 	s.open(key, r.Offset, r.Offset+1)
 	s.records++
-	p.held = append(p.held, last)
+	p.alsoToSave = append(p.alsoToSave, last)
 	return true
 }
 
@@ -129,7 +133,7 @@ func (s *backlogs) starvedAt() int64 {
 // begin in the page, so that busy keys share the reading.
 func (p *Partition) reread(page *Page) {
 	s := &p.backlogs
-	quota := p.set.pendingMax() / 4 / len(s.byKey)
+	quota := p.settings.pendingMax() / 4 / len(s.byKey)
 	var found []entry
 	for i := range page.Records {
 		r := &page.Records[i]
@@ -138,8 +142,8 @@ func (p *Partition) reread(page *Page) {
 		served := b != nil && !b.stopped && b.from >= page.From
 		switch {
 		case !served || r.Offset < b.from || r.Offset >= b.to:
-		case !p.set.Takes(p.group, p.Topic, r) || p.ids.repeatedAt(r.Offset):
-		case !b.starving && (b.entries >= quota || p.tracked()+len(found) >= p.set.pendingMax()):
+		case !p.settings.Takes(p.group, p.Topic, r) || p.ids.isDuplicateAt(r.Offset):
+		case !b.starving && (b.entries >= quota || p.tracked()+len(found) >= p.settings.pendingMax()):
 			b.from, b.stopped = r.Offset, true
 		default:
 			found = append(found, entry{offset: r.Offset, key: key, cohort: 1})
@@ -170,16 +174,16 @@ func (p *Partition) insert(found []entry) {
 		p.entries[old+i+1] = found[i]
 	}
 	for _, e := range found {
-		last := p.at(p.lastOfKey[e.key])
-		last.behind, p.lastOfKey[e.key] = e.offset, e.offset
-		p.held = append(p.held, e.offset)
+		last := p.entryAt(p.lastOfKey[e.key])
+		last.nextOfKey, p.lastOfKey[e.key] = e.offset, e.offset
+		p.alsoToSave = append(p.alsoToSave, e.offset)
 		p.detachBacklog(last)
 	}
 }
 
 // detachBacklog saves that no backlog follows an entry any more, and frees the entry if it has waited for that.
 func (p *Partition) detachBacklog(e *entry) {
-	p.held = append(p.held, e.offset)
+	p.alsoToSave = append(p.alsoToSave, e.offset)
 	if e.phase == starved {
 		p.place(0, e) // it has never been delivered, and so has no wait
 	}
@@ -196,7 +200,7 @@ func (p *Partition) endBacklogs() {
 		}
 		s.setStarving(b, false)
 		delete(s.byKey, key)
-		p.detachBacklog(p.at(p.lastOfKey[key]))
+		p.detachBacklog(p.entryAt(p.lastOfKey[key]))
 	}
 	if len(s.byKey) == 0 {
 		s.records = 0
@@ -213,7 +217,7 @@ func (p *Partition) trimBacklogs(offset int64) (dropped int64) {
 	}
 	for _, b := range s.byKey {
 		if b.from < offset {
-			b.from, p.wanted = offset, true
+			b.from, p.needsSave = offset, true
 			dropped++
 		}
 	}

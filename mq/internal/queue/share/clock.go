@@ -43,31 +43,31 @@ func AppendedAt(header []byte, timestamp int64) (at int64, ok bool) {
 }
 
 // appendedAt returns the time of the record's append.
-func (l labels) appendedAt(r *batch.Record) int64 {
-	at, _ := AppendedAt(l.appended, r.Timestamp)
+func (h queueHeaders) appendedAt(r *batch.Record) int64 {
+	at, _ := AppendedAt(h.appended, r.Timestamp)
 	return at
 }
 
 // sentAt returns when the record first reached a broker.
-func (l labels) sentAt(r *batch.Record) int64 {
-	if l.delayed > 0 {
-		return r.Timestamp - l.delayed
+func (h queueHeaders) sentAt(r *batch.Record) int64 {
+	if h.delayed > 0 {
+		return r.Timestamp - h.delayed
 	}
-	return l.appendedAt(r)
+	return h.appendedAt(r)
 }
 
 // expiresAt returns the last moment at which the record may be delivered, or Never.
-func (l labels) expiresAt(r *batch.Record) int64 {
-	if at := l.appendedAt(r); l.ttl > 0 && l.ttl < Never-max(at, 0) {
-		return at + l.ttl
+func (h queueHeaders) expiresAt(r *batch.Record) int64 {
+	if at := h.appendedAt(r); h.ttl > 0 && h.ttl < Never-max(at, 0) {
+		return at + h.ttl
 	}
 	return Never
 }
 
 // SentAt returns when a record first reached a broker, and whether it has an id.
 func SentAt(r *Record) (at int64, hasID bool) {
-	l := labelsOf(r, "")
-	return l.sentAt(&r.Record), len(l.id) > 0
+	headers := queueHeadersOf(r, "")
+	return headers.sentAt(&r.Record), len(headers.id) > 0
 }
 
 // Stamp returns a batch's records with a HeaderAppended on each that needs one, or nil if nothing changes. section is
@@ -86,9 +86,9 @@ func Stamp(now int64, h *batch.Header, section []byte) (*batch.Builder, error) {
 		for k, v, rest, ok := rec.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
 			headers = append(headers, batch.RecordHeader{Key: string(k), Value: v})
 		}
-		l := labelsOf(&rec, "")
-		at, given := AppendedAt(l.appended, rec.Timestamp)
-		timed := l.ttl > 0 || len(l.id) > 0
+		parsed := queueHeadersOf(&rec, "")
+		at, given := AppendedAt(parsed.appended, rec.Timestamp)
+		timed := parsed.ttl > 0 || len(parsed.id) > 0
 		needs := !given && timed && Skewed(rec.Timestamp, now)
 		if needs || (given && at == rec.Timestamp) {
 			changed, headers = true, slices.DeleteFunc(headers, func(h batch.RecordHeader) bool { return h.Key == HeaderAppended })

@@ -10,15 +10,18 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
+// This file has the binary formats of a group's State: the records of __share_group_state, the calls between brokers,
+// and the tagged fields that clients send.
+
 // Everything here begins with two bytes of format, where Kafka has the type of a record or the key of a request: its
 // tools pass over what they do not know. Numbers are unsigned varints, and a text has its length before it.
 //
 //	key     format, group, topic id, partition, slot
-//	value   format, leader epoch, owner, number, state, marks
+//	value   format, leader epoch, owner, number, state, trailer
 //	state   next, next-recall, runs, and for each: distance from the last one, length-1, fate, count, due, key
-//	marks   window, end of the suspects, backlogged, a byte for each run (1 suspect, 2 more), and dropped unless 0
+//	trailer window, end of the suspects, backlogged, a byte for each run (1 suspect, 2 more), and dropped unless 0
 //
-// Marks end a value, a call or a response, where earlier releases ignore them. They are left out if all are zero.
+// The trailer ends a value, a call or a response, where earlier releases ignore it. It is left out if it is all zeros.
 const format = "v1"
 
 var errFormat = errors.New("share: damaged, or of a later release")
@@ -26,7 +29,7 @@ var errFormat = errors.New("share: damaged, or of a later release")
 // waitMax bounds Remark.Wait: as many milliseconds as a time.Duration holds.
 const waitMax = math.MaxInt64/1_000_000 + 1
 
-func begin() []byte { return append(make([]byte, 0, 64), format...) }
+func newBuffer() []byte { return append(make([]byte, 0, 64), format...) }
 
 func appendNumbers(b []byte, numbers ...int64) []byte {
 	for _, n := range numbers {
@@ -52,27 +55,27 @@ func appendState(b []byte, s *State) []byte {
 }
 
 const (
-	markSuspect = 1 << iota
-	markMore
+	flagSuspect = 1 << iota
+	flagMore
 )
 
-func (r Run) marks() (m byte) {
+func (r Run) flags() (m byte) {
 	if r.Suspect {
-		m |= markSuspect
+		m |= flagSuspect
 	}
 	if r.More {
-		m |= markMore
+		m |= flagMore
 	}
 	return m
 }
 
-func appendMarks(b []byte, s *State) []byte {
-	if s.Window|s.SuspectsEnd|s.Backlogged|s.Dropped == 0 && !slices.ContainsFunc(s.Runs, func(r Run) bool { return r.marks() != 0 }) {
+func appendTrailer(b []byte, s *State) []byte {
+	if s.Window|s.SuspectsEnd|s.Backlogged|s.Dropped == 0 && !slices.ContainsFunc(s.Runs, func(r Run) bool { return r.flags() != 0 }) {
 		return b
 	}
 	b = appendNumbers(b, s.Window, s.SuspectsEnd, s.Backlogged)
 	for _, r := range s.Runs {
-		b = append(b, r.marks())
+		b = append(b, r.flags())
 	}
 	if s.Dropped > 0 {
 		b = appendNumbers(b, s.Dropped)
@@ -114,14 +117,14 @@ func (r *reader) state() (s State) {
 	return s
 }
 
-// marks reads the marks of a state, if there are any.
-func (r *reader) marks(s *State) {
+// trailer reads the trailer of a state, if there is one.
+func (r *reader) trailer(s *State) {
 	if r.Len() == 0 {
 		return
 	}
 	s.Window, s.SuspectsEnd, s.Backlogged = r.UpTo(min(windowMax, math.MaxInt64-s.Next)), r.int64(), r.UpTo(math.MaxInt64-PendingMax)
 	for i, m := range r.Bytes(int64(len(s.Runs))) {
-		s.Runs[i].Suspect, s.Runs[i].More = m&markSuspect != 0, m&markMore != 0
+		s.Runs[i].Suspect, s.Runs[i].More = m&flagSuspect != 0, m&flagMore != 0
 	}
 	if r.Len() > 0 {
 		s.Dropped = r.int64()
@@ -129,7 +132,7 @@ func (r *reader) marks(s *State) {
 }
 
 func encodeKey(group string, p Part, slot int) []byte {
-	return appendNumbers(appendPart(appendText(begin(), group), p), int64(slot))
+	return appendNumbers(appendPart(appendText(newBuffer(), group), p), int64(slot))
 }
 
 func parseKey(b []byte) (group string, p Part, slot int, err error) {
@@ -138,49 +141,49 @@ func parseKey(b []byte) (group string, p Part, slot int, err error) {
 	return group, p, slot, r.Err()
 }
 
-func encodeVersion(v *version) []byte {
-	return appendMarks(appendState(appendNumbers(begin(), int64(v.leaderEpoch), int64(v.owner), v.number), &v.state), &v.state)
+func encodeValue(v *recordValue) []byte {
+	return appendTrailer(appendState(appendNumbers(newBuffer(), int64(v.leaderEpoch), int64(v.owner), v.number), &v.state), &v.state)
 }
 
-func parseVersion(b []byte) (version, error) {
+func parseValue(b []byte) (recordValue, error) {
 	r := newReader(b)
-	v := version{r.int32(), r.Uvarint(), r.int64(), r.state()}
-	r.marks(&v.state)
+	v := recordValue{r.int32(), r.Uvarint(), r.int64(), r.state()}
+	r.trailer(&v.state)
 	return v, r.Err()
 }
 
 // Encode returns what ParseCall reads.
 func (c *Call) Encode() []byte {
-	b := appendPart(appendText(appendNumbers(begin(), int64(c.Op)), c.Group), c.Part)
-	return appendMarks(appendState(appendNumbers(b, int64(c.LeaderEpoch), int64(c.Owner), c.Number, c.End), &c.State), &c.State)
+	b := appendPart(appendText(appendNumbers(newBuffer(), int64(c.Op)), c.Group), c.Part)
+	return appendTrailer(appendState(appendNumbers(b, int64(c.LeaderEpoch), int64(c.Owner), c.Number, c.End), &c.State), &c.State)
 }
 
 // ParseCall reads another broker's call.
 func ParseCall(b []byte) (Call, error) {
 	r := newReader(b)
 	c := Call{Op(r.UpTo(int64(Read))), r.text(math.MaxInt16), r.part(), r.int32(), r.Uvarint(), r.int64(), r.int64(), r.state()}
-	r.marks(&c.State)
+	r.trailer(&c.State)
 	return c, r.Err()
 }
 
 // Encode returns what ParseResponse reads.
 func (a *Response) Encode() []byte {
-	b := appendNumbers(appendState(appendNumbers(begin(), int64(uint16(a.Code))), &a.State), int64(len(a.Progress)))
+	b := appendNumbers(appendState(appendNumbers(newBuffer(), int64(uint16(a.Code))), &a.State), int64(len(a.Progress)))
 	for _, p := range a.Progress {
 		b = appendNumbers(appendPart(b, p.Part), int64(p.LeaderEpoch), p.Start, p.Finished)
 	}
-	return appendMarks(b, &a.State)
+	return appendTrailer(b, &a.State)
 }
 
 // ParseResponse reads another broker's response.
 func ParseResponse(b []byte) (Response, error) {
 	r := newReader(b)
-	a := Response{Code: kerr.Code(r.UpTo(math.MaxUint16)), State: r.state()}
+	resp := Response{Code: kerr.Code(r.UpTo(math.MaxUint16)), State: r.state()}
 	for n := r.int64(); n > 0 && r.Err() == nil; n-- {
-		a.Progress = append(a.Progress, Progress{r.part(), r.int32(), r.int64(), r.int64()})
+		resp.Progress = append(resp.Progress, Progress{r.part(), r.int32(), r.int64(), r.int64()})
 	}
-	r.marks(&a.State)
-	return a, r.Err()
+	r.trailer(&resp.State)
+	return resp, r.Err()
 }
 
 // Encode returns what ParseRemark reads.
@@ -189,7 +192,7 @@ func (m *Remark) Encode() []byte {
 	if m.Untouched {
 		untouched = 1
 	}
-	return appendText(appendNumbers(begin(), m.Wait, untouched), m.Reason)
+	return appendText(appendNumbers(newBuffer(), m.Wait, untouched), m.Reason)
 }
 
 // ParseRemark reads the tagged field RemarkTag.
@@ -208,13 +211,13 @@ const CallTag = 10_000
 // In a partition of AlterShareGroupOffsets it replaces the start offset, and the response has it to confirm that.
 const StateTag = 10_001
 
-// Encode returns what ParseState reads. That format has no marks, so it ends where the first backlog begins: the
+// Encode returns what ParseState reads. That format has no trailer, so it ends where the first backlog begins: the
 // records from there on count as unread.
 func (s *State) Encode() []byte {
 	if i := slices.IndexFunc(s.Runs, func(r Run) bool { return r.More }); i >= 0 {
-		s = new(s.cut(s.Runs[i].Last + 1))
+		s = new(s.truncated(s.Runs[i].Last + 1))
 	}
-	return appendState(begin(), s)
+	return appendState(newBuffer(), s)
 }
 
 // ParseState reads the value of StateTag. It drops the batch ids of dead letters, which mean nothing in another

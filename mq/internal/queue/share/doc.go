@@ -20,7 +20,7 @@
 //	partition.go    entries, time, saving
 //	acquire.go      fetches
 //	acknowledge.go  verdicts
-//	suspects.go     what a crash may have had in flight, and runs alone afterwards
+//	suspects.go     what a crash may have had in flight, and runs alone afterwards; suspect_window.go bounds it
 //	backlog.go      the records of busy keys, which have no entries
 //	letters.go      dead letters; batch_id.go has them written once; sources.go lists whose letters a topic holds
 //	labels.go       the headers that mean something to a queue; filter.go and duplicates.go go by them
@@ -32,5 +32,5 @@
 //	turns.go        which priority a receiver serves next; pace.go says how much it fetches ahead, and when
 //	redriven.go     which dead letters were sent back
 //	settings.go     the settings of a group
-//	receiver_config.go         what one receiver asks for; registry.go combines receiver configs, selection.go applies their filters
+//	receiver_config.go         what one receiver asks for; registry.go combines these, selection.go applies their filters
 package share

@@ -5,6 +5,10 @@ import (
 	"sort"
 )
 
+// A queue with a duplicate window skips a record if an earlier one with the same id was sent within that time of it. A
+// sliding window counts from every copy, and a fixed window only from the copy that was taken. The leader adds each id
+// as it reads the log (addAndCheck), and drops ids when no record can repeat them any more (Forget).
+
 const (
 	// dedupEntriesMax bounds a group's remembered ids per partition; beyond it the oldest are dropped early.
 	dedupEntriesMax = 250_000
@@ -15,42 +19,43 @@ const (
 // dedupWindow holds the ids of recent records. It is a function of the log, so only an offset is saved and the next
 // leader rereads it. Delayed messages make the order of the log differ from the order of sending.
 type dedupWindow struct {
-	list   []dedupEntry // by offset
-	first  int64        // the number of list[0]; entries are numbered consecutively
-	newest map[[16]byte]int64
-	// No record from the offset pending.end on was sent before pending.sent. end is 0 if nothing is known.
-	pending struct{ end, sent int64 }
+	list   []dedupEntry       // by offset
+	first  int64              // the number of list[0]; entries are numbered consecutively
+	newest map[[16]byte]int64 // by the hash of an id, the number of its last entry that opens a window
+	// No record from the offset horizon.end on was sent before horizon.sent. end is 0 if nothing is known.
+	horizon struct{ end, sent int64 }
 }
 
+// dedupEntry is one record's id, hashed, with its times in milliseconds.
 type dedupEntry struct {
 	id                     [16]byte
 	offset, sent, appended int64
 	previous               int64 // the number of the last entry with this id that opens a window, or -1
-	// reach is the number of the last duplicate that fell into this entry's fixed window, or -1 in such a duplicate.
-	// Both must be dropped together: a leader that reread the duplicate without this entry would take it for the first
-	// copy.
-	reach int64
-	// ahead is how far the clock was set back since it dated the record, as far as that is known.
-	ahead     int64
-	duplicate bool
+	// lastDuplicate is the number of the last duplicate that fell into this entry's fixed window, or -1 in such a
+	// duplicate. Both must be dropped together: a leader that reread the duplicate without this entry would take it for
+	// the first copy.
+	lastDuplicate int64
+	// clockSetBack is how far the clock was set back since it dated the record, as far as that is known.
+	clockSetBack int64
+	duplicate    bool
 }
 
 // sentByPresentClock returns the time of sending, as if the clock had not been set back since.
-func (e *dedupEntry) sentByPresentClock() int64 { return e.sent - max(e.ahead, 0) }
+func (e *dedupEntry) sentByPresentClock() int64 { return e.sent - max(e.clockSetBack, 0) }
 
 // gapTo returns the time between the sending of this entry's record and that of a record which was just read.
 func (e *dedupEntry) gapTo(next *dedupEntry) int64 {
 	sent := e.sentByPresentClock()
-	if next.ahead > 0 { // both were dated before the clock was set back
+	if next.clockSetBack > 0 { // both were dated before the clock was set back
 		sent = e.sent
 	}
 	return max(sent-next.sent, next.sent-sent)
 }
 
-// step follows a step of the date.
+// step adjusts the entries after the wall clock has jumped by some milliseconds.
 func (s *dedupWindow) step(by int64) {
 	for i := range s.list {
-		s.list[i].ahead -= by
+		s.list[i].clockSetBack -= by
 	}
 }
 
@@ -76,8 +81,8 @@ func (s *dedupWindow) drop(n int) {
 // forget drops the first entries that were sent up to a time, as far as no later entry depends on them.
 func (s *dedupWindow) forget(upTo int64) (dropped int) {
 	reach := int64(0)
-	for i := 0; i < len(s.list) && (s.list[i].sentByPresentClock() <= upTo || s.list[i].reach < 0); i++ {
-		if reach = max(reach, s.list[i].reach); reach <= s.first+int64(i) {
+	for i := 0; i < len(s.list) && (s.list[i].sentByPresentClock() <= upTo || s.list[i].lastDuplicate < 0); i++ {
+		if reach = max(reach, s.list[i].lastDuplicate); reach <= s.first+int64(i) {
 			dropped = i + 1
 		}
 	}
@@ -85,16 +90,17 @@ func (s *dedupWindow) forget(upTo int64) (dropped int) {
 	return dropped
 }
 
-// repeats adds a record's id, and reports whether an earlier record with that id was sent less than the duplicate
+// addAndCheck adds a record's id, and reports whether an earlier record with that id was sent less than the duplicate
 // window before or after it.
-func (s *dedupWindow) repeats(now int64, r *Record, l labels, g Guarantees) (duplicate bool) {
+func (s *dedupWindow) addAndCheck(now int64, r *Record, headers queueHeaders, g Guarantees) (duplicate bool) {
 	if len(s.list) >= dedupEntriesMax {
 		s.drop(1)
 	}
-	sum, number := sha256.Sum256(l.id), s.first+int64(len(s.list))
-	e := dedupEntry{id: [16]byte(sum[:]), offset: r.Offset, sent: l.sentAt(&r.Record), appended: l.appendedAt(&r.Record), previous: -1}
+	sum := sha256.Sum256(headers.id)
+	number := s.first + int64(len(s.list))
+	e := dedupEntry{id: [16]byte(sum[:]), offset: r.Offset, sent: headers.sentAt(&r.Record), appended: headers.appendedAt(&r.Record), previous: -1}
 	if e.appended > now+AheadMax {
-		e.ahead = e.appended - now
+		e.clockSetBack = e.appended - now
 	}
 
 	if at, seen := s.newest[e.id]; seen {
@@ -106,7 +112,7 @@ func (s *dedupWindow) repeats(now int64, r *Record, l labels, g Guarantees) (dup
 			break
 		}
 		if duplicate = other.gapTo(&e) < g.DuplicateWindow; duplicate && g.FixedWindow {
-			other.reach, e.reach = number, -1
+			other.lastDuplicate, e.lastDuplicate = number, -1
 		}
 		at = other.previous
 	}
@@ -114,7 +120,7 @@ func (s *dedupWindow) repeats(now int64, r *Record, l labels, g Guarantees) (dup
 	if s.newest == nil {
 		s.newest = map[[16]byte]int64{}
 	}
-	if e.reach == 0 {
+	if e.lastDuplicate == 0 {
 		s.newest[e.id] = number
 	}
 	e.duplicate = duplicate
@@ -122,8 +128,8 @@ func (s *dedupWindow) repeats(now int64, r *Record, l labels, g Guarantees) (dup
 	return duplicate
 }
 
-// repeatedAt reports whether the record at an offset was found to be a duplicate.
-func (s *dedupWindow) repeatedAt(offset int64) bool {
+// isDuplicateAt reports whether the record at an offset was found to be a duplicate.
+func (s *dedupWindow) isDuplicateAt(offset int64) bool {
 	i := sort.Search(len(s.list), func(i int) bool { return s.list[i].offset >= offset })
 	return i < len(s.list) && s.list[i].offset == offset && s.list[i].duplicate
 }
@@ -131,12 +137,12 @@ func (s *dedupWindow) repeatedAt(offset int64) bool {
 // ForgetAt returns when the window of the oldest id ends, or Never. It returns 0 while ids are still to be reread.
 func (p *Partition) ForgetAt() int64 {
 	switch {
-	case p.recall < p.next:
+	case p.idsReadTo < p.next:
 		return 0
 	case len(p.ids.list) == 0:
 		return Never
 	}
-	return p.ids.list[0].sentByPresentClock() + p.set.longestWindow()
+	return p.ids.list[0].sentByPresentClock() + p.settings.longestWindow()
 }
 
 // Forget drops the ids that no record can repeat any more. The caller knows that no record from the offset end on was
@@ -147,11 +153,11 @@ func (p *Partition) Forget(end, sent int64) {
 	if len(p.backlogs.byKey) > 0 { // its records will be judged by these ids
 		return
 	}
-	if s.pending.end == 0 || end <= p.next { // a group that lags must reach one end before it is given the next
-		s.pending.end, s.pending.sent = end, sent
+	if s.horizon.end == 0 || end <= p.next { // a group that lags must reach one end before it is given the next
+		s.horizon.end, s.horizon.sent = end, sent
 	}
-	if s.pending.end <= p.next && p.recall == p.next {
-		p.wanted = s.forget(s.pending.sent-p.set.longestWindow()) > 0 || p.wanted
-		s.pending.end = 0
+	if s.horizon.end <= p.next && p.idsReadTo == p.next {
+		p.needsSave = s.forget(s.horizon.sent-p.settings.longestWindow()) > 0 || p.needsSave
+		s.horizon.end = 0
 	}
 }

@@ -2,6 +2,9 @@ package share
 
 import "slices"
 
+// The Store holds each group's State, a list of runs of unfinished offsets, and receives a stream of small changes to
+// it. This file makes applying those changes cheap.
+
 // eagerRuns is the size up to which a State takes each change at once.
 const eagerRuns = 64
 
@@ -22,20 +25,20 @@ func (h *history) add(change State) {
 	}
 	h.runs += len(change.Runs) + 1
 	if len(h.base.Runs) <= eagerRuns+h.runs || change.Next < next { // merged changes would forget a lower Next
-		*h = history{base: h.now().changed(&change)}
+		*h = history{base: h.current().withChange(&change)}
 		return
 	}
 	change.Runs = slices.Clone(change.Runs)
 	h.changes = append(h.changes, change)
 }
 
-// within reports whether the State is known to have at most the given number of runs.
-func (h *history) within(runs int) bool { return len(h.changes) == 0 && len(h.base.Runs) <= runs }
+// hasAtMost reports whether the State is known to have at most the given number of runs.
+func (h *history) hasAtMost(runs int) bool { return len(h.changes) == 0 && len(h.base.Runs) <= runs }
 
-// now returns the State after all changes.
-func (h *history) now() *State {
+// current returns the State after all changes.
+func (h *history) current() *State {
 	if len(h.changes) > 0 {
-		*h = history{base: h.base.changed(merged(h.changes))}
+		*h = history{base: h.base.withChange(merged(h.changes))}
 	}
 	return &h.base
 }

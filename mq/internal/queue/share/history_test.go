@@ -26,14 +26,14 @@ func TestHistoryIsItsChangesInTurn(t *testing.T) {
 			for at := rng.Int64N(change.Next); at < change.Next; at += 5 + rng.Int64N(change.Next/2) {
 				change.add(Run{First: at, Last: at + rng.Int64N(5), Fate: Fate(rng.IntN(3)), Count: int16(rng.IntN(2))})
 			}
-			want = want.changed(&change)
+			want = want.withChange(&change)
 			h.add(change)
 			clear(change.Runs)
 			if rng.IntN(40) == 0 {
-				require.Equal(t, want, *h.now(), "seed %d", seed)
+				require.Equal(t, want, *h.current(), "seed %d", seed)
 			}
 		}
-		require.Equal(t, want, *h.now(), "seed %d", seed)
+		require.Equal(t, want, *h.current(), "seed %d", seed)
 	}
 }
 
@@ -47,5 +47,5 @@ func TestSmallChangesDoNotCopyTheState(t *testing.T) {
 		}
 	}
 	require.Zero(t, copies)
-	require.EqualValues(t, slotsMax, h.now().Start())
+	require.EqualValues(t, slotsMax, h.current().Start())
 }

@@ -52,13 +52,15 @@ func (s *Settings) Interest(member *Filter) (in Interest, selective bool) {
 // Address returns the subject of a record of the topic, and the only group that it is for, or nil. That group takes it
 // whatever its filter.
 func Address(r *Record, topic string) (subject, group []byte) {
-	l := labelsOf(r, topic)
-	return l.subject, l.queue
+	headers := queueHeadersOf(r, topic)
+	return headers.subject, headers.queue
 }
 
 // Pass moves the group from one offset to another, between which no record is in its Interest.
 func (p *Partition) Pass(from, to int64) {
-	if p.recall == p.next && from <= p.next && p.next < to {
-		p.next, p.recall, p.wanted = to, to, true
+	if p.idsReadTo == p.next && from <= p.next && p.next < to {
+		p.next = to
+		p.idsReadTo = to
+		p.needsSave = true
 	}
 }

@@ -81,8 +81,8 @@ func (f Fate) Message() string {
 	return "Offset delivery count exceeded the threshold."
 }
 
-// labels are the parsed queue headers of a record. A time to live that is not a number is ignored.
-type labels struct {
+// queueHeaders are the parsed queue headers of a record. A time to live that is not a number is ignored.
+type queueHeaders struct {
 	subject, id, queue []byte
 	appended           []byte
 	ttl, delayed       int64
@@ -92,39 +92,41 @@ type labels struct {
 
 // SubjectOf returns the value of HeaderSubject.
 func SubjectOf(headers batch.Headers) []byte {
-	return labelsOf(&Record{Record: batch.Record{Headers: headers}}, "").subject
+	return queueHeadersOf(&Record{Record: batch.Record{Headers: headers}}, "").subject
 }
 
 // Quiet reports whether a record has HeaderQuiet.
-func (r *Record) Quiet() bool { return labelsOf(r, "").quiet }
+func (r *Record) Quiet() bool { return queueHeadersOf(r, "").quiet }
 
-// labelsOf reads the headers of a record of the topic.
-func labelsOf(r *Record, topic string) (l labels) {
+// queueHeadersOf reads the headers of a record of the topic.
+func queueHeadersOf(r *Record, topic string) (headers queueHeaders) {
 	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
 		switch string(k) {
 		case HeaderSubject:
-			l.subject = v
+			headers.subject = v
 		case HeaderID:
-			l.id = v
+			headers.id = v
 		case HeaderQueue:
-			l.queue = v
+			headers.queue = v
 		case HeaderQueueTopic:
 			if string(v) != topic { // the record is a copy
-				l.queue = nil
+				headers.queue = nil
 			}
 		case HeaderSkip:
-			l.skips = true
+			headers.skips = true
 		case HeaderTTL:
-			l.ttl, _ = strconv.ParseInt(string(v), 10, 64)
+			headers.ttl, _ = strconv.ParseInt(string(v), 10, 64)
 		case HeaderQuiet:
-			l.quiet = true
+			headers.quiet = true
 		case HeaderAppended:
-			l.appended = v
+			headers.appended = v
 		case HeaderDelayed:
-			l.delayed, _ = strconv.ParseInt(string(v), 10, 50)
+			headers.delayed, _ = strconv.ParseInt(string(v), 10, 50)
 		case LetterGroup: // the headers before it were for the queue that has given the record up
-			l.id, l.queue, l.ttl = nil, nil, 0
+			headers.id = nil
+			headers.queue = nil
+			headers.ttl = 0
 		}
 	}
-	return l
+	return headers
 }

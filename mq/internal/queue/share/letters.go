@@ -1,5 +1,12 @@
 package share
 
+// A record that a group gives up is "dying" until its dead letter is written. The letter must be written once even if
+// the leader fails, so its batch gets a BatchID, by which the dead-letter topic drops a second copy.
+//
+//  1. Letters returns dying records, and the caller gives some of them a batch id with Stamp.
+//  2. When that id is saved, Letters returns the same records with it, and the caller writes the batch.
+//  3. LettersWritten finishes the records. If the batch is refused, Postpone lets others go first.
+
 // Letter is a record whose dead letter is to be written.
 type Letter struct {
 	Offset int64
@@ -15,13 +22,13 @@ type GivenUp struct {
 	Records int
 }
 
-// tally adds an entry with an unjudged fate to the counts.
-func tally(counts []GivenUp, e *entry) []GivenUp {
+// countGivenUp adds an entry that the broker has given up by itself, without a member's verdict, to the counts.
+func countGivenUp(counts []GivenUp, e *entry) []GivenUp {
 	reason := "the last delivery ended without a verdict"
 	switch {
-	case e.unjudged == Expired:
+	case e.brokerFate == Expired:
 		reason = ReasonExpired
-	case e.unjudged == Rejected:
+	case e.brokerFate == Rejected:
 		reason = ReasonUnwanted
 	case e.suspect:
 		reason = ReasonCrashed
@@ -41,20 +48,21 @@ const ReasonExpired = "the time to live has passed"
 // Letters returns the next dead letters. If they have a batch id, the caller writes them as one batch and calls
 // LettersWritten. Otherwise Letters returns up to n of the oldest, and the caller calls Stamp for as many as fit into a
 // batch. Only one batch has a batch id at a time.
-func (p *Partition) Letters(n int) (out []Letter, t BatchID) {
+func (p *Partition) Letters(n int) (out []Letter, id BatchID) {
 	offsets := p.stamped
 	if len(offsets) == 0 && p.HasLetters() {
 		offsets = p.dying[:min(n, len(p.dying))]
 	}
 	for _, offset := range offsets {
-		e := p.at(offset)
-		l := Letter{offset, e.fate, int(e.count), p.reasons[offset]}
+		e := p.entryAt(offset)
+		l := Letter{offset, e.fate, int(e.deliveries), p.reasons[offset]}
 		if e.suspect && e.fate == Exhausted {
 			l.Reason = ReasonCrashed
 		}
-		out, t = append(out, l), BatchID(e.due)
+		out = append(out, l)
+		id = BatchID(e.due)
 	}
-	return out, t
+	return out, id
 }
 
 // HasLetters reports whether Letters would return any.
@@ -63,10 +71,10 @@ func (p *Partition) HasLetters() bool {
 }
 
 // Stamp gives the first n Letters a batch id. Letters returns them again once that is saved.
-func (p *Partition) Stamp(n int, t BatchID) {
+func (p *Partition) Stamp(n int, id BatchID) {
 	for _, offset := range p.dying[:n] {
-		e := p.at(offset)
-		p.decide(e, e.fate, int64(t))
+		e := p.entryAt(offset)
+		p.decide(e, e.fate, int64(id))
 	}
 	p.dying, p.stampedIn = p.dying[n:], p.Confirm()
 }
@@ -74,7 +82,7 @@ func (p *Partition) Stamp(n int, t BatchID) {
 // LettersWritten records that the Letters with a batch id are written.
 func (p *Partition) LettersWritten() {
 	for _, offset := range p.stamped {
-		p.decide(p.at(offset), Done, 0)
+		p.decide(p.entryAt(offset), Done, 0)
 	}
 	p.stamped = nil
 }
@@ -86,7 +94,7 @@ func (p *Partition) Postpone() {
 		p.dying = append(p.dying[1:], p.dying[0])
 	}
 	for _, offset := range p.stamped {
-		e := p.at(offset)
+		e := p.entryAt(offset)
 		p.decide(e, e.fate, 0)
 	}
 	p.stamped = nil

@@ -16,10 +16,10 @@ type Pace struct {
 	// Done counts the messages that were finished since the last estimate. The caller increments it.
 	Done int
 
-	busy     int
-	at, work int64 // work is the handlers' busy time from the last estimate until at
-	each     int64 // the estimate for one message
-	ahead    int
+	busy       int
+	at, work   int64 // work is the handlers' busy time from the last estimate until at
+	perMessage int64 // the estimate for one message
+	ahead      int
 }
 
 // Busy records how many handlers are busy from now on.
@@ -34,19 +34,23 @@ func (p *Pace) Update(now int64) {
 	p.Busy(now, p.busy)
 	each := p.work / int64(max(p.Done, p.Handlers))
 	if p.Done < p.Handlers {
-		p.each = max(p.each, each)
+		p.perMessage = max(p.perMessage, each)
 	} else {
-		p.each, p.ahead = max(each, (p.each+each)/2), 2*(p.ahead+p.Handlers)
+		p.perMessage = max(each, (p.perMessage+each)/2)
+		p.ahead = 2 * (p.ahead + p.Handlers)
 		p.work, p.Done = 0, 0
 	}
-	p.ahead = int(min(int64(min(p.ahead, max(aheadMax, p.Handlers))), int64(p.Handlers)*paceWindow/max(p.each, 1)))
+
+	limit := min(p.ahead, max(aheadMax, p.Handlers))
+	finishedPerWindow := int64(p.Handlers) * paceWindow / max(p.perMessage, 1)
+	p.ahead = int(min(int64(limit), finishedPerWindow))
 }
 
 // Gather returns how long a receiver's verdicts may wait for its next fetch. took is the duration of the last full
 // fetch. The result is 0 unless the handlers finish all that they fetch ahead in less time, so that round trips bound
 // the rate.
 func (p *Pace) Gather(took int64) int64 {
-	if p.ahead == 0 || took <= int64(p.ahead)*p.each/int64(p.Handlers) {
+	if p.ahead == 0 || took <= int64(p.ahead)*p.perMessage/int64(p.Handlers) {
 		return 0
 	}
 	return min(took, paceWindow)

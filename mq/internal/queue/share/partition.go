@@ -23,36 +23,36 @@ type Holder uint64
 type phase uint8
 
 const (
-	blocked phase = iota
-	starved
-	free
-	locked
-	saving
-	waiting
-	dying
-	gone
+	blocked phase = iota // behind an earlier record of its key
+	starved              // first of its key, but the key's next records must be read from the log first
+	free                 // any member may lock it
+	locked               // a member has it
+	saving               // its new fate is on the way to the Store
+	waiting              // for the time of its retry
+	dying                // given up; its dead letter is not written yet
+	gone                 // finished; the entry awaits removal
 )
 
 // entry is a record that is not finished.
 type entry struct {
-	offset int64
-	due    int64 // locked: when the lock ends; else Run.Due
-	since  int64 // locked: when the lock began; else Partition.level when due was set
-	key    uint64
-	behind int64 // the next entry of the same key, 0 if there is none
-	holder Holder
+	offset    int64
+	due       int64 // locked: when the lock ends; else Run.Due
+	since     int64 // locked: when the lock began; else Partition.clockLevel when due was set
+	key       uint64
+	nextOfKey int64 // the next entry of the same key, 0 if there is none
+	holder    Holder
 	// excluded has a bit for each filter that is known to exclude the record. See selection.
 	excluded     uint64
 	cohort       int32 // how many records were first delivered together with it
-	count        int16 // deliveries that have ended
+	deliveries   int16 // deliveries that have ended
 	phase        phase
 	fate         Fate
 	deferredFate Fate // the fate that it gets instead of becoming free; not saved
 	mode         Mode // locked: that of its fetch
 	suspect      bool
 	quiet        bool // the record is known to have HeaderQuiet; not saved
-	// unjudged is the fate that is being saved, if it gives the record up without a member's verdict.
-	unjudged Fate
+	// brokerFate is the fate that is being saved, if it gives the record up without a member's verdict.
+	brokerFate Fate
 }
 
 // Partition is one group's progress in one partition, while one broker leads the partition. Times are in milliseconds.
@@ -63,9 +63,9 @@ type Partition struct {
 	// ExpiryLag is subtracted from now when times to live are checked. It is 0 unless the brokers' clocks disagree.
 	ExpiryLag int64
 
-	group string
-	set   *Settings
-	next  int64
+	group    string
+	settings *Settings
+	next     int64 // the first offset that the group has not read
 	// entries is in offset order; gone counts those that await removal, and locks those that are locked.
 	entries     []entry
 	gone, locks int
@@ -76,33 +76,33 @@ type Partition struct {
 	reasons     map[int64]string // the members' reasons for dying records
 	lastOfKey   map[uint64]int64
 	backlogs    backlogs
-	exposure    exposure
-	outcomes    outcomes
+	window      suspectWindow
+	stats       deliveryStats
 	selection   selection
 	ids         dedupWindow
-	recall      int64 // ids have been read up to here; below next only after a start
+	idsReadTo   int64 // ids have been read up to here; below next only after a start
 	wakeAt      int64 // no lock or backoff ends earlier
-	level       int64 // the sum of all steps of the date
+	clockLevel  int64 // the sum of all jumps of the wall clock
 
 	// Changes are numbered, and at most one is in flight: sent is saved or saved+1.
-	sent, saved     int64
-	sentNext        int64
-	requeuedIn      int64   // the last change that frees a record at once
-	wanted          bool    // another change is to be sent
-	changed, flying []int64 // entries being saved: by the next change, and by change sent
-	held            []int64 // other entries that the next change saves
+	sent, saved       int64
+	sentNext          int64   // next, as of the last change that was sent
+	requeuedIn        int64   // the last change that frees a record at once
+	needsSave         bool    // another change is to be sent
+	decided, inFlight []int64 // entries being saved: by the next change, and by change sent
+	alsoToSave        []int64 // other entries that the next change saves
 }
 
 // NewPartition continues from a state that the Store has returned.
 func NewPartition(now int64, group string, set *Settings, s State) *Partition {
 	p := &Partition{
-		group: group, set: set, next: s.Next, sentNext: s.Next, recall: s.Recall, wakeAt: Never,
+		group: group, settings: set, next: s.Next, sentNext: s.Next, idsReadTo: s.Recall, wakeAt: Never,
 		reasons: map[int64]string{}, lastOfKey: map[uint64]int64{},
 	}
-	p.outcomes.dropped = s.Dropped
+	p.stats.dropped = s.Dropped
 	var heads []int64
 	for _, r := range s.Runs {
-		e := entry{due: r.Due, key: r.Key, count: r.Count, fate: r.Fate, suspect: r.Suspect, cohort: int32(r.Last - r.First + 1)}
+		e := entry{due: r.Due, key: r.Key, deliveries: r.Count, fate: r.Fate, suspect: r.Suspect, cohort: int32(r.Last - r.First + 1)}
 		for e.offset = r.First; e.offset <= r.Last; e.offset++ {
 			if _, first := p.add(e); first {
 				heads = append(heads, e.offset)
@@ -110,24 +110,25 @@ func NewPartition(now int64, group string, set *Settings, s State) *Partition {
 		}
 	}
 
-	p.exposure = exposure{saved: promise{next: s.Next}, sent: promise{next: s.Next}, below: s.SuspectsEnd}
+	p.window = suspectWindow{saved: announcement{next: s.Next}, sent: announcement{next: s.Next}, suspectsEnd: s.SuspectsEnd}
 	p.backlogs.load(&s)
 	p.endBacklogs()
 	for _, offset := range heads {
-		p.place(now, p.at(offset))
+		p.place(now, p.entryAt(offset))
 	}
 	return p
 }
 
 // Configure replaces the settings.
-func (p *Partition) Configure(set *Settings) { p.set = set }
+func (p *Partition) Configure(set *Settings) { p.settings = set }
 
 // add appends a blocked entry, and reports whether it is the first of its key.
 func (p *Partition) add(e entry) (_ *entry, first bool) {
 	first = true
 	if e.key != 0 {
 		if last, ok := p.lastOfKey[e.key]; ok {
-			p.at(last).behind, first = e.offset, false
+			p.entryAt(last).nextOfKey = e.offset
+			first = false
 		}
 		p.lastOfKey[e.key] = e.offset
 	}
@@ -140,8 +141,8 @@ func (p *Partition) index(offset int64) int {
 	return sort.Search(len(p.entries), func(i int) bool { return p.entries[i].offset >= offset })
 }
 
-// at returns an entry that exists.
-func (p *Partition) at(offset int64) *entry { return &p.entries[p.index(offset)] }
+// entryAt returns an entry that exists.
+func (p *Partition) entryAt(offset int64) *entry { return &p.entries[p.index(offset)] }
 
 // place moves an entry to the phase that its fate calls for. The caller sorts free afterwards.
 func (p *Partition) place(now int64, e *entry) {
@@ -156,51 +157,58 @@ func (p *Partition) place(now int64, e *entry) {
 		e.phase = gone
 		p.gone++
 		delete(p.reasons, e.offset)
-		delete(p.outcomes.lastErrors, e.offset)
-		if e.behind != 0 {
-			p.place(now, p.at(e.behind))
+		delete(p.stats.lastErrors, e.offset)
+		if e.nextOfKey != 0 {
+			p.place(now, p.entryAt(e.nextOfKey))
 		} else if e.key != 0 {
 			delete(p.lastOfKey, e.key)
 		}
 	case e.fate != Open && e.due != 0:
-		e.phase, p.stamped = dying, append(p.stamped, e.offset)
+		e.phase = dying
+		p.stamped = append(p.stamped, e.offset)
 	case e.fate != Open:
-		e.phase, p.dying = dying, append(p.dying, e.offset)
+		e.phase = dying
+		p.dying = append(p.dying, e.offset)
 	case e.deferredFate != Open:
 		p.decide(e, e.deferredFate, 0)
 	case p.dueOf(e) > now:
 		e.phase, p.wakeAt = waiting, min(p.wakeAt, p.dueOf(e))
-	case (p.set.DurableLocks || e.suspect) && e.count >= p.set.DeliveriesMax: // an earlier leader has begun its last delivery
+	case (p.settings.DurableLocks || e.suspect) && e.deliveries >= p.settings.DeliveriesMax: // an earlier leader has begun its last delivery
 		p.decide(e, Exhausted, 0)
 	default:
-		e.phase, p.free = free, append(p.free, e.offset)
+		e.phase = free
+		p.free = append(p.free, e.offset)
 	}
 }
 
 // decide gives an entry a fate, which takes effect once it is saved.
 func (p *Partition) decide(e *entry, fate Fate, due int64) {
-	if fate == Open && e.count >= p.set.DeliveriesMax {
+	if fate == Open && e.deliveries >= p.settings.DeliveriesMax {
 		fate, due = Exhausted, 0
 	}
 	givenUp := fate > Done && (fate != Expired || !e.quiet)
 	if givenUp && e.fate == Open {
-		e.unjudged = fate
+		e.brokerFate = fate
 	}
-	if givenUp && p.set.DeadLetters == "" {
-		p.outcomes.dropped++
+	if givenUp && p.settings.DeadLetters == "" {
+		p.stats.dropped++
 	}
 
-	if fate != Open && p.set.DeadLetters == "" {
+	if fate != Open && p.settings.DeadLetters == "" {
 		fate = Done
 	}
 	if fate == Open && due == 0 {
 		p.requeuedIn = p.sent + 1
 	}
 	if e.phase == free || e.phase == waiting {
-		p.exposure.taken++
+		p.window.taken++
 	}
-	e.phase, e.fate, e.due, e.since = saving, fate, due, p.level
-	p.changed, p.wanted = append(p.changed, e.offset), true
+	e.phase = saving
+	e.fate = fate
+	e.due = due
+	e.since = p.clockLevel
+	p.decided = append(p.decided, e.offset)
+	p.needsSave = true
 }
 
 // WakeAt returns the earliest time at which Tick has work.
@@ -218,7 +226,7 @@ func (p *Partition) Tick(now int64) {
 			p.place(now, e)
 		case e.phase != locked:
 		case e.due <= now:
-			p.cutShort(e)
+			p.interrupt(e)
 		default:
 			p.wakeAt = min(p.wakeAt, e.due)
 		}
@@ -228,54 +236,54 @@ func (p *Partition) Tick(now int64) {
 
 // Confirm forces a change and returns its number: the Store's response shows if this Partition still owns the state.
 func (p *Partition) Confirm() int64 {
-	p.wanted = true
+	p.needsSave = true
 	return p.sent + 1
 }
 
 // Unsaved reports whether Change has something to return.
-func (p *Partition) Unsaved() bool { return p.wanted && p.sent == p.saved }
+func (p *Partition) Unsaved() bool { return p.needsSave && p.sent == p.saved }
 
 // Change returns the next change and its number, if Unsaved. The caller retries until it is stored, then calls Saved.
 func (p *Partition) Change() (State, int64) {
-	s := State{Next: p.next, Recall: p.ids.oldest(p.recall), Window: p.exposure.promise(p.next), Backlogged: p.backlogs.records}
-	s.Dropped = p.outcomes.dropped
-	if p.exposure.below > p.next {
-		s.SuspectsEnd = p.exposure.below
+	s := State{Next: p.next, Recall: p.ids.oldest(p.idsReadTo), Window: p.window.announce(p.next), Backlogged: p.backlogs.records}
+	s.Dropped = p.stats.dropped
+	if p.window.suspectsEnd > p.next {
+		s.SuspectsEnd = p.window.suspectsEnd
 	}
 
-	slices.Sort(p.changed)
-	p.held = append(p.held, p.changed...)
-	slices.Sort(p.held)
-	for _, offset := range slices.Compact(p.held) {
+	slices.Sort(p.decided)
+	p.alsoToSave = append(p.alsoToSave, p.decided...)
+	slices.Sort(p.alsoToSave)
+	for _, offset := range slices.Compact(p.alsoToSave) {
 		if offset < p.sentNext {
-			s.add(p.run(p.at(offset)))
+			s.add(p.savedForm(p.entryAt(offset)))
 		}
 	}
 
 	for i := p.index(p.sentNext); i < len(p.entries); i++ {
-		s.add(p.run(&p.entries[i]))
+		s.add(p.savedForm(&p.entries[i]))
 	}
-	p.flying, p.changed, p.held = p.changed, p.flying[:0], p.held[:0]
-	p.sentNext, p.wanted = p.next, false
+	p.inFlight, p.decided, p.alsoToSave = p.decided, p.inFlight[:0], p.alsoToSave[:0]
+	p.sentNext, p.needsSave = p.next, false
 	p.sent++
 	return s, p.sent
 }
 
-// run returns the saved form of an entry. A locked entry is saved as if its delivery had been cut short. A durable lock
-// also saves its end, before which the next leader does not redeliver.
-func (p *Partition) run(e *entry) Run {
+// savedForm returns the saved form of an entry. A locked entry is saved as if its delivery had been cut short. A
+// durable lock also saves its end, before which the next leader does not redeliver.
+func (p *Partition) savedForm(e *entry) Run {
 	r := Run{First: e.offset, Last: e.offset, Fate: e.fate}
 	if e.fate == Done {
 		return r
 	}
-	r.Count, r.Key = e.count, e.key
+	r.Count, r.Key = e.deliveries, e.key
 	r.Suspect, r.More = e.suspect, p.backlogAfter(e) != nil
-	if e.phase == locked && (p.set.DurableLocks || e.mode.isolates()) {
-		r.Count, r.Suspect = p.ifCutShort(e)
+	if e.phase == locked && (p.settings.DurableLocks || e.mode.isolates()) {
+		r.Count, r.Suspect = p.stateIfInterrupted(e)
 	} else if e.phase == locked && e.mode == Relaying {
 		r.Suspect = true
 	}
-	if e.phase != locked || p.set.DurableLocks {
+	if e.phase != locked || p.settings.DurableLocks {
 		r.Due = p.dueOf(e)
 	}
 	return r
@@ -284,12 +292,13 @@ func (p *Partition) run(e *entry) Run {
 // Saved records that the Store has the last change. It returns what that change has given up without a member's
 // verdict, which no member can therefore report.
 func (p *Partition) Saved(now int64) (unjudged []GivenUp) {
-	p.saved, p.exposure.saved = p.sent, p.exposure.sent
+	p.saved, p.window.saved = p.sent, p.window.sent
 	before := len(p.free)
-	for _, offset := range p.flying {
-		e := p.at(offset)
-		if e.unjudged != Open {
-			unjudged, e.unjudged = tally(unjudged, e), Open
+	for _, offset := range p.inFlight {
+		e := p.entryAt(offset)
+		if e.brokerFate != Open {
+			unjudged = countGivenUp(unjudged, e)
+			e.brokerFate = Open
 		}
 		p.place(now, e)
 	}
@@ -307,7 +316,7 @@ func (p *Partition) Has(change int64) bool { return change <= p.saved }
 
 // Idle reports whether the Partition can be dropped without losing state or an unwritten dead letter.
 func (p *Partition) Idle() bool {
-	allSaved := !p.wanted && p.sent == p.saved
+	allSaved := !p.needsSave && p.sent == p.saved
 	return p.locks == 0 && allSaved && len(p.dying)+len(p.stamped) == 0
 }
 
@@ -337,7 +346,9 @@ func (p *Partition) Counts(now int64) (c Counts, oldest Holder) {
 		case locked:
 			c.Locked++
 			if c.Locked == 1 || now-e.since > c.LockMillis {
-				c.LockOffset, c.LockMillis, oldest = e.offset, now-e.since, e.holder
+				c.LockOffset = e.offset
+				c.LockMillis = now - e.since
+				oldest = e.holder
 			}
 		case waiting:
 			c.Retrying++

@@ -2,7 +2,8 @@ package share
 
 import "strconv"
 
-// This file has what administrators do to a group in a partition.
+// This file counts and purges a group's records in one partition, for administrators. A Partition has entries only for
+// the unfinished records that it has read. The caller counts the rest from the log, with Settings.Takes.
 
 // Tally counts the unfinished records that a group has read in a partition.
 type Tally struct {
@@ -20,7 +21,7 @@ type Tally struct {
 // verdict is not saved yet counts as locked.
 func (p *Partition) Tally(now, logStart int64) Tally {
 	t := Tally{Blocked: p.backlogs.records, First: -1, Next: max(p.next, logStart), AtLimit: p.AtLimit()}
-	t.Handled, t.Failed, t.Dropped = p.outcomes.handled, p.outcomes.failed, p.outcomes.dropped
+	t.Handled, t.Failed, t.Dropped = p.stats.handled, p.stats.failed, p.stats.dropped
 	for i := range p.entries {
 		e := &p.entries[i]
 		switch {
@@ -55,14 +56,14 @@ func (p *Partition) Tally(now, logStart int64) Tally {
 // had not read. To save the purge, the caller calls Confirm and waits for that change, twice: a record whose release is
 // being saved is finished only after that.
 func (p *Partition) Purge(end int64) (purged, unread int64) {
-	p.outcomes.dropped = 0
+	p.stats.dropped = 0
 	purged = p.trimBacklogs(p.next)
 	for i := range p.entries {
 		e := &p.entries[i]
 		if e.phase == gone {
 			continue
 		}
-		e.behind = 0
+		e.nextOfKey = 0
 		if e.phase == blocked { // finishing it must not free a later record of its key
 			e.key = 0
 			p.decide(e, Done, 0)
@@ -79,24 +80,24 @@ func (p *Partition) Purge(end int64) (purged, unread int64) {
 	}
 
 	p.pruneFree()
-	unread, p.next, p.wanted = p.next, max(p.next, end), true
-	if p.set.longestWindow() == 0 { // otherwise the ids of the purged records are still to be read
-		p.recall = p.next
+	unread, p.next, p.needsSave = p.next, max(p.next, end), true
+	if p.settings.longestWindow() == 0 { // otherwise the ids of the purged records are still to be read
+		p.idsReadTo = p.next
 	}
 	return purged, unread
 }
 
 // Takes reports whether a record of a topic is for the group, unless it is a duplicate.
 func (s *Settings) Takes(group, topic string, r *Record) bool {
-	l := labelsOf(r, topic)
-	if l.queue != nil {
-		return string(l.queue) == group
+	headers := queueHeadersOf(r, topic)
+	if headers.queue != nil {
+		return string(headers.queue) == group
 	}
 	if !s.KeyPattern.matches(r) {
 		return false
 	}
-	_, wanted := s.wants(r, l)
-	return wanted && !(l.skips && Skips(r, group, topic))
+	_, wanted := s.wants(r, headers)
+	return wanted && !(headers.skips && Skips(r, group, topic))
 }
 
 // Selection returns a text that differs for settings under which Takes may differ.
@@ -119,4 +120,4 @@ func Skips(r *Record, group, topic string) (skips bool) {
 }
 
 // ArrivedAt returns when a record was appended, as far as it tells.
-func ArrivedAt(r *Record) int64 { return labelsOf(r, "").appendedAt(&r.Record) }
+func ArrivedAt(r *Record) int64 { return queueHeadersOf(r, "").appendedAt(&r.Record) }

@@ -12,6 +12,9 @@ import (
 	"strings"
 )
 
+// The receivers of one queue may be configured differently, as during a deploy. Each sends its ReceiverConfig with its
+// heartbeats. The group's coordinator combines them (registry.go), and responds with an Agreement.
+
 // ReceiverConfigTag is a tagged field. In a ShareGroupHeartbeat, and in the ShareFetch that opens a session, it holds a
 // JSON ReceiverConfig. In the heartbeat's response it holds a JSON Agreement.
 const ReceiverConfigTag = 10_020
@@ -105,14 +108,14 @@ func ParseReceiverConfig(b []byte) (*ReceiverConfig, error) {
 	if len(b) > receiverConfigBytesMax {
 		return nil, fmt.Errorf("%d bytes, want %d at most", len(b), receiverConfigBytesMax)
 	}
-	w := new(ReceiverConfig)
-	if err := json.Unmarshal(b, w); err != nil {
+	config := new(ReceiverConfig)
+	if err := json.Unmarshal(b, config); err != nil {
 		return nil, err
 	}
-	if w.Topic == overflowTopic {
-		return nil, fmt.Errorf("%q is not the name of a topic", w.Topic)
+	if config.Topic == overflowTopic {
+		return nil, fmt.Errorf("%q is not the name of a topic", config.Topic)
 	}
-	return w, w.check()
+	return config, config.check()
 }
 
 func (w *ReceiverConfig) check() error {
@@ -137,43 +140,6 @@ func (w ReceiverConfig) ID() uint64 {
 // Selects reports whether two receiver configs have the same filter and guarantees.
 func (w *ReceiverConfig) Selects(as *ReceiverConfig) bool {
 	return w.Guarantees == as.Guarantees && w.Filter.equal(&as.Filter)
-}
-
-// LevelTopic returns the topic of a priority.
-func LevelTopic(topic string, level int) string {
-	if level == 0 {
-		return topic
-	}
-	return string(AppendLevel([]byte(topic), level))
-}
-
-// AppendLevel turns the name of a topic of priority 0 into that of a higher priority.
-func AppendLevel(topic []byte, level int) []byte {
-	return append(append(topic, PriorityInfix...), levelNames[level]...)
-}
-
-// levelNames has what follows PriorityInfix. Earlier releases had 8 levels, and a receiver reads every level that has a
-// topic. So the further ones have names that no existing topic is likely to have, and that no AMQP queue can have.
-var levelNames = [PrioritiesMax]string{
-	"0", "1", "2", "3", "4", "5", "6", "7",
-	"7--plus1", "7--plus2", "7--plus3", "7--plus4", "7--plus5", "7--plus6", "7--plus7", "7--plus8",
-}
-
-// SplitLevel is the inverse of LevelTopic. It returns any other name as it is, with the level 0.
-func SplitLevel(topic string) (base string, level int) {
-	base = topic[:max(strings.LastIndexByte(topic, '.'), 0)]
-	name, found := strings.CutPrefix(topic[len(base):], PriorityInfix)
-	level = slices.Index(levelNames[:], name)
-	if !found || level <= 0 {
-		return topic, 0
-	}
-	return base, level
-}
-
-// BaseTopic returns the topic of priority 0 for that of a higher priority, and any other name as it is.
-func BaseTopic(topic string) string {
-	base, _ := SplitLevel(topic)
-	return base
 }
 
 // reads reports whether a topic is that of one of the receiver config's priorities.

@@ -65,7 +65,7 @@ func TestPace(t *testing.T) {
 }
 
 func TestPaceGathersOnlyWhileRoundTripsBoundTheRate(t *testing.T) {
-	p := Pace{Handlers: 4, each: 20, ahead: 1000}
+	p := Pace{Handlers: 4, perMessage: 20, ahead: 1000}
 	for took, want := range map[int64]int64{0: 0, 5000: 0, 5001: 5001, 9_000_000: paceWindow} {
 		require.Equal(t, want, p.Gather(took), took)
 	}

@@ -9,6 +9,9 @@ import (
 	"strings"
 )
 
+// To redrive a dead letter is to send it back to its queue. The letter stays in its topic, so the queue records which
+// letters it has redriven or dropped, as a set of offsets for each partition.
+
 // RedriveSuffix, after a queue's name, names the consumer group whose offsets hold the queue's Redriven.
 const RedriveSuffix = ".redrive"
 
@@ -35,7 +38,8 @@ func ParseRedriven(offset int64, metadata string) (Redriven, error) {
 	if metadata == "" {
 		return r, nil
 	}
-	fields, at := strings.Split(metadata, "."), r.start
+	fields := strings.Split(metadata, ".")
+	at := r.start
 	ok := fields[0] == redrivenFormat && len(fields)%2 == 1
 	for i := 1; ok && i < len(fields); i++ {
 		distance, err := strconv.ParseInt(fields[i], 36, 64)
@@ -54,9 +58,11 @@ func (r *Redriven) Encode() (offset int64, metadata string) {
 	if len(r.bounds) == 0 {
 		return r.start, ""
 	}
-	b, at := []byte(redrivenFormat), r.start
+	b := []byte(redrivenFormat)
+	at := r.start
 	for _, bound := range r.bounds {
-		b, at = strconv.AppendInt(append(b, '.'), bound-at, 36), bound
+		b = strconv.AppendInt(append(b, '.'), bound-at, 36)
+		at = bound
 	}
 	return r.start, string(b)
 }

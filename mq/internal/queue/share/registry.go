@@ -117,14 +117,14 @@ type Membership struct {
 // Update returns the registry after a heartbeat, and the keys to store with it. s.Registry may be nil only if own is
 // not. own is nil for a member that is plain or leaves. lapsed lists the receiver configs whose messages no longer
 // wait.
-func (s *Settings) Update(now int64, own *ReceiverConfig, a Membership) (_ *Registry, keys ReceiverConfig, lapsed []ReceiverConfig) {
+func (s *Settings) Update(now int64, own *ReceiverConfig, members Membership) (_ *Registry, keys ReceiverConfig, lapsed []ReceiverConfig) {
 	keys = s.Keys()
-	r := Registry{Keys: keys.ID(), Plain: a.Used || !keys.Selects(&ReceiverConfig{})}
+	r := Registry{Keys: keys.ID(), Plain: members.Used || !keys.Selects(&ReceiverConfig{})}
 	if s.Registry != nil {
 		r = *s.Registry
 		r.ReceiverConfigs = slices.Clone(r.ReceiverConfigs)
 	}
-	if len(a.ReceiverConfigs) == 0 && !a.Plain { // an idle queue stays as its last receivers left it
+	if len(members.ReceiverConfigs) == 0 && !members.Plain { // an idle queue stays as its last receivers left it
 		return &r, keys, nil
 	}
 
@@ -136,13 +136,13 @@ func (s *Settings) Update(now int64, own *ReceiverConfig, a Membership) (_ *Regi
 		r.declare(own)
 	}
 
-	r.notePlain(now, keys, a, declares)
-	r.noteAbsences(now, a, s.Grace)
+	r.notePlain(now, keys, members, declares)
+	r.noteAbsences(now, members, s.Grace)
 	running := r.running()
 	r.ReceiverConfigs = slices.DeleteFunc(r.ReceiverConfigs, func(l Listed) bool {
-		keysCover := r.Plain && a.Plain && keys.Filter.covers(&l.Filter)
+		keysCover := r.Plain && members.Plain && keys.Filter.covers(&l.Filter)
 		covered := keysCover ||
-			slices.ContainsFunc(running, func(w ReceiverConfig) bool { return w.Topic == l.Topic && w.Filter.covers(&l.Filter) })
+			slices.ContainsFunc(running, func(config ReceiverConfig) bool { return config.Topic == l.Topic && config.Filter.covers(&l.Filter) })
 		inGrace := !l.Revoked && l.Away <= s.Grace
 		if l.Away == 0 || (!covered && inGrace) {
 			return false
@@ -198,10 +198,10 @@ func (r *Registry) shrink() {
 }
 
 // overflowHas reports whether the overflow entry asks for all that a receiver config does.
-func (r *Registry) overflowHas(w *ReceiverConfig) bool {
+func (r *Registry) overflowHas(config *ReceiverConfig) bool {
 	overflow := r.overflow()
 	present := overflow != nil && overflow.Away == 0
-	return present && overflow.Filter.covers(&w.Filter) && overflow.with(w.Guarantees) == overflow.Guarantees
+	return present && overflow.Filter.covers(&config.Filter) && overflow.with(config.Guarantees) == overflow.Guarantees
 }
 
 // declare applies an explicit declaration. It leaves the receiver configs for the queue's other topics alone.
@@ -214,16 +214,17 @@ func (r *Registry) declare(own *ReceiverConfig) {
 }
 
 // notePlain decides whether the keys count. When they stop, their filter gets a period of grace like any other.
-func (r *Registry) notePlain(now int64, keys ReceiverConfig, a Membership, declares bool) {
+func (r *Registry) notePlain(now int64, keys ReceiverConfig, members Membership, declares bool) {
 	switch changed := r.Keys != keys.ID(); {
-	case a.Plain:
+	case members.Plain:
 		r.Plain, r.SettleAt = true, 0
 	case !r.Plain && !changed:
-	case declares && !a.Unknown:
+	case declares && !members.Unknown:
 		r.Plain, r.SettleAt = false, 0
 	case changed || r.SettleAt == 0 || r.SettleAt > now+settleMillis: // the clock may have been set back
-		r.Plain, r.SettleAt = true, now+settleMillis
-	case now >= r.SettleAt && !a.Unknown:
+		r.Plain = true
+		r.SettleAt = now + settleMillis
+	case now >= r.SettleAt && !members.Unknown:
 		r.Plain, r.SettleAt = false, 0
 		for _, keys.Topic = range r.Topics() {
 			r.add(Listed{ReceiverConfig: keys, Away: 1, CountedAt: now})
@@ -232,14 +233,14 @@ func (r *Registry) notePlain(now int64, keys ReceiverConfig, a Membership, decla
 }
 
 // noteAbsences counts the time for which receiver configs have had no member while others read their topic.
-func (r *Registry) noteAbsences(now int64, a Membership, grace int64) {
+func (r *Registry) noteAbsences(now int64, members Membership, grace int64) {
 	read := map[string]bool{}
 	held := make([]bool, len(r.ReceiverConfigs))
-	unlisted := slices.Clone(a.ReceiverConfigs)
+	unlisted := slices.Clone(members.ReceiverConfigs)
 	for i, l := range r.ReceiverConfigs {
 		id := l.ID()
-		held[i] = slices.Contains(a.ReceiverConfigs, id)
-		read[l.Topic] = read[l.Topic] || held[i] || a.Plain
+		held[i] = slices.Contains(members.ReceiverConfigs, id)
+		read[l.Topic] = read[l.Topic] || held[i] || members.Plain
 		unlisted = slices.DeleteFunc(unlisted, func(other uint64) bool { return other == id })
 	}
 
@@ -249,13 +250,13 @@ func (r *Registry) noteAbsences(now int64, a Membership, grace int64) {
 	for i := range r.ReceiverConfigs {
 		l := &r.ReceiverConfigs[i]
 		l.CountedAt = min(l.CountedAt, now)
-		switch more := now - max(l.CountedAt, a.Since); {
+		switch more := now - max(l.CountedAt, members.Since); {
 		case held[i]:
 			*l = Listed{ReceiverConfig: l.ReceiverConfig, Partial: l.Partial}
 		case !read[l.Topic] && !l.Revoked:
-		case l.Away == 0 && !a.Unknown:
+		case l.Away == 0 && !members.Unknown:
 			l.Away, l.CountedAt = 1, now
-		case l.Away > 0 && !a.Unknown && more >= max(grace/graceSteps, 1):
+		case l.Away > 0 && !members.Unknown && more >= max(grace/graceSteps, 1):
 			l.Away, l.CountedAt = l.Away+more, now
 		}
 	}
@@ -319,41 +320,42 @@ func (s *Settings) Keys() ReceiverConfig {
 
 // Knows reports whether the group's configuration already has a receiver config's filter and guarantees, and limits at
 // least as large. Other receivers would store larger ones under their own rights.
-func (s *Settings) Knows(w *ReceiverConfig) bool {
+func (s *Settings) Knows(config *ReceiverConfig) bool {
 	keys := s.Keys()
-	selects, limits := w.Selects(&keys), Limits{DeliveriesMax: int(s.DeliveriesMax), LockDuration: s.LockDuration}
+	selects := config.Selects(&keys)
+	limits := Limits{DeliveriesMax: int(s.DeliveriesMax), LockDuration: s.LockDuration}
 	if s.DeliveriesMax == Unlimited {
 		limits.DeliveriesMax = -1
 	}
 	if s.Registry != nil {
-		selects = selects || s.Registry.overflowHas(w)
+		selects = selects || s.Registry.overflowHas(config)
 		for _, l := range s.Registry.ReceiverConfigs {
-			selects, limits = selects || w.Selects(&l.ReceiverConfig), limits.With(l.Limits)
+			selects, limits = selects || config.Selects(&l.ReceiverConfig), limits.With(l.Limits)
 		}
 	}
-	return selects && limits.With(w.Limits) == limits
+	return selects && limits.With(config.Limits) == limits
 }
 
 // Honors reports whether a receiver config is listed or in the overflow entry, and not away.
-func (s *Settings) Honors(w *ReceiverConfig) bool {
+func (s *Settings) Honors(config *ReceiverConfig) bool {
 	if s.Registry == nil {
 		return false
 	}
-	return slices.ContainsFunc(s.Registry.running(), func(v ReceiverConfig) bool { return v.Topic == w.Topic && v.Selects(w) }) ||
-		(s.Registry.overflowHas(w) && slices.ContainsFunc(s.For(w.Topic).receiverConfigs, func(l Listed) bool { return l.Topic == overflowTopic }))
+	return slices.ContainsFunc(s.Registry.running(), func(v ReceiverConfig) bool { return v.Topic == config.Topic && v.Selects(config) }) ||
+		(s.Registry.overflowHas(config) && slices.ContainsFunc(s.For(config.Topic).receiverConfigs, func(l Listed) bool { return l.Topic == overflowTopic }))
 }
 
 // Agreement returns the Agreement for the receivers of a topic, without Levels and Now. letters is the group's topic of
 // dead letters.
 func (r *Registry) Agreement(topic string, keys ReceiverConfig, letters string) (a Agreement) {
 	var receiverConfigs []ReceiverConfig
-	for _, w := range r.running() {
-		a.Limits = a.With(w.Limits)
-		if w.DeadLetters == letters {
+	for _, config := range r.running() {
+		a.Limits = a.With(config.Limits)
+		if config.DeadLetters == letters {
 			a.DeadLetters = letters
 		}
-		if w.Topic == topic {
-			receiverConfigs = append(receiverConfigs, w)
+		if config.Topic == topic {
+			receiverConfigs = append(receiverConfigs, config)
 		}
 	}
 
@@ -396,6 +398,9 @@ func (s *Settings) For(topic string) *Settings {
 			g = g.with(l.Guarantees)
 		}
 	}
-	out.Ordered, out.DurableLocks, out.DuplicateWindow, out.FixedWindow = g.Ordered, g.DurableLocks, g.DuplicateWindow, g.FixedWindow
+	out.Ordered = g.Ordered
+	out.DurableLocks = g.DurableLocks
+	out.DuplicateWindow = g.DuplicateWindow
+	out.FixedWindow = g.FixedWindow
 	return &out
 }

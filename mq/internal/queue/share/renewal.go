@@ -6,6 +6,10 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/binread"
 )
 
+// A client may have thousands of idle receivers, each a member that must send heartbeats. A response to a heartbeat has
+// a stamp, which stands for everything that the response depends on. The client then sends only the stamps of all its
+// members, in one request. A member whose renewal is not granted goes back to full heartbeats.
+
 // RenewalTag is the tagged field of a ShareGroupHeartbeat that stands for the heartbeats of many members, to which the
 // coordinator would respond as it did last time. The request holds their Renewals one after another, and no other field
 // counts. The response holds what EncodeRenewed returns.
@@ -56,7 +60,8 @@ func EncodeRenewed(now int64, granted []bool) []byte {
 // ParseRenewed reads the response to n Renewals. If it is malformed, none is granted.
 func ParseRenewed(b []byte, n int) (now int64, granted []bool) {
 	r := &reader{binread.New(b, errFormat)}
-	now, granted = r.int64(), make([]bool, n)
+	now = r.int64()
+	granted = make([]bool, n)
 	for i, mark := range r.Bytes(int64(n)) {
 		granted[i] = mark == 1
 	}
@@ -64,9 +69,9 @@ func ParseRenewed(b []byte, n int) (now int64, granted []bool) {
 }
 
 // Settled reports whether Update has nothing to do, however much time passes, while the membership stays as it is.
-func (s *Settings) Settled(a Membership) bool {
+func (s *Settings) Settled(members Membership) bool {
 	r, keys := s.Registry, s.Keys()
-	if r == nil || a.Plain || a.Unknown {
+	if r == nil || members.Plain || members.Unknown {
 		return false
 	}
 	if r.Plain || r.Keys != keys.ID() || r.overflow() != nil {
@@ -82,7 +87,7 @@ func (s *Settings) Settled(a Membership) bool {
 	}
 
 	held := map[uint64]bool{}
-	for _, id := range a.ReceiverConfigs {
+	for _, id := range members.ReceiverConfigs {
 		held[id] = true
 		if !listed[id] {
 			return false

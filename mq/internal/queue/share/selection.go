@@ -2,15 +2,18 @@ package share
 
 import "slices"
 
+// The members of a group may have different filters. A record that the fetching member does not want stays free if
+// another receiver wants it, even one that is "away": it has left, and its grace period still runs.
+
 // ReasonUnwanted is the LetterReason of a record that was being retried or redriven when its filter ended.
 const ReasonUnwanted = "no receiver's filter matches the message any more"
 
 // selection remembers which filters exclude which entries, so that a member does not read the records that wait for
 // other members again at every fetch.
 type selection struct {
-	of      uint64    // Settings.selection when filters was last emptied
-	filters []*Filter // bit i of entry.excluded stands for filters[i]
-	used    bool
+	settingsHash uint64    // Settings.selection when filters was last emptied
+	filters      []*Filter // bit i of entry.excluded stands for filters[i]
+	used         bool
 }
 
 func (s *Settings) guarantees() Guarantees {
@@ -28,18 +31,19 @@ func (s *Settings) longestWindow() int64 {
 
 // wants reports whether any receiver wants a record, and returns the guarantees for it. Those of a receiver that is
 // away hold only for the records that wait for it.
-func (s *Settings) wants(r *Record, l labels) (g Guarantees, wanted bool) {
+func (s *Settings) wants(r *Record, headers queueHeaders) (g Guarantees, wanted bool) {
 	g = s.guarantees()
 	if s.receiverConfigs == nil {
-		return g, s.Filter.Matches(l.subject, r.Headers)
+		return g, s.Filter.Matches(headers.subject, r.Headers)
 	}
 	for i := range s.receiverConfigs {
 		switch w := &s.receiverConfigs[i]; {
-		case !w.Filter.Matches(l.subject, r.Headers):
+		case !w.Filter.Matches(headers.subject, r.Headers):
 		case w.Away == 0:
 			return s.guarantees(), true
 		default:
-			g, wanted = g.with(w.Guarantees), true
+			g = g.with(w.Guarantees)
+			wanted = true
 		}
 	}
 	return g, wanted
@@ -50,21 +54,24 @@ func (p *Partition) filterOf(f *Fetch) *Filter {
 	if f.Filter != nil {
 		return f.Filter
 	}
-	return &p.set.Filter
+	return &p.settings.Filter
 }
 
 // takes reports whether a fetch may have a record that has an entry. A group without receiver configs judges a record
 // only once.
-func (p *Partition) takes(f *Fetch, r *Record, l labels) bool {
-	return (f.Filter == nil && p.set.receiverConfigs == nil) || p.filterOf(f).Matches(l.subject, r.Headers)
+func (p *Partition) takes(f *Fetch, r *Record, headers queueHeaders) bool {
+	return (f.Filter == nil && p.settings.receiverConfigs == nil) || p.filterOf(f).Matches(headers.subject, r.Headers)
 }
 
 // bitOf returns the bit of entry.excluded for a fetch's filter.
 func (p *Partition) bitOf(f *Fetch) uint64 {
 	s := &p.selection
 	i := slices.IndexFunc(s.filters, p.filterOf(f).equal)
-	if s.of != p.set.selection || (i < 0 && len(s.filters) == 64) { // every entry has to be judged again
-		s.of, s.filters, s.used, i = p.set.selection, nil, false, -1
+	if s.settingsHash != p.settings.selection || (i < 0 && len(s.filters) == 64) { // every entry has to be judged again
+		s.settingsHash = p.settings.selection
+		s.filters = nil
+		s.used = false
+		i = -1
 		for j := range p.entries {
 			p.entries[j].excluded = 0
 		}
@@ -97,26 +104,26 @@ func (p *Partition) firstFree(f *Fetch) (offset int64, ok bool) {
 		return 0, false
 	}
 	bit := p.excludedBy(f)
-	if bit == 0 && !f.passes(p.at(p.free[i])) {
+	if bit == 0 && !f.modeSkips(p.entryAt(p.free[i])) {
 		return p.free[i], true
 	}
 	for j := p.index(p.free[i]); j < len(p.entries); j++ {
-		if e := &p.entries[j]; e.phase == free && e.excluded&bit == 0 && !f.passes(e) {
+		if e := &p.entries[j]; e.phase == free && e.excluded&bit == 0 && !f.modeSkips(e) {
 			return e.offset, true
 		}
 	}
 	return 0, false
 }
 
-// leave handles a free entry that a fetch does not take, and reports whether it stays free for another member. If no
-// receiver wants the record any more it is skipped, but one that was delivered before or redriven becomes a dead
+// leaveOrDrop handles a free entry that a fetch does not take, and reports whether it stays free for another member. If
+// no receiver wants the record any more it is skipped, but one that was delivered before or redriven becomes a dead
 // letter.
-func (p *Partition) leave(f *Fetch, e *entry, r *Record, l labels) bool {
-	switch _, wanted := p.set.wants(r, l); {
+func (p *Partition) leaveOrDrop(f *Fetch, e *entry, r *Record, headers queueHeaders) bool {
+	switch _, wanted := p.settings.wants(r, headers); {
 	case wanted:
 		p.exclude(f, e)
 		return true
-	case e.count > 0 || l.queue != nil:
+	case e.deliveries > 0 || headers.queue != nil:
 		p.reasons[e.offset] = ReasonUnwanted
 		p.decide(e, Rejected, 0)
 	default:

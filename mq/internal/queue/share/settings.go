@@ -140,3 +140,20 @@ func ParseStart(text string) (Start, bool) {
 	}
 	return Start(seconds * 1000), true
 }
+
+// KeyOwned is the topic configuration that lets the deletion of a topic's last queue delete the topic. Queues set it on
+// the topics that they create.
+const KeyOwned = "queue.owned"
+
+// Owned reports whether a topic's configuration has KeyOwned on.
+func Owned(config map[string]string) bool {
+	return strings.EqualFold(strings.TrimSpace(config[KeyOwned]), "true")
+}
+
+// KeyDeleteFinished is the topic configuration that deletes what all queues have finished.
+const KeyDeleteFinished = "queue.delete.finished"
+
+// DeletesFinished reports whether a topic's configuration has KeyDeleteFinished on.
+func DeletesFinished(config map[string]string) bool {
+	return strings.EqualFold(strings.TrimSpace(config[KeyDeleteFinished]), "true")
+}

@@ -37,11 +37,11 @@ func TestStoreBoundsGroups(t *testing.T) {
 
 func TestStoredFormat(t *testing.T) {
 	require.Equal(t, "7631"+"0167"+"09000000000000000000000000000000"+"0203", hex.EncodeToString(encodeKey("g", Part{zklayout.ID{9}, 2}, 3)))
-	require.Equal(t, "7631"+"010203"+"ac02a50202"+"05040002e80700"+"be01000200004d", hex.EncodeToString(encodeVersion(&version{1, 2, 3, sample})))
+	require.Equal(t, "7631"+"010203"+"ac02a50202"+"05040002e80700"+"be01000200004d", hex.EncodeToString(encodeValue(&recordValue{1, 2, 3, sample})))
 
-	dropped := version{1, 2, 3, State{Next: 9, Recall: 9, Dropped: 5}}
-	require.Equal(t, "7631"+"010203"+"090000"+"000000"+"05", hex.EncodeToString(encodeVersion(&dropped)))
-	parsed, err := parseVersion(encodeVersion(&dropped))
+	dropped := recordValue{1, 2, 3, State{Next: 9, Recall: 9, Dropped: 5}}
+	require.Equal(t, "7631"+"010203"+"090000"+"000000"+"05", hex.EncodeToString(encodeValue(&dropped)))
+	parsed, err := parseValue(encodeValue(&dropped))
 	require.NoError(t, err)
 	require.Equal(t, dropped, parsed)
 }
@@ -51,9 +51,9 @@ func TestLargestStateFitsABatch(t *testing.T) {
 	for i := range int64(PendingMax) {
 		s.Runs = append(s.Runs, Run{First: i << 35, Last: i << 35, Count: math.MaxInt16 - 1, Due: 2 * waitMax, Key: math.MaxUint64})
 	}
-	b := encodeVersion(&version{state: s})
+	b := encodeValue(&recordValue{state: s})
 	require.Less(t, len(b), 1_000_000)
-	_, err := parseVersion(b)
+	_, err := parseValue(b)
 	require.NoError(t, err)
 }
 
@@ -69,7 +69,7 @@ func FuzzParse(f *testing.F) {
 			require.NoError(t, err)
 			require.Equal(t, c, again)
 			NewStore().Serve(0, 1, &c)
-			NewPartition(0, "", &Settings{}, sample.changed(&c.State))
+			NewPartition(0, "", &Settings{}, sample.withChange(&c.State))
 		}
 		if filter, err := ParseFilter(string(b)); err == nil {
 			text, _ := filter.Text()

@@ -7,6 +7,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 )
 
+// This file defines what a partition's leader saves of a group's progress, and how a change is applied to it.
+
 // PendingMax bounds the unfinished records that a group keeps track of in one partition, so that its State fits into a
 // batch. At the bound the group reads no further until some are finished. Records in a backlog do not count.
 const PendingMax = 20_000
@@ -27,11 +29,11 @@ type Fate uint8
 
 // The last three fates are reasons for a dead letter that is not written yet.
 const (
-	Open Fate = iota
-	Done
-	Rejected
-	Exhausted
-	Expired
+	Open      Fate = iota // still to be delivered
+	Done                  // finished
+	Rejected              // by a member, or because no filter wants it any more
+	Exhausted             // its deliveries are used up
+	Expired               // its time to live has passed
 )
 
 // Run is a range of records, from First to Last, that all have the same state.
@@ -52,8 +54,8 @@ type State struct {
 	// Recall is the first offset whose id still counts for duplicates. It is at most Next.
 	Recall int64
 	Runs   []Run // ascending
-	// Window is how many more records the leader may have handed out. The records from Next to before SuspectsEnd
-	// are suspects already.
+	// Window is how many more records the leader may have handed out since it saved this state. The records in [Next,
+	// SuspectsEnd) may have been in flight during an earlier crash. See suspect_window.go.
 	Window, SuspectsEnd int64
 	// Backlogged is about how many records Run.More stands for.
 	Backlogged int64
@@ -79,12 +81,12 @@ func (s *State) Pending() int64 {
 	return min(n, s.Next)
 }
 
-// cut returns the state without the records from an offset on.
-func (s *State) cut(end int64) State {
+// truncated returns the state without the records from an offset on.
+func (s *State) truncated(end int64) State {
 	change := *s
 	change.Next, change.Runs = end, nil
 	change.Recall, change.SuspectsEnd = min(s.Recall, end), min(s.SuspectsEnd, end)
-	return s.changed(&change)
+	return s.withChange(&change)
 }
 
 // attributes returns the run without its offsets.
@@ -107,14 +109,15 @@ func (s *State) add(r Run) {
 	s.Runs = append(s.Runs, r)
 }
 
-// changed returns the state after a change. It modifies neither.
-func (s *State) changed(change *State) State { return s.overlaid(change, false) }
+// withChange returns the state after a change. It modifies neither.
+func (s *State) withChange(change *State) State { return s.overlaid(change, false) }
 
-// overlaid is like changed. With keepDone it keeps the runs that are Done, so that the result can serve as a change.
+// overlaid is like withChange. With keepDone it keeps the runs that are Done, so that the result can serve as a change.
 func (s *State) overlaid(change *State, keepDone bool) State {
 	out := *change
 	out.Runs = make([]Run, 0, len(s.Runs))
-	old, from := s.Runs, int64(0)
+	old := s.Runs
+	from := int64(0)
 	keepBelow := func(end int64) {
 		for ; len(old) > 0 && old[0].First < end; old = old[1:] {
 			r := old[0]

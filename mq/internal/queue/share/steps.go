@@ -3,8 +3,8 @@ package share
 import "slices"
 
 // A Partition uses the wall clock (the date), since its times are stored and compared with timestamps. When the date
-// steps, the caller calls Step. Locks keep their remaining duration. Retry waits and duplicate windows are shortened by
-// a forward step, since the machine may have been suspended, and are never lengthened by a backward step.
+// steps (jumps), the caller calls Step. Locks keep their remaining duration. Retry waits and duplicate windows are
+// shortened by a forward step, since the machine may have been suspended, and are never lengthened by a backward step.
 
 // AheadMax is by how many milliseconds a stored date may lie in the future before the clock counts as set back.
 const AheadMax = 2000
@@ -12,7 +12,7 @@ const AheadMax = 2000
 // Step tells the partition that the date has stepped by the given number of milliseconds. The caller calls Step before
 // it passes the new date to any other method.
 func (p *Partition) Step(by int64) {
-	p.level += by
+	p.clockLevel += by
 	p.ids.step(by)
 	for i := range p.entries {
 		e := &p.entries[i]
@@ -22,10 +22,11 @@ func (p *Partition) Step(by int64) {
 		if e.phase == locked || e.phase == waiting {
 			p.wakeAt = min(p.wakeAt, p.dueOf(e))
 		}
-		durableLock := e.phase == locked && p.set.DurableLocks
+		durableLock := e.phase == locked && p.settings.DurableLocks
 		stored := e.phase == waiting || e.phase == saving || durableLock
 		if stored && e.fate == Open && e.due != 0 {
-			p.held, p.wanted = append(p.held, e.offset), true
+			p.alsoToSave = append(p.alsoToSave, e.offset)
+			p.needsSave = true
 		}
 	}
 }
@@ -36,11 +37,11 @@ func (p *Partition) dueOf(e *entry) int64 {
 	if e.phase == locked || e.fate != Open || e.due == 0 {
 		return e.due
 	}
-	return max(e.due+min(p.level-e.since, 0), 1)
+	return max(e.due+min(p.clockLevel-e.since, 0), 1)
 }
 
-// earlier returns the state with its locks and retries due the given number of milliseconds earlier.
-func (s *State) earlier(by int64) State {
+// dueEarlier returns the state with its locks and retries due the given number of milliseconds earlier.
+func (s *State) dueEarlier(by int64) State {
 	out := *s
 	out.Runs = slices.Clone(s.Runs)
 	for i := range out.Runs {
@@ -52,4 +53,4 @@ func (s *State) earlier(by int64) State {
 }
 
 // TTL returns the record's time to live in milliseconds, or 0.
-func (r *Record) TTL() int64 { return labelsOf(r, "").ttl }
+func (r *Record) TTL() int64 { return queueHeadersOf(r, "").ttl }

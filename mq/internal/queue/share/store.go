@@ -61,36 +61,36 @@ type Progress struct {
 	Start, Finished int64
 }
 
-// kept is one group's state in one partition.
+// storedState is one group's state in one partition.
 //
 // Its records are a snapshot in slot 0, and later changes in slots 1, 2 and so on. The slot is part of the key, so
 // compaction keeps the last snapshot and every change after it. Leftover older changes precede that snapshot.
-type kept struct {
-	savedAt     int64 // the date of the last write
-	leaderEpoch int32
-	owner       uint64
-	number      int64
-	state       history
-	former      []uint64 // the last owners that were replaced, whose claims may still arrive again
-	key         []byte   // of slot 0, once that was written
-	slot, slots int      // the last slot written, and the highest that may have a record
-	gone        bool     // there is no snapshot, or its tombstone is in flight
-	orphan      bool     // the next sweep deletes it unless the topic exists
+type storedState struct {
+	savedAt           int64 // the date of the last write
+	leaderEpoch       int32
+	owner             uint64
+	number            int64
+	state             history
+	formerOwners      []uint64 // the last owners that were replaced, whose claims may still arrive again
+	key               []byte   // of slot 0, once that was written
+	slot, highestSlot int      // the last slot written, and the highest that may have a record
+	gone              bool     // there is no snapshot, or its tombstone is in flight
+	orphan            bool     // the next sweep deletes it unless the topic exists
 }
 
 // replaceOwner makes owner the only writer, and fences the previous owner if that is a different one.
-func (k *kept) replaceOwner(owner uint64) {
+func (k *storedState) replaceOwner(owner uint64) {
 	if owner == k.owner {
 		return
 	}
 	if k.owner != 0 {
-		k.former = append(k.former[max(len(k.former)-formerMax+1, 0):], k.owner)
+		k.formerOwners = append(k.formerOwners[max(len(k.formerOwners)-formerMax+1, 0):], k.owner)
 	}
 	k.owner, k.number = owner, 0
 }
 
-// version is the value of a record.
-type version struct {
+// recordValue is the value of a record.
+type recordValue struct {
 	leaderEpoch int32
 	owner       uint64
 	number      int64
@@ -101,12 +101,12 @@ const (
 	// slotsMax is how many changes follow a snapshot at most; a state of smallRuns runs is always written whole.
 	slotsMax  = 255
 	smallRuns = 4
-	// formerMax bounds kept.former.
+	// formerMax bounds storedState.formerOwners.
 	formerMax = 16
-	// responseMax is how long a Call waits for its records to be replicated, in milliseconds.
-	responseMax = 5000
-	// flyingMax bounds the writes in flight.
-	flyingMax = 100_000
+	// responseWaitMax is how long a Call waits for its records to be replicated, in milliseconds.
+	responseWaitMax = 5000
+	// inFlightMax bounds the writes in flight.
+	inFlightMax = 100_000
 	// sweepPeriod is how often the states of deleted topics are removed, in milliseconds. The first sweep comes
 	// sweepGrace after loading, since the process may not live for a whole period.
 	sweepPeriod = 5 * 60 * 1000
@@ -124,21 +124,21 @@ type Store struct {
 	GroupsMax int
 	// TopicExists reports whether the broker knows a topic. If it is nil, no state is swept.
 	TopicExists func(zklayout.ID) bool
-	groups      map[string]map[Part]*kept
+	groups      map[string]map[Part]*storedState
 	sweepAt     int64 // 0 until loading is complete
 	loadDate    int64 // of the records that are being loaded
 }
 
 // NewStore returns the store of an empty partition.
-func NewStore() *Store { return &Store{groups: map[string]map[Part]*kept{}} }
+func NewStore() *Store { return &Store{groups: map[string]map[Part]*storedState{}} }
 
-// find returns a state, which it creates as gone if there was none.
-func (s *Store) find(group string, part Part) *kept {
+// findOrAdd returns a state, which it creates as gone if there was none.
+func (s *Store) findOrAdd(group string, part Part) *storedState {
 	if s.groups[group] == nil {
-		s.groups[group] = map[Part]*kept{}
+		s.groups[group] = map[Part]*storedState{}
 	}
 	if s.groups[group][part] == nil {
-		s.groups[group][part] = &kept{gone: true}
+		s.groups[group][part] = &storedState{gone: true}
 	}
 	return s.groups[group][part]
 }
@@ -164,19 +164,22 @@ func (s *Store) Load(_ int64, key, value []byte) error {
 		return nil
 	}
 
-	v, err := parseVersion(value)
+	v, err := parseValue(value)
 	if err != nil {
 		return err
 	}
-	k := s.find(group, part)
-	k.slot, k.slots, k.orphan = slot, max(k.slots, slot), true // its topic is older than this leadership
-	k.savedAt = s.loadDate
+	stored := s.findOrAdd(group, part)
+	stored.slot, stored.highestSlot, stored.orphan = slot, max(stored.highestSlot, slot), true // its topic is older than this leadership
+	stored.savedAt = s.loadDate
 	if slot == 0 {
-		k.replaceOwner(v.owner)
-		k.leaderEpoch, k.number, k.state, k.gone = v.leaderEpoch, v.number, history{base: v.state}, false
-	} else if !k.gone {
-		k.number = v.number
-		k.state.add(v.state)
+		stored.replaceOwner(v.owner)
+		stored.leaderEpoch = v.leaderEpoch
+		stored.number = v.number
+		stored.state = history{base: v.state}
+		stored.gone = false
+	} else if !stored.gone {
+		stored.number = v.number
+		stored.state.add(v.state)
 	}
 	return nil
 }
@@ -198,7 +201,7 @@ func (s *Store) Serve(now int64, token fsm.Token, c *Call) {
 	creates := c.Op == Claim || c.Op == Reset
 	full := s.GroupsMax > 0 && len(s.groups) >= s.GroupsMax
 	switch {
-	case s.Flying() >= flyingMax:
+	case s.Flying() >= inFlightMax:
 		s.Respond(token, Response{Code: kerr.CoordinatorNotAvailable})
 	case creates && full && s.groups[c.Group] == nil:
 		s.Respond(token, Response{Code: kerr.PolicyViolation})
@@ -207,27 +210,28 @@ func (s *Store) Serve(now int64, token fsm.Token, c *Call) {
 	case c.Op == Save:
 		s.save(now, token, c)
 	case c.Op == Reset:
-		k := s.find(c.Group, c.Part)
-		k.replaceOwner(0)
-		k.gone, k.state = false, history{base: c.State}
-		s.write(now, token, c, k, 0, *k.state.now())
+		stored := s.findOrAdd(c.Group, c.Part)
+		stored.replaceOwner(0)
+		stored.gone = false
+		stored.state = history{base: c.State}
+		s.write(now, token, c, stored, 0, *stored.state.current())
 	case c.Op == Delete:
 		s.delete(now, token, c.Group, func(p Part) bool { return c.Part.Topic.IsZero() || p.Topic == c.Part.Topic })
 	case c.Op == Read:
-		if k := s.groups[c.Group][c.Part]; k != nil && !k.gone {
-			s.Respond(token, Response{State: *k.state.now()})
+		if stored := s.groups[c.Group][c.Part]; stored != nil && !stored.gone {
+			s.Respond(token, Response{State: *stored.state.current()})
 		} else {
 			s.Respond(token, Response{Code: kerr.UnknownTopicOrPartition})
 		}
 	default:
-		var a Response
+		var resp Response
 		for _, part := range s.parts(c.Group) {
-			if k := s.groups[c.Group][part]; !k.gone {
-				state := k.state.now()
-				a.Progress = append(a.Progress, Progress{part, k.leaderEpoch, state.Start(), state.Next - state.Pending()})
+			if stored := s.groups[c.Group][part]; !stored.gone {
+				state := stored.state.current()
+				resp.Progress = append(resp.Progress, Progress{part, stored.leaderEpoch, state.Start(), state.Next - state.Pending()})
 			}
 		}
-		s.Respond(token, a)
+		s.Respond(token, resp)
 	}
 }
 
@@ -238,64 +242,65 @@ func (s *Store) parts(group string) []Part {
 // claim serves a Claim. A repeated claim does not reset the owner's change number, because a late copy of its first
 // change would then rewind the state.
 func (s *Store) claim(now int64, token fsm.Token, c *Call) {
-	k := s.find(c.Group, c.Part)
-	if c.LeaderEpoch < k.leaderEpoch {
+	stored := s.findOrAdd(c.Group, c.Part)
+	if c.LeaderEpoch < stored.leaderEpoch {
 		s.Respond(token, Response{Code: kerr.FencedLeaderEpoch})
 		return
 	}
-	if slices.Contains(k.former, c.Owner) {
+	if slices.Contains(stored.formerOwners, c.Owner) {
 		s.Respond(token, Response{Code: kerr.FencedStateEpoch})
 		return
 	}
 
-	if k.gone {
-		k.gone, k.state = false, history{base: c.State}
+	if stored.gone {
+		stored.gone = false
+		stored.state = history{base: c.State}
 	}
 	// Within an epoch the log only grows, and the End of a delayed claim is stale.
-	if c.End < k.state.now().Next && (c.LeaderEpoch > k.leaderEpoch || k.owner == 0) {
-		k.state = history{base: k.state.now().cut(c.End)}
+	if c.End < stored.state.current().Next && (c.LeaderEpoch > stored.leaderEpoch || stored.owner == 0) {
+		stored.state = history{base: stored.state.current().truncated(c.End)}
 	}
-	if ahead := k.savedAt - s.Date(now); ahead > AheadMax {
-		k.state = history{base: k.state.now().earlier(ahead)}
+	if ahead := stored.savedAt - s.Date(now); ahead > AheadMax {
+		stored.state = history{base: stored.state.current().dueEarlier(ahead)}
 	}
-	k.replaceOwner(c.Owner)
-	k.leaderEpoch = c.LeaderEpoch
-	s.write(now, token, c, k, 0, *k.state.now())
+	stored.replaceOwner(c.Owner)
+	stored.leaderEpoch = c.LeaderEpoch
+	s.write(now, token, c, stored, 0, *stored.state.current())
 }
 
 func (s *Store) save(now int64, token fsm.Token, c *Call) {
-	k := s.groups[c.Group][c.Part]
-	fenced := k == nil || k.gone || k.owner != c.Owner
-	if fenced || (c.Number != k.number && c.Number != k.number+1) {
+	stored := s.groups[c.Group][c.Part]
+	fenced := stored == nil || stored.gone || stored.owner != c.Owner
+	if fenced || (c.Number != stored.number && c.Number != stored.number+1) {
 		s.Respond(token, Response{Code: kerr.FencedStateEpoch})
 		return
 	}
-	again := c.Number == k.number
-	k.number = c.Number
-	k.state.add(c.State)
-	if again || k.slot == slotsMax || k.state.within(smallRuns+len(c.State.Runs)) {
-		s.write(now, token, c, k, 0, *k.state.now())
+	again := c.Number == stored.number
+	stored.number = c.Number
+	stored.state.add(c.State)
+	if again || stored.slot == slotsMax || stored.state.hasAtMost(smallRuns+len(c.State.Runs)) {
+		s.write(now, token, c, stored, 0, *stored.state.current())
 	} else {
-		s.write(now, token, c, k, k.slot+1, c.State)
+		s.write(now, token, c, stored, stored.slot+1, c.State)
 	}
 }
 
 // write puts a snapshot or a change into a slot.
-func (s *Store) write(now int64, token fsm.Token, c *Call, k *kept, slot int, state State) {
-	k.slot, k.slots, k.savedAt = slot, max(k.slots, slot), s.Date(now)
+func (s *Store) write(now int64, token fsm.Token, c *Call, stored *storedState, slot int, state State) {
+	stored.slot, stored.highestSlot, stored.savedAt = slot, max(stored.highestSlot, slot), s.Date(now)
 	reply := codeResponse
 	if c.Op == Claim {
 		reply = func(code kerr.Code) any { return Response{Code: code, State: state} }
 	}
-	key := k.key
+	key := stored.key
 	if key == nil || slot > 0 {
 		key = encodeKey(c.Group, c.Part, slot)
 		if slot == 0 {
-			k.key = key
+			stored.key = key
 		}
 	}
-	s.Send(&fsm.Flight{Token: token, Deadline: now + responseMax, Reply: reply},
-		fsm.Record{Key: key, Value: encodeVersion(&version{k.leaderEpoch, k.owner, k.number, state})})
+	s.Send(&fsm.Flight{Token: token, Deadline: now + responseWaitMax, Reply: reply},
+		fsm.Record{Key: key, Value: encodeValue(&recordValue{stored.leaderEpoch, stored.owner, stored.number, state})})
 }
 
 func codeResponse(code kerr.Code) any {
@@ -315,16 +320,16 @@ func (s *Store) delete(now int64, token fsm.Token, group string, selected func(P
 		if !selected(part) {
 			continue
 		}
-		k := s.groups[group][part]
-		k.gone = true
-		records := make([]fsm.Record, k.slots+1)
+		stored := s.groups[group][part]
+		stored.gone = true
+		records := make([]fsm.Record, stored.highestSlot+1)
 		for slot := range records {
 			records[slot].Key = encodeKey(group, part, slot)
 		}
-		last = &fsm.Flight{Deadline: now + responseMax, Then: func(_ int64, code kerr.Code) {
+		last = &fsm.Flight{Deadline: now + responseWaitMax, Then: func(_ int64, code kerr.Code) {
 			if code != kerr.None {
 				failed = code
-			} else if k.gone && s.groups[group][part] == k {
+			} else if stored.gone && s.groups[group][part] == stored {
 				s.forget(group, part)
 			}
 		}}
@@ -343,10 +348,10 @@ func (s *Store) delete(now int64, token fsm.Token, group string, selected func(P
 func (s *Store) sweep(now int64) {
 	for _, group := range slices.Sorted(maps.Keys(s.groups)) {
 		s.delete(now, 0, group, func(p Part) bool {
-			k := s.groups[group][p]
-			was := k.orphan
-			k.orphan = !s.TopicExists(p.Topic)
-			return was && k.orphan
+			stored := s.groups[group][p]
+			was := stored.orphan
+			stored.orphan = !s.TopicExists(p.Topic)
+			return was && stored.orphan
 		})
 	}
 }

@@ -1,0 +1,41 @@
+package delay
+
+import (
+	"strconv"
+
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+)
+
+// The log of Topic mixes delayed messages with the leader's own records, such as plans and cancellations. This file
+// tells them apart, and gives each message an identity that lasts when the leader moves it to the end of the log.
+
+// Entry identifies a delayed message in the log. Due is in milliseconds since the epoch.
+type Entry struct {
+	Offset, Due int64
+	// First is the offset at which the message was first appended. It stays the same when the message is moved.
+	First int64
+	// Staged is set for a message of a transaction. After the commit, the leader appends it again as an ordinary one.
+	Staged bool
+}
+
+// EntryOf returns a record as a message, staged or not. It returns false for any other record.
+func EntryOf(r *batch.Record) (e Entry, a Address, ok bool) {
+	if a, ok = AddressOf(r); !ok {
+		a, ok = addressOf(r, HeaderStaged)
+		e.Staged = true
+	}
+	e.Offset, e.Due = r.Offset, a.Due
+	e.First, _ = FirstOf(r)
+	return e, a, ok
+}
+
+// FirstOf returns Entry.First for a record, and whether it has a HeaderFirst.
+func FirstOf(r *batch.Record) (first int64, moved bool) {
+	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
+		if string(k) == HeaderFirst {
+			first, _ = strconv.ParseInt(string(v), 10, 64)
+			return first, true
+		}
+	}
+	return r.Offset, false
+}

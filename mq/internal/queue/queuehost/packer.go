@@ -1,0 +1,73 @@
+package queuehost
+
+import (
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// A ShareFetch response has, for each partition, record batches and the ranges of offsets that the member has acquired.
+
+// packer builds one partition's response. It copies a batch whole if the member has acquired all its records, and
+// otherwise reduces it to the acquired ones, as compaction would.
+type packer struct {
+	rangeRecords int // an acquired range that has this many records ends with its batch
+	records      []byte
+	acquired     []kmsg.ShareFetchResponseTopicPartitionAcquiredRecord
+	section      []byte
+}
+
+func (k *packer) add(pg *page, got []share.Delivery) {
+	if len(got) > 0 && got[0].Batch != got[len(got)-1].Batch {
+		k.records = slices.Grow(k.records, packedBytes(got))
+	}
+	for len(got) > 0 {
+		n := 0
+		for ; n < len(got) && got[n].Batch == got[0].Batch; n++ {
+			k.addToRanges(got[n], n == 0)
+		}
+		if b := &pg.batches[got[0].Batch]; n == int(b.Count) && k.records == nil {
+			k.records = slices.Clip(b.whole)
+		} else if n == int(b.Count) {
+			k.records = append(k.records, b.whole...)
+		} else {
+			k.section = slices.Grow(k.section[:0], packedBytes(got[:n]))
+			for _, d := range got[:n] {
+				k.section = append(k.section, d.Raw...)
+			}
+			k.records = batch.AppendReduced(k.records, b.Header, k.section, batch.None, int32(n), b.MaxTimestamp)
+		}
+		got = got[n:]
+	}
+}
+
+// packedBytes returns the size of records in uncompressed batches.
+func packedBytes(got []share.Delivery) (n int) {
+	for i, d := range got {
+		n += len(d.Raw)
+		if i == 0 || d.Batch != got[i-1].Batch {
+			n += batch.HeaderLen
+		}
+	}
+	return n
+}
+
+// addToRanges adds a record to the last acquired range, or starts a new range.
+func (k *packer) addToRanges(d share.Delivery, firstOfBatch bool) {
+	if n := len(k.acquired); n > 0 {
+		last := &k.acquired[n-1]
+		full := firstOfBatch && k.rangeRecords > 0 && d.Offset-last.FirstOffset >= int64(k.rangeRecords)
+		sameDelivery := last.DeliveryCount == d.Count && d.Suspect == (last.UnknownTags.Len() > 0)
+		if last.LastOffset+1 == d.Offset && sameDelivery && !full {
+			last.LastOffset++
+			return
+		}
+	}
+	k.acquired = append(k.acquired, kmsg.ShareFetchResponseTopicPartitionAcquiredRecord{FirstOffset: d.Offset, LastOffset: d.Offset, DeliveryCount: d.Count})
+	if d.Suspect {
+		k.acquired[len(k.acquired)-1].UnknownTags.Set(share.SuspectTag, []byte{1})
+	}
+}

@@ -1,0 +1,48 @@
+package queuehost
+
+import (
+	"sync/atomic"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// Every fetch needs its group's settings, which are costly to parse from the metadata image.
+
+// settingsCache caches a group's settings for the newest image. They stay the same *share.Settings while only other
+// groups and topics change.
+type settingsCache struct {
+	topic zklayout.ID // zero in a session, which needs no receiver configs
+	last  atomic.Pointer[cachedSettings]
+}
+
+// cachedSettings is a group's settings, with the versions of the metadata from which they were parsed.
+type cachedSettings struct {
+	img, brokers metadata.Mark // identify the whole image, and its part about the brokers
+	version      int64         // metadata.Image.GroupVersion
+	hasTopic     bool          // the image had the topic
+	*share.Settings
+}
+
+// get returns the group's current settings. It parses them again only if they may have changed.
+func (c *settingsCache) get(cluster Cluster, group string) *share.Settings {
+	last := c.last.Load()
+	img := cluster.Image()
+	if last != nil && last.img == img.Mark() {
+		return last.Settings
+	}
+	t := img.TopicByID(c.topic)
+	next := &cachedSettings{img: img.Mark(), brokers: img.BrokersMark(), version: img.GroupVersion(group), hasTopic: t != nil}
+	sameConfig := last != nil && last.brokers == next.brokers && last.version == next.version
+	if sameConfig && last.hasTopic == next.hasTopic {
+		next.Settings = last.Settings
+	} else {
+		next.Settings = cluster.Settings(img, group)
+		if t != nil {
+			next.Settings = next.For(t.Name)
+		}
+	}
+	c.last.Store(next)
+	return next.Settings
+}

@@ -1,0 +1,87 @@
+package share
+
+import (
+	"slices"
+)
+
+// A partition's leader may delete a record only if no group needs it, and forget a message id only if no delayed
+// message can repeat it. Other brokers have that knowledge. The leader sends them a NeedsQuery, and merges their Needs
+// by taking the lowest offsets and times.
+
+// NeedsQueryTag is the tagged field of WriteShareGroupState in which a leader sends a JSON NeedsQuery to every broker.
+const NeedsQueryTag = 10_021
+
+// NeedsQuery asks a broker which records and ids of some topics its groups and delayed messages still need.
+type NeedsQuery struct {
+	// Positions lists the topics whose group positions the sender asks for. Delays lists those whose delayed messages
+	// it asks for.
+	Positions []string `json:"positions,omitempty"`
+	Delays    []string `json:"delays,omitempty"`
+	// Except names a queue whose own positions do not count. The query then asks only whether the topics are used at
+	// all, which includes being named in another group's configuration.
+	Except []byte `json:"except,omitempty"`
+}
+
+// Needs is the response to a NeedsQuery.
+type Needs struct {
+	// Covered lists the partitions of each internal topic for which the broker has responded.
+	Covered map[string][]int32 `json:"covered"`
+	// Offsets has, by topic and partition, the first offset that a group still needs.
+	Offsets map[string]map[int32]int64 `json:"offsets"`
+	// Sent has, by topic, a lower bound on the send times of the waiting delayed messages that have an id.
+	Sent map[string]int64 `json:"sent"`
+}
+
+// NewNeeds returns empty needs.
+func NewNeeds() *Needs {
+	return &Needs{Covered: map[string][]int32{}, Offsets: map[string]map[int32]int64{}, Sent: map[string]int64{}}
+}
+
+// Keep notes that a group needs a partition from an offset on.
+func (n *Needs) Keep(topic string, index int32, offset int64) {
+	if n.Offsets[topic] == nil {
+		n.Offsets[topic] = map[int32]int64{}
+	}
+	n.Offsets[topic][index] = n.Floor(topic, index, max(offset, 0))
+}
+
+// Floor lowers an offset to the first that a group needs.
+func (n *Needs) Floor(topic string, index int32, offset int64) int64 {
+	if needed, ok := n.Offsets[topic][index]; ok {
+		return min(offset, needed)
+	}
+	return offset
+}
+
+// Await notes that a message for a topic that was sent at a time may still come.
+func (n *Needs) Await(topic string, sent int64) {
+	if before, ok := n.Sent[topic]; !ok || sent < before {
+		n.Sent[topic] = sent
+	}
+}
+
+// Add adds another broker's needs.
+func (n *Needs) Add(m *Needs) {
+	for topic, covered := range m.Covered {
+		n.Covered[topic] = slices.Compact(slices.Sorted(slices.Values(slices.Concat(n.Covered[topic], covered))))
+	}
+	for topic, offsets := range m.Offsets {
+		for index, offset := range offsets {
+			n.Keep(topic, index, offset)
+		}
+	}
+	for topic, sent := range m.Sent {
+		n.Await(topic, sent)
+	}
+}
+
+// EachNeed calls keep with the first offset that each group but one needs of each partition, in any order.
+func (s *Store) EachNeed(except string, keep func(Part, int64)) {
+	for group, parts := range s.groups {
+		for part, stored := range parts {
+			if !stored.gone && group != except {
+				keep(part, stored.state.current().Needs())
+			}
+		}
+	}
+}

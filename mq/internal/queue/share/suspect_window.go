@@ -1,0 +1,116 @@
+package share
+
+import (
+	"slices"
+	"sort"
+)
+
+// After a leader has crashed, the next one must know which records may have been in flight, to treat them as suspects
+// (suspects.go). A write for each fetch would be too slow. Instead every saved change of the state lists the locked
+// records, and announces a window: how many more records the leader may hand out.
+//
+// Invariant: a record that is handed out is listed in the stored state, or lies within that state's window.
+//
+//  1. announce chooses the window of each change, from the size of recent fetches.
+//  2. coverDelivery checks each delivery against the window. One beyond it waits until a new change is saved.
+//  3. Recover, on the next leader, makes suspects of the records within the stored window.
+
+// windowMax bounds State.Window.
+const windowMax = 4096
+
+// suspectWindow is a Partition's account of its window.
+type suspectWindow struct {
+	// saved and sent describe the last change that was saved, and the last that was sent. The store may have either.
+	saved, sent announcement
+	size        int64 // of the next change, unless demand raises it
+	demand      int64 // the window that the deliveries since the last change have needed
+	taken       int64 // counts the entries that have stopped being free or waiting
+	suspectsEnd int64 // the records from Partition.next to this offset are suspects
+	retired     bool  // the leader hands out no more records
+}
+
+// announcement is what one change told the store (State.Next and State.Window), and suspectWindow.taken at that time.
+type announcement struct{ next, window, taken int64 }
+
+// Recover makes suspects of the records that the last leader may have handed out within its window. s is the state of
+// NewPartition, and the records from the offset end on were appended after that leader's time.
+func (p *Partition) Recover(s State, end int64) {
+	if s.Window == 0 {
+		return
+	}
+	p.window.suspectsEnd = max(p.window.suspectsEnd, min(s.Next+s.Window, end))
+	p.needsSave = true
+	// A leader hands out the lowest free offset first. So it cannot have reached an entry if at least s.Window lower
+	// entries were due no later than that entry.
+	var dues []int64 // the earliest due times of the lower entries, ascending
+	for i := range p.entries {
+		e := &p.entries[i]
+		ahead := sort.Search(len(dues), func(i int) bool { return dues[i] > e.due })
+		undeliverable := e.phase != free && e.phase != starved
+		if e.suspect || int64(ahead) >= s.Window || undeliverable {
+			continue
+		}
+		e.suspect = true
+		p.alsoToSave = append(p.alsoToSave, e.offset)
+		if e.phase == free {
+			dues = slices.Insert(dues, ahead, e.due)
+			dues = dues[:min(int64(len(dues)), s.Window)]
+		}
+	}
+}
+
+// coverDelivery prepares for a crash during the delivery that is about to begin. left is the number of lower entries
+// that the fetch has left free. It returns the change that has to be saved before the member gets the record, or 0.
+func (p *Partition) coverDelivery(f *Fetch, e *entry, left int) (change int64) {
+	if f.Mode == Plain || p.settings.DurableLocks {
+		return 0
+	}
+	if e.offset < p.sentNext {
+		p.alsoToSave = append(p.alsoToSave, e.offset)
+	}
+	if f.Mode == Alone {
+		return p.Confirm()
+	}
+
+	w := &p.window
+	w.demand = max(w.demand, int64(min(f.taken+f.Records, p.settings.LocksMax)))
+	// New records count by their distance from the announced offset, and earlier ones by how many were taken since.
+	for _, announced := range [...]announcement{w.saved, w.sent} {
+		need := e.offset - announced.next + 1
+		lower := 0
+		if e.offset < announced.next {
+			need = w.taken - announced.taken + 1
+			lower = left
+			if p.sent > p.saved {
+				need += int64(len(p.inFlight)) // they may be free in the store already
+			}
+		}
+		w.demand = max(w.demand, need)
+		if need+int64(lower) > announced.window {
+			change = p.Confirm()
+		}
+	}
+	return change
+}
+
+// announce returns the window for a change that is being sent. It follows a growing demand at once, and a falling one
+// slowly, so that few deliveries wait for a change.
+func (w *suspectWindow) announce(next int64) int64 {
+	if demand := min(w.demand, windowMax); demand > 0 {
+		w.size = min(max(demand+demand/4+1, w.size-(w.size+31)/32), windowMax)
+	}
+	w.sent = announcement{next, w.size, w.taken}
+	w.demand = 0
+	return w.size
+}
+
+// CloseWindow closes the window when a receiver has left, so that the next leader suspects only what is locked. It
+// returns the change that saves this, or 0.
+func (p *Partition) CloseWindow() (change int64) {
+	w := &p.window
+	w.size, w.demand = 0, 0
+	if w.saved.window+w.sent.window == 0 {
+		return 0
+	}
+	return p.Confirm()
+}
