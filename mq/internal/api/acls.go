@@ -101,7 +101,7 @@ func (s *Server) deleteACLs(cl *call, req *kmsg.DeleteACLsRequest) {
 			out := s.checkACLs(len(req.Filters), acl.CheckFilter(f))
 			result := kmsg.DeleteACLsResponseResult{ErrorCode: int16(out.Code), ErrorMessage: apimsg.Optional(out.Text)}
 			if out.Code == kerr.None {
-				for _, r := range s.selected(f) {
+				for _, r := range s.selectedResources(f) {
 					s.deleteEntries(r, f, &result)
 				}
 			}
@@ -111,9 +111,9 @@ func (s *Server) deleteACLs(cl *call, req *kmsg.DeleteACLsRequest) {
 	})
 }
 
-// selected returns the resources with ACLs that a filter selects. It always includes a resource that the filter names
-// exactly, since another broker may have just written that.
-func (s *Server) selected(f *acl.Filter) []acl.Resource {
+// selectedResources returns the resources with ACLs that a filter selects. It always includes a resource that the
+// filter names exactly, since another broker may have just written that.
+func (s *Server) selectedResources(f *acl.Filter) []acl.Resource {
 	if f.ResourceType != kmsg.ACLResourceTypeAny && apimsg.Text(f.ResourceName) != "" && f.ResourcePatternType >= acl.Literal {
 		return []acl.Resource{{Type: f.ResourceType, Pattern: f.ResourcePatternType, Name: *f.ResourceName}}
 	}

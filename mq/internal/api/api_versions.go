@@ -35,7 +35,7 @@ func (cl *call) apiVersions(body []byte) error {
 		cl.c.s.offerBackup(cl.req.(*kmsg.ApiVersionsRequest), resp)
 		cl.c.offerSharing(cl.req.(*kmsg.ApiVersionsRequest), resp)
 		cl.c.s.reportClock(cl.req.(*kmsg.ApiVersionsRequest), resp)
-		cl.c.noteLife(cl.req.(*kmsg.ApiVersionsRequest))
+		cl.c.noteProcess(cl.req.(*kmsg.ApiVersionsRequest))
 	}
 	if cl.version < 4 { // Java clients before Kafka 3.9 fail on a feature that may be switched off (KAFKA-17011)
 		resp.SupportedFeatures = slices.DeleteFunc(resp.SupportedFeatures, func(f kmsg.ApiVersionsResponseSupportedFeature) bool { return f.MinVersion == 0 })
@@ -89,9 +89,9 @@ func (s *Server) reportClock(req *kmsg.ApiVersionsRequest, resp *kmsg.ApiVersion
 	}
 }
 
-// noteLife asks whether the client lives and dies with this broker's process. See wire.LifeTag.
-func (c *conn) noteLife(req *kmsg.ApiVersionsRequest) {
-	if c.s.cfg.LifeOf == nil || c.life.Load() != nil {
+// noteProcess records whether the client runs in this broker's process. See wire.LifeTag.
+func (c *conn) noteProcess(req *kmsg.ApiVersionsRequest) {
+	if c.s.cfg.ProcessOf == nil || c.process.Load() != nil {
 		return
 	}
 	var token string
@@ -100,14 +100,14 @@ func (c *conn) noteLife(req *kmsg.ApiVersionsRequest) {
 			token = string(value)
 		}
 	})
-	c.life.Store(new(c.s.cfg.LifeOf(token, c.nc.RemoteAddr())))
+	c.process.Store(new(c.s.cfg.ProcessOf(token, c.nc.RemoteAddr())))
 }
 
 // memberHost is the client's host as the records of groups have it: Java's form NAME/ADDRESS, where the name is what
-// Config.LifeOf has returned.
+// Config.ProcessOf has returned.
 func (c *conn) memberHost() string {
-	if life := c.life.Load(); life != nil {
-		return *life + "/" + c.host
+	if process := c.process.Load(); process != nil {
+		return *process + "/" + c.host
 	}
 	return "/" + c.host
 }

@@ -33,12 +33,14 @@ type call struct {
 	// kind is the request's index in the statistics. arrived is its arrival by the server's clock.
 	kind    int16
 	arrived time.Duration
-	// decoded is what req holds of Server.decoded, until the handler returns or its background work ends.
+	// decoded is how many bytes req has taken from the budget Server.decoded. It keeps them until the handler returns
+	// or its background work ends.
 	decoded int64
-	// inline marks a response from the goroutine that reads or polls. A handler clears it before others may respond.
+	// inline lets the goroutine that responds block on the socket, as only the connection's own goroutines may. A
+	// handler clears it before it hands the call to any other goroutine.
 	inline bool
-	// prompt makes whichever goroutine responds also try to write, rather than wake the writer.
-	prompt bool
+	// eager makes the goroutine that responds try a write that does not block, which saves waking the writer.
+	eager bool
 	// followed reports that the next request had begun to arrive when this one was read.
 	followed bool
 	// waiting is set by the handler of a request that waits for data.
@@ -54,9 +56,9 @@ type call struct {
 	buf     *[]byte
 	done    bool
 	regions []backend.FileRegion // in buf
-	// held is what a fetch response holds of Server.responses.
+	// held is how many bytes a fetch response has taken from the budget Server.responses.
 	held int64
-	// relayed is what a relay response holds of relays.buffered.
+	// relayed is how many bytes a relay response has taken from the budget relays.buffered.
 	relayed int64
 	// captured takes the response instead of the connection, if a test's hook has made the call.
 	captured chan []byte
@@ -67,15 +69,16 @@ var errNoTopics = errors.New("nothing to produce")
 
 var errMalformed = errors.New("malformed request")
 
-// denseBytes is the size above which a request's decoded size is budgeted. A crafted one decodes to many times its
-// size.
-const denseBytes = 8 << 10
+// budgetedBodyBytes is the size above which a request's decoded size is budgeted. A crafted one decodes to many times
+// its size.
+const budgetedBodyBytes = 8 << 10
 
 func (cl *call) malformed(err error) error {
 	return fmt.Errorf("%w: api key %d version %d: %w", errMalformed, cl.key, cl.version, err)
 }
 
-// parseHeader reads a request header of version 1 or 2. It returns the body, or nil if memory has decoded that too.
+// parseHeader reads a request header of version 1 or 2. It returns the encoded body. A frequent request is decoded
+// whole, into the connection's reusable memory, and then the result is nil.
 func (cl *call) parseHeader(frame []byte, memory *wire.Steady) ([]byte, error) {
 	cl.key = kmsg.Key(binary.BigEndian.Uint16(frame))
 	cl.version = int16(binary.BigEndian.Uint16(frame[2:]))
@@ -111,7 +114,7 @@ func (cl *call) parseHeader(frame []byte, memory *wire.Steady) ([]byte, error) {
 }
 
 // decode reads the request's body. Byte slices alias the frame, which the next request overwrites. So do the strings of
-// Produce and Fetch: see keep.
+// Produce and Fetch: see keepString.
 func (cl *call) decode(body []byte) error {
 	if cl.steady {
 		return nil
@@ -129,8 +132,8 @@ func (cl *call) decode(body []byte) error {
 	return nil
 }
 
-// keep returns a string of the request that outlasts the frame.
-func (cl *call) keep(s string) string {
+// keepString returns a string of the request that outlasts the frame.
+func (cl *call) keepString(s string) string {
 	if cl.steady {
 		return s
 	}

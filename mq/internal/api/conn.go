@@ -2,21 +2,25 @@ package api
 
 import (
 	"container/list"
-	"log/slog"
 	"net"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/nowait"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/quota"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/tlsconn"
 )
+
+// Handlers finish in any order and on any goroutine, but Kafka's clients expect responses in the order of their
+// requests. So a connection has a queue of calls in that order, and only one goroutine at a time writes the finished
+// calls at its head.
+//  1. The reader appends a call to the queue before it calls the handler.
+//  2. finish sets the call's done flag when the response is encoded.
+//  3. If the head of the queue is done and no goroutine is writing, an inline call writes at once. An eager call writes
+//     as much as the socket takes without blocking. Any other call wakes the connection's writer.
 
 const (
 	// coalesceBytes is the size up to which responses are written together.
@@ -29,10 +33,11 @@ const (
 type conn struct {
 	// working reports that the client has produced or fetched on this connection. The reader owns it.
 	working bool
-	// The reader owns librdkafka too. See noteOffsets for both fields.
+	// librdkafka reports that the client is that library; the reader owns the field. owesOffsets is set from such a
+	// client's AddOffsetsToTxn to the end of its transaction.
 	librdkafka  bool
 	owesOffsets atomic.Bool
-	life        atomic.Pointer[string] // see noteLife; nil before the first ApiVersions
+	process     atomic.Pointer[string] // the result of Config.ProcessOf; nil before the first ApiVersions
 
 	s        *Server
 	nc       net.Conn
@@ -47,8 +52,9 @@ type conn struct {
 	// opened is the janitor's tick at which the connection was accepted.
 	unauthenticated *list.Element
 	opened          int64
-	// passed reports that the connection was admitted beyond the limits, as a broker's. The server's mutex guards it.
-	passed bool
+	// overLimit reports that the connection was admitted beyond the limits, as a broker's. The server's mutex guards
+	// it.
+	overLimit bool
 
 	// The fetch sessions of a follower and of a consumer, and the state of other fetches. The reader owns them.
 	session  *fetchSession
@@ -56,11 +62,11 @@ type conn struct {
 	fetch    *fetchOp
 	// shares is set if share sessions may depend on the connection. The reader owns it.
 	shares *shareWaits
-	// shared is set if the connection carries many share sessions (shared.go). The reader owns it. heard is then the
-	// latest call.arrived.
+	// shared is set if the connection carries many share sessions (shared.go). The reader owns it. On such a
+	// connection, heard is the arrival time of the latest request.
 	shared bool
 	heard  atomic.Int64
-	// overQuota counts for sharedRequestRate. The reader owns it.
+	// overQuota limits a shared connection to sharedRequestRate while its client is over the quota. The reader owns it.
 	overQuota quota.Bucket
 	// relay is set by the first relay request. The reader owns it.
 	relay *relayLink
@@ -69,10 +75,12 @@ type conn struct {
 	// polls passes fetches to the goroutine of startPolls. The reader creates it, and closes it when no fetch waits.
 	polls chan func()
 
-	// Timestamps in ticks of the janitor; 0 means not waiting.
+	// These are ticks of the janitor: when the last request began to arrive, and since when a read and a write have
+	// been in progress. The latter two are 0 if none is.
 	lastFrame, frameSince, writeSince atomic.Int64
 	writerUntil                       atomic.Int64 // see HasWriters
-	// withdrawn is sasl.Result.Withdrawn of the latest login. Once it is set, the principal is final.
+	// withdrawn reports whether the password of the latest login has been deleted or replaced. Once it is set, the
+	// principal is final.
 	withdrawn atomic.Pointer[func() bool]
 
 	mu struct {
@@ -149,25 +157,6 @@ func (c *conn) drain() {
 	c.ready.Broadcast()
 }
 
-// overdue returns why the connection should be closed, or "", and the level at which to log that.
-func (c *conn) overdue(now, idle, stall int64) (why string, level slog.Level) {
-	if t := c.writeSince.Load(); t != 0 && now-t > stall {
-		return "an answer was not taken in time", slog.LevelWarn
-	}
-	if t := c.frameSince.Load(); t != 0 && now-t > stall {
-		return "a request did not arrive in time", slog.LevelWarn
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if len(c.mu.queue)+c.mu.sessionCalls == 0 && now-c.lastFrame.Load() > idle && c.backup.Load() == nil { // a backup may be reading from another broker
-		return "idle", slog.LevelInfo
-	}
-	if len(c.mu.queue) == 0 && c.owesOffsets.Load() && now-c.lastFrame.Load() > offsetsTicks {
-		return "librdkafka may be waiting for a group's former coordinator", slog.LevelInfo
-	}
-	return "", 0
-}
-
 // startPolls starts the goroutine that resumes parked fetches, unless it runs. The goroutine lasts as long as the
 // reader, because a new one would have to grow its stack each time. Only the reader calls startPolls.
 func (c *conn) startPolls() {
@@ -181,7 +170,7 @@ func (c *conn) startPolls() {
 	}
 }
 
-// poll runs fn on that goroutine, or on a new one if a slow client blocks it. poll itself never blocks.
+// poll runs fn on the goroutine of startPolls, or on a new one if a slow client blocks it. poll itself never blocks.
 func (c *conn) poll(fn func()) {
 	select {
 	case c.polls <- fn:
@@ -216,7 +205,7 @@ func (c *conn) finish(cl *call, inline bool) {
 	}
 	if !inline {
 		onlyCall := len(c.mu.queue) == 1 && c.mu.queue[0] == cl
-		mayWriteNow := cl.prompt && c.now != nil && onlyCall
+		mayWriteNow := cl.eager && c.now != nil && onlyCall
 		if mayWriteNow && len(*cl.buf) <= coalesceBytes {
 			c.writeNowLocked(cl)
 		}
@@ -318,80 +307,4 @@ func (c *conn) send(due []*call) error {
 		first.release()
 	}
 	return err
-}
-
-// Response buffers are pooled by size, so that a heartbeat does not take the large buffer that the next fetch needs.
-var (
-	smallBuffers = sync.Pool{New: func() any { b := make([]byte, 0, 512); return &b }}
-	largeBuffers = sync.Pool{New: func() any { b := make([]byte, 0, largeBufferBytes); return &b }}
-)
-
-const (
-	// largeBufferBytes is the smallest capacity of a large buffer.
-	largeBufferBytes = 64 << 10
-	// bufferKeepBytes is the largest buffer that goes back to its pool.
-	bufferKeepBytes = 16 << 20
-)
-
-func getBuffer(large bool) *[]byte {
-	pool := &smallBuffers
-	if large {
-		pool = &largeBuffers
-	}
-	b := pool.Get().(*[]byte)
-	*b = (*b)[:0]
-	return b
-}
-
-// putBuffer returns a buffer to its pool. Tests poison it first, to expose any use after that.
-func putBuffer(b *[]byte) {
-	if b == nil || cap(*b) > bufferKeepBytes {
-		return
-	}
-	if poisonBuffers {
-		full := (*b)[:cap(*b)]
-		for i := range full {
-			full[i] = 0xdb
-		}
-	}
-	if cap(*b) >= largeBufferBytes {
-		largeBuffers.Put(b)
-		return
-	}
-	smallBuffers.Put(b)
-}
-
-// poisonBuffers is set by this package's tests.
-var poisonBuffers bool
-
-// writerTicks is for how many ticks of the janitor a connection counts for HasWriters.
-const writerTicks = 5
-
-// noteWriter records a request that clients send to a cached leader or coordinator, and whose failure users would see.
-func (c *conn) noteWriter(key kmsg.Key, now int64) {
-	switch key {
-	case kmsg.Produce, kmsg.OffsetCommit, kmsg.TxnOffsetCommit, kmsg.EndTxn:
-		c.writerUntil.Store(now + writerTicks)
-	}
-}
-
-// After AddOffsetsToTxn, librdkafka sends the offsets to the group coordinator that it has cached. If that broker has
-// left the metadata since, even for a restart, version 2.16 waits forever, beyond the caller's timeout. It looks again
-// only when one of its connections goes up or down. So the server closes the idle connection to the transaction
-// coordinator. A producer that was merely slow reconnects, and its transaction goes on.
-
-// offsetsTicks is for how many ticks of the janitor such a producer may be idle.
-const offsetsTicks = 3
-
-// isLibrdkafka checks the software name in ApiVersions, which Confluent's bindings replace by their own.
-func isLibrdkafka(software string) bool {
-	return strings.Contains(software, "rdkafka") || strings.HasPrefix(software, "confluent-kafka-")
-}
-
-// noteOffsets records whether the open transaction has sent AddOffsetsToTxn. Only the reader calls it.
-func (c *conn) noteOffsets(key kmsg.Key) {
-	changesTxn := key == kmsg.AddOffsetsToTxn || key == kmsg.EndTxn || key == kmsg.InitProducerID
-	if c.librdkafka && changesTxn {
-		c.owesOffsets.Store(key == kmsg.AddOffsetsToTxn)
-	}
 }

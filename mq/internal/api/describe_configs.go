@@ -21,7 +21,7 @@ func (s *Server) describeConfigs(cl *call, req *kmsg.DescribeConfigsRequest) {
 		s.describeResources(ctx, req, resp)
 		cl.reply(resp)
 	}
-	if len(req.Resources) == 1 && req.Resources[0].ResourceType == kmsg.ConfigResourceTypeGroupConfig { // it awaits nothing
+	if len(req.Resources) == 1 && req.Resources[0].ResourceType == kmsg.ConfigResourceTypeGroupConfig { // a group's settings need no wait for the replicas
 		describe(s.ctx)
 		return
 	}

@@ -53,7 +53,7 @@ func (s *Server) electLeaders(cl *call, req *kmsg.ElectLeadersRequest) {
 	})
 }
 
-// wantElection returns the partitions that an election could change.
+// wantElection returns the partitions whose leader an election could change.
 func (s *Server) wantElection(unclean bool) []kmsg.ElectLeadersRequestTopic {
 	var topics []kmsg.ElectLeadersRequestTopic
 	img := s.backend.Metadata.Image()

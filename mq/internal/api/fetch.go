@@ -13,15 +13,21 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
+// A Fetch that finds too few records waits for more. Thousands may wait at once, so a waiting fetch holds neither a
+// goroutine nor a response buffer.
+//  1. fetch reads the partitions into a response (build), and sends that if it has enough.
+//  2. Otherwise it drops the response, watches the partitions, and parks the request (wait).
+//  3. An append, the timeout or the connection's next request resumes it. run reads again, and responds or parks again.
+
 // The versions of Fetch that change how a request is handled.
 const fetchHintsVersion = 16 // an error names the current leader
 
 // fetchOp serves a connection's Fetch requests one at a time, except those of a follower's session. It keeps watching
 // their partitions between requests, because a consumer fetches the same ones again.
 //
-// A request holds turn from its arrival until its response, and meanwhile owns the fields below parking.
+// A request holds lock from its arrival until its response, and meanwhile owns the fields below parking.
 type fetchOp struct {
-	turn     chan struct{}
+	lock     chan struct{}
 	again    func()      // the method value of run, allocated once
 	cutShort atomic.Bool // another request has arrived behind this one
 	parking  parking
@@ -51,14 +57,14 @@ type fetchPart struct {
 	code kerr.Code // why p is nil
 	read backend.Read
 	// seen is the result of the last read. sent is what the session's last response reported.
-	seen, sent fetchMarks
+	seen, sent fetchOffsets
 	// bytes and outcome are the size of the records and the error code of the last read.
 	bytes   int
 	outcome kerr.Code
 }
 
-// fetchMarks are the offsets that a response reports. They are invalid before the first response, and after an error.
-type fetchMarks struct {
+// fetchOffsets are the offsets that a response reports. They are invalid before the first response, and after an error.
+type fetchOffsets struct {
 	valid                               bool
 	highWatermark, lastStable, logStart int64
 }
@@ -76,7 +82,7 @@ func (s *Server) fetch(cl *call, req *kmsg.FetchRequest) {
 		cl.kind = followerFetch
 	}
 
-	who := backend.Read{Follower: req.ReplicaID, Incarnation: -1, Committed: req.IsolationLevel == readCommitted, Rack: cl.keep(req.Rack), Listener: cl.c.listener}
+	who := backend.Read{Follower: req.ReplicaID, Incarnation: -1, Committed: req.IsolationLevel == readCommitted, Rack: cl.keepString(req.Rack), Listener: cl.c.listener}
 	if cl.version >= apimsg.FetchReplicaStateVersion {
 		who.Follower, who.Incarnation = req.ReplicaState.ID, req.ReplicaState.Epoch
 		if who.Follower >= 0 && req.SessionEpoch >= 0 && s.fetchInSession(cl, req) {
@@ -100,9 +106,9 @@ func (s *Server) fetch(cl *call, req *kmsg.FetchRequest) {
 	}
 	op.find(s, &who)
 
-	body, total, settled := op.build(cl.begin())
-	ready := settled || total >= op.bytesMin
-	if ready || req.MaxWaitMillis <= 0 || !s.parked.all(op.parked) {
+	body, total, mustRespond := op.build(cl.begin())
+	ready := mustRespond || total >= op.bytesMin
+	if ready || req.MaxWaitMillis <= 0 || !s.parked.tryTake(op.parked) {
 		op.respond(body)
 		return
 	}
@@ -127,7 +133,7 @@ func (op *fetchOp) partsOf(req *kmsg.FetchRequest) []*fetchPart {
 	store, parts := slices.Grow(op.store[:0], n)[:n], slices.Grow(op.named[:0], n)
 	for i := range req.Topics {
 		t := &req.Topics[i]
-		topic := topicRef{op.cl.keep(t.Topic), t.TopicID}
+		topic := topicRef{op.cl.keepString(t.Topic), t.TopicID}
 		for j := range t.Partitions {
 			rp, part := &t.Partitions[j], &store[len(parts)]
 			*part = fetchPart{partitionRef: partitionRef{topic, rp.Partition}}
@@ -150,7 +156,9 @@ func (op *fetchOp) find(s *Server, who *backend.Read) {
 		r := &part.read
 		r.Regions = plain && !op.follower
 		r.Follower, r.Incarnation, r.Committed, r.Rack, r.Listener, r.Again = who.Follower, who.Incarnation, who.Committed, who.Rack, who.Listener, false
-		if part.p, part.code = nil, op.cl.access.NeedFetch(part.name, part.id, op.follower); part.code == kerr.None {
+		part.p = nil
+		part.code = op.cl.access.NeedFetch(part.name, part.id, op.follower)
+		if part.code == kerr.None {
 			part.p, part.code = s.findPartition(part.partitionRef, op.cl.version >= apimsg.FetchIDsVersion)
 		}
 		requested = min(requested+r.MaxBytes, op.bytesMax)
@@ -158,10 +166,11 @@ func (op *fetchOp) find(s *Server, who *backend.Read) {
 	op.bytesMax = requested
 }
 
-// build appends the response, and returns the size of its records. settled means that the client must act at once.
-func (op *fetchOp) build(dst []byte) (body []byte, total int, settled bool) {
+// build appends the response, and returns the size of its records. mustRespond means that a partition has an error, a
+// divergence or a preferred replica, on which the client must act at once.
+func (op *fetchOp) build(dst []byte) (body []byte, total int, mustRespond bool) {
 	responses := &op.cl.c.s.responses
-	free := responses.some(int64(op.bytesMax))
+	free := responses.takeUpTo(int64(op.bytesMax))
 	defer func() {
 		op.cl.held = min(int64(total), free)
 		responses.put(free - op.cl.held)
@@ -179,14 +188,14 @@ func (op *fetchOp) build(dst []byte) (body []byte, total int, settled bool) {
 		partitionsAt, partitions := w.topic(topic), 0
 		for ; len(rest) > 0 && rest[0].topicRef == topic; rest = rest[1:] {
 			part, at := rest[0], len(w.b)
-			n, bad := w.partition(part, int(free)-total, total == 0)
+			n, needsAction := w.partition(part, int(free)-total, total == 0)
 			part.bytes, part.outcome = n, w.res.Code
-			part.seen = fetchMarks{w.res.Code == kerr.None, w.res.HighWatermark, w.res.LastStable, w.res.LogStart}
-			if n == 0 && !bad && part.seen == part.sent {
+			part.seen = fetchOffsets{w.res.Code == kerr.None, w.res.HighWatermark, w.res.LastStable, w.res.LogStart}
+			if n == 0 && !needsAction && part.seen == part.sent {
 				w.b = w.b[:at]
 				continue
 			}
-			total, settled = total+n, settled || bad
+			total, mustRespond = total+n, mustRespond || needsAction
 			op.cl.regions = append(op.cl.regions, w.res.Regions...)
 			partitions++
 		}
@@ -202,7 +211,7 @@ func (op *fetchOp) build(dst []byte) (body []byte, total int, settled bool) {
 	w.setCount(topicsAt, topics)
 	w.trailer()
 	body, w.b, w.res = w.b, nil, backend.ReadResult{}
-	return body, total, settled
+	return body, total, mustRespond
 }
 
 // respond sends the response that build made last.
@@ -228,20 +237,20 @@ const (
 	keptPartsMax = 16
 )
 
-// beginFetch takes the turn of the connection's fetchOp. Only the reader calls it, after cutting the last fetch short.
+// beginFetch locks the connection's fetchOp. Only the reader calls it, after cutting the last fetch short.
 func (c *conn) beginFetch() *fetchOp {
 	op := c.fetch
 	if op == nil {
-		op = &fetchOp{turn: make(chan struct{}, 1)}
+		op = &fetchOp{lock: make(chan struct{}, 1)}
 		op.again, c.fetch = op.run, op
 	}
-	op.turn <- struct{}{}
+	op.lock <- struct{}{}
 	op.cutShort.Store(false)
 	op.parking.forget()
 	return op
 }
 
-// finish releases the turn.
+// finish drops the request's state, and unlocks the fetchOp.
 func (op *fetchOp) finish() {
 	if len(op.watched) > keptPartsMax {
 		op.unwatch()
@@ -251,13 +260,13 @@ func (op *fetchOp) finish() {
 		op.store, op.named = nil, nil
 	}
 	op.fetchRequest = fetchRequest{}
-	<-op.turn
+	<-op.lock
 }
 
 // endFetches waits for the last fetch, which has been cut short, and ends its watches.
 func (c *conn) endFetches() {
 	if op := c.fetch; op != nil {
-		op.turn <- struct{}{}
+		op.lock <- struct{}{}
 		op.unwatch()
 		op.parking.close()
 	}
@@ -305,8 +314,8 @@ func (op *fetchOp) Wake() { op.parking.wake() }
 // Note implements backend.Watcher.
 func (op *fetchOp) Note() {}
 
-// cut implements longPoll.
-func (op *fetchOp) cut() {
+// endWait implements longPoll.
+func (op *fetchOp) endWait() {
 	op.cutShort.Store(true)
 	op.parking.wake()
 }
@@ -330,8 +339,8 @@ func (op *fetchOp) run() {
 	for {
 		left := time.Until(op.until)
 		op.reauthorize()
-		body, total, settled := op.build(op.cl.begin())
-		ready := settled || total >= op.bytesMin
+		body, total, mustRespond := op.build(op.cl.begin())
+		ready := mustRespond || total >= op.bytesMin
 		if left <= 0 || ready || op.cutShort.Load() {
 			op.cl.c.s.parked.put(op.parked)
 			op.respond(body)

@@ -15,7 +15,7 @@ import (
 // partition is fetched again after it has returned records.
 //
 // A connection has at most one session, which ends with it, so no other client can use or evict it. The request that
-// holds the turn of the connection's fetchOp owns parts and byKey. The reader owns the rest.
+// holds the lock of the connection's fetchOp owns parts and byKey. The reader owns the rest.
 type consumerSession struct {
 	id, epoch int32        // epoch is the next request's
 	byID      bool         // topics are named by id
@@ -34,7 +34,8 @@ const (
 func (op *fetchOp) enterSession(req *kmsg.FetchRequest) kerr.Code {
 	c, byID := op.cl.c, req.Version >= apimsg.FetchIDsVersion
 	f, forgotten := c.consumer, req.ForgottenTopics
-	known, begins := f != nil && f.id == req.SessionID, req.SessionEpoch == epochNewSession
+	known := f != nil && f.id == req.SessionID
+	begins := req.SessionEpoch == epochNewSession
 	switch {
 	case req.SessionEpoch == epochNoSession, begins && op.follower:
 		if known {
@@ -76,7 +77,7 @@ func (f *consumerSession) add(parts []*fetchPart, parked *budget) bool {
 			old.read = part.read
 			continue
 		}
-		if !parked.all(part.cost()) {
+		if !parked.tryTake(part.cost()) {
 			return false
 		}
 		f.held += part.cost()

@@ -20,7 +20,7 @@ import (
 //	topics: name, or id from version 13; partitions:
 //	    index int32, error int16, high watermark int64, last stable offset int64
 //	    log start offset int64                                             version 5 and later
-//	    aborted transactions: producer id int64, first offset int64; null for who reads uncommitted records, too
+//	    aborted transactions: producer id int64, first offset int64; null for read_uncommitted
 //	    preferred read replica int32                                       version 11 and later
 //	    records
 //	    tags: 0 = diverging epoch (epoch int32, end offset int64)          version 12 and later, which are flexible
@@ -143,7 +143,7 @@ func (w *fetchWriter) topic(t topicRef) (countAt int) {
 
 // partition writes one partition with at most free bytes of records, and returns their size. With first, the response
 // has no records yet, so one batch may exceed the limit. bad reports an error, a divergence or a preferred replica.
-func (w *fetchWriter) partition(part *fetchPart, free int, first bool) (n int, bad bool) {
+func (w *fetchWriter) partition(part *fetchPart, free int, first bool) (n int, needsAction bool) {
 	// The fields before the records have a fixed size, so they are filled in after the read.
 	at := len(w.b)
 	w.b = append(w.b, make([]byte, w.fixedBytes())...)
@@ -170,9 +170,9 @@ func (w *fetchWriter) partition(part *fetchPart, free int, first bool) (n int, b
 	if part.read.Committed && served {
 		w.aborted(start, res.Aborted)
 	}
-	bad = res.Code != kerr.None || res.Referred
+	needsAction = res.Code != kerr.None || res.Referred
 	if !w.flexible() {
-		return n, bad
+		return n, needsAction
 	}
 
 	// At most one of Kafka's tags: its number, its size, then the structure with no tags of its own.
@@ -184,7 +184,7 @@ func (w *fetchWriter) partition(part *fetchPart, free int, first bool) (n int, b
 		w.b = binary.BigEndian.AppendUint32(w.b, uint32(res.DivergingEpoch))
 		w.b = binary.BigEndian.AppendUint64(w.b, uint64(res.DivergingEnd))
 		w.b = append(w.b, 0)
-		bad = true
+		needsAction = true
 	case res.Erased > 0:
 		w.b = append(w.b, 1, 2, 8+4+1)
 		w.b = binary.BigEndian.AppendUint64(w.b, uint64(res.Erased))
@@ -204,7 +204,7 @@ func (w *fetchWriter) partition(part *fetchPart, free int, first bool) (n int, b
 		w.b = binary.AppendUvarint(binary.AppendUvarint(w.b, backend.ProducersTag), uint64(size))
 		w.b, w.producerBytes = append(w.b, res.Producers...), w.producerBytes+size
 	}
-	return n, bad
+	return n, needsAction
 }
 
 // lengthBytes is the width of a compact length that is reserved before it is known: a padded varint.

@@ -19,11 +19,11 @@ import (
 // A partition's fetch stays open until a response has records, an error or a divergence for it (backend.EndsFetch). The
 // follower then names the partition again. Other news, such as a high watermark, goes with the next response.
 //
-// A session lasts as long as its connection. A request holds turn until its response, and owns all fields but changed.
+// A session lasts as long as its connection. A request holds lock until its response, and owns all fields but changed.
 type fetchSession struct {
 	s         *Server
 	id, epoch int32 // epoch is the next request's
-	turn      chan struct{}
+	lock      chan struct{}
 	parts     map[partitionKey]*followerPart
 	// joining has the open fetches of a follower that is out of the ISR although it has caught up. The follower has no
 	// reason to fetch again, so the session repeats the read for it at joinAt. The delay lets a follower that is about
@@ -31,7 +31,7 @@ type fetchSession struct {
 	joining  map[*followerPart]struct{}
 	joinAt   time.Time
 	held     int64 // of Server.parked
-	round    int64 // of Config.FollowerFetched
+	round    int64 // the last result of Config.FollowerFetched
 	parking  parking
 	reportAt time.Time // when the follower is next told the time
 
@@ -80,6 +80,7 @@ func (q *followerPart) Wake() {
 // Note implements backend.Watcher.
 func (q *followerPart) Note() { q.of.note(q, false) }
 
+// note adds a partition to one of the two lists of changed partitions, unless it is listed already.
 func (f *fetchSession) note(q *followerPart, urgent bool) {
 	f.changed.Lock()
 	defer f.changed.Unlock()
@@ -118,15 +119,15 @@ func (s *Server) fetchInSession(cl *call, req *kmsg.FetchRequest) bool {
 	f := c.session
 	if req.SessionEpoch == 0 {
 		c.endSession()
-		f = &fetchSession{s: s, id: newSessionID(), turn: make(chan struct{}, 1)}
+		f = &fetchSession{s: s, id: newSessionID(), lock: make(chan struct{}, 1)}
 		f.parts, f.joining = map[partitionKey]*followerPart{}, map[*followerPart]struct{}{}
 	} else if f == nil || req.SessionID != f.id || req.SessionEpoch != f.epoch {
 		refuseFetch(cl, kerr.FetchSessionIDNotFound)
 		return true
 	}
-	f.turn <- struct{}{} // the previous request has been cut short
+	f.lock <- struct{}{} // the previous request has been cut short
 	if !f.reserve(req) {
-		<-f.turn
+		<-f.lock
 		c.endSession()
 		if req.SessionEpoch == 0 {
 			return false
@@ -136,8 +137,8 @@ func (s *Server) fetchInSession(cl *call, req *kmsg.FetchRequest) bool {
 	}
 	c.session = f
 	f.epoch++
-	f.take(req)
-	f.repeat()
+	f.applyRequest(req)
+	f.rereadOpen()
 	wait := min(time.Duration(max(req.MaxWaitMillis, 0))*time.Millisecond, fetchWaitMax)
 	op := &sessionFetch{fetchSession: f, cl: cl, bytesMax: s.cfg.FetchBytesMax, until: time.Now().Add(beat.Within(wait))}
 	if req.MaxBytes > 0 {
@@ -159,15 +160,15 @@ func (f *fetchSession) reserve(req *kmsg.FetchRequest) bool {
 	if n <= f.held {
 		return true
 	}
-	if !f.s.parked.all(n - f.held) {
+	if !f.s.parked.tryTake(n - f.held) {
 		return false
 	}
 	f.held = n
 	return true
 }
 
-// take adds or updates the request's partitions, and removes the forgotten ones.
-func (f *fetchSession) take(req *kmsg.FetchRequest) {
+// applyRequest adds or updates the request's partitions, and removes the forgotten ones.
+func (f *fetchSession) applyRequest(req *kmsg.FetchRequest) {
 	for i := range req.ForgottenTopics {
 		t := &req.ForgottenTopics[i]
 		for _, index := range t.Partitions {
@@ -199,9 +200,9 @@ func (f *fetchSession) take(req *kmsg.FetchRequest) {
 	}
 }
 
-// repeat shows the open fetches to their replicas again, if those have asked for it. A leader cannot tell otherwise
-// that the follower of an idle partition keeps fetching.
-func (f *fetchSession) repeat() {
+// rereadOpen makes the session read all open fetches again, if Config.FollowerFetched asks for that. A leader cannot
+// tell otherwise that the follower of an idle partition keeps fetching.
+func (f *fetchSession) rereadOpen() {
 	if f.s.cfg.FollowerFetched == nil {
 		return
 	}
@@ -236,13 +237,13 @@ func (c *conn) endSession() {
 		return
 	}
 	c.session = nil
-	f.turn <- struct{}{}
+	f.lock <- struct{}{}
 	for key := range f.parts {
 		f.forget(key)
 	}
 	f.parking.close()
 	f.s.parked.put(f.held)
-	<-f.turn
+	<-f.lock
 }
 
 // sessionFetch is one request of a session.
@@ -258,9 +259,10 @@ type sessionFetch struct {
 	free     int
 }
 
-// try reads the changed partitions. If there is something to send, or anyway is set, it responds and releases the turn.
-func (op *sessionFetch) try(anyway bool) bool {
-	anyway = anyway || op.cutShort.Load()
+// tryRespond reads the changed partitions. If there is something to send, or force is set, it responds, unlocks the
+// session and returns true.
+func (op *sessionFetch) tryRespond(force bool) bool {
+	force = force || op.cutShort.Load()
 	if len(op.joining) > 0 && !time.Now().Before(op.joinAt) {
 		op.joinAt = time.Now().Add(joinPause)
 		for q := range op.joining {
@@ -269,7 +271,7 @@ func (op *sessionFetch) try(anyway bool) bool {
 		}
 	}
 	urgent := op.takeChanged(true)
-	if !anyway && len(urgent) == 0 {
+	if !force && len(urgent) == 0 {
 		return false
 	}
 
@@ -278,19 +280,19 @@ func (op *sessionFetch) try(anyway bool) bool {
 	for _, q := range urgent {
 		wanted = min(wanted+q.read.MaxBytes, op.bytesMax)
 	}
-	free := responses.some(int64(wanted))
+	free := responses.takeUpTo(int64(wanted))
 
 	op.w, op.sent, op.total, op.free = fetchWriter{b: op.cl.begin(), version: op.cl.version}, 0, 0, int(free)
 	count := op.w.header(op.id) // the response has one topic entry for each partition
 	op.readParts(urgent, false)
-	if op.sent > 0 || anyway {
-		anyway = true
+	if op.sent > 0 || force {
+		force = true
 		op.readParts(op.takeChanged(false), true)
 	}
 
 	op.cl.held = min(int64(op.total), free)
 	responses.put(free - op.cl.held)
-	if !anyway {
+	if !force {
 		*op.cl.buf = op.w.b
 		op.cl.release()
 		return false
@@ -300,7 +302,7 @@ func (op *sessionFetch) try(anyway bool) bool {
 	op.w.setCount(count, op.sent)
 	body := op.w.b
 	op.w.b = nil
-	<-op.turn
+	<-op.lock
 	op.cl.end(body)
 	return true
 }
@@ -341,7 +343,7 @@ func (op *sessionFetch) readPart(q *followerPart, news bool) {
 	op.w.tags()
 	res := &op.w.res
 	switch {
-	case op.behind(q, res.Code):
+	case op.awaitsLeadership(q, res.Code):
 		q.read.Again = false
 		op.w.b = op.w.b[:at]
 		return
@@ -379,9 +381,10 @@ func (op *sessionFetch) readPart(q *followerPart, news bool) {
 	op.total += n
 }
 
-// behind reports whether the local replica has yet to learn what the follower knows: that it is the leader. The fetch
-// then waits for the new role. Refused followers would retry again and again, for every partition of a starting broker.
-func (op *sessionFetch) behind(q *followerPart, code kerr.Code) bool {
+// awaitsLeadership reports whether the local replica has yet to learn what the follower knows: that it is the leader.
+// The fetch then waits for the new role. Refused followers would retry again and again, for every partition of a
+// starting broker.
+func (op *sessionFetch) awaitsLeadership(q *followerPart, code kerr.Code) bool {
 	notLeader := code == kerr.UnknownLeaderEpoch || code == kerr.NotLeaderOrFollower
 	return notLeader && q.p != nil && op.s.backend.Logs.Replica(q.key.topic, q.key.index) == q.p
 }
@@ -392,7 +395,7 @@ var _ backend.InlineWatcher = (*followerPart)(nil)
 func (q *followerPart) Serve() {
 	q.of.note(q, true)
 	if op, ok := q.of.parking.unpark().(*sessionFetch); ok {
-		op.cl.inline, op.cl.prompt = false, true
+		op.cl.inline, op.cl.eager = false, true
 		op.run()
 	}
 }
@@ -406,7 +409,7 @@ func (op *sessionFetch) resume() {
 func (op *sessionFetch) run() {
 	for {
 		left := time.Until(op.until)
-		if op.try(left <= 0) {
+		if op.tryRespond(left <= 0) {
 			return
 		}
 		if len(op.joining) > 0 {
@@ -418,8 +421,8 @@ func (op *sessionFetch) run() {
 	}
 }
 
-// cut implements longPoll.
-func (op *sessionFetch) cut() {
+// endWait implements longPoll.
+func (op *sessionFetch) endWait() {
 	op.cutShort.Store(true)
 	op.parking.wake()
 }

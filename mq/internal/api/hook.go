@@ -25,7 +25,8 @@ func routine(req kmsg.Request) bool {
 	case *kmsg.WriteShareGroupStateRequest: // sweepers read with it; a write ends idle mode by its append
 		return true
 	case *kmsg.ConsumerGroupHeartbeatRequest:
-		return req.MemberEpoch > 0 && req.SubscribedTopicNames == nil && req.SubscribedTopicRegex == nil && req.Topics == nil
+		unchanged := req.SubscribedTopicNames == nil && req.SubscribedTopicRegex == nil && req.Topics == nil
+		return req.MemberEpoch > 0 && unchanged
 	case *kmsg.ShareGroupHeartbeatRequest:
 		return req.MemberEpoch > 0 // our receivers repeat their subscription in each
 	case *kmsg.ShareFetchRequest:
@@ -83,7 +84,7 @@ func (c *conn) cutFetch(cl *call) (pending bool) {
 	defer c.mu.Unlock()
 	pending = c.mu.fetch == cl && !cl.done && !c.mu.closed
 	if pending && c.mu.waiting != nil {
-		c.mu.waiting.cut()
+		c.mu.waiting.endWait()
 	}
 	return pending
 }
@@ -184,7 +185,7 @@ func (r *reader) serveCaptured(ctx context.Context, outer *call, req kmsg.Reques
 		err = r.serve(cl, req.AppendTo(nil))
 	}
 	if cl.key == keyRelay { // it doubles as a poll, which the client's next request cannot cut short now
-		r.cutWaiting()
+		r.endLongPoll()
 	}
 	if err != nil && len(captured) == 0 {
 		return nil, err
@@ -225,7 +226,7 @@ func (r *reader) addSessionPartitions(req *kmsg.FetchRequest) {
 	if f == nil || f.id != req.SessionID || req.SessionEpoch <= epochNewSession {
 		return
 	}
-	defer r.beginFetch().finish() // the turn protects f.parts
+	defer r.beginFetch().finish() // the lock protects f.parts
 	named, topics := map[partitionRef]bool{}, map[topicRef]int{}
 	for i, t := range slices.Backward(req.Topics) {
 		topics[topicRef{t.Topic, t.TopicID}] = i

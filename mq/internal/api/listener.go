@@ -23,6 +23,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
+// Clients can use up the server's connections and the process's descriptors, and replication must go on even then. So
+// the server does not close a connection beyond a limit at once. It holds the connection as provisional, peeks at the
+// first request, and serves the connection only if another broker has sent that request.
+
 // Listener configures how the clients of one address are served.
 type Listener struct {
 	// Name selects the addresses that clients are given: those of the brokers' listeners with the same name.
@@ -64,7 +68,7 @@ const brokerLoginTicks = int64(3 * time.Second / janitorPeriod)
 // evictLocked closes the oldest unauthenticated connection if it predates the tick before, and reports whether it did.
 // It spares a broker's login, which each attempt of a refused client would end otherwise.
 func (s *Server) evictLocked(before int64, why string) bool {
-	spared := func(c *conn) bool { return c.passed && s.ticks.Load()-c.opened <= brokerLoginTicks }
+	spared := func(c *conn) bool { return c.overLimit && s.ticks.Load()-c.opened <= brokerLoginTicks }
 	oldest := s.mu.unauthenticated.Front()
 	for oldest != nil && spared(oldest.Value.(*conn)) {
 		oldest = oldest.Next()
@@ -144,13 +148,15 @@ func (s *Server) admit(nc net.Conn, l *Listener) {
 	gate, hostFull := s.gateLocked(l), s.mu.hosts[c.host] >= each
 	if hostFull || (len(s.mu.conns) >= all && !s.evictLocked(math.MaxInt64, evicted)) {
 		slot := gate.Try(nc)
-		s.wg.Go(func() { s.try(c, slot, l.InterBroker && !hostFull, "limit", all, "limit of one host", each) })
+		s.wg.Go(func() { s.serveIfBroker(c, slot, l.InterBroker && !hostFull, "limit", all, "limit of one host", each) })
 		return
 	}
 	slot := gate.Enter(nc)
 	if slot.Provisional() {
 		s.evictLocked(math.MaxInt64, evicted) // the client finds a free slot when it tries again
-		s.wg.Go(func() { s.try(c, slot, l.InterBroker, "limit of descriptors (ulimit -n)", descriptors.Limit()) })
+		s.wg.Go(func() {
+			s.serveIfBroker(c, slot, l.InterBroker, "limit of descriptors (ulimit -n)", descriptors.Limit())
+		})
 		return
 	}
 	s.serveLocked(c, slot, bufio.NewReaderSize(c.nc, readBufferBytes))
@@ -189,9 +195,9 @@ const (
 	helloBytesMax = 1 << 10
 )
 
-// try decides about a connection that exceeds a limit. It serves the connection if brokers is set and the peer is a
-// broker. Otherwise it refuses the connection, and logs the limits.
-func (s *Server) try(c *conn, slot *descriptors.Slot, brokers bool, limits ...any) {
+// serveIfBroker decides about a connection that exceeds a limit. It serves the connection if brokers is set and the
+// peer is a broker. Otherwise it refuses the connection, and logs the limits.
+func (s *Server) serveIfBroker(c *conn, slot *descriptors.Slot, brokers bool, limits ...any) {
 	_ = c.nc.SetDeadline(time.Now().Add(helloWait))
 	br := bufio.NewReaderSize(c.nc, readBufferBytes)
 	admitted := brokers && s.fromBroker(br) && slot.Pass(descriptors.Broker)
@@ -199,7 +205,7 @@ func (s *Server) try(c *conn, slot *descriptors.Slot, brokers bool, limits ...an
 		s.mu.Lock()
 		open := !s.mu.closed && !s.mu.draining
 		if open {
-			c.passed = true
+			c.overLimit = true
 			s.serveLocked(c, slot, br)
 		}
 		s.mu.Unlock()
@@ -213,12 +219,12 @@ func (s *Server) try(c *conn, slot *descriptors.Slot, brokers bool, limits ...an
 	slot.Release()
 }
 
-// fromBroker peeks at a connection's first request, and reports whether it has the pass, and a client id that brokers
-// use. That earns the connection a place, and no rights.
+// fromBroker peeks at a connection's first request, and reports whether it has the correlation id and a client id that
+// brokers use. Such a connection may exceed the limits, but must log in like any other.
 func (s *Server) fromBroker(br *bufio.Reader) bool {
 	const idAt = 4 + 2 + 2 + 4 + 2 // the size, key, version and correlation id, and the id's length
 	head, err := br.Peek(idAt)
-	if err != nil || (s.cfg.IsPass != nil && !s.cfg.IsPass(int32(binary.BigEndian.Uint32(head[idAt-6:])))) {
+	if err != nil || (s.cfg.IsBrokerPass != nil && !s.cfg.IsBrokerPass(int32(binary.BigEndian.Uint32(head[idAt-6:])))) {
 		return false
 	}
 	head, err = br.Peek(idAt + min(int(binary.BigEndian.Uint16(head[idAt-2:])), helloBytesMax))

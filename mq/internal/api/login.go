@@ -18,6 +18,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/tlsconn"
 )
 
+// On a listener with TLS or SASL, no request reaches a handler before the client has authenticated. A connection's
+// principal is set once, and never changes.
+//  1. handshake runs the TLS handshake. Without SASL, the client's certificate names the principal.
+//  2. SaslHandshake chooses the mechanism.
+//  3. SaslAuthenticate requests carry the mechanism's messages, until it names the user or fails.
+//  4. A client whose login expires must repeat steps 2 and 3, as the same user.
+
 // The limits for a client that has not authenticated. It uses none of the budgets that other connections wait for.
 const (
 	loginTimeMax     = 10 * time.Second
@@ -45,7 +52,8 @@ func (s *Server) refuseLogin(format string, args ...any) error {
 // RefusedLogins returns how many logins the server has refused, by SASL or by certificate.
 func (s *Server) RefusedLogins() int64 { return s.refusedLogins.Load() }
 
-// watchPasswords calls closeWithdrawn until the server ends. The janitor does not, because it may read a slow file.
+// watchPasswords calls closeWithdrawn until the server ends. The janitor cannot do that, because checking a password
+// may read a slow file.
 func (s *Server) watchPasswords(l *Listener) {
 	t := s.cfg.Pace.New(janitorPeriod)
 	defer t.Stop()

@@ -79,7 +79,8 @@ func (s *Server) metadata(cl *call, req *kmsg.MetadataRequest) {
 	cl.reply(resp)
 }
 
-// describeGatewayLogin responds to wire.GatewayTag.
+// describeGatewayLogin tells a gateway which principal it has logged in as, whether it reaches its private topics only
+// by wildcards, and whether those topics are already closed to it.
 func (s *Server) describeGatewayLogin(gateway string, cl *call, resp *kmsg.MetadataResponse) {
 	if s.cfg.Authorizer == nil || !s.backend.Metadata.Image().PrivateTopics() {
 		return

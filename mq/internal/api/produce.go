@@ -48,7 +48,7 @@ func (s *Server) produce(cl *call, req *kmsg.ProduceRequest) {
 	cl.inline = false
 	onePartition := len(req.Topics) == 1 && len(req.Topics[0].Partitions) == 1
 	// Waking a goroutine takes longer than a small write. It pays only under load, when the goroutine finds more to do.
-	cl.prompt = s.producing.Add(1) == 1 && !cl.followed && req.Acks == -1 && onePartition
+	cl.eager = s.producing.Add(1) == 1 && !cl.followed && req.Acks == -1 && onePartition
 
 	refuse := kerr.None
 	switch {
@@ -65,7 +65,7 @@ func (s *Server) produce(cl *call, req *kmsg.ProduceRequest) {
 	for i := range req.Topics {
 		rt, out := &req.Topics[i], &op.resp.Topics[i]
 		*out = kmsg.NewProduceResponseTopic()
-		out.Topic = cl.keep(rt.Topic)
+		out.Topic = cl.keepString(rt.Topic)
 		if cl.version >= apimsg.ProduceIDsVersion {
 			out.Topic, out.TopicID = apimsg.TopicName(s.backend.Metadata.Image(), rt.TopicID), rt.TopicID
 		}
@@ -152,7 +152,7 @@ func (op *produceOp) append(s *Server, topic *kmsg.ProduceResponseTopic, rp *kms
 	case p.Cold(len(rp.Records)):
 		cold := p // capturing p, which is assigned twice, would move it to the heap on every append
 		op.cold.Go(func() { appendJoined(cold, join, rp.Records, &op.budget, acks, done) })
-	case op.cl.prompt && join == nil && len(rp.Records) < coalesceBytes:
+	case op.cl.eager && join == nil && len(rp.Records) < coalesceBytes:
 		p.AppendAlone(rp.Records, &op.budget, acks, done)
 	default:
 		appendJoined(p, join, rp.Records, &op.budget, acks, done)

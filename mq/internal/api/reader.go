@@ -15,6 +15,15 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
+// A client chooses the size and the number of its requests, so the reader checks each limit before it allocates. It
+// holds no shared budget while it waits for its own client to take responses, because that would stall other clients.
+//
+// Each request passes these steps:
+//  1. readOne checks the size, the API and the login, waits until the connection has capacity, and reads the frame.
+//  2. handle parses the header, and start reserves the call's place in the order of responses.
+//  3. serve decodes the body.
+//  4. dispatch applies quotas and ACLs, and calls the handler.
+
 const (
 	readBufferBytes = 4 << 10
 	// produceBufferBytes is the read buffer of a connection whose Produce has not fitted into readBufferBytes. One read
@@ -48,8 +57,8 @@ type reader struct {
 
 // longPoll is a request that waits for data.
 type longPoll interface {
-	// cut makes the request respond now.
-	cut()
+	// endWait makes the request respond now.
+	endWait()
 }
 
 // read handles requests until the connection ends.
@@ -58,8 +67,8 @@ func (r *reader) read() {
 	for err == nil {
 		err = r.readOne()
 	}
-	r.cutWaiting()
-	r.cutSessions()
+	r.endLongPoll()
+	r.endSessionPolls()
 	r.endSession()
 	r.endFetches()
 	if r.polls != nil {
@@ -127,15 +136,15 @@ func (r *reader) readOne() error {
 
 	// The connection holds no shared budget while it waits for its own responses.
 	r.frameSince.Store(0)
-	r.cutWaiting()
+	r.endLongPoll()
 	if err := r.awaitCapacity(key); err != nil {
 		return err
 	}
 	if size > frameStepBytes { // small frames need no budget, so that other clients cannot delay them
-		if !r.s.queued.take(size) {
+		if !r.s.frames.take(size) {
 			return net.ErrClosed
 		}
-		defer r.s.queued.put(size)
+		defer r.s.frames.put(size)
 	}
 
 	r.frameSince.Store(max(r.s.ticks.Load(), 1))
@@ -193,10 +202,10 @@ func (r *reader) readBody(first []byte, n int) error {
 	return nil
 }
 
-// cutWaiting makes the fetch that waits for data respond now.
-func (r *reader) cutWaiting() {
+// endLongPoll makes the fetch that waits for data respond now.
+func (r *reader) endLongPoll() {
 	if r.waiting != nil {
-		r.waiting.cut()
+		r.waiting.endWait()
 		r.waiting = nil
 	}
 }
@@ -273,7 +282,7 @@ func (r *reader) serve(cl *call, body []byte) error {
 	if a := cl.api; !a.serves(cl.version) {
 		return fmt.Errorf("request of api key %d has version %d, want %d to %d", cl.key, cl.version, a.min, a.max)
 	}
-	if len(body) > denseBytes && !r.login.pending() {
+	if len(body) > budgetedBodyBytes && !r.login.pending() {
 		held, err := wire.Held(cl.req, body)
 		if err != nil {
 			return cl.malformed(err)

@@ -19,6 +19,12 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/relay"
 )
 
+// The relay passes messages to connected subscribers without storing them. All clients of a topic connect to the leader
+// of its partition 0, and join one hub there, which decides who gets each message (package relay).
+//
+// Every request carries the client's operations, and is also a long poll for its messages. A connection has at most one
+// poll waiting. The poll ends when a message arrives, at the connection's next request, or after relayPoll.
+
 const (
 	keyRelay  = relay.Key
 	relayPoll = relay.PollMillis * time.Millisecond
@@ -130,7 +136,7 @@ func (l *relayLink) join() {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	if l.hub = all.hubs[l.log]; l.hub == nil {
-		core := relay.NewHub(relay.Limits{BytesFree: relayBytesFree, BytesMax: relayBytesMax, Reserve: all.buffered.all})
+		core := relay.NewHub(relay.Limits{BytesFree: relayBytesFree, BytesMax: relayBytesMax, Reserve: all.buffered.tryTake})
 		l.hub = &relayHub{core: core, links: map[*relay.Member]*relayLink{}}
 		all.hubs[l.log] = l.hub
 	}
@@ -199,7 +205,7 @@ func (l *relayLink) takeLocked() (*call, []byte) {
 func (l *relayLink) respondLocked() {
 	if l.poll != nil {
 		cl, frame := l.takeLocked()
-		cl.inline, cl.prompt = false, l.cheap
+		cl.inline, cl.eager = false, l.cheap
 		cl.end(frame)
 	}
 }
@@ -215,8 +221,8 @@ func (l *relayLink) respondAndUnlock() {
 	cl.end(frame)
 }
 
-// cut implements longPoll.
-func (l *relayLink) cut() {
+// endWait implements longPoll.
+func (l *relayLink) endWait() {
 	l.hub.mu.Lock()
 	l.respondAndUnlock()
 }

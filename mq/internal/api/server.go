@@ -10,6 +10,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kmsg"
+
 	"github.com/vivarium-go/vivarium/internal/base/beat"
 	"github.com/vivarium-go/vivarium/internal/base/clock"
 	"github.com/vivarium-go/vivarium/internal/base/descriptors"
@@ -22,17 +24,24 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/quota"
 )
 
-// Config holds the limits of a Server. Each must be set and positive, unless its comment says otherwise.
+// Clients must not be able to exhaust the memory of the process, however many connections they open. So whatever a
+// request makes the server hold comes from one of a few budgets, which all connections share.
+//
+// A broker calls New, and then Serve for each listener. To stop gracefully it calls Drain, which lets the received
+// requests finish. It then calls Drop, stops the parts for which handlers may wait, and calls Close.
+
+// Config holds a Server's limits, and its callbacks into the broker. Each limit must be positive, unless its comment
+// says otherwise.
 type Config struct {
-	// RequestBytesMax bounds a frame, FetchBytesMax a fetch response whatever the client asks.
+	// RequestBytesMax bounds a request. FetchBytesMax bounds a fetch response, even if the client asks for more.
 	RequestBytesMax, FetchBytesMax int
 	// ConnectionsMax returns the current limits on open connections, in total and from one host.
 	ConnectionsMax func() (all, host int)
 	// HostConnectionsMax overrides the limit for single hosts, by address.
 	HostConnectionsMax map[string]int
-	// IsPass reports whether the correlation id of a connection's first request shows that it is another broker's. Nil:
-	// any does.
-	IsPass func(corr int32) bool
+	// IsBrokerPass lets other brokers connect beyond those limits. It reports whether the correlation id of a
+	// connection's first request is the one that only brokers know. If the function is nil, every id is accepted.
+	IsBrokerPass func(corr int32) bool
 	// InFlightMax is how many requests of a connection may await their responses before the server stops reading it.
 	InFlightMax int
 	// QueuedBytesMax is the size of each of the server's budgets: for large frames, decoded requests, parked fetches,
@@ -56,20 +65,23 @@ type Config struct {
 	// client has produced or fetched on the same connection. It may be nil.
 	AwaitFailover func(working bool)
 	// ClientImage returns the image for responses that tell clients where to go, and whether the connection is to be
-	// closed after the response, so that the client asks another broker. Nil: the backend's image, and never.
+	// closed after the response, so that the client asks another broker. If it is nil, the server uses the backend's
+	// image and keeps the connection.
 	ClientImage func() (img *metadata.Image, dismiss bool)
-	// FollowerFetched is called for each request of a follower's fetch session. When its result changes, the session
-	// shows all open fetches to their replicas again. It may be nil.
+	// FollowerFetched is called for each request of a follower's fetch session. It returns a new number when the
+	// leaders need proof that their followers still fetch. The session then reads its idle partitions too. It may be
+	// nil.
 	FollowerFetched func() (round int64)
-	// Clock may be nil.
+	// Clock is the broker's source of time, which responses report to other brokers. It may be nil.
 	Clock *clock.Clock
-	// Pace and Hook are nil outside of tests.
+	// Pace slows down the timers of an idle cluster, and Hook intercepts requests. Both are nil outside of tests.
 	Pace *beat.Pace
 	Hook intercept.Hook
-	// RemoveNode begins the removal of a node, or reports its progress. Nil: the broker is not part of a node.
+	// RemoveNode begins the removal of a node, or reports its progress. It is nil unless the broker is part of a node.
 	RemoveNode func(ctx context.Context, id int32) backend.Outcome
-	// LifeOf names the process of a client that cannot outlive this broker's, and is empty for others. It may be nil.
-	LifeOf func(token string, remote net.Addr) string
+	// ProcessOf returns the name of the broker's process if the client runs in it too, and otherwise "". Groups store
+	// the name, to drop such members after a restart. It may be nil.
+	ProcessOf func(token string, remote net.Addr) string
 	// MemoryFull returns why a batch of that size must be refused, or "". It may be nil.
 	MemoryFull func(bytes int) string
 	// Logger logs misbehaving connections and denied requests.
@@ -85,18 +97,20 @@ type Server struct {
 	wg      sync.WaitGroup
 	// authorizer is nil if cfg.Authorizer is.
 	authorizer *authz.Authorizer
-	// queued budgets frames, and decoded their decoded form. A reader always takes from queued first.
-	queued, decoded budget
-	// responses budgets unsent fetch responses. Nobody waits for it: responses get smaller when it runs out.
+	// frames is the budget for the bytes of large requests, and decoded for their decoded form. A reader always takes
+	// from frames first, so that two readers cannot wait for each other.
+	frames, decoded budget
+	// responses is the budget for unsent fetch responses. Nobody waits for it: responses get smaller when it runs out.
 	responses budget
-	// parked budgets the decoded size of waiting fetches. A fetch that does not fit responds at once.
+	// parked is the budget for fetch sessions, and for fetches that wait for records. A fetch that does not fit
+	// responds at once.
 	parked budget
 	relays relays
 	// ticks counts the janitor's rounds. It is the clock for idle and stalled connections.
 	ticks atomic.Int64
 	// producing counts the Produce requests that have no response yet.
 	producing atomic.Int32
-	backups   atomic.Int32 // connections that have one
+	backups   atomic.Int32 // the number of connections that read a backup
 	meter     meter
 	times     requestTimes
 	// refusedLogins counts the calls of refuseLogin.
@@ -117,9 +131,6 @@ type Server struct {
 	}
 }
 
-// janitorPeriod is how often the janitor checks connections, and so the precision of the idle and stall limits.
-const janitorPeriod = time.Second
-
 // New returns a server without listeners. The caller must close it.
 func New(cfg Config, b backend.Backend) *Server {
 	s := &Server{cfg: cfg, backend: b}
@@ -130,7 +141,7 @@ func New(cfg Config, b backend.Backend) *Server {
 		s.authorizer = &authz.Authorizer{Policy: *cfg.Authorizer, AutoCreates: cfg.AutoCreates, Metadata: b.Metadata, Shares: b.ShareMembers, Log: s.accessLog.log}
 	}
 
-	s.queued.init(cfg.QueuedBytesMax)
+	s.frames.init(cfg.QueuedBytesMax)
 	s.decoded.init(cfg.QueuedBytesMax)
 	s.responses.init(cfg.QueuedBytesMax)
 	s.parked.init(cfg.QueuedBytesMax)
@@ -139,6 +150,7 @@ func New(cfg Config, b backend.Backend) *Server {
 	s.mu.conns, s.mu.hosts = map[*conn]struct{}{}, map[string]int{}
 	s.mu.gates = map[*Listener]*descriptors.Gate{}
 	s.wg.Go(s.janitor)
+
 	if cfg.Hook != nil {
 		cfg.Hook.Started(b.Metadata.Self(), s.endFetches)
 	}
@@ -157,7 +169,7 @@ func (s *Server) Drop() {
 	}
 	s.mu.Unlock()
 	s.cancel()
-	s.queued.close()
+	s.frames.close()
 	s.decoded.close()
 }
 
@@ -170,7 +182,8 @@ func (s *Server) Disconnect() {
 	}
 }
 
-// Close calls Drop and waits for the server's goroutines. The caller must have made every handler respond.
+// Close calls Drop and waits for the server's goroutines. The caller must first stop the backend's parts, so that no
+// handler still waits for them.
 func (s *Server) Close() {
 	s.Drop()
 	s.wg.Wait()
@@ -203,104 +216,15 @@ func (s *Server) Connections() int {
 	return len(s.mu.conns)
 }
 
-// janitor closes the connections that are idle, do not authenticate in time, or stall in a request or a response.
-func (s *Server) janitor() {
-	t := s.cfg.Pace.New(janitorPeriod)
-	defer t.Stop()
-	idle := int64(s.cfg.IdleMax/janitorPeriod) + 1
-	stall := int64(s.cfg.StallMax/janitorPeriod) + 1
-	for {
-		began, idleMode := time.Now(), s.cfg.Pace.Idle()
-		select {
-		case <-s.ctx.Done():
-			return
-		case <-t.C:
-			t.Again()
-		}
-		now := s.ticks.Add(1)
-		s.meter.sweep()
-		s.mu.Lock()
-		for s.evictLocked(now-int64(loginTimeMax/janitorPeriod), "the client did not authenticate in time") {
-		}
-		for c := range s.mu.conns {
-			if idleMode && c.lastFrame.Load() < now-1 { // it was idle for all the ticks that were left out
-				c.lastFrame.Add(min(0, 1-int64(time.Since(began)/janitorPeriod)))
-			}
-			if why, level := c.overdue(now, idle, stall); why != "" {
-				if idleMode && level == slog.LevelInfo { // or thousands of idle connections fill the log of a test's week
-					level = slog.LevelDebug
-				}
-				s.connLog.log(level, "connection closed", "remote", c.remote, "reason", why)
-				c.close()
-			}
-		}
-		s.mu.Unlock()
+// writerTicks is for how many ticks of the janitor a connection counts for HasWriters.
+const writerTicks = 5
+
+// noteWriter records a request that clients send to a cached leader or coordinator, and whose failure users would see.
+func (c *conn) noteWriter(key kmsg.Key, now int64) {
+	switch key {
+	case kmsg.Produce, kmsg.OffsetCommit, kmsg.TxnOffsetCommit, kmsg.EndTxn:
+		c.writerUntil.Store(now + writerTicks)
 	}
-}
-
-// budget is a bounded number of bytes that many goroutines share.
-type budget struct {
-	mu   sync.Mutex
-	free *sync.Cond
-	left int64
-	max  int64
-	shut bool
-}
-
-func (b *budget) init(n int64) {
-	b.left, b.max = n, n
-	b.free = sync.NewCond(&b.mu)
-}
-
-// take waits for n bytes, or for the whole budget if that is smaller. It returns false if the budget is closed.
-func (b *budget) take(n int64) bool {
-	n = min(n, b.max)
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	for b.left < n && !b.shut {
-		b.free.Wait()
-	}
-	b.left -= n
-	return !b.shut
-}
-
-// some takes up to n bytes without waiting, and returns how many it took.
-func (b *budget) some(n int64) int64 {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	n = max(min(n, b.left), 0)
-	b.left -= n
-	return n
-}
-
-// all takes n bytes or none, without waiting, and reports which.
-func (b *budget) all(n int64) bool {
-	if n == 0 {
-		return true
-	}
-	got := b.some(n)
-	if got < n {
-		b.put(got)
-	}
-	return got == n
-}
-
-// put returns n bytes to the budget.
-func (b *budget) put(n int64) {
-	if n == 0 {
-		return
-	}
-	b.mu.Lock()
-	b.left += min(n, b.max)
-	b.mu.Unlock()
-	b.free.Broadcast()
-}
-
-func (b *budget) close() {
-	b.mu.Lock()
-	b.shut = true
-	b.mu.Unlock()
-	b.free.Broadcast()
 }
 
 // HasWriters reports whether a client that is still connected has produced or committed in the last seconds.
@@ -324,39 +248,4 @@ func (s *Server) ListenerConnections() map[string]int {
 		out[c.listener]++
 	}
 	return out
-}
-
-// A limitedLog writes a burst of logBurst lines, and after that one line every logSeconds.
-const (
-	logBurst   = 50
-	logSeconds = 10
-)
-
-// limitedLog rate-limits the log lines that clients can cause at will. The next line reports how many were dropped.
-type limitedLog struct {
-	logger *slog.Logger
-	clock  func() float64
-
-	mu      sync.Mutex
-	bucket  quota.Bucket
-	omitted int
-}
-
-func (l *limitedLog) log(level slog.Level, message string, args ...any) {
-	if !l.logger.Enabled(context.Background(), level) {
-		return
-	}
-	l.mu.Lock()
-	if tried := l.bucket; tried.Use(l.clock(), logSeconds, 1, logBurst*logSeconds) == 0 {
-		l.bucket = tried
-	} else {
-		l.omitted++
-		l.mu.Unlock()
-		return
-	}
-	if l.omitted > 0 {
-		args, l.omitted = append(args, "lines left out", l.omitted), 0
-	}
-	l.mu.Unlock()
-	l.logger.Log(context.Background(), level, message, args...)
 }

@@ -17,6 +17,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
+// ShareFetch and ShareAcknowledge both carry acknowledgements, and a ShareFetch also acquires records. A session's
+// acknowledgements must apply in order, and the response must tell whether they were saved.
+//  1. run applies the acknowledgements on the connection's reader, by Queues.Begin.
+//  2. advance acquires records, and checks whether the acknowledgements are saved.
+//  3. If either needs more time, wait repeats advance on another goroutine.
+//  4. respond ends the exchange, and sends the results.
+
 // shareSettleMax is how long a response waits for the share store, beyond the client's own wait time.
 const shareSettleMax = 5 * time.Second
 
@@ -60,7 +67,8 @@ func (op *shareOp) name(topic zklayout.ID, index int32) *backend.ShareAcks {
 	return named
 }
 
-// shareAck converts an acknowledgement. If its remark is malformed it drops the verdicts, which gets it refused.
+// shareAck converts an acknowledgement. If its remark is malformed it drops the verdicts, so that the queue refuses the
+// acknowledgement.
 func shareAck(b kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch) share.Ack {
 	a := share.Ack{First: b.FirstOffset, Last: b.LastOffset, Verdicts: b.AcknowledgeTypes}
 	if remark := wire.Tagged(&b.UnknownTags, share.RemarkTag); remark != nil {
@@ -161,7 +169,7 @@ func (op *shareOp) run(wait time.Duration) {
 		return
 	}
 	parked, pause := cl.decoded, op.pause()
-	if (pause <= 0 && op.advance(wait <= 0)) || !s.parked.all(parked) {
+	if (pause <= 0 && op.advance(wait <= 0)) || !s.parked.tryTake(parked) {
 		op.respond()
 		return
 	}
@@ -169,7 +177,7 @@ func (op *shareOp) run(wait time.Duration) {
 	cl.c.shares.run(s, func() {
 		defer s.parked.put(parked)
 		if pause > 0 {
-			op.sitOut(pause)
+			op.awaitQuota(pause)
 		}
 		op.wait(wait)
 		cl.inline = true // this goroutine has nothing else to do
@@ -211,7 +219,7 @@ func (w *shareWaits) next() func() {
 func (op *shareOp) advance(over bool) bool {
 	if op.fetching = op.fetching && !op.cutShort.Load(); op.fetching {
 		responses := &op.cl.c.s.responses
-		free := responses.some(int64(max(op.bytesMax, 1)))
+		free := responses.takeUpTo(int64(max(op.bytesMax, 1)))
 		bytes, due, unsure := op.Fetch(max(int(free), 1))
 		op.cl.held = min(int64(bytes), free)
 		responses.put(free - op.cl.held)
@@ -220,13 +228,14 @@ func (op *shareOp) advance(over bool) bool {
 	return !op.fetching && op.Settled()
 }
 
-// cut makes a waiting fetch respond as soon as its acknowledgements are saved.
-func (op *shareOp) cut() {
+// endWait makes a waiting fetch respond as soon as its acknowledgements are saved.
+func (op *shareOp) endWait() {
 	op.cutShort.Store(true)
 	op.Waiter.Wake()
 }
 
-// pause returns how long a quota still withholds records from the fetch. Under a millisecond stays owed, as in mute.
+// pause returns how long a quota still withholds records from the fetch. Like conn.mute, it ignores a pause of less
+// than a millisecond.
 func (op *shareOp) pause() time.Duration {
 	if !op.fetching || op.cl.metered == nil {
 		return 0
@@ -234,8 +243,8 @@ func (op *shareOp) pause() time.Duration {
 	return (time.Duration(op.Paused.Load()) - time.Since(op.cl.c.s.meter.began)).Truncate(time.Millisecond)
 }
 
-// sitOut returns after a quota's pause, or when the fetch is cut. The client's wait time begins only then.
-func (op *shareOp) sitOut(pause time.Duration) {
+// awaitQuota returns after a quota's pause, or when the fetch is cut. The client's wait time begins only then.
+func (op *shareOp) awaitQuota(pause time.Duration) {
 	defer op.Waiter.Wake() // for the first pass of wait
 	timer := time.NewTimer(pause)
 	defer timer.Stop()
@@ -292,12 +301,12 @@ func (op *shareOp) respond() {
 		m.session = op.Paused
 	}
 	if op.Adds {
-		op.cl.reply(op.delivered(results, lock))
+		op.cl.reply(op.fetchResponse(results, lock))
 		for i := range op.fetched.Topics {
 			clear(op.fetched.Topics[i].Partitions)
 		}
 	} else {
-		op.cl.reply(op.acknowledged(results, lock))
+		op.cl.reply(op.acknowledgeResponse(results, lock))
 	}
 	clear(results)
 	if op.cl.steady && len(results) <= keptPartsMax {
@@ -307,7 +316,7 @@ func (op *shareOp) respond() {
 	}
 }
 
-func (op *shareOp) delivered(results []backend.ShareResult, lock int32) *kmsg.ShareFetchResponse {
+func (op *shareOp) fetchResponse(results []backend.ShareResult, lock int32) *kmsg.ShareFetchResponse {
 	resp := &op.fetched
 	*resp = kmsg.ShareFetchResponse{AcquisitionLockTimeoutMillis: lock, Topics: resp.Topics[:0]}
 	if op.waited >= wire.WaitedMinMillis*time.Millisecond && len(results) > 0 {
@@ -338,7 +347,7 @@ func (op *shareOp) delivered(results []backend.ShareResult, lock int32) *kmsg.Sh
 	return resp
 }
 
-func (op *shareOp) acknowledged(results []backend.ShareResult, lock int32) *kmsg.ShareAcknowledgeResponse {
+func (op *shareOp) acknowledgeResponse(results []backend.ShareResult, lock int32) *kmsg.ShareAcknowledgeResponse {
 	resp := &op.acked
 	*resp = kmsg.ShareAcknowledgeResponse{AcquisitionLockTimeoutMillis: lock, Topics: resp.Topics[:0]}
 	if op.Notice != (share.Notice{}) {

@@ -22,7 +22,7 @@ import (
 // shareAdminMax bounds a request about the offsets of share groups, which has no timeout of its own.
 const shareAdminMax = 20 * time.Second
 
-// shareAdmin handles such a request in the background.
+// shareAdmin handles a request about the offsets of share groups in the background.
 func (s *Server) shareAdmin(cl *call, build func(ctx context.Context, img *metadata.Image) kmsg.Response) {
 	cl.backgroundFor(shareAdminMax, func(ctx context.Context) { cl.reply(build(ctx, s.backend.Metadata.Image())) })
 }
@@ -46,7 +46,7 @@ func (s *Server) describeShareGroupOffsets(cl *call, req *kmsg.DescribeShareGrou
 			}
 			g := kmsg.DescribeShareGroupOffsetsResponseGroup{GroupID: rg.GroupID, ErrorCode: int16(a.Code)}
 			if rg.Topics == nil || a.Code != kerr.None {
-				rg.Topics = sharedTopics(img, a.Progress)
+				rg.Topics = topicsWithProgress(img, a.Progress)
 			}
 			for _, rt := range rg.Topics {
 				t := s.shareOffsetsOf(ctx, img, rt, a.Progress)
@@ -62,8 +62,8 @@ func (s *Server) describeShareGroupOffsets(cl *call, req *kmsg.DescribeShareGrou
 	})
 }
 
-// sharedTopics names the partitions in which a group has progress.
-func sharedTopics(img *metadata.Image, progress []share.Progress) (out []kmsg.DescribeShareGroupOffsetsRequestGroupTopic) {
+// topicsWithProgress names the partitions in which a group has progress.
+func topicsWithProgress(img *metadata.Image, progress []share.Progress) (out []kmsg.DescribeShareGroupOffsetsRequestGroupTopic) {
 	for i, p := range progress {
 		t := img.TopicByID(p.Topic)
 		if t == nil {

@@ -30,7 +30,8 @@ type sessionCalls struct {
 	calls []*call
 }
 
-// offerSharing handles wire.SharedTag. A test's hook holds or cuts whole connections, so with one they stay private.
+// offerSharing handles wire.SharedTag. A test's hook holds or cuts whole connections, so a server with a hook offers no
+// sharing.
 func (c *conn) offerSharing(req *kmsg.ApiVersionsRequest, resp *kmsg.ApiVersionsResponse) {
 	if value := wire.Tagged(&req.UnknownTags, wire.SharedTag); len(value) == 1 && value[0] <= wire.SharedBegin && c.s.cfg.Hook == nil {
 		resp.UnknownTags.Set(wire.SharedTag, value)
@@ -57,7 +58,7 @@ func (r *reader) dispatchShared(cl *call) error {
 	if err := r.enqueueShared(cl, name); err != nil {
 		return err
 	}
-	if drop { // like closing the connection, it takes no rights
+	if drop { // this needs no ACL, since closing the connection would do the same
 		r.s.backend.Queues.Drop(r.conn, name.group, name.member)
 		cl.reply(&kmsg.ShareAcknowledgeResponse{})
 		return nil
@@ -82,7 +83,7 @@ func (r *reader) enqueueShared(cl *call, name sessionName) error {
 	if r.mu.sessions == nil {
 		r.mu.sessions = map[sessionName]*sessionCalls{}
 	}
-	s.cut()
+	s.endWait()
 	s.calls, cl.session, r.mu.sessions[name] = append(s.calls, cl), s, s
 	r.mu.sessionCalls++
 	return nil
@@ -92,19 +93,19 @@ func (r *reader) enqueueShared(cl *call, name sessionName) error {
 // and an acknowledgement, and after a timeout a drop and the same again.
 const sessionCallsMin = 16
 
-// cut ends the session's long poll. Only the reader calls it, with the connection's mutex held.
-func (s *sessionCalls) cut() {
+// endWait ends the session's long poll. Only the reader calls it, with the connection's mutex held.
+func (s *sessionCalls) endWait() {
 	if n := len(s.calls); n > 0 && !s.calls[n-1].done && s.calls[n-1].waiting != nil {
-		s.calls[n-1].waiting.cut()
+		s.calls[n-1].waiting.endWait()
 	}
 }
 
-// cutSessions ends the long polls of all sessions.
-func (r *reader) cutSessions() {
+// endSessionPolls ends the long polls of all sessions.
+func (r *reader) endSessionPolls() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, s := range r.mu.sessions {
-		s.cut()
+		s.endWait()
 	}
 }
 

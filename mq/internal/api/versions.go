@@ -14,7 +14,7 @@ type api struct {
 	hidden bool
 	// needs, if set, reports whether the API is advertised in a cluster.
 	needs func(img *metadata.Image) bool
-	// requestBytesMax bounds its frames; 0: apiRequestBytesMax.
+	// requestBytesMax is negative for an API that is exempt from apiRequestBytesMax.
 	requestBytesMax int
 	handle          func(*Server, *call)
 }

@@ -274,7 +274,7 @@ func (b *Broker) Drop() {
 	if b.server != nil {
 		b.server.Drop()
 	}
-	b.cancel() // or the session's end would begin another one
+	b.cancel() // first, so that keepAlive begins no new session
 	if session := b.view.Session(); session != nil {
 		session.ZK.Abandon()
 	}

@@ -9,6 +9,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
 )
 
+// A topic is forgotten if a broker has its logs, but the ensemble has neither its znodes nor a tombstone. That happens
+// when the ensemble has lost data. The broker keeps such logs (R12), reports them, and recovers the topic on request.
+
 // recoverTopics creates the znodes of forgotten topics, if a repair has asked for that. It runs before the replicas are
 // opened, which gives the partitions their states. After a crash the next start goes on.
 //

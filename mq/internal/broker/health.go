@@ -16,12 +16,12 @@ import (
 // ErrNotServing is mq.ErrNotServing.
 var ErrNotServing = errors.New("mq: not serving in full")
 
-// Health is nil while the broker serves in full. It has idle disks tested in the background, for later calls.
+// Health is nil while the broker serves in full. It also starts a test of idle disks, whose result later calls report.
 func (b *Broker) Health() error {
 	for _, d := range b.dirs.All() {
 		d.TestSoon()
 	}
-	return b.check(false)
+	return b.checkServing(false)
 }
 
 // HealthDetails returns what an operator should mend although the broker may serve in full.
@@ -56,7 +56,7 @@ func (b *Broker) Ready(ctx context.Context) error {
 }
 
 // CaughtUp is nil while the broker is healthy, its replicas are in sync and the cluster has a controller.
-func (b *Broker) CaughtUp() error { return b.check(true) }
+func (b *Broker) CaughtUp() error { return b.checkServing(true) }
 
 // AwaitServing repeats a check while it returns an ErrNotServing. It checks once even if ctx has ended.
 func AwaitServing(ctx context.Context, check func() error) error {
@@ -72,8 +72,8 @@ func AwaitServing(ctx context.Context, check func() error) error {
 	}
 }
 
-// check returns what is wrong with the broker. With inSync, a replica that lags counts too.
-func (b *Broker) check(inSync bool) error {
+// checkServing returns what is wrong with the broker. With inSync, a replica that lags counts too.
+func (b *Broker) checkServing(inSync bool) error {
 	if b.ctx.Err() != nil {
 		return kerr.ErrClosed
 	}

@@ -33,7 +33,7 @@ func findID(ctx context.Context, cfg brokercfg.Config) (int32, error) {
 	case found:
 		return id, nil
 	case cfg.NodeID != brokercfg.AnyID && (err == nil || errors.Is(err, logdir.ErrIdentityDamaged)):
-		return cfg.NodeID, nil // the cluster then has its say about a damaged identity
+		return cfg.NodeID, nil // the start checks a damaged identity against the cluster
 	case errors.Is(err, logdir.ErrIdentityDamaged):
 		return 0, fmt.Errorf("%w: set broker.id to the id that this broker had", err)
 	case err != nil:

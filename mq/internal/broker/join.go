@@ -17,13 +17,14 @@ import (
 
 // A broker's registration ends with its ZooKeeper session, so the broker must register in every session before it
 // starts that session's work.
-//
-// firstSession begins a session, starts serving and registers (join). keepAlive then waits for the session's end, and
-// begins and registers in a new session (rejoin), until the broker stops.
+//  1. firstSession begins a session, starts serving, and registers (join).
+//  2. keepAlive waits for the session to end.
+//  3. rejoin begins a new session and registers again. Steps 2 and 3 repeat until the broker stops.
 
 // firstSession connects to the ensemble and registers. If the session or the connection is lost meanwhile, as happens
 // on a machine that is busy starting, it tries again until ctx ends. zookeeper.connection.timeout.ms ends the start
-// only if the ensemble has never responded, which a node's has.
+// only if the ensemble has never responded. A node has already reached its own server, so the timeout never ends its
+// start.
 func (b *Broker) firstSession(ctx context.Context) (*zksession.Session, error) {
 	for reached := slices.Contains(b.cfg.Zookeeper.Servers, brokercfg.OwnServer); ; reached = true {
 		session, err := b.view.Begin(ctx)
@@ -41,8 +42,8 @@ func (b *Broker) firstSession(ctx context.Context) (*zksession.Session, error) {
 			}
 			b.view.End(true)
 		}
-		passes := interrupted(err) || (reached && errors.Is(err, zksession.ErrConnectTimeout))
-		if !passes || ctx.Err() != nil {
+		retriable := interrupted(err) || (reached && errors.Is(err, zksession.ErrConnectTimeout))
+		if !retriable || ctx.Err() != nil {
 			return nil, err
 		}
 		b.cfg.Logger.Info("starting again", "err", err)
@@ -121,6 +122,8 @@ func (b *Broker) join(ctx context.Context, s *zksession.Session, first bool) err
 	return nil
 }
 
+// register fences the broker's former registration, and creates the new one. In the first session it opens the replicas
+// in between.
 func (b *Broker) register(ctx context.Context, s *zksession.Session, first bool) error {
 	endpoints, lock := b.listeners.Endpoints(), b.dirs.Lock()
 	if first {
@@ -138,8 +141,8 @@ func (b *Broker) register(ctx context.Context, s *zksession.Session, first bool)
 	if err != nil {
 		return err
 	}
-	// Clients come as soon as the broker is registered, and what it led before may have another leader by now, or be
-	// deleted.
+	// Clients come as soon as the broker is registered, so the replicas stop leading first: their partitions may have
+	// other leaders by now, or be deleted.
 	b.host.Register(zklayout.NoIncarnation)
 	return s.Register(ctx, zksession.Registration{
 		Endpoints: endpoints, Lock: lock, Version: version, FormerDead: b.dirs.SurvivedAmong(former.Directories),

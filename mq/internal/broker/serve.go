@@ -28,10 +28,10 @@ func (b *Broker) serve() {
 		IdleMax:            b.cfg.ConnectionsIdleMax, StallMax: stallMax, Logger: b.cfg.Logger,
 		ConnectionRate: b.connectionRate, QuotaWindow: b.cfg.QuotaWindow, Authorizer: b.cfg.Authorizer, AutoCreates: b.cfg.AutoCreateTopicsEnable,
 		ClientImage: b.host.ClientImage, FollowerFetched: b.host.FollowerFetched,
-		IsPass: b.isPass, Clock: b.cfg.Clock,
+		IsBrokerPass: b.isPass, Clock: b.cfg.Clock,
 		Pace: memnet.Pace(b.cfg.Network), Hook: memnet.Attached[intercept.Hook](b.cfg.Network),
 		AwaitFailover: b.view.AwaitFailover, OffsetsRetention: b.cfg.OffsetsRetention,
-		RemoveNode: b.cfg.Owner.RemoveNode, LifeOf: b.groups.ProcessOf, MemoryFull: b.cfg.Owner.MemoryFull,
+		RemoveNode: b.cfg.Owner.RemoveNode, ProcessOf: b.groups.ProcessOf, MemoryFull: b.cfg.Owner.MemoryFull,
 	}, parts)
 	b.listeners.Serve(b.server)
 }
@@ -47,8 +47,8 @@ func (b *Broker) connectionsMax() (all, host int) {
 	return now.ConnectionLimits()
 }
 
-// isPass implements api.Config. Brokers of earlier releases know no pass, and those that are cut off from the ensemble
-// none for a broker that is not registered.
+// isPass implements api.Config.IsBrokerPass. It accepts any correlation id while other brokers may not know the right
+// one: while a broker of an earlier release runs, or while this broker is not registered.
 func (b *Broker) isPass(corr int32) bool {
 	img := b.view.Image()
 	return corr == img.Pass(b.cfg.BrokerID) || !img.Passes() || img.Brokers[b.cfg.BrokerID] == nil

@@ -78,8 +78,10 @@ func (a *Access) Can(op acl.Operation, t acl.Type, name string) bool {
 	return a.grants(a.img.ACLs.Judge(a.client, op, t, name))
 }
 
+// grants reports whether a verdict of the ACLs lets the client go on. None does while the broker cannot read all ACLs.
 func (a *Access) grants(v acl.Verdict) bool {
-	return !a.img.ACLsHidden && (v == acl.Allowed || (v == acl.NoACL && a.cfg.Policy.AllowEveryoneIfNoACLFound))
+	openByDefault := v == acl.NoACL && a.cfg.Policy.AllowEveryoneIfNoACLFound
+	return !a.img.ACLsHidden && (v == acl.Allowed || openByDefault)
 }
 
 // Need returns None if the client may do something. Otherwise it logs the denial and returns its error code.
@@ -132,7 +134,8 @@ func (a *Access) needTopic(op acl.Operation, name string, id [16]byte, idsFrom i
 
 func (a *Access) canDescribe(topic string) bool { return a.Can(acl.Describe, acl.Topic, topic) }
 
-// Narrow reduces the authorized operations in a response (KIP-430) to the client's. A negative value: not requested.
+// Narrow reduces the authorized operations in a response (KIP-430) to the client's. It leaves a negative value, which
+// means that the client has not asked for them.
 func (a *Access) Narrow(operations *int32, t acl.Type, name string) {
 	for op := acl.Read; *operations > 0 && int(op) < len(acl.Operations); op++ {
 		if *operations&(1<<op) != 0 && !a.Can(op, t, name) {

@@ -37,8 +37,9 @@ func removeDenied[T, R any](requested *[]T, check func(*T) kerr.Code, refusal fu
 	return refused
 }
 
-// mergeDenied has a list of refusals appended to the same list of the handler's response. It reports whether the
-// handler is to run: it is not if there are refusals and no item is left.
+// mergeDenied registers an amendment that appends the refusals to the same list of the handler's response. left is how
+// many items the request still has. mergeDenied returns false if all items were refused, so that the handler need not
+// run.
 func mergeDenied[Resp kmsg.Response, R any](a *Access, left int, refusals Resp, list func(Resp) *[]R) bool {
 	refused := *list(refusals)
 	if len(refused) == 0 {

@@ -26,7 +26,7 @@ func (a *Access) canTopic(op acl.Operation, name string) bool {
 	case holdsOtherTopics && op != acl.Describe && op != acl.DescribeConfigs:
 		return a.canEveryTopic(op) // these hold the messages, and the hashes of the keys, of any topic
 	case op == acl.Read:
-		return a.readsOwn(name) && a.readsLetterSources(name)
+		return a.canReadTopic(name) && a.canReadLetterSources(name)
 	}
 	return a.granted(op, name)
 }
@@ -41,16 +41,20 @@ func (a *Access) canEveryTopic(op acl.Operation) bool {
 	return a.grants(a.img.ACLs.JudgeEvery(a.client, op, acl.Topic))
 }
 
-// readsOwn reports whether the client may read a topic, ignoring its dead letters. A queue's reply and priority topics
-// are created on demand and often have no ACLs. So a wildcard, or the lack of an ACL, opens them only to users of the
-// queue's topic. An ACL that names them always applies.
-func (a *Access) readsOwn(topic string) bool {
+// canReadTopic reports whether the client may read a topic, ignoring its dead letters. A queue's reply and priority
+// topics are created on demand and often have no ACLs. So a wildcard, or the lack of an ACL, opens them only to users
+// of the queue's topic. An ACL that names them always applies.
+func (a *Access) canReadTopic(topic string) bool {
 	if !a.granted(acl.Read, topic) {
 		return false
 	}
 	queue, replies := queueTopicOf(topic)
-	return queue == "" || a.img.Topics.Get(queue) == nil || a.granted(acl.Read, queue) || (replies && a.granted(acl.Write, queue)) ||
-		a.img.ACLs.JudgeNamed(a.client, acl.Read, acl.Topic, topic, len(queue)) == acl.Allowed
+	if queue == "" || a.img.Topics.Get(queue) == nil {
+		return true
+	}
+
+	usesQueue := a.granted(acl.Read, queue) || (replies && a.granted(acl.Write, queue))
+	return usesQueue || a.img.ACLs.JudgeNamed(a.client, acl.Read, acl.Topic, topic, len(queue)) == acl.Allowed
 }
 
 // queueTopicOf returns the queue's topic for the name of a reply or priority topic, and otherwise "".
@@ -70,8 +74,8 @@ func queueTopicOf(topic string) (queue string, replies bool) {
 	return "", false
 }
 
-// readsLetterSources reports whether the client may read every source of the dead letters in a topic.
-func (a *Access) readsLetterSources(topic string) bool {
+// canReadLetterSources reports whether the client may read every source of the dead letters in a topic.
+func (a *Access) canReadLetterSources(topic string) bool {
 	t := a.img.Topics.Get(topic)
 	if t == nil {
 		return true
@@ -80,7 +84,7 @@ func (a *Access) readsLetterSources(topic string) bool {
 		if source == share.AllSources || backend.InternalTopic(source) {
 			return a.canEveryTopic(acl.Read)
 		}
-		if !a.readsOwn(source) {
+		if !a.canReadTopic(source) {
 			return false
 		}
 	}

@@ -13,25 +13,26 @@ func (a *Access) IsBarred(op acl.Operation, t acl.Type, name string) bool {
 	if !ok {
 		return false
 	}
-	marked := a.img.Topics.Get(gateway + acl.RelaySuffix)
-	if marked == nil || marked.Config[acl.KeyPrivate] == "" {
+	relayTopic := a.img.Topics.Get(gateway + acl.RelaySuffix)
+	if relayTopic == nil || relayTopic.Config[acl.KeyPrivate] == "" {
 		return false
 	}
-	return !a.isNamed(op, t, name) && !acl.Exempts(marked.Config[acl.KeyPrivate], a.client.Principal)
+	return !a.hasLiteralGrant(op, t, name) && !acl.Exempts(relayTopic.Config[acl.KeyPrivate], a.client.Principal)
 }
 
-// isNamed reports whether an ACL with the resource's literal name allows an operation, or the client is a broker.
-// Brokers append the dead letters and the delayed messages, and can act as any principal anyway.
-func (a *Access) isNamed(op acl.Operation, t acl.Type, name string) bool {
+// hasLiteralGrant reports whether an ACL with the resource's literal name allows an operation, or the client is a
+// broker. Brokers append the dead letters and the delayed messages, and can act as any principal anyway.
+func (a *Access) hasLiteralGrant(op acl.Operation, t acl.Type, name string) bool {
 	return a.img.ACLs.JudgeNamed(a.client, op, t, name, len(name)) == acl.Allowed ||
 		a.img.ACLs.Judge(a.client, acl.ClusterAction, acl.Cluster, acl.ClusterName) == acl.Allowed
 }
 
-// ReliesOnWildcards reports whether the client has a right to a private resource that it keeps only if it is exempt.
+// ReliesOnWildcards reports whether only a wildcard, or the lack of ACLs, gives the client one of its rights to a
+// gateway's private resources. The client loses such a right when they are closed, unless it is exempt.
 func (a *Access) ReliesOnWildcards(gateway string) bool {
 	for _, r := range acl.Private(gateway) {
 		for _, op := range []acl.Operation{acl.Read, acl.Write, acl.Create, acl.Delete, acl.DescribeConfigs, acl.AlterConfigs} {
-			if a.grants(a.img.ACLs.Judge(a.client, op, r.Type, r.Name)) && !a.isNamed(op, r.Type, r.Name) {
+			if a.grants(a.img.ACLs.Judge(a.client, op, r.Type, r.Name)) && !a.hasLiteralGrant(op, r.Type, r.Name) {
 				return true
 			}
 		}

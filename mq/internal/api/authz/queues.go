@@ -66,8 +66,9 @@ func (a *Access) NeedQueue(img *metadata.Image, op queueadmin.Op, q *queueadmin.
 	return cmp.Or(group(acl.Describe), cmp.Or(needs...))
 }
 
-// countRight returns the right on its topics that counting a queue takes. A count under a filter tells about headers.
-// So Describe is enough only for a queue without one, or for one that a reader of these topics has declared.
+// countRight returns the right on its topics that counting a queue takes. A count under a filter reveals something
+// about the messages' headers. So Describe is enough only for a queue without a filter, or for one that a reader of
+// these topics has declared.
 func countRight(img *metadata.Image, q *queueadmin.Queue) acl.Operation {
 	config := img.GroupConfig(string(q.Name))
 	if q.Assumed != nil && config[share.KeyReset] == "" && len(q.Assumed.Subjects)+len(q.Assumed.Headers) > 0 {

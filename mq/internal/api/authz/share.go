@@ -23,9 +23,9 @@ func (a *Access) shareGroupHeartbeat(req *kmsg.ShareGroupHeartbeatRequest, denie
 	return permits(&denied.ErrorCode, code)
 }
 
-// needReceiverConfig authorizes a receiver config as the change of the group's configuration that it may be. Beside a
-// broker of an earlier release no receiver config is stored, and a receiver goes on when another overwrites the
-// settings.
+// needReceiverConfig authorizes a receiver's configuration. The client needs AlterConfigs if it declares the queue, or
+// if the group does not know that configuration yet and would store it. While a broker of an earlier release runs, none
+// is stored.
 func (a *Access) needReceiverConfig(group string, receiverConfig *share.ReceiverConfig) kerr.Code {
 	if receiverConfig.Declares || (a.img.ReceiverConfigs() && !a.cfg.Shares.ShareSettings(group).Knows(receiverConfig)) {
 		if code := a.Need(acl.AlterConfigs, acl.Group, group); code != kerr.None {

@@ -23,7 +23,7 @@ func (a *Access) needCreate(topic string) kerr.Code {
 
 // CanAutoCreate reports whether the client's Metadata request may create a topic.
 func (a *Access) CanAutoCreate(topic string) bool {
-	return a == nil || (a.canDescribe(topic) && (a.CanCluster(acl.Create) || a.Can(acl.Create, acl.Topic, topic)))
+	return a.canDescribe(topic) && (a.CanCluster(acl.Create) || a.Can(acl.Create, acl.Topic, topic))
 }
 
 // metadata lets the handler describe everything, and then removes what the client may not see. See also CanAutoCreate.

@@ -37,7 +37,8 @@ type Backend struct {
 
 // Backup serves the requests of one connection's backup.
 type Backup interface {
-	// Run enforces the bounds. At one of them, or when its context ends, Run releases all that it holds, and returns.
+	// Run returns when the backup exceeds its time or its bytes, or when its context ends. It first releases the logs
+	// and the znodes.
 	Run()
 	// Serve appends the encoded backupwire.Response to dst. It may block.
 	Serve(dst []byte, req *backupwire.Args) []byte
@@ -51,7 +52,8 @@ type Metadata interface {
 	Self() int32
 	// TopicDefaults returns the default of every topic configuration key, sorted by name.
 	TopicDefaults(replicas int) []ConfigValue
-	// BrokerConfigs returns this broker's configuration, or with all the cluster-wide dynamic defaults, sorted by name.
+	// BrokerConfigs returns this broker's configuration, sorted by name. If all is set, it returns the dynamic defaults
+	// of all brokers instead.
 	BrokerConfigs(all bool) []ConfigValue
 	// CheckConfig validates the configuration of a topic or a group, or a dynamic change to that of brokers.
 	CheckConfig(kind kmsg.ConfigResourceType, config map[string]string) error

@@ -136,7 +136,7 @@ type Read struct {
 	Rack, Listener string
 	// Regions allows file regions in the result, because the connection can send from files.
 	Regions bool
-	// Again marks a repeated read for the same request, which says nothing new about the follower's position.
+	// Again is set for a repeated read for the same request, which says nothing new about the follower's position.
 	Again bool
 }
 
@@ -155,7 +155,7 @@ type ReadResult struct {
 	Regions []FileRegion
 	// Erased tells a follower that tombstones may be missing below this offset. It is 0 if the follower missed none.
 	Erased int64
-	// Producers tells a follower that may have to start its log anew what deleted batches said of their producers.
+	// Producers is the producer state below the log start offset, for a follower that may have to start its log anew.
 	Producers []byte
 	// Outside reports that the fetching follower is not in the ISR.
 	Outside bool

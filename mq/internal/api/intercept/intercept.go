@@ -69,7 +69,9 @@ type subject struct {
 }
 
 func (s Selector) picks(sub subject) bool {
-	return (s.Topic == "" || s.Topic == sub.topic || (sub.topicID != [16]byte{} && s.TopicID == sub.topicID)) &&
+	sameID := sub.topicID != [16]byte{} && s.TopicID == sub.topicID
+	picksTopic := s.Topic == "" || s.Topic == sub.topic || sameID
+	return picksTopic &&
 		(s.Group == "" || s.Group == sub.group) &&
 		(len(s.Partitions) == 0 || (sub.hasPartition && slices.Contains(s.Partitions, sub.partition)))
 }

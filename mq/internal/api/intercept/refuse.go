@@ -25,7 +25,8 @@ var sources = map[string][]string{
 }
 
 var (
-	// identities are the fields by which a client finds its entry in a response. The first that fits takes a bare name.
+	// identities are the fields by which a client finds its entry in a response. If the request's entry is just a name,
+	// the first of these fields that fits gets it.
 	identities = []string{
 		"Group", "GroupID", "Key", "TransactionalID", "Topic", "Partition", "TopicID", "ResourceType", "ResourceName", "MemberID", "InstanceID", "User",
 	}
@@ -45,15 +46,16 @@ type Refusal struct {
 func (r Refusal) Fits(req kmsg.Request) bool {
 	switch req := req.(type) {
 	case *kmsg.MetadataRequest:
-		return len(req.Topics) > 0 || allTopics(req) || r.ofWhole(req)
+		return len(req.Topics) > 0 || allTopics(req) || r.isTopLevel(req)
 	case *kmsg.FetchRequest:
-		return len(req.Topics) > 0 || r.ofWhole(req)
+		return len(req.Topics) > 0 || r.isTopLevel(req)
 	}
 	return true
 }
 
-// ofWhole reports whether the code belongs in a response's own ErrorCode. Fetch and Metadata keep that for a few.
-func (r Refusal) ofWhole(req kmsg.Request) bool {
+// isTopLevel reports whether the code belongs in a response's own ErrorCode. Fetch and Metadata use that field for only
+// a few codes.
+func (r Refusal) isTopLevel(req kmsg.Request) bool {
 	switch kmsg.Key(req.Key()) {
 	case kmsg.Fetch:
 		return slices.Contains([]kerr.Code{kerr.FetchSessionIDNotFound, kerr.InvalidFetchSessionEpoch, kerr.FetchSessionTopicIDError}, r.Code)
@@ -83,7 +85,7 @@ func (r Refusal) Refuse(req kmsg.Request, serve Serve) (kmsg.Response, error) {
 	}
 
 	failed := r.repeat(req, req)
-	if !r.ofWhole(req) { // the broker keeps the fetch session going, and lists the brokers
+	if !r.isTopLevel(req) { // the broker keeps the fetch session going, and lists the brokers
 		if fetch, ok := rest.(*kmsg.FetchRequest); ok {
 			fetch.MaxWaitMillis = 0
 		}
@@ -130,13 +132,14 @@ func (r Refusal) repeat(req kmsg.Request, from wire.Message) kmsg.Response {
 	v := reflect.ValueOf(resp).Elem()
 	resp.(interface{ Default() }).Default()
 	r.mirror(v, reflect.ValueOf(from).Elem(), subject{}.with(reflect.ValueOf(req).Elem(), ""))
-	if code := field(v, "ErrorCode"); code.IsValid() && !r.ofWhole(req) {
+	if code := field(v, "ErrorCode"); code.IsValid() && !r.isTopLevel(req) {
 		code.SetInt(0)
 	}
 	return resp
 }
 
-// mirror makes to the failed counterpart of from, and reports whether anything in it is picked.
+// mirror fills the entry to with the identity of the entry from, and with the error. It reports whether the selector
+// picks anything in it.
 func (r Refusal) mirror(to, from reflect.Value, sub subject) bool {
 	identify(to, from)
 	picked := r.picks(sub)

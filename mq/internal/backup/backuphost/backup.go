@@ -51,7 +51,7 @@ type backup struct {
 	cfg        *brokercfg.Config
 	view       View
 	replicas   Replicas
-	ctx        context.Context // ends with the connection, or at a bound
+	ctx        context.Context // ends with the connection, or when the backup exceeds its limits
 	cancel     context.CancelFunc
 	privileged bool
 	wg         sync.WaitGroup // the copier and the writer of the znodes
@@ -62,8 +62,8 @@ type backup struct {
 	bounds  backupwire.Args
 	began   time.Time
 	logs    map[backupwire.Part]*pinnedLog
-	release func() bool // of the appends; nil unless Hold has come
-	copy    *znodeCopy  // nil unless Copy has come
+	release func() bool // lets appends go on; nil before the step Hold
+	copy    *znodeCopy  // nil before the step Copy
 	znodes  *backupfile.Reader
 	ended   error // why nothing is pinned any more
 }
@@ -76,7 +76,7 @@ type pinnedLog struct {
 	done    bool // the pin is released
 }
 
-// finalError is an error after which a backup does not begin again.
+// finalError is an error that another attempt would get too, so the client gives up.
 type finalError struct {
 	code kerr.Code
 	error
@@ -168,10 +168,12 @@ func (b *backup) Serve(dst []byte, req *backupwire.Args) []byte {
 }
 
 func (b *backup) serve(dst []byte, req *backupwire.Args) ([]byte, error) {
+	repeated := req.Op <= backupwire.Cut && req.Op < b.next
+	notBegun := req.Op != backupwire.Begin && b.next == backupwire.Begin
 	switch {
 	case b.ended != nil:
 		return nil, b.ended
-	case req.Op <= backupwire.Cut && req.Op < b.next, req.Op != backupwire.Begin && b.next == backupwire.Begin:
+	case repeated, notBegun:
 		return nil, fmt.Errorf("step %d of a backup is out of order", req.Op)
 	case req.Op == backupwire.Copy:
 		return b.awaitCopy(dst)
@@ -262,8 +264,8 @@ func (b *backup) cut(dst []byte) ([]byte, error) {
 	}
 	ctx, cancel := context.WithTimeout(b.ctx, backupwire.CommitWait)
 	defer cancel()
-	for waiting = slices.DeleteFunc(waiting, settled); len(waiting) > 0 && retry.Sleep(ctx, commitPause) == nil; {
-		waiting = slices.DeleteFunc(waiting, settled)
+	for waiting = slices.DeleteFunc(waiting, isDecided); len(waiting) > 0 && retry.Sleep(ctx, commitPause) == nil; {
+		waiting = slices.DeleteFunc(waiting, isDecided)
 	}
 	for _, l := range waiting {
 		l.Problem = "its last records are not replicated: too few replicas are in sync"
@@ -278,8 +280,9 @@ func (b *backup) cut(dst []byte) ([]byte, error) {
 	return appendJSON(dst, logs)
 }
 
-// settled reports whether the end of a log is committed, or can no longer be in the epoch of its pin.
-func settled(l *pinnedLog) bool {
+// isDecided reports whether a cut can stop waiting for a log: its end is committed, or its leader has changed. In the
+// second case it sets the log's Problem.
+func isDecided(l *pinnedLog) bool {
 	epoch, committed, leads := l.replica.Leadership()
 	if !leads || epoch != l.Epoch {
 		l.Problem = "its leader has changed"

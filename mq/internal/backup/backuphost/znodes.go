@@ -23,7 +23,8 @@ import (
 // copyPause is how long a request waits for the copy of the znodes.
 const copyPause = 100 * time.Millisecond
 
-// znodeCopy is the znodes of an ensemble in other processes. The other fields are valid once walked is closed.
+// znodeCopy is a copy of the znodes, for an ensemble that runs in other processes. The other fields are valid once
+// walked is closed.
 type znodeCopy struct {
 	*zkmirror.Mirror
 	client *zk.Client
@@ -47,7 +48,7 @@ func (b *backup) awaitCopy(dst []byte) ([]byte, error) {
 	select {
 	case <-b.copy.walked:
 		if b.copy.err != nil {
-			return nil, explainCopy(b.copy.err)
+			return nil, classifyCopyError(b.copy.err)
 		}
 		return appendJSON(dst, true)
 	case <-time.After(copyPause):
@@ -92,8 +93,8 @@ func (c *znodeCopy) write(out *backupfile.Writer) error {
 	return err
 }
 
-// explainCopy marks the errors that another attempt would have too.
-func explainCopy(err error) error {
+// classifyCopyError turns the errors that another attempt would get too into a finalError.
+func classifyCopyError(err error) error {
 	switch {
 	case errors.Is(err, zk.ErrNoAuth):
 		return finalError{kerr.ClusterAuthorizationFailed, fmt.Errorf("the broker's login to the ensemble may not read all znodes: %w", err)}
@@ -119,7 +120,7 @@ func (b *backup) freezeCopy(ctx context.Context) (func(context.Context, io.Write
 		out := backupfile.NewWriter(w)
 		defer out.Abort()
 		return cmp.Or(backupfile.JSON(out, backupfile.KindHeader, &h), c.write(out))
-	}, explainCopy(err)
+	}, classifyCopyError(err)
 }
 
 // copyLate serves a backup client of an earlier release, which sends no Copy and shows no warning. Such a client
@@ -139,7 +140,7 @@ func (b *backup) copyLate(ctx context.Context, w io.Writer, zxid int64) error {
 	return c.write(out)
 }
 
-// snapshot pins the znodes as of after a sync: those of the server in this process, or else the copy.
+// snapshot syncs with the ensemble, and then pins the znodes: those of the server in this process, or else the copy.
 func (b *backup) snapshot(dst []byte) (_ []byte, err error) {
 	session := b.view.Session()
 	if session == nil {
@@ -201,7 +202,7 @@ func (b *backup) readZnodes(dst []byte) ([]byte, error) {
 		b.znodes = nil
 		return dst, nil
 	case err != nil:
-		err = explainCopy(err)
+		err = classifyCopyError(err)
 	case !b.privileged:
 		err = backupfile.EachZnode(payload, func(z *backupfile.Znode) error {
 			if zkmirror.ReadableByAll(z.ACL) {

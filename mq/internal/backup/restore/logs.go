@@ -25,17 +25,17 @@ func (w *restorer) writePartition(s *Section, blocks <-chan []byte) error {
 			return err
 		}
 		for b := range blocks {
-			if err := errors.Join(clients.see(b, s.Start), offsets.see(b, s.Start), logs.append(b)); err != nil {
+			if err := errors.Join(clients.scan(b, s.Start), offsets.scan(b, s.Start), logs.append(b)); err != nil {
 				return err
 			}
 			w.recycle(b)
 		}
 		return logs.appendRecords(clients.now, clients.ends)
 	})
-	if found := offsets.suspects(); len(found) > 0 {
+	if found := offsets.staleCandidates(); len(found) > 0 {
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		w.suspects[s] = found
+		w.staleCandidates[s] = found
 	}
 	return err
 }
@@ -153,12 +153,14 @@ func newClientScan(topic string, now int64) *clientScan {
 	case backend.TxnTopic:
 		l.end = txn.Abort
 	case backend.OffsetsTopic:
-		l.end = dismissMembers
+		l.end = removeMembers
 	}
 	return l
 }
 
-func dismissMembers(now int64, key, value []byte) ([]byte, bool) {
+// removeMembers returns the value that replaces a record of __consumer_offsets so that its group has no members. It
+// returns false if the record names none.
+func removeMembers(now int64, key, value []byte) ([]byte, bool) {
 	if value == nil {
 		return nil, false
 	}
@@ -176,8 +178,8 @@ func dismissMembers(now int64, key, value []byte) ([]byte, bool) {
 	return classicgroup.AppendGroupValue(nil, classicgroup.Snapshot{Group: k.Group, ProtocolType: s.ProtocolType, Generation: s.Generation + 1, StateTimestamp: now}), true
 }
 
-// see scans the next batches of a log. Like a coordinator, it skips a batch whose records it cannot read.
-func (l *clientScan) see(batches []byte, start int64) error {
+// scan scans the next batches of a log. Like a coordinator, it skips a batch whose records it cannot read.
+func (l *clientScan) scan(batches []byte, start int64) error {
 	if l.end == nil {
 		return nil
 	}

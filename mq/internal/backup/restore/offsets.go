@@ -9,41 +9,43 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
 )
 
-// Coordinators remove a topic's offsets a moment after its deletion, and a cut may fall in between. The restored
-// brokers would never hear of that deletion, so the restore removes the offsets.
+// Coordinators remove a topic's offsets a moment after its deletion, and a backup may fall in between. The restored
+// brokers would never hear of that deletion, so the restore removes those offsets. It must not remove any other.
+//  1. offsetScan collects the candidates: offsets whose topic is gone, or was created after the commit.
+//  2. Once the ends of all logs are known, deleteStaleOffsets appends a tombstone for each that is provably stale.
 
-// position is a committed offset.
-type position struct {
+// committedOffset is a group's offset in a partition, with the time of its commit.
+type committedOffset struct {
 	classicgroup.TopicPartition
 	offset, time int64
 }
 
-// suspects holds the committed offsets that may belong to a deleted topic, by record key.
-type suspects map[string]*position
+// staleCandidates holds the committed offsets that may belong to a deleted topic, by record key.
+type staleCandidates map[string]*committedOffset
 
-// gone reports whether a position's partition is deleted.
-func (c *Catalog) gone(p *position) bool {
+// isDeleted reports whether an offset's partition is deleted.
+func (c *Catalog) isDeleted(p *committedOffset) bool {
 	t := c.Topics[p.Topic]
 	return t == nil || c.deleting[p.Topic] || int(p.Partition) >= len(t.Replicas)
 }
 
-// offsetScan finds the suspects in a partition of the groups' offsets. It is nil for other topics.
+// offsetScan finds the candidates in a partition of __consumer_offsets. It is nil for other topics.
 type offsetScan struct {
 	catalog   *Catalog
-	committed suspects
-	// open has the offsets of each producer's open transaction. Those that are no suspects are nil.
-	open map[int64]suspects
+	committed staleCandidates
+	// open has the offsets of each producer's open transaction. An offset that is known to be valid is nil.
+	open map[int64]staleCandidates
 }
 
 func newOffsetScan(topic string, c *Catalog) *offsetScan {
 	if topic != backend.OffsetsTopic {
 		return nil
 	}
-	return &offsetScan{catalog: c, committed: suspects{}, open: map[int64]suspects{}}
+	return &offsetScan{catalog: c, committed: staleCandidates{}, open: map[int64]staleCandidates{}}
 }
 
-// see scans the next batches of the log. Like a coordinator, it skips a batch whose records it cannot read.
-func (s *offsetScan) see(batches []byte, start int64) error {
+// scan scans the next batches of the log. Like a coordinator, it skips a batch whose records it cannot read.
+func (s *offsetScan) scan(batches []byte, start int64) error {
 	if s == nil {
 		return nil
 	}
@@ -65,26 +67,26 @@ func (s *offsetScan) record(h *batch.Header, key, value []byte) {
 	if err != nil || !k.IsOffset {
 		return
 	}
-	var suspect *position
+	var candidate *committedOffset
 	if o, err := classicgroup.ParseOffsetValue(value); value != nil && err == nil {
-		if p := (&position{k.TopicPartition, o.Offset, o.CommitTime}); s.catalog.gone(p) || p.time < s.catalog.Topics[p.Topic].created {
-			suspect = p
+		if p := (&committedOffset{k.TopicPartition, o.Offset, o.CommitTime}); s.catalog.isDeleted(p) || p.time < s.catalog.Topics[p.Topic].created {
+			candidate = p
 		}
 	}
 	if h.IsTransactional() {
 		if s.open[h.ProducerID] == nil {
-			s.open[h.ProducerID] = suspects{}
+			s.open[h.ProducerID] = staleCandidates{}
 		}
-		s.open[h.ProducerID][string(key)] = suspect
+		s.open[h.ProducerID][string(key)] = candidate
 		return
 	}
-	s.commit(suspects{string(key): suspect})
+	s.commit(staleCandidates{string(key): candidate})
 	for _, earlier := range s.open { // the later record counts, whenever the transaction commits
 		delete(earlier, string(key))
 	}
 }
 
-func (s *offsetScan) commit(offsets suspects) {
+func (s *offsetScan) commit(offsets staleCandidates) {
 	for key, p := range offsets {
 		s.committed[key] = p
 		if p == nil {
@@ -93,10 +95,10 @@ func (s *offsetScan) commit(offsets suspects) {
 	}
 }
 
-// suspects returns the suspects at the end of the log. An open transaction may still commit, if its coordinator has
-// decided so. Its suspects are therefore included. Keys for which it has a valid offset are excluded, because a
-// tombstone would delete that offset too.
-func (s *offsetScan) suspects() suspects {
+// staleCandidates returns the candidates at the end of the log. An open transaction may still commit, if its
+// coordinator has decided so. Its candidates are therefore included. Keys for which it has a valid offset are excluded,
+// because a tombstone would delete that offset too.
+func (s *offsetScan) staleCandidates() staleCandidates {
 	if s == nil {
 		return nil
 	}
@@ -110,17 +112,17 @@ func (s *offsetScan) suspects() suspects {
 			}
 		}
 	}
-	maps.DeleteFunc(s.committed, func(key string, _ *position) bool { return newer[key] })
+	maps.DeleteFunc(s.committed, func(key string, _ *committedOffset) bool { return newer[key] })
 	return s.committed
 }
 
-// forget appends tombstones for the suspects that belong to deleted topics. It needs the ends of all logs. A commit
-// time before the topic's creation is no proof, since the two times come from different clocks. So the offset must also
-// lie beyond the log's end, or an earlier topic of that name must have left a tombstone.
-func (w *restorer) forget(s *Section, found suspects) error {
+// deleteStaleOffsets appends tombstones for the candidates that belong to deleted topics. It needs the ends of all
+// logs. A commit time before the topic's creation is no proof, since the two times come from different clocks. So the
+// offset must also lie beyond the log's end, or an earlier topic of that name must have left a tombstone.
+func (w *restorer) deleteStaleOffsets(s *Section, found staleCandidates) error {
 	tombstones := map[string][]byte{}
 	for key, p := range found {
-		if w.catalog.gone(p) || w.catalog.tombstoned[p.Topic] || p.offset > w.catalog.Topics[p.Topic].ends[p.Partition] {
+		if w.catalog.isDeleted(p) || w.catalog.tombstoned[p.Topic] || p.offset > w.catalog.Topics[p.Topic].ends[p.Partition] {
 			tombstones[key] = nil
 		}
 	}

@@ -3,7 +3,7 @@
 //	scan.go     the meaning of the frames, and the checks that need the topics
 //	znodes.go   the new cluster's identity and placement, as changes of the znodes
 //	logs.go     the partitions, with the records that abort open transactions and empty the groups
-//	offsets.go  the positions that deleted topics have left behind
+//	offsets.go  the committed offsets that deleted topics have left behind
 //
 // What it writes follows from the backup and the Plan alone, so that each machine can restore its own node.
 //
@@ -12,8 +12,8 @@
 // The caller's goroutine reads the stream. Each partition has a goroutine that writes its replicas, and several of
 // these run at once, since creating and closing a log is mostly waiting for syncs.
 //
-// Each broker's directory is marked before anything else is written. The marks go last, after the whole stream has
-// proved sound and the ensemble has its directories. A broker does not start on a marked directory.
+// A broker must not start on half a restore. So each broker's directory first gets a marker file that blocks the start.
+// The restore removes these files last, after it has checked the whole stream and the ensemble has its directories.
 package restore
 
 import (
@@ -73,9 +73,9 @@ type restorer struct {
 	writers errgroup.Group
 	blocks  chan []byte // feeds the writer of the current partition; nil when that is complete
 
-	mu       sync.Mutex
-	ends     map[replicaID]int64
-	suspects map[*Section]suspects // of the partitions of the groups' offsets that have any
+	mu              sync.Mutex
+	ends            map[replicaID]int64
+	staleCandidates map[*Section]staleCandidates // by partition of __consumer_offsets
 }
 
 // replicaID names a partition's log at a broker.
@@ -84,7 +84,7 @@ type replicaID struct {
 	logdir.Key
 }
 
-// Run restores a backup. After an error the brokers' directories are gone, or still marked.
+// Run restores a backup. After an error the brokers' directories are gone, or still have their marker files.
 func Run(ctx context.Context, r io.Reader, plan Plan) (Info, error) {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
@@ -98,7 +98,7 @@ func Run(ctx context.Context, r io.Reader, plan Plan) (Info, error) {
 	}
 	if err == nil {
 		if err = plan.Ensemble(w.znodes.Bytes()); err != nil && !errors.Is(err, backupfile.ErrDamaged) {
-			return Info{}, err // the marks stay, since some servers may have their directories
+			return Info{}, err // the marker files stay, since some servers may have their directories
 		}
 	}
 
@@ -124,7 +124,7 @@ func Verify(ctx context.Context, r io.Reader, ensemble func(znodes []byte) error
 	return info, err
 }
 
-// write completes the brokers' directories, except for their marks, and the znodes.
+// write writes the brokers' directories, and collects the new cluster's znodes. It leaves the marker files in place.
 func (w *restorer) write(ctx context.Context, r io.Reader) (Info, error) {
 	flusher := wal.NewFlusher(0)
 	defer flusher.Close()
@@ -144,8 +144,8 @@ func (w *restorer) write(ctx context.Context, r io.Reader) (Info, error) {
 		return Info{}, err
 	}
 
-	for s, found := range w.suspects {
-		if err := w.forget(s, found); err != nil {
+	for s, found := range w.staleCandidates {
+		if err := w.deleteStaleOffsets(s, found); err != nil {
 			return Info{}, err
 		}
 	}
@@ -195,7 +195,7 @@ func (w *restorer) begin(h *backupfile.Header, c *Catalog) error {
 		}
 	}
 	w.znodes.Reset()
-	w.suspects = map[*Section]suspects{}
+	w.staleCandidates = map[*Section]staleCandidates{}
 	w.rewriter, w.out, w.ends = newRewriter(*h, c, &w.plan), backupfile.NewWriter(&w.znodes), map[replicaID]int64{}
 	return backupfile.JSON(w.out, backupfile.KindHeader, h)
 }

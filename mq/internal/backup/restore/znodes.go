@@ -81,7 +81,7 @@ func (w *rewriter) rewrite(z *backupfile.Znode, emit func(*backupfile.Znode) err
 		w.replicas[ref.Topic] = w.place(ref.Topic, t)
 		z.Data = zklayout.EncodeTopic(zklayout.Topic{ID: t.ID, Replicas: w.replicas[ref.Topic]})
 	case ref.Kind == zklayout.KindState && t != nil && int(ref.Partition) < len(t.Replicas):
-		z.Data, err = offline(t.States[ref.Partition], w.replicas[ref.Topic][ref.Partition])
+		z.Data, err = offlineState(t.States[ref.Partition], w.replicas[ref.Topic][ref.Partition])
 	}
 
 	if err != nil {
@@ -104,14 +104,14 @@ func (w *rewriter) register(parent *backupfile.Znode, emit func(*backupfile.Znod
 	return err
 }
 
-// finish emits the note of the chroot, and a block of producer ids if the original had given out none at the time of
-// the backup.
+// finish emits the znode that names the chroot, and a block of producer ids if the original had given out none at the
+// time of the backup.
 func (w *rewriter) finish(emit func(*backupfile.Znode) error) error {
 	if !w.catalog.ofCluster {
 		return nil
 	}
 	if w.header.Chroot != "" {
-		if !w.hasSystem { // the brokers could not read it, or the root
+		if !w.hasSystem { // the backup lacks it if the brokers could not read it or the root
 			if err := emit(&backupfile.Znode{Path: systemPath}); err != nil {
 				return err
 			}
@@ -140,7 +140,8 @@ func skipProducerIDs(data []byte) ([]byte, error) {
 }
 
 // place assigns a topic's partitions to the brokers. A partition keeps its number of replicas as far as there are
-// brokers. As when a cluster grows, one that was on every broker, or is internal, gets up to the usual number.
+// brokers. A partition that was on every broker, or is internal, gets at least the default number, as it does when a
+// cluster grows.
 func (w *rewriter) place(name string, t *Topic) [][]int32 {
 	brokers, all := len(w.directories), make([][]int32, len(t.Replicas))
 	for i, old := range t.Replicas {
@@ -156,8 +157,8 @@ func (w *rewriter) place(name string, t *Topic) [][]int32 {
 	return all
 }
 
-// offline returns the state of a partition that waits for its first election, with all replicas in sync.
-func offline(old zklayout.PartitionState, replicas []int32) ([]byte, error) {
+// offlineState returns the state of a partition that waits for its first election, with all replicas in sync.
+func offlineState(old zklayout.PartitionState, replicas []int32) ([]byte, error) {
 	if old.LeaderEpoch < 0 || old.LeaderEpoch > math.MaxInt32-2*leaderEpochsSkipped {
 		return nil, fmt.Errorf("no leader epochs are left above %d", old.LeaderEpoch)
 	}

@@ -58,11 +58,11 @@ type Config struct {
 // Mirror is a copy of the znodes that are not ephemeral. Its methods are for one goroutine, in the order Walk, Freeze,
 // Each.
 type Mirror struct {
-	c      *zk.Client
-	cfg    Config
-	znodes map[string]*backupfile.Znode
-	bytes  int64
-	closed map[string]bool // the znodes that are left out
+	c          *zk.Client
+	cfg        Config
+	znodes     map[string]*backupfile.Znode
+	bytes      int64
+	unreadable map[string]bool // the znodes that are left out
 
 	mu struct {
 		sync.Mutex
@@ -73,16 +73,18 @@ type Mirror struct {
 
 // New returns an empty copy. The client should have ClientConfig.ShowKinds, and ends with the copy.
 func New(c *zk.Client, cfg Config) *Mirror {
-	m := &Mirror{c: c, cfg: cfg, znodes: map[string]*backupfile.Znode{}, closed: map[string]bool{}}
+	m := &Mirror{c: c, cfg: cfg, znodes: map[string]*backupfile.Znode{}, unreadable: map[string]bool{}}
 	m.mu.changed = map[string]bool{}
 	return m
 }
 
-// event runs on the client's goroutine. A parent is read again for the number of its next sequential child.
+// event notes a changed path, on the client's goroutine. A creation or a deletion also changes the parent, which holds
+// the number of its next sequential child.
 func (m *Mirror) event(ev zk.Event) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.mu.lost = m.mu.lost || ev.Type == zk.EventResync || len(m.mu.changed) > changedMax; m.mu.lost {
+	m.mu.lost = m.mu.lost || ev.Type == zk.EventResync || len(m.mu.changed) > changedMax
+	if m.mu.lost {
 		return
 	}
 	switch ev.Type {
@@ -93,8 +95,8 @@ func (m *Mirror) event(ev zk.Event) {
 	}
 }
 
-// take returns the paths that have changed since the last call.
-func (m *Mirror) take() (map[string]bool, error) {
+// takeChanged returns the paths that have changed since the last call.
+func (m *Mirror) takeChanged() (map[string]bool, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	changed := m.mu.changed
@@ -137,7 +139,7 @@ func (m *Mirror) Walk(ctx context.Context) error {
 	}
 
 	for range catchUpRounds {
-		changed, err := m.take()
+		changed, err := m.takeChanged()
 		if err != nil {
 			return err
 		}
@@ -160,30 +162,30 @@ func (m *Mirror) Freeze(ctx context.Context) (zxid int64, warning string, _ erro
 	if err := m.await(ctx, zk.SyncOp("/")); err != nil {
 		return 0, "", err
 	}
-	hot := map[string]bool{}
+	toRead := map[string]bool{}
 	for round, began := 0, time.Now(); ; round++ {
-		missed, err := m.refresh(ctx, hot)
+		missed, err := m.refresh(ctx, toRead)
 		switch {
 		case err != nil:
 			return 0, "", err
 		case len(missed) == 0:
 			return m.c.LastZxid(), m.warning(true), nil
-		case (round >= exactRounds || time.Since(began) > exactTime) && !slices.ContainsFunc(missed, m.ofBrokers):
+		case (round >= exactRounds || time.Since(began) > exactTime) && !slices.ContainsFunc(missed, m.belongsToBrokers):
 			return m.c.LastZxid(), m.warning(false), nil
 		}
 	}
 }
 
-// refresh reads the paths in hot and those that have changed. It returns the paths that changed meanwhile without being
-// covered by the read, which make the copy inconsistent. It leaves in hot the paths for the next call.
-func (m *Mirror) refresh(ctx context.Context, hot map[string]bool) (missed []string, _ error) {
-	changed, err := m.take()
-	maps.Copy(hot, changed)
-	if err != nil || len(hot) == 0 {
+// refresh reads the paths in toRead and those that have changed. It returns the paths that changed meanwhile without
+// being covered by the read, which make the copy inconsistent. It leaves in toRead the paths for the next call.
+func (m *Mirror) refresh(ctx context.Context, toRead map[string]bool) (missed []string, _ error) {
+	changed, err := m.takeChanged()
+	maps.Copy(toRead, changed)
+	if err != nil || len(toRead) == 0 {
 		return nil, err
 	}
 
-	found, atOnce, err := m.fetch(ctx, slices.Sorted(maps.Keys(hot)))
+	found, atOnce, err := m.fetch(ctx, slices.Sorted(maps.Keys(toRead)))
 	if err != nil {
 		return nil, err
 	}
@@ -191,16 +193,16 @@ func (m *Mirror) refresh(ctx context.Context, hot map[string]bool) (missed []str
 	if err := m.await(ctx, zk.ExistsOp(m.cfg.Chroot+zklayout.BrokersPath)); err != nil {
 		return nil, err
 	}
-	if changed, err = m.take(); err != nil {
+	if changed, err = m.takeChanged(); err != nil {
 		return nil, err
 	}
 
 	if !atOnce {
-		clear(hot)
+		clear(toRead)
 	}
 	for p := range changed {
-		if !hot[p] {
-			hot[p], missed = true, append(missed, p)
+		if !toRead[p] {
+			toRead[p], missed = true, append(missed, p)
 		}
 	}
 	vanished, err := m.store(ctx, found, false)
@@ -210,7 +212,7 @@ func (m *Mirror) refresh(ctx context.Context, hot map[string]bool) (missed []str
 // inChroot reports whether a znode is the brokers' chroot, or below it.
 func (m *Mirror) inChroot(p string) bool { return strings.HasPrefix(p+"/", m.cfg.Chroot+"/") }
 
-func (m *Mirror) ofBrokers(p string) bool {
+func (m *Mirror) belongsToBrokers(p string) bool {
 	return m.inChroot(p) && zklayout.ParsePath(p[len(m.cfg.Chroot):]).Kind != zklayout.KindOther
 }
 
@@ -226,15 +228,15 @@ func (m *Mirror) towardsChroot(p string) string {
 
 func (m *Mirror) warning(exact bool) string {
 	var parts []string
-	if closed := slices.Sorted(maps.Keys(m.closed)); len(closed) > 0 {
+	if unreadable := slices.Sorted(maps.Keys(m.unreadable)); len(unreadable) > 0 {
 		who := "the brokers' login to the ensemble"
 		if m.cfg.Public {
 			who += ", or a client that no authorizer names as a super user,"
 		}
 		text := fmt.Sprintf("the backup lacks these znodes and their descendants outside the chroot, because %s may not read them or their ACLs:", who)
-		for i, p := range closed {
+		for i, p := range unreadable {
 			if len(text) > namedBytesMax {
-				text += fmt.Sprintf(" and %d more", len(closed)-i)
+				text += fmt.Sprintf(" and %d more", len(unreadable)-i)
 				break
 			}
 			text += fmt.Sprintf(" %.1000q", p)

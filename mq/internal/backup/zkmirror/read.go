@@ -84,7 +84,7 @@ func (m *Mirror) store(ctx context.Context, found []result, withChildren bool) (
 	for i := range found {
 		r := &found[i]
 		m.put(r.Path, nil)
-		delete(m.closed, r.Path)
+		delete(m.unreadable, r.Path)
 		switch {
 		case r.Err == nil:
 			m.put(r.Path, r.znode())
@@ -94,7 +94,7 @@ func (m *Mirror) store(ctx context.Context, found []result, withChildren bool) (
 		case !errors.Is(r.Err, zk.ErrNoAuth) || m.inChroot(r.Path):
 			return nil, fmt.Errorf("%.1000q: %w", r.Path, r.Err)
 		default:
-			m.closed[r.Path], r.children = true, nil
+			m.unreadable[r.Path], r.children = true, nil
 			// The chroot needs its ancestors, even unreadable ones, so store a placeholder.
 			if next := m.towardsChroot(r.Path); next != "" {
 				m.put(r.Path, &backupfile.Znode{Path: r.Path, ACL: []backupfile.ACL{{Perms: int32(zk.PermRead), Scheme: "world", ID: "anyone"}}})
@@ -137,7 +137,7 @@ func (m *Mirror) complete(ctx context.Context, r *result, withChildren bool) err
 
 	old := m.znodes[r.Path]
 	sameACL := old != nil && old.Czxid == r.Stat.Czxid && old.Aversion == r.Stat.Aversion
-	if sameACL && !m.closed[r.Path] {
+	if sameACL && !m.unreadable[r.Path] {
 		r.acl = old.ACL
 	} else if err := m.readACL(ctx, r); err != nil {
 		return err

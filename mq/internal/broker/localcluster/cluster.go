@@ -93,7 +93,10 @@ func (c *Cluster) start(ctx context.Context) error {
 	for _, id := range c.IDs() {
 		go func() {
 			arrived := sync.OnceFunc(missing.Done)
-			err := c.restart(ctx, id, func() { arrived(); missing.Wait() })
+			err := c.restart(ctx, id, func() {
+				arrived()
+				missing.Wait()
+			})
 			arrived()
 			errs <- err
 		}()
@@ -193,7 +196,8 @@ func (c *Cluster) Disk(id int32) *vfs.Mem {
 	return nil
 }
 
-// resumeDisk ends the hang of a broker's disk in memory, for which starting or ending the broker would wait.
+// resumeDisk lets a broker's disk in memory work again, if a test has made it hang. A start or a stop would wait for
+// it.
 func (c *Cluster) resumeDisk(id int32) {
 	if disk := c.Disk(id); disk != nil {
 		disk.Resume()
@@ -460,7 +464,8 @@ func (c *Cluster) assigned(ctx context.Context, id int32) bool {
 // Shutdown ends every broker gracefully, then the cluster's own ensemble. If ctx ends first the rest is ended abruptly.
 func (c *Cluster) Shutdown(ctx context.Context) error {
 	c.ending.Store(true)
-	// Queues retire first: the last brokers have too few replicas left to save that their deliveries were no crash.
+	// Queues retire first: they must record that their open deliveries did not end in a crash, and the last brokers to
+	// stop would have too few replicas for that write.
 	var retiring sync.WaitGroup
 	for _, id := range c.IDs() {
 		if b := c.Broker(id); b != nil {

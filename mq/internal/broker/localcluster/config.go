@@ -143,8 +143,8 @@ func (c *Cluster) owner() brokercfg.Owner {
 	return o
 }
 
-// memoryFull says why a batch does not fit into MemoryBytesMax, if each broker should get a copy. The reserves take
-// space on the disks, but no memory.
+// memoryFull returns why a batch does not fit into MemoryBytesMax, or "". It assumes that every broker stores a copy.
+// The reserve files count as used on the disks but take no memory, so it subtracts them.
 func (c *Cluster) memoryFull(batchBytes int) string {
 	reserves := logdir.ReserveBytes * int64(1+len(c.cfg.Broker.ExtraDataDirs))
 	c.mu.Lock()

@@ -19,7 +19,8 @@ import (
 
 // This file has what a cluster does so that it can start again on its data directory.
 
-// saveMembers tells a later repair which directories belong to a cluster that has its ensemble in its DataDir.
+// saveMembers records which directories belong to the cluster, so that a later repair can tell which are missing. It
+// does so only if the ensemble is in the cluster's DataDir too.
 func (c *Cluster) saveMembers() {
 	if root := c.owner().Root; root == "" || root != c.brokerRoot {
 		return
@@ -69,7 +70,7 @@ func (c *Cluster) resumeEnsemble(ctx context.Context) {
 	if c.chroot == "" {
 		c.chroot, _ = zksession.RestoredChroot(ctx, z)
 	}
-	if !c.owned && c.ensembleConnections() > 1 { // any but z may be the original of a copy
+	if !c.owned && c.ensembleConnections() > 1 { // another client may be a live broker whose data this cluster has copied
 		return
 	}
 	for _, id := range c.IDs() {

@@ -12,7 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// prepare gives the cluster its ensemble, and its brokers, which do not run yet.
+// prepare finds or starts the ensemble, and adds the brokers without starting them.
 func (c *Cluster) prepare(ctx context.Context) (err error) {
 	var restored map[int32]*vfs.Mem
 	if c.cfg.Backup != nil {

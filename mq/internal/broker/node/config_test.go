@@ -32,7 +32,7 @@ func checkHost(t *testing.T, text string) {
 	require.Equal(t, h, again)
 	spec, err := zk.ParseServerSpec(1, h.spec().String())
 	require.NoError(t, err, text)
-	require.True(t, samePlace(spec, h.spec()), text)
+	require.True(t, sameAddresses(spec, h.spec()), text)
 }
 
 func TestParseHost(t *testing.T) {

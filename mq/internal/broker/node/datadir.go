@@ -38,11 +38,11 @@ func (c *Config) fresh() (bool, error) {
 			return false, err
 		}
 		for _, name := range names {
-			unitesServers := c.ID == 1 && used && dir == servers
+			mergesServers := c.ID == 1 && used && dir == servers
 			switch path := filepath.Join(dir, name); {
 			case configkeys.IsApacheData(name):
 				return false, fmt.Errorf("%s is the data of an Apache Kafka (KRaft or ZooKeeper mode), which a node cannot read: name an empty directory, and move the topics with vivarium copy", path)
-			case unitesServers && strings.HasPrefix(name, "zk-"): // see uniteServers
+			case mergesServers && strings.HasPrefix(name, "zk-"): // see mergeServers
 			case dataPattern.Get().MatchString(name) && !slices.Contains(own, path):
 				return false, fmt.Errorf("%s is not the data of node %d: each node needs a directory of its own, and only a cluster of one broker becomes a node", path, c.ID)
 			}
@@ -51,13 +51,13 @@ func (c *Config) fresh() (bool, error) {
 	return !used, nil
 }
 
-// The names of the directory that uniteServers makes, while it is written and when it is complete.
+// The names of the directory that mergeServers makes, while it is written and when it is complete.
 const unitingName, unitedName = "uniting", "united"
 
-// uniteServers turns the ensemble of a cluster with one broker into the single server of node 1. None of its servers
+// mergeServers turns the ensemble of a cluster with one broker into the single server of node 1. None of its servers
 // need hold all that was acknowledged, so the ensemble runs once more and its leader's state is kept. The former
 // directories stay as former-zk-ID. After a crash the next call continues.
-func (c *Config) uniteServers(ctx context.Context) error {
+func (c *Config) mergeServers(ctx context.Context) error {
 	root := filepath.Dir(c.Server.DataDir)
 	names, _ := c.FS.ReadDir(root) // fresh has read it
 	names = slices.DeleteFunc(names, func(name string) bool {

@@ -31,20 +31,20 @@ import (
 // votersMin voters. It then copies partitions to the new nodes. Last, it writes the number of nodes to nodesPath.
 
 const (
-	// keepPeriod is how often a node checks a cluster that is not growing.
-	keepPeriod = time.Second
+	// maintainPeriod is how often a node checks a cluster that is not growing.
+	maintainPeriod = time.Second
 	// votersMin is the smallest useful number of voters above one: two would both have to run.
 	votersMin = 3
-	// wideningMax is how many partitions are copied to new nodes at a time.
-	wideningMax = 128
+	// movesMax is how many partitions are copied to new nodes at a time.
+	movesMax = 128
 )
 
-// keep follows the cluster's growth and the removal of nodes, and drives both while this node's broker is the
+// maintain follows the cluster's growth and the removal of nodes, and drives both while this node's broker is the
 // controller. Each round starts from what the ensemble holds, so the next controller continues where one has died.
-func (n *Node) keep() {
+func (n *Node) maintain() {
 	listed, told := len(n.hosts), ""
 	for n.ctx.Err() == nil {
-		period := keepPeriod
+		period := maintainPeriod
 		err := n.asSuper(n.ctx, func(ctx context.Context, members zk.Membership) error {
 			if len(members.Servers) > listed {
 				listed = len(members.Servers)
@@ -53,7 +53,7 @@ func (n *Node) keep() {
 			}
 			st, err := n.readGrown(ctx, members)
 			gone := n.departures.Load()
-			if int(n.grown.Load()) < len(members.Servers) || len(gone.leaving) > 0 {
+			if int(n.grownTo.Load()) < len(members.Servers) || len(gone.leaving) > 0 {
 				period = nodeTick
 			}
 			if _, member := memberOf(members, n.spec().ID); !member && gone.has(n.cfg.ID) {
@@ -65,7 +65,7 @@ func (n *Node) keep() {
 			return errors.Join(n.grow(ctx, members, st.Version), n.readdress(ctx, members), n.shrink(ctx, members, st.Version))
 		})
 		newFailure := err != nil && n.ctx.Err() == nil && err.Error() != told
-		if newFailure && (!passing(err) || errors.Is(err, errNotWidened)) {
+		if newFailure && (!isRetriable(err) || errors.Is(err, errMoveRefused)) {
 			told = err.Error()
 			n.log.Warn("a change of the cluster's nodes failed, and is tried again", "err", err)
 		}
@@ -73,7 +73,7 @@ func (n *Node) keep() {
 	}
 }
 
-// readdress gives a member that is down the address at which its replacement waits.
+// readdress changes the address of a member that is down, if a new node with its id has asked for that.
 func (n *Node) readdress(ctx context.Context, members zk.Membership) error {
 	if len(n.cfg.Voters) > 0 {
 		return n.followVoters(ctx, members)
@@ -87,7 +87,7 @@ func (n *Node) readdress(ctx context.Context, members zk.Membership) error {
 		}
 		data, _, _ := n.super.Get(ctx, path.Join(nodesPath, name))
 		now, err := zk.ParseServerSpec(id, string(data))
-		if err != nil || samePlace(was, now) || n.Broker.View().Image().Brokers[int32(id)] != nil {
+		if err != nil || sameAddresses(was, now) || n.Broker.View().Image().Brokers[int32(id)] != nil {
 			continue
 		}
 		now.Observer = was.Observer
@@ -130,22 +130,22 @@ func (n *Node) grow(ctx context.Context, members zk.Membership, version int32) e
 		return n.reconfigure(ctx, members, promoted...)
 	}
 
-	grown := int(n.grown.Load())
-	moves, lacking := widen(n.Broker.Config(), img, grown, live)
+	grownTo := int(n.grownTo.Load())
+	moves, lacking := planMoreReplicas(n.Broker.Config(), img, grownTo, live)
 	if len(moves) > 0 {
 		n.log.Info("copying partitions to more nodes", "starting", len(moves), "left", lacking)
 		return n.reassign(ctx, moves)
 	}
-	if lacking > 0 || grown >= len(members.Servers) || len(live) < len(members.Servers) {
+	if lacking > 0 || grownTo >= len(members.Servers) || len(live) < len(members.Servers) {
 		return nil
 	}
-	if grown == 1 && time.Since(n.joined) < 2*wire.BrokerDiscoveryMillis*time.Millisecond {
+	if grownTo == 1 && time.Since(n.joined) < 2*wire.BrokerDiscoveryMillis*time.Millisecond {
 		return nil // the first node must not fail before its clients know another
 	}
 
 	// A topic may just have been placed on fewer brokers, and not be in the image yet.
 	_ = retry.Sleep(ctx, nodeTick)
-	if _, lacking = widen(n.Broker.Config(), n.Broker.View().Image(), grown, live); lacking > 0 {
+	if _, lacking = planMoreReplicas(n.Broker.Config(), n.Broker.View().Image(), grownTo, live); lacking > 0 {
 		return nil
 	}
 	_, err := n.super.Set(ctx, nodesPath, fmt.Append(nil, len(live)), version)
@@ -155,7 +155,7 @@ func (n *Node) grow(ctx context.Context, members zk.Membership, version int32) e
 	return err
 }
 
-var errNotWidened = errors.New("a partition gets no other replicas")
+var errMoveRefused = errors.New("a partition gets no other replicas")
 
 // reassign asks for all moves at once, so that the controller writes those of a topic together.
 func (n *Node) reassign(ctx context.Context, moves []controller.Move) error {
@@ -166,7 +166,7 @@ func (n *Node) reassign(ctx context.Context, moves []controller.Move) error {
 			switch out := n.Broker.Admin().Reassign(ctx, m.Topic, m.Partition, m.Replicas, false); out.Code {
 			case kerr.None, kerr.NotController, kerr.UnknownTopicOrPartition:
 			default:
-				errs[i] = fmt.Errorf("%w: %s-%d: %v: %s", errNotWidened, m.Topic, m.Partition, out.Code, out.Text)
+				errs[i] = fmt.Errorf("%w: %s-%d: %v: %s", errMoveRefused, m.Topic, m.Partition, out.Code, out.Text)
 			}
 		})
 	}
@@ -174,8 +174,8 @@ func (n *Node) reassign(ctx context.Context, moves []controller.Move) error {
 	return cmp.Or(errs...)
 }
 
-// usualFactor is how many replicas a topic gets by default where there are enough brokers.
-func usualFactor(c *brokercfg.Config, topic string) int {
+// defaultFactor is how many replicas a topic gets by default where there are enough brokers.
+func defaultFactor(c *brokercfg.Config, topic string) int {
 	factor := c.DefaultReplicationFactor
 	switch {
 	case topic == backend.OffsetsTopic:
@@ -188,18 +188,18 @@ func usualFactor(c *brokercfg.Config, topic string) int {
 	return int(cmp.Or(factor, brokercfg.DefaultReplicas))
 }
 
-// widen plans more replicas for partitions that have fewer than usual only because the cluster was too small: those
-// with a replica on every node that the cluster had, and those of internal topics. lacking counts all such partitions,
-// including those that are being copied or wait their turn.
-func widen(c *brokercfg.Config, img *metadata.Image, had int, nodes []int32) (moves []controller.Move, lacking int) {
+// planMoreReplicas plans more replicas for partitions that have fewer than usual only because the cluster was too
+// small: those with a replica on every node that the cluster had, and those of internal topics. lacking counts all such
+// partitions, including those that are being copied or wait their turn.
+func planMoreReplicas(c *brokercfg.Config, img *metadata.Image, had int, nodes []int32) (moves []controller.Move, lacking int) {
 	factors := map[string]int{}
 	for name := range img.Topics.Keys() {
 		if !img.Deleting[name] && (had < len(nodes) || backend.InternalTopic(name)) {
-			factors[name] = min(usualFactor(c, name), len(nodes))
+			factors[name] = min(defaultFactor(c, name), len(nodes))
 		}
 	}
 
-	holds, leads, copying := map[int32]int{}, map[int32]int{}, 0
+	replicaCount, leads, copying := map[int32]int{}, map[int32]int{}, 0
 	for _, name := range slices.Sorted(maps.Keys(factors)) {
 		t := img.Topics.Get(name)
 		for i := range int32(len(t.Partitions)) {
@@ -212,24 +212,24 @@ func widen(c *brokercfg.Config, img *metadata.Image, had int, nodes []int32) (mo
 				continue
 			}
 			for at, id := range p.Replicas {
-				holds[id]++
+				replicaCount[id]++
 				leads[id] += oneIf(at == 0)
 			}
 		}
 	}
 
-	moves = moves[:min(len(moves), max(wideningMax-copying, 0))]
+	moves = moves[:min(len(moves), max(movesMax-copying, 0))]
 	for i := range moves {
 		m := &moves[i]
 		m.Replicas = slices.Clone(m.Replicas)
 		for len(m.Replicas) < factors[m.Topic] {
-			id, _ := placement.LeastLoaded(nodes, m.Replicas, nil, holds) // no factor exceeds len(nodes)
+			id, _ := placement.LeastLoaded(nodes, m.Replicas, nil, replicaCount) // no factor exceeds len(nodes)
 			m.Replicas = append(m.Replicas, id)
 		}
 		slices.SortStableFunc(m.Replicas, func(a, b int32) int { return leads[a] - leads[b] })
 		leads[m.Replicas[0]]++
 		for _, id := range m.Replicas {
-			holds[id]++
+			replicaCount[id]++
 		}
 	}
 	return moves, lacking

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"path"
 	"slices"
-	"strconv"
 	"sync"
 	"time"
 
@@ -22,17 +21,12 @@ import (
 // nor take the place of a node that runs.
 //
 // A node without data first checks that its start does no harm (checkStart). Every node waits for a leader
-// (awaitEnsemble), and becomes a member at its current address (enter). If the ensemble has moved, the node also waits
-// until the brokers at the former addresses are no longer registered (awaitFormerBrokers).
+// (awaitEnsemble), and becomes a member at its current address (becomeMember). If the ensemble has moved, the node also
+// waits until the brokers at the former addresses are no longer registered (awaitFormerBrokers).
 
-// nodesPath holds, in decimal, the number of nodes to which the cluster has finished growing. An ephemeral child, named
-// by an id, holds the line that a node at a new address wants in the ensemble's configuration. Persistent children
-// record removals, see departures.
-const nodesPath = zklayout.NodesPath
-
-// nodePatience is how long a start waits for other nodes that may be down. It is longer than a server's pause between
+// peerWaitMax is how long a start waits for other nodes that may be down. It is longer than a server's pause between
 // two dials.
-const nodePatience = 1500 * time.Millisecond
+const peerWaitMax = 1500 * time.Millisecond
 
 func (n *Node) spec() zk.ServerSpec { return n.hosts[slices.IndexFunc(n.hosts, n.cfg.isOwn)].spec() }
 
@@ -44,7 +38,7 @@ func memberOf(m zk.Membership, id int64) (zk.ServerSpec, bool) {
 	return zk.ServerSpec{}, false
 }
 
-func samePlace(a, b zk.ServerSpec) bool { return a.Peer == b.Peer && a.Client == b.Client }
+func sameAddresses(a, b zk.ServerSpec) bool { return a.Peer == b.Peer && a.Client == b.Client }
 
 // checkStart finds what would make an empty node's start fail or do harm, before the node becomes a member of anything.
 func (n *Node) checkStart(ctx context.Context, fresh bool) error {
@@ -58,7 +52,7 @@ func (n *Node) checkStart(ctx context.Context, fresh bool) error {
 	}
 	_ = l.Close()
 	if len(n.hosts) > 1 {
-		return n.claimPlace(ctx, true)
+		return n.requestAddress(ctx, true)
 	}
 	return n.checkAlone(ctx, network)
 }
@@ -73,7 +67,7 @@ func (n *Node) checkAlone(ctx context.Context, network brokercfg.Network) error 
 	// Accept fails before Close has freed the address, which the server needs next. So a second call must wait.
 	closeListener := sync.OnceFunc(func() { _ = l.Close() })
 	defer closeListener()
-	bounded, cancel := context.WithTimeout(ctx, nodePatience)
+	bounded, cancel := context.WithTimeout(ctx, peerWaitMax)
 	defer cancel()
 	context.AfterFunc(bounded, closeListener)
 	for {
@@ -93,7 +87,7 @@ func (n *Node) checkAlone(ctx context.Context, network brokercfg.Network) error 
 // awaitEnsemble waits until the server has a leader.
 func (n *Node) awaitEnsemble(ctx context.Context, fresh bool) error {
 	for {
-		bounded, cancel := context.WithTimeout(ctx, nodePatience)
+		bounded, cancel := context.WithTimeout(ctx, peerWaitMax)
 		err := n.Server.Ready(bounded)
 		cancel()
 		if err == nil || n.Server.Err() != nil {
@@ -105,16 +99,16 @@ func (n *Node) awaitEnsemble(ctx context.Context, fresh bool) error {
 		if len(n.hosts) == 1 {
 			continue
 		}
-		if err := n.claimPlace(ctx, fresh); err != nil {
+		if err := n.requestAddress(ctx, fresh); err != nil {
 			return err
 		}
 	}
 }
 
-// claimPlace asks the other nodes, if they serve, to look for this node at its current address. Servers reach a member
-// only at its configured address, so the node has to ask as a client. It fails if another node runs under the same id,
-// or if a fresh node lacks the brokers' login.
-func (n *Node) claimPlace(ctx context.Context, fresh bool) error {
+// requestAddress asks the other nodes, if they serve, to look for this node at its current address. Servers reach a
+// member only at its configured address, so the node has to ask as a client. It fails if another node runs under the
+// same id, or if a fresh node lacks the brokers' login.
+func (n *Node) requestAddress(ctx context.Context, fresh bool) error {
 	if len(n.cfg.Voters) > 0 {
 		return nil // see followVoters
 	}
@@ -139,10 +133,10 @@ func (n *Node) claimPlace(ctx context.Context, fresh bool) error {
 	defer c.Close()
 
 	expiry := zksession.NewExpiry(c, n.cfg.Broker.ZookeeperSessionTimeout)
-	asking, cancel := context.WithTimeout(ctx, expiry.Limit()+2*nodePatience)
+	asking, cancel := context.WithTimeout(ctx, expiry.Limit()+2*peerWaitMax)
 	defer cancel()
 	if found, _ := n.findChroot(asking, c); found { // after an error the next call fails too
-		return n.claimPlace(ctx, fresh)
+		return n.requestAddress(ctx, fresh)
 	}
 	// The quorum port of closed nodes would refuse this one without saying why.
 	if _, _, err := c.Children(asking, zklayout.BrokerIDsPath); errors.Is(err, zk.ErrNoAuth) && fresh {
@@ -186,8 +180,8 @@ func (n *Node) movesMajority(members zk.Membership) bool {
 	return 2*(voters-moved) <= voters
 }
 
-// warnOfUnlisted warns of the voters that the configuration does not list, but for those in warned. It returns them
-// all.
+// warnOfUnlisted warns of the voters that the configuration does not list, except those in warned. It returns all
+// unlisted voters.
 func (n *Node) warnOfUnlisted(warned []int64) (unlisted []int64) {
 	for _, s := range n.Server.Membership().Servers {
 		if _, listed := memberOf(zk.Membership{Servers: n.cfg.Server.Servers}, s.ID); listed || s.Observer {
@@ -213,7 +207,7 @@ func (n *Node) awaitFormerBrokers(ctx context.Context) error {
 			if expiry == nil {
 				expiry = zksession.NewExpiry(n.super, n.cfg.Broker.ZookeeperSessionTimeout)
 			}
-			if !expiry.Overdue(ctx) { // else their processes have followed the ensemble
+			if !expiry.Overdue(ctx) { // a registration that lasts longer belongs to a broker that has moved too
 				former, err = n.registeredBefore(ctx, movedAt)
 			}
 			return err
@@ -225,7 +219,7 @@ func (n *Node) awaitFormerBrokers(ctx context.Context) error {
 		case err == nil && !told:
 			told = true
 			n.log.Info("waiting for the sessions of the brokers at the former addresses to end")
-		case err != nil && (!passing(err) || stopped()):
+		case err != nil && (!isRetriable(err) || stopped()):
 			return fmt.Errorf("waiting for the sessions of the brokers at the former addresses to end: %w", err)
 		case err != nil:
 			expiry = nil // its session may be gone
@@ -249,58 +243,9 @@ func (n *Node) registeredBefore(ctx context.Context, zxid int64) (bool, error) {
 	return false, err
 }
 
-// asSuper calls fn with the node's super user session, which it begins if needed, and the ensemble's configuration.
-func (n *Node) asSuper(ctx context.Context, fn func(context.Context, zk.Membership) error) error {
-	ctx, cancel := context.WithTimeout(ctx, zksession.CallTimeout)
-	defer cancel()
-	if n.super != nil && n.super.Err() != nil {
-		n.super.Abandon()
-		n.super = nil
-	}
-	if n.super == nil {
-		cfg := n.cfg.Broker.Zookeeper
-		cfg.Auth, cfg.OnState = append(slices.Clone(cfg.Auth), zk.DigestAuth("node", n.password)), nil
-		c, err := zk.Connect(ctx, cfg)
-		if err != nil {
-			return err
-		}
-		n.super = c
-	}
-	members, _, err := n.super.Config(ctx)
-	if err == nil && members.Version == 0 {
-		err = zk.ErrReconfigInProgress // the first leader is writing it
-	}
-	if err != nil {
-		return err
-	}
-	return fn(ctx, members)
-}
-
-// reconfigure adds servers to members, or replaces their entries. It fails if members is no longer in force.
-func (n *Node) reconfigure(ctx context.Context, members zk.Membership, servers ...zk.ServerSpec) error {
-	change := zk.Reconfiguration{Joining: servers, Version: members.Version}
-	// ZooKeeper accepts a server without a client address only in a whole list.
-	if slices.ContainsFunc(servers, func(s zk.ServerSpec) bool { return s.Client == "" }) {
-		kept := slices.DeleteFunc(slices.Clone(members.Servers), func(old zk.ServerSpec) bool {
-			return slices.ContainsFunc(servers, func(s zk.ServerSpec) bool { return s.ID == old.ID })
-		})
-		change.Joining, change.Members = nil, append(kept, servers...)
-	}
-	_, _, err := n.super.Reconfig(ctx, change)
-	return err
-}
-
-// passing reports whether an error of the ensemble is worth a retry.
-func passing(err error) bool {
-	if errors.Is(err, ErrRemoved) {
-		return false
-	}
-	return zksession.OutcomeOf(err) == zklayout.Unknown || errors.Is(err, zk.ErrBadVersion) || errors.Is(err, zk.ErrReconfigInProgress) || errors.Is(err, zk.ErrNewConfigNoQuorum)
-}
-
-// enter makes the node a member at its current address. A new member is an observer, on which no quorum depends, until
-// keep gives it a vote.
-func (n *Node) enter(ctx context.Context, fresh bool) error {
+// becomeMember makes the node a member at its current address. A new member is an observer, on which no quorum depends,
+// until grow gives it a vote.
+func (n *Node) becomeMember(ctx context.Context, fresh bool) error {
 	for ; ; _ = retry.Sleep(ctx, zksession.RetryPause) {
 		err := n.asSuper(ctx, func(ctx context.Context, members zk.Membership) error {
 			if found, err := n.findChroot(ctx, n.super); err != nil || found {
@@ -321,7 +266,7 @@ func (n *Node) enter(ctx context.Context, fresh bool) error {
 			if member && !fresh && len(members.Servers) == 1 { // the ensemble has ended with the former broker
 				zksession.DropRegistration(ctx, n.super, "", n.cfg.ID, func(zk.Stat) bool { return true })
 			}
-			if member && samePlace(was, own) {
+			if member && sameAddresses(was, own) {
 				return nil
 			}
 			own.Observer = !member || was.Observer
@@ -330,49 +275,10 @@ func (n *Node) enter(ctx context.Context, fresh bool) error {
 		if err == nil {
 			return nil
 		}
-		if err = cmp.Or(n.Server.Err(), ctx.Err(), err); !passing(err) || n.Server.Err() != nil || ctx.Err() != nil {
+		if err = cmp.Or(n.Server.Err(), ctx.Err(), err); !isRetriable(err) || n.Server.Err() != nil || ctx.Err() != nil {
 			return fmt.Errorf("joining the ensemble: %w", err)
 		}
 	}
-}
-
-// readGrown reads nodesPath and its children. The first node creates that znode, before any node can have joined the
-// initial ones.
-func (n *Node) readGrown(ctx context.Context, members zk.Membership) (zk.Stat, error) {
-	for {
-		data, st, err := n.super.Get(ctx, nodesPath)
-		if err == nil {
-			grown, _ := strconv.Atoi(string(data)) // an unreadable value makes the cluster grow again
-			var gone *departures
-			if gone, err = readDepartures(ctx, n.super, st); err == nil {
-				n.departures.Store(gone)
-				n.grown.Store(int64(grown))
-			}
-		}
-		if !errors.Is(err, zk.ErrNoNode) {
-			return st, err
-		}
-		if err := n.createGrown(ctx, len(members.Servers)); err != nil && !errors.Is(err, zk.ErrNodeExists) {
-			return st, err
-		}
-	}
-}
-
-// createGrown creates nodesPath. No node has started its broker yet, so any brokers on record are those of a Cluster or
-// a restore that has made the data. If they are fewer than the nodes, the cluster has yet to grow.
-func (n *Node) createGrown(ctx context.Context, nodes int) error {
-	brokers, _, err := n.super.Children(ctx, zklayout.IncarnationsPath)
-	if err != nil && !errors.Is(err, zk.ErrNoNode) {
-		return err
-	}
-	if len(brokers) > 0 {
-		nodes = min(nodes, len(brokers))
-	}
-	if err := zksession.EnsurePaths(ctx, &n.cfg.Broker, n.super, path.Dir(nodesPath)); err != nil {
-		return err
-	}
-	_, err = n.super.Create(ctx, nodesPath, fmt.Append(nil, nodes), zk.Persistent, n.cfg.Broker.Znodes.ACL(nodesPath)...)
-	return err
 }
 
 // findChroot adopts the chroot of a restored cluster if the node has none configured. If it returns true, the caller

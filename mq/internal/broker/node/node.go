@@ -31,7 +31,7 @@ import (
 
 // Node implements mq.Node, except for its clients: a server of an ensemble, and a broker on it.
 //
-// It runs two goroutines: keep, until the node begins to end, and watch, which ends the node if one of its parts fails.
+// It runs two goroutines: maintain and stopOnFailure.
 type Node struct {
 	Server *zk.Server
 	Broker *broker.Broker
@@ -39,17 +39,17 @@ type Node struct {
 	cfg   Config
 	hosts []nodeHost
 	log   *slog.Logger
-	// super is a session that may reconfigure the ensemble. It belongs to the start, then to keep. Its password never
-	// leaves the process.
+	// super is a session that may reconfigure the ensemble. Only start uses it, and after that only maintain. Its
+	// password never leaves the process.
 	super    *zk.Client
 	password string
-	// grown is the value of nodesPath as keep last saw it.
-	grown atomic.Int64
-	// departures are the children of nodesPath as keep last saw them.
+	// grownTo is the number of nodes to which the cluster has finished growing, as last read from nodesPath.
+	grownTo atomic.Int64
+	// departures are the children of nodesPath as last read.
 	departures atomic.Pointer[departures]
 	// serving is set once Server and Broker are.
 	serving atomic.Bool
-	// joined is when keep, which owns it, first saw a second broker.
+	// joined is when this node first saw a second broker. Only maintain uses it.
 	joined time.Time
 
 	ctx     context.Context // ends when the node begins to end
@@ -78,7 +78,7 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 		_ = n.Close()
 		return nil, fmt.Errorf("mq: starting node %d: %w", cfg.ID, err)
 	}
-	go n.watch()
+	go n.stopOnFailure()
 	return n, nil
 }
 
@@ -91,7 +91,7 @@ func (n *Node) start(ctx context.Context) error {
 	if err := n.checkStart(ctx, fresh); err != nil {
 		return err
 	}
-	if err := n.cfg.uniteServers(ctx); err != nil {
+	if err := n.cfg.mergeServers(ctx); err != nil {
 		return err
 	}
 
@@ -103,7 +103,7 @@ func (n *Node) start(ctx context.Context) error {
 	if err := n.awaitEnsemble(ctx, fresh); err != nil {
 		return err
 	}
-	if err := n.enter(ctx, fresh); err != nil {
+	if err := n.becomeMember(ctx, fresh); err != nil {
 		return err
 	}
 	n.warnOfUnlisted(warned)
@@ -117,13 +117,13 @@ func (n *Node) start(ctx context.Context) error {
 	}
 	n.saveMembers(len(n.Server.Membership().Servers))
 	n.serving.Store(true)
-	n.wg.Go(n.keep)
+	n.wg.Go(n.maintain)
 
 	// Wait for the other brokers: the caller is about to create topics, which get replicas only on registered brokers.
 	if fresh && !n.cfg.Server.Bootstrap {
 		n.awaitBrokers(ctx, zksession.CallTimeout, func(img *metadata.Image, id int32) bool { return img.Features[id].Reassignments }) // it has registered once
 	}
-	n.awaitBrokers(ctx, nodePatience, func(img *metadata.Image, id int32) bool { return img.Brokers[id] != nil })
+	n.awaitBrokers(ctx, peerWaitMax, func(img *metadata.Image, id int32) bool { return img.Brokers[id] != nil })
 	return ctx.Err()
 }
 
@@ -157,7 +157,8 @@ func (n *Node) awaitBrokers(ctx context.Context, limit time.Duration, there func
 	})
 }
 
-func (n *Node) watch() {
+// stopOnFailure ends the whole node when its server or its broker fails, or when the node is removed from the cluster.
+func (n *Node) stopOnFailure() {
 	select {
 	case <-n.ctx.Done():
 	case <-n.Server.Done():
@@ -203,8 +204,8 @@ func (n *Node) ownListener() int {
 	return 0
 }
 
-// Seeds are the addresses of the brokers that the configuration names, and that are in the cluster now. At another
-// host the original of a copied cluster may run, with the same cluster id.
+// Seeds returns the addresses of the configured hosts whose brokers are registered in this cluster. It leaves out the
+// other hosts: if this cluster is a copy, the original may run there, with the same cluster id.
 func (n *Node) Seeds() (seeds []string) {
 	if len(n.cfg.Voters) > 0 {
 		return []string{n.Broker.Addrs()[n.ownListener()]}
@@ -247,18 +248,18 @@ func (n *Node) Ready(ctx context.Context) error {
 			return err
 		}
 		members := n.Server.Membership()
-		if want := len(members.Servers) + n.awaited(members); int(n.grown.Load()) < want {
+		if want := len(members.Servers) + n.countUnjoined(members); int(n.grownTo.Load()) < want {
 			return fmt.Errorf("%w: the cluster is growing to %d nodes, of which %d have joined", broker.ErrNotServing, want, len(members.Servers))
 		}
-		if _, lacking := widen(n.Broker.Config(), n.Broker.View().Image(), nodesMax, n.liveNodes(members, n.Broker.View().Image())); lacking > 0 {
+		if _, lacking := planMoreReplicas(n.Broker.Config(), n.Broker.View().Image(), nodesMax, n.liveNodes(members, n.Broker.View().Image())); lacking > 0 {
 			return fmt.Errorf("%w: %d partitions of internal topics are being copied", broker.ErrNotServing, lacking)
 		}
 		return n.Broker.CaughtUp()
 	})
 }
 
-// awaited counts the hosts that have yet to join.
-func (n *Node) awaited(members zk.Membership) (count int) {
+// countUnjoined counts the hosts that have yet to join.
+func (n *Node) countUnjoined(members zk.Membership) (count int) {
 	gone := n.departures.Load()
 	for _, h := range n.hosts {
 		_, member := memberOf(members, h.spec().ID)

@@ -5,10 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"path"
 	"slices"
-	"strconv"
-	"strings"
 
 	"github.com/vivarium-go/vivarium/internal/base/placement"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
@@ -32,32 +29,6 @@ import (
 // ErrRemoved is mq.ErrNodeRemoved.
 var ErrRemoved = errors.New("the node was removed from its cluster")
 
-// departures are the nodes that are being removed, and those that were.
-type departures struct{ leaving, removed []int32 }
-
-func (d *departures) has(id int32) bool {
-	return slices.Contains(d.leaving, id) || slices.Contains(d.removed, id)
-}
-
-// readDepartures reads the children of nodesPath, whose Stat is given.
-func readDepartures(ctx context.Context, c *zk.Client, nodes zk.Stat) (*departures, error) {
-	d := new(departures)
-	if nodes.NumChildren == 0 {
-		return d, nil
-	}
-	names, _, err := c.Children(ctx, nodesPath)
-	for _, name := range names {
-		for prefix, ids := range map[string]*[]int32{zklayout.LeavingPrefix: &d.leaving, zklayout.RemovedPrefix: &d.removed} {
-			text, is := strings.CutPrefix(path.Join(nodesPath, name), prefix)
-			if id, err := strconv.ParseInt(text, 10, 32); is && err == nil {
-				*ids = append(*ids, int32(id))
-			}
-		}
-	}
-	slices.Sort(d.leaving)
-	return d, err
-}
-
 // checkReturn refuses the start of a node that was removed. An empty node may take a removed one's id.
 func (n *Node) checkReturn(ctx context.Context, member, fresh bool) error {
 	switch gone := n.departures.Load(); {
@@ -80,7 +51,7 @@ func (n *Node) leave(ctx context.Context) error {
 	return nil
 }
 
-// remove takes the first step if that is still to do, and reports how far the removal is.
+// remove handles a request to remove a node. It begins the removal unless that has begun, and reports the progress.
 func (n *Node) remove(ctx context.Context, id int32) backend.Outcome {
 	var out backend.Outcome
 	err := errors.New("the node is starting, or has no session")
@@ -102,7 +73,7 @@ func (n *Node) askRemoval(ctx context.Context, c *zk.Client, id int32) (out back
 	if err := c.Sync(ctx, nodesPath); err != nil {
 		return out, err
 	}
-	grown, st, err := c.Get(ctx, nodesPath)
+	grownTo, st, err := c.Get(ctx, nodesPath)
 	if err != nil {
 		return out, err
 	}
@@ -125,8 +96,9 @@ func (n *Node) askRemoval(ctx context.Context, c *zk.Client, id int32) (out back
 		if out = n.refuseRemoval(members, plan, id); out.Code != kerr.None {
 			return out, nil
 		}
-		// The version keeps two removals from each counting on the other node.
-		ops := []zk.Op{zk.SetOp(nodesPath, grown, st.Version), zk.CreateOp(zklayout.LeavingPath(id), nil, zk.Persistent, n.cfg.Broker.Znodes.ACL(nodesPath)...)}
+		// The check of the version fails one of two concurrent removals, each of which expects the other's node to
+		// stay.
+		ops := []zk.Op{zk.SetOp(nodesPath, grownTo, st.Version), zk.CreateOp(zklayout.LeavingPath(id), nil, zk.Persistent, n.cfg.Broker.Znodes.ACL(nodesPath)...)}
 		if wasRemoved { // it has joined again with an earlier release
 			ops = append(ops, zk.DeleteOp(zklayout.RemovedPath(id), zk.AnyVersion))
 		}
@@ -189,7 +161,7 @@ func (n *Node) shrink(ctx context.Context, members zk.Membership, version int32)
 		return nil
 	}
 	if _, member := memberOf(members, configkeys.ServerID(id)); !member {
-		return n.forget(ctx, plan.img, id, len(members.Servers), version)
+		return n.forgetBroker(ctx, plan.img, id, len(members.Servers), version)
 	}
 	if plan.lacksQuorum() != "" {
 		return nil
@@ -206,8 +178,9 @@ func (n *Node) shrink(ctx context.Context, members zk.Membership, version int32)
 	return err
 }
 
-// forget deletes what the cluster knows of a removed node's broker, which then no longer counts as one that is down.
-func (n *Node) forget(ctx context.Context, img *metadata.Image, id int32, members int, version int32) error {
+// forgetBroker deletes what the cluster knows of a removed node's broker, which then no longer counts as one that is
+// down.
+func (n *Node) forgetBroker(ctx context.Context, img *metadata.Image, id int32, members int, version int32) error {
 	acl := n.cfg.Broker.Znodes.ACL
 	for topic, t := range img.Tombstones {
 		confirm := zklayout.TombstoneConfirmPath(topic, id)
@@ -222,7 +195,7 @@ func (n *Node) forget(ctx context.Context, img *metadata.Image, id int32, member
 			return err
 		}
 	}
-	_, err := n.super.Multi(ctx, zk.SetOp(nodesPath, fmt.Append(nil, min(int(n.grown.Load()), members)), version),
+	_, err := n.super.Multi(ctx, zk.SetOp(nodesPath, fmt.Append(nil, min(int(n.grownTo.Load()), members)), version),
 		zk.DeleteOp(zklayout.LeavingPath(id), zk.AnyVersion), zk.CreateOp(zklayout.RemovedPath(id), nil, zk.Persistent, acl(nodesPath)...))
 	if err == nil {
 		n.log.Info("a node has been removed", "removed", id, "nodes", members)
@@ -232,13 +205,13 @@ func (n *Node) forget(ctx context.Context, img *metadata.Image, id int32, member
 
 // removal is the plan for removing some nodes.
 type removal struct {
-	img     *metadata.Image
-	leaving []int32
-	staying []int32 // the other members
-	live    []int32 // those of them that run
-	voters  []int32 // those of them that will have votes
-	racks   map[int32]string
-	holds   map[int32]int // replicas, by broker
+	img          *metadata.Image
+	leaving      []int32
+	staying      []int32 // the other members
+	live         []int32 // those of them that run
+	voters       []int32 // those of them that will have votes
+	racks        map[int32]string
+	replicaCount map[int32]int // replicas, by broker
 
 	moves   []controller.Move // the reassignments to begin now
 	left    map[int32]int     // partitions that still have a replica there, by broker
@@ -264,7 +237,7 @@ func (r *removal) lacksQuorum() string {
 }
 
 func (n *Node) planRemoval(members zk.Membership, img *metadata.Image, leaving []int32) *removal {
-	r := &removal{img: img, leaving: leaving, racks: map[int32]string{}, holds: map[int32]int{}, left: map[int32]int{}}
+	r := &removal{img: img, leaving: leaving, racks: map[int32]string{}, replicaCount: map[int32]int{}, left: map[int32]int{}}
 	for _, s := range members.Servers {
 		id := n.brokerOf(s)
 		if r.leaves(id) {
@@ -285,13 +258,13 @@ func (n *Node) planRemoval(members zk.Membership, img *metadata.Image, leaving [
 	return r
 }
 
-// planMoves finds new replicas for the partitions of the leaving nodes, wideningMax at a time.
+// planMoves finds new replicas for the partitions of the leaving nodes, movesMax at a time.
 func (r *removal) planMoves() {
 	var affected []controller.TopicPartition
 	for _, name := range r.img.TopicNames() {
 		for i, p := range r.img.Topics.Get(name).Partitions {
 			for _, id := range p.Replicas {
-				r.holds[id]++
+				r.replicaCount[id]++
 				r.left[id] += oneIf(r.leaves(id))
 			}
 			if !r.img.Deleting[name] && slices.ContainsFunc(p.Replicas, r.leaves) {
@@ -317,7 +290,7 @@ func (r *removal) planMoves() {
 			r.moves = append(r.moves, controller.Move{TopicPartition: tp, Replicas: next})
 		}
 	}
-	r.moves = r.moves[:min(len(r.moves), max(wideningMax-copying, 0))]
+	r.moves = r.moves[:min(len(r.moves), max(movesMax-copying, 0))]
 }
 
 // replace returns a partition's replicas without the leaving nodes. A reassignment ends only when all its replicas are
@@ -330,9 +303,9 @@ func (r *removal) replace(replicas []int32) (next []int32, blocked string) {
 			continue
 		}
 		next[i] = -1
-		if other, ok := placement.LeastLoaded(r.live, next, r.racks, r.holds); ok {
+		if other, ok := placement.LeastLoaded(r.live, next, r.racks, r.replicaCount); ok {
 			next[i] = other
-			r.holds[other]++
+			r.replicaCount[other]++
 		}
 	}
 	next = slices.DeleteFunc(next, func(id int32) bool { return id < 0 })

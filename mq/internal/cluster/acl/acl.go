@@ -142,8 +142,8 @@ func Created(c *kmsg.CreateACLsRequestCreation) (Binding, error) {
 		return b, errors.New("the resource's name is empty")
 	case b.Type == Cluster && b.Name != ClusterName:
 		return b, fmt.Errorf("the cluster's name is %s, not %.100q", ClusterName, b.Name)
-	case b.Principal == markPrincipal:
-		return b, fmt.Errorf("the principal %s is reserved", markPrincipal)
+	case b.Principal == linkPrincipal:
+		return b, fmt.Errorf("the principal %s is reserved", linkPrincipal)
 	}
 	return b, b.check()
 }
@@ -188,7 +188,9 @@ func (r Resource) Fits(f *Filter) bool {
 
 // Fits reports whether a filter selects the entry, given that it selects the resource.
 func (e Entry) Fits(f *Filter) bool {
-	return (f.Principal == nil || *f.Principal == e.Principal) && (f.Host == nil || *f.Host == e.Host) &&
+	fitsPrincipal := f.Principal == nil || *f.Principal == e.Principal
+	fitsHost := f.Host == nil || *f.Host == e.Host
+	return fitsPrincipal && fitsHost &&
 		(f.Operation == anything || f.Operation == e.Operation) && (f.PermissionType == anything || f.PermissionType == e.Permission)
 }
 

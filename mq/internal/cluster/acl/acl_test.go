@@ -81,7 +81,7 @@ func TestZnodes(t *testing.T) {
 
 func TestPrincipalOfTheMarkIsReserved(t *testing.T) {
 	_, err := Created(&kmsg.CreateACLsRequestCreation{
-		ResourceType: Topic, ResourcePatternType: Literal, ResourceName: "a", Principal: markPrincipal, Host: "7", Operation: All, PermissionType: Deny,
+		ResourceType: Topic, ResourcePatternType: Literal, ResourceName: "a", Principal: linkPrincipal, Host: "7", Operation: All, PermissionType: Deny,
 	})
 	require.ErrorContains(t, err, "reserved")
 }

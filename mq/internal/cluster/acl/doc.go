@@ -18,7 +18,7 @@
 //
 // The multi that begins a journal adds two entries to Kafka's znode, which the journal's first lines remove again:
 //
-//   - The mark, whose host is the journal's id. A journal counts only while Kafka's znode holds its mark, so it is
+//   - The link, whose host is the journal's id. A journal counts only while Kafka's znode holds its link, so it is
 //     never applied to an earlier or a later list.
 //   - The guard, which denies everybody everything. A reader that lacks the journal, such as an earlier release,
 //     therefore misses no denial. If the list has that entry as an ACL of its own, the journal does not remove it.
@@ -26,6 +26,7 @@
 // To fold a journal is to write the resulting list to Kafka's znode, and to delete the journal or begin the next in the
 // same multi. Each write is conditional on the versions of both znodes.
 //
-// Other programs may change Kafka's znode meanwhile, and the journal is applied on top of that. So that it undoes none
-// of their restrictions, a change folds the journal if it removes a denial, or adds an entry that Kafka's znode has.
+// Other programs may change Kafka's znode meanwhile, and the journal is applied on top of that. The journal must not
+// undo a restriction that they add. So a change folds the journal if it removes a denial, or adds an entry that Kafka's
+// znode has.
 package acl

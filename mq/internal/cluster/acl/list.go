@@ -89,18 +89,18 @@ func (l List) edited(edits []edit) List {
 }
 
 func (l List) empty() bool      { return l.by.Len() == 0 }
-func (l List) has(e Entry) bool { return slices.Contains(l.alike(e), e) }
+func (l List) has(e Entry) bool { return slices.Contains(l.sameClient(e), e) }
 
-// alike returns the entries with the same principal and canonical host.
-func (l List) alike(e Entry) []Entry { return l.by.Get(e.Principal).Get(CanonicalHost(e.Host)) }
+// sameClient returns the entries with the same principal and canonical host.
+func (l List) sameClient(e Entry) []Entry { return l.by.Get(e.Principal).Get(CanonicalHost(e.Host)) }
 
 func (l *List) index(e Entry) {
-	hosts := l.by.Get(e.Principal).With(CanonicalHost(e.Host), append(slices.Clip(l.alike(e)), e))
+	hosts := l.by.Get(e.Principal).With(CanonicalHost(e.Host), append(slices.Clip(l.sameClient(e)), e))
 	l.by = l.by.With(e.Principal, hosts)
 }
 
 func (l *List) unindex(e Entry) {
-	hosts, alike := l.by.Get(e.Principal), l.alike(e)
+	hosts, alike := l.by.Get(e.Principal), l.sameClient(e)
 	i := slices.Index(alike, e)
 	switch {
 	case len(alike) > 1:

@@ -16,7 +16,7 @@ const (
 	KeyPrivate = "gateway.private"
 )
 
-// privateSuffixes are the private resources of gateways whose name is empty.
+// privateSuffixes are the private resources of a gateway, without the gateway's name at the beginning.
 var privateSuffixes = []Resource{
 	{Topic, Literal, RelaySuffix},
 	{Topic, Literal, RelaySuffix + ".replies"},

@@ -104,8 +104,8 @@ type Verdict uint8
 
 // The verdicts.
 const (
-	NoACL      Verdict = iota // none is about the resource
-	NotAllowed                // none of those about the resource is about this
+	NoACL      Verdict = iota // no ACL matches the resource
+	NotAllowed                // ACLs match the resource, but none matches this client and operation
 	Allowed
 	Denied
 )
@@ -144,7 +144,7 @@ func (s *Set) JudgeSome(c Client, op Operation, t Type) Verdict {
 }
 
 // JudgeEvery returns Allowed if the client may do something to every resource of a type, whatever its name, and NoACL
-// if it may wherever there are ACLs.
+// if the client may do it to every resource that has ACLs.
 func (s *Set) JudgeEvery(c Client, op Operation, t Type) Verdict {
 	rest := s.judgeAll(c, op, t, "")
 	if rest != Allowed && rest != NoACL {
@@ -171,6 +171,7 @@ func (s *Set) JudgeNamed(c Client, op Operation, t Type, name string, stem int) 
 
 // implies reports whether permission for the granted operation includes op. Denials imply nothing.
 func implies(granted, op Operation) bool {
-	return (op == Describe && (granted == Read || granted == Write || granted == Delete || granted == Alter)) ||
+	impliesDescribe := granted == Read || granted == Write || granted == Delete || granted == Alter
+	return (op == Describe && impliesDescribe) ||
 		(op == DescribeConfigs && granted == AlterConfigs)
 }

@@ -13,8 +13,8 @@ const (
 	ShortBytesMax = 16 << 10
 	// journalBytesMax is the size at which a journal is folded, after some 100 changes.
 	journalBytesMax = 8 << 10
-	// markPrincipal is the principal of the entry that ties Kafka's znode to a journal. No client has its type.
-	markPrincipal = "Vivarium:journal"
+	// linkPrincipal is the principal of the entry that ties Kafka's znode to a journal. No client has its type.
+	linkPrincipal = "Vivarium:journal"
 )
 
 // Stored is the two znodes of a resource: Kafka's, and the journal. It is immutable, and in the zero value neither
@@ -23,7 +23,7 @@ type Stored struct {
 	kafka   text
 	journal []byte
 	edits   []edit // the journal's; nil if it cannot be read
-	list    List   // of both together
+	list    List   // the entries of Kafka's znode, with the edits applied
 }
 
 // List returns the ACLs in force.
@@ -35,12 +35,12 @@ func (s Stored) Value() []byte { return s.kafka.value }
 // Journal returns the value of the journal; nil without one.
 func (s Stored) Journal() []byte { return s.journal }
 
-// Journaled reports whether a journal exists and Kafka's znode holds its mark.
+// Journaled reports whether a journal exists and Kafka's znode holds its link.
 func (s Stored) Journaled() bool { return s.edits != nil && s.kafka.has(s.edits[0].Entry) }
 
-// Torn reports whether there is a journal without its mark, or a mark without its journal.
+// Torn reports whether there is a journal without its link, or a link without its journal.
 func (s Stored) Torn() bool {
-	return !s.Journaled() && (s.journal != nil || s.kafka.by.Get(markPrincipal).Len() > 0)
+	return !s.Journaled() && (s.journal != nil || s.kafka.by.Get(linkPrincipal).Len() > 0)
 }
 
 // WithValue returns s with another value of Kafka's znode. If the value is malformed, the list is Closed.
@@ -65,7 +65,7 @@ func (s Stored) WithJournal(journal []byte) (_ Stored, err error) {
 		s.journal = journal
 		s.edits, err = decodeEdits(journal)
 	}
-	if s.edits != nil && (s.edits[0].add || s.edits[0].Principal != markPrincipal) {
+	if s.edits != nil && (s.edits[0].add || s.edits[0].Principal != linkPrincipal) {
 		s.edits, err = nil, errors.New("journal of ACLs: line 1 removes no mark")
 	}
 	return s.replayed(), err
@@ -109,8 +109,8 @@ func (s Stored) Apply(c Change, p Plan) (value, journal []byte, ok bool) {
 	if size := len(next.value); p.JournalID == 0 || size <= ShortBytesMax || size > p.BytesMax {
 		return next.value, nil, size <= max(p.BytesMax, len(before.value))
 	}
-	// Kafka's znode gets the mark and the guard, and a new journal takes them away.
-	extra := Change{Add: append([]Entry{{markPrincipal, strconv.FormatInt(p.JournalID, 10), All, Deny}}, Closed()...)}
+	// Kafka's znode gets the link and the guard, and a new journal takes them away.
+	extra := Change{Add: append([]Entry{{linkPrincipal, strconv.FormatInt(p.JournalID, 10), All, Deny}}, Closed()...)}
 	edits = next.edits(extra)
 	value = next.edited(edits).value
 	for i := range edits {

@@ -148,7 +148,7 @@ func withGoldenJournal(t testing.TB) Stored {
 func TestJournalFormat(t *testing.T) {
 	s := withGoldenJournal(t)
 	require.Equal(t, goldenJournal, string(s.Journal()))
-	require.Equal(t, Encode([]Entry{ballast, {markPrincipal, "7", All, Deny}, Closed()[0]}), s.Value())
+	require.Equal(t, Encode([]Entry{ballast, {linkPrincipal, "7", All, Deny}, Closed()[0]}), s.Value())
 	folded := apply(t, s, Change{}, 0)
 	require.Nil(t, folded.Journal())
 	require.Equal(t, Encode([]Entry{ballast, {"User:b", Wildcard, Read, Deny}}), folded.Value())

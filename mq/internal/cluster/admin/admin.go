@@ -108,8 +108,8 @@ func (a *Admin) forwardOnce(ctx context.Context, req kmsg.Request) (kmsg.Respons
 		return nil, &noControllerError{img.Controller}
 	}
 
-	sealed, sent := img.Features[c.ID].Envelopes, req
-	if sealed {
+	inEnvelope, sent := img.Features[c.ID].Envelopes, req
+	if inEnvelope {
 		var err error
 		if sent, err = backend.Seal(req); err != nil {
 			return nil, err
@@ -130,7 +130,7 @@ func (a *Admin) forwardOnce(ctx context.Context, req kmsg.Request) (kmsg.Respons
 		return nil, fmt.Errorf("%w: %w", backend.ErrResponseLost, err)
 	}
 
-	if sealed {
+	if inEnvelope {
 		if resp, err = backend.Unseal(req, resp); err != nil {
 			return nil, err
 		}
@@ -218,8 +218,9 @@ func (a *Admin) CreateTopic(ctx context.Context, t backend.NewTopic) backend.Out
 	return out
 }
 
-// initialConfig returns a new topic's configuration. The topic of a queue's priority takes share.KeyDeleteFinished from
-// that of priority 0: a sender may add it while no receiver runs, and retention would then remove its jobs.
+// initialConfig returns a new topic's configuration. A queue has a topic for each priority, and a new one inherits
+// share.KeyDeleteFinished from the topic of priority 0. Otherwise retention would remove the jobs of a priority that a
+// sender adds while no receiver runs.
 func (a *Admin) initialConfig(t backend.NewTopic) map[string]string {
 	base := a.Image().Topics.Get(share.BaseTopic(t.Name))
 	if base == nil || base.Name == t.Name || !share.DeletesFinished(base.Config) {

@@ -64,27 +64,27 @@ func (a *Admin) checkBatchLimit(config map[string]string, key string) error {
 	return nil
 }
 
-// configNode is the znode that holds a configuration. One of topic, group and broker is set.
-type configNode struct {
+// configZnode is the znode that holds a configuration. One of topic, group and broker is set.
+type configZnode struct {
 	path   string
 	topic  string
 	group  string
 	broker string // the name below /config/brokers
 }
 
-func configNodeOf(r backend.Resource) configNode {
+func configZnodeOf(r backend.Resource) configZnode {
 	if r.Type == kmsg.ConfigResourceTypeTopic {
-		return configNode{path: zklayout.TopicConfigPath(r.Name), topic: r.Name}
+		return configZnode{path: zklayout.TopicConfigPath(r.Name), topic: r.Name}
 	}
 	if r.Type == kmsg.ConfigResourceTypeGroupConfig {
-		return configNode{path: zklayout.GroupConfigPath(r.Name), group: r.Name}
+		return configZnode{path: zklayout.GroupConfigPath(r.Name), group: r.Name}
 	}
 	entity := zklayout.BrokerEntity(r.Name)
-	return configNode{path: zklayout.BrokerConfigPath(entity), broker: entity}
+	return configZnode{path: zklayout.BrokerConfigPath(entity), broker: entity}
 }
 
-// in returns the configuration as an image has it, or nil.
-func (n *configNode) in(img *metadata.Image) map[string]string {
+// fromImage returns the configuration as an image has it, or nil.
+func (n *configZnode) fromImage(img *metadata.Image) map[string]string {
 	if n.group != "" {
 		return img.GroupConfig(n.group)
 	}
@@ -102,7 +102,7 @@ const noZnode int32 = -1
 
 // read returns the configuration and its version. A broker's or a group's configuration is empty until it is first
 // changed.
-func (n *configNode) read(ctx context.Context, c *zk.Client) (map[string]string, int32, error) {
+func (n *configZnode) read(ctx context.Context, c *zk.Client) (map[string]string, int32, error) {
 	data, st, err := c.Get(ctx, n.path)
 	if n.topic == "" && errors.Is(err, zk.ErrNoNode) {
 		return map[string]string{}, noZnode, nil
@@ -117,7 +117,7 @@ func (n *configNode) read(ctx context.Context, c *zk.Client) (map[string]string,
 // write replaces the given version of the configuration. For brokers it also writes Apache Kafka's change notification,
 // for programs that watch those. Our brokers watch the configuration itself, so any tool's change counts, with or
 // without a notification.
-func (n *configNode) write(ctx context.Context, c *zk.Client, cfg *brokercfg.Config, config map[string]string, version int32) error {
+func (n *configZnode) write(ctx context.Context, c *zk.Client, cfg *brokercfg.Config, config map[string]string, version int32) error {
 	value := zklayout.EncodeConfig(config)
 	if n.topic != "" {
 		_, err := c.Set(ctx, n.path, value, version)
@@ -148,8 +148,8 @@ func (a *Admin) AlterConfig(ctx context.Context, of backend.Resource, changes ma
 		return backend.Outcome{Code: kerr.NotController}
 	}
 
-	node := configNodeOf(of)
-	if node.in(a.Image()) == nil { // another broker may have just created it
+	node := configZnodeOf(of)
+	if node.fromImage(a.Image()) == nil { // another broker may have just created it
 		if err := session.ZK.Sync(ctx, node.path); err != nil {
 			return backend.Outcome{Code: kerr.RequestTimedOut, Text: err.Error()}
 		}
@@ -163,7 +163,7 @@ func (a *Admin) AlterConfig(ctx context.Context, of backend.Resource, changes ma
 		if err != nil {
 			return backend.Outcome{Code: kerr.UnknownServerError, Text: err.Error()}
 		}
-		next := altered(config, changes, replace)
+		next := applyChanges(config, changes, replace)
 		if node.topic != "" {
 			if out := backend.GuardConfig(node.topic, next); out.Code != kerr.None {
 				return out
@@ -187,6 +187,9 @@ func (a *Admin) AlterConfig(ctx context.Context, of backend.Resource, changes ma
 			return backend.Outcome{}
 		}
 		err = node.write(ctx, session.ZK, a.cfg, next, version)
+		responseLost := zksession.OutcomeOf(err) == zklayout.Unknown && ctx.Err() == nil && session.ZK.Err() == nil
+		raced := errors.Is(err, zk.ErrBadVersion) || errors.Is(err, zk.ErrNodeExists)
+		groupDeleted := errors.Is(err, zk.ErrNoNode) && node.group != "" && version != noZnode
 		switch {
 		case err == nil:
 			a.awaitConfig(ctx, &node, next)
@@ -194,8 +197,7 @@ func (a *Admin) AlterConfig(ctx context.Context, of backend.Resource, changes ma
 				a.expireNotifications(ctx, session.ZK, zklayout.ConfigChangesPath)
 			}
 			return backend.Outcome{}
-		case zksession.OutcomeOf(err) == zklayout.Unknown && ctx.Err() == nil && session.ZK.Err() == nil, errors.Is(err, zk.ErrBadVersion), errors.Is(err, zk.ErrNodeExists),
-			errors.Is(err, zk.ErrNoNode) && node.group != "" && version != noZnode:
+		case responseLost, raced, groupDeleted:
 			_ = retry.Sleep(ctx, zksession.RetryPause) // read again: this write, or another one, may have taken effect
 		case errors.Is(err, zk.ErrQuotaExceeded):
 			return backend.Outcome{Code: kerr.KafkaStorageError, Text: err.Error()}
@@ -205,8 +207,8 @@ func (a *Admin) AlterConfig(ctx context.Context, of backend.Resource, changes ma
 	}
 }
 
-// altered returns a configuration with the changes applied. A change without a value removes its key.
-func altered(config map[string]string, changes map[string]*string, replace bool) map[string]string {
+// applyChanges returns a configuration with the changes applied. A change without a value removes its key.
+func applyChanges(config map[string]string, changes map[string]*string, replace bool) map[string]string {
 	next := map[string]string{}
 	if !replace {
 		maps.Copy(next, config)
@@ -218,7 +220,8 @@ func altered(config map[string]string, changes map[string]*string, replace bool)
 			next[name] = *v
 		}
 	}
-	// Only an explicit removal, which takes more rights, shortens the list of sources that guards dead letters.
+	// Readers of a dead-letter topic need Read on every listed source. So the list only grows, unless the client
+	// removes the key expressly, which needs more rights.
 	if v, named := changes[share.KeyLetterSources]; !named || v != nil {
 		if sources := share.JoinSources(config[share.KeyLetterSources], next[share.KeyLetterSources]); sources != "" {
 			next[share.KeyLetterSources] = sources
@@ -228,9 +231,9 @@ func altered(config map[string]string, changes map[string]*string, replace bool)
 }
 
 // awaitConfig waits until the image shows a configuration.
-func (a *Admin) awaitConfig(ctx context.Context, node *configNode, want map[string]string) {
+func (a *Admin) awaitConfig(ctx context.Context, node *configZnode, want map[string]string) {
 	a.awaitImage(ctx, func(img *metadata.Image) bool {
-		now := node.in(img)
+		now := node.fromImage(img)
 		return (now != nil || node.group != "") && maps.Equal(now, want)
 	})
 }
@@ -282,7 +285,7 @@ func (a *Admin) deleteExpired(ctx context.Context, c *zk.Client, parent string, 
 // AwaitGroupConfig waits until the image has the configuration that ZooKeeper now has for a group. Without a session
 // it returns at once.
 func (a *Admin) AwaitGroupConfig(ctx context.Context, group string) {
-	session, node := a.view.Session(), configNodeOf(backend.Resource{Type: kmsg.ConfigResourceTypeGroupConfig, Name: group})
+	session, node := a.view.Session(), configZnodeOf(backend.Resource{Type: kmsg.ConfigResourceTypeGroupConfig, Name: group})
 	if session == nil || session.ZK.Sync(ctx, node.path) != nil {
 		return
 	}

@@ -44,7 +44,7 @@ func nextBlock(broker int32, last, most int64) (zklayout.ProducerIDBlock, error)
 	return zklayout.ProducerIDBlock{Broker: broker, Start: start, End: start + producerIDBlock - 1}, nil
 }
 
-// ProducerID implements api.Admin.
+// ProducerID implements backend.Admin.
 func (a *Admin) ProducerID(ctx context.Context) (int64, error) {
 	p := &a.producerIDs
 	select {

@@ -47,7 +47,7 @@ func (a *Admin) withOffsetZnodes(ctx context.Context, name string, do func(conte
 	return kerr.RequestTimedOut
 }
 
-// CommitToZnodes implements api.ZnodeOffsets.
+// CommitToZnodes implements backend.ZnodeOffsets.
 func (a *Admin) CommitToZnodes(ctx context.Context, name string, offsets []classicgroup.OffsetCommit) kerr.Code {
 	return a.withOffsetZnodes(ctx, name, func(ctx context.Context, c *zk.Client) error {
 		for _, o := range offsets {
@@ -74,7 +74,7 @@ func putZnode(ctx context.Context, c *brokercfg.Config, client *zk.Client, at st
 	}
 }
 
-// FetchFromZnodes implements api.ZnodeOffsets.
+// FetchFromZnodes implements backend.ZnodeOffsets.
 func (a *Admin) FetchFromZnodes(ctx context.Context, name string, partitions []classicgroup.TopicPartition) ([]classicgroup.OffsetFetched, kerr.Code) {
 	offsets := make([]classicgroup.OffsetFetched, len(partitions))
 	return offsets, a.withOffsetZnodes(ctx, name, func(ctx context.Context, c *zk.Client) error {

@@ -1,27 +1,36 @@
 package controller
 
 import (
-	"maps"
 	"slices"
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 )
+
+// The controller does no I/O, and its copy of the znodes may be stale. It must still never act on a guess about its own
+// writes. So it plans nothing for a topic or a partition while a write or a repeated read of it is in flight.
+//
+// A change passes these steps:
+//  1. Put or Remove records a changed znode, and queues the topics and partitions that it affects (znodes.go).
+//  2. Ready plans what is queued (plan.go), and returns the writes to the shell, which is the caller that does the I/O.
+//  3. Done takes each write's outcome. It records a committed write in the copy. After any other outcome it has the
+//     shell read the write's znodes again.
+//  4. The topic or partition is queued again, until planning finds nothing left to write.
 
 // Controller holds one broker's view of the cluster's znodes, and plans changes to them. Create it with New.
 type Controller struct {
 	cfg Config
 	znodes
 
-	candidate    bool
-	session      int64
-	now          int64
+	candidate    bool  // between Start and Stop
+	session      int64 // the ZooKeeper session that Start was given
+	now          int64 // the time that Start was given
 	role         Role
 	reportedRole Role // the role that Ready last returned
 
-	lastWrite uint64
-	pending   map[uint64]*pending
-	electing  bool
-	blocked   int // reads of /controller and /controller_epoch under way
+	lastWrite     uint64 // the id of the latest write
+	inFlight      map[uint64]*pendingWrite
+	electing      bool // the write of standForElection is in flight
+	electionReads int  // reads of /controller and /controller_epoch in flight; planning waits for them
 
 	// queue holds the partitions and topics that need planning, oldest first.
 	queue  []TopicPartition
@@ -30,17 +39,17 @@ type Controller struct {
 	requests
 	failover
 	healthState
-	out Ready
+	out Ready // what the next call of Ready returns
 }
 
-// pending is a write under way.
-type pending struct {
+// pendingWrite is a write whose outcome the shell has not reported yet.
+type pendingWrite struct {
 	ops       []zklayout.Op
 	topic     string  // "" for a write that concerns no topic
-	parts     []int32 // nil: the topic as a whole
+	parts     []int32 // the partitions whose states it writes; nil if it writes the whole topic
 	tombstone zklayout.ID
 	failover  bool   // a write of planFailover
-	accused   []Peer // the suspicions that it records
+	suspects  []Peer // the suspicions that it records
 	// session is the ZooKeeper session in which the write was issued. It owns the write's ephemeral znodes.
 	session int64
 }
@@ -56,7 +65,7 @@ func New(cfg Config) *Controller {
 	return &Controller{
 		cfg: cfg, znodes: newZnodes(), requests: newRequests(), failover: newFailover(),
 		healthState: healthState{reports: make(map[int32]zklayout.Report), own: zklayout.Report{Incarnation: zklayout.NoIncarnation}},
-		pending:     make(map[uint64]*pending), queued: make(map[TopicPartition]bool),
+		inFlight:    make(map[uint64]*pendingWrite), queued: make(map[TopicPartition]bool),
 	}
 }
 
@@ -94,60 +103,46 @@ func (c *Controller) updateRole() {
 	c.role = next
 	c.failRequests()
 	c.queue, c.queued = nil, make(map[TopicPartition]bool)
-	c.leaving = make(map[int32]int64)
+	c.shuttingDown = make(map[int32]int64)
 	if active {
 		c.enqueueAll()
 	}
 }
 
-// Put records a znode that the shell has read. It ignores paths that do not concern the controller.
-func (c *Controller) Put(n Node) { c.show(n, false) }
-
-// Remove records that a znode did not exist at zxid. A zxid of 0 means now.
-func (c *Controller) Remove(path string, zxid int64) {
-	m, ok := c.seen[path]
-	switch {
-	case !ok || (zxid != 0 && m.mzxid > zxid):
-	case m.local && c.reads[path] == 0:
-		c.wantRead(path) // we have just written this path, so the deletion may be that of an earlier znode
-	default:
-		c.drop(path)
-	}
-}
-
-// emit adds a write to the output. ops are guarded by this controller's epoch.
-func (c *Controller) emit(reason string, p pending, ops ...zklayout.Op) {
+// writeFenced adds a write to the output that ZooKeeper refuses if another controller has been elected since this one.
+func (c *Controller) writeFenced(reason string, p pendingWrite, ops ...zklayout.Op) {
 	p.ops = slices.Insert(ops, 0, zklayout.Check(zklayout.ControllerEpochPath, c.entry.EpochVersion))
-	c.send(reason, p)
+	c.writeUnfenced(reason, p)
 }
 
-func (c *Controller) send(reason string, p pending) {
+// writeUnfenced adds a write to the output without a check of the controller's epoch.
+func (c *Controller) writeUnfenced(reason string, p pendingWrite) {
 	c.lastWrite++
 	p.session = c.session
-	c.pending[c.lastWrite] = &p
+	c.inFlight[c.lastWrite] = &p
 	c.out.Writes = append(c.out.Writes, Write{ID: c.lastWrite, Ops: p.ops, Reason: reason})
 }
 
 // Done reports the outcome of a write. The shell must report every write, and an abandoned one as Unknown.
 func (c *Controller) Done(id uint64, outcome zklayout.Outcome) {
-	p, ok := c.pending[id]
+	p, ok := c.inFlight[id]
 	if !ok {
 		return
 	}
-	delete(c.pending, id)
+	delete(c.inFlight, id)
 	if p.failover {
 		c.failoverDone(p, outcome)
 		return
 	}
 
-	c.release(p, outcome)
+	c.clearBusy(p, outcome)
 	if outcome == zklayout.Committed {
-		c.apply(p)
+		c.recordCommitted(p)
 	} else {
 		for _, op := range p.ops {
-			c.wantRead(op.Path)
+			c.reread(op.Path)
 		}
-		c.wantRead(zklayout.ControllerPath)
+		c.reread(zklayout.ControllerPath)
 	}
 
 	if p.topic == "" {
@@ -157,12 +152,12 @@ func (c *Controller) Done(id uint64, outcome zklayout.Outcome) {
 		c.enqueue(p.topic, part)
 	}
 	if p.parts == nil || outcome != zklayout.Committed || c.topic(p.topic).deleting {
-		c.enqueue(p.topic, whole)
+		c.enqueue(p.topic, wholeTopic)
 	}
 }
 
-// release clears the busy marks that a finished write had set, and counts the topic's refused writes.
-func (c *Controller) release(p *pending, outcome zklayout.Outcome) {
+// clearBusy lets the subject of a finished write be planned again, and counts the topic's refused writes.
+func (c *Controller) clearBusy(p *pendingWrite, outcome zklayout.Outcome) {
 	if p.topic == "" {
 		if p.tombstone.IsZero() {
 			c.electing = false
@@ -173,7 +168,7 @@ func (c *Controller) release(p *pending, outcome zklayout.Outcome) {
 	}
 
 	t := c.topic(p.topic)
-	c.touch(p.topic)
+	c.recheck(p.topic)
 	if p.parts == nil {
 		t.busy = false
 		for _, n := range t.postponed {
@@ -199,8 +194,8 @@ func (c *Controller) release(p *pending, outcome zklayout.Outcome) {
 	}
 }
 
-// apply notes what a committed write did to the znodes.
-func (c *Controller) apply(p *pending) {
+// recordCommitted applies a committed write to the copy of the znodes, so that planning need not wait for the watch.
+func (c *Controller) recordCommitted(p *pendingWrite) {
 	for _, op := range p.ops {
 		n := Node{Path: op.Path, Data: op.Data, Mzxid: c.seen[op.Path].mzxid}
 		switch op.Type {
@@ -208,34 +203,35 @@ func (c *Controller) apply(p *pending) {
 			if op.Ephemeral {
 				n.Owner = p.session
 			}
-			c.show(n, true)
+			c.recordZnode(n, fromOwnWrite)
 		case zklayout.OpSet:
-			if n.Version = op.Version + 1; n.Version >= c.seen[op.Path].version { // else the watch has shown a later write already
-				c.show(n, true)
+			if n.Version = op.Version + 1; n.Version >= c.seen[op.Path].version { // otherwise Put has already recorded a later write
+				c.recordZnode(n, fromOwnWrite)
 			}
 		case zklayout.OpDelete:
-			c.drop(op.Path)
+			c.recordDeletion(op.Path)
 		}
 	}
 }
 
-// wantRead asks the shell to read a path again. Planning that depends on the path waits for the read.
-func (c *Controller) wantRead(path string) {
+// reread asks the shell to read a path again. Planning that depends on the path waits for the read.
+func (c *Controller) reread(path string) {
 	ref := zklayout.ParsePath(path)
 	if c.reads[path] > 0 || ref.Kind == zklayout.KindOther {
 		return
 	}
 	c.reads[path] = 1
 	c.out.Reads = append(c.out.Reads, path)
-	c.hold(ref, 1)
+	c.countReads(ref, 1)
 }
 
-// hold adds n to the count of pending reads of the topic, tombstone or controller znode that ref names.
-func (c *Controller) hold(ref zklayout.Ref, n int) {
+// countReads adds n to the reads in flight of the topic, tombstone or controller znode that ref names. When none is
+// left, it queues the planning that has waited.
+func (c *Controller) countReads(ref zklayout.Ref, n int) {
 	switch {
 	case ref.Topic != "":
 		t := c.topic(ref.Topic)
-		c.touch(ref.Topic)
+		c.recheck(ref.Topic)
 		t.reads += n
 		if t.reads == 0 {
 			c.enqueueTopic(t)
@@ -248,7 +244,7 @@ func (c *Controller) hold(ref zklayout.Ref, n int) {
 			c.forgetTombstone(ref.ID)
 		}
 	case ref.Kind == zklayout.KindController || ref.Kind == zklayout.KindControllerEpoch:
-		c.blocked += n
+		c.electionReads += n
 		c.failoverDirty = true
 	case ref.Kind == zklayout.KindSuspicion || ref.Kind == zklayout.KindReport:
 		c.failoverDirty = true
@@ -264,21 +260,21 @@ func (c *Controller) ReadDone(path string, ok bool) {
 		c.out.Reads = append(c.out.Reads, path)
 	default:
 		delete(c.reads, path)
-		c.hold(zklayout.ParsePath(path), -1)
+		c.countReads(zklayout.ParsePath(path), -1)
 	}
 }
 
 // Ready returns the work that the shell has to carry out, or false if there is none.
 func (c *Controller) Ready() (Ready, bool) {
-	vacant := !c.hasEntry && c.blocked == 0
+	vacant := !c.hasEntry && c.electionReads == 0
 	if c.candidate && vacant && !c.electing {
-		c.stand()
+		c.standForElection()
 	}
 	if c.failoverDirty {
 		c.planFailover()
 	}
-	if c.role.Active && c.blocked == 0 {
-		c.work()
+	if c.role.Active && c.electionReads == 0 {
+		c.planQueued()
 	}
 	c.respond()
 	rd := c.out
@@ -290,9 +286,9 @@ func (c *Controller) Ready() (Ready, bool) {
 	return rd, rd.Role != nil || rd.Watch || len(rd.Suspected)+len(rd.Writes)+len(rd.Reads)+len(rd.Replies)+len(rd.Notes) > 0
 }
 
-// stand tries to become the controller. One multi creates /controller and raises the epoch (KAFKA-6082). /controller
-// also records its epoch, so reading that znode alone shows who won, even after an unknown outcome.
-func (c *Controller) stand() {
+// standForElection tries to become the controller. One multi creates /controller and raises the epoch (KAFKA-6082).
+// /controller also records its epoch, so reading that znode alone shows who won, even after an unknown outcome.
+func (c *Controller) standForElection() {
 	e := zklayout.ControllerEntry{Broker: c.cfg.Broker, Timestamp: c.now, Epoch: c.epoch + 1, EpochVersion: c.epochVersion + 1}
 	bump := zklayout.Set(zklayout.ControllerEpochPath, zklayout.EncodeControllerEpoch(e.Epoch), c.epochVersion)
 	if !c.hasEpoch {
@@ -300,38 +296,7 @@ func (c *Controller) stand() {
 		bump = zklayout.Create(zklayout.ControllerEpochPath, zklayout.EncodeControllerEpoch(e.Epoch))
 	}
 	c.electing = true
-	c.send("stand for controller", pending{ops: []zklayout.Op{
+	c.writeUnfenced("stand for controller", pendingWrite{ops: []zklayout.Op{
 		zklayout.CreateEphemeral(zklayout.ControllerPath, zklayout.EncodeController(e)), bump,
 	}})
-}
-
-// work plans the queued topics and partitions until Config.WritesMax writes are in flight.
-func (c *Controller) work() {
-	if len(c.tombstoneQueue) > 0 {
-		c.planTombstones()
-	}
-	if !c.none() {
-		c.planCreations()
-	}
-	for len(c.queue) > 0 && len(c.pending) < c.cfg.WritesMax {
-		tp := c.queue[0]
-		c.queue = c.queue[1:]
-		delete(c.queued, tp)
-		if t := c.topics[tp.Topic]; t != nil {
-			c.plan(t, tp.Partition)
-		}
-	}
-}
-
-func (c *Controller) planTombstones() {
-	if len(c.pending) >= c.cfg.WritesMax {
-		return
-	}
-	for _, id := range slices.SortedFunc(maps.Keys(c.tombstoneQueue), compareID) {
-		if len(c.pending) >= c.cfg.WritesMax {
-			return
-		}
-		delete(c.tombstoneQueue, id)
-		c.planTombstone(id)
-	}
 }

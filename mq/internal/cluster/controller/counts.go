@@ -11,37 +11,37 @@ import (
 // topicCounts holds the totals and names against which a new topic is checked. It is maintained incrementally, as
 // recounting would be quadratic.
 type topicCounts struct {
-	partitions int                 // of all topics
-	alike      map[string][]string // the topics' names, by flatName
+	partitions   int                 // of all topics
+	byMetricName map[string][]string // the topics' names, by metricName
 }
 
-// flatName is a topic's name in metrics.
-func flatName(name string) string { return strings.ReplaceAll(name, ".", "_") }
+// metricName is a topic's name in metrics.
+func metricName(name string) string { return strings.ReplaceAll(name, ".", "_") }
 
 // count adds a topic, if it exists.
 func (c *topicCounts) count(t *topic) {
-	flat := flatName(t.name)
+	flat := metricName(t.name)
 	if t.exists {
 		c.partitions += len(t.value.Replicas)
-		c.alike[flat] = append(c.alike[flat], t.name)
+		c.byMetricName[flat] = append(c.byMetricName[flat], t.name)
 	}
 }
 
 // uncount undoes count.
 func (c *topicCounts) uncount(t *topic) {
-	flat := flatName(t.name)
+	flat := metricName(t.name)
 	if t.exists {
 		c.partitions -= len(t.value.Replicas)
-		if c.alike[flat] = slices.DeleteFunc(c.alike[flat], func(name string) bool { return name == t.name }); len(c.alike[flat]) == 0 {
-			delete(c.alike, flat)
+		if c.byMetricName[flat] = slices.DeleteFunc(c.byMetricName[flat], func(name string) bool { return name == t.name }); len(c.byMetricName[flat]) == 0 {
+			delete(c.byMetricName, flat)
 		}
 	}
 }
 
 // collides returns a topic, existing or being created, whose name differs in '.' and '_' only.
 func (c *Controller) collides(name string) string {
-	flat := flatName(name)
-	others := slices.Clone(c.alike[flat])
+	flat := metricName(name)
+	others := slices.Clone(c.byMetricName[flat])
 	for other, r := range c.creations {
 		if r.flat == flat {
 			others = append(others, other)

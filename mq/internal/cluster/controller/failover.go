@@ -152,10 +152,10 @@ func (c *Controller) refuses(broker int32) bool {
 	return k != nil && k.refused >= refusedDials
 }
 
-// accuses reports whether this broker has reason for a new suspicion of another.
-func (c *Controller) accuses(broker int32) bool {
+// shouldSuspect reports whether this broker has reason for a new suspicion of another.
+func (c *Controller) shouldSuspect(broker int32) bool {
 	refusalsCount := c.refuses(broker) && !c.contacts[broker].refusalsIgnored
-	return refusalsCount && !c.isLeaving(broker) && !c.mayBeCutOff()
+	return refusalsCount && !c.isShuttingDown(broker) && !c.mayBeCutOff()
 }
 
 // mayBeCutOff reports whether a firewall may be isolating this broker: an earlier suspect has neither accepted a
@@ -174,8 +174,8 @@ func (c *Controller) noteElected(broker int32) {
 	}
 }
 
-// showSuspicion records a suspicion's znode. An undecodable suspicion counts as refuted, so it will be deleted.
-func (c *Controller) showSuspicion(broker int32, data []byte) error {
+// recordSuspicion records a suspicion's znode. An undecodable suspicion counts as refuted, so it will be deleted.
+func (c *Controller) recordSuspicion(broker int32, data []byte) error {
 	v, err := zklayout.DecodeSuspicion(data)
 	c.suspicions[broker] = &suspicion{incarnation: v.Incarnation, returned: make(map[TopicPartition]bool), refuted: err != nil}
 	c.brokerChanged(broker)
@@ -190,8 +190,8 @@ func (c *Controller) brokerChanged(broker int32) {
 	c.diagnose()
 }
 
-// noteReturns looks for suspected brokers that a leader has let back into an ISR. The last fetch of a dead broker can
-// do that once. A second return to the same ISR shows that the broker fetches again.
+// noteReturns refutes the suspicion of a broker that a leader has let back into the same ISR twice. One return proves
+// nothing, because the last fetch of a dead broker can cause it.
 func (c *Controller) noteReturns(tp TopicPartition, before, now []int32) {
 	for _, b := range now {
 		if !c.role.Active || !c.suspected(b) || slices.Contains(before, b) {
@@ -205,11 +205,12 @@ func (c *Controller) noteReturns(tp TopicPartition, before, now []int32) {
 	}
 }
 
-// planFailover decides which brokers to watch, and starts the next write about suspicions.
+// planFailover decides which brokers to watch. It then starts at most one write: this broker's health report, a change
+// of the suspicions, or the replacement of the controller.
 func (c *Controller) planFailover() {
 	c.failoverDirty = false
-	c.watch()
-	reading := c.blocked > 0
+	c.updateWatched()
+	reading := c.electionReads > 0
 	for b, k := range c.contacts {
 		networkAtFault := c.Suspected() && c.refuses(b)
 		k.refusalsIgnored = k.refusalsIgnored || c.suspected(b) || networkAtFault
@@ -226,22 +227,22 @@ func (c *Controller) planFailover() {
 		c.planSuspicions()
 	case self != nil && self.refuted:
 		c.writing = true
-		c.send("this broker is alive", pending{failover: true, ops: []zklayout.Op{zklayout.Delete(zklayout.SuspicionPath(c.cfg.Broker), zklayout.AnyVersion)}})
-	case c.accuses(c.entry.Broker) && c.controls(c.entry.Broker):
-		c.depose()
+		c.writeUnfenced("this broker is alive", pendingWrite{failover: true, ops: []zklayout.Op{zklayout.Delete(zklayout.SuspicionPath(c.cfg.Broker), zklayout.AnyVersion)}})
+	case c.shouldSuspect(c.entry.Broker) && c.isController(c.entry.Broker):
+		c.replaceController()
 	case c.shouldReplaceSick():
-		c.depose()
+		c.replaceController()
 	}
 }
 
-// controls reports whether a live broker holds /controller, in the session of its current registration.
-func (c *Controller) controls(b int32) bool {
+// isController reports whether a live broker holds /controller, in the session of its current registration.
+func (c *Controller) isController(b int32) bool {
 	return c.hasEntry && c.entry.Epoch >= 0 && c.entryOwner == c.contacts[b].session
 }
 
-// watch updates the list that Watched returns. The list is empty while any live broker lacks the Failover feature,
-// because that broker would neither refute a suspicion nor honor one as the controller.
-func (c *Controller) watch() {
+// updateWatched updates the list that Watched returns. The list is empty while any live broker lacks the Failover
+// feature, because that broker would neither refute a suspicion nor honor one as the controller.
+func (c *Controller) updateWatched() {
 	var peers []Peer
 	for _, b := range slices.Sorted(maps.Keys(c.brokers)) {
 		if !c.candidate || !c.features[b].Failover || int64(c.seen[zklayout.IncarnationPath(b)].version) < c.brokers[b] {
@@ -263,27 +264,27 @@ func (c *Controller) watch() {
 
 // planSuspicions records a new suspicion, and deletes those that are refuted or whose registration is gone.
 func (c *Controller) planSuspicions() {
-	write := pending{failover: true}
+	write := pendingWrite{failover: true}
 	var ops []zklayout.Op
 	for _, p := range c.watched {
-		if c.accuses(p.Broker) {
-			write.accused, ops = append(write.accused, p), append(ops, c.accusation(p))
+		if c.shouldSuspect(p.Broker) {
+			write.suspects, ops = append(write.suspects, p), append(ops, c.suspicionOp(p))
 			break
 		}
 	}
 	for _, b := range slices.Sorted(maps.Keys(c.suspicions)) {
-		if path := zklayout.SuspicionPath(b); !c.suspected(b) && !c.accuses(b) && c.reads[path] == 0 {
+		if path := zklayout.SuspicionPath(b); !c.suspected(b) && !c.shouldSuspect(b) && c.reads[path] == 0 {
 			ops = append(ops, zklayout.Delete(path, c.seen[path].version))
 		}
 	}
 	if len(ops) > 0 {
 		c.writing = true
-		c.emit(fmt.Sprintf("suspicions: %d new, %d over", len(write.accused), len(ops)-len(write.accused)), write, ops...)
+		c.writeFenced(fmt.Sprintf("suspicions: %d new, %d over", len(write.suspects), len(ops)-len(write.suspects)), write, ops...)
 	}
 }
 
-// accusation is the operation that records a suspicion.
-func (c *Controller) accusation(p Peer) zklayout.Op {
+// suspicionOp is the operation that records a suspicion.
+func (c *Controller) suspicionOp(p Peer) zklayout.Op {
 	path, data := zklayout.SuspicionPath(p.Broker), zklayout.EncodeSuspicion(zklayout.Suspicion{Incarnation: p.Incarnation, By: c.cfg.Broker})
 	if m, ok := c.seen[path]; ok {
 		return zklayout.Set(path, data, m.version)
@@ -291,41 +292,41 @@ func (c *Controller) accusation(p Peer) zklayout.Op {
 	return zklayout.Create(path, data)
 }
 
-// depose replaces a controller that refuses connections or is sick. The multi raises the epoch from that controller's
-// own, so it fences the controller, and only one of the brokers that try succeeds.
-func (c *Controller) depose() {
+// replaceController replaces a controller that refuses connections or is sick. The multi raises the epoch from that
+// controller's own, so it fences the controller, and only one of the brokers that try succeeds.
+func (c *Controller) replaceController() {
 	old := c.entry
 	p := Peer{old.Broker, c.brokers[old.Broker]}
 	e := zklayout.ControllerEntry{Broker: c.cfg.Broker, Timestamp: c.now, Epoch: old.Epoch + 1, EpochVersion: old.EpochVersion + 1}
 	c.writing = true
-	write := pending{failover: true, ops: []zklayout.Op{
+	write := pendingWrite{failover: true, ops: []zklayout.Op{
 		zklayout.Set(zklayout.ControllerEpochPath, zklayout.EncodeControllerEpoch(e.Epoch), old.EpochVersion),
 		zklayout.Delete(zklayout.ControllerPath, zklayout.AnyVersion),
 		zklayout.CreateEphemeral(zklayout.ControllerPath, zklayout.EncodeController(e)),
 	}}
-	if c.accuses(p.Broker) {
-		write.accused, write.ops = []Peer{p}, append(write.ops, c.accusation(p))
+	if c.shouldSuspect(p.Broker) {
+		write.suspects, write.ops = []Peer{p}, append(write.ops, c.suspicionOp(p))
 	}
-	c.send(fmt.Sprintf("replace controller %d", old.Broker), write)
+	c.writeUnfenced(fmt.Sprintf("replace controller %d", old.Broker), write)
 }
 
 // failoverDone takes the outcome of a write of planFailover. Other brokers write the same znodes, so they are read
 // again even after a success.
-func (c *Controller) failoverDone(write *pending, outcome zklayout.Outcome) {
+func (c *Controller) failoverDone(write *pendingWrite, outcome zklayout.Outcome) {
 	c.writing, c.failoverDirty = false, true
 	for _, op := range write.ops {
 		if op.Type != zklayout.OpCheck {
-			c.wantRead(op.Path)
+			c.reread(op.Path)
 		}
 	}
 	if outcome != zklayout.Committed {
-		c.wantRead(zklayout.ControllerPath)
+		c.reread(zklayout.ControllerPath)
 		if outcome == zklayout.Refused {
 			c.refusedWrites++
 		}
 		return
 	}
-	for _, p := range write.accused {
+	for _, p := range write.suspects {
 		if k := c.contact(p); k != nil {
 			k.refusalsIgnored = true
 		}

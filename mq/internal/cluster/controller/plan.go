@@ -2,23 +2,52 @@ package controller
 
 import (
 	"fmt"
+	"maps"
 	"slices"
-	"strings"
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 )
 
-// Planning compares one topic or partition with its desired state, and emits at most one multi to close the gap. The
-// topic or partition is then busy, and is not planned again until the shell reports the outcome. Done queues it again,
-// so a change that needs several multis advances one multi at a time.
+// Planning compares one topic or partition with its desired state, and issues at most one multi to close the gap. Two
+// writes that were planned from the same state would conflict. So the topic or partition is then busy, and is not
+// planned again until the shell reports the outcome. A change that needs several multis advances one multi at a time.
 //
-// A znode's version starts over when a topic is deleted and created again. Writes of partition states therefore also
-// check the topic's mark, a znode that is named after the topic's id.
+// A topic first gets its id, then the first states of its partitions, and then its reassignments. A partition gets the
+// leader and the ISR that desiredState returns.
+//
+// A znode's version starts over when a topic is deleted and created again, so a version alone cannot keep a late write
+// from hitting the new topic. Each topic therefore has an id znode, whose name contains the topic's id, and every write
+// of a partition's state checks that this znode exists.
 
-// plan emits the next write that a partition needs, or that the topic needs if partition is whole.
+// wholeTopic stands for the whole topic where a partition index is expected.
+const wholeTopic int32 = -1
+
+// refusalsMax is how many writes of a topic ZooKeeper may refuse in a row. The controller then stops planning the topic
+// until its znodes or the brokers change.
+const refusalsMax = 8
+
+// planQueued plans the queued topics and partitions until Config.WritesMax writes are in flight.
+func (c *Controller) planQueued() {
+	if len(c.tombstoneQueue) > 0 {
+		c.planTombstones()
+	}
+	if c.hasRequests() {
+		c.planCreations()
+	}
+	for len(c.queue) > 0 && len(c.inFlight) < c.cfg.WritesMax {
+		tp := c.queue[0]
+		c.queue = c.queue[1:]
+		delete(c.queued, tp)
+		if t := c.topics[tp.Topic]; t != nil {
+			c.plan(t, tp.Partition)
+		}
+	}
+}
+
+// plan issues the next write that a partition needs. With wholeTopic it issues the next one for the topic itself.
 func (c *Controller) plan(t *topic, partition int32) {
 	c.failUnwritableMoves(t)
-	if t.busy && partition != whole {
+	if t.busy && partition != wholeTopic {
 		t.postponed = append(t.postponed, partition)
 	}
 	if t.busy || t.reads > 0 || t.refusals >= refusalsMax {
@@ -26,10 +55,10 @@ func (c *Controller) plan(t *topic, partition int32) {
 	}
 	switch {
 	case t.deleting || (t.exists && c.has(zklayout.TombstonePath(t.value.ID))):
-		c.planDeletion(t) // once there is a tombstone there is no way back: data may be gone
+		c.planDeletion(t) // brokers that have seen the tombstone may have deleted their data
 	case !t.exists:
 		c.forgetTopic(t)
-	case partition != whole:
+	case partition != wholeTopic:
 		c.planPartition(t, partition)
 	default:
 		c.planTopic(t)
@@ -48,14 +77,15 @@ func (c *Controller) forgetTopic(t *topic) {
 	}
 }
 
-// planTopic gives a topic its id and its mark, and partitions their first states.
+// planTopic issues the first write that a topic still needs, in this order: a lost id, requested partitions, a new id
+// and the id znode, the first states of partitions, and a step of its reassignments.
 func (c *Controller) planTopic(t *topic) {
-	if mark := zklayout.TopicMarkPath(t.name, t.marked); t.value.ID.IsZero() && c.has(mark) {
+	if idPath := zklayout.TopicMarkPath(t.name, t.lastID); t.value.ID.IsZero() && c.has(idPath) {
 		// Kafka's tools before 2.8 leave out the id when they add partitions. Under a new id the topic would be empty.
 		v := t.value
-		v.ID, t.busy = t.marked, true
-		c.emit("restore the id of topic "+t.name, pending{topic: t.name},
-			zklayout.Check(mark, zklayout.AnyVersion), zklayout.Set(zklayout.TopicPath(t.name), zklayout.EncodeTopic(v), t.version))
+		v.ID, t.busy = t.lastID, true
+		c.writeFenced("restore the id of topic "+t.name, pendingWrite{topic: t.name},
+			zklayout.Check(idPath, zklayout.AnyVersion), zklayout.Set(zklayout.TopicPath(t.name), zklayout.EncodeTopic(v), t.version))
 		return
 	}
 	if c.growths[t.name] != nil && c.planGrowth(t) {
@@ -72,7 +102,7 @@ func (c *Controller) planTopic(t *topic) {
 			ops = append(ops, zklayout.Check(zklayout.TopicPath(t.name), t.version))
 		}
 		t.busy = true
-		c.emit("name topic "+t.name, pending{topic: t.name}, append(ops, zklayout.Create(zklayout.TopicMarkPath(t.name, v.ID), nil))...)
+		c.writeFenced("name topic "+t.name, pendingWrite{topic: t.name}, append(ops, zklayout.Create(zklayout.TopicMarkPath(t.name, v.ID), nil))...)
 		return
 	}
 
@@ -91,31 +121,11 @@ func (c *Controller) planTopic(t *topic) {
 	if n > 0 {
 		t.busy = true
 		ops = slices.Insert(ops, 0, zklayout.Check(zklayout.TopicMarkPath(t.name, t.value.ID), zklayout.AnyVersion))
-		c.emit(fmt.Sprintf("%d partitions of topic %s", n, t.name), pending{topic: t.name}, ops...)
+		c.writeFenced(fmt.Sprintf("%d partitions of topic %s", n, t.name), pendingWrite{topic: t.name}, ops...)
 		return
 	}
 
 	c.planMoves(t)
-}
-
-// firstState returns the state of a new partition, or false if no replica is live. The ISR consists of the live
-// replicas, and includes suspected brokers only if there are no others.
-func (c *Controller) firstState(replicas []int32) (zklayout.PartitionState, bool) {
-	s := zklayout.PartitionState{ControllerEpoch: c.role.Epoch}
-	for _, b := range replicas {
-		if _, ok := c.brokers[b]; ok {
-			s.ISR = append(s.ISR, b)
-		}
-	}
-	if len(s.ISR) == 0 {
-		return s, false
-	}
-	if trusted := slices.DeleteFunc(slices.Clone(s.ISR), c.suspected); len(trusted) > 0 {
-		s.ISR = trusted
-	}
-	s.ISR = c.fitFirst(s.ISR)
-	s.Leader, s.LeaderIncarnation = s.ISR[0], c.brokers[s.ISR[0]]
-	return s, true
 }
 
 // createState appends the operations that create a partition's znodes. If parent is set, it also creates the topic's
@@ -140,275 +150,72 @@ func (c *Controller) planPartition(t *topic, n int32) {
 	next, reason := c.desiredState(t, n)
 	if reason == "" {
 		if t.assignment(n).moving() || c.moves[t.name][n] != nil {
-			c.enqueue(t.name, whole)
+			c.enqueue(t.name, wholeTopic)
 		}
 		return
 	}
 	next.ControllerEpoch = c.role.Epoch
 	p.busy = true
 	t.writes++
-	c.emit(fmt.Sprintf("%s-%d: %s", t.name, n, reason), pending{topic: t.name, parts: []int32{n}},
+	c.writeFenced(fmt.Sprintf("%s-%d: %s", t.name, n, reason), pendingWrite{topic: t.name, parts: []int32{n}},
 		zklayout.Check(zklayout.TopicMarkPath(t.name, t.value.ID), zklayout.AnyVersion),
 		zklayout.Set(zklayout.StatePath(t.name, n), zklayout.EncodeState(next), p.version))
 }
 
-// desiredState returns a partition's desired state and the reason for the change. An empty reason means no change.
-func (c *Controller) desiredState(t *topic, n int32) (zklayout.PartitionState, string) {
-	s, replicas := t.parts[n].state, t.value.Replicas[n]
-	led := c.leads(s)
-	how, requested := c.elections[TopicPartition{t.name, n}]
-	if requested && how.how == Preferred {
-		requested = len(replicas) > 0 && c.canLead(replicas[0], t, n)
+// enqueue queues a partition for planning, unless it is queued already or this broker is not the controller.
+func (c *Controller) enqueue(topic string, partition int32) {
+	tp := TopicPartition{topic, partition}
+	if c.role.Active && !c.queued[tp] {
+		c.queued[tp] = true
+		c.queue = append(c.queue, tp)
 	}
-	if requested {
-		if next, reason := c.electOnRequest(s, replicas, led, how.how); reason != "" {
-			return next, reason
-		}
-	}
-
-	if led && slices.Contains(replicas, s.Leader) && len(without(s.ISR, replicas)) > 0 { // the leader had not heard of a reassignment
-		next, _ := c.restate(s, replicas)
-		return next, "replicas that are not assigned leave the ISR"
-	}
-	unclean := t.unclean || (!t.uncleanSet && c.mayElectUncleanly())
-	if unclean && s.Pending == zklayout.PendingRecords {
-		if next, ok := c.electUncleanly(s, replicas); ok {
-			return next, fmt.Sprintf("broker %d leads by unclean election", next.Leader)
-		}
-	}
-	if led && c.stays(s.Leader) {
-		if next, reason := c.handOver(t, n); reason != "" {
-			return next, reason
-		}
-		return c.withoutDead(s)
-	}
-
-	if leader, ok := c.eligible(s, replicas); ok {
-		return c.elect(s, leader), fmt.Sprintf("broker %d leads", leader)
-	}
-	switch {
-	case led:
-		return s, "" // the leader is about to stop or suspected, and nobody can take over
-	case unclean:
-		if next, ok := c.electUncleanly(s, replicas); ok {
-			return next, fmt.Sprintf("broker %d leads by unclean election", next.Leader)
-		}
-	}
-
-	if s.Leader == zklayout.NoLeader {
-		return s, ""
-	}
-	next := s.Clone()
-	next.Leader, next.LeaderIncarnation = zklayout.NoLeader, zklayout.NoIncarnation
-	next.LeaderEpoch++
-	return next, "offline"
 }
 
-// leads reports whether a state's leader still has the registration under which it was elected, and is a trusted member
-// of the ISR.
-func (c *Controller) leads(s zklayout.PartitionState) bool {
-	incarnation, ok := c.brokers[s.Leader]
-	sameRegistration := ok && incarnation == s.LeaderIncarnation
-	return sameRegistration && slices.Contains(s.ISR, s.Leader) && !slices.Contains(s.Suspect, s.Leader)
-}
-
-func (c *Controller) isLeaving(broker int32) bool { _, ok := c.leaving[broker]; return ok }
-
-// stays reports whether a broker may remain in an ISR: it is live, not shutting down and not suspected.
-func (c *Controller) stays(broker int32) bool {
-	_, live := c.brokers[broker]
-	return live && !c.isLeaving(broker) && !c.suspected(broker)
-}
-
-// cleanlyElectable reports whether a replica can become the leader without the loss of acknowledged records.
-func (c *Controller) cleanlyElectable(s zklayout.PartitionState, broker int32) bool {
-	return c.serves(s, broker) && slices.Contains(s.ISR, broker) && !slices.Contains(s.Suspect, broker)
-}
-
-// serves reports whether a replica is there to be elected.
-func (c *Controller) serves(s zklayout.PartitionState, broker int32) bool {
-	return c.stays(broker) && !slices.Contains(s.Offline, broker)
-}
-
-// withoutDead removes dead, stopping and suspected brokers from the ISR of a partition that has a leader (R11).
-func (c *Controller) withoutDead(s zklayout.PartitionState) (zklayout.PartitionState, string) {
-	if !slices.ContainsFunc(s.ISR, func(b int32) bool { return !c.stays(b) }) {
-		return s, ""
+func (c *Controller) enqueueTopic(t *topic) {
+	c.enqueue(t.name, wholeTopic)
+	for p := range t.value.Replicas {
+		c.enqueue(t.name, int32(p))
 	}
-	next := s.Clone()
-	next.ISR = slices.DeleteFunc(next.ISR, func(b int32) bool { return !c.stays(b) })
-	next.Suspect = slices.DeleteFunc(next.Suspect, func(b int32) bool { return !c.stays(b) })
-	return next, "dead members leave the ISR"
 }
 
-// eligible returns the first assigned replica that can be elected cleanly. It picks a broker that is sick or refuses
-// connections only if there is no other.
-func (c *Controller) eligible(s zklayout.PartitionState, replicas []int32) (int32, bool) {
-	replicas = c.fitFirst(replicas)
-	for _, refuses := range [...]bool{false, true} {
-		for _, b := range replicas {
-			if c.cleanlyElectable(s, b) && c.refuses(b) == refuses {
-				return b, true
+func (c *Controller) enqueueAll() {
+	for _, name := range slices.Sorted(maps.Keys(c.topics)) {
+		c.enqueueTopic(c.topics[name])
+	}
+	for id := range c.tombstones {
+		c.tombstoneQueue[id] = true
+	}
+}
+
+// enqueueBroker queues everything affected by a broker's death or return, starting with the partitions that it leads.
+func (c *Controller) enqueueBroker(broker int32) {
+	c.recheckAll()
+	if !c.role.Active {
+		return
+	}
+
+	names := slices.Sorted(maps.Keys(c.topics))
+	for _, t := range c.topics {
+		t.refusals = 0 // something has changed
+	}
+	for _, led := range [...]bool{true, false} {
+		for _, name := range names {
+			t := c.topics[name]
+			for n, replicas := range t.value.Replicas {
+				p := t.parts[int32(n)]
+				switch {
+				case led:
+					if p != nil && p.state.Leader == broker {
+						c.enqueue(name, int32(n))
+					}
+				case slices.Contains(replicas, broker) || (p != nil && slices.Contains(p.state.ISR, broker)):
+					c.enqueue(name, int32(n))
+				}
 			}
 		}
 	}
-	return 0, false
-}
 
-// electUncleanly elects a live replica even if it lacks records. It prefers a broker with the Comparisons feature,
-// which will find the best log among the live replicas and hand the partition over. Failing that, it prefers a replica
-// that is not suspect. Only the leader stays in the ISR, because the other logs may diverge below the high watermark.
-func (c *Controller) electUncleanly(s zklayout.PartitionState, replicas []int32) (zklayout.PartitionState, bool) {
-	live := slices.DeleteFunc(slices.Clone(c.fitFirst(replicas)), func(b int32) bool { return !c.serves(s, b) })
-	if len(live) == 0 || slices.ContainsFunc(s.ISR, c.suspected) { // a suspected broker may be alive: no records are given up
-		return s, false
+	for _, name := range names {
+		c.enqueue(name, wholeTopic)
 	}
-	i := slices.IndexFunc(live, func(b int32) bool { return c.features[b].Comparisons })
-	if i < 0 {
-		i = max(0, slices.IndexFunc(live, func(b int32) bool { return !slices.Contains(s.Suspect, b) }))
-	}
-	s.Pending = zklayout.PendingUnclean
-	next := c.elect(s, live[i])
-	next.ISR, next.Overruled, next.LogStart = []int32{next.Leader}, without(replicas, live[i:i+1]), 0
-	return next, true
-}
-
-// elect makes a live broker the leader of a new epoch, with the live and trusted part of the ISR.
-func (c *Controller) elect(s zklayout.PartitionState, leader int32) zklayout.PartitionState {
-	next := s.Clone()
-	next.Leader, next.LeaderIncarnation = leader, c.brokers[leader]
-	next.LeaderEpoch++
-	next.ISR = slices.DeleteFunc(next.ISR, func(b int32) bool {
-		return b != leader && (!c.stays(b) || slices.Contains(s.Suspect, b))
-	})
-	next.Suspect = nil
-	if !c.features[leader].Comparisons { // an earlier release would never clear Pending
-		next.Pending = ""
-	}
-	return next
-}
-
-// electOnRequest serves ElectLeaders.
-func (c *Controller) electOnRequest(s zklayout.PartitionState, replicas []int32, led bool, how Election) (zklayout.PartitionState, string) {
-	switch {
-	case len(replicas) == 0:
-	case how == Preferred:
-		if b := replicas[0]; s.Leader != b && c.cleanlyElectable(s, b) {
-			return c.elect(s, b), fmt.Sprintf("preferred broker %d leads", b)
-		}
-	default:
-		if _, clean := c.eligible(s, replicas); (led || clean) && s.Pending != zklayout.PendingRecords {
-			return s, ""
-		}
-		if next, ok := c.electUncleanly(s, replicas); ok {
-			return next, fmt.Sprintf("broker %d leads by unclean election, on request", next.Leader)
-		}
-	}
-	return s, ""
-}
-
-// planDeletion replaces a topic by its tombstone. A large topic takes several multis, of which the last deletes the
-// topic's own znode.
-func (c *Controller) planDeletion(t *topic) {
-	if t.writes > 0 {
-		return
-	}
-	if !c.has(zklayout.TopicPath(t.name)) {
-		t.busy = true
-		c.emit("no topic "+t.name+" to delete", pending{topic: t.name}, zklayout.Delete(zklayout.DeleteTopicPath(t.name), zklayout.AnyVersion))
-		return
-	}
-	if c.cfg.KeepTopics && !c.has(zklayout.TombstonePath(t.value.ID)) {
-		t.busy = true
-		c.emit("keep topic "+t.name, pending{topic: t.name}, zklayout.Delete(zklayout.DeleteTopicPath(t.name), zklayout.AnyVersion))
-		return
-	}
-	if !t.exists {
-		return // without a readable assignment, the tombstone could not list the brokers that hold data
-	}
-	if t.value.ID.IsZero() {
-		c.planTopic(t)
-		return
-	}
-
-	id := t.value.ID
-	var ops []zklayout.Op
-	if !c.has(zklayout.TombstonePath(id)) {
-		ops = append(ops, zklayout.Create(zklayout.TombstonePath(id), zklayout.EncodeTombstone(zklayout.Tombstone{Topic: t.name, ID: id, Replicas: t.value.Replicas})))
-	}
-	left := 0
-	for _, p := range sortedParts(t) {
-		part := t.part(p)
-		if !part.present && !part.dir {
-			continue
-		}
-		left++
-		if left > c.cfg.ChunkMax {
-			break
-		}
-		ops = append(ops, deletes(c.present(zklayout.StatePath(t.name, p), zklayout.PartitionPath(t.name, p)))...)
-	}
-
-	ops = slices.Insert(ops, 0, zklayout.Check(zklayout.TopicPath(t.name), t.version))
-	if left <= c.cfg.ChunkMax {
-		ops = append(ops[1:], deletes(c.present(zklayout.PartitionsPath(t.name), zklayout.TopicMarkPath(t.name, id)))...)
-		ops = append(ops, zklayout.Delete(zklayout.TopicPath(t.name), t.version))
-		ops = append(ops, deletes(c.present(zklayout.TopicConfigPath(t.name), zklayout.DeleteTopicPath(t.name)))...)
-	}
-	t.busy = true
-	c.emit("delete topic "+t.name, pending{topic: t.name}, ops...)
-}
-
-// sortedParts returns the numbers of every partition that has a znode or should have.
-func sortedParts(t *topic) []int32 {
-	all := make([]int32, 0, len(t.parts))
-	for p := range t.value.Replicas {
-		all = append(all, int32(p))
-	}
-	for p := range t.parts {
-		if int(p) >= len(t.value.Replicas) {
-			all = append(all, p)
-		}
-	}
-	slices.Sort(all)
-	return all
-}
-
-func (c *Controller) present(paths ...string) []string {
-	return slices.DeleteFunc(paths, func(p string) bool { return !c.has(p) })
-}
-
-func deletes(paths []string) []zklayout.Op {
-	ops := make([]zklayout.Op, 0, len(paths))
-	for _, p := range paths {
-		ops = append(ops, zklayout.Delete(p, zklayout.AnyVersion))
-	}
-	return ops
-}
-
-// planTombstone removes a tombstone that every assigned broker has confirmed.
-func (c *Controller) planTombstone(id zklayout.ID) {
-	s := c.tombstones[id]
-	if s == nil || !s.exists {
-		return
-	}
-	if s.busy || s.reads > 0 {
-		return
-	}
-	if t := c.topics[s.value.Topic]; t != nil && t.exists && t.value.ID == id {
-		return // the topic's znodes are still being deleted
-	}
-	for _, b := range s.value.Brokers() {
-		if !s.confirmed[b] {
-			return
-		}
-	}
-	var ops []zklayout.Op
-	for b := range s.confirmed {
-		ops = append(ops, zklayout.Delete(zklayout.TombstoneConfirmPath(id, b), zklayout.AnyVersion))
-	}
-	slices.SortFunc(ops, func(a, b zklayout.Op) int { return strings.Compare(a.Path, b.Path) })
-	s.busy = true
-	c.emit("topic "+s.value.Topic+" is gone everywhere", pending{tombstone: id},
-		append(ops, zklayout.Delete(zklayout.TombstonePath(id), zklayout.AnyVersion))...)
 }

@@ -53,7 +53,7 @@ func without(all, some []int32) []int32 {
 	return slices.DeleteFunc(slices.Clone(all), func(b int32) bool { return slices.Contains(some, b) })
 }
 
-func among(all, some []int32) []int32 { return without(all, without(all, some)) }
+func intersect(all, some []int32) []int32 { return without(all, without(all, some)) }
 
 // Reassign begins, changes or cancels a reassignment. The reply comes when the topic's znode records the change, not
 // when the replicas have moved.
@@ -71,7 +71,7 @@ func (c *Controller) Reassign(token uint64, m Move) {
 			c.moves[m.Topic] = map[int32]*pendingMove{}
 		}
 		c.moves[m.Topic][m.Partition] = &pendingMove{m, token}
-		c.enqueue(m.Topic, whole)
+		c.enqueue(m.Topic, wholeTopic)
 	}
 }
 
@@ -109,7 +109,7 @@ func (c *Controller) planMoves(t *topic) {
 		if len(states) == c.cfg.ChunkMax {
 			break
 		}
-		if a, s, ok := c.step(t, n); ok {
+		if a, s, ok := c.nextMoveStep(t, n); ok {
 			next[n] = a
 			states = append(states, zklayout.Set(zklayout.StatePath(t.name, n), zklayout.EncodeState(s), t.parts[n].version))
 		}
@@ -118,7 +118,7 @@ func (c *Controller) planMoves(t *topic) {
 		return
 	}
 	t.busy = true
-	c.emit(fmt.Sprintf("replicas of %d partitions of topic %s", len(states), t.name), pending{topic: t.name}, append(states,
+	c.writeFenced(fmt.Sprintf("replicas of %d partitions of topic %s", len(states), t.name), pendingWrite{topic: t.name}, append(states,
 		zklayout.Check(zklayout.TopicMarkPath(t.name, t.value.ID), zklayout.AnyVersion),
 		zklayout.Set(zklayout.TopicPath(t.name), zklayout.EncodeTopic(t.with(next)), t.version))...)
 }
@@ -142,9 +142,9 @@ func (t *topic) with(next map[int32]assignment) zklayout.Topic {
 	return v
 }
 
-// step returns the next assignment and state of a partition, or false if there is nothing to write. It also replies to
-// the partition's pending move, once that move is recorded or proves invalid.
-func (c *Controller) step(t *topic, n int32) (next assignment, s zklayout.PartitionState, ok bool) {
+// nextMoveStep returns the next assignment and state of a partition, or false if there is nothing to write. It also
+// replies to the partition's pending move, once that move is recorded or proves invalid.
+func (c *Controller) nextMoveStep(t *topic, n int32) (next assignment, s zklayout.PartitionState, ok bool) {
 	p, w := t.parts[n], c.moves[t.name][n]
 	if p == nil || !p.exists || int(n) >= len(t.value.Replicas) {
 		if w != nil {
@@ -164,7 +164,7 @@ func (c *Controller) step(t *topic, n int32) (next assignment, s zklayout.Partit
 		code, text := c.checkMove(w.Move, now)
 		if code == kerr.None && !slices.Equal(now.target(), w.Replicas) {
 			next = now.towards(w.Replicas)
-			if s, ok = c.restate(p.state, among(next.replicas, now.replicas)); ok {
+			if s, ok = c.restrictISR(p.state, intersect(next.replicas, now.replicas)); ok {
 				return next, s, true
 			}
 			code, text = kerr.InvalidReplicaAssignment, fmt.Sprintf("none of brokers %v is alive and in sync with %s-%d: records would be lost", next.replicas, t.name, n)
@@ -173,10 +173,11 @@ func (c *Controller) step(t *topic, n int32) (next assignment, s zklayout.Partit
 	}
 
 	next = assignment{replicas: now.target()}
-	if !now.moving() || slices.ContainsFunc(next.replicas, func(b int32) bool { _, ready := c.eligible(p.state, []int32{b}); return !ready }) {
+	lags := func(b int32) bool { return !c.cleanlyElectable(p.state, b) }
+	if !now.moving() || slices.ContainsFunc(next.replicas, lags) {
 		return next, s, false
 	}
-	s, ok = c.restate(p.state, next.replicas)
+	s, ok = c.restrictISR(p.state, next.replicas)
 	return next, s, ok
 }
 
@@ -194,15 +195,15 @@ func (c *Controller) checkMove(m Move, now assignment) (kerr.Code, string) {
 	return kerr.None, ""
 }
 
-// restate begins a leader epoch whose ISR is restricted to keep. It returns false if a new leader is needed and no
+// restrictISR begins a leader epoch whose ISR is restricted to keep. It returns false if a new leader is needed and no
 // replica in keep is eligible.
-func (c *Controller) restate(s zklayout.PartitionState, keep []int32) (zklayout.PartitionState, bool) {
+func (c *Controller) restrictISR(s zklayout.PartitionState, keep []int32) (zklayout.PartitionState, bool) {
 	next := s.Clone()
-	next.ISR, next.Suspect, next.ControllerEpoch = among(s.ISR, keep), among(s.Suspect, keep), c.role.Epoch
-	if len(next.ISR) == len(s.ISR) || c.leads(next) {
+	next.ISR, next.Suspect, next.ControllerEpoch = intersect(s.ISR, keep), intersect(s.Suspect, keep), c.role.Epoch
+	if len(next.ISR) == len(s.ISR) || c.hasValidLeader(next) {
 		next.LeaderEpoch++
 		return next, true
 	}
-	leader, ok := c.eligible(next, keep)
+	leader, ok := c.pickCleanLeader(next, keep)
 	return c.elect(next, leader), ok
 }

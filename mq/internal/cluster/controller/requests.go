@@ -10,31 +10,38 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
+// A client's request may need several writes, any of which can fail or lose its response. So the controller replies
+// from what the znodes show, and not from the outcome of a write. Every request gets exactly one reply.
+//  1. A method such as CreateTopic validates the request, and stores it with the caller's token.
+//  2. Ready plans the writes, and plans them again after a failure, up to refusalsMax times.
+//  3. respond replies when the znodes show the result. If this broker stops being the controller, all requests fail.
+
 // PartitionsMax is the most partitions that a topic can have: its assignment is one znode.
 const PartitionsMax = 20000
 
 // requests holds the client requests that await a response.
 type requests struct {
-	creations map[string]*creation
-	growths   map[string]*growth
-	deletions map[string]*deletion
-	elections map[TopicPartition]*election
-	moves     map[string]map[int32]*pendingMove // by topic and partition
-	shutdowns []shutdown
-	leaving   map[int32]int64 // brokers about to stop: incarnation
-	// touched holds the topics that have changed since the requests were last checked.
-	touched map[string]bool
+	creations    map[string]*creation
+	growths      map[string]*growth
+	deletions    map[string]*deletion
+	elections    map[TopicPartition]*election
+	moves        map[string]map[int32]*pendingMove // by topic and partition
+	shutdowns    []shutdown
+	shuttingDown map[int32]int64 // the incarnations of the brokers that have asked to shut down
+	// toRecheck holds the topics that have changed since the requests were last checked.
+	toRecheck map[string]bool
 }
 
 type creation struct {
 	token uint64
 	also  []uint64 // later requests for a topic of this name
 	spec  TopicSpec
-	flat  string // flatName of its name
+	flat  string // metricName of its name
 	topic Created
 	tries int
 }
 
+// growth is a pending request for more partitions.
 type growth struct {
 	token      uint64
 	total      int
@@ -63,34 +70,35 @@ type shutdown struct {
 func newRequests() requests {
 	return requests{
 		creations: make(map[string]*creation), growths: make(map[string]*growth), deletions: make(map[string]*deletion),
-		elections: make(map[TopicPartition]*election), leaving: make(map[int32]int64),
-		touched: make(map[string]bool), moves: make(map[string]map[int32]*pendingMove),
+		elections: make(map[TopicPartition]*election), shuttingDown: make(map[int32]int64),
+		toRecheck: make(map[string]bool), moves: make(map[string]map[int32]*pendingMove),
 	}
 }
 
-// touch marks the requests about a topic for checking.
-func (r *requests) touch(topic string) {
+// recheck makes the next Ready check whether the requests about a topic can go on.
+func (r *requests) recheck(topic string) {
 	if r.creations[topic] != nil || r.growths[topic] != nil || r.deletions[topic] != nil {
-		r.touched[topic] = true
+		r.toRecheck[topic] = true
 	}
 }
 
-// touchAll marks all requests for checking.
-func (r *requests) touchAll() {
+// recheckAll is recheck for all topics.
+func (r *requests) recheckAll() {
 	for name := range r.creations {
-		r.touched[name] = true
+		r.toRecheck[name] = true
 	}
 	for name := range r.growths {
-		r.touched[name] = true
+		r.toRecheck[name] = true
 	}
 	for name := range r.deletions {
-		r.touched[name] = true
+		r.toRecheck[name] = true
 	}
 }
 
-// none reports whether no request is pending.
-func (r *requests) none() bool {
-	return len(r.creations)+len(r.growths)+len(r.deletions)+len(r.elections)+len(r.shutdowns) == 0
+// hasRequests reports whether a request awaits its reply. Reassignments do not count, because planMoves replies to
+// them.
+func (r *requests) hasRequests() bool {
+	return len(r.creations)+len(r.growths)+len(r.deletions)+len(r.elections)+len(r.shutdowns) > 0
 }
 
 func (c *Controller) reply(r Reply) { c.out.Replies = append(c.out.Replies, r) }
@@ -162,8 +170,8 @@ func (c *Controller) CreateTopic(token uint64, spec TopicSpec) {
 		c.reply(Reply{Token: token, Topic: topic})
 		return
 	}
-	c.creations[spec.Name] = &creation{token: token, spec: spec, flat: flatName(spec.Name), topic: topic}
-	c.touch(spec.Name)
+	c.creations[spec.Name] = &creation{token: token, spec: spec, flat: metricName(spec.Name), topic: topic}
+	c.recheck(spec.Name)
 }
 
 // endCreation responds to all requests for a topic.
@@ -198,36 +206,36 @@ func (c *Controller) checkTopic(spec TopicSpec) ([][]int32, kerr.Code, string) {
 		if len(spec.Assignment) == 0 || len(spec.Assignment) > PartitionsMax {
 			return nil, kerr.InvalidPartitions, fmt.Sprintf("topic %q with %d partitions; 1 to %d are possible", spec.Name, len(spec.Assignment), PartitionsMax)
 		}
-		code, text := checkAssignment(spec.Assignment, len(spec.Assignment[0]), c.takesReplicas, c.stays)
+		code, text := checkAssignment(spec.Assignment, len(spec.Assignment[0]), c.takesReplicas, c.isAvailable)
 		return spec.Assignment, code, text
 	}
 
-	factor := fmt.Sprintf("topic %q with replication factor %d; %d brokers are there", spec.Name, spec.Replicas, len(c.live()))
+	factor := fmt.Sprintf("topic %q with replication factor %d; %d brokers are there", spec.Name, spec.Replicas, len(c.availableBrokers()))
 	if spec.Replicas < 1 {
 		return nil, kerr.InvalidReplicationFactor, factor
 	}
 	if spec.Partitions < 1 || spec.Partitions > PartitionsMax {
 		return nil, kerr.InvalidPartitions, fmt.Sprintf("topic %q with %d partitions; 1 to %d are possible", spec.Name, spec.Partitions, PartitionsMax)
 	}
-	replicas := c.spread(placement.Spec{Partitions: spec.Partitions, Replicas: spec.Replicas, Start: -1})
+	replicas := c.placeReplicas(placement.Spec{Partitions: spec.Partitions, Replicas: spec.Replicas, Start: -1})
 	if replicas == nil {
 		return nil, kerr.InvalidReplicationFactor, factor
 	}
 	return replicas, kerr.None, ""
 }
 
-// spread assigns partitions to the healthy live brokers and, if these are too few, to sick and then to other known
-// ones, so that a topic can be created or extended while a broker restarts. It returns nil if there are still too few,
-// or none is alive.
-func (c *Controller) spread(spec placement.Spec) [][]int32 {
-	live := slices.DeleteFunc(c.live(), c.isRemoved)
+// placeReplicas assigns partitions to the healthy available brokers. If these are too few it adds sick brokers, and
+// then those that are down, so that a topic can be created or extended while a broker restarts. It returns nil if there
+// are still too few, or if none is available.
+func (c *Controller) placeReplicas(spec placement.Spec) [][]int32 {
+	live := slices.DeleteFunc(c.availableBrokers(), c.isBeingRemoved)
 	if spec.Brokers = slices.DeleteFunc(slices.Clone(live), c.diagnosis.Unfit); len(spec.Brokers) == 0 {
 		spec.Brokers = live
 	}
 	spec.Racks = c.racks(spec.Brokers)
 	spec.Dead = without(live, spec.Brokers)
 	if spec.Replicas > len(live) {
-		spec.Dead = without(c.known(), spec.Brokers)
+		spec.Dead = without(c.knownBrokers(), spec.Brokers)
 	}
 	if len(spec.Brokers) == 0 || spec.Replicas > len(spec.Brokers)+len(spec.Dead) {
 		return nil
@@ -242,16 +250,16 @@ func (c *Controller) isKnown(broker int32) bool {
 	return c.isLive(broker) || c.has(zklayout.IncarnationPath(broker))
 }
 
-// isRemoved reports whether a broker's node is being removed.
-func (c *Controller) isRemoved(broker int32) bool { return c.has(zklayout.LeavingPath(broker)) }
+// isBeingRemoved reports whether a broker's node is being removed.
+func (c *Controller) isBeingRemoved(broker int32) bool { return c.has(zklayout.LeavingPath(broker)) }
 
 // takesReplicas reports whether a request may name a broker for a new replica.
 func (c *Controller) takesReplicas(broker int32) bool {
-	return c.isKnown(broker) && !c.isRemoved(broker)
+	return c.isKnown(broker) && !c.isBeingRemoved(broker)
 }
 
-// known returns the brokers for which isKnown holds, ascending.
-func (c *Controller) known() []int32 {
+// knownBrokers returns the brokers for which isKnown holds, ascending.
+func (c *Controller) knownBrokers() []int32 {
 	all := slices.Collect(maps.Keys(c.brokers))
 	for path := range c.seen {
 		if ref := zklayout.ParsePath(path); ref.Kind == zklayout.KindIncarnation && !c.isLive(ref.Broker) {
@@ -262,9 +270,9 @@ func (c *Controller) known() []int32 {
 	return all
 }
 
-// live returns the live brokers that are neither about to stop nor suspected, ascending.
-func (c *Controller) live() []int32 {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(c.brokers)), func(b int32) bool { return !c.stays(b) })
+// availableBrokers returns the brokers for which isAvailable holds, ascending.
+func (c *Controller) availableBrokers() []int32 {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(c.brokers)), func(b int32) bool { return !c.isAvailable(b) })
 }
 
 // racks returns the brokers' racks, or nil unless all of them have one.
@@ -278,30 +286,30 @@ func (c *Controller) racks(brokers []int32) map[int32]string {
 	return racks
 }
 
-// planCreations plans the writes for requested creations and deletions. A deletion mark blocks them: the topic is about
-// to go, or is gone and the removal of the mark has not been seen yet.
+// planCreations plans the writes for requested creations and deletions. Both wait while /admin/delete_topics lists the
+// name, because an earlier deletion has not finished.
 func (c *Controller) planCreations() {
-	touched := slices.Sorted(maps.Keys(c.touched))
-	for _, name := range touched {
+	toRecheck := slices.Sorted(maps.Keys(c.toRecheck))
+	for _, name := range toRecheck {
 		if c.creations[name] == nil {
 			continue
 		}
 		t := c.topic(name)
 		absent := !t.deleting && !c.has(zklayout.TopicPath(name))
-		if t.quiet() && absent && !c.deletionPending(name) {
+		if t.isIdle() && absent && !c.deletionPending(name) {
 			c.writeCreation(t, c.creations[name])
 		}
 	}
-	for _, name := range touched {
+	for _, name := range toRecheck {
 		r := c.deletions[name]
 		t := c.topics[name]
 		deletable := t != nil && t.exists && !t.deleting
-		if r == nil || !deletable || !t.quiet() {
+		if r == nil || !deletable || !t.isIdle() {
 			continue
 		}
 		r.tries++
 		t.busy = true
-		c.emit("mark topic "+name+" for deletion", pending{topic: name},
+		c.writeFenced("mark topic "+name+" for deletion", pendingWrite{topic: name},
 			zklayout.Check(zklayout.TopicPath(name), t.version), zklayout.Create(zklayout.DeleteTopicPath(name), nil))
 	}
 }
@@ -341,7 +349,7 @@ func (c *Controller) writeCreation(t *topic, r *creation) {
 		}
 	}
 	t.busy = true
-	c.emit("create topic "+t.name, pending{topic: t.name}, ops...)
+	c.writeFenced("create topic "+t.name, pendingWrite{topic: t.name}, ops...)
 }
 
 // CreatePartitions adds partitions until there are total; assignment, if not nil, places the new ones. The reply comes
@@ -356,7 +364,7 @@ func (c *Controller) CreatePartitions(token uint64, topic string, total int, ass
 	case c.growths[topic] != nil || c.creations[topic] != nil:
 		c.refuse(token, kerr.InvalidRequest, "partitions of topic %q are being created", topic)
 	default:
-		_, code, text := c.grown(t, total, assignment)
+		_, code, text := c.grownAssignment(t, total, assignment)
 		if code == kerr.None {
 			code, text = c.checkPartitionLimit(topic, total-len(t.value.Replicas))
 		}
@@ -365,13 +373,13 @@ func (c *Controller) CreatePartitions(token uint64, topic string, total int, ass
 			return
 		}
 		c.growths[topic] = &growth{token: token, total: total, assignment: assignment}
-		c.touch(topic)
-		c.enqueue(topic, whole)
+		c.recheck(topic)
+		c.enqueue(topic, wholeTopic)
 	}
 }
 
-// grown returns the replicas of a topic with total partitions.
-func (c *Controller) grown(t *topic, total int, assignment [][]int32) ([][]int32, kerr.Code, string) {
+// grownAssignment returns the replicas of a topic with total partitions.
+func (c *Controller) grownAssignment(t *topic, total int, assignment [][]int32) ([][]int32, kerr.Code, string) {
 	have := t.value.Replicas
 	if total > PartitionsMax {
 		return nil, kerr.InvalidPartitions, fmt.Sprintf("topic %q with %d partitions; 1 to %d are possible", t.name, total, PartitionsMax)
@@ -384,13 +392,13 @@ func (c *Controller) grown(t *topic, total int, assignment [][]int32) ([][]int32
 		if len(assignment) != total-len(have) {
 			return nil, kerr.InvalidReplicaAssignment, fmt.Sprintf("topic %q: %d assignments for %d new partitions", t.name, len(assignment), total-len(have))
 		}
-		code, text := checkAssignment(assignment, rf, c.takesReplicas, c.stays)
+		code, text := checkAssignment(assignment, rf, c.takesReplicas, c.isAvailable)
 		return slices.Concat(have, assignment), code, text
 	}
-	start := max(0, slices.IndexFunc(c.live(), func(b int32) bool { return b >= have[0][0] }))
-	more := c.spread(placement.Spec{Partitions: total - len(have), Replicas: rf, Start: start, First: len(have)})
+	start := max(0, slices.IndexFunc(c.availableBrokers(), func(b int32) bool { return b >= have[0][0] }))
+	more := c.placeReplicas(placement.Spec{Partitions: total - len(have), Replicas: rf, Start: start, First: len(have)})
 	if rf < 1 || more == nil {
-		return nil, kerr.InvalidReplicationFactor, fmt.Sprintf("topic %q has replication factor %d; %d brokers are there", t.name, rf, len(c.live()))
+		return nil, kerr.InvalidReplicationFactor, fmt.Sprintf("topic %q has replication factor %d; %d brokers are there", t.name, rf, len(c.availableBrokers()))
 	}
 	return slices.Concat(have, more), kerr.None, ""
 }
@@ -401,7 +409,7 @@ func (c *Controller) planGrowth(t *topic) bool {
 	if len(t.value.Replicas) >= g.total {
 		return false
 	}
-	replicas, code, text := c.grown(t, g.total, g.assignment)
+	replicas, code, text := c.grownAssignment(t, g.total, g.assignment)
 	g.tries++
 	if code == kerr.None && g.tries > refusalsMax {
 		code, text = kerr.RequestTimedOut, fmt.Sprintf("partitions of topic %q could not be written", t.name)
@@ -414,7 +422,7 @@ func (c *Controller) planGrowth(t *topic) bool {
 	v := t.value
 	v.Replicas = replicas
 	t.busy = true
-	c.emit("partitions of topic "+t.name, pending{topic: t.name}, zklayout.Set(zklayout.TopicPath(t.name), zklayout.EncodeTopic(v), t.version))
+	c.writeFenced("partitions of topic "+t.name, pendingWrite{topic: t.name}, zklayout.Set(zklayout.TopicPath(t.name), zklayout.EncodeTopic(v), t.version))
 	return true
 }
 
@@ -433,7 +441,7 @@ func (c *Controller) DeleteTopic(token uint64, topic string, id zklayout.ID) {
 		c.reply(Reply{Token: token})
 	default:
 		c.deletions[topic] = &deletion{token: token, id: t.value.ID}
-		c.touch(topic)
+		c.recheck(topic)
 	}
 }
 
@@ -465,14 +473,14 @@ func (c *Controller) ShutDown(token uint64, broker int32, incarnation int64) {
 	case was != incarnation:
 		c.refuse(token, kerr.StaleBrokerEpoch, "broker %d lives its life %d, not %d", broker, was, incarnation)
 	default:
-		c.leaving[broker] = incarnation
+		c.shuttingDown[broker] = incarnation
 		c.shutdowns = append(c.shutdowns, shutdown{token, broker})
 		c.enqueueBroker(broker)
 	}
 }
 
-// Rebalance elects eligible preferred leaders, like Kafka's auto.leader.rebalance. It acts for a broker if it could
-// take over more than percent of the partitions that prefer it.
+// Rebalance elects eligible preferred leaders, like Kafka's auto.leader.rebalance. A broker gets its partitions back
+// only if it could take over more than percent of those whose preferred leader it is.
 func (c *Controller) Rebalance(percent int) {
 	if !c.role.Active {
 		return
@@ -490,7 +498,7 @@ func (c *Controller) Rebalance(percent int) {
 			}
 			b := replicas[0]
 			prefer[b]++
-			available := p.state.Leader != b && c.serves(p.state, b) && !c.refuses(b)
+			available := p.state.Leader != b && c.replicaOnline(p.state, b) && !c.refuses(b)
 			if available && slices.Contains(p.state.ISR, b) {
 				missed[b] = append(missed[b], TopicPartition{name, int32(n)})
 			}
@@ -515,7 +523,7 @@ func (c *Controller) Rebalance(percent int) {
 // reason after refusalsMax attempts.
 func (c *Controller) NoSpace(id uint64) {
 	const why = "cannot be written: the ensemble's disks are full, or its znodes have reached their limit"
-	if p := c.pending[id]; p != nil && p.parts == nil {
+	if p := c.inFlight[id]; p != nil && p.parts == nil {
 		if r := c.creations[p.topic]; r != nil && r.tries >= refusalsMax {
 			c.endCreation(p.topic, kerr.KafkaStorageError, "topic %q %s", p.topic, why)
 		}

@@ -54,8 +54,8 @@ func (c *Controller) toleratesStall(broker int32) bool {
 	return tolerant && c.diagnosis.Disk(broker) == zklayout.DiskStalled && !c.diagnosis.Blamed(broker)
 }
 
-// showReport records a report's znode. An undecodable report is ignored until its broker replaces it.
-func (c *Controller) showReport(broker int32, data []byte) error {
+// recordReport records a report's znode. An undecodable report is ignored until its broker replaces it.
+func (c *Controller) recordReport(broker int32, data []byte) error {
 	r, err := zklayout.DecodeReport(data)
 	if err != nil {
 		r.Incarnation = zklayout.NoIncarnation
@@ -96,7 +96,7 @@ func (c *Controller) planReport() bool {
 		return false
 	}
 	c.writing = true
-	c.send("report", pending{failover: true, ops: []zklayout.Op{op}})
+	c.writeUnfenced("report", pendingWrite{failover: true, ops: []zklayout.Op{op}})
 	return true
 }
 
@@ -110,7 +110,7 @@ func (c *Controller) shouldReplaceSick() bool {
 		return false
 	}
 	healthier := c.diagnosis.Sick(old) && !c.diagnosis.Sick(c.cfg.Broker)
-	return healthier && !c.Suspected() && c.controls(old)
+	return healthier && !c.Suspected() && c.isController(old)
 }
 
 // canLead reports whether a broker's health allows it to lead a partition.
@@ -134,14 +134,14 @@ func (c *Controller) handOver(t *topic, n int32) (zklayout.PartitionState, strin
 		// replaces this controller, and then takes over.
 		healthy = slices.DeleteFunc(healthy, func(b int32) bool { return !c.diagnosis.Sick(b) })
 	}
-	leader, ok := c.eligible(s, healthy)
+	leader, ok := c.pickCleanLeader(s, healthy)
 	if !ok {
 		return s, ""
 	}
 	return c.elect(s, leader), fmt.Sprintf("broker %d leads for sick broker %d", leader, s.Leader)
 }
 
-// fitFirst returns brokers in their order, but the unfit ones last.
+// fitFirst returns the brokers in their order, except that those too sick to lead any partition come last.
 func (c *Controller) fitFirst(brokers []int32) []int32 {
 	if c.diagnosis.Empty() {
 		return brokers

@@ -12,21 +12,21 @@ import (
 
 // respond replies to the requests whose outcome is visible in the znodes.
 func (c *Controller) respond() {
-	if !c.role.Active || c.none() {
+	if !c.role.Active || !c.hasRequests() {
 		return
 	}
-	touched := slices.Sorted(maps.Keys(c.touched))
-	if c.blocked == 0 { // otherwise Ready has skipped work, which still needs the set
-		clear(c.touched)
+	toRecheck := slices.Sorted(maps.Keys(c.toRecheck))
+	if c.electionReads == 0 { // otherwise Ready has skipped planQueued, which still needs the set
+		clear(c.toRecheck)
 	}
 
-	for _, name := range touched {
+	for _, name := range toRecheck {
 		if r := c.creations[name]; r != nil {
 			c.respondToCreation(name, r)
 		}
 	}
 
-	for _, name := range touched {
+	for _, name := range toRecheck {
 		g := c.growths[name]
 		if g == nil {
 			continue
@@ -34,7 +34,7 @@ func (c *Controller) respond() {
 		if t := c.topics[name]; t == nil || !t.exists || t.deleting {
 			delete(c.growths, name)
 			c.refuse(g.token, kerr.UnknownTopicOrPartition, "topic %q was deleted", name)
-		} else if t.quiet() && len(t.value.Replicas) >= g.total && c.complete(t) {
+		} else if t.isIdle() && len(t.value.Replicas) >= g.total && c.hasAllStates(t) {
 			delete(c.growths, name)
 			c.reply(Reply{Token: g.token})
 		} else if t.refusals >= refusalsMax { // fail the request, but retry the topic's other writes
@@ -45,10 +45,10 @@ func (c *Controller) respond() {
 		}
 	}
 
-	for _, name := range touched {
+	for _, name := range toRecheck {
 		r := c.deletions[name]
 		t := c.topics[name]
-		if r == nil || (t != nil && !t.quiet()) {
+		if r == nil || (t != nil && !t.isIdle()) {
 			continue
 		}
 		deleted := t == nil || t.deleting || !t.exists
@@ -73,11 +73,11 @@ func (t *topic) hasPartition(n int32) bool {
 	return n >= 0 && int(n) < len(t.value.Replicas) && t.parts[n] != nil
 }
 
-// quiet reports whether no read of the topic's znodes, and no write of the whole topic, is in flight.
-func (t *topic) quiet() bool { return !t.busy && t.reads == 0 }
+// isIdle reports whether no read of the topic's znodes, and no write of the whole topic, is in flight.
+func (t *topic) isIdle() bool { return !t.busy && t.reads == 0 }
 
-// complete reports whether every partition that can have a state has one.
-func (c *Controller) complete(t *topic) bool {
+// hasAllStates reports whether every partition that can have a state has one.
+func (c *Controller) hasAllStates(t *topic) bool {
 	for n := t.firstWithoutState(); n < len(t.value.Replicas); n++ {
 		if t.part(int32(n)).present {
 			continue
@@ -99,13 +99,13 @@ func (c *Controller) respondToCreation(name string, r *creation) {
 		c.endCreation(name, kerr.UnknownTopicOrPartition, "topic %q was deleted", name)
 		return
 	}
-	if !t.quiet() || t.deleting || !c.has(zklayout.TopicPath(name)) {
+	if !t.isIdle() || t.deleting || !c.has(zklayout.TopicPath(name)) {
 		return
 	}
 	switch {
 	case t.value.ID != r.topic.ID:
 		c.endCreation(name, kerr.TopicAlreadyExists, "topic %q already exists", name)
-	case c.complete(t):
+	case c.hasAllStates(t):
 		c.endCreation(name, kerr.None, "")
 	}
 }
@@ -114,7 +114,7 @@ func (c *Controller) respondToElections() {
 	for _, tp := range slices.SortedFunc(maps.Keys(c.elections), compareTP) {
 		e := c.elections[tp]
 		t := c.topics[tp.Topic]
-		awaitsPlan := t != nil && (!t.quiet() || c.queued[tp])
+		awaitsPlan := t != nil && (!t.isIdle() || c.queued[tp])
 		awaitsWrite := t != nil && t.parts[tp.Partition] != nil && t.parts[tp.Partition].busy
 		if awaitsPlan || awaitsWrite {
 			continue
@@ -134,7 +134,7 @@ func (c *Controller) electionResult(t *topic, tp TopicPartition, e *election) (k
 		return kerr.UnknownTopicOrPartition, fmt.Sprintf("partition %s-%d does not exist", tp.Topic, tp.Partition)
 	}
 	s, replicas := t.parts[tp.Partition].state, t.value.Replicas[tp.Partition]
-	good := c.leads(s) && s.Pending != zklayout.PendingRecords
+	good := c.hasValidLeader(s) && s.Pending != zklayout.PendingRecords
 	if e.how == Preferred {
 		good = good && slices.Index(replicas, s.Leader) == 0
 	}
@@ -157,7 +157,7 @@ func compareTP(a, b TopicPartition) int {
 
 // respondToShutdown answers a shutdown once nothing is under way that could still take leadership from the broker.
 func (c *Controller) respondToShutdown(r shutdown) bool {
-	if _, ok := c.leaving[r.broker]; !ok {
+	if _, ok := c.shuttingDown[r.broker]; !ok {
 		c.refuse(r.token, kerr.StaleBrokerEpoch, "broker %d has gone or come back meanwhile", r.broker)
 		return true
 	}
@@ -174,7 +174,7 @@ func (c *Controller) respondToShutdown(r shutdown) bool {
 			if !hasState || (p.state.Leader != r.broker && !slices.Contains(p.state.ISR, r.broker)) {
 				continue
 			}
-			if p.busy || !t.quiet() || c.queued[TopicPartition{name, int32(n)}] {
+			if p.busy || !t.isIdle() || c.queued[TopicPartition{name, int32(n)}] {
 				return false
 			}
 			if p.state.Leader == r.broker {

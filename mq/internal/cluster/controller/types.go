@@ -24,7 +24,7 @@ type Node struct {
 	Path    string
 	Data    []byte // not kept
 	Version int32  // data version
-	Mzxid   int64  // of the last change; a node older than the one shown before is ignored
+	Mzxid   int64  // of the last change; a node older than the recorded one is ignored
 	Owner   int64  // ephemeral owner's session, 0 if none
 }
 

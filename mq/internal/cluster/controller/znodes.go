@@ -3,35 +3,29 @@ package controller
 import (
 	"bytes"
 	"fmt"
-	"maps"
-	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 )
 
-// whole stands for the whole topic where a partition index is expected.
-const whole int32 = -1
-
-// refusalsMax is how many consecutive writes of an unchanged topic may be refused.
-const refusalsMax = 8
-
 // znodes is the controller's view of the cluster: the latest version of each znode, and what follows from them.
 // (Brokers serve requests from metadata.Image, an immutable model of the same znodes.)
 type znodes struct {
-	seen  map[string]seen // every znode of a kind that matters
-	reads map[string]int  // paths being read again
+	seen  map[string]znodeVersion // every znode of a kind that matters
+	reads map[string]int          // paths being read again
 
+	// The value of /controller, and the session that owns that znode.
 	entry      zklayout.ControllerEntry
 	hasEntry   bool
 	entryOwner int64
 
+	// The value and the data version of /controller_epoch.
 	epoch        int32
 	epochVersion int32
 	hasEpoch     bool
 
-	brokers        map[int32]int64             // live brokers: incarnation
+	brokers        map[int32]int64             // the incarnations of the live brokers
 	features       map[int32]zklayout.Features // as of each broker's last registration
 	rackOf         map[int32]string            // of brokers that name one
 	unclean        map[string]bool             // dynamic unclean.leader.election.enable, by entity below /config/brokers
@@ -42,8 +36,8 @@ type znodes struct {
 	topicCounts
 }
 
-// seen is the known version of a znode.
-type seen struct {
+// znodeVersion is the known version of a znode.
+type znodeVersion struct {
 	version int32
 	mzxid   int64
 	local   bool // from our own write, and not read since
@@ -53,7 +47,7 @@ type seen struct {
 type topic struct {
 	name        string
 	value       zklayout.Topic
-	marked      zklayout.ID // the id in the topic's newest mark, even if that znode is gone
+	lastID      zklayout.ID // the id in the name of the topic's newest id znode, even if that znode is gone
 	exists      bool        // /brokers/topics/T is there and could be read
 	version     int32       // of /brokers/topics/T
 	deleting    bool        // under /admin/delete_topics
@@ -66,7 +60,7 @@ type topic struct {
 	writes   int  // writes of partitions under way
 	reads    int  // reads under way
 	refusals int  // consecutive refused writes
-	// postponed are the partitions whose turn came while the topic was busy.
+	// postponed are the partitions that left the queue while the topic was busy, and must be queued again.
 	postponed []int32
 }
 
@@ -76,7 +70,7 @@ type part struct {
 	version int32
 	exists  bool // the state znode is there and could be read
 	present bool // the state znode is there, readable or not
-	dir     bool // its parent is there
+	dir     bool // the state znode's parent exists
 	busy    bool // a write is under way
 }
 
@@ -91,10 +85,10 @@ type tombstone struct {
 
 func newZnodes() znodes {
 	return znodes{
-		seen: make(map[string]seen), reads: make(map[string]int), brokers: make(map[int32]int64), rackOf: make(map[int32]string), unclean: make(map[string]bool),
+		seen: make(map[string]znodeVersion), reads: make(map[string]int), brokers: make(map[int32]int64), rackOf: make(map[int32]string), unclean: make(map[string]bool),
 		features: make(map[int32]zklayout.Features),
 		topics:   make(map[string]*topic), tombstones: make(map[zklayout.ID]*tombstone), tombstoneQueue: make(map[zklayout.ID]bool),
-		tombstonesOf: make(map[string]map[zklayout.ID]*tombstone), topicCounts: topicCounts{alike: make(map[string][]string)},
+		tombstonesOf: make(map[string]map[zklayout.ID]*tombstone), topicCounts: topicCounts{byMetricName: make(map[string][]string)},
 	}
 }
 
@@ -131,7 +125,7 @@ func (c *Controller) setTombstone(id zklayout.ID, s *tombstone, exists bool) {
 			delete(c.tombstonesOf, name)
 		}
 	}
-	c.touch(name)
+	c.recheck(name)
 }
 
 // firstWithoutState returns the first partition without a state znode, or len(t.value.Replicas). It resumes from
@@ -159,8 +153,26 @@ func (p *znodes) has(path string) bool { _, ok := p.seen[path]; return ok }
 
 func compareID(a, b zklayout.ID) int { return bytes.Compare(a[:], b[:]) }
 
-// show records a znode unless a newer version is known. local means that the data comes from our own write.
-func (c *Controller) show(n Node, local bool) {
+// Put records a znode that the shell has read. It ignores paths that do not concern the controller.
+func (c *Controller) Put(n Node) { c.recordZnode(n, fromRead) }
+
+// Remove records that a znode did not exist at zxid. A zxid of 0 means now.
+func (c *Controller) Remove(path string, zxid int64) {
+	m, ok := c.seen[path]
+	switch {
+	case !ok || (zxid != 0 && m.mzxid > zxid):
+	case m.local && c.reads[path] == 0:
+		c.reread(path) // we have just written this path, so the deletion may be that of an earlier znode
+	default:
+		c.recordDeletion(path)
+	}
+}
+
+// The values of recordZnode's parameter local.
+const fromRead, fromOwnWrite = false, true
+
+// recordZnode records a znode unless a newer version is known. local means that the data comes from our own write.
+func (c *Controller) recordZnode(n Node, local bool) {
 	ref := zklayout.ParsePath(n.Path)
 	if ref.Kind == zklayout.KindOther {
 		return
@@ -170,13 +182,13 @@ func (c *Controller) show(n Node, local bool) {
 	if ok && !local && older {
 		return
 	}
-	same := ok && m == seen{version: n.Version, mzxid: n.Mzxid}
-	c.seen[n.Path] = seen{version: n.Version, mzxid: n.Mzxid, local: local}
+	same := ok && m == znodeVersion{version: n.Version, mzxid: n.Mzxid}
+	c.seen[n.Path] = znodeVersion{version: n.Version, mzxid: n.Mzxid, local: local}
 	if same {
 		return
 	}
 	if ref.Topic != "" {
-		c.touch(ref.Topic)
+		c.recheck(ref.Topic)
 		if t := c.topics[ref.Topic]; t != nil && !m.local && !local {
 			t.refusals = 0
 		}
@@ -200,16 +212,16 @@ func (c *Controller) decode(ref zklayout.Ref, n Node) (err error) {
 		var b zklayout.Broker
 		if b, err = zklayout.DecodeBroker(n.Data); err == nil {
 			c.rackOf[ref.Broker] = b.Rack
-			c.brokerLives(ref.Broker, b.Incarnation, &contact{endpoints: b.Endpoints, session: n.Owner})
+			c.recordRegistration(ref.Broker, b.Incarnation, &contact{endpoints: b.Endpoints, session: n.Owner})
 		}
 	case zklayout.KindIncarnation:
 		var v zklayout.Incarnation
 		v, err = zklayout.DecodeIncarnation(n.Data)
 		c.features[ref.Broker], c.failoverDirty = v.Features, true
 	case zklayout.KindSuspicion:
-		err = c.showSuspicion(ref.Broker, n.Data)
+		err = c.recordSuspicion(ref.Broker, n.Data)
 	case zklayout.KindReport:
-		err = c.showReport(ref.Broker, n.Data)
+		err = c.recordReport(ref.Broker, n.Data)
 	case zklayout.KindBrokerConfig:
 		var config map[string]string
 		if config, err = zklayout.DecodeConfig(n.Data); err == nil {
@@ -227,7 +239,7 @@ func (c *Controller) decode(ref zklayout.Ref, n Node) (err error) {
 		s := c.tombstone(ref.ID)
 		s.confirmed[ref.Broker] = true
 		c.tombstoneQueue[ref.ID] = true
-		c.touch(s.value.Topic)
+		c.recheck(s.value.Topic)
 	default:
 		if ref.Topic != "" {
 			return c.decodeTopic(ref, n)
@@ -263,8 +275,8 @@ func (c *Controller) decodeTopic(ref zklayout.Ref, n Node) (err error) {
 		t.part(ref.Partition).dir = true
 		return nil
 	case zklayout.KindTopicMark:
-		if n.Mzxid >= c.seen[zklayout.TopicMarkPath(t.name, t.marked)].mzxid {
-			t.marked = ref.ID
+		if n.Mzxid >= c.seen[zklayout.TopicMarkPath(t.name, t.lastID)].mzxid {
+			t.lastID = ref.ID
 		}
 	case zklayout.KindDeleteTopic:
 		t.deleting = true
@@ -276,7 +288,7 @@ func (c *Controller) decodeTopic(ref zklayout.Ref, n Node) (err error) {
 		}
 	}
 
-	c.enqueue(t.name, whole)
+	c.enqueue(t.name, wholeTopic)
 	return err
 }
 
@@ -323,8 +335,8 @@ func (t *topic) part(n int32) *part {
 	return p
 }
 
-// drop notes that a znode is gone.
-func (c *Controller) drop(path string) {
+// recordDeletion notes that a znode is gone.
+func (c *Controller) recordDeletion(path string) {
 	if _, ok := c.seen[path]; !ok {
 		return
 	}
@@ -341,7 +353,7 @@ func (c *Controller) drop(path string) {
 		if _, ok := c.brokers[ref.Broker]; ok {
 			delete(c.brokers, ref.Broker)
 			delete(c.rackOf, ref.Broker)
-			delete(c.leaving, ref.Broker)
+			delete(c.shuttingDown, ref.Broker)
 			delete(c.contacts, ref.Broker)
 			c.brokerChanged(ref.Broker)
 		}
@@ -369,7 +381,7 @@ func (c *Controller) drop(path string) {
 func (c *Controller) dropTopic(ref zklayout.Ref) {
 	t := c.topic(ref.Topic)
 	t.refusals = 0
-	c.touch(ref.Topic)
+	c.recheck(ref.Topic)
 
 	switch ref.Kind {
 	case zklayout.KindTopic:
@@ -389,7 +401,7 @@ func (c *Controller) dropTopic(ref zklayout.Ref) {
 		}
 	case zklayout.KindDeleteTopic:
 		t.deleting = false
-		if t.exists { // the topic stays, and its partitions were skipped while it was marked
+		if t.exists { // the topic stays, and its partitions were skipped while its deletion was pending
 			for p := range t.value.Replicas {
 				c.enqueue(t.name, int32(p))
 			}
@@ -397,74 +409,17 @@ func (c *Controller) dropTopic(ref zklayout.Ref) {
 	case zklayout.KindTopicConfig:
 		t.unclean, t.uncleanSet = false, false
 	}
-	c.enqueue(t.name, whole)
+	c.enqueue(t.name, wholeTopic)
 }
 
-// brokerLives records a registration. A broker that registers again has died and returned.
-func (c *Controller) brokerLives(broker int32, incarnation int64, k *contact) {
+// recordRegistration records a registration. A broker that registers again has died and returned.
+func (c *Controller) recordRegistration(broker int32, incarnation int64, k *contact) {
 	if was, ok := c.brokers[broker]; ok && was == incarnation {
 		return
 	}
 	c.brokers[broker], c.contacts[broker] = incarnation, k
-	if c.leaving[broker] != incarnation {
-		delete(c.leaving, broker)
+	if c.shuttingDown[broker] != incarnation {
+		delete(c.shuttingDown, broker)
 	}
 	c.brokerChanged(broker)
-}
-
-func (c *Controller) enqueue(topic string, partition int32) {
-	tp := TopicPartition{topic, partition}
-	if c.role.Active && !c.queued[tp] {
-		c.queued[tp] = true
-		c.queue = append(c.queue, tp)
-	}
-}
-
-func (c *Controller) enqueueTopic(t *topic) {
-	c.enqueue(t.name, whole)
-	for p := range t.value.Replicas {
-		c.enqueue(t.name, int32(p))
-	}
-}
-
-func (c *Controller) enqueueAll() {
-	for _, name := range slices.Sorted(maps.Keys(c.topics)) {
-		c.enqueueTopic(c.topics[name])
-	}
-	for id := range c.tombstones {
-		c.tombstoneQueue[id] = true
-	}
-}
-
-// enqueueBroker queues everything affected by a broker's death or return, starting with the partitions that it leads.
-func (c *Controller) enqueueBroker(broker int32) {
-	c.touchAll()
-	if !c.role.Active {
-		return
-	}
-
-	names := slices.Sorted(maps.Keys(c.topics))
-	for _, t := range c.topics {
-		t.refusals = 0 // something has changed
-	}
-	for _, led := range [...]bool{true, false} {
-		for _, name := range names {
-			t := c.topics[name]
-			for n, replicas := range t.value.Replicas {
-				p := t.parts[int32(n)]
-				switch {
-				case led:
-					if p != nil && p.state.Leader == broker {
-						c.enqueue(name, int32(n))
-					}
-				case slices.Contains(replicas, broker) || (p != nil && slices.Contains(p.state.ISR, broker)):
-					c.enqueue(name, int32(n))
-				}
-			}
-		}
-	}
-
-	for _, name := range names {
-		c.enqueue(name, whole)
-	}
 }

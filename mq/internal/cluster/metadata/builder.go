@@ -34,7 +34,7 @@ type Builder struct {
 	// reports are the health reports by broker. reportsDirty says that the next image needs a new diagnosis.
 	reports      map[int32]zklayout.Report
 	reportsDirty bool
-	// These flags mark the parts that have been copied for the next image.
+	// These flags say which parts have been copied for the next image.
 	brokersDirty, featuresDirty, deletingDirty, tombstonesDirty, configsDirty, otherDirty bool
 
 	suspicionsDirty bool
@@ -45,8 +45,8 @@ type Builder struct {
 type topicNodes struct {
 	topic          *zklayout.Topic // nil: the znode is missing or cannot be read
 	created, czxid int64
-	marked         zklayout.ID // of the newest mark
-	markCzxid      int64
+	lastID         zklayout.ID // from the name of the topic's newest id znode
+	lastIDCzxid    int64
 	version        int32 // of the topic's znode
 	config         map[string]string
 	states         map[int32]stateNode
@@ -88,7 +88,7 @@ func (b *Builder) Set(n Node) error {
 	if old, ok := b.seen[n.Path]; ok && old >= n.Mzxid {
 		return nil
 	}
-	b.see(n.Path, n.Mzxid)
+	b.recordMzxid(n.Path, n.Mzxid)
 	if ref.Kind == zklayout.KindACL || ref.Kind == zklayout.KindClientConfig {
 		return b.putSecurity(ref, n)
 	}
@@ -99,8 +99,8 @@ func (b *Builder) Set(n Node) error {
 	return err
 }
 
-// see records a znode's mzxid, or 0 if it is unknown, and updates the digest.
-func (b *Builder) see(path string, mzxid int64) {
+// recordMzxid records a znode's mzxid, or 0 if it is unknown, and updates the digest.
+func (b *Builder) recordMzxid(path string, mzxid int64) {
 	b.digest ^= digestOf(path, b.seen[path]) ^ digestOf(path, mzxid)
 	b.seen[path] = mzxid
 }
@@ -119,7 +119,7 @@ func (b *Builder) Remove(path string) {
 	if _, ok := b.seen[path]; !ok {
 		return
 	}
-	b.see(path, 0)
+	b.recordMzxid(path, 0)
 	delete(b.seen, path)
 	b.drop(zklayout.ParsePath(path))
 }
@@ -136,13 +136,13 @@ func (b *Builder) Missing(found map[string]bool) []string {
 	return gone
 }
 
-// topic returns what is known of a topic, and marks it for rebuilding.
+// topic returns what is known of a topic, and has the next image rebuild it.
 func (b *Builder) topic(name string) *topicNodes {
 	b.changed(name).whole = true
 	return b.known(name)
 }
 
-// states returns what is known of the states of a topic's partitions, and marks that one has changed.
+// states returns what is known of the states of a topic's partitions, and records that one has changed.
 func (b *Builder) states(ref zklayout.Ref) map[int32]stateNode {
 	c := b.changed(ref.Topic)
 	c.states = append(c.states, ref.Partition)
@@ -184,8 +184,8 @@ func (b *Builder) put(ref zklayout.Ref, n *Node) error {
 		nodes := b.topic(ref.Topic)
 		nodes.topic, nodes.created, nodes.czxid, nodes.version = &t, n.Ctime, n.Czxid, n.Version
 	case zklayout.KindTopicMark:
-		if nodes := b.topic(ref.Topic); n.Czxid >= nodes.markCzxid {
-			nodes.marked, nodes.markCzxid = ref.ID, n.Czxid
+		if nodes := b.topic(ref.Topic); n.Czxid >= nodes.lastIDCzxid {
+			nodes.lastID, nodes.lastIDCzxid = ref.ID, n.Czxid
 		}
 	case zklayout.KindTopicConfig:
 		c, err := zklayout.DecodeConfig(n.Data)
@@ -270,8 +270,8 @@ func (b *Builder) drop(ref zklayout.Ref) {
 	case zklayout.KindTopic:
 		b.topic(ref.Topic).topic = nil
 	case zklayout.KindTopicMark:
-		if nodes := b.topic(ref.Topic); nodes.marked == ref.ID {
-			nodes.marked, nodes.markCzxid = zklayout.ID{}, 0
+		if nodes := b.topic(ref.Topic); nodes.lastID == ref.ID {
+			nodes.lastID, nodes.lastIDCzxid = zklayout.ID{}, 0
 		}
 	case zklayout.KindTopicConfig:
 		b.topic(ref.Topic).config = nil
@@ -409,15 +409,15 @@ func (b *Builder) rebuild(next *Image, name string) {
 
 	n := b.topics[name]
 	if n.topic == nil {
-		if n.config == nil && len(n.states) == 0 && n.marked.IsZero() {
+		if n.config == nil && len(n.states) == 0 && n.lastID.IsZero() {
 			delete(b.topics, name)
 		}
 		return
 	}
 
 	t := &Topic{Name: name, ID: n.topic.ID, Created: n.created, Czxid: n.czxid, Version: n.version, Config: n.config, Partitions: make([]Partition, len(n.topic.Replicas))}
-	if t.ID.IsZero() && n.markCzxid >= n.czxid { // a tool has left out the id, and the controller is about to restore it
-		t.ID = n.marked
+	if t.ID.IsZero() && n.lastIDCzxid >= n.czxid { // a tool has left out the id, and the controller is about to restore it
+		t.ID = n.lastID
 	}
 	t.Adding, t.Removing = n.topic.Adding, n.topic.Removing
 	if t.Config == nil {

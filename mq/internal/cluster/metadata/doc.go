@@ -7,7 +7,8 @@
 // returns, and only then asks for the next Image. Until then the broker keeps using the previous Image. Before
 // any Image the caller also reads what Torn returns.
 //
-// An Image shares everything that did not change with its predecessor. Publishing one costs the topics that changed.
+// An Image shares everything that did not change with its predecessor. Building one takes time only for the topics that
+// changed.
 //
 // The package is pure. A Builder is not safe for concurrent use; an Image is.
 package metadata

@@ -236,7 +236,7 @@ func (img *Image) KeyBacklogs() bool {
 	return img.all(func(a zklayout.Features) bool { return a.KeyBacklogs })
 }
 
-// LargeQueues reports whether every live broker has the feature of that name.
+// LargeQueues reports whether every live broker supports 16 priorities, queue.locks.max and large delayed messages.
 func (img *Image) LargeQueues() bool {
 	return img.all(func(a zklayout.Features) bool { return a.LargeQueues })
 }

@@ -58,7 +58,7 @@ func (b *Builder) Hide(path string) {
 		b.security.hidden = map[string]bool{}
 	}
 	b.security.hidden[path] = true
-	b.see(path, 0)
+	b.recordMzxid(path, 0)
 	b.acls()
 }
 

@@ -66,10 +66,10 @@ func (k Kind) In(config map[string]string) (float64, bool) {
 }
 
 // Table has the limits of all entities, by kind. It does not change.
-type Table [len(Keys)]hashtrie.Map[Entity, []spelled]
+type Table [len(Keys)]hashtrie.Map[Entity, []znodeLimit]
 
-// spelled is the limit from one znode. An address has a znode for each spelling, and the lowest limit holds.
-type spelled struct {
+// znodeLimit is the limit from one znode. An address has a znode for each spelling, and the lowest limit holds.
+type znodeLimit struct {
 	address string
 	limit   float64
 }
@@ -85,9 +85,9 @@ func (t *Table) With(e Entity, config map[string]string) *Table {
 		e.IP.Name = ip.Unmap().WithZone("").String()
 	}
 	for k := range Kind(len(Keys)) {
-		limits := slices.DeleteFunc(slices.Clone(next[k].Get(e)), func(s spelled) bool { return s.address == address })
+		limits := slices.DeleteFunc(slices.Clone(next[k].Get(e)), func(s znodeLimit) bool { return s.address == address })
 		if limit, ok := k.In(config); ok {
-			limits = append(limits, spelled{address, limit})
+			limits = append(limits, znodeLimit{address, limit})
 		}
 		if len(limits) > 0 {
 			next[k] = next[k].With(e, limits)

@@ -155,7 +155,7 @@ func (d *Diagnosis) Equal(o *Diagnosis) bool {
 	return maps.Equal(d.live, o.live) && maps.EqualFunc(d.reports, o.reports, Report.Equal)
 }
 
-// Blamed reports whether a broker has to give way because links between brokers are cut.
+// Blamed reports whether a broker must give up its leaderships, because Diagnose blames it for broken links.
 func (d *Diagnosis) Blamed(broker int32) bool { return slices.Contains(d.blamed, broker) }
 
 // Cut reports whether a broker does not reach another, which has acknowledged that.

@@ -124,13 +124,13 @@ type PartitionState struct {
 	Suspect []int32
 	// Offline lists replicas in failed data directories. None is elected until its broker removes it from the list.
 	Offline []int32
-	// Damaged lists the replicas that wait for a repair or are being repaired, in the order of their turns. A leader
-	// admits none of them to the ISR. Each broker adds and removes its own entry.
+	// Damaged lists the replicas that wait for a repair or are being repaired, in the order in which they are repaired.
+	// A leader admits none of them to the ISR. Each broker adds and removes its own entry.
 	Damaged []int32
 	// Pending says why the leader does not serve yet. Clients are told that the partition has no leader.
 	Pending Pending
-	// Overruled lists replicas that may hold acknowledged records which the leader lacks. They set aside what they
-	// truncate. A replica leaves the list when it joins the ISR.
+	// Overruled lists replicas that may hold acknowledged records which the leader lacks. They save the records that
+	// they truncate in separate files. A replica leaves the list when it joins the ISR.
 	Overruled []int32
 	// Inherited is the latest tail that a leader committed without a record of its own epoch.
 	Inherited Tail

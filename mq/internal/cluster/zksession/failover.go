@@ -12,6 +12,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
 )
 
+// A killed broker's session lasts for seconds more, but its kernel closes its connections at once. This file does the
+// I/O by which the controller core notices such a death early. It only reports dials, and the core draws the
+// conclusions.
+//  1. watchPeer keeps an idle connection to each other broker, and dials again when that connection closes.
+//  2. The core suspects a broker whose port refuses, and moves its partitions.
+//  3. Meanwhile AwaitFailover delays the responses that would send clients to that broker.
+//  4. If this broker is wrongly suspected, watchPeers refutes that after RefuteAfter.
+
 const (
 	// A watched broker is dialed again after a pause that doubles from redialPause to RedialPauseMax. A connection that
 	// lasts RedialPauseMax resets the pause.
@@ -41,9 +49,9 @@ func (r *Controller) noteHangUp(ctx context.Context, broker int32) context.Cance
 }
 
 // AwaitFailover delays a response that would name a broker which has just died. Clients request metadata the moment
-// their connection breaks, and Java's client then waits 0.1 to 1 s before it asks again. A client that is already
-// working rarely asks for another reason, so if working is set, AwaitFailover first waits for this broker to notice the
-// death.
+// their connection breaks, and Java's client then waits 0.1 to 1 s before it asks again. working says that the client
+// has produced or fetched on this connection. Such a client usually asks because a broker has died, so AwaitFailover
+// first gives this broker time to notice that too.
 func (v *View) AwaitFailover(working bool) {
 	session := v.Session()
 	if session == nil {

@@ -45,8 +45,8 @@ type znodeSink interface {
 	remove(path string)
 }
 
-// metadataReader keeps a broker's image of the cluster. One recursive watch marks the paths that changed, and one
-// goroutine reads them and publishes the next image (R8). Events are only hints: a marked path is read whatever the
+// metadataReader keeps a broker's image of the cluster. One recursive watch collects the paths that changed, and one
+// goroutine reads them and publishes the next image (R8). Events are only hints: a dirty path is read whatever the
 // event said. So nothing depends on the order of events and reads, and a burst of changes to one znode costs one read.
 type metadataReader struct {
 	zk      *zk.Client
@@ -56,7 +56,7 @@ type metadataReader struct {
 
 	mu struct {
 		sync.Mutex
-		marked map[string]struct{}
+		dirty  map[string]struct{}
 		rescan bool
 	}
 	wake chan struct{}
@@ -86,7 +86,7 @@ func newMetadataReader(c *zk.Client, log *slog.Logger, sink znodeSink, publish f
 		zk: c, log: log, sink: sink, publish: publish,
 		wake: make(chan struct{}, 1), scanned: make(chan struct{}),
 	}
-	r.mu.marked = map[string]struct{}{}
+	r.mu.dirty = map[string]struct{}{}
 	r.mu.rescan = true
 	return r
 }
@@ -100,7 +100,7 @@ func (r *metadataReader) watch(ctx context.Context) error {
 	return err
 }
 
-// event marks a changed path. It runs on the ZooKeeper client's goroutine.
+// event notes a changed path. It runs on the ZooKeeper client's goroutine.
 func (r *metadataReader) event(ev zk.Event) {
 	switch ev.Type {
 	case zk.EventResync:
@@ -110,16 +110,16 @@ func (r *metadataReader) event(ev zk.Event) {
 		r.wakeUp()
 	case zk.EventCreated, zk.EventDeleted, zk.EventDataChanged:
 		if zklayout.ParsePath(ev.Path).Kind != zklayout.KindOther {
-			r.mark(ev.Path)
+			r.invalidate(ev.Path)
 		}
 	}
 }
 
-// mark queues znodes to be read again.
-func (r *metadataReader) mark(paths ...string) {
+// invalidate queues znodes to be read again.
+func (r *metadataReader) invalidate(paths ...string) {
 	r.mu.Lock()
 	for _, p := range paths {
-		r.mu.marked[p] = struct{}{}
+		r.mu.dirty[p] = struct{}{}
 	}
 	r.mu.Unlock()
 	r.wakeUp()
@@ -129,7 +129,7 @@ func (r *metadataReader) wakeUp() {
 	wake.Up(r.wake)
 }
 
-// run reads what is marked until ctx ends.
+// run reads the dirty paths and publishes images, until ctx ends.
 func (r *metadataReader) run(ctx context.Context) {
 	(&metadataLoop{metadataReader: r, builder: metadata.NewBuilder()}).run(ctx)
 }
@@ -137,16 +137,16 @@ func (r *metadataReader) run(ctx context.Context) {
 func (r *metadataLoop) run(ctx context.Context) {
 	for tookBefore := time.Duration(0); ; {
 		r.mu.Lock()
-		marked, rescan := r.mu.marked, r.mu.rescan
-		r.mu.marked, r.mu.rescan = map[string]struct{}{}, false
+		dirty, rescan := r.mu.dirty, r.mu.rescan
+		r.mu.dirty, r.mu.rescan = map[string]struct{}{}, false
 		r.mu.Unlock()
 		var err error
 		switch {
 		case rescan:
 			err = r.scan(ctx)
-		case len(marked) > 0:
-			paths := make([]string, 0, len(marked))
-			for p := range marked {
+		case len(dirty) > 0:
+			paths := make([]string, 0, len(dirty))
+			for p := range dirty {
 				paths = append(paths, p)
 			}
 			err = r.read(ctx, paths)
@@ -177,8 +177,10 @@ func (r *metadataLoop) run(ctx context.Context) {
 		took := time.Since(began)
 		r.publish(img, changed)
 		r.once.Do(func() { close(r.scanned) })
-		if took, tookBefore = min(took, tookBefore), took; !rescan && took > imageCheap {
-			_ = retry.Sleep(ctx, min(imagePauseFactor*took, RetryPause))
+		quicker := min(took, tookBefore)
+		tookBefore = took
+		if !rescan && quicker > imageCheap {
+			_ = retry.Sleep(ctx, min(imagePauseFactor*quicker, RetryPause))
 		}
 	}
 }
@@ -186,7 +188,7 @@ func (r *metadataLoop) run(ctx context.Context) {
 // read reads znodes and passes them to the builder and the sink.
 func (r *metadataLoop) read(ctx context.Context, paths []string) error {
 	if w := r.own.Load(); w != nil {
-		if i := slices.Index(paths, w.path); i >= 0 && r.showOwn(ctx, w) {
+		if i := slices.Index(paths, w.path); i >= 0 && r.deliverOwnWrite(ctx, w) {
 			paths = slices.Delete(paths, i, i+1)
 		}
 	}
@@ -201,7 +203,7 @@ func (r *metadataLoop) read(ctx context.Context, paths []string) error {
 			return err
 		}
 		for i := range results {
-			r.show(paths[i], &results[i])
+			r.deliver(paths[i], &results[i])
 		}
 		paths = paths[n:]
 	}
@@ -217,15 +219,15 @@ func (r *metadataLoop) readTorn(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		r.show(list, &results[0])
-		r.show(journal, &results[1])
+		r.deliver(list, &results[0])
+		r.deliver(journal, &results[1])
 	}
 	return nil
 }
 
-// showOwn applies the value of this broker's own write without reading it back. It returns false if the znode no longer
-// holds that value.
-func (r *metadataLoop) showOwn(ctx context.Context, w *ownWrite) bool {
+// deliverOwnWrite applies the value of this broker's own write without reading it back. It returns false if the znode
+// no longer holds that value.
+func (r *metadataLoop) deliverOwnWrite(ctx context.Context, w *ownWrite) bool {
 	r.own.CompareAndSwap(w, nil)
 	select {
 	case <-w.done: // the event precedes the write's response; a read would queue behind that response too
@@ -236,7 +238,7 @@ func (r *metadataLoop) showOwn(ctx context.Context, w *ownWrite) bool {
 	if err != nil || stat.Mzxid != w.mzxid {
 		return false
 	}
-	r.show(w.path, &zk.OpResult{Data: w.data, Stat: stat})
+	r.deliver(w.path, &zk.OpResult{Data: w.data, Stat: stat})
 	return true
 }
 
@@ -253,8 +255,8 @@ func (r *metadataLoop) multiRead(ctx context.Context, ops []zk.Op) ([]zk.OpResul
 	return append(results, rest...), err
 }
 
-// show passes the result of reading one znode to the builder and the sink.
-func (r *metadataLoop) show(path string, res *zk.OpResult) {
+// deliver passes the result of reading one znode to the builder and the sink.
+func (r *metadataLoop) deliver(path string, res *zk.OpResult) {
 	if res.Err != nil {
 		if !errors.Is(res.Err, zk.ErrNoNode) {
 			r.log.Warn("a znode cannot be read", "path", path, "err", res.Err)
@@ -316,7 +318,7 @@ func (r *metadataLoop) scanChunk(ctx context.Context, paths []string, found map[
 		existingACL := kind == zklayout.KindACL && !errors.Is(get.Err, zk.ErrNoNode)
 		if readable || existingACL {
 			found[p] = true
-			r.show(p, get)
+			r.deliver(p, get)
 		}
 		if list.Err == nil {
 			for _, name := range list.Children {

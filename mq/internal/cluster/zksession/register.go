@@ -102,7 +102,7 @@ func (s *Session) Register(ctx context.Context, r Registration) error {
 				other, _ := zklayout.DecodeBroker(data)
 				s.cfg.Logger.Info("waiting for the session of this broker's former process to end", "registered at", other.Endpoints)
 			}
-			if errors.Is(err, zk.ErrBadVersion) && s.overtaken(ctx, version) {
+			if errors.Is(err, zk.ErrBadVersion) && s.incarnationChanged(ctx, version) {
 				return fmt.Errorf("another broker is starting as broker %d: %w", s.cfg.BrokerID, err)
 			}
 			_ = retry.Sleep(ctx, RetryPause)
@@ -113,7 +113,7 @@ func (s *Session) Register(ctx context.Context, r Registration) error {
 		break
 	}
 
-	s.inc.Store(reg.Incarnation)
+	s.incarnation.Store(reg.Incarnation)
 	return nil
 }
 
@@ -137,9 +137,9 @@ func (s *Session) AwaitRegistrations(ctx context.Context) {
 	})
 }
 
-// overtaken reports whether another process has raised the broker's incarnation. That is not the only cause of a bad
-// version in Register: other brokers may just have replaced the former process as the controller.
-func (s *Session) overtaken(ctx context.Context, version int32) bool {
+// incarnationChanged reports whether another process has raised the broker's incarnation. That is not the only cause of
+// a bad version in Register: other brokers may just have replaced the former process as the controller.
+func (s *Session) incarnationChanged(ctx context.Context, version int32) bool {
 	_, st, err := s.ZK.Get(ctx, zklayout.IncarnationPath(s.cfg.BrokerID))
 	return err == nil && st.Version != version
 }

@@ -10,8 +10,9 @@ import (
 
 // This file has what a cluster or a node does in its own ensemble before it starts its brokers again.
 
-// RestoredChroot returns the chroot that a restore has noted in an ensemble, or "". It counts only while there is no
-// cluster at the root, so that nobody can lead brokers away from theirs. z has no chroot.
+// RestoredChroot returns the chroot that a restore has recorded in an ensemble, or "". It ignores the record if there
+// is a cluster at the root, since any client could otherwise redirect that cluster's brokers. The client z must have no
+// chroot.
 func RestoredChroot(ctx context.Context, z *zk.Client) (string, error) {
 	found, err := z.MultiRead(ctx, zk.GetOp(zklayout.ChrootPath), zk.GetOp(zklayout.IncarnationsPath))
 	if err != nil || found[0].Err != nil || !errors.Is(found[1].Err, zk.ErrNoNode) {
@@ -20,8 +21,8 @@ func RestoredChroot(ctx context.Context, z *zk.Client) (string, error) {
 	return string(found[0].Data), nil
 }
 
-// DropRegistration deletes a broker's registration if it is dead, and with it that session's claim to be the
-// controller. z sees them below chroot. After an error the broker waits for that session.
+// DropRegistration deletes a broker's registration below chroot, if dead returns true for it. If the same session holds
+// /controller, it deletes that too. It reports no error: the new broker then just waits for the session to expire.
 func DropRegistration(ctx context.Context, z *zk.Client, chroot string, id int32, dead func(zk.Stat) bool) {
 	own, controller := chroot+zklayout.BrokerPath(id), chroot+zklayout.ControllerPath
 	found, err := z.MultiRead(ctx, zk.GetOp(own), zk.GetOp(controller))

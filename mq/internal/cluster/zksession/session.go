@@ -25,13 +25,13 @@ type Session struct {
 	// Controller is the broker's controller core.
 	Controller *Controller
 
-	view   *View
-	cfg    *brokercfg.Config
-	ctx    context.Context
-	cancel context.CancelFunc
-	wg     sync.WaitGroup
-	reader *metadataReader
-	inc    atomic.Int64
+	view        *View
+	cfg         *brokercfg.Config
+	ctx         context.Context
+	cancel      context.CancelFunc
+	wg          sync.WaitGroup
+	reader      *metadataReader
+	incarnation atomic.Int64
 	// confirming has the ids of deleted topics whose confirmations are being written.
 	confirming sync.Map
 }
@@ -40,10 +40,10 @@ type Session struct {
 func (s *Session) Context() context.Context { return s.ctx }
 
 // Incarnation returns the incarnation that the broker is registered with, or -1 before it is registered.
-func (s *Session) Incarnation() int64 { return s.inc.Load() }
+func (s *Session) Incarnation() int64 { return s.incarnation.Load() }
 
 // Reread makes the metadata reader read a znode again and publish a new image.
-func (s *Session) Reread(path string) { s.reader.mark(path) }
+func (s *Session) Reread(path string) { s.reader.invalidate(path) }
 
 // Write executes a multi whose first operation leaves data in the znode at path. The next image may keep data instead
 // of reading it back, so the caller must not change it.

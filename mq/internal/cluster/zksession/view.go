@@ -66,7 +66,7 @@ func (v *View) Begin(ctx context.Context) (*Session, error) {
 	}
 
 	s := &Session{view: v, cfg: cfg, ZK: c}
-	s.inc.Store(-1)
+	s.incarnation.Store(-1)
 	s.ctx, s.cancel = context.WithCancel(v.ctx)
 	id, err := prepareEnsemble(ctx, c, cfg, func() zklayout.ID { return zklayout.NewID(v.cfg.Random()) })
 	if err == nil {

@@ -65,7 +65,7 @@ func (p *Policy) withoutLogin(ctx context.Context, c *zk.Client, self int32, bro
 	if list, _, err := c.ACL(ctx, zklayout.BrokerIDsPath); err != nil || !worldWrites(list) {
 		return nil, err
 	}
-	if p.private() {
+	if p.isNode() {
 		members, _, err := c.Config(ctx)
 		if err != nil {
 			return nil, err
@@ -110,7 +110,7 @@ func (w *walk) run(ctx context.Context) error {
 		single = append(single, "/")
 	}
 	for _, path := range single {
-		if _, err := w.close(ctx, path); err != nil {
+		if _, err := w.closeZnode(ctx, path); err != nil {
 			return err
 		}
 	}
@@ -131,8 +131,8 @@ func (w *walk) run(ctx context.Context) error {
 
 // visit sets a znode's ACL, and adds its children to the next level.
 func (w *walk) visit(ctx context.Context, path string) error {
-	st, err := w.close(ctx, path)
-	childrenStayOpen := path == consumersPath && !w.policy.private()
+	st, err := w.closeZnode(ctx, path)
+	childrenStayOpen := path == consumersPath && !w.policy.isNode()
 	if err != nil || st.NumChildren == 0 || childrenStayOpen {
 		return err
 	}
@@ -145,8 +145,8 @@ func (w *walk) visit(ctx context.Context, path string) error {
 	return w.tolerateLocked(path, err)
 }
 
-// close gives a znode the brokers' ACL, unless it is already closed.
-func (w *walk) close(ctx context.Context, path string) (zk.Stat, error) {
+// closeZnode gives a znode the brokers' ACL, unless it is already closed.
+func (w *walk) closeZnode(ctx context.Context, path string) (zk.Stat, error) {
 	list, st, err := w.client.ACL(ctx, path)
 	if err == nil && w.policy.isClosed(path, list) {
 		return st, nil

@@ -39,7 +39,7 @@ func (p *Policy) SetChroot(chroot string) {
 	}
 }
 
-func (p *Policy) private() bool { return len(p.owners) > 0 }
+func (p *Policy) isNode() bool { return len(p.owners) > 0 }
 
 // ACL returns the ACL for a znode that is about to be created; nil is open to all.
 func (p *Policy) ACL(path string) []zk.ACL {
@@ -56,7 +56,7 @@ func (p *Policy) ACL(path string) []zk.ACL {
 
 func (p *Policy) closedACL(path string) []zk.ACL {
 	switch {
-	case p.private() || holdsPasswords(path):
+	case p.isNode() || holdsPasswords(path):
 		return p.ownersACL()
 	case strings.HasPrefix(path, consumersPath+"/"):
 		return nil
@@ -65,7 +65,7 @@ func (p *Policy) closedACL(path string) []zk.ACL {
 }
 
 func (p *Policy) ownersACL() (list []zk.ACL) {
-	if !p.private() {
+	if !p.isNode() {
 		return []zk.ACL{zk.AuthACL(zk.PermAll)}
 	}
 	for _, id := range p.owners {
@@ -78,7 +78,7 @@ func (p *Policy) ownersACL() (list []zk.ACL) {
 // operator has granted to named identities.
 func (p *Policy) isClosed(path string, list []zk.ACL) bool {
 	want := p.closedACL(path)
-	if p.private() {
+	if p.isNode() {
 		return len(list) == len(want) && !slices.ContainsFunc(want, func(a zk.ACL) bool { return !slices.Contains(list, a) })
 	}
 	return worldPerms(list)&^worldPerms(want) == 0

@@ -61,7 +61,7 @@ type Host struct {
 
 	mu struct {
 		sync.RWMutex
-		// deleted says when topics were deleted, in milliseconds, for partitions that are loaded later.
+		// deleted has the times, in milliseconds, at which topics were deleted. Shards that load later need them.
 		deleted map[string]int64
 		swept   int // the size of deleted after old entries were last removed
 	}

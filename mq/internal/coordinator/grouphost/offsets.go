@@ -16,7 +16,7 @@ import (
 
 // MetadataBytesMax implements backend.Offsets.
 func (g *Host) MetadataBytesMax(name string) int {
-	if strings.HasSuffix(name, share.RedriveSuffix) { // a copy of the cluster commits what markLetters has stored
+	if strings.HasSuffix(name, share.RedriveSuffix) { // a copy of the cluster commits what commitRedriven has stored
 		return share.RedrivenBytesMax
 	}
 	return g.cfg.Broker.OffsetMetadataBytesMax

@@ -33,11 +33,11 @@ func (g *Host) Manage(ctx context.Context, r *queueadmin.Request, rights backend
 	case queueadmin.Describe:
 		return g.describeQueues(ctx, r.Queues)
 	case queueadmin.MarkLetters:
-		return []queueadmin.Result{{Name: q.Name, Error: g.markLetters(ctx, q), RedrivenBytesMax: share.RedrivenBytesMax}}
+		return []queueadmin.Result{{Name: q.Name, Error: g.commitRedriven(ctx, q), RedrivenBytesMax: share.RedrivenBytesMax}}
 	case queueadmin.Delete:
 		return outcome(g.deleteQueue(ctx, string(q.Name)))
 	case queueadmin.Users:
-		if err := g.deletable(q); err != nil {
+		if err := g.checkDeletable(q); err != nil {
 			return outcome(err)
 		}
 	}
@@ -148,9 +148,9 @@ func (g *Host) redriven(q *queueadmin.Queue) (map[int32]queueadmin.Position, ker
 	return positions, kerr.None
 }
 
-// markLetters joins a queue's stored share.Redriven with those of a request. Concurrent requests take turns, so that
-// none undoes another.
-func (g *Host) markLetters(ctx context.Context, q *queueadmin.Queue) *queueadmin.Error {
+// commitRedriven adds the dead letters that a request lists to those that the queue has already dealt with. It holds
+// the group's lock, so that concurrent requests do not overwrite each other.
+func (g *Host) commitRedriven(ctx context.Context, q *queueadmin.Queue) *queueadmin.Error {
 	name := string(q.Name) + share.RedriveSuffix
 	lock := g.groupLocks[classicgroup.PartitionFor(name, int32(len(g.groupLocks)))]
 	select {
@@ -184,8 +184,8 @@ func (g *Host) markLetters(ctx context.Context, q *queueadmin.Queue) *queueadmin
 	return queueadmin.Refusal(code, "committing the offsets of group %s", name)
 }
 
-// deletable returns why a queue cannot be deleted, if the request asks that. The broker is its coordinator.
-func (g *Host) deletable(q *queueadmin.Queue) *queueadmin.Error {
+// checkDeletable returns why a queue cannot be deleted, or nil. It checks only if the request prepares a deletion.
+func (g *Host) checkDeletable(q *queueadmin.Queue) *queueadmin.Error {
 	if !q.Deleting {
 		return nil
 	}

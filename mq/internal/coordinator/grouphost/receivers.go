@@ -16,7 +16,16 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
-// groupLocks lets one update of a registry run at a time. Groups share the slots by their hash.
+// Each receiver of a queue brings its own configuration, and during a deployment old and new receivers disagree. The
+// queue must then satisfy all of them. So the coordinator keeps a registry of their configurations in the group's
+// configuration, from which the partitions' leaders read the combined settings.
+//  1. After a heartbeat, Agree locks the group and computes the new registry (planRegistry).
+//  2. If the registry has changed, Agree waits for the newest configuration, computes it again, and writes it.
+//  3. Agree returns the combined settings. If the group is stable it adds a stamp, a hash of what they depend on.
+//  4. While the stamp stays valid, the receiver needs only Renew, which is cheaper than a heartbeat.
+
+// groupLocks lets one update of a group's registry, or of its redriven offsets, run at a time. Groups share the locks
+// by the hash of their names. A lock is a channel, so that a request can give up waiting.
 type groupLocks [64]chan struct{}
 
 func newGroupLocks() (t groupLocks) {
@@ -66,7 +75,8 @@ func (g *Host) Agree(ctx context.Context, name, member string, own *share.Receiv
 	return a, out
 }
 
-// levelsOf returns the Levels and KeepsFinished of a share.Agreement.
+// levelsOf returns how many priorities of a queue have a topic, and whether any of those topics keeps finished
+// messages.
 func levelsOf(img *metadata.Image, topic string) (levels int, keepsFinished bool) {
 	name := append(make([]byte, 0, 300), topic...)
 	for level := range share.PrioritiesMax {
@@ -146,7 +156,7 @@ func (g *Host) planRegistry(name, member string, own *share.ReceiverConfig) (c r
 	return c, kerr.None
 }
 
-// updateRegistry brings a group's registry up to date with its members. The caller has the group's turn.
+// updateRegistry brings a group's registry up to date with its members. The caller holds the group's lock.
 func (g *Host) updateRegistry(ctx context.Context, name, member string, own *share.ReceiverConfig) backend.Outcome {
 	c, code := g.planRegistry(name, member, own)
 	if len(c.changes) > 0 { // the image may lack what another broker has written

@@ -142,9 +142,9 @@ func fatalRefusal[R kerr.Code | txn.Granted](reply R) bool {
 	return false
 }
 
-// ifCurrent calls refuse once the ensemble has confirmed that the shard has no successor, and otherwise failed. A
-// refusal writes nothing, so no follower would reveal to a replaced coordinator that the transaction has gone on
-// elsewhere.
+// ifCurrent calls refuse once the ensemble has confirmed that this broker still leads the shard, and otherwise calls
+// failed. A replaced coordinator usually finds out when a write fails. A refusal writes nothing, and could fence a
+// producer whose transaction has gone on at the new coordinator.
 func (t *Host) ifCurrent(s *txnShard, refuse func(), failed func(kerr.Code)) {
 	session, p := t.cfg.View.Session(), t.cfg.View.Image().Partition(backend.TxnTopic, s.Partition())
 	if session == nil || p == nil || p.State.LeaderEpoch != s.Epoch() {

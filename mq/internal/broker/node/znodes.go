@@ -1,0 +1,135 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// nodesPath holds, in decimal, the number of nodes to which the cluster has finished growing. An ephemeral child, named
+// by an id, holds the line that a node at a new address wants in the ensemble's configuration. Persistent children
+// record removals, see departures.
+const nodesPath = zklayout.NodesPath
+
+// readGrown reads nodesPath and its children. The first node creates that znode, before any node can have joined the
+// initial ones.
+func (n *Node) readGrown(ctx context.Context, members zk.Membership) (zk.Stat, error) {
+	for {
+		data, st, err := n.super.Get(ctx, nodesPath)
+		if err == nil {
+			grownTo, _ := strconv.Atoi(string(data)) // an unreadable value makes the cluster grow again
+			var gone *departures
+			if gone, err = readDepartures(ctx, n.super, st); err == nil {
+				n.departures.Store(gone)
+				n.grownTo.Store(int64(grownTo))
+			}
+		}
+		if !errors.Is(err, zk.ErrNoNode) {
+			return st, err
+		}
+		if err := n.createGrown(ctx, len(members.Servers)); err != nil && !errors.Is(err, zk.ErrNodeExists) {
+			return st, err
+		}
+	}
+}
+
+// createGrown creates nodesPath. No node has started its broker yet, so any brokers on record are those of a Cluster or
+// a restore that has made the data. If they are fewer than the nodes, the cluster has yet to grow.
+func (n *Node) createGrown(ctx context.Context, nodes int) error {
+	brokers, _, err := n.super.Children(ctx, zklayout.IncarnationsPath)
+	if err != nil && !errors.Is(err, zk.ErrNoNode) {
+		return err
+	}
+	if len(brokers) > 0 {
+		nodes = min(nodes, len(brokers))
+	}
+	if err := zksession.EnsurePaths(ctx, &n.cfg.Broker, n.super, path.Dir(nodesPath)); err != nil {
+		return err
+	}
+	_, err = n.super.Create(ctx, nodesPath, fmt.Append(nil, nodes), zk.Persistent, n.cfg.Broker.Znodes.ACL(nodesPath)...)
+	return err
+}
+
+// departures are the nodes that are being removed, and those that were.
+type departures struct{ leaving, removed []int32 }
+
+func (d *departures) has(id int32) bool {
+	return slices.Contains(d.leaving, id) || slices.Contains(d.removed, id)
+}
+
+// readDepartures reads the children of nodesPath, whose Stat is given.
+func readDepartures(ctx context.Context, c *zk.Client, nodes zk.Stat) (*departures, error) {
+	d := new(departures)
+	if nodes.NumChildren == 0 {
+		return d, nil
+	}
+	names, _, err := c.Children(ctx, nodesPath)
+	for _, name := range names {
+		for prefix, ids := range map[string]*[]int32{zklayout.LeavingPrefix: &d.leaving, zklayout.RemovedPrefix: &d.removed} {
+			text, is := strings.CutPrefix(path.Join(nodesPath, name), prefix)
+			if id, err := strconv.ParseInt(text, 10, 32); is && err == nil {
+				*ids = append(*ids, int32(id))
+			}
+		}
+	}
+	slices.Sort(d.leaving)
+	return d, err
+}
+
+// asSuper calls fn with the node's super user session, which it begins if needed, and the ensemble's configuration.
+func (n *Node) asSuper(ctx context.Context, fn func(context.Context, zk.Membership) error) error {
+	ctx, cancel := context.WithTimeout(ctx, zksession.CallTimeout)
+	defer cancel()
+	if n.super != nil && n.super.Err() != nil {
+		n.super.Abandon()
+		n.super = nil
+	}
+	if n.super == nil {
+		cfg := n.cfg.Broker.Zookeeper
+		cfg.Auth, cfg.OnState = append(slices.Clone(cfg.Auth), zk.DigestAuth("node", n.password)), nil
+		c, err := zk.Connect(ctx, cfg)
+		if err != nil {
+			return err
+		}
+		n.super = c
+	}
+	members, _, err := n.super.Config(ctx)
+	if err == nil && members.Version == 0 {
+		err = zk.ErrReconfigInProgress // the first leader is writing it
+	}
+	if err != nil {
+		return err
+	}
+	return fn(ctx, members)
+}
+
+// reconfigure adds servers to members, or replaces their entries. It fails if members is no longer in force.
+func (n *Node) reconfigure(ctx context.Context, members zk.Membership, servers ...zk.ServerSpec) error {
+	change := zk.Reconfiguration{Joining: servers, Version: members.Version}
+	// ZooKeeper accepts a server without a client address only in a whole list.
+	if slices.ContainsFunc(servers, func(s zk.ServerSpec) bool { return s.Client == "" }) {
+		kept := slices.DeleteFunc(slices.Clone(members.Servers), func(old zk.ServerSpec) bool {
+			return slices.ContainsFunc(servers, func(s zk.ServerSpec) bool { return s.ID == old.ID })
+		})
+		change.Joining, change.Members = nil, append(kept, servers...)
+	}
+	_, _, err := n.super.Reconfig(ctx, change)
+	return err
+}
+
+// isRetriable reports whether an error of the ensemble is worth a retry.
+func isRetriable(err error) bool {
+	if errors.Is(err, ErrRemoved) {
+		return false
+	}
+	raced := errors.Is(err, zk.ErrBadVersion) || errors.Is(err, zk.ErrReconfigInProgress)
+	return raced || zksession.OutcomeOf(err) == zklayout.Unknown || errors.Is(err, zk.ErrNewConfigNoQuorum)
+}

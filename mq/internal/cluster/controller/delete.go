@@ -1,0 +1,135 @@
+package controller
+
+import (
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+)
+
+// A broker may be down while a topic is deleted, and must later be able to tell a deleted topic from lost metadata. So
+// brokers delete a topic's data only when they see its tombstone, and the tombstone stays until all have done so (R12).
+//  1. A client's request, or one of Kafka's tools, creates /admin/delete_topics/TOPIC.
+//  2. planDeletion creates the tombstone, and deletes the topic's znodes.
+//  3. Each assigned broker deletes its data, and creates a confirmation below the tombstone.
+//  4. planTombstone deletes the tombstone once all confirmations exist.
+
+// planDeletion replaces a topic by its tombstone. A large topic takes several multis, of which the last deletes the
+// topic's own znode.
+func (c *Controller) planDeletion(t *topic) {
+	if t.writes > 0 {
+		return
+	}
+	if !c.has(zklayout.TopicPath(t.name)) {
+		t.busy = true
+		c.writeFenced("no topic "+t.name+" to delete", pendingWrite{topic: t.name}, zklayout.Delete(zklayout.DeleteTopicPath(t.name), zklayout.AnyVersion))
+		return
+	}
+	if c.cfg.KeepTopics && !c.has(zklayout.TombstonePath(t.value.ID)) {
+		t.busy = true
+		c.writeFenced("keep topic "+t.name, pendingWrite{topic: t.name}, zklayout.Delete(zklayout.DeleteTopicPath(t.name), zklayout.AnyVersion))
+		return
+	}
+	if !t.exists {
+		return // without a readable assignment, the tombstone could not list the brokers that hold data
+	}
+	if t.value.ID.IsZero() {
+		c.planTopic(t)
+		return
+	}
+
+	id := t.value.ID
+	var ops []zklayout.Op
+	if !c.has(zklayout.TombstonePath(id)) {
+		ops = append(ops, zklayout.Create(zklayout.TombstonePath(id), zklayout.EncodeTombstone(zklayout.Tombstone{Topic: t.name, ID: id, Replicas: t.value.Replicas})))
+	}
+	left := 0
+	for _, p := range sortedParts(t) {
+		part := t.part(p)
+		if !part.present && !part.dir {
+			continue
+		}
+		left++
+		if left > c.cfg.ChunkMax {
+			break
+		}
+		ops = append(ops, deleteOps(c.existingPaths(zklayout.StatePath(t.name, p), zklayout.PartitionPath(t.name, p)))...)
+	}
+
+	ops = slices.Insert(ops, 0, zklayout.Check(zklayout.TopicPath(t.name), t.version))
+	if left <= c.cfg.ChunkMax {
+		ops = append(ops[1:], deleteOps(c.existingPaths(zklayout.PartitionsPath(t.name), zklayout.TopicMarkPath(t.name, id)))...)
+		ops = append(ops, zklayout.Delete(zklayout.TopicPath(t.name), t.version))
+		ops = append(ops, deleteOps(c.existingPaths(zklayout.TopicConfigPath(t.name), zklayout.DeleteTopicPath(t.name)))...)
+	}
+	t.busy = true
+	c.writeFenced("delete topic "+t.name, pendingWrite{topic: t.name}, ops...)
+}
+
+// sortedParts returns the numbers of every partition that has a znode or should have.
+func sortedParts(t *topic) []int32 {
+	all := make([]int32, 0, len(t.parts))
+	for p := range t.value.Replicas {
+		all = append(all, int32(p))
+	}
+	for p := range t.parts {
+		if int(p) >= len(t.value.Replicas) {
+			all = append(all, p)
+		}
+	}
+	slices.Sort(all)
+	return all
+}
+
+func (c *Controller) existingPaths(paths ...string) []string {
+	return slices.DeleteFunc(paths, func(p string) bool { return !c.has(p) })
+}
+
+func deleteOps(paths []string) []zklayout.Op {
+	ops := make([]zklayout.Op, 0, len(paths))
+	for _, p := range paths {
+		ops = append(ops, zklayout.Delete(p, zklayout.AnyVersion))
+	}
+	return ops
+}
+
+func (c *Controller) planTombstones() {
+	if len(c.inFlight) >= c.cfg.WritesMax {
+		return
+	}
+	for _, id := range slices.SortedFunc(maps.Keys(c.tombstoneQueue), compareID) {
+		if len(c.inFlight) >= c.cfg.WritesMax {
+			return
+		}
+		delete(c.tombstoneQueue, id)
+		c.planTombstone(id)
+	}
+}
+
+// planTombstone removes a tombstone that every assigned broker has confirmed.
+func (c *Controller) planTombstone(id zklayout.ID) {
+	s := c.tombstones[id]
+	if s == nil || !s.exists {
+		return
+	}
+	if s.busy || s.reads > 0 {
+		return
+	}
+	if t := c.topics[s.value.Topic]; t != nil && t.exists && t.value.ID == id {
+		return // the topic's znodes are still being deleted
+	}
+	for _, b := range s.value.Brokers() {
+		if !s.confirmed[b] {
+			return
+		}
+	}
+	var ops []zklayout.Op
+	for b := range s.confirmed {
+		ops = append(ops, zklayout.Delete(zklayout.TombstoneConfirmPath(id, b), zklayout.AnyVersion))
+	}
+	slices.SortFunc(ops, func(a, b zklayout.Op) int { return strings.Compare(a.Path, b.Path) })
+	s.busy = true
+	c.writeFenced("topic "+s.value.Topic+" is gone everywhere", pendingWrite{tombstone: id},
+		append(ops, zklayout.Delete(zklayout.TombstonePath(id), zklayout.AnyVersion))...)
+}

@@ -1,0 +1,198 @@
+package controller
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+)
+
+// This file decides the leader and the ISR of one partition. A leader must have every acknowledged record. So a clean
+// election picks only a member of the ISR whose data is trusted. An unclean election gives that up, and needs the
+// topic's setting or an operator's request.
+//
+// desiredState applies the first of these rules that fits:
+//  1. A requested election takes place.
+//  2. Replicas that are no longer assigned leave the ISR.
+//  3. A leader that waits for the records of an absent replica stops waiting, if unclean elections are allowed.
+//  4. An available leader stays, unless it is sick and a healthy replica can take over. Unavailable brokers leave the
+//     ISR.
+//  5. Another replica is elected cleanly.
+//  6. A leader that is shutting down or suspected of being dead stays, since it has no successor.
+//  7. Any available replica is elected, if unclean elections are allowed.
+//  8. The partition goes offline. Its ISR stays, to tell which replicas may lead later.
+
+// desiredState returns a partition's desired state and the reason for the change. An empty reason means no change.
+func (c *Controller) desiredState(t *topic, n int32) (zklayout.PartitionState, string) {
+	s, replicas := t.parts[n].state, t.value.Replicas[n]
+	led := c.hasValidLeader(s)
+	request, requested := c.elections[TopicPartition{t.name, n}]
+	if requested && request.how == Preferred {
+		requested = len(replicas) > 0 && c.canLead(replicas[0], t, n)
+	}
+	if requested {
+		if next, reason := c.electOnRequest(s, replicas, led, request.how); reason != "" {
+			return next, reason
+		}
+	}
+
+	if led && slices.Contains(replicas, s.Leader) && len(without(s.ISR, replicas)) > 0 { // the leader had not heard of a reassignment
+		next, _ := c.restrictISR(s, replicas)
+		return next, "replicas that are not assigned leave the ISR"
+	}
+	unclean := t.unclean || (!t.uncleanSet && c.mayElectUncleanly())
+	if unclean && s.Pending == zklayout.PendingRecords {
+		if next, ok := c.electUncleanly(s, replicas); ok {
+			return next, fmt.Sprintf("broker %d leads by unclean election", next.Leader)
+		}
+	}
+	if led && c.isAvailable(s.Leader) {
+		if next, reason := c.handOver(t, n); reason != "" {
+			return next, reason
+		}
+		return c.shrinkISR(s)
+	}
+
+	if leader, ok := c.pickCleanLeader(s, replicas); ok {
+		return c.elect(s, leader), fmt.Sprintf("broker %d leads", leader)
+	}
+	switch {
+	case led:
+		return s, "" // the leader is about to stop or suspected, and nobody can take over
+	case unclean:
+		if next, ok := c.electUncleanly(s, replicas); ok {
+			return next, fmt.Sprintf("broker %d leads by unclean election", next.Leader)
+		}
+	}
+
+	if s.Leader == zklayout.NoLeader {
+		return s, ""
+	}
+	next := s.Clone()
+	next.Leader, next.LeaderIncarnation = zklayout.NoLeader, zklayout.NoIncarnation
+	next.LeaderEpoch++
+	return next, "offline"
+}
+
+// firstState returns the state of a new partition, or false if no replica is live. The ISR consists of the live
+// replicas, and includes suspected brokers only if there are no others.
+func (c *Controller) firstState(replicas []int32) (zklayout.PartitionState, bool) {
+	s := zklayout.PartitionState{ControllerEpoch: c.role.Epoch}
+	for _, b := range replicas {
+		if _, ok := c.brokers[b]; ok {
+			s.ISR = append(s.ISR, b)
+		}
+	}
+	if len(s.ISR) == 0 {
+		return s, false
+	}
+	if trusted := slices.DeleteFunc(slices.Clone(s.ISR), c.suspected); len(trusted) > 0 {
+		s.ISR = trusted
+	}
+	s.ISR = c.fitFirst(s.ISR)
+	s.Leader, s.LeaderIncarnation = s.ISR[0], c.brokers[s.ISR[0]]
+	return s, true
+}
+
+// hasValidLeader reports whether a state's leader still has the registration under which it was elected, and is a
+// trusted member of the ISR.
+func (c *Controller) hasValidLeader(s zklayout.PartitionState) bool {
+	incarnation, ok := c.brokers[s.Leader]
+	sameRegistration := ok && incarnation == s.LeaderIncarnation
+	return sameRegistration && slices.Contains(s.ISR, s.Leader) && !slices.Contains(s.Suspect, s.Leader)
+}
+
+func (c *Controller) isShuttingDown(broker int32) bool { _, ok := c.shuttingDown[broker]; return ok }
+
+// isAvailable reports whether a broker is registered, is not shutting down, and is not suspected of being dead.
+func (c *Controller) isAvailable(broker int32) bool {
+	_, live := c.brokers[broker]
+	return live && !c.isShuttingDown(broker) && !c.suspected(broker)
+}
+
+// cleanlyElectable reports whether a replica can become the leader without the loss of acknowledged records.
+func (c *Controller) cleanlyElectable(s zklayout.PartitionState, broker int32) bool {
+	return c.replicaOnline(s, broker) && slices.Contains(s.ISR, broker) && !slices.Contains(s.Suspect, broker)
+}
+
+// replicaOnline reports whether a replica's broker is available and its data directory has not failed.
+func (c *Controller) replicaOnline(s zklayout.PartitionState, broker int32) bool {
+	return c.isAvailable(broker) && !slices.Contains(s.Offline, broker)
+}
+
+// shrinkISR removes dead, stopping and suspected brokers from the ISR of a partition that has a leader (R11).
+func (c *Controller) shrinkISR(s zklayout.PartitionState) (zklayout.PartitionState, string) {
+	if !slices.ContainsFunc(s.ISR, func(b int32) bool { return !c.isAvailable(b) }) {
+		return s, ""
+	}
+	next := s.Clone()
+	next.ISR = slices.DeleteFunc(next.ISR, func(b int32) bool { return !c.isAvailable(b) })
+	next.Suspect = slices.DeleteFunc(next.Suspect, func(b int32) bool { return !c.isAvailable(b) })
+	return next, "dead members leave the ISR"
+}
+
+// pickCleanLeader returns the first assigned replica that can be elected cleanly. It picks a broker that is sick or
+// refuses connections only if there is no other.
+func (c *Controller) pickCleanLeader(s zklayout.PartitionState, replicas []int32) (int32, bool) {
+	replicas = c.fitFirst(replicas)
+	for _, refuses := range [...]bool{false, true} {
+		for _, b := range replicas {
+			if c.cleanlyElectable(s, b) && c.refuses(b) == refuses {
+				return b, true
+			}
+		}
+	}
+	return 0, false
+}
+
+// electUncleanly elects a live replica even if it lacks records. It prefers a broker with the Comparisons feature,
+// which will find the best log among the live replicas and hand the partition over. Failing that, it prefers a replica
+// whose data is trusted. Only the leader stays in the ISR, because the other logs may diverge below the high watermark.
+func (c *Controller) electUncleanly(s zklayout.PartitionState, replicas []int32) (zklayout.PartitionState, bool) {
+	live := slices.DeleteFunc(slices.Clone(c.fitFirst(replicas)), func(b int32) bool { return !c.replicaOnline(s, b) })
+	if len(live) == 0 || slices.ContainsFunc(s.ISR, c.suspected) { // a suspected member may be alive, and has all records
+		return s, false
+	}
+	i := slices.IndexFunc(live, func(b int32) bool { return c.features[b].Comparisons })
+	if i < 0 {
+		i = max(0, slices.IndexFunc(live, func(b int32) bool { return !slices.Contains(s.Suspect, b) }))
+	}
+	s.Pending = zklayout.PendingUnclean
+	next := c.elect(s, live[i])
+	next.ISR, next.Overruled, next.LogStart = []int32{next.Leader}, without(replicas, live[i:i+1]), 0
+	return next, true
+}
+
+// elect makes a live broker the leader of a new epoch, with the live and trusted part of the ISR.
+func (c *Controller) elect(s zklayout.PartitionState, leader int32) zklayout.PartitionState {
+	next := s.Clone()
+	next.Leader, next.LeaderIncarnation = leader, c.brokers[leader]
+	next.LeaderEpoch++
+	next.ISR = slices.DeleteFunc(next.ISR, func(b int32) bool {
+		return b != leader && (!c.isAvailable(b) || slices.Contains(s.Suspect, b))
+	})
+	next.Suspect = nil
+	if !c.features[leader].Comparisons { // an earlier release would never clear Pending
+		next.Pending = ""
+	}
+	return next
+}
+
+// electOnRequest serves ElectLeaders.
+func (c *Controller) electOnRequest(s zklayout.PartitionState, replicas []int32, led bool, how Election) (zklayout.PartitionState, string) {
+	switch {
+	case len(replicas) == 0:
+	case how == Preferred:
+		if b := replicas[0]; s.Leader != b && c.cleanlyElectable(s, b) {
+			return c.elect(s, b), fmt.Sprintf("preferred broker %d leads", b)
+		}
+	default:
+		if _, clean := c.pickCleanLeader(s, replicas); (led || clean) && s.Pending != zklayout.PendingRecords {
+			return s, ""
+		}
+		if next, ok := c.electUncleanly(s, replicas); ok {
+			return next, fmt.Sprintf("broker %d leads by unclean election, on request", next.Leader)
+		}
+	}
+	return s, ""
+}
