@@ -34,7 +34,9 @@ func (c *Client) CreateTopics(ctx context.Context, specs ...TopicSpec) error {
 	var names []string
 	for _, s := range specs {
 		t := kmsg.NewCreateTopicsRequestTopic()
-		t.Topic, t.NumPartitions, t.ReplicationFactor = s.Name, -1, -1
+		t.Topic = s.Name
+		t.NumPartitions = -1
+		t.ReplicationFactor = -1
 		if s.Partitions != 0 {
 			t.NumPartitions = int32(s.Partitions)
 		}
@@ -44,14 +46,16 @@ func (c *Client) CreateTopics(ctx context.Context, specs ...TopicSpec) error {
 
 		for i, replicas := range s.Assignment {
 			a := kmsg.NewCreateTopicsRequestTopicReplicaAssignment()
-			a.Partition, a.Replicas = int32(i), replicas
+			a.Partition = int32(i)
+			a.Replicas = replicas
 			t.ReplicaAssignment = append(t.ReplicaAssignment, a)
 			t.NumPartitions, t.ReplicationFactor = -1, -1
 		}
 
 		for _, name := range slices.Sorted(maps.Keys(s.Configs)) {
 			conf := kmsg.NewCreateTopicsRequestTopicConfig()
-			conf.Name, conf.Value = name, new(s.Configs[name])
+			conf.Name = name
+			conf.Value = new(s.Configs[name])
 			t.Configs = append(t.Configs, conf)
 		}
 		req.Topics = append(req.Topics, t)
@@ -132,7 +136,8 @@ func (c *Client) CreatePartitions(ctx context.Context, topic string, count int) 
 	req := kmsg.NewPtrCreatePartitionsRequest()
 	req.TimeoutMillis = c.adminTimeoutMillis()
 	t := kmsg.NewCreatePartitionsRequestTopic()
-	t.Topic, t.Count = topic, int32(count)
+	t.Topic = topic
+	t.Count = int32(count)
 	req.Topics = append(req.Topics, t)
 	err := c.controllerChange(ctx, "create partitions", req, func(resp kmsg.Response) (errs []error) {
 		for _, t := range resp.(*kmsg.CreatePartitionsResponse).Topics {
@@ -530,7 +535,9 @@ func alterConfigs(kind kmsg.ConfigResourceType, name string, changes []ConfigCha
 	res.ResourceType, res.ResourceName = kind, name
 	for _, ch := range changes {
 		conf := kmsg.NewIncrementalAlterConfigsRequestResourceConfig()
-		conf.Name, conf.Op, conf.Value = ch.Name, kmsg.IncrementalAlterConfigOpSet, new(ch.Value)
+		conf.Name = ch.Name
+		conf.Op = kmsg.IncrementalAlterConfigOpSet
+		conf.Value = new(ch.Value)
 		if ch.Delete {
 			conf.Op, conf.Value = kmsg.IncrementalAlterConfigOpDelete, nil
 		}

@@ -171,7 +171,10 @@ func (c *Client) CommitOffsets(ctx context.Context, group string, offsets map[To
 		for _, n := range numbers {
 			o := offsets[TopicPartition{topic, n}]
 			part := kmsg.NewOffsetCommitRequestTopicPartition()
-			part.Partition, part.Offset, part.LeaderEpoch, part.Metadata = n, o.Offset, o.LeaderEpoch, new(o.Metadata)
+			part.Partition = n
+			part.Offset = o.Offset
+			part.LeaderEpoch = o.LeaderEpoch
+			part.Metadata = new(o.Metadata)
 			t.Partitions = append(t.Partitions, part)
 		}
 		req.Topics = append(req.Topics, t)
@@ -193,7 +196,9 @@ func (k *groupClient) describeOther(ctx context.Context, info *GroupInfo) error 
 		r := resp.(*kmsg.ListGroupsResponse)
 		i := slices.IndexFunc(r.Groups, func(g kmsg.ListGroupsResponseGroup) bool { return g.Group == k.group })
 		if i >= 0 && r.Groups[i].GroupType != "" && r.Groups[i].GroupType != "classic" {
-			info.State, info.ProtocolType, info.Type = r.Groups[i].GroupState, r.Groups[i].ProtocolType, r.Groups[i].GroupType
+			info.State = r.Groups[i].GroupState
+			info.ProtocolType = r.Groups[i].ProtocolType
+			info.Type = r.Groups[i].GroupType
 		}
 		return codeError(r.ErrorCode)
 	})
@@ -208,7 +213,9 @@ func (k *groupClient) describeOther(ctx context.Context, info *GroupInfo) error 
 			if err := codeError(g.ErrorCode); err != nil {
 				return err
 			}
-			info.State, info.Protocol, info.Members = g.State, g.AssignorName, nil
+			info.State = g.State
+			info.Protocol = g.AssignorName
+			info.Members = nil
 			for i := range g.Members {
 				info.Members = append(info.Members, otherMember(&g.Members[i]))
 			}

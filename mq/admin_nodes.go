@@ -49,7 +49,8 @@ func (c *Client) RemoveNode(ctx context.Context, id int32) error {
 		case errors.Is(err, ErrReassignmentInProgress), transport.Temporary(err), ctx.Err() != nil:
 			failure.Err = c.sleep(ctx, drainPeriod)
 		case errors.Is(err, transport.ErrVersion):
-			failure.Err, failure.Detail = ErrUnsupportedVersion, "a broker runs an earlier release, or is not vivarium's"
+			failure.Err = ErrUnsupportedVersion
+			failure.Detail = "a broker runs an earlier release, or is not vivarium's"
 		default:
 			failure.Err = err
 		}

@@ -153,7 +153,7 @@ func (d *recordDeletion) request(ctx context.Context, leader int32, partitions [
 // eachLeader retries after temporary errors, so ask must be idempotent. It fails if the topic is recreated meanwhile. A
 // leaderless partition does not delay the others, and is awaited for the request timeout.
 func (c *Client) eachLeader(ctx context.Context, topic string, only []int32, ask func(leader int32, partitions []int32) error) error {
-	var unknown, leaderless time.Time
+	var unknownSince, leaderless time.Time
 	var id [16]byte
 	return c.retry(ctx, func() error {
 		info, err := c.DescribeTopic(ctx, topic)
@@ -164,7 +164,7 @@ func (c *Client) eachLeader(ctx context.Context, topic string, only []int32, ask
 		} else if errors.Is(err, ErrUnknownTopicOrPartition) {
 			err = ErrUnknownTopicOrPartition // the caller names the topic
 		}
-		if errors.Is(err, ErrUnknownTopicOrPartition) && lastsFor(&unknown, newTopicTime) {
+		if errors.Is(err, ErrUnknownTopicOrPartition) && lastsFor(&unknownSince, newTopicTime) {
 			return final(err)
 		}
 		if err != nil {

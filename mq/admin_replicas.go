@@ -58,7 +58,8 @@ func (c *Client) drainOnce(ctx context.Context, broker int32, asked map[TopicPar
 
 	delete(racks, broker)
 	others := slices.Sorted(maps.Keys(racks))
-	held, plan := map[int32]int{}, map[TopicPartition][]int32{}
+	held := map[int32]int{}
+	plan := map[TopicPartition][]int32{}
 	for _, t := range topics {
 		for _, p := range t.Partitions {
 			for _, id := range p.Replicas {

@@ -322,7 +322,8 @@ func (c *Client) SetSCRAMPassword(ctx context.Context, user SCRAMUser, password 
 	if err != nil {
 		return err
 	}
-	iterations, salt := cmp.Or(user.Iterations, sasl.IterationsMin), []byte(rand.Text())
+	iterations := cmp.Or(user.Iterations, sasl.IterationsMin)
+	salt := []byte(rand.Text())
 	if err := sasl.CheckIterations(iterations); err != nil {
 		return &OpError{Op: op, Subject: user.Name, Detail: err.Error(), Err: ErrUnacceptableCredential}
 	}

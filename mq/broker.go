@@ -343,7 +343,9 @@ func (b *Broker) Stats() BrokerStats {
 		Repair: RepairStats(s.Repair),
 	}
 	out.RefusedLogins = s.RefusedLogins
-	out.Resignations, out.QueueMessagesLost, out.ClockOffset = s.Resignations, s.QueueMessagesLost, s.ClockOffset
+	out.Resignations = s.Resignations
+	out.QueueMessagesLost = s.QueueMessagesLost
+	out.ClockOffset = s.ClockOffset
 	for _, d := range s.Disks {
 		out.Disks = append(out.Disks, DiskStats(d))
 	}

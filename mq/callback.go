@@ -7,13 +7,16 @@ import (
 	"sync/atomic"
 )
 
+// Close waits for the program's running callbacks, but a callback may itself call Close. To avoid that deadlock, this
+// file records which goroutines run callbacks. A Close that would wait for itself finishes in the background.
+
 // callback tracks one of the caller's functions that runs on a goroutine of this package: OnAssigned and its siblings,
 // Assignor.Assign, or a callback of Send. Close waits for callbacks, so that none runs after it. When a callback itself
 // calls Close, that Close must not wait for:
 //
 //   - the same callback: its producer or consumer finishes closing after it has returned;
-//   - another callback that is in a Close, which might be waiting for this one. The last to join such a cycle sees
-//     that.
+//   - another callback that is in a Close, which might be waiting for this one. The last Close to join such a cycle
+//     finds the other's closing count above zero.
 type callback struct {
 	closing atomic.Int32 // calls of Close that the callback is inside
 }
@@ -64,8 +67,8 @@ type ending struct {
 
 func newEnding() ending { return ending{done: make(chan struct{})} }
 
-// end calls finish, which waits for the awaited callbacks. If that could deadlock, finish runs in the background.
-func (e *ending) end(awaited []*callback, finish func()) {
+// run calls finish, which waits for the awaited callbacks. If that could deadlock, finish runs in the background.
+func (e *ending) run(awaited []*callback, finish func()) {
 	cb := currentCallback()
 	if cb != nil {
 		cb.closing.Add(1)
@@ -83,8 +86,9 @@ func (e *ending) end(awaited []*callback, finish func()) {
 	}()
 }
 
-// again makes a repeated Close wait for a closing that runs in the background, unless it is called from a callback.
-func (e *ending) again() {
+// awaitFirst makes a repeated Close wait for a closing that runs in the background, unless it is called from a
+// callback.
+func (e *ending) awaitFirst() {
 	if e.background.Load() && currentCallback() == nil {
 		<-e.done
 	}

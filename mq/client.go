@@ -89,7 +89,7 @@ type Client struct {
 	alerts  alerts
 	stopLog func()
 	// isolating is when one of the client's receivers began to run suspects, or nil. handed is the sum of
-	// receiver.handed over all receivers. See isolation.
+	// receiver.handedOut over all receivers. See isolation.
 	isolating atomic.Pointer[time.Time]
 	handed    atomic.Int64
 	dates     *clock.Clock // dates records: a node's clock, or nil for the machine's
@@ -291,7 +291,7 @@ func (c *Client) close(endCluster func(embeddedCluster)) {
 	c.mu.Lock()
 	if c.mu.closed {
 		c.mu.Unlock()
-		c.end.again()
+		c.end.awaitFirst()
 		return
 	}
 
@@ -306,7 +306,7 @@ func (c *Client) close(endCluster func(embeddedCluster)) {
 	for i, child := range children {
 		called[i] = child.called()
 	}
-	c.end.end(called, func() {
+	c.end.run(called, func() {
 		var wg sync.WaitGroup
 		for _, child := range children {
 			wg.Go(func() { _ = child.Close() })

@@ -37,9 +37,9 @@ func (f *fakeCluster) transactions(implicit bool) {
 	f.txns = &fakeTxns{implicit: implicit, epoch: -1, last: -1, joined: map[TopicPartition]bool{}, offsets: map[TopicPartition]int64{}}
 	if implicit {
 		f.versions = fakeVersions()
-		f.versions[kmsg.Produce.Int16()] = transport.VersionRange{Min: 3, Max: produceJoins}
-		f.versions[kmsg.TxnOffsetCommit.Int16()] = transport.VersionRange{Min: 0, Max: txnOffsetCommitJoins}
-		f.versions[kmsg.EndTxn.Int16()] = transport.VersionRange{Min: 0, Max: endTxnRaisesEpoch}
+		f.versions[kmsg.Produce.Int16()] = transport.VersionRange{Min: 3, Max: produceVersionV2}
+		f.versions[kmsg.TxnOffsetCommit.Int16()] = transport.VersionRange{Min: 0, Max: txnOffsetCommitVersionV2}
+		f.versions[kmsg.EndTxn.Int16()] = transport.VersionRange{Min: 0, Max: endTxnVersionV2}
 	}
 }
 
@@ -61,7 +61,7 @@ func (x *fakeTxns) admit(t testing.TB, id string, tp TopicPartition, version int
 	require.NoError(t, err)
 	require.True(t, h.IsTransactional())
 	require.Equal(t, "txn", id)
-	require.Equal(t, x.implicit, version >= produceJoins)
+	require.Equal(t, x.implicit, version >= produceVersionV2)
 	if code := x.check(h.ProducerID, h.ProducerEpoch); code != 0 {
 		return code
 	}

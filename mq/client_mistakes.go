@@ -20,7 +20,7 @@ type mistake string
 
 // warnOnce logs a mistake, unless the client has logged it before.
 func (c *Client) warnOnce(m mistake, text string, args ...any) {
-	if _, told := c.alerts.told.LoadOrStore(m, true); !told {
+	if _, logged := c.alerts.told.LoadOrStore(m, true); !logged {
 		c.alerts.Warn(string(m)+" "+text, args...)
 	}
 }

@@ -17,8 +17,10 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
-	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 )
+
+// This file has what all requests of a Client share: the protocol versions, retries with backoff, and asking each
+// broker.
 
 // clientVersions lists the request versions that this client supports. The highest are mostly those of Kafka 2.8, which
 // all later brokers understand; they are higher where groups of newer protocols or static leaders (KIP-814) need it.
@@ -126,7 +128,7 @@ func (c *Client) sleep(ctx context.Context, d time.Duration) error {
 // retry calls op until it succeeds, its error is not temporary, or ctx ends. If ctx ends during a backoff, the error
 // wraps both ctx's error and op's last one.
 func (c *Client) retry(ctx context.Context, op func() error) error {
-	var trouble retry.Lasting
+	var streak retry.Lasting
 	for failures := 1; ; failures++ {
 		err := op()
 		if f, ok := errors.AsType[*finalError](err); ok {
@@ -138,7 +140,7 @@ func (c *Client) retry(ctx context.Context, op func() error) error {
 		if ctx.Err() != nil {
 			return err
 		}
-		c.reportLasting(&trouble, "a request keeps failing, and is tried again", "", err)
+		c.reportLasting(&streak, "a request keeps failing, and is tried again", "", err)
 		doublings := failures
 		if errors.Is(err, ErrConcurrentTransactions) { // normal after each transaction, until its markers are written
 			doublings = 1 + failures/8
@@ -151,8 +153,8 @@ func (c *Client) retry(ctx context.Context, op func() error) error {
 
 // reportLasting records a failure that is retried, and logs it if such failures have gone on for long. The subject may
 // be empty.
-func (c *Client) reportLasting(trouble *retry.Lasting, what, subject string, err error) {
-	if lasted, report := trouble.Failed(time.Now()); report {
+func (c *Client) reportLasting(streak *retry.Lasting, what, subject string, err error) {
+	if lasted, report := streak.Failed(time.Now()); report {
 		if subject != "" {
 			err = fmt.Errorf("%s: %w", subject, err)
 		}
@@ -203,7 +205,8 @@ func (c *Client) eachBroker(ctx context.Context, topics []string, skipNonLeaders
 		}
 		first = cmp.Or(first, err)
 		if skipper.skipped.Swap(nil) != nil {
-			ids, i = slices.Delete(ids, i, i+1), -1
+			ids = slices.Delete(ids, i, i+1)
+			i = -1
 		}
 	}
 	return first
@@ -212,109 +215,4 @@ func (c *Client) eachBroker(ctx context.Context, topics []string, skipNonLeaders
 // eachCoordinator is eachBroker for a request about the groups that a broker coordinates.
 func (c *Client) eachCoordinator(ctx context.Context, ask func(ctx context.Context, id int32) error) error {
 	return c.eachBroker(ctx, []string{backend.OffsetsTopic}, true, ask)
-}
-
-// NewProducerID returns an id for SendSequenced that no producer has had. It retries until ctx ends.
-func (c *Client) NewProducerID(ctx context.Context) (int64, error) {
-	var identity producerIdentity
-	identity.init()
-	id, _, err := identity.obtain(ctx, c)
-	return id, err
-}
-
-// SendSequenced writes a record to r.Partition as an idempotent producer would, with the caller's producer id and
-// sequence number, and returns when all in-sync replicas have it. A caller that stores the two numbers first lets any
-// process repeat the call without writing the record twice, for as long as the brokers remember the producer
-// (producer.id.expiration.ms). In each partition the numbers count from 0. It calls no hook, does not change r, and
-// retries until ctx ends.
-//
-// Errors: ErrOutOfOrderSequenceNumber if the number is neither the next one nor among the last five; a broker's other
-// errors, ErrUnknownTopicOrPartition and ctx's. Any of them may also wrap ErrUnknownOutcome.
-func (c *Client) SendSequenced(ctx context.Context, r *Record, producerID int64, sequence int32) error {
-	if r == nil {
-		return errNilRecord
-	}
-	tp := TopicPartition{r.Topic, r.Partition}
-	records, err := sequencedBatch(r, producerID, sequence)
-	var unknown time.Time
-	maybe := false
-	if err == nil {
-		err = c.retry(ctx, func() error {
-			sent, err := c.produceBatch(ctx, tp, records)
-			maybe = maybe || sent
-			if errors.Is(err, ErrUnknownTopicOrPartition) && lastsFor(&unknown, newTopicTime) {
-				return final(err)
-			}
-			if err != nil && transport.Temporary(err) {
-				_ = c.cluster.Refresh(ctx, tp.Topic) // the next attempt reports any error
-			}
-			return err
-		})
-	}
-	if err == nil {
-		return nil
-	}
-
-	if maybe {
-		err = unknownOutcome(err)
-	}
-	return &OpError{Op: "send to", Subject: tp.String(), Err: err}
-}
-
-func sequencedBatch(r *Record, producerID int64, sequence int32) ([]byte, error) {
-	switch size := batch.HeaderLen + recordSizeBound(r); {
-	case producerID < 0 || sequence < 0:
-		return nil, fmt.Errorf("mq: producer id %d or sequence number %d is negative", producerID, sequence)
-	case size > requestBytesMax:
-		return nil, ErrMessageTooLarge
-	}
-	headers := make([]batch.RecordHeader, len(r.Headers))
-	for i, h := range r.Headers {
-		headers[i] = batch.RecordHeader(h)
-	}
-	var builder batch.Builder
-	err := cmp.Or(checkTopicNames(r.Topic), builder.Append(cmp.Or(r.Timestamp, time.Now()).UnixMilli(), r.Key, r.Value, headers))
-	spec := batch.NewSpec()
-	spec.ProducerID, spec.ProducerEpoch, spec.BaseSequence = producerID, 0, sequence
-	return builder.Build(spec), err
-}
-
-// produceBatch sends a batch to its partition's leader, once. maybe reports that it may be written despite an error.
-func (c *Client) produceBatch(ctx context.Context, tp TopicPartition, records []byte) (maybe bool, _ error) {
-	if c.cluster.View().Topics.Get(tp.Topic) == nil {
-		tracked, untrack := context.WithCancel(c.ctx)
-		time.AfterFunc(time.Minute, untrack) // the next calls need the leader too
-		c.cluster.Track(tracked, false, nil, tp.Topic)
-		if err := c.cluster.Refresh(ctx, tp.Topic); err != nil {
-			return false, err
-		}
-	}
-
-	view := c.cluster.View()
-	leader, _, ok := view.Leader(tp.Topic, tp.Partition)
-	if !ok {
-		topic := view.Topics.Get(tp.Topic)
-		switch {
-		case topic != nil && topic.ErrorCode != 0:
-			return false, Error(topic.ErrorCode)
-		case topic != nil && (tp.Partition < 0 || int(tp.Partition) >= len(topic.Partitions)):
-			return false, ErrUnknownTopicOrPartition
-		}
-		return false, ErrLeaderNotAvailable
-	}
-
-	req := &kmsg.ProduceRequest{Acks: -1, TimeoutMillis: int32(max(c.cfg.RequestTimeout.Milliseconds()/2, 1)), Topics: []kmsg.ProduceRequestTopic{{
-		Topic: tp.Topic, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: tp.Partition, Records: records}},
-	}}}
-	resp, err := c.pool.Request(ctx, view.Brokers[leader], transport.ProduceClass, req, 0)
-	if err != nil {
-		return transport.WasSent(err), err
-	}
-
-	topics := resp.(*kmsg.ProduceResponse).Topics
-	if len(topics) != 1 || len(topics[0].Partitions) != 1 {
-		return true, ErrProtocol
-	}
-	p := topics[0].Partitions[0]
-	return !notWritten(Error(p.ErrorCode)), codeErrorWithText(p.ErrorCode, p.ErrorMessage)
 }

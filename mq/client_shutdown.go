@@ -52,12 +52,12 @@ func (c *Client) Shutdown(ctx context.Context) error {
 		s.stopReceiving(ctx, childrenOf[*Queue](c), childrenOf[*Consumer](c))
 		s.run(ctx, shutdownTask{"closing the client", func() error { return c.closeWithin(ctx) }})
 	}
-	if !awaitClosed(ctx, c.end.done) && len(s.cuts) == 0 {
-		s.noteCut("closing the client", ctx.Err())
+	if !awaitClosed(ctx, c.end.done) && len(s.errs) == 0 {
+		s.noteCutShort("closing the client", ctx.Err())
 	}
 
-	if len(s.cuts) > 0 {
-		return &OpError{Op: "shut down", Err: oneLine(s.cuts...)}
+	if len(s.errs) > 0 {
+		return &OpError{Op: "shut down", Err: oneLine(s.errs...)}
 	}
 	return nil
 }
@@ -117,7 +117,7 @@ func childrenOf[T clientChild](c *Client) (children []T) {
 }
 
 // shutdown has the steps of Client.Shutdown, and collects their errors.
-type shutdown struct{ cuts []error }
+type shutdown struct{ errs []error }
 
 // shutdownTask is a call that may block on the program's code or on a broker.
 type shutdownTask struct {
@@ -125,13 +125,13 @@ type shutdownTask struct {
 	run  func() error
 }
 
-func (s *shutdown) noteCut(name string, cause error) {
-	s.cuts = append(s.cuts, fmt.Errorf("%s was cut short: %w", name, cause))
+func (s *shutdown) noteCutShort(name string, cause error) {
+	s.errs = append(s.errs, fmt.Errorf("%s was cut short: %w", name, cause))
 }
 
 // run runs the tasks concurrently, and waits for them until ctx ends. It reports whether all have succeeded.
 func (s *shutdown) run(ctx context.Context, tasks ...shutdownTask) bool {
-	earlierCuts := len(s.cuts)
+	earlierErrs := len(s.errs)
 	errs := make([]error, len(tasks))
 	done := make([]chan struct{}, len(tasks))
 	for i, task := range tasks {
@@ -144,12 +144,12 @@ func (s *shutdown) run(ctx context.Context, tasks ...shutdownTask) bool {
 
 	for i, task := range tasks {
 		if !awaitClosed(ctx, done[i]) {
-			s.noteCut(task.name, ctx.Err())
+			s.noteCutShort(task.name, ctx.Err())
 		} else if errs[i] != nil && !errors.Is(errs[i], ErrClosed) { // the program may close things itself meanwhile
-			s.noteCut(task.name, errs[i])
+			s.noteCutShort(task.name, errs[i])
 		}
 	}
-	return len(s.cuts) == earlierCuts
+	return len(s.errs) == earlierErrs
 }
 
 // finishHandlers waits for the loops, and then for the subscriptions, which may serve the loops' requests. It keeps
@@ -166,7 +166,7 @@ func (s *shutdown) finishHandlers(ctx context.Context, loops []*loop, relays []*
 
 	for _, l := range loops {
 		if !awaitClosed(finishing, l.done) {
-			s.noteCut(l.name, finishing.Err())
+			s.noteCutShort(l.name, finishing.Err())
 			l.cancelWork()
 		}
 	}
@@ -222,7 +222,7 @@ func (s *shutdown) stopReceiving(ctx context.Context, queues []*Queue, consumers
 
 	for _, q := range queues {
 		if q.verdictsLost.Load() {
-			s.noteCut("storing the verdicts of queue "+q.cfg.Name, ErrLockLost)
+			s.noteCutShort("storing the verdicts of queue "+q.cfg.Name, ErrLockLost)
 		}
 	}
 }

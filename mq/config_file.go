@@ -266,7 +266,9 @@ func (f *FileConfig) shared(placed string) (Config, error) {
 // validatePart is validateFile for a Config that a cluster or a node will complete.
 func (c Config) validatePart(f *configkeys.File) error {
 	c.AllowInsecureNonLoopback = true // checked later, when the listeners get their hosts
-	c.Zookeeper.Servers, c.DataDir, c.ExtraDataDirs = []string{"localhost"}, "", nil
+	c.Zookeeper.Servers = []string{"localhost"}
+	c.DataDir = ""
+	c.ExtraDataDirs = nil
 	return c.validateFile(f)
 }
 

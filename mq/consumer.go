@@ -3,7 +3,6 @@ package mq
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"reflect"
@@ -165,12 +164,12 @@ type Consumer struct {
 		revoking   bool // partitions are being revoked: transactions get no records
 		partitions map[TopicPartition]*consumerPartition
 		former     map[TopicPartition]*consumerPartition // revoked before their start offset was committed
-		topics     map[string]topicBegin                 // the configured topics that the consumer has seen
+		topics     map[string]firstSeenTopic             // the configured topics that the consumer has seen
 		fetchers   map[int32]*consumerFetcher
 		chunks     []*consumerChunk   // fetched and not yet yielded, in order of arrival
 		buffered   int                // bytes of chunks, those of the one being yielded included
 		errs       []error            // to be yielded
-		refused    time.Time          // when an authorization error was last reported
+		deniedAt   time.Time          // when an authorization error was last reported
 		left       *consumerPartition // the partition whose last loop body was left by break or return
 		leftNext   int64              // the offset after that record
 	}
@@ -183,7 +182,7 @@ type Consumer struct {
 
 // consumerTxn is a consumer's state for the transaction that it is enlisted in.
 type consumerTxn struct {
-	on         bool
+	enlisted   bool
 	used       bool         // records were yielded to it
 	lost       bool         // some of their partitions were revoked since
 	committing bool         // it holds Consumer.committing
@@ -209,7 +208,7 @@ func (c *Client) NewConsumer(cfg ConsumerConfig) (*Consumer, error) {
 	k.running, k.stop = context.WithCancel(k.ctx)
 	k.mu.partitions = make(map[TopicPartition]*consumerPartition)
 	k.mu.former = make(map[TopicPartition]*consumerPartition)
-	k.mu.topics = make(map[string]topicBegin)
+	k.mu.topics = make(map[string]firstSeenTopic)
 	k.noteTopicsLocked(c.cluster.View(), true)
 	k.mu.fetchers = make(map[int32]*consumerFetcher)
 	k.committing <- struct{}{}
@@ -315,7 +314,7 @@ func (c *Consumer) Shutdown(ctx context.Context) error {
 	c.mu.Lock()
 	if c.mu.closed {
 		c.mu.Unlock()
-		c.end.again()
+		c.end.awaitFirst()
 		return nil
 	}
 
@@ -330,7 +329,7 @@ func (c *Consumer) Shutdown(ctx context.Context) error {
 	c.stop()
 	err := c.commitLast(ctx)
 	c.cancel()
-	c.end.end([]*callback{&c.callback}, func() {
+	c.end.run([]*callback{&c.callback}, func() {
 		c.wg.Wait()
 		if c.group != nil {
 			if c.end.background.Load() { // the caller has returned, so ctx may have ended
@@ -381,119 +380,4 @@ func (cfg *ConsumerConfig) checkNames() error {
 		return fmt.Errorf("mq: ConsumerConfig: %w", err)
 	}
 	return nil
-}
-
-// Lag returns, for each of the consumer's partitions, the number of offsets from its Position to the high watermark, or
-// under ReadCommitted to the last stable offset. It asks the leaders, so it is also right for a stalled consumer.
-// Prefetched records count, as do transaction markers and gaps left by compaction.
-//
-// A partition that the consumer has yet to begin counts from where it would start. A member without partitions, such as
-// one that is still joining, reports the partitions that a stable group has not given to others, and counts from the
-// committed offsets. So the result is empty only if the topics do not exist, or if a stable group has given all their
-// partitions to other members.
-//
-// With an error, Lag returns a partial result. The errors are those of Client.ListOffsets.
-func (c *Consumer) Lag(ctx context.Context) (map[TopicPartition]int64, error) {
-	if c.ctx.Err() != nil {
-		return nil, &OpError{Op: "lag", Err: ErrClosed}
-	}
-	from, err := c.lagOrigins(ctx)
-	if err != nil {
-		err = &OpError{Op: "lag", Err: err}
-	}
-
-	lag, errs := map[TopicPartition]int64{}, []error{err}
-	for topic, partitions := range byTopic(slices.SortedFunc(maps.Keys(from), compareTopicPartitions)) {
-		starts, ends := map[int32]ListedOffset{}, map[int32]ListedOffset{}
-		err := c.c.eachLeader(ctx, topic, partitions, func(leader int32, led []int32) error {
-			if err := c.c.listOffsets(ctx, leader, topic, led, OffsetEarliest, c.cfg.Isolation, starts); err != nil {
-				return err
-			}
-			return c.c.listOffsets(ctx, leader, topic, led, OffsetLatest, c.cfg.Isolation, ends)
-		})
-		if err != nil {
-			errs = append(errs, &OpError{Op: "lag in", Subject: topic, Err: err})
-		}
-
-		for index, end := range ends {
-			tp := TopicPartition{topic, index}
-			at, err := c.Position(tp)
-			if err != nil {
-				at = from[tp]
-			}
-			lag[tp] = 0
-			if at != OffsetLatest {
-				lag[tp] = max(end.Offset-max(at, starts[index].Offset), 0)
-			}
-		}
-	}
-	return lag, errors.Join(errs...)
-}
-
-// lagOrigins returns the partitions that Lag reports, each with its position or the one that it would start at. With an
-// error it returns those that are assigned.
-func (c *Consumer) lagOrigins(ctx context.Context) (map[TopicPartition]int64, error) {
-	from := map[TopicPartition]int64{}
-	c.mu.Lock()
-	for tp, pp := range c.mu.partitions {
-		from[tp] = pp.position.Load()
-	}
-	c.mu.Unlock()
-	if c.group != nil && len(from) > 0 {
-		return from, nil
-	}
-
-	awaited, err := c.awaitedPartitions(ctx)
-	if err != nil {
-		return from, err
-	}
-	awaited = slices.DeleteFunc(awaited, func(tp TopicPartition) bool { _, assigned := from[tp]; return assigned })
-	committed, err := c.committedFor(ctx, awaited, c.cfg.Partitions)
-	if err != nil {
-		return from, err
-	}
-
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, tp := range awaited {
-		if given, explicit := c.cfg.Partitions[tp]; explicit && given != OffsetCommitted {
-			from[tp] = given
-		} else if o, ok := committed[tp]; ok {
-			from[tp] = o.Offset
-		} else {
-			from[tp] = c.resetToLocked(tp)
-		}
-	}
-	return from, nil
-}
-
-// awaitedPartitions returns the partitions of the configuration, without those that a stable group has given to others.
-func (c *Consumer) awaitedPartitions(ctx context.Context) ([]TopicPartition, error) {
-	partitions := slices.Collect(maps.Keys(c.cfg.Partitions))
-	for _, topic := range c.cfg.Topics {
-		info, err := c.c.DescribeTopic(ctx, topic)
-		if err != nil && !errors.Is(err, ErrUnknownTopicOrPartition) {
-			return nil, err
-		}
-		for _, p := range info.Partitions {
-			partitions = append(partitions, TopicPartition{topic, p.Partition})
-		}
-	}
-
-	if c.group == nil || len(c.cfg.Topics) == 0 {
-		return partitions, nil
-	}
-	group, err := c.c.DescribeGroup(ctx, c.cfg.Group)
-	_, self := c.group.membership()
-	if err != nil || group.State != "Stable" || !slices.ContainsFunc(group.Members, func(m MemberInfo) bool { return m.ID == self }) {
-		return partitions, err
-	}
-
-	taken := map[TopicPartition]bool{}
-	for _, m := range group.Members {
-		for _, tp := range m.Assigned {
-			taken[tp] = m.ID != self
-		}
-	}
-	return slices.DeleteFunc(partitions, func(tp TopicPartition) bool { return taken[tp] }), nil
 }

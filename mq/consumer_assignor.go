@@ -54,7 +54,8 @@ func (rangeAssignor) Assign(members []GroupMember, partitions map[string]int32) 
 			continue
 		}
 
-		each, extra := int(partitions[topic])/len(subscribed), int(partitions[topic])%len(subscribed)
+		each := int(partitions[topic]) / len(subscribed)
+		extra := int(partitions[topic]) % len(subscribed)
 		next := int32(0)
 		for i, id := range subscribed {
 			n := each

@@ -72,7 +72,7 @@ func (c *Consumer) Commit(ctx context.Context) error {
 		return &OpError{Op: "commit", Err: errors.New("mq: the consumer has no Group")}
 	}
 	c.mu.Lock()
-	on := c.txn.on
+	on := c.txn.enlisted
 	c.mu.Unlock()
 	if on {
 		return &OpError{Op: "commit", Err: errors.New("mq: a transaction consumes, and commits the offsets itself")}
@@ -386,7 +386,10 @@ func (g *consumerGroup) commit(ctx context.Context, generation int32, member str
 			req.Topics = append(req.Topics, kmsg.OffsetCommitRequestTopic{Topic: it.tp.Topic})
 		}
 		part := kmsg.NewOffsetCommitRequestTopicPartition()
-		part.Partition, part.Offset, part.LeaderEpoch, part.Metadata = it.tp.Partition, it.o.Offset, it.o.LeaderEpoch, &it.o.Metadata
+		part.Partition = it.tp.Partition
+		part.Offset = it.o.Offset
+		part.LeaderEpoch = it.o.LeaderEpoch
+		part.Metadata = &it.o.Metadata
 		t := &req.Topics[len(req.Topics)-1]
 		t.Partitions = append(t.Partitions, part)
 	}

@@ -14,13 +14,17 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
 )
 
+// Each group and each TransactionalID has one broker as its coordinator, which changes when brokers fail. A groupClient
+// caches the coordinator's address. It looks the address up again after an error that suggests a move, and while a
+// request takes long.
+
 // groupClient finds a group's coordinator, or that of a TransactionalID, and sends requests to it.
 type groupClient struct {
 	c            *Client
 	group        string
 	transactions bool // group is a TransactionalID
 	class        transport.Class
-	// expiresOffsets: is set if the coordinator lets offsets expire even while members subscribe to the topic.
+	// expiresOffsets is set if the coordinator lets offsets expire even while members subscribe to the topic.
 	expiresOffsets atomic.Bool
 	// retention is the time.Duration for which the coordinator keeps offsets, or 0 if it has not said so.
 	retention atomic.Int64
@@ -45,7 +49,8 @@ func (k *groupClient) find(ctx context.Context) (string, error) {
 	view := k.c.cluster.View()
 	k.mu.Lock()
 	_, listed := view.Brokers[k.mu.broker]
-	known, addr := k.mu.known && (listed || view == k.mu.view), k.mu.addr
+	known := k.mu.known && (listed || view == k.mu.view)
+	addr := k.mu.addr
 	again := k.mu.view != nil
 	k.mu.view = view
 	k.mu.Unlock()
@@ -61,7 +66,9 @@ func (k *groupClient) find(ctx context.Context) (string, error) {
 
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.mu.known, k.mu.broker, k.mu.addr = true, broker, addr
+	k.mu.known = true
+	k.mu.broker = broker
+	k.mu.addr = addr
 	return addr, nil
 }
 
@@ -176,7 +183,8 @@ func (k *groupClient) try(ctx, attempt context.Context, req kmsg.Request, check 
 		unanswered := err != nil && !responded && transport.WasSent(err)
 		lost = err != nil && (lost || unanswered)
 		if code != last {
-			last, since = code, time.Now()
+			last = code
+			since = time.Now()
 		}
 		if limit := k.c.retryLimit(code); limit > 0 && time.Since(since) >= limit {
 			return final(err)

@@ -28,9 +28,9 @@ import (
 const (
 	// partitionChunksMax is how many chunks of a partition may wait: one being yielded, one behind it.
 	partitionChunksMax = 2
-	// starvedWait is the longest pause after a fetch that omitted partitions whose prefetch buffer is full. Such a
+	// bufferFullWait is the longest pause after a fetch that omitted partitions whose prefetch buffer is full. Such a
 	// fetch does not long-poll, because idle partitions would then delay the omitted ones once those have space again.
-	starvedWait = 20 * time.Millisecond
+	bufferFullWait = 20 * time.Millisecond
 	// consumerErrorsMax bounds the errors that wait to be yielded; the oldest go first.
 	consumerErrorsMax = 64
 )
@@ -87,7 +87,11 @@ func (c *Consumer) refetchLocked(pp *consumerPartition) {
 func (c *Consumer) seekLocked(pp *consumerPartition, offset int64, epoch int32) {
 	pp.version++
 	pp.moved.Store(true)
-	pp.next, pp.nextEpoch, pp.validate, pp.stuck, pp.reset = offset, epoch, false, false, false
+	pp.fetchOffset = offset
+	pp.nextEpoch = epoch
+	pp.needsValidation = false
+	pp.needsSeek = false
+	pp.reset = false
 	pp.position.Store(offset)
 	pp.epoch.Store(epoch)
 	if offset < pp.start.Offset {
@@ -121,9 +125,9 @@ func (c *Consumer) backOffLocked(pp *consumerPartition) {
 // retryLocked is backOffLocked after an error that the caller does not see. It logs the error if it persists.
 func (c *Consumer) retryLocked(pp *consumerPartition, err error) {
 	if pp.failures == 0 {
-		pp.trouble = retry.Lasting{}
+		pp.failureStreak = retry.Lasting{}
 	}
-	c.c.reportLasting(&pp.trouble, "mq consumer: a partition is held up", pp.tp.String(), err)
+	c.c.reportLasting(&pp.failureStreak, "mq consumer: a partition is held up", pp.tp.String(), err)
 	c.backOffLocked(pp)
 }
 
@@ -168,18 +172,20 @@ func (c *Consumer) followLocked(v *transport.View, pp *consumerPartition) bool {
 		return false
 	}
 
-	c.identifyLocked(pp, v.Topics.Get(pp.tp.Topic).ID)
-	if epoch != pp.leaderEpoch && pp.nextEpoch >= 0 && pp.next >= 0 {
-		pp.validate = true
+	c.setTopicIDLocked(pp, v.Topics.Get(pp.tp.Topic).ID)
+	if epoch != pp.leaderEpoch && pp.nextEpoch >= 0 && pp.fetchOffset >= 0 {
+		pp.needsValidation = true
 	}
 	if pp.leader != id || pp.leaderEpoch != epoch {
-		pp.failures, pp.notBefore = 0, time.Time{}
+		pp.failures = 0
+		pp.notBefore = time.Time{}
 	}
 
 	moved := pp.leader != id
 	newLeader := moved || pp.leaderEpoch != epoch
 	if pp.replica.chosen && (newLeader || !slices.Contains(v.Topics.Get(pp.tp.Topic).Partitions[pp.tp.Partition].ISR, pp.replica.broker)) {
-		pp.replica, moved = readReplica{}, true
+		pp.replica = readReplica{}
+		moved = true
 	}
 
 	pp.leader, pp.leaderEpoch = id, epoch
@@ -201,8 +207,8 @@ func (c *Consumer) startFetcherLocked(id int32) {
 	}
 }
 
-// identifyLocked records the partition's topic id. If it changed, the topic was recreated and is read from its start.
-func (c *Consumer) identifyLocked(pp *consumerPartition, topic [16]byte) {
+// setTopicIDLocked records the partition's topic id. If it changed, the topic was recreated and is read from its start.
+func (c *Consumer) setTopicIDLocked(pp *consumerPartition, topic [16]byte) {
 	was := pp.topic
 	if topic == was || topic == [16]byte{} {
 		return
@@ -211,7 +217,9 @@ func (c *Consumer) identifyLocked(pp *consumerPartition, topic [16]byte) {
 	if was != [16]byte{} {
 		c.seekLocked(pp, OffsetEarliest, -1)
 		c.coverLocked(pp, -1)
-		pp.committed, pp.reset, pp.origin = noOffset, true, -1
+		pp.committed = noOffset
+		pp.reset = true
+		pp.origin = -1
 	}
 }
 
@@ -226,15 +234,15 @@ func (f *consumerFetcher) run() {
 			continue
 		}
 
-		req, items, pause, starved := f.plan()
+		req, items, pause, bufferFull := f.plan()
 		if len(items) == 0 {
 			f.idle(pause)
 			continue
 		}
 
 		err := f.fetch(req, items)
-		if err == nil && starved {
-			f.idle(starvedWait)
+		if err == nil && bufferFull {
+			f.idle(bufferFullWait)
 		}
 		if err == nil || f.ctx.Err() != nil {
 			continue
@@ -271,9 +279,9 @@ func (f *consumerFetcher) idle(pause time.Duration) {
 	}
 }
 
-// plan builds the next fetch. pause is the time until the first backoff ends; starved reports a partition with a full
-// buffer.
-func (f *consumerFetcher) plan() (req *kmsg.FetchRequest, items []fetchItem, pause time.Duration, starved bool) {
+// plan builds the next fetch. pause is the time until the first backoff ends; bufferFull reports a partition with a
+// full buffer.
+func (f *consumerFetcher) plan() (req *kmsg.FetchRequest, items []fetchItem, pause time.Duration, bufferFull bool) {
 	c := f.c
 	now := time.Now()
 	c.mu.Lock()
@@ -286,7 +294,7 @@ func (f *consumerFetcher) plan() (req *kmsg.FetchRequest, items []fetchItem, pau
 	req.IsolationLevel = int8(c.cfg.Isolation)
 	req.SessionEpoch = -1 // no fetch session
 	for _, pp := range c.mu.partitions {
-		suspended := pp.held || pp.stuck
+		suspended := pp.paused || pp.needsSeek
 		switch {
 		case pp.source() != f.broker || suspended || pp.revoked.Load():
 			continue
@@ -295,14 +303,14 @@ func (f *consumerFetcher) plan() (req *kmsg.FetchRequest, items []fetchItem, pau
 				pause = d
 			}
 			continue
-		case pp.next < 0 || pp.validate: // locate comes first
+		case pp.fetchOffset < 0 || pp.needsValidation: // locate comes first
 			pause = time.Millisecond
 			continue
 		case pp.chunks >= partitionChunksMax || c.mu.buffered >= c.cfg.PrefetchBytesMax:
-			req.MaxWaitMillis, starved = 0, true
+			req.MaxWaitMillis, bufferFull = 0, true
 			continue
 		}
-		items = append(items, fetchItem{pp, pp.version, pp.next})
+		items = append(items, fetchItem{pp, pp.version, pp.fetchOffset})
 	}
 
 	if pause > 0 {
@@ -317,7 +325,8 @@ func (f *consumerFetcher) plan() (req *kmsg.FetchRequest, items []fetchItem, pau
 	for _, it := range items {
 		rp := kmsg.NewFetchRequestTopicPartition()
 		rp.Partition, rp.FetchOffset = it.pp.tp.Partition, it.offset
-		rp.CurrentLeaderEpoch, rp.PartitionMaxBytes = it.pp.leaderEpoch, int32(c.cfg.PartitionBytesMax)
+		rp.CurrentLeaderEpoch = it.pp.leaderEpoch
+		rp.PartitionMaxBytes = int32(c.cfg.PartitionBytesMax)
 		i, ok := topics[it.pp.tp.Topic]
 		if !ok {
 			t := wire.Extend(&req.Topics)
@@ -329,7 +338,7 @@ func (f *consumerFetcher) plan() (req *kmsg.FetchRequest, items []fetchItem, pau
 	}
 	sortByPartition(items)
 	f.items, f.fetching = items, len(items) > 0
-	return req, items, pause, starved
+	return req, items, pause, bufferFull
 }
 
 // request sends req over the consumer's own connection. The response is valid until the next request.
@@ -390,7 +399,7 @@ func (f *consumerFetcher) currentLocked(items []fetchItem, topic string, partiti
 	}
 	it := items[i]
 	pp := it.pp
-	samePosition := pp.version == it.version && pp.next == it.offset
+	samePosition := pp.version == it.version && pp.fetchOffset == it.offset
 	if samePosition && pp.source() == f.broker && !pp.revoked.Load() {
 		return pp
 	}
@@ -404,13 +413,13 @@ func (f *consumerFetcher) storeLocked(pp *consumerPartition, part *kmsg.FetchRes
 	redirected := c.cfg.Rack != "" && part.PreferredReadReplica >= 0 && part.PreferredReadReplica != f.broker
 	switch {
 	case code == 0 && redirected && !pp.replica.chosen:
-		return !c.referLocked(pp, part.PreferredReadReplica)
+		return !c.useFollowerLocked(pp, part.PreferredReadReplica)
 	case code == 0:
-		c.renewLocked(pp, len(part.RecordBatches) > 0)
+		c.renewFollowerLeaseLocked(pp, len(part.RecordBatches) > 0)
 	case pp.replica.chosen: // also an offset out of range: the leader decides
 		c.leaveFollowerLocked(pp, true)
 		return true
-	case code == ErrOffsetOutOfRange && pp.chunks > 0 && pp.position.Load() < pp.next: // yield the buffered ones first
+	case code == ErrOffsetOutOfRange && pp.chunks > 0 && pp.position.Load() < pp.fetchOffset: // yield the buffered ones first
 		c.backOffLocked(pp)
 		return false
 	case code == ErrOffsetOutOfRange:
@@ -430,13 +439,13 @@ func (f *consumerFetcher) storeLocked(pp *consumerPartition, part *kmsg.FetchRes
 		return false
 	}
 	chunk := &consumerChunk{pp: pp, version: pp.version, bytes: part.RecordBatches}
-	next, rest := pp.next, part.RecordBatches
+	next, rest := pp.fetchOffset, part.RecordBatches
 	for {
 		h, _, after, err := batch.Cut(rest)
 		if err != nil { // a batch that was cut off, or bytes that yieldChunk will report
 			if len(rest) == len(part.RecordBatches) && len(rest) > 0 {
 				c.backOffLocked(pp)
-				c.reportLocked(unreadable(pp.tp, pp.next, min(offsetIn(rest)+1, part.HighWatermark), err))
+				c.reportLocked(unreadable(pp.tp, pp.fetchOffset, min(offsetIn(rest)+1, part.HighWatermark), err))
 			}
 			break
 		}
@@ -458,7 +467,7 @@ func (f *consumerFetcher) storeLocked(pp *consumerPartition, part *kmsg.FetchRes
 	}
 	slices.SortFunc(chunk.aborted, func(a, b abortedTxn) int { return cmp.Compare(a.first, b.first) })
 	f.conn.Fed()
-	pp.next = next
+	pp.fetchOffset = next
 	pp.chunks++
 	chunk.size = len(chunk.bytes)
 	c.mu.buffered += chunk.size
@@ -479,7 +488,7 @@ func offsetIn(b []byte) int64 {
 // resetLocked handles an offset that is out of range.
 func (c *Consumer) resetLocked(pp *consumerPartition) {
 	c.c.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, "mq consumer: offset out of range",
-		slog.String("partition", pp.tp.String()), slog.Int64("offset", pp.next))
+		slog.String("partition", pp.tp.String()), slog.Int64("offset", pp.fetchOffset))
 	known := pp.committed.Offset
 	if pp.start.Offset >= 0 {
 		known = pp.start.Offset
@@ -500,19 +509,19 @@ func (c *Consumer) resetLocked(pp *consumerPartition) {
 		pp.reset = untouched
 	default:
 		c.reportLocked(&OpError{Op: "fetch", Subject: pp.tp.String(), Err: ErrNoOffset})
-		c.seekLocked(pp, pp.next, -1)
-		pp.stuck = true
+		c.seekLocked(pp, pp.fetchOffset, -1)
+		pp.needsSeek = true
 	}
 }
 
 // truncatedLocked handles a leader whose log ends or diverges below the fetch offset: an unclean election lost records.
 func (c *Consumer) truncatedLocked(pp *consumerPartition, end int64) {
-	pp.validate = false
-	if end >= pp.next {
+	pp.needsValidation = false
+	if end >= pp.fetchOffset {
 		return
 	}
 	c.c.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, "mq consumer: the log was truncated below what was fetched",
-		slog.String("partition", pp.tp.String()), slog.Int64("offset", pp.next), slog.Int64("end", end))
+		slog.String("partition", pp.tp.String()), slog.Int64("offset", pp.fetchOffset), slog.Int64("end", end))
 	if position := pp.position.Load(); position >= 0 && position < end {
 		end = position
 	}

@@ -29,16 +29,16 @@ import (
 // consumerGroup is the consumer's membership in its group. With ConsumerConfig.Partitions the consumer never joins and
 // only commits.
 type consumerGroup struct {
-	untrack context.CancelFunc // see track; may be nil
-	trouble retry.Lasting      // guarded by Consumer.mu
+	untrack       context.CancelFunc // see track; may be nil
+	failureStreak retry.Lasting      // guarded by Consumer.mu
 
 	c           *Consumer
 	coordinator groupClient
 
 	// These three belong to the consumer's run goroutine.
-	counts   map[string]int32 // as leader: the partition counts that the assignment was made for
-	returned []string         // the group's topics, if this is a restarted static member that may be the leader
-	reason   string           // of the next join, for the coordinator's log (KIP-800)
+	assignedCounts map[string]int32 // as leader: the partition counts that the assignment was made for
+	resumedTopics  []string         // the group's topics, if this is a restarted static member that may be the leader
+	reason         string           // of the next join, for the coordinator's log (KIP-800)
 
 	// incremental is the membership while the consumer protocol is used; generation is its epoch then.
 	incremental atomic.Pointer[incrementalMember]
@@ -63,7 +63,7 @@ func (g *consumerGroup) membership() (generation int32, member string) {
 	return g.mu.generation, g.mu.member
 }
 
-func (g *consumerGroup) set(generation int32, member string) {
+func (g *consumerGroup) setMembership(generation int32, member string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.mu.generation, g.mu.member = generation, member
@@ -83,7 +83,7 @@ func (g *consumerGroup) runClassic(ctx context.Context) {
 			err = &OpError{Op: "join", Subject: "group " + g.c.cfg.Group, Detail: g.refusalDetail(ctx, err), Err: err}
 		} else {
 			g.withHeartbeats(ctx, func() {
-				if err = g.c.assign(ctx, partitions, nil); err == nil && g.returned != nil {
+				if err = g.c.assign(ctx, partitions, nil); err == nil && g.resumedTopics != nil {
 					g.resumeLead(ctx)
 				}
 			})
@@ -163,7 +163,7 @@ func (g *consumerGroup) joinOnce(ctx context.Context) ([]TopicPartition, error) 
 	err := g.coordinator.once(ctx, cfg.RebalanceTimeout, req, func(resp kmsg.Response) error {
 		joined = resp.(*kmsg.JoinGroupResponse)
 		if Error(joined.ErrorCode) == ErrMemberIDRequired { // KIP-394
-			g.set(-1, joined.MemberID)
+			g.setMembership(-1, joined.MemberID)
 			return errMemberID
 		}
 		return codeError(joined.ErrorCode)
@@ -171,18 +171,22 @@ func (g *consumerGroup) joinOnce(ctx context.Context) ([]TopicPartition, error) 
 	if err != nil {
 		return nil, g.rejoinOn(err)
 	}
-	g.set(joined.Generation, joined.MemberID)
+	g.setMembership(joined.Generation, joined.MemberID)
 
 	sync := kmsg.NewPtrSyncGroupRequest()
-	sync.Group, sync.Generation, sync.MemberID = cfg.Group, joined.Generation, joined.MemberID
-	sync.InstanceID, sync.ProtocolType, sync.Protocol = req.InstanceID, new("consumer"), joined.Protocol
-	g.counts, g.returned = nil, nil
+	sync.Group = cfg.Group
+	sync.Generation = joined.Generation
+	sync.MemberID = joined.MemberID
+	sync.InstanceID = req.InstanceID
+	sync.ProtocolType = new("consumer")
+	sync.Protocol = joined.Protocol
+	g.assignedCounts, g.resumedTopics = nil, nil
 	restartedStatic := member == "" && cfg.InstanceID != ""
 	switch leads := joined.LeaderID == joined.MemberID; {
 	case joined.SkipAssignment:
-		_, g.returned = g.members(ctx, joined)
+		_, g.resumedTopics = g.members(ctx, joined)
 	case !leads && req.Version < joinTellsLeader && restartedStatic:
-		g.returned = cfg.Topics
+		g.resumedTopics = cfg.Topics
 	case leads:
 		if sync.GroupAssignment, err = g.assignAll(ctx, joined); err != nil {
 			return nil, err
@@ -210,7 +214,7 @@ func (g *consumerGroup) rejoinOn(err error) error {
 	case err == nil:
 		return nil
 	case errors.Is(err, ErrUnknownMemberID):
-		g.set(-1, "")
+		g.setMembership(-1, "")
 		return errRejoin
 	case errors.Is(err, ErrIllegalGeneration), errors.Is(err, ErrRebalanceInProgress):
 		return errRejoin
@@ -234,9 +238,9 @@ func (g *consumerGroup) assignAll(ctx context.Context, joined *kmsg.JoinGroupRes
 		return nil, fmt.Errorf("%w: the group chose assignor %q", ErrProtocol, name)
 	}
 
-	g.counts = g.partitionCounts(topics)
+	g.assignedCounts = g.partitionCounts(topics)
 	var assigned map[string][]TopicPartition
-	g.c.callback.run(func() { assigned = g.c.cfg.assignors()[i].Assign(members, existing(g.counts)) })
+	g.c.callback.run(func() { assigned = g.c.cfg.assignors()[i].Assign(members, existing(g.assignedCounts)) })
 	parts := make([]kmsg.SyncGroupRequestGroupAssignment, 0, len(members))
 	for _, m := range members {
 		part := kmsg.NewSyncGroupRequestGroupAssignment()
@@ -273,20 +277,20 @@ func (g *consumerGroup) resumeLead(ctx context.Context) {
 	defer cancel()
 	info, err := g.c.c.DescribeGroup(ctx, g.c.cfg.Group)
 	if err != nil { // assume that nothing has changed
-		g.counts = g.partitionCounts(g.returned)
+		g.assignedCounts = g.partitionCounts(g.resumedTopics)
 		return
 	}
 
-	g.counts = make(map[string]int32)
-	for _, t := range g.returned {
-		g.counts[t] = 0
+	g.assignedCounts = make(map[string]int32)
+	for _, t := range g.resumedTopics {
+		g.assignedCounts[t] = 0
 	}
 	for _, m := range info.Members {
 		for _, tp := range m.Assigned {
-			g.counts[tp.Topic]++
+			g.assignedCounts[tp.Topic]++
 		}
 	}
-	topics := slices.Collect(maps.Keys(g.counts))
+	topics := slices.Collect(maps.Keys(g.assignedCounts))
 	g.track(topics)
 	_ = g.c.c.cluster.Refresh(ctx, topics...) // keepSession then compares the counts
 }
@@ -340,13 +344,14 @@ func (g *consumerGroup) keepSession(ctx context.Context) (lost bool) {
 		}
 
 		if g.missingTopics() {
-			g.c.c.cluster.RefreshSoon(slices.Collect(maps.Keys(g.counts))...)
+			g.c.c.cluster.RefreshSoon(slices.Collect(maps.Keys(g.assignedCounts))...)
 		}
 		err := g.heartbeat(ctx)
 		wait := cfg.HeartbeatInterval
 		switch {
 		case err == nil:
-			last, failures = time.Now(), 0
+			last = time.Now()
+			failures = 0
 		case errors.Is(err, ErrRebalanceInProgress):
 			g.reason = "the group rebalances"
 			return false
@@ -381,12 +386,12 @@ func (g *consumerGroup) heartbeat(ctx context.Context) error {
 
 // topicsChanged reports whether this is the leader and its assignment no longer covers the topics' partitions.
 func (g *consumerGroup) topicsChanged() bool {
-	return g.counts != nil && !maps.Equal(g.counts, g.partitionCounts(slices.Collect(maps.Keys(g.counts))))
+	return g.assignedCounts != nil && !maps.Equal(g.assignedCounts, g.partitionCounts(slices.Collect(maps.Keys(g.assignedCounts))))
 }
 
 // missingTopics reports whether the leader's assignment lacks topics that may yet be created.
 func (g *consumerGroup) missingTopics() bool {
-	for _, n := range g.counts {
+	for _, n := range g.assignedCounts {
 		if n == 0 {
 			return true
 		}
@@ -404,11 +409,12 @@ func (g *consumerGroup) leaveClassic(ctx context.Context) {
 	req := kmsg.NewPtrLeaveGroupRequest()
 	req.Group, req.MemberID = g.c.cfg.Group, member
 	m := kmsg.NewLeaveGroupRequestMember()
-	m.MemberID, m.Reason = member, new("the consumer was closed")
+	m.MemberID = member
+	m.Reason = new("the consumer was closed")
 	req.Members = append(req.Members, m)
 	g.c.c.pool.Interrupt(g.coordinator.class) // a join may be waiting for other members
 	_ = g.coordinator.once(ctx, 0, req, func(kmsg.Response) error { return nil })
-	g.set(-1, "")
+	g.setMembership(-1, "")
 }
 
 // GroupProtocol selects a group's rebalance protocol. Members of both protocols can share a group, so a rolling restart
@@ -500,6 +506,6 @@ func (g *consumerGroup) report(ctx context.Context, err error) {
 	} else if ctx.Err() == nil {
 		g.c.mu.Lock()
 		defer g.c.mu.Unlock()
-		g.c.c.reportLasting(&g.trouble, "mq consumer: the group is held up", "", err)
+		g.c.c.reportLasting(&g.failureStreak, "mq consumer: the group is held up", "", err)
 	}
 }

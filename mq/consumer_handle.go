@@ -106,7 +106,7 @@ type failingRecord struct {
 func (h *recordHandler) run(ctx, intake context.Context) (failure error) {
 	h.c.records(intake, false, func(r *Record, err error) bool {
 		if err == nil {
-			err = h.one(ctx, r)
+			err = h.handleRecord(ctx, r)
 		}
 		if ctx.Err() == nil {
 			failure = err
@@ -116,7 +116,7 @@ func (h *recordHandler) run(ctx, intake context.Context) (failure error) {
 	return failure
 }
 
-func (h *recordHandler) one(ctx context.Context, r *Record) error {
+func (h *recordHandler) handleRecord(ctx context.Context, r *Record) error {
 	tp := TopicPartition{r.Topic, r.Partition}
 	f, again := h.failing[tp]
 	delete(h.failing, tp)
@@ -127,8 +127,8 @@ func (h *recordHandler) one(ctx context.Context, r *Record) error {
 		return nil
 	}
 
-	failure := guarded(ctx, h.c.c, func(ctx context.Context, r *Record) error { // the hook may panic too
-		return h.c.handling(ctx, r, f.deliveries+1, func(ctx context.Context) error { return guarded(ctx, h.c.c, h.handle, r) })
+	failure := callRecovering(ctx, h.c.c, func(ctx context.Context, r *Record) error { // the hook may panic too
+		return h.c.handling(ctx, r, f.deliveries+1, func(ctx context.Context) error { return callRecovering(ctx, h.c.c, h.handle, r) })
 	}, r)
 	if failure == nil {
 		return nil
@@ -136,7 +136,7 @@ func (h *recordHandler) one(ctx context.Context, r *Record) error {
 
 	uncounted := postponed(failure) || ctx.Err() != nil
 	f.deliveries += btoi(!uncounted)
-	reject, wait := judge(failure, f.deliveries, h.cfg.RetryBackoff, h.cfg.RetryBackoffMax)
+	reject, wait := retryPolicy(failure, f.deliveries, h.cfg.RetryBackoff, h.cfg.RetryBackoffMax)
 	deliveriesLeft := h.cfg.DeliveriesMax < 0 || f.deliveries < cmp.Or(h.cfg.DeliveriesMax, 5)
 	if uncounted || (!reject && deliveriesLeft) {
 		f.due = time.Now().Add(wait)

@@ -33,7 +33,7 @@ type incrementalMember struct {
 	id       string
 	assignor *string
 	epoch    int32
-	// known: is set if the coordinator may know the member. informed is set if the coordinator has the current
+	// known is set if the coordinator may know the member. informed is set if the coordinator has the current
 	// subscription and owned partitions.
 	known, informed bool
 	// session and interval are the values in effect. renewed is when the last successful heartbeat was sent.
@@ -44,11 +44,11 @@ type incrementalMember struct {
 	owned map[TopicPartition][16]byte
 	// reached is set when owned equals target.
 	reached bool
-	// stepped delivers the partitions that the running step revoked or failed to take. It is nil while no step runs.
-	stepped  chan []TopicPartition
+	// stepDone delivers the partitions that the running step revoked or failed to take. It is nil while no step runs.
+	stepDone chan []TopicPartition
 	stopStep context.CancelFunc
-	// quitting is why the member must revoke everything and fall back to the classic protocol.
-	quitting error
+	// fallbackCause is why the member must revoke everything and fall back to the classic protocol.
+	fallbackCause error
 }
 
 func newIncrementalMember(g *consumerGroup, assignor *string) *incrementalMember {
@@ -72,7 +72,7 @@ func (m *incrementalMember) run(ctx context.Context) error {
 	defer m.interrupt()
 
 	for failures := 0; ; {
-		err := m.beat(ctx)
+		err := m.sendHeartbeat(ctx)
 		wait := m.interval
 		switch {
 		case ctx.Err() != nil:
@@ -82,10 +82,10 @@ func (m *incrementalMember) run(ctx context.Context) error {
 			m.step(ctx)
 		default:
 			failures++
-			wait = m.failed(ctx, err, failures)
+			wait = m.handleError(ctx, err, failures)
 		}
-		if m.quitting != nil && len(m.owned) == 0 {
-			return m.quitting
+		if m.fallbackCause != nil && len(m.owned) == 0 {
+			return m.fallbackCause
 		}
 		m.pause(ctx, wait)
 	}
@@ -94,7 +94,8 @@ func (m *incrementalMember) run(ctx context.Context) error {
 // probe asks whether the coordinator lets a member choose its session timeout. It sends a describe request without
 // groups, because on some brokers any heartbeat converts a group to this protocol.
 func (m *incrementalMember) probe(ctx context.Context) error {
-	req, tagged := kmsg.NewPtrConsumerGroupDescribeRequest(), false
+	req := kmsg.NewPtrConsumerGroupDescribeRequest()
+	tagged := false
 	wire.SetSessionTimeout(&req.UnknownTags, 0)
 	err := m.coordinator.once(ctx, 0, req, func(resp kmsg.Response) error {
 		_, tagged = wire.SessionTimeout(&resp.(*kmsg.ConsumerGroupDescribeResponse).UnknownTags)
@@ -106,8 +107,8 @@ func (m *incrementalMember) probe(ctx context.Context) error {
 	return err
 }
 
-// failed acts on the error of a heartbeat, and returns when to send the next one.
-func (m *incrementalMember) failed(ctx context.Context, err error, failures int) time.Duration {
+// handleError acts on the error of a heartbeat, and returns when to send the next one.
+func (m *incrementalMember) handleError(ctx context.Context, err error, failures int) time.Duration {
 	client := m.c.c
 	code, _ := errors.AsType[Error](err)
 	joinRefused := func() bool {
@@ -117,18 +118,18 @@ func (m *incrementalMember) failed(ctx context.Context, err error, failures int)
 	switch joining := m.epoch == joinEpoch; {
 	case errors.Is(err, ErrVersion), code == ErrUnsupportedVersion,
 		joining && joinRefused():
-		m.quitting = err
-		m.lose(ctx)
+		m.fallbackCause = err
+		m.losePartitions(ctx)
 	case code == ErrInconsistentGroupProtocol:
-		m.quitting, m.reached = err, false
+		m.fallbackCause, m.reached = err, false
 		m.step(ctx)
 	case code == ErrUnknownMemberID, code == ErrFencedMemberEpoch, code == ErrFencedInstanceID, code == ErrGroupIDNotFound:
-		m.lose(ctx)
+		m.losePartitions(ctx)
 	case joining:
 		m.report(ctx, err)
 		return client.longBackoff(failures)
 	case time.Since(m.renewed) >= m.session: // the session has expired, or will before a heartbeat arrives
-		m.lose(ctx)
+		m.losePartitions(ctx)
 	}
 	return min(m.interval, client.backoff(failures))
 }
@@ -137,12 +138,12 @@ func (m *incrementalMember) failed(ctx context.Context, err error, failures int)
 func (m *incrementalMember) pause(ctx context.Context, d time.Duration) {
 	var news chan struct{}
 	awaitsTopics := !m.reached || len(m.owned) == 0
-	if m.informed && m.stepped == nil && awaitsTopics {
+	if m.informed && m.stepDone == nil && awaitsTopics {
 		news = m.c.topicsNew
 	}
 	select {
-	case gone := <-m.stepped:
-		m.ended(gone)
+	case gone := <-m.stepDone:
+		m.finishStep(gone)
 	case <-news:
 		m.informed = false
 	case <-time.After(d):
@@ -153,7 +154,9 @@ func (m *incrementalMember) pause(ctx context.Context, d time.Duration) {
 // request returns a heartbeat with only the member's identity.
 func (m *incrementalMember) request(epoch int32) *kmsg.ConsumerGroupHeartbeatRequest {
 	req := kmsg.NewPtrConsumerGroupHeartbeatRequest()
-	req.Group, req.MemberID, req.MemberEpoch = m.c.cfg.Group, m.id, epoch
+	req.Group = m.c.cfg.Group
+	req.MemberID = m.id
+	req.MemberEpoch = epoch
 	wire.SetSessionTimeout(&req.UnknownTags, int32(m.c.cfg.SessionTimeout.Milliseconds()))
 	if id := m.c.cfg.InstanceID; id != "" {
 		req.InstanceID = &id
@@ -161,21 +164,25 @@ func (m *incrementalMember) request(epoch int32) *kmsg.ConsumerGroupHeartbeatReq
 	return req
 }
 
-// inform adds the subscription and the owned partitions, which also makes the coordinator repeat the assignment.
-func (m *incrementalMember) inform(req *kmsg.ConsumerGroupHeartbeatRequest) {
+// addFullState adds the subscription and the owned partitions, which also makes the coordinator repeat the assignment.
+func (m *incrementalMember) addFullState(req *kmsg.ConsumerGroupHeartbeatRequest) {
 	cfg := &m.c.cfg
-	req.RebalanceTimeoutMillis, req.SubscribedTopicNames, req.ServerAssignor = int32(cfg.RebalanceTimeout.Milliseconds()), cfg.Topics, m.assignor
+	req.RebalanceTimeoutMillis = int32(cfg.RebalanceTimeout.Milliseconds())
+	req.SubscribedTopicNames = cfg.Topics
+	req.ServerAssignor = m.assignor
 	req.Topics = []kmsg.ConsumerGroupHeartbeatRequestTopic{}
 	for topic, numbers := range byTopic(slices.Collect(maps.Keys(m.owned))) {
 		req.Topics = append(req.Topics, kmsg.ConsumerGroupHeartbeatRequestTopic{TopicID: m.owned[TopicPartition{topic, numbers[0]}], Partitions: numbers})
 	}
 }
 
-// beat sends a heartbeat and records the response.
-func (m *incrementalMember) beat(ctx context.Context) error {
-	req, limit, sent := m.request(m.epoch), m.c.c.cfg.RequestTimeout, time.Now()
+// sendHeartbeat sends a heartbeat and records the response.
+func (m *incrementalMember) sendHeartbeat(ctx context.Context) error {
+	req := m.request(m.epoch)
+	limit := m.c.c.cfg.RequestTimeout
+	sent := time.Now()
 	if !m.informed {
-		m.inform(req)
+		m.addFullState(req)
 	}
 	if m.epoch != joinEpoch {
 		limit = min(limit, m.session/2, m.session-sent.Sub(m.renewed))
@@ -208,13 +215,13 @@ func (m *incrementalMember) beat(ctx context.Context) error {
 		m.target, m.reached = r.Assignment.Topics, false
 	}
 	m.epoch = r.MemberEpoch
-	m.set(m.epoch, m.id)
+	m.setMembership(m.epoch, m.id)
 	return nil
 }
 
 // wanted returns the part of the target whose topic names the client knows, and whether that is all of it.
 func (m *incrementalMember) wanted() (want map[TopicPartition][16]byte, all bool) {
-	if m.quitting != nil {
+	if m.fallbackCause != nil {
 		return nil, true
 	}
 	names, v := map[[16]byte]string{}, m.c.c.cluster.View()
@@ -227,7 +234,8 @@ func (m *incrementalMember) wanted() (want map[TopicPartition][16]byte, all bool
 	for tp, id := range m.owned { // a broker that has just started may know fewer topics than the coordinator
 		names[id] = tp.Topic
 	}
-	want, all = map[TopicPartition][16]byte{}, true
+	want = map[TopicPartition][16]byte{}
+	all = true
 	for _, t := range m.target {
 		topic, named := names[t.TopicID]
 		all = all && named
@@ -247,7 +255,7 @@ func without(a, b map[TopicPartition][16]byte) []TopicPartition {
 
 // step begins the next step towards the target, unless one is running.
 func (m *incrementalMember) step(ctx context.Context) {
-	if m.stepped != nil || m.reached {
+	if m.stepDone != nil || m.reached {
 		return
 	}
 	c := m.c
@@ -258,7 +266,7 @@ func (m *incrementalMember) step(ctx context.Context) {
 
 	switch revoked, added := without(m.owned, want), without(want, m.owned); {
 	case len(revoked) > 0:
-		m.begin(ctx, func(ctx context.Context) []TopicPartition {
+		m.startStep(ctx, func(ctx context.Context) []TopicPartition {
 			ctx, cancel := context.WithTimeout(ctx, c.cfg.RebalanceTimeout/2)
 			defer cancel()
 			c.unassign(ctx, revoked, true)
@@ -266,7 +274,7 @@ func (m *incrementalMember) step(ctx context.Context) {
 		})
 	case len(added) > 0:
 		m.owned = want
-		m.begin(ctx, func(ctx context.Context) []TopicPartition {
+		m.startStep(ctx, func(ctx context.Context) []TopicPartition {
 			if err := c.assign(ctx, added, nil); err != nil {
 				m.report(ctx, err)
 				_ = retry.Sleep(ctx, c.c.cfg.RetryBackoffMax)
@@ -279,39 +287,41 @@ func (m *incrementalMember) step(ctx context.Context) {
 	}
 }
 
-// begin runs a step on its own goroutine.
-func (m *incrementalMember) begin(ctx context.Context, step func(context.Context) []TopicPartition) {
+// startStep runs a step on its own goroutine.
+func (m *incrementalMember) startStep(ctx context.Context, step func(context.Context) []TopicPartition) {
 	stepped := make(chan []TopicPartition, 1)
 	ctx, m.stopStep = context.WithCancel(ctx)
-	m.stepped = stepped
+	m.stepDone = stepped
 	m.c.wg.Go(func() { stepped <- step(ctx) })
 }
 
-// ended records the end of a step.
-func (m *incrementalMember) ended(gone []TopicPartition) {
+// finishStep records the end of a step.
+func (m *incrementalMember) finishStep(gone []TopicPartition) {
 	for _, tp := range gone {
 		delete(m.owned, tp)
 	}
 	m.stopStep()
-	m.stepped, m.informed = nil, false
+	m.stepDone, m.informed = nil, false
 }
 
 // interrupt ends the running step, if there is one.
 func (m *incrementalMember) interrupt() {
-	if m.stepped != nil {
+	if m.stepDone != nil {
 		m.stopStep()
-		m.ended(<-m.stepped)
+		m.finishStep(<-m.stepDone)
 	}
 }
 
-// lose drops all partitions, which other members may have by now. The next heartbeat joins again.
-func (m *incrementalMember) lose(ctx context.Context) {
-	m.set(-1, "")
+// losePartitions drops all partitions, which other members may have by now. The next heartbeat joins again.
+func (m *incrementalMember) losePartitions(ctx context.Context) {
+	m.setMembership(-1, "")
 	m.c.withhold(m.c.Assignment()) // at once: the step may be in a callback
 	m.interrupt()
 	m.revokeAll(ctx, true)
 	clear(m.owned)
-	m.epoch, m.target, m.informed = joinEpoch, nil, false
+	m.epoch = joinEpoch
+	m.target = nil
+	m.informed = false
 }
 
 // leave sends the last heartbeat.
@@ -319,5 +329,5 @@ func (m *incrementalMember) leave(ctx context.Context, epoch int32) {
 	if m.known {
 		_ = m.coordinator.once(ctx, 0, m.request(epoch), func(kmsg.Response) error { return nil })
 	}
-	m.set(-1, "")
+	m.setMembership(-1, "")
 }

@@ -16,6 +16,16 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
 )
 
+// This file is the loop of Consumer.Records. Fetchers queue chunks of raw batches (consumer_fetch.go), and the loop
+// decodes and yields them without holding the mutex. Each partition has three offsets:
+//
+//   - fetchOffset, where the next fetch begins;
+//   - position, the next record to yield;
+//   - covered, what a commit stores: the offset after the last record whose loop body has ended.
+//
+// Another goroutine may seek or revoke at any time. So the loop checks for that before each record, and advances
+// position and covered only by compare-and-swap.
+
 // recordSlab is how many records are allocated at a time.
 const recordSlab = 64
 
@@ -29,28 +39,28 @@ type consumerPartition struct {
 	covered  atomic.Int64 // what Commit commits: the offset after the last record whose body ended; negative: nothing
 	epoch    atomic.Int32 // leader epoch of the last record that was yielded; -1: unknown, as after a seek
 
-	origin      int64           // where an aborted transaction rewinds to; negative until next is resolved
-	committed   CommittedOffset // the last offset that this consumer has committed or fetched; negative: none
-	deleted     bool            // a renewal found that somebody has deleted the committed offset
-	start       CommittedOffset // found by a reset, and to be committed automatically; negative: nothing
-	inDoubt     bool            // a transaction with an unknown outcome may have committed beyond start
-	reset       bool            // the offset that next resolves to becomes start
-	version     int             // counts seeks; responses to earlier fetches are dropped
-	next        int64           // offset to fetch, or OffsetEarliest or OffsetLatest until resolved
-	nextEpoch   int32           // leader epoch of the record before next; -1: unknown
-	topic       [16]byte        // id, if known
-	leader      int32           // -1: none known
-	leaderEpoch int32
-	replica     readReplica
-	validate    bool // the leader changed: check for truncation (KIP-320)
-	held        bool // not to be fetched yet, as while OnAssigned runs
-	trouble     retry.Lasting
-	stuck       bool // it has no valid offset: not to be fetched before a Seek
-	chunks      int  // fetched and not yet yielded
-	failures    int
-	notBefore   time.Time // the end of a backoff
-	rewound     int64     // the offset of the last Rewind
-	rewinds     int       // consecutive calls of Rewind for that offset
+	origin          int64           // where an aborted transaction rewinds to; negative until fetchOffset is resolved
+	committed       CommittedOffset // the last offset that this consumer has committed or fetched; negative: none
+	deleted         bool            // a renewal found that somebody has deleted the committed offset
+	start           CommittedOffset // found by a reset, and to be committed automatically; negative: nothing
+	inDoubt         bool            // a transaction with an unknown outcome may have committed beyond start
+	reset           bool            // the offset that fetchOffset resolves to becomes start
+	version         int             // counts seeks; responses to earlier fetches are dropped
+	fetchOffset     int64           // offset to fetch, or OffsetEarliest or OffsetLatest until resolved
+	nextEpoch       int32           // leader epoch of the record before fetchOffset; -1: unknown
+	topic           [16]byte        // id, if known
+	leader          int32           // -1: none known
+	leaderEpoch     int32
+	replica         readReplica
+	needsValidation bool // the leader changed: check for truncation (KIP-320)
+	paused          bool // not to be fetched yet, as while OnAssigned runs
+	failureStreak   retry.Lasting
+	needsSeek       bool // it has no valid offset: not to be fetched before a Seek
+	chunks          int  // fetched and not yet yielded
+	failures        int
+	notBefore       time.Time // the end of a backoff
+	rewound         int64     // the offset of the last Rewind
+	rewinds         int       // consecutive calls of Rewind for that offset
 }
 
 // consumerChunk is one partition's batches from one fetch.
@@ -88,7 +98,7 @@ func (c *Consumer) Records(ctx context.Context) iter.Seq2[*Record, error] {
 			defer c.c.loops.end(running)
 			intake = running.intake
 		}
-		c.records(intake, false, c.hooked(ctx, yield))
+		c.records(intake, false, c.withHandleHook(ctx, yield))
 	}
 }
 
@@ -128,7 +138,7 @@ func (c *Consumer) coverLocked(pp *consumerPartition, offset int64) {
 	}
 }
 
-// coverLeftLocked counts the record whose body was left as consumed.
+// coverLeftLocked counts a record as consumed whose loop body was left by break or return.
 func (c *Consumer) coverLeftLocked() {
 	if pp := c.mu.left; pp != nil {
 		pp.covered.Store(c.mu.leftNext)
@@ -155,7 +165,7 @@ func (c *Consumer) nextChunk(ctx context.Context, transaction bool) (*consumerCh
 			return nil, err
 		}
 
-		for len(c.mu.chunks) > 0 && (!c.txn.on || !c.mu.revoking) {
+		for len(c.mu.chunks) > 0 && (!c.txn.enlisted || !c.mu.revoking) {
 			chunk := c.mu.chunks[0]
 			c.mu.chunks[0] = nil
 			c.mu.chunks = c.mu.chunks[1:]
@@ -165,7 +175,7 @@ func (c *Consumer) nextChunk(ctx context.Context, transaction bool) (*consumerCh
 			}
 			chunk.pp.moved.Store(false)
 			c.active.Store(chunk.pp)
-			c.txn.used = c.txn.on
+			c.txn.used = c.txn.enlisted
 			c.mu.Unlock()
 			return chunk, nil
 		}
@@ -217,7 +227,7 @@ func (c *Consumer) yieldChunk(ctx context.Context, chunk *consumerChunk, yield f
 		h, b, after, err := batch.Cut(rest)
 		rest = after
 		if err == nil {
-			err = y.batch(h, b, &filter)
+			err = y.yieldBatch(h, b, &filter)
 		}
 		switch {
 		case err == errLoopLeft: //nolint:errorlint // y's own
@@ -267,8 +277,8 @@ type chunkYielder struct {
 	yield func(*Record, error) bool
 }
 
-// batch yields the records of one batch from the position on.
-func (y *chunkYielder) batch(h batch.Header, b []byte, filter *abortFilter) error {
+// yieldBatch yields the records of one batch from the position on.
+func (y *chunkYielder) yieldBatch(h batch.Header, b []byte, filter *abortFilter) error {
 	if h.LastOffset() < y.pp.position.Load() { // already consumed, perhaps by an earlier loop
 		_, err := filter.skips(&h, b)
 		return err
@@ -297,7 +307,7 @@ func (y *chunkYielder) batch(h batch.Header, b []byte, filter *abortFilter) erro
 			return errOutOfDate
 		}
 		y.c.reminder.noteRecords()
-		if err := y.records(h, section); err != nil {
+		if err := y.yieldRecords(h, section); err != nil {
 			return err
 		}
 	}
@@ -317,7 +327,7 @@ func (y *chunkYielder) batch(h batch.Header, b []byte, filter *abortFilter) erro
 // of another transaction.
 func (c *Consumer) warnOfUncommitted(topic string) {
 	c.mu.Lock()
-	input := c.txn.on
+	input := c.txn.enlisted
 	c.mu.Unlock()
 	if input && !c.warned.Swap(true) {
 		c.c.alerts.Warn("a transaction reads uncommitted records, and so also those of aborted transactions; set ConsumerConfig.Isolation to ReadCommitted",
@@ -325,8 +335,8 @@ func (c *Consumer) warnOfUncommitted(topic string) {
 	}
 }
 
-// records yields the records of a batch's decompressed section.
-func (y *chunkYielder) records(h batch.Header, section []byte) error {
+// yieldRecords yields the records of a batch's decompressed section.
+func (y *chunkYielder) yieldRecords(h batch.Header, section []byte) error {
 	r := batch.NewReader(h, section)
 	from := y.pp.position.Load()
 	left := int(h.Count)
@@ -345,7 +355,10 @@ func (y *chunkYielder) records(h batch.Header, section []byte) error {
 
 		rec := &slab[0]
 		slab = slab[1:]
-		rec.Topic, rec.Partition, rec.Offset, rec.LeaderEpoch = y.pp.tp.Topic, y.pp.tp.Partition, in.Offset, h.LeaderEpoch
+		rec.Topic = y.pp.tp.Topic
+		rec.Partition = y.pp.tp.Partition
+		rec.Offset = in.Offset
+		rec.LeaderEpoch = h.LeaderEpoch
 		rec.Key, rec.Value = in.Key, in.Value
 		ts := in.Timestamp
 		if h.IsLogAppendTime() {
@@ -353,7 +366,8 @@ func (y *chunkYielder) records(h batch.Header, section []byte) error {
 		}
 
 		if ts != last {
-			stamp, last = time.UnixMilli(ts), ts
+			stamp = time.UnixMilli(ts)
+			last = ts
 		}
 		rec.Timestamp = stamp
 		if n := in.Headers.Len(); n > 0 {
@@ -362,15 +376,15 @@ func (y *chunkYielder) records(h batch.Header, section []byte) error {
 				rec.Headers = append(rec.Headers, Header{string(k), v})
 			}
 		}
-		if err := y.one(rec); err != nil {
+		if err := y.yieldRecord(rec); err != nil {
 			return err
 		}
 	}
 	return r.Err()
 }
 
-// one yields a record.
-func (y *chunkYielder) one(rec *Record) error {
+// yieldRecord yields a record.
+func (y *chunkYielder) yieldRecord(rec *Record) error {
 	pp := y.pp
 	position, covered := pp.position.Load(), pp.covered.Load()
 	if pp.revoked.Load() || pp.moved.Load() || y.ctx.Err() != nil {
@@ -383,7 +397,8 @@ func (y *chunkYielder) one(rec *Record) error {
 	if !y.yield(rec, nil) {
 		y.c.mu.Lock()
 		if !pp.moved.Load() {
-			y.c.mu.left, y.c.mu.leftNext = pp, rec.Offset+1
+			y.c.mu.left = pp
+			y.c.mu.leftNext = rec.Offset + 1
 		}
 		y.c.mu.Unlock()
 		return errLoopLeft
@@ -424,8 +439,8 @@ const denialInterval = time.Second
 
 // reportDeniedLocked queues an authentication or authorization error, at most one per denialInterval.
 func (c *Consumer) reportDeniedLocked(err error) {
-	if now := time.Now(); now.Sub(c.mu.refused) >= denialInterval {
-		c.mu.refused = now
+	if now := time.Now(); now.Sub(c.mu.deniedAt) >= denialInterval {
+		c.mu.deniedAt = now
 		c.reportLocked(err)
 	}
 }

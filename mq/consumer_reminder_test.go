@@ -34,7 +34,7 @@ func TestGroupThatNeverCommitsIsLoggedOnce(t *testing.T) {
 
 		require.NoError(t, readOne(ConsumerConfig{Group: "closed"}).Close())
 		require.Equal(t, 1, log.Count("group=closed"))
-		testwait.Sleep(commitPatience + time.Second)
+		testwait.Sleep(commitReminderDelay + time.Second)
 		require.Equal(t, 1, log.Count("group=running"))
 		require.NoError(t, client.Close())
 		require.Equal(t, 2, log.Count("never committed"))

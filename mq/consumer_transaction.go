@@ -16,8 +16,8 @@ import (
 //
 //  1. enlist ties the consumer to the transaction.
 //  2. commitIn adds the positions to the transaction, and holds up other commits until the transaction ends.
-//  3. settled keeps the positions after a commit, and rewinds them after an abort. If the outcome is unknown, it
-//     reloads them from the coordinator.
+//  3. leaveTransaction keeps the positions after a commit, and rewinds them after an abort. If the outcome is unknown,
+//     it reloads them from the coordinator.
 
 // consumed reports whether an abort would yield records of the partition again. The consumer's mutex is held.
 func (pp *consumerPartition) consumed() bool {
@@ -35,7 +35,7 @@ func (it *commitItem) committedLocked() {
 	}
 }
 
-// enlist ties the consumer to a transaction, which commits the yielded records, until settled is called.
+// enlist ties the consumer to a transaction, which commits the yielded records, until leaveTransaction is called.
 func (c *Consumer) enlist() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -46,10 +46,10 @@ func (c *Consumer) enlist() error {
 		return errors.New("mq: the consumer has no Group")
 	case c.cfg.AutoCommitInterval > 0:
 		return errors.New("mq: the consumer's AutoCommitInterval would commit offsets outside of the transaction")
-	case c.txn.on:
+	case c.txn.enlisted:
 		return errors.New("mq: another transaction consumes with the consumer")
 	}
-	c.txn = consumerTxn{on: true}
+	c.txn = consumerTxn{enlisted: true}
 	c.reminder.dismiss()
 	return nil
 }
@@ -130,7 +130,7 @@ func (g *consumerGroup) commitIn(ctx context.Context, tx *Transaction, generatio
 		req.InstanceID = &id
 	}
 	if tx.implicit {
-		req.SetVersion(txnOffsetCommitJoins)
+		req.SetVersion(txnOffsetCommitVersionV2)
 	}
 
 	for _, it := range items {
@@ -138,7 +138,10 @@ func (g *consumerGroup) commitIn(ctx context.Context, tx *Transaction, generatio
 			req.Topics = append(req.Topics, kmsg.TxnOffsetCommitRequestTopic{Topic: it.tp.Topic})
 		}
 		part := kmsg.NewTxnOffsetCommitRequestTopicPartition()
-		part.Partition, part.Offset, part.LeaderEpoch, part.Metadata = it.tp.Partition, it.o.Offset, it.o.LeaderEpoch, &it.o.Metadata
+		part.Partition = it.tp.Partition
+		part.Offset = it.o.Offset
+		part.LeaderEpoch = it.o.LeaderEpoch
+		part.Metadata = &it.o.Metadata
 		t := &req.Topics[len(req.Topics)-1]
 		t.Partitions = append(t.Partitions, part)
 	}
@@ -155,8 +158,8 @@ func (g *consumerGroup) commitIn(ctx context.Context, tx *Transaction, generatio
 	})
 }
 
-// settled undoes enlist. After an abort it rewinds the consumer to where the transaction began.
-func (c *Consumer) settled(outcome txnOutcome) {
+// leaveTransaction undoes enlist. After an abort it rewinds the consumer to where the transaction began.
+func (c *Consumer) leaveTransaction(outcome txnOutcome) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch outcome {
@@ -170,7 +173,7 @@ func (c *Consumer) settled(outcome txnOutcome) {
 	case txnAborted:
 		for _, pp := range c.mu.partitions {
 			if pp.consumed() && !pp.revoked.Load() {
-				c.returnLocked(pp, CommittedOffset{Offset: pp.origin, LeaderEpoch: -1})
+				c.rewindLocked(pp, CommittedOffset{Offset: pp.origin, LeaderEpoch: -1})
 			} else if pp.consumed() {
 				c.coverLocked(pp, -1) // OnRevoked may call Commit
 			}
@@ -186,8 +189,8 @@ func (c *Consumer) settled(outcome txnOutcome) {
 	wake.Up(c.idle)
 }
 
-// returnLocked rewinds the partition to an offset, and treats everything from there on as not consumed.
-func (c *Consumer) returnLocked(pp *consumerPartition, o CommittedOffset) {
+// rewindLocked rewinds the partition to an offset, and treats everything from there on as not consumed.
+func (c *Consumer) rewindLocked(pp *consumerPartition, o CommittedOffset) {
 	pp.origin = o.Offset
 	c.seekLocked(pp, o.Offset, o.LeaderEpoch)
 	c.coverLocked(pp, o.Offset)
@@ -207,7 +210,7 @@ func (c *Consumer) reloadOffsetsLocked() {
 		pp.inDoubt = true
 		if !pp.revoked.Load() && !c.mu.closed {
 			c.seekLocked(pp, pp.origin, -1)
-			pp.held = true
+			pp.paused = true
 			versions[pp] = pp.version
 			partitions = append(partitions, tp)
 		}
@@ -226,7 +229,7 @@ func (c *Consumer) reloadOffsetsLocked() {
 			c.mu.Lock()
 			defer c.mu.Unlock()
 			for pp, version := range versions {
-				pp.held, pp.inDoubt = false, false
+				pp.paused, pp.inDoubt = false, false
 				o, ok := committed[pp.tp]
 				if ok && (pp.start.Offset < 0 || o.Offset != pp.committed.Offset) { // not the old offset that a reset has abandoned
 					pp.committed, pp.start = o, noOffset
@@ -235,7 +238,7 @@ func (c *Consumer) reloadOffsetsLocked() {
 					wake.Up(c.found)
 				}
 				if pp.version == version { // else a Seek came between
-					c.returnLocked(pp, o)
+					c.rewindLocked(pp, o)
 				}
 				c.refetchLocked(pp)
 			}

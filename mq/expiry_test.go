@@ -166,7 +166,7 @@ func TestCloseInterruptsRenewal(t *testing.T) {
 		require.ErrorIs(t, p.Transact(ctx, func(tx *Transaction) error {
 			require.NoError(t, other.enlist())
 			require.NoError(t, other.commitIn(ctx, tx))
-			defer other.settled(txnAborted)
+			defer other.leaveTransaction(txnAborted)
 			testwait.Sleep(20 * time.Second) // a renewal begins after 15 s
 			require.NoError(t, k.Close())
 			return abort

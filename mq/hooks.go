@@ -4,15 +4,13 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
-	"hash/maphash"
-	"log/slog"
-	"runtime"
-	"runtime/debug"
 	"slices"
-	"sync"
 	"sync/atomic"
 )
+
+// This file calls ClientConfig.OnSend and OnHandle, by which programs trace and measure. A hook is called when an
+// operation begins, and returns a function that must be called exactly once with the outcome. A hookCall holds that
+// function meanwhile, for each of the ways to send and to handle.
 
 // Operation describes one record or message that is sent or handled, for ClientConfig.OnSend and OnHandle. A hook may
 // change Headers, and keep the Operation until its done function returns. The other fields are for reading.
@@ -122,8 +120,8 @@ func (c *Client) beginSend(ctx context.Context, op Operation) *hookCall {
 	return h
 }
 
-// sending calls OnSend if it is set, and returns the message to send in place of m.
-func (c *Client) sending(ctx context.Context, kind OperationKind, topic string, m *Message) (*Message, *hookCall) {
+// beginSendMessage calls OnSend if it is set, and returns the message to send in place of m.
+func (c *Client) beginSendMessage(ctx context.Context, kind OperationKind, topic string, m *Message) (*Message, *hookCall) {
 	if c.cfg.OnSend == nil || m == nil {
 		return m, nil
 	}
@@ -141,18 +139,19 @@ func (calls hookCalls) end(err error) {
 	}
 }
 
-// beginSends is Client.sending for the messages of one Send.
+// beginSends is Client.beginSendMessage for the messages of one Send.
 func (q *Queue) beginSends(ctx context.Context, messages []*Message) ([]*Message, hookCalls) {
 	if q.c.cfg.OnSend == nil {
 		return messages, nil
 	}
-	out, calls := make([]*Message, len(messages)), make(hookCalls, len(messages))
+	out := make([]*Message, len(messages))
+	calls := make(hookCalls, len(messages))
 	for i, m := range messages {
 		topic := q.cfg.Topic
 		if m != nil && m.Priority > 0 && m.Priority < len(q.topics) {
 			topic = q.topics[m.Priority]
 		}
-		out[i], calls[i] = q.c.sending(ctx, OperationQueue, topic, m)
+		out[i], calls[i] = q.c.beginSendMessage(ctx, OperationQueue, topic, m)
 	}
 	return out, calls
 }
@@ -225,8 +224,8 @@ func (c *Client) beginHandle(ctx context.Context, op Operation) *hookCall {
 	return h
 }
 
-// handling calls OnHandle for a received message, if it is set.
-func (c *Client) handling(ctx context.Context, kind OperationKind, group string, m *Message) *hookCall {
+// beginHandleMessage calls OnHandle for a received message, if it is set.
+func (c *Client) beginHandleMessage(ctx context.Context, kind OperationKind, group string, m *Message) *hookCall {
 	if c.cfg.OnHandle == nil {
 		return nil
 	}
@@ -234,7 +233,10 @@ func (c *Client) handling(ctx context.Context, kind OperationKind, group string,
 		kind = OperationRequest
 	}
 	op := m.operation(kind, m.Topic)
-	op.Group, op.Partition, op.Offset, op.Deliveries = group, m.Partition, m.Offset, m.Deliveries
+	op.Group = group
+	op.Partition = m.Partition
+	op.Offset = m.Offset
+	op.Deliveries = m.Deliveries
 	if m.relayed != nil {
 		op.Partition = -1
 	}
@@ -243,21 +245,21 @@ func (c *Client) handling(ctx context.Context, kind OperationKind, group string,
 	return m.hook
 }
 
-// hooked returns handle with OnHandle around it.
-func (c *Client) hooked(kind OperationKind, group string, handle func(context.Context, *Message) error) func(context.Context, *Message) error {
+// withHandleHook returns handle with OnHandle around it.
+func (c *Client) withHandleHook(kind OperationKind, group string, handle func(context.Context, *Message) error) func(context.Context, *Message) error {
 	if c.cfg.OnHandle == nil {
 		return handle
 	}
 	return func(ctx context.Context, m *Message) error {
-		h := c.handling(ctx, kind, group, m)
-		return h.around(func() error { return guarded(h.ctx, c, handle, m) })
+		h := c.beginHandleMessage(ctx, kind, group, m)
+		return h.around(func() error { return callRecovering(h.ctx, c, handle, m) })
 	}
 }
 
-// yielding calls OnHandle for a message of Queue.Messages. The call ends with Settle, or else with the lease.
-func (l *lease) yielding() *Message {
-	q := l.s.r.q
-	if h := q.c.handling(&l.ctx, OperationQueue, q.cfg.Name, &l.message); h != nil {
+// beginYield calls OnHandle for a message of Queue.Messages. The call ends with Settle, or else with the lease.
+func (l *lease) beginYield() *Message {
+	q := l.session.r.q
+	if h := q.c.beginHandleMessage(&l.ctx, OperationQueue, q.cfg.Name, &l.message); h != nil {
 		context.AfterFunc(&l.ctx, func() { h.end(context.Cause(&l.ctx)) })
 	}
 	return &l.message
@@ -271,14 +273,17 @@ func (c *Consumer) handling(ctx context.Context, r *Record, deliveries int, fn f
 		return fn(ctx)
 	}
 	op := r.operation()
-	op.Group, op.Partition, op.Offset, op.Deliveries = c.cfg.Group, r.Partition, r.Offset, deliveries
+	op.Group = c.cfg.Group
+	op.Partition = r.Partition
+	op.Offset = r.Offset
+	op.Deliveries = deliveries
 	h := c.c.beginHandle(ctx, op)
 	r.hook, r.Headers = h, h.op.Headers
 	return h.around(func() error { return fn(h.ctx) })
 }
 
-// hooked returns a loop's body with OnHandle around it.
-func (c *Consumer) hooked(ctx context.Context, yield func(*Record, error) bool) func(*Record, error) bool {
+// withHandleHook returns a loop's body with OnHandle around it.
+func (c *Consumer) withHandleHook(ctx context.Context, yield func(*Record, error) bool) func(*Record, error) bool {
 	if !c.hasHook() {
 		return yield
 	}
@@ -292,58 +297,4 @@ func (c *Consumer) hooked(ctx context.Context, yield func(*Record, error) bool) 
 		})
 		return more
 	}
-}
-
-// panicError is a handler's panic as its result.
-type panicError string
-
-func (e panicError) Error() string { return "panic: " + string(e) }
-
-// guarded turns a handler's panic into an error. Otherwise one message would crash every program that receives it.
-func guarded[T any](ctx context.Context, c *Client, handle func(context.Context, T) error, v T) (err error) {
-	defer func() {
-		if p := recover(); p != nil {
-			err = panicError(fmt.Sprint(p))
-			if c.alerts.isNews(err) {
-				c.alerts.Error("a handler has panicked", "err", err, "stack", string(debug.Stack()))
-			}
-		}
-	}()
-	return handle(ctx, v)
-}
-
-// panicsKept bounds the different panics that a client remembers.
-const panicsKept = 1024
-
-// alerts logs the warnings that a program must see even if it has set no Logger.
-type alerts struct {
-	*slog.Logger
-	unasked bool     // the logger is slog's default
-	told    sync.Map // has each mistake that was logged
-
-	mu     sync.Mutex
-	seed   maphash.Seed
-	panics map[uint64]bool
-}
-
-// isNews reports whether to log the panic that the calling goroutine is recovering from. Without a Logger, a panic with
-// the same text and stack is logged only once, not at each redelivery.
-func (a *alerts) isNews(err error) bool {
-	if !a.unasked {
-		return true
-	}
-	place := struct {
-		text    string
-		callers [8]uintptr
-	}{text: err.Error()}
-	runtime.Callers(3, place.callers[:])
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.panics == nil || len(a.panics) == panicsKept {
-		a.seed, a.panics = maphash.MakeSeed(), map[uint64]bool{}
-	}
-	key := maphash.Comparable(a.seed, place)
-	known := a.panics[key]
-	a.panics[key] = true
-	return !known
 }

@@ -97,7 +97,9 @@ func openEmbedded(ctx context.Context, dir string, cfg ClientConfig) (*Client, e
 	}
 
 	hasRemoteSettings := cfg.Network != nil || cfg.TLS != nil || cfg.SASL != nil
-	cfg.Network, cfg.TLS, cfg.SASL = nil, nil, nil
+	cfg.Network = nil
+	cfg.TLS = nil
+	cfg.SASL = nil
 	client, err := cluster.ConnectWith(ctx, cfg)
 	if err != nil {
 		return nil, errors.Join(err, cluster.Close())

@@ -2,9 +2,9 @@ package mq
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"math"
 	"reflect"
@@ -13,11 +13,16 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kmsg"
-
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
+
+// A record takes this way through a Producer:
+//
+//  1. Send reserves buffer space, chooses a partition, and appends the record to that partition's open batch.
+//  2. The sink of the partition's leader puts the batch into a produce request (producer_sink.go).
+//  3. The response finishes the batch, or has it sent again (producer_recovery.go).
+//  4. The finisher runs the record's callback (producer_wait.go).
 
 // ProducerConfig configures a Producer. The zero value is idempotent, waits for every in-sync replica and does not
 // linger.
@@ -120,12 +125,12 @@ type Producer struct {
 	topics   atomic.Pointer[map[string]*producerTopic] // copied on write, under mu
 	buffered producerBuffer
 	// lastFailure is the error of the latest batch that has failed. Client.Shutdown reads it.
-	lastFailure atomic.Pointer[error]
-	finisher    producerFinisher
-	identity    producerIdentity
-	txns        *transactor // nil without a TransactionalID
-	level       int         // of the compression; 0: the codec's default
-	waits       sync.Pool   // of *syncWait; per producer, since channels belong to a synctest bubble
+	lastFailure      atomic.Pointer[error]
+	finisher         producerFinisher
+	identity         producerIdentity
+	txns             *transactor // nil without a TransactionalID
+	compressionLevel int         // of the compression; 0: the codec's default
+	waits            sync.Pool   // of *syncWait; per producer, since channels belong to a synctest bubble
 
 	partitionsByKey bool // the partitioner is DefaultPartitioner
 
@@ -299,7 +304,7 @@ func (p *Producer) Flush(ctx context.Context) error {
 	if err := p.refuseCallback("flush"); err != nil {
 		return err
 	}
-	if err := p.written(ctx); err != nil {
+	if err := p.awaitWritten(ctx); err != nil {
 		return err
 	}
 	return p.finisher.barrier(ctx)
@@ -315,8 +320,8 @@ func (p *Producer) flushAll(ctx context.Context) error {
 	return err
 }
 
-// written is Flush without waiting for the callbacks.
-func (p *Producer) written(ctx context.Context) error {
+// awaitWritten is Flush without waiting for the callbacks.
+func (p *Producer) awaitWritten(ctx context.Context) error {
 	p.flushing.Add(1)
 	defer p.flushing.Add(-1)
 	w := newFlushWait()
@@ -359,7 +364,7 @@ func (p *Producer) Close() error {
 	p.mu.Lock()
 	if p.mu.closed {
 		p.mu.Unlock()
-		p.end.again()
+		p.end.awaitFirst()
 		return nil
 	}
 
@@ -378,7 +383,7 @@ func (p *Producer) Close() error {
 	}
 
 	p.expiry.timer.Stop()
-	p.end.end([]*callback{&p.finisher.callback}, func() {
+	p.end.run([]*callback{&p.finisher.callback}, func() {
 		p.wg.Wait()
 		if p.txns != nil {
 			p.txns.close()
@@ -396,134 +401,6 @@ func (p *Producer) isClosed() bool {
 	return p.mu.closed
 }
 
-// Partitioner chooses a record's partition among n > 0. sticky is the partition that records without a preference
-// currently share; it changes with every batch. Send calls the partitioner, concurrently.
-type Partitioner func(r *Record, n, sticky int32) int32
-
-// DefaultPartitioner partitions as Kafka's Java client does: by the murmur2 hash of the key, and records without a key
-// stick to one random partition for a batch (KIP-480).
-func DefaultPartitioner(r *Record, n, sticky int32) int32 {
-	if r.Key == nil {
-		return sticky
-	}
-	return int32(murmur2(r.Key)&0x7fffffff) % n
-}
-
-// ManualPartitioner returns Record.Partition.
-func ManualPartitioner(r *Record, _, _ int32) int32 { return r.Partition }
-
-// murmur2 is the hash of Kafka's clients: MurmurHash2 with Kafka's seed.
-func murmur2(b []byte) uint32 {
-	const (
-		seed = 0x9747b28c
-		m    = 0x5bd1e995
-		r    = 24
-	)
-	h := seed ^ uint32(len(b))
-	for ; len(b) >= 4; b = b[4:] {
-		k := binary.LittleEndian.Uint32(b)
-		k *= m
-		k ^= k >> r
-		h = h*m ^ k*m
-	}
-
-	switch len(b) {
-	case 3:
-		h ^= uint32(b[2]) << 16
-		fallthrough
-	case 2:
-		h ^= uint32(b[1]) << 8
-		fallthrough
-	case 1:
-		h = (h ^ uint32(b[0])) * m
-	}
-	h ^= h >> 13
-	h *= m
-	return h ^ h>>15
-}
-
-// producerIdentity is the producer id that the cluster assigned (KIP-98). Each partition counts its own sequence and
-// may bump its own epoch, since brokers keep both per partition.
-type producerIdentity struct {
-	turn chan struct{} // a lock: holds a value while no InitProducerID is in flight
-
-	mu    sync.Mutex
-	known bool
-	id    int64
-	epoch int16
-}
-
-func (i *producerIdentity) init() {
-	i.turn = make(chan struct{}, 1)
-	i.turn <- struct{}{}
-}
-
-func (i *producerIdentity) cached() (id int64, epoch int16, ok bool) {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	return i.id, i.epoch, i.known
-}
-
-// renew forgets the identity if it is still the given one.
-func (i *producerIdentity) renew(id int64) {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	if i.id == id {
-		i.known = false
-	}
-}
-
-// forget makes the next obtain ask the cluster.
-func (i *producerIdentity) forget() {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	i.known = false
-}
-
-// is reports whether id is the current identity.
-func (i *producerIdentity) is(id int64) bool {
-	current, _, known := i.cached()
-	return known && current == id
-}
-
-// obtain returns the identity, asking the cluster if there is none; it retries until ctx ends.
-func (i *producerIdentity) obtain(ctx context.Context, c *Client) (int64, int16, error) {
-	if id, epoch, ok := i.cached(); ok {
-		return id, epoch, nil
-	}
-	select {
-	case <-i.turn:
-	case <-ctx.Done():
-		return 0, 0, ctx.Err()
-	}
-	defer func() { i.turn <- struct{}{} }()
-	if id, epoch, ok := i.cached(); ok {
-		return id, epoch, nil
-	}
-
-	build := func() kmsg.Request {
-		req := kmsg.NewPtrInitProducerIDRequest()
-		req.TransactionTimeoutMillis = math.MaxInt32
-		return req
-	}
-
-	err := c.retry(ctx, func() error {
-		resp, err := c.cluster.RequestAny(ctx, build)
-		if err != nil {
-			return err
-		}
-		r := resp.(*kmsg.InitProducerIDResponse)
-		if err := codeError(r.ErrorCode); err != nil {
-			return err
-		}
-		i.mu.Lock()
-		defer i.mu.Unlock()
-		i.known, i.id, i.epoch = true, r.ProducerID, r.ProducerEpoch
-		return nil
-	})
-	if err != nil {
-		return 0, 0, &OpError{Op: "obtain a producer id", Err: err}
-	}
-	id, epoch, _ := i.cached()
-	return id, epoch, nil
+func (p *Producer) warn(msg, partition string, err error) {
+	p.c.cfg.Logger.LogAttrs(p.ctx, slog.LevelWarn, msg, slog.String("partition", partition), slog.Any("err", err))
 }

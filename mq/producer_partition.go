@@ -1,13 +1,11 @@
 package mq
 
 import (
-	"math"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
 )
 
 // Several batches of a partition may be in flight, and any of them may fail. An idempotent producer must still write
@@ -16,8 +14,10 @@ import (
 //  1. add appends a record to the last queued batch.
 //  2. take gives the first batch its sequence number, and moves it from queue to sent.
 //  3. handleResult finishes the batch, or starts a recovery.
-//  4. Once nothing is in flight, settleLocked returns the failed batches to the front of the queue. If the sequence has
-//     a gap, it starts a new epoch.
+//  4. Once nothing is in flight, endRecoveryLocked returns the failed batches to the front of the queue. If the
+//     sequence has a gap, it starts a new epoch.
+//
+// Steps 3 and 4 are in producer_recovery.go. A sink is the producer's sender for one broker.
 
 // producerPartition is a producer's queue for one partition.
 //
@@ -30,33 +30,33 @@ type producerPartition struct {
 	topic  *producerTopic
 	number int32
 
-	mu          sync.Mutex
-	closed      error         // why it accepts no more records
-	bytesMax    int           // of a batch; lowered when the broker rejects one as too large
-	sink        *producerSink // of the leader; nil: none is known
-	leaderEpoch int32
-	queue       []*producerBatch // to be sent, in order; only the last one may be unsealed
-	sent        []*producerBatch // sent, in order; batchInFlight or batchFailed
-	inFlight    int              // how many of sent are batchInFlight
-	scheduled   bool             // in sink's ready list
-	recovering  bool             // something failed: nothing is sent until nothing is in flight
-	bump        bool             // bump the epoch after the recovery, once no queued batch can be in the log
-	split       bool             // the recovery is only for a split batch: no backoff
-	held        bool             // a backoff is running
-	hold        *time.Timer      // ends the backoff, or the linger of the first batch
-	failures    int              // in a row
-	lastCode    Error            // of the leader's last response
-	unknown     time.Time        // since when the leader reports the partition as unknown
-	attempts    int
-	request     int64                // number of the last request with a batch of this partition
-	headers     []batch.RecordHeader // scratch
+	mu           sync.Mutex
+	closed       error         // why it accepts no more records
+	bytesMax     int           // of a batch; lowered when the broker rejects one as too large
+	sink         *producerSink // of the leader; nil: none is known
+	leaderEpoch  int32
+	queue        []*producerBatch // to be sent, in order; only the last one may be unsealed
+	sent         []*producerBatch // sent, in order; batchInFlight or batchFailed
+	inFlight     int              // how many of sent are batchInFlight
+	scheduled    bool             // in sink's ready list
+	recovering   bool             // something failed: nothing is sent until nothing is in flight
+	needsBump    bool             // bump the epoch after the recovery, once no queued batch can be in the log
+	split        bool             // the recovery is only for a split batch: no backoff
+	backingOff   bool             // a backoff is running
+	resumeTimer  *time.Timer      // ends the backoff, or the linger of the first batch
+	failures     int              // in a row
+	lastCode     Error            // of the leader's last response
+	unknownSince time.Time        // since when the leader reports the partition as unknown
+	attempts     int
+	request      int64                // number of the last request with a batch of this partition
+	headers      []batch.RecordHeader // reused by headersOf
 
-	pid   int64 // -1: none yet
-	epoch int16
-	next  int32 // the next sequence number
-	known bool  // a batch of this pid and epoch was acknowledged
-	// retired makes the next bump take a new producer id.
-	retired bool
+	pid           int64 // -1: none yet
+	epoch         int16
+	nextSequence  int32 // the next sequence number
+	knownToBroker bool  // a batch of this pid and epoch was acknowledged
+	// needsNewID makes the next bump take a new producer id.
+	needsNewID bool
 }
 
 func (pp *producerPartition) name() string {
@@ -70,7 +70,7 @@ func (pp *producerPartition) inFlightMaxLocked() int {
 	switch {
 	case pp.p.cfg.Acks == AcksNone:
 		return pp.p.cfg.InFlightMax
-	case pp.p.cfg.DisableIdempotence, !pp.known, pp.bump:
+	case pp.p.cfg.DisableIdempotence, !pp.knownToBroker, pp.needsBump:
 		return 1
 	}
 	return pp.p.cfg.InFlightMax
@@ -83,7 +83,10 @@ func (pp *producerPartition) add(r *Record, headers []Header, entry producerEntr
 	if pp.closed != nil {
 		return pp.closed
 	}
-	r.Partition, r.Offset, r.LeaderEpoch = pp.number, -1, -1
+
+	r.Partition = pp.number
+	r.Offset = -1
+	r.LeaderEpoch = -1
 	var b *producerBatch
 	if n := len(pp.queue); n > 0 && !pp.queue[n-1].sealed {
 		b = pp.queue[n-1]
@@ -92,6 +95,7 @@ func (pp *producerPartition) add(r *Record, headers []Header, entry producerEntr
 			b = nil
 		}
 	}
+
 	fresh := b == nil
 	if fresh {
 		b = newProducerBatch(pp)
@@ -99,6 +103,7 @@ func (pp *producerPartition) add(r *Record, headers []Header, entry producerEntr
 	if r.Timestamp.IsZero() {
 		r.Timestamp = b.now()
 	}
+
 	if err := b.append(r, entry, size, pp.headersOf(headers)); err != nil {
 		return err
 	}
@@ -109,9 +114,10 @@ func (pp *producerPartition) add(r *Record, headers []Header, entry producerEntr
 			pp.p.c.cluster.RefreshSoon(pp.topic.name)
 		}
 		if pp.p.txns != nil {
-			pp.p.txns.touch(pp)
+			pp.p.txns.notePartition(pp)
 		}
 	}
+
 	if !pp.scheduled {
 		pp.scheduleLocked()
 	}
@@ -124,8 +130,8 @@ func (pp *producerPartition) scheduleLocked() {
 		return
 	}
 	if wait := pp.lingerLocked(); wait > 0 {
-		if pp.hold == nil {
-			pp.hold = time.AfterFunc(wait, pp.resume)
+		if pp.resumeTimer == nil {
+			pp.resumeTimer = time.AfterFunc(wait, pp.resume)
 		}
 		return
 	}
@@ -135,7 +141,7 @@ func (pp *producerPartition) scheduleLocked() {
 
 // sendableLocked reports whether the first batch may be sent, its linger aside.
 func (pp *producerPartition) sendableLocked() bool {
-	running := pp.closed == nil && !pp.recovering && !pp.held
+	running := pp.closed == nil && !pp.recovering && !pp.backingOff
 	return running && len(pp.queue) > 0 && len(pp.sent) < pp.inFlightMaxLocked()
 }
 
@@ -149,13 +155,13 @@ func (pp *producerPartition) lingerLocked() time.Duration {
 	return time.Until(first.created.Add(pp.p.cfg.Linger))
 }
 
-// holdLocked starts a backoff.
-func (pp *producerPartition) holdLocked(d time.Duration) {
-	if pp.hold != nil {
-		pp.hold.Stop()
+// backOffLocked starts a backoff.
+func (pp *producerPartition) backOffLocked(d time.Duration) {
+	if pp.resumeTimer != nil {
+		pp.resumeTimer.Stop()
 	}
-	pp.held = true
-	pp.hold = time.AfterFunc(d, pp.resume)
+	pp.backingOff = true
+	pp.resumeTimer = time.AfterFunc(d, pp.resume)
 }
 
 // resume ends a backoff or a linger.
@@ -166,22 +172,24 @@ func (pp *producerPartition) resume() {
 }
 
 func (pp *producerPartition) resumeLocked() {
-	if pp.hold != nil {
-		pp.hold.Stop()
-		pp.hold = nil
+	if pp.resumeTimer != nil {
+		pp.resumeTimer.Stop()
+		pp.resumeTimer = nil
 	}
-	pp.held = false
+	pp.backingOff = false
 	pp.scheduleLocked()
 }
 
-// take passes the first batch to the sink, sequenced and busy, or returns nil if there is nothing to send to it now.
-// request numbers the request, which may hold only one batch per partition: of two, Apache Kafka sees only the last.
+// take passes the first batch to the sink, with its sequence number and encoding set, or returns nil if there is
+// nothing to send to it now. request numbers the request, which may hold only one batch per partition: of two, Apache
+// Kafka sees only the last.
 func (pp *producerPartition) take(s *producerSink, request, pid int64, epoch int16) *producerBatch {
 	pp.mu.Lock()
 	defer pp.mu.Unlock()
 	if pp.sink != s || pp.request == request {
 		return nil // the leader changed meanwhile; metadataChanged cleared scheduled
 	}
+
 	pp.scheduled = false
 	if !pp.sendableLocked() {
 		return nil
@@ -191,17 +199,21 @@ func (pp *producerPartition) take(s *producerSink, request, pid int64, epoch int
 		pp.scheduleLocked()
 		return nil
 	}
+
 	pp.request = request
 	b := pp.queue[0]
 	pp.queue[0] = nil
 	pp.queue = pp.queue[1:]
-	b.sealed, b.busy = true, true
+	b.sealed, b.encoding = true, true
 	b.pid = -1
 	if !pp.p.cfg.DisableIdempotence {
 		pp.sequenceLocked(b, pid, epoch)
 	}
+
 	pp.attempts++
-	b.attempt, b.state, b.leaderEpoch = pp.attempts, batchInFlight, pp.leaderEpoch
+	b.attempt = pp.attempts
+	b.state = batchInFlight
+	b.leaderEpoch = pp.leaderEpoch
 	pp.sent = append(pp.sent, b)
 	pp.inFlight++
 	pp.topic.moveSticky(pp.number)
@@ -214,16 +226,18 @@ func (pp *producerPartition) take(s *producerSink, request, pid int64, epoch int
 // sequenceLocked assigns the batch's sequence number, unless it has one.
 func (pp *producerPartition) sequenceLocked(b *producerBatch, pid int64, epoch int16) {
 	if pp.p.txns != nil && (pp.pid != pid || pp.epoch != epoch) {
-		pp.known = pp.known && pp.pid == pid
+		pp.knownToBroker = pp.knownToBroker && pp.pid == pid
 		pp.pid = -1
 	}
 	if pp.pid < 0 {
-		pp.pid, pp.epoch, pp.next = pid, epoch, 0
+		pp.pid = pid
+		pp.epoch = epoch
+		pp.nextSequence = 0
 	}
 	if !b.sequenced {
 		b.sequenced = true
-		b.seq = pp.next
-		pp.next = batch.AddSequence(pp.next, int32(len(b.entries)))
+		b.seq = pp.nextSequence
+		pp.nextSequence = batch.AddSequence(pp.nextSequence, int32(len(b.entries)))
 		b.epoch = pp.epoch
 	}
 	b.pid = pp.pid
@@ -246,78 +260,12 @@ func (pp *producerPartition) encoded(b *producerBatch, attempt int) {
 	defer pp.mu.Unlock()
 	for _, s := range pp.sent {
 		if s == b && s.attempt == attempt {
-			s.busy = false
-			pp.settleLocked()
+			s.encoding = false
+			pp.endRecoveryLocked()
 			pp.scheduleLocked()
 			return
 		}
 	}
-}
-
-// producerResult is a broker's response for one batch.
-type producerResult struct {
-	code       Error
-	message    string
-	bad        map[int]string // the broker's message for each invalid record, by index in the batch
-	base       int64
-	appendTime int64
-	lost       error // there was no response, and the fields above are unset
-	sent       bool  // the request may have reached the broker
-}
-
-// handleResult processes the outcome of one attempt to send a batch.
-func (pp *producerPartition) handleResult(b *producerBatch, attempt int, r producerResult) {
-	pp.mu.Lock()
-	defer pp.mu.Unlock()
-	i := pp.findLocked(b, attempt)
-	if i < 0 {
-		return
-	}
-	pp.inFlight--
-	b.state = batchFailed // until found otherwise
-	if r.lost != nil {
-		b.maybeWritten = b.maybeWritten || r.sent
-		if r.sent && pp.p.cfg.Acks == AcksNone { // no response will ever tell
-			pp.finishLocked(i, -1, -1, unknownOutcome(r.lost))
-		}
-		pp.recovering = true
-		pp.suspectLeaderLocked()
-		pp.settleLocked()
-		pp.scheduleLocked()
-		return
-	}
-	pp.lastCode = r.code
-	if r.code != ErrUnknownTopicOrPartition {
-		pp.unknown = time.Time{}
-	} else if pp.topic.name == delay.Topic { // the missing topic may be a delayed message's destination
-		pp.p.c.cluster.RefreshSoon()
-	}
-	tooLarge := r.code == ErrMessageTooLarge || r.code == ErrRecordListTooLarge
-	switch {
-	case r.code == 0, r.code == ErrDuplicateSequenceNumber:
-		pp.failures = 0
-		pp.known = pp.known || (pp.sent[i].epoch == pp.epoch && pp.sent[i].pid == pp.pid)
-		pp.finishLocked(i, r.base, r.appendTime, nil)
-	case sequenceError(r.code) && !pp.p.cfg.DisableIdempotence:
-		pp.outOfSequenceLocked(i, r)
-	case r.code.Retriable() && !pp.unknownForLongLocked(r):
-		b.maybeWritten = b.maybeWritten || !notWritten(r.code)
-		pp.recovering = true
-		if r.code != ErrNotEnoughReplicas && r.code != ErrNotEnoughReplicasAfterAppend && r.code != ErrConcurrentTransactions {
-			pp.suspectLeaderLocked()
-		}
-	case tooLarge && len(b.entries) > 1 && !b.maybeWritten:
-		limit := b.builder.Size() / 2
-		pp.bytesMax = min(pp.bytesMax, limit)
-		pp.splitLocked(i, limit, nil)
-	case len(r.bad) > 0 && !b.maybeWritten && notWritten(r.code):
-		pp.rejectRecordsLocked(i, r)
-	default:
-		pp.rejectLocked(i, r)
-	}
-	pp.recovering = pp.recovering || pp.bump // the batch that delayed the bump may have finished
-	pp.settleLocked()
-	pp.scheduleLocked()
 }
 
 // headersOf converts a record's headers for a batch.Builder. The result is valid until the next call.
@@ -338,221 +286,31 @@ func (pp *producerPartition) finishLocked(i int, base, appendTime int64, err err
 
 // doneLocked completes a batch that is in neither list: it frees its buffer space and notifies its waiters.
 func (pp *producerPartition) doneLocked(b *producerBatch, base, appendTime int64, err error) {
-	b.state, b.leaked = batchDone, b.busy
+	b.state, b.leaked = batchDone, b.encoding
 	if err != nil && pp.p.txns != nil {
 		pp.p.txns.failed(b.sequenced, err)
 	}
 	if err != nil {
 		pp.p.lastFailure.Store(new(err))
 	}
-	b.settle(base, appendTime, err)
+
+	b.setResult(base, appendTime, err)
 	pp.p.buffered.release(b.size)
 	for i := range b.entries {
 		if w := b.entries[i].wait; w != nil {
 			w.finish(err)
 		}
 	}
+
 	flushers := b.flushers
 	if b.callbacks > 0 {
-		pp.p.finisher.push(finished{b: b}) // the finisher owns the batch now
+		pp.p.finisher.push(finisherItem{b: b}) // the finisher owns the batch now
 	} else {
 		b.recycle()
 	}
 	for _, w := range flushers {
 		w.done()
 	}
-}
-
-// settleLocked ends a recovery once nothing is in flight: the failed batches return to the front of the queue. While
-// the first of them may have been written, it is resent unchanged, since the broker deduplicates it only under the old
-// epoch.
-func (pp *producerPartition) settleLocked() {
-	if !pp.recovering || pp.inFlight > 0 || slices.ContainsFunc(pp.sent, func(b *producerBatch) bool { return b.busy }) {
-		return
-	}
-	pp.recovering = false
-	if len(pp.sent) > 0 {
-		if !pp.split {
-			pp.failures++
-		}
-		pp.split = false
-		pp.queue = slices.Concat(pp.sent, pp.queue)
-		pp.sent = pp.sent[:0]
-	}
-	if pp.bump && (len(pp.queue) == 0 || !pp.queue[0].maybeWritten) {
-		pp.bump = false
-		pp.bumpEpochLocked()
-	}
-	for _, b := range pp.queue {
-		b.state = batchQueued
-	}
-	if pp.failures > 0 {
-		pp.holdLocked(pp.p.c.backoff(pp.failures))
-	}
-}
-
-// bumpEpochLocked starts a new sequence under the next epoch, or under a new producer id if the old one is retired or
-// its epochs are exhausted. No queued batch is in the log: the first was rejected or never sent, and the others
-// come after it.
-func (pp *producerPartition) bumpEpochLocked() {
-	if pp.p.txns != nil { // the transaction has failed, and the next one has another epoch
-		queue := pp.queue
-		pp.queue = nil
-		for _, b := range queue {
-			pp.doneLocked(b, -1, -1, ErrTransactionAbortable)
-		}
-		return
-	}
-	if pp.retired || pp.epoch == math.MaxInt16 {
-		pp.p.identity.renew(pp.pid)
-		pp.pid, pp.retired = -1, false
-	} else {
-		pp.epoch++
-	}
-	pp.next, pp.known = 0, false
-	for _, b := range pp.queue {
-		b.sequenced, b.maybeWritten = false, false
-	}
-}
-
-// moved points the partition to its leader. Batches in flight to another broker are resent; the new leader
-// deduplicates.
-func (pp *producerPartition) moved(s *producerSink, leaderEpoch int32) {
-	pp.mu.Lock()
-	defer pp.mu.Unlock()
-	if pp.closed != nil || pp.sink == s {
-		pp.leaderEpoch = leaderEpoch
-		return
-	}
-	pp.sink, pp.leaderEpoch, pp.scheduled = s, leaderEpoch, false
-	if s == nil {
-		return
-	}
-	for _, b := range pp.sent {
-		if b.state == batchInFlight {
-			b.state, b.maybeWritten = batchFailed, true
-			pp.inFlight--
-			pp.recovering = true
-		}
-	}
-	pp.failures = 0
-	pp.settleLocked()
-	if pp.held {
-		pp.resumeLocked()
-	}
-	pp.scheduleLocked()
-}
-
-// retireID makes the partition continue under a new producer id, once no batch of the old one is in doubt.
-func (pp *producerPartition) retireID() {
-	pp.mu.Lock()
-	defer pp.mu.Unlock()
-	if pp.pid < 0 || pp.closed != nil {
-		return
-	}
-	pp.retired, pp.bump, pp.recovering = true, true, true
-	pp.settleLocked()
-	pp.scheduleLocked()
-}
-
-// recreated records that the topic was created again, so the broker does not know this producer and accepts any
-// sequence.
-func (pp *producerPartition) recreated() {
-	pp.mu.Lock()
-	defer pp.mu.Unlock()
-	pp.known, pp.bytesMax = false, pp.p.cfg.BatchBytesMax
-}
-
-// unreachable starts a backoff after a failed connect to the leader. Nothing was sent.
-func (pp *producerPartition) unreachable(s *producerSink) {
-	pp.mu.Lock()
-	defer pp.mu.Unlock()
-	if pp.sink != s {
-		return
-	}
-	pp.scheduled = false
-	pp.failures++
-	pp.holdLocked(pp.p.c.backoff(pp.failures))
-}
-
-// fail fails all queued batches.
-func (pp *producerPartition) fail(err error) {
-	pp.mu.Lock()
-	defer pp.mu.Unlock()
-	pp.scheduled = false
-	pp.failQueueLocked(func(*producerBatch) error { return &OpError{Op: "produce to", Subject: pp.name(), Err: err} })
-}
-
-// failQueueLocked fails the queued batches for which cause returns an error.
-func (pp *producerPartition) failQueueLocked(cause func(*producerBatch) error) {
-	kept := pp.queue[:0]
-	for _, b := range pp.queue {
-		err := cause(b)
-		if err == nil {
-			kept = append(kept, b)
-			continue
-		}
-		if b.maybeWritten {
-			err = unknownOutcome(err)
-		}
-		pp.bump = pp.bump || b.sequenced
-		pp.doneLocked(b, -1, -1, err)
-	}
-	clear(pp.queue[len(kept):])
-	pp.queue = kept
-	if pp.bump && len(pp.sent) == 0 && !pp.recovering {
-		pp.bump = false
-		pp.bumpEpochLocked()
-	}
-}
-
-// lateError returns ErrDeliveryTimeout, with the reason if there is no leader or it returned an error. pp.mu is held.
-func (pp *producerPartition) lateError() error {
-	e := &OpError{Op: "produce to", Subject: pp.name(), Err: ErrDeliveryTimeout}
-	if t := pp.p.c.cluster.View().Topics.Get(pp.topic.name); t != nil && int(pp.number) < len(t.Partitions) {
-		e.Detail = PartitionInfo(t.Partitions[pp.number]).noLeader()
-	}
-	if e.Detail == "" && pp.lastCode != 0 {
-		e.Detail = "the leader's last answer was " + pp.lastCode.Error()
-	}
-	return e
-}
-
-// expire fails the batches that were not written in time. If one of them was sent, all later sent batches fail too:
-// without it they cannot be in sequence, and their outcome could not be determined.
-func (pp *producerPartition) expire(now time.Time) {
-	pp.mu.Lock()
-	defer pp.mu.Unlock()
-	limit := now.Add(-pp.p.cfg.DeliveryTimeout)
-	late := func(b *producerBatch) bool { return b.created.Before(limit) }
-	var raise bool
-	if slices.ContainsFunc(pp.sent, late) {
-		raise = true
-		for len(pp.sent) > 0 {
-			b := pp.sent[0]
-			err := pp.lateError()
-			if b.maybeWritten || b.state == batchInFlight {
-				err = unknownOutcome(err)
-			}
-			pp.finishLocked(0, -1, -1, err)
-		}
-		pp.inFlight, pp.recovering = 0, false
-	}
-	if (len(pp.queue) > 0 && late(pp.queue[0])) || raise {
-		sequencedLate := raise
-		pp.failQueueLocked(func(b *producerBatch) error {
-			sequencedLate = sequencedLate || (b.sequenced && late(b))
-			if late(b) || (sequencedLate && b.sequenced) {
-				return pp.lateError()
-			}
-			return nil
-		})
-	}
-	if raise && pp.pid >= 0 {
-		pp.bump = false
-		pp.bumpEpochLocked()
-	}
-	pp.scheduleLocked()
 }
 
 // unfinished reports whether the partition has batches that are neither written nor failed.
@@ -572,26 +330,8 @@ func (pp *producerPartition) flush(w *flushWait) {
 			b.flushers = append(b.flushers, w)
 		}
 	}
-	if pp.hold != nil && !pp.held {
+	if pp.resumeTimer != nil && !pp.backingOff {
 		pp.resumeLocked()
 	}
 	pp.scheduleLocked()
-}
-
-// close fails all batches, and all later records, with cause.
-func (pp *producerPartition) close(cause error) {
-	pp.mu.Lock()
-	defer pp.mu.Unlock()
-	pp.closed = cause
-	if pp.hold != nil {
-		pp.hold.Stop()
-	}
-	for _, b := range slices.Concat(pp.sent, pp.queue) {
-		err := error(&OpError{Op: "produce to", Subject: pp.name(), Err: cause})
-		if b.maybeWritten || b.state == batchInFlight {
-			err = unknownOutcome(err)
-		}
-		pp.doneLocked(b, -1, -1, err)
-	}
-	pp.sent, pp.queue, pp.inFlight = nil, nil, 0
 }

@@ -10,6 +10,9 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 )
 
+// This file has what a producer's callers wait for: space in the buffer (producerBuffer), the outcomes of SendSync
+// (syncWait) and Flush (flushWait), and their callbacks (producerFinisher).
+
 // producerBuffer accounts for the bytes that are not yet acknowledged.
 type producerBuffer struct {
 	limit   int64
@@ -147,25 +150,26 @@ type producerFinisher struct {
 	more     chan struct{} // capacity 1: busy has become true
 	mu       struct {
 		sync.Mutex
-		queue   []finished
+		queue   []finisherItem
 		running bool // there is a goroutine
 		busy    bool // there are callbacks that have not returned
 	}
 }
 
-// finished is a batch whose callbacks are due, or a barrier to call once all earlier callbacks have run.
-type finished struct {
+// finisherItem is a batch whose callbacks are due, or a barrier to call once all earlier callbacks have run.
+type finisherItem struct {
 	b       *producerBatch
 	next    int // index of the next entry
 	barrier func()
 }
 
 func (f *producerFinisher) init(p *Producer) {
-	f.p, f.more = p, make(chan struct{}, 1)
+	f.p = p
+	f.more = make(chan struct{}, 1)
 }
 
 // push queues an item. The caller holds a lock that Producer.Close takes before it waits, or cannot overlap with Close.
-func (f *producerFinisher) push(item finished) {
+func (f *producerFinisher) push(item finisherItem) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.mu.queue = append(f.mu.queue, item)
@@ -184,7 +188,7 @@ func (f *producerFinisher) start() {
 
 // run works through the queue. If a callback exits the goroutine, as t.FailNow does, a new goroutine continues.
 func (f *producerFinisher) run() {
-	var taken, queue []finished // queue is what is left of taken
+	var taken, queue []finisherItem // queue is what is left of taken
 	defer func() {
 		if len(queue) > 0 {
 			f.mu.Lock()
@@ -200,7 +204,9 @@ func (f *producerFinisher) run() {
 		taken, f.mu.queue = f.mu.queue, taken[:0]
 		queue = taken
 		if len(queue) == 0 {
-			taken, f.mu.queue, f.mu.busy = nil, nil, false
+			taken = nil
+			f.mu.queue = nil
+			f.mu.busy = false
 			f.mu.running = f.p.ctx.Err() == nil
 			running := f.mu.running
 			f.mu.Unlock()
@@ -241,7 +247,7 @@ func (f *producerFinisher) barrier(ctx context.Context) error {
 		return nil
 	}
 	reached := make(chan struct{})
-	f.mu.queue = append(f.mu.queue, finished{barrier: func() { close(reached) }})
+	f.mu.queue = append(f.mu.queue, finisherItem{barrier: func() { close(reached) }})
 	f.mu.Unlock()
 	select {
 	case <-reached:

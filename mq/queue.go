@@ -197,9 +197,9 @@ type Queue struct {
 	created  onceOK    // the topics exist
 	tracked  sync.Once // the client follows the topics, from the first Send on
 	delays   onceOK    // the cluster supports delays
-	// stagedDelays: succeeds if the cluster supports delays in transactions too.
+	// stagedDelays succeeds if the cluster supports delays in transactions too.
 	stagedDelays onceOK
-	// deletesFinished: is set once this Queue has declared QueueConfig.DeleteFinished. Topics that it recreates then
+	// deletesFinished is set once this Queue has declared QueueConfig.DeleteFinished. Topics that it recreates then
 	// get the setting too.
 	deletesFinished atomic.Bool
 	// verdictsLost is set if a message was handled during the client's Shutdown, and no broker confirmed its verdict.
@@ -276,7 +276,7 @@ func (q *Queue) Shutdown(ctx context.Context) error {
 	case <-ctx.Done():
 		return q.failed("shut down", ctx.Err())
 	}
-	return q.failed("shut down", q.producer.written(ctx))
+	return q.failed("shut down", q.producer.awaitWritten(ctx))
 }
 
 // Close cancels the contexts of running handlers, waits up to 5 s for them, and releases the unsettled messages without
@@ -295,10 +295,10 @@ func (q *Queue) close(grace time.Duration) {
 	q.drain()
 	q.mu.Unlock()
 	if again {
-		q.end.again()
+		q.end.awaitFirst()
 		return
 	}
-	q.end.end([]*callback{&q.handlers}, func() {
+	q.end.run([]*callback{&q.handlers}, func() {
 		defer time.AfterFunc(grace, func() { close(q.abandon) }).Stop()
 		q.wg.Wait()
 		_ = q.producer.Close()

@@ -40,7 +40,7 @@ func (q *Queue) yieldAttempts(ctx context.Context, what string, op queueadmin.Op
 
 	queue.From = queueadmin.ByPartition[int64]{}
 	for more := true; more; {
-		page, _, err := q.everywhere(ctx, what, op, queue)
+		page, _, err := q.atAllBrokers(ctx, what, op, queue)
 		if err != nil {
 			return err
 		}
@@ -98,7 +98,8 @@ func (q *Queue) retryChosen(ctx context.Context, chosen queueadmin.ByPartition[[
 		return 0, err
 	}
 
-	queue.Chosen, queue.From = chosen, queueadmin.ByPartition[int64]{}
+	queue.Chosen = chosen
+	queue.From = queueadmin.ByPartition[int64]{}
 	err = q.c.manage(ctx, what, false, func(ctx context.Context, cluster *queueadmin.Cluster) error {
 		results, err := cluster.Do(ctx, queueadmin.RetryNow, queue)
 		if err != nil {

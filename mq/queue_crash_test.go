@@ -154,7 +154,7 @@ func TestJobThatEndsItsWorkerTakesNoNeighbour(t *testing.T) {
 				return nil
 			}
 			t.pass(50 * time.Millisecond)
-			r := m.lease.s.r
+			r := m.lease.session.r
 			r.mu.Lock()
 			require.True(t, len(starts) == 0 || r.members[0].fetched == 0, "a message is fetched behind a suspect")
 			sessions := slices.Collect(maps.Values(r.members[0].sessions))
@@ -180,7 +180,7 @@ func (t *queueTest) suspect(q *Queue) {
 	ctx, cancel := context.WithCancel(t.ctx)
 	defer cancel()
 	require.NoError(t, q.Receive(ctx, func(ctx context.Context, m *Message) error {
-		m.lease.s.breakConnection()
+		m.lease.session.breakConnection()
 		<-ctx.Done()
 		cancel()
 		return nil
@@ -230,7 +230,7 @@ func TestStuckReceiverHoldsUpNoOtherQueuesSuspects(t *testing.T) {
 			got = append(got, string(m.Value))
 			require.NoError(t, m.Settle(t.ctx, nil))
 			if len(got) == 1 { // the loop's body goes on, within the isolation
-				require.Equal(t, []string{"suspect/1"}, t.receive(other, companyWaitMax+2*time.Second, nil))
+				require.Equal(t, []string{"suspect/1"}, t.receive(other, handlersWaitMax+2*time.Second, nil))
 			}
 		}
 		require.Equal(t, []string{"suspect", "0"}, got)

@@ -7,18 +7,12 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"maps"
-	"math"
-	"slices"
 	"strconv"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/internal/base/wake"
-	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
@@ -29,7 +23,7 @@ import (
 //
 //  1. enroll creates the topics and stores the settings. It keeps the larger limits of the registered receivers.
 //  2. Heartbeats carry the receiver's configuration to the coordinator, which knows which receivers run.
-//  3. The coordinator responds with the combined configuration, and agree stores it if it has changed.
+//  3. The coordinator responds with the combined configuration, and applyAgreement stores it if it has changed.
 //
 // Apache Kafka and earlier releases combine nothing, so there the last receiver to start decides.
 
@@ -43,7 +37,7 @@ func (q *Queue) Declare(ctx context.Context) error {
 	}
 	configs, _, err := q.enroll(ctx)
 	if err != nil || !configs.hasRegistry() {
-		return q.failed("declare", q.nameField(err))
+		return q.failed("declare", q.withFieldNames(err))
 	}
 
 	receiverConfig := q.cfg.receiverConfig()
@@ -63,9 +57,9 @@ func (q *Queue) Declare(ctx context.Context) error {
 	leave := &kmsg.ShareGroupHeartbeatRequest{GroupID: req.GroupID, MemberID: req.MemberID, MemberEpoch: -1}
 	_ = coordinator.once(ctx, 0, leave, func(kmsg.Response) error { return nil }) // on failure the member's session runs out
 	if err == nil {
-		_, err = q.declareAs(ctx, q.cfg.within(agreed.Limits, agreed.Levels), nil)
+		_, err = q.declareAs(ctx, q.cfg.raisedTo(agreed.Limits, agreed.Levels), nil)
 	}
-	return q.failed("declare", q.nameField(err))
+	return q.failed("declare", q.withFieldNames(err))
 }
 
 // Pause stops deliveries to all receivers of the queue until Resume, also across restarts. Messages that a receiver has
@@ -121,9 +115,9 @@ func (cfg QueueConfig) receiverConfig() share.ReceiverConfig {
 	}
 }
 
-// within returns the configuration with the limits and the priorities of other receivers, where those are larger.
+// raisedTo returns the configuration with the limits and the priorities of other receivers, where those are larger.
 // Limits that cfg does not set stay unset.
-func (cfg QueueConfig) within(others share.Limits, levels int) QueueConfig {
+func (cfg QueueConfig) raisedTo(others share.Limits, levels int) QueueConfig {
 	all := cfg.receiverConfig().With(others)
 	if cfg.DeliveriesMax != 0 {
 		cfg.DeliveriesMax = all.DeliveriesMax
@@ -183,7 +177,7 @@ func (q *Queue) enroll(ctx context.Context) (configsByName, share.Limits, error)
 	}
 	cfg := q.cfg
 	if registry, err := share.ParseRegistry(configs[share.KeyReceivers].Value); registry != nil && err == nil {
-		cfg = cfg.within(registry.Agreement(cfg.Topic, share.ReceiverConfig{}, "").Limits, 0)
+		cfg = cfg.raisedTo(registry.Agreement(cfg.Topic, share.ReceiverConfig{}, "").Limits, 0)
 	}
 	configs, err = q.declareAs(ctx, cfg, configs)
 	return configs, cfg.receiverConfig().Limits, err
@@ -209,7 +203,7 @@ func (q *Queue) selectionSettings(configs configsByName) []queueSetting {
 
 // addReceiverConfig adds the queue's receiver config to a request. Brokers that do not know the field ignore it.
 func (r *receiver) addReceiverConfig(tags *kmsg.Tags) {
-	if r.vivarium {
+	if r.onVivarium {
 		tags.Set(share.ReceiverConfigTag, []byte(share.JSON(new(r.q.cfg.receiverConfig()))))
 	}
 }
@@ -222,15 +216,17 @@ func agreementOf(resp *kmsg.ShareGroupHeartbeatResponse) (a share.Agreement, ok 
 // agreeTimeout bounds the work that a receiver does between two heartbeats.
 const agreeTimeout = 3 * time.Second
 
-// agree acts on the response to a heartbeat of priority 0, before its assignment is used: it restores the limits that
-// the running receivers ask for, and starts reading the priorities that senders have added. It returns false
-// if it has left something for the next heartbeat.
-func (r *receiver) agree(a share.Agreement, told bool) (complete bool) {
+// applyAgreement acts on the response to a heartbeat of priority 0, before its assignment is used: it restores the
+// limits that the running receivers ask for, and starts reading the priorities that senders have added. It returns
+// false if it has left something for the next heartbeat.
+func (r *receiver) applyAgreement(a share.Agreement, hasAgreement bool) (complete bool) {
 	ctx, cancel := context.WithTimeout(r.ctx, agreeTimeout)
 	defer cancel()
-	q, last, heard := r.q, r.agreed, time.Now()
+	q := r.q
+	last := r.agreed
+	heard := time.Now()
 	complete = true
-	if !told {
+	if !hasAgreement {
 		a = last
 		a.Levels = q.countLevels(ctx, max(last.Levels, len(q.topics)))
 		entries, _ := q.c.DescribeGroupConfigs(ctx, q.cfg.Name) // another receiver may have changed the limit
@@ -243,16 +239,16 @@ func (r *receiver) agree(a share.Agreement, told bool) (complete bool) {
 	}
 	r.agreed = a
 	undone := (a.Unset && !last.Unset) || (q.cfg.DeleteFinished && a.KeepsFinished && !last.KeepsFinished)
-	changed := told && (a.Limits != last.Limits || a.Plain != last.Plain || undone)
+	changed := hasAgreement && (a.Limits != last.Limits || a.Plain != last.Plain || undone)
 	moreLevels := a.Levels > max(last.Levels, len(q.topics))
 	if changed || moreLevels {
-		switch _, err := q.declareAs(ctx, q.cfg.within(a.Limits, a.Levels), nil); {
+		switch _, err := q.declareAs(ctx, q.cfg.raisedTo(a.Limits, a.Levels), nil); {
 		case err == nil:
 			r.agreed.Unset = false // the next receiver of an earlier release may undo it before the next heartbeat
 		case ctx.Err() != nil:
 			r.agreed, r.agreed.Differences, complete = last, a.Differences, false // the next heartbeat tries again
 		case errors.Is(err, ErrInvalidConfig) && last.Now == 0:
-			r.fail(q.nameField(err))
+			r.fail(q.withFieldNames(err))
 		default:
 			q.c.cfg.Logger.Warn("the queue's settings cannot be brought in line with its receivers", "queue", q.cfg.Name, "err", err)
 		}
@@ -260,8 +256,8 @@ func (r *receiver) agree(a share.Agreement, told bool) (complete bool) {
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if told {
-		r.clock.brokers, r.clock.local = a.Now, heard
+	if hasAgreement {
+		r.clock.brokerMillis, r.clock.local = a.Now, heard
 	}
 
 	for level := len(r.members); level < a.Levels && r.ctx.Err() == nil; level++ {
@@ -273,29 +269,6 @@ func (r *receiver) agree(a share.Agreement, told bool) (complete bool) {
 		r.wg.Go(m.run)
 	}
 	return complete
-}
-
-// brokerClock estimates the brokers' time. The estimate is never ahead of their clocks.
-type brokerClock struct {
-	tells   bool  // the brokers tell their time
-	brokers int64 // milliseconds, at the moment local; 0 until the first heartbeat
-	local   time.Time
-}
-
-// expired reports whether a fetched message's time to live is over.
-func (c *brokerClock) expired(m *Message) bool { return m.TTL > 0 && c.age(m) > m.TTL }
-
-// age returns the age of a fetched message, or 0 until the brokers have reported their time. With brokers that never
-// report it, age compares the sender's timestamp with the local clock.
-func (c *brokerClock) age(m *Message) time.Duration {
-	switch {
-	case c.brokers == 0 && c.tells:
-		return 0
-	case c.brokers == 0:
-		return time.Since(m.Timestamp)
-	}
-	appended, _ := share.AppendedAt(m.appended, m.Timestamp.UnixMilli())
-	return time.UnixMilli(c.brokers + time.Since(c.local).Milliseconds()).Sub(time.UnixMilli(appended))
 }
 
 // countLevels looks for the topics of further priorities, for brokers that do not count them.
@@ -319,254 +292,5 @@ func (m *shareMember) failLocked(err error) {
 		q.c.cfg.Logger.Error("a priority of the queue cannot be read, and its messages wait", "queue", q.cfg.Name, "topic", m.topic, "err", err)
 		m.refused = true
 		m.routeLocked()
-	}
-}
-
-// checkNames returns an error that names the field if a broker would refuse the queue's name or one of its topics.
-func (cfg QueueConfig) checkNames() error {
-	if len(cfg.Name) > backend.GroupNameMax {
-		return fmt.Errorf("mq: QueueConfig.Name has %d bytes, want %d at most", len(cfg.Name), backend.GroupNameMax)
-	}
-	check := func(field, topic string) error {
-		why := backend.CheckTopicName(topic)
-		if strings.HasPrefix(topic, "__") && field == "DeadLetters" {
-			why = "the topic name begins with __"
-		}
-		if why == "" {
-			return nil
-		}
-		return fmt.Errorf("mq: QueueConfig.%s: topic %.60q: %s: %w", field, topic, why, ErrInvalidTopicException)
-	}
-
-	topics := cfg.topics()
-	err := cmp.Or(check("Topic", topics[0]), check("Topic with Priorities", topics[len(topics)-1]))
-	if err == nil && cfg.DeadLetters != "" {
-		return check("DeadLetters", cfg.DeadLetters)
-	}
-	return err
-}
-
-// ensureTopic creates a topic if it is missing. It checks first, so an existing topic needs no Create permission.
-func (c *Client) ensureTopic(ctx context.Context, name string, configs map[string]string) error {
-	return c.retry(ctx, func() error {
-		resp, err := c.cluster.Metadata(ctx, []string{name}, false)
-		if err != nil {
-			return err
-		}
-		if len(resp.Topics) == 1 && resp.Topics[0].ErrorCode == 0 {
-			return nil
-		}
-		switch err := c.CreateTopic(ctx, TopicSpec{Name: name, Configs: configs}); {
-		case errors.Is(err, ErrTopicAlreadyExists):
-			return nil
-		case errors.Is(err, ErrUnknownOutcome):
-			return err
-		default:
-			return final(err)
-		}
-	})
-}
-
-// ensureOwnedTopic is ensureTopic for a topic that Queue.Delete may delete, if this call creates it.
-func (c *Client) ensureOwnedTopic(ctx context.Context, name string, configs map[string]string) error {
-	owned := map[string]string{share.KeyOwned: "true"}
-	maps.Copy(owned, configs)
-	return c.retry(ctx, func() error {
-		conn, err := c.cluster.AnyConn(ctx)
-		if err != nil {
-			return err
-		}
-		if conn.IsVivarium() {
-			if err := c.ensureTopic(ctx, name, owned); !errors.Is(err, ErrInvalidConfig) { // earlier releases refuse the key
-				return final(err)
-			}
-		}
-		return final(c.ensureTopic(ctx, name, configs))
-	})
-}
-
-// disownTopic keeps Queue.Delete from deleting a topic, if the client has the rights for that.
-func (c *Client) disownTopic(ctx context.Context, name string) {
-	if entries, _ := c.DescribeTopicConfigs(ctx, name); byName(entries)[share.KeyOwned].Value != "" {
-		_ = c.AlterTopicConfigs(ctx, name, ConfigChange{Name: share.KeyOwned, Delete: true})
-	}
-}
-
-// createTopics creates the queue's missing topics, at first use and whenever the client has seen one deleted.
-func (q *Queue) createTopics(ctx context.Context) error {
-	deleted := q.c.missing(q.topics...)
-	if deleted {
-		q.created.done.Store(false)
-	}
-	return q.created.do(func() error {
-		configs := map[string]string{}
-		if q.deletesFinished.Load() {
-			configs[share.KeyDeleteFinished] = "true"
-		}
-		for _, topic := range q.topics {
-			if err := q.ensureTopic(ctx, topic, configs); err != nil {
-				return fmt.Errorf("QueueConfig.Topic: %w", err)
-			}
-		}
-		if deleted {
-			return q.c.cluster.Refresh(ctx, q.topics...)
-		}
-		return nil
-	})
-}
-
-// metadataChanged creates deleted topics for the messages that wait for them. An idle queue leaves them deleted.
-func (q *Queue) metadataChanged() {
-	if q.sending.Load() > 0 && q.c.missing(q.topics...) {
-		q.topicsAgain.start(q.ctx, q.c, q.topics, q.createTopics)
-	}
-}
-
-// missing reports whether any of the topics does not exist, according to the client's metadata.
-func (c *Client) missing(topics ...string) bool {
-	view := c.cluster.View()
-	return slices.ContainsFunc(topics, func(name string) bool {
-		t := view.Topics.Get(name)
-		return t != nil && Error(t.ErrorCode) == ErrUnknownTopicOrPartition
-	})
-}
-
-const (
-	// redeclareAfter leaves an administrator who has deleted a topic the time to create it with other settings.
-	redeclareAfter = time.Second
-	// redeclarePause is the pause after a declaration has failed.
-	redeclarePause = 10 * time.Second
-)
-
-// redeclarer declares a topic again in the background, one attempt at a time.
-type redeclarer struct{ running atomic.Bool }
-
-// start calls declare soon, unless a call is under way. It does not block. A refresh of the topics follows, after
-// which the caller starts again if the topic is still missing.
-func (d *redeclarer) start(ctx context.Context, c *Client, topics []string, declare func(context.Context) error) {
-	if !d.running.CompareAndSwap(false, true) {
-		return
-	}
-	c.pool.Go(func() {
-		defer c.cluster.RefreshSoon(topics...)
-		defer d.running.Store(false)
-		if c.sleep(ctx, redeclareAfter) != nil {
-			return
-		}
-		if err := declare(ctx); err != nil && ctx.Err() == nil {
-			c.cfg.Logger.Warn("a topic that was deleted or changed cannot be declared again", "err", err)
-			_ = c.sleep(ctx, redeclarePause)
-		}
-	})
-}
-
-// letterBytes is roughly the most that a dead letter adds to the size of its message.
-const letterBytes = 8 << 10
-
-// letterConfigs returns the configuration of a new dead-letter topic that accepts the largest message of its source.
-func (c *Client) letterConfigs(ctx context.Context, source string) map[string]string {
-	return map[string]string{keyBatchBytesMax: strconv.Itoa(max(c.batchBytesMax(ctx, source), 1<<20) + letterBytes)}
-}
-
-const keyBatchBytesMax = "max.message.bytes"
-
-// batchBytesMax returns a topic's max.message.bytes, or about Kafka's default if the client cannot learn it.
-func (c *Client) batchBytesMax(ctx context.Context, topic string) int {
-	entries, _ := c.DescribeTopicConfigs(ctx, topic)
-	size, _ := strconv.ParseInt(byName(entries)[keyBatchBytesMax].Value, 10, 32)
-	return min(cmp.Or(int(size), 1<<20), math.MaxInt32-letterBytes)
-}
-
-// declareLetters makes the dead-letter topic meet KIP-1191's rules. Otherwise Apache Kafka logs and drops the letters.
-func (q *Queue) declareLetters(ctx context.Context, vivarium bool) error {
-	name := q.cfg.DeadLetters
-	if name == "" {
-		return nil
-	}
-	skipper := q.c.newBrokerSkipper(ctx, q.topics, vivarium)
-	for id := range q.c.cluster.View().Brokers {
-		asking, end := skipper.ask(ctx, id)
-		configs, _ := q.configsAt(asking, id, kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(id))) // most clients lack the permission
-		_ = end(nil, configs != nil)
-		if prefix := configs[share.KeyLetterPrefix]; !(vivarium && prefix.Default) && !strings.HasPrefix(name, prefix.Value) {
-			return fmt.Errorf("QueueConfig.DeadLetters is %q, and the brokers' %s is %q: %w", name, prefix.Name, prefix.Value, ErrInvalidConfig)
-		}
-	}
-
-	if err := q.ensureTopic(ctx, name, q.c.letterConfigs(ctx, q.cfg.Topic)); err != nil {
-		return fmt.Errorf("QueueConfig.DeadLetters: %w", err)
-	}
-	return q.c.retry(ctx, func() error {
-		entries, err := q.c.DescribeTopicConfigs(ctx, name)
-		if err != nil || slices.ContainsFunc(entries, func(e ConfigEntry) bool { return e.Name == share.KeyTakesLetters && e.Value == "true" }) {
-			return err
-		}
-		return q.c.AlterTopicConfigs(ctx, name, ConfigChange{Name: share.KeyTakesLetters, Value: "true"})
-	})
-}
-
-// nonLeaderWait is how long a queue waits for a broker that leads none of its partitions.
-const nonLeaderWait = 500 * time.Millisecond
-
-// brokerSkipper lets a queue skip unresponsive brokers that lead none of its partitions. A broker that is cut off from
-// the others resigns but stays registered, and clients on the other machines cannot reach it. Skipping that broker is
-// safe, because it reads the queue's settings before it can lead again.
-type brokerSkipper struct {
-	leaders func() []int32 // returns nil if the leaders are unknown, or no broker may be skipped
-	skipped atomic.Pointer[error]
-}
-
-func (c *Client) newBrokerSkipper(ctx context.Context, topics []string, skipNonLeaders bool) *brokerSkipper {
-	var once wake.Once
-	var leaders []int32
-	return &brokerSkipper{leaders: func() []int32 {
-		if skipNonLeaders {
-			once.Do(func() { leaders = c.leadersOf(ctx, topics) })
-		}
-		return leaders
-	}}
-}
-
-func (c *Client) leadersOf(ctx context.Context, topics []string) (ids []int32) {
-	resp, err := c.cluster.Metadata(ctx, topics, false)
-	if err != nil {
-		return nil
-	}
-	for _, t := range resp.Topics {
-		for _, p := range t.Partitions {
-			ids = append(ids, p.Leader)
-		}
-		if t.ErrorCode != 0 || slices.Contains(ids, -1) {
-			return nil
-		}
-	}
-	return ids
-}
-
-// ask returns the context for the requests to one broker, and a function to call with their result. That function
-// returns the error, or nil if the broker can be skipped.
-func (b *brokerSkipper) ask(ctx context.Context, id int32) (context.Context, func(err error, responded bool) error) {
-	skippable := func() bool { return b.leaders() != nil && !slices.Contains(b.leaders(), id) }
-	asking, cancel := context.WithCancel(ctx)
-	timer := time.AfterFunc(nonLeaderWait, func() {
-		if skippable() {
-			cancel()
-		}
-	})
-
-	return asking, func(err error, responded bool) error {
-		defer cancel()
-		timer.Stop()
-		if err == nil || responded || ctx.Err() != nil {
-			return err
-		}
-		failure := err
-		if asking.Err() != nil {
-			failure = fmt.Errorf("broker %d does not respond: %w", id, ErrBrokerNotAvailable)
-		} else if !transport.Temporary(err) || !skippable() {
-			return err
-		}
-		b.skipped.Store(&failure)
-		return nil
 	}
 }

@@ -218,7 +218,7 @@ func TestReceiverOfAnEarlierRelease(t *testing.T) {
 		t.pass(20 * time.Second)
 		require.Equal(t, []string{"mail"}, mail.take())
 		req := &kmsg.ShareFetchRequest{Version: 1, GroupID: new("mail:eu"), MemberID: new("old"), MaxRecords: 10, MaxBytes: 1 << 20, MaxWaitMillis: 100}
-		namePartition(&req.Topics, share.Part{Topic: t.c.cluster.View().Topics.Get("orders").ID})
+		partitionEntry(&req.Topics, share.Part{Topic: t.c.cluster.View().Topics.Get("orders").ID})
 		resp, err := t.c.RoundTrip(t.ctx, 1, req)
 		require.NoError(t, err)
 		got := resp.(*kmsg.ShareFetchResponse).Topics[0].Partitions[0].AcquiredRecords
@@ -376,7 +376,7 @@ func TestGivenUpIsLoggedByTheLimitThatHolds(t *testing.T) {
 			case 5:
 				t.set(share.KeyDeliveriesMax, "7")
 			case 6: // as if the response that tells the new limit were still to come
-				m.lease.s.r.deliveriesMax.Store(5)
+				m.lease.session.r.deliveriesMax.Store(5)
 			}
 			return RetryAfter(0, nil)
 		}), 7)

@@ -17,7 +17,7 @@ func TestJobQueueRetriesForAboutADay(t *testing.T) {
 	cfg := JobQueue("mail")
 	var total time.Duration
 	for delivery := 1; delivery < cfg.DeliveriesMax; delivery++ {
-		_, wait := judge(errors.New("down"), delivery, cfg.RetryBackoff, cfg.RetryBackoffMax)
+		_, wait := retryPolicy(errors.New("down"), delivery, cfg.RetryBackoff, cfg.RetryBackoffMax)
 		require.LessOrEqual(t, wait, 10*time.Minute)
 		total += wait
 	}

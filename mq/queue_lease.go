@@ -8,7 +8,6 @@ import (
 	"math"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/wake"
@@ -16,13 +15,13 @@ import (
 )
 
 // A broker locks each message that it delivers, and redelivers the message when the lock expires. A lease tracks one
-// such lock in the client, so that a handler's context ends before the lock expires. A lease is in its session's held
+// such lock in the client, so that a handler's context ends before the lock expires. A lease is in its session's leases
 // map exactly while it is in one of the first three states below. The states only advance.
 //
 //  1. leaseFetched: the message waits for a handler.
 //  2. leaseHanded: the application has the message. The session renews the lock after a third of its duration.
 //  3. leaseBackoff: the client waits out a retry's delay, for a broker that cannot do so itself.
-//  4. leaseJudged or leaseLost: a verdict is queued for the broker, or the lock is gone.
+//  4. leaseSettled or leaseLost: a verdict is queued for the broker, or the lock is gone.
 
 type leaseState uint8
 
@@ -30,7 +29,7 @@ const (
 	leaseFetched leaseState = iota
 	leaseHanded             // to the application
 	leaseBackoff            // the lock is kept during a wait, because the broker would redeliver at once
-	leaseJudged
+	leaseSettled
 	leaseLost
 )
 
@@ -43,16 +42,16 @@ type leaseKey struct {
 type lease struct {
 	message Message // belongs to the application once handed out
 	leaseKey
-	s          *shareSession
+	session    *shareSession
 	deliveries int
 	state      leaseState
-	// locked is roughly when the broker granted or renewed the lock; retryAt is when leaseBackoff ends.
-	locked, retryAt time.Time
-	renewing        bool
-	unattended      bool // the loop body of Messages has returned, so the lock is not renewed
-	uncounted       bool // the release after leaseBackoff uses up no delivery
-	waited          bool // it was waiting for a handler at the last tick
-	ctx             leaseContext
+	// lockedAt is roughly when the broker granted or renewed the lock; retryAt is when leaseBackoff ends.
+	lockedAt, retryAt time.Time
+	renewing          bool
+	unattended        bool // the loop body of Messages has returned, so the lock is not renewed
+	uncounted         bool // the release after leaseBackoff uses up no delivery
+	waited            bool // it was waiting for a handler at the last tick
+	ctx               leaseContext
 }
 
 // verdict is a pending acknowledgement of the offsets up to last.
@@ -90,7 +89,7 @@ func (s *shareSession) expiredLocked(m *Message) bool { return s.clockLocked().e
 // clockLocked returns the clock of the leader that has timestamped the session's messages. If the leader has not
 // reported its time, clockLocked returns the coordinator's clock.
 func (s *shareSession) clockLocked() *brokerClock {
-	if s.clock.brokers != 0 {
+	if s.clock.brokerMillis != 0 {
 		return &s.clock
 	}
 	return &s.r.clock
@@ -103,7 +102,7 @@ func (m *Message) Age() time.Duration {
 	if m.lease == nil {
 		return 0
 	}
-	s := m.lease.s
+	s := m.lease.session
 	s.r.mu.Lock()
 	defer s.r.mu.Unlock()
 	return max(s.clockLocked().age(m), 0)
@@ -116,21 +115,21 @@ func (l *lease) beginLocked() bool {
 	case l.state != leaseFetched:
 	case l.overdue(time.Now()):
 		l.loseLocked()
-	case l.s.expiredLocked(m):
+	case l.session.expiredLocked(m):
 		v := verdict{kind: share.Reject, Remark: share.Remark{Reason: share.Expired.Message()}}
 		if !m.quiet {
 			v.failed, v.failure = l, errExpired
 		}
-		l.judgeLocked(v)
+		l.queueVerdictLocked(v)
 	default:
 		l.setLocked(leaseHanded)
-		l.ctx.Context = l.s.r.ctx
-		if l.s.r.q.cfg.HandlerTimeout > 0 {
+		l.ctx.Context = l.session.r.ctx
+		if l.session.r.q.cfg.HandlerTimeout > 0 {
 			l.limitTime()
 		}
 		return true
 	}
-	wake.Up(l.s.wake)
+	wake.Up(l.session.wake)
 	return false
 }
 
@@ -147,7 +146,7 @@ func (q *Queue) abandonAfter() time.Duration {
 
 // limitTime applies QueueConfig.HandlerTimeout to a message that is about to be handed out.
 func (l *lease) limitTime() {
-	r := l.s.r
+	r := l.session.r
 	ctx, cancel := context.WithTimeoutCause(r.ctx, r.q.cfg.HandlerTimeout, errHandlerTimeout)
 	l.ctx.Context = ctx
 	overrun := time.AfterFunc(r.q.abandonAfter(), func() {
@@ -155,7 +154,7 @@ func (l *lease) limitTime() {
 		l.settle(errHandlerTimeout, nil)
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		if l.state == leaseJudged {
+		if l.state == leaseSettled {
 			l.state = leaseLost
 		}
 	})
@@ -167,16 +166,16 @@ func (l *lease) limitTime() {
 
 // overdue reports whether the lock is about to expire. The margin lets the handler know before any redelivery.
 func (l *lease) overdue(now time.Time) bool {
-	return now.Sub(l.locked) > l.s.lock-l.s.lock/20-sessionTick
+	return now.Sub(l.lockedAt) > l.session.lockDuration-l.session.lockDuration/20-sessionTick
 }
 
 // settle records a handler's result, and sends the outcome to result unless that is nil.
 func (l *lease) settle(failure error, result chan<- error) {
-	r := l.s.r
+	r := l.session.r
 	v := l.verdictOf(failure)
 	v.result, v.ctx = result, &l.ctx
 	if failure != nil && l.message.replyTo != "" && l.givenUp(&v) {
-		l.tellRequester(&v)
+		l.sendRejection(&v)
 	}
 
 	r.mu.Lock()
@@ -191,30 +190,30 @@ func (l *lease) settle(failure error, result chan<- error) {
 	case failure != nil:
 		l.failLocked(v, postponed(failure))
 	default:
-		l.judgeLocked(v)
+		l.queueVerdictLocked(v)
 	}
 
 	if result != nil || failure != nil {
-		l.s.endGatheringLocked()
+		l.session.endLingerLocked()
 	}
 	if result != nil {
-		l.s.sendLocked()
-	} else if l.s.gathering == nil { // the handler moves on to the next message, whose verdict may share the request
-		wake.Up(l.s.wake)
+		l.session.sendLocked()
+	} else if l.session.lingerTimer == nil { // the handler moves on to the next message, whose verdict may share the request
+		wake.Up(l.session.wake)
 	}
 }
 
 // verdictOf turns a handler's result into a verdict.
 func (l *lease) verdictOf(failure error) verdict {
-	r, q := l.s.r, l.s.r.q
+	r, q := l.session.r, l.session.r.q
 	if failure == nil {
 		return verdict{kind: share.Accept}
 	}
-	reject, wait := judge(failure, l.deliveries, q.cfg.RetryBackoff, q.cfg.RetryBackoffMax)
+	reject, wait := retryPolicy(failure, l.deliveries, q.cfg.RetryBackoff, q.cfg.RetryBackoffMax)
 	// A stop of the receiver may have caused the failure, whatever its type, so the failure uses up no delivery. A
 	// Reject still counts, unless it wraps the error of the stop.
 	failedInStop := !reject && (r.interrupted() || r.stopped())
-	causedByStop := failedInStop || (r.interrupted() && r.namesStop(failure))
+	causedByStop := failedInStop || (r.interrupted() && r.wrapsStopError(failure))
 	if postponed(failure) || causedByStop {
 		if _, asked := errors.AsType[*verdictError](failure); !asked {
 			wait = 0
@@ -232,13 +231,13 @@ func (l *lease) verdictOf(failure error) verdict {
 	return v
 }
 
-// namesStop reports whether a failure wraps the error with which a stop ends contexts or calls.
-func (r *receiver) namesStop(failure error) bool {
+// wrapsStopError reports whether a failure wraps the error with which a stop ends contexts or calls.
+func (r *receiver) wrapsStopError(failure error) bool {
 	return slices.ContainsFunc([]error{context.Canceled, ErrClosed, r.caller.Err(), context.Cause(r.caller)}, func(stop error) bool { return errors.Is(failure, stop) })
 }
 
 func (l *lease) givenUp(v *verdict) bool {
-	most := int(l.s.r.deliveriesMax.Load())
+	most := int(l.session.r.deliveriesMax.Load())
 	lastDelivery := most > 0 && l.deliveries >= most
 	return v.kind == share.Reject || (!v.Untouched && lastDelivery)
 }
@@ -246,7 +245,7 @@ func (l *lease) givenUp(v *verdict) bool {
 // reportLocked logs the message if the verdict has given it up. It runs after the broker's response, which carries the
 // delivery limit that applied.
 func (l *lease) reportLocked(v *verdict) {
-	q := l.s.r.q
+	q := l.session.r.q
 	if l.givenUp(v) {
 		q.c.alerts.Warn("a message is given up", "queue", q.cfg.Name, "message", l.String(), "deliveries", l.deliveries, "err", v.failure)
 	}
@@ -254,19 +253,19 @@ func (l *lease) reportLocked(v *verdict) {
 
 // failLocked applies a verdict other than an acceptance, and makes up for what the broker cannot do.
 func (l *lease) failLocked(v verdict, postponed bool) {
-	r := l.s.r
-	if postponed && l == r.alone.lease { // a wait tells the broker that the handler has returned
+	r := l.session.r
+	if postponed && l == r.isolation.lease { // a wait tells the broker that the handler has returned
 		v.Wait = max(v.Wait, 1)
 	}
-	clientMustWait := !r.vivarium || (v.Untouched && !l.s.notices)
+	clientMustWait := !r.onVivarium || (v.Untouched && !l.session.sendsNotices)
 	switch {
-	case postponed && !r.vivarium:
+	case postponed && !r.onVivarium:
 		v.finish(unsupported("Postpone"))
 		r.failLocked(unsupported("Postpone"))
-		l.judgeLocked(verdict{kind: share.Release})
+		l.queueVerdictLocked(verdict{kind: share.Release})
 	case l.givenUp(&v):
-		l.judgeLocked(v)
-		if !l.s.notices { // this broker does not report a missing dead-letter topic
+		l.queueVerdictLocked(v)
+		if !l.session.sendsNotices { // this broker does not report a missing dead-letter topic
 			r.declareLettersAgain()
 		}
 	case v.Wait > 0 && clientMustWait:
@@ -276,34 +275,34 @@ func (l *lease) failLocked(v verdict, postponed bool) {
 		v.finish(nil)
 		l.ctx.end(nil)
 	default:
-		l.judgeLocked(v)
+		l.queueVerdictLocked(v)
 	}
 }
 
 // releaseLocked gives the message back for redelivery at once.
 func (l *lease) releaseLocked(uncounted bool) {
-	l.judgeLocked(verdict{kind: share.Release, Remark: share.Remark{Untouched: uncounted}})
+	l.queueVerdictLocked(verdict{kind: share.Release, Remark: share.Remark{Untouched: uncounted}})
 }
 
 func (l *lease) String() string {
-	return fmt.Sprintf("%s at offset %d", TopicPartition{l.s.m.topic, l.Index}, l.offset)
+	return fmt.Sprintf("%s at offset %d", TopicPartition{l.session.member.topic, l.Index}, l.offset)
 }
 
-func (l *lease) judgeLocked(v verdict) {
+func (l *lease) queueVerdictLocked(v verdict) {
 	v.leaseKey, v.last = l.leaseKey, l.offset
-	if n := len(l.s.verdicts); n > 0 && l.s.verdicts[n-1].joins(&v) {
-		l.s.verdicts[n-1].last = v.last
+	if n := len(l.session.verdicts); n > 0 && l.session.verdicts[n-1].joins(&v) {
+		l.session.verdicts[n-1].last = v.last
 	} else {
-		l.s.verdicts = append(l.s.verdicts, v)
+		l.session.verdicts = append(l.session.verdicts, v)
 	}
-	l.endLocked(leaseJudged)
+	l.endLocked(leaseSettled)
 	if v.result == nil {
 		l.ctx.end(nil)
 	}
 }
 
 func (l *lease) loseLocked() {
-	r := l.s.r
+	r := l.session.r
 	if l.state == leaseHanded && l.unattended {
 		r.unsettled = append(r.unsettled, &OpError{Op: "settle", Subject: l.String(), Detail: errUnsettled.Error(), Err: ErrLockLost})
 		r.changed.Signal()
@@ -314,16 +313,16 @@ func (l *lease) loseLocked() {
 
 func (l *lease) endLocked(state leaseState) {
 	l.setLocked(state)
-	delete(l.s.held, l.leaseKey)
-	if len(l.s.held) == 0 {
-		l.s.endGatheringLocked()
+	delete(l.session.leases, l.leaseKey)
+	if len(l.session.leases) == 0 {
+		l.session.endLingerLocked()
 	}
 }
 
 // setLocked changes the lease's state, and the counts of leases by state.
 func (l *lease) setLocked(state leaseState) {
-	if l.state == leaseHanded && l.s.r.fullLocked() {
-		l.s.r.changed.Signal()
+	if l.state == leaseHanded && l.session.r.atUnsettledLimitLocked() {
+		l.session.r.changed.Signal()
 	}
 	l.countLocked(-1)
 	l.state = state
@@ -331,13 +330,13 @@ func (l *lease) setLocked(state leaseState) {
 }
 
 func (l *lease) countLocked(n int) {
-	s := l.s
+	s := l.session
 	switch l.state {
 	case leaseFetched:
 		s.fetched += n
-		s.m.fetched += n
+		s.member.fetched += n
 	case leaseHanded:
-		s.r.handed += n
+		s.r.handedOut += n
 		s.r.q.c.handed.Add(int64(n))
 	case leaseBackoff:
 		s.backingOff += n
@@ -348,22 +347,22 @@ func (l *lease) countLocked(n int) {
 func (l *lease) tickLocked(now time.Time) {
 	switch {
 	case l.overdue(now):
-		forgotten, left := l.state == leaseHanded && l.unattended, l.s.lock-now.Sub(l.locked)
+		forgotten, left := l.state == leaseHanded && l.unattended, l.session.lockDuration-now.Sub(l.lockedAt)
 		l.loseLocked()
-		if forgotten && l.s.notices && left > 0 { // the broker would take an expired lock for a crash, and not count the delivery
+		if forgotten && l.session.sendsNotices && left > 0 { // the broker would take an expired lock for a crash, and not count the delivery
 			remark := share.Remark{Wait: millisUp(left), Reason: errUnsettled.Error()}
-			l.s.verdicts = append(l.s.verdicts, verdict{leaseKey: l.leaseKey, last: l.offset, kind: share.Release, Remark: remark, failed: l, failure: errUnsettled})
+			l.session.verdicts = append(l.session.verdicts, verdict{leaseKey: l.leaseKey, last: l.offset, kind: share.Release, Remark: remark, failed: l, failure: errUnsettled})
 		}
 	case l.state == leaseBackoff && !now.Before(l.retryAt):
 		l.releaseLocked(l.uncounted)
-	case l.state == leaseFetched && l.s.r.vivarium && now.Sub(l.locked) >= min(l.s.lock/3, fetchedWaitMax):
+	case l.state == leaseFetched && l.session.r.onVivarium && now.Sub(l.lockedAt) >= min(l.session.lockDuration/3, fetchedWaitMax):
 		// Stuck handlers must not keep the message from other receivers forever.
-		l.s.r.stalled = true
+		l.session.r.stalled = true
 		l.releaseLocked(true)
-	case l.renewing || l.unattended || now.Sub(l.locked) < l.s.lock/3:
+	case l.renewing || l.unattended || now.Sub(l.lockedAt) < l.session.lockDuration/3:
 	default:
 		l.renewing = true
-		l.s.verdicts = append(l.s.verdicts, verdict{leaseKey: l.leaseKey, last: l.offset, kind: share.Renew, renews: l})
+		l.session.verdicts = append(l.session.verdicts, verdict{leaseKey: l.leaseKey, last: l.offset, kind: share.Renew, renews: l})
 	}
 }
 
@@ -391,7 +390,7 @@ func (c *leaseContext) end(cause error) {
 	}
 }
 
-func (c *leaseContext) force() context.Context {
+func (c *leaseContext) materialize() context.Context {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch {
@@ -405,8 +404,8 @@ func (c *leaseContext) force() context.Context {
 	return c.made
 }
 
-func (c *leaseContext) Done() <-chan struct{} { return c.force().Done() }
-func (c *leaseContext) Value(key any) any     { return c.force().Value(key) }
+func (c *leaseContext) Done() <-chan struct{} { return c.materialize().Done() }
+func (c *leaseContext) Value(key any) any     { return c.materialize().Value(key) }
 func (c *leaseContext) String() string        { return "mq.Message.Context" }
 
 func (c *leaseContext) Err() error {
@@ -419,71 +418,4 @@ func (c *leaseContext) Err() error {
 		return context.Canceled
 	}
 	return c.Context.Err()
-}
-
-// abandonedMax bounds the handlers of one Receive that have overrun their time limit and were replaced. Further
-// handlers are not replaced, so that handlers that never return cannot use up the memory.
-const abandonedMax = 100
-
-// workers are the goroutines that run the handlers of one Receive.
-type workers struct {
-	r         *receiver
-	handle    func(context.Context, *Message) error
-	left      atomic.Int32
-	done      chan struct{} // closed when none is left
-	abandoned int           // guarded by receiver.mu
-}
-
-// run handles messages until the receiver stops, or until another goroutine has taken this one's place.
-func (w *workers) run() {
-	r, replaced := w.r, false
-	defer func() {
-		if !replaced && w.left.Add(-1) == 0 {
-			close(w.done)
-		}
-	}()
-	r.q.handlers.run(func() {
-		for l, _ := r.next(false); l != nil; l, _ = r.next(true) {
-			if r.q.cfg.HandlerTimeout == 0 {
-				l.settle(w.call(l), nil)
-			} else if replaced = w.handleOrLeave(l); replaced {
-				return
-			}
-		}
-	})
-}
-
-var errHandlerExited = errors.New("a handler has called runtime.Goexit")
-
-// call returns the handler's result. A handler that ends its goroutine instead, as t.Fatal does, fails its message and
-// stops the receiver, which would otherwise renew the lock for ever.
-func (w *workers) call(l *lease) error {
-	returned := false
-	defer func() {
-		if !returned {
-			l.settle(errHandlerExited, nil)
-			w.r.fail(errHandlerExited)
-		}
-	}()
-	err := guarded(&l.ctx, w.r.q.c, w.handle, &l.message)
-	returned = true
-	return err
-}
-
-// handleOrLeave handles a message under a time limit, and reports whether the handler overran it and was replaced.
-func (w *workers) handleOrLeave(l *lease) bool {
-	r, returned, replaced := w.r, false, false
-	defer time.AfterFunc(r.q.abandonAfter(), func() {
-		r.mu.Lock()
-		defer r.mu.Unlock()
-		if replaced = !returned && w.abandoned < max(abandonedMax, r.q.cfg.Concurrency); replaced {
-			w.abandoned++
-			go w.run()
-		}
-	}).Stop()
-	l.settle(w.call(l), nil)
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	returned, w.abandoned = true, w.abandoned-btoi(replaced)
-	return replaced
 }

@@ -17,10 +17,12 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/relay"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
+
+// This file counts, lists, purges and deletes queues. A queue's state is spread over the brokers, so most operations go
+// to all of them (package queueadmin), and are repeated until every partition's leader has responded.
 
 // QueueInfo describes a queue, and counts its messages in all priorities and partitions. A message that changes its
 // state during the count may be counted twice, but is not missed.
@@ -151,7 +153,8 @@ func (c *Client) manage(ctx context.Context, what string, brief bool, attempt fu
 		}
 		timeout := c.cfg.RequestTimeout
 		if brief && len(c.cluster.View().Brokers) > 1 {
-			timeout, brief = min(timeout, 2*nonLeaderWait), false
+			timeout = min(timeout, 2*nonLeaderWait)
+			brief = false
 		}
 		ctx, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()
@@ -177,9 +180,9 @@ func manageError(what string, err error) error {
 	}
 }
 
-// everywhere sends an operation to all brokers, and retries until one attempt covers every partition. It returns that
+// atAllBrokers sends an operation to all brokers, and retries until one attempt covers every partition. It returns that
 // attempt's result, and how many messages all attempts have changed.
-func (q *Queue) everywhere(ctx context.Context, what string, op queueadmin.Op, queue queueadmin.Queue) (r *queueadmin.Result, changed int64, _ error) {
+func (q *Queue) atAllBrokers(ctx context.Context, what string, op queueadmin.Op, queue queueadmin.Queue) (r *queueadmin.Result, changed int64, _ error) {
 	if q.producer.isClosed() {
 		return nil, 0, ErrClosed
 	}
@@ -215,9 +218,9 @@ func (q *Queue) atCoordinator(ctx context.Context, what, group string, op queuea
 // topics of the local configuration, and known is false.
 func (q *Queue) lookUp(ctx context.Context, what string) (queue queueadmin.Queue, known bool, _ error) {
 	queue = q.asConfigured()
-	r, _, err := q.everywhere(ctx, what, queueadmin.Describe, queueadmin.Queue{Name: queue.Name, DeadLetters: queue.DeadLetters})
+	r, _, err := q.atAllBrokers(ctx, what, queueadmin.Describe, queueadmin.Queue{Name: queue.Name, DeadLetters: queue.DeadLetters})
 	if known = err == nil && len(r.Definition.Topics) > 0; err == nil && !known {
-		r, _, err = q.everywhere(ctx, what, queueadmin.Describe, queue)
+		r, _, err = q.atAllBrokers(ctx, what, queueadmin.Describe, queue)
 	}
 	if err == nil {
 		queue.Topics, queue.DeadLetters = r.Definition.Topics, r.Definition.DeadLetters
@@ -248,7 +251,7 @@ func (q *Queue) Purge(ctx context.Context) (int64, error) {
 	for _, op := range []queueadmin.Op{queueadmin.PurgeDelayed, queueadmin.Purge} { // Purge catches a message that becomes due meanwhile
 		if err == nil {
 			var n int64
-			_, n, err = q.everywhere(ctx, what, op, queue)
+			_, n, err = q.atAllBrokers(ctx, what, op, queue)
 			total += n
 		}
 	}
@@ -293,7 +296,7 @@ func (q *Queue) delete(ctx context.Context) (kept []string, _ error) {
 	}
 
 	queue.Unused = users.Unused
-	if _, _, err := q.everywhere(ctx, what, queueadmin.PurgeDelayed, queue); err != nil {
+	if _, _, err := q.atAllBrokers(ctx, what, queueadmin.PurgeDelayed, queue); err != nil {
 		return nil, err
 	}
 	// The group is deleted last, because a repeated call needs it to find the topics.
@@ -399,7 +402,7 @@ func (q *Queue) Delayed(ctx context.Context) iter.Seq2[*ListedMessage, error] {
 		queue.Cursor = map[int32]int64{}
 		for more := true; more && err == nil; {
 			var r *queueadmin.Result
-			if r, _, err = q.everywhere(ctx, what, queueadmin.ListDelayed, queue); err != nil {
+			if r, _, err = q.atAllBrokers(ctx, what, queueadmin.ListDelayed, queue); err != nil {
 				break
 			}
 			more = false
@@ -434,128 +437,9 @@ func (q *Queue) CancelDelayed(ctx context.Context, refs ...string) (int, error) 
 		if err == nil {
 			var n int64
 			queue.Cancel, _ = parseRefs(some)
-			_, n, err = q.everywhere(ctx, what, queueadmin.CancelDelayed, queue)
+			_, n, err = q.atAllBrokers(ctx, what, queueadmin.CancelDelayed, queue)
 			total += int(n)
 		}
 	}
 	return total, q.failed("cancel delayed messages of", err)
-}
-
-// DelayedMessage is a message that waits in __delayed_messages until it is due.
-type DelayedMessage struct {
-	// Record has the Topic and Partition that the message goes to, and its Offset and Timestamp in __delayed_messages.
-	// The broker removes the headers that begin with "vivarium.delay." when it delivers the message.
-	Record
-	// WaitsIn is the partition of __delayed_messages.
-	WaitsIn int32
-	Due     time.Time
-	// Moved reports that the message was at a lower offset before. Brokers move messages so that the log can shrink.
-	Moved bool
-}
-
-// The size limit of a fetch of DelayedMessages, and how long it waits for a pending batch.
-const (
-	delayedFetchBytes = 4 << 20
-	delayedFetchWait  = 50 * time.Millisecond
-)
-
-// DelayedMessages returns the delayed messages for the topics that wanted selects. A message that was sent before the
-// call and is not returned is in its topic by then, except that one of a transaction is listed only from a moment after
-// the commit. The call reads all of __delayed_messages, which needs Read on every topic, and holds the selected
-// messages in memory.
-//
-// Errors: errors.ErrUnsupported from brokers without delays, such as Apache Kafka's; ErrTopicAuthorizationFailed.
-func (c *Client) DelayedMessages(ctx context.Context, wanted func(topic string) bool) (all []DelayedMessage, err error) {
-	partitions, err := c.delayPartitions(ctx)
-	for i := int32(0); i < partitions && err == nil; i++ {
-		backlog := delay.Backlog{Wanted: wanted}
-		err = c.readBacklog(ctx, i, &backlog)
-		for _, w := range backlog.Messages() {
-			m := DelayedMessage{Record: decodedRecord(w.Record), WaitsIn: i, Due: time.UnixMilli(w.Due), Moved: w.Moved}
-			m.Topic, m.Partition = string(w.Topic), w.Partition
-			m.Headers = slices.DeleteFunc(m.Headers, func(h Header) bool { return h.Key == delay.HeaderFirst })
-			for _, h := range w.Gains {
-				m.Headers = append(m.Headers, Header(h))
-			}
-			all = append(all, m)
-		}
-	}
-	if err != nil {
-		return nil, &OpError{Op: "read", Subject: delay.Topic, Err: err}
-	}
-	return all, nil
-}
-
-// delayPartitions counts the partitions of delay.Topic. It does not ask for the topic by name, which would create it.
-func (c *Client) delayPartitions(ctx context.Context) (int32, error) {
-	topics, err := c.Topics(ctx)
-	if err != nil {
-		return 0, err
-	}
-	if i := slices.IndexFunc(topics, func(t TopicInfo) bool { return t.Name == delay.Topic && t.Internal }); i >= 0 {
-		return int32(len(topics[i].Partitions)), nil
-	}
-
-	return 0, c.retry(ctx, func() error {
-		conn, err := c.cluster.AnyConn(ctx)
-		if err != nil {
-			return err
-		}
-		if !conn.IsVivarium() {
-			return unsupported("delayed messages")
-		}
-		// The list also omits the topic if the client is not authorized for it, which only another request reveals.
-		asked := kmsg.ListOffsetsRequestTopic{Topic: delay.Topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{kmsg.NewListOffsetsRequestTopicPartition()}}
-		resp, err := conn.RoundTrip(ctx, &kmsg.ListOffsetsRequest{ReplicaID: -1, Topics: []kmsg.ListOffsetsRequestTopic{asked}}, 0)
-		if err != nil {
-			return err
-		}
-		for _, t := range resp.(*kmsg.ListOffsetsResponse).Topics {
-			if len(t.Partitions) == 1 && Error(t.Partitions[0].ErrorCode) == ErrTopicAuthorizationFailed {
-				return ErrTopicAuthorizationFailed
-			}
-		}
-		return nil
-	})
-}
-
-// readBacklog reads a partition of delay.Topic until the backlog is complete.
-func (c *Client) readBacklog(ctx context.Context, partition int32, b *delay.Backlog) error {
-	return c.eachLeader(ctx, delay.Topic, []int32{partition}, func(leader int32, only []int32) error {
-		for {
-			starts, ends := map[int32]ListedOffset{}, map[int32]ListedOffset{}
-			if err := c.listOffsets(ctx, leader, delay.Topic, only, OffsetEarliest, ReadUncommitted, starts); err != nil {
-				return err
-			}
-			err := c.listOffsets(ctx, leader, delay.Topic, only, OffsetLatest, ReadUncommitted, ends)
-			b.Skip(starts[partition].Offset)
-			for end := ends[partition].Offset; err == nil && !b.Complete(end); {
-				var batches []byte
-				if batches, err = c.fetchDelayed(ctx, leader, partition, b.Next); err == nil {
-					err = final(b.Read(batches, end))
-				}
-			}
-			// The log start offset moves past messages that were copied, and the copies may lie beyond the listed end.
-			if !errors.Is(err, ErrOffsetOutOfRange) || b.Next > ends[partition].Offset {
-				return err
-			}
-		}
-	})
-}
-
-func (c *Client) fetchDelayed(ctx context.Context, leader, partition int32, offset int64) ([]byte, error) {
-	asked := kmsg.NewFetchRequestTopicPartition()
-	asked.Partition, asked.FetchOffset, asked.PartitionMaxBytes = partition, offset, delayedFetchBytes
-	req := kmsg.NewPtrFetchRequest()
-	req.MinBytes, req.MaxWaitMillis = 1, int32(delayedFetchWait.Milliseconds())
-	req.Topics = []kmsg.FetchRequestTopic{{Topic: delay.Topic, Partitions: []kmsg.FetchRequestTopicPartition{asked}}}
-	resp, err := c.cluster.Request(ctx, leader, transport.QuickClass, req, delayedFetchWait)
-	if err != nil {
-		return nil, err
-	}
-	r := resp.(*kmsg.FetchResponse)
-	if len(r.Topics) != 1 || len(r.Topics[0].Partitions) != 1 {
-		return nil, fmt.Errorf("%w: the response does not name the partition", ErrProtocol)
-	}
-	return r.Topics[0].Partitions[0].RecordBatches, codeError(r.Topics[0].Partitions[0].ErrorCode)
 }

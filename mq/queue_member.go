@@ -43,7 +43,7 @@ type shareMember struct {
 	fetched  int      // leases in leaseFetched; ready also has some that have ended
 	started  time.Time
 	refused  bool  // see failLocked
-	unrouted error // why an assigned partition has no session
+	routeErr error // why an assigned partition has no session
 }
 
 // expectMax is how long lower priorities wait for a broker's response about a higher priority.
@@ -63,7 +63,7 @@ func newShareMember(r *receiver, level int) *shareMember {
 // take over, which run it again later.
 func (m *shareMember) run() {
 	r := m.r
-	var trouble retry.Lasting
+	var streak retry.Lasting
 	for failures := 0; ; {
 		m.stamp = 0
 		interval, err := m.heartbeat(r.netCtx)
@@ -82,10 +82,10 @@ func (m *shareMember) run() {
 			return
 		}
 
-		if why := cmp.Or(err, m.unserved()); why != nil {
-			r.reportLasting(&trouble, why)
+		if why := cmp.Or(err, m.assignmentError()); why != nil {
+			r.reportLasting(&streak, why)
 		} else {
-			trouble = (retry.Lasting{})
+			streak = (retry.Lasting{})
 			if m.stamp != 0 && r.q.c.renewals.add(m, interval) {
 				return
 			}
@@ -109,20 +109,20 @@ func (m *shareMember) leave() {
 	_, _ = m.heartbeat(m.r.netCtx) // on failure the group notices after the session timeout
 }
 
-// unserved returns why the member cannot fetch from all of its topic, or nil.
-func (m *shareMember) unserved() error {
+// assignmentError returns why the member cannot fetch from all of its topic, or nil.
+func (m *shareMember) assignmentError() error {
 	m.r.mu.Lock()
 	defer m.r.mu.Unlock()
 	if len(m.assigned) == 0 && m.level < len(m.r.q.topics) {
 		return fmt.Errorf("the group assigns no partition of %s", m.topic)
 	}
-	return m.unrouted
+	return m.routeErr
 }
 
 // reportLasting logs a failure that is retried, if it has gone on for long.
-func (r *receiver) reportLasting(trouble *retry.Lasting, err error) {
+func (r *receiver) reportLasting(streak *retry.Lasting, err error) {
 	if !r.stopped() {
-		r.q.c.reportLasting(trouble, "a receiver is held up, and keeps trying", "queue "+r.q.cfg.Name, err)
+		r.q.c.reportLasting(streak, "a receiver is held up, and keeps trying", "queue "+r.q.cfg.Name, err)
 	}
 }
 
@@ -135,10 +135,11 @@ func (m *shareMember) heartbeat(ctx context.Context) (interval time.Duration, er
 		if err := codeErrorWithText(resp.ErrorCode, resp.ErrorMessage); err != nil {
 			return err
 		}
-		m.epoch, interval = resp.MemberEpoch, max(time.Duration(resp.HeartbeatIntervalMillis)*time.Millisecond, sessionTick)
-		a, told := agreementOf(resp)
+		m.epoch = resp.MemberEpoch
+		interval = max(time.Duration(resp.HeartbeatIntervalMillis)*time.Millisecond, sessionTick)
+		a, hasAgreement := agreementOf(resp)
 		m.stamp = a.Stamp
-		if m.level == 0 && m.epoch > 0 && !m.r.agree(a, told) {
+		if m.level == 0 && m.epoch > 0 && !m.r.applyAgreement(a, hasAgreement) {
 			m.stamp = 0
 		}
 		m.r.mu.Lock()
@@ -174,16 +175,17 @@ func (m *shareMember) routeLocked() {
 	if m.r.ctx.Err() != nil {
 		return
 	}
-	view, wanted := m.r.q.c.cluster.View(), map[int32][]share.Part{}
+	view := m.r.q.c.cluster.View()
+	wanted := map[int32][]share.Part{}
 	if m.refused {
 		m.assigned = nil
 	}
 
-	m.unrouted = nil
+	m.routeErr = nil
 	for _, p := range m.assigned {
 		leader, _, ok := view.Leader(m.topic, max(p.Index, 0))
 		if !ok || view.Topics.Get(m.topic).ID != p.Topic {
-			m.unrouted = fmt.Errorf("%s: %w", TopicPartition{m.topic, p.Index}, ErrLeaderNotAvailable)
+			m.routeErr = fmt.Errorf("%s: %w", TopicPartition{m.topic, p.Index}, ErrLeaderNotAvailable)
 			m.r.q.c.cluster.RefreshSoon(m.topic)
 			continue
 		}
@@ -196,7 +198,7 @@ func (m *shareMember) routeLocked() {
 	}
 
 	for broker, s := range m.sessions {
-		s.wanted = wanted[broker]
+		s.assigned = wanted[broker]
 		wake.Up(s.wake)
 	}
 }
@@ -204,7 +206,7 @@ func (m *shareMember) routeLocked() {
 // expectsLocked reports whether messages are likely to arrive: a broker has yet to respond, or its last fetch was full.
 func (m *shareMember) expectsLocked() bool {
 	for _, s := range m.sessions {
-		if time.Since(s.expecting) < expectMax {
+		if time.Since(s.expectingSince) < expectMax {
 			return true
 		}
 	}
@@ -233,7 +235,8 @@ func (n *renewals) add(m *shareMember, interval time.Duration) bool {
 		return false
 	}
 	if n.rounds == nil {
-		n.rounds, n.members = map[renewalKey]map[*shareMember]struct{}{}, map[*shareMember]renewalKey{}
+		n.rounds = map[renewalKey]map[*shareMember]struct{}{}
+		n.members = map[*shareMember]renewalKey{}
 	}
 	if n.rounds[key] == nil {
 		if !c.pool.Go(func() { n.run(c, key) }) {
@@ -241,7 +244,8 @@ func (n *renewals) add(m *shareMember, interval time.Duration) bool {
 		}
 		n.rounds[key] = map[*shareMember]struct{}{}
 	}
-	n.rounds[key][m], n.members[m] = struct{}{}, key
+	n.rounds[key][m] = struct{}{}
+	n.members[m] = key
 	m.r.wg.Add(1)
 	return true
 }
@@ -274,7 +278,8 @@ func (n *renewals) run(c *Client, key renewalKey) {
 		var list []share.Renewal
 		n.mu.Lock()
 		for m := range n.rounds[key] {
-			members, list = append(members, m), append(list, share.Renewal{Group: m.r.q.cfg.Name, Member: m.id, Topic: m.r.q.cfg.Topic, Stamp: m.stamp})
+			members = append(members, m)
+			list = append(list, share.Renewal{Group: m.r.q.cfg.Name, Member: m.id, Topic: m.r.q.cfg.Topic, Stamp: m.stamp})
 		}
 		if len(members) == 0 {
 			delete(n.rounds, key)
@@ -289,7 +294,7 @@ func (n *renewals) run(c *Client, key renewalKey) {
 			to := min(from+share.RenewalsMax, len(members))
 			now, granted := c.renew(ctx, key.coordinator, list[from:to])
 			for i, m := range members[from:to] {
-				if !granted[i] || m.unserved() != nil {
+				if !granted[i] || m.assignmentError() != nil {
 					n.resume(m)
 				} else {
 					m.r.setClock(now)
@@ -318,5 +323,6 @@ func (c *Client) renew(ctx context.Context, coordinator string, list []share.Ren
 func (r *receiver) setClock(now int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.clock.brokers, r.clock.local = now, time.Now()
+	r.clock.brokerMillis = now
+	r.clock.local = time.Now()
 }

@@ -148,8 +148,8 @@ func Reject(err error) error {
 	return &verdictError{err: err, reject: true}
 }
 
-// judge decides what follows a failure of the n-th delivery. first is RetryBackoff, and most is RetryBackoffMax.
-func judge(failure error, n int, first, most time.Duration) (reject bool, wait time.Duration) {
+// retryPolicy decides what follows a failure of the n-th delivery. first is RetryBackoff, and most is RetryBackoffMax.
+func retryPolicy(failure error, n int, first, most time.Duration) (reject bool, wait time.Duration) {
 	if v, ok := errors.AsType[*verdictError](failure); ok {
 		return v.reject, v.wait
 	}
@@ -359,7 +359,7 @@ func (q *Queue) recordsOf(ctx context.Context, messages []*Message) ([]*Record, 
 			return nil, &renamedError{err.Error(), errors.Join(err, ErrInvalidRecord)}
 		}
 		if m.delayed() {
-			if err := q.address(ctx, m, r); err != nil {
+			if err := q.addressDelayed(ctx, m, r); err != nil {
 				return nil, err
 			}
 		}
@@ -385,8 +385,8 @@ func (q *Queue) recordOf(m *Message) (*Record, error) {
 	return m.record(q.topics[m.Priority])
 }
 
-// address turns the record of a delayed message into one for delay.Topic.
-func (q *Queue) address(ctx context.Context, m *Message, r *Record) error {
+// addressDelayed turns the record of a delayed message into one for delay.Topic.
+func (q *Queue) addressDelayed(ctx context.Context, m *Message, r *Record) error {
 	err := q.delays.do(func() error {
 		configs, err := q.groupSettings(ctx)
 		if err == nil && !configs.vivarium() {

@@ -109,7 +109,7 @@ func TestQueueDurableLocks(t *testing.T) {
 			id := t.cluster.Leader("orders", 0)
 			t.pass(testLock / 2)
 			if m.Deliveries == 2 {
-				m.lease.s.breakConnection()
+				m.lease.session.breakConnection()
 			} else {
 				require.NoError(t, t.cluster.Kill(id))
 				defer func() { require.NoError(t, t.cluster.Restart(t.ctx, id)) }()

@@ -73,11 +73,11 @@ func TestQueueFetchesAheadByThePaceOfItsHandlers(t *testing.T) {
 			if n > 2000 {
 				_ = t.c.sleep(ctx, 400*time.Millisecond)
 			}
-			m.lease.s.r.mu.Lock()
-			defer m.lease.s.r.mu.Unlock()
-			most = max(most, m.lease.s.fetched)
+			m.lease.session.r.mu.Lock()
+			defer m.lease.session.r.mu.Unlock()
+			most = max(most, m.lease.session.fetched)
 			if n > 2000 && ctx.Err() == nil {
-				require.Zero(t, m.lease.s.fetched, "a handler that has turned slow keeps nothing")
+				require.Zero(t, m.lease.session.fetched, "a handler that has turned slow keeps nothing")
 			}
 			return nil
 		})

@@ -48,7 +48,7 @@ func (q *Queue) Receive(ctx context.Context, handle func(ctx context.Context, m 
 	if r == nil {
 		return q.c.unlessShutDown(err)
 	}
-	w := &workers{r: r, handle: q.c.hooked(OperationQueue, q.cfg.Name, handle), done: make(chan struct{})}
+	w := &workers{r: r, handle: q.c.withHandleHook(OperationQueue, q.cfg.Name, handle), done: make(chan struct{})}
 	w.left.Store(int32(q.cfg.Concurrency))
 	for range q.cfg.Concurrency {
 		go w.run()
@@ -105,7 +105,7 @@ func (r *receiver) yield(yield func(*Message, error) bool) bool {
 		case l == nil:
 			<-r.ctx.Done() // after Shutdown, other goroutines may still settle messages
 			return true
-		case !yield(l.yielding(), nil):
+		case !yield(l.beginYield(), nil):
 			return false
 		default:
 			r.mu.Lock()
@@ -119,7 +119,7 @@ func (r *receiver) yield(yield func(*Message, error) bool) bool {
 // each broker that leads a partition. mu guards the mutable fields of all of these and of their leases.
 type receiver struct {
 	q             *Queue
-	vivarium      bool            // see configsByName.vivarium
+	onVivarium    bool            // see configsByName.vivarium
 	hasLetters    bool            // the queue names a dead-letter topic, and the brokers support that
 	deliveriesMax atomic.Int32    // 0: not known
 	members       []*shareMember  // by priority; guarded by mu
@@ -133,8 +133,8 @@ type receiver struct {
 	stop              func() error
 	// These fields are set before stopping is closed. wasStopped is false if the caller merely left the loop of
 	// Messages. abandoned is true if handlers are still running.
-	wasStopped, abandoned     bool
-	topicsAgain, lettersAgain redeclarer
+	wasStopped, abandoned             bool
+	topicRedeclarer, letterRedeclarer redeclarer
 
 	mu        sync.Mutex
 	changed   sync.Cond
@@ -144,16 +144,16 @@ type receiver struct {
 	clock     brokerClock
 	// stalled is set when fetched messages were released because no handler took them. Fetching stops until a handler
 	// asks for a message.
-	stalled    bool
-	idle       int   // goroutines that wait for a message
-	handed     int   // leases in leaseHanded
-	handedEver int64 // see Queue.Grant
-	sessions   int
-	fetches    int // numbers the sessions' turns
-	poll       poll
-	alone      isolation
-	pace       share.Pace
-	started    time.Time // the origin of pace's clock
+	stalled        bool
+	idleHandlers   int   // goroutines that wait for a message
+	handedOut      int   // leases in leaseHanded
+	handedOutTotal int64 // see Queue.Grant
+	sessions       int
+	fetches        int // numbers the sessions' turns
+	poll           poll
+	isolation      isolation
+	pace           share.Pace
+	started        time.Time // the origin of pace's clock
 }
 
 // receive starts a receiver for the given number of handler goroutines. It returns nil, nil if ctx has ended.
@@ -191,15 +191,15 @@ func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
 	configs, limits, err := q.enroll(r.ctx)
 	unhookDrain()
 	if err != nil {
-		r.fail(q.nameField(err))
+		r.fail(q.withFieldNames(err))
 		return nil, r.stop()
 	}
 
-	r.vivarium, r.agreed.Limits, r.clock.tells = configs.vivarium(), limits, configs.hasRegistry()
+	r.onVivarium, r.agreed.Limits, r.clock.reported = configs.vivarium(), limits, configs.hasRegistry()
 	supported, _ := q.cfg.supportedBy(configs)
 	r.hasLetters = supported.DeadLetters != ""
 	r.noteDeliveriesMax(configs.deliveriesMax())
-	r.paceLocked() // not shared yet
+	r.reportBusyLocked() // not shared yet
 	for level := range q.topics {
 		r.members = append(r.members, newShareMember(r, level))
 	}
@@ -240,7 +240,7 @@ func (r *receiver) watch() {
 		r.mu.Lock()
 		r.wakeIdleLocked()
 		r.changed.Broadcast()
-		if r.handed == 0 && !r.settlingLocked() {
+		if r.handedOut == 0 && !r.settlingLocked() {
 			r.failLocked(ErrClosed)
 		}
 		r.mu.Unlock()
@@ -254,8 +254,8 @@ func (r *receiver) watch() {
 func (r *receiver) settlingLocked() bool {
 	for _, m := range r.members {
 		for _, s := range m.sessions {
-			inFlight := (s.fetch != nil && awaited(s.fetch.verdicts)) || (s.ack != nil && awaited(s.ack.verdicts))
-			if awaited(s.verdicts) || inFlight {
+			inFlight := (s.fetch != nil && settleWaitsFor(s.fetch.verdicts)) || (s.ack != nil && settleWaitsFor(s.ack.verdicts))
+			if settleWaitsFor(s.verdicts) || inFlight {
 				return true
 			}
 		}
@@ -317,15 +317,15 @@ func (r *receiver) end() error {
 	for _, m := range r.members {
 		r.q.c.renewals.resume(m)
 	}
-	patience := closeTimeout
+	timeout := closeTimeout
 	if r.q.c.stopping() { // the client's Shutdown has a deadline of its own
-		patience = max(patience, r.q.c.cfg.RequestTimeout)
+		timeout = max(timeout, r.q.c.cfg.RequestTimeout)
 	}
-	defer time.AfterFunc(patience, r.cancelNet).Stop()
+	defer time.AfterFunc(timeout, r.cancelNet).Stop()
 
 	r.wg.Wait()
 	r.cancelNet()
-	if r.alone.on {
+	if r.isolation.active {
 		r.q.c.isolating.Store(nil)
 	}
 
@@ -338,13 +338,13 @@ func (r *receiver) end() error {
 // declareLettersAgain declares the topic of dead letters again, in the background.
 func (r *receiver) declareLettersAgain() {
 	if r.hasLetters {
-		r.lettersAgain.start(r.ctx, r.q.c, []string{r.q.cfg.DeadLetters}, func(ctx context.Context) error { return r.q.declareLetters(ctx, r.vivarium) })
+		r.letterRedeclarer.start(r.ctx, r.q.c, []string{r.q.cfg.DeadLetters}, func(ctx context.Context) error { return r.q.declareLetters(ctx, r.onVivarium) })
 	}
 }
 
 func (r *receiver) metadataChanged() {
 	if r.q.c.missing(r.q.topics...) {
-		r.topicsAgain.start(r.ctx, r.q.c, r.q.topics, r.q.createTopics)
+		r.topicRedeclarer.start(r.ctx, r.q.c, r.q.topics, r.q.createTopics)
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -376,12 +376,12 @@ func (r *receiver) next(done bool) (*lease, error) {
 			r.routeLocked()
 		}
 
-		if r.fullLocked() {
+		if r.atUnsettledLimitLocked() {
 			r.changed.Wait()
 			continue
 		}
-		r.alone.stuck = false
-		m := r.turnLocked()
+		r.isolation.stuck = false
+		m := r.nextMemberLocked()
 		if m == nil {
 			if r.emptyLocked() {
 				return nil, ErrNoMessage
@@ -393,7 +393,7 @@ func (r *receiver) next(done bool) (*lease, error) {
 		l := m.ready[0]
 		m.ready[0], m.ready = nil, m.ready[1:]
 		if l.beginLocked() {
-			r.handedEver++
+			r.handedOutTotal++
 			return l, nil
 		}
 	}
@@ -402,26 +402,26 @@ func (r *receiver) next(done bool) (*lease, error) {
 
 // waitLocked waits as an idle handler, for which the sessions may fetch.
 func (r *receiver) waitLocked() {
-	r.idle++
-	r.paceLocked()
+	r.idleHandlers++
+	r.reportBusyLocked()
 	for _, m := range r.members {
 		for _, s := range m.sessions {
-			s.lazy = false
+			s.awaitsHandler = false
 			if s.fetch == nil {
 				s.sendLocked()
 			}
 		}
 	}
 	r.changed.Wait()
-	r.idle--
-	r.paceLocked()
+	r.idleHandlers--
+	r.reportBusyLocked()
 }
 
-// turnLocked returns the member whose message is next, or nil if none is ready or a higher priority is expected.
-func (r *receiver) turnLocked() *shareMember {
-	if r.alone.on {
-		if l := r.alone.lease; l != nil && l.state == leaseFetched {
-			return l.s.m
+// nextMemberLocked returns the member whose message is next, or nil if none is ready or a higher priority is expected.
+func (r *receiver) nextMemberLocked() *shareMember {
+	if r.isolation.active {
+		if l := r.isolation.lease; l != nil && l.state == leaseFetched {
+			return l.session.member
 		}
 		return nil
 	}
@@ -433,7 +433,7 @@ func (r *receiver) turnLocked() *shareMember {
 	for level, m := range r.members {
 		if len(m.ready) > 0 {
 			ready |= 1 << level
-		} else if len(r.members) > 1 && m.askedLocked() {
+		} else if len(r.members) > 1 && m.awaitsResponseLocked() {
 			return nil
 		} else if ready != 0 && m.expectsLocked() {
 			expected |= 1 << level

@@ -174,10 +174,10 @@ func (q *Queue) redriven(ctx context.Context) (map[TopicPartition]share.Redriven
 	return states, nil
 }
 
-// keptCommit is an OffsetCommit of the last version that carries a retention, which Apache Kafka honors too.
-type keptCommit struct{ kmsg.OffsetCommitRequest }
+// commitWithRetention is an OffsetCommit of the last version that carries a retention, which Apache Kafka honors too.
+type commitWithRetention struct{ kmsg.OffsetCommitRequest }
 
-func (r *keptCommit) SetVersion(v int16) { r.Version = min(v, 4) }
+func (r *commitWithRetention) SetVersion(v int16) { r.Version = min(v, 4) }
 
 // save stores which letters the queue has dealt with. It outlasts ctx by closeTimeout. Vivarium brokers merge the marks
 // with those that concurrent calls have stored.
@@ -201,7 +201,7 @@ func (d *redriver) save(caller context.Context) error {
 		}
 	}
 
-	req := &keptCommit{kmsg.OffsetCommitRequest{
+	req := &commitWithRetention{kmsg.OffsetCommitRequest{
 		Group: q.cfg.Name + share.RedriveSuffix, Generation: -1, RetentionTimeMillis: share.RedrivenKeptMillis,
 		Topics: []kmsg.OffsetCommitRequestTopic{{
 			Topic: tp.Topic, Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Partition: tp.Partition, Offset: offset, Metadata: &metadata}},
@@ -266,12 +266,12 @@ func (d *redriver) runChosen(ctx context.Context, chosen []int64) error {
 		if len(picked) == 0 {
 			return true, nil
 		}
-		return true, d.settle(ctx, picked, &marks)
+		return true, d.resendOrDrop(ctx, picked, &marks)
 	})
 }
 
-// settle resends or drops chosen letters, unless their marks could not be saved.
-func (d *redriver) settle(ctx context.Context, letters []*Record, marks *share.Redriven) error {
+// resendOrDrop resends or drops chosen letters, unless their marks could not be saved.
+func (d *redriver) resendOrDrop(ctx context.Context, letters []*Record, marks *share.Redriven) error {
 	var after share.Redriven
 	after.Join(&d.done)
 	after.Join(marks)
@@ -285,7 +285,8 @@ func (d *redriver) settle(ctx context.Context, letters []*Record, marks *share.R
 	case d.sends:
 		return d.resend(ctx, letters, marks)
 	}
-	d.done, d.sent = after, d.sent+len(letters)
+	d.done = after
+	d.sent += len(letters)
 	return d.save(ctx)
 }
 
@@ -392,11 +393,12 @@ func (d *redriver) resend(ctx context.Context, letters []*Record, marks *share.R
 // sendEach sends records in order, and returns the outcome of each. A record larger than bytesMax goes through
 // sendAnySize.
 func (p *Producer) sendEach(ctx context.Context, records []*Record, bytesMax int) []error {
-	outcomes, errs := make([]chan error, len(records)), make([]error, len(records))
+	outcomes := make([]chan error, len(records))
+	errs := make([]error, len(records))
 	for i, r := range records {
 		outcomes[i] = make(chan error, 1)
 		if batch.HeaderLen+recordSizeBound(r) > bytesMax {
-			err := p.written(ctx)
+			err := p.awaitWritten(ctx)
 			if err == nil {
 				err = p.sendAnySize(ctx, r)
 			}
@@ -448,7 +450,7 @@ func (p *Producer) sendAnySize(ctx context.Context, r *Record) error {
 func (c *Client) newLargeProducer(cfg ProducerConfig, level int) (*Producer, error) {
 	p, err := c.NewProducer(cfg)
 	if err == nil {
-		p.cfg.BatchBytesMax, p.level = math.MaxInt32, level // only Send and what it starts read them
+		p.cfg.BatchBytesMax, p.compressionLevel = math.MaxInt32, level // only Send and what it starts read them
 	}
 	return p, err
 }
@@ -476,7 +478,8 @@ func (q *Queue) resendRecord(ctx context.Context, letter *Record, withHeaders bo
 func (q *Queue) original(ctx context.Context, topic string, letter *Record) (*Record, error) {
 	partition, _ := strconv.ParseUint(headerText(letter, share.LetterPartition), 10, 31)
 	offset, _ := strconv.ParseUint(headerText(letter, share.LetterOffset), 10, 63)
-	tp, at := TopicPartition{topic, int32(partition)}, int64(offset)
+	tp := TopicPartition{topic, int32(partition)}
+	at := int64(offset)
 	if ends, err := q.c.ListOffsets(ctx, topic, OffsetLatest); err != nil || at >= ends[tp.Partition].Offset {
 		return letter, err
 	}

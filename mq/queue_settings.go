@@ -157,7 +157,8 @@ func (q *Queue) missingSettings(ctx context.Context, asks int, skipNonLeaders bo
 	if err != nil {
 		return nil, nil, err
 	}
-	all, lacks := make([]configsByName, len(brokers)), make([][]ConfigChange, len(brokers))
+	all := make([]configsByName, len(brokers))
+	lacks := make([][]ConfigChange, len(brokers))
 	var asking errgroup.Group
 	skipper := q.c.newBrokerSkipper(ctx, q.topics, skipNonLeaders)
 	for i, id := range brokers {
@@ -252,8 +253,8 @@ func (c configsByName) deliveriesMax() int {
 	return cmp.Or(wide, narrow)
 }
 
-// nameField rewrites a broker's refusal of a key to name the field of QueueConfig instead.
-func (q *Queue) nameField(err error) error {
+// withFieldNames rewrites a broker's refusal of a key to name the field of QueueConfig instead.
+func (q *Queue) withFieldNames(err error) error {
 	if !errors.Is(err, ErrInvalidConfig) && !errors.Is(err, ErrInvalidRequest) {
 		return err
 	}

@@ -152,10 +152,10 @@ func TestQueuePostpone(t *testing.T) {
 			q := t.queue(QueueConfig{DeliveriesMax: 1})
 			require.NoError(t, q.Send(t.ctx, numbered(1)...))
 			got := t.receive(q, 3*testLock+time.Second, func(_ context.Context, m *Message) error {
-				m.lease.s.r.mu.Lock()
-				defer m.lease.s.r.mu.Unlock()
-				require.True(t, m.lease.s.notices || released)
-				m.lease.s.notices = !released // as with a broker of an earlier release
+				m.lease.session.r.mu.Lock()
+				defer m.lease.session.r.mu.Unlock()
+				require.True(t, m.lease.session.sendsNotices || released)
+				m.lease.session.sendsNotices = !released // as with a broker of an earlier release
 				return Postpone(testLock)
 			})
 			require.Equal(t, strings.Fields("0/1 0/1 0/1 0/1"), got)
@@ -185,7 +185,7 @@ func TestQueueLimitsBeyondKafkas(t *testing.T) {
 			require.NoError(t, t.queue(QueueConfig{}).Send(t.ctx, numbered(btoi(c.limit != 1))...))
 			q := t.queue(QueueConfig{DeliveriesMax: c.limit, LockDuration: 6 * time.Hour})
 			require.Len(t, t.receive(q, time.Second, func(_ context.Context, m *Message) error {
-				require.Equal(t, 6*time.Hour, m.lease.s.lock)
+				require.Equal(t, 6*time.Hour, m.lease.session.lockDuration)
 				if m.Deliveries == 60 {
 					return nil
 				}
@@ -201,7 +201,7 @@ func TestQueueLimitsOnBrokersWithoutOurKeys(t *testing.T) {
 	changes, err := kafka.changes(q.limitSettings(kafka))
 	require.NoError(t, err)
 	require.Equal(t, []ConfigChange{{Name: share.KeyDeliveriesMax, Value: "40"}}, changes)
-	err = q.nameField(&OpError{Op: "alter", Detail: "configuration " + share.KeyDeliveriesMax + " is too high", Err: ErrInvalidConfig})
+	err = q.withFieldNames(&OpError{Op: "alter", Detail: "configuration " + share.KeyDeliveriesMax + " is too high", Err: ErrInvalidConfig})
 	require.ErrorIs(t, err, errors.ErrUnsupported)
 	require.ErrorIs(t, err, ErrInvalidConfig)
 	require.ErrorContains(t, err, "(QueueConfig.DeliveriesMax is too high)")

@@ -341,7 +341,7 @@ func TestShareGroupStartsAsJustConfigured(t *testing.T) {
 		_, err := t.c.RoundTrip(t.ctx, 1, alterConfigs(kmsg.ConfigResourceTypeGroupConfig, "g", []ConfigChange{{Name: share.KeyReset, Value: "earliest"}}))
 		require.NoError(t, err)
 		req := &kmsg.ShareFetchRequest{Version: 1, GroupID: new("g"), MemberID: new("m"), MaxRecords: 1}
-		namePartition(&req.Topics, share.Part{Topic: t.c.cluster.View().Topics.Get("orders").ID})
+		partitionEntry(&req.Topics, share.Part{Topic: t.c.cluster.View().Topics.Get("orders").ID})
 		resp, err := t.c.RoundTrip(t.ctx, 2, req)
 		require.NoError(t, err)
 		require.Len(t, resp.(*kmsg.ShareFetchResponse).Topics[0].Partitions[0].AcquiredRecords, 1)
@@ -394,7 +394,7 @@ func TestQueueBadInput(t *testing.T) {
 
 func TestGrowingWaits(t *testing.T) {
 	for n, want := range map[int]time.Duration{1: time.Second, 4: 8 * time.Second, 11: 10 * time.Minute, 1000: 10 * time.Minute} {
-		_, wait := judge(errors.ErrUnsupported, n, 0, 0)
+		_, wait := retryPolicy(errors.ErrUnsupported, n, 0, 0)
 		require.Equal(t, want, wait)
 	}
 }

@@ -16,10 +16,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
+// This file translates between a receiver's share session (queue_session.go) and Kafka's ShareFetch and
+// ShareAcknowledge. Outgoing verdicts become acknowledgement batches. Each acquired record of a response becomes a
+// lease: a message with its lock, which waits for a handler.
+
 // takeVerdictsLocked removes and returns the verdicts for one request, in the order that the protocol requires.
 func (s *shareSession) takeVerdictsLocked() []verdict {
 	n := min(len(s.verdicts), verdictsMax)
-	taken := slices.DeleteFunc(s.verdicts[:n:n], func(v verdict) bool { return v.renews != nil && v.renews.state >= leaseJudged })
+	taken := slices.DeleteFunc(s.verdicts[:n:n], func(v verdict) bool { return v.renews != nil && v.renews.state >= leaseSettled })
 	s.verdicts = s.verdicts[n:]
 	slices.SortFunc(taken, func(a, b verdict) int { return cmp.Or(a.Compare(b.Part), cmp.Compare(a.offset, b.offset)) })
 	return taken
@@ -48,8 +52,8 @@ func acknowledgements(verdicts []verdict, remarks bool, yield func(share.Part, k
 	}
 }
 
-// namePartition returns a request's entry for a partition, which it appends unless it is already the last.
-func namePartition(topics *[]kmsg.ShareFetchRequestTopic, part share.Part) *kmsg.ShareFetchRequestTopicPartition {
+// partitionEntry returns a request's entry for a partition, which it appends unless it is already the last.
+func partitionEntry(topics *[]kmsg.ShareFetchRequestTopic, part share.Part) *kmsg.ShareFetchRequestTopicPartition {
 	if n := len(*topics); n == 0 || (*topics)[n-1].TopicID != part.Topic {
 		t := wire.Extend(topics)
 		t.TopicID, t.Partitions = part.Topic, t.Partitions[:0]
@@ -62,20 +66,21 @@ func namePartition(topics *[]kmsg.ShareFetchRequestTopic, part share.Part) *kmsg
 	return &t.Partitions[len(t.Partitions)-1]
 }
 
-func (s *shareSession) acknowledgeLocked(epoch int32) *shareCall {
+func (s *shareSession) buildAckLocked(epoch int32) *shareCall {
 	req := &s.ackRequest
-	*req = kmsg.ShareAcknowledgeRequest{GroupID: &s.r.q.cfg.Name, MemberID: &s.m.id, ShareSessionEpoch: epoch, Topics: req.Topics[:0]}
+	*req = kmsg.ShareAcknowledgeRequest{GroupID: &s.r.q.cfg.Name, MemberID: &s.member.id, ShareSessionEpoch: epoch, Topics: req.Topics[:0]}
 	s.ack = &shareCall{req: req, verdicts: s.takeVerdictsLocked()}
 	if s.fetch != nil {
-		s.fetch.cut = true
+		s.fetch.interrupted = true
 	}
 
 	req.IsRenewAck = slices.ContainsFunc(s.ack.verdicts, func(v verdict) bool { return v.renews != nil })
 	var t *kmsg.ShareAcknowledgeRequestTopic
 	var p *kmsg.ShareAcknowledgeRequestTopicPartition
-	acknowledgements(s.ack.verdicts, s.r.vivarium, func(part share.Part, b kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch) {
+	acknowledgements(s.ack.verdicts, s.r.onVivarium, func(part share.Part, b kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch) {
 		if t == nil || t.TopicID != part.Topic {
-			t, p = wire.Extend(&req.Topics), nil
+			t = wire.Extend(&req.Topics)
+			p = nil
 			t.TopicID, t.Partitions = part.Topic, t.Partitions[:0]
 		}
 		if p == nil || p.Partition != part.Index {
@@ -87,81 +92,86 @@ func (s *shareSession) acknowledgeLocked(epoch int32) *shareCall {
 	return s.ack
 }
 
-// fetchLocked builds a fetch with a strict record limit. It carries either verdicts or the session's partitions.
-func (s *shareSession) fetchLocked(records int, piggyback bool) *shareCall {
-	wait := min(pollWait, max(s.lock/10, sessionTick))
-	takesTurns := s.r.sessions > 1 && s.r.aheadLocked() == 0
-	responseAwaited := func() bool { return s.m.level > 0 || (piggyback && awaited(s.verdicts)) || takesTurns }
-	mayIdle := len(s.held) == 0 && (s.expecting.IsZero() || len(s.r.members) == 1)
+// fetchWaitLocked returns how long the broker may hold the next fetch. With piggyback, that fetch carries verdicts.
+func (s *shareSession) fetchWaitLocked(piggyback bool) time.Duration {
+	wait := min(pollWait, max(s.lockDuration/10, sessionTick))
+	takesTurns := s.r.sessions > 1 && s.r.prefetchLocked() == 0
+	responseAwaited := func() bool { return s.member.level > 0 || (piggyback && settleWaitsFor(s.verdicts)) || takesTurns }
+	mayIdle := len(s.leases) == 0 && (s.expectingSince.IsZero() || len(s.r.members) == 1)
 	switch {
-	case s.r.alone.on || (s.polledLocked() && s.r.vivarium):
+	case s.r.isolation.active || (s.owesPollLocked() && s.r.onVivarium):
 		wait = 0
-	case s.polledLocked(): // Apache Kafka needs a moment to load a partition's state
+	case s.owesPollLocked(): // Apache Kafka needs a moment to load a partition's state
 		wait = sessionTick
-	case s.promptLocked() && responseAwaited():
+	case s.hasBacklogLocked() && responseAwaited():
 		// Lower priorities, Settle or other sessions wait for the response.
 		wait = 0
-	case !s.expecting.IsZero() && s.epoch > 0 && takesTurns: // likewise on Apache Kafka
+	case !s.expectingSince.IsZero() && s.epoch > 0 && takesTurns: // likewise on Apache Kafka
 		wait = turnWait
-	case !s.r.vivarium && (len(s.held) > 0 || !s.expecting.IsZero()):
+	case !s.r.onVivarium && (len(s.leases) > 0 || !s.expectingSince.IsZero()):
 		wait = sessionTick
 	case s.conn.Shared() && mayIdle &&
 		!slices.ContainsFunc(s.verdicts, func(v verdict) bool { return v.failed != nil }): // a failure is logged only after the response
 		wait = idleWait
 	}
+	return wait
+}
 
+// buildFetchLocked builds a fetch with a strict record limit. It carries either verdicts or the session's partitions.
+func (s *shareSession) buildFetchLocked(records int, piggyback bool) *shareCall {
+	wait := s.fetchWaitLocked(piggyback)
 	req := &s.fetchRequest
 	*req = kmsg.ShareFetchRequest{
-		GroupID: &s.r.q.cfg.Name, MemberID: &s.m.id, ShareSessionEpoch: s.nextEpoch(), MaxWaitMillis: int32(wait.Milliseconds()), MinBytes: 1,
+		GroupID: &s.r.q.cfg.Name, MemberID: &s.member.id, ShareSessionEpoch: s.nextEpoch(), MaxWaitMillis: int32(wait.Milliseconds()), MinBytes: 1,
 		MaxBytes: shareBytesMax, MaxRecords: int32(records), BatchSize: int32(records), ShareAcquireMode: 1, Topics: req.Topics[:0],
 	}
-	if req.ShareSessionEpoch == 0 && s.r.vivarium {
+	if req.ShareSessionEpoch == 0 && s.r.onVivarium {
 		s.r.addReceiverConfig(&req.UnknownTags)
 		req.UnknownTags.Set(share.NoticeTag, []byte{0})
 	}
 
-	if mode := s.modeLocked(); mode != s.mode && s.r.vivarium {
+	if mode := s.modeLocked(); mode != s.mode && s.r.onVivarium {
 		s.mode = mode
 		req.UnknownTags.Set(share.ModeTag, []byte{byte(mode)})
 	}
 	s.r.fetches++
-	s.turn = s.r.fetches
+	s.lastFetch = s.r.fetches
 	s.fetch = (&shareCall{req: req, records: records, wait: wait, opens: req.ShareSessionEpoch == 0})
 	if piggyback {
 		s.fetch.verdicts = s.takeVerdictsLocked()
-		acknowledgements(s.fetch.verdicts, s.r.vivarium, func(part share.Part, b kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch) {
-			p := namePartition(&req.Topics, part)
+		acknowledgements(s.fetch.verdicts, s.r.onVivarium, func(part share.Part, b kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch) {
+			p := partitionEntry(&req.Topics, part)
 			p.AcknowledgementBatches = append(p.AcknowledgementBatches, b)
 		})
 		for i := range s.fetch.verdicts { // naming a partition adds it to the session again
-			if part := s.fetch.verdicts[i].Part; !s.wants(part) && !slices.Contains(s.known, part) {
-				s.known = append(slices.Clip(s.known), part)
+			if part := s.fetch.verdicts[i].Part; !s.wants(part) && !slices.Contains(s.atBroker, part) {
+				s.atBroker = append(slices.Clip(s.atBroker), part)
 			}
 		}
 		return s.fetch
 	}
 
-	for _, part := range s.wanted {
-		namePartition(&req.Topics, part)
+	for _, part := range s.assigned {
+		partitionEntry(&req.Topics, part)
 	}
-	for _, part := range s.known {
+	for _, part := range s.atBroker {
 		if !s.wants(part) {
 			req.ForgottenTopicsData = append(req.ForgottenTopicsData, kmsg.ShareFetchRequestForgottenTopicsData{TopicID: part.Topic, Partitions: []int32{part.Index}})
 		}
 	}
-	s.known = s.wanted
+	s.atBroker = s.assigned
 	return s.fetch
 }
 
 func (s *shareSession) wants(part share.Part) bool {
-	_, ok := slices.BinarySearchFunc(s.wanted, part, share.Part.Compare)
+	_, ok := slices.BinarySearchFunc(s.assigned, part, share.Part.Compare)
 	return ok
 }
 
 // fetchResult is a decoded fetch: messages, and verdicts for locked offsets that hold no message for this queue.
 type fetchResult struct {
-	leases []lease
-	passed []verdict
+	leases  []lease
+	skipped []verdict
 	// refused holds the errors of piggybacked verdicts, failed those of the fetch itself.
 	refused, failed partErrors
 	notice          []byte        // the value of share.NoticeTag
@@ -171,29 +181,30 @@ type fetchResult struct {
 	withheld bool
 }
 
-func (s *shareSession) unpackAll(h *fetchResult, resp *kmsg.ShareFetchResponse) error {
+func (s *shareSession) unpackAll(result *fetchResult, resp *kmsg.ShareFetchResponse) error {
 	if err := codeErrorWithText(resp.ErrorCode, resp.ErrorMessage); err != nil {
 		return err
 	}
 	if resp.UnknownTags.Len() > 0 {
-		h.notice = wire.Tagged(&resp.UnknownTags, share.NoticeTag)
+		result.notice = wire.Tagged(&resp.UnknownTags, share.NoticeTag)
 		if now := wire.Tagged(&resp.UnknownTags, share.TimeTag); len(now) == 8 {
-			h.clock = brokerClock{brokers: int64(binary.BigEndian.Uint64(now)), local: time.Now()}
+			result.clock = brokerClock{brokerMillis: int64(binary.BigEndian.Uint64(now)), local: time.Now()}
 		}
 		if waited := wire.Tagged(&resp.UnknownTags, wire.WaitedTag); len(waited) == 4 {
-			h.waited = time.Duration(binary.BigEndian.Uint32(waited)) * time.Millisecond
+			result.waited = time.Duration(binary.BigEndian.Uint32(waited)) * time.Millisecond
 		}
 	}
 
-	h.leases = make([]lease, 0, countAcquired(resp))
+	result.leases = make([]lease, 0, countAcquired(resp))
 	for _, t := range resp.Topics {
 		for i := range t.Partitions {
-			p, part := &t.Partitions[i], share.Part{Topic: t.TopicID, Index: t.Partitions[i].Partition}
-			h.refused.note(part, codeErrorWithText(p.AcknowledgeErrorCode, p.AcknowledgeErrorMessage))
+			p := &t.Partitions[i]
+			part := share.Part{Topic: t.TopicID, Index: t.Partitions[i].Partition}
+			result.refused.note(part, codeErrorWithText(p.AcknowledgeErrorCode, p.AcknowledgeErrorMessage))
 			if p.ErrorCode != 0 {
-				h.failed.note(part, codeErrorWithText(p.ErrorCode, p.ErrorMessage))
-			} else if err := s.unpack(h, part, p.Records, p.AcquiredRecords); err != nil {
-				h.failed.note(part, fmt.Errorf("%w: %w", ErrCorruptMessage, err))
+				result.failed.note(part, codeErrorWithText(p.ErrorCode, p.ErrorMessage))
+			} else if err := s.unpack(result, part, p.Records, p.AcquiredRecords); err != nil {
+				result.failed.note(part, fmt.Errorf("%w: %w", ErrCorruptMessage, err))
 			}
 		}
 	}
@@ -216,92 +227,93 @@ func countAcquired(resp *kmsg.ShareFetchResponse) (n uint64) {
 	return min(n, leasesPresizedMax)
 }
 
-// holdsSingly reports whether the receiver forwards messages to peers, who may hold any of them for long. Each message
-// then gets memory of its own, so that it does not keep the whole fetch response alive.
-func (cfg *QueueConfig) holdsSingly() bool { return cfg.Credit > 0 && cfg.IgnoreSuspects }
+// copiesMessages reports whether the receiver forwards messages to peers, who may hold any of them for long. Each
+// message then gets memory of its own, so that it does not keep the whole fetch response alive.
+func (cfg *QueueConfig) copiesMessages() bool { return cfg.Credit > 0 && cfg.IgnoreSuspects }
 
-// fetchedLocked applies the result of a fetch.
-func (s *shareSession) fetchedLocked(call *shareCall, h *fetchResult, lockMillis int32) error {
-	expected, backlog := s.expecting, !s.expecting.IsZero() // the fetch has not waited for messages to be sent
-	s.fetch, s.expecting = nil, (time.Time{})
-	if len(h.leases)+len(h.passed) >= call.records {
-		s.expecting = time.Now()
+// applyFetchLocked applies the result of a fetch.
+func (s *shareSession) applyFetchLocked(call *shareCall, result *fetchResult, lockMillis int32) error {
+	expected, backlog := s.expectingSince, !s.expectingSince.IsZero() // the fetch has not waited for messages to be sent
+	s.fetch = nil
+	s.expectingSince = (time.Time{})
+	if len(result.leases)+len(result.skipped) >= call.records {
+		s.expectingSince = time.Now()
 	}
 
-	s.noticeLocked(h.notice)
-	if h.clock.brokers != 0 {
-		s.clock = h.clock
+	s.applyNoticeLocked(result.notice)
+	if result.clock.brokerMillis != 0 {
+		s.clock = result.clock
 	}
-	if err := s.finishCallLocked(call, h.refused, lockMillis); err != nil {
+	if err := s.finishCallLocked(call, result.refused, lockMillis); err != nil {
 		return err
 	}
 
-	s.trouble = (retry.Lasting{})
-	if len(h.failed)+len(h.refused) == 0 && s.expecting.IsZero() { // the broker has tried every partition
-		s.partTrouble = retry.Lasting{}
+	s.failures = (retry.Lasting{})
+	if len(result.failed)+len(result.refused) == 0 && s.expectingSince.IsZero() { // the broker has tried every partition
+		s.partitionFailures = retry.Lasting{}
 	}
-	for part, cause := range h.failed {
+	for part, cause := range result.failed {
 		s.partitionFailedLocked(part, cause)
 	}
 
-	if len(h.leases)+len(h.passed) > 0 {
+	if len(result.leases)+len(result.skipped) > 0 {
 		call.conn.Fed()
-	} else if s.provesEmptyLocked(call, h) {
-		s.emptyIn = s.turn
-		if s.r.poll.from > 0 {
+	} else if s.provesEmptyLocked(call, result) {
+		s.lastEmptyFetch = s.lastFetch
+		if s.r.poll.firstFetch > 0 {
 			s.r.changed.Broadcast()
 		}
-	} else if s.r.q.cfg.StrictPriorities && s.m.level > 0 { // the level is not known to be empty, so lower ones go on waiting
-		if call.cut {
-			s.expecting = time.Now()
+	} else if s.r.q.cfg.StrictPriorities && s.member.level > 0 { // the level is not known to be empty, so lower ones go on waiting
+		if call.interrupted {
+			s.expectingSince = time.Now()
 		} else if time.Since(expected) < expectMax {
-			s.expecting = expected
+			s.expectingSince = expected
 		}
 	}
 
-	s.verdicts = append(s.verdicts, h.passed...)
-	for i := range h.leases {
-		l := &h.leases[i]
-		if s.r.q.cfg.holdsSingly() {
-			l = &lease{message: l.message, leaseKey: l.leaseKey, s: s, deliveries: l.deliveries}
+	s.verdicts = append(s.verdicts, result.skipped...)
+	for i := range result.leases {
+		l := &result.leases[i]
+		if s.r.q.cfg.copiesMessages() {
+			l = &lease{message: l.message, leaseKey: l.leaseKey, session: s, deliveries: l.deliveries}
 		}
-		if old := s.held[l.leaseKey]; old != nil {
+		if old := s.leases[l.leaseKey]; old != nil {
 			old.loseLocked()
 		}
 		// Count the lock from when the request was sent: the response may have waited for verdicts to be saved.
-		l.locked, l.message.lease, s.held[l.leaseKey] = call.sent, l, l
+		l.lockedAt, l.message.lease, s.leases[l.leaseKey] = call.sent, l, l
 		l.countLocked(1)
-		s.m.ready = append(s.m.ready, l)
+		s.member.ready = append(s.member.ready, l)
 		s.r.changed.Signal()
 	}
-	s.fetchedAloneLocked(h)
-	drained := len(h.leases) > 0 && s.expecting.IsZero()
-	s.lazy = s.m.level == 0 && drained && s.r.idle <= len(s.m.ready)
-	if len(s.r.members) > 1 && s.expecting.IsZero() {
+	s.isolateAfterFetchLocked(result)
+	drained := len(result.leases) > 0 && s.expectingSince.IsZero()
+	s.awaitsHandler = s.member.level == 0 && drained && s.r.idleHandlers <= len(s.member.ready)
+	if len(s.r.members) > 1 && s.expectingSince.IsZero() {
 		s.r.changed.Broadcast()
 	}
 	s.r.updatePaceLocked()
-	if s.r.aheadLocked() == 0 {
+	if s.r.prefetchLocked() == 0 {
 		s.passTurnLocked()
-	} else if backlog && len(h.leases) >= call.records {
-		s.gatherLocked(time.Since(call.sent))
+	} else if backlog && len(result.leases) >= call.records {
+		s.lingerLocked(time.Since(call.sent))
 	}
 	return nil
 }
 
 // provesEmptyLocked reports whether a fetch without records shows that the broker has no message for the session.
-func (s *shareSession) provesEmptyLocked(call *shareCall, h *fetchResult) bool {
-	searchedAll := len(h.failed) == 0 && !h.withheld && slices.Equal(s.wanted, s.known)
-	noSuspects := !share.ParseNotice(h.notice).Suspects && s.r.alone.asked != s
-	ranToEnd := !call.cut || !s.r.vivarium
+func (s *shareSession) provesEmptyLocked(call *shareCall, result *fetchResult) bool {
+	searchedAll := len(result.failed) == 0 && !result.withheld && slices.Equal(s.assigned, s.atBroker)
+	noSuspects := !share.ParseNotice(result.notice).Suspects && s.r.isolation.fetcher != s
+	ranToEnd := !call.interrupted || !s.r.onVivarium
 	return searchedAll && noSuspects && ranToEnd
 }
 
 // unpack reads the locked records of one partition. Batches may hold other records too.
-func (s *shareSession) unpack(h *fetchResult, part share.Part, records []byte, locked []kmsg.ShareFetchResponseTopicPartitionAcquiredRecord) error {
+func (s *shareSession) unpack(result *fetchResult, part share.Part, records []byte, locked []kmsg.ShareFetchResponseTopicPartitionAcquiredRecord) error {
 	pass := func(first, last int64, kind int8) {
 		if first <= last {
-			h.passed = append(h.passed, verdict{leaseKey: leaseKey{part, first}, last: last, kind: kind})
+			result.skipped = append(result.skipped, verdict{leaseKey: leaseKey{part, first}, last: last, kind: kind})
 		}
 	}
 
@@ -318,7 +330,7 @@ func (s *shareSession) unpack(h *fetchResult, part share.Part, records []byte, l
 		r := batch.NewReader(*header, section)
 		for len(locked) > 0 && r.Next() {
 			rec := r.Record()
-			if s.r.q.cfg.holdsSingly() {
+			if s.r.q.cfg.copiesMessages() {
 				rec = rec.Clone()
 			}
 			for ; len(locked) > 0 && locked[0].LastOffset < rec.Offset; locked = locked[1:] {
@@ -329,12 +341,12 @@ func (s *shareSession) unpack(h *fetchResult, part share.Part, records []byte, l
 			}
 			pass(locked[0].FirstOffset, rec.Offset-1, share.Gap)
 			locked[0].FirstOffset = rec.Offset + 1
-			m := Message{Topic: s.m.topic, Partition: part.Index, Priority: s.m.level, Deliveries: int(locked[0].DeliveryCount)}
+			m := Message{Topic: s.member.topic, Partition: part.Index, Priority: s.member.level, Deliveries: int(locked[0].DeliveryCount)}
 			m.Suspect = wire.Tagged(&locked[0].UnknownTags, share.SuspectTag) != nil
 			if queue := m.read(&rec); queue != nil && string(queue) != s.r.q.cfg.Name {
 				pass(rec.Offset, rec.Offset, share.Accept)
 			} else {
-				h.leases = append(h.leases, lease{message: m, leaseKey: leaseKey{part, rec.Offset}, s: s, deliveries: m.Deliveries})
+				result.leases = append(result.leases, lease{message: m, leaseKey: leaseKey{part, rec.Offset}, session: s, deliveries: m.Deliveries})
 			}
 		}
 		return r.Err()

@@ -7,16 +7,13 @@ import (
 	"fmt"
 	"iter"
 	"maps"
-	"math"
 	"slices"
 	"sync"
 
-	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/relay"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
 var (
@@ -85,7 +82,7 @@ func (c *Client) OpenRelay(ctx context.Context, topic string) (*Relay, error) {
 // the relay is disconnected or a megabyte is unsent. The message has no Delay, Priority or TTL, and the caller may
 // reuse it at once. Errors: ctx's, ErrClosed, ErrMessageTooLarge above 1 MiB, ErrTopicAuthorizationFailed.
 func (r *Relay) Publish(ctx context.Context, m *Message) error {
-	m, call := r.c.sending(ctx, OperationRelay, r.topic, m)
+	m, call := r.c.beginSendMessage(ctx, OperationRelay, r.topic, m)
 	stored, err := r.send(ctx, relay.Op{Kind: relay.Publish}, m, nil)
 	if stored != nil {
 		err = r.store(ctx, stored, m)
@@ -105,7 +102,8 @@ func (r *Relay) Flush(ctx context.Context) error {
 		r.mu.Unlock()
 		err = r.storeError(stored.Flush(ctx))
 	} else {
-		w, confirmed := newRequester(), false
+		w := newRequester()
+		confirmed := false
 		defer r.requesters.forget(w)
 		r.mu.link.addLocked(relay.Op{Kind: relay.Flush, ID: r.requesters.expect(w)})
 		r.mu.Unlock()
@@ -144,7 +142,7 @@ func (r *Relay) RequestMany(ctx context.Context, request *Message) iter.Seq2[*Me
 
 func (r *Relay) request(ctx context.Context, request *Message, yield func(*Message, error) bool) (err error) {
 	var h hookedRequest
-	request, h.call = r.c.sending(ctx, OperationRequest, r.topic, request)
+	request, h.call = r.c.beginSendMessage(ctx, OperationRequest, r.topic, request)
 	defer func() { h.end(ctx, err) }()
 	reply := func(m *Message, _ error) bool { h.replied = true; return yield(m, nil) }
 	w := newRequester()
@@ -169,7 +167,7 @@ func (from *relayed) reply(ctx context.Context, request, reply *Message) error {
 	if from.requestID == 0 && request.replyTo == "" {
 		return r.failed("reply in", errNotRequest)
 	}
-	reply, call := r.c.sending(ctx, OperationReply, r.topic, reply)
+	reply, call := r.c.beginSendMessage(ctx, OperationReply, r.topic, reply)
 	// If the leader has changed since the request arrived, the reply finds no requester and is dropped.
 	stored, err := r.send(ctx, relay.Op{Kind: relay.Reply, ID: from.requestID, Peer: from.peer}, reply, nil)
 	if stored != nil && request.replyTo != "" {
@@ -277,10 +275,10 @@ func (r *Relay) Close() error {
 	r.mu.closed = true
 	r.mu.Unlock()
 	if again {
-		r.end.again()
+		r.end.awaitFirst()
 		return nil
 	}
-	r.end.end([]*callback{&r.handlers}, func() {
+	r.end.run([]*callback{&r.handlers}, func() {
 		ctx, cancel := context.WithTimeout(r.ctx, closeTimeout)
 		defer cancel()
 		_ = r.flushIfConnected(ctx) // a caller that needs the result calls Flush itself
@@ -329,237 +327,4 @@ func (r *Relay) failed(op string, err error) error {
 		return nil
 	}
 	return &OpError{Op: op, Subject: "relay " + r.topic, Err: err}
-}
-
-// SubscriptionConfig describes a Subscription. The zero value gets every message.
-type SubscriptionConfig struct {
-	// Filter selects the messages that the subscription receives.
-	Filter Filter
-	// Group shares the load: a message goes to only one of the matching subscriptions with the same Group, across all
-	// clients. It needs a leader that relays.
-	Group string
-	// PendingBytesMax bounds the messages that wait for the handler. Further ones are dropped. 0: 64 MiB.
-	PendingBytesMax int
-	// OnError is called between calls of the handler. ErrMessagesLost marks a possible gap, and the subscription
-	// continues. Any other error, such as a revoked permission, has ended it. Nil: errors are logged.
-	OnError func(error)
-}
-
-// Subscription calls a handler for the messages of a Relay.
-type Subscription struct {
-	r        *Relay
-	cfg      SubscriptionConfig
-	op       relay.Op // the Subscribe operation
-	filter   share.Filter
-	ctx      context.Context // ends with the subscription
-	cancel   context.CancelFunc
-	done     chan struct{}
-	result   chan error // the first outcome, for Subscribe
-	begun    bool       // result was sent; guarded by the relay's mutex, as is producer
-	producer *Producer  // of the runStored that last served the subscription
-
-	mu struct {
-		sync.Mutex
-		arrived sync.Cond
-		pending []arrival // oldest first, from head on
-		head    int
-		bytes   int
-	}
-}
-
-// arrival is a message, which subscriptions share, or an error for OnError.
-type arrival struct {
-	message *Message
-	bytes   int
-	err     error
-}
-
-// messageBytes is roughly a message's memory overhead beyond its record.
-const messageBytes = 320
-
-var (
-	errHandlerBehind = fmt.Errorf("%w: more than SubscriptionConfig.PendingBytesMax waited for the handler", ErrMessagesLost)
-	errBrokerDropped = fmt.Errorf("%w: the broker had no space for this client's pending messages", ErrMessagesLost)
-	errReconnected   = fmt.Errorf("%w: the relay has connected again", ErrMessagesLost)
-	// errDrained follows a subscription's last message, and is not reported.
-	errDrained = errors.New("mq: the client shuts down")
-)
-
-// Subscribe returns once the broker has registered the subscription, which then receives what is published, by this
-// relay too. ctx bounds only the call.
-//
-// handle is called for one message at a time, on the subscription's goroutine, with a context that ends with the
-// subscription. Its errors and panics are logged, and the message is not redelivered. A relayed message has no
-// Timestamp, and its Offset is -1.
-//
-// Errors: an invalid configuration, ctx's, ErrClosed, ErrTopicAuthorizationFailed, ErrGroupAuthorizationFailed,
-// ErrPolicyViolation for too many subscriptions, errors.ErrUnsupported for a Group if the leader does not relay.
-func (r *Relay) Subscribe(ctx context.Context, cfg SubscriptionConfig, handle func(ctx context.Context, m *Message) error) (*Subscription, error) {
-	filter, err := cfg.Filter.text()
-	switch {
-	case err != nil:
-		return nil, fmt.Errorf("mq: SubscriptionConfig.Filter: %w", err)
-	case cfg.PendingBytesMax < 0:
-		return nil, errors.New("mq: SubscriptionConfig.PendingBytesMax is negative")
-	case len(cfg.Group) > math.MaxInt16:
-		return nil, fmt.Errorf("mq: SubscriptionConfig.Group has %d bytes, want %d at most", len(cfg.Group), math.MaxInt16)
-	case handle == nil:
-		return nil, errors.New("mq: Subscribe needs a handler")
-	}
-
-	setDefault(&cfg.PendingBytesMax, 64<<20)
-	s := &Subscription{r: r, cfg: cfg, done: make(chan struct{}), result: make(chan error, 1)}
-	s.op = relay.Op{Kind: relay.Subscribe, ID: r.requesters.ids.Add(1), Meta: []byte(cfg.Group), Body: []byte(filter)}
-	s.filter, _ = share.ParseFilter(filter) // a copy that the caller cannot change
-	s.mu.arrived.L = &s.mu
-	if err := s.start(ctx, handle); err != nil {
-		return nil, r.failed("subscribe to", err)
-	}
-
-	select {
-	case err = <-s.result:
-	case <-ctx.Done():
-		err = ctx.Err()
-	case <-r.ctx.Done():
-		err = ErrClosed
-	}
-	if err == nil {
-		return s, nil
-	}
-
-	_ = s.Close()
-	if errors.Is(err, ErrPolicyViolation) {
-		err = fmt.Errorf("%w: a relay has up to %d subscriptions, with %d bytes of filters and groups", err, relay.SubscriptionsMax, relay.SubscriptionBytesMax)
-	}
-	return nil, r.failed("subscribe to", err)
-}
-
-func (s *Subscription) start(ctx context.Context, handle func(context.Context, *Message) error) error {
-	r := s.r
-	if err := r.lockConnected(ctx); err != nil {
-		return err
-	}
-	defer r.mu.Unlock()
-	if r.mu.closed {
-		return ErrClosed
-	}
-	s.ctx, s.cancel = context.WithCancel(r.ctx)
-	r.wg.Go(func() { r.handlers.run(func() { s.run(r.c.hooked(OperationRelay, s.cfg.Group, handle)) }) })
-	r.mu.subs[s.op.ID] = s
-	if r.mu.link != nil {
-		r.mu.link.addLocked(s.op)
-	} else {
-		wake.Up(r.wake)
-	}
-	return nil
-}
-
-// subscribedLocked handles the outcome of subscribing, on the first connection or a later one.
-func (s *Subscription) subscribedLocked(err error) {
-	if err != nil {
-		delete(s.r.mu.subs, s.op.ID)
-	}
-	switch {
-	case !s.begun:
-		s.begun = true
-		s.result <- err
-	case err != nil:
-		s.push(arrival{err: err})
-	default:
-		s.push(arrival{err: errReconnected})
-	}
-}
-
-// push never blocks: a slow handler must not stall other subscriptions, or replies that it may itself be waiting for.
-func (s *Subscription) push(a arrival) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if a.message != nil {
-		a.bytes += messageBytes
-		if s.mu.bytes > 0 && s.mu.bytes+a.bytes > s.cfg.PendingBytesMax {
-			a = arrival{err: errHandlerBehind}
-		}
-	}
-	if n := len(s.mu.pending); n > 0 && errors.Is(a.err, ErrMessagesLost) && s.mu.pending[n-1].err != nil {
-		return
-	}
-	s.mu.pending, s.mu.bytes = append(s.mu.pending, a), s.mu.bytes+a.bytes
-	s.mu.arrived.Signal()
-}
-
-// next waits for an arrival, and returns false when the subscription has ended.
-func (s *Subscription) next() (arrival, bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for len(s.mu.pending) == 0 && s.ctx.Err() == nil {
-		s.mu.arrived.Wait()
-	}
-	if s.ctx.Err() != nil {
-		s.mu.pending = nil
-		return arrival{}, false
-	}
-	a := s.mu.pending[s.mu.head]
-	s.mu.pending[s.mu.head] = arrival{}
-	s.mu.bytes -= a.bytes
-	s.mu.head++
-	if 2*s.mu.head >= len(s.mu.pending) {
-		s.mu.pending, s.mu.head = slices.Delete(s.mu.pending, 0, s.mu.head), 0
-	}
-	return a, true
-}
-
-func (s *Subscription) run(handle func(context.Context, *Message) error) {
-	r := s.r
-	defer close(s.done)
-	defer s.stop()
-	defer context.AfterFunc(s.ctx, func() {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		s.mu.arrived.Signal()
-	})()
-	for a, ok := s.next(); ok; a, ok = s.next() {
-		switch {
-		case a.err == nil:
-			if err := guarded(s.ctx, r.c, handle, new(*a.message)); err != nil && s.ctx.Err() == nil {
-				if _, reported := errors.AsType[panicError](err); !reported {
-					r.c.alerts.Warn("a subscription's handler has failed", "relay", r.topic, "err", err)
-				}
-			}
-			continue
-		case errors.Is(a.err, errDrained):
-			return
-		case s.cfg.OnError != nil:
-			s.cfg.OnError(r.failed("receive from", a.err))
-		default:
-			r.c.cfg.Logger.Warn("a subscription misses messages", "relay", r.topic, "err", a.err)
-		}
-		if !errors.Is(a.err, ErrMessagesLost) {
-			return
-		}
-	}
-}
-
-func (s *Subscription) stop() {
-	s.cancel()
-	s.unsubscribe()
-}
-
-func (s *Subscription) unsubscribe() {
-	r := s.r
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.mu.subs[s.op.ID] != nil && r.mu.link != nil {
-		r.mu.link.addLocked(relay.Op{Kind: relay.Unsubscribe, ID: s.op.ID})
-	}
-	delete(r.mu.subs, s.op.ID)
-}
-
-// Close ends the subscription and drops its pending messages. It waits for the handler, unless it is called from a
-// handler or another callback. It is idempotent.
-func (s *Subscription) Close() error {
-	s.stop()
-	if currentCallback() == nil {
-		<-s.done
-	}
-	return nil
 }

@@ -6,7 +6,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"sync"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
@@ -14,7 +13,6 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/relay"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
 // A relay must follow its topic's leader, and the broker keeps subscriptions only for the life of a connection.
@@ -40,7 +38,7 @@ func (r *Relay) run() {
 	c := r.c
 	c.cluster.Track(r.ctx, false, r.metadataChanged, r.topic)
 	defer c.pool.CloseClass(r.class)
-	var trouble retry.Lasting
+	var streak retry.Lasting
 	var again redeclarer
 	for failures := 1; ; failures++ {
 		began := time.Now()
@@ -57,14 +55,15 @@ func (r *Relay) run() {
 		r.mu.Unlock()
 		c.cluster.RefreshSoon(r.topic)
 		if time.Since(began) > relayPoll {
-			failures, trouble = 1, retry.Lasting{}
+			failures = 1
+			streak = retry.Lasting{}
 		}
 		if c.missing(r.topic) {
 			again.start(r.ctx, c, []string{r.topic}, func(ctx context.Context) error { return c.ensureTopic(ctx, r.topic, nil) })
 		}
 
 		if r.ctx.Err() == nil {
-			c.reportLasting(&trouble, "a relay cannot connect, and keeps trying", r.topic, err)
+			c.reportLasting(&streak, "a relay cannot connect, and keeps trying", r.topic, err)
 		}
 		if retry.Sleep(r.ctx, c.backoff(failures)) != nil {
 			return
@@ -251,175 +250,11 @@ func (r *Relay) message(op relay.Op) *Message {
 	}{from: relayed{r, op.Peer, op.ID}}
 	m, record := &both.Message, relay.Decode(op.Body)
 	m.read(&record)
-	m.Topic, m.Offset, m.Timestamp, m.TTL, m.relayed = r.topic, -1, time.Time{}, 0, &both.from
+	m.Topic = r.topic
+	m.Offset = -1
+	m.Timestamp = time.Time{}
+	m.TTL = 0
+	m.relayed = &both.from
 	m.Headers = m.Headers[:len(m.Headers):len(m.Headers)] // subscribers share them, and may append
 	return m
-}
-
-// If the leader does not relay, messages are records of partition 0, which one consumer reads for all subscriptions of
-// a Relay. Replies travel as for Client.Request. The leader alone determines the mode, so all clients agree during a
-// rolling upgrade.
-
-var errLeaderRelays = errors.New("mq: the topic's leader now relays")
-
-// runStored serves the relay until the topic has a leader that relays.
-func (r *Relay) runStored() error {
-	producer, err := r.c.NewProducer(ProducerConfig{Partitioner: messagePartitioner, DisableHooks: true})
-	if err != nil {
-		return err
-	}
-	r.c.disown(producer) // Client.Close would close it before the relay has flushed
-	defer producer.Close()
-
-	r.setProducer(producer)
-	defer r.setProducer(nil)
-	var reader sync.WaitGroup
-	defer reader.Wait()
-	ctx, cancel := context.WithCancelCause(r.ctx)
-	defer cancel(nil)
-
-	ticker := time.NewTicker(relayPoll) // a leader that was upgraded in place looks the same in the metadata
-	defer ticker.Stop()
-	for reading := false; !r.leaderRelays(); {
-		if r.confirmStored(reading) {
-			consumer, err := r.consumeFromEnd()
-			if err != nil {
-				return err
-			}
-			reading = true
-			r.confirmStored(reading)
-			reader.Go(func() { cancel(r.readStored(ctx, consumer)) })
-		}
-		select {
-		case <-r.wake:
-		case <-ticker.C:
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		}
-	}
-	return errLeaderRelays
-}
-
-func (r *Relay) setProducer(p *Producer) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.mu.producer, r.mu.err = p, nil
-	r.changedLocked()
-}
-
-func (r *Relay) leaderRelays() bool {
-	if addr := r.leader(); addr != "" {
-		if conn, err := r.c.pool.Get(r.ctx, addr, r.class); err == nil {
-			return conn.IsVivarium()
-		}
-	}
-	r.c.cluster.RefreshSoon(r.topic) // an idle producer does not notice that the leader is gone
-	return false
-}
-
-// confirmStored confirms new subscriptions, and reports whether some must wait for the consumer to start.
-func (r *Relay) confirmStored(reading bool) (waiting bool) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for _, s := range r.mu.subs {
-		switch {
-		case s.producer == r.mu.producer:
-		case s.cfg.Group != "" && s.begun: // it resumes under the next leader that relays
-			s.push(arrival{err: oneLine(ErrMessagesLost, unsupported("SubscriptionConfig.Group"))})
-		case s.cfg.Group != "":
-			s.subscribedLocked(unsupported("SubscriptionConfig.Group"))
-		case reading:
-			s.subscribedLocked(nil)
-		default:
-			waiting = true
-			continue
-		}
-		s.producer = r.mu.producer
-	}
-	return waiting
-}
-
-func (r *Relay) consumeFromEnd() (*Consumer, error) {
-	ctx, cancel := context.WithTimeout(r.ctx, r.c.cfg.RequestTimeout)
-	defer cancel()
-	ends, err := r.c.ListOffsets(ctx, r.topic, OffsetLatest)
-	end, ok := ends[0]
-	if !ok {
-		return nil, oneLine(err, ErrLeaderNotAvailable)
-	}
-	return r.c.NewConsumer(ConsumerConfig{Partitions: map[TopicPartition]int64{{r.topic, 0}: end.Offset}, DisableHooks: true})
-}
-
-// readStored delivers records to the subscriptions, until ctx ends or the consumer fails permanently.
-func (r *Relay) readStored(ctx context.Context, consumer *Consumer) error {
-	defer consumer.Close()
-	for record, err := range consumer.Records(ctx) {
-		switch _, unreadable := errors.AsType[*UnreadableError](err); {
-		case err == nil:
-			r.deliverStored(record)
-		case unreadable: // the next consumer starts after it
-			return ErrMessagesLost
-		case errors.Is(err, ErrClosed): // the client is closing, and the producer still has to flush
-		case !transport.Temporary(err):
-			return err
-		}
-	}
-	<-ctx.Done()
-	return nil
-}
-
-func (r *Relay) deliverStored(record *Record) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	body := bytes.Clone(relay.Encode(&r.mu.builder, record.Key, record.Value, recordHeaders(nil, record.Headers)))
-	m, headers := r.message(relay.Op{Body: body}), relay.Decode(body).Headers
-	subject := share.SubjectOf(headers)
-	for _, s := range r.mu.subs {
-		if s.cfg.Group == "" && s.filter.Matches(subject, headers) {
-			s.push(arrival{message: m, bytes: len(body)})
-		}
-	}
-}
-
-func (r *Relay) store(ctx context.Context, producer *Producer, m *Message) error {
-	record, err := m.record(r.topic)
-	if err != nil {
-		return err
-	}
-	record.Partition = 0
-	return r.storeError(producer.Send(ctx, record, func(_ *Record, err error) {
-		if err != nil {
-			r.mu.Lock()
-			defer r.mu.Unlock()
-			r.mu.lost = oneLine(ErrMessagesLost, r.storeError(err))
-		}
-	}))
-}
-
-func (r *Relay) requestStored(ctx context.Context, producer *Producer, request *Message, yield func(*Message, error) bool) error {
-	record, err := request.record(r.topic)
-	if err != nil {
-		return err
-	}
-	record.Partition = 0
-	asking, cancel := context.WithCancel(ctx)
-	defer cancel()
-	defer context.AfterFunc(producer.ctx, cancel)()
-	more := true
-	in, err := r.c.inbox(asking, r.topic)
-	if err == nil {
-		err = in.request(asking, producer, record, newRequester(), func(m *Message, _ error) bool { more = yield(m, nil); return more })
-	}
-	if more && producer.ctx.Err() != nil {
-		err = ErrClosed
-	}
-	return r.storeError(err)
-}
-
-// storeError keeps a closed producer from looking like a closed relay.
-func (r *Relay) storeError(err error) error {
-	if errors.Is(err, ErrClosed) && r.ctx.Err() == nil {
-		return errReconnected
-	}
-	return err
 }

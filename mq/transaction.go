@@ -25,7 +25,7 @@ type Transaction struct {
 	ctx    context.Context // ends with the transaction or the producer
 	cancel context.CancelFunc
 	unlink func() bool // detaches ctx from the producer's context
-	// implicit: is set if partitions join by being written to (KIP-890), not by AddPartitionsToTxn.
+	// implicit is set if partitions join by being written to (KIP-890), not by AddPartitionsToTxn.
 	implicit bool
 	joining  chan struct{}  // a lock: holds a value while no AddPartitionsToTxn is in flight
 	sending  sync.WaitGroup // calls of Send
@@ -157,7 +157,8 @@ func (tx *Transaction) send(records []*Record, ofMessages bool, calls hookCalls)
 	for _, r := range records {
 		headers, partitioner := r.Headers, messagePartitioner
 		if !ofMessages {
-			headers, partitioner = tx.beginSend(r), tx.t.p.cfg.Partitioner
+			headers = tx.beginSend(r)
+			partitioner = tx.t.p.cfg.Partitioner
 		}
 		if err := tx.t.p.sendBy(tx.ctx, partitioner, r, headers, producerEntry{record: r}); err != nil {
 			tx.fail(err)
@@ -305,7 +306,7 @@ func (p *Producer) transact(ctx context.Context, fn func(*Transaction) error) (a
 	if err != nil {
 		return false, &OpError{Op: "begin a transaction of", Subject: p.cfg.TransactionalID, Err: err}
 	}
-	defer p.txns.retire(tx)
+	defer p.txns.cleanUp(tx)
 
 	returned := false
 	defer func() {
@@ -358,7 +359,7 @@ func (tx *Transaction) commit(ctx context.Context) error {
 		for _, c := range tx.mu.consumers {
 			wg.Go(func() { tx.fail(c.commitIn(ctx, tx)) })
 		}
-		tx.fail(tx.t.p.written(ctx))
+		tx.fail(tx.t.p.awaitWritten(ctx))
 		wg.Wait()
 	}
 
@@ -371,7 +372,7 @@ func (tx *Transaction) commit(ctx context.Context) error {
 		return nil
 	}
 
-	maybeDone, err := tx.t.finish(ctx, true)
+	maybeDone, err := tx.t.endTxn(ctx, true)
 	if err == nil {
 		tx.release(txnCommitted)
 		return nil
@@ -409,7 +410,7 @@ func (tx *Transaction) abort(ctx context.Context) txnOutcome {
 	outcome := txnAborted
 	if tx.begun() {
 		tx.t.open = true
-		outcome, _ = tx.t.settle(ctx)
+		outcome, _ = tx.t.abortOpen(ctx)
 	}
 	tx.release(outcome)
 	return outcome
@@ -418,7 +419,7 @@ func (tx *Transaction) abort(ctx context.Context) txnOutcome {
 // release tells the consumers the transaction's outcome.
 func (tx *Transaction) release(outcome txnOutcome) {
 	for _, c := range tx.mu.consumers {
-		c.settled(outcome)
+		c.leaveTransaction(outcome)
 	}
 	tx.mu.consumers = nil
 }

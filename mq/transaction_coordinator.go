@@ -14,6 +14,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
 )
 
+// This file has a transactional producer's requests to its coordinator. No transaction begins before the coordinator
+// has confirmed the end of the previous one.
+//
+//  1. prepare aborts a transaction that was left open, and gets a producer id and epoch (InitProducerID).
+//  2. Before a sink (the sender for one broker) sends a partition's first batch, join adds the partition to the
+//     transaction (AddPartitionsToTxn). Newer brokers do that implicitly.
+//  3. endTxn commits or aborts. If a commit's outcome is unknown, abortOpen learns it by trying to abort.
+
 // txnOutcome is how a transaction ended.
 type txnOutcome int8
 
@@ -26,10 +34,10 @@ const (
 // The request versions with which partitions join a transaction implicitly, and each transaction gets its own epoch
 // (KIP-890). Brokers treat them so once the cluster has finalized transaction.version at level 2.
 const (
-	produceJoins         = 12
-	txnOffsetCommitJoins = 5
-	endTxnRaisesEpoch    = 5
-	initProducerIDRenews = 3 // the first to tell a recovering producer from a new one (KIP-360, Kafka 2.5)
+	produceVersionV2         = 12
+	txnOffsetCommitVersionV2 = 5
+	endTxnVersionV2          = 5
+	initProducerIDRenews     = 3 // the first to tell a recovering producer from a new one (KIP-360, Kafka 2.5)
 )
 
 // transactor is a transactional producer's side of the protocol with the coordinator of its TransactionalID.
@@ -85,8 +93,8 @@ func (t *transactor) begin(ctx context.Context) (*Transaction, error) {
 	return tx, nil
 }
 
-// retire cleans up after a transaction, so that the next can begin.
-func (t *transactor) retire(tx *Transaction) {
+// cleanUp cleans up after a transaction, so that the next can begin.
+func (t *transactor) cleanUp(tx *Transaction) {
 	tx.unlink()
 	tx.cancel()
 	t.detach(tx)
@@ -111,13 +119,13 @@ func (t *transactor) close() {
 	}
 }
 
-// prepare settles the previous transaction and obtains an id and an epoch, where necessary.
+// prepare ends the previous transaction and obtains an id and an epoch, where necessary.
 func (t *transactor) prepare(ctx context.Context) (implicit bool, err error) {
 	if t.p.isClosed() {
 		return false, ErrClosed
 	}
 	if t.open && !t.fenced {
-		if _, err := t.settle(ctx); err != nil {
+		if _, err := t.abortOpen(ctx); err != nil {
 			return false, err
 		}
 	}
@@ -182,7 +190,9 @@ func (t *transactor) identity() (id int64, epoch int16) {
 func (t *transactor) setIdentity(id int64, epoch int16) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.mu.ready, t.mu.id, t.mu.epoch = true, id, epoch
+	t.mu.ready = true
+	t.mu.id = id
+	t.mu.epoch = epoch
 }
 
 // needNewEpoch makes the next transaction begin with a new epoch, because a partition's sequence has a gap.
@@ -224,13 +234,13 @@ func (t *transactor) noteFenced(err error) error {
 	return err
 }
 
-// finish asks the coordinator to commit or abort. After an error, maybeDone reports that it may have done so anyway.
-func (t *transactor) finish(ctx context.Context, commit bool) (maybeDone bool, err error) {
+// endTxn asks the coordinator to commit or abort. After an error, maybeDone reports that it may have done so anyway.
+func (t *transactor) endTxn(ctx context.Context, commit bool) (maybeDone bool, err error) {
 	req := kmsg.NewPtrEndTxnRequest()
 	req.TransactionalID, req.Commit = t.p.cfg.TransactionalID, commit
 	req.ProducerID, req.ProducerEpoch = t.identity()
 	if t.implicit {
-		req.SetVersion(endTxnRaisesEpoch)
+		req.SetVersion(endTxnVersionV2)
 	}
 
 	lost, err := t.coordinator.try(ctx, ctx, req, func(resp kmsg.Response) error {
@@ -239,7 +249,7 @@ func (t *transactor) finish(ctx context.Context, commit bool) (maybeDone bool, e
 			maybeDone = maybeDone || transport.Temporary(err) || r.ErrorCode == ErrUnknownServerError.Code() // the coordinator may have logged the decision
 			return err
 		}
-		if r.Version >= endTxnRaisesEpoch && r.ProducerID >= 0 {
+		if r.Version >= endTxnVersionV2 && r.ProducerID >= 0 {
 			t.setIdentity(r.ProducerID, r.ProducerEpoch)
 		}
 		return nil
@@ -250,28 +260,28 @@ func (t *transactor) finish(ctx context.Context, commit bool) (maybeDone bool, e
 	return maybeDone || lost, t.noteFenced(err)
 }
 
-// settle aborts the open transaction. If the coordinator has none to abort, it was committed or never began. An error
-// means that the coordinator could not be asked, and the next transaction must call settle again.
-func (t *transactor) settle(ctx context.Context) (txnOutcome, error) {
-	_, err := t.finish(ctx, false)
-	committed := txnAborted
+// abortOpen aborts the open transaction. If the coordinator has none to abort, it was committed or never began. An
+// error means that the coordinator could not be asked, and the next transaction must call abortOpen again.
+func (t *transactor) abortOpen(ctx context.Context) (txnOutcome, error) {
+	_, err := t.endTxn(ctx, false)
+	outcome := txnAborted
 	if t.maybeCommitted {
-		committed = txnUnknown
+		outcome = txnUnknown
 	}
 	switch {
 	case err == nil:
 		return txnAborted, nil
 	case errors.Is(err, ErrInvalidTxnState):
 		if t.maybeCommitted {
-			committed = txnCommitted
+			outcome = txnCommitted
 		}
 		fallthrough
 	case errors.Is(err, ErrInvalidProducerIDMapping): // the coordinator no longer knows this producer
 		t.open, t.maybeCommitted = false, false
 		t.needNewEpoch()
-		return committed, nil
+		return outcome, nil
 	}
-	return committed, err
+	return outcome, err
 }
 
 // join adds partitions to the transaction before their records are sent, and returns the identity for those records.
@@ -345,8 +355,8 @@ func (tx *Transaction) haveJoined(ready []*producerPartition) bool {
 	return tx.implicit || !slices.ContainsFunc(ready, func(pp *producerPartition) bool { return !tx.mu.joined[pp] })
 }
 
-// touch notes that a partition has records.
-func (tx *Transaction) touch(pp *producerPartition) {
+// notePartition notes that a partition has records.
+func (tx *Transaction) notePartition(pp *producerPartition) {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
 	if _, known := tx.mu.joined[pp]; !known {
@@ -357,7 +367,9 @@ func (tx *Transaction) touch(pp *producerPartition) {
 // addPartitions sends AddPartitionsToTxn.
 func (tx *Transaction) addPartitions(id int64, epoch int16, fresh []*producerPartition) error {
 	req := kmsg.NewPtrAddPartitionsToTxnRequest()
-	req.TransactionalID, req.ProducerID, req.ProducerEpoch = tx.t.p.cfg.TransactionalID, id, epoch
+	req.TransactionalID = tx.t.p.cfg.TransactionalID
+	req.ProducerID = id
+	req.ProducerEpoch = epoch
 	partitions := make([]TopicPartition, 0, len(fresh))
 	for _, pp := range fresh {
 		partitions = append(partitions, TopicPartition{pp.topic.name, pp.number})
@@ -396,10 +408,10 @@ func (tx *Transaction) request(ctx context.Context, k *groupClient, req kmsg.Req
 // errOutsideTransaction is returned by a transactional producer's Send and SendSync.
 var errOutsideTransaction = errors.New("mq: a producer with a TransactionalID sends within Transact or Process")
 
-// touch notes that a partition has records for the transaction. The partition's mutex is held.
-func (t *transactor) touch(pp *producerPartition) {
+// notePartition notes that a partition has records for the transaction. The partition's mutex is held.
+func (t *transactor) notePartition(pp *producerPartition) {
 	if tx := t.current(); tx != nil {
-		tx.touch(pp)
+		tx.notePartition(pp)
 	}
 }
 
@@ -433,7 +445,7 @@ func (p *Producer) abandon(ctx context.Context) {
 				pp.abandon(all)
 			}
 		}
-		if p.written(ctx) == nil {
+		if p.awaitWritten(ctx) == nil {
 			return
 		}
 	}

@@ -184,10 +184,10 @@ func TestTransactionPartitionsJoinBeforeTheirRecords(t *testing.T) {
 		topic, err := p.topic(t.Context(), "t")
 		require.NoError(t, err)
 		partitions := *topic.partitions.Load()
-		tx.touch(partitions[0])
+		tx.notePartition(partitions[0])
 		_, _, err = tx.join(partitions)
 		require.NoError(t, err)
-		tx.touch(partitions[1])
+		tx.notePartition(partitions[1])
 		require.Equal(t, partitions[:1], tx.joinedOf(partitions[1].sink, partitions))
 		return nil
 	}))

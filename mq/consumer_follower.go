@@ -1,0 +1,75 @@
+package mq
+
+import (
+	"slices"
+	"time"
+)
+
+// A consumer with a Rack names it in its fetches, and the leader may redirect it to a follower in that rack (KIP-392).
+// The consumer goes back to the leader after an error, and when the follower has had no records for a while.
+
+// followerLease is how long a consumer stays with a follower that returns no records before it asks the leader again,
+// since the follower may be cut off without knowing. followerLease is also how long the consumer stays with the leader
+// after a follower has failed.
+const followerLease = 30 * time.Second
+
+// readReplica is the follower in the consumer's rack that the leader has chosen (KIP-392). The zero value is none.
+type readReplica struct {
+	chosen bool
+	broker int32
+	until  time.Time // the lease's end; if none is chosen, when the consumer may use one again
+}
+
+// source returns the broker that the partition is fetched from.
+func (pp *consumerPartition) source() int32 {
+	if pp.replica.chosen {
+		return pp.replica.broker
+	}
+	return pp.leader
+}
+
+// useFollowerLocked switches the partition to a follower. It returns false if the client does not know that broker.
+func (c *Consumer) useFollowerLocked(pp *consumerPartition, follower int32) bool {
+	if _, known := c.c.cluster.View().Brokers[follower]; !known {
+		c.backOffLocked(pp)
+		return false
+	}
+	pp.replica = readReplica{true, follower, time.Now().Add(followerLease)}
+	c.startFetcherLocked(follower)
+	c.refetchLocked(pp)
+	return true
+}
+
+// leaveFollowerLocked switches the partition back to its leader, if a follower serves it.
+func (c *Consumer) leaveFollowerLocked(pp *consumerPartition, failed bool) {
+	if !pp.replica.chosen {
+		return
+	}
+	pp.replica = (readReplica{})
+	if failed {
+		pp.replica.until = time.Now().Add(followerLease)
+	}
+	c.refetchLocked(pp)
+}
+
+// renewFollowerLeaseLocked extends the lease of a follower that returned records, and ends a lease that has expired.
+func (c *Consumer) renewFollowerLeaseLocked(pp *consumerPartition, records bool) {
+	switch {
+	case !pp.replica.chosen:
+	case records:
+		pp.replica.until = time.Now().Add(followerLease)
+	case time.Now().After(pp.replica.until):
+		c.leaveFollowerLocked(pp, false)
+	}
+}
+
+// rackLocked returns the rack for a fetch, or none while the leader would choose a follower that has just failed.
+func (c *Consumer) rackLocked(items []fetchItem, now time.Time) string {
+	if c.cfg.Rack == "" || slices.ContainsFunc(items, func(it fetchItem) bool { return it.pp.replica.chosen }) {
+		return c.cfg.Rack
+	}
+	if slices.ContainsFunc(items, func(it fetchItem) bool { return now.Before(it.pp.replica.until) }) {
+		return ""
+	}
+	return c.cfg.Rack
+}

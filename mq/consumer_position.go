@@ -1,0 +1,258 @@
+package mq
+
+import (
+	"errors"
+	"log/slog"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
+)
+
+// This file decides at which offset a consumer reads a partition: at a configured offset, at the group's committed one,
+// or by a "reset" to the log's start or end (AutoOffsetReset). The partition's leader resolves a reset. After a change
+// of leader, the consumer also checks that the new log still has what was fetched.
+//
+// The offset that a reset finds is committed at once, before any other offset. Otherwise a restart or a rebalance would
+// resolve "latest" again and skip the records written meanwhile.
+
+var noOffset = CommittedOffset{Offset: -1, LeaderEpoch: -1}
+
+// firstSeenTopic is a topic's state when the consumer first saw it.
+type firstSeenTopic struct {
+	id         [16]byte // if known
+	partitions int      // partitions from this number on were created later; 0: all were
+}
+
+// noteTopicsLocked records which partitions the topics began with. All partitions of a missing or recreated topic count
+// as new. If old is set, the view predates the consumer and may lack an existing topic, so missing topics are not
+// recorded.
+func (c *Consumer) noteTopicsLocked(v *transport.View, old bool) {
+	for _, topic := range c.cfg.Topics {
+		tv := v.Topics.Get(topic)
+		if tv == nil {
+			continue
+		}
+		knownMissing := !old && Error(tv.ErrorCode) == ErrUnknownTopicOrPartition
+		if tv.ErrorCode != 0 && !knownMissing {
+			continue
+		}
+
+		was, known := c.mu.topics[topic]
+		switch {
+		case !known:
+			if tv.ErrorCode != 0 {
+				c.c.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, unknownTopicText, slog.String("topic", topic))
+			}
+			c.mu.topics[topic] = firstSeenTopic{tv.ID, len(tv.Partitions)}
+		case len(tv.Partitions) == 0 || tv.ID == was.id:
+		case was.id == [16]byte{}: // the topic exists by now, or the cluster has begun to report ids
+			c.mu.topics[topic] = firstSeenTopic{tv.ID, was.partitions}
+		default:
+			c.mu.topics[topic] = firstSeenTopic{id: tv.ID}
+		}
+	}
+}
+
+// resetToLocked returns where a partition without a committed offset starts.
+func (c *Consumer) resetToLocked(tp TopicPartition) int64 {
+	begin, known := c.mu.topics[tp.Topic]
+	if c.cfg.AutoOffsetReset == ResetLatest && (!known || int(tp.Partition) < begin.partitions) {
+		return OffsetLatest
+	}
+	return OffsetEarliest
+}
+
+// startLocked sets where a new partition starts.
+func (c *Consumer) startLocked(pp *consumerPartition, offsets map[TopicPartition]int64, committed map[TopicPartition]CommittedOffset) {
+	pp.covered.Store(-1)
+	pp.epoch.Store(-1)
+	former := c.mu.former[pp.tp]
+	delete(c.mu.former, pp.tp)
+	o, ok := committed[pp.tp]
+	given, explicit := offsets[pp.tp]
+	switch {
+	case explicit && given != OffsetCommitted:
+		pp.fetchOffset = given
+		pp.covered.Store(given)
+	case ok:
+		pp.committed = o
+		pp.fetchOffset, pp.nextEpoch = o.Offset, o.LeaderEpoch
+		pp.covered.Store(o.Offset)
+		pp.epoch.Store(o.LeaderEpoch)
+	case former != nil: // its start was never committed; followLocked notices if the topic was recreated
+		pp.topic, pp.reset = former.topic, true
+		c.beginLocked(pp, former.start)
+	case c.cfg.AutoOffsetReset == ResetNone:
+		pp.fetchOffset = OffsetCommitted
+		pp.needsSeek = true // unless OnAssigned seeks
+	default:
+		pp.fetchOffset = c.resetToLocked(pp.tp)
+		pp.reset = true
+	}
+	pp.position.Store(pp.fetchOffset)
+	pp.origin = pp.fetchOffset
+}
+
+// beginLocked makes the partition continue at an offset that was looked up. Earlier records count as consumed.
+func (c *Consumer) beginLocked(pp *consumerPartition, o CommittedOffset) {
+	pp.fetchOffset = o.Offset
+	pp.nextEpoch = o.LeaderEpoch
+	pp.needsValidation = false
+	pp.position.CompareAndSwap(OffsetEarliest, o.Offset)
+	pp.position.CompareAndSwap(OffsetLatest, o.Offset)
+	pp.epoch.Store(o.LeaderEpoch)
+	c.coverLocked(pp, o.Offset)
+	if pp.origin < 0 {
+		pp.origin = o.Offset
+	}
+	if pp.reset {
+		pp.reset, pp.start = false, o
+		wake.Up(c.found)
+	}
+}
+
+// locate resolves OffsetEarliest and OffsetLatest for the broker's partitions, and after a leader change checks that
+// the new leader has the records fetched so far. It returns false if there was nothing to do.
+func (f *consumerFetcher) locate() bool {
+	c := f.c
+	var search, validate []fetchItem
+	epochs := make(map[*consumerPartition]int32)
+	now := time.Now()
+	c.mu.Lock()
+	for _, pp := range c.mu.partitions {
+		suspended := pp.paused || pp.needsSeek || pp.revoked.Load()
+		if pp.leader != f.broker || suspended || now.Before(pp.notBefore) {
+			continue
+		}
+		switch {
+		case pp.fetchOffset == OffsetEarliest || pp.fetchOffset == OffsetLatest:
+			search = append(search, fetchItem{pp, pp.version, pp.fetchOffset})
+		case pp.needsValidation && pp.fetchOffset >= 0 && pp.nextEpoch >= 0:
+			validate = append(validate, fetchItem{pp, pp.version, pp.fetchOffset})
+			epochs[pp] = pp.nextEpoch
+		case pp.needsValidation:
+			pp.needsValidation = false
+		}
+	}
+	c.mu.Unlock()
+	if len(search)+len(validate) == 0 {
+		return false
+	}
+
+	sortByPartition(search)
+	sortByPartition(validate)
+	var err error
+	if len(search) > 0 {
+		err = f.listOffsets(search)
+	}
+	if err == nil && len(validate) > 0 {
+		err = f.validate(validate, epochs)
+	}
+	if err != nil {
+		c.mu.Lock()
+		for _, it := range slices.Concat(search, validate) {
+			c.retryLocked(it.pp, err)
+		}
+		c.mu.Unlock()
+		c.c.cluster.RefreshSoon()
+	}
+	return true
+}
+
+// listOffsets asks for the earliest or latest offsets.
+func (f *consumerFetcher) listOffsets(items []fetchItem) error {
+	c := f.c
+	req := kmsg.NewPtrListOffsetsRequest()
+	req.IsolationLevel = int8(c.cfg.Isolation)
+	for _, it := range items {
+		i := len(req.Topics) - 1
+		if i < 0 || req.Topics[i].Topic != it.pp.tp.Topic {
+			req.Topics = append(req.Topics, kmsg.ListOffsetsRequestTopic{Topic: it.pp.tp.Topic})
+			i++
+		}
+		rp := kmsg.NewListOffsetsRequestTopicPartition()
+		rp.Partition, rp.Timestamp = it.pp.tp.Partition, it.offset // the protocol also uses -1 and -2
+		req.Topics[i].Partitions = append(req.Topics[i].Partitions, rp)
+	}
+
+	resp, err := f.request(req, 0)
+	if err != nil {
+		return err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	for _, t := range resp.(*kmsg.ListOffsetsResponse).Topics {
+		for _, part := range t.Partitions {
+			if pp := f.partitionOfLocked(items, t.Topic, part.Partition, part.ErrorCode); pp != nil {
+				c.beginLocked(pp, CommittedOffset{Offset: part.Offset, LeaderEpoch: part.LeaderEpoch})
+			}
+		}
+	}
+	return nil
+}
+
+// validate asks where the leader's log ends for the epoch of the last record before the position (KIP-320).
+func (f *consumerFetcher) validate(items []fetchItem, epochs map[*consumerPartition]int32) error {
+	c := f.c
+	req := kmsg.NewPtrOffsetForLeaderEpochRequest()
+	req.ReplicaID = -1
+	for _, it := range items {
+		i := len(req.Topics) - 1
+		if i < 0 || req.Topics[i].Topic != it.pp.tp.Topic {
+			req.Topics = append(req.Topics, kmsg.OffsetForLeaderEpochRequestTopic{Topic: it.pp.tp.Topic})
+			i++
+		}
+		rp := kmsg.NewOffsetForLeaderEpochRequestTopicPartition()
+		rp.Partition, rp.LeaderEpoch = it.pp.tp.Partition, epochs[it.pp]
+		rp.CurrentLeaderEpoch = -1
+		req.Topics[i].Partitions = append(req.Topics[i].Partitions, rp)
+	}
+
+	resp, err := f.request(req, 0)
+	if err != nil && !errors.Is(err, ErrVersion) {
+		return err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if err != nil { // the broker is too old for this request
+		for _, it := range items {
+			it.pp.needsValidation = false
+		}
+		return nil
+	}
+
+	for _, t := range resp.(*kmsg.OffsetForLeaderEpochResponse).Topics {
+		for _, part := range t.Partitions {
+			if pp := f.partitionOfLocked(items, t.Topic, part.Partition, part.ErrorCode); pp != nil {
+				pp.needsValidation = false
+				if part.EndOffset >= 0 { // else the leader has no epochs that old: there is nothing to compare
+					c.truncatedLocked(pp, part.EndOffset)
+				}
+			}
+		}
+	}
+	return nil
+}
+
+// partitionOfLocked is currentLocked that also handles the partition's error code, and returns nil after an error.
+func (f *consumerFetcher) partitionOfLocked(items []fetchItem, topic string, partition int32, code int16) *consumerPartition {
+	pp := f.currentLocked(items, topic, partition)
+	if pp == nil {
+		return nil
+	}
+	if err := Error(code); err != 0 {
+		f.c.retryLocked(pp, err)
+		if !err.Retriable() {
+			f.c.reportLocked(&OpError{Op: "find an offset of", Subject: pp.tp.String(), Err: err})
+		}
+		f.c.c.cluster.RefreshSoon(topic)
+		return nil
+	}
+	pp.failures = 0
+	return pp
+}

@@ -1,0 +1,145 @@
+package mq
+
+import (
+	"slices"
+	"time"
+)
+
+// This file fails a partition's batches without a response from the broker: after DeliveryTimeout, when the producer
+// closes, or when no request can be built. A batch that may have reached the log also gets ErrUnknownOutcome.
+
+// fail fails all queued batches.
+func (pp *producerPartition) fail(err error) {
+	pp.mu.Lock()
+	defer pp.mu.Unlock()
+	pp.scheduled = false
+	pp.failQueueLocked(func(*producerBatch) error { return &OpError{Op: "produce to", Subject: pp.name(), Err: err} })
+}
+
+// failQueueLocked fails the queued batches for which cause returns an error.
+func (pp *producerPartition) failQueueLocked(cause func(*producerBatch) error) {
+	kept := pp.queue[:0]
+	for _, b := range pp.queue {
+		err := cause(b)
+		if err == nil {
+			kept = append(kept, b)
+			continue
+		}
+		if b.maybeWritten {
+			err = unknownOutcome(err)
+		}
+		pp.needsBump = pp.needsBump || b.sequenced
+		pp.doneLocked(b, -1, -1, err)
+	}
+
+	clear(pp.queue[len(kept):])
+	pp.queue = kept
+	if pp.needsBump && len(pp.sent) == 0 && !pp.recovering {
+		pp.needsBump = false
+		pp.bumpEpochLocked()
+	}
+}
+
+// timeoutError returns ErrDeliveryTimeout, with the reason if there is no leader or it returned an error. pp.mu is
+// held.
+func (pp *producerPartition) timeoutError() error {
+	e := &OpError{Op: "produce to", Subject: pp.name(), Err: ErrDeliveryTimeout}
+	if t := pp.p.c.cluster.View().Topics.Get(pp.topic.name); t != nil && int(pp.number) < len(t.Partitions) {
+		e.Detail = PartitionInfo(t.Partitions[pp.number]).noLeader()
+	}
+	if e.Detail == "" && pp.lastCode != 0 {
+		e.Detail = "the leader's last answer was " + pp.lastCode.Error()
+	}
+	return e
+}
+
+// expire fails the batches that were not written in time. If one of them was sent, all later sent batches fail too:
+// without it they cannot be in sequence, and their outcome could not be determined.
+func (pp *producerPartition) expire(now time.Time) {
+	pp.mu.Lock()
+	defer pp.mu.Unlock()
+	limit := now.Add(-pp.p.cfg.DeliveryTimeout)
+	late := func(b *producerBatch) bool { return b.created.Before(limit) }
+	var sentExpired bool
+	if slices.ContainsFunc(pp.sent, late) {
+		sentExpired = true
+		for len(pp.sent) > 0 {
+			b := pp.sent[0]
+			err := pp.timeoutError()
+			if b.maybeWritten || b.state == batchInFlight {
+				err = unknownOutcome(err)
+			}
+			pp.finishLocked(0, -1, -1, err)
+		}
+		pp.inFlight, pp.recovering = 0, false
+	}
+
+	if (len(pp.queue) > 0 && late(pp.queue[0])) || sentExpired {
+		sequencedLate := sentExpired
+		pp.failQueueLocked(func(b *producerBatch) error {
+			sequencedLate = sequencedLate || (b.sequenced && late(b))
+			if late(b) || (sequencedLate && b.sequenced) {
+				return pp.timeoutError()
+			}
+			return nil
+		})
+	}
+
+	if sentExpired && pp.pid >= 0 {
+		pp.needsBump = false
+		pp.bumpEpochLocked()
+	}
+	pp.scheduleLocked()
+}
+
+// close fails all batches, and all later records, with cause.
+func (pp *producerPartition) close(cause error) {
+	pp.mu.Lock()
+	defer pp.mu.Unlock()
+	pp.closed = cause
+	if pp.resumeTimer != nil {
+		pp.resumeTimer.Stop()
+	}
+	for _, b := range slices.Concat(pp.sent, pp.queue) {
+		err := error(&OpError{Op: "produce to", Subject: pp.name(), Err: cause})
+		if b.maybeWritten || b.state == batchInFlight {
+			err = unknownOutcome(err)
+		}
+		pp.doneLocked(b, -1, -1, err)
+	}
+	pp.sent = nil
+	pp.queue = nil
+	pp.inFlight = 0
+}
+
+// expireLater starts the timer of expire, unless it runs. The timers of all producers fire together, which wakes the
+// process once.
+func (p *Producer) expireLater() {
+	if !p.expiry.set.Load() && !p.expiry.set.Swap(true) {
+		now := time.Now()
+		period := max(p.cfg.DeliveryTimeout/20, 10*time.Millisecond)
+		p.expiry.timer.Reset(now.Truncate(period).Add(period).Sub(now))
+	}
+}
+
+// expire fails the records that have passed DeliveryTimeout. If no record waits, it ends the goroutines of the sinks.
+func (p *Producer) expire() {
+	p.expiry.set.Store(false)
+	now := time.Now()
+	waiting := false
+	for _, t := range *p.topics.Load() {
+		for _, pp := range *t.partitions.Load() {
+			pp.expire(now)
+			waiting = waiting || pp.unfinished()
+		}
+	}
+	if waiting {
+		p.expireLater()
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, s := range p.mu.sinks {
+		s.stopIfIdle()
+	}
+}

@@ -1,0 +1,205 @@
+package mq
+
+import (
+	"math"
+	"slices"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
+)
+
+// When one batch of a partition fails, later ones may already be in flight. To keep their order, the partition
+// recovers:
+//
+//  1. handleResult or a change of leader sets recovering, which stops all sending.
+//  2. When no batch is in flight any more, endRecoveryLocked returns the failed ones to the front of the queue.
+//  3. If a batch has failed for good, the sequence has a gap. bumpEpochLocked then starts a new one (KIP-360).
+//  4. Sending resumes after a backoff.
+
+// producerResult is a broker's response for one batch.
+type producerResult struct {
+	code           Error
+	message        string
+	invalidRecords map[int]string // the broker's message for each invalid record, by index in the batch
+	baseOffset     int64
+	appendTime     int64
+	lost           error // there was no response, and the fields above are unset
+	sent           bool  // the request may have reached the broker
+}
+
+// handleResult processes the outcome of one attempt to send a batch.
+func (pp *producerPartition) handleResult(b *producerBatch, attempt int, r producerResult) {
+	pp.mu.Lock()
+	defer pp.mu.Unlock()
+	i := pp.findLocked(b, attempt)
+	if i < 0 {
+		return
+	}
+
+	pp.inFlight--
+	b.state = batchFailed // until found otherwise
+	if r.lost != nil {
+		b.maybeWritten = b.maybeWritten || r.sent
+		if r.sent && pp.p.cfg.Acks == AcksNone { // no response will ever tell
+			pp.finishLocked(i, -1, -1, unknownOutcome(r.lost))
+		}
+		pp.recovering = true
+		pp.suspectLeaderLocked()
+		pp.endRecoveryLocked()
+		pp.scheduleLocked()
+		return
+	}
+
+	pp.lastCode = r.code
+	if r.code != ErrUnknownTopicOrPartition {
+		pp.unknownSince = time.Time{}
+	} else if pp.topic.name == delay.Topic { // the missing topic may be a delayed message's destination
+		pp.p.c.cluster.RefreshSoon()
+	}
+
+	tooLarge := r.code == ErrMessageTooLarge || r.code == ErrRecordListTooLarge
+	switch {
+	case r.code == 0, r.code == ErrDuplicateSequenceNumber:
+		pp.failures = 0
+		pp.knownToBroker = pp.knownToBroker || (pp.sent[i].epoch == pp.epoch && pp.sent[i].pid == pp.pid)
+		pp.finishLocked(i, r.baseOffset, r.appendTime, nil)
+	case sequenceError(r.code) && !pp.p.cfg.DisableIdempotence:
+		pp.outOfSequenceLocked(i, r)
+	case r.code.Retriable() && !pp.unknownForLongLocked(r):
+		b.maybeWritten = b.maybeWritten || !notWritten(r.code)
+		pp.recovering = true
+		if r.code != ErrNotEnoughReplicas && r.code != ErrNotEnoughReplicasAfterAppend && r.code != ErrConcurrentTransactions {
+			pp.suspectLeaderLocked()
+		}
+	case tooLarge && len(b.entries) > 1 && !b.maybeWritten:
+		limit := b.builder.Size() / 2
+		pp.bytesMax = min(pp.bytesMax, limit)
+		pp.splitLocked(i, limit, nil)
+	case len(r.invalidRecords) > 0 && !b.maybeWritten && notWritten(r.code):
+		pp.rejectRecordsLocked(i, r)
+	default:
+		pp.rejectLocked(i, r)
+	}
+	pp.recovering = pp.recovering || pp.needsBump // the batch that delayed the bump may have finished
+	pp.endRecoveryLocked()
+	pp.scheduleLocked()
+}
+
+// endRecoveryLocked ends a recovery once nothing is in flight: the failed batches return to the front of the queue.
+// While the first of them may have been written, it is resent unchanged, since the broker deduplicates it only under
+// the old epoch.
+func (pp *producerPartition) endRecoveryLocked() {
+	if !pp.recovering || pp.inFlight > 0 || slices.ContainsFunc(pp.sent, func(b *producerBatch) bool { return b.encoding }) {
+		return
+	}
+	pp.recovering = false
+	if len(pp.sent) > 0 {
+		if !pp.split {
+			pp.failures++
+		}
+		pp.split = false
+		pp.queue = slices.Concat(pp.sent, pp.queue)
+		pp.sent = pp.sent[:0]
+	}
+
+	if pp.needsBump && (len(pp.queue) == 0 || !pp.queue[0].maybeWritten) {
+		pp.needsBump = false
+		pp.bumpEpochLocked()
+	}
+	for _, b := range pp.queue {
+		b.state = batchQueued
+	}
+	if pp.failures > 0 {
+		pp.backOffLocked(pp.p.c.backoff(pp.failures))
+	}
+}
+
+// bumpEpochLocked starts a new sequence under the next epoch, or under a new producer id if the old one is retired or
+// its epochs are exhausted. No queued batch is in the log: the first was rejected or never sent, and the others
+// come after it.
+func (pp *producerPartition) bumpEpochLocked() {
+	if pp.p.txns != nil { // the transaction has failed, and the next one has another epoch
+		queue := pp.queue
+		pp.queue = nil
+		for _, b := range queue {
+			pp.doneLocked(b, -1, -1, ErrTransactionAbortable)
+		}
+		return
+	}
+
+	if pp.needsNewID || pp.epoch == math.MaxInt16 {
+		pp.p.identity.forgetIf(pp.pid)
+		pp.pid, pp.needsNewID = -1, false
+	} else {
+		pp.epoch++
+	}
+
+	pp.nextSequence, pp.knownToBroker = 0, false
+	for _, b := range pp.queue {
+		b.sequenced, b.maybeWritten = false, false
+	}
+}
+
+// setLeader points the partition to its leader. Batches in flight to another broker are resent; the new leader
+// deduplicates.
+func (pp *producerPartition) setLeader(s *producerSink, leaderEpoch int32) {
+	pp.mu.Lock()
+	defer pp.mu.Unlock()
+	if pp.closed != nil || pp.sink == s {
+		pp.leaderEpoch = leaderEpoch
+		return
+	}
+
+	pp.sink = s
+	pp.leaderEpoch = leaderEpoch
+	pp.scheduled = false
+	if s == nil {
+		return
+	}
+	for _, b := range pp.sent {
+		if b.state == batchInFlight {
+			b.state, b.maybeWritten = batchFailed, true
+			pp.inFlight--
+			pp.recovering = true
+		}
+	}
+
+	pp.failures = 0
+	pp.endRecoveryLocked()
+	if pp.backingOff {
+		pp.resumeLocked()
+	}
+	pp.scheduleLocked()
+}
+
+// retireID makes the partition continue under a new producer id, once no batch of the old one is in doubt.
+func (pp *producerPartition) retireID() {
+	pp.mu.Lock()
+	defer pp.mu.Unlock()
+	if pp.pid < 0 || pp.closed != nil {
+		return
+	}
+	pp.needsNewID, pp.needsBump, pp.recovering = true, true, true
+	pp.endRecoveryLocked()
+	pp.scheduleLocked()
+}
+
+// recreated records that the topic was created again, so the broker does not know this producer and accepts any
+// sequence.
+func (pp *producerPartition) recreated() {
+	pp.mu.Lock()
+	defer pp.mu.Unlock()
+	pp.knownToBroker, pp.bytesMax = false, pp.p.cfg.BatchBytesMax
+}
+
+// unreachable starts a backoff after a failed connect to the leader. Nothing was sent.
+func (pp *producerPartition) unreachable(s *producerSink) {
+	pp.mu.Lock()
+	defer pp.mu.Unlock()
+	if pp.sink != s {
+		return
+	}
+	pp.scheduled = false
+	pp.failures++
+	pp.backOffLocked(pp.p.c.backoff(pp.failures))
+}

@@ -1,0 +1,191 @@
+package mq
+
+import (
+	"maps"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
+)
+
+// This file decides what a partition does about each error in a produce response: refresh the leader, start a new
+// sequence, split the batch, or fail it. sent[i] is the batch concerned, among those that were sent and are unfinished.
+// A batch that an earlier attempt may have written is not split, and if it fails its error has ErrUnknownOutcome.
+
+// suspectLeaderLocked asks for new metadata, preferably from another broker than the leader.
+func (pp *producerPartition) suspectLeaderLocked() {
+	if pp.sink != nil {
+		if addr, ok := pp.p.c.cluster.View().Brokers[pp.sink.broker]; ok {
+			pp.p.c.cluster.Suspect(addr, pp.topic.name)
+			return
+		}
+	}
+	pp.p.c.cluster.RefreshSoon(pp.topic.name)
+}
+
+// unknownForLongLocked reports whether the leader has not known the partition for longer than UnknownTopicTimeout.
+// Time in which the metadata has the partition does not count: the leader may be cut off, and is then replaced.
+func (pp *producerPartition) unknownForLongLocked(r producerResult) bool {
+	if r.code != ErrUnknownTopicOrPartition {
+		return false
+	}
+	tv := pp.p.c.cluster.View().Topics.Get(pp.topic.name)
+	exists := tv != nil && tv.ErrorCode == 0 && int(pp.number) < len(tv.Partitions)
+	aboutTarget := pp.topic.name == delay.Topic && r.message != "" // the broker names a delayed message's own topic
+	if pp.unknownSince.IsZero() || (exists && !aboutTarget) {
+		pp.unknownSince = time.Now()
+	}
+	return time.Since(pp.unknownSince) > pp.p.cfg.UnknownTopicTimeout
+}
+
+// outOfSequenceLocked handles a broker that rejects the sequence number of sent[i].
+//
+// That is expected if an earlier batch is unfinished. It is also expected if an earlier one was rejected permanently,
+// and then this batch is not in the log. Otherwise the broker has lost its state of this producer, through deletion of
+// its records or an unclean election. If no attempt can have written the batch, it is safe to continue under a higher
+// epoch (KIP-360); if one can have, the outcome is unknown.
+func (pp *producerPartition) outOfSequenceLocked(i int, r producerResult) {
+	b := pp.sent[i]
+	pp.recovering = true
+	if i > 0 {
+		return
+	}
+	if pp.p.txns != nil { // only the coordinator may bump the epoch
+		pp.needsBump = true
+		pp.finishLocked(i, -1, -1, pp.errorOf(r))
+		return
+	}
+
+	if pp.needsBump && r.code == ErrOutOfOrderSequenceNumber {
+		b.maybeWritten = false
+		return
+	}
+	if r.code == ErrInvalidProducerIDMapping {
+		pp.needsNewID = true
+	}
+	if !pp.needsBump {
+		pp.needsBump = true
+		pp.p.warn("mq producer: the broker no longer knows this producer's sequence", pp.name(), r.code)
+	}
+	if b.maybeWritten {
+		pp.finishLocked(i, -1, -1, unknownOutcome(pp.errorOf(r)))
+	}
+}
+
+// splitLocked replaces sent[i] by batches of at most limit bytes, which keep its sequence numbers. Each bad record gets
+// a batch of its own. It returns the index in the old batch of each new batch's first record.
+//
+// A batch that is rejected as too large is split at half its size, since the broker does not tell its limit. A record
+// that is too large by itself ends up alone in a batch, and fails alone. Later batches keep to the smaller size.
+func (pp *producerPartition) splitLocked(i, limit int, bad map[int]string) (first []int) {
+	b := pp.sent[i]
+	var parts []*producerBatch
+	seq := b.seq
+	encoded := b.builder.Records() // not e.record, whose bytes the caller may have reused since Send
+	for k, e := range b.entries {
+		if !encoded.Next() {
+			panic(encoded.Err()) // unreachable: the builder wrote these bytes
+		}
+		r := decodedRecord(encoded.Record())
+		size := batch.HeaderLen + recordSizeBound(&r)
+		var last *producerBatch
+		_, isBad := bad[k]
+		_, wasBad := bad[k-1]
+		bothValid := !isBad && !wasBad
+		if n := len(parts); n > 0 && bothValid && parts[n-1].builder.Size()+size-batch.HeaderLen <= limit {
+			last = parts[n-1]
+		} else {
+			last = newProducerBatch(pp)
+			last.created = b.created
+			last.state = batchFailed
+			last.sealed = true
+			last.sequenced = b.sequenced
+			last.pid = b.pid
+			last.epoch = b.epoch
+			last.seq = seq
+			parts = append(parts, last)
+			first = append(first, k)
+		}
+
+		if err := last.append(&r, e, size, pp.headersOf(r.Headers)); err != nil {
+			panic(err) // unreachable: the record was in a batch before
+		}
+		seq = batch.AddSequence(seq, 1)
+	}
+
+	for _, part := range parts {
+		part.flushers = slices.Clone(b.flushers)
+		for _, w := range part.flushers {
+			w.left.Add(1)
+		}
+	}
+
+	for _, w := range b.flushers {
+		w.done()
+	}
+	pp.sent = slices.Replace(pp.sent, i, i+1, parts...)
+	b.state, b.leaked = batchDone, b.encoding
+	b.recycle()
+	pp.recovering, pp.split = true, true
+	return first
+}
+
+// rejectRecordsLocked fails the records of sent[i] that the broker named as invalid (KIP-467), and resends the others.
+func (pp *producerPartition) rejectRecordsLocked(i int, r producerResult) {
+	n := len(pp.sent[i].entries)
+	maps.DeleteFunc(r.invalidRecords, func(k int, _ string) bool { return k < 0 || k >= n })
+	if len(r.invalidRecords) == 0 {
+		pp.rejectLocked(i, r)
+		return
+	}
+	for _, k := range pp.splitLocked(i, math.MaxInt, r.invalidRecords) {
+		message, bad := r.invalidRecords[k]
+		if !bad {
+			i++
+			continue
+		}
+		r.message = message
+		pp.rejectLocked(i, r) // removes sent[i]
+	}
+}
+
+// rejectLocked fails sent[i] permanently. That leaves a gap in the sequence, so the epoch must be bumped.
+func (pp *producerPartition) rejectLocked(i int, r producerResult) {
+	err := pp.errorOf(r)
+	if pp.sent[i].maybeWritten || !notWritten(r.code) {
+		err = unknownOutcome(err)
+	}
+	if !pp.p.cfg.DisableIdempotence {
+		pp.recovering, pp.needsBump = true, true
+	}
+	pp.finishLocked(i, -1, -1, err)
+}
+
+func (pp *producerPartition) errorOf(r producerResult) error {
+	return &OpError{Op: "produce to", Subject: pp.name(), Detail: r.message, Err: r.code}
+}
+
+// sequenceError reports whether the code is about the producer's sequence or epoch.
+func sequenceError(code Error) bool {
+	switch code {
+	case ErrOutOfOrderSequenceNumber, ErrUnknownProducerID, ErrInvalidProducerEpoch, ErrInvalidProducerIDMapping:
+		return true
+	}
+	return false
+}
+
+// notWritten reports whether a broker that responds with the code has certainly not appended the batch.
+func notWritten(code Error) bool {
+	switch code {
+	case ErrCorruptMessage, ErrUnknownTopicOrPartition, ErrLeaderNotAvailable, ErrMessageTooLarge, ErrInvalidTopicException,
+		ErrRecordListTooLarge, ErrNotEnoughReplicas, ErrInvalidRequiredAcks, ErrTopicAuthorizationFailed,
+		ErrClusterAuthorizationFailed, ErrInvalidTimestamp, ErrUnsupportedVersion, ErrUnsupportedForMessageFormat, ErrPolicyViolation,
+		ErrOutOfOrderSequenceNumber, ErrInvalidProducerEpoch, ErrUnknownProducerID, ErrInvalidProducerIDMapping,
+		ErrUnsupportedCompressionType, ErrInvalidRecord, ErrThrottlingQuotaExceeded, ErrInvalidRequest, ErrUnknownTopicID,
+		ErrConcurrentTransactions, ErrTransactionAbortable, ErrInvalidTxnState, ErrProducerFenced:
+		return true
+	}
+	return false
+}

@@ -1,0 +1,249 @@
+package mq
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
+)
+
+// This file keeps a producer's topics in step with the cluster's metadata. The first Send to a topic waits for its
+// metadata. From then on, metadataChanged points each partition to the sink (the sender) for its leader, and follows a
+// topic that grows, is deleted or is created again.
+
+// producerTopic holds a topic's partitions.
+type producerTopic struct {
+	p            *Producer
+	name         string
+	id           [16]byte                             // guarded by the producer's mutex
+	partitions   atomic.Pointer[[]*producerPartition] // replaced when the topic grows, or is created anew with fewer
+	sticky       atomic.Int32                         // the partition that records without a key currently go to
+	missingSince time.Time                            // since when the cluster does not know the topic; guarded by the producer's mutex
+	untrack      context.CancelFunc
+}
+
+// moveSticky moves the sticky partition away from the given one, if another partition has a leader.
+func (t *producerTopic) moveSticky(from int32) {
+	n := int32(len(*t.partitions.Load()))
+	if n < 2 || t.sticky.Load()%n != from {
+		return
+	}
+	v := t.p.c.cluster.View()
+	next := int32(t.p.c.random.intN(int(n - 1)))
+	for range n - 1 {
+		if _, _, ok := v.Leader(t.name, (from+1+next)%n); ok {
+			t.sticky.Store((from + 1 + next) % n)
+			return
+		}
+		next = (next + 1) % (n - 1)
+	}
+}
+
+// topic returns the topic, and first waits for its metadata if necessary.
+func (p *Producer) topic(ctx context.Context, name string) (*producerTopic, error) {
+	if t := (*p.topics.Load())[name]; t != nil {
+		return t, nil
+	}
+	if p.isClosed() {
+		return nil, ErrClosed
+	}
+
+	if err := checkTopicNames(name); err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, p.cfg.UnknownTopicTimeout, ErrUnknownTopicOrPartition)
+	defer cancel()
+	defer context.AfterFunc(p.ctx, cancel)()
+	tracked, untrack := context.WithCancel(p.ctx) // not ctx: after a timeout the view still tells its cause
+	defer untrack()
+	p.c.cluster.Track(tracked, p.cfg.AutoCreateTopics, nil, name)
+	for fresh := false; ; fresh = true { // a cached error may be stale: permissions change
+		v := p.c.cluster.View()
+		if tv := v.Topics.Get(name); tv != nil {
+			if len(tv.Partitions) > 0 {
+				return p.addTopic(name, v)
+			}
+			code := Error(tv.ErrorCode)
+			permanent := code != 0 && code != ErrUnknownTopicOrPartition && !code.Retriable()
+			if fresh && permanent {
+				return nil, code
+			}
+		}
+		if err := p.c.cluster.Refresh(ctx, name); err != nil {
+			if p.ctx.Err() != nil {
+				return nil, ErrClosed
+			}
+			if ctx.Err() != nil && v.Topics.Get(name) != nil {
+				return nil, context.Cause(ctx) // the caller's error, or UnknownTopicTimeout
+			}
+			return nil, err
+		}
+	}
+}
+
+// awaitPartition refreshes the metadata until the topic has the given partition, and returns all its partitions.
+func (p *Producer) awaitPartition(ctx context.Context, t *producerTopic, number int32) ([]*producerPartition, error) {
+	if number < 0 {
+		return nil, ErrUnknownTopicOrPartition
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, p.cfg.UnknownTopicTimeout, ErrUnknownTopicOrPartition)
+	defer cancel()
+	defer context.AfterFunc(p.ctx, cancel)()
+	for {
+		if partitions := *t.partitions.Load(); int(number) < len(partitions) {
+			return partitions, nil
+		}
+		if err := p.c.cluster.Refresh(ctx, t.name); err != nil {
+			switch {
+			case p.ctx.Err() != nil:
+				return nil, ErrClosed
+			case ctx.Err() != nil:
+				return nil, context.Cause(ctx) // the caller's error, or UnknownTopicTimeout
+			}
+			return nil, err
+		}
+	}
+}
+
+// addTopic makes the topic known to the producer.
+func (p *Producer) addTopic(name string, v *transport.View) (*producerTopic, error) {
+	p.mu.Lock()
+	if p.mu.closed {
+		p.mu.Unlock()
+		return nil, ErrClosed
+	}
+
+	t := (*p.topics.Load())[name]
+	if t == nil {
+		t = &producerTopic{p: p, name: name, id: v.Topics.Get(name).ID}
+		t.partitions.Store(&[]*producerPartition{})
+		t.growLocked(len(v.Topics.Get(name).Partitions))
+		t.sticky.Store(int32(p.c.random.intN(len(v.Topics.Get(name).Partitions))))
+		topics := maps.Clone(*p.topics.Load())
+		topics[name] = t
+		p.topics.Store(&topics)
+		var tracked context.Context
+		tracked, t.untrack = context.WithCancel(p.ctx)
+		p.c.cluster.Track(tracked, p.cfg.AutoCreateTopics, t.metadataChanged, name)
+	}
+	p.mu.Unlock()
+	t.metadataChanged()
+	return t, nil
+}
+
+// growLocked adds partitions until there are n. The producer's mutex is held.
+func (t *producerTopic) growLocked(n int) {
+	partitions := *t.partitions.Load()
+	if len(partitions) >= n {
+		return
+	}
+	partitions = slices.Clone(partitions)
+	for len(partitions) < n {
+		partitions = append(partitions, &producerPartition{p: t.p, topic: t, number: int32(len(partitions)), bytesMax: t.p.cfg.BatchBytesMax, pid: -1, leaderEpoch: -1})
+	}
+	t.partitions.Store(&partitions)
+}
+
+// recreatedLocked adapts to a topic that was deleted and created again with n partitions. The producer's mutex is held.
+func (t *producerTopic) recreatedLocked(id [16]byte, n int) {
+	t.id = id
+	partitions := *t.partitions.Load()
+	for _, pp := range partitions {
+		pp.recreated()
+	}
+	if len(partitions) <= n {
+		return
+	}
+	t.partitions.Store(new(slices.Clone(partitions[:n])))
+	for _, pp := range partitions[n:] {
+		pp.close(ErrUnknownTopicOrPartition)
+	}
+}
+
+// missingForLongLocked reports whether the topic has been missing for longer than a recreated one takes to reach all
+// brokers. The producer's mutex is held.
+func (t *producerTopic) missingForLongLocked(tv *transport.Topic) bool {
+	if Error(tv.ErrorCode) != ErrUnknownTopicOrPartition || len(tv.Partitions) > 0 {
+		t.missingSince = time.Time{}
+		return false
+	}
+	if t.missingSince.IsZero() {
+		t.missingSince = time.Now()
+		cluster, name := t.p.c.cluster, t.name
+		time.AfterFunc(t.p.cfg.UnknownTopicTimeout+time.Millisecond, func() { cluster.RefreshSoon(name) }) // an idle topic is not polled
+	}
+	return time.Since(t.missingSince) > t.p.cfg.UnknownTopicTimeout
+}
+
+// dropLocked fails the records of a deleted topic, to free the buffer for other topics. The producer's mutex is held.
+func (p *Producer) dropLocked(t *producerTopic) {
+	topics := maps.Clone(*p.topics.Load())
+	delete(topics, t.name)
+	t.untrack()
+	p.topics.Store(&topics)
+	for _, pp := range *t.partitions.Load() {
+		pp.close(ErrUnknownTopicOrPartition)
+	}
+}
+
+// metadataChanged gives each partition its leader's sink. It holds the producer's mutex, so that an older view cannot
+// follow a newer one.
+func (t *producerTopic) metadataChanged() {
+	p := t.p
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.mu.closed || (*p.topics.Load())[t.name] != t {
+		return
+	}
+
+	v := p.c.cluster.View()
+	p.noteClusterLocked(v.ClusterID)
+	if tv := v.Topics.Get(t.name); tv != nil {
+		if t.missingForLongLocked(tv) {
+			p.dropLocked(t)
+			return
+		}
+		if len(tv.Partitions) > 0 && tv.ID != t.id {
+			t.recreatedLocked(tv.ID, len(tv.Partitions))
+		}
+		t.growLocked(len(tv.Partitions))
+	}
+
+	again := false
+	for _, pp := range *t.partitions.Load() {
+		id, epoch, ok := v.Leader(t.name, pp.number)
+		if !ok {
+			t.moveSticky(pp.number) // records without a key should not wait for this leader
+			pp.setLeader(nil, epoch)
+			again = again || t.missingSince.IsZero() || pp.unfinished()
+			continue
+		}
+		if p.mu.sinks[id] == nil {
+			p.mu.sinks[id] = &producerSink{p: p, broker: id}
+		}
+		pp.setLeader(p.mu.sinks[id], epoch)
+	}
+	if again {
+		p.c.cluster.RefreshSoon(t.name)
+	}
+}
+
+// noteClusterLocked gives up the producer id if the cluster is no longer the one that gave it out: the new one may give
+// the same id to another producer. A transactional producer learns that from its coordinator. The producer's mutex is
+// held.
+func (p *Producer) noteClusterLocked(id string) {
+	was := p.mu.clusterID
+	p.mu.clusterID = id
+	if was == "" || was == id || p.txns != nil {
+		return
+	}
+	p.identity.forget()
+	for _, t := range *p.topics.Load() {
+		for _, pp := range *t.partitions.Load() {
+			pp.retireID()
+		}
+	}
+}

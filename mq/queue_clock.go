@@ -1,0 +1,33 @@
+package mq
+
+import (
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// A time to live counts by the brokers' clocks, which may differ from the receiver's. Brokers report their time in
+// responses, and the receiver adds the time that has passed since.
+
+// brokerClock estimates the brokers' time. The estimate is never ahead of their clocks.
+type brokerClock struct {
+	reported     bool  // the brokers tell their time
+	brokerMillis int64 // milliseconds, at the moment local; 0 until the first heartbeat
+	local        time.Time
+}
+
+// expired reports whether a fetched message's time to live is over.
+func (c *brokerClock) expired(m *Message) bool { return m.TTL > 0 && c.age(m) > m.TTL }
+
+// age returns the age of a fetched message, or 0 until the brokers have reported their time. With brokers that never
+// report it, age compares the sender's timestamp with the local clock.
+func (c *brokerClock) age(m *Message) time.Duration {
+	switch {
+	case c.brokerMillis == 0 && c.reported:
+		return 0
+	case c.brokerMillis == 0:
+		return time.Since(m.Timestamp)
+	}
+	appended, _ := share.AppendedAt(m.appended, m.Timestamp.UnixMilli())
+	return time.UnixMilli(c.brokerMillis + time.Since(c.local).Milliseconds()).Sub(time.UnixMilli(appended))
+}

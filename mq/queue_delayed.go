@@ -1,0 +1,136 @@
+package mq
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
+)
+
+// DelayedMessage is a message that waits in __delayed_messages until it is due.
+type DelayedMessage struct {
+	// Record has the Topic and Partition that the message goes to, and its Offset and Timestamp in __delayed_messages.
+	// The broker removes the headers that begin with "vivarium.delay." when it delivers the message.
+	Record
+	// WaitsIn is the partition of __delayed_messages.
+	WaitsIn int32
+	Due     time.Time
+	// Moved reports that the message was at a lower offset before. Brokers move messages so that the log can shrink.
+	Moved bool
+}
+
+// The size limit of a fetch of DelayedMessages, and how long it waits for a pending batch.
+const (
+	delayedFetchBytes = 4 << 20
+	delayedFetchWait  = 50 * time.Millisecond
+)
+
+// DelayedMessages returns the delayed messages for the topics that wanted selects. A message that was sent before the
+// call and is not returned is in its topic by then, except that one of a transaction is listed only from a moment after
+// the commit. The call reads all of __delayed_messages, which needs Read on every topic, and holds the selected
+// messages in memory.
+//
+// Errors: errors.ErrUnsupported from brokers without delays, such as Apache Kafka's; ErrTopicAuthorizationFailed.
+func (c *Client) DelayedMessages(ctx context.Context, wanted func(topic string) bool) (all []DelayedMessage, err error) {
+	partitions, err := c.delayPartitions(ctx)
+	for i := int32(0); i < partitions && err == nil; i++ {
+		backlog := delay.Backlog{Wanted: wanted}
+		err = c.readBacklog(ctx, i, &backlog)
+		for _, w := range backlog.Messages() {
+			m := DelayedMessage{Record: decodedRecord(w.Record), WaitsIn: i, Due: time.UnixMilli(w.Due), Moved: w.Moved}
+			m.Topic = string(w.Topic)
+			m.Partition = w.Partition
+			m.Headers = slices.DeleteFunc(m.Headers, func(h Header) bool { return h.Key == delay.HeaderFirst })
+			for _, h := range w.Gains {
+				m.Headers = append(m.Headers, Header(h))
+			}
+			all = append(all, m)
+		}
+	}
+	if err != nil {
+		return nil, &OpError{Op: "read", Subject: delay.Topic, Err: err}
+	}
+	return all, nil
+}
+
+// delayPartitions counts the partitions of delay.Topic. It does not ask for the topic by name, which would create it.
+func (c *Client) delayPartitions(ctx context.Context) (int32, error) {
+	topics, err := c.Topics(ctx)
+	if err != nil {
+		return 0, err
+	}
+	if i := slices.IndexFunc(topics, func(t TopicInfo) bool { return t.Name == delay.Topic && t.Internal }); i >= 0 {
+		return int32(len(topics[i].Partitions)), nil
+	}
+
+	return 0, c.retry(ctx, func() error {
+		conn, err := c.cluster.AnyConn(ctx)
+		if err != nil {
+			return err
+		}
+		if !conn.IsVivarium() {
+			return unsupported("delayed messages")
+		}
+		// The list also omits the topic if the client is not authorized for it, which only another request reveals.
+		asked := kmsg.ListOffsetsRequestTopic{Topic: delay.Topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{kmsg.NewListOffsetsRequestTopicPartition()}}
+		resp, err := conn.RoundTrip(ctx, &kmsg.ListOffsetsRequest{ReplicaID: -1, Topics: []kmsg.ListOffsetsRequestTopic{asked}}, 0)
+		if err != nil {
+			return err
+		}
+		for _, t := range resp.(*kmsg.ListOffsetsResponse).Topics {
+			if len(t.Partitions) == 1 && Error(t.Partitions[0].ErrorCode) == ErrTopicAuthorizationFailed {
+				return ErrTopicAuthorizationFailed
+			}
+		}
+		return nil
+	})
+}
+
+// readBacklog reads a partition of delay.Topic until the backlog is complete.
+func (c *Client) readBacklog(ctx context.Context, partition int32, b *delay.Backlog) error {
+	return c.eachLeader(ctx, delay.Topic, []int32{partition}, func(leader int32, only []int32) error {
+		for {
+			starts, ends := map[int32]ListedOffset{}, map[int32]ListedOffset{}
+			if err := c.listOffsets(ctx, leader, delay.Topic, only, OffsetEarliest, ReadUncommitted, starts); err != nil {
+				return err
+			}
+			err := c.listOffsets(ctx, leader, delay.Topic, only, OffsetLatest, ReadUncommitted, ends)
+			b.Skip(starts[partition].Offset)
+			for end := ends[partition].Offset; err == nil && !b.Complete(end); {
+				var batches []byte
+				if batches, err = c.fetchDelayed(ctx, leader, partition, b.Next); err == nil {
+					err = final(b.Read(batches, end))
+				}
+			}
+			// The log start offset moves past messages that were copied, and the copies may lie beyond the listed end.
+			if !errors.Is(err, ErrOffsetOutOfRange) || b.Next > ends[partition].Offset {
+				return err
+			}
+		}
+	})
+}
+
+func (c *Client) fetchDelayed(ctx context.Context, leader, partition int32, offset int64) ([]byte, error) {
+	asked := kmsg.NewFetchRequestTopicPartition()
+	asked.Partition = partition
+	asked.FetchOffset = offset
+	asked.PartitionMaxBytes = delayedFetchBytes
+	req := kmsg.NewPtrFetchRequest()
+	req.MinBytes, req.MaxWaitMillis = 1, int32(delayedFetchWait.Milliseconds())
+	req.Topics = []kmsg.FetchRequestTopic{{Topic: delay.Topic, Partitions: []kmsg.FetchRequestTopicPartition{asked}}}
+	resp, err := c.cluster.Request(ctx, leader, transport.QuickClass, req, delayedFetchWait)
+	if err != nil {
+		return nil, err
+	}
+	r := resp.(*kmsg.FetchResponse)
+	if len(r.Topics) != 1 || len(r.Topics[0].Partitions) != 1 {
+		return nil, fmt.Errorf("%w: the response does not name the partition", ErrProtocol)
+	}
+	return r.Topics[0].Partitions[0].RecordBatches, codeError(r.Topics[0].Partitions[0].ErrorCode)
+}

@@ -1,0 +1,241 @@
+package mq
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/singleflight"
+
+	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/relay"
+)
+
+// Client.Request gets its replies through the topic "<topic>.replies". All requests of a client to one topic share an
+// inbox, which reads one partition of that reply topic. Other clients may use the same partition, so each request id
+// begins with the inbox's random name, and the inbox ignores the other replies.
+
+// request sends a record with the inbox's reply address, and yields the replies. It ends the use that Client.inbox
+// has begun.
+func (in *inbox) request(ctx context.Context, producer *Producer, r *Record, w *requester, yield func(*Message, error) bool) error {
+	defer in.release()
+	id := in.expect(w)
+	defer in.forget(w)
+	if in.closed.Load() {
+		return ErrClosed
+	}
+
+	r.Headers = append(r.Headers, Header{headerReplyTo, strconv.AppendUint([]byte(in.address+in.name), id, 10)})
+	if err := checkMessageSize(r); err != nil {
+		return err
+	}
+	err := producer.Send(ctx, r, func(_ *Record, err error) {
+		if err != nil {
+			in.deliver(id, nil, err)
+		}
+	})
+	if err != nil {
+		return err
+	}
+	return in.await(ctx, w, yield)
+}
+
+// inbox sends a client's requests to one topic, and reads one partition of the reply topic.
+type inbox struct {
+	topic      string
+	producer   *Producer
+	consumer   *Consumer
+	address    string // prefix of headerReplyTo
+	name       string // prefix of its request ids
+	closed     atomic.Bool
+	replies    TopicPartition
+	redeclarer redeclarer
+	lookups    singleflight.Group // of the topic's responders
+	requesters
+	// requesters.mu guards these fields. uses counts the running calls. retired is set when the inbox has ended because
+	// a topic was deleted.
+	uses    int
+	retired bool
+}
+
+// inbox returns the inbox for a topic, for one call of request. Its producer and consumer end with the client, or when
+// one of its topics is deleted and no request waits.
+func (c *Client) inbox(ctx context.Context, topic string) (*inbox, error) {
+	if known, ok := c.inboxes.Load(topic); ok && known.(*inbox).acquire() {
+		in := known.(*inbox)
+		usable, err := in.checkReplyTopic(ctx)
+		if usable && err == nil {
+			return in, nil
+		}
+		in.release()
+		if err != nil {
+			return nil, err
+		}
+		if c.inboxes.CompareAndDelete(topic, in) {
+			_, _ = in.consumer.Close(), in.producer.Close()
+		}
+	}
+
+	if err := c.checkRequestTopic(ctx, topic); err != nil {
+		return nil, err
+	}
+	producer, err := c.NewProducer(ProducerConfig{Partitioner: messagePartitioner, DisableHooks: true})
+	if err != nil {
+		return nil, err
+	}
+
+	in := &inbox{topic: topic, producer: producer, name: rand.Text(), uses: 1}
+	if err := in.open(ctx, c, topic); err != nil {
+		return nil, errors.Join(err, producer.Close())
+	}
+	if _, lost := c.inboxes.LoadOrStore(topic, in); lost {
+		_, _ = producer.Close(), in.consumer.Close()
+		return c.inbox(ctx, topic)
+	}
+
+	if !c.pool.Go(in.run) {
+		in.close()
+	}
+	return in, nil
+}
+
+// checkRequestTopic returns an error if the brokers say for responderGrace that a topic does not exist. It leaves other
+// failures to the producer. It also returns nil if a queue of this client may be about to create the topic.
+func (c *Client) checkRequestTopic(ctx context.Context, topic string) error {
+	if err := checkTopicNames(topic); err != nil {
+		return err
+	}
+	var since time.Time
+	for {
+		resp, err := c.cluster.Metadata(ctx, []string{topic}, false)
+		missing := err == nil && len(resp.Topics) == 1 && Error(resp.Topics[0].ErrorCode) == ErrUnknownTopicOrPartition
+		switch {
+		case ctx.Err() != nil && !since.IsZero():
+			return oneLine(ErrUnknownTopicOrPartition, ctx.Err())
+		case !missing || c.hasQueueOn(topic):
+			return nil
+		case since.IsZero():
+			since = time.Now()
+		case time.Since(since) >= responderGrace:
+			return ErrUnknownTopicOrPartition
+		}
+		_ = c.sleep(ctx, responderGrace/15) // the next round sees the end of ctx
+	}
+}
+
+func (c *Client) hasQueueOn(topic string) bool {
+	return slices.ContainsFunc(childrenOf[*Queue](c), func(q *Queue) bool { return q.cfg.Topic == topic })
+}
+
+// open positions the consumer at the end of the reply topic, before the first request is sent.
+func (in *inbox) open(ctx context.Context, c *Client, topic string) error {
+	if _, err := in.producer.topic(ctx, topic); err != nil {
+		return err
+	}
+	replies := topic + relay.RepliesSuffix
+	in.replies.Topic = replies
+	if err := in.declare(ctx); err != nil {
+		return err
+	}
+
+	return c.retry(ctx, func() error {
+		ends, err := c.ListOffsets(ctx, replies, OffsetLatest)
+		if len(ends) == 0 {
+			return oneLine(err, ErrLeaderNotAvailable)
+		}
+		index := slices.Collect(maps.Keys(ends))[c.random.intN(len(ends))]
+		in.replies.Partition = index
+		in.address = strconv.Itoa(int(index)) + ":"
+		in.consumer, err = c.NewConsumer(ConsumerConfig{Partitions: map[TopicPartition]int64{{replies, index}: ends[index].Offset}, DisableHooks: true})
+		return err
+	})
+}
+
+func (in *inbox) declare(ctx context.Context) error {
+	return in.producer.c.ensureOwnedTopic(ctx, in.replies.Topic, map[string]string{"retention.ms": "600000", "segment.ms": "600000"})
+}
+
+// checkReplyTopic creates the reply topic again if it was deleted, and reports whether it still has the inbox's
+// partition.
+func (in *inbox) checkReplyTopic(ctx context.Context) (usable bool, err error) {
+	c := in.producer.c
+	if c.missing(in.replies.Topic) {
+		if err = in.declare(ctx); err == nil {
+			err = c.cluster.Refresh(ctx, in.replies.Topic)
+		}
+	}
+	t := c.cluster.View().Topics.Get(in.replies.Topic)
+	return t == nil || len(t.Partitions) == 0 || int(in.replies.Partition) < len(t.Partitions), err
+}
+
+// metadataChanged creates a deleted reply topic for the requests that wait.
+func (in *inbox) metadataChanged() {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	if c := in.producer.c; len(in.waiting) > 0 && c.missing(in.replies.Topic) {
+		in.redeclarer.start(in.producer.ctx, c, []string{in.replies.Topic}, in.declare)
+	}
+	in.retireLocked()
+}
+
+// acquire begins a use, unless the inbox has ended.
+func (in *inbox) acquire() bool {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	in.uses++
+	return !in.retired
+}
+
+func (in *inbox) release() {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	in.uses--
+	in.retireLocked()
+}
+
+// retireLocked ends an inbox that is not in use if one of its topics is deleted.
+func (in *inbox) retireLocked() {
+	if c := in.producer.c; in.uses == 0 && !in.retired && c.missing(in.topic, in.replies.Topic) {
+		in.retired = true
+		c.inboxes.CompareAndDelete(in.topic, in)
+		c.pool.Go(func() { _, _ = in.consumer.Close(), in.producer.Close() })
+	}
+}
+
+// run passes replies and rejections to their requests, until the consumer is closed.
+func (in *inbox) run() {
+	defer in.close()
+	in.producer.c.cluster.Track(in.producer.ctx, false, in.metadataChanged, in.topic, in.replies.Topic)
+	for r, err := range in.consumer.Records(context.Background()) {
+		if bad, ok := errors.AsType[*UnreadableError](err); ok {
+			_ = in.consumer.Seek(bad.TopicPartition, bad.Next) // cannot fail: the partition is assigned
+		} else if err != nil {
+			if !transport.Temporary(err) {
+				in.fail(err)
+			}
+		} else if id, _ := r.Header(headerReplyID); strings.HasPrefix(string(id), in.name) {
+			m := &Message{Key: r.Key, Value: r.Value, Topic: r.Topic, Partition: r.Partition, Offset: r.Offset, Timestamp: r.Timestamp}
+			for _, h := range r.Headers {
+				m.readHeader(h.Key, h.Value)
+			}
+			number, _ := strconv.ParseUint(string(id[len(in.name):]), 10, 64)
+			in.deliver(number, m, nil)
+		} else if id, _ := r.Header(headerRejected); strings.HasPrefix(string(id), in.name) {
+			number, _ := strconv.ParseUint(string(id[len(in.name):]), 10, 64)
+			if in.noteRejection(number, string(r.Key), string(r.Value)) {
+				in.producer.c.pool.Go(func() { in.failIfAllRejected(number) })
+			}
+		}
+	}
+}
+
+func (in *inbox) close() {
+	in.closed.Store(true)
+	in.fail(ErrClosed)
+}

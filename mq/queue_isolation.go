@@ -1,0 +1,162 @@
+package mq
+
+import (
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// A suspect is a message that may have been running when a process crashed. It runs alone, so that another crash counts
+// against the right message. A receiver does that in an isolation:
+//
+//  1. A broker reports a suspect. The receiver releases what it has fetched, and waits for its running handlers.
+//  2. One of its sessions fetches a single suspect, and a handler runs it.
+//  3. When the verdict is saved, step 2 repeats, until no broker has a suspect.
+//
+// Only one receiver of a Client isolates at a time. The others pause, or their crashes would count against the suspect.
+// The pause is short, because a suspect's handler may wait for them.
+
+// isolation is a receiver's state while it runs suspects.
+type isolation struct {
+	active bool
+	since  time.Time
+	// progressAt is when the receiver last had a suspect or an idle handler. After handlersWaitMax without either, the
+	// receiver is stuck. It then lets the Client's other receivers isolate, until one of its handlers asks for a
+	// message.
+	progressAt time.Time
+	stuck      bool
+	fetcher    *shareSession // its fetch of a suspect is in flight
+	lease      *lease        // the suspect, until its verdict is saved
+}
+
+const (
+	// handlersWaitMax is how long suspects wait for running handlers. One that takes hours must not stop the receiver.
+	handlersWaitMax = 30 * time.Second
+	// othersPauseMax is how long an isolation pauses the Client's other receivers. Suspects wait for their running
+	// handlers for half of that time.
+	othersPauseMax = 5 * time.Second
+)
+
+// yieldsToSuspects reports whether the receiver is to start no handler, because another has just begun an isolation.
+func (r *receiver) yieldsToSuspects() bool {
+	since := r.q.c.isolating.Load()
+	return since != nil && time.Since(*since) < othersPauseMax
+}
+
+// advanceIsolationLocked begins, continues or ends the isolation. It is called after every event for which the
+// isolation may wait.
+func (r *receiver) advanceIsolationLocked() {
+	iso := &r.isolation
+	now := time.Now()
+	if iso.lease != nil || r.idleHandlers > 0 {
+		iso.progressAt = now
+	}
+	l := iso.lease
+	judged := l != nil && l.state >= leaseSettled
+	if judged && len(l.session.verdicts) == 0 && l.session.ack == nil {
+		iso.lease = nil
+	}
+
+	if iso.lease != nil || iso.fetcher != nil {
+		return
+	}
+	next := r.nextSuspectSessionLocked()
+	if iso.stuck = iso.stuck || (iso.active && now.Sub(iso.progressAt) >= handlersWaitMax); iso.stuck {
+		next = nil
+	}
+	switch {
+	case next != nil && iso.active:
+		wake.Up(next.wake)
+		return
+	case next != nil && !r.stopped() && r.q.c.isolating.CompareAndSwap(nil, new(now)):
+		iso.active = true
+		iso.since = now
+		iso.progressAt = now
+		r.q.c.cfg.Logger.Warn("messages that may have been in flight when a process ended run one at a time", "queue", r.q.cfg.Name)
+	case next == nil && iso.active:
+		iso.active = false
+		r.q.c.isolating.Store(nil)
+	default:
+		return
+	}
+
+	for _, m := range r.members {
+		m.releaseFetchedLocked()
+		for _, s := range m.sessions {
+			s.expectingSince = time.Now()
+			wake.Up(s.wake)
+		}
+	}
+}
+
+// releaseFetchedLocked releases the member's fetched messages, except a suspect.
+func (m *shareMember) releaseFetchedLocked() {
+	for _, l := range m.ready {
+		if l.state == leaseFetched && l != m.r.isolation.lease {
+			l.releaseLocked(true)
+		}
+	}
+}
+
+// nextSuspectSessionLocked returns the session to ask for the next suspect, or nil. Higher priorities go first.
+func (r *receiver) nextSuspectSessionLocked() (next *shareSession) {
+	for _, m := range r.members {
+		for _, s := range m.sessions {
+			goesFirst := next == nil || m.level > next.member.level || s.broker < next.broker
+			if s.hasSuspects && goesFirst {
+				next = s
+			}
+		}
+	}
+	return next
+}
+
+// mayFetchSuspectLocked reports whether the session is to fetch a suspect now.
+func (s *shareSession) mayFetchSuspectLocked() bool {
+	r, iso := s.r, &s.r.isolation
+	waited := time.Since(iso.since)
+	others := r.q.c.handed.Load() > 0 && waited < othersPauseMax/2
+	allIdle := r.idleHandlers == r.pace.Handlers && r.handedOut == 0 && !others
+	waitedEnough := r.idleHandlers > 0 && waited >= handlersWaitMax
+	quiet := allIdle || waitedEnough
+	noSuspectRuns := iso.lease == nil && iso.fetcher == nil
+	canFetch := s.conn != nil && s.fetch == nil && !s.paused
+	ready := quiet && noSuspectRuns && canFetch
+	return ready && !r.stopped() && r.nextSuspectSessionLocked() == s
+}
+
+// modeLocked returns the mode of the fetch that the session is about to send.
+func (s *shareSession) modeLocked() share.Mode {
+	switch {
+	case s.r.q.cfg.IgnoreSuspects:
+		return share.Relaying
+	case s.r.isolation.active:
+		s.r.isolation.fetcher = s
+		return share.Alone
+	case s.hasSuspects:
+		return share.Beside
+	}
+	return share.Careful
+}
+
+// isolateAfterFetchLocked applies the result of a fetch to the isolation, once its messages are ready.
+func (s *shareSession) isolateAfterFetchLocked(result *fetchResult) {
+	iso := &s.r.isolation
+	if iso.fetcher == s {
+		iso.fetcher = nil
+		s.hasSuspects = len(result.leases)+len(result.skipped) > 0
+		if len(result.leases) > 0 {
+			iso.lease = &result.leases[0]
+		}
+		if l := iso.lease; l != nil && l.deliveries >= int(s.r.deliveriesMax.Load()) {
+			s.r.q.c.alerts.Warn("a message runs alone for the last time, and is given up if the process ends", "queue", s.r.q.cfg.Name, "message", l.String())
+		}
+	}
+	if iso.active {
+		s.member.releaseFetchedLocked()
+	}
+	if iso.active || s.hasSuspects {
+		s.r.advanceIsolationLocked()
+	}
+}

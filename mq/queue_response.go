@@ -1,0 +1,150 @@
+package mq
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// This file handles the responses of a receiver's share session (queue_session.go), on the connection's reading
+// goroutine. A response confirms or refuses the verdicts that its request carried. An error about one partition pauses
+// fetching until the next tick. An error about the session ends the link, and the session starts again without locks.
+
+// handleResponse handles the call's response. It decodes the records before it takes the mutex.
+func (call *shareCall) handleResponse(body []byte, err error) {
+	var resp kmsg.Response
+	if err == nil {
+		resp, err = call.conn.Decode(call.key, call.version, body)
+	}
+	var result fetchResult
+	s := call.s
+	fetched, _ := resp.(*kmsg.ShareFetchResponse)
+	if fetched != nil {
+		result.withheld = call.opens && fetched.ThrottleMillis > 0
+		err = s.unpackAll(&result, fetched)
+	}
+
+	s.r.mu.Lock()
+	defer s.r.mu.Unlock()
+	switch {
+	case s.conn != call.conn:
+		return
+	case err != nil:
+	case fetched != nil:
+		call.sent = call.sent.Add(min(result.waited, time.Since(call.sent)))
+		err = s.applyFetchLocked(call, &result, fetched.AcquisitionLockTimeoutMillis)
+	default:
+		err = s.applyAckLocked(call, resp.(*kmsg.ShareAcknowledgeResponse))
+	}
+	if err != nil {
+		s.disconnectLocked(err)
+	}
+	s.sendLocked()
+}
+
+// partErrors holds errors by partition. It is usually nil.
+type partErrors map[share.Part]error
+
+func (e *partErrors) note(part share.Part, err error) {
+	if err == nil {
+		return
+	}
+	if *e == nil {
+		*e = partErrors{}
+	}
+	(*e)[part] = err
+}
+
+func (s *shareSession) applyAckLocked(call *shareCall, acked *kmsg.ShareAcknowledgeResponse) error {
+	if err := codeErrorWithText(acked.ErrorCode, acked.ErrorMessage); err != nil {
+		return err
+	}
+	var refused partErrors
+	for _, t := range acked.Topics {
+		for _, p := range t.Partitions {
+			refused.note(share.Part{Topic: t.TopicID, Index: p.Partition}, codeErrorWithText(p.ErrorCode, p.ErrorMessage))
+		}
+	}
+	s.ack = nil
+	if acked.UnknownTags.Len() > 0 {
+		s.applyNoticeLocked(wire.Tagged(&acked.UnknownTags, share.NoticeTag))
+	}
+	err := s.finishCallLocked(call, refused, acked.AcquisitionLockTimeoutMillis)
+	if s.r.isolation.active {
+		s.r.advanceIsolationLocked()
+	}
+	return err
+}
+
+// applyNoticeLocked acts on the value of share.NoticeTag, which may be missing.
+func (s *shareSession) applyNoticeLocked(value []byte) {
+	if len(value) == 0 {
+		return
+	}
+	n := share.ParseNotice(value)
+	s.sendsNotices = true
+	s.hasSuspects = s.hasSuspects || (n.Suspects && !s.r.q.cfg.IgnoreSuspects)
+	s.r.noteDeliveriesMax(int(n.DeliveriesMax))
+	if n.NoLetterTopic {
+		s.r.declareLettersAgain()
+	}
+}
+
+// finishCallLocked completes a call's verdicts. On an error, broker and session disagree about locks and must restart.
+func (s *shareSession) finishCallLocked(call *shareCall, refused partErrors, lockMillis int32) (err error) {
+	if lockMillis > 0 {
+		s.lockDuration = time.Duration(lockMillis) * time.Millisecond
+	}
+	for i := range call.verdicts {
+		v := &call.verdicts[i]
+		cause := refused[v.Part]
+		if cause == nil {
+			if v.failed != nil {
+				v.failed.reportLocked(v)
+			}
+			v.finish(nil)
+			if v.renews != nil {
+				v.renews.lockedAt, v.renews.renewing = call.sent, false
+			}
+			continue
+		}
+
+		s.r.loseVerdict(v, cause)
+		if i == 0 || call.verdicts[i-1].Part != v.Part {
+			s.partitionFailedLocked(v.Part, cause)
+		}
+		if v.renews != nil {
+			v.renews.renewing = false
+		}
+		if errors.Is(cause, ErrInvalidRecordState) { // the verdicts sent with the bad one were refused too, and their locks would stay
+			err = fmt.Errorf("%w: %s", ErrLockLost, cause.Error())
+		}
+	}
+
+	clear(call.verdicts)
+	if cap(s.verdicts) == 0 {
+		s.verdicts = call.verdicts[:0]
+	}
+	return err
+}
+
+func (s *shareSession) partitionFailedLocked(part share.Part, cause error) {
+	s.paused = true
+	s.r.reportLasting(&s.partitionFailures, fmt.Errorf("%s: %w", TopicPartition{s.member.topic, part.Index}, cause))
+	s.r.q.c.cluster.RefreshSoon(s.member.topic)
+	switch code, _ := errors.AsType[Error](cause); code {
+	case ErrTopicAuthorizationFailed, ErrCorruptMessage:
+		s.member.failLocked(fmt.Errorf("%s: %w", TopicPartition{s.member.topic, part.Index}, cause))
+	case ErrNotLeaderOrFollower, ErrFencedLeaderEpoch, ErrUnknownTopicID, ErrUnknownTopicOrPartition:
+		for _, l := range s.leases {
+			if l.Part == part {
+				l.loseLocked()
+			}
+		}
+	}
+}

@@ -1,0 +1,207 @@
+package mq
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// A Queue creates its own topics: one for each priority, and one for dead letters. It does so at first use, and again
+// if a topic is deleted while messages or receivers need it. The topics that it creates are "owned": they have a
+// setting that lets Queue.Delete delete them.
+
+// checkNames returns an error that names the field if a broker would refuse the queue's name or one of its topics.
+func (cfg QueueConfig) checkNames() error {
+	if len(cfg.Name) > backend.GroupNameMax {
+		return fmt.Errorf("mq: QueueConfig.Name has %d bytes, want %d at most", len(cfg.Name), backend.GroupNameMax)
+	}
+	check := func(field, topic string) error {
+		why := backend.CheckTopicName(topic)
+		if strings.HasPrefix(topic, "__") && field == "DeadLetters" {
+			why = "the topic name begins with __"
+		}
+		if why == "" {
+			return nil
+		}
+		return fmt.Errorf("mq: QueueConfig.%s: topic %.60q: %s: %w", field, topic, why, ErrInvalidTopicException)
+	}
+
+	topics := cfg.topics()
+	err := cmp.Or(check("Topic", topics[0]), check("Topic with Priorities", topics[len(topics)-1]))
+	if err == nil && cfg.DeadLetters != "" {
+		return check("DeadLetters", cfg.DeadLetters)
+	}
+	return err
+}
+
+// ensureTopic creates a topic if it is missing. It checks first, so an existing topic needs no Create permission.
+func (c *Client) ensureTopic(ctx context.Context, name string, configs map[string]string) error {
+	return c.retry(ctx, func() error {
+		resp, err := c.cluster.Metadata(ctx, []string{name}, false)
+		if err != nil {
+			return err
+		}
+		if len(resp.Topics) == 1 && resp.Topics[0].ErrorCode == 0 {
+			return nil
+		}
+		switch err := c.CreateTopic(ctx, TopicSpec{Name: name, Configs: configs}); {
+		case errors.Is(err, ErrTopicAlreadyExists):
+			return nil
+		case errors.Is(err, ErrUnknownOutcome):
+			return err
+		default:
+			return final(err)
+		}
+	})
+}
+
+// ensureOwnedTopic is ensureTopic for a topic that Queue.Delete may delete, if this call creates it.
+func (c *Client) ensureOwnedTopic(ctx context.Context, name string, configs map[string]string) error {
+	owned := map[string]string{share.KeyOwned: "true"}
+	maps.Copy(owned, configs)
+	return c.retry(ctx, func() error {
+		conn, err := c.cluster.AnyConn(ctx)
+		if err != nil {
+			return err
+		}
+		if conn.IsVivarium() {
+			if err := c.ensureTopic(ctx, name, owned); !errors.Is(err, ErrInvalidConfig) { // earlier releases refuse the key
+				return final(err)
+			}
+		}
+		return final(c.ensureTopic(ctx, name, configs))
+	})
+}
+
+// disownTopic keeps Queue.Delete from deleting a topic, if the client has the rights for that.
+func (c *Client) disownTopic(ctx context.Context, name string) {
+	if entries, _ := c.DescribeTopicConfigs(ctx, name); byName(entries)[share.KeyOwned].Value != "" {
+		_ = c.AlterTopicConfigs(ctx, name, ConfigChange{Name: share.KeyOwned, Delete: true})
+	}
+}
+
+// createTopics creates the queue's missing topics, at first use and whenever the client has seen one deleted.
+func (q *Queue) createTopics(ctx context.Context) error {
+	deleted := q.c.missing(q.topics...)
+	if deleted {
+		q.created.done.Store(false)
+	}
+	return q.created.do(func() error {
+		configs := map[string]string{}
+		if q.deletesFinished.Load() {
+			configs[share.KeyDeleteFinished] = "true"
+		}
+		for _, topic := range q.topics {
+			if err := q.ensureTopic(ctx, topic, configs); err != nil {
+				return fmt.Errorf("QueueConfig.Topic: %w", err)
+			}
+		}
+		if deleted {
+			return q.c.cluster.Refresh(ctx, q.topics...)
+		}
+		return nil
+	})
+}
+
+// metadataChanged creates deleted topics for the messages that wait for them. An idle queue leaves them deleted.
+func (q *Queue) metadataChanged() {
+	if q.sending.Load() > 0 && q.c.missing(q.topics...) {
+		q.topicsAgain.start(q.ctx, q.c, q.topics, q.createTopics)
+	}
+}
+
+// missing reports whether any of the topics does not exist, according to the client's metadata.
+func (c *Client) missing(topics ...string) bool {
+	view := c.cluster.View()
+	return slices.ContainsFunc(topics, func(name string) bool {
+		t := view.Topics.Get(name)
+		return t != nil && Error(t.ErrorCode) == ErrUnknownTopicOrPartition
+	})
+}
+
+const (
+	// redeclareAfter leaves an administrator who has deleted a topic the time to create it with other settings.
+	redeclareAfter = time.Second
+	// redeclarePause is the pause after a declaration has failed.
+	redeclarePause = 10 * time.Second
+)
+
+// redeclarer declares a topic again in the background, one attempt at a time.
+type redeclarer struct{ running atomic.Bool }
+
+// start calls declare soon, unless a call is under way. It does not block. A refresh of the topics follows, after
+// which the caller starts again if the topic is still missing.
+func (d *redeclarer) start(ctx context.Context, c *Client, topics []string, declare func(context.Context) error) {
+	if !d.running.CompareAndSwap(false, true) {
+		return
+	}
+	c.pool.Go(func() {
+		defer c.cluster.RefreshSoon(topics...)
+		defer d.running.Store(false)
+		if c.sleep(ctx, redeclareAfter) != nil {
+			return
+		}
+		if err := declare(ctx); err != nil && ctx.Err() == nil {
+			c.cfg.Logger.Warn("a topic that was deleted or changed cannot be declared again", "err", err)
+			_ = c.sleep(ctx, redeclarePause)
+		}
+	})
+}
+
+// letterBytes is roughly the most that a dead letter adds to the size of its message.
+const letterBytes = 8 << 10
+
+// letterConfigs returns the configuration of a new dead-letter topic that accepts the largest message of its source.
+func (c *Client) letterConfigs(ctx context.Context, source string) map[string]string {
+	return map[string]string{keyBatchBytesMax: strconv.Itoa(max(c.batchBytesMax(ctx, source), 1<<20) + letterBytes)}
+}
+
+const keyBatchBytesMax = "max.message.bytes"
+
+// batchBytesMax returns a topic's max.message.bytes, or about Kafka's default if the client cannot learn it.
+func (c *Client) batchBytesMax(ctx context.Context, topic string) int {
+	entries, _ := c.DescribeTopicConfigs(ctx, topic)
+	size, _ := strconv.ParseInt(byName(entries)[keyBatchBytesMax].Value, 10, 32)
+	return min(cmp.Or(int(size), 1<<20), math.MaxInt32-letterBytes)
+}
+
+// declareLetters makes the dead-letter topic meet KIP-1191's rules. Otherwise Apache Kafka logs and drops the letters.
+func (q *Queue) declareLetters(ctx context.Context, vivarium bool) error {
+	name := q.cfg.DeadLetters
+	if name == "" {
+		return nil
+	}
+	skipper := q.c.newBrokerSkipper(ctx, q.topics, vivarium)
+	for id := range q.c.cluster.View().Brokers {
+		asking, end := skipper.ask(ctx, id)
+		configs, _ := q.configsAt(asking, id, kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(id))) // most clients lack the permission
+		_ = end(nil, configs != nil)
+		if prefix := configs[share.KeyLetterPrefix]; !(vivarium && prefix.Default) && !strings.HasPrefix(name, prefix.Value) {
+			return fmt.Errorf("QueueConfig.DeadLetters is %q, and the brokers' %s is %q: %w", name, prefix.Name, prefix.Value, ErrInvalidConfig)
+		}
+	}
+
+	if err := q.ensureTopic(ctx, name, q.c.letterConfigs(ctx, q.cfg.Topic)); err != nil {
+		return fmt.Errorf("QueueConfig.DeadLetters: %w", err)
+	}
+	return q.c.retry(ctx, func() error {
+		entries, err := q.c.DescribeTopicConfigs(ctx, name)
+		if err != nil || slices.ContainsFunc(entries, func(e ConfigEntry) bool { return e.Name == share.KeyTakesLetters && e.Value == "true" }) {
+			return err
+		}
+		return q.c.AlterTopicConfigs(ctx, name, ConfigChange{Name: share.KeyTakesLetters, Value: "true"})
+	})
+}

@@ -1,0 +1,81 @@
+package mq
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"time"
+)
+
+// Queue.Receive runs QueueConfig.Concurrency workers. Each takes the next message with its lock (a lease), calls the
+// handler, and settles the message with the result. Go cannot stop a handler that ignores its time limit, so a new
+// worker takes its place, and the old one ends when the handler returns.
+
+// abandonedMax bounds the handlers of one Receive that have overrun their time limit and were replaced. Further
+// handlers are not replaced, so that handlers that never return cannot use up the memory.
+const abandonedMax = 100
+
+// workers are the goroutines that run the handlers of one Receive.
+type workers struct {
+	r         *receiver
+	handle    func(context.Context, *Message) error
+	left      atomic.Int32
+	done      chan struct{} // closed when none is left
+	abandoned int           // guarded by receiver.mu
+}
+
+// run handles messages until the receiver stops, or until another goroutine has taken this one's place.
+func (w *workers) run() {
+	r, replaced := w.r, false
+	defer func() {
+		if !replaced && w.left.Add(-1) == 0 {
+			close(w.done)
+		}
+	}()
+	r.q.handlers.run(func() {
+		for l, _ := r.next(false); l != nil; l, _ = r.next(true) {
+			if r.q.cfg.HandlerTimeout == 0 {
+				l.settle(w.call(l), nil)
+			} else if replaced = w.handleOrLeave(l); replaced {
+				return
+			}
+		}
+	})
+}
+
+var errHandlerExited = errors.New("a handler has called runtime.Goexit")
+
+// call returns the handler's result. A handler that ends its goroutine instead, as t.Fatal does, fails its message and
+// stops the receiver, which would otherwise renew the lock for ever.
+func (w *workers) call(l *lease) error {
+	returned := false
+	defer func() {
+		if !returned {
+			l.settle(errHandlerExited, nil)
+			w.r.fail(errHandlerExited)
+		}
+	}()
+	err := callRecovering(&l.ctx, w.r.q.c, w.handle, &l.message)
+	returned = true
+	return err
+}
+
+// handleOrLeave handles a message under a time limit, and reports whether the handler overran it and was replaced.
+func (w *workers) handleOrLeave(l *lease) bool {
+	r := w.r
+	returned := false
+	replaced := false
+	defer time.AfterFunc(r.q.abandonAfter(), func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		if replaced = !returned && w.abandoned < max(abandonedMax, r.q.cfg.Concurrency); replaced {
+			w.abandoned++
+			go w.run()
+		}
+	}).Stop()
+	l.settle(w.call(l), nil)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	returned, w.abandoned = true, w.abandoned-btoi(replaced)
+	return replaced
+}
