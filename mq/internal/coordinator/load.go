@@ -8,6 +8,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
 )
 
+// A broker that becomes the leader of a coordinator's partition rebuilds the state machine by replaying the partition's
+// whole log. Until then its Shard refuses requests with COORDINATOR_LOAD_IN_PROGRESS.
+
 const (
 	// loadBytes is the size of one read during loading.
 	loadBytes = 1 << 20
@@ -31,7 +34,7 @@ func (s *Shard[M]) awaitReplicated() bool {
 // load replays the partition into a new machine, without the mutex since nobody else calls it yet, and opens the shard.
 func (s *Shard[M]) load() error {
 	m := s.cfg.New()
-	show := s.batchLoader(m)
+	loadBatch := s.batchLoader(m)
 	start, end := s.log.Bounds()
 	var buf []byte
 	for next := start; next < end; {
@@ -39,7 +42,7 @@ func (s *Shard[M]) load() error {
 		if buf, err = s.log.Read(buf[:0], next, loadBytes, end); err != nil {
 			return err
 		}
-		after, err := codec.EachBatch(buf, next, func(h *batch.Header, b []byte) error { return show(h, b, next) })
+		after, err := codec.EachBatch(buf, next, func(h *batch.Header, b []byte) error { return loadBatch(h, b, next) })
 		if after == next {
 			if err != nil {
 				return err
@@ -76,7 +79,7 @@ func (s *Shard[M]) load() error {
 // batchLoader returns a function that loads a batch's records from an offset on. Only an fsm.Transactional gets
 // transactional records and markers.
 func (s *Shard[M]) batchLoader(m M) func(h *batch.Header, b []byte, from int64) error {
-	passed := func(offset int64, err error) {
+	logSkipped := func(offset int64, err error) {
 		if err != nil {
 			s.cfg.Logger.Warn("a record of a coordinator's state is passed over", "partition", s.partition, "offset", offset, "err", err)
 		}
@@ -90,12 +93,12 @@ func (s *Shard[M]) batchLoader(m M) func(h *batch.Header, b []byte, from int64) 
 		}
 		switch {
 		case !h.IsControl() && !h.IsTransactional():
-			return codec.Records(h, b, from, func(offset int64, key, value []byte) { passed(offset, m.Load(offset, key, value)) })
+			return codec.Records(h, b, from, func(offset int64, key, value []byte) { logSkipped(offset, m.Load(offset, key, value)) })
 		case txns == nil:
 			return nil
 		case !h.IsControl():
 			return codec.Records(h, b, from, func(offset int64, key, value []byte) {
-				passed(offset, txns.LoadTxn(offset, h.ProducerID, key, value))
+				logSkipped(offset, txns.LoadTxn(offset, h.ProducerID, key, value))
 			})
 		}
 		marker, err := batch.ParseMarker(*h, b)

@@ -9,6 +9,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
+// This file carries a state machine's writes to its partition. One goroutine at a time joins queued writes into a batch
+// and appends it, without waiting for the replication of earlier batches. The machine learns of successful writes in
+// log order.
+
 // Log is a partition's log on its leader. Its values are comparable.
 type Log interface {
 	// Bounds returns the log start offset and the log end offset.
@@ -46,6 +50,7 @@ func (s *Shard[M]) run() {
 			return
 		}
 	}
+
 	for {
 		select {
 		case <-s.wake:
@@ -135,6 +140,7 @@ func (s *Shard[M]) written(a *appended, offset int64, code kerr.Code) {
 		s.mu.Unlock()
 		return
 	}
+
 	a.offset = offset
 	if code != kerr.None {
 		s.mu.appended = slices.DeleteFunc(s.mu.appended, func(other *appended) bool { return other == a })

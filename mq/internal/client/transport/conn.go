@@ -17,6 +17,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
+// A request takes this way through a connection:
+//
+//  1. submit gives it a correlation id, and adds it to the pending calls. During a new SASL login it is held back.
+//  2. The caller writes it, if that cannot block. Otherwise the flush goroutine does.
+//  3. The read goroutine matches the response to its call, and runs the callback.
+//
+// Any failure closes the connection, and fails all its calls.
+
 const (
 	coalesceBytes = 64 << 10 // frames are joined into writes of up to this size
 	responseChunk = 4 << 20  // what a new connection allocates for a response before its bytes have arrived
@@ -27,15 +35,15 @@ const (
 //
 // At most one flush goroutine runs at a time, so requests that are queued during a write leave together in the next.
 type Conn struct {
-	pool   *Pool
-	key    connKey
-	conn   net.Conn
-	now    nowait.Conn // writes to conn without blocking; nil if conn cannot do that
-	memory wire.Steady // for Decode, which runs on the reading goroutine
+	pool         *Pool
+	key          connKey
+	conn         net.Conn
+	nonblocking  nowait.Conn // writes to conn without blocking; nil if conn cannot do that
+	decodeMemory wire.Steady // for Decode, which runs on the reading goroutine
 
 	heard   atomic.Bool  // bytes have arrived since Pool.watch looked
-	silence atomic.Int64 // see age
-	fed     atomic.Bool  // see Fed
+	silence atomic.Int64 // a time.Duration: for how long a response was awaited and nothing arrived
+	fed     atomic.Bool  // a fetch has brought records since Pool.watch looked
 
 	// negotiate sets these before the connection is shared.
 	versions       map[int16]VersionRange
@@ -65,7 +73,7 @@ type Conn struct {
 // outgoing is a request that has no correlation id yet.
 type outgoing struct {
 	f       *Frame
-	slow    time.Duration       // without a response by then, the broker becomes a suspect
+	slow    time.Duration       // without a response by then, the client asks other brokers for metadata
 	timeout time.Duration       // without a response by then, the connection fails
 	done    func([]byte, error) // nil if the request has no response
 }
@@ -115,7 +123,7 @@ func (c *Conn) Throttle(d time.Duration) {
 
 // start begins to read responses.
 func (c *Conn) start() {
-	c.now, _ = nowait.New(c.conn)
+	c.nonblocking, _ = nowait.New(c.conn)
 	if c.key.class < 0 {
 		c.mu.unordered = map[int32]pendingCall{}
 	}
@@ -123,9 +131,9 @@ func (c *Conn) start() {
 }
 
 // submit writes or queues a request, or holds it back during a login. The calling goroutine writes a small request
-// itself if prompt is set or no other request is in flight.
-func (c *Conn) submit(s outgoing, prompt bool) error {
-	f := s.f
+// itself if writeNow is set or no other request is in flight.
+func (c *Conn) submit(req outgoing, writeNow bool) error {
+	f := req.f
 	if f.err != nil {
 		return f.err
 	}
@@ -139,13 +147,13 @@ func (c *Conn) submit(s outgoing, prompt bool) error {
 		f.release()
 		return err
 	}
-	if c.mu.reauthAt.IsZero() || !c.holdLocked(s, now) {
-		mayWrite := c.now != nil && s.done != nil && !c.mu.flushing
-		urgent := prompt || len(c.mu.pending) == 0
+	if c.mu.reauthAt.IsZero() || !c.holdLocked(req, now) {
+		mayWrite := c.nonblocking != nil && req.done != nil && !c.mu.flushing
+		urgent := writeNow || len(c.mu.pending) == 0
 		if mayWrite && urgent && len(f.b) <= coalesceBytes {
-			c.writeNowLocked(s, now)
+			c.writeNowLocked(req, now)
 		} else {
-			c.enqueueLocked(s, now)
+			c.enqueueLocked(req, now)
 		}
 	}
 	c.mu.Unlock()
@@ -154,25 +162,25 @@ func (c *Conn) submit(s outgoing, prompt bool) error {
 
 // writeNowLocked avoids starting a flush goroutine for a single frame. It writes as much as the connection accepts
 // without blocking, and leaves the rest, and any error, to flush. It releases the mutex during the write.
-func (c *Conn) writeNowLocked(s outgoing, now time.Time) {
+func (c *Conn) writeNowLocked(req outgoing, now time.Time) {
 	c.mu.flushing = true
-	c.enqueueLocked(s, now)
+	c.enqueueLocked(req, now)
 	c.mu.out = slices.Delete(c.mu.out, 0, 1)
 	c.mu.Unlock()
-	n, _ := c.now.WriteNow(s.f.b)
+	n, _ := c.nonblocking.WriteNow(req.f.b)
 	c.mu.Lock()
 	c.mu.flushing = false
-	if s.f.b = s.f.b[:copy(s.f.b, s.f.b[n:])]; len(s.f.b) > 0 && c.mu.err == nil {
-		c.mu.out = slices.Insert(c.mu.out, 0, s.f)
+	if req.f.b = req.f.b[:copy(req.f.b, req.f.b[n:])]; len(req.f.b) > 0 && c.mu.err == nil {
+		c.mu.out = slices.Insert(c.mu.out, 0, req.f)
 	} else {
-		s.f.release()
+		req.f.release()
 	}
 	c.startFlushLocked()
 }
 
 // enqueueLocked assigns the next correlation id to a request and queues it for flush.
-func (c *Conn) enqueueLocked(s outgoing, now time.Time) {
-	f := s.f
+func (c *Conn) enqueueLocked(req outgoing, now time.Time) {
+	f := req.f
 	if c.mu.throttledUntil.After(now) {
 		now = c.mu.throttledUntil
 	}
@@ -180,12 +188,13 @@ func (c *Conn) enqueueLocked(s outgoing, now time.Time) {
 	if key := f.key(); key == kmsg.Fetch || key == kmsg.ShareFetch {
 		c.mu.fetched = true
 	}
+
 	binary.BigEndian.PutUint32(f.b[correlationOffset:], uint32(c.mu.correlation))
 	c.mu.out = append(c.mu.out, f)
-	f.timeout = s.timeout
-	if s.done != nil {
+	f.timeout = req.timeout
+	if req.done != nil {
 		f.timeout = 0 // the pool watches the deadline of the pending call instead
-		call := pendingCall{c.mu.correlation, now.Add(s.slow), now.Add(s.timeout), s.done}
+		call := pendingCall{c.mu.correlation, now.Add(req.slow), now.Add(req.timeout), req.done}
 		if c.overtakes(f.key()) {
 			c.mu.unordered[call.correlation] = call
 		} else {
@@ -330,6 +339,7 @@ func (c *Conn) take(correlation int32) (pendingCall, bool) {
 		delete(c.mu.unordered, correlation)
 		return call, true
 	}
+
 	if c.mu.head == len(c.mu.pending) || c.mu.pending[c.mu.head].correlation != correlation {
 		return pendingCall{}, false
 	}
@@ -373,10 +383,10 @@ func (c *Conn) Fail(err error) {
 	for _, call := range pending {
 		call.done(nil, err)
 	}
-	for _, s := range held {
-		s.f.finish(NotSent(err))
-		if s.done != nil {
-			s.done(nil, NotSent(err))
+	for _, req := range held {
+		req.f.finish(NotSent(err))
+		if req.done != nil {
+			req.done(nil, NotSent(err))
 		}
 	}
 }

@@ -77,9 +77,9 @@ func AuthenticationFailed(err error) bool {
 // so the client sends larger requests anyway.
 const otherRequestBytesMax = 4 << 20
 
-// blameSize makes err permanent if the broker closed the connection on an oversized request. That is how brokers reject
-// one, so a retry would fail in the same way.
-func blameSize(err error, req kmsg.Request, size int) error {
+// explainOversized makes err permanent if the broker closed the connection on an oversized request. That is how brokers
+// reject one, so a retry would fail in the same way.
+func explainOversized(err error, req kmsg.Request, size int) error {
 	oversized := err != nil && size > otherRequestBytesMax && req.Key() != int16(kmsg.Produce)
 	if !oversized || errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, net.ErrClosed) {
 		return err

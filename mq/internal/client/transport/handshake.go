@@ -20,6 +20,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
+// A new connection is dialed, secured with TLS, asked for its versions (ApiVersions) and logged in with SASL, before
+// the pool hands it out. When its SASL session is about to expire, it logs in again, and holds other requests back
+// meanwhile.
+
 // The versions of ApiVersions that a connection may begin with.
 const (
 	apiVersionsDefault  = 3
@@ -41,18 +45,20 @@ func (p *Pool) dial(ctx context.Context, key connKey, version int16) (*Conn, err
 	if err != nil {
 		return nil, err
 	}
+
 	c := &Conn{pool: p, key: key, conn: nc}
 	c.start()
-	again, err := c.negotiate(ctx, version, p.cluster.expectedAt(key))
+	mayRetryOlder, err := c.negotiate(ctx, version, p.cluster.expectedAt(key))
 	if err == nil && p.login != nil {
 		err = c.logIn(ctx)
 	}
+
 	if err == nil {
 		p.cfg.Logger.LogAttrs(ctx, slog.LevelDebug, "mq client: connected", slog.String("broker", key.addr))
 		return c, nil
 	}
 	c.Fail(err)
-	tryOlder := again && version > 0
+	tryOlder := mayRetryOlder && version > 0
 	if tryOlder && ctx.Err() == nil && !AuthenticationFailed(err) {
 		return p.dial(ctx, key, 0) // a broker from before KIP-511 closes the connection on an unknown version
 	}
@@ -62,8 +68,9 @@ func (p *Pool) dial(ctx context.Context, key connKey, version int16) (*Conn, err
 // ProcessToken stands for this process in wire.LifeTag.
 var ProcessToken = rand.Text()
 
-// negotiate learns the broker's versions. again reports that an older ApiVersions on a new connection may succeed.
-func (c *Conn) negotiate(ctx context.Context, version int16, want brokerIdentity) (again bool, err error) {
+// negotiate learns the broker's versions. mayRetryOlder reports that an older ApiVersions on a new connection may
+// succeed.
+func (c *Conn) negotiate(ctx context.Context, version int16, want brokerIdentity) (mayRetryOlder bool, err error) {
 	cfg, addr := &c.pool.cfg, c.key.addr
 	req := kmsg.NewPtrApiVersionsRequest()
 	req.ClientSoftwareName, req.ClientSoftwareVersion = "vivarium", "0"
@@ -78,7 +85,7 @@ func (c *Conn) negotiate(ctx context.Context, version int16, want brokerIdentity
 
 	for {
 		req.SetVersion(version)
-		body, err := newMailbox().exchange(ctx, c, req, cfg.RequestTimeout, cfg.RequestTimeout)
+		body, err := newResponseSlot().exchange(ctx, c, req, cfg.RequestTimeout, cfg.RequestTimeout)
 		if err != nil {
 			return true, err
 		}
@@ -130,10 +137,11 @@ func (c *Conn) logIn(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("mq: log in at %s: %w", c.key.addr, err)
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, s := range c.mu.held {
-		c.enqueueLocked(s, time.Now())
+	for _, req := range c.mu.held {
+		c.enqueueLocked(req, time.Now())
 	}
 	c.mu.held, c.mu.reauthAt = nil, reauthAt
 	return nil
@@ -153,11 +161,11 @@ func (c *Conn) reauthenticate(last time.Time) {
 
 // holdLocked holds a request back, and returns true, if the SASL session is about to expire. The first such request
 // starts the new login.
-func (c *Conn) holdLocked(s outgoing, now time.Time) bool {
-	if key := s.f.key(); now.Before(c.mu.reauthAt) || key == kmsg.SASLHandshake || key == kmsg.SASLAuthenticate {
+func (c *Conn) holdLocked(req outgoing, now time.Time) bool {
+	if key := req.f.key(); now.Before(c.mu.reauthAt) || key == kmsg.SASLHandshake || key == kmsg.SASLAuthenticate {
 		return false
 	}
-	if c.mu.held = append(c.mu.held, s); len(c.mu.held) == 1 {
+	if c.mu.held = append(c.mu.held, req); len(c.mu.held) == 1 {
 		last := now
 		for _, call := range c.mu.pending[c.mu.head:] {
 			if call.deadline.After(last) {

@@ -16,6 +16,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
+// This file turns requests into frames and responses into values: it chooses the version, encodes, waits for the
+// response and decodes it. conn.go moves the bytes.
+
 const (
 	frameHeaderBytes  = 4         // the length prefix of every request and response
 	correlationOffset = 4 + 2 + 2 // of the correlation id in a request frame
@@ -82,6 +85,7 @@ func (c *Conn) Encode(req kmsg.Request) *Frame {
 	if req.IsFlexible() {
 		b = append(b, 0)
 	}
+
 	f.b, f.timeout = req.AppendTo(b), 0
 	if f.b == nil {
 		return &Frame{err: wire.EncodeError(req)}
@@ -135,7 +139,7 @@ func (c *Conn) RoundTrip(ctx context.Context, req kmsg.Request, wait time.Durati
 
 // RoundTripAsIs is RoundTrip in the version that req already has.
 func (c *Conn) RoundTripAsIs(ctx context.Context, req kmsg.Request, wait time.Duration) (kmsg.Response, error) {
-	body, err := newMailbox().exchange(ctx, c, req, wait+slowAfter, wait+c.pool.cfg.RequestTimeout)
+	body, err := newResponseSlot().exchange(ctx, c, req, wait+slowAfter, wait+c.pool.cfg.RequestTimeout)
 	if err != nil {
 		return nil, err
 	}
@@ -145,7 +149,7 @@ func (c *Conn) RoundTripAsIs(ctx context.Context, req kmsg.Request, wait time.Du
 // Poller makes one round trip after another, and reuses its memory for them. The zero value is ready to use. It is not
 // safe for concurrent use.
 type Poller struct {
-	box    mailbox
+	slot   responseSlot
 	memory wire.Steady
 }
 
@@ -155,26 +159,28 @@ func (p *Poller) RoundTrip(ctx context.Context, c *Conn, req kmsg.Request, wait 
 	if err := cmp.Or(c.SetVersion(req), ctx.Err()); err != nil {
 		return nil, err
 	}
-	if p.box.responses == nil {
-		p.box = newMailbox()
+	if p.slot.responses == nil {
+		p.slot = newResponseSlot()
 	}
-	body, err := p.box.exchange(ctx, c, req, wait+slowAfter, wait+c.pool.cfg.RequestTimeout)
+
+	body, err := p.slot.exchange(ctx, c, req, wait+slowAfter, wait+c.pool.cfg.RequestTimeout)
 	if err != nil {
 		if ctx.Err() != nil {
-			p.box = mailbox{}
+			p.slot = responseSlot{}
 			c.Fail(context.Canceled)
 		}
 		return nil, err
 	}
+
 	if resp := c.decodeInto(&p.memory, req.Key(), req.GetVersion(), body); resp != nil {
 		return resp, nil
 	}
 	return c.decode(req, body, true)
 }
 
-// mailbox passes responses, one at a time, from a connection's reader to a waiting caller. It must not be reused once a
-// context has ended a wait, because that response may still arrive.
-type mailbox struct {
+// responseSlot passes responses, one at a time, from a connection's reader to a waiting caller. It must not be reused
+// once a context has ended a wait, because that response may still arrive.
+type responseSlot struct {
 	responses chan rawResponse
 	put       func([]byte, error)
 }
@@ -184,21 +190,21 @@ type rawResponse struct {
 	err  error
 }
 
-func newMailbox() mailbox {
+func newResponseSlot() responseSlot {
 	responses := make(chan rawResponse, 1)
-	return mailbox{responses, func(body []byte, err error) { responses <- rawResponse{body, err} }}
+	return responseSlot{responses, func(body []byte, err error) { responses <- rawResponse{body, err} }}
 }
 
 // exchange sends req and returns the body of the response. slow and timeout are those of outgoing.
-func (box mailbox) exchange(ctx context.Context, c *Conn, req kmsg.Request, slow, timeout time.Duration) ([]byte, error) {
+func (s responseSlot) exchange(ctx context.Context, c *Conn, req kmsg.Request, slow, timeout time.Duration) ([]byte, error) {
 	f := c.Encode(req)
 	size := len(f.b) - frameHeaderBytes
-	if err := c.submit(outgoing{f, slow, timeout, box.put}, false); err != nil {
+	if err := c.submit(outgoing{f, slow, timeout, s.put}, false); err != nil {
 		return nil, NotSent(err)
 	}
 	select {
-	case r := <-box.responses:
-		return r.body, blameSize(r.err, req, size)
+	case r := <-s.responses:
+		return r.body, explainOversized(r.err, req, size)
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
@@ -207,7 +213,7 @@ func (box mailbox) exchange(ctx context.Context, c *Conn, req kmsg.Request, slow
 // Decode decodes the body that a callback of Send or SendNow was given, and must be called from that callback. The
 // response aliases body, and is valid until the callback returns. It knows Produce and the two share requests.
 func (c *Conn) Decode(key, version int16, body []byte) (kmsg.Response, error) {
-	if resp := c.decodeInto(&c.memory, key, version, body); resp != nil {
+	if resp := c.decodeInto(&c.decodeMemory, key, version, body); resp != nil {
 		return resp, nil
 	}
 	var req kmsg.Request // kmsg.RequestForKey would link the code of every API into each client
@@ -246,6 +252,7 @@ func (c *Conn) decode(req kmsg.Request, body []byte, alias bool) (kmsg.Response,
 		}
 		body = rest
 	}
+
 	decode := wire.Decode
 	if alias {
 		decode = wire.DecodeAlias

@@ -13,6 +13,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
+// This file chooses the broker for a request that any broker can serve, such as Metadata. A broker may be down, slow,
+// or cut off from its cluster and so have stale metadata. The client has three defences:
+//
+//   - Hedging: if a broker does not respond soon, the next is asked as well.
+//   - Suspicion: a broker that was recently slow or wrong (Suspect) is asked after the others.
+//   - Rotation: checks of the metadata go to a few brokers in turn, so that one stale broker cannot hide a change.
+
 const (
 	// hedgeAfter is how long RequestAny waits for a broker before it asks the next one as well.
 	hedgeAfter = 200 * time.Millisecond
@@ -42,7 +49,7 @@ func (c *Cluster) RequestAny(ctx context.Context, build func() kmsg.Request) (km
 // the others, connected or not: one that is cut off from its cluster responds promptly, but with stale metadata.
 func (c *Cluster) RequestOther(ctx context.Context, addr string, build func() kmsg.Request) (kmsg.Response, error) {
 	addrs := c.candidates()
-	best := c.best(addrs)
+	best := c.rotationSize(addrs)
 	if i := slices.Index(addrs, addr); i >= 0 {
 		addrs = append(slices.Delete(addrs, i, i+1), addr)
 		if i < best {
@@ -57,8 +64,8 @@ func (c *Cluster) RequestOther(ctx context.Context, addr string, build func() km
 	return resp, err
 }
 
-// best returns how many of the leading candidates take part in the rotation.
-func (c *Cluster) best(addrs []string) int {
+// rotationSize returns how many of the leading candidates take part in the rotation.
+func (c *Cluster) rotationSize(addrs []string) int {
 	return min(len(addrs), max(len(c.View().Brokers), 1), rotationMax)
 }
 
@@ -67,7 +74,7 @@ func (c *Cluster) rotated() []string {
 	addrs := c.candidates()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	slices.SortStableFunc(addrs[:c.best(addrs)], func(a, b string) int { return cmp.Compare(c.mu.turns[a], c.mu.turns[b]) })
+	slices.SortStableFunc(addrs[:c.rotationSize(addrs)], func(a, b string) int { return cmp.Compare(c.mu.turns[a], c.mu.turns[b]) })
 	c.takeTurnLocked(addrs[0]) // also if it does not respond
 	return addrs
 }
@@ -164,13 +171,20 @@ func (c *Cluster) crossCheck() {
 	}
 }
 
-// left reports whether an address that the metadata does not list is that of a former or a suspected broker. Any other
-// may be another name of a live one.
-func (c *Cluster) left(addr string) bool {
+// hasLeft reports whether an address that the metadata does not list is that of a former or a suspected broker. Any
+// other may be another name of a live one.
+func (c *Cluster) hasLeft(addr string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.mu.listed[addr] || time.Since(c.mu.suspected[addr]) < suspectTime
 }
+
+// The ranks of addresses; lower ones are asked first. rankUnconnected is added to the others.
+const (
+	rankUnconnected = 1 << iota
+	rankSuspected
+	rankLeft
+)
 
 // candidates returns the addresses to ask: connected ones first, then suspected ones, and last those of brokers that
 // have left, which may be running but cut off. Among brokers of equal rank the first is random.
@@ -182,7 +196,7 @@ func (c *Cluster) candidates() []string {
 	for _, id := range slices.Sorted(maps.Keys(brokers)) {
 		addrs = append(addrs, brokers[id])
 		if time.Since(c.mu.suspected[brokers[id]]) < suspectTime {
-			rank[brokers[id]] = 2
+			rank[brokers[id]] = rankSuspected
 		}
 	}
 	c.mu.Unlock()
@@ -202,11 +216,11 @@ func (c *Cluster) candidates() []string {
 		addrs = append(addrs, *last)
 	}
 	for i, addr := range addrs {
-		if i >= listed && c.left(addr) {
-			rank[addr] = 4
+		if i >= listed && c.hasLeft(addr) {
+			rank[addr] = rankLeft
 		}
 		if !c.pool.connected(addr) {
-			rank[addr] |= 1
+			rank[addr] |= rankUnconnected
 		}
 	}
 	slices.SortStableFunc(addrs, func(a, b string) int { return rank[a] - rank[b] })

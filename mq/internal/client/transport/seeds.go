@@ -26,6 +26,7 @@ func ParseSeeds(seeds []string, protocol string) (addrs []string, err error) {
 			addrs = append(addrs, addr)
 		}
 	}
+
 	if len(addrs) == 0 {
 		return nil, fmt.Errorf("mq: ClientConfig.Seeds is empty")
 	}
@@ -47,12 +48,14 @@ func parseSeed(seed, protocol string) (string, error) {
 		}
 		seed = rest
 	}
+
 	if ip, err := netip.ParseAddr(unbracketed(seed)); err == nil {
 		return net.JoinHostPort(ip.String(), defaultPort), nil
 	}
 	if !strings.Contains(seed, ":") {
 		seed += ":" + defaultPort
 	}
+
 	host, port, err := net.SplitHostPort(seed)
 	switch n, portErr := strconv.ParseUint(port, 10, 16); {
 	case err != nil:

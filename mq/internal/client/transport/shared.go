@@ -16,6 +16,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
+// A client may have thousands of queue receivers, each with a share session that long-polls a broker. Kafka's protocol
+// responds in order, so each would need a connection. On a shared connection, vivarium's brokers respond to share
+// requests out of order, so many sessions can use it.
+
 // sharedClasses is how many shared connections a client has to one broker. Each has one reader on either side, so with
 // several, busy queues use several processors.
 const sharedClasses = 4

@@ -10,6 +10,9 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 )
 
+// A client keeps metadata only for the topics that it uses. Producers, consumers and queues register theirs with Track.
+// This file collects the topics that the next refresh must ask for, and finds the users to notify afterwards.
+
 // trackedTopic is a topic whose metadata somebody uses.
 type trackedTopic struct {
 	users     map[*topicUser]struct{}
@@ -141,12 +144,14 @@ func (c *Cluster) publishLocked(w scope, requested []string, resp *kmsg.Metadata
 	for _, addr := range v.Brokers {
 		c.mu.listed[addr] = true
 	}
+
 	if !maps.Equal(before.Brokers, v.Brokers) || before.ClusterID != v.ClusterID {
 		if len(requested) < len(c.mu.topics) && !w.all && !w.periodic { // the other topics may have new leaders too
 			c.wantLocked(nil)
 		}
 		w.all, requested = true, slices.Collect(maps.Keys(c.mu.topics))
 	}
+
 	users = map[*topicUser]struct{}{}
 	for _, name := range requested {
 		t := c.mu.topics[name]

@@ -116,6 +116,7 @@ func mergeTopic(old *Topic, t *kmsg.MetadataResponseTopic) *Topic {
 		kept.ErrorCode = t.ErrorCode
 		return &kept
 	}
+
 	next := &Topic{ID: t.TopicID, ErrorCode: t.ErrorCode, Partitions: Partitions(t)}
 	next.rewinds = make([]int, len(next.Partitions))
 	if old == nil || old.ID != next.ID {

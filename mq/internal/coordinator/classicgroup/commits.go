@@ -9,6 +9,11 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
+// This file commits, fetches and deletes a group's offsets. Each change is a record in __consumer_offsets, and a
+// deletion is a tombstone. Memory changes only when the record is replicated, so a client never reads an offset that
+// the next coordinator would lack. Groups of other protocols (Keeper) store their offsets here too, but validate their
+// own commits.
+
 // OffsetCommit is one offset to commit.
 type OffsetCommit struct {
 	TopicPartition
@@ -24,7 +29,8 @@ type Commit struct {
 	Epochs bool
 	// Retention is how long to keep the offsets, in milliseconds; if not positive, the broker's setting applies.
 	Retention int64
-	// Renewal leaves out the offsets that the group does not have, or that are being replaced or deleted.
+	// Renewal is set if the client only wants to keep its offsets from expiring. The commit then leaves out the offsets
+	// that the group does not have, or that are being replaced or deleted.
 	Renewal bool
 	Offsets []OffsetCommit
 }
@@ -50,7 +56,7 @@ func (g *Groups) commit(now int64, token fsm.Token, c Commit, txn *fsm.Txn) {
 		}
 	}
 
-	code := g.validate(now, &c, txn != nil)
+	code := g.validateCommit(now, &c, txn != nil)
 	if code == kerr.None && len(g.writes) >= writesMax {
 		code = kerr.CoordinatorNotAvailable
 	}
@@ -74,7 +80,7 @@ func (g *Groups) commit(now int64, token fsm.Token, c Commit, txn *fsm.Txn) {
 	if txn != nil {
 		g.txn(txn.Producer).writes++
 	}
-	w.then = func(offset int64, code kerr.Code) { g.stored(c, txn, offset, code) }
+	w.then = func(offset int64, code kerr.Code) { g.applyCommit(c, txn, offset, code) }
 	g.write(w, records...)
 }
 
@@ -84,7 +90,7 @@ func (g *Groups) renewable(name string, offsets []OffsetCommit) []OffsetCommit {
 	if e == nil {
 		return nil
 	}
-	changing := g.committing()
+	changing := g.commitsInFlight()
 	for _, w := range g.writes {
 		for _, erased := range w.erases {
 			changing[erased] = true
@@ -97,8 +103,8 @@ func (g *Groups) renewable(name string, offsets []OffsetCommit) []OffsetCommit {
 	})
 }
 
-// validate checks whether the offsets may be committed.
-func (g *Groups) validate(now int64, c *Commit, inTxn bool) kerr.Code {
+// validateCommit checks whether the offsets may be committed.
+func (g *Groups) validateCommit(now int64, c *Commit, inTxn bool) kerr.Code {
 	if k := g.keeper(c.Group); k != nil {
 		g.now = now
 		return k.ValidateCommit(c, inTxn)
@@ -119,16 +125,17 @@ func (g *Groups) validate(now int64, c *Commit, inTxn bool) kerr.Code {
 	return e.group.ValidateCommit(c.Member, c.Instance, c.Generation)
 }
 
-// stored applies the outcome of a commit's write at offset.
-func (g *Groups) stored(c Commit, in *fsm.Txn, offset int64, code kerr.Code) {
+// applyCommit applies the outcome of a commit's write at offset.
+func (g *Groups) applyCommit(c Commit, in *fsm.Txn, offset int64, code kerr.Code) {
 	if code == kerr.None {
 		e := g.entry(c.Group) // an earlier record may have deleted the group
 		for i := range c.Offsets {
-			o, at := &c.Offsets[i], offset+int64(i)
+			o := &c.Offsets[i]
+			at := offset + int64(i)
 			if in == nil {
 				e.offsets.Set(o.TopicPartition, o.Offset, at)
 			} else {
-				g.pend(in.Producer, groupPartition{c.Group, o.TopicPartition}, committed{o.Offset, at})
+				g.addPending(in.Producer, groupPartition{c.Group, o.TopicPartition}, committed{o.Offset, at})
 			}
 		}
 	}
@@ -150,7 +157,7 @@ func (g *Groups) Committed(name string, partitions []TopicPartition, stable bool
 
 	unstable := map[TopicPartition]bool{}
 	if stable {
-		for c := range g.committing() {
+		for c := range g.commitsInFlight() {
 			if c.group == name {
 				unstable[c.TopicPartition] = true
 			}
@@ -175,8 +182,8 @@ func (g *Groups) Committed(name string, partitions []TopicPartition, stable bool
 	return out
 }
 
-// committing returns the offsets being committed, which a tombstone queued now would follow in the log.
-func (g *Groups) committing() map[groupPartition]bool {
+// commitsInFlight returns the offsets being committed, which a tombstone queued now would follow in the log.
+func (g *Groups) commitsInFlight() map[groupPartition]bool {
 	out := map[groupPartition]bool{}
 	for _, w := range g.writes {
 		for _, c := range w.commits {
@@ -202,7 +209,7 @@ func (g *Groups) Delete(now int64, token fsm.Token, name string) {
 		}
 	}
 	slices.SortFunc(old, TopicPartition.compare)
-	g.erase(token, name, slices.Compact(old), true)
+	g.writeTombstones(token, name, slices.Compact(old), true)
 }
 
 // DeleteOffsets deletes offsets, except in subscribed topics. It returns a code for each; the reply is the group's
@@ -230,7 +237,7 @@ func (g *Groups) DeleteOffsets(now int64, token fsm.Token, name string, partitio
 	if len(old) == 0 {
 		g.reply(token, code)
 	} else {
-		g.erase(token, name, old, false)
+		g.writeTombstones(token, name, old, false)
 	}
 	return codes
 }
@@ -251,8 +258,9 @@ func (g *Groups) deletable(e *entry) kerr.Code {
 	return kerr.None
 }
 
-// erase writes tombstones for a group's offsets and, if whole is set, for the group. Later commits and joins survive.
-func (g *Groups) erase(token fsm.Token, name string, partitions []TopicPartition, whole bool) {
+// writeTombstones writes tombstones for a group's offsets and, if whole is set, for the group. Later commits and joins
+// survive.
+func (g *Groups) writeTombstones(token fsm.Token, name string, partitions []TopicPartition, whole bool) {
 	records := make([]fsm.Record, len(partitions))
 	erases := make([]groupPartition, len(partitions))
 	for i, tp := range partitions {
@@ -270,7 +278,7 @@ func (g *Groups) erase(token fsm.Token, name string, partitions []TopicPartition
 		for i, tp := range partitions {
 			e.erase(tp, offset+int64(i))
 		}
-		if whole && e.blank() && e.unused() {
+		if whole && e.hasNoOffsets() && e.hasNoMembers() {
 			g.forget(e)
 		}
 	}}, records...)

@@ -9,6 +9,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
+// This file removes committed offsets that nobody needs: those past their retention, and those of deleted topics. It
+// also removes groups that have neither members nor offsets. A tombstone deletes every earlier record of its key, so
+// none is written for an offset while a newer commit of it is in flight.
+
 // consumerProtocol is the protocol type of groups whose members say which topics they subscribe to.
 const consumerProtocol = "consumer"
 
@@ -46,7 +50,7 @@ func (g *Group) ExpiredOffsets(o *Offsets, now, retention int64) []TopicPartitio
 // expired returns the partitions whose offsets are older than the retention, counted from since at the earliest.
 func (o *Offsets) expired(now, since, retention int64) []TopicPartition {
 	return slices.DeleteFunc(o.Partitions(), func(tp TopicPartition) bool {
-		c := o.m[tp]
+		c := o.byPartition[tp]
 		if c.ExpireTime > 0 {
 			return now < c.ExpireTime
 		}
@@ -76,7 +80,7 @@ func (g *Group) subscribed() (map[string]bool, bool) {
 // same name they would make consumers skip records.
 func (g *Groups) ForgetTopic(now int64, topic string, deleted int64) {
 	g.now = now
-	g.deleted[topic] = max(g.deleted[topic], deleted)
+	g.deletedTopics[topic] = max(g.deletedTopics[topic], deleted)
 	g.forgetTopics()
 }
 
@@ -85,33 +89,34 @@ func (g *Groups) ForgetTopic(now int64, topic string, deleted int64) {
 // fails.
 func (g *Groups) forgetTopics() {
 	g.forgetAt = g.now + forgetPeriod
-	newer, left := g.committing(), map[string]bool{}
+	newer := g.commitsInFlight()
+	left := map[string]bool{}
 	for _, e := range g.ordered {
-		old := slices.DeleteFunc(e.outdated(g.deleted), func(tp TopicPartition) bool {
+		old := slices.DeleteFunc(e.outdated(g.deletedTopics), func(tp TopicPartition) bool {
 			wait := newer[groupPartition{e.name, tp}] || slices.ContainsFunc(e.pending[tp], func(p pendingOffset) bool {
-				return p.CommitTime > g.deleted[tp.Topic]
+				return p.CommitTime > g.deletedTopics[tp.Topic]
 			})
 			left[tp.Topic] = left[tp.Topic] || wait
 			return wait
 		})
 		if len(old) > 0 {
-			g.erase(0, e.name, old, false)
+			g.writeTombstones(0, e.name, old, false)
 		}
 	}
-	maps.DeleteFunc(g.deleted, func(topic string, _ int64) bool { return !left[topic] })
+	maps.DeleteFunc(g.deletedTopics, func(topic string, _ int64) bool { return !left[topic] })
 }
 
 // outdated returns the sorted partitions that have a committed or pending offset from before their topic's deletion.
 func (e *entry) outdated(deleted map[string]int64) []TopicPartition {
 	var out []TopicPartition
-	for tp, c := range e.offsets.m {
+	for tp, c := range e.offsets.byPartition {
 		if at, ok := deleted[tp.Topic]; ok && c.CommitTime <= at {
 			out = append(out, tp)
 		}
 	}
 	for tp, pending := range e.pending {
 		at, ok := deleted[tp.Topic]
-		if c, known := e.offsets.m[tp]; !ok || (known && c.CommitTime > at) {
+		if c, known := e.offsets.byPartition[tp]; !ok || (known && c.CommitTime > at) {
 			continue // a commit after the deletion supersedes any pending offset from before it
 		}
 		if slices.ContainsFunc(pending, func(p pendingOffset) bool { return p.CommitTime <= at }) {
@@ -127,19 +132,19 @@ func (e *entry) outdated(deleted map[string]int64) []TopicPartition {
 // open transaction.
 func (g *Groups) Expire(now int64) {
 	g.now = now
-	newer := g.committing()
+	newer := g.commitsInFlight()
 	for _, e := range g.ordered {
 		g.expire(e, newer)
 	}
 }
 
-// catchUp is the check that follows loading. It leaves an empty group without offsets to a later check if the group was
-// in use within the last interval: Kafka has no check at that time, so clients expect to find the group.
-func (g *Groups) catchUp() {
-	g.caughtUp = true
-	newer := g.committing()
+// expireAfterLoad is the check that follows loading. It leaves an empty group without offsets to a later check if the
+// group was in use within the last interval: Kafka has no check at that time, so clients expect to find the group.
+func (g *Groups) expireAfterLoad() {
+	g.checkedAfterLoad = true
+	newer := g.commitsInFlight()
 	for _, e := range g.ordered {
-		if !e.blank() || g.SafeDate(g.now)-e.group.stateTime >= g.cfg.ExpiryPeriod() {
+		if !e.hasNoOffsets() || g.SafeDate(g.now)-e.group.stateTime >= g.cfg.ExpiryPeriod() {
 			g.expire(e, newer)
 		}
 	}
@@ -148,8 +153,8 @@ func (g *Groups) catchUp() {
 func (g *Groups) expire(e *entry, newer map[groupPartition]bool) {
 	old := g.expired(e)
 	old = slices.DeleteFunc(old, func(tp TopicPartition) bool { return newer[groupPartition{e.name, tp}] || len(e.pending[tp]) > 0 })
-	last := len(old) == e.offsets.Len() && len(e.pending) == 0 && e.unused()
+	last := len(old) == e.offsets.Len() && len(e.pending) == 0 && e.hasNoMembers()
 	if len(old) > 0 || last {
-		g.erase(0, e.name, old, last)
+		g.writeTombstones(0, e.name, old, last)
 	}
 }

@@ -7,7 +7,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// Group is one classic group. See the package's comment for how to drive it.
+// Group is the membership of one group of Kafka's classic protocol (JoinGroup, SyncGroup, Heartbeat). It does no I/O.
+// Its owner passes in requests and the time, takes replies and the record to write from Ready, and calls Persisted when
+// that write has ended. join.go describes a rebalance.
 type Group struct {
 	cfg   Config
 	id    string
@@ -59,21 +61,22 @@ type pendingMember struct {
 // member is one member. Invariant: at most one join and one sync of it await a response.
 type member struct {
 	id, instance, clientID, clientHost string
-	session, rebalance                 int64
+	sessionTimeout, rebalanceTimeout   int64
 	protocols                          []Protocol
 	assignment                         []byte
-	// assigning is the leader's new assignment while it is being written.
-	assigning []byte
+	// pendingAssignment is the leader's new assignment while it is being written.
+	pendingAssignment []byte
 	// heartbeatDeadline is when its session expires, unless it is waiting for the group.
-	heartbeatDeadline int64
-	join, sync        fsm.Token
-	joining, syncing  bool
+	heartbeatDeadline    int64
+	joinToken, syncToken fsm.Token
+	joining, syncing     bool
 	// joined means that the member has joined the generation being prepared.
 	joined bool
 	// owesSync means that the member has not sent its SyncGroup in this generation.
 	owesSync bool
-	// behind is how far the member's generation lags the group's. It is 0 except in the rebalance after Groups.Adopt.
-	behind int32
+	// generationLag is how far the member's generation lags the group's. It is 0 except in the rebalance after
+	// Groups.Adopt.
+	generationLag int32
 }
 
 // New returns an empty group. now is the time in milliseconds.
@@ -89,11 +92,14 @@ func Restore(cfg Config, s Snapshot, now int64) *Group {
 	if len(s.Members) == 0 {
 		return g
 	}
-	g.state, g.protocol, g.leader = Stable, s.Protocol, s.Leader
+
+	g.state = Stable
+	g.protocol = s.Protocol
+	g.leader = s.Leader
 	for _, m := range s.Members {
 		g.members = append(g.members, &member{
 			id: m.MemberID, instance: m.InstanceID, clientID: m.ClientID, clientHost: m.ClientHost,
-			session: m.SessionTimeout, rebalance: m.RebalanceTimeout,
+			sessionTimeout: m.SessionTimeout, rebalanceTimeout: m.RebalanceTimeout,
 			protocols:  []Protocol{{Name: s.Protocol, Metadata: m.Metadata}},
 			assignment: m.Assignment, heartbeatDeadline: now + m.SessionTimeout,
 		})
@@ -125,7 +131,7 @@ func (g *Group) Idle() bool {
 func (g *Group) MetadataBytes() int64 {
 	n := int64(0)
 	for _, m := range g.members {
-		n += int64(len(m.assignment)+len(m.assigning)) + ProtocolBytes(m.protocols)
+		n += int64(len(m.assignment)+len(m.pendingAssignment)) + ProtocolBytes(m.protocols)
 	}
 	return n
 }
@@ -139,7 +145,7 @@ func (g *Group) Snapshot() Snapshot {
 	for _, m := range g.members {
 		s.Members = append(s.Members, MemberSnapshot{
 			MemberID: m.id, InstanceID: m.instance, ClientID: m.clientID, ClientHost: m.clientHost,
-			SessionTimeout: m.session, RebalanceTimeout: m.rebalance,
+			SessionTimeout: m.sessionTimeout, RebalanceTimeout: m.rebalanceTimeout,
 			Metadata: m.metadata(g.protocol), Assignment: m.assignment,
 		})
 	}
@@ -166,10 +172,11 @@ func (g *Group) Tick(now int64) {
 			g.remove(m)
 		}
 	}
+
 	switch g.state {
 	case PreparingRebalance:
 		if now >= g.joinDeadline {
-			g.endInitialOrComplete()
+			g.onJoinDeadline()
 		} else if before != len(g.pending) {
 			g.maybeCompleteJoin()
 		}
@@ -196,12 +203,13 @@ func (g *Group) Fail(code kerr.Code) {
 func (g *Group) failWaiting(m *member, code kerr.Code) {
 	if m.joining {
 		m.joining = false
-		g.ready.Joins = append(g.ready.Joins, JoinReply{Token: m.join, Code: code, Generation: -1, MemberID: m.id})
+		g.ready.Joins = append(g.ready.Joins, JoinReply{Token: m.joinToken, Code: code, Generation: -1, MemberID: m.id})
 	}
 	if m.syncing {
 		m.syncing = false
-		g.ready.Syncs = append(g.ready.Syncs, SyncReply{Token: m.sync, Code: code})
+		g.ready.Syncs = append(g.ready.Syncs, SyncReply{Token: m.syncToken, Code: code})
 	}
+
 	g.heldJoins = slices.DeleteFunc(g.heldJoins, func(r JoinReply) bool {
 		if r.MemberID != m.id {
 			return false
@@ -271,8 +279,8 @@ func (g *Group) findStatic(instance string) *member {
 	return nil
 }
 
-// touch restarts m's session.
-func (g *Group) touch(m *member) { m.heartbeatDeadline = g.now + m.session }
+// restartSession restarts m's session.
+func (g *Group) restartSession(m *member) { m.heartbeatDeadline = g.now + m.sessionTimeout }
 
 // identify returns the member that a request names by member and instance id, or an error code.
 func (g *Group) identify(memberID, instanceID string) (*member, kerr.Code) {
@@ -286,6 +294,7 @@ func (g *Group) identify(memberID, instanceID string) (*member, kerr.Code) {
 		}
 		return m, kerr.None
 	}
+
 	m := g.find(memberID)
 	if m == nil {
 		return nil, kerr.UnknownMemberID
@@ -302,7 +311,7 @@ func (g *Group) renewSession(memberID, instanceID string, generation int32) kerr
 	if generation != g.generationOf(m) {
 		return kerr.IllegalGeneration
 	}
-	g.touch(m)
+	g.restartSession(m)
 	return kerr.None
 }
 
@@ -362,12 +371,14 @@ func (g *Group) ValidateCommit(memberID, instanceID string, generation int32) ke
 	if generation < 0 && g.state == Empty {
 		return kerr.None
 	}
+
 	if generation < 0 && memberID == "" && instanceID == "" {
 		return kerr.UnknownMemberID
 	}
 	if code := g.renewSession(memberID, instanceID, generation); code != kerr.None {
 		return code
 	}
+
 	if g.state == CompletingRebalance {
 		return kerr.RebalanceInProgress
 	}

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"math"
 	"slices"
-	"strings"
 
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
@@ -39,15 +38,16 @@ type Groups struct {
 	// txns holds the producers with offsets that are pending or in flight.
 	txns     map[int64]*txn
 	expireAt int64
-	// caughtUp is set by the first check for expiry.
-	caughtUp bool
+	// checkedAfterLoad is set by the first check for expiry.
+	checkedAfterLoad bool
 	// keepers finds groups of other protocols; it may be nil.
 	keepers func(group string) Keeper
-	// deleted maps deleted topics to their deletion dates, while forgetTopics has offsets of theirs left to remove.
-	deleted  map[string]int64
-	forgetAt int64
-	metadata int64
-	ready    fsm.Ready
+	// deletedTopics maps deleted topics to their deletion dates, while forgetTopics has offsets of theirs left to
+	// remove.
+	deletedTopics map[string]int64
+	forgetAt      int64
+	metadataBytes int64
+	ready         fsm.Ready
 }
 
 // entry is a group with its offsets.
@@ -61,11 +61,11 @@ type entry struct {
 	recorded func()
 }
 
-// unused reports whether the group has no members, not even pending ones.
-func (e *entry) unused() bool { return e.group.State() == Empty && e.group.Idle() }
+// hasNoMembers reports whether the group has no members, not even pending ones.
+func (e *entry) hasNoMembers() bool { return e.group.State() == Empty && e.group.Idle() }
 
-// blank reports whether the group has no offsets, not even pending ones.
-func (e *entry) blank() bool { return e.offsets.Len() == 0 && len(e.pending) == 0 }
+// hasNoOffsets reports whether the group has no offsets, not even pending ones.
+func (e *entry) hasNoOffsets() bool { return e.offsets.Len() == 0 && len(e.pending) == 0 }
 
 // write is a write in flight, with its completion.
 type write struct {
@@ -91,7 +91,7 @@ type groupPartition struct {
 // NewGroups returns the groups of an empty partition.
 func NewGroups(cfg Config) *Groups {
 	cfg.OffsetsRetention = cmp.Or(cfg.OffsetsRetention, math.MaxInt64)
-	g := &Groups{cfg: cfg, byName: map[string]*entry{}, restored: map[string]Snapshot{}, txns: map[int64]*txn{}, deleted: map[string]int64{}}
+	g := &Groups{cfg: cfg, byName: map[string]*entry{}, restored: map[string]Snapshot{}, txns: map[int64]*txn{}, deletedTopics: map[string]int64{}}
 	g.cfg.calendar = &g.Calendar
 	return g
 }
@@ -127,15 +127,15 @@ func (g *Groups) Load(offset int64, key, value []byte) error {
 	return nil
 }
 
-// loaded builds the groups after loading.
-func (g *Groups) loaded() {
+// finishLoading builds the groups after loading.
+func (g *Groups) finishLoading() {
 	slices.SortFunc(g.ordered, func(a, b *entry) int { return cmp.Compare(a.name, b.name) })
 	g.ordered = slices.DeleteFunc(g.ordered, func(e *entry) bool {
 		s, ok := g.restored[e.name]
 		switch {
 		case ok:
 			e.group = Restore(g.cfg, s, g.now)
-		case !e.blank():
+		case !e.hasNoOffsets():
 			e.group = New(g.cfg, e.name, g.now)
 		default:
 			delete(g.byName, e.name)
@@ -151,27 +151,27 @@ func (g *Groups) loaded() {
 func (g *Groups) Tick(now int64) {
 	g.now = now
 	if g.restored != nil {
-		g.loaded()
+		g.finishLoading()
 	}
 
-	g.metadata = 0
+	g.metadataBytes = 0
 	for _, e := range g.ordered {
 		if !e.group.Idle() {
 			e.group.Tick(now)
 			g.drain(e)
-			g.metadata += e.group.MetadataBytes()
+			g.metadataBytes += e.group.MetadataBytes()
 		}
 	}
 
 	if now >= g.expireAt {
-		if g.caughtUp {
+		if g.checkedAfterLoad {
 			g.Expire(now)
 		} else {
-			g.catchUp()
+			g.expireAfterLoad()
 		}
 		g.expireAt = now + g.cfg.ExpiryPeriod()
 	}
-	if len(g.deleted) > 0 && now >= g.forgetAt {
+	if len(g.deletedTopics) > 0 && now >= g.forgetAt {
 		g.forgetTopics()
 	}
 
@@ -221,7 +221,8 @@ func (g *Groups) Fail(code kerr.Code) {
 // write queues records to be appended atomically.
 func (g *Groups) write(w *write, records ...fsm.Record) {
 	g.lastWrite++
-	w.id, w.deadline = g.lastWrite, g.now+writeTimeout
+	w.id = g.lastWrite
+	w.deadline = g.now + writeTimeout
 	g.writes = append(g.writes, w)
 	g.ready.Writes = append(g.ready.Writes, fsm.Write{ID: w.id, Records: records, Txn: w.txn})
 }
@@ -246,7 +247,7 @@ func (g *Groups) entry(name string) *entry {
 	e := &entry{name: name}
 	g.byName[name] = e
 	if g.restored != nil {
-		g.ordered = append(g.ordered, e) // Groups.loaded creates the group and sorts the list
+		g.ordered = append(g.ordered, e) // Groups.finishLoading creates the group and sorts the list
 		return e
 	}
 	e.group = New(g.cfg, name, g.now)
@@ -313,11 +314,11 @@ func (g *Groups) drain(e *entry) {
 }
 
 // MetadataBytes returns the size of the metadata of all members, as of the last tick.
-func (g *Groups) MetadataBytes() int64 { return g.metadata }
+func (g *Groups) MetadataBytes() int64 { return g.metadataBytes }
 
 // Join passes a join to its group, which a new member creates if necessary.
 func (g *Groups) Join(now int64, name string, j Join) {
-	made := g.byName[name] == nil
+	isNew := g.byName[name] == nil
 	if j.MemberID == "" && g.refusesNew(name) {
 		g.reply(j.Token, JoinReply{Code: kerr.PolicyViolation, Generation: -1})
 		return
@@ -329,7 +330,7 @@ func (g *Groups) Join(now int64, name string, j Join) {
 	}
 	e.group.Join(j)
 	g.drain(e)
-	if made && e.unused() { // the join was refused
+	if isNew && e.hasNoMembers() { // the join was refused
 		g.forget(e)
 	}
 }
@@ -411,59 +412,4 @@ func (g *Group) due() int64 {
 		}
 	}
 	return due
-}
-
-// Keeper is a group of another protocol, whose offsets Groups stores. While it exists, the classic group of the same
-// name has no members.
-type Keeper interface {
-	// ValidateCommit returns None if the offsets may be committed, or else the reason.
-	ValidateCommit(c *Commit, inTxn bool) kerr.Code
-	// Subscribed returns the topics that members subscribe to. For an empty group it returns nil and the date when the
-	// last member left.
-	Subscribed() (topics map[string]bool, since int64)
-}
-
-// SetKeepers sets the function that returns the Keeper of a group name, or nil. Call it before any other method.
-func (g *Groups) SetKeepers(find func(group string) Keeper) { g.keepers = find }
-
-func (g *Groups) keeper(name string) Keeper {
-	if g.keepers == nil {
-		return nil
-	}
-	return g.keepers(name)
-}
-
-// Has reports whether a group of this name has offsets, or is a classic one.
-func (g *Groups) Has(name string) bool { return g.byName[name] != nil }
-
-// subscribed returns the topics that members of a group subscribe to, or false if they are unknown.
-func (g *Groups) subscribed(e *entry) (map[string]bool, bool) {
-	if k := g.keeper(e.name); k != nil {
-		topics, _ := k.Subscribed()
-		return topics, true
-	}
-	return e.group.subscribed()
-}
-
-// expired returns the partitions whose offsets have expired. The rules of Group.ExpiredOffsets apply to a Keeper too.
-func (g *Groups) expired(e *entry) []TopicPartition {
-	if g.cfg.KeptSuffix != "" && strings.HasSuffix(e.name, g.cfg.KeptSuffix) {
-		return nil
-	}
-	k := g.keeper(e.name)
-	if k == nil {
-		return e.group.ExpiredOffsets(&e.offsets, g.SafeDate(g.now), g.cfg.OffsetsRetention)
-	}
-	topics, since := k.Subscribed()
-	if topics != nil {
-		since = 0
-	}
-	old := e.offsets.expired(g.SafeDate(g.now), since, g.cfg.OffsetsRetention)
-	left := old[:0]
-	for _, tp := range old {
-		if !topics[tp.Topic] {
-			left = append(left, tp)
-		}
-	}
-	return left
 }

@@ -2,6 +2,10 @@ package classicgroup
 
 import "github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 
+// A running group can switch between the classic protocol and the consumer protocol (KIP-848), whose groups this
+// package knows as Keepers. An upgrade copies the members with Handover, and then drops them here with Yield. A
+// downgrade brings them back with Adopt. The committed offsets stay here throughout.
+
 // Handover is the membership that moves between a classic group and a Keeper when a group changes protocol.
 type Handover struct {
 	ProtocolType string
@@ -42,7 +46,7 @@ func (g *Groups) Yield(now int64, name string) {
 	e.group.Fail(kerr.RebalanceInProgress)
 	g.drain(e)
 	e.group = New(g.cfg, name, now)
-	if e.blank() {
+	if e.hasNoOffsets() {
 		g.forget(e)
 	}
 }
@@ -56,13 +60,15 @@ func (g *Groups) Adopt(now int64, name string, h Handover, recorded func()) {
 		s.Members = append(s.Members, h.Members[i].MemberSnapshot)
 	}
 	e := g.find(now, name, true)
-	e.group, e.recorded = Restore(g.cfg, s, now), recorded
+	e.group = Restore(g.cfg, s, now)
+	e.recorded = recorded
 	for i, m := range e.group.members {
-		m.protocols, m.behind = h.Members[i].Protocols, h.Generation-h.Members[i].Generation
+		m.protocols = h.Members[i].Protocols
+		m.generationLag = h.Generation - h.Members[i].Generation
 	}
 	e.group.protocol = e.group.chooseProtocol()
 	e.group.prepareRebalance()
 }
 
 // generationOf returns the generation that a member's requests must carry.
-func (g *Group) generationOf(m *member) int32 { return g.generation - m.behind }
+func (g *Group) generationOf(m *member) int32 { return g.generation - m.generationLag }

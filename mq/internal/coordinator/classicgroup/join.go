@@ -116,19 +116,21 @@ func (g *Group) addMember(j *Join, id string) {
 // takeJoin records m's join until the rebalance completes. An earlier waiting join is failed: its connection is gone.
 func (g *Group) takeJoin(m *member, j *Join) {
 	if m.joining {
-		g.failJoin(m.join, kerr.UnknownMemberID, m.id)
+		g.failJoin(m.joinToken, kerr.UnknownMemberID, m.id)
 	}
 	m.update(j)
-	m.joining, m.joined, m.join = true, true, j.Token
-	g.touch(m)
+	m.joining = true
+	m.joined = true
+	m.joinToken = j.Token
+	g.restartSession(m)
 }
 
 // update copies a member's metadata from its join.
 func (m *member) update(j *Join) {
 	m.clientID, m.clientHost = j.ClientID, j.ClientHost
-	m.session, m.rebalance = j.SessionTimeout, j.RebalanceTimeout
-	if m.rebalance <= 0 {
-		m.rebalance = j.SessionTimeout // version 0 of the request has no rebalance timeout
+	m.sessionTimeout, m.rebalanceTimeout = j.SessionTimeout, j.RebalanceTimeout
+	if m.rebalanceTimeout <= 0 {
+		m.rebalanceTimeout = j.SessionTimeout // version 0 of the request has no rebalance timeout
 	}
 	m.protocols = j.Protocols
 }
@@ -143,7 +145,7 @@ func (g *Group) rejoin(m *member, j *Join) {
 		}
 	case Stable:
 		if m.id != g.leader && m.matches(j.Protocols) {
-			g.touch(m)
+			g.restartSession(m)
 			g.replyCurrent(m, j.Token, g.leader)
 			return
 		}
@@ -163,7 +165,7 @@ func (g *Group) replaceStatic(m *member, j *Join) {
 	}
 	m.id = j.NewMemberID
 	m.update(j)
-	g.touch(m)
+	g.restartSession(m)
 
 	if g.state == Stable && g.chooseProtocol() == g.protocol {
 		// The leader must not compute an assignment, since nobody waits for one. A client that cannot be told so gets
@@ -179,7 +181,9 @@ func (g *Group) replaceStatic(m *member, j *Join) {
 		return
 	}
 
-	m.joining, m.joined, m.join = true, true, j.Token
+	m.joining = true
+	m.joined = true
+	m.joinToken = j.Token
 	g.prepareRebalance()
 	g.maybeCompleteJoin()
 }
@@ -192,12 +196,12 @@ func (g *Group) prepareRebalance() {
 
 	for _, m := range g.members {
 		if g.state == CompletingRebalance {
-			m.assignment, m.assigning = nil, nil // the outcome of its write is unknown
+			m.assignment, m.pendingAssignment = nil, nil // the outcome of its write is unknown
 		}
 		if m.syncing {
 			m.syncing = false
-			g.touch(m)
-			g.ready.Syncs = append(g.ready.Syncs, SyncReply{Token: m.sync, Code: kerr.RebalanceInProgress})
+			g.restartSession(m)
+			g.ready.Syncs = append(g.ready.Syncs, SyncReply{Token: m.syncToken, Code: kerr.RebalanceInProgress})
 		}
 	}
 	if g.onPersist == persistAssignment {
@@ -218,7 +222,7 @@ func (g *Group) prepareRebalance() {
 func (g *Group) rebalanceTimeout() int64 {
 	var t int64
 	for _, m := range g.members {
-		t = max(t, m.rebalance)
+		t = max(t, m.rebalanceTimeout)
 	}
 	return t
 }
@@ -234,8 +238,8 @@ func (g *Group) maybeCompleteJoin() {
 	g.completeJoin()
 }
 
-// endInitialOrComplete handles the join deadline.
-func (g *Group) endInitialOrComplete() {
+// onJoinDeadline handles the join deadline.
+func (g *Group) onJoinDeadline() {
 	g.initial = false
 	g.completeJoin()
 }
@@ -262,11 +266,11 @@ func (g *Group) completeJoin() {
 	g.syncDeadline = g.now + g.rebalanceTimeout()
 	g.setState(CompletingRebalance)
 	for _, m := range g.members {
-		m.owesSync, m.behind = true, 0
+		m.owesSync, m.generationLag = true, 0
 		if m.joining {
 			m.joining = false
-			g.touch(m)
-			g.replyCurrent(m, m.join, g.leader)
+			g.restartSession(m)
+			g.replyCurrent(m, m.joinToken, g.leader)
 		}
 		m.joined = false
 	}

@@ -35,46 +35,46 @@ type Offset struct {
 // is replicated, in the order of the log: Set is called with the record's own offset, and an older record never
 // replaces a newer.
 type Offsets struct {
-	m map[TopicPartition]committed
+	byPartition map[TopicPartition]committed
 }
 
 // committed is an offset with the place of its record in the log.
 type committed struct {
 	Offset
-	at int64
+	recordOffset int64
 }
 
 // Set makes a commit visible. at is the position of its record in __consumer_offsets.
 func (o *Offsets) Set(tp TopicPartition, v Offset, at int64) {
-	if o.m == nil {
-		o.m = make(map[TopicPartition]committed)
+	if o.byPartition == nil {
+		o.byPartition = make(map[TopicPartition]committed)
 	}
-	if old, ok := o.m[tp]; ok && old.at > at {
+	if old, ok := o.byPartition[tp]; ok && old.recordOffset > at {
 		return
 	}
-	o.m[tp] = committed{v, at}
+	o.byPartition[tp] = committed{v, at}
 }
 
 // Delete forgets a commit; at is the tombstone's offset.
 func (o *Offsets) Delete(tp TopicPartition, at int64) {
-	if old, ok := o.m[tp]; ok && old.at <= at {
-		delete(o.m, tp)
+	if old, ok := o.byPartition[tp]; ok && old.recordOffset <= at {
+		delete(o.byPartition, tp)
 	}
 }
 
 // Lookup returns the offset committed for a partition.
 func (o *Offsets) Lookup(tp TopicPartition) (Offset, bool) {
-	v, ok := o.m[tp]
+	v, ok := o.byPartition[tp]
 	return v.Offset, ok
 }
 
 // Len is how many partitions have a committed offset.
-func (o *Offsets) Len() int { return len(o.m) }
+func (o *Offsets) Len() int { return len(o.byPartition) }
 
 // Partitions returns the partitions with a committed offset, by topic and number.
 func (o *Offsets) Partitions() []TopicPartition {
-	out := make([]TopicPartition, 0, len(o.m))
-	for tp := range o.m {
+	out := make([]TopicPartition, 0, len(o.byPartition))
+	for tp := range o.byPartition {
 		out = append(out, tp)
 	}
 	slices.SortFunc(out, TopicPartition.compare)

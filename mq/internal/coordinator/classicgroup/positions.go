@@ -1,10 +1,13 @@
 package classicgroup
 
+// A topic that deletes the records which its queues have finished must keep those that consumer groups have yet to
+// read. This file reports how far the groups have read.
+
 // EachPosition calls keep with every group's committed offsets in the given topics. topics maps names to partition
 // counts. A subscribed partition without a commit is reported at offset 0.
 func (g *Groups) EachPosition(topics map[string]int32, keep func(TopicPartition, int64)) {
 	for _, e := range g.ordered {
-		for tp, c := range e.offsets.m {
+		for tp, c := range e.offsets.byPartition {
 			if topics[tp.Topic] > 0 {
 				keep(tp, c.Offset.Offset)
 			}

@@ -55,14 +55,19 @@ func ParseKey(b []byte) (Key, error) {
 // AppendOffsetKey appends the key of a committed offset.
 func AppendOffsetKey(dst []byte, group string, tp TopicPartition) []byte {
 	k := kmsg.NewOffsetCommitKey()
-	k.Version, k.Group, k.Topic, k.Partition = offsetKeyVersion, group, tp.Topic, tp.Partition
+	k.Version = offsetKeyVersion
+	k.Group = group
+	k.Topic = tp.Topic
+	k.Partition = tp.Partition
 	return k.AppendTo(dst)
 }
 
 // AppendOffsetValue appends the value of a committed offset.
 func AppendOffsetValue(dst []byte, o Offset) []byte {
 	v := kmsg.NewOffsetCommitValue()
-	v.Version, v.Offset, v.LeaderEpoch = offsetValueVersion, o.Offset, o.LeaderEpoch
+	v.Version = offsetValueVersion
+	v.Offset = o.Offset
+	v.LeaderEpoch = o.LeaderEpoch
 	v.Metadata, v.CommitTimestamp = o.Metadata, o.CommitTime
 	if o.ExpireTime > 0 {
 		v.Version, v.ExpireTimestamp = offsetValueExpiring, o.ExpireTime
@@ -96,11 +101,14 @@ func AppendGroupKey(dst []byte, group string) []byte {
 // AppendGroupValue appends a group's metadata.
 func AppendGroupValue(dst []byte, s Snapshot) []byte {
 	v := kmsg.NewGroupMetadataValue()
-	v.Version, v.ProtocolType, v.Generation = groupValueVersion, s.ProtocolType, s.Generation
+	v.Version = groupValueVersion
+	v.ProtocolType = s.ProtocolType
+	v.Generation = s.Generation
 	v.CurrentStateTimestamp = s.StateTimestamp
 	if len(s.Members) > 0 {
 		v.Protocol, v.Leader = &s.Protocol, &s.Leader
 	}
+
 	for i := range s.Members {
 		m := &s.Members[i]
 		r := kmsg.NewGroupMetadataValueMember()
@@ -108,7 +116,8 @@ func AppendGroupValue(dst []byte, s Snapshot) []byte {
 		if m.InstanceID != "" {
 			r.InstanceID = &m.InstanceID
 		}
-		r.RebalanceTimeoutMillis, r.SessionTimeoutMillis = int32(m.RebalanceTimeout), int32(m.SessionTimeout)
+		r.RebalanceTimeoutMillis = int32(m.RebalanceTimeout)
+		r.SessionTimeoutMillis = int32(m.SessionTimeout)
 		r.Subscription, r.Assignment = m.Metadata, m.Assignment
 		v.Members = append(v.Members, r)
 	}
@@ -153,13 +162,14 @@ func PartitionFor(group string, partitions int32) int32 {
 	}
 	var h int32
 	for _, r := range group {
-		if r >= 0x10000 {
+		if r >= 0x10000 { // Java hashes both halves of a UTF-16 surrogate pair
 			r -= 0x10000
 			h = h*31 + (0xd800 + r>>10)
 			r = 0xdc00 + r&0x3ff
 		}
 		h = h*31 + r
 	}
+
 	switch {
 	case h == math.MinInt32: // has no absolute value; Kafka takes 0
 		h = 0

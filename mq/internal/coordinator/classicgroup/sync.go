@@ -8,6 +8,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
+// SyncGroup is the second half of a rebalance. All members have joined, and one of them, the leader, computes the
+// assignment. No member gets its part before that is replicated.
+//
+//  1. Each member's SyncGroup waits. The leader's brings the assignment, and assign has it written.
+//  2. completeSync responds to the waiting members, or starts another rebalance if the write has failed.
+//  3. expireSync removes the members that have sent no SyncGroup by the deadline.
+
 // Sync handles a SyncGroup request; the response comes from Ready.
 func (g *Group) Sync(s Sync) {
 	m, code := g.checkSync(&s)
@@ -15,7 +22,8 @@ func (g *Group) Sync(s Sync) {
 		g.ready.Syncs = append(g.ready.Syncs, SyncReply{Token: s.Token, Code: code})
 		return
 	}
-	g.touch(m)
+
+	g.restartSession(m)
 	m.owesSync = false
 	switch g.state {
 	case PreparingRebalance:
@@ -24,9 +32,9 @@ func (g *Group) Sync(s Sync) {
 		g.ready.Syncs = append(g.ready.Syncs, g.syncReply(m, s.Token))
 	case CompletingRebalance:
 		if m.syncing {
-			g.ready.Syncs = append(g.ready.Syncs, SyncReply{Token: m.sync, Code: kerr.UnknownMemberID})
+			g.ready.Syncs = append(g.ready.Syncs, SyncReply{Token: m.syncToken, Code: kerr.UnknownMemberID})
 		}
-		m.syncing, m.sync = true, s.Token
+		m.syncing, m.syncToken = true, s.Token
 		if m.id == g.leader && g.onPersist != persistAssignment {
 			g.assign(s.Assignments)
 		}
@@ -42,6 +50,7 @@ func (g *Group) checkSync(s *Sync) (*member, kerr.Code) {
 	if code != kerr.None {
 		return nil, code
 	}
+
 	if s.Generation != g.generationOf(m) {
 		return nil, kerr.IllegalGeneration
 	}
@@ -58,12 +67,12 @@ func (g *Group) checkSync(s *Sync) (*member, kerr.Code) {
 func (g *Group) assign(assignments []Assignment) {
 	for _, a := range assignments {
 		if m := g.find(a.MemberID); m != nil {
-			m.assigning = a.Data
+			m.pendingAssignment = a.Data
 		}
 	}
 	g.persist(persistAssignment)
 	for i, m := range g.members {
-		g.ready.Persist.Snapshot.Members[i].Assignment = m.assigning
+		g.ready.Persist.Snapshot.Members[i].Assignment = m.pendingAssignment
 	}
 }
 
@@ -72,18 +81,19 @@ func (g *Group) completeSync(code kerr.Code) {
 	if code != kerr.None {
 		for _, m := range g.members {
 			g.failWaiting(m, code)
-			g.touch(m)
+			g.restartSession(m)
 		}
 		g.prepareRebalance()
 		return
 	}
+
 	g.setState(Stable)
 	for _, m := range g.members {
-		m.assignment, m.assigning = m.assigning, nil
+		m.assignment, m.pendingAssignment = m.pendingAssignment, nil
 		if m.syncing {
 			m.syncing = false
-			g.touch(m)
-			g.ready.Syncs = append(g.ready.Syncs, g.syncReply(m, m.sync))
+			g.restartSession(m)
+			g.ready.Syncs = append(g.ready.Syncs, g.syncReply(m, m.syncToken))
 		}
 	}
 }
@@ -101,6 +111,7 @@ func (g *Group) expireSync() {
 		}
 		return m.owesSync
 	})
+
 	if g.find(g.leader) == nil {
 		g.leader = ""
 		if len(g.members) > 0 {

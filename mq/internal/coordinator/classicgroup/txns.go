@@ -31,7 +31,7 @@ type txn struct {
 
 // marker ends a transaction.
 type marker struct {
-	at     int64
+	offset int64
 	commit bool
 }
 
@@ -58,7 +58,7 @@ func (g *Groups) LoadTxn(offset, producer int64, key, value []byte) error {
 	}
 	o, err := ParseOffsetValue(value)
 	if err == nil {
-		g.pend(producer, groupPartition{k.Group, k.TopicPartition}, committed{o, offset})
+		g.addPending(producer, groupPartition{k.Group, k.TopicPartition}, committed{o, offset})
 	}
 	return err
 }
@@ -88,23 +88,27 @@ func (g *Groups) forgetTxn(producer int64, t *txn) {
 	}
 }
 
-// pend applies a transactional offset whose record is in the log. It is pending unless a later marker was reported.
-func (g *Groups) pend(producer int64, k groupPartition, c committed) {
-	t, e := g.txn(producer), g.entry(k.group)
+// addPending applies a transactional offset whose record is in the log. It is pending unless a later marker was
+// reported.
+func (g *Groups) addPending(producer int64, k groupPartition, c committed) {
+	t := g.txn(producer)
+	e := g.entry(k.group)
 	for _, m := range t.markers {
-		if m.at > c.at {
+		if m.offset > c.recordOffset {
 			if m.commit {
-				e.offsets.Set(k.TopicPartition, c.Offset, c.at)
+				e.offsets.Set(k.TopicPartition, c.Offset, c.recordOffset)
 			}
 			return
 		}
 	}
+
 	for i := range e.pending[k.TopicPartition] {
 		if p := &e.pending[k.TopicPartition][i]; p.producer == producer {
 			p.committed = c
 			return
 		}
 	}
+
 	if e.pending == nil {
 		e.pending = map[TopicPartition][]pendingOffset{}
 	}
@@ -119,8 +123,8 @@ func (g *Groups) endTxn(producer int64, m marker) {
 		return
 	}
 	if t.writes > 0 {
-		i, told := slices.BinarySearchFunc(t.markers, m.at, func(m marker, at int64) int { return cmp.Compare(m.at, at) })
-		if !told {
+		i, known := slices.BinarySearchFunc(t.markers, m.offset, func(m marker, at int64) int { return cmp.Compare(m.offset, at) })
+		if !known {
 			t.markers = slices.Insert(t.markers, i, m)
 		}
 	}
@@ -130,12 +134,12 @@ func (g *Groups) endTxn(producer int64, m marker) {
 		if e == nil {
 			return true
 		}
-		e.settle(k.TopicPartition, func(p *pendingOffset) bool {
+		e.removePending(k.TopicPartition, func(p *pendingOffset) bool {
 			if p.producer != producer {
 				return false
 			}
-			if open = p.at > m.at; !open && m.commit {
-				e.offsets.Set(k.TopicPartition, p.Offset, p.at)
+			if open = p.recordOffset > m.offset; !open && m.commit {
+				e.offsets.Set(k.TopicPartition, p.Offset, p.recordOffset)
 			}
 			return !open
 		})
@@ -144,8 +148,8 @@ func (g *Groups) endTxn(producer int64, m marker) {
 	g.forgetTxn(producer, t)
 }
 
-// settle removes the pending offsets of a partition for which done returns true.
-func (e *entry) settle(tp TopicPartition, done func(p *pendingOffset) bool) {
+// removePending removes the pending offsets of a partition for which done returns true.
+func (e *entry) removePending(tp TopicPartition, done func(p *pendingOffset) bool) {
 	left := slices.DeleteFunc(e.pending[tp], func(p pendingOffset) bool { return done(&p) })
 	if len(left) > 0 {
 		e.pending[tp] = left
@@ -157,5 +161,5 @@ func (e *entry) settle(tp TopicPartition, done func(p *pendingOffset) bool) {
 // erase removes a partition's offsets, pending ones too, that precede a tombstone at offset at.
 func (e *entry) erase(tp TopicPartition, at int64) {
 	e.offsets.Delete(tp, at)
-	e.settle(tp, func(p *pendingOffset) bool { return p.at < at })
+	e.removePending(tp, func(p *pendingOffset) bool { return p.recordOffset < at })
 }

@@ -10,6 +10,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
+// Under KIP-848 the coordinator divides the partitions. The result is a target for each member, which the member then
+// reaches in steps (reconcile.go). This file decides when to compute the targets, prepares the assignors' input, and
+// has the range assignor.
+
 // uniform is the assignor that is used where members do not ask for one.
 const uniform = "uniform"
 
@@ -17,8 +21,8 @@ const uniform = "uniform"
 const rangeAssignor = "range"
 
 // assignorNamed returns the assignor with this name, or nil. An assignor returns each member's target assignment, in
-// the order of problem.members.
-func assignorNamed(name string) func(p *problem) [][]Partition {
+// the order of assignorInput.members.
+func assignorNamed(name string) func(p *assignorInput) [][]Partition {
 	switch name {
 	case uniform:
 		return assignUniform
@@ -50,37 +54,37 @@ func (g *Group) assignor() string {
 // assign computes the target assignment for the group's epoch. For N members that takes about N microseconds, so it
 // runs at most once in N milliseconds. When a thousand members join at once, most of them share one computation.
 func (g *Group) assign() {
-	if g.target >= g.epoch || g.topics == nil {
+	if g.targetEpoch >= g.epoch || g.topics == nil {
 		return
 	}
 	if g.now < g.assignAt {
-		g.due(g.assignAt)
+		g.tickBy(g.assignAt)
 		return
 	}
-	for i, next := range assignorNamed(g.assignor())(g.problem()) {
+	for i, next := range assignorNamed(g.assignor())(g.assignorInput()) {
 		m := g.ordered[i]
 		slices.SortFunc(next, Partition.compare)
 		if !slices.Equal(next, m.target) {
 			m.target = next
-			g.changed(keyTarget, m.id)
+			g.markUnsaved(keyTarget, m.id)
 		}
 	}
-	g.target = g.epoch
+	g.targetEpoch = g.epoch
 	g.assignAt = g.now + int64(len(g.ordered))
-	g.changed(keyTargetEpoch, "")
+	g.markUnsaved(keyTargetEpoch, "")
 }
 
-// tornTarget reports whether the loaded targets are incomplete although the target epoch is current. That happens when
-// one write fails, a later write succeeds, and the coordinator ends before it retries the first. The check runs the
-// assignor again, which leaves a complete target unchanged.
-func (g *Group) tornTarget() bool {
-	if g.target < g.epoch {
+// targetIncomplete reports whether the loaded targets are incomplete although the target epoch is current. That happens
+// when one write fails, a later write succeeds, and the coordinator ends before it retries the first. The check runs
+// the assignor again, which leaves a complete target unchanged.
+func (g *Group) targetIncomplete() bool {
+	if g.targetEpoch < g.epoch {
 		return false
 	}
-	for i, next := range assignorNamed(g.assignor())(g.problem()) {
+	for i, next := range assignorNamed(g.assignor())(g.assignorInput()) {
 		m := g.ordered[i]
 		slices.SortFunc(next, Partition.compare)
-		reconciled := m.state == settled && m.epoch == g.target
+		reconciled := m.state == settled && m.epoch == g.targetEpoch
 		if !slices.Equal(next, m.target) || (reconciled && !slices.Equal(next, partitions(m.assigned))) {
 			return true
 		}
@@ -88,8 +92,8 @@ func (g *Group) tornTarget() bool {
 	return false
 }
 
-// problem is an assignor's input: the members and the topics that they subscribe to.
-type problem struct {
+// assignorInput is an assignor's input: the members and the topics that they subscribe to.
+type assignorInput struct {
 	members []*member
 	pools   []*pool
 	// topics holds every topic with at least one subscriber.
@@ -98,7 +102,7 @@ type problem struct {
 
 // pool is a set of topics that have the same subscribers. Most groups have one pool.
 type pool struct {
-	// members are indexes into problem.members, ascending.
+	// members are indexes into assignorInput.members, ascending.
 	members []int
 	topics  []*subscribedTopic
 }
@@ -108,24 +112,26 @@ type subscribedTopic struct {
 	id         zklayout.ID
 	partitions int
 	pool       *pool
-	// subscribers holds the indexes of the subscription classes that include the topic; see Group.problem.
+	// subscribers holds the indexes of the subscription classes that include the topic; see Group.assignorInput.
 	subscribers []int
 	// taken marks the partitions that stay with their current member.
 	taken []bool
 }
 
-// problem builds the assignor's input. Members with equal subscriptions form a class, so that each distinct
+// assignorInput builds the assignor's input. Members with equal subscriptions form a class, so that each distinct
 // subscription is resolved only once.
-func (g *Group) problem() *problem {
-	p := &problem{members: g.ordered, topics: map[zklayout.ID]*subscribedTopic{}}
-	classes, classOf := map[string]int{}, [][]int(nil)
+func (g *Group) assignorInput() *assignorInput {
+	p := &assignorInput{members: g.ordered, topics: map[zklayout.ID]*subscribedTopic{}}
+	classes := map[string]int{}
+	classOf := [][]int(nil)
 	for i, m := range g.ordered {
 		key := m.key()
 		class, seen := classes[key]
 		if !seen {
 			class = len(classOf)
-			classes[key], classOf = class, append(classOf, nil)
-			g.subscribed(&m.profile, func(name string) { p.subscribe(g.topics, name, class) })
+			classes[key] = class
+			classOf = append(classOf, nil)
+			g.eachSubscribedTopic(&m.profile, func(name string) { p.subscribe(g.topics, name, class) })
 		}
 		classOf[class] = append(classOf[class], i)
 	}
@@ -158,7 +164,7 @@ func (g *Group) problem() *problem {
 }
 
 // subscribe records that a class subscribes to a topic.
-func (p *problem) subscribe(topics Topics, name string, class int) {
+func (p *assignorInput) subscribe(topics Topics, name string, class int) {
 	id, n, ok := topics.Topic(name)
 	if !ok {
 		return
@@ -175,7 +181,7 @@ func (p *problem) subscribe(topics Topics, name string, class int) {
 
 // assignRange gives each member a range of every topic that it subscribes to. Topics with equal partition counts and
 // the same subscribers are divided alike.
-func assignRange(p *problem) [][]Partition {
+func assignRange(p *assignorInput) [][]Partition {
 	out := make([][]Partition, len(p.members))
 	for _, pool := range p.pools {
 		order := slices.Clone(pool.members)

@@ -5,25 +5,28 @@ import (
 	"slices"
 )
 
-// roundsMax bounds the balancing skips all pools. One pass is enough if all members have the same subscription.
+// The uniform assignor is the default of KIP-848. It works on pools: sets of topics with the same subscribers, within
+// which any partition can go to any of those members. Members are identified by their index in the input.
+
+// roundsMax bounds the balancing passes over all pools. One pass is enough if all members have the same subscription.
 // If subscriptions overlap in a chain, each pass moves partitions one pool further along the chain.
 const roundsMax = 16
 
 // uniformAssignor is the state of the uniform assignor, which evens out the members' partition counts as far as their
 // subscriptions allow, and moves few partitions.
 type uniformAssignor struct {
-	*problem
-	// given holds the assigned partitions by pool and member. load is each member's total over all pools.
-	given map[*pool]map[int][]Partition
-	load  []int
+	*assignorInput
+	// assigned holds the assigned partitions by pool and member. load is each member's total over all pools.
+	assigned map[*pool]map[int][]Partition
+	load     []int
 }
 
 // assignUniform keeps the current targets and gives unassigned partitions to the least loaded members. It then moves
 // partitions from the most loaded members to the least loaded, until no move improves the balance.
-func assignUniform(p *problem) [][]Partition {
-	u := uniformAssignor{problem: p, given: map[*pool]map[int][]Partition{}, load: make([]int, len(p.members))}
+func assignUniform(p *assignorInput) [][]Partition {
+	u := uniformAssignor{assignorInput: p, assigned: map[*pool]map[int][]Partition{}, load: make([]int, len(p.members))}
 	for _, pool := range p.pools {
-		u.given[pool] = map[int][]Partition{}
+		u.assigned[pool] = map[int][]Partition{}
 	}
 
 	u.keep()
@@ -43,14 +46,14 @@ func assignUniform(p *problem) [][]Partition {
 	out := make([][]Partition, len(p.members))
 	for _, pool := range p.pools {
 		for _, i := range pool.members {
-			out[i] = append(out[i], u.given[pool][i]...)
+			out[i] = append(out[i], u.assigned[pool][i]...)
 		}
 	}
 	return out
 }
 
 func (u *uniformAssignor) give(pool *pool, i int, p Partition) {
-	u.given[pool][i] = append(u.given[pool][i], p)
+	u.assigned[pool][i] = append(u.assigned[pool][i], p)
 	u.load[i]++
 }
 
@@ -91,7 +94,7 @@ func (u *uniformAssignor) rebalancePool(pool *pool) (moved bool) {
 	least := byLoad{load: u.load, members: append([]int(nil), pool.members...), sign: 1}
 	most := byLoad{load: u.load, sign: -1, soonest: u.members}
 	for _, i := range pool.members {
-		if len(u.given[pool][i]) > 0 {
+		if len(u.assigned[pool][i]) > 0 {
 			most.members = append(most.members, i)
 		}
 	}
@@ -103,9 +106,9 @@ func (u *uniformAssignor) rebalancePool(pool *pool) (moved bool) {
 		if u.load[from]-u.load[to] < 2 {
 			break
 		}
-		has := u.given[pool][from]
+		has := u.assigned[pool][from]
 		u.give(pool, to, has[len(has)-1])
-		u.given[pool][from] = has[:len(has)-1]
+		u.assigned[pool][from] = has[:len(has)-1]
 		u.load[from]--
 		if len(has) == 1 {
 			heap.Pop(&most)
@@ -135,8 +138,8 @@ func (h *byLoad) Less(a, b int) bool {
 	if h.load[i] != h.load[j] {
 		return h.load[i]*h.sign < h.load[j]*h.sign
 	}
-	if h.soonest != nil && h.soonest[i].expected != h.soonest[j].expected {
-		return h.soonest[i].expected < h.soonest[j].expected
+	if h.soonest != nil && h.soonest[i].nextHeartbeatAt != h.soonest[j].nextHeartbeatAt {
+		return h.soonest[i].nextHeartbeatAt < h.soonest[j].nextHeartbeatAt
 	}
 	return i < j
 }

@@ -64,19 +64,19 @@ func (g *Groups) Leave(now int64, name string, leavers []classicgroup.Leaver) []
 			l.MemberID = static.id
 		}
 		var m *member
-		if m, codes[i] = e.named(l.MemberID, l.InstanceID); codes[i] == kerr.None {
+		if m, codes[i] = e.findMember(l.MemberID, l.InstanceID); codes[i] == kerr.None {
 			e.remove(m)
 		}
 	}
 	if slices.Contains(codes, kerr.None) {
-		e.bump()
+		e.bumpEpoch()
 		g.save(e)
 	}
 	return codes
 }
 
-// named returns the member that a request of the classic protocol names.
-func (g *Group) named(id, instance string) (*member, kerr.Code) {
+// findMember returns the member that a request of the classic protocol names.
+func (g *Group) findMember(id, instance string) (*member, kerr.Code) {
 	m := g.members[id]
 	if instance != "" {
 		m = g.static[instance]
@@ -118,7 +118,7 @@ func (g *Group) classicJoin(j *classicgroup.Join) classicgroup.JoinReply {
 	g.assign()
 	g.reconcile(m, owned)
 	m.stepDeadline = g.now + m.rebalanceTimeout
-	g.touch(m)
+	g.restartSession(m)
 	return classicgroup.JoinReply{Generation: m.epoch, ProtocolType: protocolType, Protocol: m.protocols[0].Name, MemberID: m.id}
 }
 
@@ -154,13 +154,13 @@ func (g *Group) identifyClassic(j *classicgroup.Join) (*member, kerr.Code) {
 	if static := g.static[j.InstanceID]; static != nil && j.MemberID == "" {
 		return g.replace(static, j.NewMemberID), kerr.None
 	}
-	m, code := g.named(j.MemberID, j.InstanceID)
-	_, pendingIDs := g.pendingIDs[j.MemberID]
+	m, code := g.findMember(j.MemberID, j.InstanceID)
+	_, isPending := g.pendingIDs[j.MemberID]
 	maps.DeleteFunc(g.pendingIDs, func(id string, until int64) bool { return id == j.MemberID || until <= g.now })
 	switch {
 	case m != nil && !m.classic():
 		return nil, kerr.UnknownMemberID
-	case m != nil, j.MemberID != "" && (j.InstanceID != "" || !pendingIDs):
+	case m != nil, j.MemberID != "" && (j.InstanceID != "" || !isPending):
 		return m, code
 	case g.cfg.full(len(g.ordered) + len(g.pendingIDs)):
 		return nil, kerr.GroupMaxSizeReached
@@ -173,7 +173,7 @@ func (g *Group) identifyClassic(j *classicgroup.Join) (*member, kerr.Code) {
 
 // renewClassic checks a classic member's id and generation, and renews its session.
 func (g *Group) renewClassic(id, instance string, generation int32) (*member, kerr.Code) {
-	m, code := g.named(id, instance)
+	m, code := g.findMember(id, instance)
 	switch {
 	case code != kerr.None:
 		return nil, code
@@ -182,7 +182,7 @@ func (g *Group) renewClassic(id, instance string, generation int32) (*member, ke
 	case m.epoch != generation:
 		return nil, kerr.IllegalGeneration
 	}
-	g.touch(m)
+	g.restartSession(m)
 	return m, kerr.None
 }
 
@@ -194,7 +194,7 @@ func (g *Group) classicSync(s *classicgroup.Sync) classicgroup.SyncReply {
 		return classicgroup.SyncReply{Code: code}
 	case s.ProtocolType != "" && s.ProtocolType != protocolType, s.Protocol != "" && !m.accepts(s.Protocol):
 		return classicgroup.SyncReply{Code: kerr.InconsistentGroupProtocol}
-	case g.topics == nil, m.epoch < g.target && m.state != revoking:
+	case g.topics == nil, m.epoch < g.targetEpoch && m.state != revoking:
 		return classicgroup.SyncReply{Code: kerr.RebalanceInProgress}
 	}
 	m.stepDeadline = 0
@@ -208,12 +208,12 @@ func (g *Group) classicHeartbeat(id, instance string, generation int32) kerr.Cod
 	if code != kerr.None {
 		return code
 	}
-	blocked := m.epoch == g.target && m.state == awaiting && g.awaited(m) != nil
-	reconciled := m.epoch == g.target && m.state == settled
+	blocked := m.epoch == g.targetEpoch && m.state == awaiting && g.blockingOwner(m) != nil
+	reconciled := m.epoch == g.targetEpoch && m.state == settled
 	if reconciled || blocked {
 		return kerr.None
 	}
 	m.stepDeadline = cmp.Or(m.stepDeadline, g.now+m.rebalanceTimeout)
-	g.due(m.stepDeadline)
+	g.tickBy(m.stepDeadline)
 	return kerr.RebalanceInProgress
 }

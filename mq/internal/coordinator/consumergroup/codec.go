@@ -9,8 +9,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 )
 
-// The values of these records are flexible (KIP-482): lengths are varints, one more than the length where null is
-// possible, and structures end with tagged fields. Their keys are not.
+// This file has the primitives for the groups' records in __consumer_offsets. Their values are flexible (KIP-482):
+// lengths are varints, one more than the length where null is possible, and structures end with tagged fields. Their
+// keys are not.
 
 func appendLen(b []byte, n int) []byte { return binary.AppendUvarint(b, uint64(n)+1) }
 
@@ -41,9 +42,9 @@ func appendTag(b []byte, tag uint64, value []byte) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(value))), value...)
 }
 
-// appendHeld writes partitions grouped by topic. If epochs is set, each topic gets a tagged field with the epochs in
+// appendOwned writes partitions grouped by topic. If epochs is set, each topic gets a tagged field with the epochs in
 // which its partitions were assigned.
-func appendHeld(b []byte, list []held, epochs bool) []byte {
+func appendOwned(b []byte, list []ownedPartition, epochs bool) []byte {
 	topics := 0
 	for i := range list {
 		if i == 0 || list[i].Topic != list[i-1].Topic {
@@ -53,7 +54,7 @@ func appendHeld(b []byte, list []held, epochs bool) []byte {
 
 	b = appendLen(b, topics)
 	for len(list) > 0 {
-		n := slices.IndexFunc(list, func(h held) bool { return h.Topic != list[0].Topic })
+		n := slices.IndexFunc(list, func(h ownedPartition) bool { return h.Topic != list[0].Topic })
 		if n < 0 {
 			n = len(list)
 		}
@@ -64,7 +65,7 @@ func appendHeld(b []byte, list []held, epochs bool) []byte {
 		if epochs {
 			since := appendLen(nil, n)
 			for _, h := range list[:n] {
-				since = appendInt32(since, h.since)
+				since = appendInt32(since, h.assignedEpoch)
 			}
 			b = appendTag(append(b, 1), 0, since)
 		} else {
@@ -130,9 +131,9 @@ func (r *reader) tags(fn func(tag uint64, value *reader)) {
 
 func ignore(uint64, *reader) {}
 
-// held decodes the output of appendHeld, and returns the partitions sorted and without duplicates.
-func (r *reader) held() []held {
-	var out []held
+// owned decodes the output of appendOwned, and returns the partitions sorted and without duplicates.
+func (r *reader) owned() []ownedPartition {
+	var out []ownedPartition
 	for range r.length(18) {
 		var id zklayout.ID
 		copy(id[:], r.Bytes(int64(len(id))))
@@ -144,15 +145,15 @@ func (r *reader) held() []held {
 			}
 		})
 		for i, index := range indexes {
-			h := held{Partition: Partition{id, index}}
+			h := ownedPartition{Partition: Partition{id, index}}
 			if i < len(since) {
-				h.since = since[i]
+				h.assignedEpoch = since[i]
 			}
 			if index >= 0 {
 				out = append(out, h)
 			}
 		}
 	}
-	slices.SortFunc(out, func(a, b held) int { return a.compare(b.Partition) })
-	return slices.CompactFunc(out, func(a, b held) bool { return a.Partition == b.Partition })
+	slices.SortFunc(out, func(a, b ownedPartition) int { return a.compare(b.Partition) })
+	return slices.CompactFunc(out, func(a, b ownedPartition) bool { return a.Partition == b.Partition })
 }

@@ -31,13 +31,15 @@ func classicProfile(topics Topics, m *classicgroup.HandedMember) (p profile, own
 	if err != nil {
 		return p, nil, false
 	}
+
 	p = profile{
 		instance: m.InstanceID, clientID: m.ClientID, clientHost: m.ClientHost, rebalanceTimeout: m.RebalanceTimeout,
-		session: m.SessionTimeout, protocols: m.Protocols, topics: slices.Compact(slices.Sorted(slices.Values(sub.Topics))),
+		sessionTimeout: m.SessionTimeout, protocols: m.Protocols, topics: slices.Compact(slices.Sorted(slices.Values(sub.Topics))),
 	}
 	if sub.Rack != nil {
 		p.rack = *sub.Rack
 	}
+
 	owned = []Partition{}
 	for _, t := range sub.OwnedPartitions {
 		owned = appendPartitions(owned, topics, t.Topic, t.Partitions)
@@ -73,9 +75,9 @@ func decodeAssignment(topics Topics, m *classicgroup.HandedMember) (list []Parti
 }
 
 // encodeAssignment encodes partitions as a classic assignment. It omits topics that the member does not subscribe to.
-func (g *Group) encodeAssignment(m *member, list []held) []byte {
+func (g *Group) encodeAssignment(m *member, list []ownedPartition) []byte {
 	var names []string
-	g.subscribed(&m.profile, func(name string) { names = append(names, name) })
+	g.eachSubscribedTopic(&m.profile, func(name string) { names = append(names, name) })
 	slices.Sort(names)
 	a := kmsg.NewConsumerMemberAssignment()
 	for _, name := range slices.Compact(names) {
@@ -96,7 +98,7 @@ func (g *Group) snapshot(m *member) classicgroup.MemberSnapshot {
 	sub := kmsg.ConsumerMemberMetadata{Topics: m.topics}
 	return classicgroup.MemberSnapshot{
 		MemberID: m.id, InstanceID: m.instance, ClientID: m.clientID, ClientHost: m.clientHost,
-		SessionTimeout: m.session, RebalanceTimeout: m.rebalanceTimeout,
+		SessionTimeout: m.sessionTimeout, RebalanceTimeout: m.rebalanceTimeout,
 		Metadata: sub.AppendTo(nil), Assignment: g.encodeAssignment(m, join(m.assigned, m.toRevoke)),
 	}
 }

@@ -11,17 +11,19 @@ import (
 // never is a deadline that is never reached.
 const never = math.MaxInt64
 
-// Group is one consumer protocol group. The package comment describes its epochs.
+// Group is one group of the consumer protocol (KIP-848). Each change of members, subscriptions or topics raises the
+// group's epoch. The coordinator computes a target assignment for that epoch, and each member moves to its target
+// through its own heartbeats. A Group changes only its memory, and notes in unsaved which records must be written.
 type Group struct {
 	cfg    *Config
 	name   string
 	now    int64
 	topics Topics
-	// epoch grows whenever members, subscriptions or topics change; target is the epoch that the members' targets are
-	// for.
-	epoch, target int32
-	// hash is the result of hashTopics when the epoch began.
-	hash int64
+	// epoch grows whenever members, subscriptions or topics change; targetEpoch is the epoch that the members' targets
+	// are for.
+	epoch, targetEpoch int32
+	// topicsHash is the result of hashTopics when the epoch began.
+	topicsHash int64
 	// members indexes the members by id, and ordered sorts them by id. static indexes static members by instance id.
 	members map[string]*member
 	ordered []*member
@@ -30,19 +32,20 @@ type Group struct {
 	pendingIDs map[string]int64
 	// owners maps each partition to the member that is assigned it or is still revoking it.
 	owners map[Partition]*member
-	// names counts the members that subscribe to a topic by its name; patterns are the regular expressions in use.
-	names    map[string]int
-	patterns map[string]*pattern
-	// classic counts the members of the classic protocol. rejectingRange counts those that do not prefer the range
-	// assignor.
-	classic, rejectingRange int
+	// subscribersByTopic counts the members that subscribe to a topic by its name; patterns are the regular expressions
+	// in use.
+	subscribersByTopic map[string]int
+	patterns           map[string]*pattern
+	// classicMembers counts the members of the classic protocol. rejectingRange counts those that do not prefer the
+	// range assignor.
+	classicMembers, rejectingRange int
 	// autoUpgraded is set when a member with wire.ClassicRange joins: its client, not its user, chose this protocol.
 	// The flag is cleared when another kind of member joins the empty group.
 	autoUpgraded bool
 	// metadataBytes is the total size of the members' subscriptions, in bytes.
 	metadataBytes int64
-	// assignAt is the earliest time at which assign may run again. next is the time at which Tick next has work.
-	assignAt, next int64
+	// assignAt is the earliest time at which assign may run again. nextTickAt is the time at which Tick next has work.
+	assignAt, nextTickAt int64
 	// emptySince is the date at which the last member went. During loading it is 0 unless the group's record has it.
 	emptySince int64
 	// unsaved holds the keys of the records that are out of date and must be written.
@@ -51,24 +54,24 @@ type Group struct {
 
 func newGroup(cfg *Config, name string, topics Topics, now int64) *Group {
 	return &Group{
-		cfg: cfg, name: name, now: now, topics: topics, next: never, emptySince: cfg.date(now),
+		cfg: cfg, name: name, now: now, topics: topics, nextTickAt: never, emptySince: cfg.date(now),
 		members: map[string]*member{}, static: map[string]*member{}, owners: map[Partition]*member{},
-		names: map[string]int{}, patterns: map[string]*pattern{}, unsaved: map[recordKey]bool{}, pendingIDs: map[string]int64{},
+		subscribersByTopic: map[string]int{}, patterns: map[string]*pattern{}, unsaved: map[recordKey]bool{}, pendingIDs: map[string]int64{},
 	}
 }
 
-// changed marks a record for writing.
-func (g *Group) changed(kind int16, name string) { g.unsaved[recordKey{kind, name}] = true }
+// markUnsaved marks a record for writing.
+func (g *Group) markUnsaved(kind int16, name string) { g.unsaved[recordKey{kind, name}] = true }
 
-// memberChanged marks all records of a member for writing.
-func (g *Group) memberChanged(id string) {
-	g.changed(keyMember, id)
-	g.changed(keyTarget, id)
-	g.changed(keyCurrent, id)
+// markMemberUnsaved marks all records of a member for writing.
+func (g *Group) markMemberUnsaved(id string) {
+	g.markUnsaved(keyMember, id)
+	g.markUnsaved(keyTarget, id)
+	g.markUnsaved(keyCurrent, id)
 }
 
-// due makes Tick examine the group no later than at.
-func (g *Group) due(at int64) { g.next = min(g.next, at) }
+// tickBy makes Tick examine the group no later than at.
+func (g *Group) tickBy(at int64) { g.nextTickAt = min(g.nextTickAt, at) }
 
 // search returns the position of a member id in ordered.
 func (g *Group) search(id string) (int, bool) {
@@ -83,8 +86,8 @@ func (g *Group) add(m *member) {
 	if m.instance != "" {
 		g.static[m.instance] = m
 	}
-	g.subscribe(&m.profile, 1)
-	for _, list := range [][]held{m.assigned, m.toRevoke} {
+	g.countSubscription(&m.profile, 1)
+	for _, list := range [][]ownedPartition{m.assigned, m.toRevoke} {
 		for _, h := range list {
 			g.owners[h.Partition] = m
 		}
@@ -106,20 +109,20 @@ func (g *Group) remove(gone ...*member) {
 		if g.static[m.instance] == m {
 			delete(g.static, m.instance)
 		}
-		g.subscribe(&m.profile, -1)
+		g.countSubscription(&m.profile, -1)
 		g.release(m)
-		g.memberChanged(m.id)
+		g.markMemberUnsaved(m.id)
 	}
 	g.ordered = slices.DeleteFunc(g.ordered, func(m *member) bool { return g.members[m.id] != m })
 	if len(g.ordered) == 0 {
 		g.emptySince = g.cfg.date(g.now)
-		g.changed(keyGroup, "")
+		g.markUnsaved(keyGroup, "")
 	}
 }
 
 // release frees the partitions that a member owns.
 func (g *Group) release(m *member) {
-	for _, list := range [][]held{m.assigned, m.toRevoke} {
+	for _, list := range [][]ownedPartition{m.assigned, m.toRevoke} {
 		for _, h := range list {
 			if g.owners[h.Partition] == m {
 				delete(g.owners, h.Partition)
@@ -128,33 +131,33 @@ func (g *Group) release(m *member) {
 	}
 }
 
-// bump begins a new group epoch, and schedules a new target assignment.
-func (g *Group) bump() {
+// bumpEpoch begins a new group epoch, and schedules a new target assignment.
+func (g *Group) bumpEpoch() {
 	g.epoch++
-	g.hash = g.hashTopics()
-	g.changed(keyGroup, "")
-	g.due(g.assignAt)
+	g.topicsHash = g.hashTopics()
+	g.markUnsaved(keyGroup, "")
+	g.tickBy(g.assignAt)
 }
 
 // Tick advances time to now, in milliseconds. It removes members that missed a deadline, and computes a postponed
 // target assignment.
 func (g *Group) Tick(now int64) {
 	g.now = max(g.now, now)
-	if g.now < g.next {
+	if g.now < g.nextTickAt {
 		return
 	}
-	g.next = never
+	g.nextTickAt = never
 	var late []*member
 	for _, m := range g.ordered {
 		if at := m.due(); at <= g.now {
 			late = append(late, m)
 		} else {
-			g.due(at)
+			g.tickBy(at)
 		}
 	}
 	if len(late) > 0 {
 		g.remove(late...)
-		g.bump()
+		g.bumpEpoch()
 	}
 	g.assign()
 }
@@ -170,19 +173,19 @@ func (g *Group) settings() Settings {
 // sessionTimeout is how long a member may be silent, in milliseconds.
 func (g *Group) sessionTimeout(m *member) int64 {
 	if m.classic() { // the classic protocol cannot tell a member to use another timeout
-		return m.session
+		return m.sessionTimeout
 	}
-	return cmp.Or(g.settings().SessionTimeout, g.cfg.bounded(m.session), g.cfg.SessionTimeout)
+	return cmp.Or(g.settings().SessionTimeout, g.cfg.bounded(m.sessionTimeout), g.cfg.SessionTimeout)
 }
 
-// touch restarts a member's session.
-func (g *Group) touch(m *member) {
+// restartSession restarts a member's session.
+func (g *Group) restartSession(m *member) {
 	m.deadline = g.now + g.sessionTimeout(m)
-	g.due(m.due())
+	g.tickBy(m.due())
 }
 
-// awaited returns another member that still owns a partition of m's target, or nil.
-func (g *Group) awaited(m *member) *member {
+// blockingOwner returns another member that still owns a partition of m's target, or nil.
+func (g *Group) blockingOwner(m *member) *member {
 	for _, p := range m.target {
 		if owner := g.owners[p]; owner != nil && owner != m {
 			return owner
@@ -202,13 +205,13 @@ const handoverTime = 10
 func (g *Group) interval(m *member) int64 {
 	longest := g.cfg.HeartbeatInterval
 	n := cmp.Or(g.settings().HeartbeatInterval, min(longest, max(longest/5, 5*int64(len(g.ordered)), g.cfg.HeartbeatIntervalMin)))
-	if m.session > 0 {
+	if m.sessionTimeout > 0 {
 		n = min(n, g.sessionTimeout(m)/3)
 	}
 	if m.state == awaiting || (m.epoch < g.epoch && m.state != revoking) {
 		n /= 10
-		if owner := g.awaited(m); owner != nil {
-			n = min(n, max(owner.expected-g.now, g.now-owner.expected)+handoverTime) // back off while the owner is late
+		if owner := g.blockingOwner(m); owner != nil {
+			n = min(n, max(owner.nextHeartbeatAt-g.now, g.now-owner.nextHeartbeatAt)+handoverTime) // back off while the owner is late
 		}
 	}
 	return max(n, 1)
@@ -219,9 +222,9 @@ func (g *Group) state() string {
 	switch {
 	case len(g.ordered) == 0:
 		return "Empty"
-	case g.epoch > g.target:
+	case g.epoch > g.targetEpoch:
 		return "Assigning"
-	case slices.ContainsFunc(g.ordered, func(m *member) bool { return m.state != settled || m.epoch != g.target }):
+	case slices.ContainsFunc(g.ordered, func(m *member) bool { return m.state != settled || m.epoch != g.targetEpoch }):
 		return "Reconciling"
 	}
 	return "Stable"
@@ -229,7 +232,7 @@ func (g *Group) state() string {
 
 // describe describes the group.
 func (g *Group) describe() Description {
-	d := Description{Group: g.name, State: g.state(), Epoch: g.epoch, AssignmentEpoch: g.target, Assignor: g.assignor()}
+	d := Description{Group: g.name, State: g.state(), Epoch: g.epoch, AssignmentEpoch: g.targetEpoch, Assignor: g.assignor()}
 	for _, m := range g.ordered {
 		has := partitions(slices.Concat(m.assigned, m.toRevoke))
 		slices.SortFunc(has, Partition.compare)

@@ -17,10 +17,10 @@ type Groups struct {
 	cfg    Config
 	now    int64
 	topics Topics
-	// fresh means that the groups know the current topics; topicsAt is the earliest time of the next update.
-	fresh    bool
-	topicsAt int64
-	byName   map[string]*entry
+	// topicsCurrent means that the groups know the current topics; topicsAt is the earliest time of the next update.
+	topicsCurrent bool
+	topicsAt      int64
+	byName        map[string]*entry
 	// ordered holds the same entries, sorted by name.
 	ordered []*entry
 	loading bool
@@ -38,8 +38,8 @@ const (
 	// emptyKept is how long a group without members and offsets stays at least, in milliseconds. A member that was
 	// removed joins again if its group is still there, but may give up if it is not.
 	emptyKept = 60_000
-	// replyMax is how long a reply waits for replication, in milliseconds, before the member may retry.
-	replyMax = 5000
+	// replyWaitMax is how long a reply waits for replication, in milliseconds, before the member may retry.
+	replyWaitMax = 5000
 	// retryPause is the pause before a failed write is retried, in milliseconds.
 	retryPause = 500
 )
@@ -53,7 +53,7 @@ func NewGroups(cfg Config, classic classicgroup.Config) *Groups {
 		if s := g.shares.byName[name]; s != nil {
 			return s
 		}
-		if e := g.byName[name]; e != nil && !e.gone {
+		if e := g.byName[name]; e != nil && !e.deleted {
 			return e
 		}
 		return nil
@@ -70,7 +70,7 @@ func (g *Groups) Load(offset int64, key, value []byte) error {
 		k, err := classicgroup.ParseKey(key)
 		isClassicGroup := err == nil && !k.IsOffset && value != nil
 		if isClassicGroup && g.byName[k.Group] != nil {
-			g.byName[k.Group].gone = true // a classic group has taken the name
+			g.byName[k.Group].deleted = true // a classic group has taken the name
 		}
 		return g.Groups.Load(offset, key, value)
 	}
@@ -84,12 +84,12 @@ func (g *Groups) Load(offset int64, key, value []byte) error {
 		if value == nil {
 			return nil
 		}
-		e = &entry{Group: newGroup(&g.cfg, name, nil, 0), gone: true}
+		e = &entry{Group: newGroup(&g.cfg, name, nil, 0), deleted: true}
 		g.byName[name] = e
 	}
 
 	if k.kind == keyGroup {
-		if e.gone, e.recorded = value == nil, value != nil; !e.gone {
+		if e.deleted, e.recorded = value == nil, value != nil; !e.deleted {
 			// This record supersedes any classic group of the same name.
 			if err := g.Groups.Load(offset, classicgroup.AppendGroupKey(nil, name), nil); err != nil {
 				return err
@@ -99,12 +99,12 @@ func (g *Groups) Load(offset int64, key, value []byte) error {
 	return e.load(k, value)
 }
 
-// loaded builds the groups once all records are loaded. A group without a group record was deleted or downgraded, so
-// its remaining records are deleted.
-func (g *Groups) loaded() {
+// finishLoading builds the groups once all records are loaded. A group without a group record was deleted or
+// downgraded, so its remaining records are deleted.
+func (g *Groups) finishLoading() {
 	g.loading = false
 	for name, e := range g.byName {
-		if e.gone && !e.recorded && len(e.members)+len(e.patterns) == 0 {
+		if e.deleted && !e.recorded && len(e.members)+len(e.patterns) == 0 {
 			delete(g.byName, name)
 		} else {
 			g.ordered = append(g.ordered, e)
@@ -113,7 +113,7 @@ func (g *Groups) loaded() {
 	slices.SortFunc(g.ordered, func(a, b *entry) int { return cmp.Compare(a.name, b.name) })
 	for _, e := range g.ordered {
 		e.finishLoading(g.now)
-		if e.gone {
+		if e.deleted {
 			e.end()
 		}
 		g.save(e)
@@ -123,7 +123,7 @@ func (g *Groups) loaded() {
 
 // SetTopics sets the cluster's topics. Heartbeats are refused until the first call.
 func (g *Groups) SetTopics(topics Topics) {
-	g.topics, g.fresh = topics, g.fresh && g.topics == topics
+	g.topics, g.topicsCurrent = topics, g.topicsCurrent && g.topics == topics
 }
 
 // refresh updates one group's topics at once: a joining member may have just created its topic.
@@ -144,7 +144,8 @@ func (g *Groups) updateTopics() {
 			return names
 		})
 	}
-	g.fresh, g.topicsAt = true, g.now+topicsPeriod
+	g.topicsCurrent = true
+	g.topicsAt = g.now + topicsPeriod
 }
 
 // Tick implements fsm.Machine.
@@ -153,9 +154,9 @@ func (g *Groups) Tick(now int64) {
 	g.Groups.Tick(now)
 	g.shares.tick(g.now, &g.cfg)
 	if g.loading {
-		g.loaded()
+		g.finishLoading()
 	}
-	if !g.fresh && g.topics != nil && g.now >= g.topicsAt {
+	if !g.topicsCurrent && g.topics != nil && g.now >= g.topicsAt {
 		g.updateTopics()
 	}
 
@@ -189,7 +190,7 @@ func (g *Groups) ConsumerHeartbeat(now int64, name string, hb Heartbeat) {
 	case g.topics == nil:
 		refusal.Code = kerr.CoordinatorLoadInProgress
 	case hb.Epoch == JoinEpoch && g.exceedsLimit(name):
-		refusal = g.tooMany()
+		refusal = g.tooManyGroups()
 	case e == nil && hb.Epoch == JoinEpoch && g.shares.byName[name] == nil:
 		e, refusal = g.open(name, &hb)
 	case e == nil && len(g.Handover(name).Members) > 0:
@@ -198,7 +199,7 @@ func (g *Groups) ConsumerHeartbeat(now int64, name string, hb Heartbeat) {
 		refusal = refused(kerr.UnknownMemberID, fmt.Sprintf("Group %.100s has only classic members.", name))
 	case e == nil:
 		refusal = refused(kerr.GroupIDNotFound, fmt.Sprintf("Group %.100s is not a consumer group.", name))
-	case hb.whole() || e.topics == nil:
+	case hb.isFull() || e.topics == nil:
 		g.refresh(e)
 	}
 
@@ -214,8 +215,8 @@ func (g *Groups) exceedsLimit(name string) bool {
 	return g.cfg.classic.Full(len(g.byName)) && g.byName[name] == nil && !g.Has(name)
 }
 
-// tooMany refuses a member whose group would exceed the limit on groups.
-func (g *Groups) tooMany() HeartbeatReply {
+// tooManyGroups refuses a member whose group would exceed the limit on groups.
+func (g *Groups) tooManyGroups() HeartbeatReply {
 	return refused(kerr.PolicyViolation, fmt.Sprintf("the coordinator's partition has %d groups of this kind (max.groups)", g.cfg.classic.GroupsMax))
 }
 
@@ -226,7 +227,7 @@ func (g *Groups) search(name string) (int, bool) {
 
 // consumer returns the consumer protocol group with this name, or nil.
 func (g *Groups) consumer(name string) *entry {
-	if e := g.byName[name]; e != nil && !e.gone {
+	if e := g.byName[name]; e != nil && !e.deleted {
 		return e
 	}
 	return nil
@@ -318,7 +319,7 @@ func (g *Groups) List() []Listed {
 		}
 	}
 	for _, e := range g.ordered {
-		if !e.gone {
+		if !e.deleted {
 			out = append(out, Listed{e.name, "consumer", "consumer", e.state()})
 		}
 	}
@@ -342,7 +343,7 @@ func (g *Groups) Due() int64 {
 		due = min(due, max(g.shares.firstDeadline, g.shares.nextCheck))
 	}
 	for _, e := range g.ordered {
-		due = min(due, e.next)
+		due = min(due, e.nextTickAt)
 	}
 	return due
 }

@@ -9,6 +9,17 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
+// ConsumerGroupHeartbeat is the only membership request of KIP-848: with it a member joins, stays, reports its
+// partitions and leaves.
+//
+//  1. check validates the request by itself.
+//  2. identify finds or adds the member, and fences one with a wrong epoch.
+//  3. update stores its subscription, and assign computes new targets if the group has changed.
+//  4. reconcile moves the member one step towards its target, and the reply has the resulting assignment.
+//
+// Our own client asks for the assignor wire.ClassicRange when its user has chosen no protocol. Such a member is sent
+// back to the classic protocol if a classic member prefers another assignor.
+
 // profileBytesMax bounds a member's metadata, because the member's record must fit into one batch.
 const profileBytesMax = 512 << 10
 
@@ -64,7 +75,7 @@ func (g *Group) heartbeat(hb *Heartbeat) HeartbeatReply {
 		return refused(code, message)
 	}
 	if hb.Epoch != JoinEpoch && m.assignor == wire.ClassicRange && g.rejectingRange > 0 {
-		g.touch(m) // the member needs its session to commit before it leaves
+		g.restartSession(m) // the member needs its session to commit before it leaves
 		return assignorMismatch
 	}
 
@@ -76,14 +87,14 @@ func (g *Group) heartbeat(hb *Heartbeat) HeartbeatReply {
 	g.assign()
 	before := m.assigned
 	g.reconcile(m, hb.Owned)
-	g.touch(m)
+	g.restartSession(m)
 
 	r := HeartbeatReply{MemberID: m.id, Epoch: m.epoch, Interval: g.interval(m), SessionTimeout: g.sessionTimeout(m)}
-	m.expected = g.now
+	m.nextHeartbeatAt = g.now
 	if m.state != revoking { // a revoking member sends a heartbeat as soon as it has revoked
-		m.expected += r.Interval
+		m.nextHeartbeatAt += r.Interval
 	}
-	if hb.whole() || !samePartitions(before, m.assigned) {
+	if hb.isFull() || !samePartitions(before, m.assigned) {
 		r.Assignment = partitions(m.assigned)
 	}
 	return r
@@ -97,9 +108,10 @@ func (hb *Heartbeat) classicRange() bool {
 // delayFirstTarget applies the classic protocol's initial rebalance delay when the first member joins.
 func (g *Group) delayFirstTarget() {
 	if delay := g.cfg.classic.InitialRebalanceDelay; delay > 0 && len(g.ordered) == 0 {
-		g.bump() // the member waits in this epoch, whose target is empty
-		g.target, g.assignAt = g.epoch, g.now+delay
-		g.changed(keyTargetEpoch, "")
+		g.bumpEpoch() // the member waits in this epoch, whose target is empty
+		g.targetEpoch = g.epoch
+		g.assignAt = g.now + delay
+		g.markUnsaved(keyTargetEpoch, "")
 	}
 }
 
@@ -115,7 +127,7 @@ func (g *Group) identify(hb *Heartbeat) (*member, kerr.Code, string) {
 	case unknownMember, classicMember:
 		return nil, kerr.UnknownMemberID, fmt.Sprintf("Member %.100s is not a member of group %.100s.", id, g.name)
 	case hb.InstanceID == "" && m != nil, ownsInstance:
-		return m, m.fences(hb), "The member must abandon all its partitions and rejoin."
+		return m, m.checkEpoch(hb), "The member must abandon all its partitions and rejoin."
 	case hb.Epoch != JoinEpoch && static == nil:
 		return nil, kerr.UnknownMemberID, fmt.Sprintf("Instance id %.100s is unknown.", hb.InstanceID)
 	case hb.Epoch != JoinEpoch:
@@ -140,13 +152,13 @@ func (g *Group) replaceable(m *member) bool {
 	return m.epoch == PauseEpoch || m.classic() || g.cfg.classic.Outlived("", m.clientHost)
 }
 
-// fences returns FencedMemberEpoch if a heartbeat has the wrong epoch. A member whose last response was lost may use
-// its previous epoch, provided that it owns only partitions which are still assigned to it.
-func (m *member) fences(hb *Heartbeat) kerr.Code {
+// checkEpoch returns FencedMemberEpoch if a heartbeat has the wrong epoch. A member whose last response was lost may
+// use its previous epoch, provided that it owns only partitions which are still assigned to it.
+func (m *member) checkEpoch(hb *Heartbeat) kerr.Code {
 	switch {
 	case hb.Epoch == JoinEpoch || hb.Epoch == m.epoch:
 		return kerr.None
-	case hb.Epoch > m.epoch || hb.Epoch != m.previous:
+	case hb.Epoch > m.epoch || hb.Epoch != m.previousEpoch:
 		return kerr.FencedMemberEpoch
 	case hb.Owned != nil && !slices.ContainsFunc(hb.Owned, func(p Partition) bool {
 		_, ok := find(m.assigned, p)
@@ -163,10 +175,12 @@ func (g *Group) replace(old *member, id string) *member {
 		return old
 	}
 	m := *old
-	m.id, m.epoch, m.previous = id, 0, 0
+	m.id = id
+	m.epoch = 0
+	m.previousEpoch = 0
 	g.remove(old)
 	g.add(&m)
-	g.memberChanged(id)
+	g.markMemberUnsaved(id)
 	return &m
 }
 
@@ -182,15 +196,15 @@ func (g *Group) update(m *member, next profile) {
 		g.static[next.instance] = m
 	}
 	m.profile = next
-	g.subscribe(&m.profile, 1)
-	g.subscribe(&old, -1)
-	g.changed(keyMember, m.id)
+	g.countSubscription(&m.profile, 1)
+	g.countSubscription(&old, -1)
+	g.markUnsaved(keyMember, m.id)
 	joined := old.rebalanceTimeout < 0
-	if old.subscribes(&next) && old.assignor == next.assignor && !joined {
+	if old.sameSubscription(&next) && old.assignor == next.assignor && !joined {
 		return
 	}
-	g.trim(m)
-	g.bump()
+	g.trimTarget(m)
+	g.bumpEpoch()
 }
 
 // leave removes a member, unless it is a static one that will be back.
@@ -208,13 +222,13 @@ func (g *Group) leave(hb *Heartbeat) HeartbeatReply {
 		g.release(m)
 		m.epoch, m.toRevoke = PauseEpoch, nil
 		for i := range m.assigned {
-			m.assigned[i].since = 0
+			m.assigned[i].assignedEpoch = 0
 			g.owners[m.assigned[i].Partition] = m
 		}
-		g.changed(keyCurrent, m.id)
+		g.markUnsaved(keyCurrent, m.id)
 	default:
 		g.remove(m)
-		g.bump()
+		g.bumpEpoch()
 	}
 	return HeartbeatReply{MemberID: m.id, Epoch: hb.Epoch}
 }

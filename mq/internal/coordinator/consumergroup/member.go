@@ -25,12 +25,13 @@ const (
 type member struct {
 	id string
 	profile
-	// epoch is the member epoch. previous is the epoch before it, which the member still uses if a response was lost.
-	epoch, previous int32
-	state           memberState
+	// epoch is the member epoch. previousEpoch is the epoch before it, which the member still uses if a response was
+	// lost.
+	epoch, previousEpoch int32
+	state                memberState
 	// assigned holds the partitions that the member may consume, and toRevoke those that it must revoke. Invariant: a
 	// partition is in at most one of these lists, of at most one member.
-	assigned, toRevoke []held
+	assigned, toRevoke []ownedPartition
 	// target is the member's target assignment for the group's target epoch.
 	target []Partition
 	// trimmed means that unsubscribed topics were removed from target after it was computed.
@@ -39,10 +40,10 @@ type member struct {
 	deadline, revokeDeadline int64
 	// stepDeadline is when a classic member must have sent the JoinGroup or SyncGroup that it owes; 0: it owes none.
 	stepDeadline int64
-	// expected is when the next heartbeat should arrive, or 0 if that is unknown.
-	expected int64
-	// known is set during loading, once the record with the member's profile has been read.
-	known bool
+	// nextHeartbeatAt is when the next heartbeat should arrive, or 0 if that is unknown.
+	nextHeartbeatAt int64
+	// hasProfile is set during loading, once the record with the member's profile has been read.
+	hasProfile bool
 }
 
 // profile is the metadata that a member has sent about itself.
@@ -52,8 +53,8 @@ type profile struct {
 	// topics are sorted, and none is there twice.
 	topics          []string
 	regex, assignor string
-	// session is the session timeout that the member has asked for, or 0.
-	session int64
+	// sessionTimeout is the session timeout that the member has asked for, or 0.
+	sessionTimeout int64
 	// protocols lists a classic member's assignors. It is empty for all other members.
 	protocols []classicgroup.Protocol
 }
@@ -64,45 +65,48 @@ func (p *profile) classic() bool { return len(p.protocols) > 0 }
 // updated returns the profile with the fields that a heartbeat sets.
 func (p profile) updated(hb *Heartbeat) profile {
 	if hb.Epoch == JoinEpoch { // a joining member inherits only the instance id
-		p = profile{instance: p.instance, session: hb.SessionTimeout}
+		p = profile{instance: p.instance, sessionTimeout: hb.SessionTimeout}
 	}
 	p.clientID, p.clientHost = hb.ClientID, hb.ClientHost
 	if hb.InstanceID != "" {
 		p.instance = hb.InstanceID
 	}
+
 	if hb.Rack != nil {
 		p.rack = *hb.Rack
 	}
 	if hb.RebalanceTimeout >= 0 {
 		p.rebalanceTimeout = hb.RebalanceTimeout
 	}
+
 	if hb.Topics != nil {
 		p.topics = slices.Compact(slices.Sorted(slices.Values(hb.Topics)))
 	}
 	if hb.Regex != nil {
 		p.regex = *hb.Regex
 	}
+
 	if hb.Assignor != nil {
 		p.assignor = *hb.Assignor
 	}
 	return p
 }
 
-// subscribes reports whether two profiles have the same subscription.
-func (p *profile) subscribes(q *profile) bool {
+// sameSubscription reports whether two profiles have the same subscription.
+func (p *profile) sameSubscription(q *profile) bool {
 	return p.regex == q.regex && slices.Equal(p.topics, q.topics)
 }
 
 func (p *profile) equal(q *profile) bool {
 	sameClient := p.instance == q.instance && p.clientID == q.clientID
 	sameLocation := p.rack == q.rack && p.clientHost == q.clientHost
-	sameTimeouts := p.rebalanceTimeout == q.rebalanceTimeout && p.session == q.session
+	sameTimeouts := p.rebalanceTimeout == q.rebalanceTimeout && p.sessionTimeout == q.sessionTimeout
 	if !sameClient || !sameLocation || !sameTimeouts {
 		return false
 	}
 
 	sameProtocol := func(a, b classicgroup.Protocol) bool { return a.Name == b.Name && bytes.Equal(a.Metadata, b.Metadata) }
-	return p.assignor == q.assignor && p.subscribes(q) && slices.EqualFunc(p.protocols, q.protocols, sameProtocol)
+	return p.assignor == q.assignor && p.sameSubscription(q) && slices.EqualFunc(p.protocols, q.protocols, sameProtocol)
 }
 
 // key is the same for members with the same subscription.

@@ -44,14 +44,19 @@ func (g *Groups) open(name string, hb *Heartbeat) (*entry, HeartbeatReply) {
 		g.ordered = slices.Insert(g.ordered, i, e)
 	}
 
-	e.gone, e.downgrading, e.upgrading, e.former = false, false, len(migrants) > 0, true
-	e.now, e.topics, e.assignAt = g.now, g.topics, 0
-	e.changed(keyTargetEpoch, "")
-	e.changed(keyGroup, "")
+	e.deleted = false
+	e.downgrading = false
+	e.upgrading = len(migrants) > 0
+	e.classicRecordLeft = true
+	e.now = g.now
+	e.topics = g.topics
+	e.assignAt = 0
+	e.markUnsaved(keyTargetEpoch, "")
+	e.markUnsaved(keyGroup, "")
 	if e.upgrading {
 		e.takeOver(h.Generation, migrants)
 		if e.static[hb.InstanceID] != nil || e.members[hb.MemberID] != nil {
-			e.bump() // no new member will bump the epoch, and the classic assignment may have left partitions out
+			e.bumpEpoch() // no new member will bump the epoch, and the classic assignment may have left partitions out
 		}
 	}
 	return e, HeartbeatReply{}
@@ -74,7 +79,7 @@ func (g *Groups) migrants(name string, h *classicgroup.Handover, hb *Heartbeat) 
 		case m.InstanceID == "" || m.InstanceID != hb.InstanceID:
 			others++
 		}
-		out = append(out, migrant{&member{id: m.MemberID, profile: p, epoch: m.Generation, previous: m.Generation}, given, owned})
+		out = append(out, migrant{&member{id: m.MemberID, profile: p, epoch: m.Generation, previousEpoch: m.Generation}, given, owned})
 	}
 	if g.cfg.full(others) {
 		return nil, refused(kerr.GroupMaxSizeReached, g.cfg.fullMessage())
@@ -84,12 +89,12 @@ func (g *Groups) migrants(name string, h *classicgroup.Handover, hb *Heartbeat) 
 
 // takeOver adds the members of a classic group to g, which must be empty.
 func (g *Group) takeOver(generation int32, migrants []migrant) {
-	claim := func(m *member, list []Partition) (out []held) {
+	claim := func(m *member, list []Partition) (out []ownedPartition) {
 		slices.SortFunc(list, Partition.compare)
 		for _, p := range list {
 			if g.owners[p] == nil {
 				g.owners[p] = m
-				out = append(out, held{p, m.epoch})
+				out = append(out, ownedPartition{p, m.epoch})
 			}
 		}
 		return out
@@ -101,21 +106,22 @@ func (g *Group) takeOver(generation int32, migrants []migrant) {
 	}
 	for _, m := range migrants {
 		if m.toRevoke = claim(m.member, m.owned); len(m.toRevoke) > 0 {
-			m.state, m.revokeDeadline = revoking, g.now+m.rebalanceTimeout
+			m.state = revoking
+			m.revokeDeadline = g.now + m.rebalanceTimeout
 		}
 		g.add(m.member)
-		g.touch(m.member)
-		g.memberChanged(m.id)
+		g.restartSession(m.member)
+		g.markMemberUnsaved(m.id)
 	}
 
 	g.epoch = max(g.epoch, generation)
-	g.target, g.hash = g.epoch, g.hashTopics()
+	g.targetEpoch, g.topicsHash = g.epoch, g.hashTopics()
 }
 
 // downgrade converts a group that has only classic members left into a classic group. It waits until the group's
 // records are saved, because a new coordinator relies on them until the classic group has written its own record.
 func (g *Groups) downgrade(e *entry) {
-	onlyClassic := e.classic != 0 && e.classic >= len(e.ordered)
+	onlyClassic := e.classicMembers != 0 && e.classicMembers >= len(e.ordered)
 	if !onlyClassic || !e.saved() || e.topics == nil {
 		return
 	}

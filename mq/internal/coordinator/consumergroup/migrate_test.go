@@ -80,8 +80,8 @@ func TestClassicMemberMustJoinAgain(t *testing.T) {
 
 func TestTagsOfMembers(t *testing.T) {
 	for want, p := range map[string]profile{
-		"01000c" + "01000003e8" + "02" + "0272020700" + "00": {session: 1000, protocols: []classicgroup.Protocol{{Name: "r", Metadata: []byte{7}}}},
-		"02000100" + "904e04000003e8":                        {session: 1000},
+		"01000c" + "01000003e8" + "02" + "0272020700" + "00": {sessionTimeout: 1000, protocols: []classicgroup.Protocol{{Name: "r", Metadata: []byte{7}}}},
+		"02000100" + "904e04000003e8":                        {sessionTimeout: 1000},
 	} {
 		r, got := newReader(p.appendTags(nil)), profile{}
 		require.Equal(t, want, hex.EncodeToString(r.Rest()))
@@ -116,7 +116,7 @@ func TestTopicsThatGrowTogetherAreNoticed(t *testing.T) {
 	seen := map[int64]bool{}
 	for n := range 100 {
 		g := newGroup(&testConfig, "g", testTopics{"a": n / 10, "b": n % 10}, 0)
-		g.subscribe(&profile{topics: []string{"a", "b"}}, 1)
+		g.countSubscription(&profile{topics: []string{"a", "b"}}, 1)
 		seen[g.hashTopics()] = true
 	}
 	require.Len(t, seen, 100)

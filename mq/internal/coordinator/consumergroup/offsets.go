@@ -5,6 +5,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
+// Package classicgroup stores the committed offsets of all groups. For a group of the consumer protocol it asks these
+// methods whether a member may commit, and which topics' offsets must not expire.
+
 // ValidateCommit implements classicgroup.Keeper. A member may commit in its current epoch. It may also commit in an
 // older epoch, but only for partitions that it has owned since that epoch (KIP-1251).
 func (g *Group) ValidateCommit(c *classicgroup.Commit, inTxn bool) kerr.Code {
@@ -30,13 +33,14 @@ func (g *Group) ValidateCommit(c *classicgroup.Commit, inTxn bool) kerr.Code {
 	}
 	for i := range c.Offsets {
 		id, _, _ := g.topics.Topic(c.Offsets[i].Topic)
-		list, p := m.assigned, Partition{id, c.Offsets[i].Partition}
+		list := m.assigned
+		p := Partition{id, c.Offsets[i].Partition}
 		at, ok := find(list, p)
 		if !ok {
 			list = m.toRevoke
 			at, ok = find(list, p)
 		}
-		if !ok || c.Generation < list[at].since {
+		if !ok || c.Generation < list[at].assignedEpoch {
 			return stale
 		}
 	}
@@ -49,7 +53,7 @@ func (g *Group) Subscribed() (topics map[string]bool, since int64) {
 		return nil, g.emptySince
 	}
 	topics = map[string]bool{}
-	for name := range g.names {
+	for name := range g.subscribersByTopic {
 		topics[name] = true
 	}
 	for _, p := range g.patterns {
@@ -65,7 +69,7 @@ func (g *Groups) EachPosition(topics map[string]int32, keep func(classicgroup.To
 	g.Groups.EachPosition(topics, keep)
 	for _, e := range g.ordered {
 		subscribed, _ := e.Subscribed()
-		if !e.gone {
+		if !e.deleted {
 			g.EachUncommitted(e.name, subscribed, topics, keep)
 		}
 	}

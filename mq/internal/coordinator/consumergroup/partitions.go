@@ -2,22 +2,22 @@ package consumergroup
 
 import "slices"
 
-// held is a partition that a member owns.
-type held struct {
+// ownedPartition is a partition that a member owns.
+type ownedPartition struct {
 	Partition
-	// since is the member epoch in which the partition was assigned. Commits from an earlier epoch are refused.
-	since int32
+	// assignedEpoch is the member epoch in which the partition was assigned. Commits from an earlier epoch are refused.
+	assignedEpoch int32
 }
 
 // Lists of partitions are sorted and have no duplicates.
 
 // find returns the index of a partition in a list.
-func find(list []held, p Partition) (int, bool) {
-	return slices.BinarySearchFunc(list, p, func(h held, p Partition) int { return h.compare(p) })
+func find(list []ownedPartition, p Partition) (int, bool) {
+	return slices.BinarySearchFunc(list, p, func(h ownedPartition, p Partition) int { return h.compare(p) })
 }
 
 // split divides a member's partitions into those that are in target and the rest.
-func split(list []held, target []Partition) (keep, rest []held) {
+func split(list []ownedPartition, target []Partition) (keep, rest []ownedPartition) {
 	for _, h := range list {
 		for len(target) > 0 && target[0].compare(h.Partition) < 0 {
 			target = target[1:]
@@ -32,15 +32,15 @@ func split(list []held, target []Partition) (keep, rest []held) {
 }
 
 // join merges two disjoint lists.
-func join(a, b []held) []held {
+func join(a, b []ownedPartition) []ownedPartition {
 	out := slices.Concat(a, b)
-	slices.SortFunc(out, func(a, b held) int { return a.compare(b.Partition) })
+	slices.SortFunc(out, func(a, b ownedPartition) int { return a.compare(b.Partition) })
 	return out
 }
 
 // owns reports whether a member may still own any partition in some. owned is the list that the member has reported. If
 // it is nil, the member is assumed to own them all.
-func owns(owned []Partition, some []held) bool {
+func owns(owned []Partition, some []ownedPartition) bool {
 	if owned == nil {
 		return len(some) > 0
 	}
@@ -51,7 +51,7 @@ func owns(owned []Partition, some []held) bool {
 }
 
 // partitions returns the list without the epochs. The result is never nil.
-func partitions(list []held) []Partition {
+func partitions(list []ownedPartition) []Partition {
 	out := make([]Partition, len(list))
 	for i, h := range list {
 		out[i] = h.Partition
@@ -60,6 +60,6 @@ func partitions(list []held) []Partition {
 }
 
 // samePartitions compares without regard to epochs.
-func samePartitions(a, b []held) bool {
-	return slices.EqualFunc(a, b, func(a, b held) bool { return a.Partition == b.Partition })
+func samePartitions(a, b []ownedPartition) bool {
+	return slices.EqualFunc(a, b, func(a, b ownedPartition) bool { return a.Partition == b.Partition })
 }

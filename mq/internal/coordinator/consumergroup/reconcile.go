@@ -11,7 +11,7 @@ import "slices"
 // reconcile moves a member one step towards its target. owned lists the partitions that the member reports, and is nil
 // if its heartbeat omits them.
 func (g *Group) reconcile(m *member, owned []Partition) {
-	reconciled := m.state == settled && m.epoch == g.target && !m.trimmed
+	reconciled := m.state == settled && m.epoch == g.targetEpoch && !m.trimmed
 	if reconciled || g.topics == nil {
 		return
 	}
@@ -19,7 +19,7 @@ func (g *Group) reconcile(m *member, owned []Partition) {
 	keep, drop := split(m.assigned, m.target)
 	if m.state == revoking && owns(owned, m.toRevoke) {
 		if m.trimmed && len(drop) > 0 {
-			g.hold(m, revoking, m.epoch, keep, join(m.toRevoke, drop))
+			g.setAssignment(m, revoking, m.epoch, keep, join(m.toRevoke, drop))
 		}
 		m.trimmed = false
 		return
@@ -27,38 +27,42 @@ func (g *Group) reconcile(m *member, owned []Partition) {
 	m.trimmed = false
 	if owns(owned, drop) {
 		m.revokeDeadline = g.now + m.rebalanceTimeout
-		g.due(m.revokeDeadline)
-		g.hold(m, revoking, m.epoch, keep, drop)
+		g.tickBy(m.revokeDeadline)
+		g.setAssignment(m, revoking, m.epoch, keep, drop)
 		return
 	}
 
-	next, state := make([]held, 0, len(m.target)), settled
+	next := make([]ownedPartition, 0, len(m.target))
+	state := settled
 	for _, p := range m.target {
 		if len(keep) > 0 && keep[0].Partition == p {
 			next = append(next, keep[0])
 			keep = keep[1:]
 		} else if owner := g.owners[p]; owner == nil || owner == m {
-			next = append(next, held{p, g.target})
+			next = append(next, ownedPartition{p, g.targetEpoch})
 		} else {
 			state = awaiting
 		}
 	}
-	g.hold(m, state, g.target, next, nil)
+	g.setAssignment(m, state, g.targetEpoch, next, nil)
 }
 
-// hold sets a member's current assignment, updates Group.owners, and marks the member's record for writing.
-func (g *Group) hold(m *member, state memberState, epoch int32, assigned, toRevoke []held) {
+// setAssignment sets a member's current assignment, updates Group.owners, and marks the member's record for writing.
+func (g *Group) setAssignment(m *member, state memberState, epoch int32, assigned, toRevoke []ownedPartition) {
 	sameStep := m.state == state && m.epoch == epoch
 	if sameStep && slices.Equal(m.assigned, assigned) && slices.Equal(m.toRevoke, toRevoke) {
 		return
 	}
 	g.release(m)
-	m.previous = m.epoch
-	m.state, m.epoch, m.assigned, m.toRevoke = state, epoch, assigned, toRevoke
-	for _, list := range [][]held{assigned, toRevoke} {
+	m.previousEpoch = m.epoch
+	m.state = state
+	m.epoch = epoch
+	m.assigned = assigned
+	m.toRevoke = toRevoke
+	for _, list := range [][]ownedPartition{assigned, toRevoke} {
 		for _, h := range list {
 			g.owners[h.Partition] = m
 		}
 	}
-	g.changed(keyCurrent, m.id)
+	g.markUnsaved(keyCurrent, m.id)
 }

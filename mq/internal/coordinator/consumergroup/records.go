@@ -11,6 +11,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 )
 
+// A group is stored in __consumer_offsets as many small records in Kafka's format, so that a change rewrites only its
+// own part. This file encodes a record from the group's current state (record), replays records (load), and repairs
+// what an interrupted series of writes has left (finishLoading).
+
 // The record types of these groups in __consumer_offsets, with which their keys begin.
 const (
 	// keyGroup is the group's epoch.
@@ -29,9 +33,9 @@ const (
 	keyRegex int16 = 16
 )
 
-// order ranks the records of a change that may be split over several writes. If only the first writes succeed, the log
-// has a group epoch without its target, which the next coordinator computes again.
-var order = map[int16]int{keyGroup: 0, keyMember: 1, keyRegex: 2, keyTarget: 3, keyTargetEpoch: 4, keyCurrent: 5}
+// writeOrder ranks the records of a change that may be split over several writes. If only the first writes succeed, the
+// log has a group epoch without its target, which the next coordinator computes again.
+var writeOrder = map[int16]int{keyGroup: 0, keyMember: 1, keyRegex: 2, keyTarget: 3, keyTargetEpoch: 4, keyCurrent: 5}
 
 // recordKey names a record of a group.
 type recordKey struct {
@@ -46,7 +50,7 @@ func Owns(key []byte) bool {
 		return false
 	}
 	kind := int16(binary.BigEndian.Uint16(key))
-	return order[kind] > 0 || kind == keyGroup || kind == keyTopics
+	return writeOrder[kind] > 0 || kind == keyGroup || kind == keyTopics
 }
 
 // IsMemberKey reports whether a record of __consumer_offsets describes a member of such a group, or of a share group.
@@ -87,7 +91,7 @@ func (g *Group) takeUnsaved() []recordKey {
 	}
 	clear(g.unsaved)
 	slices.SortFunc(keys, func(a, b recordKey) int {
-		return cmp.Or(cmp.Compare(order[a.kind], order[b.kind]), cmp.Compare(a.name, b.name))
+		return cmp.Or(cmp.Compare(writeOrder[a.kind], writeOrder[b.kind]), cmp.Compare(a.name, b.name))
 	})
 	return keys
 }
@@ -101,7 +105,7 @@ func (g *Group) record(k recordKey, gone bool) fsm.Record {
 	case k.kind == keyGroup:
 		rec.Value = g.appendTags(appendInt32(v, g.epoch))
 	case k.kind == keyTargetEpoch:
-		rec.Value = append(appendInt32(v, g.target), 0)
+		rec.Value = append(appendInt32(v, g.targetEpoch), 0)
 	case k.kind == keyRegex:
 		if p := g.patterns[k.name]; p != nil {
 			rec.Value = append(appendInt64(appendInt64(appendTexts(v, p.topics), 0), p.at), 0)
@@ -112,14 +116,14 @@ func (g *Group) record(k recordKey, gone bool) fsm.Record {
 		v = appendInt32(appendOptional(appendTexts(v, m.topics), m.regex), int32(m.rebalanceTimeout))
 		rec.Value = m.appendTags(appendOptional(v, m.assignor))
 	case k.kind == keyTarget:
-		target := make([]held, len(m.target))
+		target := make([]ownedPartition, len(m.target))
 		for i, p := range m.target {
 			target[i].Partition = p
 		}
-		rec.Value = append(appendHeld(v, target, false), 0)
+		rec.Value = append(appendOwned(v, target, false), 0)
 	case k.kind == keyCurrent:
-		v = append(appendInt32(appendInt32(v, m.epoch), m.previous), byte(m.state))
-		rec.Value = append(appendHeld(appendHeld(v, m.assigned, true), m.toRevoke, true), 0)
+		v = append(appendInt32(appendInt32(v, m.epoch), m.previousEpoch), byte(m.state))
+		rec.Value = append(appendOwned(appendOwned(v, m.assigned, true), m.toRevoke, true), 0)
 	}
 	return rec
 }
@@ -136,7 +140,7 @@ const (
 // appendTags appends the tagged fields of a keyGroup.
 func (g *Group) appendTags(b []byte) []byte {
 	count := len(b)
-	b = appendTag(append(b, 1), hashTag, appendInt64(nil, g.hash))
+	b = appendTag(append(b, 1), hashTag, appendInt64(nil, g.topicsHash))
 	if g.autoUpgraded {
 		b[count]++
 		b = appendTag(b, autoUpgradedTag, nil)
@@ -161,13 +165,13 @@ const (
 func (p *profile) appendTags(b []byte) []byte {
 	switch {
 	case p.classic():
-		v := appendLen(appendInt32([]byte{1}, int32(p.session)), len(p.protocols))
+		v := appendLen(appendInt32([]byte{1}, int32(p.sessionTimeout)), len(p.protocols))
 		for _, q := range p.protocols {
 			v = append(appendText(appendText(v, q.Name), string(q.Metadata)), 0)
 		}
 		return appendTag(append(b, 1), classicTag, append(v, 0))
-	case p.session > 0:
-		return appendTag(appendTag(append(b, 2), classicTag, []byte{0}), sessionTag, appendInt32(nil, int32(p.session)))
+	case p.sessionTimeout > 0:
+		return appendTag(appendTag(append(b, 2), classicTag, []byte{0}), sessionTag, appendInt32(nil, int32(p.sessionTimeout)))
 	}
 	return appendTag(append(b, 1), classicTag, []byte{0})
 }
@@ -176,9 +180,9 @@ func (p *profile) appendTags(b []byte) []byte {
 func (p *profile) loadTag(tag uint64, r *reader) {
 	switch {
 	case tag == sessionTag:
-		p.session = int64(r.int32())
+		p.sessionTimeout = int64(r.int32())
 	case tag == classicTag && r.Uvarint() > 0:
-		p.session = int64(r.int32())
+		p.sessionTimeout = int64(r.int32())
 		for range r.length(3) {
 			p.protocols = append(p.protocols, classicgroup.Protocol{Name: r.text(), Metadata: []byte(r.text())})
 			r.tags(ignore)
@@ -198,7 +202,10 @@ func (g *Group) load(k recordKey, value []byte) error {
 
 	switch k.kind {
 	case keyGroup:
-		epoch, hash, autoUpgraded, emptySince := r.int32(), int64(0), false, int64(0)
+		epoch := r.int32()
+		hash := int64(0)
+		autoUpgraded := false
+		emptySince := int64(0)
 		r.tags(func(tag uint64, value *reader) {
 			switch tag {
 			case hashTag:
@@ -210,14 +217,17 @@ func (g *Group) load(k recordKey, value []byte) error {
 			}
 		})
 		if r.Err() == nil {
-			g.epoch, g.hash, g.autoUpgraded, g.emptySince = epoch, hash, autoUpgraded, emptySince
+			g.epoch = epoch
+			g.topicsHash = hash
+			g.autoUpgraded = autoUpgraded
+			g.emptySince = emptySince
 		}
 		return r.Err()
 	case keyTargetEpoch:
 		epoch := r.int32()
 		r.tags(ignore)
 		if r.Err() == nil {
-			g.target = epoch
+			g.targetEpoch = epoch
 		}
 		return r.Err()
 	case keyRegex:
@@ -242,20 +252,27 @@ func (g *Group) loadMember(k recordKey, value []byte, r *reader) error {
 	next, tag := *m, ignore
 	switch {
 	case k.kind == keyMember && value == nil:
-		next.profile, next.known = profile{}, false
+		next.profile = profile{}
+		next.hasProfile = false
 	case k.kind == keyMember:
-		next.profile, next.known, tag = profile{}, true, next.loadTag
+		next.profile = profile{}
+		next.hasProfile = true
+		tag = next.loadTag
 		next.instance, next.rack, next.clientID, next.clientHost = r.text(), r.text(), r.text(), r.text()
 		next.topics, next.regex, next.rebalanceTimeout, next.assignor = r.texts(), r.text(), int64(r.int32()), r.text()
 	case k.kind == keyTarget && value == nil:
 		next.target = nil
 	case k.kind == keyTarget:
-		next.target = partitions(r.held())
+		next.target = partitions(r.owned())
 	case k.kind == keyCurrent && value == nil:
-		next.epoch, next.previous, next.state, next.assigned, next.toRevoke = 0, 0, settled, nil, nil
+		next.epoch = 0
+		next.previousEpoch = 0
+		next.state = settled
+		next.assigned = nil
+		next.toRevoke = nil
 	case k.kind == keyCurrent:
-		next.epoch, next.previous, next.state = r.int32(), r.int32(), memberState(r.int8())
-		next.assigned, next.toRevoke = r.held(), r.held()
+		next.epoch, next.previousEpoch, next.state = r.int32(), r.int32(), memberState(r.int8())
+		next.assigned, next.toRevoke = r.owned(), r.owned()
 	}
 	r.tags(tag)
 	if r.Err() != nil {
@@ -263,7 +280,7 @@ func (g *Group) loadMember(k recordKey, value []byte, r *reader) error {
 	}
 
 	*m = next
-	hasRecords := m.known || m.epoch != 0 || m.target != nil
+	hasRecords := m.hasProfile || m.epoch != 0 || m.target != nil
 	if hasRecords || value != nil {
 		g.members[k.name] = m
 	} else {
@@ -277,28 +294,30 @@ func (g *Group) loadMember(k recordKey, value []byte, r *reader) error {
 // without a profile, a second member with the same instance id, and a second owner of a partition.
 func (g *Group) finishLoading(now int64) {
 	loaded, patterns := g.members, g.patterns
-	g.members, g.patterns, g.now = map[string]*member{}, map[string]*pattern{}, now
-	torn := false
-	taken := func(h held) bool { return g.owners[h.Partition] != nil }
+	g.members = map[string]*member{}
+	g.patterns = map[string]*pattern{}
+	g.now = now
+	inconsistent := false
+	taken := func(h ownedPartition) bool { return g.owners[h.Partition] != nil }
 	for _, id := range slices.Sorted(maps.Keys(loaded)) {
 		m := loaded[id]
-		if !m.known || g.static[m.instance] != nil {
-			torn = true
-			g.memberChanged(id)
+		if !m.hasProfile || g.static[m.instance] != nil {
+			inconsistent = true
+			g.markMemberUnsaved(id)
 			continue
 		}
 		if slices.ContainsFunc(m.assigned, taken) || slices.ContainsFunc(m.toRevoke, taken) {
-			torn = true
+			inconsistent = true
 			m.assigned, m.toRevoke = slices.DeleteFunc(m.assigned, taken), slices.DeleteFunc(m.toRevoke, taken)
-			g.changed(keyCurrent, id)
+			g.markUnsaved(keyCurrent, id)
 		}
-		torn = torn || m.epoch > g.target
-		g.epoch = max(g.epoch, g.target, m.epoch)
+		inconsistent = inconsistent || m.epoch > g.targetEpoch
+		g.epoch = max(g.epoch, g.targetEpoch, m.epoch)
 		m.revokeDeadline = now + m.rebalanceTimeout
-		g.touch(m)
+		g.restartSession(m)
 		if g.cfg.classic.Outlived(m.instance, m.clientHost) {
 			m.deadline = now
-			g.due(now)
+			g.tickBy(now)
 		}
 		g.add(m)
 	}
@@ -307,18 +326,18 @@ func (g *Group) finishLoading(now int64) {
 		if e := g.patterns[expr]; e != nil {
 			e.topics, e.at = p.topics, p.at
 		} else {
-			g.changed(keyRegex, expr)
+			g.markUnsaved(keyRegex, expr)
 		}
 	}
 
 	if len(g.ordered) == 0 && g.emptySince == 0 { // earlier releases did not record the time
 		g.emptySince = g.cfg.date(now)
-		g.changed(keyGroup, "")
+		g.markUnsaved(keyGroup, "")
 	}
-	if torn {
-		g.bump()
+	if inconsistent {
+		g.bumpEpoch()
 	}
-	if g.target < g.epoch {
-		g.due(g.assignAt)
+	if g.targetEpoch < g.epoch {
+		g.tickBy(g.assignAt)
 	}
 }

@@ -17,12 +17,12 @@ import (
 // entry is a group and the state of its writes.
 type entry struct {
 	*Group
-	// gone means that the group was deleted. It is kept until its tombstones are replicated.
-	gone bool
+	// deleted means that the group was deleted. It is kept until its tombstones are replicated.
+	deleted bool
 	// recorded means that the log has the group's keyGroup. It is used during loading.
 	recorded bool
-	// former means that the record of the classic group with this name is still to be deleted.
-	former bool
+	// classicRecordLeft means that the record of the classic group with this name is still to be deleted.
+	classicRecordLeft bool
 	// upgrading and downgrading order the writes of a migration so that a single record switches the protocol. During
 	// an upgrade, the keyGroup record waits for the members' records. During a downgrade, the tombstones wait for the
 	// classic group's record.
@@ -30,21 +30,21 @@ type entry struct {
 	// waiting holds the replies that depend on unreplicated records, oldest first.
 	waiting []heldReply
 	// newest is the group's latest write, and saving the number in flight.
-	newest uint64
-	saving int
+	newest         uint64
+	writesInFlight int
 	// retryAt is when failed writes are retried.
 	retryAt int64
 }
 
 // saved reports whether the log matches the group.
-func (e *entry) saved() bool { return e.saving == 0 && len(e.unsaved) == 0 }
+func (e *entry) saved() bool { return e.writesInFlight == 0 && len(e.unsaved) == 0 }
 
 // end removes the members and marks the group's records for deletion.
 func (e *entry) end() {
 	e.remove(slices.Clone(e.ordered)...)
-	e.gone, e.upgrading, e.downgrading, e.autoUpgraded = true, false, false, false
-	e.changed(keyTargetEpoch, "")
-	e.changed(keyGroup, "")
+	e.deleted, e.upgrading, e.downgrading, e.autoUpgraded = true, false, false, false
+	e.markUnsaved(keyTargetEpoch, "")
+	e.markUnsaved(keyGroup, "")
 }
 
 // heldReply is a reply that waits for a write.
@@ -56,10 +56,10 @@ type heldReply struct {
 
 // write is a write in flight, with its contents.
 type write struct {
-	id     uint64
-	entry  *entry
-	keys   []recordKey
-	former bool
+	id                   uint64
+	entry                *entry
+	keys                 []recordKey
+	deletesClassicRecord bool
 }
 
 const (
@@ -75,15 +75,16 @@ func (g *Groups) save(e *entry) {
 		return
 	}
 	keys := e.takeUnsaved()
-	if e.upgrading = e.upgrading && (len(keys) > 1 || e.saving > 0); e.upgrading {
+	if e.upgrading = e.upgrading && (len(keys) > 1 || e.writesInFlight > 0); e.upgrading {
 		keys = keys[1:]
-		e.changed(keyGroup, "")
+		e.markUnsaved(keyGroup, "")
 	}
 
 	var records []fsm.Record
-	w, size := &write{entry: e}, 0
-	if e.former && !e.upgrading {
-		w.former, e.former = true, false
+	w := &write{entry: e}
+	size := 0
+	if e.classicRecordLeft && !e.upgrading {
+		w.deletesClassicRecord, e.classicRecordLeft = true, false
 		records = append(records, fsm.Record{Key: classicgroup.AppendGroupKey(nil, e.name)})
 		for i := range e.waiting {
 			e.waiting[i].until = (g.lastWrite + 1) | ownWrites
@@ -97,20 +98,23 @@ func (g *Groups) save(e *entry) {
 		g.lastWrite++
 		w.id = g.lastWrite | ownWrites
 		e.newest = w.id
-		e.saving++
+		e.writesInFlight++
 		g.writes = append(g.writes, w)
 		g.ready.Writes = append(g.ready.Writes, fsm.Write{ID: w.id, Records: records})
-		w, records, size = &write{entry: e}, nil, 0
+		w = &write{entry: e}
+		records = nil
+		size = 0
 	}
 
 	for _, k := range keys {
-		r := e.record(k, e.gone)
+		r := e.record(k, e.deleted)
 		n := len(r.Key) + len(r.Value)
 		if size+n > writeBytes {
 			queue()
 		}
 		size += n
-		w.keys, records = append(w.keys, k), append(records, r)
+		w.keys = append(w.keys, k)
+		records = append(records, r)
 	}
 	queue()
 }
@@ -118,11 +122,11 @@ func (g *Groups) save(e *entry) {
 // respond replies once the group's current state is replicated.
 func (g *Groups) respond(e *entry, token fsm.Token, value any) {
 	g.save(e)
-	if e.saving == 0 {
+	if e.writesInFlight == 0 {
 		g.reply(token, value)
 		return
 	}
-	e.waiting = append(e.waiting, heldReply{fsm.Reply{Token: token, Value: value}, e.newest, g.now + replyMax})
+	e.waiting = append(e.waiting, heldReply{fsm.Reply{Token: token, Value: value}, e.newest, g.now + replyWaitMax})
 }
 
 func (g *Groups) reply(token fsm.Token, value any) {
@@ -176,13 +180,13 @@ func (g *Groups) Written(id uint64, offset int64, code kerr.Code) {
 	w := g.writes[i]
 	g.writes = slices.Delete(g.writes, i, i+1)
 	e := w.entry
-	e.saving--
+	e.writesInFlight--
 
 	if code != kerr.None {
 		for _, k := range w.keys {
 			e.unsaved[k] = true
 		}
-		e.former = e.former || (w.former && !e.gone) // otherwise the record may be a new classic group's
+		e.classicRecordLeft = e.classicRecordLeft || (w.deletesClassicRecord && !e.deleted) // otherwise the record may be a new classic group's
 		e.retryAt = g.now + retryPause
 		g.fail(e, code)
 		return
@@ -197,7 +201,7 @@ func (g *Groups) Written(id uint64, offset int64, code kerr.Code) {
 		e.waiting = e.waiting[1:]
 	}
 	g.downgrade(e)
-	if e.gone && e.saved() {
+	if e.deleted && e.saved() {
 		delete(g.byName, e.name)
 		if i, ok := g.search(e.name); ok {
 			g.ordered = slices.Delete(g.ordered, i, i+1)

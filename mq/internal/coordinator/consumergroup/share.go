@@ -91,8 +91,11 @@ func (g *Groups) ShareHeartbeat(now int64, name string, hb Heartbeat) {
 			m.since = now
 		}
 		m.update(&hb)
-		m.receiverConfig, s.plain = hb.ReceiverConfig, s.plain || hb.ReceiverConfig == 0
-		m.deadline, m.timeout, r.Interval = now+limits.SessionTimeout, limits.SessionTimeout, limits.HeartbeatInterval
+		m.receiverConfig = hb.ReceiverConfig
+		s.plain = s.plain || hb.ReceiverConfig == 0
+		m.deadline = now + limits.SessionTimeout
+		m.timeout = limits.SessionTimeout
+		r.Interval = limits.HeartbeatInterval
 		g.shares.noteDeadline(m.deadline)
 		if !s.assign(m, g.topics) {
 			r.Interval = min(r.Interval, missingTopicInterval)
@@ -142,7 +145,7 @@ func (g *Groups) admitShare(name string, hb *Heartbeat, membersMax int) (*shareG
 	case hb.Bytes()+int64(len(hb.Topics)) > profileBytesMax:
 		return nil, refused(kerr.InvalidRequest, fmt.Sprintf("the subscription has more than %d bytes", profileBytesMax))
 	case hb.Epoch == JoinEpoch && g.refusesNewShare(name):
-		return nil, g.tooMany()
+		return nil, g.tooManyGroups()
 	}
 
 	s := g.shareGroup(name, hb.Epoch == JoinEpoch)
@@ -174,7 +177,8 @@ func (m *shareMember) update(hb *Heartbeat) {
 
 // assign sets a member's partitions, with a new epoch if they changed, and reports whether all its topics exist.
 func (s *shareGroup) assign(m *shareMember, topics Topics) (complete bool) {
-	assigned, complete := make([]Partition, 0, len(m.assigned)), true
+	assigned := make([]Partition, 0, len(m.assigned))
+	complete = true
 	for _, name := range m.topics {
 		id, n, ok := topics.Topic(name)
 		complete = complete && ok
@@ -184,7 +188,9 @@ func (s *shareGroup) assign(m *shareMember, topics Topics) (complete bool) {
 	}
 	if m.epoch == 0 || !slices.Equal(assigned, m.assigned) {
 		s.epoch++
-		m.epoch, m.assigned, m.saved = s.epoch, assigned, false
+		m.epoch = s.epoch
+		m.assigned = assigned
+		m.saved = false
 	}
 	return complete
 }
@@ -215,14 +221,16 @@ func (g *Groups) RenewShare(now int64, name, member string, topics Topics, stamp
 	if s == nil || s.members[member] == nil {
 		return false
 	}
-	m, this := s.members[member], renewal{topics, s.epoch, stamp}
+	m := s.members[member]
+	this := renewal{topics, s.epoch, stamp}
 	if m.renewed != this {
 		if _, steady := g.SteadyShare(name, member, topics); !steady || stampOf(s.epoch) != stamp {
 			m.renewed = renewal{}
 			return false
 		}
 	}
-	m.deadline, m.renewed = now+m.timeout, this
+	m.deadline = now + m.timeout
+	m.renewed = this
 	return true
 }
 
@@ -258,7 +266,8 @@ type Membership struct {
 
 // ShareMembership returns the membership of a group, for a heartbeat of one of its members.
 func (g *Groups) ShareMembership(now int64, name, member string) Membership {
-	a, s := Membership{Since: now}, g.shares.byName[name]
+	a := Membership{Since: now}
+	s := g.shares.byName[name]
 	if s == nil {
 		return a
 	}

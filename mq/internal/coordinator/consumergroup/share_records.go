@@ -8,6 +8,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
+// This file stores and loads the membership of share groups (queues), and expires their members' sessions. Their
+// progress is stored elsewhere, by package share.
+
 const (
 	// keyShareMember and keyShareGroup are Kafka's record types for a member's subscription and a share group's epoch.
 	// Assignments follow from the subscriptions, and have no records.
@@ -62,7 +65,7 @@ func (g *shareGroups) vacant(token fsm.Token, s *shareGroup) bool {
 func (g *shareGroups) write(now int64, name string, f *fsm.Flight, records ...fsm.Record) {
 	g.written = true
 	g.byName[name].writes++
-	f.Deadline = now + replyMax
+	f.Deadline = now + replyWaitMax
 	g.Send(f, records...)
 }
 
@@ -89,23 +92,28 @@ func (g *shareGroups) tick(now int64, cfg *Config) {
 		return
 	}
 
-	g.nextCheck, g.metadataBytes, g.firstDeadline, g.written = now+sharePeriod, 0, 0, false
-	var silent [][2]string
+	g.nextCheck = now + sharePeriod
+	g.metadataBytes = 0
+	g.firstDeadline = 0
+	g.written = false
+	var expired [][2]string
 	for name, s := range g.byName {
 		for id, m := range s.members {
 			if m.deadline == 0 && !cfg.classic.Outlived("", m.clientHost) {
 				m.deadline = now + cfg.Share(name).SessionTimeout
 			} else if m.deadline < now {
-				silent = append(silent, [2]string{name, id})
+				expired = append(expired, [2]string{name, id})
 			}
 			g.noteDeadline(m.deadline)
 			g.metadataBytes += (&Heartbeat{Topics: m.topics}).Bytes()
 		}
 	}
 
-	slices.SortFunc(silent, func(a, b [2]string) int { return slices.Compare(a[:], b[:]) })
-	for _, m := range silent {
-		name, id, s := m[0], m[1], g.byName[m[0]]
+	slices.SortFunc(expired, func(a, b [2]string) int { return slices.Compare(a[:], b[:]) })
+	for _, m := range expired {
+		name := m[0]
+		id := m[1]
+		s := g.byName[m[0]]
 		delete(s.members, id)
 		s.epoch++
 		g.write(now, name, &fsm.Flight{}, s.record(name), s.memberRecord(name, id))
@@ -143,10 +151,13 @@ func isShareKey(key []byte) bool {
 // load takes a record for which isShareKey holds.
 func (g *shareGroups) load(key, value []byte) error {
 	k, v := newReader(key), newReader(value)
-	kind, name, id := k.int16(), string(k.Bytes(int64(k.int16()))), ""
+	kind := k.int16()
+	name := string(k.Bytes(int64(k.int16())))
+	id := ""
 	if kind == keyShareMember {
 		id = string(k.Bytes(int64(k.int16())))
 	}
+
 	if k.Err() != nil {
 		return k.Err()
 	}
@@ -160,7 +171,8 @@ func (g *shareGroups) load(key, value []byte) error {
 		delete(s.members, id)
 		return nil
 	case kind == keyShareGroup:
-		s.epoch, s.recorded = v.int32(), true
+		s.epoch = v.int32()
+		s.recorded = true
 	default:
 		s.members[id] = &shareMember{rack: v.text(), clientID: v.text(), clientHost: v.text(), topics: v.texts()}
 	}

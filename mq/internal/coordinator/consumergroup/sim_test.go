@@ -144,7 +144,7 @@ func (s *world) check() {
 	}
 	for _, e := range s.m.ordered {
 		require.GreaterOrEqual(s.t, e.epoch, s.epochs[e.name], "the epoch of %s went back", e.name)
-		require.LessOrEqual(s.t, e.target, e.epoch)
+		require.LessOrEqual(s.t, e.targetEpoch, e.epoch)
 	}
 }
 
@@ -160,7 +160,7 @@ func (s *world) settled() bool {
 		}
 	}
 	for _, e := range s.m.ordered {
-		if e.gone || len(e.ordered) == 0 {
+		if e.deleted || len(e.ordered) == 0 {
 			continue
 		}
 		if e.state() != "Stable" {
@@ -276,10 +276,10 @@ func (c *simClient) leave(epoch int32) {
 func dump(m *Groups) string {
 	var b strings.Builder
 	for _, e := range m.ordered {
-		fmt.Fprintf(&b, "%s epoch %d target %d hash %x\n", e.name, e.epoch, e.target, uint64(e.hash))
+		fmt.Fprintf(&b, "%s epoch %d target %d hash %x\n", e.name, e.epoch, e.targetEpoch, uint64(e.topicsHash))
 		for _, m := range e.ordered {
 			fmt.Fprintf(&b, " %s %+v epoch %d previous %d state %d\n  has %v gives %v\n  target %v\n",
-				m.id, m.profile, m.epoch, m.previous, m.state, m.assigned, m.toRevoke, m.target)
+				m.id, m.profile, m.epoch, m.previousEpoch, m.state, m.assigned, m.toRevoke, m.target)
 		}
 		for _, expr := range slices.Sorted(maps.Keys(e.patterns)) {
 			fmt.Fprintf(&b, " %q %d %v\n", expr, e.patterns[expr].members, e.patterns[expr].topics)

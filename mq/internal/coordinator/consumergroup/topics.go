@@ -13,6 +13,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
 )
 
+// Members subscribe to topics by name or by regular expression. This file counts a group's subscriptions, resolves the
+// expressions, and raises the group's epoch when a subscribed topic is created, deleted or given more partitions.
+
 // pattern is a regular expression that members subscribe to.
 type pattern struct {
 	re      *regexp.Regexp
@@ -53,10 +56,10 @@ func expandedSize(re *syntax.Regexp) int {
 	return n
 }
 
-// subscribe adds a profile to the group's counts of subscriptions if n is 1, and removes it if n is -1.
-func (g *Group) subscribe(p *profile, n int) {
+// countSubscription adds a profile to the group's counts of subscriptions if n is 1, and removes it if n is -1.
+func (g *Group) countSubscription(p *profile, n int) {
 	if p.classic() {
-		g.classic += n
+		g.classicMembers += n
 	}
 	if p.rejectsRange() {
 		g.rejectingRange += n
@@ -64,9 +67,9 @@ func (g *Group) subscribe(p *profile, n int) {
 	g.metadataBytes += int64(n) * (int64(len(p.regex)) + classicgroup.ProtocolBytes(p.protocols))
 	for _, t := range p.topics {
 		g.metadataBytes += int64(n * len(t))
-		g.names[t] += n
-		if g.names[t] == 0 {
-			delete(g.names, t)
+		g.subscribersByTopic[t] += n
+		if g.subscribersByTopic[t] == 0 {
+			delete(g.subscribersByTopic, t)
 		}
 	}
 
@@ -89,7 +92,7 @@ func (g *Group) subscribe(p *profile, n int) {
 	e.members += n
 	if e.members == 0 {
 		delete(g.patterns, p.regex)
-		g.changed(keyRegex, p.regex)
+		g.markUnsaved(keyRegex, p.regex)
 	}
 }
 
@@ -102,15 +105,16 @@ func (g *Group) resolve(expr string, e *pattern, names []string) {
 		}
 	}
 	if e.at == 0 || !slices.Equal(topics, e.topics) {
-		e.topics, e.at = topics, max(g.now, 1)
-		g.changed(keyRegex, expr)
+		e.topics = topics
+		e.at = max(g.now, 1)
+		g.markUnsaved(keyRegex, expr)
 	}
 }
 
 // hashTopics returns a hash of the subscribed topics' names, ids and partition counts.
 func (g *Group) hashTopics() int64 {
 	if g.topics == nil {
-		return g.hash
+		return g.topicsHash
 	}
 	sum := uint64(0)
 	add := func(name string) {
@@ -122,7 +126,8 @@ func (g *Group) hashTopics() int64 {
 		h := sha256.Sum256(append(binary.BigEndian.AppendUint32(id[:], uint32(n)), name...))
 		sum += binary.BigEndian.Uint64(h[:])
 	}
-	for name := range g.names {
+
+	for name := range g.subscribersByTopic {
 		add(name)
 	}
 	for _, p := range g.patterns {
@@ -142,18 +147,18 @@ func (g *Group) setTopics(topics Topics, names func() []string) {
 		g.resolve(expr, g.patterns[expr], names())
 	}
 	if len(g.ordered) > 0 && g.targetOutdated(loaded) {
-		g.bump()
+		g.bumpEpoch()
 	}
-	g.due(g.assignAt)
+	g.tickBy(g.assignAt)
 }
 
 // targetOutdated reports whether the subscribed topics have changed, or a target that was just loaded is incomplete.
 func (g *Group) targetOutdated(justLoaded bool) bool {
-	return g.hashTopics() != g.hash || (justLoaded && g.tornTarget())
+	return g.hashTopics() != g.topicsHash || (justLoaded && g.targetIncomplete())
 }
 
-// subscribed calls fn with the name of each topic that a profile subscribes to. A name may be repeated.
-func (g *Group) subscribed(p *profile, fn func(name string)) {
+// eachSubscribedTopic calls fn with the name of each topic that a profile subscribes to. A name may be repeated.
+func (g *Group) eachSubscribedTopic(p *profile, fn func(name string)) {
 	for _, name := range p.topics {
 		fn(name)
 	}
@@ -164,13 +169,13 @@ func (g *Group) subscribed(p *profile, fn func(name string)) {
 	}
 }
 
-// trim removes unsubscribed topics from a member's target at once, because the next assignment may be postponed.
-func (g *Group) trim(m *member) {
+// trimTarget removes unsubscribed topics from a member's target at once, because the next assignment may be postponed.
+func (g *Group) trimTarget(m *member) {
 	if len(m.target) == 0 || g.topics == nil {
 		return
 	}
 	ids := map[zklayout.ID]bool{}
-	g.subscribed(&m.profile, func(name string) {
+	g.eachSubscribedTopic(&m.profile, func(name string) {
 		if id, _, ok := g.topics.Topic(name); ok {
 			ids[id] = true
 		}
@@ -178,6 +183,6 @@ func (g *Group) trim(m *member) {
 	left := slices.DeleteFunc(slices.Clone(m.target), func(p Partition) bool { return !ids[p.Topic] })
 	if len(left) < len(m.target) {
 		m.target, m.trimmed = left, true
-		g.changed(keyTarget, m.id)
+		g.markUnsaved(keyTarget, m.id)
 	}
 }

@@ -122,8 +122,8 @@ type Heartbeat struct {
 	ReceiverConfig uint64
 }
 
-// whole reports whether this is a full heartbeat, which gets a full response.
-func (hb *Heartbeat) whole() bool {
+// isFull reports whether this is a full heartbeat, which gets a full response.
+func (hb *Heartbeat) isFull() bool {
 	hasSubscription := hb.Topics != nil || hb.Regex != nil
 	hasAllFields := hb.RebalanceTimeout >= 0 && hasSubscription && hb.Owned != nil
 	return hb.Epoch == JoinEpoch || hasAllFields

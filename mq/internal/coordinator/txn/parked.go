@@ -7,21 +7,25 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// parkedMax is how long a request waits for the previous transaction to end, in milliseconds. A client's retry backoff
-// is much longer than the markers take.
-const parkedMax = 500
+// A producer may send its next request while the coordinator still writes a record or the markers of its previous
+// transaction. Kafka refuses such a request, and the client retries after a backoff. Here the request is "parked"
+// instead, and handled as soon as that work is done.
+
+// parkedWaitMax is how long a request waits for the previous transaction to end, in milliseconds. A client's retry
+// backoff is much longer than the markers take.
+const parkedWaitMax = 500
 
 // parked is a request that waits for a transaction to settle.
 type parked struct {
-	token    fsm.Token
+	token    fsm.Token // 0 once the request was resumed or refused
 	deadline int64
-	again    func()              // handles the request again
+	retry    func()              // handles the request again
 	refuse   func(kerr.Code) any // builds the reply for an error code
 }
 
-// park holds a request until nothing is in progress for its transactional id, or for parkedMax.
+// park holds a request until nothing is in progress for its transactional id, or for parkedWaitMax.
 func (m *Transactions) park(e *entry, token fsm.Token, again func(), refuse func(kerr.Code) any) {
-	p := &parked{token, m.now + parkedMax, again, refuse}
+	p := &parked{token, m.now + parkedWaitMax, again, refuse}
 	e.parked = slices.DeleteFunc(e.parked, func(p *parked) bool { return p.token == 0 }) // markers may be held up for days
 	e.parked, m.parked = append(e.parked, p), append(m.parked, p)
 }
@@ -36,7 +40,7 @@ func (m *Transactions) unpark(e *entry, code kerr.Code) {
 			m.refuseParked(p, code)
 		} else if p.token != 0 {
 			p.token = 0
-			p.again()
+			p.retry()
 		}
 	}
 }

@@ -7,6 +7,16 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
+// This file handles a transactional producer's requests: Init gives it a producer id and epoch, Join adds partitions,
+// and End commits or aborts. Three rules explain most of the cases:
+//
+//   - A request with an outdated id or epoch comes from a replaced producer (a zombie), and is fenced.
+//   - The retry of a request that has itself raised the epoch, and whose response was lost, is not fenced.
+//   - Epochs have 16 bits. After LastEpoch the producer gets a new id, with epoch 0.
+//
+// While a record or the markers of the transactional id are being written, Init and Join are parked: they wait, and are
+// handled again.
+
 // Init is an InitProducerId request: a producer takes over a transactional id, or resumes after an error.
 type Init struct {
 	ID      string
@@ -53,14 +63,14 @@ func (m *Transactions) Init(now int64, token fsm.Token, r Init) {
 	refuse := func(code kerr.Code) any { return refused(code) }
 	zombie := r.Epoch != None && (r.Producer != e.Producer || r.Epoch != e.Epoch)
 	switch {
-	case e.next != nil:
+	case e.pending != nil:
 		m.park(e, token, again, refuse)
 	case !e.mayBeOwner(r.Producer, r.Epoch):
 		m.Respond(token, refused(kerr.ProducerFenced))
 	case e.State == Ongoing && zombie: // a zombie must not abort its successor's work
 		m.Respond(token, refused(kerr.ProducerFenced))
 	case e.State == Ongoing && r.Epoch != None: // the producer resumes after an error (KIP-360), and must not fence itself
-		m.abortFor(e)
+		m.abortForProducer(e)
 		m.park(e, token, again, refuse)
 	case e.State == Ongoing:
 		m.fence(e)
@@ -88,10 +98,15 @@ func (t *Transaction) mayBeOwner(producer int64, epoch int16) bool {
 // successor returns the transaction for the next producer, or for a resuming one; false if another has taken over.
 func (t *Transaction) successor(r Init) (Transaction, bool) {
 	next := *t
-	next.State, next.Start, next.Partitions, next.Before = Empty, None, nil, r.Epoch
+	next.State = Empty
+	next.Start = None
+	next.Partitions = nil
+	next.Before = r.Epoch
 	switch {
 	case t.Epoch >= LastEpoch && (r.Epoch == None || r.Epoch == t.Epoch), t.awaitsID(r.Epoch):
-		next.Previous, next.Producer, next.Epoch = t.Producer, r.Fresh, 0
+		next.Previous = t.Producer
+		next.Producer = r.Fresh
+		next.Epoch = 0
 	case t.Epoch == None || r.Epoch == None || r.Epoch == t.Epoch:
 		next.Epoch = t.Epoch + 1
 	case r.Epoch == t.Before: // the response to the first attempt was lost
@@ -126,7 +141,8 @@ func (m *Transactions) Join(now int64, token fsm.Token, r Join) {
 	if e != nil {
 		code = e.admits(r.Producer, r.Epoch)
 	}
-	if e != nil && (e.next != nil || code == kerr.ConcurrentTransactions) { // the next state decides, and the producer may already know it
+
+	if e != nil && (e.pending != nil || code == kerr.ConcurrentTransactions) { // the next state decides, and the producer may already know it
 		m.park(e, token, func() { m.Join(m.now, token, r) }, func(code kerr.Code) any { return code })
 		return
 	}
@@ -134,14 +150,16 @@ func (m *Transactions) Join(now int64, token fsm.Token, r Join) {
 		m.Respond(token, code)
 		return
 	}
+
 	next := e.Transaction
 	if next.State != Ongoing {
 		next.State, next.Start, next.Partitions, next.Before = Ongoing, m.Date(now), nil, None
 		e.began = now
 	}
 	next = next.with(r.Partitions)
-	next.Updated, next.Bumps = m.Date(now), r.Bumps
-	m.move(e, next, token, func(code kerr.Code) any { return code })
+	next.Updated = m.Date(now)
+	next.Bumps = r.Bumps
+	m.transition(e, next, token, func(code kerr.Code) any { return code })
 }
 
 // admits checks whether a producer may add partitions now.
@@ -151,14 +169,14 @@ func (t *Transaction) admits(producer int64, epoch int16) kerr.Code {
 		return kerr.ConcurrentTransactions
 	case t.Producer != producer:
 		return kerr.InvalidProducerIDMapping
-	case t.Epoch != epoch || !granted(epoch):
+	case t.Epoch != epoch || !isGrantable(epoch):
 		return kerr.ProducerFenced
 	}
 	return kerr.None
 }
 
-// granted reports whether an epoch is one that producers are given.
-func granted(epoch int16) bool { return epoch >= 0 && epoch <= LastEpoch }
+// isGrantable reports whether an epoch is one that producers are given.
+func isGrantable(epoch int16) bool { return epoch >= 0 && epoch <= LastEpoch }
 
 // isNext reports whether a request is for the transaction after this one, whose markers are still in flight. The
 // producer already knows its next id and epoch.
@@ -248,7 +266,7 @@ func (m *Transactions) End(now int64, token fsm.Token, r End) {
 
 // grant moves a transaction to next, and replies with after once that is replicated.
 func (m *Transactions) grant(e *entry, next Transaction, token fsm.Token, after Granted) {
-	m.move(e, next, token, func(code kerr.Code) any {
+	m.transition(e, next, token, func(code kerr.Code) any {
 		if code != kerr.None {
 			return refused(code)
 		}
@@ -268,13 +286,13 @@ func (e *entry) mayEnd(r End) (code kerr.Code, done bool) {
 	decided := e.State != Empty && e.State != Ongoing
 
 	switch {
-	case r.Bumps && (e.next != nil || e.isNext(r.Producer, r.Epoch)): // checked first: the producer may already know the next state
+	case r.Bumps && (e.pending != nil || e.isNext(r.Producer, r.Epoch)): // checked first: the producer may already know the next state
 		return kerr.ConcurrentTransactions, false
 	case e.Producer != r.Producer && !overflowed:
 		return kerr.InvalidProducerIDMapping, false
-	case !granted(r.Epoch), e.Epoch != r.Epoch && !(decided && repeated):
+	case !isGrantable(r.Epoch), e.Epoch != r.Epoch && !(decided && repeated):
 		return kerr.ProducerFenced, false
-	case e.next != nil:
+	case e.pending != nil:
 		return kerr.ConcurrentTransactions, false
 	}
 

@@ -36,7 +36,7 @@ func ParseState(name string) (State, bool) {
 	return State(i), i >= 0
 }
 
-// ending reports whether the outcome is decided, and that markers are to be written.
+// ending reports whether the outcome is decided, and markers are to be written.
 func (s State) ending() bool { return s == PrepareCommit || s == PrepareAbort }
 
 // Partition names a partition that takes part in a transaction.
@@ -113,8 +113,13 @@ func appendKey(dst []byte, id string) []byte {
 // appendValue appends a record's value.
 func (t *Transaction) appendValue(dst []byte) []byte {
 	v := kmsg.NewTxnMetadataValue()
-	v.Version, v.ProducerID, v.ProducerEpoch, v.TimeoutMillis = valueVersion, t.Producer, t.Epoch, int32(t.Timeout)
-	v.State, v.LastUpdateTimestamp, v.StartTimestamp = kmsg.TransactionState(t.State), t.Updated, t.Start
+	v.Version = valueVersion
+	v.ProducerID = t.Producer
+	v.ProducerEpoch = t.Epoch
+	v.TimeoutMillis = int32(t.Timeout)
+	v.State = kmsg.TransactionState(t.State)
+	v.LastUpdateTimestamp = t.Updated
+	v.StartTimestamp = t.Start
 	v.PreviousProducerID, v.NextProducerID = t.Previous, t.Next
 	if t.Bumps {
 		v.ClientTransactionVersion = bumpingVersion

@@ -9,6 +9,12 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
+// A transaction must end alike in all its partitions, even if the coordinator fails. So its end has two phases:
+//
+//  1. transition writes PrepareCommit or PrepareAbort. Once that record is replicated, the outcome is decided.
+//  2. requestMarkers asks the broker to write a marker to each partition. A new coordinator repeats this step.
+//  3. Marked reports that they are written, and complete records the end.
+
 // Config holds the limits. Times are in milliseconds.
 type Config struct {
 	// TimeoutMax bounds the timeout that a producer may ask for (transaction.max.timeout.ms).
@@ -56,11 +62,11 @@ type Transactions struct {
 // entry is a transaction as of its latest replicated record.
 type entry struct {
 	Transaction
-	// next is the state in the record in flight, or nil if there is none.
-	next   *Transaction
-	began  int64 // when the open transaction began, in the machine's time
-	place  int   // index in all
-	parked []*parked
+	// pending is the state in the record in flight, or nil if there is none.
+	pending *Transaction
+	began   int64 // when the open transaction began, in the machine's time
+	index   int   // index in all
+	parked  []*parked
 }
 
 // New returns the transactions of an empty partition.
@@ -104,24 +110,25 @@ func (m *Transactions) Tick(now int64) {
 		m.loaded = true
 		for _, e := range m.all {
 			e.began = now - max(m.Date(now)-e.Start, 0) // the clock may have been ahead
-			m.settle(e)
+			m.requestMarkers(e)
 		}
 	}
 
 	if now < m.nextCheck {
 		return
 	}
-	m.nextCheck, m.quiet = now+checkPeriod, true
+	m.nextCheck = now + checkPeriod
+	m.quiet = true
 	for _, e := range m.all {
-		m.quiet = m.quiet && e.next == nil && e.State != Ongoing
+		m.quiet = m.quiet && e.pending == nil && e.State != Ongoing
 		switch {
-		case e.next != nil:
+		case e.pending != nil:
 		case e.State == Ongoing && now-e.began > e.Timeout:
 			m.timeOut(e)
 		case !e.State.ending() && e.State != Ongoing && m.SafeDate(now)-e.Updated > m.cfg.Expiration:
-			e.next = &e.Transaction
+			e.pending = &e.Transaction
 			m.Send(&fsm.Flight{Deadline: now + writeTimeout, Then: func(_ int64, code kerr.Code) {
-				e.next = nil
+				e.pending = nil
 				if code == kerr.None {
 					m.forget(e)
 				}
@@ -143,7 +150,7 @@ func (m *Transactions) Marked(now int64, id string, producer int64, epoch int16)
 }
 
 func (m *Transactions) add(t Transaction) *entry {
-	e := &entry{Transaction: t, place: len(m.all)}
+	e := &entry{Transaction: t, index: len(m.all)}
 	m.byID[t.ID] = e
 	m.all = append(m.all, e)
 	return e
@@ -151,21 +158,22 @@ func (m *Transactions) add(t Transaction) *entry {
 
 func (m *Transactions) forget(e *entry) {
 	last := m.all[len(m.all)-1]
-	m.all[e.place], last.place = last, e.place
+	m.all[e.index], last.index = last, e.index
 	m.all = m.all[:len(m.all)-1]
 	delete(m.byID, e.ID)
 }
 
-// move switches a transaction to next once that is replicated. The request, if any, gets reply's value for the outcome.
-func (m *Transactions) move(e *entry, next Transaction, token fsm.Token, reply func(kerr.Code) any) {
-	e.next = &next
+// transition switches a transaction to next once that is replicated. The request, if any, gets reply's value for the
+// outcome.
+func (m *Transactions) transition(e *entry, next Transaction, token fsm.Token, reply func(kerr.Code) any) {
+	e.pending = &next
 	m.Send(&fsm.Flight{
 		Token: token, Reply: reply, Deadline: m.now + writeTimeout,
 		Then: func(_ int64, code kerr.Code) {
-			e.next = nil
+			e.pending = nil
 			if code == kerr.None {
 				e.Transaction = next
-				m.settle(e)
+				m.requestMarkers(e)
 			}
 			if code != kerr.None || !e.State.ending() {
 				m.unpark(e, code)
@@ -179,8 +187,9 @@ func (t *Transaction) record() fsm.Record {
 	return fsm.Record{Key: appendKey(nil, t.ID), Value: t.appendValue(nil)}
 }
 
-// settle starts whatever follows from the state that a transaction has reached.
-func (m *Transactions) settle(e *entry) {
+// requestMarkers asks for the markers of a transaction whose outcome is decided. One without partitions is completed at
+// once.
+func (m *Transactions) requestMarkers(e *entry) {
 	switch {
 	case !e.State.ending():
 	case len(e.Partitions) == 0:
@@ -194,12 +203,14 @@ func (m *Transactions) settle(e *entry) {
 }
 
 // fence aborts a transaction and fences its producer with a higher epoch.
-func (m *Transactions) fence(e *entry) { m.move(e, e.fenced(m.Date(m.now)), 0, nil) }
+func (m *Transactions) fence(e *entry) { m.transition(e, e.fenced(m.Date(m.now)), 0, nil) }
 
 // fenced returns the state in which an open transaction is being aborted, and its producer is fenced.
 func (t *Transaction) fenced(now int64) Transaction {
 	next := *t
-	next.State, next.Updated, next.Before = PrepareAbort, now, None
+	next.State = PrepareAbort
+	next.Updated = now
+	next.Before = None
 	next.Epoch++ // one epoch above LastEpoch is reserved for this
 	if t.Bumps && t.Epoch < LastEpoch {
 		next.Epoch++ // after a single bump, the producer's EndTxn would pass for a retry
@@ -226,27 +237,32 @@ func (m *Transactions) timeOut(e *entry) {
 		m.fence(e)
 		return
 	}
-	m.abortFor(e)
+	m.abortForProducer(e)
 }
 
-// abortFor aborts on behalf of the producer, which may continue in the next epoch or, after the last, with a new id.
-func (m *Transactions) abortFor(e *entry) {
+// abortForProducer aborts on behalf of the producer, which may continue in the next epoch or, after the last, with a
+// new id.
+func (m *Transactions) abortForProducer(e *entry) {
 	next := e.Transaction
 	next.State, next.Updated, next.Before, next.Epoch = PrepareAbort, m.Date(m.now), e.Epoch, e.Epoch+1
-	m.move(e, next, 0, nil)
+	m.transition(e, next, 0, nil)
 }
 
 // complete ends a transaction whose markers are written. Nothing waits for its record, which may share a batch with the
 // next transaction's first: if both are lost, the next coordinator harmlessly writes the markers again.
 func (m *Transactions) complete(e *entry) {
 	next := e.Transaction
-	next.Updated, next.Partitions = m.Date(m.now), nil
+	next.Updated = m.Date(m.now)
+	next.Partitions = nil
 	next.State = CompleteAbort
 	if e.State == PrepareCommit {
 		next.State = CompleteCommit
 	}
 	if e.Next != None {
-		next.Previous, next.Producer, next.Epoch, next.Next = e.Producer, e.Next, 0, None
+		next.Previous = e.Producer
+		next.Producer = e.Next
+		next.Epoch = 0
+		next.Next = None
 	}
 	e.Transaction = next
 	m.Send(&fsm.Flight{Deadline: m.now + writeTimeout}, e.record())

@@ -70,7 +70,7 @@ func ask[R any](d *desk, request func(token fsm.Token)) R {
 	request(d.token)
 	d.drain()
 	if _, ok := d.replies[d.token]; !ok {
-		d.tick(parkedMax + 1)
+		d.tick(parkedWaitMax + 1)
 	}
 	require.Contains(d.t, d.replies, d.token)
 	return d.replies[d.token].(R)
