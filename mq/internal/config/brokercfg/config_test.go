@@ -57,7 +57,7 @@ func TestTopicConfigValues(t *testing.T) {
 	}
 	for _, c := range configkeys.TopicKeys { // every described default is a valid value
 		if !c.Internal {
-			require.NoError(t, CheckTopic(map[string]string{c.Topic: defaults.Get().static(c, 3)}))
+			require.NoError(t, CheckTopic(map[string]string{c.Topic: defaults.Get().staticValue(c, 3)}))
 		}
 	}
 	var cfg Config
@@ -121,7 +121,7 @@ func TestBrokerConfigsMeanWhatTopicsSay(t *testing.T) {
 
 func TestDescribedDefaultsAreAccepted(t *testing.T) {
 	for _, k := range configkeys.DynamicKeys { // every described default is a valid value
-		require.NoError(t, CheckBroker(map[string]string{k.Name: defaults.Get().static(k, 3)}))
+		require.NoError(t, CheckBroker(map[string]string{k.Name: defaults.Get().staticValue(k, 3)}))
 	}
 }
 

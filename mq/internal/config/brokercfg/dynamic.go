@@ -15,6 +15,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
 )
 
+// Some broker configs can be changed while the brokers run. Their values are in ZooKeeper, for one broker or for all,
+// and reach the broker in its metadata image. This file finds the value in effect, and lists its sources for
+// DescribeConfigs.
+
 // The dynamic configs that limit connections.
 const (
 	maxConnections      = "max.connections"
@@ -40,7 +44,7 @@ func CheckBroker(config map[string]string) error {
 // take precedence over the cluster-wide ones. Invalid values and keys that are not dynamic are ignored.
 type Dynamic struct {
 	*Config
-	own, all map[string]string
+	own, clusterWide map[string]string
 }
 
 // Dynamic returns the configuration with the dynamic configs in img.
@@ -50,12 +54,12 @@ func (c *Config) Dynamic(img *metadata.Image) Dynamic {
 
 // Equal reports whether c and other have the same dynamic configs.
 func (c *Dynamic) Equal(other *Dynamic) bool {
-	return maps.Equal(c.own, other.own) && maps.Equal(c.all, other.all)
+	return maps.Equal(c.own, other.own) && maps.Equal(c.clusterWide, other.clusterWide)
 }
 
 // value returns the dynamic value of a key, if it has a valid one.
 func (c *Dynamic) value(key string) (value string, ok bool) {
-	for _, from := range [...]map[string]string{c.own, c.all} {
+	for _, from := range [...]map[string]string{c.own, c.clusterWide} {
 		if v, given := from[key]; given {
 			if v, err := configkeys.FindDynamic(key).ParseDynamic(v); err == nil {
 				return v, true
@@ -72,7 +76,7 @@ func (c *Dynamic) current(k *configkeys.Key, replicas int) string {
 			return v
 		}
 	}
-	return c.static(k, replicas)
+	return c.staticValue(k, replicas)
 }
 
 // limit returns the dynamic value of an integer key, or else static.
@@ -124,7 +128,7 @@ func (c *Dynamic) sources(k *configkeys.Key, static, def string) (value string, 
 		}
 	}
 	addDynamic(c.own, kmsg.ConfigSourceDynamicBrokerConfig)
-	addDynamic(c.all, kmsg.ConfigSourceDynamicDefaultBrokerConfig)
+	addDynamic(c.clusterWide, kmsg.ConfigSourceDynamicDefaultBrokerConfig)
 	value, atStart := c.startSources(k, static, def)
 	if len(out) > 0 {
 		value, _ = c.value(k.Name)
@@ -138,7 +142,7 @@ func (c *Dynamic) sources(k *configkeys.Key, static, def string) (value string, 
 // describe describes a dynamic or topic config under the given name.
 func (c *Dynamic) describe(k *configkeys.Key, name string, replicas int) backend.ConfigValue {
 	v := backend.ConfigValue{
-		Name: name, Value: c.static(k, replicas), Default: defaults.Get().static(k, replicas), Type: k.Type, Doc: k.Doc, Internal: k.Internal,
+		Name: name, Value: c.staticValue(k, replicas), Default: defaults.Get().staticValue(k, replicas), Type: k.Type, Doc: k.Doc, Internal: k.Internal,
 	}
 	if k.Dynamic {
 		v.Value, v.Given = c.sources(k, v.Value, v.Default)
@@ -175,7 +179,7 @@ func (c *Dynamic) BrokerConfigs() []backend.ConfigValue {
 
 // ClusterDefaults describes the dynamic configs that are set for all brokers.
 func (c *Dynamic) ClusterDefaults() (out []backend.ConfigValue) {
-	all := Dynamic{Config: c.Config, all: c.all}
+	all := Dynamic{Config: c.Config, clusterWide: c.clusterWide}
 	for _, v := range all.BrokerConfigs() {
 		if len(v.Given) > 0 && v.Given[0].Source == kmsg.ConfigSourceDynamicDefaultBrokerConfig {
 			v.Given = v.Given[:1]

@@ -50,9 +50,9 @@ func (c *Config) NoteDerived(given Config, names ...string) {
 // startValue returns the value of a key of server.properties that the broker starts with.
 func (c *Config) startValue(k *configkeys.Key) string {
 	if k.Dynamic {
-		return c.static(k, DefaultReplicas)
+		return c.staticValue(k, DefaultReplicas)
 	}
-	value, _ := c.described(k)
+	value, _ := c.describedValue(k)
 	return value
 }
 

@@ -16,6 +16,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
 )
 
+// Config.Properties holds the keys of server.properties that have no field of their own. This file validates and reads
+// them. It also works the other way, and formats a running broker's static configuration as Kafka's keys, for
+// DescribeConfigs.
+
 // CheckProperty applies further checks to a value that configkeys.Key.Parse has accepted.
 func CheckProperty(name, value string) error {
 	if name == hostLimitsKey {
@@ -79,9 +83,9 @@ func number(value string) int64 {
 	return n
 }
 
-// static returns the value that the broker was started with for a dynamic or topic config. The default of
+// staticValue returns the value that the broker was started with for a dynamic or topic config. The default of
 // min.insync.replicas depends on replicas, the topic's replication factor.
-func (c *Config) static(k *configkeys.Key, replicas int) string {
+func (c *Config) staticValue(k *configkeys.Key, replicas int) string {
 	switch {
 	case k.Use != configkeys.InField:
 		return c.property(k)
@@ -105,8 +109,8 @@ func (c *Config) staticConfigs() (out []backend.ConfigValue) {
 		if k.Dynamic || k.Secret() {
 			continue
 		}
-		if value, listed := c.described(k); listed {
-			def, _ := defaults.Get().described(k)
+		if value, listed := c.describedValue(k); listed {
+			def, _ := defaults.Get().describedValue(k)
 			if k.Name == "node.id" {
 				def = k.Default
 			}
@@ -120,8 +124,8 @@ func (c *Config) staticConfigs() (out []backend.ConfigValue) {
 // network.
 const OwnServer = "in-memory:1"
 
-// described returns the value of a static key for DescribeConfigs, and whether DescribeConfigs lists the key.
-func (c *Config) described(k *configkeys.Key) (value string, listed bool) {
+// describedValue returns the value of a static key for DescribeConfigs, and whether DescribeConfigs lists the key.
+func (c *Config) describedValue(k *configkeys.Key) (value string, listed bool) {
 	switch k.Name {
 	case "inter.broker.protocol.version": // consoles take it for the broker's version and enable features by it
 		return k.Default, true
@@ -197,7 +201,8 @@ func describedBound(k *configkeys.Key, bounds func() (least, most int64)) string
 func (c *Config) saslSummary() (mechanisms []string, session time.Duration) {
 	for _, l := range c.Listeners {
 		if l.SASL != nil {
-			mechanisms, session = append(mechanisms, l.SASL.Enabled()...), max(session, l.SASL.SessionMax)
+			mechanisms = append(mechanisms, l.SASL.Enabled()...)
+			session = max(session, l.SASL.SessionMax)
 		}
 	}
 	slices.Sort(mechanisms)

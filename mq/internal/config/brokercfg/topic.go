@@ -67,17 +67,17 @@ const (
 	finishedSegmentBytes = 16 << 20
 )
 
-// unbounded translates Kafka's "no limit", the largest int64, to the log's, which is 0.
-func unbounded(ms int64) int64 {
+// zeroIfUnlimited translates Kafka's "no limit", the largest int64, to the log's, which is 0.
+func zeroIfUnlimited(ms int64) int64 {
 	if ms == math.MaxInt64 {
 		return 0
 	}
 	return ms
 }
 
-// refusedFrom returns the least distance from the broker's clock at which a timestamp is refused, or 0 if none is. As
-// in Kafka 3.6 to 3.9, the bound for both directions applies where the direction has none of its own.
-func refusedFrom(own, both int64) int64 {
+// timestampLimit returns the least distance from the broker's clock at which a timestamp is refused, or 0 if none is.
+// As in Kafka 3.6 to 3.9, the bound for both directions applies where the direction has none of its own.
+func timestampLimit(own, both int64) int64 {
 	if own == math.MaxInt64 {
 		own = both
 	}
@@ -123,11 +123,11 @@ func (c *Config) PartitionSettings(img *metadata.Image, t *metadata.Topic, repli
 	s.Log.Compacts = slices.ContainsFunc(strings.Split(value("cleanup.policy"), ","), func(v string) bool { return strings.TrimSpace(v) == "compact" })
 	ratio, _ := strconv.ParseFloat(value("min.cleanable.dirty.ratio"), 64)
 	s.Log.Compaction = partition.Compaction{
-		DirtyRatio: ratio, LagMin: integer("min.compaction.lag.ms"), LagMax: unbounded(integer("max.compaction.lag.ms")),
+		DirtyRatio: ratio, LagMin: integer("min.compaction.lag.ms"), LagMax: zeroIfUnlimited(integer("max.compaction.lag.ms")),
 		DeleteRetention: integer("delete.retention.ms"),
 	}
 
-	s.Log.SegmentBytes, s.Log.SegmentMillis = max(integer("segment.bytes"), segmentBytesMin), unbounded(integer("segment.ms"))
+	s.Log.SegmentBytes, s.Log.SegmentMillis = max(integer("segment.bytes"), segmentBytesMin), zeroIfUnlimited(integer("segment.ms"))
 	if _, own := t.Config["segment.bytes"]; !own && backend.InternalTopic(t.Name) {
 		s.Log.SegmentBytes = min(s.Log.SegmentBytes, StateSegmentBytes)
 	}
@@ -144,8 +144,8 @@ func (c *Config) PartitionSettings(img *metadata.Image, t *metadata.Topic, repli
 	}
 	s.Log.LogAppendTime = value("message.timestamp.type") == "LogAppendTime"
 	difference := integer("message.timestamp.difference.max.ms")
-	s.Log.TooOld = refusedFrom(integer("message.timestamp.before.max.ms"), difference)
-	s.Log.TooNew = refusedFrom(integer("message.timestamp.after.max.ms"), difference)
+	s.Log.TooOld = timestampLimit(integer("message.timestamp.before.max.ms"), difference)
+	s.Log.TooNew = timestampLimit(integer("message.timestamp.after.max.ms"), difference)
 	if backend.InternalTopic(t.Name) { // these limits are for clients; a coordinator writes many groups' commits as one batch
 		s.Log.MaxMessageBytes, s.Log.TooOld, s.Log.TooNew = max(s.Log.MaxMessageBytes, int(defaults.Get().MessageBytesMax)), 0, 0
 	}

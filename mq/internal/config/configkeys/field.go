@@ -10,6 +10,8 @@ import (
 	"time"
 )
 
+// A Key may name a field of a configuration struct. This file copies values between that field and the key's text.
+//
 // The functions here find fields by name, so that one table serves both mq.Config and brokercfg.Config, whose packages
 // import this one. config points to the struct that declares the field, not to one that embeds it.
 
@@ -89,7 +91,7 @@ func CopyFields(to, from any) {
 // setFromFile is like Set for a field of mq.Config, but takes a number in the meaning that it has to Apache Kafka.
 func (k *Key) setFromFile(config any, value string) error {
 	if f := k.field(config); f.CanInt() {
-		n, err := k.forField(number(value))
+		n, err := k.toFieldValue(number(value))
 		if err != nil {
 			return err
 		}
@@ -102,9 +104,9 @@ func (k *Key) setFromFile(config any, value string) error {
 	return nil
 }
 
-// forField translates a number from a file to the value of a field. The two differ where Kafka's value means "none" or
-// "unlimited", because a zero field means the default.
-func (k *Key) forField(n int64) (int64, error) {
+// toFieldValue translates a number from a file to the value of a field. The two differ where Kafka's value means "none"
+// or "unlimited", because a zero field means the default.
+func (k *Key) toFieldValue(n int64) (int64, error) {
 	switch {
 	case k.Name == "max.connection.creation.rate" && n == math.MaxInt32:
 		return 0, nil

@@ -74,7 +74,7 @@ func Parse(name string, r io.Reader, check func(key, value string) error, settin
 		}
 	}
 	f.apply(settings, check)
-	f.advise()
+	f.warnOfSurprises()
 	return f
 }
 
@@ -100,7 +100,7 @@ func (f *File) take(p *properties.Property, check func(key, value string) error)
 	suspicious := p.Suspect(func(key string) bool { return FindInFile(key) != nil })
 	switch {
 	case k == nil:
-		f.unknown(p.Key)
+		f.warnOfUnknown(p.Key)
 		return nil
 	case suspicious == nil, strings.HasSuffix(k.Name, ".rules"), k.Name == "sasl.jaas.config", k.Name == "super.users": // these use quotes and semicolons
 	case k.Secret():
@@ -132,8 +132,8 @@ func (f *File) checkPrefix(name string, k *Key) {
 	}
 }
 
-// unknown warns about an unknown key, which Apache Kafka would silently ignore, and suggests a similar one.
-func (f *File) unknown(key string) {
+// warnOfUnknown warns about an unknown key, which Apache Kafka would silently ignore, and suggests a similar one.
+func (f *File) warnOfUnknown(key string) {
 	if near := properties.Nearest(key, slices.Sorted(maps.Keys(byName))); near != "" {
 		f.warn(key, "is not known and has no effect: the key is %s", near)
 		return
@@ -145,8 +145,8 @@ func (f *File) unknown(key string) {
 // its rack.
 const rackAwareSelector = "org.apache.kafka.common.replica.RackAwareReplicaSelector"
 
-// advise warns about valid values that may not do what the operator expects.
-func (f *File) advise() {
+// warnOfSurprises warns about valid values that may not do what the operator expects.
+func (f *File) warnOfSurprises() {
 	if key := "log.flush.interval.messages"; number(f.values[key]) > 1 {
 		f.warn(key, "records are acknowledged before they are on disk; without this line they are synced first")
 	}
@@ -223,8 +223,8 @@ func (f *File) has(key string) bool {
 	return ok
 }
 
-// first returns the first of the keys that the file sets, or else the last key.
-func (f *File) first(keys ...string) string {
+// firstSet returns the first of the keys that the file sets, or else the last key.
+func (f *File) firstSet(keys ...string) string {
 	if i := slices.IndexFunc(keys, f.has); i >= 0 {
 		return keys[i]
 	}
@@ -244,7 +244,7 @@ func (f *File) Value(key string) string {
 func (f *File) Fill(config any, defaults bool) map[string]string {
 	rest := map[string]string{}
 	for _, k := range Keys {
-		from := f.first(append([]string{k.Name}, k.Synonyms...)...)
+		from := f.firstSet(append([]string{k.Name}, k.Synonyms...)...)
 		value := f.Value(from)
 		if unit := Find(from).unit(); unit != k.unit() {
 			value = strconv.FormatInt(number(value)*unit.Milliseconds(), 10)
@@ -291,7 +291,7 @@ func (f *File) Written() map[string]string {
 // directory before. A directory with Apache Kafka's logs is an error, unless the broker has used one of the others;
 // then it is skipped with a warning.
 func (f *File) DataDirs(used func(dir string) bool) (first string, others []string) {
-	key := f.first("log.dirs", "log.dir")
+	key := f.firstSet("log.dirs", "log.dir")
 	named := split(f.Value(key), ",")
 	if len(named) == 0 {
 		f.Fail(key, "names no directory")

@@ -13,6 +13,10 @@ import (
 	"github.com/vivarium-go/vivarium/internal/security/tlskeys"
 )
 
+// Kafka takes users and passwords from Java's JAAS configuration: lists of login modules, each a class name with
+// options. They stand in the value of a sasl.jaas.config key, or in a named section of a separate file. This file finds
+// the modules and reads their options.
+
 // jaasKey is the key that names the JAAS file. In Apache Kafka it is a Java system property.
 const jaasKey = "java.security.auth.login.config"
 

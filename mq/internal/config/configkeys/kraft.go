@@ -178,7 +178,7 @@ func (f *File) controllerEndpoint() endpoint {
 		f.warn(controllerNamesKey, "only the first, %s, is opened", names[0])
 	}
 	before := len(f.Errors)
-	_, bound := f.bound()
+	_, bound := f.boundEndpoints()
 	if i := slices.IndexFunc(bound, endpoint{name: names[0]}.sameName); i >= 0 {
 		return bound[i]
 	}
@@ -197,7 +197,7 @@ func (f *File) controllerTLS(name string) *tls.Config {
 	case "PLAINTEXT":
 	case "":
 		// Kafka assumes PLAINTEXT, unless the file has a map of its own or a secured listener.
-		_, bound := f.bound()
+		_, bound := f.boundEndpoints()
 		if f.has(key) || slices.ContainsFunc(bound, func(e endpoint) bool { return e.name == "SSL" || strings.HasPrefix(e.name, "SASL") }) {
 			f.Fail(key, "has no protocol for the controller listener: add %s:SSL or %[1]s:PLAINTEXT", name)
 		}
@@ -236,7 +236,7 @@ func (f *File) soleVoter(id int32, own endpoint) []string {
 		return nil
 	}
 
-	_, advertised := f.advertised()
+	_, advertised := f.advertisedEndpoints()
 	announced := slices.ContainsFunc(advertised, func(e endpoint) bool {
 		samePort := port == own.port || (e.sameName(own) && port == e.port)
 		return strings.EqualFold(e.host, host) && samePort
@@ -253,7 +253,7 @@ func (f *File) soleVoter(id int32, own endpoint) []string {
 
 // SessionTimeout returns how long a node's broker may be silent, or 0 if the file does not say.
 func (f *File) SessionTimeout() time.Duration {
-	key := f.first("zookeeper.session.timeout.ms", "broker.session.timeout.ms")
+	key := f.firstSet("zookeeper.session.timeout.ms", "broker.session.timeout.ms")
 	if f.has(key) && number(f.Value(key)) < 1 {
 		f.Fail(key, "is not positive")
 	}
@@ -272,7 +272,7 @@ func (f *File) NodeDirs(used func(dir string) bool) (logs []string, metadata str
 	logs = append([]string{first}, others...)
 	for _, dir := range logs {
 		if dir != "" && used(dir) {
-			f.Fail(f.first("log.dirs", "log.dir"), "%s has the data of a broker with zookeeper.connect, whose metadata a node would lack: "+
+			f.Fail(f.firstSet("log.dirs", "log.dir"), "%s has the data of a broker with zookeeper.connect, whose metadata a node would lack: "+
 				"name an empty directory, and move the topics with vivarium copy", dir)
 		}
 		if hasServerDir(dir) {

@@ -14,6 +14,9 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/lazy"
 )
 
+// This file combines Kafka's keys listeners, advertised.listeners and listener.security.protocol.map, or the older
+// host.name and port, into one list of listeners. Errors are recorded in the File.
+
 // listenerPrefix begins a key that applies to one listener only.
 const listenerPrefix = "listener.name."
 
@@ -59,31 +62,31 @@ func (e endpoint) isWildcard() bool {
 	return err == nil && ip.IsUnspecified()
 }
 
-// bound returns the endpoints that the broker listens on, and the key that sets them.
-func (f *File) bound() (key string, all []endpoint) {
-	if key = f.first("listeners", "port", "host.name"); key == "listeners" {
+// boundEndpoints returns the endpoints that the broker listens on, and the key that sets them.
+func (f *File) boundEndpoints() (key string, all []endpoint) {
+	if key = f.firstSet("listeners", "port", "host.name"); key == "listeners" {
 		return key, f.endpoints(key, f.Value(key))
 	}
 	return key, f.endpoints(key, "PLAINTEXT://"+f.Value("host.name")+":"+f.Value("port"))
 }
 
-// advertised returns the endpoints that the broker advertises to clients, and the key that sets them.
-func (f *File) advertised() (key string, all []endpoint) {
-	switch key = f.first("advertised.listeners", "advertised.port", "advertised.host.name"); {
+// advertisedEndpoints returns the endpoints that the broker advertises to clients, and the key that sets them.
+func (f *File) advertisedEndpoints() (key string, all []endpoint) {
+	switch key = f.firstSet("advertised.listeners", "advertised.port", "advertised.host.name"); {
 	case key == "advertised.listeners":
 		return key, f.endpoints(key, f.Value(key))
 	case f.has(key):
-		return key, f.endpoints(key, "PLAINTEXT://"+f.Value(f.first("advertised.host.name", "host.name"))+":"+f.Value(f.first("advertised.port", "port")))
+		return key, f.endpoints(key, "PLAINTEXT://"+f.Value(f.firstSet("advertised.host.name", "host.name"))+":"+f.Value(f.firstSet("advertised.port", "port")))
 	}
-	return f.bound()
+	return f.boundEndpoints()
 }
 
 // Listeners returns the broker's listeners and the name of the inter-broker listener. Controller listeners are not
 // among them. It calls hostname for a listener that has no host to advertise.
 func (f *File) Listeners(hostname func() string) (all []Listener, interBroker string) {
 	before := len(f.Errors)
-	key, bound := f.bound()
-	advertisedKey, advertised := f.advertised()
+	key, bound := f.boundEndpoints()
+	advertisedKey, advertised := f.advertisedEndpoints()
 	protocolOf := f.protocolMap()
 	if len(f.Errors) > before {
 		return nil, ""
@@ -126,16 +129,16 @@ func (f *File) Listeners(hostname func() string) (all []Listener, interBroker st
 		f.Fail(byName, "%s is set too: keep one of them", byProtocol)
 	}
 
-	interBroker = strings.ToUpper(f.Value(f.first(byName, byProtocol)))
+	interBroker = strings.ToUpper(f.Value(f.firstSet(byName, byProtocol)))
 	if !slices.ContainsFunc(advertised, endpoint{name: interBroker}.sameName) {
-		f.Fail(f.first(byName, byProtocol, advertisedKey), "brokers are to reach one another at the listener %.60q, which is not advertised: set %s to one that is", interBroker, byName)
+		f.Fail(f.firstSet(byName, byProtocol, advertisedKey), "brokers are to reach one another at the listener %.60q, which is not advertised: set %s to one that is", interBroker, byName)
 	}
 	return all, interBroker
 }
 
 // CheckPorts records an error if two listeners would listen at the same address.
 func (f *File) CheckPorts() {
-	key, bound := f.bound()
+	key, bound := f.boundEndpoints()
 	for i, e := range bound {
 		for _, other := range bound[:i] {
 			everywhere := e.host == "" || other.host == "" || e.isWildcard() || other.isWildcard()

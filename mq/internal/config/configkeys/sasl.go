@@ -10,6 +10,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/sasl"
 )
 
+// This file turns Kafka's sasl.* keys and JAAS login modules into the SASL settings of a listener, and into the login
+// of a broker or client. A key may be set for all listeners, for one, or for one of its mechanisms. A scope finds the
+// most specific one.
+
 // moduleOf maps each supported SASL mechanism to Kafka's login module for it.
 var moduleOf = map[string]string{
 	"PLAIN": "PlainLoginModule", "SCRAM-SHA-256": "ScramLoginModule", "SCRAM-SHA-512": "ScramLoginModule", "OAUTHBEARER": "OAuthBearerLoginModule",

@@ -9,6 +9,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/tlsconn"
 )
 
+// This file turns Kafka's ssl.* keys into TLS configurations: for listeners, for ZooKeeper and for an OAuth provider.
+
 // scope looks up keys under several prefixes, in order of precedence.
 type scope struct {
 	*File
@@ -28,7 +30,7 @@ func (s scope) key(names ...string) string {
 			all = append(all, prefix+name)
 		}
 	}
-	return s.first(all...)
+	return s.firstSet(all...)
 }
 
 func (s scope) value(name string) string { return s.Value(s.key(name)) }

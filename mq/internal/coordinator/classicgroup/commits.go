@@ -50,7 +50,7 @@ func (g *Groups) Commit(now int64, token fsm.Token, c Commit) { g.commit(now, to
 func (g *Groups) commit(now int64, token fsm.Token, c Commit, txn *fsm.Txn) {
 	if c.Renewal {
 		c.Offsets = g.renewable(c.Group, c.Offsets)
-		if len(c.Offsets) == 0 { // validate would create a deleted group
+		if len(c.Offsets) == 0 { // validateCommit would create a deleted group
 			g.reply(token, kerr.None)
 			return
 		}

@@ -29,7 +29,7 @@ type entry struct {
 	upgrading, downgrading bool
 	// waiting holds the replies that depend on unreplicated records, oldest first.
 	waiting []heldReply
-	// newest is the group's latest write, and saving the number in flight.
+	// newest is the group's latest write, and writesInFlight counts its unfinished ones.
 	newest         uint64
 	writesInFlight int
 	// retryAt is when failed writes are retried.
