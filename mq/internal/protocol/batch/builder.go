@@ -74,11 +74,12 @@ func (b *Builder) Records() Reader { return NewReader(b.header(NewSpec(), None),
 // SizeOf returns an upper bound, exact but for a few bytes, of what Append would
 // add to Size.
 func SizeOf(key, value []byte, headers []RecordHeader) int {
+	// The attributes, and the longest varints for the timestamp, the offset, two lengths and the number of headers.
 	n := 1 + 10 + 5 + 5 + 5 + 5 + len(key) + len(value)
 	for i := range headers {
 		n += 10 + len(headers[i].Key) + len(headers[i].Value)
 	}
-	return n + 5
+	return n + 5 // the record's own length
 }
 
 // Append adds a record after the last one: its offset delta is Count. The bytes
@@ -105,12 +106,14 @@ func (b *Builder) AppendAt(delta int32, timestamp int64, key, value []byte, head
 		int64(b.Size())+int64(SizeOf(key, value, headers)) > math.MaxInt32-prefixLen {
 		return ErrFull
 	}
+
 	if len(b.buf) < HeaderLen {
 		b.buf = append(b.buf[:0], make([]byte, HeaderLen)...)
 	}
 	if b.count == 0 {
 		b.baseTS, b.maxTS = timestamp, timestamp
 	}
+
 	b.maxTS = max(b.maxTS, timestamp)
 	b.count++
 	b.last = delta
@@ -126,6 +129,7 @@ func appendRecord(buf []byte, ts, delta int64, key, value []byte, headers []Reco
 	if need := n + binary.MaxVarintLen32; cap(buf)-len(buf) < need {
 		buf = slices.Grow(buf, max(need, len(buf))) // append would grow a large batch by a quarter, and copy it five times over
 	}
+
 	buf = binary.AppendVarint(buf, int64(n))
 	buf = append(buf, 0)
 	buf = binary.AppendVarint(buf, ts)
@@ -184,6 +188,7 @@ func (b *Builder) BuildCompressed(s Spec, c Codec, compress func(dst, src []byte
 	if len(b.out) < HeaderLen {
 		b.out = make([]byte, HeaderLen, max(HeaderLen, len(b.buf)))
 	}
+
 	out, err := compress(b.out[:HeaderLen], b.buf[HeaderLen:])
 	if err != nil {
 		return nil, fmt.Errorf("batch: compress with %s: %w", c, err)

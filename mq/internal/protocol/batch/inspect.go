@@ -7,6 +7,10 @@ import (
 	"math"
 )
 
+// A leader validates every record that a producer sends, so this file does that without decoding them. A record is its
+// length, a byte of attributes, a timestamp delta, an offset delta, key, value and headers. All numbers and lengths are
+// zigzag varints: n is stored as 2n, and negative numbers are odd.
+
 // Inspect reads every record in section, which is [Section] of a batch with header h, decompressed if the batch is
 // compressed, and returns their earliest and latest timestamps (milliseconds). It accepts only what a producer may
 // send: at least one record, with offset deltas from 0 on without a gap, as many as the header says. Every error wraps
@@ -85,6 +89,7 @@ func walk(b []byte, count int64) (low, high int64, ok bool) {
 		if n == nullLength || at > len(b) {
 			return 0, 0, false
 		}
+
 		ts, p := shortVarint(b, body+1) // after the attributes, which are unused
 		if p == 0 {
 			ts, p = longVarint(b, body+1)
@@ -98,16 +103,19 @@ func walk(b []byte, count int64) (low, high int64, ok bool) {
 		}
 		d := int64(ts>>1) ^ -int64(ts&1)
 		low, high = min(low, d), max(high, d)
+
 		key, p := shortVarint(b, q)
 		if p == 0 {
 			key, p = longVarint(b, q)
 		}
 		p = skipBytes(b, p, key)
+
 		value, q := shortVarint(b, p)
 		if q == 0 {
 			value, q = longVarint(b, p)
 		}
 		q = skipBytes(b, q, value)
+
 		headers, p := shortVarint(b, q)
 		if p == 0 {
 			headers, p = longVarint(b, q)

@@ -9,6 +9,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 )
 
+// Brokers store batches as their producers compressed them. A batch that our libraries can read but Kafka's Java client
+// cannot would stop every Java consumer of its partition, so brokers refuse it.
+
 // DecompressPortable is Decompress for what a producer sends. It also returns ErrCorrupt for forms that this package
 // can read and Apache Kafka's Java client cannot; the package comment lists them.
 func DecompressPortable(dst, src []byte, c batch.Codec, limit int) ([]byte, error) {

@@ -13,6 +13,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 )
 
+// This file has gzip and LZ4, whose libraries work on streams. Their readers and writers are costly to create, and are
+// pooled.
+
 // appender is an io.Writer that appends to a slice.
 type appender struct{ b []byte }
 
@@ -65,20 +68,19 @@ func compressGzip(dst, src []byte, level int) ([]byte, error) {
 	level = min(max(level, 0), gzip.BestCompression)
 	w, _ := gzipWriters[level].Get().(*gzipWriter)
 	if w == nil {
-		l := level
-		l = cmp.Or(l, gzip.DefaultCompression)
-		zw, err := gzip.NewWriterLevel(nil, l)
+		zw, err := gzip.NewWriterLevel(nil, cmp.Or(level, gzip.DefaultCompression))
 		if err != nil {
 			return dst, err
 		}
 		w = &gzipWriter{zw: zw}
 	}
+
 	w.out.b = dst
 	w.zw.Reset(&w.out)
 	_, err := w.zw.Write(src)
-	e := w.zw.Close()
+	closeErr := w.zw.Close()
 	if err == nil {
-		err = e
+		err = closeErr
 	}
 	dst, w.out.b = w.out.b, nil
 	gzipWriters[level].Put(w)
@@ -153,9 +155,10 @@ func compressLZ4(dst, src []byte, level int) ([]byte, error) {
 	if err == nil {
 		_, err = w.zw.Write(src)
 	}
-	e := w.zw.Close()
+
+	closeErr := w.zw.Close()
 	if err == nil {
-		err = e
+		err = closeErr
 	}
 	dst, w.out.b = w.out.b, nil
 	lz4Writers.Put(w)

@@ -51,9 +51,9 @@ func compressZstd(dst, src []byte, level int) ([]byte, error) {
 	w.out.b = dst
 	w.zw.ResetContentSize(&w.out, int64(len(src)))
 	_, err := w.zw.Write(src)
-	e := w.zw.Close()
+	closeErr := w.zw.Close()
 	if err == nil {
-		err = e
+		err = closeErr
 	}
 
 	dst, w.out.b = w.out.b, nil

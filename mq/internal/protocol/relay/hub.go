@@ -8,6 +8,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
+// A Hub is the broker's side of publish and subscribe without storage. Apply matches each published message against all
+// subscriptions, and queues it for their members. Of the subscriptions in one group, only one gets it. The broker
+// empties a member's queue with Take when it responds to that member. A full queue drops messages, and says so once.
+
 // SubscriptionsMax bounds one member's subscriptions, and SubscriptionBytesMax the total size of their group names and
 // filters.
 const (
@@ -32,30 +36,30 @@ type Hub struct {
 	turn    uint64 // counts messages
 
 	// These are scratch slices for one message or request.
-	chosen     []*group
-	hit, woken []*Member
+	matchedGroups     []*group
+	recipients, woken []*Member
 }
 
 // Member is one connection.
 type Member struct {
 	// Address is where the responses to its requests go.
-	Address  uint64
-	subs     map[uint64]*subscription
-	subBytes int
-	mail     Ops
-	reserved int64
-	lost     bool   // messages are dropped until the next Take
-	hits     []byte // ids of the subscriptions that get the current message
+	Address    uint64
+	subs       map[uint64]*subscription
+	subBytes   int
+	outbox     Ops
+	reserved   int64
+	dropping   bool   // messages are dropped until the next Take
+	matchedIDs []byte // ids of the subscriptions that get the current message
 }
 
 type subscription struct {
-	member *Member
-	id     uint64
-	group  *group // nil without one
-	filter share.Filter
-	bytes  int
-	served uint64 // the turn of its last message
-	ended  bool
+	member   *Member
+	id       uint64
+	group    *group // nil without one
+	filter   share.Filter
+	bytes    int
+	lastTurn uint64 // the turn of its last message
+	ended    bool
 }
 
 type group struct {
@@ -92,7 +96,7 @@ func (h *Hub) Leave(m *Member) int64 {
 	for _, s := range m.subs {
 		h.end(s)
 	}
-	h.sweep()
+	h.removeEnded()
 	return m.reserved
 }
 
@@ -108,10 +112,10 @@ func (h *Hub) Review(m *Member, rights *Rights) {
 		}
 		if code := rights.Subscribe(name); code != kerr.None {
 			h.end(s)
-			m.done(s.id, code)
+			m.queueResult(s.id, code)
 		}
 	}
-	h.sweep()
+	h.removeEnded()
 }
 
 // Apply carries out the operations of a request. It returns the members whose queues were empty and now have messages,
@@ -122,20 +126,20 @@ func (h *Hub) Apply(m *Member, ops Ops, rights *Rights) []*Member {
 	for op, ok := ops.Next(); ok; op, ok = ops.Next() {
 		switch {
 		case op.Kind == Publish && op.ID != 0 && rights.Ask != kerr.None:
-			m.done(op.ID, rights.Ask)
+			m.queueResult(op.ID, rights.Ask)
 		case op.Kind == Publish && rights.Publish == kerr.None:
 			h.publish(m, op)
 		case op.Kind == Publish && op.ID != 0:
-			m.done(op.ID, rights.Publish)
+			m.queueResult(op.ID, rights.Publish)
 		case op.Kind == Reply && rights.Reply == kerr.None && h.members[op.Peer] != nil:
-			h.post(h.members[op.Peer], Op{Kind: Reply, ID: op.ID, Body: op.Body})
+			h.enqueue(h.members[op.Peer], Op{Kind: Reply, ID: op.ID, Body: op.Body})
 		case op.Kind == Subscribe:
-			m.done(op.ID, h.subscribe(m, op, rights))
+			m.queueResult(op.ID, h.subscribe(m, op, rights))
 		case op.Kind == Unsubscribe && m.subs[op.ID] != nil:
 			h.end(m.subs[op.ID])
-			h.sweep()
+			h.removeEnded()
 		case op.Kind == Flush:
-			m.done(op.ID, kerr.None)
+			m.queueResult(op.ID, kerr.None)
 		}
 	}
 	return h.woken
@@ -150,6 +154,7 @@ func (h *Hub) subscribe(m *Member, op Op, rights *Rights) kerr.Code {
 	if code := rights.Subscribe(name); code != kerr.None {
 		return code
 	}
+
 	filter, err := share.ParseFilter(string(op.Body))
 	if err != nil || m.subs[op.ID] != nil {
 		return kerr.InvalidRequest
@@ -166,7 +171,7 @@ func (h *Hub) subscribe(m *Member, op Op, rights *Rights) kerr.Code {
 	return kerr.None
 }
 
-// end ends a subscription. The caller sweeps afterwards.
+// end ends a subscription. The caller calls removeEnded afterwards.
 func (h *Hub) end(s *subscription) {
 	s.ended = true
 	s.member.subBytes -= s.bytes
@@ -179,7 +184,7 @@ func (h *Hub) end(s *subscription) {
 	}
 }
 
-func (h *Hub) sweep() {
+func (h *Hub) removeEnded() {
 	h.subs = slices.DeleteFunc(h.subs, func(s *subscription) bool { return s.ended })
 }
 
@@ -192,81 +197,85 @@ func (h *Hub) publish(from *Member, op Op) {
 		switch g := s.group; {
 		case !s.filter.Matches(subject, record.Headers):
 		case g == nil:
-			h.serve(s)
+			h.addRecipient(s)
 		case g.next == nil:
-			g.next, h.chosen = s, append(h.chosen, g)
+			g.next = s
+			h.matchedGroups = append(h.matchedGroups, g)
 		case s.before(g.next):
 			g.next = s
 		}
 	}
 
-	for _, g := range h.chosen {
-		h.serve(g.next)
+	for _, g := range h.matchedGroups {
+		h.addRecipient(g.next)
 		g.next = nil
 	}
-	for _, m := range h.hit {
-		h.post(m, Op{Kind: Deliver, ID: op.ID, Peer: from.Address, Meta: m.hits, Body: op.Body})
-		m.hits = m.hits[:0]
+	for _, m := range h.recipients {
+		h.enqueue(m, Op{Kind: Deliver, ID: op.ID, Peer: from.Address, Meta: m.matchedIDs, Body: op.Body})
+		m.matchedIDs = m.matchedIDs[:0]
 	}
-	if len(h.hit) == 0 && op.ID != 0 {
-		from.mail.Add(Op{Kind: Unheard, ID: op.ID})
+	if len(h.recipients) == 0 && op.ID != 0 {
+		from.outbox.Add(Op{Kind: Unheard, ID: op.ID})
 	}
 
-	clear(h.hit)
-	h.chosen, h.hit = h.chosen[:0], h.hit[:0]
+	clear(h.recipients)
+	h.matchedGroups, h.recipients = h.matchedGroups[:0], h.recipients[:0]
 }
 
 // before orders the subscriptions of a group: they take turns, and one whose messages are being dropped comes last.
 func (s *subscription) before(t *subscription) bool {
-	if s.member.lost != t.member.lost {
-		return t.member.lost
+	if s.member.dropping != t.member.dropping {
+		return t.member.dropping
 	}
-	return s.served < t.served
+	return s.lastTurn < t.lastTurn
 }
 
-func (h *Hub) serve(s *subscription) {
+// addRecipient chooses a subscription for the current message.
+func (h *Hub) addRecipient(s *subscription) {
 	m := s.member
-	if len(m.hits) == 0 {
-		h.hit = append(h.hit, m)
+	if len(m.matchedIDs) == 0 {
+		h.recipients = append(h.recipients, m)
 	}
-	s.served, m.hits = h.turn, binary.AppendUvarint(m.hits, s.id)
+	s.lastTurn, m.matchedIDs = h.turn, binary.AppendUvarint(m.matchedIDs, s.id)
 }
 
-// post queues a message for a member. If the queue is full, it drops the message and queues one Lost instead.
-func (h *Hub) post(m *Member, op Op) {
+// enqueue queues a message for a member. If the queue is full, it drops the message and queues one Lost instead.
+func (h *Hub) enqueue(m *Member, op Op) {
 	if !m.HasMail() {
 		h.woken = append(h.woken, m)
 	}
 	bytes := opBytes + len(op.Meta) + len(op.Body)
-	switch total := len(m.mail) + bytes; {
-	case m.lost:
+	switch total := len(m.outbox) + bytes; {
+	case m.dropping:
 	case total <= h.limits.BytesFree:
-		m.mail.Add(op)
+		m.outbox.Add(op)
 	case total <= h.limits.BytesMax && h.limits.Reserve(int64(bytes)):
 		m.reserved += int64(bytes)
-		m.mail.Add(op)
+		m.outbox.Add(op)
 	default:
-		m.lost = true
-		m.mail.Add(Op{Kind: Lost})
+		m.dropping = true
+		m.outbox.Add(Op{Kind: Lost})
 	}
 }
 
-// done queues the result of one of the member's own operations. It ignores the limits, because the response to the
-// current request delivers it.
-func (m *Member) done(id uint64, code kerr.Code) {
-	m.mail.Add(Op{Kind: Done, ID: id, Peer: uint64(code)})
+// queueResult queues the result of one of the member's own operations. It ignores the limits, because the response to
+// the current request delivers it.
+func (m *Member) queueResult(id uint64, code kerr.Code) {
+	m.outbox.Add(Op{Kind: Done, ID: id, Peer: uint64(code)})
 }
 
 // HasMail reports whether Take has something to return.
-func (m *Member) HasMail() bool { return len(m.mail) > 0 }
+func (m *Member) HasMail() bool { return len(m.outbox) > 0 }
 
 // Take returns the operations that wait for a member, valid until the next call of the hub, and the bytes that were
 // reserved for them.
-func (h *Hub) Take(m *Member) (mail Ops, reserved int64) {
-	mail, reserved = m.mail, m.reserved
-	m.mail, m.reserved, m.lost = mail[:0], 0, false
-	if cap(mail) > h.limits.BytesFree {
-		m.mail = nil
+func (h *Hub) Take(m *Member) (ops Ops, reserved int64) {
+	ops, reserved = m.outbox, m.reserved
+	m.outbox = ops[:0]
+	m.reserved = 0
+	m.dropping = false
+	if cap(ops) > h.limits.BytesFree {
+		m.outbox = nil
 	}
-	return mail, reserved
+	return ops, reserved
 }

@@ -77,7 +77,7 @@ func TestRefusedOperationsReachNoMember(t *testing.T) {
 	no := kerr.TopicAuthorizationFailed
 	h.Apply(refused, ops(Op{Kind: Publish, Body: tea()}, Op{Kind: Publish, ID: 5, Body: tea()}, Op{Kind: Reply, Peer: 1, Body: tea()}), &Rights{Refusals: Refusals{no, no}})
 	require.False(t, listener.HasMail())
-	require.Equal(t, ops(Op{Kind: Done, ID: 5, Peer: uint64(no)}), refused.mail)
+	require.Equal(t, ops(Op{Kind: Done, ID: 5, Peer: uint64(no)}), refused.outbox)
 }
 
 func TestMessagesAllocateNothing(t *testing.T) {

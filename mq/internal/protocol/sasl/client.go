@@ -106,6 +106,7 @@ func (c *Client) LogIn(ctx context.Context, ask func(kmsg.Request) (kmsg.Respons
 	default:
 		return renew, &RefusedError{kerr.Code(r.ErrorCode), fmt.Sprintf("the listener has %.200q, not %s", strings.Join(r.SupportedMechanisms, ", "), c.Name())}
 	}
+
 	err = c.run(ctx, func(message []byte) ([]byte, error) {
 		asked := time.Now()
 		resp, err := ask(&kmsg.SASLAuthenticateRequest{Version: 2, SASLAuthBytes: message})

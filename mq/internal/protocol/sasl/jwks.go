@@ -21,6 +21,9 @@ import (
 	"github.com/golang-jwt/jwt/v5"
 )
 
+// With OAUTHBEARER, a broker verifies a token's signature with the public keys that the token's issuer publishes at a
+// URL.
+
 // rereadInterval is the minimum time between two reads of the keys, however many tokens name unknown keys.
 const rereadInterval = 10 * time.Second
 
@@ -30,15 +33,15 @@ type keySet struct {
 	url     *url.URL
 	secure  *tls.Config
 	refresh time.Duration
-	now     atomic.Pointer[readKeys]
+	current atomic.Pointer[loadedKeys]
 	reading chan struct{} // a semaphore, held while a login reloads the keys
 }
 
-// readKeys is one version of a key set. byID lists all keys under the empty id.
-type readKeys struct {
-	byID        map[string][]issuerKey
-	read, tried time.Time
-	err         error // of the last try
+// loadedKeys is one version of a key set. byID lists all keys under the empty id.
+type loadedKeys struct {
+	byID              map[string][]issuerKey
+	loadedAt, triedAt time.Time
+	err               error // of the last try
 }
 
 func newKeySet(ctx context.Context, address string, secure *tls.Config, refresh time.Duration) (*keySet, error) {
@@ -47,15 +50,15 @@ func newKeySet(ctx context.Context, address string, secure *tls.Config, refresh 
 		return nil, err
 	}
 	s := &keySet{url: u, secure: secure, refresh: refresh, reading: make(chan struct{}, 1)}
-	s.now.Store(&readKeys{})
-	s.read(ctx)
-	return s, s.now.Load().err
+	s.current.Store(&loadedKeys{})
+	s.reload(ctx)
+	return s, s.current.Load().err
 }
 
-// read reloads the keys, unless the last attempt was too recent.
-func (s *keySet) read(ctx context.Context) {
-	next := *s.now.Load()
-	if time.Since(next.tried) < min(rereadInterval, s.refresh) {
+// reload reloads the keys, unless the last attempt was too recent.
+func (s *keySet) reload(ctx context.Context) {
+	next := *s.current.Load()
+	if time.Since(next.triedAt) < min(rereadInterval, s.refresh) {
 		return
 	}
 	data, err := load(ctx, s.url, s.secure, nil)
@@ -63,35 +66,38 @@ func (s *keySet) read(ctx context.Context) {
 	if err == nil {
 		keys, err = parseKeys(data)
 	}
-	next.tried = time.Now()
+
+	next.triedAt = time.Now()
 	if err != nil {
 		next.err = fmt.Errorf("keys of tokens at %s: %w", s.url.Redacted(), err)
 	} else {
-		next.byID, next.read, next.err = keys, next.tried, nil
+		next.byID, next.loadedAt, next.err = keys, next.triedAt, nil
 	}
-	s.now.Store(&next)
+	s.current.Store(&next)
 }
 
 // find returns the keys that may have signed a token with this key id and algorithm.
 func (s *keySet) find(ctx context.Context, id, alg string) (set jwt.VerificationKeySet, err error) {
-	now := s.now.Load()
-	if now.byID[id] == nil || (time.Since(now.read) >= s.refresh && len(s.reading) == 0) {
+	keys := s.current.Load()
+	if keys.byID[id] == nil || (time.Since(keys.loadedAt) >= s.refresh && len(s.reading) == 0) {
 		select {
 		case s.reading <- struct{}{}:
-			s.read(ctx)
+			s.reload(ctx)
 			<-s.reading
 		case <-ctx.Done():
 		}
-		now = s.now.Load()
+		keys = s.current.Load()
 	}
-	if now.byID[id] == nil {
-		return set, errors.Join(fmt.Errorf("the issuer has no key %.60q", id), now.err)
+
+	if keys.byID[id] == nil {
+		return set, errors.Join(fmt.Errorf("the issuer has no key %.60q", id), keys.err)
 	}
-	for _, k := range now.byID[id] {
+	for _, k := range keys.byID[id] {
 		if k.verifies && (k.alg == "" || k.alg == alg) {
 			set.Keys = append(set.Keys, k.public)
 		}
 	}
+
 	if set.Keys == nil {
 		return set, fmt.Errorf("alg or key_ops of the issuer's key %.60q forbid signatures by %s", id, alg)
 	}
@@ -129,6 +135,7 @@ func parseKeys(data []byte) (map[string][]issuerKey, error) {
 			}
 		}
 	}
+
 	if len(byID) == 0 {
 		return nil, errors.New("no key for signatures: RSA of 2048 to 8192 bits, P-256, P-384, P-521 or Ed25519")
 	}

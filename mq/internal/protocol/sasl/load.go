@@ -16,6 +16,9 @@ import (
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 )
 
+// OAUTHBEARER needs two things from an identity provider: tokens for the client, and public keys for the broker. This
+// file fetches both, over HTTP or from a file.
+
 const (
 	loadBytesMax = 1 << 20
 	loadTimeout  = 5 * time.Second
@@ -48,12 +51,14 @@ func load(ctx context.Context, u *url.URL, secure *tls.Config, form url.Values) 
 	if err != nil {
 		return nil, err
 	}
+
 	req.Close = true // an idle connection's goroutines would outlive the broker
 	req.Header.Set("Accept", "application/json")
 	if form != nil {
 		req.Method = http.MethodPost
 		req.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 	}
+
 	client := http.Client{Timeout: loadTimeout, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
 	if secure != nil {
 		secure = secure.Clone()
@@ -63,6 +68,7 @@ func load(ctx context.Context, u *url.URL, secure *tls.Config, form url.Values) 
 		}
 		client.Transport = &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: secure, DisableKeepAlives: true, ForceAttemptHTTP2: true}
 	}
+
 	resp, err := client.Do(req)
 	if err != nil {
 		return nil, err
@@ -75,6 +81,7 @@ func load(ctx context.Context, u *url.URL, secure *tls.Config, form url.Values) 
 		}
 		return nil, errors.New(text)
 	}
+
 	data, err := io.ReadAll(io.LimitReader(resp.Body, loadBytesMax+1))
 	if len(data) > loadBytesMax {
 		return nil, fmt.Errorf("%s has answered with more than %d bytes", u.Redacted(), loadBytesMax)

@@ -26,6 +26,7 @@ func (l *Login) validateBearer() error {
 			return fmt.Errorf("extension %.60q: a name is of letters and not auth, and a value is text", name)
 		}
 	}
+
 	switch {
 	case l.Token != nil:
 		return nil
@@ -47,6 +48,7 @@ func (c *Client) bearer(ctx context.Context, exchange func([]byte) ([]byte, erro
 	if token == "" || strings.Contains(token, separator) {
 		return errors.New("the token is empty, or no text")
 	}
+
 	message := []byte("n,," + separator + "auth=Bearer " + token + separator)
 	for _, name := range slices.Sorted(maps.Keys(c.Extensions)) {
 		message = append(message, name+"="+c.Extensions[name]+separator...)
@@ -66,6 +68,8 @@ type issuedToken struct {
 	until time.Time
 }
 
+// token returns the token for a login: from the program's function, an unsigned one, or one from TokenURL. A token from
+// an HTTP endpoint is reused for half of its lifetime.
 func (c *Client) token(ctx context.Context) (string, error) {
 	now := time.Now()
 	switch t := c.issued.Load(); {
@@ -77,6 +81,7 @@ func (c *Client) token(ctx context.Context) (string, error) {
 	case t != nil && now.Before(t.until):
 		return t.text, nil
 	}
+
 	u, err := parseURL(c.TokenURL)
 	if err != nil {
 		return "", err
@@ -85,6 +90,7 @@ func (c *Client) token(ctx context.Context) (string, error) {
 		data, err := load(ctx, u, nil, nil)
 		return strings.TrimSpace(string(data)), err
 	}
+
 	form := url.Values{"grant_type": {"client_credentials"}}
 	if c.Scope != "" {
 		form.Set("scope", c.Scope)
@@ -94,6 +100,7 @@ func (c *Client) token(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	var grant struct {
 		Token   string      `json:"access_token"`
 		Seconds json.Number `json:"expires_in"`

@@ -32,6 +32,7 @@ func (c *OAuthConfig) validate() error {
 			ways++
 		}
 	}
+
 	switch _, err := parseURL(c.JWKSURL); {
 	case ways != 1:
 		return errors.New("OAuth needs exactly one of JWKSURL, CheckToken and Unsigned")
@@ -111,6 +112,7 @@ func parseBearer(message string) (actAs, token string, extensions map[string]str
 	if malformed || strings.Count(rest, separator) > extensionsMax {
 		return "", "", nil, false
 	}
+
 	extensions = map[string]string{}
 	for field := range strings.SplitSeq(rest, separator) {
 		name, value, _ := strings.Cut(field, "=")
@@ -137,6 +139,7 @@ func (t *tokenChecker) checkJWT(ctx context.Context, text string, _ map[string]s
 	if err != nil {
 		return "", expiry, err
 	}
+
 	if claims["aud"] != nil && len(t.Audiences) == 0 && !t.Unsigned {
 		return "", expiry, errors.New("the token is for an audience, and the listener expects none")
 	}
@@ -144,6 +147,7 @@ func (t *tokenChecker) checkJWT(ctx context.Context, text string, _ map[string]s
 	if err != nil {
 		return "", expiry, err
 	}
+
 	if expiry = end.Time; !expiry.After(time.Now()) {
 		expiry = expiry.Add(t.ClockSkew)
 	}

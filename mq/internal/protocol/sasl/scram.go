@@ -19,6 +19,14 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/hashing"
 )
 
+// SCRAM (RFC 5802) lets both sides prove that they know a password without sending it. The messages are lists of
+// one-letter attributes:
+//
+//  1. The client sends its user name (n) and a nonce (r).
+//  2. The server sends the extended nonce (r), the user's salt (s) and the iteration count (i).
+//  3. The client repeats its header (c) and the nonce, and adds a proof (p) over all messages so far.
+//  4. The server checks the proof, and sends its own signature (v), which the client checks.
+
 // SCRAM is one mechanism of the SCRAM family.
 type SCRAM struct {
 	Name string

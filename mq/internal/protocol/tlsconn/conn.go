@@ -12,6 +12,9 @@ import (
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 )
 
+// crypto/tls makes a system call for each record of 16 KiB. Conn puts buffers below it for large messages only, so that
+// connections with small messages need no extra memory.
+
 const (
 	// recordBytes is the largest payload of a TLS record. crypto/tls makes one system call per record.
 	recordBytes = 16 << 10

@@ -17,11 +17,11 @@ type Rules []rule
 type rule struct {
 	pattern *regexp.Regexp // nil: DEFAULT
 	whole   *regexp.Regexp // matches if pattern matches all of a text
-	// behind finds the first match of pattern after a text's first character, as group 1. That character gives ^ and \b
-	// their context, which package regexp cannot otherwise see when a search starts inside a text.
-	behind   *regexp.Regexp
-	template string
-	letters  string // L or U: the case of the result
+	// afterFirstChar finds the first match of pattern after a text's first character, as group 1. That character gives
+	// ^ and \b their context, which package regexp cannot otherwise see when a search starts inside a text.
+	afterFirstChar *regexp.Regexp
+	template       string
+	letterCase     string // L or U: the case of the result
 }
 
 // ruleSyntax matches the first rule of a list and the comma after it.
@@ -40,14 +40,14 @@ func ParseRules(text string) (Rules, error) {
 			rules = append(rules, rule{})
 			continue
 		}
-		r := rule{letters: m[4]}
+		r := rule{letterCase: m[4]}
 		var err error
 		r.pattern, err = regexp.Compile(m[2]) // by itself first: a stray parenthesis would escape the anchors
 		if err == nil {
 			r.whole, err = regexp.Compile(`^(?:` + m[2] + `)$`)
 		}
 		if err == nil {
-			r.behind, err = regexp.Compile(`(?s:.)(` + m[2] + `)`)
+			r.afterFirstChar, err = regexp.Compile(`(?s:.)(` + m[2] + `)`)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("rule %d: %w", len(rules)+1, err)
@@ -103,7 +103,7 @@ func (rules Rules) Apply(subject string) (string, error) {
 			continue
 		}
 		user := r.replaceAll(subject)
-		switch r.letters {
+		switch r.letterCase {
 		case "L":
 			user = strings.ToLower(user)
 		case "U":
@@ -133,7 +133,7 @@ func (r *rule) next(subject string, last []int) []int {
 		_, size := utf8.DecodeLastRuneInString(subject[:from])
 		from -= size
 	}
-	m := r.behind.FindStringSubmatchIndex(subject[from:])
+	m := r.afterFirstChar.FindStringSubmatchIndex(subject[from:])
 	if m == nil {
 		return nil
 	}

@@ -10,6 +10,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
+// Package kmsg trusts the counts in a message, so a few hostile bytes could make it allocate far more, or loop for
+// long. Decode therefore first walks the bytes along the message's layout (tables.go), without allocating. It checks
+// each length, and charges what kmsg would allocate against a budget that grows with the message's size.
+
 // Message is a message of kmsg: a request or a response, with its version set, or one of its other encoded types.
 type Message interface{ ReadFrom([]byte) error }
 
@@ -69,7 +73,7 @@ func check(m Message, b []byte) (int, error) {
 
 // walk walks through the message at the start of b.
 func walk(m Message, b []byte) (walker, error) {
-	l, version := of(m, b)
+	l, version := layoutOf(m, b)
 	if l == nil {
 		if _, own := m.(interface{ ChecksItself() }); own { // not one of kmsg's
 			return walker{budget: budget(len(b))}, nil
@@ -113,7 +117,8 @@ func (w *walker) fail(why string, n int64) bool {
 	return false
 }
 
-func (w *walker) in(name string) bool {
+// failIn adds a field's name to the path of the error, and returns false.
+func (w *walker) failIn(name string) bool {
 	w.path = append(w.path, name)
 	return false
 }
@@ -127,7 +132,7 @@ func (w *walker) fields(fields []field) bool {
 		if f.kind == fixed && f.size <= len(w.b) {
 			w.b = w.b[f.size:]
 		} else if !w.value(f) {
-			return w.in(f.name)
+			return w.failIn(f.name)
 		}
 	}
 	return true
@@ -219,7 +224,7 @@ func (w *walker) tagged(fields []field, tag, size int64) bool {
 		rest := w.b[size:]
 		w.b = w.b[:size]
 		if !w.value(f) {
-			return w.in(f.name)
+			return w.failIn(f.name)
 		}
 		if len(w.b) > 0 {
 			return w.fail("tagged field %d is longer than its value", tag)

@@ -8,6 +8,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
+// A layout describes a Kafka message closely enough to check its lengths before it is decoded. This file parses layouts
+// from texts such as "Name string? 3+, Items [ID int32]": a nullable string from version 3 on, and an array of
+// structures. tables.go has the texts and their whole syntax.
+
 // layout lists the fields of a message in wire order.
 type layout struct {
 	// flexible is the first version with compact lengths and tagged fields (KIP-482).
@@ -62,7 +66,7 @@ func parse(flexible int16, s string) *layout {
 // parser consumes the text of a layout.
 type parser struct{ s string }
 
-func (p *parser) eat(prefix string) bool {
+func (p *parser) consume(prefix string) bool {
 	rest, ok := strings.CutPrefix(p.s, prefix)
 	p.s = rest
 	return ok
@@ -95,26 +99,26 @@ func (p *parser) fields() []field {
 	var fields []field
 	for {
 		f := field{name: p.word(), to: never, nullFrom: never, tag: -1}
-		p.eat(" ")
+		p.consume(" ")
 		p.kind(&f)
-		if p.eat("?") {
+		if p.consume("?") {
 			f.nullFrom = 0
 			if p.s != "" && p.s[0] != ' ' {
 				f.nullFrom = p.number(0)
-				p.eat("+")
+				p.consume("+")
 			}
 		}
-		if p.eat(" #") {
+		if p.consume(" #") {
 			f.tag = int64(p.number(0))
-		} else if p.eat(" ") {
+		} else if p.consume(" ") {
 			f.from = p.number(0)
-			if p.eat("-") {
+			if p.consume("-") {
 				f.to = p.number(0)
 			}
-			p.eat("+")
+			p.consume("+")
 		}
-		fields = append(fields, f.priced())
-		if !p.eat(", ") {
+		fields = append(fields, f.withCost())
+		if !p.consume(", ") {
 			return fields
 		}
 	}
@@ -123,41 +127,41 @@ func (p *parser) fields() []field {
 // kind takes a field's type.
 func (p *parser) kind(f *field) {
 	switch {
-	case p.eat("[]string"):
+	case p.consume("[]string"):
 		f.kind, f.elem = texts, []field{{kind: text, to: never, nullFrom: never, tag: -1}}
-	case p.eat("[]"):
+	case p.consume("[]"):
 		f.kind, f.size = array, sizes[p.word()]
-	case p.eat("["):
+	case p.consume("["):
 		f.kind, f.elem = array, p.fields()
-		p.eat("]")
-	case p.eat("{"):
+		p.consume("]")
+	case p.consume("{"):
 		f.kind, f.elem = structure, p.fields()
-		p.eat("}")
-	case p.eat("string"):
+		p.consume("}")
+	case p.consume("string"):
 		f.kind = text
-	case p.eat("bytes"):
+	case p.consume("bytes"):
 		f.kind = blob
 	default:
 		f.kind, f.size = fixed, sizes[p.word()]
 	}
 }
 
-// priced returns f with its cost set. The estimate is high, since every number in a structure counts as at least 8
+// withCost returns f with its cost set. The estimate is high, since every number in a structure counts as at least 8
 // bytes.
-func (f field) priced() field {
+func (f field) withCost() field {
 	inner := int64(f.size)
 	if f.kind == array || f.kind == structure {
 		inner += 8 // the unknown tagged fields
 	}
 	for _, e := range f.elem {
-		inner += e.held()
+		inner += e.structBytes()
 	}
 	f.cost = inner + inner/4 // allocations are rounded up
 	return f
 }
 
-// held returns the bytes that a field adds to its enclosing Go struct, including a value that it points to.
-func (f field) held() int64 {
+// structBytes returns the bytes that a field adds to its enclosing Go struct, including a value that it points to.
+func (f field) structBytes() int64 {
 	switch f.kind {
 	case fixed:
 		return int64(max(8, f.size))
@@ -173,8 +177,9 @@ func (f field) held() int64 {
 	}
 }
 
-// of returns the layout of m and the version of b. Messages other than requests and responses begin with their version.
-func of(m Message, b []byte) (l *layout, version int16) {
+// layoutOf returns the layout of m and the version of b. Messages other than requests and responses begin with their
+// version.
+func layoutOf(m Message, b []byte) (l *layout, version int16) {
 	switch m := m.(type) {
 	case kmsg.Request:
 		return byKey(requests[:], m.Key()), m.GetVersion()

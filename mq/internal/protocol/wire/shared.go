@@ -1,5 +1,8 @@
 package wire
 
+// This file lists tagged fields (KIP-482) that vivarium adds to Kafka's messages. Other brokers and clients ignore
+// them.
+
 // A shared connection carries many share sessions between our client and our broker. Each session behaves as if it had
 // the connection to itself: its responses keep their order, and only its own next request ends its long poll. Responses
 // of different sessions overtake each other.

@@ -39,13 +39,13 @@ func (s *Steady) Request(key, version int16, b []byte) (m kmsg.Request) {
 	}
 	switch kmsg.Key(key) {
 	case kmsg.Produce:
-		m = made(&s.produce).read(&r)
+		m = ensureAllocated(&s.produce).read(&r)
 	case kmsg.Fetch:
-		m = made(&s.fetch).read(&r)
+		m = ensureAllocated(&s.fetch).read(&r)
 	case kmsg.ShareFetch:
-		m = made(&s.shareFetch).read(&r)
+		m = ensureAllocated(&s.shareFetch).read(&r)
 	case kmsg.ShareAcknowledge:
-		m = made(&s.acknowledge).read(&r)
+		m = ensureAllocated(&s.acknowledge).read(&r)
 	}
 	if r.declined {
 		return nil
@@ -61,13 +61,13 @@ func (s *Steady) Response(key, version int16, b []byte) (m kmsg.Response) {
 	}
 	switch kmsg.Key(key) {
 	case kmsg.Produce:
-		m = made(&s.produced).read(&r)
+		m = ensureAllocated(&s.produced).read(&r)
 	case kmsg.Fetch:
-		m = made(&s.fetched).read(&r)
+		m = ensureAllocated(&s.fetched).read(&r)
 	case kmsg.ShareFetch:
-		m = made(&s.shareFetched).read(&r)
+		m = ensureAllocated(&s.shareFetched).read(&r)
 	case kmsg.ShareAcknowledge:
-		m = made(&s.acknowledged).read(&r)
+		m = ensureAllocated(&s.acknowledged).read(&r)
 	}
 	if r.declined {
 		return nil
@@ -75,7 +75,7 @@ func (s *Steady) Response(key, version int16, b []byte) (m kmsg.Response) {
 	return m
 }
 
-func made[T any](p **T) *T {
+func ensureAllocated[T any](p **T) *T {
 	if *p == nil {
 		*p = new(T)
 	}

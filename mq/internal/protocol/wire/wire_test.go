@@ -54,7 +54,7 @@ func samples() []sample {
 		&kmsg.OffsetCommitKey{}, &kmsg.OffsetCommitValue{}, &kmsg.GroupMetadataKey{}, &kmsg.GroupMetadataValue{},
 		&kmsg.ConsumerMemberMetadata{}, &kmsg.ConsumerMemberAssignment{}, &kmsg.TxnMetadataKey{}, &kmsg.TxnMetadataValue{},
 	} {
-		l, _ := of(m, nil)
+		l, _ := layoutOf(m, nil)
 		for v := range int16(5) {
 			add(l, v, m, func(m any) { reflect.ValueOf(m).Elem().FieldByName("Version").SetInt(int64(v)) })
 		}
@@ -152,7 +152,7 @@ func TestLayoutsAreOfKmsg(t *testing.T) {
 			if f.kind == array || f.kind == texts {
 				elem = elem.Elem()
 			}
-			require.LessOrEqual(t, int64(elem.Size()), max(f.cost, f.held()), "%s.%s", path, sf.Name)
+			require.LessOrEqual(t, int64(elem.Size()), max(f.cost, f.structBytes()), "%s.%s", path, sf.Name)
 			if elem.Kind() == reflect.Struct {
 				compare(path+"."+sf.Name, f.elem, elem)
 			}
@@ -269,7 +269,7 @@ func TestBombs(t *testing.T) {
 		if s.layout.fields[0].name == "Version" {
 			head = m.AppendTo(nil)[:2]
 		}
-		_, version := of(m, head)
+		_, version := layoutOf(m, head)
 		last := version+1 == s.layout.flexible || i+2 >= len(all) || all[i+2].layout != s.layout
 		for _, name := range append(arrays(s.layout.fields), "") {
 			for _, x := range []bomb{{n: 50}, {n: 9000}, {n: 5000, chars: 1}, {n: 3000, chars: 9}, {n: 500, tags: 1}, {n: 1, tags: 500}} {
