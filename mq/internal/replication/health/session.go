@@ -49,7 +49,7 @@ func (s *sessionWatch) tickDisconnected() {
 }
 
 // update decides whether the session has lapsed, and reports whether that has changed. unlisted says that another
-// broker's metadata lacks this broker, and isolated is the result of Watchdog.isolatedByStall.
+// broker's metadata lacks this broker, and isolated that a stalled disk has cut the broker off from ZooKeeper.
 func (s *sessionWatch) update(unlisted, isolated bool) (changed bool) {
 	timedOut := s.unconfirmed > Ticks(s.timeout)
 	replaced := unlisted && s.unconfirmed >= stuckTicks

@@ -69,8 +69,8 @@ type Config struct {
 	Disconnect func()
 }
 
-// Watchdog finds out whether the broker can serve, reports that to the other brokers, and tells the replicas what
-// follows from all reports. One goroutine calls Check; the other methods are safe for concurrent use.
+// Watchdog finds out whether the broker can serve, and reports that to the other brokers. It tells the replicas which
+// brokers are sick according to all reports. One goroutine calls Check; the other methods are safe for concurrent use.
 type Watchdog struct {
 	cfg  Config
 	self int32

@@ -150,7 +150,7 @@ func (c *Conn) AwaitResponse() error {
 	return err
 }
 
-// SwapBuffer leaves the bytes of the last response to the caller, and gives the connection another buffer, or nil.
+// SwapBuffer gives the connection another read buffer, which may be nil. The last response then stays valid.
 func (c *Conn) SwapBuffer(free []byte) { c.in = free }
 
 // Receive reads the response to the request that was sent with the correlation id. The response's byte slices, and the

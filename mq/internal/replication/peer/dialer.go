@@ -57,8 +57,8 @@ func (d *Dialer) DialBroker(ctx context.Context, img *metadata.Image, broker int
 // ClientID is the client id of the broker's requests that need no special one.
 func (d *Dialer) ClientID() string { return fmt.Sprintf("broker-%d", d.cfg.BrokerID) }
 
-// Dial connects to an address and authenticates. pass is that broker's metadata.Image.Pass. The connection refuses
-// responses of more than bytesMax.
+// Dial connects to an address and authenticates. pass, from metadata.Image.Pass, becomes the first correlation id, by
+// which the other broker tells a peer from a client. The connection refuses responses of more than bytesMax.
 func (d *Dialer) Dial(ctx context.Context, addr, clientID string, pass int32, bytesMax int) (*Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, DialTimeout)
 	defer cancel()

@@ -15,6 +15,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 )
 
+// Damage must be remembered across restarts, or the replica could be elected again. Invariant: a damaged replica stays
+// out of the ISR until its repair has ended, unless it is the last member.
+//
+//  1. Report enters the replica in the table, and writes partition.DamagedFile.
+//  2. The broker writes the amendment from Due, which lists the replica as damaged in the partition's state.
+//  3. After a restart, Resume finds the repair by that file, by the list, or by the quarantined files.
+
 // Report begins a replica's repair if err says that its files are damaged, and returns whether err says so. Every user
 // of a log passes its errors here.
 func (r *Repairer) Report(p *Replica, err error) bool {
@@ -38,7 +45,7 @@ func (r *Repairer) noteDamage(d *damage) bool {
 	if !r.table.add(d) {
 		return false
 	}
-	r.cfg.MarkSoon()
+	r.cfg.AmendSoon()
 
 	log := r.log.With("topic", d.topic, "partition", d.key.Index, "err", d.cause)
 	switch _, mp := r.assigned(r.cfg.Image(), d.key); {
@@ -54,10 +61,10 @@ func (r *Repairer) noteDamage(d *damage) bool {
 	return true
 }
 
-// OpenFailed is Report for a replica that cannot be opened. Such damage needs no mark on disk, since each start finds
-// it again.
+// OpenFailed is like Report, for a replica that cannot be opened. Such damage is not recorded on disk, since each start
+// finds it again.
 func (r *Repairer) OpenFailed(topic string, key logdir.Key, err error) bool {
-	d := r.cfg.Dirs.Place(key)
+	d := r.cfg.Dirs.LastHome(key)
 	if d == nil || !partition.IsDamage(err) || d.Vanished() {
 		return false
 	}
@@ -66,8 +73,8 @@ func (r *Repairer) OpenFailed(topic string, key logdir.Key, err error) bool {
 }
 
 // Resume continues the repair of a replica that is being opened, which this process or an earlier one may have begun.
-// cause is the damage that the log's mark names, or nil. If the log is a new copy, Resume marks it as reopened, so that
-// the replica's core does not trust it. It reports whether the log is damaged.
+// cause is the damage that is recorded beside the log, or nil. If the log is a new copy, Resume sets log.Reopened, so
+// that the replica's core does not trust it. It reports whether the log is damaged.
 func (r *Repairer) Resume(p *Replica, log *replicastate.Log, cause error) (damaged bool) {
 	d := p.Dir()
 	_, mp := r.assigned(r.cfg.Image(), p.Key)
@@ -81,8 +88,8 @@ func (r *Repairer) Resume(p *Replica, log *replicastate.Log, cause error) (damag
 	}
 
 	was, c := r.table.of(p.Key)
-	listed := mp != nil && slices.Contains(mp.State.Damaged, r.self) // the mark may not have reached the disk
-	underRepair := was != nil || listed || d.HasSetAside(p.Key)
+	listed := mp != nil && slices.Contains(mp.State.Damaged, r.self) // partition.DamagedFile may not have reached the disk
+	underRepair := was != nil || listed || d.HasQuarantined(p.Key)
 	if c == nil && underRepair {
 		c = &newCopy{topic: p.Topic, key: p.Key, dir: d, acknowledged: log.HighWatermark, bytes: d.DamagedBytes(p.Key)}
 		r.table.begin(c)

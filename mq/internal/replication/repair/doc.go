@@ -4,9 +4,9 @@
 // files are deleted only after the new copy has been read back, and after such records have been saved. The last
 // replica in sync is never replaced.
 //
-//  1. damage.go takes the error from whoever met it, marks the log, and has the replica leave the ISR. scrub.go finds
-//     the damage that no client reads.
-//  2. turn.go waits until it is the replica's turn and the disk has space, and sets the files aside. The broker opens
+//  1. damage.go takes the error from whoever met it, records it on disk, and has the replica leave the ISR. scrub.go
+//     finds the damage that no client reads.
+//  2. turn.go waits until it is the replica's turn and the disk has space, and quarantines the files. The broker opens
 //     an empty log, which follows the leader.
 //  3. patch.go fills in, from the old files, the batches that the leader cannot read.
 //  4. verify.go reads the new copy back, saves the records that only the old files have, and deletes those files. The

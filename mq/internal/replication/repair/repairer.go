@@ -24,12 +24,12 @@ const (
 	repairIdlePause = 500 * time.Millisecond
 	// repairRetry is the pause after a step of a repair has failed.
 	repairRetry = 10 * time.Second
-	// stallMax is how long a repair may make no progress before the partition's next one gets the turn.
-	stallMax = 30 * time.Second
+	// stuckMax is how long a repair may make no progress before the partition's next one gets the turn.
+	stuckMax = 30 * time.Second
 	// repairStepBytes is how much of one replica a round reads, so that large ones do not hold up the others.
 	repairStepBytes = 16 << 20
-	// setAsideMax bounds the replicas that one call of SetAsideGranted handles, because that delays the next image.
-	setAsideMax = 64
+	// quarantineMax bounds the replicas that one call of QuarantineGranted handles, because that delays the next image.
+	quarantineMax = 64
 	// repairHeadroomBytes is the free space that a new copy leaves to others.
 	repairHeadroomBytes = 1 << 20
 )
@@ -49,9 +49,9 @@ type Config struct {
 	Session func() Session
 	// Find returns the open replica of a partition, or nil.
 	Find func(logdir.Key) *Replica
-	// MarkSoon asks the broker to write the amendments that Due returns.
-	MarkSoon func()
-	// ApplySoon asks the broker to call SetAsideGranted and DiscardJournals.
+	// AmendSoon asks the broker to write the amendments that Due returns.
+	AmendSoon func()
+	// ApplySoon asks the broker to call QuarantineGranted and DiscardJournals.
 	ApplySoon func()
 }
 
@@ -73,7 +73,7 @@ func New(ctx context.Context, cfg Config) *Repairer {
 	return r
 }
 
-// Stats is mq.RepairStats.
+// Stats counts repairs and the work of the scrub. Its fields are documented at mq.RepairStats.
 type Stats struct {
 	Damaged, Repairing         int
 	Completed                  int64
@@ -181,7 +181,7 @@ func (r *Repairer) runRound(damaged []*damage, copying []*newCopy) bool {
 // ones, and deletes a journal that is no longer needed.
 func (r *Repairer) endRepair(key logdir.Key, d *damage, c *newCopy) {
 	r.table.drop(key, d, c)
-	r.cfg.MarkSoon()
+	r.cfg.AmendSoon()
 	r.cfg.ApplySoon()
 }
 

@@ -57,7 +57,7 @@ func withBroker(t *testing.T, state zklayout.PartitionState, fn func(t *testing.
 		b := &testBroker{t: t, dir: dirs.All()[0], state: state}
 		b.Repairer = New(t.Context(), Config{
 			Broker: &cfg, Dirs: dirs, Image: b.image, Session: func() Session { return b },
-			Find: func(logdir.Key) *Replica { return b.replica }, MarkSoon: func() {}, ApplySoon: func() {},
+			Find: func(logdir.Key) *Replica { return b.replica }, AmendSoon: func() {}, ApplySoon: func() {},
 		})
 		b.open()
 		defer func() {
@@ -137,13 +137,13 @@ func (b *testBroker) appendUpTo(end int64) {
 	require.NoError(b.t, log.Flush())
 }
 
-// step does what a broker does for a repair: it amends the state, runs a round, and opens what was set aside.
+// step does what a broker does for a repair: it amends the state, runs a round, and opens what was quarantined.
 func (b *testBroker) step() {
 	if amend := b.Due(b.image().Partition("t", 0), testKey); amend != nil {
 		b.state, _ = amend(b.state)
 	}
 	b.runRound(b.table.all())
-	b.SetAsideGranted(b.image(), map[string]struct{}{}, b.close)
+	b.QuarantineGranted(b.image(), map[string]struct{}{}, b.close)
 	if b.replica == nil {
 		b.open()
 	}
@@ -166,12 +166,12 @@ func TestOldFilesStayUntilTheCopyIsVerified(t *testing.T) {
 		b.appendUpTo(3)
 		b.step()
 		require.Equal(t, Stats{Repairing: 1}, b.Stats())
-		require.True(t, b.dir.HasSetAside(testKey))
+		require.True(t, b.dir.HasQuarantined(testKey))
 
 		b.condition.Verified = true
 		b.step()
 		require.Equal(t, Stats{Completed: 1}, b.Stats())
-		require.False(t, b.dir.HasSetAside(testKey))
+		require.False(t, b.dir.HasQuarantined(testKey))
 		require.Empty(t, b.tails)
 
 		b.step()
@@ -219,7 +219,7 @@ func TestRepairsTakeTurns(t *testing.T) {
 		require.Equal(t, Stats{Repairing: 1}, b.Stats())
 		require.Equal(t, []int32{1, 3}, b.state.Damaged)
 
-		time.Sleep(stallMax) // virtual
+		time.Sleep(stuckMax) // virtual
 		b.step()
 		require.Equal(t, []int32{3, 1}, b.state.Damaged, "a copy without progress passes the turn")
 	})

@@ -36,7 +36,7 @@ type Replica struct {
 	Log   *partition.Partition
 
 	copy     atomic.Pointer[newCopy] // nil unless the log is a new copy of a damaged one
-	salvaged atomic.Bool             // the log has the mark of vivarium repair
+	salvaged atomic.Bool             // vivarium repair has rewritten the log, and it lacks records
 }
 
 // isLastCopy reports whether this broker has a partition's only replica in sync.

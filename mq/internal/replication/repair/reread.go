@@ -29,11 +29,11 @@ func (r *reread) later() {
 	r.notBefore, r.offset = time.Now().Add(pause), 0
 }
 
-// reread finds out whether the last replica in sync can be read again after an I/O error. No repair could end that
-// damage. It reports whether it has more to read at once.
+// reread finds out whether the last replica in sync can be read again after an I/O error. There is no other replica to
+// copy from. It reports whether it has more to read at once.
 func (r *Repairer) reread(img *metadata.Image, d *damage) (more bool) {
 	s := &d.reread
-	if !strings.Contains(d.cause.Error(), syscall.EIO.Error()) { // after a restart the mark has the cause only as text
+	if !strings.Contains(d.cause.Error(), syscall.EIO.Error()) { // after a restart the cause is known only as text
 		return false
 	}
 

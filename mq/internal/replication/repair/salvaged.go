@@ -14,7 +14,8 @@ import (
 // as damaged and is copied anew. Otherwise the operator who salvaged it has accepted the loss.
 
 // AcceptSalvaged lets the salvaged logs of partitions without another replica serve, even if an earlier start has
-// marked them as suspect. It removes a log's mark last, so that after a kill the next start repeats the work.
+// listed them as suspect. It removes a log's partition.DamagedFile last, so that after a kill the next start repeats
+// the work.
 func (r *Repairer) AcceptSalvaged(ctx context.Context, s Session, img *metadata.Image, all []*Replica) error {
 	for _, p := range all {
 		t, mp := r.assigned(img, p.Key)
@@ -22,7 +23,7 @@ func (r *Repairer) AcceptSalvaged(ctx context.Context, s Session, img *metadata.
 			continue
 		}
 
-		_, err := s.AmendState(ctx, t, p.Key.Index, EndSuspicion(r.self))
+		_, err := s.AmendState(ctx, t, p.Key.Index, ClearSuspect(r.self))
 		if err == nil {
 			err = p.Log.Integrity.ClearDamage()
 		}
@@ -36,8 +37,8 @@ func (r *Repairer) AcceptSalvaged(ctx context.Context, s Session, img *metadata.
 	return nil
 }
 
-// EndSuspicion returns the amendment that lets a broker be elected again, if it is alone in the ISR.
-func EndSuspicion(broker int32) zksession.Amendment {
+// ClearSuspect returns the amendment that lets a broker be elected again, if it is alone in the ISR.
+func ClearSuspect(broker int32) zksession.Amendment {
 	return func(state zklayout.PartitionState) (zklayout.PartitionState, bool) {
 		next := state.Clone()
 		next.Suspect = nil

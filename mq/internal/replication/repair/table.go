@@ -19,7 +19,7 @@ type table struct {
 		sync.Mutex
 		damaged map[logdir.Key]*damage
 		copying map[logdir.Key]*newCopy
-		granted []*damage // these have their turn, and wait for SetAsideGranted
+		granted []*damage // these have their turn, and wait for QuarantineGranted
 	}
 }
 
@@ -36,11 +36,11 @@ type damage struct {
 	notBefore time.Time // of the next attempt to begin the repair
 	claim     int64     // the disk space that it was granted, until notBefore
 	sealed    bool      // the log is the last one in sync, and continues in a new segment
-	stall     stall
+	progress  progress
 	reread    reread
 }
 
-// newCopy is a replica that is copied anew, and has not been verified yet. Its damaged files are set aside.
+// newCopy is a replica that is copied anew, and has not been verified yet. Its damaged files are quarantined.
 type newCopy struct {
 	topic string
 	key   logdir.Key
@@ -52,7 +52,7 @@ type newCopy struct {
 
 	// Owned by Repairer.Run.
 	notBefore time.Time // of the next step
-	stall     stall
+	progress  progress
 	// caughtUp is where the log ended when it had caught up with the leader.
 	caughtUp int64
 	// readBack is the offset below which the copy has been verified. It is math.MaxInt64 once it has passed caughtUp.
@@ -133,11 +133,11 @@ func (t *table) grant(d *damage) {
 	t.mu.granted = append(t.mu.granted, d)
 }
 
-// takeGranted removes up to setAsideMax replicas from the queue, and reports whether more are left.
+// takeGranted removes up to quarantineMax replicas from the queue, and reports whether more are left.
 func (t *table) takeGranted() (granted []*damage, more bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	n := min(len(t.mu.granted), setAsideMax)
+	n := min(len(t.mu.granted), quarantineMax)
 	granted, t.mu.granted = t.mu.granted[:n], t.mu.granted[n:]
 	return granted, len(t.mu.granted) > 0
 }

@@ -14,18 +14,19 @@ import (
 
 // The damaged replicas of a partition are repaired one at a time, in the order of a list in the partition's state. A
 // repair that makes no progress moves to the end of the list, because the next replica may have the records that it
-// lacks.
+// lacks. Invariant: a replica's files are quarantined only after a write to ZooKeeper has confirmed its turn, and only
+// if the disk has space for a second copy.
 
-// stall measures for how long a repair has stood still.
-type stall struct {
+// progress measures for how long a repair has stood still.
+type progress struct {
 	at    int64
 	since time.Time
 }
 
-// stuckAt records a repair's position. While the position does not change, it returns true once every stallMax.
-func (s *stall) stuckAt(at int64) bool {
+// stuckAt records a repair's position. While the position does not change, it returns true once every stuckMax.
+func (s *progress) stuckAt(at int64) bool {
 	stuck := at == s.at && !s.since.IsZero()
-	if stuck && time.Since(s.since) < stallMax {
+	if stuck && time.Since(s.since) < stuckMax {
 		return false
 	}
 	s.at, s.since = at, time.Now()
@@ -77,7 +78,7 @@ func repairers(img *metadata.Image, mp *metadata.Partition) func(int32) bool {
 }
 
 // requestTurn tries to take a damaged replica's turn by a write to ZooKeeper, and queues the replica for
-// SetAsideGranted if that succeeds. The last replica in sync gets no turn: its log continues in a new segment.
+// QuarantineGranted if that succeeds. The last replica in sync gets no turn: its log continues in a new segment.
 func (r *Repairer) requestTurn(rd *round, d *damage) {
 	t, mp := r.assigned(rd.img, d.key)
 	if mp == nil {
@@ -90,10 +91,10 @@ func (r *Repairer) requestTurn(rd *round, d *damage) {
 	}
 
 	if _, turn := replicastate.BeginRepair(mp.State, r.self, repairers(rd.img, mp)); !turn || d.dir.Failure() != nil {
-		d.stall = stall{}
+		d.progress = progress{}
 		return
 	}
-	r.passTurn(rd, t, d.key, d.stall.stuckAt(0))
+	r.passTurn(rd, t, d.key, d.progress.stuckAt(0))
 	if time.Now().Before(d.notBefore) {
 		return
 	}
@@ -111,7 +112,7 @@ func (r *Repairer) requestTurn(rd *round, d *damage) {
 		return replicastate.BeginRepair(s, r.self, repairers(rd.img, mp))
 	}) // the next round tries again
 	if granted != nil {
-		d.claim, d.notBefore = bytes, time.Now().Add(repairRetry) // in case the files cannot be set aside
+		d.claim, d.notBefore = bytes, time.Now().Add(repairRetry) // in case the files cannot be quarantined
 		r.table.grant(d)
 		r.cfg.ApplySoon()
 	}
@@ -122,14 +123,14 @@ func (r *Repairer) passTurn(rd *round, t *metadata.Topic, key logdir.Key, stuck 
 	if stuck && len(t.Partitions[key.Index].State.Damaged) > 1 {
 		_, _ = rd.session.AmendState(rd.ctx, t, key.Index, func(s zklayout.PartitionState) (zklayout.PartitionState, bool) {
 			return replicastate.PassTurn(s, r.self)
-		}) // tried again after stallMax
+		}) // tried again after stuckMax
 	}
 }
 
-// SetAsideGranted closes the damaged replicas whose turn has come, using closeReplica, and sets their files aside. It
-// adds their topics to topics; the caller then opens the empty replicas. Nobody else may open or close replicas
+// QuarantineGranted closes the damaged replicas whose turn has come, using closeReplica, and quarantines their files.
+// It adds their topics to topics; the caller then opens the empty replicas. Nobody else may open or close replicas
 // meanwhile.
-func (r *Repairer) SetAsideGranted(img *metadata.Image, topics map[string]struct{}, closeReplica func(logdir.Key)) {
+func (r *Repairer) QuarantineGranted(img *metadata.Image, topics map[string]struct{}, closeReplica func(logdir.Key)) {
 	granted, more := r.table.takeGranted()
 	if more {
 		r.cfg.ApplySoon()
@@ -144,12 +145,12 @@ func (r *Repairer) SetAsideGranted(img *metadata.Image, topics map[string]struct
 		}
 		if _, turn := replicastate.BeginRepair(mp.State, r.self, repairers(img, mp)); turn {
 			topics[d.topic] = struct{}{}
-			working.Go(func() { r.setAside(d, closeReplica) })
+			working.Go(func() { r.quarantine(d, closeReplica) })
 		}
 	}
 }
 
-func (r *Repairer) setAside(d *damage, closeReplica func(logdir.Key)) {
+func (r *Repairer) quarantine(d *damage, closeReplica func(logdir.Key)) {
 	if d.dir.Vanished() {
 		return
 	}
@@ -161,13 +162,13 @@ func (r *Repairer) setAside(d *damage, closeReplica func(logdir.Key)) {
 	}
 
 	c.acknowledged = c.dir.SavedWatermark(d.key)
-	if err := c.dir.SetAside(d.key); err != nil {
-		r.log.Warn("a damaged replica cannot be set aside yet", "topic", d.topic, "partition", d.key.Index, "err", err)
+	if err := c.dir.Quarantine(d.key); err != nil {
+		r.log.Warn("a damaged replica cannot be quarantined yet", "topic", d.topic, "partition", d.key.Index, "err", err)
 		c.dir.ProbeSoon()
 		return
 	}
 
 	c.bytes = c.dir.DamagedBytes(d.key)
-	r.cfg.Dirs.Admit(d.key)
+	r.cfg.Dirs.AllowNewCopy(d.key)
 	r.table.begin(c)
 }

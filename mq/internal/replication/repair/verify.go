@@ -13,6 +13,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/setaside"
 )
 
+// The disk that has damaged a replica may damage its new copy too, and the leader may lack records that the old files
+// have. Invariant: the old files are deleted only after both have been checked.
+//
+//  1. advance waits until the new copy has caught up with the leader.
+//  2. verify reads the copy back from the disk.
+//  3. saveMissing sets aside the records that only the old files have, and verify then deletes those files.
+
 // advance takes the next step of a new copy, and reports whether it has more to read at once.
 func (r *Repairer) advance(rd *round, c *newCopy) (more bool) {
 	t, mp := r.assigned(rd.img, c.key)
@@ -28,7 +35,7 @@ func (r *Repairer) advance(rd *round, c *newCopy) (more bool) {
 			more = c.preparePatch(p.Log.Erased(), r.log)
 		}
 		c.readBack = 0 // the log may yet be truncated
-		r.passTurn(rd, t, c.key, c.stall.stuckAt(end))
+		r.passTurn(rd, t, c.key, c.progress.stuckAt(end))
 		return more
 	case time.Now().Before(c.notBefore):
 		return false

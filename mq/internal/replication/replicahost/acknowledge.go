@@ -8,6 +8,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
 )
 
+// The core, a replica's state machine, runs under the replica's mutex and does no I/O. Invariant: no producer's
+// callback and no request to ZooKeeper runs under that mutex.
+//
+//  1. After each call of the core, drainLocked collects what the core asks for.
+//  2. The caller releases the mutex.
+//  3. carryOut responds to producers, and starts the other work.
+
 // effects is the work that a call of the core leaves for after the mutex is released.
 type effects struct {
 	acks       []ackWaiter

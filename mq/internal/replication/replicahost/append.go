@@ -187,7 +187,7 @@ func (p *Replica) endAppendLocked() {
 	c := p.coreLocked()
 	c.EndAppend(p.log.LEO())
 	c.Synced(p.log.SyncedEnd())
-	p.use()
+	p.noteUse()
 	if p.mu.retains && p.log.Retention.Due() {
 		p.shared.upkeep.RetainSoon(&p.upkeep)
 	}

@@ -13,6 +13,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 )
 
+// A late batch must not open a transaction that its coordinator has already ended. Invariant: a transaction's first
+// batch in a partition is appended only if the coordinator has confirmed it, and no marker has come since.
+//
+//  1. Join takes a guard from the log, and then asks the coordinator.
+//  2. AppendTxn passes the guard with the batch. The log refuses the batch if a marker has invalidated the guard.
+//  3. AppendMarker ends the transaction.
+
 // Join implements backend.Partition.
 func (p *Replica) Join(t *backend.Txn, done func(backend.Joined)) {
 	p.lockInRole() // a new leader epoch begins without guards
@@ -68,8 +75,8 @@ func (p *Replica) AppendTxn(j backend.Joined, records []byte, budget *codec.Budg
 	})
 }
 
-// appendOwn appends a batch that this broker itself writes, in a leader epoch. guard comes from partition.Guard if the
-// batch belongs to a producer's transaction.
+// appendOwn appends a batch that this broker itself writes, in a leader epoch. guard comes from
+// partition.Transactions.Guard if the batch belongs to a producer's transaction.
 func (l StateLog) appendOwn(epoch int32, records []byte, guard uint64, done func(backend.AppendResult)) {
 	p := l.p
 	in, err := p.log.InspectOwn(records, p.shared.cfg.Clock.Now())

@@ -25,10 +25,10 @@ func (h *Host) Unconfirmed(ctx context.Context, leaders []backend.Partition) map
 		return nil
 	}
 
-	marks := map[*Replica]int64{}
+	fetchCounts := map[*Replica]int64{}
 	for _, leader := range leaders {
 		p := leader.(*Replica)
-		p.with(func(c *replicastate.Replica) { marks[p] = c.Fetches() })
+		p.withCore(func(c *replicastate.Replica) { fetchCounts[p] = c.Fetches() })
 	}
 	h.watchdog.RepeatFetches()
 	h.pace.Wake()
@@ -36,14 +36,14 @@ func (h *Host) Unconfirmed(ctx context.Context, leaders []backend.Partition) map
 	ctx, cancel := context.WithTimeout(ctx, h.watchdog.QuietPeriod())
 	defer cancel()
 	for {
-		maps.DeleteFunc(marks, (*Replica).confirmed)
-		if len(marks) == 0 || retry.Sleep(ctx, confirmPause) != nil {
+		maps.DeleteFunc(fetchCounts, (*Replica).confirmed)
+		if len(fetchCounts) == 0 || retry.Sleep(ctx, confirmPause) != nil {
 			break
 		}
 	}
 
 	unconfirmed := map[backend.Partition]bool{}
-	for p := range marks {
+	for p := range fetchCounts {
 		unconfirmed[p] = true
 	}
 	return unconfirmed
@@ -55,14 +55,15 @@ func (h *Host) sessionIsSure() bool {
 	return session != nil && session.Incarnation() >= 0 && session.ZK.State() == zk.StateConnected
 }
 
-func (p *Replica) confirmed(mark int64) (ok bool) {
-	p.with(func(c *replicastate.Replica) { ok = c.Confirmed(mark) })
+func (p *Replica) confirmed(fetchesBefore int64) (ok bool) {
+	p.withCore(func(c *replicastate.Replica) { ok = c.Confirmed(fetchesBefore) })
 	return ok
 }
 
 // ClientImage returns the image for responses that tell clients where to go. See health.Watchdog.ClientImage.
 func (h *Host) ClientImage() (img *metadata.Image, dismiss bool) { return h.watchdog.ClientImage() }
 
-// FollowerFetched is called for each request of a follower's fetch session. When its result has changed, the session
-// shows all its open fetches to their replicas again.
+// FollowerFetched is called for each request of a follower's fetch session. If the result differs from the last one,
+// the session passes the fetches of its idle partitions to their replicas again, which shows that the follower is
+// alive.
 func (h *Host) FollowerFetched() (round int64) { return h.watchdog.FollowerFetched(h.ticks.Load()) }

@@ -2,10 +2,10 @@
 // protocol core (package replicastate), and opens and closes them as the cluster's metadata says.
 //
 // A [Host] applies each image of the metadata to the replicas, and connects the parts that serve them. A [Replica] owns
-// its log, its core and the requests that wait for them. The lock order is a replica's log lock, then its mutex; the
-// mutexes of the Host and its parts come last. No partition has a goroutine of its own, since there may be 10,000.
-// [Host.Start] lists the lasting goroutines. There is also one fetcher for each leader and directory, and short
-// goroutines apply a role or a state. All end with the Host's context.
+// its log, its core and the requests that wait for them, and reaches the rest of the broker only through services.go.
+// The lock order is a replica's log lock, then its mutex; the mutexes of the Host and its parts come last. No partition
+// has a goroutine of its own, since there may be 10,000. [Host.Start] lists the lasting goroutines. There is also one
+// fetcher for each leader and directory, and short goroutines apply a role or a state. All end with the Host's context.
 //
 // # The way of a produced batch
 //

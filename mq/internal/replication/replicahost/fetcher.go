@@ -32,9 +32,9 @@ type fetcher struct {
 
 	mu struct {
 		sync.Mutex
-		parts map[*Replica]struct{}
-		// dirty are the replicas whose fetch position may have changed since they were inspected, or that have left
-		// parts.
+		replicas map[*Replica]struct{}
+		// dirty are the replicas whose fetch position may have changed since they were inspected, or that the fetcher
+		// no longer copies.
 		dirty map[*Replica]struct{}
 		// listening is the connection on which the fetcher waits for a response to begin. wakeUp ends that wait.
 		listening net.Conn
@@ -69,7 +69,7 @@ func (f *fetcher) takeDirty(out []dirtyReplica) []dirtyReplica {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for p := range f.mu.dirty {
-		_, copied := f.mu.parts[p]
+		_, copied := f.mu.replicas[p]
 		out = append(out, dirtyReplica{p, copied})
 	}
 	clear(f.mu.dirty)

@@ -43,7 +43,7 @@ func (pool *fetcherPool) assign(p *Replica, role replicastate.Role) {
 	if f := p.fetcher.Load(); f != nil && (!follows || f.fetcherKey != key) {
 		p.fetcher.Store(nil)
 		f.mu.Lock()
-		delete(f.mu.parts, p)
+		delete(f.mu.replicas, p)
 		f.mu.dirty[p] = struct{}{}
 		f.mu.Unlock()
 		f.wakeUp()
@@ -56,13 +56,13 @@ func (pool *fetcherPool) assign(p *Replica, role replicastate.Role) {
 	if f == nil {
 		ctx, cancel := context.WithCancel(pool.shared.ctx)
 		f = &fetcher{fetcherKey: key, fetchConfig: &pool.shared, cancel: cancel, wake: make(chan struct{}, 1)}
-		f.mu.parts, f.mu.dirty = map[*Replica]struct{}{}, map[*Replica]struct{}{}
+		f.mu.replicas, f.mu.dirty = map[*Replica]struct{}{}, map[*Replica]struct{}{}
 		pool.fetchers[key] = f
 		pool.shared.wg.Go(func() { newFetchLoop(f).run(ctx) })
 	}
 
 	f.mu.Lock()
-	f.mu.parts[p] = struct{}{}
+	f.mu.replicas[p] = struct{}{}
 	f.mu.Unlock()
 	p.fetcher.Store(f)
 	f.markDirty(p)

@@ -11,6 +11,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 )
 
+// A follower changes its log as each fetch response demands. Invariant: the log stays locked from the core's decision
+// until the core has the result, so the role cannot change in between.
+//
+//  1. The core decides whether to append, to truncate, or to empty the log.
+//  2. Before records are removed, prepareTruncation sets aside those that may have been acknowledged.
+//  3. applyAction changes the log, and reports the new end to the core.
+
 // takeFetched applies a leader's fetch response to this follower: it appends, truncates or resets the log, as the core
 // decides. It returns true if the next fetch should come after a pause. With syncNow it waits for the sync.
 func (p *Replica) takeFetched(req replicastate.FetchRequest, rp *kmsg.FetchResponseTopicPartition, syncNow bool) (failed bool) {
@@ -38,7 +45,7 @@ func (p *Replica) takeFetched(req replicastate.FetchRequest, rp *kmsg.FetchRespo
 	p.mu.Unlock()
 
 	failed = action.Kind == replicastate.Stale || resp.Code != kerr.None
-	if err := p.change(action, req.LeaderEpoch, rp, syncNow); err != nil {
+	if err := p.applyAction(action, req.LeaderEpoch, rp, syncNow); err != nil {
 		failed = true
 		if !errors.Is(err, logdir.ErrFull) && !errors.Is(err, errSetAsideLater) && !p.reportDamage(err) { // these are logged where they arise
 			p.shared.log.Warn("following failed", "topic", p.topic, "partition", p.key.Index, "err", err)
@@ -83,8 +90,8 @@ func (p *Replica) followStart(start int64) {
 	p.mu.core.SetLogStart(start)
 }
 
-// change carries out the core's action on the log, and reports the result to the core. The log is locked.
-func (p *Replica) change(action replicastate.Action, epoch int32, rp *kmsg.FetchResponseTopicPartition, syncNow bool) (err error) {
+// applyAction carries out the core's action on the log, and reports the result to the core. The log is locked.
+func (p *Replica) applyAction(action replicastate.Action, epoch int32, rp *kmsg.FetchResponseTopicPartition, syncNow bool) (err error) {
 	if action.Kind == replicastate.Truncate || action.Kind == replicastate.Reset {
 		if err := p.prepareTruncation(action); err != nil {
 			p.mu.Lock()

@@ -133,7 +133,7 @@ func (h *Host) tick() {
 			p.mu.Lock()
 			p.mu.behind = false // drainLocked sets it again if a follower still lags
 			p.mu.Unlock()
-			p.with(func(*replicastate.Replica) {})
+			p.withCore(func(*replicastate.Replica) {})
 		}
 	}
 }
@@ -184,7 +184,7 @@ func (h *Host) run() {
 			}
 		}
 
-		h.repairs.SetAsideGranted(img, topics, func(key logdir.Key) {
+		h.repairs.QuarantineGranted(img, topics, func(key logdir.Key) {
 			if p := h.ByKey(key); p != nil {
 				h.closeBroken(p)
 			}
@@ -221,7 +221,7 @@ func (h *Host) Register(incarnation int64) {
 // Retire keeps every replica from rejoining its ISR once it has been taken out: the broker is about to stop.
 func (h *Host) Retire() {
 	for _, p := range h.All() {
-		p.with(func(c *replicastate.Replica) { c.Retire() })
+		p.withCore(func(c *replicastate.Replica) { c.Retire() })
 	}
 }
 

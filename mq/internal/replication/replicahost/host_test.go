@@ -115,7 +115,7 @@ func TestReleasedReplicasAreNotFetched(t *testing.T) {
 		h.release(p, true)
 		h.fetchers.mu.Lock()
 		defer h.fetchers.mu.Unlock()
-		require.NotContains(t, h.fetchers.fetchers[fetcherKey{2, h.dirs.All()[0]}].mu.parts, p)
+		require.NotContains(t, h.fetchers.fetchers[fetcherKey{2, h.dirs.All()[0]}].mu.replicas, p)
 	})
 }
 
@@ -159,7 +159,7 @@ func TestFetchWhileALeaderBegins(t *testing.T) {
 		p := h.OfTopic("t")[0]
 		p.configure(new(p.mu.settings), []int32{1, 2}, h.lagTicks())
 		resume := p.Pause()
-		p.call(func(core *replicastate.Replica) {
+		p.callCore(func(core *replicastate.Replica) {
 			s, version := core.State()
 			s = s.Clone()
 			s.ISR, s.LeaderEpoch = []int32{1, 2}, 5

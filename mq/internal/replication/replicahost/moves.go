@@ -20,12 +20,13 @@ import (
 // A replica can move to another data directory of its broker while it is in use (KIP-113). Invariant: after a crash,
 // exactly one of its copies counts as the replica.
 //
-//  1. moveTo marks the future copy in its directory, and queues the move.
+//  1. moveTo records the future copy in its directory, and queues the move.
 //  2. Partition.Move copies the segments byte for byte, and Commit switches over in the steps of logdir.Stage. The
 //     replica's core, coordinators and open transactions go on.
 //  3. sweep deletes the copy that is left over.
 //
-// A second replica that fetched from the first would lose the producers of deleted batches.
+// The files are copied because a second replica that fetched from the first, as in Kafka, would lose the producers of
+// deleted batches.
 
 // moveRatePeriod is how soon a throttled move notices that the rate has changed.
 const moveRatePeriod = 200 * time.Millisecond

@@ -15,10 +15,17 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 )
 
+// The controller must not elect a replica that has failed, and the failed disk cannot be relied on to record that. So
+// the broker writes it into the partition's state. Invariant: due compares the state with the replica's present
+// condition, so a lost write is simply repeated.
+//
+//  1. A failure, a repair or a new state calls updateSoon.
+//  2. run writes an amendment for each partition whose state is out of date.
+
 // failWithDisk fails the replica if its directory is offline.
 func (p *Replica) failWithDisk() {
 	if p.dir.Load().Failure() != nil {
-		p.with(func(c *replicastate.Replica) { c.Fail() })
+		p.withCore(func(c *replicastate.Replica) { c.Fail() })
 	}
 }
 
@@ -85,10 +92,11 @@ func (m *offlineReporter) due(img *metadata.Image, t *metadata.Topic, index int3
 		}
 	}
 
-	// A controller of an earlier release would drop the mark and elect the replica, again and again.
-	allKnowMarks := !slices.ContainsFunc(img.BrokerIDs(), func(id int32) bool { return id != m.self && !img.Features[id].OfflineReplicas })
+	// A controller of an earlier release would drop the list of offline replicas and elect the replica, again and
+	// again.
+	allKnowOffline := !slices.ContainsFunc(img.BrokerIDs(), func(id int32) bool { return id != m.self && !img.Features[id].OfflineReplicas })
 	amend := func(s zklayout.PartitionState) (zklayout.PartitionState, bool) {
-		if !allKnowMarks && !suspect && len(s.ISR) < 2 {
+		if !allKnowOffline && !suspect && len(s.ISR) < 2 {
 			return s, false
 		}
 		return replicastate.Offline(s, m.self, suspect)

@@ -32,7 +32,7 @@ func (p *Replica) ListOffset(currentEpoch int32, at int64, follower, committed b
 	switch {
 	case code != kerr.None:
 		out.Code = code
-		p.staleEpoch(code)
+		p.rereadIfStale(code)
 		return out
 	case at == backend.OffsetEarliest, at == backend.OffsetEarliestLocal:
 		out.Offset = p.log.LogStart()
@@ -119,7 +119,7 @@ func (p *Replica) DeleteRecords(offset int64) (int64, kerr.Code) {
 	}
 
 	start := p.log.LogStart()
-	p.with(func(c *replicastate.Replica) {
+	p.withCore(func(c *replicastate.Replica) {
 		c.SetLogStart(start)
 		p.wakeLocked(true) // or followers of an idle partition would never learn the new log start
 	})

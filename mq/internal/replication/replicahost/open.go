@@ -17,7 +17,7 @@ import (
 // lagTicks is replica.lag.time.max in ticks.
 func (h *Host) lagTicks() int { return int(max(h.cfg.ReplicaLagTimeMax/health.Tick, 1)) }
 
-// live reports whether a broker is registered and not suspected to be dead.
+// live reports whether a broker is registered and not presumed dead.
 func (h *Host) live(broker int32) bool {
 	img := h.view.Image()
 	return img.Brokers[broker] != nil && !img.Suspected(broker)
@@ -54,7 +54,7 @@ func (h *Host) open(name string, key logdir.Key, s *brokercfg.TopicSettings, rep
 		d.ProbeSoon()
 		return nil, err
 	}
-	marked, err := log.Integrity.Damage()
+	knownDamage, err := log.Integrity.Damage()
 	if err != nil {
 		log.Abort()
 		return nil, err
@@ -73,7 +73,7 @@ func (h *Host) open(name string, key logdir.Key, s *brokercfg.TopicSettings, rep
 	found := replicastate.Log{
 		Start: log.LogStart(), End: log.LEO(), Synced: log.SyncedEnd(), HighWatermark: p.mu.savedMax, Reopened: starting || d.Found(key),
 	}
-	damaged := h.repairs.Resume(&p.repair, &found, marked)
+	damaged := h.repairs.Resume(&p.repair, &found, knownDamage)
 	p.mu.core = replicastate.New(h.watchdog.ConfigureCore(key, replicastate.Config{
 		Broker: h.self, Incarnation: incarnation, Replicas: replicas, MinInsync: s.MinInsync, Durable: true, LagTicks: h.lagTicks(),
 		CompareTicks: health.Ticks(h.cfg.ReplicaComparisonTimeout), Live: h.live,

@@ -50,7 +50,8 @@ type applyLoop interface {
 // outage is what the dirSupervisor remembers while a data directory is offline.
 type outage struct {
 	dir *logdir.Dir
-	// ends are the logs that are suspect only because their last records may have gone to another file system.
+	// ends has the ends of the logs that were complete when the directory vanished. Their last records may have gone to
+	// another file system, so they are trusted again only if they come back with these ends.
 	ends      map[logdir.Key]logEnd
 	lastError string // the last error that was logged
 }
@@ -102,8 +103,8 @@ func (sup *dirSupervisor) watchDisk(d *logdir.Dir) {
 		p.failWithDisk()
 	}
 	sup.offline.updateSoon()
-	sup.loop.wakeUp() // a topic's deletion may have failed in this directory
-	_ = d.Distrust()  // if this fails too, offlineReporter has marked the affected replicas as suspect
+	sup.loop.wakeUp()       // a topic's deletion may have failed in this directory
+	_ = d.NoteFailedWrite() // if this fails too, offlineReporter has listed the affected replicas as suspect
 }
 
 // awaitReturn waits until the directory can be opened again, which it does not try before notBefore. It returns the new

@@ -38,7 +38,7 @@ func New(ctx context.Context, cfg *brokercfg.Config, dirs *logdir.Set, dialer *p
 
 	h.repairs = repair.New(ctx, repair.Config{
 		Broker: cfg, Dirs: dirs, Image: view.Image, Session: e.repairSession, Find: replicas.findForRepair,
-		MarkSoon: func() { h.offline.updateSoon() }, ApplySoon: h.wakeUp,
+		AmendSoon: func() { h.offline.updateSoon() }, ApplySoon: h.wakeUp,
 	})
 	h.offline = &offlineReporter{env: e, replicas: replicas, repairs: h.repairs, wake: make(chan struct{}, 1)}
 	h.reopener = &reopener{env: e, replicas: replicas, repairs: h.repairs, offline: h.offline, applySoon: h.wakeUp, openFailed: make(chan struct{}, 1)}
@@ -106,14 +106,14 @@ func (r *registry) forHealth() []health.Replica {
 // control implements health.Replica, repair.Control and upkeep.Control. It keeps their methods out of Replica's API.
 type control struct{ *Replica }
 
-func (p control) WithCore(fn func(*replicastate.Replica)) { p.with(fn) }
+func (p control) WithCore(fn func(*replicastate.Replica)) { p.withCore(fn) }
 
 func (p control) Leads() bool { return p.leads.Load() }
 
 func (p control) ReportDamage(err error) bool { return p.reportDamage(err) }
 
 func (p control) SetDamaged(damaged bool) {
-	p.with(func(c *replicastate.Replica) { c.SetDamaged(damaged) })
+	p.withCore(func(c *replicastate.Replica) { c.SetDamaged(damaged) })
 }
 
 func (p control) SetTailAside(from setaside.Log, tail setaside.Tail) (int64, error) {
@@ -138,7 +138,7 @@ func (p control) UpkeepStatus() upkeep.Status {
 }
 
 func (p control) Retained(logStart int64, raised bool) {
-	p.with(func(c *replicastate.Replica) {
+	p.withCore(func(c *replicastate.Replica) {
 		c.SetLogStart(logStart)
 		if raised {
 			p.wakeLocked(false) // the queues' sweeper then reports the messages that retention has removed

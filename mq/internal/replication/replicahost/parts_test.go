@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -14,9 +15,12 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/replication/repair"
 	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/setaside"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -119,15 +123,126 @@ func TestBrokenReplicaIsMarkedOfflineOnce(t *testing.T) {
 	p := bareReplica(replicastate.Log{})
 	e, replicas := twoDirs(t, p)
 	replicas.remove(p)
-	marks := offlineReporter{env: e, replicas: replicas, repairs: repair.New(e.ctx, repair.Config{Broker: e.cfg})}
+	reporter := offlineReporter{env: e, replicas: replicas, repairs: repair.New(e.ctx, repair.Config{Broker: e.cfg})}
 	topic := &metadata.Topic{ID: p.key.Topic, Partitions: []metadata.Partition{{Replicas: []int32{1, 2}}}}
 	state, img := &topic.Partitions[0].State, e.view.Image()
 	state.ISR = []int32{1, 2}
-	require.Nil(t, marks.due(img, topic, 0), "the replica is not open yet")
+	require.Nil(t, reporter.due(img, topic, 0), "the replica is not open yet")
 
 	replicas.opened(p.key, logdir.ErrOffline)
-	*state, _ = marks.due(img, topic, 0)(*state)
+	*state, _ = reporter.due(img, topic, 0)(*state)
 	require.Equal(t, []int32{1}, state.Offline)
 	require.Equal(t, []int32{2}, state.ISR)
-	require.Nil(t, marks.due(img, topic, 0))
+	require.Nil(t, reporter.due(img, topic, 0))
+}
+
+// imageWith returns an image in which broker 1 has the only replica of topic t, and a leader's throttle of 1,000 bytes
+// a second.
+func imageWith(t *testing.T, topicConfig map[string]string) *metadata.Image {
+	builder := metadata.NewBuilder()
+	for _, node := range []metadata.Node{
+		{Path: zklayout.TopicPath("t"), Data: zklayout.EncodeTopic(zklayout.Topic{ID: zklayout.ID{1}, Replicas: [][]int32{{1}}})},
+		{Path: zklayout.TopicConfigPath("t"), Data: zklayout.EncodeConfig(topicConfig)},
+		{Path: zklayout.BrokerConfigPath("1"), Data: zklayout.EncodeConfig(map[string]string{string(brokercfg.LeaderThrottle): "1000"})},
+	} {
+		require.NoError(t, builder.Set(node))
+	}
+	img, _ := builder.Image()
+	return img
+}
+
+func TestThrottleHoldsBackOnlyListedReplicas(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		img := imageWith(t, map[string]string{"leader.replication.throttled.replicas": "1:2, 0:1"})
+		limit := newThrottle(&brokercfg.Config{BrokerID: 1}, func() *metadata.Image { return img }, brokercfg.LeaderThrottle)
+		listed, other := logdir.Key{Topic: zklayout.ID{1}}, logdir.Key{Topic: zklayout.ID{1}, Index: 1}
+		require.False(t, limit.spend(listed, 1000), "one second's bytes are saved up")
+		require.True(t, limit.spend(listed, 500))
+		require.False(t, limit.spend(other, 5000))
+
+		time.Sleep(time.Second / 2) // virtual
+		require.False(t, limit.spend(listed, 0))
+	})
+}
+
+func TestTopicRelaxesFlushOnlyWhileItIsListed(t *testing.T) {
+	p := bareReplica(replicastate.Log{})
+	e, replicas := twoDirs(t, p)
+	relaxed := relaxedTopics{env: e, replicas: replicas}
+	img := imageWith(t, map[string]string{"flush.messages": "1000"})
+	require.True(t, relaxed.settingsOf(img, img.Topics.Get("t")).Durable)
+
+	relaxed.note(img, []string{"t"})
+	require.False(t, relaxed.settingsOf(img, img.Topics.Get("t")).Durable)
+
+	for _, relaxedAgain := range []bool{true, false} {
+		relaxed.synced.Add(p.key.Topic)
+		p.relaxed.Store(relaxedAgain)
+		relaxed.forgetHardened()
+		require.Equal(t, relaxedAgain, e.dirs.Relaxes(p.key.Topic))
+	}
+}
+
+func TestDeletionSparesANewerTopicOfTheSameName(t *testing.T) {
+	old := bareReplica(replicastate.Log{})
+	e, replicas := twoDirs(t, old)
+	newer := &Replica{topic: "t", key: logdir.Key{Topic: zklayout.ID{2}}}
+	replicas.add(newer)
+	d := old.Dir()
+	require.NoError(t, errors.Join(partition.Create(d.LogConfig(old.key)), partition.Create(d.LogConfig(newer.key))))
+
+	del := deleter{env: e, replicas: replicas, watermarks: new(watermarkFiles), release: func(p *Replica, _ bool) { replicas.remove(p) }}
+	require.NoError(t, del.deleteTopic("t", old.key.Topic, 1))
+	require.Equal(t, []*Replica{newer}, replicas.all())
+	require.True(t, del.watermarks.dirty.Load())
+	for p, want := range map[*Replica]int{old: 0, newer: 1} {
+		stored, err := d.PartitionsOf(p.key.Topic)
+		require.NoError(t, err)
+		require.Len(t, stored, want)
+	}
+}
+
+// logWithARecord returns an open log in a replica's directory.
+func logWithARecord(t *testing.T, p *Replica) *partition.Partition {
+	log, err := partition.Open(p.Dir().LogConfig(p.key))
+	require.NoError(t, err)
+	t.Cleanup(log.Abort)
+
+	var b batch.Builder
+	require.NoError(t, errors.Join(b.Append(1, nil, nil, nil), log.StartEpoch(0)))
+	in, err := log.Inspect(b.Build(batch.NewSpec()), 1, nil)
+	require.NoError(t, err)
+	_, err = log.AppendAsLeader(0, in, 1)
+	require.NoError(t, errors.Join(err, log.Flush()))
+	return log
+}
+
+func TestOnlyAnUncleanLogMayHaveLostUnsyncedRecords(t *testing.T) {
+	p := bareReplica(replicastate.Log{})
+	e, _ := twoDirs(t, p)
+	check := trustCheck{env: e, replicas: newRegistry()}
+	require.NoError(t, logWithARecord(t, p).Close())
+	require.Empty(t, check.lostUnsynced(p.Dir(), p.key, &brokercfg.TopicSettings{}))
+
+	logWithARecord(t, p).Abort()
+	require.Contains(t, check.lostUnsynced(p.Dir(), p.key, &brokercfg.TopicSettings{}), "from offset 2 on")
+}
+
+func TestTailSaverPausesAfterAFailure(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := bareReplica(replicastate.Log{})
+		e, _ := twoDirs(t, p)
+		log := logWithARecord(t, p)
+		saver := tailSaver{log: e.log, total: new(atomic.Int64), reportDamage: partition.IsDamage}
+		_, err := saver.save(p.Dir(), log, setaside.Tail{End: 2}) // beyond the log's end
+		require.ErrorIs(t, err, errSetAsideLater)
+		require.True(t, saver.paused())
+
+		time.Sleep(setAsideRetry) // virtual
+		require.False(t, saver.paused())
+		end, err := saver.save(p.Dir(), log, setaside.Tail{End: 1})
+		require.NoError(t, err)
+		require.EqualValues(t, 1, end)
+		require.EqualValues(t, 1, saver.total.Load())
+	})
 }

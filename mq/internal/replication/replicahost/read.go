@@ -73,7 +73,7 @@ func (p *Replica) readConsumer(dst []byte, r *backend.Read) ([]byte, backend.Rea
 	p.mu.Unlock()
 	if code != kerr.None {
 		res.Code = code
-		p.staleEpoch(code)
+		p.rereadIfStale(code)
 		return dst, res
 	}
 
@@ -111,7 +111,7 @@ func (p *Replica) readLog(dst []byte, r *backend.Read, upTo int64, res backend.R
 		return dst, res
 	}
 
-	p.use()
+	p.noteUse()
 	at := len(dst)
 	var out []byte
 	var err error
@@ -188,7 +188,7 @@ func (p *Replica) readFollower(dst []byte, r *backend.Read) ([]byte, backend.Rea
 	res.Code, res.HighWatermark, res.LogStart, res.LastStable = resp.Code, resp.HighWatermark, resp.LogStart, resp.LogEnd
 	res.DivergingEpoch, res.DivergingEnd = resp.DivergingEpoch, resp.DivergingEnd
 	if resp.Code != kerr.None {
-		p.staleEpoch(resp.Code)
+		p.rereadIfStale(resp.Code)
 		return dst, res
 	}
 	if resp.DivergingEpoch >= 0 {

@@ -77,7 +77,7 @@ func (h *Host) openReplicas(ctx context.Context, s *zksession.Session) error {
 			state := t.Partitions[i].State
 			alone := slices.Equal(state.ISR, []int32{h.self})
 			key := logdir.Key{Topic: t.ID, Index: int32(i)}
-			suspect := slices.Contains(state.Suspect, h.self) && !h.dirs.Trusts(key)
+			suspect := slices.Contains(state.Suspect, h.self) && !h.dirs.HasConsent(key)
 			if suspect || (alone && state.Pending == zklayout.PendingRecords) {
 				h.trust.logOffline(name, int32(i), "as an earlier start has said")
 			}
@@ -89,7 +89,7 @@ func (h *Host) openReplicas(ctx context.Context, s *zksession.Session) error {
 				if alone && len(t.Partitions[i].Replicas) > 1 { // an unclean election can choose another replica
 					h.trust.logOffline(name, int32(i), missing)
 				}
-			} else if err := h.trust.leave(ctx, s, t, int32(i), missing); err != nil {
+			} else if err := h.trust.leaveISR(ctx, s, t, int32(i), missing); err != nil {
 				return fmt.Errorf("leaving the in-sync set of %s-%d: %w", name, i, err)
 			}
 		}

@@ -173,15 +173,15 @@ func (p *Replica) lockInRole() {
 	}
 }
 
-// with calls the core under the mutex, and then carries out the effects.
-func (p *Replica) with(fn func(core *replicastate.Replica)) {
-	fx := p.call(fn)
+// withCore calls the core under the mutex, and then carries out the effects.
+func (p *Replica) withCore(fn func(core *replicastate.Replica)) {
+	fx := p.callCore(fn)
 	p.carryOut(&fx)
 }
 
-// withLogLocked is like with, for a caller that has locked the log. It applies a change of role at once.
+// withLogLocked is like withCore, for a caller that has locked the log. It applies a change of role at once.
 func (p *Replica) withLogLocked(fn func(core *replicastate.Replica)) {
-	fx := p.call(fn)
+	fx := p.callCore(fn)
 	if fx.role {
 		fx.role = false
 		p.applyRole()
@@ -189,15 +189,15 @@ func (p *Replica) withLogLocked(fn func(core *replicastate.Replica)) {
 	p.carryOut(&fx)
 }
 
-// withRoleApplied is like with, for a call that may change the role. The log is in the new role when it returns.
+// withRoleApplied is like withCore, for a call that may change the role. The log is in the new role when it returns.
 func (p *Replica) withRoleApplied(fn func(core *replicastate.Replica)) {
 	p.lockLog()
 	p.withLogLocked(fn)
 	p.unlockLog()
 }
 
-// call calls the core under the mutex, unless the replica is closed, and returns the effects.
-func (p *Replica) call(fn func(core *replicastate.Replica)) effects {
+// callCore calls the core under the mutex, unless the replica is closed, and returns the effects.
+func (p *Replica) callCore(fn func(core *replicastate.Replica)) effects {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.mu.closed {
@@ -213,12 +213,12 @@ func (p *Replica) coreLocked() *replicastate.Replica {
 	return p.mu.core
 }
 
-// use records that the log was read or written since the last checkpoint.
-func (p *Replica) use() { p.shared.upkeep.Used(&p.upkeep) }
+// noteUse records that the log was read or written since the last checkpoint.
+func (p *Replica) noteUse() { p.shared.upkeep.Used(&p.upkeep) }
 
 // synced is called by the log when more of it is on disk.
 func (p *Replica) synced() {
-	p.with(func(c *replicastate.Replica) { c.Synced(p.log.SyncedEnd()) })
+	p.withCore(func(c *replicastate.Replica) { c.Synced(p.log.SyncedEnd()) })
 }
 
 // Fail takes the replica out of service because its log takes no more appends.
@@ -226,11 +226,11 @@ func (p *Replica) Fail(err error) {
 	if !p.reportDamage(err) {
 		p.shared.log.Error("a partition's log failed", "topic", p.topic, "partition", p.key.Index, "err", err)
 	}
-	p.with(func(c *replicastate.Replica) { c.Fail() })
-	if err := p.dir.Load().Distrust(); err != nil {
+	p.withCore(func(c *replicastate.Replica) { c.Fail() })
+	if err := p.dir.Load().NoteFailedWrite(); err != nil {
 		p.shared.log.Warn("the disk cannot be marked as failed", "err", err)
 	}
-	p.shared.reportOffline() // the failed disk may lose the note, so it goes into the partition's state too
+	p.shared.reportOffline() // the failed disk may lose that record, so the failure goes into the partition's state too
 }
 
 // failed reports whether the replica's log has failed, so that it cannot lead.
@@ -293,7 +293,7 @@ func (p *Replica) configure(s *brokercfg.TopicSettings, replicas []int32, lagTic
 	p.log.Configure(s.Log)
 	p.relaxed.Store(!s.Durable)
 
-	p.with(func(c *replicastate.Replica) {
+	p.withCore(func(c *replicastate.Replica) {
 		p.mu.retains, p.mu.flushMillis = s.Retains, s.FlushMillis
 		p.shared.upkeep.Configure(&p.upkeep, s)
 		// Durable is set for every topic, since the log decides which records count as synced (partition.SyncedEnd).

@@ -16,11 +16,18 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// The core changes the ISR by writing the partition's state znode, and this file does that I/O. Invariant: the core
+// learns the outcome of each write and each read, even if that outcome is "unknown".
+//
+//  1. writeState sends a write that is conditional on the znode's version.
+//  2. If the write is refused or its response is lost, the core asks for a read.
+//  3. The stateReader syncs with ZooKeeper's leader, reads the state, and passes it to the core.
+
 // writeState starts a conditional write of the partition's state.
 func (p *Replica) writeState(w *replicastate.StateWrite) {
 	session := p.shared.view.Session()
 	if session == nil {
-		p.with(func(c *replicastate.Replica) { c.WriteDone(w.ID, zklayout.Unknown) })
+		p.withCore(func(c *replicastate.Replica) { c.WriteDone(w.ID, zklayout.Unknown) })
 		return
 	}
 
@@ -30,7 +37,7 @@ func (p *Replica) writeState(w *replicastate.StateWrite) {
 	if w.Reason.ChoosesISR() {
 		check, assigned := p.assignmentCheck(w.State.ISR)
 		if !assigned {
-			p.with(func(c *replicastate.Replica) { c.WriteDone(id, zklayout.Refused) })
+			p.withCore(func(c *replicastate.Replica) { c.WriteDone(id, zklayout.Refused) })
 			return
 		}
 		ops = append(ops, check)
@@ -40,7 +47,7 @@ func (p *Replica) writeState(w *replicastate.StateWrite) {
 		if zksession.OutcomeOf(err) != zklayout.Refused {
 			p.logComparison(w)
 		}
-		p.with(func(c *replicastate.Replica) { c.WriteDone(id, zksession.OutcomeOf(err)) })
+		p.withCore(func(c *replicastate.Replica) { c.WriteDone(id, zksession.OutcomeOf(err)) })
 	}, zksession.Ops(p.shared.cfg, ops)...)
 }
 
@@ -122,7 +129,7 @@ func (p *Replica) stateRead(data []byte, version int32, err error) {
 // readLater reports a failed read after a pause, which makes the core ask again.
 func (p *Replica) readLater() {
 	if retry.Sleep(p.shared.ctx, zksession.RetryPause) == nil {
-		p.with(func(c *replicastate.Replica) { c.ReadDone(false) })
+		p.withCore(func(c *replicastate.Replica) { c.ReadDone(false) })
 	}
 }
 
@@ -134,9 +141,9 @@ func (p *Replica) applyState(mp *metadata.Partition) {
 	p.withRoleApplied(func(c *replicastate.Replica) { c.SetState(mp.State, mp.Version) })
 }
 
-// staleEpoch asks the session to read the partition's state again, if a request has named a newer leader epoch than
+// rereadIfStale asks the session to read the partition's state again, if a request has named a newer leader epoch than
 // this replica knows (R8).
-func (p *Replica) staleEpoch(code kerr.Code) {
+func (p *Replica) rereadIfStale(code kerr.Code) {
 	if code != kerr.UnknownLeaderEpoch {
 		return
 	}

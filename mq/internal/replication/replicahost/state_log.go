@@ -11,7 +11,7 @@ type StateLog struct {
 	suspensionChanges int64 // the replica's count when the StateLog was made, or ignoreSuspensions
 }
 
-// ignoreSuspensions marks an EpochLog.
+// ignoreSuspensions is the value of StateLog.suspensionChanges in an EpochLog.
 const ignoreSuspensions = -1
 
 // Bounds implements coordinator.Log.
@@ -53,5 +53,6 @@ func (l StateLog) Unreadable(err error) { l.p.reportDamage(err) }
 // outcome of earlier ones unknown: a new coordinator has to load the log.
 func (p *Replica) StateLog() StateLog { return StateLog{p, p.suspensionChanges.Load()} }
 
-// EpochLog is StateLog for a writer that reads the log again after any error. It outlasts suspensions.
+// EpochLog is like StateLog, but still takes appends after a suspension. Its user must read the log again after any
+// error.
 func (p *Replica) EpochLog() StateLog { return StateLog{p, ignoreSuspensions} }

@@ -14,7 +14,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 )
 
-// ReplicaStatus is mq.ReplicaStatus.
+// ReplicaStatus describes a replica and its log. Its fields are documented at mq.ReplicaStatus.
 type ReplicaStatus struct {
 	Topic                           string
 	Partition                       int32
@@ -159,7 +159,7 @@ func (h *Host) howToElect(topic string, index int32) string {
 	return "run " + electAdvice(topic, index)
 }
 
-// ReplicaStats is mq.ReplicaStats.
+// ReplicaStats holds the metrics of a replica. Its fields are documented at mq.ReplicaStats.
 type ReplicaStats struct {
 	Topic                                       string
 	Partition                                   int32

@@ -38,7 +38,8 @@ func (p *Replica) announceSuspension() {
 	})
 }
 
-// skipsHungDisk reports whether work that serves several directories must skip the replica, because its disk hangs.
+// skipsHungDisk reports whether the replica's disk hangs while the broker has other directories. A goroutine that also
+// serves those must then skip the replica.
 func (p *Replica) skipsHungDisk() bool { return p.dir.Load().Hung() && p.shared.dirs.Several() }
 
 // rejectsRequests reports whether requests must be rejected without trying the replica: it is suspended, or it does not

@@ -42,9 +42,9 @@ func (h *Host) hasCurrentSettings(name string) bool {
 	return h.replicas.hasSettings(name, h.relaxed.settingsOf(img, t))
 }
 
-// same reports whether a partition is unchanged between two images of its topic. Images share the slices that have not
-// changed.
-func same(a, b *metadata.Topic, i int) bool {
+// partitionUnchanged reports whether a partition is unchanged between two images of its topic. Images share the slices
+// that have not changed.
+func partitionUnchanged(a, b *metadata.Topic, i int) bool {
 	if i >= len(a.Partitions) {
 		return false
 	}
@@ -99,7 +99,7 @@ func (h *Host) applyTopic(img *metadata.Image, name string, incarnation int64) {
 
 	done := true
 	for i := range t.Partitions {
-		if applied == nil || !same(applied, t, i) || t.Factor(int32(i)) != t.Factor(0) {
+		if applied == nil || !partitionUnchanged(applied, t, i) || t.Factor(int32(i)) != t.Factor(0) {
 			done = h.applyPartition(img, t, int32(i), &s, incarnation) && done
 			if h.offline.due(img, t, int32(i)) != nil {
 				h.offline.updateSoon()
@@ -115,7 +115,8 @@ func (h *Host) applyTopic(img *metadata.Image, name string, incarnation int64) {
 	h.replicas.setApplied(name, applied, &s)
 }
 
-// applyPartition is applyTopic for one partition. It returns false if the replica cannot be opened, or has to wait.
+// applyPartition opens, configures or closes one replica as the image says. It returns false if the replica cannot be
+// opened, or has to wait.
 func (h *Host) applyPartition(img *metadata.Image, t *metadata.Topic, i int32, s *brokercfg.TopicSettings, incarnation int64) bool {
 	mp, key := &t.Partitions[i], logdir.Key{Topic: t.ID, Index: i}
 	p := h.ByKey(key)

@@ -6,7 +6,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// Traffic is mq.Traffic.
+// Traffic counts records, bytes and requests. Its fields are documented at mq.Traffic.
 type Traffic struct {
 	RecordsIn, BytesIn, BytesOut            int64
 	ReplicationBytesIn, ReplicationBytesOut int64
@@ -34,8 +34,9 @@ func (t *Traffic) add(c *trafficCounters) {
 	t.FailedFetches += c.failedFetches.Load()
 }
 
-// failure reports whether a code counts as a failed request. Sending a client to another broker or offset does not.
-func failure(code kerr.Code) bool {
+// countsAsFailure reports whether a code counts as a failed request. Sending a client to another broker or offset does
+// not.
+func countsAsFailure(code kerr.Code) bool {
 	switch code {
 	case kerr.None, kerr.NotLeaderOrFollower, kerr.FencedLeaderEpoch, kerr.UnknownLeaderEpoch, kerr.OffsetOutOfRange:
 		return false
@@ -46,7 +47,7 @@ func failure(code kerr.Code) bool {
 // produced counts an append.
 func (c *trafficCounters) produced(code kerr.Code) {
 	c.produces.Add(1)
-	if failure(code) {
+	if countsAsFailure(code) {
 		c.failedProduces.Add(1)
 	}
 }
@@ -57,7 +58,7 @@ func (p *Replica) Fetched(bytes int, code kerr.Code) {
 	if bytes > 0 {
 		p.traffic.bytesOut.Add(int64(bytes))
 	}
-	if failure(code) {
+	if countsAsFailure(code) {
 		p.traffic.failedFetches.Add(1)
 	}
 }

@@ -54,12 +54,12 @@ func (tc *trustCheck) leaveUntrusted(ctx context.Context, s *zksession.Session, 
 			}
 
 			d, missing := judge(key)
-			lostPageCache := d != nil && !d.Survived()
+			lostPageCache := d != nil && !d.PageCacheSurvived()
 			if lostPageCache && (!settings.Durable || d.Relaxes(t.ID)) {
-				missing = tc.unclean(d, key, &settings)
+				missing = tc.lostUnsynced(d, key, &settings)
 			}
-			if p.LastCopyOn(tc.self) && tc.dirs.Trusts(key) {
-				if _, err := s.AmendState(ctx, t, key.Index, repair.EndSuspicion(tc.self)); err != nil {
+			if p.LastCopyOn(tc.self) && tc.dirs.HasConsent(key) {
+				if _, err := s.AmendState(ctx, t, key.Index, repair.ClearSuspect(tc.self)); err != nil {
 					return fmt.Errorf("accepting %s-%d as it is: %w", name, i, err)
 				}
 				continue
@@ -67,7 +67,7 @@ func (tc *trustCheck) leaveUntrusted(ctx context.Context, s *zksession.Session, 
 			if missing == "" {
 				continue
 			}
-			if err := tc.leave(ctx, s, t, int32(i), missing); err != nil {
+			if err := tc.leaveISR(ctx, s, t, int32(i), missing); err != nil {
 				return fmt.Errorf("leaving the in-sync set of %s-%d: %w", name, i, err)
 			}
 		}
@@ -75,8 +75,9 @@ func (tc *trustCheck) leaveUntrusted(ctx context.Context, s *zksession.Session, 
 	return nil
 }
 
-// unclean describes the unsynced records that a log may have lost with the page cache. It returns "" if it lost none.
-func (tc *trustCheck) unclean(d *logdir.Dir, key logdir.Key, s *brokercfg.TopicSettings) (missing string) {
+// lostUnsynced describes the unsynced records that a log may have lost with the page cache. It returns "" if it lost
+// none.
+func (tc *trustCheck) lostUnsynced(d *logdir.Dir, key logdir.Key, s *brokercfg.TopicSettings) (missing string) {
 	log, err := (*partition.Partition)(nil), error(nil)
 	if p := tc.replicas.byKey(key); p != nil { // opened by an earlier attempt to start, which lost its session
 		log = p.log
@@ -91,9 +92,9 @@ func (tc *trustCheck) unclean(d *logdir.Dir, key logdir.Key, s *brokercfg.TopicS
 	return fmt.Sprintf("what was written from offset %d on and not synced when the machine went down, or the disk failed or went away", log.LEO())
 }
 
-// leave takes the broker out of one ISR, or marks it suspect if it is the only member. missing describes what its data
-// may lack.
-func (tc *trustCheck) leave(ctx context.Context, s *zksession.Session, t *metadata.Topic, index int32, missing string) error {
+// leaveISR takes the broker out of one ISR, or lists it as suspect if it is the only member. missing describes what its
+// data may lack.
+func (tc *trustCheck) leaveISR(ctx context.Context, s *zksession.Session, t *metadata.Topic, index int32, missing string) error {
 	next, err := s.AmendState(ctx, t, index, func(state zklayout.PartitionState) (zklayout.PartitionState, bool) {
 		return replicastate.Leave(state, tc.self)
 	})
@@ -113,7 +114,8 @@ func (tc *trustCheck) logOffline(topic string, index int32, missing string) {
 		"missing", missing, "to accept it as it is", electAdvice(topic, index))
 }
 
-// acceptComplete ends the suspicion against each last replica in sync whose log has come back with all its records.
+// acceptComplete takes this broker off a partition's list of suspect replicas, if its log has come back with the end
+// that it had before the directory went offline.
 func (tc *trustCheck) acceptComplete(ctx context.Context, ends map[logdir.Key]logEnd, session *zksession.Session, d *logdir.Dir) error {
 	img := tc.view.Image()
 	for key, had := range ends {

@@ -15,6 +15,9 @@ import (
 //  2. It waits until every assigned replica has fetched, or until the time is over.
 //  3. If no log is better than its own, it leads, usually without a write. Otherwise it resigns and makes the best logs
 //     the ISR, from which the controller elects.
+//
+// The state then lists as "overruled" the replicas that were absent, or whose logs may differ from the best one. They
+// may hold acknowledged records, which they set aside before they truncate their logs.
 
 // joinRetryTicks is how long a comparison waits before it tries again to yield to a replica that ZooKeeper has refused.
 const joinRetryTicks = 10
@@ -33,9 +36,10 @@ type candidate struct {
 	member *member // nil for this replica
 }
 
-// abandoned reports whether the whole ISR is suspect. Only an unclean election ends that state. So its end reveals such
-// an election, which a controller of an earlier release does not announce.
-func abandoned(s zklayout.PartitionState) bool {
+// allSuspect reports whether the state lists every member of the ISR as possibly incomplete. Only an unclean election
+// ends that. A controller of an earlier release does not announce such an election, so the replica infers it from this
+// change.
+func allSuspect(s zklayout.PartitionState) bool {
 	return len(s.ISR) > 0 && !slices.ContainsFunc(s.ISR, func(b int32) bool { return !slices.Contains(s.Suspect, b) })
 }
 
@@ -52,33 +56,33 @@ func (r *Replica) elected() {
 		return
 	}
 
-	r.step(Role{Kind: Comparing, Leader: r.cfg.Broker, Epoch: r.state.LeaderEpoch})
+	r.setRole(Role{Kind: Comparing, Leader: r.cfg.Broker, Epoch: r.state.LeaderEpoch})
 	r.trust.electedAt = r.now
 	r.forgetMembers()
 }
 
-// report takes a follower's fetch as its part in the comparison.
-func (r *Replica) report(req FetchRequest) {
+// noteReport takes a follower's fetch as its part in the comparison.
+func (r *Replica) noteReport(req FetchRequest) {
 	m := r.member(req.Replica)
 	if m == nil || req.Incarnation < m.incarnation {
 		return
 	}
 	m.reported, m.incarnation = true, req.Incarnation
 	m.log, m.start = Position{req.LastEpoch, req.Offset}, req.LogStart
-	r.review()
+	r.reviewTrust()
 }
 
-// review takes the next step of a replica that does not lead: with evidence of a loss it leaves the ISR to the other
-// members, and a comparison that has waited enough is decided.
-func (r *Replica) review() {
-	if r.role.Kind == Leader || r.role.Kind == Failed || !r.isr.free() {
+// reviewTrust takes the next step of a replica that does not lead. If the log has lost records, the replica leaves the
+// ISR. If a comparison waits for no more replicas, it is decided.
+func (r *Replica) reviewTrust() {
+	if r.role.Kind == Leader || r.role.Kind == Failed || !r.isr.idle() {
 		return
 	}
 	comparing := r.role.Kind == Comparing
 	lacksRecords := r.Lost() > 0 || (comparing && r.committed() > r.end)
 	switch {
 	case len(r.state.ISR) > 1 && lacksRecords:
-		r.resign()
+		r.leaveISR()
 	case comparing && !slices.ContainsFunc(r.members, r.awaited):
 		r.decide()
 	}
@@ -107,11 +111,11 @@ func (r *Replica) awaited(m member) bool {
 	case r.state.Pending != zklayout.PendingUnclean && slices.Contains(r.state.Overruled, m.broker):
 		return false
 	}
-	return r.expected(m.broker)
+	return r.expectsFetch(m.broker)
 }
 
-// expected reports whether a broker is live, and the wait for it is not over.
-func (r *Replica) expected(broker int32) bool {
+// expectsFetch reports whether a broker is live, and the wait for it is not over.
+func (r *Replica) expectsFetch(broker int32) bool {
 	return r.now-r.trust.electedAt <= r.cfg.CompareTicks && r.cfg.Live != nil && r.cfg.Live(broker)
 }
 
@@ -127,7 +131,7 @@ func (r *Replica) decide() {
 		r.yield(all, best, absent, Abandon)
 	case best[0].member != nil:
 		r.yield(all, best, absent, Yield)
-	case slices.ContainsFunc(r.unheard(absent), func(b int32) bool { return !slices.Contains(r.state.Overruled, b) }):
+	case slices.ContainsFunc(r.uncompared(absent), func(b int32) bool { return !slices.Contains(r.state.Overruled, b) }):
 		r.yield(all, best, absent, Overrule) // in a new epoch, so that no follower fetches before it has seen the list
 	case r.state.Pending != "":
 		r.setPending("", Confirm)
@@ -196,7 +200,7 @@ func (r *Replica) yield(all, best []candidate, absent []int32, reason Reason) {
 	var joins []Join
 	if len(s.ISR) == 0 {
 		i := slices.IndexFunc(best, func(c candidate) bool {
-			return c.member.barred != c.member.incarnation || r.now-c.member.barredAt >= joinRetryTicks
+			return c.member.refusedIncarnation != c.member.incarnation || r.now-c.member.refusedAt >= joinRetryTicks
 		})
 		if i < 0 {
 			r.awaitBest(best)
@@ -212,7 +216,7 @@ func (r *Replica) yield(all, best []candidate, absent []int32, reason Reason) {
 		s.Pending = ""
 	}
 
-	s.Overruled = append(s.Overruled, r.unheard(absent)...)
+	s.Overruled = append(s.Overruled, r.uncompared(absent)...)
 	for _, c := range all {
 		otherEpoch := c.log.Epoch >= 0 && c.log.Epoch != best[0].log.Epoch
 		if otherEpoch || (c.broker == r.cfg.Broker && s.Pending != "") {
@@ -246,7 +250,7 @@ func (r *Replica) awaitBest(best []candidate) {
 		return
 	}
 	for _, c := range best {
-		c.member.reported = r.expected(c.broker)
+		c.member.reported = r.expectsFetch(c.broker)
 	}
 }
 

@@ -14,7 +14,7 @@ const (
 	relapseTicks               = 300
 )
 
-// Observe takes whether the fault is present now, and returns whether the broker is to report it.
+// Observe records whether the fault is present now, and returns whether the broker is to report it.
 func (d *Damper) Observe(now int, faulty bool) bool {
 	recentlySick := d.hold > 0 && now-d.changed < max(relapseTicks, 2*d.hold)
 	switch {

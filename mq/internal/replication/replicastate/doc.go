@@ -13,13 +13,14 @@
 // A log that an earlier process wrote may have been cut, or replaced by an older copy (R17). If its replica is elected
 // before it has caught up with a leader, it takes the role Comparing, as it also does after an unclean election. The
 // other replicas' fetches say where their logs end, and the replica with the best log leads. compare.go has the rules,
-// and trust.go the evidence.
+// and trust.go the evidence. A replica that may have lost records leaves the ISR. The last member cannot leave, so the
+// state lists it as "suspect", and only an unclean election lets it lead.
 //
 // # Sick brokers and lapsed sessions
 //
 // A leader drops sick followers at once, and drops no follower while it is sick itself. While it may have been
 // replaced, it is suspended, and refuses clients (R18). A suspension does not change the role, and ends when the
-// followers fetch again. See resign.go.
+// followers fetch again. See fitness.go and suspension.go.
 //
 // # Damaged logs
 //

@@ -23,7 +23,7 @@ func (r *Replica) Retire() { r.retiring = true }
 // NextFetch returns the follower's next fetch. It returns false if there is no leader, the log is being changed, the
 // broker is not registered, or records are unsynced (on durable topics the fetch offset is the synced end).
 func (r *Replica) NextFetch() (FetchRequest, bool) {
-	if !r.idleFollower() || r.position() < r.end || r.cfg.Incarnation < 0 {
+	if !r.idleFollower() || r.countedEnd() < r.end || r.cfg.Incarnation < 0 {
 		return FetchRequest{}, false
 	}
 	if r.awaitsRepair() || (r.retiring && !slices.Contains(r.state.ISR, r.cfg.Broker)) {
@@ -85,7 +85,7 @@ func (r *Replica) HandleFetch(a FetchResponse, records bool) Action {
 		r.busy, r.leaderHW = appending, a.HighWatermark
 		return Action{Kind: Append, Offset: r.end}
 	}
-	r.raise(min(a.HighWatermark, r.end))
+	r.raiseHighWatermark(min(a.HighWatermark, r.end))
 	return Action{}
 }
 
@@ -111,7 +111,7 @@ func (r *Replica) reset(start, erased int64) Action {
 // may have, or the whole log if they share none. The next fetch compares again.
 func (r *Replica) truncate(a FetchResponse) Action {
 	if a.DivergingEnd <= a.LogStart {
-		return r.preserving(r.reset(a.LogStart, a.Erased), a.LogStart)
+		return r.withSetAside(r.reset(a.LogStart, a.Erased), a.LogStart)
 	}
 
 	target := r.start
@@ -119,15 +119,15 @@ func (r *Replica) truncate(a FetchResponse) Action {
 		target = min(end, a.DivergingEnd, r.end)
 	}
 	if target < r.start {
-		return r.preserving(r.reset(a.LogStart, a.Erased), a.LogStart)
+		return r.withSetAside(r.reset(a.LogStart, a.Erased), a.LogStart)
 	}
 	r.busy, r.cut = truncating, target
-	return r.preserving(Action{Kind: Truncate, Offset: target}, target)
+	return r.withSetAside(Action{Kind: Truncate, Offset: target}, target)
 }
 
-// preserving makes an action set aside the records from an offset on, if they may have been acknowledged. That never
+// withSetAside makes an action set aside the records from an offset on, if they may have been acknowledged. That never
 // happens with a leader that was in sync.
-func (r *Replica) preserving(action Action, from int64) Action {
+func (r *Replica) withSetAside(action Action, from int64) Action {
 	from = max(from, r.start)
 	if from < r.end && (from < r.hw || slices.Contains(r.state.Overruled, r.cfg.Broker)) {
 		action.SetAside, action.AsideFrom = true, from

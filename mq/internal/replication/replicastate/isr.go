@@ -36,8 +36,8 @@ func (w *isrWrite) settle() {
 	w.proposed = w.proposed[:0]
 }
 
-// free reports whether a change of the ISR may be proposed, because no write or read is outstanding.
-func (w *isrWrite) free() bool {
+// idle reports whether a change of the ISR may be proposed, because no write or read is outstanding.
+func (w *isrWrite) idle() bool {
 	writing := w.inFlight || w.unknown || w.refused
 	return !writing && !w.wantRead && !w.reading
 }
@@ -58,7 +58,7 @@ func (r *Replica) propose(s zklayout.PartitionState, reason Reason, joins ...Joi
 // shrink proposes an ISR without the members that have been behind for too long, lack committed records, or are
 // sick.
 func (r *Replica) shrink() {
-	if !r.isr.free() || r.handsOver() {
+	if !r.isr.idle() || r.handsOver() {
 		return
 	}
 
@@ -85,13 +85,13 @@ func (r *Replica) shrink() {
 // expand proposes an ISR with m, if m has reached both the high watermark and the start of this leader's epoch (K5).
 func (r *Replica) expand(m *member) {
 	candidate := m.incarnation >= 0 && !slices.Contains(r.state.ISR, m.broker)
-	if !r.isr.free() || !candidate || r.Excludes(m.broker) {
+	if !r.isr.idle() || !candidate || r.Excludes(m.broker) {
 		return
 	}
-	if m.barred == m.incarnation && r.now-m.barredAt < r.cfg.LagTicks { // ZooKeeper may only have been busy, so it is tried again later
+	if m.refusedIncarnation == m.incarnation && r.now-m.refusedAt < r.cfg.LagTicks { // ZooKeeper may only have been busy, so it is tried again later
 		return
 	}
-	if slices.Contains(r.state.Damaged, m.broker) { // its fetch may describe the log that it has set aside since
+	if slices.Contains(r.state.Damaged, m.broker) { // its fetch may describe the log that it has quarantined since
 		return
 	}
 	if m.end < max(r.hw, r.role.EpochStart) {
@@ -105,10 +105,10 @@ func (r *Replica) expand(m *member) {
 	r.propose(s, Expand, Join{m.broker, m.incarnation})
 }
 
-// resign takes a replica whose log has failed or lost records out of the ISR. The last member stays, since nobody could
-// take over.
-func (r *Replica) resign() {
-	if r.version < 0 || len(r.state.ISR) < 2 || !r.isr.free() {
+// leaveISR takes a replica whose log has failed or lost records out of the ISR. The last member stays, since nobody
+// could take over.
+func (r *Replica) leaveISR() {
+	if r.version < 0 || len(r.state.ISR) < 2 || !r.isr.idle() {
 		return
 	}
 	if s, changed := Leave(r.state, r.cfg.Broker); changed {
@@ -141,7 +141,7 @@ func (r *Replica) ReadDone(ok bool) {
 		w.wantRead = true
 		return
 	}
-	if r.laterVersion > r.version || (!w.refused && !w.unknown) {
+	if r.nextVersion > r.version || (!w.refused && !w.unknown) {
 		r.resume()
 		return
 	}
@@ -151,7 +151,7 @@ func (r *Replica) ReadDone(ok bool) {
 		w.refused = false
 		for _, j := range w.write.Joins {
 			if m := r.member(j.Broker); m != nil {
-				m.barred, m.barredAt = j.Incarnation, r.now
+				m.refusedIncarnation, m.refusedAt = j.Incarnation, r.now
 			}
 		}
 		if !w.unknown {
@@ -171,9 +171,9 @@ func (r *Replica) resume() {
 	case Leader:
 		r.advance()
 	case Failed:
-		r.resign()
+		r.leaveISR()
 	default:
-		r.review()
+		r.reviewTrust()
 	}
 }
 

@@ -15,23 +15,23 @@ import (
 
 // member is another replica of the partition, as the leader sees it.
 type member struct {
-	broker      int32
-	incarnation int64    // the newest that fetched; -1: none yet
-	end         int64    // its fetch offset in this leader epoch; -1: it has not fetched yet
-	start       int64    // its log start offset at that fetch
-	caughtUp    int      // it has everything that the leader had at this tick
-	fetchedAt   int      // tick of its last fetch in this leader epoch
-	fetchNumber int64    // of that fetch; see Replica.Fetches
-	goal        int64    // a log end offset of the leader that it is catching up to
-	goalAt      int      // tick at which the leader's log ended there
-	barred      int64    // incarnation that ZooKeeper refused for the ISR; -1: none
-	barredAt    int      // tick of that refusal
-	reported    bool     // it has fetched during the comparison of logs
-	log         Position // as of that fetch
+	broker             int32
+	incarnation        int64    // the newest that fetched; -1: none yet
+	end                int64    // its fetch offset in this leader epoch; -1: it has not fetched yet
+	start              int64    // its log start offset at that fetch
+	caughtUp           int      // it has everything that the leader had at this tick
+	fetchedAt          int      // tick of its last fetch in this leader epoch
+	fetchNumber        int64    // of that fetch; see Replica.Fetches
+	goal               int64    // a log end offset of the leader that it is catching up to
+	goalAt             int      // tick at which the leader's log ended there
+	refusedIncarnation int64    // incarnation that ZooKeeper refused for the ISR; -1: none
+	refusedAt          int      // tick of that refusal
+	reported           bool     // it has fetched during the comparison of logs
+	log                Position // as of that fetch
 }
 
 func newMember(broker int32) member {
-	return member{broker: broker, incarnation: -1, end: -1, barred: -1}
+	return member{broker: broker, incarnation: -1, end: -1, refusedIncarnation: -1}
 }
 
 // BeginAppend starts an append for a producer. expected is the caller's leader epoch, or -1 for any; acksAll refuses an
@@ -87,7 +87,7 @@ func (r *Replica) WaitSynced(epoch int32, end int64, token uint64) {
 	switch {
 	case r.role.Kind != Leader || r.role.Epoch != epoch || r.suspension.active:
 		r.acks = append(r.acks, Ack{token, kerr.NotLeaderOrFollower})
-	case end <= r.position():
+	case end <= r.countedEnd():
 		r.acks = append(r.acks, Ack{token, kerr.None})
 	default:
 		r.one.push(end, token, false)
@@ -118,7 +118,8 @@ func (r *Replica) CheckReader(currentEpoch int32) kerr.Code {
 	return code
 }
 
-// CheckFollower is CheckReader for a follower's fetch that Fetch has seen before.
+// CheckFollower checks the leader epoch of a follower's fetch that Fetch has seen before. Unlike CheckReader, it passes
+// while the leader is suspended.
 func (r *Replica) CheckFollower(currentEpoch int32) kerr.Code { return r.checkLeader(currentEpoch) }
 
 // OffsetForEpoch serves OffsetForLeaderEpoch: the largest epoch <= asked and its end, or -1 and -1.
@@ -134,9 +135,9 @@ func (r *Replica) OffsetForEpoch(currentEpoch, asked int32) (code kerr.Code, epo
 // a diverging epoch. A Comparing replica records the follower's log end and refuses; the follower retries.
 func (r *Replica) Fetch(req FetchRequest) FetchResponse {
 	a := FetchResponse{LeaderEpoch: req.LeaderEpoch, Offset: req.Offset, LastEpoch: req.LastEpoch, DivergingEpoch: -1, DivergingEnd: -1}
-	a.Code = r.admit(req)
+	a.Code = r.checkFetch(req)
 	if r.role.Kind == Comparing && req.LeaderEpoch == r.role.Epoch {
-		r.report(req)
+		r.noteReport(req)
 	}
 	if a.Code != kerr.None {
 		return a
@@ -159,7 +160,7 @@ func (r *Replica) Fetch(req FetchRequest) FetchResponse {
 	return a
 }
 
-func (r *Replica) admit(req FetchRequest) kerr.Code {
+func (r *Replica) checkFetch(req FetchRequest) kerr.Code {
 	if req.LeaderEpoch < 0 {
 		return kerr.FencedLeaderEpoch
 	}
@@ -206,7 +207,7 @@ func (r *Replica) fetched(req FetchRequest) {
 	m := r.member(req.Replica)
 	if req.Incarnation > m.incarnation {
 		fresh := newMember(m.broker)
-		fresh.incarnation, fresh.caughtUp, fresh.barred, fresh.barredAt = req.Incarnation, m.caughtUp, m.barred, m.barredAt
+		fresh.incarnation, fresh.caughtUp, fresh.refusedIncarnation, fresh.refusedAt = req.Incarnation, m.caughtUp, m.refusedIncarnation, m.refusedAt
 		*m = fresh
 	}
 
@@ -230,8 +231,8 @@ func (r *Replica) Deleted(start int64) bool {
 	return !slices.ContainsFunc(r.members, func(m member) bool { return m.start < start && slices.Contains(r.state.ISR, m.broker) })
 }
 
-// advance moves the leader's high watermark: the least position of every member of the committed ISR and of every ISR
-// proposed at its version (R10, K29), given enough members (K13).
+// advance raises the leader's high watermark to the lowest offset that all members have synced. Members of a proposed
+// ISR count too (R10, K29). It does nothing while the ISR has fewer than min.insync.replicas members (K13).
 func (r *Replica) advance() {
 	if r.role.Kind != Leader || len(r.state.ISR) < min(r.cfg.MinInsync, len(r.cfg.Replicas)) {
 		return
@@ -242,7 +243,7 @@ func (r *Replica) advance() {
 		return
 	}
 
-	hw := r.position()
+	hw := r.countedEnd()
 	for i := range r.members {
 		m := &r.members[i]
 		if slices.Contains(r.state.ISR, m.broker) || slices.Contains(r.isr.proposed, m.broker) {
@@ -251,7 +252,7 @@ func (r *Replica) advance() {
 	}
 
 	if hw > r.hw && r.mayCommit(hw) {
-		r.raise(hw)
+		r.raiseHighWatermark(hw)
 		for w, ok := r.all.pop(r.hw); ok; w, ok = r.all.pop(r.hw) {
 			r.acks = append(r.acks, Ack{w.token, kerr.None})
 		}
@@ -261,7 +262,7 @@ func (r *Replica) advance() {
 func (r *Replica) unassigned(broker int32) bool { return !slices.Contains(r.cfg.Replicas, broker) }
 
 func (r *Replica) releaseSynced() {
-	for w, ok := r.one.pop(r.position()); ok; w, ok = r.one.pop(r.position()) {
+	for w, ok := r.one.pop(r.countedEnd()); ok; w, ok = r.one.pop(r.countedEnd()) {
 		r.acks = append(r.acks, Ack{w.token, kerr.None})
 	}
 }
@@ -278,11 +279,11 @@ func (r *Replica) releaseAll(code kerr.Code) {
 	r.release(&r.one, code, true)
 }
 
-// release completes a queue's waiters with a code. It includes those of WaitReplicated only if patient is set.
-func (r *Replica) release(q *waiters, code kerr.Code, patient bool) {
+// release completes a queue's waiters with a code. It includes those of WaitReplicated only if ignoresMinInsync is set.
+func (r *Replica) release(q *waiters, code kerr.Code, ignoresMinInsync bool) {
 	stay := 0
 	for _, w := range q.list[q.head:] {
-		if w.patient && !patient {
+		if w.ignoresMinInsync && !ignoresMinInsync {
 			q.list[stay] = w
 			stay++
 		} else {
@@ -299,17 +300,17 @@ type waiters struct {
 }
 
 type waiter struct {
-	end     int64
-	token   uint64
-	patient bool // it keeps waiting when the ISR becomes too small
+	end              int64
+	token            uint64
+	ignoresMinInsync bool // it keeps waiting when the ISR becomes too small
 }
 
-func (q *waiters) push(end int64, token uint64, patient bool) {
+func (q *waiters) push(end int64, token uint64, ignoresMinInsync bool) {
 	if q.head > 0 && len(q.list) == cap(q.list) {
 		q.list = q.list[:copy(q.list, q.list[q.head:])]
 		q.head = 0
 	}
-	q.list = append(q.list, waiter{end, token, patient})
+	q.list = append(q.list, waiter{end, token, ignoresMinInsync})
 }
 
 // pop removes the first waiter if its offset is at most reached.
@@ -342,5 +343,5 @@ func (r *Replica) ReadReplica(offset int64, near func(broker int32) bool) (broke
 // FollowsInSync reports whether the replica is a follower in the ISR, whose records below its high watermark are the
 // leader's.
 func (r *Replica) FollowsInSync() bool {
-	return r.role.Kind == Follower && slices.Contains(r.state.ISR, r.cfg.Broker) && r.current()
+	return r.role.Kind == Follower && slices.Contains(r.state.ISR, r.cfg.Broker) && r.stateIsCurrent()
 }

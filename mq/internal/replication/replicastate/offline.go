@@ -6,8 +6,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 )
 
-// Offline is Leave for a broker whose data directory has failed. Alone in the ISR it becomes suspect only if the caller
-// says so: the directory may come back with all its records.
+// Offline returns the state in which a broker's replica is listed as offline, does not lead, and has left the ISR. The
+// last member of the ISR stays. It is listed as suspect only if the caller says so, since its directory may come back
+// with all records. Offline returns false if the state need not change.
 func Offline(s zklayout.PartitionState, broker int32, suspect bool) (zklayout.PartitionState, bool) {
 	n, _ := Leave(s.Clone(), broker)
 	if !suspect && len(s.ISR) < 2 {

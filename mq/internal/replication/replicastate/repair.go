@@ -6,13 +6,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 )
 
-// A replica whose files are damaged is copied anew (R19). Invariant: it sets its files aside only while it is outside
+// A replica whose files are damaged is copied anew (R19). Invariant: it quarantines its files only while it is outside
 // the ISR, and another replica serves the partition. Its broker takes these steps, each by a conditional write of the
 // partition's state:
 //
 //  1. ListDamaged enters the replica in the state's list of damaged ones, and takes it out of the ISR unless it is the
 //     last member. No leader admits a listed replica, so a fetch of the old log that arrives late does no harm.
-//  2. BeginRepair takes the turn. Only then does the broker set the files aside, and follow with an empty log.
+//  2. BeginRepair takes the turn. Only then does the broker quarantine the files, and follow with an empty log.
 //  3. EndRepair removes the entry, once the new log has caught up and was read back. The leader then admits it.
 //
 // The list is the queue of repairs. A broker of an earlier release drops it when it writes the state. The damaged
@@ -40,7 +40,7 @@ func HasTurn(s zklayout.PartitionState, broker int32, repairs func(broker int32)
 }
 
 // BeginRepair returns the state of step 2, in which the broker heads the queue: a broker that was skipped must not take
-// the turn away when it returns. It returns false if the broker may not set its files aside, since it is not its turn
+// the turn away when it returns. It returns false if the broker may not quarantine its files, since it is not its turn
 // or no other replica serves the partition. The broker writes the state even if it is unchanged: the new version fences
 // a write of step 3 that is still under way from its previous repair.
 func BeginRepair(s zklayout.PartitionState, broker int32, repairs func(broker int32) bool) (zklayout.PartitionState, bool) {
@@ -79,9 +79,9 @@ func (r *Replica) awaitsRepair() bool {
 	return r.trust.damaged && r.state.Pending == "" && !slices.Contains(r.state.ISR, r.cfg.Broker)
 }
 
-// unheard returns the replicas that may hold records of which a comparison has not learned: the absent ones, and those
-// whose damaged files may be set aside.
-func (r *Replica) unheard(absent []int32) []int32 {
+// uncompared returns the replicas that may hold records of which a comparison has not learned: the absent ones, and
+// those whose damaged files may be quarantined.
+func (r *Replica) uncompared(absent []int32) []int32 {
 	others := slices.DeleteFunc(slices.Clone(r.state.Damaged), func(b int32) bool {
 		return r.unassigned(b) || slices.Contains(r.state.ISR, b)
 	})

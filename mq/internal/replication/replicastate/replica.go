@@ -8,6 +8,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
+// A new state of the partition may arrive while the shell, which is this package's caller, writes to the log.
+// Invariant: a new state takes effect only between two changes of the log.
+//
+//  1. SetState adopts a state at once if the log is idle, and otherwise keeps it for endChange.
+//  2. adopt derives the role from the state.
+//  3. Ready hands the new role to the shell, together with the acknowledgements and the requests to ZooKeeper.
+
 // change is the operation in progress on the log.
 type change uint8
 
@@ -30,10 +37,10 @@ type Replica struct {
 	cut                    int64 // where the log is being truncated or reset to
 
 	// The state in effect, and a newer one that waits for a change of the log to end.
-	state        zklayout.PartitionState
-	version      int32
-	later        zklayout.PartitionState
-	laterVersion int32
+	state       zklayout.PartitionState
+	version     int32
+	nextState   zklayout.PartitionState
+	nextVersion int32
 
 	role      Role
 	roleMoved bool
@@ -62,8 +69,8 @@ func New(cfg Config, log Log, epochs Epochs) *Replica {
 	invariant.Check(log.Start <= log.End && log.Synced <= log.End, "replica: log %+v", log)
 	r := &Replica{
 		epochs: epochs, start: log.Start, end: log.End, synced: log.Synced,
-		hw: min(max(log.HighWatermark, log.Start), log.End), version: -1, laterVersion: -1,
-		role: Role{Kind: Waiting, Leader: zklayout.NoLeader, Epoch: -1}, suspension: suspension{foreseen: -1, dropped: -1},
+		hw: min(max(log.HighWatermark, log.Start), log.End), version: -1, nextVersion: -1,
+		role: Role{Kind: Waiting, Leader: zklayout.NoLeader, Epoch: -1}, suspension: suspension{newestEpoch: -1, droppedVersion: -1},
 	}
 	r.trust = newTrust(log)
 	r.Configure(cfg)
@@ -77,9 +84,9 @@ func (r *Replica) Register(incarnation int64) {
 		r.trust.registeredAt = r.now
 	}
 	switch {
-	case r.version < 0 || r.laterVersion >= 0:
+	case r.version < 0 || r.nextVersion >= 0:
 	case r.busy != idle:
-		r.later, r.laterVersion = r.state.Clone(), r.version
+		r.nextState, r.nextVersion = r.state.Clone(), r.version
 	default:
 		r.adopt(r.state, r.version)
 	}
@@ -118,16 +125,16 @@ func (r *Replica) Configure(cfg Config) {
 		r.checkMinInsync()
 		r.advance()
 	}
-	r.review()
+	r.reviewTrust()
 }
 
 // SetState applies the partition's state znode; older versions are ignored.
 func (r *Replica) SetState(s zklayout.PartitionState, version int32) {
-	if version <= max(r.version, r.laterVersion) {
+	if version <= max(r.version, r.nextVersion) {
 		return
 	}
 	if r.busy != idle {
-		r.later, r.laterVersion = s.Clone(), version
+		r.nextState, r.nextVersion = s.Clone(), version
 		return
 	}
 	r.adopt(s.Clone(), version)
@@ -135,13 +142,13 @@ func (r *Replica) SetState(s zklayout.PartitionState, version int32) {
 
 // adopt puts s into effect, and takes the role that it gives.
 func (r *Replica) adopt(s zklayout.PartitionState, version int32) {
-	if abandoned(r.state) && !abandoned(s) {
+	if allSuspect(r.state) && !allSuspect(s) {
 		r.acceptLoss()
 	}
-	r.state, r.version, r.laterVersion = s, version, -1
+	r.state, r.version, r.nextVersion = s, version, -1
 	r.isr.settle()
 	if r.role.Kind == Failed {
-		r.resign()
+		r.leaveISR()
 		return
 	}
 
@@ -155,13 +162,13 @@ func (r *Replica) adopt(s zklayout.PartitionState, version int32) {
 		r.checkMinInsync()
 		r.advance()
 	case !me && s.Leader >= 0:
-		r.step(Role{Kind: Follower, Leader: s.Leader, Epoch: s.LeaderEpoch})
+		r.setRole(Role{Kind: Follower, Leader: s.Leader, Epoch: s.LeaderEpoch})
 	default:
-		r.step(Role{Kind: Waiting, Leader: zklayout.NoLeader, Epoch: s.LeaderEpoch})
+		r.setRole(Role{Kind: Waiting, Leader: zklayout.NoLeader, Epoch: s.LeaderEpoch})
 	}
 
 	r.updateSuspension()
-	r.review()
+	r.reviewTrust()
 }
 
 // lead starts a leader epoch. compared means that no other replica has a better log.
@@ -171,7 +178,7 @@ func (r *Replica) lead(compared bool) {
 		role.LogStart = start
 		r.SetLogStart(start)
 	}
-	r.step(role)
+	r.setRole(role)
 	r.trust.begin(r, compared)
 	r.forgetMembers()
 }
@@ -185,8 +192,8 @@ func (r *Replica) forgetMembers() {
 	}
 }
 
-// step switches to a role that does not continue the current one.
-func (r *Replica) step(role Role) {
+// setRole switches to another role or epoch. It fails the producers that wait for this replica as their leader.
+func (r *Replica) setRole(role Role) {
 	if r.role == role {
 		return
 	}
@@ -199,9 +206,9 @@ func (r *Replica) step(role Role) {
 // endChange ends a change of the log, and applies a state that arrived meanwhile.
 func (r *Replica) endChange() {
 	r.busy = idle
-	if r.laterVersion >= 0 {
-		s, v := r.later, r.laterVersion
-		r.later = zklayout.PartitionState{}
+	if r.nextVersion >= 0 {
+		s, v := r.nextState, r.nextVersion
+		r.nextState = zklayout.PartitionState{}
 		r.adopt(s, v)
 	}
 }
@@ -211,9 +218,9 @@ func (r *Replica) StateGone() {
 	if r.role.Kind == Failed {
 		return
 	}
-	r.laterVersion = -1
+	r.nextVersion = -1
 	r.isr.settle()
-	r.step(Role{Kind: Waiting, Leader: zklayout.NoLeader, Epoch: r.role.Epoch})
+	r.setRole(Role{Kind: Waiting, Leader: zklayout.NoLeader, Epoch: r.role.Epoch})
 }
 
 // Tick advances time by one tick.
@@ -230,7 +237,7 @@ func (r *Replica) At(now int) {
 		r.shrink()
 		r.updateSuspension()
 	} else if r.role.Kind == Comparing {
-		r.review()
+		r.reviewTrust()
 	}
 }
 
@@ -286,7 +293,7 @@ func (r *Replica) EndAppend(end int64) {
 
 	if r.role.Kind == Follower {
 		r.end = end
-		r.raise(min(r.leaderHW, r.end))
+		r.raiseHighWatermark(min(r.leaderHW, r.end))
 		r.trust.reached(r.end)
 	} else {
 		for i := range r.members { // a caught-up follower has nothing to fetch, and lags only from now on
@@ -316,7 +323,7 @@ func (r *Replica) Synced(end int64) {
 // SetLogStart records that retention or DeleteRecords raised the log start offset.
 func (r *Replica) SetLogStart(start int64) {
 	r.start = max(r.start, min(start, r.end))
-	r.raise(r.start)
+	r.raiseHighWatermark(r.start)
 }
 
 // Fail records that the log accepts no more appends (K15), and ends any change in progress. The replica leaves the ISR
@@ -329,11 +336,11 @@ func (r *Replica) Fail() {
 	r.role, r.roleMoved = Role{Kind: Failed, Leader: zklayout.NoLeader, Epoch: r.role.Epoch}, true
 	r.updateSuspension()
 	r.endChange()
-	r.resign()
+	r.leaveISR()
 }
 
-// raise moves the high watermark up, never down.
-func (r *Replica) raise(hw int64) {
+// raiseHighWatermark moves the high watermark up, never down.
+func (r *Replica) raiseHighWatermark(hw int64) {
 	if hw > r.hw {
 		r.hw, r.hwMoved = hw, true
 	}
@@ -354,8 +361,8 @@ func (r *Replica) HighWatermark() (hw int64, known bool) {
 // LogEnd returns the log end offset and the synced end.
 func (r *Replica) LogEnd() (end, synced int64) { return r.end, r.synced }
 
-// position returns how much of this replica's log counts toward the high watermark.
-func (r *Replica) position() int64 {
+// countedEnd returns how much of this replica's log counts toward the high watermark.
+func (r *Replica) countedEnd() int64 {
 	if r.cfg.Durable {
 		return r.synced
 	}

@@ -6,6 +6,12 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 )
 
+// A log may have lost records while its broker was down. Invariant: a saved high watermark above the log's end, which
+// is evidence of such a loss, is kept until the log is complete again or an unclean election accepts the loss (R17).
+//
+//  1. After a restart the log is unverified.
+//  2. It becomes verified when it reaches the log end of a leader, or wins a comparison of logs (compare.go).
+
 // trust is what a replica knows about the completeness of its own log.
 type trust struct {
 	// verified is false from a restart until the log has caught up with a leader, or has won a comparison.
@@ -63,7 +69,7 @@ func (r *Replica) mayCommit(hw int64) bool {
 	if hw > tail.End || r.state.Inherited == tail {
 		return true
 	}
-	if hw == tail.End && r.isr.free() {
+	if hw == tail.End && r.isr.idle() {
 		s := r.state.Clone()
 		s.Inherited = tail
 		r.propose(s, Inherit)
@@ -85,7 +91,7 @@ func (r *Replica) Lost() int64 {
 // Checkpoint returns the high watermark to save. The log on disk reaches it unless records are lost, so the shell saves
 // a lower one before it carries out a Truncate or Reset. Evidence of a loss stays in it until the log is verified.
 func (r *Replica) Checkpoint() int64 {
-	hw := min(r.hw, r.position())
+	hw := min(r.hw, r.countedEnd())
 	if r.busy == truncating || r.busy == resetting {
 		hw = min(hw, r.cut)
 	}

@@ -27,7 +27,7 @@ type Config struct {
 	LagTicks    int     // replica.lag.time.max in ticks; 0: 30
 	// CompareTicks is how long a comparison of logs waits for other replicas.
 	CompareTicks int
-	// Live reports whether a broker is registered and not suspected dead. Nil: none is.
+	// Live reports whether a broker is registered and not presumed dead. Nil: none is.
 	Live func(broker int32) bool
 	// Fitness tells what the brokers' reports say about a replica. Nil: all are fit.
 	Fitness func(broker int32) Fitness

@@ -56,7 +56,7 @@ func (s *Scheduler) checkpoint() {
 	}
 }
 
-// Once in each SettlePeriod the broker calls Partition.Settle, which costs five syncs, on up to settleMax logs. It
+// Once in each SettlePeriod the broker calls Checkpointer.Settle, which costs five syncs, on up to settleMax logs. It
 // skips logs that have grown by less than settleBytes since the last such call.
 const (
 	SettlePeriod = time.Minute

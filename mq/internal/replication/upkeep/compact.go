@@ -19,7 +19,7 @@ import (
 // CompactPeriod is how often the logs of compacted topics are checked.
 const CompactPeriod = 5 * time.Second
 
-// CompactionStats is mq.CompactionStats.
+// CompactionStats is the progress of compaction. Its fields are documented at mq.CompactionStats.
 type CompactionStats struct {
 	Topic                     string
 	Partition                 int32
@@ -66,7 +66,8 @@ func (c *compactor) run() {
 		c.progress.with(func(s *CompactionStats) { s.DirtyBytes = dirty })
 
 		for _, p := range all {
-			// A compaction stores the time for its tombstones, so it waits while the safe time lags behind the clock.
+			// A compaction stores the time for its tombstones, so it waits while the clock may be wrong, as after a
+			// step forward.
 			if now := c.clock.Read(); now.Safe == now.Now {
 				c.compact(p, now.Now)
 			}

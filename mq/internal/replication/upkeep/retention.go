@@ -47,7 +47,7 @@ func (s *Scheduler) retainGrown() {
 }
 
 // BeganLeading queues retention for a new leader that was a follower at the last check. Where brokers are restarted in
-// turn, no replica may ever lead at the time of its broker's check.
+// turn, each replica might be a follower whenever its broker checks.
 func (s *Scheduler) BeganLeading(p *Replica) {
 	if p.retentionOwed.Swap(false) {
 		s.RetainSoon(p)

@@ -95,7 +95,7 @@ type file struct {
 	osFile
 	fs     *FS
 	fresh  bool        // it was opened to be created or emptied
-	steady atomic.Bool // it syncs by itself from now on
+	steady atomic.Bool // its later syncs join no round
 }
 
 // WriteAt implements vfs.File.

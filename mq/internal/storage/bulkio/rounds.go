@@ -28,11 +28,11 @@ const (
 
 // rounds is group commit for files that have nothing in common but their file system.
 type rounds struct {
-	all   func() error  // syncs the file system; nil: nothing does
+	all   func() error  // syncs the file system; nil if the system cannot
 	alone chan struct{} // has an element for each caller that syncs its own file
 	turn  chan struct{} // has an element while a round is under way
-	// changes counts the changes that have ended, and durable those that a round has covered. The first stands for
-	// whatever the last process left.
+	// changes counts the changes that have ended, and durable those that a round has covered. changes starts at 1, for
+	// what the last process has left unsynced.
 	changes, durable atomic.Uint64
 
 	mu struct {
@@ -76,7 +76,8 @@ func (r *rounds) sync(own func() error, covered func() bool) error {
 	return own()
 }
 
-// join waits for the next round in place of so many syncs, and reports whether that has synced the file system.
+// join adds a caller that needs this many syncs to the next round, and waits for it. It reports whether the round has
+// synced the file system.
 func (r *rounds) join(syncs int) bool {
 	r.mu.Lock()
 	if r.mu.failed || time.Now().Before(r.mu.notBefore) {

@@ -28,10 +28,11 @@ type Missing struct {
 	// Gaps says that some of them are missing from the middle of a history that both logs share.
 	Gaps bool
 
-	// absent has the offset of each key's last record that a compacted log lacks, until a later one is found.
+	// absent maps a key to the offset of its last old record that the new copy lacks. search removes the key when it
+	// finds a later record.
 	absent map[superseded.Hash]int64
 	hasher superseded.Hasher
-	// searched is the offset from which the log has yet to be searched for later ones.
+	// searched is the offset from which the log has yet to be searched for later records.
 	searched int64
 	// aborted are the producers whose last batch the log counts as aborted.
 	aborted map[int64]bool
@@ -71,7 +72,7 @@ func (r *Reader) Compare(log *partition.Partition, missing *Missing, offset, byt
 			if has, err = log.Read(has[:0], span.From, 1, math.MaxInt64); err != nil && !errors.Is(err, partition.ErrOffsetOutOfRange) {
 				return next, err
 			}
-			if !missing.accounts(log, h, r.raw, has, compacts) {
+			if !missing.explains(log, h, r.raw, has, compacts) {
 				missing.addGap(span)
 			}
 		}
@@ -87,9 +88,9 @@ func (r *Reader) Compare(log *partition.Partition, missing *Missing, offset, byt
 	return math.MaxInt64, nil
 }
 
-// accounts reports whether a log holds the batch want, or may have compacted the records that it lacks. has is the
-// log's first batch from that offset on.
-func (m *Missing) accounts(log *partition.Partition, h *batch.Header, want, has []byte, compacts bool) bool {
+// explains reports whether the new copy holds the old batch want, or may have lost its records to compaction. has is
+// the new copy's first batch from that offset on. Absent records with a key are left to search.
+func (m *Missing) explains(log *partition.Partition, h *batch.Header, want, has []byte, compacts bool) bool {
 	start := log.LogStart()
 	if h.NextOffset() <= start { // retention has deleted it meanwhile
 		return true

@@ -85,7 +85,7 @@ func (r *repair) planTrust(z *znodes, broker int32, registered bool, stored map[
 			salvaged := r.own[key] != nil && len(r.own[key].Lost) > 0 && len(z.topics[name].Replicas[i]) == 1
 			trusted := registered && !isSuspect
 			if !slices.Equal(state.ISR, []int32{broker}) || trusted || salvaged {
-				continue // in the last case the salvage reports the loss, and its mark lets the partition serve
+				continue // in the last case the salvage reports the loss, and the next start accepts the salvaged log
 			}
 
 			index := strconv.Itoa(int(i))

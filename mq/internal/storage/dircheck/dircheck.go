@@ -68,11 +68,11 @@ func Check(ctx context.Context, path string, checked func(path, summary string, 
 	}}
 	for depth := 0; !exists(filepath.Join(c.root, identityFile)) && !exists(filepath.Join(c.root, topicsDir, packfs.JournalDir)); depth++ {
 		if depth == depthMax {
-			return c.loosePartition()
+			return c.checkLonePartition()
 		}
 		c.root = filepath.Dir(c.root)
 	}
-	if !c.asked(c.root) && !c.touches(filepath.Join(c.root, topicsDir)) && !c.touches(filepath.Join(c.root, setAsideDir)) {
+	if !c.inScope(c.root) && !c.overlapsScope(filepath.Join(c.root, topicsDir)) && !c.overlapsScope(filepath.Join(c.root, setAsideDir)) {
 		return false
 	}
 
@@ -83,10 +83,10 @@ func Check(ctx context.Context, path string, checked func(path, summary string, 
 		return true
 	}
 
-	c.json(identityFile, true)
-	c.json(stagesFile, false)
+	c.checkJSON(identityFile, true)
+	c.checkJSON(stagesFile, false)
 	c.partitions(c.watermarks())
-	c.setAside()
+	c.checkSetAside()
 	return true
 }
 
@@ -101,11 +101,12 @@ func within(dir, path string) bool {
 	return err == nil && filepath.IsLocal(rel)
 }
 
-// asked reports whether a path lies within the scope. touches also accepts the directories above the scope.
-func (c *checker) asked(path string) bool   { return c.ctx.Err() == nil && within(c.scope, path) }
-func (c *checker) touches(path string) bool { return c.asked(path) || within(path, c.scope) }
+// inScope reports whether a path lies within the scope. overlapsScope also accepts the directories above the scope.
+func (c *checker) inScope(path string) bool { return c.ctx.Err() == nil && within(c.scope, path) }
 
-func (c *checker) loosePartition() bool {
+func (c *checker) overlapsScope(path string) bool { return c.inScope(path) || within(path, c.scope) }
+
+func (c *checker) checkLonePartition() bool {
 	if !exists(filepath.Join(c.scope, partition.MarkerFile)) || !exists(filepath.Join(c.scope, "log")) {
 		return false
 	}
@@ -113,9 +114,9 @@ func (c *checker) loosePartition() bool {
 	return true
 }
 
-func (c *checker) json(base string, needed bool) {
+func (c *checker) checkJSON(base string, needed bool) {
 	name := filepath.Join(c.root, base)
-	if !c.asked(name) || (!needed && !exists(name)) {
+	if !c.inScope(name) || (!needed && !exists(name)) {
 		return
 	}
 	b, err := vfs.ReadFile(vfs.OS, name, jsonBytesMax)
@@ -129,7 +130,7 @@ func (c *checker) json(base string, needed bool) {
 func (c *checker) watermarks() map[string]int64 {
 	name := filepath.Join(c.root, offsetsFile)
 	offsets, err := partition.LoadOffsets(vfs.OS, name)
-	if c.asked(name) && exists(name) {
+	if c.inScope(name) && exists(name) {
 		c.checked(name, "", err)
 	}
 	all := map[string]int64{}
@@ -146,7 +147,7 @@ func (c *checker) journal(topics string) (disk vfs.FS, done func() error) {
 		return vfs.OS, func() error { return nil }
 	}
 	packed := packfs.Open(packfs.Config{Disk: vfs.OS, Root: topics, MarkerFile: partition.MarkerFile, ReadOnly: true})
-	if c.asked(dir) || !exists(filepath.Join(c.scope, partition.MarkerFile)) { // otherwise the scope is one unpacked partition
+	if c.inScope(dir) || !exists(filepath.Join(c.scope, partition.MarkerFile)) { // otherwise the scope is one unpacked partition
 		if report, err := wal.Check(vfs.OS, dir); err != nil {
 			c.checked(dir, "", err)
 		} else {
@@ -161,7 +162,7 @@ func (c *checker) journal(topics string) (disk vfs.FS, done func() error) {
 
 func (c *checker) partitions(watermarks map[string]int64) {
 	topics := filepath.Join(c.root, topicsDir)
-	if !c.touches(topics) {
+	if !c.overlapsScope(topics) {
 		return
 	}
 
@@ -180,7 +181,7 @@ func (c *checker) partitions(watermarks map[string]int64) {
 		return
 	}
 	for _, dir := range slices.Sorted(maps.Keys(watermarks)) {
-		if watermarks[dir] > 0 && c.asked(dir) {
+		if watermarks[dir] > 0 && c.inScope(dir) {
 			c.checked(dir, "", fmt.Errorf("the partition is missing, and has had records up to offset %d", watermarks[dir]))
 		}
 	}
@@ -192,24 +193,24 @@ func isPartition(disk vfs.FS, dir string) bool {
 	return err != nil || slices.Contains(names, partition.MarkerFile) || slices.Contains(names, "log")
 }
 
-// list returns the paths in a directory whose names named accepts, and that touch the scope.
+// list returns the paths in a directory that overlap the scope, and for whose names named returns true.
 func (c *checker) list(disk vfs.FS, dir string, named func(string) bool) (paths []string) {
 	names, err := disk.ReadDir(dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		c.checked(dir, "", err)
 	}
 	for _, name := range names {
-		if path := filepath.Join(dir, name); named(name) && c.touches(path) {
+		if path := filepath.Join(dir, name); named(name) && c.overlapsScope(path) {
 			paths = append(paths, path)
 		}
 	}
 	return paths
 }
 
-// setAside checks the tails of logs that a follower has given up: files of record batches, one after the other.
-func (c *checker) setAside() {
+// checkSetAside checks the tails of logs that a follower has given up: files of record batches, one after the other.
+func (c *checker) checkSetAside() {
 	dir := filepath.Join(c.root, setAsideDir)
-	if !c.touches(dir) {
+	if !c.overlapsScope(dir) {
 		return
 	}
 	for _, name := range c.list(vfs.OS, dir, func(name string) bool { return strings.HasSuffix(name, ".log") }) {

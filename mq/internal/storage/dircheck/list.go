@@ -17,7 +17,7 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// Replica is mq.StoredReplica.
+// Replica describes the files of one replica. Its fields are documented at mq.StoredReplica.
 type Replica struct {
 	Topic     string
 	Partition int32

@@ -27,7 +27,7 @@ const (
 // The directory of a broker or a server is named by one of these prefixes and its id.
 const brokerPrefix, serverPrefix = "mq-", "zk-"
 
-// process is the directory of a cluster or a node, on the operating system's disk.
+// process lists the brokers and ZooKeeper servers that share the directory of a cluster or a node.
 type process struct {
 	brokers, servers []string // paths; those of brokers may be gone
 	// listed says that a cluster has saved its members here. So the ensemble has no other files, and no other servers.

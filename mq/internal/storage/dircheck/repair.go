@@ -21,10 +21,17 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// reportFile, beside the files that a repair has set aside, has its Damage and Lost.
+// A replica without another copy can only be repaired from its own files, while its broker is stopped. Invariant: the
+// report of the losses, and a copy of each original file, are on the disk before that file changes.
+//
+//  1. plan reads the broker's own files, the journal and all partitions, and changes nothing.
+//  2. apply writes the report, and repairs the partitions and then the journal.
+//  3. apply leaves a consent for the changes that only a starting broker can make in ZooKeeper.
+
+// reportFile holds a repair's Damage and Lost. It lies beside the copies of the original files.
 const reportFile = "report.txt"
 
-// Report is mq.DataDirRepair.
+// Report says what a repair has found and done. Its fields are documented at mq.DataDirRepair.
 type Report struct {
 	Damage []string
 	Lost   []string
@@ -62,7 +69,8 @@ func Repair(ctx context.Context, disk vfs.FS, dir string, apply bool) (Report, e
 	return repairBroker(ctx, disk, dir, mode, process{})
 }
 
-// repairBroker is Repair for a broker of a process, which is zero if the broker is on its own.
+// repairBroker repairs one broker's directory. p lists the servers and brokers beside it, and is zero if there are
+// none.
 func repairBroker(ctx context.Context, disk vfs.FS, dir string, mode Mode, p process) (_ Report, err error) {
 	r := &repair{ctx: ctx, disk: disk, root: filepath.Clean(dir), mode: mode, process: p, own: map[logdir.Key]*partition.Salvage{}}
 	if err := p.refuseMode(mode); err != nil {
@@ -238,7 +246,7 @@ func (r *repair) findPartitions() (map[logdir.Key]partition.SalvageConfig, error
 		r.Damage = append(r.Damage, r.journal.Damage...)
 		for _, d := range r.journal.Dirs {
 			if key, ok := parsePartitionName(d.Name); ok && isPartition(r.journal.Files, r.path(topicsDir, d.Name)) {
-				found[key] = partition.SalvageConfig{FS: r.journal.Files, Suspect: d.Suspect, SuspectTail: d.SuspectTail && !r.clean}
+				found[key] = partition.SalvageConfig{FS: r.journal.Files, MayLackWrites: d.MayLackWrites, MayLackTail: d.MayLackTail && !r.clean}
 			}
 		}
 	}
@@ -248,7 +256,7 @@ func (r *repair) findPartitions() (map[logdir.Key]partition.SalvageConfig, error
 		_, present := found[key]
 		missing := !present && watermark > 0 && !replaced[key]
 		if missing && (!r.mayHaveMoved || gaps) {
-			found[key] = partition.SalvageConfig{FS: r.disk, SuspectTail: !r.clean}
+			found[key] = partition.SalvageConfig{FS: r.disk, MayLackTail: !r.clean}
 		}
 	}
 	if gaps && !r.clean {
@@ -305,7 +313,7 @@ func (r *repair) apply() error {
 	}
 
 	for _, key := range slices.SortedFunc(maps.Keys(r.own), logdir.Key.Compare) {
-		if err := errors.Join(r.own[key].Apply(r.aside(partitionName(key))), r.ctx.Err()); err != nil {
+		if err := errors.Join(r.own[key].Apply(r.backupPath(partitionName(key))), r.ctx.Err()); err != nil {
 			return fmt.Errorf("%s: %w", r.label(key), err)
 		}
 	}
@@ -316,13 +324,13 @@ func (r *repair) apply() error {
 		}
 	}
 	if r.journal != nil && len(r.journal.Damage)+len(r.packed) > 0 {
-		if err := r.journal.Commit(r.aside(packfs.JournalDir)); err != nil {
+		if err := r.journal.Commit(r.backupPath(packfs.JournalDir)); err != nil {
 			return err
 		}
 	}
 
 	for _, name := range r.discard {
-		if err := vfs.Rename(r.disk, r.path(name), r.aside("")(name)); err != nil {
+		if err := vfs.Rename(r.disk, r.path(name), r.backupPath("")(name)); err != nil {
 			return err
 		}
 	}
@@ -332,9 +340,9 @@ func (r *repair) apply() error {
 	return logdir.WriteConsent(r.disk, r.root, r.consent)
 }
 
-// aside returns the function that names the copies of a directory's files. The names are flat and have a suffix, so
-// that no check takes the copies for a log.
-func (r *repair) aside(dir string) func(name string) string {
+// backupPath returns the function that names the copies of a directory's files. The names are flat and have a suffix,
+// so that no check takes the copies for a log.
+func (r *repair) backupPath(dir string) func(name string) string {
 	return func(name string) string {
 		return filepath.Join(r.Aside, strings.ReplaceAll(path.Join(dir, name), "/", ".")+".orig")
 	}

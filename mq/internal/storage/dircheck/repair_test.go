@@ -314,7 +314,8 @@ func TestRepairSurvivesCrashes(t *testing.T) {
 	}
 }
 
-// A broker that has run on the damaged files has marked them, or given their partition up. The repair ends both.
+// A broker that has run on the damaged files has recorded the damage, or has taken the partition offline. The repair
+// undoes both.
 func TestRepairAfterAStartOnDamagedFiles(t *testing.T) {
 	for _, s := range shapes {
 		h := write(t, s)

@@ -13,7 +13,7 @@ import (
 //
 //  1. A start compares the files with the present boot and mount. Where the system names no boot, they never match.
 //  2. If they differ, the broker leaves the ISRs of its relaxed topics. Then NoteBoot writes the files.
-//  3. After a failed write, Distrust removes the file boot.
+//  3. After a failed write, NoteFailedWrite removes the file boot.
 
 // bootBytesMax bounds the files boot and mount when they are read.
 const bootBytesMax = 1 << 10
@@ -27,20 +27,20 @@ func (d *Dir) loadBoot() {
 	sameBoot := len(boot) > 0 && string(boot) == vfs.Boot(d.fs)
 	sameMount := unnamed || (err == nil && string(mounted) == d.mount)
 	d.survived = sameBoot && sameMount
-	d.noted = d.survived && string(mounted) == d.mount
+	d.bootRecorded = d.survived && string(mounted) == d.mount
 }
 
-// Survived reports whether all that the last process wrote is there, synced or not: since then the machine has not
-// gone down, and the disk has neither failed nor been mounted anew.
-func (d *Dir) Survived() bool { return d.survived }
+// PageCacheSurvived reports whether all that the last process wrote is there, synced or not: since then the machine has
+// not gone down, and the disk has neither failed nor been mounted anew.
+func (d *Dir) PageCacheSurvived() bool { return d.survived }
 
-// NoteBoot records durably the boot during which partitions are written from now on. It must come before their first
-// record, and after the broker has left the ISRs that it has to leave because of the last boot: until then, a new start
-// must find the old boot.
+// NoteBoot records durably the boot during which partitions are written from now on. The broker calls it before the
+// first append, but after it has left the ISRs of the replicas that may have lost records. If it crashes before that,
+// the next start must find the old boot and leave them.
 func (d *Dir) NoteBoot() error {
 	boot := vfs.Boot(d.fs)
 	switch {
-	case d.noted:
+	case d.bootRecorded:
 		return nil
 	case boot == "":
 		return d.forgetBoot()
@@ -68,9 +68,9 @@ func (d *Dir) noteMount() error {
 	return nil
 }
 
-// Distrust records that a write or sync has failed. The system may still show the data that it could not write, and
-// drop it later, even while the machine runs. So the next start behaves as if the machine had gone down.
-func (d *Dir) Distrust() error {
+// NoteFailedWrite records that a write or sync has failed. The system may still show the data that it could not write,
+// and drop it later, even while the machine runs. So the next start behaves as if the machine had gone down.
+func (d *Dir) NoteFailedWrite() error {
 	d.ProbeSoon()
 	if d.failed.Swap(true) {
 		return nil

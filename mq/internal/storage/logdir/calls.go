@@ -27,8 +27,9 @@ type watchedDisk struct {
 	shared bool
 }
 
-// kind returns the counter for the calls that concern a name. Calls that move many bytes count as other regardless.
-func (d watchedDisk) kind(name string) *stall.Detector {
+// detectorFor returns the counter for the calls that concern a name. Calls that move many bytes count as other
+// regardless.
+func (d watchedDisk) detectorFor(name string) *stall.Detector {
 	c := d.condition
 	rest, inside := strings.CutPrefix(filepath.ToSlash(name), c.root)
 	if inside && !strings.HasPrefix(rest, topicsDir) && !strings.HasPrefix(rest, probeFile) {
@@ -43,7 +44,7 @@ func (d watchedDisk) Unwrap() vfs.FS { return d.disk }
 func (d watchedDisk) Boot() string { return vfs.Boot(d.disk) }
 
 func (d watchedDisk) OpenFile(name string, flag int, perm fs.FileMode) (vfs.File, error) {
-	defer d.kind(name).Begin().End()
+	defer d.detectorFor(name).Begin().End()
 	if d.condition.fenced.Load() {
 		return nil, ErrOffline
 	}
@@ -51,7 +52,7 @@ func (d watchedDisk) OpenFile(name string, flag int, perm fs.FileMode) (vfs.File
 	if err != nil {
 		return nil, err
 	}
-	watched := &watchedFile{file: f, kind: d.kind(name), other: &d.condition.other}
+	watched := &watchedFile{file: f, kind: d.detectorFor(name), other: &d.condition.other}
 	if d.shared {
 		watched.unsynced.Store(bulkBytes)
 	}
@@ -59,7 +60,7 @@ func (d watchedDisk) OpenFile(name string, flag int, perm fs.FileMode) (vfs.File
 }
 
 func (d watchedDisk) Rename(oldName, newName string) error {
-	defer d.kind(newName).Begin().End()
+	defer d.detectorFor(newName).Begin().End()
 	if d.condition.fenced.Load() {
 		return ErrOffline
 	}
@@ -75,12 +76,12 @@ func (d watchedDisk) Remove(name string) error {
 }
 
 func (d watchedDisk) ReadDir(name string) ([]string, error) {
-	defer d.kind(name).Begin().End()
+	defer d.detectorFor(name).Begin().End()
 	return d.disk.ReadDir(name)
 }
 
 func (d watchedDisk) MkdirAll(name string, perm fs.FileMode) error {
-	defer d.kind(name).Begin().End()
+	defer d.detectorFor(name).Begin().End()
 	if d.condition.fenced.Load() {
 		return ErrOffline
 	}
@@ -88,7 +89,7 @@ func (d watchedDisk) MkdirAll(name string, perm fs.FileMode) error {
 }
 
 func (d watchedDisk) SyncDir(name string) error {
-	kind := d.kind(name)
+	kind := d.detectorFor(name)
 	if d.shared {
 		kind = &d.condition.other
 	}

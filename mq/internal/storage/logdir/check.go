@@ -11,7 +11,7 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// Owner is what a data directory says about itself.
+// Owner is the part of a data directory's identity file that names the directory and its cluster.
 type Owner struct {
 	Directory zklayout.ID
 	Cluster   string // empty before the first session
@@ -31,7 +31,8 @@ func ReadOwner(disk vfs.FS, dir string) (Owner, error) {
 	return Owner{id.Directory, id.Cluster}, nil
 }
 
-// CheckOwnFiles returns the damage in those files of a stopped broker's directory that only its start can mend.
+// CheckOwnFiles checks a stopped broker's lists of moves and of relaxed topics. Only a starting broker can rewrite
+// those.
 func CheckOwnFiles(disk vfs.FS, dir string) (damage []error) {
 	check := func(name string, bytesMax int64, decode func([]byte) error) {
 		data, err := vfs.ReadFile(disk, path.Join(dir, name), bytesMax)

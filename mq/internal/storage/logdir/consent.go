@@ -45,9 +45,9 @@ func WriteConsent(disk vfs.FS, dir string, c Consent) error {
 	return vfs.WriteFile(disk, path.Join(dir, consentFile), data)
 }
 
-// Trusts reports whether a repair has allowed this start to serve a replica as it is.
-func (set *Set) Trusts(key Key) bool {
-	d := set.Place(key)
+// HasConsent reports whether a repair has allowed this start to serve a replica as it is.
+func (set *Set) HasConsent(key Key) bool {
+	d := set.LastHome(key)
 	return d != nil && d.consent.Trust
 }
 

@@ -20,7 +20,18 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// damagedSuffix follows the name of a partition's directory once that is set aside. Such a directory, even an empty
+// A repair replaces a replica's damaged files with a new copy from the leader, but those files may hold the only copy
+// of some records. Invariant: they stay on the disk until the new copy has been verified.
+//
+//  1. Quarantine renames the replica's directory N to N.damaged, and creates an empty replica in its place.
+//  2. While the replica is copied anew, the repair reads the intact batches of the old files through OpenDamaged.
+//  3. RemoveDamaged deletes the old files. If they have records that no other file has, KeepDamaged first renames them
+//     to N.kept-TIME.
+//
+// A small partition may have no directory, because it is packed into a journal that many share (package packfs). If
+// that journal is damaged, N.damaged is empty, and the journal serves as the old files until DiscardJournal.
+
+// damagedSuffix follows the name of a partition's directory once that is quarantined. Such a directory, even an empty
 // one, says that the replica beside it is a new copy which has not been verified.
 const damagedSuffix = ".damaged"
 
@@ -30,27 +41,27 @@ const KeptInfix = ".kept-"
 // RepairAdvice returns the command that lists the directory's damage, and keeps what is intact.
 func (d *Dir) RepairAdvice() string { return "vivarium repair " + d.dir }
 
-// DamagedDir returns the path at which a replica's damaged files are set aside.
+// DamagedDir returns the path at which a replica's damaged files are quarantined.
 func (d *Dir) DamagedDir(key Key) string { return d.PartitionDir(key) + damagedSuffix }
 
-// HasSetAside reports whether a replica's damaged files are set aside.
-func (d *Dir) HasSetAside(key Key) bool {
-	d.kept.Lock()
-	defer d.kept.Unlock()
-	return d.kept.setAside[key]
+// HasQuarantined reports whether a replica's damaged files are quarantined.
+func (d *Dir) HasQuarantined(key Key) bool {
+	d.updates.Lock()
+	defer d.updates.Unlock()
+	return d.updates.quarantined[key]
 }
 
-func (d *Dir) noteSetAside(key Key, has bool) {
-	d.kept.Lock()
-	defer d.kept.Unlock()
-	delete(d.kept.setAside, key)
+func (d *Dir) noteQuarantined(key Key, has bool) {
+	d.updates.Lock()
+	defer d.updates.Unlock()
+	delete(d.updates.quarantined, key)
 	if has {
-		d.kept.setAside[key] = true
+		d.updates.quarantined[key] = true
 	}
 }
 
-// OpenDamaged returns a reader of a replica's files that are set aside. If the replica had no files of its own, it
-// reads them from the damaged journal.
+// OpenDamaged returns a reader of a replica's quarantined files. If the replica had no files of its own, it reads them
+// from the damaged journal.
 func (d *Dir) OpenDamaged(key Key) (*damagedlog.Reader, error) {
 	if !d.damagedInJournal(key) {
 		return damagedlog.Open(d.disk, d.DamagedDir(key)), nil
@@ -59,7 +70,8 @@ func (d *Dir) OpenDamaged(key Key) (*damagedlog.Reader, error) {
 	d.salvaging <- struct{}{}
 	defer func() { <-d.salvaging }()
 	if d.salvaged == nil {
-		// No directory has this marker file, so the result includes the partitions that have a new copy by now.
+		// Salvage skips each partition whose directory on the disk has the marker file. A name that no file has turns
+		// that off, so the result includes the partitions that have a new copy by now.
 		whole, err := packfs.Salvage(packfs.Config{Disk: d.disk, Root: d.name(topicsDir), MarkerFile: damagedSuffix})
 		switch {
 		case err == nil:
@@ -73,14 +85,15 @@ func (d *Dir) OpenDamaged(key Key) (*damagedlog.Reader, error) {
 	return damagedlog.Open(d.salvaged, d.PartitionDir(key)), nil
 }
 
+// damagedInJournal reports whether a replica's old files are in the damaged journal, and not in its quarantine.
 func (d *Dir) damagedInJournal(key Key) bool {
 	names, _ := d.disk.ReadDir(d.DamagedDir(key))
 	return d.JournalDamaged() && !slices.Contains(names, partition.LogDir)
 }
 
-// KeepDamaged renames the files that are set aside, so that they stay until their topic is deleted, and returns the new
-// path. If they are in the damaged journal, which will be deleted, it copies the tail from old to that path. It closes
-// old.
+// KeepDamaged renames a replica's quarantined files, so that they stay until their topic is deleted, and returns the
+// new path. old is the reader of those files, which KeepDamaged closes. A damaged journal will be deleted, so if the
+// files are in one, KeepDamaged copies the records in tail to the new path.
 func (d *Dir) KeepDamaged(key Key, old *damagedlog.Reader, tail setaside.Tail) (string, error) {
 	from, to := d.DamagedDir(key), d.PartitionDir(key)+KeptInfix+strconv.FormatInt(time.Now().UnixMilli(), 10)
 	if d.damagedInJournal(key) {
@@ -103,14 +116,14 @@ func (d *Dir) removeKept(topic zklayout.ID) error {
 	}
 	for _, name := range names {
 		if err == nil && strings.Contains(name, KeptInfix) {
-			err = d.removeOld(d.name(topicsDir, topic.String(), name))
+			err = d.removeQuarantine(d.name(topicsDir, topic.String(), name))
 		}
 	}
 	return err
 }
 
-// removeOld deletes a directory of damaged files.
-func (d *Dir) removeOld(dir string) error {
+// removeQuarantine deletes a directory of damaged files.
+func (d *Dir) removeQuarantine(dir string) error {
 	if names, _ := d.disk.ReadDir(dir); slices.Contains(names, setaside.DirName) {
 		if err := partition.Remove(d.disk, path.Join(dir, setaside.DirName)); err != nil {
 			return err
@@ -122,7 +135,7 @@ func (d *Dir) removeOld(dir string) error {
 // StoredBytes returns about how much space a replica's files take, without opening its log.
 func (d *Dir) StoredBytes(key Key) int64 { return logBytes(d.fs, d.PartitionDir(key)) }
 
-// DamagedBytes is StoredBytes for the files that are set aside.
+// DamagedBytes returns about how much space a replica's quarantined files take.
 func (d *Dir) DamagedBytes(key Key) int64 { return logBytes(d.disk, d.DamagedDir(key)) }
 
 func logBytes(fsys vfs.FS, partitionDir string) (total int64) {
@@ -138,49 +151,63 @@ func logBytes(fsys vfs.FS, partitionDir string) (total int64) {
 	return total
 }
 
-// SetAside moves the files of a closed replica out of the way, and leaves the replica empty. After a crash, either the
-// old files are still in place, or the set-aside directory exists and marks the replica as a new copy.
+// Quarantine moves the files of a closed replica out of the way, and leaves the replica empty. After a crash, either
+// the old files are still in place, or the quarantine exists and shows that the replica is a new copy.
 //
 // Only a replica's first files are kept. If the new copy turns out to be damaged as well, it is deleted: it holds only
 // what the leader has sent, and a disk that damages every copy would otherwise fill up with them.
-func (d *Dir) SetAside(key Key) error {
+func (d *Dir) Quarantine(key Key) error {
 	from, to := d.PartitionDir(key), d.DamagedDir(key)
 	_, err := d.disk.ReadDir(to)
-	again := err == nil
-	if errors.Is(err, fs.ErrNotExist) {
-		err = nil
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	alreadyQuarantined := err == nil
+
+	// Only a directory on the disk can be renamed. A packed one cannot be unpacked if it lacks its marker file.
+	if packed := d.pack.Find(from); packed != nil {
+		err := packed.Unpack()
+		if errors.Is(err, fs.ErrNotExist) {
+			err = partition.Remove(d.fs, from)
+		}
+		if err != nil {
+			return err
+		}
 	}
 
-	if packed := d.pack.Find(from); packed != nil && packed.Unpack() != nil { // it lacks its marker file
-		err = partition.Remove(d.fs, from)
-	}
-	switch {
-	case err != nil:
-	case again:
+	if alreadyQuarantined {
 		err = d.removeFiles(key)
-	default:
-		if err = d.fs.Rename(from, to); errors.Is(err, fs.ErrNotExist) {
-			err = vfs.MakeDir(d.fs, to)
-		} else if err == nil {
-			err = vfs.SyncDir(d.fs, path.Dir(to))
-		}
+	} else {
+		err = d.renameOrCreate(from, to)
 	}
 	if err != nil {
 		return err
 	}
 
-	d.noteSetAside(key, true)
+	d.noteQuarantined(key, true)
 	return partition.Create(d.LogConfig(key))
 }
 
-// RemoveDamaged deletes the files of a replica that are set aside, if there are any.
+// renameOrCreate durably renames a directory. If from does not exist, it creates to as an empty directory.
+func (d *Dir) renameOrCreate(from, to string) error {
+	err := d.fs.Rename(from, to)
+	if errors.Is(err, fs.ErrNotExist) {
+		return vfs.MakeDir(d.fs, to)
+	}
+	if err != nil {
+		return err
+	}
+	return vfs.SyncDir(d.fs, path.Dir(to))
+}
+
+// RemoveDamaged deletes a replica's quarantined files, if there are any.
 func (d *Dir) RemoveDamaged(key Key) error {
 	if _, err := d.disk.ReadDir(d.DamagedDir(key)); !errors.Is(err, fs.ErrNotExist) {
-		if err := d.removeOld(d.DamagedDir(key)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := d.removeQuarantine(d.DamagedDir(key)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 	}
-	d.noteSetAside(key, false)
+	d.noteQuarantined(key, false)
 	return nil
 }
 
@@ -188,7 +215,7 @@ func (d *Dir) RemoveDamaged(key Key) error {
 // DiscardJournal, only partitions with directories of their own can be opened.
 func (d *Dir) JournalDamaged() bool { return partition.IsDamage(d.pack.Err()) }
 
-// InJournal reports whether a replica cannot be opened because it may be in a journal that cannot be read.
+// InJournal reports whether err comes from an unreadable journal of packed partitions, which may hold the replica.
 func InJournal(err error) bool { return errors.As(err, new(*packfs.JournalError)) }
 
 // CreateBesideJournal gives a replica that is new to this broker a directory of its own, if the journal is damaged.
@@ -219,16 +246,17 @@ func (set *Set) DiscardJournal(d *Dir) error {
 	return nil
 }
 
-// Place returns the directory that a replica lives in, or nil. Unlike Home, it also returns a directory that is
+// LastHome returns the directory that a replica lives in, or nil. Unlike Home, it also returns a directory that is
 // offline.
-func (set *Set) Place(key Key) *Dir {
+func (set *Set) LastHome(key Key) *Dir {
 	set.mu.Lock()
 	defer set.mu.Unlock()
 	return set.mu.homes[key]
 }
 
-// Admit lets Home succeed for a replica that a damaged journal has hidden, once it has a directory of its own.
-func (set *Set) Admit(key Key) {
+// AllowNewCopy lets Home succeed again for a replica that was refused because of a damaged journal. The replica must
+// have a directory of its own by now.
+func (set *Set) AllowNewCopy(key Key) {
 	set.mu.Lock()
 	defer set.mu.Unlock()
 	if partition.IsDamage(set.mu.refused[key]) {

@@ -34,7 +34,7 @@ const (
 	lockFile     = "lock"
 	identityFile = "broker.json"
 	cleanFile    = "clean"   // exists only between a graceful end and the next start
-	bootFile     = "boot"    // the boot of the machine during which partitions are written; see Survived
+	bootFile     = "boot"    // the boot of the machine during which partitions are written; see PageCacheSurvived
 	mountFile    = "mount"   // likewise, the mount of the file system
 	relaxedFile  = "relaxed" // see relaxedTopics
 	offsetsFile  = "offsets" // high watermarks
@@ -54,25 +54,25 @@ type Dir struct {
 	lock       io.Closer // nil if it could not be opened
 	id         identity
 	log        *slog.Logger
-	// lostID is set while the identity file is damaged, and id is not the directory's yet.
+	// lostID is set while the identity file is damaged. id is only provisional meanwhile.
 	lostID atomic.Pointer[lostIdentity]
 	disk   vfs.FS // fs without the packed partitions
 	// clean says that the broker ended gracefully last time.
-	clean      bool
-	survived   bool
-	lockID     string // see mountid.File; empty unless the disk is the operating system's
-	mount      string // see mountid.ID
-	noted      bool   // the files boot and mount are up to date
-	aside      *setaside.Store
-	flusher    *wal.Flusher
-	unshared   vfs.FS      // fs without shared, for test writes
-	shared     *bulkio.FS  // the layer below fs, on the operating system's disk
-	pack       *packfs.FS  // the same as fs; nil if partitions are never packed
-	packs      atomic.Bool // the identity file has packedVersion
-	shouldPack func() bool // reports whether new partitions are to be packed
-	relaxed    relaxedTopics
-	stages     stages
-	reserve    *dirReserve
+	clean        bool
+	survived     bool
+	lockID       string // see mountid.File; empty unless the disk is the operating system's
+	mount        string // see mountid.ID
+	bootRecorded bool   // the files boot and mount are up to date
+	aside        *setaside.Store
+	flusher      *wal.Flusher
+	unshared     vfs.FS      // fs without the layer that shares syncs, for test writes
+	shared       *bulkio.FS  // the layer below fs, on the operating system's disk
+	pack         *packfs.FS  // the same as fs; nil if partitions are never packed
+	packs        atomic.Bool // the identity file has packedVersion
+	shouldPack   func() bool // reports whether new partitions are to be packed
+	relaxed      relaxedTopics
+	stages       stages
+	reserve      *dirReserve
 	// As of the start: the saved high watermarks and names, a repair's consent, and the replicas that had files.
 	watermarks map[Key]int64
 	names      map[zklayout.ID]string
@@ -80,11 +80,11 @@ type Dir struct {
 	found      map[Key]bool
 	unlisted   map[zklayout.ID]error // topics whose directories could not be read then
 	saving     chan struct{}         // held while high watermarks or the version are saved
-	// kept is what repairs have changed since the start.
-	kept struct {
+	// updates holds what has changed since the start. Its watermarks override those above.
+	updates struct {
 		sync.Mutex
-		watermarks map[Key]int64
-		setAside   map[Key]bool // the replicas whose damaged files are set aside
+		watermarks  map[Key]int64
+		quarantined map[Key]bool // the replicas whose damaged files are quarantined
 	}
 	savedNames string // the content of namesFile; guarded by saving
 	// salvaged is what is intact in a damaged journal, once a repair has asked for it. salvaging guards it.
@@ -114,7 +114,7 @@ func (k Key) Compare(other Key) int {
 	return cmp.Or(slices.Compare(k.Topic[:], other.Topic[:]), cmp.Compare(k.Index, other.Index))
 }
 
-// errForeign marks a directory of another broker.
+// errForeign is the error for a directory of another broker.
 var errForeign = errors.New("belongs to broker")
 
 func newDir(disk vfs.FS, dir string) *Dir {
@@ -122,7 +122,7 @@ func newDir(disk vfs.FS, dir string) *Dir {
 	d.probing, d.log = make(chan struct{}, 1), slog.New(slog.DiscardHandler)
 	d.watermarks, d.found, d.unlisted = map[Key]int64{}, map[Key]bool{}, map[zklayout.ID]error{}
 	d.configured, d.salvaging, d.deleted = dir, make(chan struct{}, 1), map[zklayout.ID]bool{}
-	d.kept.watermarks, d.kept.setAside = map[Key]int64{}, map[Key]bool{}
+	d.updates.watermarks, d.updates.quarantined = map[Key]int64{}, map[Key]bool{}
 	if abs, err := filepath.Abs(dir); err == nil && disk == vfs.OS {
 		d.label = abs
 	}
@@ -216,7 +216,7 @@ func (d *Dir) name(elem ...string) string {
 	return path.Join(append([]string{d.dir}, elem...)...)
 }
 
-// load reads the directory's own files. It removes the clean mark at once, so that only a graceful end leaves one.
+// load reads the directory's own files. It removes the file clean at once, so that only a graceful end leaves one.
 func (d *Dir) load(broker int32, fresh zklayout.ID) error {
 	isNew, err := d.loadIdentity(identity{Version: 1, Broker: broker, Directory: fresh})
 	if err != nil {

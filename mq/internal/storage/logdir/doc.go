@@ -3,10 +3,10 @@
 // belong to package partition.
 //
 // A [Set] owns the assignment of replicas to directories. A [Dir] owns its lock, its flusher and the small files beside
-// the topics (identity, clean mark, boot, relaxed topics, moves, high watermarks, reserve, scrub position). If one of
-// those is damaged, the start assumes the worst that it could have said. Only the cluster or an operator's repair can
-// confirm a damaged identity (identity.go, consent.go). damage.go sets damaged replicas aside, and forgotten.go finds
-// the topics that the ensemble has lost.
+// the topics (identity, clean shutdown, boot, relaxed topics, moves, high watermarks, reserve, scrub position). If one
+// of those is damaged, the start assumes the content under which it trusts the replicas least. Only the cluster or an
+// operator's repair can confirm a damaged identity (identity.go, consent.go). damage.go quarantines damaged replicas,
+// and forgotten.go finds the topics that the ensemble has lost.
 //
 // The package starts no goroutine except the flusher's. Its user runs [Dir.Watch] and [Dir.WatchSpace], and calls
 // [Dir.Tick]. A directory that has gone offline comes back as a new Dir (return.go).

@@ -63,7 +63,7 @@ func FindForgotten(stored, listed iter.Seq[Key], names map[zklayout.ID]string, k
 	})
 }
 
-// Forgotten is FindForgotten for what the directories had when they were opened.
+// Forgotten returns the topics that the directories had when they were opened, and that the ensemble lacks.
 func (set *Set) Forgotten(known func(zklayout.ID) int) []Forgotten {
 	var stored, listed []Key
 	names := map[zklayout.ID]string{}

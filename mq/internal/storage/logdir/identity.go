@@ -28,7 +28,7 @@ import (
 // identityBytesMax bounds the identity file when it is read.
 const identityBytesMax = 64 << 10
 
-// ErrIdentityDamaged marks an identity file that is not as a broker wrote it.
+// ErrIdentityDamaged is the error for an identity file that is not as a broker wrote it.
 var ErrIdentityDamaged = errors.New(identityFile + " is damaged")
 
 // identity says which broker and cluster a data directory belongs to. The cluster's id is added once it is known.
@@ -54,7 +54,7 @@ func decodeIdentity(data []byte) (identity, error) {
 	return id, err
 }
 
-// decodeOwner is decodeIdentity for a caller that needs only the broker's id.
+// decodeOwner is like decodeIdentity, but accepts a file without a directory id.
 func decodeOwner(data []byte) (id identity, err error) {
 	id.Broker = -1
 	switch err := json.Unmarshal(data, &id); {
@@ -128,8 +128,8 @@ func (d *Dir) writeIdentity() error {
 //
 // If the damaged file still contains the id of a registered directory, the directory keeps that id. Otherwise it
 // becomes a new directory, whose contents are not trusted. That needs a Consent if no registered directory is absent,
-// or if needed names a partition that no other broker has in sync.
-func (set *Set) MendIdentities(former []zklayout.Directory, needed func() string) error {
+// or if lastCopy names a partition that no other broker has in sync.
+func (set *Set) MendIdentities(former []zklayout.Directory, lastCopy func() string) error {
 	for _, d := range set.Online() {
 		lost := d.lostID.Load()
 		if lost == nil {
@@ -149,8 +149,8 @@ func (set *Set) MendIdentities(former []zklayout.Directory, needed func() string
 			outcome = "a repair has vouched for the directory"
 		case len(absent) == 0:
 			obstacle = "this cluster misses no directory of this broker"
-		case needed() != "":
-			obstacle = "no other broker has " + needed() + " in sync"
+		case lastCopy() != "":
+			obstacle = "no other broker has " + lastCopy() + " in sync"
 		}
 
 		if obstacle != "" {

@@ -35,7 +35,7 @@ func (d *Dir) openPack(cfg *brokercfg.Config) {
 	}
 }
 
-// syncAll is packfs.Config.SyncAll. It counts as a call of the disk, like the syncs that it replaces.
+// syncAll implements packfs.Config.SyncAll. The stall detector counts it, like the syncs that it replaces.
 func (d *Dir) syncAll(dir string, syncs int) bool {
 	defer d.condition.other.Begin().End()
 	return d.shared != nil && d.shared.SyncAll(dir, syncs)
@@ -66,7 +66,8 @@ func (d *Dir) logs() vfs.FS {
 	return belowTopics{d.fs, filepath.Clean(d.dir)}
 }
 
-// belowTopics spares each new partition a sync of the data directory, in which topicsDir is durable already.
+// belowTopics is a file system that skips syncs of the data directory itself. Each new partition would ask for one,
+// although topicsDir is durable there already.
 type belowTopics struct {
 	vfs.FS
 	dir string

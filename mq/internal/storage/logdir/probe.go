@@ -24,10 +24,11 @@ func (d *Dir) Failure() error {
 	return nil
 }
 
-// ProbeSoon makes Watch and Tick find out whether an operation failed because of one file or of the whole directory.
+// ProbeSoon asks for a test write after an operation has failed. That shows whether one file or the whole directory is
+// at fault.
 func (d *Dir) ProbeSoon() {
 	wake.Up(d.probeWanted)
-	d.condition.suspect.Store(true)
+	d.condition.errorSeen.Store(true)
 }
 
 // Watch takes the directory offline when it fails, and returns the reason, or nil when ctx ends. A lack of space or of
@@ -56,7 +57,8 @@ func (d *Dir) Watch(ctx context.Context) error {
 	}
 }
 
-// AwaitFailure is Watch for a broker's only directory, which goes offline only by Vanished.
+// AwaitFailure replaces Watch for a broker's only directory. It makes no checks, and returns the failure once Vanished
+// has taken the directory offline.
 func (d *Dir) AwaitFailure(ctx context.Context) error {
 	for d.Failure() == nil {
 		select {

@@ -171,7 +171,7 @@ func (set *Set) ForgetRelaxed(topics []zklayout.ID) error {
 	return set.Each(func(d *Dir) error { return d.relaxed.forget(topics) })
 }
 
-// ForgetLostRelaxed clears the notes of the directories that have not survived. The caller has taken the replicas of
+// ForgetLostRelaxed empties the list in each directory whose page cache was lost. The caller has taken the replicas of
 // those topics out of their ISRs.
 func (set *Set) ForgetLostRelaxed() error {
 	return set.Each(func(d *Dir) error {

@@ -82,11 +82,11 @@ func (d *Dir) WatchSpace(ctx context.Context, freeSpace func()) {
 }
 
 // guard returns a view of the reserve's disk whose operations draw on it.
-func (r *dirReserve) guard(disk vfs.FS) vfs.FS { return r.Guard(disk, keptFrom) }
+func (r *dirReserve) guard(disk vfs.FS) vfs.FS { return r.Guard(disk, reserveToLeave) }
 
-// keptFrom returns how much of the reserve a write must leave. Small writes to segments may use half of it. Offset
-// commits and markers are small, so groups can keep reading from a full disk.
-func keptFrom(name string, bytes int) int64 {
+// reserveToLeave returns how much of the reserve a write must leave. Small writes to segments may use half of it.
+// Offset commits and markers are small, so groups can keep reading from a full disk.
+func reserveToLeave(name string, bytes int) int64 {
 	switch {
 	case bytes == 0 || !reserve.IsSegment(name):
 		return 0

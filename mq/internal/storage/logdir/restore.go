@@ -14,10 +14,10 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// restoringFile marks a directory that a restore has not finished. No broker starts on it.
+// restoringFile exists in a directory until its restore has finished. No broker starts on such a directory.
 const restoringFile = "restoring"
 
-// refuseUnfinished returns an error if a directory has the mark of a restore.
+// refuseUnfinished returns an error if a directory has the restoringFile.
 func refuseUnfinished(disk vfs.FS, dir string) error {
 	if names, _ := disk.ReadDir(dir); slices.Contains(names, restoringFile) {
 		return fmt.Errorf("%s is of a restore that has not finished: empty the directory above it, and restore again", dir)
@@ -28,7 +28,7 @@ func refuseUnfinished(disk vfs.FS, dir string) error {
 // Restoring is a data directory that a restore fills.
 type Restoring struct{ d *Dir }
 
-// BeginRestore creates a directory, or takes an empty one, and marks it until Commit or Discard.
+// BeginRestore creates a directory, or takes an empty one, and puts the restoringFile into it until Commit or Discard.
 func BeginRestore(disk vfs.FS, dir string, flusher *wal.Flusher) (*Restoring, error) {
 	d := newDir(disk, dir)
 	d.flusher = flusher
@@ -39,18 +39,18 @@ func BeginRestore(disk vfs.FS, dir string, flusher *wal.Flusher) (*Restoring, er
 		return nil, errors.Join(err, fmt.Errorf("%s is not empty", dir))
 	}
 
-	mark, err := disk.OpenFile(d.name(restoringFile), os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
+	file, err := disk.OpenFile(d.name(restoringFile), os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return nil, err
 	}
 	r := &Restoring{d}
-	if err := errors.Join(mark.Sync(), mark.Close(), vfs.SyncDir(disk, dir)); err != nil {
+	if err := errors.Join(file.Sync(), file.Close(), vfs.SyncDir(disk, dir)); err != nil {
 		return nil, errors.Join(err, r.Discard())
 	}
 	return r, nil
 }
 
-// LogConfig is Dir.LogConfig.
+// LogConfig returns the part of a log's configuration that says where it is stored.
 func (r *Restoring) LogConfig(key Key) partition.Config { return r.d.LogConfig(key) }
 
 // RemoveLogs removes all partitions, whose logs are closed.
@@ -68,10 +68,10 @@ func (r *Restoring) Finish(broker int32, id zklayout.ID, cluster string, ends []
 	)
 }
 
-// Commit removes the mark.
+// Commit removes the restoringFile, so that a broker may start.
 func (r *Restoring) Commit() error { return vfs.Remove(r.d.fs, r.d.name(restoringFile)) }
 
-// Discard removes the directory, and the mark only when all else is durably gone.
+// Discard removes the directory. The restoringFile goes last, when all other files are durably gone.
 func (r *Restoring) Discard() error {
 	d := r.d
 	names, err := d.fs.ReadDir(d.dir)

@@ -12,12 +12,17 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// A Dir that has gone offline stays offline. When its disk works again, a new Dir takes its place in the Set.
-// Invariant: only a directory that the broker's registration lists can return, since that registration does not change.
+// A data directory whose disk works again returns without a restart, as a new Dir that replaces the offline one.
+// Meanwhile it may have lost writes, or have been replaced by an older copy. Invariant: only a directory whose id the
+// broker has registered in ZooKeeper can return, and its replicas are trusted no more than after a restart.
 //
 //  1. Fence and Retire end all use of the old Dir.
 //  2. Reopen checks the identity at the path, and opens the directory as a start would.
-//  3. The caller takes the replicas that Judge distrusts out of their ISRs, and calls Commit.
+//  3. Judge says for each replica which records it may have lost. The caller takes those replicas out of their ISRs.
+//  4. Commit puts the new Dir into the Set.
+//
+// If the directory failed while in use, the Set knows which replicas lived there. If it has been offline since the
+// start (it is not "scanned"), any replica that the start found nowhere may live there.
 
 // ErrUnknown says that a path leads to a data directory which is not the one that the broker misses.
 var ErrUnknown = errors.New("it is not the directory that this broker has registered: restart the broker to use it")
@@ -25,8 +30,8 @@ var ErrUnknown = errors.New("it is not the directory that this broker has regist
 // errBusy says that a call from before the failure has not returned yet.
 var errBusy = errors.New("a call of its disk still hangs")
 
-// Fence makes all later calls by path fail, also those with which a log closes. They must not reach what is at an
-// offline directory's path now: another directory, or the files of its successor.
+// Fence makes all later calls by path fail, also those with which a log closes. By now the path may lead to another
+// directory, or to files that the returned Dir uses.
 func (d *Dir) Fence() { d.condition.fenced.Store(true) }
 
 // Retire closes a directory whose logs are closed, so that its disk can be unmounted.
@@ -37,16 +42,19 @@ func (d *Dir) Retire() {
 	}
 }
 
-// Return is a directory that was offline and is open again, but not yet in use. Its user takes the replicas that Judge
-// distrusts out of their ISRs and calls Commit, or else calls Abort.
+// Return is a directory that was offline and is open again, but not yet in use. The caller ends it with Commit or
+// Abort.
 type Return struct {
 	// Dir is the successor of the offline directory.
 	Dir *Dir
 
 	set *Set
 	old *Dir
-	// These are as in Scan, and concern only the replicas that the start has not found.
-	trusted, absent, waiting bool
+
+	// These fields matter only for the replicas that the start has found nowhere.
+	trusted bool // no directory that is still absent was in use later than this one
+	absent  bool // another registered directory has not been online since the start
+	waiting bool // that other directory may still return
 }
 
 // Reopen opens the path of a retired directory again, if that leads to the same directory and takes writes (R9).
@@ -81,7 +89,7 @@ func (set *Set) Reopen(old *Dir, cluster string) (*Return, error) {
 		r.Abort()
 		return nil, err
 	}
-	r.compare()
+	r.decideTrust()
 	return r, nil
 }
 
@@ -116,8 +124,8 @@ func (set *Set) recognize(old *Dir, disk vfs.FS) (zklayout.ID, error) {
 	return id.Directory, nil
 }
 
-// compare decides how far the directory is trusted, from the registration and from what this process knows of it.
-func (r *Return) compare() {
+// decideTrust decides how far the directory is trusted, from the registration and from what this process knows of it.
+func (r *Return) decideTrust() {
 	d, set := r.Dir, r.set
 	set.mu.Lock()
 	defer set.mu.Unlock()
@@ -130,51 +138,51 @@ func (r *Return) compare() {
 	r.waiting = r.absent && slices.ContainsFunc(set.All(), func(o *Dir) bool { return o != r.old && !o.scanned })
 
 	if r.old.scanned { // the disk may have lost writes, including the removal of the file boot
-		d.survived, d.noted = false, false
+		d.survived, d.bootRecorded = false, false
 	}
-	r.old.kept.Lock()
-	defer r.old.kept.Unlock()
-	maps.Copy(d.kept.watermarks, r.old.kept.watermarks) // the evidence against an older copy (R17)
+	r.old.updates.Lock()
+	defer r.old.updates.Unlock()
+	maps.Copy(d.updates.watermarks, r.old.updates.watermarks) // they reveal a directory that has come back as an older copy (R17)
 }
 
-// Judge is like Scan.Judge, for the replicas that come back with the directory. For any other replica it reports no
-// loss.
+// Judge describes the records that a replica in the returning directory may have lost. missing is empty if it has lost
+// none, or lives elsewhere. found is the directory, if that has the replica's files and they can be trusted.
 func (r *Return) Judge(key Key) (found *Dir, missing string) {
 	r.set.mu.Lock()
 	defer r.set.mu.Unlock()
-	takes, missing := r.judgeLocked(key)
-	if takes && missing == "" && r.Dir.found[key] {
+	becomesHome, missing := r.judgeLocked(key)
+	if becomesHome && missing == "" && r.Dir.found[key] {
 		return r.Dir, ""
 	}
 	return nil, missing
 }
 
 // judgeLocked reports whether the directory becomes a replica's home, and what the replica may have lost.
-func (r *Return) judgeLocked(key Key) (takes bool, missing string) {
+func (r *Return) judgeLocked(key Key) (becomesHome bool, missing string) {
 	d, set := r.Dir, r.set
-	own := set.mu.homes[key] == r.old
-	if !own && !errors.Is(set.mu.refused[key], ErrOffline) {
+	livedHere := set.mu.homes[key] == r.old
+	if !livedHere && !errors.Is(set.mu.refused[key], ErrOffline) {
 		return false, ""
 	}
 
-	_, named := d.watermarks[key]
-	knownEmpty := named && r.trusted
-	written := func(o *Dir) bool { return o.scanned && !own && o.watermarks[key] > 0 }
+	_, listed := d.watermarks[key]
+	knownEmpty := listed && r.trusted
+	written := func(o *Dir) bool { return o.scanned && !livedHere && o.watermarks[key] > 0 }
 	moved := func(o *Dir) bool { return o.Staged()[key] == StageReady }
 	switch {
-	case d.found[key] && !own && !r.trusted:
+	case d.found[key] && !livedHere && !r.trusted:
 		return true, "what was written while the broker ran without the data directory " + d.dir
 	case d.found[key]:
 		return true, ""
-	case !own && (moved(d) || slices.ContainsFunc(set.Online(), moved)): // only a start adopts the copy of a move
+	case !livedHere && (moved(d) || slices.ContainsFunc(set.Online(), moved)): // only a start adopts the copy of a move
 		return false, ""
-	case !own && r.waiting && !knownEmpty:
+	case !livedHere && r.waiting && !knownEmpty:
 		return false, ""
 	case d.JournalDamaged():
 		return true, ""
 	case d.SavedWatermark(key) > 0 || slices.ContainsFunc(set.Online(), written):
 		return true, "everything: its files are gone from the data directory"
-	case !own && !named && r.absent:
+	case !livedHere && !listed && r.absent:
 		return true, "everything: the data directory is not the one that the broker had"
 	}
 	return true, ""
@@ -184,13 +192,13 @@ func (r *Return) judgeLocked(key Key) (takes bool, missing string) {
 func (r *Return) Abort() { r.Dir.Retire() }
 
 // Commit puts the directory in the place of the offline one. It returns the topics that were deleted meanwhile, whose
-// files the caller removes, and names the replicas of which the broker has another copy in use.
-func (r *Return) Commit() (deleted []zklayout.ID, twice error) {
+// files the caller removes, and an error that names the replicas which the broker already has in another directory.
+func (r *Return) Commit() (deleted []zklayout.ID, duplicates error) {
 	d, set := r.Dir, r.set
 	set.mu.Lock()
 	defer set.mu.Unlock()
 	for _, key := range slices.Concat(slices.Collect(maps.Keys(set.mu.homes)), slices.Collect(maps.Keys(set.mu.refused))) {
-		if takes, _ := r.judgeLocked(key); !takes {
+		if becomesHome, _ := r.judgeLocked(key); !becomesHome {
 			continue
 		}
 		if why := set.mu.refused[key]; errors.Is(why, ErrOffline) || InJournal(why) {
@@ -208,7 +216,7 @@ func (r *Return) Commit() (deleted []zklayout.ID, twice error) {
 		case home == nil:
 			set.setHomeLocked(key, d)
 		case home != d:
-			twice = errors.Join(twice, fmt.Errorf("%s is in use, and %s is not", home.PartitionDir(key), d.PartitionDir(key)))
+			duplicates = errors.Join(duplicates, fmt.Errorf("%s is in use, and %s is not", home.PartitionDir(key), d.PartitionDir(key)))
 		}
 	}
 
@@ -218,5 +226,5 @@ func (r *Return) Commit() (deleted []zklayout.ID, twice error) {
 	all := slices.Clone(set.All())
 	all[slices.Index(all, r.old)], d.scanned = d, true
 	set.all.Store(&all)
-	return slices.Collect(maps.Keys(r.old.deleted)), twice
+	return slices.Collect(maps.Keys(r.old.deleted)), duplicates
 }

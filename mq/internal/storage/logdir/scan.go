@@ -51,7 +51,7 @@ func (set *Set) Scan(former []zklayout.Directory, incarnation int64) *Scan {
 		}
 	}
 
-	s.settleLostStages()
+	s.resolveLostStages()
 	if s.waiting {
 		for _, a := range absent {
 			now = append(now, zklayout.Directory{ID: a.ID, OfflineSince: cmp.Or(a.OfflineSince, incarnation)})
@@ -76,9 +76,10 @@ func (set *Set) Scan(former []zklayout.Directory, incarnation int64) *Scan {
 	return s
 }
 
-// settleLostStages deals with the directories whose list of moves was damaged. A partition that another trusted
-// directory has as current is a leftover of a move here. If a directory is absent, any partition may be one.
-func (s *Scan) settleLostStages() {
+// resolveLostStages deals with the directories whose list of moves was damaged. If another trusted directory has the
+// same partition, the copy in the damaged directory is left over from a move. If a directory is absent, any copy may be
+// such a leftover, so none is trusted.
+func (s *Scan) resolveLostStages() {
 	for _, d := range s.online {
 		if !d.stages.lost {
 			continue
@@ -101,7 +102,7 @@ func (s *Scan) settleLostStages() {
 func (s *Scan) adoptReady() {
 	for _, d := range s.online {
 		for _, key := range d.stages.ready {
-			if !slices.ContainsFunc(s.online, func(o *Dir) bool { return (o.found[key] && !o.adopted(key)) || o.hides(key) != nil }) {
+			if !slices.ContainsFunc(s.online, func(o *Dir) bool { return (o.found[key] && !o.adopted(key)) || o.listingError(key) != nil }) {
 				d.found[key] = true
 			}
 		}
@@ -129,10 +130,12 @@ func (s *Scan) Judge(key Key) (found *Dir, missing string) {
 	return home, ""
 }
 
+// judgeUnfoundLocked handles a replica that has no files in any online directory. It chooses a home, or refuses the
+// replica while its files may be in a place that cannot be read.
 func (s *Scan) judgeUnfoundLocked(key Key) (missing string) {
 	set := s.set
 	for _, d := range s.online {
-		if err := d.hides(key); err != nil {
+		if err := d.listingError(key); err != nil {
 			if _, named := d.watermarks[key]; d.JournalDamaged() && s.waiting && !named {
 				err = ErrOffline // the replica may be in the offline directory, and a new copy here would make two
 			} else if d.JournalDamaged() {

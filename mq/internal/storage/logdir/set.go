@@ -37,8 +37,8 @@ type Set struct {
 
 	mu struct {
 		sync.Mutex
-		// homes keeps replicas that were reassigned elsewhere too: the directory's files may still name one when it
-		// comes back.
+		// homes also has the replicas that were reassigned to other brokers. If one is assigned here again, it gets its
+		// former directory, whose files may still list it.
 		homes      map[Key]*Dir
 		load       map[*Dir]int        // the number of replicas in each directory
 		refused    map[Key]error       // replicas that get no home while this process runs
@@ -92,7 +92,7 @@ func Open(cfg *brokercfg.Config, rng *rand.Rand) (*Set, error) {
 // OfflineMessage is logged when a directory goes offline.
 const OfflineMessage = "a data directory is offline with its replicas, until it works again: to replace or remove it, restart the broker"
 
-// Several reports whether the broker can go on without one of its directories.
+// Several reports whether the broker has more than one data directory, and so can go on if one fails.
 func (set *Set) Several() bool { return len(set.All()) > 1 }
 
 // Online returns the directories that have not failed.
@@ -118,7 +118,7 @@ func (set *Set) Each(do func(*Dir) error) (err error) {
 	return err
 }
 
-// Among reports whether one of the directories belongs to a registration.
+// Among reports whether a registration lists one of the online directories.
 func (set *Set) Among(all []zklayout.Directory) bool {
 	return slices.ContainsFunc(set.Online(), func(d *Dir) bool { return d.among(all) })
 }
@@ -155,6 +155,7 @@ func (set *Set) Home(key Key) (*Dir, error) {
 	return nil, ErrOffline
 }
 
+// placeLocked makes the least loaded of these directories a replica's home. It prefers the healthy ones.
 func (set *Set) placeLocked(key Key, among []*Dir) {
 	if healthy := slices.DeleteFunc(slices.Clone(among), func(d *Dir) bool { return d.Condition() != "" }); len(healthy) > 0 {
 		among = healthy
@@ -190,7 +191,7 @@ func (set *Set) Refuse(key Key, why error) {
 	set.mu.refused[key] = why
 }
 
-// IsRefused reports whether the replica is refused a home.
+// IsRefused reports whether the replica must not be opened, because it is unclear which directory has its files.
 func (set *Set) IsRefused(key Key) bool {
 	set.mu.Lock()
 	defer set.mu.Unlock()
@@ -240,7 +241,8 @@ func (set *Set) Registration() []zklayout.Directory {
 	return set.mu.registered
 }
 
-// Close unlocks the directories. An offline one is not marked clean, and its errors, already logged, are dropped.
+// Close unlocks the directories. An offline directory does not get the file clean, and its errors are dropped, since
+// they are logged already.
 func (set *Set) Close(clean bool) (err error) {
 	for _, d := range set.All() {
 		switch {
@@ -257,7 +259,7 @@ func (set *Set) Close(clean bool) (err error) {
 // All returns the directories in the order of the configuration, the offline ones too. The caller must not change it.
 func (set *Set) All() []*Dir { return *set.all.Load() }
 
-// SurvivedAmong is Among for the directories that have survived.
+// SurvivedAmong reports whether a registration lists an online directory whose page cache has survived.
 func (set *Set) SurvivedAmong(registered []zklayout.Directory) bool {
 	return slices.ContainsFunc(set.Online(), func(d *Dir) bool { return d.survived && d.among(registered) })
 }

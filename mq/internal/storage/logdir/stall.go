@@ -8,29 +8,34 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// The pauses between two test writes, in ticks: while a fault is suspected or present, and for Dir.TestSoon.
+// A disk that hangs returns no error, so the directory measures for how long its calls are outstanding. Calls that
+// appends, reads and test writes wait for are "vital"; others may be slow on a healthy disk too. Invariant: only a
+// vital call proves a stall, and only a quick test write ends it. So a slow disk does not count as recovered merely
+// because its partitions have moved away.
+//
+//  1. Any other slow call, or an error, makes Tick ask for a test write.
+//  2. The directory has stalled once a vital call has been outstanding for the limit.
+//  3. Test writes repeat until no call during one of them has taken half the limit.
+
+// The pauses between two test writes, in ticks: after a sign of a fault, and for Dir.TestSoon.
 const (
 	testTicks     = 3
 	idleTestTicks = 50
 )
 
-// condition finds out whether a directory stalls or fails.
-//
-// A directory stalls when a vital call has been outstanding for the limit. Any other slow call only causes a test
-// write, whose own calls are vital. The stall ends with a test write during which no call took half the limit. So a
-// slow disk does not count as recovered merely because its partitions have moved away.
+// condition records whether a directory stalls or fails.
 type condition struct {
 	root         string // the directory's path, with slashes and one at the end
 	vital, other stall.Detector
 
 	slow, hung, stalled, failing atomic.Bool
-	suspect, wanted              atomic.Bool // a test write is due: after an error, or for TestSoon
+	errorSeen, testWanted        atomic.Bool // a test write is due: after an error, or for TestSoon
 	testing                      atomic.Bool
 	fenced                       atomic.Bool // see Dir.Fence
 
 	// Tick owns the rest.
 	sinceTest int  // ticks since the last test write began
-	calm      bool // no call has been slow since then
+	allFast   bool // no call has been slow since then
 }
 
 // idle reports whether no call is outstanding.
@@ -39,7 +44,7 @@ func (c *condition) idle() bool { return c.vital.Idle() && c.other.Idle() }
 // watch returns a view of a disk whose calls count for the condition.
 func (c *condition) watch(disk vfs.FS) vfs.FS { return watchedDisk{disk: disk, condition: c} }
 
-// watchShared is watch for a bulkio.FS.
+// watchShared is like watch, for a disk whose syncs are shared (package bulkio).
 func (c *condition) watchShared(disk vfs.FS) vfs.FS {
 	return watchedDisk{disk: disk, condition: c, shared: true}
 }
@@ -51,7 +56,7 @@ func (d *Dir) Tick(limit int) (test bool) {
 	c := &d.condition
 	age, otherAge, slow := c.vital.Tick(), c.other.Tick(), (limit+1)/2
 	c.sinceTest++
-	c.calm = c.calm && age < slow
+	c.allFast = c.allFast && age < slow
 	c.slow.Store(age >= slow)
 	c.hung.Store(age >= limit)
 	if age >= limit {
@@ -62,17 +67,17 @@ func (d *Dir) Tick(limit int) (test bool) {
 		return false
 	}
 
-	if c.calm {
+	if c.allFast {
 		c.stalled.Store(false)
 	}
 	faulty := c.stalled.Load() || c.failing.Load()
-	urgent := faulty || c.suspect.Load() || otherAge >= slow
-	idleTestDue := c.wanted.Load() && c.sinceTest >= idleTestTicks
+	urgent := faulty || c.errorSeen.Load() || otherAge >= slow
+	idleTestDue := c.testWanted.Load() && c.sinceTest >= idleTestTicks
 	if idleTestDue || (urgent && c.sinceTest >= testTicks) {
-		c.suspect.Store(false)
-		c.wanted.Store(false)
+		c.errorSeen.Store(false)
+		c.testWanted.Store(false)
 		c.testing.Store(true)
-		c.sinceTest, c.calm = 0, true
+		c.sinceTest, c.allFast = 0, true
 		return true
 	}
 	return false
@@ -85,7 +90,7 @@ func (d *Dir) Test() {
 }
 
 // TestSoon requests a test write within a few seconds. Without it, a disk that nobody uses can hang unnoticed.
-func (d *Dir) TestSoon() { d.condition.wanted.Store(true) }
+func (d *Dir) TestSoon() { d.condition.testWanted.Store(true) }
 
 // Hung reports whether a call of the disk is overdue right now, so that another one would probably block too.
 func (d *Dir) Hung() bool { return d.condition.hung.Load() }

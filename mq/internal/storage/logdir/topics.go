@@ -32,7 +32,7 @@ func (d *Dir) listReplicas() error {
 			d.found[key] = true
 		}
 		for _, key := range damaged {
-			d.noteSetAside(key, true)
+			d.noteQuarantined(key, true)
 		}
 	}
 
@@ -42,29 +42,29 @@ func (d *Dir) listReplicas() error {
 	return d.loadStages()
 }
 
-// hides returns the error that may have kept a replica from being found here, or nil.
-func (d *Dir) hides(key Key) error {
+// listingError returns the error that may have kept a replica from being found here, or nil.
+func (d *Dir) listingError(key Key) error {
 	return errors.Join(d.pack.Err(), d.unlisted[key.Topic])
 }
 
-// PartitionsOf lists the partitions of a topic that have files here, including files that are set aside.
+// PartitionsOf lists the partitions of a topic that have files here, including quarantined files.
 func (d *Dir) PartitionsOf(topic zklayout.ID) ([]Key, error) {
 	keys, _, err := d.listTopic(topic)
 	return keys, err
 }
 
-// listTopic returns the partitions of a topic that have files here, and those of them with files set aside.
+// listTopic returns the partitions of a topic that have files here, and those of them with quarantined files.
 func (d *Dir) listTopic(topic zklayout.ID) (keys, damaged []Key, err error) {
 	names, err := d.fs.ReadDir(d.name(topicsDir, topic.String()))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, nil, err
 	}
 	for _, name := range names {
-		number, aside := strings.CutSuffix(name, damagedSuffix)
+		number, quarantined := strings.CutSuffix(name, damagedSuffix)
 		if i, err := strconv.ParseUint(number, 10, 31); err == nil {
 			key := Key{Topic: topic, Index: int32(i)}
 			keys = append(keys, key)
-			if aside {
+			if quarantined {
 				damaged = append(damaged, key)
 			}
 		}
@@ -98,7 +98,7 @@ func (d *Dir) RemoveTopicIfEmpty(topic zklayout.ID) {
 	_ = d.fs.Remove(d.name(topicsDir, topic.String()))
 }
 
-// RemovePartition deletes a partition's files, if there are any, and those that are set aside.
+// RemovePartition deletes a partition's files, if there are any, and those that are quarantined.
 func (d *Dir) RemovePartition(key Key) error {
 	if err := d.removeFiles(key); err != nil {
 		return err
@@ -106,7 +106,8 @@ func (d *Dir) RemovePartition(key Key) error {
 	return d.RemoveDamaged(key)
 }
 
-// removeFiles deletes a partition's directory. What a damaged journal has of it goes with the journal.
+// removeFiles deletes a partition's directory. If the partition is in a damaged journal, its data stays there until the
+// journal is discarded.
 func (d *Dir) removeFiles(key Key) error {
 	fsys := d.fs
 	if d.JournalDamaged() {

@@ -9,9 +9,9 @@ import (
 
 // SavedWatermark returns the replica's high watermark as the directory had it when it was opened.
 func (d *Dir) SavedWatermark(key Key) int64 {
-	d.kept.Lock()
-	defer d.kept.Unlock()
-	if hw, ok := d.kept.watermarks[key]; ok {
+	d.updates.Lock()
+	defer d.updates.Unlock()
+	if hw, ok := d.updates.watermarks[key]; ok {
 		return hw
 	}
 	return d.watermarks[key]
@@ -19,9 +19,9 @@ func (d *Dir) SavedWatermark(key Key) int64 {
 
 // KeepWatermark sets what SavedWatermark returns, for a replica that is closed to be opened again.
 func (d *Dir) KeepWatermark(key Key, hw int64) {
-	d.kept.Lock()
-	defer d.kept.Unlock()
-	d.kept.watermarks[key] = hw
+	d.updates.Lock()
+	defer d.updates.Unlock()
+	d.updates.watermarks[key] = hw
 }
 
 // SaveWatermarks replaces the file of high watermarks by what collect returns, and on success calls saved. Both run

@@ -187,7 +187,7 @@ func TestUnpackSharesItsSyncs(t *testing.T) {
 	require.NoError(t, s.f.Find("root/t/0").Unpack())
 	require.Equal(t, 1, syncs)
 	rng := rand.New(rand.NewPCG(1, 1))
-	require.NoError(t, s.f.journal.settle())
+	require.NoError(t, s.f.journal.flush())
 	holds(t, disk.CrashClone(rng), map[string]int{"root/t/0": 1}, rng, 1)
 }
 

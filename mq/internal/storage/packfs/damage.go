@@ -63,7 +63,7 @@ func (f *FS) Scrub(budget Budget) (mended, err error) {
 	case !IsDamage(err):
 		return nil, err
 	}
-	f.stale.Store(true) // if this attempt fails, or another rewrite is under way, the next Erase makes up for it
+	f.hasDeadData.Store(true) // if this attempt fails, or another rewrite is under way, the next Erase makes up for it
 	return err, f.Erase(budget)
 }
 

@@ -87,8 +87,8 @@ func (f *FS) insertLocked(name string) *Dir {
 
 func (d *Dir) path(name string) string { return d.fs.path(d.name, name) }
 
-// enter locks ioMu and returns true, unless the directory is not packed. d may be nil.
-func (d *Dir) enter() bool {
+// lockIfPacked locks ioMu and returns true, unless the directory is not packed. d may be nil.
+func (d *Dir) lockIfPacked() bool {
 	if d == nil {
 		return false
 	}
@@ -100,8 +100,8 @@ func (d *Dir) enter() bool {
 	return true
 }
 
-// leave unlocks ioMu, and trims the journal if that is due.
-func (d *Dir) leave() {
+// unlockAndTrim unlocks ioMu, and trims the journal if that is due.
+func (d *Dir) unlockAndTrim() {
 	d.ioMu.unlock()
 	d.fs.trim()
 }
@@ -127,7 +127,7 @@ func (d *Dir) apply(key uint64, c change) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if d.tree.discards(c) {
-		f.stale.Store(true)
+		f.hasDeadData.Store(true)
 	}
 
 	d.tree.apply(c)

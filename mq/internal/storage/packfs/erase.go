@@ -25,17 +25,17 @@ func (t tree) discards(c change) bool {
 	return false
 }
 
-// Erase takes the data that no packed file has any more out of the journal's files. If there is some, it appends every
+// Erase removes deleted and overwritten data from the journal's files. If there is such data, Erase appends every
 // directory anew and deletes all earlier segments. Changes go on meanwhile, and a crash loses nothing. f may be nil.
 func (f *FS) Erase(budget Budget) error {
 	if f == nil || f.Err() != nil {
 		return nil
 	}
 	var err error
-	if f.stale.Load() && !f.trimming.Swap(true) {
-		f.stale.Store(false) // first, so that what is discarded from now on sets it again
-		if err = f.renew(budget); err != nil {
-			f.stale.Store(true)
+	if f.hasDeadData.Load() && !f.trimming.Swap(true) {
+		f.hasDeadData.Store(false) // first, so that what is discarded from now on sets it again
+		if err = f.rewriteIntoNewSegments(budget); err != nil {
+			f.hasDeadData.Store(true)
 		}
 		f.trimming.Store(false)
 	}
@@ -43,8 +43,8 @@ func (f *FS) Erase(budget Budget) error {
 	return cmp.Or(err, failed)
 }
 
-// renew rewrites the journal into new segments. The caller has set trimming.
-func (f *FS) renew(budget Budget) error {
+// rewriteIntoNewSegments rewrites the journal into new segments. The caller has set trimming.
+func (f *FS) rewriteIntoNewSegments(budget Budget) error {
 	if err := budget.Reserve(f.bytes.Load()); err != nil {
 		return err
 	}

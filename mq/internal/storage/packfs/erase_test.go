@@ -102,7 +102,7 @@ func TestEraseCrashes(t *testing.T) {
 			s.write(fmt.Sprint("root/u/", i), 3, -1)
 		}
 		require.NoError(t, vfs.Remove(f, secretFile))
-		require.NoError(t, f.journal.settle())
+		require.NoError(t, f.journal.flush())
 		mu.Lock()
 		crashes = []*vfs.Mem{}
 		mu.Unlock()

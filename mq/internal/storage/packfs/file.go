@@ -20,7 +20,7 @@ type file struct {
 	onDisk atomic.Pointer[vfs.File] // set by Unpack, with Dir.ioMu and FS.mu
 }
 
-// openFile is FS.OpenFile. The caller holds ioMu.
+// openFile opens a file of a packed directory. The caller holds ioMu.
 func (d *Dir) openFile(name string, flag int) (vfs.File, error) {
 	var err error
 	switch n := d.tree.find(name); {
@@ -50,8 +50,9 @@ func (h *file) unpacked() vfs.File {
 	return nil
 }
 
-// look returns the file on the disk, or else calls packed, which may read the node.
-func (h *file) look(packed func()) vfs.File {
+// readIfPacked calls packed under the lock that guards the file's node, and returns nil. If the file has been unpacked,
+// it returns the file on the disk instead.
+func (h *file) readIfPacked(packed func()) vfs.File {
 	if f := h.unpacked(); f != nil {
 		return f
 	}
@@ -64,7 +65,8 @@ func (h *file) look(packed func()) vfs.File {
 	return f
 }
 
-// change returns the file on the disk, or else makes a change to the node.
+// change applies a change to a packed file, and returns nil. If the file has been unpacked, it returns the file on the
+// disk instead, and the caller makes the change there.
 func (h *file) change(c change) (vfs.File, error) {
 	if f := h.unpacked(); f != nil {
 		return f, nil
@@ -72,7 +74,7 @@ func (h *file) change(c change) (vfs.File, error) {
 
 	d, n := h.dir, h.node
 	d.ioMu.lock()
-	defer d.leave()
+	defer d.unlockAndTrim()
 	if f := h.unpacked(); f != nil {
 		return f, nil
 	}
@@ -102,7 +104,7 @@ func (h *file) change(c change) (vfs.File, error) {
 
 // ReadAt implements vfs.File.
 func (h *file) ReadAt(p []byte, off int64) (n int, err error) {
-	f := h.look(func() {
+	f := h.readIfPacked(func() {
 		data := h.node.data
 		n = int(max(0, min(int64(len(p)), h.node.size-off)))
 		clear(p[copy(p, data[min(off, int64(len(data))):]):n])
@@ -118,7 +120,7 @@ func (h *file) ReadAt(p []byte, off int64) (n int, err error) {
 
 // Size implements vfs.File.
 func (h *file) Size() (size int64, err error) {
-	if f := h.look(func() { size = h.node.size }); f != nil {
+	if f := h.readIfPacked(func() { size = h.node.size }); f != nil {
 		return f.Size()
 	}
 	return size, nil
@@ -163,7 +165,7 @@ func (h *file) SyncLater() func() error {
 // Close implements vfs.File.
 func (h *file) Close() error {
 	d := h.dir
-	if f := h.look(func() { d.open = slices.DeleteFunc(d.open, func(other *file) bool { return other == h }) }); f != nil {
+	if f := h.readIfPacked(func() { d.open = slices.DeleteFunc(d.open, func(other *file) bool { return other == h }) }); f != nil {
 		return f.Close()
 	}
 	return nil

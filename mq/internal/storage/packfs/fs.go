@@ -25,10 +25,10 @@ type FS struct {
 	flusher *wal.Flusher
 	journal journal
 
-	bytes     atomic.Int64 // of all packed directories
-	trimming  atomic.Bool
-	stale     atomic.Bool  // the journal may hold data that no file has any more
-	trimAgain atomic.Int64 // after a failed trim: the journal size at which to retry
+	bytes       atomic.Int64 // of all packed directories
+	trimming    atomic.Bool
+	hasDeadData atomic.Bool  // the journal may hold data that no file has any more
+	trimAgain   atomic.Int64 // after a failed trim: the journal size at which to retry
 
 	mu struct {
 		sync.Mutex
@@ -37,7 +37,7 @@ type FS struct {
 	}
 }
 
-// place is a resolved name.
+// place says where a path lies in relation to the root and the packed directories.
 type place struct {
 	name   string // below the root, with slashes
 	depth  int    // the root's is 0; -1: not below it
@@ -77,7 +77,8 @@ func pathError(op, name string, err error) error {
 	return &fs.PathError{Op: op, Path: name, Err: err}
 }
 
-// explainMissing returns the journal's read error, if any, in place of a missing directory or marker file.
+// explainMissing replaces "does not exist" with the journal's error if the journal is unreadable, since the missing
+// directory may be in it.
 func (f *FS) explainMissing(at place, err error) error {
 	decidesExistence := at.depth == 2 || at.inside == f.cfg.MarkerFile
 	if failed := f.Err(); failed != nil && errors.Is(err, fs.ErrNotExist) && decidesExistence {
@@ -92,12 +93,12 @@ func (f *FS) Boot() string { return vfs.Boot(f.disk) }
 // OpenFile implements vfs.FS.
 func (f *FS) OpenFile(name string, flag int, perm fs.FileMode) (vfs.File, error) {
 	at := f.locate(name)
-	if !at.dir.enter() {
+	if !at.dir.lockIfPacked() {
 		defer f.changed(at)
 		opened, err := f.disk.OpenFile(name, flag, perm)
 		return opened, f.explainMissing(at, err)
 	}
-	defer at.dir.leave()
+	defer at.dir.unlockAndTrim()
 	opened, err := at.dir.openFile(at.inside, flag)
 	return opened, pathError("open", name, err)
 }
@@ -105,8 +106,8 @@ func (f *FS) OpenFile(name string, flag int, perm fs.FileMode) (vfs.File, error)
 // Rename implements vfs.FS.
 func (f *FS) Rename(oldName, newName string) error {
 	from, to := f.locate(oldName), f.locate(newName)
-	if from.dir.enter() {
-		defer from.dir.leave()
+	if from.dir.lockIfPacked() {
+		defer from.dir.unlockAndTrim()
 		if from.dir != to.dir {
 			return pathError("rename", oldName, fs.ErrInvalid)
 		}
@@ -122,8 +123,8 @@ func (f *FS) Rename(oldName, newName string) error {
 // Remove implements vfs.FS.
 func (f *FS) Remove(name string) error {
 	at := f.locate(name)
-	if d := at.dir; d.enter() {
-		defer d.leave()
+	if d := at.dir; d.lockIfPacked() {
+		defer d.unlockAndTrim()
 		switch {
 		case at.depth > 2:
 			return pathError("remove", name, d.change(change{kind: remove, name: at.inside}))
@@ -147,7 +148,7 @@ func (f *FS) Remove(name string) error {
 // bring back a packed directory whose drop was not durable yet.
 func (f *FS) beforeRemoval(at place) error {
 	if at.depth == 1 || at.inside == f.cfg.MarkerFile {
-		return f.journal.settle()
+		return f.journal.flush()
 	}
 	return nil
 }
@@ -155,8 +156,8 @@ func (f *FS) beforeRemoval(at place) error {
 // ReadDir implements vfs.FS. It does not show the journal.
 func (f *FS) ReadDir(name string) ([]string, error) {
 	at := f.locate(name)
-	if d := at.dir; d.enter() {
-		defer d.leave()
+	if d := at.dir; d.lockIfPacked() {
+		defer d.unlockAndTrim()
 		if !d.tree.isDir(at.inside) {
 			return nil, pathError("readdir", name, fs.ErrNotExist)
 		}
@@ -180,8 +181,8 @@ func (f *FS) ReadDir(name string) ([]string, error) {
 // MkdirAll implements vfs.FS.
 func (f *FS) MkdirAll(name string, perm fs.FileMode) error {
 	at := f.locate(name)
-	if at.dir.enter() {
-		defer at.dir.leave()
+	if at.dir.lockIfPacked() {
+		defer at.dir.unlockAndTrim()
 		return pathError("mkdir", name, at.dir.mkdirAll(at.inside))
 	}
 	err := f.disk.MkdirAll(name, perm)

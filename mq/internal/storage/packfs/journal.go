@@ -9,6 +9,13 @@ import (
 	"github.com/vivarium-go/vivarium/wal"
 )
 
+// Every change of a packed directory is a record of the journal, which would grow for ever. Invariant: the journal has
+// each packed directory's newest snapshot, and all its changes since.
+//
+//  1. append writes a change before the change is applied in memory.
+//  2. When the journal is twice as large as the directories, trim appends a snapshot of each.
+//  3. trim syncs the snapshots, and then deletes the segments before them.
+
 // recordBytes is about what package wal adds to a record.
 const recordBytes = 28
 
@@ -72,8 +79,8 @@ func (j *journal) forget(dir string) {
 	_ = j.writeDrops() // the next record reports it
 }
 
-// settle writes the pending drops, and syncs the journal.
-func (j *journal) settle() error {
+// flush writes the pending drops, and syncs the journal.
+func (j *journal) flush() error {
 	j.ioMu.lock()
 	err := j.writeDrops()
 	j.ioMu.unlock()
@@ -93,6 +100,7 @@ func (j *journal) sync(key uint64) error {
 	return nil
 }
 
+// raise sets v to a value, unless v is higher already.
 func raise(v *atomic.Uint64, to uint64) {
 	for old := v.Load(); old < to && !v.CompareAndSwap(old, to); old = v.Load() {
 	}

@@ -16,6 +16,15 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// Packed directories exist only as records in the journal, so Open rebuilds them in memory. The last process may have
+// crashed while it was unpacking one, that is, copying it to the disk. Invariant: a copy on the disk counts if and only
+// if it has the commit marker file, which is written last.
+//
+//  1. replay applies the journal's records in order.
+//  2. reconcile looks for a copy of each packed directory on the disk. A complete copy replaces the packed directory,
+//     and an incomplete one is removed before that directory's next change.
+//  3. If either step fails, failOpen forgets all packed directories. Those on the disk keep working.
+
 // JournalDir is the journal's name below the root.
 const JournalDir = "packed"
 
@@ -25,7 +34,7 @@ type Config struct {
 	Root       string // the caller holds a lock on it
 	MarkerFile string // the commit marker file: every unpacked directory has it, and Unpack writes it last
 	Logger     *slog.Logger
-	// Wanted is asked before a directory is added.
+	// Wanted reports whether a new directory should be packed.
 	Wanted func() bool
 	// SyncAll may sync the whole file system, in place of the given number of syncs in and above a directory of Disk.
 	// It reports whether it has done so. It may be nil.
@@ -38,8 +47,8 @@ type Config struct {
 	ReadOnly bool
 }
 
-// Open reads the journal, which is created only when a directory is added. If it is unreadable, Err says why, and so
-// does every use of a directory that is not on the disk, since it may be in the journal.
+// Open reads the journal, which need not exist yet. If the journal is unreadable, Err says why. Each use of a directory
+// that is not on the disk then fails with the same error, since the directory may be in the journal.
 func Open(cfg Config) *FS {
 	cfg.DirBytes, cfg.TotalBytes, cfg.SegmentBytes = cmp.Or(cfg.DirBytes, 64<<10), cmp.Or(cfg.TotalBytes, 32<<20), cmp.Or(cfg.SegmentBytes, 2<<20)
 	f := &FS{cfg: cfg, disk: cfg.Disk, root: filepath.ToSlash(filepath.Clean(cfg.Root)), flusher: wal.NewFlusher(1)}
@@ -49,16 +58,16 @@ func Open(cfg Config) *FS {
 
 	err := f.replay()
 	if err == nil {
-		err = f.compare()
+		err = f.reconcile()
 	}
 	if err != nil {
-		f.giveUp(err)
+		f.failOpen(err)
 	}
 	return f
 }
 
-// giveUp forgets what Open has read of a journal that it cannot read to the end.
-func (f *FS) giveUp(cause error) {
+// failOpen forgets what Open has read of a journal that it cannot read to the end.
+func (f *FS) failOpen(cause error) {
 	text := fmt.Sprintf("the journal of small partitions, %s, cannot be read: %v", f.path(JournalDir), cause)
 	f.err.Store(&JournalError{text, IsDamage(cause)})
 	clear(f.mu.dirs)
@@ -120,14 +129,15 @@ func (f *FS) replay() error {
 		if err != nil {
 			return err
 		}
-		if err := f.redo(rec); err != nil {
+		if err := f.replayRecord(rec); err != nil {
 			return fmt.Errorf("record %d: %w", rec.Key, err)
 		}
 	}
 }
 
-// redo applies a record of the journal.
-func (f *FS) redo(rec wal.Record) error {
+// replayRecord applies a record of the journal. It skips changes to an unknown directory: the segment that created the
+// directory has been deleted, and a later record has its whole content or drops it.
+func (f *FS) replayRecord(rec wal.Record) error {
 	name, changes, err := parseRecord(rec.Payload, nil)
 	if err != nil {
 		return err
@@ -136,7 +146,7 @@ func (f *FS) redo(rec wal.Record) error {
 		d := f.mu.dirs[name]
 		if d == nil && c.kind != begin {
 			if len(c.data) > 0 {
-				f.stale.Store(true)
+				f.hasDeadData.Store(true)
 			}
 			continue
 		}
@@ -151,8 +161,9 @@ func (f *FS) redo(rec wal.Record) error {
 	return nil
 }
 
-// compare finishes what the last process left half done: unsynced parents, and directories being unpacked.
-func (f *FS) compare() error {
+// reconcile compares the packed directories with the disk. It creates their parent directories if a crash has lost
+// those, and finishes the calls of Unpack that a crash has interrupted.
+func (f *FS) reconcile() error {
 	maps.DeleteFunc(f.mu.parents, func(_ string, p *parent) bool { return len(p.packed) == 0 })
 	for name := range f.mu.parents {
 		onDisk, err := f.disk.ReadDir(f.path(name))
@@ -164,7 +175,7 @@ func (f *FS) compare() error {
 		}
 		for _, base := range onDisk {
 			if d := f.mu.dirs[path.Join(name, base)]; d != nil && err == nil {
-				err = d.compare()
+				err = d.reconcile()
 			}
 		}
 		if err != nil {
@@ -174,7 +185,9 @@ func (f *FS) compare() error {
 	return nil
 }
 
-func (d *Dir) compare() error {
+// reconcile handles a packed directory that is on the disk too. If the copy there is complete, reconcile makes it
+// durable and drops the directory from the journal.
+func (d *Dir) reconcile() error {
 	f := d.fs
 	names, err := f.disk.ReadDir(d.path("."))
 	if err != nil || !slices.Contains(names, f.cfg.MarkerFile) {

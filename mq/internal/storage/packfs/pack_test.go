@@ -218,12 +218,12 @@ const golden = "\x03t/0" + "\x01\x00\x00\x00" + "\x03\x01d\x00\x00" + "\x04\x03d
 func TestFormat(t *testing.T) {
 	f := open(vfs.NewMem())
 	defer f.Close()
-	require.NoError(t, f.redo(wal.Record{Payload: []byte(golden)}))
+	require.NoError(t, f.replayRecord(wal.Record{Payload: []byte(golden)}))
 	require.Equal(t, "root/t/0/\nroot/t/0/d/\nroot/t/0/d/b 00686900\n", dump(t, f, "root/t/0"))
-	require.NoError(t, f.redo(wal.Record{Payload: []byte("\x03t/0\x02\x00\x00\x00")}))
+	require.NoError(t, f.replayRecord(wal.Record{Payload: []byte("\x03t/0\x02\x00\x00\x00")}))
 	require.Nil(t, f.Find("root/t/0"))
-	require.ErrorContains(t, f.redo(wal.Record{Payload: []byte("\x03t/0\x09")}), "kind 9")
-	require.ErrorContains(t, f.redo(wal.Record{Payload: appendRecord(nil, "../0", change{kind: begin})}), "malformed")
+	require.ErrorContains(t, f.replayRecord(wal.Record{Payload: []byte("\x03t/0\x09")}), "kind 9")
+	require.ErrorContains(t, f.replayRecord(wal.Record{Payload: appendRecord(nil, "../0", change{kind: begin})}), "malformed")
 }
 
 // The snapshot of a directory rebuilds the same directory, whatever record has made it.
@@ -231,12 +231,12 @@ func FuzzRecord(f *testing.F) {
 	f.Add([]byte(golden))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		first, second := open(vfs.NewMem()), open(vfs.NewMem())
-		if first.redo(wal.Record{Payload: b}) != nil {
+		if first.replayRecord(wal.Record{Payload: b}) != nil {
 			return
 		}
 		for name, d := range first.mu.dirs {
 			whole := appendRecord(nil, name, d.tree.snapshot()...)
-			require.NoError(t, second.redo(wal.Record{Payload: whole}))
+			require.NoError(t, second.replayRecord(wal.Record{Payload: whole}))
 			require.True(t, bytes.Equal(whole, appendRecord(nil, name, second.mu.dirs[name].tree.snapshot()...)))
 		}
 	})

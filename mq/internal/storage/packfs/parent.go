@@ -5,7 +5,8 @@ import (
 	"sync/atomic"
 )
 
-// parent is the root or a directory in it. It is on the disk, and some of its names may be in the journal.
+// parent is a directory above the packed ones: the root, or a topic's directory. It is on the disk, but some of its
+// entries may exist only in the journal.
 type parent struct {
 	packed map[string]struct{} // guarded by FS.mu
 	last   atomic.Uint64       // the key of the record that changed packed last

@@ -15,6 +15,13 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// One damaged record makes Open refuse the whole journal, although most directories in it are intact. Invariant: a
+// salvage never puts guessed bytes into a file, and reports each directory that may lack a write.
+//
+//  1. Salvage replays the readable records into a file system in memory.
+//  2. The caller repairs the partitions there.
+//  3. Commit replaces the journal with snapshots of the repaired directories.
+
 // Salvaged is what a journal still holds of its directories, however damaged it is.
 type Salvaged struct {
 	// Files has each directory under the path that an FS gives it. Its files are as the journal has them: their own
@@ -35,8 +42,9 @@ type Salvaged struct {
 type SalvagedDir struct {
 	// Name is its name below the root, with slashes.
 	Name string
-	// Suspect says that changes to it may be damaged or lost, and SuspectTail that its last writes may be among them.
-	Suspect, SuspectTail bool
+	// MayLackWrites says that changes to it may be damaged or lost, and MayLackTail that its last writes may be among
+	// them.
+	MayLackWrites, MayLackTail bool
 }
 
 // salvagedTree is a directory while the journal is read.
@@ -52,7 +60,7 @@ func Salvage(cfg Config) (*Salvaged, error) {
 	gap := func() {
 		s.Incomplete = true
 		for _, t := range trees {
-			t.Suspect, t.SuspectTail = true, true
+			t.MayLackWrites, t.MayLackTail = true, true
 		}
 	}
 
@@ -61,11 +69,11 @@ func Salvage(cfg Config) (*Salvaged, error) {
 		if err != nil {
 			return fmt.Errorf("record %d: %w", rec.Key, err)
 		}
-		s.redo(trees, name, changes, false)
+		s.replayRecord(trees, name, changes, false)
 		return nil
 	}, func(l wal.Loss) error {
 		if name, changes, ok := parseDamaged(l); ok {
-			s.redo(trees, name, changes, true)
+			s.replayRecord(trees, name, changes, true)
 		} else {
 			gap()
 		}
@@ -86,7 +94,7 @@ func Salvage(cfg Config) (*Salvaged, error) {
 	}
 
 	torn := !slices.ContainsFunc(found.Findings, func(f wal.Finding) bool { return f.Severity == wal.Corrupt })
-	if torn && (s.Incomplete || slices.ContainsFunc(slices.Collect(maps.Values(trees)), (*salvagedTree).suspect)) {
+	if torn && (s.Incomplete || slices.ContainsFunc(slices.Collect(maps.Values(trees)), (*salvagedTree).mayLackWrites)) {
 		return s, s.takeAsOpened()
 	}
 	for _, name := range slices.Sorted(maps.Keys(trees)) {
@@ -97,7 +105,7 @@ func Salvage(cfg Config) (*Salvaged, error) {
 	return s, nil
 }
 
-func (t *salvagedTree) suspect() bool { return t.Suspect }
+func (t *salvagedTree) mayLackWrites() bool { return t.MayLackWrites }
 
 func (s *Salvaged) path(names ...string) string {
 	return filepath.Join(s.cfg.Root, path.Join(names...))
@@ -130,8 +138,8 @@ func parseDamaged(l wal.Loss) (dir string, changes []change, ok bool) {
 	return dir, changes, true
 }
 
-// redo applies a record as far as it can. It supplies the directories and files whose creation is lost.
-func (s *Salvaged) redo(trees map[string]*salvagedTree, name string, changes []change, damaged bool) {
+// replayRecord applies a record as far as it can. It supplies the directories and files whose creation is lost.
+func (s *Salvaged) replayRecord(trees map[string]*salvagedTree, name string, changes []change, damaged bool) {
 	for _, c := range changes {
 		if c.kind == drop {
 			delete(trees, name)
@@ -139,12 +147,12 @@ func (s *Salvaged) redo(trees map[string]*salvagedTree, name string, changes []c
 		}
 		t := trees[name]
 		if t == nil || c.kind == begin {
-			t = &salvagedTree{SalvagedDir: SalvagedDir{Name: name, Suspect: c.kind != begin, SuspectTail: c.kind != begin}}
+			t = &salvagedTree{SalvagedDir: SalvagedDir{Name: name, MayLackWrites: c.kind != begin, MayLackTail: c.kind != begin}}
 			trees[name] = t
 		}
 
 		var steps []change
-		if t.Suspect && c.kind != begin {
+		if t.MayLackWrites && c.kind != begin {
 			steps = []change{{kind: mkdir, name: path.Dir(c.name)}}
 			switch c.kind {
 			case create:
@@ -159,9 +167,9 @@ func (s *Salvaged) redo(trees map[string]*salvagedTree, name string, changes []c
 			}
 		}
 
-		t.Suspect = t.Suspect || damaged
+		t.MayLackWrites = t.MayLackWrites || damaged
 		writesSegment := c.kind == write && strings.HasSuffix(c.name, ".seg") && len(c.data) > 0
-		t.SuspectTail = t.SuspectTail && !writesSegment
+		t.MayLackTail = t.MayLackTail && !writesSegment
 	}
 }
 
@@ -183,10 +191,10 @@ func (s *Salvaged) add(t *salvagedTree) error {
 	return err
 }
 
-// Commit replaces the journal, atomically and durably, by one that holds Dirs as Files has them now. aside returns the
-// path to which a file of the old journal is copied first.
-func (s *Salvaged) Commit(aside func(name string) string) error {
-	cfg := wal.RepairConfig{FS: s.cfg.Disk, Keep: func(uint64) bool { return false }, Aside: aside}
+// Commit replaces the journal, atomically and durably, by one that holds Dirs as Files has them now. backupPath returns
+// the path to which a file of the old journal is copied first.
+func (s *Salvaged) Commit(backupPath func(name string) string) error {
+	cfg := wal.RepairConfig{FS: s.cfg.Disk, Keep: func(uint64) bool { return false }, Aside: backupPath}
 	for i, d := range s.Dirs {
 		t, err := s.readTree(nil, d.Name, ".")
 		if err != nil {

@@ -23,10 +23,10 @@ const markerTempName = "unpacking"
 
 // Unpack moves the directory to the disk, durably. After an error it is packed as before.
 func (d *Dir) Unpack() error {
-	if !d.enter() {
+	if !d.lockIfPacked() {
 		return nil
 	}
-	defer d.leave()
+	defer d.unlockAndTrim()
 
 	// Else a crash could leave half a copy of a directory that the journal does not know.
 	if err := d.sync(); err != nil {

@@ -31,7 +31,7 @@ const (
 	stampsMax = 128
 )
 
-// ages is the content of the ages file: what neither the batches nor the wal say about the times of appends. A log
+// ages is the content of the ages file, which adds times of appends to what the batches and the wal record. A log
 // without the file has noAges. Earlier releases ignore the file.
 type ages struct {
 	// clampFrom is the offset from which retention limits a batch's timestamp to the time of its append. Future-dated

@@ -201,7 +201,8 @@ func TestCompactionBetweenTheLags(t *testing.T) {
 	})
 }
 
-// A follower that copies old records does not wait for the deadline once more. A leader that is sent old ones does.
+// A follower that copies old records does not wait for the deadline once more. A leader that gets old records from a
+// producer does wait.
 func TestCompactionOfACopy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		settings := func(c *Config) { c.Settings = deadline(0, hour) }

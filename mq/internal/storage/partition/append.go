@@ -32,7 +32,7 @@ func (p *Partition) AppendAsLeader(epoch int32, in Inspected, now int64) (Append
 	end := p.live.leo.Load()
 	p.store.changeMu.unlock()
 	if err == nil && !res.Duplicate {
-		p.countCached(s, end)
+		p.advanceRelaxed(s, end)
 	}
 	return res, err
 }
@@ -128,13 +128,13 @@ func (p *Partition) write(s *Settings, now int64, syncNow bool) error {
 
 	l, err := p.store.prepareWrite(size)
 	if err != nil {
-		return p.store.refuse(err)
+		return p.store.failUnlessExhausted(err)
 	}
 	if err := p.ages.clampFuture(p.headers, now); err != nil {
-		return p.store.refuse(err)
+		return p.store.failUnlessExhausted(err)
 	}
 	if err := l.Append(p.records...); err != nil {
-		return p.store.refuse(err)
+		return p.store.failUnlessExhausted(err)
 	}
 
 	sync, kept := s.durable(), l.Kept()
@@ -221,7 +221,7 @@ func (p *Partition) appendCopy(epoch int32, records []byte, syncNow bool) (int64
 	end := p.live.leo.Load()
 	p.store.changeMu.unlock()
 	if err == nil && len(records) > 0 {
-		p.countCached(s, end)
+		p.advanceRelaxed(s, end)
 	}
 	return end, err
 }
@@ -276,7 +276,7 @@ func (p *Partition) appendFollowing(epoch int32, records []byte, s *Settings, sy
 func (p *Partition) restartAt(base int64) error {
 	l, err := p.store.prepareWrite(0)
 	if err != nil {
-		return p.store.refuse(err)
+		return p.store.failUnlessExhausted(err)
 	}
 	if err := l.Reset(uint64(base)); err != nil {
 		return p.store.fail(err)

@@ -8,6 +8,13 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// Rebuilding the state from all batches would make a start slow, so the state is saved from time to time. Invariant: a
+// checkpoint that is used describes a prefix of the log.
+//
+//  1. After checkpointBytes of appends, the newest checkpoint becomes the older one, and a new one is written.
+//  2. Before a truncation, dropAbove removes the checkpoints that reach above the new end.
+//  3. rebuild (recover.go) checks a checkpoint against the log, and replays the batches after it.
+
 // checkpointBytes is how much is appended between two checkpoints. An unclean start replays about that much, and a
 // truncation twice as much.
 const checkpointBytes = 32 << 20

@@ -18,9 +18,8 @@ func (p *Partition) shut() (l *wal.Log, ok bool) {
 	return p.store.log.Load(), true
 }
 
-// Close syncs and closes the log, leaves a checkpoint and marks the directory as
-// cleanly closed. After a failed write or sync it does neither, and returns the
-// failure. A second Close returns nil.
+// Close syncs and closes the log, writes a checkpoint, and clears the meta file's dirty flag. After a failed write or
+// sync it only closes the log, and returns that failure. A second Close returns nil.
 func (p *Partition) Close() error {
 	failed := p.Err()
 	l, ok := p.shut()
@@ -45,8 +44,8 @@ func (p *Partition) Close() error {
 	return p.store.writeMeta(m)
 }
 
-// Abort closes the log without the marks of a clean close, as a kill would leave it. It is also for a partition whose
-// disk has failed. It may be called again.
+// Abort closes the log and leaves the files as a kill would. It is also for a partition whose disk has failed. It may
+// be called again.
 func (p *Partition) Abort() {
 	if l, ok := p.shut(); ok && l != nil {
 		_ = l.Close()

@@ -42,8 +42,8 @@ type Compactor struct {
 // returns how many. Records without a key stay. It considers only sealed segments below upTo, the high watermark, and
 // below the last stable offset. Appends and reads continue; a crash leaves the log unchanged or compacted.
 //
-// An emptied batch keeps its header if that marks the start of a leader epoch, a producer's last sequences or the log's
-// end, so that state remains a function of the log, on followers too.
+// An emptied batch keeps its header if a replay needs it for the start of a leader epoch, a producer's last sequences
+// or the log's end, so that state remains a function of the log, on followers too.
 //
 // pace is called with the bytes read since the last call, and may block; its error ends the compaction.
 func (co *Compactor) Compact(now, upTo int64, pace func(bytes int) error) (removed int, err error) {
@@ -55,7 +55,7 @@ func (co *Compactor) Compact(now, upTo int64, pace func(bytes int) error) (remov
 	return removed, err
 }
 
-// compact is one run. Unless it may sort, it takes only as many keys as its table holds.
+// compact makes one run. If sorts is false, the run covers only as many keys as fit into a table in memory.
 func (co *Compactor) compact(now, upTo int64, pace func(bytes int) error, sorts bool) (removed int, err error) {
 	c, err := co.plan(now, upTo)
 	if c == nil || err != nil {

@@ -43,8 +43,8 @@ func (c *txnCleaner) see(h *batch.Header) {
 	}
 }
 
-// ending returns the aborted transaction that a batch is part of, or that a marker ends.
-func (c *txnCleaner) ending(h *batch.Header) (abortedTxn, bool) {
+// abortedTxnOf returns the aborted transaction that a batch is part of, or that a marker ends.
+func (c *txnCleaner) abortedTxnOf(h *batch.Header) (abortedTxn, bool) {
 	all := c.aborted[h.ProducerID]
 	i, _ := slices.BinarySearchFunc(all, h.BaseOffset, func(a abortedTxn, at int64) int { return int(min(max(a.marker-at, -1), 1)) })
 	if i == len(all) || !h.IsTransactional() || h.BaseOffset < all[i].First {
@@ -55,12 +55,12 @@ func (c *txnCleaner) ending(h *batch.Header) (abortedTxn, bool) {
 
 // isAborted reports whether a batch holds aborted records.
 func (c *txnCleaner) isAborted(h *batch.Header) bool {
-	_, aborted := c.ending(h)
+	_, aborted := c.abortedTxnOf(h)
 	return aborted && !h.IsControl()
 }
 
-// passed takes note of the next batch of the copy, and of whether it stays.
-func (c *txnCleaner) passed(h *batch.Header, stays bool) {
+// noteCopied takes note of the next batch of the copy, and of whether it stays.
+func (c *txnCleaner) noteCopied(h *batch.Header, stays bool) {
 	switch {
 	case h.IsControl():
 		delete(c.open, h.ProducerID)

@@ -5,8 +5,9 @@ package partition
 type compacted struct {
 	// done is the offset below which each key has at most one record.
 	done int64
-	// The tombstones below the offset tombstones may be removed DeleteRetention after the time since, in milliseconds,
-	// when their values were gone. Both are 0 if no tombstone waits.
+	// tombstones is an offset, and since is the time in milliseconds at which compaction had removed the values that
+	// the tombstones below it delete. Those tombstones may be removed DeleteRetention later. Both are 0 if no tombstone
+	// waits.
 	tombstones, since int64
 	// erased: see Partition.Erased.
 	erased int64
@@ -36,7 +37,7 @@ func (c compacted) cut(end int64) compacted {
 	return c
 }
 
-// Erased returns the offset below which compaction may have removed tombstones. A follower whose log ends below it may
-// still have the values that they deleted, and would bring them back as a leader. Such a follower copies the log anew,
-// and takes over the leader's Erased.
+// Erased returns the offset below which compaction may have removed tombstones; the Eraser does not affect it. A
+// follower whose log ends below this offset may still have the values that those tombstones deleted, and would bring
+// them back as a leader. Such a follower copies the log anew, and takes over the leader's offset.
 func (p *Partition) Erased() int64 { return p.store.erased.Load() }

@@ -12,6 +12,13 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// One run of compaction reads the chosen segments twice. Invariant: it removes a value only if it has seen a later
+// record with the same key, or if the value's transaction was aborted.
+//
+//  1. plan chooses the segments. Those that no earlier run has covered are called dirty.
+//  2. findSuperseded reads the keys, and finds the last record of each.
+//  3. copyTo writes the records that stay to new segments.
+
 const (
 	// compactFewKeys is how many new keys a compaction keeps in a table. For more, sorting is quicker.
 	compactFewKeys = 1 << 17
@@ -235,7 +242,7 @@ func (c *compaction) copyTo(r *wal.Replacement) error {
 		}
 
 		b = c.reduce(h, b)
-		c.txns.passed(h, b != nil)
+		c.txns.noteCopied(h, b != nil)
 		if b == nil {
 			return true, nil
 		}
@@ -349,7 +356,7 @@ func (c *compaction) dropsMarker(h *batch.Header) bool {
 		c.tombstones = true
 		return false
 	}
-	if _, aborted := t.ending(h); aborted {
+	if _, aborted := t.abortedTxnOf(h); aborted {
 		t.removedAborts = append(t.removedAborts, h.BaseOffset)
 	}
 	c.removed++

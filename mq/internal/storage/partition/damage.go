@@ -11,7 +11,7 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// DamagedFile is the mark of known damage in a partition's directory. It holds the cause as text.
+// DamagedFile exists in a partition's directory while the partition is known to be damaged. It holds the cause as text.
 const DamagedFile = "damaged"
 
 // IsDamage reports whether an error says that stored bytes are wrong or cannot be read back. Trying again does not
@@ -37,8 +37,8 @@ type Integrity struct {
 	damageMu ioMutex // for the DamagedFile; no other ioMutex is taken while it is held
 }
 
-// Damage returns the cause that the partition's mark names, or nil if it has no mark. err says that the mark could not
-// be read.
+// Damage returns the cause in the DamagedFile, or nil if there is no such file. err says that the file could not be
+// read.
 func (ig *Integrity) Damage() (cause, err error) {
 	err = ig.withDamageFile(func(fsys vfs.FS, name string) error {
 		text, err := vfs.ReadFile(fsys, name, smallFileMax)
@@ -66,10 +66,10 @@ func (ig *Integrity) RecordDamage(cause error) error {
 	})
 }
 
-// ClearDamage removes the mark.
+// ClearDamage removes the DamagedFile.
 func (ig *Integrity) ClearDamage() error { return ig.withDamageFile(removeFile) }
 
-// withDamageFile calls fn with the name of the mark, unless the partition is closed.
+// withDamageFile calls fn with the path of the DamagedFile, unless the partition is closed.
 func (ig *Integrity) withDamageFile(fn func(fsys vfs.FS, name string) error) error {
 	ig.damageMu.lock()
 	defer ig.damageMu.unlock()

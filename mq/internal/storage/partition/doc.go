@@ -39,12 +39,12 @@
 //	            was copied or cut after they were deleted
 //	ages        times of appends, for producers' expiry; where retention stops
 //	            believing timestamps in the future. Written only when needed
-//	damaged     the mark of known damage, with its cause
+//	damaged     the cause of known damage
 //	log/        the wal, whose manifest has each segment's first and last append
 //
 // A clean Close leaves a checkpoint at the log end and says so in meta, so that the next Open need not touch the log.
-// Before the first change to the log, meta is marked as dirty. [Partition.Unclean] reports whether Open has found that
-// mark.
+// Before the first change to the log, meta gets the dirty flag. [Partition.Unclean] reports whether Open has found that
+// flag.
 //
 // # Concurrency
 //

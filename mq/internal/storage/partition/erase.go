@@ -39,10 +39,10 @@ type Eraser struct {
 
 // erasure is what Erase remembers between calls. None of it is stored: after Open, whatever is dead is overdue.
 type erasure struct {
-	begun bool   // what Open found has been erased
+	begun bool   // the records that were dead at Open have been erased
 	gen   uint64 // of the log, for the offsets that follow
 	done  int64  // the segments have no records below this offset
-	// The log start was at waiting at the time since. The records below it are the next to be erased.
+	// The records below the offset waiting are the next to be erased. since is when they were first found dead.
 	waiting int64
 	since   time.Time
 }
@@ -90,7 +90,7 @@ func (er *Eraser) Erase(budget packfs.Budget) (left bool, err error) {
 	return left, nil
 }
 
-// erase is Erase for a partition that has files.
+// erase does the work of Erase for a partition that has files.
 func (er *Eraser) erase(start int64, budget packfs.Budget) (left bool, err error) {
 	if done, err := er.eraseUnopened(start, budget); done || err != nil {
 		return false, err

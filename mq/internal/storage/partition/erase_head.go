@@ -11,6 +11,14 @@ import (
 	"github.com/vivarium-go/vivarium/wal"
 )
 
+// The head of a log is its segments that begin below the log start. The records below the log start are dead: no client
+// can read them, but their bytes are still there. Invariant: the head's copy has no dead records, and a replay of it
+// gives the same producers and leader epochs.
+//
+//  1. hasDead finds out whether a copy is needed.
+//  2. copyTo writes stubs, which are batches without their records, for each producer's last dead batches.
+//  3. copyTo appends the live batches.
+
 // A segment is copied into headPieces smaller ones, of headPieceMin bytes at least. When the log start moves on by
 // small steps, only one of those is copied again.
 const (

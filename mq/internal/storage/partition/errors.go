@@ -12,8 +12,7 @@ var (
 	// ErrCorrupt says that the log's content or a file beside it is invalid. Damage that the wal itself finds is
 	// wal.ErrCorrupt.
 	ErrCorrupt = errors.New("partition: corrupt log")
-	// ErrTopicID says that the directory holds another topic's partition. It is
-	// to be quarantined, not deleted.
+	// ErrTopicID says that the directory holds another topic's partition. It must not be deleted.
 	ErrTopicID = errors.New("partition: directory belongs to another topic")
 	// ErrFencedEpoch says that the call carries another leader epoch than the
 	// partition's, or that the partition does not lead (or follow) in it.

@@ -44,7 +44,7 @@ func (gs *txnGuards) take(producer int64, producerEpoch int16, sequence int32) u
 	}
 
 	g.idleSince = 0
-	if later(g.lowest, sequence) {
+	if sequenceAfter(g.lowest, sequence) {
 		g.lowest = sequence
 	}
 	if gs.byProducer == nil {
@@ -54,8 +54,8 @@ func (gs *txnGuards) take(producer int64, producerEpoch int16, sequence int32) u
 	return g.number
 }
 
-// later reports whether sequence a comes after b, allowing for wraparound. It is false if either is NoSequence.
-func later(a, b int32) bool {
+// sequenceAfter reports whether sequence a comes after b, allowing for wraparound. It is false if either is NoSequence.
+func sequenceAfter(a, b int32) bool {
 	if a < 0 || b < 0 {
 		return false
 	}
@@ -70,7 +70,7 @@ func (gs *txnGuards) check(h *batch.Header, guard uint64, known bool) error {
 	if !ok || g.number != guard || g.epoch != h.ProducerEpoch {
 		return fmt.Errorf("%w: producer id %d, epoch %d, has none under way here", ErrTxnState, h.ProducerID, h.ProducerEpoch)
 	}
-	if !known && later(h.BaseSequence, g.lowest) {
+	if !known && sequenceAfter(h.BaseSequence, g.lowest) {
 		return fmt.Errorf("%w: producer id %d, sequence %d before %d", ErrOutOfOrderSequence, h.ProducerID, h.BaseSequence, g.lowest)
 	}
 	return nil

@@ -33,8 +33,8 @@ func (p *Partition) Inspect(records []byte, now int64, budget *codec.Budget) (In
 	return p.inspect(records, now, false, budget)
 }
 
-// InspectOwn is Inspect for batches that a broker itself makes. Those that belong to a
-// producer's transaction have no sequence: the producer knows nothing of them.
+// InspectOwn is like Inspect, for batches that a broker itself makes. Those that belong to a producer's transaction
+// have no sequence: the producer knows nothing of them.
 func (p *Partition) InspectOwn(records []byte, now int64) (Inspected, error) {
 	return p.inspect(records, now, true, nil)
 }
@@ -101,7 +101,8 @@ func inspect(h *batch.Header, b []byte, s *Settings, now int64, own bool, budget
 	return replacement, nil
 }
 
-// withinSlack reports whether a batch beyond MaxMessageBytes is one that may exceed it.
+// withinSlack reports whether a batch may exceed MaxMessageBytes, as a dead letter or a redriven record that has only
+// gained headers.
 func (s *Settings) withinSlack(h *batch.Header, b []byte, budget *codec.Budget) bool {
 	over, section := len(b)-s.maxMessageBytes(), batch.Section(b)
 	if h.Codec() == batch.None {
@@ -123,17 +124,17 @@ func (s *Settings) withinSlack(h *batch.Header, b []byte, budget *codec.Budget) 
 // letter, or one record that is redriven to this topic. Otherwise it returns 0.
 func (s *Settings) slack(h *batch.Header, section []byte) int {
 	const lengthsBytes = 4 // of a header's key and value; more than a record's own lengths grow by
-	marked, gained := false, lengthsBytes
+	forwarded, gained := false, lengthsBytes
 	if r := batch.NewReader(*h, section); h.Count == 1 && r.Next() {
 		for k, v, rest, ok := r.Record().Headers.Next(); ok; k, v, rest, ok = rest.Next() {
 			redriven := string(k) == share.HeaderQueueTopic && string(v) == s.Topic
-			marked = marked || redriven || string(k) == share.LetterGroup
+			forwarded = forwarded || redriven || string(k) == share.LetterGroup
 			if most, added := share.AddedHeader(string(k)); added {
 				gained += lengthsBytes + len(k) + min(len(v), most)
 			}
 		}
 	}
-	if !marked {
+	if !forwarded {
 		return 0
 	}
 	return min(gained, SlackBytes)

@@ -20,7 +20,7 @@ func (p *Partition) AppendMarker(epoch int32, producer int64, producerEpoch int1
 	end := p.live.leo.Load()
 	p.store.changeMu.unlock()
 	if err == nil && !res.Duplicate {
-		p.countCached(s, end)
+		p.advanceRelaxed(s, end)
 	}
 	return res, err
 }

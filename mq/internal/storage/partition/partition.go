@@ -186,7 +186,7 @@ func (p *Partition) Cold(size int) bool {
 	return !p.store.dirty.Load() || p.store.packed.Load().Outgrows(size)
 }
 
-// Warm does the preparation that Cold announces. If it fails, the append reports the failure.
+// Warm creates or unpacks the files that an append of size bytes needs. If that fails, the append reports the failure.
 func (p *Partition) Warm(size int) {
 	p.store.changeMu.lock()
 	defer p.store.changeMu.unlock()
@@ -194,7 +194,7 @@ func (p *Partition) Warm(size int) {
 		return
 	}
 	if _, err := p.store.prepareWrite(size); err != nil {
-		_ = p.store.refuse(err)
+		_ = p.store.failUnlessExhausted(err)
 	}
 }
 

@@ -2,10 +2,13 @@ package partition
 
 import (
 	"errors"
+	"io"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/wal"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
@@ -75,4 +78,94 @@ func TestSegmentDatedAheadAgesFromNow(t *testing.T) {
 	require.False(t, times.rollDue(segments, 100, 1000, 0))
 	require.False(t, times.rollDue(segments, 100, 1099, 0))
 	require.True(t, times.rollDue(segments, 100, 1100, 0))
+}
+
+// bareStore returns the store of an empty log, without a Partition.
+func bareStore(t *testing.T) *logStore {
+	store := newLogStore(*emptyDirectory(t).cfg, &liveState{st: newState(0, indexBytes)})
+	t.Cleanup(func() {
+		if l := store.log.Load(); l != nil {
+			require.NoError(t, l.Close())
+		}
+	})
+	return store
+}
+
+func TestStoreIsDirtyOnDiskBeforeAChange(t *testing.T) {
+	store := bareStore(t)
+	store.live.leo.Store(7)
+	l, err := store.prepareWrite(0)
+	require.NoError(t, err)
+	require.EqualValues(t, 7, l.Next())
+
+	b, err := vfs.ReadFile(store.cfg.FS, store.dir.path(metaFile), smallFileMax)
+	require.NoError(t, err)
+	m, err := decodeMeta(b)
+	require.NoError(t, err)
+	require.True(t, m.dirty)
+}
+
+func TestStoreReportsOnlyItsFirstFailure(t *testing.T) {
+	store, reports := bareStore(t), 0
+	store.cfg.OnError = func(error) { reports++ }
+	require.ErrorIs(t, store.fail(io.ErrShortWrite), io.ErrShortWrite)
+	require.ErrorIs(t, store.fail(io.EOF), io.ErrShortWrite)
+	require.ErrorIs(t, store.usable(), io.ErrShortWrite)
+	require.Equal(t, 1, reports)
+}
+
+func TestCheckpointWaitsForEnoughBytes(t *testing.T) {
+	store := bareStore(t)
+	cp := Checkpointer{store: store, live: store.live, files: checkpointFiles{dir: &store.dir, newest: -1}}
+	for _, newest := range []int64{-1, 2, 2, 4} {
+		store.live.st.end++
+		cp.appended(50)
+		require.NoError(t, cp.writeAfter(100))
+		require.Equal(t, newest, cp.files.newest)
+	}
+}
+
+func TestMarkerAfterATruncationIsNotYetStable(t *testing.T) {
+	tx := Transactions{live: &liveState{st: newState(0, indexBytes)}}
+	require.EqualValues(t, 100, tx.LastStable(100))
+	tx.truncatedLocked(10)
+
+	tx.live.st.txns.begin(10)
+	tx.live.st.txns.end(1, 10, 20, batch.Commit)
+	tx.forgetReplicatedLocked()
+	require.EqualValues(t, 10, tx.LastStable(20))
+	require.EqualValues(t, 21, tx.LastStable(21))
+}
+
+func TestRetentionFreesSegmentsOnceTheyAreUnpinned(t *testing.T) {
+	store := bareStore(t)
+	l, err := store.prepareWrite(0)
+	require.NoError(t, err)
+	for offset := range int64(4) {
+		require.NoError(t, errors.Join(l.Append(wal.Record{Key: uint64(offset), Payload: placed(offset, 0, 1)}), l.Roll(), l.Sync()))
+	}
+	store.live.leo.Store(4)
+
+	pins := &pinSet{live: store.live, all: []*Pin{{from: 1}}}
+	ret := Retention{store: store, live: store.live, checkpoints: &Checkpointer{store: store, live: store.live}, cursors: new(cursorCache), pins: pins}
+	require.NoError(t, ret.DeleteRecordsBefore(3))
+	require.EqualValues(t, 3, store.meta.logStart)
+	require.EqualValues(t, 1, l.Segments()[0].First)
+
+	pins.all = nil
+	ret.freeUnpinned()
+	require.EqualValues(t, 3, l.Segments()[0].First)
+}
+
+func TestOnlyBatchesAheadOfTheClockAreClamped(t *testing.T) {
+	now := time.Now().UnixMilli()
+	headers := []batch.Header{{BaseOffset: 1, MaxTimestamp: now}, {BaseOffset: 2, MaxTimestamp: 2 * now}}
+	for _, callersTime := range []int64{timeUnknown, now} {
+		store := ageStore{dir: emptyDirectory(t)}
+		require.NoError(t, store.clampFuture(headers, callersTime))
+		require.EqualValues(t, 2, store.cached.Load().clampFrom)
+	}
+
+	withoutClock := ageStore{}
+	require.NoError(t, withoutClock.clampFuture(headers[:1], now), "the caller's time is enough")
 }

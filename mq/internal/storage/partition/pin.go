@@ -72,7 +72,7 @@ func (ps *pinSet) truncatedLocked(st *state) {
 	}
 }
 
-// Read is Partition.Read that also reaches below the log start. It gives up the batches below from, and leaves out the
+// Read is like Partition.Read, but can read below the log start. It unpins the batches below from, and leaves out the
 // records below Start. It fails if the log has been truncated below upTo.
 func (k *Pin) Read(dst []byte, from int64, maxBytes int, upTo int64) ([]byte, error) {
 	k.live.mu.Lock()

@@ -5,6 +5,10 @@ import (
 	"slices"
 )
 
+// Idle producers must be forgotten, but their own timestamps may be anything. So the log notes now and then, in a
+// stamp, where it ended at which time of the broker's clock. Invariant: a producer is forgotten only if all its batches
+// lie below a stamp that is older than the expiration time.
+
 // ProducerExpiry keeps the stamps of the ages file, and uses them to forget idle producers.
 type ProducerExpiry struct {
 	store        *logStore

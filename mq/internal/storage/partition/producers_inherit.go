@@ -14,6 +14,13 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// A log must recognize a producer's retry even after that producer's batches were deleted, but a replay no longer finds
+// them. Invariant: the file "producers" describes only batches below an offset that the log has reached.
+//
+//  1. producersBelow extracts the producers as of the log start. A leader sends them to a follower that starts over.
+//  2. saveInherited stores them before the log is truncated or emptied.
+//  3. A replay calls inherit when it reaches that offset.
+
 const (
 	inheritedFile  = "producers"
 	inheritedMagic = "VVPP"
@@ -113,8 +120,8 @@ func decodeInherited(b []byte) (inherited, error) {
 	return in, nil
 }
 
-// ProducersBelow encodes what the batches below an offset said of their producers, for the TruncateFullyAndStartAt of a
-// follower that will not get those batches. It returns nil if there are no such producers.
+// ProducersBelow encodes the producers of the batches below an offset, or returns nil if there are none. A follower
+// that will not get those batches passes the result to TruncateFullyAndStartAt.
 func (p *Partition) ProducersBelow(offset int64) []byte {
 	if offset <= 0 {
 		return nil
@@ -180,7 +187,7 @@ func readInherited(fsys vfs.FS, name string) (inherited, error) {
 	return decodeInherited(b)
 }
 
-// loadInherited is readInherited that ignores a damaged file, as it would a checkpoint.
+// loadInherited returns the content of the file. It logs an unreadable file, and treats it as empty.
 func (d *directory) loadInherited() inherited {
 	if d.lacks(inheritedFile) {
 		return inherited{}

@@ -33,7 +33,7 @@ func (rd *Reader) ReadWithRegions(dst []byte, from int64, maxBytes int, upTo int
 	return rd.readRetrying(dst, from, maxBytes, upTo, region, false)
 }
 
-// ReadCommitted is Read for a consumer that skips the records of aborted transactions. It appends to aborted the
+// ReadCommitted reads for a consumer that skips the records of aborted transactions. It appends to aborted the
 // transactions that have records in the result. upTo must not exceed the last stable offset.
 func (rd *Reader) ReadCommitted(dst []byte, aborted []batch.AbortedTxn, from int64, maxBytes int, upTo int64) ([]byte, []batch.AbortedTxn, error) {
 	for range readTries {
@@ -50,7 +50,8 @@ func (rd *Reader) ReadCommitted(dst []byte, aborted []batch.AbortedTxn, from int
 	return dst, aborted, nil
 }
 
-// readRetrying is ReadWithRegions. With pinned it does not check from: a Pin keeps the batches there.
+// readRetrying reads, and begins anew if a truncation or a move interrupts it. If pinned is set, from may lie below the
+// log start.
 func (rd *Reader) readRetrying(dst []byte, from int64, maxBytes int, upTo int64, region func(int, wal.Extent), pinned bool) ([]byte, error) {
 	for range readTries {
 		out, err := rd.read(dst, from, maxBytes, upTo, region, pinned)

@@ -114,7 +114,7 @@ func (ret *Retention) Apply(now, upTo int64) (int64, error) {
 	return ret.apply(true, now, upTo)
 }
 
-// ApplyBySize is Retention.Apply that removes nothing for its age. It still ends an old segment.
+// ApplyBySize is like Apply, but removes nothing for its age. It still seals an active segment that is too old.
 func (ret *Retention) ApplyBySize(now, upTo int64) (int64, error) {
 	return ret.apply(false, now, upTo)
 }
@@ -173,8 +173,8 @@ func (ret *Retention) apply(byAge bool, now, upTo int64) (int64, error) {
 // grownMin is the least growth after which retention is due again, however small the segments are.
 const grownMin = 1 << 20
 
-// Due reports whether the log has grown by a segment since Due last returned true. Retention.Apply may
-// then find something to free.
+// Due reports whether the log has grown by a segment since Due last returned true. Apply may then find something to
+// free.
 func (ret *Retention) Due() bool {
 	n := ret.store.segmentBytes(ret.store.settings.Load())
 	n = cmp.Or(n, wal.SegmentBytesDefault)

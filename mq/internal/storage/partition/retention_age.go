@@ -10,6 +10,11 @@ import (
 	"github.com/vivarium-go/vivarium/wal"
 )
 
+// A segment expires when its largest timestamp is older than the retention time. Producers set the timestamps, so one
+// batch dated in the future could keep the log for ever. Such a batch, and one without a timestamp, counts as old as
+// the last append to its segment. Future dates below ages.clampFrom are the exception: an earlier release stored those
+// batches, and promised to keep them until their date.
+
 // segmentTime is the largest timestamp of one segment, as far as that has been read.
 type segmentTime struct {
 	id, gen uint64 // of the segment and of the log

@@ -33,7 +33,8 @@ func (b *bench) retain(now int64) int64 {
 	return start
 }
 
-// A topic gets a record an hour: segments end by their age, and each goes by its own records, not by the next one's.
+// A topic gets a record an hour: segments are sealed by their age. Each expires by its own timestamps, not by those of
+// the next segment.
 func TestRetentionOfATrickle(t *testing.T) {
 	b := newBench(t, vfs.NewMem(), func(c *Config) { c.Settings = Settings{SegmentMillis: hour / 2, RetentionMillis: 3 * hour} }).lead(0)
 	for i := range int64(10) {

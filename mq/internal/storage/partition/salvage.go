@@ -24,12 +24,12 @@ import (
 //
 //  1. PlanSalvage reads all files. salvage_scan.go finds the gaps, and salvage_txns.go the lost markers.
 //  2. Apply stores the plan's outcome in the meta file, and rewrites the log.
-//  3. Apply removes outdated files, marks a changed log as salvaged, and writes a normal meta file.
+//  3. Apply removes outdated files, writes the DamagedFile if the log has changed, and writes a normal meta file.
 
 const (
 	// salvagingMagic begins the meta file while a salvage is applied. No release opens such a partition.
 	salvagingMagic = "VVPR"
-	// salvagedText is the mark of damage that a salvage leaves on a log that lacks records.
+	// salvagedText is what a salvage writes into the DamagedFile of a log that lacks records.
 	salvagedText = "salvaged by vivarium repair: the log is readable, and lacks records"
 )
 
@@ -46,8 +46,8 @@ type SalvageConfig struct {
 	TopicID [16]byte
 	// Replicated is the high watermark that the broker has saved; 0 if unknown.
 	Replicated int64
-	// Suspect says that writes to the files may be missing, and SuspectTail that the last ones may be among them.
-	Suspect, SuspectTail bool
+	// MayLackWrites says that writes to the files may be missing, and MayLackTail that the last ones may be among them.
+	MayLackWrites, MayLackTail bool
 }
 
 // Salvage lists the damage in a partition's files, and holds the plan to keep what is intact.
@@ -74,7 +74,7 @@ type Salvage struct {
 // PlanSalvage reads all of a partition's files and changes nothing. An error means that the files could not be read, or
 // that a later release wrote them.
 func PlanSalvage(cfg SalvageConfig) (*Salvage, error) {
-	s := &Salvage{cfg: cfg, rewrite: cfg.Suspect, drop: map[uint64]bool{}}
+	s := &Salvage{cfg: cfg, rewrite: cfg.MayLackWrites, drop: map[uint64]bool{}}
 	closed, err := s.readMeta()
 	if err != nil {
 		return nil, err
@@ -141,7 +141,7 @@ func (s *Salvage) readMeta() (closed bool, err error) {
 
 	s.rewrite = true
 	s.damaged(metaFile, err)
-	if m, err := decodeMeta(mendSealed(b)); err == nil && m.topicID == s.cfg.TopicID {
+	if m, err := decodeMeta(correctOneByte(b)); err == nil && m.topicID == s.cfg.TopicID {
 		s.meta = m
 		return !m.dirty, nil
 	}
@@ -149,8 +149,8 @@ func (s *Salvage) readMeta() (closed bool, err error) {
 	return false, nil
 }
 
-// mendSealed returns a sealed file with its one wrong byte corrected, or nil.
-func mendSealed(b []byte) []byte {
+// correctOneByte returns a sealed file with its one wrong byte corrected, or nil.
+func correctOneByte(b []byte) []byte {
 	if len(b) < 4 {
 		return nil
 	}
@@ -199,9 +199,9 @@ func (s *Salvage) readSideFiles() (checkpoint *state, _ error) {
 		}
 	}
 
-	mark, marked, err := s.read(DamagedFile)
-	if marked && string(mark) != salvagedText {
-		s.damaged(DamagedFile, fmt.Sprintf("the broker has found damage: %q", mark))
+	cause, recorded, err := s.read(DamagedFile)
+	if recorded && string(cause) != salvagedText {
+		s.damaged(DamagedFile, fmt.Sprintf("the broker has found damage: %q", cause))
 		s.discard = append(s.discard, DamagedFile)
 	}
 	return checkpoint, err
@@ -239,7 +239,7 @@ func (s *Salvage) readLog(checkpoint *state, closed bool) error {
 		s.rewrite = true
 		s.damaged(logDir, fmt.Sprintf("the whole records end at offset %d, and there were records below %d", reached, end))
 	}
-	if closed && reached > s.meta.end && s.cfg.Suspect {
+	if closed && reached > s.meta.end && s.cfg.MayLackWrites {
 		s.damaged(metaFile, "it is older than the log")
 	}
 	if !s.rewrite { // the broker itself cuts off a tail that a crash has torn
@@ -250,7 +250,7 @@ func (s *Salvage) readLog(checkpoint *state, closed bool) error {
 		end = max(end, checkpoint.end)
 	}
 	endUnknown := !closed && (found.Guessed || scan.gap.unbounded)
-	s.Unbounded = s.Unbounded || s.cfg.SuspectTail || endUnknown
+	s.Unbounded = s.Unbounded || s.cfg.MayLackTail || endUnknown
 	scan.finish(s, reached, end)
 	s.meta.end = s.End
 	if found.Guessed {
@@ -274,18 +274,18 @@ func mergeRanges(ranges []Range, start int64) (out []Range) {
 	return out
 }
 
-// Apply carries the plan out, durably. aside returns the path, in an existing directory, to which a file is copied
+// Apply carries the plan out, durably. backupPath returns the path, in an existing directory, to which a file is copied
 // before it changes; name is relative to the partition's directory. With nil no copies are kept.
 //
 // While Apply is at work the meta file holds the plan's outcome in a form that Open refuses. So an interrupted salvage
 // serves nothing, and the next one finishes it and names the same losses.
-func (s *Salvage) Apply(aside func(name string) string) error {
+func (s *Salvage) Apply(backupPath func(name string) string) error {
 	fsys, discard := s.cfg.FS, s.discard
 	if s.changed { // they describe batches that the log no longer has
 		discard = append(discard, stateFile, oldStateFile, inheritedFile)
 	}
 	if s.rewrite {
-		if err := s.repairLog(aside); err != nil {
+		if err := s.repairLog(backupPath); err != nil {
 			return err
 		}
 	}
@@ -294,7 +294,7 @@ func (s *Salvage) Apply(aside func(name string) string) error {
 		if name == DamagedFile && s.changed {
 			continue // it is replaced below
 		}
-		if err := s.copyAside(name, aside); err != nil {
+		if err := s.backUp(name, backupPath); err != nil {
 			return err
 		}
 		if err := vfs.Remove(fsys, s.path(name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -313,30 +313,30 @@ func (s *Salvage) Apply(aside func(name string) string) error {
 	return vfs.WriteFile(fsys, s.path(metaFile), s.meta.encode())
 }
 
-// repairLog marks the salvage as begun, and rewrites the log.
-func (s *Salvage) repairLog(aside func(name string) string) error {
+// repairLog records in the meta file that the salvage has begun, and rewrites the log.
+func (s *Salvage) repairLog(backupPath func(name string) string) error {
 	if err := vfs.MakeDir(s.cfg.FS, s.path(logDir)); err != nil {
 		return err
 	}
-	if err := s.copyAside(metaFile, aside); err != nil {
+	if err := s.backUp(metaFile, backupPath); err != nil {
 		return err
 	}
 	if err := vfs.WriteFile(s.cfg.FS, s.path(metaFile), s.encodeBegun()); err != nil {
 		return err
 	}
 	cfg := wal.RepairConfig{FS: s.cfg.FS, Put: s.put, Keep: func(key uint64) bool { return !s.drop[key] }}
-	if aside != nil {
-		cfg.Aside = func(name string) string { return aside(path.Join(logDir, name)) }
+	if backupPath != nil {
+		cfg.Aside = func(name string) string { return backupPath(path.Join(logDir, name)) }
 	}
 	return wal.Repair(s.path(logDir), cfg)
 }
 
-func (s *Salvage) copyAside(name string, aside func(name string) string) error {
+func (s *Salvage) backUp(name string, backupPath func(name string) string) error {
 	b, exists, err := s.read(name)
-	if err != nil || !exists || aside == nil {
+	if err != nil || !exists || backupPath == nil {
 		return err
 	}
-	return vfs.WriteFile(s.cfg.FS, aside(name), b)
+	return vfs.WriteFile(s.cfg.FS, backupPath(name), b)
 }
 
 // encodeBegun returns the meta file of a partition whose salvage has begun.

@@ -66,6 +66,7 @@ func (s *salvageScan) parse(rec wal.Record) (h batch.Header, m batch.Marker, err
 	return h, m, err
 }
 
+// whole takes a record whose checksum in the wal is correct. If it is no valid batch, it counts as lost.
 func (s *salvageScan) whole(rec wal.Record) error {
 	h, m, err := s.parse(rec)
 	if err != nil {
@@ -77,6 +78,7 @@ func (s *salvageScan) whole(rec wal.Record) error {
 	return nil
 }
 
+// take adds an intact batch, with its marker m if it is one.
 func (s *salvageScan) take(h *batch.Header, m batch.Marker) {
 	if s.batches == 0 {
 		s.last = *h // a gap at the start takes its epoch and time from this batch
@@ -87,6 +89,7 @@ func (s *salvageScan) take(h *batch.Header, m batch.Marker) {
 	s.batches++
 }
 
+// lost adds damaged records to the current gap.
 func (s *salvageScan) lost(l wal.Loss) error {
 	h, m, err := s.parse(wal.Record{Key: l.First, Payload: l.Likely})
 	if err == nil && h.IsControl() { // a marker is so short and regular that its one-byte correction can be trusted
@@ -136,7 +139,8 @@ func (s *salvageScan) closeGap(end int64) {
 	}
 }
 
-// reached returns the offset below which the log is accounted for without its last gap. next is the wal's next key.
+// reached returns the offset at which the intact batches end. next is the wal's next key, which counts for an empty
+// log.
 func (s *salvageScan) reached(next int64) int64 {
 	switch {
 	case s.batches > 0:
@@ -167,7 +171,7 @@ func (s *salvageScan) finish(plan *Salvage, reached, end int64) {
 		if plan.Unbounded {
 			s.open[id].lastGapEnd = end + 1
 		}
-		s.settleTxn(s.open[id], nil, batch.Marker{})
+		s.needsMarker(s.open[id], nil, batch.Marker{})
 	}
 
 	plan.End = s.placeMarkers(plan, end)

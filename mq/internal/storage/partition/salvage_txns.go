@@ -65,12 +65,12 @@ func (s *salvageScan) outcome(producer, offset int64) (txnOutcome, int64) {
 	return outcomeCommitted, -1
 }
 
-// followTxn adds a intact batch, with its marker m if it has one, to its producer's transaction.
+// followTxn adds an intact batch, with its marker m if it has one, to its producer's transaction.
 func (s *salvageScan) followTxn(h *batch.Header, m batch.Marker) {
 	if !h.IsTransactional() && !h.IsControl() {
 		return
 	}
-	if t := s.open[h.ProducerID]; (t != nil && s.settleTxn(t, h, m)) || h.IsControl() {
+	if t := s.open[h.ProducerID]; (t != nil && s.needsMarker(t, h, m)) || h.IsControl() {
 		delete(s.open, h.ProducerID)
 	}
 	if h.IsControl() {
@@ -86,9 +86,9 @@ func (s *salvageScan) followTxn(h *batch.Header, m batch.Marker) {
 	t.batches = append(t.batches, salvagedBatch{Range{h.BaseOffset, h.NextOffset()}, h.LeaderEpoch, h.MaxTimestamp})
 }
 
-// settleTxn decides whether a transaction needs a marker before its producer's next batch, and reports whether it does.
-// next is nil at the end of the log, and m is its marker if it has one.
-func (s *salvageScan) settleTxn(t *salvagedTxn, next *batch.Header, m batch.Marker) bool {
+// needsMarker reports whether a transaction has lost its marker before its producer's next batch, and if so adds one to
+// s.ends. next is nil at the end of the log. m is the marker in next, if that is one.
+func (s *salvageScan) needsMarker(t *salvagedTxn, next *batch.Header, m batch.Marker) bool {
 	if t.lastGapEnd == 0 {
 		return false
 	}

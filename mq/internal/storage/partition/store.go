@@ -67,7 +67,7 @@ func (ls *logStore) locate(name string) (vfs.FS, string) {
 	return ls.cfg.FS, ls.dir.path(name)
 }
 
-// markDirty marks the partition as not cleanly closed, unless it has that mark.
+// markDirty records in the meta file that the log may change, so that a start after a crash recovers it.
 func (ls *logStore) markDirty() error {
 	ls.changeMu.lock()
 	defer ls.changeMu.unlock()
@@ -76,7 +76,7 @@ func (ls *logStore) markDirty() error {
 }
 
 // prepareWrite returns the log, ready for a change that appends size bytes. It creates the directory if there is none,
-// and marks it as not cleanly closed. The caller holds changeMu.
+// and sets the meta file's dirty flag. The caller holds changeMu.
 func (ls *logStore) prepareWrite(size int) (*wal.Log, error) {
 	if !ls.exists {
 		packed, err := ls.cfg.Pack.Add(ls.cfg.Dir, size)
@@ -141,7 +141,7 @@ func (ls *logStore) wal() (*wal.Log, error) {
 // that writes them waits for their sync, and evenly loaded partitions all do so at about the same time.
 const preallocateBytes = 256 << 10
 
-// openLog opens the log in the place that at names.
+// openLog opens the wal in at.Dir, which differs from the partition's directory during a move.
 func (ls *logStore) openLog(at *Config) (*wal.Log, error) {
 	cfg := wal.Config{FS: at.FS, SegmentBytes: ls.segmentBytes(ls.settings.Load()), Flusher: at.Flusher, Logger: ls.cfg.Logger, NoLock: true}
 	cfg.Clock = ls.cfg.Clock
@@ -221,9 +221,9 @@ func (ls *logStore) usable() error {
 	return ls.mu.err
 }
 
-// refuse is like fail, unless the system has only run out of descriptors, memory or disk space. The log is then
-// unchanged, and takes appends again once the shortage is over.
-func (ls *logStore) refuse(err error) error {
+// failUnlessExhausted is like fail, unless the system has only run out of descriptors, memory or disk space. The log is
+// then unchanged, and takes appends again once the shortage is over.
+func (ls *logStore) failUnlessExhausted(err error) error {
 	if vfs.Exhausted(err) && !errors.Is(err, wal.ErrPoisoned) {
 		return fmt.Errorf("partition %s: nothing was appended: %w", ls.cfg.Dir, err)
 	}

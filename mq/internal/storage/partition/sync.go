@@ -80,9 +80,9 @@ func (p *Partition) Flush() error {
 	return nil
 }
 
-// countCached advances SyncedEnd to end, if the topic relaxes flush. It does nothing while the next process would not
-// find the newest segment: the append has then asked the wal to call synced.
-func (p *Partition) countCached(s *Settings, end int64) {
+// advanceRelaxed advances SyncedEnd to end, if the topic relaxes flush. It does nothing while the next process would
+// not find the newest segment: the append has then asked the wal to call synced.
+func (p *Partition) advanceRelaxed(s *Settings, end int64) {
 	if l := p.store.log.Load(); s.durable() || (l != nil && !l.Kept()) {
 		return
 	}

@@ -79,9 +79,9 @@ func (rd *Reader) offsetForTimestamp(ts, upTo int64) (found Found, ok bool, err 
 	}
 }
 
-// seekUntimed is like seekTime, for the batches below untimed, which the index does not cover. It assumes that no
-// record is dated after its append, and returns the start of the first segment with an append at or after ts. ok is
-// false if there is none.
+// seekUntimed returns where a search by time begins among the batches below untimed, which the time index does not
+// cover. It assumes that no record is dated after its append, and returns the start of the first segment with an append
+// at or after ts. ok is false if there is none.
 func (rd *Reader) seekUntimed(ts, untimed int64) (at int64, ok bool, err error) {
 	l, err := rd.store.wal()
 	if err != nil {

@@ -50,7 +50,7 @@ func (tx *Transactions) Guard(producer int64, producerEpoch int16) uint64 {
 	return tx.GuardSequence(producer, producerEpoch, batch.NoSequence)
 }
 
-// GuardSequence is Guard for a batch that has a sequence. Later sequences are refused until that batch has been
+// GuardSequence is like Guard, for a batch that has a sequence. Later sequences are refused until that batch has been
 // appended.
 func (tx *Transactions) GuardSequence(producer int64, producerEpoch int16, sequence int32) uint64 {
 	tx.live.mu.Lock()

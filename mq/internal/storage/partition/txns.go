@@ -38,10 +38,10 @@ type abortedTxn struct {
 	stable int64
 }
 
-// endedSame bounds txns.ended while nobody asks for the last stable offset. The newest endedSame entries hold one
-// transaction each, the endedSame before them two each, and so on. So the newest transactions, which are the least
+// endedPerSize bounds txns.ended while nobody asks for the last stable offset. The newest endedPerSize entries hold one
+// transaction each, the endedPerSize before them two each, and so on. So the newest transactions, which are the least
 // likely to be replicated, are known exactly.
-const endedSame = 32
+const endedPerSize = 32
 
 // begin notes a transaction that begins at the log end.
 func (t *txns) begin(first int64) { t.open = append(t.open, first) }
@@ -51,7 +51,7 @@ func (t *txns) end(producer, first, marker int64, how batch.ControlType) {
 	if i, ok := slices.BinarySearch(t.open, first); ok {
 		t.open = slices.Delete(t.open, i, i+1)
 	}
-	t.ended = thin(append(t.ended, endedTxn{first, marker, 1}))
+	t.ended = mergeOldest(append(t.ended, endedTxn{first, marker, 1}))
 	if how != batch.Abort {
 		return
 	}
@@ -63,14 +63,14 @@ func (t *txns) end(producer, first, marker int64, how batch.ControlType) {
 	t.aborted = append(t.aborted, abortedTxn{batch.AbortedTxn{Producer: producer, First: first}, marker, stable})
 }
 
-// thin merges the two oldest entries of a size wherever more than endedSame entries have that size.
-func thin(all []endedTxn) []endedTxn {
-	for end := len(all); end > endedSame; {
+// mergeOldest merges the two oldest entries of a size wherever more than endedPerSize entries have that size.
+func mergeOldest(all []endedTxn) []endedTxn {
+	for end := len(all); end > endedPerSize; {
 		i := end - 1
 		for i > 0 && all[i-1].n == all[i].n {
 			i--
 		}
-		if end-i <= endedSame {
+		if end-i <= endedPerSize {
 			break
 		}
 		all[i+1] = endedTxn{min(all[i].first, all[i+1].first), all[i+1].marker, 2 * all[i].n}
@@ -80,7 +80,7 @@ func thin(all []endedTxn) []endedTxn {
 	return all
 }
 
-// replicated forgets what ended below the high watermark hw.
+// replicated forgets the ended transactions whose markers are below the high watermark hw.
 func (t *txns) replicated(hw int64) {
 	t.ended = slices.Delete(t.ended, 0, t.endedBelow(hw))
 }

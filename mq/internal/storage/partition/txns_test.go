@@ -199,7 +199,7 @@ func TestGuards(t *testing.T) {
 	guard = b.Txns.Guard(5, 0)
 	b.end(0, 5, 0, batch.Abort)
 	refused(guard, inTxn(5, 0, 2, 1), ErrTxnState)
-	// A newer epoch has begun to ask.
+	// A newer producer epoch has taken a guard.
 	guard = b.Txns.Guard(5, 0)
 	newer := b.Txns.Guard(5, 1)
 	refused(guard, inTxn(5, 0, 2, 1), ErrTxnState)
@@ -223,7 +223,7 @@ func TestGuards(t *testing.T) {
 	require.Equal(t, guard, b.Txns.Guard(5, 1))
 	b.lead(1)
 	refused(guard, inTxn(5, 1, 1, 1), ErrTxnState)
-	// One that is never used is forgotten.
+	// A guard that is never used expires.
 	guard = b.Txns.Guard(5, 1)
 	b.expireIn(0)
 	b.expireIn(2 * hour)
@@ -243,7 +243,7 @@ func TestGuardedSequences(t *testing.T) {
 		require.NoError(t, err)
 		_, err = b.produceTxn(0, 5, 0, second, 1)
 		require.NoError(t, err)
-		// A repetition that comes when all is over does not hold up the next transaction.
+		// A batch that is repeated after its transaction has ended does not hold up the next transaction.
 		b.end(0, 5, 0, batch.Commit)
 		b.Txns.GuardSequence(5, 0, first)
 		_, err = b.produceTxn(0, 5, 0, batch.AddSequence(first, 2), 1)
@@ -276,7 +276,7 @@ func TestAppendMarker(t *testing.T) {
 	res, err = mark(4, 1, true)
 	require.NoError(t, err)
 	require.EqualValues(t, 5, res.BaseOffset)
-	// Its answer was lost.
+	// The response to the marker was lost.
 	res, err = mark(4, 1, true)
 	require.NoError(t, err)
 	require.Equal(t, Appended{BaseOffset: 5, NextOffset: 6, LogAppendTime: -1, Duplicate: true}, res)
@@ -340,7 +340,7 @@ func TestLastStableBehind(t *testing.T) {
 		x.begin(2 * i)
 		x.end(1, 2*i, 2*i+1, batch.Commit)
 	}
-	require.Less(t, len(x.ended), 12*endedSame)
+	require.Less(t, len(x.ended), 12*endedPerSize)
 	require.Empty(t, x.aborted)
 	last := int64(0)
 	for hw := int64(0); hw <= 2*all; hw++ {
@@ -349,7 +349,7 @@ func TestLastStableBehind(t *testing.T) {
 		require.LessOrEqual(t, got, hw/2*2)
 		require.GreaterOrEqual(t, got, hw/2*2-behind/8, "readers do not wait for much that is replicated later")
 		last = got
-		if behind < 2*endedSame {
+		if behind < 2*endedPerSize {
 			require.Equal(t, hw/2*2, got)
 		}
 	}

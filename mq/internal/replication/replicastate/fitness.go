@@ -1,0 +1,81 @@
+package replicastate
+
+import (
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+)
+
+// A broker is sick if it is registered but cannot serve: its disk hangs, fails or is full, or its links to other
+// brokers are cut. Brokers report such faults in ZooKeeper, and each derives the same Diagnosis from all reports (R18).
+// Invariant: a sick leader does not drop the followers that could replace it.
+//
+//  1. HealthView.Fitness turns the diagnosis into what each replica of the partition can still do.
+//  2. A sick leader leaves its ISR as it is, until the controller has elected a healthy member (handsOver).
+//  3. A healthy leader drops sick followers at once and keeps them out, as long as min.insync.replicas healthy members
+//     are left (Excludes).
+
+// Fitness is what the brokers' reports say about one replica of the partition.
+type Fitness struct {
+	Leads   bool // it is able to lead
+	Follows bool // it is able to copy from this broker
+}
+
+// HealthView is what a broker knows about the health of all brokers.
+type HealthView struct {
+	Broker      int32
+	Diagnosis   *zklayout.Diagnosis
+	Unreported  bool // its own disk has stalled, and its report of that is on its way
+	SharedStall bool // its own disk was slow too, so the others' stalls may have a common cause
+}
+
+// Fitness judges a broker's replica of a partition.
+func (o HealthView) Fitness(broker int32, topic zklayout.ID, partition int32) Fitness {
+	d := o.Diagnosis
+	// If all disks stall, the followers' reports may arrive before the leader's. The leader must not drop them
+	// meanwhile, so it counts itself as sick already.
+	leads := d.Leads(broker, topic, partition) && (broker != o.Broker || !o.Unreported)
+	inGrace := o.SharedStall && d.Disk(broker) == zklayout.DiskStalled && !d.Cut(broker, o.Broker)
+	return Fitness{Leads: leads, Follows: inGrace || d.Follows(broker, o.Broker, topic, partition)}
+}
+
+func (r *Replica) fitness(broker int32) Fitness {
+	if r.cfg.Fitness == nil {
+		return Fitness{Leads: true, Follows: true}
+	}
+	return r.cfg.Fitness(broker)
+}
+
+// handsOver reports whether this leader is sick, and a member of the ISR can take over.
+func (r *Replica) handsOver() bool {
+	return !r.fitness(r.cfg.Broker).Leads && slices.ContainsFunc(r.state.ISR, func(b int32) bool {
+		return r.fitness(b).Leads && !slices.Contains(r.state.Suspect, b)
+	})
+}
+
+// Excludes reports whether this leader keeps a sick follower out of the ISR, however well it has caught up.
+func (r *Replica) Excludes(follower int32) bool {
+	if r.fitness(follower).Follows || !r.fitness(r.cfg.Broker).Leads {
+		return false
+	}
+
+	healthy := 0
+	for _, b := range r.state.ISR {
+		if r.fitness(b).Follows {
+			healthy++
+		}
+	}
+	return healthy >= r.cfg.MinInsync
+}
+
+// lagTicks returns for how long a member of the ISR may lag. If all lag, the leader itself may be at fault, and waits
+// until the brokers have had time to find that out.
+func (r *Replica) lagTicks() int {
+	keepsUp := func(m member) bool {
+		return slices.Contains(r.state.ISR, m.broker) && (m.end >= r.end || r.now-m.caughtUp <= r.cfg.LagTicks/2)
+	}
+	if r.cfg.LagTicks >= r.cfg.DiagnosisTicks || slices.ContainsFunc(r.members, keepsUp) {
+		return r.cfg.LagTicks
+	}
+	return r.cfg.DiagnosisTicks
+}

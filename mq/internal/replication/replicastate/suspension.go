@@ -1,0 +1,101 @@
+package replicastate
+
+import (
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+)
+
+// A leader may have been replaced without being able to change its role. Either its broker cannot reach ZooKeeper, so
+// that the session has lapsed, or a hanging disk holds the lock that a change of role needs. Such a leader is
+// suspended: it refuses clients, who then look for the new leader (R18). Invariant: after a lapse, a leader serves
+// clients only while all members of its ISR keep fetching. Only one of them can be its successor, and a successor stops
+// fetching.
+//
+//  1. The broker calls Lapse when its session must have expired, or Foresee with a state that it cannot apply.
+//  2. updateSuspension suspends the leader if a member is silent after a lapse, or if a later epoch has begun.
+//  3. The leader still serves followers. Their fetches, or Renew, end a suspension that a lapse has caused.
+
+// suspension is what decides whether a replica serves clients.
+type suspension struct {
+	lapsed           bool
+	stalled          bool  // the replica's disk has stalled too
+	unconfirmedSince int   // the tick since which the session is unconfirmed
+	newestEpoch      int32 // the newest leader epoch that is known to have begun
+	droppedVersion   int32 // the newest version of the state that is known to lack this replica in its ISR; -1: none
+	active           bool  // the replica leads, and refuses clients
+	moved            bool  // active has changed since the last Ready
+}
+
+// Lapse records that the broker's session must have expired. ticks says for how long ZooKeeper has not confirmed it.
+// stalled says that the replica's disk has stalled too: a healthy member of the ISR is then about to take over, whether
+// it still fetches or not.
+func (r *Replica) Lapse(ticks int, stalled bool) {
+	r.suspension.lapsed, r.suspension.stalled, r.suspension.unconfirmedSince = true, stalled, r.now-ticks
+	r.updateSuspension()
+}
+
+// Renew records that the broker is registered, in a session that the ensemble has confirmed.
+func (r *Replica) Renew() {
+	r.suspension.lapsed = false
+	r.updateSuspension()
+}
+
+// Foresee shows the replica a state that the shell cannot apply yet, because the log is locked by a disk that hangs.
+func (r *Replica) Foresee(s zklayout.PartitionState, version int32) {
+	r.suspension.newestEpoch = max(r.suspension.newestEpoch, s.LeaderEpoch)
+	if !slices.Contains(s.ISR, r.cfg.Broker) {
+		r.suspension.droppedVersion = max(r.suspension.droppedVersion, version)
+	}
+	r.updateSuspension()
+}
+
+// Suspended reports whether the replica leads, but refuses clients.
+func (r *Replica) Suspended() bool { return r.suspension.active }
+
+// stateIsCurrent reports whether the state in effect is the newest, as far as the replica can tell.
+func (r *Replica) stateIsCurrent() bool {
+	return !r.suspension.lapsed && r.suspension.newestEpoch <= r.role.Epoch && r.suspension.droppedVersion <= r.version
+}
+
+// updateSuspension suspends or resumes a leader. Only a member of the ISR can have replaced it, and that member would
+// have stopped fetching.
+func (r *Replica) updateSuspension() {
+	s := &r.suspension
+	active := false
+	if r.role.Kind == Leader {
+		replaced := s.newestEpoch > r.role.Epoch
+		active = replaced || (s.lapsed && slices.ContainsFunc(r.members, r.stoppedFetching))
+	}
+	if active == s.active {
+		return
+	}
+	s.active, s.moved = active, true
+	if active {
+		r.releaseAll(kerr.NotLeaderOrFollower)
+	}
+}
+
+// Fetches returns the number of followers' fetches so far, for Confirmed.
+func (r *Replica) Fetches() int64 { return r.fetches }
+
+// Confirmed reports whether the replica leads, and every other member of the ISR has fetched from it since Fetches
+// returned fetchesBefore. Then no other leader had been elected at that time.
+func (r *Replica) Confirmed(fetchesBefore int64) bool {
+	return r.role.Kind == Leader && !slices.ContainsFunc(r.members, func(m member) bool { return r.electable(m) && m.fetchNumber <= fetchesBefore })
+}
+
+// electable reports whether a member is in the ISR, or may be by now.
+func (r *Replica) electable(m member) bool {
+	return slices.Contains(r.state.ISR, m.broker) || slices.Contains(r.isr.proposed, m.broker)
+}
+
+// stoppedFetching reports whether a member of the ISR has stopped fetching, or is about to.
+func (r *Replica) stoppedFetching(m member) bool {
+	silent := r.now-max(m.fetchedAt, r.suspension.unconfirmedSince) > r.cfg.FetchTicks
+	if !r.electable(m) {
+		return false
+	}
+	return silent || (r.suspension.stalled && r.fitness(m.broker).Leads)
+}
