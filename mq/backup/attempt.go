@@ -75,7 +75,7 @@ func (a *attempt) run(ctx context.Context) error {
 		return err
 	}
 
-	sections, err := a.match()
+	sections, err := a.matchSections()
 	if err != nil {
 		return err
 	}
@@ -160,8 +160,9 @@ func (a *attempt) broker(id int32) *broker {
 	return nil
 }
 
-// output makes an error of the stream's writer fatal.
-func output(err error) error {
+// asFatal makes an error fatal, and returns nil for nil. It is for errors in writing the stream, which no retry
+// repairs.
+func asFatal(err error) error {
 	if err != nil {
 		return fatal{err}
 	}
@@ -171,7 +172,7 @@ func output(err error) error {
 func (a *attempt) copyZnodes(source *broker, h *backupfile.Header) error {
 	a.catalog = restore.NewCatalog(h)
 	if err := backupfile.JSON(a.out, backupfile.KindHeader, h); err != nil {
-		return output(err)
+		return asFatal(err)
 	}
 	for {
 		znodes, err := source.ask(backupwire.Args{Op: backupwire.Znodes})
@@ -179,14 +180,14 @@ func (a *attempt) copyZnodes(source *broker, h *backupfile.Header) error {
 			return err
 		}
 		if err := cmp.Or(backupfile.EachZnode(znodes, a.catalog.AddZnode), a.out.Frame(backupfile.KindZnodes, znodes)); err != nil {
-			return output(err)
+			return asFatal(err)
 		}
 	}
 }
 
-// match finds each partition of the znodes in the cut of its leader. The internal topics come first, because a pinned
-// log is not compacted, and they need compaction most.
-func (a *attempt) match() ([]section, error) {
+// matchSections finds each partition of the znodes in the cut of its leader. The internal topics come first, because a
+// pinned log is not compacted, and they need compaction most.
+func (a *attempt) matchSections() ([]section, error) {
 	var internal, others []section
 	for _, name := range slices.Sorted(maps.Keys(a.catalog.Topics)) {
 		t := a.catalog.Topics[name]
@@ -230,7 +231,7 @@ func (a *attempt) copySection(s *section, done int64) (err error) {
 		}
 	}
 	if err := backupfile.JSON(a.out, backupfile.KindPartition, &described); err != nil {
-		return output(err)
+		return asFatal(err)
 	}
 
 	for next := s.Start; next < s.End; {
@@ -248,7 +249,7 @@ func (a *attempt) copySection(s *section, done int64) (err error) {
 		free, err := a.out.Take(backupfile.KindBatches, batches)
 		s.leader.conn.SwapBuffer(free)
 		if err != nil {
-			return output(err)
+			return asFatal(err)
 		}
 
 		a.catalog.Info.BatchBytes += int64(len(batches))

@@ -19,11 +19,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
 )
 
+// A backup talks to each broker over a dedicated connection, with the requests of package backupwire. The broker keeps
+// logs pinned for that connection, so closing the connection releases them.
+
 // broker is an attempt's connection to a broker, and what the broker has reported.
 type broker struct {
 	mq.BrokerInfo
 	conn  *peer.Conn
-	begun backupwire.Begun
+	begun backupwire.Begun                   // the response to Begin
 	logs  map[backupwire.Part]backupwire.Log // nil unless it has held appends for the cut
 }
 
@@ -55,7 +58,9 @@ func (b *broker) connect(ctx context.Context, cfg *mq.ClientConfig) (err error) 
 	b.conn.Patience = cfg.RequestTimeout
 	_ = nc.SetDeadline(time.Now().Add(cfg.DialTimeout)) // on a closed connection the request fails too
 	req := kmsg.NewPtrApiVersionsRequest()
-	req.Version, req.ClientSoftwareName, req.ClientSoftwareVersion = 3, backupwire.Software, "0"
+	req.Version = 3
+	req.ClientSoftwareName = backupwire.Software
+	req.ClientSoftwareVersion = "0"
 	resp, err := b.conn.Ask(req)
 	if err != nil {
 		return err
@@ -90,6 +95,7 @@ func (b *broker) ask(args backupwire.Args) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("broker %d: %w", b.ID, err)
 	}
+
 	switch resp := got.(*backupwire.Response); resp.Code {
 	case kerr.None:
 		return resp.Body, nil

@@ -72,6 +72,7 @@ type RestoreConfig struct {
 // nodesMax is the highest id of a ZooKeeper server.
 const nodesMax = 254
 
+// complete fills in the defaults, validates the configuration, and checks that DataDir is empty.
 func (c *RestoreConfig) complete() error {
 	c.FS, c.Nodes = cmp.Or(c.FS, vfs.OS), cmp.Or(c.Nodes, 1)
 	switch {
@@ -126,9 +127,9 @@ func Restore(ctx context.Context, r io.Reader, cfg RestoreConfig) (Info, error) 
 		return nil
 	}
 
-	give := owner.Keep(cfg.FS, cfg.DataDir)
+	restoreOwner := owner.Keep(cfg.FS, cfg.DataDir)
 	info, err := restore.Run(ctx, r, plan)
-	if err = errors.Join(err, give()); err != nil {
+	if err = errors.Join(err, restoreOwner()); err != nil {
 		return Info{}, fmt.Errorf("restore: %w", err)
 	}
 	return Info(info), nil

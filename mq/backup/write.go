@@ -15,7 +15,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// Config bounds a backup. The zero value has the defaults.
+// Config bounds a backup. The zero value has the defaults. A cut is the consistent set of log end offsets up to which a
+// backup reads.
 type Config struct {
 	// KeepMax is how long brokers keep segments from retention, deletion and compaction for the backup, and
 	// KeepBytesMax how many bytes each broker keeps. Beyond either, or if a disk with kept segments is full, the backup
@@ -69,7 +70,9 @@ func Write(ctx context.Context, client *mq.Client, w io.Writer, cfg Config) (Inf
 
 // tryCuts makes attempts until one has written everything.
 func tryCuts(ctx context.Context, client *mq.Client, out *backupfile.Writer, cfg *Config) (Info, error) {
-	since, failures, restarts := time.Now(), 0, 0
+	since := time.Now()
+	failures := 0
+	restarts := 0
 	rng := rand.New(rand.NewPCG(rand.Uint64(), 0)) // so that two backups do not keep spoiling each other's cuts
 	for number := 0; ; number++ {
 		a := &attempt{client: client, out: out, cfg: cfg, number: number}
@@ -83,7 +86,9 @@ func tryCuts(ctx context.Context, client *mq.Client, out *backupfile.Writer, cfg
 
 		failures++
 		if a.accepted {
-			since, failures, restarts = time.Now(), 1, restarts+1
+			since = time.Now()
+			failures = 1
+			restarts++
 		}
 		switch _, ends := errors.AsType[fatal](err); {
 		case ctx.Err() != nil:

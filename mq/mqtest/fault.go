@@ -16,6 +16,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/relay"
 )
 
+// Fault injection: Cluster.Inject adds a rule to the cluster. Brokers pass clients' requests to hook.Intercept, which
+// looks for a matching rule, and returns a function that responds in the broker's place.
+
 // AnyRequest makes Inject match requests of every type.
 const AnyRequest kmsg.Key = -1
 
@@ -128,9 +131,10 @@ func (c *Cluster) Inject(key kmsg.Key, f Fault) *Injected {
 	rule := inject.Rule[*Request, Fault]{
 		Name: "mqtest: the fault for " + f.describe(key), Effect: f,
 		Skip: f.Skip, Times: f.Times, Optional: f.Optional, Delay: f.Delay, Hold: f.Hold,
-		Observes: f.Delay == 0 && !f.Hold && f.Err == 0 && !f.Drop && !f.LoseResponse && f.Handle == nil,
+		Observes: !f.hasEffect(),
 		Match:    func(r *Request) bool { return (key == AnyRequest || r.Body.Key() == key.Int16()) && f.matches(r) },
 	}
+
 	wrong := rule.Check()
 	switch {
 	case key != AnyRequest && key != Relay && key.Request() == nil:
@@ -140,12 +144,14 @@ func (c *Cluster) Inject(key kmsg.Key, f Fault) *Injected {
 	case len(slices.DeleteFunc([]bool{f.Err != 0, f.Drop, f.LoseResponse, f.Handle != nil}, func(set bool) bool { return !set })) > 1:
 		wrong = "Err, Drop, LoseResponse and Handle exclude one another"
 	}
+
 	if wrong != "" {
 		c.t.Fatalf("%s: %s", rule.Name, wrong)
 	}
 	if f.Broker != 0 {
 		c.mustKnow(f.Broker)
 	}
+
 	injected := &Injected{c, c.faults.Add(c.t, rule)}
 	ctx, cancel := c.context()
 	defer cancel()
@@ -172,6 +178,13 @@ func (i *Injected) Wait(n int) {
 
 // Remove ends the fault. The requests that it holds or delays go on.
 func (i *Injected) Remove() { i.fault.Remove() }
+
+// hasEffect reports whether the fault does more than count requests.
+func (f *Fault) hasEffect() bool {
+	pauses := f.Delay != 0 || f.Hold
+	fails := f.Err != 0 || f.Drop || f.LoseResponse
+	return pauses || fails || f.Handle != nil
+}
 
 // describe names the request type and the selectors.
 func (f *Fault) describe(key kmsg.Key) string {
@@ -237,6 +250,7 @@ func (h hook) faultFor(in *intercept.Request) responder {
 	if hit == nil {
 		return nil
 	}
+
 	h.c.wake()
 	return func(ctx context.Context, serve intercept.Serve) kmsg.Response {
 		f := &hit.Effect
@@ -267,7 +281,9 @@ func (h hook) faultFor(in *intercept.Request) responder {
 // end of a broker. The calling goroutine serves its requests.
 func (h hook) handle(r *Request, hit *inject.Fault[*Request, Fault]) kmsg.Response {
 	serve, key := r.serve, r.Body.Key()
-	requests, responses, done := make(chan kmsg.Request), make(chan kmsg.Response), make(chan kmsg.Response, 1)
+	requests := make(chan kmsg.Request)
+	responses := make(chan kmsg.Response)
+	done := make(chan kmsg.Response, 1)
 	r.serve = func(req kmsg.Request) kmsg.Response {
 		select {
 		case requests <- req:
@@ -276,6 +292,7 @@ func (h hook) handle(r *Request, hit *inject.Fault[*Request, Fault]) kmsg.Respon
 			return nil
 		}
 	}
+
 	go func() {
 		defer close(done)
 		done <- hit.Effect.Handle(r)

@@ -15,6 +15,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// This file has the methods that fill a test's cluster (fixtures) and that wait for a state of it (checks). They share
+// one client, which injected faults spare. On failure they end the test, and show the state that they found.
+
 const (
 	// ownClientID is the client id, and the host, of the fixtures and checks.
 	ownClientID = "mqtest"
@@ -24,8 +27,8 @@ const (
 	readPause = 20 * time.Millisecond
 )
 
-// own returns the client of the fixtures and checks.
-func (c *Cluster) own(ctx context.Context) (*mq.Client, error) {
+// ownClient returns the client of the fixtures and checks.
+func (c *Cluster) ownClient(ctx context.Context) (*mq.Client, error) {
 	if client := c.client.Load(); client != nil {
 		return client, nil
 	}
@@ -36,12 +39,12 @@ func (c *Cluster) own(ctx context.Context) (*mq.Client, error) {
 	return c.client.Load(), err
 }
 
-// do runs one step with that client, and ends the test if it fails.
-func (c *Cluster) do(what string, step func(ctx context.Context, client *mq.Client) error) {
+// mustDo runs one step with that client, and ends the test if it fails.
+func (c *Cluster) mustDo(what string, step func(ctx context.Context, client *mq.Client) error) {
 	c.t.Helper()
 	ctx, cancel := c.context()
 	defer cancel()
-	client, err := c.own(ctx)
+	client, err := c.ownClient(ctx)
 	if err == nil {
 		err = step(ctx, client)
 	}
@@ -53,7 +56,7 @@ func (c *Cluster) do(what string, step func(ctx context.Context, client *mq.Clie
 // await repeats a check until it returns nil. The check's error describes the state that it has found instead.
 func (c *Cluster) await(what string, check func(ctx context.Context, client *mq.Client) error) {
 	c.t.Helper()
-	c.do(fmt.Sprintf("waited %v for %s", c.patience(), what), func(ctx context.Context, client *mq.Client) error {
+	c.mustDo(fmt.Sprintf("waited %v for %s", c.patience(), what), func(ctx context.Context, client *mq.Client) error {
 		var last error
 		for polls := 1; ; polls++ {
 			err := check(ctx, client)
@@ -73,7 +76,7 @@ func (c *Cluster) await(what string, check func(ctx context.Context, client *mq.
 // CreateTopic creates a topic with the cluster's default number of replicas. For more, see mq.Client.CreateTopic.
 func (c *Cluster) CreateTopic(name string, partitions int) {
 	c.t.Helper()
-	c.do("create topic", func(ctx context.Context, client *mq.Client) error {
+	c.mustDo("create topic", func(ctx context.Context, client *mq.Client) error {
 		return client.CreateTopic(ctx, mq.TopicSpec{Name: name, Partitions: partitions})
 	})
 }
@@ -93,7 +96,7 @@ func (c *Cluster) Produce(topic string, values ...string) {
 // defaults.
 func (c *Cluster) ProduceRecords(records ...*mq.Record) {
 	c.t.Helper()
-	c.do("produce", func(ctx context.Context, client *mq.Client) error {
+	c.mustDo("produce", func(ctx context.Context, client *mq.Client) error {
 		checked := map[string]bool{}
 		for _, r := range records {
 			if !checked[r.Topic] && c.InSync(r.Topic, 0) == nil {
@@ -121,10 +124,10 @@ func (c *Cluster) ProduceRecords(records ...*mq.Record) {
 func (c *Cluster) Records(topic string) []*mq.Record {
 	c.t.Helper()
 	var records []*mq.Record
-	c.do("read "+topic, func(ctx context.Context, client *mq.Client) error {
+	c.mustDo("read "+topic, func(ctx context.Context, client *mq.Client) error {
 		all, err := spans(ctx, client, topic)
 		if err == nil {
-			records, err = read(ctx, client, all)
+			records, err = readSpans(ctx, client, all)
 		}
 		return err
 	})
@@ -139,7 +142,7 @@ func (c *Cluster) WaitRecords(topic string, n int) []*mq.Record {
 	c.await(fmt.Sprintf("%d records in %s", n, topic), func(ctx context.Context, client *mq.Client) error {
 		now, err := spans(ctx, client, topic)
 		if err == nil && !maps.Equal(now, known) {
-			records, err = read(ctx, client, now)
+			records, err = readSpans(ctx, client, now)
 		}
 		known = now
 		if err != nil {
@@ -147,7 +150,7 @@ func (c *Cluster) WaitRecords(topic string, n int) []*mq.Record {
 			return err
 		}
 		if len(records) < n {
-			return fmt.Errorf("it has %d%s", len(records), show(records))
+			return fmt.Errorf("it has %d%s", len(records), formatRecords(records))
 		}
 		return nil
 	})
@@ -179,7 +182,7 @@ func (c *Cluster) WaitCaughtUp(group string, topics ...string) {
 		wanted := topics
 		if len(wanted) == 0 {
 			if wanted = topicsOf(info, committed); len(wanted) == 0 {
-				return fmt.Errorf("it has no offsets and no partitions; %s", describe(info))
+				return fmt.Errorf("it has no offsets and no partitions; %s", describeGroup(info))
 			}
 		}
 		for _, topic := range wanted {
@@ -188,7 +191,7 @@ func (c *Cluster) WaitCaughtUp(group string, topics ...string) {
 				return err
 			}
 			if len(left) > 0 {
-				return fmt.Errorf("%s; it has not committed these records of %s%s", describe(info), topic, show(left))
+				return fmt.Errorf("%s; it has not committed these records of %s%s", describeGroup(info), topic, formatRecords(left))
 			}
 		}
 		return nil
@@ -204,7 +207,7 @@ func uncommitted(ctx context.Context, client *mq.Client, topic string, committed
 	for tp, s := range all {
 		all[tp] = span{max(s.start, committed[tp].Offset), s.end, shownMax + 1}
 	}
-	return read(ctx, client, all) // the offsets alone would count the markers of transactions
+	return readSpans(ctx, client, all) // the offsets alone would count the markers of transactions
 }
 
 // topicsOf returns the topics that a group consumes.
@@ -229,15 +232,15 @@ func (c *Cluster) WaitMembers(group string, n int) mq.GroupInfo {
 			return err
 		}
 		if len(info.Members) != n || (n > 0 && info.State != "Stable") {
-			return errors.New(describe(info))
+			return errors.New(describeGroup(info))
 		}
 		return nil
 	})
 	return info
 }
 
-// describe says what state a group is in.
-func describe(info mq.GroupInfo) string {
+// describeGroup says what state a group is in.
+func describeGroup(info mq.GroupInfo) string {
 	parts := []string{fmt.Sprintf("it is %s with %d members", cmp.Or(info.State, "unknown"), len(info.Members))}
 	for _, m := range info.Members[:min(len(info.Members), shownMax)] {
 		parts = append(parts, fmt.Sprintf("%s has %v", m.ClientID, m.Assigned))
@@ -284,14 +287,16 @@ func spans(ctx context.Context, client *mq.Client, topic string) (map[mq.TopicPa
 	return all, err
 }
 
-// read returns the committed records of spans, ordered by partition and offset.
-func read(ctx context.Context, client *mq.Client, all map[mq.TopicPartition]span) (records []*mq.Record, _ error) {
-	open, counts := map[mq.TopicPartition]int64{}, map[mq.TopicPartition]int{}
+// readSpans returns the committed records of spans, ordered by partition and offset.
+func readSpans(ctx context.Context, client *mq.Client, all map[mq.TopicPartition]span) (records []*mq.Record, _ error) {
+	open := map[mq.TopicPartition]int64{}
+	counts := map[mq.TopicPartition]int{}
 	for tp, s := range all {
 		if s.start < s.end {
 			open[tp] = s.start
 		}
 	}
+
 	if len(open) == 0 {
 		return nil, nil
 	}
@@ -325,6 +330,7 @@ func read(ctx context.Context, client *mq.Client, all map[mq.TopicPartition]span
 			return position >= all[tp].end
 		})
 	}
+
 	if len(open) > 0 {
 		return nil, fmt.Errorf("%v could not be read: %w", slices.Collect(maps.Keys(open)), ctx.Err())
 	}
@@ -332,8 +338,8 @@ func read(ctx context.Context, client *mq.Client, all map[mq.TopicPartition]span
 	return records, nil
 }
 
-// show lists records for a failure, one a line.
-func show(records []*mq.Record) string {
+// formatRecords lists records for a failure, one a line.
+func formatRecords(records []*mq.Record) string {
 	var b strings.Builder
 	for _, r := range records[:min(len(records), shownMax)] {
 		fmt.Fprintf(&b, "\n\tpartition %d offset %d: key %.*q value %.*q", r.Partition, r.Offset, shownBytesMax, r.Key, shownBytesMax, r.Value)

@@ -27,7 +27,8 @@ type gatewayCounts struct{ mqtt, amqp, stomp atomic.Int32 }
 // Network, and reaches brokers and servers as clients do. Gateway.Close is its kill.
 func (c *Cluster) MQTT(config ...mqtt.Config) *mqtt.Gateway {
 	c.t.Helper()
-	cfg, address := atMostOne(c, "MQTT", config), fmt.Sprintf("mqtt-%d:1883", c.gateways.mqtt.Add(1))
+	cfg := atMostOne(c, "MQTT", config)
+	address := fmt.Sprintf("mqtt-%d:1883", c.gateways.mqtt.Add(1))
 	cfg.Cluster, cfg.Address, cfg.Logger = cmp.Or(cfg.Cluster, c.Cluster), cmp.Or(cfg.Address, address), cmp.Or(cfg.Logger, c.log)
 	if cfg.Network == nil {
 		cfg.Network = c.Network
@@ -56,7 +57,8 @@ func (c *Cluster) AMQPURL(config ...amqp.Config) string {
 // AMQP starts a gateway for AMQP 0-9-1, as [Cluster.MQTT] does for MQTT. The Nth listens on the host amqp-N.
 func (c *Cluster) AMQP(config ...amqp.Config) *amqp.Gateway {
 	c.t.Helper()
-	cfg, address := atMostOne(c, "AMQP", config), fmt.Sprintf("amqp-%d:5672", c.gateways.amqp.Add(1))
+	cfg := atMostOne(c, "AMQP", config)
+	address := fmt.Sprintf("amqp-%d:5672", c.gateways.amqp.Add(1))
 	cfg.Cluster, cfg.Address, cfg.Logger = cmp.Or(cfg.Cluster, c.Cluster), cmp.Or(cfg.Address, address), cmp.Or(cfg.Logger, c.log)
 	if cfg.Network == nil {
 		cfg.Network = c.Network
@@ -68,7 +70,8 @@ func (c *Cluster) AMQP(config ...amqp.Config) *amqp.Gateway {
 // Nth listens on the host stomp-N.
 func (c *Cluster) STOMP(config ...stomp.Config) *stomp.Gateway {
 	c.t.Helper()
-	cfg, address := atMostOne(c, "STOMP", config), fmt.Sprintf("stomp-%d:61613", c.gateways.stomp.Add(1))
+	cfg := atMostOne(c, "STOMP", config)
+	address := fmt.Sprintf("stomp-%d:61613", c.gateways.stomp.Add(1))
 	cfg.Cluster, cfg.Address, cfg.Logger = cmp.Or(cfg.Cluster, c.Cluster), cmp.Or(cfg.Address, address), cmp.Or(cfg.Logger, c.log)
 	if cfg.Network == nil {
 		cfg.Network = c.Network

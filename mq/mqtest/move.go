@@ -20,7 +20,7 @@ func (c *Cluster) MoveLeader(topic string, partition, to int32) {
 	c.t.Helper()
 	c.mustKnow(to)
 	tp := mq.TopicPartition{Topic: topic, Partition: partition}
-	c.do("move the leader of "+tp.String(), func(ctx context.Context, client *mq.Client) error {
+	c.mustDo("move the leader of "+tp.String(), func(ctx context.Context, client *mq.Client) error {
 		info, err := client.DescribeTopic(ctx, topic)
 		if err != nil {
 			return err
@@ -43,7 +43,7 @@ func (c *Cluster) MoveAllLeaders() {
 	}
 
 	leaders := map[mq.TopicPartition]int32{}
-	c.do("move all leaders", func(ctx context.Context, client *mq.Client) error {
+	c.mustDo("move all leaders", func(ctx context.Context, client *mq.Client) error {
 		topics, err := client.Topics(ctx)
 		assignments := map[mq.TopicPartition][]int32{}
 		for _, topic := range topics {

@@ -34,15 +34,16 @@ type Cluster struct {
 
 	t      testing.TB
 	log    *slog.Logger
-	client atomic.Pointer[mq.Client] // see own
+	client atomic.Pointer[mq.Client] // of the fixtures and checks; connected at first use
 	// faults and fetchEnders are pointers so that a Cluster stays comparable.
 	faults *inject.Set[*Request, Fault]
-	// fetchEnders has what intercept.Hook.Started was given, by broker.
+	// fetchEnders maps a broker's id to the function that ends its waiting fetches.
 	fetchEnders *sync.Map
 	gateways    gatewayCounts
 }
 
-// realPorts marks the configuration of RealPorts.
+// realPorts is a sentinel for ClusterConfig.Network. Start takes only configurations, so an option is a configuration
+// with a sentinel in that field, which configOf removes.
 type realPorts struct{ mq.Network }
 
 // RealPorts is the option of Start that gives brokers and servers TCP ports of 127.0.0.1, for code that takes only
@@ -64,11 +65,11 @@ type options struct {
 // configOf returns the first configuration that is more than an option, and the options of all.
 func configOf(all []mq.ClusterConfig) (cfg mq.ClusterConfig, opts options) {
 	for _, c := range slices.Backward(all) {
-		switch mark := c.Network.(type) {
+		switch option := c.Network.(type) {
 		case realPorts:
 			opts.realPorts, c.Network = true, nil
 		case *versionLimits:
-			opts.versions, c.Network = mark, nil
+			opts.versions, c.Network = option, nil
 		}
 		if !reflect.ValueOf(c).IsZero() {
 			cfg = c

@@ -7,6 +7,9 @@ import (
 	"strings"
 )
 
+// Cron dialects disagree about the order of the fields and the numbers of the weekdays. An expression copied from
+// Quartz or AWS can therefore parse here and fire at the wrong times. The checks in this file detect such expressions.
+
 // The fields of a cron expression that has seconds.
 const (
 	fieldSecond = iota

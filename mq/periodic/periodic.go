@@ -61,9 +61,9 @@ func Tick(m *mq.Message) (time.Time, bool) {
 }
 
 const (
-	// standby is how long the other processes wait after a tick before they check that it was sent. Jitter can double
-	// the wait.
-	standby = time.Second
+	// standbyDelay is how long the other processes wait after a tick before they check that it was sent. Jitter can
+	// double the wait.
+	standbyDelay = time.Second
 	// attemptTimeout bounds a transaction, and so how long a killed process can hold up the queue's partition.
 	attemptTimeout = 10 * time.Second
 	// failuresMax bounds the doublings of the pause after a failure.
@@ -121,7 +121,14 @@ func Run(ctx context.Context, client *mq.Client, queue *mq.Queue, cfg Config) er
 	}
 }
 
-// runner is one call of Run.
+// runner is one call of Run. Several processes may run the same schedule: the active runner holds the transactional
+// producer, and the others stand by.
+//
+//  1. The active runner wakes at a tick. In one transaction it reads the stored state, and writes the new state and the
+//     messages that are due.
+//  2. A standby wakes a little later, and reads the state. If the tick is missing, it creates a producer, which fences
+//     the active runner, and does step 1.
+//  3. After an error, a runner closes its producer and stands by.
 type runner struct {
 	cfg      Config
 	schedule *schedule
@@ -130,11 +137,11 @@ type runner struct {
 	log      *slog.Logger
 	started  time.Time
 	// loggedAhead is the last tick that was logged as being ahead of the clock.
-	loggedAhead time.Time
-	job         string       // see state.Job
-	rival       string       // the other schedule of this name that was last logged
-	checked     bool         // the queue has taken the message in a trial
-	producer    *mq.Producer // nil while another process is believed to send
+	loggedAhead    time.Time
+	job            string       // identifies the message and its topic, to detect two schedules with one name
+	loggedConflict string       // the other schedule of this name that was last logged
+	validated      bool         // the queue has accepted the message in a trial transaction
+	producer       *mq.Producer // nil while another process is believed to send
 }
 
 func (r *runner) run(ctx context.Context) error {
@@ -142,20 +149,21 @@ func (r *runner) run(ctx context.Context) error {
 		last, err := r.attempt(ctx)
 		wake := r.schedule.next(last)
 		switch {
-		case ctx.Err() != nil || permanent(err):
+		case ctx.Err() != nil || isPermanent(err):
 			return err
 		case err != nil:
 			r.resign()
 			if !errors.Is(err, mq.ErrProducerFenced) { // which means that another process is at work
 				r.log.Warn("a periodic message is held up, and is tried again", "err", err)
 			}
-			wake, failures = time.Now().Add(jitter(standby<<failures)), min(failures+1, failuresMax)
+			wake = time.Now().Add(jitter(standbyDelay << failures))
+			failures = min(failures+1, failuresMax)
 		case wake.IsZero():
 			return errors.New("Config.Cron has no further tick")
 		default:
 			failures = 0
 			if r.producer == nil {
-				wake = wake.Add(jitter(standby))
+				wake = wake.Add(jitter(standbyDelay))
 			}
 		}
 		if err := r.sleep(ctx, last, wake); err != nil {
@@ -187,9 +195,9 @@ func jitter(d time.Duration) time.Duration {
 	return d + time.Duration(n.Int64())
 }
 
-func permanent(err error) bool {
+func isPermanent(err error) bool {
 	return slices.ContainsFunc([]error{
-		errState, errors.ErrUnsupported, mq.ErrClosed, mq.ErrVersion, mq.ErrInvalidRecord, mq.ErrMessageTooLarge, mq.ErrInvalidTopicException,
+		errInvalidState, errors.ErrUnsupported, mq.ErrClosed, mq.ErrVersion, mq.ErrInvalidRecord, mq.ErrMessageTooLarge, mq.ErrInvalidTopicException,
 		mq.ErrTopicAuthorizationFailed, mq.ErrGroupAuthorizationFailed, mq.ErrTransactionalIDAuthorizationFailed, mq.ErrClusterAuthorizationFailed,
 		mq.ErrInvalidTransactionTimeout,
 	}, func(target error) bool { return errors.Is(err, target) })
@@ -209,8 +217,8 @@ func (r *runner) attempt(ctx context.Context) (last time.Time, err error) {
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
 	switch {
-	case !r.checked:
-		if err := r.check(ctx); err != nil {
+	case !r.validated:
+		if err := r.validateMessage(ctx); err != nil {
 			return last, err
 		}
 	case r.producer == nil:
@@ -240,19 +248,19 @@ func (r *runner) attempt(ctx context.Context) (last time.Time, err error) {
 // transaction, whose process may be dead.
 func (r *runner) sentByAnother(ctx context.Context) (last time.Time, ok bool) {
 	asked := time.Now()
-	ctx, cancel := context.WithTimeout(ctx, 2*standby)
+	ctx, cancel := context.WithTimeout(ctx, 2*standbyDelay)
 	defer cancel()
 	stored, _, err := r.store.read(ctx)
 	if err != nil || stored == nil {
 		return last, false
 	}
-	r.warnOfRival(stored)
+	r.warnOfNameConflict(stored)
 	last = r.resumeAfter(stored)
-	return last, !dueBy(r.schedule.next(last), asked.Add(-standby))
+	return last, !dueBy(r.schedule.next(last), asked.Add(-standbyDelay))
 }
 
-// check validates the message by sending it in a transaction, which it aborts before anything is written.
-func (r *runner) check(ctx context.Context) error {
+// validateMessage validates the message by sending it in a transaction, which it aborts before anything is written.
+func (r *runner) validateMessage(ctx context.Context) error {
 	cfg := r.store.producerConfig()
 	cfg.DisableHooks = true
 	trial, err := r.store.client.NewProducer(cfg)
@@ -264,10 +272,10 @@ func (r *runner) check(ctx context.Context) error {
 		if err := r.queue.SendIn(tx, r.message(r.started)); err != nil {
 			return fmt.Errorf("Config.Message: %w", err)
 		}
-		r.checked = true
+		r.validated = true
 		return errors.New("the transaction is a trial")
 	})
-	if r.checked {
+	if r.validated {
 		return nil
 	}
 	return err
@@ -289,7 +297,7 @@ func (r *runner) sendDue(ctx context.Context, tx *mq.Transaction) (through time.
 	if err != nil {
 		return through, false, err
 	}
-	r.warnOfRival(stored)
+	r.warnOfNameConflict(stored)
 	var ticks []time.Time
 	through = time.Now()
 	if stored != nil {

@@ -116,7 +116,7 @@ func TestOneProcessSendsOnTimeAndAnotherTakesOver(t *testing.T) {
 		_, late := sent(t, c, mq.ReadUncommitted)
 		require.Len(t, late, 4, "no trial and no aborted copy is written")
 		for i, d := range late {
-			require.Equal(t, i == 2, d >= standby, "tick %d is %v late", i, d)
+			require.Equal(t, i == 2, d >= standbyDelay, "tick %d is %v late", i, d)
 		}
 	})
 }
@@ -164,7 +164,7 @@ func TestRestartAfterAnOutage(t *testing.T) {
 func TestLastStateOfACopyIsRead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := store{mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1}).Connect(), topicPrefix + "report"}
-		require.NoError(t, s.ensure(t.Context()))
+		require.NoError(t, s.ensureTopic(t.Context()))
 		p, err := s.client.NewProducer(mq.ProducerConfig{})
 		require.NoError(t, err)
 		for _, text := range []string{"first", "second", "third"} {

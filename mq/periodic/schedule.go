@@ -11,6 +11,12 @@ import (
 	cron "github.com/netresearch/go-cron"
 )
 
+// This file computes a schedule's ticks, the times at which it sends, from an interval or a cron expression.
+//
+// An expression that names hours must fire once even when daylight saving time skips or repeats its hour. It is
+// therefore evaluated in UTC, which yields wall-clock readings, and firstReaching converts each reading to a moment in
+// the configured zone.
+
 const (
 	// everyMin is the shortest interval. Each tick takes a transaction.
 	everyMin = 100 * time.Millisecond
@@ -130,8 +136,8 @@ func firstReaching(reading time.Time, zone *time.Location) time.Time {
 // dueBy reports whether a tick has come.
 func dueBy(tick, now time.Time) bool { return !tick.IsZero() && !tick.After(now) }
 
-// due returns the ticks after last that are to be sent now, and the last tick that is dealt with then. skipped reports
-// that ticks in between are left out.
+// due returns the ticks after last that must be sent now. Once they are, every tick up to through has been sent or
+// skipped. skipped reports whether the policy for missed ticks left any out.
 func (s *schedule) due(last, now time.Time, missed Missed) (ticks []time.Time, through time.Time, skipped bool) {
 	first := s.next(last)
 	if dueBy(first, now.Add(-lateMax)) && missed != SendAll {

@@ -13,6 +13,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// A schedule stores its progress in a compacted topic of its own. Each state record is committed in one transaction
+// with the messages of its ticks, so the last committed record says exactly which ticks were sent.
+
 // topicPrefix, before a schedule's name, names its topic and its transactional id.
 const topicPrefix = "periodic."
 
@@ -21,7 +24,7 @@ var validName = regexp.MustCompile(`^[a-zA-Z0-9._-]{1,240}$`)
 // endPoll is the longest pause between a reader's checks for the end, which may be an aborted record or a marker.
 const endPoll = 100 * time.Millisecond
 
-var errState = errors.New("the record is not the state of a schedule")
+var errInvalidState = errors.New("the record is not the state of a schedule")
 
 // state is the value of each record of a schedule's topic, as JSON.
 type state struct {
@@ -48,8 +51,8 @@ func (s store) record(st *state) *mq.Record {
 	return &mq.Record{Topic: s.topic, Key: []byte("state"), Value: value}
 }
 
-// ensure creates the topic if it is missing.
-func (s store) ensure(ctx context.Context) error {
+// ensureTopic creates the topic if it is missing.
+func (s store) ensureTopic(ctx context.Context) error {
 	info, err := s.client.DescribeTopic(ctx, s.topic)
 	if errors.Is(err, mq.ErrUnknownTopicOrPartition) {
 		err = s.client.CreateTopic(ctx, mq.TopicSpec{Name: s.topic, Partitions: 1, Configs: map[string]string{
@@ -68,7 +71,7 @@ func (s store) ensure(ctx context.Context) error {
 // read returns the last committed state or nil, and the offset up to which it has looked. It waits for an open
 // transaction.
 func (s store) read(ctx context.Context) (_ *state, end int64, _ error) {
-	if err := s.ensure(ctx); err != nil {
+	if err := s.ensureTopic(ctx); err != nil {
 		return nil, 0, err
 	}
 	ends, err := s.client.ListOffsets(ctx, s.topic, mq.OffsetLatest)
@@ -80,14 +83,14 @@ func (s store) read(ctx context.Context) (_ *state, end int64, _ error) {
 	// The log ends with the state and its marker, unless transactions were aborted since.
 	for from, span := end, int64(2); from > 0; span *= 16 {
 		from = max(end-span, 0)
-		r, err := s.last(ctx, from, end)
+		r, err := s.lastCommitted(ctx, from, end)
 		if err != nil {
 			return nil, 0, err
 		}
 		st := new(state)
 		if r != nil {
 			if json.Unmarshal(r.Value, st) != nil || st.Through.IsZero() {
-				return nil, 0, fmt.Errorf("topic %s at offset %d: %w", s.topic, r.Offset, errState)
+				return nil, 0, fmt.Errorf("topic %s at offset %d: %w", s.topic, r.Offset, errInvalidState)
 			}
 			return st, end, nil
 		}
@@ -95,8 +98,8 @@ func (s store) read(ctx context.Context) (_ *state, end int64, _ error) {
 	return nil, end, nil
 }
 
-// last reads the committed records from an offset up to end at least, and returns the last one, or nil.
-func (s store) last(ctx context.Context, from, end int64) (last *mq.Record, err error) {
+// lastCommitted reads the committed records from an offset up to end at least, and returns the last one, or nil.
+func (s store) lastCommitted(ctx context.Context, from, end int64) (last *mq.Record, err error) {
 	tp := mq.TopicPartition{Topic: s.topic}
 	c, err := s.client.NewConsumer(mq.ConsumerConfig{Partitions: map[mq.TopicPartition]int64{tp: from}, Isolation: mq.ReadCommitted, FetchWaitMax: endPoll, DisableHooks: true})
 	if err != nil {

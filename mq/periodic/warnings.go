@@ -29,18 +29,18 @@ func jobOf(topic string, m *mq.Message) string {
 	return fmt.Sprintf("message %08x to %s", hash.Sum32(), topic)
 }
 
-// warnOfRival warns if a different schedule of the same name has sent a tick since this one started. It does not warn
-// of the same schedule twice in a row.
-func (r *runner) warnOfRival(stored *state) {
+// warnOfNameConflict warns if a different schedule of the same name has sent a tick since this one started. It does not
+// warn of the same schedule twice in a row.
+func (r *runner) warnOfNameConflict(stored *state) {
 	if stored == nil || !stored.Through.After(r.started) {
 		return
 	}
 	sameJob := stored.Job == r.job || stored.Job == "" // earlier releases store no job
 	other := stored.Schedule + ", " + stored.Job
-	if (sameJob && stored.Schedule == r.schedule.text) || other == r.rival {
+	if (sameJob && stored.Schedule == r.schedule.text) || other == r.loggedConflict {
 		return
 	}
-	r.rival = other
+	r.loggedConflict = other
 	r.log.Warn("a different schedule runs under the same Config.Name, and a tick that both have is sent for only one; "+
 		"unless a deploy is changing the schedule, give each its own Name", "this", r.schedule.text+", "+r.job, "other", other)
 }

@@ -12,11 +12,18 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// A reader consumes a table's topic and applies each record to the rows in memory. It stops with errOutdated when no
+// later record can repair the rows, and the store then replaces it with a new reader. That happens when:
+//
+//   - the topic was truncated, was created again, or has gained partitions;
+//   - the reader skipped offsets while it was behind for longer than delete.retention.ms, so compaction may have
+//     removed a tombstone that it never saw.
+
 const (
 	// pollPeriod is how often a caller that waits looks at the consumer's positions.
 	pollPeriod = 10 * time.Millisecond
-	// errorPatience is how long a caller waits before the consumer's errors count, which may concern other partitions.
-	errorPatience = time.Second
+	// errorGrace is how long a waiting caller ignores the consumer's errors, which may concern other partitions.
+	errorGrace = time.Second
 	// retentionMin keeps a topic with transactions and a tiny delete.retention.ms from being read anew in every Sync.
 	retentionMin = time.Second
 )
@@ -28,20 +35,22 @@ var errOutdated = errors.New("the table is reading its topic anew")
 type reader struct {
 	s        *store
 	consumer *mq.Consumer
-	id       [16]byte
+	topicID  [16]byte
 	ctx      context.Context
 	stop     context.CancelCauseFunc // the rows do not change afterwards
 
 	// The store's mutex guards the rest.
-	rows      *rows
-	next      []int64            // by partition: rows has the records below this offset
-	changed   chan struct{}      // closed when next changes; nil unless a caller waits
-	interrupt context.CancelFunc // ends the loop over the consumer's records
-	current   time.Time          // rows has every record that was stable at this time
-	skipped   bool               // an offset without a record was passed since the time current
-	stray     time.Time          // of the latest tombstone outside its key's partition, which rows may have forgotten
-	err       error              // the consumer's last one
-	errTime   time.Time
+	rows       *rows
+	next       []int64            // by partition: rows has the records below this offset
+	changed    chan struct{}      // closed when next changes; nil unless a caller waits
+	interrupt  context.CancelFunc // ends the loop over the consumer's records
+	completeAt time.Time          // rows has every record that was stable at this time
+	skipped    bool               // an offset without a record was passed since completeAt
+	// misplacedTombstoneAt is the timestamp of the latest tombstone that was read outside its key's partition. New
+	// writes must be newer than that, even after rows has dropped the tombstone.
+	misplacedTombstoneAt time.Time
+	err                  error // the consumer's last error
+	errTime              time.Time
 }
 
 func (s *store) startReader(ctx context.Context) (*reader, error) {
@@ -59,7 +68,7 @@ func (s *store) startReader(ctx context.Context) (*reader, error) {
 		return nil, err
 	}
 	r := &reader{
-		s: s, consumer: consumer, id: info.ID,
+		s: s, consumer: consumer, topicID: info.ID,
 		rows: newRows(), next: make([]int64, len(starts)), interrupt: func() {},
 	}
 
@@ -91,14 +100,14 @@ func (r *reader) run() {
 		for record, err := range r.consumer.Records(ctx) {
 			r.apply(record, err)
 			if err == nil {
-				r.warnOfStray(record)
+				r.warnOfMisplacedKey(record)
 			}
 		}
 		cancel()
 		for p := range int32(len(r.next)) {
 			at := r.position(p)
 			r.s.mu.Lock()
-			r.passLocked(p, at, at)
+			r.advanceLocked(p, at, at)
 			r.s.mu.Unlock()
 		}
 	}
@@ -120,22 +129,23 @@ func (r *reader) apply(record *mq.Record, err error) {
 	case errors.Is(err, mq.ErrClosed):
 		s.cancel(mq.ErrClosed)
 	case err != nil:
-		r.err, r.errTime = err, time.Now()
+		r.err = err
+		r.errTime = time.Now()
 	case record.Offset < r.next[record.Partition]: // the log was truncated, or the topic created again
 		r.stop(errOutdated)
 	default:
 		if record.Key != nil { // one without a key may be from before the topic was compacted
 			r.storeLocked(record)
-			if record.Value == nil && record.Timestamp.After(r.stray) && record.Partition != home(string(record.Key), len(r.next)) {
-				r.stray = record.Timestamp
+			if record.Value == nil && record.Timestamp.After(r.misplacedTombstoneAt) && record.Partition != partitionOf(string(record.Key), len(r.next)) {
+				r.misplacedTombstoneAt = record.Timestamp
 			}
 		}
-		r.passLocked(record.Partition, record.Offset, record.Offset+1)
+		r.advanceLocked(record.Partition, record.Offset, record.Offset+1)
 	}
 }
 
-// warnOfStray logs the table's first record that is in another partition than the table would write its key to.
-func (r *reader) warnOfStray(record *mq.Record) {
+// warnOfMisplacedKey logs the table's first record that is in another partition than the table would write its key to.
+func (r *reader) warnOfMisplacedKey(record *mq.Record) {
 	if record.Key == nil || r.s.warned.Load() {
 		return
 	}
@@ -148,13 +158,15 @@ func (r *reader) warnOfStray(record *mq.Record) {
 	}
 }
 
+// storeLocked applies a record to its row. If this reader serves the table's reads, it also notifies the watchers.
 func (r *reader) storeLocked(record *mq.Record) {
-	key, published := string(record.Key), r.s.mu.reader == r
+	key := string(record.Key)
+	published := r.s.mu.reader == r
 	was, _ := r.rows.Get(row{key: key})
-	now := row{key, was.versions}.with(version{record.Partition, record.Offset, record.Timestamp.UnixMilli(), bytes.Clone(record.Value)}, len(r.next))
+	now := row{key, was.versions}.withVersion(version{record.Partition, record.Offset, record.Timestamp.UnixMilli(), bytes.Clone(record.Value)}, len(r.next))
 	if published && !now.same(was) {
 		for w := range r.s.mu.watchers {
-			w.noteLocked(r.rows, now)
+			w.notifyLocked(r.rows, now)
 		}
 	}
 	if published && now.empty() { // until then a tombstone stays, to hide older values in partitions yet to be read
@@ -164,8 +176,8 @@ func (r *reader) storeLocked(record *mq.Record) {
 	}
 }
 
-// passLocked advances a partition to next. The offsets between its old position and from had no record.
-func (r *reader) passLocked(p int32, from, next int64) {
+// advanceLocked advances a partition to next. The offsets between its old position and from had no record.
+func (r *reader) advanceLocked(p int32, from, next int64) {
 	if next <= r.next[p] {
 		return
 	}
@@ -179,7 +191,8 @@ func (r *reader) passLocked(p int32, from, next int64) {
 
 // catchUp waits until the rows have reached the ends that list returns. If they are outdated, it stops the reader.
 func (r *reader) catchUp(ctx context.Context, list listEnds) error {
-	s, began := r.s, time.Now()
+	s := r.s
+	began := time.Now()
 	s.mu.Lock()
 	before := slices.Clone(r.next)
 	s.mu.Unlock()
@@ -190,7 +203,7 @@ func (r *reader) catchUp(ctx context.Context, list listEnds) error {
 	listed, err := list(asking, s.topic, mq.OffsetLatest)
 	if err == nil {
 		var info mq.TopicInfo
-		if info, err = s.client.DescribeTopic(asking, s.topic); err == nil && info.ID != r.id {
+		if info, err = s.client.DescribeTopic(asking, s.topic); err == nil && info.ID != r.topicID {
 			r.stop(errOutdated)
 		}
 	}
@@ -211,12 +224,12 @@ func (r *reader) catchUp(ctx context.Context, list listEnds) error {
 	return r.checkGaps(ctx, began)
 }
 
-// checkGaps notes that the rows have all that was stable at a time. It stops the reader instead if the reader has
-// skipped offsets, and was behind for long enough that one of them may have held a tombstone.
+// checkGaps advances completeAt to stable. It stops the reader instead if the reader has skipped offsets, and was
+// behind for long enough that one of them may have held a tombstone.
 func (r *reader) checkGaps(ctx context.Context, stable time.Time) error {
 	s := r.s
 	s.mu.Lock()
-	skipped, behind := r.skipped && s.mu.reader == r, time.Since(r.current)
+	skipped, behind := r.skipped && s.mu.reader == r, time.Since(r.completeAt)
 	s.mu.Unlock()
 	if skipped && behind > retentionMin {
 		_, retention, err := s.describe(ctx)
@@ -232,15 +245,16 @@ func (r *reader) checkGaps(ctx context.Context, stable time.Time) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	r.skipped = false
-	if stable.After(r.current) {
-		r.current = stable
+	if stable.After(r.completeAt) {
+		r.completeAt = stable
 	}
 	return nil
 }
 
 // await waits until the rows have the records below the ends, and removes from ends the partitions that have caught up.
 func (r *reader) await(ctx context.Context, ends map[int32]int64) error {
-	poll, began := time.NewTicker(pollPeriod), time.Now()
+	poll := time.NewTicker(pollPeriod)
+	began := time.Now()
 	defer poll.Stop()
 	for {
 		r.s.mu.Lock()
@@ -253,7 +267,7 @@ func (r *reader) await(ctx context.Context, ends map[int32]int64) error {
 		if r.changed == nil {
 			r.changed = make(chan struct{})
 		}
-		changed, interrupt, err, failing := r.changed, r.interrupt, r.err, r.errTime.Sub(began) > errorPatience
+		changed, interrupt, err, failing := r.changed, r.interrupt, r.err, r.errTime.Sub(began) > errorGrace
 		r.s.mu.Unlock()
 		switch {
 		case len(ends) == 0:

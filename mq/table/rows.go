@@ -13,6 +13,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// A table's content is a B-tree with one row for each key. A key normally lives in one partition, but added partitions
+// or a producer with another partitioner can put it in several. Offsets do not order records across partitions, so a
+// row keeps one version for each partition, and the version with the latest timestamp wins.
+
 // version is the last record of a key in one partition.
 type version struct {
 	partition int32
@@ -55,14 +59,14 @@ func (r row) empty() bool {
 	return !slices.ContainsFunc(r.versions, func(v version) bool { return v.value != nil })
 }
 
-// home returns the partition that a key is written to, among n.
-func home(key string, n int) int32 {
+// partitionOf returns the partition that a key is written to, among n.
+func partitionOf(key string, n int) int32 {
 	return mq.DefaultPartitioner(&mq.Record{Key: []byte(key)}, int32(n), 0)
 }
 
-// with returns the row with v as the version of v's partition, among n. The order of calls for different partitions
-// does not matter, so all tables agree.
-func (r row) with(v version, n int) row {
+// withVersion returns a copy of the row in which v replaces the version from v's partition. n is the number of
+// partitions. The order of calls for different partitions does not matter, so all tables agree.
+func (r row) withVersion(v version, n int) row {
 	versions := append(make([]version, 0, max(len(r.versions), 1)), v)
 	for _, old := range r.versions {
 		if old.partition != v.partition {
@@ -70,7 +74,7 @@ func (r row) with(v version, n int) row {
 		}
 	}
 	if len(versions) > 1 {
-		first := home(r.key, n)
+		first := partitionOf(r.key, n)
 		rank := func(v version) int32 { return (v.partition - first + int32(n)) % int32(n) }
 		slices.SortFunc(versions, func(a, b version) int { return cmp.Or(cmp.Compare(b.millis, a.millis), cmp.Compare(rank(a), rank(b))) })
 	}
@@ -78,14 +82,15 @@ func (r row) with(v version, n int) row {
 }
 
 // records returns the records that set the key's value, or delete the key if value is nil, in a topic of n partitions.
-// The first record is newer than the key's other versions, and than stray, which stands for tombstones that the row has
-// lost.
-func (r row) records(topic string, n int, value []byte, stray time.Time) []*mq.Record {
+// The first record is newer than the key's other versions, and than misplacedTombstoneAt, which covers the tombstones
+// in other partitions that the table has already dropped.
+func (r row) records(topic string, n int, value []byte, misplacedTombstoneAt time.Time) []*mq.Record {
 	key := []byte(r.key)
-	out := []*mq.Record{{Topic: topic, Partition: home(r.key, n), Key: key, Value: value, Timestamp: time.Now()}}
-	if after := stray.Add(time.Millisecond); after.After(out[0].Timestamp) {
+	out := []*mq.Record{{Topic: topic, Partition: partitionOf(r.key, n), Key: key, Value: value, Timestamp: time.Now()}}
+	if after := misplacedTombstoneAt.Add(time.Millisecond); after.After(out[0].Timestamp) {
 		out[0].Timestamp = after
 	}
+
 	for _, v := range r.versions {
 		if v.partition == out[0].Partition {
 			continue

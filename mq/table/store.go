@@ -38,7 +38,7 @@ type store struct {
 	cancel    context.CancelCauseFunc
 	wg        sync.WaitGroup
 	reloading chan struct{} // a lock: holds a value while a new reader catches up
-	warned    atomic.Bool   // see warnOfStray
+	warned    atomic.Bool   // see warnOfMisplacedKey
 
 	mu struct { // also guards the readers and watchers
 		sync.Mutex
@@ -195,7 +195,7 @@ func (s *store) write(ctx context.Context, key string, value []byte) error {
 	s.mu.Lock()
 	r := s.mu.reader
 	known, _ := r.rows.Get(row{key: key})
-	records := row{key, known.versions}.records(s.topic, len(r.next), value, r.stray)
+	records := row{key, known.versions}.records(s.topic, len(r.next), value, r.misplacedTombstoneAt)
 	before := r.next[records[0].Partition]
 	s.mu.Unlock()
 	if s.ctx.Err() != nil {
@@ -262,7 +262,7 @@ func (s *store) publish(r *reader) {
 		return true
 	})
 	for w := range s.mu.watchers {
-		w.skipLocked(s.mu.reader.rows)
+		w.snapshotLocked(s.mu.reader.rows)
 	}
 	s.mu.reader, s.mu.err = r, nil
 }

@@ -60,7 +60,7 @@ func (t *Table[V]) Get(key string) (v V, _ error) {
 	r, err := t.s.get(key)
 	switch {
 	case err != nil:
-		return v, t.failed("read", err)
+		return v, t.opError("read", err)
 	case r.value() == nil:
 		return v, ErrNotFound
 	}
@@ -76,18 +76,18 @@ func (t *Table[V]) Put(ctx context.Context, key string, v V) error {
 	if err == nil {
 		err = t.s.write(ctx, key, value)
 	}
-	return t.failedAt("put", key, err)
+	return t.keyError("put", key, err)
 }
 
 // Delete removes a key, which need not exist. It returns as Put does.
 func (t *Table[V]) Delete(ctx context.Context, key string) error {
-	return t.failedAt("delete", key, t.s.remove(ctx, key))
+	return t.keyError("delete", key, t.s.remove(ctx, key))
 }
 
 // Sync returns when the table has everything that any producer had written at the call. It waits for the transactions
 // that were open then. Errors: ctx's, mq.ErrClosed, and those of a consumer.
 func (t *Table[V]) Sync(ctx context.Context) error {
-	return t.failed("sync", t.s.sync(ctx, t.s.client.ListOffsets))
+	return t.opError("sync", t.s.sync(ctx, t.s.client.ListOffsets))
 }
 
 // Range yields the entries with from <= key < to, in the order of the keys' bytes; an empty to means no upper bound. It
@@ -106,7 +106,7 @@ func (t *Table[V]) scan(from string, within func(key string) bool) iter.Seq2[Ent
 	return func(yield func(Entry[V], error) bool) {
 		all, err := t.s.snapshot()
 		if err != nil {
-			yield(Entry[V]{}, t.failed("read", err))
+			yield(Entry[V]{}, t.opError("read", err))
 			return
 		}
 		for r := range live(all, from) {
@@ -125,7 +125,7 @@ func (t *Table[V]) scan(from string, within func(key string) bool) iter.Seq2[Ent
 func (t *Table[V]) Watch(ctx context.Context, prefix string) iter.Seq2[Entry[V], error] {
 	return func(yield func(Entry[V], error) bool) {
 		if err := t.s.watch(ctx, prefix, func(r row) bool { return yield(t.decode(r)) }); err != nil {
-			yield(Entry[V]{}, t.failed("watch", err))
+			yield(Entry[V]{}, t.opError("watch", err))
 		}
 	}
 }
@@ -133,7 +133,7 @@ func (t *Table[V]) Watch(ctx context.Context, prefix string) iter.Seq2[Entry[V],
 // Err returns why the table's last comparison with its topic failed, so that its state may be old, or mq.ErrClosed. It
 // is nil while the table keeps up. It does not wait, and tells of an outage within 15 s. A deleted topic is
 // mq.ErrUnknownTopicOrPartition, within 7 s or as soon as another call has failed with that.
-func (t *Table[V]) Err() error { return t.failed("follow", t.s.failure()) }
+func (t *Table[V]) Err() error { return t.opError("follow", t.s.failure()) }
 
 // Close stops following the topic, which stays in the cluster. Calls in progress return mq.ErrClosed. It is idempotent.
 func (t *Table[V]) Close() error { return t.s.close() }
@@ -143,19 +143,19 @@ func (t *Table[V]) decode(r row) (Entry[V], error) {
 		return Entry[V]{Key: r.key, Deleted: true}, nil
 	}
 	v, err := t.values.Decode(r.value())
-	return Entry[V]{Key: r.key, Value: v}, t.failedAt("read", r.key, err)
+	return Entry[V]{Key: r.key, Value: v}, t.keyError("read", r.key, err)
 }
 
-func (t *Table[V]) failed(op string, err error) error {
+func (t *Table[V]) opError(op string, err error) error {
 	if err == nil {
 		return nil
 	}
 	return &mq.OpError{Op: op, Subject: "table " + t.s.topic, Err: err}
 }
 
-func (t *Table[V]) failedAt(op, key string, err error) error {
+func (t *Table[V]) keyError(op, key string, err error) error {
 	if err == nil {
 		return nil
 	}
-	return t.failed(fmt.Sprintf("%s %.100q in", op, key), err)
+	return t.opError(fmt.Sprintf("%s %.100q in", op, key), err)
 }

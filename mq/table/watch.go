@@ -9,6 +9,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// A slow watcher must neither block the table nor use unbounded memory. Each watcher queues up to pendingMax changes.
+// Beyond that it keeps a snapshot of the rows instead, and later receives the difference between the snapshot and the
+// current rows. A new watcher starts with an empty snapshot, so it first receives the whole state.
+
 // pendingMax bounds the changes that wait for one watcher.
 const pendingMax = 1024
 
@@ -17,35 +21,35 @@ type watcher struct {
 	prefix  string
 	wake    chan struct{}
 	pending []row
-	// base is set while changes are not collected. It is the state that the loop will have seen after the changes in
-	// pending.
-	base *rows
+	// snapshot is set while changes are not collected. It is the state that the loop will have seen after the changes
+	// in pending.
+	snapshot *rows
 }
 
-// noteLocked tells the watcher of a change. all holds the rows before that change.
-func (w *watcher) noteLocked(all *rows, change row) {
+// notifyLocked tells the watcher of a change. all holds the rows before that change.
+func (w *watcher) notifyLocked(all *rows, change row) {
 	switch {
-	case w.base != nil || !strings.HasPrefix(change.key, w.prefix):
+	case w.snapshot != nil || !strings.HasPrefix(change.key, w.prefix):
 	case len(w.pending) == pendingMax:
-		w.skipLocked(all)
+		w.snapshotLocked(all)
 	default:
 		w.pending = append(w.pending, change)
 		wake.Up(w.wake)
 	}
 }
 
-// skipLocked stops collecting changes, and keeps a snapshot of the rows. The loop later gets the difference from that
-// snapshot.
-func (w *watcher) skipLocked(all *rows) {
-	if w.base == nil {
-		w.base = all.Clone()
+// snapshotLocked stops collecting changes, and keeps a snapshot of the rows. The loop later gets the difference from
+// that snapshot.
+func (w *watcher) snapshotLocked(all *rows) {
+	if w.snapshot == nil {
+		w.snapshot = all.Clone()
 		wake.Up(w.wake)
 	}
 }
 
 // watch yields the state and then the changes. It returns nil when ctx ends or yield returns false.
 func (s *store) watch(ctx context.Context, prefix string, yield func(row) bool) error {
-	w := &watcher{prefix: prefix, wake: make(chan struct{}, 1), base: newRows()}
+	w := &watcher{prefix: prefix, wake: make(chan struct{}, 1), snapshot: newRows()}
 	s.mu.Lock()
 	s.mu.watchers[w] = struct{}{}
 	s.mu.Unlock()
@@ -58,9 +62,10 @@ func (s *store) watch(ctx context.Context, prefix string, yield func(row) bool) 
 	for ctx.Err() == nil && s.ctx.Err() == nil {
 		s.mu.Lock()
 		changes := slices.Values(w.pending)
-		if len(w.pending) == 0 && w.base != nil {
-			changes, w.base = difference(w.base, s.mu.reader.rows.Clone(), prefix), nil
-		} else if w.base != nil {
+		if len(w.pending) == 0 && w.snapshot != nil {
+			changes = difference(w.snapshot, s.mu.reader.rows.Clone(), prefix)
+			w.snapshot = nil
+		} else if w.snapshot != nil {
 			wake.Up(w.wake)
 		}
 
