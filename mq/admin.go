@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strconv"
 	"sync"
 	"time"
 
@@ -15,6 +14,9 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
 )
+
+// This file has the Client's methods that create, delete and describe topics, and the request helpers that all
+// administrative methods share.
 
 // adminTimeoutMillis is how long a broker may work on a change before it responds.
 func (c *Client) adminTimeoutMillis() int32 { return int32(c.cfg.RequestTimeout / time.Millisecond) }
@@ -173,6 +175,7 @@ func (c *Client) controllerChange(ctx context.Context, op string, req kmsg.Reque
 			}
 			return err
 		}
+
 		errs := results(resp)
 		if len(errs) > 0 && !slices.ContainsFunc(errs, func(err error) bool { return !errors.Is(err, ErrNotController) }) {
 			if err := c.cluster.Refresh(ctx); err != nil {
@@ -180,6 +183,7 @@ func (c *Client) controllerChange(ctx context.Context, op string, req kmsg.Reque
 			}
 			return ErrNotController
 		}
+
 		var refused []string
 		for _, err := range errs {
 			if e, ok := errors.AsType[*OpError](err); ok && errors.Is(err, ErrThrottlingQuotaExceeded) {
@@ -255,7 +259,7 @@ func (c *Client) awaitLeaders(ctx context.Context, names []string, matters func(
 		for _, info := range infos {
 			for _, p := range info.Partitions {
 				if p.Leader < 0 && matters(TopicPartition{info.Name, p.Partition}) {
-					return fmt.Errorf("%w: %s", ErrLeaderNotAvailable, p.noLeader())
+					return fmt.Errorf("%w: %s", ErrLeaderNotAvailable, p.noLeaderReason())
 				}
 			}
 		}
@@ -407,163 +411,4 @@ func checkTopicNames(names ...string) error {
 		}
 	}
 	return nil
-}
-
-// DescribeTopicConfigs returns the configurations of a topic, in the broker's order. Error: ErrUnknownTopicOrPartition.
-func (c *Client) DescribeTopicConfigs(ctx context.Context, topic string) ([]ConfigEntry, error) {
-	return c.describeConfigs(ctx, kmsg.ConfigResourceTypeTopic, topic, c.cluster.RequestAny)
-}
-
-// DescribeGroupConfigs returns the configurations of a group, which need not exist. Error: ErrInvalidRequest from
-// brokers without group configurations, such as Apache Kafka before 4.0.
-func (c *Client) DescribeGroupConfigs(ctx context.Context, group string) ([]ConfigEntry, error) {
-	return c.describeConfigs(ctx, kmsg.ConfigResourceTypeGroupConfig, group, c.cluster.RequestAny)
-}
-
-// AllBrokers stands for a broker id in DescribeBrokerConfigs and AlterBrokerConfigs. It names the cluster-wide
-// defaults, which apply to every broker that has no dynamic value of its own.
-const AllBrokers int32 = -1
-
-// DescribeBrokerConfigs returns the configurations of a broker, or the cluster-wide defaults for AllBrokers.
-func (c *Client) DescribeBrokerConfigs(ctx context.Context, broker int32) ([]ConfigEntry, error) {
-	if broker == AllBrokers {
-		return c.describeConfigs(ctx, kmsg.ConfigResourceTypeBroker, "", c.cluster.RequestAny)
-	}
-	name := strconv.Itoa(int(broker))
-	return c.describeConfigs(ctx, kmsg.ConfigResourceTypeBroker, name, func(ctx context.Context, build func() kmsg.Request) (kmsg.Response, error) {
-		return c.cluster.Request(ctx, broker, transport.QuickClass, build(), 0)
-	})
-}
-
-func (c *Client) describeConfigs(ctx context.Context, kind kmsg.ConfigResourceType, name string,
-	send func(context.Context, func() kmsg.Request) (kmsg.Response, error),
-) ([]ConfigEntry, error) {
-	build := func() kmsg.Request {
-		req := kmsg.NewPtrDescribeConfigsRequest()
-		res := kmsg.NewDescribeConfigsRequestResource()
-		res.ResourceType, res.ResourceName = kind, name
-		req.Resources = append(req.Resources, res)
-		return req
-	}
-	var entries []ConfigEntry
-	err := c.retry(ctx, func() error {
-		c.cluster.Confirm(ctx)
-		resp, err := send(ctx, build)
-		if err != nil {
-			return err
-		}
-		entries = nil
-		for _, r := range resp.(*kmsg.DescribeConfigsResponse).Resources {
-			if err := codeError(r.ErrorCode); err != nil {
-				return final(&OpError{Op: "describe configs of", Subject: resourceName(kind, name), Detail: deref(r.ErrorMessage), Err: err})
-			}
-			entries = slices.Grow(entries, len(r.Configs))
-			for _, e := range r.Configs {
-				entries = append(entries, ConfigEntry{
-					Name: e.Name, Value: deref(e.Value), IsNull: e.Value == nil, ReadOnly: e.ReadOnly, Sensitive: e.IsSensitive,
-					Default: e.IsDefault || e.Source == kmsg.ConfigSourceDefaultConfig, Source: configSource(e.Source),
-				})
-			}
-		}
-		return nil
-	})
-	if err != nil {
-		return nil, err
-	}
-	return entries, nil
-}
-
-func configSource(s kmsg.ConfigSource) string {
-	switch s {
-	case kmsg.ConfigSourceDynamicTopicConfig:
-		return "DYNAMIC_TOPIC"
-	case kmsg.ConfigSourceDynamicBrokerConfig:
-		return "DYNAMIC_BROKER"
-	case kmsg.ConfigSourceDynamicDefaultBrokerConfig:
-		return "DYNAMIC_DEFAULT_BROKER"
-	case kmsg.ConfigSourceGroupConfig:
-		return "DYNAMIC_GROUP"
-	case kmsg.ConfigSourceStaticBrokerConfig:
-		return "STATIC_BROKER"
-	case kmsg.ConfigSourceDefaultConfig:
-		return "DEFAULT"
-	}
-	return "UNKNOWN"
-}
-
-// AlterTopicConfigs atomically changes configurations of a topic (KIP-339). Errors: ErrInvalidConfig,
-// ErrUnknownTopicOrPartition.
-func (c *Client) AlterTopicConfigs(ctx context.Context, topic string, changes ...ConfigChange) error {
-	return c.controllerChange(ctx, "alter configs", alterConfigs(kmsg.ConfigResourceTypeTopic, topic, changes), alteredConfigs)
-}
-
-// AlterGroupConfigs atomically changes configurations of a group, such as consumer.session.timeout.ms. They can be set
-// before the group exists, and outlive it. Members learn of a change with their next heartbeat. Errors:
-// ErrInvalidConfig, and those of DescribeGroupConfigs.
-func (c *Client) AlterGroupConfigs(ctx context.Context, group string, changes ...ConfigChange) error {
-	return c.controllerChange(ctx, "alter configs", alterConfigs(kmsg.ConfigResourceTypeGroupConfig, group, changes), alteredConfigs)
-}
-
-// AlterBrokerConfigs atomically changes configurations of a running broker or of AllBrokers, such as log.retention.ms,
-// the default for topics without retention.ms. ConfigEntry.ReadOnly marks those that cannot be changed this way.
-// Errors: ErrInvalidRequest, or ErrInvalidConfig from older Apache Kafka brokers, with a text that gives the reason.
-func (c *Client) AlterBrokerConfigs(ctx context.Context, broker int32, changes ...ConfigChange) error {
-	if broker == AllBrokers {
-		return c.controllerChange(ctx, "alter configs", alterConfigs(kmsg.ConfigResourceTypeBroker, "", changes), alteredConfigs)
-	}
-	req := alterConfigs(kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(broker)), changes)
-	return c.retry(ctx, func() error {
-		resp, err := c.cluster.Request(ctx, broker, transport.ProduceClass, req, c.cfg.RequestTimeout) // brokers do not forward this
-		if err != nil {
-			c.cluster.RefreshSoon()
-			if transport.WasSent(err) {
-				err = final(&OpError{Op: "alter configs of", Subject: resourceName(kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(broker))), Err: unknownOutcome(err)})
-			}
-			return err
-		}
-		err = errors.Join(alteredConfigs(resp)...)
-		if errors.Is(err, ErrNotController) {
-			return err // the broker has no ZooKeeper session right now, so nothing was done
-		}
-		return final(err)
-	})
-}
-
-func alterConfigs(kind kmsg.ConfigResourceType, name string, changes []ConfigChange) *kmsg.IncrementalAlterConfigsRequest {
-	req := kmsg.NewPtrIncrementalAlterConfigsRequest()
-	res := kmsg.NewIncrementalAlterConfigsRequestResource()
-	res.ResourceType, res.ResourceName = kind, name
-	for _, ch := range changes {
-		conf := kmsg.NewIncrementalAlterConfigsRequestResourceConfig()
-		conf.Name = ch.Name
-		conf.Op = kmsg.IncrementalAlterConfigOpSet
-		conf.Value = new(ch.Value)
-		if ch.Delete {
-			conf.Op, conf.Value = kmsg.IncrementalAlterConfigOpDelete, nil
-		}
-		res.Configs = append(res.Configs, conf)
-	}
-	req.Resources = append(req.Resources, res)
-	return req
-}
-
-// resourceName names a topic, a group, a broker or all brokers in errors.
-func resourceName(kind kmsg.ConfigResourceType, name string) string {
-	switch {
-	case kind == kmsg.ConfigResourceTypeGroupConfig:
-		return "group " + name
-	case kind != kmsg.ConfigResourceTypeBroker:
-		return name
-	case name == "":
-		return "all brokers"
-	}
-	return "broker " + name
-}
-
-// alteredConfigs returns the errors of an IncrementalAlterConfigs response.
-func alteredConfigs(resp kmsg.Response) (errs []error) {
-	for _, r := range resp.(*kmsg.IncrementalAlterConfigsResponse).Resources {
-		errs = appendChangeError(errs, "alter configs of", resourceName(r.ResourceType, r.ResourceName), r.ErrorCode, r.ErrorMessage)
-	}
-	return errs
 }

@@ -83,7 +83,7 @@ func (c *Client) DeleteRecords(ctx context.Context, topic string, before map[int
 		return d.request(ctx, leader, partitions)
 	})
 	if err != nil {
-		if d.lost {
+		if d.responseLost {
 			err = unknownOutcome(err)
 		}
 		return d.earliest, &OpError{Op: "delete records of", Subject: topic, Err: err}
@@ -93,12 +93,12 @@ func (c *Client) DeleteRecords(ctx context.Context, topic string, before map[int
 
 // recordDeletion is a call of DeleteRecords.
 type recordDeletion struct {
-	c        *Client
-	topic    string
-	before   map[int32]int64 // the caller's argument
-	ends     map[int32]int64 // what -1 resolved to: a retry must not delete records written meanwhile
-	earliest map[int32]int64
-	lost     bool // a response was lost
+	c            *Client
+	topic        string
+	before       map[int32]int64 // the caller's argument
+	ends         map[int32]int64 // what -1 resolved to: a retry must not delete records written meanwhile
+	earliest     map[int32]int64
+	responseLost bool // a response was lost
 }
 
 // request asks a leader to delete records of its partitions. It is safe to repeat.
@@ -132,7 +132,7 @@ func (d *recordDeletion) request(ctx context.Context, leader int32, partitions [
 	req.Topics = append(req.Topics, t)
 	resp, err := d.c.cluster.Request(ctx, leader, transport.ProduceClass, req, d.c.cfg.RequestTimeout)
 	if err != nil {
-		d.lost = d.lost || transport.WasSent(err)
+		d.responseLost = d.responseLost || transport.WasSent(err)
 		return err
 	}
 
@@ -174,6 +174,7 @@ func (c *Client) eachLeader(ctx context.Context, topic string, only []int32, ask
 			return final(fmt.Errorf("the topic was deleted and created anew meanwhile: %w", ErrUnknownTopicID))
 		}
 		id = info.ID
+
 		errs := []error{missing}
 		for _, leader := range slices.Sorted(maps.Keys(leaders)) {
 			if _, known := c.cluster.View().Brokers[leader]; !known {
@@ -183,7 +184,7 @@ func (c *Client) eachLeader(ctx context.Context, topic string, only []int32, ask
 			}
 			errs = append(errs, ask(leader, leaders[leader]))
 		}
-		err = firstFinal(errs)
+		err = joinPermanentFirst(errs)
 		if missing == nil {
 			leaderless = time.Time{}
 		} else if lastsFor(&leaderless, c.cfg.RequestTimeout) {
@@ -201,8 +202,8 @@ func lastsFor(since *time.Time, limit time.Duration) bool {
 	return time.Since(*since) > limit
 }
 
-// firstFinal joins errors with the permanent ones first, because the first error decides whether to retry.
-func firstFinal(errs []error) error {
+// joinPermanentFirst joins errors with the permanent ones first, because the first error decides whether to retry.
+func joinPermanentFirst(errs []error) error {
 	slices.SortStableFunc(errs, func(a, b error) int {
 		return btoi(a == nil || transport.Temporary(a)) - btoi(b == nil || transport.Temporary(b))
 	})
@@ -221,7 +222,7 @@ func leadersOf(info *TopicInfo, only []int32) (leaders map[int32][]int32, missin
 		}
 		unknown = slices.DeleteFunc(unknown, func(n int32) bool { return n == p.Partition })
 		if p.Leader < 0 {
-			errs = append(errs, fmt.Errorf("%w: %s", ErrLeaderNotAvailable, p.noLeader()))
+			errs = append(errs, fmt.Errorf("%w: %s", ErrLeaderNotAvailable, p.noLeaderReason()))
 			continue
 		}
 		leaders[p.Leader] = append(leaders[p.Leader], p.Partition)

@@ -197,8 +197,8 @@ const (
 	ElectUnclean Election = 1
 )
 
-// noLeader explains why the partition has no leader, or returns "" if it has one.
-func (p PartitionInfo) noLeader() string {
+// noLeaderReason explains why the partition has no leader, or returns "" if it has one.
+func (p PartitionInfo) noLeaderReason() string {
 	if p.Leader >= 0 {
 		return ""
 	}

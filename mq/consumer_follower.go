@@ -45,7 +45,7 @@ func (c *Consumer) leaveFollowerLocked(pp *consumerPartition, failed bool) {
 	if !pp.replica.chosen {
 		return
 	}
-	pp.replica = (readReplica{})
+	pp.replica = readReplica{}
 	if failed {
 		pp.replica.until = time.Now().Add(followerLease)
 	}

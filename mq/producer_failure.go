@@ -45,7 +45,7 @@ func (pp *producerPartition) failQueueLocked(cause func(*producerBatch) error) {
 func (pp *producerPartition) timeoutError() error {
 	e := &OpError{Op: "produce to", Subject: pp.name(), Err: ErrDeliveryTimeout}
 	if t := pp.p.c.cluster.View().Topics.Get(pp.topic.name); t != nil && int(pp.number) < len(t.Partitions) {
-		e.Detail = PartitionInfo(t.Partitions[pp.number]).noLeader()
+		e.Detail = PartitionInfo(t.Partitions[pp.number]).noLeaderReason()
 	}
 	if e.Detail == "" && pp.lastCode != 0 {
 		e.Detail = "the leader's last answer was " + pp.lastCode.Error()

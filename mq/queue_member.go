@@ -85,7 +85,7 @@ func (m *shareMember) run() {
 		if why := cmp.Or(err, m.assignmentError()); why != nil {
 			r.reportLasting(&streak, why)
 		} else {
-			streak = (retry.Lasting{})
+			streak = retry.Lasting{}
 			if m.stamp != 0 && r.q.c.renewals.add(m, interval) {
 				return
 			}

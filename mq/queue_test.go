@@ -338,7 +338,7 @@ func TestShareGroupStartsAsJustConfigured(t *testing.T) {
 		require.NoError(t, t.c.CreateTopic(t.ctx, TopicSpec{Name: "orders", Assignment: [][]int32{{2}}}))
 		require.NoError(t, t.queue(QueueConfig{}).Send(t.ctx, numbered(1)...))
 		t.cluster.Network().(*zk.MemoryNetwork).Delay("zk-1", "mq-2", 100*time.Millisecond)
-		_, err := t.c.RoundTrip(t.ctx, 1, alterConfigs(kmsg.ConfigResourceTypeGroupConfig, "g", []ConfigChange{{Name: share.KeyReset, Value: "earliest"}}))
+		_, err := t.c.RoundTrip(t.ctx, 1, newAlterConfigsRequest(kmsg.ConfigResourceTypeGroupConfig, "g", []ConfigChange{{Name: share.KeyReset, Value: "earliest"}}))
 		require.NoError(t, err)
 		req := &kmsg.ShareFetchRequest{Version: 1, GroupID: new("g"), MemberID: new("m"), MaxRecords: 1}
 		partitionEntry(&req.Topics, share.Part{Topic: t.c.cluster.View().Topics.Get("orders").ID})

@@ -136,7 +136,7 @@ func (s *shareSession) buildFetchLocked(records int, piggyback bool) *shareCall 
 	}
 	s.r.fetches++
 	s.lastFetch = s.r.fetches
-	s.fetch = (&shareCall{req: req, records: records, wait: wait, opens: req.ShareSessionEpoch == 0})
+	s.fetch = &shareCall{req: req, records: records, wait: wait, opens: req.ShareSessionEpoch == 0}
 	if piggyback {
 		s.fetch.verdicts = s.takeVerdictsLocked()
 		acknowledgements(s.fetch.verdicts, s.r.onVivarium, func(part share.Part, b kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch) {
@@ -235,7 +235,7 @@ func (cfg *QueueConfig) copiesMessages() bool { return cfg.Credit > 0 && cfg.Ign
 func (s *shareSession) applyFetchLocked(call *shareCall, result *fetchResult, lockMillis int32) error {
 	expected, backlog := s.expectingSince, !s.expectingSince.IsZero() // the fetch has not waited for messages to be sent
 	s.fetch = nil
-	s.expectingSince = (time.Time{})
+	s.expectingSince = time.Time{}
 	if len(result.leases)+len(result.skipped) >= call.records {
 		s.expectingSince = time.Now()
 	}
@@ -248,7 +248,7 @@ func (s *shareSession) applyFetchLocked(call *shareCall, result *fetchResult, lo
 		return err
 	}
 
-	s.failures = (retry.Lasting{})
+	s.failures = retry.Lasting{}
 	if len(result.failed)+len(result.refused) == 0 && s.expectingSince.IsZero() { // the broker has tried every partition
 		s.partitionFailures = retry.Lasting{}
 	}

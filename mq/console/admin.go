@@ -11,16 +11,19 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// smallNumber reads a field that is blank, for which it returns 0, or a positive number of 31 bits.
-func smallNumber(field, text string) (int, error) {
-	n, err := number(field, text, -1)
+// This file has the HTTP handlers with which a viewer creates a topic, changes a setting, or resets a group's offsets.
+// Numbers arrive as the text of form fields.
+
+// parseCount reads a field that is blank, for which it returns 0, or a positive number of 31 bits.
+func parseCount(field, text string) (int, error) {
+	n, err := parseNumber(field, text, -1)
 	if err != nil || n == 0 || n > math.MaxInt32 {
 		return 0, badRequest("the %s %.40q is not a whole number from 1 to 2^31-1", field, text)
 	}
 	return int(max(n, 0)), nil
 }
 
-func (v *visit) serveCreate(w http.ResponseWriter, r *http.Request) error {
+func (v *backend) serveCreate(w http.ResponseWriter, r *http.Request) error {
 	var in struct {
 		Name, Partitions, Replicas string
 		Settings                   [][2]string
@@ -31,8 +34,8 @@ func (v *visit) serveCreate(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 
-	partitions, badPartitions := smallNumber("number of partitions", in.Partitions)
-	replicas, badReplicas := smallNumber("number of replicas", in.Replicas)
+	partitions, badPartitions := parseCount("number of partitions", in.Partitions)
+	replicas, badReplicas := parseCount("number of replicas", in.Replicas)
 	if err := errors.Join(badPartitions, badReplicas); err != nil {
 		return err
 	}
@@ -48,7 +51,7 @@ func (v *visit) serveCreate(w http.ResponseWriter, r *http.Request) error {
 	if strings.HasPrefix(in.Name, "__") {
 		return badRequest("names that begin with __ belong to the brokers")
 	}
-	ctx, cancel := context.WithTimeout(r.Context(), produceMax)
+	ctx, cancel := context.WithTimeout(r.Context(), writeTimeout)
 	defer cancel()
 	if err := client.CreateTopic(ctx, spec); err != nil {
 		return err
@@ -58,7 +61,7 @@ func (v *visit) serveCreate(w http.ResponseWriter, r *http.Request) error {
 }
 
 // serveSetting changes one setting of a topic or of a group.
-func (v *visit) serveSetting(w http.ResponseWriter, r *http.Request) error {
+func (v *backend) serveSetting(w http.ResponseWriter, r *http.Request) error {
 	var in struct {
 		Topic, Group, Name string
 		Value              *string // nil: back to the default
@@ -77,14 +80,14 @@ func (v *visit) serveSetting(w http.ResponseWriter, r *http.Request) error {
 		change.Value = *in.Value
 	}
 
-	ctx, cancel := context.WithTimeout(r.Context(), produceMax)
+	ctx, cancel := context.WithTimeout(r.Context(), writeTimeout)
 	defer cancel()
 	if in.Group != "" {
 		var g *group
 		if g, err = v.findGroup(ctx, in.Group); err == nil {
 			err = client.AlterGroupConfigs(ctx, g.id, change)
 		}
-	} else if _, err = ownTopic(ctx, client, in.Topic, -1); err == nil {
+	} else if _, err = writableTopic(ctx, client, in.Topic, -1); err == nil {
 		err = client.AlterTopicConfigs(ctx, in.Topic, change)
 	}
 	if err == nil {
@@ -94,16 +97,16 @@ func (v *visit) serveSetting(w http.ResponseWriter, r *http.Request) error {
 	return err
 }
 
-// ownTopic describes a topic, and refuses one that viewers may not change.
-func ownTopic(ctx context.Context, client *mq.Client, name string, index int64) (*topic, error) {
-	t, err := describe(ctx, client, name, index)
+// writableTopic describes a topic, and refuses one that viewers may not change.
+func writableTopic(ctx context.Context, client *mq.Client, name string, index int64) (*topic, error) {
+	t, err := describeTopic(ctx, client, name, index)
 	if err == nil && t.Internal {
 		return nil, badRequest("%s belongs to the brokers", t.Name)
 	}
 	return t, err
 }
 
-func (v *visit) findGroup(ctx context.Context, name string) (*group, error) {
+func (v *backend) findGroup(ctx context.Context, name string) (*group, error) {
 	s, err := v.awaitSample(ctx)
 	if err != nil {
 		return nil, err
@@ -114,22 +117,22 @@ func (v *visit) findGroup(ctx context.Context, name string) (*group, error) {
 	return s.groups[name], nil
 }
 
-// reset is a request to change a group's offsets in a topic.
-type reset struct {
+// resetRequest is a request to change a group's offsets in a topic.
+type resetRequest struct {
 	Group, Topic string
 	Partition    string // blank: all
 	To           string // earliest, latest, time or offset
 	At           string // the time in milliseconds, or the offset
 }
 
-func (v *visit) serveReset(w http.ResponseWriter, r *http.Request) error {
-	var in reset
+func (v *backend) serveReset(w http.ResponseWriter, r *http.Request) error {
+	var in resetRequest
 	client, err := v.beginWrite(w, r, &in)
 	if err != nil {
 		return err
 	}
 
-	ctx, cancel := context.WithTimeout(v.ctx, produceMax) // cut short, it would move only some partitions
+	ctx, cancel := context.WithTimeout(v.ctx, writeTimeout) // cut short, it would move only some partitions
 	defer cancel()
 	g, err := v.findGroup(ctx, in.Group)
 	if err != nil {
@@ -141,12 +144,14 @@ func (v *visit) serveReset(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 
-	commits, states := map[mq.TopicPartition]mq.CommittedOffset{}, map[mq.TopicPartition]mq.ShareState{}
+	commits := map[mq.TopicPartition]mq.CommittedOffset{}
+	states := map[mq.TopicPartition]mq.ShareState{}
 	for tp, offset := range offsets {
-		commits[tp], states[tp] = mq.CommittedOffset{Offset: offset, LeaderEpoch: -1}, mq.ShareState{Start: offset}
+		commits[tp] = mq.CommittedOffset{Offset: offset, LeaderEpoch: -1}
+		states[tp] = mq.ShareState{Start: offset}
 	}
 
-	if g.shares() {
+	if g.isShareGroup() {
 		_, err = client.SetShareStates(ctx, g.id, states)
 	} else {
 		err = client.CommitOffsets(ctx, g.id, commits)
@@ -161,9 +166,9 @@ func (v *visit) serveReset(w http.ResponseWriter, r *http.Request) error {
 }
 
 // offsets returns the offsets that the group will have after the reset.
-func (in *reset) offsets(ctx context.Context, client *mq.Client) (map[mq.TopicPartition]int64, error) {
-	index, badIndex := number("partition", in.Partition, -1)
-	at, badAt := number(in.To, in.At, -1)
+func (in *resetRequest) offsets(ctx context.Context, client *mq.Client) (map[mq.TopicPartition]int64, error) {
+	index, badIndex := parseNumber("partition", in.Partition, -1)
+	at, badAt := parseNumber(in.To, in.At, -1)
 	switch err := errors.Join(badIndex, badAt); {
 	case !slices.Contains([]string{"earliest", "latest", "time", "offset"}, in.To):
 		return nil, badRequest("a group is reset to earliest, latest, a time or an offset, not to %.40q", in.To)
@@ -173,7 +178,7 @@ func (in *reset) offsets(ctx context.Context, client *mq.Client) (map[mq.TopicPa
 		return nil, badRequest("a reset to a time or an offset needs one, and the others take none")
 	}
 
-	t, err := describe(ctx, client, in.Topic, index)
+	t, err := describeTopic(ctx, client, in.Topic, index)
 	if err != nil {
 		return nil, err
 	}
@@ -183,16 +188,16 @@ func (in *reset) offsets(ctx context.Context, client *mq.Client) (map[mq.TopicPa
 		since = at
 	}
 
-	measure(ctx, client, t.parts, since)
+	readOffsetRanges(ctx, client, t.parts, since)
 	offsets := map[mq.TopicPartition]int64{}
 	for _, p := range t.parts {
 		offsets[p.name()] = int64(p.Start)
 		switch {
-		case !p.measured():
-			return nil, errSilent(p)
+		case !p.hasFreshOffsets():
+			return nil, errNoLeader(p)
 		case in.To == "latest":
 			offsets[p.name()] = int64(p.End)
-		case in.To == "offset" && (exact(at) < p.Start || exact(at) > p.End):
+		case in.To == "offset" && (jsonInt64(at) < p.Start || jsonInt64(at) > p.End):
 			return nil, badRequest("partition %d has the offsets %d to %d, not %d", p.Partition, p.Start, p.End, at)
 		case in.To == "offset":
 			offsets[p.name()] = at

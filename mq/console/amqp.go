@@ -15,16 +15,18 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// The console reads the znodes of the gateways for AMQP and STOMP, and links no gateway.
+// The AMQP view lists connections, queues, exchanges and bindings. The gateways for AMQP and STOMP store those as
+// znodes below a root that has the gateways' name. The console reads the znodes directly, so that it links no gateway,
+// and asks the brokers only for the message counts.
 
 const (
-	// amqpZnodesMax bounds the znodes that one look reads of each kind.
+	// amqpZnodesMax bounds the znodes that one poll reads of each kind.
 	amqpZnodesMax = 20_000
 	// argumentRunesMax bounds the text of a declaration's arguments.
 	argumentRunesMax = 300
 )
 
-// amqpPlace says where something is. Root is the gateways' Config.Name.
+// amqpPlace locates an exchange, a queue or a binding. Root is the gateways' Config.Name.
 type amqpPlace struct {
 	Root        string `json:"root"`
 	VirtualHost string `json:"vhost"`
@@ -90,7 +92,7 @@ type amqpPage struct {
 	Problems    []string                 `json:"problems,omitempty"`
 }
 
-func (v *visit) amqpPage(ctx context.Context, query url.Values) (any, error) {
+func (v *backend) amqpPage(ctx context.Context, query url.Values) (any, error) {
 	client, err := v.zookeeper.get(ctx)
 	if err != nil {
 		return nil, err
@@ -103,8 +105,9 @@ func (v *visit) amqpPage(ctx context.Context, query url.Values) (any, error) {
 	} else if err != nil {
 		return nil, err
 	}
+
 	if err := v.countAMQPQueues(ctx, page.Queues.Items); err != nil {
-		page.Problems = append(page.Problems, "The messages cannot be counted: "+explain(explainCount(err)))
+		page.Problems = append(page.Problems, "The messages cannot be counted: "+errorText(explainCount(err)))
 	}
 	return page, nil
 }
@@ -158,7 +161,8 @@ func amqpRoots(ctx context.Context, client *zk.Client) (roots []string, _ error)
 // readRoot returns the znodes that the page shows. It passes over those that have just gone, or are not a gateway's.
 func (p *amqpPage) readRoot(ctx context.Context, client *zk.Client, root string) (znodes []topology.Znode, _ error) {
 	for _, dir := range []string{topology.ConnectionsDir, topology.ExchangesDir, topology.QueuesDir, topology.ConsumersDir, topology.BindingsDir} {
-		parent, later := "/"+root+"/"+dir, false
+		parent := "/" + root + "/" + dir
+		hasNewerFormat := false
 		children, _, err := client.Children(ctx, parent)
 		if err != nil && !errors.Is(err, zk.ErrNoNode) {
 			return nil, err
@@ -173,9 +177,10 @@ func (p *amqpPage) readRoot(ctx context.Context, client *zk.Client, root string)
 		}
 		for _, result := range results {
 			z, err := topology.Decode(result.Data)
-			znodes, later = append(znodes, z), later || errors.Is(err, topology.ErrFormat)
+			znodes = append(znodes, z)
+			hasNewerFormat = hasNewerFormat || errors.Is(err, topology.ErrFormat)
 		}
-		if later {
+		if hasNewerFormat {
 			p.Problems = append(p.Problems, fmt.Sprintf("A later release has written znodes in %s, which this console leaves out.", parent))
 		}
 	}
@@ -184,7 +189,9 @@ func (p *amqpPage) readRoot(ctx context.Context, client *zk.Client, root string)
 
 // add adds what the znodes of one root describe, and the built-in exchanges of the virtual hosts in use.
 func (p *amqpPage) add(root string, znodes []topology.Znode, filter string) {
-	hosts, exists, consumers := map[string]bool{"/": true}, map[string]bool{}, map[string]int{}
+	hosts := map[string]bool{"/": true}
+	exists := map[string]bool{}
+	consumers := map[string]int{}
 	var exchanges []*topology.Exchange
 	for _, z := range znodes {
 		switch {
@@ -193,7 +200,8 @@ func (p *amqpPage) add(root string, znodes []topology.Znode, filter string) {
 			hosts[c.VirtualHost] = true
 			p.Connections.add(amqpConnection{root, *c}, filter, c.VirtualHost, c.Name, c.User, c.Address, c.Gateway, c.Protocol)
 		case z.Exchange != nil:
-			hosts[z.Exchange.VirtualHost], exchanges = true, append(exchanges, z.Exchange)
+			hosts[z.Exchange.VirtualHost] = true
+			exchanges = append(exchanges, z.Exchange)
 		case z.Queue != nil && z.Queue.State == topology.Ready:
 			hosts[z.Queue.VirtualHost], exists[z.Queue.ID] = true, true
 		case z.Consumer != nil:
@@ -249,12 +257,13 @@ func argumentText(a topology.Arguments) string {
 }
 
 // countAMQPQueues asks the brokers for the counts of the queues that have topics.
-func (v *visit) countAMQPQueues(ctx context.Context, queues []amqpQueue) error {
+func (v *backend) countAMQPQueues(ctx context.Context, queues []amqpQueue) error {
 	var asked []queueadmin.Queue
 	byTopic := map[string]*amqpQueue{}
 	for i, q := range queues {
 		if q.Topic != "" {
-			asked, byTopic[q.Topic] = append(asked, queueadmin.Queue{Name: queueadmin.Name(q.Topic)}), &queues[i]
+			asked = append(asked, queueadmin.Queue{Name: queueadmin.Name(q.Topic)})
+			byTopic[q.Topic] = &queues[i]
 		}
 	}
 

@@ -12,18 +12,22 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
-// readClocks notes the brokers whose clocks the others have outvoted.
+// readClocks sets broker.Clock for each broker whose clock differs from the majority's. Brokers compare their clocks
+// among themselves, and report the offset in a tagged field of ApiVersions.
 func (s *sample) readClocks(ctx context.Context, client *mq.Client) {
-	inParallel(ctx, s.answering(), func(ctx context.Context, _ int, b *broker) {
+	inParallel(ctx, s.responsiveBrokers(), func(ctx context.Context, _ int, b *broker) {
 		req := kmsg.NewPtrApiVersionsRequest()
-		req.Version, req.ClientSoftwareName, req.ClientSoftwareVersion = wire.ClockVersion, "vivarium-console", "1"
+		req.Version = wire.ClockVersion
+		req.ClientSoftwareName = "vivarium-console"
+		req.ClientSoftwareVersion = "1"
 		req.UnknownTags.Set(wire.ClockTag, []byte{0})
-		resp, err := ask[*kmsg.ApiVersionsResponse](ctx, client, b.ID, req)
+		resp, err := requestOnce[*kmsg.ApiVersionsResponse](ctx, client, b.ID, req)
 		if err != nil {
 			return
 		}
 		if offset := wire.Tagged(&resp.UnknownTags, wire.ClockOffsetTag); len(offset) == 8 {
-			ahead, side := time.Duration(binary.BigEndian.Uint64(offset)), "ahead"
+			ahead := time.Duration(binary.BigEndian.Uint64(offset))
+			side := "ahead"
 			if ahead < 0 {
 				side = "behind"
 			}

@@ -88,13 +88,13 @@ type Handler struct {
 	faults    *faults
 	ctx       context.Context // ends with Close
 	cancel    context.CancelFunc
-	wg        sync.WaitGroup // requests and visits
-	redriving chan struct{}  // one at a time, or letters would go back twice
+	wg        sync.WaitGroup // requests and backends
+	redriving chan struct{}  // a lock: concurrent redrives would resend dead letters twice
 
 	mu struct {
 		sync.Mutex
 		requests int
-		visit    *visit // nil while nobody looks
+		backend  *backend // nil while there is no viewer
 	}
 }
 
@@ -124,28 +124,28 @@ func (h *Handler) Close() error {
 // routes are the requests below api/.
 var routes = map[string]struct {
 	method string
-	serve  func(*visit, http.ResponseWriter, *http.Request) error
+	serve  func(*backend, http.ResponseWriter, *http.Request) error
 }{
-	"watch":   {http.MethodGet, (*visit).serveWatch},
-	"tail":    {http.MethodGet, (*visit).serveTail},
-	"search":  {http.MethodPost, (*visit).serveSearch}, // a cursor over many partitions does not fit into an address
-	"record":  {http.MethodGet, (*visit).serveRecord},
-	"produce": {http.MethodPost, (*visit).serveProduce},
-	"redrive": {http.MethodPost, (*visit).serveRedrive},
-	"queue":   {http.MethodPost, (*visit).serveQueue},
-	"declare": {http.MethodPost, (*visit).serveDeclare},
-	"create":  {http.MethodPost, (*visit).serveCreate},
-	"setting": {http.MethodPost, (*visit).serveSetting},
-	"reset":   {http.MethodPost, (*visit).serveReset},
-	"mqtt":    {http.MethodPost, (*visit).serveDeleteMQTTSessions},
-	"fault":   {http.MethodPost, (*visit).serveFault},
+	"watch":   {http.MethodGet, (*backend).serveWatch},
+	"tail":    {http.MethodGet, (*backend).serveTail},
+	"search":  {http.MethodPost, (*backend).serveSearch}, // a cursor over many partitions does not fit into an address
+	"record":  {http.MethodGet, (*backend).serveRecord},
+	"produce": {http.MethodPost, (*backend).serveProduce},
+	"redrive": {http.MethodPost, (*backend).serveRedrive},
+	"queue":   {http.MethodPost, (*backend).serveQueue},
+	"declare": {http.MethodPost, (*backend).serveDeclare},
+	"create":  {http.MethodPost, (*backend).serveCreate},
+	"setting": {http.MethodPost, (*backend).serveSetting},
+	"reset":   {http.MethodPost, (*backend).serveReset},
+	"mqtt":    {http.MethodPost, (*backend).serveDeleteMQTTSessions},
+	"fault":   {http.MethodPost, (*backend).serveFault},
 }
 
 // ServeHTTP routes by the last two elements of the path, so any prefix may come before them, stripped or not.
 func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	protect(w.Header())
+	setSecurityHeaders(w.Header())
 	dir, name := path.Split(r.URL.Path)
-	err := admit(r, h.cfg.Hosts)
+	err := checkHost(r, h.cfg.Hosts)
 	switch {
 	case err != nil:
 	case name == "":
@@ -167,21 +167,22 @@ func (h *Handler) serveAPI(w http.ResponseWriter, r *http.Request, name string) 
 	if !ok {
 		return errNotFound
 	}
-	if err := needMethod(w, r, route.method); err != nil {
+	if err := checkMethod(w, r, route.method); err != nil {
 		return err
 	}
-	if err := needOwnPage(r); err != nil {
+
+	if err := checkSameOrigin(r); err != nil {
 		return err
 	}
-	v, err := h.enter()
+	be, err := h.acquireBackend()
 	if err != nil {
 		return err
 	}
-	defer h.leave(v)
+	defer h.releaseBackend(be)
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
 	defer context.AfterFunc(h.ctx, cancel)()
-	return route.serve(v, w, r.WithContext(ctx))
+	return route.serve(be, w, r.WithContext(ctx))
 }
 
 //go:embed assets
@@ -204,7 +205,7 @@ func servePage(w http.ResponseWriter, r *http.Request) error {
 }
 
 func serveAsset(w http.ResponseWriter, r *http.Request, name string) error {
-	if err := needMethod(w, r, http.MethodGet, http.MethodHead); err != nil {
+	if err := checkMethod(w, r, http.MethodGet, http.MethodHead); err != nil {
 		return err
 	}
 	content, err := assets.ReadFile("assets/" + name)

@@ -187,7 +187,7 @@ func TestStreamsOutlastTheServersTimeouts(t *testing.T) {
 		defer server.Close()
 		resp := must((&http.Client{Transport: &http.Transport{DialContext: network.DialContext}}).Get("http://ops/api/watch?view=topics"))
 		defer resp.Body.Close()
-		for lines, start := bufio.NewScanner(resp.Body), time.Now(); time.Since(start) < 2*transferMax; {
+		for lines, start := bufio.NewScanner(resp.Body), time.Now(); time.Since(start) < 2*transferTimeout; {
 			require.True(t, lines.Scan(), "the stream ended after %v", time.Since(start))
 		}
 	})

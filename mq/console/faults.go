@@ -13,12 +13,15 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// With Config.AllowFaults, viewers can kill, restart, cut off and slow down the brokers and ZooKeeper servers of a
+// cluster in this process. Each machine has one link state, from which the faults between pairs of hosts are derived.
+
 // NewFaultNetwork returns a TCP network on which a console can cut off and slow down a cluster's brokers: use it as
 // mq.ClusterConfig.Network. Every byte is proxied through memory, so it is for development.
 func NewFaultNetwork() mq.Network { return &faultproxy.Network{Links: zk.NewMemoryNetwork()} }
 
-// slowness is the one-way delay of a slowed machine. Sessions of one second survive it.
-const slowness = 100 * time.Millisecond
+// slowLinkDelay is the one-way delay of a slowed machine. Sessions of one second survive it.
+const slowLinkDelay = 100 * time.Millisecond
 
 // machine names a broker or a server in this process.
 type machine struct {
@@ -96,21 +99,23 @@ func (f *faults) setLink(m machine, link string) error {
 		return errClosed
 	}
 	f.mu.links[m] = link
-	f.shapeLocked(m)
+	f.applyLinksLocked(m)
 	return nil
 }
 
-// shapeLocked gives each path to a machine the worse state of its two ends.
-func (f *faults) shapeLocked(m machine) {
+// applyLinksLocked gives each path to a machine the worse state of its two ends.
+func (f *faults) applyLinksLocked(m machine) {
 	others := map[string]string{"": "", faultproxy.Outside: ""} // the first is the host of this program's clients
 	for _, o := range f.machines() {
 		if o != m {
 			others[o.host()] = f.mu.links[o]
 		}
 	}
-	network, own := f.network(m), f.mu.links[m]
+
+	network := f.network(m)
+	own := f.mu.links[m]
 	for host, link := range others {
-		network.Delay(m.host(), host, slowness*time.Duration(count(own == "slow" || link == "slow")))
+		network.Delay(m.host(), host, slowLinkDelay*time.Duration(boolToInt(own == "slow" || link == "slow")))
 		if own == "cut" || link == "cut" {
 			network.Partition(m.host(), host)
 		} else {
@@ -125,7 +130,7 @@ func (f *faults) close() {
 	touched := f.mu.links
 	f.mu.links = nil
 	for m := range touched {
-		f.shapeLocked(m)
+		f.applyLinksLocked(m)
 	}
 }
 
@@ -156,7 +161,7 @@ func (f *faults) apply(ctx context.Context, m machine, action string) error {
 	return badRequest("there is no fault %.20q: only kill, restart, cut, slow and heal", action)
 }
 
-func (v *visit) serveFault(w http.ResponseWriter, r *http.Request) error {
+func (v *backend) serveFault(w http.ResponseWriter, r *http.Request) error {
 	if !v.cfg.AllowFaults {
 		return refuse(http.StatusForbidden, "this console allows no faults")
 	}
@@ -164,10 +169,11 @@ func (v *visit) serveFault(w http.ResponseWriter, r *http.Request) error {
 		machine
 		Action string
 	}
+
 	if err := readBody(w, r, &in); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(v.ctx, actionMax)
+	ctx, cancel := context.WithTimeout(v.ctx, actionTimeout)
 	defer cancel()
 	if err := v.faults.apply(ctx, in.machine, in.Action); err != nil {
 		return err

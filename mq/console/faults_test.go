@@ -62,10 +62,10 @@ func TestSlowUntilClosed(t *testing.T) {
 			return time.Since(start)
 		}
 		b.fault("slow", "broker", 1)
-		require.GreaterOrEqual(b, roundTrip(), 2*slowness)
+		require.GreaterOrEqual(b, roundTrip(), 2*slowLinkDelay)
 		require.NoError(b, b.handler.Close())
 		roundTrip() // behind what is still on its way
-		require.Less(b, roundTrip(), slowness)
+		require.Less(b, roundTrip(), slowLinkDelay)
 	})
 }
 

@@ -19,9 +19,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 )
 
-func (n *exact) UnmarshalText(text []byte) error {
+func (n *jsonInt64) UnmarshalText(text []byte) error {
 	parsed, err := strconv.ParseInt(string(text), 10, 64)
-	*n = exact(parsed)
+	*n = jsonInt64(parsed)
 	return err
 }
 

@@ -9,9 +9,11 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// process is a ZooKeeper server, or a broker in this process. Processes have their own feed, which stays current while
-// a sample waits for a broker.
-type process struct {
+// This file polls the status of the ZooKeeper servers, and of the brokers in this process. That is separate from the
+// polling of topics and groups, so that the status stays current while a broker hangs.
+
+// machineStatus is the status of one server or broker, as the browser gets it.
+type machineStatus struct {
 	machine
 	Address string `json:"address,omitempty"` // of a server elsewhere
 	Down    bool   `json:"down,omitempty"`
@@ -24,18 +26,19 @@ type process struct {
 	Connections string `json:"connections,omitempty"`
 }
 
-func (v *visit) lookAtMachines(ctx context.Context) rows {
-	var all []process
+func (v *backend) pollMachines(ctx context.Context) rows {
+	var all []machineStatus
 	if v.cfg.ensemble() == nil {
 		addresses, _ := v.servers()
-		all = make([]process, len(addresses))
+		all = make([]machineStatus, len(addresses))
 		inParallel(ctx, addresses, func(ctx context.Context, i int, address string) {
 			all[i] = v.remoteServer(ctx, address)
 			all[i].machine = machine{"server", int64(i)}
 		})
 	}
+
 	for _, m := range v.faults.machines() {
-		all = append(all, v.localProcess(m))
+		all = append(all, v.localStatus(m))
 	}
 	out := rows{}
 	for _, p := range all {
@@ -44,15 +47,15 @@ func (v *visit) lookAtMachines(ctx context.Context) rows {
 	return out
 }
 
-func (v *visit) localProcess(m machine) process {
-	p := process{machine: m, Link: v.faults.link(m), Down: true}
+func (v *backend) localStatus(m machine) machineStatus {
+	p := machineStatus{machine: m, Link: v.faults.link(m), Down: true}
 	if m.Kind == "broker" {
 		if b := v.cfg.Cluster.Broker(int32(m.ID)); b != nil {
-			p.Down, p.Problem = false, explain(b.Health())
+			p.Down, p.Problem = false, errorText(b.Health())
 		}
 	} else if s := v.cfg.ensemble().Server(m.ID); s != nil && !errors.Is(s.Err(), zk.ErrServerClosed) {
 		stats := s.Stats()
-		p.Down, p.Problem, p.Role, p.Zxid = s.Err() != nil, explain(s.Err()), stats.Status.State, hexID(stats.Status.Zxid)
+		p.Down, p.Problem, p.Role, p.Zxid = s.Err() != nil, errorText(s.Err()), stats.Status.State, hexID(stats.Status.Zxid)
 		p.Znodes, p.Connections = strconv.FormatInt(stats.Znodes, 10), strconv.Itoa(stats.Connections)
 	}
 	return p

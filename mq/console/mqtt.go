@@ -13,6 +13,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// The MQTT view lists the clients that are connected to gateways.
+//
 // The console reads the znodes that package mqtt documents. It does not import that package, so that a program without
 // MQTT links no gateway.
 
@@ -34,7 +36,7 @@ type mqttClients struct {
 	Problems []string     `json:"problems,omitempty"`
 }
 
-func (v *visit) mqttClients(ctx context.Context, query url.Values) (any, error) {
+func (v *backend) mqttClients(ctx context.Context, query url.Values) (any, error) {
 	client, err := v.zookeeper.get(ctx)
 	if err != nil {
 		return nil, err
@@ -55,7 +57,7 @@ func (v *visit) mqttClients(ctx context.Context, query url.Values) (any, error) 
 }
 
 // mqttNames returns the names of gateways: the default name, and each name whose two topics exist.
-func (v *visit) mqttNames() []string {
+func (v *backend) mqttNames() []string {
 	names := []string{"mqtt"}
 	if s, _ := v.samples.latest(); s != nil {
 		for topic := range s.topics {
@@ -88,7 +90,8 @@ func (out *mqttClients) read(ctx context.Context, client *zk.Client, name, filte
 	}
 
 	children = append(named, hashed...)
-	out.Names, out.Count = append(out.Names, name), out.Count+len(children)
+	out.Names = append(out.Names, name)
+	out.Count += len(children)
 	results, err := getChildren(ctx, client, parent, firstOf(children, listMax-len(out.Clients)))
 	if err != nil {
 		return err

@@ -10,6 +10,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// This file lists and deletes the sessions that MQTT gateways store in ZooKeeper.
+
 // mqttSessionsMax bounds the stored sessions on the page. It is below listMax, since each may take a megabyte to read.
 const mqttSessionsMax = 100
 
@@ -25,7 +27,7 @@ type mqttSessions struct {
 }
 
 // eachMQTTStore calls do for the sessions of each name under which gateways have run.
-func (v *visit) eachMQTTStore(ctx context.Context, do func(sessionadmin.Store) error) error {
+func (v *backend) eachMQTTStore(ctx context.Context, do func(sessionadmin.Store) error) error {
 	client, err := v.zookeeper.get(ctx)
 	if err != nil {
 		return err
@@ -44,7 +46,7 @@ func (v *visit) eachMQTTStore(ctx context.Context, do func(sessionadmin.Store) e
 	return nil
 }
 
-func (v *visit) mqttSessions(ctx context.Context, query url.Values) (any, error) {
+func (v *backend) mqttSessions(ctx context.Context, query url.Values) (any, error) {
 	var out mqttSessions
 	err := v.eachMQTTStore(ctx, func(store sessionadmin.Store) error {
 		sessions, more, err := store.List(ctx, sessionadmin.Selection{Prefix: query.Get("filter")}, mqttSessionsMax-len(out.Sessions))
@@ -58,7 +60,7 @@ func (v *visit) mqttSessions(ctx context.Context, query url.Values) (any, error)
 }
 
 // serveDeleteMQTTSessions deletes the session with a name and an id, or all whose ids have a prefix.
-func (v *visit) serveDeleteMQTTSessions(w http.ResponseWriter, r *http.Request) error {
+func (v *backend) serveDeleteMQTTSessions(w http.ResponseWriter, r *http.Request) error {
 	if !v.cfg.AllowWrites {
 		return refuse(http.StatusForbidden, "this console is read-only")
 	}
@@ -70,7 +72,7 @@ func (v *visit) serveDeleteMQTTSessions(w http.ResponseWriter, r *http.Request) 
 		return refuse(http.StatusBadRequest, "the client id, or its beginning, is missing")
 	}
 
-	ctx, cancel := context.WithTimeout(v.ctx, actionMax)
+	ctx, cancel := context.WithTimeout(v.ctx, actionTimeout)
 	defer cancel()
 	var out struct {
 		Deleted int `json:"deleted"`

@@ -13,6 +13,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// This file parses the parameters of the requests that read records: search, tail and single record.
+
 // query says which records a viewer wants.
 type query struct {
 	topic     string
@@ -30,17 +32,17 @@ func parseQuery(in url.Values) (*query, error) {
 		return nil, badRequest("the topic is missing")
 	}
 	var errs [4]error
-	q.partition, errs[0] = number("partition", in.Get("partition"), -1)
-	q.offset, errs[1] = number("offset", in.Get("offset"), -1)
-	q.since, errs[2] = number("time", in.Get("time"), mq.OffsetEarliest)
+	q.partition, errs[0] = parseNumber("partition", in.Get("partition"), -1)
+	q.offset, errs[1] = parseNumber("offset", in.Get("offset"), -1)
+	q.since, errs[2] = parseNumber("time", in.Get("time"), mq.OffsetEarliest)
 	if in.Has("key") || in.Has("keyHex") {
 		q.key, errs[3] = (&blob{Text: in.Get("key"), Hex: in.Get("keyHex")}).bytes("key")
 	}
 	return q, errors.Join(errs[:]...)
 }
 
-// number reads a field that may be blank.
-func number(field, text string, blank int64) (int64, error) {
+// parseNumber parses a form field as a non-negative integer. It returns blank for an empty field.
+func parseNumber(field, text string, blank int64) (int64, error) {
 	if text = strings.TrimSpace(text); text == "" {
 		return blank, nil
 	}
@@ -51,7 +53,7 @@ func number(field, text string, blank int64) (int64, error) {
 	return int64(n), nil
 }
 
-func (q *query) matches(r *found) bool {
+func (q *query) matches(r *fetchedRecord) bool {
 	otherKey := q.key != nil && (r.Key == nil || !bytes.Equal(r.Key, q.key))
 	tooOld := q.since >= 0 && r.Timestamp < q.since
 	if otherKey || tooOld {
@@ -68,7 +70,7 @@ func (q *query) matches(r *found) bool {
 	return false
 }
 
-// cursor is the offsets from which partitions are still to be read.
+// cursor is the continuation token of a search: the next offset of each partition that is still to be read.
 type cursor map[int32]int64
 
 // String writes partition:offset,…

@@ -17,12 +17,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
 )
 
+// This file serves the list of queues, the page of one queue with its messages, and a viewer's actions on a queue.
+
 const (
 	// listedMax bounds each list of messages on a queue's page, and listedBytesMax their keys and values.
 	listedMax, listedBytesMax = 200, 256
 	// listingWait is how long that page waits for a list.
 	listingWait = time.Second
-	// busyAfter is how long a delivery lasts before its queue is marked. It is the default duration of a lock.
+	// busyAfter is how long a delivery lasts before its queue shows an alert. It is the default duration of a lock.
 	busyAfter = 30 * time.Second
 )
 
@@ -40,7 +42,7 @@ type queueRow struct {
 	Problem string `json:"problem,omitempty"`
 }
 
-// nameOf undoes legible.
+// nameOf returns the name behind a displayed one, which is quoted if the name is not valid UTF-8.
 func nameOf(shown string) string {
 	if name, err := strconv.Unquote(shown); err == nil && !utf8.ValidString(name) {
 		return name
@@ -49,7 +51,7 @@ func nameOf(shown string) string {
 }
 
 // queueCluster returns the brokers that have answered the last sample.
-func (v *visit) queueCluster(ctx context.Context) (*mq.Client, *queueadmin.Cluster, error) {
+func (v *backend) queueCluster(ctx context.Context) (*mq.Client, *queueadmin.Cluster, error) {
 	client, err := v.kafka.get(ctx)
 	if err != nil {
 		return nil, nil, err
@@ -59,14 +61,14 @@ func (v *visit) queueCluster(ctx context.Context) (*mq.Client, *queueadmin.Clust
 		return nil, nil, err
 	}
 	cluster := &queueadmin.Cluster{Send: client.RoundTrip}
-	for _, b := range s.answering() {
+	for _, b := range s.responsiveBrokers() {
 		cluster.Brokers = append(cluster.Brokers, b.ID)
 	}
 	return client, cluster, nil
 }
 
 func rowOf(info *queueadmin.Info) *queueRow {
-	row := &queueRow{Name: legible(info.Name), DeadLetters: info.DeadLetters, Paused: info.Paused, Receivers: info.Receivers, Counts: info.Counts}
+	row := &queueRow{Name: displayName(info.Name), DeadLetters: info.DeadLetters, Paused: info.Paused, Receivers: info.Receivers, Counts: info.Counts}
 	row.Alerts = alertsOf(info)
 	row.Topics, row.Priorities = info.Bases()
 	if info.Error != nil {
@@ -83,12 +85,14 @@ func alertsOf(info *queueadmin.Info) (alerts []string) {
 	if info.Dead > 0 {
 		alerts = append(alerts, "dead letters")
 	}
+
 	if info.Receivers == 0 && info.Ready+info.Retrying+info.Blocked > 0 {
 		alerts = append(alerts, "no receiver")
 	}
 	if held := time.Duration(info.LockMillis) * time.Millisecond; held >= busyAfter {
-		alerts = append(alerts, "handler busy for "+rounded(held))
+		alerts = append(alerts, "handler busy for "+formatDuration(held))
 	}
+
 	if info.AtLimit {
 		alerts = append(alerts, "too many unfinished")
 	}
@@ -108,13 +112,13 @@ type queueList struct {
 	Problem string      `json:"problem,omitempty"` // why some may be missing
 }
 
-func (v *visit) allQueues(ctx context.Context, _ url.Values) (any, error) {
+func (v *backend) allQueues(ctx context.Context, _ url.Values) (any, error) {
 	_, cluster, err := v.queueCluster(ctx)
 	if err != nil {
 		return nil, err
 	}
 	infos, err := cluster.Count(ctx)
-	list := queueList{Problem: explain(explainCount(err))}
+	list := queueList{Problem: errorText(explainCount(err))}
 	for _, info := range infos {
 		list.Queues = append(list.Queues, rowOf(info))
 	}
@@ -123,12 +127,12 @@ func (v *visit) allQueues(ctx context.Context, _ url.Values) (any, error) {
 
 // listedRow is an mq.ListedMessage.
 type listedRow struct {
-	Ref        string `json:"ref"`
-	Time       exact  `json:"time"` // when it is due, began to run, or was given up
-	Deliveries int    `json:"deliveries"`
-	Reason     *blob  `json:"reason"`
-	Key        *blob  `json:"key"`
-	Value      *blob  `json:"value"`
+	Ref        string    `json:"ref"`
+	Time       jsonInt64 `json:"time"` // when it is due, began to run, or was given up
+	Deliveries int       `json:"deliveries"`
+	Reason     *blob     `json:"reason"`
+	Key        *blob     `json:"key"`
+	Value      *blob     `json:"value"`
 }
 
 type messageList struct {
@@ -143,7 +147,7 @@ func listOf(ctx context.Context, count int64, list func(context.Context) iter.Se
 	ctx, cancel := context.WithTimeout(ctx, listingWait)
 	defer cancel()
 	for m, err := range list(ctx) {
-		out.Problem = explain(err)
+		out.Problem = errorText(err)
 		if err != nil || len(out.Messages) == listedMax {
 			break
 		}
@@ -152,7 +156,7 @@ func listOf(ctx context.Context, count int64, list func(context.Context) iter.Se
 			reason = newBlob([]byte(text), 4*listedBytesMax)
 		}
 		out.Messages = append(out.Messages, listedRow{
-			m.Ref, exact(cmp.Or(m.DeliverAt, m.Timestamp).UnixMilli()), m.Deliveries, reason,
+			m.Ref, jsonInt64(cmp.Or(m.DeliverAt, m.Timestamp).UnixMilli()), m.Deliveries, reason,
 			newBlob(m.Key, listedBytesMax), newBlob(m.Value, listedBytesMax),
 		})
 	}
@@ -169,13 +173,14 @@ type queuePage struct {
 }
 
 // openQueue counts a queue, and opens it unless it has no topic. The row is nil if there is no such queue.
-func (v *visit) openQueue(ctx context.Context, shown string) (*queueRow, *mq.Queue, error) {
-	ctx, cancel := context.WithTimeout(ctx, askMax)
+func (v *backend) openQueue(ctx context.Context, shown string) (*queueRow, *mq.Queue, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	client, cluster, err := v.queueCluster(ctx)
 	if err != nil || shown == "" {
 		return nil, nil, err
 	}
+
 	infos, err := cluster.Count(ctx, queueadmin.Queue{Name: queueadmin.Name(nameOf(shown))})
 	if err != nil || (infos[0].Error == nil && !infos[0].Exists) {
 		return nil, nil, explainCount(err)
@@ -188,7 +193,7 @@ func (v *visit) openQueue(ctx context.Context, shown string) (*queueRow, *mq.Que
 	return row, q, err
 }
 
-func (v *visit) oneQueue(ctx context.Context, query url.Values) (any, error) {
+func (v *backend) oneQueue(ctx context.Context, query url.Values) (any, error) {
 	row, q, err := v.openQueue(ctx, query.Get("name"))
 	page := queuePage{Queue: row, At: time.Now().UnixMilli()}
 	if q != nil {
@@ -209,7 +214,7 @@ type queueOutcome struct {
 	Kept  []string `json:"kept,omitempty"`
 }
 
-func (v *visit) serveQueue(w http.ResponseWriter, r *http.Request) error {
+func (v *backend) serveQueue(w http.ResponseWriter, r *http.Request) error {
 	var in struct {
 		Queue, Action string
 		Refs          []string
@@ -218,7 +223,7 @@ func (v *visit) serveQueue(w http.ResponseWriter, r *http.Request) error {
 	if _, err := v.beginWrite(w, r, &in); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(v.ctx, actionMax) // it goes on if the viewer leaves
+	ctx, cancel := context.WithTimeout(v.ctx, actionTimeout) // it goes on if the viewer leaves
 	defer cancel()
 	row, q, err := v.openQueue(ctx, in.Queue)
 	switch {
@@ -240,17 +245,17 @@ func (v *visit) serveQueue(w http.ResponseWriter, r *http.Request) error {
 		defer v.endRedrive()
 	}
 
-	out, err := act(ctx, q, in.Action, in.Refs)
+	out, err := applyQueueAction(ctx, q, in.Action, in.Refs)
 	v.settingsChanged.Add(1) // a pause is a setting
 	if err != nil && out.Count > 0 {
-		return refuse(http.StatusBadGateway, "after %d messages: %s", out.Count, explain(err))
+		return refuse(http.StatusBadGateway, "after %d messages: %s", out.Count, errorText(err))
 	} else if err == nil {
 		reply(w, out)
 	}
 	return err
 }
 
-func act(ctx context.Context, q *mq.Queue, action string, refs []string) (out queueOutcome, err error) {
+func applyQueueAction(ctx context.Context, q *mq.Queue, action string, refs []string) (out queueOutcome, err error) {
 	n := 0
 	switch action {
 	case "pause":
@@ -279,7 +284,7 @@ func act(ctx context.Context, q *mq.Queue, action string, refs []string) (out qu
 }
 
 // serveDeclare declares a new queue. It refuses an existing one, whose declaration has more fields than the form.
-func (v *visit) serveDeclare(w http.ResponseWriter, r *http.Request) error {
+func (v *backend) serveDeclare(w http.ResponseWriter, r *http.Request) error {
 	var in struct {
 		Name, Topic, DeadLetters, Priorities, DeliveriesMax string
 		Subjects                                            []string
@@ -291,8 +296,8 @@ func (v *visit) serveDeclare(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 
-	priorities, badPriorities := smallNumber("number of priorities", in.Priorities)
-	deliveries, badDeliveries := smallNumber("number of deliveries", in.DeliveriesMax)
+	priorities, badPriorities := parseCount("number of priorities", in.Priorities)
+	deliveries, badDeliveries := parseCount("number of deliveries", in.DeliveriesMax)
 	if err := errors.Join(badPriorities, badDeliveries); err != nil {
 		return err
 	}
@@ -305,7 +310,7 @@ func (v *visit) serveDeclare(w http.ResponseWriter, r *http.Request) error {
 		return badRequest("%v", err)
 	}
 	defer q.Close()
-	ctx, cancel := context.WithTimeout(v.ctx, produceMax)
+	ctx, cancel := context.WithTimeout(v.ctx, writeTimeout)
 	defer cancel()
 	switch info, err := client.DescribeGroup(ctx, in.Name); {
 	case err != nil:

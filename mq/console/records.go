@@ -9,6 +9,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// This file has what search and tail share: the JSON form of a record, and the setup of a bounded scan. It also serves
+// single records.
+
 const (
 	// pageRecords is the most records in a page of a search, and in an event of a tail.
 	pageRecords = 100
@@ -16,14 +19,14 @@ const (
 	// record is shown.
 	previewBytes = 2 << 10
 	wholeBytes   = 1 << 20
-	// readMax bounds the reading for one page or event.
-	readMax = 5 * time.Second
+	// scanTimeout bounds the reading for one page or event.
+	scanTimeout = 5 * time.Second
 )
 
 type record struct {
 	Partition   int32      `json:"partition"`
-	Offset      exact      `json:"offset"`
-	Time        exact      `json:"time"`
+	Offset      jsonInt64  `json:"offset"`
+	Time        jsonInt64  `json:"time"`
 	Key         *blob      `json:"key"`
 	Value       *blob      `json:"value"`
 	Headers     [][2]*blob `json:"headers,omitempty"`
@@ -31,10 +34,10 @@ type record struct {
 	Clipped     bool       `json:"clipped,omitempty"`
 }
 
-// shown copies up to limit bytes each of key, value and headers.
-func (f *found) shown(limit int) *record {
+// toRecord copies up to limit bytes each of key, value and headers.
+func (f *fetchedRecord) toRecord(limit int) *record {
 	const perHeader = 64 // so that empty ones count too
-	r := &record{Partition: f.partition, Offset: exact(f.Offset), Time: exact(f.Timestamp), Transaction: f.transaction}
+	r := &record{Partition: f.partition, Offset: jsonInt64(f.Offset), Time: jsonInt64(f.Timestamp), Transaction: f.transaction}
 	r.Key, r.Value, r.Clipped = newBlob(f.Key, limit), newBlob(f.Value, limit), max(len(f.Key), len(f.Value)) > limit
 	for k, v, rest, ok := f.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
 		r.Headers = append(r.Headers, [2]*blob{newBlob(k, limit), newBlob(v, limit)})
@@ -60,33 +63,35 @@ func merge(a, b []*record) []*record {
 	return append(append(out, a...), b...)
 }
 
-// scan finds the partitions of a query, waits for its turn, and has them read within a budget of bytes and within
-// readMax.
-func (v *visit) scan(ctx context.Context, q *query, budget int, read func(context.Context, *scanner, *topic)) error {
+// scan looks up the partitions of a query and their offsets, waits until fewer than readersMax scans run, and calls
+// read. budget bounds the bytes that read may scan, and scanTimeout its time.
+func (v *backend) scan(ctx context.Context, q *query, budget int, read func(context.Context, *scanner, *topic)) error {
 	client, err := v.kafka.get(ctx)
 	if err != nil {
 		return err
 	}
-	t, err := describe(ctx, client, q.topic, q.partition)
+	t, err := describeTopic(ctx, client, q.topic, q.partition)
 	if err != nil {
 		return err
 	}
-	measure(ctx, client, t.parts, q.since)
+
+	readOffsetRanges(ctx, client, t.parts, q.since)
 	select {
-	case v.readers <- struct{}{}:
-		defer func() { <-v.readers }()
+	case v.scanSlots <- struct{}{}:
+		defer func() { <-v.scanSlots }()
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	ctx, cancel := context.WithTimeout(ctx, readMax)
+
+	ctx, cancel := context.WithTimeout(ctx, scanTimeout)
 	defer cancel()
 	read(ctx, &scanner{client: client, fetchBytes: 256 << 10, budget: budget}, t)
 	return nil
 }
 
-// describe returns a topic with one of its partitions, or with all if index is negative.
-func describe(ctx context.Context, client *mq.Client, name string, index int64) (*topic, error) {
-	ctx, cancel := context.WithTimeout(ctx, askMax)
+// describeTopic returns a topic with one of its partitions, or with all if index is negative.
+func describeTopic(ctx context.Context, client *mq.Client, name string, index int64) (*topic, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	info, err := client.DescribeTopic(ctx, name)
 	if err != nil {
@@ -102,12 +107,12 @@ func describe(ctx context.Context, client *mq.Client, name string, index int64) 
 	return t, nil
 }
 
-func errSilent(p *partition) error {
+func errNoLeader(p *partition) error {
 	return fmt.Errorf("partition %d has no leader that answers", p.Partition)
 }
 
 // serveRecord answers with one record, or with the bytes of its value as a file.
-func (v *visit) serveRecord(w http.ResponseWriter, r *http.Request) error {
+func (v *backend) serveRecord(w http.ResponseWriter, r *http.Request) error {
 	q, err := parseQuery(r.URL.Query())
 	if err != nil {
 		return err
@@ -119,11 +124,11 @@ func (v *visit) serveRecord(w http.ResponseWriter, r *http.Request) error {
 	failed := refuse(http.StatusNotFound, "partition %d of %s has no record at offset %d", q.partition, q.topic, q.offset)
 	err = v.scan(r.Context(), q, batchBytesMax, func(ctx context.Context, s *scanner, t *topic) {
 		p := t.parts[0]
-		if !p.measured() {
-			failed = errSilent(p)
+		if !p.hasFreshOffsets() {
+			failed = errNoLeader(p)
 			return
 		}
-		_, err := s.read(ctx, p, max(q.offset, int64(p.Start)), func(f *found) bool {
+		_, err := s.read(ctx, p, max(q.offset, int64(p.Start)), func(f *fetchedRecord) bool {
 			if f.Offset == q.offset {
 				failed = nil
 				sendRecord(w, f, r.URL.Query().Has("download"))
@@ -140,9 +145,9 @@ func (v *visit) serveRecord(w http.ResponseWriter, r *http.Request) error {
 	return failed
 }
 
-func sendRecord(w http.ResponseWriter, f *found, download bool) {
+func sendRecord(w http.ResponseWriter, f *fetchedRecord, download bool) {
 	if !download {
-		reply(w, f.shown(wholeBytes))
+		reply(w, f.toRecord(wholeBytes))
 		return
 	}
 	w.Header().Set("Content-Disposition", fmt.Sprintf(`attachment; filename="record-%d-%d.bin"`, f.partition, f.Offset))

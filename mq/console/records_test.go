@@ -75,8 +75,8 @@ func TestLargeRecordsAreClippedAndBudgeted(t *testing.T) {
 		require.Equal(b, &blob{Text: string(large), Size: len(large)}, whole.Value)
 		require.Len(b, whole.Headers, 1000)
 
-		parts := must(describe(b.Context(), b.client, "t", -1)).parts
-		measure(b.Context(), b.client, parts, mq.OffsetEarliest)
+		parts := must(describeTopic(b.Context(), b.client, "t", -1)).parts
+		readOffsetRanges(b.Context(), b.client, parts, mq.OffsetEarliest)
 		short := &scanner{client: b.client, fetchBytes: 1 << 20, budget: 400_000} // all three come in one fetch, compressed
 		require.Equal(b, page{Records: []*record{}, Scanned: 2, Cursor: "0:2"}, search(b.Context(), short, &query{text: []byte("$")}, parts))
 	})
@@ -123,14 +123,14 @@ func TestTailFollowsLeadersAndSkipsFloods(t *testing.T) {
 		b.create("t", 1)
 		b.send(numbered("t", 150)...)
 		v := b.stream("tail?topic=t")
-		expect := func(first, last, skipped exact) {
+		expect := func(first, last, skipped jsonInt64) {
 			b.Helper()
 			var event tailEvent
 			for i := 0; len(event.Records) == 0; i++ {
 				require.Less(b, i, 20)
 				event = decoded[tailEvent](v.next())
 			}
-			require.Equal(b, []exact{first, last, skipped}, []exact{event.Records[0].Offset, event.Records[len(event.Records)-1].Offset, event.Skipped})
+			require.Equal(b, []jsonInt64{first, last, skipped}, []jsonInt64{event.Records[0].Offset, event.Records[len(event.Records)-1].Offset, event.Skipped})
 		}
 		expect(50, 149, 0)
 		b.send(numbered("t", 1000)...)

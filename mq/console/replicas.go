@@ -11,10 +11,12 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// The brokers view shows unhealthy partitions, each broker's log directories, and the replicas that are catching up.
+
 // listMax bounds a list in the details of a view: copies, sessions, children of a znode.
 const listMax = 500
 
-func (s *sample) ailingPartitions(string) rows {
+func (s *sample) unhealthyPartitions(string) rows {
 	out := rows{}
 	for _, t := range s.topics {
 		for _, p := range t.parts {
@@ -26,49 +28,49 @@ func (s *sample) ailingPartitions(string) rows {
 	return out
 }
 
-// copying is a replica on a running broker that is not in sync yet.
-type copying struct {
-	Topic      string `json:"topic"`
-	Partition  int32  `json:"partition"`
-	From       int32  `json:"from"`
-	To         int32  `json:"to"`
-	Bytes      exact  `json:"bytes"`
-	Total      exact  `json:"total"`
-	Reassigned bool   `json:"reassigned,omitempty"`
+// replicaProgress is a replica on a running broker that is not in sync yet.
+type replicaProgress struct {
+	Topic      string    `json:"topic"`
+	Partition  int32     `json:"partition"`
+	From       int32     `json:"from"`
+	To         int32     `json:"to"`
+	Bytes      jsonInt64 `json:"bytes"`
+	Total      jsonInt64 `json:"total"`
+	Reassigned bool      `json:"reassigned,omitempty"`
 }
 
 type logDir struct {
-	Broker  int32  `json:"broker"`
-	Path    string `json:"path"`
-	Bytes   exact  `json:"bytes"`
-	Free    exact  `json:"free"`
-	Problem string `json:"problem,omitempty"`
+	Broker  int32     `json:"broker"`
+	Path    string    `json:"path"`
+	Bytes   jsonInt64 `json:"bytes"`
+	Free    jsonInt64 `json:"free"`
+	Problem string    `json:"problem,omitempty"`
 }
 
 // storage is what one broker says of its disks.
 type storage struct {
 	dirs  []logDir
-	sizes map[mq.TopicPartition]exact
+	sizes map[mq.TopicPartition]jsonInt64
 }
 
 func (st *storage) read(ctx context.Context, client *mq.Client, id int32) {
-	resp, err := ask[*kmsg.DescribeLogDirsResponse](ctx, client, id, &kmsg.DescribeLogDirsRequest{Version: 4})
+	resp, err := requestOnce[*kmsg.DescribeLogDirsResponse](ctx, client, id, &kmsg.DescribeLogDirsRequest{Version: 4})
 	if err == nil {
 		err = codeError(resp.ErrorCode)
 	}
 	if err != nil {
-		st.dirs = []logDir{{Broker: id, Bytes: unknown, Free: unknown, Problem: explain(err)}}
+		st.dirs = []logDir{{Broker: id, Bytes: unknown, Free: unknown, Problem: errorText(err)}}
 		return
 	}
 
-	st.sizes = map[mq.TopicPartition]exact{}
+	st.sizes = map[mq.TopicPartition]jsonInt64{}
 	for _, in := range resp.Dirs {
-		dir := logDir{Broker: id, Path: in.Dir, Free: exact(in.UsableBytes), Problem: explain(codeError(in.ErrorCode))}
+		dir := logDir{Broker: id, Path: in.Dir, Free: jsonInt64(in.UsableBytes), Problem: errorText(codeError(in.ErrorCode))}
 		for _, t := range in.Topics {
 			for _, p := range t.Partitions {
-				dir.Bytes += exact(p.Size)
+				dir.Bytes += jsonInt64(p.Size)
 				if !p.IsFuture {
-					st.sizes[mq.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = exact(p.Size)
+					st.sizes[mq.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = jsonInt64(p.Size)
 				}
 			}
 		}
@@ -77,7 +79,7 @@ func (st *storage) read(ctx context.Context, client *mq.Client, id int32) {
 }
 
 // copies returns the brokers' log directories, and the progress of the replicas that are catching up.
-func (v *visit) copies(ctx context.Context, _ url.Values) (any, error) {
+func (v *backend) copies(ctx context.Context, _ url.Values) (any, error) {
 	client, err := v.kafka.get(ctx)
 	if err != nil {
 		return nil, err
@@ -88,14 +90,16 @@ func (v *visit) copies(ctx context.Context, _ url.Values) (any, error) {
 		return nil, err
 	}
 
-	brokers, stored := s.answering(), map[int32]*storage{}
+	brokers := s.responsiveBrokers()
+	stored := map[int32]*storage{}
 	for _, b := range brokers {
 		stored[b.ID] = &storage{}
 	}
 
 	inParallel(ctx, brokers, func(ctx context.Context, _ int, b *broker) { stored[b.ID].read(ctx, client, b.ID) })
 	moves, _ := client.Reassignments(ctx) // without a controller the copies are still worth showing
-	dirs, copies := []logDir{}, []copying{}
+	dirs := []logDir{}
+	copies := []replicaProgress{}
 	for _, b := range brokers {
 		dirs = append(dirs, stored[b.ID].dirs...)
 	}
@@ -104,13 +108,13 @@ func (v *visit) copies(ctx context.Context, _ url.Values) (any, error) {
 		for _, p := range t.parts {
 			for _, id := range p.Replicas {
 				if from, to, tp := stored[p.Leader], stored[id], p.name(); from != nil && to != nil && !slices.Contains(p.ISR, id) {
-					copies = append(copies, copying{p.Topic, p.Partition, p.Leader, id, to.sizes[tp], from.sizes[tp], slices.Contains(moves[tp].Adding, id)})
+					copies = append(copies, replicaProgress{p.Topic, p.Partition, p.Leader, id, to.sizes[tp], from.sizes[tp], slices.Contains(moves[tp].Adding, id)})
 				}
 			}
 		}
 	}
 
-	slices.SortFunc(copies, func(a, b copying) int {
+	slices.SortFunc(copies, func(a, b replicaProgress) int {
 		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition), cmp.Compare(a.To, b.To))
 	})
 	return map[string]any{"dirs": dirs, "copies": firstOf(copies, listMax), "count": len(copies)}, nil

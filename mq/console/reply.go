@@ -12,21 +12,24 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// This file has the HTTP plumbing of the console's API: status codes, request bodies, JSON responses and server-sent
+// events.
+
 const (
-	// transferMax is how long a browser may take to send a request's body, or to take a response or an event.
-	transferMax = 15 * time.Second
+	// transferTimeout is how long a browser may take to send a request's body, or to take a response or an event.
+	transferTimeout = 15 * time.Second
 	// bodyBytesMax has space for a record of 1 MB in hex, with blanks.
 	bodyBytesMax = 4 << 20
 )
 
-// refusal is an error that comes from the console itself, not from the cluster.
-type refusal struct {
+// httpError is an error that comes from the console itself, not from the cluster.
+type httpError struct {
 	error
 	status int
 }
 
 func refuse(status int, format string, args ...any) error {
-	return &refusal{fmt.Errorf(format, args...), status}
+	return &httpError{fmt.Errorf(format, args...), status}
 }
 
 func badRequest(format string, args ...any) error {
@@ -39,7 +42,7 @@ var (
 )
 
 func statusOf(err error) int {
-	if r, ok := errors.AsType[*refusal](err); ok {
+	if r, ok := errors.AsType[*httpError](err); ok {
 		return r.status
 	}
 	switch code, _ := errors.AsType[mq.Error](err); code {
@@ -59,11 +62,12 @@ func readBody(w http.ResponseWriter, r *http.Request, into any) error {
 		return refuse(http.StatusUnsupportedMediaType, "the body is %q, not application/json", kind)
 	}
 	control := http.NewResponseController(w)
-	_ = control.SetReadDeadline(time.Now().Add(transferMax))
+	_ = control.SetReadDeadline(time.Now().Add(transferTimeout))
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, bodyBytesMax))
 	if _, large := errors.AsType[*http.MaxBytesError](err); large {
 		return refuse(http.StatusRequestEntityTooLarge, "the request is larger than %d bytes", bodyBytesMax)
 	}
+
 	if err == nil {
 		_ = control.SetReadDeadline(time.Time{})
 		err = json.Unmarshal(body, into)
@@ -79,7 +83,7 @@ func readBody(w http.ResponseWriter, r *http.Request, into any) error {
 func write(w http.ResponseWriter, contentType string, b []byte) bool {
 	w.Header().Set("Content-Type", contentType)
 	control := http.NewResponseController(w)
-	_ = control.SetWriteDeadline(time.Now().Add(transferMax))
+	_ = control.SetWriteDeadline(time.Now().Add(transferTimeout))
 	defer func() { _ = control.SetWriteDeadline(time.Time{}) }() // in HTTP/2 it would also end a stream that is idle
 	_, err := w.Write(b)
 	return err == nil && control.Flush() == nil
@@ -87,9 +91,9 @@ func write(w http.ResponseWriter, contentType string, b []byte) bool {
 
 func reply(w http.ResponseWriter, response any) { write(w, "application/json", encode(response)) }
 
-// push sends a server-sent event. Behind a middleware that cannot flush it ends the stream, so that the event arrives,
-// and the page asks again.
-func push(w http.ResponseWriter, event any) bool {
+// sendEvent sends a server-sent event. Behind a middleware that cannot flush it ends the stream, so that the event
+// arrives, and the page asks again.
+func sendEvent(w http.ResponseWriter, event any) bool {
 	w.Header().Set("X-Accel-Buffering", "no")
 	return write(w, "text/event-stream", fmt.Appendf(nil, "data: %s\n\n", encode(event)))
 }

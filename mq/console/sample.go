@@ -13,6 +13,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// While the console has viewers, it polls the cluster about once a second. Each poll yields a sample, which all viewers
+// share. Exported fields go to the browser as JSON.
+
 // sample is the state of the cluster at one moment. It does not change once it is published. If a broker fails to
 // respond, its values are taken from the previous sample.
 type sample struct {
@@ -20,9 +23,9 @@ type sample struct {
 	status status
 	topics map[string]*topic
 	groups map[string]*group // by legible name
-	// unlisted says why some coordinator has not listed its groups.
-	unlisted error
-	// settingsChanged is the visit's count before the sample was taken.
+	// listGroupsErr says why some coordinator has not listed its groups.
+	listGroupsErr error
+	// settingsChanged is the number of viewers' changes before the sample was taken.
 	settingsChanged int64
 	// The long lists are encoded once for all viewers.
 	topicRows, groupRows func() rows
@@ -40,7 +43,7 @@ type status struct {
 	UnderReplicated int       `json:"underReplicated"`
 	Groups          int       `json:"groups"`
 	Stalled         int       `json:"stalled"`
-	Lag             exact     `json:"lag"`
+	Lag             jsonInt64 `json:"lag"`
 	Rate            float64   `json:"rate"`
 	Lags            trend     `json:"lags,omitempty"`
 	Rates           trend     `json:"rates,omitempty"`
@@ -58,39 +61,39 @@ type broker struct {
 }
 
 type topic struct {
-	Name            string    `json:"name"`
-	Internal        bool      `json:"internal,omitempty"`
-	Partitions      int       `json:"partitions"`
-	Replicas        int       `json:"replicas"`
-	Offline         int       `json:"offline,omitempty"`
-	UnderReplicated int       `json:"underReplicated,omitempty"`
-	Records         exact     `json:"records"`
-	Rate            float64   `json:"rate,omitempty"`
-	Readers         []*reader `json:"readers,omitempty"`
+	Name            string           `json:"name"`
+	Internal        bool             `json:"internal,omitempty"`
+	Partitions      int              `json:"partitions"`
+	Replicas        int              `json:"replicas"`
+	Offline         int              `json:"offline,omitempty"`
+	UnderReplicated int              `json:"underReplicated,omitempty"`
+	Records         jsonInt64        `json:"records"`
+	Rate            float64          `json:"rate,omitempty"`
+	Readers         []*groupProgress `json:"readers,omitempty"`
 
 	id    [16]byte
 	parts []*partition
 }
 
 type partition struct {
-	Topic     string  `json:"topic"`
-	Partition int32   `json:"partition"`
-	Leader    int32   `json:"leader"`
-	Replicas  []int32 `json:"replicas,omitempty"`
-	ISR       []int32 `json:"isr,omitempty"`
-	Start     exact   `json:"start"`
-	End       exact   `json:"end"`
+	Topic     string    `json:"topic"`
+	Partition int32     `json:"partition"`
+	Leader    int32     `json:"leader"`
+	Replicas  []int32   `json:"replicas,omitempty"`
+	ISR       []int32   `json:"isr,omitempty"`
+	Start     jsonInt64 `json:"start"`
+	End       jsonInt64 `json:"end"`
 
-	answers   int // for Start and End
-	endBefore exact
+	offsetsRead int       // how many of Start and End were read for this sample
+	endBefore   jsonInt64 // End in the previous sample, for the rate
 }
 
 func (p *partition) name() mq.TopicPartition {
 	return mq.TopicPartition{Topic: p.Topic, Partition: p.Partition}
 }
 
-// measured reports whether Start and End were read for this sample.
-func (p *partition) measured() bool { return p.answers == 2 }
+// hasFreshOffsets reports whether Start and End were read for this sample.
+func (p *partition) hasFreshOffsets() bool { return p.offsetsRead == 2 }
 
 func (p *partition) underReplicated() bool { return len(p.ISR) < len(p.Replicas) }
 
@@ -130,7 +133,7 @@ func newTopic(info mq.TopicInfo, before *topic) *topic {
 		if before != nil && before.id == t.id && i < len(before.parts) {
 			old := before.parts[i]
 			p.Start, p.End = old.Start, old.End
-			if old.measured() {
+			if old.hasFreshOffsets() {
 				p.endBefore = old.End
 			}
 		}
@@ -147,12 +150,12 @@ func (s *sample) partition(tp mq.TopicPartition) *partition {
 	return nil
 }
 
-// answering returns the registered brokers that have not failed in this sample.
-func (s *sample) answering() []*broker {
+// responsiveBrokers returns the registered brokers that have not failed in this sample.
+func (s *sample) responsiveBrokers() []*broker {
 	return slices.DeleteFunc(slices.Clone(s.status.Brokers), func(b *broker) bool { return b.Address == "" || b.Problem != "" })
 }
 
-func (v *visit) takeSample(ctx context.Context) *sample {
+func (v *backend) takeSample(ctx context.Context) *sample {
 	before, _ := v.samples.latest()
 	if before == nil {
 		before = newSample()
@@ -171,7 +174,7 @@ func (v *visit) takeSample(ctx context.Context) *sample {
 	}
 	if err != nil {
 		stale := *before
-		stale.status.Problem = explain(err)
+		stale.status.Problem = errorText(err)
 		return &stale
 	}
 
@@ -180,13 +183,13 @@ func (v *visit) takeSample(ctx context.Context) *sample {
 	s.readEnds(ctx, client)
 	s.at = time.Now()
 	s.readQueues(ctx, client, before)
-	s.judgeGroups(ctx, client, before)
-	s.sum(before)
+	s.diagnoseGroups(ctx, client, before)
+	s.computeTotals(before)
 	return s
 }
 
 func (s *sample) readMetadata(ctx context.Context, client *mq.Client, before *sample) error {
-	ctx, cancel := context.WithTimeout(ctx, 2*askMax)
+	ctx, cancel := context.WithTimeout(ctx, 2*requestTimeout)
 	defer cancel()
 	cluster, err := client.Cluster(ctx)
 	if err != nil {
@@ -211,8 +214,8 @@ func (s *sample) readMetadata(ctx context.Context, client *mq.Client, before *sa
 					brokers[id] = &broker{ID: id}
 				}
 				brokers[id].Replicas++
-				brokers[id].Leads += count(p.Leader == id)
-				brokers[id].InSync += count(slices.Contains(p.ISR, id))
+				brokers[id].Leads += boolToInt(p.Leader == id)
+				brokers[id].InSync += boolToInt(slices.Contains(p.ISR, id))
 			}
 		}
 	}
@@ -224,7 +227,7 @@ func (s *sample) readMetadata(ctx context.Context, client *mq.Client, before *sa
 	return nil
 }
 
-func count(yes bool) int {
+func boolToInt(yes bool) int {
 	if yes {
 		return 1
 	}
@@ -233,7 +236,7 @@ func count(yes bool) int {
 
 func (s *sample) readEnds(ctx context.Context, client *mq.Client) {
 	responses := map[int32]bool{}
-	for _, b := range s.answering() {
+	for _, b := range s.responsiveBrokers() {
 		responses[b.ID] = true
 	}
 	var parts []*partition
@@ -244,18 +247,18 @@ func (s *sample) readEnds(ctx context.Context, client *mq.Client) {
 			}
 		}
 	}
-	measure(ctx, client, parts, mq.OffsetEarliest)
+	readOffsetRanges(ctx, client, parts, mq.OffsetEarliest)
 }
 
-// sum works out the totals of topics and of the cluster.
-func (s *sample) sum(before *sample) {
+// computeTotals works out the totals of topics and of the cluster.
+func (s *sample) computeTotals(before *sample) {
 	all, seconds := &s.status, max(s.at.Sub(before.at), time.Millisecond).Seconds()
 	for _, t := range s.topics {
-		var appended exact
+		var appended jsonInt64
 		for _, p := range t.parts {
 			t.Replicas = max(t.Replicas, len(p.Replicas))
-			t.Offline += count(p.Leader < 0)
-			t.UnderReplicated += count(p.underReplicated())
+			t.Offline += boolToInt(p.Leader < 0)
+			t.UnderReplicated += boolToInt(p.underReplicated())
 			if p.Start >= 0 {
 				t.Records = t.Records.plus(p.End - p.Start)
 			}
@@ -274,7 +277,7 @@ func (s *sample) sum(before *sample) {
 
 	for _, g := range s.groups {
 		all.Groups++
-		all.Stalled += count(g.Stall != nil)
+		all.Stalled += boolToInt(g.Stall != nil)
 		all.Lag = all.Lag.plus(g.Lag)
 	}
 
@@ -285,7 +288,7 @@ func (s *sample) sum(before *sample) {
 }
 
 // awaitSample returns the latest sample, once there is one.
-func (v *visit) awaitSample(ctx context.Context) (*sample, error) {
+func (v *backend) awaitSample(ctx context.Context) (*sample, error) {
 	for {
 		s, outdated := v.samples.latest()
 		if s != nil {

@@ -28,8 +28,8 @@ func BenchmarkSample(b *testing.B) {
 	}
 	h := must(New(Config{Cluster: cluster}))
 	defer h.Close()
-	v := must(h.enter())
-	defer h.leave(v)
+	v := must(h.acquireBackend())
+	defer h.releaseBackend(v)
 	must(v.awaitSample(ctx))
 	for b.Loop() {
 		s := v.takeSample(ctx)

@@ -22,8 +22,8 @@ const (
 	undecided = "undecided" // at or above the last stable offset
 )
 
-// found is a record as it lies in a fetched batch.
-type found struct {
+// fetchedRecord is a record of a fetched batch, with which it shares memory.
+type fetchedRecord struct {
 	batch.Record
 	partition   int32
 	transaction string
@@ -38,12 +38,12 @@ type scanner struct {
 	scanned    int // records
 }
 
-func (s *scanner) spent(ctx context.Context) bool { return s.budget <= 0 || ctx.Err() != nil }
+func (s *scanner) exhausted(ctx context.Context) bool { return s.budget <= 0 || ctx.Err() != nil }
 
-// read calls take for the records from an offset to p.End, until take refuses one or the scanner is spent. It returns
-// the offset to go on from.
-func (s *scanner) read(ctx context.Context, p *partition, from int64, take func(*found) bool) (int64, error) {
-	for more := true; more && from < int64(p.End) && !s.spent(ctx); {
+// read calls take for the records from an offset to p.End, until take refuses one or the scanner is exhausted. It
+// returns the offset to go on from.
+func (s *scanner) read(ctx context.Context, p *partition, from int64, take func(*fetchedRecord) bool) (int64, error) {
+	for more := true; more && from < int64(p.End) && !s.exhausted(ctx); {
 		got, err := s.fetch(ctx, p, from, true)
 		if err == nil && from >= got.LastStableOffset {
 			got, err = s.fetch(ctx, p, from, false)
@@ -65,11 +65,13 @@ func (s *scanner) read(ctx context.Context, p *partition, from int64, take func(
 // fetch asks the leader. Only a response for readers of committed records lists the aborted transactions.
 func (s *scanner) fetch(ctx context.Context, p *partition, from int64, committed bool) (*kmsg.FetchResponseTopicPartition, error) {
 	asked := kmsg.NewFetchRequestTopicPartition()
-	asked.Partition, asked.FetchOffset, asked.PartitionMaxBytes = p.Partition, from, s.fetchBytes
+	asked.Partition = p.Partition
+	asked.FetchOffset = from
+	asked.PartitionMaxBytes = s.fetchBytes
 	req := kmsg.NewPtrFetchRequest()
-	req.Version, req.ReplicaID, req.MaxBytes, req.IsolationLevel = 10, -1, s.fetchBytes, int8(count(committed))
+	req.Version, req.ReplicaID, req.MaxBytes, req.IsolationLevel = 10, -1, s.fetchBytes, int8(boolToInt(committed))
 	req.Topics = []kmsg.FetchRequestTopic{{Topic: p.Topic, Partitions: []kmsg.FetchRequestTopicPartition{asked}}}
-	resp, err := ask[*kmsg.FetchResponse](ctx, s.client, p.Leader, req)
+	resp, err := requestOnce[*kmsg.FetchResponse](ctx, s.client, p.Leader, req)
 	switch {
 	case err != nil:
 		return nil, err
@@ -82,8 +84,9 @@ func (s *scanner) fetch(ctx context.Context, p *partition, from int64, committed
 	return got, codeError(got.ErrorCode)
 }
 
-// walk moves next over the batches of one answer, and says whether to go on.
-func (s *scanner) walk(got *kmsg.FetchResponseTopicPartition, next *int64, end int64, take func(*found) bool) (bool, error) {
+// walk calls take for the records of one response from *next up to end, and advances *next. It reports whether to fetch
+// more.
+func (s *scanner) walk(got *kmsg.FetchResponseTopicPartition, next *int64, end int64, take func(*fetchedRecord) bool) (bool, error) {
 	for rest := got.RecordBatches; *next < end && s.budget > 0; {
 		h, b, after, err := batch.Cut(rest)
 		if errors.Is(err, batch.ErrPartial) {
@@ -96,8 +99,9 @@ func (s *scanner) walk(got *kmsg.FetchResponseTopicPartition, next *int64, end i
 		if err != nil {
 			return false, err
 		}
-		rest, s.budget = after, s.budget-batch.HeaderLen-len(section)
-		r, records := found{partition: got.Partition, transaction: outcome(got, &h)}, batch.NewReader(h, section)
+		rest = after
+		s.budget = s.budget - batch.HeaderLen - len(section)
+		r, records := fetchedRecord{partition: got.Partition, transaction: transactionState(got, &h)}, batch.NewReader(h, section)
 		for !h.IsControl() && records.Next() {
 			r.Record = records.Record()
 			if r.Offset < *next || r.Offset >= end {
@@ -126,9 +130,9 @@ func unpack(h *batch.Header, b []byte) ([]byte, error) {
 	return codec.Decompress(nil, batch.Section(b), h.Codec(), batchBytesMax)
 }
 
-// outcome returns the transaction state of a batch. For a transaction marker it removes that transaction from the
-// response's list of aborted transactions.
-func outcome(got *kmsg.FetchResponseTopicPartition, h *batch.Header) string {
+// transactionState returns the transaction state of a batch. For a transaction marker it removes that transaction from
+// the response's list of aborted transactions.
+func transactionState(got *kmsg.FetchResponseTopicPartition, h *batch.Header) string {
 	covers := func(a kmsg.FetchResponseTopicPartitionAbortedTransaction) bool {
 		return a.ProducerID == h.ProducerID && a.FirstOffset <= h.LastOffset()
 	}

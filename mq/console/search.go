@@ -18,7 +18,7 @@ type page struct {
 	Problem string    `json:"problem,omitempty"`
 }
 
-func (v *visit) serveSearch(w http.ResponseWriter, r *http.Request) error {
+func (v *backend) serveSearch(w http.ResponseWriter, r *http.Request) error {
 	q, err := parseQuery(r.URL.Query())
 	if err != nil {
 		return err
@@ -27,6 +27,7 @@ func (v *visit) serveSearch(w http.ResponseWriter, r *http.Request) error {
 	if err := readBody(w, r, &in); err != nil {
 		return err
 	}
+
 	if q.cursor, err = parseCursor(in.Cursor); err != nil {
 		return err
 	}
@@ -38,6 +39,8 @@ func (v *visit) serveSearch(w http.ResponseWriter, r *http.Request) error {
 	return nil
 }
 
+// search returns the next page of matches. It scans the partitions one by one, and keeps the oldest pageRecords matches
+// so far. When older matches displace a record from the page, the cursor of its partition moves back to that record.
 func search(ctx context.Context, s *scanner, q *query, parts []*partition) (out page) {
 	rest := cursor{}
 	for _, p := range parts {
@@ -45,22 +48,22 @@ func search(ctx context.Context, s *scanner, q *query, parts []*partition) (out 
 		if q.cursor != nil && !open {
 			continue
 		}
-		if !p.measured() {
-			rest[p.Partition], out.Problem = from, explain(errSilent(p))
+		if !p.hasFreshOffsets() {
+			rest[p.Partition], out.Problem = from, errorText(errNoLeader(p))
 			continue
 		}
 		var matches []*record
-		next, err := s.read(ctx, p, max(from, q.offset, int64(p.Start)), func(r *found) bool {
-			if len(matches) == pageRecords || (len(out.Records) == pageRecords && exact(r.Timestamp) >= out.Records[pageRecords-1].Time) {
+		next, err := s.read(ctx, p, max(from, q.offset, int64(p.Start)), func(r *fetchedRecord) bool {
+			if len(matches) == pageRecords || (len(out.Records) == pageRecords && jsonInt64(r.Timestamp) >= out.Records[pageRecords-1].Time) {
 				return false
 			}
 			if q.matches(r) {
-				matches = append(matches, r.shown(previewBytes))
+				matches = append(matches, r.toRecord(previewBytes))
 			}
 			return true
 		})
 		if err != nil && ctx.Err() == nil {
-			out.Problem = explain(err)
+			out.Problem = errorText(err)
 		}
 		if next < int64(p.End) {
 			rest[p.Partition] = next

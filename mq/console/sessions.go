@@ -15,6 +15,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// The ensemble view lists the ZooKeeper sessions with their watches and ephemeral znodes. Servers in this process are
+// queried through their admin handler, and remote servers with four-letter words.
+
 // session describes a ZooKeeper session that is connected to a server.
 type session struct {
 	ID         string `json:"id"`
@@ -35,7 +38,7 @@ func newPaths(all []string) paths {
 	return paths{len(all), firstOf(all, 10)}
 }
 
-func (v *visit) sessions(ctx context.Context, _ url.Values) (any, error) {
+func (v *backend) sessions(ctx context.Context, _ url.Values) (any, error) {
 	servers, chroot := v.servers()
 	read := v.remoteSessions
 	if e := v.cfg.ensemble(); e != nil {
@@ -43,21 +46,24 @@ func (v *visit) sessions(ctx context.Context, _ url.Values) (any, error) {
 		servers, read = nil, func(_ context.Context, name string) ([]session, error) { return localSessions(running[name]) }
 		for _, id := range e.IDs() {
 			if s, name := e.Server(id), fmt.Sprint(id); s != nil && s.Err() == nil {
-				servers, running[name] = append(servers, name), s
+				servers = append(servers, name)
+				running[name] = s
 			}
 		}
 	}
 
-	lists, errs := make([][]session, len(servers)), make([]error, len(servers))
+	lists := make([][]session, len(servers))
+	errs := make([]error, len(servers))
 	inParallel(ctx, servers, func(ctx context.Context, i int, server string) { lists[i], errs[i] = read(ctx, server) })
-	all, problems := []session{}, []string{}
+	all := []session{}
+	problems := []string{}
 	for i, server := range servers {
 		for _, s := range lists[i] {
 			s.Server = server
 			all = append(all, s)
 		}
 		if errs[i] != nil {
-			problems = append(problems, fmt.Sprintf("Server %s: %s", server, explain(errs[i])))
+			problems = append(problems, fmt.Sprintf("Server %s: %s", server, errorText(errs[i])))
 		}
 	}
 	slices.SortFunc(all, func(a, b session) int { return cmp.Compare(a.ID, b.ID) })
@@ -72,7 +78,7 @@ func localSessions(s *zk.Server) (all []session, _ error) {
 		Timeout json.Number `json:"session_timeout"`
 	}
 
-	var told struct {
+	var described struct {
 		Error   string
 		Plain   []connection       `json:"connections"`
 		Secure  []connection       `json:"secure_connections"`
@@ -83,19 +89,19 @@ func localSessions(s *zk.Server) (all []session, _ error) {
 	for _, command := range []string{"connections", "watches", "dump"} {
 		var answer bodyOnly
 		s.AdminHandler().ServeHTTP(&answer, &http.Request{Method: http.MethodGet, URL: &url.URL{Path: "/commands/" + command}})
-		if err := json.Unmarshal(answer.Bytes(), &told); err != nil {
+		if err := json.Unmarshal(answer.Bytes(), &described); err != nil {
 			return nil, err
 		}
-		if told.Error != "" {
-			return nil, errors.New(told.Error)
+		if described.Error != "" {
+			return nil, errors.New(described.Error)
 		}
 	}
 
-	for _, c := range slices.Concat(told.Plain, told.Secure) {
+	for _, c := range slices.Concat(described.Plain, described.Secure) {
 		if c.Session != 0 {
 			all = append(all, session{
 				ID: hexID(c.Session), Client: strings.TrimPrefix(c.Remote, "/"), Timeout: c.Timeout.String(),
-				Watches: newPaths(told.Watched[c.Session]), Ephemerals: newPaths(told.Owned[c.Session]),
+				Watches: newPaths(described.Watched[c.Session]), Ephemerals: newPaths(described.Owned[c.Session]),
 			})
 		}
 	}

@@ -24,12 +24,12 @@ type tail struct {
 
 type tailEvent struct {
 	Records []*record `json:"records,omitempty"`
-	Skipped exact     `json:"skipped,omitempty"`
+	Skipped jsonInt64 `json:"skipped,omitempty"`
 	Problem string    `json:"problem,omitempty"`
 }
 
 // serveTail streams the newest records of a topic, and those that follow.
-func (v *visit) serveTail(w http.ResponseWriter, r *http.Request) error {
+func (v *backend) serveTail(w http.ResponseWriter, r *http.Request) error {
 	q, err := parseQuery(r.URL.Query())
 	if err != nil {
 		return err
@@ -46,17 +46,18 @@ func (v *visit) serveTail(w http.ResponseWriter, r *http.Request) error {
 		if err != nil && sent.IsZero() {
 			return err
 		} else if err != nil {
-			event.Problem = explain(err)
+			event.Problem = errorText(err)
 		}
 		if sent.IsZero() {
 			event.Skipped = 0 // the first event's skipped records are simply older
 		}
 		hasNews := len(event.Records) > 0 || event.Skipped > 0 || event.Problem != problem
 		if hasNews || time.Since(sent) >= heartbeat {
-			if r.Context().Err() != nil || !push(w, event) {
+			if r.Context().Err() != nil || !sendEvent(w, event) {
 				break
 			}
-			sent, problem = time.Now(), event.Problem
+			sent = time.Now()
+			problem = event.Problem
 		}
 	}
 	return nil
@@ -67,31 +68,32 @@ func (f *tail) advance(ctx context.Context, s *scanner, t *topic) (event tailEve
 		*f = tail{topic: t.id, next: cursor{}}
 	}
 	for _, p := range slices.Concat(t.parts[f.turn:], t.parts[:f.turn]) {
-		if s.spent(ctx) {
+		if s.exhausted(ctx) {
 			break
 		}
 		f.turn = (f.turn + 1) % len(t.parts)
-		if !p.measured() {
-			event.Problem = explain(errSilent(p))
+		if !p.hasFreshOffsets() {
+			event.Problem = errorText(errNoLeader(p))
 			continue
 		}
 		last, known := f.next[p.Partition]
 		from := max(min(last, int64(p.End)), int64(p.Start), int64(p.End)-pageRecords)
 		if known {
-			event.Skipped += exact(max(from-last, 0))
+			event.Skipped += jsonInt64(max(from-last, 0))
 		}
 		var fresh []*record
-		next, err := s.read(ctx, p, from, func(r *found) bool {
-			fresh = append(fresh, r.shown(previewBytes))
+		next, err := s.read(ctx, p, from, func(r *fetchedRecord) bool {
+			fresh = append(fresh, r.toRecord(previewBytes))
 			return true
 		})
 		f.next[p.Partition] = next
 		if err != nil {
-			event.Problem = explain(err)
+			event.Problem = errorText(err)
 		}
 		all := merge(event.Records, fresh)
 		surplus := max(len(all)-pageRecords, 0)
-		event.Records, event.Skipped = all[surplus:], event.Skipped+exact(surplus)
+		event.Records = all[surplus:]
+		event.Skipped += jsonInt64(surplus)
 	}
 	return event
 }

@@ -9,6 +9,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// The view of one topic shows its partitions, from the latest snapshot of the cluster, and its settings.
+
 func (s *sample) oneTopic(name string) rows {
 	t := s.topics[name]
 	if t == nil {
@@ -21,7 +23,7 @@ func (s *sample) oneTopic(name string) rows {
 	return out
 }
 
-func (v *visit) topicSettings(ctx context.Context, query url.Values) (any, error) {
+func (v *backend) topicSettings(ctx context.Context, query url.Values) (any, error) {
 	client, err := v.kafka.get(ctx)
 	if err != nil {
 		return nil, err
@@ -46,7 +48,7 @@ func settingsOf(entries []mq.ConfigEntry) []setting {
 		}
 	}
 	slices.SortFunc(out, func(a, b setting) int {
-		return cmp.Or(count(a.Default)-count(b.Default), cmp.Compare(a.Name, b.Name))
+		return cmp.Or(boolToInt(a.Default)-boolToInt(b.Default), cmp.Compare(a.Name, b.Name))
 	})
 	return out
 }

@@ -11,17 +11,20 @@ import (
 	"unicode/utf8"
 )
 
-// exact is a number that travels as a string: JavaScript would round it above 2^53.
-type exact int64
+// This file converts the values that JSON or a browser would distort: 64-bit numbers, arbitrary bytes, and names that
+// are not UTF-8.
+
+// jsonInt64 is a number that travels as a string: JavaScript would round it above 2^53.
+type jsonInt64 int64
 
 // unknown stands for an offset or a lag that no broker has told.
-const unknown exact = -1
+const unknown jsonInt64 = -1
 
 // MarshalText implements encoding.TextMarshaler.
-func (n exact) MarshalText() ([]byte, error) { return strconv.AppendInt(nil, int64(n), 10), nil }
+func (n jsonInt64) MarshalText() ([]byte, error) { return strconv.AppendInt(nil, int64(n), 10), nil }
 
 // plus returns the sum of two numbers, leaving out an unknown one.
-func (n exact) plus(m exact) exact {
+func (n jsonInt64) plus(m jsonInt64) jsonInt64 {
 	if n < 0 || m < 0 {
 		return max(n, m)
 	}
@@ -52,6 +55,7 @@ func newBlob(b []byte, limit int) *blob {
 		}
 		b = b[:end]
 	}
+
 	if utf8.Valid(b) && !bytes.ContainsFunc(b, func(r rune) bool { return unicode.IsControl(r) && !strings.ContainsRune("\t\n\r", r) }) {
 		out.Text = string(b)
 	} else {
@@ -75,16 +79,16 @@ func (b *blob) bytes(field string) ([]byte, error) {
 	return out, nil
 }
 
-// legible quotes a name that JSON could not carry.
-func legible(name string) string {
+// displayName quotes a name that JSON could not carry.
+func displayName(name string) string {
 	if utf8.ValidString(name) {
 		return name
 	}
 	return strconv.Quote(name)
 }
 
-// explain words an error for a viewer; nil is the empty string.
-func explain(err error) string {
+// errorText words an error for a viewer; nil is the empty string.
+func errorText(err error) string {
 	if err == nil {
 		return ""
 	}

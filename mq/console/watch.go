@@ -13,12 +13,15 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 )
 
+// An open page holds one stream of server-sent events. The stream merges three polled sources: the sample (a snapshot
+// of the cluster), the status of the machines, and the details of the page's view. It sends only the rows that changed.
+
 // rows are what a page shows, by keys such as "status" and "topic/orders". An event has the rows that changed, and null
 // for those that are gone.
 type rows map[string]json.RawMessage
 
-// note adds the difference between two states.
-func (event rows) note(before, after rows) {
+// addChanges adds the difference between two states.
+func (event rows) addChanges(before, after rows) {
 	for key, row := range after {
 		if !bytes.Equal(before[key], row) {
 			event[key] = row
@@ -34,30 +37,30 @@ func (event rows) note(before, after rows) {
 // view is one screen. It picks rows from the shared sample, and may ask for details of its own, again after each pause.
 type view struct {
 	pick   func(s *sample, name string) rows
-	detail func(v *visit, ctx context.Context, query url.Values) (any, error)
+	detail func(be *backend, ctx context.Context, query url.Values) (any, error)
 	pause  time.Duration
 }
 
 var views = map[string]view{
 	"topics":   {pick: func(s *sample, _ string) rows { return s.topicRows() }},
 	"groups":   {pick: func(s *sample, _ string) rows { return s.groupRows() }},
-	"topic":    {pick: (*sample).oneTopic, detail: (*visit).topicSettings, pause: 2 * time.Second},
+	"topic":    {pick: (*sample).oneTopic, detail: (*backend).topicSettings, pause: 2 * time.Second},
 	"group":    {pick: (*sample).oneGroup},
-	"queues":   {detail: (*visit).allQueues, pause: 2 * time.Second},
-	"queue":    {detail: (*visit).oneQueue, pause: time.Second},
-	"brokers":  {pick: (*sample).ailingPartitions, detail: (*visit).copies, pause: 2 * time.Second},
-	"ensemble": {detail: (*visit).sessions, pause: 3 * time.Second},
-	"stored":   {detail: (*visit).mqttSessions, pause: 2 * time.Second},
-	"mqtt":     {detail: (*visit).mqttClients, pause: 2 * time.Second},
-	"amqp":     {detail: (*visit).amqpPage, pause: 3 * time.Second},
-	"znode":    {detail: (*visit).znode, pause: time.Second},
+	"queues":   {detail: (*backend).allQueues, pause: 2 * time.Second},
+	"queue":    {detail: (*backend).oneQueue, pause: time.Second},
+	"brokers":  {pick: (*sample).unhealthyPartitions, detail: (*backend).copies, pause: 2 * time.Second},
+	"ensemble": {detail: (*backend).sessions, pause: 3 * time.Second},
+	"stored":   {detail: (*backend).mqttSessions, pause: 2 * time.Second},
+	"mqtt":     {detail: (*backend).mqttClients, pause: 2 * time.Second},
+	"amqp":     {detail: (*backend).amqpPage, pause: 3 * time.Second},
+	"znode":    {detail: (*backend).znode, pause: time.Second},
 }
 
 // heartbeat is the longest silence on a stream: proxies end idle ones, and the page takes them for broken.
 const heartbeat = 5 * time.Second
 
 // serveWatch streams a view.
-func (v *visit) serveWatch(w http.ResponseWriter, r *http.Request) error {
+func (v *backend) serveWatch(w http.ResponseWriter, r *http.Request) error {
 	query := r.URL.Query()
 	shown, ok := views[query.Get("view")]
 	if !ok {
@@ -84,17 +87,17 @@ func (v *visit) serveWatch(w http.ResponseWriter, r *http.Request) error {
 	return nil
 }
 
-func (v *visit) detailRows(ctx context.Context, shown view, query url.Values) rows {
-	ctx, cancel := context.WithTimeout(ctx, askMax)
+func (v *backend) detailRows(ctx context.Context, shown view, query url.Values) rows {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	detail, err := shown.detail(v, ctx, query)
 	if err != nil {
-		return rows{"problem": encode(explain(err))}
+		return rows{"problem": encode(errorText(err))}
 	}
 	return rows{"detail": encode(detail)}
 }
 
-func (v *visit) stream(ctx context.Context, w http.ResponseWriter, details *feed[rows], pick func(*sample) rows) {
+func (v *backend) stream(ctx context.Context, w http.ResponseWriter, details *feed[rows], pick func(*sample) rows) {
 	var sent struct {
 		sample                   *sample
 		picked, machines, detail rows
@@ -110,17 +113,20 @@ func (v *visit) stream(ctx context.Context, w http.ResponseWriter, details *feed
 		detail, newDetail := details.latest()
 		if s != sent.sample {
 			picked := pick(s)
-			event.note(sent.picked, picked)
-			event["status"], sent.sample, sent.picked = encode(s.status), s, picked
+			event.addChanges(sent.picked, picked)
+			event["status"] = encode(s.status)
+			sent.sample = s
+			sent.picked = picked
 		}
-		event.note(sent.machines, machines)
-		event.note(sent.detail, detail)
+		event.addChanges(sent.machines, machines)
+		event.addChanges(sent.detail, detail)
 		sent.machines, sent.detail = machines, detail
 		if len(event) > 0 || time.Since(sent.at) >= heartbeat {
-			if !push(w, event) {
+			if !sendEvent(w, event) {
 				return
 			}
-			event, sent.at = rows{}, time.Now()
+			event = rows{}
+			sent.at = time.Now()
 		}
 		select {
 		case <-newSample:
@@ -132,16 +138,16 @@ func (v *visit) stream(ctx context.Context, w http.ResponseWriter, details *feed
 }
 
 // feed is a value that one goroutine updates and many read. A slow reader misses values and blocks nobody.
-type feed[T any] struct{ last atomic.Pointer[issue[T]] }
+type feed[T any] struct{ last atomic.Pointer[feedValue[T]] }
 
-type issue[T any] struct {
+type feedValue[T any] struct {
 	value    T             // never changed
 	outdated chan struct{} // closed when there is a newer one
 }
 
 func newFeed[T any]() *feed[T] {
 	f := &feed[T]{}
-	f.last.Store(&issue[T]{outdated: make(chan struct{})})
+	f.last.Store(&feedValue[T]{outdated: make(chan struct{})})
 	return f
 }
 
@@ -156,7 +162,7 @@ func (f *feed[T]) run(ctx context.Context, pause time.Duration, look func(contex
 	for more := true; more; more = retry.Sleep(ctx, pause) == nil {
 		value := look(ctx)
 		if ctx.Err() == nil {
-			close(f.last.Swap(&issue[T]{value, make(chan struct{})}).outdated)
+			close(f.last.Swap(&feedValue[T]{value, make(chan struct{})}).outdated)
 		}
 	}
 }

@@ -10,15 +10,18 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
+// This file has the HTTP handlers that produce a record and that redrive a queue, which means sending its dead letters
+// back to its topic. Both need Config.AllowWrites.
+
 const (
-	// produceMax is the timeout of the writes that actionMax does not cover.
-	produceMax = 15 * time.Second
-	// actionMax bounds an action on a queue, and a restart.
-	actionMax = 2 * time.Minute
+	// writeTimeout is the timeout of the writes that actionTimeout does not cover.
+	writeTimeout = 15 * time.Second
+	// actionTimeout bounds an action on a queue, and a restart.
+	actionTimeout = 2 * time.Minute
 )
 
 // beginWrite decodes a write request into body, and returns the Kafka client. It fails if the console is read-only.
-func (v *visit) beginWrite(w http.ResponseWriter, r *http.Request, body any) (*mq.Client, error) {
+func (v *backend) beginWrite(w http.ResponseWriter, r *http.Request, body any) (*mq.Client, error) {
 	if !v.cfg.AllowWrites {
 		return nil, refuse(http.StatusForbidden, "this console is read-only")
 	}
@@ -28,40 +31,42 @@ func (v *visit) beginWrite(w http.ResponseWriter, r *http.Request, body any) (*m
 	return v.kafka.get(r.Context())
 }
 
-// draft is a record as a viewer has typed it.
-type draft struct {
+// produceRequest is a record as a viewer has typed it.
+type produceRequest struct {
 	Topic      string
 	Partition  string // blank: by the key
 	Key, Value *blob
 	Headers    [][2]string
 }
 
-func (v *visit) serveProduce(w http.ResponseWriter, r *http.Request) error {
-	var in draft
+func (v *backend) serveProduce(w http.ResponseWriter, r *http.Request) error {
+	var in produceRequest
 	client, err := v.beginWrite(w, r, &in)
 	if err != nil {
 		return err
 	}
 
-	index, badIndex := number("partition", in.Partition, -1)
+	index, badIndex := parseNumber("partition", in.Partition, -1)
 	key, badKey := in.Key.bytes("key")
 	value, badValue := in.Value.bytes("value")
 	if err := errors.Join(badIndex, badKey, badValue); err != nil {
 		return err
 	}
 
-	t, err := ownTopic(r.Context(), client, in.Topic, index)
+	t, err := writableTopic(r.Context(), client, in.Topic, index)
 	if err != nil {
 		return err
 	}
 
-	out, cfg := &mq.Record{Topic: t.Name, Key: key, Value: value}, mq.ProducerConfig{DeliveryTimeout: produceMax}
+	out := &mq.Record{Topic: t.Name, Key: key, Value: value}
+	cfg := mq.ProducerConfig{DeliveryTimeout: writeTimeout}
 	for _, h := range in.Headers {
 		out.Headers = append(out.Headers, mq.Header{Key: h[0], Value: []byte(h[1])})
 	}
 
 	if index >= 0 {
-		out.Partition, cfg.Partitioner = int32(index), mq.ManualPartitioner
+		out.Partition = int32(index)
+		cfg.Partitioner = mq.ManualPartitioner
 	}
 	producer, err := client.NewProducer(cfg)
 	if err != nil {
@@ -71,11 +76,11 @@ func (v *visit) serveProduce(w http.ResponseWriter, r *http.Request) error {
 	if err := producer.SendSync(r.Context(), out); err != nil {
 		return err
 	}
-	reply(w, map[string]any{"partition": out.Partition, "offset": exact(out.Offset)})
+	reply(w, map[string]any{"partition": out.Partition, "offset": jsonInt64(out.Offset)})
 	return nil
 }
 
-func (v *visit) beginRedrive() error {
+func (v *backend) beginRedrive() error {
 	select {
 	case v.redriving <- struct{}{}:
 		return nil
@@ -84,9 +89,9 @@ func (v *visit) beginRedrive() error {
 	}
 }
 
-func (v *visit) endRedrive() { <-v.redriving }
+func (v *backend) endRedrive() { <-v.redriving }
 
-func (v *visit) serveRedrive(w http.ResponseWriter, r *http.Request) error {
+func (v *backend) serveRedrive(w http.ResponseWriter, r *http.Request) error {
 	var in struct{ Queue string }
 	client, err := v.beginWrite(w, r, &in)
 	if err != nil {
@@ -96,7 +101,7 @@ func (v *visit) serveRedrive(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	defer v.endRedrive()
-	ctx, cancel := context.WithTimeout(v.ctx, actionMax) // it goes on if the viewer leaves: cut short, it may send letters twice
+	ctx, cancel := context.WithTimeout(v.ctx, actionTimeout) // it goes on if the viewer leaves: cut short, it may send letters twice
 	defer cancel()
 	cfg, err := v.queueConfig(ctx, client, in.Queue)
 	if err != nil {
@@ -110,21 +115,21 @@ func (v *visit) serveRedrive(w http.ResponseWriter, r *http.Request) error {
 	defer q.Close()
 	n, err := q.Redrive(ctx)
 	if err != nil {
-		return refuse(http.StatusBadGateway, "after %d messages: %s", n, explain(err))
+		return refuse(http.StatusBadGateway, "after %d messages: %s", n, errorText(err))
 	}
 	reply(w, map[string]int{"sent": n})
 	return nil
 }
 
 // queueConfig works out as much of a queue's configuration as a redrive needs.
-func (v *visit) queueConfig(ctx context.Context, client *mq.Client, name string) (none mq.QueueConfig, _ error) {
+func (v *backend) queueConfig(ctx context.Context, client *mq.Client, name string) (none mq.QueueConfig, _ error) {
 	s, err := v.awaitSample(ctx)
 	if err != nil {
 		return none, err
 	}
 
 	g := s.groups[name]
-	if g == nil || !g.shares() || len(g.Topics) == 0 {
+	if g == nil || !g.isShareGroup() || len(g.Topics) == 0 {
 		return none, refuse(http.StatusNotFound, "there is no queue %q", name)
 	}
 

@@ -14,6 +14,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// The znode view shows one znode's data, Stat, ACL and children. The console has no login, so it hides data and ACL ids
+// that may be secrets.
+
 const znodeBytesMax = 64 << 10
 
 type znode struct {
@@ -25,7 +28,7 @@ type znode struct {
 	Count    int         `json:"count"` // of the children that pass the filter
 }
 
-func (v *visit) znode(ctx context.Context, query url.Values) (any, error) {
+func (v *backend) znode(ctx context.Context, query url.Values) (any, error) {
 	client, err := v.zookeeper.get(ctx)
 	if err != nil {
 		return nil, err
@@ -85,15 +88,16 @@ func statFields(s zk.Stat) [][2]string {
 	}
 }
 
-// secretSigns are Kafka's places for credentials under any chroot, the usual words, and a URL or a DSN with a password.
-var secretSigns = regexp.MustCompile(`/config/users/|passw|passphrase|\bpass\b|pwd|secret|token|credential|jaas|scram-|stored_key|` +
+// secretPattern are Kafka's places for credentials under any chroot, the usual words, and a URL or a DSN with a
+// password.
+var secretPattern = regexp.MustCompile(`/config/users/|passw|passphrase|\bpass\b|pwd|secret|token|credential|jaas|scram-|stored_key|` +
 	`(private|api|access|keystore).?key|://[^\s/@]*:[^\s@]+@|:\S+@tcp\(`)
 
 // isSecret errs on the side of hiding. It looks a little further than the page shows, and passes over the zeros of
 // UTF-16.
 func isSecret(path string, data []byte) bool {
 	text := bytes.ReplaceAll(firstOf(data, 2*znodeBytesMax), []byte{0}, nil)
-	return len(data) > 0 && (secretSigns.MatchString(strings.ToLower(path)) || secretSigns.Match(bytes.ToLower(text)))
+	return len(data) > 0 && (secretPattern.MatchString(strings.ToLower(path)) || secretPattern.Match(bytes.ToLower(text)))
 }
 
 // publicID returns an ACL's id in a form that is safe to show. It hides the hash of a digest, and the whole id of a

@@ -128,7 +128,7 @@ func (o *Outbox) Add(now int64, out []Leaving, bytesMax func(topic string) int) 
 		}
 		f := open[w]
 		if f.free < size {
-			f = (filling{o.newBatch(w.Target, w.notBefore), MessageBytesMax})
+			f = filling{o.newBatch(w.Target, w.notBefore), MessageBytesMax}
 			if w.Topic != "" {
 				f.free = min(f.free, bytesMax(w.Topic)-batch.HeaderLen)
 			}

@@ -95,9 +95,9 @@ func DeclaredTopics(config map[string]string, cluster string) string {
 // MoveRegistry changes a group's configuration so that what it declares in one cluster counts in another, which has all
 // its records and its progress. It reports whether the group has declared anything in the first.
 func MoveRegistry(config map[string]string, from, to string) bool {
-	overflow, ok := strings.CutPrefix(config[KeyReceivers], `{"cluster":`+strconv.Quote(from))
+	rest, ok := strings.CutPrefix(config[KeyReceivers], `{"cluster":`+strconv.Quote(from))
 	if ok {
-		config[KeyReceivers] = `{"cluster":` + strconv.Quote(to) + overflow
+		config[KeyReceivers] = `{"cluster":` + strconv.Quote(to) + rest
 	}
 	return ok
 }

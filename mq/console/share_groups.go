@@ -14,6 +14,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
+// A queue is a share group (KIP-932). This file reads the share groups for a sample, the console's periodic snapshot of
+// the cluster: members, offsets, settings, dead letters, and the number of messages in each state.
+
 // settingsAgeMax is how long a queue's settings are cached.
 const settingsAgeMax = 10 * time.Second
 
@@ -21,22 +24,22 @@ const settingsAgeMax = 10 * time.Second
 type queue struct {
 	DeadLetters string `json:"deadLetters,omitempty"`
 	// Dead counts the records in DeadLetters that were neither redriven nor dropped.
-	Dead     exact     `json:"dead"`
+	Dead     jsonInt64 `json:"dead"`
 	Settings []setting `json:"settings,omitempty"`
 
-	paused bool
-	asked  time.Time
+	paused         bool
+	settingsReadAt time.Time
 }
 
 func (g *group) readShareMembers(ctx context.Context, client *mq.Client) error {
-	resp, err := ask[*kmsg.ShareGroupDescribeResponse](ctx, client, g.Coordinator, &kmsg.ShareGroupDescribeRequest{Version: 1, GroupIDs: []string{g.id}})
+	resp, err := requestOnce[*kmsg.ShareGroupDescribeResponse](ctx, client, g.Coordinator, &kmsg.ShareGroupDescribeRequest{Version: 1, GroupIDs: []string{g.id}})
 	if err != nil {
 		return err
 	}
-	for _, told := range resp.Groups {
-		g.State, err = told.GroupState, codeError(told.ErrorCode)
-		for _, in := range told.Members {
-			m := g.join(in.MemberID, in.ClientID, in.ClientHost)
+	for _, described := range resp.Groups {
+		g.State, err = described.GroupState, codeError(described.ErrorCode)
+		for _, in := range described.Members {
+			m := g.addMember(in.MemberID, in.ClientID, in.ClientHost)
 			for _, t := range in.Assignment.TopicPartitions {
 				g.assign(m, t.Topic, t.Partitions)
 			}
@@ -59,18 +62,18 @@ func (g *group) readShareOffsets(ctx context.Context, shares *onDemand[*mq.Clien
 		return err
 	}
 
-	resp, err := ask[*kmsg.DescribeShareGroupOffsetsResponse](ctx, client, g.Coordinator, shareOffsetsRequest(g))
+	resp, err := requestOnce[*kmsg.DescribeShareGroupOffsetsResponse](ctx, client, g.Coordinator, shareOffsetsRequest(g))
 	if err != nil {
 		return err
 	}
 
-	for _, told := range resp.Groups {
-		err = codeError(told.ErrorCode)
-		for _, t := range told.Topics {
+	for _, described := range resp.Groups {
+		err = codeError(described.ErrorCode)
+		for _, t := range described.Topics {
 			for _, in := range t.Partitions {
 				if in.ErrorCode == 0 {
-					p := g.at(t.Topic, in.Partition)
-					p.Offset, p.Lag = exact(in.StartOffset), exact(in.Lag)
+					p := g.ensurePosition(t.Topic, in.Partition)
+					p.Offset, p.Lag = jsonInt64(in.StartOffset), jsonInt64(in.Lag)
 				}
 			}
 		}
@@ -82,7 +85,7 @@ func (g *group) readShareOffsets(ctx context.Context, shares *onDemand[*mq.Clien
 func (s *sample) readQueues(ctx context.Context, client *mq.Client, before *sample) {
 	var queues []*group
 	for _, g := range s.groups {
-		if g.shares() {
+		if g.isShareGroup() {
 			queues = append(queues, g)
 		}
 	}
@@ -92,12 +95,12 @@ func (s *sample) readQueues(ctx context.Context, client *mq.Client, before *samp
 		if old := before.groups[g.Name]; old != nil && old.Queue != nil {
 			*g.Queue = *old.Queue
 		}
-		if g.err == nil && (s.at.Sub(g.Queue.asked) >= settingsAgeMax || s.settingsChanged != before.settingsChanged) {
+		if g.err == nil && (s.at.Sub(g.Queue.settingsReadAt) >= settingsAgeMax || s.settingsChanged != before.settingsChanged) {
 			if entries, err := client.DescribeGroupConfigs(ctx, g.id); err == nil {
 				entries = slices.DeleteFunc(entries, func(e mq.ConfigEntry) bool { // those of other types of groups
 					return strings.HasPrefix(e.Name, "consumer.") || strings.HasPrefix(e.Name, "streams.")
 				})
-				g.Queue.Settings, g.Queue.DeadLetters, g.Queue.asked = settingsOf(entries), deadLetterTopic(entries), s.at
+				g.Queue.Settings, g.Queue.DeadLetters, g.Queue.settingsReadAt = settingsOf(entries), deadLetterTopic(entries), s.at
 				g.Queue.paused = strings.EqualFold(valueOf(entries, share.KeyPaused), "true")
 			}
 		}
@@ -117,14 +120,16 @@ func deadLetterTopic(entries []mq.ConfigEntry) string {
 	return cmp.Or(valueOf(entries, share.KeyDeadLetters), valueOf(entries, share.KeyLetterTopic))
 }
 
-// countDead uses the progress group of Queue.Redrive. That group never has members, so it is not listed as stalled.
+// countDead counts a queue's dead letters: the records of its dead-letter topic, minus those that were redriven or
+// dropped. Queue.Redrive commits that progress to the group NAME.redrive. That group has no members and would look
+// stalled, so countDead removes it from the sample.
 func (s *sample) countDead(g *group) {
-	t, progress := s.topics[g.Queue.DeadLetters], s.groups[legible(g.id+".redrive")]
+	t, progress := s.topics[g.Queue.DeadLetters], s.groups[displayName(g.id+".redrive")]
 	if progress != nil && len(progress.members) == 0 {
 		delete(s.groups, progress.Name)
 	}
 
-	listingFailed := progress == nil && s.unlisted != nil
+	listingFailed := progress == nil && s.listGroupsErr != nil
 	if listingFailed || (progress != nil && progress.err != nil) {
 		return // the last count stands
 	}
@@ -141,26 +146,27 @@ func (s *sample) countDead(g *group) {
 			done, _ = share.ParseRedriven(int64(at.Offset), at.metadata) // a redrive reports one that is malformed
 		}
 		if p.Start >= 0 {
-			g.Queue.Dead = g.Queue.Dead.plus(max(p.End-p.Start-exact(done.Count(int64(p.Start), int64(p.End))), 0))
+			g.Queue.Dead = g.Queue.Dead.plus(max(p.End-p.Start-jsonInt64(done.Count(int64(p.Start), int64(p.End))), 0))
 		}
 	}
 }
 
 // readCounts asks the leaders about locks and backoffs. Apache Kafka does not support this.
 func (s *sample) readCounts(ctx context.Context, client *mq.Client, queues []*group) {
-	brokers := s.answering()
+	brokers := s.responsiveBrokers()
 	responses := make([][]kmsg.DescribeShareGroupOffsetsResponseGroup, len(brokers))
 	inParallel(ctx, brokers, func(ctx context.Context, i int, b *broker) {
 		req := shareOffsetsRequest(queues...)
 		req.UnknownTags.Set(share.CountsTag, []byte{1})
-		if resp, err := ask[*kmsg.DescribeShareGroupOffsetsResponse](ctx, client, b.ID, req); err == nil {
+		if resp, err := requestOnce[*kmsg.DescribeShareGroupOffsetsResponse](ctx, client, b.ID, req); err == nil {
 			responses[i] = resp.Groups
 		}
 	})
+
 	for _, groups := range responses {
-		for _, told := range groups {
-			if g := s.groups[legible(told.GroupID)]; g != nil {
-				g.noteCounts(told.Topics)
+		for _, described := range groups {
+			if g := s.groups[displayName(described.GroupID)]; g != nil {
+				g.noteCounts(described.Topics)
 			}
 		}
 	}
@@ -171,7 +177,7 @@ func (g *group) noteCounts(topics []kmsg.DescribeShareGroupOffsetsResponseGroupT
 		for _, p := range t.Partitions {
 			p.UnknownTags.Each(func(tag uint32, value []byte) {
 				if c := new(share.Counts); tag == share.CountsTag && json.Unmarshal(value, c) == nil {
-					g.at(t.Topic, p.Partition).Counts = c
+					g.ensurePosition(t.Topic, p.Partition).Counts = c
 				}
 			})
 		}

@@ -15,6 +15,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// This file queries remote ZooKeeper servers with four-letter words, ZooKeeper's plain-text admin commands: srvr for a
+// server's status, and cons, wchc and dump for its sessions.
+
 // wordBytesMax bounds the response to a four-letter word.
 const wordBytesMax = 8 << 20
 
@@ -28,8 +31,8 @@ func (h *Handler) servers() (addresses []string, chroot string) {
 	return addresses, strings.TrimSuffix(chroot, "/")
 }
 
-// say sends a four-letter word to a remote server: the client protocol reveals nothing about servers and sessions.
-func (h *Handler) say(ctx context.Context, address, word string) (string, error) {
+// sendWord sends a four-letter word to a remote server: the client protocol reveals nothing about servers and sessions.
+func (h *Handler) sendWord(ctx context.Context, address, word string) (string, error) {
 	dial := new(net.Dialer).DialContext
 	if network := h.cfg.Zookeeper.Network; network != nil {
 		dial = network.DialContext
@@ -65,27 +68,27 @@ func (h *Handler) say(ctx context.Context, address, word string) (string, error)
 	}
 }
 
-func (h *Handler) remoteServer(ctx context.Context, address string) process {
-	response, err := h.say(ctx, address, "srvr")
+func (h *Handler) remoteServer(ctx context.Context, address string) machineStatus {
+	response, err := h.sendWord(ctx, address, "srvr")
 	if err != nil {
-		return process{Address: address, Down: true, Problem: explain(err)}
+		return machineStatus{Address: address, Down: true, Problem: errorText(err)}
 	}
-	told := map[string]string{}
+	described := map[string]string{}
 	for line := range strings.Lines(response) {
 		name, value, _ := strings.Cut(line, ":")
-		told[name] = strings.TrimSpace(value)
+		described[name] = strings.TrimSpace(value)
 	}
-	return process{Address: address, Role: cmp.Or(told["Mode"], "not serving"), Zxid: told["Zxid"], Znodes: told["Node count"], Connections: told["Connections"]}
+	return machineStatus{Address: address, Role: cmp.Or(described["Mode"], "not serving"), Zxid: described["Zxid"], Znodes: described["Node count"], Connections: described["Connections"]}
 }
 
 // remoteSessions returns what a server reports, with an error for the first word that it refuses.
 func (h *Handler) remoteSessions(ctx context.Context, address string) ([]session, error) {
-	connections, err := h.say(ctx, address, "cons")
+	connections, err := h.sendWord(ctx, address, "cons")
 	if err != nil {
 		return nil, err
 	}
-	watches, noWatches := h.say(ctx, address, "wchc")
-	dump, noDump := h.say(ctx, address, "dump")
+	watches, noWatches := h.sendWord(ctx, address, "wchc")
+	dump, noDump := h.sendWord(ctx, address, "dump")
 	return parseSessions(connections, watches, dump), cmp.Or(noWatches, noDump)
 }
 
@@ -102,7 +105,8 @@ func parseSessions(connections, watches, dump string) (all []session) {
 
 // pathsBySession reads lines with a session id, each followed by indented paths.
 func pathsBySession(text string) map[string][]string {
-	out, id := map[string][]string{}, ""
+	out := map[string][]string{}
+	id := ""
 	for line := range strings.Lines(text) {
 		if line = strings.TrimRight(line, "\r\n"); strings.HasPrefix(line, "\t/") {
 			out[id] = append(out[id], line[1:])

@@ -11,9 +11,11 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// ask asks one broker once. The client's own methods wait until every broker has answered, and a console is needed most
-// when one does not.
-func ask[R kmsg.Response](ctx context.Context, client *mq.Client, broker int32, req kmsg.Request) (R, error) {
+// The console queries brokers with raw requests and a short timeout. The client's own methods wait until every broker
+// has responded, and a console is needed most when one does not.
+
+// requestOnce sends a request to one broker, without retries.
+func requestOnce[R kmsg.Response](ctx context.Context, client *mq.Client, broker int32, req kmsg.Request) (R, error) {
 	resp, err := client.RoundTrip(ctx, broker, req)
 	typed, _ := resp.(R)
 	return typed, err
@@ -26,9 +28,9 @@ func codeError(code int16) error {
 	return mq.Error(code)
 }
 
-// inParallel calls do for each item, 32 at a time, with a context that ends after askMax.
+// inParallel calls do for each item, 32 at a time, with a context that ends after requestTimeout.
 func inParallel[T any](ctx context.Context, items []T, do func(ctx context.Context, i int, item T)) {
-	ctx, cancel := context.WithTimeout(ctx, askMax)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	var running errgroup.Group
 	running.SetLimit(32)
@@ -40,7 +42,7 @@ func inParallel[T any](ctx context.Context, items []T, do func(ctx context.Conte
 
 // listOffsets asks a leader for the offsets at a time, mq.OffsetEarliest or mq.OffsetLatest. The partitions of one
 // topic follow one another. Those that the leader refuses are left out.
-func listOffsets(ctx context.Context, client *mq.Client, leader int32, parts []*partition, at int64) (iter.Seq2[*partition, exact], error) {
+func listOffsets(ctx context.Context, client *mq.Client, leader int32, parts []*partition, at int64) (iter.Seq2[*partition, jsonInt64], error) {
 	req := &kmsg.ListOffsetsRequest{Version: 2, ReplicaID: -1}
 	asked := make(map[mq.TopicPartition]*partition, len(parts))
 	for i, p := range parts {
@@ -52,15 +54,15 @@ func listOffsets(ctx context.Context, client *mq.Client, leader int32, parts []*
 		asked[p.name()] = p
 	}
 
-	resp, err := ask[*kmsg.ListOffsetsResponse](ctx, client, leader, req)
+	resp, err := requestOnce[*kmsg.ListOffsetsResponse](ctx, client, leader, req)
 	if err != nil {
 		return nil, err
 	}
-	return func(yield func(*partition, exact) bool) {
+	return func(yield func(*partition, jsonInt64) bool) {
 		for _, t := range resp.Topics {
 			for _, response := range t.Partitions {
 				p := asked[mq.TopicPartition{Topic: t.Topic, Partition: response.Partition}]
-				if p != nil && response.ErrorCode == 0 && !yield(p, exact(response.Offset)) {
+				if p != nil && response.ErrorCode == 0 && !yield(p, jsonInt64(response.Offset)) {
 					return
 				}
 			}
@@ -68,9 +70,9 @@ func listOffsets(ctx context.Context, client *mq.Client, leader int32, parts []*
 	}, nil
 }
 
-// measure sets End and Start of the partitions whose leaders answer. Start is the first offset from a time on, or
-// mq.OffsetEarliest.
-func measure(ctx context.Context, client *mq.Client, parts []*partition, since int64) {
+// readOffsetRanges sets Start and End of the partitions whose leaders respond. Start is the first offset at or after
+// the time since, in milliseconds, or the log's start if since is mq.OffsetEarliest.
+func readOffsetRanges(ctx context.Context, client *mq.Client, parts []*partition, since int64) {
 	var leaders []int32
 	led := map[int32][]*partition{}
 	for _, p := range parts {
@@ -86,7 +88,8 @@ func measure(ctx context.Context, client *mq.Client, parts []*partition, since i
 			return
 		}
 		for p, end := range ends {
-			p.End, p.answers = end, p.answers+1
+			p.End = end
+			p.offsetsRead++
 		}
 		starts, err := listOffsets(ctx, client, leader, led[leader], since)
 		if err != nil {
@@ -96,7 +99,8 @@ func measure(ctx context.Context, client *mq.Client, parts []*partition, since i
 			if start < 0 || start > p.End { // no record is that young
 				start = p.End
 			}
-			p.Start, p.answers = start, p.answers+1
+			p.Start = start
+			p.offsetsRead++
 		}
 	})
 }

@@ -12,18 +12,21 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// A console without viewers has no connections and no goroutines. The first API request starts a backend, which
+// connects to the cluster and polls it. The backend stops once no request has been active for the time linger.
+
 const (
-	// linger is how long a visit outlasts its last request, so that a viewer who follows a link finds it running.
+	// linger is how long a backend outlasts its last request, so that a viewer who follows a link finds it running.
 	linger = 15 * time.Second
-	// askMax bounds one round of requests to a broker or a server.
-	askMax = 4 * time.Second
+	// requestTimeout bounds one round of requests to a broker or a server.
+	requestTimeout = 4 * time.Second
 	// readersMax bounds the tails and searches that hold fetched records at one moment.
 	readersMax = 4
 )
 
-// visit holds the resources that exist only while the console has viewers: clients, and two feeds that all viewers
+// backend holds the resources that exist only while the console has viewers: clients, and two feeds that all viewers
 // share.
-type visit struct {
+type backend struct {
 	*Handler
 	// A broker answers a connection's requests in order. So samples have a client apart from viewers' reads and writes,
 	// and another for the offsets of share groups, which a broker holds back while their store is offline.
@@ -32,15 +35,15 @@ type visit struct {
 	zookeeper *onDemand[*zk.Client]
 	samples   *feed[*sample]
 	machines  *feed[rows]
-	readers   chan struct{}
+	scanSlots chan struct{}
 	// settingsChanged counts the viewers' changes, after which the cached settings of queues are read again.
 	settingsChanged atomic.Int64
 	end             context.CancelFunc
 	idle            *time.Timer // guarded by Handler.mu
 }
 
-// enter counts a request, and begins a visit if there is none.
-func (h *Handler) enter() (*visit, error) {
+// acquireBackend counts a request, and starts a backend if there is none.
+func (h *Handler) acquireBackend() (*backend, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.ctx.Err() != nil {
@@ -49,55 +52,55 @@ func (h *Handler) enter() (*visit, error) {
 	if h.mu.requests >= h.cfg.RequestsMax {
 		return nil, refuse(http.StatusTooManyRequests, "too many viewers: the console serves %d requests at once", h.cfg.RequestsMax)
 	}
-	if h.mu.visit == nil {
-		h.mu.visit = h.beginVisit()
+	if h.mu.backend == nil {
+		h.mu.backend = h.startBackend()
 	}
 	h.mu.requests++
 	h.wg.Add(1)
-	return h.mu.visit, nil
+	return h.mu.backend, nil
 }
 
-func (h *Handler) leave(v *visit) {
+func (h *Handler) releaseBackend(be *backend) {
 	defer h.wg.Done()
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.mu.requests--
-	v.idle.Reset(linger)
+	be.idle.Reset(linger)
 }
 
-func (h *Handler) beginVisit() *visit {
+func (h *Handler) startBackend() *backend {
 	ctx, cancel := context.WithCancel(h.ctx)
-	v := &visit{
-		Handler: h, end: cancel, readers: make(chan struct{}, readersMax),
+	be := &backend{
+		Handler: h, end: cancel, scanSlots: make(chan struct{}, readersMax),
 		kafka: newOnDemand(h.connectKafka), sampler: newOnDemand(h.connectKafka), shares: newOnDemand(h.connectKafka),
 		zookeeper: newOnDemand(h.connectZookeeper), samples: newFeed[*sample](), machines: newFeed[rows](),
 	}
 
-	v.idle = time.AfterFunc(linger, v.endIfIdle)
+	be.idle = time.AfterFunc(linger, be.endIfIdle)
 	h.wg.Go(func() {
 		var feeds sync.WaitGroup
 		if h.cfg.hasKafka() {
-			feeds.Go(func() { v.samples.run(ctx, time.Second, v.takeSample) })
+			feeds.Go(func() { be.samples.run(ctx, time.Second, be.takeSample) })
 		}
 		pause := time.Second / 2
-		if len(h.cfg.Zookeeper.Servers) > 0 { // each look is a new connection to each server
+		if len(h.cfg.Zookeeper.Servers) > 0 { // each poll is a new connection to each server
 			pause = 2 * time.Second
 		}
-		v.machines.run(ctx, pause, v.lookAtMachines)
+		be.machines.run(ctx, pause, be.pollMachines)
 		feeds.Wait()
-		v.kafka.close()
-		v.sampler.close()
-		v.shares.close()
-		v.zookeeper.close()
+		be.kafka.close()
+		be.sampler.close()
+		be.shares.close()
+		be.zookeeper.close()
 	})
-	return v
+	return be
 }
 
-func (v *visit) endIfIdle() {
+func (v *backend) endIfIdle() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if v.mu.visit == v && v.mu.requests == 0 {
-		v.mu.visit = nil
+	if v.mu.backend == v && v.mu.requests == 0 {
+		v.mu.backend = nil
 		v.end()
 	}
 }
@@ -144,7 +147,7 @@ func newOnDemand[C closable](connect func(context.Context) (C, error)) *onDemand
 }
 
 func (d *onDemand[C]) get(ctx context.Context) (none C, err error) {
-	ctx, cancel := context.WithTimeout(ctx, askMax)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	select {
 	case client, open := <-d.slot:

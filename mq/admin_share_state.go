@@ -1,0 +1,126 @@
+package mq
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// ShareState is the saved progress of a share group, such as a Queue, in one partition.
+type ShareState struct {
+	// Start is the offset of the first unfinished record.
+	Start int64
+	// Detailed reports that the other fields are known. Apache Kafka and earlier releases support only Start.
+	Detailed bool
+	// Every record below Next is finished except those in Unfinished, which is sorted and has at most 20,000 entries.
+	Next       int64
+	Unfinished []ShareRecord
+	// Recall is the first offset whose id counts for QueueConfig.DuplicateWindow. It is at most Next.
+	Recall int64
+}
+
+// ShareRecord is a record that a share group has read and not finished.
+type ShareRecord struct {
+	Offset int64
+	// Deliveries counts the deliveries that have ended.
+	Deliveries int16
+	// GivenUp is 0, or the broker's code for why the record is to become a dead letter.
+	GivenUp uint8
+	// DueMillis is the earliest time of the next delivery, since 1970; 0 if the record does not wait.
+	DueMillis int64
+	// KeyHash is the hash of the record's key with QueueConfig.OrderByKey, and otherwise 0.
+	KeyHash uint64
+}
+
+// ShareStates returns a share group's progress in each partition that it has started. Details need Read on the topic.
+// Errors: ErrVersion from brokers without share groups; ErrGroupAuthorizationFailed.
+func (c *Client) ShareStates(ctx context.Context, group string) (map[TopicPartition]ShareState, error) {
+	req := &kmsg.DescribeShareGroupOffsetsRequest{Groups: []kmsg.DescribeShareGroupOffsetsRequestGroup{{GroupID: group}}}
+	req.UnknownTags.Set(share.StateTag, []byte{1})
+	all := map[TopicPartition]ShareState{}
+	k := &groupClient{c: c, group: group, class: transport.QuickClass}
+	err := k.do(ctx, req, func(resp kmsg.Response) (err error) {
+		for _, g := range resp.(*kmsg.DescribeShareGroupOffsetsResponse).Groups {
+			err = cmp.Or(err, codeError(g.ErrorCode))
+			for _, t := range g.Topics {
+				for _, p := range t.Partitions {
+					if err = cmp.Or(err, codeError(p.ErrorCode)); err == nil && p.StartOffset >= 0 {
+						all[TopicPartition{t.Topic, p.Partition}], err = shareStateOf(p.StartOffset, wire.Tagged(&p.UnknownTags, share.StateTag))
+					}
+				}
+			}
+		}
+		return err
+	})
+	if err != nil {
+		return nil, &OpError{Op: "describe the offsets of", Subject: "share group " + group, Err: err}
+	}
+	return all, nil
+}
+
+func shareStateOf(start int64, tag []byte) (ShareState, error) {
+	if tag == nil {
+		return ShareState{Start: start}, nil
+	}
+	s, err := share.ParseState(tag)
+	if err != nil {
+		return ShareState{}, fmt.Errorf("%w: %w", ErrProtocol, err)
+	}
+	out := ShareState{Start: s.Start(), Detailed: true, Next: s.Next, Recall: s.Recall}
+	for _, r := range s.Runs {
+		for offset := r.First; offset <= r.Last; offset++ {
+			out.Unfinished = append(out.Unfinished, ShareRecord{offset, r.Count, uint8(r.Fate), r.Due, r.Key})
+		}
+	}
+	return out, nil
+}
+
+// SetShareStates replaces the progress of an empty share group in the given partitions, and creates the group if it is
+// missing. detailed is false if the brokers stored only each Start. Errors: ErrNonEmptyGroup; ErrInvalidRequest for an
+// inconsistent state; those of ShareStates.
+func (c *Client) SetShareStates(ctx context.Context, group string, states map[TopicPartition]ShareState) (detailed bool, _ error) {
+	k := &groupClient{c: c, group: group, class: transport.QuickClass}
+	detailed = true
+	for _, tp := range slices.SortedFunc(maps.Keys(states), compareTopicPartitions) { // one request may not hold them all
+		s := states[tp]
+		part := kmsg.AlterShareGroupOffsetsRequestTopicPartition{Partition: tp.Partition, StartOffset: s.Start}
+		if s.Detailed {
+			part.UnknownTags.Set(share.StateTag, s.encode())
+		}
+		req := &kmsg.AlterShareGroupOffsetsRequest{GroupID: group, Topics: []kmsg.AlterShareGroupOffsetsRequestTopic{{
+			Topic: tp.Topic, Partitions: []kmsg.AlterShareGroupOffsetsRequestTopicPartition{part},
+		}}}
+		err := k.do(ctx, req, func(resp kmsg.Response) error {
+			r := resp.(*kmsg.AlterShareGroupOffsetsResponse)
+			err := codeError(r.ErrorCode)
+			for _, t := range r.Topics {
+				for _, p := range t.Partitions {
+					if err = cmp.Or(err, codeError(p.ErrorCode)); err == nil && wire.Tagged(&p.UnknownTags, share.StateTag) == nil {
+						detailed = false
+					}
+				}
+			}
+			return err
+		})
+		if err != nil {
+			return false, &OpError{Op: "set the offsets of", Subject: fmt.Sprintf("share group %s in %s", group, tp), Err: err}
+		}
+	}
+	return detailed, nil
+}
+
+func (s *ShareState) encode() []byte {
+	state := share.State{Next: s.Next, Recall: s.Recall}
+	for _, r := range s.Unfinished {
+		state.Runs = append(state.Runs, share.Run{First: r.Offset, Last: r.Offset, Fate: share.Fate(r.GivenUp), Count: r.Deliveries, Due: r.DueMillis, Key: r.KeyHash})
+	}
+	return state.Encode()
+}
