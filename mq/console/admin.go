@@ -23,13 +23,13 @@ func parseCount(field, text string) (int, error) {
 	return int(max(n, 0)), nil
 }
 
-func (v *backend) serveCreate(w http.ResponseWriter, r *http.Request) error {
+func (be *backend) serveCreate(w http.ResponseWriter, r *http.Request) error {
 	var in struct {
 		Name, Partitions, Replicas string
 		Settings                   [][2]string
 	}
 
-	client, err := v.beginWrite(w, r, &in)
+	client, err := be.beginWrite(w, r, &in)
 	if err != nil {
 		return err
 	}
@@ -61,13 +61,13 @@ func (v *backend) serveCreate(w http.ResponseWriter, r *http.Request) error {
 }
 
 // serveSetting changes one setting of a topic or of a group.
-func (v *backend) serveSetting(w http.ResponseWriter, r *http.Request) error {
+func (be *backend) serveSetting(w http.ResponseWriter, r *http.Request) error {
 	var in struct {
 		Topic, Group, Name string
 		Value              *string // nil: back to the default
 	}
 
-	client, err := v.beginWrite(w, r, &in)
+	client, err := be.beginWrite(w, r, &in)
 	if err != nil {
 		return err
 	}
@@ -84,14 +84,14 @@ func (v *backend) serveSetting(w http.ResponseWriter, r *http.Request) error {
 	defer cancel()
 	if in.Group != "" {
 		var g *group
-		if g, err = v.findGroup(ctx, in.Group); err == nil {
+		if g, err = be.findGroup(ctx, in.Group); err == nil {
 			err = client.AlterGroupConfigs(ctx, g.id, change)
 		}
 	} else if _, err = writableTopic(ctx, client, in.Topic, -1); err == nil {
 		err = client.AlterTopicConfigs(ctx, in.Topic, change)
 	}
 	if err == nil {
-		v.settingsChanged.Add(1)
+		be.settingsChanged.Add(1)
 		reply(w, struct{}{})
 	}
 	return err
@@ -106,8 +106,8 @@ func writableTopic(ctx context.Context, client *mq.Client, name string, index in
 	return t, err
 }
 
-func (v *backend) findGroup(ctx context.Context, name string) (*group, error) {
-	s, err := v.awaitSample(ctx)
+func (be *backend) findGroup(ctx context.Context, name string) (*group, error) {
+	s, err := be.awaitSample(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -125,16 +125,16 @@ type resetRequest struct {
 	At           string // the time in milliseconds, or the offset
 }
 
-func (v *backend) serveReset(w http.ResponseWriter, r *http.Request) error {
+func (be *backend) serveReset(w http.ResponseWriter, r *http.Request) error {
 	var in resetRequest
-	client, err := v.beginWrite(w, r, &in)
+	client, err := be.beginWrite(w, r, &in)
 	if err != nil {
 		return err
 	}
 
-	ctx, cancel := context.WithTimeout(v.ctx, writeTimeout) // cut short, it would move only some partitions
+	ctx, cancel := context.WithTimeout(be.ctx, writeTimeout) // cut short, it would move only some partitions
 	defer cancel()
-	g, err := v.findGroup(ctx, in.Group)
+	g, err := be.findGroup(ctx, in.Group)
 	if err != nil {
 		return err
 	}

@@ -92,21 +92,21 @@ type amqpPage struct {
 	Problems    []string                 `json:"problems,omitempty"`
 }
 
-func (v *backend) amqpPage(ctx context.Context, query url.Values) (any, error) {
-	client, err := v.zookeeper.get(ctx)
+func (be *backend) amqpPage(ctx context.Context, query url.Values) (any, error) {
+	client, err := be.zookeeper.get(ctx)
 	if err != nil {
 		return nil, err
 	}
 	var page amqpPage
 	err = page.read(ctx, client, strings.ToLower(query.Get("filter")))
 	if client.Err() != nil {
-		v.zookeeper.discard()
+		be.zookeeper.discard()
 		return nil, client.Err()
 	} else if err != nil {
 		return nil, err
 	}
 
-	if err := v.countAMQPQueues(ctx, page.Queues.Items); err != nil {
+	if err := be.countAMQPQueues(ctx, page.Queues.Items); err != nil {
 		page.Problems = append(page.Problems, "The messages cannot be counted: "+errorText(explainCount(err)))
 	}
 	return page, nil
@@ -257,7 +257,7 @@ func argumentText(a topology.Arguments) string {
 }
 
 // countAMQPQueues asks the brokers for the counts of the queues that have topics.
-func (v *backend) countAMQPQueues(ctx context.Context, queues []amqpQueue) error {
+func (be *backend) countAMQPQueues(ctx context.Context, queues []amqpQueue) error {
 	var asked []queueadmin.Queue
 	byTopic := map[string]*amqpQueue{}
 	for i, q := range queues {
@@ -267,10 +267,10 @@ func (v *backend) countAMQPQueues(ctx context.Context, queues []amqpQueue) error
 		}
 	}
 
-	if len(asked) == 0 || !v.cfg.hasKafka() {
+	if len(asked) == 0 || !be.cfg.hasKafka() {
 		return nil
 	}
-	_, cluster, err := v.queueCluster(ctx)
+	_, cluster, err := be.queueCluster(ctx)
 	if err != nil {
 		return err
 	}

@@ -96,12 +96,12 @@ func (h *Handler) startBackend() *backend {
 	return be
 }
 
-func (v *backend) endIfIdle() {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	if v.mu.backend == v && v.mu.requests == 0 {
-		v.mu.backend = nil
-		v.end()
+func (be *backend) endIfIdle() {
+	be.mu.Lock()
+	defer be.mu.Unlock()
+	if be.mu.backend == be && be.mu.requests == 0 {
+		be.mu.backend = nil
+		be.end()
 	}
 }
 

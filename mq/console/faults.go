@@ -161,8 +161,8 @@ func (f *faults) apply(ctx context.Context, m machine, action string) error {
 	return badRequest("there is no fault %.20q: only kill, restart, cut, slow and heal", action)
 }
 
-func (v *backend) serveFault(w http.ResponseWriter, r *http.Request) error {
-	if !v.cfg.AllowFaults {
+func (be *backend) serveFault(w http.ResponseWriter, r *http.Request) error {
+	if !be.cfg.AllowFaults {
 		return refuse(http.StatusForbidden, "this console allows no faults")
 	}
 	var in struct {
@@ -173,9 +173,9 @@ func (v *backend) serveFault(w http.ResponseWriter, r *http.Request) error {
 	if err := readBody(w, r, &in); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(v.ctx, actionTimeout)
+	ctx, cancel := context.WithTimeout(be.ctx, actionTimeout)
 	defer cancel()
-	if err := v.faults.apply(ctx, in.machine, in.Action); err != nil {
+	if err := be.faults.apply(ctx, in.machine, in.Action); err != nil {
 		return err
 	}
 	reply(w, in.machine)

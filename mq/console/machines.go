@@ -26,19 +26,19 @@ type machineStatus struct {
 	Connections string `json:"connections,omitempty"`
 }
 
-func (v *backend) pollMachines(ctx context.Context) rows {
+func (be *backend) pollMachines(ctx context.Context) rows {
 	var all []machineStatus
-	if v.cfg.ensemble() == nil {
-		addresses, _ := v.servers()
+	if be.cfg.ensemble() == nil {
+		addresses, _ := be.servers()
 		all = make([]machineStatus, len(addresses))
 		inParallel(ctx, addresses, func(ctx context.Context, i int, address string) {
-			all[i] = v.remoteServer(ctx, address)
+			all[i] = be.remoteServer(ctx, address)
 			all[i].machine = machine{"server", int64(i)}
 		})
 	}
 
-	for _, m := range v.faults.machines() {
-		all = append(all, v.localStatus(m))
+	for _, m := range be.faults.machines() {
+		all = append(all, be.localStatus(m))
 	}
 	out := rows{}
 	for _, p := range all {
@@ -47,13 +47,13 @@ func (v *backend) pollMachines(ctx context.Context) rows {
 	return out
 }
 
-func (v *backend) localStatus(m machine) machineStatus {
-	p := machineStatus{machine: m, Link: v.faults.link(m), Down: true}
+func (be *backend) localStatus(m machine) machineStatus {
+	p := machineStatus{machine: m, Link: be.faults.link(m), Down: true}
 	if m.Kind == "broker" {
-		if b := v.cfg.Cluster.Broker(int32(m.ID)); b != nil {
+		if b := be.cfg.Cluster.Broker(int32(m.ID)); b != nil {
 			p.Down, p.Problem = false, errorText(b.Health())
 		}
-	} else if s := v.cfg.ensemble().Server(m.ID); s != nil && !errors.Is(s.Err(), zk.ErrServerClosed) {
+	} else if s := be.cfg.ensemble().Server(m.ID); s != nil && !errors.Is(s.Err(), zk.ErrServerClosed) {
 		stats := s.Stats()
 		p.Down, p.Problem, p.Role, p.Zxid = s.Err() != nil, errorText(s.Err()), stats.Status.State, hexID(stats.Status.Zxid)
 		p.Znodes, p.Connections = strconv.FormatInt(stats.Znodes, 10), strconv.Itoa(stats.Connections)

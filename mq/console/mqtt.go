@@ -36,16 +36,16 @@ type mqttClients struct {
 	Problems []string     `json:"problems,omitempty"`
 }
 
-func (v *backend) mqttClients(ctx context.Context, query url.Values) (any, error) {
-	client, err := v.zookeeper.get(ctx)
+func (be *backend) mqttClients(ctx context.Context, query url.Values) (any, error) {
+	client, err := be.zookeeper.get(ctx)
 	if err != nil {
 		return nil, err
 	}
 	var out mqttClients
-	for _, name := range v.mqttNames() {
+	for _, name := range be.mqttNames() {
 		switch err := out.read(ctx, client, name, strings.ToLower(query.Get("filter"))); {
 		case client.Err() != nil:
-			v.zookeeper.discard()
+			be.zookeeper.discard()
 			return nil, client.Err()
 		case errors.Is(err, zk.ErrNoAuth):
 			out.Problems = append(out.Problems, fmt.Sprintf("The ACL of /%s does not let the console list the clients: it needs the gateways' login at ZooKeeper.", name))
@@ -57,9 +57,9 @@ func (v *backend) mqttClients(ctx context.Context, query url.Values) (any, error
 }
 
 // mqttNames returns the names of gateways: the default name, and each name whose two topics exist.
-func (v *backend) mqttNames() []string {
+func (be *backend) mqttNames() []string {
 	names := []string{"mqtt"}
-	if s, _ := v.samples.latest(); s != nil {
+	if s, _ := be.samples.latest(); s != nil {
 		for topic := range s.topics {
 			if name, ok := strings.CutSuffix(topic, ".retained"); ok && s.topics[name+".messages"] != nil && strings.Trim(name, ".") != "" {
 				names = append(names, name)

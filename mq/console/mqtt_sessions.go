@@ -27,15 +27,15 @@ type mqttSessions struct {
 }
 
 // eachMQTTStore calls do for the sessions of each name under which gateways have run.
-func (v *backend) eachMQTTStore(ctx context.Context, do func(sessionadmin.Store) error) error {
-	client, err := v.zookeeper.get(ctx)
+func (be *backend) eachMQTTStore(ctx context.Context, do func(sessionadmin.Store) error) error {
+	client, err := be.zookeeper.get(ctx)
 	if err != nil {
 		return err
 	}
-	for _, name := range v.mqttNames() {
+	for _, name := range be.mqttNames() {
 		switch err := do(sessionadmin.Store{Client: client, Name: name}); {
 		case client.Err() != nil:
-			v.zookeeper.discard()
+			be.zookeeper.discard()
 			return client.Err()
 		case errors.Is(err, zk.ErrNoAuth):
 			return refuse(http.StatusForbidden, "the ACL of /%s closes the sessions to the console: it needs the gateways' login at ZooKeeper", name)
@@ -46,9 +46,9 @@ func (v *backend) eachMQTTStore(ctx context.Context, do func(sessionadmin.Store)
 	return nil
 }
 
-func (v *backend) mqttSessions(ctx context.Context, query url.Values) (any, error) {
+func (be *backend) mqttSessions(ctx context.Context, query url.Values) (any, error) {
 	var out mqttSessions
-	err := v.eachMQTTStore(ctx, func(store sessionadmin.Store) error {
+	err := be.eachMQTTStore(ctx, func(store sessionadmin.Store) error {
 		sessions, more, err := store.List(ctx, sessionadmin.Selection{Prefix: query.Get("filter")}, mqttSessionsMax-len(out.Sessions))
 		for _, s := range sessions {
 			out.Sessions = append(out.Sessions, mqttSession{store.Name, s})
@@ -60,8 +60,8 @@ func (v *backend) mqttSessions(ctx context.Context, query url.Values) (any, erro
 }
 
 // serveDeleteMQTTSessions deletes the session with a name and an id, or all whose ids have a prefix.
-func (v *backend) serveDeleteMQTTSessions(w http.ResponseWriter, r *http.Request) error {
-	if !v.cfg.AllowWrites {
+func (be *backend) serveDeleteMQTTSessions(w http.ResponseWriter, r *http.Request) error {
+	if !be.cfg.AllowWrites {
 		return refuse(http.StatusForbidden, "this console is read-only")
 	}
 	var in struct{ Name, ID, Prefix string }
@@ -72,13 +72,13 @@ func (v *backend) serveDeleteMQTTSessions(w http.ResponseWriter, r *http.Request
 		return refuse(http.StatusBadRequest, "the client id, or its beginning, is missing")
 	}
 
-	ctx, cancel := context.WithTimeout(v.ctx, actionTimeout)
+	ctx, cancel := context.WithTimeout(be.ctx, actionTimeout)
 	defer cancel()
 	var out struct {
 		Deleted int `json:"deleted"`
 		Kept    int `json:"kept"`
 	}
-	err := v.eachMQTTStore(ctx, func(store sessionadmin.Store) error {
+	err := be.eachMQTTStore(ctx, func(store sessionadmin.Store) error {
 		if in.Name != "" && in.Name != store.Name {
 			return nil
 		}

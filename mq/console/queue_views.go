@@ -51,12 +51,12 @@ func nameOf(shown string) string {
 }
 
 // queueCluster returns the brokers that have answered the last sample.
-func (v *backend) queueCluster(ctx context.Context) (*mq.Client, *queueadmin.Cluster, error) {
-	client, err := v.kafka.get(ctx)
+func (be *backend) queueCluster(ctx context.Context) (*mq.Client, *queueadmin.Cluster, error) {
+	client, err := be.kafka.get(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
-	s, err := v.awaitSample(ctx)
+	s, err := be.awaitSample(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -112,8 +112,8 @@ type queueList struct {
 	Problem string      `json:"problem,omitempty"` // why some may be missing
 }
 
-func (v *backend) allQueues(ctx context.Context, _ url.Values) (any, error) {
-	_, cluster, err := v.queueCluster(ctx)
+func (be *backend) allQueues(ctx context.Context, _ url.Values) (any, error) {
+	_, cluster, err := be.queueCluster(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -173,10 +173,10 @@ type queuePage struct {
 }
 
 // openQueue counts a queue, and opens it unless it has no topic. The row is nil if there is no such queue.
-func (v *backend) openQueue(ctx context.Context, shown string) (*queueRow, *mq.Queue, error) {
+func (be *backend) openQueue(ctx context.Context, shown string) (*queueRow, *mq.Queue, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	client, cluster, err := v.queueCluster(ctx)
+	client, cluster, err := be.queueCluster(ctx)
 	if err != nil || shown == "" {
 		return nil, nil, err
 	}
@@ -193,8 +193,8 @@ func (v *backend) openQueue(ctx context.Context, shown string) (*queueRow, *mq.Q
 	return row, q, err
 }
 
-func (v *backend) oneQueue(ctx context.Context, query url.Values) (any, error) {
-	row, q, err := v.openQueue(ctx, query.Get("name"))
+func (be *backend) oneQueue(ctx context.Context, query url.Values) (any, error) {
+	row, q, err := be.openQueue(ctx, query.Get("name"))
 	page := queuePage{Queue: row, At: time.Now().UnixMilli()}
 	if q != nil {
 		defer q.Close()
@@ -214,18 +214,18 @@ type queueOutcome struct {
 	Kept  []string `json:"kept,omitempty"`
 }
 
-func (v *backend) serveQueue(w http.ResponseWriter, r *http.Request) error {
+func (be *backend) serveQueue(w http.ResponseWriter, r *http.Request) error {
 	var in struct {
 		Queue, Action string
 		Refs          []string
 	}
 
-	if _, err := v.beginWrite(w, r, &in); err != nil {
+	if _, err := be.beginWrite(w, r, &in); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(v.ctx, actionTimeout) // it goes on if the viewer leaves
+	ctx, cancel := context.WithTimeout(be.ctx, actionTimeout) // it goes on if the viewer leaves
 	defer cancel()
-	row, q, err := v.openQueue(ctx, in.Queue)
+	row, q, err := be.openQueue(ctx, in.Queue)
 	switch {
 	case err != nil:
 		return err
@@ -239,14 +239,14 @@ func (v *backend) serveQueue(w http.ResponseWriter, r *http.Request) error {
 		if len(row.Topics) > 1 {
 			return refuse(http.StatusConflict, "%s reads both %s and %s, and a redrive sends letters back to one topic", row.Name, row.Topics[0], row.Topics[1])
 		}
-		if err := v.beginRedrive(); err != nil {
+		if err := be.beginRedrive(); err != nil {
 			return err
 		}
-		defer v.endRedrive()
+		defer be.endRedrive()
 	}
 
 	out, err := applyQueueAction(ctx, q, in.Action, in.Refs)
-	v.settingsChanged.Add(1) // a pause is a setting
+	be.settingsChanged.Add(1) // a pause is a setting
 	if err != nil && out.Count > 0 {
 		return refuse(http.StatusBadGateway, "after %d messages: %s", out.Count, errorText(err))
 	} else if err == nil {
@@ -284,14 +284,14 @@ func applyQueueAction(ctx context.Context, q *mq.Queue, action string, refs []st
 }
 
 // serveDeclare declares a new queue. It refuses an existing one, whose declaration has more fields than the form.
-func (v *backend) serveDeclare(w http.ResponseWriter, r *http.Request) error {
+func (be *backend) serveDeclare(w http.ResponseWriter, r *http.Request) error {
 	var in struct {
 		Name, Topic, DeadLetters, Priorities, DeliveriesMax string
 		Subjects                                            []string
 		OrderByKey                                          bool
 	}
 
-	client, err := v.beginWrite(w, r, &in)
+	client, err := be.beginWrite(w, r, &in)
 	if err != nil {
 		return err
 	}
@@ -310,7 +310,7 @@ func (v *backend) serveDeclare(w http.ResponseWriter, r *http.Request) error {
 		return badRequest("%v", err)
 	}
 	defer q.Close()
-	ctx, cancel := context.WithTimeout(v.ctx, writeTimeout)
+	ctx, cancel := context.WithTimeout(be.ctx, writeTimeout)
 	defer cancel()
 	switch info, err := client.DescribeGroup(ctx, in.Name); {
 	case err != nil:

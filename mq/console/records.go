@@ -65,8 +65,8 @@ func merge(a, b []*record) []*record {
 
 // scan looks up the partitions of a query and their offsets, waits until fewer than readersMax scans run, and calls
 // read. budget bounds the bytes that read may scan, and scanTimeout its time.
-func (v *backend) scan(ctx context.Context, q *query, budget int, read func(context.Context, *scanner, *topic)) error {
-	client, err := v.kafka.get(ctx)
+func (be *backend) scan(ctx context.Context, q *query, budget int, read func(context.Context, *scanner, *topic)) error {
+	client, err := be.kafka.get(ctx)
 	if err != nil {
 		return err
 	}
@@ -77,8 +77,8 @@ func (v *backend) scan(ctx context.Context, q *query, budget int, read func(cont
 
 	readOffsetRanges(ctx, client, t.parts, q.since)
 	select {
-	case v.scanSlots <- struct{}{}:
-		defer func() { <-v.scanSlots }()
+	case be.scanSlots <- struct{}{}:
+		defer func() { <-be.scanSlots }()
 	case <-ctx.Done():
 		return ctx.Err()
 	}
@@ -112,7 +112,7 @@ func errNoLeader(p *partition) error {
 }
 
 // serveRecord answers with one record, or with the bytes of its value as a file.
-func (v *backend) serveRecord(w http.ResponseWriter, r *http.Request) error {
+func (be *backend) serveRecord(w http.ResponseWriter, r *http.Request) error {
 	q, err := parseQuery(r.URL.Query())
 	if err != nil {
 		return err
@@ -122,7 +122,7 @@ func (v *backend) serveRecord(w http.ResponseWriter, r *http.Request) error {
 	}
 
 	failed := refuse(http.StatusNotFound, "partition %d of %s has no record at offset %d", q.partition, q.topic, q.offset)
-	err = v.scan(r.Context(), q, batchBytesMax, func(ctx context.Context, s *scanner, t *topic) {
+	err = be.scan(r.Context(), q, batchBytesMax, func(ctx context.Context, s *scanner, t *topic) {
 		p := t.parts[0]
 		if !p.hasFreshOffsets() {
 			failed = errNoLeader(p)

@@ -79,13 +79,13 @@ func (st *storage) read(ctx context.Context, client *mq.Client, id int32) {
 }
 
 // copies returns the brokers' log directories, and the progress of the replicas that are catching up.
-func (v *backend) copies(ctx context.Context, _ url.Values) (any, error) {
-	client, err := v.kafka.get(ctx)
+func (be *backend) copies(ctx context.Context, _ url.Values) (any, error) {
+	client, err := be.kafka.get(ctx)
 	if err != nil {
 		return nil, err
 	}
 
-	s, err := v.awaitSample(ctx)
+	s, err := be.awaitSample(ctx)
 	if err != nil {
 		return nil, err
 	}

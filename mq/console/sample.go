@@ -155,21 +155,21 @@ func (s *sample) responsiveBrokers() []*broker {
 	return slices.DeleteFunc(slices.Clone(s.status.Brokers), func(b *broker) bool { return b.Address == "" || b.Problem != "" })
 }
 
-func (v *backend) takeSample(ctx context.Context) *sample {
-	before, _ := v.samples.latest()
+func (be *backend) takeSample(ctx context.Context) *sample {
+	before, _ := be.samples.latest()
 	if before == nil {
 		before = newSample()
 	}
 
 	s := newSample()
-	s.settingsChanged = v.settingsChanged.Load()
-	client, err := v.sampler.get(ctx)
+	s.settingsChanged = be.settingsChanged.Load()
+	client, err := be.sampler.get(ctx)
 	if err == nil {
 		if err = s.readMetadata(ctx, client, before); err != nil {
 			// The brokers that the clients know may all be gone, while others have come.
-			v.sampler.discard()
-			v.shares.discard()
-			v.kafka.discard()
+			be.sampler.discard()
+			be.shares.discard()
+			be.kafka.discard()
 		}
 	}
 	if err != nil {
@@ -178,7 +178,7 @@ func (v *backend) takeSample(ctx context.Context) *sample {
 		return &stale
 	}
 
-	s.readGroups(ctx, client, v.shares, before) // before the ends, so that no group seems to be ahead of them
+	s.readGroups(ctx, client, be.shares, before) // before the ends, so that no group seems to be ahead of them
 	s.readClocks(ctx, client)
 	s.readEnds(ctx, client)
 	s.at = time.Now()
@@ -288,9 +288,9 @@ func (s *sample) computeTotals(before *sample) {
 }
 
 // awaitSample returns the latest sample, once there is one.
-func (v *backend) awaitSample(ctx context.Context) (*sample, error) {
+func (be *backend) awaitSample(ctx context.Context) (*sample, error) {
 	for {
-		s, outdated := v.samples.latest()
+		s, outdated := be.samples.latest()
 		if s != nil {
 			return s, nil
 		}

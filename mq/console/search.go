@@ -18,7 +18,7 @@ type page struct {
 	Problem string    `json:"problem,omitempty"`
 }
 
-func (v *backend) serveSearch(w http.ResponseWriter, r *http.Request) error {
+func (be *backend) serveSearch(w http.ResponseWriter, r *http.Request) error {
 	q, err := parseQuery(r.URL.Query())
 	if err != nil {
 		return err
@@ -32,7 +32,7 @@ func (v *backend) serveSearch(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	var out page
-	if err := v.scan(r.Context(), q, searchBytesMax, func(ctx context.Context, s *scanner, t *topic) { out = search(ctx, s, q, t.parts) }); err != nil {
+	if err := be.scan(r.Context(), q, searchBytesMax, func(ctx context.Context, s *scanner, t *topic) { out = search(ctx, s, q, t.parts) }); err != nil {
 		return err
 	}
 	reply(w, out)

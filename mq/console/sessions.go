@@ -38,10 +38,10 @@ func newPaths(all []string) paths {
 	return paths{len(all), firstOf(all, 10)}
 }
 
-func (v *backend) sessions(ctx context.Context, _ url.Values) (any, error) {
-	servers, chroot := v.servers()
-	read := v.remoteSessions
-	if e := v.cfg.ensemble(); e != nil {
+func (be *backend) sessions(ctx context.Context, _ url.Values) (any, error) {
+	servers, chroot := be.servers()
+	read := be.remoteSessions
+	if e := be.cfg.ensemble(); e != nil {
 		running := map[string]*zk.Server{}
 		servers, read = nil, func(_ context.Context, name string) ([]session, error) { return localSessions(running[name]) }
 		for _, id := range e.IDs() {

@@ -29,7 +29,7 @@ type tailEvent struct {
 }
 
 // serveTail streams the newest records of a topic, and those that follow.
-func (v *backend) serveTail(w http.ResponseWriter, r *http.Request) error {
+func (be *backend) serveTail(w http.ResponseWriter, r *http.Request) error {
 	q, err := parseQuery(r.URL.Query())
 	if err != nil {
 		return err
@@ -42,7 +42,7 @@ func (v *backend) serveTail(w http.ResponseWriter, r *http.Request) error {
 	)
 	for more := true; more; more = retry.Sleep(r.Context(), tailPause) == nil {
 		var event tailEvent
-		err := v.scan(r.Context(), q, tailBytesMax, func(ctx context.Context, s *scanner, t *topic) { event = followed.advance(ctx, s, t) })
+		err := be.scan(r.Context(), q, tailBytesMax, func(ctx context.Context, s *scanner, t *topic) { event = followed.advance(ctx, s, t) })
 		if err != nil && sent.IsZero() {
 			return err
 		} else if err != nil {

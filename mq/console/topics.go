@@ -23,8 +23,8 @@ func (s *sample) oneTopic(name string) rows {
 	return out
 }
 
-func (v *backend) topicSettings(ctx context.Context, query url.Values) (any, error) {
-	client, err := v.kafka.get(ctx)
+func (be *backend) topicSettings(ctx context.Context, query url.Values) (any, error) {
+	client, err := be.kafka.get(ctx)
 	if err != nil {
 		return nil, err
 	}

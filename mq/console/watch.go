@@ -60,7 +60,7 @@ var views = map[string]view{
 const heartbeat = 5 * time.Second
 
 // serveWatch streams a view.
-func (v *backend) serveWatch(w http.ResponseWriter, r *http.Request) error {
+func (be *backend) serveWatch(w http.ResponseWriter, r *http.Request) error {
 	query := r.URL.Query()
 	shown, ok := views[query.Get("view")]
 	if !ok {
@@ -74,11 +74,11 @@ func (v *backend) serveWatch(w http.ResponseWriter, r *http.Request) error {
 	details := newFeed[rows]()
 	if shown.detail != nil {
 		asking.Go(func() {
-			details.run(ctx, shown.pause, func(ctx context.Context) rows { return v.detailRows(ctx, shown, query) })
+			details.run(ctx, shown.pause, func(ctx context.Context) rows { return be.detailRows(ctx, shown, query) })
 		})
 	}
 
-	v.stream(ctx, w, details, func(s *sample) rows {
+	be.stream(ctx, w, details, func(s *sample) rows {
 		if shown.pick == nil {
 			return nil
 		}
@@ -87,17 +87,17 @@ func (v *backend) serveWatch(w http.ResponseWriter, r *http.Request) error {
 	return nil
 }
 
-func (v *backend) detailRows(ctx context.Context, shown view, query url.Values) rows {
+func (be *backend) detailRows(ctx context.Context, shown view, query url.Values) rows {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	detail, err := shown.detail(v, ctx, query)
+	detail, err := shown.detail(be, ctx, query)
 	if err != nil {
 		return rows{"problem": encode(errorText(err))}
 	}
 	return rows{"detail": encode(detail)}
 }
 
-func (v *backend) stream(ctx context.Context, w http.ResponseWriter, details *feed[rows], pick func(*sample) rows) {
+func (be *backend) stream(ctx context.Context, w http.ResponseWriter, details *feed[rows], pick func(*sample) rows) {
 	var sent struct {
 		sample                   *sample
 		picked, machines, detail rows
@@ -105,11 +105,11 @@ func (v *backend) stream(ctx context.Context, w http.ResponseWriter, details *fe
 	}
 
 	event := rows{"console": encode(map[string]bool{
-		"kafka": v.cfg.hasKafka(), "zookeeper": v.cfg.hasZookeeper(), "writes": v.cfg.AllowWrites, "faults": v.cfg.AllowFaults,
+		"kafka": be.cfg.hasKafka(), "zookeeper": be.cfg.hasZookeeper(), "writes": be.cfg.AllowWrites, "faults": be.cfg.AllowFaults,
 	})}
 	for ctx.Err() == nil {
-		s, newSample := v.samples.latest()
-		machines, newMachines := v.machines.latest()
+		s, newSample := be.samples.latest()
+		machines, newMachines := be.machines.latest()
 		detail, newDetail := details.latest()
 		if s != sent.sample {
 			picked := pick(s)

@@ -21,14 +21,14 @@ const (
 )
 
 // beginWrite decodes a write request into body, and returns the Kafka client. It fails if the console is read-only.
-func (v *backend) beginWrite(w http.ResponseWriter, r *http.Request, body any) (*mq.Client, error) {
-	if !v.cfg.AllowWrites {
+func (be *backend) beginWrite(w http.ResponseWriter, r *http.Request, body any) (*mq.Client, error) {
+	if !be.cfg.AllowWrites {
 		return nil, refuse(http.StatusForbidden, "this console is read-only")
 	}
 	if err := readBody(w, r, body); err != nil {
 		return nil, err
 	}
-	return v.kafka.get(r.Context())
+	return be.kafka.get(r.Context())
 }
 
 // produceRequest is a record as a viewer has typed it.
@@ -39,9 +39,9 @@ type produceRequest struct {
 	Headers    [][2]string
 }
 
-func (v *backend) serveProduce(w http.ResponseWriter, r *http.Request) error {
+func (be *backend) serveProduce(w http.ResponseWriter, r *http.Request) error {
 	var in produceRequest
-	client, err := v.beginWrite(w, r, &in)
+	client, err := be.beginWrite(w, r, &in)
 	if err != nil {
 		return err
 	}
@@ -80,30 +80,30 @@ func (v *backend) serveProduce(w http.ResponseWriter, r *http.Request) error {
 	return nil
 }
 
-func (v *backend) beginRedrive() error {
+func (be *backend) beginRedrive() error {
 	select {
-	case v.redriving <- struct{}{}:
+	case be.redriving <- struct{}{}:
 		return nil
 	default:
 		return refuse(http.StatusConflict, "a redrive is running")
 	}
 }
 
-func (v *backend) endRedrive() { <-v.redriving }
+func (be *backend) endRedrive() { <-be.redriving }
 
-func (v *backend) serveRedrive(w http.ResponseWriter, r *http.Request) error {
+func (be *backend) serveRedrive(w http.ResponseWriter, r *http.Request) error {
 	var in struct{ Queue string }
-	client, err := v.beginWrite(w, r, &in)
+	client, err := be.beginWrite(w, r, &in)
 	if err != nil {
 		return err
 	}
-	if err := v.beginRedrive(); err != nil {
+	if err := be.beginRedrive(); err != nil {
 		return err
 	}
-	defer v.endRedrive()
-	ctx, cancel := context.WithTimeout(v.ctx, actionTimeout) // it goes on if the viewer leaves: cut short, it may send letters twice
+	defer be.endRedrive()
+	ctx, cancel := context.WithTimeout(be.ctx, actionTimeout) // it goes on if the viewer leaves: cut short, it may send letters twice
 	defer cancel()
-	cfg, err := v.queueConfig(ctx, client, in.Queue)
+	cfg, err := be.queueConfig(ctx, client, in.Queue)
 	if err != nil {
 		return err
 	}
@@ -122,8 +122,8 @@ func (v *backend) serveRedrive(w http.ResponseWriter, r *http.Request) error {
 }
 
 // queueConfig works out as much of a queue's configuration as a redrive needs.
-func (v *backend) queueConfig(ctx context.Context, client *mq.Client, name string) (none mq.QueueConfig, _ error) {
-	s, err := v.awaitSample(ctx)
+func (be *backend) queueConfig(ctx context.Context, client *mq.Client, name string) (none mq.QueueConfig, _ error) {
+	s, err := be.awaitSample(ctx)
 	if err != nil {
 		return none, err
 	}

@@ -28,8 +28,8 @@ type znode struct {
 	Count    int         `json:"count"` // of the children that pass the filter
 }
 
-func (v *backend) znode(ctx context.Context, query url.Values) (any, error) {
-	client, err := v.zookeeper.get(ctx)
+func (be *backend) znode(ctx context.Context, query url.Values) (any, error) {
+	client, err := be.zookeeper.get(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -39,7 +39,7 @@ func (v *backend) znode(ctx context.Context, query url.Values) (any, error) {
 	data, stat, err := client.Get(ctx, path)
 	switch {
 	case client.Err() != nil:
-		v.zookeeper.discard()
+		be.zookeeper.discard()
 		return nil, client.Err()
 	case errors.Is(err, zk.ErrNoAuth):
 		out.Withheld = "The ACL does not let the console read this znode or list its children."
