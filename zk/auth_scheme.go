@@ -4,7 +4,7 @@ import (
 	"crypto/tls"
 	"net"
 
-	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
 // AuthScheme is an authentication scheme of one's own: how clients prove who they are, and what the ids of the scheme
@@ -27,15 +27,15 @@ type AuthPeer struct {
 	TLS  *tls.ConnectionState // nil without TLS
 }
 
-func internalSchemes(all map[string]AuthScheme) map[string]server.AuthScheme {
+func internalSchemes(all map[string]AuthScheme) map[string]servercfg.AuthScheme {
 	if all == nil {
 		return nil
 	}
-	out := make(map[string]server.AuthScheme, len(all))
+	out := make(map[string]servercfg.AuthScheme, len(all))
 	for name, s := range all {
-		m := server.AuthScheme{Valid: s.Valid, Matches: s.Matches}
+		m := servercfg.AuthScheme{Valid: s.Valid, Matches: s.Matches}
 		if authenticate := s.Authenticate; authenticate != nil {
-			m.Authenticate = func(from server.AuthPeer, credential []byte) ([]string, error) {
+			m.Authenticate = func(from servercfg.AuthPeer, credential []byte) ([]string, error) {
 				return authenticate(AuthPeer(from), credential)
 			}
 		}
@@ -44,7 +44,7 @@ func internalSchemes(all map[string]AuthScheme) map[string]server.AuthScheme {
 	return out
 }
 
-func schemesOf(all map[string]server.AuthScheme) map[string]AuthScheme {
+func schemesOf(all map[string]servercfg.AuthScheme) map[string]AuthScheme {
 	if all == nil {
 		return nil
 	}
@@ -53,7 +53,7 @@ func schemesOf(all map[string]server.AuthScheme) map[string]AuthScheme {
 		m := AuthScheme{Valid: s.Valid, Matches: s.Matches}
 		if authenticate := s.Authenticate; authenticate != nil {
 			m.Authenticate = func(from AuthPeer, credential []byte) ([]string, error) {
-				return authenticate(server.AuthPeer(from), credential)
+				return authenticate(servercfg.AuthPeer(from), credential)
 			}
 		}
 		out[name] = m
@@ -62,4 +62,4 @@ func schemesOf(all map[string]server.AuthScheme) map[string]AuthScheme {
 }
 
 // validate says what is wrong with a name or a password, without repeating either.
-func (l SASLLogin) validate() error { return server.ValidateSASL(l.User, l.Password) }
+func (l SASLLogin) validate() error { return servercfg.ValidateSASL(l.User, l.Password) }

@@ -7,7 +7,8 @@ import (
 
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
-	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/membership"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
 // Endpoint is an address on which a server listens for clients. A server may have several, for example one in memory
@@ -207,8 +208,8 @@ type Config struct {
 func (c Config) Validate() error { return c.internal().Validate() }
 
 // internal converts the configuration for package server, which cannot import this package.
-func (c Config) internal() server.Config {
-	out := server.Config{
+func (c Config) internal() servercfg.Config {
+	out := servercfg.Config{
 		ID:              c.ID,
 		Servers:         internalSpecs(c.Servers),
 		Clients:         internalEndpoints(c.Clients),
@@ -269,14 +270,14 @@ func (c Config) internal() server.Config {
 		Logger:                 c.Logger,
 	}
 	if tell := c.OnMembership; tell != nil {
-		out.OnMembership = func(m server.Membership) { tell(membershipOf(m)) }
+		out.OnMembership = func(m membership.Membership) { tell(membershipOf(m)) }
 	}
 	out.MayWrite = c.internalMayWrite()
 	return out
 }
 
 // configOf is the inverse of Config.internal.
-func configOf(c *server.Config) Config {
+func configOf(c *servercfg.Config) Config {
 	out := Config{
 		ID:              c.ID,
 		Servers:         specsOf(c.Servers),
@@ -356,7 +357,7 @@ func (c Config) internalMayWrite() func([]jute.ID, int32, string) bool {
 }
 
 // mayWriteOf is the inverse of internalMayWrite.
-func mayWriteOf(c *server.Config) func([]ID, Perm, string) bool {
+func mayWriteOf(c *servercfg.Config) func([]ID, Perm, string) bool {
 	may := c.MayWrite
 	if may == nil {
 		return nil
@@ -378,12 +379,14 @@ func converted[From, To any](all []From, convert func(From) To) []To {
 	return out
 }
 
-func internalEndpoints(all []Endpoint) []server.Endpoint {
-	return converted(all, func(e Endpoint) server.Endpoint {
-		return server.Endpoint{Network: e.Network, Address: e.Address, TLS: e.TLS}
+func internalEndpoints(all []Endpoint) []servercfg.Endpoint {
+	return converted(all, func(e Endpoint) servercfg.Endpoint {
+		return servercfg.Endpoint{Network: e.Network, Address: e.Address, TLS: e.TLS}
 	})
 }
 
-func endpointsOf(all []server.Endpoint) []Endpoint {
-	return converted(all, func(e server.Endpoint) Endpoint { return Endpoint{Network: e.Network, Address: e.Address, TLS: e.TLS} })
+func endpointsOf(all []servercfg.Endpoint) []Endpoint {
+	return converted(all, func(e servercfg.Endpoint) Endpoint {
+		return Endpoint{Network: e.Network, Address: e.Address, TLS: e.TLS}
+	})
 }

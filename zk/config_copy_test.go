@@ -11,7 +11,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/wal/vfs"
-	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/ensemble"
+	"github.com/vivarium-go/vivarium/zk/internal/membership"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
+	"github.com/vivarium-go/vivarium/zk/internal/stats"
 	"github.com/vivarium-go/vivarium/zk/internal/zoocfg"
 )
 
@@ -131,7 +134,7 @@ func TestEveryFieldIsPassedOn(t *testing.T) {
 	at := &net.TCPAddr{Port: 7}
 	for _, authenticate := range []func() ([]string, error){
 		func() ([]string, error) {
-			return inner.AuthSchemes["own"].Authenticate(server.AuthPeer{Addr: at}, []byte("x"))
+			return inner.AuthSchemes["own"].Authenticate(servercfg.AuthPeer{Addr: at}, []byte("x"))
 		},
 		func() ([]string, error) { return back.AuthSchemes["own"].Authenticate(AuthPeer{Addr: at}, []byte("x")) },
 	} {
@@ -150,15 +153,15 @@ func TestEveryFieldIsPassedOn(t *testing.T) {
 	file, err := fileConfigOf(new(filled(zoocfg.FileConfig{Server: inner})), nil)
 	require.NoError(t, err)
 	passedOn(t, *file, *file.internal())
-	stats := filled(server.Stats{LastSnapshotAt: time.Unix(7, 0)})
-	passedOn(t, stats, statsOf(&stats))
+	counted := filled(stats.Stats{LastSnapshotAt: time.Unix(7, 0)})
+	passedOn(t, counted, statsOf(&counted))
 }
 
 // Fields that are not set stay so: nil and empty are not the same to a server.
 func TestZeroConfigIsPassedOn(t *testing.T) {
-	require.Equal(t, server.Config{}, Config{}.internal())
-	require.Equal(t, Config{}, configOf(&server.Config{}))
-	require.Equal(t, server.EnsembleConfig{}, EnsembleConfig{}.internal())
+	require.Equal(t, servercfg.Config{}, Config{}.internal())
+	require.Equal(t, Config{}, configOf(&servercfg.Config{}))
+	require.Equal(t, ensemble.Config{}, EnsembleConfig{}.internal())
 	require.NotNil(t, Config{Clients: []Endpoint{}}.internal().Clients)
-	require.Equal(t, []ServerSpec{}, specsOf([]server.ServerSpec{}))
+	require.Equal(t, []ServerSpec{}, specsOf([]membership.ServerSpec{}))
 }

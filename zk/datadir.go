@@ -4,7 +4,7 @@ import (
 	"io"
 
 	"github.com/vivarium-go/vivarium/wal/vfs"
-	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/datadir"
 )
 
 // Imported describes the state in a new data directory.
@@ -29,7 +29,7 @@ type Imported struct {
 // and ephemeral znodes are deleted when those expire. When root calls Import, Restore or Recover, the new files
 // belong to the owner of the enclosing directory.
 func Import(cfg Config, dataDir, dataLogDir string) (Imported, error) {
-	got, err := server.Import(cfg.internal(), dataDir, dataLogDir)
+	got, err := datadir.Import(cfg.internal(), dataDir, dataLogDir)
 	return Imported(got), err
 }
 
@@ -43,7 +43,7 @@ func Import(cfg Config, dataDir, dataLogDir string) (Imported, error) {
 // Restore also reads a backup, from Server.WriteBackup or of a whole cluster. A backup has no sessions. The new
 // zxids begin 10,000 epochs after the backup's last zxid, to exceed those that the original has issued since.
 func Restore(cfg Config, r io.Reader) (Imported, error) {
-	got, err := server.Restore(cfg.internal(), r)
+	got, err := datadir.Restore(cfg.internal(), r)
 	return Imported(got), err
 }
 
@@ -54,7 +54,7 @@ func Restore(cfg Config, r io.Reader) (Imported, error) {
 // The new ensemble refuses servers with the old data. So Recover also separates a copied data directory from its
 // original.
 func Recover(cfg Config) (Imported, error) {
-	got, err := server.Recover(cfg.internal())
+	got, err := datadir.Recover(cfg.internal())
 	return Imported(got), err
 }
 
@@ -83,13 +83,13 @@ type Exported struct {
 // /zookeeper/config is dropped, since it names the old servers. Clients cannot resume their sessions, and ephemeral
 // znodes are deleted when those expire.
 func Export(cfg Config, dir string) (Exported, error) {
-	done, err := server.Export(cfg.internal(), dir)
+	done, err := datadir.Export(cfg.internal(), dir)
 	return Exported(done), err
 }
 
 // ExportSnapshot is like Export, but reads the output of Server.WriteSnapshot, so the server can keep running.
 func ExportSnapshot(r io.Reader, dir string) (Exported, error) {
-	done, err := server.ExportSnapshot(r, dir)
+	done, err := datadir.ExportSnapshot(r, dir)
 	return Exported(done), err
 }
 
@@ -100,7 +100,7 @@ func ExportSnapshot(r io.Reader, dir string) (Exported, error) {
 // It calls checked for the log and for each file that it has read: with lines for people, which may be none, and with
 // the damage or the reason why it could not be read. Files that it does not name are not checked.
 func CheckDataDir(dataDir, dataLogDir string, checked func(path, summary string, err error)) {
-	server.CheckDataDir(dataDir, dataLogDir, checked)
+	datadir.CheckDataDir(dataDir, dataLogDir, checked)
 }
 
 // DataDirRepair says what RepairDataDir has found. Its texts are for people.
@@ -121,7 +121,7 @@ type DataDirRepair struct {
 // then fails, and Lost names it. A lone server starts from the result. A member of an ensemble copies its leader's
 // znodes instead, unless [Recover] has made the result the whole truth.
 func RepairDataDir(dataDir, dataLogDir string, apply bool) (DataDirRepair, error) {
-	found, err := server.RepairDataDir(vfs.OS, dataDir, dataLogDir, apply)
+	found, err := datadir.RepairDataDir(vfs.OS, dataDir, dataLogDir, apply)
 	return DataDirRepair(found), err
 }
 
@@ -130,5 +130,5 @@ func RepairDataDir(dataDir, dataLogDir string, apply bool) (DataDirRepair, error
 // A server that was stopped before the others lacks their last writes. In a damaged directory it visits what
 // RepairDataDir would keep, and returns the damage as its error.
 func ReadDataDir(dataDir, dataLogDir string, visit func(path string, data []byte)) error {
-	return server.ReadDataDir(dataDir, dataLogDir, visit)
+	return datadir.ReadDataDir(dataDir, dataLogDir, visit)
 }

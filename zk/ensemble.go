@@ -9,7 +9,8 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwatch"
 	"github.com/vivarium-go/vivarium/wal/vfs"
-	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/ensemble"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
 // EnsembleConfig configures a whole ensemble in this process. The zero value is three servers in memory.
@@ -39,8 +40,8 @@ type EnsembleConfig struct {
 }
 
 // internal converts the configuration for package server.
-func (c EnsembleConfig) internal() server.EnsembleConfig {
-	out := server.EnsembleConfig{
+func (c EnsembleConfig) internal() ensemble.Config {
+	out := ensemble.Config{
 		Servers: c.Servers, Network: c.Network, DataDir: c.DataDir, FS: c.FS, DiskHook: c.DiskHook,
 		Server: c.Server.internal(), Backup: c.Backup, Seed: c.Seed, Logger: c.Logger,
 	}
@@ -48,7 +49,7 @@ func (c EnsembleConfig) internal() server.EnsembleConfig {
 		out.Network = memory.net
 	}
 	if clients := c.Clients; clients != nil {
-		out.Clients = func(id int64) []server.Endpoint { return internalEndpoints(clients(id)) }
+		out.Clients = func(id int64) []servercfg.Endpoint { return internalEndpoints(clients(id)) }
 	}
 	return out
 }
@@ -56,7 +57,7 @@ func (c EnsembleConfig) internal() server.EnsembleConfig {
 // Ensemble is a running ensemble in this process. Its methods are safe for concurrent use, except that Kill, Stop and
 // Restart must not overlap for one server.
 type Ensemble struct {
-	ensemble *server.Ensemble
+	ensemble *ensemble.Ensemble
 	network  Network
 	log      *slog.Logger
 
@@ -84,7 +85,7 @@ func StartEnsemble(ctx context.Context, cfg EnsembleConfig) (*Ensemble, error) {
 	default:
 		cfg.Logger.Warn("Server.DataDir has no effect, since EnsembleConfig.DataDir is set", "directory", cfg.DataDir)
 	}
-	e, err := server.StartEnsemble(ctx, cfg.internal())
+	e, err := ensemble.Start(ctx, cfg.internal())
 	if err != nil {
 		return nil, err
 	}

@@ -1,6 +1,6 @@
 package zk
 
-import "github.com/vivarium-go/vivarium/zk/internal/server"
+import "github.com/vivarium-go/vivarium/zk/internal/membership"
 
 // ServerSpec is one server of an ensemble as the others know it: a line
 // server.N=host:port:port[:role];client of zoo.cfg.
@@ -32,7 +32,7 @@ type PeerAddress struct {
 // address means all interfaces, 0.0.0.0. Our servers use the peer port alone; the election port is kept, because tools
 // expect it.
 func ParseServerSpec(id int64, value string) (ServerSpec, error) {
-	s, err := server.ParseServerSpec(id, value)
+	s, err := membership.ParseServerSpec(id, value)
 	return specOf(s), err
 }
 
@@ -43,7 +43,7 @@ func (s ServerSpec) String() string { return internalSpec(s).String() }
 // FormatMembers returns an ensemble's members and the version of its configuration as /zookeeper/config and a dynamic
 // configuration file have them, servers in the order of their ids, without a last line feed.
 func FormatMembers(servers []ServerSpec, version int64) string {
-	return server.FormatMembers(internalSpecs(servers), version)
+	return membership.FormatMembers(internalSpecs(servers), version)
 }
 
 // Membership is the configuration of an ensemble: its servers and their votes. The znode /zookeeper/config holds it.
@@ -60,27 +60,27 @@ func (m Membership) String() string { return m.internal().String() }
 // a dynamic configuration, separated by line feeds or, as in the argument of a
 // reconfiguration, by commas. Empty lines and those that begin with # are skipped.
 func ParseMembership(text string) (Membership, error) {
-	m, err := server.ParseMembership(text)
+	m, err := membership.ParseMembership(text)
 	return membershipOf(m), err
 }
 
-func (m Membership) internal() server.Membership {
-	return server.Membership{Servers: internalSpecs(m.Servers), Version: m.Version}
+func (m Membership) internal() membership.Membership {
+	return membership.Membership{Servers: internalSpecs(m.Servers), Version: m.Version}
 }
 
-func membershipOf(m server.Membership) Membership {
+func membershipOf(m membership.Membership) Membership {
 	return Membership{Servers: specsOf(m.Servers), Version: m.Version}
 }
 
-func internalSpecs(all []ServerSpec) []server.ServerSpec { return converted(all, internalSpec) }
-func specsOf(all []server.ServerSpec) []ServerSpec       { return converted(all, specOf) }
+func internalSpecs(all []ServerSpec) []membership.ServerSpec { return converted(all, internalSpec) }
+func specsOf(all []membership.ServerSpec) []ServerSpec       { return converted(all, specOf) }
 
-func internalSpec(s ServerSpec) server.ServerSpec {
-	return server.ServerSpec{
+func internalSpec(s ServerSpec) membership.ServerSpec {
+	return membership.ServerSpec{
 		ID:       s.ID,
 		Peer:     s.Peer,
 		Election: s.Election,
-		More:     converted(s.More, func(a PeerAddress) server.PeerAddress { return server.PeerAddress(a) }),
+		More:     converted(s.More, func(a PeerAddress) membership.PeerAddress { return membership.PeerAddress(a) }),
 		Observer: s.Observer,
 		Client:   s.Client,
 		Group:    s.Group,
@@ -88,12 +88,12 @@ func internalSpec(s ServerSpec) server.ServerSpec {
 	}
 }
 
-func specOf(s server.ServerSpec) ServerSpec {
+func specOf(s membership.ServerSpec) ServerSpec {
 	return ServerSpec{
 		ID:       s.ID,
 		Peer:     s.Peer,
 		Election: s.Election,
-		More:     converted(s.More, func(a server.PeerAddress) PeerAddress { return PeerAddress(a) }),
+		More:     converted(s.More, func(a membership.PeerAddress) PeerAddress { return PeerAddress(a) }),
 		Observer: s.Observer,
 		Client:   s.Client,
 		Group:    s.Group,

@@ -7,11 +7,12 @@ import (
 	"net/http"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwatch"
+	"github.com/vivarium-go/vivarium/zk/internal/report"
 	"github.com/vivarium-go/vivarium/zk/internal/server"
 )
 
 // Version is the version that a server reports to ZooKeeper's tools, which infer from it what behaviour to expect.
-const Version = server.Version
+const Version = report.Version
 
 // ErrServerClosed is the error of a server after Close or Shutdown. It matches ErrClosed.
 var ErrServerClosed = server.ErrServerClosed
@@ -91,11 +92,11 @@ func (s *Server) ResetStats() { s.server.ResetStats() }
 // The command snapshot streams the input of Restore. Its Authorization header must identify the super user, or a user
 // to whom the ACL of / grants all permissions. There is no command restore: see Restore. The command disk, which
 // ZooKeeper lacks, gives the state of the disk, its free space and the repairs, also while the server does not serve.
-func (s *Server) AdminHandler() http.Handler { return s.server.AdminHandler() }
+func (s *Server) AdminHandler() http.Handler { return s.server.Reports().AdminHandler() }
 
 // MetricsHandler serves the server's metrics in Prometheus' text format, under the names that ZooKeeper's own provider
 // uses. ZooKeeper mounts them at /metrics.
-func (s *Server) MetricsHandler() http.Handler { return s.server.MetricsHandler() }
+func (s *Server) MetricsHandler() http.Handler { return s.server.Reports().MetricsHandler() }
 
 // WriteSnapshot writes the server's state to w, as input for Restore, and returns the zxid of that state. The server
 // keeps running. WriteSnapshot stops at an error from w, or between two writes if ctx has ended.

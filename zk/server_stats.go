@@ -3,7 +3,7 @@ package zk
 import (
 	"time"
 
-	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/stats"
 )
 
 // Stats holds a server's counters and gauges. Counters run from its start, or from ResetStats where noted. Latencies
@@ -98,7 +98,7 @@ type Distribution struct {
 }
 
 // Avg returns the mean, 0 if there is none.
-func (d Distribution) Avg() float64 { return server.Distribution(d).Avg() }
+func (d Distribution) Avg() float64 { return stats.Distribution(d).Avg() }
 
 // QuotaStats is what the quotas of a namespace say together. A namespace is a
 // child of the root with all below it. The sums are ZooKeeper's (QuotaMetricsUtils):
@@ -118,7 +118,7 @@ type QuotaStats struct {
 	Refusals int64
 }
 
-func statsOf(s *server.Stats) Stats {
+func statsOf(s *stats.Stats) Stats {
 	return Stats{
 		Status: ServerStatus(s.Status), Uptime: s.Uptime, LeaderUptime: s.LeaderUptime, PacketsReceived: s.PacketsReceived, PacketsSent: s.PacketsSent,
 		BytesReceived: s.BytesReceived, BytesSent: s.BytesSent, Connections: s.Connections, Outstanding: s.Outstanding, UnreadBytes: s.UnreadBytes,
@@ -142,6 +142,6 @@ func statsOf(s *server.Stats) Stats {
 		HistoriesSetAside: s.HistoriesSetAside,
 		Disk:              s.Disk, DiskFreeBytes: s.DiskFreeBytes, Repairing: s.Repairing, Repairs: s.Repairs,
 		LastSnapshot: s.LastSnapshot, LastSnapshotAt: s.LastSnapshotAt,
-		Quotas: converted(s.Quotas, func(q server.QuotaStats) QuotaStats { return QuotaStats(q) }),
+		Quotas: converted(s.Quotas, func(q stats.QuotaStats) QuotaStats { return QuotaStats(q) }),
 	}
 }

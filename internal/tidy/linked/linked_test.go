@@ -14,6 +14,7 @@ const module = "github.com/vivarium-go/vivarium/"
 
 var serverPackages = []string{
 	"zk/internal/server", "zk/internal/zab", "zk/internal/txnlog", "zk/internal/session", "zk/internal/watch",
+	"zk/internal/peer", "zk/internal/listen", "zk/internal/report", "zk/internal/ensemble", "zk/internal/datadir",
 	"mq/internal/api", "mq/internal/broker", "mq/internal/queue/queuehost", "mq/internal/replication/replicahost",
 	"mq/internal/cluster/admin", "mq/internal/cluster/controller", "mq/internal/cluster/zksession",
 	"mq/internal/coordinator", "mq/internal/coordinator/txn",

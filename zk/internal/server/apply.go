@@ -4,7 +4,10 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/zk/internal/identity"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
+	"github.com/vivarium-go/vivarium/zk/internal/logentry"
+	"github.com/vivarium-go/vivarium/zk/internal/stats"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
@@ -18,17 +21,17 @@ import (
 
 // batch is what has been applied and not yet published.
 type batch struct {
-	events []tree.Event
-	frames []byte // replies to this server's clients, one after the other
-	done   []completion
-	told   []*conn // with queued events; may repeat
-	closed []int64 // sessions that ended
-	moved  []int64 // sessions that went to another server
-	zxid   zab.Zxid
+	events   []tree.Event
+	frames   []byte // replies to this server's clients, one after the other
+	done     []completion
+	notified []*conn // the connections that got events, possibly more than once
+	closed   []int64 // sessions that ended
+	moved    []int64 // sessions that went to another server
+	zxid     zab.Zxid
 }
 
-// completion is a client's write, whose reply is frames[from:to]. If done is set, it is another submission that
-// waits for its outcome.
+// completion is the result of one applied request. For a client's write, the reply is batch.frames[from:to]. For any
+// other submission, done is set, and gets the outcome.
 type completion struct {
 	conn     *conn
 	op       *operation
@@ -44,20 +47,20 @@ const batchFramesKeepMax = 1 << 20
 func (b *batch) reset() {
 	clear(b.events)
 	clear(b.done)
-	clear(b.told)
+	clear(b.notified)
 	if cap(b.frames) > batchFramesKeepMax {
 		b.frames = nil
 	}
 	b.events, b.frames, b.done, b.closed, b.zxid = b.events[:0], b.frames[:0], b.done[:0], b.closed[:0], 0
-	b.moved, b.told = b.moved[:0], b.told[:0]
+	b.moved, b.notified = b.moved[:0], b.notified[:0]
 }
 
 // apply applies committed entries and publishes them in batches (R4). A batch ends after a write that a client of this
 // server has a read queued behind.
 func (s *loop) apply(entries []zab.Entry) {
 	s.observeCommitted(entries)
-	if s.mend != nil {
-		s.mend.memory.Entries = append(s.mend.memory.Entries, entries...)
+	if s.rewrite != nil {
+		s.rewrite.memory.Entries = append(s.rewrite.memory.Entries, entries...)
 	}
 	for i := range entries {
 		readWaits, err := s.applyOne(&entries[i])
@@ -70,19 +73,19 @@ func (s *loop) apply(entries []zab.Entry) {
 		}
 	}
 	if len(entries) > 0 {
-		s.stats.commits.Add(int64(len(entries)))
+		s.stats.Commits.Add(int64(len(entries)))
 		if s.lead == nil {
-			s.stats.learnerCommits.Add(int64(len(entries)))
+			s.stats.LearnerCommits.Add(int64(len(entries)))
 		}
 		s.publish()
-		s.observe(&s.stats.progress.applied, entries)
+		s.observeAge(&s.stats.EntryAge.Applied, entries)
 		s.afterApplying()
 		s.clock.step()
 	}
 }
 
 func (s *loop) applyOne(e *zab.Entry) (readWaits bool, err error) {
-	env, txn, err := cutEnvelope(e.Data)
+	env, txn, err := logentry.CutEnvelope(e.Data)
 	if err == nil {
 		err = tree.DecodeTxn(txn, &s.txn)
 	}
@@ -90,7 +93,7 @@ func (s *loop) applyOne(e *zab.Entry) (readWaits bool, err error) {
 		return false, fmt.Errorf("zk: entry %v cannot be applied: %w", e.Zxid, err)
 	}
 
-	s.compareDigest(&env)
+	s.digests.Compare(&env)
 	if len(s.held) > 0 {
 		s.releaseReplies()
 		s.publish() // reads behind them must not see this entry
@@ -99,20 +102,19 @@ func (s *loop) applyOne(e *zab.Entry) (readWaits bool, err error) {
 	if env.Origin == zab.ServerID(s.cfg.ID) {
 		own = s.requests[env.Seq]
 	}
-	if own != nil { // entries keep a connection's order, so a write without one was refused, even if that news is lost
+	if own != nil { // an earlier write of the connection that still has no entry was refused
 		s.refuse(s.requests[own.before])
 	}
 
 	t := s.tree.Load()
 	t.Apply(int64(e.Zxid), &s.txn, &s.res)
-	s.noteDigest(e.Zxid, t.Digest())
+	s.digests.Record(e.Zxid, t.Digest())
 	if s.txn.Kind == tree.KindSetProperty {
 		s.noteProperty(s.txn.Name, s.txn.Value)
 	}
 
-	s.ledger.Applied(len(e.Data))
-	s.appliedSince++
-	s.appliedBytes += len(e.Data)
+	s.disk.ledger.Applied(len(e.Data))
+	s.snapshots.countEntry(len(e.Data))
 	s.applied = e.Zxid
 	s.batch.zxid = e.Zxid
 	s.batch.events = append(s.batch.events, s.res.Events...)
@@ -120,13 +122,13 @@ func (s *loop) applyOne(e *zab.Entry) (readWaits bool, err error) {
 	s.followSessions(&env)
 	s.warnOfQuota()
 	if s.res.RefusedBy != "" && s.lead != nil {
-		s.stats.refusedByQuota(s.res.RefusedBy)
+		s.stats.CountQuotaRefusal(s.res.RefusedBy)
 	}
-	return own != nil && s.answer(own, e.Zxid), nil
+	return own != nil && s.completeRequest(own, e.Zxid), nil
 }
 
 // followSessions updates the leader's session table, and notes which clients to disconnect.
-func (s *loop) followSessions(env *envelope) {
+func (s *loop) followSessions(env *logentry.Envelope) {
 	if s.res.Err != jute.CodeOK {
 		if s.lead != nil && s.txn.Kind == tree.KindAttachSession {
 			delete(s.lead.owners, s.txn.Session) // there is no such session
@@ -153,8 +155,9 @@ func (s *loop) followSessions(env *envelope) {
 	}
 }
 
-// answer delivers an outcome to this server's request that waits for it.
-func (s *loop) answer(r *submission, z zab.Zxid) (readWaits bool) {
+// completeRequest adds the result of the entry z, which this server submitted as r, to the batch. It reports whether a
+// read of the same client waits for that write.
+func (s *loop) completeRequest(r *submission, z zab.Zxid) (readWaits bool) {
 	delete(s.requests, r.seq)
 	if r.done != nil {
 		s.batch.done = append(s.batch.done, completion{done: r.done, outcome: outcome{code: s.res.Err, zxid: z}})
@@ -178,12 +181,12 @@ func (s *loop) publish() {
 		return
 	}
 	if b.zxid != 0 {
-		s.pub.Lock()
+		s.front.pub.Lock()
 		s.tree.Load().Publish(int64(b.zxid))
 		for i := range b.events {
 			s.notify(&b.events[i])
 		}
-		s.pub.Unlock()
+		s.front.pub.Unlock()
 	}
 	s.clock.step()
 	now := s.clock.read().Sub(s.started)
@@ -195,12 +198,12 @@ func (s *loop) publish() {
 		}
 		c.conn.complete(c.op, b.frames[c.from:c.to], now)
 	}
-	s.flush(b)
+	s.front.flush(b)
 	for _, session := range b.closed {
-		s.endSession(session, errSessionClosed)
+		s.front.endSession(session, errSessionClosed)
 	}
 	for _, session := range b.moved {
-		s.endSession(session, errSessionMoved)
+		s.front.endSession(session, errSessionMoved)
 	}
 	b.reset()
 }
@@ -210,23 +213,23 @@ func (s *loop) publish() {
 const connsPerSender = 64
 
 // flush sends the batch's output to the clients.
-func (s *Server) flush(b *batch) {
-	few := len(b.done)+len(b.told) <= fewAtATime
+func (f *frontend) flush(b *batch) {
+	few := len(b.done)+len(b.notified) <= fewAtATime
 	for i := range b.done {
 		if c := b.done[i].conn; c != nil {
 			c.flush(few)
 		}
 	}
 	var slow []*conn
-	for _, c := range b.told {
-		if len(b.told) < connsPerSender || c.cheap() {
+	for _, c := range b.notified {
+		if len(b.notified) < connsPerSender || c.cheap() {
 			c.flush(few)
 		} else {
 			slow = append(slow, c)
 		}
 	}
 	for told := range slices.Chunk(slow, connsPerSender) {
-		s.goroutines.Go(func() {
+		f.goroutines.Go(func() {
 			for _, c := range told {
 				c.flush(true)
 			}
@@ -236,8 +239,8 @@ func (s *Server) flush(b *batch) {
 
 // notify queues an event at every connection that watches for it and may read the znode. The caller holds pub.
 func (s *loop) notify(e *tree.Event) {
-	s.watchers = s.watches.Trigger(s.watchers[:0], e.Type, e.Path)
-	s.stats.triggered(e.Type, e.Path, len(s.watchers))
+	s.watchers = s.front.watches.Trigger(s.watchers[:0], e.Type, e.Path)
+	s.stats.CountEvent(e.Type, e.Path, len(s.watchers))
 	if len(s.watchers) == 0 {
 		return
 	}
@@ -249,7 +252,7 @@ func (s *loop) notify(e *tree.Event) {
 			continue
 		}
 		c.notify(s.frame)
-		s.batch.told = append(s.batch.told, c)
+		s.batch.notified = append(s.batch.notified, c)
 	}
 }
 
@@ -260,34 +263,31 @@ func (s *loop) afterApplying() {
 	s.passFence()
 	s.checkServing()
 	s.retryBacklog()
-	s.keepSpace(false)
-	if len(s.polled) > 0 {
-		s.answerPolls()
-	}
+	s.snapshots.refillReserve(false)
+	s.digests.AnswerPolls()
 }
 
-// goLive replaces this server's tree with a leader's snapshot. Watch events and replies may fall between the two trees,
-// so it disconnects the clients before any can read the new one. Otherwise the new zxid would tell a client that it has
-// received all events up to it.
-func (s *loop) goLive(t *tree.Tree) {
-	s.pub.Lock()
+// replaceTree makes t the server's tree. Clients get no watch events for the changes between the two trees, so it
+// disconnects them before any can read the new one. Otherwise the new zxid would tell a client that it has received all
+// events up to that zxid.
+func (s *loop) replaceTree(t *tree.Tree) {
+	s.front.pub.Lock()
 	s.tree.Store(t)
 	s.applied = zab.Zxid(t.Applied())
-	clear(s.digests[:])
-	s.noteDigest(s.applied, t.Digest())
-	s.identity = treeIdentity(t)
+	s.digests.Reset()
+	s.digests.Record(s.applied, t.Digest())
+	s.identity = identity.OfTree(t)
 	if t.Applied() == 0 {
-		s.moveState = moveState{blank: true}
+		s.moveState = moveState{noStoredConfig: true}
 	}
 	s.announceInfo()
-	s.poll = poll{} // it concerned the old tree
-	conns := s.clientList(nil)
+	conns := s.front.clientList()
 	for _, c := range conns {
 		c.closeOutput()
 	}
-	s.pub.Unlock()
+	s.front.pub.Unlock()
 	for _, c := range conns {
-		c.hangUp(errTreeReplaced)
+		c.HangUp(errTreeReplaced)
 	}
 	for seq, r := range s.requests {
 		delete(s.requests, seq)
@@ -300,33 +300,25 @@ func (s *loop) goLive(t *tree.Tree) {
 	s.held = s.held[:0]
 }
 
-// entryTime returns when an entry was proposed, in ms since 1970.
-func entryTime(e *zab.Entry) (ms int64, ok bool) {
-	if len(e.Data) < envelopeBytes {
-		return 0, false
-	}
-	return tree.TxnTime(e.Data[envelopeBytes:])
-}
-
-// observe records the age of entries in the summary to. It counts only entries of the current epoch, and only once the
-// role is established: entries from catching up or from the log were not in flight all that time. As in Apache
+// observeAge records the age of entries in the summary to. It counts only entries of the current epoch, and only once
+// the role is established: entries from catching up or from the log were not in flight all that time. As in Apache
 // ZooKeeper, it ignores entries from the future, which a leader with a fast clock produces.
-func (s *loop) observe(to *summary, entries []zab.Entry) {
+func (s *loop) observeAge(to *stats.Summary, entries []zab.Entry) {
 	if len(entries) == 0 || !s.role.Established {
 		return
 	}
 	now := s.clock.readDate(s.dates)
 	for i := 0; i < len(entries); {
 		first := &entries[i]
-		at, ok := entryTime(first)
+		at, ok := logentry.Time(first)
 		n := 1 // entries with the same timestamp are recorded together
 		for ; i+n < len(entries); n++ {
-			if next, _ := entryTime(&entries[i+n]); next != at {
+			if next, _ := logentry.Time(&entries[i+n]); next != at {
 				break
 			}
 		}
 		if ok && at <= now && first.Zxid.Epoch() == s.role.Epoch {
-			to.observeN((now-at)*1000, int64(n))
+			to.ObserveN((now-at)*1000, int64(n))
 		}
 		i += n
 	}
@@ -335,8 +327,8 @@ func (s *loop) observe(to *summary, entries []zab.Entry) {
 // observeCommitted notes that entries are committed, and will be applied now.
 func (s *loop) observeCommitted(entries []zab.Entry) {
 	if s.lead != nil {
-		s.observe(&s.stats.progress.acked, entries)
+		s.observeAge(&s.stats.EntryAge.Acked, entries)
 	} else {
-		s.observe(&s.stats.progress.committed, entries)
+		s.observeAge(&s.stats.EntryAge.Committed, entries)
 	}
 }

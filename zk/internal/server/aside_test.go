@@ -19,6 +19,7 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
 // In these tests server 1 has the whole history, server 2 lags, and the disk of server 3, which wins ties, goes back.
@@ -95,7 +96,7 @@ var outages = []outage{
 // strike stops all servers after the writes "/lost…", and takes those from server 3.
 func (o outage) strike(t *testing.T) *house {
 	h := newHouse(t, false)
-	h.edit = func(c *server.Config) {
+	h.edit = func(c *servercfg.Config) {
 		h.logs[c.ID] = new(testlog.Buffer)
 		c.ReconfigEnabled, c.Logger = false, slog.New(slog.NewTextHandler(h.logs[c.ID], nil))
 		if o.snapshots {
@@ -194,7 +195,7 @@ func TestWholeServerComesLate(t *testing.T) {
 				require.Equal(t, epoch, h.servers[2].Status().Epoch, "the late server has deposed the leader")
 				require.EqualValues(t, 1, h.servers[1].Stats().HistoriesSetAside)
 				metrics := httptest.NewRecorder()
-				h.servers[1].MetricsHandler().ServeHTTP(metrics, httptest.NewRequest(http.MethodGet, "/metrics", nil))
+				h.servers[1].Reports().MetricsHandler().ServeHTTP(metrics, httptest.NewRequest(http.MethodGet, "/metrics", nil))
 				require.Contains(t, metrics.Body.String(), "\nvivarium_zookeeper_histories_set_aside_total 1.0\n")
 				require.Regexp(t, `level=ERROR.*set aside.*data/set-aside/`, h.logs[1].String())
 				entries, snapshot := h.setAside(1, ".entries"), h.setAside(1, ".snapshot")

@@ -4,42 +4,17 @@ import (
 	"context"
 	"errors"
 	"io"
-	"sync"
 	"testing"
 	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/wal/vfs"
+	"github.com/vivarium-go/vivarium/zk/internal/peer"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
+	"github.com/vivarium-go/vivarium/zk/internal/snapshot"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 )
-
-// Whoever gives a snapshot up leaves none pinned, whether the loop takes it
-// before, after, or at the same time.
-func TestSnapshotGivenUp(t *testing.T) {
-	s := &loop{Server: new(Server)}
-	s.tree.Store(tree.New(tree.Config{}))
-	before := newSnapshotOffer()
-	before.giveUp()
-	before.take(s)
-	require.Empty(t, before.taken, "nobody would let go of it")
-
-	after := newSnapshotOffer()
-	after.take(s)
-	h := <-after.taken
-	after.taken <- h
-	after.giveUp()
-	require.Panics(t, func() { _, _, _ = h.append(nil, 1) }, "it is closed")
-
-	for range 100 {
-		o := newSnapshotOffer()
-		var wg sync.WaitGroup
-		wg.Go(func() { o.take(s) })
-		wg.Go(o.giveUp)
-		wg.Wait()
-		require.Empty(t, o.taken)
-	}
-}
 
 // cancelingWriter ends the context of who writes to it, at the first write.
 type cancelingWriter struct {
@@ -59,7 +34,7 @@ func (w *cancelingWriter) Write(p []byte) (int, error) {
 // that ends between two writes ends it there. The server goes on.
 func TestWriteSnapshotIsCanceled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := alone(t, Config{}, vfs.NewMem(), nothing)
+		s := alone(t, servercfg.Config{}, vfs.NewMem(), nothing)
 		busy, free := make(chan struct{}), make(chan struct{})
 		s.inbox.push(event{kind: eventCall, call: func(s *loop) { close(busy); <-free }})
 		<-busy
@@ -74,9 +49,9 @@ func TestWriteSnapshotIsCanceled(t *testing.T) {
 		require.ErrorIs(t, <-ended, errEnough)
 		close(free)
 
-		value := tree.AppendTxn(nil, &tree.Txn{Kind: tree.KindSetProperty, Features: tree.FeatureInternal, Name: "p", Value: make([]byte, 2*snapChunkBytes)})
+		value := tree.AppendTxn(nil, &tree.Txn{Kind: tree.KindSetProperty, Features: tree.FeatureInternal, Name: "p", Value: make([]byte, 2*snapshot.ChunkBytes)})
 		for range 4 {
-			_, ok := s.ask(t.Context(), &submission{kind: workWrite, txn: value})
+			_, ok := s.front.submitAndWait(t.Context(), &submission{kind: peer.WorkWrite, txn: value})
 			require.True(t, ok)
 		}
 		ctx, cancel = context.WithCancelCause(t.Context())

@@ -16,19 +16,21 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 	"github.com/vivarium-go/vivarium/zk/internal/apache"
+	"github.com/vivarium-go/vivarium/zk/internal/datadir"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
+	"github.com/vivarium-go/vivarium/zk/internal/membership"
 	"github.com/vivarium-go/vivarium/zk/internal/migrate"
-	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 )
 
 const apacheFixture = "../apache/testdata/3.8"
 
 // seedConfig is server id of three, on a disk of its own.
-func seedConfig(id int64, fs vfs.FS) server.Config {
-	cfg := server.Config{ID: id, FS: fs, DataDir: fmt.Sprintf("data/zk-%d", id)}
+func seedConfig(id int64, fs vfs.FS) servercfg.Config {
+	cfg := servercfg.Config{ID: id, FS: fs, DataDir: fmt.Sprintf("data/zk-%d", id)}
 	for i := range int64(3) {
-		cfg.Servers = append(cfg.Servers, server.ServerSpec{ID: i + 1, Peer: fmt.Sprintf("127.0.0.1:%d", 2888+i)})
+		cfg.Servers = append(cfg.Servers, membership.ServerSpec{ID: i + 1, Peer: fmt.Sprintf("127.0.0.1:%d", 2888+i)})
 	}
 	return cfg
 }
@@ -39,9 +41,9 @@ func TestImport(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fs := vfs.NewMem()
 		for id := range int64(3) {
-			got, err := server.Import(seedConfig(id+1, fs), apacheFixture, "")
+			got, err := datadir.Import(seedConfig(id+1, fs), apacheFixture, "")
 			require.NoError(t, err)
-			require.Equal(t, server.Imported{Zxid: 0x1e, Znodes: 21, Sessions: 1}, got)
+			require.Equal(t, datadir.Imported{Zxid: 0x1e, Znodes: 21, Sessions: 1}, got)
 		}
 		ctx := t.Context()
 		e, err := zk.StartEnsemble(ctx, zk.EnsembleConfig{FS: fs, DataDir: "data", Server: zk.Config{ExtendedTypes: true}})
@@ -89,15 +91,15 @@ func describe(t *testing.T, c *zk.Client, path string) string {
 // TestImportRefuses names what is wrong, and writes nothing.
 func TestImportRefuses(t *testing.T) {
 	fs := vfs.NewMem()
-	_, err := server.Import(seedConfig(1, fs), "nowhere", "")
+	_, err := datadir.Import(seedConfig(1, fs), "nowhere", "")
 	require.EqualError(t, err, "zk: import: nowhere: not a directory")
-	_, err = server.Import(seedConfig(1, fs), t.TempDir(), "")
+	_, err = datadir.Import(seedConfig(1, fs), t.TempDir(), "")
 	require.ErrorContains(t, err, "no snapshot")
-	_, err = server.Import(seedConfig(1, fs), apacheFixture, "")
+	_, err = datadir.Import(seedConfig(1, fs), apacheFixture, "")
 	require.NoError(t, err)
-	_, err = server.Import(seedConfig(1, fs), apacheFixture, "")
+	_, err = datadir.Import(seedConfig(1, fs), apacheFixture, "")
 	require.ErrorContains(t, err, filepath.FromSlash("data/zk-1")+": directory is not empty")
-	_, err = server.Import(server.Config{ID: 4}, apacheFixture, "")
+	_, err = datadir.Import(servercfg.Config{ID: 4}, apacheFixture, "")
 	require.ErrorContains(t, err, "config")
 }
 
@@ -130,11 +132,11 @@ func TestRestore(t *testing.T) {
 
 		fs := vfs.NewMem()
 		for id := range int64(3) {
-			got, err := server.Restore(seedConfig(id+1, fs), bytes.NewReader(backup.Bytes()))
+			got, err := datadir.Restore(seedConfig(id+1, fs), bytes.NewReader(backup.Bytes()))
 			require.NoError(t, err)
 			require.Equal(t, zxid, got.Zxid)
 		}
-		_, err = server.Restore(seedConfig(1, vfs.NewMem()), bytes.NewReader(backup.Bytes()[:backup.Len()-1]))
+		_, err = datadir.Restore(seedConfig(1, vfs.NewMem()), bytes.NewReader(backup.Bytes()[:backup.Len()-1]))
 		require.ErrorContains(t, err, "it ends too early")
 		e, err = zk.StartEnsemble(ctx, zk.EnsembleConfig{FS: fs, DataDir: "data"})
 		require.NoError(t, err)
@@ -170,7 +172,7 @@ func TestRestoreElsewhere(t *testing.T) {
 		g := newFlock(t, nil)
 		for _, id := range []int64{4, 5, 6} {
 			g.disks[id] = vfs.NewMem()
-			_, err := server.Restore(server.Config{ID: id, FS: g.disks[id], DataDir: "data", Servers: specs(4, 5, 6), ReconfigEnabled: true, Peers: g.memory.Host("x")}, bytes.NewReader(backup.Bytes()))
+			_, err := datadir.Restore(servercfg.Config{ID: id, FS: g.disks[id], DataDir: "data", Servers: specs(4, 5, 6), ReconfigEnabled: true, Peers: g.memory.Host("x")}, bytes.NewReader(backup.Bytes()))
 			require.NoError(t, err)
 		}
 		for _, id := range []int64{4, 5, 6} {
@@ -190,7 +192,7 @@ func TestEmptyServerAfterImport(t *testing.T) {
 		for id := range int64(3) {
 			cfg := seedConfig(id+1, nil)
 			cfg.DataDir = filepath.Join(dir, fmt.Sprintf("zk-%d", id+1))
-			_, err := server.Import(cfg, apacheFixture, "")
+			_, err := datadir.Import(cfg, apacheFixture, "")
 			require.NoError(t, err)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
@@ -227,7 +229,7 @@ func TestEmptyServerAfterImport(t *testing.T) {
 func TestRestoreBesideAnOldLog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
-		f := newFlock(t, func(c *server.Config) {
+		f := newFlock(t, func(c *servercfg.Config) {
 			c.FS, c.DataDir, c.DataLogDir = vfs.OS, filepath.Join(dir, "data"), filepath.Join(dir, "txn")
 			c.ReconfigEnabled = false
 		})
@@ -247,9 +249,9 @@ func TestRestoreBesideAnOldLog(t *testing.T) {
 		require.NoError(t, f.servers[1].Close())
 
 		require.NoError(t, os.RemoveAll(filepath.Join(dir, "data")))
-		cfg := server.Config{ID: 1, Servers: specs(1), Peers: f.memory.Host("x")}
+		cfg := servercfg.Config{ID: 1, Servers: specs(1), Peers: f.memory.Host("x")}
 		f.edit(&cfg)
-		_, err = server.Restore(cfg, &backup)
+		_, err = datadir.Restore(cfg, &backup)
 		require.ErrorContains(t, err, "there is a log", "what came after the backup would be back")
 	})
 }

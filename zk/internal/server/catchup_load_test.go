@@ -12,6 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
@@ -21,7 +22,9 @@ import (
 func TestSnapshotWhileClientsWrite(t *testing.T) {
 	for _, load := range []struct{ writes, bytes, queue int }{{1, 500, 128 << 10}, {20, 10, 1 << 20}} { // a ms
 		synctest.Test(t, func(t *testing.T) {
-			f := newFlock(t, func(c *server.Config) { c.SnapCount, c.FrameBytesMax, c.PeerQueueBytesMax = 30_000, 16<<10, load.queue })
+			f := newFlock(t, func(c *servercfg.Config) {
+				c.SnapCount, c.FrameBytesMax, c.PeerQueueBytesMax = 30_000, 16<<10, load.queue
+			})
 			f.startAll(3)
 			leader := f.leader()
 			lost := leader%3 + 1
@@ -67,7 +70,7 @@ func flockHost(id int64) string { return "zk-" + strconv.FormatInt(id, 10) }
 // up to date: there is no quorum without it.
 func TestMoreThanAQueueSinceTheLastSnapshot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newFlock(t, func(c *server.Config) { c.FrameBytesMax, c.PeerQueueBytesMax = 8192, 8*8192 })
+		f := newFlock(t, func(c *servercfg.Config) { c.FrameBytesMax, c.PeerQueueBytesMax = 8192, 8*8192 })
 		f.startAll(3)
 		has := f.leader()
 		away := has%3 + 1
@@ -91,7 +94,7 @@ func TestMoreThanAQueueSinceTheLastSnapshot(t *testing.T) {
 // just makes up for them: what frames add to each is more than the link's queue holds.
 func TestLongHistoryOfSmallWrites(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newFlock(t, func(c *server.Config) { c.FrameBytesMax, c.PeerQueueBytesMax = 8192, 8*8192 })
+		f := newFlock(t, func(c *servercfg.Config) { c.FrameBytesMax, c.PeerQueueBytesMax = 8192, 8*8192 })
 		f.startAll(3)
 		leader := f.leader()
 		away := leader%3 + 1
@@ -131,7 +134,7 @@ func TestHistoryReadSlowly(t *testing.T) {
 		var slow atomic.Bool
 		var reads atomic.Int64
 		f := newFlock(t, nil)
-		f.edit = func(c *server.Config) {
+		f.edit = func(c *servercfg.Config) {
 			c.FS = vfs.Inject(f.disks[c.ID], func(op vfs.Op) error {
 				if slow.Load() && op.Kind == vfs.OpRead {
 					reads.Add(1)
@@ -162,7 +165,7 @@ func TestHistoryReadSlowly(t *testing.T) {
 // oneStands is three servers, of which the disk of the one that still names stands still.
 func oneStands(t *testing.T) (f *flock, still *atomic.Int64) {
 	f, still = newFlock(t, nil), new(atomic.Int64)
-	f.edit = func(c *server.Config) {
+	f.edit = func(c *servercfg.Config) {
 		id := c.ID
 		c.FrameBytesMax, c.PeerQueueBytesMax = 64<<10, 512<<10
 		c.FS = vfs.Inject(f.disks[id], func(vfs.Op) error {

@@ -15,7 +15,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
-	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
 // snapshotsOf lists the snapshots on a server's disk.
@@ -42,7 +42,7 @@ func TestCatchingUp(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				f := newFlock(t, func(cfg *server.Config) {
+				f := newFlock(t, func(cfg *servercfg.Config) {
 					cfg.SnapCount, cfg.FrameBytesMax, cfg.PeerQueueBytesMax = 100, 64<<10, 512<<10
 				})
 				for id := int64(1); id <= 3; id++ {
@@ -101,7 +101,7 @@ func truncateOnFailingDisk(t *testing.T, at int64) (struck bool) {
 	var left, old atomic.Int64 // operations until the error; whose disk
 	left.Store(-1)
 	f := newFlock(t, nil)
-	f.edit = func(c *server.Config) {
+	f.edit = func(c *servercfg.Config) {
 		id := c.ID
 		c.FS = vfs.Inject(f.disks[id], func(vfs.Op) error {
 			if old.Load() == id && left.Load() > 0 && left.Add(-1) == 0 {

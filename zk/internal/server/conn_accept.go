@@ -14,44 +14,53 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/descriptors"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
+	"github.com/vivarium-go/vivarium/zk/internal/limits"
+	"github.com/vivarium-go/vivarium/zk/internal/listen"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
+
+// Each client connection has a reader goroutine (serveClient). It does the TLS handshake, reads the connect request
+// (hello), opens the session, and then serves requests.
+//
+// A connection beyond the limits is not closed at once, because a broker may exceed them, and only the connect request
+// tells whether the client is one. It gets trialTimeout to send that request (admitProvisional).
 
 const (
 	helloFrameBytesMax = 64 << 10
-	helloTimeout       = 10 * time.Second // of the first frame
-	trialTimeout       = time.Second      // of the first frame of a connection beyond the budget of descriptors
+	helloTimeout       = 10 * time.Second // how long a client may take to send its first frame
+	trialTimeout       = time.Second      // the same for a connection beyond the limits
 )
 
 // acceptClients is a goroutine for each client listener.
-func (s *Server) acceptClients(l net.Listener, at Endpoint) {
+func (f *frontend) acceptClients(l net.Listener, at servercfg.Endpoint) {
 	at.TLS = tlsrenew.Serving(at.TLS)
 	var gate descriptors.Gate
 	defer gate.Close()
-	for nc := range s.accepted(l, "accepting a client") {
-		over, enter := s.connections.enter(nc, false), gate.Enter
-		if errors.Is(over, net.ErrClosed) {
-			s.stats.rejected.Add(1)
+	for nc := range listen.Accepted(f.ctx, f.log, l, "accepting a client") {
+		overLimit, enter := f.connections.Enter(nc, false), gate.Enter
+		if errors.Is(overLimit, net.ErrClosed) {
+			f.stats.ConnectionsRejected.Add(1)
 			_ = nc.Close()
 			continue
 		}
-		if over != nil {
+		if overLimit != nil {
 			enter = gate.Try
 		}
 		slot := enter(nc)
-		s.goroutines.Go(func() { s.serveClient(nc, at, slot, over) })
+		f.goroutines.Go(func() { f.serveClient(nc, at, slot, overLimit) })
 	}
 }
 
-// admitProvisional decides whether to keep a connection that may exceed the budget of descriptors, or the limit that
-// over describes. hello is nil if the client has sent no connect request.
-func (s *Server) admitProvisional(nc net.Conn, slot *descriptors.Slot, over error, hello *jute.ConnectRequest) error {
-	if over != nil && hello != nil && hello.Reserved {
-		over = s.connections.enter(nc, true)
+// admitProvisional decides whether to keep a connection, after its first frame. overLimit is the connection limit that
+// it exceeds, or nil. hello is nil if the client has sent no connect request.
+func (f *frontend) admitProvisional(nc net.Conn, slot *descriptors.Slot, overLimit error, hello *jute.ConnectRequest) error {
+	if overLimit != nil && hello != nil && hello.Reserved {
+		overLimit = f.connections.Enter(nc, true)
 	}
-	if over != nil {
-		s.stats.rejected.Add(1)
-		s.log.Log(s.ctx, s.anonymousLevel(slog.LevelWarn), "client not let in", "remote", nc.RemoteAddr().String(), "err", over)
-		return over
+	if overLimit != nil {
+		f.stats.ConnectionsRejected.Add(1)
+		f.log.Log(f.ctx, f.anonymousLevel(slog.LevelWarn), "client not let in", "remote", nc.RemoteAddr().String(), "err", overLimit)
+		return overLimit
 	}
 	rank := descriptors.NewSession
 	switch {
@@ -63,42 +72,42 @@ func (s *Server) admitProvisional(nc net.Conn, slot *descriptors.Slot, over erro
 		rank = descriptors.KnownSession
 	}
 	if !slot.Pass(rank) {
-		s.stats.rejected.Add(1)
-		return errNoDescriptors
+		f.stats.ConnectionsRejected.Add(1)
+		return limits.ErrNoDescriptors
 	}
 	return nil
 }
 
-// serveClient is the reader's goroutine of one client. over is the limit that the connection exceeds, or nil.
-func (s *Server) serveClient(nc net.Conn, at Endpoint, slot *descriptors.Slot, over error) {
+// serveClient is the reader's goroutine of one client. overLimit is the limit that the connection exceeds, or nil.
+func (f *frontend) serveClient(nc net.Conn, at servercfg.Endpoint, slot *descriptors.Slot, overLimit error) {
 	defer slot.Release()
-	defer s.connections.leave(nc)
-	c := newConn(s, nc, s.nextConn.Add(1))
+	defer f.connections.Leave(nc)
+	c := newConn(f, nc, f.nextConn.Add(1))
 	c.stats.tls = at.TLS != nil
-	s.stats.enter(c)
-	defer s.stats.leave(c)
+	f.open.enter(c)
+	defer f.open.leave(c)
 	defer context.AfterFunc(c.ctx, c.abandonQueue)()
-	err := s.serveConn(c, at, slot, over)
+	err := f.serveConn(c, at, slot, overLimit)
 	if c.finishing() {
 		c.waitClosed() // the last reply goes out before the connection ends
 	}
 	c.close(err)
-	s.unregister(c)
-	s.pace.WakeFor(c.timeout) // its session may expire
+	f.unregister(c)
+	f.pace.WakeFor(c.timeout) // its session may expire
 	c.abandonQueue()
 	why := c.closeReason()
 	if !errors.Is(why, errSessionClosed) && c.session != 0 {
-		s.stats.dropped.Add(1)
+		f.stats.ConnectionsDropped.Add(1)
 	}
-	c.log.Log(s.ctx, s.anonymousLevel(closeLevel(why)), "client gone", "session", sessionID(c.session), "err", why)
+	c.log.Log(f.ctx, f.anonymousLevel(closeLevel(why)), "client gone", "session", sessionID(c.session), "err", why)
 }
 
 // closeLevel returns the log level for the end of a connection. An operator should see it if the client broke the
 // protocol or hit a limit.
 func closeLevel(why error) slog.Level {
 	for _, fault := range []error{
-		errClientFrame, jute.ErrMalformed, errUnknownOp, errSlowClient, errOutputFull, errWatchesMany, errSessionsMany, errSessionsFast,
-		errNoDescriptors,
+		errClientFrame, jute.ErrMalformed, errUnknownOp, errSlowClient, limits.ErrOutputFull, errWatchesMany, errSessionsMany, errSessionsFast,
+		limits.ErrNoDescriptors,
 	} {
 		if errors.Is(why, fault) {
 			return slog.LevelWarn
@@ -111,14 +120,14 @@ func closeLevel(why error) slog.Level {
 const anonymousLinesMax = 100
 
 // anonymousLevel lowers level once unauthenticated clients have caused too many lines.
-func (s *Server) anonymousLevel(l slog.Level) slog.Level {
-	if l >= slog.LevelWarn && !s.unauthenticated.take(anonymousLinesMax, time.Since(s.started)) {
+func (f *frontend) anonymousLevel(l slog.Level) slog.Level {
+	if l >= slog.LevelWarn && !f.anonymousLines.Take(anonymousLinesMax, time.Since(f.started)) {
 		return slog.LevelDebug
 	}
 	return l
 }
 
-func (s *Server) serveConn(c *conn, at Endpoint, slot *descriptors.Slot, over error) error {
+func (f *frontend) serveConn(c *conn, at servercfg.Endpoint, slot *descriptors.Slot, overLimit error) error {
 	wait := helloTimeout
 	if slot.Provisional() {
 		wait = trialTimeout
@@ -126,28 +135,28 @@ func (s *Server) serveConn(c *conn, at Endpoint, slot *descriptors.Slot, over er
 	if err := c.net.SetReadDeadline(time.Now().Add(wait)); err != nil {
 		return err
 	}
-	q := &requestReader{c: c, unauthenticated: len(s.cfg.RequireAuth) > 0}
+	q := &requestReader{c: c, unauthenticated: len(f.cfg.RequireAuth) > 0}
 	var hello *jute.ConnectRequest
 	nc := c.net
 	err := c.startTLS(at.TLS)
 	if err == nil {
-		hello, err = q.hello(over == nil)
+		hello, err = q.hello(overLimit == nil)
 	}
 	if err != nil {
 		hello = nil
 	}
-	if err = cmp.Or(s.admitProvisional(nc, slot, over, hello), err); err != nil || hello == nil {
+	if err = cmp.Or(f.admitProvisional(nc, slot, overLimit, hello), err); err != nil || hello == nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(s.ctx, s.clampTimeout(hello.Timeout)/3)
+	ctx, cancel := context.WithTimeout(f.ctx, f.cfg.ClampTimeout(hello.Timeout)/3)
 	defer cancel()
-	if err := s.openSession(ctx, c, hello); err != nil {
+	if err := f.openSession(ctx, c, hello); err != nil {
 		return err
 	}
 	if err := c.net.SetReadDeadline(time.Time{}); err != nil {
 		return err
 	}
-	s.goroutines.Go(c.write)
+	f.goroutines.Go(c.write)
 	return q.serve()
 }
 
@@ -169,7 +178,7 @@ func (q *requestReader) hello(words bool) (*jute.ConnectRequest, error) {
 			if word, ok := fourLetters(q.buf); ok && !words {
 				return nil, nil
 			} else if ok {
-				return nil, q.c.s.fourLetterWord(q, word, q.buf[4:])
+				return nil, q.serveFourLetters(word, q.buf[4:])
 			}
 			if n := int(int32(binary.BigEndian.Uint32(q.buf))); n <= 0 || n > helloFrameBytesMax {
 				return nil, fmt.Errorf("%w: %d, and a first one has %d at most", errClientFrame, n, helloFrameBytesMax)
@@ -189,25 +198,6 @@ func (q *requestReader) hello(words bool) (*jute.ConnectRequest, error) {
 		if err := q.fill(); err != nil {
 			return nil, err
 		}
-	}
-}
-
-// clientList appends the connections that have a session. The caller holds pub.
-func (s *Server) clientList(dst []*conn) []*conn {
-	for _, c := range s.clients {
-		dst = append(dst, c)
-	}
-	return dst
-}
-
-// endSession closes the connection of a session that has ended or moved to another server. If the client itself closed
-// the session, the response is sent first.
-func (s *Server) endSession(session int64, why error) {
-	s.pub.RLock()
-	c := s.bySession[session]
-	s.pub.RUnlock()
-	if c != nil && !c.finishing() {
-		c.close(why)
 	}
 }
 

@@ -14,13 +14,21 @@ import (
 	"strings"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/loopback"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/security/digestmd5"
 	"github.com/vivarium-go/vivarium/internal/security/tlskeys"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 )
+
+// A connection has a list of identities, against which ACLs are checked. The list only grows, and each write carries
+// the list as it was when the write arrived.
+//
+// It begins with the client's IP address. A verified certificate adds its subject (startTLS), an auth request adds what
+// its scheme grants (auth), and a SASL exchange adds the user (sasl).
 
 const (
 	identitiesMax      = 64 // of one connection: every write carries them
@@ -29,10 +37,10 @@ const (
 )
 
 var (
-	errAuthRefused    = errors.New("zk: credential refused")
-	errIdentitiesMany = errors.New("zk: client has too many identities")
-	errWithdrawn      = errors.New("zk: password has been withdrawn")
-	errOtherEnsemble  = errors.New("zk: client looks for another ensemble")
+	errAuthRefused     = errors.New("zk: credential refused")
+	errIdentitiesMany  = errors.New("zk: client has too many identities")
+	errPasswordChanged = errors.New("zk: password has been withdrawn")
+	errOtherEnsemble   = errors.New("zk: client looks for another ensemble")
 )
 
 // startTLS does the TLS handshake of a connection to an endpoint that has TLS. A verified certificate is an identity of
@@ -48,7 +56,7 @@ func (c *conn) startTLS(cfg *tls.Config) error {
 		err = tlsrenew.CheckClient(cfg, &state)
 	}
 	if err != nil {
-		c.s.stats.handshakes.Add(1)
+		c.front.stats.TLSFailures.Add(1)
 		if !isHangUp(err) {
 			c.logRefusal(err)
 		}
@@ -62,7 +70,7 @@ func (c *conn) startTLS(cfg *tls.Config) error {
 	if err != nil {
 		return err
 	}
-	if super := c.s.cfg.X509SuperUser; super != "" && subject == super {
+	if super := c.front.cfg.X509SuperUser; super != "" && subject == super {
 		c.addIdentity(jute.ID{Scheme: tree.SchemeSuper, ID: subject})
 	}
 	if !c.addIdentity(jute.ID{Scheme: "x509", ID: subject}) {
@@ -79,12 +87,12 @@ func isHangUp(err error) bool {
 
 // noteRefusal counts and logs a refused login.
 func (c *conn) noteRefusal(why error) {
-	c.s.stats.auth.Add(1)
+	c.front.stats.AuthFailures.Add(1)
 	c.logRefusal(why)
 }
 
 func (c *conn) logRefusal(why error) {
-	c.log.Log(c.s.ctx, c.s.anonymousLevel(slog.LevelWarn), "login refused", "err", why)
+	c.log.Log(c.front.ctx, c.front.anonymousLevel(slog.LevelWarn), "login refused", "err", why)
 }
 
 // auth adds identities, or ends the connection.
@@ -113,13 +121,13 @@ func (q *requestReader) auth(h *jute.RequestHeader, body *jute.Reader) error {
 
 // authenticate returns the identities that a credential gives the client.
 func (c *conn) authenticate(scheme string, credential []byte) ([]jute.ID, error) {
-	cfg := &c.s.cfg
+	cfg := &c.front.cfg
 	switch scheme {
 	case "digest":
 		if cfg.DisableDigest {
 			return nil, fmt.Errorf("%w: digest is disabled", errAuthRefused)
 		}
-		id := digestID(cfg.DigestAlgorithm, credential)
+		id := servercfg.DigestID(cfg.DigestAlgorithm, credential)
 		ids := []jute.ID{{Scheme: scheme, ID: id}}
 		if cfg.SuperDigest != "" && subtle.ConstantTimeCompare([]byte(id), []byte(cfg.SuperDigest)) == 1 {
 			ids = append(ids, jute.ID{Scheme: tree.SchemeSuper})
@@ -133,7 +141,7 @@ func (c *conn) authenticate(scheme string, credential []byte) ([]jute.ID, error)
 		}
 		return nil, fmt.Errorf("%w: no verified certificate", errAuthRefused)
 	}
-	if scheme == schemeEnsemble && cfg.EnsembleNames != nil {
+	if scheme == servercfg.SchemeEnsemble && cfg.EnsembleNames != nil {
 		if len(credential) > 0 && len(cfg.EnsembleNames) > 0 && !slices.Contains(cfg.EnsembleNames, string(credential)) {
 			return nil, fmt.Errorf("%w: %.60q", errOtherEnsemble, credential)
 		}
@@ -144,7 +152,7 @@ func (c *conn) authenticate(scheme string, credential []byte) ([]jute.ID, error)
 	if !known || own.Authenticate == nil {
 		return nil, fmt.Errorf("%w: scheme %.40q is not known", errAuthRefused, scheme)
 	}
-	names, err := own.Authenticate(AuthPeer{Addr: c.net.RemoteAddr(), TLS: c.tls}, credential)
+	names, err := own.Authenticate(servercfg.AuthPeer{Addr: c.net.RemoteAddr(), TLS: c.tls}, credential)
 	if err != nil {
 		return nil, fmt.Errorf("%w: scheme %q: %w", errAuthRefused, scheme, err)
 	}
@@ -158,15 +166,15 @@ func (c *conn) authenticate(scheme string, credential []byte) ([]jute.ID, error)
 // refuseAuth sends an error response and ends the connection, for the reason why.
 func (c *conn) refuseAuth(h *jute.RequestHeader, why error) error {
 	c.noteRefusal(why)
-	c.pauseRefused()
+	c.delayRefusal()
 	c.replyAt(0, h.Xid, jute.CodeAuthFailed, nil)
 	c.finishOutput()
 	return why
 }
 
-// pauseRefused slows down password guessing. Clients on the memory network are in this process, and are not delayed.
-func (c *conn) pauseRefused() {
-	if remoteIP(c.net) != nil {
+// delayRefusal slows down password guessing. Clients on the memory network are in this process, and are not delayed.
+func (c *conn) delayRefusal() {
+	if !loopback.IsPrivate(c.net.RemoteAddr()) {
 		_ = retry.Sleep(c.ctx, authRefusedPause)
 	}
 }
@@ -214,37 +222,28 @@ func (a *saslAttempt) next(token []byte, users map[string]digestmd5.Key) (respon
 	return response, user, err
 }
 
-// saslKeys returns the keys that the server derives from its users' passwords and keeps in memory.
-func (c *Config) saslKeys() map[string]digestmd5.Key {
-	keys := make(map[string]digestmd5.Key, len(c.SASLUsers))
-	for user, password := range c.SASLUsers {
-		keys[user] = digestmd5.NewKey(user, digestmd5.Realm, password)
-	}
-	return keys
-}
-
 // saslKey returns the key of a user's present password.
-func (s *Server) saslKey(user string) (_ digestmd5.Key, known bool) {
-	if s.cfg.SASLPassword != nil && user != "" {
-		if password, ok := s.cfg.SASLPassword(user); ok {
+func (f *frontend) saslKey(user string) (_ digestmd5.Key, known bool) {
+	if f.cfg.SASLPassword != nil && user != "" {
+		if password, ok := f.cfg.SASLPassword(user); ok {
 			return digestmd5.NewKey(user, digestmd5.Realm, password), password != ""
 		}
 	}
-	key, known := s.saslUsers[user]
+	key, known := f.saslUsers[user]
 	return key, known
 }
 
-// closeWithdrawn is the goroutine that closes the connections whose password Config.SASLPassword has changed.
-func (s *Server) closeWithdrawn() {
-	for retry.Sleep(s.ctx, time.Second) == nil {
-		for _, c := range s.stats.connections() {
+// watchPasswords is the goroutine that closes the connections whose password Config.SASLPassword has changed.
+func (f *frontend) watchPasswords() {
+	for retry.Sleep(f.ctx, time.Second) == nil {
+		for _, c := range f.open.connections() {
 			login := c.login.Load()
 			if login == nil || c.ended() {
 				continue
 			}
-			if key, known := s.saslKey(login.user); !known || key != login.key {
-				c.log.Info("client disconnected", "user", login.user, "err", errWithdrawn)
-				c.close(errWithdrawn)
+			if key, known := f.saslKey(login.user); !known || key != login.key {
+				c.log.Info("client disconnected", "user", login.user, "err", errPasswordChanged)
+				c.close(errPasswordChanged)
 			}
 		}
 	}
@@ -257,10 +256,10 @@ func (q *requestReader) sasl(h *jute.RequestHeader, body *jute.Reader) error {
 	var token jute.SASLToken
 	token.Decode(body)
 	if body.Err() != nil {
-		return q.answer(h, jute.CodeMarshallingError)
+		return q.replyInOrder(h, jute.CodeMarshallingError)
 	}
 	c := q.c
-	if !c.s.cfg.hasSASL() {
+	if !c.front.cfg.HasSASL() {
 		c.replyAt(0, h.Xid, jute.CodeOK, &jute.SASLToken{})
 		return nil
 	}
@@ -271,7 +270,7 @@ func (q *requestReader) sasl(h *jute.RequestHeader, body *jute.Reader) error {
 
 	claimed := digestmd5.User(token.Token)
 	keys := map[string]digestmd5.Key{}
-	if key, known := c.s.saslKey(claimed); known {
+	if key, known := c.front.saslKey(claimed); known {
 		keys[claimed] = key
 	}
 	answer, user, err := q.attempt.next(token.Token, keys)
@@ -287,8 +286,8 @@ func (q *requestReader) sasl(h *jute.RequestHeader, body *jute.Reader) error {
 }
 
 func (c *conn) addSASLIdentity(user string) error {
-	ids := []jute.ID{{Scheme: SchemeSASL, ID: user}}
-	if slices.Contains(c.s.cfg.SASLSuperUsers, user) {
+	ids := []jute.ID{{Scheme: servercfg.SchemeSASL, ID: user}}
+	if slices.Contains(c.front.cfg.SASLSuperUsers, user) {
 		ids = append(ids, jute.ID{Scheme: tree.SchemeSuper})
 	}
 	for _, id := range ids {
@@ -305,11 +304,11 @@ func (q *requestReader) refuseSASL(h *jute.RequestHeader, why error) error {
 	c := q.c
 	why = fmt.Errorf("%w: SASL: %w", errAuthRefused, why)
 	c.noteRefusal(why)
-	c.pauseRefused()
+	c.delayRefusal()
 	code, goesOn := jute.CodeAuthFailed, false
-	if slices.Contains(c.s.cfg.RequireAuth, SchemeSASL) {
+	if slices.Contains(c.front.cfg.RequireAuth, servercfg.SchemeSASL) {
 		code = jute.CodeSessionClosedSASL
-	} else if goesOn = c.s.cfg.SASLFailedClients; goesOn {
+	} else if goesOn = c.front.cfg.SASLFailedClients; goesOn {
 		code = jute.CodeOK
 	}
 	c.replyAt(0, h.Xid, code, &jute.SASLToken{})
@@ -322,19 +321,14 @@ func (q *requestReader) refuseSASL(h *jute.RequestHeader, why error) error {
 
 var errAuthRequired = errors.New("zk: client has shown no credential of a scheme that RequireAuth names")
 
-// admit reports whether a client may send requests other than authentication. If not, it ends the connection, as Apache
-// ZooKeeper does.
-func (q *requestReader) admit(h *jute.RequestHeader) error {
-	if q.unauthenticated = !q.c.s.cfg.isEnough(q.c.identity()); !q.unauthenticated || h.Op == jute.OpAuth || h.Op == jute.OpSASL {
+// requireLogin returns nil if the client satisfies RequireAuth, or if the request is a login. Otherwise it ends the
+// connection, as Apache ZooKeeper does.
+func (q *requestReader) requireLogin(h *jute.RequestHeader) error {
+	if q.unauthenticated = !q.c.front.cfg.SatisfiesRequireAuth(q.c.identity()); !q.unauthenticated || h.Op == jute.OpAuth || h.Op == jute.OpSASL {
 		return nil
 	}
 	q.c.noteRefusal(errAuthRequired)
 	q.c.replyAt(0, h.Xid, jute.CodeSessionClosedSASL, nil)
 	q.c.finishOutput()
 	return errAuthRequired
-}
-
-// isEnough reports whether these identities satisfy RequireAuth.
-func (c *Config) isEnough(ids []jute.ID) bool {
-	return len(c.RequireAuth) == 0 || slices.ContainsFunc(ids, func(id jute.ID) bool { return slices.Contains(c.RequireAuth, id.Scheme) })
 }

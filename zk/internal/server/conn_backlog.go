@@ -17,8 +17,8 @@ type backlog struct {
 const (
 	// smallResponseBytes bounds a response without data or names.
 	smallResponseBytes = 128
-	// namesShare is the part of their greatest possible size at which children's names are counted. Most are far
-	// shorter, and the longest still fit into OutputBytesMax.
+	// namesShare divides the longest possible name to give the estimate for a child's name. Most names are far shorter
+	// than the estimate, and even the longest still fit into OutputBytesMax.
 	namesShare = 16
 )
 
@@ -43,7 +43,7 @@ func (b *backlog) remove(op *operation) {
 }
 
 // expect returns the size that a read's response may have after the queued writes.
-func (b *backlog) expect(s *Server, op jute.OpCode, body jute.Reader) int {
+func (b *backlog) expect(s *frontend, op jute.OpCode, body jute.Reader) int {
 	s.pub.RLock()
 	defer s.pub.RUnlock()
 	bytes := 0
@@ -69,7 +69,7 @@ func (b *backlog) expect(s *Server, op jute.OpCode, body jute.Reader) int {
 // serveQueued serves a read that has waited for a write. Other clients may have enlarged its znode far beyond the
 // estimate. A read that finds the output nearly at its limit fails, so that the client keeps its connection.
 func (c *conn) serveQueued(op *operation) {
-	limit := c.s.cfg.OutputBytesMax
+	limit := c.front.cfg.OutputBytesMax
 	canGrow := op.op == jute.OpGetData || op.op == jute.OpGetChildren || op.op == jute.OpGetChildren2
 	if canGrow && c.unsentBytes() > limit/4*3 {
 		c.reply(op.xid, jute.CodeBadArguments, &jute.TooLarge{Limit: "OutputBytesMax", Bytes: int64(limit)})

@@ -3,10 +3,8 @@ package server
 import (
 	"context"
 	"errors"
-	"log/slog"
 	"net"
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
@@ -15,34 +13,37 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
+// This file lets package zktest observe, delay and fail requests, through an intercept.Hook. Servers outside of tests
+// have no hook.
+
 var errInjected = errors.New("zk: a test has injected a fault")
 
 // describe returns a request without its operations.
 func (c *conn) describe(op jute.OpCode, session int64) *intercept.Request {
 	host, _, _ := net.SplitHostPort(c.stats.remote)
-	return &intercept.Request{Server: c.s.cfg.ID, Session: session, Host: host, Type: op}
+	return &intercept.Request{Server: c.front.cfg.ID, Session: session, Host: host, Type: op}
 }
 
 // interceptHello shows a handshake to the test's hook, if there is one. It returns false if the connection is to end.
-func (s *Server) interceptHello(c *conn, hello *jute.ConnectRequest) bool {
-	if s.hook == nil || !s.hook.Watching() {
+func (f *frontend) interceptHello(c *conn, hello *jute.ConnectRequest) bool {
+	if f.hook == nil || !f.hook.Watching() {
 		return true
 	}
 	r := c.describe(jute.OpCreateSession, hello.SessionID)
 	r.Ops = []jute.Op{{Type: r.Type}}
-	decide := s.hook.Intercept(r)
+	decide := f.hook.Intercept(r)
 	return decide == nil || !decide(c.ctx).Drop
 }
 
 // intercept shows a request to the test's hook, and reports whether that has dealt with it.
 func (q *requestReader) intercept(h *jute.RequestHeader, body *jute.Reader) (taken bool, err error) {
 	c := q.c
-	if !c.s.hook.Watching() {
+	if !c.front.hook.Watching() {
 		return false, nil
 	}
 	r := c.describe(h.Op, c.session)
 	r.Ops = operations(h.Op, slices.Clone(body.Rest()))
-	decide := c.s.hook.Intercept(r)
+	decide := c.front.hook.Intercept(r)
 	if decide == nil {
 		return false, nil
 	}
@@ -110,31 +111,15 @@ func failedMulti(ops int, v intercept.Verdict) *jute.MultiResponse {
 	return &jute.MultiResponse{Results: results}
 }
 
-// joinTest takes what a test has attached to the server's network.
-func (s *Server) joinTest(expire func(ctx context.Context, session int64) bool) {
-	s.pace, s.hook = memnet.Pace(s.cfg.Peers), memnet.Attached[intercept.Hook](s.cfg.Peers)
-	for _, at := range s.cfg.Clients {
-		if s.pace == nil { // a standalone server may have no network for peers
-			s.pace = memnet.Pace(at.Network)
+// attachTestHooks adopts the pace and the hook that a test has attached to the server's network, if any.
+func (f *frontend) attachTestHooks(expire func(ctx context.Context, session int64) bool) {
+	f.pace, f.hook = memnet.Pace(f.cfg.Peers), memnet.Attached[intercept.Hook](f.cfg.Peers)
+	for _, at := range f.cfg.Clients {
+		if f.pace == nil { // a standalone server may have no network for peers
+			f.pace = memnet.Pace(at.Network)
 		}
 	}
-	if s.hook != nil {
-		s.hook.Started(s.cfg.ID, expire)
+	if f.hook != nil {
+		f.hook.Started(f.cfg.ID, expire)
 	}
-}
-
-// untilKilled is the log of a server's store. The writes of a server that a test has killed fail, which is no news.
-type untilKilled struct {
-	slog.Handler
-	killed *atomic.Bool // may be nil
-}
-
-// Enabled implements slog.Handler.
-func (h untilKilled) Enabled(ctx context.Context, level slog.Level) bool {
-	return (h.killed == nil || !h.killed.Load()) && h.Handler.Enabled(ctx, level)
-}
-
-// WithAttrs implements slog.Handler.
-func (h untilKilled) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return untilKilled{h.Handler.WithAttrs(attrs), h.killed}
 }

@@ -7,40 +7,45 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
-// lease is what a connection knows of its session's renewals; see lease.go. Its times count from Server.started.
+// A lease tells a client until when its session cannot expire (R26). lease.go gets the leader's confirmation that a
+// session is renewed. This file converts the time of that renewal to the client's clock, and sends it.
+
+// lease is what a connection knows of its session's renewals; see lease.go. Its times count from env.started.
 type lease struct {
 	opened time.Duration // before the session was created or resumed; set before registration
 
 	// The loop owns these.
-	renewed time.Duration // a leader with a quorum has restarted the session's timer at this time or later
-	told    time.Duration // the renewal that the client was last sent
-	awaited bool          // the client was heard from, and no leader has confirmed that yet
-	since   time.Duration // when awaited was set
+	renewed     time.Duration // a leader with a quorum has restarted the session's timer at this time or later
+	sent        time.Duration // the renewal that the client was last sent
+	unconfirmed bool          // the client was heard from, and no leader has confirmed that yet
+	since       time.Duration // when awaited was set
 
 	clock  atomic.Pointer[clientClock] // nil: the client has not asked for leases
 	pinged atomic.Bool                 // the client waits for the response to a ping
 }
 
-// await notes that the session needs a renewal.
-func (l *lease) await(now time.Duration) {
-	if !l.awaited {
-		l.awaited, l.since = true, now
+// markUnconfirmed notes that the session needs a renewal.
+func (l *lease) markUnconfirmed(now time.Duration) {
+	if !l.unconfirmed {
+		l.unconfirmed, l.since = true, now
 	}
 }
 
-// overdue reports whether the client must look for another server, while a third of its timeout is left for that. A
-// renewal may always take a third, so a client that was silent for long is not disconnected at its next request.
+// overdue reports whether the client must be disconnected, while it has a third of its timeout left to find another
+// server. The leader always gets a third to confirm a touch, so a client that was long silent is not disconnected at
+// its next request.
 func (l *lease) overdue(now, timeout time.Duration) bool {
-	return l.awaited && now-l.since >= timeout/3 && now-max(l.opened, l.renewed) >= 2*timeout/3
+	return l.unconfirmed && now-l.since >= timeout/3 && now-max(l.opened, l.renewed) >= 2*timeout/3
 }
 
-// clientClock relates two clocks: when this server's showed server, the client's had passed client.
+// clientClock relates the client's clock to this server's. At the uptime server, the client's clock showed at least
+// client.
 type clientClock struct{ server, client time.Duration }
 
-// driftShare bounds how much the rates of two clocks differ: by one part in so many.
+// driftShare bounds the drift of two clocks: their rates differ by at most 1/driftShare.
 const driftShare = 64
 
-// at returns a time that the client's clock has passed when this server's shows t.
+// at returns the least time that the client's clock can show at the server's uptime t.
 func (k *clientClock) at(t time.Duration) time.Duration {
 	d := t - k.server
 	return k.client + d - d.Abs()/driftShare
@@ -49,7 +54,7 @@ func (k *clientClock) at(t time.Duration) time.Duration {
 // deferPing leaves the response to a ping to the next renewal. It reports whether the client has too much to read.
 func (c *conn) deferPing(body *jute.Reader) (full bool) {
 	if body.Len() == jute.LeaseBytes {
-		now, sent := time.Since(c.s.started), time.Duration(body.Int64())
+		now, sent := time.Since(c.front.started), time.Duration(body.Int64())
 		if sent > c.lease.clock.Load().at(now) { // a ping that has waited in a queue tells less than an earlier one
 			c.lease.clock.Store(&clientClock{server: now, client: sent})
 		}
@@ -65,13 +70,13 @@ func (c *conn) deferPing(body *jute.Reader) (full bool) {
 func (c *conn) extendLease(at time.Duration, few bool) {
 	l := &c.lease
 	l.renewed = max(l.renewed, at)
-	l.awaited = l.awaited && at < l.since
+	l.unconfirmed = l.unconfirmed && at < l.since
 	clock := l.clock.Load()
 	if clock == nil || c.finishing() {
 		return
 	}
-	if l.pinged.Swap(false) || at-max(l.opened, l.told) >= c.timeout/4 {
-		l.told = l.renewed
+	if l.pinged.Swap(false) || at-max(l.opened, l.sent) >= c.timeout/4 {
+		l.sent = l.renewed
 		c.reply(jute.XidPing, jute.CodeOK, &jute.LeaseTime{Nanos: int64(clock.at(l.renewed))})
 		c.flush(few)
 	}
@@ -84,9 +89,52 @@ func (c *conn) ping(body *jute.Reader) (full bool) {
 	} else {
 		full = c.deferPing(body)
 	}
-	c.s.pinged.Store(true)
+	c.front.pinged.Store(true)
 	if !full { // not if the client has hung up, or reads nothing
-		c.hear()
+		c.MarkAlive()
 	}
 	return full
+}
+
+// retouchUnconfirmed puts the sessions that wait for a confirmation into the next touch.
+func (f *frontend) retouchUnconfirmed() {
+	f.pub.RLock()
+	for _, c := range f.clients {
+		if c.lease.unconfirmed {
+			c.heard.Store(true)
+		}
+	}
+	f.pub.RUnlock()
+}
+
+// extendLeases records at the sessions' connections that the sessions were renewed at the given time or later.
+func (f *frontend) extendLeases(sessions []int64, at time.Duration) {
+	for _, id := range sessions {
+		f.pub.RLock()
+		c := f.bySession[id]
+		f.pub.RUnlock()
+		if c != nil {
+			c.extendLease(at, len(sessions) <= fewAtATime)
+		}
+	}
+}
+
+// touchLocals keeps the timers of local sessions, which this server alone renews.
+func (f *frontend) touchLocals() {
+	if f.locals.len() == 0 {
+		return
+	}
+	f.pub.RLock()
+	var heard []int64
+	for _, c := range f.clients {
+		if c.local.Load() && c.heard.Swap(false) {
+			heard = append(heard, c.session)
+		}
+	}
+	f.pub.RUnlock()
+	for _, id := range f.locals.touch(heard, f.now()) {
+		f.log.Info("local session expired", "session", sessionID(id))
+		f.endSession(id, errSessionClosed)
+	}
+	f.extendLeases(heard, time.Since(f.started))
 }

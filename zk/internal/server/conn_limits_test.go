@@ -14,6 +14,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
 // networkFrom is memory whose clients seem to come from an address.
@@ -37,17 +38,17 @@ func (l listenerFrom) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &connFrom{Conn: c, addr: l.addr}, nil
+	return &remoteConn{Conn: c, addr: l.addr}, nil
 }
 
 // heardAt starts a server of its own that takes its clients for machines at
 // addrs, each by the endpoint of that name.
-func heardAt(t *testing.T, cfg Config, addrs ...string) (*Server, *memnet.Network) {
+func heardAt(t *testing.T, cfg servercfg.Config, addrs ...string) (*Server, *memnet.Network) {
 	memory := memnet.New()
 	for _, addr := range addrs {
-		cfg.Clients = append(cfg.Clients, Endpoint{Network: networkFrom{memory, addr}, Address: addr + ":2181"})
+		cfg.Clients = append(cfg.Clients, servercfg.Endpoint{Network: networkFrom{memory, addr}, Address: addr + ":2181"})
 	}
-	cfg.Clients = append(cfg.Clients, Endpoint{Network: memory, Address: "memory:2181"})
+	cfg.Clients = append(cfg.Clients, servercfg.Endpoint{Network: memory, Address: "memory:2181"})
 	return alone(t, cfg, vfs.NewMem(), nothing), memory
 }
 
@@ -115,7 +116,7 @@ func (s *speaker) ask(xid int32, op jute.OpCode, q jute.Record) jute.Code {
 func TestSessionsHaveARate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const far, near = "10.0.0.9", "127.0.0.1"
-		s, m := heardAt(t, Config{SessionRateMax: 3}, far, near)
+		s, m := heardAt(t, servercfg.Config{SessionRateMax: 3}, far, near)
 		var first *jute.ConnectResponse
 		admitted := func(host string, tries int) (n int) {
 			for range tries {
@@ -145,7 +146,7 @@ func TestSessionsHaveARate(t *testing.T) {
 
 func TestSessionRateCanBeOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s, m := heardAt(t, Config{SessionRateMax: -1}, "10.0.0.9")
+		s, m := heardAt(t, servercfg.Config{SessionRateMax: -1}, "10.0.0.9")
 		for range 50 {
 			c := speak(t, m, "10.0.0.9")
 			require.NotNil(t, c.hello(0, make([]byte, 16)))
@@ -160,7 +161,7 @@ func TestSessionRateCanBeOff(t *testing.T) {
 func TestRefusedPasswordsTakeTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const far = "10.0.0.9"
-		s, m := heardAt(t, Config{SASLUsers: map[string]string{"bob": "secret"}}, far)
+		s, m := heardAt(t, servercfg.Config{SASLUsers: map[string]string{"bob": "secret"}}, far)
 		owner := speak(t, m, far)
 		session := owner.hello(0, make([]byte, 16)).SessionID
 		for _, try := range []struct {
@@ -204,7 +205,7 @@ func TestRefusedPasswordsTakeTime(t *testing.T) {
 // A pause ends with its connection and with the server.
 func TestPauseAfterRefusalEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s, m := heardAt(t, Config{}, "10.0.0.9")
+		s, m := heardAt(t, servercfg.Config{}, "10.0.0.9")
 		start := time.Now()
 		c := speak(t, m, "10.0.0.9")
 		c.send((&jute.ConnectRequest{Timeout: 30_000, SessionID: 1, Password: make([]byte, 16)}).Append(nil))
@@ -213,4 +214,13 @@ func TestPauseAfterRefusalEnds(t *testing.T) {
 		require.Zero(t, time.Since(start))
 		require.NoError(t, c.Close())
 	})
+}
+
+type remoteConn struct {
+	net.Conn
+	addr string
+}
+
+func (c *remoteConn) RemoteAddr() net.Addr {
+	return &net.TCPAddr{IP: net.ParseIP(c.addr), Port: 1}
 }

@@ -3,7 +3,14 @@ package server
 import (
 	"github.com/vivarium-go/vivarium/internal/base/nowait"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
+	"github.com/vivarium-go/vivarium/zk/internal/limits"
 )
+
+// The loop and the connection's reader both produce output, and the loop must never block on a client.
+//
+// So they only append to the connection's buffer, and call flush when they have no more to add. flush writes what the
+// socket takes at once, and wakes the writer goroutine for the rest. output.writing lets only one goroutine write at a
+// time, which keeps the order.
 
 // notify queues a watch event. Events are never dropped: a client that does not read them is cut off.
 func (c *conn) notify(frame []byte) {
@@ -13,8 +20,8 @@ func (c *conn) notify(frame []byte) {
 		return
 	}
 	c.output.buf = append(c.output.buf, frame...)
-	c.sentLocked(len(frame), true)
-	c.wroteLocked()
+	c.countSentLocked(len(frame), true)
+	c.enforceLimitsLocked()
 }
 
 func (c *conn) append(frame []byte) { c.appendReply(frame, false) }
@@ -28,26 +35,26 @@ func (c *conn) appendReply(frame []byte, last bool) {
 		return
 	}
 	c.output.buf = append(c.output.buf, frame...)
-	c.sentLocked(len(frame), false)
+	c.countSentLocked(len(frame), false)
 	c.output.finish = c.output.finish || last
-	c.wroteLocked()
+	c.enforceLimitsLocked()
 }
 
-// wroteLocked enforces the output limits after an append to buf. It sends nothing; flush does.
-func (c *conn) wroteLocked() {
-	if len(c.output.buf)-c.output.largest > c.s.cfg.OutputBytesMax {
-		c.cutOffLocked(errSlowClient)
+// enforceLimitsLocked enforces the output limits after an append to buf. It sends nothing; flush does.
+func (c *conn) enforceLimitsLocked() {
+	if len(c.output.buf)-c.output.largest > c.front.cfg.OutputBytesMax {
+		c.closeLocked(errSlowClient)
 	}
-	if cap(c.output.buf) > c.output.paid {
+	if cap(c.output.buf) > c.output.covered {
 		c.reserveLocked(c.output.buf, false)
 	}
 }
 
-// cutOffLocked is close for a caller that holds the output lock.
-func (c *conn) cutOffLocked(why error) {
+// closeLocked is close for a caller that holds the output lock.
+func (c *conn) closeLocked(why error) {
 	if !c.output.closed {
 		c.closeOutputLocked()
-		c.hangUp(why)
+		c.HangUp(why)
 	}
 }
 
@@ -66,12 +73,12 @@ func (c *conn) finishOutput() {
 	defer c.output.Unlock()
 	c.output.finish = true
 	if c.output.closed { // the client has hung up: no writer is there to end the connection
-		c.hangUp(errSessionClosed)
+		c.HangUp(errSessionClosed)
 	}
 	c.output.cond.Broadcast()
 }
 
-// cheap says that sending costs little, see nowait.New.
+// cheap reports whether writing to the connection needs no system call; see nowait.New.
 func (c *conn) cheap() bool {
 	c.output.Lock()
 	defer c.output.Unlock()
@@ -89,10 +96,10 @@ func (c *conn) flush(few bool) {
 	if len(o.buf) == 0 || o.writing {
 		return // nothing to write, or the current writer will do it
 	}
-	large := cap(o.buf) > outputShare
+	large := cap(o.buf) > outputFreeBytes
 	needsWriter := o.direct == nil || (!few && !o.cheap) || large
 	ending := o.finish || o.closed
-	if needsWriter || o.full || ending {
+	if needsWriter || o.partial || ending {
 		o.cond.Broadcast()
 		return
 	}
@@ -106,13 +113,13 @@ func (c *conn) flush(few bool) {
 	c.endWriteLocked(out, n)
 }
 
-// takeLocked removes all output, and returns it with the bytes that it holds of Server.budget. The caller is the
+// takeLocked removes all output, and returns it with the bytes that it holds of frontend.budget. The caller is the
 // only writer until it calls endWriteLocked.
 func (c *conn) takeLocked() (out []byte, taken int64) {
 	o := &c.output
-	out, taken = o.buf, int64(o.paid-outputShare)
-	o.buf, o.spare, o.paid = o.spare, nil, outputShare
-	o.writing, o.full, o.largest = true, false, 0
+	out, taken = o.buf, int64(o.covered-outputFreeBytes)
+	o.buf, o.spare, o.covered = o.spare, nil, outputFreeBytes
+	o.writing, o.partial, o.largest = true, false, 0
 	return out, taken
 }
 
@@ -121,8 +128,8 @@ func (c *conn) endWriteLocked(out []byte, n int) {
 	o := &c.output
 	o.writing = false
 	if n < len(out) && !o.closed {
-		o.buf, o.full = append(out[n:], o.buf...), true
-		c.wroteLocked()
+		o.buf, o.partial = append(out[n:], o.buf...), true
+		c.enforceLimitsLocked()
 	} else if cap(out) <= outputKeepBytesMax {
 		o.spare = out[:0]
 	}
@@ -136,13 +143,13 @@ func (c *conn) write() {
 	c.output.Lock()
 	c.output.direct, c.output.cheap = nowait.New(c.net)
 	c.output.Unlock()
-	var deadline writeDeadline
+	var deadline limits.WriteDeadline
 	for {
 		out, taken, ok := c.takeOutput()
 		if !ok {
 			return
 		}
-		err := deadline.extend(c.net, clientWriteTimeout)
+		err := deadline.Extend(c.net, clientWriteTimeout)
 		if err == nil && taken > 0 {
 			err = c.writeLarge(out, taken)
 		} else if err == nil {
@@ -169,7 +176,7 @@ func (c *conn) onClientHangUp(why error) {
 	defer c.output.Unlock()
 	c.closeOutputLocked()
 	if c.output.finish {
-		c.hangUp(why)
+		c.HangUp(why)
 	}
 }
 
@@ -189,7 +196,7 @@ func (c *conn) takeOutput() (out []byte, taken int64, ok bool) {
 		return nil, 0, false
 	}
 	if len(o.buf) == 0 {
-		c.cutOffLocked(errSessionClosed)
+		c.closeLocked(errSessionClosed)
 		return nil, 0, false
 	}
 	out, taken = c.takeLocked()
@@ -206,9 +213,9 @@ func (c *conn) finishing() bool {
 
 // reply appends a frame at the published zxid.
 func (c *conn) reply(xid int32, code jute.Code, body jute.Record) {
-	c.s.pub.RLock()
-	defer c.s.pub.RUnlock()
-	c.replyAt(c.s.tree.Load().Published(), xid, code, body)
+	c.front.pub.RLock()
+	defer c.front.pub.RUnlock()
+	c.replyAt(c.front.tree.Load().Published(), xid, code, body)
 }
 
 // replyAt appends a reply with the given zxid. The caller holds pub, unless the zxid does not describe data that was

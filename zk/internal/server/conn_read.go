@@ -5,25 +5,26 @@ import (
 	"strings"
 
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
+	"github.com/vivarium-go/vivarium/zk/internal/limits"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 	"github.com/vivarium-go/vivarium/zk/internal/watch"
 )
 
-const noZxid = -1 // of an event whose zxid nobody knows any more
+const noZxid = -1 // the zxid of a missed event, which the server no longer knows
 
-// reader is a read in progress: its connection, the tree, and the reply so far.
-// It holds Server.pub for reading and the connection's output.
-type reader struct {
+// readOp is a read in progress: its connection, the tree, and the reply so far. Its user holds frontend.pub for
+// reading, and the connection's output lock.
+type readOp struct {
 	c     *conn
 	tree  *tree.Tree
 	out   []byte
 	start int // of the reply in out
 
 	canWait bool  // see serveRead
-	lacks   int64 // the bytes of output budget that out still needs
+	missing int64 // the bytes that out still needs from the output budget
 }
 
-// isRead says whether an operation is one that body serves.
+// isRead reports whether the server can serve an operation from its own state, by readOp.body.
 func isRead(op jute.OpCode) bool {
 	switch op {
 	case jute.OpExists, jute.OpGetData, jute.OpGetACL, jute.OpGetChildren, jute.OpGetChildren2, jute.OpGetAllChildrenNumber,
@@ -34,9 +35,8 @@ func isRead(op jute.OpCode) bool {
 	return false
 }
 
-// body serves a read: it appends the reply's body, or returns the error that takes
-// its place.
-func (r *reader) body(op jute.OpCode, body *jute.Reader) jute.Code {
+// body executes a read, and appends the reply's body. If it returns an error code, the caller discards that body.
+func (r *readOp) body(op jute.OpCode, body *jute.Reader) jute.Code {
 	switch op {
 	case jute.OpExists:
 		return r.exists(body)
@@ -71,43 +71,43 @@ func (r *reader) body(op jute.OpCode, body *jute.Reader) jute.Code {
 // serveRead executes a read at the published zxid and queues the reply, while it excludes publishing (R4). full
 // reports that the client's next request must wait for the output to drain. If canWait is set and a large reply does
 // not fit the output budget, serveRead queues nothing and returns the missing bytes. The caller then retries after
-// waitForShare.
-func (c *conn) serveRead(xid int32, op jute.OpCode, body *jute.Reader, canWait bool) (full bool, lacks int64) {
-	c.s.pub.RLock()
-	defer c.s.pub.RUnlock()
+// waitForGrant.
+func (c *conn) serveRead(xid int32, op jute.OpCode, body *jute.Reader, canWait bool) (full bool, missing int64) {
+	c.front.pub.RLock()
+	defer c.front.pub.RUnlock()
 	c.output.Lock()
 	defer c.output.Unlock()
 	if c.output.closed {
 		return true, 0
 	}
-	r := reader{c: c, tree: c.s.tree.Load(), out: c.output.buf, canWait: canWait}
+	r := readOp{c: c, tree: c.front.tree.Load(), out: c.output.buf, canWait: canWait}
 	bytes := r.reply(xid, op, body)
 	if c.output.closed || !r.reserveOutput() {
-		return true, r.lacks
+		return true, r.missing
 	}
 	c.output.buf, c.output.largest = r.out, max(c.output.largest, bytes)
-	c.sentLocked(bytes, false)
-	c.wroteLocked()
+	c.countSentLocked(bytes, false)
+	c.enforceLimitsLocked()
 	return c.fullLocked(), 0
 }
 
 // reserveOutput reserves output budget for a large reply that can wait, and reports whether the reply may be sent. A
 // read arms its one-shot watch only after that, since a read without budget is repeated.
-func (r *reader) reserveOutput() bool {
+func (r *readOp) reserveOutput() bool {
 	if r.exceeded() != nil {
 		return false
 	}
-	if !r.canWait || cap(r.out) <= r.c.output.paid || len(r.out)-len(r.c.output.buf) <= outputSmall {
+	if !r.canWait || cap(r.out) <= r.c.output.covered || len(r.out)-len(r.c.output.buf) <= outputSmall {
 		return true
 	}
-	if r.lacks == 0 {
-		r.lacks = r.c.reserveLocked(r.out, true)
+	if r.missing == 0 {
+		r.missing = r.c.reserveLocked(r.out, true)
 	}
-	return r.lacks == 0
+	return r.missing == 0
 }
 
 // reply appends a reply frame and returns its length. For setWatches, the missed events precede the frame.
-func (r *reader) reply(xid int32, op jute.OpCode, body *jute.Reader) (bytes int) {
+func (r *readOp) reply(xid int32, op jute.OpCode, body *jute.Reader) (bytes int) {
 	if op == jute.OpSetWatches || op == jute.OpSetWatches2 {
 		r.renewWatches(op, body)
 	}
@@ -131,34 +131,34 @@ func (r *reader) reply(xid int32, op jute.OpCode, body *jute.Reader) (bytes int)
 	return len(r.out) - start
 }
 
-// exceeded returns the limit that the reply so far can never meet, or nil.
-func (r *reader) exceeded() *jute.TooLarge {
-	s, bytes := r.c.s, len(r.out)-r.start
+// exceeded returns the configured limit that the reply already exceeds by itself, or nil.
+func (r *readOp) exceeded() *jute.TooLarge {
+	s, bytes := r.c.front, len(r.out)-r.start
 	switch {
 	case bytes <= outputSmall:
 	case bytes > s.cfg.OutputBytesMax:
 		return &jute.TooLarge{Limit: "OutputBytesMax", Bytes: int64(s.cfg.OutputBytesMax)}
-	case int64(cap(r.out)-outputShare) > s.budget.max:
-		return &jute.TooLarge{Limit: "OutputBytesTotalMax", Bytes: s.budget.max}
+	case int64(cap(r.out)-outputFreeBytes) > s.budget.Max:
+		return &jute.TooLarge{Limit: "OutputBytesTotalMax", Bytes: s.budget.Max}
 	}
 	return nil
 }
 
 // logRefusal logs the first read of a connection whose result is too large.
-func (r *reader) logRefusal(op jute.OpCode, limit *jute.TooLarge) {
+func (r *readOp) logRefusal(op jute.OpCode, limit *jute.TooLarge) {
 	if c := r.c; !c.readRefused {
 		c.readRefused = true
 		c.log.Warn("read refused: its result is too large", "session", sessionID(c.session), "op", op, limit.Limit, limit.Bytes)
 	}
 }
 
-// allowed says whether the client has one of the permissions perm on n.
-func (r *reader) allowed(n tree.Node, perm int32) bool {
-	return r.c.s.cfg.SkipACL || r.tree.Allowed(n.ACL(), perm, r.c.identity())
+// allowed reports whether the client has one of the permissions perm on n.
+func (r *readOp) allowed(n tree.Node, perm int32) bool {
+	return r.c.front.cfg.SkipACL || r.tree.Allowed(n.ACL(), perm, r.c.identity())
 }
 
 // find looks up a znode and checks that the client has one of the permissions in perm.
-func (r *reader) find(path string, perm int32) (tree.Node, jute.Code) {
+func (r *readOp) find(path string, perm int32) (tree.Node, jute.Code) {
 	n, _ := r.tree.Lookup(path)
 	if !n.Exists() {
 		return n, jute.CodeNoNode
@@ -170,11 +170,11 @@ func (r *reader) find(path string, perm int32) (tree.Node, jute.Code) {
 }
 
 // arm arms a watch, unless the client's watches would then take more than WatchBytesMax.
-func (r *reader) arm(path string, kind watch.Kind) bool {
-	s, w := r.c.s, &r.c.watcher
+func (r *readOp) arm(path string, kind watch.Kind) bool {
+	s, w := r.c.front, &r.c.watcher
 	s.watchesMu.Lock()
 	defer s.watchesMu.Unlock()
-	if w.Bytes()+watch.Cost(path) > watchBytesMax(s.cfg.WatchBytesMax, s.watches.Stats().Bytes) && !s.watches.Contains(path, jute.WatcherAny, w) {
+	if w.Bytes()+watch.Cost(path) > limits.WatchBytesMax(s.cfg.WatchBytesMax, s.watches.Stats().Bytes) && !s.watches.Contains(path, jute.WatcherAny, w) {
 		return false
 	}
 	s.watches.Add(strings.Clone(path), kind, w)
@@ -183,25 +183,25 @@ func (r *reader) arm(path string, kind watch.Kind) bool {
 
 // watch arms a watch, or returns false if the request must be refused. Disconnecting would not help, because the
 // client would reconnect and ask again forever.
-func (r *reader) watch(path string, kind watch.Kind) bool {
+func (r *readOp) watch(path string, kind watch.Kind) bool {
 	c := r.c
 	armed := r.arm(path, kind)
 	if !armed && !c.watchRefused {
 		c.watchRefused = true
-		c.log.Warn("watches refused", "session", sessionID(c.session), "err", errWatchesMany, "limit", c.s.cfg.WatchBytesMax)
+		c.log.Warn("watches refused", "session", sessionID(c.session), "err", errWatchesMany, "limit", c.front.cfg.WatchBytesMax)
 	}
 	return armed
 }
 
-// rearm arms a watch that the client had on its last connection. Clients do not
-// look at the reply to that, so only the end of the connection can refuse it.
-func (r *reader) rearm(path string, kind watch.Kind) {
+// rearm arms a watch that the client had on its last connection. If the watch exceeds the limit, it closes the
+// connection, because clients ignore an error in the reply to setWatches.
+func (r *readOp) rearm(path string, kind watch.Kind) {
 	if !r.arm(path, kind) {
-		r.c.cutOffLocked(errWatchesMany)
+		r.c.closeLocked(errWatchesMany)
 	}
 }
 
-func (r *reader) exists(body *jute.Reader) jute.Code {
+func (r *readOp) exists(body *jute.Reader) jute.Code {
 	path, watching := body.String(), body.Bool()
 	if body.Err() != nil {
 		return jute.CodeMarshallingError
@@ -220,7 +220,7 @@ func (r *reader) exists(body *jute.Reader) jute.Code {
 	return code
 }
 
-func (r *reader) getData(body *jute.Reader) jute.Code {
+func (r *readOp) getData(body *jute.Reader) jute.Code {
 	path, watching := body.String(), body.Bool()
 	if body.Err() != nil {
 		return jute.CodeMarshallingError
@@ -238,15 +238,15 @@ func (r *reader) getData(body *jute.Reader) jute.Code {
 }
 
 // dataStat returns the Stat that goes with a znode's data.
-func (r *reader) dataStat(n tree.Node) jute.Stat {
+func (r *readOp) dataStat(n tree.Node) jute.Stat {
 	stat := n.Stat()
-	if r.c.kinds {
+	if r.c.showKinds {
 		stat.EphemeralOwner = n.StoredOwner()
 	}
 	return stat
 }
 
-func (r *reader) getACL(body *jute.Reader) jute.Code {
+func (r *readOp) getACL(body *jute.Reader) jute.Code {
 	path := body.String()
 	if body.Err() != nil {
 		return jute.CodeMarshallingError
@@ -264,12 +264,12 @@ func (r *reader) getACL(body *jute.Reader) jute.Code {
 	return jute.CodeOK
 }
 
-func (r *reader) getChildren(body *jute.Reader) jute.Code {
+func (r *readOp) getChildren(body *jute.Reader) jute.Code {
 	_, code := r.children(body)
 	return code
 }
 
-func (r *reader) getChildren2(body *jute.Reader) jute.Code {
+func (r *readOp) getChildren2(body *jute.Reader) jute.Code {
 	n, code := r.children(body)
 	if code == jute.CodeOK {
 		stat := n.Stat()
@@ -278,7 +278,7 @@ func (r *reader) getChildren2(body *jute.Reader) jute.Code {
 	return code
 }
 
-func (r *reader) children(body *jute.Reader) (tree.Node, jute.Code) {
+func (r *readOp) children(body *jute.Reader) (tree.Node, jute.Code) {
 	path, watching := body.String(), body.Bool()
 	if body.Err() != nil {
 		return tree.Node{}, jute.CodeMarshallingError
@@ -294,7 +294,7 @@ func (r *reader) children(body *jute.Reader) (tree.Node, jute.Code) {
 	return n, jute.CodeOK
 }
 
-func (r *reader) getAllChildrenNumber(body *jute.Reader) jute.Code {
+func (r *readOp) getAllChildrenNumber(body *jute.Reader) jute.Code {
 	path := body.String()
 	if body.Err() != nil {
 		return jute.CodeMarshallingError
@@ -310,7 +310,7 @@ func (r *reader) getAllChildrenNumber(body *jute.Reader) jute.Code {
 	return jute.CodeOK
 }
 
-func (r *reader) getEphemerals(body *jute.Reader) jute.Code {
+func (r *readOp) getEphemerals(body *jute.Reader) jute.Code {
 	prefix := body.String()
 	if body.Err() != nil {
 		return jute.CodeMarshallingError
@@ -320,7 +320,7 @@ func (r *reader) getEphemerals(body *jute.Reader) jute.Code {
 	return jute.CodeOK
 }
 
-func (r *reader) multiRead(body *jute.Reader) jute.Code {
+func (r *readOp) multiRead(body *jute.Reader) jute.Code {
 	q := jute.MultiRequest{Read: true}
 	q.Decode(body)
 	if body.Err() != nil {
@@ -336,7 +336,7 @@ func (r *reader) multiRead(body *jute.Reader) jute.Code {
 	return jute.CodeOK
 }
 
-func (r *reader) readOne(op *jute.Op) {
+func (r *readOp) readOne(op *jute.Op) {
 	n, code := r.find(op.Path, jute.PermRead)
 	kind := watch.Data
 	if op.Type == jute.OpGetChildren {
@@ -356,7 +356,7 @@ func (r *reader) readOne(op *jute.Op) {
 	}
 }
 
-func (r *reader) addWatch(body *jute.Reader) jute.Code {
+func (r *readOp) addWatch(body *jute.Reader) jute.Code {
 	path, mode := body.String(), body.Int32()
 	kind := watch.Persistent
 	switch {
@@ -374,24 +374,24 @@ func (r *reader) addWatch(body *jute.Reader) jute.Code {
 	return jute.CodeOK
 }
 
-func (r *reader) checkWatches(body *jute.Reader) jute.Code {
+func (r *readOp) checkWatches(body *jute.Reader) jute.Code {
 	return r.onWatches(body, func(t *watch.Table[*conn], path string, typ int32) bool {
 		return t.Contains(path, typ, &r.c.watcher)
 	})
 }
 
-func (r *reader) removeWatches(body *jute.Reader) jute.Code {
+func (r *readOp) removeWatches(body *jute.Reader) jute.Code {
 	return r.onWatches(body, func(t *watch.Table[*conn], path string, typ int32) bool {
 		return t.Remove(path, typ, &r.c.watcher)
 	})
 }
 
-func (r *reader) onWatches(body *jute.Reader, do func(*watch.Table[*conn], string, int32) bool) jute.Code {
+func (r *readOp) onWatches(body *jute.Reader, do func(*watch.Table[*conn], string, int32) bool) jute.Code {
 	path, typ := body.String(), body.Int32()
 	if body.Err() != nil || !watch.ValidWatcherType(typ) {
 		return jute.CodeMarshallingError
 	}
-	s := r.c.s
+	s := r.c.front
 	s.watchesMu.Lock()
 	defer s.watchesMu.Unlock()
 	if !do(s.watches, path, typ) {
@@ -400,9 +400,9 @@ func (r *reader) onWatches(body *jute.Reader, do func(*watch.Table[*conn], strin
 	return jute.CodeOK
 }
 
-// renewWatches arms a reconnected client's watches again, or tells it what they
-// have missed since the zxid that it saw last.
-func (r *reader) renewWatches(op jute.OpCode, body *jute.Reader) {
+// renewWatches handles setWatches. For each watch of a reconnected client, it either sends the event that the client
+// has missed, or arms the watch again.
+func (r *readOp) renewWatches(op jute.OpCode, body *jute.Reader) {
 	q := jute.SetWatchesRequest{Two: op == jute.OpSetWatches2}
 	q.Decode(body)
 	if body.Err() != nil {
@@ -424,7 +424,7 @@ func (r *reader) renewWatches(op jute.OpCode, body *jute.Reader) {
 	}
 }
 
-func (r *reader) renewWatch(kind watch.Kind, path string, seen int64) {
+func (r *readOp) renewWatch(kind watch.Kind, path string, seen int64) {
 	var mzxid, pzxid int64
 	n, _ := r.tree.Lookup(path)
 	if n.Exists() {
@@ -441,7 +441,7 @@ func (r *reader) renewWatch(kind watch.Kind, path string, seen int64) {
 	r.rearm(path, kind)
 }
 
-func (r *reader) whoAmI() jute.Code {
+func (r *readOp) whoAmI() jute.Code {
 	var who jute.WhoAmIResponse
 	for _, id := range r.c.identity() {
 		if id.Scheme == "digest" {

@@ -12,15 +12,26 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/nowait"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
+	"github.com/vivarium-go/vivarium/zk/internal/limits"
+	"github.com/vivarium-go/vivarium/zk/internal/peer"
+	"github.com/vivarium-go/vivarium/zk/internal/slab"
+	"github.com/vivarium-go/vivarium/zk/internal/stats"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
+
+// A client may send many requests without waiting. They must take effect in that order, and their replies must keep it
+// (R4).
+//
+// The connection's reader decodes each request (serve, dispatch). A write joins the connection's queue and goes to the
+// loop (write). A read is served at once if that queue is empty. Otherwise it joins the queue, and the loop serves it
+// right after the write before it (read). For a sync or a slow read, the reader waits until the queue is empty.
 
 const (
 	clientReadMin     = 2 << 10 // initial buffer: there may be thousands of idle connections
 	clientReadBytes   = 16 << 10
 	largeRequestBytes = 64 << 10
-	clientKeepBytes   = 64 << 10 // of a buffer that an idle connection keeps
+	clientKeepBytes   = 64 << 10 // the largest buffer that an idle connection keeps
 	txnMoreBytes      = 64       // by which a transaction usually exceeds its request
 	aclKeepMax        = 64       // ACL entries kept for reuse by the next request
 )
@@ -34,23 +45,23 @@ type requestReader struct {
 	from    int
 	kept    []byte // the buffer that buf has outgrown, while buf is larger than clientKeepBytes
 	filled  bool   // the last read filled the buffer
-	grown   bool   // it holds a slot of Server.arriving
+	grown   bool   // it holds a slot of frontend.arriving
 	txn     tree.Txn
 	pending []event // writes that the loop has not been told of
-	writes  slab[clientWrite]
-	txns    byteSlab
+	writes  slab.Values[clientWrite]
+	txns    slab.Bytes
 	tally   tally
-	taken   int  // requests taken since the last read
+	handled int  // requests handled since the last read from the socket
 	synced  bool // the leader has confirmed a sync sent after the last read
 
-	unauthenticated bool // not authenticated; see admit
+	unauthenticated bool // the client may not satisfy RequireAuth yet; see requireLogin
 	attempt         saslAttempt
 }
 
-// serve reads and handles requests until the connection ends, as many at a time as a read brings.
+// serve handles requests until the connection ends. Those that arrive in one read from the socket form a batch.
 func (q *requestReader) serve() error {
-	defer q.tell()
-	defer q.shrunk()
+	defer q.publishTally()
+	defer q.releaseGrowth()
 	for {
 		for {
 			frame, err := q.next()
@@ -60,15 +71,15 @@ func (q *requestReader) serve() error {
 			if frame == nil {
 				break
 			}
-			q.c.hear()
-			q.taken++
+			q.c.MarkAlive()
+			q.handled++
 			if err := q.handle(frame); err != nil {
 				return err
 			}
 		}
-		q.tell()
+		q.publishTally()
 		q.flush()
-		q.taken, q.synced = 0, false
+		q.handled, q.synced = 0, false
 		q.c.waitForDrain()
 		if err := q.fill(); err != nil {
 			if nowait.HungUp(err) {
@@ -79,16 +90,16 @@ func (q *requestReader) serve() error {
 	}
 }
 
-// next takes a whole frame from the buffer; nil if there is none yet. It is valid until fill.
+// next returns the next frame in the buffer, or nil if that is incomplete. The frame is valid until the next fill.
 func (q *requestReader) next() ([]byte, error) {
 	have := q.buf[q.from:]
 	if len(have) < 4 {
 		return nil, nil
 	}
 	n := int(int32(binary.BigEndian.Uint32(have)))
-	if n <= 0 || n > q.c.s.cfg.FrameBytesMax {
-		q.c.s.stats.tooLong.Add(1)
-		return nil, fmt.Errorf("%w: %d, and FrameBytesMax (jute.maxbuffer) is %d", errClientFrame, n, q.c.s.cfg.FrameBytesMax)
+	if n <= 0 || n > q.c.front.cfg.FrameBytesMax {
+		q.c.front.stats.FramesTooLong.Add(1)
+		return nil, fmt.Errorf("%w: %d, and FrameBytesMax (jute.maxbuffer) is %d", errClientFrame, n, q.c.front.cfg.FrameBytesMax)
 	}
 	if len(have) < 4+n {
 		return nil, nil
@@ -103,15 +114,15 @@ func (q *requestReader) fill() error {
 		rest := q.buf[q.from:]
 		if cap(q.buf) > clientKeepBytes && len(rest) < clientReadBytes {
 			q.buf, q.kept, q.txn = slices.Grow(q.kept, clientReadBytes), nil, tree.Txn{} // do not keep the memory of a large frame
-			q.shrunk()
+			q.releaseGrowth()
 		}
 		q.buf = append(q.buf[:0], rest...)
 		q.from = 0
 	}
 
 	if len(q.buf) == cap(q.buf) || (q.filled && cap(q.buf) < clientReadBytes) {
-		if !q.grown && len(q.buf) > helloFrameBytesMax+4 { // so that requests which never end cannot fill the heap
-			if q.grown = q.acquireOf(q.c.s.arriving); !q.grown {
+		if !q.grown && len(q.buf) > helloFrameBytesMax+4 { // so that incomplete requests cannot fill the heap
+			if q.grown = q.acquireSlot(q.c.front.arriving); !q.grown {
 				return io.EOF
 			}
 		}
@@ -136,50 +147,50 @@ func (q *requestReader) fill() error {
 	n, err := q.c.net.Read(q.buf[len(q.buf):cap(q.buf)])
 	q.buf = q.buf[:len(q.buf)+n]
 	q.filled = len(q.buf) == cap(q.buf)
-	q.tally.at = time.Since(q.c.s.started)
+	q.tally.at = time.Since(q.c.front.started)
 	if n > 0 {
 		return nil
 	}
 	return err
 }
 
-// shrunk releases the slot that the reader acquired to grow its buffer.
-func (q *requestReader) shrunk() {
+// releaseGrowth releases the slot that the reader acquired to grow its buffer.
+func (q *requestReader) releaseGrowth() {
 	if q.grown {
 		q.grown = false
-		q.c.s.arriving.release()
+		q.c.front.arriving.Release()
 	}
 }
 
 // flush passes the decoded writes to the loop, and sends the pending replies.
 func (q *requestReader) flush() {
 	if len(q.pending) > 0 {
-		q.c.s.inbox.push(q.pending...)
+		q.c.front.inbox.push(q.pending...)
 		clear(q.pending)
 		q.pending = q.pending[:0]
 	}
-	q.c.flush(q.taken <= fewAtATime)
+	q.c.flush(q.handled <= fewAtATime)
 }
 
-// acquire takes a slot for op in Server.outstanding, and in Server.large if op is large. It waits for free slots.
+// acquire takes a slot for op in frontend.outstanding, and in frontend.large if op is large. It waits for free slots.
 func (q *requestReader) acquire(op *operation, bytes int) bool {
-	if !q.acquireOf(q.c.s.outstanding) {
+	if !q.acquireSlot(q.c.front.outstanding) {
 		return false
 	}
-	if op.large = bytes > largeRequestBytes; !op.large || q.acquireOf(q.c.s.large) {
+	if op.large = bytes > largeRequestBytes; !op.large || q.acquireSlot(q.c.front.large) {
 		return true
 	}
-	q.c.s.outstanding.release()
+	q.c.front.outstanding.Release()
 	return false
 }
 
-func (q *requestReader) acquireOf(l *limiter) bool {
-	if l.tryAcquire() {
+func (q *requestReader) acquireSlot(l *limits.Semaphore) bool {
+	if l.TryAcquire() {
 		return true
 	}
 	q.flush()
-	defer q.c.standIn()()
-	return l.acquire(q.c.ctx)
+	defer q.c.simulatePings()()
+	return l.Acquire(q.c.ctx)
 }
 
 // handle takes one request. An error ends the connection.
@@ -193,15 +204,15 @@ func (q *requestReader) handle(frame []byte) error {
 	q.tally.note(&h, frame)
 	wantsLeases := q.c.asksForLeases(&h, body)
 	if q.unauthenticated && !wantsLeases { // our client asks at once, and may log in later
-		if err := q.admit(&h); err != nil {
+		if err := q.requireLogin(&h); err != nil {
 			return err
 		}
 	}
-	q.c.s.pace.Heard(q.c.session, q.c.timeout)
+	q.c.front.pace.Heard(q.c.session, q.c.timeout)
 	if wantsLeases {
 		return q.startLeases(&h)
 	}
-	if q.c.s.hook != nil {
+	if q.c.front.hook != nil {
 		if taken, err := q.intercept(&h, &body); taken {
 			return err
 		}
@@ -229,7 +240,7 @@ func (q *requestReader) dispatch(h jute.RequestHeader, body jute.Reader) error {
 	case jute.OpSASL:
 		return q.sasl(&h, &body)
 	case jute.OpCreateSession:
-		return q.answer(&h, jute.CodeMarshallingError) // a server's own operation
+		return q.replyInOrder(&h, jute.CodeMarshallingError) // a server's own operation
 	case jute.OpReconfig:
 		return q.reconfig(&h, &body)
 	}
@@ -239,8 +250,8 @@ func (q *requestReader) dispatch(h jute.RequestHeader, body jute.Reader) error {
 	return q.write(&h, &body)
 }
 
-// answer sends a reply without a body, in request order.
-func (q *requestReader) answer(h *jute.RequestHeader, code jute.Code) error {
+// replyInOrder sends a reply without a body, in request order.
+func (q *requestReader) replyInOrder(h *jute.RequestHeader, code jute.Code) error {
 	q.flush()
 	if !q.c.waitIdle() {
 		return io.EOF
@@ -260,18 +271,18 @@ func (q *requestReader) read(h *jute.RequestHeader, body *jute.Reader) error {
 		}
 	}
 	again := *body
-	full, lacks, err := q.serveInTurn(slow, h, body)
-	for lacks > 0 {
+	full, missing, err := q.serveInTurn(slow, h, body)
+	for missing > 0 {
 		q.flush()
-		if !q.c.waitForShare(lacks) {
+		if !q.c.waitForGrant(missing) {
 			if q.c.ended() {
 				return io.EOF
 			}
 			return nil // the client has hung up; its later requests are still executed
 		}
 		*body = again
-		full, lacks, err = q.serveInTurn(slow, h, body)
-		q.c.giveGranted()
+		full, missing, err = q.serveInTurn(slow, h, body)
+		q.c.releaseGranted()
 	}
 	if full {
 		q.flush()
@@ -281,27 +292,27 @@ func (q *requestReader) read(h *jute.RequestHeader, body *jute.Reader) error {
 }
 
 // serveInTurn serves slow reads one at a time, because nothing is published while one runs.
-func (q *requestReader) serveInTurn(slow bool, h *jute.RequestHeader, body *jute.Reader) (full bool, lacks int64, err error) {
+func (q *requestReader) serveInTurn(slow bool, h *jute.RequestHeader, body *jute.Reader) (full bool, missing int64, err error) {
 	if slow {
-		if !q.acquireOf(q.c.s.slowReads) {
+		if !q.acquireSlot(q.c.front.slowReads) {
 			return false, 0, io.EOF
 		}
-		defer q.c.s.slowReads.release()
+		defer q.c.front.slowReads.Release()
 	}
 	return q.serveOrQueue(h, body)
 }
 
-func (q *requestReader) serveOrQueue(h *jute.RequestHeader, body *jute.Reader) (full bool, lacks int64, err error) {
+func (q *requestReader) serveOrQueue(h *jute.RequestHeader, body *jute.Reader) (full bool, missing int64, err error) {
 	c := q.c
 	c.queue.Lock()
 	if c.queue.head == nil {
 		defer c.queue.Unlock()
 		return q.serveLocked(h, body)
 	}
-	bytes := c.queue.backlog.expect(c.s, h.Op, *body)
-	tooMuch := c.queue.backlog.readBytes+bytes > c.s.pauseBytes()
+	bytes := c.queue.backlog.expect(c.front, h.Op, *body)
+	tooMuch := c.queue.backlog.readBytes+bytes > c.front.pauseBytes()
 	c.queue.Unlock()
-	if tooMuch || c.s.budget.tight.Load() { // the loop could not wait for the client, or for output budget
+	if tooMuch || c.front.budget.Tight.Load() { // the loop could not wait for the client, or for output budget
 		q.flush()
 		if !c.waitIdle() {
 			return false, 0, io.EOF
@@ -318,7 +329,7 @@ func (q *requestReader) serveOrQueue(h *jute.RequestHeader, body *jute.Reader) (
 	c.queue.Lock()
 	defer c.queue.Unlock()
 	if c.queue.head == nil { // answered meanwhile
-		c.s.releaseSlots(op)
+		c.front.releaseSlots(op)
 		return q.serveLocked(h, body)
 	}
 	if !c.enqueueLocked(op) {
@@ -328,12 +339,12 @@ func (q *requestReader) serveOrQueue(h *jute.RequestHeader, body *jute.Reader) (
 }
 
 // serveLocked serves a read that has no earlier request pending. The caller holds the queue's lock.
-func (q *requestReader) serveLocked(h *jute.RequestHeader, body *jute.Reader) (full bool, lacks int64, err error) {
-	full, lacks = q.c.serveRead(h.Xid, h.Op, body, true)
-	if lacks == 0 {
+func (q *requestReader) serveLocked(h *jute.RequestHeader, body *jute.Reader) (full bool, missing int64, err error) {
+	full, missing = q.c.serveRead(h.Xid, h.Op, body, true)
+	if missing == 0 {
 		q.tally.served++
 	}
-	return full, lacks, nil
+	return full, missing, nil
 }
 
 // write decodes a write whole (R6) and queues it for the loop.
@@ -347,22 +358,22 @@ func (q *requestReader) write(h *jute.RequestHeader, body *jute.Reader) error {
 		q.txn.Kind, q.txn.Ops = tree.KindMulti, m.Ops
 	case jute.OpCloseSession:
 		if c.local.Load() {
-			c.s.locals.remove(c.session)
-			return q.closeHere(h)
+			c.front.locals.remove(c.session)
+			return q.closeLocalSession(h)
 		}
 		q.txn.Kind = tree.KindCloseSession
 	case jute.OpCreate, jute.OpCreate2, jute.OpCreateContainer, jute.OpCreateTTL, jute.OpDelete, jute.OpSetData, jute.OpSetACL:
 		q.txn.Op.DecodeBody(body, h.Op)
-	case jute.OpDeleteContainer: // the leader's own operation; Apache's finds no path in it either
+	case jute.OpDeleteContainer: // the leader's own operation; Apache ZooKeeper also rejects it from a client
 		q.txn.Kind, q.txn.Code = tree.KindError, jute.CodeBadArguments
 	default:
 		return q.unknown(h)
 	}
 	if body.Err() != nil {
-		return q.answer(h, jute.CodeMarshallingError)
+		return q.replyInOrder(h, jute.CodeMarshallingError)
 	}
 
-	if c.s.cfg.MayWrite != nil && !c.s.cfg.mayWrite(&q.txn) {
+	if c.front.cfg.MayWrite != nil && !c.front.cfg.AllowsWrite(&q.txn) {
 		q.txn.Kind, q.txn.Code = tree.KindError, jute.CodeNoAuth
 	}
 	if c.local.Load() && !q.localWrite() {
@@ -370,7 +381,7 @@ func (q *requestReader) write(h *jute.RequestHeader, body *jute.Reader) error {
 	}
 
 	more := (len(q.buf) - q.from) / (4 + size) // writes of this size that may be buffered
-	w := q.writes.take(more)
+	w := q.writes.Take(more)
 	w.op = operation{xid: h.Xid, op: h.Op, at: q.tally.at, bytes: size}
 	if !q.acquire(&w.op, size) {
 		return io.EOF
@@ -379,12 +390,12 @@ func (q *requestReader) write(h *jute.RequestHeader, body *jute.Reader) error {
 		return io.EOF
 	}
 
-	txn := tree.AppendTxn(q.txns.take(size+txnMoreBytes, more), &q.txn)
+	txn := tree.AppendTxn(q.txns.Take(size+txnMoreBytes, more), &q.txn)
 	q.txn.Ops = nil
 	if cap(q.txn.Op.ACL) > aclKeepMax {
 		q.txn.Op.ACL = nil
 	}
-	w.submission = submission{kind: workWrite, session: c.session, txn: txn, conn: c, op: &w.op}
+	w.submission = submission{kind: peer.WorkWrite, session: c.session, txn: txn, conn: c, op: &w.op}
 	q.pending = append(q.pending, event{kind: eventSubmission, submission: &w.submission})
 	return nil
 }
@@ -414,15 +425,15 @@ var errUnknownOp = errors.New("zk: client sent an unknown operation")
 func (q *requestReader) sync(h *jute.RequestHeader, body *jute.Reader) error {
 	path := strings.Clone(body.String())
 	if body.Err() != nil {
-		return q.answer(h, jute.CodeMarshallingError)
+		return q.replyInOrder(h, jute.CodeMarshallingError)
 	}
 	q.flush()
 	if !q.c.waitIdle() {
 		return io.EOF
 	}
 	if !q.synced {
-		stop := q.c.standIn()
-		o, ok := q.c.s.ask(q.c.ctx, &submission{kind: workSync, session: q.c.session})
+		stop := q.c.simulatePings()
+		o, ok := q.c.front.submitAndWait(q.c.ctx, &submission{kind: peer.WorkSync, session: q.c.session})
 		stop()
 		if !ok || o.code != jute.CodeOK {
 			return fmt.Errorf("%w: sync: %w", errRejected, o.code)
@@ -453,8 +464,8 @@ func appendWriteReply(dst []byte, op *operation, z zab.Zxid, res *tree.Result) [
 	return jute.EndFrame(dst, start)
 }
 
-// ask submits a request that only the leader can decide, and waits for the outcome.
-func (s *Server) ask(ctx context.Context, r *submission) (outcome, bool) {
+// submitAndWait submits a request that only the leader can decide, and waits for the outcome.
+func (f *frontend) submitAndWait(ctx context.Context, r *submission) (outcome, bool) {
 	answered := make(chan outcome, 1)
 	r.done = func(o outcome) {
 		select {
@@ -462,11 +473,11 @@ func (s *Server) ask(ctx context.Context, r *submission) (outcome, bool) {
 		default: // answered already
 		}
 	}
-	s.inbox.push(event{kind: eventSubmission, submission: r})
+	f.inbox.push(event{kind: eventSubmission, submission: r})
 	select {
 	case o := <-answered:
 		return o, true
-	case <-s.aside.channel():
+	case <-f.steppedAside.channel():
 		return outcome{}, false
 	case <-ctx.Done():
 		return outcome{}, false
@@ -482,11 +493,11 @@ func (q *requestReader) reconfig(h *jute.RequestHeader, body *jute.Reader) error
 	req.Decode(&r)
 	switch {
 	case r.Err() != nil:
-		return q.answer(h, jute.CodeMarshallingError)
-	case !c.s.cfg.ReconfigEnabled:
-		return q.answer(h, jute.CodeReconfigDisabled)
-	case c.s.standalone():
-		return q.answer(h, jute.CodeUnimplemented)
+		return q.replyInOrder(h, jute.CodeMarshallingError)
+	case !c.front.cfg.ReconfigEnabled:
+		return q.replyInOrder(h, jute.CodeReconfigDisabled)
+	case c.front.cfg.IsStandalone():
+		return q.replyInOrder(h, jute.CodeUnimplemented)
 	}
 	op := &operation{xid: h.Xid, op: h.Op, at: q.tally.at}
 	if !q.acquire(op, len(raw)) {
@@ -497,21 +508,21 @@ func (q *requestReader) reconfig(h *jute.RequestHeader, body *jute.Reader) error
 	}
 	txn := tree.Txn{Kind: tree.KindSetProperty, Session: c.session, Auth: c.identity(), Name: "reconfig", Value: raw}
 	q.pending = append(q.pending, event{kind: eventSubmission, submission: &submission{
-		kind: workReconfig, session: c.session, txn: tree.AppendTxn(nil, &txn), conn: c, op: op,
+		kind: peer.WorkReconfig, session: c.session, txn: tree.AppendTxn(nil, &txn), conn: c, op: op,
 	}})
 	return nil
 }
 
 // tally is what a reader has counted since it last published its counts.
 type tally struct {
-	at              time.Duration // when the bytes came, since Server.started
+	at              time.Duration // when the bytes came, since env.started
 	frames, bytes   int64
 	served          int64 // reads that waited for nothing
 	lastXid, lastOp int32
 }
 
-// tell publishes the tally, once for all requests of a batch.
-func (q *requestReader) tell() {
+// publishTally publishes the tally, once for all requests of a batch.
+func (q *requestReader) publishTally() {
 	t := &q.tally
 	if t.frames == 0 {
 		return
@@ -523,9 +534,9 @@ func (q *requestReader) tell() {
 	c.stats.lastOp.Store(t.lastOp)
 	c.stats.at.Store(int64(t.at))
 	if t.served > 0 {
-		took := (time.Since(c.s.started) - t.at).Microseconds()
+		took := (time.Since(c.front.started) - t.at).Microseconds()
 		c.stats.reads.observe(took, t.served)
-		c.s.stats.reads[c.id%readShards].observeN(took, t.served)
+		c.front.stats.Reads[c.id%stats.ReadShards].ObserveN(took, t.served)
 	}
 	t.frames, t.bytes, t.served = 0, 0, 0
 }

@@ -10,14 +10,17 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/loopback"
+	"github.com/vivarium-go/vivarium/zk/internal/identity"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
+	"github.com/vivarium-go/vivarium/zk/internal/limits"
+	"github.com/vivarium-go/vivarium/zk/internal/peer"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 )
 
 // A session outlives its connections, and may move between servers. Its client must never see an older state after a
 // move, and a write from its old connection must never follow one from the new.
 //
-// openSession waits until the server serves, and has applied the client's last zxid (catchUp). It then commits an
+// openSession waits until the server serves, and has applied the client's last zxid (waitForZxid). It then commits an
 // entry that creates or attaches the session (negotiate), registers the connection, and responds. Local and
 // read-only sessions have no such entry.
 
@@ -31,35 +34,35 @@ var (
 )
 
 // openSession makes a new session, or moves one here, and answers the client.
-func (s *Server) openSession(ctx context.Context, c *conn, hello *jute.ConnectRequest) error {
-	if !s.interceptHello(c, hello) {
+func (f *frontend) openSession(ctx context.Context, c *conn, hello *jute.ConnectRequest) error {
+	if !f.interceptHello(c, hello) {
 		return errInjected
 	}
-	readOnly, err := s.waitServing(ctx, hello.ReadOnly)
+	readOnly, err := f.waitServing(ctx, hello.ReadOnly)
 	if err != nil {
 		return err
 	}
-	foreign, err := s.catchUp(ctx, c, hello.LastZxidSeen, readOnly)
+	foreign, err := f.waitForZxid(ctx, c, hello.LastZxidSeen, readOnly)
 	if err != nil {
 		return err
 	}
 
-	s.stats.hellos.Add(1)
-	c.kinds = hello.ShowKinds
+	f.stats.ConnectRequests.Add(1)
+	c.showKinds = hello.ShowKinds
 	if readOnly {
-		return s.openReadOnly(c, hello)
+		return f.openReadOnly(c, hello)
 	}
 
 	answer := jute.ConnectResponse{Password: make([]byte, passwordBytes), HasReadOnly: hello.HasReadOnly}
 	var timeout int32
-	c.lease.opened = time.Since(s.started)
+	c.lease.opened = time.Since(f.started)
 	if err = foreign; err == nil {
-		timeout, err = s.negotiate(ctx, c, hello)
+		timeout, err = f.negotiate(ctx, c, hello)
 	}
 	if err == nil {
-		answer.Timeout, answer.SessionID, answer.Password = timeout, c.session, s.password(c.session)
+		answer.Timeout, answer.SessionID, answer.Password = timeout, c.session, f.password(c.session)
 		c.timeout = time.Duration(timeout) * time.Millisecond
-		if !s.register(c) {
+		if !f.register(c) {
 			return errSessionClosed
 		}
 	}
@@ -70,17 +73,17 @@ func (s *Server) openSession(ctx context.Context, c *conn, hello *jute.ConnectRe
 	c.append(jute.EndFrame(answer.Append(jute.BeginFrame(nil)), 0))
 	if err != nil {
 		c.finishOutput()
-		s.goroutines.Go(c.write)
+		f.goroutines.Go(c.write)
 	}
 	return err
 }
 
-// catchUp waits until this server has applied the last zxid that the client has seen. foreign means that no server
-// has that zxid: the client comes from a former ensemble, and its session has ended. err means that another server
-// may have it.
-func (s *Server) catchUp(ctx context.Context, c *conn, seen int64, readOnly bool) (foreign, err error) {
+// waitForZxid waits until this server has applied the last zxid that the client has seen. It returns foreign if no
+// server has that zxid, so the client's session belongs to a former ensemble. It returns err if another server may have
+// it.
+func (f *frontend) waitForZxid(ctx context.Context, c *conn, seen int64, readOnly bool) (foreign, err error) {
 	behind := func() error {
-		if here := s.tree.Load().Published(); seen > here {
+		if here := f.tree.Load().Published(); seen > here {
 			return fmt.Errorf("%w: client has seen zxid %#x, this server %#x", errRefused, seen, here)
 		}
 		return nil
@@ -89,111 +92,106 @@ func (s *Server) catchUp(ctx context.Context, c *conn, seen int64, readOnly bool
 		return nil, err
 	}
 	// After a sync, this server has every zxid that a client can have seen.
-	if o, ok := s.ask(ctx, &submission{kind: workSync, conn: c}); !ok || o.code != jute.CodeOK {
+	if o, ok := f.submitAndWait(ctx, &submission{kind: peer.WorkSync, conn: c}); !ok || o.code != jute.CodeOK {
 		return nil, behind()
 	}
 	return behind(), nil
 }
 
-// negotiate returns the session's timeout in ms, or errRefused.
-func (s *Server) negotiate(ctx context.Context, c *conn, hello *jute.ConnectRequest) (timeout int32, err error) {
-	timeout = int32(s.clampTimeout(hello.Timeout).Milliseconds())
-	txn := tree.Txn{Kind: tree.KindAttachSession, Session: hello.SessionID, Timeout: timeout, Owner: uint8(s.cfg.ID)}
+// negotiate creates or resumes the session that the client asks for, and returns its timeout in ms. An error that wraps
+// errRefused means that the client is to be told that its session has expired.
+func (f *frontend) negotiate(ctx context.Context, c *conn, hello *jute.ConnectRequest) (timeout int32, err error) {
+	timeout = int32(f.cfg.ClampTimeout(hello.Timeout).Milliseconds())
+	txn := tree.Txn{Kind: tree.KindAttachSession, Session: hello.SessionID, Timeout: timeout, Owner: uint8(f.cfg.ID)}
 	switch {
 	case txn.Session == 0:
-		if err := s.admitSession(c, hello.Reserved); err != nil {
+		if err := f.checkSessionLimits(c, hello.Reserved); err != nil {
 			return 0, err
 		}
-		txn.Kind, txn.Session = tree.KindCreateSession, s.newSessionID()
-	case !s.ownsSession(hello):
-		c.pauseRefused()
+		txn.Kind, txn.Session = tree.KindCreateSession, f.newSessionID()
+	case !f.passwordMatches(hello):
+		c.delayRefusal()
 		return 0, fmt.Errorf("%w: wrong password for %v", errRefused, sessionID(txn.Session))
 	}
 
 	c.session = txn.Session
 	if txn.Kind == tree.KindAttachSession {
-		if err := s.endFormer(ctx, c); err != nil {
+		if err := f.closePrevious(ctx, c); err != nil {
 			return 0, err
 		}
 	}
 	switch {
-	case txn.Kind == tree.KindCreateSession && s.cfg.LocalSessions:
-		s.locals.add(c.session, timeout, s.now())
+	case txn.Kind == tree.KindCreateSession && f.cfg.LocalSessions:
+		f.locals.add(c.session, timeout, f.now())
 		c.local.Store(true)
 		return timeout, nil
-	case s.locals.resume(c.session, timeout, s.now()):
+	case f.locals.resume(c.session, timeout, f.now()):
 		c.local.Store(true)
 		return timeout, nil
 	}
 
-	o, ok := s.ask(ctx, &submission{kind: workWrite, session: c.session, txn: tree.AppendTxn(nil, &txn), conn: c})
+	o, ok := f.submitAndWait(ctx, &submission{kind: peer.WorkWrite, session: c.session, txn: tree.AppendTxn(nil, &txn), conn: c})
 	switch {
 	case ok && o.code == jute.CodeSessionExpired:
 		return 0, fmt.Errorf("%w: %v has expired", errRefused, sessionID(c.session))
 	case !ok || o.code != jute.CodeOK:
 		return 0, fmt.Errorf("zk: session neither made nor attached: %w", o.code)
 	case txn.Kind == tree.KindAttachSession:
-		s.stats.revalidated.Add(1)
+		f.stats.SessionsRevalidated.Add(1)
 	}
 	return timeout, nil
 }
 
-// endFormer closes the session's previous connection to this server, so that its requests cannot follow the attach.
-// Attaching a local session makes no entry, so endFormer commits an empty entry to wait for the earlier writes.
-func (s *Server) endFormer(ctx context.Context, c *conn) error {
-	s.endSession(c.session, errSessionMoved)
-	if !s.locals.has(c.session) {
+// closePrevious closes the session's previous connection to this server, so that its requests cannot follow the attach.
+// Attaching a local session makes no entry, so closePrevious commits an empty entry to wait for the earlier writes.
+func (f *frontend) closePrevious(ctx context.Context, c *conn) error {
+	f.endSession(c.session, errSessionMoved)
+	if !f.locals.has(c.session) {
 		return nil
 	}
 	none := tree.AppendTxn(nil, &tree.Txn{Kind: tree.KindNone})
-	if o, ok := s.ask(ctx, &submission{kind: workWrite, txn: none, conn: c}); !ok || o.code != jute.CodeOK {
+	if o, ok := f.submitAndWait(ctx, &submission{kind: peer.WorkWrite, txn: none, conn: c}); !ok || o.code != jute.CodeOK {
 		return fmt.Errorf("zk: local session not taken up again: %w", o.code)
 	}
-	if s.isGlobal(c.session) { // an upgrade to a global session was in flight
-		s.locals.remove(c.session)
+	if f.isGlobal(c.session) { // an upgrade to a global session was in flight
+		f.locals.remove(c.session)
 	}
 	return nil
 }
 
-// admitSession returns an error if a new session would exceed SessionsMax or SessionRateMax.
-func (s *Server) admitSession(c *conn, reserved bool) error {
-	sessions, extra, newSessions := s.tree.Load().Stats().Sessions+int64(s.locals.len()), int64(0), &s.newSessions
+// checkSessionLimits returns an error if a new session would exceed SessionsMax or SessionRateMax.
+func (f *frontend) checkSessionLimits(c *conn, reserved bool) error {
+	sessions, extra, newSessions := f.tree.Load().Stats().Sessions+int64(f.locals.len()), int64(0), &f.newSessions
 	if reserved {
-		extra, newSessions = reservedMax, &s.newReservedSessions
+		extra, newSessions = limits.ReservedMax, &f.newReservedSessions
 	}
-	if limit := s.cfg.SessionsMax; limit > 0 && sessions-extra >= int64(limit) {
+	if limit := f.cfg.SessionsMax; limit > 0 && sessions-extra >= int64(limit) {
 		return fmt.Errorf("%w: %d", errSessionsMany, sessions)
 	}
-	if ip := remoteIP(c.net); ip == nil || loopback.IsHost(ip.String()) || s.cfg.SessionRateMax < 0 {
+	if !loopback.IsExposed(c.net.RemoteAddr()) || f.cfg.SessionRateMax < 0 {
 		return nil
 	}
-	if !newSessions.take(s.cfg.SessionRateMax, time.Since(s.started)) {
+	if !newSessions.Take(f.cfg.SessionRateMax, time.Since(f.started)) {
 		return errSessionsFast
 	}
 	return nil
 }
 
-// ownsSession says whether the client knows its session's password.
-func (s *Server) ownsSession(hello *jute.ConnectRequest) bool {
-	return s.tree.Load().Property(secretProperty) != nil && hmac.Equal(hello.Password, s.password(hello.SessionID))
+// passwordMatches reports whether the client knows its session's password.
+func (f *frontend) passwordMatches(hello *jute.ConnectRequest) bool {
+	return f.tree.Load().Property(identity.SecretProperty) != nil && hmac.Equal(hello.Password, f.password(hello.SessionID))
 }
 
-func (s *Server) clampTimeout(ms int32) time.Duration {
-	return min(max(time.Duration(ms)*time.Millisecond, s.cfg.MinSessionTimeout), s.cfg.MaxSessionTimeout)
-}
-
-// newSessionID draws an id that cannot be guessed, but for its first byte, which
-// names the server as ZooKeeper's do.
-func (s *Server) newSessionID() int64 {
-	b := s.randomBytes(8)
-	b[0] = byte(s.cfg.ID)
+// newSessionID returns a random session id. As in ZooKeeper, its first byte is the server's id.
+func (f *frontend) newSessionID() int64 {
+	b := identity.RandomBytes(8)
+	b[0] = byte(f.cfg.ID)
 	return int64(binary.BigEndian.Uint64(b))
 }
 
-// password is what proves that a client owns a session: a MAC of its id, so
-// that any server can check it without having heard of it (S13).
-func (s *Server) password(session int64) []byte {
-	mac := hmac.New(sha256.New, s.tree.Load().Property(secretProperty))
+// password returns a session's password. It is a MAC of the id, so every server can check it without storing it (S13).
+func (f *frontend) password(session int64) []byte {
+	mac := hmac.New(sha256.New, f.tree.Load().Property(identity.SecretProperty))
 	_ = binary.Write(mac, binary.BigEndian, session) // a hash does not fail
 	return mac.Sum(nil)[:passwordBytes]
 }
@@ -201,48 +199,48 @@ func (s *Server) password(session int64) []byte {
 // register makes c the connection of its session. It closes an older connection, whose requests are dropped unless
 // the loop has seen them. It returns false if the session has ended meanwhile, because endSession closes only
 // registered connections.
-func (s *Server) register(c *conn) bool {
-	s.pub.Lock()
-	if !s.lives(c) {
-		s.pub.Unlock()
+func (f *frontend) register(c *conn) bool {
+	f.pub.Lock()
+	if !f.sessionIsAlive(c) {
+		f.pub.Unlock()
 		return false
 	}
-	old := s.bySession[c.session]
-	s.bySession[c.session] = c
-	s.clients[c.id] = c
+	old := f.bySession[c.session]
+	f.bySession[c.session] = c
+	f.clients[c.id] = c
 	c.stats.session.Store(c.session)
-	s.pub.Unlock()
+	f.pub.Unlock()
 	if old != nil {
 		old.close(errSessionMoved)
 	}
 	return true
 }
 
-// lives says whether a connection's session has not ended. The caller holds pub.
-func (s *Server) lives(c *conn) bool {
+// sessionIsAlive reports whether a connection's session has not ended. The caller holds pub.
+func (f *frontend) sessionIsAlive(c *conn) bool {
 	switch {
 	case c.readOnly:
-		return s.readOnly.isOpen()
-	case s.aside.isOpen():
+		return f.readOnly.isOpen()
+	case f.steppedAside.isOpen():
 		return false
 	case c.local.Load():
-		return s.locals.has(c.session)
+		return f.locals.has(c.session)
 	}
-	session, there := s.tree.Load().Session(c.session)
-	return there && session.Owner == uint8(s.cfg.ID) // otherwise the session has ended or moved again
+	session, there := f.tree.Load().Session(c.session)
+	return there && session.Owner == uint8(f.cfg.ID) // otherwise the session has ended or moved again
 }
 
-func (s *Server) unregister(c *conn) {
-	s.pub.Lock()
-	delete(s.clients, c.id)
-	if s.bySession[c.session] == c {
-		delete(s.bySession, c.session)
+func (f *frontend) unregister(c *conn) {
+	f.pub.Lock()
+	delete(f.clients, c.id)
+	if f.bySession[c.session] == c {
+		delete(f.bySession, c.session)
 	}
-	for s.watches.RemoveSome(&c.watcher, watchesAtATime) {
-		s.pub.Unlock() // let the loop publish; events for c are dropped
-		s.pub.Lock()
+	for f.watches.RemoveSome(&c.watcher, watchesAtATime) {
+		f.pub.Unlock() // let the loop publish; events for c are dropped
+		f.pub.Lock()
 	}
-	s.pub.Unlock()
+	f.pub.Unlock()
 }
 
 const watchesAtATime = 4096
@@ -251,7 +249,7 @@ const watchesAtATime = 4096
 // ephemeral and upgrading is enabled; otherwise it marks the write as local. It returns false if the connection must
 // end.
 func (q *requestReader) localWrite() bool {
-	c, s := q.c, q.c.s
+	c, s := q.c, q.c.front
 	if !s.cfg.LocalSessionsUpgrading || !makesEphemeral(&q.txn) {
 		q.txn.Features |= tree.FeatureLocalSession
 		return true
@@ -261,7 +259,7 @@ func (q *requestReader) localWrite() bool {
 		return false
 	}
 	txn := tree.Txn{Kind: tree.KindCreateSession, Session: c.session, Timeout: int32(c.timeout.Milliseconds()), Owner: uint8(s.cfg.ID)}
-	o, ok := s.ask(c.ctx, &submission{kind: workWrite, session: c.session, txn: tree.AppendTxn(nil, &txn), conn: c})
+	o, ok := s.submitAndWait(c.ctx, &submission{kind: peer.WorkWrite, session: c.session, txn: tree.AppendTxn(nil, &txn), conn: c})
 	if !ok || o.code != jute.CodeOK {
 		return false
 	}
@@ -289,60 +287,60 @@ func makesEphemeral(txn *tree.Txn) bool {
 
 // waitServing waits until the server can serve a client, and reports whether it serves only reads. A read-only
 // server returns an error at once unless readOnlyToo is set.
-func (s *Server) waitServing(ctx context.Context, readOnlyToo bool) (readOnly bool, err error) {
-	switch aside := s.aside.isOpen(); {
-	case aside && readOnlyToo && s.readOnly.isOpen():
+func (f *frontend) waitServing(ctx context.Context, readOnlyToo bool) (readOnly bool, err error) {
+	switch aside := f.steppedAside.isOpen(); {
+	case aside && readOnlyToo && f.readOnly.isOpen():
 		return true, nil
 	case aside:
-		return false, errAside
-	case s.serving.isOpen():
+		return false, errSteppedAside
+	case f.serving.isOpen():
 		return false, nil
 	}
 	select {
-	case <-s.serving.channel():
+	case <-f.serving.channel():
 		return false, nil
-	case <-s.aside.channel():
-		return false, errAside
-	case <-s.readOnly.channel():
+	case <-f.steppedAside.channel():
+		return false, errSteppedAside
+	case <-f.readOnly.channel():
 		if !readOnlyToo {
 			return false, errReadOnlyBegins
 		}
 		return true, nil
 	case <-ctx.Done():
-		return false, errStranded
+		return false, errNoLeader
 	}
 }
 
 // openReadOnly starts a session that ends with the connection, or resumes a global session for reading. A server
 // without a quorum cannot declare a session expired, so it disconnects the client of an unknown session without a
 // response.
-func (s *Server) openReadOnly(c *conn, hello *jute.ConnectRequest) error {
+func (f *frontend) openReadOnly(c *conn, hello *jute.ConnectRequest) error {
 	c.readOnly = true
 	answer := jute.ConnectResponse{HasReadOnly: hello.HasReadOnly, ReadOnly: true}
 	c.session = hello.SessionID
 	switch {
 	case c.session == 0:
-		c.session, answer.Password = s.newSessionID(), s.randomBytes(passwordBytes)
-	case !s.ownsSession(hello):
-		c.pauseRefused()
+		c.session, answer.Password = f.newSessionID(), identity.RandomBytes(passwordBytes)
+	case !f.passwordMatches(hello):
+		c.delayRefusal()
 		return fmt.Errorf("%w: wrong password for %v", errRefused, sessionID(c.session))
-	case !s.isGlobal(c.session):
+	case !f.isGlobal(c.session):
 		return fmt.Errorf("%w: %v is not known here", errRefused, sessionID(c.session))
 	default:
-		answer.Password = s.password(c.session)
+		answer.Password = f.password(c.session)
 	}
-	c.timeout = s.clampTimeout(hello.Timeout)
+	c.timeout = f.cfg.ClampTimeout(hello.Timeout)
 	answer.Timeout, answer.SessionID = int32(c.timeout.Milliseconds()), c.session
-	if !s.register(c) {
+	if !f.register(c) {
 		return errReadOnlyEnds
 	}
 	c.append(jute.EndFrame(answer.Append(jute.BeginFrame(nil)), 0))
 	return nil
 }
 
-// isGlobal says whether the tree knows a session.
-func (s *Server) isGlobal(session int64) bool {
-	_, there := s.tree.Load().Session(session)
+// isGlobal reports whether the tree knows a session.
+func (f *frontend) isGlobal(session int64) bool {
+	_, there := f.tree.Load().Session(session)
 	return there
 }
 
@@ -351,19 +349,19 @@ func (q *requestReader) handleReadOnly(h *jute.RequestHeader) error {
 	switch h.Op {
 	case jute.OpCreate, jute.OpCreate2, jute.OpCreateContainer, jute.OpCreateTTL, jute.OpDelete, jute.OpDeleteContainer, jute.OpSetData,
 		jute.OpSetACL, jute.OpMulti, jute.OpCheck, jute.OpSync, jute.OpReconfig:
-		return q.answer(h, jute.CodeNotReadOnly)
+		return q.replyInOrder(h, jute.CodeNotReadOnly)
 	case jute.OpCloseSession:
-		if q.c.s.isGlobal(q.c.session) {
-			return q.answer(h, jute.CodeNotReadOnly)
+		if q.c.front.isGlobal(q.c.session) {
+			return q.replyInOrder(h, jute.CodeNotReadOnly)
 		}
-		return q.closeHere(h)
+		return q.closeLocalSession(h)
 	}
 	return q.unknown(h)
 }
 
-// closeHere ends a session that nobody else knows.
-func (q *requestReader) closeHere(h *jute.RequestHeader) error {
-	if err := q.answer(h, jute.CodeOK); err != nil {
+// closeLocalSession ends a local or read-only session, which needs no entry.
+func (q *requestReader) closeLocalSession(h *jute.RequestHeader) error {
+	if err := q.replyInOrder(h, jute.CodeOK); err != nil {
 		return err
 	}
 	q.c.finishOutput()
@@ -379,10 +377,10 @@ func (c *conn) asksForLeases(h *jute.RequestHeader, body jute.Reader) bool {
 	return c.lease.clock.Load() == nil && body.String() == jute.LeasePath
 }
 
-// startLeases responds to that request with the first lease.
+// startLeases responds to a client's request for leases with the first lease.
 func (q *requestReader) startLeases(h *jute.RequestHeader) error {
 	c := q.c
-	clock := &clientClock{server: time.Since(c.s.started)}
+	clock := &clientClock{server: time.Since(c.front.started)}
 	q.flush()
 	if !c.waitIdle() {
 		return errClosing

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/zk"
-	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 )
 
@@ -32,7 +32,7 @@ func TestDamagedMemoryStops(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				f := startDigests(t, 3, func(c *server.Config) { c.SnapCount = 20 })
+				f := startDigests(t, 3, func(c *servercfg.Config) { c.SnapCount = 20 })
 				c := f.connect(1, 2, 3)
 				for _, path := range []string{"/cold", "/other"} {
 					_, err := c.Create(t.Context(), path, []byte("cold"), zk.Persistent)

@@ -9,7 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/zk"
-	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/digest"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
 // Two servers that differ stop also while clients write so much that what they differ
@@ -32,7 +33,7 @@ func TestTwoThatDifferStopUnderLoad(t *testing.T) {
 		f.plantWrongTree(wrong, func() { require.NoError(t, set()) })
 		began := time.Now()
 		for set() == nil {
-			for range server.DigestsKept / 100 {
+			for range digest.Kept / 100 {
 				cl.Go(t.Context(), zk.SetOp("/a", nil, zk.AnyVersion), func(zk.OpResult) {})
 			}
 			time.Sleep(time.Millisecond)
@@ -48,7 +49,7 @@ func TestTwoThatDifferStopUnderLoad(t *testing.T) {
 // started again it has the right one.
 func TestDisputedTreeThatIsNeeded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := startDigests(t, 3, func(c *server.Config) { c.SnapCount, c.FrameBytesMax, c.PeerQueueBytesMax = 20, 8192, 8*8192 })
+		f := startDigests(t, 3, func(c *servercfg.Config) { c.SnapCount, c.FrameBytesMax, c.PeerQueueBytesMax = 20, 8192, 8*8192 })
 		wrong := f.leader()
 		behind, other := wrong%3+1, (wrong+1)%3+1
 		cl := f.connect(wrong)

@@ -10,7 +10,9 @@ import (
 
 	"github.com/vivarium-go/vivarium/zk"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
+	"github.com/vivarium-go/vivarium/zk/internal/membership"
 	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 )
 
@@ -39,8 +41,8 @@ func (f *flock) plantWrongTree(id int64, write func()) {
 }
 
 // startDigests starts an ensemble of n servers.
-func startDigests(t *testing.T, n int64, edit func(*server.Config)) *flock {
-	f := newFlock(t, func(c *server.Config) {
+func startDigests(t *testing.T, n int64, edit func(*servercfg.Config)) *flock {
+	f := newFlock(t, func(c *servercfg.Config) {
 		c.ReconfigEnabled = false
 		if edit != nil {
 			edit(c)
@@ -123,7 +125,7 @@ func TestDifferingTreeStops(t *testing.T) {
 // has noticed, does not give it to a server that lost its disk: it is found out.
 func TestWrongTreeIsNotHandedOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := startDigests(t, 3, func(c *server.Config) { c.SnapCount, c.FrameBytesMax, c.PeerQueueBytesMax = 20, 8192, 8*8192 })
+		f := startDigests(t, 3, func(c *servercfg.Config) { c.SnapCount, c.FrameBytesMax, c.PeerQueueBytesMax = 20, 8192, 8*8192 })
 		wrong := f.leader()
 		empty, other := wrong%3+1, (wrong+1)%3+1
 		cl := f.connect(wrong, other)
@@ -163,7 +165,7 @@ func TestWrongTreeIsNotHandedOut(t *testing.T) {
 // hands out its tree; the next leader gives the right one.
 func TestWrongLeaderOfFiveIsFoundOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := startDigests(t, 5, func(c *server.Config) { c.SnapCount, c.FrameBytesMax, c.PeerQueueBytesMax = 20, 8192, 8*8192 })
+		f := startDigests(t, 5, func(c *servercfg.Config) { c.SnapCount, c.FrameBytesMax, c.PeerQueueBytesMax = 20, 8192, 8*8192 })
 		wrong := f.leader()
 		empty := wrong%5 + 1
 		cl := f.connect(empty%5 + 1)
@@ -219,7 +221,7 @@ func TestObserverAndDigests(t *testing.T) {
 	for _, wrongObserver := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
 			const observer = 4
-			f := newFlock(t, func(c *server.Config) { c.ReconfigEnabled = false })
+			f := newFlock(t, func(c *servercfg.Config) { c.ReconfigEnabled = false })
 			f.startAll(observer, observer)
 			wrong := f.leader()
 			if wrongObserver {
@@ -254,7 +256,7 @@ func TestObserverAndDigests(t *testing.T) {
 // the new configuration are cut off, and only when they are heard again it stops.
 func TestDisputeWhileReconfiguring(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newFlock(t, func(c *server.Config) {
+		f := newFlock(t, func(c *servercfg.Config) {
 			c.SyncLimit, c.SnapCount, c.FrameBytesMax, c.PeerQueueBytesMax = 200, 20, 8192, 8*8192
 		})
 		f.startAll(3)
@@ -319,8 +321,8 @@ func TestDisputeWhileReconfiguring(t *testing.T) {
 }
 
 // reconfigTo is the request for a whole new configuration.
-func reconfigTo(members []server.ServerSpec) []byte {
-	lines := server.FormatMembers(members, 0)
+func reconfigTo(members []membership.ServerSpec) []byte {
+	lines := membership.FormatMembers(members, 0)
 	q := jute.ReconfigRequest{Members: &lines, ConfigVersion: int64(zk.AnyVersion)}
 	txn := tree.Txn{Kind: tree.KindSetProperty, Name: "reconfig", Value: q.Append(nil)}
 	return tree.AppendTxn(nil, &txn)

@@ -2,9 +2,15 @@ package server
 
 import (
 	"context"
+	"encoding/binary"
 	"io"
 
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
+	"github.com/vivarium-go/vivarium/zk/internal/logentry"
+	"github.com/vivarium-go/vivarium/zk/internal/membership"
+	"github.com/vivarium-go/vivarium/zk/internal/peer"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
+	"github.com/vivarium-go/vivarium/zk/internal/snapshot"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 	"github.com/vivarium-go/vivarium/zk/internal/watch"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
@@ -12,36 +18,19 @@ import (
 
 // What follows is for the tests of package server_test, which stand outside because their client imports this package.
 const (
-	EnsembleTickTime  = ensembleTickTime
-	EnsembleSyncLimit = ensembleSyncLimit
-	DigestsKept       = digestsKept
-	GatherRounds      = gatherRounds
-	PasswordBytes     = passwordBytes
-	PeerNonceBytes    = peerNonceBytes
-	SecretProperty    = secretProperty
-	SecretBytes       = secretBytes
-	StartWait         = startWait
+	GatherRounds   = gatherRounds
+	PasswordBytes  = passwordBytes
+	PeerNonceBytes = 16
+	StartWait      = startWait
 )
-
-var (
-	ErrForeign = errForeign
-
-	AppendEnvelope = appendEnvelope
-)
-
-// Envelope is what stands before a transaction in the log.
-type Envelope = envelope
 
 // SnapshotOf writes a tree as a snapshot has it.
 func SnapshotOf(t *tree.Tree) func(io.Writer) error {
-	return (&snapshotHandle{snap: t.Snapshot()}).writeTo
+	return snapshot.Take(t, nil, nil).Stream
 }
 
-// SetCounterMax makes an epoch's counters end early.
-func (c *Config) SetCounterMax(n uint32) { c.counterMax = n }
-
 // Config is the configuration with its defaults.
-func (s *Server) Config() Config { return s.cfg }
+func (s *Server) Config() servercfg.Config { return s.cfg }
 
 // Loop is a server on its loop's goroutine.
 type Loop = loop
@@ -50,51 +39,53 @@ type Loop = loop
 func (s *Server) OnLoop(ctx context.Context, f func(*Loop)) bool { return s.onLoop(ctx, f) }
 
 // Peer is the protocol's state.
-func (s *loop) Peer() *zab.Peer { return s.peer }
+func (s *loop) Peer() *zab.Peer { return s.zab }
 
 // ProposeAsIs proposes a configuration without mending it, as released servers do.
-func (s *loop) ProposeAsIs(m Membership) error {
-	return s.proposeAsIs(m, envelope{Origin: zab.ServerID(s.cfg.ID)}, true)
+func (s *loop) ProposeAsIs(m membership.Membership) error {
+	return s.proposeAsIs(m, logentry.Envelope{Origin: zab.ServerID(s.cfg.ID)}, true)
 }
 
 // PeerDown tells the server that a connection with a peer has ended.
-func (s *Server) PeerDown(id zab.ServerID) { s.peerDown(id) }
+func (s *Server) PeerDown(id zab.ServerID) {
+	s.inbox.pushFromPeers([]peer.Event{{Kind: peer.EventUnreachable, Peer: id}})
+}
 
 // Told returns what the server says of itself to others: whether it holds nothing, and its accepted epoch.
 func (s *Server) Told() (empty bool, accepted uint32) {
-	c := s.info.Load()
-	return c.has(infoEmpty), c.accepted
+	c := s.peers.Info()
+	return c.Has(peer.InfoEmpty), c.Accepted
 }
 
 // Request asks for a write.
 func (s *loop) Request(txn []byte, done func(jute.Code)) {
-	s.onRequest(&submission{kind: workWrite, txn: txn, done: func(o outcome) { done(o.code) }})
+	s.onRequest(&submission{kind: peer.WorkWrite, txn: txn, done: func(o outcome) { done(o.code) }})
 }
 
 // MovePeer has the server look for a peer elsewhere.
-func (s *loop) MovePeer(to ServerSpec) { s.connect(to, true) }
+func (s *loop) MovePeer(to membership.ServerSpec) { s.peers.Connect(to, true) }
 
 // Disputed says whether others contradict the state of this leader.
-func (s *loop) Disputed() bool { return s.poll.open && s.poll.disputed }
+func (s *loop) Disputed() bool { return s.digests.Disputed() }
 
 // Gathers is how many more rounds begin by yielding.
 func (s *loop) Gathers() int { return s.gathers }
 
 // AppliedBytes is what was applied since the last snapshot.
-func (s *loop) AppliedBytes() int { return s.appliedBytes }
+func (s *loop) AppliedBytes() int { return s.snapshots.appliedBytes }
 
 // TreeBytes is about what a snapshot would have.
 func (s *Server) TreeBytes() int { return s.treeBytes() }
 
 // Write asks for a write and waits for what became of it.
 func (s *Server) Write(ctx context.Context, txn []byte) (jute.Code, bool) {
-	o, ok := s.ask(ctx, &submission{kind: workWrite, txn: txn})
+	o, ok := s.front.submitAndWait(ctx, &submission{kind: peer.WorkWrite, txn: txn})
 	return o.code, ok
 }
 
 // AskReconfig asks for another configuration, as a client would, and waits for no answer.
 func (s *Server) AskReconfig(txn []byte) {
-	s.inbox.push(event{kind: eventSubmission, submission: &submission{kind: workReconfig, txn: txn, done: func(outcome) {}}})
+	s.inbox.push(event{kind: eventSubmission, submission: &submission{kind: peer.WorkReconfig, txn: txn, done: func(outcome) {}}})
 }
 
 // Tree is what clients read.
@@ -102,8 +93,8 @@ func (s *Server) Tree() *tree.Tree { return s.tree.Load() }
 
 // CopyTree returns a copy of the tree.
 func (s *loop) CopyTree() (*tree.Tree, error) {
-	t := tree.NewLoader(s.treeConfig())
-	if err := (&snapshotHandle{snap: s.tree.Load().Snapshot()}).writeTo(t); err != nil {
+	t := tree.NewLoader(s.cfg.TreeConfig())
+	if err := snapshot.Take(s.tree.Load(), nil, nil).Stream(t); err != nil {
 		return nil, err
 	}
 	return t.Finish()
@@ -113,23 +104,16 @@ func (s *loop) CopyTree() (*tree.Tree, error) {
 func (s *loop) ReplaceTree(t *tree.Tree, txn *tree.Txn) jute.Code {
 	var res tree.Result
 	t.Apply(int64(s.applied), txn, &res)
-	s.pub.Lock()
-	defer s.pub.Unlock()
+	s.front.pub.Lock()
+	defer s.front.pub.Unlock()
 	t.Publish(int64(s.applied))
 	s.tree.Store(t)
-	s.noteDigest(s.applied, t.Digest())
+	s.digests.Record(s.applied, t.Digest())
 	return res.Err
 }
 
 // PeerAddresses are where the server hears its peers.
-func (s *Server) PeerAddresses() (at []string) {
-	s.listeners.mu.Lock()
-	defer s.listeners.mu.Unlock()
-	for _, e := range s.listeners.peers {
-		at = append(at, e.address)
-	}
-	return at
-}
+func (s *Server) PeerAddresses() []string { return s.Listeners.PeerAddrs() }
 
 // Held is what a server keeps for its clients.
 type Held struct {
@@ -139,35 +123,40 @@ type Held struct {
 
 // Held returns what the server keeps for its clients by now.
 func (s *Server) Held() Held {
-	s.pub.RLock()
-	defer s.pub.RUnlock()
-	return Held{s.connections.count(), len(s.outstanding.places), len(s.clients), len(s.bySession), s.watches.Stats()}
+	s.front.pub.RLock()
+	defer s.front.pub.RUnlock()
+	return Held{s.front.connections.Count(), s.front.outstanding.InUse(), len(s.front.clients), len(s.front.bySession), s.front.watches.Stats()}
 }
 
 // PeerHello is what one server says to another at first.
 func PeerHello(from, to zab.ServerID, address string, hasSecret bool) []byte {
-	h := peerHello{version: peerVersion, from: from, to: to, address: address}
+	b := []byte("VVZB\x03\x00")
 	if hasSecret {
-		h.flags = helloHasSecret
+		b[5] = 1
 	}
-	return h.append(nil)
+	b = binary.BigEndian.AppendUint64(b, uint64(from))
+	b = binary.BigEndian.AppendUint64(b, uint64(to))
+	b = append(b, make([]byte, PeerNonceBytes)...)
+	return append(append(b, byte(len(address))), address...)
 }
 
 // Ticks is how often the loop's timer has woken it.
 func (s *loop) Ticks() int { return s.ticks }
 
 // FenceAsOlderLeader repeats the leader's response to the fence, as an earlier release sends it.
-func (s *loop) FenceAsOlderLeader() { s.onAnswer(&peerWork{Kind: workFenced, Zxid: s.fence.zxid}) }
+func (s *loop) FenceAsOlderLeader() {
+	s.onLeaderResponse(&peer.Work{Kind: peer.WorkFenced, Zxid: s.fence.zxid})
+}
 
 // TouchBehindFence hears from every client while the fence is open, and returns how many the leader will be told of.
 func (s *loop) TouchBehindFence() (kept int) {
 	s.fence.passed = false
 	defer s.passFence()
-	for _, c := range s.clients {
+	for _, c := range s.front.clients {
 		c.heard.Store(true)
 	}
 	s.touchSessions()
-	for _, c := range s.clients {
+	for _, c := range s.front.clients {
 		if c.heard.Load() {
 			kept++
 		}
@@ -176,7 +165,7 @@ func (s *loop) TouchBehindFence() (kept int) {
 }
 
 // LagBehindHistory makes the leader act as if it had not applied all entries of earlier epochs.
-func (s *loop) LagBehindHistory() { s.lead.history = s.applied + 1000 }
+func (s *loop) LagBehindHistory() { s.lead.inherited = s.applied + 1000 }
 
 // CatchUpWithHistory ends LagBehindHistory.
-func (s *loop) CatchUpWithHistory() { s.lead.history = s.applied }
+func (s *loop) CatchUpWithHistory() { s.lead.inherited = s.applied }

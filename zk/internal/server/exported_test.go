@@ -17,7 +17,8 @@ import (
 
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
-	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/datadir"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
 // plantKinds makes znodes of every kind. The client's session is to stay.
@@ -106,7 +107,7 @@ func TestExport(t *testing.T) {
 		zxid := c.LastZxid()
 		cfg := seedConfig(1, nil)
 		cfg.DataDir = filepath.Join(dir, "zk-1")
-		_, err = server.Export(cfg, out)
+		_, err = datadir.Export(cfg, out)
 		require.ErrorIs(t, err, vfs.ErrLocked)
 		require.ErrorContains(t, err, ": stop the server, or export a snapshot of it")
 		var snapshot bytes.Buffer
@@ -116,11 +117,11 @@ func TestExport(t *testing.T) {
 		c.Abandon()
 
 		before := content(t, dir)
-		got, err := server.Export(cfg, out)
+		got, err := datadir.Export(cfg, out)
 		require.NoError(t, err)
-		require.Equal(t, server.Exported{Zxid: zxid, Znodes: 15, Sessions: 1, Options: []string{"-Dzookeeper.extendedTypesEnabled=true"}}, got)
+		require.Equal(t, datadir.Exported{Zxid: zxid, Znodes: 15, Sessions: 1, Options: []string{"-Dzookeeper.extendedTypesEnabled=true"}}, got)
 		require.Equal(t, before, content(t, dir))
-		of, err := server.ExportSnapshot(&snapshot, filepath.Join(dir, "of-snapshot"))
+		of, err := datadir.ExportSnapshot(&snapshot, filepath.Join(dir, "of-snapshot"))
 		require.NoError(t, err)
 		require.Equal(t, got, of)
 		written := content(t, filepath.Join(out, "version-2"))
@@ -128,9 +129,9 @@ func TestExport(t *testing.T) {
 		require.Equal(t, written, content(t, filepath.Join(dir, "of-snapshot", "version-2")))
 
 		disk := vfs.NewMem()
-		back, err := server.Import(seedConfig(1, disk), out, out)
+		back, err := datadir.Import(seedConfig(1, disk), out, out)
 		require.NoError(t, err)
-		require.Equal(t, server.Imported{Zxid: got.Zxid, Znodes: got.Znodes, Sessions: got.Sessions}, back)
+		require.Equal(t, datadir.Imported{Zxid: got.Zxid, Znodes: got.Znodes, Sessions: got.Sessions}, back)
 		e, err = zk.StartEnsemble(ctx, zk.EnsembleConfig{Servers: 1, FS: disk, DataDir: "data", Server: zk.Config{ExtendedTypes: true}})
 		require.NoError(t, err)
 		defer e.Close()
@@ -144,31 +145,31 @@ func TestExport(t *testing.T) {
 // TestExportRefuses names what is wrong, and leaves nothing behind.
 func TestExportRefuses(t *testing.T) {
 	disk := vfs.NewMem()
-	_, err := server.Import(seedConfig(1, disk), apacheFixture, "")
+	_, err := datadir.Import(seedConfig(1, disk), apacheFixture, "")
 	require.NoError(t, err)
 	out := t.TempDir()
 	require.NoError(t, os.WriteFile(filepath.Join(out, "myid"), []byte("1\n"), 0o600))
 	other, empty := seedConfig(2, disk), seedConfig(1, nil)
 	other.DataDir, empty.DataDir = "data/zk-1", t.TempDir()
-	for want, cfg := range map[string]server.Config{
+	for want, cfg := range map[string]servercfg.Config{
 		"data/zk-3: file does not exist":          seedConfig(3, disk),
 		"directory belongs to server 1, not 2":    other,
 		"it never held all that was acknowledged": empty,
 		"ID 1 is not one of Servers":              {ID: 1},
 	} {
-		_, err := server.Export(cfg, out)
+		_, err := datadir.Export(cfg, out)
 		require.ErrorContains(t, err, want)
 	}
-	_, err = server.ExportSnapshot(strings.NewReader("vivtree"), out)
+	_, err = datadir.ExportSnapshot(strings.NewReader("vivtree"), out)
 	require.ErrorContains(t, err, "it ends too early")
 	require.Len(t, content(t, out), 2)
 
-	got, err := server.Export(seedConfig(1, disk), out) // no server ran there yet: there is no log
+	got, err := datadir.Export(seedConfig(1, disk), out) // no server ran there yet: there is no log
 	require.NoError(t, err)
-	require.Equal(t, server.Exported{Zxid: 0x1e, Znodes: 21, Sessions: 1, Options: []string{"-Dzookeeper.extendedTypesEnabled=true"}}, got)
-	_, err = server.Export(seedConfig(1, disk), out)
+	require.Equal(t, datadir.Exported{Zxid: 0x1e, Znodes: 21, Sessions: 1, Options: []string{"-Dzookeeper.extendedTypesEnabled=true"}}, got)
+	_, err = datadir.Export(seedConfig(1, disk), out)
 	require.EqualError(t, err, fmt.Sprintf("zk: export: %s: directory is not empty: it has version-2", out))
-	_, err = server.ExportSnapshot(strings.NewReader(""), filepath.Join(out, "myid"))
+	_, err = datadir.ExportSnapshot(strings.NewReader(""), filepath.Join(out, "myid"))
 	require.ErrorContains(t, err, "myid")
 }
 
@@ -188,7 +189,7 @@ func TestExportSaysMaxbuffer(t *testing.T) {
 		var snapshot bytes.Buffer
 		_, err = e.Server(1).WriteSnapshot(ctx, &snapshot)
 		require.NoError(t, err)
-		got, err := server.ExportSnapshot(&snapshot, t.TempDir())
+		got, err := datadir.ExportSnapshot(&snapshot, t.TempDir())
 		require.NoError(t, err)
 		require.Equal(t, []string{"-Djute.maxbuffer=4194304"}, got.Options)
 	})

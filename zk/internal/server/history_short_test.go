@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/zk"
-	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/ensemble"
 )
 
 // A lone server in memory does not keep every version of a znode that is rewritten, and still restarts with the last.
@@ -16,24 +16,24 @@ func TestLoneServerKeepsAShortHistory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const writes, size = 200, 100 << 10
 		ctx := t.Context()
-		ensemble, err := zk.StartEnsemble(ctx, zk.EnsembleConfig{Servers: 1})
+		e, err := zk.StartEnsemble(ctx, zk.EnsembleConfig{Servers: 1})
 		require.NoError(t, err)
-		defer ensemble.Close()
-		c, err := ensemble.Connect(ctx)
+		defer e.Close()
+		c, err := e.Connect(ctx)
 		require.NoError(t, err)
 		defer c.Close()
 		_, err = c.Create(ctx, "/list", nil, zk.Persistent)
 		require.NoError(t, err)
-		before := ensemble.Disk(1).Used()
+		before := e.Disk(1).Used()
 		for range writes {
 			_, err = c.Set(ctx, "/list", make([]byte, size), zk.AnyVersion)
 			require.NoError(t, err)
-			time.Sleep(server.EnsembleTickTime) // a snapshot begins at a tick
+			time.Sleep(ensemble.TickTime) // a snapshot begins at a tick
 		}
 		synctest.Wait()
-		require.Less(t, ensemble.Disk(1).Used()-before, int64(writes*size/2))
-		require.NoError(t, ensemble.Kill(1))
-		require.NoError(t, ensemble.Restart(ctx, 1))
+		require.Less(t, e.Disk(1).Used()-before, int64(writes*size/2))
+		require.NoError(t, e.Kill(1))
+		require.NoError(t, e.Restart(ctx, 1))
 		_, stat, err := c.Get(ctx, "/list")
 		require.NoError(t, err)
 		require.EqualValues(t, writes, stat.Version)

@@ -18,7 +18,8 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
-	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/datadir"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
 // Three or five servers that know where they are begin an ensemble, some of them with the data
@@ -58,7 +59,7 @@ func newBeginning(t *testing.T, seed uint64) *beginning {
 	b := &beginning{house: newHouse(t, false), seed: seed, power: make(map[int64]*atomic.Bool), faults: make(map[string]int)}
 	b.size = 3 + 2*b.draw(0).Int64N(2)
 	edit := b.edit
-	b.edit = func(c *server.Config) {
+	b.edit = func(c *servercfg.Config) {
 		edit(c)
 		off := new(atomic.Bool)
 		b.power[c.ID] = off
@@ -97,7 +98,7 @@ func (b *beginning) before(r *rand.Rand) {
 		b.written = []string{"/app"}
 		for id := range 1 + r.Int64N(b.size) {
 			b.disks[id+1] = vfs.NewMem()
-			_, err := server.Import(server.Config{ID: id + 1, Servers: specs(id + 1), Peers: b.memory, FS: b.disks[id+1], DataDir: "data"}, apacheFixture, "")
+			_, err := datadir.Import(servercfg.Config{ID: id + 1, Servers: specs(id + 1), Peers: b.memory, FS: b.disks[id+1], DataDir: "data"}, apacheFixture, "")
 			require.NoError(b.t, err)
 		}
 	}

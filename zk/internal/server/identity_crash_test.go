@@ -13,7 +13,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/wal/vfs"
+	"github.com/vivarium-go/vivarium/zk/internal/datadir"
 	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
 var beginEvery = flag.Int64("begin-every", 4, "TestPowerFailsWhileAnEnsembleBegins has power fail at one in so many operations")
@@ -42,7 +44,7 @@ func TestPowerFailsWhileAnEnsembleBegins(t *testing.T) {
 		}, 5},
 		"one of five has an import": {5, func(h *house) {
 			disk := vfs.NewMem()
-			_, err := server.Import(server.Config{ID: 1, Servers: specs(1), Peers: h.memory, FS: disk, DataDir: "data"}, apacheFixture, "")
+			_, err := datadir.Import(servercfg.Config{ID: 1, Servers: specs(1), Peers: h.memory, FS: disk, DataDir: "data"}, apacheFixture, "")
 			require.NoError(h.t, err)
 			h.disks[1] = disk
 		}, -1},
@@ -66,7 +68,7 @@ func powerFails(t *testing.T, at, servers int64, before func(h *house), kept int
 	}
 	var left atomic.Int64
 	edit := h.edit
-	h.edit = func(c *server.Config) {
+	h.edit = func(c *servercfg.Config) {
 		edit(c)
 		c.FS = vfs.Inject(c.FS, func(op vfs.Op) error {
 			if (op.Changes() && left.Add(-1) == 0) || (left.Load() < 0 && left.Load() > -1<<40) {
@@ -104,7 +106,7 @@ func TestPeerInfosAreAheadOfDisks(t *testing.T) {
 		var servers [4]atomic.Pointer[server.Server]
 		var epochs, entries, wrong atomic.Int64
 		edit := h.edit
-		h.edit = func(c *server.Config) {
+		h.edit = func(c *servercfg.Config) {
 			edit(c)
 			c.FS = vfs.Inject(c.FS, func(op vfs.Op) error {
 				s := servers[c.ID].Load()

@@ -10,7 +10,9 @@ import (
 
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/apache"
+	"github.com/vivarium-go/vivarium/zk/internal/identity"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
+	"github.com/vivarium-go/vivarium/zk/internal/logentry"
 	"github.com/vivarium-go/vivarium/zk/internal/migrate"
 	"github.com/vivarium-go/vivarium/zk/internal/server"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
@@ -47,7 +49,7 @@ func importedBefore(t *testing.T, id int64, snapshot bool) *vfs.Mem {
 	store, _, err := txnlog.Open(importedStore(disk, id))
 	require.NoError(t, err)
 	txns := []tree.Txn{
-		{Kind: tree.KindSetProperty, Features: tree.FeatureInternal, Name: server.SecretProperty, Value: make([]byte, server.SecretBytes)},
+		{Kind: tree.KindSetProperty, Features: tree.FeatureInternal, Name: identity.SecretProperty, Value: make([]byte, identity.SecretBytes)},
 		{Kind: tree.KindOp, Time: 1, Op: jute.Op{Type: jute.OpCreate, Path: "/kept", ACL: jute.OpenACL()}},
 		{Kind: tree.KindOp, Time: 1, Op: jute.Op{Type: jute.OpCreate, Path: "/kept/0", ACL: jute.OpenACL()}},
 	}
@@ -55,7 +57,7 @@ func importedBefore(t *testing.T, id int64, snapshot bool) *vfs.Mem {
 	var res tree.Result
 	for i := range txns {
 		e := zab.Entry{Zxid: zab.MakeZxid(epoch, uint32(i+1))}
-		e.Data = tree.AppendTxn(server.AppendEnvelope(nil, server.Envelope{Origin: 1, Seq: uint64(i), DigestZxid: zab.Zxid(state.Applied()), Digest: state.Digest()}), &txns[i])
+		e.Data = tree.AppendTxn(logentry.AppendEnvelope(nil, logentry.Envelope{Origin: 1, Seq: uint64(i), DigestZxid: zab.Zxid(state.Applied()), Digest: state.Digest()}), &txns[i])
 		require.NoError(t, store.Append([]zab.Entry{e}))
 		state.Apply(int64(e.Zxid), &txns[i], &res)
 		require.Zero(t, res.Err)

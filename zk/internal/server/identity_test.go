@@ -13,7 +13,10 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
+	"github.com/vivarium-go/vivarium/zk/internal/datadir"
+	"github.com/vivarium-go/vivarium/zk/internal/peer"
 	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
 // house is a flock whose servers are those of zoo.cfg files: no reconfiguration, and a
@@ -25,7 +28,7 @@ type house struct {
 
 func newHouse(t *testing.T, reconfig bool) *house {
 	h := &house{logs: make(map[int64]*testlog.Buffer)}
-	h.flock = newFlock(t, func(c *server.Config) {
+	h.flock = newFlock(t, func(c *servercfg.Config) {
 		h.logs[c.ID] = new(testlog.Buffer)
 		c.ReconfigEnabled = reconfig
 		c.Logger = slog.New(slog.NewTextHandler(h.logs[c.ID], nil))
@@ -195,7 +198,7 @@ func TestVotersOfReconfiguration(t *testing.T) {
 		reconfig := true
 		h := newHouse(t, true)
 		edit := h.edit
-		h.edit = func(c *server.Config) { edit(c); c.ReconfigEnabled = reconfig }
+		h.edit = func(c *servercfg.Config) { edit(c); c.ReconfigEnabled = reconfig }
 		h.start(1, true, specs(1)...)
 		h.ready(1)
 		for id := int64(2); id <= 3; id++ {
@@ -275,8 +278,8 @@ func TestSurvivor(t *testing.T) {
 		h.notReady(1, 2, 3)
 		require.Contains(t, h.logs[1].String(), "-survivor")
 		h.stop(1, 2, 3)
-		cfg := server.Config{ID: 1, Servers: specs(1, 2, 3), Peers: h.memory, FS: h.disks[1], DataDir: "data"}
-		got, err := server.Recover(cfg)
+		cfg := servercfg.Config{ID: 1, Servers: specs(1, 2, 3), Peers: h.memory, FS: h.disks[1], DataDir: "data"}
+		got, err := datadir.Recover(cfg)
 		require.NoError(t, err)
 		require.Equal(t, 305, got.Znodes)
 		for id := range int64(3) {
@@ -292,7 +295,7 @@ func TestSurvivor(t *testing.T) {
 		require.Contains(t, h.logs[1].String(), "the data of two ensembles")
 		for _, disk := range []*vfs.Mem{vfs.NewMem(), h.disks[2]} {
 			cfg.ID, cfg.FS = 1, disk
-			_, err = server.Recover(cfg)
+			_, err = datadir.Recover(cfg)
 			require.Error(t, err)
 		}
 	})
@@ -304,7 +307,7 @@ func TestImportOnOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newHouse(t, false)
 		disk := vfs.NewMem()
-		_, err := server.Import(server.Config{ID: 1, Servers: specs(1, 2, 3), Peers: h.memory, FS: disk, DataDir: "data"}, apacheFixture, "")
+		_, err := datadir.Import(servercfg.Config{ID: 1, Servers: specs(1, 2, 3), Peers: h.memory, FS: disk, DataDir: "data"}, apacheFixture, "")
 		require.NoError(t, err)
 		h.disks[1] = disk
 		for id := range int64(3) {
@@ -317,11 +320,11 @@ func TestImportOnOne(t *testing.T) {
 		require.NoError(t, err)
 		h.stop(3)
 		h.disks[3] = vfs.NewMem()
-		_, err = server.Restore(server.Config{ID: 3, Servers: specs(1, 2, 3), Peers: h.memory, FS: h.disks[3], DataDir: "data"}, &backup)
+		_, err = datadir.Restore(servercfg.Config{ID: 3, Servers: specs(1, 2, 3), Peers: h.memory, FS: h.disks[3], DataDir: "data"}, &backup)
 		require.NoError(t, err)
 		h.start(3, false, specs(1, 2, 3)...)
 		h.notReady(3)
-		require.Contains(t, h.servers[3].Health().Error(), server.ErrForeign.Error())
+		require.Contains(t, h.servers[3].Health().Error(), peer.ErrForeign.Error())
 	})
 }
 

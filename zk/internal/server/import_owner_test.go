@@ -11,7 +11,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/datadir"
+	"github.com/vivarium-go/vivarium/zk/internal/membership"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
 // What root imports and recovers belongs to whom the directory belongs to, and nothing else.
@@ -23,8 +25,8 @@ func TestImportByRoot(t *testing.T) {
 	home, other := t.TempDir(), filepath.Join(t.TempDir(), "other")
 	require.NoError(t, os.WriteFile(other, nil, 0o600))
 	require.NoError(t, os.Chown(home, user, group))
-	cfg := server.Config{ID: 1, Servers: []server.ServerSpec{{ID: 1, Peer: "127.0.0.1:1"}}, DataDir: filepath.Join(home, "new", "vivarium"), DataLogDir: filepath.Join(home, "logs")}
-	_, err := server.Import(cfg, apacheFixture, "")
+	cfg := servercfg.Config{ID: 1, Servers: []membership.ServerSpec{{ID: 1, Peer: "127.0.0.1:1"}}, DataDir: filepath.Join(home, "new", "vivarium"), DataLogDir: filepath.Join(home, "logs")}
+	_, err := datadir.Import(cfg, apacheFixture, "")
 	require.NoError(t, err)
 	owners := func() map[string]uint32 {
 		found := make(map[string]uint32)
@@ -45,7 +47,7 @@ func TestImportByRoot(t *testing.T) {
 
 	require.NoError(t, os.Link(other, filepath.Join(cfg.DataDir, "link")))
 	require.NoError(t, os.Symlink(other, filepath.Join(cfg.DataDir, "symlink")))
-	_, err = server.Recover(cfg)
+	_, err = datadir.Recover(cfg)
 	require.NoError(t, err)
 	info, err := os.Stat(other)
 	require.NoError(t, err)

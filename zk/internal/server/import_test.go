@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/wal/vfs"
-	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/datadir"
 )
 
 // apacheDirs returns two directories like those of a server with a dataLogDir.
@@ -32,14 +32,14 @@ func apacheDirs(t *testing.T) (snapshots, logs string) {
 // alone if they begin with the first transaction.
 func TestImportOfDirectories(t *testing.T) {
 	snapshots, logs := apacheDirs(t)
-	want, err := server.Import(seedConfig(1, vfs.NewMem()), apacheFixture, "")
+	want, err := datadir.Import(seedConfig(1, vfs.NewMem()), apacheFixture, "")
 	require.NoError(t, err)
 	for _, dirs := range [][2]string{{snapshots, logs}, {logs, snapshots}, {logs, ""}, {apacheFixture, t.TempDir()}, {t.TempDir(), apacheFixture}} {
-		got, err := server.Import(seedConfig(1, vfs.NewMem()), dirs[0], dirs[1])
+		got, err := datadir.Import(seedConfig(1, vfs.NewMem()), dirs[0], dirs[1])
 		require.NoError(t, err)
 		require.Equal(t, want, got)
 	}
-	_, err = server.Import(seedConfig(1, vfs.NewMem()), snapshots, "")
+	_, err = datadir.Import(seedConfig(1, vfs.NewMem()), snapshots, "")
 	require.ErrorContains(t, err, "snapshots and no logs, without which newer writes are lost")
 
 	// The server went on in dataDir when its zoo.cfg had lost dataLogDir.
@@ -47,6 +47,6 @@ func TestImportOfDirectories(t *testing.T) {
 	log, err := os.ReadFile(filepath.Join(logs, "version-2", "log.1"))
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile(filepath.Join(older, "log.1"), log, 0o600))
-	_, err = server.Import(seedConfig(1, vfs.NewMem()), apacheFixture, older)
+	_, err = datadir.Import(seedConfig(1, vfs.NewMem()), apacheFixture, older)
 	require.ErrorContains(t, err, "log.12 in "+apacheFixture+" has newer writes than what was read with the other directory (zxid 0x11)")
 }

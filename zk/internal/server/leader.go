@@ -5,8 +5,14 @@ import (
 	"slices"
 	"time"
 
+	"github.com/vivarium-go/vivarium/zk/internal/datadir"
+	"github.com/vivarium-go/vivarium/zk/internal/identity"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
+	"github.com/vivarium-go/vivarium/zk/internal/logentry"
+	"github.com/vivarium-go/vivarium/zk/internal/peer"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 	"github.com/vivarium-go/vivarium/zk/internal/session"
+	"github.com/vivarium-go/vivarium/zk/internal/slab"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
@@ -25,7 +31,7 @@ const entriesAtATime = 64
 type leadership struct {
 	sessions  *session.Table
 	owners    map[int64]zab.ServerID // the server that a session is attached to, by the newest entry proposed
-	history   zab.Zxid               // the last entry of earlier epochs
+	inherited zab.Zxid               // the last entry of earlier epochs
 	origins   map[zab.ServerID]*origin
 	barriers  map[uint64]admitted // by token
 	renewals  map[uint64]admitted // touches that wait for a quorum, by token
@@ -34,8 +40,7 @@ type leadership struct {
 	lastTime  int64      // ms, of the newest entry
 	secret    bool       // the session secret was proposed
 	moved     bool       // a new identity was proposed, see relocate
-	entries   byteSlab
-	treeBytes int64 // the tree's memory at the first write
+	entries   slab.Bytes
 }
 
 // origin tracks the sequence of work from one server; see fence.
@@ -44,7 +49,7 @@ type origin struct{ nonce, next uint64 }
 // admitted is a piece of work that was accepted from a server.
 type admitted struct {
 	from zab.ServerID
-	work peerWork
+	work peer.Work
 }
 
 // becomeLeader starts a leadership: every session gets its whole timeout anew.
@@ -55,13 +60,14 @@ func (s *loop) becomeLeader() {
 			MinTimeoutMillis: int32(s.cfg.MinSessionTimeout.Milliseconds()),
 			MaxTimeoutMillis: int32(s.cfg.MaxSessionTimeout.Milliseconds()),
 		}),
-		owners:   make(map[int64]zab.ServerID),
-		origins:  make(map[zab.ServerID]*origin),
-		barriers: make(map[uint64]admitted),
-		renewals: make(map[uint64]admitted),
-		history:  s.peer.Status().LastZxid,
+		owners:    make(map[int64]zab.ServerID),
+		origins:   make(map[zab.ServerID]*origin),
+		barriers:  make(map[uint64]admitted),
+		renewals:  make(map[uint64]admitted),
+		inherited: s.zab.Status().LastZxid,
 	}
-	s.ledger.Lead()
+	s.disk.ledger.Lead()
+	s.guard.inheritedBytes = 0
 	now := s.now()
 	for _, e := range s.tree.Load().Sessions(nil) {
 		s.lead.sessions.Add(e.ID, e.Timeout, now)
@@ -69,33 +75,33 @@ func (s *loop) becomeLeader() {
 			s.lead.owners[e.ID] = zab.ServerID(e.Owner)
 		}
 	}
-	s.noteGap()
+	s.proposeGap()
 	s.ensureMembership()
 	s.ensureIdentity()
 	s.ensureSecret()
 	s.resubmit()
-	s.oldLeader = false
+	s.legacyLeader = false
 	s.touchAgain()
 	s.checkServing()
-	s.offerSnapshots()
+	s.digests.OfferSnapshots()
 }
 
-// advanceClock moves the session clock to now, a time since started, but by at most one TickTime.
+// advanceClock moves the session clock to now, an uptime, but by at most one TickTime.
 func (s *loop) advanceClock(now time.Duration) {
 	s.sessionClock.Add(int64(min(now-s.tickedAt, s.cfg.TickTime)))
 	s.tickedAt = now
 }
 
 func (s *loop) ensureSecret() {
-	if s.tree.Load().Property(secretProperty) != nil || s.lead.secret {
+	if s.tree.Load().Property(identity.SecretProperty) != nil || s.lead.secret {
 		return
 	}
 	s.lead.secret = true
-	s.proposeInternal(&tree.Txn{Kind: tree.KindSetProperty, Features: tree.FeatureInternal, Name: secretProperty, Value: s.randomBytes(secretBytes)})
+	s.proposeInternal(&tree.Txn{Kind: tree.KindSetProperty, Features: tree.FeatureInternal, Name: identity.SecretProperty, Value: identity.RandomBytes(identity.SecretBytes)})
 }
 
 func (s *loop) proposeInternal(txn *tree.Txn) {
-	s.admit(zab.ServerID(s.cfg.ID), &peerWork{Kind: workWrite, Data: tree.AppendTxn(nil, txn)})
+	s.admit(zab.ServerID(s.cfg.ID), &peer.Work{Kind: peer.WorkWrite, Data: tree.AppendTxn(nil, txn)})
 }
 
 func (l *leadership) addSession(id int64, timeout int32, owner zab.ServerID, now int64) {
@@ -108,7 +114,7 @@ func (l *leadership) addSession(id int64, timeout int32, owner zab.ServerID, now
 // moveSession records an applied session move. Moves of this epoch were recorded when they were proposed.
 func (l *leadership) moveSession(z zab.Zxid, id int64, timeout int32, owner zab.ServerID, now int64) {
 	l.sessions.Add(id, timeout, now)
-	if z <= l.history {
+	if z <= l.inherited {
 		l.owners[id] = owner
 	}
 }
@@ -119,10 +125,10 @@ func (l *leadership) removeSession(id int64) {
 }
 
 // onWork accepts work from another server if it is next in that server's sequence.
-func (l *leadership) onWork(s *loop, from zab.ServerID, w *peerWork) {
-	if w.Kind == workFence {
+func (l *leadership) onWork(s *loop, from zab.ServerID, w *peer.Work) {
+	if w.Kind == peer.WorkFence {
 		l.origins[from] = &origin{nonce: w.Nonce, next: 1}
-		s.sendWork(from, &peerWork{Kind: workFenced, Nonce: w.Nonce, Session: confirmsTouches, Zxid: s.peer.Status().LastZxid})
+		s.peers.SendWork(from, &peer.Work{Kind: peer.WorkFenced, Nonce: w.Nonce, Session: confirmsTouches, Zxid: s.zab.Status().LastZxid})
 		return
 	}
 	o := l.origins[from]
@@ -130,7 +136,7 @@ func (l *leadership) onWork(s *loop, from zab.ServerID, w *peerWork) {
 		return // stale, or after a lost message that the sender will learn of
 	}
 	o.next++
-	if w.Kind == workTouch {
+	if w.Kind == peer.WorkTouch {
 		s.renew(from, w)
 		return
 	}
@@ -138,7 +144,7 @@ func (l *leadership) onWork(s *loop, from zab.ServerID, w *peerWork) {
 }
 
 // admit handles work for the leader in order of arrival.
-func (s *loop) admit(from zab.ServerID, w *peerWork) {
+func (s *loop) admit(from zab.ServerID, w *peer.Work) {
 	if len(s.lead.backlog) > 0 || !s.tryAdmit(from, w) {
 		s.lead.backlog = append(s.lead.backlog, admitted{from, *w})
 		if w.Seq != 0 {
@@ -164,23 +170,23 @@ func (s *loop) retryBacklog() {
 }
 
 // isCurrent reports whether work belongs to its origin's current sequence.
-func (l *leadership) isCurrent(from zab.ServerID, w *peerWork) bool {
+func (l *leadership) isCurrent(from zab.ServerID, w *peer.Work) bool {
 	o := l.origins[from]
 	return w.Nonce == 0 || (o != nil && o.nonce == w.Nonce)
 }
 
-// tryAdmit returns false if the protocol's queue is full, or this server has to
-// apply more before it can answer.
-func (s *loop) tryAdmit(from zab.ServerID, w *peerWork) bool {
+// tryAdmit handles one piece of work. It returns false if the work must wait, because the protocol's queue is full or
+// this server has to apply more entries first.
+func (s *loop) tryAdmit(from zab.ServerID, w *peer.Work) bool {
 	switch w.Kind {
-	case workWrite:
+	case peer.WorkWrite:
 		return s.admitWrite(from, w)
-	case workReconfig:
+	case peer.WorkReconfig:
 		return s.admitReconfig(from, w)
-	case workSync:
+	case peer.WorkSync:
 		s.lead.token++
 		s.lead.barriers[s.lead.token] = admitted{from, *w}
-		if err := s.peer.Barrier(s.lead.token); err != nil {
+		if err := s.zab.Barrier(s.lead.token); err != nil {
 			delete(s.lead.barriers, s.lead.token) // no longer leading: the sync goes to the next leader
 		}
 	}
@@ -204,42 +210,43 @@ func (l *leadership) admitSession(from zab.ServerID, txn *tree.Txn, now int64) j
 	return jute.CodeOK
 }
 
-// admitWrite resolves what the entry must not depend on (R5), and proposes it.
-func (s *loop) admitWrite(from zab.ServerID, w *peerWork) bool {
-	if s.applied < s.lead.history {
+// admitWrite adds the time and the feature flags to a write, so that it has the same effect on every server (R5), and
+// proposes it. It returns false if the write must wait.
+func (s *loop) admitWrite(from zab.ServerID, w *peer.Work) bool {
+	if s.applied < s.lead.inherited {
 		return false // not all session moves are known yet
 	}
 	if err := tree.DecodeTxn(w.Data, &s.admitting); err != nil {
 		s.log.Error("undecodable transaction", "from", from, "err", err)
-		s.reply(from, w, peerWork{Kind: workRejected, Code: jute.CodeMarshallingError})
+		s.reply(from, w, peer.Work{Kind: peer.WorkRejected, Code: jute.CodeMarshallingError})
 		return true
 	}
 	txn := &s.admitting
 	if txn.Session != 0 && w.Seq != 0 {
 		if code := s.lead.admitSession(from, txn, s.now()); code != jute.CodeOK {
-			s.reply(from, w, peerWork{Kind: workRejected, Code: code})
+			s.reply(from, w, peer.Work{Kind: peer.WorkRejected, Code: code})
 			return true
 		}
 	}
 
 	encoded := w.Data
-	if size := envelopeBytes + len(encoded); !s.hasMemoryFor(txn, size) || (!s.ledger.Covered(size) && !s.hasSpaceFor(txn, size)) {
-		if !s.logsRefusal(from) {
-			s.reply(from, w, peerWork{Kind: workRejected, Code: jute.CodeQuotaExceeded})
+	if size := logentry.EnvelopeBytes + len(encoded); !s.guard.hasMemoryFor(txn, size) || (!s.disk.ledger.Covered(size) && !s.guard.hasSpaceFor(txn, size)) {
+		if !s.guard.refusalNeedsEntry(from) {
+			s.reply(from, w, peer.Work{Kind: peer.WorkRejected, Code: jute.CodeQuotaExceeded})
 			return true
 		}
 		encoded = tree.AppendTxn(nil, &tree.Txn{Kind: tree.KindError, Session: txn.Session, Code: jute.CodeQuotaExceeded})
 	}
 
-	data := appendEnvelope(s.lead.entries.take(envelopeBytes+len(encoded), entriesAtATime-1), envelope{
+	data := logentry.AppendEnvelope(s.lead.entries.Take(logentry.EnvelopeBytes+len(encoded), entriesAtATime-1), logentry.Envelope{
 		Origin: from, Seq: w.Seq, DigestZxid: s.applied, Digest: s.tree.Load().Digest(),
 	})
 	data = append(data, encoded...)
-	tree.StampTxn(data[envelopeBytes:], txn.Features&^leaderFeatures|s.cfg.features(), s.leaderTime())
-	_, err := s.peer.Propose(data)
+	tree.StampTxn(data[logentry.EnvelopeBytes:], txn.Features&^servercfg.LeaderFeatures|s.cfg.Features(), s.leaderTime())
+	_, err := s.zab.Propose(data)
 	if err == nil {
-		s.stats.proposed(len(data))
-		s.ledger.Proposed(len(data))
+		s.stats.CountProposal(len(data))
+		s.disk.ledger.Proposed(len(data))
 	}
 	return !mustWait(err)
 }
@@ -259,24 +266,18 @@ func (s *loop) onBarrier(b zab.Barrier) {
 		return
 	}
 	delete(s.lead.barriers, b.Token)
-	s.reply(a.from, &a.work, peerWork{Kind: workSynced, Zxid: b.Zxid})
+	s.reply(a.from, &a.work, peer.Work{Kind: peer.WorkSynced, Zxid: b.Zxid})
 }
 
 // reply sends a response to the requesting server, which may be this one.
-func (s *loop) reply(to zab.ServerID, asked *peerWork, response peerWork) {
+func (s *loop) reply(to zab.ServerID, asked *peer.Work, response peer.Work) {
 	response.Seq, response.Nonce = asked.Seq, asked.Nonce
 	if to == zab.ServerID(s.cfg.ID) {
-		s.onAnswer(&response)
+		s.onLeaderResponse(&response)
 		return
 	}
 	if s.lead.isCurrent(to, asked) {
-		s.sendWork(to, &response)
-	}
-}
-
-func (s *Server) sendWork(to zab.ServerID, w *peerWork) {
-	if l := s.link(to); l != nil {
-		l.sendWork(w)
+		s.peers.SendWork(to, &response)
 	}
 }
 
@@ -287,7 +288,7 @@ func (s *loop) expireSessions() {
 	}
 	s.expired = s.lead.sessions.Expired(s.now(), s.expired[:0])
 	for _, id := range s.expired {
-		s.stats.expired.Add(1)
+		s.stats.SessionsExpired.Add(1)
 		s.log.Info("session expired", "session", sessionID(id))
 		s.proposeInternal(&tree.Txn{Kind: tree.KindCloseSession, Session: id})
 	}
@@ -295,14 +296,14 @@ func (s *loop) expireSessions() {
 
 // expireNow ends a session for a test, see intercept.Hook. Any goroutine may call it.
 func (s *loop) expireNow(ctx context.Context, session int64) (existed bool) {
-	if s.locals.has(session) {
-		s.locals.remove(session)
-		s.endSession(session, errSessionClosed)
+	if s.front.locals.has(session) {
+		s.front.locals.remove(session)
+		s.front.endSession(session, errSessionClosed)
 		return true
 	}
 	known := make(chan bool, 1)
 	s.inbox.push(event{kind: eventCall, call: func(s *loop) {
-		global := s.isGlobal(session)
+		global := s.front.isGlobal(session)
 		known <- global
 		if global && s.lead != nil {
 			s.proposeInternal(&tree.Txn{Kind: tree.KindCloseSession, Session: session})
@@ -322,18 +323,18 @@ func (s *loop) onRole(r *zab.Role) {
 	s.role = *r
 	s.log.Info("role", "state", r.State.String(), "leader", r.Leader, "epoch", r.Epoch, "established", r.Established)
 	if r.State == zab.Failed && !s.mayStartOver(r.Err) && !s.mayRepair(r.Err) {
-		s.fail(s.explainDamage(r.Err))
+		s.fail(datadir.ExplainDamage(&s.cfg, r.Err))
 		return
 	}
-	s.stats.onRole(&was, r, time.Since(s.started), &s.lookingSince)
+	s.stats.OnRole(&was, r, time.Since(s.started), &s.lookingSince)
 	if was.Established && !r.Established {
-		s.strandedAt = time.Since(s.started)
+		s.leaderLostAt = time.Since(s.started)
 	}
 	s.lead = nil
 	s.fence = fence{}
 	s.reading = nil // the log may lose what was read
 	if r.State != zab.Leading {
-		s.dropWanted()
+		s.digests.DropWanted()
 	}
 	if r.Established && r.State == zab.Leading {
 		s.becomeLeader()
@@ -345,27 +346,9 @@ func (s *loop) onRole(r *zab.Role) {
 	s.checkReadOnly(time.Since(s.started))
 }
 
-// features returns the flags that this server, as leader, sets in every entry (R5), so that an entry's effect does not
-// depend on any server's configuration.
-func (c *Config) features() tree.Features {
-	var f tree.Features
-	if c.ExtendedTypes {
-		f |= tree.FeatureExtendedTypes
-	}
-	if c.SkipACL {
-		f |= tree.FeatureSkipACL
-	}
-	if c.EnforceQuota {
-		f |= tree.FeatureEnforceQuota
-	}
-	return f
-}
-
-// leaderFeatures are the flags that only the leader sets. It clears them in incoming requests.
-const leaderFeatures = tree.FeatureExtendedTypes | tree.FeatureSkipACL | tree.FeatureEnforceQuota
-
-// leaderTime returns the next entry's timestamp, in ms since 1970: the time that most servers share. It is never less
-// than that of an earlier entry of the epoch, unless the clock was set back: then it follows, so that TTLs go on.
+// leaderTime returns the next entry's timestamp, in ms since 1970, by the time that most servers share. Timestamps do
+// not decrease within an epoch, unless the clock is set back by over a second. They then follow it, or TTL znodes would
+// not expire until it had caught up.
 func (s *loop) leaderTime() int64 {
 	const setBack = 1000
 	if now := s.clock.readDate(s.dates); now > s.lead.lastTime || now < s.lead.lastTime-setBack {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/zk"
 	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
 const leaseTimeout = 3 * time.Second
@@ -20,7 +21,7 @@ const leaseTimeout = 3 * time.Second
 // leasing runs a test with a client of a follower. The servers take ten seconds to notice a silent peer.
 func leasing(t *testing.T, test func(f *flock, follower int64, c *zk.Client)) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newFlock(t, func(c *server.Config) { c.SyncLimit = 200 })
+		f := newFlock(t, func(c *servercfg.Config) { c.SyncLimit = 200 })
 		for id := int64(1); id <= 3; id++ {
 			f.start(id, true, specs(1, 2, 3)...)
 		}

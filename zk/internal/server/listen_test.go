@@ -12,7 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/zk"
-	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/membership"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
 // All ports of all servers become others while they run. Clients keep their
@@ -88,7 +89,7 @@ func TestPortIsTaken(t *testing.T) {
 }
 
 // withPorts gives servers other ports.
-func withPorts(peer, client int, list ...server.ServerSpec) []server.ServerSpec {
+func withPorts(peer, client int, list ...membership.ServerSpec) []membership.ServerSpec {
 	for i := range list {
 		s := &list[i]
 		s.Peer, s.Client = fmt.Sprintf("zk-%d:%d", s.ID, peer), fmt.Sprintf("zk-%d:%d", s.ID, client)
@@ -119,7 +120,7 @@ func (n slow) Listen(ctx context.Context, network, address string) (net.Listener
 func TestServersServeWhileTheyMove(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		answer := make(chan struct{})
-		f := newFlock(t, func(c *server.Config) { c.Peers = slow{c.Peers, ":12888", answer} })
+		f := newFlock(t, func(c *servercfg.Config) { c.Peers = slow{c.Peers, ":12888", answer} })
 		f.startAll(3)
 		c := f.connect(1)
 		_, _, err := c.Reconfig(t.Context(), zk.Reconfiguration{Members: public(withPorts(12888, 2181, specs(1, 2, 3)...)), Version: -1})
@@ -141,7 +142,7 @@ func TestFirstOfSeveralAddressesGoes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFlock(t, nil)
 		list := specs(1, 2, 3)
-		list[2].Peer, list[2].More = "old-3:2888", []server.PeerAddress{{Peer: "zk-3:2888", Election: "zk-3:3888"}}
+		list[2].Peer, list[2].More = "old-3:2888", []membership.PeerAddress{{Peer: "zk-3:2888", Election: "zk-3:3888"}}
 		for id := int64(1); id <= 3; id++ {
 			f.start(id, true, list...)
 		}

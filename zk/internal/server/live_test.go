@@ -9,6 +9,8 @@ import (
 
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
+	"github.com/vivarium-go/vivarium/zk/internal/peer"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 )
 
@@ -29,7 +31,7 @@ func (c *closeConn) Close() error {
 // there have come, and setWatches elsewhere would pass them over (P9).
 func TestNobodyReadsAcrossGoLive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := alone(t, Config{}, vfs.NewMem(), nothing)
+		s := alone(t, servercfg.Config{}, vfs.NewMem(), nothing)
 		var conns []*conn
 		seen := 0
 		for id := int64(1); id <= 3; id++ {
@@ -45,14 +47,14 @@ func TestNobodyReadsAcrossGoLive(t *testing.T) {
 				}
 			}}
 			create := tree.AppendTxn(nil, &tree.Txn{Kind: tree.KindCreateSession, Session: id, Timeout: 4000, Owner: 1})
-			_, ok := s.ask(t.Context(), &submission{kind: workWrite, txn: create})
+			_, ok := s.front.submitAndWait(t.Context(), &submission{kind: peer.WorkWrite, txn: create})
 			require.True(t, ok)
-			require.True(t, s.register(c))
+			require.True(t, s.front.register(c))
 			conns = append(conns, c)
 		}
-		next := tree.NewLoader(s.treeConfig())
+		next := tree.NewLoader(s.cfg.TreeConfig())
 		require.True(t, s.onLoop(t.Context(), func(s *loop) {
-			if err := s.newSnapshot(nil).writeTo(next); err != nil {
+			if err := s.snapshots.pin(nil).Stream(next); err != nil {
 				t.Error(err)
 			}
 		}))
@@ -63,7 +65,7 @@ func TestNobodyReadsAcrossGoLive(t *testing.T) {
 		require.NoError(t, tree.DecodeTxn(createTxn("/between"), &txn))
 		loaded.Apply(loaded.Applied()+1, &txn, &res)
 		loaded.Publish(loaded.Applied())
-		require.True(t, s.onLoop(t.Context(), func(s *loop) { s.goLive(loaded) }))
+		require.True(t, s.onLoop(t.Context(), func(s *loop) { s.replaceTree(loaded) }))
 		require.Zero(t, seen, "bytes of replies from the new tree")
 		for _, c := range conns {
 			require.ErrorIs(t, c.closeReason(), errTreeReplaced)

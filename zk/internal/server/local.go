@@ -3,19 +3,19 @@ package server
 import (
 	"sync"
 
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 	"github.com/vivarium-go/vivarium/zk/internal/session"
 )
 
-// locals are the sessions that only this server knows (local sessions): no entry of
-// the history makes, moves or ends them. They own no ephemerals, and end with the
-// server. One that wants an ephemeral becomes a session of the ensemble first,
-// under the same id, if that is allowed.
+// locals holds the local sessions, which only this server knows. They have no entries in the history, own no
+// ephemerals, and end with the server. With LocalSessionsUpgrading, one that creates an ephemeral first becomes a
+// global session with the same id.
 type locals struct {
 	mu    sync.Mutex
 	table *session.Table
 }
 
-func newLocals(cfg *Config) *locals {
+func newLocals(cfg *servercfg.Config) *locals {
 	return &locals{table: session.New(session.Config{TickMillis: cfg.TickTime.Milliseconds()})}
 }
 
@@ -43,7 +43,7 @@ func (l *locals) remove(id int64) {
 	l.table.Remove(id)
 }
 
-// resume takes a session up again on a new connection; false if it has ended.
+// resume restarts a session's timer for a new connection. It returns false if the session has ended.
 func (l *locals) resume(id int64, timeout int32, now int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

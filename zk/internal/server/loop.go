@@ -5,6 +5,8 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
 	"github.com/vivarium-go/vivarium/internal/base/nowait"
+	"github.com/vivarium-go/vivarium/zk/internal/peer"
+	"github.com/vivarium-go/vivarium/zk/internal/snapshot"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
@@ -35,7 +37,7 @@ func (s *loop) run() {
 		case <-s.inbox.wake:
 			s.gather()
 			events = s.inbox.take(events[:0])
-			if len(events) > max(1, len(*s.links.Load())) { // a lone write brings one message of each peer
+			if len(events) > max(1, s.peers.Len()) { // a lone write brings one message of each peer
 				s.gathers = gatherRounds
 			}
 			s.catchUp()
@@ -45,7 +47,7 @@ func (s *loop) run() {
 			}
 			few = len(events) <= fewAtATime
 			if len(events) > 0 {
-				first = events[0].peer
+				first = events[0].fromPeer.Peer
 			}
 			clear(events)
 			if cap(events) > eventsKeepMax {
@@ -54,7 +56,7 @@ func (s *loop) run() {
 		}
 		s.clock.step()
 		s.drain()
-		s.flushLinks(few, first)
+		s.peers.Flush(few, first)
 		s.wakeIfBusy()
 	}
 }
@@ -76,27 +78,10 @@ func (s *loop) onEvent(e *event) {
 		s.pace.Wake()
 	}
 	switch e.kind {
-	case eventMessage:
-		s.peer.Step(*e.message)
-		s.tellMembers(e.message)
-	case eventUnreachable:
-		delete(s.peerInfos, e.peer)
-		s.ledger.Forget(int64(e.peer))
-		s.peer.Unreachable(e.peer)
-	case eventHeard:
-		s.peer.Heard(e.peer)
+	case eventPeer:
+		s.onPeerEvent(&e.fromPeer)
 	case eventClientHeard:
 		s.onClientHeard()
-	case eventWork:
-		s.onWork(e.peer, e.work)
-	case eventPeerInfo:
-		s.onPeerInfo(e.peer, e.info)
-	case eventReached:
-		s.reached = true
-		s.followMove()
-	case eventInvited:
-		s.invited = s.invited || !s.role.Established
-		s.followMove()
 	case eventSubmission:
 		s.onRequest(e.submission)
 	case eventPersisted:
@@ -108,20 +93,44 @@ func (s *loop) onEvent(e *event) {
 	}
 }
 
+func (s *loop) onPeerEvent(e *peer.Event) {
+	switch e.Kind {
+	case peer.EventMessage:
+		s.zab.Step(*e.Message)
+		s.sendMembers(e.Message)
+	case peer.EventUnreachable:
+		delete(s.peerInfos, e.Peer)
+		s.disk.ledger.Forget(int64(e.Peer))
+		s.zab.Unreachable(e.Peer)
+	case peer.EventProgress:
+		s.zab.Heard(e.Peer)
+	case peer.EventWork:
+		s.onWork(e.Peer, e.Work)
+	case peer.EventInfo:
+		s.onPeerInfo(e.Peer, e.Info)
+	case peer.EventReached:
+		s.reached = true
+		s.advanceMove()
+	case peer.EventInvited:
+		s.invited = s.invited || !s.role.Established
+		s.advanceMove()
+	}
+}
+
 // drain carries out the protocol's Ready values until there are none. Once the server has failed, it applies and sends
 // nothing more.
 func (s *loop) drain() {
-	defer func() { s.taken = releaseUnsent(s.taken) }()
+	defer func() { s.unsentSnapshots = snapshot.ReleaseUnsent(s.unsentSnapshots) }()
 	for s.ctx.Err() == nil {
-		rd, ok := s.peer.Ready()
-		s.beforeDoing(&rd)
+		rd, ok := s.zab.Ready()
+		s.recordBeforeActing(&rd)
 		if s.ctx.Err() != nil {
 			return
 		}
 		for i := range rd.Messages {
 			s.sendZab(&rd.Messages[i])
 		}
-		s.taken = releaseUnsent(s.taken)
+		s.unsentSnapshots = snapshot.ReleaseUnsent(s.unsentSnapshots)
 		if !ok {
 			return
 		}
@@ -129,10 +138,10 @@ func (s *loop) drain() {
 		if rd.Persist != nil {
 			s.writing = rd.Persist
 			if s.lead == nil {
-				s.observe(&s.stats.progress.proposed, rd.Persist.Entries)
+				s.observeAge(&s.stats.EntryAge.Proposed, rd.Persist.Entries)
 			}
 			if !onLoop {
-				s.disk <- diskWrite{write: rd.Persist, afterSync: rd.AfterSync}
+				s.disk.queue <- diskWrite{write: rd.Persist, afterSync: rd.AfterSync}
 			}
 		}
 		if rd.Memberships != nil {
@@ -145,7 +154,7 @@ func (s *loop) drain() {
 		for _, b := range rd.Barriers {
 			s.onBarrier(b)
 		}
-		s.wantSnapshots(rd.SnapshotsWanted)
+		s.digests.WantSnapshots(rd.SnapshotsWanted)
 		for i := range rd.HistoryWanted {
 			s.readHistory(rd.HistoryWanted[i])
 		}
@@ -153,45 +162,46 @@ func (s *loop) drain() {
 			s.onRole(rd.Role)
 		}
 		s.proveMembership()
-		s.followMove()
+		s.advanceMove()
 		if onLoop {
 			s.writeOnLoop(diskWrite{write: rd.Persist, afterSync: rd.AfterSync})
 		}
 	}
 }
 
-// writesOnLoop reports whether the next write takes no time to speak of, so that no goroutine is woken for it.
+// writesOnLoop reports whether the next write goes to memory, so that the loop performs it instead of waking the disk
+// goroutine.
 func (s *loop) writesOnLoop() bool {
-	return s.cfg.memory != nil && !s.taskRunning && !s.cfg.memory.Hung()
+	return s.cfg.Memory != nil && !s.taskRunning && !s.cfg.Memory.Hung()
 }
 
 // writeOnLoop performs a write to memory. If that fails, the disk goroutine repeats it.
 func (s *loop) writeOnLoop(w diskWrite) {
 	began := s.clock.read()
-	s.watchdog.Enter()
-	err := s.persist(&w)
-	s.watchdog.Leave()
+	s.disk.watchdog.Enter()
+	err := s.disk.persist(&w)
+	s.disk.watchdog.Leave()
 	s.clock.step()
-	if err != nil && s.mayRepeat(err) {
-		s.disk <- w
+	if err != nil && s.disk.mayRetry(err) {
+		s.disk.queue <- w
 		return
 	}
-	e := s.written(&w, s.clock.read().Sub(began), err)
+	e := s.disk.finishWrite(&w, s.clock.read().Sub(began), err)
 	s.onPersisted(&e)
 }
 
 func (s *loop) sendZab(m *zab.Message) {
-	l := s.link(m.To)
+	l := s.peers.Link(m.To)
 	switch m.Type {
 	case zab.MsgDiff, zab.MsgTrunc:
-		s.stats.diffs.Add(1)
-		l.expect(s.peer.WindowBytes())
+		s.stats.DiffsSent.Add(1)
+		l.RaiseLimit(s.zab.WindowBytes())
 	case zab.MsgSnap:
-		s.stats.snaps.Add(1)
-		l.expect(s.peer.WindowBytes() + s.treeBytes())
+		s.stats.SnapshotsSent.Add(1)
+		l.RaiseLimit(s.zab.WindowBytes() + s.treeBytes())
 	}
 	if l != nil {
-		l.sendZab(m)
+		l.SendZab(m)
 	}
 }
 
@@ -201,43 +211,43 @@ func (s *loop) onPersisted(e *event) {
 	w := s.writing
 	s.writing = nil
 	if e.err == nil && w.Kind == zab.WriteSnapshot {
-		s.goLive(w.Snapshot.(*installedSnapshot).tree)
+		s.replaceTree(w.Snapshot.(*snapshot.Received).Tree)
 	}
 	if e.err == nil {
 		s.noteHistory(w)
-		s.observe(&s.stats.progress.synced, w.Entries)
+		s.observeAge(&s.stats.EntryAge.Synced, w.Entries)
 	}
-	kind := w.Kind // w belongs to the peer again after Persisted
-	s.peer.Persisted(e.write, e.err)
+	kind := w.Kind // w belongs to the protocol again after Persisted
+	s.zab.Persisted(e.write, e.err)
 	s.checkDisk()
 	if kind == zab.WriteCurrentEpoch && e.err == nil {
 		s.endRepair()
 	}
-	if kind == zab.WriteCurrentEpoch && s.info.Load().has(infoPart) {
+	if kind == zab.WriteCurrentEpoch && s.peers.Info().Has(peer.InfoPartial) {
 		s.announceInfo()
 	}
-	if s.yielding {
-		s.settleIn()
+	if s.mustDiscard {
+		s.reviewVote()
 	}
-	s.mendIfDue() // a busy server is between two writes only now
+	s.rewriteIfDue() // a busy server is between two writes only now
 }
 
 // onTick advances the clocks of the protocol and of sessions.
 func (s *loop) onTick() {
 	s.ticks++
-	if s.progress.Swap(false) {
-		s.peer.Writing()
+	if s.disk.progress.Swap(false) {
+		s.zab.Writing()
 	}
-	s.peer.Tick()
+	s.zab.Tick()
 	s.checkDisk()
 	if s.lead != nil {
-		s.stats.leads(s.peer, len(s.lead.barriers))
+		s.stats.SetLeaderGauges(s.zab, len(s.lead.barriers))
 	}
-	s.offerSnapshots()
+	s.digests.OfferSnapshots()
 
 	now := time.Since(s.started)
 	s.advanceClock(now)
-	s.reap(now)
+	s.reaper.Tick(now, s.lead != nil)
 	if now-s.housekept < s.cfg.TickTime/2 {
 		if s.touchesDue() {
 			s.touchSessions()
@@ -249,26 +259,26 @@ func (s *loop) onTick() {
 	s.dates.Read() // logs a step, on followers too
 	s.startOver()
 	s.repairIfDue(now)
-	s.mendIfDue()
-	s.settleIn()
-	s.mendMembership()
-	s.followMove()
-	s.noteAwaited()
+	s.rewriteIfDue()
+	s.reviewVote()
+	s.correctMembership()
+	s.advanceMove()
+	s.logAwaitedVoters()
 	s.repeatInfo()
-	s.explainWaiting(now)
+	s.reportNoLeader(now)
 	s.unswept = s.tree.Load().Sweep(sweepPerTick)
 
 	s.forgetClosed()
 	s.touchSessions()
 	s.expireSessions()
-	s.dropStranded(now)
+	s.dropLeaderless(now)
 	s.checkReadOnly(now)
-	s.checkPoll(now)
+	s.digests.Tick(now, s.role.Established)
 
-	s.keepSpace(true)
-	s.snapshotIfDue()
-	s.purgeIfDue(now)
-	s.pruneAsideIfDue(now)
+	s.snapshots.refillReserve(true)
+	s.snapshots.saveIfDue()
+	s.snapshots.purgeIfDue(now)
+	s.pruneTailsIfDue(now)
 }
 
 // sleepsInSyncLimit is the least number of sleeps that fit into SyncLimit. A sleeping leader pings once per sleep.
@@ -286,12 +296,12 @@ func (s *Server) sleepTicks() int {
 func (s *loop) sleep() {
 	busy, n := s.busy, s.sleepTicks()
 	s.busy, s.idleSleep = false, idleSleep{}
-	if !s.role.Established || s.writing != nil || s.aside.isOpen() {
+	if !s.role.Established || s.writing != nil || s.front.steppedAside.isOpen() {
 		s.pace.Wake()
 	}
 	if !busy && n > 1 && !s.pace.Idle() { // in idle mode, all servers count one tick a round
 		now, d := time.Since(s.started), beat.Next(s.tick/2, time.Duration(n)*s.tick)
-		if s.idleUntil(now, now+d) && s.peer.MaySkipTicks(n) {
+		if s.idleUntil(now, now+d) && s.zab.MaySkipTicks(n) {
 			s.idleSleep = idleSleep{until: now + d, ticks: int((d - s.tick/2) / s.tick), touches: 1 + int(2*d/s.cfg.TickTime)}
 			s.ticker.Reset(d)
 			return
@@ -302,14 +312,14 @@ func (s *loop) sleep() {
 
 // idleUntil reports whether the server's own housekeeping has nothing to do before end.
 func (s *loop) idleUntil(now, end time.Duration) bool {
-	unfinished := s.unswept || s.yielding || s.poll.open
-	if s.heard.Load() || unfinished || len(s.wanted)+len(s.requests)+len(s.damage) > 0 {
+	unfinished := s.unswept || s.mustDiscard || !s.digests.Idle()
+	if s.front.heard.Load() || unfinished || len(s.requests)+len(s.damage) > 0 {
 		return false
 	}
 	if s.lead == nil {
 		return s.fence.passed
 	}
-	if s.cfg.ContainerCheckInterval >= 0 && (s.reaper.busy() || end >= s.reaper.scanAt) {
+	if !s.reaper.IdleUntil(end) {
 		return false
 	}
 	// A late timer can advance the clock by another TickTime before the loop hears from any client.
@@ -324,7 +334,7 @@ func (s *loop) catchUp() {
 	}
 	now := min(time.Since(s.started), s.idleSleep.until)
 	left := min(int((s.idleSleep.until-now-1)/s.tick), s.idleSleep.ticks)
-	s.peer.SkippedTicks(s.idleSleep.ticks - left)
+	s.zab.SkippedTicks(s.idleSleep.ticks - left)
 	s.idleSleep.ticks = left
 	s.sessionClock.Add(int64(now - s.tickedAt))
 	s.tickedAt = now
@@ -332,7 +342,7 @@ func (s *loop) catchUp() {
 
 // wakeIfBusy ends a sleep if events have arrived. The next tick comes when it would have without the sleep.
 func (s *loop) wakeIfBusy() {
-	if s.idleSleep.until != 0 && (s.busy || !s.peer.MaySkipTicks(s.sleepTicks())) {
+	if s.idleSleep.until != 0 && (s.busy || !s.zab.MaySkipTicks(s.sleepTicks())) {
 		s.ticker.Reset(s.idleSleep.until - time.Duration(s.idleSleep.ticks)*s.tick - time.Since(s.started))
 		s.idleSleep = idleSleep{}
 	}
@@ -340,11 +350,11 @@ func (s *loop) wakeIfBusy() {
 
 // signOfLife reports whether the event only shows that a peer or a client is alive.
 func (e *event) signOfLife() bool {
-	switch e.kind {
-	case eventMessage:
-		return e.message.Type == zab.MsgPing || e.message.Type == zab.MsgPong
-	case eventWork:
-		return e.work.Kind == workTouch || e.work.Kind == workRenewed
+	switch p := &e.fromPeer; p.Kind {
+	case peer.EventMessage:
+		return p.Message.Type == zab.MsgPing || p.Message.Type == zab.MsgPong
+	case peer.EventWork:
+		return p.Work.Kind == peer.WorkTouch || p.Work.Kind == peer.WorkRenewed
 	}
 	return e.kind == eventClientHeard
 }

@@ -6,6 +6,10 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
 	"github.com/vivarium-go/vivarium/internal/base/clock"
+	"github.com/vivarium-go/vivarium/zk/internal/digest"
+	"github.com/vivarium-go/vivarium/zk/internal/membership"
+	"github.com/vivarium-go/vivarium/zk/internal/reaper"
+	"github.com/vivarium-go/vivarium/zk/internal/snapshot"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 	"github.com/vivarium-go/vivarium/zk/internal/watch"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
@@ -16,54 +20,54 @@ import (
 type loop struct {
 	*Server
 
-	peer     *zab.Peer
-	rand     *rand.Rand
-	role     zab.Role
-	writing  *zab.Write // the write in progress
-	applied  zab.Zxid
-	requests map[uint64]*submission // without an outcome yet, by seq
-	seq      uint64
-	syncs    []pendingSync
-	refused  []*submission // by the leader; they wait for earlier writes of their connections
-	held     []heldReply
-	fence    fence
-	lead     *leadership // nil unless an established leader
-	pending  *Membership // proposed, not known to be committed; may be nil
-	told     *Membership // reported by another server; may be nil or out of date
-	misleads bool        // the active configuration's stored text needs mendMembership
-	batch    batch
-	reading  map[zab.ServerID]*zab.HistoryWanted // log reads for learners, in the current role; may be nil
-	digestState
-	identityState
+	zab             *zab.Peer
+	rand            *rand.Rand
+	role            zab.Role
+	writing         *zab.Write // the write in progress
+	applied         zab.Zxid
+	requests        map[uint64]*submission // without an outcome yet, by seq
+	seq             uint64
+	syncs           []pendingSync
+	refused         []*submission // refused by the leader; they wait for earlier writes of their connections
+	held            []heldReply
+	fence           fence
+	lead            *leadership            // nil unless an established leader
+	pending         *membership.Membership // proposed, not known to be committed; may be nil
+	reported        *membership.Membership // reported by another server; may be nil or out of date
+	configFlawed    bool                   // the active configuration's stored text needs correctMembership
+	batch           batch
+	reading         map[zab.ServerID]*zab.HistoryWanted // log reads for learners, in the current role; may be nil
+	unsentSnapshots []*snapshot.Handle                  // given to the protocol, which may have no use for them
+
+	digests   *digest.Checker
+	reaper    *reaper.Reaper
+	snapshots snapshotter
+	guard     spaceGuard
+
+	votingState
 	moveState
-	asideState
-	spaceState
+	divergedState
+	repairState
 	renewalState
 
 	clock     stepClock
 	gathers   int // rounds that will still begin by yielding; see gather
 	ticker    beat.Timer
-	ticks     int // those for which the loop woke up
+	ticks     int // the ticks for which the loop has woken up
 	idleSleep idleSleep
 	busy      bool // an event other than a sign of life came since the last tick
 	unswept   bool // the tree has more old versions to free
 
-	reaper       reaper
-	quotaWarned  time.Duration // since started
-	lookingSince time.Duration // since started
-	tickedAt     time.Duration // since started
-	waitingSaid  time.Duration // since started
-	housekept    time.Duration // since started
-	strandedAt   time.Duration
-	appliedSince int // entries since the last snapshot
-	appliedBytes int
-	purgeAt      time.Duration // since started
-	snapshotting bool
-	mend         *mend         // whose snapshot is being saved, or has been; nil: none
-	taskRunning  bool          // the disk goroutine has a task, see startDiskTask
-	stallSayAt   time.Duration // since started
+	quotaWarned      time.Duration // an uptime
+	lookingSince     time.Duration // an uptime
+	tickedAt         time.Duration // an uptime
+	noLeaderLoggedAt time.Duration // an uptime
+	housekept        time.Duration // an uptime
+	leaderLostAt     time.Duration
+	taskRunning      bool          // the disk goroutine has a task, see startDiskTask
+	stallLogAt       time.Duration // an uptime
 
-	// scratch
+	// These buffers are reused to save allocations.
 	txn, admitting tree.Txn
 	res            tree.Result
 	watchers       []*watch.Watcher[*conn]
@@ -101,7 +105,7 @@ func (c *stepClock) step() { *c = stepClock{} }
 // idleSleep is a run of ticks that an idle loop sleeps through. The clocks still count them, and a sleep begins only if
 // no timeout can expire during it. Any event other than a sign of life ends it.
 type idleSleep struct {
-	until   time.Duration // the tick that ends it, since started; 0: not sleeping
+	until   time.Duration // the tick that ends it, as an uptime; 0: not sleeping
 	ticks   int           // earlier ticks that the protocol has not been told of
 	touches int           // session touches that may still be sent during it
 }

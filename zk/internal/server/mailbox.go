@@ -6,25 +6,20 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
+	"github.com/vivarium-go/vivarium/zk/internal/peer"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// fewAtATime is the largest batch whose output the producing goroutine sends itself, even by a system call. For more,
-// waking the writer goroutine is better, and more output may arrive until it runs.
+// fewAtATime is the largest batch whose output its producer writes to the socket itself. A larger batch goes to the
+// writer goroutine, which can add the output that arrives until it runs.
 const fewAtATime = 1
 
 // eventKind is the type of an event. The comments name the fields that each kind sets.
 type eventKind uint8
 
 const (
-	eventMessage     eventKind = iota + 1 // message
-	eventUnreachable                      // peer
-	eventHeard                            // peer
-	eventClientHeard                      // nothing: see conn.hear
-	eventWork                             // peer, work
-	eventPeerInfo                         // peer, info
-	eventReached                          // nothing: a member that has not moved has dialed this server
-	eventInvited                          // nothing: a member has dialed from the new address that Servers has for it
+	eventPeer        eventKind = iota + 1 // fromPeer
+	eventClientHeard                      // nothing: sent by conn.MarkAlive
 	eventSubmission                       // submission
 	eventPersisted                        // write, err
 	eventSnapshotted                      // zxid, err
@@ -34,10 +29,7 @@ const (
 // event is an input to the loop. Only the fields of its kind are set.
 type event struct {
 	kind       eventKind
-	peer       zab.ServerID
-	message    *zab.Message
-	work       *peerWork
-	info       *peerInfo // nil from a peer whose version has no peerInfos
+	fromPeer   peer.Event
 	submission *submission
 	write      zab.WriteID
 	zxid       zab.Zxid
@@ -48,11 +40,11 @@ type event struct {
 // submission is a request that only the leader can decide: a write or a sync. It stays in the server's table until its
 // outcome is known, across elections too. One that was certainly not proposed is submitted again (R7).
 type submission struct {
-	kind    workKind // workWrite or workSync
-	seq     uint64   // set by the loop
-	before  uint64   // seq of the connection's previous write; 0: none
+	kind    peer.WorkKind // peer.WorkWrite or peer.WorkSync
+	seq     uint64        // set by the loop
+	before  uint64        // seq of the connection's previous write; 0: none
 	session int64
-	txn     []byte // workWrite, workReconfig
+	txn     []byte // peer.WorkWrite, peer.WorkReconfig
 
 	conn *conn      // a client's write: op is in its queue
 	op   *operation //
@@ -83,6 +75,19 @@ func (m *mailbox) push(es ...event) {
 	}
 }
 
+// pushFromPeers is push for the events of the connections with peers.
+func (m *mailbox) pushFromPeers(es []peer.Event) {
+	m.mu.Lock()
+	first := len(m.events) == 0
+	for i := range es {
+		m.events = append(m.events, event{kind: eventPeer, fromPeer: es[i]})
+	}
+	m.mu.Unlock()
+	if first {
+		wake.Up(m.wake)
+	}
+}
+
 // take returns all events in exchange for an empty slice to fill next.
 func (m *mailbox) take(empty []event) []event {
 	m.mu.Lock()
@@ -104,3 +109,6 @@ func (s *Server) onLoop(ctx context.Context, f func(*loop)) bool {
 	}
 	return false
 }
+
+// call has the loop run f. It does not wait.
+func (m *mailbox) call(f func()) { m.push(event{kind: eventCall, call: func(*loop) { f() }}) }

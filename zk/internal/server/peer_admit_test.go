@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/zk"
-	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
 // joinFlock is an ensemble whose servers start with the join secret that secrets has for them at that moment.
@@ -21,7 +21,7 @@ type joinFlock struct {
 
 func newJoinFlock(t *testing.T, withTLS bool) *joinFlock {
 	f, a := &joinFlock{secrets: map[int64]string{}}, newAuthority(t)
-	f.flock = newFlock(t, func(cfg *server.Config) {
+	f.flock = newFlock(t, func(cfg *servercfg.Config) {
 		cfg.PeerJoinSecret = []byte(f.secrets[cfg.ID])
 		host, _, _ := net.SplitHostPort(cfg.Clients[0].Address)
 		if withTLS {

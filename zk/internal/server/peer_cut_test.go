@@ -16,8 +16,11 @@ import (
 
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
+	"github.com/vivarium-go/vivarium/zk/internal/ensemble"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
+	"github.com/vivarium-go/vivarium/zk/internal/membership"
 	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 )
 
@@ -65,11 +68,11 @@ func (c *cutConn) Write(b []byte) (int, error) {
 func TestSnapshotCutAtEachByte(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		memory := zk.NewMemoryNetwork()
-		specs := []server.ServerSpec{{ID: 1, Peer: "a:1"}, {ID: 2, Peer: "b:1"}, {ID: 3, Peer: "c:1"}}
+		specs := []membership.ServerSpec{{ID: 1, Peer: "a:1"}, {ID: 2, Peer: "b:1"}, {ID: 3, Peer: "c:1"}}
 		leader := &cutNetwork{Network: memory, to: "c:1"}
 		leader.left.Store(-1)
-		config := func(id int64, n zk.Network, disk vfs.FS) server.Config {
-			return server.Config{
+		config := func(id int64, n zk.Network, disk vfs.FS) servercfg.Config {
+			return servercfg.Config{
 				ID: id, Servers: specs, Peers: n, FS: disk, DataDir: "d", Bootstrap: true, SnapCount: 30,
 				PeerQueueBytesMax: 8 * 8192, FrameBytesMax: 8192, TickTime: 50 * time.Millisecond, SyncLimit: 10,
 			}
@@ -156,7 +159,7 @@ func TestHelloCutAtEachByte(t *testing.T) {
 func TestFloodLeavesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		memory := zk.NewMemoryNetwork()
-		e, err := server.StartEnsemble(t.Context(), server.EnsembleConfig{Network: memory, Server: server.Config{SnapCount: 500}})
+		e, err := ensemble.Start(t.Context(), ensemble.Config{Network: memory, Server: servercfg.Config{SnapCount: 500}})
 		require.NoError(t, err)
 		s := e.Server(e.Leader())
 		settle := func() {

@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
 // authority signs certificates of servers.
@@ -62,36 +63,36 @@ func (a *authority) config(host string) *tls.Config {
 func TestPeersKnowEachOther(t *testing.T) {
 	for _, c := range []struct {
 		name string
-		edit func(a *authority, cfg *server.Config, host string)
-		last func(a *authority, cfg *server.Config) // makes the third server untrusted
+		edit func(a *authority, cfg *servercfg.Config, host string)
+		last func(a *authority, cfg *servercfg.Config) // makes the third server untrusted
 	}{
 		{
 			"secret",
-			func(_ *authority, cfg *server.Config, _ string) { cfg.PeerSecret = []byte("right") },
-			func(_ *authority, cfg *server.Config) { cfg.PeerSecret = []byte("wrong") },
+			func(_ *authority, cfg *servercfg.Config, _ string) { cfg.PeerSecret = []byte("right") },
+			func(_ *authority, cfg *servercfg.Config) { cfg.PeerSecret = []byte("wrong") },
 		}, {
 			"no-secret",
-			func(_ *authority, cfg *server.Config, _ string) { cfg.PeerSecret = []byte("right") },
-			func(_ *authority, cfg *server.Config) { cfg.PeerSecret = nil },
+			func(_ *authority, cfg *servercfg.Config, _ string) { cfg.PeerSecret = []byte("right") },
+			func(_ *authority, cfg *servercfg.Config) { cfg.PeerSecret = nil },
 		}, {
 			"tls-other-host",
-			func(a *authority, cfg *server.Config, host string) { cfg.PeerTLS = a.config(host) },
-			func(a *authority, cfg *server.Config) { cfg.PeerTLS = a.config("zk-2") },
+			func(a *authority, cfg *servercfg.Config, host string) { cfg.PeerTLS = a.config(host) },
+			func(a *authority, cfg *servercfg.Config) { cfg.PeerTLS = a.config("zk-2") },
 		}, {
 			"tls-other-authority",
-			func(a *authority, cfg *server.Config, host string) { cfg.PeerTLS = a.config(host) },
-			func(a *authority, cfg *server.Config) { cfg.PeerTLS = newAuthority(a.t).config("zk-3") },
+			func(a *authority, cfg *servercfg.Config, host string) { cfg.PeerTLS = a.config(host) },
+			func(a *authority, cfg *servercfg.Config) { cfg.PeerTLS = newAuthority(a.t).config("zk-3") },
 		}, {
 			"tls-none",
-			func(a *authority, cfg *server.Config, host string) { cfg.PeerTLS = a.config(host) },
-			func(_ *authority, cfg *server.Config) { cfg.PeerTLS = nil },
+			func(a *authority, cfg *servercfg.Config, host string) { cfg.PeerTLS = a.config(host) },
+			func(_ *authority, cfg *servercfg.Config) { cfg.PeerTLS = nil },
 		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				a := newAuthority(t)
 				untrusted := true
-				f := newFlock(t, func(cfg *server.Config) {
+				f := newFlock(t, func(cfg *servercfg.Config) {
 					host, _, err := net.SplitHostPort(cfg.Clients[0].Address)
 					require.NoError(t, err)
 					c.edit(a, cfg, host)
@@ -122,7 +123,7 @@ func TestPeersKnowEachOther(t *testing.T) {
 func TestPeerCannotPose(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := newAuthority(t)
-		f := newFlock(t, func(cfg *server.Config) {
+		f := newFlock(t, func(cfg *servercfg.Config) {
 			host, _, err := net.SplitHostPort(cfg.Clients[0].Address)
 			require.NoError(t, err)
 			cfg.PeerTLS, cfg.PeerSecret = a.config(host), []byte("secret")

@@ -9,7 +9,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
+	"github.com/vivarium-go/vivarium/zk/internal/membership"
 	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 )
 
@@ -25,7 +27,7 @@ func TestLeaderMovesWhileWorkIsOnItsWay(t *testing.T) {
 		leader := f.leader()
 		s := f.servers[leader%3+1]
 		moved := flockSpec(leader)
-		moved.More = []server.PeerAddress{{Peer: moved.Peer}}
+		moved.More = []membership.PeerAddress{{Peer: moved.Peer}}
 		done := make(chan jute.Code, 1)
 		require.True(t, s.OnLoop(t.Context(), func(s *server.Loop) {
 			s.Request(tree.AppendTxn(nil, &tree.Txn{Kind: tree.KindSetProperty, Features: tree.FeatureInternal, Name: "p"}), func(c jute.Code) { done <- c })
@@ -49,7 +51,7 @@ func TestSecondHolderOfAnIDIsRefused(t *testing.T) {
 			f.start(id, true, specs(1, 2, 3)...)
 		}
 		f.ready(1, 2, 3)
-		twins := newFlock(t, func(c *server.Config) {
+		twins := newFlock(t, func(c *servercfg.Config) {
 			host := fmt.Sprint("twin-", c.ID)
 			c.Peers, c.PeerListen, c.Clients = f.memory.Host(host), host+":2888", nil
 		})

@@ -11,7 +11,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/zk"
+	"github.com/vivarium-go/vivarium/zk/internal/membership"
 	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
 // publishedLines returns the servers of /zookeeper/config as they are written there.
@@ -28,7 +30,7 @@ func publishedLines(t *testing.T, c *zk.Client) (lines []string) {
 	return lines
 }
 
-func withoutElectionPorts(list []server.ServerSpec) []server.ServerSpec {
+func withoutElectionPorts(list []membership.ServerSpec) []membership.ServerSpec {
 	for i := range list {
 		list[i].Election = ""
 	}
@@ -42,7 +44,7 @@ var linesOfThree = []string{
 func TestPublishedConfigurationHasElectionPorts(t *testing.T) {
 	for _, reconfig := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
-			f := newFlock(t, func(c *server.Config) { c.ReconfigEnabled = reconfig })
+			f := newFlock(t, func(c *servercfg.Config) { c.ReconfigEnabled = reconfig })
 			for id := range int64(3) {
 				f.start(id+1, true, withoutElectionPorts(specs(1, 2, 3))...)
 			}
@@ -64,7 +66,7 @@ func TestStoredConfigurationGetsElectionPorts(t *testing.T) {
 		before := f.servers[1].Membership().Version
 		var err error
 		f.servers[f.leader()].OnLoop(t.Context(), func(l *server.Loop) {
-			err = l.ProposeAsIs(server.Membership{Servers: withoutElectionPorts(specs(1, 2, 3))})
+			err = l.ProposeAsIs(membership.Membership{Servers: withoutElectionPorts(specs(1, 2, 3))})
 		})
 		require.NoError(t, err)
 		time.Sleep(10 * time.Second)
@@ -129,7 +131,7 @@ func TestStoredWildcardLosesItsClientAddress(t *testing.T) {
 
 // startWithWildcards starts three servers, each of which has 0.0.0.0 in its own line.
 func startWithWildcards(t *testing.T, reconfig bool) *flock {
-	f := newFlock(t, func(c *server.Config) {
+	f := newFlock(t, func(c *servercfg.Config) {
 		c.Peers, c.AllowInsecure = anyHost{c.Peers, fmt.Sprintf("zk-%d", c.ID), "0.0.0.0"}, true
 		c.ReconfigEnabled = reconfig
 	})

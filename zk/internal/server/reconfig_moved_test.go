@@ -15,7 +15,8 @@ import (
 
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
-	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/membership"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
 // Two operators let a server in each, at the same time: both servers are in. With the
@@ -54,7 +55,7 @@ func TestReconfigurationsAtTheSameTime(t *testing.T) {
 }
 
 // at is a server's spec when it has moved to another machine.
-func at(s server.ServerSpec, host string) server.ServerSpec {
+func at(s membership.ServerSpec, host string) membership.ServerSpec {
 	s.Peer, s.Election = host+":2888", host+":3888"
 	return s
 }
@@ -137,7 +138,7 @@ func TestServerOnANewMachineOfTheSameName(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var moved atomic.Bool
 		f := newFlock(t, nil)
-		f.edit = func(cfg *server.Config) {
+		f.edit = func(cfg *servercfg.Config) {
 			if moved.Load() {
 				cfg.Peers, cfg.Clients = f.memory.Host("zk-3-new"), nil
 			}
@@ -162,7 +163,7 @@ func TestServerMovesSoonAfterItsStart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var moved atomic.Bool
 		f := newFlock(t, nil)
-		f.edit = func(cfg *server.Config) {
+		f.edit = func(cfg *servercfg.Config) {
 			if moved.Load() {
 				cfg.Peers, cfg.Clients = f.memory.Host("zk-3-new"), nil
 			}
@@ -187,9 +188,9 @@ func TestServerMovesSoonAfterItsStart(t *testing.T) {
 // A leader wants the only server that can agree on another machine, or at another port,
 // and loses it before that has heard. They find each other again where they are.
 func TestServerIsCutOffBeforeItMoves(t *testing.T) {
-	for name, move := range map[string]func(server.ServerSpec) server.ServerSpec{
-		"machine": func(s server.ServerSpec) server.ServerSpec { return at(s, "elsewhere") },
-		"port":    func(s server.ServerSpec) server.ServerSpec { return withPorts(12888, 2181, s)[0] },
+	for name, move := range map[string]func(membership.ServerSpec) membership.ServerSpec{
+		"machine": func(s membership.ServerSpec) membership.ServerSpec { return at(s, "elsewhere") },
+		"port":    func(s membership.ServerSpec) membership.ServerSpec { return withPorts(12888, 2181, s)[0] },
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { cutOffBeforeMove(t, move) })
@@ -197,7 +198,7 @@ func TestServerIsCutOffBeforeItMoves(t *testing.T) {
 	}
 }
 
-func cutOffBeforeMove(t *testing.T, move func(server.ServerSpec) server.ServerSpec) {
+func cutOffBeforeMove(t *testing.T, move func(membership.ServerSpec) membership.ServerSpec) {
 	f := newFlock(t, nil)
 	f.startAll(3)
 	leader := f.leader()
@@ -208,7 +209,7 @@ func cutOffBeforeMove(t *testing.T, move func(server.ServerSpec) server.ServerSp
 	answered := make(chan struct{})
 	go func() {
 		defer close(answered)
-		_, _, _ = c.Reconfig(t.Context(), zk.Reconfiguration{Joining: public([]server.ServerSpec{move(flockSpec(cut))}), Version: -1}) // either will do
+		_, _, _ = c.Reconfig(t.Context(), zk.Reconfiguration{Joining: public([]membership.ServerSpec{move(flockSpec(cut))}), Version: -1}) // either will do
 	}()
 	synctest.Wait()
 	f.memory.Reset(flockHost(leader), flockHost(cut))

@@ -19,7 +19,10 @@ import (
 
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
+	"github.com/vivarium-go/vivarium/zk/internal/ensemble"
+	"github.com/vivarium-go/vivarium/zk/internal/membership"
 	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
 // flock is servers that are started one by one, each on its host of one memory
@@ -29,22 +32,22 @@ type flock struct {
 	memory  *zk.MemoryNetwork
 	disks   map[int64]*vfs.Mem
 	servers map[int64]*server.Server
-	edit    func(*server.Config)
+	edit    func(*servercfg.Config)
 }
 
-func newFlock(t *testing.T, edit func(*server.Config)) *flock {
+func newFlock(t *testing.T, edit func(*servercfg.Config)) *flock {
 	f := &flock{t: t, memory: zk.NewMemoryNetwork(), disks: make(map[int64]*vfs.Mem), servers: make(map[int64]*server.Server), edit: edit}
 	t.Cleanup(f.close)
 	return f
 }
 
-func flockSpec(id int64) server.ServerSpec {
-	return server.ServerSpec{
+func flockSpec(id int64) membership.ServerSpec {
+	return membership.ServerSpec{
 		ID: id, Peer: fmt.Sprintf("zk-%d:2888", id), Election: fmt.Sprintf("zk-%d:3888", id), Client: fmt.Sprintf("zk-%d:2181", id),
 	}
 }
 
-func specs(ids ...int64) (list []server.ServerSpec) {
+func specs(ids ...int64) (list []membership.ServerSpec) {
 	for _, id := range ids {
 		list = append(list, flockSpec(id))
 	}
@@ -52,7 +55,7 @@ func specs(ids ...int64) (list []server.ServerSpec) {
 }
 
 // public is a list of servers as clients have it.
-func public(list []server.ServerSpec) (out []zk.ServerSpec) {
+func public(list []membership.ServerSpec) (out []zk.ServerSpec) {
 	for _, s := range list {
 		p := zk.ServerSpec{ID: s.ID, Peer: s.Peer, Election: s.Election, Observer: s.Observer, Client: s.Client, Group: s.Group, Weight: s.Weight}
 		for _, a := range s.More {
@@ -64,15 +67,15 @@ func public(list []server.ServerSpec) (out []zk.ServerSpec) {
 }
 
 // start starts a server that knows of servers. With bootstrap the ensemble is new.
-func (f *flock) start(id int64, bootstrap bool, servers ...server.ServerSpec) *server.Server {
+func (f *flock) start(id int64, bootstrap bool, servers ...membership.ServerSpec) *server.Server {
 	f.t.Helper()
 	if f.disks[id] == nil {
 		f.disks[id] = vfs.NewMem()
 	}
 	host := f.memory.Host(fmt.Sprintf("zk-%d", id))
-	cfg := server.Config{
-		ID: id, Servers: servers, Peers: host, Clients: []server.Endpoint{{Network: host, Address: fmt.Sprintf("zk-%d:2181", id)}},
-		FS: f.disks[id], DataDir: "data", Bootstrap: bootstrap, TickTime: server.EnsembleTickTime, SyncLimit: server.EnsembleSyncLimit,
+	cfg := servercfg.Config{
+		ID: id, Servers: servers, Peers: host, Clients: []servercfg.Endpoint{{Network: host, Address: fmt.Sprintf("zk-%d:2181", id)}},
+		FS: f.disks[id], DataDir: "data", Bootstrap: bootstrap, TickTime: ensemble.TickTime, SyncLimit: ensemble.SyncLimit,
 		ReconfigEnabled: true, SkipACL: true,
 	}
 	if f.edit != nil {
@@ -203,7 +206,7 @@ func TestGrowAndMove(t *testing.T) {
 // What a reconfiguration is refused for, in ZooKeeper's order.
 func TestReconfigRefusals(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newFlock(t, func(c *server.Config) { c.SkipACL = false })
+		f := newFlock(t, func(c *servercfg.Config) { c.SkipACL = false })
 		for id := int64(1); id <= 3; id++ {
 			f.start(id, true, specs(1, 2, 3)...)
 		}
@@ -214,12 +217,12 @@ func TestReconfigRefusals(t *testing.T) {
 			want   error
 		}{
 			{zk.Reconfiguration{Joining: public(specs(4)), Version: 7}, zk.ErrBadVersion},
-			{zk.Reconfiguration{Joining: public([]server.ServerSpec{{ID: 4, Peer: "zk-4:2888"}}), Version: -1}, zk.ErrBadArguments},
-			{zk.Reconfiguration{Joining: public([]server.ServerSpec{{ID: 4, Peer: "zk-1:2888", Client: "zk-4:1"}}), Version: -1}, zk.ErrBadArguments},
+			{zk.Reconfiguration{Joining: public([]membership.ServerSpec{{ID: 4, Peer: "zk-4:2888"}}), Version: -1}, zk.ErrBadArguments},
+			{zk.Reconfiguration{Joining: public([]membership.ServerSpec{{ID: 4, Peer: "zk-1:2888", Client: "zk-4:1"}}), Version: -1}, zk.ErrBadArguments},
 			{zk.Reconfiguration{Leaving: []int64{1, 2, 3}, Version: -1}, zk.ErrBadArguments},
 			{zk.Reconfiguration{Members: public(specs(4, 5, 6)), Version: -1}, zk.ErrNewConfigNoQuorum},
 			{zk.Reconfiguration{Leaving: []int64{3}, Version: -1}, zk.ErrNoAuth},
-			{zk.Reconfiguration{Joining: public([]server.ServerSpec{{ID: 999, Peer: "zk-999:2888"}}), Version: -1}, zk.ErrNoAuth},
+			{zk.Reconfiguration{Joining: public([]membership.ServerSpec{{ID: 999, Peer: "zk-999:2888"}}), Version: -1}, zk.ErrNoAuth},
 		} {
 			_, _, err := c.Reconfig(t.Context(), r.change)
 			require.ErrorIs(t, err, r.want, "%+v", r.change)
@@ -230,7 +233,7 @@ func TestReconfigRefusals(t *testing.T) {
 
 func TestReconfigDisabled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newFlock(t, func(c *server.Config) { c.ReconfigEnabled = false })
+		f := newFlock(t, func(c *servercfg.Config) { c.ReconfigEnabled = false })
 		for id := int64(1); id <= 3; id++ {
 			f.start(id, true, specs(1, 2, 3)...)
 		}
@@ -274,9 +277,9 @@ func TestBootstrapLater(t *testing.T) {
 func TestLostDiskOfTheFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFlock(t, nil)
-		_, err := server.Start(t.Context(), server.Config{ID: 1, Servers: specs(1), Peers: f.memory, ReconfigEnabled: true})
+		_, err := server.Start(t.Context(), servercfg.Config{ID: 1, Servers: specs(1), Peers: f.memory, ReconfigEnabled: true})
 		require.ErrorIs(t, err, server.ErrNoState)
-		_, err = server.Start(t.Context(), server.Config{ID: 1, Servers: specs(1), Peers: f.memory})
+		_, err = server.Start(t.Context(), servercfg.Config{ID: 1, Servers: specs(1), Peers: f.memory})
 		require.ErrorIs(t, err, server.ErrNoState)
 	})
 }
@@ -287,7 +290,7 @@ func TestReconfigDisabledAfterGrowth(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var warned atomic.Int64
 		enabled := true
-		f := newFlock(t, func(c *server.Config) {
+		f := newFlock(t, func(c *servercfg.Config) {
 			c.ReconfigEnabled = enabled
 			c.Logger = slog.New(countingHandler{slog.DiscardHandler, "INCONSISTENT", &warned})
 		})
@@ -316,7 +319,7 @@ func TestRefusedServerIsToldOfOnceAMinute(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var refused atomic.Int64
 		log := slog.New(countingHandler{slog.DiscardHandler, "connection to the peer port refused", &refused})
-		f := newFlock(t, func(c *server.Config) {
+		f := newFlock(t, func(c *servercfg.Config) {
 			c.ReconfigEnabled = false
 			if c.ID == 1 {
 				c.Logger = log
@@ -352,7 +355,7 @@ func (h countingHandler) Handle(_ context.Context, r slog.Record) error {
 // Observers serve clients, are no part of a quorum, and are never elected.
 func TestObservers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newFlock(t, func(c *server.Config) { c.ReconfigEnabled = false })
+		f := newFlock(t, func(c *servercfg.Config) { c.ReconfigEnabled = false })
 		list := specs(1, 2, 3, 4, 5)
 		list[3].Observer, list[4].Observer = true, true
 		for id := int64(1); id <= 5; id++ {
@@ -367,7 +370,7 @@ func TestObservers(t *testing.T) {
 		require.LessOrEqual(t, leader, int64(3))
 		admin := func(s *server.Server) string {
 			w := httptest.NewRecorder()
-			s.AdminHandler().ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), "GET", "/commands/observers", nil))
+			s.Reports().AdminHandler().ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), "GET", "/commands/observers", nil))
 			return w.Body.String()
 		}
 		time.Sleep(time.Second) // who is synchronized is counted each tick
@@ -441,7 +444,7 @@ func (n anyHost) DialContext(ctx context.Context, network, address string) (net.
 // others know better, also when that line has become the ensemble's configuration.
 func TestOwnAddressIsAnyAddress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newFlock(t, func(cfg *server.Config) {
+		f := newFlock(t, func(cfg *servercfg.Config) {
 			cfg.Peers, cfg.AllowInsecure = anyHost{cfg.Peers, fmt.Sprintf("zk-%d", cfg.ID), "0.0.0.0"}, true
 		})
 		for _, bootstrap := range []bool{true, false} {
@@ -471,9 +474,9 @@ func TestOwnAddressIsAnyAddress(t *testing.T) {
 func TestSecondAddressOfAServer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFlock(t, nil)
-		f.edit = func(cfg *server.Config) { cfg.Peers = anyHost{f.memory, "", "zk-1:"} }
+		f.edit = func(cfg *servercfg.Config) { cfg.Peers = anyHost{f.memory, "", "zk-1:"} }
 		list := specs(1, 2)
-		list[0].More = []server.PeerAddress{{Peer: "zk-1-b:2888", Election: "zk-1-b:3888"}}
+		list[0].More = []membership.PeerAddress{{Peer: "zk-1-b:2888", Election: "zk-1-b:3888"}}
 		f.start(1, true, list...)
 		f.start(2, true, list...)
 		f.ready(1, 2)

@@ -12,14 +12,14 @@ import (
 
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
-	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
 // A plain setData on /zookeeper/config (by the super user, or anybody where ACLs are skipped) is no reconfiguration:
 // after a restart from a snapshot server 1 is no quorum.
 func TestSetDataIsNoReconfig(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newFlock(t, func(c *server.Config) { c.SnapCount = 20 })
+		f := newFlock(t, func(c *servercfg.Config) { c.SnapCount = 20 })
 		for id := range int64(3) {
 			f.start(id+1, true, specs(1, 2, 3)...)
 		}
@@ -56,7 +56,7 @@ func TestSetDataIsNoReconfig(t *testing.T) {
 // The same, with a version that no entry has had yet: no server refuses its directory for it.
 func TestSetDataOfConfigStopsNobody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newFlock(t, func(c *server.Config) { c.SnapCount = 20 })
+		f := newFlock(t, func(c *servercfg.Config) { c.SnapCount = 20 })
 		f.start(1, true, specs(1)...)
 		f.ready(1)
 		c := f.connect(1)
@@ -81,7 +81,7 @@ func TestKilledWhileInstalling(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var armed, saved atomic.Bool
 		errKilled := errors.New("killed")
-		f := newFlock(t, func(c *server.Config) {
+		f := newFlock(t, func(c *servercfg.Config) {
 			if c.ID != 2 {
 				c.SnapCount = 5
 			}

@@ -20,14 +20,16 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
+	"github.com/vivarium-go/vivarium/zk/internal/datadir"
 	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
 const storyZnodes = 30
 
 // story starts all servers, and has them write znodes, two snapshots and a log.
-func story(t *testing.T, servers int, more func(*server.Config)) *ward {
-	w := newWard(t, servers, true, func(c *server.Config) {
+func story(t *testing.T, servers int, more func(*servercfg.Config)) *ward {
+	w := newWard(t, servers, true, func(c *servercfg.Config) {
 		c.SnapCount = 12
 		if more != nil {
 			more(c)
@@ -106,7 +108,7 @@ func (w *ward) spoil(id int64, path, with string) {
 // whole requires that a stopped server's files have no damage, and hold the story.
 func (w *ward) whole(id int64, logDir string) {
 	w.t.Helper()
-	found, err := server.RepairDataDir(w.disks[id], "data", logDir, false)
+	found, err := datadir.RepairDataDir(w.disks[id], "data", logDir, false)
 	require.NoError(w.t, err)
 	require.Empty(w.t, found.Damage)
 	require.Empty(w.t, found.Lost)
@@ -140,7 +142,7 @@ var harms = []harm{
 }
 
 // forEachHarm runs try in a story of its own for each harm to each file of server 1.
-func forEachHarm(t *testing.T, servers int, more func(*server.Config), before func(*ward), try func(w *ward, do func(), path string)) {
+func forEachHarm(t *testing.T, servers int, more func(*servercfg.Config), before func(*ward), try func(w *ward, do func(), path string)) {
 	var paths []string
 	synctest.Test(t, func(t *testing.T) {
 		w := story(t, servers, more)
@@ -169,7 +171,7 @@ func stop(w *ward) { require.NoError(w.t, w.servers[1].Close()) }
 func TestEveryFileIsRepairedAtTheStart(t *testing.T) {
 	for name, before := range map[string]func(*ward){"stopped": stop, "killed": func(w *ward) { w.kill(1) }} {
 		t.Run(name, func(t *testing.T) {
-			reconfig := func(c *server.Config) { c.ReconfigEnabled, c.ScrubBytesPerSecond = name == "killed", 1<<30 }
+			reconfig := func(c *servercfg.Config) { c.ReconfigEnabled, c.ScrubBytesPerSecond = name == "killed", 1<<30 }
 			forEachHarm(t, 3, reconfig, before, func(w *ward, do func(), _ string) {
 				do()
 				w.up(1)
@@ -187,7 +189,7 @@ func TestEveryFileIsRepairedAtTheStart(t *testing.T) {
 
 // The scrub finds the damage while the server runs, and the server mends it from memory, even a lone one.
 func TestEveryFileIsMendedByTheScrub(t *testing.T) {
-	fast := func(c *server.Config) { c.ScrubBytesPerSecond, c.DataLogDir = 1<<30, "logs" }
+	fast := func(c *servercfg.Config) { c.ScrubBytesPerSecond, c.DataLogDir = 1<<30, "logs" }
 	forEachHarm(t, 1, fast, func(*ward) {}, func(w *ward, do func(), path string) {
 		c := w.connect(1)
 		w.create(c, "/last") // so that the harm is not to the last group of records
@@ -210,7 +212,7 @@ func TestEveryFileIsMendedByTheScrub(t *testing.T) {
 // The snapshot of a large tree takes long. Meanwhile the server acknowledges writes, and its new log has them.
 func TestWritesGoOnDuringAMend(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := story(t, 1, func(c *server.Config) { c.ScrubBytesPerSecond = 1 << 30 })
+		w := story(t, 1, func(c *servercfg.Config) { c.ScrubBytesPerSecond = 1 << 30 })
 		c, saving, saved := w.connect(1), make(chan struct{}, 1), make(chan struct{})
 		synctest.Wait()
 		w.fail(1, nil, func(op vfs.Op) bool {
@@ -242,7 +244,7 @@ func TestWritesGoOnDuringAMend(t *testing.T) {
 func TestScrubRate(t *testing.T) {
 	for rate, within := range map[int]time.Duration{-1: 0, 0: 70 * time.Second, 10: 2 * time.Hour} {
 		synctest.Test(t, func(t *testing.T) {
-			w := story(t, 1, func(c *server.Config) { c.ScrubBytesPerSecond = rate })
+			w := story(t, 1, func(c *servercfg.Config) { c.ScrubBytesPerSecond = rate })
 			w.spoil(1, "/n3", "rotten")
 			var read atomic.Int64
 			w.fail(1, nil, func(op vfs.Op) bool { read.Add(int64(op.Len)); return false })
@@ -261,7 +263,7 @@ func TestScrubRate(t *testing.T) {
 func TestKilledWhileMending(t *testing.T) {
 	for at, struck := int64(1), true; struck; at++ {
 		synctest.Test(t, func(t *testing.T) {
-			w := story(t, 1, func(c *server.Config) { c.ScrubBytesPerSecond = 1 << 30 })
+			w := story(t, 1, func(c *servercfg.Config) { c.ScrubBytesPerSecond = 1 << 30 })
 			stop(w)
 			w.up(1)
 			w.ready(1)
@@ -327,14 +329,14 @@ func (w *ward) onlyTwoHave(path string) {
 func TestKilledWhileRepairing(t *testing.T) {
 	var before map[int64]*vfs.Mem
 	synctest.Test(t, func(t *testing.T) {
-		w := story(t, 3, func(c *server.Config) { c.SnapCount = 25 }) // one snapshot, below the damage
+		w := story(t, 3, func(c *servercfg.Config) { c.SnapCount = 25 }) // one snapshot, below the damage
 		w.onlyTwoHave("/acknowledged")
 		w.spoil(1, "/acknowledged", "rotten")
 		before = w.disks
 	})
 	for at, struck := int64(1), true; struck; at++ {
 		synctest.Test(t, func(t *testing.T) {
-			w := newWard(t, 3, true, func(c *server.Config) { c.TickTime = time.Second })
+			w := newWard(t, 3, true, func(c *servercfg.Config) { c.TickTime = time.Second })
 			for id, disk := range before {
 				w.disks[id] = disk.Clone()
 			}
@@ -386,11 +388,11 @@ func TestTwoOfThreeAreDamaged(t *testing.T) {
 			require.Contains(t, w.shown(1), "\nvivarium_zookeeper_repairing 1.0\n")
 			w.close()
 
-			found, err := server.RepairDataDir(w.disks[1], "data", "", true)
+			found, err := datadir.RepairDataDir(w.disks[1], "data", "", true)
 			require.NoError(t, err)
 			require.NotEmpty(t, found.Damage)
 			require.Empty(t, found.Lost)
-			_, err = server.Recover(server.Config{ID: 1, Servers: specs(1), Peers: w.memory, FS: w.disks[1], DataDir: "data"})
+			_, err = datadir.Recover(servercfg.Config{ID: 1, Servers: specs(1), Peers: w.memory, FS: w.disks[1], DataDir: "data"})
 			require.NoError(t, err)
 			w.disks[2], w.disks[3] = vfs.NewMem(), vfs.NewMem()
 			w.up(1, 2, 3)
@@ -423,7 +425,7 @@ func TestEnsembleWithDamage(t *testing.T) {
 // A running server's write fails, and the log turns out to be damaged. The server copies the znodes anew.
 func TestDamageFoundByAWrite(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := story(t, 3, func(c *server.Config) { c.ScrubBytesPerSecond = -1 })
+		w := story(t, 3, func(c *servercfg.Config) { c.ScrubBytesPerSecond = -1 })
 		harms[0].do(w, 1, w.file(1, "MANIFEST"))
 		var struck atomic.Bool
 		w.fail(1, syscall.EIO, func(op vfs.Op) bool { return isSync(op) && !struck.Swap(true) })
@@ -461,7 +463,7 @@ func TestDamagedFilesExpire(t *testing.T) {
 
 // startAlone starts server 1 as up does, but returns the error.
 func (w *ward) startAlone(id int64) error {
-	cfg := server.Config{ID: id, Servers: specs(id), Peers: w.memory, FS: w.disks[1], DataDir: "data", Bootstrap: true}
+	cfg := servercfg.Config{ID: id, Servers: specs(id), Peers: w.memory, FS: w.disks[1], DataDir: "data", Bootstrap: true}
 	s, err := server.Start(w.t.Context(), cfg)
 	if err == nil {
 		err = s.Close()
@@ -477,11 +479,11 @@ func TestLoneServerIsSalvaged(t *testing.T) {
 		var lost []string
 		if err := w.startAlone(1); err != nil {
 			require.ErrorContains(w.t, err, "vivarium repair data")
-			listed, err := server.RepairDataDir(w.disks[1], "data", "", false)
+			listed, err := datadir.RepairDataDir(w.disks[1], "data", "", false)
 			require.NoError(w.t, err)
 			require.NotEmpty(w.t, listed.Damage)
 			require.Error(w.t, w.startAlone(1), "listing has changed something")
-			done, err := server.RepairDataDir(w.disks[1], "data", "", true)
+			done, err := datadir.RepairDataDir(w.disks[1], "data", "", true)
 			require.NoError(w.t, err)
 			require.Equal(w.t, listed, done)
 			lost = done.Lost
@@ -511,12 +513,12 @@ func TestSalvageKeepsWhatIsWhole(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w, disk := newWard(t, 1, true, nil), before.Clone()
 				var crashed atomic.Pointer[vfs.Mem]
-				found, err := server.RepairDataDir(vfs.Inject(disk, crashHook(disk, at, &crashed)), "data", "", true)
+				found, err := datadir.RepairDataDir(vfs.Inject(disk, crashHook(disk, at, &crashed)), "data", "", true)
 				w.disks[1], struck = cmp.Or(crashed.Load(), disk), crashed.Load() != nil
 				require.NoError(t, err)
 				require.Len(t, found.Lost, len(missing))
 				if w.startAlone(1) != nil {
-					_, err = server.RepairDataDir(w.disks[1], "data", "", true)
+					_, err = datadir.RepairDataDir(w.disks[1], "data", "", true)
 					require.NoError(t, err)
 				}
 				w.up(1)
@@ -543,10 +545,10 @@ func TestIdentityIsNotGuessed(t *testing.T) {
 // The command that a refused start names has the log's directory, too.
 func TestRemedyNamesTheLogDir(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := story(t, 1, func(c *server.Config) { c.DataLogDir = "logs" })
+		w := story(t, 1, func(c *servercfg.Config) { c.DataLogDir = "logs" })
 		stop(w)
 		harms[0].do(w, 1, "logs/log/MANIFEST")
-		_, err := server.Start(t.Context(), server.Config{ID: 1, Servers: specs(1), Peers: w.memory, FS: w.disks[1], DataDir: "data", DataLogDir: "logs"})
+		_, err := server.Start(t.Context(), servercfg.Config{ID: 1, Servers: specs(1), Peers: w.memory, FS: w.disks[1], DataDir: "data", DataLogDir: "logs"})
 		require.ErrorContains(t, err, "vivarium repair data logs ")
 	})
 }
@@ -554,7 +556,7 @@ func TestRemedyNamesTheLogDir(t *testing.T) {
 // A slow pass of the scrub sees damage, and ends after the server has mended it. The server does not mend it again.
 func TestDamageIsMendedOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := story(t, 1, func(c *server.Config) { c.ScrubBytesPerSecond = 1 << 30 })
+		w := story(t, 1, func(c *servercfg.Config) { c.ScrubBytesPerSecond = 1 << 30 })
 		w.hook.Store(new(func(_ int64, op vfs.Op) error {
 			switch {
 			case op.Kind == vfs.OpRead && strings.Contains(op.Name, "snapshot"):

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
+	"github.com/vivarium-go/vivarium/zk/internal/peer"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
@@ -49,7 +50,7 @@ func (s *loop) onRequest(r *submission) {
 
 // submit sends a request to the leader, which may be this server.
 func (s *loop) submit(r *submission) {
-	w := peerWork{Kind: r.kind, Seq: r.seq, Session: r.session, Data: r.txn}
+	w := peer.Work{Kind: r.kind, Seq: r.seq, Session: r.session, Data: r.txn}
 	if s.lead != nil {
 		s.admit(zab.ServerID(s.cfg.ID), &w)
 		return
@@ -66,8 +67,7 @@ func (s *loop) resubmit() {
 	}
 }
 
-// forgetClosed drops requests whose connection has ended: nobody waits for what
-// becomes of them, and without a leader they would pile up.
+// forgetClosed drops the requests of connections that have ended. Without a leader they would pile up.
 func (s *loop) forgetClosed() {
 	maps.DeleteFunc(s.requests, func(_ uint64, r *submission) bool { return r.conn != nil && r.conn.ended() })
 }
@@ -75,17 +75,17 @@ func (s *loop) forgetClosed() {
 // openFence asks the leader that this server has just joined to drop the server's earlier requests.
 func (s *loop) openFence() {
 	s.fence = fence{nonce: s.rand.Uint64() | 1}
-	s.sendToLeader(&peerWork{Kind: workFence})
+	s.sendToLeader(&peer.Work{Kind: peer.WorkFence})
 }
 
-func (s *loop) sendToLeader(w *peerWork) {
-	l := s.link(s.role.Leader)
+func (s *loop) sendToLeader(w *peer.Work) {
+	l := s.peers.Link(s.role.Leader)
 	if l == nil {
 		return
 	}
 	w.Nonce, w.Index = s.fence.nonce, s.fence.index
 	s.fence.index++
-	l.sendWork(w)
+	l.SendWork(w)
 }
 
 // passFence lets requests go to the leader once the fence's zxid is applied.
@@ -100,32 +100,32 @@ func (s *loop) passFence() {
 }
 
 // onWork handles a peer's work: a response from the leader, or a request to this server as leader.
-func (s *loop) onWork(from zab.ServerID, w *peerWork) {
+func (s *loop) onWork(from zab.ServerID, w *peer.Work) {
 	switch w.Kind {
-	case workFence, workWrite, workSync, workTouch, workReconfig:
+	case peer.WorkFence, peer.WorkWrite, peer.WorkSync, peer.WorkTouch, peer.WorkReconfig:
 		if s.lead != nil {
 			s.lead.onWork(s, from, w)
 		}
-	case workPoll, workDigest, workNoDigest:
-		s.onPollWork(from, w)
-	case workMembers:
-		s.hearMembers(from, w)
+	case peer.WorkPoll, peer.WorkDigest, peer.WorkNoDigest:
+		s.digests.OnWork(from, w)
+	case peer.WorkMembers:
+		s.onMembers(from, w)
 	default:
 		if from == s.role.Leader && w.Nonce == s.fence.nonce && s.fence.nonce != 0 {
-			s.onAnswer(w)
+			s.onLeaderResponse(w)
 		}
 	}
 }
 
-// onAnswer handles the leader's response to this server's work.
-func (s *loop) onAnswer(w *peerWork) {
-	if w.Kind == workFenced {
+// onLeaderResponse handles the leader's response to this server's work.
+func (s *loop) onLeaderResponse(w *peer.Work) {
+	if w.Kind == peer.WorkFenced {
 		s.fence.fenced, s.fence.zxid = true, w.Zxid
-		s.oldLeader = w.Session != confirmsTouches
+		s.legacyLeader = w.Session != confirmsTouches
 		s.passFence()
 		return
 	}
-	if w.Kind == workRenewed {
+	if w.Kind == peer.WorkRenewed {
 		s.onRenewed(w)
 		return
 	}
@@ -134,20 +134,20 @@ func (s *loop) onAnswer(w *peerWork) {
 		return
 	}
 	switch w.Kind {
-	case workRejected:
+	case peer.WorkRejected:
 		if w.Code == jute.CodeQuotaExceeded && r.op != nil {
 			s.refused = append(s.refused, r)
 			s.answerRefused()
 			return
 		}
 		s.finish(r, outcome{code: w.Code})
-	case workSynced:
+	case peer.WorkSynced:
 		s.syncs = append(s.syncs, pendingSync{submission: r, zxid: w.Zxid})
 		s.answerSyncs()
 	}
 }
 
-// finish ends a request that has no entry, once.
+// finish ends a request that got no entry. It does nothing if the request has already ended.
 func (s *loop) finish(r *submission, o outcome) {
 	if s.requests[r.seq] != r {
 		return
@@ -172,7 +172,8 @@ func (s *loop) answerRefused() {
 	})
 }
 
-// refuse responds to a write that has no entry, and first to those before it on its connection. r may be nil.
+// refuse replies with a quota error to a write that got no entry, and first to the unanswered writes before it on its
+// connection. r may be nil.
 func (s *loop) refuse(r *submission) {
 	if r == nil {
 		return

@@ -10,13 +10,14 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
 	"github.com/vivarium-go/vivarium/zk"
+	"github.com/vivarium-go/vivarium/zk/internal/ensemble"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 	"github.com/vivarium-go/vivarium/zk/internal/server"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-const tick = server.EnsembleTickTime / 5
+const tick = ensemble.TickTime / 5
 
 // resting runs a test on three idle servers, beginning at several points of a rest.
 func resting(t *testing.T, test func(*testing.T, *flock)) {
@@ -59,7 +60,7 @@ func TestIdleServersRest(t *testing.T) {
 func TestShortestSessionsOutliveRests(t *testing.T) {
 	resting(t, func(t *testing.T, f *flock) {
 		for _, ticks := range []time.Duration{2, 4} {
-			c := f.connectFor(f.leader()%3+1, ticks*server.EnsembleTickTime)
+			c := f.connectFor(f.leader()%3+1, ticks*ensemble.TickTime)
 			time.Sleep(3 * time.Second)
 			require.NoError(t, c.Sync(t.Context(), "/"))
 			require.NoError(t, c.Close())
@@ -76,14 +77,14 @@ func TestSessionEndsOnTimeAtRest(t *testing.T) {
 		created := tree.Published()
 		time.Sleep(time.Second - tick)
 		require.Equal(t, created, tree.Published())
-		time.Sleep(server.EnsembleTickTime + 4*tick) // its bucket, and the next housekeeping
+		time.Sleep(ensemble.TickTime + 4*tick) // its bucket, and the next housekeeping
 		require.Equal(t, created+1, tree.Published())
 	})
 }
 
 func TestSilenceIsNoticedOnTimeAtRest(t *testing.T) {
 	resting(t, func(t *testing.T, f *flock) {
-		const limit = server.EnsembleSyncLimit * server.EnsembleTickTime
+		const limit = ensemble.SyncLimit * ensemble.TickTime
 		old := f.leader()
 		loyal := func() (n int) {
 			for _, s := range f.servers {

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/zk"
-	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
 // live runs server 1 for 15 s, less than any of its intervals, with a client.
@@ -27,7 +27,7 @@ func (f *flock) live(first bool, use func(c *zk.Client)) {
 // A server that never lives for a ContainerCheckInterval removes containers and TTL znodes all the same.
 func TestReapingAcrossRestarts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newFlock(t, func(cfg *server.Config) { cfg.ExtendedTypes, cfg.ContainerNeverUsedMax = true, 50*time.Second })
+		f := newFlock(t, func(cfg *servercfg.Config) { cfg.ExtendedTypes, cfg.ContainerNeverUsedMax = true, 50*time.Second })
 		f.live(true, func(c *zk.Client) {
 			_, err := c.Multi(t.Context(), zk.CreateOp("/a", nil, zk.Persistent), zk.CreateOp("/a/ttl", nil, zk.PersistentTTL(35*time.Second)),
 				zk.CreateOp("/a/unused", nil, zk.Container), zk.CreateOp("/a/used", nil, zk.Container),
@@ -47,7 +47,7 @@ func TestReapingAcrossRestarts(t *testing.T) {
 // A server that never lives for SnapCount writes or a PurgeInterval takes and purges snapshots all the same.
 func TestSnapshotsAcrossRestarts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newFlock(t, func(cfg *server.Config) { cfg.SnapCount, cfg.SnapRetainCount, cfg.PurgeInterval = 30, 3, time.Hour })
+		f := newFlock(t, func(cfg *servercfg.Config) { cfg.SnapCount, cfg.SnapRetainCount, cfg.PurgeInterval = 30, 3, time.Hour })
 		seen := map[string]bool{}
 		for run := range 20 {
 			f.live(run == 0, func(c *zk.Client) {

@@ -11,11 +11,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/zk"
-	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/membership"
 )
 
 // roles returns specs(ids...), those of observers with that role.
-func roles(ids []int64, observers ...int64) []server.ServerSpec {
+func roles(ids []int64, observers ...int64) []membership.ServerSpec {
 	list := specs(ids...)
 	for i := range list {
 		for _, id := range observers {
@@ -76,7 +76,7 @@ func TestRolesChangeWhileServing(t *testing.T) {
 				spec.Observer = observer
 				change.Version = -1
 				if id%2 == 0 {
-					change.Joining = public([]server.ServerSpec{spec})
+					change.Joining = public([]membership.ServerSpec{spec})
 				} else if observer {
 					change.Members = public(roles(ids, id))
 				} else {
@@ -87,7 +87,7 @@ func TestRolesChangeWhileServing(t *testing.T) {
 				m, _, err := admin.Reconfig(t.Context(), change)
 				require.NoError(t, err)
 				changes++
-				require.Contains(t, m.Servers, public([]server.ServerSpec{spec})[0])
+				require.Contains(t, m.Servers, public([]membership.ServerSpec{spec})[0])
 				f.ready(ids...)
 				time.Sleep(time.Second)
 				state := f.servers[id].Status().State

@@ -7,14 +7,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/zk"
-	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
 // When an epoch's counters are used up its leader stands down in good order:
 // clients keep their connections and sessions, and no write is lost or repeated (R7, Z20).
 func TestRollover(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newFlock(t, func(c *server.Config) { c.SetCounterMax(40) })
+		f := newFlock(t, func(c *servercfg.Config) { c.CounterMax = 40 })
 		for id := int64(1); id <= 3; id++ {
 			f.start(id, true, specs(1, 2, 3)...)
 		}

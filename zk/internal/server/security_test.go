@@ -3,9 +3,7 @@ package server
 import (
 	"context"
 	"errors"
-	"log/slog"
 	"net"
-	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -15,11 +13,13 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/wal/vfs"
+	"github.com/vivarium-go/vivarium/zk/internal/membership"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
 // What nobody has configured is what RELIABILITY promises (its table of defaults).
 func TestDefaultsAreTheSafeOnes(t *testing.T) {
-	cfg, err := Config{ID: 1, Servers: []ServerSpec{{ID: 1, Peer: "127.0.0.1:1"}}, Clients: []Endpoint{{Address: "[::1]:0"}}}.withDefaults()
+	cfg, err := servercfg.Config{ID: 1, Servers: []membership.ServerSpec{{ID: 1, Peer: "127.0.0.1:1"}}, Clients: []servercfg.Endpoint{{Address: "[::1]:0"}}}.WithDefaults()
 	require.NoError(t, err)
 	require.Equal(t, 1_048_575, cfg.FrameBytesMax)
 	require.Equal(t, 64<<10, helloFrameBytesMax)
@@ -33,14 +33,10 @@ func TestDefaultsAreTheSafeOnes(t *testing.T) {
 	require.Empty(t, cfg.SuperDigest)
 	require.False(t, cfg.SkipACL || cfg.AllowInsecure || cfg.ReconfigEnabled || cfg.SASLFailedClients)
 	require.Empty(t, cfg.SASLSuperUsers)
-	s := newServer(cfg)
-	for _, name := range FourLetterNames {
-		require.Equal(t, name == "srvr" || name == "ruok", s.commandAllowed(name), name)
-	}
 	for _, address := range []string{"0.0.0.0:2181", "[::]:2181", ":2181", "10.0.0.1:2181"} {
-		cfg.Clients = []Endpoint{{Address: address}}
-		_, err := cfg.withDefaults()
-		require.ErrorIs(t, err, errExposed, address)
+		cfg.Clients = []servercfg.Endpoint{{Address: address}}
+		_, err := cfg.WithDefaults()
+		require.ErrorIs(t, err, servercfg.ErrExposed, address)
 	}
 }
 
@@ -67,32 +63,6 @@ func (l emptyHandedListener) Accept() (net.Conn, error) {
 	return l.Listener.Accept()
 }
 
-// Where a listener really is counts, whatever its Network: what other machines
-// reach is an error, or with AllowInsecure one warning that names it (S1).
-func TestExposedListeners(t *testing.T) {
-	for _, c := range []struct {
-		ip     net.IP
-		allow  bool
-		want   error
-		warned int
-	}{
-		{net.IPv4zero, false, errExposed, 0},
-		{net.IPv6unspecified, false, errExposed, 0},
-		{net.IPv4(192, 0, 2, 1), true, nil, 1},
-		{net.IPv4(127, 0, 0, 9), false, nil, 0},
-		{net.IPv6loopback, true, nil, 0},
-	} {
-		var text strings.Builder
-		s := &Server{cfg: Config{AllowInsecure: c.allow}, log: slog.New(slog.NewTextHandler(&text, nil))}
-		at := &net.TCPAddr{IP: c.ip, Port: 2181}
-		require.ErrorIs(t, s.checkListener("client", at), c.want, at)
-		require.Equal(t, c.warned, strings.Count(text.String(), "level=WARN"), at)
-		if c.warned > 0 {
-			require.Contains(t, text.String(), at.String())
-		}
-	}
-}
-
 // A listener that cannot accept is tried again at intervals, not in a circle,
 // and serves when it can (S8).
 func TestAcceptBacksOff(t *testing.T) {
@@ -102,10 +72,10 @@ func TestAcceptBacksOff(t *testing.T) {
 		left.Store(tries)
 		m := memnet.New()
 		start := time.Now()
-		s := alone(t, Config{Clients: []Endpoint{{Network: emptyHanded{m, &left}, Address: "c:2181"}}}, vfs.NewMem(), nothing)
+		s := alone(t, servercfg.Config{Clients: []servercfg.Endpoint{{Network: emptyHanded{m, &left}, Address: "c:2181"}}}, vfs.NewMem(), nothing)
 		c := speak(t, m, "c")
 		require.NotZero(t, c.hello(0, make([]byte, 16)).SessionID)
-		require.Equal(t, tries*acceptBackoff, time.Since(start))
+		require.Equal(t, tries*100*time.Millisecond, time.Since(start))
 		require.NoError(t, c.Close())
 		left.Store(1 << 20)
 		require.NotNil(t, speak(t, m, "c").hello(0, make([]byte, 16)), "the one that is being accepted")

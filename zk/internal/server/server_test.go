@@ -1,11 +1,9 @@
 package server
 
 import (
-	"context"
 	"errors"
 	"math/rand/v2"
 	"net"
-	"path/filepath"
 	"runtime"
 	"strings"
 	"sync"
@@ -18,13 +16,17 @@ import (
 
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
+	"github.com/vivarium-go/vivarium/zk/internal/membership"
+	"github.com/vivarium-go/vivarium/zk/internal/peer"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
+	"github.com/vivarium-go/vivarium/zk/internal/snapshot"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 )
 
 // alone starts a server that is its own ensemble, on a disk that do is asked about.
-func alone(t *testing.T, cfg Config, disk *vfs.Mem, do func(vfs.Op) error) *Server {
+func alone(t *testing.T, cfg servercfg.Config, disk *vfs.Mem, do func(vfs.Op) error) *Server {
 	t.Helper()
-	cfg.ID, cfg.Servers, cfg.Bootstrap = 1, []ServerSpec{{ID: 1, Peer: "127.0.0.1:1"}}, true
+	cfg.ID, cfg.Servers, cfg.Bootstrap = 1, []membership.ServerSpec{{ID: 1, Peer: "127.0.0.1:1"}}, true
 	cfg.FS, cfg.DataDir = vfs.Inject(disk, do), "zk-1"
 	s, err := Start(t.Context(), cfg)
 	require.NoError(t, err)
@@ -38,7 +40,7 @@ func nothing(vfs.Op) error { return nil }
 func pipeConn(t *testing.T, s *Server) *conn {
 	near, far := net.Pipe()
 	t.Cleanup(func() { _, _ = near.Close(), far.Close() })
-	return newConn(s, near, s.nextConn.Add(1))
+	return newConn(s.front, near, s.front.nextConn.Add(1))
 }
 
 func createTxn(path string) []byte {
@@ -52,19 +54,19 @@ func createTxn(path string) []byte {
 // its client would believe in ephemerals that are gone (P8).
 func TestDeadSessionIsNotRegistered(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := alone(t, Config{}, vfs.NewMem(), nothing)
+		s := alone(t, servercfg.Config{}, vfs.NewMem(), nothing)
 		c := pipeConn(t, s)
 		c.session = 4711
-		require.False(t, s.register(c))
+		require.False(t, s.front.register(c))
 		create := tree.AppendTxn(nil, &tree.Txn{Kind: tree.KindCreateSession, Session: 4711, Timeout: 4000, Owner: 1})
-		o, ok := s.ask(t.Context(), &submission{kind: workWrite, txn: create})
+		o, ok := s.front.submitAndWait(t.Context(), &submission{kind: peer.WorkWrite, txn: create})
 		require.True(t, ok)
 		require.Equal(t, jute.CodeOK, o.code)
-		require.True(t, s.register(c), "whoever has the outcome finds the session")
+		require.True(t, s.front.register(c), "whoever has the outcome finds the session")
 		attach := tree.AppendTxn(nil, &tree.Txn{Kind: tree.KindAttachSession, Session: 4711, Timeout: 4000, Owner: 2})
-		_, ok = s.ask(t.Context(), &submission{kind: workWrite, txn: attach})
+		_, ok = s.front.submitAndWait(t.Context(), &submission{kind: peer.WorkWrite, txn: attach})
 		require.True(t, ok)
-		require.False(t, s.register(c), "it has gone to another server")
+		require.False(t, s.front.register(c), "it has gone to another server")
 		require.NoError(t, s.Close())
 	})
 }
@@ -73,11 +75,11 @@ func TestDeadSessionIsNotRegistered(t *testing.T) {
 // have written more in the same session on another connection.
 func TestLateWriteOfClosedConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := alone(t, Config{}, vfs.NewMem(), nothing)
+		s := alone(t, servercfg.Config{}, vfs.NewMem(), nothing)
 		c := pipeConn(t, s)
 		c.close(errSessionMoved)
-		s.inbox.push(event{kind: eventSubmission, submission: &submission{kind: workWrite, txn: createTxn("/late"), conn: c, op: &operation{}}})
-		o, ok := s.ask(t.Context(), &submission{kind: workWrite, txn: createTxn("/in-time")})
+		s.inbox.push(event{kind: eventSubmission, submission: &submission{kind: peer.WorkWrite, txn: createTxn("/late"), conn: c, op: &operation{}}})
+		o, ok := s.front.submitAndWait(t.Context(), &submission{kind: peer.WorkWrite, txn: createTxn("/in-time")})
 		require.True(t, ok)
 		require.Equal(t, jute.CodeOK, o.code)
 		late, _ := s.tree.Load().Lookup("/late")
@@ -91,15 +93,15 @@ func TestLateWriteOfClosedConnection(t *testing.T) {
 // Nothing is published while somebody reads: between the two, an event would have
 // its place behind a reply that shows the change (R4).
 func TestNothingIsPublishedUnderAReader(t *testing.T) {
-	s := alone(t, Config{}, vfs.NewMem(), nothing)
+	s := alone(t, servercfg.Config{}, vfs.NewMem(), nothing)
 	answered := make(chan outcome, 1)
 	done := func(o outcome) { answered <- o }
-	s.pub.RLock()
-	unlock := sync.OnceFunc(s.pub.RUnlock)
+	s.front.pub.RLock()
+	unlock := sync.OnceFunc(s.front.pub.RUnlock)
 	defer unlock()
-	before, commits := s.tree.Load().Published(), s.stats.commits.Load()
-	s.inbox.push(event{kind: eventSubmission, submission: &submission{kind: workWrite, txn: createTxn("/n"), done: done}})
-	for s.stats.commits.Load() == commits {
+	before, commits := s.tree.Load().Published(), s.stats.Commits.Load()
+	s.inbox.push(event{kind: eventSubmission, submission: &submission{kind: peer.WorkWrite, txn: createTxn("/n"), done: done}})
+	for s.stats.Commits.Load() == commits {
 		runtime.Gosched()
 	}
 	for range 1000 {
@@ -117,7 +119,7 @@ func TestKilledServerAcknowledgesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disk := vfs.NewMem()
 		var armed, killed atomic.Bool
-		s := alone(t, Config{killed: &killed}, disk, func(op vfs.Op) error {
+		s := alone(t, servercfg.Config{Internal: servercfg.Internal{Killed: &killed}}, disk, func(op vfs.Op) error {
 			if op.Kind == vfs.OpSync && armed.CompareAndSwap(true, false) {
 				killed.Store(true)
 				disk.CrashClone(rand.New(rand.NewPCG(1, 1)))
@@ -125,10 +127,10 @@ func TestKilledServerAcknowledgesNothing(t *testing.T) {
 			return nil
 		})
 		armed.Store(true)
-		_, ok := s.ask(s.ctx, &submission{kind: workWrite, txn: createTxn("/x")})
+		_, ok := s.front.submitAndWait(s.ctx, &submission{kind: peer.WorkWrite, txn: createTxn("/x")})
 		require.False(t, ok)
 		<-s.Done()
-		require.ErrorIs(t, s.Err(), errKilled)
+		require.ErrorIs(t, s.Err(), ErrKilled)
 	})
 }
 
@@ -138,23 +140,23 @@ func TestFailedSnapshotIsReleased(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		full := errors.New("disk is full")
 		var failed atomic.Int32
-		s := alone(t, Config{}, vfs.NewMem(), func(op vfs.Op) error {
+		s := alone(t, servercfg.Config{}, vfs.NewMem(), func(op vfs.Op) error {
 			if op.Kind == vfs.OpCreate && strings.Contains(op.Name, "snapshot.") {
 				failed.Add(1)
 				return full
 			}
 			return nil
 		})
-		handle := make(chan *snapshotHandle)
+		handle := make(chan *snapshot.Handle)
 		s.inbox.push(event{kind: eventCall, call: func(s *loop) {
-			h := s.newSnapshot(nil)
-			s.snapshotting = true
-			s.goroutines.Go(func() { s.saveSnapshot(h); handle <- h })
+			h := s.snapshots.pin(nil)
+			s.snapshots.busy = true
+			s.goroutines.Go(func() { s.snapshots.save(h); handle <- h })
 		}})
 		h := <-handle
 		require.EqualValues(t, 1, failed.Load())
-		require.Panics(t, func() { _, _, _ = h.append(nil, 1) }, "it is closed")
-		_, ok := s.ask(t.Context(), &submission{kind: workWrite, txn: createTxn("/on")})
+		require.Panics(t, func() { _, _, _ = h.Append(nil, 1) }, "it is closed")
+		_, ok := s.front.submitAndWait(t.Context(), &submission{kind: peer.WorkWrite, txn: createTxn("/on")})
 		require.True(t, ok)
 		require.NoError(t, s.Close())
 	})
@@ -165,7 +167,7 @@ func TestFailedSnapshotIsReleased(t *testing.T) {
 func TestSnapshotByBytes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var saved atomic.Int32
-		s := alone(t, Config{SnapBytes: 10_000}, vfs.NewMem(), func(op vfs.Op) error {
+		s := alone(t, servercfg.Config{SnapBytes: 10_000}, vfs.NewMem(), func(op vfs.Op) error {
 			if op.Kind == vfs.OpRename && strings.Contains(op.Name, "snapshot.") {
 				saved.Add(1)
 			}
@@ -173,64 +175,11 @@ func TestSnapshotByBytes(t *testing.T) {
 		})
 		for i := range 4 {
 			txn := tree.AppendTxn(nil, &tree.Txn{Kind: tree.KindSetProperty, Features: tree.FeatureInternal, Name: "p", Value: make([]byte, 4000+i)})
-			_, ok := s.ask(t.Context(), &submission{kind: workWrite, txn: txn})
+			_, ok := s.front.submitAndWait(t.Context(), &submission{kind: peer.WorkWrite, txn: txn})
 			require.True(t, ok)
 		}
 		time.Sleep(5 * time.Second)
 		require.EqualValues(t, 1, saved.Load())
 		require.NoError(t, s.Close())
 	})
-}
-
-// A start that is given up leaves neither listeners nor a directory in which a
-// new ensemble could not begin.
-func TestStartGivenUpCanBeTriedAgain(t *testing.T) {
-	disk := vfs.NewMem()
-	network := &countingNetwork{}
-	cfg := EnsembleConfig{Network: network, DataDir: "d", FS: vfs.Inject(disk, func(op vfs.Op) error {
-		if network.fail.Load() && strings.Contains(filepath.ToSlash(op.Name), "zk-2/myid") {
-			return errors.New("no")
-		}
-		return nil
-	})}
-	network.fail.Store(true)
-	_, err := StartEnsemble(t.Context(), cfg)
-	require.ErrorContains(t, err, "no")
-	require.Zero(t, network.open.Load())
-	network.fail.Store(false)
-	e, err := StartEnsemble(t.Context(), cfg)
-	require.NoError(t, err)
-	require.NoError(t, e.Close())
-	require.Zero(t, network.open.Load())
-	require.ErrorIs(t, e.Restart(t.Context(), 1), ErrServerClosed)
-	require.Zero(t, network.open.Load())
-}
-
-// countingNetwork is TCP that counts its open listeners.
-type countingNetwork struct {
-	tcp
-	open atomic.Int32
-	fail atomic.Bool
-}
-
-type countedListener struct {
-	net.Listener
-	network *countingNetwork
-	closed  atomic.Bool
-}
-
-func (n *countingNetwork) Listen(ctx context.Context, network, address string) (net.Listener, error) {
-	l, err := n.tcp.Listen(ctx, network, address)
-	if err != nil {
-		return nil, err
-	}
-	n.open.Add(1)
-	return &countedListener{Listener: l, network: n}, nil
-}
-
-func (l *countedListener) Close() error {
-	if l.closed.CompareAndSwap(false, true) {
-		l.network.open.Add(-1)
-	}
-	return l.Listener.Close()
 }

@@ -6,6 +6,11 @@ import (
 	"strings"
 	"time"
 
+	"github.com/vivarium-go/vivarium/zk/internal/datadir"
+	"github.com/vivarium-go/vivarium/zk/internal/identity"
+	"github.com/vivarium-go/vivarium/zk/internal/membership"
+	"github.com/vivarium-go/vivarium/zk/internal/peer"
+	"github.com/vivarium-go/vivarium/zk/internal/stats"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
@@ -16,14 +21,14 @@ import (
 
 // checkReadOnly opens or closes the gate for clients that only read. It opens when there has been no leader for a tick.
 func (s *loop) checkReadOnly(now time.Duration) {
-	open := s.cfg.ReadOnlyMode && !s.role.Established && !s.repairing.Load() && now-s.strandedAt >= s.cfg.TickTime
-	if open == s.readOnly.isOpen() {
+	open := s.cfg.ReadOnlyMode && !s.role.Established && !s.repairing.Load() && now-s.leaderLostAt >= s.cfg.TickTime
+	if open == s.front.readOnly.isOpen() {
 		return
 	}
-	s.pub.Lock() // nobody registers meanwhile
-	s.readOnly.set(open)
-	conns := s.clientList(nil)
-	s.pub.Unlock()
+	s.front.pub.Lock() // nobody registers meanwhile
+	s.front.readOnly.set(open)
+	conns := s.front.clientList()
+	s.front.pub.Unlock()
 	s.log.Info("read-only mode", "on", open)
 	for _, c := range conns {
 		if c.readOnly && !open {
@@ -35,23 +40,21 @@ func (s *loop) checkReadOnly(now time.Duration) {
 
 // checkServing opens the gate for clients when this server can serve all their requests.
 func (s *loop) checkServing() {
-	hasSecret := s.serving.isOpen() || s.tree.Load().Property(secretProperty) != nil // a server keeps its tree while it serves
+	hasSecret := s.front.serving.isOpen() || s.tree.Load().Property(identity.SecretProperty) != nil // a server keeps its tree while it serves
 	hasLeader := s.lead != nil || s.fence.passed
-	s.serving.set(hasLeader && hasSecret && s.placing.Load() != placeConfined)
+	s.front.serving.set(hasLeader && hasSecret && s.members.Relocation.Load() != membership.Confined)
 }
 
-// dropStranded closes clients' connections when there has been no leader for a
+// dropLeaderless closes clients' connections when there has been no leader for a
 // third of their timeout: another server may have one (R7).
-func (s *loop) dropStranded(now time.Duration) {
+func (s *loop) dropLeaderless(now time.Duration) {
 	if s.role.Established {
 		return
 	}
-	s.pub.RLock()
-	conns := s.clientList(nil)
-	s.pub.RUnlock()
+	conns := s.front.sessionConns()
 	for _, c := range conns {
-		if !c.readOnly && now-s.strandedAt > c.timeout/3 {
-			c.close(errStranded)
+		if !c.readOnly && now-s.leaderLostAt > c.timeout/3 {
+			c.close(errNoLeader)
 		}
 	}
 }
@@ -65,17 +68,17 @@ const (
 
 // publishStatus updates the status that other goroutines read.
 func (s *loop) publishStatus() {
-	st := &ServerStatus{ID: s.cfg.ID, State: "looking", Leader: int64(s.role.Leader), Epoch: s.role.Epoch, MovedAt: int64(s.identity.movedAt())}
+	st := &stats.ServerStatus{ID: s.cfg.ID, State: "looking", Leader: int64(s.role.Leader), Epoch: s.role.Epoch, MovedAt: int64(s.identity.MovedAt())}
 	switch {
-	case s.readOnly.isOpen():
-		st.State = readOnlyState
-	case s.role.State == zab.Leading && s.standalone():
+	case s.front.readOnly.isOpen():
+		st.State = stats.ReadOnlyState
+	case s.role.State == zab.Leading && s.cfg.IsStandalone():
 		st.State = "standalone"
 	case s.role.State == zab.Leading:
 		st.State = "leader"
 	case s.role.State == zab.Following:
 		st.State = "follower"
-		if m, ok := s.active.Load().member(s.cfg.ID); !ok || m.Observer {
+		if m, ok := s.members.Active.Load().Member(s.cfg.ID); !ok || m.Observer {
 			st.State = "observer"
 		}
 	}
@@ -83,60 +86,60 @@ func (s *loop) publishStatus() {
 	s.checkServing()
 }
 
-// explainWaiting reports why there is no leader, in the log and to Health.
-func (s *loop) explainWaiting(now time.Duration) {
-	if s.role.Established || s.aside.isOpen() || now-s.strandedAt < waitingTicks*s.cfg.TickTime {
-		s.waiting.Store(nil)
+// reportNoLeader reports why there is no leader, in the log and to Health.
+func (s *loop) reportNoLeader(now time.Duration) {
+	if s.role.Established || s.front.steppedAside.isOpen() || now-s.leaderLostAt < waitingTicks*s.cfg.TickTime {
+		s.noLeaderReason.Store(nil)
 		return
 	}
 	why := s.whyNoLeader()
-	old := s.waiting.Load()
-	newReason := func() bool { return *old != why && now-s.waitingSaid > waitingTicks*s.cfg.TickTime }
-	if old == nil || now-s.waitingSaid > waitingAgain || newReason() {
-		s.log.Warn("no leader yet: "+why, "directory", s.directory())
-		s.waitingSaid = now
+	old := s.noLeaderReason.Load()
+	newReason := func() bool { return *old != why && now-s.noLeaderLoggedAt > waitingTicks*s.cfg.TickTime }
+	if old == nil || now-s.noLeaderLoggedAt > waitingAgain || newReason() {
+		s.log.Warn("no leader yet: "+why, "directory", s.cfg.Directory())
+		s.noLeaderLoggedAt = now
 	}
-	s.waiting.Store(&why)
+	s.noLeaderReason.Store(&why)
 }
 
 // whyNoLeader describes what is missing and, where only an operator can decide, the remedies.
 func (s *loop) whyNoLeader() string {
 	var why []string
 	say := func(format string, args ...any) { why = append(why, fmt.Sprintf(format, args...)) }
-	own := s.info.Load()
+	own := s.peers.Info()
 
 	var missing, without, other, foreign []string
 	holders := 0
-	for _, spec := range s.expected() {
+	for _, spec := range s.expectedServers() {
 		id := zab.ServerID(spec.ID)
 		if spec.ID == s.cfg.ID {
 			continue
 		}
 		info, there := s.peerInfos[id]
-		if text, is := s.foreign.Load(id); is {
-			foreign = append(foreign, fmt.Sprint(text))
+		if text, is := s.peers.Foreign(id); is {
+			foreign = append(foreign, text)
 			continue
 		}
 		switch {
 		case !there:
-			missing = append(missing, fmt.Sprintf("%d (%s)", spec.ID, s.link(id).describe()))
-		case info != nil && info.electorate != own.electorate:
+			missing = append(missing, fmt.Sprintf("%d (%s)", spec.ID, s.peers.Link(id).Describe()))
+		case info != nil && info.VotersHash != own.VotersHash:
 			other = append(other, fmt.Sprint(spec.ID))
 		}
 		switch {
 		case info == nil || spec.Observer:
-		case info.has(infoEmpty) || info.has(infoPart):
+		case info.Has(peer.InfoEmpty) || info.Has(peer.InfoPartial):
 			without = append(without, fmt.Sprint(spec.ID))
-		case !info.holdsAll(spec.ID):
+		case !info.HoldsAll(spec.ID):
 			holders++
 		}
 	}
 
-	if s.placing.Load() == placeConfined {
+	if s.members.Relocation.Load() == membership.Confined {
 		say("addresses have changed, so this server waits for a majority that was started with the same new list, or for the others to take its address")
 	}
 	if len(foreign) > 0 {
-		say("%s: %s", strings.Join(foreign, "; "), foreignRemedy)
+		say("%s: %s", strings.Join(foreign, "; "), peer.ForeignRemedy)
 	}
 	if len(missing) > 0 {
 		say("not heard of yet: server %s, which must run and have this server in its configuration", strings.Join(missing, ", "))
@@ -145,16 +148,16 @@ func (s *loop) whyNoLeader() string {
 		say("server %s was started with other servers in its configuration than this one", strings.Join(other, ", "))
 	}
 
-	lacks := own.has(infoEmpty) || own.has(infoPart)
+	lacks := own.Has(peer.InfoEmpty) || own.Has(peer.InfoPartial)
 	switch damaged := s.underRepair(); {
 	case len(damaged) > 0:
-		say("server %s found damaged files, and votes again when a leader that is elected without it has given it a copy. %s", strings.Join(damaged, ", "), majorityRemedy)
+		say("server %s found damaged files, and votes again when a leader that is elected without it has given it a copy. %s", strings.Join(damaged, ", "), datadir.MajorityRemedy)
 	case !lacks && len(without) > 0:
 		say("server %s has no data, or not all yet, and may have had a vote in what this server holds. If its disk is lost for good, and this server has the newest of what is left, "+
 			"stop this server, make what it holds the whole truth by vivarium zk -survivor (zk.Recover), and start it again", strings.Join(without, ", "))
-	case lacks && !s.peer.Status().Voter && holders > 0:
+	case lacks && !s.zab.Status().Voter && holders > 0:
 		say("this server has no data, or not all yet, and may have had a vote: it gets its state from the others before it votes again; they are no majority without it")
-	case own.has(infoEmpty) && !s.peer.Status().Voter:
+	case own.Has(peer.InfoEmpty) && !s.zab.Status().Voter:
 		say("this server has no data: either the others give it theirs, or the ensemble begins as soon as all of its servers are there and none has any. " +
 			"Only if those that are missing have no data either may a majority begin without them: each of its servers then is started once with -new (Config.Bootstrap)")
 	}
@@ -164,11 +167,11 @@ func (s *loop) whyNoLeader() string {
 	return strings.Join(why, "; ")
 }
 
-// expected returns the servers that this one was started with, and the voters that only the history names.
-func (s *loop) expected() []ServerSpec {
-	all := Membership{Servers: slices.Clone(s.cfg.Servers)}
-	for _, spec := range s.active.Load().Servers {
-		if _, listed := all.member(spec.ID); !listed && !spec.Observer {
+// expectedServers returns the servers that this one was started with, and the voters that only the history names.
+func (s *loop) expectedServers() []membership.ServerSpec {
+	all := membership.Membership{Servers: slices.Clone(s.cfg.Servers)}
+	for _, spec := range s.members.Active.Load().Servers {
+		if _, listed := all.Member(spec.ID); !listed && !spec.Observer {
 			all.Servers = append(all.Servers, spec)
 		}
 	}
@@ -179,7 +182,7 @@ func (s *loop) expected() []ServerSpec {
 func (s *loop) underRepair() (ids []string) {
 	for _, spec := range s.cfg.Servers {
 		selfRepairing := func() bool { return spec.ID == s.cfg.ID && s.repairing.Load() }
-		if info := s.peerInfos[zab.ServerID(spec.ID)]; (info != nil && info.has(infoRepairing)) || selfRepairing() {
+		if info := s.peerInfos[zab.ServerID(spec.ID)]; (info != nil && info.Has(peer.InfoRepairing)) || selfRepairing() {
 			ids = append(ids, fmt.Sprint(spec.ID))
 		}
 	}

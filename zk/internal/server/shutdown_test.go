@@ -14,6 +14,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
 // What a server does for clients while it shuts down it also answers: of the writes
@@ -24,7 +25,7 @@ func TestShutdownAnswersWhatItDoes(t *testing.T) {
 	for round := range 10 {
 		synctest.Test(t, func(t *testing.T) {
 			m, disk := memnet.New(), vfs.NewMem()
-			s := alone(t, Config{Clients: []Endpoint{{Network: m, Address: "c:2181"}}, OutstandingMax: 8}, disk, nothing)
+			s := alone(t, servercfg.Config{Clients: []servercfg.Endpoint{{Network: m, Address: "c:2181"}}, OutstandingMax: 8}, disk, nothing)
 			var answered [clients]int
 			var wg sync.WaitGroup
 			begun := make(chan struct{})
@@ -54,7 +55,7 @@ func TestShutdownAnswersWhatItDoes(t *testing.T) {
 			<-begun
 			require.NoError(t, s.Shutdown(t.Context()))
 			wg.Wait()
-			s = alone(t, Config{}, disk, nothing)
+			s = alone(t, servercfg.Config{}, disk, nothing)
 			executed := 0
 			root, _ := s.tree.Load().Lookup("/")
 			for range root.AppendChildren(nil) {
@@ -74,7 +75,7 @@ func TestShutdownBehindHungUp(t *testing.T) {
 			time.Sleep(time.Millisecond)
 			return nil
 		}
-		s := alone(t, Config{Clients: []Endpoint{{Network: m, Address: "c:2181"}}, OutstandingMax: 1}, disk, slow)
+		s := alone(t, servercfg.Config{Clients: []servercfg.Endpoint{{Network: m, Address: "c:2181"}}, OutstandingMax: 1}, disk, slow)
 		c := speak(t, m, "c")
 		require.NotNil(t, c.hello(0, make([]byte, passwordBytes)))
 		var all []byte

@@ -19,7 +19,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
-	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
 // ward is a flock whose disks can be made sick, and whose log is kept.
@@ -28,18 +28,18 @@ type ward struct {
 	ids    []int64
 	hooked bool // servers see their disks through a hook, and so write on the disk goroutine
 	hook   atomic.Pointer[func(id int64, op vfs.Op) error]
-	more   func(*server.Config)
+	more   func(*servercfg.Config)
 
 	mu    sync.Mutex
 	lines []string
 }
 
-func newWard(t *testing.T, servers int, hooked bool, more func(*server.Config)) *ward {
+func newWard(t *testing.T, servers int, hooked bool, more func(*servercfg.Config)) *ward {
 	w := &ward{hooked: hooked, more: more}
 	for id := range int64(servers) {
 		w.ids = append(w.ids, id+1)
 	}
-	w.flock = newFlock(t, func(c *server.Config) {
+	w.flock = newFlock(t, func(c *servercfg.Config) {
 		id := c.ID
 		c.ReconfigEnabled, c.Logger = false, slog.New(slog.NewTextHandler(w, nil))
 		if w.hooked {
@@ -145,8 +145,8 @@ func (w *ward) healthy(ids ...int64) {
 // shown returns a server's metrics, and its response to the admin command disk.
 func (w *ward) shown(id int64) string {
 	out := httptest.NewRecorder()
-	w.servers[id].MetricsHandler().ServeHTTP(out, httptest.NewRequest("GET", "/metrics", nil))
-	w.servers[id].AdminHandler().ServeHTTP(out, httptest.NewRequest("GET", "/commands/disk", nil))
+	w.servers[id].Reports().MetricsHandler().ServeHTTP(out, httptest.NewRequest("GET", "/metrics", nil))
+	w.servers[id].Reports().AdminHandler().ServeHTTP(out, httptest.NewRequest("GET", "/commands/disk", nil))
 	return out.Body.String()
 }
 
@@ -172,7 +172,7 @@ func TestSickDiskStepsAside(t *testing.T) {
 		for _, role := range []string{"leader", "follower"} {
 			t.Run(sickness.name+"/"+role, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					w := newWard(t, 3, sickness.hooked, func(c *server.Config) { c.TickTime, c.SyncLimit = 0, 0 })
+					w := newWard(t, 3, sickness.hooked, func(c *servercfg.Config) { c.TickTime, c.SyncLimit = 0, 0 })
 					w.up(1, 2, 3)
 					w.ready(1, 2, 3)
 					sick := w.leader()
@@ -375,7 +375,7 @@ func TestEnsembleStartsWithOneFullDisk(t *testing.T) {
 // The disk hangs in a write that the loop itself waits for: that of the voters, at a reconfiguration.
 func TestLoopWaitsForHungDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWard(t, 5, true, func(c *server.Config) { c.ReconfigEnabled = true })
+		w := newWard(t, 5, true, func(c *servercfg.Config) { c.ReconfigEnabled = true })
 		w.up(w.ids...)
 		w.ready(w.ids...)
 		sick := w.leader()%5 + 1

@@ -15,13 +15,14 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
 // stallable is three servers whose disks stand still while stalled is not 0, but for
 // that of the server which it names.
 func stallable(t *testing.T) (f *flock, stalled *atomic.Int64) {
 	stalled = new(atomic.Int64)
-	f = newFlock(t, func(c *server.Config) {
+	f = newFlock(t, func(c *servercfg.Config) {
 		id := c.ID
 		c.FrameBytesMax, c.PeerQueueBytesMax, c.ReconfigEnabled = 8192, 8*8192, false
 		c.FS = vfs.Inject(f.disks[id], func(vfs.Op) error {
@@ -133,7 +134,7 @@ func TestAttachingOutlivesAStalledQuorum(t *testing.T) {
 // heard meanwhile is nobody's silence: sessions live on.
 func TestSessionsOutliveAStalledLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newFlock(t, func(c *server.Config) { c.SyncLimit, c.ReconfigEnabled = 200, false })
+		f := newFlock(t, func(c *servercfg.Config) { c.SyncLimit, c.ReconfigEnabled = 200, false })
 		for id := int64(1); id <= 3; id++ {
 			f.start(id, true, specs(1, 2, 3)...)
 		}

@@ -1,216 +1,70 @@
 package server
 
 import (
-	"maps"
-	"os"
-	"path/filepath"
+	"cmp"
+	"context"
+	"log/slog"
 	"slices"
-	"strconv"
-	"strings"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/storage/reserve"
 	"github.com/vivarium-go/vivarium/zk/internal/diskhealth"
+	"github.com/vivarium-go/vivarium/zk/internal/report"
+	"github.com/vivarium-go/vivarium/zk/internal/stats"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// Stats holds a server's counters and gauges. Counters run from its start, or from ResetStats where noted. Latencies
-// are in microseconds, from the arrival of a request's bytes until its reply is queued.
-type Stats struct {
-	Status ServerStatus
-	Uptime time.Duration
-	// LeaderUptime is how long it has led; 0: it does not.
-	LeaderUptime time.Duration
-
-	PacketsReceived, PacketsSent int64 // frames of clients; reset by ResetStats
-	BytesReceived, BytesSent     int64
-	Connections                  int   // now, of clients
-	Outstanding                  int   // requests without a response yet
-	UnreadBytes                  int64 // used of Config.OutputBytesTotalMax
-	ReadLatency, WriteLatency    Distribution
-	LastResponseBytes            int64 // of a client's reply; -1: none yet
-	MinResponseBytes             int64
-	MaxResponseBytes             int64
-
-	ConnectionsRejected   int64 // by the limits on connections
-	ConnectionsDropped    int64 // ended otherwise than by closing the session
-	ConnectionRequests    int64 // connect requests of clients
-	SessionsRevalidated   int64 // connect requests for existing sessions
-	AuthFailures          int64
-	TLSFailures           int64 // handshakes of clients
-	LargeRequestsRejected int64
-	SessionsExpired       int64 // by this server as leader
-
-	Znodes, Ephemerals, Sessions int64
-	DataBytes                    int64 // lengths of paths and data
-	Watches, WatchedPaths        int
-	WatchingConnections          int
-	WatchBytes                   int64
-	EventBytes                   int64        // of events to clients
-	NodeCreatedWatches           Distribution // watches that an event went to
-	NodeDeletedWatches           Distribution
-	NodeChangedWatches           Distribution
-	NodeChildrenWatches          Distribution
-
-	// Time since the leader proposed an entry, by the clocks of both servers, with a resolution of 1,000 µs.
-	ProposalLatency          Distribution // until it reached this learner
-	ProposalAckLatency       Distribution // until it was durable here
-	QuorumAckLatency         Distribution // until it was durable at a quorum, if this server leads
-	CommitPropagationLatency Distribution // until this learner knew it was committed
-	PropagationLatency       Distribution // until clients could read it here
-
-	Proposals, Commits  int64 // as leader; applied here
-	LastProposalBytes   int64 // -1: none yet
-	MinProposalBytes    int64
-	MaxProposalBytes    int64
-	Learners            int   // synchronized, if it leads: followers, observers, and servers that are no members
-	SyncedFollowers     int   // of them
-	SyncedObservers     int   // of them
-	QuorumSize          int   // participants
-	DiffsSent           int64 // learners synchronized out of the log, as leader
-	SnapshotsSent       int64 // learners that got a snapshot, as leader
-	LearnerCommits      int64 // entries applied while it did not lead
-	PendingSyncs        int   // Client.Sync that a quorum has not confirmed yet, if it leads
-	LocalSessions       int64
-	Lookings            int64
-	ElectionTime        Distribution // microseconds without an established leader
-	LeaderElectionTime  Distribution // those before it led itself
-	LoadTime            Distribution // microseconds of reading the data directory
-	FsyncTime           Distribution // microseconds for each durable write
-	BatchSize           Distribution // entries of each durable write
-	SnapshotTime        Distribution // microseconds
-	Snapshots           int64
-	SnapshotErrors      int64
-	DigestMismatches    int64
-	HistoriesSetAside   int64
-	FilesOpen, FilesMax int64 // of the process; -1: not known
-	LastSnapshot        int64 // zxid
-	LastSnapshotAt      time.Time
-
-	Disk          string
-	DiskFreeBytes int64
-	Repairing     bool
-	Repairs       int64
-
-	// Quotas covers the first namespaces, in order of name, that have a quota or had a write refused for one: 1,000 at
-	// most, with 64 KiB of names.
-	Quotas []QuotaStats
-}
-
-// synced returns the learners that this server has synchronized, if it leads.
-func (s *Server) synced() []zab.ServerID {
-	if ids := s.stats.learners.Load(); ids != nil {
-		return *ids
-	}
-	return nil
-}
-
 // ResetStats sets latencies and the counts of packets to zero, as the four-letter word srst does.
 func (s *Server) ResetStats() {
-	st := &s.stats
-	for i := range st.reads {
-		st.reads[i].reset()
-	}
-	st.writes.reset()
-	for _, c := range st.connections() {
-		c.resetStats()
-	}
-	st.mu.Lock()
-	defer st.mu.Unlock()
-	st.gone = connTotals{}
+	s.stats.ResetLatencies()
+	s.front.open.resetTotals()
 }
 
 // Stats returns the server's counters. It takes time in proportion to the number of connections, watches and quotas,
 // and is not an atomic snapshot.
-func (s *Server) Stats() Stats {
-	out := s.counters()
-	out.Quotas = s.quotaStats()
-	out.DiskFreeBytes = s.space.Free(s.cfg.FS, s.cfg.DataDir, s.cfg.DataLogDir)
+func (s *Server) Stats() stats.Stats {
+	out := s.quickStats()
+	out.Quotas = s.stats.QuotaStats(s.tree.Load())
+	out.DiskFreeBytes = s.disk.space.Free(s.cfg.FS, s.cfg.DataDir, s.cfg.DataLogDir)
 	return out
 }
 
-// counters returns Stats without Quotas, of which there may be thousands, and without asking for the free space.
-func (s *Server) counters() Stats {
-	st := &s.stats
-	totals := st.totals()
-	latencies := make([]*summary, 0, readShards)
-	for i := range st.reads {
-		latencies = append(latencies, &st.reads[i].summary)
-	}
+// quickStats returns Stats without Quotas, of which there may be thousands, and without asking for the free space.
+func (s *Server) quickStats() stats.Stats {
+	out := s.stats.Read(time.Since(s.started))
+	out.Status = s.Status()
 
-	now := time.Since(s.started)
-	out := Stats{
-		Status: s.Status(), Uptime: now,
-		PacketsReceived: totals.received, PacketsSent: totals.sent, BytesReceived: totals.bytesReceived, BytesSent: totals.bytesSent,
-		Connections: s.connections.count(), Outstanding: len(s.outstanding.places), UnreadBytes: s.budget.bytes(),
-		ReadLatency: distribution(latencies...), WriteLatency: distribution(&st.writes),
-		ConnectionsRejected: st.rejected.Load(), ConnectionsDropped: st.dropped.Load(), ConnectionRequests: st.hellos.Load(),
-		SessionsRevalidated: st.revalidated.Load(), AuthFailures: st.auth.Load(), TLSFailures: st.handshakes.Load(), LargeRequestsRejected: st.tooLong.Load(), SessionsExpired: st.expired.Load(),
-		EventBytes: st.eventBytes.Load(), NodeCreatedWatches: distribution(&st.created), NodeDeletedWatches: distribution(&st.deleted),
-		NodeChangedWatches: distribution(&st.changed), NodeChildrenWatches: distribution(&st.children),
-		ProposalLatency: distribution(&st.progress.proposed), ProposalAckLatency: distribution(&st.progress.synced),
-		QuorumAckLatency: distribution(&st.progress.acked), CommitPropagationLatency: distribution(&st.progress.committed),
-		PropagationLatency: distribution(&st.progress.applied), PendingSyncs: int(st.pendingSyncs.Load()),
-		Proposals: st.proposals.Load(), Commits: st.commits.Load(),
-		LastProposalBytes: st.proposalLast.Load() - 1, MinProposalBytes: st.proposalLeast.Load() - 1, MaxProposalBytes: st.proposalMost.Load() - 1,
-		Lookings: st.lookings.Load(), ElectionTime: distribution(&st.election), LeaderElectionTime: distribution(&st.leaderElection),
-		LoadTime: distribution(&st.loading), DiffsSent: st.diffs.Load(), SnapshotsSent: st.snaps.Load(), LearnerCommits: st.learnerCommits.Load(),
-		LocalSessions: int64(s.locals.len()),
-		FsyncTime:     distribution(&st.fsync), BatchSize: distribution(&st.batch),
-		SnapshotTime: distribution(&st.snapshot), SnapshotErrors: st.snapshotErrors.Load(),
-		HistoriesSetAside: st.historiesSetAside.Load(), DigestMismatches: st.digestMismatches.Load(), LastSnapshot: st.lastSnap.Load(),
-	}
+	totals := s.front.open.totals()
+	out.PacketsReceived, out.PacketsSent = totals.received, totals.sent
+	out.BytesReceived, out.BytesSent = totals.bytesReceived, totals.bytesSent
+	out.Connections = s.front.connections.Count()
+	out.Outstanding = s.front.outstanding.InUse()
+	out.UnreadBytes = s.front.budget.Bytes()
+	out.LocalSessions = int64(s.front.locals.len())
 
-	if since := st.leadSince.Load(); since > 0 {
-		out.LeaderUptime = now - time.Duration(since-1)
-	}
-	if at := st.lastSnapAt.Load(); at > 0 {
-		out.LastSnapshotAt = time.Unix(at, 0)
-	}
-	if out.Disk, _ = s.condition.State(); out.Disk == diskhealth.OK && s.keeper.Exhausted() {
+	out.Disk, _ = s.disk.condition.State()
+	if out.Disk == diskhealth.OK && s.disk.keeper.Exhausted() {
 		out.Disk = diskhealth.Full
 	}
-	out.Repairing, out.Repairs = s.repairing.Load(), st.repairs.Load()
-	out.Snapshots = out.SnapshotTime.Count
-	s.fillResponses(&out)
+	out.Repairing = s.repairing.Load()
+
+	s.front.open.fillResponses(&out)
 	s.fillState(&out)
 	return out
 }
 
-// fillResponses finds the sizes of replies to clients.
-func (s *Server) fillResponses(out *Stats) {
-	out.LastResponseBytes, out.MinResponseBytes, out.MaxResponseBytes = -1, -1, -1
-	var newest time.Duration
-	for _, c := range s.stats.connections() {
-		c.output.Lock()
-		last, least, most := c.output.last, c.output.least, c.output.most
-		c.output.Unlock()
-		if last == 0 {
-			continue
-		}
-		if at := time.Duration(c.stats.at.Load()); at >= newest {
-			newest, out.LastResponseBytes = at, int64(last)
-		}
-		if out.MinResponseBytes < 0 || int64(least) < out.MinResponseBytes {
-			out.MinResponseBytes = int64(least)
-		}
-		out.MaxResponseBytes = max(out.MaxResponseBytes, int64(most))
-	}
-}
-
-// fillState adds what the server holds now.
-func (s *Server) fillState(out *Stats) {
+// fillState sets the gauges of the tree, the watches, the learners and the open files.
+func (s *Server) fillState(out *stats.Stats) {
 	t := s.tree.Load().Stats()
 	out.Znodes, out.Ephemerals, out.Sessions, out.DataBytes = t.Znodes, t.Ephemerals, t.Sessions, t.DataBytes
-	s.pub.RLock()
-	s.watchesMu.Lock()
-	w := s.watches.Stats()
-	s.watchesMu.Unlock()
-	s.pub.RUnlock()
+	s.front.pub.RLock()
+	s.front.watchesMu.Lock()
+	w := s.front.watches.Stats()
+	s.front.watchesMu.Unlock()
+	s.front.pub.RUnlock()
 	out.Watches, out.WatchedPaths, out.WatchingConnections, out.WatchBytes = w.Data+w.Child, w.Paths, w.Watchers, int64(w.Bytes)
-	learners := s.synced()
+	learners := s.stats.SyncedLearners()
 	out.Learners = len(learners)
-	members, _ := s.members()
+	members := s.members.Active.Load().Servers
 	for _, m := range members {
 		synced := slices.Contains(learners, zab.ServerID(m.ID))
 		switch {
@@ -223,137 +77,73 @@ func (s *Server) fillState(out *Stats) {
 			out.SyncedObservers++
 		}
 	}
-	out.FilesOpen, out.FilesMax = openFiles()
+	out.FilesOpen, out.FilesMax = report.OpenFiles()
 }
 
-// members returns the ensemble as this server knows it, and its configuration's version.
-func (s *Server) members() ([]ServerSpec, int64) {
-	m := s.Membership()
-	return m.Servers, m.Version
-}
+// commandTimeout is how long a monitoring command waits for the loop.
+const commandTimeout = 2 * time.Second
 
-// dirBytes returns the sizes of the data directory, without its log, and of the log's.
-func (s *Server) dirBytes() (data, log int64) {
-	logDir := filepath.Join(s.cfg.DataDir, "log")
-	if s.cfg.DataLogDir != "" {
-		logDir = s.cfg.DataLogDir
-	}
-	return s.sizeOf(s.cfg.DataDir), s.sizeOf(logDir)
-}
-
-// sizeOf adds up the files of a directory; 0 if it cannot be read.
-func (s *Server) sizeOf(dir string) (n int64) {
-	names, err := s.cfg.FS.ReadDir(dir)
-	if err != nil {
-		return 0
-	}
-	for _, name := range names {
-		if name == reserve.FileName {
-			continue
+// sessionExpiries reads the leader's session table. It returns false if this server does not lead.
+func (s *Server) sessionExpiries() (report.Expiries, bool) {
+	ctx, cancel := context.WithTimeout(s.ctx, commandTimeout)
+	defer cancel()
+	var all report.Expiries
+	asked := s.onLoop(ctx, func(s *loop) {
+		if s.lead == nil {
+			return
 		}
-		f, err := s.cfg.FS.OpenFile(filepath.Join(dir, name), os.O_RDONLY, 0)
-		if err != nil {
-			continue
+		all = make(report.Expiries)
+		for _, e := range s.lead.sessions.Sessions() {
+			at := s.started.Add(time.Duration(e.Deadline) * time.Millisecond).Round(time.Millisecond)
+			all[at] = append(all[at], e.ID)
 		}
-		if size, err := f.Size(); err == nil {
-			n += size
+	})
+	if !asked {
+		return nil, false
+	}
+	return all, all != nil
+}
+
+// treeDigests asks the loop for the newest digests, oldest first.
+func (s *Server) treeDigests() []report.TreeDigest {
+	ctx, cancel := context.WithTimeout(s.ctx, commandTimeout)
+	defer cancel()
+	var all []report.TreeDigest
+	asked := s.onLoop(ctx, func(s *loop) {
+		for z, sum := range s.digests.All {
+			all = append(all, report.TreeDigest{Zxid: int64(z), Digest: sum})
 		}
-		_ = f.Close()
+	})
+	if !asked {
+		return nil
 	}
-	return n
+	slices.SortFunc(all, func(a, b report.TreeDigest) int { return cmp.Compare(a.Zxid, b.Zxid) })
+	return all[max(0, len(all)-digestsReported):]
 }
 
-// QuotaStats sums up the quotas of a namespace, which is a child of the root with its descendants. The sums are
-// ZooKeeper's (QuotaMetricsUtils): -1, which means no limit, is added like any other number.
-type QuotaStats struct {
-	Namespace string // the child's name
-	// Quotas is the number of quotas. It is 0 if they were removed, or lie beyond the first 100,000 znodes below
-	// /zookeeper/quota, which are all that is scanned.
-	Quotas     int
-	CountLimit int64 // of znodes: the hard limits, or the soft ones where there are none
-	BytesLimit int64 // of their data
-	CountUsage int64
-	BytesUsage int64
-	// Refusals counts the writes that were refused with ErrQuotaExceeded while this server led, a multi as one. No more
-	// than 1,000 namespaces are counted: the first ones that had a refusal since its start.
-	Refusals int64
+// digestsReported is the number of digests that hash reports.
+const digestsReported = 128
+
+// reportSource gives the reports access to the server's parts.
+func (s *Server) reportSource() report.Source {
+	return report.Source{
+		Config: &s.cfg, Log: s.log, Clock: s.dates,
+
+		Status: s.Status, Err: s.Err, DiskProblem: s.diskProblem, SteppedAside: s.front.steppedAside.isOpen,
+		Stats: s.Stats, QuickStats: s.quickStats, ResetStats: s.ResetStats,
+
+		Membership: s.members.Active.Load, SyncedLearners: s.stats.SyncedLearners,
+		QueuedBytes: func(id zab.ServerID) int { return s.peers.Link(id).QueuedBytes() },
+
+		Addrs: s.Listeners.Addrs, Connections: s.front.open.infos, ResetConnections: s.front.open.resetEach, Watches: s.front.watching,
+		LoginRefused: func(remote string, why error) {
+			s.stats.AuthFailures.Add(1)
+			s.log.Log(s.ctx, s.front.anonymousLevel(slog.LevelWarn), "login refused", "remote", remote, "err", why)
+		},
+
+		Tree: s.tree.Load, Expiries: s.sessionExpiries, Digests: s.treeDigests, WriteSnapshot: s.WriteSnapshot,
+	}
 }
 
-const (
-	// Limits on what is reported, since clients can fill /zookeeper/quota at will.
-	quotaNamespacesMax = 1000
-	quotaNameBytesMax  = 64 << 10 // of all reported names together
-	quotaZnodesMax     = 100_000
-)
-
-// refusedByQuota counts a write that the quota on a path does not allow. The loop calls it.
-func (st *serverStats) refusedByQuota(path string) {
-	namespace, _, _ := strings.Cut(path[1:], "/")
-	r := &st.overQuota
-	r.Lock()
-	defer r.Unlock()
-	if _, known := r.by[namespace]; known {
-		r.by[namespace]++
-		return
-	}
-	if len(r.by) == quotaNamespacesMax {
-		return
-	}
-	if r.by == nil {
-		r.by = make(map[string]int64)
-	}
-	r.by[strings.Clone(namespace)] = 1
-}
-
-func (st *serverStats) quotaRefusals() map[string]int64 {
-	st.overQuota.Lock()
-	defer st.overQuota.Unlock()
-	return maps.Clone(st.overQuota.by)
-}
-
-// quotaStats returns the quotas that readers see, with their counts of refused writes.
-func (s *Server) quotaStats() []QuotaStats {
-	refused := s.stats.quotaRefusals()
-	var all []QuotaStats
-	for _, q := range s.tree.Load().QuotaSums(quotaNamespacesMax, quotaZnodesMax) {
-		all = append(all, QuotaStats{
-			Namespace: q.Namespace, Quotas: q.Quotas, CountLimit: q.CountLimit, BytesLimit: q.BytesLimit,
-			CountUsage: q.CountUsage, BytesUsage: q.BytesUsage, Refusals: refused[q.Namespace],
-		})
-		delete(refused, q.Namespace)
-	}
-	for namespace, n := range refused {
-		all = append(all, QuotaStats{Namespace: namespace, Refusals: n})
-	}
-	slices.SortFunc(all, func(a, b QuotaStats) int { return strings.Compare(a.Namespace, b.Namespace) })
-	bytes := 0
-	for i := range all {
-		bytes += len(all[i].Namespace)
-		if i == quotaNamespacesMax || bytes > quotaNameBytesMax {
-			return all[:i]
-		}
-	}
-	return all
-}
-
-// openFiles returns the process's number of open files and its limit, read from /proc. Each is -1 if unknown.
-func openFiles() (open, most int64) {
-	open, most = -1, -1
-	if names, err := os.ReadDir("/proc/self/fd"); err == nil {
-		open = int64(len(names))
-	}
-	limits, err := os.ReadFile("/proc/self/limits")
-	if err != nil {
-		return open, most
-	}
-	for line := range strings.Lines(string(limits)) {
-		if rest, ok := strings.CutPrefix(line, "Max open files"); ok {
-			if fields := strings.Fields(rest); len(fields) > 0 {
-				if n, err := strconv.ParseInt(fields[0], 10, 64); err == nil {
-					most = n
-				}
-			}
-		}
-	}
-	return open, most
-}
+// Reports returns the server's AdminServer and metrics.
+func (s *Server) Reports() *report.Reporter { return s.front.reports }

@@ -15,11 +15,12 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/properties"
 	"github.com/vivarium-go/vivarium/internal/security/tlskeys"
-	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/membership"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
 // serverIDOfZero is the id of server.0. Some files count from 0, which is not a valid id here.
-const serverIDOfZero = server.ServerIDMax
+const serverIDOfZero = membership.ServerIDMax
 
 // configBytesMax bounds a configuration file.
 const configBytesMax = 1 << 20
@@ -28,10 +29,10 @@ const configBytesMax = 1 << 20
 type FileConfig struct {
 	File string
 
-	Server server.Config
+	Server servercfg.Config
 
 	MyID       int64
-	Members    []server.ServerSpec
+	Members    []membership.ServerSpec
 	Version    int64
 	DataDir    string
 	DataLogDir string
@@ -212,7 +213,7 @@ func (f *FileConfig) take(key, value string, dynamic bool) error {
 			id, f.hasZero = serverIDOfZero, true
 			f.warn("server.0 is known as server.%d here", id)
 		}
-		spec, err := server.ParseServerSpec(id, value)
+		spec, err := membership.ParseServerSpec(id, value)
 		if err != nil {
 			return err
 		}
@@ -354,7 +355,7 @@ func (f *FileConfig) check() {
 	if len(f.Members) == 0 || len(f.errs) > 0 {
 		return
 	}
-	m := server.Membership{Servers: f.Members}
+	m := membership.Membership{Servers: f.Members}
 	if err := m.Validate(); err != nil {
 		f.fail("", "%w", err)
 	}
@@ -429,8 +430,8 @@ func (f *FileConfig) readMyID() error {
 	if err == nil && id == 0 {
 		id, f.isZero = serverIDOfZero, true
 	}
-	if err != nil || id < 1 || id > server.ServerIDMax {
-		return &Error{File: path, Line: 1, Err: fmt.Errorf("%.40q is not a number between 1 and %d", text, server.ServerIDMax)}
+	if err != nil || id < 1 || id > membership.ServerIDMax {
+		return &Error{File: path, Line: 1, Err: fmt.Errorf("%.40q is not a number between 1 and %d", text, membership.ServerIDMax)}
 	}
 	f.MyID = id
 	return nil

@@ -10,7 +10,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/properties"
 	"github.com/vivarium-go/vivarium/internal/security/jaas"
-	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
 // The names that ZooKeeper knows in a JAAS file.
@@ -52,7 +52,7 @@ func Login(path, section string) (user, password string, err error) {
 	}
 
 	user, password = m.Options["username"], m.Options["password"]
-	if err := server.ValidateSASL(user, password); err != nil {
+	if err := servercfg.ValidateSASL(user, password); err != nil {
 		return "", "", j.fail(m.Line, section, "%w", err)
 	}
 	return user, password, nil
@@ -71,7 +71,7 @@ func (j *jaasFile) users(section string) (map[string]string, error) {
 				continue
 			}
 			users[user] = m.Options[option]
-			if err := server.ValidateSASL(user, users[user]); err != nil {
+			if err := servercfg.ValidateSASL(user, users[user]); err != nil {
 				return nil, j.fail(m.Line, section, "%.60s: %w", option, err)
 			}
 		}

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/platform"
-	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
 const jaasServers = `/* who may log in */
@@ -69,10 +69,10 @@ func TestJAASErrors(t *testing.T) {
 	require.ErrorContains(t, err, "more than")
 }
 
-func configWith(t testing.TB, text string) (*FileConfig, server.Config, error) {
+func configWith(t testing.TB, text string) (*FileConfig, servercfg.Config, error) {
 	f, err := Parse("zoo.cfg", strings.NewReader("dataDir=/d\nclientPort=2181\nclientPortAddress=127.0.0.1\n"+text))
 	if err != nil {
-		return nil, server.Config{}, err
+		return nil, servercfg.Config{}, err
 	}
 	c, err := f.ServerConfig()
 	return f, c, err

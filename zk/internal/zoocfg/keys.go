@@ -12,7 +12,7 @@ import (
 	"unicode"
 
 	"github.com/vivarium-go/vivarium/internal/base/lazy"
-	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
 // configKey takes the value of a key, without blanks around it.
@@ -218,7 +218,7 @@ func kilobytesKey(field func(*FileConfig) *int) configKey {
 	return func(f *FileConfig, v string) error {
 		n, err := parseInt(v, -1, math.MaxInt32)
 		if n > 0 {
-			*field(f) = int(min(n<<10, server.DefaultSnapBytes)) // recovery reads as much into memory
+			*field(f) = int(min(n<<10, servercfg.DefaultSnapBytes)) // recovery reads as much into memory
 		}
 		return err
 	}
@@ -288,10 +288,10 @@ func cnxnsKey(f *FileConfig, v string) error {
 // juteKey is the key for the maximum size of a frame. Our frames cannot be as large as the largest int.
 func juteKey(f *FileConfig, v string) error {
 	n, err := parseInt(v, 1, math.MaxInt32)
-	if n > server.FrameBytesMaxAtMost {
-		f.warn("jute.maxbuffer %d is taken as %d", n, server.FrameBytesMaxAtMost)
+	if n > servercfg.FrameBytesMaxAtMost {
+		f.warn("jute.maxbuffer %d is taken as %d", n, servercfg.FrameBytesMaxAtMost)
 	}
-	f.Server.FrameBytesMax = int(min(n, server.FrameBytesMaxAtMost))
+	f.Server.FrameBytesMax = int(min(n, servercfg.FrameBytesMaxAtMost))
 	return err
 }
 
@@ -349,7 +349,7 @@ func wordsKey(f *FileConfig, v string) error {
 		word = strings.TrimSpace(word)
 		switch {
 		case word == "":
-		case word == "*" || slices.Contains(server.FourLetterNames, word):
+		case word == "*" || slices.Contains(servercfg.FourLetterNames, word):
 			f.Server.FourLetterWords = append(f.Server.FourLetterWords, word)
 		default:
 			f.warn("4lw.commands.whitelist: there is no command %.20q", word)

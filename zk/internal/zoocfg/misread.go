@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/vivarium-go/vivarium/internal/base/properties"
-	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/membership"
 )
 
 // readErrorOf adds the file name to an error from reading or parsing it.
@@ -90,7 +90,7 @@ func isConfigKey(key string) bool {
 func isMember(number, value string) bool {
 	id, err := strconv.ParseInt(number, 10, 64)
 	if err == nil {
-		_, err = server.ParseServerSpec(max(id, 1), value)
+		_, err = membership.ParseServerSpec(max(id, 1), value)
 	}
 	return err == nil
 }

@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/vivarium-go/vivarium/internal/security/jaas"
-	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
 // saslConfig holds the authentication settings that have no field in Config.
@@ -55,7 +55,7 @@ func (f *FileConfig) applyAuth() {
 	}
 	switch {
 	case f.sasl.required:
-		f.Server.RequireAuth = []string{server.SchemeSASL}
+		f.Server.RequireAuth = []string{servercfg.SchemeSASL}
 	case f.sasl.enforce && len(f.sasl.schemes) == 0:
 		f.fail(f.given("enforce.auth.enabled"), "is true, but enforce.auth.schemes is not set")
 	case f.sasl.enforce:
@@ -149,7 +149,7 @@ func (f *FileConfig) rereadUsers(section string) (map[string]string, error) {
 }
 
 // setAuth fills in the users, and refuses schemes that nobody can have.
-func (f *FileConfig) setAuth(c *server.Config) error {
+func (f *FileConfig) setAuth(c *servercfg.Config) error {
 	users, err := f.SASLUsers()
 	if err != nil {
 		return err

@@ -14,7 +14,9 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/security/tlskeys"
-	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/listen"
+	"github.com/vivarium-go/vivarium/zk/internal/membership"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
 // vivariumDir is where a server keeps its state below dataDir, as Apache
@@ -28,7 +30,7 @@ const fileTickTime = 3 * time.Second
 // one alone. Defaults that differ between a zoo.cfg and a Config are the file's here (tickTime 3 s, maxSessionTimeout
 // 20 ticks). Addresses are open to other machines where the file says so, which a Warning repeats. FS, Bootstrap and
 // Logger are left to the caller.
-func (f *FileConfig) ServerConfig() (server.Config, error) {
+func (f *FileConfig) ServerConfig() (servercfg.Config, error) {
 	c := f.Server
 	var errs []error
 	fail := func(key, format string, args ...any) { errs = append(errs, f.keyError(key, format, args...)) }
@@ -64,7 +66,7 @@ func (f *FileConfig) ServerConfig() (server.Config, error) {
 const joinSecretKey = "peerJoinSecretPath"
 
 // setJoinSecret reads the secret, which is the file's text without the blanks and line ends around it.
-func (f *FileConfig) setJoinSecret(c *server.Config) error {
+func (f *FileConfig) setJoinSecret(c *servercfg.Config) error {
 	key := f.given(joinSecretKey)
 	if f.lines[key] == 0 {
 		return nil
@@ -82,13 +84,13 @@ func (f *FileConfig) setJoinSecret(c *server.Config) error {
 }
 
 // identity fills in the server's id and the ensemble's members.
-func (f *FileConfig) identity(c *server.Config) error {
+func (f *FileConfig) identity(c *servercfg.Config) error {
 	if len(f.Members) == 0 {
 		if !c.Standalone { // others could join it, at an address that nobody has said
 			return f.keyError("standaloneEnabled", "is false, which needs a line server.N for this server, as there")
 		}
 		c.ID = max(f.MyID, 1)
-		c.Servers = []server.ServerSpec{{ID: c.ID, Peer: "127.0.0.1:0"}}
+		c.Servers = []membership.ServerSpec{{ID: c.ID, Peer: "127.0.0.1:0"}}
 		return nil
 	}
 
@@ -106,7 +108,7 @@ func (f *FileConfig) identity(c *server.Config) error {
 		}
 	}
 
-	i := slices.IndexFunc(f.Members, func(m server.ServerSpec) bool { return m.ID == c.ID })
+	i := slices.IndexFunc(f.Members, func(m membership.ServerSpec) bool { return m.ID == c.ID })
 	if i < 0 {
 		return errors.Join(append(errs, f.noSuchMember())...)
 	}
@@ -137,7 +139,7 @@ func (f *FileConfig) noSuchMember() error {
 // Explain adds to an error of StartServer the file, line and key that have caused it. It returns other errors
 // unchanged.
 func (f *FileConfig) Explain(err error) error {
-	if at, ok := errors.AsType[*server.AddressError](err); ok {
+	if at, ok := errors.AsType[*listen.AddressError](err); ok {
 		return f.keyError(f.keyOfAddress(at), "%w", err)
 	}
 	if at, ok := errors.AsType[*fs.PathError](err); ok {
@@ -157,7 +159,7 @@ func within(dir, path string) bool {
 }
 
 // keyOfAddress is the key that an address comes from.
-func (f *FileConfig) keyOfAddress(at *server.AddressError) string {
+func (f *FileConfig) keyOfAddress(at *listen.AddressError) string {
 	own := "server." + strconv.FormatInt(f.MyID, 10)
 	if f.hasZero && f.MyID == serverIDOfZero {
 		own = "server.0"
@@ -182,7 +184,7 @@ func (f *FileConfig) keyOfAddress(at *server.AddressError) string {
 }
 
 // clients fills in where clients are heard.
-func (f *FileConfig) clients(c *server.Config) error {
+func (f *FileConfig) clients(c *servercfg.Config) error {
 	var errs []error
 	fail := func(key, format string, args ...any) { errs = append(errs, f.keyError(key, format, args...)) }
 	plain := ""
@@ -205,20 +207,20 @@ func (f *FileConfig) clients(c *server.Config) error {
 			if staticPort != port {
 				f.warn("clientPort %s is out of date: server.%d says %s, which counts", staticPort, m.ID, port)
 			}
-			if !server.IsUnspecified(static) {
-				m.Client = server.Moved(plain, plain, m.Client)
+			if !membership.IsUnspecified(static) {
+				m.Client = membership.FollowPort(plain, plain, m.Client)
 			}
 		case plain != "" && staticPort != port:
 			fail("clientPort", "is %s, and server.%d says %s", staticPort, m.ID, port)
-		case plain != "" && !server.IsUnspecified(static) && differ(static, host):
+		case plain != "" && !membership.IsUnspecified(static) && differ(static, host):
 			fail("clientPortAddress", "is %s, and server.%d says %s", static, m.ID, host)
 		}
 		plain = m.Client
 	}
 
 	if plain != "" {
-		c.Clients = append(c.Clients, server.Endpoint{Address: plain})
-		if host, port, _ := net.SplitHostPort(plain); server.IsUnspecified(host) {
+		c.Clients = append(c.Clients, servercfg.Endpoint{Address: plain})
+		if host, port, _ := net.SplitHostPort(plain); membership.IsUnspecified(host) {
 			f.warn("clients are heard on all interfaces, port %s, without TLS: no address is set", port)
 		}
 	}
@@ -229,7 +231,7 @@ func (f *FileConfig) clients(c *server.Config) error {
 			fail("secureClientPort", "is set, but no key ssl.*")
 		}
 		errs = append(errs, err)
-		c.Clients = append(c.Clients, server.Endpoint{Address: address(f.SecureAddress, f.SecureClientPort), TLS: t})
+		c.Clients = append(c.Clients, servercfg.Endpoint{Address: address(f.SecureAddress, f.SecureClientPort), TLS: t})
 	}
 
 	if len(c.Clients) == 0 {
@@ -240,7 +242,7 @@ func (f *FileConfig) clients(c *server.Config) error {
 
 // isSecureHost reports whether a listener on host would collide with that of secureClientPort.
 func (f *FileConfig) isSecureHost(host string) bool {
-	return server.IsUnspecified(host) || server.IsUnspecified(f.SecureAddress) || !differ(host, f.SecureAddress)
+	return membership.IsUnspecified(host) || membership.IsUnspecified(f.SecureAddress) || !differ(host, f.SecureAddress)
 }
 
 // differ reports whether two hosts are certainly different, which it knows only for unequal IP addresses.

@@ -1,0 +1,194 @@
+package datadir
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"io"
+	"math/bits"
+
+	"github.com/vivarium-go/vivarium/internal/base/owner"
+	"github.com/vivarium-go/vivarium/internal/storage/backupfile"
+	"github.com/vivarium-go/vivarium/zk/internal/identity"
+	"github.com/vivarium-go/vivarium/zk/internal/logentry"
+	"github.com/vivarium-go/vivarium/zk/internal/migrate"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
+	"github.com/vivarium-go/vivarium/zk/internal/snapshot"
+	"github.com/vivarium-go/vivarium/zk/internal/tree"
+	"github.com/vivarium-go/vivarium/zk/internal/txnlog"
+	"github.com/vivarium-go/vivarium/zk/internal/zab"
+)
+
+// Import is zk.Import. It creates cfg.DataDir from the directories of a stopped Apache ZooKeeper server.
+func Import(cfg servercfg.Config, dataDir, dataLogDir string) (Imported, error) {
+	cfg, err := cfg.WithDefaults()
+	if err != nil {
+		return Imported{}, err
+	}
+	image, err := migrate.Read(dataDir, dataLogDir)
+	if err != nil {
+		return Imported{}, fmt.Errorf("zk: import: %w", err)
+	}
+	t, err := migrate.BuildTree(image, tree.Config{Schemes: cfg.Schemes()})
+	if err != nil {
+		return Imported{}, fmt.Errorf("zk: import: %s: %w", dataDir, err)
+	}
+	return seed(cfg, t)
+}
+
+// Imported describes the state in a new data directory.
+type Imported struct {
+	Zxid     int64 // of the last transaction
+	Znodes   int   // the special ones included
+	Sessions int
+}
+
+// Restore is zk.Restore. It creates cfg.DataDir from a snapshot or a backup, under a new ensemble id.
+func Restore(cfg servercfg.Config, r io.Reader) (Imported, error) {
+	cfg, err := cfg.WithDefaults()
+	if err != nil {
+		return Imported{}, err
+	}
+	in, read := bufio.NewReader(r), readTree
+	if magic, _ := in.Peek(len(backupfile.Magic)); string(magic) == backupfile.Magic {
+		read = migrate.ReadBackup
+	}
+	t, err := read(in, tree.Config{Schemes: cfg.Schemes()})
+	if err != nil {
+		return Imported{}, fmt.Errorf("zk: restore: %w", err)
+	}
+	t.ForgetConfig()
+	return seed(cfg, t)
+}
+
+// Recover is zk.Recover. It makes the history in cfg.DataDir the start of a new ensemble, which servers without data
+// then copy.
+func Recover(cfg servercfg.Config) (Imported, error) {
+	cfg, err := cfg.WithDefaults()
+	if err != nil {
+		return Imported{}, err
+	}
+	cfg.Logger = cfg.Logger.With("server", cfg.ID)
+	restoreOwner := owner.Keep(cfg.FS, cfg.DataDir, cfg.DataLogDir)
+	t := tree.New(cfg.TreeConfig())
+	store, rec, err := txnlog.Open(StoreConfig(&cfg, func(loaded *tree.Tree) { t = loaded }))
+	if err == nil && rec.Repairing && !store.Salvaged() {
+		err = errors.Join(&txnlog.Damage{Path: cfg.DataDir, Err: errors.New("it has set damaged files aside")}, store.Close())
+	}
+	if err != nil {
+		return Imported{}, ExplainDamage(&cfg, err)
+	}
+	got, err := foundEnsemble(t, store, &rec)
+	if err = errors.Join(err, store.Close(), restoreOwner()); err != nil {
+		return Imported{}, fmt.Errorf("zk: recovery from %s: %w", cfg.DataDir, err)
+	}
+	return got, nil
+}
+
+// foundEnsemble applies the log to t, and stores the result as a snapshot with a new ensemble id and no voters.
+func foundEnsemble(t *tree.Tree, store *txnlog.Store, rec *zab.Recovered) (Imported, error) {
+	if !rec.HasEpochs && !store.Salvaged() {
+		return Imported{}, errors.New("it never held all that was acknowledged: its server had not been synchronized")
+	}
+	if t.Applied() == 0 && len(rec.Entries) == 0 {
+		return Imported{}, errors.New("it holds no data")
+	}
+
+	var txn tree.Txn
+	var res tree.Result
+	for i := range rec.Entries {
+		_, body, err := logentry.CutEnvelope(rec.Entries[i].Data)
+		if err == nil {
+			err = tree.DecodeTxn(body, &txn)
+		}
+		if err != nil {
+			return Imported{}, fmt.Errorf("entry %v: %w", rec.Entries[i].Zxid, err)
+		}
+		t.Apply(int64(rec.Entries[i].Zxid), &txn, &res)
+	}
+	if len(rec.Entries) > 0 {
+		t.Publish(t.Applied())
+	}
+	t.ForgetConfig()
+	t.GiveProperty(identity.EnsembleProperty, identity.RandomBytes(len(identity.EnsembleID{})))
+	snap := snapshot.Take(t, nil, nil)
+	z := snap.Zxid()
+	if err := store.InstallSnapshot(z, z, snap.Stream); err != nil {
+		return Imported{}, err
+	}
+	if err := store.SetVoters(nil); err != nil || rec.HasEpochs {
+		return imported(t), err
+	}
+	return imported(t), store.SetEpochs(zab.Epochs{Accepted: rec.AcceptedEpoch, Current: rec.CurrentEpoch, Voter: true})
+}
+
+// seed makes cfg.DataDir a data directory with the state of t.
+func seed(cfg servercfg.Config, t *tree.Tree) (Imported, error) {
+	identify(t)
+	if err := writeSeed(&cfg, t); err != nil {
+		return Imported{}, err
+	}
+	warnOfOptions(&cfg, t)
+	return imported(t), nil
+}
+
+// identify gives a tree that came from elsewhere the identity of a new ensemble.
+func identify(t *tree.Tree) {
+	id := identity.HashTree(t)
+	t.GiveProperty(identity.EnsembleProperty, id[:])
+}
+
+func writeSeed(cfg *servercfg.Config, t *tree.Tree) error {
+	snap, restoreOwner := snapshot.Take(t, nil, nil), owner.Keep(cfg.FS, cfg.DataDir, cfg.DataLogDir)
+	err := txnlog.Seed(txnlog.Config{FS: cfg.FS, Dir: cfg.DataDir, LogDir: cfg.DataLogDir, ID: zab.ServerID(cfg.ID), Logger: cfg.Logger}, snap.Zxid(), snap.Stream)
+	if err = errors.Join(err, restoreOwner()); err != nil {
+		return fmt.Errorf("zk: new data directory: %w", err)
+	}
+	return nil
+}
+
+// Restorer returns a function that gives each server of a new ensemble the znodes of a backup, which its first call
+// reads. Without a backup it does nothing.
+func Restorer(backup io.Reader) func(cfg *servercfg.Config) error {
+	var t *tree.Tree
+	return func(cfg *servercfg.Config) (err error) {
+		if backup == nil {
+			return nil
+		}
+		if t == nil {
+			if t, err = migrate.ReadBackup(backup, tree.Config{}); err != nil {
+				return fmt.Errorf("zk: restore: %w", err)
+			}
+			identify(t)
+		}
+		return writeSeed(cfg, t)
+	}
+}
+
+// warnOfOptions logs the settings that the znodes need and cfg lacks. Apache's servers get these as JVM options, so
+// a copied zoo.cfg does not have them.
+func warnOfOptions(cfg *servercfg.Config, t *tree.Tree) {
+	const setDataBytes = 24 // the size of a setData request without its path and data
+	snap := t.Snapshot()
+	defer snap.Close()
+	timed, largest, size := "", "", 0
+	for z := range snap.Znodes() {
+		if z.TTL != 0 && timed == "" {
+			timed = z.Path
+		}
+		if n := len(z.Data) + len(z.Path) + setDataBytes; n > size {
+			largest, size = z.Path, n
+		}
+	}
+	if timed != "" && !cfg.ExtendedTypes {
+		cfg.Logger.Warn("there are znodes with a time to live, and clients cannot create such: set ExtendedTypes (extendedTypesEnabled=true)", "znode", timed)
+	}
+	if size > cfg.FrameBytesMax {
+		cfg.Logger.Warn(fmt.Sprintf("there is a znode with more data than clients may send: set FrameBytesMax (jute.maxbuffer=%d)", 1<<bits.Len(uint(size))), "znode", largest, "max", cfg.FrameBytesMax)
+	}
+}
+
+func imported(t *tree.Tree) Imported {
+	stats := t.Stats()
+	return Imported{Zxid: t.Applied(), Znodes: int(stats.Znodes), Sessions: int(stats.Sessions)}
+}

@@ -1,0 +1,195 @@
+package datadir
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"strings"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/owner"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+	"github.com/vivarium-go/vivarium/zk/internal/jute"
+	"github.com/vivarium-go/vivarium/zk/internal/logentry"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
+	"github.com/vivarium-go/vivarium/zk/internal/snapshot"
+	"github.com/vivarium-go/vivarium/zk/internal/tree"
+	"github.com/vivarium-go/vivarium/zk/internal/txnlog"
+	"github.com/vivarium-go/vivarium/zk/internal/zab"
+)
+
+// CheckDataDir verifies the files of a data directory, and calls checked with each result.
+func CheckDataDir(dataDir, dataLogDir string, checked func(path, summary string, err error)) {
+	txnlog.Check(txnlog.Config{FS: vfs.OS, Dir: dataDir, LogDir: dataLogDir, Logger: slog.New(slog.DiscardHandler), Check: func(z zab.Zxid, r io.Reader) error {
+		t, err := readTree(r, tree.Config{})
+		if err == nil && t.Applied() != int64(z) {
+			err = fmt.Errorf("snapshot is at %v", zab.Zxid(t.Applied()))
+		}
+		return err
+	}}, checked)
+}
+
+// ReadDataDir calls visit for each znode. If the directory is damaged, it visits the znodes that it can salvage, and
+// still returns the error.
+func ReadDataDir(dataDir, dataLogDir string, visit func(path string, data []byte)) error {
+	t, _, err := readState(&servercfg.Config{FS: vfs.OS, DataDir: dataDir, DataLogDir: dataLogDir, Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		err = fmt.Errorf("zk: reading %s: %w", dataDir, err)
+		replay := newSalvage(vfs.OS, dataDir, dataLogDir)
+		remains, unread := txnlog.Salvage(replay.store, false, replay)
+		if unread != nil || remains.Close() != nil {
+			return err
+		}
+		t = replay.published()
+	}
+	snap := t.Snapshot()
+	defer snap.Close()
+	for z := range snap.Znodes() {
+		visit(z.Path, z.Data)
+	}
+	return err
+}
+
+// DataDirRepair is the report of RepairDataDir; see zk.DataDirRepair.
+type DataDirRepair struct {
+	Damage []string
+	Zxid   int64
+	Lost   []string
+	Advice string
+	Voters int
+}
+
+// RepairDataDir reports the damage in a data directory. With apply it also keeps what can be salvaged; see
+// zk.RepairDataDir.
+func RepairDataDir(fsys vfs.FS, dataDir, dataLogDir string, apply bool) (out DataDirRepair, err error) {
+	restoreOwner := owner.Keep(fsys, dataDir, dataLogDir)
+	defer func() {
+		if err != nil {
+			err = fmt.Errorf("zk: repair of %s: %w", dataDir, err)
+		}
+	}()
+	replay := newSalvage(fsys, dataDir, dataLogDir)
+	remains, err := txnlog.Salvage(replay.store, apply, replay)
+	if err != nil {
+		return out, err
+	}
+	defer func() { err = errors.Join(err, remains.Close()) }()
+
+	t := replay.published()
+	out = DataDirRepair{Zxid: t.Applied(), Lost: replay.report(), Voters: len(remains.Voters)}
+	for _, d := range remains.Damage {
+		out.Damage = append(out.Damage, d.Error())
+	}
+	member := len(remains.Voters) > 1
+	switch {
+	case len(out.Damage) == 0 && !remains.Salvaged:
+		return out, nil
+	case member && remains.Starts:
+		out.Lost, out.Advice = nil, "Start the server: it mends this by itself. Nothing was changed."
+		return out, nil
+	case member:
+		out.Advice = "Start the server: it copies the znodes from the others, and nothing is lost. " + MajorityRemedy + "."
+	default:
+		out.Advice = "After the repair a lone server starts with what is kept. One that has others copies the znodes from them."
+	}
+
+	if !apply || len(out.Damage) == 0 {
+		return out, nil
+	}
+	snap := snapshot.Take(t, nil, nil)
+	defer snap.Release()
+	return out, errors.Join(remains.Keep(snap.Zxid(), snap.Stream, time.Now()), restoreOwner())
+}
+
+// lostLinesMax bounds the lines that name lost transactions.
+const lostLinesMax = 1000
+
+// salvage applies what is left of a history to a tree, and lists what is lost. It also applies the entries after a gap:
+// any entry can be applied to any tree (R6), and most do not depend on the missing ones.
+type salvage struct {
+	store   txnlog.Config
+	tree    *tree.Tree
+	txn     tree.Txn
+	res     tree.Result
+	digests map[zab.Zxid]uint64 // the tree's digests since the last guessed entry
+	guessed []string            // lines about entries that no digest has confirmed yet
+	altered bool                // the tree may differ from the one that the entries were applied to
+	lost    []string
+	more    int // lines beyond lostLinesMax
+}
+
+func newSalvage(fsys vfs.FS, dataDir, dataLogDir string) *salvage {
+	cfg := &servercfg.Config{FS: fsys, DataDir: dataDir, DataLogDir: dataLogDir, Logger: slog.New(slog.DiscardHandler)}
+	v := &salvage{tree: tree.New(cfg.TreeConfig()), digests: make(map[zab.Zxid]uint64)}
+	v.store = StoreConfig(cfg, func(loaded *tree.Tree) { v.tree = loaded })
+	return v
+}
+
+// published returns the tree, with all that was applied visible to a snapshot.
+func (v *salvage) published() *tree.Tree {
+	t := v.tree
+	if t.Applied() > t.Published() {
+		t.Publish(t.Applied())
+	}
+	return t
+}
+
+func (v *salvage) addLine(format string, args ...any) {
+	if len(v.lost) < lostLinesMax {
+		v.lost = append(v.lost, strings.TrimSpace(fmt.Sprintf(format, args...)))
+	} else {
+		v.more++
+	}
+}
+
+// Gap implements txnlog.Replay.
+func (v *salvage) Gap(after, before zab.Zxid) {
+	v.altered = true
+	if before == 0 {
+		v.addLine("whatever followed zxid %#x", int64(after))
+	} else {
+		v.addLine("the transactions between zxid %#x and %#x", int64(after), int64(before))
+	}
+}
+
+// Entry implements txnlog.Replay. A guessed entry is one in which txnlog has corrected a byte. The guess is confirmed
+// if a later entry carries the digest that this tree had after the guessed one.
+func (v *salvage) Entry(e zab.Entry, guessed bool) {
+	t := v.tree
+	env, body, err := logentry.CutEnvelope(bytes.Clone(e.Data))
+	if err == nil {
+		err = tree.DecodeTxn(body, &v.txn)
+	}
+	if err != nil {
+		v.altered = true
+		v.addLine("%s", logentry.AppendText(nil, e))
+		return
+	}
+	if digest, ok := v.digests[env.DigestZxid]; ok && digest == env.Digest && !guessed {
+		v.guessed = nil
+		clear(v.digests)
+	}
+	t.Apply(int64(e.Zxid), &v.txn, &v.res)
+	if guessed {
+		clear(v.digests)
+		v.guessed = append(v.guessed, "kept with one byte corrected, which only its checksum confirms: "+string(logentry.AppendText(nil, e)))
+	}
+	if len(v.guessed) > 0 {
+		v.digests[e.Zxid] = t.Digest()
+	}
+	if v.altered && v.res.Err != jute.CodeOK {
+		v.addLine("whole, but refused now (%v), as it may have been at the time: %s", v.res.Err, logentry.AppendText(nil, e))
+	}
+}
+
+func (v *salvage) report() []string {
+	for _, line := range v.guessed {
+		v.addLine("%s", line)
+	}
+	if v.more > 0 {
+		return append(v.lost, fmt.Sprintf("and %d more", v.more))
+	}
+	return v.lost
+}

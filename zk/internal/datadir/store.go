@@ -1,0 +1,98 @@
+package datadir
+
+import (
+	"bufio"
+	"fmt"
+	"io"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/wal/vfs"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
+	"github.com/vivarium-go/vivarium/zk/internal/snapshot"
+	"github.com/vivarium-go/vivarium/zk/internal/tree"
+	"github.com/vivarium-go/vivarium/zk/internal/txnlog"
+	"github.com/vivarium-go/vivarium/zk/internal/zab"
+)
+
+// StoreConfig returns the settings for opening a server's store. The store passes its snapshot's tree to loaded.
+func StoreConfig(cfg *servercfg.Config, loaded func(*tree.Tree)) txnlog.Config {
+	out := txnlog.Config{FS: cfg.FS, Dir: cfg.DataDir, LogDir: cfg.DataLogDir, ID: zab.ServerID(cfg.ID), Logger: cfg.Logger}
+	out.Restore = func(z zab.Zxid, r io.Reader) error {
+		t, err := loadTree(cfg, z, r)
+		if err == nil {
+			loaded(t)
+		}
+		return err
+	}
+	out.Check = func(z zab.Zxid, r io.Reader) error {
+		_, err := loadTree(cfg, z, r)
+		return err
+	}
+	if cfg.ShortHistory {
+		out.SegmentBytes = servercfg.ShortHistoryBytes
+	}
+	return out
+}
+
+// loadTree builds the tree of a snapshot that must be at z.
+func loadTree(cfg *servercfg.Config, z zab.Zxid, r io.Reader) (*tree.Tree, error) {
+	loader := tree.NewLoader(cfg.TreeConfig())
+	if _, err := io.Copy(loader, r); err != nil {
+		return nil, err
+	}
+	t, err := loader.Finish()
+	if err == nil && t.Applied() != int64(z) {
+		err = fmt.Errorf("zk: snapshot is at %v", zab.Zxid(t.Applied()))
+	}
+	return t, err
+}
+
+func readTree(r io.Reader, cfg tree.Config) (*tree.Tree, error) {
+	loader := tree.NewLoader(cfg)
+	if _, err := io.Copy(loader, bufio.NewReaderSize(r, snapshot.ChunkBytes)); err != nil {
+		return nil, err
+	}
+	return loader.Finish()
+}
+
+// Inspect examines a server's directory. empty means that it holds no history. lacksVote means that it is empty, and
+// was not marked as part of a new ensemble either. soleVoter means that at most one server has voted on its history.
+func Inspect(fsys vfs.FS, dir string) (empty, lacksVote, soleVoter bool, err error) {
+	if empty, err = txnlog.Fresh(fsys, dir); err != nil {
+		return empty, false, false, err
+	}
+	if empty {
+		begun, err := txnlog.Begun(fsys, dir)
+		return true, !begun, true, err
+	}
+	voters, known, err := txnlog.Voters(fsys, dir)
+	if txnlog.IsDamage(err) {
+		err = nil // the server rewrites that file when it starts
+	}
+	return false, false, known && len(voters) <= 1, err
+}
+
+// IsOnlyCopy reports whether no other server can have a copy of this one's history.
+func IsOnlyCopy(cfg *servercfg.Config) bool {
+	voters, _, _ := txnlog.Voters(cfg.FS, cfg.DataDir) // if unknown, the configuration decides
+	return !cfg.OthersVote() || slices.Equal(voters, []zab.ServerID{zab.ServerID(cfg.ID)})
+}
+
+// MajorityRemedy tells an operator what to do when the files of a majority are damaged.
+const MajorityRemedy = "If no majority is whole, a person decides what may be lost: with the servers stopped, vivarium repair DIR shows how far each " +
+	"damaged directory reaches, and keeps that with -apply; -survivor (zk.Recover) then makes the directory with the highest zxid " +
+	"the whole truth, and the other servers start with their directories moved away"
+
+// ExplainDamage adds the remedy to the error of damage that the server cannot repair. It returns other errors as they
+// are.
+func ExplainDamage(cfg *servercfg.Config, err error) error {
+	if !txnlog.IsDamage(err) {
+		return err
+	}
+	dirs := cfg.Directory()
+	if cfg.DataLogDir != "" { // without it the command would give up the whole log
+		dirs += " " + cfg.DataLogDir
+	}
+	return fmt.Errorf("zk: the files of server %d are damaged, and it knows no other server that has a copy: %w. "+
+		"vivarium repair %s lists the damage, and with -apply keeps what is whole", cfg.ID, err, dirs)
+}

@@ -1,0 +1,182 @@
+package ensemble
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"sync"
+	"sync/atomic"
+
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+	"github.com/vivarium-go/vivarium/zk/internal/datadir"
+	"github.com/vivarium-go/vivarium/zk/internal/membership"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
+	"github.com/vivarium-go/vivarium/zk/internal/txnlog"
+)
+
+// configure chooses each member's addresses and disk, and prepares its directory. It fails if the directories show that
+// this number of servers could lose data.
+func (e *Ensemble) configure(ctx context.Context, cfg *Config) error {
+	specs := make([]membership.ServerSpec, 0, cfg.Servers)
+	networks := make(map[int64]servercfg.Network)
+	bootstrap, restore := true, datadir.Restorer(cfg.Backup)
+	var blank []int64 // servers that lost their disk or never had one
+	whole := true     // the other servers hold the whole history
+	for i := range cfg.Servers {
+		id := int64(i + 1)
+		n, address, err := e.reserveAddress(ctx, id, peerPort)
+		if err != nil {
+			return err
+		}
+		networks[id] = n
+		specs = append(specs, membership.ServerSpec{ID: id, Peer: address})
+		m := &member{cfg: cfg.Server, killed: new(atomic.Bool)}
+		m.cfg.DataDir = "zk-" + strconv.FormatInt(id, 10)
+		m.fs = vfs.NewMem()
+		if cfg.DataDir != "" {
+			m.cfg.DataDir = filepath.Join(cfg.DataDir, m.cfg.DataDir)
+			if m.fs = cfg.FS; m.fs == nil {
+				m.fs = vfs.OS
+			}
+		}
+		if err := restore(&servercfg.Config{ID: id, FS: m.fs, DataDir: m.cfg.DataDir, DataLogDir: m.cfg.DataLogDir, Logger: e.log}); err != nil {
+			return err
+		}
+		empty, lacksVote, soleVoter, err := datadir.Inspect(m.fs, m.cfg.DataDir)
+		if err != nil {
+			return err
+		}
+		bootstrap, whole = bootstrap && empty, whole && soleVoter
+		if lacksVote {
+			blank = append(blank, id)
+		}
+		e.members[id] = m
+	}
+
+	if err := checkNoOtherServers(cfg); err != nil {
+		return err
+	}
+	lacksMajority := !bootstrap && 2*len(blank) >= cfg.Servers
+	if lacksMajority && !cfg.Server.ReconfigEnabled && !whole {
+		return fmt.Errorf("zk: the directories of the servers %v are empty, and those of the others are no majority of %d: an ensemble grows by Client.Reconfig", blank, cfg.Servers)
+	}
+
+	for _, id := range e.IDs() { // mark all before starting any, so an interrupted start has no effect
+		m := e.members[id]
+		if err := txnlog.Create(m.fs, m.cfg.DataDir, bootstrap); err != nil {
+			return err
+		}
+	}
+	for id, m := range e.members {
+		m.cfg.ID, m.cfg.Servers, m.cfg.Peers, m.cfg.Logger = id, specs, networks[id], e.log
+		m.cfg.Bootstrap = bootstrap
+		m.cfg.TickTime = cmp.Or(m.cfg.TickTime, TickTime)
+		m.cfg.SyncLimit = cmp.Or(m.cfg.SyncLimit, SyncLimit)
+		if cfg.Clients != nil {
+			m.cfg.Clients = cfg.Clients(id)
+			continue
+		}
+		n, address, err := e.reserveAddress(ctx, id, clientPort)
+		if err != nil {
+			return err
+		}
+		m.cfg.Clients = []servercfg.Endpoint{{Network: n, Address: address}}
+	}
+	e.setPublished(specs, cfg.Clients == nil)
+	return nil
+}
+
+// setPublished decides what /zookeeper/config says. If other processes can reach a server, the text names that endpoint
+// instead of a host that exists only in memory. placed means that reserveAddress has chosen the client endpoints.
+func (e *Ensemble) setPublished(specs []membership.ServerSpec, placed bool) {
+	_, inMemory := e.network.(*memnet.Network)
+	specs = slices.Clone(specs)
+	for i := range specs {
+		spec := &specs[i]
+		clients := e.members[spec.ID].cfg.Clients
+		at := slices.IndexFunc(clients, func(c servercfg.Endpoint) bool { return c.Network == nil || (placed && !inMemory) })
+		if at < 0 {
+			continue
+		}
+		host, port, _ := net.SplitHostPort(clients[at].Address)
+		switch {
+		case membership.IsUnspecified(host):
+			host = "localhost" // the name by which clients know this machine is unknown
+		case port != "0" && clients[at].TLS == nil:
+			spec.Client = clients[at].Address
+		}
+		if inMemory {
+			spec.Peer = net.JoinHostPort(host, strconv.Itoa(peerPort+i))
+		}
+	}
+	for _, m := range e.members {
+		m.cfg.Published = specs
+	}
+}
+
+// checkNoOtherServers returns an error if there are directories of servers outside the ensemble. They may hold entries
+// that the others lack.
+func checkNoOtherServers(cfg *Config) error {
+	if cfg.DataDir == "" || cfg.Server.ReconfigEnabled {
+		return nil
+	}
+	fsys := cfg.FS
+	if fsys == nil {
+		fsys = vfs.OS
+	}
+	for id := cfg.Servers + 1; id <= membership.ServerIDMax; id++ {
+		dir := filepath.Join(cfg.DataDir, "zk-"+strconv.Itoa(id))
+		if fresh, err := txnlog.Fresh(fsys, dir); err != nil || !fresh {
+			return errors.Join(err, fmt.Errorf("zk: an ensemble of %d servers, and there is %s: without it what was acknowledged may be lost; an ensemble shrinks by Client.Reconfig", cfg.Servers, dir))
+		}
+	}
+	return nil
+}
+
+// reserveAddress finds an address for a server: its own host on a memory network, and otherwise a free port, which is
+// held until the server listens on it.
+func (e *Ensemble) reserveAddress(ctx context.Context, id int64, port int) (servercfg.Network, string, error) {
+	if memory, ok := e.network.(*memnet.Network); ok {
+		host := "zk-" + strconv.FormatInt(id, 10)
+		return memory.Host(host), net.JoinHostPort(host, strconv.Itoa(port)), nil
+	}
+	l, err := e.network.Listen(ctx, "tcp", "127.0.0.1:0")
+	if err != nil {
+		return nil, "", err
+	}
+	h := &heldNetwork{Network: e.network, held: l}
+	e.held = append(e.held, h)
+	return h, l.Addr().String(), nil
+}
+
+// heldNetwork is a Network whose Listen returns a listener that was opened in advance.
+type heldNetwork struct {
+	servercfg.Network
+	mu   sync.Mutex
+	held net.Listener
+}
+
+func (h *heldNetwork) Listen(ctx context.Context, network, address string) (net.Listener, error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if l := h.held; l != nil && l.Addr().String() == address {
+		h.held = nil
+		return l, nil
+	}
+	return h.Network.Listen(ctx, network, address)
+}
+
+func (h *heldNetwork) release() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.held != nil {
+		_ = h.held.Close()
+		h.held = nil
+	}
+}

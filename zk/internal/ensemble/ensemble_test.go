@@ -1,0 +1,69 @@
+package ensemble
+
+import (
+	"context"
+	"errors"
+	"net"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/wal/vfs"
+	"github.com/vivarium-go/vivarium/zk/internal/server"
+)
+
+// A start that is given up leaves neither listeners nor a directory in which a
+// new ensemble could not begin.
+func TestStartGivenUpCanBeTriedAgain(t *testing.T) {
+	disk := vfs.NewMem()
+	network := &countingNetwork{}
+	cfg := Config{Network: network, DataDir: "d", FS: vfs.Inject(disk, func(op vfs.Op) error {
+		if network.fail.Load() && strings.Contains(filepath.ToSlash(op.Name), "zk-2/myid") {
+			return errors.New("no")
+		}
+		return nil
+	})}
+	network.fail.Store(true)
+	_, err := Start(t.Context(), cfg)
+	require.ErrorContains(t, err, "no")
+	require.Zero(t, network.open.Load())
+	network.fail.Store(false)
+	e, err := Start(t.Context(), cfg)
+	require.NoError(t, err)
+	require.NoError(t, e.Close())
+	require.Zero(t, network.open.Load())
+	require.ErrorIs(t, e.Restart(t.Context(), 1), server.ErrServerClosed)
+	require.Zero(t, network.open.Load())
+}
+
+// countingNetwork is TCP that counts its open listeners.
+type countingNetwork struct {
+	net.Dialer
+	open atomic.Int32
+	fail atomic.Bool
+}
+
+type countedListener struct {
+	net.Listener
+	network *countingNetwork
+	closed  atomic.Bool
+}
+
+func (n *countingNetwork) Listen(ctx context.Context, network, address string) (net.Listener, error) {
+	l, err := new(net.ListenConfig).Listen(ctx, network, address)
+	if err != nil {
+		return nil, err
+	}
+	n.open.Add(1)
+	return &countedListener{Listener: l, network: n}, nil
+}
+
+func (l *countedListener) Close() error {
+	if l.closed.CompareAndSwap(false, true) {
+		l.network.open.Add(-1)
+	}
+	return l.Listener.Close()
+}

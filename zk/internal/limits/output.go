@@ -1,0 +1,240 @@
+package limits
+
+import (
+	"container/list"
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// outputGrace is how long a client may read nothing before it can be disconnected for the sake of others.
+const outputGrace = 2 * time.Second
+
+// ErrOutputFull is the reason for disconnecting a client whose output exceeds the OutputBudget.
+var ErrOutputFull = errors.New("zk: client does not read what it is sent, and OutputBytesTotalMax is reached")
+
+// OutputBudget bounds the memory of all replies and events that clients have not read. The reserved bytes never exceed
+// Max. Connections reserve only for large buffers, so most never use the budget. The server reacts in three stages:
+//
+//  1. Above a quarter of Max, Tight is set. The server then reads no request from a client that holds a reservation.
+//  2. Above half, large replies wait (Wait), and clients that have read nothing for outputGrace are disconnected, the
+//     longest stalled first. Output that cannot wait, such as events, still gets its bytes (ForceReserve).
+//  3. Above three quarters, clients are disconnected without that grace.
+//
+// Two wait queues take turns, so that a crowd of new clients does not hold up those that have read large replies
+// before.
+type OutputBudget struct {
+	Max   int64
+	Tight atomic.Bool
+
+	mu           sync.Mutex
+	used         int64
+	evictedBytes int64        // the part of used that disconnected clients have yet to release
+	wanted       int64        // the sum that the waiting replies need
+	holders      list.List    // of *OutputAccount: the one without progress for the longest time first
+	waiting      [2]list.List // of *outputWait, oldest first: new clients, and clients with provenReader
+	turn         int
+}
+
+// Client is the connection that an OutputAccount belongs to.
+type Client interface {
+	// MarkAlive keeps the client's session from expiring.
+	MarkAlive()
+	// HangUp ends the connection without blocking. The connection releases its bytes later.
+	HangUp(why error)
+}
+
+// OutputAccount is one connection's reservation. OutputBudget.mu guards the unexported fields.
+type OutputAccount struct {
+	Client Client
+
+	bytes        int64
+	progressAt   time.Time     // when the client last read
+	element      *list.Element // in OutputBudget.holders; nil if bytes is 0 or the client is evicted
+	evicted      bool
+	provenReader bool // the client has read a large output completely before
+}
+
+type outputWait struct {
+	h       *OutputAccount
+	bytes   int64
+	queue   *list.List
+	granted chan struct{} // closed when bytes are h's
+}
+
+func (b *OutputBudget) reserveLocked(h *OutputAccount, n int64) {
+	b.used += n
+	h.bytes += n
+	switch {
+	case h.evicted:
+		b.evictedBytes += n
+	case h.element == nil:
+		h.progressAt, h.element = time.Now(), b.holders.PushBack(h)
+	}
+	b.Tight.Store(b.used > b.Max/4)
+}
+
+func (b *OutputBudget) fitsLocked(n int64) bool {
+	return b.used+n <= b.Max/2 || (b.used == 0 && n <= b.Max)
+}
+
+// TryReserve reserves n bytes for h if they are free and no other client waits.
+func (b *OutputBudget) TryReserve(h *OutputAccount, n int64) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.waiting[0].Len()+b.waiting[1].Len() > 0 || !b.fitsLocked(n) {
+		return false
+	}
+	b.reserveLocked(h, n)
+	return true
+}
+
+// ForceReserve reserves n bytes for output that cannot wait. It returns false if that would exceed Max.
+func (b *OutputBudget) ForceReserve(h *OutputAccount, n int64) bool {
+	b.mu.Lock()
+	ok := b.used+n <= b.Max
+	if ok {
+		b.reserveLocked(h, n)
+	}
+	overHalf := b.used > b.Max/2
+	b.mu.Unlock()
+	if overHalf {
+		b.evictStalled()
+	}
+	return ok
+}
+
+// Release releases n bytes of h's budget after their output has been sent or lost.
+func (b *OutputBudget) Release(h *OutputAccount, n int64) {
+	if n == 0 {
+		return
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.used -= n
+	h.bytes -= n
+	if h.evicted {
+		b.evictedBytes -= n
+	}
+	if h.bytes == 0 && h.element != nil {
+		b.holders.Remove(h.element)
+		h.element = nil
+	}
+	b.progressLocked(h)
+	b.Tight.Store(b.used > b.Max/4)
+	b.grantLocked()
+}
+
+// Progress records that a client is reading. whole means that it has read a large output to the end.
+func (b *OutputBudget) Progress(h *OutputAccount, whole bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	h.provenReader = h.provenReader || whole
+	b.progressLocked(h)
+}
+
+func (b *OutputBudget) progressLocked(h *OutputAccount) {
+	if h.element != nil {
+		h.progressAt = time.Now()
+		b.holders.MoveToBack(h.element)
+	}
+}
+
+func (b *OutputBudget) grantLocked() {
+	for {
+		e := b.waiting[b.turn].Front()
+		if e == nil {
+			b.turn = 1 - b.turn
+			e = b.waiting[b.turn].Front()
+		}
+		if e == nil || !b.fitsLocked(e.Value.(*outputWait).bytes) {
+			return
+		}
+		w := b.waiting[b.turn].Remove(e).(*outputWait)
+		b.turn = 1 - b.turn
+		b.wanted -= w.bytes
+		b.reserveLocked(w.h, w.bytes)
+		close(w.granted)
+	}
+}
+
+// Wait blocks until it has reserved n bytes for h, or returns false if ctx ends first. n must not exceed Max. It keeps
+// the client's session alive meanwhile, because the server is not reading the client's pings.
+func (b *OutputBudget) Wait(ctx context.Context, h *OutputAccount, n int64) bool {
+	w := &outputWait{h: h, bytes: n, granted: make(chan struct{})}
+	b.mu.Lock()
+	b.wanted += n
+	w.queue = &b.waiting[0]
+	if h.provenReader {
+		w.queue = &b.waiting[1]
+	}
+	place := w.queue.PushBack(w)
+	b.grantLocked()
+	b.mu.Unlock()
+	for {
+		again := time.NewTimer(b.evictStalled())
+		select {
+		case <-w.granted:
+			again.Stop()
+			return true
+		case <-ctx.Done():
+			again.Stop()
+			b.cancelWait(w, place)
+			return false
+		case <-again.C:
+			h.Client.MarkAlive()
+		}
+	}
+}
+
+// cancelWait ends a wait whose connection has ended.
+func (b *OutputBudget) cancelWait(w *outputWait, place *list.Element) {
+	b.mu.Lock()
+	select {
+	case <-w.granted:
+		b.mu.Unlock()
+		b.Release(w.h, w.bytes)
+	default:
+		defer b.mu.Unlock()
+		w.queue.Remove(place)
+		b.wanted -= w.bytes
+		b.grantLocked()
+	}
+}
+
+// evictStalled disconnects stalled clients until the waiting replies fit. It returns the time until the next check.
+func (b *OutputBudget) evictStalled() time.Duration {
+	again := outputGrace
+	var gone []*OutputAccount
+	now := time.Now()
+	b.mu.Lock()
+	for e := b.holders.Front(); e != nil; e = b.holders.Front() {
+		left := b.used - b.evictedBytes
+		if left+b.wanted <= b.Max/2 {
+			break
+		}
+		h := e.Value.(*OutputAccount)
+		if silent := now.Sub(h.progressAt); silent < outputGrace && left <= b.Max/4*3 {
+			again = outputGrace - silent
+			break
+		}
+		b.holders.Remove(e)
+		h.element, h.evicted = nil, true
+		b.evictedBytes += h.bytes
+		gone = append(gone, h)
+	}
+	b.mu.Unlock()
+	for _, h := range gone {
+		h.Client.HangUp(ErrOutputFull)
+	}
+	return again
+}
+
+// Bytes returns the reserved bytes.
+func (b *OutputBudget) Bytes() int64 {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.used
+}

@@ -1,0 +1,33 @@
+package listen
+
+import (
+	"context"
+	"errors"
+	"iter"
+	"log/slog"
+	"net"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+)
+
+const acceptBackoff = 100 * time.Millisecond
+
+// Accepted yields the connections of l until l closes or the server stops. After any other error it logs msg and waits.
+func Accepted(ctx context.Context, log *slog.Logger, l net.Listener, msg string) iter.Seq[net.Conn] {
+	return func(yield func(net.Conn) bool) {
+		for {
+			conn, err := l.Accept()
+			if err == nil && yield(conn) {
+				continue
+			}
+			if err == nil || errors.Is(err, net.ErrClosed) || ctx.Err() != nil {
+				return
+			}
+			log.Warn(msg, "err", err)
+			if retry.Sleep(ctx, acceptBackoff) != nil {
+				return
+			}
+		}
+	}
+}

@@ -1,0 +1,233 @@
+package peer
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+	"github.com/vivarium-go/vivarium/zk/internal/admission"
+	"github.com/vivarium-go/vivarium/zk/internal/membership"
+	"github.com/vivarium-go/vivarium/zk/internal/zab"
+)
+
+// A server must not take messages from a process that only resembles one of its peers: a server of another ensemble, a
+// second process with a member's id, or a copy of a member's directory at another address. The handshake checks, in
+// this order:
+//
+//  1. The dialer claims the id of a member, or may join as a new server (identifyDialer).
+//  2. No other live process has that id (checkDuplicateID).
+//  3. The peer knows the join secret, if one is required (admitPeer).
+//  4. Its address fits this server's state of relocation (checkMove).
+//  5. Its history belongs to the same ensemble (checkInfo).
+//
+// These facts can change later, so checkSender repeats steps 2 and 4 whenever new frames arrive. A confined server is
+// one that was started at a new address, and talks only to the addresses that it was given (membership.Confined).
+
+// identifyDialer returns the server that the dialer claims to be: a member or, if reconfiguration is enabled, one that
+// wants to join.
+func (t *Transport) identifyDialer(h *hello) (membership.ServerSpec, error) {
+	badSender := h.from == h.to || h.from < 1 || h.from > membership.ServerIDMax
+	if h.to != zab.ServerID(t.host.Config.ID) || badSender {
+		return membership.ServerSpec{}, fmt.Errorf("%w: hello from server %d to server %d, this is %d", errPeerRefused, h.from, h.to, t.host.Config.ID)
+	}
+	if h.version == versionOld && string(h.nonce[peerNonceBytes-len(peerDowngrade):]) == peerDowngrade {
+		return membership.ServerSpec{}, fmt.Errorf("%w: server %d can do better than version %d", errPeerRefused, h.from, h.version)
+	}
+	placing, book := t.host.Members.Relocation.Load(), t.host.Members.AddressBook.Load()
+	spec, member := t.host.Members.Member(int64(h.from))
+	switch confined := h.flags&helloConfined != 0; {
+	case placing != membership.Settled && book.HasAddress(int64(h.from), h.address):
+		if (member && !t.host.Members.IsAt(h.from, h.address)) || placing == membership.Confined {
+			spec, _ = book.Member(int64(h.from))
+			return spec, nil
+		}
+	case confined && member && !t.host.Members.IsAt(h.from, h.address):
+		return spec, fmt.Errorf("%w: server %d has come to %s, and belongs at %s", errPeerRefused, h.from, h.address, spec.Peer)
+	case placing == membership.Confined:
+		if spec, ok := t.host.Members.Active.Load().Member(int64(h.from)); ok && !confined {
+			return spec, nil // checkMove reports that this server was reached, and then refuses the dialer
+		}
+		return spec, t.checkAddress(h.from, h.address)
+	}
+	if member {
+		return spec, nil
+	}
+	_, _, err := net.SplitHostPort(h.address)
+	if !t.host.Config.ReconfigEnabled || err != nil {
+		return membership.ServerSpec{}, fmt.Errorf("%w: server %d is not in the configuration", errPeerRefused, h.from)
+	}
+	m := membership.Membership{Servers: []membership.ServerSpec{{ID: int64(h.from), Peer: h.address, Observer: true}}}
+	m.ResolveWildcards(t.host.Members.Initial.Load())
+	return m.Servers[0], nil
+}
+
+// acceptInfo ends a hello with Infos, on either side. A peer's Info counts only once the peer is admitted.
+func (t *Transport) acceptInfo(conn net.Conn, h *hello, peer zab.ServerID, theirs *Info) error {
+	if err := t.admitPeer(conn, h, theirs); err != nil {
+		return err
+	}
+	if peer == h.from {
+		if err := t.checkMove(h, theirs); err != nil {
+			return err
+		}
+	}
+	return t.checkInfo(peer, theirs)
+}
+
+// checkMove tells the loop if an authenticated dialer invites this server to a move, or has reached this server at its
+// new address. It refuses a dialer that a confined server must not talk to.
+func (t *Transport) checkMove(h *hello, theirs *Info) error {
+	mine, placing := t.info.Load(), t.host.Members.Relocation.Load()
+	same, later := theirs.Has(InfoCommitted) && theirs.Ensemble == mine.Ensemble, theirs.MovedFrom(mine.Ensemble) != 0
+	moved := t.host.Members.AddressBook.Load().HasAddress(int64(h.from), h.address) && !t.host.Members.IsAt(h.from, h.address)
+	invites := moved && (same || later)
+	peerInPlace := func() bool { return theirs.Has(InfoConfigured) && !theirs.Has(InfoMoving) }
+	switch {
+	case placing == membership.Unsettled && invites:
+		t.deliver(Event{Kind: EventInvited})
+		if h.flags&helloConfined != 0 {
+			return errPeerAgain
+		}
+	case placing == membership.Confined && same && peerInPlace():
+		t.deliver(Event{Kind: EventReached})
+	case placing != membership.Confined && moved && h.flags&helloConfined != 0:
+		return errPeerAgain // identifyDialer took it for an invitation
+	}
+	return t.checkAddress(h.from, h.address)
+}
+
+// checkAddress refuses a peer at an address that a confined server was not given.
+func (t *Transport) checkAddress(id zab.ServerID, address string) error {
+	if t.host.Members.Relocation.Load() == membership.Confined && !t.host.Members.AddressBook.Load().HasAddress(int64(id), address) {
+		return fmt.Errorf("%w: server %d is at %s, and this server was started with another address for it", errPeerRefused, id, address)
+	}
+	return nil
+}
+
+// checkDuplicateID refuses a second process under a member's id. The id belongs to the process that this server's link
+// is connected to. That process may have vanished without closing its connections, so it must show a sign of life: a
+// heartbeat or a frame. Earlier releases may send neither, so after livenessWait the link redials, and a handshake
+// counts too.
+func (t *Transport) checkDuplicateID(h *hello, theirs *Info) error {
+	spec, member := t.host.Members.Member(int64(h.from))
+	l := t.Link(h.from)
+	if !member || l == nil || l.incarnation.Load() == theirs.Incarnation {
+		return nil
+	}
+	refusal := fmt.Errorf("%w: a second server %d, with its data in %s: that id is held at %s", errPeerRefused, h.from, theirs.Directory, spec.Peer)
+	servesInPlace := func() bool { return t.host.Members.Relocation.Load() == membership.Settled && t.host.Serving() }
+	if t.host.Config.Relocate && servesInPlace() && !t.host.Members.IsAt(h.from, h.address) {
+		return refusal
+	}
+	signs := l.signsOfLife.Load()
+	for waited := time.Duration(0); waited < 2*livenessWait; waited += livenessPoll {
+		switch holder := l.incarnation.Load(); {
+		case holder == theirs.Incarnation, holder == 0 && waited <= livenessWait:
+			return nil
+		case holder != 0 && l.signsOfLife.Load() != signs:
+			return refusal
+		case waited == livenessWait:
+			l.redial()
+		}
+		if err := retry.Sleep(t.ctx, livenessPoll); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkSender ends an incoming connection that a handshake would refuse by now. info is nil for a peer of version 2.
+func (t *Transport) checkSender(id zab.ServerID, info *Info) error {
+	if l := t.Link(id); l != nil && info != nil {
+		if holder := l.incarnation.Load(); holder != 0 && holder != info.Incarnation {
+			if _, member := t.host.Members.Member(int64(id)); member {
+				return fmt.Errorf("%w: another process answers as server %d", errPeerRefused, id)
+			}
+		}
+	}
+	if t.host.Members.Relocation.Load() != membership.Confined {
+		return nil
+	}
+	said, _ := t.claimedAddresses.Load(id)
+	address, _ := said.(string)
+	return t.checkAddress(id, address)
+}
+
+// checkInfo refuses a peer whose history belongs to another ensemble. Both sides report the refusal. If a move has
+// replaced the identity of one side, the side with the former identity decides whether to follow.
+func (t *Transport) checkInfo(from zab.ServerID, theirs *Info) error {
+	mine := t.info.Load()
+	left, consent := theirs.MovedFrom(mine.Ensemble), t.host.Members.MoveEpochMin.Load()
+	peerMayFollow := theirs.Has(InfoMoving) && mine.MovedFrom(theirs.Ensemble) != 0
+	mayFollowPeer := left != 0 && 0 <= consent && consent <= int64(left.Epoch())
+	switch {
+	case !mine.foreign(theirs), peerMayFollow, mayFollowPeer:
+		t.foreign.Delete(from)
+		return nil
+	case left != 0 && consent < 0 && mine.Has(InfoMoving):
+		return errPeerAgain // this server follows the move only after an invitation
+	}
+	address, _ := t.claimedAddresses.Load(from)
+	if spec, ok := t.host.Members.Member(int64(from)); ok {
+		address = spec.Peer
+	}
+	err := fmt.Errorf("%w: server %d at %s has it in %s, this server's is in %s", ErrForeign, from, address, theirs.Directory, mine.Directory)
+	t.foreign.Store(from, err.Error())
+	if left != 0 || mine.MovedFrom(theirs.Ensemble) != 0 {
+		t.foreign.Store(from, err.Error()+" (one side has moved, or is a copy at new addresses: a server that is to follow it needs the new list of servers)")
+	}
+	if t.refusals.due(fmt.Sprintf("server %d", from)) {
+		t.host.Log.Error("two servers hold the data of two ensembles, and neither takes the other's", "peer", from, "address", address,
+			"its directory", theirs.Directory, "this directory", mine.Directory, "what to do", ForeignRemedy)
+	}
+	return err
+}
+
+// ForeignRemedy tells an operator what to do about ErrForeign.
+const ForeignRemedy = "decide whose data stay; stop each server that has the others, move its directory away and start it again: it takes what is there"
+
+// ErrForeign refuses a peer of another ensemble. Synchronizing with it would destroy the writes of one side.
+var ErrForeign = errors.New("zk: the data of another ensemble")
+
+// OpenAdmission sets up the check of Config.PeerJoinSecret, if there is one.
+func (t *Transport) OpenAdmission(files vfs.FS) {
+	if len(t.host.Config.PeerJoinSecret) == 0 {
+		return
+	}
+	t.admission = admission.Open(admission.Config{
+		Secret: t.host.Config.PeerJoinSecret, FS: files, Dir: t.host.Config.DataDir, Logger: t.host.Log,
+		Learned: func(id uint8) { t.receivers.drop(zab.ServerID(id)) },
+		Others: func() (ids []uint8) {
+			for _, spec := range t.host.Members.Active.Load().Servers {
+				if spec.ID != t.host.Config.ID {
+					ids = append(ids, uint8(spec.ID))
+				}
+			}
+			return ids
+		},
+	})
+}
+
+// admitPeer applies Config.PeerJoinSecret to the other end of a hello, on either side. theirs is nil for a peer of
+// version 2.
+func (t *Transport) admitPeer(conn net.Conn, h *hello, theirs *Info) error {
+	if t.admission == nil {
+		return nil
+	}
+	id, dialed := h.from, h.from == zab.ServerID(t.host.Config.ID)
+	if dialed {
+		id = h.to
+	}
+	_, listed := t.host.Members.Member(int64(id))
+	err := t.admission.Admit(admission.Peer{
+		Conn: conn, ID: uint8(id), Hello: h.append(nil), Dialed: dialed, Listed: listed,
+		HasSecret: theirs != nil && theirs.Has(InfoJoinSecret),
+	})
+	if err != nil {
+		return fmt.Errorf("%w: server %d: %w", errPeerRefused, id, err)
+	}
+	return nil
+}

@@ -1,0 +1,37 @@
+package peer
+
+import "github.com/vivarium-go/vivarium/zk/internal/zab"
+
+// EventKind says what has happened on the connections with a peer.
+type EventKind uint8
+
+// The kinds of events.
+const (
+	EventMessage     EventKind = iota + 1 // Event.Message has arrived
+	EventWork                             // Event.Work has arrived
+	EventInfo                             // Event.Info has arrived
+	EventUnreachable                      // a connection has ended or was refused, so messages may be lost
+	EventProgress                         // a long transfer, such as a snapshot, has advanced
+	EventReached                          // a member that has not moved has dialed this server at its new address
+	EventInvited                          // a member has dialed from the new address that Config.Servers gives it
+)
+
+// Event is what a Transport tells its server. Only the fields that its kind names are set.
+type Event struct {
+	Kind    EventKind
+	Peer    zab.ServerID // 0 with EventReached and EventInvited
+	Message *zab.Message
+	Work    *Work
+	Info    *Info // nil from a peer of version 2
+}
+
+func (t *Transport) deliver(e Event) { t.host.Deliver([]Event{e}) }
+
+func (t *Transport) reportDown(id zab.ServerID) { t.deliver(Event{Kind: EventUnreachable, Peer: id}) }
+
+func (t *Transport) reportProgress(id zab.ServerID) { t.deliver(Event{Kind: EventProgress, Peer: id}) }
+
+// deliverInfo passes a Info to the loop. info is nil for a peer of version 2.
+func (t *Transport) deliverInfo(from zab.ServerID, info *Info) {
+	t.deliver(Event{Kind: EventInfo, Peer: from, Info: info})
+}

@@ -1,0 +1,311 @@
+package peer
+
+import (
+	"cmp"
+	"context"
+	"crypto/hmac"
+	"crypto/sha256"
+	"crypto/tls"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
+	"github.com/vivarium-go/vivarium/zk/internal/heartbeat"
+	"github.com/vivarium-go/vivarium/zk/internal/identity"
+	"github.com/vivarium-go/vivarium/zk/internal/membership"
+	"github.com/vivarium-go/vivarium/zk/internal/zab"
+)
+
+// A connection between servers begins, inside TLS if PeerTLS is set, with
+//
+//	→ "VVZB" version=3 flags(1) from(8) to(8) nonce(16) length(1) address   flags: 1 a secret is there, 2 confined
+//	← nonce(16) mac(32)                                                     with a secret only
+//	→ mac(32)                                                               with a secret only
+//	→ peerInfo
+//	← peerInfo
+//	⇄ proofs                                                                if both Infos ask; see admission
+//
+// address is the sender's peer address, so that the receiver can respond to a server that is not in the configuration.
+// A mac is an HMAC-SHA256, keyed with the secret, of its sender's role and everything that both sides have sent, so it
+// cannot be replayed or reflected. A server reads and allocates only these few bytes before it has identified the other
+// side. Later frames carry no mac: only TLS protects against an attacker on the path.
+//
+// A server at a new address is confined (membership.Confined). Releases that do not know that flag hang up on it, so a
+// copy of a directory cannot disturb them either.
+//
+// Version 2 has no Infos. A server that knows only version 2 hangs up on version 3. The dialer then retries with
+// version 2 and a downgrade mark at the end of the nonce, as in TLS 1.3. A server that knows version 3 hangs up on that
+// mark, so a broken connection cannot make two servers do without Infos.
+const (
+	peerMagic      = 0x56565a42 // "VVZB"
+	version        = 3
+	versionOld     = 2
+	peerNonceBytes = 16
+	peerDowngrade  = "VVZBDOWN"
+	helloBytes     = 4 + 1 + 1 + 8 + 8 + peerNonceBytes + 1
+	helloAddressAt = helloBytes
+
+	helloHasSecret = 1
+	helloConfined  = 2
+
+	// livenessWait is how long a connected peer has to show a sign of life, when another process claims its id.
+	livenessWait = heartbeat.Period * 3 / 2
+	livenessPoll = 10 * time.Millisecond
+
+	macDialer   = "vivarium zk peer dialer"
+	macAcceptor = "vivarium zk peer acceptor"
+)
+
+var (
+	errPeerRefused = errors.New("zk: peer refused")
+	errPeerOld     = errors.New("zk: peer hung up on this version's hello")
+	errPeerAgain   = errors.New("zk: peer is to dial again") // the event loop must first handle EventInvited
+)
+
+// hello is the dialer's first message.
+type hello struct {
+	version  byte
+	flags    byte
+	from, to zab.ServerID
+	nonce    [peerNonceBytes]byte
+	address  string
+}
+
+func (h *hello) append(dst []byte) []byte {
+	dst = binary.BigEndian.AppendUint32(dst, peerMagic)
+	dst = append(dst, h.version, h.flags)
+	dst = binary.BigEndian.AppendUint64(dst, uint64(h.from))
+	dst = binary.BigEndian.AppendUint64(dst, uint64(h.to))
+	dst = append(dst, h.nonce[:]...)
+	address := h.address[:min(len(h.address), 255)]
+	return append(append(dst, byte(len(address))), address...)
+}
+
+// readHello reads exactly one hello.
+func readHello(r io.Reader) (h hello, err error) {
+	var b [helloBytes + 255]byte
+	if _, err := io.ReadFull(r, b[:helloBytes]); err != nil {
+		return h, err
+	}
+	if binary.BigEndian.Uint32(b[:]) != peerMagic {
+		return h, fmt.Errorf("%w: not a hello: %x", errPeerFrame, b[:8])
+	}
+	if h.version = b[4]; h.version != version && h.version != versionOld {
+		return h, fmt.Errorf("%w: version %d, neither %d nor %d", errPeerFrame, b[4], versionOld, version)
+	}
+	if h.flags = b[5]; h.flags&^(helloHasSecret|helloConfined) != 0 {
+		return h, fmt.Errorf("%w: flags %x", errPeerFrame, h.flags)
+	}
+	h.from, h.to = zab.ServerID(binary.BigEndian.Uint64(b[6:])), zab.ServerID(binary.BigEndian.Uint64(b[14:]))
+	copy(h.nonce[:], b[22:])
+	n := int(b[helloBytes-1])
+	if _, err := io.ReadFull(r, b[helloAddressAt:helloAddressAt+n]); err != nil {
+		return h, err
+	}
+	h.address = string(b[helloAddressAt : helloAddressAt+n])
+	return h, nil
+}
+
+// mac returns the proof that one side knows PeerSecret. who names that side, and response is the acceptor's nonce.
+func (t *Transport) mac(who string, h *hello, response []byte) []byte {
+	m := hmac.New(sha256.New, t.host.Config.PeerSecret)
+	_, _ = m.Write(h.append([]byte(who))) // never fails
+	_, _ = m.Write(response)
+	return m.Sum(nil)
+}
+
+// helloInfos are the Infos that a handshake has exchanged.
+type helloInfos struct{ sent, received *Info }
+
+// dialHello runs the dialer's side of the handshake in the given version. It returns errPeerOld if the other side may
+// know only an older version. It also returns the Infos, which are nil in the old version.
+func (t *Transport) dialHello(ctx context.Context, conn net.Conn, to zab.ServerID, address string, version byte) (net.Conn, *helloInfos, error) {
+	if err := conn.SetDeadline(time.Now().Add(peerDialTimeout)); err != nil {
+		return nil, nil, err
+	}
+	if t.host.Config.PeerTLS != nil {
+		cfg := t.host.Config.PeerTLS.Clone()
+		host, _, err := net.SplitHostPort(address)
+		if err != nil {
+			return nil, nil, err
+		}
+		cfg.ServerName = host
+		if cfg, err = tlsrenew.Dialing(cfg, conn, address); err != nil {
+			return nil, nil, err
+		}
+		cfg.MinVersion = max(cfg.MinVersion, tls.VersionTLS12)
+		secure := tls.Client(conn, cfg)
+		if err := secure.HandshakeContext(ctx); err != nil {
+			return nil, nil, err
+		}
+		conn = secure
+	}
+	h := hello{version: version, from: zab.ServerID(t.host.Config.ID), to: to, address: t.host.Members.OwnPeerAddress(t.host.Config.ID)}
+	copy(h.nonce[:], identity.RandomBytes(peerNonceBytes))
+	if version == versionOld {
+		copy(h.nonce[peerNonceBytes-len(peerDowngrade):], peerDowngrade)
+	}
+	if len(t.host.Config.PeerSecret) > 0 {
+		h.flags = helloHasSecret
+	}
+	if t.host.Members.Relocation.Load() == membership.Confined {
+		h.flags |= helloConfined
+	}
+	if _, err := conn.Write(h.append(nil)); err != nil {
+		return nil, nil, err
+	}
+	if len(t.host.Config.PeerSecret) > 0 {
+		var response [peerNonceBytes + sha256.Size]byte
+		if _, err := io.ReadFull(conn, response[:]); err != nil {
+			return nil, nil, asOldPeer(err)
+		}
+		nonce := response[:peerNonceBytes]
+		if !hmac.Equal(response[peerNonceBytes:], t.mac(macAcceptor, &h, nonce)) {
+			return nil, nil, fmt.Errorf("%w: server %d at %s does not know the secret", errPeerRefused, to, address)
+		}
+		if _, err := conn.Write(t.mac(macDialer, &h, nonce)); err != nil {
+			return nil, nil, err
+		}
+	}
+	if version == versionOld {
+		if err := t.admitPeer(conn, &h, nil); err != nil {
+			return nil, nil, err
+		}
+		t.deliverInfo(to, nil)
+		return conn, nil, conn.SetDeadline(time.Time{})
+	}
+	mine := t.info.Load()
+	if _, err := conn.Write(mine.append(nil)); err != nil {
+		return nil, nil, asOldPeer(err)
+	}
+	theirs, err := readInfo(conn)
+	if err != nil {
+		return nil, nil, asOldPeer(err)
+	}
+	if err := t.acceptInfo(conn, &h, to, theirs); err != nil {
+		return nil, nil, err
+	}
+	t.deliverInfo(to, theirs)
+	return conn, &helloInfos{mine, theirs}, conn.SetDeadline(time.Time{})
+}
+
+// asOldPeer wraps err to say that the peer may have an older version, unless err is a timeout or a bad frame.
+func asOldPeer(err error) error {
+	if errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, errPeerFrame) {
+		return err
+	}
+	return fmt.Errorf("%w: %w", errPeerOld, err)
+}
+
+// acceptHello runs the acceptor's side of the handshake, which identifies and authorizes the dialer. With an error, the
+// id is only the dialer's unverified claim, if it made one.
+func (t *Transport) acceptHello(conn net.Conn) (net.Conn, zab.ServerID, *Info, error) {
+	if err := conn.SetDeadline(time.Now().Add(peerHelloTimeout)); err != nil {
+		return nil, 0, nil, err
+	}
+
+	var secure *tls.Conn
+	if t.host.Config.PeerTLS != nil {
+		cfg := t.host.Config.PeerTLS.Clone()
+		cfg.ClientAuth = tls.RequireAndVerifyClientCert
+		cfg.MinVersion = max(cfg.MinVersion, tls.VersionTLS12)
+		secure = tls.Server(conn, tlsrenew.Serving(cfg))
+		if err := secure.HandshakeContext(t.ctx); err != nil {
+			return nil, 0, nil, err
+		}
+		if err := tlsrenew.CheckClient(cfg, new(secure.ConnectionState())); err != nil {
+			return nil, 0, nil, fmt.Errorf("%w: %w", errPeerRefused, err)
+		}
+		conn = secure
+	}
+
+	h, err := readHello(conn)
+	if err != nil {
+		return nil, 0, nil, err
+	}
+	spec, err := t.identifyDialer(&h)
+	if err != nil {
+		return nil, h.from, nil, err
+	}
+	if secure != nil {
+		if err := checkCertificate(secure, spec); err != nil {
+			return nil, h.from, nil, fmt.Errorf("%w: server %d: %w", errPeerRefused, h.from, err)
+		}
+	}
+	if err := t.verifySecret(conn, &h); err != nil {
+		return nil, h.from, nil, err
+	}
+
+	info, err := t.exchangeInfos(conn, &h)
+	if err != nil {
+		return nil, h.from, nil, err
+	}
+	t.claimedAddresses.Store(h.from, h.address)
+	t.Connect(spec, false)
+	return conn, h.from, info, conn.SetDeadline(time.Time{})
+}
+
+// exchangeInfos ends the handshake on the acceptor's side. It returns the dialer's Info, or nil if the dialer has
+// an older version.
+func (t *Transport) exchangeInfos(conn net.Conn, h *hello) (*Info, error) {
+	if h.version == versionOld {
+		return nil, cmp.Or(t.admitPeer(conn, h, nil), t.checkAddress(h.from, h.address))
+	}
+	theirs, err := readInfo(conn)
+	if err == nil {
+		err = t.checkDuplicateID(h, theirs)
+	}
+	if err != nil {
+		return nil, err
+	}
+	if _, err := conn.Write(t.info.Load().append(nil)); err != nil {
+		return nil, err
+	}
+	return theirs, t.acceptInfo(conn, h, h.from, theirs)
+}
+
+// checkCertificate requires the peer's certificate to name a host of the server's addresses.
+func checkCertificate(conn *tls.Conn, spec membership.ServerSpec) error {
+	certs := conn.ConnectionState().PeerCertificates
+	if len(certs) == 0 {
+		return errors.New("no certificate")
+	}
+	var err error
+	for _, a := range membership.PeerAddresses(spec) {
+		host, _, splitErr := net.SplitHostPort(a)
+		if err = splitErr; err == nil {
+			err = certs[0].VerifyHostname(host)
+		}
+		if err == nil {
+			return nil
+		}
+	}
+	return err
+}
+
+// verifySecret proves the secret to the other side, and requires the same of it.
+func (t *Transport) verifySecret(conn net.Conn, h *hello) error {
+	if has := h.flags&helloHasSecret != 0; has != (len(t.host.Config.PeerSecret) > 0) {
+		return fmt.Errorf("%w: server %d has a secret: %t, this one: %t", errPeerRefused, h.from, has, !has)
+	}
+	if len(t.host.Config.PeerSecret) == 0 {
+		return nil
+	}
+	nonce := identity.RandomBytes(peerNonceBytes)
+	if _, err := conn.Write(append(nonce, t.mac(macAcceptor, h, nonce)...)); err != nil {
+		return err
+	}
+	var mac [sha256.Size]byte
+	if _, err := io.ReadFull(conn, mac[:]); err != nil {
+		return err
+	}
+	if !hmac.Equal(mac[:], t.mac(macDialer, h, nonce[:peerNonceBytes])) {
+		return fmt.Errorf("%w: server %d does not know the secret", errPeerRefused, h.from)
+	}
+	return nil
+}

@@ -1,0 +1,88 @@
+package peer
+
+import (
+	"net"
+	"sync"
+
+	"github.com/vivarium-go/vivarium/zk/internal/zab"
+)
+
+// receivers are the incoming connections, at most one from each peer: a newer one takes the place of an older.
+type receivers struct {
+	mu       sync.Mutex
+	conns    map[zab.ServerID]net.Conn
+	all      map[net.Conn]uint64 // the order of arrival before the handshake; 0 after it
+	arrivals uint64
+	done     bool
+}
+
+// add registers a connection before its handshake, and returns false if the server is stopping. At the limit it closes
+// the oldest connection without a handshake, so that unauthenticated connections cannot lock out peers.
+func (r *receivers) add(c net.Conn) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.done || (len(r.all) >= receiversMax && !r.dropOldest()) {
+		return false
+	}
+	r.arrivals++
+	r.all[c] = r.arrivals
+	return true
+}
+
+// dropOldest closes the oldest connection that has not completed the handshake.
+func (r *receivers) dropOldest() bool {
+	var oldest net.Conn
+	for c, n := range r.all {
+		if n != 0 && (oldest == nil || n < r.all[oldest]) {
+			oldest = c
+		}
+	}
+	if oldest == nil {
+		return false
+	}
+	_ = oldest.Close()
+	delete(r.all, oldest)
+	return true
+}
+
+// identify assigns a connection to its peer, and reports whether it replaces an older one.
+func (r *receivers) identify(from zab.ServerID, c net.Conn) (replaced bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	old := r.conns[from]
+	if old != nil {
+		_ = old.Close()
+	}
+	r.conns[from], r.all[c] = c, 0
+	return old != nil
+}
+
+// remove forgets a connection, and reports whether it was still its peer's current one.
+func (r *receivers) remove(from zab.ServerID, c net.Conn) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	delete(r.all, c)
+	if r.conns[from] != c {
+		return false
+	}
+	delete(r.conns, from)
+	return true
+}
+
+func (r *receivers) close() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.done = true
+	for c := range r.all {
+		_ = c.Close()
+	}
+}
+
+// drop closes a peer's incoming connection, so that the peer says hello again.
+func (r *receivers) drop(from zab.ServerID) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if c := r.conns[from]; c != nil {
+		_ = c.Close()
+	}
+}

@@ -1,0 +1,253 @@
+package peer
+
+import (
+	"context"
+	"errors"
+	"net"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/clock"
+	"github.com/vivarium-go/vivarium/internal/base/nowait"
+	"github.com/vivarium-go/vivarium/internal/base/redial"
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/zk/internal/heartbeat"
+	"github.com/vivarium-go/vivarium/zk/internal/limits"
+	"github.com/vivarium-go/vivarium/zk/internal/membership"
+	"github.com/vivarium-go/vivarium/zk/internal/snapshot"
+)
+
+// A link's goroutine keeps one connection to the peer. It dials and does the handshake (dial), and then writes the
+// queue (drain), while a second goroutine reads the peer's heartbeats (watch). When the connection ends, it drops the
+// queue (disconnect), reports the loss, and dials again after a pause.
+
+// run is the sender's goroutine; it ends when ctx does.
+func (l *Link) run(ctx context.Context) {
+	stop := context.AfterFunc(ctx, l.close)
+	defer stop()
+	for failures := 1; ctx.Err() == nil; failures++ {
+		conn, err := l.dial(ctx)
+		if err == nil {
+			since := time.Now()
+			var watcher sync.WaitGroup
+			watcher.Go(func() { l.watch(ctx, conn) })
+			err = l.drain(conn)
+			_ = conn.Close()
+			watcher.Wait()
+			if time.Since(since) > peerRedialMax { // a short connection may have been rejected
+				failures, l.nextAddress = 1, l.nextAddress-1
+			}
+		}
+		l.disconnect()
+		if ctx.Err() != nil {
+			return
+		}
+		l.log.Debug("no connection to peer", "err", err)
+		l.onDown(l.peer)
+		_ = retry.Sleep(ctx, retry.Backoff{First: peerRedialMin, Max: peerRedialMax}.Delay(failures))
+	}
+}
+
+func (l *Link) dial(ctx context.Context) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, peerDialTimeout)
+	defer cancel()
+	l.mu.Lock()
+	address := l.mu.addresses[l.nextAddress%len(l.mu.addresses)]
+	l.mu.Unlock()
+	l.nextAddress++
+
+	conn, infos, err := l.connect(ctx, &address, version)
+	if errors.Is(err, errPeerOld) {
+		conn, infos, err = l.connect(ctx, &address, versionOld)
+	}
+	if err != nil {
+		return nil, err
+	}
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.mu.closed {
+		_ = conn.Close()
+		return nil, net.ErrClosed
+	}
+	l.mu.connected, l.mu.broken, l.mu.conn, l.mu.progressAt = true, false, conn, time.Now()
+	l.mu.connectedAt, l.mu.dialed = l.mu.progressAt, address
+	l.mu.direct, l.mu.cheap = nowait.New(conn)
+	l.deadline = limits.WriteDeadline{}
+
+	if l.mu.takesInfo = infos != nil; !l.mu.takesInfo {
+		return conn, nil
+	}
+	if newest := l.info.Load(); newest != infos.sent {
+		l.sendInfoLocked(newest)
+	}
+	if slices.Contains(l.mu.addresses, address) {
+		l.incarnation.Store(infos.received.Incarnation)
+		l.signsOfLife.Add(1)
+	}
+	return conn, nil
+}
+
+// connect dials the peer and does the handshake. If the dial fails, it tries the port in the peer's last hello, and
+// updates address.
+func (l *Link) connect(ctx context.Context, address *string, version byte) (net.Conn, *helloInfos, error) {
+	raw, err := redial.Dial(ctx, l.network.DialContext, *address)
+	if before := membership.FollowPort(*address, *address, l.claimedAddress()); err != nil && before != *address {
+		*address = before // the peer cannot learn its new port until it is reached at the old one
+		raw, err = redial.Dial(ctx, l.network.DialContext, *address)
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+	defer context.AfterFunc(ctx, func() { _ = raw.Close() })() // if it ends during the hello
+	conn, infos, err := l.hello(ctx, raw, *address, version)
+	if err != nil {
+		_ = raw.Close()
+	}
+	return conn, infos, err
+}
+
+// watch makes drain return when the peer closes the connection or falls silent. Otherwise an idle link would lose its
+// next message, and a busy one would wait for TCP's retransmissions.
+//
+// In two cases watch dials the peer once more, as a probe of the network: when heartbeats are overdue, and when a peer
+// of an earlier release, which sends no heartbeats, has sent no frame since this link last wrote.
+func (l *Link) watch(ctx context.Context, conn net.Conn) {
+	var probe redial.Probe
+	defer probe.Stop()
+	var settled time.Time // what was written before needs no probe
+	l.mu.Lock()
+	at := l.mu.dialed
+	l.mu.Unlock()
+	startProbe := func() { probe.Start(ctx, l.network.DialContext, at, func() { _ = conn.Close() }) }
+	err := heartbeat.Watcher{Silence: l.silence, Overdue: startProbe, Heard: func(budget int64) {
+		probe.Stop()
+		l.signsOfLife.Add(1)
+		l.ledger.Report(int64(l.peer), budget)
+	}, Reported: func(r clock.Report) {
+		l.dates.Hear(int64(l.peer), r)
+	}, Unheard: func() {
+		l.mu.Lock()
+		wrote := l.mu.writing || l.mu.progressAt.After(settled)
+		l.mu.Unlock()
+		settled = time.Now()
+		if !l.heard.Swap(false) && wrote {
+			startProbe()
+		}
+	}, Pace: l.pace}.Watch(ctx, conn)
+	l.log.Debug("connection to peer ended", "err", err)
+	_ = conn.Close() // drain may be blocked in a write
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.mu.ended = true
+	l.mu.cond.Broadcast()
+}
+
+// drain writes the queue in batches until the connection ends.
+func (l *Link) drain(conn net.Conn) error {
+	for {
+		batch, ok := l.take()
+		if !ok {
+			return net.ErrClosed
+		}
+		for i := range batch {
+			if err := l.write(conn, &batch[i]); err != nil {
+				for _, rest := range batch[i:] {
+					rest.snapshot.Release()
+				}
+				return err
+			}
+		}
+		l.mu.Lock()
+		l.endWriteLocked(batch[0].frames, len(batch[0].frames))
+		l.mu.Unlock()
+	}
+}
+
+func (l *Link) take() (batch []outgoing, ok bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	usable := func() bool { return !l.mu.broken && !l.mu.ended && !l.mu.closed }
+	for usable() && (l.mu.writing || len(l.mu.queue) == 0) {
+		l.mu.cond.Wait()
+		l.mu.Unlock()
+		nowait.Gather()
+		l.mu.Lock()
+	}
+	if l.mu.broken || l.mu.ended || l.mu.closed {
+		return nil, false
+	}
+	batch, l.mu.queue, l.mu.bytes = l.mu.queue, nil, 0
+	l.mu.writing, l.mu.partial = true, false
+	return batch, true
+}
+
+func (l *Link) write(conn net.Conn, o *outgoing) error {
+	for rest := o.frames; len(rest) > 0; {
+		n := min(len(rest), peerWriteBytes)
+		if err := l.writeSome(conn, rest[:n]); err != nil {
+			return err
+		}
+		if rest = rest[n:]; len(rest) > 0 {
+			l.onProgress(l.peer)
+		}
+	}
+	if o.snapshot == nil {
+		return nil
+	}
+	defer o.snapshot.Release()
+	var frame []byte
+	for more := true; more; {
+		var err error
+		frame = beginPeerFrame(frame[:0], frameChunk)
+		if frame, more, err = o.snapshot.Append(frame, snapshot.ChunkBytes); err != nil {
+			return err
+		}
+		frame = endPeerFrame(frame, 0)
+		if !more {
+			frame = endPeerFrame(beginPeerFrame(frame, frameChunk), len(frame))
+		}
+		if err := l.writeSome(conn, frame); err != nil {
+			return err
+		}
+		l.onProgress(l.peer)
+	}
+	return nil
+}
+
+func (l *Link) writeSome(conn net.Conn, b []byte) error {
+	if err := l.deadline.Extend(conn, peerWriteTimeout); err != nil {
+		return err
+	}
+	if _, err := conn.Write(b); err != nil {
+		return err
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.mu.progressAt = time.Now()
+	return nil
+}
+
+// disconnect drops what was queued for a connection that is gone.
+func (l *Link) disconnect() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, o := range l.mu.queue {
+		o.snapshot.Release()
+	}
+	l.mu.queue, l.mu.bytes, l.mu.allowance, l.mu.connected, l.mu.conn = nil, 0, 0, false, nil
+	l.mu.direct, l.mu.writing, l.mu.partial, l.mu.ended = nil, false, false, false
+	l.incarnation.Store(0)
+}
+
+func (l *Link) close() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.mu.closed = true
+	l.incarnation.Store(0)
+	if l.mu.conn != nil {
+		_ = l.mu.conn.Close()
+	}
+	l.mu.cond.Broadcast()
+}

@@ -1,0 +1,255 @@
+package peer
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/descriptors"
+	"github.com/vivarium-go/vivarium/zk/internal/heartbeat"
+	"github.com/vivarium-go/vivarium/zk/internal/limits"
+	"github.com/vivarium-go/vivarium/zk/internal/listen"
+	"github.com/vivarium-go/vivarium/zk/internal/slab"
+	"github.com/vivarium-go/vivarium/zk/internal/snapshot"
+	"github.com/vivarium-go/vivarium/zk/internal/tree"
+	"github.com/vivarium-go/vivarium/zk/internal/zab"
+)
+
+// Each incoming connection has one goroutine (receive). After the handshake it replaces the peer's older connection and
+// starts sending heartbeats. Then it decodes frames, and delivers those that arrived together as one batch.
+
+const (
+	peerHelloTimeout = 10 * time.Second
+	peerReadBytes    = 64 << 10
+	receiversMax     = 1024 // connections to the peer port
+)
+
+// Accept takes peers' connections from l until l closes.
+func (t *Transport) Accept(l net.Listener) {
+	var gate descriptors.Gate
+	for conn := range listen.Accepted(t.ctx, t.host.Log, l, "accepting a peer") {
+		if !t.receivers.add(conn) {
+			_ = conn.Close()
+			continue
+		}
+		slot := gate.Enter(conn)
+		t.host.Go(func() { t.receive(conn, slot) })
+	}
+}
+
+// receive is the goroutine of one incoming connection: it reads frames and hands them to the loop.
+func (t *Transport) receive(conn net.Conn, slot *descriptors.Slot) {
+	defer slot.Release()
+	var from zab.ServerID
+	err := t.receiveFrom(conn, slot, &from)
+	_ = conn.Close()
+
+	refused := func() bool { return from == 0 && t.ctx.Err() == nil && !errors.Is(err, errPeerAgain) }
+	if t.receivers.remove(from, conn) {
+		t.host.Log.Debug("connection from peer ended", "peer", from, "err", err)
+		t.reportDown(from)
+	} else if refused() && t.refusals.shouldLog(conn.RemoteAddr(), err) {
+		t.host.Log.Warn("connection to the peer port refused", "remote", conn.RemoteAddr().String(), "err", err)
+	}
+}
+
+func (t *Transport) receiveFrom(raw net.Conn, slot *descriptors.Slot, from *zab.ServerID) error {
+	conn, id, info, err := t.acceptHello(raw)
+	if err != nil {
+		return &refusedError{id, err}
+	}
+	if !slot.Pass(descriptors.Server) {
+		return &refusedError{id, limits.ErrNoDescriptors}
+	}
+
+	*from = id
+	if t.receivers.identify(id, raw) {
+		t.reportDown(id) // what the older connection had not delivered is lost
+	}
+	t.deliverInfo(id, info)
+	back := t.Link(id)
+	if back != nil {
+		back.redialIfStale()
+	}
+	if info != nil { // a peer of version 2 may never read
+		ctx, cancel := context.WithCancel(t.ctx)
+		defer cancel()
+		dates := t.host.Clock
+		if info.Features&FeatureClocks == 0 {
+			dates = nil
+		}
+		t.host.Go(func() { heartbeat.Send(ctx, conn, t.host.Pace, dates, t.host.DiskBudget) })
+	}
+
+	r := peerReader{Reader: bufio.NewReaderSize(conn, peerReadBytes), transport: t, from: id}
+	defer r.deliver()
+	for {
+		waits := r.bufferedFrameBytes() == 0
+		if waits {
+			r.deliver()
+			if back != nil {
+				back.heard.Store(true)
+				back.signsOfLife.Add(1)
+			}
+		}
+		kind, body, err := r.frame()
+		if err == nil && waits {
+			err = t.checkSender(id, info)
+		}
+		if err != nil {
+			return err
+		}
+		if err := r.handle(kind, body); err != nil {
+			return err
+		}
+	}
+}
+
+// peerReader reads frames from a connection. It passes frames that arrived together to the loop as one batch.
+type peerReader struct {
+	*bufio.Reader
+	transport *Transport
+	from      zab.ServerID
+	pending   []Event // not yet passed to the loop
+
+	bodies   slab.Bytes
+	messages slab.Values[zab.Message]
+	works    slab.Values[Work]
+}
+
+func (r *peerReader) deliver() {
+	if len(r.pending) > 0 {
+		r.transport.host.Deliver(r.pending)
+		clear(r.pending)
+		r.pending = r.pending[:0]
+	}
+}
+
+// bufferedFrameBytes returns how many bytes of complete frames are buffered, or 0 if the next frame is incomplete.
+func (r *peerReader) bufferedFrameBytes() int {
+	n := r.Buffered()
+	if n < peerFrameHead {
+		return 0
+	}
+	head, _ := r.Peek(peerFrameHead)
+	if uint64(n) < 4+uint64(binary.BigEndian.Uint32(head)) {
+		return 0
+	}
+	return n
+}
+
+// frame reads one frame into newly allocated memory, because log entries keep references to it.
+func (r *peerReader) frame() (kind byte, body []byte, err error) {
+	var n uint32
+	head, err := r.Peek(peerFrameHead)
+	if err == nil {
+		n, kind = binary.BigEndian.Uint32(head), head[4]
+		_, err = r.Discard(peerFrameHead)
+	}
+	if err != nil {
+		return 0, nil, err
+	}
+	if n < 1 || n > peerFrameBytesMax {
+		return 0, nil, fmt.Errorf("%w: length %d", errPeerFrame, n)
+	}
+	if size := int(n) - 1; size <= r.Buffered() {
+		body = r.bodies.Take(size, r.Buffered()/(size+peerFrameHead))[:size]
+		_, err = io.ReadFull(r, body)
+	} else {
+		body, err = readGrowing(r, size)
+	}
+	return kind, body, err
+}
+
+// readGrowing reads n bytes into memory that grows as they arrive, so that a length alone allocates little.
+func readGrowing(r io.Reader, n int) ([]byte, error) {
+	const step = 1 << 20
+	body := make([]byte, min(n, step))
+	for at := 0; ; {
+		if _, err := io.ReadFull(r, body[at:]); err != nil {
+			return nil, err
+		}
+		at = len(body)
+		if at == n {
+			return body, nil
+		}
+		body = append(body, make([]byte, min(n-at, at))...)
+	}
+}
+
+func (r *peerReader) handle(kind byte, body []byte) error {
+	more := r.bufferedFrameBytes() / (len(body) + peerFrameHead)
+	switch kind {
+	case frameZab, frameSnap:
+		m := r.messages.Take(more)
+		var err error
+		if *m, err = zab.DecodeMessage(body); err != nil {
+			return err
+		}
+		if m.From != r.from || m.To != zab.ServerID(r.transport.host.Config.ID) {
+			return fmt.Errorf("%w: %v from %d to %d on a connection from %d", errPeerFrame, m.Type, m.From, m.To, r.from)
+		}
+		if kind == frameSnap {
+			r.deliver()
+			if m.Snapshot, err = r.snapshot(m.Zxid); err != nil {
+				return err
+			}
+		}
+		r.pending = append(r.pending, Event{Kind: EventMessage, Peer: r.from, Message: m})
+	case frameWork:
+		w := r.works.Take(more)
+		var err error
+		if *w, err = decodeWork(body); err != nil {
+			return err
+		}
+		r.pending = append(r.pending, Event{Kind: EventWork, Peer: r.from, Work: w})
+	case frameInfo:
+		c, err := readInfo(bytes.NewReader(body))
+		if err != nil {
+			return err
+		}
+		if err := r.transport.checkInfo(r.from, c); err != nil {
+			return err
+		}
+		r.deliver() // earlier messages go to the loop first
+		r.transport.deliverInfo(r.from, c)
+	default:
+		return fmt.Errorf("%w: kind %d", errPeerFrame, kind)
+	}
+	return nil
+}
+
+// snapshot builds a tree from the chunks that follow a SNAP message.
+func (r *peerReader) snapshot(z zab.Zxid) (zab.Snapshot, error) {
+	loader := tree.NewLoader(r.transport.host.Config.TreeConfig())
+	for {
+		kind, chunk, err := r.frame()
+		if err != nil {
+			return nil, err
+		}
+		if kind != frameChunk {
+			return nil, fmt.Errorf("%w: kind %d in a snapshot", errPeerFrame, kind)
+		}
+		if len(chunk) == 0 {
+			break
+		}
+		if _, err := loader.Write(chunk); err != nil {
+			return nil, err
+		}
+		r.transport.reportProgress(r.from)
+	}
+	loaded, err := loader.Finish()
+	if err != nil {
+		return nil, err
+	}
+	if loaded.Applied() != int64(z) {
+		return nil, fmt.Errorf("%w: snapshot at %v announced as %v", errPeerFrame, zab.Zxid(loaded.Applied()), z)
+	}
+	return &snapshot.Received{Tree: loaded, Members: r.transport.host.Config.TreeMembership(loaded)}, nil
+}

@@ -1,0 +1,102 @@
+package reaper
+
+import (
+	"math"
+	"time"
+
+	"github.com/vivarium-go/vivarium/zk/internal/jute"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
+	"github.com/vivarium-go/vivarium/zk/internal/tree"
+)
+
+// reapGrace bounds the time from an election to the first scan. A leader may not last a whole ContainerCheckInterval,
+// but clients that refresh their TTL znodes need a moment to reconnect.
+const reapGrace = 10 * time.Second
+
+// Host is what a Reaper needs from its server. The Reaper calls the functions only while the server leads.
+type Host struct {
+	Config  *servercfg.Config
+	Tree    func() *tree.Tree
+	Date    func() int64 // the time against which TTLs are measured, in ms since 1970
+	Propose func(*tree.Txn)
+}
+
+// Reaper holds what the last scan has found. It is not safe for concurrent use.
+type Reaper struct {
+	host Host
+
+	scanAt time.Duration // the uptime at which the next scan is due
+	due    []string      // found by the last scan, and not proposed yet
+	// overdue holds the results of findOverdue. seen maps an mzxid to the uptime at which a scan first found it.
+	overdue []tree.ExpiringNode
+	seen    map[int64]time.Duration
+	tokens  float64 // how many deletions may be proposed now
+}
+
+// New returns a Reaper, whose Tick the server must call once in each Config.TimerTick.
+func New(host Host) *Reaper { return &Reaper{host: host} }
+
+// IdleUntil reports whether a leader's Reaper has nothing to do up to that time.
+func (r *Reaper) IdleUntil(end time.Duration) bool {
+	return r.host.Config.ContainerCheckInterval < 0 || (!r.busy() && end < r.scanAt)
+}
+
+// Tick scans the tree once in each ContainerCheckInterval, and proposes at most ContainersPerMinute deletions. now is
+// the server's uptime. A server that does not lead only forgets its last scan.
+func (r *Reaper) Tick(now time.Duration, leads bool) {
+	cfg := r.host.Config
+	if !leads || r.scanAt == 0 {
+		*r = Reaper{host: r.host, scanAt: now + min(cfg.ContainerCheckInterval, reapGrace), tokens: 1}
+		return
+	}
+	neverUsed := cfg.ContainerNeverUsedMax.Milliseconds()
+	if cfg.ContainerCheckInterval < 0 {
+		return
+	}
+	if !r.busy() && now >= r.scanAt {
+		r.scanAt = now + min(cfg.ContainerCheckInterval, math.MaxInt64-now)
+		date := r.host.Date()
+		r.due = r.host.Tree().Reapable(nil, date, neverUsed)
+		r.findOverdue(r.host.Tree().ExpiringNodes(date, neverUsed), now)
+	}
+	r.tokens = min(r.tokens, 1) + float64(cfg.ContainersPerMinute)*float64(cfg.TimerTick())/float64(time.Minute)
+	for ; r.tokens >= 1 && len(r.due) > 0; r.tokens-- {
+		op := jute.Op{Type: jute.OpDeleteContainer, Path: r.due[0], TTL: neverUsed}
+		r.due = r.due[1:]
+		r.host.Propose(&tree.Txn{Kind: tree.KindOp, Features: tree.FeatureInternal, Op: op})
+	}
+	for ; r.tokens >= 1 && len(r.overdue) > 0; r.tokens-- {
+		m := r.overdue[0]
+		r.overdue = r.overdue[1:]
+		r.reapOverdue(m)
+	}
+}
+
+// busy reports whether the last scan has left something to propose.
+func (r *Reaper) busy() bool { return len(r.due)+len(r.overdue) > 0 }
+
+// findOverdue lists the znodes that this leader has seen unchanged for their whole time to live, although their mtime
+// looks recent. That happens if the clock was set back after their last change.
+func (r *Reaper) findOverdue(expiring []tree.ExpiringNode, now time.Duration) {
+	seen := make(map[int64]time.Duration, len(expiring))
+	for _, m := range expiring {
+		since, ok := r.seen[m.Mzxid]
+		if !ok {
+			since = now
+		}
+		seen[m.Mzxid] = since
+		if (now - since).Milliseconds() > m.Span {
+			r.overdue = append(r.overdue, m)
+		}
+	}
+	r.seen = seen
+}
+
+// reapOverdue proposes to delete an overdue znode. A deleteContainer would go by the mtime, so this is a plain delete,
+// of the version that was seen.
+func (r *Reaper) reapOverdue(m tree.ExpiringNode) {
+	if n, _ := r.host.Tree().Lookup(m.Path); n.Exists() && n.Mzxid() == m.Mzxid {
+		op := jute.Op{Type: jute.OpDelete, Path: m.Path, Version: m.Version}
+		r.host.Propose(&tree.Txn{Kind: tree.KindOp, Features: tree.FeatureInternal, Op: op})
+	}
+}

@@ -1,0 +1,129 @@
+package report
+
+import (
+	"crypto/tls"
+	"net/http"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/promtext"
+	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
+	"github.com/vivarium-go/vivarium/zk/internal/diskhealth"
+	"github.com/vivarium-go/vivarium/zk/internal/stats"
+)
+
+// MetricsHandler serves the server's metrics in Prometheus' text format, under the names that ZooKeeper's own provider
+// gives them. That provider serves them at /metrics.
+func (rep *Reporter) MetricsHandler() http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Method != http.MethodGet && r.Method != http.MethodHead {
+			http.Error(w, "GET only", http.StatusMethodNotAllowed)
+			return
+		}
+		w.Header().Set("Content-Type", promtext.ContentType)
+		st := rep.src.Stats()
+		text := appendPrometheus(nil, &st)
+		text = rep.appendCertificates(text)
+		text = rep.appendClockOffset(text)
+		_, _ = w.Write(appendProcess(text)) // fails if the scraper has gone
+	})
+}
+
+// appendCertificates adds the time until the certificate of each port with TLS expires. ZooKeeper has no such metric.
+func (rep *Reporter) appendCertificates(b []byte) []byte {
+	const name = "vivarium_zookeeper_certificate_expiry_seconds"
+	header := promtext.AppendFamily(nil, name, "gauge", "Time until a certificate in use expires.")
+	add := func(l promtext.Labels, c *tls.Config) {
+		if end, ok := tlsrenew.Expiry(c); ok {
+			b = promtext.AppendSample(append(b, header...), name, l, strconv.FormatInt(end.Unix()-time.Now().Unix(), 10))
+			header = nil
+		}
+	}
+	for i, e := range rep.src.Config.Clients {
+		add(promtext.NoLabels.With("use", "client").With("endpoint", strconv.Itoa(i)), e.TLS)
+	}
+	add(promtext.NoLabels.With("use", "quorum"), rep.src.Config.PeerTLS)
+	return b
+}
+
+// appendClockOffset adds by how much the machine's clock is ahead of the time that most servers share.
+func (rep *Reporter) appendClockOffset(b []byte) []byte {
+	ahead, _ := rep.src.Clock.Offsets()
+	return appendSingle(b, "vivarium_zookeeper_clock_offset_seconds", "gauge", ahead.Seconds())
+}
+
+// appendSingle appends a metric that has one sample. ZooKeeper repeats the name as the help text.
+func appendSingle(b []byte, name, kind string, v float64) []byte {
+	return promtext.AppendSample(promtext.AppendFamily(b, name, kind, name), name, promtext.NoLabels, javaDouble(v))
+}
+
+// javaLabel returns one label with the trailing comma that Prometheus' Java client writes.
+func javaLabel(name, value string) promtext.Labels { return promtext.NoLabels.With(name, value) + "," }
+
+func appendPrometheus(b []byte, s *stats.Stats) []byte {
+	for _, name := range gauges(s) {
+		b = appendSingle(b, name, "gauge", metricValues.Get()[name](s))
+	}
+	for _, name := range slices.Concat(counterNames, ownCounterNames) {
+		b = appendSingle(b, name, "counter", metricValues.Get()[name](s))
+	}
+	b = appendPrometheusQuotas(s, appendPrometheusDisk(s, b))
+	for i, names := range [][]string{summaryNames, percentileNames} {
+		for _, name := range names {
+			b = appendPrometheusSummary(s, b, name, i > 0)
+		}
+	}
+	return b
+}
+
+// appendPrometheusDisk adds the state of the disk and of repairs. ZooKeeper has no such metrics.
+func appendPrometheusDisk(s *stats.Stats, b []byte) []byte {
+	const prefix = "vivarium_zookeeper_"
+	flag := func(name string, on bool) {
+		value := 0.0
+		if on {
+			value = 1
+		}
+		b = appendSingle(b, prefix+name, "gauge", value)
+	}
+	for _, state := range []string{diskhealth.Stalled, diskhealth.Full, diskhealth.Failing} {
+		flag("disk_"+state, s.Disk == state)
+	}
+	flag("repairing", s.Repairing)
+	if s.DiskFreeBytes >= 0 {
+		b = appendSingle(b, prefix+"disk_free_bytes", "gauge", float64(s.DiskFreeBytes))
+	}
+	return appendSingle(b, prefix+"repairs_total", "counter", float64(s.Repairs))
+}
+
+func appendPrometheusSummary(s *stats.Stats, b []byte, name string, percentiles bool) []byte {
+	d, scale := summaryOf(s, name)
+	b = promtext.AppendFamily(b, name, "summary", name)
+	quantile := func(q string, v int64) {
+		text := "NaN"
+		if d.Count > 0 {
+			text = javaDouble(float64(v) / scale)
+		}
+		b = promtext.AppendSample(b, name, javaLabel("quantile", q), text)
+	}
+	quantile("0.5", d.P50)
+	if percentiles {
+		quantile("0.9", d.P90)
+		quantile("0.99", d.P99)
+	}
+	b = promtext.AppendSample(b, name+"_count", promtext.NoLabels, javaDouble(float64(d.Count)))
+	return promtext.AppendSample(b, name+"_sum", promtext.NoLabels, javaDouble(float64(d.Sum)/scale))
+}
+
+func appendPrometheusQuotas(s *stats.Stats, b []byte) []byte {
+	for _, m := range quotaMetrics {
+		b = promtext.AppendFamily(b, m.name, m.kind, m.name)
+		for i := range s.Quotas {
+			if q := &s.Quotas[i]; hasMetrics(q, m.kind) {
+				b = promtext.AppendSample(b, m.name, javaLabel("key", q.Namespace), javaDouble(float64(m.of(q))))
+			}
+		}
+	}
+	return b
+}

@@ -1,0 +1,96 @@
+package report
+
+import (
+	"cmp"
+	"os"
+	"path/filepath"
+	"runtime"
+
+	"github.com/vivarium-go/vivarium/internal/storage/reserve"
+	"github.com/vivarium-go/vivarium/zk/internal/membership"
+)
+
+// settings are the values that conf and the AdminServer's command configuration report.
+type settings struct {
+	clientPort, securePort   int // -1: none
+	dataDir, logDir          string
+	dataBytes, logBytes      int64
+	tickMillis, minMS, maxMS int64
+	cnxnsMax                 int
+	initLimit, syncLimit     int
+	electionPort, quorumPort int
+	peerType                 int
+	members                  string
+}
+
+func (rep *Reporter) settings() settings {
+	c := rep.src.Config
+	out := settings{
+		clientPort: -1, securePort: -1, dataDir: c.DataDir, logDir: cmp.Or(c.DataLogDir, c.DataDir),
+		tickMillis: c.TickTime.Milliseconds(), minMS: c.MinSessionTimeout.Milliseconds(), maxMS: c.MaxSessionTimeout.Milliseconds(),
+		cnxnsMax: max(c.ClientCnxnsMax, 0), initLimit: c.InitLimit, syncLimit: c.SyncLimit,
+	}
+	for i, a := range rep.src.Addrs() {
+		port := membership.PortOf(a.String())
+		if c.Clients[i].TLS != nil {
+			out.securePort = port
+		} else {
+			out.clientPort = port
+		}
+	}
+	out.dataBytes, out.logBytes = rep.dirBytes()
+	active := rep.src.Membership()
+	members, version := active.Servers, active.Version
+	for _, m := range members {
+		if m.ID == c.ID {
+			out.quorumPort, out.electionPort = membership.PortOf(m.Peer), membership.PortOf(cmp.Or(m.Election, m.Peer))
+			if m.Observer {
+				out.peerType = 1
+			}
+		}
+	}
+	out.members = membership.FormatMembers(members, version)
+	return out
+}
+
+// environment returns the values that envi reports.
+func environment() [][2]string {
+	host, err := os.Hostname()
+	if err != nil {
+		host = "<NA>"
+	}
+	return [][2]string{
+		{"zookeeper.version", version}, {"host.name", host}, {"java.version", runtime.Version()}, {"os.name", runtime.GOOS}, {"os.arch", runtime.GOARCH},
+	}
+}
+
+// dirBytes returns the size of the data directory without the log, and the size of the log.
+func (rep *Reporter) dirBytes() (data, log int64) {
+	logDir := filepath.Join(rep.src.Config.DataDir, "log")
+	if rep.src.Config.DataLogDir != "" {
+		logDir = rep.src.Config.DataLogDir
+	}
+	return rep.sizeOf(rep.src.Config.DataDir), rep.sizeOf(logDir)
+}
+
+// sizeOf adds up the files of a directory; 0 if it cannot be read.
+func (rep *Reporter) sizeOf(dir string) (n int64) {
+	names, err := rep.src.Config.FS.ReadDir(dir)
+	if err != nil {
+		return 0
+	}
+	for _, name := range names {
+		if name == reserve.FileName {
+			continue
+		}
+		f, err := rep.src.Config.FS.OpenFile(filepath.Join(dir, name), os.O_RDONLY, 0)
+		if err != nil {
+			continue
+		}
+		if size, err := f.Size(); err == nil {
+			n += size
+		}
+		_ = f.Close()
+	}
+	return n
+}

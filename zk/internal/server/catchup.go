@@ -1,0 +1,58 @@
+package server
+
+import (
+	"errors"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/zk/internal/txnlog"
+	"github.com/vivarium-go/vivarium/zk/internal/zab"
+)
+
+// readHistory starts a goroutine that reads the log for a learner that is further behind than the history in memory.
+//
+// The learner gets a snapshot instead if the entries exceed both a peer's queue and half the tree's size. With a lower
+// limit, the entries that are written while one snapshot is sent could call for the next, without end.
+//
+// If the learner reconnects during the read, the result serves its new session. Otherwise a slow read would be repeated
+// forever.
+func (s *loop) readHistory(w zab.HistoryWanted) {
+	if r := s.reading[w.To]; r != nil && r.Base == w.Base && slices.Equal(r.Tails, w.Tails) {
+		r.Session = w.Session
+		return
+	}
+	if s.reading == nil {
+		s.reading = make(map[zab.ServerID]*zab.HistoryWanted)
+	}
+	r := &w
+	s.reading[w.To] = r
+	bytesMax := max(s.cfg.PeerQueueBytesMax, s.treeBytes()/2)
+	wanted := w
+	s.goroutines.Go(func() {
+		from, entries, err := s.disk.store.Load().Behind(&wanted, bytesMax)
+		if err != nil {
+			s.log.Warn("log not read for a learner, which gets a snapshot", "peer", wanted.To, "err", err)
+		}
+		s.inbox.push(event{kind: eventCall, call: func(s *loop) {
+			if s.reading[r.To] == r {
+				delete(s.reading, r.To)
+			}
+			if len(entries) > 0 {
+				s.peers.Link(r.To).RaiseLimit(bytesMax + s.zab.WindowBytes())
+			}
+			if d, ok := errors.AsType[*txnlog.Damage](err); ok {
+				s.onDamage(d)
+			}
+			s.zab.HistoryRead(r.To, r.Session, from, entries)
+		}})
+	})
+}
+
+// treeBytes returns the approximate size of a snapshot.
+func (s *Server) treeBytes() int { return int(s.tree.Load().Stats().DataBytes) }
+
+// sendSnapshot gives the protocol a snapshot for a learner.
+func (s *loop) sendSnapshot(w zab.SnapshotWanted) {
+	h := s.snapshots.pin(s.cfg.TreeMembership(s.tree.Load()))
+	s.unsentSnapshots = append(s.unsentSnapshots, h)
+	s.zab.SnapshotTaken(w.To, w.Session, h)
+}

@@ -1,0 +1,109 @@
+package server
+
+import "github.com/vivarium-go/vivarium/zk/internal/limits"
+
+// A connection may have an output buffer of outputFreeBytes. For any capacity above that, it must hold a reservation in
+// the server's limits.OutputBudget, until the buffer is sent or dropped.
+//
+// A read first builds its reply, and then reserves (reserveLocked). If the budget is short, the reader discards the
+// reply, waits (waitForGrant), and repeats the read.
+
+const (
+	outputFreeBytes = outputKeepBytesMax // the capacity of a buffer that needs no reservation
+	outputSmall     = 4 << 10            // a reply up to this size does not wait for space
+	outputChunk     = 256 << 10          // a client that has read this much is making progress
+)
+
+// reserveLocked reserves budget for the growth of the connection's buffer to out. If the budget is short, it returns
+// the missing bytes when canWait is set, and otherwise disconnects the client. The caller holds the output lock.
+func (c *conn) reserveLocked(out []byte, canWait bool) (missing int64) {
+	o, budget := &c.output, &c.front.budget
+	need := int64(cap(out) - o.covered) // above 0
+	granted := o.granted
+	o.granted = 0
+	switch {
+	case granted >= need:
+		budget.Release(&c.account, granted-need)
+	case canWait:
+		budget.Release(&c.account, granted)
+		if !budget.TryReserve(&c.account, need) {
+			return need
+		}
+	default:
+		budget.Release(&c.account, granted)
+		if !budget.ForceReserve(&c.account, need) {
+			c.closeLocked(limits.ErrOutputFull)
+			return 0
+		}
+	}
+	o.covered = cap(out)
+	return 0
+}
+
+// waitForGrant waits until the connection has the budget that a reply lacked. It returns false if the connection
+// ends.
+func (c *conn) waitForGrant(missing int64) bool {
+	if !c.waitForBudget(missing) {
+		return false
+	}
+	c.output.Lock()
+	defer c.output.Unlock()
+	if c.output.closed {
+		c.front.budget.Release(&c.account, missing)
+		return false
+	}
+	c.output.granted += missing
+	return true
+}
+
+// releaseGranted releases the bytes that waitForGrant reserved and the repeated read did not use.
+func (c *conn) releaseGranted() {
+	c.output.Lock()
+	defer c.output.Unlock()
+	c.front.budget.Release(&c.account, c.output.granted)
+	c.output.granted = 0
+}
+
+// writeLarge writes output that holds budget, and then releases the budget.
+func (c *conn) writeLarge(out []byte, taken int64) error {
+	defer c.front.budget.Release(&c.account, taken)
+	for {
+		n, err := c.net.Write(out[:min(len(out), outputChunk)])
+		if err != nil {
+			return err
+		}
+		out = out[n:]
+		c.MarkAlive() // its requests may have to wait meanwhile, pings too
+		c.front.budget.Progress(&c.account, len(out) == 0)
+		if len(out) == 0 {
+			return nil
+		}
+	}
+}
+
+// closeOutputLocked ends the output; what is not sent is lost. Idempotent.
+func (c *conn) closeOutputLocked() {
+	o := &c.output
+	o.closed = true
+	c.front.budget.Release(&c.account, int64(o.covered-outputFreeBytes)+o.granted)
+	o.buf, o.covered, o.granted = nil, outputFreeBytes, 0
+	o.cond.Broadcast()
+}
+
+// fullLocked reports whether the client has so much unread output that its requests must wait.
+func (c *conn) fullLocked() bool {
+	return len(c.output.buf) > c.front.pauseBytes() || (cap(c.output.buf) > outputFreeBytes && c.front.budget.Tight.Load())
+}
+
+// pauseBytes returns the unread output above which a client's requests wait.
+func (f *frontend) pauseBytes() int { return min(outputPause, f.cfg.OutputBytesMax/4) }
+
+// waitForBudget blocks until it has reserved n bytes, or returns false if the connection ends. It ends the connection
+// itself if n exceeds the whole budget.
+func (c *conn) waitForBudget(n int64) bool {
+	if n > c.front.budget.Max {
+		c.close(limits.ErrOutputFull)
+		return false
+	}
+	return c.front.budget.Wait(c.ctx, &c.account, n)
+}

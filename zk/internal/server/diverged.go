@@ -1,0 +1,118 @@
+package server
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/vivarium-go/vivarium/zk/internal/peer"
+	"github.com/vivarium-go/vivarium/zk/internal/tree"
+	"github.com/vivarium-go/vivarium/zk/internal/txnlog"
+	"github.com/vivarium-go/vivarium/zk/internal/zab"
+)
+
+// If disks went back in time, a leader can lack entries that this server has already applied. The server cannot undo
+// them, and must not drop them unnoticed. See "Disks that go back" in DESIGN.md.
+//
+//  1. Package zab fails with a DivergedError. The server continues only if the leader is of its own ensemble
+//     (mayStartOver).
+//  2. It saves the entries that the leader lacks, and empties its directory and tree (startOver).
+//  3. It restarts the protocol, and the leader synchronizes it.
+
+// tailPruneInterval is the time between two checks for saved tails that are old enough to delete.
+const tailPruneInterval = time.Hour
+
+// divergedState is the loop's state for histories that differ between servers.
+type divergedState struct {
+	diverged *zab.DivergedError // why the protocol has failed, until startOver has restarted it
+	pruneAt  time.Duration      // an uptime
+	awaited  []zab.ServerID     // voters that elections have been waiting for since the start
+}
+
+// proposeGap proposes a record of the gap if a new leader's epoch has skipped others.
+func (s *loop) proposeGap() {
+	last := s.lead.inherited
+	if last == 0 || s.role.Epoch-last.Epoch() < zab.EpochGapMin {
+		return
+	}
+	old := s.tree.Load().Property(gapsProperty)
+	value := append([]byte(nil), old[max(0, len(old)-(gapsMax-1)*gapBytes):]...)
+	value = binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(value, uint64(last)), s.role.Epoch)
+	s.proposeInternal(&tree.Txn{Kind: tree.KindSetProperty, Features: tree.FeatureInternal, Name: gapsProperty, Value: value})
+}
+
+// pruneTailsIfDue deletes old saved tails. It first does so right after the start.
+func (s *loop) pruneTailsIfDue(now time.Duration) {
+	if now >= s.pruneAt && !s.taskRunning {
+		s.pruneAt = now + tailPruneInterval
+		s.startDiskTask(s.disk.pruneTails, func(*loop) {})
+	}
+}
+
+// logAwaitedVoters logs that an election waits for voters.
+func (s *loop) logAwaitedVoters() {
+	awaited := s.zab.Awaited()
+	if len(awaited) > 0 && len(s.awaited) == 0 {
+		s.log.Info("this server has just started, and waits for all voters before it helps to elect a leader", "missing", awaited, "at most", startWait)
+	}
+	s.awaited = awaited
+}
+
+// mayStartOver reports whether the protocol failed because a leader of this same ensemble has a different history. If
+// so, startOver will run. Nothing is removed for a leader that does not identify its ensemble (R16).
+func (s *loop) mayStartOver(err error) bool {
+	d, ok := errors.AsType[*zab.DivergedError](err)
+	if !ok {
+		return false
+	}
+	info, connected := s.peerInfos[d.Leader]
+	if connected && !s.sameEnsemble(info) {
+		return false
+	}
+	s.diverged = d
+	return true
+}
+
+// storeInUse reports whether a write, a snapshot or a task is in progress.
+func (s *loop) storeInUse() bool { return s.writing != nil || s.snapshots.busy || s.taskRunning }
+
+// startOver sets aside the entries that the leader lacks, empties the data directory and the tree, and rejoins the
+// ensemble empty. It does nothing while a write or a snapshot is in progress.
+func (s *loop) startOver() {
+	d := s.diverged
+	if d == nil || s.storeInUse() {
+		return
+	}
+	s.diverged = nil
+	rec, _ := s.zab.Recovered()
+	if !s.sameEnsemble(s.peerInfos[d.Leader]) {
+		s.startProtocol(rec) // the leader has gone meanwhile: the next one decides
+		return
+	}
+	err := s.writeBlocking(func() error {
+		return s.disk.saveTail(txnlog.Tail{After: d.After, Gaps: gapsOf(d.Snapshot), Committed: d.Committed, Epoch: d.Epoch})
+	})
+	if err == nil {
+		// The server keeps its vote: the leader's history is on the disks of a quorum without this server.
+		err = s.writeBlocking(func() error { return s.disk.store.Load().Clear(zab.Epochs{Accepted: d.Epoch, Voter: rec.HasEpochs}) })
+	}
+	if s.mayRepair(err) {
+		return
+	}
+	if err != nil {
+		s.fail(fmt.Errorf("zk: %w: %w", d, err))
+		return
+	}
+	s.accepting = d.Epoch
+	s.replaceTree(tree.New(s.cfg.TreeConfig()))
+	s.startProtocol(zab.Recovered{HasEpochs: rec.HasEpochs, AcceptedEpoch: d.Epoch})
+}
+
+// sameEnsemble reports whether the server may give up its history for that of a peer, whose info may be nil. It may if
+// the peer belongs to its ensemble, or if no client can have written to this server's history.
+func (s *loop) sameEnsemble(info *peer.Info) bool {
+	own := &s.identity
+	noClientWrites := !own.Committed && !own.Imported
+	return info != nil && (info.Ensemble == own.ID || info.MovedFrom(own.ID) != 0 || noClientWrites)
+}

@@ -1,0 +1,116 @@
+package server
+
+import (
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/vivarium-go/vivarium/internal/security/digestmd5"
+	"github.com/vivarium-go/vivarium/zk/internal/intercept"
+	"github.com/vivarium-go/vivarium/zk/internal/limits"
+	"github.com/vivarium-go/vivarium/zk/internal/report"
+	"github.com/vivarium-go/vivarium/zk/internal/watch"
+)
+
+// frontend is the part of a server that faces clients: their connections, watches and limits. It serves reads from the
+// tree, and passes everything else to the loop through the mailbox.
+type frontend struct {
+	*env
+	reports   *report.Reporter // responds to four-letter words
+	hook      intercept.Hook   // nil outside of tests
+	saslUsers map[string]digestmd5.Key
+
+	serving      gate // open while the server has a leader and can take writes
+	readOnly     gate // open in read-only mode
+	steppedAside gate // open while the server refuses clients because of its disk
+
+	nextConn atomic.Uint64
+	open     openConns
+	locals   *locals
+	heard    atomic.Bool // some conn.heard was set since the last touchSessions
+	pinged   atomic.Bool // some client has pinged since the last touchSessions
+
+	connections         *limits.Connections
+	outstanding         *limits.Semaphore // requests that have no reply yet
+	large               *limits.Semaphore // those of them that exceed largeRequestBytes
+	arriving            *limits.Semaphore // connections whose buffer has grown to receive a large request
+	largeResponses      *limits.Semaphore // large responses to four-letter words that are being built
+	slowReads           *limits.Semaphore // see serveInTurn
+	budget              limits.OutputBudget
+	newSessions         limits.Rate
+	newReservedSessions limits.Rate // the new sessions of brokers
+	anonymousLines      limits.Rate // log lines about unauthenticated clients
+
+	// pub is the publication lock (R4). The loop locks it to make applied entries visible, and a read holds the read
+	// lock. It guards the tree's published zxid, clients, bySession and watches. A holder of the read lock must also
+	// lock watchesMu to use watches.
+	pub       sync.RWMutex
+	watchesMu sync.Mutex
+	watches   *watch.Table[*conn]
+	clients   map[uint64]*conn // the connections that have a session, by conn.id
+	bySession map[int64]*conn
+}
+
+func newFrontend(e *env) *frontend {
+	cfg := &e.cfg
+	largeMax := max(1, cfg.OutstandingBytesMax/cfg.FrameBytesMax)
+	f := &frontend{
+		env:            e,
+		saslUsers:      cfg.SASLKeys(),
+		locals:         newLocals(cfg),
+		connections:    limits.NewConnections(cfg.ConnectionsMax, cfg.ClientCnxnsMax),
+		outstanding:    limits.NewSemaphore(cfg.OutstandingMax),
+		large:          limits.NewSemaphore(largeMax),
+		arriving:       limits.NewSemaphore(4 * largeMax),
+		largeResponses: limits.NewSemaphore(1),
+		slowReads:      limits.NewSemaphore(1),
+		budget:         limits.OutputBudget{Max: int64(cfg.OutputBytesTotalMax)},
+		watches:        watch.New[*conn](),
+		clients:        make(map[uint64]*conn),
+		bySession:      make(map[int64]*conn),
+	}
+	f.serving.init()
+	f.readOnly.init()
+	f.steppedAside.init()
+	return f
+}
+
+// sessionConns returns the connections that have a session.
+func (f *frontend) sessionConns() []*conn {
+	f.pub.RLock()
+	defer f.pub.RUnlock()
+	return f.clientList()
+}
+
+// clientList is sessionConns for a caller that holds pub.
+func (f *frontend) clientList() []*conn { return slices.Collect(maps.Values(f.clients)) }
+
+// endSession closes the connection of a session that has ended or moved to another server. If the client itself closed
+// the session, the response is sent first.
+func (f *frontend) endSession(session int64, why error) {
+	f.pub.RLock()
+	c := f.bySession[session]
+	f.pub.RUnlock()
+	if c != nil && !c.finishing() {
+		c.close(why)
+	}
+}
+
+// stepAside disconnects the clients and refuses new ones. They move to other servers, or their sessions expire, since
+// nobody tells the leader of them any more.
+func (f *frontend) stepAside() {
+	if f.ctx.Err() != nil || f.steppedAside.isOpen() {
+		return
+	}
+	f.log.Warn("the server steps aside until its disk completes a write: it does not lead or vote, and sends its clients to the others", "directory", f.cfg.Directory())
+	f.pub.Lock() // nobody registers meanwhile
+	f.steppedAside.set(true)
+	conns := f.clientList()
+	f.pub.Unlock()
+	for _, c := range conns {
+		if !c.readOnly {
+			c.close(errSteppedAside)
+		}
+	}
+}

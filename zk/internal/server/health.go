@@ -1,0 +1,81 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/vivarium-go/vivarium/zk/internal/diskhealth"
+)
+
+// Ready waits until the server serves clients, which takes a leader.
+func (s *Server) Ready(ctx context.Context) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	stop := context.AfterFunc(s.ctx, func() { cancel(s.Err()) })
+	defer stop()
+	err := s.front.serving.wait(ctx)
+	if s.Err() != nil {
+		err = s.Err()
+	}
+	if why := s.diskProblem(); err != nil && why != nil && s.Err() == nil {
+		err = fmt.Errorf("%w (%v)", err, why)
+	}
+	if err != nil {
+		return fmt.Errorf("zk: server %d, which is %s, does not serve: %w", s.cfg.ID, s.Status().State, err)
+	}
+	return nil
+}
+
+// ReadyUnlessDiskFails is Ready, but returns nil as soon as the server steps aside because its disk is full or failing.
+func (s *Server) ReadyUnlessDiskFails(ctx context.Context) error {
+	select {
+	case <-s.front.serving.channel():
+	case <-s.front.steppedAside.channel():
+		if state, _ := s.disk.condition.State(); state != diskhealth.Stalled { // a stall may only mean a busy machine
+			return nil
+		}
+	case <-s.ctx.Done():
+	case <-ctx.Done():
+	}
+	return s.Ready(ctx)
+}
+
+// Repairing reports whether the server has given up damaged files, and has no verified copy of the znodes yet.
+func (s *Server) Repairing() bool { return s.repairing.Load() }
+
+// ErrNotServing is wrapped by Health's error while a running server cannot serve all requests.
+var ErrNotServing = errors.New("zk: not serving")
+
+// Health returns nil while the server serves clients fully. Otherwise it returns Err's error, or an ErrNotServing if
+// there is no leader, the server is read-only or under repair, or its disk completes no write. It does not block, so it
+// suits a host program's health check.
+func (s *Server) Health() error {
+	if err := s.Err(); err != nil {
+		return fmt.Errorf("zk: server %d has stopped: %w", s.cfg.ID, err)
+	}
+	st, problem := s.Status(), s.diskProblem()
+	if st.Serving && problem == nil {
+		return nil
+	}
+	err := fmt.Errorf("%w: server %d is %s", ErrNotServing, st.ID, st.State)
+	if problem != nil {
+		err = fmt.Errorf("%w, and %w", err, problem)
+	}
+	if why := s.noLeaderReason.Load(); why != nil {
+		err = fmt.Errorf("%w: %s", err, *why)
+	}
+	return err
+}
+
+// diskProblem says what is wrong with the server's disk or files, if anything.
+func (s *Server) diskProblem() error {
+	_, err := s.disk.condition.State()
+	if err == nil && s.repairing.Load() {
+		err = errors.New("it is under repair")
+	}
+	if err == nil && s.disk.keeper.Exhausted() {
+		err = errors.New("its disk is full, and it has space only for deletions")
+	}
+	return err
+}

@@ -1,0 +1,138 @@
+package server
+
+import (
+	"slices"
+
+	"github.com/vivarium-go/vivarium/zk/internal/identity"
+	"github.com/vivarium-go/vivarium/zk/internal/logentry"
+	"github.com/vivarium-go/vivarium/zk/internal/membership"
+	"github.com/vivarium-go/vivarium/zk/internal/peer"
+	"github.com/vivarium-go/vivarium/zk/internal/tree"
+	"github.com/vivarium-go/vivarium/zk/internal/zab"
+)
+
+// With Config.Relocate a server can start with its data at a new address. It cannot tell whether its directory was
+// moved or copied, and a copy must never disturb an original that still runs.
+//
+// So while its history names other addresses than Config.Servers, the server is confined: it talks only to the
+// addresses in Config.Servers, and serves no client (updateRelocation). That ends in one of two ways:
+//
+//  1. The members that stayed are reconfigured with its new address, and dial it there.
+//  2. A confined majority elects a leader. That leader commits a new ensemble id, which shuts out any originals, and
+//     then the new addresses (relocate).
+
+// moveState is the loop's state for Config.Relocate.
+type moveState struct {
+	settled        bool // the server has joined a leader at its stored address, so relocation is over
+	noStoredConfig bool // the server began without a configuration, so those that it replays may be outdated
+	reached        bool // a member that has not moved has dialed this server, so the members know its address
+	invited        bool // a member has dialed from the new address that Config.Servers gives it
+}
+
+// recoverRelocation decides whom the server may dial, before it dials anybody.
+func (s *loop) recoverRelocation() {
+	if !s.cfg.Relocate {
+		return
+	}
+	stored := s.zab.Memberships().Active
+	s.moveState = moveState{noStoredConfig: stored.Version == 0}
+	if m, err := membership.ParseMembership(stored.Spec); err == nil && !s.noStoredConfig {
+		s.members.Active.Store(&m)
+	}
+	s.updateRelocation()
+	s.updateAddressSources()
+}
+
+// updateRelocation sets members.Relocation by comparing the configuration in force with members.AddressBook. It reports
+// whether the value has changed.
+func (s *loop) updateRelocation() bool {
+	if !s.cfg.Relocate {
+		return false
+	}
+	active, book := s.members.Active.Load(), s.members.AddressBook.Load()
+	_, member := active.Member(s.cfg.ID)
+	own, majority := active.MovedIn(book, s.cfg.ID)
+	followsMajority := s.invited || ((s.noStoredConfig || !member) && !s.reached)
+	confined := (own && !s.reached) || (!own && majority && followsMajority)
+	leader := s.peerInfos[s.role.Leader]
+	leaderSettled := s.role.Established && leader != nil && !leader.Has(peer.InfoMoving)
+	if !own && leaderSettled {
+		confined = false // no move is under way, and the list is out of date
+	}
+	// A configuration counts before it is applied, and the identity that precedes it only afterwards.
+	applied := int64(s.applied) >= active.Version
+	confined = confined || (s.members.Relocation.Load() == membership.Confined && !s.reached && !applied)
+	inPlace := !own && !confined && s.pending == nil
+	caughtUp := s.role.Established && applied
+	s.settled = s.settled || (caughtUp && inPlace)
+	placing := membership.Settled
+	switch {
+	case s.settled:
+		s.members.AddressBook.Store(book.OverlaidWith(active))
+	case confined:
+		placing = membership.Confined
+	case own || majority || s.noStoredConfig:
+		placing = membership.Unsettled
+	}
+	was := s.members.Relocation.Swap(placing)
+	if placing == membership.Confined && was != membership.Confined && !s.noStoredConfig {
+		s.log.Info("addresses have changed: this server dials only those that it was given, until it has joined a quorum",
+			"stored", active.DescribePeers(), "given", book.DescribePeers())
+	}
+	return was != placing
+}
+
+// updateMoveEpoch records the earliest epoch of a move that the server may still join. If the server's own epoch is
+// later than a move, it has continued with the original ensemble, and must stay there.
+func (s *loop) updateMoveEpoch(currentEpoch uint32) {
+	switch placing := s.members.Relocation.Load(); {
+	case placing == membership.Settled, placing == membership.Unsettled && !s.noStoredConfig:
+		s.members.MoveEpochMin.Store(-1)
+	case s.noStoredConfig || s.identity.PendingMoves != nil:
+		s.members.MoveEpochMin.Store(0)
+	default:
+		s.members.MoveEpochMin.Store(int64(currentEpoch))
+	}
+}
+
+// advanceMove takes the next step of a server that has not settled.
+func (s *loop) advanceMove() {
+	if !s.cfg.Relocate || s.settled {
+		return
+	}
+	if s.updateRelocation() {
+		s.connectMembers()
+		s.announceInfo()
+		s.publishStatus()
+	}
+	leadsMove := s.lead != nil && s.members.Relocation.Load() == membership.Confined && s.identity.Committed
+	if leadsMove && s.pending == nil && s.applied >= s.zab.Status().LastZxid {
+		s.relocate()
+	}
+}
+
+// relocate proposes the new ensemble id and, once that is applied, the new addresses. The server must be a confined
+// leader that has applied all its proposals.
+func (s *loop) relocate() {
+	if !s.lead.moved {
+		s.lead.moved = true
+		value := s.identity.WithMove(identity.EnsembleID(identity.RandomBytes(len(identity.EnsembleID{}))), s.zab.NextZxid())
+		s.proposeInternal(&tree.Txn{Kind: tree.KindSetProperty, Features: tree.FeatureInternal, Name: identity.MovesProperty, Value: value})
+	}
+	if s.identity.MovedAt() <= s.lead.inherited {
+		return
+	}
+	m := membership.Membership{Servers: slices.Clone(s.members.Active.Load().Servers)}
+	for i := range m.Servers {
+		spec := &m.Servers[i]
+		if given, ok := s.members.AddressBook.Load().Member(spec.ID); ok {
+			spec.Peer, spec.Election, spec.More, spec.Client = given.Peer, given.Election, given.More, given.Client
+		}
+	}
+	m.AssignElectionPorts()
+	if err := s.proposeMembership(&m, logentry.Envelope{Origin: zab.ServerID(s.cfg.ID)}, true); err != nil {
+		s.log.Debug("new addresses not proposed yet", "err", err)
+		return
+	}
+	s.log.Info("a majority has moved: the ensemble has a new identity, and servers that were not started with the new list stay out", "servers", m.DescribePeers())
+}

@@ -1,0 +1,131 @@
+package server
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/vivarium-go/vivarium/zk/internal/datadir"
+	"github.com/vivarium-go/vivarium/zk/internal/tree"
+	"github.com/vivarium-go/vivarium/zk/internal/txnlog"
+	"github.com/vivarium-go/vivarium/zk/internal/zab"
+)
+
+// A repair replaces a damaged history by a copy from the leader. The server has then forgotten what it acknowledged, so
+// it must not vote until the copy is complete (R3). See "Damaged files" in DESIGN.md.
+//
+//  1. The start finds damage (checkRecovered), or a write does (mayRepair). A server that has the only copy stops.
+//  2. The server moves its files out of the way (abandonFiles), and runs the protocol without data.
+//  3. A leader synchronizes it, and it votes again (endRepair).
+//
+// If memory still holds what the damaged files held, no repair is needed: see rewrite.go.
+
+// repairState is the loop's state for damaged files.
+type repairState struct {
+	damage   []*txnlog.Damage // damaged files that wait to be rewritten from memory
+	rewrite  *rewrite         // the rewrite in progress, or nil
+	broken   error            // the damage that made the protocol fail, until repairIfDue has restarted it
+	repairAt time.Duration    // the uptime before which no further repair begins
+}
+
+// repairPause is the least time between two repairs of a running server, whose disk may spoil every copy.
+const repairPause = 10 * time.Second
+
+// checkRecovered returns an error if the opened directory is too damaged to start from. A lone server has no peer to
+// copy from, so it refuses an incomplete history unless an operator has salvaged it.
+func (s *loop) checkRecovered(store *txnlog.Store, rec *zab.Recovered) error {
+	s.damage = store.Found()
+	last := rec.Snapshot
+	if n := len(rec.Entries); n > 0 {
+		last = rec.Entries[n-1].Zxid
+	}
+	damaged := func(format string, args ...any) error {
+		return &txnlog.Damage{Path: s.cfg.DataDir, Err: fmt.Errorf("%s: %s", s.cfg.DataDir, fmt.Sprintf(format, args...))}
+	}
+
+	if (rec.Repairing || last < rec.EpochStart) && datadir.IsOnlyCopy(&s.cfg) {
+		voters, _, _ := txnlog.Voters(s.cfg.FS, s.cfg.DataDir) // if unknown, the configuration has decided
+		switch {
+		case len(voters) > 1:
+			return damaged("the servers %v hold its history too: list them in its configuration", voters)
+		case !rec.Repairing:
+			return damaged("the history ends at %v, and was durable up to %v", last, rec.EpochStart)
+		case !store.Salvaged():
+			return damaged("damaged files were set aside, and nothing has taken their place")
+		}
+		if err := store.SetEpochs(zab.Epochs{Accepted: rec.AcceptedEpoch, Current: rec.CurrentEpoch, Voter: true}); err != nil {
+			return err
+		}
+		rec.HasEpochs, rec.Repairing = true, false
+	}
+
+	mayVote := rec.HasEpochs || rec.Bootstrap || rec.Newcomer
+	if last != 0 && !mayVote && !s.cfg.OthersVote() {
+		return damaged("the file epochs is missing")
+	}
+	if rec.Repairing && store.Salvaged() {
+		return damaged("it holds what vivarium repair has kept, which the other servers may not have")
+	}
+	if !s.repairing.Swap(rec.Repairing) && rec.Repairing {
+		s.log.Info("the server goes on with its repair: it does not vote until it has a verified copy of the leader's znodes")
+	}
+	return nil
+}
+
+// abandonFiles moves the damaged history out of the way, and begins a repair. The store must be closed.
+func (s *Server) abandonFiles(damage error) error {
+	if err := txnlog.Abandon(s.disk.storeConfig(), time.Now()); err != nil {
+		return err
+	}
+	s.repairing.Store(true)
+	s.log.Error("the server's files are damaged: it has set them aside, and copies the znodes from a leader that is elected without it",
+		"damage", damage, "directory", s.cfg.Directory())
+	return nil
+}
+
+// mayRepair reports whether err is damage that a copy from other servers can repair. If so, repairIfDue will do that.
+func (s *loop) mayRepair(err error) bool {
+	if !txnlog.IsDamage(err) || datadir.IsOnlyCopy(&s.cfg) {
+		return false
+	}
+	s.broken = err
+	return true
+}
+
+// repairIfDue sets a running server's damaged history aside and restarts the protocol without data. It does nothing
+// while the store is in use.
+func (s *loop) repairIfDue(now time.Duration) {
+	if s.broken == nil || now < s.repairAt || s.storeInUse() {
+		return
+	}
+	s.repairing.Store(true)
+	s.checkReadOnly(now)
+	s.replaceTree(tree.New(s.cfg.TreeConfig()))
+	s.disk.watchdog.Enter()
+	_ = s.disk.store.Load().Close() // its files are given up
+	s.disk.watchdog.Leave()
+	err := s.writeBlocking(func() error { return s.abandonFiles(s.broken) })
+	if err == nil {
+		err = s.writeBlocking(func() error {
+			store, _, err := s.disk.openStore()
+			if err == nil {
+				s.disk.store.Store(store)
+			}
+			return err
+		})
+	}
+	if err != nil {
+		s.fail(fmt.Errorf("zk: repair of %s: %w", s.cfg.DataDir, err))
+		return
+	}
+	s.broken, s.damage, s.repairAt, s.pruneAt = nil, nil, now+repairPause, now
+	s.voters, s.votersSet, s.accepting, s.bootstrapVote, s.mustDiscard = nil, false, 0, false, false
+	s.startProtocol(zab.Recovered{})
+}
+
+// endRepair notes that the server has its vote again, which the store grants only to a verified copy.
+func (s *loop) endRepair() {
+	if s.repairing.Swap(false) {
+		s.stats.Repairs.Add(1)
+		s.log.Info("the server is repaired: it has a verified copy of the znodes, and votes again")
+	}
+}

@@ -1,0 +1,104 @@
+package server
+
+import (
+	"cmp"
+	"time"
+
+	"github.com/vivarium-go/vivarium/zk/internal/snapshot"
+	"github.com/vivarium-go/vivarium/zk/internal/space"
+	"github.com/vivarium-go/vivarium/zk/internal/tree"
+	"github.com/vivarium-go/vivarium/zk/internal/zab"
+)
+
+// spaceGuard decides for a leader whether memory and the ensemble's disks have space for a write. The loop owns it.
+// Package space has the rules for disks. The times are uptimes.
+type spaceGuard struct {
+	*env
+	disk      *diskWriter
+	connected func(zab.ServerID) bool
+
+	inheritedBytes int64         // the tree's memory at this leader's first write; 0 before it
+	refusedAt      time.Duration // when a write was last refused for a full disk; 0: not lately
+	treeFullLogAt  time.Duration // when the log may next say that TreeBytesMax is reached
+	refusalEntryAt time.Duration // when a refused write may next get an entry
+}
+
+// refusalsEnd is how long no write must have been refused before the leader logs that there is space again.
+const refusalsEnd = 10 * time.Second
+
+// needOf returns a transaction's priority for disk space.
+func (g *spaceGuard) needOf(txn *tree.Txn) space.Need {
+	return space.NeedOf(txn, func(path string) bool {
+		node, _ := g.tree.Load().Lookup(path)
+		return node.Exists()
+	})
+}
+
+// hasMemoryFor reports whether a transaction, in an entry of that size, keeps the tree within TreeBytesMax. Brokers'
+// essential writes may add an eighth of that limit. If the leader has inherited a larger tree, they may add it to that.
+func (g *spaceGuard) hasMemoryFor(txn *tree.Txn, size int) bool {
+	const growthMax = 16 // for each byte of an entry
+	limit, used := g.cfg.TreeBytesMax, g.tree.Load().Stats().HeapBytes()
+	g.inheritedBytes = cmp.Or(g.inheritedBytes, used)
+	if limit < 0 || used+growthMax*int64(size) <= limit {
+		return true
+	}
+	growth := g.tree.Load().Growth(txn)
+	if growth == 0 || used+growth <= limit {
+		return true
+	}
+	if need := g.needOf(txn); need > space.Essential || (need == space.Essential && used+growth-limit/8 <= max(limit, g.inheritedBytes)) {
+		return true
+	}
+	if now := time.Since(g.started); now >= g.treeFullLogAt {
+		g.treeFullLogAt = now + time.Minute
+		g.log.Error("the znodes take all the memory that TreeBytesMax (treeBytesMax) allows: writes that add more are refused", "limit", limit, "bytes", used)
+	}
+	return false
+}
+
+// hasSpaceFor reports whether the leader may propose a transaction in an entry of that size.
+func (g *spaceGuard) hasSpaceFor(txn *tree.Txn, size int) bool {
+	need := g.needOf(txn)
+	overdraft := need.Overdraft(g.disk.keeper.Base(), snapshot.EstimateBytes(g.tree.Load()), g.cfg.PurgeInterval >= 0)
+	if overdraft == space.Unlimited {
+		return true
+	}
+	voters, others := 0, []int64(nil)
+	for _, spec := range g.members.Active.Load().Servers {
+		if spec.Observer {
+			continue
+		}
+		voters++
+		if spec.ID != g.cfg.ID && g.connected(zab.ServerID(spec.ID)) {
+			others = append(others, spec.ID)
+		}
+	}
+	now := time.Since(g.started)
+	g.disk.watchdog.Enter()
+	budget := g.disk.keeper.Budget()
+	g.disk.watchdog.Leave()
+	if !g.disk.ledger.Admits(size, overdraft, budget, voters, others) {
+		if g.refusedAt == 0 {
+			g.log.Error("the disks of a quorum are full: writes other than deletions are refused until there is free space")
+		}
+		g.refusedAt = now + 1
+		return false
+	}
+	if need == space.Ordinary && g.refusedAt != 0 && now-g.refusedAt > refusalsEnd {
+		g.refusedAt = 0
+		g.log.Info("the disks have free space again")
+	}
+	return true
+}
+
+// refusalNeedsEntry reports whether a write that is refused for lack of space must still get an entry, which holds only
+// the error. There are two reasons for one. A server of an earlier release needs it to reply in order. And a compaction
+// frees the log's last segment only once an entry follows it, so one refusal in a second gets an entry.
+func (g *spaceGuard) refusalNeedsEntry(origin zab.ServerID) bool {
+	if now := time.Since(g.started); g.cfg.PurgeInterval >= 0 && now >= g.refusalEntryAt {
+		g.refusalEntryAt = now + time.Second
+		return true
+	}
+	return origin != zab.ServerID(g.cfg.ID) && !g.disk.ledger.Reports(int64(origin))
+}

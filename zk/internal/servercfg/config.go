@@ -1,0 +1,341 @@
+package servercfg
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"sync/atomic"
+	"time"
+
+	"github.com/vivarium-go/vivarium/wal/vfs"
+	"github.com/vivarium-go/vivarium/zk/internal/jute"
+	"github.com/vivarium-go/vivarium/zk/internal/membership"
+)
+
+// Endpoint is an address at which a server listens for clients; see zk.Endpoint.
+type Endpoint struct {
+	Network Network
+	Address string
+	TLS     *tls.Config
+}
+
+// Network opens listeners and connections; see zk.Network.
+type Network interface {
+	Listen(ctx context.Context, network, address string) (net.Listener, error)
+	DialContext(ctx context.Context, network, address string) (net.Conn, error)
+}
+
+// Config has the fields of zk.Config, where they are documented. Package zk copies them by name.
+type Config struct {
+	ID         int64
+	Servers    []membership.ServerSpec
+	Clients    []Endpoint
+	Peers      Network
+	PeerListen string
+
+	ReconfigEnabled bool
+	Relocate        bool
+	OnMembership    func(membership.Membership)
+	Standalone      bool
+
+	PeerTLS    *tls.Config
+	PeerSecret []byte
+
+	PeerJoinSecret []byte
+
+	DataDir    string
+	DataLogDir string
+	FS         vfs.FS
+	Bootstrap  bool
+
+	TickTime          time.Duration
+	InitLimit         int
+	SyncLimit         int
+	MinSessionTimeout time.Duration
+	MaxSessionTimeout time.Duration
+
+	FrameBytesMax       int
+	OutstandingMax      int
+	OutstandingBytesMax int
+	OutputBytesMax      int
+	OutputBytesTotalMax int
+	WatchBytesMax       int
+	ClientCnxnsMax      int
+	ConnectionsMax      int
+	PeerQueueBytesMax   int
+	SnapCount           int
+	SnapBytes           int
+	SnapRetainCount     int
+
+	PurgeInterval       time.Duration
+	ScrubBytesPerSecond int
+	TreeBytesMax        int64
+
+	SessionsMax            int
+	SessionRateMax         int
+	ReadOnlyMode           bool
+	LocalSessions          bool
+	LocalSessionsUpgrading bool
+
+	ExtendedTypes          bool
+	SuperDigest            string
+	DisableDigest          bool
+	EnsembleNames          []string
+	X509SuperUser          string
+	SASLPassword           func(user string) (password string, ok bool)
+	SASLUsers              map[string]string
+	SASLSuperUsers         []string
+	SASLFailedClients      bool
+	RequireAuth            []string
+	DigestAlgorithm        string
+	AuthSchemes            map[string]AuthScheme
+	SkipACL                bool
+	MayWrite               func(who []jute.ID, perm int32, path string) bool
+	EnforceQuota           bool
+	ContainerCheckInterval time.Duration
+	ContainerNeverUsedMax  time.Duration
+	ContainersPerMinute    int
+
+	FourLetterWords []string
+
+	AllowInsecure bool
+	Logger        *slog.Logger
+
+	Internal
+}
+
+// Internal holds the settings that zk.Config lacks. WithDefaults, package ensemble and tests set them.
+type Internal struct {
+	// CounterMax ends an epoch after so many entries. 0 means as many as a zxid can count.
+	CounterMax uint32
+	// Published replaces Servers in /zookeeper/config, unless it is nil or ReconfigEnabled is set.
+	Published []membership.ServerSpec
+	// Memory is the disk in memory that FS is or wraps, so that the event loop can write without waiting. It may be
+	// nil.
+	Memory *vfs.Mem
+	// ShortHistory is set for a single server in memory. Its history serves no peer and fills the host's heap, so the
+	// server keeps the history in proportion to its tree.
+	ShortHistory bool
+	// Killed becomes true when a test kills the server. A restart will not find later writes. It may be nil.
+	Killed *atomic.Bool
+}
+
+// Package zoocfg needs these two values as well.
+const (
+	FrameBytesMaxAtMost = 32 << 20  // a request of this size still fits into a frame between peers
+	DefaultSnapBytes    = 128 << 20 // a restart reads this much of the log into memory
+)
+
+const (
+	defaultFrameBytesMax    = 0xfffff
+	framesQueuedMin         = 8 // largest requests that a peer's queue has space for
+	defaultOutstandingMax   = 1000
+	defaultClientCnxnsMax   = 60
+	defaultConnectionsMax   = 10_000
+	defaultBytesQueuedMax   = 64 << 20
+	defaultOutputTotalMax   = 256 << 20
+	outputFramesMin         = 4 // largest replies for which there is space in all
+	defaultSnapCount        = 100_000
+	defaultSnapRetainCount  = 3
+	defaultTreeBytesMax     = 2 << 30
+	defaultScrubRate        = 1 << 20
+	defaultTickTime         = 2 * time.Second
+	maxSessionTimeoutAtMost = 40 * time.Second // default of the maximum, however short the tick
+
+	defaultSessionsMax    = 100_000
+	defaultSessionRateMax = 1000
+
+	defaultContainerCheckInterval = time.Minute
+	defaultContainersPerMinute    = 10_000
+)
+
+func setDefault[T int | int64 | time.Duration](field *T, value T) {
+	if *field == 0 {
+		*field = value
+	}
+}
+
+// WithDefaults returns a copy in which defaults replace the zero values. The error lists every invalid setting.
+func (c Config) WithDefaults() (Config, error) {
+	setDefault(&c.TickTime, defaultTickTime)
+	setDefault(&c.InitLimit, 10)
+	setDefault(&c.SyncLimit, 5)
+	setDefault(&c.MinSessionTimeout, 2*c.TickTime)
+	setDefault(&c.MaxSessionTimeout, max(20*c.TickTime, maxSessionTimeoutAtMost))
+	setDefault(&c.FrameBytesMax, defaultFrameBytesMax)
+	setDefault(&c.OutstandingMax, defaultOutstandingMax)
+	setDefault(&c.OutstandingBytesMax, defaultBytesQueuedMax)
+	setDefault(&c.OutputBytesMax, defaultBytesQueuedMax)
+	setDefault(&c.OutputBytesTotalMax, defaultOutputTotalMax)
+	setDefault(&c.WatchBytesMax, defaultBytesQueuedMax)
+	setDefault(&c.ClientCnxnsMax, defaultClientCnxnsMax)
+	setDefault(&c.ConnectionsMax, defaultConnectionsMax)
+	setDefault(&c.PeerQueueBytesMax, max(defaultBytesQueuedMax, framesQueuedMin*c.FrameBytesMax))
+	snapshotsChosen := c.SnapCount != 0 || c.SnapBytes != 0 || c.PurgeInterval != 0
+	setDefault(&c.SnapCount, defaultSnapCount)
+	setDefault(&c.SnapBytes, DefaultSnapBytes)
+	setDefault(&c.SnapRetainCount, defaultSnapRetainCount)
+	setDefault(&c.ScrubBytesPerSecond, defaultScrubRate)
+	setDefault(&c.TreeBytesMax, defaultTreeBytesMax)
+	setDefault(&c.SessionsMax, defaultSessionsMax)
+	setDefault(&c.SessionRateMax, defaultSessionRateMax)
+	setDefault(&c.ContainerCheckInterval, defaultContainerCheckInterval)
+	setDefault(&c.ContainersPerMinute, defaultContainersPerMinute)
+	c.DigestAlgorithm = cmp.Or(c.DigestAlgorithm, "SHA1")
+
+	if c.Peers == nil {
+		c.Peers = tcp{}
+	}
+	c.Clients = slices.Clone(c.Clients)
+	for i := range c.Clients {
+		if c.Clients[i].Network == nil {
+			c.Clients[i].Network = tcp{}
+		}
+	}
+	if c.Logger == nil {
+		c.Logger = slog.New(slog.DiscardHandler)
+	}
+
+	if c.FS == nil && c.DataDir != "" {
+		c.FS = vfs.OS
+	}
+	if c.FS == nil {
+		c.FS = vfs.NewMem()
+	}
+	if memory, ok := c.FS.(*vfs.Mem); ok {
+		c.Memory = memory
+	}
+	c.ShortHistory = c.Memory != nil && len(c.Servers) <= 1 && !c.ReconfigEnabled && !snapshotsChosen
+	if c.DataDir == "" {
+		c.DataDir = "zk-" + strconv.FormatInt(c.ID, 10)
+	}
+	return c, c.validate()
+}
+
+// Validate returns the error of WithDefaults.
+func (c Config) Validate() error {
+	_, err := c.WithDefaults()
+	return err
+}
+
+func (c *Config) validate() error {
+	var errs []error
+	fail := func(format string, args ...any) { errs = append(errs, fmt.Errorf("zk: config: "+format, args...)) }
+	seen := make(map[int64]bool)
+	for _, s := range c.Servers {
+		if s.ID < 1 || s.ID > membership.ServerIDMax {
+			fail("server id %d is not between 1 and %d", s.ID, membership.ServerIDMax)
+		}
+		if seen[s.ID] {
+			fail("server id %d is there twice", s.ID)
+		}
+		seen[s.ID] = true
+	}
+	if !seen[c.ID] {
+		fail("ID %d is not one of Servers", c.ID)
+	} else {
+		for _, address := range c.PeerListenAddresses(c.Self()) {
+			if err := c.checkAddress(c.Peers, address); err != nil && !(errors.Is(err, ErrExposed) && c.PeerTLS != nil) {
+				fail("server %d: peer address %q: %w", c.ID, address, err)
+			}
+		}
+	}
+	for _, e := range c.Clients {
+		if err := c.checkAddress(e.Network, e.Address); err != nil && !(errors.Is(err, ErrExposed) && AuthenticatesClients(e.TLS)) {
+			fail("client address %q: %w", e.Address, err)
+		}
+	}
+	if c.Relocate && !c.ReconfigEnabled {
+		fail("Relocate needs ReconfigEnabled")
+	}
+	c.validateAuth(fail)
+
+	for name, v := range map[string]int{
+		"InitLimit": c.InitLimit, "SyncLimit": c.SyncLimit, "FrameBytesMax": c.FrameBytesMax, "OutstandingMax": c.OutstandingMax,
+		"OutstandingBytesMax": c.OutstandingBytesMax,
+		"OutputBytesMax":      c.OutputBytesMax, "OutputBytesTotalMax": c.OutputBytesTotalMax, "ConnectionsMax": c.ConnectionsMax, "PeerQueueBytesMax": c.PeerQueueBytesMax,
+		"SnapCount": c.SnapCount, "SnapBytes": c.SnapBytes, "WatchBytesMax": c.WatchBytesMax, "SnapRetainCount": c.SnapRetainCount, "TickTime": int(c.TickTime),
+		"ContainerNeverUsedMax": int(c.ContainerNeverUsedMax), "ContainersPerMinute": c.ContainersPerMinute,
+	} {
+		if v < 0 {
+			fail("%s is negative: %d", name, v)
+		}
+	}
+	if c.FrameBytesMax > FrameBytesMaxAtMost {
+		fail("FrameBytesMax %d is above %d", c.FrameBytesMax, FrameBytesMaxAtMost)
+	}
+	if c.PeerQueueBytesMax < framesQueuedMin*c.FrameBytesMax {
+		fail("PeerQueueBytesMax %d is less than %d times FrameBytesMax %d", c.PeerQueueBytesMax, framesQueuedMin, c.FrameBytesMax)
+	}
+	if c.OutputBytesTotalMax < outputFramesMin*c.FrameBytesMax {
+		fail("OutputBytesTotalMax %d is less than %d times FrameBytesMax %d", c.OutputBytesTotalMax, outputFramesMin, c.FrameBytesMax)
+	}
+	if c.MinSessionTimeout < 0 || c.MaxSessionTimeout < c.MinSessionTimeout {
+		fail("session timeouts: minimum %v, maximum %v", c.MinSessionTimeout, c.MaxSessionTimeout)
+	}
+	return errors.Join(errs...)
+}
+
+// OthersVote reports whether another server votes, and so could supply this server's state.
+func (c *Config) OthersVote() bool {
+	return slices.ContainsFunc(c.Servers, func(s membership.ServerSpec) bool { return s.ID != c.ID && !s.Observer })
+}
+
+// Self returns the server's own entry in Servers.
+func (c *Config) Self() membership.ServerSpec {
+	i := slices.IndexFunc(c.Servers, func(s membership.ServerSpec) bool { return s.ID == c.ID })
+	return c.Servers[i]
+}
+
+// With ShortHistory, log segments and the history in memory have ShortHistoryBytes. A snapshot is due when the writes
+// since the last one exceed both ShortHistoryBytes and ShortHistoryFactor times the tree's size.
+const (
+	ShortHistoryBytes  = 1 << 20
+	ShortHistoryFactor = 4
+)
+
+// TimerTick returns the period of the loop's timer. A lease may wait for a tick, so the shortest session spans several.
+func (c *Config) TimerTick() time.Duration {
+	tick := min(c.TickTime/5, c.MinSessionTimeout/10, 100*time.Millisecond)
+	return max(tick, 5*time.Millisecond)
+}
+
+// IsStandalone reports whether the server is alone and cannot grow into an ensemble.
+func (c *Config) IsStandalone() bool {
+	return len(c.Servers) == 1 && (c.Standalone || !c.ReconfigEnabled)
+}
+
+// Votes reports whether Servers gives this server a vote.
+func (c *Config) Votes() bool { return !c.Self().Observer }
+
+// Directory returns the data directory as messages to operators name it: by its absolute path, if it has one.
+func (c *Config) Directory() string {
+	if c.FS != vfs.OS {
+		return c.DataDir
+	}
+	dir, err := filepath.Abs(c.DataDir)
+	if err != nil {
+		return c.DataDir
+	}
+	return dir
+}
+
+// ClampTimeout returns the session timeout that the server grants to a client that asks for ms milliseconds.
+func (c *Config) ClampTimeout(ms int32) time.Duration {
+	return min(max(time.Duration(ms)*time.Millisecond, c.MinSessionTimeout), c.MaxSessionTimeout)
+}
+
+// IsKilled reports whether a test has killed the server.
+func (c *Config) IsKilled() bool { return c.Killed != nil && c.Killed.Load() }
+
+// FourLetterNames lists all four-letter words.
+var FourLetterNames = []string{
+	"conf", "cons", "crst", "dirs", "dump", "envi", "gtmk", "hash", "isro", "mntr", "ruok", "srst", "srvr", "stat", "stmk", "wchc", "wchp", "wchs",
+}
