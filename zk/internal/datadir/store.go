@@ -62,7 +62,7 @@ func Inspect(fsys vfs.FS, dir string) (empty, lacksVote, soleVoter bool, err err
 		return empty, false, false, err
 	}
 	if empty {
-		begun, err := txnlog.Begun(fsys, dir)
+		begun, err := txnlog.HasBootstrapMark(fsys, dir)
 		return true, !begun, true, err
 	}
 	voters, known, err := txnlog.Voters(fsys, dir)

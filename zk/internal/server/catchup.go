@@ -28,7 +28,7 @@ func (s *loop) readHistory(w zab.HistoryWanted) {
 	bytesMax := max(s.cfg.PeerQueueBytesMax, s.treeBytes()/2)
 	wanted := w
 	s.goroutines.Go(func() {
-		from, entries, err := s.disk.store.Load().Behind(&wanted, bytesMax)
+		from, entries, err := s.disk.store.Load().MissingEntries(&wanted, bytesMax)
 		if err != nil {
 			s.log.Warn("log not read for a learner, which gets a snapshot", "peer", wanted.To, "err", err)
 		}

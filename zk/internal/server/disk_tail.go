@@ -40,7 +40,7 @@ func gapsOf(snap zab.Snapshot) (gaps []txnlog.Gap) {
 // store's only writer.
 func (d *diskWriter) saveTail(tail txnlog.Tail) error {
 	tail.AppendEntry = logentry.AppendText
-	a, err := d.store.Load().SetAside(tail, time.Now())
+	a, err := d.store.Load().SaveTail(tail, time.Now())
 	if err != nil {
 		return fmt.Errorf("setting aside the entries above %v: %w", a.After, err)
 	}
@@ -60,7 +60,7 @@ func (d *diskWriter) saveTail(tail txnlog.Tail) error {
 }
 
 func (d *diskWriter) pruneTails() {
-	if err := d.store.Load().PruneAside(time.Now()); err != nil {
+	if err := d.store.Load().PruneSaved(time.Now()); err != nil {
 		d.log.Warn("old files of entries that were set aside are not removed", "err", err)
 	}
 }

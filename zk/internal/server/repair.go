@@ -33,7 +33,7 @@ const repairPause = 10 * time.Second
 // checkRecovered returns an error if the opened directory is too damaged to start from. A lone server has no peer to
 // copy from, so it refuses an incomplete history unless an operator has salvaged it.
 func (s *loop) checkRecovered(store *txnlog.Store, rec *zab.Recovered) error {
-	s.damage = store.Found()
+	s.damage = store.DamageAtOpen()
 	last := rec.Snapshot
 	if n := len(rec.Entries); n > 0 {
 		last = rec.Entries[n-1].Zxid

@@ -84,7 +84,7 @@ func (s *loop) beginRewrite() {
 	s.rewrite, s.damage, s.snapshots.busy = m, nil, true
 	s.goroutines.Go(func() {
 		defer snap.Release()
-		err := s.disk.store.Load().PrepareMend(m.found, z, snap.Stream, time.Now())
+		err := s.disk.store.Load().PrepareRewrite(m.found, z, snap.Stream, time.Now())
 		s.inbox.push(event{kind: eventCall, call: func(s *loop) {
 			m.saved, m.err = true, err
 			s.rewriteIfDue()
@@ -96,7 +96,7 @@ func (s *loop) beginRewrite() {
 func (s *loop) finishRewrite(m *rewrite) {
 	s.rewrite = nil
 	damage := m.damage()
-	s.startDiskTask(func() { m.err = s.disk.store.Load().Mend(m.found, m.memory, time.Now()) }, func(s *loop) {
+	s.startDiskTask(func() { m.err = s.disk.store.Load().Rewrite(m.found, m.memory, time.Now()) }, func(s *loop) {
 		s.snapshots.busy = false
 		if m.err != nil {
 			s.log.Error(rewriteFailed, "damage", damage, "err", m.err)

@@ -16,9 +16,9 @@ func (s *Store) Roll() (zab.Zxid, error) {
 // Compact is Purge for a full disk: it removes all snapshots and log segments before the snapshot at z, which was just
 // saved.
 func (s *Store) Compact(z zab.Zxid) error {
-	zs, err := s.named(snapshotPrefix)
+	zs, err := s.listZxids(snapshotPrefix)
 	if err == nil {
-		err = s.rebase(z)
+		err = s.setBase(z)
 	}
 	for _, old := range zs {
 		if err == nil && old < z {
@@ -35,7 +35,7 @@ func (s *Store) Compact(z zab.Zxid) error {
 // FinishCompact removes the log segments up to the base. The segment with the last entry stays until another entry
 // follows, so a server that is short of space calls FinishCompact again.
 func (s *Store) FinishCompact() error {
-	bases, err := s.named(basePrefix)
+	bases, err := s.listZxids(basePrefix)
 	if err != nil || len(bases) == 0 {
 		return err
 	}

@@ -22,7 +22,7 @@ import (
 //  3. The server starts empty and without a vote, and copies the history from a leader.
 //  4. SetEpochs reads the copy back, writes the voter mark, and removes the second marker.
 
-// A stamp is a time in asideTimeLayout. It names one set of damaged files.
+// A stamp is a time in stampLayout. It names one set of damaged files.
 const (
 	damagedPrefix   = "damaged-"   // + stamp: marker, the files are being set aside
 	repairingPrefix = "repairing-" // + stamp: marker, they are set aside and the new copy is not verified yet
@@ -100,7 +100,7 @@ func (s *Store) stamps(prefixes ...string) (stamps []string, err error) {
 				if prefix == asidePrefix {
 					rest, _, _ = strings.Cut(rest, ".")
 				}
-				if _, err := time.Parse(asideTimeLayout, rest); ok && err == nil {
+				if _, err := time.Parse(stampLayout, rest); ok && err == nil {
 					stamps = append(stamps, rest)
 				}
 			}
@@ -113,10 +113,10 @@ func (s *Store) stamps(prefixes ...string) (stamps []string, err error) {
 // newStamp returns a stamp that is later than all in use, even if the clock has gone back.
 func (s *Store) newStamp(now time.Time) (string, error) {
 	used, err := s.stamps(asidePrefix, damagedPrefix, repairingPrefix)
-	stamp := now.UTC().Format(asideTimeLayout)
+	stamp := now.UTC().Format(stampLayout)
 	if n := len(used); n > 0 && used[n-1] >= stamp {
-		last, _ := time.Parse(asideTimeLayout, used[n-1]) // stamps has parsed it
-		stamp = last.Add(time.Second).Format(asideTimeLayout)
+		last, _ := time.Parse(stampLayout, used[n-1]) // stamps has parsed it
+		stamp = last.Add(time.Second).Format(stampLayout)
 	}
 	return stamp, err
 }
@@ -237,7 +237,7 @@ func (s *Store) Salvaged() bool {
 	return s.repairing && err == nil
 }
 
-// finishRepair removes the markers. The epochs bear the voter mark by now.
+// finishRepair removes the repair's marker files. The epochs file must already have the voter mark.
 func (s *Store) finishRepair() error {
 	stamps, err := s.stamps(repairingPrefix)
 	for _, stamp := range stamps {
@@ -249,8 +249,8 @@ func (s *Store) finishRepair() error {
 	return err
 }
 
-// pruneDamaged removes the sets of damaged files that are too old or too many. During a repair it removes only failed
-// copies: the set with which the repair began stays, and all before it.
+// pruneDamaged removes the sets of damaged files that are too old or too many. During a repair it keeps the set with
+// which the repair began, and all older ones. Newer sets are only copies that have failed.
 func (s *Store) pruneDamaged(now time.Time) error {
 	stamps, err := s.stamps(asidePrefix)
 	markers, merr := s.stamps(damagedPrefix, repairingPrefix)
@@ -258,7 +258,7 @@ func (s *Store) pruneDamaged(now time.Time) error {
 		return err
 	}
 	for i, stamp := range stamps {
-		at, _ := time.Parse(asideTimeLayout, stamp) // stamps has parsed it
+		at, _ := time.Parse(stampLayout, stamp) // stamps has parsed it
 		keep := len(stamps)-i <= asideSetsMax && now.Sub(at) < asideAgeMax
 		if keep || (len(markers) > 0 && stamp <= markers[0]) {
 			continue

@@ -142,7 +142,7 @@ func TestLackOfDescriptorsIsNoDamage(t *testing.T) {
 		s, _, err := Open(short)
 		require.False(t, IsDamage(err), "operation %d: %v", at, err)
 		if err == nil {
-			require.Empty(t, s.Found(), "operation %d", at)
+			require.Empty(t, s.DamageAtOpen(), "operation %d", at)
 			require.NoError(t, s.Close())
 		}
 		seen = opened.Load()

@@ -1,4 +1,4 @@
-// Package txnlog keeps on disk what a server must not forget: who it is, which epochs it has promised, its history, and
+// Package txnlog keeps on disk what a server must not forget: its id, the epochs that it has promised, its history, and
 // snapshots of its tree.
 //
 //	myid              the server's id; a directory of another server is refused
@@ -7,22 +7,22 @@
 //	epochs            accepted and current epoch, the voter mark of R3, where the log ended when the current epoch
 //	                  began, the server's id, and a checksum
 //	clearing          the epochs that a Clear in progress will leave
-//	voters            whose votes have counted for the history; of anybody else nothing can be lost
+//	voters            the servers whose votes have counted; no other server has acknowledged anything
 //	snapshot.<zxid>   an exact snapshot: the tree at that zxid, sixteen hex digits
-//	base.<zxid>       empty: log/ was made, and holds all behind that zxid, so that a lost log or snapshot is noticed
+//	base.<zxid>       empty: log/ must exist and hold all entries after that zxid
 //	reserve           space that is held back, see package space
 //	log/              a wal of entries, keyed by zxid
 //	log-elsewhere     empty: log/ is in a directory of its own
-//	log.new/          a complete log that Mend has built to replace log/
-//	set-aside/        entries and snapshots that a leader lacked, see SetAside
+//	log.new/          a complete log that Rewrite has built to replace log/
+//	set-aside/        entries and snapshots that a leader lacked, see SaveTail
 //	aside-<time>.*    damaged files, under their former names
 //	damaged-<time>    empty: Abandon is moving all files aside
-//	repairing-<time>  empty: it has done so, and no new copy is verified yet (R19)
+//	repairing-<time>  empty: Abandon has finished, and no new copy is verified yet (R19)
 //	salvaged          empty: the history is what Salvage has kept
 //
 // Each durable write is one call, returns when it is durable, and leaves the directory valid wherever a crash falls:
 //
-//   - A snapshot is written under a temporary name, synced and renamed before the log is reset behind it.
+//   - A snapshot is written under a temporary name, synced and renamed before the log is emptied.
 //   - Entries at or below the snapshot that is loaded are not replayed.
 //   - The epochs are one file, replaced atomically.
 //
@@ -30,8 +30,9 @@
 // appended (log.go), so it never trusts a second sync of the same data.
 //
 // An error that shows missing or wrong bytes is a *Damage. There are three remedies: Abandon if other servers have the
-// history (damage.go), Mend if this one has it in memory (scrub.go), and Salvage if no server has it (salvage.go).
+// history (damage.go), Rewrite if this one has it in memory (scrub.go, rewrite.go), and Salvage if no server has it
+// (salvage.go).
 //
-// A Store belongs to one goroutine. SaveSnapshot, PrepareMend, Purge, Roll, Compact, Behind, SetVoters and Scrub may
-// run concurrently with that goroutine.
+// A Store belongs to one goroutine. SaveSnapshot, PrepareRewrite, Purge, Roll, Compact, MissingEntries, SetVoters and
+// Scrub may run concurrently with that goroutine.
 package txnlog

@@ -11,11 +11,15 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
+// The epochs file holds a server's promises to leaders: the last epoch that it has accepted, and the epoch of the last
+// leader that synchronized it. It also holds the voter mark, which says that the server has forgotten nothing and may
+// vote (R3). The file is replaced atomically, so these values always belong together.
+
 // The epochs file has three parts, each added by a release. A release ignores the parts that it does not know.
 const (
-	epochsFormat = "accepted=%d\ncurrent=%d\nvoter=%t\n"
-	startFormat  = "start=%d\n"            // zab.Recovered.EpochStart
-	sealFormat   = "server=%d\ncrc=%08x\n" // the checksum is of the first two parts and the id
+	epochsFormat   = "accepted=%d\ncurrent=%d\nvoter=%t\n"
+	startFormat    = "start=%d\n"            // zab.Recovered.EpochStart
+	checksumFormat = "server=%d\ncrc=%08x\n" // the checksum is of the first two parts and the id
 )
 
 // epochsText is the content of the epochs file.
@@ -29,7 +33,7 @@ type epochsText struct {
 func (e epochsText) forms() [3]string {
 	first := fmt.Sprintf(epochsFormat, e.Accepted, e.Current, e.Voter)
 	second := first + fmt.Sprintf(startFormat, int64(e.start))
-	return [...]string{first, second, second + fmt.Sprintf(sealFormat, e.server, crc32.ChecksumIEEE(fmt.Append(nil, second, e.server)))}
+	return [...]string{first, second, second + fmt.Sprintf(checksumFormat, e.server, crc32.ChecksumIEEE(fmt.Append(nil, second, e.server)))}
 }
 
 // readEpochs reads a file in the format of the epochs file. The error wraps fs.ErrNotExist if there is none.
@@ -40,7 +44,7 @@ func readEpochs(fsys vfs.FS, path string) (e epochsText, err error) {
 	}
 	text := string(data)
 	// Older files end early; the comparison below validates.
-	_, _ = fmt.Sscanf(text, epochsFormat+startFormat+sealFormat, &e.Accepted, &e.Current, &e.Voter, &e.start, &e.server, new(uint32))
+	_, _ = fmt.Sscanf(text, epochsFormat+startFormat+checksumFormat, &e.Accepted, &e.Current, &e.Voter, &e.start, &e.server, new(uint32))
 	if forms := e.forms(); text != forms[0] && text != forms[1] && !strings.HasPrefix(text, forms[2]) {
 		return epochsText{}, damagef(path, "not an epochs file: %q", data)
 	}
@@ -59,7 +63,7 @@ func (s *Store) recoverEpochs() (rec zab.Recovered, err error) {
 		return rec, err
 	}
 	rec.Repairing = s.repairing && !e.Voter
-	rec.Bootstrap, err = Begun(s.cfg.FS, s.cfg.Dir)
+	rec.Bootstrap, err = HasBootstrapMark(s.cfg.FS, s.cfg.Dir)
 	return rec, err
 }
 
@@ -136,7 +140,7 @@ func (s *Store) finishClear() error {
 		return err
 	}
 	for _, prefix := range []string{snapshotPrefix, basePrefix} {
-		zs, err := s.named(prefix)
+		zs, err := s.listZxids(prefix)
 		if err != nil {
 			return err
 		}
@@ -148,7 +152,7 @@ func (s *Store) finishClear() error {
 		}
 	}
 
-	if err := s.rebase(0); err != nil {
+	if err := s.setBase(0); err != nil {
 		return err
 	}
 	if err := s.writeEpochs(e.Epochs, 0); err != nil {

@@ -9,12 +9,12 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// Behind returns the entries that a learner lacks (zab.HistoryWanted), and the zxid at which the common prefix of the
-// two logs ends. It returns no entries if the log does not reach back that far, or if they would take more than
+// MissingEntries returns the entries that a learner lacks (zab.HistoryWanted), and the zxid at which the common prefix
+// of the two logs ends. It returns no entries if the log does not reach back that far, or if they would take more than
 // bytesMax bytes on the wire. It may run concurrently with all other methods.
-func (s *Store) Behind(w *zab.HistoryWanted, bytesMax int) (from zab.Zxid, entries []zab.Entry, err error) {
+func (s *Store) MissingEntries(w *zab.HistoryWanted, bytesMax int) (from zab.Zxid, entries []zab.Entry, err error) {
 	defer func() { err = classify(s.logPath(), err) }()
-	from, ok, err := s.common(w)
+	from, ok, err := s.commonPrefix(w)
 	if !ok || err != nil {
 		return 0, nil, err
 	}
@@ -38,10 +38,10 @@ func (s *Store) Behind(w *zab.HistoryWanted, bytesMax int) (from zab.Zxid, entri
 	}
 }
 
-// common returns the end of the prefix that this log shares with the learner's. Within an epoch, every log is a prefix
-// of that leader's log. So the result lies in the newest epoch that both logs have, and is the lower of their last
-// zxids in it.
-func (s *Store) common(w *zab.HistoryWanted) (zab.Zxid, bool, error) {
+// commonPrefix returns the end of the prefix that this log shares with the learner's. Within an epoch, every log is a
+// prefix of that leader's log. So the result lies in the newest epoch that both logs have, and is the lower of their
+// last zxids in it.
+func (s *Store) commonPrefix(w *zab.HistoryWanted) (zab.Zxid, bool, error) {
 	for _, t := range slices.Backward(w.Tails) {
 		z, ok, err := s.floor(t)
 		if err != nil || (ok && z.Epoch() == t.Epoch()) {

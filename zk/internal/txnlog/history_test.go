@@ -34,22 +34,22 @@ func TestBehind(t *testing.T) {
 		{z(1, 4), nil, z(1, 4), 5},
 		{z(1, 4), []zab.Zxid{z(2, 1)}, z(1, 4), 5},
 	} {
-		from, es, err := o.Behind(&zab.HistoryWanted{Base: c.base, Tails: c.tails}, 1<<20)
+		from, es, err := o.MissingEntries(&zab.HistoryWanted{Base: c.base, Tails: c.tails}, 1<<20)
 		require.NoError(t, err)
 		require.Equal(t, c.from, from, "%v %v", c.base, c.tails)
 		require.Len(t, es, c.n)
 	}
-	_, es, err := o.Behind(&zab.HistoryWanted{}, 8)
+	_, es, err := o.MissingEntries(&zab.HistoryWanted{}, 8)
 	require.NoError(t, err)
 	require.Empty(t, es, "more than a queue takes")
 	require.NoError(t, o.InstallSnapshot(z(3, 4), z(3, 4), text(z(3, 4))))
 	require.NoError(t, o.Append(entries(3, 5, 6)))
 	for _, w := range []zab.HistoryWanted{{}, {Base: z(1, 4)}, {Tails: []zab.Zxid{z(1, 5)}}, {Tails: []zab.Zxid{z(3, 3)}}} {
-		_, es, err = o.Behind(&w, 1<<20)
+		_, es, err = o.MissingEntries(&w, 1<<20)
 		require.NoError(t, err)
 		require.Empty(t, es, "there is a hole: %v", w)
 	}
-	from, es, err := o.Behind(&zab.HistoryWanted{Base: z(3, 4)}, 1<<20)
+	from, es, err := o.MissingEntries(&zab.HistoryWanted{Base: z(3, 4)}, 1<<20)
 	require.NoError(t, err)
 	require.Equal(t, z(3, 4), from)
 	require.Len(t, es, 2)

@@ -50,7 +50,7 @@ func TestNoHoleForLearner(t *testing.T) {
 	o, err := open(killedInInstall(t), 1)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, o.Close()) }()
-	_, es, err := o.Behind(&zab.HistoryWanted{Tails: []zab.Zxid{zab.MakeZxid(1, 5)}, UpTo: zab.MakeZxid(3, 2)}, 1<<20)
+	_, es, err := o.MissingEntries(&zab.HistoryWanted{Tails: []zab.Zxid{zab.MakeZxid(1, 5)}, UpTo: zab.MakeZxid(3, 2)}, 1<<20)
 	require.NoError(t, err)
 	require.Empty(t, es, "(2,1) to (2,9) are not among them")
 }
@@ -77,7 +77,7 @@ func TestSeededInEpochZero(t *testing.T) {
 	epoch := o.rec.AcceptedEpoch + 1 // of the first leader
 	require.NoError(t, o.SetEpochs(zab.Epochs{Accepted: epoch, Current: epoch, Voter: true}))
 	require.NoError(t, o.Append(entries(epoch, 1, 4)))
-	_, es, err := o.Behind(&zab.HistoryWanted{UpTo: z(epoch, 2)}, 1<<20)
+	_, es, err := o.MissingEntries(&zab.HistoryWanted{UpTo: z(epoch, 2)}, 1<<20)
 	require.NoError(t, err)
 	require.NoError(t, o.Close())
 	require.Empty(t, es, "who has nothing needs the snapshot")

@@ -11,7 +11,11 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// newLogSuffix ends the name of a complete log that is to replace a damaged one, see Mend.
+// After a failed sync, the kernel may have dropped the written pages, and a second sync would report success without
+// them. So the Store never syncs the same data twice. It records the failure (change). The next write first opens the
+// log again, checks that the durable entries are still there, and cuts off the rest (reopen).
+
+// newLogSuffix ends the name of a complete log that is to replace a damaged one, see Rewrite.
 const newLogSuffix = ".new"
 
 // failure describes a log that must be reopened after a failed write. The reopened log must reach floor. Entries above
@@ -24,7 +28,7 @@ func (s *Store) log() *wal.Log { return s.opened.Load() }
 // openLog opens the log. It does not create a new log in place of a lost one, because the server would then vote
 // although it has forgotten what it acknowledged (R3).
 func (s *Store) openLog() error {
-	bases, err := s.named(basePrefix)
+	bases, err := s.listZxids(basePrefix)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}

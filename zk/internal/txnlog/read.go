@@ -36,7 +36,7 @@ func Read(cfg Config, apply func(e zab.Entry) error) (rec zab.Recovered, err err
 		return rec, err
 	}
 
-	bases, err := s.named(basePrefix)
+	bases, err := s.listZxids(basePrefix)
 	if err != nil {
 		return rec, err
 	}
@@ -60,14 +60,14 @@ func Read(cfg Config, apply func(e zab.Entry) error) (rec zab.Recovered, err err
 }
 
 // openLogToRead is openLog for Read. A directory that was made by Seed, and in which no server ran yet, has no log.
-func (s *Store) openLogToRead(was bool) (err error) {
+func (s *Store) openLogToRead(mustExist bool) (err error) {
 	dir := s.logPath()
 	var log *wal.Log
 	_, err = s.cfg.FS.ReadDir(dir)
 	switch {
 	case !errors.Is(err, fs.ErrNotExist):
 		log, err = wal.Open(dir, wal.Config{FS: s.cfg.FS, Logger: s.cfg.Logger, NoLock: s.cfg.LogDir == "", ReadOnly: true})
-	case was:
+	case mustExist:
 		err = damagef(dir, "the log is missing")
 	default:
 		log, err = wal.Open(logDir, wal.Config{FS: vfs.NewMem()})
@@ -103,7 +103,7 @@ func Check(cfg Config, checked func(path, summary string, err error)) {
 	_, _, err = Voters(cfg.FS, cfg.Dir)
 	report(s.path(votersFile), "", err)
 
-	snapshots, err := s.named(snapshotPrefix)
+	snapshots, err := s.listZxids(snapshotPrefix)
 	if err != nil {
 		report(cfg.Dir, "", err)
 	}

@@ -33,7 +33,7 @@ type Replay interface {
 
 // Salvaged is a stopped server's directory as far as it can be read. It holds the directory's lock until Close.
 type Salvaged struct {
-	Damage   []error        // empty if the directory is whole
+	Damage   []error        // empty if the directory is intact
 	Voters   []zab.ServerID // nil if unknown
 	Starts   bool           // Open succeeds in spite of the damage
 	Salvaged bool           // the directory holds the result of Keep, which no server has used yet
@@ -70,6 +70,7 @@ func Salvage(cfg Config, exclusive bool, to Replay) (_ *Salvaged, err error) {
 // Close releases the directory.
 func (r *Salvaged) Close() error { return r.s.Close() }
 
+// starts reports whether a server could start from the directory with its vote.
 func (r *Salvaged) starts() bool {
 	cfg := r.s.cfg
 	id, _, _ := r.s.readNumber(r.s.path(myidFile)) // Read reports an error
@@ -78,8 +79,8 @@ func (r *Salvaged) starts() bool {
 	return err == nil && rec.HasEpochs
 }
 
-// note records damage, and returns other errors.
-func (r *Salvaged) note(err error) error {
+// collectDamage records damage, and returns other errors.
+func (r *Salvaged) collectDamage(err error) error {
 	if IsDamage(err) {
 		r.Damage = append(r.Damage, err)
 		return nil
@@ -87,7 +88,8 @@ func (r *Salvaged) note(err error) error {
 	return err
 }
 
-// findSet decides which set of files to read: the one with which a repair began, if there is a repair.
+// findSet decides which files to read. If a repair is in progress, those are the files that its first Abandon has moved
+// aside.
 func (r *Salvaged) findSet() error {
 	markers, err := r.s.stamps(damagedPrefix, repairingPrefix)
 	if err != nil || len(markers) == 0 {
@@ -101,8 +103,8 @@ func (r *Salvaged) findSet() error {
 	return err
 }
 
-// at returns the current location of the file that normally lives at path.
-func (r *Salvaged) at(path string) string {
+// locate returns the current location of the file that normally lives at path.
+func (r *Salvaged) locate(path string) string {
 	if r.stamp == "" {
 		return path
 	}
@@ -113,13 +115,13 @@ func (r *Salvaged) at(path string) string {
 	return aside
 }
 
-// named is Store.named for the set that is read.
-func (r *Salvaged) named(prefix string) (zs []zab.Zxid, err error) {
+// listZxids is like Store.listZxids for the files that findSet has chosen.
+func (r *Salvaged) listZxids(prefix string) (zs []zab.Zxid, err error) {
 	names, err := r.s.cfg.FS.ReadDir(r.s.cfg.Dir)
 	for _, name := range names {
 		_, digits, ok := strings.Cut(name, prefix)
 		z, perr := strconv.ParseUint(digits, 16, 63)
-		if ok && perr == nil && r.at(r.s.zxidPath(prefix, zab.Zxid(z))) == r.s.path(name) {
+		if ok && perr == nil && r.locate(r.s.zxidPath(prefix, zab.Zxid(z))) == r.s.path(name) {
 			zs = append(zs, zab.Zxid(z))
 		}
 	}
@@ -136,17 +138,17 @@ func (r *Salvaged) read(to Replay) error {
 		r.Damage = append(r.Damage, damagef(s.cfg.Dir, "the server has set damaged files aside as %s%s.*, and has no verified copy yet", asidePrefix, r.stamp))
 	}
 
-	epochs, err := readEpochs(s.cfg.FS, r.at(s.path(epochsFile)))
+	epochs, err := readEpochs(s.cfg.FS, r.locate(s.path(epochsFile)))
 	noEpochs := errors.Is(err, fs.ErrNotExist)
-	if err := r.note(err); err != nil && !noEpochs {
+	if err := r.collectDamage(err); err != nil && !noEpochs {
 		return err
 	}
-	if _, err := readEpochs(s.cfg.FS, r.at(s.path(clearFile))); IsDamage(err) {
+	if _, err := readEpochs(s.cfg.FS, r.locate(s.path(clearFile))); IsDamage(err) {
 		r.Damage = append(r.Damage, err)
 	}
 
-	r.Voters, _, err = readVoters(s.cfg.FS, r.at(s.path(votersFile)))
-	if err := r.note(err); err != nil {
+	r.Voters, _, err = readVoters(s.cfg.FS, r.locate(s.path(votersFile)))
+	if err := r.collectDamage(err); err != nil {
 		return err
 	}
 
@@ -164,44 +166,44 @@ func (r *Salvaged) read(to Replay) error {
 }
 
 // identify determines which server owns the directory. If no file tells, the id stays 0 and the next start writes myid.
-func (r *Salvaged) identify(epochsOwner zab.ServerID, signed bool) error {
+func (r *Salvaged) identify(epochsOwner zab.ServerID, needsMyID bool) error {
 	s := r.s
 	path := s.path(myidFile)
 	id, ok, err := s.readNumber(path)
 	switch {
 	case err != nil:
-	case !ok && signed:
+	case !ok && needsMyID:
 		err = damagef(path, "the file is missing")
 	case ok && epochsOwner != 0 && zab.ServerID(id) != epochsOwner:
 		err = damagef(path, "it names server %d, and the epochs are those of server %d", id, epochsOwner)
 	}
 	s.cfg.ID = cmp.Or(epochsOwner, zab.ServerID(id))
-	if err := r.note(err); err != nil || s.cfg.ID == 0 || len(s.dirs()) == 1 {
+	if err := r.collectDamage(err); err != nil || s.cfg.ID == 0 || len(s.dirs()) == 1 {
 		return err
 	}
 	if err := s.checkID(s.cfg.LogDir); !errors.Is(err, fs.ErrNotExist) {
-		return r.note(err)
+		return r.collectDamage(err)
 	}
 	return nil
 }
 
-// readHistory restores the newest whole snapshot, replays the log above it, and returns the last zxid that is left. The
-// history was durable up to durable, at least.
+// readHistory restores the newest intact snapshot, replays the log after it, and returns the last zxid that is left. It
+// reports a gap at the end if that is below durable, up to which the history is known to have reached.
 func (r *Salvaged) readHistory(durable zab.Zxid, to Replay) (zab.Zxid, error) {
 	s, w := r.s, logWalk{to: to}
-	snapshots, err := r.named(snapshotPrefix)
-	bases, berr := r.named(basePrefix)
+	snapshots, err := r.listZxids(snapshotPrefix)
+	bases, berr := r.listZxids(basePrefix)
 	if err = errors.Join(err, berr); err != nil {
 		return 0, err
 	}
 
 	into := s.cfg.Restore
 	for _, z := range slices.Backward(snapshots) {
-		_, err := readSnapshot(s.cfg.FS, r.at(s.snapshotPath(z)), z, into)
+		_, err := readSnapshot(s.cfg.FS, r.locate(s.snapshotPath(z)), z, into)
 		if err == nil && w.last == 0 {
 			w.last, into = z, s.cfg.Check
 		}
-		if err := r.note(err); err != nil {
+		if err := r.collectDamage(err); err != nil {
 			return 0, err
 		}
 		durable = max(durable, z)
@@ -210,9 +212,9 @@ func (r *Salvaged) readHistory(durable zab.Zxid, to Replay) (zab.Zxid, error) {
 		w.maybeGap, durable = w.last < bases[n-1], max(durable, bases[n-1])
 	}
 
-	dir := r.at(s.logPath() + newLogSuffix)
+	dir := r.locate(s.logPath() + newLogSuffix)
 	if _, err := s.cfg.FS.ReadDir(dir); err != nil {
-		dir = r.at(s.logPath())
+		dir = r.locate(s.logPath())
 	}
 	log, err := wal.Salvage(s.cfg.FS, dir, w.whole, w.lost)
 	if errors.Is(err, fs.ErrNotExist) {

@@ -25,8 +25,8 @@ func (s *Store) zxidPath(prefix string, z zab.Zxid) string {
 	return s.path(fmt.Sprintf("%s%016x", prefix, uint64(z)))
 }
 
-// named lists the zxids in the names of the files that begin with prefix, oldest first.
-func (s *Store) named(prefix string) ([]zab.Zxid, error) {
+// listZxids lists the zxids in the names of the files that begin with prefix, oldest first.
+func (s *Store) listZxids(prefix string) ([]zab.Zxid, error) {
 	names, err := s.cfg.FS.ReadDir(s.cfg.Dir)
 	if err != nil {
 		return nil, err
@@ -103,7 +103,7 @@ func (s *Store) InstallSnapshot(truncate, z zab.Zxid, write func(io.Writer) erro
 	if err := s.SaveSnapshot(z, func(w io.Writer) error { return write(progressWriter{w, s.progress}) }); err != nil {
 		return err
 	}
-	if err := s.rebase(z); err != nil {
+	if err := s.setBase(z); err != nil {
 		return err
 	}
 	return s.reset(z)
@@ -112,7 +112,7 @@ func (s *Store) InstallSnapshot(truncate, z zab.Zxid, write func(io.Writer) erro
 // Purge keeps the newest keep readable snapshots and the log after the oldest of them, and removes older files. keep is
 // at least one. Unreadable snapshots do not count, and with too few readable ones nothing is removed.
 func (s *Store) Purge(keep int) error {
-	zs, err := s.named(snapshotPrefix)
+	zs, err := s.listZxids(snapshotPrefix)
 	if err != nil || len(zs) <= keep {
 		return err
 	}
@@ -128,7 +128,7 @@ func (s *Store) Purge(keep int) error {
 		}
 	}
 
-	if err := s.rebase(zs[oldest]); err != nil {
+	if err := s.setBase(zs[oldest]); err != nil {
 		return err
 	}
 	for _, z := range zs[:oldest] {

@@ -37,7 +37,7 @@ const (
 	smallFileMax = 256 // bytes of a file that holds a few numbers
 )
 
-// Config says where a Store lives and whose it is.
+// Config names a Store's directories, and the server that owns them.
 type Config struct {
 	FS     vfs.FS
 	Dir    string
@@ -61,16 +61,16 @@ type Config struct {
 type Store struct {
 	cfg  Config
 	lock io.Closer
-	recs []wal.Record // scratch of Append
+	recs []wal.Record // reused by Append
 
 	opened atomic.Pointer[wal.Log] // see log
 	failed *failure                // nil while the log works
 
 	epochs     zab.Epochs  // as in the epochs file
-	epochStart zab.Zxid    // likewise
-	hasEpochs  atomic.Bool // there is such a file
+	epochStart zab.Zxid    // the last zxid when the current epoch began, as in the epochs file
+	hasEpochs  atomic.Bool // the epochs file exists
 	repairing  bool        // there is a marker with repairingPrefix
-	found      []*Damage   // by Open
+	found      []*Damage   // the damage that Open could work around
 
 	mu struct {
 		sync.Mutex
@@ -79,8 +79,8 @@ type Store struct {
 	}
 }
 
-// Create makes dir the data directory of a new server, with the bootstrap mark
-// if bootstrap is set. A directory that holds a server's state is left alone.
+// Create prepares dir for the first start of a new ensemble by writing the bootstrap mark. It does nothing unless
+// bootstrap is set and dir is Fresh.
 func Create(fsys vfs.FS, dir string, bootstrap bool) error {
 	fresh, err := Fresh(fsys, dir)
 	if err != nil || !fresh || !bootstrap {
@@ -92,8 +92,9 @@ func Create(fsys vfs.FS, dir string, bootstrap bool) error {
 	return vfs.WriteFile(fsys, filepath.Join(dir, initializeFile), nil)
 }
 
-// Begun reports whether dir has the bootstrap mark, which lets a server of a new ensemble vote although it is Fresh.
-func Begun(fsys vfs.FS, dir string) (bool, error) {
+// HasBootstrapMark reports whether dir has the bootstrap mark, which lets a server of a new ensemble vote although it
+// is Fresh.
+func HasBootstrapMark(fsys vfs.FS, dir string) (bool, error) {
 	names, err := fsys.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return false, nil
@@ -138,7 +139,7 @@ func Open(cfg Config) (s *Store, rec zab.Recovered, err error) {
 		}
 	}()
 
-	for _, step := range []func() error{s.finishAbandon, s.identifyAll, s.openLog, s.noteLogDir, s.finishClear} {
+	for _, step := range []func() error{s.finishAbandon, s.checkOwner, s.openLog, s.noteLogDir, s.finishClear} {
 		if err := step(); err != nil {
 			return s, rec, err
 		}
@@ -153,7 +154,7 @@ func Open(cfg Config) (s *Store, rec zab.Recovered, err error) {
 		}
 	}
 
-	bases, err := s.named(basePrefix)
+	bases, err := s.listZxids(basePrefix)
 	if err != nil {
 		return s, rec, err
 	}
@@ -161,7 +162,7 @@ func Open(cfg Config) (s *Store, rec zab.Recovered, err error) {
 		return s, rec, err
 	}
 	if len(bases) == 0 {
-		if err := s.rebase(rec.Snapshot); err != nil {
+		if err := s.setBase(rec.Snapshot); err != nil {
 			return s, rec, err
 		}
 	}
@@ -180,17 +181,17 @@ func (s *Store) finishInstall(z zab.Zxid) error {
 	if !ok || zab.Zxid(last) >= z {
 		return nil
 	}
-	if err := s.rebase(z); err != nil {
+	if err := s.setBase(z); err != nil {
 		return err
 	}
 	return s.reset(z)
 }
 
-// rebase writes the marker base.<z>, which says that recovery needs a snapshot at z or later. Call it before the log
+// setBase writes the marker base.<z>, which says that recovery needs a snapshot at z or later. Call it before the log
 // drops entries up to z. Any such marker also proves that a log must exist. The highest marker counts, so concurrent
 // calls are safe.
-func (s *Store) rebase(z zab.Zxid) error {
-	olds, err := s.named(basePrefix)
+func (s *Store) setBase(z zab.Zxid) error {
+	olds, err := s.listZxids(basePrefix)
 	if err != nil {
 		return err
 	}
@@ -217,9 +218,9 @@ func (s *Store) progress() {
 	}
 }
 
-// identifyAll refuses the directories of another server, and writes myid into new ones. If myid is damaged or missing,
+// checkOwner refuses the directories of another server, and writes myid into new ones. If myid is damaged or missing,
 // only the epochs file can say whose history this is.
-func (s *Store) identifyAll() error {
+func (s *Store) checkOwner() error {
 	path := s.path(myidFile)
 	err := s.checkID(s.cfg.Dir)
 	_, unread := errors.AsType[*fs.PathError](err)
@@ -232,7 +233,7 @@ func (s *Store) identifyAll() error {
 	case !missing:
 		return err
 	default:
-		bases, err := s.named(basePrefix)
+		bases, err := s.listZxids(basePrefix)
 		repairing, rerr := Repairing(s.cfg.FS, s.cfg.Dir)
 		if err = errors.Join(err, rerr); err == nil && len(bases) > 0 && !repairing {
 			err = damagef(path, "the file is missing, so it is not known whose history this is")
@@ -272,7 +273,7 @@ func (s *Store) checkID(dir string) error {
 	return nil
 }
 
-// epochsOwner returns the server that the epochs file names under its checksum, or 0.
+// epochsOwner returns the server id in the epochs file, or 0 if the file has none or is unreadable.
 func (s *Store) epochsOwner() zab.ServerID {
 	e, _ := readEpochs(s.cfg.FS, s.path(epochsFile)) // an unreadable one names nobody
 	return e.server
@@ -282,10 +283,10 @@ func (s *Store) writeMyID(dir string) error {
 	return vfs.WriteFile(s.cfg.FS, filepath.Join(dir, myidFile), fmt.Appendf(nil, "%d\n", s.cfg.ID))
 }
 
-// restore loads the newest snapshot that can be read. An older one serves only if the log reaches back to it: history
-// must not have a gap.
+// restore loads the newest readable snapshot, and returns its zxid, or 0 if there is none. It fails unless the log
+// continues that snapshot without a gap.
 func (s *Store) restore(bases []zab.Zxid) (zab.Zxid, error) {
-	zs, err := s.named(snapshotPrefix)
+	zs, err := s.listZxids(snapshotPrefix)
 	if err != nil {
 		return 0, err
 	}
@@ -294,7 +295,7 @@ func (s *Store) restore(bases []zab.Zxid) (zab.Zxid, error) {
 		sum, err := s.read(z, s.cfg.Restore)
 		if err == nil {
 			s.noteValid(z, sum)
-			return z, s.covers(z, bases, failed)
+			return z, s.checkNoGap(z, bases, failed)
 		}
 		failed = append(failed, err)
 		if d, ok := errors.AsType[*Damage](err); ok {
@@ -303,12 +304,12 @@ func (s *Store) restore(bases []zab.Zxid) (zab.Zxid, error) {
 			s.cfg.Logger.Error("snapshot unreadable", "zxid", z, "err", err)
 		}
 	}
-	return 0, s.covers(0, bases, failed)
+	return 0, s.checkNoGap(0, bases, failed)
 }
 
-// covers checks that the log holds every entry after the snapshot at z. That is so if z is at or above the base, or if
-// the log still has an entry at or below z. failed holds the errors of the newer snapshots that could not be read.
-func (s *Store) covers(z zab.Zxid, bases []zab.Zxid, failed []error) error {
+// checkNoGap checks that the log holds every entry after the snapshot at z. That is so if z is at or above the base, or
+// if the log still has an entry at or below z. failed holds the errors of the newer snapshots that could not be read.
+func (s *Store) checkNoGap(z zab.Zxid, bases []zab.Zxid, failed []error) error {
 	base, based := zab.Zxid(0), len(bases) > 0
 	if based {
 		base = bases[len(bases)-1]
@@ -324,7 +325,7 @@ func (s *Store) covers(z zab.Zxid, bases []zab.Zxid, failed []error) error {
 	err := fmt.Errorf("%s: no readable snapshot that the log continues, which begins behind %v", s.cfg.Dir, base)
 	for _, f := range failed {
 		if !IsDamage(f) {
-			return errors.Join(err, f) // that snapshot may be whole
+			return errors.Join(err, f) // that snapshot may be intact
 		}
 	}
 	return &Damage{Path: s.cfg.Dir, Err: errors.Join(err, errors.Join(failed...))}
@@ -412,7 +413,8 @@ func Seed(cfg Config, z zab.Zxid, write func(io.Writer) error) (err error) {
 	if err := s.SetVoters(nil); err != nil {
 		return err
 	}
-	// A log that begins with (1,1) is a whole history; what follows a seed begins with a later epoch.
+	// A log that begins with epoch 1, counter 1 passes for a complete history, so the entries after a seed need a later
+	// epoch.
 	epoch := max(z.Epoch(), 1)
 	return s.SetEpochs(zab.Epochs{Accepted: epoch, Current: epoch, Voter: true})
 }

@@ -49,7 +49,7 @@ func TestSetAside(t *testing.T) {
 			o := twoEpochs(t, fs)
 			defer o.Close()
 			c.tail.AppendEntry = appendData
-			a, err := o.SetAside(c.tail, time.Now())
+			a, err := o.SaveTail(c.tail, time.Now())
 			require.NoError(t, err)
 			require.Len(t, a.Files, c.files)
 			require.Equal(t, c.acknowledged, a.Acknowledged)
@@ -68,12 +68,12 @@ func TestPruneAside(t *testing.T) {
 	defer o.Close()
 	add := func(after zab.Zxid) string {
 		now = now.Add(time.Minute)
-		a, err := o.SetAside(txnlog.Tail{After: after, Committed: zab.MakeZxid(2, 4), AppendEntry: appendData}, now)
+		a, err := o.SaveTail(txnlog.Tail{After: after, Committed: zab.MakeZxid(2, 4), AppendEntry: appendData}, now)
 		require.NoError(t, err)
 		return a.Files[0]
 	}
 	left := func() (paths []string) {
-		require.NoError(t, o.PruneAside(now))
+		require.NoError(t, o.PruneSaved(now))
 		names, err := fs.ReadDir("d/set-aside")
 		require.NoError(t, err)
 		for _, name := range names {

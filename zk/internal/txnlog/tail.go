@@ -16,26 +16,26 @@ import (
 )
 
 // A server may hold entries that its new leader lacks, and synchronization removes them. Usually they were never
-// committed, but after other servers have lost data they may include acknowledged writes. SetAside therefore copies
-// them to files before the caller truncates the log, and PruneAside bounds those files.
+// committed, but after other servers have lost data they may include acknowledged writes. SaveTail therefore copies
+// them to files before the caller truncates the log, and PruneSaved bounds those files.
 
-// A file in asideDir is named <time>.<zxid>-<zxid><suffix>: the time of writing, the zxid after which the histories
+// A file in tailDir is named <time>.<zxid>-<zxid><suffix>: the time of writing, the zxid after which the histories
 // diverge, and this server's last zxid.
 const (
-	asideDir        = "set-aside"
-	asideTimeLayout = "20060102T150405Z"
+	tailDir     = "set-aside"
+	stampLayout = "20060102T150405Z"
 
 	suffixEntries     = ".entries"     // text; entries that may have been acknowledged to clients
 	suffixSnapshot    = ".snapshot"    // a snapshot that contains such entries
 	suffixUncommitted = ".uncommitted" // text; proposals that no quorum is known to have had
 )
 
-// These constants bound asideDir. The newest files with possibly acknowledged entries are exempt from the bounds on
+// These constants bound tailDir. The newest files with possibly acknowledged entries are exempt from the bounds on
 // count and size, since they are no larger than the log and snapshot that they replace.
 const (
-	asideAgeMax   = 7 * 24 * time.Hour
-	asideFilesMax = 32
-	asideBytesMax = 256 << 20
+	asideAgeMax  = 7 * 24 * time.Hour
+	tailFilesMax = 32
+	tailBytesMax = 256 << 20
 )
 
 // Gap is a stretch of zxids in which a history has no entry: all above After and below the first of Epoch.
@@ -51,12 +51,12 @@ type Tail struct {
 	Committed zab.Zxid // how far this server knew its history to be committed
 	Epoch     uint32   // the leader's epoch; 0 means this server's accepted epoch
 
-	// AppendEntry appends the line that stands for an entry.
+	// AppendEntry appends a line of text that describes an entry.
 	AppendEntry func(dst []byte, e zab.Entry) []byte
 }
 
-// Aside says what SetAside has kept.
-type Aside struct {
+// SavedTail describes the files that SaveTail has written.
+type SavedTail struct {
 	After, Last zab.Zxid // the histories diverge after After; this server's ended at Last
 	Entries     int
 	Files       []string // none if the leader lacks nothing
@@ -65,9 +65,9 @@ type Aside struct {
 	Acknowledged bool
 }
 
-// SetAside durably copies the tail into files, and the newest snapshot too if that contains a part of the tail. It
-// changes nothing else. The Aside is filled in as far as it is known even after an error.
-func (s *Store) SetAside(t Tail, now time.Time) (a Aside, err error) {
+// SaveTail durably copies the tail into files, and the newest snapshot too if that contains a part of the tail. It
+// changes nothing else. The SavedTail is filled in as far as it is known even after an error.
+func (s *Store) SaveTail(t Tail, now time.Time) (a SavedTail, err error) {
 	if err := s.reopen(); err != nil {
 		return a, err
 	}
@@ -75,7 +75,7 @@ func (s *Store) SetAside(t Tail, now time.Time) (a Aside, err error) {
 
 	snapshot := s.newestSnapshot()
 	if a.After, err = s.forkPoint(t, snapshot); err != nil {
-		return Aside{Acknowledged: true}, err
+		return SavedTail{Acknowledged: true}, err
 	}
 	if a.Last = s.last(); a.Last <= a.After {
 		return a, nil
@@ -87,10 +87,10 @@ func (s *Store) SetAside(t Tail, now time.Time) (a Aside, err error) {
 	}
 	a.Acknowledged = a.After < max(t.Committed, snapshot) || epoch < s.epochs.Current || epoch-s.epochs.Current >= zab.EpochGapMin
 
-	if err := vfs.MakeDir(s.cfg.FS, s.path(asideDir)); err != nil {
+	if err := vfs.MakeDir(s.cfg.FS, s.path(tailDir)); err != nil {
 		return a, err
 	}
-	stem := filepath.Join(s.path(asideDir), fmt.Sprintf("%s.%x-%x", now.UTC().Format(asideTimeLayout), uint64(a.After), uint64(a.Last)))
+	stem := filepath.Join(s.path(tailDir), fmt.Sprintf("%s.%x-%x", now.UTC().Format(stampLayout), uint64(a.After), uint64(a.Last)))
 	a.Files = []string{stem + suffixUncommitted}
 	if a.Acknowledged {
 		a.Files[0] = stem + suffixEntries
@@ -155,15 +155,15 @@ func (s *Store) writeFile(name string, write func(io.Writer) error) error {
 	return nil
 }
 
-// PruneAside removes the files of SetAside that are too old, too many or too large together: the oldest first, and
+// PruneSaved removes the files of SaveTail that are too old, too many or too large together: the oldest first, and
 // uncommitted proposals before all others. It also removes old sets of damaged files. It leaves other files alone, and
-// must not run concurrently with SetAside or Mend.
-func (s *Store) PruneAside(now time.Time) error {
-	return errors.Join(s.pruneEntries(now), s.pruneDamaged(now))
+// must not run concurrently with SaveTail or Rewrite.
+func (s *Store) PruneSaved(now time.Time) error {
+	return errors.Join(s.pruneTails(now), s.pruneDamaged(now))
 }
 
-func (s *Store) pruneEntries(now time.Time) error {
-	names, err := s.cfg.FS.ReadDir(s.path(asideDir))
+func (s *Store) pruneTails(now time.Time) error {
+	names, err := s.cfg.FS.ReadDir(s.path(tailDir))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -175,8 +175,8 @@ func (s *Store) pruneEntries(now time.Time) error {
 	for _, suffixes := range [][]string{{suffixEntries, suffixSnapshot}, {suffixUncommitted, temporary}} {
 		for _, name := range names {
 			stamp, _, _ := strings.Cut(name, ".")
-			written, perr := time.Parse(asideTimeLayout, stamp)
-			suffix, path := filepath.Ext(name), filepath.Join(s.path(asideDir), name)
+			written, perr := time.Parse(stampLayout, stamp)
+			suffix, path := filepath.Ext(name), filepath.Join(s.path(tailDir), name)
 			if perr != nil || !slices.Contains(suffixes, suffix) {
 				continue
 			}
@@ -186,7 +186,7 @@ func (s *Store) pruneEntries(now time.Time) error {
 			}
 			size, serr := fileSize(s.cfg.FS, path)
 			err = errors.Join(err, serr)
-			fits := stem == newest || (files < asideFilesMax && bytes+size <= asideBytesMax)
+			fits := stem == newest || (files < tailFilesMax && bytes+size <= tailBytesMax)
 			if fits && suffix != temporary && now.Sub(written) < asideAgeMax {
 				files, bytes = files+1, bytes+size
 			} else {

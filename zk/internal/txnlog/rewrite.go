@@ -1,0 +1,159 @@
+package txnlog
+
+import (
+	"errors"
+	"io"
+	"io/fs"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/vivarium-go/vivarium/wal"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+	"github.com/vivarium-go/vivarium/zk/internal/zab"
+)
+
+// A running server replaces damaged files from its memory, and keeps its vote. So a crash must never leave less history
+// than there was. PrepareRewrite first saves and verifies a new snapshot. Rewrite then builds a new log beside the old
+// one, and commits it by one rename (replaceLog). The damaged files are kept under other names.
+
+// Memory is the state of a running server from which Rewrite rebuilds the log.
+type Memory struct {
+	Applied zab.Zxid    // the zxid of the snapshot that PrepareRewrite has saved
+	Entries []zab.Entry // the durable entries after Applied
+}
+
+// isHistory reports whether the damage is to the log or to a snapshot.
+func (d *Damage) isHistory() bool {
+	name := filepath.Base(d.Path)
+	return name == logDir || strings.HasPrefix(name, snapshotPrefix)
+}
+
+// PrepareRewrite is the slow part of a rewrite, whose duration grows with the tree. If the history is damaged, it saves
+// the snapshot at z and reads it back, after which nothing older is needed. It may run concurrently with the Store's
+// other methods, as SaveSnapshot may.
+func (s *Store) PrepareRewrite(found []*Damage, z zab.Zxid, snapshot func(io.Writer) error, now time.Time) error {
+	for _, dir := range s.dirs() {
+		if err := vfs.MakeDir(s.cfg.FS, dir); err != nil {
+			return err
+		}
+	}
+	if fresh := s.snapshotPath(z); slices.ContainsFunc(found, func(d *Damage) bool { return d.Path == fresh }) {
+		stamp, err := s.newStamp(now)
+		if err == nil {
+			err = s.moveAside(fresh, stamp)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if z == 0 || !slices.ContainsFunc(found, (*Damage).isHistory) {
+		return nil
+	}
+	if err := s.SaveSnapshot(z, snapshot); err != nil {
+		return err
+	}
+	return s.scrubSnapshot(uncachedFS{s.cfg.FS, func(int) error { return nil }}, z)
+}
+
+// Rewrite sets damaged files aside, and writes new ones from memory. A crash leaves the directory no worse than it was.
+// Call PrepareRewrite before it and SetVoters after it. Neither SaveSnapshot nor Purge may run concurrently with it.
+func (s *Store) Rewrite(found []*Damage, m Memory, now time.Time) error {
+	stamp, err := s.newStamp(now)
+	if err != nil {
+		return err
+	}
+
+	var history []string
+	for _, d := range found {
+		name := filepath.Base(d.Path)
+		if d.isHistory() {
+			history = append(history, d.Path)
+			continue
+		}
+		if err = s.moveAside(d.Path, stamp); err == nil && name == myidFile {
+			err = s.writeMyID(filepath.Dir(d.Path))
+		} else if err == nil && name == epochsFile {
+			err = s.writeEpochs(s.epochs, s.epochStart)
+		}
+		if err != nil {
+			return err
+		}
+	}
+
+	if len(history) == 0 {
+		return nil
+	}
+	return s.rewriteHistory(history, m, stamp)
+}
+
+// rewriteHistory sets aside the damaged paths, which the new snapshot has made unnecessary.
+func (s *Store) rewriteHistory(paths []string, m Memory, stamp string) error {
+	fresh := s.snapshotPath(m.Applied)
+	for _, path := range paths {
+		var err error
+		if path == s.logPath() {
+			err = s.replaceLog(m)
+		} else if path != fresh {
+			err = s.moveAside(path, stamp)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	for _, z := range s.validSnapshots() {
+		if z != m.Applied && slices.Contains(paths, s.snapshotPath(z)) {
+			s.forget(z)
+		}
+	}
+	return nil
+}
+
+// replaceLog builds a log of the entries above the snapshot. The rename to newLogSuffix is the commit point: from then
+// on openLog puts it in the old one's place.
+func (s *Store) replaceLog(m Memory) error {
+	building := s.logPath() + temporary
+	if err := s.removeAll(building); err != nil {
+		return err
+	}
+	log, err := wal.Open(building, wal.Config{FS: s.cfg.FS, Logger: s.cfg.Logger})
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(s.appendTo(log, m.Entries), log.Close()); err != nil {
+		return err
+	}
+	if err := s.setBase(m.Applied); err != nil {
+		return err
+	}
+	s.failed = &failure{ceiling: uint64(zxidMax)}
+	if n := len(m.Entries); n > 0 {
+		s.failed.floor = uint64(m.Entries[n-1].Zxid)
+	}
+	if err := s.cfg.FS.Rename(building, s.logPath()+newLogSuffix); err != nil {
+		return err
+	}
+	return s.reopen()
+}
+
+// adoptNewLog finishes replaceLog, if that has reached its commit point. The old log is not open.
+func (s *Store) adoptNewLog() error {
+	dir := s.logPath()
+	if _, err := s.cfg.FS.ReadDir(dir + newLogSuffix); errors.Is(err, fs.ErrNotExist) {
+		return nil
+	} else if err != nil {
+		return err // keep the old log, since it is unknown whether a new one exists
+	}
+	stamp, err := s.newStamp(time.Now())
+	if err == nil {
+		err = vfs.SyncDir(s.cfg.FS, filepath.Dir(dir))
+	}
+	if err == nil {
+		err = s.moveAside(dir, stamp)
+	}
+	if err == nil {
+		err = s.cfg.FS.Rename(dir+newLogSuffix, dir)
+	}
+	return err // openLog syncs the directory
+}
