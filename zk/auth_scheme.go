@@ -27,39 +27,5 @@ type AuthPeer struct {
 	TLS  *tls.ConnectionState // nil without TLS
 }
 
-func internalSchemes(all map[string]AuthScheme) map[string]servercfg.AuthScheme {
-	if all == nil {
-		return nil
-	}
-	out := make(map[string]servercfg.AuthScheme, len(all))
-	for name, s := range all {
-		m := servercfg.AuthScheme{Valid: s.Valid, Matches: s.Matches}
-		if authenticate := s.Authenticate; authenticate != nil {
-			m.Authenticate = func(from servercfg.AuthPeer, credential []byte) ([]string, error) {
-				return authenticate(AuthPeer(from), credential)
-			}
-		}
-		out[name] = m
-	}
-	return out
-}
-
-func schemesOf(all map[string]servercfg.AuthScheme) map[string]AuthScheme {
-	if all == nil {
-		return nil
-	}
-	out := make(map[string]AuthScheme, len(all))
-	for name, s := range all {
-		m := AuthScheme{Valid: s.Valid, Matches: s.Matches}
-		if authenticate := s.Authenticate; authenticate != nil {
-			m.Authenticate = func(from AuthPeer, credential []byte) ([]string, error) {
-				return authenticate(servercfg.AuthPeer(from), credential)
-			}
-		}
-		out[name] = m
-	}
-	return out
-}
-
 // validate says what is wrong with a name or a password, without repeating either.
 func (l SASLLogin) validate() error { return servercfg.ValidateSASL(l.User, l.Password) }

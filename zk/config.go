@@ -7,7 +7,6 @@ import (
 
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
-	"github.com/vivarium-go/vivarium/zk/internal/membership"
 	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
@@ -207,186 +206,14 @@ type Config struct {
 // Validate reports every violation in the configuration, joined into one error. It opens no file and no port.
 func (c Config) Validate() error { return c.internal().Validate() }
 
-// internal converts the configuration for package server, which cannot import this package.
+// internal converts the configuration for the internal packages. MayWrite runs for every write, so it is converted
+// without reflection.
 func (c Config) internal() servercfg.Config {
-	out := servercfg.Config{
-		ID:              c.ID,
-		Servers:         internalSpecs(c.Servers),
-		Clients:         internalEndpoints(c.Clients),
-		Peers:           c.Peers,
-		PeerListen:      c.PeerListen,
-		ReconfigEnabled: c.ReconfigEnabled, Relocate: c.Relocate,
-		Standalone:          c.Standalone,
-		PeerTLS:             c.PeerTLS,
-		PeerSecret:          c.PeerSecret,
-		PeerJoinSecret:      c.PeerJoinSecret,
-		DataDir:             c.DataDir,
-		DataLogDir:          c.DataLogDir,
-		FS:                  c.FS,
-		Bootstrap:           c.Bootstrap,
-		TickTime:            c.TickTime,
-		InitLimit:           c.InitLimit,
-		SyncLimit:           c.SyncLimit,
-		MinSessionTimeout:   c.MinSessionTimeout,
-		MaxSessionTimeout:   c.MaxSessionTimeout,
-		FrameBytesMax:       c.FrameBytesMax,
-		OutstandingMax:      c.OutstandingMax,
-		OutstandingBytesMax: c.OutstandingBytesMax,
-		OutputBytesMax:      c.OutputBytesMax,
-		OutputBytesTotalMax: c.OutputBytesTotalMax,
-		WatchBytesMax:       c.WatchBytesMax,
-		ClientCnxnsMax:      c.ClientCnxnsMax,
-		ConnectionsMax:      c.ConnectionsMax,
-		PeerQueueBytesMax:   c.PeerQueueBytesMax,
-		SnapCount:           c.SnapCount,
-		SnapBytes:           c.SnapBytes,
-		SnapRetainCount:     c.SnapRetainCount,
-		PurgeInterval:       c.PurgeInterval,
-		ScrubBytesPerSecond: c.ScrubBytesPerSecond, TreeBytesMax: c.TreeBytesMax,
-		SessionsMax:            c.SessionsMax,
-		SessionRateMax:         c.SessionRateMax,
-		ReadOnlyMode:           c.ReadOnlyMode,
-		LocalSessions:          c.LocalSessions,
-		LocalSessionsUpgrading: c.LocalSessionsUpgrading,
-		ExtendedTypes:          c.ExtendedTypes,
-		SuperDigest:            c.SuperDigest,
-		DisableDigest:          c.DisableDigest,
-		EnsembleNames:          c.EnsembleNames,
-		X509SuperUser:          c.X509SuperUser,
-		SASLUsers:              c.SASLUsers,
-		SASLPassword:           c.SASLPassword,
-		SASLSuperUsers:         c.SASLSuperUsers,
-		SASLFailedClients:      c.SASLFailedClients,
-		RequireAuth:            c.RequireAuth,
-		DigestAlgorithm:        c.DigestAlgorithm,
-		AuthSchemes:            internalSchemes(c.AuthSchemes),
-		SkipACL:                c.SkipACL,
-		EnforceQuota:           c.EnforceQuota,
-		ContainerCheckInterval: c.ContainerCheckInterval,
-		ContainerNeverUsedMax:  c.ContainerNeverUsedMax,
-		ContainersPerMinute:    c.ContainersPerMinute,
-		FourLetterWords:        c.FourLetterWords,
-		AllowInsecure:          c.AllowInsecure,
-		Logger:                 c.Logger,
-	}
-	if tell := c.OnMembership; tell != nil {
-		out.OnMembership = func(m membership.Membership) { tell(membershipOf(m)) }
-	}
-	out.MayWrite = c.internalMayWrite()
-	return out
-}
-
-// configOf is the inverse of Config.internal.
-func configOf(c *servercfg.Config) Config {
-	out := Config{
-		ID:              c.ID,
-		Servers:         specsOf(c.Servers),
-		Clients:         endpointsOf(c.Clients),
-		Peers:           c.Peers,
-		PeerListen:      c.PeerListen,
-		ReconfigEnabled: c.ReconfigEnabled, Relocate: c.Relocate,
-		Standalone:          c.Standalone,
-		PeerTLS:             c.PeerTLS,
-		PeerSecret:          c.PeerSecret,
-		PeerJoinSecret:      c.PeerJoinSecret,
-		DataDir:             c.DataDir,
-		DataLogDir:          c.DataLogDir,
-		FS:                  c.FS,
-		Bootstrap:           c.Bootstrap,
-		TickTime:            c.TickTime,
-		InitLimit:           c.InitLimit,
-		SyncLimit:           c.SyncLimit,
-		MinSessionTimeout:   c.MinSessionTimeout,
-		MaxSessionTimeout:   c.MaxSessionTimeout,
-		FrameBytesMax:       c.FrameBytesMax,
-		OutstandingMax:      c.OutstandingMax,
-		OutstandingBytesMax: c.OutstandingBytesMax,
-		OutputBytesMax:      c.OutputBytesMax,
-		OutputBytesTotalMax: c.OutputBytesTotalMax,
-		WatchBytesMax:       c.WatchBytesMax,
-		ClientCnxnsMax:      c.ClientCnxnsMax,
-		ConnectionsMax:      c.ConnectionsMax,
-		PeerQueueBytesMax:   c.PeerQueueBytesMax,
-		SnapCount:           c.SnapCount,
-		SnapBytes:           c.SnapBytes,
-		SnapRetainCount:     c.SnapRetainCount,
-		PurgeInterval:       c.PurgeInterval,
-		ScrubBytesPerSecond: c.ScrubBytesPerSecond, TreeBytesMax: c.TreeBytesMax,
-		SessionsMax:            c.SessionsMax,
-		SessionRateMax:         c.SessionRateMax,
-		ReadOnlyMode:           c.ReadOnlyMode,
-		LocalSessions:          c.LocalSessions,
-		LocalSessionsUpgrading: c.LocalSessionsUpgrading,
-		ExtendedTypes:          c.ExtendedTypes,
-		SuperDigest:            c.SuperDigest,
-		DisableDigest:          c.DisableDigest,
-		EnsembleNames:          c.EnsembleNames,
-		X509SuperUser:          c.X509SuperUser,
-		SASLUsers:              c.SASLUsers,
-		SASLPassword:           c.SASLPassword,
-		SASLSuperUsers:         c.SASLSuperUsers,
-		SASLFailedClients:      c.SASLFailedClients,
-		RequireAuth:            c.RequireAuth,
-		DigestAlgorithm:        c.DigestAlgorithm,
-		AuthSchemes:            schemesOf(c.AuthSchemes),
-		SkipACL:                c.SkipACL,
-		EnforceQuota:           c.EnforceQuota,
-		ContainerCheckInterval: c.ContainerCheckInterval,
-		ContainerNeverUsedMax:  c.ContainerNeverUsedMax,
-		ContainersPerMinute:    c.ContainersPerMinute,
-		FourLetterWords:        c.FourLetterWords,
-		AllowInsecure:          c.AllowInsecure,
-		Logger:                 c.Logger,
-	}
-	if tell := c.OnMembership; tell != nil {
-		out.OnMembership = func(m Membership) { tell(m.internal()) }
-	}
-	out.MayWrite = mayWriteOf(c)
-	return out
-}
-
-// internalMayWrite converts MayWrite for package server.
-func (c Config) internalMayWrite() func([]jute.ID, int32, string) bool {
-	may := c.MayWrite
-	if may == nil {
-		return nil
-	}
-	return func(who []jute.ID, perm int32, path string) bool {
-		return may(converted(who, func(id jute.ID) ID { return ID(id) }), Perm(perm), path)
-	}
-}
-
-// mayWriteOf is the inverse of internalMayWrite.
-func mayWriteOf(c *servercfg.Config) func([]ID, Perm, string) bool {
-	may := c.MayWrite
-	if may == nil {
-		return nil
-	}
-	return func(who []ID, perm Perm, path string) bool {
-		return may(converted(who, func(id ID) jute.ID { return jute.ID(id) }), int32(perm), path)
-	}
-}
-
-// converted applies convert to each element. A nil slice stays nil.
-func converted[From, To any](all []From, convert func(From) To) []To {
-	if all == nil {
-		return nil
-	}
-	out := make([]To, len(all))
-	for i, v := range all {
-		out[i] = convert(v)
+	out := convert[servercfg.Config](c)
+	if may := c.MayWrite; may != nil {
+		out.MayWrite = func(who []jute.ID, perm int32, path string) bool {
+			return may(mapSlice(who, func(id jute.ID) ID { return ID(id) }), Perm(perm), path)
+		}
 	}
 	return out
-}
-
-func internalEndpoints(all []Endpoint) []servercfg.Endpoint {
-	return converted(all, func(e Endpoint) servercfg.Endpoint {
-		return servercfg.Endpoint{Network: e.Network, Address: e.Address, TLS: e.TLS}
-	})
-}
-
-func endpointsOf(all []servercfg.Endpoint) []Endpoint {
-	return converted(all, func(e servercfg.Endpoint) Endpoint {
-		return Endpoint{Network: e.Network, Address: e.Address, TLS: e.TLS}
-	})
 }

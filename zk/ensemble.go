@@ -10,7 +10,6 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/testwatch"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/ensemble"
-	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
 // EnsembleConfig configures a whole ensemble in this process. The zero value is three servers in memory.
@@ -39,17 +38,12 @@ type EnsembleConfig struct {
 	Logger *slog.Logger // nil: nothing is logged
 }
 
-// internal converts the configuration for package server.
+// internal converts the configuration for package ensemble.
 func (c EnsembleConfig) internal() ensemble.Config {
-	out := ensemble.Config{
-		Servers: c.Servers, Network: c.Network, DataDir: c.DataDir, FS: c.FS, DiskHook: c.DiskHook,
-		Server: c.Server.internal(), Backup: c.Backup, Seed: c.Seed, Logger: c.Logger,
-	}
+	out := convert[ensemble.Config](c)
+	out.Server = c.Server.internal()
 	if memory, ok := c.Network.(*MemoryNetwork); ok {
 		out.Network = memory.net
-	}
-	if clients := c.Clients; clients != nil {
-		out.Clients = func(id int64) []servercfg.Endpoint { return internalEndpoints(clients(id)) }
 	}
 	return out
 }

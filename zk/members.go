@@ -33,17 +33,17 @@ type PeerAddress struct {
 // expect it.
 func ParseServerSpec(id int64, value string) (ServerSpec, error) {
 	s, err := membership.ParseServerSpec(id, value)
-	return specOf(s), err
+	return convert[ServerSpec](s), err
 }
 
 // String returns the server as the dynamic configuration has it, without the
 // "server.N=" before it. ParseServerSpec reads it.
-func (s ServerSpec) String() string { return internalSpec(s).String() }
+func (s ServerSpec) String() string { return convert[membership.ServerSpec](s).String() }
 
 // FormatMembers returns an ensemble's members and the version of its configuration as /zookeeper/config and a dynamic
 // configuration file have them, servers in the order of their ids, without a last line feed.
 func FormatMembers(servers []ServerSpec, version int64) string {
-	return membership.FormatMembers(internalSpecs(servers), version)
+	return membership.FormatMembers(convert[[]membership.ServerSpec](servers), version)
 }
 
 // Membership is the configuration of an ensemble: its servers and their votes. The znode /zookeeper/config holds it.
@@ -54,49 +54,12 @@ type Membership struct {
 
 // String returns the configuration as /zookeeper/config and a dynamic
 // configuration file have it. ParseMembership reads it.
-func (m Membership) String() string { return m.internal().String() }
+func (m Membership) String() string { return convert[membership.Membership](m).String() }
 
 // ParseMembership reads the lines server.N=, group.N=, weight.N= and version= of
 // a dynamic configuration, separated by line feeds or, as in the argument of a
 // reconfiguration, by commas. Empty lines and those that begin with # are skipped.
 func ParseMembership(text string) (Membership, error) {
 	m, err := membership.ParseMembership(text)
-	return membershipOf(m), err
-}
-
-func (m Membership) internal() membership.Membership {
-	return membership.Membership{Servers: internalSpecs(m.Servers), Version: m.Version}
-}
-
-func membershipOf(m membership.Membership) Membership {
-	return Membership{Servers: specsOf(m.Servers), Version: m.Version}
-}
-
-func internalSpecs(all []ServerSpec) []membership.ServerSpec { return converted(all, internalSpec) }
-func specsOf(all []membership.ServerSpec) []ServerSpec       { return converted(all, specOf) }
-
-func internalSpec(s ServerSpec) membership.ServerSpec {
-	return membership.ServerSpec{
-		ID:       s.ID,
-		Peer:     s.Peer,
-		Election: s.Election,
-		More:     converted(s.More, func(a PeerAddress) membership.PeerAddress { return membership.PeerAddress(a) }),
-		Observer: s.Observer,
-		Client:   s.Client,
-		Group:    s.Group,
-		Weight:   s.Weight,
-	}
-}
-
-func specOf(s membership.ServerSpec) ServerSpec {
-	return ServerSpec{
-		ID:       s.ID,
-		Peer:     s.Peer,
-		Election: s.Election,
-		More:     converted(s.More, func(a membership.PeerAddress) PeerAddress { return PeerAddress(a) }),
-		Observer: s.Observer,
-		Client:   s.Client,
-		Group:    s.Group,
-		Weight:   s.Weight,
-	}
+	return convert[Membership](m), err
 }

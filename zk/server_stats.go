@@ -117,31 +117,3 @@ type QuotaStats struct {
 	// first ones that had a refusal since its start.
 	Refusals int64
 }
-
-func statsOf(s *stats.Stats) Stats {
-	return Stats{
-		Status: ServerStatus(s.Status), Uptime: s.Uptime, LeaderUptime: s.LeaderUptime, PacketsReceived: s.PacketsReceived, PacketsSent: s.PacketsSent,
-		BytesReceived: s.BytesReceived, BytesSent: s.BytesSent, Connections: s.Connections, Outstanding: s.Outstanding, UnreadBytes: s.UnreadBytes,
-		ReadLatency: Distribution(s.ReadLatency), WriteLatency: Distribution(s.WriteLatency), LastResponseBytes: s.LastResponseBytes,
-		MinResponseBytes: s.MinResponseBytes, MaxResponseBytes: s.MaxResponseBytes, ConnectionsRejected: s.ConnectionsRejected,
-		ConnectionsDropped: s.ConnectionsDropped, ConnectionRequests: s.ConnectionRequests, SessionsRevalidated: s.SessionsRevalidated,
-		AuthFailures: s.AuthFailures, TLSFailures: s.TLSFailures, LargeRequestsRejected: s.LargeRequestsRejected, SessionsExpired: s.SessionsExpired,
-		Znodes: s.Znodes, Ephemerals: s.Ephemerals, Sessions: s.Sessions, DataBytes: s.DataBytes, Watches: s.Watches, WatchedPaths: s.WatchedPaths,
-		WatchingConnections: s.WatchingConnections, WatchBytes: s.WatchBytes, EventBytes: s.EventBytes,
-		NodeCreatedWatches: Distribution(s.NodeCreatedWatches), NodeDeletedWatches: Distribution(s.NodeDeletedWatches),
-		NodeChangedWatches: Distribution(s.NodeChangedWatches), NodeChildrenWatches: Distribution(s.NodeChildrenWatches),
-		ProposalLatency: Distribution(s.ProposalLatency), ProposalAckLatency: Distribution(s.ProposalAckLatency),
-		QuorumAckLatency: Distribution(s.QuorumAckLatency), CommitPropagationLatency: Distribution(s.CommitPropagationLatency),
-		PropagationLatency: Distribution(s.PropagationLatency), Proposals: s.Proposals, Commits: s.Commits, LastProposalBytes: s.LastProposalBytes,
-		MinProposalBytes: s.MinProposalBytes, MaxProposalBytes: s.MaxProposalBytes, Learners: s.Learners, SyncedFollowers: s.SyncedFollowers,
-		SyncedObservers: s.SyncedObservers, QuorumSize: s.QuorumSize, DiffsSent: s.DiffsSent, SnapshotsSent: s.SnapshotsSent,
-		LearnerCommits: s.LearnerCommits, PendingSyncs: s.PendingSyncs, LocalSessions: s.LocalSessions, Lookings: s.Lookings,
-		ElectionTime: Distribution(s.ElectionTime), LeaderElectionTime: Distribution(s.LeaderElectionTime), LoadTime: Distribution(s.LoadTime),
-		FsyncTime: Distribution(s.FsyncTime), BatchSize: Distribution(s.BatchSize), SnapshotTime: Distribution(s.SnapshotTime), Snapshots: s.Snapshots,
-		SnapshotErrors: s.SnapshotErrors, DigestMismatches: s.DigestMismatches, FilesOpen: s.FilesOpen, FilesMax: s.FilesMax,
-		HistoriesSetAside: s.HistoriesSetAside,
-		Disk:              s.Disk, DiskFreeBytes: s.DiskFreeBytes, Repairing: s.Repairing, Repairs: s.Repairs,
-		LastSnapshot: s.LastSnapshot, LastSnapshotAt: s.LastSnapshotAt,
-		Quotas: converted(s.Quotas, func(q stats.QuotaStats) QuotaStats { return QuotaStats(q) }),
-	}
-}

@@ -78,37 +78,15 @@ func fileConfigOf(m *zoocfg.FileConfig, err error) (*FileConfig, error) {
 	if err != nil {
 		return nil, configErrorOf(err)
 	}
-	return &FileConfig{
-		File: m.File, Server: configOf(&m.Server), MyID: m.MyID, Members: specsOf(m.Members), Version: m.Version, DataDir: m.DataDir,
-		DataLogDir: m.DataLogDir, ClientPort: m.ClientPort, ClientAddress: m.ClientAddress, SecureClientPort: m.SecureClientPort,
-		SecureAddress: m.SecureAddress, ListenOnAll: m.ListenOnAll, Observer: m.Observer, DynamicConfigFile: m.DynamicConfigFile,
-		JAASFile: m.JAASFile, Admin: AdminConfig(m.Admin), Metrics: MetricsConfig(m.Metrics), Properties: m.Properties, Warnings: m.Warnings,
-		read: *m,
-	}, nil
+	f := convert[FileConfig](*m)
+	f.read = *m
+	return &f, nil
 }
 
 // internal converts f for package zoocfg, with the caller's changes to its fields.
 func (f *FileConfig) internal() *zoocfg.FileConfig {
 	m := f.read
-	m.File = f.File
-	m.Server = f.Server.internal()
-	m.MyID = f.MyID
-	m.Members = internalSpecs(f.Members)
-	m.Version = f.Version
-	m.DataDir = f.DataDir
-	m.DataLogDir = f.DataLogDir
-	m.ClientPort = f.ClientPort
-	m.ClientAddress = f.ClientAddress
-	m.SecureClientPort = f.SecureClientPort
-	m.SecureAddress = f.SecureAddress
-	m.ListenOnAll = f.ListenOnAll
-	m.Observer = f.Observer
-	m.DynamicConfigFile = f.DynamicConfigFile
-	m.JAASFile = f.JAASFile
-	m.Admin = zoocfg.AdminConfig(f.Admin)
-	m.Metrics = zoocfg.MetricsConfig(f.Metrics)
-	m.Properties = f.Properties
-	m.Warnings = f.Warnings
+	convertInto(&m, *f)
 	return &m
 }
 
@@ -123,7 +101,11 @@ func (f *FileConfig) ServerConfig() (Config, error) {
 	m := f.internal()
 	c, err := m.ServerConfig()
 	f.Warnings = m.Warnings
-	return configOf(&c), configErrorOf(err)
+	out := convert[Config](c)
+	if out.MayWrite != nil {
+		out.MayWrite = f.Server.MayWrite // no file sets it, and reflection would slow down every write
+	}
+	return out, configErrorOf(err)
 }
 
 // ClientTLS returns what the keys ssl.* say of clients' connections to secureClientPort, nil if there are none. It
@@ -200,7 +182,7 @@ func configErrorOf(err error) error {
 	case *zoocfg.Error:
 		return (*ConfigError)(e)
 	case interface{ Unwrap() []error }: // of errors.Join
-		return errors.Join(converted(e.Unwrap(), configErrorOf)...)
+		return errors.Join(mapSlice(e.Unwrap(), configErrorOf)...)
 	}
 	return err
 }

@@ -1,10 +1,8 @@
 package report
 
 import (
-	"maps"
 	"os"
 	"runtime"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -13,14 +11,6 @@ import (
 
 	"github.com/vivarium-go/vivarium/zk/internal/stats"
 )
-
-// Whatever is told has been measured: no name stands for a zero that nobody counted.
-func TestMetricsAreMeasured(t *testing.T) {
-	values := slices.Sorted(slices.Values(slices.Concat(gaugeNames, counterNames, ownCounterNames)))
-	require.Equal(t, values, slices.Sorted(maps.Keys(metricValues.Get())))
-	summaries := slices.Sorted(slices.Values(slices.Concat(summaryNames, percentileNames)))
-	require.Equal(t, summaries, slices.Sorted(maps.Keys(metricSummaries.Get())))
-}
 
 func TestSystemStats(t *testing.T) {
 	const stat = "1982 (my (odd) name) R 1048 1048 5057 0 -1 4194304 97 0 0 0 150 75 0 0 20 0 1 0 440045 3133440 378 18446744073709551615 1 1 0"
@@ -60,6 +50,6 @@ func TestSystemStats(t *testing.T) {
 
 func TestPrometheusSummary(t *testing.T) {
 	s := stats.Stats{FsyncTime: stats.Distribution{Count: 3, Sum: 45_500, P50: 15_000}}
-	require.Equal(t, "# HELP fsynctime fsynctime\n# TYPE fsynctime summary\nfsynctime{quantile=\"0.5\",} 15.0\nfsynctime_count 3.0\nfsynctime_sum 45.5\n",
-		string(appendPrometheusSummary(&s, nil, "fsynctime", false)))
+	require.Contains(t, string(appendPrometheus(nil, &s)),
+		"# HELP fsynctime fsynctime\n# TYPE fsynctime summary\nfsynctime{quantile=\"0.5\",} 15.0\nfsynctime_count 3.0\nfsynctime_sum 45.5\n")
 }

@@ -3,7 +3,6 @@ package report
 import (
 	"crypto/tls"
 	"net/http"
-	"slices"
 	"strconv"
 	"time"
 
@@ -62,23 +61,22 @@ func appendSingle(b []byte, name, kind string, v float64) []byte {
 func javaLabel(name, value string) promtext.Labels { return promtext.NoLabels.With(name, value) + "," }
 
 func appendPrometheus(b []byte, s *stats.Stats) []byte {
-	for _, name := range gauges(s) {
-		b = appendSingle(b, name, "gauge", metricValues.Get()[name](s))
+	for _, g := range gauges(s.Status.State) {
+		b = appendSingle(b, g.name, "gauge", g.value(s))
 	}
-	for _, name := range slices.Concat(counterNames, ownCounterNames) {
-		b = appendSingle(b, name, "counter", metricValues.Get()[name](s))
+	for _, c := range counters() {
+		b = appendSingle(b, c.name, "counter", c.value(s))
 	}
-	b = appendPrometheusQuotas(s, appendPrometheusDisk(s, b))
-	for i, names := range [][]string{summaryNames, percentileNames} {
-		for _, name := range names {
-			b = appendPrometheusSummary(s, b, name, i > 0)
-		}
+	b = appendPrometheusDisk(b, s)
+	b = appendPrometheusQuotas(b, s)
+	for _, m := range summaries() {
+		b = appendPrometheusSummary(b, s, m)
 	}
 	return b
 }
 
 // appendPrometheusDisk adds the state of the disk and of repairs. ZooKeeper has no such metrics.
-func appendPrometheusDisk(s *stats.Stats, b []byte) []byte {
+func appendPrometheusDisk(b []byte, s *stats.Stats) []byte {
 	const prefix = "vivarium_zookeeper_"
 	flag := func(name string, on bool) {
 		value := 0.0
@@ -87,6 +85,7 @@ func appendPrometheusDisk(s *stats.Stats, b []byte) []byte {
 		}
 		b = appendSingle(b, prefix+name, "gauge", value)
 	}
+	b = appendSingle(b, prefix+"histories_set_aside_total", "counter", float64(s.HistoriesSetAside))
 	for _, state := range []string{diskhealth.Stalled, diskhealth.Full, diskhealth.Failing} {
 		flag("disk_"+state, s.Disk == state)
 	}
@@ -97,8 +96,8 @@ func appendPrometheusDisk(s *stats.Stats, b []byte) []byte {
 	return appendSingle(b, prefix+"repairs_total", "counter", float64(s.Repairs))
 }
 
-func appendPrometheusSummary(s *stats.Stats, b []byte, name string, percentiles bool) []byte {
-	d, scale := summaryOf(s, name)
+func appendPrometheusSummary(b []byte, s *stats.Stats, m summary) []byte {
+	name, scale, d := m.name, m.scale, m.value(s)
 	b = promtext.AppendFamily(b, name, "summary", name)
 	quantile := func(q string, v int64) {
 		text := "NaN"
@@ -108,7 +107,7 @@ func appendPrometheusSummary(s *stats.Stats, b []byte, name string, percentiles 
 		b = promtext.AppendSample(b, name, javaLabel("quantile", q), text)
 	}
 	quantile("0.5", d.P50)
-	if percentiles {
+	if m.percentiles {
 		quantile("0.9", d.P90)
 		quantile("0.99", d.P99)
 	}
@@ -116,7 +115,7 @@ func appendPrometheusSummary(s *stats.Stats, b []byte, name string, percentiles 
 	return promtext.AppendSample(b, name+"_sum", promtext.NoLabels, javaDouble(float64(d.Sum)/scale))
 }
 
-func appendPrometheusQuotas(s *stats.Stats, b []byte) []byte {
+func appendPrometheusQuotas(b []byte, s *stats.Stats) []byte {
 	for _, m := range quotaMetrics {
 		b = promtext.AppendFamily(b, m.name, m.kind, m.name)
 		for i := range s.Quotas {

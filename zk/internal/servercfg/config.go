@@ -133,61 +133,10 @@ const (
 	DefaultSnapBytes    = 128 << 20 // a restart reads this much of the log into memory
 )
 
-const (
-	defaultFrameBytesMax    = 0xfffff
-	framesQueuedMin         = 8 // largest requests that a peer's queue has space for
-	defaultOutstandingMax   = 1000
-	defaultClientCnxnsMax   = 60
-	defaultConnectionsMax   = 10_000
-	defaultBytesQueuedMax   = 64 << 20
-	defaultOutputTotalMax   = 256 << 20
-	outputFramesMin         = 4 // largest replies for which there is space in all
-	defaultSnapCount        = 100_000
-	defaultSnapRetainCount  = 3
-	defaultTreeBytesMax     = 2 << 30
-	defaultScrubRate        = 1 << 20
-	defaultTickTime         = 2 * time.Second
-	maxSessionTimeoutAtMost = 40 * time.Second // default of the maximum, however short the tick
-
-	defaultSessionsMax    = 100_000
-	defaultSessionRateMax = 1000
-
-	defaultContainerCheckInterval = time.Minute
-	defaultContainersPerMinute    = 10_000
-)
-
-func setDefault[T int | int64 | time.Duration](field *T, value T) {
-	if *field == 0 {
-		*field = value
-	}
-}
-
 // WithDefaults returns a copy in which defaults replace the zero values. The error lists every invalid setting.
 func (c Config) WithDefaults() (Config, error) {
-	setDefault(&c.TickTime, defaultTickTime)
-	setDefault(&c.InitLimit, 10)
-	setDefault(&c.SyncLimit, 5)
-	setDefault(&c.MinSessionTimeout, 2*c.TickTime)
-	setDefault(&c.MaxSessionTimeout, max(20*c.TickTime, maxSessionTimeoutAtMost))
-	setDefault(&c.FrameBytesMax, defaultFrameBytesMax)
-	setDefault(&c.OutstandingMax, defaultOutstandingMax)
-	setDefault(&c.OutstandingBytesMax, defaultBytesQueuedMax)
-	setDefault(&c.OutputBytesMax, defaultBytesQueuedMax)
-	setDefault(&c.OutputBytesTotalMax, defaultOutputTotalMax)
-	setDefault(&c.WatchBytesMax, defaultBytesQueuedMax)
-	setDefault(&c.ClientCnxnsMax, defaultClientCnxnsMax)
-	setDefault(&c.ConnectionsMax, defaultConnectionsMax)
-	setDefault(&c.PeerQueueBytesMax, max(defaultBytesQueuedMax, framesQueuedMin*c.FrameBytesMax))
 	snapshotsChosen := c.SnapCount != 0 || c.SnapBytes != 0 || c.PurgeInterval != 0
-	setDefault(&c.SnapCount, defaultSnapCount)
-	setDefault(&c.SnapBytes, DefaultSnapBytes)
-	setDefault(&c.SnapRetainCount, defaultSnapRetainCount)
-	setDefault(&c.ScrubBytesPerSecond, defaultScrubRate)
-	setDefault(&c.TreeBytesMax, defaultTreeBytesMax)
-	setDefault(&c.SessionsMax, defaultSessionsMax)
-	setDefault(&c.SessionRateMax, defaultSessionRateMax)
-	setDefault(&c.ContainerCheckInterval, defaultContainerCheckInterval)
-	setDefault(&c.ContainersPerMinute, defaultContainersPerMinute)
+	negative := c.setNumbers()
 	c.DigestAlgorithm = cmp.Or(c.DigestAlgorithm, "SHA1")
 
 	if c.Peers == nil {
@@ -216,7 +165,7 @@ func (c Config) WithDefaults() (Config, error) {
 	if c.DataDir == "" {
 		c.DataDir = "zk-" + strconv.FormatInt(c.ID, 10)
 	}
-	return c, c.validate()
+	return c, errors.Join(append(c.validate(), negative...)...)
 }
 
 // Validate returns the error of WithDefaults.
@@ -225,8 +174,7 @@ func (c Config) Validate() error {
 	return err
 }
 
-func (c *Config) validate() error {
-	var errs []error
+func (c *Config) validate() (errs []error) {
 	fail := func(format string, args ...any) { errs = append(errs, fmt.Errorf("zk: config: "+format, args...)) }
 	seen := make(map[int64]bool)
 	for _, s := range c.Servers {
@@ -257,17 +205,6 @@ func (c *Config) validate() error {
 	}
 	c.validateAuth(fail)
 
-	for name, v := range map[string]int{
-		"InitLimit": c.InitLimit, "SyncLimit": c.SyncLimit, "FrameBytesMax": c.FrameBytesMax, "OutstandingMax": c.OutstandingMax,
-		"OutstandingBytesMax": c.OutstandingBytesMax,
-		"OutputBytesMax":      c.OutputBytesMax, "OutputBytesTotalMax": c.OutputBytesTotalMax, "ConnectionsMax": c.ConnectionsMax, "PeerQueueBytesMax": c.PeerQueueBytesMax,
-		"SnapCount": c.SnapCount, "SnapBytes": c.SnapBytes, "WatchBytesMax": c.WatchBytesMax, "SnapRetainCount": c.SnapRetainCount, "TickTime": int(c.TickTime),
-		"ContainerNeverUsedMax": int(c.ContainerNeverUsedMax), "ContainersPerMinute": c.ContainersPerMinute,
-	} {
-		if v < 0 {
-			fail("%s is negative: %d", name, v)
-		}
-	}
 	if c.FrameBytesMax > FrameBytesMaxAtMost {
 		fail("FrameBytesMax %d is above %d", c.FrameBytesMax, FrameBytesMaxAtMost)
 	}
@@ -280,7 +217,7 @@ func (c *Config) validate() error {
 	if c.MinSessionTimeout < 0 || c.MaxSessionTimeout < c.MinSessionTimeout {
 		fail("session timeouts: minimum %v, maximum %v", c.MinSessionTimeout, c.MaxSessionTimeout)
 	}
-	return errors.Join(errs...)
+	return errs
 }
 
 // OthersVote reports whether another server votes, and so could supply this server's state.
