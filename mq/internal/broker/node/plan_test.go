@@ -1,0 +1,56 @@
+package node
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata/metadatatest"
+	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+func TestGrowthCopiesOnlyWhatWasOnEveryNode(t *testing.T) {
+	c := metadatatest.New(t, 1, 2, 3)
+	c.AddTopic("everywhere", 1, 1, 2)
+	c.AddTopic("single", 1, 1)
+	c.AddTopic(backend.OffsetsTopic, 1, 1)
+
+	moves, lacking := planMoreReplicas(new(brokercfg.Config), c.Image(), 2, []int32{1, 2, 3})
+	require.Equal(t, 2, lacking)
+	for i, topic := range []string{backend.OffsetsTopic, "everywhere"} {
+		require.Equal(t, topic, moves[i].Topic)
+		require.ElementsMatch(t, []int32{1, 2, 3}, moves[i].Replicas)
+	}
+}
+
+func TestGrowthIsBounded(t *testing.T) {
+	c := metadatatest.New(t, 1, 2)
+	c.AddTopic("t", movesMax+1, 1)
+	moves, lacking := planMoreReplicas(new(brokercfg.Config), c.Image(), 1, []int32{1, 2})
+	require.Len(t, moves, movesMax)
+	require.Equal(t, movesMax+1, lacking)
+}
+
+// planWithoutThird plans the removal of the last of three voters.
+func planWithoutThird(c *metadatatest.Cluster) *removal {
+	n := &Node{hosts: []nodeHost{{id: 1}, {id: 2}, {id: 3}}}
+	return n.planRemoval(zk.Membership{Servers: []zk.ServerSpec{{ID: 1}, {ID: 2}, {ID: 3}}}, c.Image(), []int32{3})
+}
+
+func TestRemovalReplacesReplicasButKeepsALastCopy(t *testing.T) {
+	c := metadatatest.New(t, 1, 2)
+	c.AddTopic("t", 1, 1, 3)
+	require.Equal(t, []int32{1, 2}, planWithoutThird(c).moves[0].Replicas)
+
+	c.SetISR("t", 0, 3)
+	plan := planWithoutThird(c)
+	require.Empty(t, plan.moves)
+	require.Contains(t, plan.blocked, "t-0 has its last copy")
+}
+
+func TestRemovalKeepsTheQuorum(t *testing.T) {
+	require.Empty(t, planWithoutThird(metadatatest.New(t, 1, 2)).lacksQuorum())
+	require.Contains(t, planWithoutThird(metadatatest.New(t, 1, 3)).lacksQuorum(), "[2] are down")
+}
