@@ -19,6 +19,7 @@ func (s *Server) addPartitionsToTxn(cl *call, req *kmsg.AddPartitionsToTxnReques
 		}
 		requested = []kmsg.AddPartitionsToTxnRequestTransaction{one}
 	}
+
 	cl.background(func() {
 		responses := make([]<-chan []kerr.Code, len(requested))
 		for i := range requested {
@@ -60,6 +61,7 @@ func (s *Server) joinTxn(requested *kmsg.AddPartitionsToTxnRequestTransaction, b
 			codes = append(codes, code)
 		}
 	}
+
 	all := func(code kerr.Code) {
 		for i := range codes {
 			codes[i] = code
@@ -110,6 +112,7 @@ func (s *Server) addOffsetsToTxn(cl *call, req *kmsg.AddOffsetsToTxnRequest) {
 		reply(kerr.InvalidGroupID)
 		return
 	}
+
 	cl.background(func() {
 		if s.backend.Metadata.Image().Topics.Get(backend.OffsetsTopic) == nil { // the partition depends on the topic's size
 			if _, code := s.backend.Groups.Coordinator(s.ctx, req.Group); code != kerr.None {

@@ -86,6 +86,7 @@ func (s *Server) alterConfig(of backend.Resource, changes map[string]*string, re
 		}
 		return backend.Outcome{Code: code, Text: err.Error()}
 	}
+
 	out := s.backend.Admin.AlterConfig(s.ctx, of, changes, replace, validateOnly)
 	if out.Code == kerr.None {
 		ctx, cancel := context.WithTimeout(s.ctx, settingsWait)

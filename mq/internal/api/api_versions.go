@@ -25,6 +25,7 @@ func (cl *call) apiVersions(body []byte) error {
 	if err := cl.decode(body); err != nil {
 		return err
 	}
+
 	if code := cl.c.s.checkExpected(cl.req.(*kmsg.ApiVersionsRequest)); code != kerr.None {
 		resp.ErrorCode, resp.ApiKeys = int16(code), nil
 	} else if cl.version >= 3 {

@@ -87,6 +87,7 @@ func (cl *call) parseHeader(frame []byte, memory *wire.Steady) ([]byte, error) {
 	if len(rest) < 2 {
 		return nil, fmt.Errorf("%w: api key %d: no client id", errMalformed, cl.key)
 	}
+
 	n := int(int16(binary.BigEndian.Uint16(rest)))
 	rest = rest[2:]
 	if n > len(rest) || n < -1 {
@@ -95,6 +96,7 @@ func (cl *call) parseHeader(frame []byte, memory *wire.Steady) ([]byte, error) {
 	if n = max(n, 0); cl.clientID != string(rest[:n]) {
 		cl.clientID = string(rest[:n])
 	}
+
 	rest = rest[n:]
 	if cl.req = memory.Request(cl.key.Int16(), cl.version, rest); cl.req != nil {
 		cl.flexible, cl.steady = true, true
@@ -106,6 +108,7 @@ func (cl *call) parseHeader(frame []byte, memory *wire.Steady) ([]byte, error) {
 	if !cl.flexible || !cl.api.serves(cl.version) {
 		return rest, nil // the body does not matter for an unsupported version
 	}
+
 	rest, err := wire.SkipTags(rest)
 	if err != nil {
 		return nil, fmt.Errorf("%w: api key %d: header: %w", errMalformed, cl.key, err)

@@ -21,6 +21,7 @@ func (s *Server) describeClientQuotas(cl *call, req *kmsg.DescribeClientQuotasRe
 		resp.ErrorCode, resp.ErrorMessage = int16(out.Code), &out.Text
 		return
 	}
+
 	resp.Entries = []kmsg.DescribeClientQuotasResponseEntry{}
 	for e, config := range s.quotaCandidates(req) {
 		if !selectsEntity(req, e) {

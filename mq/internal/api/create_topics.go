@@ -86,6 +86,7 @@ func (s *Server) createTopic(ctx context.Context, t *kmsg.CreateTopicsRequestTop
 	if s.backend.Metadata.Image().Topics.Get(t.Topic) != nil { // this error takes precedence over invalid parameters
 		return backend.Outcome{Code: kerr.TopicAlreadyExists, Text: fmt.Sprintf("Topic '%s' already exists.", t.Topic)} // scripts look for Kafka's words
 	}
+
 	n := backend.NewTopic{Name: t.Topic, Partitions: t.NumPartitions, Replicas: t.ReplicationFactor, Config: map[string]string{}, ValidateOnly: validateOnly}
 	for i := range t.Configs {
 		if t.Configs[i].Value == nil {
@@ -126,6 +127,7 @@ func (s *Server) createdTopic(t *kmsg.CreateTopicsRequestTopic, out backend.Outc
 	if len(out.Replicas) > 0 {
 		r.ReplicationFactor = int16(len(out.Replicas[0]))
 	}
+
 	own := map[string]string{}
 	for i := range t.Configs {
 		own[t.Configs[i].Name] = apimsg.Text(t.Configs[i].Value)

@@ -27,6 +27,7 @@ func (s *Server) describeCluster(cl *call, req *kmsg.DescribeClusterRequest) {
 		cl.reply(resp)
 		return
 	}
+
 	img := cl.clientImage()
 	resp.ClusterID, resp.ControllerID = img.ClusterID, img.Controller
 	for _, id := range img.Advertised() {

@@ -47,6 +47,7 @@ func (s *Server) listTransactions(cl *call, req *kmsg.ListTransactionsRequest) {
 			resp.UnknownStateFilters = append(resp.UnknownStateFilters, name)
 		}
 	}
+
 	var pattern *regexp.Regexp
 	if apimsg.Text(req.TransactionalIDPattern) != "" {
 		var err error
@@ -56,6 +57,7 @@ func (s *Server) listTransactions(cl *call, req *kmsg.ListTransactionsRequest) {
 			return
 		}
 	}
+
 	all, code := s.backend.Txns.ListTxns()
 	resp.ErrorCode = int16(code)
 	now := s.cfg.Clock.Now()

@@ -53,6 +53,7 @@ func (op *fetchOp) enterSession(req *kmsg.FetchRequest) kerr.Code {
 	case byID != f.byID:
 		return kerr.FetchSessionTopicIDError
 	}
+
 	fits := f.add(op.parts, &c.s.parked)
 	f.forget(forgotten, &c.s.parked)
 	if fits && (begins || len(f.parts) > 0) {
@@ -60,6 +61,7 @@ func (op *fetchOp) enterSession(req *kmsg.FetchRequest) kerr.Code {
 		op.session, op.parts = f, f.parts
 		return kerr.None
 	}
+
 	c.endConsumerSession()
 	if !fits && !begins {
 		return kerr.FetchSessionIDNotFound

@@ -125,6 +125,7 @@ func (s *Server) fetchInSession(cl *call, req *kmsg.FetchRequest) bool {
 		refuseFetch(cl, kerr.FetchSessionIDNotFound)
 		return true
 	}
+
 	f.lock <- struct{}{} // the previous request has been cut short
 	if !f.reserve(req) {
 		<-f.lock
@@ -135,6 +136,7 @@ func (s *Server) fetchInSession(cl *call, req *kmsg.FetchRequest) bool {
 		refuseFetch(cl, kerr.FetchSessionIDNotFound)
 		return true
 	}
+
 	c.session = f
 	f.epoch++
 	f.applyRequest(req)
@@ -175,6 +177,7 @@ func (f *fetchSession) applyRequest(req *kmsg.FetchRequest) {
 			f.forget(partitionKey{t.TopicID, index})
 		}
 	}
+
 	for i := range req.Topics {
 		t := &req.Topics[i]
 		for j := range t.Partitions {

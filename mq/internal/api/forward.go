@@ -60,6 +60,7 @@ func (s *Server) forward(ctx context.Context, cl *call, fail func(kerr.Code)) bo
 		fail(kerr.NotController)
 		return true
 	}
+
 	resp, err := s.backend.Admin.Forward(ctx, backend.OnBehalf{Request: cl.req, Client: cl.c.client})
 	if errors.Is(err, backend.ErrControls) {
 		return false

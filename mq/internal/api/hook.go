@@ -234,6 +234,7 @@ func (r *reader) addSessionPartitions(req *kmsg.FetchRequest) {
 			named[partitionRef{topicRef{t.Topic, t.TopicID}, p.Partition}] = true
 		}
 	}
+
 	for _, t := range req.ForgottenTopics {
 		for _, index := range t.Partitions {
 			named[partitionRef{topicRef{t.Topic, t.TopicID}, index}] = true

@@ -23,6 +23,7 @@ func (s *Server) initProducerID(cl *call, req *kmsg.InitProducerIDRequest) {
 		reply(txn.Granted{Code: kerr.InvalidRequest, Producer: txn.None, Epoch: txn.None})
 		return
 	}
+
 	cl.background(func() {
 		id, err := s.backend.Admin.ProducerID(s.ctx)
 		switch {

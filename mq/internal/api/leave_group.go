@@ -18,6 +18,7 @@ func (s *Server) leaveGroup(cl *call, req *kmsg.LeaveGroupRequest) {
 		cl.reply(resp)
 		return
 	}
+
 	var leavers []classicgroup.Leaver
 	if cl.version < 3 {
 		leavers = []classicgroup.Leaver{{MemberID: req.MemberID}}
@@ -26,6 +27,7 @@ func (s *Server) leaveGroup(cl *call, req *kmsg.LeaveGroupRequest) {
 		leavers = append(leavers, classicgroup.Leaver{MemberID: req.Members[i].MemberID, InstanceID: apimsg.Text(req.Members[i].InstanceID)})
 		s.logReason("a member leaves its group", req.Group, cmp.Or(leavers[i].MemberID, leavers[i].InstanceID), req.Members[i].Reason)
 	}
+
 	code, codes := s.backend.Members.Leave(req.Group, leavers)
 	resp.ErrorCode = int16(code)
 	if cl.version < 3 && code == kerr.None {

@@ -19,6 +19,7 @@ func (s *Server) listConfigResources(cl *call, req *kmsg.ListConfigResourcesRequ
 	for _, id := range img.BrokerIDs() {
 		brokers = append(brokers, strconv.Itoa(int(id)))
 	}
+
 	all := map[kmsg.ConfigResourceType][]string{
 		kmsg.ConfigResourceTypeTopic: img.TopicNames(), kmsg.ConfigResourceTypeBroker: brokers, kmsg.ConfigResourceTypeGroupConfig: img.ConfiguredGroups(),
 		kmsg.ConfigResourceTypeBrokerLogger: nil, kmsg.ConfigResourceTypeClientMetrics: nil,
@@ -28,6 +29,7 @@ func (s *Server) listConfigResources(cl *call, req *kmsg.ListConfigResourcesRequ
 			resp.ErrorCode, all = int16(kerr.UnsupportedVersion), nil
 		}
 	}
+
 	for _, kind := range slices.Sorted(maps.Keys(all)) {
 		if (req.Version > 0 && len(req.ResourceTypes) == 0) || slices.Contains(req.ResourceTypes, int8(kind)) {
 			for _, name := range all[kind] {

@@ -139,6 +139,7 @@ func (s *Server) admit(nc net.Conn, l *Listener) {
 	if own, ok := s.cfg.HostConnectionsMax[c.host]; ok {
 		each = own
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.mu.closed || s.mu.draining {
@@ -151,6 +152,7 @@ func (s *Server) admit(nc net.Conn, l *Listener) {
 		s.wg.Go(func() { s.serveIfBroker(c, slot, l.InterBroker && !hostFull, "limit", all, "limit of one host", each) })
 		return
 	}
+
 	slot := gate.Enter(nc)
 	if slot.Provisional() {
 		s.evictLocked(math.MaxInt64, evicted) // the client finds a free slot when it tries again

@@ -132,6 +132,7 @@ func (r *reader) handshake() error {
 	if r.via.SASL != nil {
 		r.login = &login{}
 	}
+
 	secure, ok := r.nc.(*tlsconn.Conn)
 	if !ok {
 		return nil
@@ -148,6 +149,7 @@ func (r *reader) handshake() error {
 	if r.login != nil {
 		return nil
 	}
+
 	user, ok, err := secure.User(r.via.Rules)
 	if err != nil {
 		return r.s.refuseLogin("%v", err)
@@ -169,6 +171,7 @@ func (r *reader) saslHandshake(cl *call) error {
 		resp.ErrorCode = int16(kerr.IllegalSASLState)
 		return nil
 	}
+
 	resp.SupportedMechanisms = r.via.SASL.Mechanisms
 	if l.exchange = r.via.SASL.Begin(mechanism); l.exchange == nil {
 		resp.ErrorCode = int16(kerr.UnsupportedSASLMechanism)
@@ -254,6 +257,7 @@ func (r *reader) loginStep(message []byte) ([]byte, error) {
 	if res.Withdrawn != nil && res.User != r.via.BrokerUser {
 		r.withdrawn.Store(&res.Withdrawn)
 	}
+
 	*l = login{mechanism: l.mechanism, succeeded: true, expiry: res.Expiry}
 	if most := r.via.SASL.SessionMax; most > 0 && (l.expiry.IsZero() || most < time.Until(l.expiry)) {
 		l.expiry = time.Now().Add(most)

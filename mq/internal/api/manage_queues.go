@@ -22,6 +22,7 @@ func (s *Server) manageQueues(ctx context.Context, cl *call, img *metadata.Image
 	case err != nil:
 		return &queueadmin.Response{Error: queueadmin.Refusal(kerr.InvalidRequest, "the request is malformed: %.300v", err)}
 	}
+
 	var refused []queueadmin.Result
 	var allowed []queueadmin.Queue
 	for _, q := range r.Queues {
@@ -31,6 +32,7 @@ func (s *Server) manageQueues(ctx context.Context, cl *call, img *metadata.Image
 			allowed = append(allowed, q)
 		}
 	}
+
 	r.Queues = allowed
 	if len(allowed) == 0 {
 		return &queueadmin.Response{Results: refused}

@@ -31,6 +31,7 @@ func (s *Server) offsetCommit(cl *call, req *kmsg.OffsetCommitRequest) {
 			c.add(t.Topic, t.TopicID, p.Partition, classicgroup.Offset{Offset: p.Offset, LeaderEpoch: p.LeaderEpoch, Metadata: apimsg.Text(p.Metadata)})
 		}
 	}
+
 	reply := func(code kerr.Code) {
 		resp := response[*kmsg.OffsetCommitResponse](cl)
 		for _, t := range req.Topics {
@@ -42,6 +43,7 @@ func (s *Server) offsetCommit(cl *call, req *kmsg.OffsetCommitRequest) {
 		}
 		cl.reply(resp)
 	}
+
 	switch {
 	case !c.anyExists:
 		reply(kerr.None)

@@ -25,6 +25,7 @@ func (s *Server) offsetFetch(cl *call, req *kmsg.OffsetFetchRequest) {
 		cl.reply(resp)
 		return
 	}
+
 	var requested []classicgroup.TopicPartition
 	if req.Topics != nil {
 		requested = []classicgroup.TopicPartition{}
@@ -34,6 +35,7 @@ func (s *Server) offsetFetch(cl *call, req *kmsg.OffsetFetchRequest) {
 			requested = append(requested, classicgroup.TopicPartition{Topic: req.Topics[i].Topic, Partition: p})
 		}
 	}
+
 	requested = apimsg.Distinct(requested)
 	if cl.version == 0 {
 		cl.background(func() {
@@ -56,6 +58,7 @@ func replyOffsets(cl *call, requested []classicgroup.TopicPartition, offsets []c
 			offsets[i].TopicPartition = requested[i]
 		}
 	}
+
 	for i := range offsets {
 		o := &offsets[i]
 		if n := len(resp.Topics); n == 0 || resp.Topics[n-1].Topic != o.Topic {

@@ -215,6 +215,7 @@ func (op *produceOp) done(out *kmsg.ProduceResponseTopicPartition, r backend.App
 	if r.Message != "" {
 		out.ErrorMessage = new(r.Message)
 	}
+
 	for _, at := range r.Records {
 		out.ErrorRecords = append(out.ErrorRecords, kmsg.ProduceResponseTopicPartitionErrorRecord{RelativeOffset: at})
 	}

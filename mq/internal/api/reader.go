@@ -78,6 +78,7 @@ func (r *reader) read() {
 		close(r.shares.work)
 		r.s.backend.Queues.Disconnected(r.conn)
 	}
+
 	r.endConsumerSession()
 	r.relay.leave()
 	r.backup.Load().end()
@@ -185,6 +186,7 @@ func (r *reader) readBody(first []byte, n int) error {
 		}
 		r.frame = make([]byte, 0, min(n, max(step, 2*cap(r.frame))))
 	}
+
 	r.frame = append(r.frame[:0], first...)
 	for len(r.frame) < n {
 		if len(r.frame) == cap(r.frame) {
@@ -299,6 +301,7 @@ func (r *reader) serve(cl *call, body []byte) error {
 	if err := cl.decode(body); err != nil {
 		return err
 	}
+
 	switch cl.key {
 	case kmsg.SASLHandshake:
 		return r.saslHandshake(cl)
@@ -319,6 +322,7 @@ func (r *reader) dispatch(cl *call) error {
 	if r.s.cfg.Authorizer != nil {
 		cl.access = r.s.accessOf(cl)
 	}
+
 	if table := r.s.quotas(); table != nil {
 		if cl.metered = cl.startMeter(table, len(r.frame)); cl.metered != nil {
 			defer cl.metered.handled()

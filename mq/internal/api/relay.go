@@ -176,6 +176,7 @@ func (l *relayLink) authorizeLocked(a *authz.Access) {
 		}
 		return kerr.TopicAuthorizationFailed
 	}
+
 	l.rights.Refusals = relay.Refusals{Publish: writes(l.topic), Reply: writes(l.topic + relay.RepliesSuffix)}
 	l.rights.Subscribe = func(group string) kerr.Code {
 		if code := a.Need(acl.Read, acl.Topic, l.topic); code != kerr.None || group == "" {

@@ -85,6 +85,7 @@ func (l *latencies) stats() RequestStats {
 	if time.Since(l.mu.copied) >= latencyWindow {
 		l.mu.older, l.mu.newer, l.mu.copied = l.mu.newer, now, time.Now()
 	}
+
 	recent := int64(0)
 	for i := range now {
 		recent += now[i] - l.mu.older[i]

@@ -27,6 +27,7 @@ func (s *Server) describeUserSCRAMCredentials(cl *call, req *kmsg.DescribeUserSC
 			requested[e.User.Name] = 0
 		}
 	}
+
 	for _, user := range slices.Sorted(maps.Keys(requested)) {
 		r := kmsg.DescribeUserSCRAMCredentialsResponseResult{User: user}
 		for _, m := range sasl.SCRAMs {
@@ -67,6 +68,7 @@ func (p *passwordChanges) add(user string, mechanism int8, u *kmsg.AlterUserSCRA
 		p.refusal = backend.Outcome{Code: kerr.UnsupportedSASLMechanism, Text: fmt.Sprintf("%d is no mechanism of SCRAM", mechanism)}
 		return
 	}
+
 	if _, twice := p.credentials[m.Name]; twice {
 		p.refusal = backend.Outcome{Code: kerr.DuplicateResource, Text: "the request changes this password twice"}
 	}
@@ -74,6 +76,7 @@ func (p *passwordChanges) add(user string, mechanism int8, u *kmsg.AlterUserSCRA
 	if u == nil {
 		return
 	}
+
 	err := sasl.CheckIterations(int(u.Iterations))
 	if len(u.Salt) == 0 || len(u.Salt) > saltBytesMax || len(u.SaltedPassword) == 0 {
 		err = fmt.Errorf("the password is empty, or its salt is not of 1 to %d bytes", saltBytesMax)

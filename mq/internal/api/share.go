@@ -99,6 +99,7 @@ func (s *Server) heartbeatAndAgree(group string, hb consumergroup.Heartbeat, rec
 	if r.Code != kerr.None {
 		return r, nil
 	}
+
 	agreement, out := s.backend.ShareMembers.Agree(s.ctx, group, hb.MemberID, receiverConfig)
 	if out.Code != kerr.None {
 		return consumergroup.HeartbeatReply{Code: out.Code, Message: out.Text}, nil
@@ -177,6 +178,7 @@ func (s *Server) writeShareGroupState(cl *call, req *kmsg.WriteShareGroupStateRe
 		})
 		return
 	}
+
 	reply := func(a share.Response) {
 		resp := response[*kmsg.WriteShareGroupStateResponse](cl)
 		resp.UnknownTags.Set(share.CallTag, a.Encode())

@@ -163,6 +163,7 @@ func (op *shareOp) run(wait time.Duration) {
 		op.refuse(kerr.UnsupportedVersion, sharesNotYet)
 		return
 	}
+
 	var code kerr.Code
 	if op.ShareExchange, code = s.backend.Queues.Begin(&op.ShareRequest); code != kerr.None {
 		op.refuse(code, "")
@@ -173,6 +174,7 @@ func (op *shareOp) run(wait time.Duration) {
 		op.respond()
 		return
 	}
+
 	cl.waiting, cl.inline = op, false
 	cl.c.shares.run(s, func() {
 		defer s.parked.put(parked)
@@ -329,6 +331,7 @@ func (op *shareOp) fetchResponse(results []backend.ShareResult, lock int32) *kms
 		date := max(op.cl.c.s.cfg.Clock.Read().Expiry, 1) // the client takes 0 for none
 		resp.UnknownTags.Set(share.TimeTag, binary.BigEndian.AppendUint64(nil, uint64(date)))
 	}
+
 	for i, r := range results {
 		if i == 0 || results[i-1].Topic != r.Topic {
 			t := wire.Extend(&resp.Topics)
@@ -383,6 +386,7 @@ func (op *shareOp) leaderOf(r *backend.ShareResult, nodes *[]kmsg.ShareFetchResp
 	if t == nil || img.Partition(t.Name, r.Index) == nil {
 		return out
 	}
+
 	p := &t.Partitions[r.Index]
 	b := img.Brokers[img.Leader(p)]
 	if b == nil || b.ID == metadata.Self() {

@@ -20,6 +20,7 @@ func (s *Server) syncGroup(cl *call, req *kmsg.SyncGroupRequest) {
 		a := &req.GroupAssignment[i]
 		sy.Assignments = append(sy.Assignments, classicgroup.Assignment{MemberID: a.MemberID, Data: bytes.Clone(a.MemberAssignment)})
 	}
+
 	reply := func(r classicgroup.SyncReply) {
 		if r.Code == kerr.CoordinatorLoadInProgress {
 			r.Code = kerr.RebalanceInProgress // as Kafka does: a rebalance is lost with its coordinator, and the member joins again

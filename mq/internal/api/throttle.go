@@ -182,6 +182,7 @@ func (m *metered) admit(cl *call) bool {
 	if !ok {
 		return true
 	}
+
 	// A response gets one second's quota, so that pauses are short. A new connection or session cannot evade a pause.
 	second := int32(min(max(limit, 1), math.MaxInt32))
 	switch req := cl.req.(type) {

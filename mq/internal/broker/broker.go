@@ -92,6 +92,7 @@ func StartWith(ctx context.Context, cfg brokercfg.Config, registered func()) (*B
 			return nil, fmt.Errorf("mq: finding the broker's id: %w", err)
 		}
 	}
+
 	b := &Broker{cfg: cfg.WithDefaults(), random: newRandom(cfg.Seed, cfg.BrokerID), registered: registered, ended: make(chan struct{})}
 	id := slog.Int("broker", int(cfg.BrokerID))
 	if b.cfg.Logger == brokercfg.NoLogger {
@@ -100,6 +101,7 @@ func StartWith(ctx context.Context, cfg brokercfg.Config, registered func()) (*B
 		b.cfg.Logger, b.stopLog = loglimit.Wrap(b.cfg.Logger.With(id))
 		b.alerts = b.cfg.Logger
 	}
+
 	b.cfg.Clock = clock.New(memnet.Attached[clock.Machines](b.cfg.Network)[int64(cfg.BrokerID)], b.alerts)
 	b.changes = changelog.New(cfg.BrokerID, b.cfg.Logger)
 	if id := b.cfg.NodeID; id != brokercfg.AnyID && id != cfg.BrokerID {

@@ -131,6 +131,7 @@ func (b *Broker) register(ctx context.Context, s *zksession.Session, first bool)
 			return err
 		}
 	}
+
 	former, version, err := s.Fence(ctx)
 	if err == nil && first {
 		err = b.recoverTopics(ctx, s)
@@ -141,8 +142,9 @@ func (b *Broker) register(ctx context.Context, s *zksession.Session, first bool)
 	if err != nil {
 		return err
 	}
-	// Clients come as soon as the broker is registered, so the replicas stop leading first: their partitions may have
-	// other leaders by now, or be deleted.
+
+	// Clients come as soon as the broker is registered, so the replicas first forget the former incarnation, in which
+	// they led: their partitions may have other leaders by now, or be deleted.
 	b.host.Register(zklayout.NoIncarnation)
 	return s.Register(ctx, zksession.Registration{
 		Endpoints: endpoints, Lock: lock, Version: version, FormerDead: b.dirs.SurvivedAmong(former.Directories),

@@ -70,7 +70,7 @@ func (e *events) count(self int32, before, after *metadata.Image, changed []stri
 			if p.Version < 0 || q.Version <= p.Version || q.State.Leader != self {
 				continue
 			}
-			trusted := slices.Contains(p.State.ISR, self) && !slices.Contains(p.State.Suspect, self)
+			trusted := slices.Contains(p.State.ISR, self) && !slices.Contains(p.State.Untrusted, self)
 			switch was, is := len(p.State.ISR), len(q.State.ISR); {
 			case !trusted && (q.Version == p.Version+1 || before.Leader(p) < 0):
 				e.unclean.Add(1)
@@ -92,6 +92,7 @@ func (b *Broker) Stats() Stats {
 		ISRShrinks: b.events.shrinks.Load(), ISRExpands: b.events.expands.Load(), UncleanElections: b.events.unclean.Load(),
 		SessionsExpired: b.events.expired.Load(), RecordsSetAside: b.host.RecordsSetAside(), QueueMessagesLost: b.queues.Lost(), Repair: b.host.RepairStats(),
 	}
+
 	for _, l := range b.cfg.Listeners {
 		s.Connections[l.Name] += 0
 	}

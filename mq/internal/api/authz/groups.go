@@ -167,6 +167,7 @@ func (a *Access) offsetFetch(req *kmsg.OffsetFetchRequest, denied *kmsg.OffsetFe
 		}
 		return false
 	}
+
 	amend(a, func(resp *kmsg.OffsetFetchResponse) {
 		resp.Topics = slices.DeleteFunc(resp.Topics, func(t kmsg.OffsetFetchResponseTopic) bool { return req.Topics == nil && !a.canDescribe(t.Topic) })
 		for _, t := range resp.Topics {

@@ -103,6 +103,7 @@ func (a *Access) needAlterConfigs(of backend.Resource, changes map[string]*strin
 	if of.Type != kmsg.ConfigResourceTypeGroupConfig {
 		return kerr.None
 	}
+
 	topics := apimsg.Text(changes[share.KeyTopics])
 	if registry, _ := share.ParseRegistry(apimsg.Text(changes[share.KeyReceivers])); registry != nil {
 		topics = strings.Join(append(registry.Topics(), topics), ",")
@@ -110,6 +111,7 @@ func (a *Access) needAlterConfigs(of backend.Resource, changes map[string]*strin
 	if code := a.needQueueTopics(of.Name, topics); code != kerr.None {
 		return code
 	}
+
 	for _, topic := range affectedLetterTopics(a.img.GroupConfig(of.Name), changes) {
 		if code := a.Need(acl.Write, acl.Topic, topic); code != kerr.None {
 			return code // brokers write only where the client could write itself

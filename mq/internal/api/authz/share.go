@@ -109,6 +109,7 @@ func (a *Access) describeShareGroupOffsets(req *kmsg.DescribeShareGroupOffsetsRe
 			return out
 		})
 	}
+
 	amend(a, func(resp *kmsg.DescribeShareGroupOffsetsResponse) {
 		for i, g := range resp.Groups {
 			resp.Groups[i].Topics = append(slices.DeleteFunc(g.Topics, func(t topic) bool { return !a.canDescribe(t.Topic) }), refused[g.GroupID]...)

@@ -65,6 +65,7 @@ func (a *Access) describeTopicPartitions(req *kmsg.DescribeTopicPartitionsReques
 	} else if req.Cursor != nil && !slices.ContainsFunc(req.Topics, func(t kmsg.DescribeTopicPartitionsRequestTopic) bool { return t.Topic == req.Cursor.Topic }) {
 		req.Cursor.Partition = -1 // the handler refuses it
 	}
+
 	from := cmp.Or(req.Cursor, &kmsg.DescribeTopicPartitionsRequestCursor{})
 	req.Topics = slices.DeleteFunc(req.Topics, func(t kmsg.DescribeTopicPartitionsRequestTopic) bool {
 		return from.Partition >= 0 && t.Topic < from.Topic
@@ -77,6 +78,7 @@ func (a *Access) describeTopicPartitions(req *kmsg.DescribeTopicPartitionsReques
 	if from.Partition >= 0 && !slices.ContainsFunc(req.Topics, func(t kmsg.DescribeTopicPartitionsRequestTopic) bool { return t.Topic == from.Topic }) {
 		req.Cursor = nil
 	}
+
 	amend(a, func(resp *kmsg.DescribeTopicPartitionsResponse) {
 		for i := range resp.Topics {
 			a.Narrow(&resp.Topics[i].AuthorizedOperations, acl.Topic, apimsg.Text(resp.Topics[i].Topic))

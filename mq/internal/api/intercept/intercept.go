@@ -111,6 +111,7 @@ func (s subject) with(entry reflect.Value, list string) subject {
 			*into = string(v.Bytes())
 		}
 	}
+
 	switch list {
 	case "TopicNames":
 		take(&s.topic, entry)
@@ -119,6 +120,7 @@ func (s subject) with(entry reflect.Value, list string) subject {
 	case "Coordinators":
 		take(&s.group, field(entry, "Key"))
 	}
+
 	take(&s.topic, field(entry, "Topic"))
 	for _, name := range []string{"Group", "GroupID", "CoordinatorKey"} {
 		take(&s.group, field(entry, name))
@@ -126,6 +128,7 @@ func (s subject) with(entry reflect.Value, list string) subject {
 	if kind := field(entry, "ResourceType"); kind.IsValid() && kind.Int() == topicResource {
 		take(&s.topic, field(entry, "ResourceName"))
 	}
+
 	if id := field(entry, "TopicID"); id.IsValid() {
 		s.topicID = id.Interface().([16]byte)
 	}

@@ -155,6 +155,7 @@ func (r Refusal) mirror(to, from reflect.Value, sub subject) bool {
 			}
 		}
 	}
+
 	lists(to, func(name string, list reflect.Value) {
 		if !hasCode(list.Type().Elem()) {
 			return

@@ -233,6 +233,7 @@ func (b *backup) pinLeaders() (seen backupwire.Begun) {
 			b.logs[part] = &pinnedLog{Log: backupwire.Log{Part: part, Epoch: epoch, Start: pin.Start, HasProducers: len(pin.Producers) > 0}, replica: p, pin: pin}
 		}
 	}
+
 	img := b.view.Image()
 	for _, t := range img.Topics.All() {
 		for i := range t.Partitions {
@@ -262,6 +263,7 @@ func (b *backup) cut(dst []byte) ([]byte, error) {
 	if b.release == nil || !b.release() {
 		return nil, fmt.Errorf("the brokers did not all respond within the %v for which appends are held", backupwire.Lease)
 	}
+
 	ctx, cancel := context.WithTimeout(b.ctx, backupwire.CommitWait)
 	defer cancel()
 	for waiting = slices.DeleteFunc(waiting, isDecided); len(waiting) > 0 && retry.Sleep(ctx, commitPause) == nil; {
@@ -270,6 +272,7 @@ func (b *backup) cut(dst []byte) ([]byte, error) {
 	for _, l := range waiting {
 		l.Problem = "its last records are not replicated: too few replicas are in sync"
 	}
+
 	logs := make([]backupwire.Log, 0, len(b.logs))
 	for _, l := range b.logs {
 		logs = append(logs, l.Log)

@@ -67,6 +67,7 @@ func (b *backup) copyZnodes(c *znodeCopy, chroot string) (err error) {
 		}
 		cfg.Zookeeper.Chroot = ""
 	}
+
 	connecting, cancel := context.WithTimeout(b.ctx, zksession.CallTimeout)
 	defer cancel()
 	if c.client, err = zksession.Connect(connecting, &cfg); err != nil {
@@ -151,6 +152,7 @@ func (b *backup) snapshot(dst []byte) (_ []byte, err error) {
 	if err := session.ZK.Sync(ctx, "/"); err != nil {
 		return nil, err
 	}
+
 	synced, write, chroot := session.ZK.LastZxid(), b.cfg.BackUpZnodes, b.cfg.Chroot()
 	if b.copy != nil {
 		if write, err = b.freezeCopy(ctx); err != nil {
@@ -160,6 +162,7 @@ func (b *backup) snapshot(dst []byte) (_ []byte, err error) {
 	} else if write == nil {
 		write, chroot = func(ctx context.Context, w io.Writer) error { return b.copyLate(ctx, w, synced) }, ""
 	}
+
 	r, w := io.Pipe()
 	context.AfterFunc(b.ctx, func() { _ = r.Close() })
 	b.wg.Go(func() { w.CloseWithError(write(b.ctx, w)) })
@@ -167,6 +170,7 @@ func (b *backup) snapshot(dst []byte) (_ []byte, err error) {
 	if _, _, err := znodes.Next(nil); err != nil {
 		return nil, err
 	}
+
 	h := znodes.Header
 	if h.Zxid < synced {
 		return nil, errors.New("its ZooKeeper server lags behind")

@@ -92,6 +92,7 @@ func (c *Log) ImageChanged(before, img *metadata.Image, topics []string) {
 	if old != nil && img.Brokers[img.Controller] == nil && !resigned {
 		return
 	}
+
 	c.reported = img
 	anotherReports := img.Controller != c.self && !resigned
 	if old == nil || anotherReports || !c.log.Enabled(context.Background(), slog.LevelWarn) {
@@ -103,6 +104,7 @@ func (c *Log) ImageChanged(before, img *metadata.Image, topics []string) {
 	if !resigned {
 		c.compareBrokersLocked(old, img)
 	}
+
 	for _, name := range topics {
 		was, now := old.Topics.Get(name), img.Topics.Get(name)
 		if was == nil || now == nil || was.ID != now.ID {
@@ -171,6 +173,7 @@ func (c *Log) compareStatesLocked(topic string, index int32, was, now *zklayout.
 		ch.partitions[index] = true
 		ch.from, ch.to = append(ch.from, without(from, ch.from)...), append(ch.to, without(to, ch.to)...)
 	}
+
 	switch from, to := serving(was), serving(now); {
 	case slices.Equal(from, to):
 	case to == nil:
@@ -180,6 +183,7 @@ func (c *Log) compareStatesLocked(topic string, index int32, was, now *zklayout.
 	default:
 		note(leaderMoved, from, to)
 	}
+
 	if left := without(was.ISR, now.ISR); len(left) > 0 {
 		note(isrShrank, left, nil)
 	}

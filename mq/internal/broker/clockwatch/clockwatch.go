@@ -53,7 +53,7 @@ func New(ctx context.Context, cfg Config) *Watch {
 
 // ImageChanged triggers a comparison when the registered brokers have changed.
 func (w *Watch) ImageChanged(before, img *metadata.Image) {
-	if before.BrokersMark() != img.BrokersMark() {
+	if before.BrokersRevision() != img.BrokersRevision() {
 		wake.Up(w.wake)
 	}
 }

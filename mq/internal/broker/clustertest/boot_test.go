@@ -231,7 +231,7 @@ func TestFailureIsNotedOutsideTheFailedDisk(t *testing.T) {
 		refused, err := r.produce(1, "t", 0, -1, records(nil, "b"))
 		require.NoError(t, err)
 		require.NotZero(t, refused.ErrorCode)
-		testwait.Until(t, "the replica is suspect", func() bool { return len(c.Broker(1).View().Image().Partition("t", 0).State.Suspect) == 1 })
+		testwait.Until(t, "the replica is suspect", func() bool { return len(c.Broker(1).View().Image().Partition("t", 0).State.Untrusted) == 1 })
 		_ = c.Kill(1) // which reports the disk
 		gone.Store(false)
 		require.NoError(t, c.Restart(ctx, 1))

@@ -101,6 +101,7 @@ func (c *Cluster) start(ctx context.Context) error {
 			errs <- err
 		}()
 	}
+
 	var failed error
 	for range c.cfg.Brokers {
 		failed = errors.Join(failed, <-errs)
@@ -212,6 +213,7 @@ func (c *Cluster) Settle(ctx context.Context) error {
 			running = append(running, b)
 		}
 	}
+
 	for _, b := range running {
 		err := b.View().Await(ctx, func(img *metadata.Image) bool {
 			if img.Brokers[img.Controller] == nil || len(img.Brokers) < len(running) {
@@ -359,6 +361,7 @@ func (c *Cluster) restart(ctx context.Context, id int32, registered func()) erro
 	if !slices.Contains(c.IDs(), id) { // it was removed meanwhile
 		return kerr.ErrClosed
 	}
+
 	c.resumeDisk(id)
 	b, err := broker.StartWith(ctx, c.config(m), registered)
 	if err != nil {
@@ -494,6 +497,7 @@ func (c *Cluster) Close() error {
 			}
 		}
 	}
+
 	c.ending.Store(true)
 	var errs []error
 	for _, id := range c.IDs() {

@@ -44,6 +44,7 @@ func (c *Cluster) restore(ctx context.Context) (map[int32]*vfs.Mem, error) {
 		disk, paths := cfg.Storage()
 		disks[id], dirs[id] = m.disk, restore.Dir{FS: disk, Path: paths[0]}
 	}
+
 	info, err := restore.Run(ctx, c.cfg.Backup, restore.Plan{
 		Brokers: c.cfg.Brokers, Name: rand.Text(), Dirs: dirs,
 		Ensemble: func(znodes []byte) error { return c.useEnsemble(ctx, bytes.NewReader(znodes)) },

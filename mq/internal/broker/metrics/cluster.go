@@ -59,6 +59,7 @@ func (p *page) cluster(s clusterScrape) {
 		maps.Copy(oldest, b.Oldest)
 		maps.Copy(newest, b.Newest)
 	}
+
 	p.family("kafka_brokers", "Live brokers.")
 	p.int(none, int64(len(s.Brokers)))
 	p.family("kafka_broker_info", "The address of each live broker.")
@@ -67,6 +68,7 @@ func (p *page) cluster(s clusterScrape) {
 			p.int(none.With("address", net.JoinHostPort(e.Host, strconv.Itoa(int(e.Port)))).With("id", strconv.Itoa(int(b.ID))), 1)
 		}
 	}
+
 	var rows []row[partition]
 	p.family("kafka_topic_partitions", "Partitions of the topic.")
 	for _, name := range s.Image.TopicNames() {
@@ -92,6 +94,7 @@ func (p *page) groups(s clusterScrape, newest offsets) {
 			committed[g.Group] = g.Topics
 		}
 	}
+
 	var each, sums []row[progress]
 	for _, g := range appendRows(nil, none, "consumergroup", committed) {
 		for _, t := range g.of {

@@ -117,6 +117,7 @@ func (q *scraper) offsets(img *metadata.Image, at int64) map[classicgroup.TopicP
 			topics = append(topics, asked)
 		}
 	}
+
 	found := map[classicgroup.TopicPartition]int64{}
 	for some := range slices.Chunk(topics, scrapeTopicsMax) {
 		for _, t := range scrapeAsk[*kmsg.ListOffsetsResponse](q, &kmsg.ListOffsetsRequest{Version: 1, ReplicaID: -1, Topics: some}).Topics {

@@ -75,6 +75,7 @@ func parseHost(text string) (nodeHost, error) {
 	if m == nil {
 		return nodeHost{}, errors.New("want HOST, HOST:PORT or HOST:PORT:PORT:PORT")
 	}
+
 	port := func(given string, usual int32) int32 {
 		if n, err := strconv.ParseInt(given, 10, 32); err == nil {
 			return int32(n)
@@ -163,6 +164,7 @@ func (c *Config) parseHosts() (hosts []nodeHost, err error) {
 	if c.ID < 1 || int(c.ID) > len(c.Hosts) {
 		errs = append(errs, fmt.Errorf("the id is %d, want this node's place among the hosts, 1 to %d", c.ID, len(c.Hosts)))
 	}
+
 	taken := map[string]int{}
 	for i, text := range c.Hosts {
 		if strings.TrimSpace(text) == removedHost && i+1 != int(c.ID) {

@@ -71,6 +71,7 @@ func (c *Config) mergeServers(ctx context.Context) error {
 			return fmt.Errorf("making one server of the %d in %s: %w", len(names), root, err)
 		}
 	}
+
 	for _, name := range names {
 		if name != unitedName {
 			if err := c.FS.Rename(filepath.Join(root, name), filepath.Join(root, "former-"+name)); err != nil {

@@ -272,6 +272,7 @@ func (r *removal) planMoves() {
 			}
 		}
 	}
+
 	copying := 0
 	for _, tp := range affected {
 		t := r.img.Topics.Get(tp.Topic)

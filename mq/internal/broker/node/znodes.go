@@ -101,6 +101,7 @@ func (n *Node) asSuper(ctx context.Context, fn func(context.Context, zk.Membersh
 		}
 		n.super = c
 	}
+
 	members, _, err := n.super.Config(ctx)
 	if err == nil && members.Version == 0 {
 		err = zk.ErrReconfigInProgress // the first leader is writing it

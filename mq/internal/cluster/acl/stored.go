@@ -105,6 +105,7 @@ func (s Stored) Apply(c Change, p Plan) (value, journal []byte, ok bool) {
 		}
 		before = before.edited(s.edits)
 	}
+
 	next := before.edited(edits)
 	if size := len(next.value); p.JournalID == 0 || size <= ShortBytesMax || size > p.BytesMax {
 		return next.value, nil, size <= max(p.BytesMax, len(before.value))

@@ -56,6 +56,7 @@ func (t text) edited(edits []edit) text {
 			cut[string(encodeEntry(e.Entry))] = true
 		}
 	}
+
 	for _, e := range edits {
 		unplaced := next.has(e.Entry) && !placed[e.Entry]
 		if unplaced && (!t.has(e.Entry) || cut[string(encodeEntry(e.Entry))]) {
@@ -65,6 +66,7 @@ func (t text) edited(edits []edit) text {
 	if next.empty() {
 		return text{}
 	}
+
 	tail := Encode(added)
 	value := append(make([]byte, 0, len(t.value)+len(tail)), header...)
 	for entry := range t.encodedEntries() {

@@ -57,6 +57,7 @@ func (a *Admin) AutoCreate(topic string) bool {
 	if len(a.creating) >= autoCreateMax {
 		return false
 	}
+
 	a.creating[topic] = true
 	a.wg.Go(func() {
 		ctx, cancel := context.WithTimeout(a.ctx, zksession.CallTimeout)

@@ -34,7 +34,7 @@ func (a *Admin) RecoverTopic(ctx context.Context, s *zksession.Session, name str
 	_, err := s.ZK.Multi(ctx, zksession.Ops(a.cfg, []zklayout.Op{
 		zklayout.Create(zklayout.TopicConfigPath(name), zklayout.EncodeConfig(recoveredConfig(name))),
 		zklayout.Create(zklayout.TopicPath(name), a.soleAssignment(id, partitions)),
-		zklayout.Create(zklayout.TopicMarkPath(name, id), nil),
+		zklayout.Create(zklayout.TopicIDPath(name, id), nil),
 	})...)
 	return err
 }

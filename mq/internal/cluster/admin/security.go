@@ -139,6 +139,7 @@ func (a *Admin) writeAndNotify(ctx context.Context, session *zksession.Session, 
 			parents = append(parents, path.Dir(w.path))
 		}
 	}
+
 	ops = append(ops, zksession.CreateOp(a.cfg, prefix, notification, zk.PersistentSequential))
 	results, err := session.Write(ctx, writes[0].path, writes[0].next, ops...)
 	if errors.Is(err, zk.ErrNoNode) {

@@ -28,7 +28,7 @@ func acting(topics int) *Controller {
 			c.Put(Node{Path: zklayout.StatePath(name, p), Data: zklayout.EncodeState(s), Mzxid: 1})
 		}
 		c.Put(Node{Path: zklayout.TopicPath(name), Data: zklayout.EncodeTopic(t), Mzxid: 1})
-		c.Put(Node{Path: zklayout.TopicMarkPath(name, t.ID), Mzxid: 1})
+		c.Put(Node{Path: zklayout.TopicIDPath(name, t.ID), Mzxid: 1})
 	}
 	e := zklayout.ControllerEntry{Broker: 1, Epoch: 1, EpochVersion: 0}
 	c.Put(Node{Path: zklayout.ControllerEpochPath, Data: zklayout.EncodeControllerEpoch(1), Mzxid: 2})

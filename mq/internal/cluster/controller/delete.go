@@ -59,7 +59,7 @@ func (c *Controller) planDeletion(t *topic) {
 
 	ops = slices.Insert(ops, 0, zklayout.Check(zklayout.TopicPath(t.name), t.version))
 	if left <= c.cfg.ChunkMax {
-		ops = append(ops[1:], deleteOps(c.existingPaths(zklayout.PartitionsPath(t.name), zklayout.TopicMarkPath(t.name, id)))...)
+		ops = append(ops[1:], deleteOps(c.existingPaths(zklayout.PartitionsPath(t.name), zklayout.TopicIDPath(t.name, id)))...)
 		ops = append(ops, zklayout.Delete(zklayout.TopicPath(t.name), t.version))
 		ops = append(ops, deleteOps(c.existingPaths(zklayout.TopicConfigPath(t.name), zklayout.DeleteTopicPath(t.name)))...)
 	}
@@ -116,6 +116,7 @@ func (c *Controller) planTombstone(id zklayout.ID) {
 	if s.busy || s.reads > 0 {
 		return
 	}
+
 	if t := c.topics[s.value.Topic]; t != nil && t.exists && t.value.ID == id {
 		return // the topic's znodes are still being deleted
 	}
@@ -124,6 +125,7 @@ func (c *Controller) planTombstone(id zklayout.ID) {
 			return
 		}
 	}
+
 	var ops []zklayout.Op
 	for b := range s.confirmed {
 		ops = append(ops, zklayout.Delete(zklayout.TombstoneConfirmPath(id, b), zklayout.AnyVersion))

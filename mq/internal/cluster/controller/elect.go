@@ -99,7 +99,7 @@ func (c *Controller) firstState(replicas []int32) (zklayout.PartitionState, bool
 func (c *Controller) hasValidLeader(s zklayout.PartitionState) bool {
 	incarnation, ok := c.brokers[s.Leader]
 	sameRegistration := ok && incarnation == s.LeaderIncarnation
-	return sameRegistration && slices.Contains(s.ISR, s.Leader) && !slices.Contains(s.Suspect, s.Leader)
+	return sameRegistration && slices.Contains(s.ISR, s.Leader) && !slices.Contains(s.Untrusted, s.Leader)
 }
 
 func (c *Controller) isShuttingDown(broker int32) bool { _, ok := c.shuttingDown[broker]; return ok }
@@ -112,7 +112,7 @@ func (c *Controller) isAvailable(broker int32) bool {
 
 // cleanlyElectable reports whether a replica can become the leader without the loss of acknowledged records.
 func (c *Controller) cleanlyElectable(s zklayout.PartitionState, broker int32) bool {
-	return c.replicaOnline(s, broker) && slices.Contains(s.ISR, broker) && !slices.Contains(s.Suspect, broker)
+	return c.replicaOnline(s, broker) && slices.Contains(s.ISR, broker) && !slices.Contains(s.Untrusted, broker)
 }
 
 // replicaOnline reports whether a replica's broker is available and its data directory has not failed.
@@ -127,7 +127,7 @@ func (c *Controller) shrinkISR(s zklayout.PartitionState) (zklayout.PartitionSta
 	}
 	next := s.Clone()
 	next.ISR = slices.DeleteFunc(next.ISR, func(b int32) bool { return !c.isAvailable(b) })
-	next.Suspect = slices.DeleteFunc(next.Suspect, func(b int32) bool { return !c.isAvailable(b) })
+	next.Untrusted = slices.DeleteFunc(next.Untrusted, func(b int32) bool { return !c.isAvailable(b) })
 	return next, "dead members leave the ISR"
 }
 
@@ -155,7 +155,7 @@ func (c *Controller) electUncleanly(s zklayout.PartitionState, replicas []int32)
 	}
 	i := slices.IndexFunc(live, func(b int32) bool { return c.features[b].Comparisons })
 	if i < 0 {
-		i = max(0, slices.IndexFunc(live, func(b int32) bool { return !slices.Contains(s.Suspect, b) }))
+		i = max(0, slices.IndexFunc(live, func(b int32) bool { return !slices.Contains(s.Untrusted, b) }))
 	}
 	s.Pending = zklayout.PendingUnclean
 	next := c.elect(s, live[i])
@@ -169,9 +169,9 @@ func (c *Controller) elect(s zklayout.PartitionState, leader int32) zklayout.Par
 	next.Leader, next.LeaderIncarnation = leader, c.brokers[leader]
 	next.LeaderEpoch++
 	next.ISR = slices.DeleteFunc(next.ISR, func(b int32) bool {
-		return b != leader && (!c.isAvailable(b) || slices.Contains(s.Suspect, b))
+		return b != leader && (!c.isAvailable(b) || slices.Contains(s.Untrusted, b))
 	})
-	next.Suspect = nil
+	next.Untrusted = nil
 	if !c.features[leader].Comparisons { // an earlier release would never clear Pending
 		next.Pending = ""
 	}

@@ -80,7 +80,7 @@ func (c *Controller) forgetTopic(t *topic) {
 // planTopic issues the first write that a topic still needs, in this order: a lost id, requested partitions, a new id
 // and the id znode, the first states of partitions, and a step of its reassignments.
 func (c *Controller) planTopic(t *topic) {
-	if idPath := zklayout.TopicMarkPath(t.name, t.lastID); t.value.ID.IsZero() && c.has(idPath) {
+	if idPath := zklayout.TopicIDPath(t.name, t.lastID); t.value.ID.IsZero() && c.has(idPath) {
 		// Kafka's tools before 2.8 leave out the id when they add partitions. Under a new id the topic would be empty.
 		v := t.value
 		v.ID, t.busy = t.lastID, true
@@ -92,7 +92,7 @@ func (c *Controller) planTopic(t *topic) {
 		return
 	}
 
-	if t.value.ID.IsZero() || !c.has(zklayout.TopicMarkPath(t.name, t.value.ID)) {
+	if t.value.ID.IsZero() || !c.has(zklayout.TopicIDPath(t.name, t.value.ID)) {
 		var ops []zklayout.Op
 		v := t.value
 		if v.ID.IsZero() {
@@ -102,7 +102,7 @@ func (c *Controller) planTopic(t *topic) {
 			ops = append(ops, zklayout.Check(zklayout.TopicPath(t.name), t.version))
 		}
 		t.busy = true
-		c.writeFenced("name topic "+t.name, pendingWrite{topic: t.name}, append(ops, zklayout.Create(zklayout.TopicMarkPath(t.name, v.ID), nil))...)
+		c.writeFenced("name topic "+t.name, pendingWrite{topic: t.name}, append(ops, zklayout.Create(zklayout.TopicIDPath(t.name, v.ID), nil))...)
 		return
 	}
 
@@ -120,7 +120,7 @@ func (c *Controller) planTopic(t *topic) {
 	}
 	if n > 0 {
 		t.busy = true
-		ops = slices.Insert(ops, 0, zklayout.Check(zklayout.TopicMarkPath(t.name, t.value.ID), zklayout.AnyVersion))
+		ops = slices.Insert(ops, 0, zklayout.Check(zklayout.TopicIDPath(t.name, t.value.ID), zklayout.AnyVersion))
 		c.writeFenced(fmt.Sprintf("%d partitions of topic %s", n, t.name), pendingWrite{topic: t.name}, ops...)
 		return
 	}
@@ -144,7 +144,7 @@ func (c *Controller) createState(ops []zklayout.Op, topic string, p int32, s zkl
 func (c *Controller) planPartition(t *topic, n int32) {
 	p := t.parts[n]
 	idle := p != nil && p.exists && !p.busy
-	if !idle || int(n) >= len(t.value.Replicas) || !c.has(zklayout.TopicMarkPath(t.name, t.value.ID)) {
+	if !idle || int(n) >= len(t.value.Replicas) || !c.has(zklayout.TopicIDPath(t.name, t.value.ID)) {
 		return
 	}
 	next, reason := c.desiredState(t, n)
@@ -158,7 +158,7 @@ func (c *Controller) planPartition(t *topic, n int32) {
 	p.busy = true
 	t.writes++
 	c.writeFenced(fmt.Sprintf("%s-%d: %s", t.name, n, reason), pendingWrite{topic: t.name, parts: []int32{n}},
-		zklayout.Check(zklayout.TopicMarkPath(t.name, t.value.ID), zklayout.AnyVersion),
+		zklayout.Check(zklayout.TopicIDPath(t.name, t.value.ID), zklayout.AnyVersion),
 		zklayout.Set(zklayout.StatePath(t.name, n), zklayout.EncodeState(next), p.version))
 }
 

@@ -119,7 +119,7 @@ func (c *Controller) planMoves(t *topic) {
 	}
 	t.busy = true
 	c.writeFenced(fmt.Sprintf("replicas of %d partitions of topic %s", len(states), t.name), pendingWrite{topic: t.name}, append(states,
-		zklayout.Check(zklayout.TopicMarkPath(t.name, t.value.ID), zklayout.AnyVersion),
+		zklayout.Check(zklayout.TopicIDPath(t.name, t.value.ID), zklayout.AnyVersion),
 		zklayout.Set(zklayout.TopicPath(t.name), zklayout.EncodeTopic(t.with(next)), t.version))...)
 }
 
@@ -199,7 +199,7 @@ func (c *Controller) checkMove(m Move, now assignment) (kerr.Code, string) {
 // replica in keep is eligible.
 func (c *Controller) restrictISR(s zklayout.PartitionState, keep []int32) (zklayout.PartitionState, bool) {
 	next := s.Clone()
-	next.ISR, next.Suspect, next.ControllerEpoch = intersect(s.ISR, keep), intersect(s.Suspect, keep), c.role.Epoch
+	next.ISR, next.Untrusted, next.ControllerEpoch = intersect(s.ISR, keep), intersect(s.Untrusted, keep), c.role.Epoch
 	if len(next.ISR) == len(s.ISR) || c.hasValidLeader(next) {
 		next.LeaderEpoch++
 		return next, true

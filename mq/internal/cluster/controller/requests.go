@@ -300,6 +300,7 @@ func (c *Controller) planCreations() {
 			c.writeCreation(t, c.creations[name])
 		}
 	}
+
 	for _, name := range toRecheck {
 		r := c.deletions[name]
 		t := c.topics[name]
@@ -341,7 +342,7 @@ func (c *Controller) writeCreation(t *topic, r *creation) {
 	}
 	ops = append(ops,
 		zklayout.Create(zklayout.TopicPath(t.name), zklayout.EncodeTopic(zklayout.Topic{ID: r.topic.ID, Replicas: r.topic.Replicas})),
-		zklayout.Create(zklayout.TopicMarkPath(t.name, r.topic.ID), nil),
+		zklayout.Create(zklayout.TopicIDPath(t.name, r.topic.ID), nil),
 		zklayout.Create(zklayout.PartitionsPath(t.name), nil))
 	for p, replicas := range r.topic.Replicas[:min(len(r.topic.Replicas), c.cfg.ChunkMax)] {
 		if first, ok := c.firstState(replicas); ok {

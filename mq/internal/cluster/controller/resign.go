@@ -84,6 +84,7 @@ func (c *Controller) planReport() bool {
 	for b := range c.brokers {
 		wanted = wanted && c.features[b].Resignations
 	}
+
 	var op zklayout.Op
 	switch m, exists := c.seen[path]; {
 	case wanted && !exists:

@@ -281,7 +281,7 @@ func (s *stage) tree(c *script.Cmd) {
 	for _, p := range slices.Sorted(maps.Keys(s.nodes)) {
 		n := s.nodes[p]
 		if strings.HasPrefix(p, c.Positional()[0]) && !strings.HasPrefix(p, zklayout.BrokerIDsPath) {
-			if ref := zklayout.ParsePath(p); ref.Kind == zklayout.KindTopicMark {
+			if ref := zklayout.ParsePath(p); ref.Kind == zklayout.KindTopicID {
 				if s.ids[ref.ID.String()] == "" {
 					s.name(ref.ID, fmt.Sprintf("ID%c", 'a'+len(s.ids)))
 				}

@@ -182,6 +182,7 @@ func (c *Controller) recordZnode(n Node, local bool) {
 	if ok && !local && older {
 		return
 	}
+
 	same := ok && m == znodeVersion{version: n.Version, mzxid: n.Mzxid}
 	c.seen[n.Path] = znodeVersion{version: n.Version, mzxid: n.Mzxid, local: local}
 	if same {
@@ -274,8 +275,8 @@ func (c *Controller) decodeTopic(ref zklayout.Ref, n Node) (err error) {
 	case zklayout.KindPartition:
 		t.part(ref.Partition).dir = true
 		return nil
-	case zklayout.KindTopicMark:
-		if n.Mzxid >= c.seen[zklayout.TopicMarkPath(t.name, t.lastID)].mzxid {
+	case zklayout.KindTopicID:
+		if n.Mzxid >= c.seen[zklayout.TopicIDPath(t.name, t.lastID)].mzxid {
 			t.lastID = ref.ID
 		}
 	case zklayout.KindDeleteTopic:

@@ -73,7 +73,7 @@ func NewBuilder() *Builder {
 			Tombstones: map[zklayout.ID]*Tombstone{}, BrokerConfigs: map[string]map[string]string{}, Features: map[int32]zklayout.Features{},
 			Security:   Security{ACLs: &acl.Set{}},
 			suspicions: map[int32]int64{},
-			mark:       new(byte), brokersMark: new(byte),
+			revision:   new(byte), brokersRevision: new(byte),
 		},
 	}
 }
@@ -183,7 +183,7 @@ func (b *Builder) put(ref zklayout.Ref, n *Node) error {
 		}
 		nodes := b.topic(ref.Topic)
 		nodes.topic, nodes.created, nodes.czxid, nodes.version = &t, n.Ctime, n.Czxid, n.Version
-	case zklayout.KindTopicMark:
+	case zklayout.KindTopicID:
 		if nodes := b.topic(ref.Topic); n.Czxid >= nodes.lastIDCzxid {
 			nodes.lastID, nodes.lastIDCzxid = ref.ID, n.Czxid
 		}
@@ -269,7 +269,7 @@ func (b *Builder) drop(ref zklayout.Ref) {
 		delete(b.states(ref), ref.Partition)
 	case zklayout.KindTopic:
 		b.topic(ref.Topic).topic = nil
-	case zklayout.KindTopicMark:
+	case zklayout.KindTopicID:
 		if nodes := b.topic(ref.Topic); nodes.lastID == ref.ID {
 			nodes.lastID, nodes.lastIDCzxid = zklayout.ID{}, 0
 		}
@@ -311,7 +311,7 @@ func (b *Builder) drop(ref zklayout.Ref) {
 func (b *Builder) other() *Image {
 	if !b.otherDirty {
 		next := *b.image
-		next.mark = new(byte)
+		next.revision = new(byte)
 		b.image, b.otherDirty = &next, true
 	}
 	return b.image
@@ -385,7 +385,7 @@ func (b *Builder) Image() (img *Image, changed []string) {
 		clear(b.dirty)
 	}
 	if b.brokersDirty || b.featuresDirty || b.configsDirty {
-		b.image.brokersMark = new(byte)
+		b.image.brokersRevision = new(byte)
 	}
 	if b.digest != b.image.Digest {
 		b.other().Digest = b.digest

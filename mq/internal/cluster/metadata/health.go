@@ -35,7 +35,7 @@ func (img *Image) Resignations() bool {
 // WithoutBroker returns an image in which a broker is not registered, and so leads nothing.
 func (img *Image) WithoutBroker(id int32) *Image {
 	next := *img
-	next.Brokers, next.mark, next.brokersMark = maps.Clone(img.Brokers), new(byte), new(byte)
+	next.Brokers, next.revision, next.brokersRevision = maps.Clone(img.Brokers), new(byte), new(byte)
 	delete(next.Brokers, id)
 	if next.Controller == id {
 		next.Controller = zklayout.NoLeader
@@ -46,7 +46,7 @@ func (img *Image) WithoutBroker(id int32) *Image {
 // WithoutLeaders returns an image in which some partitions, given by topic id, have no leader.
 func (img *Image) WithoutLeaders(partitions map[zklayout.ID][]int32) *Image {
 	next := *img
-	next.mark = new(byte)
+	next.revision = new(byte)
 	for id, indexes := range partitions {
 		old := img.TopicByID(id)
 		if old == nil {

@@ -37,9 +37,9 @@ type Image struct {
 	// suspicions are the incarnations that /brokers/suspicions names, by broker.
 	suspicions map[int32]int64
 	// groupConfigs are the configurations under /config/groups by entity.
-	groupConfigs      hashtrie.Map[string, *groupConfig]
-	groupNameBytes    int // the length of its keys
-	mark, brokersMark Mark
+	groupConfigs              hashtrie.Map[string, *groupConfig]
+	groupNameBytes            int // the length of its keys
+	revision, brokersRevision Revision
 }
 
 // groupConfig is a group's own configuration, with the mzxid of its znode.
@@ -126,14 +126,14 @@ func (img *Image) GroupVersion(group string) int64 {
 	return 0
 }
 
-// Mark identifies a version of part of an image. If two images have the same mark, that part is equal.
-type Mark *byte
+// Revision identifies a version of part of an image. If two images have the same revision, that part is equal.
+type Revision *byte
 
-// BrokersMark returns the mark of Brokers, Features and BrokerConfigs.
-func (img *Image) BrokersMark() Mark { return img.brokersMark }
+// BrokersRevision returns the revision of Brokers, Features and BrokerConfigs.
+func (img *Image) BrokersRevision() Revision { return img.brokersRevision }
 
-// Mark returns the mark of the whole image. Unlike a pointer to the image, it keeps no memory alive.
-func (img *Image) Mark() Mark { return img.mark }
+// Revision returns the revision of the whole image. Unlike a pointer to the image, it keeps no memory alive.
+func (img *Image) Revision() Revision { return img.revision }
 
 // ChangedGroups returns the sorted groups whose configurations may differ from those in another image.
 func (img *Image) ChangedGroups(other *Image) (groups []string) {

@@ -69,6 +69,7 @@ func EntityOf(parts []kmsg.AlterClientQuotasRequestEntryEntity) (e Entity, err e
 			*part = Named(*p.Name)
 		}
 	}
+
 	switch _, notIP := netip.ParseAddr(e.IP.Name); {
 	case len(parts) == 0:
 		return e, errors.New("the entity names no user, client id or address")

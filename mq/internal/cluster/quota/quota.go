@@ -84,6 +84,7 @@ func (t *Table) With(e Entity, config map[string]string) *Table {
 	if ip, err := netip.ParseAddr(address); err == nil {
 		e.IP.Name = ip.Unmap().WithZone("").String()
 	}
+
 	for k := range Kind(len(Keys)) {
 		limits := slices.DeleteFunc(slices.Clone(next[k].Get(e)), func(s znodeLimit) bool { return s.address == address })
 		if limit, ok := k.In(config); ok {

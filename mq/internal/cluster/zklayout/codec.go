@@ -266,7 +266,7 @@ type stateJSON struct {
 	LeaderEpoch       int32   `json:"leader_epoch"`
 	ISR               []int32 `json:"isr"`
 	LeaderIncarnation *int64  `json:"leader_incarnation,omitempty"`
-	Suspect           []int32 `json:"suspect,omitempty"`
+	Untrusted         []int32 `json:"suspect,omitempty"`
 	Offline           []int32 `json:"offline,omitempty"`
 	Pending           Pending `json:"pending,omitempty"`
 	Overruled         []int32 `json:"overruled,omitempty"`
@@ -279,7 +279,7 @@ type stateJSON struct {
 func EncodeState(s PartitionState) []byte {
 	v := stateJSON{
 		Version: 1, ControllerEpoch: s.ControllerEpoch, Leader: &s.Leader, LeaderEpoch: s.LeaderEpoch,
-		ISR: slices.Concat([]int32{}, s.ISR), Suspect: s.Suspect, Offline: s.Offline,
+		ISR: slices.Concat([]int32{}, s.ISR), Untrusted: s.Untrusted, Offline: s.Offline,
 		Pending: s.Pending, Overruled: s.Overruled, Inherited: s.Inherited, LogStart: s.LogStart, Damaged: s.Damaged,
 	}
 	if s.LeaderIncarnation >= 0 {
@@ -304,9 +304,10 @@ func DecodeState(data []byte) (PartitionState, error) {
 	if err := checkReplicas(v.ISR); err != nil {
 		return PartitionState{}, decodeError("partition state", data, err)
 	}
+
 	s := PartitionState{
 		ControllerEpoch: v.ControllerEpoch, Leader: *v.Leader, LeaderEpoch: v.LeaderEpoch, ISR: v.ISR,
-		LeaderIncarnation: NoIncarnation, Suspect: v.Suspect, Offline: v.Offline,
+		LeaderIncarnation: NoIncarnation, Untrusted: v.Untrusted, Offline: v.Offline,
 		Pending: v.Pending, Overruled: v.Overruled, Inherited: v.Inherited, LogStart: v.LogStart, Damaged: v.Damaged,
 	}
 	if v.LeaderIncarnation != nil && *v.LeaderIncarnation >= 0 && *v.LeaderIncarnation <= math.MaxInt32 {

@@ -114,6 +114,7 @@ func Diagnose(reports map[int32]Report, live map[int32]int64) Diagnosis {
 			}
 		}
 	}
+
 	open := slices.DeleteFunc(slices.Clone(d.cut), func(l link) bool { return d.Unfit(l.from) || d.Unfit(l.to) })
 	for len(open) > 0 {
 		b := culprit(open, reported)

@@ -50,7 +50,7 @@ func TestEncode(t *testing.T) {
 		},
 		{
 			"offline", `{"version":1,"controller_epoch":1,"leader":-1,"leader_epoch":2,"isr":[1],"suspect":[1]}`,
-			EncodeState(PartitionState{ControllerEpoch: 1, Leader: NoLeader, LeaderEpoch: 2, ISR: []int32{1}, LeaderIncarnation: NoIncarnation, Suspect: []int32{1}}),
+			EncodeState(PartitionState{ControllerEpoch: 1, Leader: NoLeader, LeaderEpoch: 2, ISR: []int32{1}, LeaderIncarnation: NoIncarnation, Untrusted: []int32{1}}),
 		},
 		{
 			"controller", `{"version":1,"brokerid":1,"timestamp":"5","controller_epoch":2,"controller_epoch_zk_version":1}`,
@@ -152,7 +152,7 @@ func TestPaths(t *testing.T) {
 		SuspicionPath(3):                           {Kind: KindSuspicion, Broker: 3},
 		IncarnationPath(0):                         {Kind: KindIncarnation},
 		TopicPath("t.x"):                           {Kind: KindTopic, Topic: "t.x"},
-		TopicMarkPath("t", id):                     {Kind: KindTopicMark, Topic: "t", ID: id},
+		TopicIDPath("t", id):                       {Kind: KindTopicID, Topic: "t", ID: id},
 		PartitionsPath("t"):                        {Kind: KindPartitions, Topic: "t"},
 		PartitionPath("t", 3):                      {Kind: KindPartition, Topic: "t", Partition: 3},
 		StatePath("t", 2147483647):                 {Kind: KindState, Topic: "t", Partition: 2147483647},

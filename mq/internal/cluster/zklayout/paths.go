@@ -61,8 +61,8 @@ const (
 // TopicPath is the assignment of a topic.
 func TopicPath(topic string) string { return TopicsPath + "/" + topic }
 
-// TopicMarkPath is the znode that exists as long as the topic of this name has this id.
-func TopicMarkPath(topic string, id ID) string {
+// TopicIDPath is the znode that exists as long as the topic of this name has this id.
+func TopicIDPath(topic string, id ID) string {
 	return TopicPath(topic) + "/" + markPrefix + id.String()
 }
 
@@ -122,7 +122,7 @@ const (
 	KindSuspicion        // Ref.Broker
 	KindReport           // Ref.Broker
 	KindTopic            // Ref.Topic
-	KindTopicMark        // Ref.Topic, Ref.ID
+	KindTopicID          // Ref.Topic, Ref.ID
 	KindPartitions       // Ref.Topic
 	KindPartition        // Ref.Topic, Ref.Partition
 	KindState            // Ref.Topic, Ref.Partition
@@ -229,7 +229,7 @@ func parseTopic(rest string) Ref {
 		if err != nil {
 			return Ref{}
 		}
-		return Ref{Kind: KindTopicMark, Topic: topic, ID: id}
+		return Ref{Kind: KindTopicID, Topic: topic, ID: id}
 	}
 
 	rest, ok := strings.CutPrefix(rest, "partitions/")

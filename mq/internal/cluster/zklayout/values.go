@@ -119,9 +119,9 @@ type PartitionState struct {
 	// LeaderIncarnation is the incarnation in which the leader was elected, and the only one in which it leads: a
 	// restarted broker would otherwise write new records under the epoch of those it lost.
 	LeaderIncarnation int64
-	// Suspect lists ISR members that may have lost data since they joined: after an unclean start without fsync, or
-	// with another data directory. Only an operator can have one elected.
-	Suspect []int32
+	// Untrusted lists ISR members that may have lost data since they joined: after an unclean start without fsync, or
+	// with another data directory. Only an operator can have one elected. The znode calls this list "suspect".
+	Untrusted []int32
 	// Offline lists replicas in failed data directories. None is elected until its broker removes it from the list.
 	Offline []int32
 	// Damaged lists the replicas that wait for a repair or are being repaired, in the order in which they are repaired.
@@ -160,7 +160,7 @@ type Tail struct {
 
 // Clone returns a copy that shares nothing with s.
 func (s PartitionState) Clone() PartitionState {
-	s.ISR, s.Suspect, s.Offline = slices.Clone(s.ISR), slices.Clone(s.Suspect), slices.Clone(s.Offline)
+	s.ISR, s.Untrusted, s.Offline = slices.Clone(s.ISR), slices.Clone(s.Untrusted), slices.Clone(s.Offline)
 	s.Overruled, s.Damaged = slices.Clone(s.Overruled), slices.Clone(s.Damaged)
 	return s
 }
@@ -173,7 +173,7 @@ func (s PartitionState) Equal(o PartitionState) bool {
 		return false
 	}
 
-	sameFaults := slices.Equal(s.Suspect, o.Suspect) && slices.Equal(s.Offline, o.Offline) && slices.Equal(s.Damaged, o.Damaged)
+	sameFaults := slices.Equal(s.Untrusted, o.Untrusted) && slices.Equal(s.Offline, o.Offline) && slices.Equal(s.Damaged, o.Damaged)
 	return sameFaults && slices.Equal(s.ISR, o.ISR) && slices.Equal(s.Overruled, o.Overruled)
 }
 
@@ -295,8 +295,7 @@ const SuspicionsPath = "/brokers/suspicions"
 // SuspicionPath says that a broker is taken for dead before its session has ended.
 func SuspicionPath(broker int32) string { return SuspicionsPath + "/" + itoa(broker) }
 
-// Suspicion is the value of /brokers/suspicions/N. It concerns a broker's process; PartitionState.Suspect concerns a
-// replica's data.
+// Suspicion is the value of /brokers/suspicions/N, which says that a broker's process seems to be dead.
 type Suspicion struct {
 	// Incarnation is the registration whose address refused connections. The suspicion says nothing about any other.
 	Incarnation int64 `json:"incarnation"`

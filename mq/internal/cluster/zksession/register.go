@@ -239,6 +239,7 @@ func GenerateBrokerID(ctx context.Context, cfg *brokercfg.Config) (int32, error)
 	if err := c.EnsurePath(ctx, zklayout.SeqIDPath, cfg.Znodes.ACL(zklayout.SeqIDPath)...); err != nil {
 		return 0, err
 	}
+
 	for {
 		st, err := c.Set(ctx, zklayout.SeqIDPath, nil, zk.AnyVersion)
 		if err != nil {

@@ -41,6 +41,7 @@ func (p *Policy) Keep(ctx context.Context, c *zk.Client, self int32, brokers fun
 			return
 		}
 	}
+
 	for first := true; ; {
 		w := walk{policy: p, client: c}
 		delay := recheckDelay
@@ -74,6 +75,7 @@ func (p *Policy) withoutLogin(ctx context.Context, c *zk.Client, self int32, bro
 			brokers = append(brokers, int32(s.ID))
 		}
 	}
+
 	own, _, err := c.ACL(ctx, zklayout.BrokerPath(self))
 	if err != nil {
 		return nil, err
@@ -114,6 +116,7 @@ func (w *walk) run(ctx context.Context) error {
 			return err
 		}
 	}
+
 	for level := roots; len(level) > 0; level, w.next = w.next, nil {
 		g, ctx := errgroup.WithContext(ctx)
 		g.SetLimit(walkers)

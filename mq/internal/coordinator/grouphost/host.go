@@ -84,6 +84,7 @@ func New(cfg Config) *Host {
 		OffsetsRetention: g.cfg.Broker.OffsetsRetention.Milliseconds(), ExpiryCheckInterval: g.cfg.Broker.OffsetsRetentionCheckInterval.Milliseconds(),
 		GroupsMax: g.cfg.Broker.GroupsMax, HasEnded: g.hasEnded,
 	}
+
 	g.shards = coordinator.New(coordinator.Config[*consumergroup.Groups]{
 		New: func() *consumergroup.Groups { return consumergroup.NewGroups(g.consumerGroupConfig(), classic) },
 		Loaded: func(groups *consumergroup.Groups, now int64) {

@@ -48,6 +48,7 @@ func TestOnlyTheLeaderCoordinates(t *testing.T) {
 		require.Equal(t, kerr.UnknownMemberID, g.Heartbeat("g", "m", "", 1))
 		require.Equal(t, kerr.InvalidGroupID, g.Heartbeat(strings.Repeat("g", backend.GroupNameMax+1), "m", "", 1))
 		g.Resign(0)
+		synctest.Wait()
 		require.Equal(t, kerr.NotCoordinator, g.Heartbeat("g", "m", "", 1))
 	})
 }

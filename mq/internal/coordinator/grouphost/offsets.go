@@ -45,6 +45,7 @@ func (g *Host) CommitTxn(t backend.Txn, c classicgroup.Commit, done func(kerr.Co
 		done(joinCode(code))
 		return
 	}
+
 	p.Join(&t, func(j backend.Joined) {
 		code := joinCode(j.Code)
 		if code == kerr.None {

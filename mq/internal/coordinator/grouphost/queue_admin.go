@@ -119,6 +119,7 @@ func (g *Host) describeQueue(ctx context.Context, img *metadata.Image, q *queuea
 			}
 		}
 	}
+
 	for i := range members { // a receiver is one member for each priority
 		for _, topic := range members[i].Topics {
 			readers[topic]++
@@ -159,6 +160,7 @@ func (g *Host) commitRedriven(ctx context.Context, q *queueadmin.Queue) *queuead
 	case <-ctx.Done():
 		return queueadmin.Refusal(kerr.CoordinatorNotAvailable, "the coordinator is busy")
 	}
+
 	stored, code := g.redriven(q)
 	if code != kerr.None {
 		return queueadmin.Refusal(code, "reading the offsets of group %s", name)

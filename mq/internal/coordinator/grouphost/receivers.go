@@ -52,6 +52,7 @@ func (g *Host) Agree(ctx context.Context, name, member string, own *share.Receiv
 	case <-ctx.Done():
 		out.Code = kerr.CoordinatorNotAvailable
 	}
+
 	img := g.cfg.Image()
 	set := g.cfg.Broker.ShareSettings(img, name)
 	if own == nil || (!own.Declares && set.Honors(own)) { // the rest of the update can wait for the next heartbeat
@@ -60,6 +61,7 @@ func (g *Host) Agree(ctx context.Context, name, member string, own *share.Receiv
 	if own == nil {
 		return a, out
 	}
+
 	a.Limits = own.Limits
 	if set.Registry != nil {
 		a = set.Registry.Agreement(own.Topic, set.Keys(), set.DeadLetters)
@@ -135,6 +137,7 @@ func (g *Host) planRegistry(name, member string, own *share.ReceiverConfig) (c r
 	if code != kerr.None {
 		return c, code
 	}
+
 	c.registry.Cluster = img.ClusterID
 	want, has := c.keys.Keys(), c.before.Keys()
 	c.changes = map[string]*string{}
@@ -143,6 +146,7 @@ func (g *Host) planRegistry(name, member string, own *share.ReceiverConfig) (c r
 			c.changes[key] = new(want[key])
 		}
 	}
+
 	declared := share.DeclaredTopics(img.GroupConfig(name), img.ClusterID)
 	if own != nil { // a full registry does not list it
 		declared += "," + own.Topic
@@ -191,6 +195,7 @@ func (g *Host) logRegistry(name string, c *registryChange) {
 			log.Warn("the receivers of a queue disagree, and the queue satisfies all of them", "topic", topic, "about", is)
 		}
 	}
+
 	for _, l := range c.registry.ReceiverConfigs {
 		filter, _ := l.Filter.Text()
 		if l.Away == 1 && c.before.Honors(&l.ReceiverConfig) {

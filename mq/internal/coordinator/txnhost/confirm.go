@@ -41,6 +41,7 @@ func (t *Host) Confirm(txnID string, producer int64, epoch int16, topic string, 
 		p.done(kerr.InvalidProducerIDMapping)
 		return
 	}
+
 	state := &img.Topics.Get(backend.TxnTopic).Partitions[index]
 	coordinator = state.State.LeaderEpoch
 	switch leader := img.Leader(state); {
@@ -87,6 +88,7 @@ func sendConfirms(c *peer.Conn, requests []*confirmRequest) error {
 		}
 		req.Transactions = append(req.Transactions, one)
 	}
+
 	got, err := c.Ask(req)
 	if err != nil {
 		return err

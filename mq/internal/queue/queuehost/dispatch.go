@@ -234,7 +234,7 @@ func (d *dispatcher) dispatch(pg *page) {
 	img := d.s.cfg.Cluster.Image() // it has every change of settings that came before the page's records
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if pg == nil || pg.removed || img.BrokersMark() != d.mu.img.BrokersMark() {
+	if pg == nil || pg.removed || img.BrokersRevision() != d.mu.img.BrokersRevision() {
 		for _, sl := range d.mu.sleepers {
 			d.wakeFetchesLocked(sl, d.mu.next)
 		}

@@ -39,7 +39,7 @@ func (s *Service) review() {
 		for _, group := range img.ChangedGroups(before) {
 			groups[group] = true
 		}
-		all := img.BrokersMark() != before.BrokersMark() || img.ACLs != before.ACLs || img.ACLsHidden != before.ACLsHidden
+		all := img.BrokersRevision() != before.BrokersRevision() || img.ACLs != before.ACLs || img.ACLsHidden != before.ACLsHidden
 		var due []*partition
 
 		s.mu.Lock()

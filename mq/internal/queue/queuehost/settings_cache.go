@@ -19,9 +19,9 @@ type settingsCache struct {
 
 // cachedSettings is a group's settings, with the versions of the metadata from which they were parsed.
 type cachedSettings struct {
-	img, brokers metadata.Mark // identify the whole image, and its part about the brokers
-	version      int64         // metadata.Image.GroupVersion
-	hasTopic     bool          // the image had the topic
+	img, brokers metadata.Revision // identify the whole image, and its part about the brokers
+	version      int64             // metadata.Image.GroupVersion
+	hasTopic     bool              // the image had the topic
 	*share.Settings
 }
 
@@ -29,11 +29,11 @@ type cachedSettings struct {
 func (c *settingsCache) get(cluster Cluster, group string) *share.Settings {
 	last := c.last.Load()
 	img := cluster.Image()
-	if last != nil && last.img == img.Mark() {
+	if last != nil && last.img == img.Revision() {
 		return last.Settings
 	}
 	t := img.TopicByID(c.topic)
-	next := &cachedSettings{img: img.Mark(), brokers: img.BrokersMark(), version: img.GroupVersion(group), hasTopic: t != nil}
+	next := &cachedSettings{img: img.Revision(), brokers: img.BrokersRevision(), version: img.GroupVersion(group), hasTopic: t != nil}
 	sameConfig := last != nil && last.brokers == next.brokers && last.version == next.version
 	if sameConfig && last.hasTopic == next.hasTopic {
 		next.Settings = last.Settings

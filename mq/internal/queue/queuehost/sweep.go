@@ -325,7 +325,7 @@ func (k *sweeper) findLogs(img *metadata.Image, all bool) {
 	for _, name := range img.ChangedTopics(before) {
 		topics[name] = false
 	}
-	if all || img.BrokersMark() != before.BrokersMark() || img.ClusterID != before.ClusterID {
+	if all || img.BrokersRevision() != before.BrokersRevision() || img.ClusterID != before.ClusterID {
 		k.findAt = k.s.now() + backoffMillisMax
 		for name := range img.Topics.Keys() {
 			topics[name] = false

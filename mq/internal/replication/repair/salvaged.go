@@ -14,7 +14,7 @@ import (
 // as damaged and is copied anew. Otherwise the operator who salvaged it has accepted the loss.
 
 // AcceptSalvaged lets the salvaged logs of partitions without another replica serve, even if an earlier start has
-// listed them as suspect. It removes a log's partition.DamagedFile last, so that after a kill the next start repeats
+// listed them as untrusted. It removes a log's partition.DamagedFile last, so that after a kill the next start repeats
 // the work.
 func (r *Repairer) AcceptSalvaged(ctx context.Context, s Session, img *metadata.Image, all []*Replica) error {
 	for _, p := range all {
@@ -23,7 +23,7 @@ func (r *Repairer) AcceptSalvaged(ctx context.Context, s Session, img *metadata.
 			continue
 		}
 
-		_, err := s.AmendState(ctx, t, p.Key.Index, ClearSuspect(r.self))
+		_, err := s.AmendState(ctx, t, p.Key.Index, ClearUntrusted(r.self))
 		if err == nil {
 			err = p.Log.Integrity.ClearDamage()
 		}
@@ -37,12 +37,12 @@ func (r *Repairer) AcceptSalvaged(ctx context.Context, s Session, img *metadata.
 	return nil
 }
 
-// ClearSuspect returns the amendment that lets a broker be elected again, if it is alone in the ISR.
-func ClearSuspect(broker int32) zksession.Amendment {
+// ClearUntrusted returns the amendment that lets a broker be elected again, if it is alone in the ISR.
+func ClearUntrusted(broker int32) zksession.Amendment {
 	return func(state zklayout.PartitionState) (zklayout.PartitionState, bool) {
 		next := state.Clone()
-		next.Suspect = nil
-		return next, len(state.Suspect) > 0 && slices.Equal(state.ISR, []int32{broker})
+		next.Untrusted = nil
+		return next, len(state.Untrusted) > 0 && slices.Equal(state.ISR, []int32{broker})
 	}
 }
 

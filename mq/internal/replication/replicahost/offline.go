@@ -75,13 +75,13 @@ func (m *offlineReporter) due(img *metadata.Image, t *metadata.Topic, index int3
 		return amend
 	}
 
-	suspect := false
+	untrusted := false
 	switch p := m.replicas.byKey(key); {
 	case p != nil && p.dir.Load().Failure() != nil:
 		d := p.dir.Load()
-		suspect = d.Relaxes(t.ID) || errors.Is(d.Failure(), logdir.ErrVanished)
+		untrusted = d.Relaxes(t.ID) || errors.Is(d.Failure(), logdir.ErrVanished)
 	case p != nil && p.log.Err() != nil && p.dir.Load().Relaxes(t.ID):
-		suspect = true
+		untrusted = true
 	case p != nil && slices.Contains(mp.State.Offline, m.self):
 		return func(s zklayout.PartitionState) (zklayout.PartitionState, bool) { return replicastate.Online(s, m.self) }
 	case p != nil || !m.replicas.isBroken(key):
@@ -96,10 +96,10 @@ func (m *offlineReporter) due(img *metadata.Image, t *metadata.Topic, index int3
 	// again.
 	allKnowOffline := !slices.ContainsFunc(img.BrokerIDs(), func(id int32) bool { return id != m.self && !img.Features[id].OfflineReplicas })
 	amend := func(s zklayout.PartitionState) (zklayout.PartitionState, bool) {
-		if !allKnowOffline && !suspect && len(s.ISR) < 2 {
+		if !allKnowOffline && !untrusted && len(s.ISR) < 2 {
 			return s, false
 		}
-		return replicastate.Offline(s, m.self, suspect)
+		return replicastate.Offline(s, m.self, untrusted)
 	}
 	if _, due := amend(mp.State); !due {
 		return nil

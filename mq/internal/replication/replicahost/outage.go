@@ -104,7 +104,7 @@ func (sup *dirSupervisor) watchDisk(d *logdir.Dir) {
 	}
 	sup.offline.updateSoon()
 	sup.loop.wakeUp()       // a topic's deletion may have failed in this directory
-	_ = d.NoteFailedWrite() // if this fails too, offlineReporter has listed the affected replicas as suspect
+	_ = d.NoteFailedWrite() // if this fails too, offlineReporter has listed the affected replicas as untrusted
 }
 
 // awaitReturn waits until the directory can be opened again, which it does not try before notBefore. It returns the new

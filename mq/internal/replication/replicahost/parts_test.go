@@ -40,7 +40,7 @@ func TestFailedLeaderReopensAfterItsEpochHasEnded(t *testing.T) {
 
 		state, changed := p.endEpoch(state)
 		require.True(t, changed)
-		require.Empty(t, state.Suspect)
+		require.Empty(t, state.Untrusted)
 		require.True(t, p.mayReopen(&metadata.Partition{State: state}))
 
 		state.ISR = []int32{1, 2}

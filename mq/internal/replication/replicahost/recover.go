@@ -49,7 +49,8 @@ func (h *Host) Recover(ctx context.Context, s *zksession.Session, former []zklay
 
 // openReplicas opens the broker's replicas, and leaves the ISRs of those that cannot be opened. Otherwise such a
 // replica could be elected, and the healthy ones would drop out of the ISR. A replica that is alone in its ISR stays
-// electable, since the cause may pass. It becomes suspect if its topic relaxes flush, because it may have lost records.
+// electable, since the cause may pass. It becomes untrusted if its topic relaxes flush, because it may have lost
+// records.
 func (h *Host) openReplicas(ctx context.Context, s *zksession.Session) error {
 	img := h.view.Image()
 	h.relaxed.note(img, img.TopicNames())
@@ -77,8 +78,8 @@ func (h *Host) openReplicas(ctx context.Context, s *zksession.Session) error {
 			state := t.Partitions[i].State
 			alone := slices.Equal(state.ISR, []int32{h.self})
 			key := logdir.Key{Topic: t.ID, Index: int32(i)}
-			suspect := slices.Contains(state.Suspect, h.self) && !h.dirs.HasConsent(key)
-			if suspect || (alone && state.Pending == zklayout.PendingRecords) {
+			untrusted := slices.Contains(state.Untrusted, h.self) && !h.dirs.HasConsent(key)
+			if untrusted || (alone && state.Pending == zklayout.PendingRecords) {
 				h.trust.logOffline(name, int32(i), "as an earlier start has said")
 			}
 			if !h.replicas.isBroken(key) {

@@ -163,7 +163,7 @@ func (p *Replica) endEpoch(s zklayout.PartitionState) (zklayout.PartitionState, 
 	}
 	next, _ := replicastate.Leave(s, p.shared.self)
 	if len(s.ISR) < 2 {
-		next.Suspect = s.Suspect // it has synced all that it acknowledged, or offlineReporter has made it suspect
+		next.Untrusted = s.Untrusted // it has synced all that it acknowledged, or offlineReporter has made it untrusted
 	}
 	return next, true
 }

@@ -119,9 +119,9 @@ func (h *Host) faultOf(img *metadata.Image, t *metadata.Topic, index int32, inSy
 		return "is offline"
 	case onlyReplica && p.lacksRecords() && !p.dir.Load().InMemory():
 		return "has lost records, and there is no other one: stop the broker and run " + p.dir.Load().RepairAdvice()
-	case slices.Contains(mp.State.Suspect, h.self) && h.repairSeesCluster():
+	case slices.Contains(mp.State.Untrusted, h.self) && h.repairSeesCluster():
 		return "may have lost records, and no other one is in sync: stop the process and run vivarium repair " + h.cfg.Owner.Root
-	case slices.Contains(mp.State.Suspect, h.self):
+	case slices.Contains(mp.State.Untrusted, h.self):
 		return "may have lost records, and no other one is in sync: to accept it as it is, " + h.howToElect(t.Name, index)
 	case mp.State.Pending == zklayout.PendingRecords && mp.State.Leader == h.self:
 		return "lacks records that an absent replica may have: to go on without them, " + h.howToElect(t.Name, index)

@@ -17,7 +17,7 @@ import (
 
 // trustCheck takes the broker out of the ISRs for which its data may be incomplete. It serves a starting broker
 // (recover.go) and a data directory that returns (outage.go). The last member of an ISR cannot leave it. The
-// partition's state lists it as suspect instead, and only an unclean election lets it lead.
+// partition's state lists it as untrusted instead, and only an unclean election lets it lead.
 type trustCheck struct {
 	env
 	replicas *registry
@@ -38,7 +38,7 @@ func (tc *trustCheck) lastCopy() string {
 
 // leaveUntrusted takes the broker out of every ISR for which its data may have changed since it joined (R9): the
 // directory is a different one, or the machine went down while the topic relaxed flush. If the broker has the last copy
-// and an operator has accepted it with vivarium repair, the broker stays, and is no longer suspect.
+// and an operator has accepted it with vivarium repair, the broker stays, and is no longer untrusted.
 func (tc *trustCheck) leaveUntrusted(ctx context.Context, s *zksession.Session, judge func(logdir.Key) (*logdir.Dir, string)) error {
 	img := tc.view.Image()
 	for _, name := range img.TopicNames() {
@@ -59,7 +59,7 @@ func (tc *trustCheck) leaveUntrusted(ctx context.Context, s *zksession.Session, 
 				missing = tc.lostUnsynced(d, key, &settings)
 			}
 			if p.LastCopyOn(tc.self) && tc.dirs.HasConsent(key) {
-				if _, err := s.AmendState(ctx, t, key.Index, repair.ClearSuspect(tc.self)); err != nil {
+				if _, err := s.AmendState(ctx, t, key.Index, repair.ClearUntrusted(tc.self)); err != nil {
 					return fmt.Errorf("accepting %s-%d as it is: %w", name, i, err)
 				}
 				continue
@@ -92,15 +92,15 @@ func (tc *trustCheck) lostUnsynced(d *logdir.Dir, key logdir.Key, s *brokercfg.T
 	return fmt.Sprintf("what was written from offset %d on and not synced when the machine went down, or the disk failed or went away", log.LEO())
 }
 
-// leaveISR takes the broker out of one ISR, or lists it as suspect if it is the only member. missing describes what its
-// data may lack.
+// leaveISR takes the broker out of one ISR, or lists it as untrusted if it is the only member. missing describes what
+// its data may lack.
 func (tc *trustCheck) leaveISR(ctx context.Context, s *zksession.Session, t *metadata.Topic, index int32, missing string) error {
 	next, err := s.AmendState(ctx, t, index, func(state zklayout.PartitionState) (zklayout.PartitionState, bool) {
 		return replicastate.Leave(state, tc.self)
 	})
 	switch {
 	case next == nil:
-	case slices.Contains(next.Suspect, tc.self):
+	case slices.Contains(next.Untrusted, tc.self):
 		tc.logOffline(t.Name, index, missing)
 	default:
 		tc.log.Info("this replica copies what it lacks from the others", "topic", t.Name, "partition", index, "isr", next.ISR, "missing", missing)
@@ -114,13 +114,13 @@ func (tc *trustCheck) logOffline(topic string, index int32, missing string) {
 		"missing", missing, "to accept it as it is", electAdvice(topic, index))
 }
 
-// acceptComplete takes this broker off a partition's list of suspect replicas, if its log has come back with the end
+// acceptComplete takes this broker off a partition's list of untrusted replicas, if its log has come back with the end
 // that it had before the directory went offline.
 func (tc *trustCheck) acceptComplete(ctx context.Context, ends map[logdir.Key]logEnd, session *zksession.Session, d *logdir.Dir) error {
 	img := tc.view.Image()
 	for key, had := range ends {
 		t, mp := tc.assigned(img, key)
-		if mp == nil || !slices.Contains(mp.State.Suspect, tc.self) {
+		if mp == nil || !slices.Contains(mp.State.Untrusted, tc.self) {
 			continue
 		}
 
@@ -136,7 +136,7 @@ func (tc *trustCheck) acceptComplete(ctx context.Context, ends map[logdir.Key]lo
 
 		_, err := session.AmendState(ctx, t, key.Index, func(s zklayout.PartitionState) (zklayout.PartitionState, bool) {
 			next := s.Clone()
-			next.Suspect = slices.DeleteFunc(next.Suspect, func(b int32) bool { return b == tc.self })
+			next.Untrusted = slices.DeleteFunc(next.Untrusted, func(b int32) bool { return b == tc.self })
 			return next, s.LeaderEpoch == had.leaderEpoch && !next.Equal(s)
 		})
 		if err != nil {

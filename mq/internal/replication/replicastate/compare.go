@@ -36,11 +36,11 @@ type candidate struct {
 	member *member // nil for this replica
 }
 
-// allSuspect reports whether the state lists every member of the ISR as possibly incomplete. Only an unclean election
+// allUntrusted reports whether the state lists every member of the ISR as possibly incomplete. Only an unclean election
 // ends that. A controller of an earlier release does not announce such an election, so the replica infers it from this
 // change.
-func allSuspect(s zklayout.PartitionState) bool {
-	return len(s.ISR) > 0 && !slices.ContainsFunc(s.ISR, func(b int32) bool { return !slices.Contains(s.Suspect, b) })
+func allUntrusted(s zklayout.PartitionState) bool {
+	return len(s.ISR) > 0 && !slices.ContainsFunc(s.ISR, func(b int32) bool { return !slices.Contains(s.Untrusted, b) })
 }
 
 // acceptLoss drops the evidence of a loss, after an unclean election.
@@ -190,7 +190,7 @@ func (r *Replica) yield(all, best []candidate, absent []int32, reason Reason) {
 	if reason != Overrule { // else this replica stays elected: the controller of an earlier release would drop the list
 		s.Leader, s.LeaderIncarnation = zklayout.NoLeader, zklayout.NoIncarnation
 	}
-	s.LeaderEpoch, s.ISR, s.Suspect = s.LeaderEpoch+1, nil, nil
+	s.LeaderEpoch, s.ISR, s.Untrusted = s.LeaderEpoch+1, nil, nil
 	for _, c := range best {
 		if slices.Contains(r.state.ISR, c.broker) {
 			s.ISR = append(s.ISR, c.broker)
@@ -210,7 +210,7 @@ func (r *Replica) yield(all, best []candidate, absent []int32, reason Reason) {
 	}
 
 	if reason == Abandon {
-		s.Suspect = slices.Clone(s.ISR)
+		s.Untrusted = slices.Clone(s.ISR)
 	}
 	if s.Pending == zklayout.PendingRecords {
 		s.Pending = ""

@@ -83,7 +83,7 @@ func TestOverrulingNeedsNoController(t *testing.T) {
 func TestUncleanElectionByAnEarlierRelease(t *testing.T) {
 	short, best := restarted(1, 0, 5, 10), restarted(2, 0, 7, 10)
 	abandoned := state(zklayout.NoLeader, 2, 2)
-	abandoned.Suspect = []int32{2}
+	abandoned.Untrusted = []int32{2}
 	for _, r := range []*Replica{short, best} {
 		r.SetState(abandoned, 0)
 		r.SetState(state(1, 3, 1), 1)

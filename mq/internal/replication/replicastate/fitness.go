@@ -49,7 +49,7 @@ func (r *Replica) fitness(broker int32) Fitness {
 // handsOver reports whether this leader is sick, and a member of the ISR can take over.
 func (r *Replica) handsOver() bool {
 	return !r.fitness(r.cfg.Broker).Leads && slices.ContainsFunc(r.state.ISR, func(b int32) bool {
-		return r.fitness(b).Leads && !slices.Contains(r.state.Suspect, b)
+		return r.fitness(b).Leads && !slices.Contains(r.state.Untrusted, b)
 	})
 }
 

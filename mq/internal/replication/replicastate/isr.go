@@ -78,7 +78,7 @@ func (r *Replica) shrink() {
 
 	s := r.state.Clone()
 	s.ISR = slices.DeleteFunc(s.ISR, func(b int32) bool { return slices.Contains(out, b) })
-	s.Suspect = slices.DeleteFunc(s.Suspect, func(b int32) bool { return slices.Contains(out, b) })
+	s.Untrusted = slices.DeleteFunc(s.Untrusted, func(b int32) bool { return slices.Contains(out, b) })
 	r.propose(s, Shrink)
 }
 

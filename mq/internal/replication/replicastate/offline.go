@@ -7,12 +7,12 @@ import (
 )
 
 // Offline returns the state in which a broker's replica is listed as offline, does not lead, and has left the ISR. The
-// last member of the ISR stays. It is listed as suspect only if the caller says so, since its directory may come back
+// last member of the ISR stays. It is listed as untrusted only if the caller says so, since its directory may come back
 // with all records. Offline returns false if the state need not change.
-func Offline(s zklayout.PartitionState, broker int32, suspect bool) (zklayout.PartitionState, bool) {
+func Offline(s zklayout.PartitionState, broker int32, untrusted bool) (zklayout.PartitionState, bool) {
 	n, _ := Leave(s.Clone(), broker)
-	if !suspect && len(s.ISR) < 2 {
-		n.Suspect = slices.Clone(s.Suspect)
+	if !untrusted && len(s.ISR) < 2 {
+		n.Untrusted = slices.Clone(s.Untrusted)
 	}
 	if !slices.Contains(n.Offline, broker) {
 		n.Offline = append(n.Offline, broker)

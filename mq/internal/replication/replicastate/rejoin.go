@@ -39,7 +39,7 @@ func RegisterOps(broker int32, reg *zklayout.Broker, now zklayout.Incarnation, v
 }
 
 // Leave returns the state in which a broker with untrusted data neither leads nor can be elected. The broker leaves the
-// ISR, or becomes suspect if it is the only member. Leave returns false if the state need not change.
+// ISR, or becomes untrusted if it is the only member. Leave returns false if the state need not change.
 func Leave(s zklayout.PartitionState, broker int32) (zklayout.PartitionState, bool) {
 	in := slices.Contains(s.ISR, broker)
 	if !in && s.Leader != broker {
@@ -54,9 +54,9 @@ func Leave(s zklayout.PartitionState, broker int32) (zklayout.PartitionState, bo
 	switch {
 	case len(n.ISR) > 1:
 		n.ISR = slices.DeleteFunc(n.ISR, func(b int32) bool { return b == broker })
-		n.Suspect = slices.DeleteFunc(n.Suspect, func(b int32) bool { return b == broker })
-	case in && !slices.Contains(n.Suspect, broker):
-		n.Suspect = append(n.Suspect, broker)
+		n.Untrusted = slices.DeleteFunc(n.Untrusted, func(b int32) bool { return b == broker })
+	case in && !slices.Contains(n.Untrusted, broker):
+		n.Untrusted = append(n.Untrusted, broker)
 	}
 	return n, !n.Equal(s)
 }
@@ -65,7 +65,7 @@ func Leave(s zklayout.PartitionState, broker int32) (zklayout.PartitionState, bo
 // with this id. joins are the members that the write lets into the ISR: they must be registered, in this incarnation.
 func StateOps(topic string, id zklayout.ID, partition int32, s zklayout.PartitionState, version int32, joins []Join) []zklayout.Op {
 	ops := make([]zklayout.Op, 0, 2+2*len(joins))
-	ops = append(ops, zklayout.Check(zklayout.TopicMarkPath(topic, id), zklayout.AnyVersion))
+	ops = append(ops, zklayout.Check(zklayout.TopicIDPath(topic, id), zklayout.AnyVersion))
 	for _, j := range joins {
 		ops = append(ops, zklayout.Check(zklayout.IncarnationPath(j.Broker), int32(j.Incarnation)),
 			zklayout.Check(zklayout.BrokerPath(j.Broker), zklayout.AnyVersion))

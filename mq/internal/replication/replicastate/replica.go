@@ -142,7 +142,7 @@ func (r *Replica) SetState(s zklayout.PartitionState, version int32) {
 
 // adopt puts s into effect, and takes the role that it gives.
 func (r *Replica) adopt(s zklayout.PartitionState, version int32) {
-	if allSuspect(r.state) && !allSuspect(s) {
+	if allUntrusted(r.state) && !allUntrusted(s) {
 		r.acceptLoss()
 	}
 	r.state, r.version, r.nextVersion = s, version, -1

@@ -293,11 +293,11 @@ func TestLeave(t *testing.T) {
 		{"not in it", state(2, 3, 2), state(2, 3, 2), false},
 		{"a follower", state(2, 3, 2, 1), state(2, 3, 2), true},
 		{"the leader", state(1, 3, 1, 2), zklayout.PartitionState{Leader: -1, LeaderEpoch: 4, ISR: []int32{2}, LeaderIncarnation: -1}, true},
-		{"alone", state(1, 3, 1), zklayout.PartitionState{Leader: -1, LeaderEpoch: 4, ISR: []int32{1}, LeaderIncarnation: -1, Suspect: []int32{1}}, true},
+		{"alone", state(1, 3, 1), zklayout.PartitionState{Leader: -1, LeaderEpoch: 4, ISR: []int32{1}, LeaderIncarnation: -1, Untrusted: []int32{1}}, true},
 		{
 			"alone and suspect",
-			zklayout.PartitionState{Leader: -1, ISR: []int32{1}, Suspect: []int32{1}},
-			zklayout.PartitionState{Leader: -1, ISR: []int32{1}, Suspect: []int32{1}},
+			zklayout.PartitionState{Leader: -1, ISR: []int32{1}, Untrusted: []int32{1}},
+			zklayout.PartitionState{Leader: -1, ISR: []int32{1}, Untrusted: []int32{1}},
 			false,
 		},
 	} {

@@ -82,7 +82,7 @@ func newBench(c *script.Cmd) *bench {
 		replicas = append(replicas, b.id)
 	}
 	n.must(c, zklayout.Create(zklayout.TopicPath(topicName), zklayout.EncodeTopic(zklayout.Topic{ID: n.id, Replicas: [][]int32{replicas}})),
-		zklayout.Create(zklayout.TopicMarkPath(topicName, n.id), nil), zklayout.Create(zklayout.PartitionsPath(topicName), nil), zklayout.Create(zklayout.PartitionPath(topicName, 0), nil))
+		zklayout.Create(zklayout.TopicIDPath(topicName, n.id), nil), zklayout.Create(zklayout.PartitionsPath(topicName), nil), zklayout.Create(zklayout.PartitionPath(topicName, 0), nil))
 	for _, b := range n.brokers {
 		n.boot(b)
 		n.register(c, b)
@@ -455,7 +455,7 @@ func (n *bench) control(c *script.Cmd, b *benchBroker) {
 
 func (n *bench) print() {
 	if z, s := n.state(); z != nil {
-		n.printf("state: leader %d, epoch %d, ISR %v, suspect %v, version %d", s.Leader, s.LeaderEpoch, s.ISR, s.Suspect, z.version)
+		n.printf("state: leader %d, epoch %d, ISR %v, suspect %v, version %d", s.Leader, s.LeaderEpoch, s.ISR, s.Untrusted, z.version)
 	}
 	for _, b := range n.brokers {
 		var recs []string

@@ -125,7 +125,7 @@ func (k *checker) newState(n int32, s zklayout.PartitionState) {
 		k.failf("LeaderInIsr: partition %d: leader %d, ISR %v", n, s.Leader, s.ISR)
 	case s.Leader >= 0 && t.removed(s.Leader):
 		k.failf("partition %d: leader %d is not among the replicas %v", n, s.Leader, t.replicas)
-	case s.Leader >= 0 && slices.Contains(s.Suspect, s.Leader):
+	case s.Leader >= 0 && slices.Contains(s.Untrusted, s.Leader):
 		k.failf("K13: partition %d: suspect leader %d", n, s.Leader)
 	case had && (s.LeaderEpoch < old.LeaderEpoch || s.LeaderEpoch > old.LeaderEpoch+1):
 		k.failf("TypeOk: partition %d: leader epoch %d after %d", n, s.LeaderEpoch, old.LeaderEpoch)
@@ -168,7 +168,7 @@ func (k *checker) markState(old, s zklayout.PartitionState, had bool) {
 	case s.Leader != old.Leader:
 		e.Mark("state.election")
 	}
-	if len(s.Suspect) > 0 {
+	if len(s.Untrusted) > 0 {
 		e.Mark("state.suspect")
 	}
 	if len(s.ISR) > len(old.ISR) {

@@ -181,7 +181,7 @@ func (c *cluster) sicknessFaults() []sim.Fault {
 func (k *checker) shrinking(b *broker, p *partition) {
 	s, _ := p.r.State()
 	fitness := b.fitness(p.n)
-	if !fitness(b.id).Leads && slices.ContainsFunc(s.ISR, func(m int32) bool { return fitness(m).Leads && !slices.Contains(s.Suspect, m) }) {
+	if !fitness(b.id).Leads && slices.ContainsFunc(s.ISR, func(m int32) bool { return fitness(m).Leads && !slices.Contains(s.Untrusted, m) }) {
 		k.failf("R18: partition %d: sick broker %d shrinks the ISR %v before it has handed over", p.n, b.id, s.ISR)
 	}
 }

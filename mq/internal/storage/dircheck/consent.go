@@ -76,14 +76,14 @@ func (r *repair) allow(field *bool, given bool, damage string) {
 // planTrust reports, by topic, the partitions that the broker would not serve although no other one has them in sync.
 func (r *repair) planTrust(z *znodes, broker int32, registered bool, stored map[logdir.Key]partition.SalvageConfig) {
 	for _, name := range slices.Sorted(maps.Keys(z.topics)) {
-		var unserved, absent, suspect []string
+		var unserved, absent, untrusted []string
 		for i := range int32(len(z.topics[name].Replicas)) {
 			key, state := logdir.Key{Topic: z.topics[name].ID, Index: i}, z.states[zklayout.StatePath(name, i)]
-			isSuspect := slices.Contains(state.Suspect, broker)
+			isUntrusted := slices.Contains(state.Untrusted, broker)
 			_, hasFiles := stored[key]
 			_, listed := r.watermarks[key]
 			salvaged := r.own[key] != nil && len(r.own[key].Lost) > 0 && len(z.topics[name].Replicas[i]) == 1
-			trusted := registered && !isSuspect
+			trusted := registered && !isUntrusted
 			if !slices.Equal(state.ISR, []int32{broker}) || trusted || salvaged {
 				continue // in the last case the salvage reports the loss, and the next start accepts the salvaged log
 			}
@@ -91,10 +91,10 @@ func (r *repair) planTrust(z *znodes, broker int32, registered bool, stored map[
 			index := strconv.Itoa(int(i))
 			unserved = append(unserved, index)
 			switch {
-			case !hasFiles && (isSuspect || !listed):
+			case !hasFiles && (isUntrusted || !listed):
 				absent = append(absent, index)
-			case isSuspect:
-				suspect = append(suspect, index)
+			case isUntrusted:
+				untrusted = append(untrusted, index)
 			}
 		}
 
@@ -104,8 +104,8 @@ func (r *repair) planTrust(z *znodes, broker int32, registered bool, stored map[
 		if len(absent) > 0 {
 			r.Lost = append(r.Lost, partitionsLabel(name, absent)+": all records, if there were any and no other broker has them")
 		}
-		if len(suspect) > 0 {
-			r.Lost = append(r.Lost, partitionsLabel(name, suspect)+": the records behind the end of the files, if there were any")
+		if len(untrusted) > 0 {
+			r.Lost = append(r.Lost, partitionsLabel(name, untrusted)+": the records behind the end of the files, if there were any")
 		}
 	}
 }
