@@ -8,6 +8,6 @@
 //  3. Access.Amend adds an error for each denied resource to the response, and removes what the client may not see.
 //
 // A request without a rule is refused. A handler that learns of a resource only later, as in a fetch session, asks the
-// Access itself. Package acl matches the ACLs. This package adds that no internal or derived topic leads around them
-// (R24): see payloads.go and private.go.
+// Access itself. Package acl matches the ACLs. This package adds that no internal or derived topic leads around them:
+// see payloads.go and private.go.
 package authz

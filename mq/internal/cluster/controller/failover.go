@@ -23,13 +23,13 @@ import (
 //
 // A firewall can also make all others refuse one broker. If that broker suspected them all, it would be the only
 // member of every ISR, and nobody could take over from it. So a broker raises one suspicion at a time: the next must
-// wait until the last suspect accepts connections again, or has proved dead by not refuting the suspicion.
+// wait until the last suspected broker accepts connections again, or has proved dead by not refuting the suspicion.
 
 // refusedDials is how many dials in a row must be refused.
 const refusedDials = 2
 
 // RefuteMillis is how long a suspected broker waits before it declares that it is alive. Its port does refuse
-// connections, so its partitions should move first. A suspect that stays silent for twice as long is dead.
+// connections, so its partitions should move first. A suspected broker that stays silent for twice as long is dead.
 const RefuteMillis = 1000
 
 // Peer is one registration of a broker.
@@ -71,7 +71,7 @@ type contact struct {
 // suspicion is a znode below /brokers/suspicions.
 type suspicion struct {
 	incarnation int64
-	returned    map[TopicPartition]bool // the ISRs that the suspect has rejoined
+	returned    map[TopicPartition]bool // the ISRs that the suspected broker has rejoined
 	refuted     bool                    // the znode is to be deleted
 	dialed      bool                    // this broker has dialed some broker since it saw the suspicion
 	dialedAt    int64                   // the time of the first such dial
@@ -107,7 +107,7 @@ func (c *Controller) Dialed(p Peer, outcome Dial, nowMillis int64) {
 		return
 	}
 	c.failoverDirty = true
-	for _, s := range c.suspicions { // any dial ages all suspicions, since a dial of the suspect itself may hang
+	for _, s := range c.suspicions { // any dial ages all suspicions, since a dial of the suspected broker itself may hang
 		if !s.dialed {
 			s.dialed, s.dialedAt = true, nowMillis
 		}
@@ -158,8 +158,8 @@ func (c *Controller) shouldSuspect(broker int32) bool {
 	return refusalsCount && !c.isShuttingDown(broker) && !c.mayBeCutOff()
 }
 
-// mayBeCutOff reports whether a firewall may be isolating this broker: an earlier suspect has neither accepted a
-// connection again nor proved dead.
+// mayBeCutOff reports whether a firewall may be isolating this broker: an earlier suspected broker has neither accepted
+// a connection again nor proved dead.
 func (c *Controller) mayBeCutOff() bool {
 	return slices.ContainsFunc(c.watched, func(p Peer) bool {
 		dead := c.suspected(p.Broker) && c.suspicions[p.Broker].confirmed
