@@ -92,7 +92,7 @@ func (s *Set) configuredAddresses() addresses {
 	if !ok {
 		active = own
 	}
-	if s.members.Relocation.Load() != membership.Settled {
+	if s.members.Relocation.Load() != membership.InPlace {
 		active, _ = s.members.AddressBook.Load().Member(s.cfg.ID)
 		at.peers = s.cfg.PeerListenAddresses(active)
 	}

@@ -4,10 +4,14 @@ import (
 	"log/slog"
 	"net"
 	"strings"
+	"sync"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
+	"github.com/vivarium-go/vivarium/zk/internal/membership"
 	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
@@ -35,4 +39,29 @@ func TestExposedListeners(t *testing.T) {
 			require.Contains(t, text.String(), at.String())
 		}
 	}
+}
+
+func TestOldPortStaysUntilTheNewOneIsFree(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		at := func(address string) *membership.Membership {
+			return &membership.Membership{Servers: []membership.ServerSpec{{ID: 1, Peer: address}}}
+		}
+		cfg := &servercfg.Config{ID: 1, Servers: at("a:1").Servers, Peers: memnet.New(), ReconfigEnabled: true}
+		members := membership.NewView(cfg.Servers)
+		var goroutines sync.WaitGroup
+		set := New(t.Context(), cfg, slog.New(slog.DiscardHandler), members, Acceptors{Peers: func(net.Listener) {}, Go: goroutines.Go})
+		require.NoError(t, set.Open(t.Context()))
+		defer set.Close()
+
+		other, err := cfg.Peers.Listen(t.Context(), "tcp", "a:2")
+		require.NoError(t, err)
+		members.Begin(at("a:2"))
+		set.FollowMembership()
+		synctest.Wait()
+		require.Equal(t, []string{"a:1"}, set.PeerAddrs())
+
+		require.NoError(t, other.Close())
+		goroutines.Wait()
+		require.Equal(t, []string{"a:2"}, set.PeerAddrs())
+	})
 }

@@ -17,7 +17,7 @@ type View struct {
 	// The other fields matter only with Config.Relocate.
 
 	AddressBook  atomic.Pointer[Membership] // Config.Servers; once the server has settled, it follows the history
-	Relocation   atomic.Int32               // Settled, Unsettled or Confined
+	Relocation   atomic.Int32               // InPlace, MayMove or Confined
 	MoveEpochMin atomic.Int64               // the server may join a move that was made in this epoch or later; -1: no move
 }
 
@@ -29,11 +29,11 @@ func NewView(servers []ServerSpec) *View {
 	return v
 }
 
-// These are the values of View.Relocation. A server without Config.Relocate is always Settled.
+// These are the values of View.Relocation. A server without Config.Relocate is always InPlace.
 const (
-	Settled   int32 = iota // the history says where the servers are
-	Unsettled              // the history is empty or Config.Servers contradicts it, so the server may still join a move
-	Confined               // the server talks only to the addresses in View.AddressBook, and serves no client
+	InPlace  int32 = iota // the history says where the servers are
+	MayMove               // the history is empty or Config.Servers contradicts it, so the server may still join a move
+	Confined              // the server talks only to the addresses in View.AddressBook, and serves no client
 )
 
 // Begin sets the configuration at the start of the history.
@@ -73,7 +73,7 @@ func (v *View) IsAt(id zab.ServerID, address string) bool {
 
 // OwnPeerAddress returns the address at which peers should dial the server self, or "" if none is known.
 func (v *View) OwnPeerAddress(self int64) string {
-	if spec, ok := v.AddressBook.Load().Member(self); ok && v.Relocation.Load() != Settled {
+	if spec, ok := v.AddressBook.Load().Member(self); ok && v.Relocation.Load() != InPlace {
 		return spec.Peer
 	}
 	for _, m := range []*Membership{v.Active.Load(), v.Initial.Load()} {

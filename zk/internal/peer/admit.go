@@ -36,17 +36,17 @@ func (t *Transport) identifyDialer(h *hello) (membership.ServerSpec, error) {
 	if h.version == versionOld && string(h.nonce[peerNonceBytes-len(peerDowngrade):]) == peerDowngrade {
 		return membership.ServerSpec{}, fmt.Errorf("%w: server %d can do better than version %d", errPeerRefused, h.from, h.version)
 	}
-	placing, book := t.host.Members.Relocation.Load(), t.host.Members.AddressBook.Load()
+	relocation, book := t.host.Members.Relocation.Load(), t.host.Members.AddressBook.Load()
 	spec, member := t.host.Members.Member(int64(h.from))
 	switch confined := h.flags&helloConfined != 0; {
-	case placing != membership.Settled && book.HasAddress(int64(h.from), h.address):
-		if (member && !t.host.Members.IsAt(h.from, h.address)) || placing == membership.Confined {
+	case relocation != membership.InPlace && book.HasAddress(int64(h.from), h.address):
+		if (member && !t.host.Members.IsAt(h.from, h.address)) || relocation == membership.Confined {
 			spec, _ = book.Member(int64(h.from))
 			return spec, nil
 		}
 	case confined && member && !t.host.Members.IsAt(h.from, h.address):
 		return spec, fmt.Errorf("%w: server %d has come to %s, and belongs at %s", errPeerRefused, h.from, h.address, spec.Peer)
-	case placing == membership.Confined:
+	case relocation == membership.Confined:
 		if spec, ok := t.host.Members.Active.Load().Member(int64(h.from)); ok && !confined {
 			return spec, nil // checkMove reports that this server was reached, and then refuses the dialer
 		}
@@ -80,20 +80,20 @@ func (t *Transport) acceptInfo(conn net.Conn, h *hello, peer zab.ServerID, their
 // checkMove tells the loop if an authenticated dialer invites this server to a move, or has reached this server at its
 // new address. It refuses a dialer that a confined server must not talk to.
 func (t *Transport) checkMove(h *hello, theirs *Info) error {
-	mine, placing := t.info.Load(), t.host.Members.Relocation.Load()
+	mine, relocation := t.info.Load(), t.host.Members.Relocation.Load()
 	same, later := theirs.Has(InfoCommitted) && theirs.Ensemble == mine.Ensemble, theirs.MovedFrom(mine.Ensemble) != 0
 	moved := t.host.Members.AddressBook.Load().HasAddress(int64(h.from), h.address) && !t.host.Members.IsAt(h.from, h.address)
 	invites := moved && (same || later)
 	peerInPlace := func() bool { return theirs.Has(InfoConfigured) && !theirs.Has(InfoMoving) }
 	switch {
-	case placing == membership.Unsettled && invites:
+	case relocation == membership.MayMove && invites:
 		t.deliver(Event{Kind: EventInvited})
 		if h.flags&helloConfined != 0 {
 			return errPeerAgain
 		}
-	case placing == membership.Confined && same && peerInPlace():
+	case relocation == membership.Confined && same && peerInPlace():
 		t.deliver(Event{Kind: EventReached})
-	case placing != membership.Confined && moved && h.flags&helloConfined != 0:
+	case relocation != membership.Confined && moved && h.flags&helloConfined != 0:
 		return errPeerAgain // identifyDialer took it for an invitation
 	}
 	return t.checkAddress(h.from, h.address)
@@ -118,7 +118,7 @@ func (t *Transport) checkDuplicateID(h *hello, theirs *Info) error {
 		return nil
 	}
 	refusal := fmt.Errorf("%w: a second server %d, with its data in %s: that id is held at %s", errPeerRefused, h.from, theirs.Directory, spec.Peer)
-	servesInPlace := func() bool { return t.host.Members.Relocation.Load() == membership.Settled && t.host.Serving() }
+	servesInPlace := func() bool { return t.host.Members.Relocation.Load() == membership.InPlace && t.host.Serving() }
 	if t.host.Config.Relocate && servesInPlace() && !t.host.Members.IsAt(h.from, h.address) {
 		return refusal
 	}

@@ -19,8 +19,8 @@ import (
 //	frameZab  a zab message
 //	frameSnap a zab SNAP message, to which the chunks up to an empty one belong
 //	frameChunk bytes of a snapshot
-//	frameWork  work between a server and its leader, see peerWork
-//	frameInfo  a peerInfo that differs from the one in the hello
+//	frameWork  work between a server and its leader, see Work
+//	frameInfo  an Info that differs from the one in the hello
 const (
 	frameZab   = 1
 	frameSnap  = 2

@@ -31,7 +31,7 @@ func (t *Transport) reportDown(id zab.ServerID) { t.deliver(Event{Kind: EventUnr
 
 func (t *Transport) reportProgress(id zab.ServerID) { t.deliver(Event{Kind: EventProgress, Peer: id}) }
 
-// deliverInfo passes a Info to the loop. info is nil for a peer of version 2.
+// deliverInfo passes an Info to the loop. info is nil for a peer of version 2.
 func (t *Transport) deliverInfo(from zab.ServerID, info *Info) {
 	t.deliver(Event{Kind: EventInfo, Peer: from, Info: info})
 }

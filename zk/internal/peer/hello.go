@@ -26,8 +26,8 @@ import (
 //	→ "VVZB" version=3 flags(1) from(8) to(8) nonce(16) length(1) address   flags: 1 a secret is there, 2 confined
 //	← nonce(16) mac(32)                                                     with a secret only
 //	→ mac(32)                                                               with a secret only
-//	→ peerInfo
-//	← peerInfo
+//	→ Info
+//	← Info
 //	⇄ proofs                                                                if both Infos ask; see admission
 //
 // address is the sender's peer address, so that the receiver can respond to a server that is not in the configuration.

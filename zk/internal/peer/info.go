@@ -12,7 +12,7 @@ import (
 
 // Info describes a server's history. The server sends it in the handshake, and again after a change:
 //
-//	length(2) flags(1) incarnation(8) serial(4) ensemble(16) electorate(8) accepted(4) current(4) last(8)
+//	length(2) flags(1) incarnation(8) serial(4) ensemble(16) votersHash(8) accepted(4) current(4) last(8)
 //	voters(1) id(1)… directory [moves(1) move… [features(1)]]
 //
 // Later versions may add flags, or append fields, which length includes.

@@ -25,8 +25,9 @@
 //	server.go startup.go                                          start and stop
 //	stats.go health.go backup.go                                  what a host program asks of a running server
 //	loop.go                                                       event dispatch, ticks and idle periods
-//	loop_state.go request.go leader.go lease.go apply.go reconfig.go relocate.go voting.go catchup.go serving.go disk.go diverged.go repair.go rewrite.go
+//	loop_state.go request.go leader.go lease_leader.go apply.go reconfig.go relocate.go voting.go catchup.go serving.go disk.go diverged.go repair.go rewrite.go
 //	state.go                                                      type Server, which holds the parts below
+//	lease.go                                                      keeping sessions alive
 //	conn_accept.go conn_session.go conn_request.go conn_auth.go conn_hook.go conn_words.go   client sessions and requests
 //	frontend.go conn.go conn_read.go conn_output.go conn_lease.go conn_backlog.go conn_budget.go conn_stats.go   client connections
 //	snapshotter.go space_guard.go                                 when to take snapshots; whether a write fits

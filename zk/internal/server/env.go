@@ -17,19 +17,20 @@ import (
 // env holds the values that all parts of a server share. It refers to none of the parts, so a test can build one part
 // on an env alone.
 type env struct {
-	cfg        servercfg.Config
-	log        *slog.Logger
-	ctx        context.Context // ends when the server stops
-	goroutines sync.WaitGroup
-	pace       *beat.Pace // nil outside of tests
-
-	started      time.Time    // the origin of every time that is called an uptime
-	sessionClock atomic.Int64 // in ns; see now
-
+	cfg     servercfg.Config
+	started time.Time                 // the origin of every time that is called an uptime
 	tree    atomic.Pointer[tree.Tree] // only the loop changes or replaces it
+	pace    *beat.Pace                // nil outside of tests
 	members *membership.View
-	inbox   mailbox
-	stats   stats.Counters
+	log     *slog.Logger
+	ctx     context.Context // ends when the server stops
+
+	_ [64]byte // keeps the fields above, which every request reads, out of the cache lines that are written below
+
+	goroutines   sync.WaitGroup
+	sessionClock atomic.Int64 // in ns; see now
+	stats        stats.Counters
+	inbox        mailbox
 }
 
 // newEnv returns an env with an empty tree. cfg must have its defaults.

@@ -155,7 +155,7 @@ func (s *loop) TouchBehindFence() (kept int) {
 	for _, c := range s.front.clients {
 		c.heard.Store(true)
 	}
-	s.touchSessions()
+	s.leases.touchSessions()
 	for _, c := range s.front.clients {
 		if c.heard.Load() {
 			kept++

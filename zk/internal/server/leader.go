@@ -80,8 +80,8 @@ func (s *loop) becomeLeader() {
 	s.ensureIdentity()
 	s.ensureSecret()
 	s.resubmit()
-	s.legacyLeader = false
-	s.touchAgain()
+	s.leases.legacyLeader = false
+	s.leases.touchAgain()
 	s.checkServing()
 	s.digests.OfferSnapshots()
 }
@@ -326,7 +326,7 @@ func (s *loop) onRole(r *zab.Role) {
 		s.fail(datadir.ExplainDamage(&s.cfg, r.Err))
 		return
 	}
-	s.stats.OnRole(&was, r, time.Since(s.started), &s.lookingSince)
+	s.stats.OnRole(&was, r, time.Since(s.started))
 	if was.Established && !r.Established {
 		s.leaderLostAt = time.Since(s.started)
 	}

@@ -249,8 +249,8 @@ func (s *loop) onTick() {
 	s.advanceClock(now)
 	s.reaper.Tick(now, s.lead != nil)
 	if now-s.housekept < s.cfg.TickTime/2 {
-		if s.touchesDue() {
-			s.touchSessions()
+		if s.leases.touchesDue() {
+			s.leases.touchSessions()
 		}
 		return
 	}
@@ -269,7 +269,7 @@ func (s *loop) onTick() {
 	s.unswept = s.tree.Load().Sweep(sweepPerTick)
 
 	s.forgetClosed()
-	s.touchSessions()
+	s.leases.touchSessions()
 	s.expireSessions()
 	s.dropLeaderless(now)
 	s.checkReadOnly(now)
@@ -367,5 +367,5 @@ func (s *loop) onClientHeard() {
 		return
 	}
 	s.idleSleep.touches--
-	s.touchSessions()
+	s.leases.touchSessions()
 }

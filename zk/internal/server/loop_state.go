@@ -41,6 +41,7 @@ type loop struct {
 
 	digests   *digest.Checker
 	reaper    *reaper.Reaper
+	leases    renewer
 	snapshots snapshotter
 	guard     spaceGuard
 
@@ -48,7 +49,6 @@ type loop struct {
 	moveState
 	divergedState
 	repairState
-	renewalState
 
 	clock     stepClock
 	gathers   int // rounds that will still begin by yielding; see gather
@@ -58,21 +58,21 @@ type loop struct {
 	busy      bool // an event other than a sign of life came since the last tick
 	unswept   bool // the tree has more old versions to free
 
-	quotaWarned      time.Duration // an uptime
-	lookingSince     time.Duration // an uptime
-	tickedAt         time.Duration // an uptime
-	noLeaderLoggedAt time.Duration // an uptime
-	housekept        time.Duration // an uptime
+	taskRunning bool // the disk goroutine has a task; see startDiskTask
+
+	// These times are uptimes.
+	tickedAt         time.Duration // when the session clock last advanced
+	housekept        time.Duration // when onTick last did its slower work
 	leaderLostAt     time.Duration
-	taskRunning      bool          // the disk goroutine has a task, see startDiskTask
-	stallLogAt       time.Duration // an uptime
+	noLeaderLoggedAt time.Duration
+	quotaWarned      time.Duration // when an exceeded quota was last logged
+	stallLogAt       time.Duration // when a stalled disk may next be logged
 
 	// These buffers are reused to save allocations.
 	txn, admitting tree.Txn
 	res            tree.Result
 	watchers       []*watch.Watcher[*conn]
 	frame          []byte // of an event
-	touched        []int64
 	expired        []int64
 }
 

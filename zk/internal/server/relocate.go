@@ -51,42 +51,45 @@ func (s *loop) updateRelocation() bool {
 	}
 	active, book := s.members.Active.Load(), s.members.AddressBook.Load()
 	_, member := active.Member(s.cfg.ID)
-	own, majority := active.MovedIn(book, s.cfg.ID)
+	selfMoved, majorityMoved := active.MovedIn(book, s.cfg.ID)
 	followsMajority := s.invited || ((s.noStoredConfig || !member) && !s.reached)
-	confined := (own && !s.reached) || (!own && majority && followsMajority)
+	confined := (selfMoved && !s.reached) || (!selfMoved && majorityMoved && followsMajority)
 	leader := s.peerInfos[s.role.Leader]
 	leaderSettled := s.role.Established && leader != nil && !leader.Has(peer.InfoMoving)
-	if !own && leaderSettled {
+	if !selfMoved && leaderSettled {
 		confined = false // no move is under way, and the list is out of date
 	}
-	// A configuration counts before it is applied, and the identity that precedes it only afterwards.
+
+	// New addresses take effect before their entry is applied, but the new ensemble id only once it is. So a confined
+	// server stays confined until it has applied both.
 	applied := int64(s.applied) >= active.Version
 	confined = confined || (s.members.Relocation.Load() == membership.Confined && !s.reached && !applied)
-	inPlace := !own && !confined && s.pending == nil
+	inPlace := !selfMoved && !confined && s.pending == nil
 	caughtUp := s.role.Established && applied
 	s.settled = s.settled || (caughtUp && inPlace)
-	placing := membership.Settled
+
+	relocation := membership.InPlace
 	switch {
 	case s.settled:
 		s.members.AddressBook.Store(book.OverlaidWith(active))
 	case confined:
-		placing = membership.Confined
-	case own || majority || s.noStoredConfig:
-		placing = membership.Unsettled
+		relocation = membership.Confined
+	case selfMoved || majorityMoved || s.noStoredConfig:
+		relocation = membership.MayMove
 	}
-	was := s.members.Relocation.Swap(placing)
-	if placing == membership.Confined && was != membership.Confined && !s.noStoredConfig {
+	was := s.members.Relocation.Swap(relocation)
+	if relocation == membership.Confined && was != membership.Confined && !s.noStoredConfig {
 		s.log.Info("addresses have changed: this server dials only those that it was given, until it has joined a quorum",
 			"stored", active.DescribePeers(), "given", book.DescribePeers())
 	}
-	return was != placing
+	return was != relocation
 }
 
 // updateMoveEpoch records the earliest epoch of a move that the server may still join. If the server's own epoch is
 // later than a move, it has continued with the original ensemble, and must stay there.
 func (s *loop) updateMoveEpoch(currentEpoch uint32) {
-	switch placing := s.members.Relocation.Load(); {
-	case placing == membership.Settled, placing == membership.Unsettled && !s.noStoredConfig:
+	switch relocation := s.members.Relocation.Load(); {
+	case relocation == membership.InPlace, relocation == membership.MayMove && !s.noStoredConfig:
 		s.members.MoveEpochMin.Store(-1)
 	case s.noStoredConfig || s.identity.PendingMoves != nil:
 		s.members.MoveEpochMin.Store(0)

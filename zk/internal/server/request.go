@@ -95,7 +95,7 @@ func (s *loop) passFence() {
 	}
 	s.fence.passed = true
 	s.resubmit()
-	s.touchAgain()
+	s.leases.touchAgain()
 	s.checkServing()
 }
 
@@ -121,12 +121,13 @@ func (s *loop) onWork(from zab.ServerID, w *peer.Work) {
 func (s *loop) onLeaderResponse(w *peer.Work) {
 	if w.Kind == peer.WorkFenced {
 		s.fence.fenced, s.fence.zxid = true, w.Zxid
-		s.legacyLeader = w.Session != confirmsTouches
+		s.leases.legacyLeader = w.Session != confirmsTouches
 		s.passFence()
 		return
 	}
 	if w.Kind == peer.WorkRenewed {
-		s.onRenewed(w)
+		s.leases.onRenewed(w)
+		s.busy = s.busy || len(w.Sessions) == 0 // the next tick must repeat the touch
 		return
 	}
 	r := s.requests[w.Seq]

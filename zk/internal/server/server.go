@@ -122,6 +122,7 @@ func (s *loop) initLoop() {
 		Date:    func() int64 { return min(s.leaderTime(), s.dates.Earliest()) },
 		Propose: s.proposeInternal,
 	})
+	s.leases = renewer{front: s.front, hasLeader: s.hasLeader, submit: s.submitTouch}
 	s.snapshots = snapshotter{env: s.env, disk: s.disk, digests: s.digests, fail: s.fail}
 	s.guard = spaceGuard{env: s.env, disk: s.disk, connected: func(id zab.ServerID) bool { return s.peers.Link(id).IsConnected() }}
 }

@@ -41,8 +41,7 @@ func (s *loop) checkReadOnly(now time.Duration) {
 // checkServing opens the gate for clients when this server can serve all their requests.
 func (s *loop) checkServing() {
 	hasSecret := s.front.serving.isOpen() || s.tree.Load().Property(identity.SecretProperty) != nil // a server keeps its tree while it serves
-	hasLeader := s.lead != nil || s.fence.passed
-	s.front.serving.set(hasLeader && hasSecret && s.members.Relocation.Load() != membership.Confined)
+	s.front.serving.set(s.hasLeader() && hasSecret && s.members.Relocation.Load() != membership.Confined)
 }
 
 // dropLeaderless closes clients' connections when there has been no leader for a

@@ -75,7 +75,7 @@ func (s *loop) announceInfo() {
 	set(peer.InfoRepairing, repairing)
 	set(peer.InfoEmpty, st.LastZxid == 0 && !repairing)
 	set(peer.InfoVoters, s.votersSet)
-	set(peer.InfoMoving, s.members.Relocation.Load() != membership.Settled)
+	set(peer.InfoMoving, s.members.Relocation.Load() != membership.InPlace)
 	set(peer.InfoJoinSecret, len(s.cfg.PeerJoinSecret) > 0)
 	rec, _ := s.zab.Recovered()
 	set(peer.InfoPartial, (st.LastZxid != 0 && !rec.HasEpochs) || repairing)
@@ -121,7 +121,7 @@ func (s *loop) onPeerInfo(from zab.ServerID, info *peer.Info) {
 
 // noteHistory updates the identity after a durable write, while the ensemble id is uncertain or may still move.
 func (s *loop) noteHistory(w *zab.Write) {
-	if s.identity.Committed && s.members.Relocation.Load() == membership.Settled {
+	if s.identity.Committed && s.members.Relocation.Load() == membership.InPlace {
 		return
 	}
 	switch w.Kind {

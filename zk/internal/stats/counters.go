@@ -23,6 +23,7 @@ type Counters struct {
 	proposals, Commits                       atomic.Int64
 	proposalLast                             atomic.Int64 // the size in bytes plus one, so that 0 means none
 	proposalLeast, proposalMost              atomic.Int64
+	lookingSince                             time.Duration // the uptime at which the last leader was lost
 	Lookings                                 atomic.Int64
 	election, leaderElection, LoadTime       Summary
 	DiffsSent, SnapshotsSent, LearnerCommits atomic.Int64
@@ -65,15 +66,15 @@ func (c *Counters) CountProposal(n int) {
 }
 
 // OnRole updates the election counters. The loop calls it.
-func (c *Counters) OnRole(was, is *zab.Role, now time.Duration, lookingSince *time.Duration) {
+func (c *Counters) OnRole(was, is *zab.Role, now time.Duration) {
 	if is.State == zab.Looking && was.State != zab.Looking {
 		c.Lookings.Add(1)
 	}
 	if was.Established && !is.Established {
-		*lookingSince = now
+		c.lookingSince = now
 	}
 	if is.Established && !was.Established {
-		took := (now - *lookingSince).Microseconds()
+		took := (now - c.lookingSince).Microseconds()
 		c.election.Observe(took)
 		if is.State == zab.Leading {
 			c.leaderElection.Observe(took)

@@ -1,0 +1,116 @@
+package server
+
+import (
+	"io"
+	"net"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
+	"github.com/vivarium-go/vivarium/zk/internal/datadir"
+	"github.com/vivarium-go/vivarium/zk/internal/digest"
+	"github.com/vivarium-go/vivarium/zk/internal/diskhealth"
+	"github.com/vivarium-go/vivarium/zk/internal/jute"
+	"github.com/vivarium-go/vivarium/zk/internal/membership"
+	"github.com/vivarium-go/vivarium/zk/internal/peer"
+	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
+	"github.com/vivarium-go/vivarium/zk/internal/tree"
+	"github.com/vivarium-go/vivarium/zk/internal/txnlog"
+)
+
+// These tests build single parts, without a Server or a loop.
+
+func testEnv(t *testing.T, cfg servercfg.Config) *env {
+	cfg.ID, cfg.Servers = 1, []membership.ServerSpec{{ID: 1, Peer: "127.0.0.1:1"}}
+	cfg, err := cfg.WithDefaults()
+	require.NoError(t, err)
+	return newEnv(t.Context(), cfg, cfg.Logger)
+}
+
+func TestDiskWriterRetriesAllButDamage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk := &diskWriter{env: testEnv(t, servercfg.Config{})}
+		results := []error{syscall.EIO, &txnlog.Damage{Err: io.EOF}}
+		var states []string
+		err := disk.retryWrite(func() error {
+			state, _ := disk.condition.State()
+			states = append(states, state)
+			return results[len(states)-1]
+		})
+		require.True(t, txnlog.IsDamage(err))
+		require.Equal(t, []string{diskhealth.OK, diskhealth.Failing}, states)
+	})
+}
+
+func TestSnapshotterSavesOneAtATime(t *testing.T) {
+	e := testEnv(t, servercfg.Config{SnapCount: 2})
+	store, _, err := txnlog.Open(datadir.StoreConfig(&e.cfg, e.tree.Store))
+	require.NoError(t, err)
+	defer store.Close()
+	snapshots := snapshotter{env: e, disk: new(diskWriter), digests: digest.New(digest.Host{})}
+	snapshots.disk.store.Store(store)
+
+	for _, want := range []int{0, 1, 0, 0} { // no loop takes note of the first snapshot's end
+		snapshots.countEntry(1)
+		snapshots.saveIfDue()
+		e.goroutines.Wait()
+		require.Len(t, e.inbox.take(nil), want)
+	}
+}
+
+func TestSpaceGuardLetsAFullTreeShrink(t *testing.T) {
+	guard := spaceGuard{env: testEnv(t, servercfg.Config{TreeBytesMax: 1})}
+	for op, want := range map[jute.OpCode]bool{jute.OpCreate: false, jute.OpDelete: true} {
+		txn := &tree.Txn{Kind: tree.KindOp, Session: 1, Op: jute.Op{Type: op, Path: "/a"}}
+		require.Equal(t, want, guard.hasMemoryFor(txn, 100), op)
+	}
+}
+
+func TestRenewerDisconnectsOnlyUnconfirmedClients(t *testing.T) {
+	for _, confirmed := range []bool{true, false} {
+		synctest.Test(t, func(t *testing.T) {
+			front := newFrontend(testEnv(t, servercfg.Config{}))
+			near, _ := net.Pipe()
+			c := newConn(front, near, 1)
+			c.session, c.timeout = 7, 3*time.Second
+			front.clients[c.id], front.bySession[c.session] = c, c
+			var touch peer.Work
+			leases := renewer{front: front, hasLeader: func() bool { return true }, submit: func(w peer.Work) { touch = w }}
+
+			c.MarkAlive()
+			leases.touchSessions()
+			require.Equal(t, []int64{7}, touch.Sessions)
+			if confirmed {
+				leases.onRenewed(&touch)
+			}
+			testwait.Sleep(2 * time.Second)
+			leases.touchSessions()
+			require.Equal(t, !confirmed, c.ended())
+		})
+	}
+}
+
+func TestFrontendKeepsOneConnectionForASession(t *testing.T) {
+	front := newFrontend(testEnv(t, servercfg.Config{}))
+	front.locals.add(7, 4000, 0)
+	connect := func() *conn {
+		near, _ := net.Pipe()
+		c := newConn(front, near, front.nextConn.Add(1))
+		c.session = 7
+		c.local.Store(true)
+		return c
+	}
+
+	first, second := connect(), connect()
+	require.True(t, front.register(first))
+	require.True(t, front.register(second))
+	require.ErrorIs(t, first.closeReason(), errSessionMoved)
+
+	front.stepAside()
+	require.ErrorIs(t, second.closeReason(), errSteppedAside)
+	require.False(t, front.register(connect()))
+}
