@@ -47,8 +47,8 @@ func (rep *Reporter) adminSnapshot(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("last_zxid", fmt.Sprintf("0x%x", uint64(zxid)))
 }
 
-// mayReadEverything reports whether a credential belongs to the super user, or to a user whom the ACL of / names with all
-// permissions. An entry for world does not count, because any credential would match it.
+// mayReadEverything reports whether a credential belongs to the super user, or to a user whom the ACL of / names with
+// all permissions. An entry for world does not count, because any credential would match it.
 func (rep *Reporter) mayReadEverything(authorization string) bool {
 	scheme, credential, ok := strings.Cut(strings.TrimSpace(authorization), " ")
 	if !ok || !strings.EqualFold(scheme, "digest") || !strings.Contains(credential, ":") {

@@ -40,6 +40,12 @@ const (
 	clientWriteTimeout = 30 * time.Second
 )
 
+const (
+	helloFrameBytesMax = 64 << 10
+	helloTimeout       = 10 * time.Second // how long a client may take to send its first frame
+	trialTimeout       = time.Second      // the same for a connection beyond the limits
+)
+
 // sessionID prints a session as ZooKeeper's tools do.
 type sessionID int64
 

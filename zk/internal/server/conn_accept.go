@@ -25,12 +25,6 @@ import (
 // A connection beyond the limits is not closed at once, because a broker may exceed them, and only the connect request
 // tells whether the client is one. It gets trialTimeout to send that request (admitProvisional).
 
-const (
-	helloFrameBytesMax = 64 << 10
-	helloTimeout       = 10 * time.Second // how long a client may take to send its first frame
-	trialTimeout       = time.Second      // the same for a connection beyond the limits
-)
-
 // acceptClients is a goroutine for each client listener.
 func (f *frontend) acceptClients(l net.Listener, at servercfg.Endpoint) {
 	at.TLS = tlsrenew.Serving(at.TLS)

@@ -50,6 +50,9 @@ func (s *loop) pruneTailsIfDue(now time.Duration) {
 	}
 }
 
+// startWait is how long a newly started server delays an election for voters that it has not heard from.
+const startWait = 3 * time.Second
+
 // logAwaitedVoters logs that an election waits for voters.
 func (s *loop) logAwaitedVoters() {
 	awaited := s.zab.Awaited()

@@ -22,9 +22,6 @@ import (
 // (makeProtocol). Damage begins a repair if other servers have a copy (recover). If the disk is full or failing, the
 // server starts without its data, refuses clients, and keeps trying (startLate).
 
-// startWait is how long a newly started server delays an election for voters that it has not heard from.
-const startWait = 3 * time.Second
-
 // historyEntriesMax is the number of entries that a server keeps in memory for peers that are catching up. At the
 // heaviest load that covers some tenths of a second. historyEntriesIdle is the number kept for peers that are down.
 const (
