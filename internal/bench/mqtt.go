@@ -7,6 +7,8 @@ import (
 	"sync/atomic"
 	"syscall"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 )
 
@@ -27,12 +29,18 @@ func mqttRows() []Row {
 	both := func(load mqttLoad) []Subject {
 		return []Subject{subject("gateway", Ours, startGateway, load), subject("Mosquitto", Peer, startMosquitto, load)}
 	}
+	withCeilings := func(load mqttLoad) []Subject {
+		return append(both(load),
+			subject("null server", Ceiling, startNullMQTT(), load),
+			subject("null server on a cluster", Ceiling, startNullMQTT("-cluster"), load))
+	}
 	return []Row{
-		{Name: "mqtt/publish", Title: "QoS 1 from 100 publishers, 1 in flight each", Unit: "messages/s", Subjects: both(publishRate(1))},
+		{Name: "mqtt/publish", Title: "QoS 1 from 100 publishers, 1 in flight each", Unit: "messages/s", Subjects: withCeilings(publishRate(1))},
 		{Name: "mqtt/publish-16", Title: "QoS 1 from 100 publishers, 16 in flight each", Unit: "messages/s", Subjects: both(publishRate(16))},
 		{Name: "mqtt/fanout", Title: "one message to 1,000 subscribers, QoS 1", Unit: "µs", Lower: true, Subjects: both(fanoutTime(1))},
 		{Name: "mqtt/fanout-qos0", Title: "one message to 1,000 subscribers, QoS 0", Unit: "µs", Lower: true, Subjects: both(fanoutTime(0))},
-		{Name: "mqtt/idle", Title: "resident memory for each of 10,000 idle devices", Unit: "KB", Lower: true, Subjects: both(idleMemory)},
+		{Name: "mqtt/idle", Title: "resident memory for each of 10,000 idle devices", Unit: "KB", Lower: true, Subjects: withCeilings(idleMemory)},
+		{Name: "mqtt/connect", Title: "the server's processor time for a connect and a disconnect, 50 at a time", Unit: "µs", Lower: true, Subjects: withCeilings(connectCost)},
 		{Name: "mqtt/fleet", Title: "the server's processor time for each sleeping device: two minutes, a kill and the return", Unit: "µs", Lower: true, Durs: 200, Subjects: []Subject{
 			subject("gateway, 10,000 devices", Ours, persistent(startGateway), fleetCost(10_000, syscall.SIGKILL)),
 			subject("gateway, 1,000", Peer, persistent(startGateway), fleetCost(1000, syscall.SIGKILL)),
@@ -122,6 +130,32 @@ func idleMemory(ctx context.Context, env *Env, s *mqttServer) (float64, error) {
 	}
 	after, err := s.process.residentMB()
 	return max(after-before, 1e-3) * 1000 / float64(n), err
+}
+
+// connectCost has 5,000 devices connect with a clean session and disconnect again. Their number is fixed, so that a
+// fast server does not use up the system's ports.
+func connectCost(ctx context.Context, env *Env, s *mqttServer) (float64, error) {
+	before, err := s.process.processorTime()
+	if err != nil {
+		return 0, err
+	}
+
+	n := clientsFor(env, 5000)
+	var devices errgroup.Group
+	devices.SetLimit(50)
+	for i := range n {
+		devices.Go(func() error {
+			c, err := dialMQTT(ctx, s.addr, fmt.Sprint("device-", i), nil, 0)
+			if err != nil {
+				return err
+			}
+			return c.disconnect()
+		})
+	}
+	err = errors.Join(devices.Wait(), retry.Sleep(ctx, env.Dur/10)) // the gateway releases a lock after the socket
+
+	after, clockErr := s.process.processorTime()
+	return micros(after-before) / float64(n), errors.Join(err, clockErr)
 }
 
 // matchingCost gives each of 1,000 clients so many filters with a wildcard. A tenth of the clients publish at QoS 1,

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"time"
 
@@ -130,11 +129,7 @@ func (f *deviceFleet) wake(ctx context.Context, device, command int) (*mqttClien
 
 // sleep disconnects a device, and sends it the command with a number.
 func (f *deviceFleet) sleep(c *mqttClient, command int) error {
-	defer c.conn.Close()
-	if _, err := c.conn.Write(packet.Append(nil, packet.V311, &packet.Disconnect{})); err != nil {
-		return err
-	}
-	if _, err := io.Copy(io.Discard, c.conn); err != nil {
+	if err := c.disconnect(); err != nil {
 		return err
 	}
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"os"
 	"os/exec"
@@ -20,6 +21,7 @@ type mqttServer struct {
 	process    *process
 	starter    mqttStarter
 	persistent bool
+	null       bool // the server delivers no messages
 	addr       string
 	clients    []*mqttClient
 	readers    sync.WaitGroup // goroutines that end with their client's connection
@@ -50,7 +52,7 @@ func startMQTT(ctx context.Context, env *Env, start mqttStarter) (*mqttServer, e
 
 // start returns when the server has delivered a message, so that no load pays for its first.
 func (s *mqttServer) start(ctx context.Context, env *Env) error {
-	if err := s.starter(ctx, env, s); err != nil {
+	if err := s.starter(ctx, env, s); err != nil || s.null {
 		return err
 	}
 	return await(ctx, func() error {
@@ -80,6 +82,26 @@ func startGateway(ctx context.Context, env *Env, s *mqttServer) (err error) {
 		s.addr, err = s.process.awaitOutput(ctx, `(?m)^ready .*mqtt=(\S+)\s`)
 	}
 	return err
+}
+
+// startNullMQTT returns the starter of cmd/mqttnull, which it builds at its first use.
+func startNullMQTT(args ...string) mqttStarter {
+	return func(ctx context.Context, env *Env, s *mqttServer) (err error) {
+		program := filepath.Join(env.Dir, "mqttnull")
+		if _, err := os.Stat(program); err != nil {
+			build := exec.CommandContext(ctx, "go", "build", "-o", program, "github.com/vivarium-go/vivarium/internal/bench/cmd/mqttnull")
+			if out, err := build.CombinedOutput(); err != nil {
+				return fmt.Errorf("building the null server: %w: %s", err, out)
+			}
+		}
+
+		s.null = true
+		s.process, err = s.processes.start(program, args...)
+		if err == nil {
+			s.addr, err = s.process.awaitOutput(ctx, `ready mqtt=(\S+)\s`)
+		}
+		return err
+	}
 }
 
 // startMosquitto starts Mosquitto without logging. Like the gateway, it gets TCP_NODELAY and as many
@@ -221,6 +243,16 @@ func (c *mqttClient) awaitGrant(p packet.Packet) error {
 		}
 	}
 	return fmt.Errorf("the response to %v is %+v", p.Type(), response)
+}
+
+// disconnect sends a DISCONNECT, and waits until the server has closed the connection.
+func (c *mqttClient) disconnect() error {
+	defer c.conn.Close()
+	if _, err := c.conn.Write(packet.Append(nil, packet.V311, &packet.Disconnect{})); err != nil {
+		return err
+	}
+	_, err := io.Copy(io.Discard, c.conn)
+	return err
 }
 
 // publish sends n messages in one write.
