@@ -84,7 +84,7 @@ func newBackend(g *Gateway) *backend {
 	b.mu.conns = map[string]*conn{}
 	b.resends.waiting = map[session.Position][]*resendBatch{}
 	b.upgrade.brokers = make(chan struct{})
-	b.queues = queues{bytesMax: int64(g.cfg.queuesBytesMax()), pins: map[*session.Message]int{}}
+	b.queues = queues{bytesMax: int64(g.memory.queues), pins: map[*session.Message]int{}}
 	b.store.limitExpiry = g.cfg.limitExpiry
 	b.store.seen = func(name string, state *session.State, bytes int) {
 		b.stored.set(name, bytes)
@@ -186,7 +186,7 @@ func (b *backend) add(c *conn) error {
 func (b *backend) remove(c *conn) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	c.account.Close()
+	c.closeAccounts()
 	delete(b.mu.conns, c.lock.fence)
 	b.wg.Done()
 }

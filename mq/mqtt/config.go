@@ -79,15 +79,17 @@ type Config struct {
 	SharedSubscriptionsMax int
 	// InFlightMax bounds the unacknowledged messages to one client, up to 1,000. 0: 100.
 	InFlightMax int
-	// RetainedBytesMax bounds the memory for retained messages, all of which each gateway holds. 0: 256 MiB.
+	// RetainedBytesMax is the part of MemoryBytesMax for retained messages, all of which each gateway holds. 0: 256
+	// MiB, or an eighth of MemoryBytesMax if that is less.
 	RetainedBytesMax int
-	// MemoryBytesMax bounds what all clients together make the gateway hold, beyond the retained messages and a fixed
-	// amount for each connection: subscriptions, wills, packets, and messages that wait. At the limit it refuses new
-	// connections and subscriptions, and incomplete packets time out. Stored sessions may take half as much in
-	// ZooKeeper. It is at least 16 times PacketBytesMax. 0: 512 MiB, enough for about 200,000 subscriptions.
+	// MemoryBytesMax bounds what all clients together make the gateway hold: connections, subscriptions, wills,
+	// packets, retained messages, and messages that wait. At the limit it refuses new connections and subscriptions,
+	// and incomplete packets time out. Each GiB beyond RetainedBytesMax serves about 14,000 plain connections and
+	// 200,000 subscriptions, and allows 256 MiB of stored sessions in ZooKeeper. It is at least RetainedBytesMax plus
+	// 32 times PacketBytesMax. 0: one such GiB, plus what RetainedBytesMax and ConnectionsMax need.
 	MemoryBytesMax int
-	// UserMemoryBytesMax bounds the subscriptions, wills and packets of one user's connections in the same way.
-	// 0: no bound.
+	// UserMemoryBytesMax bounds one user's subscriptions, wills and packets in the same way. The user's connections may
+	// take as much again. 0: no bound.
 	UserMemoryBytesMax int
 
 	// Logger receives what an operator should know. Nil: slog.Default gets only panics of hooks and reached limits.
@@ -147,8 +149,7 @@ func (c Config) withDefaults() (Config, error) {
 		{Name: "SubscriptionsMax", Value: &c.SubscriptionsMax, Default: 100_000, Least: 1, Most: 1 << 23},
 		{Name: "SharedSubscriptionsMax", Value: &c.SharedSubscriptionsMax, Default: 100, Least: 1, Most: math.MaxInt32},
 		{Name: "InFlightMax", Value: &c.InFlightMax, Default: 100, Least: 1, Most: 1000},
-		{Name: "RetainedBytesMax", Value: &c.RetainedBytesMax, Default: 256 << 20, Least: 1, Most: math.MaxInt / 4},
-		{Name: "MemoryBytesMax", Value: &c.MemoryBytesMax, Default: 512 << 20, Least: 1 << 20, Most: math.MaxInt},
+		{Name: "RetainedBytesMax", Value: &c.RetainedBytesMax, Default: c.retainedBytesDefault(), Least: 1, Most: math.MaxInt / 4},
 	})}
 	errs = append(errs, c.checkMemory())
 	if c.SessionExpiryMax = cmp.Or(c.SessionExpiryMax, 30*24*time.Hour); c.SessionExpiryMax < time.Second {
@@ -171,13 +172,24 @@ func (c Config) withDefaults() (Config, error) {
 	return c, errors.Join(errs...)
 }
 
-func (c *Config) checkMemory() error {
-	least, share := packetsMin*c.PacketBytesMax, c.UserMemoryBytesMax
-	if c.MemoryBytesMax < least {
-		return fmt.Errorf("mqtt: Config.MemoryBytesMax is %d, want at least %d times PacketBytesMax, which is %d", c.MemoryBytesMax, packetsMin, c.PacketBytesMax)
+func (c *Config) retainedBytesDefault() int {
+	const bytes = 256 << 20
+	if c.MemoryBytesMax <= 0 {
+		return bytes
 	}
-	if share != 0 && (share < least || share > c.MemoryBytesMax) {
-		return fmt.Errorf("mqtt: Config.UserMemoryBytesMax is %d, want %d (%d times PacketBytesMax) to %d (MemoryBytesMax)", share, least, packetsMin, c.MemoryBytesMax)
+	return min(bytes, c.MemoryBytesMax/8)
+}
+
+func (c *Config) checkMemory() error {
+	parts := c.memoryParts()
+	if least := c.RetainedBytesMax + max(2*packetsMin*c.PacketBytesMax, 1<<20); parts.total < least {
+		return fmt.Errorf("mqtt: Config.MemoryBytesMax is %d, want at least %d times PacketBytesMax (%d) and 1 MiB beyond RetainedBytesMax (%d)",
+			c.MemoryBytesMax, 2*packetsMin, c.PacketBytesMax, c.RetainedBytesMax)
+	}
+
+	least, share := max(packetsMin*c.PacketBytesMax, 4*connectionBytes), c.UserMemoryBytesMax
+	if share != 0 && (share < least || share > parts.total) {
+		return fmt.Errorf("mqtt: Config.UserMemoryBytesMax is %d, want %d (%d times PacketBytesMax, and a few connections) to %d (MemoryBytesMax)", share, least, packetsMin, parts.total)
 	}
 	return nil
 }

@@ -45,7 +45,10 @@ type conn struct {
 	changed     chan struct{} // capacity 1: something that the reading goroutine may wait for has changed
 	writing     sync.WaitGroup
 	staging     sync.WaitGroup // the goroutine of writeStaged
-	account     *gateway.Account
+
+	transportBytes    int              // the memory for its TLS and WebSocket
+	connectionAccount *gateway.Account // in Gateway.connectionBudget
+	account           *gateway.Account // in Gateway.budget
 
 	// These belong to the reading goroutine.
 	reader      packet.Reader
@@ -89,6 +92,11 @@ func (c *conn) connected() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.mu.s != nil && !c.mu.stopped
+}
+
+func (c *conn) closeAccounts() {
+	c.connectionAccount.Close()
+	c.account.Close()
 }
 
 func (c *conn) may(action Action, topic string) bool { return c.b.cfg.allows(&c.info, action, topic) }
@@ -236,12 +244,18 @@ func (c *conn) awaitLocked(ctx context.Context, ready func() bool) error {
 func (c *conn) awaitReplies() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.mu.s.ReplyBytes() < writeBytes {
+	if c.mu.s.ReplyBytes() < smallBytes {
+		return nil
+	}
+
+	c.countLocked()
+	fewReplies := func() bool { return c.mu.s.ReplyBytes() < c.b.queues.pressure().writeBytes() }
+	if fewReplies() {
 		return nil
 	}
 	ctx, cancel := context.WithTimeoutCause(c.ctx, unreadTimeout, refusal(packet.QuotaExceeded, "the client does not read"))
 	defer cancel()
-	return c.awaitLocked(ctx, func() bool { return c.mu.s.ReplyBytes() < writeBytes })
+	return c.awaitLocked(ctx, fewReplies)
 }
 
 // stop ends the connection. If reason is a *packet.Error, an MQTT 5 client receives it.
@@ -329,7 +343,7 @@ func (c *conn) leave() {
 		_, err = b.settle(ctx, c.lock, state, false)
 	}
 
-	c.account.Close()         // first, since the next connection of this client may need the memory
+	c.closeAccounts()         // first, since the next connection of this client may need the memory
 	_ = c.lock.release(b.ctx) // fails only with the backend, whose locks end with it
 	if gateway.Ignore(err, errTakenOver, zk.ErrSessionExpired) != nil && b.ctx.Err() == nil {
 		b.log.Warn("the MQTT gateway cannot close a client's session, and leaves that for later", "client", c.info.ID, "err", err)

@@ -51,7 +51,11 @@ func (g *Gateway) connect(pending *gateway.PendingConn) (run func()) {
 	c.nowait, _ = nowait.New(socket)
 	c.reader = packet.Reader{Source: socket, SizeMax: min(connectBytesMax, g.cfg.PacketBytesMax)}
 	c.limits.PacketBytesMax = packet.SizeMax
+
+	loginAccount := g.loginBudget.CommonAccount()
+	c.reader.Reserve = func(size int) error { return loginAccount.Await(pending.Context, packetCopies*size) }
 	p, err := g.login(c, pending)
+	loginAccount.Close()
 	if !pending.Finish() && err == nil {
 		err = net.ErrClosed
 	}
@@ -76,6 +80,7 @@ func (g *Gateway) connect(pending *gateway.PendingConn) (run func()) {
 	}
 
 	c.ctx, c.cancel = context.WithCancelCause(c.b.ctx)
+	c.connectionAccount = g.connectionBudget.Account(c.info.User)
 	c.account = g.budget.Account(c.info.User)
 	if err := c.b.add(c); err != nil {
 		g.refuse(c, c.failure(err))
@@ -136,6 +141,7 @@ func (g *Gateway) login(c *conn, pending *gateway.PendingConn) (*packet.Connect,
 	}
 
 	c.info = ClientInfo{Address: from.Address, Gateway: g.name, Since: time.Now()}
+	c.transportBytes = from.TransportBytes()
 	first, err := c.reader.Read()
 	if err != nil {
 		return nil, err
@@ -183,6 +189,9 @@ func (g *Gateway) login(c *conn, pending *gateway.PendingConn) (*packet.Connect,
 	if p.Will != nil && !g.cfg.allows(&c.info, Publish, p.Will.Topic) {
 		return nil, refusal(packet.NotAuthorized, "the client may not publish its will")
 	}
+
+	// The packet may now wait long for its CONNACK, and no budget counts these fields.
+	p.Password, props.User = nil, nil
 	return p, nil
 }
 
@@ -242,13 +251,17 @@ func (c *conn) open(p *packet.Connect) error {
 // grantConnection counts the memory for a connection. A client that resumes a session is admitted for longer than a
 // new one.
 func (c *conn) grantConnection(ctx context.Context, clean bool, will *session.Will) error {
-	bytes := len(c.info.ID) + len(c.info.User) + will.Size()
-	if !clean && c.account.Exhausted() {
+	grant := (*gateway.Account).Grant
+	if !clean && (c.account.Exhausted() || c.connectionAccount.Tight()) {
 		if state, _ := c.b.store.session(ctx, c.lock.name); state != nil { // an error comes again in takeSession
-			return overBudget(c.account.Regrant(bytes))
+			grant = (*gateway.Account).Regrant
 		}
 	}
-	return overBudget(c.account.Grant(bytes))
+
+	if err := grant(c.connectionAccount, connectionBytes+c.transportBytes); err != nil {
+		return overBudget(err)
+	}
+	return overBudget(grant(c.account, len(c.info.ID)+len(c.info.User)+will.Size()))
 }
 
 // openingContext bounds open by stepTimeout, or by busyTimeout if the gateway is healthy by then. When a whole fleet

@@ -77,7 +77,7 @@ func startFeed(ctx context.Context, b *backend, topics []mq.TopicInfo, deadline 
 	f.ends = ends{b: b, logs: f.logs, at: mq.OffsetLatest}
 	f.starts = ends{b: b, logs: f.logs, at: mq.OffsetEarliest}
 	f.loading, f.loaded = context.WithTimeout(b.ctx, loadWait)
-	f.mu.index = backlog.New(b.cfg.indexBytesMax())
+	f.mu.index = backlog.New(b.g.memory.index)
 	f.mu.tail = reader{next: session.Offsets{}, members: map[*conn]struct{}{}}
 	for _, info := range topics {
 		log := logName(info)
@@ -257,11 +257,11 @@ func (f *feed) offerLocked(from *reader, log string, r *mq.Record) {
 		}
 	}
 
-	full := f.b.queues.full()
+	level := f.b.queues.pressure() // once, so that all subscribers of a message are treated alike
 	for _, c := range f.mu.matched {
 		d := c.place.match
 		c.place.match = session.Delivery{}
-		if !f.deliverLocked(c, d, full) {
+		if !f.deliverLocked(c, d, level) {
 			f.moveLocked(c, nil)
 		}
 	}
@@ -270,8 +270,8 @@ func (f *feed) offerLocked(from *reader, log string, r *mq.Record) {
 }
 
 // deliverLocked queues a delivery unless the client has missed it. It returns false if the client is behind from now
-// on. full says that all queues together are at their limit.
-func (f *feed) deliverLocked(c *conn, d session.Delivery, full bool) bool {
+// on.
+func (f *feed) deliverLocked(c *conn, d session.Delivery, level pressure) bool {
 	m := d.Message
 	afterRetained := c.place.backlog != nil && !c.place.backlog.Covers(m.Position)
 	if afterRetained && c.place.reader != &f.mu.tail {
@@ -286,7 +286,7 @@ func (f *feed) deliverLocked(c *conn, d session.Delivery, full bool) bool {
 		return true
 	}
 
-	queued := c.offer(d, full)
+	queued := c.offer(d, level)
 	if !queued {
 		f.b.g.counts.fellBehind.Add(1)
 	}

@@ -105,7 +105,7 @@ func TestUnacknowledgedMessagesAreReadTogether(t *testing.T) {
 
 func TestSessionGetsWhatTheIndexHasEvicted(t *testing.T) {
 	withStage(t, 1, func(s *stage) {
-		g := s.start(1, mqtt.Config{MemoryBytesMax: 1 << 20, PacketBytesMax: 64 << 10})
+		g := s.start(1, withLeastMemory(mqtt.Config{}))
 		c, publisher := g.connect(durable("c")), g.connect(clean("p"))
 		c.subscribe("t", 1)
 		c.disconnect()

@@ -28,7 +28,11 @@ type Gateway struct {
 	hooks   hooks
 	counts  counts
 	limits  *gateway.LimitLog
-	budget  *gateway.Budget
+
+	memory           memoryParts
+	connectionBudget *gateway.Budget // for memory.connections
+	loginBudget      *gateway.Budget // for the CONNECT packets that are being read or checked
+	budget           *gateway.Budget // for memory.accounts
 
 	ctx      context.Context // ends with the gateway
 	cancel   context.CancelFunc
@@ -60,8 +64,7 @@ func Start(ctx context.Context, cfg Config) (*Gateway, error) {
 	g.hooks.log, g.hooks.stopLog = loglimit.Wrap(alerts)
 	g.hooks.wrap(&g.cfg)
 	g.limits = gateway.NewLimitLog("MQTT", alerts)
-	g.budget = gateway.NewBudget(cfg.MemoryBytesMax, cfg.UserMemoryBytesMax, g.limits)
-	g.budget.CommonAccount().Charge(cfg.setAsideBytes())
+	g.openBudgets()
 	g.ctx, g.cancel = context.WithCancel(context.Background())
 	g.addr, g.name = gateway.Names(l)
 	g.server = gateway.NewServer(g.ctx, "MQTT", g.log, g.connect)

@@ -1,8 +1,10 @@
 package mqtt
 
 import (
+	"cmp"
 	"context"
 	"maps"
+	"math"
 	"slices"
 	"sync"
 	"time"
@@ -10,22 +12,64 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/mqtt/filter"
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 )
 
-// MemoryBytesMax has three parts, so that no use of memory can starve another. A quarter is for the queues, and a
-// quarter for the index. The connections' accounts share the rest: subscriptions, wills, aliases and packets.
+// memoryParts is how the gateway divides MemoryBytesMax, in bytes. Each use of memory has its own part, so that it
+// cannot starve another. The part for retained messages is RetainedBytesMax.
+type memoryParts struct {
+	total int
 
-func (c *Config) queuesBytesMax() int { return c.MemoryBytesMax / 4 }
-func (c *Config) indexBytesMax() int  { return c.MemoryBytesMax / 4 }
+	connections int // what each connection takes from its start, with its TLS and WebSocket
+	accounts    int // subscriptions, wills, aliases, incoming packets, and publications that are being written
+	queues      int // output that waits for connected clients
+	index       int // messages for stored sessions
+	prefetch    int // messages that shared subscriptions have fetched ahead
 
-// setAsideBytes is the part of the budget that no connection's account can have.
-func (c *Config) setAsideBytes() int { return c.queuesBytesMax() + c.indexBytesMax() }
+	// stored bounds the znodes of all sessions. They are in the ensemble's memory, so total does not include them.
+	stored int
+}
 
-// storedBytesMax bounds the znodes of all sessions. They are in the ensemble's memory, which may be this process's.
-func (c *Config) storedBytesMax() int { return c.MemoryBytesMax / 2 }
+// memoryParts divides the memory of a Config whose other limits have their defaults.
+func (c *Config) memoryParts() memoryParts {
+	total := cmp.Or(c.MemoryBytesMax, c.RetainedBytesMax+1<<30)
+	rest := total - c.RetainedBytesMax
+	parts := memoryParts{
+		total: total, connections: rest / 4, accounts: rest / 4, queues: rest / 4, index: rest / 8, prefetch: rest / 8,
+		stored: rest / 4,
+	}
+
+	if c.MemoryBytesMax == 0 { // the default grows, so that ConnectionsMax clients with TLS fit
+		const bytesEach = 64 << 10
+		needed := min(c.ConnectionsMax, math.MaxInt/4/bytesEach) * bytesEach
+		more := max(needed-parts.connections, 0)
+		parts.connections += more
+		parts.total += more
+	}
+	return parts
+}
+
+// openBudgets creates the budgets in which each connection has an account.
+func (g *Gateway) openBudgets() {
+	parts, share := g.cfg.memoryParts(), g.cfg.UserMemoryBytesMax
+	g.memory = parts
+	g.connectionBudget = gateway.NewBudget(parts.connections, share, g.limits).AsPart("connections", parts.total)
+
+	// Grants leave more than a sixteenth of that part unused, which serves the clients that have not logged in.
+	loginBytes := max(parts.connections/16, packetCopies*connectBytesMax)
+	g.loginBudget = gateway.NewBudget(loginBytes, 0, g.limits).AsPart("large CONNECT packets", parts.total)
+
+	// A Budget keeps an eighth of its size free for packets. The queues, which count their own memory, are charged to
+	// this one in full, so that its eighth is a quarter of the accounts' part.
+	g.budget = gateway.NewBudget(parts.accounts+parts.queues, share, g.limits).AsPart("subscriptions and packets", parts.total)
+	g.budget.CommonAccount().Charge(parts.queues)
+}
 
 const (
+	// connectionBytes estimates the memory that a plain connection takes without being charged for it: its structures,
+	// the stacks of its goroutines, a small packet in each direction, and short aliases.
+	connectionBytes = 16 << 10
 	// packetCopies is how many times its size a packet takes while it is read and decoded.
 	packetCopies = 2
 	// packetsMin is the smallest budget, as a multiple of the largest packet. One such packet then fits into the eighth
@@ -61,7 +105,7 @@ func overBudget(err error) error {
 
 // reachedMemory reports that a part of MemoryBytesMax is used up, and returns the refusal for that.
 func (g *Gateway) reachedMemory(user, part string, details ...any) *packet.Error {
-	g.limits.Reached("MemoryBytesMax", g.cfg.MemoryBytesMax, user, append([]any{"part", part}, details...)...)
+	g.limits.Reached("MemoryBytesMax", g.memory.total, user, append([]any{"part", part}, details...)...)
 	return refusal(packet.QuotaExceeded, "the part of MemoryBytesMax for %s is used up", part)
 }
 
@@ -115,7 +159,7 @@ func (c *conn) timeOutPacket() {
 // reclaimMemory keeps the memory free for the clients that send their packets and take their messages.
 func (b *backend) reclaimMemory() {
 	for retry.Sleep(b.ctx, reclaimPeriod) == nil {
-		crowded := b.queues.bytes.Load() > b.queues.bytesMax/2
+		crowded := b.queues.bytes.Load() > b.queues.bytesMax/4
 		starving := b.queues.starving.Swap(false)
 		if !crowded && !starving && b.largePackets.Load() == 0 {
 			continue
@@ -128,7 +172,7 @@ func (b *backend) reclaimMemory() {
 			}
 			c.checkQueue()
 		}
-		if b.queues.full() {
+		if b.queues.pressure() != pressureNone {
 			b.g.reachedMemory("", queuesPart)
 		}
 	}
@@ -170,7 +214,7 @@ func (s *storedSizes) counts() (sessions, bytes int) {
 
 // checkStoredBytes refuses to store more while the stored sessions are at their limit.
 func (c *conn) checkStoredBytes() error {
-	if _, bytes := c.b.stored.counts(); bytes >= c.b.cfg.storedBytesMax() {
+	if _, bytes := c.b.stored.counts(); bytes >= c.b.g.memory.stored {
 		return c.b.g.reachedMemory(c.info.User, "stored sessions", "remedy", sessionsRemedy)
 	}
 	return nil

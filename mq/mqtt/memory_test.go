@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"fmt"
 	"log/slog"
-	"runtime"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -13,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
-	"github.com/vivarium-go/vivarium/internal/mqtt/sessionadmin"
+	"github.com/vivarium-go/vivarium/internal/testtools/testheap"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/mqtt"
 )
@@ -31,82 +30,53 @@ func (c *client) beginPacket(payloadBytes int) {
 
 func liveHeap() int {
 	synctest.Wait()
-	runtime.GC()
-	runtime.GC() // empties the pools
-	var stats runtime.MemStats
-	runtime.ReadMemStats(&stats)
-	return int(stats.HeapAlloc)
+	return testheap.Live()
 }
 
-// Without the budget the subscriptions of these clients alone would exceed the cap on the heap.
-func TestEveryLimitAtOnce(t *testing.T) {
+// withLeastMemory sets the smallest budget for packets of 64 KiB. Connections, accounts and queues get 512 KiB each.
+func withLeastMemory(cfg mqtt.Config) mqtt.Config {
+	cfg.PacketBytesMax, cfg.RetainedBytesMax = 64<<10, 64<<10
+	cfg.MemoryBytesMax = 2<<20 + cfg.RetainedBytesMax
+	return cfg
+}
+
+func TestConnectionsAndRetainedMessagesKeepToTheBudget(t *testing.T) {
 	withStage(t, 1, func(s *stage) {
-		cfg := mqtt.Config{
-			MemoryBytesMax: 8 << 20, RetainedBytesMax: 1 << 20, PacketBytesMax: 128 << 10, ConnectionsMax: 60,
-			SessionsMax: 20, SubscriptionsMax: 1000, SharedSubscriptionsMax: 2, InFlightMax: 2,
-		}
-		g := s.start(1, cfg)
-		good, sender := g.connect(durable("good")), g.connect(clean("sender"))
-		good.subscribe("good", 1)
-		deep, large := strings.Repeat("/a", 15), strings.Repeat("x", 60<<10)
-		before := liveHeap()
+		g := s.start(1, mqtt.Config{MemoryBytesMax: 4 << 20, PacketBytesMax: 64 << 10})
+		g.connect(durable("device")).disconnect()
+		synctest.Wait()
 
-		oversized := g.connect(clean("oversized"))
-		oversized.beginPacket(cfg.PacketBytesMax)
-		oversized.closed(packet.PacketTooLarge)
-		for i := range cfg.SessionsMax {
-			hello := durable(fmt.Sprint("absent", i))
-			hello.Will = &packet.Will{Topic: "will", Payload: []byte(large), Properties: packet.Properties{WillDelay: 3000}}
-			if c := g.try(hello); c.ack.Code == packet.Success {
-				c.subscribe(fmt.Sprint("$share/g/", i), 1)
-				c.subscribe("flood/#", 1)
-				c.subscribeMany(hello.ClientID+"-%d"+deep, cfg.SubscriptionsMax, 1)
-				require.NoError(s, c.conn.Close())
-				synctest.Wait()
-			}
-		}
-		var leaked []*client
-		for i := range cfg.ConnectionsMax {
-			if c := g.try(clean(fmt.Sprint("leaked", i))); c.ack.Code == packet.Success {
-				c.subscribe(fmt.Sprint("flood/", i%20), 1)
-				leaked = append(leaked, c)
-			}
-		}
-		for i, c := range leaked {
-			c.subscribeMany(fmt.Sprint(i, "-%d", deep), cfg.SubscriptionsMax, 1)
-		}
+		publisher, state := g.connect(clean("p")), strings.Repeat("x", 60<<10)
 		for i := range 100 {
-			sender.publishWith(retain(fmt.Sprint("state/", i), large, 0))
-			sender.publish(fmt.Sprint("flood/", i%20), large, 1)
+			g.try(clean(fmt.Sprint(i)))
+			publisher.publishWith(retain(fmt.Sprint(i), state, 0))
 		}
-		for _, c := range leaked[len(leaked)-12:] {
-			c.beginPacket(cfg.PacketBytesMax - 100)
-		}
+		require.Len(s, g.Clients(), 49)
+		require.Equal(s, 8, g.metric("retained_messages"))
+		require.True(s, g.connect(durable("device")).ack.SessionPresent)
+	})
+}
 
-		// The heap also holds the broker's and the ensemble's data, and the buffers of the network.
-		const clusterBytes = 48 << 20
-		grown := liveHeap() - before
-		s.Logf("the heap has grown by %d MiB", grown>>20)
-		require.Less(s, grown, cfg.MemoryBytesMax+cfg.RetainedBytesMax+clusterBytes)
-		require.InDelta(s, 0.9, float64(g.metric("memory_bytes"))/float64(cfg.MemoryBytesMax), 0.12)
-		for _, limit := range []string{
-			"MemoryBytesMax", "RetainedBytesMax", "PacketBytesMax", "ConnectionsMax", "SessionsMax", "SubscriptionsMax", "SharedSubscriptionsMax",
-		} {
-			require.Positive(s, g.timesReached(limit))
+func TestManyStalledClientsWithLittleOutputAreBoundedInSum(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		g := s.start(1, withLeastMemory(mqtt.Config{InFlightMax: 1}))
+		publisher, good, payload := g.connect(clean("p")), g.connect(clean("good")), strings.Repeat("x", 30<<10)
+		good.subscribe("good", 1)
+		for i := range 26 {
+			topic := fmt.Sprint(i)
+			g.connect(clean(topic)).subscribe(topic, 1)
+			publisher.publish(topic, "in flight", 1)
+			synctest.Wait()
+			publisher.publish(topic, payload, 1)
 		}
-		for _, payload := range []string{"small", large} {
-			sender.publish("good", payload, 1)
-			good.receive("good", payload)
-		}
+		synctest.Wait()
+		require.Less(s, g.metric("queued_bytes"), 20*len(payload))
 
-		for _, c := range append(leaked, good, sender) {
-			_ = c.conn.Close()
-		}
-		s.awaitZnodes("/mqtt/clients", 0)
-		_, _, err := sessionadmin.Store{Client: s.zookeeper(), Name: "mqtt"}.Delete(s.ctx, sessionadmin.Selection{})
-		require.NoError(s, err)
-		s.eventually("all memory is free", func() bool { return g.metric("memory_bytes")+g.metric("stored_session_bytes") == 0 })
-		s.awaitZnodes("/mqtt/shares", 0)
+		publisher.publish("good", "small", 1)
+		good.receive("good", "small")
+		require.Len(s, g.Clients(), 28, "a small message waits for nobody's disconnection")
+		publisher.publish("good", payload, 1)
+		good.receive("good", payload)
 	})
 }
 
@@ -131,7 +101,7 @@ func TestBudgetCoversTheMemoryOfSubscriptions(t *testing.T) {
 
 func TestIncompletePacketTimesOutOnlyWhenMemoryIsShort(t *testing.T) {
 	withStage(t, 1, func(s *stage) {
-		g := s.start(1, mqtt.Config{MemoryBytesMax: 1 << 20, PacketBytesMax: 64 << 10})
+		g := s.start(1, withLeastMemory(mqtt.Config{}))
 		slow := g.connect(clean("slow"))
 		slow.beginPacket(60 << 10)
 		slow.quiet(20 * time.Second)
@@ -164,7 +134,7 @@ func TestUserShareLeavesMemoryToOthers(t *testing.T) {
 
 func TestStalledClientsGiveWayWhenTheQueuesAreFull(t *testing.T) {
 	withStage(t, 1, func(s *stage) {
-		g := s.start(1, mqtt.Config{MemoryBytesMax: 1 << 20, PacketBytesMax: 64 << 10, InFlightMax: 1})
+		g := s.start(1, withLeastMemory(mqtt.Config{InFlightMax: 1}))
 		publisher, large := g.connect(clean("p")), strings.Repeat("x", 60<<10)
 		stall := func(id int, topic string) {
 			g.connect(clean(fmt.Sprint(topic, id))).subscribe(topic, 1)
@@ -193,7 +163,7 @@ func TestStalledClientsGiveWayWhenTheQueuesAreFull(t *testing.T) {
 
 func TestStalledSharedSubscriptionsFetchLittleAhead(t *testing.T) {
 	withStage(t, 1, func(s *stage) {
-		g := s.start(1, mqtt.Config{MemoryBytesMax: 4 << 20, PacketBytesMax: 128 << 10, InFlightMax: 1})
+		g := s.start(1, mqtt.Config{MemoryBytesMax: 9 << 20, PacketBytesMax: 128 << 10, InFlightMax: 1})
 		c, publisher := g.connect(clean("c")), g.connect(clean("p"))
 		c.subscribeMany("$share/g%d/t", 8, 1)
 		c.quiet(time.Second)
@@ -210,7 +180,7 @@ func TestStalledSharedSubscriptionsFetchLittleAhead(t *testing.T) {
 
 func TestStoredSessionsAreBoundedInSum(t *testing.T) {
 	withStage(t, 1, func(s *stage) {
-		g := s.start(1, mqtt.Config{MemoryBytesMax: 1 << 20, PacketBytesMax: 64 << 10})
+		g := s.start(1, withLeastMemory(mqtt.Config{}))
 		for i := range 9 {
 			c := g.connect(durable(fmt.Sprint(i)))
 			c.subscribe(strings.Repeat("x", 60<<10), 1)
@@ -242,7 +212,7 @@ func TestLoweredExpiryEndsStoredSessions(t *testing.T) {
 
 func TestStalledClientsWithLittleMemoryStopNoLargeMessage(t *testing.T) {
 	withStage(t, 1, func(s *stage) {
-		g := s.start(1, mqtt.Config{MemoryBytesMax: 1 << 20, PacketBytesMax: 64 << 10, InFlightMax: 1})
+		g := s.start(1, withLeastMemory(mqtt.Config{InFlightMax: 1}))
 		for i := range 12 {
 			g.connect(clean(fmt.Sprint(i))).subscribe("news", 1)
 		}
@@ -257,7 +227,7 @@ func TestStalledClientsWithLittleMemoryStopNoLargeMessage(t *testing.T) {
 
 func TestStoredSessionReturnsWhileNewClientsAreRefused(t *testing.T) {
 	withStage(t, 1, func(s *stage) {
-		g := s.start(1, mqtt.Config{MemoryBytesMax: 1 << 20, PacketBytesMax: 64 << 10})
+		g := s.start(1, withLeastMemory(mqtt.Config{}))
 		user := strings.Repeat("x", 3000) // takes more than a refused subscription leaves
 		device := g.connect(as(user, durable("device")))
 		device.subscribeMany("t/%d", 10, 1)

@@ -17,7 +17,7 @@ type counts struct {
 // MetricsHandler serves the gateway's metrics in Prometheus's text format. Their names begin with vivarium_mqtt_.
 func (g *Gateway) MetricsHandler() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		var up, clients, subscriptions, behind, queued, queuesUsed, indexed, retained, retainedBytes int64
+		var up, clients, subscriptions, behind, queued, indexed, retained, retainedBytes int64
 		var sessions, sessionBytes int
 		if g.Health() == nil {
 			up = 1
@@ -25,10 +25,10 @@ func (g *Gateway) MetricsHandler() http.Handler {
 		if b, _ := g.backends.Current(); b != nil {
 			clients, subscriptions, behind, indexed = b.feed.counts()
 			retained, retainedBytes = b.retained.counts()
-			queued, queuesUsed = b.queues.bytes.Load(), b.queues.used()
+			queued = b.queues.bytes.Load()
 			sessions, sessionBytes = b.stored.counts()
 		}
-		accounts := int64(g.budget.Bytes() - g.cfg.setAsideBytes())
+		accounts := int64(g.connectionBudget.Bytes() + g.budget.Bytes() - g.memory.queues)
 
 		metrics := []gateway.Metric{
 			gateway.Gauge("up", up, "1 while the gateway is healthy."),
@@ -37,8 +37,8 @@ func (g *Gateway) MetricsHandler() http.Handler {
 			gateway.Gauge("subscriptions", subscriptions, "Subscriptions of connected clients, without shared ones."),
 			gateway.Gauge("queued_bytes", queued, "Messages that wait in memory for connected clients."),
 			gateway.Gauge("index_bytes", indexed, "Filters and messages that are kept in memory for stored sessions."),
-			gateway.Gauge("memory_bytes", accounts+queuesUsed+indexed, "Memory that clients make the gateway hold."),
-			gateway.Gauge("memory_bytes_max", int64(g.cfg.MemoryBytesMax), "The bound of that memory."),
+			gateway.Gauge("memory_bytes", accounts+queued+indexed+retainedBytes, "Memory that clients make the gateway hold."),
+			gateway.Gauge("memory_bytes_max", int64(g.memory.total), "The bound of that memory."),
 			gateway.Gauge("stored_sessions", int64(sessions), "Stored sessions that this gateway has seen."),
 			gateway.Gauge("stored_session_bytes", int64(sessionBytes), "The size of their znodes."),
 			gateway.Gauge("retained_messages", retained, "Retained messages."),

@@ -244,6 +244,7 @@ func (pub *publication) finish(err error) {
 	if err != nil && pub.retain {
 		c.b.retained.cancelReservation(&pub.record)
 	}
+	pub.record = mq.Record{} // the publication may wait long in acks, where no budget counts its payload
 
 	var refused, failed *packet.Error
 	switch {

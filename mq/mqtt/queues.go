@@ -10,26 +10,67 @@ import (
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 )
 
+// Each client has a queue of output, and any number of clients may stop reading. The log keeps every message, so the
+// gateway can refuse to queue one and offer it again later.
+//
+// Invariant: once the queues have used their part of the budget, a client's output grows only to about smallBytes.
+//  1. countLocked adds up what each client holds: messages, replies, unacknowledged deliveries and its write buffer.
+//  2. That sum sets the pressure. The higher the pressure, the less offer queues and the less the writer copies.
+//  3. Under pressure, checkQueue disconnects a client that holds more than its allowance and takes no message.
+
 const (
-	// queueBytesMax bounds the messages that wait in memory for one client. queueBytesMin is the bound while the queues
-	// are full.
+	// queueBytesMax bounds the messages that wait in memory for one client. queueBytesMin is the bound under pressure.
 	queueBytesMax, queueBytesMin = 1 << 20, 16 << 10
-	// queueBytesFree is what a client may hold without counting towards full queues. The gateway never takes that back,
-	// so many stalled clients would otherwise keep the queues full for good.
-	queueBytesFree = 32 << 10
-	// stallTimeout is how long a client may hold much memory and take no message while the queues are full.
+	// ordinaryBytes and smallBytes are a client's allowance under high and under critical pressure.
+	ordinaryBytes, smallBytes = 32 << 10, 2 << 10
+	// stallTimeout is how long a client may exceed its allowance and take no message.
 	stallTimeout = 30 * time.Second
 
 	queuesPart = "messages that wait for clients"
 )
 
-// queues counts the memory for the messages on their way to all clients. A message counts for each client that awaits
-// it, except that a large one counts once for all that have pinned it. It is safe for concurrent use.
+// pressure says how short of memory the queues are.
+type pressure int
+
+const (
+	pressureNone pressure = iota
+	// pressureHigh means that the bytes beyond each client's ordinaryBytes take half of the queues' part.
+	pressureHigh
+	// pressureCritical means that the bytes beyond each client's smallBytes take all of that part.
+	pressureCritical
+)
+
+// allowance returns how many bytes a client may hold for any length of time.
+func (p pressure) allowance() int {
+	switch p {
+	case pressureHigh:
+		return ordinaryBytes
+	case pressureCritical:
+		return smallBytes
+	}
+	return math.MaxInt
+}
+
+// queueBytes returns the bound of the messages that wait for one client.
+func (p pressure) queueBytes() int {
+	if p == pressureNone {
+		return queueBytesMax
+	}
+	return queueBytesMin
+}
+
+// writeBytes returns about how much a writer may copy into its buffer, and how many bytes of replies may wait.
+func (p pressure) writeBytes() int { return min(writeBytes, p.allowance()) }
+
+// queues counts the memory for the output of all clients. A message counts for each client that awaits it, except that
+// a pinned message counts once for all that have pinned it. It is safe for concurrent use.
 type queues struct {
-	bytesMax  int64
-	bytes     atomic.Int64
-	freeBytes atomic.Int64 // the part of bytes that is within queueBytesFree
-	starving  atomic.Bool  // a client may be starved
+	bytesMax int64
+	bytes    atomic.Int64
+	// These are the parts of bytes that exceed the clients' allowances. Only they cause pressure, because the gateway
+	// never takes an allowance back, and the pressure would then never end.
+	beyondSmall, beyondOrdinary atomic.Int64
+	starving                    atomic.Bool // a client may have a starvedBytes
 
 	mu   sync.Mutex
 	pins map[*session.Message]int
@@ -37,16 +78,47 @@ type queues struct {
 
 // queueCount is one client's part of the queues.
 type queueCount struct {
-	bytes          int              // without the pinned messages
-	first, writing *session.Message // pinned: the first that waits and the one being written, if they are large
-	starved        bool             // its next message is large, and was not queued because the queues were full
-	stalled        time.Duration    // for which it has taken nothing while they were
+	bytes        int              // without the pinned messages
+	bufferBytes  int              // the part of bytes that is the buffer of a write in progress
+	first        *session.Message // the first message that waits, pinned if it is large
+	writing      *session.Message // the pinned message whose payload is being written without a copy
+	starvedBytes int              // the size of a message that was refused although the client's queue was empty
+	stalled      time.Duration    // how long the client has exceeded its allowance and taken no message
 }
 
-// used returns the bytes that count towards bytesMax.
-func (q *queues) used() int64 { return q.bytes.Load() - q.freeBytes.Load() }
+// admits reports whether the client may get a message of some size.
+func (q *queueCount) admits(size int, level pressure) bool {
+	if level == pressureCritical && q.bytes-q.bufferBytes > smallBytes {
+		return false
+	}
+	return size <= level.allowance()
+}
 
-func (q *queues) full() bool { return q.used() > q.bytesMax }
+func (q *queues) pressure() pressure {
+	switch {
+	case q.beyondSmall.Load() > q.bytesMax:
+		return pressureCritical
+	case q.beyondOrdinary.Load() > q.bytesMax/2:
+		return pressureHigh
+	}
+	return pressureNone
+}
+
+// resize notes that what a client holds has changed from before to after bytes.
+func (q *queues) resize(before, after int) {
+	q.bytes.Add(int64(after - before))
+	if max(before, after) > smallBytes {
+		q.beyondSmall.Add(int64(max(after, smallBytes) - max(before, smallBytes)))
+		q.beyondOrdinary.Add(int64(max(after, ordinaryBytes) - max(before, ordinaryBytes)))
+	}
+}
+
+// addPinned counts the bytes of a pinned message, which no allowance covers. bytes is negative for its release.
+func (q *queues) addPinned(bytes int) {
+	q.bytes.Add(int64(bytes))
+	q.beyondSmall.Add(int64(bytes))
+	q.beyondOrdinary.Add(int64(bytes))
+}
 
 // pin replaces the message in one of a client's slots. Either message may be nil.
 func (q *queues) pin(slot **session.Message, m *session.Message) {
@@ -61,33 +133,30 @@ func (q *queues) pin(slot **session.Message, m *session.Message) {
 	if m != nil {
 		q.pins[m]++
 		if q.pins[m] == 1 {
-			q.bytes.Add(int64(m.Size))
+			q.addPinned(m.Size)
 		}
 	}
 	if old != nil {
 		q.pins[old]--
 		if q.pins[old] == 0 {
 			delete(q.pins, old)
-			q.bytes.Add(int64(-old.Size))
+			q.addPinned(-old.Size)
 		}
 	}
 }
 
 // offer queues a message from the feed. It returns false if there is no space, and the client is behind from now on.
-func (c *conn) offer(d session.Delivery, full bool) bool {
+func (c *conn) offer(d session.Delivery, level pressure) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if full && d.Message.Large() && c.mu.s.QueuedBytes() == 0 {
-		c.mu.queue.starved = true
+	admitted := c.mu.queue.admits(d.Size(), level)
+	if !admitted && c.mu.s.QueuedBytes() == 0 { // no write will restart the delivery, so checkQueue must
+		c.mu.queue.starvedBytes = d.Size()
 		c.b.queues.starving.Store(true)
 		return false
 	}
 
-	bytesMax := queueBytesMax
-	if full {
-		bytesMax = queueBytesMin
-	}
-	if !c.mu.s.Offer(d, bytesMax) {
+	if !admitted || !c.mu.s.Offer(d, level.queueBytes()) {
 		c.mu.behind = true
 		return false
 	}
@@ -106,9 +175,8 @@ func (c *conn) offerShared(d session.Delivery, credit int) bool {
 	if c.mu.stopped || c.mu.broken || !c.mu.s.WantsShared(credit) {
 		return false
 	}
-	queued := c.mu.s.QueuedBytes()
-	needsMuch := d.Message.Large() || queued > queueBytesMin
-	if queued > queueBytesMax || (needsMuch && c.b.queues.full()) {
+	level := c.b.queues.pressure()
+	if !c.mu.queue.admits(d.Size(), level) || c.mu.s.QueuedBytes() > level.queueBytes() {
 		return false
 	}
 
@@ -120,8 +188,8 @@ func (c *conn) offerShared(d session.Delivery, credit int) bool {
 
 // countLocked brings the client's part of the queues up to date.
 func (c *conn) countLocked() {
-	bytes := c.mu.s.HeldBytes()
-	if first := c.mu.s.First(); first != nil && first.Large() {
+	bytes := c.mu.s.HeldBytes() + c.mu.queue.bufferBytes
+	if first := c.mu.s.First(); first != nil && first.Size > ordinaryBytes {
 		c.setCountLocked(bytes-first.Size, first)
 	} else {
 		c.setCountLocked(bytes, nil)
@@ -131,8 +199,7 @@ func (c *conn) countLocked() {
 func (c *conn) setCountLocked(bytes int, first *session.Message) {
 	c.b.queues.pin(&c.mu.queue.first, first)
 	if bytes != c.mu.queue.bytes {
-		c.b.queues.bytes.Add(int64(bytes - c.mu.queue.bytes))
-		c.b.queues.freeBytes.Add(int64(min(bytes, queueBytesFree) - min(c.mu.queue.bytes, queueBytesFree)))
+		c.b.queues.resize(c.mu.queue.bytes, bytes)
 		c.mu.queue.bytes = bytes
 	}
 }
@@ -144,24 +211,29 @@ func (c *conn) uncount() {
 	c.setCountLocked(0, nil)
 }
 
-// checkQueue is called once in a reclaimPeriod. While the queues are full, it stops a client that has stalled with much
-// memory. Otherwise it lets a starved client go on.
+// checkQueue runs once in a reclaimPeriod. It restarts the delivery to a starved client whose message now fits, and
+// disconnects a client that has stalled with more than its allowance.
 func (c *conn) checkQueue() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	q := &c.mu.queue
-	if !c.b.queues.full() {
-		if q.starved {
-			q.starved, c.mu.behind = false, true
-			c.flushLocked()
-		}
+	q, level := &c.mu.queue, c.b.queues.pressure()
+	if q.starvedBytes > 0 && q.admits(q.starvedBytes, level) {
+		q.starvedBytes, c.mu.behind = 0, true
+		c.flushLocked()
+	}
+	if q.starvedBytes > 0 {
+		c.b.queues.starving.Store(true)
+	}
+
+	hasPinned := q.first != nil || q.writing != nil
+	if !hasPinned && q.bytes <= smallBytes {
+		q.stalled = 0
+	}
+	if level == pressureNone {
 		return
 	}
 
-	if q.starved {
-		c.b.queues.starving.Store(true)
-	}
-	if q.first != nil || q.writing != nil || q.bytes > queueBytesFree {
+	if hasPinned || q.bytes > level.allowance() {
 		q.stalled += reclaimPeriod
 	}
 	if q.stalled > stallTimeout {

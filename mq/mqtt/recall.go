@@ -106,7 +106,7 @@ func (f *feed) recallPartitionLocked(c *conn, subs []*session.Subscription, p ba
 				d.Add(sub)
 			}
 		}
-		if d.Message != nil && !f.deliverLocked(c, d, f.b.queues.full()) {
+		if d.Message != nil && !f.deliverLocked(c, d, f.b.queues.pressure()) {
 			return false
 		}
 	}

@@ -28,7 +28,7 @@ func (c *conn) findSent(ctx context.Context, sent []session.Sent) (map[session.P
 	found := map[session.Position]*session.Message{}
 	missing := c.b.feed.recallSent(sent, found)
 
-	for attempts := 1; len(missing) > 0 && c.b.queues.full(); attempts++ {
+	for attempts := 1; len(missing) > 0 && c.b.queues.pressure() != pressureNone; attempts++ {
 		if retry.Sleep(ctx, gateway.Backoff.Delay(attempts)) != nil {
 			return nil, c.b.g.reachedMemory(c.info.User, queuesPart)
 		}

@@ -337,7 +337,8 @@ func (s *share) receive(ctx context.Context, topic string) error {
 			}
 		}
 		r := &mq.Record{Topic: topic, Timestamp: m.Timestamp, Key: m.Key, Value: m.Value, Headers: m.Headers}
-		_ = q.Grant(ahead.next(recordSize(r), s.b.cfg.queuesBytesMax()/2/int(receivers.Load())))
+		aheadBytes := s.b.g.memory.prefetch / 2 / int(receivers.Load()) // half, since the next messages may be larger
+		_ = q.Grant(ahead.next(recordSize(r), aheadBytes))
 		yieldOver := yielded != nil && ((m.Partition == yielded.Partition && m.Offset <= yielded.Offset) || time.Now().After(yieldEnd))
 		if yieldOver {
 			yielded = nil

@@ -114,13 +114,14 @@ func (c *conn) close(farewell []byte, unread bool) {
 // message, which it pins. It releases the mutex around what may take long.
 func (c *conn) collectLocked(out []byte) []byte {
 	s, now := c.mu.s, c.b.dates.now()
-	if s.ReplyBytes() >= writeBytes {
+	bytesMax := c.b.queues.pressure().writeBytes()
+	if s.ReplyBytes() >= smallBytes { // awaitReplies may be waiting
 		wake.Up(c.changed)
 	}
 	var judged *session.Message
 	var sent, skipped int64
 	allowed := true
-	for out = s.Drain(out); len(out) < writeBytes && !c.mu.stopped && !c.mu.broken; out = s.Drain(out) {
+	for out = s.Drain(out); len(out) < bytesMax && !c.mu.stopped && !c.mu.broken; out = s.Drain(out) {
 		if sub := s.Owed(); sub != nil {
 			c.supplyLocked(sub)
 			continue
@@ -149,12 +150,17 @@ func (c *conn) collectLocked(out []byte) []byte {
 			continue
 		}
 		sent++
-		if m.Large() {
+		if m.Size > bytesMax {
 			c.b.queues.pin(&c.mu.queue.writing, m)
 			break
 		}
+		out = append(out, m.Payload...)
 	}
 
+	c.mu.queue.bufferBytes = 0
+	if len(out) > 0 {
+		c.mu.queue.bufferBytes = cap(out)
+	}
 	c.countLocked()
 	if sent+skipped > 0 && !c.mu.stopped {
 		c.mu.queue.stalled = 0

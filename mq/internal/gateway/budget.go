@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
@@ -21,6 +22,8 @@ type Budget struct {
 	bytesMax     int
 	userBytesMax int // 0: users have no shares
 	limits       *LimitLog
+	configured   int    // MemoryBytesMax, for the log
+	part         string // what the budget holds, if it is only a part of MemoryBytesMax
 
 	// mu also guards the mutable fields of the accounts.
 	mu struct {
@@ -32,8 +35,14 @@ type Budget struct {
 
 // NewBudget returns the budget for a Config's MemoryBytesMax and UserMemoryBytesMax, which is 0 for no shares.
 func NewBudget(bytesMax, userBytesMax int, limits *LimitLog) *Budget {
-	b := &Budget{bytesMax: bytesMax, userBytesMax: userBytesMax, limits: limits}
+	b := &Budget{bytesMax: bytesMax, userBytesMax: userBytesMax, limits: limits, configured: bytesMax}
 	b.mu.userBytes = map[string]int{}
+	return b
+}
+
+// AsPart makes a new budget appear in the log as a named part of a larger MemoryBytesMax. It returns the budget.
+func (b *Budget) AsPart(name string, memoryBytesMax int) *Budget {
+	b.part, b.configured = name, memoryBytesMax
 	return b
 }
 
@@ -204,7 +213,7 @@ func (a *Account) report(err error) error {
 	b := a.budget
 	switch err {
 	case ErrMemory:
-		b.limits.Reached("MemoryBytesMax", b.bytesMax, a.user)
+		b.limits.Reached("MemoryBytesMax", b.configured, a.user, "part", cmp.Or(b.part, "all"))
 	case ErrUserMemory:
 		b.limits.Reached("UserMemoryBytesMax", b.userBytesMax, a.user)
 	}

@@ -12,11 +12,42 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/loopback"
 )
 
+// These estimate the memory that the layers below a gateway's protocol keep for one connection.
+const (
+	// tlsBytes covers the keys, and the buffer for a record of the largest size.
+	tlsBytes = 32 << 10
+	// upgradedBytes covers the buffers and the goroutines of an HTTP server and a WebSocket.
+	upgradedBytes = 48 << 10
+	// headerBytes is what one header of a request takes beyond its text.
+	headerBytes = 128
+)
+
 // Origin is where a connection comes from.
 type Origin struct {
 	Address string
 	Local   bool                 // from this machine
 	TLS     *tls.ConnectionState // nil without TLS
+
+	requestBytes int // the memory for the HTTP request that has opened the connection, if there is one
+}
+
+// TransportBytes estimates the memory for the connection's TLS and WebSocket, which the gateway must count.
+func (o Origin) TransportBytes() int {
+	if o.TLS == nil {
+		return o.requestBytes
+	}
+	return o.requestBytes + tlsBytes
+}
+
+// requestBytes estimates the memory for an upgraded request. The HTTP server keeps it until the connection ends.
+func requestBytes(r *http.Request) int {
+	bytes := upgradedBytes + len(r.Host) + 2*len(r.RequestURI) // the URL is kept both raw and decoded
+	for name, values := range r.Header {
+		for _, value := range values {
+			bytes += headerBytes + len(name) + len(value)
+		}
+	}
+	return bytes
 }
 
 // tlsConn is a *tls.Conn, or a program's type that embeds one.
@@ -51,7 +82,7 @@ func OriginOfRequest(r *http.Request) Origin {
 	}
 	own, _ := r.Context().Value(http.LocalAddrContextKey).(net.Addr)
 	local := loopback.IsPeer(r.RemoteAddr) || loopback.IsPrivate(own)
-	return Origin{Address: r.RemoteAddr, Local: local && !forwarded, TLS: r.TLS}
+	return Origin{Address: r.RemoteAddr, Local: local && !forwarded, TLS: r.TLS, requestBytes: requestBytes(r)}
 }
 
 // IsRefusedTLS reports whether an error of PendingConn.Origin is a refusal, and not the end of a probe of the port.

@@ -92,6 +92,8 @@ type Credentials struct {
 	User, Password string
 	// Remote is set for a client on another machine. Such a client is refused if the brokers have no logins.
 	Remote bool
+	// TransportBytes is the memory for the client's TLS and WebSocket, from its gateway.Origin.
+	TransportBytes int
 }
 
 // ClientInfo describes a connection.

@@ -79,7 +79,7 @@ func (br *Broker) Login(ctx context.Context, who Credentials) (_ *Connection, er
 	}
 
 	c := b.newConnection(u, principal, who.User)
-	if err := c.account.Grant(connectionBytes); err != nil {
+	if err := c.account.Grant(connectionBytes + who.TransportBytes); err != nil {
 		c.cancel(nil)
 		b.releaseLocked(u)
 		return nil, Refuse(NotAllowed, "%v", err)

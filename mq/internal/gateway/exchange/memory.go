@@ -15,9 +15,8 @@ const (
 	// ChannelBytes is for a Channel, which its caller counts.
 	ChannelBytes  = 1 << 10
 	consumerBytes = 512
-	loginBytes    = 128 << 10 // a user's client at the brokers
-	receiverBytes = 32 << 10  // for each level of priority
-	znodeBytes    = 1536      // an entry of the catalog, without its data
+	receiverBytes = 32 << 10 // for each level of priority
+	znodeBytes    = 1536     // an entry of the catalog, without its data
 	// selectorByteBytes is the size of a parsed selector for each byte of its text.
 	selectorByteBytes = 40
 )
@@ -28,6 +27,16 @@ const (
 	// largeBytes is the size above which a message in transit must leave a part of the budget to smaller messages.
 	largeBytes = 320 << 10
 )
+
+// clientBytes estimates the memory for one user's Kafka client, without the messages on their way. The client opens up
+// to six connections to each broker: one for producing, one for quick requests, and four that its receivers share.
+func (l *logins) clientBytes() int {
+	const fixedBytes, connections, plainBytes, encryptedBytes = 32 << 10, 6, 24 << 10, 48 << 10
+	if l.cfg.TLS != nil {
+		return fixedBytes + l.brokers*connections*encryptedBytes
+	}
+	return fixedBytes + l.brokers*connections*plainBytes
+}
 
 // budgetBytes returns the size of the budget, through which the largest message must be able to pass.
 func (cfg *Settings) budgetBytes() int {

@@ -87,6 +87,7 @@ func (s *Shell) Login(ctx context.Context, from gateway.Origin, who Credentials)
 		return nil, Refuse(AccessRefused, "a client on another machine needs TLS and a login, unless the gateway has AllowInsecure")
 	}
 	who.Remote = !from.Local && !s.Settings.AllowInsecure
+	who.TransportBytes = from.TransportBytes()
 	return s.Broker.Login(ctx, who)
 }
 

@@ -71,6 +71,7 @@ func newProducer(kafka *mq.Client) (*mq.Producer, error) {
 type logins struct {
 	cfg        mq.ClientConfig
 	mechanisms []string
+	brokers    int // how many the cluster has
 }
 
 // findLogins asks the brokers whether and where they take passwords. When the brokers begin to take passwords,
@@ -81,7 +82,7 @@ func (b *backend) findLogins(ctx context.Context) error {
 		return err
 	}
 
-	own, l := b.own.kafka.Config(), logins{cfg: b.cfg.Users}
+	own, l := b.own.kafka.Config(), logins{cfg: b.cfg.Users, brokers: len(cluster.Brokers)}
 	l.cfg.Logger = cmp.Or(l.cfg.Logger, own.Logger)
 	if l.cfg.Network == nil {
 		l.cfg.Network = own.Network
@@ -266,7 +267,7 @@ func (b *backend) login(ctx context.Context, who Credentials) (u *user, principa
 	shared.refs++
 	if shared == u {
 		u.account = b.budget.Account(who.User)
-		u.account.Charge(loginBytes) // if that is too much, Login refuses the connection
+		u.account.Charge(l.clientBytes()) // if that is too much, Login refuses the connection
 		u.usage = cmp.Or(b.mu.usages[who.User], u.usage)
 		b.mu.usages[who.User] = u.usage
 	}

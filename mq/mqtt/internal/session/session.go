@@ -18,6 +18,8 @@ const (
 	sentBytesMax = 4 << 20
 	// aliasesMax and aliasBytesMax bound the topics that get an alias.
 	aliasesMax, aliasBytesMax = 32, 256
+	// These are the memory for a flight, and for each subscription identifier of a delivery.
+	flightBytes, idBytes = 128, 4
 )
 
 // Message is a record as subscribers see it. Sessions share it, so it does not change.
@@ -34,9 +36,6 @@ type Message struct {
 	Size       int                // about the memory that it takes
 }
 
-// Large reports whether the message is too large for a copy in each connection.
-func (m *Message) Large() bool { return m.Size > 32<<10 }
-
 // Delivery is a message for one client.
 type Delivery struct {
 	Message         *Message
@@ -47,6 +46,9 @@ type Delivery struct {
 	// if another client should get the message.
 	Settle func(finished bool)
 }
+
+// Size estimates the memory for the delivery and its message.
+func (d *Delivery) Size() int { return d.Message.Size + idBytes*len(d.SubscriptionIDs) }
 
 // Add widens the delivery by a subscription that matches its message.
 func (d *Delivery) Add(sub *Subscription) {
@@ -102,6 +104,7 @@ type Session struct {
 	sharedBytes int // of the shared subscriptions' messages in flight, which their queues keep
 	staleBytes  int // of the messages that must be repeated
 	sentBytes   int
+	sentIDs     int // the number of subscription identifiers in flights
 	lastID      uint16
 	received    map[uint16]*SequenceID
 	aliases     map[string]uint16
@@ -129,6 +132,7 @@ func Resume(state *State, messages map[Position]*Message, limits Limits) *Sessio
 		}
 		s.flights = append(s.flights, f)
 		s.sentBytes += f.size
+		s.sentIDs += len(f.SubscriptionIDs)
 	}
 	s.stale, s.staleBytes = len(s.flights), s.sentBytes
 	return s
@@ -168,14 +172,14 @@ func (s *Session) SnapshotProgress(state *State, offered Offsets) {
 // Offer queues a delivery. It refuses the delivery and returns false if the queue is not empty and would exceed
 // bytesMax.
 func (s *Session) Offer(d Delivery, bytesMax int) bool {
-	if s.queuedBytes > 0 && s.queuedBytes+d.Message.Size > bytesMax {
+	if s.queuedBytes > 0 && s.queuedBytes+d.Size() > bytesMax {
 		return false
 	}
 	if len(s.queue) == cap(s.queue) && s.head > len(s.queue)/2 {
 		s.queue, s.head = slices.Delete(s.queue, 0, s.head), 0
 	}
 	s.queue = append(s.queue, d)
-	s.queuedBytes += d.Message.Size
+	s.queuedBytes += d.Size()
 	return true
 }
 
@@ -185,7 +189,9 @@ func (s *Session) QueuedBytes() int { return s.queuedBytes }
 // HeldBytes estimates the memory that the session would free if its client took all messages and ended all exchanges.
 func (s *Session) HeldBytes() int {
 	const pointerBytes, receivedBytes = 8, 32
-	return s.queuedBytes + s.staleBytes + s.sharedBytes + pointerBytes*cap(s.retained) + receivedBytes*len(s.received)
+	messages := s.queuedBytes + s.staleBytes + s.sharedBytes + pointerBytes*cap(s.retained)
+	exchanges := flightBytes*len(s.flights) + idBytes*s.sentIDs + receivedBytes*len(s.received)
+	return messages + exchanges + len(s.replies)
 }
 
 // First returns the first message that waits, or nil.
@@ -214,7 +220,7 @@ func (s *Session) Shed(offered Offsets) {
 			kept = append(kept, d)
 			continue
 		}
-		s.queuedBytes -= d.Message.Size
+		s.queuedBytes -= d.Size()
 		if at := d.Message.Position; offered.Covers(at) {
 			offered[at.Log][at.Partition] = at.Offset
 		}
@@ -292,7 +298,7 @@ func (s *Session) pop() (d Delivery) {
 	if d.Message.Retain && s.Owes() && !s.owed[0].Backlog.Covers(d.Message.Position) {
 		s.overtaken = true
 	}
-	s.queuedBytes -= d.Message.Size
+	s.queuedBytes -= d.Size()
 	s.head++
 	if s.head == len(s.queue) {
 		if s.queue, s.head = s.queue[:0], 0; cap(s.queue) > 64 {
@@ -316,8 +322,8 @@ func (s *Session) Skip() {
 	}
 }
 
-// Send appends d, which Next returned, to dst. It skips a message that has expired or is too large for the client, and
-// then returns false. It leaves out the payload of a Large message, which the caller must write next.
+// Send appends the PUBLISH packet for d, which Next returned, to dst. It leaves out the payload, which the caller must
+// write next. It skips a message that has expired or is too large for the client, and then returns false.
 func (s *Session) Send(dst []byte, d *Delivery, now Time) (_ []byte, sent bool) {
 	m, again := d.Message, s.firstStale()
 	p := packet.Publish{Topic: m.Topic, Payload: m.Payload, QoS: d.QoS, Retain: d.Retain}
@@ -350,10 +356,7 @@ func (s *Session) Send(dst []byte, d *Delivery, now Time) (_ []byte, sent bool) 
 		p.ID = s.beginFlight(s.pop())
 	}
 
-	if m.Large() {
-		return packet.AppendHead(dst, s.limits.Version, &p), true
-	}
-	return packet.Append(dst, s.limits.Version, &p), true
+	return packet.AppendHead(dst, s.limits.Version, &p), true
 }
 
 // alias gives the first topics of a connection an alias each.
@@ -387,6 +390,7 @@ func (s *Session) beginFlight(d Delivery) uint16 {
 	})
 
 	s.sentBytes += d.Message.Size
+	s.sentIDs += len(d.SubscriptionIDs)
 	if d.Settle != nil {
 		s.sharedBytes += d.Message.Size
 	}
@@ -420,6 +424,7 @@ func (s *Session) endFlight(i int) {
 	f := &s.flights[i]
 	s.refresh(f)
 	s.sentBytes -= f.size
+	s.sentIDs -= len(f.SubscriptionIDs)
 	if f.settle != nil {
 		s.sharedBytes -= f.size
 		f.settle(true)

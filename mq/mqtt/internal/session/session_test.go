@@ -62,8 +62,9 @@ func (m *model) offer() {
 func (m *model) write() {
 	out := m.s.Drain(nil)
 	for d := m.s.Next(); d != nil; d = m.s.Next() {
+		payload := d.Message.Payload
 		out, _ = m.s.Send(out, d, session.Time{})
-		out = m.s.Drain(out)
+		out = m.s.Drain(append(out, payload...))
 	}
 	if m.s.TakeUnsaved() {
 		m.save()
