@@ -186,7 +186,7 @@ func (c *conn) handle(p packet.Packet) error {
 	switch p := p.(type) {
 	case *packet.Pingreq:
 		c.mu.s.Reply(&packet.Pingresp{})
-		c.flushLocked()
+		c.flushRepliesLocked()
 		return nil
 	case *packet.Puback:
 		c.mu.s.Puback(p.ID)
@@ -325,8 +325,28 @@ func (c *conn) leave() {
 		s.detach(c)
 	}
 
+	err := c.closeSession()
+	c.closeAccounts()         // first, since the next connection of this client may need the memory
+	_ = c.lock.release(b.ctx) // fails only with the backend, whose locks end with it
+	if gateway.Ignore(err, errTakenOver, zk.ErrSessionExpired) != nil && b.ctx.Err() == nil {
+		b.log.Warn("the MQTT gateway cannot close a client's session, and leaves that for later", "client", c.info.ID, "err", err)
+	}
+}
+
+// closeSession saves the session for the last time, and waits for the client's publications. Then it sends the will
+// and deletes the session, if these are due.
+func (c *conn) closeSession() error {
 	c.saving.Lock()
 	defer c.saving.Unlock()
+
+	c.mu.Lock()
+	leavesNothing := !c.lock.stored && c.mu.pending == 0
+	c.mu.Unlock()
+	if leavesNothing { // a session with a will or a shared subscription is always stored
+		return nil
+	}
+
+	b := c.b
 	state, _ := c.snapshot(false)
 	state.Left = state.Saved
 	var err error
@@ -342,10 +362,5 @@ func (c *conn) leave() {
 	if err == nil {
 		_, err = b.settle(ctx, c.lock, state, false)
 	}
-
-	c.closeAccounts()         // first, since the next connection of this client may need the memory
-	_ = c.lock.release(b.ctx) // fails only with the backend, whose locks end with it
-	if gateway.Ignore(err, errTakenOver, zk.ErrSessionExpired) != nil && b.ctx.Err() == nil {
-		b.log.Warn("the MQTT gateway cannot close a client's session, and leaves that for later", "client", c.info.ID, "err", err)
-	}
+	return err
 }

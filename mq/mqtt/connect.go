@@ -25,7 +25,7 @@ import (
 //  1. login reads the CONNECT, and authenticates the client.
 //  2. takeSession takes the lock from its holder, loads the session, and sends a will that is due.
 //  3. resume finds the unacknowledged messages, and the offsets from which delivery continues.
-//  4. open saves the session if it is to be stored. accept starts the output with the CONNACK, and joins the feed.
+//  4. open saves the session if it is to be stored. accept joins the feed, and open sends the CONNACK.
 
 const (
 	// connectBytesMax bounds the first packet, which comes from a client that has not logged in.
@@ -60,12 +60,8 @@ func (g *Gateway) connect(pending *gateway.PendingConn) (run func()) {
 		err = net.ErrClosed
 	}
 
-	ctx, cancel := context.WithTimeout(g.server.Open(), stepTimeout)
-	defer cancel()
 	if err == nil {
-		if c.b, err = g.backends.Await(ctx); err != nil {
-			err = refusal(packet.ServerUnavailable, "the gateway is not connected to its cluster")
-		}
+		c.b, err = g.awaitBackend()
 	}
 	if err != nil {
 		defer pending.Leave()
@@ -97,6 +93,21 @@ func (g *Gateway) connect(pending *gateway.PendingConn) (run func()) {
 	}
 	g.counts.connections.Add(1)
 	return c.run
+}
+
+// awaitBackend returns the current backend, for which it waits up to stepTimeout.
+func (g *Gateway) awaitBackend() (*backend, error) {
+	if b, err := g.backends.Current(); err == nil { // the usual case needs no timer
+		return b, nil
+	}
+
+	ctx, cancel := context.WithTimeout(g.server.Open(), stepTimeout)
+	defer cancel()
+	b, err := g.backends.Await(ctx)
+	if err != nil {
+		return nil, refusal(packet.ServerUnavailable, "the gateway is not connected to its cluster")
+	}
+	return b, nil
 }
 
 // refuse closes a connection that has no session, after a CONNACK if the error is one for the client.
@@ -240,6 +251,10 @@ func (c *conn) open(p *packet.Connect) error {
 	if err := c.accept(s, state, from); err != nil {
 		return err
 	}
+
+	c.mu.Lock()
+	c.flushRepliesLocked()
+	c.mu.Unlock()
 	for sub, id := range shareIDs {
 		if _, plain := filter.SplitShared(sub.Filter); c.may(Subscribe, plain) { // or it would drop the others' messages
 			c.attach(id, sub)
@@ -399,7 +414,7 @@ func (c *conn) connack(p *packet.Connect, present bool, expiry uint32) *packet.C
 	return ack
 }
 
-// accept gives the connection its session, and starts the output. From then on only run ends the connection.
+// accept gives the connection its session, and adds it to the feed. From then on only run ends the connection.
 func (c *conn) accept(s *session.Session, state *session.State, from session.Offsets) error {
 	f, subs := c.b.feed, s.Subscriptions()
 	f.mu.Lock() // no snapshot may see the session without its place
@@ -414,7 +429,6 @@ func (c *conn) accept(s *session.Session, state *session.State, from session.Off
 	c.reader.SizeMax, c.reader.Reserve = c.b.packetBytesMax, c.reservePacket
 	c.mu.s, c.mu.expiry, c.mu.will, c.mu.saved = s, state.Expiry, state.Will, time.Now()
 	s.RetainedHeld = !c.b.retained.loaded.Load()
-	c.flushLocked()
 	c.mu.Unlock()
 
 	f.joinLocked(c, subs, from)

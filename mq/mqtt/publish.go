@@ -303,16 +303,9 @@ func (c *conn) acknowledgeLocked() {
 		c.mu.acks = c.mu.acks[n:]
 	}
 
-	// The client probably waits for its last acknowledgement. Writing that costs less than starting a goroutine.
-	socketIdle := !c.mu.writing && !c.mu.stopped && !c.mu.broken
-	if len(c.mu.acks) == 0 && c.nowait != nil && socketIdle {
-		if replies := c.mu.s.FreeReplies(); len(replies) > 0 {
-			written, _ := c.nowait.WriteNow(replies) // the writer meets the error again
-			c.mu.s.DropReplies(written)
-			if written == len(replies) {
-				return
-			}
-		}
+	if len(c.mu.acks) == 0 { // the client probably waits for its last acknowledgement
+		c.flushRepliesLocked()
+	} else {
+		c.flushLocked()
 	}
-	c.flushLocked()
 }

@@ -16,6 +16,20 @@ func (c *conn) flushLocked() {
 	}
 }
 
+// flushRepliesLocked is flushLocked for replies that the client waits for. If the socket takes them without blocking,
+// it writes them itself, which costs less than starting a goroutine.
+func (c *conn) flushRepliesLocked() {
+	socketIdle := !c.mu.writing && !c.mu.stopped && !c.mu.broken
+	if replies := c.mu.s.FreeReplies(); len(replies) > 0 && socketIdle && c.nowait != nil {
+		written, _ := c.nowait.WriteNow(replies) // the writing goroutine meets the error again
+		c.mu.s.DropReplies(written)
+		c.countLocked()
+	}
+	if !c.mu.s.Idle() {
+		c.flushLocked()
+	}
+}
+
 func (c *conn) startWriterLocked() {
 	if !c.mu.writing {
 		c.mu.writing = true
