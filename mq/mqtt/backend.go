@@ -25,11 +25,12 @@ import (
 )
 
 const (
-	// stepTimeout bounds a step that a client waits for, and an attempt of the background work.
+	// stepTimeout bounds one operation on the cluster, whether a client waits for it or it runs in the background.
 	stepTimeout = 10 * time.Second
 	// checkPeriod is how often the backend looks at its topics, and saves the sessions that have received messages.
 	checkPeriod = 5 * time.Second
-	// idleSavePeriod is how often it saves the others, so that they need not read far back after a crash.
+	// idleSavePeriod is how often the backend saves sessions that have received nothing. Their offsets then stay near
+	// the ends of the logs, so that little must be read again after a crash.
 	idleSavePeriod = time.Minute
 	// drainTimeout is how long Shutdown waits for the acknowledgements under way.
 	drainTimeout = time.Second
@@ -58,23 +59,23 @@ type backend struct {
 	sequences      sequences
 	queues         queues
 	stored         storedSizes
-	largePackets   atomic.Int64 // those for which connections have reserved memory
+	largePackets   atomic.Int64 // how many incoming packets have memory reserved
 	shares         shares
 	resends        resends
-	resync         chan struct{} // capacity 1: events of fences may have been missed
+	resync         chan struct{} // capacity 1: watch events for fences may have been missed
 
 	upgrade struct { // see upgraded
 		asking     sync.Once
-		brokers    chan struct{}
-		all        atomic.Bool               // the last look found no broker and no lock of an earlier release
-		oldGateway atomic.Pointer[time.Time] // when a gateway of one last took a lock
+		brokers    chan struct{}             // closed once all brokers know keyPatternSetting
+		all        atomic.Bool               // the last check found no broker and no lock of an earlier release
+		oldGateway atomic.Pointer[time.Time] // when a gateway of an earlier release last took a lock
 	}
 
 	mu struct {
 		sync.Mutex
-		conns    map[string]*conn // by fence
-		draining bool
-		trouble  error // of the last look at the topics
+		conns     map[string]*conn // by fence
+		draining  bool
+		topicsErr error // the result of the last check of the topics
 	}
 }
 
@@ -88,13 +89,15 @@ func newBackend(g *Gateway) *backend {
 	b.store.limitExpiry = g.cfg.limitExpiry
 	b.store.seen = func(name string, state *session.State, bytes int) {
 		b.stored.set(name, bytes)
-		b.feed.hold(name, state)
+		b.feed.indexSession(name, state)
 	}
-	b.dates.local, b.dates.ahead = clock.New(memnet.Attached[clock.Machines](g.cfg.Network)[0], g.log), map[string]sighting{}
+	b.dates.local = clock.New(memnet.Attached[clock.Machines](g.cfg.Network)[0], g.log)
+	b.dates.ahead = map[string]futureDisconnect{}
 	return b
 }
 
-// Open connects and loads. The caller closes the backend, also after an error.
+// Open connects to the cluster, loads the retained messages, and starts the background work. The caller closes the
+// backend, also after an error.
 func (b *backend) Open() error {
 	ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
 	defer cancel()
@@ -141,7 +144,7 @@ func (b *backend) Context() context.Context { return b.ctx }
 // Wait returns when the goroutines of a closed backend have ended.
 func (b *backend) Wait() { b.wg.Wait() }
 
-// Close does not wait for the goroutines in b.wg.
+// Close disconnects the clients and leaves the cluster. It does not wait for the goroutines in b.wg.
 func (b *backend) Close() {
 	b.cancel(mq.ErrClosed)
 	b.disconnectAll(&packet.Error{Code: packet.ServerShuttingDown, Text: "the gateway has left its cluster"})
@@ -149,7 +152,7 @@ func (b *backend) Close() {
 		_ = b.kafka.Close() // also closes the producer, whose records were not acknowledged
 	}
 	if b.store.Client != nil {
-		_ = b.store.Client.Close() // otherwise the session expires
+		_ = b.store.Client.Close() // if this fails, the session expires by itself
 	}
 }
 
@@ -162,10 +165,10 @@ func (b *backend) health() error {
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.mu.trouble
+	return b.mu.topicsErr
 }
 
-// add registers a connection, which must then be removed.
+// add registers a connection, unless a limit or a shutdown forbids that. After success the caller must call remove.
 func (b *backend) add(c *conn) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -229,7 +232,7 @@ func (c *conn) drain(reason error) bool {
 	s := c.mu.s
 	c.mu.draining = true
 	if s != nil {
-		s.Held = true
+		s.Paused = true
 	}
 	idle := s == nil || (len(c.mu.acks) == 0 && !c.mu.writing && !s.Exchanging())
 	if idle {

@@ -47,9 +47,9 @@ type Config struct {
 	TLS *tls.Config
 	// AllowInsecure admits clients from other machines without TLS or without Authenticate.
 	AllowInsecure bool
-	// Authenticate admits a client by returning nil. It may change the Login's User, as to the name in a certificate.
-	// It is called concurrently, and ctx ends 10 s after the client has connected. A client id that is connected or has
-	// a session is refused to other users. Nil: no login.
+	// Authenticate admits a client by returning nil. It may change the Login's User, for example to the name in a
+	// certificate. It is called concurrently, and ctx ends 10 s after the client has connected. A client id that is
+	// connected or has a session is refused to other users. Nil: no login.
 	Authenticate func(ctx context.Context, login *Login) error
 	// Authorize decides whether a client may do something with a topic. It is called concurrently and for every
 	// message, and delays only that client. It must not change the ClientInfo. Nil: clients may do everything.
@@ -58,7 +58,8 @@ type Config struct {
 	Authorize func(client *ClientInfo, action Action, topic string) bool
 
 	// PacketBytesMax bounds a packet from a client, from 1,024 to 8,000,000. Above 1 MiB, the gateway raises the
-	// max.message.bytes of its topics to fit. Otherwise, or if it may not, it takes what they take. 0: 1 MiB.
+	// max.message.bytes of its topics to fit, if it has the right to. Where a topic's limit stays lower, that limit
+	// bounds packets too. 0: 1 MiB.
 	PacketBytesMax int
 	// ConnectionsMax bounds the clients of this gateway. 0: 100,000, or half of the process's file descriptors if that
 	// is less.
@@ -69,11 +70,11 @@ type Config struct {
 	// SessionExpiryMax bounds how long a session outlasts its connection, in whole seconds. It also applies to the
 	// sessions that are already stored. 0: 30 days.
 	SessionExpiryMax time.Duration
-	// KeepAliveMax bounds the keep alive of a client of version 5, which is told so, in whole seconds up to 65,535.
-	// Earlier versions cannot be told. 0: no bound.
+	// KeepAliveMax bounds the keep alive of MQTT 5 clients, in whole seconds up to 65,535. It does not apply to earlier
+	// versions, whose CONNACK cannot announce it. 0: no bound.
 	KeepAliveMax time.Duration
-	// SubscriptionsMax bounds the subscriptions of one session. One that outlasts its connection also has at most 512
-	// KiB of filters, each of which counts 66 bytes more than its length. 0: 100,000.
+	// SubscriptionsMax bounds the subscriptions of one session. A session that outlasts its connection is also limited
+	// to 512 KiB of filters, where each filter counts its length plus 66 bytes. 0: 100,000.
 	SubscriptionsMax int
 	// SharedSubscriptionsMax bounds the distinct shared subscriptions of all gateways. 0: 100.
 	SharedSubscriptionsMax int
@@ -122,12 +123,12 @@ type ClientInfo struct {
 type Action int
 
 const (
-	// Publish is asked with the topic of each publication. It is asked with that of a will when the client connects,
-	// and again by the gateway that sends the will, which may never have seen the client.
+	// Publish is checked for the topic of each publication. A will's topic is checked when the client connects, and
+	// again by the gateway that sends the will, which may never have seen the client.
 	Publish Action = iota + 1
-	// Subscribe is asked with each filter, without the prefix of a shared subscription, and with the topic of each
-	// message before it is sent to the client. A resumed session is asked again for its shared subscriptions, and takes
-	// no messages from those that are refused.
+	// Subscribe is checked for each filter, without the prefix of a shared subscription, and for the topic of each
+	// message before it is sent to the client. When a session resumes, its shared subscriptions are checked again, and
+	// it gets no messages from a refused one.
 	Subscribe
 )
 
@@ -140,7 +141,8 @@ func (c Config) Validate() error {
 	return err
 }
 
-// withDefaults fills in what is zero, and reports what Validate does.
+// withDefaults returns the Config with defaults in place of zero fields, and the errors that Validate reports.
+// MemoryBytesMax stays zero, since memoryParts derives its default.
 func (c Config) withDefaults() (Config, error) {
 	errs := []error{c.endpoint().Check(), gateway.FillLimits("mqtt", []gateway.Limit{
 		{Name: "PacketBytesMax", Value: &c.PacketBytesMax, Default: packetBytesDefault, Least: 1024, Most: 8_000_000},
@@ -211,7 +213,7 @@ func (c *Config) checkRoute(route Route) error {
 
 func (c *Config) retainedTopic() string { return c.Name + ".retained" }
 
-// topics returns the Kafka topics of publications. The first takes those without a route.
+// topics returns the Kafka topics of publications. The first is for publications that match no route.
 func (c *Config) topics() []string {
 	topics := []string{c.Name + ".messages"}
 	for _, route := range c.Routes {

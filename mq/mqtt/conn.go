@@ -16,10 +16,18 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// A connection can be ended by its client, by a takeover, by a limit or by the gateway's shutdown, from any goroutine.
+//
+// Invariant: the session is saved, and the client's publications are written, before the client id's lock is released.
+// If either fails, a sweeper or the next connection continues from the last save.
+//  1. read handles the client's packets until one of them, an error or a call of stop ends the connection.
+//  2. stop cancels the connection's context. The writing goroutine sends what is left, and closes the socket.
+//  3. leave removes the client from the feed, saves or deletes its session, and releases the lock.
+
 const (
 	// writeBytes is about how much one write takes, and how many bytes of replies may wait before reading pauses.
 	writeBytes = 32 << 10
-	// bufferBytesMax bounds the buffers that writers use again.
+	// bufferBytesMax is the capacity above which a write buffer is not returned to the pool.
 	bufferBytesMax = 4 * writeBytes
 	// unreadTimeout is how long a client may send without reading the replies.
 	unreadTimeout = time.Minute
@@ -32,12 +40,12 @@ var buffers = sync.Pool{New: func() any { return new([]byte) }}
 type conn struct {
 	b           *backend
 	socket      net.Conn
-	nowait      nowait.Conn // the socket, or nil if it can only block
+	nowait      nowait.Conn // the socket for non-blocking writes; nil if it has none, as with TLS
 	info        ClientInfo
-	sender      []byte // info.ID
+	sender      []byte // info.ID, as the value of the header mqtt.client
 	limits      session.Limits
 	keepAlive   time.Duration
-	disconnects int64 // of the gateway, before the login was checked
+	disconnects int64 // Gateway.disconnects when the login began
 	bridge      bool  // the client is another broker, which wants its retain flags and no echoes
 	durable     bool  // the session outlasts the connection
 	ctx         context.Context
@@ -55,9 +63,9 @@ type conn struct {
 	aliases     map[uint16]string
 	packetBytes int // what the account has reserved for the current packet
 
-	saving wake.Mutex // orders the saves, and guards lock.stored; taken before the feed's mutex
-	lock   *lock
-	place  place // guarded by the feed's mutex
+	saving   wake.Mutex // orders the saves, and guards lock.stored; taken before the feed's mutex
+	lock     *lock
+	position feedPosition // guarded by the feed's mutex
 
 	mu struct {
 		sync.Mutex
@@ -68,7 +76,7 @@ type conn struct {
 		queue  queueCount
 		behind bool // the feed offers nothing until the queue is empty
 
-		acks         []*publication // in the order of their packets
+		acks         []*publication // publications to acknowledge, in the order of their arrival
 		pending      int            // publications that are staged, or that the producer has
 		pendingBytes int
 		staged       []*publication // see stage.go
@@ -77,14 +85,14 @@ type conn struct {
 		changed  bool // acknowledgements have come since the last save
 		split    bool // the last save has left the session split
 		saved    time.Time
-		progress int64 // of the feed, at the last save
+		progress int64 // feed.progress at the last save
 
-		writing  bool
-		broken   bool // a write or a save has failed, so later output must not follow
-		draining bool // the gateway is shutting down, and takes no more publications
-		stopped  bool
-		unread   bool   // reading ended first, so input may be left
-		farewell []byte // the DISCONNECT to send
+		writing          bool // the writing goroutine runs, or has closed the socket
+		broken           bool // a write or a save has failed, so later output must not follow
+		draining         bool // the gateway is shutting down, and takes no more publications
+		stopped          bool
+		inputLeft        bool   // the gateway stopped reading first, so the socket may hold more input
+		disconnectPacket []byte // the DISCONNECT to send
 	}
 }
 
@@ -111,7 +119,7 @@ func (c *conn) run() {
 	c.staging.Wait() // a client may disconnect right after a retained publication
 
 	c.mu.Lock()
-	c.mu.unread = !c.mu.stopped
+	c.mu.inputLeft = !c.mu.stopped
 	c.stopLocked(err)
 	c.mu.Unlock()
 	c.leave()
@@ -271,19 +279,20 @@ func (c *conn) stopLocked(reason error) {
 	}
 	c.mu.stopped = true
 	c.cancel(reason)
-	if c.mu.s == nil { // connect responds and closes
+	if c.mu.s == nil { // the client is not accepted yet, so Gateway.connect responds and closes the socket
 		return
 	}
 	if e, ok := errors.AsType[*packet.Error](reason); ok && c.limits.Version == packet.V5 {
 		p := &packet.Disconnect{Code: e.Code}
-		c.mu.farewell = appendExplained(p, &p.Properties, e.Text, c.limits)
+		c.mu.disconnectPacket = encodeWithReason(p, &p.Properties, e.Text, c.limits)
 	}
 	_ = c.socket.SetDeadline(time.Now().Add(gateway.FarewellTimeout)) // reading ends even if the writer is stuck in a hook
 	c.startWriterLocked()
 }
 
-// appendExplained encodes a packet with a reason string among its properties, if the client can take that.
-func appendExplained(p packet.Packet, properties *packet.Properties, text string, limits session.Limits) []byte {
+// encodeWithReason encodes a packet with a reason string. It omits the string if that is invalid, or would exceed the
+// client's maximum packet size. properties must point into p.
+func encodeWithReason(p packet.Packet, properties *packet.Properties, text string, limits session.Limits) []byte {
 	properties.ReasonString = text
 	if !packet.ValidString(text) || packet.Size(limits.Version, p) > limits.PacketBytesMax {
 		properties.ReasonString = ""
@@ -311,8 +320,8 @@ func (c *conn) failure(err error) *packet.Error {
 	return &packet.Error{Code: packet.ServerBusy, Text: "the cluster does not serve at the moment"}
 }
 
-// leave saves or ends the session of a stopped connection, sends its will if that is due, and releases its lock. What
-// fails is left to the sweepers.
+// leave removes a stopped connection from the feed, closes its session, and releases its lock. After a failure a
+// sweeper finishes the work.
 func (c *conn) leave() {
 	b := c.b
 	c.mu.Lock()
@@ -357,10 +366,10 @@ func (c *conn) closeSession() error {
 	ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
 	defer cancel()
 	c.mu.Lock()
-	err = errors.Join(err, c.awaitWrittenLocked(ctx)) // the will and the next connection's messages follow these
+	err = errors.Join(err, c.awaitWrittenLocked(ctx)) // the will and later connections must not overtake them
 	c.mu.Unlock()
 	if err == nil {
-		_, err = b.settle(ctx, c.lock, state, false)
+		_, err = b.applyDeadlines(ctx, c.lock, state, false)
 	}
 	return err
 }

@@ -34,7 +34,7 @@ const (
 	clientIDBytesMax = 1024
 	// busyTimeout is how long a client waits for its CONNACK from a gateway that is healthy but busy.
 	busyTimeout = time.Minute
-	// usualWillBytes is the size up to which a stored session may get a will although the stored sessions are full.
+	// usualWillBytes is the size up to which a will is accepted even while stored sessions are at their size limit.
 	usualWillBytes = 2 << 10
 )
 
@@ -110,7 +110,7 @@ func (g *Gateway) awaitBackend() (*backend, error) {
 	return b, nil
 }
 
-// refuse closes a connection that has no session, after a CONNACK if the error is one for the client.
+// refuse closes a connection that was not accepted. If err is a *packet.Error, the client first gets it in a CONNACK.
 func (g *Gateway) refuse(c *conn, err error) {
 	defer gateway.HangUp(c.socket)
 	e, ok := errors.AsType[*packet.Error](err)
@@ -137,7 +137,7 @@ func (g *Gateway) refuse(c *conn, err error) {
 	}
 	c.limits.Version = c.reader.Version
 	_ = c.socket.SetWriteDeadline(time.Now().Add(gateway.FarewellTimeout))
-	_, _ = c.socket.Write(appendExplained(p, &p.Properties, e.Text, c.limits)) // the client may have gone
+	_, _ = c.socket.Write(encodeWithReason(p, &p.Properties, e.Text, c.limits)) // the client may have gone
 }
 
 // login reads the CONNECT and decides whether the client may connect.
@@ -160,7 +160,7 @@ func (g *Gateway) login(c *conn, pending *gateway.PendingConn) (*packet.Connect,
 
 	pending.LoginReceived()
 	c.disconnects = g.disconnects.Load()
-	p := first.(*packet.Connect) // the reader takes no other
+	p := first.(*packet.Connect) // the reader accepts no other first packet
 	props := &p.Properties
 	c.keepAlive = time.Duration(p.KeepAlive) * time.Second
 	if limit := g.cfg.KeepAliveMax.Truncate(time.Second); limit > 0 && p.Version == packet.V5 {
@@ -256,15 +256,15 @@ func (c *conn) open(p *packet.Connect) error {
 	c.flushRepliesLocked()
 	c.mu.Unlock()
 	for sub, id := range shareIDs {
-		if _, plain := filter.SplitShared(sub.Filter); c.may(Subscribe, plain) { // or it would drop the others' messages
+		if _, plain := filter.SplitShared(sub.Filter); c.may(Subscribe, plain) { // a refused member would take messages and drop them
 			c.attach(id, sub)
 		}
 	}
 	return nil
 }
 
-// grantConnection counts the memory for a connection. A client that resumes a session is admitted for longer than a
-// new one.
+// grantConnection charges the budgets for a connection. A client that resumes a stored session may use a reserve that
+// new clients cannot.
 func (c *conn) grantConnection(ctx context.Context, clean bool, will *session.Will) error {
 	grant := (*gateway.Account).Grant
 	if !clean && (c.account.Exhausted() || c.connectionAccount.Tight()) {
@@ -294,8 +294,8 @@ func (c *conn) openingContext() (context.Context, context.CancelFunc) {
 	}
 }
 
-// resume returns the session of a stored or a new state, and the offsets from which it needs records. These are nil if
-// it needs only new ones.
+// resume builds the session from a stored or a new state. It also returns the offsets from which delivery continues, or
+// nil if the session needs only new records.
 func (c *conn) resume(ctx context.Context, state *session.State) (_ *session.Session, from session.Offsets, _ error) {
 	f := c.b.feed
 	bytes, plain := 0, false
@@ -314,7 +314,7 @@ func (c *conn) resume(ctx context.Context, state *session.State) (_ *session.Ses
 	if err != nil {
 		return nil, nil, err
 	}
-	if state.Cluster != "" && state.Cluster != c.b.clusterID { // since the backup the client may have used the ids again
+	if state.Cluster != "" && state.Cluster != c.b.clusterID { // a restored backup: these packet ids may have been reused
 		state.Received = nil
 	}
 	s := session.Resume(state, messages, c.limits)
@@ -323,13 +323,13 @@ func (c *conn) resume(ctx context.Context, state *session.State) (_ *session.Ses
 	}
 
 	found := f.ends.find()
-	c.place.absent = f.startAt(found)
-	if s.Owes() {
+	c.position.absent = f.startAt(found)
+	if s.AwaitsRetained() {
 		f.mu.Lock()
-		c.place.backlog = f.backlogLocked(found)
+		c.position.backlog = f.backlogLocked(found)
 		f.mu.Unlock()
 		for _, sub := range s.Subscriptions() {
-			sub.Backlog = c.place.backlog
+			sub.Backlog = c.position.backlog
 		}
 	}
 	return s, f.locate(ctx, state.Next, found), nil
@@ -375,7 +375,7 @@ func (c *conn) takeSession(ctx context.Context, clean, stored bool) (_ *session.
 		err = c.lock.deleteSession(ctx)
 	} else if state != nil {
 		if err = c.lock.checkOwner(state.Owner); err == nil {
-			present, err = c.b.settle(ctx, c.lock, state, clean)
+			present, err = c.b.applyDeadlines(ctx, c.lock, state, clean)
 		}
 	}
 	if err != nil || present {
@@ -417,7 +417,7 @@ func (c *conn) connack(p *packet.Connect, present bool, expiry uint32) *packet.C
 // accept gives the connection its session, and adds it to the feed. From then on only run ends the connection.
 func (c *conn) accept(s *session.Session, state *session.State, from session.Offsets) error {
 	f, subs := c.b.feed, s.Subscriptions()
-	f.mu.Lock() // no snapshot may see the session without its place
+	f.mu.Lock() // no snapshot may see the session without its position
 	defer f.mu.Unlock()
 
 	c.mu.Lock()
@@ -428,7 +428,7 @@ func (c *conn) accept(s *session.Session, state *session.State, from session.Off
 	c.durable = state.Expiry > 0
 	c.reader.SizeMax, c.reader.Reserve = c.b.packetBytesMax, c.reservePacket
 	c.mu.s, c.mu.expiry, c.mu.will, c.mu.saved = s, state.Expiry, state.Will, time.Now()
-	s.RetainedHeld = !c.b.retained.loaded.Load()
+	s.RetainedPaused = !c.b.retained.loaded.Load()
 	c.mu.Unlock()
 
 	f.joinLocked(c, subs, from)

@@ -12,41 +12,41 @@ import (
 )
 
 const (
-	// dateSlack is how many milliseconds two dates may differ and still be of the same clock.
+	// dateSlack is by how many milliseconds two clocks may differ and still count as agreeing.
 	dateSlack = session.SlackMillis
-	// dateAgeMax is how many milliseconds a gateway relies on the date that the ensemble has told it.
+	// dateAgeMax is for how many milliseconds a gateway relies on one reading of the ensemble's clock.
 	dateAgeMax = 30_000
 )
 
-// dates compares the local clock with the ensemble's. Either may be the wrong one: the time of Apache ZooKeeper, or of
-// an earlier release, is its leader's alone. So spans begin by the later clock and end by the earlier one. It is safe
-// for concurrent use.
+// dates compares the local clock with the ensemble's. Either may be wrong, because Apache ZooKeeper and earlier
+// releases report only their leader's clock. So that no session expires early, an interval starts by the later clock
+// and ends by the earlier clock. It is safe for concurrent use.
 type dates struct {
-	local *clock.Clock
-	told  atomic.Pointer[toldDate]
+	local    *clock.Clock
+	ensemble atomic.Pointer[ensembleReading]
 
 	mu sync.Mutex
 	// ahead has the sessions, by name, whose disconnection time was in the future when this gateway first saw it.
-	ahead map[string]sighting
+	ahead map[string]futureDisconnect
 }
 
-// toldDate relates the ensemble's time to the local clock.
-type toldDate struct {
+// ensembleReading is one reading of the ensemble's clock, relative to the local clock.
+type ensembleReading struct {
 	at    clock.Reading
-	lead  int64 // the date minus the steady time
-	agree bool  // the two dates were the same
+	lead  int64 // the ensemble's date minus the local monotonic time
+	agree bool  // the two clocks differed by at most dateSlack
 }
 
-// sighting is a session's State.Left, and the steady time at which it was first seen.
-type sighting struct{ left, seen int64 }
+// futureDisconnect is a State.Left that lay in the future, and the monotonic time at which the gateway first saw it.
+type futureDisconnect struct{ left, seen int64 }
 
 // now returns the time by all clocks. The ensemble's date ignores a step of the local clock until refresh is called.
 func (d *dates) now() session.Time {
-	now, told := d.local.Read(), d.told.Load()
-	if told.holds(now) {
+	now, ensemble := d.local.Read(), d.ensemble.Load()
+	if ensemble.stillAgrees(now) {
 		return session.Time{Local: now.Now, Ensemble: now.Now, Steady: now.Steady}
 	}
-	return session.Time{Local: now.Now, Ensemble: now.Steady + told.lead, Steady: now.Steady}
+	return session.Time{Local: now.Now, Ensemble: now.Steady + ensemble.lead, Steady: now.Steady}
 }
 
 // earlier returns the earlier of the local date and the ensemble's. Sessions expire by this date.
@@ -61,16 +61,17 @@ func (d *dates) later() int64 {
 	return max(now.Local, now.Ensemble)
 }
 
-// holds reports whether the local date stands for the ensemble's too.
-func (t *toldDate) holds(now clock.Reading) bool {
+// stillAgrees reports whether the clocks agreed at this reading, and the local clock has not stepped since. Without a
+// reading they count as agreeing.
+func (t *ensembleReading) stillAgrees(now clock.Reading) bool {
 	return t == nil || (t.agree && t.at.Level == now.Level)
 }
 
 // refresh learns the ensemble's date from the mtime of a write. It does so only if the local clock has stepped, or if
 // the last date is older than dateAgeMax.
 func (d *dates) refresh(ctx context.Context, s *store) error {
-	now, told := d.local.Read(), d.told.Load()
-	if told != nil && told.at.Level == now.Level && now.Steady-told.at.Steady < dateAgeMax {
+	now, ensemble := d.local.Read(), d.ensemble.Load()
+	if ensemble != nil && ensemble.at.Level == now.Level && now.Steady-ensemble.at.Steady < dateAgeMax {
 		return nil
 	}
 	return gateway.Again(ctx, func() error {
@@ -80,12 +81,13 @@ func (d *dates) refresh(ctx context.Context, s *store) error {
 			return err
 		}
 		after := d.local.Read()
-		agree := before.Now-dateSlack <= stat.Mtime && stat.Mtime <= after.Now+dateSlack && before.Level == after.Level
+		stepped := before.Level != after.Level
+		agree := !stepped && before.Now-dateSlack <= stat.Mtime && stat.Mtime <= after.Now+dateSlack
 		lead := stat.Mtime - after.Steady
 		if agree {
 			lead = after.Now - after.Steady
 		}
-		d.told.Store(&toldDate{at: after, lead: lead, agree: agree})
+		d.ensemble.Store(&ensembleReading{at: after, lead: lead, agree: agree})
 		return nil
 	})
 }
@@ -101,14 +103,14 @@ func (d *dates) nowFor(name string, state *session.State) int64 {
 	case state != nil && known && s.left == state.Left:
 		return max(now, s.left+steady-s.seen)
 	case state != nil && state.Left > now+dateSlack:
-		d.ahead[name] = sighting{state.Left, steady}
+		d.ahead[name] = futureDisconnect{state.Left, steady}
 		return state.Left
 	}
 	delete(d.ahead, name)
 	return now
 }
 
-// refreshDate calls refresh. After a failure, such as a full disk of the ensemble, the last date goes on counting.
+// refreshDate calls refresh. After a failure, such as a full disk of the ensemble, the last reading stays in use.
 func (b *backend) refreshDate(ctx context.Context) {
 	if err := b.dates.refresh(ctx, &b.store); err != nil && b.ctx.Err() == nil {
 		b.log.Debug("the MQTT gateway cannot learn the ensemble's time", "err", err)
@@ -118,7 +120,7 @@ func (b *backend) refreshDate(ctx context.Context) {
 // recheckDate asks the ensemble again while the two clocks disagree, since the ensemble's clock may be the one that
 // gets corrected. Reading the local clock also notices a step, and so wakes the sweeper.
 func (b *backend) recheckDate(ctx context.Context) error {
-	if !b.dates.told.Load().holds(b.dates.local.Read()) {
+	if !b.dates.ensemble.Load().stillAgrees(b.dates.local.Read()) {
 		b.refreshDate(ctx)
 	}
 	return nil

@@ -224,7 +224,7 @@ func TestSlowSubscriberLosesNothingAndDelaysNobody(t *testing.T) {
 		}
 		synctest.Wait()
 		require.Equal(s, 1, g.metric("clients_behind"))
-		require.LessOrEqual(s, g.metric("queued_bytes"), 1<<20)
+		require.LessOrEqual(s, g.metric("queued_bytes"), 1<<20+144<<10, "a full queue, one write buffer and the flights")
 		got := map[string][]int{}
 		for range messages {
 			p := expect[*packet.Publish](slow)

@@ -214,7 +214,7 @@ func underFaults(s *stage, seed uint64) {
 	}
 	paused.Store(false)
 	for range 12 {
-		f.strike()
+		f.inject()
 	}
 	paused.Store(true)
 	for _, from := range f.devices {
@@ -258,7 +258,7 @@ func checkDevices(s *stage, devices []*device) {
 	}
 }
 
-// faults strikes a cluster of three nodes with three gateways.
+// faults injects faults into a cluster of three nodes with three gateways.
 type faults struct {
 	s        *stage
 	random   *rand.Rand
@@ -270,8 +270,8 @@ func (f *faults) pause(most time.Duration) {
 	time.Sleep(time.Millisecond + time.Duration(f.random.Int64N(int64(most))))
 }
 
-// strike causes one fault, and ends it after a while.
-func (f *faults) strike() {
+// inject causes one fault, and ends it after a while.
+func (f *faults) inject() {
 	s, network, ensemble := f.s, f.s.cluster.Network, f.s.cluster.Ensemble()
 	for _, g := range f.gateways { // so that faults find requests under way
 		for _, host := range clusterHosts(3) {

@@ -21,34 +21,38 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// Thousands of clients subscribe to the same few logs, and read at different speeds. The gateway should read each
+// record once, and a slow client must neither delay others nor lose messages.
+//
+// Invariant: in each partition a client gets records from one source at a time, in the order of their offsets.
+//  1. One reader, the tail, reads each new record, and queues it for the matching clients that keep up.
+//  2. A client whose queue is full, or that resumes a session, is behind. The feed keeps only its offsets, the floor.
+//  3. When its queue has space, it gets what the index of stored sessions has from the floor on (from_index.go).
+//  4. A replay reads the rest from the log (replay.go). Once the client has reached the tail, it joins the tail again.
+
 // positionPoll is how often a reader that waits for an offset looks at its consumer's position.
 const positionPoll = 50 * time.Millisecond
 
 // feed reads the topics of publications, and offers each record to the clients whose subscriptions match it.
-//
-// One reader, the tail, serves all clients that keep up. A client whose queue is full, or that resumes a session, is
-// behind: the feed only remembers its offsets. When its queue has space, it gets its messages from the index, in
-// which all readers note the matches of stored sessions. What the index lacks, a replay reads from the log, together
-// for all clients that are about as far behind.
 type feed struct {
 	b          *backend
-	logs       map[string]string // by topic
+	logs       map[string]string // the logName of each topic
 	origin     session.Offsets   // where the logs ended when a gateway first read them
-	leaderless session.Epochs    // of the partitions without a leader at the start, where the tail begins at offset 0
-	ends       ends
-	starts     ends            // where the logs begin
+	leaderless session.Epochs    // the partitions that had no leader at the start; the tail reads them from offset 0
+	ends       offsetFinder
+	starts     offsetFinder    // where the logs begin
 	subscribed chan struct{}   // capacity 1: a subscription has been added
 	loading    context.Context // ends when the index has the filters of the stored sessions
 	loaded     context.CancelFunc
 	progress   atomic.Int64 // counts the tail's records
 
-	mu struct { // also guards each conn's place; taken before a conn's mutex
+	mu struct { // also guards each conn's position; taken before a conn's mutex
 		sync.Mutex
 		filters       filter.Filters[map[*conn]*session.Subscription]
 		index         *backlog.Index
 		tail          reader
-		grown         bool // the tail's consumer lacks partitions
-		waiting       []*conn
+		grown         bool    // partitions were added, so the tail needs a new consumer
+		waiting       []*conn // clients that need a replay, oldest first
 		replays       int
 		clients, subs int
 		matched       []*conn // reused by offerLocked
@@ -59,23 +63,23 @@ type feed struct {
 type reader struct {
 	next    session.Offsets
 	members map[*conn]struct{}
-	behind  map[mq.TopicPartition]bool // the partitions that a replay has not handed over
-	until   session.Offsets            // from where on the index serves the members of a replay
+	behind  map[mq.TopicPartition]bool // the partitions in which a replay has not reached the tail
+	until   session.Offsets            // a replay may stop here, since the index has the later matches
 }
 
-// place is where a client is in the feed.
-type place struct {
-	reader  *reader         // nil: none offers it anything
-	floor   session.Offsets // it needs no record below these
-	absent  session.Offsets // it needs no record of QoS 0 below these, which came while it was not connected
-	backlog session.Offsets // the Backlog of its latest subscription; nil if that needed none
-	match   session.Delivery
+// feedPosition is a client's position in the feed.
+type feedPosition struct {
+	reader  *reader          // nil while no reader serves the client
+	floor   session.Offsets  // the client needs no record below these offsets
+	absent  session.Offsets  // records below these offsets came while the client was away, so QoS 0 is skipped
+	backlog session.Offsets  // the Backlog of its latest subscription; nil if that needed none
+	match   session.Delivery // scratch space in which offerLocked merges the matching subscriptions
 }
 
 func startFeed(ctx context.Context, b *backend, topics []mq.TopicInfo, deadline time.Time) (*feed, error) {
 	f := &feed{b: b, logs: map[string]string{}, origin: session.Offsets{}, leaderless: session.Epochs{}, subscribed: make(chan struct{}, 1)}
-	f.ends = ends{b: b, logs: f.logs, at: mq.OffsetLatest}
-	f.starts = ends{b: b, logs: f.logs, at: mq.OffsetEarliest}
+	f.ends = offsetFinder{b: b, logs: f.logs, at: mq.OffsetLatest}
+	f.starts = offsetFinder{b: b, logs: f.logs, at: mq.OffsetEarliest}
 	f.loading, f.loaded = context.WithTimeout(b.ctx, loadWait)
 	f.mu.index = backlog.New(b.g.memory.index)
 	f.mu.tail = reader{next: session.Offsets{}, members: map[*conn]struct{}{}}
@@ -93,7 +97,7 @@ func startFeed(ctx context.Context, b *backend, topics []mq.TopicInfo, deadline 
 		if err != nil {
 			return nil, err
 		}
-		f.origin[log] = origin[log] // nil, and so the start, if the topic was created anew
+		f.origin[log] = origin[log] // nil if the topic was created anew, which means its start
 	}
 	b.wg.Go(f.follow)
 	return f, nil
@@ -129,7 +133,7 @@ func (b *backend) agreeOnOrigin(ctx context.Context, topic string, ends session.
 	return origin, nil
 }
 
-// follow runs the tail, with a new consumer whenever partitions have been added or subscriptions have returned.
+// follow runs the tail. It closes its consumer while nobody subscribes, and replaces it when partitions are added.
 func (f *feed) follow() {
 	for ctx := f.b.ctx; ctx.Err() == nil; {
 		f.mu.Lock()
@@ -170,7 +174,7 @@ func (f *feed) skip() {
 	ctx, cancel := context.WithTimeout(f.b.ctx, time.Second)
 	defer cancel()
 	for topic, log := range f.logs {
-		listed, _ := f.b.kafka.ListStableOffsets(ctx, topic, mq.OffsetLatest) // the other partitions stay where they are
+		listed, _ := f.b.kafka.ListStableOffsets(ctx, topic, mq.OffsetLatest) // a partition that fails keeps its offset
 		f.mu.Lock()
 		for p, next := range f.mu.tail.next[log] {
 			if !f.neededLocked() {
@@ -181,6 +185,7 @@ func (f *feed) skip() {
 	}
 }
 
+// startsOf converts offsets to the form that a consumer takes.
 func (f *feed) startsOf(offsets session.Offsets) map[mq.TopicPartition]int64 {
 	starts := map[mq.TopicPartition]int64{}
 	for topic, log := range f.logs {
@@ -206,6 +211,7 @@ func (f *feed) partitions(topic string) int32 {
 	return int32(len(f.mu.tail.next[f.logs[topic]]))
 }
 
+// takeTail handles the tail's next record, and reports whether the tail should keep reading.
 func (f *feed) takeTail(r *mq.Record) bool {
 	log := f.logs[r.Topic]
 	f.mu.Lock()
@@ -224,7 +230,7 @@ func (f *feed) takeTail(r *mq.Record) bool {
 
 // sourceLocked returns the reader that offers a client the records of a partition, or nil.
 func (f *feed) sourceLocked(c *conn, tp mq.TopicPartition) *reader {
-	if r := c.place.reader; r == nil || r.behind[tp] {
+	if r := c.position.reader; r == nil || r.behind[tp] {
 		return r
 	}
 	return &f.mu.tail
@@ -246,21 +252,21 @@ func (f *feed) offerLocked(from *reader, log string, r *mq.Record) {
 
 	for _, subscribers := range f.mu.filters.Matching(name) {
 		for c, sub := range subscribers {
-			if f.sourceLocked(c, tp) != from || c.place.floor.Covers(at) || !sub.Takes(decode(), c.info.ID) {
+			if f.sourceLocked(c, tp) != from || c.position.floor.Covers(at) || !sub.Takes(decode(), c.info.ID) {
 				continue
 			}
-			if c.place.match.Message == nil {
-				c.place.match.Message = m
+			if c.position.match.Message == nil {
+				c.position.match.Message = m
 				f.mu.matched = append(f.mu.matched, c)
 			}
-			c.place.match.Add(sub)
+			c.position.match.Add(sub)
 		}
 	}
 
 	level := f.b.queues.pressure() // once, so that all subscribers of a message are treated alike
 	for _, c := range f.mu.matched {
-		d := c.place.match
-		c.place.match = session.Delivery{}
+		d := c.position.match
+		c.position.match = session.Delivery{}
 		if !f.deliverLocked(c, d, level) {
 			f.moveLocked(c, nil)
 		}
@@ -269,18 +275,18 @@ func (f *feed) offerLocked(from *reader, log string, r *mq.Record) {
 	f.mu.matched = f.mu.matched[:0]
 }
 
-// deliverLocked queues a delivery unless the client has missed it. It returns false if the client is behind from now
-// on.
+// deliverLocked queues a delivery, or skips a QoS 0 message from the time when the client was away. It returns false if
+// the queue has no space, and the client is behind from now on.
 func (f *feed) deliverLocked(c *conn, d session.Delivery, level pressure) bool {
 	m := d.Message
-	afterRetained := c.place.backlog != nil && !c.place.backlog.Covers(m.Position)
-	if afterRetained && c.place.reader != &f.mu.tail {
+	afterRetained := c.position.backlog != nil && !c.position.backlog.Covers(m.Position)
+	if afterRetained && c.position.reader != &f.mu.tail {
 		f.reportOfferedLocked(c)
 	}
 
 	// A client skips the messages of QoS 0 from its absence. The exception is a retained publication that is newer than
 	// the retained messages that the client gets, because the client must end up with the current state.
-	missed := d.QoS == 0 && (c.place.absent.Covers(m.Position) || f.leaderless.Covers(m.Position, m.Epoch))
+	missed := d.QoS == 0 && (c.position.absent.Covers(m.Position) || f.leaderless.Covers(m.Position, m.Epoch))
 	restoresState := afterRetained && m.Retain
 	if missed && !restoresState {
 		return true
@@ -295,7 +301,7 @@ func (f *feed) deliverLocked(c *conn, d session.Delivery, level pressure) bool {
 
 // offeredLocked returns the offsets below which a client has been offered all that it needs.
 func (f *feed) offeredLocked(c *conn) session.Offsets {
-	offered := c.place.floor.Clone() // with the logs that only other gateways read
+	offered := c.position.floor.Clone() // with the logs that only other gateways read
 	for topic, log := range f.logs {
 		// Another gateway may have seen partitions that this one has not.
 		list := append(offered[log], make([]int64, max(len(f.mu.tail.next[log])-len(offered[log]), 0))...)
@@ -309,13 +315,13 @@ func (f *feed) offeredLocked(c *conn) session.Offsets {
 	return offered
 }
 
-// moveLocked gives a client another reader, or none.
+// moveLocked assigns a client to another reader, or to none if to is nil. The client's floor keeps its position.
 func (f *feed) moveLocked(c *conn, to *reader) {
-	if from := c.place.reader; from != nil {
-		c.place.floor = f.offeredLocked(c)
+	if from := c.position.reader; from != nil {
+		c.position.floor = f.offeredLocked(c)
 		delete(from.members, c)
 	}
-	c.place.reader = to
+	c.position.reader = to
 	if to != nil {
 		to.members[c] = struct{}{}
 	}
@@ -329,15 +335,15 @@ func (f *feed) joinLocked(c *conn, subs []*session.Subscription, from session.Of
 		f.subscribeLocked(c, sub)
 	}
 
-	c.place.floor = from
+	c.position.floor = from
 	if from == nil {
 		f.moveLocked(c, &f.mu.tail)
-	} else if !f.recallLocked(c) {
+	} else if !f.offerIndexedLocked(c) {
 		f.waitLocked(c)
 	}
 }
 
-// leave removes a client that is stopped. Its place keeps what it was offered.
+// leave removes a stopped client. Its position keeps the final offsets, for the last save.
 func (f *feed) leave(c *conn, subs []*session.Subscription) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -345,7 +351,7 @@ func (f *feed) leave(c *conn, subs []*session.Subscription) {
 	for _, sub := range subs {
 		f.unsubscribeLocked(c, sub.Filter)
 	}
-	if c.place.reader == nil {
+	if c.position.reader == nil {
 		f.mu.waiting = slices.DeleteFunc(f.mu.waiting, func(other *conn) bool { return other == c })
 	}
 	f.moveLocked(c, nil)
@@ -418,13 +424,13 @@ func (f *feed) shed(c *conn) {
 	if c.mu.s == nil || c.mu.stopped || !c.mu.s.Stuck() {
 		return
 	}
-	if c.place.reader != nil { // otherwise it is behind already, or waits for a replay
+	if c.position.reader != nil { // otherwise it is behind already, or waits for a replay
 		f.b.g.counts.fellBehind.Add(1)
 		f.moveLocked(c, nil)
 		c.mu.behind = true
 	}
-	c.mu.s.Shed(c.place.floor)
-	c.mu.s.Offered = c.place.floor.Clone()
+	c.mu.s.Shed(c.position.floor)
+	c.mu.s.Offered = c.position.floor.Clone()
 	c.countLocked()
 }
 

@@ -171,7 +171,7 @@ func TestQoS2DoesNotSaveManySubscriptionsAgain(t *testing.T) {
 
 		publisher.publish("t/1", "open", 2)
 		id := expect[*packet.Publish](c).ID
-		c.quiet(20 * time.Second) // the gateways tidy up meanwhile
+		c.quiet(20 * time.Second) // the gateways run their maintenance meanwhile
 		a.kill()
 		c = b.connect(durable("c"))
 		require.Equal(s, id, c.receive("t/1", "open").ID)

@@ -126,7 +126,7 @@ func (g *Gateway) Disconnect(match func(ClientInfo) bool) {
 }
 
 // Health returns nil while the gateway serves clients, mq.ErrClosed after its end, and otherwise what it waits for. It
-// does not block, and tells of a topic that cannot be reached within 15 s.
+// does not block. A topic that becomes unreachable shows within 15 s.
 func (g *Gateway) Health() error {
 	b, err := g.backends.Current()
 	if g.server.Open().Err() != nil {

@@ -139,7 +139,7 @@ func TestLatePublicationReplacesNoRetainedMessage(t *testing.T) {
 	}
 }
 
-// A client says its last words and returns at once, while its first gateway is still writing them.
+// A client publishes, disconnects and returns at once, while its first gateway is still writing the publication.
 func TestTakeoverLetsADisconnectArrive(t *testing.T) {
 	withStage(t, 1, func(s *stage) {
 		g := s.start(1, mqtt.Config{})

@@ -18,7 +18,7 @@ var (
 	errHookBlocks   = errors.New("mqtt: a call of Config.Authenticate or Config.Authorize has not returned")
 )
 
-// hooks keeps the faults of the program's hooks away from the gateway and the process.
+// hooks protects the gateway from an Authenticate or Authorize that panics or never returns.
 type hooks struct {
 	log     *slog.Logger
 	stopLog func()
@@ -32,7 +32,7 @@ func (h *hooks) wrap(cfg *Config) {
 		cfg.Authenticate = func(ctx context.Context, login *Login) (err error) {
 			h.running.Add(1)
 			defer h.leave("Authenticate")
-			err = errHookPanicked // stays if the call does not return
+			err = errHookPanicked // the result if the call panics
 			return authenticate(ctx, login)
 		}
 	}
@@ -52,7 +52,7 @@ func (h *hooks) leave(name string) {
 	}
 }
 
-// await waits until ended is closed, unless a hook prevents that.
+// await waits until ended is closed. It gives up with an error if a hook is still running after hookWait.
 func (h *hooks) await(ended <-chan struct{}) error {
 	for {
 		select {

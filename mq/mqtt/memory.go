@@ -109,8 +109,8 @@ func (g *Gateway) reachedMemory(user, part string, details ...any) *packet.Error
 	return refusal(packet.QuotaExceeded, "the part of MemoryBytesMax for %s is used up", part)
 }
 
-// reservePacket waits until the budget has space for a large packet. It reserves all of it at once, since connections
-// that each had a part could wait for one another.
+// reservePacket waits until the budget has space for a large packet. It reserves the whole packet at once, because
+// connections with partial reservations could deadlock.
 func (c *conn) reservePacket(size int) error {
 	await := c.account.Await
 	if size > ordinaryPacketBytes {
@@ -129,7 +129,7 @@ func (c *conn) reservePacket(size int) error {
 	return context.Cause(c.ctx)
 }
 
-// completePacket notes that the current packet no longer waits for the client.
+// completePacket notes that the current packet has fully arrived, so that it can no longer time out.
 func (c *conn) completePacket() {
 	if c.packetBytes > 0 {
 		c.mu.Lock()
@@ -156,7 +156,7 @@ func (c *conn) timeOutPacket() {
 	}
 }
 
-// reclaimMemory keeps the memory free for the clients that send their packets and take their messages.
+// reclaimMemory periodically takes memory back from clients that leave packets incomplete or messages unread.
 func (b *backend) reclaimMemory() {
 	for retry.Sleep(b.ctx, reclaimPeriod) == nil {
 		crowded := b.queues.bytes.Load() > b.queues.bytesMax/4

@@ -35,7 +35,7 @@ func (g *Gateway) MetricsHandler() http.Handler {
 			gateway.Gauge("clients", clients, "Connected clients."),
 			gateway.Gauge("clients_behind", behind, "Connected clients that are behind the end of the log."),
 			gateway.Gauge("subscriptions", subscriptions, "Subscriptions of connected clients, without shared ones."),
-			gateway.Gauge("queued_bytes", queued, "Messages that wait in memory for connected clients."),
+			gateway.Gauge("queued_bytes", queued, "Messages and other output that wait in memory for connected clients."),
 			gateway.Gauge("index_bytes", indexed, "Filters and messages that are kept in memory for stored sessions."),
 			gateway.Gauge("memory_bytes", accounts+queued+indexed+retainedBytes, "Memory that clients make the gateway hold."),
 			gateway.Gauge("memory_bytes_max", int64(g.memory.total), "The bound of that memory."),

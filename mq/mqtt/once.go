@@ -49,8 +49,8 @@ func (s *sequences) of(tp mq.TopicPartition) chan *session.SequenceID {
 	return s.idle[tp]
 }
 
-// errVoidSequenceID means that a new sequence id was refused since its partition has lost records. It must not be used
-// again.
+// errVoidSequenceID means that the broker has refused a new sequence id, because the partition has lost earlier
+// records. The sequence id must not be used again.
 var errVoidSequenceID = errors.New("the partition has lost the records before this one")
 
 // writeOnce writes a record so that no gateway writes it again. save must store the record's sequence id where the
@@ -62,7 +62,8 @@ func (b *backend) writeOnce(ctx context.Context, r *mq.Record, stored *session.S
 		err := b.kafka.SendSequenced(ctx, &again, stored.Producer, stored.Sequence)
 		// If the partition was deleted, the record is gone and must be written anew. But a partition that the gateway
 		// still reads is only temporarily unknown.
-		if !errors.Is(err, mq.ErrUnknownTopicOrPartition) || ctx.Err() != nil || stored.Partition < b.partitions(stored.Topic) {
+		deleted := errors.Is(err, mq.ErrUnknownTopicOrPartition) && stored.Partition >= b.partitions(stored.Topic)
+		if !deleted || ctx.Err() != nil {
 			return gateway.Ignore(err, mq.ErrOutOfOrderSequenceNumber, mq.ErrDuplicateSequenceNumber)
 		}
 	}
@@ -132,7 +133,7 @@ func (b *backend) isWritten(ctx context.Context, t *session.SequenceID) bool {
 	return len(replicas) > 0 && !slices.ContainsFunc(replicas, lacks)
 }
 
-// partitions returns the number of a topic's partitions, or 0 if it is none of the gateway's.
+// partitions returns the number of a topic's partitions, or 0 if the gateway does not use the topic.
 func (b *backend) partitions(topic string) int32 {
 	if topic == b.cfg.retainedTopic() {
 		return 1

@@ -12,7 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 )
 
-// Sequence ids stand on these two methods of the client.
+// Sequence ids rely on these two methods of the client.
 func TestSendSequenced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cluster, ctx := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1}), t.Context()

@@ -1,17 +1,18 @@
 package mqtt
 
-// prefetchRecordBytes is the least size that a prefetch expects of the next messages.
+// prefetchRecordBytes is the smallest size that a prefetch assumes for a coming message.
 const prefetchRecordBytes = 8 << 10
 
-// prefetch decides how many messages the receiver of a shared subscription fetches ahead. A queue counts messages, so
-// large ones would otherwise take shareCredit times their size, for each subscription.
+// prefetch decides how many messages the receiver of a shared subscription fetches ahead. An mq.Queue limits only their
+// number, so each subscription could otherwise hold shareCredit messages of the largest size.
 type prefetch struct {
 	received int64
 	window   int // grows by one with each message
 	largest  int // the size of the largest recent message
 }
 
-// next notes a message, and returns the total for Queue.Grant with which about bytesMax are fetched ahead.
+// next notes the size of a received message. It returns the total for Queue.Grant that keeps about bytesMax fetched
+// ahead.
 func (p *prefetch) next(size, bytesMax int) int64 {
 	p.received++
 	p.largest = max(size, p.largest-p.largest/64, prefetchRecordBytes)

@@ -34,7 +34,7 @@ type publication struct {
 	c        *conn
 	record   mq.Record
 	size     int  // as counted in pendingBytes; 0 unless it is staged or the producer has it
-	reserved int  // in the connection's account
+	reserved int  // bytes reserved in the connection's account
 	retain   bool // it must become its topic's retained message first
 	id       uint16
 	qos      byte
@@ -62,7 +62,7 @@ func (c *conn) publish(p *packet.Publish) error {
 		return gateway.Ignore(err, errDraining)
 	case repeated && sequenceID == nil, isBridgeState(p.Topic):
 		err = errDiscarded
-	case !c.may(Publish, p.Topic): // also with a sequence id, since the packet may differ from the one that got it
+	case !c.may(Publish, p.Topic): // a retransmission is checked too, since it may name another topic
 		err = refusal(packet.NotAuthorized, "the client may not publish to %.200q", p.Topic)
 	case p.Retain && !repeated:
 		err = c.b.retained.checkSpace(&pub.record, c.info.User, true)
@@ -84,7 +84,7 @@ func (c *conn) publish(p *packet.Publish) error {
 var (
 	// errDiscarded is the outcome of a publication that is acknowledged and not written, such as a repeated one.
 	errDiscarded = errors.New("discarded")
-	// errDraining means that a publication is left to the client's next gateway.
+	// errDraining means that the gateway is shutting down and ignores a publication. The client sends it again later.
 	errDraining = errors.New("draining")
 )
 
@@ -178,7 +178,7 @@ func (pub *publication) produce() {
 	}
 }
 
-// awaitWrittenLocked waits until the producer has none of the client's records.
+// awaitWrittenLocked waits until each of the client's publications is written or has failed.
 func (c *conn) awaitWrittenLocked(ctx context.Context) error {
 	return c.awaitLocked(ctx, func() bool { return c.mu.pending == 0 })
 }
@@ -201,7 +201,7 @@ func (c *conn) writeOnce(pub *publication, sequenceID *session.SequenceID) error
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.mu.s.Receive(pub.id, sequenceID)
-		c.mu.changed = true // a stored sequence id should not outlast the brokers' memory of its producer
+		c.mu.changed = true // save soon: a stored sequence id is useless once the brokers forget its producer
 	}
 	if err == nil {
 		err = c.b.writeOnce(c.ctx, &pub.record, sequenceID, func(sequenceID *session.SequenceID) error {
@@ -246,7 +246,8 @@ func (pub *publication) finish(err error) {
 	}
 	pub.record = mq.Record{} // the publication may wait long in acks, where no budget counts its payload
 
-	var refused, failed *packet.Error
+	var refused *packet.Error // the code for the acknowledgement
+	var failed *packet.Error  // the reason to disconnect
 	switch {
 	case err == nil:
 		c.b.g.counts.published.Add(1)
@@ -262,6 +263,7 @@ func (pub *publication) finish(err error) {
 			}
 		}
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if pub.size > 0 {
@@ -276,6 +278,7 @@ func (pub *publication) finish(err error) {
 		c.stopLocked(failed)
 		return
 	}
+
 	pub.done = true
 	if refused != nil {
 		pub.code = refused.Code
@@ -283,6 +286,7 @@ func (pub *publication) finish(err error) {
 	c.acknowledgeLocked()
 }
 
+// acknowledgeLocked acknowledges the finished publications at the head of acks.
 func (c *conn) acknowledgeLocked() {
 	n := 0
 	for ; n < len(c.mu.acks) && c.mu.acks[n].done; n++ {

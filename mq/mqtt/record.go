@@ -24,7 +24,7 @@ const (
 	headerContentType = headerPrefix + "content-type"
 	headerResponse    = headerPrefix + "response-topic"
 	headerCorrelation = headerPrefix + "correlation-data"
-	headerUser        = headerPrefix + "user." // before the name of a user property that would pass for a reserved header
+	headerUser        = headerPrefix + "user." // escapes a user property whose name looks like a reserved header
 
 	queuePrefix   = "vivarium."
 	headerSubject = queuePrefix + "subject"
@@ -33,7 +33,8 @@ const (
 const (
 	// subjectBytesMax is the longest topic that is repeated as a subject.
 	subjectBytesMax = 1024
-	// messageBytes is what a message takes beyond its texts. It also exceeds what a PUBLISH packet adds to them.
+	// messageBytes is the memory for a message beyond its topic and payload. It is also more than a PUBLISH packet's
+	// overhead, so Message.Size bounds the packet.
 	messageBytes = 192
 )
 
@@ -120,7 +121,7 @@ func appendSubject(dst []byte, topic string) []byte {
 	return dst
 }
 
-// nameOf returns the MQTT topic of a record: its key, or the name of its Kafka topic if the key cannot be one.
+// nameOf returns the MQTT topic of a record: its key if that is a valid topic name, and otherwise its Kafka topic.
 func nameOf(r *mq.Record) string {
 	if name := string(r.Key); packet.ValidString(name) && filter.CheckName(name) == nil {
 		return name
@@ -128,8 +129,8 @@ func nameOf(r *mq.Record) string {
 	return r.Topic
 }
 
-// messageOf returns a record as a message with the MQTT topic name. It leaves out the headers that no packet can carry,
-// and shares no memory with the record, which would keep its whole batch alive.
+// messageOf converts a record to a message whose MQTT topic is name. It leaves out the headers that no packet can
+// carry. It copies all data, because a reference to the record would keep its whole batch in memory.
 func messageOf(log, name string, r *mq.Record, clocks *dates) *session.Message {
 	m := &session.Message{
 		Position: session.Position{Log: log, Partition: r.Partition, Offset: r.Offset},
@@ -164,7 +165,7 @@ func expiryOf(r *mq.Record, seconds int64, clocks *dates) *session.Expiry {
 	published := r.Timestamp.UnixMilli()
 	since := session.Time{Local: published, Ensemble: published, Steady: clocks.local.Steady()}
 	if text, found := r.Header(headerClocks); found {
-		_, _ = fmt.Sscan(string(text), &since.Local, &since.Ensemble) // the timestamp stands for what is no number
+		_, _ = fmt.Sscan(string(text), &since.Local, &since.Ensemble) // a malformed header leaves the timestamp in place
 	}
 	return &session.Expiry{Millis: 1000 * max(seconds, 1), Since: since} // 0 would expire on its way through the log
 }

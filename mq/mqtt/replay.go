@@ -9,13 +9,22 @@ import (
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/backlog"
 )
 
+// A client that is behind may need records that the index lacks. A consumer for each such client would read the log
+// thousands of times, so clients share a few readers, the replays.
+//
+// Invariant: in each partition a replay offers only the records below the tail's offset. The tail offers all others.
+//  1. waitLocked puts the client on the waiting list, and starts a goroutine unless replaysMax are running.
+//  2. nextReplay groups the longest waiting client with the clients that are about as far behind.
+//  3. replay reads until the tail or the index can take over, or until its turn ends while others wait.
+//  4. endReplay passes each member to the index and the tail, or puts it back on the waiting list.
+
 const (
 	// replaysMax bounds the concurrent replays. replayTurn is how long a replay may run while other clients wait.
 	replaysMax, replayTurn = 4, time.Second
 	// Two clients share a replay if the greater lag is at most twice the smaller lag plus replaySlack.
 	replaySlack = 10_000
-	// loadWait is how long after the start replays wait for the stored sessions. Each session that the index got later
-	// would need the log to be read again.
+	// loadWait bounds how long the first replays wait until the index has the stored sessions' filters. For a filter
+	// that comes later, the log must be read again.
 	loadWait = 10 * time.Second
 )
 
@@ -23,7 +32,7 @@ const (
 func (f *feed) catchUp(c *conn) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if c.ctx.Err() == nil && !f.recallLocked(c) {
+	if c.ctx.Err() == nil && !f.offerIndexedLocked(c) {
 		f.waitLocked(c)
 	}
 }
@@ -45,22 +54,23 @@ func (f *feed) waitLocked(c *conn) {
 func (f *feed) lagLocked(c *conn) (lag int64) {
 	for log, list := range f.mu.tail.next {
 		for p, next := range list {
-			lag += max(next-c.place.floor.At(log, int32(p)), 0)
+			lag += max(next-c.position.floor.At(log, int32(p)), 0)
 		}
 	}
 	return lag
 }
 
-// nextReplay returns a replay for the client that has waited longest and those that are about as far behind, with the
-// offsets at which it starts. It returns nil if none waits, and the caller's turn is over.
+// nextReplay returns a replay for the longest waiting client and the clients that are about as far behind, with the
+// offsets at which it starts. If no client waits it returns nil, and the calling goroutine must end.
 func (f *feed) nextReplay() (*reader, map[mq.TopicPartition]int64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.mu.waiting = slices.DeleteFunc(f.mu.waiting, f.recallLocked) // other replays may have read their records
+	f.mu.waiting = slices.DeleteFunc(f.mu.waiting, f.offerIndexedLocked) // other replays may have read their records
 	if len(f.mu.waiting) == 0 || f.b.ctx.Err() != nil {
 		f.mu.replays--
 		return nil, nil
 	}
+
 	r := &reader{next: f.mu.tail.next.Clone(), members: map[*conn]struct{}{}, behind: map[mq.TopicPartition]bool{}}
 	r.until = f.mu.tail.next.Clone()
 	for _, list := range r.until {
@@ -76,13 +86,14 @@ func (f *feed) nextReplay() (*reader, map[mq.TopicPartition]int64) {
 		subs := c.plainSubscriptions()
 		for log, list := range r.next {
 			for p := range list {
-				list[p] = min(list[p], c.place.floor.At(log, int32(p)))
+				list[p] = min(list[p], c.position.floor.At(log, int32(p)))
 				indexed := f.mu.index.Since(subs, backlog.Partition{Log: log, Number: int32(p)}, f.mu.tail.next[log][p])
 				r.until[log][p] = max(r.until[log][p], indexed)
 			}
 		}
 		return true
 	})
+
 	starts := f.startsOf(r.next)
 	maps.DeleteFunc(starts, func(tp mq.TopicPartition, start int64) bool {
 		return start >= f.mu.tail.next.At(f.logs[tp.Topic], tp.Partition)
@@ -167,7 +178,7 @@ func (f *feed) endReplay(r *reader) {
 	defer f.mu.Unlock()
 	for c := range r.members {
 		f.moveLocked(c, nil)
-		if !f.recallLocked(c) {
+		if !f.offerIndexedLocked(c) {
 			f.mu.waiting = append(f.mu.waiting, c)
 		}
 	}

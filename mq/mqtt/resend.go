@@ -13,10 +13,18 @@ import (
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 )
 
-// resendFetchBytes bounds a fetch for unacknowledged messages, which are few and far between.
+// A resumed session must get its unacknowledged messages again, but it stores only their positions. After an outage
+// thousands of sessions need such messages at once.
+//
+// Invariant: the gateway runs at most one read of unacknowledged messages in each partition.
+//  1. findSent takes the messages that the index has.
+//  2. readSent groups the other positions by partition, and adds them to that partition's next batch.
+//  3. readResends reads one batch after another, and wakes the sessions that wait for each.
+
+// resendFetchBytes bounds a fetch for unacknowledged messages. It is small, because they are scattered over the log.
 const resendFetchBytes = 16 << 10
 
-// resendSkipMax is how many records between two such messages are read, to save a seek.
+// resendSkipMax is the distance between two wanted records from which the consumer seeks, instead of reading on.
 const resendSkipMax = 100
 
 // findSent returns the messages whose PUBLISH must be repeated, from the index or else from the logs. It reads only
@@ -26,7 +34,7 @@ func (c *conn) findSent(ctx context.Context, sent []session.Sent) (map[session.P
 		return nil, nil
 	}
 	found := map[session.Position]*session.Message{}
-	missing := c.b.feed.recallSent(sent, found)
+	missing := c.b.feed.findIndexed(sent, found)
 
 	for attempts := 1; len(missing) > 0 && c.b.queues.pressure() != pressureNone; attempts++ {
 		if retry.Sleep(ctx, gateway.Backoff.Delay(attempts)) != nil {
@@ -44,7 +52,8 @@ func (b *backend) readSent(ctx context.Context, sent []session.Sent) (map[sessio
 	for topic, log := range b.feed.logs {
 		topics[log] = topic
 	}
-	wanted := map[session.Position][]int64{} // by the position of offset 0
+
+	wanted := map[session.Position][]int64{} // offsets by partition; the key's Offset is 0
 	for _, s := range sent {
 		if _, known := topics[s.Log]; !known { // only other gateways have a route to the topic, or it has gone
 			topic := topicOf(s.Log)
@@ -65,6 +74,7 @@ func (b *backend) readSent(ctx context.Context, sent []session.Sent) (map[sessio
 	if len(wanted) == 0 {
 		return nil, nil
 	}
+
 	feedEnds := b.feed.ends.find()
 	found := map[session.Position]*session.Message{}
 	for at, offsets := range wanted {
@@ -99,7 +109,7 @@ func (b *backend) readSent(ctx context.Context, sent []session.Sent) (map[sessio
 // without a leader holds up no other.
 type resends struct {
 	mu      sync.Mutex
-	waiting map[session.Position][]*resendBatch // by the position of offset 0; the first batch is being read
+	waiting map[session.Position][]*resendBatch // by partition, with Offset 0; the first batch is being read
 }
 
 // resendBatch is one read for up to workers sessions, whose messages are often neighbours after an outage.
@@ -131,8 +141,8 @@ func (b *backend) joinResend(partition session.Position, offsets []int64) *resen
 	return batch
 }
 
-// readResends reads the batches of a partition, until none waits. A failure ends all that wait, or the attempts of
-// clients that have given up would pile up.
+// readResends reads the batches of a partition until none is left. After a failure all waiting batches fail too.
+// Otherwise the batches of clients that have given up would pile up.
 func (b *backend) readResends(partition session.Position, batch *resendBatch) {
 	var err error
 	for batch != nil {
@@ -197,7 +207,7 @@ func (b *backend) readAt(ctx context.Context, tp mq.TopicPartition, offsets []in
 		at, _ := consumer.Position(tp) // negative with an error
 		pass(at)
 		if len(offsets) > 0 && at >= 0 && offsets[0]-at >= resendSkipMax-1 {
-			_ = consumer.Seek(tp, offsets[0]) // it has the partition
+			_ = consumer.Seek(tp, offsets[0]) // fails only for a partition that is not assigned
 		}
 	}
 	return ctx.Err()

@@ -19,24 +19,33 @@ import (
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 )
 
+// A new subscription needs the retained messages that match it, whichever gateway has received them. So they are stored
+// in a compacted topic, of which each gateway keeps a copy in memory.
+//
+// Invariant: the copy changes only by applying the topic's records in order, so all gateways agree.
+//  1. checkSpace reserves memory for a retained publication, and the connection writes its records (stage.go).
+//  2. Each gateway's consumer reads them, and take applies them to the copy.
+//  3. A SUBSCRIBE calls sync to wait for the topic's current end, and then reads the copy.
+//  4. sweep writes tombstones for the messages that have expired.
+
 // retained is a copy of the compacted topic of retained messages.
 //
-// A record's key is its MQTT topic. A message that expires has a key of its own instead, the topic with a NUL and a
-// random text, so that the tombstone which ends it cannot delete a later message.
+// A record's key is its MQTT topic. A message that expires has a unique key instead: the topic, a NUL and a random
+// text. So the tombstone for an expired message cannot delete a later message of the same topic.
 type retained struct {
 	b      *backend
 	log    string
-	ends   ends
+	ends   offsetFinder
 	loaded atomic.Bool // the copy has what the topic had at the start
-	// probed is when the last probe began that the topic's leader has responded to.
+	// probed is the start time of the last successful probe.
 	probed atomic.Pointer[time.Time]
 
 	mu struct {
 		sync.RWMutex
 		names    filter.Names[*session.Message]
 		bytes    int
-		expiring map[string]string // the keys of their own, by MQTT topic
-		replaced map[string]bool   // such keys that await a tombstone
+		expiring map[string]string // the unique keys of messages that expire, by MQTT topic
+		replaced map[string]bool   // unique keys of replaced messages, which still need a tombstone
 		next     int64
 		changed  chan struct{} // closed when next changes; nil unless a caller waits
 
@@ -49,7 +58,7 @@ type retained struct {
 // bounds only the first request.
 func loadRetained(ctx context.Context, b *backend, info mq.TopicInfo, deadline time.Time) (*retained, error) {
 	t := &retained{b: b, log: logName(info)}
-	t.ends = ends{b: b, logs: map[string]string{info.Name: t.log}, at: mq.OffsetLatest}
+	t.ends = offsetFinder{b: b, logs: map[string]string{info.Name: t.log}, at: mq.OffsetLatest}
 	t.mu.expiring, t.mu.replaced = map[string]string{}, map[string]bool{}
 	t.mu.reserved = map[string]int{}
 	list, leaderless, err := b.stableEnds(ctx, info.Name, deadline)
@@ -99,7 +108,7 @@ func (t *retained) loadLate() {
 	for _, c := range t.b.conns() {
 		c.mu.Lock()
 		if s := c.mu.s; s != nil {
-			s.RetainedHeld = false
+			s.RetainedPaused = false
 			c.flushLocked()
 		}
 		c.mu.Unlock()
@@ -120,6 +129,7 @@ func retainedName(key string) string {
 	return name
 }
 
+// take applies a record of the topic to the copy, and reports whether reading should go on.
 func (t *retained) take(r *mq.Record) bool {
 	key := string(r.Key)
 	name := retainedName(key)
@@ -200,8 +210,9 @@ func (t *retained) await(ctx context.Context, end int64, timeout time.Duration) 
 	}
 }
 
-// sync waits until the copy has what was retained before the call, and returns the offset that it has reached. If the
-// topic does not respond, an older copy serves clients better than none. Without a copy it returns the highest offset.
+// sync waits until the copy has every message that was retained before the call, and returns the offset that the copy
+// has reached. It gives up after endsTimeout, since an outdated copy is better than none. Before the copy is loaded it
+// returns math.MaxInt64.
 func (t *retained) sync(ctx context.Context) int64 {
 	if !t.loaded.Load() {
 		return math.MaxInt64
@@ -297,7 +308,7 @@ func (t *retained) records(publication *mq.Record) []*mq.Record {
 	return []*mq.Record{r}
 }
 
-// sweep writes the tombstones of messages with a key of their own that have expired or been replaced.
+// sweep writes a tombstone for each unique key whose message has expired or been replaced.
 func (t *retained) sweep(ctx context.Context) error {
 	var tombstones []*mq.Record
 	remove := func(key string) {

@@ -12,7 +12,7 @@ func (c *Config) allows(client *ClientInfo, action Action, topic string) bool {
 	return c.Authorize == nil || c.Authorize(client, action, topic)
 }
 
-// isSystemTopic reports whether a topic is under $SYS, whose messages subscribers take for the server's own.
+// isSystemTopic reports whether a topic is under $SYS. Subscribers trust such messages to come from the server.
 func isSystemTopic(topic string) bool { return topic == "$SYS" || strings.HasPrefix(topic, "$SYS/") }
 
 // isBridgeState reports whether a topic is one on which Mosquitto's bridges announce themselves by default. The gateway

@@ -12,8 +12,16 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// splitFilterBytes is the size of a session's subscriptions from which QoS 2, which saves twice for each message, saves
-// its progress apart from them.
+// QoS 2 saves a session twice for each message, which is costly if the session has many subscriptions. Such a session
+// is split: its progress, the offsets and open exchanges, goes to a small znode of its own.
+//
+// Invariant: a progress znode counts only if the session's znode names it and has a lower serial number.
+//  1. The first save of a split writes the whole session, with the name of the progress znode.
+//  2. Later saves write only the progress, each with a higher serial number.
+//  3. A change of the subscriptions, or the end of the connection, writes the whole session without that name.
+//  4. sweepProgress deletes the progress znodes that no connection and no session uses.
+
+// splitFilterBytes is the size of its subscriptions from which a session that uses QoS 2 is split.
 const splitFilterBytes = 2 << 10
 
 // wantsSave reports whether the stored session is worth bringing up to date.
@@ -76,8 +84,8 @@ func (c *conn) snapshot(maySplit bool) (_ *session.State, whole bool) {
 
 	state.Will = c.mu.will
 	s.Snapshot(state, offered)
-	if !c.durable { // only its shared subscriptions must be found when the session ends
-		state.Forget(isShared)
+	if !c.durable { // it is stored only so that a sweeper can send its will and end its shared subscriptions
+		state.DropResumeState(isShared)
 	}
 	return state, true
 }

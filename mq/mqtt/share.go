@@ -24,14 +24,23 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// Each message of a shared subscription must reach one of its members, which may be connected to different gateways. So
+// the subscription is an mq.Queue on each topic, and the brokers divide the messages among the gateways.
+//
+// Invariant: a matching message stays in the queue until a member's session has finished with it.
+//  1. joinShare records the membership in ZooKeeper, and sets the start offsets of new queues.
+//  2. attach starts this gateway's receivers when the subscription gets its first member here.
+//  3. receive offers each message to the members in turn. If none has space for too long, it returns the message.
+//  4. leaveShare deletes the subscription with its last session, and sweepShares deletes its queues later.
+
 const (
 	// shareCredit is how many messages of a shared subscription a gateway holds, in each topic.
 	shareCredit = 512
 	// memberCredit is how many of those messages one member may hold. Once the members together hold half of
 	// shareCredit, the credit drops to 1, so that stuck members cannot take the rest.
 	memberCredit = 16
-	// When a gateway has waited for its members for shareWaitMax in all, it gives back the messages that it has
-	// fetched ahead, since another gateway's members may be idle. It does so for shareYield at most.
+	// shareWaitMax is the total time that a receiver waits for busy members. It then returns its prefetched messages to
+	// the queue, since another gateway's members may be idle. shareYield bounds how long it keeps returning them.
 	shareWaitMax, shareYield = time.Second, 100 * time.Millisecond
 )
 
@@ -142,11 +151,11 @@ func (b *backend) leaveShare(ctx context.Context, l *lock, subscription string) 
 // sweepShares deletes the shared subscriptions without a session, and the queues without a shared subscription.
 func (b *backend) sweepShares(ctx context.Context) error {
 	dir, err := b.store.Do(ctx, zk.ExistsOp(b.store.Path(sharesDir)))
-	if err != nil || dir.Stat.Cversion == 0 { // there has never been one
+	if err != nil || dir.Stat.Cversion == 0 { // no shared subscription has ever existed
 		return err
 	}
 
-	groups, err := b.kafka.ListGroups(ctx) // first: a queue is younger than its znode
+	groups, err := b.kafka.ListGroups(ctx) // before the znodes, so that each listed queue that is in use has its znode
 	if err != nil {
 		return err
 	}
@@ -182,8 +191,8 @@ func (b *backend) sweepShares(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// deleteQueue deletes a queue's configuration, and then the group by which a later sweep would find it. Queue.Delete
-// might delete the topic too.
+// deleteQueue deletes a queue's configuration and then its group. Sweeps find queues by their groups, so in this order
+// they retry after a failure. Queue.Delete is not used, because it might delete the topic too.
 func (b *backend) deleteQueue(ctx context.Context, name string) error {
 	configs, err := b.kafka.DescribeGroupConfigs(ctx, name)
 	var changes []mq.ConfigChange
@@ -206,10 +215,10 @@ type shares struct {
 	mu   sync.Mutex // taken before a share's
 	byID map[string]*share
 
-	receivers atomic.Int64 // one for each of them and each topic
+	receivers atomic.Int64 // the running receivers: one for each share and topic
 }
 
-// share receives the messages of a shared subscription, from a queue on each topic, and deals them out.
+// share receives the messages of a shared subscription, from a queue on each topic, and passes them to members.
 type share struct {
 	b          *backend
 	id         string
@@ -262,7 +271,8 @@ func (s *share) detach(c *conn) {
 	defer s.b.shares.mu.Unlock()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.mu.members = slices.DeleteFunc(s.mu.members, func(m member) bool { return m.c == c }); len(s.mu.members) == 0 {
+	s.mu.members = slices.DeleteFunc(s.mu.members, func(m member) bool { return m.c == c })
+	if len(s.mu.members) == 0 {
 		delete(s.b.shares.byID, s.id)
 		s.cancel()
 	}
@@ -271,7 +281,7 @@ func (s *share) detach(c *conn) {
 // setKeyPattern has the brokers pass over the records that the subscription does not match. Until they do, receive gets
 // and drops those records.
 func (s *share) setKeyPattern(ctx context.Context, topic string) {
-	takesKeyless := filter.Match(s.filter, topic) // see nameOf
+	takesKeyless := filter.Match(s.filter, topic) // a record without a key has its Kafka topic as its name
 	fitsSetting := len(s.filter) <= subjectBytesMax && s.filter == strings.TrimSpace(s.filter)
 	if takesKeyless || !fitsSetting {
 		return
@@ -289,7 +299,7 @@ func (s *share) setKeyPattern(ctx context.Context, topic string) {
 			return
 		}
 		s.b.log.Warn("the MQTT gateway cannot give the brokers the filter of a shared subscription, and keeps trying", "filter", s.filter, "err", err)
-		_ = retry.Sleep(ctx, tidyPeriod)
+		_ = retry.Sleep(ctx, maintenancePeriod)
 	}
 }
 
@@ -317,7 +327,7 @@ func (s *share) receive(ctx context.Context, topic string) error {
 	var ahead prefetch
 	_ = q.Grant(1) // fails only without Credit
 
-	// With a context that has ended, Settle does not wait. If the verdict is lost, the message comes again.
+	// With a context that has ended, Settle does not wait. If the acknowledgement is lost, the message comes again.
 	ended, cancel := context.WithCancel(ctx)
 	cancel()
 	waitLeft := shareWaitMax
@@ -339,16 +349,20 @@ func (s *share) receive(ctx context.Context, topic string) error {
 		r := &mq.Record{Topic: topic, Timestamp: m.Timestamp, Key: m.Key, Value: m.Value, Headers: m.Headers}
 		aheadBytes := s.b.g.memory.prefetch / 2 / int(receivers.Load()) // half, since the next messages may be larger
 		_ = q.Grant(ahead.next(recordSize(r), aheadBytes))
-		yieldOver := yielded != nil && ((m.Partition == yielded.Partition && m.Offset <= yielded.Offset) || time.Now().After(yieldEnd))
-		if yieldOver {
-			yielded = nil
+
+		if yielded != nil {
+			cameBack := m.Partition == yielded.Partition && m.Offset <= yielded.Offset
+			if cameBack || time.Now().After(yieldEnd) {
+				yielded = nil
+			}
 		}
+
 		switch name := nameOf(r); {
 		case !filter.Match(s.filter, name):
 			settle(true)
 		case yielded != nil:
 			settle(false)
-		case !s.deal(ctx, messageOf("", name, r, &s.b.dates), settle, &waitLeft):
+		case !s.dispatch(ctx, messageOf("", name, r, &s.b.dates), settle, &waitLeft):
 			settle(false)
 			waitLeft, yielded, yieldEnd = shareWaitMax, m, time.Now().Add(shareYield)
 		}
@@ -356,9 +370,9 @@ func (s *share) receive(ctx context.Context, topic string) error {
 	return nil
 }
 
-// deal gives a message to the next member that has credit. It subtracts its waiting time from waitLeft, and returns
+// dispatch gives a message to the next member that has credit. It subtracts its waiting time from waitLeft, and returns
 // false when waitLeft is used up.
-func (s *share) deal(ctx context.Context, m *session.Message, settle func(finished bool), waitLeft *time.Duration) bool {
+func (s *share) dispatch(ctx context.Context, m *session.Message, settle func(finished bool), waitLeft *time.Duration) bool {
 	for !s.offer(m, settle) {
 		if *waitLeft <= 0 || ctx.Err() != nil {
 			return false

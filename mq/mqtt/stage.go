@@ -8,9 +8,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// A retained publication is written to the topic of retained messages first, so that a new subscription gets either
-// the retained message or the publication. Meanwhile it is staged, and so are the client's later publications, which
-// must not overtake it. The connection keeps reading, and what comes during one write forms the next batch.
+// A retained publication needs two writes: first to the topic of retained messages, and then to its own topic. In that
+// order a new subscription gets at least one of them. Between the writes the publication is staged.
+//
+// Invariant: a client's publications reach the producer in the order of their arrival.
+//  1. stageLocked stages a retained publication, and any publication that follows a staged one. Reading goes on.
+//  2. writeStaged takes all staged publications as a batch, and writes the retained messages among them.
+//  3. It then passes the batch to the producer. What was staged meanwhile is the next batch.
 
 // stageLocked stages a publication if it must wait, and reports whether it did.
 func (c *conn) stageLocked(pub *publication) bool {

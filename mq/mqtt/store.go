@@ -16,6 +16,16 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// Only one connection or sweeper may change a session, and a gateway that was paused may not know that it has been
+// replaced. So a session's lock is two ephemeral znodes: the client's znode, which excludes others, and a fence, whose
+// name is never used again.
+//
+// Invariant: each write to a session checks the writer's fence in the same multi, so a replaced holder changes nothing.
+//  1. try creates both znodes, which fails if the client's znode exists.
+//  2. evictHolder then writes to the holder's fence. That asks the holder to save the session and release the lock.
+//  3. If the holder has not left after handoverWait, evictHolder replaces both znodes in one multi.
+//  4. release deletes both znodes. So does ZooKeeper when the gateway's session expires.
+
 // The directories under the root znode. DESIGN.md has their formats.
 const (
 	clientsDir  = "clients"
@@ -39,15 +49,16 @@ const znodeBytesMax = 1<<20 - 4<<10
 // errUnreadable wraps the failure to decode a session, which a later release may have written.
 var errUnreadable = errors.New("the stored session cannot be read")
 
-// store is the gateways' znodes.
+// store reads and writes the znodes that all gateways share.
 type store struct {
 	gateway.Znodes
 	limitExpiry func(seconds uint32) uint32
-	// seen is told of each session that is read or written, with the size of its znode. state is nil if there is none.
+	// seen is called for each session that is read or written, with the size of its znode. state is nil if the session
+	// does not exist.
 	seen func(name string, state *session.State, bytes int)
 }
 
-// session returns a stored session, or nil if there is none. Today's SessionExpiryMax applies to it.
+// session returns a stored session, or nil if there is none. The current SessionExpiryMax applies to it.
 func (s *store) session(ctx context.Context, name string) (*session.State, error) {
 	state, bytes, err := s.readState(ctx, s.Path(sessionsDir, name))
 	if err != nil {
@@ -81,23 +92,21 @@ func (s *store) readState(ctx context.Context, path string) (_ *session.State, b
 	return state, len(result.Data), nil
 }
 
-// holder is the data of a client's znode. A sweeper's has version 0.
+// holder is the data of a client's znode. Its Version is 0 if a sweeper holds the lock.
 type holder struct {
 	ClientInfo
 	Fence string `json:"fence"`
 	Owner string `json:"owner,omitempty"` // as in session.State
 }
 
-// lock is the right to change one session. It is two ephemeral znodes that come and go together. The client's znode
-// excludes others. The fence has a name that is never used again, and every write checks it, so a holder that has been
-// replaced can change nothing.
+// lock is the right to change one session.
 type lock struct {
 	s           *store
 	name, fence string
 	owner       string // as in session.State
 	held        atomic.Bool
 	stored      bool  // whether the session's znode exists, as far as the holder knows
-	split       bool  // that znode names a znode of progress
+	split       bool  // whether the session's znode names a progress znode
 	serial      int64 // as in session.State
 	hasProgress bool  // whether the znode of progress exists
 	// uncontested is a time at which nobody had asked for the lock. It belongs to the goroutine that calls verify.
@@ -137,7 +146,8 @@ func (l *lock) take(ctx context.Context, info ClientInfo) error {
 		if taken, err := l.try(ctx, info); taken || err != nil {
 			return err
 		}
-		if err := gateway.Again(ctx, func() error { return l.evictHolder(ctx, info) }); gateway.Ignore(err, zk.ErrNoNode) != nil {
+		err := gateway.Again(ctx, func() error { return l.evictHolder(ctx, info) })
+		if gateway.Ignore(err, zk.ErrNoNode) != nil {
 			return err
 		}
 	}
@@ -164,8 +174,11 @@ func (l *lock) evictHolder(ctx context.Context, info ClientInfo) error {
 	if json.Unmarshal(data, &other) != nil || other.Fence == "" {
 		return fmt.Errorf("znode %s names no fence", path)
 	}
-	if err := l.checkOwner(other.Owner); err != nil || other.Fence == l.fence { // an earlier attempt has succeeded
+	if err := l.checkOwner(other.Owner); err != nil {
 		return err
+	}
+	if other.Fence == l.fence { // an earlier attempt has succeeded
+		return nil
 	}
 
 	fence := l.s.Path(fencesDir, other.Fence)

@@ -9,14 +9,23 @@ import (
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 )
 
-// storedFilterBytesMax bounds the subscriptions of a stored session, which must fit a znode with the rest.
+// A new subscription gets the retained messages, and every publication from its SUBACK on. The client must end up with
+// each topic's latest state, although older messages may still be on their way to it.
+//
+// Invariant: the client gets its older messages, the backlog, before the subscription's retained messages.
+//  1. subscribe asks the brokers where the logs end. The new subscriptions begin there.
+//  2. It pauses the client's deliveries, and adds each permitted filter to the session and the feed.
+//  3. It waits until the gateway's copy of the retained messages is current.
+//  4. It queues the SUBACK, which is sent once the session is saved, and resumes the deliveries.
+
+// storedFilterBytesMax bounds the subscriptions of a stored session, because the whole session must fit one znode.
 const storedFilterBytesMax = 512 << 10
 
 // storedSubscriptionBytesMax bounds those subscriptions together with their start offsets, which are stored until the
 // session has passed them.
 const storedSubscriptionBytesMax = 768 << 10
 
-// subscribe holds the client's messages back until it has replied, so that retained messages come before newer ones.
+// subscribe handles a SUBSCRIBE. It returns an error only if the connection must end.
 func (c *conn) subscribe(p *packet.Subscribe) error {
 	if err := c.awaitWritten(); err != nil { // the subscriptions begin after the client's own publications
 		return err
@@ -26,10 +35,10 @@ func (c *conn) subscribe(p *packet.Subscribe) error {
 	if c.hasPassed(from) {
 		from = nil
 	}
-	older := c.holdMessages(found)
+	older := c.pauseDeliveries(found)
 
 	ack := &packet.Suback{ID: p.ID, Codes: make([]packet.ReasonCode, len(p.Subscriptions))}
-	var owed []*session.Subscription
+	var awaiting []*session.Subscription
 	for i, asked := range p.Subscriptions {
 		sub := &session.Subscription{Filter: asked.Filter, QoS: asked.QoS, NoLocal: asked.NoLocal, RetainAsPublished: asked.RetainAsPublished}
 		if c.bridge {
@@ -47,7 +56,7 @@ func (c *conn) subscribe(p *packet.Subscribe) error {
 		default:
 			sub.From, sub.Epochs, sub.Backlog = from, epochs, older
 			if err = c.addSubscription(sub, asked.RetainHandling); err == nil {
-				owed = append(owed, sub)
+				awaiting = append(awaiting, sub)
 			}
 		}
 		ack.Codes[i] = packet.ReasonCode(sub.QoS)
@@ -60,22 +69,23 @@ func (c *conn) subscribe(p *packet.Subscribe) error {
 			ack.Codes[i] = refused.Code
 		}
 	}
-	end := c.b.retained.sync(c.ctx) // later ones reach the subscriptions as publications
+
+	end := c.b.retained.sync(c.ctx) // what is retained after this offset arrives as a publication
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, sub := range owed {
-		sub.Owed.To = min(sub.Owed.To, end)
+	for _, sub := range awaiting {
+		sub.Retained.To = min(sub.Retained.To, end)
 	}
-	c.mu.s.Held = false
+	c.mu.s.Paused = false
 	c.mu.s.ReplySaved(ack)
 	c.wakeSharesLocked()
 	c.flushLocked()
 	return nil
 }
 
-// holdMessages holds the client's messages back, and returns the Backlog of its new subscriptions. found has the logs'
-// ends.
-func (c *conn) holdMessages(found session.Offsets) session.Offsets {
+// pauseDeliveries stops sending messages to the client, and returns the Backlog for its new subscriptions. found has
+// the logs' ends.
+func (c *conn) pauseDeliveries(found session.Offsets) session.Offsets {
 	f := c.b.feed
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -83,12 +93,12 @@ func (c *conn) holdMessages(found session.Offsets) session.Offsets {
 	defer c.mu.Unlock()
 
 	s := c.mu.s
-	s.Held = true
+	s.Paused = true
 	if s.SubscriptionCount() == 0 && s.QueuedBytes() == 0 {
 		return nil
 	}
-	c.place.backlog, s.Offered = f.backlogLocked(found), f.offeredLocked(c)
-	return c.place.backlog
+	c.position.backlog, s.Offered = f.backlogLocked(found), f.offeredLocked(c)
+	return c.position.backlog
 }
 
 func (c *conn) plainSubscriptions() []*session.Subscription {
@@ -97,14 +107,14 @@ func (c *conn) plainSubscriptions() []*session.Subscription {
 	return c.mu.s.PlainSubscriptions()
 }
 
-// hasPassed reports whether the client can never be offered a record below some offsets.
+// hasPassed reports whether the client is beyond all records below offsets. A new subscription then needs no start.
 func (c *conn) hasPassed(offsets session.Offsets) bool {
 	f := c.b.feed
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.place.reader == &f.mu.tail && c.mu.s.QueuedBytes() == 0 && f.mu.tail.next.Reaches(offsets)
+	return c.position.reader == &f.mu.tail && c.mu.s.QueuedBytes() == 0 && f.mu.tail.next.Reaches(offsets)
 }
 
 // grantSubscription checks the limits for a filter that is new to the session, and counts its memory.
@@ -147,17 +157,18 @@ func (c *conn) addSubscription(sub *session.Subscription, handling packet.Retain
 	defer c.mu.Unlock()
 	old := c.mu.s.Subscription(sub.Filter)
 	if old != nil {
-		sub.From, sub.Epochs, sub.Owed = old.From, old.Epochs, old.Owed
+		sub.From, sub.Epochs, sub.Retained = old.From, old.Epochs, old.Retained
 	}
 	if handling == packet.SendRetained || (handling == packet.SendRetainedIfNew && old == nil) {
-		sub.Owed = session.Span{To: math.MaxInt64}
+		sub.Retained = session.Span{To: math.MaxInt64}
 	}
 	c.mu.s.Subscribe(sub)
 	f.subscribeLocked(c, sub)
 	return nil
 }
 
-// subscribeShared saves the session before the membership, so that whoever ends the session finds the membership.
+// subscribeShared adds a shared subscription. It saves the session before it creates the membership's znode, so that a
+// sweeper can find that znode after a crash.
 func (c *conn) subscribeShared(sub *session.Subscription) error {
 	sub.QoS = min(sub.QoS, 1) // a queue delivers at least once
 	if err := c.addSubscription(sub, packet.SendNoRetained); err != nil {
@@ -191,7 +202,7 @@ func (c *conn) attach(id string, sub *session.Subscription) {
 	}
 }
 
-// removeSubscription reports whether the session had the subscription.
+// removeSubscription removes a subscription from the session and the feed, and reports whether it existed.
 func (c *conn) removeSubscription(topicFilter string) bool {
 	f := c.b.feed
 	f.mu.Lock()

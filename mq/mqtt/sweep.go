@@ -20,18 +20,26 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// A will must be sent, and a session must expire, even if the client's gateway has died. So every gateway has a sweeper
+// that watches all sessions. A single elected sweeper could be on the one gateway that cannot reach the brokers.
+//
+// Invariant: a sweeper changes a session only while it holds the session's lock, so only one of them acts.
+//  1. The deletion of a client's znode makes each sweeper visit that session. After missed events it visits all.
+//  2. visit reads the session. If nothing is due yet, it schedules the next visit.
+//  3. Otherwise sweepSession takes the lock, and applyDeadlines sends the will or deletes the session.
+
 const (
 	// sweepPause is the least time between two scans of the sessions' due times. A will may be late by this much.
 	sweepPause = 100 * time.Millisecond
-	// tidyPeriod is how often a gateway removes what has no use any more.
-	tidyPeriod = 30 * time.Second
-	// sequenceIDWait is how long a client has been away when a sweeper first checks its sequence ids. Most return
-	// before that. The pauses then double up to sequenceIDWaitMax, since a paused gateway may still write the record.
+	// maintenancePeriod is how often a gateway runs its maintenance, such as deleting unused znodes and queues.
+	maintenancePeriod = 30 * time.Second
+	// sequenceIDWait is how long after a disconnection a sweeper first checks the session's sequence ids. Most clients
+	// return sooner. The checks repeat at doubling intervals up to sequenceIDWaitMax, since a paused gateway may still
+	// write the record.
 	sequenceIDWait, sequenceIDWaitMax = 30 * time.Second, time.Hour
 )
 
-// sweeper sends the wills and ends the sessions of disconnected clients. Every gateway has a sweeper, because an
-// elected gateway could be the one that cannot reach the brokers. A session's lock decides which sweeper acts.
+// sweeper sends the wills and ends the sessions of disconnected clients.
 type sweeper struct {
 	b    *backend
 	more chan struct{} // capacity 1: mu has changed
@@ -39,8 +47,8 @@ type sweeper struct {
 	mu struct {
 		sync.Mutex
 		scan     bool             // events may have been missed
-		left     map[string]bool  // sessions to look at now
-		due      map[string]int64 // when to look at the others, in steady time
+		left     map[string]bool  // sessions to visit now, because their lock was released
+		due      map[string]int64 // when to visit the other sessions, in monotonic milliseconds
 		earliest int64            // no entry of due is handled before this
 	}
 }
@@ -52,7 +60,7 @@ func startSweeper(b *backend) error {
 		return err
 	}
 	b.wg.Go(s.run)
-	b.wg.Go(b.tidy)
+	b.wg.Go(b.maintain)
 	return nil
 }
 
@@ -141,7 +149,7 @@ func (s *sweeper) schedule(name string, wait int64) {
 	}
 }
 
-// visit settles a session if its will or its expiry is due, and otherwise schedules the next visit. It skips a locked
+// visit handles a session if its will or its expiry is due, and otherwise schedules the next visit. It skips a locked
 // session, because the release of the lock triggers another visit.
 func (s *sweeper) visit(name string) {
 	b := s.b
@@ -149,7 +157,7 @@ func (s *sweeper) visit(name string) {
 	now := b.dates.nowFor(name, state)
 	if state != nil && !s.postpone(name, state, now) {
 		if _, err = b.store.Do(b.ctx, zk.ExistsOp(b.store.Path(clientsDir, name))); errors.Is(err, zk.ErrNoNode) {
-			err = b.settleAbsent(name, state.ClientID)
+			err = b.sweepSession(name, state.ClientID)
 		}
 	}
 	if err != nil && b.ctx.Err() == nil {
@@ -177,7 +185,9 @@ func (s *sweeper) postpone(name string, state *session.State, now int64) bool {
 	return true
 }
 
-func (b *backend) settleAbsent(name, clientID string) error {
+// sweepSession locks the session of an absent client, and makes the changes that are due. It does nothing if the
+// session is locked.
+func (b *backend) sweepSession(name, clientID string) error {
 	ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
 	defer cancel()
 	l := b.store.newLock(name)
@@ -191,10 +201,11 @@ func (b *backend) settleAbsent(name, clientID string) error {
 		state, err = l.load(ctx)
 	}
 
-	if state != nil && state.Due() > b.dates.nowFor(name, state) && b.clearSequenceIDs(ctx, state) { // no will waits for this
+	nothingDue := state != nil && state.Due() > b.dates.nowFor(name, state)
+	if nothingDue && b.clearSequenceIDs(ctx, state) { // asking the brokers must not delay a will
 		err = l.save(ctx, state)
 	} else if state != nil {
-		_, err = b.settle(ctx, l, state, false)
+		_, err = b.applyDeadlines(ctx, l, state, false)
 	}
 
 	if err = gateway.Ignore(err, errTakenOver); err != nil {
@@ -203,9 +214,9 @@ func (b *backend) settleAbsent(name, clientID string) error {
 	return errors.Join(err, l.release(b.ctx))
 }
 
-// settle does what is due for a session without a connection: it sends the will, and deletes the session if that has
-// expired or is to end. It reports whether the session goes on.
-func (b *backend) settle(ctx context.Context, l *lock, state *session.State, end bool) (alive bool, _ error) {
+// applyDeadlines sends the will of a session without a connection if the will is due, and deletes the session if it has
+// expired. With end, both happen now. It reports whether the session still exists.
+func (b *backend) applyDeadlines(ctx context.Context, l *lock, state *session.State, end bool) (alive bool, _ error) {
 	b.refreshDate(ctx)
 	changed := state.Left == 0
 	if changed {
@@ -273,15 +284,15 @@ func (b *backend) willRecord(will *session.Will, clientID string) (_ *mq.Record,
 func (b *backend) sendWill(ctx context.Context, l *lock, state *session.State) error {
 	will := state.Will
 	r, retain, err := b.willRecord(will, state.ClientID)
-	hopeless := err != nil
-	if !hopeless && !b.maySend(will, string(r.Key)) {
+	unreadable := err != nil
+	if !unreadable && !b.maySend(will, string(r.Key)) {
 		b.g.counts.refusedPublications.Add(1)
 		b.log.Info("the MQTT gateway drops a will that its client may no longer publish", "client", state.ClientID)
 		return nil
 	}
 
 	records := []*mq.Record{r}
-	if retain { // these need sequence ids too, or a late one could replace what the client has retained since
+	if retain { // these records need sequence ids too, or a late duplicate could replace a newer retained message
 		records = append(b.retained.records(r), r)
 	}
 
@@ -300,21 +311,21 @@ func (b *backend) sendWill(ctx context.Context, l *lock, state *session.State) e
 	case errors.Is(err, errVoidSequenceID):
 		will.SequenceID = nil
 		return errors.Join(err, l.save(ctx, state))
-	case hopeless || errors.Is(err, mq.ErrMessageTooLarge) || errors.Is(err, mq.ErrInvalidRecord):
+	case unreadable || errors.Is(err, mq.ErrMessageTooLarge) || errors.Is(err, mq.ErrInvalidRecord):
 		b.log.Error("the MQTT gateway gives up a will", "client", state.ClientID, "err", err)
 		return nil
 	}
 	return err
 }
 
-// tidy runs the periodic maintenance tasks.
-func (b *backend) tidy() {
-	backoff := retry.Backoff{First: checkPeriod, Max: tidyPeriod}
+// maintain runs the periodic maintenance tasks.
+func (b *backend) maintain() {
+	backoff := retry.Backoff{First: checkPeriod, Max: maintenancePeriod}
 	for round := 1; retry.Sleep(b.ctx, backoff.Delay(round)) == nil; round++ {
 		for _, task := range []func(context.Context) error{b.recheckDate, b.widenTopics, b.retained.sweep, b.sweepShares, b.store.sweepProgress} {
 			ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
 			if err := task(ctx); err != nil && b.ctx.Err() == nil {
-				b.log.Warn("the MQTT gateway cannot tidy up, and tries again later", "err", err)
+				b.log.Warn("the MQTT gateway cannot finish its maintenance, and tries again later", "err", err)
 			}
 			cancel()
 		}

@@ -36,7 +36,7 @@ const (
 	leaderWait = 5 * time.Second
 )
 
-// logName names a topic in a session.Position.
+// logName returns a topic's name with a part of its id, which tells it from a deleted topic of the same name.
 func logName(info mq.TopicInfo) string { return fmt.Sprintf("%s@%x", info.Name, info.ID[:6]) }
 
 // topicOf returns the topic in a result of logName.
@@ -60,8 +60,8 @@ func (b *backend) openTopics() (err error) {
 	}
 
 	b.packetBytesMax = max(batchBytesMax-recordExtraBytes, batchBytesMax/2)
-	// A record that timed out while a later one was written would break the order when its client sends both again.
-	// Devices send single messages. What comes while a request and its acknowledgements are under way forms one batch.
+	// Records practically never time out here: if one did while a later one was written, the client's retransmission
+	// would break their order. With one request in flight, the single messages of many devices gather into batches.
 	b.producer, err = b.kafka.NewProducer(mq.ProducerConfig{
 		BatchBytesMax: batchBytesMax, DeliveryTimeout: 24 * time.Hour, InFlightMax: 1, AwaitCallbacks: true, DisableHooks: true,
 	})
@@ -82,11 +82,11 @@ func (b *backend) openTopics() (err error) {
 func (b *backend) stableEnds(ctx context.Context, topic string, deadline time.Time) (list []int64, leaderless map[int32]int32, _ error) {
 	for timeout := max(time.Until(deadline), endsTimeoutBrief); ; timeout *= 2 {
 		attempt, cancel := context.WithTimeout(ctx, timeout)
-		listed, trouble := b.kafka.ListStableOffsets(attempt, topic, mq.OffsetLatest)
-		waited := attempt.Err() != nil || errors.Is(trouble, mq.ErrLeaderNotAvailable)
+		listed, failure := b.kafka.ListStableOffsets(attempt, topic, mq.OffsetLatest)
+		waited := attempt.Err() != nil || errors.Is(failure, mq.ErrLeaderNotAvailable)
 		cancel()
-		if trouble == nil || !waited || ctx.Err() != nil {
-			return offsetList(listed), nil, trouble
+		if failure == nil || !waited || ctx.Err() != nil {
+			return offsetList(listed), nil, failure
 		}
 		info, err := b.kafka.DescribeTopic(ctx, topic)
 		if err != nil {
@@ -101,17 +101,17 @@ func (b *backend) stableEnds(ctx context.Context, topic string, deadline time.Ti
 			}
 		}
 		if len(leaderless) > 0 && len(listed)+len(leaderless) == len(list) {
-			b.setTrouble(fmt.Errorf("a partition of topic %s has no leader", topic))
-			b.log.Warn("the MQTT gateway starts without a partition, and reads it when it has a leader", "err", trouble)
+			b.setTopicsErr(fmt.Errorf("a partition of topic %s has no leader", topic))
+			b.log.Warn("the MQTT gateway starts without a partition, and reads it when it has a leader", "err", failure)
 			return list, leaderless, nil
 		}
 	}
 }
 
-func (b *backend) setTrouble(err error) {
+func (b *backend) setTopicsErr(err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.mu.trouble = err
+	b.mu.topicsErr = err
 }
 
 // ensureTopic returns a topic with its max.message.bytes, and creates it if it is missing.
@@ -152,9 +152,9 @@ func (b *backend) ensureTopic(ctx context.Context, topic string) (info mq.TopicI
 	return info, bytesMax, err
 }
 
-// raiseLimit raises a topic's max.message.bytes, which is bytesMax, if that is too little for a PacketBytesMax above
-// the default. It returns the limit in effect. A smaller PacketBytesMax fits the topics that the gateway has created,
-// so it yields to a limit that somebody has chosen.
+// raiseLimit returns the max.message.bytes that a topic has after the call; bytesMax is its current value. It raises
+// that limit only for a PacketBytesMax above the default. The gateway creates topics that fit the default, so a lower
+// limit is an operator's choice, and stays.
 func (b *backend) raiseLimit(ctx context.Context, topic string, bytesMax int) int {
 	wanted := b.cfg.PacketBytesMax + recordExtraBytes
 	if bytesMax >= wanted || b.cfg.PacketBytesMax == packetBytesDefault {
@@ -192,17 +192,17 @@ func (b *backend) widenTopics(ctx context.Context) error { return b.store.WidenT
 func (b *backend) watchTopics() {
 	for reached := time.Now(); retry.Sleep(b.ctx, checkPeriod) == nil; {
 		ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
-		trouble := b.checkTopic(ctx, b.cfg.retainedTopic(), b.retained.log)
+		failure := b.checkTopic(ctx, b.cfg.retainedTopic(), b.retained.log)
 		for topic, log := range b.feed.logs {
-			trouble = cmp.Or(trouble, b.checkTopic(ctx, topic, log))
+			failure = cmp.Or(failure, b.checkTopic(ctx, topic, log))
 		}
 		if ctx.Err() == nil {
 			reached = time.Now()
 		} else if time.Since(reached) >= outageMax {
-			b.cancel(fmt.Errorf("brokers have not responded for %v: %w", outageMax, trouble))
+			b.cancel(fmt.Errorf("brokers have not responded for %v: %w", outageMax, failure))
 		}
 		cancel()
-		b.setTrouble(trouble)
+		b.setTopicsErr(failure)
 	}
 }
 
@@ -227,11 +227,11 @@ func (b *backend) checkTopic(ctx context.Context, topic, log string) error {
 	return err
 }
 
-// ends finds where logs end. Callers that come while it asks the brokers share the next request.
-type ends struct {
+// offsetFinder asks the brokers where logs end or begin. Callers that arrive during a request share the next request.
+type offsetFinder struct {
 	b     *backend
 	logs  map[string]string // by topic
-	at    int64             // mq.OffsetLatest, or mq.OffsetEarliest for the lower ends
+	at    int64             // mq.OffsetLatest, or mq.OffsetEarliest for where the logs begin
 	begun atomic.Int64      // counts the requests
 
 	mu     wake.Mutex
@@ -241,7 +241,7 @@ type ends struct {
 
 // find returns the logs' ends as of the call or later. If a partition does not respond in time, its end is missing or
 // -1. The caller must not change the result.
-func (e *ends) find() session.Offsets {
+func (e *offsetFinder) find() session.Offsets {
 	before := e.begun.Load()
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -274,7 +274,7 @@ func (e *ends) find() session.Offsets {
 	return e.latest
 }
 
-// endIn returns a partition's end in a result of find, or the highest offset if that has none.
+// endIn returns a partition's end from a result of find, or math.MaxInt64 if the end is unknown.
 func endIn(found session.Offsets, log string, partition int32) int64 {
 	if list := found[log]; int(partition) < len(list) && list[partition] >= 0 {
 		return list[partition]
@@ -336,8 +336,8 @@ func (b *backend) consumer(starts map[mq.TopicPartition]int64) (*mq.Consumer, er
 	})
 }
 
-// readFor passes records to take until that returns false, ctx ends or the time is over. The consumer passes over
-// markers and gaps without yielding anything, so between two calls its Position may tell more than its records did.
+// readFor passes records to take until take returns false, ctx ends or d has passed. The consumer skips transaction
+// markers and gaps silently, so afterwards its Position may be beyond the last record.
 func (b *backend) readFor(ctx context.Context, d time.Duration, c *mq.Consumer, take func(*mq.Record) bool) {
 	ctx, cancel := context.WithTimeout(ctx, d)
 	defer cancel()

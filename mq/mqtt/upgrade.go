@@ -16,7 +16,7 @@ import (
 const keyPatternSetting = "queue.key.pattern"
 
 const (
-	// fenceSuffix ends the names of the fences of gateways that read split sessions.
+	// fenceSuffix is appended to a fence's name, to show that its gateway can read split sessions.
 	fenceSuffix = "-2"
 	// oldGatewayMemory is how long a gateway of an earlier release counts as running after it has taken a lock. It
 	// leaves no other trace.
@@ -25,14 +25,15 @@ const (
 
 func isOldFence(name string) bool { return !strings.HasSuffix(name, fenceSuffix) }
 
-// upgraded returns a channel that is closed once every running broker knows keyPatternSetting. The first call begins
-// to ask.
+// upgraded returns a channel that is closed once every running broker knows keyPatternSetting. The first call starts
+// watchReleases.
 func (b *backend) upgraded() <-chan struct{} {
 	b.upgrade.asking.Do(func() { b.wg.Go(b.watchReleases) })
 	return b.upgrade.brokers
 }
 
-// watchReleases keeps asking, because a node of an earlier release may return.
+// watchReleases periodically looks for brokers and gateways of earlier releases. It goes on after an upgrade, because a
+// node may be rolled back.
 func (b *backend) watchReleases() {
 	announce := sync.OnceFunc(func() { close(b.upgrade.brokers) })
 	for b.ctx.Err() == nil {
@@ -42,19 +43,19 @@ func (b *backend) watchReleases() {
 		}
 		fences, err := b.store.Children(b.ctx, fencesDir)
 		b.upgrade.all.Store(brokersKnow && err == nil && !slices.ContainsFunc(fences, isOldFence))
-		_ = retry.Sleep(b.ctx, tidyPeriod)
+		_ = retry.Sleep(b.ctx, maintenancePeriod)
 	}
 }
 
-// allReadSplitSessions reports whether there is no sign of a gateway of an earlier release: neither a broker of one,
-// in whose process it may run, nor a lock.
+// allReadSplitSessions reports whether all gateways seem able to read split sessions. A lock of an earlier release
+// shows that one cannot. So does a broker of an earlier release, since a gateway may run in its process.
 func (b *backend) allReadSplitSessions() bool {
 	b.upgraded()
 	seen := b.upgrade.oldGateway.Load()
 	return b.upgrade.all.Load() && (seen == nil || time.Since(*seen) > oldGatewayMemory)
 }
 
-// brokersKnowKeyPattern asks each broker. A failure counts as no.
+// brokersKnowKeyPattern reports whether every broker knows keyPatternSetting. A failed request counts as no.
 func (b *backend) brokersKnowKeyPattern() bool {
 	ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
 	defer cancel()

@@ -9,6 +9,15 @@ import (
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 )
 
+// A write can block on a slow client, so the feed and the producer's callbacks only queue output. An idle client should
+// cost no second goroutine, so the writing goroutine runs only while there is output.
+//
+// Invariant: output that depends on a change of a stored session is written only after that session is saved.
+//  1. flushLocked starts the writing goroutine, unless it is running.
+//  2. collectLocked moves replies and messages from the session into a buffer.
+//  3. write saves the session if the output needs that, writes the buffer, and repeats until nothing is left.
+//  4. If the connection has been stopped, write sends the DISCONNECT and closes the socket.
+
 // flushLocked makes sure that the writing goroutine runs, unless the connection is stopped.
 func (c *conn) flushLocked() {
 	if !c.mu.stopped {
@@ -20,7 +29,7 @@ func (c *conn) flushLocked() {
 // it writes them itself, which costs less than starting a goroutine.
 func (c *conn) flushRepliesLocked() {
 	socketIdle := !c.mu.writing && !c.mu.stopped && !c.mu.broken
-	if replies := c.mu.s.FreeReplies(); len(replies) > 0 && socketIdle && c.nowait != nil {
+	if replies := c.mu.s.SendableReplies(); len(replies) > 0 && socketIdle && c.nowait != nil {
 		written, _ := c.nowait.WriteNow(replies) // the writing goroutine meets the error again
 		c.mu.s.DropReplies(written)
 		c.countLocked()
@@ -46,7 +55,8 @@ func (c *conn) write() {
 		if cap(out) <= bufferBytesMax {
 			*buffer = out
 		}
-		save, catchUp := c.mu.s.TakeUnsaved() && c.durable, c.mu.behind && c.mu.s.QueuedBytes() == 0
+		save := c.mu.s.TakeUnsaved() && c.durable
+		catchUp := c.mu.behind && c.mu.s.QueuedBytes() == 0
 		if len(out) == 0 && !save && !catchUp {
 			break
 		}
@@ -57,7 +67,9 @@ func (c *conn) write() {
 		if catchUp {
 			c.b.feed.catchUp(c)
 		}
-		broken = broken || (save && c.save(c.ctx) != nil)
+		if save && !broken {
+			broken = c.save(c.ctx) != nil
+		}
 		if !broken && len(out) > 0 {
 			if err := c.writeOut(out, large); err != nil { // reading goes on for a moment, since a DISCONNECT may have come
 				broken = true
@@ -69,12 +81,13 @@ func (c *conn) write() {
 		c.mu.broken = broken
 		c.b.queues.pin(&c.mu.queue.writing, nil)
 	}
-	stopped, unread, farewell := c.mu.stopped, c.mu.unread, c.mu.farewell
-	c.mu.writing = stopped // no writer follows the last
+
+	stopped, inputLeft, disconnectPacket := c.mu.stopped, c.mu.inputLeft, c.mu.disconnectPacket
+	c.mu.writing = stopped // stays set after a stop, so that no further writer starts
 	c.mu.Unlock()
 	buffers.Put(buffer)
 	if stopped {
-		c.close(farewell, unread)
+		c.close(disconnectPacket, inputLeft)
 	}
 }
 
@@ -113,30 +126,32 @@ func (c *conn) supplyLocked(sub *session.Subscription) {
 	c.mu.s.Supply(sub, matches)
 }
 
-// close sends the farewell, if there is one, and closes the socket.
-func (c *conn) close(farewell []byte, unread bool) {
+// close sends the DISCONNECT, if there is one, and closes the socket.
+func (c *conn) close(disconnectPacket []byte, inputLeft bool) {
 	defer gateway.HangUp(c.socket)
-	if farewell == nil {
+	if disconnectPacket == nil {
 		return
 	}
-	if _, err := c.socket.Write(farewell); err == nil && unread {
+	if _, err := c.socket.Write(disconnectPacket); err == nil && inputLeft {
 		gateway.Linger(c.socket)
 	}
 }
 
-// collectLocked appends the replies, and as many messages as the client may get. It ends before the payload of a large
-// message, which it pins. It releases the mutex around what may take long.
+// collectLocked appends the replies to out, and as many messages as the client may get. It does not copy a large
+// payload: it pins that message in queue.writing and returns. It releases the mutex while it calls Authorize or looks
+// up retained messages.
 func (c *conn) collectLocked(out []byte) []byte {
 	s, now := c.mu.s, c.b.dates.now()
 	bytesMax := c.b.queues.pressure().writeBytes()
 	if s.ReplyBytes() >= smallBytes { // awaitReplies may be waiting
 		wake.Up(c.changed)
 	}
-	var judged *session.Message
+
+	var checked *session.Message // the message to which allowed applies
 	var sent, skipped int64
 	allowed := true
 	for out = s.Drain(out); len(out) < bytesMax && !c.mu.stopped && !c.mu.broken; out = s.Drain(out) {
-		if sub := s.Owed(); sub != nil {
+		if sub := s.RetainedDue(); sub != nil {
 			c.supplyLocked(sub)
 			continue
 		}
@@ -145,12 +160,12 @@ func (c *conn) collectLocked(out []byte) []byte {
 			break
 		}
 		m := d.Message
-		if c.b.cfg.Authorize != nil && judged != m {
-			judged = m
+		if c.b.cfg.Authorize != nil && checked != m {
+			checked = m
 			c.mu.Unlock()
 			allowed = c.may(Subscribe, m.Topic)
 			c.mu.Lock()
-			continue
+			continue // the session may have changed meanwhile
 		}
 
 		ok := allowed

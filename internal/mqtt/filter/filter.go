@@ -1,7 +1,7 @@
 // Package filter validates and matches MQTT's topic names and topic filters (MQTT 5, sections 4.7 and 4.8).
 //
 // Slashes divide both into levels, which may be empty. In a filter the level "+" stands for any one level, and a last
-// level "#" for any number of levels, none included. A filter that begins with a wildcard matches no name that begins
+// level "#" for any number of levels, including zero. A filter that begins with a wildcard matches no name that begins
 // with "$".
 //
 // [Filters] finds the subscriptions for a name, and [Names] the retained messages for a filter.

@@ -37,12 +37,12 @@ type trie[V any] struct {
 // A node other than the root has a topic, or children, or both.
 type node[V any] struct {
 	children children[V]
-	key      string // under which its parent has it
+	key      string // the node's key among its parent's children
 	topic    string // empty if no topic ends here
 	value    V
 }
 
-// cut returns the key of the child that a node at depth has for the rest of a topic.
+// cut splits the next level off a topic, as the key of a child. At depthMax the whole remaining topic is the key.
 func cut(topic string, depth int) (key, rest string, more bool) {
 	if depth == depthMax {
 		return topic, "", false
@@ -119,7 +119,7 @@ func (n *node[V]) delete(topic string, depth int) (found bool) {
 	return found
 }
 
-// visit yields the topic that ends at n, if there is one. Like the searches, it returns false once yield has.
+// visit yields the topic that ends at n, if there is one. Like the searches, it returns false if yield returns false.
 func (n *node[V]) visit(yield func(string, V) bool) bool {
 	return n == nil || n.topic == "" || yield(n.topic, n.value)
 }

@@ -235,7 +235,7 @@ func (d *decoder) codes(p *Properties) (codes []ReasonCode) {
 	return codes
 }
 
-// more reports whether the list with which the packet ends has another element, after the n that have been read.
+// more reports whether the packet's final list has another element. n elements have been read; an empty list fails.
 func (d *decoder) more(n int, element string) bool {
 	if n == 0 && len(d.rest) == 0 {
 		d.fail(ProtocolError, "no %s", element)

@@ -59,7 +59,7 @@ func AppendHead(dst []byte, v Version, p *Publish) []byte {
 	return e.buf
 }
 
-// An encoder appends to buf or, while counting, only adds to size. One description of a packet thus gives both.
+// An encoder appends to buf or, while counting, only adds to size. So the same code yields a packet's size and bytes.
 type encoder struct {
 	version  Version
 	counting bool
@@ -172,7 +172,7 @@ func (e *encoder) ack(p *Ack) {
 	e.outcome(p.Code, &p.Properties)
 }
 
-// outcome writes the reason code and the properties with which a packet of version 5 ends, unless they say nothing.
+// outcome writes the reason code and the properties that end a packet of version 5. It omits them if they are defaults.
 func (e *encoder) outcome(code ReasonCode, p *Properties) {
 	if e.version == V5 && (code != Success || propertiesSize(p) > 0) {
 		e.byte(byte(code))

@@ -2,11 +2,11 @@ package packet
 
 import "github.com/vivarium-go/vivarium/internal/mqtt/filter"
 
-// connectUserPropertiesMax bounds those of a CONNECT and of its will. They come before any login, and an empty one
-// takes six times more memory than it takes in the packet.
+// connectUserPropertiesMax bounds the user properties of a CONNECT and of its will, which arrive before any login. An
+// empty property takes six times as much memory as it takes in the packet.
 const connectUserPropertiesMax = 1024
 
-// userPropertiesMax bounds those of a client's other packets, for the same reason.
+// userPropertiesMax bounds the user properties of a client's other packets.
 const userPropertiesMax = 16_384
 
 // Optional is a value whose absence means something other than its zero.

@@ -7,8 +7,8 @@ import (
 )
 
 const (
-	idleBytes  = 512     // what a Reader holds between packets
-	chunkBytes = 4 << 10 // the least that it holds within a packet that does not fit there
+	idleBytes  = 512     // the size of a Reader's buffer between packets
+	chunkBytes = 4 << 10 // the smallest buffer for a packet that exceeds idleBytes
 )
 
 // A Reader reads the packets of one direction of a connection. It buffers, so Source need not. It must not be copied
@@ -80,7 +80,7 @@ func (r *Reader) frame(data []byte) (header, size int, err error) {
 
 func (r *Reader) checkFirstByte(t Type, flags byte) error {
 	if r.Version == V31 && t.flags() != 0 {
-		flags &^= publishDup // version 3.1 marks these packets too when it repeats them
+		flags &^= publishDup // version 3.1 also sets DUP on a repeated PUBREL, SUBSCRIBE or UNSUBSCRIBE
 	}
 	switch {
 	case r.Version == 0 && t != TypeConnect:

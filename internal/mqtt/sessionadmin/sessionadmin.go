@@ -64,7 +64,7 @@ func (s Selection) selects(stored Session) bool {
 	return ofUser && absent && strings.HasPrefix(stored.ID, s.Prefix)
 }
 
-// Store is the sessions of the gateways with one name.
+// Store gives access to the sessions of the gateways that share a Config.Name.
 type Store struct {
 	Client *zk.Client
 	Name   string // the gateways' Config.Name
@@ -84,7 +84,7 @@ func (s Store) List(ctx context.Context, selection Selection, limit int) (sessio
 		if selection.ID != "" {
 			return name != only
 		}
-		return !strings.HasPrefix(name, prefix) && !strings.Contains(name, "=") // only its data tells a long id
+		return !strings.HasPrefix(name, prefix) && !strings.Contains(name, "=") // a hashed name may hide the prefix
 	})
 	slices.Sort(names)
 
@@ -152,8 +152,8 @@ func unescape(name string) string {
 	return cmp.Or(text, name)
 }
 
-// Delete deletes the selected sessions with the wills that they have not sent. It keeps those whose clients are
-// connected, or have been since it looked. After an error the counts tell what it has done so far.
+// Delete deletes the selected sessions, with their unsent wills. It keeps a session whose client is connected, or has
+// connected during the call. After an error the counts tell what it has done so far.
 func (s Store) Delete(ctx context.Context, selection Selection) (deleted, kept int, _ error) {
 	sessions, _, err := s.List(ctx, selection, math.MaxInt)
 	if err != nil {
@@ -180,8 +180,8 @@ func (s Store) Delete(ctx context.Context, selection Selection) (deleted, kept i
 	return int(gone.Load()), int(inUse.Load()), err
 }
 
-// delete creates and deletes the client's znode in the same step. That fails if the client is connected, and otherwise
-// tells all gateways to look at the session.
+// delete deletes one session. The same multi creates and deletes the client's znode. That fails if the client is
+// connected, and otherwise makes all gateways notice the deletion.
 func (s Store) delete(ctx context.Context, stored Session) error {
 	client := s.path("clients", stored.znode)
 	ops := []zk.Op{

@@ -18,8 +18,8 @@ import (
 const (
 	// listLengthMax bounds the messages of one filter in one partition, and so the cost of inserting an older one.
 	listLengthMax = 1 << 14
-	// These estimate the memory for a session, a filter, a list and a message beyond their contents, and for a pointer
-	// in a slice that grows.
+	// These estimate the overhead in memory of a session, a filter, a list, a message, and a pointer in a growing
+	// slice.
 	sessionBytes, entryBytes, listBytes, messageBytes, pointerBytes = 96, 128, 96, 48, 16
 )
 
@@ -29,7 +29,7 @@ type Partition struct {
 	Number int32
 }
 
-// Index is not safe for concurrent use.
+// Index caches the messages that match stored sessions' filters. It is not safe for concurrent use.
 type Index struct {
 	bytesMax     int
 	filterBytes  int // for sessions, filters and empty lists
@@ -46,7 +46,7 @@ type Index struct {
 type entry struct {
 	filter     string
 	sessions   int
-	generation int64   // of the index, when the filter had been added
+	generation int64   // Index.generation just after the filter was added
 	lists      []*list // one for each partition that has had a match
 }
 
@@ -75,9 +75,10 @@ func (x *Index) Bytes() int { return x.filterBytes + x.messageBytes }
 // Empty reports whether the index has no filter, and so needs no record.
 func (x *Index) Empty() bool { return x.filters.Len() == 0 }
 
-// Hold replaces the filters of a session, which has none once it has ended. The session needs no message below needed.
-// Hold returns false if it has left the session out, because filters would take over three quarters of the memory.
-func (x *Index) Hold(name string, filters []string, needed session.Offsets) bool {
+// SetSession replaces the filters of a session; without filters it removes the session. The session needs no message
+// below needed. The result is false if the session was left out, because filters would take over three quarters of the
+// memory.
+func (x *Index) SetSession(name string, filters []string, needed session.Offsets) bool {
 	old := x.sessions[name]
 	same := slices.EqualFunc(old, filters, func(e *entry, f string) bool { return e.filter == f })
 	fits := same || len(filters) == 0 || x.filterBytes+x.bytesFor(filters) <= x.bytesMax/4*3
@@ -90,7 +91,7 @@ func (x *Index) Hold(name string, filters []string, needed session.Offsets) bool
 	}
 
 	for _, e := range x.sessions[name] {
-		if e.sessions > 1 { // its messages stay until they are evicted
+		if e.sessions > 1 { // other sessions may need the messages, which stay until they are evicted
 			continue
 		}
 		for _, l := range e.lists {
@@ -158,7 +159,7 @@ func (x *Index) partition(name Partition) *partition {
 }
 
 // Note keeps a record for the filters that match its MQTT topic. It calls decode if it needs the record's message.
-// Records may come in any order, and again.
+// Records may come in any order, and more than once.
 func (x *Index) Note(at session.Position, topic string, decode func() *session.Message) {
 	for _, e := range x.filters.Matching(topic) {
 		p := x.partition(Partition{at.Log, at.Partition})
@@ -173,7 +174,7 @@ func (x *Index) Note(at session.Position, topic string, decode func() *session.M
 	x.evict()
 }
 
-// Scanned records that Note has seen all records in [from, to). Hold must not have been called during that scan.
+// Scanned records that Note has seen all records in [from, to). No filter may have been added during that scan.
 func (x *Index) Scanned(name Partition, from, to int64) {
 	if from < to && !x.Empty() {
 		x.partition(name).scans.add(scan{from, to, x.generation})

@@ -84,7 +84,7 @@ func TestIndexHasAllThatItClaims(t *testing.T) {
 			case 0, 1, 2:
 				all := []string{fmt.Sprint(random.IntN(20), "/#"), fmt.Sprint("+/", random.IntN(20)), "#"}
 				sessions[name] = all[:random.IntN(4)]
-				m.Hold(name, sessions[name], session.Offsets{partition.Log: {offset}})
+				m.SetSession(name, sessions[name], session.Offsets{partition.Log: {offset}})
 			case 3:
 				m.scan(offset, min(offset+random.Int64N(1+20*int64(seed%4)), end))
 			case 4:
@@ -99,7 +99,7 @@ func TestIndexHasAllThatItClaims(t *testing.T) {
 		require.Greater(t, served, 50)
 
 		for name := range sessions {
-			m.Hold(name, nil, nil)
+			m.SetSession(name, nil, nil)
 		}
 		require.Zero(t, m.Bytes())
 	}
@@ -109,7 +109,7 @@ func TestOneScanServesAllSessions(t *testing.T) {
 	m := &model{Index: backlog.New(1 << 20)}
 	for i := range 600 { // more than the index remembers scans of
 		m.append(fmt.Sprint(i))
-		m.Hold(fmt.Sprint(i), []string{fmt.Sprint(i)}, nil)
+		m.SetSession(fmt.Sprint(i), []string{fmt.Sprint(i)}, nil)
 	}
 	for i := range int64(600) {
 		require.Greater(t, m.check(t, fmt.Sprint(i)), i)
@@ -124,8 +124,8 @@ func TestOneScanServesAllSessions(t *testing.T) {
 func TestGreedyFilterEvictsOnlyItsOwnMessages(t *testing.T) {
 	for _, bytesMax := range []int{64 << 10, 64 << 20} {
 		m := &model{Index: backlog.New(bytesMax)}
-		m.Hold("greedy", []string{"#"}, nil)
-		m.Hold("device", []string{"command"}, nil)
+		m.SetSession("greedy", []string{"#"}, nil)
+		m.SetSession("device", []string{"command"}, nil)
 		m.append("command")
 		for range 20_000 {
 			m.append("other")

@@ -81,8 +81,8 @@ func (x *Index) dropOldest(l *list, n int) {
 	}
 }
 
-// evict frees a quarter of the memory for messages if the index is full. It shortens the largest lists: their filters
-// match the most of the log, so reading the log wastes the least for them.
+// evict frees a quarter of the memory for messages if the index is full. It shortens the largest lists. Their filters
+// match many records, so reading the log again for them wastes the least work.
 func (x *Index) evict() {
 	if x.Bytes() <= x.bytesMax {
 		return

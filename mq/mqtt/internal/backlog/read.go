@@ -31,8 +31,8 @@ func (x *Index) Until(subs []*session.Subscription, name Partition, from int64) 
 	return p.scans.until(generation, from)
 }
 
-// needs returns the least generation of a scan that serves the subscriptions, and the offset below which no scan serves
-// them.
+// needs returns what the index requires to be complete for the subscriptions. Scans must have at least the generation
+// of their newest filter, and offsets must be at least floor, below which matches have been dropped.
 func (x *Index) needs(subs []*session.Subscription, p *partition) (generation, floor int64) {
 	for _, sub := range subs {
 		e, known := x.filters.Get(sub.Filter)
@@ -67,14 +67,14 @@ func (x *Index) Message(at session.Position) *session.Message {
 	return p.messages[at.Offset].message
 }
 
-// Read yields the messages of a partition in order, each with the subscriptions whose filters match it. It has
-// gaps from Until on. The loop's body must neither change the index nor keep the slice.
+// Read yields the messages of a partition in order, each with the subscriptions whose filters match it. Beyond the
+// offset that Until returns, messages may be missing. The loop's body must neither change the index nor keep the slice.
 func (x *Index) Read(subs []*session.Subscription, name Partition, from int64) iter.Seq2[*session.Message, []*session.Subscription] {
 	return func(yield func(*session.Message, []*session.Subscription) bool) {
 		p := x.partition(name)
 		var rests merger
 		for _, sub := range subs {
-			e, _ := x.filters.Get(sub.Filter) // known, or Until would have returned from
+			e, _ := x.filters.Get(sub.Filter) // the caller has checked with Until that the filter is indexed
 			if l := e.listOf(p); l != nil {
 				rests = append(rests, rest{sub, l.messages[l.countBelow(max(from, p.start)):]})
 			}
@@ -106,7 +106,7 @@ type rest struct {
 // merger is a heap by the offset of the first message.
 type merger []rest
 
-// advance removes the first message of all.
+// advance removes the message with the lowest offset.
 func (h *merger) advance() {
 	top := &(*h)[0]
 	top.messages = top.messages[1:]

@@ -5,7 +5,8 @@ import (
 	"sort"
 )
 
-// scansMax bounds the scans that a partition remembers. Each new filter begins one.
+// scansMax bounds the scans that a partition remembers. Each new filter raises the generation, and so starts a new
+// scan.
 const scansMax = 256
 
 // scan says that the records in [from, to) were checked against all filters up to a generation.
@@ -40,8 +41,8 @@ func (all *scans) add(s scan) {
 	}
 }
 
-// mergeShortest merges the two neighbouring scans that span the fewest offsets. The result claims no more than the two
-// scans did.
+// mergeShortest merges the two neighbouring scans that span the fewest offsets, and keeps the lower generation. If a
+// gap lies between them, it drops the first scan instead.
 func (all *scans) mergeShortest() {
 	list, best := *all, 0
 	for i := range len(list) - 1 {

@@ -1,14 +1,13 @@
 package session
 
-// SlackMillis is how much two dates may differ and still count as those of one clock.
+// SlackMillis is by how much two clocks may differ and still count as agreeing.
 const SlackMillis = 2000
 
 // Time is one moment by three clocks, in milliseconds: a gateway's date, the ensemble's date, and the gateway's
 // monotonic clock.
 type Time struct{ Local, Ensemble, Steady int64 }
 
-// Expiry is how long a message lives. Each clock measures that span by itself, so a clock that is steadily wrong
-// measures it correctly.
+// Expiry is how long a message lives. Its age is measured on each clock separately, so a constant error cancels out.
 type Expiry struct {
 	Millis int64
 	// Since has the dates of the publication, and the monotonic time at which this gateway has read the message.
@@ -19,8 +18,8 @@ type Expiry struct {
 func (e *Expiry) Left(now Time) int64 {
 	local, ensemble := now.Local-e.Since.Local, now.Ensemble-e.Since.Ensemble
 
-	// The lower age counts, so that a clock which is ahead ends nothing. But a clock by which the message has yet to
-	// be published cannot tell its age.
+	// The lower age counts, so that a clock which jumps ahead expires nothing. But a negative age shows that its clock
+	// is behind, and then the other clock counts.
 	age := min(local, ensemble)
 	if age < -SlackMillis {
 		age = max(local, ensemble)

@@ -13,6 +13,14 @@ import (
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
 )
 
+// A connection may end between any two packets, and the next connection must continue each exchange where it was.
+//
+// Invariant: an unfinished delivery of QoS 1 or 2 is in the queue or in flights, and a snapshot covers both.
+//  1. Offer appends a delivery to the queue.
+//  2. Next picks what to send: retransmissions first, then retained messages, then the head of the queue.
+//  3. Send gives the delivery a packet id, and moves it to flights. PUBACK, or PUBREC and PUBCOMP, remove it.
+//  4. Resume restores the flights of a snapshot, and marks each for retransmission.
+
 const (
 	// sentBytesMax bounds the messages in flight, which a resumption reads into memory.
 	sentBytesMax = 4 << 20
@@ -50,7 +58,7 @@ type Delivery struct {
 // Size estimates the memory for the delivery and its message.
 func (d *Delivery) Size() int { return d.Message.Size + idBytes*len(d.SubscriptionIDs) }
 
-// Add widens the delivery by a subscription that matches its message.
+// Add merges a matching subscription into the delivery: the highest QoS wins, and all identifiers are kept.
 func (d *Delivery) Add(sub *Subscription) {
 	d.QoS = max(d.QoS, min(sub.QoS, d.Message.QoS))
 	d.Retain = d.Retain || (sub.RetainAsPublished && d.Message.Retain)
@@ -59,7 +67,7 @@ func (d *Delivery) Add(sub *Subscription) {
 	}
 }
 
-// Limits are what a connection has agreed on.
+// Limits are the values that CONNECT and CONNACK have negotiated.
 type Limits struct {
 	Version        packet.Version
 	Window         int // deliveries in flight
@@ -70,19 +78,20 @@ type Limits struct {
 // flight is an unacknowledged delivery: its stored Sent, and the state that only this connection has.
 type flight struct {
 	Sent
-	size   int
-	settle func(finished bool)
-	stale  bool     // sent on an earlier connection, and not yet on this one
-	again  *Message // what a stale PUBLISH repeats
+	size       int
+	settle     func(finished bool)
+	mustResend bool     // sent on an earlier connection, and not yet on this one
+	again      *Message // the message to retransmit; nil if only PUBREL must be repeated
 }
 
 // Session is the session of a connected client. It is not safe for concurrent use.
 type Session struct {
-	// Held keeps messages back, but not replies.
-	Held bool
-	// RetainedHeld keeps the retained messages back, and lets the others pass them.
-	RetainedHeld bool
-	// Offered holds the offsets below which every match was offered. It must be current while Owes is true.
+	// Paused stops the sending of new messages. Replies and retransmissions are still sent.
+	Paused bool
+	// RetainedPaused stops the sending of retained messages. Other messages may overtake them.
+	RetainedPaused bool
+	// Offered holds the offsets below which every matching message has been offered. The caller must keep it current
+	// while AwaitsRetained is true.
 	Offered Offsets
 
 	limits      Limits
@@ -93,23 +102,23 @@ type Session struct {
 	subsChanged bool            // since the last Snapshot
 	usedQoS2    bool
 	overtaken   bool            // see TakeOvertaken
-	owed        []*Subscription // that await retained messages; all but the first may have been removed
-	retained    []*Message      // those for owed[0], once supplied
-	queue       []Delivery      // waiting from head on
+	awaiting    []*Subscription // subscriptions that await retained messages; any but the first may be unsubscribed
+	retained    []*Message      // the retained messages for awaiting[0], after Supply
+	queue       []Delivery      // queue[head:] waits to be sent
 	head        int
 	queuedBytes int
-	stuckAt     Position // of the first in the queue, when Stuck last looked
+	stuckAt     Position // the queue's first message at the last call of Stuck
 	flights     []flight // in the order of sending
-	stale       int
-	sharedBytes int // of the shared subscriptions' messages in flight, which their queues keep
-	staleBytes  int // of the messages that must be repeated
+	resends     int      // how many flights await their retransmission
+	sharedBytes int      // of the shared subscriptions' messages in flight, which their queues keep
+	resendBytes int      // of the messages that must be repeated
 	sentBytes   int
 	sentIDs     int // the number of subscription identifiers in flights
 	lastID      uint16
 	received    map[uint16]*SequenceID
 	aliases     map[string]uint16
 	replies     []byte
-	unsaved     bool
+	unsaved     bool     // see TakeUnsaved
 	next        Delivery // what Next returned, unless that is in the queue
 }
 
@@ -121,7 +130,7 @@ func Resume(state *State, messages map[Position]*Message, limits Limits) *Sessio
 		s.Subscribe(&sub)
 	}
 	for _, sent := range state.Sent {
-		f := flight{Sent: sent, stale: true}
+		f := flight{Sent: sent, mustResend: true}
 		switch m := messages[sent.Position]; {
 		case m != nil && !sent.Released:
 			f.again, f.size = m, m.Size
@@ -134,7 +143,7 @@ func Resume(state *State, messages map[Position]*Message, limits Limits) *Sessio
 		s.sentBytes += f.size
 		s.sentIDs += len(f.SubscriptionIDs)
 	}
-	s.stale, s.staleBytes = len(s.flights), s.sentBytes
+	s.resends, s.resendBytes = len(s.flights), s.sentBytes
 	return s
 }
 
@@ -189,7 +198,7 @@ func (s *Session) QueuedBytes() int { return s.queuedBytes }
 // HeldBytes estimates the memory that the session would free if its client took all messages and ended all exchanges.
 func (s *Session) HeldBytes() int {
 	const pointerBytes, receivedBytes = 8, 32
-	messages := s.queuedBytes + s.staleBytes + s.sharedBytes + pointerBytes*cap(s.retained)
+	messages := s.queuedBytes + s.resendBytes + s.sharedBytes + pointerBytes*cap(s.retained)
 	exchanges := flightBytes*len(s.flights) + idBytes*s.sentIDs + receivedBytes*len(s.received)
 	return messages + exchanges + len(s.replies)
 }
@@ -231,7 +240,7 @@ func (s *Session) Shed(offered Offsets) {
 // WantsShared reports whether the client keeps up well enough to get a message of a shared subscription: fewer
 // than credit messages wait or are in flight.
 func (s *Session) WantsShared(credit int) bool {
-	return !s.Held && len(s.queue)-s.head+len(s.flights) < min(s.limits.Window, credit)
+	return !s.Paused && len(s.queue)-s.head+len(s.flights) < min(s.limits.Window, credit)
 }
 
 // ReturnShared gives back the messages of shared subscriptions that the client has not acknowledged.
@@ -251,8 +260,8 @@ func (s *Session) ReturnShared() {
 // Next returns the delivery that may be sent now, or nil. It is valid until the session changes. The caller goes on
 // with Send or Skip.
 func (s *Session) Next() *Delivery {
-	full := len(s.flights)-s.stale >= s.limits.Window
-	if f := s.firstStale(); f != nil {
+	full := len(s.flights)-s.resends >= s.limits.Window
+	if f := s.firstToResend(); f != nil {
 		if full || f.Released {
 			return nil
 		}
@@ -262,11 +271,11 @@ func (s *Session) Next() *Delivery {
 
 	d := &s.next
 	switch {
-	case s.Held || s.Owed() != nil:
+	case s.Paused || s.RetainedDue() != nil:
 		return nil
 	case len(s.retained) > 0:
 		*d = Delivery{Message: s.retained[0], Retain: true}
-		d.Add(s.owed[0])
+		d.Add(s.awaiting[0])
 	case s.head < len(s.queue):
 		d = &s.queue[s.head]
 	default:
@@ -278,30 +287,31 @@ func (s *Session) Next() *Delivery {
 	return d
 }
 
-func (s *Session) firstStale() *flight {
-	if s.stale == 0 {
+func (s *Session) firstToResend() *flight {
+	if s.resends == 0 {
 		return nil
 	}
-	return &s.flights[slices.IndexFunc(s.flights, func(f flight) bool { return f.stale })]
+	return &s.flights[slices.IndexFunc(s.flights, func(f flight) bool { return f.mustResend })]
 }
 
-// pop removes what Next returned, unless that is a repetition.
+// pop removes the delivery that Next returned, which must not be a retransmission.
 func (s *Session) pop() (d Delivery) {
 	if len(s.retained) > 0 {
 		d, s.next = s.next, Delivery{}
-		s.owed[0].Owed.From = d.Message.Offset + 1
+		s.awaiting[0].Retained.From = d.Message.Offset + 1
 		s.retained = s.retained[1:]
-		s.closeOwed()
+		s.closeRetainedDue()
 		return d
 	}
 	d, s.queue[s.head] = s.queue[s.head], Delivery{}
-	if d.Message.Retain && s.Owes() && !s.owed[0].Backlog.Covers(d.Message.Position) {
+	if d.Message.Retain && s.AwaitsRetained() && !s.awaiting[0].Backlog.Covers(d.Message.Position) {
 		s.overtaken = true
 	}
 	s.queuedBytes -= d.Size()
 	s.head++
 	if s.head == len(s.queue) {
-		if s.queue, s.head = s.queue[:0], 0; cap(s.queue) > 64 {
+		s.queue, s.head = s.queue[:0], 0
+		if cap(s.queue) > 64 {
 			s.queue = nil
 		}
 	}
@@ -310,7 +320,7 @@ func (s *Session) pop() (d Delivery) {
 
 // Skip drops what Next returned.
 func (s *Session) Skip() {
-	switch f := s.firstStale(); {
+	switch f := s.firstToResend(); {
 	case f == nil:
 		if d := s.pop(); d.Settle != nil {
 			d.Settle(true)
@@ -325,7 +335,7 @@ func (s *Session) Skip() {
 // Send appends the PUBLISH packet for d, which Next returned, to dst. It leaves out the payload, which the caller must
 // write next. It skips a message that has expired or is too large for the client, and then returns false.
 func (s *Session) Send(dst []byte, d *Delivery, now Time) (_ []byte, sent bool) {
-	m, again := d.Message, s.firstStale()
+	m, again := d.Message, s.firstToResend()
 	p := packet.Publish{Topic: m.Topic, Payload: m.Payload, QoS: d.QoS, Retain: d.Retain}
 	if m.Properties != nil {
 		p.Properties = *m.Properties
@@ -346,12 +356,12 @@ func (s *Session) Send(dst []byte, d *Delivery, now Time) (_ []byte, sent bool) 
 		return dst, false
 	}
 
-	if spare >= 8 { // for the property, and for lengths that it makes longer
+	if spare >= 8 { // the alias takes 3 bytes, and may lengthen the packet's two length fields
 		s.alias(&p)
 	}
 	if again != nil {
 		p.ID, p.Dup = again.ID, true
-		s.refresh(again)
+		s.markResent(again)
 	} else {
 		p.ID = s.beginFlight(s.pop())
 	}
@@ -359,7 +369,7 @@ func (s *Session) Send(dst []byte, d *Delivery, now Time) (_ []byte, sent bool) 
 	return packet.AppendHead(dst, s.limits.Version, &p), true
 }
 
-// alias gives the first topics of a connection an alias each.
+// alias replaces a packet's topic with its alias, or assigns the topic an alias while some are unused.
 func (s *Session) alias(p *packet.Publish) {
 	if alias := s.aliases[p.Topic]; alias != 0 {
 		p.Topic, p.Properties.TopicAlias = "", alias
@@ -410,19 +420,19 @@ func (s *Session) find(id uint16) int {
 	return -1
 }
 
-// refresh notes that a flight needs no repetition any more.
-func (s *Session) refresh(f *flight) {
-	if f.stale {
-		f.stale, f.again, s.next = false, nil, Delivery{}
-		s.stale--
-		s.staleBytes -= f.size
+// markResent notes that a flight no longer needs a retransmission.
+func (s *Session) markResent(f *flight) {
+	if f.mustResend {
+		f.mustResend, f.again, s.next = false, nil, Delivery{}
+		s.resends--
+		s.resendBytes -= f.size
 	}
 }
 
 // endFlight removes a delivery from those that await an acknowledgement.
 func (s *Session) endFlight(i int) {
 	f := &s.flights[i]
-	s.refresh(f)
+	s.markResent(f)
 	s.sentBytes -= f.size
 	s.sentIDs -= len(f.SubscriptionIDs)
 	if f.settle != nil {
@@ -443,7 +453,7 @@ func (s *Session) Puback(id uint16) {
 	}
 }
 
-// Pubrec releases a delivery of QoS 2, or ends it if the client has refused it.
+// Pubrec responds to the PUBREC of a QoS 2 delivery with PUBREL, or ends the delivery if the client has refused it.
 func (s *Session) Pubrec(id uint16, code packet.ReasonCode) {
 	switch i := s.find(id); {
 	case i < 0 || s.flights[i].QoS != 2:
@@ -454,7 +464,7 @@ func (s *Session) Pubrec(id uint16, code packet.ReasonCode) {
 		s.endFlight(i)
 	default:
 		s.flights[i].Released = true
-		s.refresh(&s.flights[i])
+		s.markResent(&s.flights[i])
 		s.ReplySaved(&packet.Pubrel{ID: id})
 	}
 }
@@ -502,7 +512,7 @@ func (s *Session) Pubrel(id uint16) {
 	s.Reply(&reply)
 }
 
-// Reply queues a packet that is no PUBLISH.
+// Reply queues a packet other than a PUBLISH.
 func (s *Session) Reply(p packet.Packet) { s.replies = packet.Append(s.replies, s.limits.Version, p) }
 
 // ReplySaved queues a packet that must not leave before the session is saved.
@@ -514,25 +524,26 @@ func (s *Session) ReplySaved(p packet.Packet) {
 // ReplyBytes returns the size of the queued replies.
 func (s *Session) ReplyBytes() int { return len(s.replies) }
 
-// FreeReplies returns the queued replies, unless they must wait for a save.
-func (s *Session) FreeReplies() []byte {
+// SendableReplies returns the queued replies, unless they must wait for a save.
+func (s *Session) SendableReplies() []byte {
 	if s.unsaved {
 		return nil
 	}
 	return s.replies
 }
 
-// DropReplies removes the first n bytes of FreeReplies, which the caller has written.
+// DropReplies removes the first n bytes of SendableReplies, which the caller has written.
 func (s *Session) DropReplies(n int) { s.replies = slices.Delete(s.replies, 0, n) }
 
 // Drain appends the queued replies to dst, and the PUBREL packets of an earlier connection whose turn has come.
 func (s *Session) Drain(dst []byte) []byte {
-	for f := s.firstStale(); f != nil && f.Released; f = s.firstStale() {
-		s.refresh(f)
+	for f := s.firstToResend(); f != nil && f.Released; f = s.firstToResend() {
+		s.markResent(f)
 		s.ReplySaved(&packet.Pubrel{ID: f.ID})
 	}
 	dst = append(dst, s.replies...)
-	if s.replies = s.replies[:0]; cap(s.replies) > 1024 {
+	s.replies = s.replies[:0]
+	if cap(s.replies) > 1024 {
 		s.replies = nil
 	}
 	return dst
@@ -550,5 +561,8 @@ func (s *Session) Exchanging() bool { return len(s.flights)+len(s.received) > 0 
 
 // Idle reports whether there is nothing to send at the moment.
 func (s *Session) Idle() bool {
-	return len(s.replies) == 0 && s.stale == 0 && s.Owed() == nil && s.Next() == nil
+	if len(s.replies) > 0 || s.resends > 0 {
+		return false
+	}
+	return s.RetainedDue() == nil && s.Next() == nil
 }

@@ -86,7 +86,7 @@ type SequenceID struct {
 	Sequence  int32  `json:"sequence"`
 }
 
-// Will is the PUBLISH packet of version 5 that is sent for a client that has gone.
+// Will is a stored will. Packet is its message, encoded as a PUBLISH of version 5.
 type Will struct {
 	Packet []byte `json:"packet"`
 	Delay  uint32 `json:"delay,omitempty"` // seconds
@@ -106,7 +106,7 @@ func (w *Will) Size() int {
 	return len(w.Packet) + len(w.Client)
 }
 
-// Subscription is a filter with its options. Once it is part of a Session only Owed and Backlog change.
+// Subscription is a filter with its options. Once it is part of a Session only Retained and Backlog change.
 type Subscription struct {
 	Filter            string `json:"filter"` // with the prefix of a shared subscription
 	QoS               byte   `json:"qos,omitempty"`
@@ -117,9 +117,9 @@ type Subscription struct {
 	From Offsets `json:"from,omitempty"`
 	// Epochs is where the subscription begins in the partitions that had no leader, and whose ends were thus unknown.
 	Epochs Epochs `json:"epochs,omitempty"`
-	// Owed holds the offsets in the log of retained messages whose matches are still to be sent.
-	Owed Span `json:"owed,omitzero"`
-	// Backlog holds the offsets below which the session's messages go before those matches.
+	// Retained is the range of the retained messages' log whose matches the client has yet to get.
+	Retained Span `json:"owed,omitzero"`
+	// Backlog holds the offsets below which the session's messages are sent before those retained messages.
 	Backlog Offsets `json:"-"`
 }
 
@@ -143,10 +143,10 @@ type Sent struct {
 type State struct {
 	Format   int    `json:"format"`
 	ClientID string `json:"id"`
-	Owner    string `json:"owner,omitempty"` // stands for the user; empty without a login
+	Owner    string `json:"owner,omitempty"` // the user's escaped name; empty without a login
 	Expiry   uint32 `json:"expiry"`          // seconds
 	Saved    int64  `json:"saved"`
-	Left     int64  `json:"left,omitempty"` // when the connection ended; 0 until somebody has noticed
+	Left     int64  `json:"left,omitempty"` // when the connection ended; 0 until a gateway has noticed that
 	Will     *Will  `json:"will,omitempty"`
 
 	Subscriptions []Subscription `json:"subscriptions,omitempty"`
@@ -159,8 +159,8 @@ type State struct {
 	// Cluster is the id of the cluster that took those publications. A restore from a backup makes another cluster.
 	Cluster string `json:"cluster,omitempty"`
 
-	// Progress names another stored state, which lacks the subscriptions and the will. If that one exists and has a
-	// higher Serial, its other fields are the current ones.
+	// Progress names the progress znode of a split session: a State without subscriptions and will. If that State
+	// exists and has a higher Serial, its other fields replace those of this State.
 	Progress string `json:"progress,omitempty"`
 	Serial   int64  `json:"serial,omitempty"`
 }
@@ -187,7 +187,7 @@ func Decode(data []byte) (*State, error) {
 	return s, nil
 }
 
-// Join makes the state whole again. progress is the state that its Progress names, or nil if there is none.
+// Join merges a split session's progress into the state. progress is nil if its znode does not exist.
 func (s *State) Join(progress *State) {
 	if progress != nil && progress.Serial > s.Serial {
 		subscriptions, will := s.Subscriptions, s.Will
@@ -232,8 +232,9 @@ func (s *State) after(seconds uint32) int64 {
 
 // Due returns when the will of a client that has left is to be sent or, without a will, when its session expires.
 func (s *State) Due() int64 {
+	willBegun := s.Will != nil && (s.Will.SequenceID != nil || s.Will.Written > 0)
 	switch {
-	case s.Left == 0, s.Will != nil && (s.Will.SequenceID != nil || s.Will.Written > 0):
+	case s.Left == 0, willBegun:
 		return 0
 	case s.Will != nil:
 		return min(s.after(s.Will.Delay), s.Ends())
@@ -251,9 +252,9 @@ func (s *State) HasSequenceIDs() bool {
 	return false
 }
 
-// Forget drops the state that is needed only to resume the session. It keeps the subscriptions for which keep returns
+// DropResumeState drops what is needed only to resume the session. It keeps the subscriptions for which keep returns
 // true.
-func (s *State) Forget(keep func(filter string) bool) {
+func (s *State) DropResumeState(keep func(filter string) bool) {
 	s.Subscriptions = slices.DeleteFunc(s.Subscriptions, func(sub Subscription) bool { return !keep(sub.Filter) })
 	s.Next, s.Sent, s.Received = nil, nil, nil
 }

@@ -23,7 +23,7 @@ func (s *Session) SubscriptionCount() int { return len(s.subs) }
 // FilterBytes returns the sum of the subscriptions' StoredSize.
 func (s *Session) FilterBytes() int { return s.filterBytes }
 
-// StartBytes bounds the sum of the StoredSize of the subscriptions' From in the next Snapshot.
+// StartBytes returns an upper bound for the size of the subscriptions' start offsets in the next Snapshot.
 func (s *Session) StartBytes() int { return s.startBytes }
 
 // PlainSubscriptions returns the subscriptions without the shared ones. The caller must not change the slice.
@@ -38,7 +38,7 @@ func (s *Session) PlainSubscriptions() []*Subscription {
 }
 
 // ProgressOnly reports whether the session has used QoS 2, and its subscriptions are as in the last Snapshot.
-func (s *Session) ProgressOnly() bool { return s.usedQoS2 && !s.subsChanged && len(s.owed) == 0 }
+func (s *Session) ProgressOnly() bool { return s.usedQoS2 && !s.subsChanged && len(s.awaiting) == 0 }
 
 // StoredSize estimates what a subscription adds to an encoded State.
 func StoredSize(filter string) int {
@@ -56,8 +56,8 @@ func (s *Session) Subscribe(sub *Subscription) {
 	s.subsChanged, s.plain = true, nil
 	s.startBytes += sub.From.StoredSize()
 	s.filterBytes += StoredSize(sub.Filter)
-	if sub.Owed != (Span{}) {
-		s.owed = append(s.owed, sub)
+	if sub.Retained != (Span{}) {
+		s.awaiting = append(s.awaiting, sub)
 	}
 }
 
@@ -69,32 +69,32 @@ func (s *Session) Unsubscribe(filter string) bool {
 	delete(s.subs, filter)
 	s.subsChanged, s.plain = true, nil
 	s.filterBytes -= StoredSize(filter)
-	s.pruneOwed()
+	s.pruneRetainedDue()
 	return true
 }
 
-// pruneOwed drops removed subscriptions from the front of owed. It drops the others only when they are many, since a
-// search for each would make one large packet quadratic.
-func (s *Session) pruneOwed() {
+// pruneAwaiting drops removed subscriptions from the front of s.awaiting. It filters the whole list only when they are
+// many, since a search for each would make a large UNSUBSCRIBE take quadratic time.
+func (s *Session) pruneRetainedDue() {
 	removed := func(sub *Subscription) bool { return s.subs[sub.Filter] != sub }
-	for len(s.owed) > 0 && removed(s.owed[0]) {
-		s.owed[0], s.retained = nil, nil
-		s.owed = s.owed[1:]
+	for len(s.awaiting) > 0 && removed(s.awaiting[0]) {
+		s.awaiting[0], s.retained = nil, nil
+		s.awaiting = s.awaiting[1:]
 	}
-	if len(s.owed) > 2*len(s.subs) {
-		s.owed = slices.DeleteFunc(s.owed, removed)
+	if len(s.awaiting) > 2*len(s.subs) {
+		s.awaiting = slices.DeleteFunc(s.awaiting, removed)
 	}
 }
 
-// Owed returns the subscription whose retained messages the caller must Supply before any message is sent, or nil.
-// They follow the backlog, so that an older message of a topic does not replace its current state.
-func (s *Session) Owed() *Subscription {
-	mustWait := s.Held || s.RetainedHeld
-	if mustWait || len(s.owed) == 0 || len(s.retained) > 0 {
+// RetainedDue returns the subscription whose retained messages the caller must Supply before any message is sent, or
+// nil. Retained messages are due only after the backlog, so that an older message does not replace the current state.
+func (s *Session) RetainedDue() *Subscription {
+	mustWait := s.Paused || s.RetainedPaused
+	if mustWait || len(s.awaiting) == 0 || len(s.retained) > 0 {
 		return nil
 	}
 
-	sub := s.owed[0]
+	sub := s.awaiting[0]
 	inBacklog := func(d Delivery) bool { return sub.Backlog.Covers(d.Message.Position) }
 	if sub.Backlog != nil && (!s.Offered.Reaches(sub.Backlog) || slices.ContainsFunc(s.queue[s.head:], inBacklog)) {
 		return nil
@@ -103,38 +103,41 @@ func (s *Session) Owed() *Subscription {
 	return sub
 }
 
-// Owes reports whether any subscription awaits its retained messages.
-func (s *Session) Owes() bool { return len(s.owed) > 0 }
+// AwaitsRetained reports whether any subscription awaits its retained messages.
+func (s *Session) AwaitsRetained() bool { return len(s.awaiting) > 0 }
 
-// TakeOvertaken reports whether a publication with the retain flag has passed owed retained messages since the last
-// call. The caller must then bring its retained messages up to date before Supply, or it might supply an older one.
+// TakeOvertaken reports whether, since the last call, a publication with the retain flag was sent ahead of pending
+// retained messages. The caller must then update its retained messages before Supply, or it might supply an older one.
 func (s *Session) TakeOvertaken() bool {
 	overtaken := s.overtaken
 	s.overtaken = false
 	return overtaken
 }
 
-// Supply takes the retained messages that match sub, and keeps the slice. It does nothing unless Owed returns sub.
+// Supply takes the retained messages that match sub, and keeps the slice. It does nothing unless RetainedDue returns
+// sub.
 func (s *Session) Supply(sub *Subscription, matches []*Message) {
-	if s.Owed() != sub {
+	if s.RetainedDue() != sub {
 		return
 	}
-	s.retained = slices.DeleteFunc(matches, func(m *Message) bool { return m.Offset < sub.Owed.From || m.Offset >= sub.Owed.To })
+	s.retained = slices.DeleteFunc(matches, func(m *Message) bool { return m.Offset < sub.Retained.From || m.Offset >= sub.Retained.To })
 	slices.SortFunc(s.retained, func(a, b *Message) int { return cmp.Compare(a.Offset, b.Offset) })
-	s.closeOwed()
+	s.closeRetainedDue()
 }
 
-func (s *Session) closeOwed() {
+// finishRetained removes the first awaiting subscription once all its retained messages are sent.
+func (s *Session) closeRetainedDue() {
 	if len(s.retained) == 0 {
-		s.owed[0].Owed, s.retained = Span{}, nil
-		s.owed[0] = nil
-		s.owed = s.owed[1:]
+		s.awaiting[0].Retained, s.retained = Span{}, nil
+		s.awaiting[0] = nil
+		s.awaiting = s.awaiting[1:]
 		s.subsChanged = true
-		s.pruneOwed()
+		s.pruneRetainedDue()
 	}
 }
 
-// Takes reports whether the subscription of a client gets a message whose topic matches its filter.
+// Takes reports whether the subscription accepts a message whose topic matches its filter. It refuses messages from
+// before its start and, with NoLocal, the client's own.
 func (sub *Subscription) Takes(m *Message, clientID string) bool {
 	earlier := sub.From.Covers(m.Position) || sub.Epochs.Covers(m.Position, m.Epoch)
 	echo := sub.NoLocal && m.Sender == clientID

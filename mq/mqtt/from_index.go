@@ -6,8 +6,16 @@ import (
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 )
 
-// hold makes the index keep the messages of a stored session. state is nil if the session has ended.
-func (f *feed) hold(name string, state *session.State) {
+// A returning session should cost only its own messages, not a read of everybody's. So the feed caches the matches of
+// stored sessions in an index, and this file serves clients from it.
+//
+// Invariant: a client's floor passes only offsets for which the index has every match of the client's filters.
+//  1. indexSession gives the index a session's filters whenever the gateway reads or writes that session.
+//  2. The tail and the replays add each matching record to the index.
+//  3. offerIndexedLocked queues the cached messages from the client's floor on. At a gap the client needs a replay.
+
+// indexSession makes the index keep the messages of a stored session. state is nil if the session has ended.
+func (f *feed) indexSession(name string, state *session.State) {
 	var filters []string
 	var needed session.Offsets
 	if state != nil {
@@ -20,7 +28,7 @@ func (f *feed) hold(name string, state *session.State) {
 	}
 
 	f.mu.Lock()
-	held := f.mu.index.Hold(name, filters, needed)
+	held := f.mu.index.SetSession(name, filters, needed)
 	f.mu.Unlock()
 
 	if !held {
@@ -49,8 +57,8 @@ func (f *feed) hideDeleted(name string) {
 	}
 }
 
-// recallSent adds the unacknowledged messages that the index has to found, and returns the others.
-func (f *feed) recallSent(sent []session.Sent, found map[session.Position]*session.Message) (missing []session.Sent) {
+// findIndexed adds the unacknowledged messages that the index has to found, and returns the others.
+func (f *feed) findIndexed(sent []session.Sent, found map[session.Position]*session.Message) (missing []session.Sent) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, s := range sent {
@@ -63,32 +71,32 @@ func (f *feed) recallSent(sent []session.Sent, found map[session.Position]*sessi
 	return missing
 }
 
-// recallLocked offers a client without a reader what the index has for it. It returns false if the client needs a
-// replay. Otherwise the client has joined the tail, or its queue is full.
-func (f *feed) recallLocked(c *conn) bool {
+// offerIndexedLocked queues the indexed messages for a client that has no reader. It returns false if the client needs
+// a replay. Otherwise the client has joined the tail, or its queue is full.
+func (f *feed) offerIndexedLocked(c *conn) bool {
 	defer f.reportOfferedLocked(c)
-	c.place.floor = f.offeredLocked(c) // now it has every partition
+	c.position.floor = f.offeredLocked(c) // extends the floor to every partition
 	subs := c.plainSubscriptions()
 
 	for log, ends := range f.mu.tail.next {
 		for p, end := range ends {
-			if c.place.floor[log][p] < end && !f.recallPartitionLocked(c, subs, backlog.Partition{Log: log, Number: int32(p)}) {
+			if c.position.floor[log][p] < end && !f.offerIndexedPartitionLocked(c, subs, backlog.Partition{Log: log, Number: int32(p)}) {
 				return true
 			}
 		}
 	}
 
-	caughtUp := c.place.floor.Reaches(f.mu.tail.next)
+	caughtUp := c.position.floor.Reaches(f.mu.tail.next)
 	if caughtUp {
 		f.moveLocked(c, &f.mu.tail)
 	}
 	return caughtUp
 }
 
-// recallPartitionLocked moves a client as far as the index reaches in one partition. It returns false if the client's
-// queue is full before that.
-func (f *feed) recallPartitionLocked(c *conn, subs []*session.Subscription, p backlog.Partition) bool {
-	floor := &c.place.floor[p.Log][p.Number]
+// offerIndexedPartitionLocked moves a client as far as the index reaches in one partition. It returns false if the
+// client's queue is full before that.
+func (f *feed) offerIndexedPartitionLocked(c *conn, subs []*session.Subscription, p backlog.Partition) bool {
+	floor := &c.position.floor[p.Log][p.Number]
 	until := min(f.mu.index.Until(subs, p, *floor), f.mu.tail.next[p.Log][p.Number])
 	if until == *floor {
 		return true
@@ -129,13 +137,13 @@ func (f *feed) backlogLocked(found session.Offsets) session.Offsets {
 // reportOfferedLocked tells a session how much of its backlog has been offered, because its retained messages may be
 // waiting for that backlog.
 func (f *feed) reportOfferedLocked(c *conn) {
-	if c.place.backlog == nil {
+	if c.position.backlog == nil {
 		return
 	}
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.mu.s.Owes() || c.mu.s.Held { // a SUBSCRIBE that is under way may add what it owes
+	if c.mu.s.AwaitsRetained() || c.mu.s.Paused { // a SUBSCRIBE in progress may ask for retained messages
 		c.mu.s.Offered = f.offeredLocked(c)
 		c.flushLocked()
 	}
