@@ -17,7 +17,7 @@ const (
 	// tlsBytes covers the keys, and the buffer for a record of the largest size.
 	tlsBytes = 32 << 10
 	// upgradedBytes covers the buffers and the goroutines of an HTTP server and a WebSocket.
-	upgradedBytes = 48 << 10
+	upgradedBytes = 64 << 10
 	// headerBytes is what one header of a request takes beyond its text.
 	headerBytes = 128
 )

@@ -279,7 +279,7 @@ func (c *Conn) writeFrames(frames []*Frame, buf []byte) ([]byte, error) {
 
 // read passes each response to the callback of its request, until the connection fails.
 func (c *Conn) read() {
-	r := bufio.NewReaderSize(socketReader{c}, 64<<10)
+	r := bufio.NewReaderSize(socketReader{c}, 16<<10) // the rest of a larger response bypasses this buffer
 	var head [frameHeaderBytes]byte
 	trusted, limit := responseChunk, c.pool.cfg.ResponseBytesMax
 	for {
