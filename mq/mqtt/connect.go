@@ -120,6 +120,10 @@ func (g *Gateway) refuse(c *conn, err error) {
 	}
 
 	g.counts.refusedConnections.Add(1)
+	if e.Code == packet.PacketTooLarge {
+		g.limits.Reached("size of a CONNECT", c.reader.SizeMax, c.info.User, "reason", e.Text)
+	}
+
 	level := slog.LevelInfo // a limit has its own warning
 	if e.Code == packet.NotAuthorized {
 		level = slog.LevelWarn

@@ -67,7 +67,7 @@ func Start(ctx context.Context, cfg Config) (*Gateway, error) {
 	g.openBudgets()
 	g.ctx, g.cancel = context.WithCancel(context.Background())
 	g.addr, g.name = gateway.Names(l)
-	g.server = gateway.NewServer(g.ctx, "MQTT", g.log, g.connect)
+	g.server = gateway.NewServer(g.ctx, "MQTT", g.log, g.limits, g.connect)
 	g.backends = gateway.NewSupervisor("MQTT", g.log.With("address", g.addr), func() *backend { return newBackend(g) })
 	g.backends.Start(g.ctx)
 	g.server.Start(l)

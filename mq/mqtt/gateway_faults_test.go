@@ -147,6 +147,7 @@ func TestConnectHasFewUserProperties(t *testing.T) {
 		g, hello := s.start(1, mqtt.Config{}), clean("c")
 		hello.Properties.User = make([]packet.UserProperty, 1025)
 		require.Equal(s, packet.PacketTooLarge, g.try(hello).ack.Code)
+		require.Equal(s, 1, g.timesReached("size of a CONNECT"))
 		hello.Properties.User = hello.Properties.User[1:]
 		g.connect(hello)
 	})

@@ -256,6 +256,7 @@ func TestSilentConnectionsKeepNobodyOut(t *testing.T) {
 		g.connect(clean("c"))
 		require.Less(s, time.Since(began), 5*time.Second)
 		last.closed(0)
+		require.Positive(s, g.timesReached("connections before their login"))
 	})
 }
 

@@ -160,7 +160,7 @@ func (t *retained) take(r *mq.Record) bool {
 	m := messageOf(t.log, name, r, &t.b.dates)
 	full := len(r.Value) > 0 && t.mu.bytes+retainedSize(m) > 2*t.b.cfg.RetainedBytesMax
 	if full { // gateways refuse long before, so Kafka clients have written this much, or the limit was lowered
-		t.b.log.Warn("the MQTT gateway leaves out a retained message, since it holds twice its RetainedBytesMax", "topic", name)
+		t.b.g.limits.Reached("twice RetainedBytesMax", 2*t.b.cfg.RetainedBytesMax, "", "omitted", fmt.Sprintf("%.256s", name))
 	}
 
 	if expires && len(r.Value) > 0 && !full {

@@ -21,6 +21,7 @@ const (
 // for the cluster. When all places are taken, it evicts the oldest silent connection, so that idle connections cannot
 // keep clients out.
 type loginLimiter struct {
+	limits *LimitLog
 	places chan struct{}
 	mu     sync.Mutex
 	silent list.List // of *PendingConn, oldest first
@@ -39,8 +40,8 @@ type PendingConn struct {
 	silent       *list.Element
 }
 
-func newLoginLimiter() *loginLimiter {
-	return &loginLimiter{places: make(chan struct{}, min(max(descriptors.Limit()/16, 16), 1024))}
+func newLoginLimiter(limits *LimitLog) *loginLimiter {
+	return &loginLimiter{limits: limits, places: make(chan struct{}, min(max(descriptors.Limit()/16, 16), 1024))}
 }
 
 // enter waits for a place. If ctx ends first or none comes in time, it closes the connection and returns nil.
@@ -61,6 +62,7 @@ func (l *loginLimiter) enter(ctx context.Context, c net.Conn) *PendingConn {
 func (l *loginLimiter) takePlace(ctx context.Context) bool {
 	for began := time.Now(); ctx.Err() == nil && time.Since(began) < loginTimeout; {
 		if len(l.places) == cap(l.places) {
+			l.limits.Reached("connections before their login", cap(l.places), "")
 			l.evictOldest()
 		}
 		select {

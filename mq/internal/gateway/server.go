@@ -35,8 +35,8 @@ type Server struct {
 //
 // admit gets each new connection on a goroutine of its own, and must call the connection's Finish and Leave. It returns
 // the function that serves the client and closes the connection, or nil if it has closed the connection itself.
-func NewServer(ctx context.Context, protocol string, log *slog.Logger, admit func(*PendingConn) (run func())) *Server {
-	s := &Server{protocol: protocol, log: log, admit: admit, loginLimiter: newLoginLimiter()}
+func NewServer(ctx context.Context, protocol string, log *slog.Logger, limits *LimitLog, admit func(*PendingConn) (run func())) *Server {
+	s := &Server{protocol: protocol, log: log, admit: admit, loginLimiter: newLoginLimiter(limits)}
 	s.open, s.stop = context.WithCancel(ctx)
 	return s
 }

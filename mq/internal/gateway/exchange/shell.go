@@ -47,7 +47,7 @@ func (s *Shell) Start(ctx context.Context, cfg Settings, admit func(*gateway.Pen
 	cfg.Logger = s.Log
 	s.Settings = cfg
 	s.Broker = New(cfg)
-	s.Server = gateway.NewServer(s.Context, cfg.protocol, s.Log, admit)
+	s.Server = gateway.NewServer(s.Context, cfg.protocol, s.Log, s.Broker.limits, admit)
 	s.Server.Start(l)
 	if err := s.Broker.AwaitStart(ctx); err != nil {
 		return errors.Join(s.Wrap(err), ctx.Err(), s.Close())
