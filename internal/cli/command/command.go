@@ -37,7 +37,8 @@ func Main() {
 	if name := filepath.Base(os.Args[0]); kafkacli.Find(name) != nil { // started through a link such as kafka-topics.sh
 		args = append([]string{name}, args...)
 	}
-	if _, serves := find(append(args, "")[0]); serves {
+	name := append(args, "")[0] // empty without arguments
+	if _, serves := find(name); serves {
 		signal.Ignore(syscall.SIGHUP) // sent by a terminal that closes, and by tools that rotate logs
 	}
 	os.Exit(Run(ctx, args, os.Stdout, daemon.ToJournal(os.Stderr)))
@@ -70,7 +71,7 @@ func dispatch(ctx context.Context, args []string, stdout, stderr io.Writer) erro
 	case script != nil:
 		return script(ctx, args, stdout, stderr)
 	}
-	return unknown(name)
+	return unknownCommand(name)
 }
 
 // Run runs the subcommand args[0] and returns the exit code.

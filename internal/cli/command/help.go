@@ -23,7 +23,7 @@ func help(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	}
 	c, _ := find(words[0])
 	if c.run == nil {
-		return unknown(words[0])
+		return unknownCommand(words[0])
 	}
 	_, err = io.WriteString(stdout, c.describe(ctx))
 	return err
@@ -58,12 +58,13 @@ func (c subcommand) usage(ctx context.Context) string {
 	return text.String()
 }
 
-// unknown returns the error for a name that is no subcommand, with the nearest one if the name looks like a slip.
-func unknown(name string) error {
+// unknownCommand returns the error for a name that is not a subcommand. It suggests the nearest one if the name looks
+// like a typo.
+func unknownCommand(name string) error {
 	hint, nearest := "vivarium help lists them", 1+min(2, len(name)/3)
 	for _, s := range sections() {
 		for _, c := range s.commands {
-			if d := distance(name, c.name); d < nearest {
+			if d := editDistance(name, c.name); d < nearest {
 				hint, nearest = "did you mean "+c.name+"?", d
 			}
 		}
@@ -71,8 +72,8 @@ func unknown(name string) error {
 	return fmt.Errorf("%w: %q is not a command; %s", cmdline.ErrUsage, name, hint)
 }
 
-// distance counts the insertions, deletions and replacements of bytes that turn a into b.
-func distance(a, b string) int {
+// editDistance counts the insertions, deletions and replacements of bytes that turn a into b.
+func editDistance(a, b string) int {
 	row := make([]int, len(b)+1)
 	for j := range row {
 		row[j] = j
@@ -93,7 +94,8 @@ func distance(a, b string) int {
 // listedWord matches a flag or a verb in a command's usage.
 var listedWord = regexp.MustCompile(`(?m)^  ([-a-zA-Z][-.\w]*)`)
 
-// bashCompletion takes the names of the commands, and a case for each command. File names are the fallback.
+// bashCompletion is a format with two arguments: the names of the commands, and a case branch for each command. The
+// script falls back to file names.
 const bashCompletion = `_vivarium() {
   local words
   case "$COMP_CWORD:${COMP_WORDS[1]}" in
@@ -104,7 +106,7 @@ const bashCompletion = `_vivarium() {
 complete -o default -F _vivarium vivarium
 `
 
-// zshCompletion takes the commands with their summaries, and a case for each command.
+// zshCompletion is a format with two arguments: the commands with their summaries, and a case branch for each command.
 const zshCompletion = `#compdef vivarium
 _vivarium() {
   local -a commands choices

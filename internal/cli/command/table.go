@@ -26,6 +26,7 @@ type section struct {
 	commands []subcommand
 }
 
+// local begins the examples of commands that connect to a broker.
 const local = "-server localhost:9092 "
 
 // sections returns the table. It is a function because help and completion are in it and read it.
@@ -93,7 +94,7 @@ func sections() []section {
 	}
 }
 
-// find returns the subcommand with this name, and whether it serves. Its run is nil if there is none.
+// find returns the subcommand with this name, or the zero value, and whether the subcommand runs a server.
 func find(name string) (_ subcommand, serves bool) {
 	for _, s := range sections() {
 		for _, c := range s.commands {

@@ -65,18 +65,21 @@ func Broker(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 	return runBroker(ctx, cfg, f.monitor, stdout, log)
 }
 
+// runBroker starts a broker, and serves until ctx ends or the broker fails.
 func runBroker(ctx context.Context, cfg mq.Config, monitor *monitor, stdout io.Writer, log *slog.Logger) error {
 	stopMonitor, err := monitor.listen(log)
 	if err != nil {
 		return err
 	}
 	defer stopMonitor()
+
 	manager := findManager(log)
 	manager.notify("STATUS=joins the cluster at " + strings.Join(cfg.Zookeeper.Servers, ","))
 	b, err := mq.StartBroker(ctx, cfg)
 	if err != nil {
 		return unlessStopped(ctx, err, log)
 	}
+
 	monitor.attach(b, b.MetricsHandler())
 	addrs := strings.Join(b.Addrs(), ",")
 	return serve(ctx, service{

@@ -50,9 +50,9 @@ func (s *kafkaSources) load(log *slog.Logger) (*mq.FileConfig, error) {
 	return file, nil
 }
 
-// convert turns a file into a configuration with as, and logs the file's warnings.
-func convert[C mq.Config | mq.NodeConfig](file *mq.FileConfig, log *slog.Logger, as func(*mq.FileConfig) (C, error)) (C, error) {
-	cfg, err := as(file)
+// convert builds a broker's or a node's configuration from file, and logs the file's warnings.
+func convert[C mq.Config | mq.NodeConfig](file *mq.FileConfig, log *slog.Logger, build func(*mq.FileConfig) (C, error)) (C, error) {
+	cfg, err := build(file)
 	for _, w := range file.Warnings {
 		log.Warn(w)
 	}
@@ -86,6 +86,7 @@ func takeJavaOptions(file *zk.FileConfig) {
 			}
 		}
 	}
+
 	if file.JAASFile == "" {
 		file.JAASFile = jaas
 	} else if jaas != "" && jaas != file.JAASFile {

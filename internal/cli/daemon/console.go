@@ -17,9 +17,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/console"
 )
 
-// Console serves the console of a cluster that runs elsewhere.
+// Console runs "vivarium console", which serves the web console of a cluster that runs elsewhere.
 func Console(ctx context.Context, args []string, stdout, stderr io.Writer) error {
-	set, cfg := cmdline.NewFlags("console"), console.Config{}
+	set := cmdline.NewFlags("console")
+	var cfg console.Config
 	brokers := cmdline.ServerFlag(set, "", "host:port[,host:port…] of Kafka brokers", "kafka")
 	commandConfig := set.String("command-config", "", cmdline.CommandConfigUsage)
 	servers := set.String("zookeeper", "", "host:port[,host:port…] of ZooKeeper servers")
@@ -27,7 +28,9 @@ func Console(ctx context.Context, args []string, stdout, stderr io.Writer) error
 	jaas := set.String("jaas", "", "a JAAS file whose section Client is the login at ZooKeeper")
 	port := set.Uint("port", 8080, "port of 127.0.0.1 for the page, which has no login; 0: a free one")
 	set.BoolVar(&cfg.AllowWrites, "writes", false, "let the console produce records, create topics, change settings, reset offsets, and manage and delete queues")
-	check, logging := addCheckFlag(set), addLogFlags(set, slog.LevelInfo)
+	check := addCheckFlag(set)
+	logging := addLogFlags(set, slog.LevelInfo)
+
 	err := cmdline.Parse(set, args, stderr)
 	switch {
 	case err != nil:
@@ -37,6 +40,7 @@ func Console(ctx context.Context, args []string, stdout, stderr io.Writer) error
 	case *port > math.MaxUint16:
 		return fmt.Errorf("%w: -port %d is no port", cmdline.ErrUsage, *port)
 	}
+
 	if cfg.Kafka, err = cmdline.KafkaClient(*brokers, *commandConfig); err != nil {
 		return err
 	}
@@ -66,7 +70,7 @@ func Console(ctx context.Context, args []string, stdout, stderr io.Writer) error
 	return nil
 }
 
-// upConsole is the console of up. Without -console-port it does nothing.
+// upConsole is the web console that "vivarium up" serves for its own cluster. Without -console-port it does nothing.
 type upConsole struct {
 	address  string
 	cfg      console.Config

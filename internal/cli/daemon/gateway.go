@@ -17,11 +17,15 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// gatewayShutdownTimeout is the gateways' part of the time for a stop. Without a quorum they can save nothing, and the
-// broker needs the rest.
+// This file runs the MQTT, AMQP and STOMP gateways of "vivarium up" and "vivarium node". A command registers their
+// flags (addFlags), validates their files before anything starts (load), starts them after the brokers (start), and
+// stops them before the brokers (shutdown).
+
+// gatewayShutdownTimeout is the gateways' share of the shutdown timeout. It is short because gateways without a quorum
+// would wait in vain, and the broker needs the remaining time.
 const gatewayShutdownTimeout = 5 * time.Second
 
-// gatewayFlags are the flags of each of the protocols, in their order.
+// gatewayFlags has the flags of each entry of protocols, at the same index.
 type gatewayFlags [len(protocols)]protocolFlags
 
 type protocolFlags struct {
@@ -53,7 +57,7 @@ func (all *gatewayFlags) addFlags(set *flag.FlagSet) {
 	}
 }
 
-// gateways are those that a command's flags ask for. There may be none.
+// gateways lists the gateways that a command's flags enable. It may be empty.
 type gateways []*gateway
 
 type gateway struct {
@@ -114,6 +118,8 @@ func (all gateways) checkAddresses() error {
 	return nil
 }
 
+// load reads and validates one gateway's configuration. It validates twice, first with insecure use allowed, so that
+// missing security gets an error of its own.
 func (f protocolFlags) load(p protocol, log *slog.Logger) (*gateway, error) {
 	if f.address == "" && f.web == (webFlags{}) {
 		return nil, fmt.Errorf("%w: -%s-config and -%[2]s-allow-insecure need -%[2]s", cmdline.ErrUsage, p.name)
@@ -122,18 +128,20 @@ func (f protocolFlags) load(p protocol, log *slog.Logger) (*gateway, error) {
 	if err != nil {
 		return nil, fmt.Errorf("-%s-config: %w", p.name, err)
 	}
-	at := site{address: f.address, allowInsecure: true, log: log}
-	if err := config.validate(at); err != nil {
+
+	env := site{address: f.address, allowInsecure: true, log: log}
+	if err := config.validate(env); err != nil {
 		return nil, fmt.Errorf("-%s: %w", p.name, err)
 	}
-	at.allowInsecure = f.allowInsecure
-	if config.validate(at) != nil {
+	env.allowInsecure = f.allowInsecure
+	if config.validate(env) != nil {
 		return nil, fmt.Errorf("-%s %s: other machines reach this address, so it needs %s, or -%[1]s-allow-insecure", p.name, f.address, p.secured)
 	}
-	if err := f.web.check(p, config, at); err != nil {
+
+	if err := f.web.check(p, config, env); err != nil {
 		return nil, err
 	}
-	return &gateway{name: p.name, site: at, web: f.web, config: config}, nil
+	return &gateway{name: p.name, site: env, web: f.web, config: config}, nil
 }
 
 // together calls do for all gateways concurrently, so that their waits for an unavailable cluster do not add up.
@@ -150,7 +158,8 @@ func (all gateways) together(do func(*gateway) error) error {
 // start starts all gateways or none, on a cluster or on a node, with the brokers' login at the ensemble.
 func (all gateways) start(ctx context.Context, cluster *mq.Cluster, node *mq.Node, brokers zk.ClientConfig) error {
 	err := all.together(func(g *gateway) error {
-		g.site.cluster, g.site.node, g.site.zookeeper = cluster, node, zk.ClientConfig{SASL: brokers.SASL, Auth: brokers.Auth}
+		g.site.cluster, g.site.node = cluster, node
+		g.site.zookeeper = zk.ClientConfig{SASL: brokers.SASL, Auth: brokers.Auth}
 		running, err := g.config.start(ctx, g.site)
 		if err != nil {
 			return fmt.Errorf("-%s: %w", g.name, err)
@@ -210,7 +219,7 @@ func (all gateways) shutdown(ctx context.Context) {
 		if g.running == nil {
 			return nil
 		}
-		if err := g.running.Shutdown(ctx); err != nil { // as after a kill, which loses nothing that was acknowledged
+		if err := g.running.Shutdown(ctx); err != nil { // this is no worse than a kill, which loses nothing that was acknowledged
 			g.site.log.Warn("the "+strings.ToUpper(g.name)+" gateway has stopped abruptly", "err", err)
 		}
 		return nil

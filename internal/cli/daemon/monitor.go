@@ -83,6 +83,7 @@ func (m *monitor) attach(s healthChecker, metrics http.Handler) *http.ServeMux {
 		}
 	})
 	routes.HandleFunc("GET /ready", func(w http.ResponseWriter, r *http.Request) {
+		// With a cancelled context, Ready checks once and does not wait.
 		once, cancel := context.WithCancel(r.Context())
 		cancel()
 		err := s.Ready(once)

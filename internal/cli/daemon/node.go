@@ -18,7 +18,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// nodeFlags are the flags that node shares with broker, which runs a node if its file is that of a KRaft server.
+// nodeFlags are the flags that "vivarium node" shares with "vivarium broker", which also runs a node if it is given the
+// file of a KRaft server.
 type nodeFlags struct {
 	sources       kafkaSources
 	monitor       *monitor
@@ -53,7 +54,10 @@ func newNodeFlags(set *flag.FlagSet) *nodeFlags {
 // apply adds the flags to a node's configuration.
 func (f *nodeFlags) apply(cfg *mq.NodeConfig, log *slog.Logger) (err error) {
 	n := &f.nodeOnly
-	cfg.ListenHost, cfg.AllowInsecure, cfg.Server.Bootstrap, cfg.Logger = n.listen, f.allowInsecure, n.isNew, log
+	cfg.ListenHost = n.listen
+	cfg.AllowInsecure = f.allowInsecure
+	cfg.Server.Bootstrap = n.isNew
+	cfg.Logger = log
 	switch {
 	case *f.check && n.survivor:
 		err = fmt.Errorf("%w: -check does not go with -survivor", cmdline.ErrUsage)
@@ -142,6 +146,7 @@ func (f *nodeFlags) run(ctx context.Context, cfg mq.NodeConfig, stdout io.Writer
 		return err
 	}
 	defer stop()
+
 	manager := findManager(log)
 	manager.notify("STATUS=waits for the other nodes")
 	n, err := mq.StartNode(ctx, cfg)
@@ -176,8 +181,8 @@ func (f *nodeFlags) run(ctx context.Context, cfg mq.NodeConfig, stdout io.Writer
 	return err
 }
 
-// recoverNode turns a stopped node's znodes into a new ensemble. The node does not start, so nobody can leave the flag
-// in a service's command line.
+// recoverNode implements -survivor: it makes a stopped node's znodes the state of a new ensemble. It does not start the
+// node, so the flag cannot be left in a service's command line by mistake.
 func recoverNode(cfg *mq.NodeConfig, stdout io.Writer) error {
 	const serverIDMax = 254
 	id := (int64(cfg.ID)+serverIDMax-1)%serverIDMax + 1 // see mq.NodeConfig.Voters

@@ -36,11 +36,13 @@ func findManager(log *slog.Logger) *manager {
 		log.Warn("the service manager is not told when clients are served", "err", err)
 		return nil
 	}
+
 	m := &manager{conn: conn, log: log, period: statusPeriod}
 	pid := os.Getenv("WATCHDOG_PID")
 	forThisProcess := pid == "" || pid == strconv.Itoa(os.Getpid())
 	if usec, err := strconv.ParseInt(os.Getenv("WATCHDOG_USEC"), 10, 64); err == nil && usec > 0 && forThisProcess {
-		m.watchdog, m.period = true, min(statusPeriod, max(time.Duration(usec)*time.Microsecond/2, time.Millisecond))
+		m.watchdog = true
+		m.period = min(statusPeriod, max(time.Duration(usec)*time.Microsecond/2, time.Millisecond))
 	}
 	return m
 }
@@ -61,16 +63,17 @@ func (m *manager) follow(state func() string) (stop func()) {
 	if m == nil {
 		return func() {}
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
 		ticker := time.NewTicker(m.period)
 		defer ticker.Stop()
-		for told := ""; ctx.Err() == nil; {
-			if now := oneLine(state()); now != told {
-				told = now
-				m.notify("STATUS=" + now)
+		for lastSent := ""; ctx.Err() == nil; {
+			if status := oneLine(state()); status != lastSent {
+				lastSent = status
+				m.notify("STATUS=" + status)
 			}
 			if m.watchdog {
 				m.notify("WATCHDOG=1")

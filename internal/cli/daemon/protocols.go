@@ -13,12 +13,15 @@ import (
 	"github.com/vivarium-go/vivarium/mq/stomp"
 )
 
+// This file adapts the MQTT, AMQP and STOMP gateways to one interface, gatewayConfig. For each protocol, a load
+// function reads the file of -PROTOCOL-config, and withEnv adds what comes from flags and from the running cluster.
+
 // protocol is one kind of gateway.
 type protocol struct {
 	name    string // of its flag
 	port    int    // the usual one
-	fileHas string
-	secured string // what it needs to serve other machines
+	fileHas string // what the configuration file holds, for the help text
+	secured string // what the gateway needs to serve other machines, for an error message
 	// load reads a file, or returns the defaults if the path is empty.
 	load func(path string, log *slog.Logger) (gatewayConfig, error)
 	// hasWeb says that the protocol has a WebSocket port, and that the result of load is a webConfig.
@@ -31,7 +34,7 @@ var protocols = [...]protocol{
 	{"stomp", 61613, "TLS, virtual hosts, definitions and limits", "a -stomp-config with TLS, and brokers with logins", loadSTOMP, true},
 }
 
-// gatewayConfig is what a gateway's file says.
+// gatewayConfig is a gateway's parsed configuration file.
 type gatewayConfig interface {
 	validate(site) error
 	start(context.Context, site) (runningGateway, error)
@@ -54,7 +57,9 @@ func loadMQTT(path string, log *slog.Logger) (gatewayConfig, error) {
 }
 
 func (c mqttConfig) at(s site) mqtt.Config {
-	c.Address, c.AllowInsecure, c.Logger, c.Cluster, c.Node, c.Zookeeper = s.address, s.allowInsecure, s.log, s.cluster, s.node, s.zookeeper
+	c.Address, c.AllowInsecure = s.address, s.allowInsecure
+	c.Logger = s.log
+	c.Cluster, c.Node, c.Zookeeper = s.cluster, s.node, s.zookeeper
 	c.TLS = s.plainTLS(c.TLS)
 	return c.Config
 }
@@ -103,7 +108,7 @@ type exchangeSettings struct {
 }
 
 // keywords returns the file's keywords for these settings. valid checks the configuration after a keyword has changed
-// it. The definitions and the user's share are not checked then, because they may depend on later lines.
+// it. It must not check the definitions or the memory limit per user, which may depend on later lines.
 func (s exchangeSettings) keywords(f *gatewayfile.File, valid func() error) map[string]gatewayfile.Keyword {
 	return map[string]gatewayfile.Keyword{
 		"virtual-host": {Arguments: "NAME", Repeats: true, Apply: func(args []string) error {
@@ -161,7 +166,9 @@ func loadAMQP(path string, log *slog.Logger) (_ gatewayConfig, err error) {
 }
 
 func (c amqpConfig) at(s site) amqp.Config {
-	c.Address, c.AllowInsecure, c.Logger, c.Cluster, c.Node, c.Zookeeper = s.address, s.allowInsecure, s.log, s.cluster, s.node, s.zookeeper
+	c.Address, c.AllowInsecure = s.address, s.allowInsecure
+	c.Logger = s.log
+	c.Cluster, c.Node, c.Zookeeper = s.cluster, s.node, s.zookeeper
 	return amqp.Config(c)
 }
 
@@ -186,6 +193,7 @@ func loadSTOMP(path string, log *slog.Logger) (_ gatewayConfig, err error) {
 		soFar.Definitions, soFar.SkipDefinedUsers, soFar.UserMemoryBytesMax = nil, false, 0
 		return soFar.Validate()
 	}
+
 	keywords := exchangeSettings{
 		virtualHosts: &c.VirtualHosts, definitions: &c.Definitions, skipDefinedUsers: &c.SkipDefinedUsers,
 		connections: &c.ConnectionsMax, messageBytes: &c.MessageBytesMax, queues: &c.QueuesMax, bindings: &c.BindingsMax,
@@ -196,7 +204,9 @@ func loadSTOMP(path string, log *slog.Logger) (_ gatewayConfig, err error) {
 }
 
 func (c stompConfig) at(s site) stomp.Config {
-	c.Address, c.AllowInsecure, c.Logger, c.Cluster, c.Node, c.Zookeeper = s.address, s.allowInsecure, s.log, s.cluster, s.node, s.zookeeper
+	c.Address, c.AllowInsecure = s.address, s.allowInsecure
+	c.Logger = s.log
+	c.Cluster, c.Node, c.Zookeeper = s.cluster, s.node, s.zookeeper
 	c.TLS = s.plainTLS(c.TLS)
 	return stomp.Config(c)
 }

@@ -30,19 +30,19 @@ type service struct {
 
 // serve prints the ready line once the service serves clients, and shuts the service down when ctx ends.
 func serve(ctx context.Context, s service, stdout io.Writer, log *slog.Logger) error {
-	unfollow := s.manager.follow(s.state)
+	stopReporting := s.manager.follow(s.state)
 	if addrs, err := s.ready(); err == nil {
 		fmt.Fprintln(stdout, "ready", addrs)
-		unfollow()
+		stopReporting()
 		s.manager.notify("READY=1")
-		unfollow = s.manager.follow(s.state) // replaces the status of the start at once
+		stopReporting = s.manager.follow(s.state) // replaces the status of the start at once
 		select {
 		case <-ctx.Done():
 		case <-s.Done():
 		}
 	}
 
-	unfollow()
+	stopReporting()
 	s.manager.notify("STOPPING=1", "STATUS=stopping")
 	if ctx.Err() == nil {
 		return errors.Join(s.Err(), s.Close())

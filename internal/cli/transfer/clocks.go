@@ -10,12 +10,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// Queues go by the time at which a message reached a broker. These headers carry that time into the target, where the
-// copy would otherwise pass for a new message: its time to live would begin anew, and ids that were sent days apart
-// would be duplicates. Brokers write them too, so they are no part of a message when two are compared.
+// A queue measures a message's time to live, and its deduplication window, from the time at which a broker appended the
+// message. The target cluster appends a copy much later. Left alone, the time to live would start again, and equal ids
+// that were sent days apart would count as duplicates. The copier therefore passes the original times in headers.
+
+// The clock headers. Brokers write them too, so comparisons of records ignore them.
 const (
-	headerAppended = "vivarium.appended"
-	headerDelayed  = "vivarium.delayed.ms"
+	headerAppended = "vivarium.appended"   // "APPENDED@TIMESTAMP", both in Unix milliseconds
+	headerDelayed  = "vivarium.delayed.ms" // how long a delayed message has waited since it was sent
 	// skewMax is how old a timestamp may be before a broker notes the time of the append.
 	skewMax = 250 * time.Millisecond
 )
@@ -29,10 +31,11 @@ func withoutClockHeaders(headers []mq.Header) []mq.Header {
 	return slices.DeleteFunc(slices.Clone(headers), isClockHeader)
 }
 
-// stampsAppends reports whether the target notes the time of the append in a topic's records.
+// stampsAppends reports whether the target's brokers record append times in the topic. Only vivarium's brokers do, and
+// they are recognized by a topic setting that Apache Kafka lacks.
 func (c *copier) stampsAppends(topic string) bool {
 	t := c.topics[topic]
-	return t != nil && t.has["queue.delete.finished"].Name != ""
+	return t != nil && t.current["queue.delete.finished"].Name != ""
 }
 
 func hasHeader(r *mq.Record, key string) bool {
@@ -40,15 +43,17 @@ func hasHeader(r *mq.Record, key string) bool {
 	return ok
 }
 
-// keepAppendTime tells the target that a record's timestamp is the time of its append. The target removes that header.
+// keepAppendTime adds a header that tells the target to take the record's timestamp as its append time. Only an old
+// record with an id or a time to live needs the header.
 func (c *copier) keepAppendTime(r *mq.Record) {
-	timed := hasHeader(r, "vivarium.id") || hasHeader(r, "vivarium.ttl.ms")
-	if !timed || !c.stampsAppends(r.Topic) || time.Since(r.Timestamp) <= skewMax {
+	needsAppendTime := hasHeader(r, "vivarium.id") || hasHeader(r, "vivarium.ttl.ms")
+	if !needsAppendTime || !c.stampsAppends(r.Topic) || time.Since(r.Timestamp) <= skewMax {
 		return
 	}
-	at := r.Timestamp.UnixMilli()
-	if value, _ := r.Header(headerAppended); !bytes.HasSuffix(value, fmt.Appendf(nil, "@%d", at)) {
-		r.Headers = append(slices.Clip(r.Headers), mq.Header{Key: headerAppended, Value: fmt.Appendf(nil, "%d@%d", at, at)})
+
+	millis := r.Timestamp.UnixMilli()
+	if value, _ := r.Header(headerAppended); !bytes.HasSuffix(value, fmt.Appendf(nil, "@%d", millis)) {
+		r.Headers = append(slices.Clip(r.Headers), mq.Header{Key: headerAppended, Value: fmt.Appendf(nil, "%d@%d", millis, millis)})
 	}
 }
 
@@ -57,6 +62,7 @@ func (c *copier) withSendTime(m *mq.DelayedMessage, headers []mq.Header) []mq.He
 	if !hasHeader(&m.Record, "vivarium.id") || !c.stampsAppends(m.Topic) {
 		return headers
 	}
+
 	value, _ := m.Header(headerDelayed)
 	before, _ := strconv.ParseInt(string(value), 10, 50)
 	waited := before + time.Since(m.Timestamp).Milliseconds()

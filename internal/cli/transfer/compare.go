@@ -10,16 +10,19 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// cursor returns the records of one span, one at a time, until its first error.
+// This file compares the records of one partition in the source cluster with their copies in the target cluster. It
+// reads both sides in offset order, and pairs the records through the partition's offset map.
+
+// cursor iterates over a range of offsets of one partition in one cluster. It stops at its first error.
 type cursor struct {
 	c       *copier
-	side    string
-	reader  *reader // nil: the span is empty
-	to      int64
-	records []*mq.Record
+	side    string       // "source" or "target", for messages
+	reader  *reader      // nil: the span is empty
+	to      int64        // the offset at which the range ends
+	records []*mq.Record // fetched, and not yet returned
 	err     error
-	// passes, if set, says which records next leaves out.
-	passes func(*mq.Record) bool
+	// skips, if set, says which records next leaves out.
+	skips func(*mq.Record) bool
 }
 
 func (c *copier) newCursor(cluster *mq.Client, p *partition, s span) *cursor {
@@ -27,17 +30,18 @@ func (c *copier) newCursor(cluster *mq.Client, p *partition, s span) *cursor {
 	if cluster == c.Source {
 		cur.side = "source"
 	}
+
 	if s.from < s.to {
 		cur.reader, cur.err = newReader(cluster, map[mq.TopicPartition]span{p.TopicPartition: s})
 	}
 	return cur
 }
 
-// next returns nil at the end, and after an error.
+// next returns the next record that is not skipped. It returns nil at the end of the range, and after an error.
 func (cur *cursor) next(ctx context.Context) *mq.Record {
 	for r := cur.peek(ctx); r != nil; r = cur.peek(ctx) {
 		cur.records = cur.records[1:]
-		if cur.passes == nil || !cur.passes(r) {
+		if cur.skips == nil || !cur.skips(r) {
 			return r
 		}
 	}
@@ -56,14 +60,15 @@ func (cur *cursor) at(ctx context.Context, offset int64) *mq.Record {
 }
 
 func (cur *cursor) canRead() bool {
-	return cur.err == nil && cur.reader != nil && len(cur.reader.left) > 0
+	return cur.err == nil && cur.reader != nil && len(cur.reader.remaining) > 0
 }
 
+// peek returns the next record without consuming it, or nil. It fetches more records if none is buffered.
 func (cur *cursor) peek(ctx context.Context) *mq.Record {
 	for passed := int64(1); len(cur.records) == 0 && cur.canRead(); {
-		tp, offset := cur.reader.awaited()
+		tp, offset := cur.reader.nextUnread()
 		if passed > 0 {
-			cur.c.begin("reading %s at offset %d of the %s", tp, offset, cur.side)
+			cur.c.beginStep("reading %s at offset %d of the %s", tp, offset, cur.side)
 		}
 		if cur.records, passed, cur.err = cur.reader.read(ctx); cur.err != nil {
 			cur.err = fmt.Errorf("%s: %w", cur.side, cur.err)
@@ -84,9 +89,9 @@ func (cur *cursor) close() {
 // comparison describes the records of a partition to compare: from an offset of the target to the end of the copy.
 type comparison struct {
 	*partition
-	from            int64
-	available, held span // by the source and by the target
-	compacted       bool // so that either side may lack any record
+	from                     int64
+	sourceRange, targetRange span // the offsets that each cluster holds
+	compacted                bool // compaction may have removed any record from either side
 }
 
 // progressEvery is how many records are compared between two reports.
@@ -94,57 +99,59 @@ const progressEvery = 4096
 
 // compare returns how many records both sides have, and the first difference.
 func (c *copier) compare(ctx context.Context, p comparison) (equal int64, err error) {
-	first, _ := p.toTarget(p.available.from)
-	first = max(first, p.from, p.held.from)
-	before := c.done
+	first, _ := p.toTarget(p.sourceRange.from)
+	first = max(first, p.from, p.targetRange.from)
+	doneBefore := c.done
 	c.done += max(p.end-p.from, 0)
 	c.total = max(c.total, c.done)
 	if p.find(first) == len(p.runs) {
 		return 0, nil
 	}
 
-	originals := span{p.toSource(first), min(p.sourceEnd(), p.available.to)}
+	originals := span{p.toSource(first), min(p.sourceEnd(), p.sourceRange.to)}
 	if c.readOnly && p.compacted && first <= p.runs[0].target { // records without a key may come before the first copy
-		originals.from = p.available.from
+		originals.from = p.sourceRange.from
 	}
 
 	source := c.newCursor(c.Source, p.partition, originals)
 	defer source.close()
 	target := c.newCursor(c.Target, p.partition, span{first, p.end})
 	defer target.close()
-	source.passes = func(r *mq.Record) bool {
-		if _, planned := p.toTarget(r.Offset); planned {
+
+	source.skips = func(r *mq.Record) bool {
+		if _, isMapped := p.toTarget(r.Offset); isMapped {
 			return false
 		}
 		return c.journal.handovers.of(p.TopicPartition).source.at[r.Offset] != nil || (c.readOnly && c.keyless(r))
 	}
 
-	target.passes = func(r *mq.Record) bool { return !p.isCopy(r.Offset) }
+	target.skips = func(r *mq.Record) bool { return !p.isCopy(r.Offset) }
+
 	original, copied := source.next(ctx), target.next(ctx)
 	readable := func() bool { return source.err == nil && target.err == nil }
 	for (original != nil || copied != nil) && readable() {
-		place, planned := p.end, false
+		targetOffset, isMapped := p.end, false
 		if original != nil {
-			place, planned = p.toTarget(original.Offset)
+			targetOffset, isMapped = p.toTarget(original.Offset)
 		}
 		switch {
-		case copied != nil && copied.Offset < place:
+		case copied != nil && copied.Offset < targetOffset:
 			if !p.compacted {
 				return equal, fmt.Errorf("partition %d: the source lacks the record at offset %d of the target", p.Partition, copied.Offset)
 			}
 			copied = target.next(ctx)
-		case copied == nil || copied.Offset > place || !planned:
-			if !p.compacted || (!planned && original.Key != nil) {
+		case copied == nil || copied.Offset > targetOffset || !isMapped:
+			if !p.compacted || (!isMapped && original.Key != nil) {
 				return equal, fmt.Errorf("partition %d: the target lacks the record at offset %d of the source", p.Partition, original.Offset)
 			}
 			original = source.next(ctx)
 		default:
 			if part := difference(original, copied); part != "" {
-				return equal, fmt.Errorf("partition %d: the record at offset %d of the source has %s at offset %d of the target", p.Partition, original.Offset, part, place)
+				return equal, fmt.Errorf("partition %d: the record at offset %d of the source has %s at offset %d of the target", p.Partition, original.Offset, part, targetOffset)
 			}
 			equal++
 			if equal%progressEvery == 0 {
-				c.Progress(before+place-p.from, c.total)
+				c.Progress(doneBefore+targetOffset-p.from, c.total)
 			}
 			original, copied = source.next(ctx), target.next(ctx)
 		}

@@ -15,12 +15,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// A delayed message is not yet a record of its topic. Once the copier has handed it over, both clusters deliver it, and
-// the target must not get the source's delivery as well.
+// A delayed message waits in an internal topic until it is due; a broker then delivers it as a record of its own topic.
+// The copier hands a waiting message over: it sends the message to the target with the remaining delay. Both clusters
+// then deliver the message, so the source's delivery must not be copied as well.
 //
 // The invariant is that the journal has a handover before the target has its message. handOver journals the handovers,
 // sends the messages, and then journals which ones the target has acknowledged. After a crash between these steps,
-// adopt resolves the unacknowledged handovers against the target.
+// recoverHandovers resolves the unacknowledged handovers against the target.
 
 const (
 	// followHorizon is the time within which Config.Follow leaves a due message to the source. The message then arrives
@@ -37,13 +38,14 @@ const (
 // delays is what a run knows of the two clusters' delayed messages.
 type delays struct {
 	// noDelays is set if the target does not support delayed messages.
-	noDelays bool
-	adopted  map[string]bool // the topics whose waiting messages in the target have been looked at
-	scanAt   time.Time       // when Config.Follow next reads those of the source
+	noDelays  bool
+	recovered map[string]bool // the topics that recoverHandovers has handled
+	scanAt    time.Time       // when Config.Follow next reads the source's delayed messages
 }
 
 func idOfMessage(m *mq.DelayedMessage) string { return fmt.Sprintf("%d/%d", m.WaitsIn, m.Offset) }
 
+// prepared reports whether this run has set the topic up for copying or verifying.
 func (c *copier) prepared(topic string) bool { return c.topics[topic] != nil }
 
 // handoverOf returns the handover of a message that no cluster has delivered.
@@ -56,11 +58,12 @@ func (c *copier) handoverOf(m *mq.DelayedMessage, id string) handover {
 
 // waitingInTarget returns the messages that a copy from the source has handed over and that still wait, by their IDs.
 func (c *copier) waitingInTarget(ctx context.Context, topics func(string) bool) (map[string]*mq.DelayedMessage, error) {
-	c.begin("reading the target's delayed messages")
+	c.beginStep("reading the target's delayed messages")
 	all, err := c.Target.DelayedMessages(ctx, topics)
 	if c.noDelays = errors.Is(err, errors.ErrUnsupported); err != nil && !c.noDelays {
 		return nil, inTarget(err)
 	}
+
 	waiting := map[string]*mq.DelayedMessage{}
 	for i := range all {
 		origin, _ := all[i].Header(headerOrigin)
@@ -71,66 +74,67 @@ func (c *copier) waitingInTarget(ctx context.Context, topics func(string) bool) 
 	return waiting, nil
 }
 
-// adopt reconciles the handover table with the messages that wait in the target, once for each topic: an earlier run
-// may have ended during a handover, or have used another state directory.
-func (c *copier) adopt(ctx context.Context) error {
+// recoverHandovers reconciles the handover table with the messages that wait in the target, once for each topic: an
+// earlier run may have ended during a handover, or have used another state directory.
+func (c *copier) recoverHandovers(ctx context.Context) error {
 	handovers := &c.journal.handovers
-	fresh := func(topic string) bool { return c.prepared(topic) && !c.adopted[topic] }
-	if len(c.adopted) == len(c.topics) {
+	needsRecovery := func(topic string) bool { return c.prepared(topic) && !c.recovered[topic] }
+	if len(c.recovered) == len(c.topics) {
 		return nil
 	}
 
-	unsure := func(h *handover) bool { return !h.Sure && fresh(h.Topic) }
-	doubts := len(handovers.all(unsure)) > 0
-	if doubts {
+	unconfirmed := func(h *handover) bool { return !h.Confirmed && needsRecovery(h.Topic) }
+	anyUnconfirmed := len(handovers.all(unconfirmed)) > 0
+	if anyUnconfirmed {
 		if err := c.awaitLateHandovers(ctx); err != nil {
 			return inTarget(err)
 		}
-		if err := c.noteDeliveries(ctx, unsure); err != nil {
+		if err := c.noteDeliveries(ctx, unconfirmed); err != nil {
 			return err
 		}
 	}
 
-	waiting, err := c.waitingInTarget(ctx, fresh)
-	if err != nil && (doubts || !errors.Is(err, mq.ErrTopicAuthorizationFailed)) {
+	waiting, err := c.waitingInTarget(ctx, needsRecovery)
+	if err != nil && (anyUnconfirmed || !errors.Is(err, mq.ErrTopicAuthorizationFailed)) {
 		return err
 	}
 
 	for id, m := range waiting {
 		if h := handovers.byID[id]; h == nil {
 			adopted := c.handoverOf(m, id)
-			adopted.Sure, adopted.Due = true, adopted.Due-stampSlack // the source's due time is a little earlier
+			adopted.Confirmed = true
+			adopted.Due -= clockSlackMillis // the source's due time is a little earlier
 			handovers.put(adopted)
-		} else if !h.Sure {
-			handovers.change(h, func(h *handover) { h.Sure = true })
+		} else if !h.Confirmed {
+			handovers.change(h, func(h *handover) { h.Confirmed = true })
 		}
 	}
 
 	handovers.align(waiting)
-	if err := c.noteDeliveries(ctx, unsure); err != nil { // what does not wait has been delivered, or has never arrived
+	if err := c.noteDeliveries(ctx, unconfirmed); err != nil { // what does not wait has been delivered, or has never arrived
 		return err
 	}
 
-	for _, h := range handovers.all(unsure) {
+	for _, h := range handovers.all(unconfirmed) {
 		handovers.drop(h)
 	}
 	for name := range c.topics {
-		c.adopted[name] = true
+		c.recovered[name] = true
 	}
 	return c.journal.write(nil)
 }
 
 // awaitLateHandovers waits until no write of an earlier run can still arrive.
 func (c *copier) awaitLateHandovers(ctx context.Context) error {
-	c.begin("waiting for the delayed messages of an earlier run")
+	c.beginStep("waiting for the delayed messages of an earlier run")
 	for complete := false; !complete; {
 		if err := retry.Sleep(ctx, settleTime); err != nil {
 			return err
 		}
-		info, err := onceKnown(ctx, func() (mq.TopicInfo, error) { return c.Target.DescribeTopic(ctx, delayTopic) })
+		info, err := retryUnknownTopic(ctx, func() (mq.TopicInfo, error) { return c.Target.DescribeTopic(ctx, delayTopic) })
 		var held []span
 		if err == nil {
-			held, err = extents(ctx, c.Target, info)
+			held, err = offsetRanges(ctx, c.Target, info)
 		}
 		if err != nil {
 			return err
@@ -145,12 +149,13 @@ func (c *copier) awaitLateHandovers(ctx context.Context) error {
 
 // notHandedOver returns the source's waiting messages that the handover table lacks, the earliest due first.
 func (c *copier) notHandedOver(ctx context.Context) ([]*mq.DelayedMessage, error) {
-	c.begin("reading the source's delayed messages")
-	c.left.forget(Delayed)
+	c.beginStep("reading the source's delayed messages")
+
+	c.leftBehind.forget(Delayed)
 	all, err := c.Source.DelayedMessages(ctx, c.prepared)
 	switch {
 	case errors.Is(err, mq.ErrTopicAuthorizationFailed):
-		c.left.add(Delayed, 0, "the source's delayed messages", "reading "+delayTopic+" takes Read on every topic")
+		c.leftBehind.add(Delayed, 0, "the source's delayed messages", "reading "+delayTopic+" takes Read on every topic")
 	case err != nil && !errors.Is(err, errors.ErrUnsupported):
 		return nil, inSource(err)
 	}
@@ -172,38 +177,39 @@ func (c *copier) notHandedOver(ctx context.Context) ([]*mq.DelayedMessage, error
 // offsets. Such a message equals a handover that has left its offset in the same partition, and is not due before that
 // handover.
 func (c *copier) withoutMoved(messages []*mq.DelayedMessage, inPlace map[string]bool) []*mq.DelayedMessage {
-	type likeness struct {
+	type messageKey struct {
 		mq.TopicPartition
 		waitsIn, digest string
 	}
 
-	likenessOf := func(h *handover) likeness {
+	keyOf := func(h *handover) messageKey {
 		waitsIn, _, _ := strings.Cut(h.ID, "/")
-		return likeness{h.partition(), waitsIn, h.Digest}
+		return messageKey{h.partition(), waitsIn, h.Digest}
 	}
 
 	gone := c.journal.handovers.all(func(h *handover) bool { return h.Source == undelivered && !inPlace[h.ID] })
 	slices.SortFunc(gone, func(a, b *handover) int { return cmp.Compare(a.Due, b.Due) })
-	dues := map[likeness][]int64{}
+	dueTimes := map[messageKey][]int64{}
 	for _, h := range gone {
-		dues[likenessOf(h)] = append(dues[likenessOf(h)], h.Due)
+		dueTimes[keyOf(h)] = append(dueTimes[keyOf(h)], h.Due)
 	}
 	return slices.DeleteFunc(messages, func(m *mq.DelayedMessage) bool {
 		if !m.Moved {
 			return false
 		}
 		h := c.handoverOf(m, idOfMessage(m))
-		like := likenessOf(&h)
-		if len(dues[like]) == 0 || dues[like][0] > h.Due {
+		key := keyOf(&h)
+		if len(dueTimes[key]) == 0 || dueTimes[key][0] > h.Due {
 			return false
 		}
-		dues[like] = dues[like][1:]
+		dueTimes[key] = dueTimes[key][1:]
 		return true
 	})
 }
 
-func (c *copier) leaveDelayed(m *mq.DelayedMessage, why string) {
-	c.left.add(Delayed, 1, "delayed messages for topic "+m.Topic, why)
+// reportDelayedLeft reports a delayed message as not copied.
+func (c *copier) reportDelayedLeft(m *mq.DelayedMessage, why string) {
+	c.leftBehind.add(Delayed, 1, "delayed messages for topic "+m.Topic, why)
 }
 
 const whyNoDelays = "the target has no delayed messages; a copy after they are due takes them as records"
@@ -221,9 +227,9 @@ func (c *copier) copyDelayed(ctx context.Context) error {
 	messages = slices.DeleteFunc(messages, func(m *mq.DelayedMessage) bool {
 		switch {
 		case c.noDelays:
-			c.leaveDelayed(m, whyNoDelays)
+			c.reportDelayedLeft(m, whyNoDelays)
 		case c.Follow && time.Until(m.Due) < followHorizon:
-			c.leaveDelayed(m, "they were about to be due; the next copy takes them")
+			c.reportDelayedLeft(m, "they were about to be due; the next copy takes them")
 		default:
 			return false
 		}
@@ -240,7 +246,7 @@ func (c *copier) copyDelayed(ctx context.Context) error {
 
 // handOver writes messages to the handover table, and then to the target.
 func (c *copier) handOver(messages []*mq.DelayedMessage) error {
-	c.begin("writing delayed messages to the target")
+	c.beginStep("writing delayed messages to the target")
 	handovers := &c.journal.handovers
 	for _, m := range messages {
 		handovers.put(c.handoverOf(m, idOfMessage(m)))
@@ -254,6 +260,7 @@ func (c *copier) handOver(messages []*mq.DelayedMessage) error {
 		return err
 	}
 	defer producer.Close()
+
 	outcomes := make([]error, len(messages))
 	for i, m := range messages {
 		if err := producer.Send(c.workCtx, c.recordOf(m), func(_ *mq.Record, err error) { outcomes[i] = err }); err != nil {
@@ -269,11 +276,11 @@ func (c *copier) handOver(messages []*mq.DelayedMessage) error {
 	for i, m := range messages {
 		switch h, outcome := handovers.byID[idOfMessage(m)], outcomes[i]; {
 		case outcome == nil:
-			handovers.change(h, func(h *handover) { h.Sure = true })
-			c.sum.Delayed++
-		case refusal(outcome) != nil:
+			handovers.change(h, func(h *handover) { h.Confirmed = true })
+			c.summary.Delayed++
+		case permanentRejection(outcome) != nil:
 			handovers.drop(h)
-			c.leaveDelayed(m, "the target refuses them: "+refusal(outcome).Error())
+			c.reportDelayedLeft(m, "the target refuses them: "+permanentRejection(outcome).Error())
 		default:
 			err = inTarget(outcome)
 		}
@@ -281,8 +288,8 @@ func (c *copier) handOver(messages []*mq.DelayedMessage) error {
 	return cmp.Or(err, c.journal.write(nil))
 }
 
-// refusal returns the error code in err if it is a permanent rejection, and nil otherwise.
-func refusal(err error) error {
+// permanentRejection returns the error code in err if it is a permanent rejection, and nil otherwise.
+func permanentRejection(err error) error {
 	for _, code := range []error{
 		mq.ErrTopicAuthorizationFailed, mq.ErrGroupAuthorizationFailed, mq.ErrInvalidRecord, mq.ErrMessageTooLarge, mq.ErrInvalidConfig,
 		mq.ErrNonEmptyGroup, mq.ErrGroupIDNotFound, mq.ErrUnsupportedVersion, mq.ErrVersion,
@@ -310,7 +317,7 @@ func (c *copier) recordOf(m *mq.DelayedMessage) *mq.Record {
 // awaitDeliveries notes what the target has delivered. Unless the copy follows, it waits for the messages that the
 // source has delivered, since a group may have passed them.
 func (c *copier) awaitDeliveries(ctx context.Context) error {
-	c.begin("waiting for the target to deliver delayed messages that are due")
+	c.beginStep("waiting for the target to deliver delayed messages that are due")
 	late := func(h *handover) bool {
 		return h.Source != undelivered && h.Target == undelivered && c.prepared(h.Topic)
 	}
@@ -338,7 +345,7 @@ func (c *copier) verifyDelayed(ctx context.Context) (waiting map[string]*mq.Dela
 		why = whyNoDelays
 	}
 	for _, m := range messages {
-		c.leaveDelayed(m, why)
+		c.reportDelayedLeft(m, why)
 	}
 	return waiting, err
 }
@@ -355,13 +362,13 @@ func (c *copier) verifyHandovers(waiting map[string]*mq.DelayedMessage) (errs []
 		m, due := waiting[h.ID], time.UnixMilli(h.Due)
 		switch {
 		case waiting == nil:
-			c.left.add(Delayed, 1, "delayed messages for topic "+h.Topic, "they cannot be verified: reading the target's "+delayTopic+" takes Read on every topic")
+			c.leftBehind.add(Delayed, 1, "delayed messages for topic "+h.Topic, "they cannot be verified: reading the target's "+delayTopic+" takes Read on every topic")
 		case m == nil || c.handoverOf(m, h.ID).Digest != h.Digest:
 			wrong[fmt.Sprintf("topic %s: delayed messages that the target lacks", h.Topic)]++
-		case m.Due.Before(due.Add(-stampSlack*time.Millisecond)) || (m.Due.After(due.Add(dueSlack)) && m.Due.After(time.Now().Add(dueSlack))):
+		case m.Due.Before(due.Add(-clockSlackMillis*time.Millisecond)) || (m.Due.After(due.Add(dueSlack)) && m.Due.After(time.Now().Add(dueSlack))):
 			wrong[fmt.Sprintf("topic %s: delayed messages with another due time in the target", h.Topic)]++
 		default:
-			c.sum.Delayed++
+			c.summary.Delayed++
 		}
 	}
 	for _, what := range slices.Sorted(maps.Keys(wrong)) {

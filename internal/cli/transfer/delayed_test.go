@@ -282,11 +282,11 @@ func TestRefusedDelayedMessageIsCounted(t *testing.T) {
 
 func TestEqualMessagesAreAligned(t *testing.T) {
 	var l handoverTable
-	l.put(handover{ID: "first", Due: 1, Sure: true, Source: undelivered, Target: 5})
+	l.put(handover{ID: "first", Due: 1, Confirmed: true, Source: undelivered, Target: 5})
 	l.put(handover{ID: "second", Due: 2, Source: undelivered, Target: undelivered})
 	l.align(map[string]*mq.DelayedMessage{"first": {}})
 	require.EqualValues(t, undelivered, l.byID["first"].Target)
-	require.Equal(t, &handover{ID: "second", Due: 2, Sure: true, Source: undelivered, Target: 5}, l.of(mq.TopicPartition{}).target.at[5])
+	require.Equal(t, &handover{ID: "second", Due: 2, Confirmed: true, Source: undelivered, Target: 5}, l.of(mq.TopicPartition{}).target.at[5])
 }
 
 // A copier died before it sent the first of two equal messages, and the target has delivered the second.
@@ -294,10 +294,10 @@ func TestDeliveryIsNotTakenForAnUnsureMessage(t *testing.T) {
 	var l handoverTable
 	r := &mq.Record{Offset: 5}
 	l.put(handover{ID: "unsure", Digest: digestOf(r), Due: 1, Source: undelivered, Target: undelivered})
-	l.put(handover{ID: "sure", Digest: digestOf(r), Due: 2, Sure: true, Source: undelivered, Target: undelivered})
+	l.put(handover{ID: "sure", Digest: digestOf(r), Due: 2, Confirmed: true, Source: undelivered, Target: undelivered})
 	require.True(t, l.targetDelivered(r))
 	require.EqualValues(t, 5, l.byID["sure"].Target)
-	require.False(t, l.byID["unsure"].Sure)
+	require.False(t, l.byID["unsure"].Confirmed)
 }
 
 // A copier died before it sent a record, and the target has delivered an equal message with the same timestamp.
@@ -307,7 +307,7 @@ func TestDeliveryIsNotTakenForACopy(t *testing.T) {
 		p.copy()
 		record := &mq.Record{Topic: "t", Value: []byte("same"), Timestamp: p.waiting(p.Target)[0].Due}
 		p.send(p.Source, record)
-		_, err := with(t.Context(), p.Config, false, func(_ context.Context, c *copier) error { return c.plan([]*mq.Record{record}) })
+		_, err := withCopier(t.Context(), p.Config, false, func(_ context.Context, c *copier) error { return c.plan([]*mq.Record{record}) })
 		require.NoError(t, err)
 		testwait.Sleep(21 * time.Second)
 		require.Equal(t, record.Timestamp, p.records(p.Target, "")[0].Timestamp)

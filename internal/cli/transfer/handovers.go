@@ -12,6 +12,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// A handover is a delayed message that the copier has sent to the target cluster while it still waited in the source.
+// Each cluster later delivers the message, that is, appends it to its topic. This file tracks at which offsets they do.
+
 // The topic and the headers of delayed messages. A broker removes all headers with the prefix when it delivers one.
 const (
 	delayTopic      = "__delayed_messages"
@@ -26,8 +29,8 @@ const (
 // undelivered is the offset of a message that a cluster has not been seen to deliver.
 const undelivered = -1
 
-// stampSlack is how far the clock of a partition's leader may be behind that of the broker that delivers, in ms.
-const stampSlack = 1000
+// clockSlackMillis is how far the clock of a partition's leader may be behind that of the broker that delivers, in ms.
+const clockSlackMillis = 1000
 
 // handover is a delayed message that waits, or has waited, in both clusters. It is a part of the journal's format.
 type handover struct {
@@ -35,10 +38,10 @@ type handover struct {
 	Topic     string `json:"topic"`
 	Partition int32  `json:"partition,omitempty"`
 	Digest    string `json:"digest"` // of key, value and headers
-	Due       int64  `json:"due"`
-	// Sure says that the target has taken the message, Dropped that it has not.
-	Sure    bool `json:"sure,omitempty"`
-	Dropped bool `json:"dropped,omitempty"`
+	Due       int64  `json:"due"`    // in Unix milliseconds
+	// Confirmed says that the target has accepted the message. Dropped marks a journal entry that deletes the handover.
+	Confirmed bool `json:"sure,omitempty"`
+	Dropped   bool `json:"dropped,omitempty"`
 	// Source and Target are the offsets at which the clusters have delivered it.
 	Source int64 `json:"source"`
 	Target int64 `json:"target"`
@@ -70,11 +73,11 @@ func digestOf(r *mq.Record) string {
 	return base64.RawStdEncoding.EncodeToString(hash.Sum(nil)[:16])
 }
 
-// deliveries indexes the handovers of one partition by what one cluster has done with them.
+// deliveries indexes the handovers of one partition by whether one cluster has delivered them.
 type deliveries struct {
-	awaited map[string][]*handover // by digest, the earliest due first
-	at      map[int64]*handover    // by offset
-	last    int64                  // no offset of at is above it
+	awaited map[string][]*handover // not delivered yet: by digest, the earliest due first
+	at      map[int64]*handover    // delivered: by the offset of the delivery
+	last    int64                  // an upper bound of the delivered offsets
 }
 
 func (d *deliveries) add(h *handover, offset int64) {
@@ -85,23 +88,23 @@ func (d *deliveries) add(h *handover, offset int64) {
 		d.at[offset], d.last = h, max(d.last, offset)
 		return
 	}
-	same := d.awaited[h.Digest]
-	d.awaited[h.Digest] = slices.Insert(same, sort.Search(len(same), func(i int) bool { return same[i].Due > h.Due }), h)
+	identical := d.awaited[h.Digest]
+	d.awaited[h.Digest] = slices.Insert(identical, sort.Search(len(identical), func(i int) bool { return identical[i].Due > h.Due }), h)
 }
 
 func (d *deliveries) remove(h *handover, offset int64) {
-	same := d.awaited[h.Digest]
+	identical := d.awaited[h.Digest]
 	switch {
 	case offset != undelivered:
 		delete(d.at, offset)
-	case len(same) == 1:
+	case len(identical) == 1:
 		delete(d.awaited, h.Digest)
-	case same[0] == h:
-		d.awaited[h.Digest] = same[1:]
+	case identical[0] == h:
+		d.awaited[h.Digest] = identical[1:]
 	default:
-		from := sort.Search(len(same), func(i int) bool { return same[i].Due >= h.Due })
-		i := from + slices.Index(same[from:], h)
-		d.awaited[h.Digest] = slices.Delete(same, i, i+1)
+		from := sort.Search(len(identical), func(i int) bool { return identical[i].Due >= h.Due })
+		i := from + slices.Index(identical[from:], h)
+		d.awaited[h.Digest] = slices.Delete(identical, i, i+1)
 	}
 }
 
@@ -118,52 +121,52 @@ type handoverTable struct {
 }
 
 // of returns a partition's handovers. The result is never nil.
-func (l *handoverTable) of(tp mq.TopicPartition) *partitionHandovers {
-	if p := l.byPartition[tp]; p != nil {
+func (t *handoverTable) of(tp mq.TopicPartition) *partitionHandovers {
+	if p := t.byPartition[tp]; p != nil {
 		return p
 	}
 	return &partitionHandovers{}
 }
 
 // load adds a handover, or replaces or drops the one with its ID.
-func (l *handoverTable) load(h handover) {
-	if l.byID == nil {
-		l.byID, l.byPartition = map[string]*handover{}, map[mq.TopicPartition]*partitionHandovers{}
+func (t *handoverTable) load(h handover) {
+	if t.byID == nil {
+		t.byID, t.byPartition = map[string]*handover{}, map[mq.TopicPartition]*partitionHandovers{}
 	}
-	if old := l.byID[h.ID]; old != nil {
-		p := l.byPartition[old.partition()]
+	if old := t.byID[h.ID]; old != nil {
+		p := t.byPartition[old.partition()]
 		p.source.remove(old, old.Source)
 		p.target.remove(old, old.Target)
-		delete(l.byID, h.ID)
+		delete(t.byID, h.ID)
 	}
 	if h.Dropped {
 		return
 	}
-	p := l.of(h.partition())
-	l.byID[h.ID], l.byPartition[h.partition()] = &h, p
+	p := t.of(h.partition())
+	t.byID[h.ID], t.byPartition[h.partition()] = &h, p
 	p.source.add(&h, h.Source)
 	p.target.add(&h, h.Target)
 }
 
-// put is load for a change, which the journal's next write makes durable.
-func (l *handoverTable) put(h handover) {
-	l.load(h)
-	l.changed = append(l.changed, h)
+// put stores a handover, and queues it for the journal's next write.
+func (t *handoverTable) put(h handover) {
+	t.load(h)
+	t.changed = append(t.changed, h)
 }
 
-// change puts a changed copy of a handover.
-func (l *handoverTable) change(h *handover, edit func(*handover)) {
+// change replaces a handover by an edited copy.
+func (t *handoverTable) change(h *handover, edit func(*handover)) {
 	next := *h
 	edit(&next)
-	l.put(next)
+	t.put(next)
 }
 
-func (l *handoverTable) drop(h *handover) { l.change(h, func(h *handover) { h.Dropped = true }) }
+func (t *handoverTable) drop(h *handover) { t.change(h, func(h *handover) { h.Dropped = true }) }
 
-// all returns the handovers for which a test holds.
-func (l *handoverTable) all(test func(*handover) bool) (found []*handover) {
-	for _, h := range l.byID {
-		if test(h) {
+// all returns the handovers for which matches returns true.
+func (t *handoverTable) all(matches func(*handover) bool) (found []*handover) {
+	for _, h := range t.byID {
+		if matches(h) {
 			found = append(found, h)
 		}
 	}
@@ -171,97 +174,105 @@ func (l *handoverTable) all(test func(*handover) bool) (found []*handover) {
 }
 
 // sourceDelivered reports whether a record of the source is the delivery of a handover, and notes that.
-func (l *handoverTable) sourceDelivered(r *mq.Record) bool {
-	p := l.byPartition[partitionOf(r)]
+func (t *handoverTable) sourceDelivered(r *mq.Record) bool {
+	p := t.byPartition[partitionOf(r)]
 	if p == nil || p.source.at[r.Offset] != nil || len(p.source.awaited) == 0 {
 		return p != nil && p.source.at[r.Offset] != nil
 	}
+
 	latest := r.Timestamp.UnixMilli()
 	if r.LogAppendTime {
-		latest += stampSlack
+		latest += clockSlackMillis
 	}
-	same := p.source.awaited[digestOf(r)]
-	if len(same) == 0 || same[0].Due > latest {
+
+	identical := p.source.awaited[digestOf(r)]
+	if len(identical) == 0 || identical[0].Due > latest {
 		return false
 	}
-	l.change(same[0], func(h *handover) { h.Source = r.Offset })
+	t.change(identical[0], func(h *handover) { h.Source = r.Offset })
 	return true
 }
 
-// targetDelivered reports whether a record of the target that is no copy is the delivery of a handover, and notes that.
-func (l *handoverTable) targetDelivered(r *mq.Record) bool {
-	same := l.of(partitionOf(r)).target.awaited[digestOf(r)]
-	if len(same) > 0 {
-		l.change(likeliest(same), func(h *handover) { h.Target, h.Sure = r.Offset, true })
+// targetDelivered reports whether r is the target's delivery of a handover, and if so records its offset. The caller
+// has established that r is not a copied record.
+func (t *handoverTable) targetDelivered(r *mq.Record) bool {
+	identical := t.of(partitionOf(r)).target.awaited[digestOf(r)]
+	if len(identical) > 0 {
+		t.change(bestMatch(identical), func(h *handover) { h.Target, h.Confirmed = r.Offset, true })
 	}
-	return len(same) > 0
+	return len(identical) > 0
 }
 
-// likeliest picks which of several identical delayed messages, sorted by due time, a delivery matches. It prefers a
+// bestMatch picks which of several identical delayed messages, sorted by due time, a delivery matches. It prefers a
 // message that is confirmed and due, because matching an unconfirmed message could hide its loss.
-func likeliest(same []*handover) *handover {
+func bestMatch(identical []*handover) *handover {
 	now := time.Now().UnixMilli()
-	for _, h := range same {
+	for _, h := range identical {
 		if h.Due > now {
 			break
 		}
-		if h.Sure {
+		if h.Confirmed {
 			return h
 		}
 	}
-	return same[0]
+	return identical[0]
 }
 
 // targetRemoved handles an offset whose record the target has removed. It assumes that the record was the delivery of
 // the handover that is due first.
-func (l *handoverTable) targetRemoved(tp mq.TopicPartition, offset int64) bool {
+func (t *handoverTable) targetRemoved(tp mq.TopicPartition, offset int64) bool {
 	var first *handover
-	for _, same := range l.of(tp).target.awaited {
-		if first == nil || same[0].Due < first.Due {
-			first = same[0]
+	for _, identical := range t.of(tp).target.awaited {
+		if first == nil || identical[0].Due < first.Due {
+			first = identical[0]
 		}
 	}
 	if first != nil {
-		l.change(first, func(h *handover) { h.Target, h.Sure = offset, true })
+		t.change(first, func(h *handover) { h.Target, h.Confirmed = offset, true })
 	}
 	return first != nil
 }
 
 // align corrects which of several equal messages count as delivered by the target, given those that wait there. Their
 // records cannot be told apart, and the target need not deliver them in the order of the source's due times.
-func (l *handoverTable) align(waiting map[string]*mq.DelayedMessage) {
-	for _, h := range l.all(func(h *handover) bool { return h.Target != undelivered && waiting[h.ID] != nil }) {
-		same := slices.Clone(l.of(h.partition()).target.awaited[h.Digest])
-		if same = slices.DeleteFunc(same, func(other *handover) bool { return waiting[other.ID] != nil }); len(same) > 0 {
-			other := likeliest(same)
-			l.change(h, func(h *handover) { h.Target = undelivered })
-			l.change(other, func(other *handover) { other.Target, other.Sure = h.Target, true })
+func (t *handoverTable) align(waiting map[string]*mq.DelayedMessage) {
+	for _, h := range t.all(func(h *handover) bool { return h.Target != undelivered && waiting[h.ID] != nil }) {
+		identical := slices.Clone(t.of(h.partition()).target.awaited[h.Digest])
+		if identical = slices.DeleteFunc(identical, func(other *handover) bool { return waiting[other.ID] != nil }); len(identical) > 0 {
+			other := bestMatch(identical)
+			t.change(h, func(h *handover) { h.Target = undelivered })
+			t.change(other, func(other *handover) { other.Target, other.Confirmed = h.Target, true })
 		}
 	}
 }
 
-// interleaves reports whether the target may have delivered delayed messages into the partition at or after p.sure.
-func (l *handoverTable) interleaves(p *partition) bool {
-	target := &l.of(p.TopicPartition).target
-	return len(target.awaited) > 0 || (len(target.at) > 0 && target.last >= p.sure)
+// mayInterleave reports whether the target may have delivered delayed messages into the partition at or after
+// p.confirmedEnd.
+func (t *handoverTable) mayInterleave(p *partition) bool {
+	target := &t.of(p.TopicPartition).target
+	return len(target.awaited) > 0 || (len(target.at) > 0 && target.last >= p.confirmedEnd)
 }
 
 // cut drops the handovers whose deliveries the target has lost, from an offset on.
-func (l *handoverTable) cut(tp mq.TopicPartition, end int64) {
-	for offset, h := range l.of(tp).target.at {
+func (t *handoverTable) cut(tp mq.TopicPartition, end int64) {
+	for offset, h := range t.of(tp).target.at {
 		if offset >= end {
-			l.drop(h)
+			t.drop(h)
 		}
 	}
 }
 
 // restart resets the delayed messages of a partition whose copy begins anew. The messages that the target had delivered
 // are gone. The waiting messages may have been dropped, so they become unconfirmed.
-func (l *handoverTable) restart(tp mq.TopicPartition) {
-	if l.byPartition[tp] == nil {
+func (t *handoverTable) restart(tp mq.TopicPartition) {
+	if t.byPartition[tp] == nil {
 		return
 	}
-	for _, h := range l.all(func(h *handover) bool { return h.partition() == tp }) {
-		l.change(h, func(h *handover) { h.Dropped, h.Sure, h.Source = h.Target != undelivered, false, undelivered })
+	for _, h := range t.all(func(h *handover) bool { return h.partition() == tp }) {
+		t.change(h, func(h *handover) {
+			h.Dropped = h.Target != undelivered
+			h.Confirmed = false
+			h.Source = undelivered
+		})
 	}
 }

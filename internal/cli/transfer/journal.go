@@ -32,10 +32,10 @@ type entry struct {
 
 	Topic     string `json:"topic,omitempty"`
 	Partition int32  `json:"partition,omitempty"`
-	Whole     bool   `json:"whole,omitempty"` // it replaces the partition's earlier entries, and has the ids
+	Whole     bool   `json:"whole,omitempty"` // the entry replaces the partition's earlier entries, and has the topic's ids
 	From      int64  `json:"from,omitempty"`  // the target's offset at which Runs begin
-	Runs      []byte `json:"runs,omitempty"`
-	Sure      int64  `json:"sure,omitempty"`
+	Runs      []byte `json:"runs,omitempty"`  // a part of the offset map, from offsetMap.encode
+	Confirmed int64  `json:"sure,omitempty"`  // partition.confirmedEnd
 
 	Handovers []handover `json:"handovers,omitempty"`
 }
@@ -45,33 +45,34 @@ type partition struct {
 	mq.TopicPartition
 	offsetMap
 	sourceID, targetID string
-	// sure is the target's offset below which records were acknowledged. Those from there to end may not have arrived.
-	sure int64
+	// confirmedEnd is the target's offset below which records were acknowledged. Those from there to end may not have
+	// arrived.
+	confirmedEnd int64
 
 	// Not in the journal:
-	resumed bool  // this run has found out where to go on
-	next    int64 // in the source
+	resumed bool  // this run has checked the offset map against the target
+	next    int64 // the next source offset to copy
 }
 
-// whole returns an entry with the partition's complete state.
-func (p *partition) whole() entry {
-	e := p.since(p.start)
+// fullEntry returns an entry with the partition's complete state.
+func (p *partition) fullEntry() entry {
+	e := p.entryFrom(p.start)
 	e.Whole, e.Source, e.Target = true, p.sourceID, p.targetID
 	return e
 }
 
-// since returns an entry for the records from an offset of the target on.
-func (p *partition) since(from int64) entry {
-	return entry{Topic: p.Topic, Partition: p.Partition, From: from, Runs: p.encode(from), Sure: p.sure}
+// entryFrom returns an entry for the records from an offset of the target on.
+func (p *partition) entryFrom(from int64) entry {
+	return entry{Topic: p.Topic, Partition: p.Partition, From: from, Runs: p.encode(from), Confirmed: p.confirmedEnd}
 }
 
 // journal keeps the partitions durably. Its lock keeps a second copier out.
 type journal struct {
 	log        *wal.Log
-	clusters   entry
+	clusters   entry // the entry with the ids of the two clusters
 	partitions map[mq.TopicPartition]*partition
 	handovers  handoverTable
-	sizeMax    int64
+	sizeMax    int64 // the size of the log above which write compacts it
 }
 
 // openJournal reads the journal of a copy between two clusters, or begins one.
@@ -123,7 +124,7 @@ func (j *journal) apply(payload []byte) error {
 	case e.Topic == "":
 		return nil
 	case e.Whole:
-		j.begin(tp, e.Source, e.Target, e.From)
+		j.beginPartition(tp, e.Source, e.Target, e.From)
 	case j.partitions[tp] == nil:
 		return fmt.Errorf("%s: %w", tp, errRuns)
 	}
@@ -132,13 +133,13 @@ func (j *journal) apply(payload []byte) error {
 	if err := p.decode(e.From, e.Runs); err != nil {
 		return fmt.Errorf("%s: %w", tp, err)
 	}
-	p.sure = min(max(e.Sure, p.start), p.end)
+	p.confirmedEnd = min(max(e.Confirmed, p.start), p.end)
 	return nil
 }
 
-// begin starts a partition afresh, at an offset of the target. The caller writes the partition to the journal.
-func (j *journal) begin(tp mq.TopicPartition, sourceID, targetID string, at int64) *partition {
-	p := &partition{TopicPartition: tp, offsetMap: offsetMap{start: at, end: at}, sourceID: sourceID, targetID: targetID, sure: at}
+// beginPartition starts a partition afresh, at an offset of the target. The caller writes the partition to the journal.
+func (j *journal) beginPartition(tp mq.TopicPartition, sourceID, targetID string, at int64) *partition {
+	p := &partition{TopicPartition: tp, offsetMap: offsetMap{start: at, end: at}, sourceID: sourceID, targetID: targetID, confirmedEnd: at}
 	j.partitions[tp] = p
 	return p
 }
@@ -180,16 +181,19 @@ func (j *journal) rewrite() error {
 	if err := j.log.Roll(); err != nil {
 		return err
 	}
+
 	for _, h := range j.handovers.byID { // after the changes, which may drop some
 		j.handovers.changed = append(j.handovers.changed, *h)
 	}
-	first, entries := j.log.Next(), append([]entry{j.clusters}, j.takeChanges()...)
+	first := j.log.Next()
+	entries := append([]entry{j.clusters}, j.takeChanges()...)
 	for _, p := range j.partitions {
-		entries = append(entries, p.whole())
+		entries = append(entries, p.fullEntry())
 	}
 	if err := j.append(entries); err != nil {
 		return err
 	}
+
 	err := j.log.TruncateBefore(first)
 	j.sizeMax = 2*j.log.Size() + journalSlackBytes
 	return err

@@ -7,6 +7,9 @@ import (
 	"slices"
 )
 
+// Some data cannot be copied, for example a setting that the target cluster does not know. This file counts such data
+// for the report at the end of a copy.
+
 // Kind is a kind of data that a copy may leave behind.
 type Kind string
 

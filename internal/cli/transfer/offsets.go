@@ -6,7 +6,7 @@ import (
 	"sort"
 )
 
-// run is a stretch of records that have consecutive offsets on both sides.
+// run is count records that have consecutive offsets in both clusters, starting at the offsets source and target.
 type run struct{ source, target, count int64 }
 
 // offsetMap translates a partition's offsets from the source to the target, where the records lie between start and
@@ -90,7 +90,7 @@ func (m *offsetMap) cut(target int64) {
 // encode returns the runs from an offset of the target on, as pairs of uvarints: the gap in the source before the run,
 // and its count. The first gap is from offset 0. A pair with a count of 0 is a gap in the target.
 func (m *offsetMap) encode(target int64) (b []byte) {
-	after := int64(0)
+	previousEnd := int64(0)
 	gapUpTo := func(end int64) {
 		if end > target {
 			b = append(binary.AppendUvarint(b, uint64(end-target)), 0)
@@ -99,9 +99,9 @@ func (m *offsetMap) encode(target int64) (b []byte) {
 	for _, r := range m.runs[m.find(target):] {
 		gapUpTo(r.target)
 		skip := max(target-r.target, 0)
-		b = binary.AppendUvarint(b, uint64(r.source+skip-after))
+		b = binary.AppendUvarint(b, uint64(r.source+skip-previousEnd))
 		b = binary.AppendUvarint(b, uint64(r.count-skip))
-		after, target = r.source+r.count, r.target+r.count
+		previousEnd, target = r.source+r.count, r.target+r.count
 	}
 	gapUpTo(m.end)
 	return b
@@ -118,20 +118,21 @@ func (m *offsetMap) decode(target int64, b []byte) error {
 		return errRuns
 	}
 	m.cut(target)
-	for after := int64(0); len(b) > 0; {
-		gap, i := binary.Uvarint(b)
-		count, j := binary.Uvarint(b[max(i, 0):])
-		malformed := i <= 0 || j <= 0 || max(gap, count, uint64(after), uint64(m.end)) > offsetMax
-		if malformed || (count > 0 && after+int64(gap) < m.sourceEnd()) {
+
+	for previousEnd := int64(0); len(b) > 0; {
+		gap, gapLen := binary.Uvarint(b)
+		count, countLen := binary.Uvarint(b[max(gapLen, 0):])
+		malformed := gapLen <= 0 || countLen <= 0 || max(gap, count, uint64(previousEnd), uint64(m.end)) > offsetMax
+		if malformed || (count > 0 && previousEnd+int64(gap) < m.sourceEnd()) {
 			return errRuns
 		}
-		b = b[i+j:]
+		b = b[gapLen+countLen:]
 		if count == 0 {
 			m.skip(int64(gap))
 			continue
 		}
-		m.add(after+int64(gap), int64(count))
-		after = m.sourceEnd()
+		m.add(previousEnd+int64(gap), int64(count))
+		previousEnd = m.sourceEnd()
 	}
 	return nil
 }

@@ -43,7 +43,7 @@ func TestJournalFormat(t *testing.T) {
 	j := journal{partitions: map[mq.TopicPartition]*partition{}}
 	require.NoError(t, j.apply([]byte(goldenEntry)))
 	tp := mq.TopicPartition{Topic: "t", Partition: 1}
-	require.Equal(t, &partition{TopicPartition: tp, offsetMap: offsetMap{3, 6, []run{{5, 3, 2}, {9, 5, 1}}}, sourceID: "a", targetID: "b", sure: 4}, j.partitions[tp])
+	require.Equal(t, &partition{TopicPartition: tp, offsetMap: offsetMap{3, 6, []run{{5, 3, 2}, {9, 5, 1}}}, sourceID: "a", targetID: "b", confirmedEnd: 4}, j.partitions[tp])
 	require.ErrorContains(t, j.apply([]byte(`{"version":2}`)), "its version is 2")
 }
 
@@ -56,7 +56,7 @@ func TestJournalFormatWithHandovers(t *testing.T) {
 	tp := mq.TopicPartition{Topic: "t"}
 	require.Equal(t, offsetMap{0, 4, []run{{0, 0, 1}, {2, 2, 1}}}, j.partitions[tp].offsetMap)
 	require.Equal(t, runs, base64.StdEncoding.EncodeToString(j.partitions[tp].encode(0)))
-	require.Equal(t, &handover{ID: "0/7", Topic: "t", Digest: "d", Due: 9, Sure: true, Source: undelivered, Target: 1}, j.handovers.of(tp).target.at[1])
+	require.Equal(t, &handover{ID: "0/7", Topic: "t", Digest: "d", Due: 9, Confirmed: true, Source: undelivered, Target: 1}, j.handovers.of(tp).target.at[1])
 	require.Equal(t, "GbECRve1SjUYYDByOC9vew", digestOf(&mq.Record{Value: []byte("v"), Headers: []mq.Header{{Key: "h"}, {Key: headerWait}}}))
 }
 

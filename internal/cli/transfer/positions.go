@@ -9,6 +9,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// This file copies the positions of consumer groups: it reads their committed offsets in the source cluster, translates
+// them to the target's offsets, and commits them there.
+
 // position names a committed offset.
 type position struct {
 	group string
@@ -23,10 +26,10 @@ type group struct {
 	offsets offsets
 }
 
-// positions reads the committed offsets of the chosen groups, and the states of those that are queues.
-func (c *copier) positions(ctx context.Context) (all []group, queues []*queue, err error) {
-	c.begin("listing the source's groups")
-	c.left.forget(Queues)
+// readGroups reads the committed offsets of the chosen groups, and the states of those that are queues.
+func (c *copier) readGroups(ctx context.Context) (all []group, queues []*queue, err error) {
+	c.beginStep("listing the source's groups")
+	c.leftBehind.forget(Queues)
 	listed, err := c.Source.ListGroups(ctx)
 	if err != nil {
 		return nil, nil, inSource(err)
@@ -44,7 +47,7 @@ func (c *copier) positions(ctx context.Context) (all []group, queues []*queue, e
 			}
 			continue
 		}
-		c.begin("asking the source for the positions of group %q", g.Group)
+		c.beginStep("asking the source for the positions of group %q", g.Group)
 		committed, err := c.Source.CommittedOffsets(ctx, g.Group)
 		for errors.Is(err, mq.ErrUnstableOffsetCommit) && ctx.Err() == nil {
 			committed, err = c.Source.CommittedOffsets(ctx, g.Group)
@@ -62,7 +65,7 @@ func (c *copier) translate(g group) offsets {
 	all := offsets{}
 	for tp, o := range g.offsets {
 		if p := c.journal.partitions[tp]; p != nil && p.resumed && o.Offset >= 0 {
-			o.Offset = c.placeOf(p, o.Offset)
+			o.Offset = c.resumeOffset(p, o.Offset)
 			o.LeaderEpoch = -1 // the source's epochs mean nothing there
 			all[tp] = o
 		}
@@ -73,34 +76,36 @@ func (c *copier) translate(g group) offsets {
 // copyPositions commits the groups' positions in the target. It skips the groups that already have members there.
 func (c *copier) copyPositions(ctx context.Context, groups []group) error {
 	for _, g := range groups {
-		c.begin("setting the positions of group %q in the target", g.name)
+		c.beginStep("setting the positions of group %q in the target", g.name)
 		err := c.commit(ctx, g.name, c.translate(g))
 		if errors.Is(err, mq.ErrUnknownMemberID) || errors.Is(err, mq.ErrRebalanceInProgress) {
 			c.warn("a group has members in the target, and keeps its positions there", "group", g.name)
 		} else if err != nil {
 			return fmt.Errorf("group %q: %w", g.name, inTarget(err))
 		}
-		c.sum.Positions = len(c.committed)
+		c.summary.Positions = len(c.committed)
 	}
 	return nil
 }
 
+// commit commits a group's offsets in the target. It leaves out offsets that this run has already committed, and never
+// moves back a group that has advanced in the target by itself.
 func (c *copier) commit(ctx context.Context, group string, want offsets) error {
 	maps.DeleteFunc(want, func(tp mq.TopicPartition, o mq.CommittedOffset) bool {
-		given, ok := c.committed[position{group, tp}]
-		return ok && given == o.Offset
+		previous, ok := c.committed[position{group, tp}]
+		return ok && previous == o.Offset
 	})
 	if len(want) == 0 {
 		return nil
 	}
 
-	has, err := c.Target.CommittedOffsets(ctx, group)
+	current, err := c.Target.CommittedOffsets(ctx, group)
 	if err != nil {
 		return err
 	}
 
 	for tp, o := range want {
-		if there := has[tp].Offset; there > o.Offset && there != c.committed[position{group, tp}] {
+		if targetOffset := current[tp].Offset; targetOffset > o.Offset && targetOffset != c.committed[position{group, tp}] {
 			c.warn("a group is further in the target than in the source, and is not moved back", "group", group, "topic", tp.Topic)
 			delete(want, tp)
 		}

@@ -8,21 +8,26 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// This file translates a queue's state in one partition from the source cluster's offsets to the target's. The state
+// has the first unfinished offset (Start) and, if it is Detailed, the next offset to read (Next) and the unfinished
+// records below Next. The two clusters may have delivered a delayed message at different places in the log, so the
+// records that the queue has read in the source need not be a prefix of the target's log.
+
 // unfinishedMax bounds mq.ShareState.Unfinished.
 const unfinishedMax = 20_000
 
-// selectingKeys are the settings by which a queue judges a record when it first reads it.
+// selectingKeys are the settings by which a queue may skip or hold back a record when it first reads it.
 var selectingKeys = []string{"queue.filter", "queue.key.pattern", "queue.order.by.key", "queue.duplicate.window.ms"}
 
-// finished counts the offsets that a queue has left behind it.
-func finished(s mq.ShareState) int64 {
+// finishedCount returns how many offsets a queue has finished with, which measures its progress.
+func finishedCount(s mq.ShareState) int64 {
 	if !s.Detailed {
 		return s.Start
 	}
 	return s.Next - int64(len(s.Unfinished))
 }
 
-// sameState compares two states as far as both are known.
+// sameState reports whether two states are equal. It compares details only if both states have them.
 func sameState(a, b mq.ShareState) bool {
 	if a.Start != b.Start {
 		return false
@@ -36,9 +41,9 @@ func sameState(a, b mq.ShareState) bool {
 // translateState returns a queue's state in the target's offsets.
 func (c *copier) translateState(q *queue, p *partition, s mq.ShareState) mq.ShareState {
 	if !s.Detailed {
-		start := c.placeOf(p, s.Start)
+		start := c.resumeOffset(p, s.Start)
 		if start < p.end {
-			c.left.add(Queues, p.end-start, fmt.Sprintf("what queue %q knows of the messages from its first unfinished one on", q.name),
+			c.leftBehind.add(Queues, p.end-start, fmt.Sprintf("what queue %q knows of the messages from its first unfinished one on", q.name),
 				"the source tells only that offset, so finished messages may come again")
 		}
 		return mq.ShareState{Start: start}
@@ -58,13 +63,14 @@ func (c *copier) translateState(q *queue, p *partition, s mq.ShareState) mq.Shar
 	}
 
 	next, unread := readUpTo(p, handovers, s.Next)
-	selects := slices.ContainsFunc(selectingKeys, func(key string) bool { return !off(q.settings[key].Value) })
+	selects := slices.ContainsFunc(selectingKeys, func(key string) bool { return !isOff(q.settings[key].Value) })
 	mustReadItself := selects || q.settings == nil || len(unread)+len(out.Unfinished) > unfinishedMax
 	if len(unread) > 0 && mustReadItself {
-		// An unfinished record is delivered without being judged, so the queue has to read these records itself.
+		// An unfinished record is delivered regardless of selectingKeys, so rewind the queue to the first unread
+		// record.
 		out.Unfinished = slices.DeleteFunc(out.Unfinished, func(r mq.ShareRecord) bool { return r.Offset > unread[0] })
 		if again := next - unread[0] - int64(len(unread)); again > 0 {
-			c.left.add(Queues, again, fmt.Sprintf("what queue %q knows of messages that it reads again", q.name),
+			c.leftBehind.add(Queues, again, fmt.Sprintf("what queue %q knows of messages that it reads again", q.name),
 				"the target has delivered a delayed message in another order than the source")
 		}
 		next, unread = unread[0], nil
@@ -80,7 +86,7 @@ func (c *copier) translateState(q *queue, p *partition, s mq.ShareState) mq.Shar
 	}
 
 	if s.Recall < s.Next {
-		out.Recall = min(c.placeOf(p, s.Recall), next)
+		out.Recall = min(c.resumeOffset(p, s.Recall), next)
 	}
 	return out
 }
@@ -113,8 +119,9 @@ func readUpTo(p *partition, handovers *partitionHandovers, source int64) (next i
 	return next, unread
 }
 
-// placeOf translates a reader's offset in the source to the offset in the target from which the reader misses nothing.
-func (c *copier) placeOf(p *partition, source int64) int64 {
+// resumeOffset translates a reader's offset in the source to the offset in the target from which the reader misses
+// nothing.
+func (c *copier) resumeOffset(p *partition, source int64) int64 {
 	next, unread := readUpTo(p, c.journal.handovers.of(p.TopicPartition), source)
 	if len(unread) > 0 {
 		return unread[0]

@@ -70,7 +70,7 @@ func TestQueueGoesOnInTheTarget(t *testing.T) {
 		settings := func(c *mq.Client) []mq.ConfigEntry {
 			entries, err := c.DescribeGroupConfigs(t.Context(), "mail")
 			require.NoError(t, err)
-			return slices.DeleteFunc(entries, func(e mq.ConfigEntry) bool { return !ownOfGroup(e) })
+			return slices.DeleteFunc(entries, func(e mq.ConfigEntry) bool { return !isGroupOverride(e) })
 		}
 		require.Equal(t, settings(p.Source), settings(p.Target))
 		require.NoError(t, p.Target.AlterGroupConfigs(t.Context(), "mail", mq.ConfigChange{Name: "queue.order.by.key", Delete: true}))
@@ -155,12 +155,12 @@ func TestDeadLettersStayClosed(t *testing.T) {
 		_, err := Copy(ctx, p.Config)
 		receiver.Wait()
 		require.NoError(t, err)
-		has, err := describe(t.Context(), p.Target, "t.dead")
+		has, err := describeSettings(t.Context(), p.Target, "t.dead")
 		require.NoError(t, err)
-		require.Equal(t, "t", has[keyLetterSources].Value)
+		require.Equal(t, "t", has[keyDeadLetterSources].Value)
 
 		p.Follow = false
-		require.NoError(t, p.Target.AlterTopicConfigs(t.Context(), "t.dead", mq.ConfigChange{Name: keyLetterSources, Value: "other"}))
+		require.NoError(t, p.Target.AlterTopicConfigs(t.Context(), "t.dead", mq.ConfigChange{Name: keyDeadLetterSources, Value: "other"}))
 		synctest.Wait() // until the target's other broker has the change too
 		p.copy()
 		p.verified()

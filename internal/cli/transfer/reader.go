@@ -17,11 +17,12 @@ const (
 	fetchWait = 20 * time.Millisecond
 )
 
-// reader reads the committed records of some spans. It may return records after their ends.
+// reader reads the committed records in one range of offsets for each of several partitions. It may also return records
+// beyond the end of a range.
 type reader struct {
 	*mq.Consumer
-	left  map[mq.TopicPartition]span // what has not been read
-	chunk []*mq.Record
+	remaining map[mq.TopicPartition]span // what has not been read
+	chunk     []*mq.Record
 }
 
 // newReader returns a reader that owns the map spans, and changes it.
@@ -31,26 +32,27 @@ func newReader(cluster *mq.Client, spans map[mq.TopicPartition]span) (*reader, e
 		starts[tp] = s.from
 	}
 	c, err := cluster.NewConsumer(mq.ConsumerConfig{Partitions: starts, Isolation: mq.ReadCommitted, AutoOffsetReset: mq.ResetNone, FetchWaitMax: fetchWait})
-	return &reader{Consumer: c, left: spans}, err
+	return &reader{Consumer: c, remaining: spans}, err
 }
 
 func partitionOf(r *mq.Record) mq.TopicPartition {
 	return mq.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 }
 
-// read returns the next records, valid until the next call, and how many offsets of the spans it has passed. Both may
-// be none.
-func (r *reader) read(ctx context.Context) (records []*mq.Record, passed int64, err error) {
-	soon, cancel := context.WithTimeout(ctx, chunkTime)
+// read returns the next chunk of records, which is valid until the next call, and the number of offsets by which it has
+// advanced. The chunk may be empty.
+func (r *reader) read(ctx context.Context) (records []*mq.Record, advanced int64, err error) {
+	chunkCtx, cancel := context.WithTimeout(ctx, chunkTime)
 	defer cancel()
 	clear(r.chunk)
 	r.chunk = r.chunk[:0]
-	size, open := 0, len(r.left)
-	for record, err := range r.Records(soon) {
+
+	size, unfinished := 0, len(r.remaining)
+	for record, err := range r.Records(chunkCtx) {
 		if err != nil {
 			return nil, 0, err
 		}
-		if record.Timestamp.IsZero() { // it has none, and a producer would give it one
+		if record.Timestamp.IsZero() { // keep "no timestamp": a producer would replace the zero time by the present
 			record.Timestamp = time.UnixMilli(-1)
 		}
 		r.chunk = append(r.chunk, record)
@@ -58,32 +60,32 @@ func (r *reader) read(ctx context.Context) (records []*mq.Record, passed int64, 
 		for _, h := range record.Headers {
 			size += len(h.Key) + len(h.Value)
 		}
-		if record.Offset+1 == r.left[partitionOf(record)].to {
-			open--
+		if record.Offset+1 == r.remaining[partitionOf(record)].to {
+			unfinished--
 		}
-		if size >= chunkBytes || open == 0 {
+		if size >= chunkBytes || unfinished == 0 {
 			break
 		}
 	}
 
-	for tp, s := range r.left {
-		at, err := r.Position(tp) // which has passed markers and aborted records too
+	for tp, s := range r.remaining {
+		position, err := r.Position(tp) // the position also counts transaction markers and aborted records
 		if err != nil {
 			return nil, 0, err
 		}
-		at = min(max(at, s.from), s.to)
-		passed += at - s.from
-		r.left[tp] = (span{at, s.to})
-		if at == s.to {
-			delete(r.left, tp)
+		position = min(max(position, s.from), s.to)
+		advanced += position - s.from
+		r.remaining[tp] = span{position, s.to}
+		if position == s.to {
+			delete(r.remaining, tp)
 		}
 	}
-	return r.chunk, passed, ctx.Err()
+	return r.chunk, advanced, ctx.Err()
 }
 
-// awaited returns one of the unfinished partitions, and the next offset to read there.
-func (r *reader) awaited() (tp mq.TopicPartition, offset int64) {
-	for tp, s := range r.left {
+// nextUnread returns one of the unfinished partitions, and the next offset to read there.
+func (r *reader) nextUnread() (tp mq.TopicPartition, offset int64) {
+	for tp, s := range r.remaining {
 		return tp, s.from
 	}
 	return tp, 0

@@ -14,9 +14,9 @@ import (
 // The target delivers delayed messages into partitions that the copier also writes, so a copied record may get a later
 // offset than the journal has planned.
 //
-// The invariant is that the offset map is correct below partition.sure. To restore the rest, reconcile cuts the map
-// there and reads the target. It maps each copy to the next planned record, and skips each delivery. Any other record
-// is an error, unless the run only verifies.
+// The invariant is that the offset map is correct below partition.confirmedEnd. To restore the rest, reconcile cuts the
+// map there and reads the target. It maps each copy to the next planned record, and skips each delivery. Any other
+// record is an error, unless the run only verifies.
 
 // noteDeliveries looks for new deliveries in the target. It reconciles each partition that has an undelivered handover
 // for which test returns true.
@@ -27,7 +27,8 @@ func (c *copier) noteDeliveries(ctx context.Context, test func(*handover) bool) 
 		tp := h.partition()
 		candidate := h.Target == undelivered && !seen[tp] && c.prepared(h.Topic)
 		if candidate && test(h) {
-			seen[tp], partitions = true, append(partitions, c.journal.partitions[tp])
+			seen[tp] = true
+			partitions = append(partitions, c.journal.partitions[tp])
 		}
 	}
 	return c.reconcileAll(ctx, partitions)
@@ -36,33 +37,36 @@ func (c *copier) noteDeliveries(ctx context.Context, test func(*handover) bool) 
 // reconcileAll reconciles partitions of which every planned record has been acknowledged, and writes the journal.
 func (c *copier) reconcileAll(ctx context.Context, partitions []*partition) (err error) {
 	var entries []entry
-	held := map[string][]span{}
+	targetRanges := map[string][]span{}
 	for _, p := range partitions {
 		t := c.topics[p.Topic]
-		if held[t.Name] == nil {
-			if held[t.Name], err = extents(ctx, c.Target, t.TopicInfo); err != nil {
+		if targetRanges[t.Name] == nil {
+			if targetRanges[t.Name], err = offsetRanges(ctx, c.Target, t.TopicInfo); err != nil {
 				return inTarget(err)
 			}
 		}
-		has, from, sourceEnd := held[t.Name][p.Partition], p.sure, p.sourceEnd()
-		if has.to == p.sure && p.sure == p.end {
+		targetRange := targetRanges[t.Name][p.Partition]
+		from, sourceEnd := p.confirmedEnd, p.sourceEnd()
+		if targetRange.to == p.confirmedEnd && p.confirmedEnd == p.end {
 			continue
 		}
-		var available span
-		if p.sure < p.end {
-			all, err := extents(ctx, c.Source, t.TopicInfo)
+
+		var sourceRange span
+		if p.confirmedEnd < p.end {
+			all, err := offsetRanges(ctx, c.Source, t.TopicInfo)
 			if err != nil {
 				return inSource(err)
 			}
-			available = all[p.Partition]
+			sourceRange = all[p.Partition]
 		}
-		if err := c.reconcile(ctx, p, available, has); err != nil {
+
+		if err := c.reconcile(ctx, p, sourceRange, targetRange); err != nil {
 			return fmt.Errorf("topic %s: %w: %s", t.Name, err, startOver)
 		}
 		if p.sourceEnd() != sourceEnd {
 			return fmt.Errorf("%s: the target lacks records that it has acknowledged", p)
 		}
-		entries = append(entries, p.since(from))
+		entries = append(entries, p.entryFrom(from))
 	}
 
 	if len(entries) == 0 {
@@ -71,27 +75,29 @@ func (c *copier) reconcileAll(ctx context.Context, partitions []*partition) (err
 	return c.journal.write(entries)
 }
 
-// reconcile reads the target's partition from p.sure on, where planned records and the target's deliveries of delayed
-// messages may be interleaved, and corrects the offset map. It removes planned records that never arrived from the map.
-func (c *copier) reconcile(ctx context.Context, p *partition, available, has span) error {
+// reconcile reads the target's partition from p.confirmedEnd on, where planned records and the target's deliveries of
+// delayed messages may be interleaved, and corrects the offset map. It removes planned records that never arrived from
+// the map.
+func (c *copier) reconcile(ctx context.Context, p *partition, sourceRange, targetRange span) error {
 	handovers := &c.journal.handovers
 	var planned []int64 // offsets of the source
-	for _, r := range p.runs[p.find(p.sure):] {
-		for i := max(p.sure-r.target, 0); i < r.count; i++ {
+	for _, r := range p.runs[p.find(p.confirmedEnd):] {
+		for i := max(p.confirmedEnd-r.target, 0); i < r.count; i++ {
 			planned = append(planned, r.source+i)
 		}
 	}
 
 	var originals span
 	if len(planned) > 0 {
-		originals = span{max(planned[0], available.from), min(p.sourceEnd(), available.to)}
+		originals = span{max(planned[0], sourceRange.from), min(p.sourceEnd(), sourceRange.to)}
 	}
 
-	p.cut(min(p.sure, has.to))
-	source, target := c.newCursor(c.Source, p, originals), c.newCursor(c.Target, p, span{max(p.end, has.from), has.to})
+	p.cut(min(p.confirmedEnd, targetRange.to))
+	source, target := c.newCursor(c.Source, p, originals), c.newCursor(c.Target, p, span{max(p.end, targetRange.from), targetRange.to})
 	defer source.close()
 	defer target.close()
-	for p.end < has.to {
+
+	for p.end < targetRange.to {
 		copied := target.at(ctx, p.end)
 		var original *mq.Record
 		if len(planned) > 0 {
@@ -100,8 +106,9 @@ func (c *copier) reconcile(ctx context.Context, p *partition, available, has spa
 		if err := cmp.Or(source.err, target.err); err != nil {
 			return err
 		}
-		comparable := copied != nil && original != nil // else a side has removed the record
-		equal := comparable && difference(original, copied) == ""
+
+		bothExist := copied != nil && original != nil // else a side has removed the record
+		equal := bothExist && difference(original, copied) == ""
 		if equal && len(handovers.of(p.TopicPartition).target.awaited[digestOf(copied)]) > 0 { // a delivery may have the same timestamp
 			delivery, err := c.writtenByBroker(ctx, copied)
 			if err != nil {
@@ -109,10 +116,11 @@ func (c *copier) reconcile(ctx context.Context, p *partition, available, has spa
 			}
 			equal = !delivery
 		}
+
 		switch {
 		case handovers.of(p.TopicPartition).target.at[p.end] != nil, !equal && copied != nil && handovers.targetDelivered(copied):
 			p.skip(1)
-		case equal, !comparable && len(planned) > 0:
+		case equal, !bothExist && len(planned) > 0:
 			p.add(planned[0], 1)
 			planned = planned[1:]
 		case copied == nil && handovers.targetRemoved(p.TopicPartition, p.end):
@@ -123,7 +131,7 @@ func (c *copier) reconcile(ctx context.Context, p *partition, available, has spa
 			return fmt.Errorf("partition %d: the record at offset %d of the target is neither a copy nor a delayed message that was copied", p.Partition, p.end)
 		}
 	}
-	p.sure = p.end
+	p.confirmedEnd = p.end
 	return nil
 }
 
@@ -137,6 +145,7 @@ func (c *copier) writtenByBroker(ctx context.Context, r *mq.Record) (bool, error
 		if err != nil || int(r.Partition) >= len(t.Partitions) {
 			return false, cmp.Or(err, error(mq.ErrUnknownTopicOrPartition))
 		}
+
 		part := kmsg.NewFetchRequestTopicPartition()
 		part.Partition, part.FetchOffset, part.PartitionMaxBytes = r.Partition, r.Offset, 1 // the first batch comes whole
 		req := kmsg.NewPtrFetchRequest()

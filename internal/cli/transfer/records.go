@@ -21,7 +21,7 @@ import (
 //  3. write compares the offsets with the plan, and reconciles partitions in which the target has delivered messages.
 
 const (
-	// largeBytes bounds a record that fits its topic only when it is compressed. A producer takes no more.
+	// largeBytes is the batch limit for a record that fits its topic only when it is compressed.
 	largeBytes = 8 << 20
 	// neverExpire keeps a producer from giving a batch up and going on with the next. Config.Timeout bounds the wait.
 	neverExpire = 365 * 24 * time.Hour
@@ -41,17 +41,19 @@ func (c *copier) copyRecords(ctx context.Context, spans map[mq.TopicPartition]sp
 		return inSource(err)
 	}
 	defer r.Close()
-	for len(r.left) > 0 {
-		tp, offset := r.awaited()
+
+	for len(r.remaining) > 0 {
+		tp, offset := r.nextUnread()
 		c.step.Store(fmt.Sprintf("reading %s at offset %d of the source, where a transaction may be open", tp, offset))
 		records, passed, err := r.read(ctx)
 		if err != nil {
 			return inSource(err)
 		}
 		if passed > 0 {
-			c.begin("writing to the target")
+			c.beginStep("writing to the target")
 		}
-		if err := c.closeLetters(ctx, records); err != nil {
+
+		if err := c.syncDeadLetterSources(ctx, records); err != nil {
 			return err
 		}
 		if err := c.write(slices.DeleteFunc(records, c.notCopied)); err != nil {
@@ -65,7 +67,7 @@ func (c *copier) copyRecords(ctx context.Context, spans map[mq.TopicPartition]sp
 	for tp, s := range spans {
 		p := c.journal.partitions[tp]
 		p.next = max(s.to, p.sourceEnd())
-		entries = append(entries, p.since(p.end)) // so that the next run has nothing to check
+		entries = append(entries, p.entryFrom(p.end)) // so that the next run has nothing to check
 	}
 	return c.journal.write(entries)
 }
@@ -81,7 +83,7 @@ func (c *copier) keyless(r *mq.Record) bool {
 	if r.Key != nil || !c.topics[r.Topic].compacted {
 		return false
 	}
-	c.left.add(Records, 1, "records without a key in topic "+r.Topic, "the topic is compacted")
+	c.leftBehind.add(Records, 1, "records without a key in topic "+r.Topic, "the topic is compacted")
 	return true
 }
 
@@ -93,14 +95,14 @@ func (c *copier) plan(records []*mq.Record) error {
 		switch {
 		case r.Offset < p.sourceEnd():
 			return fmt.Errorf("%s: the source has lost the records from offset %d on, which were copied: %s", p, r.Offset, startOver)
-		case p.sure == p.end:
+		case p.confirmedEnd == p.end:
 			touched = append(touched, p)
 		}
 		p.add(r.Offset, 1)
 	}
 	entries := make([]entry, len(touched))
 	for i, p := range touched {
-		entries[i] = p.since(p.sure)
+		entries[i] = p.entryFrom(p.confirmedEnd)
 	}
 	return c.journal.write(entries)
 }
@@ -110,6 +112,7 @@ func (c *copier) write(records []*mq.Record) error {
 	if err := c.plan(records); err != nil {
 		return err
 	}
+
 	ctx, fail := context.WithCancelCause(c.workCtx)
 	defer fail(nil)
 	done := func(r *mq.Record, err error) {
@@ -131,18 +134,18 @@ func (c *copier) write(records []*mq.Record) error {
 		return inTarget(context.Cause(ctx))
 	}
 
-	var mixed []*partition // with deliveries of the target among the records
+	var mixed []*partition // partitions in which the target has delivered delayed messages between the copies
 	for _, r := range records {
 		switch p := c.journal.partitions[partitionOf(r)]; {
 		case slices.Contains(mixed, p):
-		case r.Offset != p.sure && c.journal.handovers.interleaves(p):
+		case r.Offset != p.confirmedEnd && c.journal.handovers.mayInterleave(p):
 			mixed = append(mixed, p)
-		case r.Offset != p.sure && r.Offset >= 0: // a broker need not tell the offset of a batch that it was sent twice
-			return fmt.Errorf("%s: a record got offset %d in the target, not %d, so something else writes there: %s", p, r.Offset, p.sure, startOver)
+		case r.Offset != p.confirmedEnd && r.Offset >= 0: // a broker need not tell the offset of a batch that it was sent twice
+			return fmt.Errorf("%s: a record got offset %d in the target, not %d, so something else writes there: %s", p, r.Offset, p.confirmedEnd, startOver)
 		default:
-			p.sure++
+			p.confirmedEnd++
 		}
-		c.sum.Records++
+		c.summary.Records++
 	}
 	return c.reconcileAll(ctx, mixed)
 }
@@ -154,10 +157,12 @@ func (c *copier) send(ctx context.Context, r *mq.Record, done func(*mq.Record, e
 	if err != nil {
 		return err
 	}
+
 	c.keepAppendTime(r)
 	if err := p.Send(ctx, r, done); !errors.Is(err, mq.ErrMessageTooLarge) {
 		return err
 	}
+
 	if err := errors.Join(p.Flush(ctx), ctx.Err()); err != nil {
 		return err
 	}

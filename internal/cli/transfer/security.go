@@ -11,7 +11,7 @@ import (
 // countSecurity counts the ACLs, SCRAM users and quotas that the source has and the target lacks. None of them is
 // copied: the target may name its principals differently, and no request reads a password.
 func (c *copier) countSecurity(ctx context.Context) error {
-	c.begin("comparing ACLs, users and quotas")
+	c.beginStep("comparing ACLs, users and quotas")
 	acls := func(client *mq.Client) ([]mq.ACL, error) {
 		all, err := client.DescribeACLs(ctx, mq.ACLFilter{})
 		return slices.DeleteFunc(all, func(a mq.ACL) bool {
@@ -54,16 +54,18 @@ func countMissing[T comparable](c *copier, what, advice string, list func(*mq.Cl
 	if len(source) == 0 {
 		return nil
 	}
+
 	target, err := list(c.Target)
 	if err != nil && !isHidden(err) {
 		return inTarget(err)
 	}
+
 	has := make(map[T]bool, len(target))
 	for _, item := range target {
 		has[item] = true
 	}
 	if missing := slices.DeleteFunc(source, func(item T) bool { return has[item] }); len(missing) > 0 {
-		c.left.add(Security, int64(len(missing)), what, "the target does not show them, and copy takes none along; "+advice)
+		c.leftBehind.add(Security, int64(len(missing)), what, "the target does not show them, and copy takes none along; "+advice)
 	}
 	return nil
 }

@@ -14,22 +14,25 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// vital settings decide which records a topic accepts and retains. The target's topic gets them even if the source's
-// has them as broker defaults.
-var vital = []string{
+// This file copies the settings of topics. While records are copied, a few timestamp settings are relaxed in the target
+// cluster; restoreSettings sets their final values at the end of the run.
+
+// vitalSettings decide which records a topic accepts and retains. The target's topic gets them even if they are only
+// broker defaults in the source.
+var vitalSettings = []string{
 	"cleanup.policy", "delete.retention.ms", "max.message.bytes", "message.timestamp.type", "min.compaction.lag.ms", "retention.bytes", "retention.ms",
 }
 
-// local settings concern only the source's cluster, and are not copied.
-var local = []string{
+// localSettings concern only the source cluster, and are not copied.
+var localSettings = []string{
 	"follower.replication.throttled.replicas", "leader.replication.throttled.replicas", "message.format.version", "queue.owned", "remote.storage.enable",
 	"gateway.private",
 }
 
 var unbounded = strconv.FormatInt(math.MaxInt64, 10)
 
-// lenient settings apply while records are copied, so that the target accepts their original timestamps.
-var lenient = map[string]string{
+// lenientSettings apply while records are copied, so that the target accepts their original timestamps.
+var lenientSettings = map[string]string{
 	"message.timestamp.type":              "CreateTime",
 	"message.timestamp.difference.max.ms": unbounded,
 	"message.timestamp.before.max.ms":     unbounded,
@@ -42,16 +45,16 @@ const batchBytesMax = 1_000_000
 // settings holds the current and the wanted configuration of a topic in the target.
 type settings struct {
 	want       map[string]string         // the overrides that the target's topic should have
-	has        map[string]mq.ConfigEntry // in the target
+	current    map[string]mq.ConfigEntry // in the target
 	restore    []mq.ConfigChange         // undoes the lenient settings
 	compacted  bool
 	batchBytes int
 }
 
-func own(e mq.ConfigEntry) bool { return e.Source == "DYNAMIC_TOPIC" }
+func isTopicOverride(e mq.ConfigEntry) bool { return e.Source == "DYNAMIC_TOPIC" }
 
-func describe(ctx context.Context, cluster *mq.Client, topic string) (map[string]mq.ConfigEntry, error) {
-	return byName(onceKnown(ctx, func() ([]mq.ConfigEntry, error) { return cluster.DescribeTopicConfigs(ctx, topic) }))
+func describeSettings(ctx context.Context, cluster *mq.Client, topic string) (map[string]mq.ConfigEntry, error) {
+	return byName(retryUnknownTopic(ctx, func() ([]mq.ConfigEntry, error) { return cluster.DescribeTopicConfigs(ctx, topic) }))
 }
 
 // byName indexes the entries that a describe request has returned; after an error there are none.
@@ -68,23 +71,24 @@ func byName(entries []mq.ConfigEntry, err error) (configByName, error) {
 
 // readSettings works out what the target's topic should have.
 func (c *copier) readSettings(ctx context.Context, target mq.TopicInfo) (s settings, err error) {
-	source, err := describe(ctx, c.Source, target.Name)
+	source, err := describeSettings(ctx, c.Source, target.Name)
 	if err != nil {
 		return s, inSource(err)
 	}
-	if s.has, err = describe(ctx, c.Target, target.Name); err != nil {
+	if s.current, err = describeSettings(ctx, c.Target, target.Name); err != nil {
 		return s, inTarget(err)
 	}
 
-	s.want, s.compacted = map[string]string{}, strings.Contains(source["cleanup.policy"].Value, "compact")
+	s.want = map[string]string{}
+	s.compacted = strings.Contains(source["cleanup.policy"].Value, "compact")
 	for name, e := range source {
-		there, known := s.has[name]
-		needsOverride := own(there) || there.Value != e.Value
+		actual, known := s.current[name]
+		needsOverride := isTopicOverride(actual) || actual.Value != e.Value
 		switch {
-		case e.IsNull || slices.Contains(local, name):
-		case own(e) && !known:
-			c.leaveSetting(target.Name, name, "the target does not know it")
-		case own(e), known && slices.Contains(vital, name) && needsOverride:
+		case e.IsNull || slices.Contains(localSettings, name):
+		case isTopicOverride(e) && !known:
+			c.reportSettingLeft(target.Name, name, "the target does not know it")
+		case isTopicOverride(e), known && slices.Contains(vitalSettings, name) && needsOverride:
 			s.want[name] = e.Value
 		}
 	}
@@ -96,35 +100,35 @@ func (c *copier) readSettings(ctx context.Context, target mq.TopicInfo) (s setti
 	return s, nil
 }
 
-// leaveSetting records a setting as left behind, only once even if its topic is prepared again.
-func (c *copier) leaveSetting(topic, name, why string) {
-	c.left[Left{Kind: Settings, What: fmt.Sprintf("setting %s of topic %s", name, topic), Why: why}] = 1
+// reportSettingLeft records a setting as left behind, only once even if its topic is prepared again.
+func (c *copier) reportSettingLeft(topic, name, why string) {
+	c.leftBehind[Left{Kind: Settings, What: fmt.Sprintf("setting %s of topic %s", name, topic), Why: why}] = 1
 }
 
 // applySettings gives the target's topic the settings that hold while records are copied.
 func (c *copier) applySettings(ctx context.Context, t *topic) error {
-	during := maps.Clone(t.want)
-	for name, value := range lenient {
-		there, known := t.has[name]
-		after, wanted := t.want[name]
-		if !wanted && own(there) && there.Value != value {
-			after, wanted = there.Value, true
+	whileCopying := maps.Clone(t.want)
+	for name, value := range lenientSettings {
+		actual, known := t.current[name]
+		finalValue, wanted := t.want[name]
+		if !wanted && isTopicOverride(actual) && actual.Value != value {
+			finalValue, wanted = actual.Value, true
 		}
 		// An override that equals the lenient value is left from a run that was killed.
-		resetAfter := !wanted && known && (there.Value != value || own(there))
-		if (wanted && after != value) || resetAfter {
-			during[name] = value
-			t.restore = append(t.restore, mq.ConfigChange{Name: name, Value: after, Delete: !wanted})
+		resetAfter := !wanted && known && (actual.Value != value || isTopicOverride(actual))
+		if (wanted && finalValue != value) || resetAfter {
+			whileCopying[name] = value
+			t.restore = append(t.restore, mq.ConfigChange{Name: name, Value: finalValue, Delete: !wanted})
 		}
 	}
 
-	for _, name := range slices.Sorted(maps.Keys(during)) {
-		if there := t.has[name]; own(there) && there.Value == during[name] {
+	for _, name := range slices.Sorted(maps.Keys(whileCopying)) {
+		if actual := t.current[name]; isTopicOverride(actual) && actual.Value == whileCopying[name] {
 			continue
 		}
-		err := c.alter(ctx, t, mq.ConfigChange{Name: name, Value: during[name]})
-		if errors.Is(err, mq.ErrInvalidConfig) && !slices.Contains(vital, name) {
-			c.leaveSetting(t.Name, name, "the target refuses it: "+err.Error())
+		err := c.alter(ctx, t, mq.ConfigChange{Name: name, Value: whileCopying[name]})
+		if errors.Is(err, mq.ErrInvalidConfig) && !slices.Contains(vitalSettings, name) {
+			c.reportSettingLeft(t.Name, name, "the target refuses it: "+err.Error())
 		} else if err != nil {
 			return inTarget(err)
 		}
@@ -132,7 +136,7 @@ func (c *copier) applySettings(ctx context.Context, t *topic) error {
 
 	t.batchBytes = batchBytesMax
 	for _, name := range []string{"max.message.bytes", "segment.bytes"} {
-		if n, _ := strconv.Atoi(t.has[name].Value); n > 0 {
+		if n, _ := strconv.Atoi(t.current[name].Value); n > 0 {
 			t.batchBytes = min(t.batchBytes, n)
 		}
 	}
@@ -141,17 +145,17 @@ func (c *copier) applySettings(ctx context.Context, t *topic) error {
 
 // alter changes a setting in the target, and waits until a broker shows that.
 func (c *copier) alter(ctx context.Context, t *topic, change mq.ConfigChange) error {
-	c.begin("changing %s of topic %s in the target", change.Name, t.Name)
-	before := t.has[change.Name]
+	c.beginStep("changing %s of topic %s in the target", change.Name, t.Name)
+	before := t.current[change.Name]
 	c.altered = true
 	err := c.Target.AlterTopicConfigs(ctx, t.Name, change)
 	for err == nil {
-		t.has, err = describe(ctx, c.Target, t.Name)
-		now := t.has[change.Name]
+		t.current, err = describeSettings(ctx, c.Target, t.Name)
+		now := t.current[change.Name]
 		if err != nil {
 			break
 		}
-		deleted := change.Delete && !own(now)
+		deleted := change.Delete && !isTopicOverride(now)
 		updated := !change.Delete && (now != before || satisfies(change.Name, now.Value, change.Value))
 		if deleted || updated {
 			break

@@ -15,6 +15,11 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// This file prepares a topic for copying. It creates the topic in the target cluster, and finds where each partition's
+// copy resumes. The journal predicts target offsets up to partition.end, but only those below partition.confirmedEnd
+// are known to have arrived. resume therefore waits for late writes of an earlier run, cuts the journal's offset map to
+// the target's end, and checks the unconfirmed records against the source.
+
 const (
 	// settleTime is how long brokers get for what cannot be polled: the last write of a killed copier, or applying a
 	// new setting.
@@ -30,15 +35,15 @@ const startOver = "to copy the topic anew, delete it in the target"
 type topic struct {
 	mq.TopicInfo // in the source
 	settings
-	letterSources map[string]bool // of the dead letters that were copied
+	letterSources map[string]bool // the topics from which the copied dead letters came
 }
 
 // span is the half-open range of offsets [from, to).
 type span struct{ from, to int64 }
 
-// chosen lists the source's topics that are to be copied.
-func (c *copier) chosen(ctx context.Context) ([]mq.TopicInfo, error) {
-	c.begin("listing the source's topics")
+// chosenTopics lists the source's topics that are to be copied.
+func (c *copier) chosenTopics(ctx context.Context) ([]mq.TopicInfo, error) {
+	c.beginStep("listing the source's topics")
 	all, err := c.Source.Topics(ctx)
 	if err != nil {
 		return nil, inSource(err)
@@ -50,9 +55,9 @@ func (c *copier) chosen(ctx context.Context) ([]mq.TopicInfo, error) {
 	return all, nil
 }
 
-// extents returns the offsets that each partition of a topic holds. It waits for partitions that are new, or lack a
-// leader.
-func extents(ctx context.Context, cluster *mq.Client, t mq.TopicInfo) ([]span, error) {
+// offsetRanges returns the offsets that each partition of a topic holds. It waits for partitions that are new, or lack
+// a leader.
+func offsetRanges(ctx context.Context, cluster *mq.Client, t mq.TopicInfo) ([]span, error) {
 	for {
 		starts, err := cluster.ListOffsets(ctx, t.Name, mq.OffsetEarliest)
 		var ends map[int32]mq.ListedOffset
@@ -75,8 +80,8 @@ func extents(ctx context.Context, cluster *mq.Client, t mq.TopicInfo) ([]span, e
 	}
 }
 
-// onceKnown retries ask until the broker that responds knows a topic that was just created.
-func onceKnown[T any](ctx context.Context, ask func() (T, error)) (T, error) {
+// retryUnknownTopic retries ask until the broker that responds knows a topic that was just created.
+func retryUnknownTopic[T any](ctx context.Context, ask func() (T, error)) (T, error) {
 	for {
 		response, err := ask()
 		if !errors.Is(err, mq.ErrUnknownTopicOrPartition) || retry.Sleep(ctx, retryPause) != nil {
@@ -92,7 +97,7 @@ func (c *copier) prepare(ctx context.Context, source mq.TopicInfo) error {
 		return nil
 	}
 
-	c.begin("preparing topic %s in the target", source.Name)
+	c.beginStep("preparing topic %s in the target", source.Name)
 	target, err := c.ensureTopic(ctx, source)
 	if err != nil {
 		return inTarget(err)
@@ -117,14 +122,14 @@ func (c *copier) prepare(ctx context.Context, source mq.TopicInfo) error {
 	}
 
 	c.topics[source.Name] = t
-	delete(c.adopted, source.Name)
-	c.sum.Topics = len(c.topics)
+	delete(c.recovered, source.Name)
+	c.summary.Topics = len(c.topics)
 	return c.applySettings(ctx, t)
 }
 
 // ensureTopic describes the target's topic, which it creates if it is not there.
 func (c *copier) ensureTopic(ctx context.Context, source mq.TopicInfo) (mq.TopicInfo, error) {
-	target, err := onceKnown(ctx, func() (mq.TopicInfo, error) {
+	target, err := retryUnknownTopic(ctx, func() (mq.TopicInfo, error) {
 		target, err := c.Target.DescribeTopic(ctx, source.Name)
 		if errors.Is(err, mq.ErrUnknownTopicOrPartition) {
 			err = cmp.Or(c.create(ctx, source), err)
@@ -140,11 +145,11 @@ func (c *copier) ensureTopic(ctx context.Context, source mq.TopicInfo) (mq.Topic
 // create requests a topic. The caller checks that it exists, and otherwise calls again: Apache Kafka on ZooKeeper also
 // reports that a topic exists while it is being deleted.
 func (c *copier) create(ctx context.Context, source mq.TopicInfo) error {
-	has := len(source.Partitions[0].Replicas)
-	if c.Replicas == 0 && has > c.brokers {
+	sourceReplicas := len(source.Partitions[0].Replicas)
+	if c.Replicas == 0 && sourceReplicas > c.brokers {
 		c.warn("the topic gets fewer replicas: the target has too few brokers", "topic", source.Name, "replicas", c.brokers)
 	}
-	err := c.Target.CreateTopic(ctx, mq.TopicSpec{Name: source.Name, Partitions: len(source.Partitions), Replicas: cmp.Or(c.Replicas, min(has, c.brokers))})
+	err := c.Target.CreateTopic(ctx, mq.TopicSpec{Name: source.Name, Partitions: len(source.Partitions), Replicas: cmp.Or(c.Replicas, min(sourceReplicas, c.brokers))})
 	if errors.Is(err, mq.ErrTopicAlreadyExists) {
 		return nil
 	}
@@ -159,79 +164,81 @@ func idOf(t mq.TopicInfo) string {
 	return base64.RawURLEncoding.EncodeToString(t.ID[:])
 }
 
-// replaced reports whether t is known to have an id other than id.
-func replaced(id string, t mq.TopicInfo) bool { return id != "" && idOf(t) != "" && id != idOf(t) }
+// wasRecreated reports whether t is known to have an id other than id.
+func wasRecreated(id string, t mq.TopicInfo) bool { return id != "" && idOf(t) != "" && id != idOf(t) }
 
 // resume brings the journal into line with what the target's partitions hold.
 func (c *copier) resume(ctx context.Context, t *topic, target mq.TopicInfo) error {
-	held, err := c.settled(ctx, target)
+	targetRanges, err := c.settledRanges(ctx, target)
 	if err != nil {
 		return inTarget(err)
 	}
 
-	available, err := extents(ctx, c.Source, t.TopicInfo)
+	sourceRanges, err := offsetRanges(ctx, c.Source, t.TopicInfo)
 	if err != nil {
 		return inSource(err)
 	}
 
 	var entries []entry
-	for i, has := range held {
+	for i, targetRange := range targetRanges {
 		tp := mq.TopicPartition{Topic: t.Name, Partition: int32(i)}
 		p := c.journal.partitions[tp]
-		if p != nil && has.to < p.sure {
-			c.journal.handovers.cut(tp, has.to)
+		if p != nil && targetRange.to < p.confirmedEnd {
+			c.journal.handovers.cut(tp, targetRange.to)
 		}
 		if p == nil || !p.resumed {
-			c.sum.Partitions++
+			c.summary.Partitions++
 		}
-		switch unknown := p == nil || replaced(p.targetID, target) || has.to < p.start; {
-		case has.to == 0, unknown && has.from == has.to:
-			startsOver := p != nil && (unknown || p.sure > p.start || replaced(p.sourceID, t.TopicInfo))
+
+		switch notInJournal := p == nil || wasRecreated(p.targetID, target) || targetRange.to < p.start; {
+		case targetRange.to == 0, notInJournal && targetRange.from == targetRange.to:
+			startsOver := p != nil && (notInJournal || p.confirmedEnd > p.start || wasRecreated(p.sourceID, t.TopicInfo))
 			if startsOver {
 				c.journal.handovers.restart(tp)
 			}
-			p = c.journal.begin(tp, idOf(t.TopicInfo), idOf(target), has.to)
-			entries = append(entries, p.whole())
-		case !unknown && !replaced(p.sourceID, t.TopicInfo) && c.journal.handovers.interleaves(p):
-			from := min(p.sure, has.to)
-			if err := c.reconcile(ctx, p, available[i], has); err != nil {
+			p = c.journal.beginPartition(tp, idOf(t.TopicInfo), idOf(target), targetRange.to)
+			entries = append(entries, p.fullEntry())
+		case !notInJournal && !wasRecreated(p.sourceID, t.TopicInfo) && c.journal.handovers.mayInterleave(p):
+			from := min(p.confirmedEnd, targetRange.to)
+			if err := c.reconcile(ctx, p, sourceRanges[i], targetRange); err != nil {
 				return fmt.Errorf("%w: %s", err, startOver)
 			}
-			entries = append(entries, p.since(from))
-		case unknown, has.to > p.end:
+			entries = append(entries, p.entryFrom(from))
+		case notInJournal, targetRange.to > p.end:
 			return fmt.Errorf("partition %d has records in the target that the state in %s does not know: name the state that they were copied with, or, %s", i, c.Dir, startOver)
-		case replaced(p.sourceID, t.TopicInfo):
+		case wasRecreated(p.sourceID, t.TopicInfo):
 			return errors.New("the source has deleted it and created another: " + startOver)
 		default:
-			p.cut(has.to)
-			if _, err := c.compare(ctx, comparison{p, p.sure, available[i], has, t.compacted}); err != nil {
+			p.cut(targetRange.to)
+			if _, err := c.compare(ctx, comparison{p, p.confirmedEnd, sourceRanges[i], targetRange, t.compacted}); err != nil {
 				return fmt.Errorf("%w: %s", err, startOver)
 			}
-			p.sure = p.end
-			entries = append(entries, p.since(p.end))
+			p.confirmedEnd = p.end
+			entries = append(entries, p.entryFrom(p.end))
 		}
+
 		p.resumed, p.next = true, p.sourceEnd()
 	}
 	return c.journal.write(entries)
 }
 
-// settled returns the offsets of the target's partitions, once no write of an earlier run can still arrive.
-func (c *copier) settled(ctx context.Context, target mq.TopicInfo) ([]span, error) {
+// settledRanges returns the offsets of the target's partitions, once no write of an earlier run can still arrive.
+func (c *copier) settledRanges(ctx context.Context, target mq.TopicInfo) ([]span, error) {
 	for waited := false; ; waited = true {
-		held, err := onceKnown(ctx, func() ([]span, error) { return extents(ctx, c.Target, target) })
+		targetRanges, err := retryUnknownTopic(ctx, func() ([]span, error) { return offsetRanges(ctx, c.Target, target) })
 		if err != nil {
 			return nil, err
 		}
 		complete := true
-		for i, has := range held {
+		for i, targetRange := range targetRanges {
 			p := c.journal.partitions[mq.TopicPartition{Topic: target.Name, Partition: int32(i)}]
-			endInDoubt := p != nil && (has.to < p.end || (p.sure < p.end && c.journal.handovers.interleaves(p)))
-			if endInDoubt && !replaced(p.targetID, target) {
-				complete = complete && waited && c.logEndsAt(ctx, p.TopicPartition, has.to)
+			endInDoubt := p != nil && (targetRange.to < p.end || (p.confirmedEnd < p.end && c.journal.handovers.mayInterleave(p)))
+			if endInDoubt && !wasRecreated(p.targetID, target) {
+				complete = complete && waited && c.logEndsAt(ctx, p.TopicPartition, targetRange.to)
 			}
 		}
 		if complete {
-			return held, nil
+			return targetRanges, nil
 		}
 		if err := retry.Sleep(ctx, settleTime); err != nil {
 			return nil, err
@@ -246,6 +253,7 @@ func (c *copier) logEndsAt(ctx context.Context, tp mq.TopicPartition, offset int
 	if err != nil || int(tp.Partition) >= len(t.Partitions) || t.Partitions[tp.Partition].Leader < 0 {
 		return false
 	}
+
 	part := kmsg.NewListOffsetsRequestTopicPartition()
 	part.Partition, part.Timestamp = tp.Partition, mq.OffsetLatest
 	req := kmsg.NewPtrListOffsetsRequest()
@@ -256,26 +264,30 @@ func (c *copier) logEndsAt(ctx context.Context, tp mq.TopicPartition, offset int
 		return false
 	}
 	topics := resp.(*kmsg.ListOffsetsResponse).Topics
-	return len(topics) == 1 && len(topics[0].Partitions) == 1 && topics[0].Partitions[0].ErrorCode == 0 && topics[0].Partitions[0].Offset == offset
+	if len(topics) != 1 || len(topics[0].Partitions) != 1 {
+		return false
+	}
+	listed := topics[0].Partitions[0]
+	return listed.ErrorCode == 0 && listed.Offset == offset
 }
 
-// addSpans adds what is left to copy of a topic.
+// addSpans adds to spans the source offsets that remain to be copied in each partition of a topic.
 func (c *copier) addSpans(ctx context.Context, name string, spans map[mq.TopicPartition]span) error {
-	c.begin("asking the source for the offsets of topic %s", name)
-	available, err := extents(ctx, c.Source, c.topics[name].TopicInfo)
+	c.beginStep("asking the source for the offsets of topic %s", name)
+	sourceRanges, err := offsetRanges(ctx, c.Source, c.topics[name].TopicInfo)
 	if err != nil {
 		return inSource(err)
 	}
-	for i, has := range available {
+	for i, sourceRange := range sourceRanges {
 		p := c.journal.partitions[mq.TopicPartition{Topic: name, Partition: int32(i)}]
-		if has.to < p.next {
-			return fmt.Errorf("partition %d ends at offset %d in the source, and was copied up to %d: %s", i, has.to, p.next, startOver)
+		if sourceRange.to < p.next {
+			return fmt.Errorf("partition %d ends at offset %d in the source, and was copied up to %d: %s", i, sourceRange.to, p.next, startOver)
 		}
-		if has.from > p.next && p.next > 0 {
-			c.warn("the source has removed offsets before they were copied", "partition", p.String(), "from", p.next, "to", has.from-1)
+		if sourceRange.from > p.next && p.next > 0 {
+			c.warn("the source has removed offsets before they were copied", "partition", p.String(), "from", p.next, "to", sourceRange.from-1)
 		}
-		if p.next = max(p.next, has.from); p.next < has.to {
-			spans[p.TopicPartition] = span{p.next, has.to}
+		if p.next = max(p.next, sourceRange.from); p.next < sourceRange.to {
+			spans[p.TopicPartition] = span{p.next, sourceRange.to}
 		}
 	}
 	return nil

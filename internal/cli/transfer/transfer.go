@@ -58,19 +58,19 @@ const followPause = 500 * time.Millisecond
 // copier is one call of Copy or Verify. One goroutine owns it.
 type copier struct {
 	Config
-	sum       Summary
-	journal   *journal
-	topics    map[string]*topic
-	producers map[int]*mq.Producer // by the size of their batches
-	committed map[position]int64   // what this run has committed in the target
-	queued    map[position]int64   // the same for queues: the finished offsets
-	left      leftovers
-	readOnly  bool // set by Verify
+	summary    Summary
+	journal    *journal
+	topics     map[string]*topic
+	producers  map[int]*mq.Producer // by the size of their batches
+	committed  map[position]int64   // what this run has committed in the target
+	queued     map[position]int64   // the same for queues, as a count of finished offsets
+	leftBehind leftovers
+	readOnly   bool // set by Verify
 	delays
 	warned  map[string]bool
 	brokers int  // of the target
 	altered bool // a setting has changed that the target's leaders may not apply yet
-	// done of total offsets have been read.
+	// done and total count offsets, for Config.Progress.
 	done, total int64
 
 	// workCtx is a context that ends after Timeout without progress, but not with the caller's context. Work that has
@@ -85,7 +85,7 @@ type copier struct {
 // may write to the target's topics until the last call has returned. When ctx ends, Copy completes what it has sent and
 // returns no error.
 func Copy(ctx context.Context, cfg Config) (Summary, error) {
-	return with(ctx, cfg, false, func(ctx context.Context, c *copier) error {
+	return withCopier(ctx, cfg, false, func(ctx context.Context, c *copier) error {
 		err := c.countSecurity(ctx)
 		if err == nil {
 			err = c.round(ctx)
@@ -95,6 +95,7 @@ func Copy(ctx context.Context, cfg Config) (Summary, error) {
 				err = c.round(ctx)
 			}
 		}
+
 		for _, p := range c.producers {
 			_ = p.Close()
 		}
@@ -105,23 +106,26 @@ func Copy(ctx context.Context, cfg Config) (Summary, error) {
 	})
 }
 
-// with runs fn with a new copier, and with a context that also ends after Timeout without progress.
-func with(ctx context.Context, cfg Config, readOnly bool, fn func(context.Context, *copier) error) (Summary, error) {
+// withCopier runs fn with a new copier, and with a context that also ends after Timeout without progress.
+func withCopier(ctx context.Context, cfg Config, readOnly bool, fn func(context.Context, *copier) error) (Summary, error) {
 	c := &copier{
 		Config: cfg, topics: map[string]*topic{}, producers: map[int]*mq.Producer{}, committed: map[position]int64{}, queued: map[position]int64{},
-		left: leftovers{}, readOnly: readOnly, delays: delays{adopted: map[string]bool{}}, warned: map[string]bool{},
+		leftBehind: leftovers{}, readOnly: readOnly, delays: delays{recovered: map[string]bool{}}, warned: map[string]bool{},
 	}
 
 	workCtx, giveUp := context.WithCancelCause(context.WithoutCancel(ctx))
 	defer giveUp(nil)
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	c.step.Store("asking for the clusters' ids")
-	c.workCtx, c.watchdog = workCtx, time.AfterFunc(cfg.Timeout, func() {
+	c.workCtx = workCtx
+	c.watchdog = time.AfterFunc(cfg.Timeout, func() {
 		giveUp(fmt.Errorf("no progress for %v in %s", cfg.Timeout, c.step.Load()))
 		cancel()
 	})
 	defer c.watchdog.Stop()
+
 	err := c.open(ctx)
 	if err == nil {
 		err = errors.Join(fn(ctx, c), c.journal.log.Close())
@@ -129,16 +133,17 @@ func with(ctx context.Context, cfg Config, readOnly bool, fn func(context.Contex
 	if err != nil && workCtx.Err() != nil {
 		err = context.Cause(workCtx)
 	}
-	c.sum.Left = c.left.list()
-	return c.sum, err
+	c.summary.Left = c.leftBehind.list()
+	return c.summary, err
 }
 
-// begin names the next step, and resets the timeout.
-func (c *copier) begin(format string, args ...any) {
+// beginStep names the next step, and resets the timeout.
+func (c *copier) beginStep(format string, args ...any) {
 	c.step.Store(fmt.Sprintf(format, args...))
 	c.watchdog.Reset(c.Timeout)
 }
 
+// open checks that source and target are different clusters, and opens the journal.
 func (c *copier) open(ctx context.Context) error {
 	source, err := c.Source.Cluster(ctx)
 	if err != nil {
@@ -148,10 +153,12 @@ func (c *copier) open(ctx context.Context) error {
 	if err != nil {
 		return inTarget(err)
 	}
+
 	sameFirstBroker := len(source.Brokers) > 0 && len(target.Brokers) > 0 && source.Brokers[0] == target.Brokers[0]
 	if source.ID == target.ID && sameFirstBroker {
 		return fmt.Errorf("source and target are the same cluster, %s", source.ID)
 	}
+
 	c.brokers = len(target.Brokers)
 	if c.journal, err = openJournal(c.Dir, wal.Config{FS: c.FS, ReadOnly: c.readOnly, PreallocateBytes: -1}, source.ID, target.ID); err != nil {
 		return fmt.Errorf("the state in %s: %w", c.Dir, err)
@@ -162,12 +169,12 @@ func (c *copier) open(ctx context.Context) error {
 // round copies up to the source's present end. It reads the groups' positions before the end offsets, so that every
 // position refers to records that the round copies.
 func (c *copier) round(ctx context.Context) error {
-	chosen, err := c.chosen(ctx)
+	chosen, err := c.chosenTopics(ctx)
 	if err != nil {
 		return err
 	}
 
-	positions, queues, err := c.positions(ctx)
+	positions, queues, err := c.readGroups(ctx)
 	if err != nil {
 		return err
 	}
@@ -192,7 +199,7 @@ func (c *copier) round(ctx context.Context) error {
 		return err
 	}
 
-	c.sum.Queues = 0
+	c.summary.Queues = 0
 	for _, q := range queues {
 		if err := c.copyQueue(ctx, q); err != nil {
 			return err
@@ -212,7 +219,8 @@ func (c *copier) copyMessages(ctx context.Context, topics []mq.TopicInfo) error 
 		}
 		return c.copyRecords(ctx, spans)
 	}
-	steps := []func(context.Context) error{c.adopt, records, c.copyDelayed, records, c.awaitDeliveries}
+
+	steps := []func(context.Context) error{c.recoverHandovers, records, c.copyDelayed, records, c.awaitDeliveries}
 	if c.Follow { // the next round copies the records
 		steps = slices.Delete(steps, 3, 4)
 	}

@@ -160,11 +160,11 @@ func TestSettings(t *testing.T) {
 			require.EqualValues(t, 301, p.copy().Records, round)
 			p.equal()
 		}
-		has, err := describe(t.Context(), p.Target, "t")
+		has, err := describeSettings(t.Context(), p.Target, "t")
 		require.NoError(t, err)
 		said := map[string]string{}
 		for name, e := range has {
-			if own(e) {
+			if isTopicOverride(e) {
 				said[name] = e.Value
 			}
 		}
@@ -317,7 +317,7 @@ func TestDifferencesAreFound(t *testing.T) {
 			p.copy()
 			record := &mq.Record{Topic: "t"}
 			p.send(p.Source, record)
-			_, err := with(t.Context(), p.Config, false, func(_ context.Context, c *copier) error { return c.plan([]*mq.Record{record}) })
+			_, err := withCopier(t.Context(), p.Config, false, func(_ context.Context, c *copier) error { return c.plan([]*mq.Record{record}) })
 			require.NoError(t, err)
 			change(record)
 			p.send(p.Target, record)

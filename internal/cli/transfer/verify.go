@@ -15,11 +15,12 @@ import (
 // positions, delayed messages and queues as they are now. The error lists the differences, with only the first
 // differing record of each partition. It also lists the data left behind, except the kinds in Config.Accept.
 func Verify(ctx context.Context, cfg Config) (Summary, error) {
-	return with(ctx, cfg, true, func(ctx context.Context, c *copier) error {
-		chosen, err := c.chosen(ctx)
+	return withCopier(ctx, cfg, true, func(ctx context.Context, c *copier) error {
+		chosen, err := c.chosenTopics(ctx)
 		if err != nil {
 			return err
 		}
+
 		for _, p := range c.journal.partitions {
 			if c.Topics(p.Topic) {
 				c.total += p.end - p.start
@@ -28,11 +29,13 @@ func Verify(ctx context.Context, cfg Config) (Summary, error) {
 		for _, info := range chosen {
 			c.topics[info.Name] = &topic{TopicInfo: info}
 		}
-		// A message that is delivered meanwhile is then found among the records.
+
+		// Delayed messages are read before records, so that a message that is delivered in between is not missed.
 		waiting, err := c.verifyDelayed(ctx)
 		if err != nil {
 			return err
 		}
+
 		var errs []error
 		for _, info := range chosen {
 			for _, err := range c.verifyTopic(ctx, info) {
@@ -42,8 +45,9 @@ func Verify(ctx context.Context, cfg Config) (Summary, error) {
 				return ctx.Err()
 			}
 		}
+
 		errs = slices.Concat(errs, c.verifyHandovers(waiting), c.verifyPositions(ctx), []error{c.countSecurity(ctx)})
-		for _, left := range c.left.list() {
+		for _, left := range c.leftBehind.list() {
 			if !slices.Contains(c.Accept, left.Kind) {
 				errs = append(errs, fmt.Errorf("%s; --accept %s allows that", left, left.Kind))
 			}
@@ -52,8 +56,9 @@ func Verify(ctx context.Context, cfg Config) (Summary, error) {
 	})
 }
 
+// verifyTopic compares a topic's partition count, settings and records in the two clusters.
 func (c *copier) verifyTopic(ctx context.Context, source mq.TopicInfo) (errs []error) {
-	c.begin("describing topic %s", source.Name)
+	c.beginStep("describing topic %s", source.Name)
 	target, err := c.Target.DescribeTopic(ctx, source.Name)
 	if err != nil {
 		return []error{inTarget(err)}
@@ -69,80 +74,84 @@ func (c *copier) verifyTopic(ctx context.Context, source mq.TopicInfo) (errs []e
 
 	for _, name := range slices.Sorted(maps.Keys(s.want)) {
 		switch {
-		case satisfies(name, s.has[name].Value, s.want[name]):
-		case slices.Contains(vital, name):
-			errs = append(errs, fmt.Errorf("%s is %q in the source and %q in the target", name, s.want[name], s.has[name].Value))
+		case satisfies(name, s.current[name].Value, s.want[name]):
+		case slices.Contains(vitalSettings, name):
+			errs = append(errs, fmt.Errorf("%s is %q in the source and %q in the target", name, s.want[name], s.current[name].Value))
 		default:
-			c.leaveSetting(source.Name, name, fmt.Sprintf("it is %q in the source and %q in the target", s.want[name], s.has[name].Value))
+			c.reportSettingLeft(source.Name, name, fmt.Sprintf("it is %q in the source and %q in the target", s.want[name], s.current[name].Value))
 		}
 	}
 	c.topics[source.Name].settings = s
-	c.sum.Topics++
+	c.summary.Topics++
 	return append(errs, c.verifyRecords(ctx, source, target, s.compacted)...)
 }
 
+// verifyRecords compares the copied records of each partition, and adds their numbers to the summary.
 func (c *copier) verifyRecords(ctx context.Context, source, target mq.TopicInfo, compacted bool) (errs []error) {
-	available, err := extents(ctx, c.Source, source)
+	sourceRanges, err := offsetRanges(ctx, c.Source, source)
 	if err != nil {
 		return []error{inSource(err)}
 	}
 
-	held, err := extents(ctx, c.Target, target)
+	targetRanges, err := offsetRanges(ctx, c.Target, target)
 	if err != nil {
 		return []error{inTarget(err)}
 	}
 
-	for i, has := range held {
+	for i, targetRange := range targetRanges {
 		p := c.journal.partitions[mq.TopicPartition{Topic: source.Name, Partition: int32(i)}]
 		switch {
-		case p == nil || replaced(p.sourceID, source) || replaced(p.targetID, target):
+		case p == nil || wasRecreated(p.sourceID, source) || wasRecreated(p.targetID, target):
 			errs = append(errs, fmt.Errorf("partition %d was not copied with the state in %s", i, c.Dir))
 			continue
-		case has.to < p.sure:
-			errs = append(errs, fmt.Errorf("partition %d ends at offset %d in the target, and was copied up to %d", i, has.to, p.sure))
+		case targetRange.to < p.confirmedEnd:
+			errs = append(errs, fmt.Errorf("partition %d ends at offset %d in the target, and was copied up to %d", i, targetRange.to, p.confirmedEnd))
 			continue
 		}
-		if !c.journal.handovers.interleaves(p) {
-			p.cut(min(has.to, p.end))
-		} else if err := c.reconcile(ctx, p, available[i], has); err != nil {
+
+		if !c.journal.handovers.mayInterleave(p) {
+			p.cut(min(targetRange.to, p.end))
+		} else if err := c.reconcile(ctx, p, sourceRanges[i], targetRange); err != nil {
 			errs = append(errs, err)
 			continue
 		}
-		equal, err := c.compare(ctx, comparison{p, p.start, available[i], has, compacted})
+
+		equal, err := c.compare(ctx, comparison{p, p.start, sourceRanges[i], targetRange, compacted})
 		if err == nil {
-			err = c.countBehind(ctx, p, available[i])
+			err = c.countBehind(ctx, p, sourceRanges[i])
 		}
 		if err == nil && compacted {
-			err = c.countOvertaken(ctx, p, available[i], has)
+			err = c.countOvertaken(ctx, p, sourceRanges[i], targetRange)
 		}
 		if err != nil {
 			errs = append(errs, err)
 		}
+
 		p.resumed = true
-		c.sum.Partitions++
-		c.sum.Records += equal
-		c.sum.Removed += p.count() - equal
+		c.summary.Partitions++
+		c.summary.Records += equal
+		c.summary.Removed += p.count() - equal
 	}
 	return errs
 }
 
 // countBehind counts the source's offsets from the first record that has not been copied.
-func (c *copier) countBehind(ctx context.Context, p *partition, available span) error {
-	rest := c.newCursor(c.Source, p, span{max(available.from, p.sourceEnd()), available.to})
+func (c *copier) countBehind(ctx context.Context, p *partition, sourceRange span) error {
+	rest := c.newCursor(c.Source, p, span{max(sourceRange.from, p.sourceEnd()), sourceRange.to})
 	defer rest.close()
-	rest.passes = c.notCopied
+	rest.skips = c.notCopied
 	if r := rest.next(ctx); r != nil {
-		c.sum.Behind += available.to - r.Offset
+		c.summary.Behind += sourceRange.to - r.Offset
 	}
 	return rest.err
 }
 
 // countOvertaken counts the keys of a compacted partition whose newest records differ, because the target has delivered
 // a delayed message in another place than the source. It looks at the records that both sides have been given.
-func (c *copier) countOvertaken(ctx context.Context, p *partition, available, has span) error {
+func (c *copier) countOvertaken(ctx context.Context, p *partition, sourceRange, targetRange span) error {
 	handovers := c.journal.handovers.of(p.TopicPartition)
 	inBoth := func(h *handover) bool { return h != nil && h.Source != undelivered && h.Target != undelivered }
-	sourceFrom, targetFrom := available.to, p.end
+	sourceFrom, targetFrom := sourceRange.to, p.end
 	for _, h := range handovers.source.at {
 		if inBoth(h) {
 			place, _ := p.toTarget(h.Source)
@@ -150,10 +159,10 @@ func (c *copier) countOvertaken(ctx context.Context, p *partition, available, ha
 		}
 	}
 
-	if sourceFrom == available.to {
+	if sourceFrom == sourceRange.to {
 		return nil
 	}
-	source := c.newCursor(c.Source, p, span{max(sourceFrom, available.from), available.to})
+	source := c.newCursor(c.Source, p, span{max(sourceFrom, sourceRange.from), sourceRange.to})
 	defer source.close()
 	newest := map[string]string{} // the source's digests, by the keys of delayed messages
 	for r := source.next(ctx); r != nil; r = source.next(ctx) {
@@ -162,7 +171,7 @@ func (c *copier) countOvertaken(ctx context.Context, p *partition, available, ha
 		}
 	}
 
-	target := c.newCursor(c.Target, p, span{max(targetFrom, has.from), p.end})
+	target := c.newCursor(c.Target, p, span{max(targetFrom, targetRange.from), p.end})
 	defer target.close()
 	differing := map[string]bool{}
 	for r := target.next(ctx); r != nil; r = target.next(ctx) {
@@ -177,14 +186,15 @@ func (c *copier) countOvertaken(ctx context.Context, p *partition, available, ha
 	}
 
 	if len(differing) > 0 {
-		c.left.add(Records, int64(len(differing)), "the newest values of keys in topic "+p.Topic,
+		c.leftBehind.add(Records, int64(len(differing)), "the newest values of keys in topic "+p.Topic,
 			"the target has delivered a delayed message in another order than the source; "+startOver)
 	}
 	return cmp.Or(source.err, target.err)
 }
 
+// verifyPositions compares the progress of queues and consumer groups in the two clusters.
 func (c *copier) verifyPositions(ctx context.Context) (errs []error) {
-	groups, queues, err := c.positions(ctx)
+	groups, queues, err := c.readGroups(ctx)
 	if err != nil {
 		return []error{err}
 	}
@@ -200,7 +210,7 @@ func (c *copier) verifyPositions(ctx context.Context) (errs []error) {
 		if len(want) == 0 {
 			continue
 		}
-		c.begin("asking the target for the positions of group %q", g.name)
+		c.beginStep("asking the target for the positions of group %q", g.name)
 		has, err := c.Target.CommittedOffsets(ctx, g.name)
 		if err != nil {
 			return append(errs, inTarget(err))
@@ -214,7 +224,7 @@ func (c *copier) verifyPositions(ctx context.Context) (errs []error) {
 			case there.Metadata != o.Metadata:
 				errs = append(errs, fmt.Errorf("group %q has other metadata with its position in %s in the target", g.name, tp))
 			default:
-				c.sum.Positions++
+				c.summary.Positions++
 			}
 		}
 	}
