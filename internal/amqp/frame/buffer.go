@@ -2,9 +2,13 @@ package frame
 
 import "io"
 
+// This file manages a Reader's input buffer, whose unread bytes are buffer[start:stop]. An idle connection keeps only
+// its own small buffer. A large frame or a busy connection borrows a larger one until that is drained.
+
 // Buffers lends a Reader the buffers of more than SizeMin bytes.
 type Buffers interface {
-	// Borrow returns a buffer of at least n bytes. If it is not needed but only saves reads, Borrow may return nil.
+	// Borrow returns a buffer of at least n bytes. If needed is false, the buffer would only save reads, and Borrow may
+	// return nil.
 	Borrow(n int, needed bool) ([]byte, error)
 	Return([]byte)
 }
@@ -34,7 +38,7 @@ func (r *Reader) makeSpace(n int) error {
 	needed := n > len(r.buffer)
 	busy := !r.borrowed && r.stop == len(r.buffer) // the last read took all that it could
 	switch {
-	case r.start == r.stop: // so n is the size of a head, and the connection may stay idle
+	case r.start == r.stop: // all is consumed, so only a frame header is awaited, and the connection may stay idle
 		r.replaceBuffer(r.own, false)
 		return nil
 	case r.Buffers != nil && (needed || busy):

@@ -16,7 +16,7 @@ type coder struct {
 	b         []byte
 	decoding  bool
 	truncated bool // decoding has run past the end, and has given zeros since
-	notUTF8   bool // a short string was not
+	notUTF8   bool // a decoded short string was not valid UTF-8
 }
 
 func (c *coder) take(n uint64) []byte {
@@ -29,7 +29,7 @@ func (c *coder) take(n uint64) []byte {
 	return taken
 }
 
-// number codes an integer of a width in bytes. It returns the integer.
+// number encodes n in width bytes and returns it, or decodes and returns an integer of that width.
 func (c *coder) number(width int, n uint64) uint64 {
 	if !c.decoding {
 		for i := width - 1; i >= 0; i-- {
@@ -72,8 +72,8 @@ func (c *coder) bits(bits ...*bool) {
 	}
 }
 
-// text codes a string behind a size of a width in bytes. It keeps a string that is right already, which spares an
-// allocation when a client publishes to the same place again.
+// text codes a string with a length prefix of width bytes. Decoding keeps *p if it is already equal, which saves an
+// allocation when a client publishes with the same exchange and key again.
 func (c *coder) text(width int, p *string) {
 	size := c.number(width, uint64(len(*p)))
 	if !c.decoding {
@@ -112,5 +112,5 @@ func (c *coder) table(p *Table) {
 // ticket codes the reserved integer with which many methods begin.
 func (c *coder) ticket() { c.number(2, 0) }
 
-// reserved codes a reserved string behind a size of a width in bytes.
+// reserved codes an unused string with a length prefix of width bytes.
 func (c *coder) reserved(width int) { c.text(width, new(string)) }

@@ -1,5 +1,8 @@
 package frame
 
+// The AMQP 0-9-1 methods of the classes connection, channel and access. For each, id returns its class and method
+// number, and code lists its arguments in wire order, for both encoding and decoding.
+
 // Start is connection.start.
 type Start struct {
 	Major, Minor        uint8

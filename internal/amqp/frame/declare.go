@@ -1,5 +1,8 @@
 package frame
 
+// The AMQP 0-9-1 methods of the classes exchange and queue. For each, id returns its class and method number, and code
+// lists its arguments in wire order, for both encoding and decoding.
+
 // ExchangeDeclare is exchange.declare.
 type ExchangeDeclare struct {
 	Exchange, Type                                 string

@@ -76,7 +76,7 @@ type Reader struct {
 	borrowed    bool
 	start, stop int // the unread part of the buffer
 
-	// Busy connections send little but these, so each is decoded into the same place.
+	// Most methods of a busy connection are publishes and acks, so these values are reused to avoid allocations.
 	publish Publish
 	ack     Ack
 	coder   coder
@@ -97,15 +97,18 @@ func (r *Reader) Read() (Frame, error) {
 		return Frame{}, err
 	}
 	head := r.buffer[r.start:]
-	f, size := Frame{Type: Type(head[0]), Channel: binary.BigEndian.Uint16(head[1:])}, binary.BigEndian.Uint32(head[3:])
+	f := Frame{Type: Type(head[0]), Channel: binary.BigEndian.Uint16(head[1:])}
+	size := binary.BigEndian.Uint32(head[3:])
 	if uint64(size) > uint64(r.SizeMax) {
 		return Frame{}, f.fault("{frame_too_large,%d,%d}", size, r.SizeMax-Overhead)
 	}
+
 	if err := r.fill(int(size) + Overhead); err != nil {
 		return Frame{}, err
 	}
 	last := r.start + headBytes + int(size)
-	f.Payload, r.start = r.buffer[r.start+headBytes:last:last], last+1
+	f.Payload = r.buffer[r.start+headBytes : last : last]
+	r.start = last + 1
 	switch {
 	case r.buffer[last] != end:
 		return Frame{}, f.fault("{invalid_frame_end_marker,%d}", r.buffer[last])
@@ -121,6 +124,7 @@ func (r *Reader) Method(f Frame) (Method, error) {
 	if len(f.Payload) < 4 {
 		return nil, f.fault("unknown_frame")
 	}
+
 	id := ID(binary.BigEndian.Uint32(f.Payload))
 	var m Method
 	switch id {
@@ -133,6 +137,7 @@ func (r *Reader) Method(f Frame) (Method, error) {
 			return nil, &Error{Text: fmt.Sprintf("unknown method %d of class %d", id.Index(), id.Class()), Method: id}
 		}
 	}
+
 	r.coder = coder{b: f.Payload[4:], decoding: true}
 	m.code(&r.coder)
 	if r.coder.truncated || len(r.coder.b) > 0 {

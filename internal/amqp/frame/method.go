@@ -66,7 +66,7 @@ func (id ID) String() string {
 	return fmt.Sprintf("%d.%d", id.Class(), id.Index())
 }
 
-// newMethod returns a method with zero arguments, or nil if there is no such method.
+// newMethod returns the zero value of the method with this ID, or nil if there is no such method.
 func newMethod(id ID) Method {
 	if k, ok := kinds[id]; ok {
 		return k.new()

@@ -60,7 +60,7 @@ func Broker(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 	}
 	warnOfTemporaryDir(cfg.DataDir, log)
 	if *f.check {
-		return checked(stdout, cfg.Validate())
+		return reportCheck(stdout, cfg.Validate())
 	}
 	return runBroker(ctx, cfg, f.monitor, stdout, log)
 }

@@ -99,8 +99,8 @@ func addCheckFlag(set *flag.FlagSet) *bool {
 	return set.Bool("check", false, "validate the configuration and exit, without changing data or opening a port")
 }
 
-// checked ends a command that was run with -check. err is the result of the validation.
-func checked(stdout io.Writer, err error) error {
+// reportCheck ends a command that was run with -check. err is the result of the validation.
+func reportCheck(stdout io.Writer, err error) error {
 	if err == nil {
 		_, err = fmt.Fprintln(stdout, "the configuration is valid")
 	}

@@ -57,10 +57,10 @@ func Console(ctx context.Context, args []string, stdout, stderr io.Writer) error
 	}
 	defer page.Close()
 	if *check {
-		return checked(stdout, nil)
+		return reportCheck(stdout, nil)
 	}
 
-	l, err := net.Listen("tcp", address(int(*port), 1))
+	l, err := net.Listen("tcp", loopbackAddress(int(*port), 1))
 	if err != nil {
 		return fmt.Errorf("-port: %w", err)
 	}
@@ -84,7 +84,7 @@ func (c *upConsole) addFlags(set *flag.FlagSet) {
 		if err != nil {
 			return errors.New("not a port")
 		}
-		c.address = address(int(port), 1)
+		c.address = loopbackAddress(int(port), 1)
 		return nil
 	})
 	set.BoolVar(&c.cfg.AllowWrites, "console-writes", false, "let the console produce records, create topics, change settings, reset offsets, and manage and delete queues")

@@ -43,7 +43,7 @@ func (all *gatewayFlags) addFlags(set *flag.FlagSet) {
 			f.address, err = hostAndPort(at)
 			return err
 		})
-		set.Func(p.name+"-config", fmt.Sprintf("a `file` with the %s of -%s", p.fileHas, p.name), func(path string) error {
+		set.Func(p.name+"-config", fmt.Sprintf("a `file` with the %s of -%s", p.fileContents, p.name), func(path string) error {
 			f.file = path
 			if path == "" { // as from a variable that is not set, which must not open the gateway to all
 				return errors.New("the name is empty")
@@ -61,15 +61,15 @@ func (all *gatewayFlags) addFlags(set *flag.FlagSet) {
 type gateways []*gateway
 
 type gateway struct {
-	name    string
-	site    site
-	web     webFlags // start fills in the port that it got
-	config  gatewayConfig
-	running runningGateway // set by start
+	name       string
+	gatewayEnv gatewayEnv
+	web        webFlags // start fills in the port that it got
+	config     gatewayConfig
+	running    runningGateway // set by start
 }
 
-// site is the part of a gateway's configuration that does not come from its file.
-type site struct {
+// gatewayEnv is the part of a gateway's configuration that does not come from its file.
+type gatewayEnv struct {
 	address       string
 	allowInsecure bool
 	log           *slog.Logger
@@ -106,7 +106,7 @@ func (all *gatewayFlags) load(log *slog.Logger) (loaded gateways, _ error) {
 func (all gateways) checkAddresses() error {
 	flags := map[string]string{} // by address
 	for _, g := range all {
-		for _, port := range []struct{ flag, address string }{{g.name, g.site.address}, {g.name + "-ws", g.web.address}} {
+		for _, port := range []struct{ flag, address string }{{g.name, g.gatewayEnv.address}, {g.name + "-ws", g.web.address}} {
 			if other, taken := flags[port.address]; taken {
 				return fmt.Errorf("%w: -%s and -%s have the same address", cmdline.ErrUsage, other, port.flag)
 			}
@@ -129,23 +129,24 @@ func (f protocolFlags) load(p protocol, log *slog.Logger) (*gateway, error) {
 		return nil, fmt.Errorf("-%s-config: %w", p.name, err)
 	}
 
-	env := site{address: f.address, allowInsecure: true, log: log}
+	env := gatewayEnv{address: f.address, allowInsecure: true, log: log}
 	if err := config.validate(env); err != nil {
 		return nil, fmt.Errorf("-%s: %w", p.name, err)
 	}
 	env.allowInsecure = f.allowInsecure
 	if config.validate(env) != nil {
-		return nil, fmt.Errorf("-%s %s: other machines reach this address, so it needs %s, or -%[1]s-allow-insecure", p.name, f.address, p.secured)
+		return nil, fmt.Errorf("-%s %s: other machines reach this address, so it needs %s, or -%[1]s-allow-insecure", p.name, f.address, p.securityNeeded)
 	}
 
 	if err := f.web.check(p, config, env); err != nil {
 		return nil, err
 	}
-	return &gateway{name: p.name, site: env, web: f.web, config: config}, nil
+	return &gateway{name: p.name, gatewayEnv: env, web: f.web, config: config}, nil
 }
 
-// together calls do for all gateways concurrently, so that their waits for an unavailable cluster do not add up.
-func (all gateways) together(do func(*gateway) error) error {
+// forEachConcurrently calls do for all gateways concurrently, so that their waits for an unavailable cluster do not add
+// up.
+func (all gateways) forEachConcurrently(do func(*gateway) error) error {
 	errs := make([]error, len(all))
 	var calls sync.WaitGroup
 	for i, g := range all {
@@ -157,10 +158,10 @@ func (all gateways) together(do func(*gateway) error) error {
 
 // start starts all gateways or none, on a cluster or on a node, with the brokers' login at the ensemble.
 func (all gateways) start(ctx context.Context, cluster *mq.Cluster, node *mq.Node, brokers zk.ClientConfig) error {
-	err := all.together(func(g *gateway) error {
-		g.site.cluster, g.site.node = cluster, node
-		g.site.zookeeper = zk.ClientConfig{SASL: brokers.SASL, Auth: brokers.Auth}
-		running, err := g.config.start(ctx, g.site)
+	err := all.forEachConcurrently(func(g *gateway) error {
+		g.gatewayEnv.cluster, g.gatewayEnv.node = cluster, node
+		g.gatewayEnv.zookeeper = zk.ClientConfig{SASL: brokers.SASL, Auth: brokers.Auth}
+		running, err := g.config.start(ctx, g.gatewayEnv)
 		if err != nil {
 			return fmt.Errorf("-%s: %w", g.name, err)
 		}
@@ -176,7 +177,7 @@ func (all gateways) start(ctx context.Context, cluster *mq.Cluster, node *mq.Nod
 // addrs is the gateways' part of the ready line.
 func (all gateways) addrs() (text string) {
 	for _, g := range all {
-		if g.site.address != "" {
+		if g.gatewayEnv.address != "" {
 			text += fmt.Sprintf(" %s=%s", g.name, g.running.Addr())
 		}
 		if g.web.address != "" {
@@ -193,8 +194,8 @@ func (all gateways) health() (err error) {
 	return err
 }
 
-// monitored adds the gateways to the health and the metrics of s.
-func (all gateways) monitored(m *monitor, s healthChecker, metrics http.Handler) *http.ServeMux {
+// attachMonitor adds the gateways to the health and the metrics of s.
+func (all gateways) attachMonitor(m *monitor, s healthChecker, metrics http.Handler) *http.ServeMux {
 	routes := m.attach(withGateways{s, all}, metrics)
 	for _, g := range all {
 		routes.Handle("/metrics/"+g.name, g.running.MetricsHandler())
@@ -215,12 +216,12 @@ func (w withGateways) Health() error { return cmp.Or(w.healthChecker.Health(), w
 func (all gateways) shutdown(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, gatewayShutdownTimeout)
 	defer cancel()
-	_ = all.together(func(g *gateway) error {
+	_ = all.forEachConcurrently(func(g *gateway) error {
 		if g.running == nil {
 			return nil
 		}
 		if err := g.running.Shutdown(ctx); err != nil { // this is no worse than a kill, which loses nothing that was acknowledged
-			g.site.log.Warn("the "+strings.ToUpper(g.name)+" gateway has stopped abruptly", "err", err)
+			g.gatewayEnv.log.Warn("the "+strings.ToUpper(g.name)+" gateway has stopped abruptly", "err", err)
 		}
 		return nil
 	})
@@ -238,5 +239,5 @@ func (n nodeWithGateways) Shutdown(ctx context.Context) error {
 }
 
 func (n nodeWithGateways) Close() error {
-	return errors.Join(n.gateways.together(func(g *gateway) error { return g.running.Close() }), n.Node.Close())
+	return errors.Join(n.gateways.forEachConcurrently(func(g *gateway) error { return g.running.Close() }), n.Node.Close())
 }

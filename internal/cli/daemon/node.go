@@ -136,7 +136,7 @@ func (f *nodeFlags) run(ctx context.Context, cfg mq.NodeConfig, stdout io.Writer
 	}
 	switch {
 	case *f.check:
-		return checked(stdout, cfg.Validate())
+		return reportCheck(stdout, cfg.Validate())
 	case f.nodeOnly.survivor:
 		return recoverNode(&cfg, stdout)
 	}
@@ -164,7 +164,7 @@ func (f *nodeFlags) run(ctx context.Context, cfg mq.NodeConfig, stdout io.Writer
 		return errors.Join(unlessStopped(ctx, err, log), n.Shutdown(stopCtx))
 	}
 
-	gateways.monitored(f.monitor, n, n.Broker().MetricsHandler()).Handle("/metrics/zookeeper", n.Server().MetricsHandler())
+	gateways.attachMonitor(f.monitor, n, n.Broker().MetricsHandler()).Handle("/metrics/zookeeper", n.Server().MetricsHandler())
 	addrs := "kafka=" + strings.Join(n.Broker().Addrs(), ",") + gateways.addrs()
 	if len(cfg.Hosts) > 0 {
 		addrs = fmt.Sprintf("zookeeper=%s %s", n.Server().Addrs()[0], addrs)

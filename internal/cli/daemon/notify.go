@@ -58,8 +58,9 @@ func (m *manager) notify(assignments ...string) {
 	}
 }
 
-// follow sends the result of state whenever it changes, and keep-alives if the watchdog is on, until stop is called.
-func (m *manager) follow(state func() string) (stop func()) {
+// reportStatus sends the result of state whenever it changes, and keep-alives if the watchdog is on, until stop is
+// called.
+func (m *manager) reportStatus(state func() string) (stop func()) {
 	if m == nil {
 		return func() {}
 	}

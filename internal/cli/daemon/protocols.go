@@ -18,10 +18,10 @@ import (
 
 // protocol is one kind of gateway.
 type protocol struct {
-	name    string // of its flag
-	port    int    // the usual one
-	fileHas string // what the configuration file holds, for the help text
-	secured string // what the gateway needs to serve other machines, for an error message
+	name           string // of its flag
+	port           int    // the usual one
+	fileContents   string // what the configuration file holds, for the help text
+	securityNeeded string // what the gateway needs to serve other machines, for an error message
 	// load reads a file, or returns the defaults if the path is empty.
 	load func(path string, log *slog.Logger) (gatewayConfig, error)
 	// hasWeb says that the protocol has a WebSocket port, and that the result of load is a webConfig.
@@ -36,8 +36,8 @@ var protocols = [...]protocol{
 
 // gatewayConfig is a gateway's parsed configuration file.
 type gatewayConfig interface {
-	validate(site) error
-	start(context.Context, site) (runningGateway, error)
+	validate(gatewayEnv) error
+	start(context.Context, gatewayEnv) (runningGateway, error)
 }
 
 type mqttConfig struct {
@@ -56,7 +56,7 @@ func loadMQTT(path string, log *slog.Logger) (gatewayConfig, error) {
 	return mqttConfig{source.Config(), source}, nil
 }
 
-func (c mqttConfig) at(s site) mqtt.Config {
+func (c mqttConfig) withEnv(s gatewayEnv) mqtt.Config {
 	c.Address, c.AllowInsecure = s.address, s.allowInsecure
 	c.Logger = s.log
 	c.Cluster, c.Node, c.Zookeeper = s.cluster, s.node, s.zookeeper
@@ -64,10 +64,10 @@ func (c mqttConfig) at(s site) mqtt.Config {
 	return c.Config
 }
 
-func (c mqttConfig) validate(s site) error { return c.at(s).Validate() }
+func (c mqttConfig) validate(s gatewayEnv) error { return c.withEnv(s).Validate() }
 
-func (c mqttConfig) start(ctx context.Context, s site) (runningGateway, error) {
-	g, err := mqtt.Start(ctx, c.at(s))
+func (c mqttConfig) start(ctx context.Context, s gatewayEnv) (runningGateway, error) {
+	g, err := mqtt.Start(ctx, c.withEnv(s))
 	if err != nil || c.source == nil {
 		return g, err
 	}
@@ -165,17 +165,17 @@ func loadAMQP(path string, log *slog.Logger) (_ gatewayConfig, err error) {
 	return amqpConfig(c), err
 }
 
-func (c amqpConfig) at(s site) amqp.Config {
+func (c amqpConfig) withEnv(s gatewayEnv) amqp.Config {
 	c.Address, c.AllowInsecure = s.address, s.allowInsecure
 	c.Logger = s.log
 	c.Cluster, c.Node, c.Zookeeper = s.cluster, s.node, s.zookeeper
 	return amqp.Config(c)
 }
 
-func (c amqpConfig) validate(s site) error { return c.at(s).Validate() }
+func (c amqpConfig) validate(s gatewayEnv) error { return c.withEnv(s).Validate() }
 
-func (c amqpConfig) start(ctx context.Context, s site) (runningGateway, error) {
-	return amqp.Start(ctx, c.at(s))
+func (c amqpConfig) start(ctx context.Context, s gatewayEnv) (runningGateway, error) {
+	return amqp.Start(ctx, c.withEnv(s))
 }
 
 type stompConfig stomp.Config
@@ -203,7 +203,7 @@ func loadSTOMP(path string, log *slog.Logger) (_ gatewayConfig, err error) {
 	return stompConfig(c), err
 }
 
-func (c stompConfig) at(s site) stomp.Config {
+func (c stompConfig) withEnv(s gatewayEnv) stomp.Config {
 	c.Address, c.AllowInsecure = s.address, s.allowInsecure
 	c.Logger = s.log
 	c.Cluster, c.Node, c.Zookeeper = s.cluster, s.node, s.zookeeper
@@ -211,8 +211,8 @@ func (c stompConfig) at(s site) stomp.Config {
 	return stomp.Config(c)
 }
 
-func (c stompConfig) validate(s site) error { return c.at(s).Validate() }
+func (c stompConfig) validate(s gatewayEnv) error { return c.withEnv(s).Validate() }
 
-func (c stompConfig) start(ctx context.Context, s site) (runningGateway, error) {
-	return stomp.Start(ctx, c.at(s))
+func (c stompConfig) start(ctx context.Context, s gatewayEnv) (runningGateway, error) {
+	return stomp.Start(ctx, c.withEnv(s))
 }

@@ -30,12 +30,12 @@ type service struct {
 
 // serve prints the ready line once the service serves clients, and shuts the service down when ctx ends.
 func serve(ctx context.Context, s service, stdout io.Writer, log *slog.Logger) error {
-	stopReporting := s.manager.follow(s.state)
+	stopReporting := s.manager.reportStatus(s.state)
 	if addrs, err := s.ready(); err == nil {
 		fmt.Fprintln(stdout, "ready", addrs)
 		stopReporting()
 		s.manager.notify("READY=1")
-		stopReporting = s.manager.follow(s.state) // replaces the status of the start at once
+		stopReporting = s.manager.reportStatus(s.state) // replaces the status of the start at once
 		select {
 		case <-ctx.Done():
 		case <-s.Done():

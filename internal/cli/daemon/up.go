@@ -30,7 +30,7 @@ const (
 	membersMax      = clusterdir.MembersMax
 )
 
-// upFlags is the command line of up.
+// upFlags is the command line of "vivarium up", which runs a ZooKeeper ensemble and a Kafka cluster in one process.
 type upFlags struct {
 	servers, brokers  int
 	zkPort, kafkaPort int
@@ -54,7 +54,9 @@ func parseUp(args []string, stderr io.Writer) (upFlags, error) {
 	set.StringVar(&f.zkConfig, "zk-config", "", "a zoo.cfg whose limits and times every server takes; addresses, directories and members do not count")
 	set.StringVar(&f.kafka.File, "kafka-config", "", "a server.properties whose settings every broker takes; id, roles, addresses, directories and ensemble do not count")
 	f.kafka.addFlags(set)
-	f.monitor, f.check, f.log = newMonitor(set), addCheckFlag(set), addLogFlags(set, slog.LevelWarn)
+	f.monitor = newMonitor(set)
+	f.check = addCheckFlag(set)
+	f.log = addLogFlags(set, slog.LevelWarn)
 	f.console.addFlags(set)
 	f.gateways.addFlags(set)
 	if err := cmdline.Parse(set, args, stderr); err != nil {
@@ -97,8 +99,8 @@ func (f *upFlags) adoptStoredSize(set *flag.FlagSet) {
 	}
 }
 
-// address returns the loopback address of member n (from 1), whose ports count up from port. Port 0 stays 0.
-func address(port, n int) string {
+// loopbackAddress returns the loopback address of member n (from 1), whose ports count up from port. Port 0 stays 0.
+func loopbackAddress(port, n int) string {
 	if port > 0 {
 		port += n - 1
 	}
@@ -124,17 +126,18 @@ func Up(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		return err
 	}
 	if *f.check {
-		return checked(stdout, settings.validate())
+		return reportCheck(stdout, settings.validate())
 	}
 	if err := f.console.listen(); err != nil {
 		return err
 	}
 	defer f.console.close()
-	stopMonitor, err := f.monitor.listen(logFlags{json: f.log.json}.newLog(stderr)) // only the log names the port
+	stopMonitor, err := f.monitor.listen(logFlags{json: f.log.json}.newLog(stderr)) // at level info, because only the log names the port
 	if err != nil {
 		return err
 	}
 	defer stopMonitor()
+
 	manager := findManager(log)
 	ensemble, cluster, err := startBoth(ctx, &f, settings, log)
 	if err != nil {
@@ -144,18 +147,19 @@ func Up(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		return errors.Join(unlessStopped(ctx, err, log), stopBoth(ctx, ensemble, cluster))
 	}
 
-	gateways.monitored(f.monitor, cluster, cluster.MetricsHandler())
+	gateways.attachMonitor(f.monitor, cluster, cluster.MetricsHandler())
 	addrs := fmt.Sprintf("zookeeper=%s kafka=%s", zookeeperAddrs(ensemble), strings.Join(cluster.Addrs(), ","))
 	addrs += gateways.addrs() + f.console.serve(cluster, log)
 	fmt.Fprintln(stdout, "ready", addrs)
 	if _, isJournal := stderr.(journal); !isJournal && !f.log.json {
-		f.suggest(stderr, cluster.Addrs()[0], zookeeperAddrs(ensemble))
+		f.printHints(stderr, cluster.Addrs()[0], zookeeperAddrs(ensemble))
 	}
 
 	manager.notify("READY=1")
-	unfollow := manager.follow(func() string { return statusLine(cmp.Or(ensemble.Health(), gateways.health()), "serves "+addrs) })
+	stopReporting := manager.reportStatus(func() string { return statusLine(cmp.Or(ensemble.Health(), gateways.health()), "serves "+addrs) })
+
 	<-ctx.Done()
-	unfollow()
+	stopReporting()
 	manager.notify("STOPPING=1", "STATUS=stopping")
 	log.Info("stopping")
 	f.console.close()
@@ -170,8 +174,8 @@ func stopBoth(ctx context.Context, ensemble *zk.Ensemble, cluster *mq.Cluster) e
 	return errors.Join(cluster.Shutdown(stopCtx), ensemble.Shutdown(stopCtx))
 }
 
-// suggest tells a person where the data is and what to try.
-func (f *upFlags) suggest(w io.Writer, kafka, zookeeper string) {
+// printHints tells a person where the data is and what to try.
+func (f *upFlags) printHints(w io.Writer, kafka, zookeeper string) {
 	data := "The data is in memory, and ends with this process; -data DIR keeps it."
 	if f.data != "" {
 		data = "The data is in " + f.data + "."
@@ -232,7 +236,9 @@ func (f *upFlags) settings(log *slog.Logger) (s upSettings, err error) {
 func (s upSettings) validate() error {
 	const ensembleTickTime = 50 * time.Millisecond // the default of StartEnsemble
 	c := s.server
-	c.ID, c.Servers, c.TickTime = 1, []zk.ServerSpec{{ID: 1, Peer: address(0, 1)}}, cmp.Or(c.TickTime, ensembleTickTime)
+	c.ID = 1
+	c.Servers = []zk.ServerSpec{{ID: 1, Peer: loopbackAddress(0, 1)}}
+	c.TickTime = cmp.Or(c.TickTime, ensembleTickTime)
 	return c.Validate()
 }
 
@@ -241,6 +247,7 @@ func startBoth(ctx context.Context, f *upFlags, s upSettings, log *slog.Logger) 
 	f.console.cfg.Zookeeper.SASL = s.login
 	startCtx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
+
 	memory := zk.NewMemoryNetwork()
 	ensemble, err := zk.StartEnsemble(startCtx, zk.EnsembleConfig{
 		Servers: f.servers, Network: memory, DataDir: dataRoot(f.data, "zk"), Logger: log, Server: s.server,
@@ -248,7 +255,7 @@ func startBoth(ctx context.Context, f *upFlags, s upSettings, log *slog.Logger) 
 			host := "zk-" + strconv.FormatInt(id, 10)
 			return []zk.Endpoint{
 				{Network: memory.Host(host), Address: host + ":2181"},
-				{Address: address(f.zkPort, int(id))},
+				{Address: loopbackAddress(f.zkPort, int(id))},
 			}
 		},
 	})
@@ -263,7 +270,7 @@ func startBoth(ctx context.Context, f *upFlags, s upSettings, log *slog.Logger) 
 		Broker: s.broker,
 		Listen: func(id int32) []mq.Listener {
 			all := slices.Clone(s.broker.Listeners) // further ones get free ports
-			all[0].Address = address(f.kafkaPort, int(id))
+			all[0].Address = loopbackAddress(f.kafkaPort, int(id))
 			return all
 		},
 	})
@@ -284,6 +291,7 @@ func serverSettings(path string, log *slog.Logger) (cfg zk.Config, brokers *zk.S
 		return zk.Config{}, nil, err
 	}
 	defer file.Close()
+
 	f, err := zk.ParseConfig(path, file)
 	if err != nil {
 		return zk.Config{}, nil, err
@@ -304,8 +312,8 @@ func serverSettings(path string, log *slog.Logger) (cfg zk.Config, brokers *zk.S
 	return f.Server, brokers, err
 }
 
-// dataRoot returns the directory that holds zk-ID or mq-ID, by the kind zk or mq. That is dir, except where an earlier
-// release of up has made a subdirectory for each kind.
+// dataRoot returns the parent of the members' directories zk-ID or mq-ID; kind is "zk" or "mq". The parent is dir, or
+// dir/kind in the layout of an earlier release of "vivarium up".
 func dataRoot(dir, kind string) string {
 	if _, err := os.Stat(filepath.Join(dir, "mq", "mq-1")); dir != "" && err == nil {
 		return filepath.Join(dir, kind)

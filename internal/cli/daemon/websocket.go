@@ -33,8 +33,9 @@ func (f *webFlags) addFlags(set *flag.FlagSet, p protocol) {
 	})
 }
 
-// check applies the plain port's rule for other machines. The pages of other sites count as other machines.
-func (f webFlags) check(p protocol, config gatewayConfig, at site) error {
+// check refuses a WebSocket port that other machines or the pages of other sites can reach, unless the gateway has TLS
+// and logins, or insecure use is allowed.
+func (f webFlags) check(p protocol, config gatewayConfig, env gatewayEnv) error {
 	if f.address == "" && f.origins != "" {
 		return fmt.Errorf("%w: -%s-ws-origin needs -%[2]s-ws", cmdline.ErrUsage, p.name)
 	}
@@ -42,15 +43,15 @@ func (f webFlags) check(p protocol, config gatewayConfig, at site) error {
 		return nil
 	}
 
-	needs := fmt.Sprintf("so it needs %s, or -%s-allow-insecure", p.secured, p.name)
-	at.address = f.address
-	if config.validate(at) != nil {
+	needs := fmt.Sprintf("so it needs %s, or -%s-allow-insecure", p.securityNeeded, p.name)
+	env.address = f.address
+	if config.validate(env) != nil {
 		return fmt.Errorf("-%s-ws %s: other machines reach this address, %s", p.name, f.address, needs)
 	}
 
-	at.address = ":0" // stands for any address that other machines reach
+	env.address = ":0" // stands for any address that other machines reach
 	for origin := range strings.FieldsSeq(f.origins) {
-		if !wsport.IsLocalOrigin(origin) && config.validate(at) != nil {
+		if !wsport.IsLocalOrigin(origin) && config.validate(env) != nil {
 			return fmt.Errorf("-%s-ws-origin %s: this site's pages count as other machines, %s", p.name, origin, needs)
 		}
 	}
@@ -65,8 +66,8 @@ type webConfig interface {
 func (c mqttConfig) web() wsport.Config  { return wsport.Config{Protocol: wsport.MQTT, TLS: c.TLS} }
 func (c stompConfig) web() wsport.Config { return wsport.Config{Protocol: wsport.STOMP, TLS: c.TLS} }
 
-// plainTLS returns a gateway's Config.TLS, which must be nil if it has only a WebSocket port.
-func (s site) plainTLS(ofFile *tls.Config) *tls.Config {
+// plainTLS returns the TLS configuration of a gateway's native port, or nil if the gateway has only a WebSocket port.
+func (s gatewayEnv) plainTLS(ofFile *tls.Config) *tls.Config {
 	if s.address == "" {
 		return nil
 	}
@@ -86,7 +87,7 @@ func (g *gateway) serveWeb() error {
 	cfg := g.config.(webConfig).web()
 	cfg.Gateway = g.running.(wsport.Gateway)
 	cfg.Origins = strings.Fields(g.web.origins)
-	cfg.Logger = g.site.log
+	cfg.Logger = g.gatewayEnv.log
 	g.web.address = l.Addr().String()
 	g.running = withPort{g.running, wsport.Serve(l, cfg)}
 	return nil

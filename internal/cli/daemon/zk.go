@@ -28,29 +28,30 @@ func Zookeeper(ctx context.Context, args []string, stdout, stderr io.Writer) err
 	jaas := set.String("jaas", "", "the JAAS file with the clients' users, if neither the zoo.cfg nor KAFKA_OPTS names it (java.security.auth.login.config)")
 	check, logging := addCheckFlag(set), addLogFlags(set, slog.LevelInfo)
 	isNew := set.Bool("new", false, "have a majority begin a new ensemble while other servers are missing: for the first start of each of its servers, and never again (the file initialize in dataDir says the same, and is removed). A new ensemble whose servers are all there needs no flag")
-	var from source
-	set.StringVar(&from.apache, "import", "", "make the data directory of this dataDir of a stopped Apache ZooKeeper, and end")
-	set.StringVar(&from.apacheLogs, "import-logs", "", "the dataLogDir that goes with -import, if it is another; without it the other directory of the zoo.cfg if -import names one of its two")
-	set.StringVar(&from.snapshot, "restore", "", "make the data directory of this file, a snapshot of the admin server, and end")
-	set.BoolVar(&from.survivor, "survivor", false, "make what this stopped server holds the whole truth, and end: for when a majority of the servers has lost its disks for good, or for a copy of a data directory that is to be another ensemble's. The others then start without data")
-	var to export
-	to.flags(set)
+	var imports importFlags
+	set.StringVar(&imports.apache, "import", "", "make the data directory of this dataDir of a stopped Apache ZooKeeper, and end")
+	set.StringVar(&imports.apacheLogs, "import-logs", "", "the dataLogDir that goes with -import, if it is another; without it the other directory of the zoo.cfg if -import names one of its two")
+	set.StringVar(&imports.snapshot, "restore", "", "make the data directory of this file, a snapshot of the admin server, and end")
+	set.BoolVar(&imports.survivor, "survivor", false, "make what this stopped server holds the whole truth, and end: for when a majority of the servers has lost its disks for good, or for a copy of a data directory that is to be another ensemble's. The others then start without data")
+	var exports exportFlags
+	exports.flags(set)
+
 	if err := cmdline.Parse(set, args, stderr); err != nil {
 		return err
 	}
 	if *path == "" {
 		return fmt.Errorf("%w: zk needs -config", cmdline.ErrUsage)
 	}
-	if err := to.check(*isNew || from != (source{})); err != nil {
+	if err := exports.check(*isNew || imports != (importFlags{})); err != nil {
 		return err
 	}
 
-	bothImports := from.apache != "" && from.snapshot != ""
-	anyImport := from.apache != "" || from.snapshot != ""
-	if bothImports || (from.survivor && anyImport) {
+	bothImports := imports.apache != "" && imports.snapshot != ""
+	anyImport := imports.apache != "" || imports.snapshot != ""
+	if bothImports || (imports.survivor && anyImport) {
 		return fmt.Errorf("%w: one of -import, -restore and -survivor", cmdline.ErrUsage)
 	}
-	if *check && (to.dir != "" || from != (source{})) {
+	if *check && (exports.dir != "" || imports != (importFlags{})) {
 		return fmt.Errorf("%w: -check does not go with -export, -import, -restore or -survivor", cmdline.ErrUsage)
 	}
 
@@ -73,13 +74,13 @@ func Zookeeper(ctx context.Context, args []string, stdout, stderr io.Writer) err
 	}
 	if *check {
 		_, err := decideBootstrap(file, &cfg, *isNew)
-		return checked(stdout, errors.Join(err, cfg.Validate()))
+		return reportCheck(stdout, errors.Join(err, cfg.Validate()))
 	}
-	if to.dir != "" {
-		return to.write(cfg, stdout)
+	if exports.dir != "" {
+		return exports.write(cfg, stdout)
 	}
-	if from != (source{}) {
-		return from.seed(file, cfg, stdout)
+	if imports != (importFlags{}) {
+		return imports.seed(file, cfg, stdout)
 	}
 	return unlessStopped(ctx, runServer(ctx, file, cfg, *isNew, stdout), log)
 }
@@ -87,7 +88,7 @@ func Zookeeper(ctx context.Context, args []string, stdout, stderr io.Writer) err
 // runServer starts a server and serves until ctx ends.
 func runServer(ctx context.Context, file *zk.FileConfig, cfg zk.Config, isNew bool, stdout io.Writer) error {
 	log := cfg.Logger
-	marked, err := decideBootstrap(file, &cfg, isNew)
+	hasInitializeFile, err := decideBootstrap(file, &cfg, isNew)
 	if err != nil {
 		return err
 	}
@@ -95,6 +96,7 @@ func runServer(ctx context.Context, file *zk.FileConfig, cfg zk.Config, isNew bo
 	if st, err := os.Stat(file.DataDir); err == nil && anyoneMayReplace(st.Mode()) {
 		log.Warn("everybody may replace what is in dataDir", "dir", file.DataDir, "mode", st.Mode())
 	}
+
 	keeper := newMemberKeeper(file, log)
 	cfg.OnMembership = keeper.onMembership
 	s, err := zk.StartServer(ctx, cfg)
@@ -107,7 +109,7 @@ func runServer(ctx context.Context, file *zk.FileConfig, cfg zk.Config, isNew bo
 
 	go keeper.keep()
 	defer keeper.close()
-	if marked {
+	if hasInitializeFile {
 		if err := os.Remove(filepath.Join(file.DataDir, initializeFile)); err != nil {
 			log.Warn("mark of a new ensemble not removed", "err", err)
 		}
@@ -118,6 +120,7 @@ func runServer(ctx context.Context, file *zk.FileConfig, cfg zk.Config, isNew bo
 		return errors.Join(err, s.Close())
 	}
 	defer stop()
+
 	return serve(ctx, service{
 		stoppable: s, manager: findManager(log), timeout: shutdownTimeout,
 		ready: func() (string, error) {
@@ -137,15 +140,17 @@ func noStateHint(file *zk.FileConfig) string {
 // decideBootstrap sets cfg.Bootstrap, and reports whether initializeFile exists. A server that is the only member in
 // its file, and cannot have grown by reconfig since, may always bootstrap: no other server can have data that it has
 // lost. It returns an error if only Apache ZooKeeper's data is there, and has not been imported.
-func decideBootstrap(file *zk.FileConfig, cfg *zk.Config, isNew bool) (marked bool, err error) {
+func decideBootstrap(file *zk.FileConfig, cfg *zk.Config, isNew bool) (hasInitializeFile bool, err error) {
 	_, err = os.Stat(filepath.Join(file.DataDir, initializeFile))
-	marked = err == nil
+	hasInitializeFile = err == nil
 	alone := len(file.Members) == 0 || (len(file.Members) == 1 && !cfg.ReconfigEnabled)
 	staticAlone := alone && file.DynamicConfigFile == "" // an empty dynamic file may be a lost one
-	cfg.Bootstrap = isNew || marked || staticAlone
+	cfg.Bootstrap = isNew || hasInitializeFile || staticAlone
+
 	if !isEmpty(cfg.DataDir) {
-		return marked, nil
+		return hasInitializeFile, nil
 	}
+
 	for _, dir := range []string{file.DataDir, file.DataLogDir} {
 		if dir == "" || isNew || !hasApacheData(dir) {
 			continue
@@ -154,9 +159,9 @@ func decideBootstrap(file *zk.FileConfig, cfg *zk.Config, isNew bool) (marked bo
 		if len(file.Members) > 1 {
 			text += "; if the others serve already, and are to give this server its state, move version-2 away"
 		}
-		return marked, fmt.Errorf(text, filepath.Join(dir, "version-2"), file.DataDir)
+		return hasInitializeFile, fmt.Errorf(text, filepath.Join(dir, "version-2"), file.DataDir)
 	}
-	return marked, nil
+	return hasInitializeFile, nil
 }
 
 // hasApacheData reports whether Apache ZooKeeper has written a snapshot or a log below dir.
@@ -169,14 +174,14 @@ func hasApacheData(dir string) bool {
 	return false
 }
 
-// source has the flags that say what a new data directory is made from.
-type source struct {
+// importFlags say what a new data directory is made from.
+type importFlags struct {
 	apache, apacheLogs, snapshot string
 	survivor                     bool
 }
 
 // seed creates the data directory and prints a summary of its contents.
-func (src source) seed(file *zk.FileConfig, cfg zk.Config, stdout io.Writer) (err error) {
+func (src importFlags) seed(file *zk.FileConfig, cfg zk.Config, stdout io.Writer) (err error) {
 	if src.survivor {
 		got, err := zk.Recover(cfg)
 		if err != nil {
@@ -214,7 +219,8 @@ func (src source) seed(file *zk.FileConfig, cfg zk.Config, stdout io.Writer) (er
 // otherDir returns dataLogDir if dir is dataDir, and the reverse, provided that both exist. Otherwise it returns "".
 func otherDir(dir string, file *zk.FileConfig) string {
 	for _, pair := range [][2]string{{file.DataDir, file.DataLogDir}, {file.DataLogDir, file.DataDir}} {
-		if sameDir(pair[1], pair[1]) && (sameDir(dir, pair[0]) || sameDir(dir, filepath.Join(pair[0], "version-2"))) {
+		otherExists := sameDir(pair[1], pair[1])
+		if otherExists && (sameDir(dir, pair[0]) || sameDir(dir, filepath.Join(pair[0], "version-2"))) {
 			return pair[1]
 		}
 	}

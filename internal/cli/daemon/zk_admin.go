@@ -20,6 +20,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// This file has two parts of "vivarium zk": its HTTP servers, and the flag -export.
+
 const (
 	adminPort    = 8080 // as Apache ZooKeeper's
 	metricsPort  = 7000
@@ -37,13 +39,13 @@ func serveAdmin(ctx context.Context, s *zk.Server, file *zk.FileConfig, member b
 		}
 	}
 
-	open := func(what, host string, port int, handler http.Handler, must bool) error {
+	open := func(what, host string, port int, handler http.Handler, required bool) error {
 		var lc net.ListenConfig
 		l, err := lc.Listen(ctx, "tcp", net.JoinHostPort(host, strconv.Itoa(port)))
 		if err != nil && ctx.Err() != nil {
 			return ctx.Err() // do not blame the address
 		}
-		if err != nil && !must {
+		if err != nil && !required {
 			log.Warn("not served", "what", what, "err", err)
 			return nil
 		}
@@ -87,16 +89,16 @@ func serveHTTP(l net.Listener, what string, handler http.Handler, log *slog.Logg
 	return h
 }
 
-// export has the flags for exporting a server's data in the format of Apache ZooKeeper.
-type export struct{ dir, snapshot string }
+// exportFlags are the flags for exporting a server's data in the format of Apache ZooKeeper.
+type exportFlags struct{ dir, snapshot string }
 
-func (e *export) flags(set *flag.FlagSet) {
+func (e *exportFlags) flags(set *flag.FlagSet) {
 	set.StringVar(&e.dir, "export", "", "make this directory the dataDir of an Apache ZooKeeper with what this stopped server holds, and end. Nothing is changed here. Of several servers take the one with the highest zxid, which is printed, and give each new one a copy")
 	set.StringVar(&e.snapshot, "export-snapshot", "", "what -export takes instead: this file, a snapshot of the admin server, while the server goes on")
 }
 
 // check rejects flags that conflict. other is set if -new, -import, -restore or -survivor was given.
-func (e *export) check(other bool) error {
+func (e *exportFlags) check(other bool) error {
 	snapshotWithoutDir := e.dir == "" && e.snapshot != ""
 	if (e.dir != "" && other) || snapshotWithoutDir {
 		return fmt.Errorf("%w: -export goes with -config, -jaas and -export-snapshot only", cmdline.ErrUsage)
@@ -105,7 +107,7 @@ func (e *export) check(other bool) error {
 }
 
 // write exports the data and prints a summary.
-func (e *export) write(cfg zk.Config, stdout io.Writer) error {
+func (e *exportFlags) write(cfg zk.Config, stdout io.Writer) error {
 	got, err := e.export(cfg)
 	if err != nil {
 		return err
@@ -117,7 +119,7 @@ func (e *export) write(cfg zk.Config, stdout io.Writer) error {
 	return nil
 }
 
-func (e *export) export(cfg zk.Config) (zk.Exported, error) {
+func (e *exportFlags) export(cfg zk.Config) (zk.Exported, error) {
 	if e.snapshot == "" {
 		return zk.Export(cfg, e.dir)
 	}

@@ -46,7 +46,8 @@ func (k *memberKeeper) onMembership(m zk.Membership) {
 // stopped.
 func (k *memberKeeper) keep() {
 	defer close(k.kept)
-	known, warned := membersText(k.file.Members), false
+	known := membersText(k.file.Members)
+	warned := false
 	for first := true; ; first = false {
 		m, more := <-k.changes
 		if !more {
@@ -56,10 +57,12 @@ func (k *memberKeeper) keep() {
 		if m.Version == 0 || now == known { // version 0 comes from the file and was never committed
 			continue
 		}
+
 		if first {
 			k.log.Warn("the file names other servers than the configuration that this server has stored, which counts",
 				"file", k.file.MembersFile(), "names", oneLine(known), "stored", oneLine(now))
 		}
+
 		known = now
 		if path := k.file.DynamicConfigFile; path != "" {
 			if err := replaceFile(path, known); err != nil {

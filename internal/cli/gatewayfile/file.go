@@ -21,20 +21,20 @@ const fileBytesMax = 64 << 20
 
 // File is the state of reading one file. The zero value is ready for use.
 type File struct {
-	dir    string // of the file, as Load has got it
+	dir    string // the file's directory, for relative paths
 	stores mq.TLSStores
 	line   int            // the one being parsed
-	lines  map[string]int // of the first line with a keyword, and of each name given to Once
+	lines  map[string]int // line numbers: of each keyword's first use, and of each name given to Once
 }
 
-// Keyword is a kind of line.
+// Keyword defines one kind of line. A line is a keyword followed by its arguments.
 type Keyword struct {
-	Arguments string // their names, with blanks
-	Repeats   bool
+	Arguments string // the arguments' names, separated by spaces
+	Repeats   bool   // the keyword may occur on several lines
 	Apply     func(args []string) error
 }
 
-// Number returns the keyword for a limit. validate checks the configuration that has the field.
+// Number returns a keyword that stores a positive number in field, and then calls validate.
 func Number(field *int, validate func() error) Keyword {
 	return limit(field, validate, "NUMBER", "1000, in digits alone", strconv.Atoi)
 }
@@ -44,7 +44,7 @@ func Duration(field *time.Duration, validate func() error) Keyword {
 	return limit(field, validate, "DURATION", "90s, 15m or 720h", time.ParseDuration)
 }
 
-// limit refuses 0, which a gateway would take for the default.
+// limit implements Number and Duration. It refuses 0, which a gateway would read as "use the default".
 func limit[T int | time.Duration](field *T, validate func() error, argument, example string, parse func(string) (T, error)) Keyword {
 	return Keyword{Arguments: argument, Apply: func(args []string) (err error) {
 		if *field, err = parse(args[0]); err != nil || *field <= 0 {
@@ -67,6 +67,7 @@ func (f *File) Load(path string, log *slog.Logger, parse func(text string) error
 			err = &properties.Error{Line: f.lines["tls-cert"], Err: err}
 		}
 	}
+
 	if at, ok := errors.AsType[*properties.Error](err); ok {
 		return nil, fmt.Errorf("%s%w", properties.Place(path, at.Line, at.Key), at.Err)
 	}
@@ -117,6 +118,7 @@ func (f *File) Parse(text string, own map[string]Keyword) error {
 	}
 	known := map[string]Keyword{"tls-cert": path(&f.stores.KeyStore), "tls-key": path(&f.stores.KeyFile), "tls-ca": path(&f.stores.TrustStore)}
 	maps.Copy(known, own)
+
 	f.lines = map[string]int{}
 	const endOfFile = "\x1a" // which the command copy of Windows appends
 	for line := range strings.Lines(strings.TrimSuffix(text, endOfFile)) {
@@ -149,7 +151,7 @@ func (f *File) parseLine(line string, known map[string]Keyword) (key string, err
 
 	key = strings.ToLower(first.text)
 	k, ok := known[key]
-	if !ok { // the word is not repeated, because a line such as NAME:PASSWORD is one word
+	if !ok { // the error does not quote the word, which may be NAME:PASSWORD
 		names := slices.Sorted(maps.Keys(known))
 		if near := properties.Nearest(key, names); near != "" {
 			return "", fmt.Errorf("unknown keyword; did you mean %s and a blank?", near)

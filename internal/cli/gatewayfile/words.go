@@ -8,6 +8,8 @@ import (
 	"unicode/utf8"
 )
 
+// This file splits a line of a gateway's configuration file into words.
+
 // word is a part of a line between blanks, or between quotes.
 type word struct {
 	text   string
@@ -16,7 +18,7 @@ type word struct {
 
 func (w word) beginsComment() bool { return !w.quoted && strings.HasPrefix(w.text, "#") }
 
-// Quote returns text as one word of a file, and false if no word is read as that text.
+// Quote returns text with the quotes that it needs to be parsed as one word. It returns false if no quoting works.
 func Quote(text string) (string, bool) {
 	for _, quote := range []string{"", `"`, `'`} {
 		word := quote + text + quote
@@ -43,8 +45,8 @@ func split(line string) (words []word, err error) {
 
 func trimBlanks(text string) string { return strings.TrimLeftFunc(text, unicode.IsSpace) }
 
-// nextWord cuts the first word off a line that begins with one, and the blanks behind it. A backslash is an ordinary
-// character, as in the paths of Windows.
+// nextWord splits line, which must not begin with a space, into its first word and the rest without leading spaces. A
+// backslash is an ordinary character, as in the paths of Windows.
 func nextWord(line string) (w word, rest string, err error) {
 	switch first, _ := utf8.DecodeRuneInString(line); {
 	case first == '"' || first == '\'':
@@ -66,7 +68,7 @@ func nextWord(line string) (w word, rest string, err error) {
 	return w, trimBlanks(rest), CheckVisible(w.text)
 }
 
-// CheckVisible rejects what makes a word differ from what its author sees.
+// CheckVisible rejects invalid UTF-8 and invisible characters, which make a word differ from what its author sees.
 func CheckVisible(text string) error {
 	if !utf8.ValidString(text) {
 		return errors.New("the text is not UTF-8: save the file as UTF-8")
@@ -79,8 +81,8 @@ func CheckVisible(text string) error {
 	return nil
 }
 
-// arguments returns the words of a line up to its comment. As # is also a filter, it begins a comment only behind the
-// first atLeast words, and only if text follows: a # at the end of the line is a filter that a blank has cut in two.
+// arguments returns the words of a line before its comment. # is also an MQTT wildcard, so it begins a comment only
+// after the first atLeast words. A lone # after those is an error: "a/ #" is probably a mistyped "a/#".
 func arguments(line string, atLeast int) (args []string, err error) {
 	for line != "" {
 		if len(args) >= atLeast && line[0] == '#' {

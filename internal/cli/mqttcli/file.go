@@ -18,16 +18,16 @@ type file struct {
 	cfg   mqtt.Config
 	users map[string]hash
 	rules rules
-	// needs are what rules require of lines that may come later.
-	needs []need
+	// loginRules are checked after the last line, because their users may be defined later in the file.
+	loginRules []loginRule
 }
 
 func newFile() *file { return &file{users: map[string]hash{}, rules: rules{}} }
 
-// need is a rule that makes sense only if clients log in.
-type need struct {
+// loginRule is an "allow" line that makes sense only if clients log in.
+type loginRule struct {
 	line int
-	user string // whom it names, or everybody
+	user string // the user that the rule names, or everybody
 }
 
 // parse reads a text that properties.Decode returned. Its errors are of type *properties.Error.
@@ -107,7 +107,7 @@ func (f *file) addRule(args []string) error {
 		return err
 	}
 	if user != everybody || r.rights == mayConnect || slices.Contains(r.levels, userLevel) {
-		f.needs = append(f.needs, need{f.Line(), user})
+		f.loginRules = append(f.loginRules, loginRule{f.Line(), user})
 	}
 	f.rules[user] = append(f.rules[user], r)
 	return nil
@@ -120,29 +120,30 @@ func (f *file) hasLogin() bool { return f.byCertificate() || len(f.users) > 0 }
 
 // check rejects lines that would have no effect, and a file that would let nobody do anything.
 func (f *file) check() error {
-	fault := func(line int, key, text string) error {
+	lineError := func(line int, key, text string) error {
 		return &properties.Error{Line: line, Key: key, Err: errors.New(text)}
 	}
-	withoutShare := f.cfg
-	withoutShare.UserMemoryBytesMax = 0
-	if err := withoutShare.Validate(); err != nil {
-		return fault(f.LineOf("memory-bytes-max"), "memory-bytes-max", err.Error())
+
+	withoutUserLimit := f.cfg
+	withoutUserLimit.UserMemoryBytesMax = 0
+	if err := withoutUserLimit.Validate(); err != nil {
+		return lineError(f.LineOf("memory-bytes-max"), "memory-bytes-max", err.Error())
 	}
 	if err := f.cfg.Validate(); err != nil {
-		return fault(f.LineOf("user-memory-bytes-max"), "user-memory-bytes-max", err.Error())
+		return lineError(f.LineOf("user-memory-bytes-max"), "user-memory-bytes-max", err.Error())
 	}
 
-	for _, n := range f.needs {
+	for _, n := range f.loginRules {
 		_, known := f.users[n.user]
 		switch {
 		case !f.hasLogin():
-			return fault(n.line, "allow", "this rule needs a login: add a user, or tls-ca")
+			return lineError(n.line, "allow", "this rule needs a login: add a user, or tls-ca")
 		case !known && n.user != everybody && !f.byCertificate():
-			return fault(n.line, "allow", fmt.Sprintf("there is no user %q", n.user))
+			return lineError(n.line, "allow", fmt.Sprintf("there is no user %q", n.user))
 		}
 	}
 	if f.hasLogin() && !f.rules.have(mayPublish|maySubscribe) {
-		return fault(0, "", `no rule lets a user publish or subscribe; the line "allow * both #" lets all do everything`)
+		return lineError(0, "", `no rule lets a user publish or subscribe; the line "allow * both #" lets all do everything`)
 	}
 	return nil
 }

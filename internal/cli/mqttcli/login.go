@@ -17,29 +17,31 @@ var (
 	errClientID    = errors.New("no rule lets the user connect with this client id")
 )
 
-// logins checks passwords or, if there are no users, certificates.
+// logins authenticates MQTT clients by password or, if the file has no users, by certificate. Password hashing is
+// expensive, so a login first takes a slot of its remote host, and then a global slot. One host thus cannot starve the
+// others.
 type logins struct {
 	users     map[string]hash
 	rules     rules
-	limitsIDs bool
+	limitsIDs bool // the file has "connect" rules, which restrict client ids
 	// decoy is hashed for an unknown user, so that the time of a refusal does not tell who exists.
 	decoy hash
 	// hashing bounds the MQTT logins that wait in hashing.Do, so that they do not crowd out other gateways' logins.
 	hashing chan struct{}
 
 	mu    sync.Mutex
-	hosts map[string]*hostTurns // of the hosts whose passwords wait or are being checked
+	hosts map[string]*hostLimiter // of the hosts whose passwords wait or are being checked
 }
 
-// hostTurns bounds how many of one host's logins wait for logins.hashing, so that hosts take turns.
-type hostTurns struct {
-	places chan struct{}
-	logins int
+// hostLimiter is the semaphore of one remote host.
+type hostLimiter struct {
+	slots  chan struct{}
+	logins int // a reference count: the logins that hold or await a slot
 }
 
 func newLogins(users map[string]hash, all rules) *logins {
 	l := &logins{users: users, rules: all, limitsIDs: all.have(mayConnect), hashing: make(chan struct{}, hashing.Max())}
-	l.hosts = map[string]*hostTurns{}
+	l.hosts = map[string]*hostLimiter{}
 	for _, h := range users {
 		if h.iterations > l.decoy.iterations {
 			l.decoy = hash{iterations: h.iterations, salt: h.salt}
@@ -60,31 +62,31 @@ func (l *logins) authenticate(ctx context.Context, c *mqtt.Login) (err error) {
 	return err
 }
 
-// enter returns the places of an address's host, and a function that the caller must call when it needs them no more.
-func (l *logins) enter(address string) (places chan struct{}, leave func()) {
+// enter returns the semaphore of an address's host. The caller must call leave when its login is done.
+func (l *logins) enter(address string) (slots chan struct{}, leave func()) {
 	host, _, _ := net.SplitHostPort(address) // addresses without a port count as one host
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	turns := l.hosts[host]
-	if turns == nil {
-		turns = &hostTurns{places: make(chan struct{}, cap(l.hashing))}
-		l.hosts[host] = turns
+	limiter := l.hosts[host]
+	if limiter == nil {
+		limiter = &hostLimiter{slots: make(chan struct{}, cap(l.hashing))}
+		l.hosts[host] = limiter
 	}
-	turns.logins++
-	return turns.places, func() {
+	limiter.logins++
+	return limiter.slots, func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		turns.logins--
-		if turns.logins == 0 {
+		limiter.logins--
+		if limiter.logins == 0 {
 			delete(l.hosts, host)
 		}
 	}
 }
 
 func (l *logins) checkPassword(ctx context.Context, address, user, password string) error {
-	places, leave := l.enter(address)
+	slots, leave := l.enter(address)
 	defer leave()
-	for _, semaphore := range []chan struct{}{places, l.hashing} {
+	for _, semaphore := range []chan struct{}{slots, l.hashing} {
 		select {
 		case semaphore <- struct{}{}:
 			defer func() { <-semaphore }()

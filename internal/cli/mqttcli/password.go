@@ -22,7 +22,8 @@ import (
 )
 
 const (
-	// iterationsDefault costs a login some milliseconds. A whole fleet logs in again when its gateway restarts.
+	// iterationsDefault is low, some milliseconds for a login, because all devices log in at once when a gateway
+	// restarts.
 	iterationsDefault = 10_000
 	iterationsMax     = 1_000_000
 	saltBytes         = 12 // Mosquitto 2.0 reads no other length
@@ -106,7 +107,7 @@ func User(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	return err
 }
 
-// separator returns a line feed if out is a file with text, whose last line may be a comment that lacks one.
+// separator returns a line feed if out is a regular file that is not empty, because its last line may be unterminated.
 func separator(out io.Writer) string {
 	if file, ok := out.(*os.File); ok {
 		if info, err := file.Stat(); err == nil && info.Mode().IsRegular() && info.Size() > 0 {
@@ -127,7 +128,8 @@ func quoteName(name string) (string, error) {
 	return "", fmt.Errorf("the name %q cannot be written in the file", name)
 }
 
-// awaitPassword returns when ctx ends, although no read can be interrupted: the process is about to exit then.
+// awaitPassword reads a password from in, with prompts if in is a terminal. If ctx ends first, it abandons the blocked
+// read, since the process is about to exit.
 func awaitPassword(ctx context.Context, in *os.File, prompts io.Writer) (password string, err error) {
 	read := func() (string, error) { return readPassword(in) }
 	if state, err := term.GetState(int(in.Fd())); err == nil {

@@ -9,6 +9,8 @@ import (
 	"github.com/vivarium-go/vivarium/internal/mqtt/filter"
 )
 
+// This file implements the access rules of the MQTT gateway's file: the lines "allow USER RIGHTS FILTER".
+
 // The placeholders of a rule's filter. Each is a whole level, so that no two clients get the same level from different
 // values.
 const (
@@ -27,10 +29,10 @@ const (
 
 var rightNames = map[string]right{"publish": mayPublish, "subscribe": maySubscribe, "both": mayPublish | maySubscribe, "connect": mayConnect}
 
-// rule allows something on all that a filter matches.
+// rule grants rights on all topic names that an MQTT topic filter matches.
 type rule struct {
 	rights right
-	levels []string
+	levels []string // the filter, split at slashes
 }
 
 func parseRule(rights, text string) (rule, error) {
@@ -61,12 +63,14 @@ func parseRule(rights, text string) (rule, error) {
 // subject identifies the client whose access is being checked.
 type subject struct{ user, client string }
 
-// covers reports whether the rule matches every name that asked does, which is a name or a filter.
+// covers reports whether the rule matches asked, a topic name. If asked is a filter, the rule must match every name
+// that asked matches.
 //
-// A placeholder is never substituted into text. It matches the one level that equals its value, so a value with a slash
-// matches nothing; nor does one that is empty or a wildcard, or would lead into the names that begin with $.
+// A placeholder matches exactly one level, which must equal the user name or client id. So a value that is empty, is a
+// wildcard or contains a slash matches nothing, and neither does a first level that begins with $.
 func (r rule) covers(asked string, who subject) bool {
-	reserved, more := strings.HasPrefix(asked, "$"), true
+	reserved := strings.HasPrefix(asked, "$")
+	more := true
 	for i, want := range r.levels {
 		if i == 0 && reserved && !strings.HasPrefix(want, "$") {
 			return false
@@ -77,6 +81,7 @@ func (r rule) covers(asked string, who subject) bool {
 		if !more {
 			return false
 		}
+
 		var level string
 		level, asked, more = strings.Cut(asked, "/")
 		literal := level != "" && level != "+" && level != "#"
@@ -101,7 +106,7 @@ func (r rule) covers(asked string, who subject) bool {
 // everybody is the name in a rule for all clients.
 const everybody = "*"
 
-// rules are by user.
+// rules maps a user's name, or everybody, to its rules.
 type rules map[string][]rule
 
 func (all rules) allow(who subject, wanted right, asked string) bool {

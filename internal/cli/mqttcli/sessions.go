@@ -20,7 +20,7 @@ import (
 // connectTimeout is how long mqtt-sessions waits for a ZooKeeper server.
 const connectTimeout = 15 * time.Second
 
-// sessionFlags are those of mqtt-sessions.
+// sessionFlags are the flags of "vivarium mqtt-sessions".
 type sessionFlags struct {
 	servers, properties, jaas, name string
 	selection                       sessionadmin.Selection
@@ -44,6 +44,7 @@ func parseSessionFlags(args []string, stderr io.Writer) (f sessionFlags, err err
 		f.selection.LeftBefore = time.Now().Add(-away)
 		return nil
 	})
+
 	set.BoolVar(&f.all, "all", false, "select all sessions")
 	set.BoolVar(&f.delete, "delete", false, "delete the selected sessions, except those of connected clients, instead of listing them")
 	if err := cmdline.Parse(set, args, stderr); err != nil {
@@ -51,11 +52,12 @@ func parseSessionFlags(args []string, stderr io.Writer) (f sessionFlags, err err
 	}
 	f.servers = *servers
 
-	set.Visit(func(given *flag.Flag) { // a variable that is not set must not widen the selection
+	set.Visit(func(given *flag.Flag) { // an unset shell variable must not widen the selection
 		if slices.Contains([]string{"id", "prefix", "user", "name"}, given.Name) && given.Value.String() == "" {
 			err = fmt.Errorf("%w: -%s is empty", cmdline.ErrUsage, given.Name)
 		}
 	})
+
 	switch narrowed := f.selection != (sessionadmin.Selection{}); {
 	case err != nil:
 	case narrowed && f.all:

@@ -19,12 +19,12 @@ import (
 // watchPeriod is how often Watch looks at the file.
 const watchPeriod = time.Second
 
-// Source is a file whose users and rules may change while the gateway runs. Its other settings, and how clients log in,
-// stay as at the start: so no edit opens a gateway that was closed.
+// Source is the MQTT gateway's configuration file, whose users and rules are reloaded while the gateway runs. The other
+// settings and the method of login stay as at the start, so that no edit can turn authentication off.
 type Source struct {
 	path    string
 	log     *slog.Logger
-	first   *file
+	first   *file // as loaded at the start
 	current atomic.Pointer[access]
 }
 
@@ -57,6 +57,7 @@ func (s *Source) Config() mqtt.Config {
 	return cfg
 }
 
+// authenticate checks a login against the current users. It checks again if the file was reloaded meanwhile.
 func (s *Source) authenticate(ctx context.Context, login *mqtt.Login) error {
 	for {
 		a := s.current.Load()
@@ -80,26 +81,26 @@ func (s *Source) Watch(ctx context.Context, disconnect func(match func(mqtt.Clie
 		return
 	}
 
-	var previous, read os.FileInfo
-	applied, reported := s.first.text, ""
+	var lastSeen, lastRead os.FileInfo
+	appliedText, loggedError := s.first.text, ""
 	for retry.Sleep(ctx, watchPeriod) == nil {
 		info, err := os.Stat(s.path)
-		settled := sameVersion(info, previous) // otherwise an editor may be writing it
-		previous = info
-		if err == nil && (!settled || sameVersion(info, read)) {
+		settled := sameVersion(info, lastSeen) // otherwise an editor may be writing it
+		lastSeen = info
+		if err == nil && (!settled || sameVersion(info, lastRead)) {
 			continue
 		}
 
 		text, err := gatewayfile.Read(s.path)
 		if err == nil {
-			read = info
+			lastRead = info
 		}
-		if err == nil && text != applied {
-			applied, reported = text, ""
+		if err == nil && text != appliedText {
+			appliedText, loggedError = text, ""
 			err = s.apply(text, disconnect)
 		}
-		if err != nil && err.Error() != reported {
-			reported = err.Error()
+		if err != nil && err.Error() != loggedError {
+			loggedError = err.Error()
 			s.log.Error("the MQTT gateway cannot read its file again, and keeps its former users and rules", "err", err)
 		}
 	}
@@ -115,7 +116,7 @@ func (s *Source) apply(text string, disconnect func(match func(mqtt.ClientInfo) 
 	if err := f.parseLines(text); err != nil {
 		return err
 	}
-	if err := f.check(); err != nil { // a rule that is left over must not keep its user admitted
+	if err := f.check(); err != nil { // only a warning: a leftover rule must not prevent its user's removal
 		s.log.Warn("the MQTT gateway applies its changed file, but will not start with it", "err", err)
 	}
 	firstUser := len(f.users) > 0 && len(s.first.users) == 0
@@ -129,7 +130,7 @@ func (s *Source) apply(text string, disconnect func(match func(mqtt.ClientInfo) 
 
 	old := s.current.Load()
 	next := &access{logins: newLogins(f.users, f.rules), removed: map[string]bool{}}
-	next.limitsIDs = next.limitsIDs || old.limitsIDs // removing the last such rule must not free all ids
+	next.limitsIDs = next.limitsIDs || old.limitsIDs // removing the last "connect" rule must not allow all ids
 	maps.Copy(next.removed, old.removed)
 	for user := range old.users {
 		next.removed[user] = true

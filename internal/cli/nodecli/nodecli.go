@@ -21,7 +21,7 @@ const (
 	progressPeriod = 5 * time.Second
 )
 
-// connector is the flags that lead to a cluster.
+// connector has the flags for connecting to a cluster.
 type connector struct {
 	set            *flag.FlagSet
 	server, config *string
@@ -58,18 +58,20 @@ func Remove(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 		return err
 	}
 	defer c.Close()
+
 	for {
-		bounded, cancel := context.WithTimeout(ctx, progressPeriod)
-		err := c.RemoveNode(bounded, int32(*id))
-		waited := bounded.Err() != nil && ctx.Err() == nil
+		attemptCtx, cancel := context.WithTimeout(ctx, progressPeriod)
+		err := c.RemoveNode(attemptCtx, int32(*id))
+		timedOut := attemptCtx.Err() != nil && ctx.Err() == nil
 		cancel()
 		switch {
 		case err == nil:
 			fmt.Fprintf(stdout, "node %d is removed\n", *id)
 			return nil
-		case !waited:
+		case !timedOut:
 			return err
 		}
+
 		progress := err.Error()
 		if op, ok := errors.AsType[*mq.OpError](err); ok {
 			progress = cmp.Or(op.Detail, "no broker has responded yet")
@@ -90,6 +92,7 @@ func Spread(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 		return err
 	}
 	defer c.Close()
+
 	watching, stop := context.WithCancel(ctx)
 	var watcher sync.WaitGroup
 	watcher.Go(func() {

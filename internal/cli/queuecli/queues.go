@@ -18,9 +18,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// verb is the first word after the subcommand's name.
+// verb is an operation of "vivarium queues", such as list or purge.
 type verb struct {
-	name, words, about string
+	name, words, about string // words is the synopsis of the arguments
 	// flags are those that it takes besides commonFlags.
 	flags []string
 	run   func(*call) error
@@ -28,7 +28,7 @@ type verb struct {
 
 var (
 	commonFlags = []string{"server", "bootstrap-server", "command-config", "timeout"}
-	// placeFlags say where a queue is, so that the brokers need not know.
+	// placeFlags name a queue's topics. Without them the command asks the brokers.
 	placeFlags   = []string{"topic", "priorities", "dead-letters"}
 	declareFlags = []string{
 		"subject", "header", "any-header", "order-by-key", "duplicate-window", "duplicate-window-fixed", "deliveries-max", "durable-locks", "lock-duration",
@@ -113,7 +113,8 @@ func run(ctx context.Context, network mq.Network, args []string, stdout, stderr 
 }
 
 func (c *call) flags() *flag.FlagSet {
-	set, cfg := cmdline.NewFlags("queues"), &c.cfg
+	set := cmdline.NewFlags("queues")
+	cfg := &c.cfg
 	c.server = cmdline.ServerFlag(set, "127.0.0.1:9092", "host:port[,host:port…] of Kafka brokers")
 	c.commandConfig = set.String("command-config", "", cmdline.CommandConfigUsage)
 	set.DurationVar(&c.timeout, "timeout", 5*time.Minute, "give up after this long")
@@ -229,7 +230,7 @@ func onQueue(do func(*call, *mq.Queue) error) func(*call) error {
 	}
 }
 
-// findQueue asks the brokers for the queue's topics. Counts that are incomplete do not matter for that.
+// findQueue asks the brokers for the queue's topics. It ignores an error that only made the message counts incomplete.
 func (c *call) findQueue() error {
 	infos, err := c.client.Queues(c.ctx, c.cfg.Name)
 	switch {

@@ -17,6 +17,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// This file implements the verbs of "vivarium queues", one method of call for each, and their output as a table or
+// JSON.
+
 // said prints what was done to the queue, unless that has failed.
 func (c *call) said(failure error, done string) error {
 	if failure != nil {
@@ -247,7 +250,7 @@ type headerJSON struct {
 	Value *bytesJSON `json:"value"`
 }
 
-// messageJSON is a message in a list with -json. Due of a running one is when its delivery began.
+// messageJSON is a message in the output of -json. For a message that a receiver holds, Due is when its delivery began.
 type messageJSON struct {
 	Ref        string       `json:"ref"`
 	Topic      string       `json:"topic"`
@@ -315,7 +318,8 @@ const tableRowsMax = 1000
 
 // printMessages prints a list as it arrives. In a table, cells gives the columns under titles.
 func (c *call) printMessages(list iter.Seq2[*mq.ListedMessage, error], titles string, cells func(*mq.ListedMessage) string) (err error) {
-	table, n := tabwriter.NewWriter(c.stdout, 0, 0, 2, ' ', 0), uint(0)
+	table := tabwriter.NewWriter(c.stdout, 0, 0, 2, ' ', 0)
+	var n uint
 	if !c.json {
 		fmt.Fprintf(table, "REF\t%s\tID\tKEY\tVALUE\n", titles)
 	}

@@ -31,7 +31,7 @@ type dirRow struct {
 // Dirs prints which topic each directory of the stopped brokers at and below some paths holds, and its size.
 func Dirs(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	flags := cmdline.NewFlags("dirs")
-	each := flags.Bool("partitions", false, "a line for each partition, not for each topic")
+	perPartition := flags.Bool("partitions", false, "a line for each partition, not for each topic")
 	asJSON := flags.Bool("json", false, "print a JSON array")
 	paths, err := parsePaths(flags, "dirs [-partitions] [--json] DIR…", args, stderr)
 	if err != nil {
@@ -64,7 +64,7 @@ func Dirs(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	}
 
 	r.nameTopics(replicas, stderr)
-	rows := dirRows(replicas, *each)
+	rows := dirRows(replicas, *perPartition)
 	if *asJSON {
 		return json.NewEncoder(stdout).Encode(rows)
 	}
@@ -117,8 +117,8 @@ func (r *dataRepair) nameTopics(replicas []mq.StoredReplica, stderr io.Writer) {
 	}
 }
 
-// serverDirs returns the servers' directories that were found, and those that a cluster or a node keeps beside the
-// brokers'.
+// serverDirs returns the ZooKeeper data directories that were found, and those named zk-ID beside the brokers'
+// directories.
 func (r *dataRepair) serverDirs() (dirs []string) {
 	for _, dir := range r.dirs {
 		if !isBrokerDir(dir) {
@@ -128,7 +128,7 @@ func (r *dataRepair) serverDirs() (dirs []string) {
 		for _, root := range []string{filepath.Join(dir, ".."), filepath.Join(dir, "..", "..", "zk")} {
 			entries, _ := os.ReadDir(root) // it need not exist
 			for _, e := range entries {
-				if beside := filepath.Join(root, e.Name()); strings.HasPrefix(e.Name(), "zk-") && isDamagedServerDir(beside) {
+				if beside := filepath.Join(root, e.Name()); strings.HasPrefix(e.Name(), "zk-") && looksLikeServerDir(beside) {
 					dirs = append(dirs, beside)
 				}
 			}
@@ -138,18 +138,19 @@ func (r *dataRepair) serverDirs() (dirs []string) {
 	return slices.Compact(dirs)
 }
 
-func dirRows(replicas []mq.StoredReplica, each bool) []dirRow {
+func dirRows(replicas []mq.StoredReplica, perPartition bool) []dirRow {
 	rows := []dirRow{}
 	for _, r := range replicas {
 		row := dirRow{Topic: r.Topic, Directory: filepath.Dir(r.Path)}
-		if each {
+		if perPartition {
 			row.Partition, row.Directory = &r.Partition, r.Path
 		}
 		if len(rows) == 0 || rows[len(rows)-1].Directory != row.Directory {
 			rows = append(rows, row)
 		}
 		last := &rows[len(rows)-1]
-		last.Partitions, last.Bytes = last.Partitions+1, last.Bytes+r.Bytes
+		last.Partitions++
+		last.Bytes += r.Bytes
 		if r.Packed {
 			last.Packed++
 		}

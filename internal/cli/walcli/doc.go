@@ -1,3 +1,3 @@
-// Package walcli is the subcommand wal of vivarium, which checks and prints the files of a stopped server or broker. It
-// writes no file, keeps no state between runs and starts no goroutine.
+// Package walcli has the subcommands of vivarium that work on the files of a stopped server or broker: wal checks and
+// prints them, dirs lists their topics, and repair salvages them. Only "repair -apply" changes files.
 package walcli

@@ -18,8 +18,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// Repair lists the damage in the directories of stopped brokers and servers at and below some paths. With -apply it
-// keeps what is whole.
+// Repair runs "vivarium repair". It finds the data directories of stopped brokers and ZooKeeper servers at and below
+// the given paths, and lists their damage. With -apply it keeps the intact data and sets the damaged files aside.
+// Packages mq and zk do the repairs.
 func Repair(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	flags := cmdline.NewFlags("repair")
 	apply := flags.Bool("apply", false, "keep all that is whole, give up the rest, and set the damaged files aside; without it nothing changes")
@@ -48,7 +49,7 @@ func Repair(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 		}
 	}
 
-	if r.recoverTopics && !slices.ContainsFunc(r.dirs, isOfBroker) {
+	if r.recoverTopics && !slices.ContainsFunc(r.dirs, belongsToBroker) {
 		return fmt.Errorf("-recover-topics needs the directory of a broker, and %s has none", strings.Join(paths, " "))
 	}
 	for _, dir := range r.dirs {
@@ -66,17 +67,17 @@ func Repair(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 	return err
 }
 
-// verdict returns nil if the next start serves, and otherwise the next step.
+// verdict returns nil if no damage remains, and otherwise an error that tells the user what to do next.
 func (r *dataRepair) verdict(paths []string) error {
 	switch {
 	case r.repairable > 0 && !r.apply:
 		return fmt.Errorf("there is damage, and nothing was changed; to keep what is whole and give up the rest: vivarium repair -apply %s", strings.Join(paths, " "))
-	case r.left > 0:
+	case r.unrepairable > 0:
 		return errors.New("there is damage that this command cannot repair; the report says what leads on")
 	}
 	for _, root := range r.enclosingDirs() {
 		report, err := mq.RepairDataDir(r.ctx, root, false)
-		if err == nil && len(report.Damage)+len(report.Left) > 0 { // after an error, the others run or are no brokers
+		if err == nil && len(report.Damage)+len(report.Left) > 0 { // an error means that the other members run, or are not brokers
 			r.apply = false
 			r.print(root, report, nil)
 			return fmt.Errorf("other directories of the same process are damaged: run vivarium repair -apply %s", root)
@@ -95,16 +96,17 @@ var memberName = regexp.MustCompile(`^(mq|zk)-\d+$`)
 func (r *dataRepair) enclosingDirs() (roots []string) {
 	for _, dir := range r.dirs {
 		root := filepath.Dir(dir)
-		real, _ := filepath.EvalSymlinks(root) // RepairDataDir fails too, then
-		if memberName.MatchString(filepath.Base(dir)) && !r.entered[real] && !slices.Contains(roots, root) {
+		real, _ := filepath.EvalSymlinks(root) // after an error here, RepairDataDir fails too
+		if memberName.MatchString(filepath.Base(dir)) && !r.visited[real] && !slices.Contains(roots, root) {
 			roots = append(roots, root)
 		}
 	}
 	return roots
 }
 
-// isOfBroker reports whether a directory is a broker's. It may be empty or gone, if its cluster lists it as a member.
-func isOfBroker(dir string) bool {
+// belongsToBroker reports whether a directory is a broker's. It may be empty or gone, if its cluster lists it as a
+// member.
+func belongsToBroker(dir string) bool {
 	return isBrokerDir(dir) || slices.Contains(listedBrokers(filepath.Dir(dir)), dir)
 }
 
@@ -142,10 +144,10 @@ func parsePaths(flags *flag.FlagSet, synopsis string, args []string, stderr io.W
 // dataRepair is one run of the command repair.
 type dataRepair struct {
 	*dataCheck
-	apply, recoverTopics bool
-	dirs                 []string // of brokers and servers
-	repairable, left     int      // lines of damage
-	rows                 []repairRow
+	apply, recoverTopics     bool
+	dirs                     []string // of brokers and servers
+	repairable, unrepairable int      // lines of damage
+	rows                     []repairRow
 }
 
 // repairRow is the report on one data directory, for --json.
@@ -160,12 +162,12 @@ type repairRow struct {
 }
 
 func isBrokerDir(dir string) bool {
-	_, noTopics := os.Stat(filepath.Join(dir, "topics"))
-	return hasFile(dir, func(name string) bool { return name == "broker.json" || (name == "lock" && noTopics == nil) })
+	_, topicsErr := os.Stat(filepath.Join(dir, "topics"))
+	return hasFile(dir, func(name string) bool { return name == "broker.json" || (name == "lock" && topicsErr == nil) })
 }
 
-// isDamagedServerDir is like isServerDir, but makes do with fewer files.
-func isDamagedServerDir(dir string) bool {
+// looksLikeServerDir reports whether dir is a ZooKeeper server's dataDir, even if some of its files are lost.
+func looksLikeServerDir(dir string) bool {
 	return hasFile(dir, func(name string) bool {
 		return slices.ContainsFunc([]string{"epochs", "base.", "snapshot.", "damaged-", "repairing-"}, func(prefix string) bool {
 			return strings.HasPrefix(name, prefix)
@@ -181,26 +183,26 @@ func (r *dataRepair) isLogDir(path string) bool {
 // find collects the data directories at and below dir.
 func (r *dataRepair) find(dir string) error {
 	real, err := filepath.EvalSymlinks(dir)
-	if err != nil || r.entered[real] {
+	if err != nil || r.visited[real] {
 		return err
 	}
 
-	r.entered[real] = true
+	r.visited[real] = true
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return err
 	}
 
-	data := isBrokerDir(dir) || isDamagedServerDir(dir)
-	if data {
+	isDataDir := isBrokerDir(dir) || looksLikeServerDir(dir)
+	if isDataDir {
 		r.dirs = append(r.dirs, dir)
 	}
 
 	r.dirs = append(r.dirs, slices.DeleteFunc(listedBrokers(dir), isBrokerDir)...)
 	for _, e := range entries {
 		path := filepath.Join(dir, e.Name())
-		own := data && (e.Name() == "topics" || e.Name() == "set-aside" || strings.HasPrefix(e.Name(), "aside-"))
-		searchable := !own && e.Name() != "lost+found"
+		isDataContent := isDataDir && (e.Name() == "topics" || e.Name() == "set-aside" || strings.HasPrefix(e.Name(), "aside-"))
+		searchable := !isDataContent && e.Name() != "lost+found"
 		if info, err := os.Stat(path); err == nil && info.IsDir() && searchable {
 			if err := r.find(path); err != nil {
 				return err
@@ -215,7 +217,7 @@ func (r *dataRepair) find(dir string) error {
 func noDataDir(path string) error {
 	abs, _ := filepath.Abs(path) // "" has no parents
 	for dir := filepath.Dir(abs); dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
-		if isBrokerDir(dir) || isDamagedServerDir(dir) {
+		if isBrokerDir(dir) || looksLikeServerDir(dir) {
 			return fmt.Errorf("%s is a part of the data directory %s: name that one", path, dir)
 		}
 	}
@@ -229,14 +231,15 @@ func (r *dataRepair) repairBroker(dir string) (mq.DataDirRepair, error) {
 	return mq.RepairDataDir(r.ctx, dir, r.apply)
 }
 
+// repair checks or repairs one data directory, which may belong to a broker, a ZooKeeper server or both.
 func (r *dataRepair) repair(dir string) error {
-	if isOfBroker(dir) {
+	if belongsToBroker(dir) {
 		report, err := r.repairBroker(dir)
 		r.print(dir, report, err)
 		if err == nil && report.Aside != "" {
 			fmt.Fprintf(r.out, "  the original files and this report are in %s\n", report.Aside)
 		}
-		if err != nil || !isDamagedServerDir(dir) {
+		if err != nil || !looksLikeServerDir(dir) {
 			return err
 		}
 	}
@@ -258,8 +261,10 @@ func (r *dataRepair) repair(dir string) error {
 	return err
 }
 
+// print adds a directory's report to the output and to the totals.
 func (r *dataRepair) print(dir string, report mq.DataDirRepair, failed error) {
-	r.repairable, r.left = r.repairable+len(report.Damage), r.left+len(report.Left)
+	r.repairable += len(report.Damage)
+	r.unrepairable += len(report.Left)
 	state, lost := "damaged", "would be lost"
 	switch {
 	case len(report.Damage)+len(report.Left) == 0 && failed != nil:

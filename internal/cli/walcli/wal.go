@@ -67,16 +67,16 @@ type dataCheck struct {
 	ctx     context.Context
 	out     io.Writer
 	read    map[string]bool // paths that were checked, with all below them
-	entered map[string]bool // directories by their real paths, against cycles of symbolic links
+	visited map[string]bool // directories by their real paths, against cycles of symbolic links
 	// logDirs has the candidates for a ZooKeeper server's dataLogDir, keyed by the contents of their myid.
 	logDirs map[string][]string
 
-	whole, unread int
+	whole, unread int // counts of intact paths, and of files that no check has read
 	damage        []error
 }
 
 func newDataCheck(ctx context.Context, paths []string, out io.Writer) *dataCheck {
-	c := &dataCheck{ctx: ctx, out: out, read: map[string]bool{}, entered: map[string]bool{}, logDirs: map[string][]string{}}
+	c := &dataCheck{ctx: ctx, out: out, read: map[string]bool{}, visited: map[string]bool{}, logDirs: map[string][]string{}}
 	for _, path := range paths {
 		c.findLogDirs(filepath.Clean(path))
 	}
@@ -98,7 +98,8 @@ func checkData(ctx context.Context, paths []string, out io.Writer) error {
 	return errors.Join(c.damage...)
 }
 
-func (c *dataCheck) checked(path, summary string, err error) {
+// recordResult records and prints the result of checking path.
+func (c *dataCheck) recordResult(path, summary string, err error) {
 	c.read[path] = true
 	fmt.Fprint(c.out, summary)
 	switch {
@@ -119,13 +120,13 @@ func (c *dataCheck) checkPath(path string) {
 		c.descend(filepath.Dir(path), false) // a segment cannot be checked without its manifest
 		return
 	default:
-		mq.CheckDataDir(c.ctx, path, c.checked) // a packed partition, or a file that was set aside
+		mq.CheckDataDir(c.ctx, path, c.recordResult) // a packed partition, or a file that was set aside
 		if err != nil && !c.hasRead(path) {
-			c.checked(path, "", err)
+			c.recordResult(path, "", err)
 		}
 	}
 	if !c.hasRead(path) {
-		c.checked(path, "", errNoLog)
+		c.recordResult(path, "", errNoLog)
 	}
 }
 
@@ -144,14 +145,14 @@ func (c *dataCheck) hasRead(path string) bool {
 // descend checks a directory and everything below it. owned is set below a broker's data directory that was checked.
 func (c *dataCheck) descend(dir string, owned bool) {
 	real, err := filepath.EvalSymlinks(dir)
-	if c.ctx.Err() != nil || (err == nil && c.entered[real]) {
+	if c.ctx.Err() != nil || (err == nil && c.visited[real]) {
 		return
 	}
 
-	c.entered[real] = true
+	c.visited[real] = true
 	entries, err := os.ReadDir(dir)
 	if err != nil {
-		c.checked(dir, "", err)
+		c.recordResult(dir, "", err)
 		return
 	}
 
@@ -160,20 +161,21 @@ func (c *dataCheck) descend(dir string, owned bool) {
 	case c.read[dir]:
 	case log && filepath.Base(dir) != "packed":
 		c.checkLog(dir)
-	case !owned && mq.CheckDataDir(c.ctx, dir, c.checked):
+	case !owned && mq.CheckDataDir(c.ctx, dir, c.recordResult):
 		owned = true
 	case log:
 		c.checkLog(dir)
 	case isServerDir(dir):
-		zk.CheckDataDir(dir, c.logDirOf(dir), c.checked)
+		zk.CheckDataDir(dir, c.logDirOf(dir), c.recordResult)
 	}
 	if !c.read[dir] || log { // otherwise dir was unreadable, which has been reported
-		c.rest(dir, entries, owned, log)
+		c.visitEntries(dir, entries, owned, log)
 	}
 }
 
-// rest descends into the subdirectories of dir, and lists the files that were not read. A log's report lists its own.
-func (c *dataCheck) rest(dir string, entries []fs.DirEntry, owned, log bool) {
+// visitEntries descends into the subdirectories of dir, and lists the files that were not read. A log's report lists
+// its own.
+func (c *dataCheck) visitEntries(dir string, entries []fs.DirEntry, owned, log bool) {
 	var unread []string
 	for _, e := range entries {
 		path := filepath.Join(dir, e.Name())
@@ -181,7 +183,7 @@ func (c *dataCheck) rest(dir string, entries []fs.DirEntry, owned, log bool) {
 		mayHoldData := e.Name() != "lock" && e.Name() != membersFile
 		switch info, err := os.Stat(path); {
 		case err != nil:
-			c.checked(path, "", err)
+			c.recordResult(path, "", err)
 		case info.IsDir() && e.Name() != "lost+found":
 			c.descend(path, owned)
 		case !reported && info.Size() > 0 && mayHoldData:
@@ -196,9 +198,9 @@ func (c *dataCheck) rest(dir string, entries []fs.DirEntry, owned, log bool) {
 
 func (c *dataCheck) checkLog(dir string) {
 	if report, err := wal.Check(nil, dir); err != nil {
-		c.checked(dir, "", err)
+		c.recordResult(dir, "", err)
 	} else {
-		c.checked(dir, report.String(), report.Err())
+		c.recordResult(dir, report.String(), report.Err())
 	}
 }
 
@@ -207,7 +209,8 @@ func hasFile(dir string, named func(name string) bool) bool {
 	return slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return !e.IsDir() && named(e.Name()) })
 }
 
-// isLog reports whether dir has files of package wal. Other stores have a LOCK too, so LOCK counts only by itself.
+// isLog reports whether dir has files of package wal. Other stores have a LOCK too, so LOCK counts only if it is the
+// only file.
 func isLog(dir string) bool {
 	return hasFile(dir, func(name string) bool { return name == "MANIFEST" || filepath.Ext(name) == ".seg" }) ||
 		(hasFile(dir, func(name string) bool { return name == "LOCK" }) &&

@@ -10,6 +10,9 @@ import (
 	"strings"
 )
 
+// This file computes and checks the three tokens of a SASL DIGEST-MD5 login (RFC 2831): the server's challenge, the
+// client's response, and the server's proof.
+
 // Every ZooKeeper server uses this realm and URI, whatever its host name.
 const (
 	Realm = "zk-sasl-md5"
@@ -97,13 +100,13 @@ func Verify(nonce string, response []byte, users map[string]Key) (user string, p
 	}
 
 	for _, name := range []string{"username", "nonce", "cnonce", "digest-uri", "response"} {
-		if _, there := d[name]; !there {
+		if _, present := d[name]; !present {
 			return "", nil, refused("a response without %s", name)
 		}
 	}
 
 	for _, want := range [][2]string{{"nc", nonceCount}, {"qop", protection}, {"charset", charset}} {
-		if got, there := d[want[0]]; there && got != want[1] {
+		if got, present := d[want[0]]; present && got != want[1] {
 			return "", nil, refused("%s is %.40q, not %s", want[0], got, want[1])
 		}
 	}
@@ -119,7 +122,7 @@ func Verify(nonce string, response []byte, users map[string]Key) (user string, p
 	user = d["username"]
 	key, known := users[user] // an unknown user takes the same path with a zero key
 	e := exchange{key: key, nonce: nonce, cnonce: d["cnonce"], uri: d["digest-uri"]}
-	if id, there := d["authzid"]; there {
+	if id, present := d["authzid"]; present {
 		e.authzid = &id
 	}
 
@@ -137,17 +140,19 @@ func Respond(challenge []byte, user, password, cnonce string) (response []byte, 
 	if err != nil {
 		return nil, "", err
 	}
-	switch cs, said := d["charset"]; {
+
+	switch cs, present := d["charset"]; {
 	case d["algorithm"] != algorithm:
 		return nil, "", refused("algorithm %.40q is not %s", d["algorithm"], algorithm)
 	case d["nonce"] == "":
 		return nil, "", refused("a challenge without nonce")
-	case said && cs != charset:
+	case present && cs != charset:
 		return nil, "", refused("charset %.40q is not %s", cs, charset)
 	}
-	if qop, said := d["qop"]; said && !slices.ContainsFunc(strings.Split(qop, ","), func(p string) bool { return strings.TrimSpace(p) == protection }) {
+	if qop, present := d["qop"]; present && !slices.ContainsFunc(strings.Split(qop, ","), func(p string) bool { return strings.TrimSpace(p) == protection }) {
 		return nil, "", refused("the server wants the protection %.40q", qop)
 	}
+
 	e := exchange{key: NewKey(user, d["realm"], password), nonce: d["nonce"], cnonce: cnonce, uri: URI}
 	response = fmt.Appendf(nil, `charset=%s,username=%s,realm=%s,nonce=%s,nc=%s,cnonce=%s,digest-uri="%s",response=%s,qop=%s`,
 		charset, quote(user), quote(d["realm"]), quote(e.nonce), nonceCount, quote(cnonce), URI, e.response(clientMethod), protection)

@@ -20,6 +20,7 @@ func parse(token []byte, bytesMax int, names ...string) (map[string]string, erro
 		if rest == "" {
 			return values, nil
 		}
+
 		name, after, found := strings.Cut(rest, "=")
 		name = strings.ToLower(strings.TrimRight(name, blanks))
 		if !found || name == "" || strings.ContainsAny(name, blanks+`,"`) {
@@ -29,6 +30,7 @@ func parse(token []byte, bytesMax int, names ...string) (map[string]string, erro
 		if !ok {
 			return nil, refused("the value of %.40q has no end", name)
 		}
+
 		rest = after
 		if !slices.Contains(names, name) {
 			continue

@@ -81,8 +81,8 @@ func (f *follower) endRead(users map[string]string, err error) (firstFailure boo
 	return firstFailure
 }
 
-// Except wraps a function that Follow has returned, so that it reports no change for the user own. The process logs in
-// as that user, and keeps its password until the next start. If changes is nil, Except returns nil.
+// Except wraps a function that Follow has returned, so that it reports no change for own, the user as whom this process
+// logs in. The process uses that user's old password until its next start. If changes is nil, Except returns nil.
 func Except(changes func(user string) (string, bool), own string) func(user string) (string, bool) {
 	if changes == nil {
 		return nil

@@ -43,13 +43,13 @@ func Parse(text string) (File, error) {
 	for s.kind != end {
 		name := s.word("the name of a section")
 		_, twice := file[name]
-		s.mark('{')
+		s.expect('{')
 		modules := []Module{}
 		for s.err == nil && s.kind != '}' {
 			modules = append(modules, s.module())
 		}
-		s.mark('}')
-		s.mark(';')
+		s.expect('}')
+		s.expect(';')
 		if twice && s.err == nil {
 			s.err = fmt.Errorf("section %.60q is there twice", name)
 		}
@@ -101,18 +101,18 @@ func (s *scanner) module() Module {
 	switch flag := s.word("required, requisite, sufficient or optional"); strings.ToLower(flag) {
 	case "required", "requisite", "sufficient", "optional", "":
 	default:
-		s.stop(fmt.Errorf("%.40q is not required, requisite, sufficient or optional", flag))
+		s.fail(fmt.Errorf("%.40q is not required, requisite, sufficient or optional", flag))
 	}
 	for s.err == nil && s.kind != ';' {
 		name := s.word("the name of an option or ;")
-		s.mark('=')
+		s.expect('=')
 		m.Options[name] = s.word("the value of an option")
 	}
-	s.mark(';')
+	s.expect(';')
 	return m
 }
 
-func (s *scanner) stop(err error) {
+func (s *scanner) fail(err error) {
 	if s.err == nil {
 		s.err = err
 	}
@@ -122,7 +122,7 @@ func (s *scanner) stop(err error) {
 // word consumes a word. what describes the expected word for the error message.
 func (s *scanner) word(what string) string {
 	if s.kind != word {
-		s.stop(fmt.Errorf("here should be %s", what))
+		s.fail(fmt.Errorf("here should be %s", what))
 		return ""
 	}
 	w := s.text
@@ -130,9 +130,9 @@ func (s *scanner) word(what string) string {
 	return w
 }
 
-func (s *scanner) mark(c byte) {
+func (s *scanner) expect(c byte) {
 	if s.kind != c {
-		s.stop(fmt.Errorf("here should be %c", c))
+		s.fail(fmt.Errorf("here should be %c", c))
 		return
 	}
 	s.next()
@@ -157,7 +157,7 @@ func (s *scanner) next() {
 			end = len(s.rest)
 		}
 		if end == 0 {
-			s.stop(errors.New("a character that must stand in double quotes"))
+			s.fail(errors.New("a character that must stand in double quotes"))
 			return
 		}
 		s.kind, s.text, s.rest = word, s.rest[:end], s.rest[end:]
@@ -214,5 +214,5 @@ func (s *scanner) quoted() {
 		}
 		b.WriteByte(c)
 	}
-	s.stop(errors.New("a quote without end"))
+	s.fail(errors.New("a quote without end"))
 }

@@ -37,13 +37,13 @@ var errJKSDamaged = errors.New("the JKS store is damaged")
 // where a certificate consists of its type (in version 2 only), its size (4) and its DER, and a string is preceded by
 // its size (2). Passwords are hashed as UTF-16.
 func readJKS(data []byte, p passwords) (*Store, error) {
-	secret := bigEndian(p.store)
+	secret := utf16BE(p.store)
 	if len(data) < 12+sha1.Size {
 		return nil, errJKSDamaged
 	}
 
 	body, digest := data[:len(data)-sha1.Size], data[len(data)-sha1.Size:]
-	if !p.unchecked && subtle.ConstantTimeCompare(hashed(secret, []byte(jksWhitening), body), digest) != 1 {
+	if !p.unchecked && subtle.ConstantTimeCompare(sha1Of(secret, []byte(jksWhitening), body), digest) != 1 {
 		return nil, ErrPassword
 	}
 
@@ -56,8 +56,8 @@ func readJKS(data []byte, p passwords) (*Store, error) {
 	s := new(Store)
 	for range r.Uint32() {
 		tag := r.Uint32()
-		r.text() // the alias
-		r.Bytes(8)
+		r.text()   // the alias
+		r.Bytes(8) // the date
 		switch {
 		case r.Err() != nil:
 			return nil, r.Err()
@@ -66,7 +66,7 @@ func readJKS(data []byte, p passwords) (*Store, error) {
 		case tag == jksKey && len(s.Keys) == keysMax:
 			return nil, errKeys
 		case tag == jksKey:
-			k, err := r.key(bigEndian(p.key))
+			k, err := r.key(utf16BE(p.key))
 			if err != nil {
 				return nil, err
 			}
@@ -144,19 +144,21 @@ func openJKSKey(sealed, secret []byte) ([]byte, error) {
 	if !e.Algorithm.Algorithm.Equal(oidJKSProtection) {
 		return nil, fmt.Errorf("a private key protected by %s, which is not supported", e.Algorithm.Algorithm)
 	}
+
 	block, end := e.Data[:sha1.Size], len(e.Data)-sha1.Size
 	plain := slices.Clone(e.Data[sha1.Size:end])
 	for rest := plain; len(rest) > 0; rest = rest[min(sha1.Size, len(rest)):] {
-		block = hashed(secret, block)
+		block = sha1Of(secret, block)
 		subtle.XORBytes(rest, rest, block)
 	}
-	if subtle.ConstantTimeCompare(hashed(secret, plain), e.Data[end:]) != 1 {
+
+	if subtle.ConstantTimeCompare(sha1Of(secret, plain), e.Data[end:]) != 1 {
 		return nil, errKeyPassword
 	}
 	return plain, nil
 }
 
-func hashed(parts ...[]byte) []byte {
+func sha1Of(parts ...[]byte) []byte {
 	h := sha1.New() //nolint:gosec // see above
 	for _, p := range parts {
 		h.Write(p)
@@ -164,8 +166,8 @@ func hashed(parts ...[]byte) []byte {
 	return h.Sum(nil)
 }
 
-// bigEndian encodes s as big-endian UTF-16, the encoding of passwords in JKS and PKCS12.
-func bigEndian(s string) (b []byte) {
+// utf16BE encodes s as big-endian UTF-16, the encoding of passwords in JKS and PKCS12.
+func utf16BE(s string) (b []byte) {
 	for _, u := range utf16.Encode([]rune(s)) {
 		b = binary.BigEndian.AppendUint16(b, u)
 	}

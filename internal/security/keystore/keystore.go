@@ -76,7 +76,7 @@ func ReadWith(data []byte, password, keyPassword string) (*Store, error) {
 // passwords holds the passwords of a store and of its keys.
 type passwords struct {
 	store, key string
-	unchecked  bool
+	unchecked  bool // skip the integrity check of a JKS store
 }
 
 func read(data []byte, password string, iterations int) (*Store, error) {
@@ -94,12 +94,12 @@ func readStore(data []byte, p passwords, iterations int) (*Store, error) {
 	case PKCS12:
 		return readPKCS12(data, p, iterations)
 	}
-	return readPEM(data, newLock(p.key, iterations))
+	return readPEM(data, newDecrypter(p.key, iterations))
 }
 
 // readPEM parses PEM text. As in crypto/tls, only the first private key is used. If there is a key, all certificates
 // form its chain, leaf first.
-func readPEM(data []byte, l *lock) (*Store, error) {
+func readPEM(data []byte, l *decrypter) (*Store, error) {
 	var certs []*x509.Certificate
 	var private crypto.Signer
 	for block, rest := pem.Decode(data); block != nil; block, rest = pem.Decode(rest) {
@@ -161,13 +161,13 @@ func parseKey(der []byte) (crypto.Signer, error) {
 
 // newKey joins a key and its chain, whose first certificate must be the key's.
 func newKey(private crypto.Signer, chain []*x509.Certificate) (Key, error) {
-	if len(chain) == 0 || !fits(private, chain[0]) {
+	if len(chain) == 0 || !matchesCertificate(private, chain[0]) {
 		return Key{}, errors.New("a private key has no certificate, or another key's")
 	}
 	return Key{Private: private, Chain: chain}, nil
 }
 
-func fits(private crypto.Signer, c *x509.Certificate) bool {
+func matchesCertificate(private crypto.Signer, c *x509.Certificate) bool {
 	public, ok := private.Public().(interface{ Equal(crypto.PublicKey) bool })
 	return ok && public.Equal(c.PublicKey)
 }

@@ -57,7 +57,7 @@ func summary(t *testing.T, s *Store) string {
 	var all []string
 	for _, k := range s.Keys {
 		require.NotEmpty(t, k.Chain)
-		require.True(t, fits(k.Private, k.Chain[0]))
+		require.True(t, matchesCertificate(k.Private, k.Chain[0]))
 		var text strings.Builder
 		text.WriteString("key:")
 		for _, c := range k.Chain {
@@ -98,7 +98,7 @@ func TestRead(t *testing.T) {
 }
 
 func TestRefused(t *testing.T) {
-	old := append([]byte("\xfe\xed\xfe\xed\x00\x00\x00\x03\x00\x00\x00\x00"), hashed(bigEndian(testPassword), []byte(jksWhitening+"\xfe\xed\xfe\xed\x00\x00\x00\x03\x00\x00\x00\x00"))...)
+	old := append([]byte("\xfe\xed\xfe\xed\x00\x00\x00\x03\x00\x00\x00\x00"), sha1Of(utf16BE(testPassword), []byte(jksWhitening+"\xfe\xed\xfe\xed\x00\x00\x00\x03\x00\x00\x00\x00"))...)
 	der, _ := pem.Decode(load(t, "ca.pem"))
 	key, _, _ := bytes.Cut(load(t, "pkcs8.pem"), []byte("-----BEGIN CERTIFICATE"))
 	for name, c := range map[string]struct {

@@ -11,6 +11,9 @@ import (
 	"fmt"
 )
 
+// This file reads a PKCS12 key store (RFC 7292). It checks the MAC, decrypts the "safe bags" that hold the keys and
+// certificates, and joins each key with its certificate chain.
+
 var (
 	oidData          = asn1.ObjectIdentifier{1, 2, 840, 113549, 1, 7, 1}
 	oidEncryptedData = asn1.ObjectIdentifier{1, 2, 840, 113549, 1, 7, 6}
@@ -60,21 +63,21 @@ type (
 )
 
 func readPKCS12(data []byte, p passwords, iterations int) (*Store, error) {
-	l := newLock(p.store, iterations)
+	l := newDecrypter(p.store, iterations)
 	keys := l
 	if p.key != p.store {
-		keys = newLock(p.key, iterations)
+		keys = newDecrypter(p.key, iterations)
 	}
 	s, err := openPKCS12(data, l, keys)
 	if p.store == "" && errors.Is(err, ErrPassword) {
-		l.wide = nil // some tools encode the empty password without the final zeros
+		l.utf16Password = nil // some tools encode the empty password without the final zeros
 		s, err = openPKCS12(data, l, keys)
 	}
 	return s, err
 }
 
 // openPKCS12 parses a PFX, which consists of a version, the contents and an optional MAC of the contents.
-func openPKCS12(data []byte, l, keys *lock) (*Store, error) {
+func openPKCS12(data []byte, l, keys *decrypter) (*Store, error) {
 	pfx, err := sequence(data)
 	if err != nil {
 		return nil, err
@@ -115,11 +118,12 @@ func openPKCS12(data []byte, l, keys *lock) (*Store, error) {
 	return c.store()
 }
 
-func checkMAC(der, safes []byte, l *lock) error {
+func checkMAC(der, safes []byte, l *decrypter) error {
 	var m macData
 	if err := unmarshal(der, &m); err != nil {
 		return err
 	}
+
 	a := digestOf(m.Mac.Algorithm.Algorithm)
 	if a == nil {
 		return fmt.Errorf("its MAC is %s, which is not supported", m.Mac.Algorithm.Algorithm)
@@ -127,7 +131,8 @@ func checkMAC(der, safes []byte, l *lock) error {
 	if err := l.spend(m.Iterations); err != nil {
 		return err
 	}
-	h := hmac.New(a.hash, derive(a, deriveMAC, l.wide, m.Salt, m.Iterations, a.hash().Size()))
+
+	h := hmac.New(a.hash, derive(a, deriveMAC, l.utf16Password, m.Salt, m.Iterations, a.hash().Size()))
 	h.Write(safes)
 	if !hmac.Equal(h.Sum(nil), m.Mac.Digest) {
 		return ErrPassword
@@ -149,7 +154,7 @@ func plainContent(der []byte) (data []byte, err error) {
 }
 
 // openContent returns the data of a ContentInfo, decrypted if need be.
-func openContent(der []byte, l *lock) ([]byte, error) {
+func openContent(der []byte, l *decrypter) ([]byte, error) {
 	var info contentInfo
 	if err := unmarshal(der, &info); err != nil {
 		return nil, err
@@ -183,7 +188,7 @@ type certificate struct {
 
 // add parses a sequence of safe bags. It skips bags that hold neither a key nor a certificate, such as secrets and
 // CRLs.
-func (c *contents) add(der []byte, l *lock) error {
+func (c *contents) add(der []byte, l *decrypter) error {
 	bags, err := sequence(der)
 	if err != nil {
 		return err
@@ -246,7 +251,7 @@ func (c *contents) store() (*Store, error) {
 		var leaf *certificate
 		for _, cert := range c.certs { // if several match the key, prefer the one with its id
 			preferred := leaf == nil || (!bytes.Equal(leaf.id, k.id) && bytes.Equal(cert.id, k.id))
-			if fits(k, cert.Certificate) && preferred {
+			if matchesCertificate(k, cert.Certificate) && preferred {
 				leaf = cert
 			}
 		}

@@ -55,6 +55,7 @@ func (a *attribute) write(b *strings.Builder) {
 		fmt.Fprintf(b, "%s=#%x", cmp.Or(name, a.Type.String()), a.Value.FullBytes)
 		return
 	}
+
 	b.WriteString(name + "=")
 	lead, trail := len(value)-len(strings.TrimLeft(value, " \r")), len(strings.TrimRight(value, " \r"))
 	for i, c := range value {

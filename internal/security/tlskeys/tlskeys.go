@@ -69,6 +69,7 @@ func (k Keys) load(f tlsrenew.Files) (*tls.Config, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	f.Keys = store(k, "keyStore", func(data []byte, password string) (tls.Certificate, error) {
 		return Certificate(keystore.Read(data, password))
 	})
@@ -156,6 +157,7 @@ func Pool(data []byte, open func() (*keystore.Store, error)) (*x509.CertPool, er
 		}
 		return pool, nil
 	}
+
 	s, err := open()
 	if err != nil {
 		return nil, err
@@ -189,8 +191,8 @@ func (k Keys) read(kind string) (data []byte, password string, err error) {
 
 	// Java accepts JKS and PKCS12 under either type, and keytool writes PKCS12 to files named .jks. So only PEM has to
 	// match the declared type.
-	if said := strings.ToUpper(k[kind+".type"]); said != "" && (said == keystore.PEM) != (found == keystore.PEM) {
-		return nil, "", &Error{kind + ".type", fmt.Errorf("%s is %s, not %s", path, found, said)}
+	if declared := strings.ToUpper(k[kind+".type"]); declared != "" && (declared == keystore.PEM) != (found == keystore.PEM) {
+		return nil, "", &Error{kind + ".type", fmt.Errorf("%s is %s, not %s", path, found, declared)}
 	}
 
 	password = k[kind+".password"]

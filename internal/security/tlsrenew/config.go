@@ -10,10 +10,14 @@ import (
 	"time"
 )
 
+// Callers clone and edit the tls.Config that Load has filled, and each copy must still get renewed certificates. So
+// Load marks the configuration with an origin, which survives Clone. At each handshake, renew clones the configuration
+// in use, and replaces only those values that are still the ones that Load read from the files.
+
 // origin marks a configuration as loaded, and says which of its values came from the files.
 type origin struct {
 	*source
-	first *content
+	first *content       // what Load has read
 	pool  *x509.CertPool // the copy of first.pool that the caller has, and may add to
 }
 
@@ -62,8 +66,8 @@ func Load(c *tls.Config, f Files) error {
 	c.GetConfigForClient = o.configForClient
 	o.mark(c)
 	if f.SkipHostname {
-		// These serve dialers of other libraries; Dialing replaces them. Either one is enough, so the caller may set
-		// the other.
+		// These checks serve dialers of other libraries; Dialing replaces them. Each verifies the chain alone, so the
+		// caller may overwrite one.
 		c.InsecureSkipVerify, c.VerifyPeerCertificate, c.VerifyConnection = true, s.verifyPeer, s.verifyConnection
 	}
 	return nil
@@ -80,7 +84,7 @@ func LogTo(c *tls.Config, log *slog.Logger) {
 // renewed returns a copy of c in which the values that came from files are what the files hold now.
 func renewed(c *tls.Config) *tls.Config {
 	if hasLoadedCallback(c) {
-		c, _ = c.GetConfigForClient(&tls.ClientHelloInfo{Conn: askingConn{config: c}}) // never nil for an askingConn
+		c, _ = c.GetConfigForClient(&tls.ClientHelloInfo{Conn: configConn{config: c}}) // never nil for an configConn
 		return c
 	}
 	if o := originOf(c); o != nil {
@@ -106,6 +110,7 @@ func (o *origin) renew(c *tls.Config) *tls.Config {
 			}
 		}
 	}
+
 	if now.pool != o.first.pool && o.pool.Equal(o.first.pool) {
 		for _, pool := range []**x509.CertPool{&c.RootCAs, &c.ClientCAs} {
 			if *pool == o.pool {
@@ -119,22 +124,22 @@ func (o *origin) renew(c *tls.Config) *tls.Config {
 // configForClient is GetConfigForClient of a loaded configuration and of its copies. Its result replaces the whole
 // configuration of a handshake, so it has to start from the copy that is in use.
 func (o *origin) configForClient(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-	asking, known := askingConfig(hello)
+	inUse, known := handshakeConfig(hello)
 	switch {
 	case !known:
 		return nil, nil // the handshake keeps its configuration, which Serving renews
-	case asking != nil && originOf(asking) == o:
-		return o.renew(asking), nil
-	case asking != nil && hasLoadedCallback(asking):
-		return o.adopt(asking), nil
+	case inUse != nil && originOf(inUse) == o:
+		return o.renew(inUse), nil
+	case inUse != nil && hasLoadedCallback(inUse):
+		return o.mergeUnmarked(inUse), nil
 	}
 	return o.renew(o.loaded), nil // the caller's own callback has chosen these files
 }
 
-// adopt serves a configuration that has o's callback without o's mark: the caller has built it field by field, or has
-// called BuildNameToCertificate on a copy. The result has the settings of c, the loaded configuration's where c has
-// none, and the checks of both.
-func (o *origin) adopt(c *tls.Config) *tls.Config {
+// mergeUnmarked serves a configuration that has o's callback without o's mark: the caller has built it field by field,
+// or has called BuildNameToCertificate on a copy. The result has the settings of c, the loaded configuration's where c
+// has none, and the checks of both.
+func (o *origin) mergeUnmarked(c *tls.Config) *tls.Config {
 	c, loaded := o.renew(c), o.renew(o.loaded)
 	//lint:ignore SA1019 see originKey
 	if c.NameToCertificate == nil && len(loaded.Certificates) > 0 { // beside a callback, c's own are placeholders
@@ -176,17 +181,17 @@ func (o *origin) adopt(c *tls.Config) *tls.Config {
 	return c
 }
 
-// askingConfig returns the configuration of the handshake that hello belongs to; nil for a hello that a caller made up.
+// handshakeConfig returns the configuration of the handshake that hello belongs to; nil for a hello that a caller made
+// up.
 //
-// crypto/tls has no accessor for it, so the field is read by reflection. This is what lets a server of another library,
-// such as net/http's, have both a clone's settings and renewed files; Serving needs it only behind a callback of the
-// caller. Should the field go, known is false: such a server then keeps its settings and loses renewal, and
-// TestOtherServersKeepSettingsAndRenew fails.
-func askingConfig(hello *tls.ClientHelloInfo) (c *tls.Config, known bool) {
+// crypto/tls has no accessor for that configuration, so the field is read by reflection. A server of another library,
+// such as net/http, needs this to get both a clone's settings and renewed files. If Go removes the field, known is
+// false: such a server then keeps its settings but loses renewal, and TestOtherServersKeepSettingsAndRenew fails.
+func handshakeConfig(hello *tls.ClientHelloInfo) (c *tls.Config, known bool) {
 	if hello == nil {
 		return nil, true
 	}
-	if d, ok := hello.Conn.(askingConn); ok {
+	if d, ok := hello.Conn.(configConn); ok {
 		return d.config, true
 	}
 	field := reflect.ValueOf(hello).Elem().FieldByName("config")

@@ -14,6 +14,10 @@ import (
 	"time"
 )
 
+// This file reloads a key store and a trust store when their files change. No goroutine polls: a new connection rereads
+// the files if the last check is old enough. A store that is incomplete or invalid is logged, and the former one stays
+// in use.
+
 // checkInterval is the minimum time between two reads of the files. It also limits how long a connection waits for
 // another connection's read.
 const checkInterval = time.Second
@@ -88,19 +92,25 @@ func (t *tracked[T]) first(s Store[T]) (err error) {
 func (t *tracked[T]) renew(s Store[T], inUse *T, accept func(T) error, log *slog.Logger) {
 	raw, err := s.Read()
 	if err == nil && raw != t.raw {
-		t.raw, t.pending, t.logged = raw, true, ""
+		t.raw = raw
+		t.pending = true
+		t.logged = ""
 		if t.err = checkComplete(raw.Data); t.err == nil {
 			t.value, t.err = s.Parse(raw)
 		}
 	}
+
 	if err == nil && t.pending {
 		if err = t.err; err == nil {
 			err = accept(t.value)
 		}
 	}
+
 	switch {
 	case err == nil && t.pending:
-		*inUse, t.pending, t.logged = t.value, false, ""
+		*inUse = t.value
+		t.pending = false
+		t.logged = ""
 		log.Info("TLS store was read again", "store", s.Name)
 	case err == nil:
 		t.logged = ""
@@ -116,14 +126,17 @@ func checkComplete(data string) error {
 	if data == "" {
 		return errors.New("the file is empty")
 	}
+
 	blocks, rest := 0, []byte(data)
 	for {
 		block, after := pem.Decode(rest)
 		if block == nil {
 			break
 		}
-		blocks, rest = blocks+1, after
+		blocks++
+		rest = after
 	}
+
 	if blocks > 0 && (strings.Count(data, "-----BEGIN ") > blocks || strings.Contains("\n"+string(rest), "\n-")) {
 		return errors.New("a PEM block is incomplete")
 	}
@@ -145,6 +158,7 @@ func (s *source) current() *content {
 	if s.Once {
 		return s.now.Load()
 	}
+
 	s.mu.Lock()
 	done, age := s.mu.checking, time.Since(s.mu.checked)
 	due := done == nil && age >= checkInterval
@@ -153,6 +167,7 @@ func (s *source) current() *content {
 		s.mu.checking, s.mu.checked = done, time.Now()
 	}
 	s.mu.Unlock()
+
 	switch {
 	case due:
 		s.check()
@@ -176,7 +191,7 @@ func (s *source) check() {
 	if former := next.cert.Leaf; former != nil {
 		s.keys.renew(s.Keys, &next.cert, func(c tls.Certificate) error {
 			if checkValidity(former, time.Now()) != nil {
-				return nil // nothing to lose
+				return nil // the certificate in use is not valid either
 			}
 			return checkValidity(c.Leaf, time.Now())
 		}, log)

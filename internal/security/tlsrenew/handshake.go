@@ -10,8 +10,9 @@ import (
 	"time"
 )
 
-// Serving returns what a listener with the configuration c passes to tls.Server; nil for nil. Each handshake has c's
-// settings and the files' current content. If c requires a verified certificate, a GetConfigForClient cannot lift that.
+// Serving returns the configuration that a listener passes to tls.Server, or nil if c is nil. Each handshake gets c's
+// settings and the current certificates from the files that Load has read. If c requires a verified client certificate,
+// a GetConfigForClient cannot waive that.
 func Serving(c *tls.Config) *tls.Config {
 	if c == nil || (c.GetConfigForClient == nil && originOf(c) == nil) {
 		return c
@@ -46,16 +47,17 @@ func CheckClient(c *tls.Config, state *tls.ConnectionState) error {
 	return nil
 }
 
-// askingConn passes the configuration in use to configForClient, in a ClientHelloInfo that this package constructs.
-type askingConn struct {
+// configConn passes the configuration in use to configForClient, in a ClientHelloInfo that this package constructs.
+type configConn struct {
 	net.Conn
 	config *tls.Config
 }
 
-// Dialing returns what a dialer with the configuration c passes to tls.Client for nc, a new connection to address: c's
-// settings and the files' current content. ServerName defaults to the host of address. A GetConfigForClient is asked
-// for certificates and authorities, as a server would ask it. Such a callback may be written for servers only and
-// refuse a hello that names another host, so its error is returned only if c has neither certificates nor authorities.
+// Dialing returns the configuration that a dialer passes to tls.Client for nc, a new connection to address. The result
+// has c's settings and the files' current content. ServerName defaults to the host of address.
+//
+// If c has a GetConfigForClient of the caller, Dialing takes certificates and authorities from it. Such a callback may
+// be written for servers only, so its error is returned only if c has neither certificates nor authorities.
 func Dialing(c *tls.Config, nc net.Conn, address string) (*tls.Config, error) {
 	out := renewed(c)
 	if out.ServerName == "" {
@@ -63,7 +65,7 @@ func Dialing(c *tls.Config, nc net.Conn, address string) (*tls.Config, error) {
 	}
 
 	if hasOwnCallback(c) {
-		chosen, err := c.GetConfigForClient(&tls.ClientHelloInfo{ServerName: out.ServerName, Conn: askingConn{nc, c}})
+		chosen, err := c.GetConfigForClient(&tls.ClientHelloInfo{ServerName: out.ServerName, Conn: configConn{nc, c}})
 		noFallback := out.RootCAs == nil && len(out.Certificates) == 0 && out.GetClientCertificate == nil
 		if err != nil && noFallback {
 			return nil, err
@@ -88,17 +90,17 @@ func (s *source) verifyWithoutHostname(c *tls.Config) {
 	if sameMethod(c.VerifyConnection, s.verifyConnection) {
 		c.VerifyConnection = nil
 	}
-	callers := c.VerifyPeerCertificate
+	callerVerify := c.VerifyPeerCertificate
 	c.VerifyPeerCertificate = func(raw [][]byte, _ [][]*x509.Certificate) error {
 		var now time.Time
 		if c.Time != nil {
 			now = c.Time()
 		}
 		chains, err := verifyChain(raw, c.RootCAs, now)
-		if err != nil || callers == nil || sameMethod(callers, s.verifyPeer) {
+		if err != nil || callerVerify == nil || sameMethod(callerVerify, s.verifyPeer) {
 			return err
 		}
-		return callers(raw, chains)
+		return callerVerify(raw, chains)
 	}
 }
 

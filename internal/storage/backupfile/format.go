@@ -117,6 +117,7 @@ func (z *Znode) appendTo(b []byte) []byte {
 	if z.Container {
 		container = 1
 	}
+
 	b = append(binary.AppendVarint(b, length), z.Data...)
 	b = binary.AppendVarint(b, int64(len(z.ACL)))
 	for _, a := range z.ACL {

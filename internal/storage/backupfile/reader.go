@@ -13,8 +13,8 @@ import (
 	"github.com/klauspost/compress/s2"
 )
 
-// growBytes is how much of a frame is allocated before any of it has arrived, and growFactor how much more for each
-// byte that has.
+// A frame's buffer starts with at most growBytes, and then grows by up to growFactor times the bytes received. A false
+// length in a header thus cannot force a large allocation.
 const growBytes, growFactor = 2 << 20, 15
 
 // Damaged returns an error that wraps ErrDamaged.
@@ -22,16 +22,16 @@ func Damaged(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", ErrDamaged, fmt.Sprintf(format, args...))
 }
 
-// Reader reads the frames of a stream, and checks their checksums and their order.
+// Reader reads the frames of a backup stream, and checks their checksums and their order.
 type Reader struct {
 	// Header is that of the last frame of KindHeader.
 	Header Header
 
 	r      *bufio.Reader
 	offset int64
-	chain  uint32
+	chain  uint32 // the running checksum of all frame headers so far
 	last   Kind
-	stored []byte
+	stored []byte // a buffer for a compressed payload
 }
 
 // NewReader returns a reader of a stream that ends where r does.
@@ -48,6 +48,7 @@ func (r *Reader) Next(buf []byte) (kind Kind, payload []byte, err error) {
 			return 0, nil, err
 		}
 	}
+
 	at := r.offset
 	if kind, payload, err = r.readFrame(buf[:0]); err != nil {
 		return 0, nil, err
@@ -96,18 +97,22 @@ func (r *Reader) readMagic() error {
 	return nil
 }
 
+// readFrame reads and checks one frame. Its header has the kind at byte 0, the codec at 1, the stored length at 2, the
+// payload's length at 6, the stored bytes' checksum at 10, and the chain at 14.
 func (r *Reader) readFrame(buf []byte) (Kind, []byte, error) {
 	at := r.offset
 	head, err := r.append(make([]byte, 0, frameHeader), frameHeader)
 	if err != nil {
 		return 0, nil, err
 	}
+
 	field := func(at int) uint32 { return binary.BigEndian.Uint32(head[at:]) }
 	if r.chain = crc32.Update(r.chain, castagnoli, head[:14]); r.chain != field(14) {
 		return 0, nil, Damaged("the checksum of the frame's header at byte %d is wrong", at)
 	}
 
-	kind, codec, stored, length := Kind(head[0]), head[1], int64(field(2)), int64(field(6))
+	kind, codec := Kind(head[0]), head[1]
+	stored, length := int64(field(2)), int64(field(6))
 	into := &buf
 	switch {
 	case !kind.follows(r.last):
@@ -146,7 +151,9 @@ func (r *Reader) append(b []byte, n int) ([]byte, error) {
 		step := min(n, max(growBytes, growFactor*len(b)))
 		b = grow(b, step)
 		got, err := io.ReadFull(r.r, b[len(b):len(b)+step])
-		b, n, r.offset = b[:len(b)+got], n-got, r.offset+int64(got)
+		b = b[:len(b)+got]
+		n -= got
+		r.offset += int64(got)
 		if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 			return nil, Damaged("it is cut off at byte %d", r.offset)
 		} else if err != nil {

@@ -16,7 +16,7 @@ const (
 	framesAtOnce = 4
 	// znodesBytes is the usual size of a frame of znodes.
 	znodesBytes = 256 << 10
-	// sampleBytes of a large payload tell whether compressing it pays.
+	// sampleBytes is how much of a large payload is compressed on trial, to see whether compressing all of it pays.
 	sampleBytes = 32 << 10
 	// joinBytes is the longest payload that is copied to its header, to save a write.
 	joinBytes = 16 << 10
@@ -25,7 +25,7 @@ const (
 // Writer writes a stream. It compresses frames in parallel, and one goroutine writes them in order until Close or
 // Abort. Its methods are for one goroutine, and may report the error of an earlier frame.
 type Writer struct {
-	free, queue chan *frame
+	free, queue chan *frame   // unused frames; and frames to write, in order
 	done        chan struct{} // closed when the writing goroutine has ended
 	znodes      []byte        // not in a frame yet
 
@@ -36,9 +36,9 @@ type Writer struct {
 
 // frame has the buffers of one frame.
 type frame struct {
-	head          [frameHeader]byte
-	plain, packed []byte
-	sealed        chan []byte // gets the bytes to store
+	head              [frameHeader]byte
+	plain, compressed []byte
+	sealed            chan []byte // gets the bytes to store
 }
 
 // NewWriter returns a writer of a stream to w. The caller must call Close or Abort.
@@ -51,6 +51,7 @@ func NewWriter(w io.Writer) *Writer {
 	return out
 }
 
+// run writes the queued frames. It ends each header with the chain, a running checksum of all headers so far.
 func (w *Writer) run(to io.Writer) {
 	defer close(w.done)
 	next := append([]byte(Magic), version)
@@ -70,7 +71,7 @@ func (w *Writer) run(to io.Writer) {
 		}
 		next = next[:0]
 		if cap(f.plain) > LargeBytes {
-			f.plain, f.packed = nil, nil
+			f.plain, f.compressed = nil, nil
 		}
 		w.free <- f
 	}
@@ -132,7 +133,7 @@ func (w *Writer) add(kind Kind, length int, fill func(*frame)) error {
 	}
 
 	frames := 1
-	if length > LargeBytes { // it waits for all earlier frames
+	if length > LargeBytes { // a large frame waits for all earlier ones, which bounds the memory
 		frames = framesAtOnce
 	}
 	taken := make([]*frame, 0, framesAtOnce)
@@ -156,9 +157,11 @@ func (w *Writer) add(kind Kind, length int, fill func(*frame)) error {
 
 // seal compresses the payload if that pays, and fills in the header except for the chain.
 func (f *frame) seal(kind Kind) {
-	b, payload, codec := f.plain, f.plain, byte(codecNone)
-	if (len(payload) <= 2*sampleBytes || f.pack(payload[len(payload)/2:][:sampleBytes])) && f.pack(payload) {
-		b, codec = f.packed, codecSnappy
+	payload := f.plain
+	b, codec := payload, byte(codecNone)
+	worthTrying := len(payload) <= 2*sampleBytes || f.compress(payload[len(payload)/2:][:sampleBytes])
+	if worthTrying && f.compress(payload) {
+		b, codec = f.compressed, codecSnappy
 	}
 	f.head[0], f.head[1] = byte(kind), codec
 	binary.BigEndian.PutUint32(f.head[2:], uint32(len(b)))
@@ -167,11 +170,11 @@ func (f *frame) seal(kind Kind) {
 	f.sealed <- b
 }
 
-// pack compresses src into f.packed, and reports whether that saves an eighth.
-func (f *frame) pack(src []byte) bool {
+// compress compresses src into f.compressed, and reports whether that saves an eighth.
+func (f *frame) compress(src []byte) bool {
 	most := s2.MaxEncodedLen(len(src))
-	f.packed = s2.EncodeSnappy(slices.Grow(f.packed[:0], most)[:most], src)
-	return len(f.packed) < len(src)-len(src)/8
+	f.compressed = s2.EncodeSnappy(slices.Grow(f.compressed[:0], most)[:most], src)
+	return len(f.compressed) < len(src)-len(src)/8
 }
 
 // Close completes the stream, and returns its length.

@@ -5,8 +5,8 @@ import (
 	"syscall"
 )
 
-// allocate extends f from one size to another without writing, and reports whether the file system has set the space
-// aside. Some only pretend to. f may be nil.
+// allocate extends f from one size to another without writing, and reports whether the file system has really reserved
+// the blocks. Some file systems accept fallocate and reserve nothing. f may be nil.
 func allocate(f *os.File, from, to int64) bool {
 	if f == nil {
 		return false

@@ -11,7 +11,10 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// All is the result of a Policy for an operation that gets nothing of the reserve.
+// A Reserve is a file that holds disk space back for emergencies. This file wraps a file system so that an operation
+// which finds the disk full shrinks the reserve and is retried.
+
+// All is what a Policy returns for an operation that must leave the whole reserve untouched.
 const All = math.MaxInt64
 
 // Policy returns how much of the reserve an operation on the named file must leave. bytes is the length of a write, and
@@ -76,7 +79,7 @@ func (f *guardedFile) WriteAt(p []byte, off int64) (int, error) {
 		return n, nil
 	}
 	keep := f.disk.policy(f.name, len(p))
-	if IsSegment(f.name) && zeros(p) {
+	if IsSegment(f.name) && isPreallocation(p) {
 		keep = All
 	}
 	err = f.disk.reserve.retry(err, len(p), keep, func() (err error) {
@@ -89,8 +92,9 @@ func (f *guardedFile) WriteAt(p []byte, off int64) (int, error) {
 // IsSegment reports whether name is that of a log's segment.
 func IsSegment(name string) bool { return strings.HasSuffix(name, ".seg") }
 
-// zeros reports whether p is a log's preallocation, which the log can do without. No record begins with so many zeros.
-func zeros(p []byte) bool { return len(p) >= 32 && [32]byte(p) == [32]byte{} }
+// isPreallocation reports whether p is a log's preallocation, which the log can do without. No record begins with so
+// many zeros.
+func isPreallocation(p []byte) bool { return len(p) >= 32 && [32]byte(p) == [32]byte{} }
 
 func (f *guardedFile) DropCache() error {
 	if d, ok := f.File.(vfs.CacheDropper); ok {

@@ -135,8 +135,8 @@ func (r *Reserve) shrinkLocked(size int64) bool {
 	return true
 }
 
-// retry repeats an operation on that many bytes which has failed with err. While the disk is full, it gives up the
-// reserve step by step, down to keep bytes.
+// retry repeats do, a write of the given size that has failed with err. While the disk is full, it shrinks the reserve
+// step by step, down to keep bytes.
 func (r *Reserve) retry(err error, bytes int, keep int64, do func() error) error {
 	if !NoSpace(err) {
 		return err

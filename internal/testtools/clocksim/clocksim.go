@@ -9,13 +9,16 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 )
 
+// This file makes one simulated node's wall clock wrong, lets the nodes compare their clocks, and checks that no node
+// would delete data too early.
+
 const (
-	// period is the time between two comparisons of a node.
+	// period is how often a node compares its clock with those of its peers.
 	period = 2 * time.Second
 	// earlyMax is how much too early a node may delete, and errorMax how wrong its time may be if it hears all others.
 	earlyMax = time.Minute + errorMax
 	errorMax = 3 * time.Second
-	// aloneMax is the time without a witness after which a node trusts its own clock.
+	// aloneMax is how long a node goes without a peer's report before it trusts its own clock.
 	aloneMax = 10 * time.Minute
 )
 
@@ -32,14 +35,14 @@ type Clocks struct {
 	net   Network
 	failf func(format string, args ...any)
 	nodes []node
-	wrong int // the node whose machine is set
+	wrong int // the node whose clock is made wrong
 }
 
 type node struct {
 	machine *clock.Machine
 	clock   *clock.Clock // nil before the first start
-	// witnessed says that the node has heard a peer since its start. aloneSince is the last such time, or the start.
-	witnessed  bool
+	// heardPeer says that the node has heard a peer since its start. aloneSince is the last such time, or the start.
+	heardPeer  bool
 	aloneSince time.Duration
 }
 
@@ -78,11 +81,13 @@ func (c *Clocks) Start(i int) {
 	}
 	n := &c.nodes[i]
 	own := clock.New(n.machine, slog.New(slog.DiscardHandler))
-	n.clock, n.witnessed, n.aloneSince = own, false, c.e.Now()
+	n.clock = own
+	n.heardPeer = false
+	n.aloneSince = c.e.Now()
 
 	var round func()
 	round = func() {
-		if n.clock == own && c.runs(i) {
+		if n.clock == own && c.isRunning(i) {
 			c.checkDeletion(i)
 			c.compare(i)
 			c.e.After(period, round)
@@ -97,14 +102,14 @@ func (c *Clocks) now() time.Time { return time.Unix(1_800_000_000, 0).Add(c.e.No
 // ahead returns how far a date lies in the future.
 func (c *Clocks) ahead(millis int64) time.Duration { return time.UnixMilli(millis).Sub(c.now()) }
 
-func (c *Clocks) runs(i int) bool { return c.nodes[i].clock != nil && !c.net.IsDown(i) }
+func (c *Clocks) isRunning(i int) bool { return c.nodes[i].clock != nil && !c.net.IsDown(i) }
 
 // step sets the wrong machine's clock, now and from time to time.
 func (c *Clocks) step() {
 	d := DrawError(c.e, c.r)
 	c.e.Tracef("the clock of node %d is wrong by %v", c.wrong, d)
 	c.nodes[c.wrong].machine.Set(d)
-	if c.runs(c.wrong) {
+	if c.isRunning(c.wrong) {
 		c.checkDeletion(c.wrong)
 	}
 	c.e.After(sim.Exp(c.r, 15*time.Second), c.step)
@@ -116,11 +121,11 @@ func (c *Clocks) compare(i int) {
 	for peer := range c.nodes {
 		switch {
 		case peer == i:
-		case !c.runs(peer) || c.net.IsCut(i, peer) || c.net.IsCut(peer, i):
+		case !c.isRunning(peer) || c.net.IsCut(i, peer) || c.net.IsCut(peer, i):
 			absent++
 		default:
 			n.clock.Hear(int64(peer), c.nodes[peer].clock.Report())
-			n.witnessed, n.aloneSince = true, c.e.Now()
+			n.heardPeer, n.aloneSince = true, c.e.Now()
 		}
 	}
 	n.clock.Asked(absent)
@@ -130,7 +135,8 @@ func (c *Clocks) compare(i int) {
 	}
 }
 
-// checkDeletion checks the dates by which a broker deletes, and that of a ZooKeeper leader, which has heard a peer.
+// checkDeletion fails the simulation if a time by which node i would delete data is too far in the future. Brokers use
+// Safe and Expiry. A ZooKeeper leader, which has always heard a peer, uses Earliest.
 func (c *Clocks) checkDeletion(i int) {
 	n := &c.nodes[i]
 	if c.e.Now()-n.aloneSince >= aloneMax {
@@ -138,7 +144,7 @@ func (c *Clocks) checkDeletion(i int) {
 	}
 	r := n.clock.Read()
 	date := max(r.Safe, r.Expiry)
-	if n.witnessed {
+	if n.heardPeer {
 		date = max(date, n.clock.Earliest())
 	}
 	if c.ahead(date) > earlyMax {

@@ -19,8 +19,11 @@ func Test(fn func(t *testing.T)) {
 	}
 	defer os.Remove(log.Name())
 	defer log.Close()
-	stdout, ran := os.Stdout, false
+
+	stdout := os.Stdout
+	ran := false
 	os.Stdout = log // RunTests reports to the file that is the standard output when it begins
+
 	// The flags -run and -skip have chosen the Example already, and must not judge the test within it.
 	skip := flag.Lookup("test.skip").Value
 	defer skip.Set(skip.String())
@@ -28,11 +31,13 @@ func Test(fn func(t *testing.T)) {
 	all := func(_, _ string) (bool, error) { return true, nil }
 	passed := testing.RunTests(all, []testing.InternalTest{{Name: "Example", F: func(t *testing.T) {
 		if !ran { // RunTests obeys -count
-			os.Stdout, ran = stdout, true
+			ran = true
+			os.Stdout = stdout
 			fn(t)
 			os.Stdout = log
 		}
 	}}})
+
 	os.Stdout = stdout
 	if !passed {
 		_, _ = log.Seek(0, io.SeekStart)

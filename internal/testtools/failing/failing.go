@@ -12,8 +12,9 @@ import (
 // childVariable is set in the environment of that process.
 const childVariable = "VIVARIUM_FAILING_TEST"
 
-// Output runs the calling test again in a child process, where it calls body and goes no further. It returns what the
-// child has printed with -v. It ends the test unless the child has failed, and without a panic.
+// Output reruns the calling test in a child process, in which Output calls body and then ends the test. In the parent
+// it returns the child's verbose output. It fails the test if the child has passed, has panicked or has had a data
+// race.
 func Output(t *testing.T, body func()) string {
 	t.Helper()
 	if os.Getenv(childVariable) != "" {

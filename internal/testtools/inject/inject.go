@@ -24,7 +24,8 @@ const (
 	missesMax = 12
 )
 
-// Rule is the part of a fault that both protocols share. R is a request, and E what else the fault does to one.
+// Rule is the part of a fault that mqtest and zktest share. R is the type of a request, and E the type of the effect
+// that is specific to the protocol.
 type Rule[R fmt.Stringer, E any] struct {
 	Name  string
 	Match func(R) bool // is called for one request at a time
@@ -35,7 +36,7 @@ type Rule[R fmt.Stringer, E any] struct {
 	Observes bool
 	Optional bool // it need not be hit
 	Delay    time.Duration
-	Hold     bool
+	Hold     bool // block the request until the fault is removed
 	Effect   E
 }
 
@@ -55,11 +56,11 @@ type Fault[R fmt.Stringer, E any] struct {
 	removed chan struct{}
 
 	// The set's mutex guards these.
-	spent    bool
+	spent    bool // the fault is removed, or has had all its hits
 	matches  int
 	hits     int
 	requests []R
-	misses   map[string]int
+	misses   map[string]int // requests that did not hit, by their text, for a failure message
 }
 
 // Add injects a fault until it is removed or the test ends. If by then it was never hit, the test fails.
@@ -74,9 +75,10 @@ func (s *Set[R, E]) Add(t testing.TB, rule Rule[R, E]) *Fault[R, E] {
 		f.Remove()
 		mustBeHit := !f.Observes && !f.Optional
 		if f.Hits() == 0 && mustBeHit && !t.Skipped() {
-			t.Errorf("%s was never hit; %s", f.Name, f.instead())
+			t.Errorf("%s was never hit; %s", f.Name, f.describeMisses())
 		}
 	})
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.faults = append(s.faults, f)
@@ -93,7 +95,8 @@ func (s *Set[R, E]) all() []*Fault[R, E] {
 	return slices.Clone(s.faults)
 }
 
-// Hit counts a request for every observer that it matches, and for the oldest other fault, which it returns.
+// Hit returns the oldest fault with an effect that the request hits, or nil. It counts the request for that fault, and
+// for every observer that it matches.
 func (s *Set[R, E]) Hit(r R) (hit *Fault[R, E]) {
 	s.matching.Lock()
 	defer s.matching.Unlock()
@@ -136,6 +139,7 @@ func (f *Fault[R, E]) count(r R, matches bool) bool {
 		}
 		return false
 	}
+
 	f.hits++
 	if f.hits == f.Times {
 		f.spendLocked()
@@ -153,8 +157,8 @@ func (f *Fault[R, E]) spendLocked() {
 	}
 }
 
-// instead says which requests have come and did not hit the fault.
-func (f *Fault[R, E]) instead() string {
+// describeMisses says which requests have come and did not hit the fault.
+func (f *Fault[R, E]) describeMisses() string {
 	f.set.mu.Lock()
 	defer f.set.mu.Unlock()
 	var kinds []string
@@ -214,7 +218,7 @@ func (f *Fault[R, E]) Wait(n int, patience time.Duration) {
 	defer cancel()
 	for polls := 1; f.Hits() < n; polls++ {
 		if retry.Sleep(ctx, Poll.Delay(polls)) != nil {
-			f.t.Fatalf("%s has %d hits after %v, not %d; %s", f.Name, f.Hits(), patience, n, f.instead())
+			f.t.Fatalf("%s has %d hits after %v, not %d; %s", f.Name, f.Hits(), patience, n, f.describeMisses())
 		}
 	}
 }

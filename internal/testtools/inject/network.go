@@ -10,8 +10,8 @@ import (
 // peerPort is where the servers of an ensemble in memory listen for one another. No client needs it.
 const peerPort = 2888
 
-// Prepare readies a network for a test's servers. Inside a synctest bubble they may enter idle mode, and the watchdog
-// looks after the bubble. With realPorts they get TCP ports, until the test ends.
+// Prepare sets up the in-memory network of a test's servers. Inside a synctest bubble, it enables the network's idle
+// mode and has the bubble watched for hangs. With realPorts, it exposes the servers on TCP ports until the test ends.
 func Prepare(t testing.TB, n *memnet.Network, realPorts bool) {
 	t.Helper()
 	bubble := stacks.Current().Bubble

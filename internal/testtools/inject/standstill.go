@@ -13,18 +13,18 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/stacks"
 )
 
-// Virtual time advances only while every goroutine of a bubble is durably blocked. One that waits for a mutex or a
-// socket is not, so if its wait needs time to pass, the test hangs. The watchdog notices that from outside, in real
-// time: the bubble's stacks stay the same from one look to the next.
+// Virtual time advances only while every goroutine of a synctest bubble is durably blocked. A goroutine that waits for
+// a mutex or a socket is not, so if its wait needs time to pass, the test hangs. The watchdog notices that from
+// outside, in real time: the bubble's stacks stay the same from one check to the next.
 const (
-	lookPeriod = 3 * time.Second
-	// A bubble in which nothing runs is reported after blockedLooks looks without a change. After fatalLooks the test
-	// binary ends, since go test may show no output before that. It goes on while another test runs, which may hold
-	// what the bubble waits for.
-	blockedLooks, fatalLooks = 1, 15
+	checkPeriod = 3 * time.Second
+	// A bubble in which nothing runs is reported after blockedChecks checks without a change. After fatalChecks the
+	// test binary exits, since go test may show no output before that. The exit is put off while another test runs,
+	// which may hold what the bubble waits for.
+	blockedChecks, fatalChecks = 1, 15
 	// A bubble in which a goroutine runs may just have much to do. It is reported later, and ended only if that
 	// goroutine is a service of package crashtest.
-	busyLooks = 10
+	busyChecks = 10
 	// culpritsShownMax bounds the stacks in a report.
 	culpritsShownMax = 3
 )
@@ -36,21 +36,21 @@ var bubbles watchdog
 var stderr = os.Stderr
 
 // The timer starts here, because one that is started inside a bubble runs in virtual time.
-func init() { time.AfterFunc(lookPeriod, patrol) }
+func init() { time.AfterFunc(checkPeriod, checkPeriodically) }
 
-func patrol() {
-	if test := bubbles.look(stderr); test != "" {
-		fmt.Fprintf(stderr, "--- FAIL: %s (its virtual time has stood still for %v)\n", test, fatalLooks*lookPeriod)
+func checkPeriodically() {
+	if test := bubbles.check(stderr); test != "" {
+		fmt.Fprintf(stderr, "--- FAIL: %s (its virtual time has stood still for %v)\n", test, fatalChecks*checkPeriod)
 		os.Exit(1)
 	}
-	time.AfterFunc(lookPeriod, patrol)
+	time.AfterFunc(checkPeriod, checkPeriodically)
 }
 
-// watchdog finds bubbles that stand still. Any goroutine may call watch, and one at a time may call look.
+// watchdog finds bubbles that stand still. Any goroutine may call watch, and one at a time may call check.
 type watchdog struct {
 	mu struct {
 		sync.Mutex
-		added []*bubble // since the last look
+		added []*bubble // since the last check
 	}
 	watched map[string]*bubble // by id
 }
@@ -59,7 +59,7 @@ type watchdog struct {
 type bubble struct {
 	id, test  string
 	blocked   uint64 // a hash of the stacks of its blocked goroutines
-	unchanged int    // how many looks in a row have found the same hash
+	unchanged int    // how many checks in a row have found the same hash
 }
 
 func (w *watchdog) watch(id, test string) {
@@ -84,9 +84,9 @@ func (w *watchdog) adopt() bool {
 	return len(added) > 0
 }
 
-// look reports each stuck bubble once. It returns the name of a test whose hang must end the test binary, or "". It
-// does not stop the world while tests keep starting.
-func (w *watchdog) look(out io.Writer) (hopeless string) {
+// check reports each stuck bubble once. It returns the name of a test whose hang must end the test binary, or "".
+// Reading the stacks stops the world, so check skips that if a bubble was added since the last call.
+func (w *watchdog) check(out io.Writer) (hungTest string) {
 	if w.adopt() || len(w.watched) == 0 {
 		return ""
 	}
@@ -102,10 +102,10 @@ func (w *watchdog) look(out io.Writer) (hopeless string) {
 		switch {
 		case len(culprits) == 0 && b.unchanged > 0: // the bubble has ended
 			delete(w.watched, id)
-		case busy && b.unchanged == busyLooks, !busy && b.unchanged == blockedLooks:
+		case busy && b.unchanged == busyChecks, !busy && b.unchanged == blockedChecks:
 			report(out, b.test, culprits)
-		case b.unchanged >= fatalLooks && (!busy || slices.ContainsFunc(culprits, isCrashTestService)):
-			hopeless = b.test
+		case b.unchanged >= fatalChecks && (!busy || slices.ContainsFunc(culprits, isCrashTestService)):
+			hungTest = b.test
 			delete(members, id)
 		}
 	}
@@ -115,7 +115,7 @@ func (w *watchdog) look(out io.Writer) (hopeless string) {
 			return ""
 		}
 	}
-	return hopeless
+	return hungTest
 }
 
 func isCrashTestService(g stacks.Goroutine) bool {
@@ -127,7 +127,7 @@ func isRunningTest(g stacks.Goroutine) bool {
 	return strings.Contains(g.Frames, "\ntesting.tRunner(") && !strings.HasPrefix(waiter(g), "testing.")
 }
 
-// compare notes whether the same goroutines are blocked at the same places as at the last look.
+// compare notes whether the same goroutines are blocked at the same places as at the last check.
 func (b *bubble) compare(members []stacks.Goroutine) {
 	hash := fnv.New64a()
 	for _, g := range members {

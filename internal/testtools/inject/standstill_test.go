@@ -13,8 +13,8 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/stacks"
 )
 
-// watchStuck runs stuck in a bubble, and looks at that until it is reported and fatalLooks times more.
-func watchStuck(t *testing.T, stuck, release func(), want string) (said, hopeless string) {
+// watchStuck runs stuck in a bubble, and looks at that until it is reported and fatalChecks times more.
+func watchStuck(t *testing.T, stuck, release func(), want string) (said, hungTest string) {
 	var w watchdog
 	var out strings.Builder
 	var looking sync.WaitGroup
@@ -22,11 +22,11 @@ func watchStuck(t *testing.T, stuck, release func(), want string) (said, hopeles
 		defer release()
 		for !strings.Contains(out.String(), want) {
 			out.Reset()
-			w.look(&out)
+			w.check(&out)
 			runtime.Gosched()
 		}
-		for range fatalLooks {
-			hopeless = w.look(new(strings.Builder))
+		for range fatalChecks {
+			hungTest = w.check(new(strings.Builder))
 			runtime.GC()
 		}
 	})
@@ -37,25 +37,25 @@ func watchStuck(t *testing.T, stuck, release func(), want string) (said, hopeles
 	looking.Wait()
 
 	said = out.String()
-	w.look(&out)
-	w.look(&out)
+	w.check(&out)
+	w.check(&out)
 	require.Empty(t, w.watched)
 	require.Equal(t, said, out.String())
-	return said, hopeless
+	return said, hungTest
 }
 
 func TestBubbleThatWaitsForAMutex(t *testing.T) {
 	var mu sync.Mutex
 	mu.Lock()
-	said, hopeless := watchStuck(t, mu.Lock, mu.Unlock, "waits for a mutex. Do not")
+	said, hungTest := watchStuck(t, mu.Lock, mu.Unlock, "waits for a mutex. Do not")
 	require.Regexp(t, `(?s)^TestBubbleThatWaitsForAMutex: virtual time stands still.*\[sync.Mutex.Lock\].*standstill_test.go`, said)
-	require.Equal(t, t.Name(), hopeless)
+	require.Equal(t, t.Name(), hungTest)
 }
 
 func TestBubbleThatWaitsForAnOuterChannel(t *testing.T) {
 	outer := make(chan struct{})
-	_, hopeless := watchStuck(t, func() { <-outer }, func() { close(outer) }, "from outside the bubble")
-	require.Equal(t, t.Name(), hopeless)
+	_, hungTest := watchStuck(t, func() { <-outer }, func() { close(outer) }, "from outside the bubble")
+	require.Equal(t, t.Name(), hungTest)
 }
 
 func TestBubbleMayWaitForAnotherTest(t *testing.T) {
@@ -71,9 +71,9 @@ func TestBubbleMayWaitForAnotherTest(t *testing.T) {
 		})
 	})
 	<-locked
-	_, hopeless := watchStuck(t, mu.Lock, func() { close(release) }, "waits for a mutex")
+	_, hungTest := watchStuck(t, mu.Lock, func() { close(release) }, "waits for a mutex")
 	other.Wait()
-	require.Empty(t, hopeless)
+	require.Empty(t, hungTest)
 }
 
 func TestBusyBubbleIsReportedButNotEnded(t *testing.T) {
@@ -83,8 +83,8 @@ func TestBusyBubbleIsReportedButNotEnded(t *testing.T) {
 			runtime.Gosched()
 		}
 	}
-	_, hopeless := watchStuck(t, spin, func() { released.Store(true) }, "keeps running")
-	require.Empty(t, hopeless)
+	_, hungTest := watchStuck(t, spin, func() { released.Store(true) }, "keeps running")
+	require.Empty(t, hungTest)
 }
 
 func TestOnlyAMutexOfFranzGoNeedsItsTag(t *testing.T) {

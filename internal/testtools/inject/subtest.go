@@ -12,8 +12,8 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/testwatch"
 )
 
-// Shared is a test whose subtests may use its servers. Package testing panics if a parallel subtest calls Fatalf of its
-// parent.
+// Shared wraps a test whose subtests may use its servers. It redirects Fatalf to the calling subtest, because package
+// testing panics if a parallel subtest calls Fatalf of its parent.
 type Shared struct{ testing.TB }
 
 // Fatalf ends the subtest that calls it, or else the test itself.

@@ -53,6 +53,7 @@ func Jars(ctx context.Context, name, pom string) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	jars, file, complete := filepath.Join(dir, "jars"), filepath.Join(dir, "pom.xml"), filepath.Join(dir, "complete")
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return "", err
@@ -60,6 +61,7 @@ func Jars(ctx context.Context, name, pom string) (string, error) {
 	if err := os.WriteFile(file, []byte(pom), 0o644); err != nil {
 		return "", err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "mvn", "-q", "-B", "-f", file, "dependency:copy-dependencies", "-DoutputDirectory="+jars)

@@ -37,9 +37,11 @@ func Install(ctx context.Context) (Installation, error) {
 	if _, err := os.Stat(complete); err == nil {
 		return Installation(dir), nil
 	}
+
 	if err := os.RemoveAll(dir); err != nil { // what an interrupted run has left
 		return "", err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, installTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "micromamba", "create", "-q", "-y", "-p", dir, "-c", "conda-forge", "rabbitmq-server="+release)
@@ -85,12 +87,14 @@ func (in Installation) Server(n Node) ([]string, error) {
 	config := fmt.Sprintf("load_definitions = %s\nlisteners.tcp.1 = 127.0.0.1:%d\n", file("definitions.json"), n.Port)
 	plugins := "[].\n"
 	if n.STOMPPort != 0 {
-		config, plugins = config+fmt.Sprintf("stomp.listeners.tcp.1 = 127.0.0.1:%d\n", n.STOMPPort), "[rabbitmq_stomp].\n"
+		config += fmt.Sprintf("stomp.listeners.tcp.1 = 127.0.0.1:%d\n", n.STOMPPort)
+		plugins = "[rabbitmq_stomp].\n"
 	}
 	if n.Seed != nil {
 		config += fmt.Sprintf("cluster_formation.peer_discovery_backend = classic_config\n"+
 			"cluster_formation.classic_config.nodes.1 = %s\ncluster_formation.classic_config.nodes.2 = %s\n", n.Seed.name(), n.name())
 	}
+
 	write := func(name, text string) error { return os.WriteFile(file(name), []byte(text), 0o600) }
 	err := errors.Join(write("rabbitmq.conf", config), write("plugins", plugins), write("definitions.json", definitions))
 	return []string{

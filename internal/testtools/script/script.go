@@ -136,6 +136,7 @@ func Run(t *testing.T, file string, fn func(t *testing.T, c *Cmd) string) {
 	t.Helper()
 	data, err := os.ReadFile(file)
 	require.NoError(t, err)
+
 	var out strings.Builder
 	p := &parser{t: t, file: file, lines: strings.Split(strings.TrimSuffix(string(data), "\n"), "\n"), out: &out}
 	ran := 0
@@ -151,6 +152,7 @@ func Run(t *testing.T, file string, fn func(t *testing.T, c *Cmd) string) {
 		}
 		p.emit(got)
 	}
+
 	require.Positive(t, ran, "%s: no command", file)
 	if *rewrite && out.String() != string(data) {
 		require.NoError(t, os.WriteFile(file, []byte(out.String()), 0o644))
@@ -177,6 +179,7 @@ func (p *parser) next() (c *Cmd, want string, ok bool) {
 	if p.at == len(p.lines) {
 		return nil, "", false
 	}
+
 	c = &Cmd{Pos: fmt.Sprintf("%s:%d", p.file, p.at+1), t: p.t}
 	for i, word := range strings.Fields(p.lines[p.at]) {
 		name, value, named := strings.Cut(word, "=")
@@ -190,6 +193,7 @@ func (p *parser) next() (c *Cmd, want string, ok bool) {
 		}
 	}
 	p.copyLine()
+
 	start := p.at
 	for p.at < len(p.lines) && p.lines[p.at] != separator {
 		p.copyLine()

@@ -15,6 +15,9 @@ import (
 	"time"
 )
 
+// This file runs a simulation for many seeds. A mark is a named counter of an event in a run (Engine.Mark). A batch can
+// require marks, to prove that its seeds reach the rare cases.
+
 // largeSample is the multiple of Batch.RequiredSeeds from which a missed mark is no longer put down to chance.
 const largeSample = 30
 
@@ -62,10 +65,12 @@ func (b Batch) Test(t *testing.T) {
 	if err != nil {
 		t.Fatalf("-seeds: %v", err)
 	}
+
 	start := time.Now()
 	rep := b.Range(first, last)
 	t.Logf("seeds %d-%d: %d run in %v, %v virtual, %d steps\n%s", first, last, rep.Seeds,
 		time.Since(start).Round(time.Millisecond), rep.Virtual.Round(time.Second), rep.Steps, rep.marks())
+
 	for _, f := range rep.Failed {
 		t.Errorf("seed %d: %v\nreplay: go test %s -run '^%s$' -v -seeds %d", f.Seed, f.Err, b.Package, b.Name, f.Seed)
 	}
@@ -80,8 +85,8 @@ func (b Batch) Test(t *testing.T) {
 
 // missed returns the required marks that the range starting at first had to reach and did not.
 func (b Batch) missed(first uint64, rep Report) []string {
-	fixed := first <= 1 && int(first)+rep.Seeds > b.RequiredSeeds
-	if !fixed && rep.Seeds < largeSample*b.RequiredSeeds {
+	coversRequired := first <= 1 && int(first)+rep.Seeds > b.RequiredSeeds
+	if !coversRequired && rep.Seeds < largeSample*b.RequiredSeeds {
 		return nil
 	}
 	return slices.DeleteFunc(slices.Clone(b.Required), func(m string) bool { return rep.Marks[m] > 0 })
@@ -95,7 +100,8 @@ func (b Batch) Range(first, last uint64) Report {
 		rep  = Report{Marks: make(map[string]uint64)}
 		wg   sync.WaitGroup
 	)
-	take := func() (uint64, bool) {
+
+	nextSeed := func() (uint64, bool) {
 		mu.Lock()
 		defer mu.Unlock()
 		if next > last || len(rep.Failed) > 0 {
@@ -104,23 +110,25 @@ func (b Batch) Range(first, last uint64) Report {
 		next++
 		return next - 1, true
 	}
+
 	for range runtime.GOMAXPROCS(0) {
 		wg.Go(func() {
-			for seed, ok := take(); ok; seed, ok = take() {
+			for seed, ok := nextSeed(); ok; seed, ok = nextSeed() {
 				e := NewEngine(seed)
-				err := b.one(e)
+				err := b.runSeed(e)
 				mu.Lock()
 				rep.add(e, err)
 				mu.Unlock()
 			}
 		})
 	}
+
 	wg.Wait()
 	slices.SortFunc(rep.Failed, func(x, y Failure) int { return int(int64(x.Seed - y.Seed)) })
 	return rep
 }
 
-func (b Batch) one(e *Engine) (err error) {
+func (b Batch) runSeed(e *Engine) (err error) {
 	defer func() {
 		if r := recover(); r != nil {
 			err = fmt.Errorf("panic: %v\n%s", r, debug.Stack())
@@ -134,11 +142,13 @@ func (b Batch) replay(t *testing.T, seed uint64) {
 	var buf bytes.Buffer
 	e := NewEngine(seed)
 	e.TraceTo(&buf)
-	err := b.one(e)
+	err := b.runSeed(e)
+
 	name := filepath.Join(t.ArtifactDir(), fmt.Sprintf("seed-%d.txt", seed))
 	if werr := os.WriteFile(name, buf.Bytes(), 0o600); werr != nil {
 		t.Errorf("trace: %v", werr)
 	}
+
 	lines := strings.Split(strings.TrimRight(buf.String(), "\n"), "\n")
 	const tail = 80
 	if len(lines) > tail {

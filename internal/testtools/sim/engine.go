@@ -129,6 +129,7 @@ func (e *Engine) push(at time.Duration, ev event) {
 	e.seq++
 	ev.at, ev.seq = at, e.seq
 	e.heap = append(e.heap, ev)
+
 	i := len(e.heap) - 1
 	for i > 0 {
 		up := (i - 1) / 2
@@ -147,6 +148,7 @@ func (e *Engine) pop() event {
 	last := e.heap[n]
 	e.heap[n] = event{}
 	e.heap = e.heap[:n]
+
 	i := 0
 	for {
 		c := 2*i + 1

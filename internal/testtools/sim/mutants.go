@@ -60,12 +60,14 @@ func (m Mutants) apply(file string) (title string, sources map[string]string, er
 	if err != nil {
 		return "", nil, err
 	}
+
 	title, rest, _ := strings.Cut(string(b), "\n")
 	sources = make(map[string]string)
 	blocks := strings.Split("\n"+rest, "\n--- ")[1:]
 	if len(blocks) == 0 {
 		return "", nil, fmt.Errorf("it changes nothing")
 	}
+
 	for _, block := range blocks {
 		name, change, _ := strings.Cut(block, "\n")
 		before, after, ok := strings.Cut(change, "+++")
@@ -73,6 +75,7 @@ func (m Mutants) apply(file string) (title string, sources map[string]string, er
 			return "", nil, fmt.Errorf("no +++ for %s", name)
 		}
 		before = strings.TrimRight(before, "\n")
+
 		name = filepath.Join(m.Dir, name)
 		src, ok := sources[name]
 		if !ok {
@@ -82,6 +85,7 @@ func (m Mutants) apply(file string) (title string, sources map[string]string, er
 			}
 			src = string(b)
 		}
+
 		if n := strings.Count(src, before); n != 1 {
 			return "", nil, fmt.Errorf("its lines are %d times in %s, not once:\n%s", n, name, before)
 		}
@@ -103,12 +107,14 @@ func build(t *testing.T, sources map[string]string) string {
 		overlay.Replace[abs] = filepath.Join(dir, strconv.Itoa(len(overlay.Replace))+".go")
 		writeFile(t, overlay.Replace[abs], []byte(src))
 	}
+
 	b, err := json.Marshal(overlay)
 	if err != nil {
 		t.Fatal(err)
 	}
 	list, binary := filepath.Join(dir, "overlay.json"), filepath.Join(dir, "mutant.exe")
 	writeFile(t, list, b)
+
 	cmd := exec.CommandContext(t.Context(), "go", "test", "-c", "-vet=off", "-overlay", list, "-o", binary, ".")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("the mutant does not build: %v\n%s", err, out)
@@ -131,6 +137,7 @@ func (m Mutants) find(t *testing.T, binary string) string {
 		out, err = exec.CommandContext(t.Context(), binary, append(flags, m.Args...)...).CombinedOutput()
 		return err != nil
 	}
+
 	if m.Tests != "" && fails(m.Tests) {
 		if found := testFailed.FindSubmatch(out); found != nil {
 			return string(found[1])

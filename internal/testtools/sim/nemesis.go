@@ -26,7 +26,7 @@ type Nemesis struct {
 	r       *rand.Rand
 	faults  []Fault
 	stop    time.Duration
-	on      []bool
+	on      []bool // by index of faults: whether the fault is enabled in this period
 	effects int
 	limit   int
 }
@@ -53,6 +53,7 @@ func (n *Nemesis) draw(faults []Fault) {
 		n.faults = append(n.faults, f)
 		picked = picked || !f.Always
 	}
+
 	for _, f := range faults {
 		if f.Always || Chance(n.r, 0.5) {
 			add(f)

@@ -57,15 +57,17 @@ func DrawNetFaults(r *rand.Rand) NetFaults {
 	return f
 }
 
+// flight is a message or a connection reset on its way to a node.
 type flight[M any] struct {
 	m        M
 	from, to int
 	conn     uint64 // generation of the connection it travels on
 	reset    bool
-	loose    bool // outlived its connection: arrives on its own
+	loose    bool // it is delivered even if its connection has broken
 	next     int  // free list
 }
 
+// link is one direction between two nodes.
 type link struct {
 	cut  bool          // messages vanish
 	last time.Duration // latest arrival scheduled: connections are FIFO
@@ -84,8 +86,8 @@ type Net[M any] struct {
 	down   []bool
 	silent []bool
 	paused []time.Duration // until when
-	slab   []flight[M]
-	free   int // 1 + index of the first free flight
+	slab   []flight[M]     // the flights in progress, and a free list of unused entries
+	free   int             // 1 + index of the first free flight
 }
 
 // NewNet returns a network of n nodes.
@@ -127,10 +129,11 @@ func (n *Net[M]) Send(from, to int, m M) {
 		n.e.Mark("net.lost")
 		return
 	}
+
 	n.schedule(from, to, m)
 	if Chance(n.r, n.f.Duplicate) {
 		n.e.Mark("net.duplicated")
-		i := n.take(flight[M]{m: m, from: from, to: to, conn: n.conn(from, to), loose: true})
+		i := n.allocFlight(flight[M]{m: m, from: from, to: to, conn: n.conn(from, to), loose: true})
 		n.e.Wake(n.e.now+Exp(n.r, 10*n.f.Delay), n, uint64(i))
 	}
 }
@@ -144,7 +147,7 @@ func (n *Net[M]) schedule(from, to int, m M) {
 	}
 	at = max(at, l.last)
 	l.last = at
-	n.e.Wake(at, n, uint64(n.take(flight[M]{m: m, from: from, to: to, conn: n.conn(from, to)})))
+	n.e.Wake(at, n, uint64(n.allocFlight(flight[M]{m: m, from: from, to: to, conn: n.conn(from, to)})))
 }
 
 // Act delivers the flight i; it is called by the Engine only.
@@ -154,6 +157,7 @@ func (n *Net[M]) Act(i uint64) {
 		n.e.Wake(until, n, i) // order is kept: flights of one link are woken in order, ties too
 		return
 	}
+
 	n.slab[i] = flight[M]{next: n.free}
 	n.free = int(i) + 1
 	switch {
@@ -167,19 +171,19 @@ func (n *Net[M]) Act(i uint64) {
 		if Chance(n.r, n.f.Stale) {
 			n.e.Mark("net.stale")
 			f.loose = true
-			n.e.Wake(n.e.now+Exp(n.r, 20*n.f.Delay), n, uint64(n.take(f)))
+			n.e.Wake(n.e.now+Exp(n.r, 20*n.f.Delay), n, uint64(n.allocFlight(f)))
 		}
 	default:
 		n.to.Deliver(f.to, f.from, f.m)
 	}
 }
 
-// refuse sends node who a reset from node dead.
-func (n *Net[M]) refuse(dead, who int) {
-	if n.down[who] || n.silent[dead] || n.links[dead*n.n+who].cut {
+// refuse tells node to that its connection with node from is reset, unless the reset cannot reach it.
+func (n *Net[M]) refuse(from, to int) {
+	if n.down[to] || n.silent[from] || n.links[from*n.n+to].cut {
 		return
 	}
-	i := n.take(flight[M]{from: dead, to: who, reset: true})
+	i := n.allocFlight(flight[M]{from: from, to: to, reset: true})
 	n.e.Wake(n.e.now+Exp(n.r, n.f.Delay), n, uint64(i))
 }
 
@@ -262,7 +266,8 @@ func (n *Net[M]) IsCut(a, b int) bool { return n.links[a*n.n+b].cut }
 
 func (n *Net[M]) conn(a, b int) uint64 { return n.conns[min(a, b)*n.n+max(a, b)] }
 
-func (n *Net[M]) take(f flight[M]) int {
+// allocFlight stores f in the slab, and returns its index.
+func (n *Net[M]) allocFlight(f flight[M]) int {
 	if n.free == 0 {
 		n.slab = append(n.slab, f)
 		return len(n.slab) - 1

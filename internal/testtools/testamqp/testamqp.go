@@ -1,5 +1,5 @@
-// Package testamqp is a client of AMQP 0-9-1 for tests of what starts or shows a gateway. It does one thing at a time,
-// and ends the test if the connection fails or the gateway sends what the test does not expect.
+// Package testamqp is an AMQP 0-9-1 client for tests that run a gateway. It does one thing at a time, and fails the
+// test if the connection breaks or the gateway sends something unexpected.
 package testamqp
 
 import (
@@ -12,7 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/amqp/frame"
 )
 
-const patience = 2 * time.Minute
+const ioTimeout = 2 * time.Minute
 
 // Client is one connection, which is closed with the test.
 type Client struct {
@@ -94,7 +94,7 @@ func (c *Client) OpenChannel(channel uint16) {
 // Write sends bytes as they are.
 func (c *Client) Write(b []byte) {
 	c.t.Helper()
-	_ = c.Conn.SetWriteDeadline(time.Now().Add(patience)) // if it fails, so does the write
+	_ = c.Conn.SetWriteDeadline(time.Now().Add(ioTimeout)) // if it fails, so does the write
 	if _, err := c.Conn.Write(b); err != nil {
 		c.t.Fatalf("testamqp: %v", err)
 	}
@@ -124,7 +124,7 @@ func (c *Client) SendMessage(m *frame.Publish, properties []byte, body string) {
 
 // ReadFrame returns the next frame, which may be a heartbeat, or the error that ends the connection.
 func (c *Client) ReadFrame() (frame.Frame, error) {
-	_ = c.Conn.SetReadDeadline(time.Now().Add(patience)) // if it fails, so does the read
+	_ = c.Conn.SetReadDeadline(time.Now().Add(ioTimeout)) // if it fails, so does the read
 	c.reader.SizeMax = c.FrameMax - frame.Overhead
 	f, err := c.reader.Read()
 	f.Payload = bytes.Clone(f.Payload)
@@ -133,7 +133,7 @@ func (c *Client) ReadFrame() (frame.Frame, error) {
 
 func (c *Client) nextFrame(want frame.Type) frame.Frame {
 	c.t.Helper()
-	for began := time.Now(); time.Since(began) < patience; {
+	for began := time.Now(); time.Since(began) < ioTimeout; {
 		f, err := c.ReadFrame()
 		c.check(err)
 		if f.Type == want {
@@ -143,7 +143,7 @@ func (c *Client) nextFrame(want frame.Type) frame.Frame {
 			c.t.Fatalf("testamqp: got a frame of type %d, want type %d", f.Type, want)
 		}
 	}
-	c.t.Fatalf("testamqp: got only heartbeats for %v", patience)
+	c.t.Fatalf("testamqp: got only heartbeats for %v", ioTimeout)
 	return frame.Frame{}
 }
 

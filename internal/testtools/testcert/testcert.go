@@ -43,6 +43,7 @@ func (a *Authority) Issue(name string, hosts ...string) string {
 			c.DNSNames = append(c.DNSNames, host)
 		}
 	}
+
 	cert, key := a.sign(c)
 	private, err := x509.MarshalPKCS8PrivateKey(key)
 	check(err)
@@ -68,6 +69,7 @@ func (a *Authority) sign(c *x509.Certificate) (*x509.Certificate, *ecdsa.Private
 	check(err)
 	c.NotBefore = cmp.Or(a.NotBefore, time.Date(1999, 1, 1, 0, 0, 0, 0, time.UTC))
 	c.NotAfter = cmp.Or(a.NotAfter, c.NotBefore.AddDate(100, 0, 0))
+
 	parent, signer := a.cert, a.key
 	if parent == nil {
 		parent, signer = c, key

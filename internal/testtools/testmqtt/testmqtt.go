@@ -1,5 +1,5 @@
-// Package testmqtt is a client of MQTT 5 for tests of what starts or shows a gateway. It does one thing at a time, at
-// QoS 1, and ends the test if the connection fails.
+// Package testmqtt is an MQTT 5 client for tests that run a gateway. It does one thing at a time, at QoS 1, and fails
+// the test if the connection breaks.
 package testmqtt
 
 import (
@@ -11,7 +11,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
 )
 
-const patience = time.Minute
+const ioTimeout = time.Minute
 
 // Client is one connection, which is closed with the test.
 type Client struct {
@@ -54,7 +54,7 @@ func (c *Client) Retain(topic, payload string) packet.ReasonCode {
 func (c *Client) Disconnect() {
 	c.t.Helper()
 	c.write(&packet.Disconnect{})
-	_ = c.conn.SetReadDeadline(time.Now().Add(patience))
+	_ = c.conn.SetReadDeadline(time.Now().Add(ioTimeout))
 	if _, err := io.Copy(io.Discard, c.conn); err != nil {
 		c.t.Fatalf("testmqtt: after a DISCONNECT: %v", err)
 	}
@@ -104,7 +104,7 @@ func await[P packet.Packet](c *Client) P {
 
 func (c *Client) write(p packet.Packet) {
 	c.t.Helper()
-	_ = c.conn.SetWriteDeadline(time.Now().Add(patience))
+	_ = c.conn.SetWriteDeadline(time.Now().Add(ioTimeout))
 	if _, err := c.conn.Write(packet.Append(nil, packet.V5, p)); err != nil {
 		c.t.Fatalf("testmqtt: %v: %v", p.Type(), err)
 	}
@@ -113,7 +113,7 @@ func (c *Client) write(p packet.Packet) {
 // read returns the next packet. If the packet is a message, read stores and acknowledges it, and returns nil.
 func (c *Client) read() packet.Packet {
 	c.t.Helper()
-	_ = c.conn.SetReadDeadline(time.Now().Add(patience))
+	_ = c.conn.SetReadDeadline(time.Now().Add(ioTimeout))
 	p, err := c.reader.Read()
 	if err != nil {
 		c.t.Fatalf("testmqtt: %v", err)

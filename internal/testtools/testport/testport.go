@@ -34,6 +34,7 @@ func Free(t testing.TB, n int) []int {
 		ports.base = firstPort + (os.Getpid()+i)%portBlocks*portBlock
 		ports.claim, _ = listen(ports.base) // nil if another process has the block
 	}
+
 	free := make([]int, 0, n)
 	for tried := 0; len(free) < n; tried++ {
 		if tried == portBlock {
@@ -44,6 +45,7 @@ func Free(t testing.TB, n int) []int {
 		if ports.taken[offset] {
 			continue
 		}
+
 		l, err := listen(ports.base + offset)
 		if err != nil {
 			continue
@@ -51,6 +53,7 @@ func Free(t testing.TB, n int) []int {
 		if err := l.Close(); err != nil {
 			t.Fatal(err)
 		}
+
 		ports.taken[offset] = true
 		t.Cleanup(func() {
 			ports.Lock()

@@ -16,7 +16,7 @@ const (
 	keptBytesMax = 1 << 20
 )
 
-// running has the logs of the tests that have not ended, as its keys.
+// running is the set of the *testLog of all tests that have not ended.
 var running sync.Map
 
 // PrintRunning prints the logs of the tests that have not ended.
@@ -47,12 +47,14 @@ func (l *testLog) Write(line []byte) (int, error) {
 	if l.out == nil {
 		return len(line), nil
 	}
+
 	if len(l.kept) > keptBytesMax {
 		_, rest, _ := bytes.Cut(l.kept[len(l.kept)/2:], []byte("\n"))
 		l.kept, l.dropped = append(l.kept[:0], rest...), true
 	}
 	l.kept = append(l.kept, line...)
 	l.lines++
+
 	if _, rest, _ := bytes.Cut(line, []byte(" level=")); l.shown < shownMax && !bytes.HasPrefix(rest, []byte("INFO")) {
 		l.shown++
 		return l.out.Write(line)

@@ -25,8 +25,9 @@ type Test interface {
 	Output() io.Writer
 }
 
+// started is a server that a test has started.
 type started struct {
-	what, where string
+	what, where string // the kind of server, and the call site that started it
 	ended       func() error
 	close       func() error
 }
@@ -62,6 +63,7 @@ func Watch(t Test, strict bool) {
 	if outer != nil && (outer.strict || !strict) {
 		return
 	}
+
 	watches.m[id] = w
 	t.Cleanup(func() {
 		watches.Lock()

@@ -1,4 +1,5 @@
-// Package mqsim simulates brokers made of the cores of packages replicastate and controller on a small model of
-// ZooKeeper, whose watches are late and lost on reconnect and whose writes may have unknown outcome, with model disks
-// that lose what was not synced. One goroutine, one seed; the tests hold everything.
+// Package mqsim simulates brokers that consist of the state machines of packages replicastate and controller. They run
+// on a small model of ZooKeeper, whose watches are late or lost on reconnect, and whose writes may have an unknown
+// outcome. Their disks lose what was not synced. The package has only tests. A run uses one goroutine, and its seed
+// determines it.
 package mqsim

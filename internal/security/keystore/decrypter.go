@@ -16,18 +16,18 @@ import (
 	"hash"
 )
 
-// lock decrypts the password-protected parts of PKCS12 and PKCS8, within a budget of key derivation iterations.
-type lock struct {
-	password   string // for PBES2
-	wide       []byte // for PKCS12: UTF-16 with a final zero
-	iterations int    // the remaining budget
+// decrypter decrypts the password-protected parts of PKCS12 and PKCS8, within a budget of key derivation iterations.
+type decrypter struct {
+	password      string // for PBES2
+	utf16Password []byte // for PKCS12: UTF-16 with a final zero
+	iterations    int    // the remaining budget
 }
 
-func newLock(password string, iterations int) *lock {
-	return &lock{password: password, wide: append(bigEndian(password), 0, 0), iterations: iterations}
+func newDecrypter(password string, iterations int) *decrypter {
+	return &decrypter{password: password, utf16Password: append(utf16BE(password), 0, 0), iterations: iterations}
 }
 
-func (l *lock) spend(iterations int) error {
+func (l *decrypter) spend(iterations int) error {
 	if iterations < 1 || iterations > l.iterations {
 		return fmt.Errorf("%d iterations of a key derivation: none, or with others more than %d", iterations, iterationsMax)
 	}
@@ -106,7 +106,7 @@ type encryptedKey struct {
 }
 
 // openKey decrypts an EncryptedPrivateKeyInfo.
-func (l *lock) openKey(der []byte) ([]byte, error) {
+func (l *decrypter) openKey(der []byte) ([]byte, error) {
 	var e encryptedKey
 	if err := unmarshal(der, &e); err != nil {
 		return nil, err
@@ -119,7 +119,7 @@ func (l *lock) openKey(der []byte) ([]byte, error) {
 }
 
 // open decrypts data whose plaintext must be one DER sequence. That check detects a wrong password if there is no MAC.
-func (l *lock) open(a pkix.AlgorithmIdentifier, data []byte) ([]byte, error) {
+func (l *decrypter) open(a pkix.AlgorithmIdentifier, data []byte) ([]byte, error) {
 	var e *encryption
 	var key, iv []byte
 	var err error
@@ -145,7 +145,7 @@ func (l *lock) open(a pkix.AlgorithmIdentifier, data []byte) ([]byte, error) {
 }
 
 // pbes2 derives a key as RFC 8018 says in section 6.2.
-func (l *lock) pbes2(parameters []byte) (e *encryption, key, iv []byte, err error) {
+func (l *decrypter) pbes2(parameters []byte) (e *encryption, key, iv []byte, err error) {
 	var p struct {
 		Derivation struct {
 			Algorithm  asn1.ObjectIdentifier
@@ -183,7 +183,7 @@ func (l *lock) pbes2(parameters []byte) (e *encryption, key, iv []byte, err erro
 }
 
 // pkcs12 derives a key as RFC 7292 says in appendix C.
-func (l *lock) pkcs12(a pkix.AlgorithmIdentifier) (e *encryption, key, iv []byte, err error) {
+func (l *decrypter) pkcs12(a pkix.AlgorithmIdentifier) (e *encryption, key, iv []byte, err error) {
 	if e = encryptionOf(pkcs12Encryptions, a.Algorithm); e == nil {
 		return nil, nil, nil, fmt.Errorf("encrypted by %s, which is not supported", a.Algorithm)
 	}
@@ -197,8 +197,8 @@ func (l *lock) pkcs12(a pkix.AlgorithmIdentifier) (e *encryption, key, iv []byte
 	if err := l.spend(p.Iterations); err != nil {
 		return nil, nil, nil, err
 	}
-	key = derive(&digests[0], deriveKey, l.wide, p.Salt, p.Iterations, e.keyBytes)
-	return e, key, derive(&digests[0], deriveIV, l.wide, p.Salt, p.Iterations, 8), nil
+	key = derive(&digests[0], deriveKey, l.utf16Password, p.Salt, p.Iterations, e.keyBytes)
+	return e, key, derive(&digests[0], deriveIV, l.utf16Password, p.Salt, p.Iterations, 8), nil
 }
 
 // The purposes that derive accepts.
@@ -252,12 +252,14 @@ func decryptCBC(b blockCipher, iv, data []byte) []byte {
 	if len(iv) != size || len(data) == 0 || len(data)%size != 0 {
 		return nil
 	}
+
 	plain := make([]byte, len(data))
 	for i := 0; i < len(data); i += size {
 		b.Decrypt(plain[i:i+size], data[i:i+size])
 		subtle.XORBytes(plain[i:i+size], plain[i:i+size], iv)
 		iv = data[i : i+size]
 	}
+
 	pad := int(plain[len(plain)-1])
 	if pad < 1 || pad > size || !bytes.HasSuffix(plain, bytes.Repeat([]byte{byte(pad)}, pad)) {
 		return nil
