@@ -87,6 +87,7 @@ func openACLs(c *call) (aclStore, error) {
 		err := c.connect(adminClientID)
 		return c.client, err
 	}
+
 	if class := className(c.text("authorizer")); class != "" && class != "AclAuthorizer" && class != "SimpleAclAuthorizer" {
 		return nil, usagef("--authorizer %s %s", c.text("authorizer"), noJava)
 	}
@@ -94,11 +95,12 @@ func openACLs(c *call) (aclStore, error) {
 	if !s.has("zookeeper.connect") {
 		return nil, usagef("--authorizer-properties needs zookeeper.connect=HOST:PORT")
 	}
+
 	if c.release == kafka4 {
 		c.release = kafka2
 	}
 	err := c.connectZookeeper(s.text("zookeeper.connect", ""))
-	c.identified = s.boolean("zookeeper.set.acl", c.identified)
+	c.zkAuthenticated = s.boolean("zookeeper.set.acl", c.zkAuthenticated)
 	return aclZnodes{c}, cmp.Or(s.err, err)
 }
 
@@ -122,7 +124,7 @@ func entriesText(all []mq.ACL) formatted {
 func addACLs(c *call, store aclStore, targets []aclTarget) error {
 	for _, t := range targets {
 		if c.release >= kafka4 {
-			before, err := store.DescribeACLs(c.step(), mq.ACLFilter(t.resource))
+			before, err := store.DescribeACLs(c.stepContext(), mq.ACLFilter(t.resource))
 			if err != nil {
 				return err
 			}
@@ -136,8 +138,8 @@ func addACLs(c *call, store aclStore, targets []aclTarget) error {
 		if len(t.acls) == 0 {
 			continue
 		}
-		c.printf("Adding ACLs for resource `%s`: \n %s%s\n\n", patternText(t.resource), entriesText(t.acls), since(c, kafka4, "", " "))
-		if err := store.CreateACLs(c.step(), t.acls...); err != nil {
+		c.printf("Adding ACLs for resource `%s`: \n %s%s\n\n", patternText(t.resource), entriesText(t.acls), ifAtLeast(c, kafka4, "", " "))
+		if err := store.CreateACLs(c.stepContext(), t.acls...); err != nil {
 			return err
 		}
 	}
@@ -160,17 +162,18 @@ func removeACLs(c *call, store aclStore, targets []aclTarget) error {
 	}
 
 	for _, t := range targets {
-		question := sprintf("remove ACLs: \n %s%s\n from resource filter `%s`", entriesText(t.acls), since(c, kafka4, "", " "), patternText(t.resource))
+		question := sprintf("remove ACLs: \n %s%s\n from resource filter `%s`", entriesText(t.acls), ifAtLeast(c, kafka4, "", " "), patternText(t.resource))
 		if len(t.acls) == 0 {
 			t.acls, question = []mq.ACL{t.resource}, sprintf("delete all ACLs for resource filter `%s`", patternText(t.resource))
 		}
+
 		var filters []mq.ACLFilter
 		for _, a := range t.acls {
 			filters = append(filters, mq.ACLFilter(a))
 		}
 		yes, err := confirm(question)
 		if yes {
-			_, err = store.DeleteACLs(c.step(), filters...)
+			_, err = store.DeleteACLs(c.stepContext(), filters...)
 		}
 		if err != nil {
 			return err
@@ -185,7 +188,7 @@ func listACLs(c *call, store aclStore, targets []aclTarget) error {
 	}
 	var all []mq.ACL
 	for _, t := range targets {
-		found, err := store.DescribeACLs(c.step(), mq.ACLFilter(t.resource))
+		found, err := store.DescribeACLs(c.stepContext(), mq.ACLFilter(t.resource))
 		if err != nil {
 			return err
 		}
@@ -199,12 +202,12 @@ func listACLs(c *call, store aclStore, targets []aclTarget) error {
 		resources := make(map[string][]mq.ACL)
 		for _, a := range all {
 			if principal == "" || a.Principal == principal {
-				emit(c, aclRow{a.Resource, a.Name, a.Pattern, a.Principal, a.Host, a.Operation, a.Permission})
+				addJSONRow(c, aclRow{a.Resource, a.Name, a.Pattern, a.Principal, a.Host, a.Operation, a.Permission})
 				resources[patternText(a)] = append(resources[patternText(a)], a)
 			}
 		}
 		for _, name := range slices.Sorted(maps.Keys(resources)) {
-			c.printf("Current ACLs for resource `%s`:"+since(c, kafka4, "\n%s\n\n", " \n %s \n\n"), name, entriesText(resources[name]))
+			c.printf("Current ACLs for resource `%s`:"+ifAtLeast(c, kafka4, "\n%s\n\n", " \n %s \n\n"), name, entriesText(resources[name]))
 		}
 	}
 	return nil
@@ -261,7 +264,7 @@ func checkACLFlags(f *flags) error {
 	}
 
 	err := cmp.Or(
-		f.refuseController(), f.oneOf("bootstrap-server", "authorizer-properties"), f.oneOf("add", "list", "remove"),
+		f.refuseController(), f.exactlyOneOf("bootstrap-server", "authorizer-properties"), f.exactlyOneOf("add", "list", "remove"),
 		f.excludes("list", "producer", "consumer", "allow-principal", "deny-principal", "allow-host", "deny-host"),
 		f.excludes("producer", "operation", "deny-principal"), f.excludes("consumer", "operation", "deny-principal"),
 		f.needs("principal json", "list"), f.needs("idempotent", "producer"), f.needs("producer consumer", "topic"), f.needs("consumer", "group"),
@@ -272,7 +275,7 @@ func checkACLFlags(f *flags) error {
 		err = cmp.Or(err, f.excludes("consumer", "cluster", "transactional-id"))
 	}
 
-	if !f.has("list") { // with --remove --operation alone, the script removes the other operations too
+	if !f.has("list") { // with --remove --operation alone, Kafka's script removes the other operations too
 		err = cmp.Or(err, f.needs("add operation", "allow-principal", "deny-principal"))
 	}
 	return err
@@ -287,7 +290,7 @@ func parseACLFlags(f *flags) (targets []aclTarget, _ error) {
 		patterns = patterns[:2]
 	}
 
-	pattern := spelled(patterns, cmp.Or(f.text("resource-pattern-type"), "LITERAL"))
+	pattern := findIgnoringCase(patterns, cmp.Or(f.text("resource-pattern-type"), "LITERAL"))
 	if pattern == "" {
 		return nil, usagef("--resource-pattern-type %q is none of %s", f.text("resource-pattern-type"), strings.Join(patterns, ", "))
 	}
@@ -324,6 +327,7 @@ func (r aclResource) chosenOperations(f *flags) (chosen []string, _ error) {
 	if f.has("producer", "consumer") {
 		return chosen, nil
 	}
+
 	valid := append(strings.Fields(r.operations), "ALL")
 	for _, name := range f.allOr("operation", "All") {
 		i := slices.IndexFunc(valid, func(v string) bool { return strings.EqualFold(v, name) || strings.EqualFold(camelCase(v), name) })

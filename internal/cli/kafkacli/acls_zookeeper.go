@@ -16,8 +16,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// aclZnodes is the aclStore in ZooKeeper, which needs neither a broker nor a Kafka ACL. Its methods ignore their
-// context, because each znode gets a step of the call.
+// aclZnodes reads and writes Kafka's ACLs directly in ZooKeeper, which works without a broker and without a Kafka ACL.
+// Its methods ignore their context argument, because each request gets a timeout of its own.
 type aclZnodes struct{ c *call }
 
 var aclRoots = map[mq.ACLPattern]string{mq.ACLLiteral: "/kafka-acl", mq.ACLPrefixed: "/kafka-acl-extended/prefixed"}
@@ -43,18 +43,23 @@ func camelCase[S ~string](name S) string {
 	return strings.Join(words, "")
 }
 
-var hump = regexp.MustCompile(`([a-z])([A-Z])`)
+var wordBoundary = regexp.MustCompile(`([a-z])([A-Z])`)
 
-func upperCase(name string) string { return strings.ToUpper(hump.ReplaceAllString(name, "${1}_$2")) }
+func upperCase(name string) string {
+	return strings.ToUpper(wordBoundary.ReplaceAllString(name, "${1}_$2"))
+}
 
-// on returns the entry as an ACL of a's resource.
-func (e aclEntry) on(a mq.ACL) mq.ACL {
-	a.Principal, a.Host, a.Operation, a.Permission = e.Principal, e.Host, mq.ACLOperation(upperCase(e.Operation)), mq.ACLPermission(upperCase(e.Permission))
+// toACL returns the entry as an ACL of a's resource.
+func (e aclEntry) toACL(a mq.ACL) mq.ACL {
+	a.Principal, a.Host = e.Principal, e.Host
+	a.Operation = mq.ACLOperation(upperCase(e.Operation))
+	a.Permission = mq.ACLPermission(upperCase(e.Permission))
 	return a
 }
 
-// A broker keeps its latest changes to a long list in a journal below aclJournals, while the list has an entry of
-// aclJournalMark. Package mq/internal/cluster/acl has the format.
+// A broker does not rewrite a long list of ACLs for each change. It appends the changes to a journal znode below
+// aclJournals, and marks the list with an entry whose principal is aclJournalMark. Package mq/internal/cluster/acl
+// defines the format.
 const (
 	aclJournals    = "/kafka-acl-extended/journals/"
 	aclJournalMark = "Vivarium:journal"
@@ -66,12 +71,12 @@ func (z aclZnodes) replay(path string, v *aclZnode) ([]zk.Op, error) {
 		return nil, nil
 	}
 	journal := aclJournals + url.PathEscape(path)
-	found, err := z.c.zookeeper.MultiRead(z.c.step(), zk.GetOp(path), zk.GetOp(journal)) // from one state of the tree
+	found, err := z.c.zookeeper.MultiRead(z.c.stepContext(), zk.GetOp(path), zk.GetOp(journal)) // from one state of the tree
 	if err != nil {
 		return nil, err
 	}
 
-	*v = (aclZnode{})
+	*v = aclZnode{}
 	if len(found[0].Data) > 0 {
 		err = json.Unmarshal(found[0].Data, v)
 	}
@@ -87,7 +92,7 @@ func (z aclZnodes) replay(path string, v *aclZnode) ([]zk.Op, error) {
 
 	entries, ok := replayed(v.ACLs, found[1].Data)
 	if !ok {
-		return nil, nil // it does not count, and the brokers too go by the list alone
+		return nil, nil // the brokers ignore such a journal too
 	}
 	v.ACLs = entries
 	return []zk.Op{zk.DeleteOp(journal, found[1].Stat.Version)}, nil
@@ -116,18 +121,20 @@ func replayed(list []aclEntry, journal []byte) (_ []aclEntry, marked bool) {
 
 // put adds or removes one ACL.
 func (z aclZnodes) put(a mq.ACL, present bool) error {
-	news := changeNotification{"/kafka-acl-changes/acl_changes_", []byte(string(a.Resource) + ":" + a.Name)}
+	notification := changeNotification{"/kafka-acl-changes/acl_changes_", []byte(string(a.Resource) + ":" + a.Name)}
 	if a.Pattern == mq.ACLPrefixed {
-		news = changeNotification{"/kafka-acl-extended-changes/acl_changes_", jsonOf(map[string]any{"version": 1, "resourceType": a.Resource, "name": a.Name, "patternType": a.Pattern})}
+		notification = changeNotification{"/kafka-acl-extended-changes/acl_changes_", jsonOf(map[string]any{"version": 1, "resourceType": a.Resource, "name": a.Name, "patternType": a.Pattern})}
 	}
+
 	path := aclRoots[a.Pattern] + "/" + camelCase(a.Resource) + "/" + a.Name
-	return updateZnode(z.c, path, news, func(v *aclZnode) (bool, []zk.Op, error) {
-		fold, err := z.replay(path, v)
-		v.Version, v.ACLs = 1, slices.DeleteFunc(v.ACLs, func(e aclEntry) bool { return e.on(a) == a })
+	return updateZnode(z.c, path, notification, func(v *aclZnode) (bool, []zk.Op, error) {
+		deleteJournal, err := z.replay(path, v)
+		v.Version = 1
+		v.ACLs = slices.DeleteFunc(v.ACLs, func(e aclEntry) bool { return e.toACL(a) == a })
 		if present {
 			v.ACLs = append(v.ACLs, aclEntry{a.Principal, camelCase(a.Permission), camelCase(a.Operation), a.Host})
 		}
-		return len(v.ACLs) > 0, fold, err
+		return len(v.ACLs) > 0, deleteJournal, err
 	})
 }
 
@@ -167,8 +174,8 @@ func (z aclZnodes) find(filters ...mq.ACLFilter) (found []mq.ACL, _ error) {
 			}
 			kind, name, _ := strings.Cut(strings.TrimPrefix(paths[0], root+"/"), "/")
 			for _, e := range v.ACLs {
-				a := e.on(mq.ACL{Resource: mq.ACLResource(upperCase(kind)), Name: name, Pattern: pattern})
-				if slices.ContainsFunc(filters, func(f mq.ACLFilter) bool { return selects(f, a) }) {
+				a := e.toACL(mq.ACL{Resource: mq.ACLResource(upperCase(kind)), Name: name, Pattern: pattern})
+				if slices.ContainsFunc(filters, func(f mq.ACLFilter) bool { return filterMatches(f, a) }) {
 					found = append(found, a)
 				}
 			}
@@ -184,14 +191,16 @@ func (z aclZnodes) find(filters ...mq.ACLFilter) (found []mq.ACL, _ error) {
 	return found, nil
 }
 
-func selects(f mq.ACLFilter, a mq.ACL) bool {
-	named := fits(f.Name, a.Name) && fits(f.Pattern, a.Pattern)
+func filterMatches(f mq.ACLFilter, a mq.ACL) bool {
+	named := fieldMatches(f.Name, a.Name) && fieldMatches(f.Pattern, a.Pattern)
 	if f.Pattern == mq.ACLMatch {
 		isWildcard := a.Pattern == mq.ACLLiteral && a.Name == "*"
 		isPrefix := a.Pattern == mq.ACLPrefixed && strings.HasPrefix(f.Name, a.Name)
 		named = f.Name == a.Name || isWildcard || isPrefix
 	}
-	return named && fits(f.Resource, a.Resource) && fits(f.Principal, a.Principal) && fits(f.Host, a.Host) && fits(f.Operation, a.Operation) && fits(f.Permission, a.Permission)
+	sameClient := fieldMatches(f.Principal, a.Principal) && fieldMatches(f.Host, a.Host)
+	sameAccess := fieldMatches(f.Operation, a.Operation) && fieldMatches(f.Permission, a.Permission)
+	return named && fieldMatches(f.Resource, a.Resource) && sameClient && sameAccess
 }
 
-func fits[S ~string](wanted, value S) bool { return wanted == "" || wanted == value }
+func fieldMatches[S ~string](wanted, value S) bool { return wanted == "" || wanted == value }

@@ -46,7 +46,7 @@ func backUp(c *call) error {
 	if c.has("verify") {
 		return verifyBackup(c)
 	}
-	if err := cmp.Or(c.oneOf("file"), c.atLeast(1, "keep-ms", "keep-bytes", "timeout-ms")); err != nil {
+	if err := cmp.Or(c.exactlyOneOf("file"), c.atLeast(1, "keep-ms", "keep-bytes", "timeout-ms")); err != nil {
 		return err
 	}
 
@@ -110,7 +110,7 @@ func replaceFile(name string, write func(io.Writer) error) error {
 		err = vfs.Rename(vfs.OS, f.Name(), name)
 	}
 	if err != nil {
-		_ = os.Remove(f.Name()) // readers refuse what cannot be removed
+		_ = os.Remove(f.Name()) // if the partial file stays, readers refuse it
 	}
 	return err
 }
@@ -160,7 +160,7 @@ func verifyBackup(c *call) error {
 const oldBackup = 24 * time.Hour
 
 func restore(c *call) error {
-	if err := cmp.Or(c.oneOf("file"), c.oneOf("data"), c.atLeast(1, "nodes", "id")); err != nil {
+	if err := cmp.Or(c.exactlyOneOf("file"), c.exactlyOneOf("data"), c.atLeast(1, "nodes", "id")); err != nil {
 		return err
 	}
 	cfg := backup.RestoreConfig{DataDir: c.text("data"), Nodes: int(c.number("nodes", 1)), Node: int32(c.number("id", 0)), Name: c.text("name")}

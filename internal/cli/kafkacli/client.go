@@ -11,6 +11,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// This file turns the properties of Kafka's Java clients, from a command's files and flags, into the configurations of
+// our client, producer and consumer.
+
 // clientSettings merges the client's properties. Single properties override the file, and flags that set a property
 // override both.
 func (c *call) clientSettings() (*settings, error) {
@@ -19,6 +22,7 @@ func (c *call) clientSettings() (*settings, error) {
 		return nil, err
 	}
 	for _, d := range c.tool.flags {
+		// A flag whose help text is "sets KEY" sets the property KEY.
 		if key, sets := strings.CutPrefix(d.help, "sets "); sets && c.has(d.name()) {
 			if key == "group.id" && s.text(key, c.text(d.name())) != c.text(d.name()) {
 				s.refuse(key, "contradicts "+c.typed(d.name()))
@@ -36,7 +40,8 @@ func clientConfig(s *settings, clientID string) (mq.ClientConfig, error) {
 	if at, ok := errors.AsType[*mq.ConfigError](err); ok {
 		return cfg, usagef("%s%v", properties.Place(cmp.Or(at.File, s.places[at.Key]), at.Line, at.Key), at.Err)
 	}
-	cfg.ClientID, cfg.RequestTimeout = cmp.Or(cfg.ClientID, clientID), cmp.Or(cfg.RequestTimeout, 30*time.Second)
+	cfg.ClientID = cmp.Or(cfg.ClientID, clientID)
+	cfg.RequestTimeout = cmp.Or(cfg.RequestTimeout, 30*time.Second)
 	return cfg, cmp.Or(err, s.err)
 }
 
@@ -60,9 +65,9 @@ func (c *call) connect(clientID string) error {
 		cfg.Network = c.env.network
 	}
 	c.progress(func() string { return "connecting to " + strings.Join(cfg.Seeds, ",") })
-	c.client, err = cmdline.ConnectKafka(c.step(), cfg, func(line string) { c.printError(errors.New(line)) })
-	c.endStep() // or a command that goes on without steps would be reported as waiting
-	c.doing("waiting for the brokers")
+	c.client, err = cmdline.ConnectKafka(c.stepContext(), cfg, func(line string) { c.printError(errors.New(line)) })
+	c.endStep() // stops the timer that would report a slow request
+	c.setActivity("waiting for the brokers")
 	return err
 }
 

@@ -38,20 +38,21 @@ func cluster(c *call) error {
 	if c.has("include-fenced-brokers") {
 		return usagef("--include-fenced-brokers: this program lists only live brokers")
 	}
-	err := cmp.Or(c.refuseController(), c.needs("unregister", "id"), c.needs("id", "unregister"), c.apart("unregister", "json"))
+	err := cmp.Or(c.refuseController(), c.needs("unregister", "id"), c.needs("id", "unregister"), c.atMostOneOf("unregister", "json"))
 	if err == nil {
 		err = c.connect(adminClientID)
 	}
 	if err == nil {
-		_, err = c.toAny(c.step(), 0)
+		_, err = c.toAny(c.stepContext(), 0)
 	}
+
 	switch {
 	case err != nil:
 		return err
 	case c.has("unregister"):
 		return unregister(c)
 	case c.has("cluster-id"):
-		emit(c, clusterRow{c.cluster.ID})
+		addJSONRow(c, clusterRow{c.cluster.ID})
 		c.printf("Cluster ID: %s\n", c.cluster.ID)
 		return nil
 	}
@@ -59,7 +60,7 @@ func cluster(c *call) error {
 	var rows [][]string
 	hostWidth, rackWidth := 0, 0
 	for _, b := range c.cluster.Brokers {
-		emit(c, brokerRow(b))
+		addJSONRow(c, brokerRow(b))
 		hostWidth, rackWidth = max(hostWidth, len(b.Host)), max(rackWidth, len(b.Rack))
 		rows = append(rows, []string{fmt.Sprint(b.ID), b.Host, fmt.Sprint(b.Port), cmp.Or(b.Rack, "null"), "unfenced", "broker"})
 	}

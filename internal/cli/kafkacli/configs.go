@@ -115,15 +115,15 @@ func parseEntities(f *flags) (all []entity, _ error) {
 }
 
 func (e entity) check(f *flags) error {
-	_, noID := strconv.ParseUint(e.name, 10, 31)
-	_, noAddr := netip.ParseAddr(e.name)
-	invalidIP := e.name != "" && e.kind.name == "ips" && noAddr != nil
+	_, idErr := strconv.ParseUint(e.name, 10, 31)
+	_, addrErr := netip.ParseAddr(e.name)
+	invalidIP := e.name != "" && e.kind.name == "ips" && addrErr != nil
 	switch {
 	case !e.named && (f.has("alter") || e.kind.name == "broker-loggers"):
 		return usagef("--entity-type %s needs --entity-name", e.kind.name)
 	case e.named && e.name == "" && !e.kind.hasDefault:
 		return usagef("%s need a name: they have no --entity-default", e.kind.name)
-	case e.name != "" && strings.HasPrefix(e.kind.name, "broker") && noID != nil:
+	case e.name != "" && strings.HasPrefix(e.kind.name, "broker") && idErr != nil:
 		return usagef("%q is not the id of a broker", e.name)
 	case invalidIP && f.has("zookeeper"): // without --zookeeper the broker validates it
 		return usagef("%q is not an IP address", e.name)
@@ -142,7 +142,8 @@ func parseConfigList(text string, into map[string]string) error {
 		if m == nil {
 			return usagef("--add-config: item %d is neither KEY=VALUE nor KEY=[VALUE,VALUE]", n)
 		}
-		into[m[1]], text = strings.TrimSpace(m[2]+m[3]), text[len(m[0]):]
+		into[m[1]] = strings.TrimSpace(m[2] + m[3])
+		text = text[len(m[0]):]
 	}
 	return nil
 }
@@ -177,9 +178,9 @@ func configs(c *call) error {
 	entities, errEntities := parseEntities(c.flags)
 	change, errChange := parseChange(c.flags)
 	err := cmp.Or(
-		c.oneOf("describe", "alter"), c.refuseController(), c.oneOf("bootstrap-server", "zookeeper"), errEntities,
+		c.exactlyOneOf("describe", "alter"), c.refuseController(), c.exactlyOneOf("bootstrap-server", "zookeeper"), errEntities,
 		c.needs("alter", "add-config", "add-config-file", "delete-config"), c.needs("add-config add-config-file delete-config", "alter"),
-		c.apart("add-config", "add-config-file"), c.excludes("zookeeper", "all"), c.needs("json", "describe"), errChange,
+		c.atMostOneOf("add-config", "add-config-file"), c.excludes("zookeeper", "all"), c.needs("json", "describe"), errChange,
 	)
 	if err != nil {
 		return err
@@ -202,6 +203,7 @@ func configs(c *call) error {
 	default:
 		err = alterUsers(c, userFirst(entities), change)
 	}
+
 	switch {
 	case err != nil:
 	case e.name == "":
@@ -219,7 +221,7 @@ func userFirst(entities []entity) []entity {
 func alterConfigs(c *call, res resource, change configChange) error {
 	if len(change.remove) > 0 && c.release < kafka4 {
 		entries, err := describeResource(c, res)
-		if err = cmp.Or(err, change.checkRemovals(res.own(entries, nil))); err != nil {
+		if err = cmp.Or(err, change.checkRemovals(res.overrides(entries, nil))); err != nil {
 			return err
 		}
 	}
@@ -236,7 +238,7 @@ func resourceNames(c *call, kind kmsg.ConfigResourceType) (names []string, compl
 		}
 		return names, true, err
 	case kmsg.ConfigResourceTypeBroker, kmsg.ConfigResourceTypeBrokerLogger:
-		_, err := c.toAny(c.step(), 0)
+		_, err := c.toAny(c.stepContext(), 0)
 		for _, b := range c.cluster.Brokers {
 			names = append(names, fmt.Sprint(b.ID))
 		}
@@ -251,8 +253,9 @@ func resourceNames(c *call, kind kmsg.ConfigResourceType) (names []string, compl
 		}
 		return responseError("resources", r.ErrorCode, nil)
 	}))
+
 	if kind == kmsg.ConfigResourceTypeGroupConfig {
-		all, errGroups := c.client.ListGroups(c.step())
+		all, errGroups := c.client.ListGroups(c.stepContext())
 		for _, g := range all {
 			names = append(names, g.Group)
 		}
@@ -278,7 +281,7 @@ func describeConfigs(c *call, e entity) error {
 	}
 
 	for i, name := range names {
-		c.doing("describing %s %d of %d", e.kind.singular(), i+1, len(names))
+		c.setActivity("describing %s %d of %d", e.kind.singular(), i+1, len(names))
 		switch {
 		case name == "":
 			c.printf("Default configs for %s in the cluster are:\n", e.kind.name)
@@ -287,6 +290,7 @@ func describeConfigs(c *call, e entity) error {
 		default:
 			c.printf("Dynamic configs for %s %s are:\n", e.kind.singular(), name)
 		}
+
 		res := resource{e.kind.resource, name}
 		entries, err := describeResource(c, res)
 		if err != nil {
@@ -294,7 +298,7 @@ func describeConfigs(c *call, e entity) error {
 		}
 		for _, entry := range entries {
 			if c.has("all") || res.isOwn(entry) {
-				emit(c, configRow{map[string]string{e.kind.name: name}, entry.Name, entry.Value})
+				addJSONRow(c, configRow{map[string]string{e.kind.name: name}, entry.Name, entry.Value})
 				printConfigEntry(c, entry)
 			}
 		}
@@ -309,7 +313,7 @@ func emitConfigs(c *call, entities []entity, values map[string]string) {
 		names[e.kind.name] = e.name
 	}
 	for _, key := range slices.Sorted(maps.Keys(values)) {
-		emit(c, configRow{names, key, new(values[key])})
+		addJSONRow(c, configRow{names, key, new(values[key])})
 	}
 }
 

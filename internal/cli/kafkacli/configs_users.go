@@ -18,6 +18,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// This file has the part of "vivarium configs" that describes and alters quotas and SCRAM passwords through the
+// brokers. A list of entities names one user, client id or IP address, or a user together with a client id.
+
 var (
 	scramHashes = map[string]func() hash.Hash{"SCRAM-SHA-256": sha256.New, "SCRAM-SHA-512": sha512.New}
 	clientRates = []string{"producer_byte_rate", "consumer_byte_rate", "request_percentage", "controller_mutation_rate"}
@@ -46,7 +49,8 @@ func parsePassword(key, value string) (password string, iterations int, _ error)
 
 // checkUserChange validates a whole change of users, clients or ips before any part of it is applied.
 func checkUserChange(entities []entity, change configChange) error {
-	e, valid := entities[len(entities)-1], clientRates
+	e := entities[len(entities)-1]
+	valid := clientRates
 	if e.kind.name == "ips" {
 		valid = []string{"connection_creation_rate"}
 	} else if e.kind.name == "users" && e.name != "" {
@@ -97,11 +101,11 @@ func quotaEntity(entities []entity) (q mq.QuotaEntity) {
 	return q
 }
 
-// eachQuota calls f for each entity that matches meant and has quotas.
-func eachQuota(c *call, meant []entity, f func(found []entity, limits map[string]string)) error {
-	all, err := c.client.Quotas(c.step())
+// eachQuota calls f for each entity that matches filter and has quotas.
+func eachQuota(c *call, filter []entity, f func(found []entity, limits map[string]string)) error {
+	all, err := c.client.Quotas(c.stepContext())
 	for _, q := range all {
-		found := slices.Clone(meant)
+		found := slices.Clone(filter)
 		for i, e := range found {
 			if name := *e.kind.field(&q.Entity); !e.named && name != mq.QuotaDefault {
 				found[i].name = name
@@ -150,7 +154,7 @@ func describeUsers(c *call, entities []entity) error {
 	for _, name := range slices.Sorted(maps.Keys(mechanisms)) {
 		for _, text := range mechanisms[name] {
 			key, value, _ := strings.Cut(text, "=")
-			emit(c, configRow{map[string]string{"users": name}, key, &value})
+			addJSONRow(c, configRow{map[string]string{"users": name}, key, &value})
 		}
 		c.printf("SCRAM credential configs for user-principal '%s' are %s\n", name, strings.Join(mechanisms[name], ", "))
 	}
@@ -173,9 +177,9 @@ func alterUsers(c *call, entities []entity, change configChange) error {
 		user := mq.SCRAMUser{Name: entities[0].name, Mechanism: key}
 		if value, set := change.set[key]; set {
 			value, user.Iterations, _ = parsePassword(key, value)
-			err = c.client.SetSCRAMPassword(c.step(), user, value)
+			err = c.client.SetSCRAMPassword(c.stepContext(), user, value)
 		} else {
-			err = c.client.DeleteSCRAMPassword(c.step(), user)
+			err = c.client.DeleteSCRAMPassword(c.stepContext(), user)
 		}
 		if err != nil {
 			return err
@@ -195,7 +199,7 @@ func alterQuotas(c *call, entities []entity, change configChange) error {
 	for _, key := range change.keys() {
 		all = append(all, mq.ConfigChange{Name: key, Value: change.set[key], Delete: slices.Contains(change.remove, key)})
 	}
-	if err = c.client.AlterQuotas(c.step(), quotaEntity(entities), all...); err == nil {
+	if err = c.client.AlterQuotas(c.stepContext(), quotaEntity(entities), all...); err == nil {
 		c.awaitPropagation()
 	}
 	return err

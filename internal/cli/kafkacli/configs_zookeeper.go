@@ -34,7 +34,8 @@ func entityPath(entities []entity) string {
 // work before the first broker runs: brokers may need a password to talk to one another. Changes of topics and brokers
 // go through the brokers, which validate the values.
 func configsInZookeeper(c *call, entities []entity, change configChange) error {
-	c.release, entities = kafka2, userFirst(entities)
+	c.release = kafka2
+	entities = userFirst(entities)
 	err := c.connectZookeeper(c.text("zookeeper"))
 	switch e := entities[0]; {
 	case err != nil:
@@ -53,6 +54,8 @@ func configsInZookeeper(c *call, entities []entity, change configChange) error {
 	return err
 }
 
+// describeConfigZnodes prints the stored configuration of entities. An entity without a name stands for all of its
+// type.
 func describeConfigZnodes(c *call, entities []entity, skipEmpty bool) error {
 	i := slices.IndexFunc(entities, func(e entity) bool { return !e.named })
 	if i < 0 {
@@ -91,9 +94,10 @@ func alterConfigZnode(c *call, entities []entity, change configChange) error {
 	if err != nil {
 		return err
 	}
+
 	path := entityPath(entities)
-	news := changeNotification{"/config/changes/config_change_", jsonOf(map[string]any{"version": 2, "entity_path": path})}
-	return updateZnode(c, "/config/"+path, news, func(v *configZnode) (bool, []zk.Op, error) {
+	notification := changeNotification{"/config/changes/config_change_", jsonOf(map[string]any{"version": 2, "entity_path": path})}
+	return updateZnode(c, "/config/"+path, notification, func(v *configZnode) (bool, []zk.Op, error) {
 		err := change.checkRemovals(v.Config)
 		v.Version, v.Config = 1, change.applyTo(v.Config)
 		return true, nil, err
@@ -106,17 +110,20 @@ func storedCredential(mechanism, value string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	newHash, salt := scramHashes[mechanism], []byte(rand.Text())
+	newHash := scramHashes[mechanism]
+	salt := []byte(rand.Text())
 	salted, err := pbkdf2.Key(newHash, password, salt, iterations, newHash().Size())
 	if err != nil {
 		return "", err
 	}
+
 	key := func(name string) []byte {
 		mac := hmac.New(newHash, salted)
 		mac.Write([]byte(name))
 		return mac.Sum(nil)
 	}
-	stored, text := newHash(), base64.StdEncoding.EncodeToString
+	text := base64.StdEncoding.EncodeToString
+	stored := newHash()
 	stored.Write(key("Client Key"))
 	return fmt.Sprintf("salt=%s,stored_key=%s,server_key=%s,iterations=%d", text(salt), text(stored.Sum(nil)), text(key("Server Key")), iterations), nil
 }

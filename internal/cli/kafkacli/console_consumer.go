@@ -52,7 +52,7 @@ func consoleConsumerConfig(c *call) (mq.ConsumerConfig, error) {
 		c.props.refuse("group.id", "cannot be used with --partition")
 	}
 	cfg, err := consumerConfig(c.props, reset)
-	err = cmp.Or(c.oneOf("topic", "include"), c.needs("partition", "topic"), c.needs("offset", "partition"), c.apart("from-beginning", "offset"), c.atLeast(0, "partition"), err)
+	err = cmp.Or(c.exactlyOneOf("topic", "include"), c.needs("partition", "topic"), c.needs("offset", "partition"), c.atMostOneOf("from-beginning", "offset"), c.atLeast(0, "partition"), err)
 	if err != nil || !c.has("partition") {
 		return cfg, err
 	}
@@ -77,6 +77,7 @@ func consoleConsumer(c *call) error {
 	if err != nil {
 		return err
 	}
+
 	p := newPrinter(c, format)
 	p.cfg = cfg
 	p.each = func(r *mq.Record) error {
@@ -86,12 +87,12 @@ func consoleConsumer(c *call) error {
 	return p.consume(p.run)
 }
 
-// printer is a consumption that prints its records.
+// printer consumes records and prints them.
 type printer struct {
 	consumption
-	format formatter
-	line   []byte
-	unfit  error // why the record that has ended the command could not be formatted
+	format    formatter
+	line      []byte
+	formatErr error // the formatting error that has ended the command
 }
 
 func newPrinter(c *call, format formatter) *printer {
@@ -112,7 +113,7 @@ func (p *printer) print(r *mq.Record, mayOmit bool) (omitted bool, err error) {
 		p.c.printError(err)
 		return true, nil
 	}
-	p.unfit = err
+	p.formatErr = err
 	return false, err
 }
 
@@ -129,7 +130,7 @@ func (p *printer) consume(run func() error) error {
 	}
 
 	// The scripts end with status 0 after an error of the consumer.
-	if err := run(); err != nil && p.unfit == nil && c.outputError() == nil {
+	if err := run(); err != nil && p.formatErr == nil && c.outputError() == nil {
 		if errors.Is(err, errIdle) {
 			err = fmt.Errorf("TimeoutException: %w", err)
 		}
@@ -140,5 +141,5 @@ func (p *printer) consume(run func() error) error {
 	if c.has("enable-systest-events") {
 		c.printf("shutdown_complete\n")
 	}
-	return p.unfit
+	return p.formatErr
 }

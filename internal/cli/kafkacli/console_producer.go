@@ -50,7 +50,7 @@ func (c *call) newProducer(clientID string) (*mq.Producer, error) {
 }
 
 func consoleProducer(c *call) error {
-	if err := c.oneOf("topic"); err != nil {
+	if err := c.exactlyOneOf("topic"); err != nil {
 		return err
 	}
 	if c.has("line-reader") && className(c.text("line-reader")) != "LineMessageReader" {
@@ -109,7 +109,9 @@ func (s *lineSender) done(r *mq.Record, err error) {
 
 func (s *lineSender) sendLines(parser *lineParser) error {
 	c := s.c
-	name, oneByOne, done := c.text("topic"), c.has("sync"), s.done
+	name := c.text("topic")
+	oneByOne := c.has("sync")
+	done := s.done
 	prompt := c.release == kafka2 || (isTerminal(c.env.stdin) && isTerminal(c.env.stdout))
 	c.progress(nil)
 	if !isTerminal(c.env.stdin) {
@@ -125,6 +127,7 @@ func (s *lineSender) sendLines(parser *lineParser) error {
 		if !lines.Scan() || lines.Err() != nil { // half a line before an error is no record
 			break
 		}
+
 		number := s.read.Add(1)
 		r := s.records.Get().(*mq.Record)
 		*r = mq.Record{Topic: name, Headers: r.Headers[:0]}

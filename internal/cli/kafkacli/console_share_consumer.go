@@ -70,13 +70,14 @@ type (
 // shareMember is a plain member of a share group. It does not use mq.Queue, which would change the group's settings,
 // read the topics of priorities, and hide its own headers.
 //
-// One goroutine heartbeats, fetches, handles and acknowledges, so the member holds no lock between two fetches.
+// One goroutine heartbeats, fetches, handles and acknowledges, so the member has no acquired records between two
+// fetches.
 type shareMember struct {
 	*consumption
 	group, id string
 	bytesMax  int32 // of a fetch
-	// judge handles a record and returns its acknowledgement type. An error ends the member.
-	judge func(r *mq.Record, deliveries int) (int8, error)
+	// handleRecord handles a record and returns its acknowledgement type. An error ends the member.
+	handleRecord func(r *mq.Record, deliveries int) (int8, error)
 
 	epoch         int32
 	nextHeartbeat time.Time
@@ -94,10 +95,11 @@ type shareSession struct {
 }
 
 func consoleShareConsumer(c *call) error {
-	if err := cmp.Or(c.oneOf("topic"), c.apart("reject", "release")); err != nil {
+	if err := cmp.Or(c.exactlyOneOf("topic"), c.atMostOneOf("reject", "release")); err != nil {
 		return err
 	}
-	verdict, deliveries := ackAccept, 0
+	deliveries := 0
+	verdict := ackAccept
 	if c.has("release") {
 		verdict = ackRelease
 	} else if c.has("reject") {
@@ -117,7 +119,7 @@ func consoleShareConsumer(c *call) error {
 		return err
 	}
 
-	m.judge = func(r *mq.Record, count int) (int8, error) {
+	m.handleRecord = func(r *mq.Record, count int) (int8, error) {
 		deliveries = count
 		if omitted, err := p.print(r, c.has("reject-message-on-error")); omitted || err != nil {
 			return ackReject, err
@@ -140,7 +142,9 @@ func newShareMember(k *consumption, defaultGroup string) (*shareMember, error) {
 func (m *shareMember) receive() error {
 	defer m.leave()
 	var failingSince time.Time
-	warned, wait, lastRecord := false, time.Duration(0), time.Now()
+	var wait time.Duration
+	warned := false
+	lastRecord := time.Now()
 	for m.done.Load() != m.limit && m.c.ctx.Err() == nil {
 		before := m.done.Load()
 		err := m.poll(wait)
@@ -159,12 +163,14 @@ func (m *shareMember) receive() error {
 			m.c.warnf("WARN %v\n", err)
 			warned = true
 		}
+
 		wait = shareFetchWait
 		if m.done.Load() != before {
 			wait, lastRecord = 0, time.Now()
 		} else if m.idle >= 0 && time.Since(lastRecord) >= m.idle {
 			return errIdle
 		}
+
 		if err != nil || len(m.leaders) == 0 {
 			_ = retry.Sleep(m.c.ctx, shareAssignmentPoll)
 			m.nextHeartbeat = time.Time{}
@@ -194,7 +200,8 @@ func (m *shareMember) poll(wait time.Duration) (err error) {
 			break
 		}
 		if failed := m.fetch(broker, wait); failed != nil {
-			m.sessions[broker], err = shareSession{}, failed
+			m.sessions[broker] = shareSession{}
+			err = failed
 		}
 	}
 	return err
@@ -231,7 +238,8 @@ func (m *shareMember) heartbeat() error {
 		if err != nil {
 			return err
 		}
-		m.epoch, m.nextHeartbeat = r.MemberEpoch, time.Now().Add(milliseconds(int64(r.HeartbeatIntervalMillis)))
+		m.epoch = r.MemberEpoch
+		m.nextHeartbeat = time.Now().Add(milliseconds(int64(r.HeartbeatIntervalMillis)))
 		if r.Assignment != nil {
 			m.assigned = r.Assignment.TopicPartitions
 		}
@@ -274,7 +282,7 @@ func (m *shareMember) findLeaders() error {
 }
 
 func (m *shareMember) partitionError(partition int32, code int16, message *string) error {
-	return responseError(dashed(mq.TopicPartition{Topic: m.c.text("topic"), Partition: partition}), code, message)
+	return responseError(partitionText(mq.TopicPartition{Topic: m.c.text("topic"), Partition: partition}), code, message)
 }
 
 // nextEpoch returns the epoch of the next request to a broker. If the partitions have changed, it opens a new session.
@@ -314,7 +322,7 @@ func (m *shareMember) fetch(broker int32, wait time.Duration) error {
 	for _, t := range fetched.Topics {
 		for _, p := range t.Partitions {
 			err = cmp.Or(err, m.partitionError(p.Partition, p.ErrorCode, p.ErrorMessage))
-			if ranges := m.judgeAcquired(p.Partition, p.Records, p.AcquiredRecords); len(ranges) > 0 {
+			if ranges := m.handleAcquired(p.Partition, p.Records, p.AcquiredRecords); len(ranges) > 0 {
 				acks = append(acks, kmsg.ShareAcknowledgeRequestTopicPartition{Partition: p.Partition, AcknowledgementBatches: ranges})
 			}
 		}
@@ -330,9 +338,9 @@ func (m *shareMember) fetch(broker int32, wait time.Duration) error {
 	return cmp.Or(failed, err)
 }
 
-// judgeAcquired handles those records of the batches that the member has acquired, and returns their acknowledgements.
+// handleAcquired handles those records of the batches that the member has acquired, and returns their acknowledgements.
 // It leaves out the records behind the limit or an error, which the end of the session releases.
-func (m *shareMember) judgeAcquired(partition int32, batches []byte, acquired []acquiredRange) (acks []ackRange) {
+func (m *shareMember) handleAcquired(partition int32, batches []byte, acquired []acquiredRange) (acks []ackRange) {
 	// settle acknowledges the acquired offsets up to last.
 	settle := func(last int64, kind int8) {
 		for len(acquired) > 0 && acquired[0].FirstOffset <= last {
@@ -363,7 +371,7 @@ func (m *shareMember) judgeAcquired(partition int32, batches []byte, acquired []
 		}
 		r.Topic, r.Partition = m.c.text("topic"), partition
 		m.done.Add(1)
-		verdict, err := m.judge(r, int(acquired[0].DeliveryCount))
+		verdict, err := m.handleRecord(r, int(acquired[0].DeliveryCount))
 		if err == nil {
 			settle(r.Offset, verdict)
 		}
@@ -405,6 +413,7 @@ func (m *shareMember) acknowledge(broker, epoch int32, acks []kmsg.ShareAcknowle
 	if err != nil {
 		return err
 	}
+
 	acked := resp.(*kmsg.ShareAcknowledgeResponse)
 	err = responseError(m.group, acked.ErrorCode, acked.ErrorMessage)
 	for _, t := range acked.Topics {

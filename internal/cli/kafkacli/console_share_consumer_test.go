@@ -140,11 +140,11 @@ func TestGroupsOfAllTypes(t *testing.T) {
 func TestShareConsumerHandlesOnlyAcquiredRecords(t *testing.T) {
 	var handled []int64
 	m := &shareMember{consumption: &consumption{c: &call{flags: new(flags), ctx: t.Context()}, limit: -1}}
-	m.judge = func(r *mq.Record, _ int) (int8, error) {
+	m.handleRecord = func(r *mq.Record, _ int) (int8, error) {
 		handled = append(handled, r.Offset)
 		return ackAccept, nil
 	}
-	acks := m.judgeAcquired(0, batchAt(0, 1, 2, 5, 6, 7), []acquiredRange{{FirstOffset: 1, LastOffset: 5}, {FirstOffset: 7, LastOffset: 9}})
+	acks := m.handleAcquired(0, batchAt(0, 1, 2, 5, 6, 7), []acquiredRange{{FirstOffset: 1, LastOffset: 5}, {FirstOffset: 7, LastOffset: 9}})
 	require.NoError(t, m.stopped)
 	require.Equal(t, []int64{1, 2, 5, 7}, handled)
 	var got []string

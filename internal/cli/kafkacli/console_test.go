@@ -113,7 +113,7 @@ func TestProgressMakesWayForOutput(t *testing.T) {
 		var terminal strings.Builder
 		s := newScreen(&terminal, &terminal)
 		s.startProgress(12)
-		s.doing("working hard")
+		s.setActivity("working hard")
 		time.Sleep(progressAfter / 2)
 		s.printf("early\n")
 		time.Sleep(progressAfter/2 + progressEvery/2)

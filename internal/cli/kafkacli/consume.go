@@ -16,6 +16,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// This file has the read loop of console-consumer and perf-consumer. A consumer's topics are fixed, but the pattern of
+// --include may match new ones. So the loop runs in rounds: when the matching partitions change, it closes its consumer
+// and starts another at the same positions.
+
 // The reasons why a round of consuming ends.
 var (
 	errIdle        = errors.New("no record has come in time")
@@ -58,7 +62,7 @@ func (k *consumption) connect(clientID string) (err error) {
 		return err
 	}
 	if k.pattern != nil {
-		k.matched, err = k.match(c.step())
+		k.matched, err = k.match(c.stepContext())
 		return err
 	}
 
@@ -130,7 +134,9 @@ func (k *consumption) subscribe() {
 // newConsumer starts a round's consumer. A group member that does not commit still resumes at the last round's
 // positions.
 func (k *consumption) newConsumer() (*mq.Consumer, error) {
-	cfg, resume, tell := k.cfg, k.positions, k.cfg.OnAssigned
+	cfg := k.cfg
+	resume := k.positions
+	onAssigned := k.cfg.OnAssigned
 	cfg.OnAssigned = func(ctx context.Context, consumer *mq.Consumer, partitions []mq.TopicPartition) {
 		for _, tp := range partitions {
 			if position, known := resume[tp]; known && cfg.Group != "" && cfg.AutoCommitInterval == 0 {
@@ -138,8 +144,8 @@ func (k *consumption) newConsumer() (*mq.Consumer, error) {
 				delete(resume, tp)
 			}
 		}
-		if tell != nil {
-			tell(ctx, consumer, partitions)
+		if onAssigned != nil {
+			onAssigned(ctx, consumer, partitions)
 		}
 	}
 	return k.c.client.NewConsumer(cfg)
@@ -183,9 +189,9 @@ func (k *consumption) round() error {
 		}
 	}
 
-	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), k.c.timeout/2)
+	shutdownCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), k.c.timeout/2)
 	defer cancel()
-	if err := consumer.Shutdown(last); err != nil {
+	if err := consumer.Shutdown(shutdownCtx); err != nil {
 		k.c.printError(err)
 	}
 

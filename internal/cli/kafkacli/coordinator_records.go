@@ -8,6 +8,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// This file decodes the records of __consumer_offsets and __transaction_state, for console-consumer and dump-log. Each
+// decoder lists the fields in wire order, and returns an object: alternating JSON names and values.
+
 // recordType reads one type of the records that coordinators keep their state in.
 type recordType struct {
 	key      func(r *fields) object
@@ -67,6 +70,7 @@ func transactionValue(r *fields, _ int64) object {
 		defer r.tags()
 		return object{"topic", r.text(), "partitionIds", r.array(func() any { return r.number(4) })}
 	}), "transactionLastUpdateTimestampMs", r.number(8), "transactionStartTimestampMs", r.number(8)}
+
 	tags := r.tags()
 	tagged := func(name string, tag, size int64) object {
 		if tags[tag] == nil {
@@ -101,7 +105,7 @@ func (types recordTypes) read(r *mq.Record) (s stateRecord, _ error) {
 	return s, nil
 }
 
-// stateFormatter prints records as JSON, like the script without a separator.
+// stateFormatter prints records as JSON. Like Kafka's script, it prints no separator between them.
 func stateFormatter(c *call, types recordTypes) formatter {
 	return func(dst []byte, r *mq.Record) ([]byte, error) {
 		s, err := types.read(r)
@@ -115,7 +119,7 @@ func stateFormatter(c *call, types recordTypes) formatter {
 		if s.value != nil {
 			value = object{"version", s.version, "data", s.value}
 		}
-		return append(dst, jsonOf(object{"key", object{since(c, kafka4, "type", "version"), s.kind, "data", s.key}, "value", value})...), nil
+		return append(dst, jsonOf(object{"key", object{ifAtLeast(c, kafka4, "type", "version"), s.kind, "data", s.key}, "value", value})...), nil
 	}
 }
 
@@ -129,6 +133,7 @@ func commitLine(dst []byte, r *mq.Record) ([]byte, error) {
 	if s.value == nil {
 		return append(dst, "NULL\n"...), nil
 	}
+
 	optional := func(name, some, none string) string {
 		if n, ok := s.value.get(name).(int64); ok && n >= 0 {
 			return fmt.Sprintf(some, n)

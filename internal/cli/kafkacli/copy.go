@@ -119,6 +119,7 @@ func (c *call) copyConfig() (transfer.Config, error) {
 	if c.text("state") == "" {
 		return transfer.Config{}, usagef("--state is missing")
 	}
+
 	c.timeout = milliseconds(c.number("timeout-ms", 120_000))
 	topics, errTopics := c.chooser("topics")
 	groups, errGroups := c.chooser("groups")
@@ -167,7 +168,7 @@ func (c *call) connectSide(s *settings) (*mq.Client, error) {
 // showProgress returns a function that shows how many of a unit are done. A total of 0 is unknown.
 func (c *call) showProgress(unit string) func(done, total int64) {
 	began, terminal := time.Now(), isTerminal(c.env.stderr)
-	told := began
+	lastLogged := began
 	return func(done, total int64) {
 		text := fmt.Sprintf("%d of %d %s (%d%%)", done, total, unit, 100*done/max(total, 1))
 		if done > total {
@@ -175,8 +176,8 @@ func (c *call) showProgress(unit string) func(done, total int64) {
 		}
 		text += fmt.Sprintf(", %.0f a second", float64(done)/time.Since(began).Seconds())
 		c.progress(func() string { return text })
-		if !terminal && time.Since(told) >= logProgressEvery {
-			told = time.Now()
+		if !terminal && time.Since(lastLogged) >= logProgressEvery {
+			lastLogged = time.Now()
 			c.warnf("vivarium %s: %s\n", c.tool.name, text)
 		}
 	}

@@ -58,7 +58,7 @@ func parseDeletions(text string) (offsets, error) {
 		}
 		tp := mq.TopicPartition{Topic: p.Topic, Partition: *p.Partition}
 		if _, twice := before[tp]; twice {
-			return nil, fmt.Errorf("entry %d names %s again", i+1, dashed(tp))
+			return nil, fmt.Errorf("entry %d names %s again", i+1, partitionText(tp))
 		}
 		before[tp] = *p.Offset
 	}
@@ -66,7 +66,7 @@ func parseDeletions(text string) (offsets, error) {
 }
 
 func deleteRecords(c *call) error {
-	if err := c.oneOf("offset-json-file"); err != nil {
+	if err := c.exactlyOneOf("offset-json-file"); err != nil {
 		return err
 	}
 	text, err := c.readText("offset-json-file")
@@ -84,12 +84,12 @@ func deleteRecords(c *call) error {
 
 	c.printf("Executing records delete operation\nRecords delete operation completed:\n")
 	for i, tp := range sortedPartitions(before) {
-		c.doing("partition %d of %d", i+1, len(before))
-		starts, err := c.client.DeleteRecords(c.step(), tp.Topic, map[int32]int64{tp.Partition: before[tp]})
+		c.setActivity("partition %d of %d", i+1, len(before))
+		starts, err := c.client.DeleteRecords(c.stepContext(), tp.Topic, map[int32]int64{tp.Partition: before[tp]})
 		if err != nil {
-			c.printf("partition: %s\terror: %s\n", dashed(tp), exception(err)) // the script's status is 0 all the same
+			c.printf("partition: %s\terror: %s\n", partitionText(tp), exception(err)) // the script's status is 0 all the same
 		} else {
-			c.printf("partition: %s\tlow_watermark: %d\n", dashed(tp), starts[tp.Partition])
+			c.printf("partition: %s\tlow_watermark: %d\n", partitionText(tp), starts[tp.Partition])
 		}
 	}
 	return nil

@@ -58,7 +58,7 @@ type dump struct {
 
 func dumpLog(c *call) error {
 	contents, err := dumpContents(c.flags)
-	if err = cmp.Or(c.oneOf("files"), c.atLeast(0, "max-bytes"), err); err != nil {
+	if err = cmp.Or(c.exactlyOneOf("files"), c.atLeast(0, "max-bytes"), err); err != nil {
 		return err
 	}
 	d := &dump{c: c, out: bufio.NewWriterSize(c, 64<<10), contents: contents, limit: c.number("max-bytes", math.MaxInt64)}
@@ -106,7 +106,7 @@ func (d *dump) file(path string) error {
 }
 
 func (d *dump) begin(name string, start, size int64) {
-	d.printf("%s offset: %d\n", since(d.c, kafka3, "Log starting", "Starting"), start)
+	d.printf("%s offset: %d\n", ifAtLeast(d.c, kafka3, "Log starting", "Starting"), start)
 	d.position.Store(0)
 	d.c.progress(func() string { return name + ": " + progressLine(d.position.Load(), size, "bytes") })
 }
@@ -173,6 +173,7 @@ func eachBatch(in io.Reader, size int64, f func([]byte) error) error {
 		if err != nil {
 			return err
 		}
+
 		n := batchPrefixLen + int64(binary.BigEndian.Uint32(prefix[8:]))
 		if n > left {
 			break
@@ -180,6 +181,7 @@ func eachBatch(in io.Reader, size int64, f func([]byte) error) error {
 		if n > batchBytesMax {
 			return fmt.Errorf("position %d: a batch of %d bytes, more than %d", size-left, n, batchBytesMax)
 		}
+
 		b = slices.Grow(b[:0], int(n))[:n]
 		if _, err := io.ReadFull(r, b); err != nil {
 			return err
@@ -270,7 +272,8 @@ func (d *dump) batch(b []byte) error {
 		return err
 	}
 
-	codec, horizon := mq.Compression(h.Attributes&codecBits).String(), " deleteHorizonMs: OptionalLong.empty"
+	codec := mq.Compression(h.Attributes & codecBits).String()
+	horizon := " deleteHorizonMs: OptionalLong.empty"
 	if d.c.release == kafka2 {
 		codec, horizon = strings.ToUpper(codec), ""
 	} else if h.Attributes&deleteHorizonBit != 0 {
@@ -323,7 +326,7 @@ func (d *dump) appendMetadata(dst []byte, h *kmsg.RecordBatch, r *mq.Record) []b
 		keys = append(keys, escape.Name(header.Key))
 	}
 
-	word := since(d.c, kafka3, "Size", "size")
+	word := ifAtLeast(d.c, kafka3, "Size", "size")
 	dst = fmt.Appendf(dst, " offset: %d %s: %d key%s: %d value%s: %d sequence: %d headerKeys: [%s]",
 		r.Offset, timestampType(r.LogAppendTime), r.Timestamp.UnixMilli(), word, size(r.Key), word, size(r.Value), sequenceAt(h, r.Offset), strings.Join(keys, ","))
 	if h.Attributes&controlBit == 0 || len(r.Key) < 4 {
@@ -340,8 +343,8 @@ func (d *dump) appendMetadata(dst []byte, h *kmsg.RecordBatch, r *mq.Record) []b
 // The rest of this file prints the index and snapshot files that Apache Kafka keeps beside a segment. Our brokers have
 // none.
 
-// whole reads a file of fixed-size entries after a header.
-func (f *apacheFile) whole(header, entry int64) (*fields, error) {
+// readEntries reads a file of fixed-size entries after a header.
+func (f *apacheFile) readEntries(header, entry int64) (*fields, error) {
 	if f.size > fileBytesMax || f.size < header || (f.size-header)%entry != 0 {
 		return nil, fmt.Errorf("%d bytes are not the length of such a file", f.size)
 	}
@@ -369,8 +372,10 @@ func (d *dump) timeIndex(f *apacheFile) error {
 		func(_, timestamp int64) int64 { return timestamp })
 }
 
+// index prints an index file with entries of the given size, and warns of entries that match no batch of the log. read
+// decodes an entry, and value returns what a batch's entry should hold.
 func (d *dump) index(f *apacheFile, size int64, format string, read func(*fields) indexEntry, value func(position, timestamp int64) int64) error {
-	r, err := f.whole(0, size)
+	r, err := f.readEntries(0, size)
 	if err != nil {
 		return err
 	}
@@ -397,7 +402,8 @@ func (d *dump) index(f *apacheFile, size int64, format string, read func(*fields
 		return err
 	}
 	defer log.Close()
-	unseen, position := make(map[indexEntry]bool), int64(0)
+	var position int64
+	unseen := make(map[indexEntry]bool)
 	for _, e := range entries {
 		unseen[e] = e.value != 0
 	}
@@ -421,7 +427,7 @@ func (d *dump) index(f *apacheFile, size int64, format string, read func(*fields
 }
 
 func (d *dump) txnIndex(f *apacheFile) error {
-	r, err := f.whole(0, 34)
+	r, err := f.readEntries(0, 34)
 	for err == nil && r.Len() > 0 {
 		d.printf("version: %d producerId: %d firstOffset: %d lastOffset: %d lastStableOffset: %d\n", r.number(2), r.number(8), r.number(8), r.number(8), r.number(8))
 	}
@@ -429,7 +435,7 @@ func (d *dump) txnIndex(f *apacheFile) error {
 }
 
 func (d *dump) producers(f *apacheFile) error {
-	r, err := f.whole(10, 46)
+	r, err := f.readEntries(10, 46)
 	if err != nil {
 		return err
 	}
@@ -438,17 +444,21 @@ func (d *dump) producers(f *apacheFile) error {
 	}
 
 	for r.Bytes(4); r.Len() > 0; {
-		id, epoch, sequence, offset, delta, at, coordinator, open := r.number(8), r.number(2), r.number(4), r.number(8), r.number(4), r.number(8), r.number(4), r.number(8)
-		first := since(d.c, kafka3, "OptionalLong.empty", "None")
-		if open >= 0 {
-			first = fmt.Sprintf(since(d.c, kafka3, "OptionalLong[%d]", "Some(%d)"), open)
+		id, epoch := r.number(8), r.number(2)
+		sequence, offset, delta := r.number(4), r.number(8), r.number(4)
+		timestamp := r.number(8)
+		coordinator := r.number(4)
+		txnFirstOffset := r.number(8)
+		first := ifAtLeast(d.c, kafka3, "OptionalLong.empty", "None")
+		if txnFirstOffset >= 0 {
+			first = fmt.Sprintf(ifAtLeast(d.c, kafka3, "OptionalLong[%d]", "Some(%d)"), txnFirstOffset)
 		}
 		d.printf("producerId: %d producerEpoch: %d coordinatorEpoch: %d currentTxnFirstOffset: %s", id, epoch, coordinator, first)
 		if d.c.release > kafka2 {
-			d.printf(" lastTimestamp: %d", at)
+			d.printf(" lastTimestamp: %d", timestamp)
 		}
 		if offset >= 0 {
-			d.printf(" firstSequence: %d lastSequence: %d lastOffset: %d offsetDelta: %d timestamp: %d", (sequence-delta)&(1<<31-1), sequence, offset, delta, at)
+			d.printf(" firstSequence: %d lastSequence: %d lastOffset: %d offsetDelta: %d timestamp: %d", (sequence-delta)&(1<<31-1), sequence, offset, delta, timestamp)
 		}
 		d.printf("\n")
 	}

@@ -53,6 +53,7 @@ func Elect(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		return err
 	}
 	defer c.Close()
+
 	partitions, err := toElect(ctx, c, how, names)
 	if err != nil {
 		return err
@@ -109,14 +110,14 @@ func printReplicas(ctx context.Context, c *mq.Client, partitions []mq.TopicParti
 	silent := map[int32]error{} // brokers that have not responded are not asked again
 	return describeEach(ctx, c, partitions, func(tp mq.TopicPartition, p mq.PartitionInfo) {
 		for _, broker := range p.Replicas {
-			var has string
+			var description string
 			if silent[broker] == nil {
-				has, silent[broker] = logEnd(ctx, c, broker, tp)
+				description, silent[broker] = logEnd(ctx, c, broker, tp)
 			}
 			if err := silent[broker]; err != nil {
-				has = fmt.Sprintf("unknown=%q", err)
+				description = fmt.Sprintf("unknown=%q", err)
 			}
-			fmt.Fprintf(stdout, "%s %d replica=%d in-sync=%t %s\n", tp.Topic, tp.Partition, broker, slices.Contains(p.ISR, broker), has)
+			fmt.Fprintf(stdout, "%s %d replica=%d in-sync=%t %s\n", tp.Topic, tp.Partition, broker, slices.Contains(p.ISR, broker), description)
 		}
 	})
 }
@@ -176,8 +177,8 @@ func toElect(ctx context.Context, c *mq.Client, how mq.Election, names []string)
 
 	for _, t := range topics {
 		for _, p := range t.Partitions {
-			stray := how == mq.ElectPreferred && len(p.Replicas) > 0 && p.Leader != p.Replicas[0]
-			if len(names) > 0 || p.Leader < 0 || stray {
+			notPreferred := how == mq.ElectPreferred && len(p.Replicas) > 0 && p.Leader != p.Replicas[0]
+			if len(names) > 0 || p.Leader < 0 || notPreferred {
 				partitions = append(partitions, mq.TopicPartition{Topic: t.Name, Partition: p.Partition})
 			}
 		}

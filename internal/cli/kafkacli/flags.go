@@ -55,6 +55,7 @@ type flags struct {
 	stray []string // words that belong to no flag
 }
 
+// givenFlag is a flag on the command line: its name in the table, its spelling as typed, and its value.
 type givenFlag struct{ name, typed, value string }
 
 // parseFlags reads --name value, --name=value and the same with one dash.
@@ -72,12 +73,14 @@ func parseFlags(table []flag, args []string) (*flags, error) {
 			f.stray = append(f.stray, next())
 			continue
 		}
+
 		typed, value, inline := strings.Cut(next(), "=")
 		name := strings.TrimPrefix(typed[1:], "-")
 		i := slices.IndexFunc(table, func(d flag) bool { return slices.Contains(strings.Split(d.names, "|"), name) })
 		if i < 0 {
 			return nil, usagef("%s is not a recognized option", typed)
 		}
+
 		d := table[i]
 		switch optional := strings.HasPrefix(d.arg, "["); {
 		case d.arg == "" && inline && value != "true": // --execute=false must not execute
@@ -90,6 +93,7 @@ func parseFlags(table []flag, args []string) (*flags, error) {
 		default:
 			value = next()
 		}
+
 		if err := f.add(d, typed, value); err != nil {
 			return nil, err
 		}
@@ -114,7 +118,8 @@ func (f *flags) takeVerb(verbs []verb) error {
 	case len(f.stray) > 1:
 		return usagef("%q belongs to no flag", f.stray[1])
 	}
-	f.given, f.stray = append(f.given, givenFlag{name: f.stray[0], typed: f.stray[0]}), nil
+	f.given = append(f.given, givenFlag{name: f.stray[0], typed: f.stray[0]})
+	f.stray = nil
 	return nil
 }
 
@@ -144,6 +149,7 @@ func (f *flags) all(names ...string) (values []string) {
 // has reports whether any of the flags is given.
 func (f *flags) has(names ...string) bool { return len(f.all(names...)) > 0 }
 
+// text returns a flag's first value, or "" if the flag is not given.
 func (f *flags) text(name string) string { return append(f.all(name), "")[0] }
 
 // number returns the value of an INT or LONG flag.
@@ -165,18 +171,18 @@ func (f *flags) typed(name string) string {
 	return "--" + name
 }
 
-func either(names []string) string { return "--" + strings.Join(names, " or --") }
+func joinAlternatives(names []string) string { return "--" + strings.Join(names, " or --") }
 
-// oneOf returns an error unless exactly one of the flags is given.
-func (f *flags) oneOf(names ...string) error {
+// exactlyOneOf returns an error unless exactly one of the flags is given.
+func (f *flags) exactlyOneOf(names ...string) error {
 	if !f.has(names...) {
-		return usagef("%s is missing", either(names))
+		return usagef("%s is missing", joinAlternatives(names))
 	}
-	return f.apart(names...)
+	return f.atMostOneOf(names...)
 }
 
-// apart returns an error if more than one of the flags is given.
-func (f *flags) apart(names ...string) error {
+// atMostOneOf returns an error if more than one of the flags is given.
+func (f *flags) atMostOneOf(names ...string) error {
 	for i, name := range names {
 		if err := f.excludes(name, names[i+1:]...); err != nil {
 			return err
@@ -199,7 +205,7 @@ func (f *flags) excludes(name string, others ...string) error {
 func (f *flags) needs(names string, others ...string) error {
 	for name := range strings.FieldsSeq(names) {
 		if f.has(name) && !f.has(others...) {
-			return usagef("%s needs %s", f.typed(name), either(others))
+			return usagef("%s needs %s", f.typed(name), joinAlternatives(others))
 		}
 	}
 	return nil
@@ -235,7 +241,7 @@ func (t *tool) help() string {
 	}
 	for _, d := range slices.Concat(t.flags, commonFlags) {
 		if older := strings.Split(d.names, "|")[1:]; len(older) > 0 {
-			d.help += " (also " + either(older) + ")"
+			d.help += " (also " + joinAlternatives(older) + ")"
 		}
 		fmt.Fprintf(w, "  --%s %s\t%s\n", d.name(), d.arg, d.help)
 	}

@@ -11,6 +11,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// This file prints records for the console consumers. It imitates the Java formatter and deserializer classes that the
+// flags of Kafka's scripts can name.
+
 // formatter appends the text of a record, or of one of its columns.
 type formatter func(dst []byte, r *mq.Record) ([]byte, error)
 
@@ -19,7 +22,7 @@ func noDelivery(dst []byte, _ *mq.Record) ([]byte, error) {
 	return append(dst, "Delivery:NOT_PRESENT"...), nil
 }
 
-// newFormatter returns the formatter that the flags ask for. delivery is its column print.delivery.
+// newFormatter returns the formatter that the flags ask for. delivery formats the column that print.delivery enables.
 func newFormatter(c *call, delivery formatter) (formatter, error) {
 	s, err := c.readSettings("formatter-config", "formatter-property")
 	if err != nil {
@@ -81,6 +84,7 @@ func defaultFormatter(s *settings, delivery formatter) formatter {
 	column("headers", headersFormatter(s))
 	column("key", func(dst []byte, r *mq.Record) ([]byte, error) { return key(dst, r.Key) })
 	column("value", func(dst []byte, r *mq.Record) ([]byte, error) { return value(dst, r.Value) })
+
 	between, after := s.raw("key.separator", "\t"), s.raw("line.separator", "\n")
 	return func(dst []byte, r *mq.Record) (_ []byte, err error) {
 		for i, f := range columns {

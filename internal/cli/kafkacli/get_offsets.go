@@ -86,7 +86,7 @@ func getOffsets(c *call) error {
 	if err := c.connect("GetOffsetShell"); err != nil {
 		return err
 	}
-	infos, err := c.client.Topics(c.step())
+	infos, err := c.client.Topics(c.stepContext())
 	if err != nil {
 		return err
 	}
@@ -107,17 +107,17 @@ func getOffsets(c *call) error {
 		return errors.New("no partition matches the flags")
 	}
 	if c.release > kafka2 { // these releases sort as text: 10 comes before 2
-		slices.SortFunc(chosen, func(a, b mq.TopicPartition) int { return cmp.Compare(dashed(a), dashed(b)) })
+		slices.SortFunc(chosen, func(a, b mq.TopicPartition) int { return cmp.Compare(partitionText(a), partitionText(b)) })
 	}
 
 	found, failed := listOffsets(c, chosen, at)
 	for _, tp := range chosen {
-		emit(c, offsetRow{partitionName(tp), orNull(found[tp])})
+		addJSONRow(c, offsetRow{partitionName(tp), orNull(found[tp])})
 		switch {
 		case failed[tp] != nil && c.has("json"):
-			return fmt.Errorf("%s: %w", dashed(tp), failed[tp])
+			return fmt.Errorf("%s: %w", partitionText(tp), failed[tp])
 		case failed[tp] != nil:
-			c.warnf("Skip getting offsets for topic-partition %s due to error: %v\n", dashed(tp), failed[tp])
+			c.warnf("Skip getting offsets for topic-partition %s due to error: %v\n", partitionText(tp), failed[tp])
 		case found[tp] >= 0:
 			c.printf("%s:%d:%d\n", tp.Topic, tp.Partition, found[tp])
 		case c.release == kafka2:

@@ -27,7 +27,7 @@ var groupsTool = &tool{
 	}, groupFlags),
 	failed: func(c *call, err error) int {
 		c.printf("\nError: Executing consumer group command failed due to %s\n", exception(err))
-		return 0 // as the script
+		return 0 // Kafka's script exits with 0 here too
 	},
 }
 
@@ -64,7 +64,7 @@ func checkGroupsFlags(f *flags) error {
 		return usagef("--delete-offsets needs one --group")
 	}
 	return cmp.Or(
-		f.oneOf("list", "describe", "delete", "reset-offsets", "delete-offsets", "validate-regex"),
+		f.exactlyOneOf("list", "describe", "delete", "reset-offsets", "delete-offsets", "validate-regex"),
 		f.needs("describe delete reset-offsets", "group", "all-groups"),
 		f.excludes("group", "all-groups", "list"),
 		f.needs("topic", "reset-offsets", "delete-offsets"),
@@ -72,11 +72,11 @@ func checkGroupsFlags(f *flags) error {
 		f.needs("members offsets verbose", "describe"),
 		f.needs("state json", "describe", "list"),
 		f.needs("type", "list"),
-		f.apart("members", "offsets", "state"),
+		f.atMostOneOf("members", "offsets", "state"),
 		f.needs("reset-offsets", resetFlags...),
 		f.needs("reset-offsets", "topic", "all-topics", "from-file"),
-		f.apart(resetFlags...),
-		f.excludes("dry-run", "execute", "delete", "delete-offsets"), // the script would delete
+		f.atMostOneOf(resetFlags...),
+		f.excludes("dry-run", "execute", "delete", "delete-offsets"), // Kafka's script would delete despite --dry-run
 	)
 }
 
@@ -94,13 +94,14 @@ func groups(c *call) error {
 		c.printf("The regular expression `%s` is %s.\n", expr, verdict)
 		return nil
 	}
+
 	if err := c.connect(adminClientID); err != nil {
 		return err
 	}
 
 	names := slices.Compact(slices.Sorted(slices.Values(c.all("group"))))
 	if c.has("list", "all-groups") {
-		all, err := c.client.ListGroups(c.step())
+		all, err := c.client.ListGroups(c.stepContext())
 		if err != nil {
 			return err
 		}
@@ -112,6 +113,7 @@ func groups(c *call) error {
 			names = append(names, g.Group)
 		}
 	}
+
 	switch {
 	case c.has("describe"):
 		return describeGroups(c, names)
@@ -120,7 +122,7 @@ func groups(c *call) error {
 	case c.has("delete-offsets"):
 		return deleteOffsets(c, names[0])
 	}
-	deleteGroups(c, "consumer", names, func(name string) error { return c.client.DeleteGroups(c.step(), name) })
+	deleteGroups(c, "consumer", names, func(name string) error { return c.client.DeleteGroups(c.stepContext(), name) })
 	return nil
 }
 
@@ -129,8 +131,8 @@ var (
 	groupTypes  = []string{"Classic", "Consumer"}
 )
 
-// spelled returns the element of list that equals word when case is ignored, or "" if there is none.
-func spelled(list []string, word string) string {
+// findIgnoringCase returns the element of list that equals word when case is ignored, or "" if there is none.
+func findIgnoringCase(list []string, word string) string {
 	for _, w := range list {
 		if strings.EqualFold(w, word) {
 			return w
@@ -142,14 +144,14 @@ func spelled(list []string, word string) string {
 func listGroups(c *call, all []mq.GroupListing) error {
 	for name, valid := range map[string][]string{"state": groupStates, "type": groupTypes} {
 		for _, word := range commaList(c.text(name)) {
-			if spelled(valid, word) == "" {
+			if findIgnoringCase(valid, word) == "" {
 				return usagef("--%s %q is none of %s", name, word, strings.Join(valid, ", "))
 			}
 		}
 	}
 
 	wanted := func(name, word string) bool {
-		return c.text(name) == "" || spelled(commaList(c.text(name)), word) != ""
+		return c.text(name) == "" || findIgnoringCase(commaList(c.text(name)), word) != ""
 	}
 	var rows [][]string
 	width := 15
@@ -157,11 +159,11 @@ func listGroups(c *call, all []mq.GroupListing) error {
 		if !wanted("state", g.State) || !wanted("type", cmp.Or(g.Type, "classic")) {
 			continue
 		}
-		emit(c, groupRow{Group: g.Group, State: g.State, Type: g.Type})
+		addJSONRow(c, groupRow{Group: g.Group, State: g.State, Type: g.Type})
 		if !c.has("state", "type") {
 			c.printf("%s\n", g.Group)
 		} else {
-			rows = append(rows, []string{g.Group, cmp.Or(spelled(groupTypes, g.Type), "Unknown"), cmp.Or(spelled(groupStates, g.State), "Unknown")})
+			rows = append(rows, []string{g.Group, cmp.Or(findIgnoringCase(groupTypes, g.Type), "Unknown"), cmp.Or(findIgnoringCase(groupStates, g.State), "Unknown")})
 			width = max(width, len([]rune(g.Group)))
 		}
 	}
@@ -169,7 +171,7 @@ func listGroups(c *call, all []mq.GroupListing) error {
 	if c.tool.name == "share-groups" && c.has("state") {
 		c.printf("%s", table(rows, col("GROUP", width), col("TYPE", 0).when(false), col("STATE", 0)))
 	} else if c.has("state", "type") {
-		c.printf("%s", table(rows, col("GROUP", width+since(c, kafka3, 10, 0)), col("TYPE", 20).when(c.has("type")), col("STATE", since(c, kafka3, 20, 0)).when(c.has("state"))))
+		c.printf("%s", table(rows, col("GROUP", width+ifAtLeast(c, kafka3, 10, 0)), col("TYPE", 20).when(c.has("type")), col("STATE", ifAtLeast(c, kafka3, 20, 0)).when(c.has("state"))))
 	}
 	return nil
 }
@@ -179,13 +181,14 @@ func deleteGroups(c *call, kind string, names []string, remove func(name string)
 	var deleted []string
 	var failures formatted
 	for i, name := range names {
-		c.doing("deleting group %d of %d", i+1, len(names))
+		c.setActivity("deleting group %d of %d", i+1, len(names))
 		if err := remove(name); err != nil {
-			failures += sprintf("* Group '%s' could not be deleted due to: %s%s\n", name, since(c, kafka4, "", "java.util.concurrent.ExecutionException: "), exception(err))
+			failures += sprintf("* Group '%s' could not be deleted due to: %s%s\n", name, ifAtLeast(c, kafka4, "", "java.util.concurrent.ExecutionException: "), exception(err))
 		} else {
 			deleted = append(deleted, "'"+name+"'")
 		}
 	}
+
 	if len(failures) == 0 {
 		c.printf("Deletion of requested %s groups (%s) was successful.\n", kind, strings.Join(deleted, ", "))
 		return
@@ -200,14 +203,14 @@ func deleteGroups(c *call, kind string, names []string, remove func(name string)
 func namedPartitions(c *call, text string) ([]mq.TopicPartition, error) {
 	name, list, some := strings.Cut(text, ":")
 	if !some {
-		info, err := c.client.DescribeTopic(c.step(), name)
+		info, err := c.client.DescribeTopic(c.stepContext(), name)
 		return partitionsOf(info), err
 	}
 	numbers, err := parseIDs(list, ",")
 	if err != nil {
 		return nil, usagef("--topic %s: %v", text, err)
 	}
-	return numbered(name, numbers), nil
+	return topicPartitions(name, numbers), nil
 }
 
 func deleteOffsets(c *call, name string) error {
@@ -246,13 +249,14 @@ func deleteOffsets(c *call, name string) error {
 	for _, tp := range asked {
 		results[tp] = cmp.Or(err, results[tp])
 	}
+
 	switch {
 	case errors.Is(err, mq.ErrGroupIDNotFound) && c.release < kafka4:
 		c.printf("\nError: '%s' does not exist.\n", name)
 	case err != nil:
 		c.printf("\nError: %s\n", message(err))
 	case partly:
-		c.printf("\nError: %s\n", since(c, kafka4, "Encountered some partition-level error, see the follow-up details.", "Encounter some partition level error, see the follow-up details:"))
+		c.printf("\nError: %s\n", ifAtLeast(c, kafka4, "Encountered some partition-level error, see the follow-up details.", "Encounter some partition level error, see the follow-up details:"))
 	case c.release < kafka4:
 		c.printf("Request succeed for deleting offsets with topic %s group %s\n", strings.Join(c.all("topic"), ", "), name)
 	default:
@@ -265,7 +269,7 @@ func deleteOffsets(c *call, name string) error {
 func printDeletedOffsets(c *call, results map[mq.TopicPartition]error) {
 	var rows [][]string
 	for _, tp := range sortedPartitions(results) {
-		partition, status := known(tp.Partition), "Successful"
+		partition, status := numberCell(tp.Partition), "Successful"
 		if tp.Partition < 0 && c.release < kafka4 {
 			partition = "Not Provided"
 		}
@@ -274,7 +278,7 @@ func printDeletedOffsets(c *call, results map[mq.TopicPartition]error) {
 		}
 		rows = append(rows, []string{tp.Topic, partition, status})
 	}
-	c.printf("\n%s", table(rows, since(c, kafka4, growing("TOPIC", 15), col("TOPIC", 30)), col("PARTITION", since(c, kafka4, 10, 15)), col("STATUS", 15)))
+	c.printf("\n%s", table(rows, ifAtLeast(c, kafka4, autoCol("TOPIC", 15), col("TOPIC", 30)), col("PARTITION", ifAtLeast(c, kafka4, 10, 15)), col("STATUS", 15)))
 }
 
 var allGroupsTool = &tool{
@@ -299,12 +303,12 @@ type groupTypeRow struct {
 }
 
 func listAllGroups(c *call) error {
-	kind := spelled(allGroupTypes, c.text("group-type"))
+	kind := findIgnoringCase(allGroupTypes, c.text("group-type"))
 	if c.has("group-type") && kind == "" {
 		return usagef("--group-type %q is none of %s", c.text("group-type"), strings.Join(allGroupTypes, ", "))
 	}
 
-	err := cmp.Or(c.oneOf("list"), c.apart("consumer", "share", "streams", "group-type"), c.apart("consumer", "share", "streams", "protocol"))
+	err := cmp.Or(c.exactlyOneOf("list"), c.atMostOneOf("consumer", "share", "streams", "group-type"), c.atMostOneOf("consumer", "share", "streams", "protocol"))
 	if err == nil {
 		err = c.connect(adminClientID)
 	}
@@ -312,7 +316,7 @@ func listAllGroups(c *call) error {
 		return err
 	}
 
-	all, err := c.client.ListGroups(c.step())
+	all, err := c.client.ListGroups(c.stepContext())
 	if err != nil {
 		return err
 	}
@@ -321,12 +325,12 @@ func listAllGroups(c *call) error {
 	width := 20
 	for _, g := range all {
 		otherProtocol := g.ProtocolType != "consumer" && g.ProtocolType != ""
-		switch name := spelled(allGroupTypes, g.Type); {
+		switch name := findIgnoringCase(allGroupTypes, g.Type); {
 		case kind != "" && name != kind, c.has("protocol") && g.ProtocolType != c.text("protocol"):
 		case c.has("share") && name != "Share", c.has("streams") && name != "Streams":
 		case c.has("consumer") && name != "Consumer" && otherProtocol:
 		default:
-			emit(c, groupTypeRow{g.Group, g.Type, g.ProtocolType})
+			addJSONRow(c, groupTypeRow{g.Group, g.Type, g.ProtocolType})
 			rows = append(rows, []string{g.Group, name, g.ProtocolType})
 			width = max(width, len([]rune(g.Group)), len([]rune(g.ProtocolType)))
 		}

@@ -12,6 +12,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// This file implements "consumer-groups --describe": a group's lag, members or state. The tables imitate those of
+// kafka-consumer-groups.sh, whose columns differ between Kafka's releases.
+
 // group is the description of a consumer group.
 type group struct {
 	mq.GroupInfo
@@ -20,11 +23,11 @@ type group struct {
 }
 
 func readGroup(c *call, name string) (*group, error) {
-	info, err := c.client.DescribeGroup(c.step(), name)
+	info, err := c.client.DescribeGroup(c.stepContext(), name)
 	if err == nil && info.ProtocolType != "" && info.ProtocolType != "consumer" {
 		err = fmt.Errorf("%s is a group of the protocol %q, not one of consumers", name, info.ProtocolType)
 	}
-	info.Group, info.State = name, cmp.Or(spelled(groupStates, info.State), info.State)
+	info.Group, info.State = name, cmp.Or(findIgnoringCase(groupStates, info.State), info.State)
 	slices.SortFunc(info.Members, func(a, b mq.MemberInfo) int { return cmp.Or(len(b.Assigned)-len(a.Assigned), cmp.Compare(a.ID, b.ID)) })
 	return &group{info, c, groupCoordinator(c, name)}, err
 }
@@ -61,7 +64,7 @@ func (g *group) epochs() (d kmsg.ConsumerGroupDescribeResponseGroup, err error) 
 
 func describeGroups(c *call, names []string) error {
 	for i, name := range names {
-		c.doing("describing group %d of %d", i+1, len(names))
+		c.setActivity("describing group %d of %d", i+1, len(names))
 		g, err := readGroup(c, name)
 		switch {
 		case err != nil:
@@ -78,6 +81,7 @@ func describeGroups(c *call, names []string) error {
 		case g.State != "Stable":
 			c.warnf("\nWarning: Consumer group '%s' is rebalancing.\n", name)
 		}
+
 		switch {
 		case c.has("members"):
 			err = printMembers(c, g)
@@ -99,7 +103,8 @@ func printLag(c *call, g *group) error {
 		return err
 	}
 
-	all, unassigned := sortedPartitions(committed), maps.Clone(committed)
+	all := sortedPartitions(committed)
+	unassigned := maps.Clone(committed)
 	for _, m := range g.Members {
 		for _, tp := range m.Assigned {
 			all = append(all, tp)
@@ -109,34 +114,36 @@ func printLag(c *call, g *group) error {
 
 	ends, failed := listOffsets(c, all, mq.OffsetLatest)
 	var rows [][]string
+	// A last, made-up member holds the partitions that have an offset but are not assigned.
 	for _, m := range append(g.Members, mq.MemberInfo{ID: missing, Host: missing, ClientID: missing, Assigned: sortedPartitions(unassigned)}) {
 		for _, tp := range slices.SortedFunc(slices.Values(m.Assigned), comparePartitions) {
-			at, has := committed[tp]
-			lag := fmt.Sprint(ends[tp] - at.Offset)
+			commit, hasCommit := committed[tp]
+			lag := fmt.Sprint(ends[tp] - commit.Offset)
 			row := lagRow{Group: g.Group, partitionName: partitionName(tp)}
 			if m.ID != missing {
 				row.Member = m.ID
 			}
-			if has && failed[tp] == nil {
-				row.Lag = new(ends[tp] - at.Offset)
+			if hasCommit && failed[tp] == nil {
+				row.Lag = new(ends[tp] - commit.Offset)
 			}
-			if has {
-				row.Offset = new(at.Offset)
+			if hasCommit {
+				row.Offset = new(commit.Offset)
 			}
-			emit(c, row)
-			if !has {
-				at.Offset, at.LeaderEpoch, lag = -1, -1, missing
+			addJSONRow(c, row)
+
+			if !hasCommit {
+				commit.Offset, commit.LeaderEpoch, lag = -1, -1, missing
 			}
 			if failed[tp] != nil {
-				c.printError(fmt.Errorf("the end of %s is unknown: %w", dashed(tp), failed[tp]))
+				c.printError(fmt.Errorf("the end of %s is unknown: %w", partitionText(tp), failed[tp]))
 				ends[tp], lag = -1, missing
 			}
-			rows = append(rows, []string{g.Group, tp.Topic, known(tp.Partition), known(at.LeaderEpoch), known(at.Offset), known(ends[tp]), lag, m.ID, m.Host, m.ClientID})
+			rows = append(rows, []string{g.Group, tp.Topic, numberCell(tp.Partition), numberCell(commit.LeaderEpoch), numberCell(commit.Offset), numberCell(ends[tp]), lag, m.ID, m.Host, m.ClientID})
 		}
 	}
 
-	text := table(rows, growing("GROUP", 15), growing("TOPIC", 15), col("PARTITION", 10), col("LEADER-EPOCH", 15).when(c.has("verbose") && c.release >= kafka4),
-		col("CURRENT-OFFSET", 15), col("LOG-END-OFFSET", 15), col("LAG", 15), growing("CONSUMER-ID", 15), growing("HOST", 15), col("CLIENT-ID", 0))
+	text := table(rows, autoCol("GROUP", 15), autoCol("TOPIC", 15), col("PARTITION", 10), col("LEADER-EPOCH", 15).when(c.has("verbose") && c.release >= kafka4),
+		col("CURRENT-OFFSET", 15), col("LOG-END-OFFSET", 15), col("LAG", 15), autoCol("CONSUMER-ID", 15), autoCol("HOST", 15), col("CLIENT-ID", 0))
 	if c.release == kafka3 {
 		text = formatted(strings.TrimSuffix(string(text), "\n"))
 	}
@@ -152,7 +159,7 @@ func assignmentText(c *call, partitions []mq.TopicPartition) string {
 	for name, numbers := range byTopic(partitions) {
 		topics = append(topics, fmt.Sprintf([]string{kafka2: "%s(%s)", kafka3: "(%[2]s)", kafka4: "%s:%s"}[c.release], name, joinIDs(numbers)))
 	}
-	return cmp.Or(strings.Join(topics, since(c, kafka4, ";", ", ")), missing)
+	return cmp.Or(strings.Join(topics, ifAtLeast(c, kafka4, ";", ", ")), missing)
 }
 
 func printMembers(c *call, g *group) error {
@@ -162,35 +169,39 @@ func printMembers(c *call, g *group) error {
 	}
 
 	var rows [][]string
-	static, kinds := false, make(map[string]bool)
+	anyStatic := false
+	seenUpgraded := make(map[string]bool)
 	for _, m := range g.Members {
-		more := kmsg.ConsumerGroupDescribeResponseGroupMember{MemberEpoch: -1, MemberType: -1}
+		details := kmsg.ConsumerGroupDescribeResponseGroupMember{MemberEpoch: -1, MemberType: -1}
 		if i := slices.IndexFunc(d.Members, func(x kmsg.ConsumerGroupDescribeResponseGroupMember) bool { return x.MemberID == m.ID }); i >= 0 {
-			more = d.Members[i]
+			details = d.Members[i]
 		}
+
 		var target []mq.TopicPartition
-		for _, t := range more.TargetAssignment.TopicPartitions {
-			target = append(target, numbered(t.Topic, t.Partitions)...)
+		for _, t := range details.TargetAssignment.TopicPartitions {
+			target = append(target, topicPartitions(t.Topic, t.Partitions)...)
 		}
-		assigned, upgraded := assignmentText(c, m.Assigned), cmp.Or(map[int8]string{0: "false", 1: "true"}[more.MemberType], missing)
-		emit(c, memberRow{g.Group, m.ID, m.Host, m.ClientID, partitionNames(m.Assigned)})
-		static, kinds[upgraded] = static || m.InstanceID != "", true
+		assigned := assignmentText(c, m.Assigned)
+		upgraded := cmp.Or(map[int8]string{0: "false", 1: "true"}[details.MemberType], missing)
+		addJSONRow(c, memberRow{g.Group, m.ID, m.Host, m.ClientID, partitionNames(m.Assigned)})
+		anyStatic = anyStatic || m.InstanceID != ""
+		seenUpgraded[upgraded] = true
 		rows = append(rows, []string{
 			g.Group, m.ID, m.InstanceID, m.Host, m.ClientID, fmt.Sprint(len(m.Assigned)), "", assigned,
-			known(more.MemberEpoch), assigned, known(d.AssignmentEpoch), assignmentText(c, target), upgraded,
+			numberCell(details.MemberEpoch), assigned, numberCell(d.AssignmentEpoch), assignmentText(c, target), upgraded,
 		})
 	}
 
 	verbose := c.has("verbose")
 	epochs := verbose && c.release >= kafka4
-	c.printf("\n%s", table(rows, growing("GROUP", 15), growing("CONSUMER-ID", 15), growing("GROUP-INSTANCE-ID", 17).when(static), growing("HOST", 15), growing("CLIENT-ID", 15),
+	c.printf("\n%s", table(rows, autoCol("GROUP", 15), autoCol("CONSUMER-ID", 15), autoCol("GROUP-INSTANCE-ID", 17).when(anyStatic), autoCol("HOST", 15), autoCol("CLIENT-ID", 15),
 		col("#PARTITIONS", 15), col("", 0).when(!verbose), col("ASSIGNMENT", 0).when(verbose && !epochs),
-		col("CURRENT-EPOCH", 15).when(epochs), growing("CURRENT-ASSIGNMENT", 20).when(epochs), col("TARGET-EPOCH", 15).when(epochs), growing("TARGET-ASSIGNMENT", 20).when(epochs),
-		col("UPGRADED", 0).when(epochs && kinds["true"] && kinds["false"])))
+		col("CURRENT-EPOCH", 15).when(epochs), autoCol("CURRENT-ASSIGNMENT", 20).when(epochs), col("TARGET-EPOCH", 15).when(epochs), autoCol("TARGET-ASSIGNMENT", 20).when(epochs),
+		col("UPGRADED", 0).when(epochs && seenUpgraded["true"] && seenUpgraded["false"])))
 	return nil
 }
 
-func numbered(topic string, numbers []int32) (all []mq.TopicPartition) {
+func topicPartitions(topic string, numbers []int32) (all []mq.TopicPartition) {
 	for _, n := range numbers {
 		all = append(all, mq.TopicPartition{Topic: topic, Partition: n})
 	}
@@ -205,12 +216,13 @@ func printState(c *call, g *group) error {
 	if err != nil {
 		return err
 	}
+
 	at := g.coordinator.found
-	emit(c, groupRow{g.Group, g.State, cmp.Or(g.Type, "classic"), &at.NodeID, new(len(g.Members))})
-	where := fmt.Sprintf(since(c, kafka3, "%s:%d  (%d)", "%s:%d (%d)"), at.Host, at.Port, at.NodeID)
-	row := []string{g.Group, where, cmp.Or(g.Protocol, since(c, kafka4, missing, "")), g.State, known(d.Epoch), known(d.AssignmentEpoch), fmt.Sprint(len(g.Members))}
+	addJSONRow(c, groupRow{g.Group, g.State, cmp.Or(g.Type, "classic"), &at.NodeID, new(len(g.Members))})
+	where := fmt.Sprintf(ifAtLeast(c, kafka3, "%s:%d  (%d)", "%s:%d (%d)"), at.Host, at.Port, at.NodeID)
+	row := []string{g.Group, where, cmp.Or(g.Protocol, ifAtLeast(c, kafka4, missing, "")), g.State, numberCell(d.Epoch), numberCell(d.AssignmentEpoch), fmt.Sprint(len(g.Members))}
 	epochs := c.has("verbose") && c.release >= kafka4
-	c.printf("\n%s", table([][]string{row}, since(c, kafka4, growing("GROUP", 15), col("GROUP", max(25, len(where)))), since(c, kafka4, growing, col)("COORDINATOR (ID)", 25),
-		col("ASSIGNMENT-STRATEGY", 20), col("STATE", since(c, kafka4, 20, 15)), col("GROUP-EPOCH", 15).when(epochs), col("TARGET-ASSIGNMENT-EPOCH", 25).when(epochs), col("#MEMBERS", 0)))
+	c.printf("\n%s", table([][]string{row}, ifAtLeast(c, kafka4, autoCol("GROUP", 15), col("GROUP", max(25, len(where)))), ifAtLeast(c, kafka4, autoCol, col)("COORDINATOR (ID)", 25),
+		col("ASSIGNMENT-STRATEGY", 20), col("STATE", ifAtLeast(c, kafka4, 20, 15)), col("GROUP-EPOCH", 15).when(epochs), col("TARGET-ASSIGNMENT-EPOCH", 25).when(epochs), col("#MEMBERS", 0)))
 	return nil
 }

@@ -14,6 +14,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// This file implements --reset-offsets of consumer-groups and share-groups.
+
 // offsetStore reads and writes the offsets of one kind of group.
 type offsetStore interface {
 	// read returns a group's offsets, and whether they may be reset. If not, it has printed why, or returns an error.
@@ -46,7 +48,7 @@ func (consumerOffsets) write(c *call, name string, targets offsets) error {
 	for tp, offset := range targets {
 		commits[tp] = mq.CommittedOffset{Offset: offset, LeaderEpoch: -1}
 	}
-	return c.client.CommitOffsets(c.step(), name, commits)
+	return c.client.CommitOffsets(c.stepContext(), name, commits)
 }
 
 // reset is the target of --reset-offsets.
@@ -96,6 +98,7 @@ func parsePlan(text string, groups []string) (map[string]offsets, error) {
 		if err != nil {
 			return nil, err
 		}
+
 		line, _ := r.FieldPos(0)
 		switch {
 		case strings.Join(fields, "") == "":
@@ -105,6 +108,7 @@ func parsePlan(text string, groups []string) (map[string]offsets, error) {
 		case len(fields) != 4:
 			return nil, fmt.Errorf("line %d is not group,topic,partition,offset, nor with one --group topic,partition,offset", line)
 		}
+
 		partition, errPartition := strconv.ParseUint(strings.TrimSpace(fields[2]), 10, 31)
 		offset, errOffset := strconv.ParseUint(strings.TrimSpace(fields[3]), 10, 63)
 		if errPartition != nil || errOffset != nil {
@@ -129,7 +133,7 @@ func resetOffsets(c *call, names []string, store offsetStore) error {
 	}
 	targets := make([]offsets, len(names))
 	for i, name := range names {
-		c.doing("finding the offsets of group %d of %d", i+1, len(names))
+		c.setActivity("finding the offsets of group %d of %d", i+1, len(names))
 		if targets[i], err = r.targets(name, store); err != nil {
 			return err
 		}
@@ -143,7 +147,7 @@ func resetOffsets(c *call, names []string, store offsetStore) error {
 			}
 		}
 		for _, tp := range sortedPartitions(targets[i]) {
-			rows = append(rows, []string{name, tp.Topic, known(tp.Partition), known(targets[i][tp])})
+			rows = append(rows, []string{name, tp.Topic, numberCell(tp.Partition), numberCell(targets[i][tp])})
 		}
 	}
 	if err == nil || len(rows) > 0 {
@@ -170,7 +174,7 @@ func printReset(c *call, rows [][]string) {
 	case c.release < kafka4:
 		c.printf("\n%s", table(rows, col("GROUP", 30), col("TOPIC", 30), col("PARTITION", 10), col("NEW-OFFSET", 15)))
 	default:
-		c.printf("\n%s", table(rows, growing("GROUP", 15), growing("TOPIC", 15), col("PARTITION", 10), col("NEW-OFFSET", 0)))
+		c.printf("\n%s", table(rows, autoCol("GROUP", 15), autoCol("TOPIC", 15), col("PARTITION", 10), col("NEW-OFFSET", 0)))
 	}
 }
 
@@ -186,7 +190,7 @@ func (r *reset) targets(name string, store offsetStore) (offsets, error) {
 	switch {
 	case r.plan != nil:
 		if partitions = sortedPartitions(r.plan[name]); len(partitions) == 0 {
-			c.printf("\nError: No reset plan for group %s found%s\n", name, since(c, kafka4, ".", ""))
+			c.printf("\nError: No reset plan for group %s found%s\n", name, ifAtLeast(c, kafka4, ".", ""))
 		}
 	case c.has("all-topics"):
 		partitions = sortedPartitions(committed)
@@ -206,31 +210,32 @@ func (r *reset) targets(name string, store offsetStore) (offsets, error) {
 func (r *reset) choose(name string, partitions []mq.TopicPartition, committed offsets) (offsets, error) {
 	c := r.c
 	var timed offsets
-	var noTime map[mq.TopicPartition]error
+	var timeErrs map[mq.TopicPartition]error
 	if c.has("to-datetime", "by-duration") {
-		timed, noTime = listOffsets(c, partitions, r.at)
+		timed, timeErrs = listOffsets(c, partitions, r.at)
 	}
 
-	starts, noStart := listOffsets(c, partitions, mq.OffsetEarliest)
-	ends, noEnd := listOffsets(c, partitions, mq.OffsetLatest)
+	starts, startErrs := listOffsets(c, partitions, mq.OffsetEarliest)
+	ends, endErrs := listOffsets(c, partitions, mq.OffsetLatest)
 	chosen := make(offsets)
 	for _, tp := range partitions {
-		if err := cmp.Or(noTime[tp], noStart[tp], noEnd[tp]); errors.Is(err, mq.ErrUnknownTopicOrPartition) {
-			return nil, scriptErrorf("The partitions %q do not exist", dashed(tp))
+		if err := cmp.Or(timeErrs[tp], startErrs[tp], endErrs[tp]); errors.Is(err, mq.ErrUnknownTopicOrPartition) {
+			return nil, scriptErrorf("The partitions %q do not exist", partitionText(tp))
 		} else if err != nil {
-			return nil, fmt.Errorf("%s: %w", dashed(tp), err)
+			return nil, fmt.Errorf("%s: %w", partitionText(tp), err)
 		}
-		current, has := committed[tp]
-		has = has && current >= 0 // a share group that has not fetched has -1
+
+		current, hasCommit := committed[tp]
+		hasCommit = hasCommit && current >= 0 // a share group that has not fetched has -1
 		want := c.number("to-offset", ends[tp])
 		switch {
-		case c.has("to-current") && has:
+		case c.has("to-current") && hasCommit:
 			chosen[tp] = current
 			continue
 		case c.has("to-earliest"):
 			want = starts[tp]
-		case c.has("shift-by") && !has:
-			return nil, usagef("--shift-by: group %s has no offset for %s", name, dashed(tp))
+		case c.has("shift-by") && !hasCommit:
+			return nil, usagef("--shift-by: group %s has no offset for %s", name, partitionText(tp))
 		case c.has("shift-by"):
 			want = current + min(c.number("shift-by", 0), math.MaxInt64-current)
 		case r.plan != nil:
@@ -240,8 +245,9 @@ func (r *reset) choose(name string, partitions []mq.TopicPartition, committed of
 		case timed != nil && c.release > kafka2 && !c.has("export"):
 			c.printf("\nWarn: Partition %d from topic %s is empty. Falling back to latest known offset.\n", tp.Partition, tp.Topic)
 		}
+
 		if chosen[tp] = max(starts[tp], min(want, ends[tp])); chosen[tp] != want {
-			c.warnf("WARN: %s has no offset %d; the nearest is %d\n", dashed(tp), want, chosen[tp])
+			c.warnf("WARN: %s has no offset %d; the nearest is %d\n", partitionText(tp), want, chosen[tp])
 		}
 	}
 	return chosen, nil

@@ -14,7 +14,8 @@ var jsonFlag = flag{"json", "", "print the list as one JSON array; any failure t
 
 // runForJSON runs the tool with its text discarded, and prints the rows that the tool has emitted.
 func (c *call) runForJSON() error {
-	c.release, c.muted = kafka4, true
+	c.release = kafka4
+	c.muted = true
 	if err := c.tool.run(c); err != nil {
 		return err
 	}
@@ -23,8 +24,8 @@ func (c *call) runForJSON() error {
 	return err
 }
 
-// emit adds a row to the output of --json.
-func emit[Row any](c *call, row Row) {
+// addJSONRow adds a row to the output of --json.
+func addJSONRow[Row any](c *call, row Row) {
 	if c.has("json") {
 		c.rows = append(c.rows, jsonOf(row))
 	}

@@ -14,6 +14,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// This file reads standard input line by line, and parses the lines of console-producer into records.
+
 // scanLines reads lines that end in LF, CRLF or CR, until ctx ends. A read of standard input cannot be interrupted, so
 // a goroutine does the reading, and exits when its first read after stop returns.
 func scanLines(ctx context.Context, in io.Reader) (lines *bufio.Scanner, stop func()) {
@@ -21,6 +23,7 @@ func scanLines(ctx context.Context, in io.Reader) (lines *bufio.Scanner, stop fu
 	go func() { w.CloseWithError(copyText(w, bufio.NewReader(in))) }()
 	ctx, stop = context.WithCancel(ctx)
 	context.AfterFunc(ctx, func() { r.Close() })
+
 	lines = bufio.NewScanner(r)
 	lines.Buffer(make([]byte, 64<<10), recordBytesMax)
 	afterCR := false // a line is handed out at its CR, without waiting to see whether LF follows
@@ -50,7 +53,7 @@ func copyText(w io.Writer, r *bufio.Reader) error {
 	}
 
 	lead := first[0]
-	marked := func(mark string) bool {
+	skipMark := func(mark string) bool {
 		if lead != mark[0] {
 			return false // without waiting for more to be typed
 		}
@@ -60,11 +63,12 @@ func copyText(w io.Writer, r *bufio.Reader) error {
 		_, _ = r.Discard(len(mark))
 		return true
 	}
+
 	switch {
-	case marked("\xef\xbb\xbf"):
-	case marked("\xff\xfe"):
+	case skipMark("\xef\xbb\xbf"):
+	case skipMark("\xff\xfe"):
 		return copyUTF16(w, r, binary.LittleEndian)
-	case marked("\xfe\xff"):
+	case skipMark("\xfe\xff"):
 		return copyUTF16(w, r, binary.BigEndian)
 	}
 	_, err = r.WriteTo(w)
@@ -84,7 +88,7 @@ func copyUTF16(w io.Writer, r *bufio.Reader, order binary.ByteOrder) error {
 				continue
 			}
 		}
-		if _, lost := io.WriteString(w, string(utf16.Decode(units))); err != nil || lost != nil {
+		if _, writeErr := io.WriteString(w, string(utf16.Decode(units))); err != nil || writeErr != nil {
 			return err
 		}
 		units = units[:0]

@@ -24,7 +24,7 @@ var serversFlag = flag{"bootstrap-server|server", bootstrapFlag.arg, bootstrapFl
 
 // listedBrokers returns the brokers of --broker-list, which must be alive, or without the flag all live brokers.
 func listedBrokers(c *call) (ids []int32, err error) {
-	if _, err := c.toAny(c.step(), 0); err != nil {
+	if _, err := c.toAny(c.stepContext(), 0); err != nil {
 		return nil, err
 	}
 	var alive []int32
@@ -44,7 +44,7 @@ func listedBrokers(c *call) (ids []int32, err error) {
 }
 
 func logDirs(c *call) error {
-	if err := c.oneOf("describe"); err != nil {
+	if err := c.exactlyOneOf("describe"); err != nil {
 		return err
 	}
 	if err := c.connect("log-dirs-tool"); err != nil {
@@ -71,19 +71,21 @@ func logDirs(c *call) error {
 		}
 		brokers = append(brokers, object{"broker", id, "logDirs", dirs})
 	}
+
 	c.printf("Received log directory information from brokers %s\n%s\n", joinIDs(ids),
-		jsonOf(since(c, kafka3, object{"brokers", brokers, "version", 1}, object{"version", 1, "brokers", brokers})))
+		jsonOf(ifAtLeast(c, kafka3, object{"brokers", brokers, "version", 1}, object{"version", 1, "brokers", brokers})))
 	return nil
 }
 
 func dirObject(c *call, broker int32, d kmsg.DescribeLogDirsResponseDir) object {
-	wanted, found := commaList(c.text("topic-list")), make(map[mq.TopicPartition]object)
+	wanted := commaList(c.text("topic-list"))
+	found := make(map[mq.TopicPartition]object)
 	for _, t := range d.Topics {
 		for _, p := range t.Partitions {
-			tp := (mq.TopicPartition{Topic: t.Topic, Partition: p.Partition})
+			tp := mq.TopicPartition{Topic: t.Topic, Partition: p.Partition}
 			if len(wanted) == 0 || slices.Contains(wanted, t.Topic) {
-				emit(c, replicaRow{broker, d.Dir, partitionName(tp), p.Size, p.OffsetLag, p.IsFuture})
-				found[tp] = object{"partition", dashed(tp), "size", p.Size, "offsetLag", p.OffsetLag, "isFuture", p.IsFuture}
+				addJSONRow(c, replicaRow{broker, d.Dir, partitionName(tp), p.Size, p.OffsetLag, p.IsFuture})
+				found[tp] = object{"partition", partitionText(tp), "size", p.Size, "offsetLag", p.OffsetLag, "isFuture", p.IsFuture}
 			}
 		}
 	}
@@ -99,5 +101,5 @@ func dirObject(c *call, broker int32, d kmsg.DescribeLogDirsResponseDir) object 
 	} else if code != 0 {
 		failure = code.Error()
 	}
-	return since(c, kafka3, object{"partitions", replicas, "error", failure, "logDir", d.Dir}, object{"logDir", d.Dir, "error", failure, "partitions", replicas})
+	return ifAtLeast(c, kafka3, object{"partitions", replicas, "error", failure, "logDir", d.Dir}, object{"logDir", d.Dir, "error", failure, "partitions", replicas})
 }

@@ -26,8 +26,8 @@ func sortedPartitions[V any](m map[mq.TopicPartition]V) []mq.TopicPartition {
 	return slices.SortedFunc(maps.Keys(m), comparePartitions)
 }
 
-// dashed returns a partition's name as Kafka prints it: topic-0.
-func dashed(tp mq.TopicPartition) string { return fmt.Sprintf("%s-%d", tp.Topic, tp.Partition) }
+// partitionText returns a partition's name as Kafka prints it: topic-0.
+func partitionText(tp mq.TopicPartition) string { return fmt.Sprintf("%s-%d", tp.Topic, tp.Partition) }
 
 // byTopic yields topics and their partitions, both in order.
 func byTopic(partitions []mq.TopicPartition) iter.Seq2[string, []int32] {
@@ -73,6 +73,7 @@ func listOffsets(c *call, partitions []mq.TopicPartition, at int64) (found offse
 				}
 			})
 		}
+		// Only the partitions whose error may be temporary are asked again.
 		partitions = slices.DeleteFunc(sortedPartitions(failed), func(tp mq.TopicPartition) bool {
 			code, refused := errors.AsType[mq.Error](failed[tp])
 			if !refused || code == mq.ErrBrokerNotAvailable {
@@ -86,41 +87,41 @@ func listOffsets(c *call, partitions []mq.TopicPartition, at int64) (found offse
 	}
 }
 
-// listOffsetsOfTopic sends one request to each leader, and passes the results to tell. A later call of tell for a
+// listOffsetsOfTopic sends one request to each leader, and passes the results to report. A later call of report for a
 // partition overrides an earlier one.
-func listOffsetsOfTopic(c *call, name string, numbers []int32, at int64, tell func(n int32, offset int64, err error)) {
-	info, err := c.client.DescribeTopic(c.step(), name)
-	led := make(map[int32][]kmsg.ListOffsetsRequestTopicPartition)
+func listOffsetsOfTopic(c *call, name string, numbers []int32, at int64, report func(n int32, offset int64, err error)) {
+	info, err := c.client.DescribeTopic(c.stepContext(), name)
+	byLeader := make(map[int32][]kmsg.ListOffsetsRequestTopicPartition)
 	for _, n := range numbers {
 		switch {
 		case err != nil:
-			tell(n, -1, err)
+			report(n, -1, err)
 		case n < 0 || int(n) >= len(info.Partitions):
-			tell(n, -1, mq.ErrUnknownTopicOrPartition)
+			report(n, -1, mq.ErrUnknownTopicOrPartition)
 		case info.Partitions[n].Leader < 0:
-			tell(n, -1, mq.ErrLeaderNotAvailable)
+			report(n, -1, mq.ErrLeaderNotAvailable)
 		default:
 			leader := info.Partitions[n].Leader
-			led[leader] = append(led[leader], kmsg.ListOffsetsRequestTopicPartition{Partition: n, CurrentLeaderEpoch: -1, Timestamp: at})
+			byLeader[leader] = append(byLeader[leader], kmsg.ListOffsetsRequestTopicPartition{Partition: n, CurrentLeaderEpoch: -1, Timestamp: at})
 		}
 	}
 
-	for leader, asked := range led {
-		resp, err := c.client.RoundTrip(c.step(), leader, &kmsg.ListOffsetsRequest{
+	for leader, asked := range byLeader {
+		resp, err := c.client.RoundTrip(c.stepContext(), leader, &kmsg.ListOffsetsRequest{
 			Version: 11, ReplicaID: -1, TimeoutMillis: c.brokerMillis(), Topics: []kmsg.ListOffsetsRequestTopic{{Topic: name, Partitions: asked}},
 		})
 		if err == nil && resp.GetVersion() < listOffsetsSince[at] {
 			err = mq.ErrUnsupportedVersion
 		}
 		for _, p := range asked {
-			tell(p.Partition, -1, cmp.Or(err, mq.ErrProtocol)) // overridden if the response has the partition
+			report(p.Partition, -1, cmp.Or(err, mq.ErrProtocol)) // overridden if the response has the partition
 		}
 		if err != nil {
 			continue
 		}
 		for _, t := range resp.(*kmsg.ListOffsetsResponse).Topics {
 			for _, p := range t.Partitions {
-				tell(p.Partition, p.Offset, responseError(name, p.ErrorCode, nil))
+				report(p.Partition, p.Offset, responseError(name, p.ErrorCode, nil))
 			}
 		}
 	}

@@ -31,15 +31,15 @@ type screen struct {
 	muted          bool // printf prints nothing; set before the command runs
 	stopProgress   func()
 
-	turn     chan struct{} // a mutex for the writers and the fields below
+	mutex    chan struct{} // a mutex for the writers and the fields below
 	status   func() string
-	activity string // the text of doing, until it has been reported
-	shown    bool
-	lost     error // of the first write to standard output that failed
+	activity string // the text of setActivity, until it has been reported
+	shown    bool   // the progress line is on the terminal
+	writeErr error  // of the first write to standard output that failed
 }
 
 func newScreen(stdout, stderr io.Writer) *screen {
-	s := &screen{stdout: stdout, stderr: stderr, turn: make(chan struct{}, 1), stopProgress: func() {}}
+	s := &screen{stdout: stdout, stderr: stderr, mutex: make(chan struct{}, 1), stopProgress: func() {}}
 	if f, ok := stdout.(*os.File); ok {
 		info, err := f.Stat()
 		s.toFile = err == nil && info.Mode().IsRegular()
@@ -56,8 +56,8 @@ func isTerminal(stream any) bool {
 	return ok && term.IsTerminal(int(f.Fd()))
 }
 
-func (s *screen) take() { s.turn <- struct{}{} }
-func (s *screen) give() { <-s.turn }
+func (s *screen) lock()   { s.mutex <- struct{}{} }
+func (s *screen) unlock() { <-s.mutex }
 
 // startProgress draws the status until stopProgress is called. A width of 0 is unknown.
 func (s *screen) startProgress(width int) {
@@ -75,39 +75,39 @@ func (s *screen) startProgress(width int) {
 	began := time.Now()
 	wg.Go(func() {
 		for wait := progressAfter; retry.Sleep(ctx, wait) == nil; wait = progressEvery {
-			s.take()
+			s.lock()
 			if s.status != nil {
 				line := fmt.Sprintf("%v  %s", time.Since(began).Truncate(time.Second), s.status())
 				fmt.Fprintf(s.stderr, "%s%.*s", eraseLine, width-1, line)
 				s.shown = true
 			}
-			s.give()
+			s.unlock()
 		}
 	})
 }
 
 // progress sets the function that returns the progress line; nil removes the line. Another goroutine calls status.
 func (s *screen) progress(status func() string) {
-	s.take()
-	defer s.give()
+	s.lock()
+	defer s.unlock()
 	s.status, s.activity = status, ""
 	if status == nil {
 		s.erase()
 	}
 }
 
-// doing sets the progress line to a fixed text.
-func (s *screen) doing(format string, args ...any) {
+// setActivity sets the progress line to a fixed text.
+func (s *screen) setActivity(format string, args ...any) {
 	text := escape.Name(fmt.Sprintf(format, args...))
-	s.take()
-	defer s.give()
+	s.lock()
+	defer s.unlock()
 	s.status, s.activity = func() string { return text }, text
 }
 
-// takeActivity returns and clears the text that doing has set, unless progress has replaced that text.
+// takeActivity returns and clears the text that setActivity has set, unless progress has replaced that text.
 func (s *screen) takeActivity() (text string) {
-	s.take()
-	defer s.give()
+	s.lock()
+	defer s.unlock()
 	text, s.activity = s.activity, ""
 	return text
 }
@@ -121,22 +121,22 @@ func (s *screen) erase() {
 
 // Write writes to standard output.
 func (s *screen) Write(b []byte) (n int, _ error) {
-	s.take()
-	defer s.give()
+	s.lock()
+	defer s.unlock()
 	if !s.toFile {
 		s.erase()
 	}
-	if s.lost == nil {
-		n, s.lost = s.stdout.Write(b)
+	if s.writeErr == nil {
+		n, s.writeErr = s.stdout.Write(b)
 	}
-	return n, s.lost
+	return n, s.writeErr
 }
 
 // formatted is text whose line feeds and tabs are the command's own. The names in it have been escaped.
 type formatted string
 
-// sprintf is fmt.Sprintf that escapes the control characters of its arguments. It takes a string for a name that a
-// client may have chosen. Other values, such as errors, may have several lines.
+// sprintf is fmt.Sprintf that escapes control characters. A string argument may be a name that a client has chosen, so
+// its line feeds are escaped too. Other values, such as errors, may have several lines.
 func sprintf(format string, args ...any) formatted {
 	escaped := slices.Clone(args)
 	for i, arg := range args {
@@ -156,16 +156,16 @@ func (s *screen) printf(format string, args ...any) {
 
 // warnf writes to standard error.
 func (s *screen) warnf(format string, args ...any) {
-	s.take()
-	defer s.give()
+	s.lock()
+	defer s.unlock()
 	s.erase()
 	fmt.Fprint(s.stderr, sprintf(format, args...))
 }
 
 func (s *screen) outputError() error {
-	s.take()
-	defer s.give()
-	return s.lost
+	s.lock()
+	defer s.unlock()
+	return s.writeErr
 }
 
 // column is a column of a table. A longer cell pushes the rest of its line to the right, unless the column grows.
@@ -176,7 +176,7 @@ type column struct {
 }
 
 func col(title string, width int) column     { return column{title: title, width: width} }
-func growing(title string, width int) column { return column{title: title, width: width, grows: true} }
+func autoCol(title string, width int) column { return column{title: title, width: width, grows: true} }
 
 func (col column) when(shown bool) column {
 	col.hidden = !shown
@@ -186,8 +186,8 @@ func (col column) when(shown bool) column {
 // missing is a cell without a value.
 const missing = "-"
 
-// known formats n for a cell. A negative n is unknown.
-func known[N int32 | int64](n N) string {
+// numberCell formats n for a cell. A negative n is unknown.
+func numberCell[N int32 | int64](n N) string {
 	if n < 0 {
 		return missing
 	}

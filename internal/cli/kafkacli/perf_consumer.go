@@ -87,7 +87,7 @@ func newMeasurement(c *call, group string) (*readMeter, *consumption, error) {
 
 // checkCounts checks the numbers that both tools take.
 func (m *readMeter) checkCounts() error {
-	return cmp.Or(m.c.oneOf("num-records"), m.c.atLeast(0, "num-records"), m.c.atLeast(1, "reporting-interval"))
+	return cmp.Or(m.c.exactlyOneOf("num-records"), m.c.atLeast(0, "num-records"), m.c.atLeast(1, "reporting-interval"))
 }
 
 func (m *readMeter) interval() time.Duration {
@@ -124,7 +124,8 @@ func (m *readMeter) add(r *mq.Record) error {
 }
 
 func (m *readMeter) report(now time.Time) {
-	records, bytes, d := m.records-m.reported.records, m.bytes-m.reported.bytes, now.Sub(m.reported.since)
+	records, bytes := m.records-m.reported.records, m.bytes-m.reported.bytes
+	d := now.Sub(m.reported.since)
 	joining := min(time.Duration(m.joining.Swap(0)), d)
 	first, second := m.date(m.reported.since), m.date(now)
 	if m.every > 0 {
@@ -141,6 +142,7 @@ func perfConsumerConfig(c *call, m *readMeter) (mq.ConsumerConfig, error) {
 	if c.has("from-latest") {
 		cfg.AutoOffsetReset = mq.ResetLatest
 	}
+
 	cfg.OnRevoked = func(_ context.Context, k *mq.Consumer, partitions []mq.TopicPartition) {
 		if len(k.Assignment()) <= len(partitions) {
 			m.unassigned = time.Now()
@@ -152,7 +154,7 @@ func perfConsumerConfig(c *call, m *readMeter) (mq.ConsumerConfig, error) {
 			m.unassigned = time.Time{}
 		}
 	}
-	return cfg, cmp.Or(c.oneOf("topic", "include"), m.checkCounts(), err)
+	return cfg, cmp.Or(c.exactlyOneOf("topic", "include"), m.checkCounts(), err)
 }
 
 func perfConsumer(c *call) error {
@@ -194,7 +196,7 @@ func perfConsumer(c *call) error {
 // printTimeout says that a measurement has ended before its number of records.
 func (k *consumption) printTimeout() {
 	k.c.printf("WARNING: Exiting before consuming the expected number of %s: timeout (%d ms) exceeded. You can use the --timeout option to increase the timeout.\n",
-		since(k.c, kafka4, "records", "messages"), k.idle.Milliseconds())
+		ifAtLeast(k.c, kafka4, "records", "messages"), k.idle.Milliseconds())
 }
 
 // shareFigures returns a line of perf-share-consumer: the totals, and the rates since an earlier tally.
@@ -214,7 +216,7 @@ func perfShareConsumer(c *call) error {
 	}
 
 	member, err := newShareMember(k, "")
-	if err := cmp.Or(c.oneOf("topic"), m.checkCounts(), err); err != nil {
+	if err := cmp.Or(c.exactlyOneOf("topic"), m.checkCounts(), err); err != nil {
 		return err
 	}
 	if err := k.connect(perfShareConsumerID); err != nil {
@@ -224,8 +226,10 @@ func perfShareConsumer(c *call) error {
 	c.release = kafka4 // older releases have no such script
 	m.begin(k, "start.time, end.time, data.consumed.in.MB, MB.sec, nMsg.sec, data.consumed.in.nMsg, fetch.time.ms")
 	began := tally{since: time.Now()}
-	detailed, every, last := c.has("show-detailed-stats"), m.interval(), began
-	member.judge = func(r *mq.Record, _ int) (int8, error) {
+	detailed := c.has("show-detailed-stats")
+	every := m.interval()
+	last := began
+	member.handleRecord = func(r *mq.Record, _ int) (int8, error) {
 		err := m.add(r)
 		if detailed && time.Since(last.since) >= every {
 			now := time.Now()

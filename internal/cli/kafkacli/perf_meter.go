@@ -8,6 +8,9 @@ import (
 	"time"
 )
 
+// This file computes and prints the throughput and latency reports of the perf commands, in the format of Kafka's
+// scripts.
+
 const mebibyte = 1 << 20
 
 // progressLine formats a progress line.
@@ -36,7 +39,11 @@ type tally struct {
 const latencyMillisMax = 1 << 20
 
 func (t *tally) add(millis float64, size int) {
-	t.records, t.bytes, t.waited, t.worst = t.records+1, t.bytes+int64(size), t.waited+millis, max(t.worst, millis)
+	t.records++
+	t.bytes += int64(size)
+	t.waited += millis
+	t.worst = max(t.worst, millis)
+
 	i := int(min(millis+0.5, latencyMillisMax))
 	if i >= len(t.byMillis) {
 		t.byMillis = append(t.byMillis, make([]int64, i+1-len(t.byMillis))...)
@@ -62,8 +69,8 @@ type sendMeter struct {
 	c                   *call
 	began               time.Time
 	every               time.Duration
-	warmup              int64
-	all, steady, window tally
+	warmup              int64 // how many records count as warm-up
+	all, steady, window tally // the whole run; the part after the warm-up; the current interval
 	saidSteady          bool
 	written             atomic.Int64
 }
@@ -104,7 +111,7 @@ func (m *sendMeter) add(number int64, sent time.Time, size int) {
 	}
 }
 
-func (m *sendMeter) sumUp(failed int64) {
+func (m *sendMeter) printSummary(failed int64) {
 	now := time.Now()
 	line := func(t *tally, kind string) {
 		d := now.Sub(t.since)
@@ -129,5 +136,5 @@ func printMetrics(c *call, group, clientID string, values map[string]float64) {
 	for _, name := range slices.Sorted(maps.Keys(values)) {
 		rows = append(rows, []string{fmt.Sprintf("%s:%s:{client-id=%s}", group, name, c.props.text("client.id", clientID)), ":", fmt.Sprintf("%.3f", values[name])})
 	}
-	c.printf("\n%s", table(rows, growing("Metric Name", 0), col("", 1), col("Value", 0)))
+	c.printf("\n%s", table(rows, autoCol("Metric Name", 0), col("", 1), col("Value", 0)))
 }

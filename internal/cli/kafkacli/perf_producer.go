@@ -79,7 +79,8 @@ func valueSource(c *call, rng *rand.Rand) (source, error) {
 				if i%8 == 0 {
 					bits = rng.Uint64()
 				}
-				value[i], bits = 'A'+byte((bits&0xff)*26>>8), bits>>8
+				value[i] = 'A' + byte((bits&0xff)*26>>8) // scales a random byte to a letter
+				bits >>= 8
 			}
 			return value
 		}, nil
@@ -103,7 +104,7 @@ func valueSource(c *call, rng *rand.Rand) (source, error) {
 	if len(values) == 0 {
 		return nil, cmp.Or(err, usagef("--payload-file %s is empty", path))
 	}
-	c.printf("Number of %s read: %d\n", since(c, kafka4, "records", "messages"), len(values))
+	c.printf("Number of %s read: %d\n", ifAtLeast(c, kafka4, "records", "messages"), len(values))
 	return func(int64) []byte { return values[rng.IntN(len(values))] }, nil
 }
 
@@ -129,7 +130,7 @@ type timedRecord struct {
 }
 
 func newLoad(c *call) (l *load, err error) {
-	err = cmp.Or(c.oneOf("topic"), c.oneOf("num-records"), c.oneOf("throughput"), c.oneOf("record-size", "payload-file", "payload-monotonic"),
+	err = cmp.Or(c.exactlyOneOf("topic"), c.exactlyOneOf("num-records"), c.exactlyOneOf("throughput"), c.exactlyOneOf("record-size", "payload-file", "payload-monotonic"),
 		c.atLeast(1, "num-records", "record-size", "record-key-range", "reporting-interval", "transaction-duration-ms"))
 	if err != nil {
 		return nil, err
@@ -185,15 +186,15 @@ func perfProducer(c *call) error {
 	if err = cmp.Or(err, l.p.Flush(c.ctx)); err != nil {
 		return err
 	}
-	l.meter.sumUp(l.failed.Load())
+	l.meter.printSummary(l.failed.Load())
 	if n := l.failed.Load(); n > 0 {
 		c.printError(fmt.Errorf("%d of %d records failed", n, l.total)) // the script's status is 0 all the same
 	}
 	return nil
 }
 
-// early returns how far the next record is ahead of --throughput.
-func (l *load) early() time.Duration {
+// aheadOfRate returns how far the next record is ahead of --throughput.
+func (l *load) aheadOfRate() time.Duration {
 	if l.rate < 0 {
 		return 0
 	}
@@ -202,7 +203,7 @@ func (l *load) early() time.Duration {
 
 // next returns the next record when it is due.
 func (l *load) next() *timedRecord {
-	if d := l.early(); d > 0 {
+	if d := l.aheadOfRate(); d > 0 {
 		_ = retry.Sleep(l.c.ctx, d)
 	}
 	r := l.free.Get().(*timedRecord)
@@ -234,8 +235,9 @@ func (l *load) fill(tx *mq.Transaction) error {
 		if err := tx.Send(&r.Record); err != nil {
 			return err
 		}
-		waiting, last = append(waiting, r), l.sent == l.total || !r.began.Before(end)
-		if last || len(waiting) == flushRecords || l.early() > 0 {
+		waiting = append(waiting, r)
+		last = l.sent == l.total || !r.began.Before(end)
+		if last || len(waiting) == flushRecords || l.aheadOfRate() > 0 {
 			if err := l.p.Flush(l.c.ctx); err != nil {
 				return err
 			}

@@ -50,7 +50,7 @@ type mover struct {
 }
 
 func reassign(c *call) error {
-	err := cmp.Or(c.refuseController(), c.oneOf("generate", "execute", "verify", "cancel", "list"),
+	err := cmp.Or(c.refuseController(), c.exactlyOneOf("generate", "execute", "verify", "cancel", "list"),
 		c.needs("generate", "topics-to-move-json-file"), c.needs("generate", "broker-list"), c.needs("topics-to-move-json-file broker-list disable-rack-aware", "generate"),
 		c.needs("execute verify cancel", "reassignment-json-file"), c.needs("reassignment-json-file", "execute", "verify", "cancel"),
 		c.needs("throttle additional disallow-replication-factor-change", "execute"), c.needs("preserve-throttles", "verify", "cancel"),
@@ -59,6 +59,7 @@ func reassign(c *call) error {
 	if err == nil {
 		err = m.read()
 	}
+
 	switch {
 	case err != nil:
 		return err
@@ -117,8 +118,8 @@ func (m *mover) list() {
 		return " " + label + ": " + joinIDs(ids) + "."
 	}
 	for _, tp := range sortedPartitions(m.moving) {
-		emit(m.c, moveRow{partitionName(tp), orEmpty(m.current[tp]), orEmpty(m.moving[tp].adding), orEmpty(m.moving[tp].removing)})
-		m.c.printf("%s:%s%s%s\n", dashed(tp), part("replicas", m.current[tp]), part("adding", m.moving[tp].adding), part("removing", m.moving[tp].removing))
+		addJSONRow(m.c, moveRow{partitionName(tp), orEmpty(m.current[tp]), orEmpty(m.moving[tp].adding), orEmpty(m.moving[tp].removing)})
+		m.c.printf("%s:%s%s%s\n", partitionText(tp), part("replicas", m.current[tp]), part("adding", m.moving[tp].adding), part("removing", m.moving[tp].removing))
 	}
 }
 
@@ -135,7 +136,8 @@ func (m *mover) sources(tp mq.TopicPartition) []int32 {
 }
 
 func (m *mover) execute() error {
-	c, before := m.c, make(assignment)
+	c := m.c
+	before := make(assignment)
 	if len(m.moving) > 0 && !c.has("additional") {
 		return errors.New("partitions are moving already; --additional starts more, or changes the throttle")
 	}
@@ -143,11 +145,11 @@ func (m *mover) execute() error {
 	for _, tp := range sortedPartitions(m.plan) {
 		switch before[tp] = m.current[tp]; {
 		case before[tp] == nil:
-			return fmt.Errorf("there is no partition %s", dashed(tp))
+			return fmt.Errorf("there is no partition %s", partitionText(tp))
 		case len(without(m.plan[tp], m.brokers)) > 0:
 			return scriptErrorf("Unknown broker id %d", without(m.plan[tp], m.brokers)[0])
 		case c.has("disallow-replication-factor-change") && len(m.plan[tp]) != len(m.sources(tp)):
-			return fmt.Errorf("%s would have %d replicas instead of %d", dashed(tp), len(m.plan[tp]), len(m.sources(tp)))
+			return fmt.Errorf("%s would have %d replicas instead of %d", partitionText(tp), len(m.plan[tp]), len(m.sources(tp)))
 		}
 	}
 
@@ -184,8 +186,9 @@ func (m *mover) alter(p assignment, success string) error {
 	var names []string
 	for name, numbers := range byTopic(sortedPartitions(p)) {
 		t := kmsg.AlterPartitionAssignmentsRequestTopic{Topic: name}
-		for _, tp := range numbered(name, numbers) {
-			t.Partitions, names = append(t.Partitions, kmsg.AlterPartitionAssignmentsRequestTopicPartition{Partition: tp.Partition, Replicas: p[tp]}), append(names, dashed(tp))
+		for _, tp := range topicPartitions(name, numbers) {
+			t.Partitions = append(t.Partitions, kmsg.AlterPartitionAssignmentsRequestTopicPartition{Partition: tp.Partition, Replicas: p[tp]})
+			names = append(names, partitionText(tp))
 		}
 		req.Topics = append(req.Topics, t)
 	}
@@ -212,11 +215,11 @@ func (m *mover) verify() error {
 	for _, tp := range sortedPartitions(m.plan) {
 		switch _, moving := m.moving[tp]; {
 		case moving:
-			c.printf("Reassignment of partition %s is still in progress.\n", dashed(tp))
+			c.printf("Reassignment of partition %s is still in progress.\n", partitionText(tp))
 		case slices.Equal(m.current[tp], m.plan[tp]):
-			c.printf("Reassignment of partition %s is %s.\n", dashed(tp), since(c, kafka3, "completed", "complete"))
+			c.printf("Reassignment of partition %s is %s.\n", partitionText(tp), ifAtLeast(c, kafka3, "completed", "complete"))
 		default:
-			c.printf("There is no active reassignment of partition %s, but replica set is %s rather than %s.\n", dashed(tp), joinIDs(m.current[tp]), joinIDs(m.plan[tp]))
+			c.printf("There is no active reassignment of partition %s, but replica set is %s rather than %s.\n", partitionText(tp), joinIDs(m.current[tp]), joinIDs(m.plan[tp]))
 		}
 	}
 	if m.verifyDirs() || len(m.moving) > 0 {
@@ -256,9 +259,10 @@ func (m *mover) throttle(rate string) error {
 	for name, numbers := range byTopic(append(sortedPartitions(m.plan), sortedPartitions(m.moving)...)) {
 		list := func(replicas func(mq.TopicPartition) []int32) string {
 			var items []string
-			for _, tp := range numbered(name, numbers) {
+			for _, tp := range topicPartitions(name, numbers) {
 				for _, id := range replicas(tp) {
-					items, involved = append(items, fmt.Sprint(tp.Partition, ":", id)), append(involved, id)
+					items = append(items, fmt.Sprint(tp.Partition, ":", id))
+					involved = append(involved, id)
 				}
 			}
 			slices.Sort(items)
@@ -275,7 +279,8 @@ func (m *mover) throttle(rate string) error {
 			return err
 		}
 	}
-	alive := without(m.brokers, without(m.brokers, involved))
+
+	alive := without(m.brokers, without(m.brokers, involved)) // the intersection of the live and the involved brokers
 	return m.alterBrokers(alive, configChange{set: map[string]string{leaderRate: rate, followerRate: rate}})
 }
 
@@ -339,7 +344,7 @@ func parseReassignment(text string) (assignment, replicaDirs, error) {
 		}
 		tp := mq.TopicPartition{Topic: p.Topic, Partition: *p.Partition}
 		if all[tp] != nil || len(slices.Compact(slices.Sorted(slices.Values(p.Replicas)))) < len(p.Replicas) {
-			return nil, nil, fmt.Errorf("entry %d names %s, or one of its brokers, again", i+1, dashed(tp))
+			return nil, nil, fmt.Errorf("entry %d names %s, or one of its brokers, again", i+1, partitionText(tp))
 		}
 		if len(p.Dirs) != len(p.Replicas) && slices.ContainsFunc(p.Dirs, func(d string) bool { return d != "any" }) {
 			return nil, nil, fmt.Errorf(`entry %d has %d "replicas" and %d "log_dirs"`, i+1, len(p.Replicas), len(p.Dirs))
@@ -359,7 +364,7 @@ func parseReassignment(text string) (assignment, replicaDirs, error) {
 }
 
 func currentAssignment(c *call) (assignment, error) {
-	infos, err := c.client.Topics(c.step())
+	infos, err := c.client.Topics(c.stepContext())
 	all := make(assignment)
 	for _, t := range infos {
 		for _, p := range t.Partitions {
@@ -409,14 +414,17 @@ func (m *mover) generate() error {
 
 // spread lets the brokers lead in turn, and places the followers with [placement.LeastLoaded].
 func spread(current assignment, brokers []int32, racks map[int32]string) (assignment, error) {
-	proposed, held, partitions := make(assignment), make(map[int32]int), sortedPartitions(current)
+	proposed := make(assignment)
+	held := make(map[int32]int) // replicas by broker
+	partitions := sortedPartitions(current)
 	for i, tp := range partitions {
 		if len(current[tp]) > len(brokers) {
-			return nil, fmt.Errorf("%s has %d replicas, and --broker-list has %d brokers", dashed(tp), len(current[tp]), len(brokers))
+			return nil, fmt.Errorf("%s has %d replicas, and --broker-list has %d brokers", partitionText(tp), len(current[tp]), len(brokers))
 		}
 		proposed[tp] = []int32{brokers[i%len(brokers)]}
 		held[proposed[tp][0]]++
 	}
+
 	for i, tp := range partitions {
 		first := (i + i/len(brokers)) % len(brokers) // ties go to each broker in turn, so that a leader has many followers
 		for len(proposed[tp]) < len(current[tp]) {

@@ -12,13 +12,18 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// This file has the part of reassign-partitions that moves replicas between the log directories of one broker. While a
+// replica moves, its copy in the new directory is called the future replica.
+
 // replicaName names a broker's replica of a partition.
 type replicaName struct {
 	mq.TopicPartition
 	broker int32
 }
 
-func (r replicaName) String() string { return fmt.Sprint(dashed(r.TopicPartition), "-", r.broker) }
+func (r replicaName) String() string {
+	return fmt.Sprint(partitionText(r.TopicPartition), "-", r.broker)
+}
 
 // replicaDirs maps replicas to log directories.
 type replicaDirs map[replicaName]string
@@ -51,7 +56,7 @@ func (m *mover) readDirs() error {
 		if !slices.Contains(m.brokers, id) {
 			continue
 		}
-		dirs, err := m.c.client.LogDirs(m.c.step(), id)
+		dirs, err := m.c.client.LogDirs(m.c.stepContext(), id)
 		if err != nil {
 			return err
 		}
@@ -72,7 +77,7 @@ func (m *mover) readDirs() error {
 
 	for _, r := range d.plan.sorted() {
 		if dirs, alive := online[r.broker]; alive && m.c.has("execute") && !slices.Contains(dirs, d.plan[r]) {
-			return fmt.Errorf("%s cannot move to %q: the directories that broker %d has online are %q", dashed(r.TopicPartition), d.plan[r], r.broker, dirs)
+			return fmt.Errorf("%s cannot move to %q: the directories that broker %d has online are %q", partitionText(r.TopicPartition), d.plan[r], r.broker, dirs)
 		}
 	}
 	return nil
@@ -80,10 +85,11 @@ func (m *mover) readDirs() error {
 
 // moveDirs starts moves between directories. It retries while a broker does not know its new replica yet.
 func (m *mover) moveDirs(to replicaDirs) error {
-	c, began := m.c, time.Now()
+	c := m.c
+	began := time.Now()
 	for _, r := range to.sorted() {
 		for {
-			ctx := c.step()
+			ctx := c.stepContext()
 			err := c.client.MoveToLogDir(ctx, r.broker, r.TopicPartition, to[r])
 			if err == nil {
 				break
@@ -95,7 +101,7 @@ func (m *mover) moveDirs(to replicaDirs) error {
 				return err
 			}
 		}
-		c.printf("Successfully started moving log directory to %s for replica %s with broker %d \n", to[r], dashed(r.TopicPartition), r.broker)
+		c.printf("Successfully started moving log directory to %s for replica %s with broker %d \n", to[r], partitionText(r.TopicPartition), r.broker)
 	}
 	return nil
 }
@@ -108,7 +114,7 @@ func (m *mover) verifyDirs() (moving bool) {
 	}
 
 	for _, r := range d.plan.sorted() {
-		name, target := dashed(r.TopicPartition), d.plan[r]
+		name, target := partitionText(r.TopicPartition), d.plan[r]
 		moving = moving || d.future[r] != ""
 		switch {
 		case d.current[r] == "":
@@ -135,7 +141,7 @@ func (m *mover) cancelDirs() error {
 		}
 	}
 	if len(back) == 0 {
-		m.c.printf("None of the specified partition moves are active.%s", since[formatted](m.c, kafka3, "", "\n"))
+		m.c.printf("None of the specified partition moves are active.%s", ifAtLeast[formatted](m.c, kafka3, "", "\n"))
 	}
 	return m.moveDirs(back)
 }

@@ -12,6 +12,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// This file sends raw Kafka requests for the commands: it chooses the broker, retries, and waits until all brokers show
+// a change.
+
 // route chooses the broker for a request that has failed the given number of times.
 type route func(ctx context.Context, failures int) (int32, error)
 
@@ -45,9 +48,9 @@ func (c *call) toLeader(tp mq.TopicPartition) route {
 		case err != nil:
 			return 0, err
 		case int(tp.Partition) >= len(info.Partitions):
-			return 0, responseError(dashed(tp), mq.ErrUnknownTopicOrPartition.Code(), nil)
+			return 0, responseError(partitionText(tp), mq.ErrUnknownTopicOrPartition.Code(), nil)
 		case info.Partitions[tp.Partition].Leader < 0:
-			return 0, responseError(dashed(tp), mq.ErrLeaderNotAvailable.Code(), nil)
+			return 0, responseError(partitionText(tp), mq.ErrLeaderNotAvailable.Code(), nil)
 		}
 		return info.Partitions[tp.Partition].Leader, nil
 	}
@@ -91,10 +94,10 @@ var retriableCodes = []mq.Error{
 
 const retryPause = 50 * time.Millisecond
 
-// request sends a request and passes the response to read, which returns the error in it. It retries for the duration
-// of one step, as long as that is safe and may help.
+// request sends a request and passes the response to read, which returns the error in it. It retries until the
+// command's timeout, as long as that is safe and may help.
 func request[R kmsg.Response](c *call, to route, req kmsg.Request, read func(R) error) error {
-	ctx := c.step()
+	ctx := c.stepContext()
 	for failures := 0; ; failures++ {
 		var resp kmsg.Response
 		broker, err := to(ctx, failures)
@@ -104,6 +107,7 @@ func request[R kmsg.Response](c *call, to route, req kmsg.Request, read func(R) 
 		if err == nil {
 			err = read(resp.(R))
 		}
+
 		again := resp == nil && !errors.Is(err, mq.ErrVersion) && !errors.Is(err, mq.ErrProtocol)
 		if code, refused := errors.AsType[mq.Error](err); refused {
 			again = slices.Contains(retriableCodes, code)

@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// resource is something whose configurations brokers describe and alter.
+// resource is a topic, broker, group or other subject of the requests DescribeConfigs and IncrementalAlterConfigs.
 type resource struct {
 	kind kmsg.ConfigResourceType
 	name string // empty: the default of all brokers
@@ -24,13 +24,13 @@ type configChange struct {
 }
 
 // route returns the route to the broker that r names, because each broker serves only its own configuration. For other
-// resources it returns otherwise.
-func (r resource) route(otherwise route) route {
+// resources it returns fallback.
+func (r resource) route(fallback route) route {
 	id, err := strconv.ParseInt(r.name, 10, 32)
 	if err == nil && (r.kind == kmsg.ConfigResourceTypeBroker || r.kind == kmsg.ConfigResourceTypeBrokerLogger) {
 		return toBroker(int32(id))
 	}
-	return otherwise
+	return fallback
 }
 
 func (r resource) describeRequest() kmsg.Request {
@@ -50,8 +50,8 @@ func (r resource) isOwn(e configEntry) bool {
 	return true
 }
 
-// own returns the values of the entries that were set for r. The values of sensitive entries come from hidden.
-func (r resource) own(entries []configEntry, hidden map[string]string) map[string]string {
+// overrides returns the values of the entries that were set for r. The values of sensitive entries come from hidden.
+func (r resource) overrides(entries []configEntry, hidden map[string]string) map[string]string {
 	values := make(map[string]string)
 	for _, e := range entries {
 		if r.isOwn(e) {
@@ -97,7 +97,7 @@ func alterResource(c *call, res resource, change configChange) error {
 		if len(r.Resources) == 0 || r.Resources[0].ErrorCode != 0 {
 			return true // polling this broker is of no use
 		}
-		return change.isIn(res.own(r.Resources[0].Configs, change.set))
+		return change.isAppliedTo(res.overrides(r.Resources[0].Configs, change.set))
 	})
 	return nil
 }
@@ -113,6 +113,6 @@ func (change configChange) applyTo(values map[string]string) map[string]string {
 	return after
 }
 
-func (change configChange) isIn(values map[string]string) bool {
+func (change configChange) isAppliedTo(values map[string]string) bool {
 	return maps.Equal(values, change.applyTo(values))
 }

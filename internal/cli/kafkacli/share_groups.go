@@ -30,12 +30,12 @@ var shareGroupsTool = &tool{
 			return 1
 		}
 		c.printf("\nError: Executing share group command failed due to %s\n", exception(err))
-		return 0 // as the script
+		return 0 // Kafka's script exits with 0 here too
 	},
 }
 
 func shareGroups(c *call) error {
-	if err := cmp.Or(c.oneOf("list", "describe", "delete", "reset-offsets", "delete-offsets"), checkGroupsFlags(c.flags)); err != nil {
+	if err := cmp.Or(c.exactlyOneOf("list", "describe", "delete", "reset-offsets", "delete-offsets"), checkGroupsFlags(c.flags)); err != nil {
 		return err
 	}
 	c.release = kafka4 // older releases have no such script
@@ -43,7 +43,7 @@ func shareGroups(c *call) error {
 		return err
 	}
 
-	all, err := c.client.ListGroups(c.step())
+	all, err := c.client.ListGroups(c.stepContext())
 	if err != nil {
 		return err
 	}
@@ -73,7 +73,7 @@ func shareGroups(c *call) error {
 		if !slices.Contains(names, name) { // the request would delete a consumer group too
 			return responseError(name, mq.ErrGroupIDNotFound.Code(), new("Group '"+name+"' is not a share group."))
 		}
-		return c.client.DeleteGroups(c.step(), name)
+		return c.client.DeleteGroups(c.stepContext(), name)
 	})
 	return nil
 }
@@ -105,7 +105,8 @@ func readShareProgress(c *call, name string) (map[mq.TopicPartition]shareProgres
 		for _, t := range r.Groups[0].Topics {
 			for _, p := range t.Partitions {
 				tp := mq.TopicPartition{Topic: t.Topic, Partition: p.Partition}
-				all[tp], err = p, cmp.Or(err, responseError(dashed(tp), p.ErrorCode, p.ErrorMessage))
+				all[tp] = p
+				err = cmp.Or(err, responseError(partitionText(tp), p.ErrorCode, p.ErrorMessage))
 			}
 		}
 		return err
@@ -114,7 +115,7 @@ func readShareProgress(c *call, name string) (map[mq.TopicPartition]shareProgres
 
 func describeShareGroups(c *call, names []string) error {
 	for i, name := range names {
-		c.doing("describing group %d of %d", i+1, len(names))
+		c.setActivity("describing group %d of %d", i+1, len(names))
 		g, owner, err := readShareGroup(c, name)
 		if errors.Is(err, mq.ErrGroupIDNotFound) && c.has("all-groups") { // deleted meanwhile
 			continue
@@ -129,10 +130,10 @@ func describeShareGroups(c *call, names []string) error {
 		case c.has("members"):
 			printShareMembers(c, g)
 		case c.has("state"):
-			emit(c, groupRow{name, g.GroupState, "share", &owner.found.NodeID, new(len(g.Members))})
+			addJSONRow(c, groupRow{name, g.GroupState, "share", &owner.found.NodeID, new(len(g.Members))})
 			where := fmt.Sprintf("%s:%d  (%d)", owner.found.Host, owner.found.Port, owner.found.NodeID)
-			row := []string{name, where, g.GroupState, known(g.GroupEpoch), known(g.AssignmentEpoch), fmt.Sprint(len(g.Members))}
-			c.printf("\n%s", table([][]string{row}, growing("GROUP", 15), growing("COORDINATOR (ID)", 25), col("STATE", 15),
+			row := []string{name, where, g.GroupState, numberCell(g.GroupEpoch), numberCell(g.AssignmentEpoch), fmt.Sprint(len(g.Members))}
+			c.printf("\n%s", table([][]string{row}, autoCol("GROUP", 15), autoCol("COORDINATOR (ID)", 25), col("STATE", 15),
 				col("GROUP-EPOCH", 12).when(c.has("verbose")), col("ASSIGNMENT-EPOCH", 17).when(c.has("verbose")), col("#MEMBERS", 0)))
 		default:
 			if err := printShareLag(c, name); err != nil {
@@ -149,13 +150,13 @@ func printShareMembers(c *call, g kmsg.ShareGroupDescribeResponseGroup) {
 	for _, m := range g.Members {
 		var assigned []mq.TopicPartition
 		for _, t := range m.Assignment.TopicPartitions {
-			assigned = append(assigned, numbered(t.Topic, t.Partitions)...)
+			assigned = append(assigned, topicPartitions(t.Topic, t.Partitions)...)
 		}
-		emit(c, memberRow{g.GroupID, m.MemberID, m.ClientHost, m.ClientID, partitionNames(assigned)})
-		rows = append(rows, []string{g.GroupID, m.MemberID, m.ClientHost, m.ClientID, fmt.Sprint(len(assigned)), known(m.MemberEpoch), assignmentText(c, assigned)})
+		addJSONRow(c, memberRow{g.GroupID, m.MemberID, m.ClientHost, m.ClientID, partitionNames(assigned)})
+		rows = append(rows, []string{g.GroupID, m.MemberID, m.ClientHost, m.ClientID, fmt.Sprint(len(assigned)), numberCell(m.MemberEpoch), assignmentText(c, assigned)})
 	}
 	if len(rows) > 0 {
-		c.printf("\n%s", table(rows, growing("GROUP", 15), growing("CONSUMER-ID", 15), growing("HOST", 15), growing("CLIENT-ID", 15),
+		c.printf("\n%s", table(rows, autoCol("GROUP", 15), autoCol("CONSUMER-ID", 15), autoCol("HOST", 15), autoCol("CLIENT-ID", 15),
 			col("#PARTITIONS", 12), col("MEMBER-EPOCH", 13).when(c.has("verbose")), col("ASSIGNMENT", 0)))
 	}
 }
@@ -168,14 +169,14 @@ func printShareLag(c *call, name string) error {
 	var rows [][]string
 	for _, tp := range sortedPartitions(all) {
 		p := all[tp]
-		emit(c, lagRow{Group: name, partitionName: partitionName(tp), Offset: orNull(p.StartOffset), Lag: orNull(p.Lag)})
-		rows = append(rows, []string{name, tp.Topic, known(tp.Partition), known(p.LeaderEpoch), known(p.StartOffset), known(p.Lag)})
+		addJSONRow(c, lagRow{Group: name, partitionName: partitionName(tp), Offset: orNull(p.StartOffset), Lag: orNull(p.Lag)})
+		rows = append(rows, []string{name, tp.Topic, numberCell(tp.Partition), numberCell(p.LeaderEpoch), numberCell(p.StartOffset), numberCell(p.Lag)})
 	}
 	if len(rows) == 0 {
 		c.printf("\nShare group '%s' has no offset information.\n", name)
 		return nil
 	}
-	c.printf("\n%s", table(rows, growing("GROUP", 15), growing("TOPIC", 15), col("PARTITION", 10),
+	c.printf("\n%s", table(rows, autoCol("GROUP", 15), autoCol("TOPIC", 15), col("PARTITION", 10),
 		col("LEADER-EPOCH", 13).when(c.has("verbose")), col("START-OFFSET", 13), col("LAG", 0)))
 	return nil
 }
@@ -249,6 +250,6 @@ func deleteShareOffsets(c *call, name string) error {
 		}
 		rows = append(rows, []string{topic, status})
 	}
-	c.printf("\n%s", table(rows, growing("TOPIC", 15), col("STATUS", 0)))
+	c.printf("\n%s", table(rows, autoCol("TOPIC", 15), col("STATUS", 0)))
 	return nil
 }

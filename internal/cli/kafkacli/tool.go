@@ -81,12 +81,12 @@ var releaseNames = []string{kafka2: "2.7", kafka3: "3.9", kafka4: "4.4"}
 // releaseVariable is the environment variable that chooses the release.
 const releaseVariable = "VIVARIUM_KAFKA_OUTPUT"
 
-// since returns now if the output is that of release r or later, and before otherwise.
-func since[T any](c *call, r release, now, before T) T {
+// ifAtLeast returns newer if the command imitates the output of Kafka's release r or a later one, and older otherwise.
+func ifAtLeast[T any](c *call, r release, newer, older T) T {
 	if c.release >= r {
-		return now
+		return newer
 	}
-	return before
+	return older
 }
 
 // call is one run of a command. Only the goroutine that runs the command uses it, apart from the screen.
@@ -98,15 +98,15 @@ type call struct {
 	env     environment
 	release release
 
-	props        *settings // of the client
-	client       *mq.Client
-	cluster      mq.ClusterInfo // cached; empty until the first request
-	zookeeper    *zk.Client
-	identified   bool               // logged in to ZooKeeper, by a password or a certificate
-	znodesHidden bool               // the brokers' znodes are not world-readable
-	timeout      time.Duration      // of one step
-	endStep      context.CancelFunc // cancels the last step
-	rows         []json.RawMessage  // of --json
+	props           *settings // of the client
+	client          *mq.Client
+	cluster         mq.ClusterInfo // cached; empty until the first request
+	zookeeper       *zk.Client
+	zkAuthenticated bool               // logged in to ZooKeeper, by a password or a certificate
+	znodesHidden    bool               // the brokers' znodes are not world-readable
+	timeout         time.Duration      // of one step
+	endStep         context.CancelFunc // cancels the last step
+	rows            []json.RawMessage  // of --json
 }
 
 // exec runs the command and returns its exit status.
@@ -114,14 +114,15 @@ func (t *tool) exec(ctx context.Context, args []string, env environment) int {
 	c := &call{ctx: ctx, tool: t, env: env, screen: newScreen(env.stdout, env.stderr), release: kafka4, timeout: time.Minute, endStep: func() {}}
 	defer c.close()
 	err := c.start(args)
+
 	_, misused := errors.AsType[usageError](err)
-	switch lost := c.outputError(); {
+	switch writeErr := c.outputError(); {
 	case ctx.Err() != nil:
 		return interrupted
-	case errors.Is(lost, syscall.EPIPE): // the reader has seen enough, as head does
+	case errors.Is(writeErr, syscall.EPIPE): // the reader has seen enough, as head does
 		return 0
-	case lost != nil:
-		err = lost
+	case writeErr != nil:
+		err = writeErr
 	case err == nil:
 		return 0
 	case errors.Is(err, errHelp):
@@ -150,6 +151,7 @@ func (c *call) start(args []string) (err error) {
 			return usagef("%s is %q, which is none of %s", releaseVariable, name, strings.Join(releaseNames, ", "))
 		}
 	}
+
 	switch {
 	case len(args) == 0 || c.has("help"):
 		return errHelp
@@ -179,9 +181,9 @@ func (c *call) start(args []string) (err error) {
 // printError prints an error on standard error.
 func (c *call) printError(err error) { c.warnf("vivarium %s: %v\n", c.tool.name, err) }
 
-// step returns the context for the next request and its retries, and cancels the previous step's. If the step takes
-// long, standard error says what the command is doing.
-func (c *call) step() context.Context {
+// stepContext begins a step, which is one request with its retries, and returns its context. It cancels the previous
+// step. If the step takes long, standard error says what the command is doing.
+func (c *call) stepContext() context.Context {
 	c.endStep()
 	ctx, cancel := context.WithTimeout(c.ctx, c.timeout)
 	stop := cmdline.AfterNoticeDelay(func() {

@@ -48,22 +48,22 @@ var topicsTool = &tool{
 	},
 }
 
-// troubleFlags choose the partitions that --describe prints.
-var troubleFlags = []string{"under-replicated-partitions", "unavailable-partitions", "under-min-isr-partitions", "at-min-isr-partitions"}
+// healthFilterFlags choose the partitions that --describe prints.
+var healthFilterFlags = []string{"under-replicated-partitions", "unavailable-partitions", "under-min-isr-partitions", "at-min-isr-partitions"}
 
 func checkTopicsFlags(f *flags) error {
 	err := cmp.Or(
-		f.oneOf("create", "list", "describe", "alter", "delete"),
-		f.oneOf("bootstrap-server", "zookeeper"),
+		f.exactlyOneOf("create", "list", "describe", "alter", "delete"),
+		f.exactlyOneOf("bootstrap-server", "zookeeper"),
 		f.needs("create alter delete", "topic"),
 		f.needs("config partitions replica-assignment", "create", "alter"),
 		f.needs("replication-factor if-not-exists", "create"),
-		f.needs("topic-id topics-with-overrides "+strings.Join(troubleFlags, " "), "describe"),
+		f.needs("topic-id topics-with-overrides "+strings.Join(healthFilterFlags, " "), "describe"),
 		f.needs("if-exists", "alter", "delete", "describe"),
 		f.needs("if-exists", "topic", "topic-id"),
 		f.needs("exclude-internal json", "list", "describe"),
 		f.needs("delete-config", "alter"),
-		f.excludes("topics-with-overrides", troubleFlags...),
+		f.excludes("topics-with-overrides", healthFilterFlags...),
 		f.excludes("zookeeper", "topic-id", "under-min-isr-partitions", "at-min-isr-partitions"),
 		f.atLeast(1, "partition-size-limit-per-response"),
 	)
@@ -150,27 +150,28 @@ func chooseTopics(c *call) ([]*topic, error) {
 
 func allTopics(c *call) (all []*topic, _ error) {
 	if c.client != nil {
-		infos, err := c.client.Topics(c.step())
+		infos, err := c.client.Topics(c.stepContext())
 		for _, info := range infos {
 			all = append(all, &topic{TopicInfo: info})
 		}
 		return all, err
 	}
-	doomed, err := c.children("/admin/delete_topics")
+
+	marked, err := c.children("/admin/delete_topics")
 	if err != nil {
 		return nil, err
 	}
 	names, err := c.children("/brokers/topics")
 	for _, name := range names {
 		internal := name == "__consumer_offsets" || name == "__transaction_state" || name == "__share_group_state"
-		all = append(all, &topic{TopicInfo: mq.TopicInfo{Name: name, Internal: internal}, markedForDeletion: slices.Contains(doomed, name)})
+		all = append(all, &topic{TopicInfo: mq.TopicInfo{Name: name, Internal: internal}, markedForDeletion: slices.Contains(marked, name)})
 	}
 	return all, err
 }
 
 func listTopics(c *call, chosen []*topic) {
 	for _, t := range chosen {
-		emit(c, topicRow{Topic: t.Name, Internal: t.Internal})
+		addJSONRow(c, topicRow{Topic: t.Name, Internal: t.Internal})
 		if t.markedForDeletion {
 			c.printf("%s - marked for deletion\n", t.Name)
 		} else {
@@ -245,7 +246,8 @@ func createTopic(c *call) error {
 	for _, key := range slices.Sorted(maps.Keys(configs)) {
 		t.Configs = append(t.Configs, kmsg.CreateTopicsRequestTopicConfig{Name: key, Value: new(configs[key])})
 	}
-	c.doing("creating topic %s", name)
+
+	c.setActivity("creating topic %s", name)
 	req := &kmsg.CreateTopicsRequest{Version: 6, Topics: []kmsg.CreateTopicsRequestTopic{t}, TimeoutMillis: c.brokerMillis()}
 	err = request(c, c.toController, req, func(r *kmsg.CreateTopicsResponse) (err error) {
 		for _, t := range r.Topics {
@@ -257,7 +259,7 @@ func createTopic(c *call) error {
 		return nil
 	}
 	if err == nil {
-		settleTopic(c, name, func(led int) bool { return led >= max(int(t.NumPartitions), len(assignment), 1) })
+		settleTopic(c, name, func(withLeader int) bool { return withLeader >= max(int(t.NumPartitions), len(assignment), 1) })
 		c.printf("Created topic %s.\n", name)
 	}
 	return err
@@ -267,15 +269,14 @@ func metadataRequest(name string) *kmsg.MetadataRequest {
 	return &kmsg.MetadataRequest{Version: 9, Topics: []kmsg.MetadataRequestTopic{{Topic: &name}}}
 }
 
-// settleTopic asks each broker how many of the topic's partitions have a leader, until the function right accepts every
-// count.
-func settleTopic(c *call, name string, right func(led int) bool) {
+// settleTopic polls each broker until done accepts its count of the topic's partitions that have a leader.
+func settleTopic(c *call, name string, done func(withLeader int) bool) {
 	settle(c, metadataRequest(name), func(r *kmsg.MetadataResponse) bool {
-		led := 0
+		withLeader := 0
 		for _, t := range r.Topics {
-			led += len(slices.DeleteFunc(t.Partitions, func(p kmsg.MetadataResponseTopicPartition) bool { return p.Leader < 0 }))
+			withLeader += len(slices.DeleteFunc(t.Partitions, func(p kmsg.MetadataResponseTopicPartition) bool { return p.Leader < 0 }))
 		}
-		return right(led)
+		return done(withLeader)
 	})
 }
 
@@ -287,7 +288,7 @@ func alterTopics(c *call, chosen []*topic) error {
 
 	var failed error // the first topic that failed; the others are still changed
 	for i, t := range chosen {
-		c.doing("changing topic %d of %d", i+1, len(chosen))
+		c.setActivity("changing topic %d of %d", i+1, len(chosen))
 		if c.has("config", "delete-config") {
 			c.printf("WARNING: Altering topic configuration from this script has been deprecated and may be removed in future releases.\n" +
 				"         Going forward, please use kafka-configs.sh for this functionality\n")
@@ -330,7 +331,7 @@ func addPartitions(c *call, t *topic, assignment [][]int32) error {
 		return err
 	}
 
-	settleTopic(c, t.Name, func(led int) bool { return led >= int(more.Count) })
+	settleTopic(c, t.Name, func(withLeader int) bool { return withLeader >= int(more.Count) })
 	if c.zookeeper != nil {
 		c.printf("Adding partitions succeeded!\n")
 	}
@@ -342,15 +343,15 @@ func deleteTopics(c *call, chosen []*topic) (failed error) {
 		if t.Internal && c.zookeeper != nil {
 			return scriptErrorf("Topic %s is a kafka internal topic and is not allowed to be marked for deletion.", t.Name)
 		}
-		c.doing("deleting topic %d of %d", i+1, len(chosen))
-		if err := c.client.DeleteTopics(c.step(), t.Name); err != nil {
+		c.setActivity("deleting topic %d of %d", i+1, len(chosen))
+		if err := c.client.DeleteTopics(c.stepContext(), t.Name); err != nil {
 			if _, refused := errors.AsType[mq.Error](err); !refused {
 				return err
 			}
 			failed = cmp.Or(failed, err)
 			continue
 		}
-		settleTopic(c, t.Name, func(led int) bool { return led == 0 })
+		settleTopic(c, t.Name, func(withLeader int) bool { return withLeader == 0 })
 		if c.zookeeper != nil {
 			c.printf("Topic %s is marked for deletion.\nNote: This will have no impact if delete.topic.enable is not set to true.\n", t.Name)
 		}

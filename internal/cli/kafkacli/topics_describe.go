@@ -12,6 +12,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// This file implements "topics --describe", from the brokers or, with --zookeeper, from the znodes.
+
 // reassignment is the replicas that a partition is about to gain and lose.
 type reassignment struct{ adding, removing []int32 }
 
@@ -21,14 +23,14 @@ func describeTopics(c *call, chosen []*topic) error {
 		return err
 	}
 
-	complete := readTopicConfigs
+	readDetails := readTopicConfigs
 	if c.zookeeper != nil {
-		complete = readTopicZnodes
+		readDetails = readTopicZnodes
 	}
 
 	for i, t := range chosen {
-		c.doing("describing topic %d of %d", i+1, len(chosen))
-		err := complete(c, t)
+		c.setActivity("describing topic %d of %d", i+1, len(chosen))
+		err := readDetails(c, t)
 		if errors.Is(err, mq.ErrUnknownTopicOrPartition) || (err == nil && len(t.Partitions) == 0) {
 			continue // deleted meanwhile
 		}
@@ -150,22 +152,22 @@ func printTopic(c *call, t *topic, moving map[mq.TopicPartition]reassignment) er
 	factor := func(p mq.PartitionInfo) int {
 		return len(p.Replicas) - len(moving[mq.TopicPartition{Topic: t.Name, Partition: p.Partition}].adding)
 	}
-	var id, doomed formatted
+	var id, deletionMark formatted
 	row := topicRow{Topic: t.Name, Internal: t.Internal, Configs: t.configs}
 	if t.ID != [16]byte{} && c.release > kafka2 {
 		id, row.ID = sprintf("\tTopicId: %s", uuidText(t.ID)), uuidText(t.ID)
 	}
 
 	if t.markedForDeletion {
-		doomed = "\tMarkedForDeletion: true"
+		deletionMark = "\tMarkedForDeletion: true"
 	}
-	if !c.has(troubleFlags...) && (len(t.configs) > 0 || !c.has("topics-with-overrides")) {
-		c.printf("Topic: %s%s\tPartitionCount: %d\tReplicationFactor: %d\tConfigs: %s%s\n", t.Name, id, len(t.Partitions), factor(t.Partitions[0]), joinPairs(t.configs, ","), doomed)
+	if !c.has(healthFilterFlags...) && (len(t.configs) > 0 || !c.has("topics-with-overrides")) {
+		c.printf("Topic: %s%s\tPartitionCount: %d\tReplicationFactor: %d\tConfigs: %s%s\n", t.Name, id, len(t.Partitions), factor(t.Partitions[0]), joinPairs(t.configs, ","), deletionMark)
 	}
 
 	if c.has("topics-with-overrides") {
 		if len(t.configs) > 0 {
-			emit(c, row)
+			addJSONRow(c, row)
 		}
 		return nil
 	}
@@ -180,7 +182,7 @@ func printTopic(c *call, t *topic, moving map[mq.TopicPartition]reassignment) er
 		unavailable := c.has("unavailable-partitions") && (p.Leader < 0 || slices.Contains(p.Offline, p.Leader))
 		underMinISR := c.has("under-min-isr-partitions") && (p.Leader < 0 || len(p.ISR) < t.minISR)
 		atMinISR := c.has("at-min-isr-partitions") && len(p.ISR) == t.minISR
-		wanted := !c.has(troubleFlags...) || underReplicated || unavailable || underMinISR || atMinISR
+		wanted := !c.has(healthFilterFlags...) || underReplicated || unavailable || underMinISR || atMinISR
 		if !wanted {
 			continue
 		}
@@ -193,11 +195,11 @@ func printTopic(c *call, t *topic, moving map[mq.TopicPartition]reassignment) er
 			move = sprintf("\tAdding Replicas: %s\tRemoving Replicas: %s", joinIDs(m.adding), joinIDs(m.removing))
 		}
 		c.printf("\tTopic: %s\tPartition: %d\tLeader: %s\tReplicas: %s\tIsr: %s%s%s%s\n",
-			t.Name, p.Partition, leader, joinIDs(p.Replicas), joinIDs(p.ISR), move, eligible[p.Partition], doomed)
+			t.Name, p.Partition, leader, joinIDs(p.Replicas), joinIDs(p.ISR), move, eligible[p.Partition], deletionMark)
 	}
 
 	if len(row.Partitions) > 0 {
-		emit(c, row)
+		addJSONRow(c, row)
 	}
 	return nil
 }

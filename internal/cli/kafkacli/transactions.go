@@ -48,7 +48,7 @@ func transactions(c *call) error {
 		c.needs("describe-producers abort partition", "topic"), c.needs("describe-producers abort", "partition"),
 		c.needs("topic", "describe-producers", "abort", "find-hanging"), c.needs("broker-id", "describe-producers", "find-hanging"),
 		c.needs("find-hanging", "topic", "broker-id"), c.excludes("json", "abort", "forceTerminateTransaction"),
-		c.needs("abort", "start-offset", "producer-id"), c.needs("start-offset producer-id", "abort"), c.apart("start-offset", "producer-id"),
+		c.needs("abort", "start-offset", "producer-id"), c.needs("start-offset producer-id", "abort"), c.atMostOneOf("start-offset", "producer-id"),
 		c.needs("producer-id", "producer-epoch"), c.needs("producer-id", "coordinator-epoch"), c.needs("producer-epoch coordinator-epoch", "producer-id"),
 		c.atLeast(0, "partition", "producer-epoch", "max-transaction-timeout"),
 	)
@@ -74,6 +74,8 @@ func transactions(c *call) error {
 	case c.has("abort"):
 		return abortTransaction(c, tp)
 	}
+
+	// The remaining verb is forceTerminateTransaction.
 	id := c.text("transactional-id")
 	req := &kmsg.InitProducerIDRequest{Version: 4, TransactionalID: &id, TransactionTimeoutMillis: c.brokerMillis(), ProducerID: -1, ProducerEpoch: -1}
 	return request(c, transactionCoordinator(c, id).route, req, func(r *kmsg.InitProducerIDResponse) error { return responseError(id, r.ErrorCode, nil) })
@@ -117,7 +119,7 @@ type transactionRow struct {
 
 // allTransactions sends req to every broker, and returns the transactions in the order of their ids.
 func allTransactions(c *call, req *kmsg.ListTransactionsRequest) (all []transactionRow, _ error) {
-	if _, err := c.toAny(c.step(), 0); err != nil {
+	if _, err := c.toAny(c.stepContext(), 0); err != nil {
 		return nil, err
 	}
 	for _, b := range c.cluster.Brokers {
@@ -150,9 +152,10 @@ func listTransactions(c *call) error {
 	if err != nil {
 		return err
 	}
+
 	var rows [][]string
 	for _, t := range all {
-		emit(c, t)
+		addJSONRow(c, t)
 		rows = append(rows, []string{t.ID, fmt.Sprint(t.Coordinator), fmt.Sprint(t.ProducerID), t.State})
 	}
 	printTabbed(c, "TransactionalId Coordinator ProducerId TransactionState", rows)
@@ -168,7 +171,7 @@ func describeTransaction(c *call, id string) (row transactionRow, _ error) {
 		t := r.TransactionStates[0]
 		var partitions []mq.TopicPartition
 		for _, topic := range t.Topics {
-			partitions = append(partitions, numbered(topic.Topic, topic.Partitions)...)
+			partitions = append(partitions, topicPartitions(topic.Topic, topic.Partitions)...)
 		}
 		row = transactionRow{id, owner.found.NodeID, t.ProducerID, t.State, &t.ProducerEpoch, t.TimeoutMillis, orNull(t.StartTimestamp), partitionNames(partitions)}
 		return responseError(id, t.ErrorCode, nil)
@@ -181,14 +184,16 @@ func printTransaction(c *call) error {
 	if err != nil {
 		return err
 	}
-	emit(c, t)
+
+	addJSONRow(c, t)
 	start, duration := int64(-1), int64(-1)
 	if t.StartMillis != nil {
 		start, duration = *t.StartMillis, max(0, time.Now().UnixMilli()-*t.StartMillis)
 	}
+
 	var partitions []string
 	for _, p := range t.Partitions {
-		partitions = append(partitions, dashed(mq.TopicPartition(p)))
+		partitions = append(partitions, partitionText(mq.TopicPartition(p)))
 	}
 	printTabbed(c, "CoordinatorId TransactionalId ProducerId ProducerEpoch TransactionState TransactionTimeoutMs CurrentTransactionStartTimeMs TransactionDurationMs TopicPartitions",
 		[][]string{{
@@ -220,11 +225,11 @@ func producersOf(c *call, tp mq.TopicPartition) (all []producerRow, _ error) {
 		if len(r.Topics) != 1 || len(r.Topics[0].Partitions) != 1 {
 			return mq.ErrProtocol
 		}
-		answer := r.Topics[0].Partitions[0]
-		for _, p := range answer.ActiveProducers {
+		result := r.Topics[0].Partitions[0]
+		for _, p := range result.ActiveProducers {
 			all = append(all, producerRow{partitionName(tp), p.ProducerID, p.ProducerEpoch, p.CoordinatorEpoch, p.LastSequence, p.LastTimestamp, orNull(p.CurrentTxnStartOffset)})
 		}
-		return responseError(dashed(tp), answer.ErrorCode, answer.ErrorMessage)
+		return responseError(partitionText(tp), result.ErrorCode, result.ErrorMessage)
 	})
 	slices.SortFunc(all, func(a, b producerRow) int { return cmp.Compare(a.ID, b.ID) })
 	return all, err
@@ -235,9 +240,10 @@ func printProducers(c *call, tp mq.TopicPartition) error {
 	if err != nil {
 		return err
 	}
+
 	var rows [][]string
 	for _, p := range all {
-		emit(c, p)
+		addJSONRow(c, p)
 		rows = append(rows, []string{
 			fmt.Sprint(p.ID), fmt.Sprint(p.Epoch), fmt.Sprint(p.CoordinatorEpoch), fmt.Sprint(p.LastSequence), fmt.Sprint(p.LastMillis),
 			orNone(*cmp.Or(p.StartOffset, new(int64(-1)))),
@@ -249,7 +255,7 @@ func printProducers(c *call, tp mq.TopicPartition) error {
 
 // searchedPartitions returns the partitions that --topic, --partition and --broker-id select.
 func searchedPartitions(c *call) (all []mq.TopicPartition, _ error) {
-	topics, err := c.client.Topics(c.step(), c.all("topic")...)
+	topics, err := c.client.Topics(c.stepContext(), c.all("topic")...)
 	for _, t := range topics {
 		for _, p := range t.Partitions {
 			hosted := !c.has("broker-id") || slices.Contains(p.Replicas, int32(c.number("broker-id", -1)))
@@ -285,7 +291,7 @@ func findHanging(c *call) error {
 
 	var rows [][]string
 	for i, tp := range partitions {
-		c.doing("searching partition %d of %d", i+1, len(partitions))
+		c.setActivity("searching partition %d of %d", i+1, len(partitions))
 		producers, err := producersOf(c, tp)
 		if err != nil {
 			return err
@@ -298,7 +304,7 @@ func findHanging(c *call) error {
 			if hanging, err := hangs(c, p); err != nil {
 				return err
 			} else if hanging {
-				emit(c, p)
+				addJSONRow(c, p)
 				rows = append(rows, []string{
 					p.Topic, fmt.Sprint(p.Partition), fmt.Sprint(p.ID), fmt.Sprint(p.Epoch), fmt.Sprint(p.CoordinatorEpoch),
 					fmt.Sprint(*p.StartOffset), fmt.Sprint(p.LastMillis), fmt.Sprint(int64(idle.Minutes())),
@@ -321,7 +327,7 @@ func abortTransaction(c *call, tp mq.TopicPartition) error {
 			return p.StartOffset != nil && *p.StartOffset == c.number("start-offset", -1)
 		})
 		if i < 0 {
-			return fmt.Errorf("no open transaction of %s starts at offset %s", dashed(tp), c.text("start-offset"))
+			return fmt.Errorf("no open transaction of %s starts at offset %s", partitionText(tp), c.text("start-offset"))
 		}
 		p = all[i]
 	}
@@ -334,6 +340,6 @@ func abortTransaction(c *call, tp mq.TopicPartition) error {
 		if len(r.Markers) != 1 || len(r.Markers[0].Topics) != 1 || len(r.Markers[0].Topics[0].Partitions) != 1 {
 			return mq.ErrProtocol
 		}
-		return responseError(dashed(tp), r.Markers[0].Topics[0].Partitions[0].ErrorCode, nil)
+		return responseError(partitionText(tp), r.Markers[0].Topics[0].Partitions[0].ErrorCode, nil)
 	})
 }

@@ -12,6 +12,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// This file lets the commands work directly on Kafka's znodes, as the flag --zookeeper of Kafka 2's scripts does.
+
 // connectZookeeper sets c.zookeeper. As the scripts do, it logs in by the JAAS file that KAFKA_OPTS names.
 func (c *call) connectZookeeper(servers string) (err error) {
 	cfg := zk.ClientConfig{Servers: []string{servers}, Network: c.env.network}
@@ -28,15 +30,16 @@ func (c *call) connectZookeeper(servers string) (err error) {
 	}
 
 	hasCertificate := cfg.TLS != nil && (len(cfg.TLS.Certificates) > 0 || cfg.TLS.GetClientCertificate != nil)
-	c.identified = cfg.SASL != nil || hasCertificate
-	c.doing("waiting for ZooKeeper at %s", servers)
-	if c.zookeeper, err = zk.Connect(c.step(), cfg); err != nil {
+	c.zkAuthenticated = cfg.SASL != nil || hasCertificate
+	c.setActivity("waiting for ZooKeeper at %s", servers)
+	if c.zookeeper, err = zk.Connect(c.stepContext(), cfg); err != nil {
 		return err
 	}
-	if err := c.zookeeper.Sync(c.step(), "/"); err != nil { // the last command may have spoken to another server
+	if err := c.zookeeper.Sync(c.stepContext(), "/"); err != nil { // the last command may have spoken to another server
 		return err
 	}
-	list, _, err := c.zookeeper.ACL(c.step(), "/brokers")
+
+	list, _, err := c.zookeeper.ACL(c.stepContext(), "/brokers")
 	c.znodesHidden = err == nil && !slices.ContainsFunc(list, func(a zk.ACL) bool { return a.ID.Scheme == "world" })
 	return nil // an error that matters recurs at the command's own znodes
 }
@@ -45,7 +48,7 @@ func (c *call) javaOption(name string) string { return cmdline.JavaOption(c.env.
 
 // children returns a znode's children in order; none if it is not there.
 func (c *call) children(path string) ([]string, error) {
-	names, _, err := c.zookeeper.Children(c.step(), path)
+	names, _, err := c.zookeeper.Children(c.stepContext(), path)
 	if errors.Is(err, zk.ErrNoNode) {
 		return nil, nil
 	}
@@ -58,7 +61,7 @@ const absent = -1
 
 // readZnode reads JSON into v, if there is any, and returns the znode's version.
 func (c *call) readZnode(path string, v any) (int32, error) {
-	data, stat, err := c.zookeeper.Get(c.step(), path)
+	data, stat, err := c.zookeeper.Get(c.stepContext(), path)
 	if errors.Is(err, zk.ErrNoNode) {
 		return absent, nil
 	}
@@ -115,30 +118,34 @@ type changeNotification struct {
 	data   []byte
 }
 
-// updateZnode changes a znode's value with edit, and creates the notification in the same multi, which also has the
-// operations that edit returns. It starts over after a conflict with another writer.
-func updateZnode[V any](c *call, path string, news changeNotification, edit func(*V) (keep bool, also []zk.Op, _ error)) error {
+// updateZnode reads a znode's JSON value, changes it with edit, and writes it back. If edit returns keep as false, a
+// znode without children is deleted. The write, the notification and edit's further operations form one multi.
+// updateZnode starts over after a conflict with another writer.
+func updateZnode[V any](c *call, path string, notification changeNotification, edit func(*V) (keep bool, also []zk.Op, _ error)) error {
 	for {
 		var v V
 		version, err := c.readZnode(path, &v)
 		if err != nil {
 			return err
 		}
+
 		keep, also, err := edit(&v)
 		if err != nil || (!keep && version == absent) {
 			return err
 		}
-		if err := cmp.Or(c.makeParents(path), c.makeParents(news.prefix)); err != nil {
+		if err := cmp.Or(c.makeParents(path), c.makeParents(notification.prefix)); err != nil {
 			return err
 		}
+
 		op := zk.SetOp(path, jsonOf(v), version)
 		if version == absent {
 			op = zk.CreateOp(path, jsonOf(v), zk.Persistent, c.znodeACL(path)...)
 		} else if below, _ := c.children(path); !keep && len(below) == 0 {
 			op = zk.DeleteOp(path, version)
 		}
-		notify := zk.CreateOp(news.prefix, news.data, zk.PersistentSequential, c.znodeACL(news.prefix)...)
-		_, err = c.zookeeper.Multi(c.step(), append(also, op, notify)...)
+
+		notify := zk.CreateOp(notification.prefix, notification.data, zk.PersistentSequential, c.znodeACL(notification.prefix)...)
+		_, err = c.zookeeper.Multi(c.stepContext(), append(also, op, notify)...)
 		if !errors.Is(err, zk.ErrBadVersion) && !errors.Is(err, zk.ErrNodeExists) && !errors.Is(err, zk.ErrNoNode) {
 			return err
 		}
@@ -150,9 +157,9 @@ func (c *call) makeParents(path string) error {
 		if path[i] != '/' {
 			continue
 		}
-		_, err := c.zookeeper.Exists(c.step(), path[:i])
+		_, err := c.zookeeper.Exists(c.stepContext(), path[:i])
 		if errors.Is(err, zk.ErrNoNode) {
-			_, err = c.zookeeper.Create(c.step(), path[:i], nil, zk.Persistent, c.znodeACL(path[:i])...)
+			_, err = c.zookeeper.Create(c.stepContext(), path[:i], nil, zk.Persistent, c.znodeACL(path[:i])...)
 		}
 		if errors.Is(err, zk.ErrNoNode) {
 			return fmt.Errorf("the chroot does not exist yet, vivarium cli can create it: %w", err)
@@ -168,7 +175,7 @@ func (c *call) makeParents(path string) error {
 // or read passwords. If the cluster's znodes are not world-readable, neither is the new one.
 func (c *call) znodeACL(path string) []zk.ACL {
 	switch {
-	case !c.identified:
+	case !c.zkAuthenticated:
 		return nil
 	case strings.HasPrefix(path, "/config/users"), c.znodesHidden:
 		return []zk.ACL{zk.AuthACL(zk.PermAll)}

@@ -11,18 +11,21 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 )
 
-// silenceMax is how long a connection that has not reached the gateway keeps its place while others wait for one.
+// The gateway's connection limits apply only after the WebSocket upgrade. This file bounds the connections before that
+// point. Each accepted connection enters a fixed-size queue. When the queue is full, the oldest entry leaves it, and is
+// closed unless it has sent the gateway a message within silenceMax of its arrival.
+
+// silenceMax is how long a new connection may stay silent while others wait to be accepted.
 const silenceMax = time.Second
 
-// arrivals holds the latest connections, oldest first. It bounds the connections that the gateway's own limits do not
-// count yet, and keeps silent connections from locking clients out.
+// arrivals is the queue of the latest connections, oldest first.
 type arrivals chan *arrival
 
 // arrival is an accepted connection.
 type arrival struct {
 	conn  net.Conn
 	since time.Time
-	// pending ends by handOver, when the gateway has read the client's first message.
+	// pending is cancelled by handOver, once the gateway has read the client's first message.
 	pending  context.Context
 	handOver context.CancelFunc
 }
@@ -31,7 +34,7 @@ type arrivalKey struct{}
 
 func newArrivals() arrivals { return make(arrivals, min(max(descriptors.Limit()/16, 16), 1024)) }
 
-// add is http.Server.ConnContext, so the server accepts no other connection while it waits for a place.
+// add queues a new connection. It is the http.Server's ConnContext, so no connection is accepted while add waits.
 func (all arrivals) add(ctx context.Context, conn net.Conn) context.Context {
 	if len(all) == cap(all) {
 		oldest := <-all

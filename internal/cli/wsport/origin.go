@@ -44,8 +44,8 @@ func allowsOrigin(r *http.Request, listed []string) bool {
 		return true
 	}
 
-	// Some libraries send the port's own address as the origin. So does the page of a site that has pointed its name at
-	// this machine, but that cannot work with a certificate or an IP address.
+	// Some client libraries send the server's own address as the origin. So does a page in a DNS rebinding attack, but
+	// that attack works neither with TLS nor with an IP address as the host.
 	_, site, _ := strings.Cut(header, "://")
 	hostIsIP := net.ParseIP((&url.URL{Host: r.Host}).Hostname()) != nil
 	return strings.EqualFold(site, r.Host) && (r.TLS != nil || hostIsIP)

@@ -23,8 +23,8 @@ const (
 	// upgradeTimeout is how long a connection has for its TLS handshake, and for its HTTP request.
 	upgradeTimeout = 10 * time.Second
 	headerBytesMax = 32 << 10
-	// farewellTimeout is how long the last messages and the closing handshake may take.
-	farewellTimeout = time.Second
+	// closeTimeout is how long the last messages and the closing handshake may take.
+	closeTimeout = time.Second
 )
 
 // Gateway is an MQTT or STOMP gateway, which serves a connection after its upgrade to WebSocket.
@@ -71,7 +71,7 @@ func Serve(l net.Listener, cfg Config) *Port {
 	return p
 }
 
-// serverLog gives the HTTP server's lines one message, by which the log can limit them.
+// serverLog logs all lines of the HTTP server under one message, so that they are rate-limited together.
 type serverLog struct{ log *slog.Logger }
 
 func (l serverLog) Write(line []byte) (int, error) {
@@ -145,7 +145,7 @@ func (p *Port) relay(socket *websocket.Conn, r *http.Request) {
 
 	p.cfg.Gateway.ServeUpgraded(gatewayEnd, r)
 	_ = gatewayEnd.Close()
-	defer time.AfterFunc(farewellTimeout, arrival.hangUp).Stop()
+	defer time.AfterFunc(closeTimeout, arrival.hangUp).Stop()
 	copying.Wait()
 }
 

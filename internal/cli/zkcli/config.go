@@ -9,6 +9,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// This file implements the shell's commands config and reconfig, with the options and messages of zkCli.sh.
+
 // showConfig prints the configuration of the ensemble: all of it, or with -c its
 // version and where clients connect.
 func showConfig(c *call) error {
@@ -19,7 +21,7 @@ func showConfig(c *call) error {
 
 	m, st, err := c.client.Config(c.ctx, watch...)
 	if err != nil {
-		return at(zk.ConfigPath, err)
+		return withPath(zk.ConfigPath, err)
 	}
 	switch {
 	case len(m.Servers) == 0: // a standalone server
@@ -39,11 +41,12 @@ func showConfig(c *call) error {
 
 // reconfig changes the configuration of the ensemble.
 func reconfig(c *call) error {
-	whole, part := c.has("file") || c.has("members"), c.has("add") || c.has("remove")
+	replacesAll := c.has("file") || c.has("members")
+	incremental := c.has("add") || c.has("remove")
 	switch {
-	case !whole && !part:
+	case !replacesAll && !incremental:
 		return usageOf("reconfig")
-	case whole && part:
+	case replacesAll && incremental:
 		return cliError("Can't use -file or -members together with -add or -remove (mixing incremental and non-incremental modes is not allowed)")
 	case c.has("file") && c.has("members"):
 		return cliError("Can't use -file and -members together (conflicting non-incremental modes)")
@@ -58,9 +61,9 @@ func reconfig(c *call) error {
 		change.Version = v
 	}
 
-	parse := c.parseParts
-	if whole {
-		parse = c.parseWhole
+	parse := c.parseIncremental
+	if replacesAll {
+		parse = c.parseMembers
 	}
 
 	if err := parse(&change); err != nil {
@@ -68,15 +71,15 @@ func reconfig(c *call) error {
 	}
 	m, st, err := c.client.Reconfig(c.ctx, change)
 	if err != nil {
-		return at("", err)
+		return withPath("", err)
 	}
 	c.out.println("Committed new configuration:\n" + m.String())
 	c.printStatIfAsked(st)
 	return nil
 }
 
-// parseWhole reads the complete membership from -members or -file.
-func (c *call) parseWhole(change *zk.Reconfiguration) error {
+// parseMembers reads the complete membership from -members or -file.
+func (c *call) parseMembers(change *zk.Reconfiguration) error {
 	text, name := strings.ToLower(c.opts["members"]), c.opts["file"]
 	if c.has("file") {
 		data, err := os.ReadFile(name)
@@ -90,14 +93,14 @@ func (c *call) parseWhole(change *zk.Reconfiguration) error {
 		return cliError("Error processing " + name + err.Error())
 	}
 	if err != nil {
-		return at("", fmt.Errorf("%w: %w", zk.ErrBadArguments, err))
+		return withPath("", fmt.Errorf("%w: %w", zk.ErrBadArguments, err))
 	}
 	change.Members = m.Servers
 	return nil
 }
 
-// parseParts reads -add and -remove.
-func (c *call) parseParts(change *zk.Reconfiguration) error {
+// parseIncremental reads -add and -remove.
+func (c *call) parseIncremental(change *zk.Reconfiguration) error {
 	if c.has("add") {
 		for one := range strings.SplitSeq(strings.ToLower(c.opts["add"]), ",") {
 			key, value, _ := strings.Cut(one, "=")
@@ -107,7 +110,7 @@ func (c *call) parseParts(change *zk.Reconfiguration) error {
 				spec, err = zk.ParseServerSpec(id, value)
 			}
 			if err != nil {
-				return at("", fmt.Errorf("%w: %w", zk.ErrBadArguments, err))
+				return withPath("", fmt.Errorf("%w: %w", zk.ErrBadArguments, err))
 			}
 			change.Joining = append(change.Joining, spec)
 		}
@@ -117,7 +120,7 @@ func (c *call) parseParts(change *zk.Reconfiguration) error {
 		for one := range strings.SplitSeq(c.opts["remove"], ",") {
 			id, err := strconv.ParseInt(strings.TrimSpace(one), 10, 64)
 			if err != nil {
-				return at("", fmt.Errorf("%w: %w", zk.ErrBadArguments, err))
+				return withPath("", fmt.Errorf("%w: %w", zk.ErrBadArguments, err))
 			}
 			change.Leaving = append(change.Leaving, id)
 		}

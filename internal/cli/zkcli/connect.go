@@ -14,6 +14,10 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// Like zkCli.sh, the shell connects in the background and accepts commands meanwhile. The client retries forever, but a
+// command must fail when no server is reachable. So the shell counts the connections that have ended, and cancels a
+// command once every server has been tried and a grace period has passed.
+
 const (
 	connectGrace      = time.Second             // how long a command waits while no server accepts the client
 	connectNotice     = 1500 * time.Millisecond // a wait that is longer than this is reported
@@ -31,7 +35,7 @@ type connection struct {
 	err    error
 	stop   context.CancelFunc // abandons connecting
 
-	net     *attempts
+	net     *countingNetwork
 	servers int // how many the connect string lists
 	failure lastFailure
 }
@@ -57,30 +61,30 @@ var errNoResponse = errors.New("no response")
 
 func (l *lastFailure) load() error { return *cmp.Or(l.err.Load(), &errNoResponse) }
 
-// attempts is a network that counts failed and closed connections. Once the count has grown by the number of servers,
-// all have been tried.
-type attempts struct {
+// countingNetwork counts failed dials and closed connections. Once the count has grown by the number of servers, all
+// servers have been tried.
+type countingNetwork struct {
 	net.Dialer
 	net.ListenConfig
 	ended atomic.Int64
 }
 
-func (a *attempts) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
+func (a *countingNetwork) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
 	c, err := a.Dialer.DialContext(ctx, network, address)
 	if err != nil {
 		a.ended.Add(1)
 		return nil, err
 	}
-	return &attempt{Conn: c, all: a}, nil
+	return &countedConn{Conn: c, all: a}, nil
 }
 
-type attempt struct {
+type countedConn struct {
 	net.Conn
-	all    *attempts
+	all    *countingNetwork
 	closed atomic.Bool
 }
 
-func (a *attempt) Close() error {
+func (a *countedConn) Close() error {
 	if a.closed.CompareAndSwap(false, true) {
 		a.all.ended.Add(1)
 	}
@@ -96,15 +100,16 @@ func (sh *shell) connect(server string) error {
 
 	sh.close()
 	ctx, cancel := context.WithCancel(sh.ctx) // no timeout: zkCli keeps trying too
-	p := &connection{ready: make(chan struct{}), stop: cancel, net: new(attempts), servers: len(servers)}
-	sh.session, sh.pending, sh.server = p, p, server
-	told := make(chan struct{}, 1)
+	p := &connection{ready: make(chan struct{}), stop: cancel, net: new(countingNetwork), servers: len(servers)}
+	sh.session, sh.pending = p, p
+	sh.server = server
+	statePrinted := make(chan struct{}, 1)
 	cfg := zk.ClientConfig{
 		Servers: servers, Chroot: chroot, SessionTimeout: sh.timeout, ReadOnly: sh.readOnly, SASL: sh.login, TLS: sh.tls, Network: p.net,
 		Logger: slog.New(&p.failure),
 		OnState: func(s zk.State) {
 			sh.onState(s)
-			wake.Up(told) // only the first state is awaited
+			wake.Up(statePrinted) // only the first state is awaited
 		},
 	}
 
@@ -114,7 +119,7 @@ func (sh *shell) connect(server string) error {
 		p.client, p.err = zk.Connect(ctx, cfg)
 		if p.err == nil {
 			select {
-			case <-told: // the event is printed before any command's output
+			case <-statePrinted: // the event is printed before any command's output
 			case <-ctx.Done():
 			}
 		}
@@ -172,20 +177,21 @@ func (p *connection) connected() bool {
 	}
 }
 
-// begin returns the context of one command. It ends with ErrConnectionLoss when no server accepts the client, which
-// would otherwise retry forever, and with errInterrupted on Ctrl-C. A recursive command has no deadline, and survives a
-// lost connection that comes back within -timeout.
-func (sh *shell) begin(walks bool) (context.Context, context.CancelFunc) {
+// commandContext returns the context of one command. It ends with ErrConnectionLoss when no server accepts the client,
+// which would otherwise retry forever, and with errInterrupted on Ctrl-C. A recursive command has no deadline, and
+// survives a lost connection that comes back within -timeout.
+func (sh *shell) commandContext(walks bool) (context.Context, context.CancelFunc) {
 	timed, cancel := context.WithTimeout(sh.ctx, sh.timeout)
-	back := connectGrace
+	reconnectGrace := connectGrace
 	if walks {
 		cancel()
-		timed, back = sh.ctx, sh.timeout
+		timed, reconnectGrace = sh.ctx, sh.timeout
 	}
+
 	ctx, end := context.WithCancelCause(timed)
 	ignore := sh.onInterrupt(func() { end(errInterrupted) })
 	if sh.session != nil {
-		go sh.session.watch(ctx, sh.pending != nil, back, func() { end(zk.ErrConnectionLoss) })
+		go sh.session.watch(ctx, sh.pending != nil, reconnectGrace, func() { end(zk.ErrConnectionLoss) })
 	}
 	return ctx, func() {
 		ignore()
@@ -203,26 +209,26 @@ func (sh *shell) onInterrupt(f func()) (ignore func()) {
 	return func() { sh.interruptible(nil) }
 }
 
-// watch calls lost once all servers have been tried in vain, counting from now or, for a new session, from its start.
-// After the session has been connected, watch allows the duration back for reconnecting.
-func (p *connection) watch(ctx context.Context, isNew bool, back time.Duration, lost func()) {
-	before, began, most := p.net.ended.Load(), time.Now(), connectGrace
+// watch calls lost once all servers have been tried in vain, counting from now or, for a new session, from its start. A
+// session that has been connected gets reconnectGrace to connect again.
+func (p *connection) watch(ctx context.Context, isNew bool, reconnectGrace time.Duration, lost func()) {
+	endedBefore, began, grace := p.net.ended.Load(), time.Now(), connectGrace
 	if isNew {
-		before = 0
+		endedBefore = 0
 	}
 
-	look := time.NewTicker(connectPollPeriod)
-	defer look.Stop()
+	ticker := time.NewTicker(connectPollPeriod)
+	defer ticker.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-look.C:
+		case <-ticker.C:
 		}
 		switch {
 		case p.connected():
-			before, began, most = p.net.ended.Load(), time.Now(), back
-		case p.net.ended.Load()-before >= int64(p.servers) && time.Since(began) >= most:
+			endedBefore, began, grace = p.net.ended.Load(), time.Now(), reconnectGrace
+		case p.net.ended.Load()-endedBefore >= int64(p.servers) && time.Since(began) >= grace:
 			lost()
 			return
 		}
@@ -230,11 +236,11 @@ func (p *connection) watch(ctx context.Context, isNew bool, back time.Duration, 
 }
 
 // await waits for the first connection, for at most the given time.
-func (sh *shell) await(most time.Duration) error {
-	ctx, cancel := context.WithTimeoutCause(sh.ctx, most, zk.ErrConnectionLoss)
+func (sh *shell) await(timeout time.Duration) error {
+	ctx, cancel := context.WithTimeoutCause(sh.ctx, timeout, zk.ErrConnectionLoss)
 	defer cancel()
 	defer sh.onInterrupt(cancel)()
-	return at("", sh.online(ctx))
+	return withPath("", sh.online(ctx))
 }
 
 // close ends the session, if there is one.
@@ -244,6 +250,7 @@ func (sh *shell) close() {
 		<-p.ready
 		sh.pending, sh.client = nil, p.client
 	}
+
 	sh.session = nil
 	if sh.client == nil {
 		return

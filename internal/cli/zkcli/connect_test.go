@@ -83,7 +83,7 @@ func TestCLITerminalInterrupt(t *testing.T) {
 	in, hand := io.Pipe()
 	screen := new(testlog.Buffer)
 	typed := newKeys(ctx, in)
-	sh := &shell{ctx: ctx, out: &lines{}, err: &lines{}, server: silent.Addr().String(), timeout: time.Hour, interruptible: typed.during}
+	sh := &shell{ctx: ctx, out: &lines{}, err: &lines{}, server: silent.Addr().String(), timeout: time.Hour, interruptible: typed.setInterrupt}
 	ended := make(chan error, 1)
 	go func() {
 		defer close(ended)

@@ -11,6 +11,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// This file implements the shell's commands setquota, listquota and delquota. The quota of a znode PATH is stored below
+// /zookeeper/quota/PATH, in one znode with the limits and one with the current usage.
+
 const (
 	quotaRoot   = "/zookeeper/quota"
 	quotaLimits = "/zookeeper_limits"
@@ -21,14 +24,14 @@ const (
 type quotaValues map[string]int64
 
 const (
-	countOf     = "count"
-	bytesOf     = "bytes"
-	countHardOf = "countHardLimit"
-	bytesHardOf = "byteHardLimit"
+	keyCount     = "count"
+	keyBytes     = "bytes"
+	keyCountHard = "countHardLimit"
+	keyBytesHard = "byteHardLimit"
 )
 
 // quotaOptions are the options of setquota and delquota.
-var quotaOptions = []struct{ option, name string }{{"n", countOf}, {"b", bytesOf}, {"N", countHardOf}, {"B", bytesHardOf}}
+var quotaOptions = []struct{ option, name string }{{"n", keyCount}, {"b", keyBytes}, {"N", keyCountHard}, {"B", keyBytesHard}}
 
 func parseQuota(data []byte) (quotaValues, error) {
 	t := make(quotaValues)
@@ -54,10 +57,10 @@ func (t quotaValues) of(name string) int64 {
 // String returns the data of a quota's znode. Old releases of ZooKeeper need the extra "=".
 func (t quotaValues) String() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s=%d,%s=%d", countOf, t.of(countOf), bytesOf, t.of(bytesOf))
+	fmt.Fprintf(&b, "%s=%d,%s=%d", keyCount, t.of(keyCount), keyBytes, t.of(keyBytes))
 	separator := "=;"
 	for _, name := range slices.Sorted(maps.Keys(t)) {
-		if name != countOf && name != bytesOf {
+		if name != keyCount && name != keyBytes {
 			fmt.Fprintf(&b, "%s%s=%d", separator, name, t[name])
 			separator = ";"
 		}
@@ -67,7 +70,7 @@ func (t quotaValues) String() string {
 
 // setQuota limits a znode and what is below it, or changes its limits.
 func setQuota(c *call) error {
-	limits := quotaValues{countOf: -1, bytesOf: -1, countHardOf: -1, bytesHardOf: -1}
+	limits := quotaValues{keyCount: -1, keyBytes: -1, keyCountHard: -1, keyBytesHard: -1}
 	if len(c.opts) != 1 {
 		return usageOf("setquota")
 	}
@@ -83,7 +86,7 @@ func setQuota(c *call) error {
 			continue
 		}
 		bits := 64
-		if o.name == countOf || o.name == countHardOf {
+		if o.name == keyCount || o.name == keyCountHard {
 			bits = 32
 		}
 		n, err := strconv.ParseInt(text, 10, bits)
@@ -112,7 +115,7 @@ func (c *call) mayHaveQuota(target string) error {
 	if _, err := c.client.Exists(c.ctx, target); errors.Is(err, zk.ErrNoNode) {
 		return cliError(target + " does not exist.")
 	} else if err != nil {
-		return at(target, err)
+		return withPath(target, err)
 	}
 	if err := checkPath(quotaRoot + target); err != nil { // fails for the root
 		return err
@@ -139,7 +142,7 @@ func (c *call) mayHaveQuota(target string) error {
 			return cliError(target + " has a parent " + target[:i] + " which has a quota")
 		}
 		if !errors.Is(err, zk.ErrNoNode) {
-			return at(quotaRoot+target[:i]+quotaLimits, err)
+			return withPath(quotaRoot+target[:i]+quotaLimits, err)
 		}
 	}
 	return nil
@@ -149,16 +152,16 @@ func (c *call) mayHaveQuota(target string) error {
 func (c *call) writeQuota(target string, limits quotaValues) error {
 	limitsPath, statsPath := quotaRoot+target+quotaLimits, quotaRoot+target+quotaStats
 	if err := c.client.EnsurePath(c.ctx, quotaRoot+target); err != nil {
-		return at(quotaRoot+target, err)
+		return withPath(quotaRoot+target, err)
 	}
 
-	was, err := c.readQuota(limitsPath)
+	stored, err := c.readQuota(limitsPath)
 	if errors.Is(err, zk.ErrNoNode) {
 		if _, err := c.client.Create(c.ctx, limitsPath, []byte(limits.String()), zk.Persistent); err != nil {
-			return at(limitsPath, err)
+			return withPath(limitsPath, err)
 		}
 		if _, err := c.client.Create(c.ctx, statsPath, []byte("count=0,bytes=0"), zk.Persistent); err != nil {
-			return at(statsPath, err)
+			return withPath(statsPath, err)
 		}
 		return c.warnOfQuota(limits, statsPath)
 	}
@@ -168,15 +171,15 @@ func (c *call) writeQuota(target string, limits quotaValues) error {
 
 	for name, n := range limits {
 		if n > -1 {
-			was[name] = n
+			stored[name] = n
 		}
 	}
 
-	if err := c.warnOfQuota(was, statsPath); err != nil {
+	if err := c.warnOfQuota(stored, statsPath); err != nil {
 		return err
 	}
-	_, err = c.client.Set(c.ctx, limitsPath, []byte(was.String()), zk.AnyVersion)
-	return at(limitsPath, err)
+	_, err = c.client.Set(c.ctx, limitsPath, []byte(stored.String()), zk.AnyVersion)
+	return withPath(limitsPath, err)
 }
 
 // warnOfQuota prints a warning for each limit that is exceeded already.
@@ -185,7 +188,7 @@ func (c *call) warnOfQuota(limits quotaValues, statsPath string) error {
 	if err != nil {
 		return err
 	}
-	for _, w := range []struct{ name, hard string }{{countOf, countHardOf}, {bytesOf, bytesHardOf}} {
+	for _, w := range []struct{ name, hard string }{{keyCount, keyCountHard}, {keyBytes, keyBytesHard}} {
 		have := stats.of(w.name)
 		soft, hard := limits.of(w.name), limits.of(w.hard)
 		overSoft := soft > -1 && soft < have
@@ -200,7 +203,7 @@ func (c *call) warnOfQuota(limits quotaValues, statsPath string) error {
 func (c *call) readQuota(path string) (quotaValues, error) {
 	data, _, err := c.client.Get(c.ctx, path)
 	if err != nil {
-		return nil, at(path, err)
+		return nil, withPath(path, err)
 	}
 	return parseQuota(data)
 }
@@ -251,13 +254,13 @@ func delQuota(c *call) error {
 			}
 		}
 		_, err := c.client.Set(c.ctx, limitsPath, []byte(limits.String()), zk.AnyVersion)
-		return at(limitsPath, err)
+		return withPath(limitsPath, err)
 	}
 
 	dir := quotaRoot + target
 	for _, p := range []string{limitsPath, dir + quotaStats} {
 		if err := c.client.Delete(c.ctx, p, zk.AnyVersion); err != nil && !errors.Is(err, zk.ErrNoNode) {
-			return at(p, err)
+			return withPath(p, err)
 		}
 	}
 
@@ -267,7 +270,7 @@ func delQuota(c *call) error {
 			return nil
 		}
 		if err != nil {
-			return at(dir, err)
+			return withPath(dir, err)
 		}
 		dir = zk.ParentPath(dir)
 	}

@@ -9,6 +9,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// This file implements the shell's smaller commands, mostly about the session, its watches and the history. Their
+// options and output are those of zkCli.sh.
+
 // historyShown is how many earlier commands history prints.
 const historyShown = 10
 
@@ -29,7 +32,7 @@ func addWatch(c *call) error {
 	default:
 		return usageOf("addWatch")
 	}
-	return at(c.args[0], c.client.AddWatch(c.ctx, c.args[0], mode, c.watcher(persistentWatchRemoved)))
+	return withPath(c.args[0], c.client.AddWatch(c.ctx, c.args[0], mode, c.watcher(persistentWatchRemoved)))
 }
 
 func removeWatches(c *call) error {
@@ -44,12 +47,12 @@ func removeWatches(c *call) error {
 	case c.has("r"):
 		kind = zk.RecursiveWatches
 	}
-	return at(c.args[0], c.client.RemoveWatches(c.ctx, c.args[0], kind))
+	return withPath(c.args[0], c.client.RemoveWatches(c.ctx, c.args[0], kind))
 }
 
 func syncPath(c *call) error {
 	if err := c.client.Sync(c.ctx, c.args[0]); err != nil {
-		return at(c.args[0], err)
+		return withPath(c.args[0], err)
 	}
 	c.out.println("Sync is OK")
 	return nil
@@ -60,7 +63,7 @@ func countAll(c *call) error {
 	if err == nil {
 		c.out.println(strconv.Itoa(n))
 	}
-	return at(c.args[0], err)
+	return withPath(c.args[0], err)
 }
 
 func ephemerals(c *call) error {
@@ -72,7 +75,7 @@ func ephemerals(c *call) error {
 	if err == nil {
 		c.printList(paths)
 	}
-	return at(prefix, err)
+	return withPath(prefix, err)
 }
 
 func whoAmI(c *call) error {
@@ -113,8 +116,8 @@ func printWatches(c *call) error {
 }
 
 func showHistory(c *call) error {
-	now := len(c.history) - 1
-	for i := max(0, now-historyShown); i <= now; i++ {
+	current := len(c.history) - 1
+	for i := max(0, current-historyShown); i <= current; i++ {
 		c.out.println(fmt.Sprintf("%d - %s", i, c.history[i]))
 	}
 	return nil
@@ -126,8 +129,8 @@ func redo(c *call) error {
 	if err != nil {
 		return usageError{"redo cmdno"}
 	}
-	now := len(c.history) - 1
-	if i < 0 || i >= now {
+	current := len(c.history) - 1
+	if i < 0 || i >= current {
 		return cliError("Command index out of range")
 	}
 	words, err := splitWords(c.history[i])
@@ -137,6 +140,6 @@ func redo(c *call) error {
 	if words[0] == "redo" {
 		return cliError("No redoing redos")
 	}
-	c.history[now] = c.history[i]
+	c.history[current] = c.history[i]
 	return c.command(words)
 }

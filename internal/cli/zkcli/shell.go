@@ -122,8 +122,8 @@ var codeText = map[zk.Error]string{
 
 func (e pathError) Unwrap() error { return e.err }
 
-// at attaches a path to err. It returns nil if err is nil.
-func at(path string, err error) error {
+// withPath attaches a path to err. It returns nil if err is nil.
+func withPath(path string, err error) error {
 	if err == nil {
 		return nil
 	}
@@ -183,8 +183,8 @@ func (sh *shell) command(words []string) error {
 	}
 
 	opts, rest, ok := parseOptions(words[1:], v.options)
-	tooMany := v.most >= 0 && len(rest) > v.most
-	if !ok || len(rest) < v.least || tooMany {
+	tooMany := v.argsMax >= 0 && len(rest) > v.argsMax
+	if !ok || len(rest) < v.argsMin || tooMany {
 		return usageOf(words[0])
 	}
 
@@ -199,11 +199,11 @@ func (sh *shell) command(words []string) error {
 		path = rest[0]
 	}
 
-	ctx, cancel := sh.begin(walks(words[0], opts))
+	ctx, cancel := sh.commandContext(isRecursive(words[0], opts))
 	defer cancel()
 	var err error
 	if v.kind != offline {
-		err = at(path, sh.online(ctx))
+		err = withPath(path, sh.online(ctx))
 	}
 	if err == nil {
 		err = v.run(&call{shell: sh, name: words[0], ctx: ctx, opts: opts, args: rest})
@@ -213,7 +213,7 @@ func (sh *shell) command(words []string) error {
 	case err != nil && errors.Is(cause, errInterrupted):
 		return cause
 	case err != nil && errors.Is(cause, zk.ErrConnectionLoss):
-		return at(path, cause)
+		return withPath(path, cause)
 	}
 	return err
 }

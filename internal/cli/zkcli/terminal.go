@@ -29,8 +29,9 @@ func (sh *shell) interact(in *os.File, stdout io.Writer) error {
 		return err
 	}
 	defer func() { _ = term.Restore(int(in.Fd()), before) }()
+
 	typed := newKeys(sh.ctx, in)
-	sh.interruptible = typed.during
+	sh.interruptible = typed.setInterrupt
 	t := term.NewTerminal(struct {
 		io.Reader
 		io.Writer
@@ -69,6 +70,7 @@ func (sh *shell) promptLoop(t *term.Terminal) error {
 		if errors.Is(err, io.EOF) { // also on Ctrl-C and Ctrl-D
 			return last
 		}
+
 		if sh.ctx.Err() != nil {
 			return errCommand
 		}
@@ -192,8 +194,8 @@ func (k *keys) take(b []byte, err error) {
 	k.typed, k.err = append(k.typed, b...), err
 }
 
-// during makes Ctrl-C call interrupt from now on.
-func (k *keys) during(interrupt func()) {
+// setInterrupt makes Ctrl-C call interrupt from now on.
+func (k *keys) setInterrupt(interrupt func()) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.interrupt = interrupt

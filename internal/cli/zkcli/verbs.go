@@ -55,11 +55,11 @@ func (c *call) watch(removed string) []zk.ReadOption {
 
 // verb is one of zkCli's commands.
 type verb struct {
-	usage       string
-	options     string // see parseOptions
-	least, most int    // bounds on the arguments; a negative most ignores extra ones
-	kind        verbKind
-	run         func(*call) error
+	usage            string
+	options          string // see parseOptions
+	argsMin, argsMax int    // a negative argsMax ignores extra arguments
+	kind             verbKind
+	run              func(*call) error
 }
 
 type verbKind int
@@ -192,13 +192,13 @@ func create(c *call) error {
 	if err == nil {
 		c.err.println("Created " + made)
 	}
-	return at(c.args[0], err)
+	return withPath(c.args[0], err)
 }
 
 func get(c *call) error {
 	data, st, err := c.client.Get(c.ctx, c.args[0], c.watch(dataWatchRemoved)...)
 	if err != nil {
-		return at(c.args[0], err)
+		return withPath(c.args[0], err)
 	}
 	if data == nil {
 		data = []byte("null")
@@ -230,7 +230,7 @@ func setData(c *call) error {
 	if err == nil {
 		c.printStatIfAsked(st)
 	}
-	return at(c.args[0], err)
+	return withPath(c.args[0], err)
 }
 
 func remove(c *call) error {
@@ -244,7 +244,7 @@ func remove(c *call) error {
 	if err != nil {
 		return err
 	}
-	return at(c.args[0], c.client.Delete(c.ctx, c.args[0], version))
+	return withPath(c.args[0], c.client.Delete(c.ctx, c.args[0], version))
 }
 
 func list(c *call) error {
@@ -253,7 +253,7 @@ func list(c *call) error {
 	}
 	names, st, err := c.client.Children(c.ctx, c.args[0], c.watch(childWatchRemoved)...)
 	if err != nil {
-		return at(c.args[0], err)
+		return withPath(c.args[0], err)
 	}
 	slices.Sort(names)
 	c.printList(names)
@@ -273,7 +273,7 @@ func (c *call) printList(names []string) {
 func stat(c *call) error {
 	st, err := c.client.Exists(c.ctx, c.args[0], c.watch(dataWatchRemoved)...)
 	if err != nil {
-		return at(c.args[0], err)
+		return withPath(c.args[0], err)
 	}
 	c.out.println(statText(st))
 	return nil
@@ -297,7 +297,7 @@ func statText(s zk.Stat) string {
 func getACL(c *call) error {
 	acl, st, err := c.client.ACL(c.ctx, c.args[0])
 	if err != nil {
-		return at(c.args[0], err)
+		return withPath(c.args[0], err)
 	}
 	for _, a := range acl {
 		c.out.println(fmt.Sprintf("'%s,'%s\n: %s", escape.Name(a.ID.Scheme), escape.Name(a.ID.ID), a.Perms))
@@ -322,7 +322,7 @@ func setACL(c *call) error {
 	if err == nil {
 		c.printStatIfAsked(st)
 	}
-	return at(c.args[0], err)
+	return withPath(c.args[0], err)
 }
 
 // parseACL reads scheme:id:perms[,scheme:id:perms…].

@@ -13,14 +13,16 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// This file implements the shell's recursive commands: deleteall, ls -R and setAcl -R.
+
 const (
 	walkChunk  = 1000 // znodes that a walk handles as one batch
 	walkersMax = 256  // requests that a walk has in flight
 )
 
-// walks reports whether a command is recursive. For such a command -timeout applies to each request and to
+// isRecursive reports whether a command is recursive. For such a command -timeout applies to each request and to
 // reconnecting, not to the whole.
-func walks(name string, opts map[string]string) bool {
+func isRecursive(name string, opts map[string]string) bool {
 	_, recursive := opts["R"]
 	return recursive || name == "deleteall"
 }
@@ -48,7 +50,7 @@ func removeAll(c *call) error {
 	if e, ok := errors.AsType[*zk.OpError](err); ok {
 		root = e.Path
 	}
-	return at(root, err)
+	return withPath(root, err)
 }
 
 // listAll prints a subtree.
@@ -74,9 +76,10 @@ func (c *call) setAllACL(version int32, acl []zk.ACL) error {
 		return c.each(len(paths), func(ctx context.Context, i int) error {
 			for {
 				_, err := c.client.SetACL(ctx, paths[i], version, acl...)
-				again := errors.Is(err, zk.ErrConnectionLoss) && version == zk.AnyVersion && ctx.Err() == nil && c.client.Err() == nil
+				mayRepeat := errors.Is(err, zk.ErrConnectionLoss) && version == zk.AnyVersion
+				again := mayRepeat && ctx.Err() == nil && c.client.Err() == nil
 				if !again {
-					return at(paths[i], err)
+					return withPath(paths[i], err)
 				}
 			}
 		})
@@ -88,7 +91,7 @@ func (c *call) setAllACL(version int32, acl []zk.ACL) error {
 func (c *call) walk(root string, f func(paths []string) error) error {
 	err := c.each(1, func(ctx context.Context, _ int) error { _, err := c.client.Exists(ctx, root); return err })
 	if err != nil {
-		return at(root, err)
+		return withPath(root, err)
 	}
 	if err := f([]string{root}); err != nil {
 		return err
@@ -106,7 +109,7 @@ func (c *call) walkBelow(parent string, f func(paths []string) error) error {
 		return nil // deleted meanwhile
 	}
 	if err != nil {
-		return at(parent, err)
+		return withPath(parent, err)
 	}
 
 	for i, name := range paths { // they are sorted
@@ -134,17 +137,17 @@ func (c *call) walkBelow(parent string, f func(paths []string) error) error {
 
 // withChildren returns those of the znodes that have children, or may have.
 func (c *call) withChildren(paths []string) (below []string, err error) {
-	has := make([]bool, len(paths))
+	hasChildren := make([]bool, len(paths))
 	err = c.each(len(paths), func(ctx context.Context, i int) error {
 		st, err := c.client.Exists(ctx, paths[i])
-		has[i] = st.NumChildren > 0 || errors.Is(err, zk.ErrNoAuth)
+		hasChildren[i] = st.NumChildren > 0 || errors.Is(err, zk.ErrNoAuth)
 		if errors.Is(err, zk.ErrNoNode) || errors.Is(err, zk.ErrNoAuth) {
 			return nil
 		}
-		return at(paths[i], err)
+		return withPath(paths[i], err)
 	})
 	for i, p := range paths {
-		if has[i] {
+		if hasChildren[i] {
 			below = append(below, p)
 		}
 	}

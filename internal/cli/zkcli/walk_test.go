@@ -90,7 +90,7 @@ func TestCLIWalks(t *testing.T) {
 
 	sh := &shell{ctx: t.Context(), timeout: time.Hour}
 	for name, opts := range map[string]map[string]string{"deleteall": nil, "ls": {"R": ""}} {
-		ctx, end := sh.begin(walks(name, opts))
+		ctx, end := sh.commandContext(isRecursive(name, opts))
 		_, limited := ctx.Deadline()
 		require.False(t, limited, name)
 		end()

@@ -23,7 +23,7 @@ type origin struct {
 
 // originKey is where a configuration keeps its origin. tls.Config has no field for a caller's data, so the origin
 // travels in NameToCertificate, which Clone copies. crypto/tls looks names up in lower case and never finds this one.
-// For a configuration that has lost the mark, see adopt.
+// For a configuration that has lost the mark, see mergeUnmarked.
 const originKey = "ORIGIN"
 
 // originOf returns the origin of a configuration that Load has filled, or of a copy. Otherwise it returns nil.
