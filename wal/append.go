@@ -15,6 +15,9 @@ import (
 //  2. write puts the records into the files, rolling to new segments as needed. Readers cannot see them yet.
 //  3. publishLocked advances the segments' ends under the mutex. After an error, the append is instead rolled back, or
 //     the log is poisoned.
+//
+// Appends also write zeros ahead of the records, because overwriting a file is cheaper than extending it. In a log that
+// is synced, the zeros make syncs cheaper (preallocate). In other logs they make writes cheaper (zeroAhead).
 
 const (
 	// writeBufBytes is how many bytes an append buffers for one write.
@@ -41,8 +44,8 @@ const (
 	aheadLong     = 32 << 10 // writes of this length or more take the long step
 	// smallBytes is the length from which an append takes a pooled buffer.
 	smallBytes = 384
-	// marksKeptMax is the largest capacity of writer.marks that an idle log retains.
-	marksKeptMax = 64
+	// indexEntriesKeptMax is the largest capacity of writer.indexEntries that an idle log retains.
+	indexEntriesKeptMax = 64
 )
 
 // writeBufs holds buffers of writeBufBytes, shared by all logs.
@@ -55,33 +58,33 @@ var zeros [aheadStepLong]byte
 
 // writer is the state of an append in progress.
 type writer struct {
-	seg     *segment   // being written
-	rolled  []*segment // created by this append, in order
-	left    leftover   // what the append wrote to the previously active segment
-	f       vfs.File   // of seg
-	buf     []byte     // not yet written
-	bufOff  int64      // file offset of buf
-	pos     int64      // bufOff + len(buf)
-	last    uint64
-	marks   []indexEntry // for the index of seg
-	indexed int64        // file offset of the last index entry
-	mark    int64
-	clock   cachedClock
-	rewound bool // the clock has gone back since the last append to seg
-	now     int64
-	aheadTo int64   // zeros may precede writes up to here
-	began   bool    // something may have been written to the segment that was active
-	noSpace error   // why writing zeros ahead was given up
-	pooled  *[]byte // the pooled buffer behind buf; nil: buf is in small
-	small   [smallBytes]byte
+	seg            *segment     // being written
+	rolled         []*segment   // created by this append, in order
+	firstWrite     segmentWrite // what the append wrote to the previously active segment
+	f              vfs.File     // of seg
+	buf            []byte       // not yet written
+	bufOff         int64        // file offset of buf
+	pos            int64        // bufOff + len(buf)
+	last           uint64       // key of the last record written
+	indexEntries   []indexEntry // for the index of seg
+	lastIndexedOff int64        // file offset of the last index entry
+	syncedMark     int64        // file offset up to which seg is durable; each record's header stores it
+	clock          cachedClock
+	clockWentBack  bool    // the clock has gone back since the last append to seg
+	now            int64   // time of the append, in Unix milliseconds
+	aheadTo        int64   // zeros may precede writes up to here
+	touchedActive  bool    // something may have been written to the segment that was active
+	noSpace        error   // why writing zeros ahead was given up
+	pooled         *[]byte // the pooled buffer behind buf; nil: buf is in small
+	small          [smallBytes]byte
 }
 
-// leftover is the part of a rolling append that went into the previously active segment.
-type leftover struct {
-	seg   *segment // nil: there was none
-	end   int64
-	last  uint64
-	marks []indexEntry
+// segmentWrite describes what an append has written to one segment, and has not yet made visible.
+type segmentWrite struct {
+	seg          *segment // nil: there was none
+	end          int64
+	last         uint64
+	indexEntries []indexEntry
 }
 
 // Append writes records after the last one, in order. Keys must increase, starting at Next or above. When Append
@@ -101,8 +104,8 @@ func (l *Log) Append(recs ...Record) error {
 	return err
 }
 
-// appendLocked implements Append, releasing the lock during I/O. If number is set it assigns keys, starting at Next.
-func (l *Log) appendLocked(recs []Record, number bool) error {
+// appendLocked implements Append, releasing the lock during I/O. With assignKeys it numbers the records from Next on.
+func (l *Log) appendLocked(recs []Record, assignKeys bool) error {
 	for l.writing || l.exclusive {
 		if l.err != nil || l.closed {
 			break
@@ -112,12 +115,12 @@ func (l *Log) appendLocked(recs []Record, number bool) error {
 	if err := l.usableLocked(); err != nil {
 		return err
 	}
-	if number {
+	if assignKeys {
 		for i := range recs {
 			recs[i].Key = l.next + uint64(i)
 		}
 	}
-	payload, err := checkRecords(recs, l.next)
+	payloadBytes, err := checkRecords(recs, l.next)
 	if err != nil {
 		return err
 	}
@@ -126,9 +129,9 @@ func (l *Log) appendLocked(recs []Record, number bool) error {
 	}
 	l.writing = true
 	w := &l.w
-	w.begin(l.activeLocked(), w.clock.now(l), payload+len(recs)*(recHeaderBytes+recAlign))
+	w.begin(l.activeLocked(), w.clock.now(l), payloadBytes+len(recs)*(recHeaderBytes+recAlign))
 	var prealloc int64
-	prealloc, w.aheadTo = l.planZerosLocked(payload, len(recs))
+	prealloc, w.aheadTo = l.planZerosLocked(payloadBytes, len(recs))
 	l.mu.Unlock()
 
 	err = l.write(w, recs, prealloc)
@@ -138,23 +141,23 @@ func (l *Log) appendLocked(recs []Record, number bool) error {
 	if w.noSpace != nil {
 		l.warnOnce("wal: no space for zeros ahead of the records; syncs take longer", "dir", l.dir, "err", w.noSpace)
 	}
-	again := false
+	rolledBack := false
 	if err != nil {
-		err, again = l.rollBack(w, err)
+		err, rolledBack = l.rollBack(w, err)
 	}
 
 	l.mu.Lock()
 	switch {
 	case err == nil:
 		l.refused = nil
-		l.publishLocked(w, recs, payload)
-	case !again:
+		l.publishLocked(w, recs, payloadBytes)
+	case !rolledBack:
 		l.poisonLocked(err)
 		err = l.err
 	default:
 		l.refused, l.refusedKey = err, recs[0].Key
 		if s := l.activeLocked(); s != nil && s.synced == s.end {
-			l.flusher.files.settle(&s.file) // no flush will release the file
+			l.flusher.files.releaseHold(&s.file) // no flush will release the file
 		}
 	}
 	w.end()
@@ -171,7 +174,7 @@ func (l *Log) appendLocked(recs []Record, number bool) error {
 func (l *Log) planZerosLocked(payload, records int) (prealloc, aheadTo int64) {
 	switch {
 	case l.prealloc <= 0:
-	case !l.syncing:
+	case !l.syncRequested:
 		if payload/aheadStepLong < records { // a longer record is a large write by itself
 			aheadTo = l.segmentBytes
 		}
@@ -206,7 +209,7 @@ func checkRecords(recs []Record, next uint64) (int, error) {
 // begin prepares an append of at most size bytes to the active segment, which may be nil.
 func (w *writer) begin(active *segment, now int64, size int) {
 	w.seg, w.f, w.now = active, nil, now
-	w.rewound = active != nil && w.now < active.lastAppend-rewindMillis
+	w.clockWentBack = active != nil && w.now < active.lastAppend-rewindMillis
 	if size <= smallBytes-segHeaderBytes {
 		w.buf = w.small[:0]
 	} else {
@@ -214,11 +217,11 @@ func (w *writer) begin(active *segment, now int64, size int) {
 		w.buf = (*w.pooled)[:0]
 	}
 	if active == nil {
-		w.bufOff, w.pos, w.last, w.mark = 0, 0, 0, 0
+		w.bufOff, w.pos, w.last, w.syncedMark = 0, 0, 0, 0
 		return
 	}
-	w.bufOff, w.pos, w.last, w.mark = active.end, active.end, active.last, active.synced
-	w.indexed = active.index.lastOff()
+	w.bufOff, w.pos, w.last, w.syncedMark = active.end, active.end, active.last, active.synced
+	w.lastIndexedOff = active.index.lastOff()
 }
 
 func (w *writer) end() {
@@ -226,19 +229,19 @@ func (w *writer) end() {
 		writeBufs.Put(w.pooled)
 	}
 	clear(w.rolled)
-	marks := w.marks
+	marks := w.indexEntries
 	if marks == nil {
-		marks = w.left.marks // published by copying
+		marks = w.firstWrite.indexEntries // published by copying
 	}
-	if cap(marks) > marksKeptMax {
+	if cap(marks) > indexEntriesKeptMax {
 		marks = nil
 	}
 	w.seg, w.f, w.buf, w.pooled = nil, nil, nil, nil
-	if w.left.seg != nil {
-		w.left = leftover{}
+	if w.firstWrite.seg != nil {
+		w.firstWrite = segmentWrite{}
 	}
-	w.rolled, w.marks, w.aheadTo = w.rolled[:0], marks[:0], 0
-	w.began, w.noSpace = false, nil
+	w.rolled, w.indexEntries, w.aheadTo = w.rolled[:0], marks[:0], 0
+	w.touchedActive, w.noSpace = false, nil
 }
 
 // rewindMillis is how far the clock must have gone back for an append to begin a new segment. So a segment keeps the
@@ -278,7 +281,7 @@ func (l *Log) write(w *writer, recs []Record, prealloc int64) (err error) {
 		if w.f, err = l.flusher.files.use(&w.seg.file, 0); err != nil {
 			return err
 		}
-		w.began = true
+		w.touchedActive = true
 	}
 	for i := range recs {
 		if err := l.writeRecord(w, &recs[i]); err != nil {
@@ -296,18 +299,18 @@ func (l *Log) write(w *writer, recs []Record, prealloc int64) (err error) {
 
 func (l *Log) writeRecord(w *writer, r *Record) error {
 	size := recordBytes(len(r.Payload))
-	ends := w.rewound || w.pos+size > l.segmentBytes
+	ends := w.clockWentBack || w.pos+size > l.segmentBytes
 	full := (ends && w.pos > segHeaderBytes) || w.pos+size > segmentEndMax
 	if w.seg == nil || full {
 		if err := l.roll(w, r.Key); err != nil {
 			return err
 		}
 	}
-	w.rewound = false
+	w.clockWentBack = false
 
-	if w.pos-w.indexed >= indexStride {
-		w.marks = append(w.marks, indexEntry{r.Key, w.pos})
-		w.indexed = w.pos
+	if w.pos-w.lastIndexedOff >= indexStride {
+		w.indexEntries = append(w.indexEntries, indexEntry{r.Key, w.pos})
+		w.lastIndexedOff = w.pos
 	}
 
 	if len(r.Payload) >= directBytes {
@@ -321,7 +324,7 @@ func (l *Log) writeRecord(w *writer, r *Record) error {
 		at = 0
 	}
 	w.buf = w.buf[:at+int(size)]
-	putRecord(w.buf[at:], w.seg.seed, w.pos, r.Key, r.Payload, w.mark)
+	putRecord(w.buf[at:], w.seg.seed, w.pos, r.Key, r.Payload, w.syncedMark)
 	w.pos += size
 	w.last = r.Key
 	return nil
@@ -336,7 +339,7 @@ func (w *writer) writeDirect(r *Record, size int64) error {
 	}
 	at := len(w.buf)
 	w.buf = w.buf[:at+recHeaderBytes]
-	putRecordHeader(w.buf[at:], w.seg.seed, w.pos, r.Key, r.Payload, w.mark)
+	putRecordHeader(w.buf[at:], w.seg.seed, w.pos, r.Key, r.Payload, w.syncedMark)
 	w.pos += size
 	w.last = r.Key
 	if err := w.flush(); err != nil {
@@ -375,7 +378,7 @@ func (w *writer) flush() error {
 func (w *writer) zeroAhead(n int) error {
 	end := w.bufOff + int64(n)
 	pays := end > w.seg.alloc && end < w.aheadTo && w.bufOff >= aheadMin
-	if !pays || w.seg.noAhead {
+	if !pays || w.seg.noZerosAhead {
 		return nil
 	}
 	step := int64(aheadStep)
@@ -429,8 +432,8 @@ func (l *Log) roll(w *writer, first uint64) error {
 	if l.hasManifest {
 		hdr.flags |= segAfterManifest
 	}
-	num, recycled, freeSince := l.free, l.free != 0, l.freeSince
-	l.free = 0
+	num, recycled, freeSince := l.spareFile, l.spareFile != 0, l.spareSince
+	l.spareFile = 0
 	if !recycled {
 		l.lastFile++
 		num = l.lastFile
@@ -466,7 +469,7 @@ func (l *Log) roll(w *writer, first uint64) error {
 	}
 	w.seg, w.f = s, f
 	w.buf = hdr.append(w.buf)
-	w.bufOff, w.pos, w.mark, w.indexed = 0, segHeaderBytes, 0, 0
+	w.bufOff, w.pos, w.syncedMark, w.lastIndexedOff = 0, segHeaderBytes, 0, 0
 	s.index.covered = segHeaderBytes
 	l.mu.Lock()
 	l.dirDirty = l.dirDirty || !recycled
@@ -485,19 +488,19 @@ func (w *writer) leaveSegment() {
 	switch {
 	case w.seg == nil:
 	case len(w.rolled) == 0:
-		w.left = w.part()
-		w.marks = nil
+		w.firstWrite = w.currentWrite()
+		w.indexEntries = nil
 	default:
 		w.seg.end, w.seg.last, w.seg.lastAppend = w.pos, w.last, w.now
-		w.seg.index.add(w.marks, w.pos)
-		w.marks = w.marks[:0]
+		w.seg.index.add(w.indexEntries, w.pos)
+		w.indexEntries = w.indexEntries[:0]
 	}
 }
 
 // preallocate writes zeros after the records if they have reached the end of the file.
 func (l *Log) preallocate(w *writer, stepMax int64) error {
 	s := w.seg
-	if w.pos < s.alloc || w.pos >= l.segmentBytes || s.noAhead {
+	if w.pos < s.alloc || w.pos >= l.segmentBytes || s.noZerosAhead {
 		return nil
 	}
 	invariant.Check(s.alloc == w.pos, "wal: records end at %d, zeros would begin at %d", w.pos, s.alloc)
@@ -508,21 +511,21 @@ func (l *Log) preallocate(w *writer, stepMax int64) error {
 	return w.zero(end, aheadStep)
 }
 
-// part returns what the append has written to its current segment.
-func (w *writer) part() leftover {
-	return leftover{seg: w.seg, end: w.pos, last: w.last, marks: w.marks}
+// currentWrite returns what the append has written to its current segment.
+func (w *writer) currentWrite() segmentWrite {
+	return segmentWrite{seg: w.seg, end: w.pos, last: w.last, indexEntries: w.indexEntries}
 }
 
 // publishLocked makes an append visible.
 func (l *Log) publishLocked(w *writer, recs []Record, payload int) {
 	last := recs[len(recs)-1].Key
 	if len(w.rolled) == 0 {
-		part := w.part()
+		part := w.currentWrite()
 		part.publish(w.now)
 	} else {
 		w.leaveSegment()
-		if w.left.seg != nil {
-			w.left.publish(w.now)
+		if w.firstWrite.seg != nil {
+			w.firstWrite.publish(w.now)
 		}
 		for _, s := range w.rolled {
 			if n := len(l.segs); n > 0 {
@@ -532,7 +535,7 @@ func (l *Log) publishLocked(w *writer, recs []Record, payload int) {
 		}
 		l.manifestDirty = true
 		l.wantFlush = true
-		l.rolled = l.changes + 1
+		l.lastRollChange = l.changes + 1
 	}
 
 	l.next = last + 1
@@ -548,12 +551,12 @@ func (l *Log) publishLocked(w *writer, recs []Record, payload int) {
 	l.wakeReadersLocked()
 }
 
-func (p *leftover) publish(now int64) {
+func (p *segmentWrite) publish(now int64) {
 	if p.end == p.seg.end {
 		return
 	}
 	p.seg.recent.note(p.seg.end, now)
 	p.seg.index.resumeAt(p.seg.end)
-	p.seg.index.add(p.marks, p.end)
+	p.seg.index.add(p.indexEntries, p.end)
 	p.seg.end, p.seg.last, p.seg.lastAppend = p.end, p.last, now
 }

@@ -162,6 +162,7 @@ func Check(fsys vfs.FS, dir string) (*Report, error) {
 
 var errNoLog = errors.New("it is no log: it has other files, and neither a manifest nor segments")
 
+// checker is the state of one call of Check: the log, which is read-only, and the report so far.
 type checker struct {
 	l *Log
 	r *Report
@@ -197,13 +198,13 @@ func (c *checker) run() error {
 	live := map[uint32]bool{}
 	for i, e := range m.entries {
 		live[e.file] = true
-		if err := c.segment(e, slices.Contains(names, segName(e.file)), m.clean && i == len(m.entries)-1); err != nil {
+		if err := c.checkSegment(e, slices.Contains(names, segName(e.file)), m.clean && i == len(m.entries)-1); err != nil {
 			return err
 		}
 	}
 
 	r.Clean = m.clean && !l.unclean && r.Err() == nil
-	c.others(names, live)
+	c.noteUnusedFiles(names, live)
 	return nil
 }
 
@@ -215,8 +216,8 @@ func isLogFile(name string) bool {
 	return segment || index || fixed
 }
 
-// others adds a note for each file that the log does not use.
-func (c *checker) others(names []string, live map[uint32]bool) {
+// noteUnusedFiles adds a note for each file that the log does not use.
+func (c *checker) noteUnusedFiles(names []string, live map[uint32]bool) {
 	for _, name := range names {
 		if num, ok := parseSegName(name); ok {
 			if !live[num] {
@@ -237,8 +238,8 @@ func (c *checker) others(names []string, live map[uint32]bool) {
 	}
 }
 
-// segment checks a segment that the manifest names.
-func (c *checker) segment(e manifestEntry, there, clean bool) error {
+// checkSegment checks a segment that the manifest names.
+func (c *checker) checkSegment(e manifestEntry, exists, clean bool) error {
 	l, r := c.l, c.r
 	s := l.newSegment(e.file, e.id, e.first)
 	s.last, s.end, s.synced, s.sealed = e.last, e.end, e.end, e.sealed
@@ -246,7 +247,7 @@ func (c *checker) segment(e manifestEntry, there, clean bool) error {
 	s.index.covered = segHeaderBytes
 	l.segs = append(l.segs, s)
 
-	if !there {
+	if !exists {
 		r.add(Corrupt, s.file.name, 0, "segment named in the manifest is missing")
 		r.Segments = append(r.Segments, SegmentReport{SegmentInfo: s.info()})
 		return nil
@@ -272,14 +273,14 @@ func (c *checker) segment(e manifestEntry, there, clean bool) error {
 
 	buf := scanBufs.Get().(*[]byte)
 	defer scanBufs.Put(buf)
-	k := segmentCheck{checker: c, s: s, w: window{f: f, end: min(s.end, size), buf: *buf}}
+	k := segmentCheck{checker: c, s: s, w: fileWindow{f: f, end: min(s.end, size), buf: *buf}}
 	if err := k.loadIndex(); err != nil {
 		return err
 	}
-	if err := k.records(); err != nil {
+	if err := k.checkRecords(); err != nil {
 		return err
 	}
-	r.Segments = append(r.Segments, SegmentReport{SegmentInfo: s.info(), Records: k.n, Indexed: k.hasIndex && k.indexOK})
+	r.Segments = append(r.Segments, SegmentReport{SegmentInfo: s.info(), Records: k.intact, Indexed: k.hasIndex && k.indexOK})
 	return nil
 }
 
@@ -287,8 +288,8 @@ func (c *checker) segment(e manifestEntry, there, clean bool) error {
 type segmentCheck struct {
 	*checker
 	s        *segment
-	w        window
-	n        int    // records that are whole
+	w        fileWindow
+	intact   int    // records that are whole
 	last     uint64 // key of the last of them
 	index    sparseIndex
 	hasIndex bool
@@ -312,31 +313,31 @@ func (k *segmentCheck) loadIndex() error {
 	return nil
 }
 
-// records verifies all records of the segment, and resumes after damage at the next valid header.
-func (k *segmentCheck) records() error {
-	off, expected := int64(segHeaderBytes), true
+// checkRecords verifies all records of the segment, and resumes after damage at the next valid header.
+func (k *segmentCheck) checkRecords() error {
+	off, previousIntact := int64(segHeaderBytes), true
 	for off < k.w.end {
-		h, reason, err := k.record(off)
+		h, reason, err := k.checkRecord(off)
 		if err != nil {
 			return err
 		}
 		if reason == "" {
-			k.n++
+			k.intact++
 			k.checkIndex(h, off)
-			k.last, expected = h.key, true
+			k.last, previousIntact = h.key, true
 			off += h.size()
 			continue
 		}
-		if expected { // report each damaged stretch only once
+		if previousIntact { // report each damaged stretch only once
 			k.r.add(Corrupt, k.s.file.name, off, "%s", reason)
 		}
-		expected = false
+		previousIntact = false
 		if off, err = k.nextRecord(off + recAlign); err != nil {
 			return err
 		}
 	}
 
-	reachedEnd := expected && k.w.end == k.s.end && k.n > 0
+	reachedEnd := previousIntact && k.w.end == k.s.end && k.intact > 0
 	if reachedEnd && k.last != k.s.last {
 		k.r.add(Corrupt, k.s.file.name, off, "the last record has key %d, not %d", k.last, k.s.last)
 	}
@@ -353,8 +354,8 @@ func (k *segmentCheck) records() error {
 	return nil
 }
 
-// record verifies the record at off. reason describes any damage.
-func (k *segmentCheck) record(off int64) (h recHeader, reason string, err error) {
+// checkRecord verifies the record at off. reason describes any damage.
+func (k *segmentCheck) checkRecord(off int64) (h recHeader, reason string, err error) {
 	if off+recHeaderBytes > k.w.end {
 		return h, "no space for a record before the end", nil
 	}
@@ -371,10 +372,10 @@ func (k *segmentCheck) record(off int64) (h recHeader, reason string, err error)
 		return h, fmt.Sprintf("a record of %d bytes reaches beyond the end", h.size()), nil
 	case off == segHeaderBytes && h.key != k.s.first:
 		return h, fmt.Sprintf("the first record has key %d, not %d", h.key, k.s.first), nil
-	case k.n > 0 && h.key <= k.last, h.key > KeyMax:
+	case k.intact > 0 && h.key <= k.last, h.key > KeyMax:
 		return h, fmt.Sprintf("key %d behind key %d", h.key, k.last), nil
-	case h.mark > off:
-		return h, fmt.Sprintf("it says that %d bytes were synced before it", h.mark), nil
+	case h.syncedMark > off:
+		return h, fmt.Sprintf("it says that %d bytes were synced before it", h.syncedMark), nil
 	}
 
 	if b, err = k.w.at(off+recHeaderBytes, int(h.size())-recHeaderBytes); err != nil {

@@ -25,11 +25,11 @@ const (
 
 // commitGroup holds the records of concurrent Commit calls, which the first caller appends and syncs for all.
 type commitGroup struct {
-	recs  []Record // guarded by Log.mu until the leader appends them
-	first uint64   // key of the first record; set, like err, before done
-	err   error
-	done  sync.WaitGroup // 1 until the leader is through
-	left  atomic.Int64   // callers that have yet to look at first and err
+	recs        []Record // guarded by Log.mu until the leader appends them
+	first       uint64   // key of the first record; set, like err, before done
+	err         error
+	done        sync.WaitGroup // 1 until the leader is through
+	callersLeft atomic.Int64   // callers that have yet to look at first and err
 }
 
 // Commit appends a record under the key Next, and returns that key once the record is durable. It suits many goroutines
@@ -47,13 +47,13 @@ func (l *Log) Commit(payload []byte) (key uint64, err error) {
 		return 0, err
 	}
 
-	g := l.gathering
+	g := l.openGroup
 	if g == nil {
 		if g = l.spareGroup.Swap(nil); g == nil {
 			g = new(commitGroup)
 		}
 		g.done.Add(1)
-		l.gathering = g
+		l.openGroup = g
 	}
 	i := len(g.recs)
 	l.arrivals++
@@ -69,7 +69,7 @@ func (l *Log) Commit(payload []byte) (key uint64, err error) {
 	}
 
 	key, err = g.first+uint64(i), g.err
-	if g.left.Add(-1) == 0 {
+	if g.callersLeft.Add(-1) == 0 {
 		l.spareGroup.Store(g)
 	}
 	if err != nil {
@@ -86,17 +86,17 @@ func (l *Log) leadLocked(g *commitGroup) {
 	}
 	l.committing = true
 	l.yieldLocked(func() bool { return len(g.recs) >= l.committers })
-	l.gathering = nil
+	l.openGroup = nil
 	err := l.appendLocked(g.recs, true)
 	if err == nil {
-		l.syncing = true
-		err = l.settleLocked(l.changes)
+		l.syncRequested = true
+		err = l.waitDurableLocked(l.changes)
 	}
 	g.first, g.err = g.recs[0].Key, err
-	g.left.Store(int64(len(g.recs)))
+	g.callersLeft.Store(int64(len(g.recs)))
 	l.committers = len(g.recs)
-	if l.gathering != nil {
-		l.committers += len(l.gathering.recs)
+	if l.openGroup != nil {
+		l.committers += len(l.openGroup.recs)
 	}
 	clear(g.recs)
 	if g.recs = g.recs[:0]; cap(g.recs) > commitsKeptMax {

@@ -231,7 +231,7 @@ func TestPosition(t *testing.T) {
 	h, ok := parseRecordHeader(b[:], seed, 4096)
 	require.True(t, ok)
 	require.Equal(t, uint64(9), h.key)
-	require.Equal(t, int64(64), h.mark)
+	require.Equal(t, int64(64), h.syncedMark)
 	require.True(t, h.payloadOK(b[recHeaderBytes:], seed, 4096))
 	for off := int64(0); off < 1<<20; off += recAlign {
 		_, ok := parseRecordHeader(b[:], seed, off)

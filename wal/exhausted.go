@@ -41,10 +41,10 @@ func (l *Log) rollBack(w *writer, cause error) (error, bool) {
 	}
 	s := w.seg
 	if len(w.rolled) > 0 {
-		s = w.left.seg
+		s = w.firstWrite.seg
 	}
-	if s != nil && w.began {
-		if err := l.persist(func() error { return l.cutFile(s, true) }); err != nil {
+	if s != nil && w.touchedActive {
+		if err := l.retryWhileExhausted(func() error { return l.truncateToRecords(s, true) }); err != nil {
 			return errors.Join(cause, err), false
 		}
 		s.alloc = s.end
@@ -58,20 +58,20 @@ func (w *writer) giveUpZeros(cause error) error {
 	if !vfs.Exhausted(cause) && !errors.Is(cause, syscall.EFBIG) {
 		return cause
 	}
-	w.noSpace, w.seg.noAhead = cause, true
+	w.noSpace, w.seg.noZerosAhead = cause, true
 	if err := w.f.Truncate(w.bufOff); err == nil {
 		w.seg.alloc = w.bufOff
 	} // on failure the space is only lost until the log is closed
 	return nil
 }
 
-// spaceWait is how long persist waits for free space. Tests change it.
+// spaceWait is how long retryWhileExhausted waits for free space. Tests change it.
 var spaceWait = 2 * time.Second
 
-// persist retries an operation that can be repeated from its start: opening a file, or writing one that nothing relies
-// on yet. It waits indefinitely for a file descriptor. For free space it first removes the file that the log keeps to
-// recycle, and then waits for spaceWait.
-func (l *Log) persist(do func() error) error {
+// retryWhileExhausted retries an operation that can be repeated from its start: opening a file, or writing one that
+// nothing relies on yet. It waits indefinitely for a file descriptor. For free space it first removes the file that the
+// log keeps to recycle, and then waits for spaceWait.
+func (l *Log) retryWhileExhausted(do func() error) error {
 	waited := time.Duration(0)
 	for failures := 1; ; failures++ {
 		err := do()
@@ -81,7 +81,7 @@ func (l *Log) persist(do func() error) error {
 			return err
 		case vfs.OutOfFiles(err):
 			l.warnOnce("wal: a log waits for a file descriptor", "dir", l.dir, "err", err)
-		case l.removeFree():
+		case l.removeSpareFile():
 			continue
 		case waited >= spaceWait:
 			return err
@@ -99,16 +99,15 @@ func (l *Log) RemoveSpare() {
 	err := l.usableLocked()
 	l.mu.Unlock()
 	if err == nil {
-		l.removeFree()
+		l.removeSpareFile()
 	}
 }
 
-// removeFree removes the file that waits to be recycled, and reports whether there was
-// one.
-func (l *Log) removeFree() bool {
+// removeSpareFile removes the file that the log keeps for recycling, and reports whether there was such a file.
+func (l *Log) removeSpareFile() bool {
 	l.mu.Lock()
-	num := l.free
-	l.free = 0
+	num := l.spareFile
+	l.spareFile = 0
 	l.mu.Unlock()
 	if num == 0 {
 		return false

@@ -6,6 +6,10 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/sendfile"
 )
 
+// The kernel can send a long payload from its segment file to a socket, without a copy in this process. The socket then
+// refers to the file's pages, so the log must never overwrite them. This file also tracks which records were appended
+// recently, because Reader.AppendHead skips the checksums of such payloads.
+
 // Extent is the tail of a payload that [Reader.AppendHead] has left in its segment file. It holds no open file and
 // needs no closing. The zero value is empty.
 type Extent struct {
@@ -63,11 +67,12 @@ func (e Extent) markSent() error {
 // recentMillis is how long after an append, at most, AppendHead trusts the page cache to hold its bytes.
 const recentMillis = 30_000
 
-// recent holds two offsets of a segment from which this process has appended, each with the time of that append, the
-// older one first.
-type recent [2]struct{ from, at int64 }
+// recentAppends holds two samples of the appends to a segment, the older sample first. A sample says that the records
+// from a file offset on were appended at the given time or later.
+type recentAppends [2]struct{ from, at int64 }
 
-func (r *recent) note(from, now int64) {
+// note takes a sample of an append at the offset from, unless the newest sample is younger than half of recentMillis.
+func (r *recentAppends) note(from, now int64) {
 	if age := now - r[1].at; age >= recentMillis/2 || age < 0 {
 		r[0] = r[1]
 		r[1].from, r[1].at = from, now

@@ -13,6 +13,13 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// A process may have more segments than file descriptors, so each Flusher has a cache that opens segment files on
+// demand and closes the least recently used. Two things keep a file open:
+//
+//   - A pin lasts for one operation, such as a read (pin, unpin). The cache never closes a file during that operation.
+//   - A hold lasts from an append until the file is synced (use, endUse, releaseHold). If descriptors run out, the
+//     cache syncs the file and ends the hold itself.
+
 const (
 	// openFilesMax is the default for Flusher.SetOpenFilesMax.
 	openFilesMax = 512
@@ -32,19 +39,19 @@ const (
 // segFile is a segment's file, open or not. An open file is in its cache's held ring if the log holds it, else in the
 // idle ring if it is not pinned, else in no ring. The fields after hold are guarded by process.
 type segFile struct {
-	fs       vfs.FS
-	name     string
-	readOnly bool
-	counted  bool // takes a descriptor of the process while it is open
-	hold     atomic.Int32
+	fs             vfs.FS
+	name           string
+	readOnly       bool
+	usesDescriptor bool // takes a descriptor of the process while it is open
+	hold           atomic.Int32
 
-	f          vfs.File     // nil: not open
-	pins       int          // the hold counts as one
-	busy       bool         // being opened or closed
-	doomed     bool         // close for good at the last unpin
-	err        error        // why the last bytes may not be synced
-	syncLater  func() error // of a descriptors.LateSyncer that was closed unsynced
-	prev, next *segFile
+	f            vfs.File     // nil: not open
+	pins         int          // the hold counts as one
+	busy         bool         // being opened or closed
+	closeOnUnpin bool         // close for good at the last unpin
+	err          error        // why the last bytes may not be synced
+	syncLater    func() error // of a descriptors.LateSyncer that was closed unsynced
+	prev, next   *segFile
 }
 
 // process is shared by the caches of all Flushers: their mutex, and the number of files that take a descriptor.
@@ -176,7 +183,7 @@ func (c *fileCache) openLocked(h *segFile, flag int) (vfs.File, error) {
 func (c *fileCache) reserveLocked(h *segFile) error {
 	for c.open >= c.max && c.evictLocked(false) {
 	}
-	for tries := 0; h.counted && process.open >= descriptors.FilesMax(); {
+	for tries := 0; h.usesDescriptor && process.open >= descriptors.FilesMax(); {
 		if evictAnywhereLocked(c) {
 			continue
 		}
@@ -194,7 +201,7 @@ func (c *fileCache) reserveLocked(h *segFile) error {
 
 func (c *fileCache) countLocked(h *segFile, n int) {
 	c.open += n
-	if !h.counted {
+	if !h.usesDescriptor {
 		return
 	}
 	process.open += n
@@ -282,7 +289,7 @@ func (c *fileCache) unpinLocked(h *segFile) {
 	h.pins--
 	switch {
 	case h.pins > 0:
-	case h.doomed:
+	case h.closeOnUnpin:
 		c.closeLocked(h, false)
 	default:
 		h.link(&c.idle)
@@ -294,7 +301,7 @@ func (c *fileCache) trimLocked() {
 	}
 }
 
-// trim closes the idle files that exceed the limit after settle.
+// trim closes the idle files that exceed the limit after releaseHold.
 func (c *fileCache) trim() {
 	process.Lock()
 	defer process.Unlock()
@@ -325,9 +332,9 @@ func (c *fileCache) use(h *segFile, flag int) (vfs.File, error) {
 // endUse ends a use. The log still holds the file.
 func (h *segFile) endUse() { h.hold.Store(holdIdle) }
 
-// settle ends the log's hold on a fully synced file, unless an append is using it. It closes nothing, so it may be
+// releaseHold ends the log's hold on a fully synced file, unless an append is using it. It closes nothing, so it may be
 // called under Log.mu. It reports whether the caller should call trim.
-func (c *fileCache) settle(h *segFile) bool {
+func (c *fileCache) releaseHold(h *segFile) bool {
 	process.Lock()
 	defer process.Unlock()
 	if h.hold.CompareAndSwap(holdIdle, holdNone) {
@@ -370,7 +377,7 @@ func (c *fileCache) drop(h *segFile) {
 	process.Lock()
 	defer process.Unlock()
 	c.waitLocked(h)
-	h.doomed = true
+	h.closeOnUnpin = true
 	if h.hold.Swap(holdNone) != holdNone {
 		h.unlink()
 		h.pins--

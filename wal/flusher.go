@@ -27,8 +27,8 @@ type Flusher struct {
 		workers int
 		idle    int
 		closed  bool
-		// fresh holds the logs that await their first flush. Separate workers serve them.
-		fresh                           logQueue
+		// newLogs holds the logs that await their first flush. Separate workers serve them.
+		newLogs                         logQueue
 		newLogWorkers, newLogWorkersMax int
 		// durable holds the parent directories known to be durable, so that each new log need not sync all its
 		// ancestors again.
@@ -49,9 +49,9 @@ type durableDir struct {
 func (l *Log) makeDir() error {
 	f := l.flusher
 	parent := durableDir{l.fs, filepath.Dir(filepath.Clean(l.dir))}
-	isKey := reflect.TypeOf(l.fs).Comparable()
+	usableAsMapKey := reflect.TypeOf(l.fs).Comparable()
 	f.mu.Lock()
-	known := isKey && f.mu.durable[parent]
+	known := usableAsMapKey && f.mu.durable[parent]
 	f.mu.Unlock()
 
 	if !known {
@@ -60,7 +60,7 @@ func (l *Log) makeDir() error {
 		if err := vfs.MakeDir(l.fs, l.dir); err != nil {
 			return err
 		}
-		if isKey {
+		if usableAsMapKey {
 			f.mu.Lock()
 			if len(f.mu.durable) == durableDirsMax {
 				clear(f.mu.durable)
@@ -107,8 +107,8 @@ func (l *Log) warnOnce(text string, args ...any) {
 	}
 }
 
-// NewFlusher returns a Flusher that syncs at most parallelism logs at the same
-// time; 0: 4. Close it after its logs.
+// NewFlusher returns a Flusher that syncs at most parallelism logs at the same time. The default, for 0, is 4.
+// Close the Flusher after its logs.
 func NewFlusher(parallelism int) *Flusher {
 	if parallelism <= 0 {
 		parallelism = flusherParallelism
@@ -136,7 +136,7 @@ func (f *Flusher) enqueue(l *Log) bool {
 		return false
 	}
 	if !l.hasManifest && f.mu.newLogWorkersMax > 0 {
-		f.mu.fresh.push(l)
+		f.mu.newLogs.push(l)
 		if f.mu.newLogWorkers < f.mu.newLogWorkersMax {
 			f.mu.newLogWorkers++
 			f.wg.Go(f.serveNewLogs)
@@ -177,7 +177,7 @@ func (f *Flusher) run() {
 func (f *Flusher) serveNewLogs() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	for l := f.mu.fresh.pop(); l != nil; l = f.mu.fresh.pop() {
+	for l := f.mu.newLogs.pop(); l != nil; l = f.mu.newLogs.pop() {
 		f.mu.Unlock()
 		l.serve()
 		f.mu.Lock()
@@ -209,8 +209,8 @@ func (q *logQueue) pop() *Log {
 	return l
 }
 
-// Close serves what is queued and ends the goroutines. Idempotent. Not to be
-// called from a SyncAsync callback.
+// Close flushes the queued logs and ends the workers. Further calls do nothing. A SyncAsync callback must not call
+// Close.
 func (f *Flusher) Close() error {
 	f.mu.Lock()
 	f.mu.closed = true

@@ -9,6 +9,9 @@ import (
 	"strings"
 )
 
+// This file encodes and decodes what a log stores. A segment file is a header followed by records. A record is a header
+// and a padded payload, each with its own checksum. The manifest is a separate file that lists the segments.
+
 // The format, drawn in DESIGN.md. All numbers are little-endian; all records
 // begin at multiples of 8.
 const (
@@ -21,7 +24,7 @@ const (
 
 	kindData = 1
 
-	// segAfterManifest: the log had a manifest when the segment was begun.
+	// segAfterManifest is a flag of a segment's header. It says that the log had a manifest when the segment was begun.
 	segAfterManifest = 1 << 0
 
 	manifestName        = "MANIFEST"
@@ -43,9 +46,9 @@ func seedOf(id uint64) uint32 {
 	return crc32.Checksum(b[:], castagnoli)
 }
 
-// initOf returns the initial CRC value for a record at off. For given bytes a CRC is a bijection of its initial value,
-// so a record is valid at only one position of its segment.
-func initOf(seed uint32, off int64) uint32 { return seed ^ uint32(off/recAlign) }
+// initialCRC returns the initial CRC value for a record at off. For given bytes a CRC is a bijection of its initial
+// value, so a record is valid at only one position of its segment.
+func initialCRC(seed uint32, off int64) uint32 { return seed ^ uint32(off/recAlign) }
 
 // padded returns a payload's length including its padding.
 func padded(n int) int { return (n + recAlign - 1) &^ (recAlign - 1) }
@@ -59,13 +62,13 @@ var zeroPad [recAlign]byte
 func putRecord(b []byte, seed uint32, off int64, key uint64, payload []byte, mark int64) {
 	binary.LittleEndian.PutUint64(b[len(b)-recAlign:], 0) // zero the padding; the other bytes are overwritten below
 	copy(b[recHeaderBytes:], payload)
-	init := initOf(seed, off)
+	init := initialCRC(seed, off)
 	sealRecordHeader(b, init, crc32.Update(init, castagnoli, b[recHeaderBytes:]), key, len(payload), mark)
 }
 
 // putRecordHeader writes the header of a record at off into b.
 func putRecordHeader(b []byte, seed uint32, off int64, key uint64, payload []byte, mark int64) {
-	init := initOf(seed, off)
+	init := initialCRC(seed, off)
 	pcrc := crc32.Update(init, castagnoli, payload)
 	if pad := padded(len(payload)) - len(payload); pad > 0 {
 		pcrc = crc32.Update(pcrc, castagnoli, zeroPad[:pad])
@@ -84,10 +87,10 @@ func sealRecordHeader(b []byte, init, pcrc uint32, key uint64, n int, mark int64
 
 // recHeader is a record's header, decoded.
 type recHeader struct {
-	key  uint64
-	len  int
-	pcrc uint32
-	mark int64
+	key        uint64
+	len        int
+	payloadCRC uint32
+	syncedMark int64 // file offset up to which the segment was durable when the record was written
 }
 
 // size returns the record's size on disk.
@@ -101,19 +104,19 @@ func parseRecordHeader(b []byte, seed uint32, off int64) (h recHeader, ok bool) 
 	if kindLen>>28 != kindData {
 		return h, false
 	}
-	if crc32.Update(initOf(seed, off), castagnoli, b[4:recHeaderBytes]) != binary.LittleEndian.Uint32(b) {
+	if crc32.Update(initialCRC(seed, off), castagnoli, b[4:recHeaderBytes]) != binary.LittleEndian.Uint32(b) {
 		return h, false
 	}
 	h.key = binary.LittleEndian.Uint64(b[8:])
 	h.len = int(kindLen & (1<<28 - 1))
-	h.pcrc = binary.LittleEndian.Uint32(b[16:])
-	h.mark = int64(binary.LittleEndian.Uint32(b[20:])) * recAlign
+	h.payloadCRC = binary.LittleEndian.Uint32(b[16:])
+	h.syncedMark = int64(binary.LittleEndian.Uint32(b[20:])) * recAlign
 	return h, true
 }
 
 // payloadOK checks a record's payload with its padding.
 func (h *recHeader) payloadOK(paddedPayload []byte, seed uint32, off int64) bool {
-	return crc32.Update(initOf(seed, off), castagnoli, paddedPayload) == h.pcrc
+	return crc32.Update(initialCRC(seed, off), castagnoli, paddedPayload) == h.payloadCRC
 }
 
 // segHeader is what a segment file begins with.
@@ -174,7 +177,7 @@ type manifestEntry struct {
 	id          uint64
 	first, last uint64
 	end         int64 // end of the records; a lower bound if the segment is not sealed
-	// The file has the difference of the two times. Earlier releases leave zeros there, which makes them equal.
+	// The file stores firstAppend as its distance from lastAppend. Earlier releases store a distance of zero.
 	firstAppend, lastAppend int64
 }
 

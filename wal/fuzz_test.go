@@ -36,7 +36,7 @@ func FuzzSegmentTail(f *testing.F) {
 			if b[7]>>4 != kindData || recHeaderBytes+padded(n) > len(b) {
 				continue
 			}
-			init := initOf(seedOf(id), int64(off))
+			init := initialCRC(seedOf(id), int64(off))
 			binary.LittleEndian.PutUint32(b[16:], crc32.Update(init, castagnoli, b[recHeaderBytes:recHeaderBytes+padded(n)]))
 			binary.LittleEndian.PutUint32(b, crc32.Update(init, castagnoli, b[4:recHeaderBytes]))
 		}

@@ -6,7 +6,10 @@ import (
 	"sort"
 )
 
-// indexStride is how far apart indexed records are, at least.
+// To find a key, a log first picks the segment by its first key. The segment's sparse index then gives the offset of a
+// nearby record, from which the search reads record headers.
+
+// indexStride is the least distance between two indexed records, in bytes.
 var indexStride int64 = 16 << 10
 
 type indexEntry struct {
@@ -23,15 +26,16 @@ type sparseIndex struct {
 	entries       []indexEntry
 }
 
-// resumeAt prepares for entries from off on.
+// resumeAt prepares for entries from the offset off on. If the index does not end exactly there, its range without gaps
+// begins anew at off.
 func (x *sparseIndex) resumeAt(off int64) {
 	if x.covered != off {
 		x.from, x.covered = off, off
 	}
 }
 
-// before prepends the entries of an index file that lie before x.from.
-func (x *sparseIndex) before(file sparseIndex) {
+// prependSaved prepends the entries of an index file that lie before x.from.
+func (x *sparseIndex) prependSaved(file sparseIndex) {
 	end := file.covered
 	file.cut(x.from)
 	if end >= x.from {
@@ -61,7 +65,7 @@ func (x *sparseIndex) cut(end int64) {
 
 // locateLocked finds the first record at or above key in a segment. It releases the lock during I/O, so the result is
 // valid only if l.gen has not changed.
-func (l *Log) locateLocked(s *segment, key uint64) (place, error) {
+func (l *Log) locateLocked(s *segment, key uint64) (searchResult, error) {
 	l.loadIndexLocked(s)
 	p, err := l.searchLocked(s, key)
 	if errors.Is(err, ErrCorrupt) && l.distrustIndexLocked(s) {
@@ -73,18 +77,18 @@ func (l *Log) locateLocked(s *segment, key uint64) (place, error) {
 	return p, err
 }
 
-func (l *Log) searchLocked(s *segment, key uint64) (place, error) {
+func (l *Log) searchLocked(s *segment, key uint64) (searchResult, error) {
 	x, end := s.index, s.end
-	s.users++
+	s.activeReads++
 	l.mu.Unlock()
 	f, err := l.flusher.files.pin(&s.file, 0)
-	var p place
+	var p searchResult
 	if err == nil {
 		p, err = search(f, s, x, end, key)
 		l.flusher.files.unpin(&s.file)
 	}
 	l.mu.Lock()
-	s.users--
+	s.activeReads--
 	if errors.Is(err, os.ErrNotExist) && !s.dropped {
 		err = &CorruptError{File: s.file.name, Reason: "segment is missing"}
 	}

@@ -15,9 +15,9 @@ import (
 )
 
 // The index of a segment is kept beside it in a file, so that the first search
-// after Open need not read the segment from its beginning. It is a cache: never
-// synced, bound to its segment by the id, checksummed, and removed where it is wrong:
-// without one a search takes a few reads more.
+// after Open need not read the segment from its beginning. The file is only a cache, so it
+// is never synced. It has a checksum and the segment's id, and is removed if it proves wrong. Without the file, a
+// search takes a few more reads.
 const (
 	indexMagic       = 0x58495756 // "VWIX"
 	indexSuffix      = ".idx"
@@ -105,7 +105,7 @@ func (l *Log) loadIndexLocked(s *segment) {
 		return
 	}
 
-	s.users++
+	s.activeReads++
 	l.mu.Unlock()
 	b, err := vfs.ReadFile(l.fs, filepath.Join(l.dir, indexName(s.num)), indexBytesMax)
 	var x sparseIndex
@@ -113,7 +113,7 @@ func (l *Log) loadIndexLocked(s *segment) {
 		x, err = decodeIndex(b, s.id)
 	}
 	l.mu.Lock()
-	s.users--
+	s.activeReads--
 
 	switch {
 	case s.dropped:
@@ -128,7 +128,7 @@ func (l *Log) loadIndexLocked(s *segment) {
 		if s.index.covered == segHeaderBytes {
 			s.index = x
 		} else {
-			s.index.before(x)
+			s.index.prependSaved(x)
 		}
 		s.indexLoaded = true
 		l.stats.IndexesLoaded++
@@ -148,8 +148,8 @@ func (l *Log) distrustIndexLocked(s *segment) bool {
 	return true
 }
 
-// wantsIndexLocked reports whether a segment should have an index file, has none that
-// is complete, and could have one.
+// wantsIndexLocked reports whether a segment's index file should be written now: the segment is sealed, synced and
+// large enough, and no saved index covers all of it.
 func (s *segment) wantsIndexLocked() bool {
 	final := s.sealed && s.synced == s.end
 	if !final || s.dropped || s.dropping {
@@ -160,7 +160,7 @@ func (s *segment) wantsIndexLocked() bool {
 }
 
 // saveIndexesLocked writes the index files that are due, releasing the lock
-// meanwhile. No token is needed: nothing depends on these files.
+// meanwhile. Appends and flushes may run concurrently, because nothing depends on these files.
 func (l *Log) saveIndexesLocked() {
 	if !l.indexDue {
 		return
@@ -184,14 +184,14 @@ func (l *Log) saveIndexLocked(s *segment) {
 
 	x := s.index
 	s.indexSaving = true
-	s.users++
-	l.outside++
+	s.activeReads++
+	l.tokenlessIO++
 	l.mu.Unlock()
 	err := writeIndex(l.fs, filepath.Join(l.dir, indexName(s.num)), encodeIndex(&x, s.id))
 	l.mu.Lock()
 
-	l.outside--
-	s.users--
+	l.tokenlessIO--
+	s.activeReads--
 	s.indexSaving = false
 	s.indexSaved = x.covered // also after a failure, which is not retried
 	if l.indexFiles == nil {

@@ -58,16 +58,16 @@ type logState struct {
 	waiting   [2]int // callers waiting on each round
 	rounds    uint64
 	leading   bool      // a caller is about to flush for the waiters on round[rounds%2]
-	syncers   int       // how many waited for the last flush or came meanwhile
+	syncers   int       // callers that waited for the last flush or arrived during it
 	arrivals  uint64    // counts the requests for a sync
 	closeCond sync.Cond // the async queue ran empty
 
-	gathering  *commitGroup // collects the records of Commit; nil if there are none
+	openGroup  *commitGroup // collects the records of Commit; nil if there are none
 	committing bool         // the group before is being appended and synced
 	commitCond sync.Cond    // committing has become false
 	committers int          // records of the last group, and those that came meanwhile
 
-	err error // poisoned
+	err error // not nil once a failed write or sync has poisoned the log
 	// refused is the error of the last append if it was rolled back, or else nil. The next append must start at or
 	// below refusedKey. Otherwise a caller that pipelines its appends would leave a gap.
 	refused    error
@@ -76,45 +76,45 @@ type logState struct {
 
 	segs []*segment // live, in key order
 	next uint64     // least key for Append
-	// free is the number of a file that may be overwritten; 0: none.
-	free      uint32
-	freeSince int64 // when its segment was dropped, in Unix milliseconds; 0: before Open
-	lastFile  uint32
-	surplus   []uint32   // files to remove after the manifest was written
-	doomed    []*segment // segments to close after the manifest was written
-	outside   int        // I/O under way without a token, which Close waits for
+	// spareFile is the number of a file that may be overwritten; 0: none.
+	spareFile     uint32
+	spareSince    int64      // when its segment was dropped, in Unix milliseconds; 0: before Open
+	lastFile      uint32     // the highest file number used so far
+	filesToRemove []uint32   // files to remove after the manifest was written
+	segsToClose   []*segment // segments to close after the manifest was written
+	tokenlessIO   int        // I/O under way without a token, which Close waits for
 
 	indexFiles   map[uint32]bool // which segments, by number, have an index file
 	staleIndexes []uint32        // index files to remove
-	indexDue     bool            // segments were sealed that may want one
+	indexDue     bool            // newly sealed segments may need index files
 
 	hasDir        bool // the directory is durable
 	hasManifest   bool // there is one on the disk
 	manifestDirty bool // the manifest on disk is out of date
 	dirDirty      bool // a file was created since the last SyncDir
-	unclean       bool // something happened that Close has to seal
+	unclean       bool // Close must flush and write a clean manifest
 
 	// changes counts the changes to the log. A flush makes durable all that were counted when it began.
-	changes     uint64
-	settled     uint64 // changes that are durable
-	rolled      uint64 // the newest change that began a segment
-	flushTarget uint64 // changes that the flush under way covers
-	syncedKey   uint64
-	hasSynced   bool
+	changes        uint64
+	durableChanges uint64 // changes that are durable
+	lastRollChange uint64 // the newest change that began a segment
+	flushTarget    uint64 // changes that the flush under way covers
+	syncedKey      uint64
+	hasSynced      bool
 
-	async     asyncQueue
-	scheduled bool  // in the flusher's queue or being served
-	wantFlush bool  // a flush that nobody waits for
-	orphaned  bool  // the flusher was closed too early: callers serve themselves
-	syncing   bool  // somebody asked for durability since Open
-	syncBytes int64 // what recent syncs made durable: a moving average
+	async         asyncQueue
+	scheduled     bool  // in the flusher's queue or being served
+	wantFlush     bool  // a flush that nobody waits for
+	flusherClosed bool  // the Flusher was closed before the log, so callers of SyncAsync flush by themselves
+	syncRequested bool  // somebody asked for durability since Open
+	syncBytes     int64 // what recent syncs made durable: a moving average
 
-	tail  chan struct{} // closed at the next append; nil: nobody waits
-	stats Stats
+	appended chan struct{} // closed at the next append; nil: nobody waits
+	stats    Stats
 }
 
-// segment is one file of the log. Log.mu guards its fields, except id, seed, first and file. alloc and noAhead belong
-// to the holder of the writing token.
+// segment is one file of the log. Log.mu guards its fields, except id, seed, first and file. alloc and noZerosAhead
+// belong to the holder of the writing token.
 type segment struct {
 	file        segFile
 	num         uint32
@@ -122,30 +122,30 @@ type segment struct {
 	seed        uint32
 	first       uint64
 	last        uint64
-	end         int64 // of the visible records
-	synced      int64 // of the records known durable; 0: not in the manifest yet
+	end         int64 // file offset at which the visible records end
+	synced      int64 // file offset up to which the records are durable; 0: not in the manifest yet
 	firstAppend int64
 	lastAppend  int64
 	sealed      bool
 	replaced    bool // dropped in favor of the segments of a Replacement
 	pinned      bool // a Replacement holds its file open
-	dropping    bool // by TruncateBefore, at the next manifest
+	dropping    bool // TruncateBefore has chosen the segment, and the next manifest omits it
 	dropped     bool // no longer in the log
 	// droppedAtHead means that TruncateBefore dropped the segment. A reader at its end has missed nothing, and
 	// continues.
 	droppedAtHead bool
-	users         int  // reads under way; their file is not recycled
-	sentByKernel  bool // sockets may refer to its pages: the file is not recycled, and no record is cut off it
-	alloc         int64
-	noAhead       bool // the disk was full, so no more zeros are written ahead
-	recent        recent
+	activeReads   int   // reads under way; their file is not recycled
+	sentByKernel  bool  // sockets may refer to its pages: the file is not recycled, and no record is cut off it
+	alloc         int64 // the file's size, including zeros written ahead of the records
+	noZerosAhead  bool  // the disk was full, so no more zeros are written ahead
+	recent        recentAppends
 	staleBytes    staleBytes
 	index         sparseIndex
 	indexTried    bool  // the index file was looked for
-	indexLoaded   bool  // index comes from it
-	indexSaved    int64 // how much of the segment it covers
+	indexLoaded   bool  // index has entries from the index file
+	indexSaved    int64 // file offset up to which the index file covers the segment
 	indexSaving   bool
-	sought        indexEntry // caches the last search, since tailing readers seek the same key
+	lastSeek      indexEntry // caches the last search, since tailing readers seek the same key
 }
 
 func (l *Log) newSegment(num uint32, id, first uint64) *segment {
@@ -156,7 +156,7 @@ func (l *Log) newSegment(num uint32, id, first uint64) *segment {
 }
 
 func (l *Log) segFile(name string) segFile {
-	return segFile{fs: l.fs, name: filepath.Join(l.dir, name), readOnly: l.readOnly, counted: !vfs.InMemory(l.fs)}
+	return segFile{fs: l.fs, name: filepath.Join(l.dir, name), readOnly: l.readOnly, usesDescriptor: !vfs.InMemory(l.fs)}
 }
 
 // randomID returns a new segment id. It uses crypto/rand, because a payload that predicts the id could pass for a
@@ -295,14 +295,14 @@ func (l *Log) wakeLocked() {
 
 // wakeReadersLocked wakes the callers of Reader.Wait.
 func (l *Log) wakeReadersLocked() {
-	if l.tail != nil {
-		close(l.tail)
-		l.tail = nil
+	if l.appended != nil {
+		close(l.appended)
+		l.appended = nil
 	}
 }
 
-// enterExclusiveLocked takes both tokens, and keeps new takers waiting. It fails if
-// the log is closed; a poisoned one can be entered.
+// enterExclusiveLocked takes both tokens, and makes later appends and flushes wait. It fails if the log is closed, but
+// not if it is poisoned.
 func (l *Log) enterExclusiveLocked() error {
 	for l.exclusive && !l.closed {
 		l.writeCond.Wait()
@@ -342,7 +342,7 @@ func (l *Log) Close() error {
 	l.gen.Add(1)
 	l.wakeReadersLocked()
 	l.leaveExclusiveLocked()
-	for l.scheduled || l.outside > 0 {
+	for l.scheduled || l.tokenlessIO > 0 {
 		l.closeCond.Wait()
 	}
 	l.runCallbacksLocked()
@@ -364,15 +364,15 @@ func (l *Log) Close() error {
 	return err
 }
 
-// sealLocked flushes, cuts what was preallocated, and writes a manifest that
-// says so. Both tokens are held.
+// sealLocked flushes, truncates the preallocated zeros, and writes a manifest that marks the log as cleanly closed. The
+// caller holds both tokens.
 func (l *Log) sealLocked() error {
 	if err := l.flushAllLocked(); err != nil {
 		return err
 	}
 	if a := l.activeLocked(); a != nil && a.alloc != a.end {
 		l.mu.Unlock()
-		err := l.cutFile(a, true)
+		err := l.truncateToRecords(a, true)
 		l.mu.Lock()
 		if err != nil {
 			l.poisonLocked(err)
@@ -392,8 +392,8 @@ func (l *Log) sealLocked() error {
 	return nil
 }
 
-// cutFile shortens a segment's file to its records.
-func (l *Log) cutFile(s *segment, sync bool) error {
+// truncateToRecords shortens a segment's file to its records.
+func (l *Log) truncateToRecords(s *segment, sync bool) error {
 	f, err := l.flusher.files.pin(&s.file, 0)
 	if err != nil {
 		return err

@@ -139,12 +139,12 @@ func (l *Log) open(noLock bool) error {
 		num, ok := parseSegName(name)
 		switch {
 		case !ok || num == 0 || files[num]:
-		case l.free == 0 && !l.inMemory:
+		case l.spareFile == 0 && !l.inMemory:
 			// Whoever created it may have died before the name was durable, and the
 			// next manifest may name it.
-			l.free, l.dirDirty = num, true
+			l.spareFile, l.dirDirty = num, true
 		default:
-			l.surplus = append(l.surplus, num)
+			l.filesToRemove = append(l.filesToRemove, num)
 		}
 	}
 	for _, num := range slices.Sorted(maps.Keys(l.indexFiles)) {
@@ -261,19 +261,19 @@ func (l *Log) loadSegment(s *segment, clean bool, done Progress) error {
 	return l.recoverTail(s, f, done)
 }
 
-// recoverTail finds where the records of the last segment end. It starts where
-// the manifest knows them durable.
-func (l *Log) recoverTail(s *segment, f vfs.File, done Progress) error {
+// recoverTail finds where the records of the last segment end. It scans from the offset up to which the manifest
+// declares the segment durable.
+func (l *Log) recoverTail(s *segment, f vfs.File, progress Progress) error {
 	// The last process may have died, or failed to sync, with bytes in the
 	// system's cache that the disk does not have: make them durable, and read
 	// what the disk has.
-	var cached error // why the cache is still there
+	var dropCacheErr error // why the cache is still there
 	if !l.readOnly {
 		if err := f.Sync(); err != nil {
 			return err
 		}
 		if s.alloc > s.end { // else all that the file holds was durable
-			cached = dropCache(f)
+			dropCacheErr = dropCache(f)
 		}
 	}
 
@@ -287,15 +287,15 @@ func (l *Log) recoverTail(s *segment, f vfs.File, done Progress) error {
 
 	buf := scanBufs.Get().(*[]byte)
 	defer scanBufs.Put(buf)
-	w := window{f: f, end: size, buf: *buf}
-	t := tail{off: s.end, last: s.last, seed: s.seed, index: s.index}
-	t.read = l.tailProgress(done, size-s.end)
+	w := fileWindow{f: f, end: size, buf: *buf}
+	t := tailScanner{off: s.end, last: s.last, seed: s.seed, index: s.index}
+	t.onProgress = l.tailProgress(progress, size-s.end)
 	if err := t.scan(&w); err != nil {
 		return err
 	}
 
 	// The remaining bytes may be torn, never written, or left from before the file was recycled.
-	mark, validEnd, err := t.search(&w)
+	mark, validEnd, err := t.searchHeaders(&w)
 	if err != nil {
 		return err
 	}
@@ -307,9 +307,9 @@ func (l *Log) recoverTail(s *segment, f vfs.File, done Progress) error {
 	}
 
 	if t.off > s.end {
-		if cached != nil {
+		if dropCacheErr != nil {
 			l.warnOnce("wal: records were recovered through the system's cache, which could not be dropped; if a sync of them failed before, the disk may lack them",
-				"file", s.file.name, "err", cached)
+				"file", s.file.name, "err", dropCacheErr)
 		}
 		s.lastAppend = max(s.lastAppend, l.now())
 	}
@@ -355,17 +355,17 @@ func (l *Log) tailProgress(done Progress, total int64) func(n int64) {
 	}
 }
 
-// tail scans the records at the end of a segment, whose extent is unknown.
-type tail struct {
-	off   int64
-	last  uint64
-	seed  uint32
-	index sparseIndex
-	read  func(n int64) // is told of bytes as they are passed
+// tailScanner scans the records at the end of a segment, whose extent is unknown.
+type tailScanner struct {
+	off        int64
+	last       uint64
+	seed       uint32
+	index      sparseIndex
+	onProgress func(n int64) // is told of bytes as they are passed
 }
 
 // scan goes on from off as long as there are valid records.
-func (t *tail) scan(w *window) error {
+func (t *tailScanner) scan(w *fileWindow) error {
 	t.index.resumeAt(t.off)
 	for t.off+recHeaderBytes <= w.end {
 		b, err := w.at(t.off, recHeaderBytes)
@@ -373,28 +373,27 @@ func (t *tail) scan(w *window) error {
 			return err
 		}
 		h, ok := parseRecordHeader(b, t.seed, t.off)
-		inOrder := h.key > t.last && h.key <= KeyMax && h.mark <= t.off
+		inOrder := h.key > t.last && h.key <= KeyMax && h.syncedMark <= t.off
 		if !ok || !inOrder || t.off+h.size() > w.end {
 			return nil
 		}
-		if sum, err := w.checksum(initOf(t.seed, t.off), t.off+recHeaderBytes, t.off+h.size()); err != nil || sum != h.pcrc {
+		if sum, err := w.checksum(initialCRC(t.seed, t.off), t.off+recHeaderBytes, t.off+h.size()); err != nil || sum != h.payloadCRC {
 			return err
 		}
 		if t.off-t.index.lastOff() >= indexStride {
 			t.index.entries = append(t.index.entries, indexEntry{h.key, t.off})
 		}
 		t.off += h.size()
-		t.read(h.size())
+		t.onProgress(h.size())
 		t.last, t.index.covered = h.key, t.off
 	}
 	return nil
 }
 
-// search looks at every place where a record of this segment might begin, from
-// off on, and returns the highest known-synced mark and the end of the last
-// record that it finds, or off. A valid header is enough: its mark was true when
-// it was written, whatever became of the payload.
-func (t *tail) search(w *window) (mark, end int64, err error) {
+// searchHeaders looks for valid record headers at every aligned offset from t.off on. It returns their highest synced
+// mark, and the end of the last such record, or t.off if there is none. It ignores payloads, because a header's mark is
+// true even if its payload is torn.
+func (t *tailScanner) searchHeaders(w *fileWindow) (mark, end int64, err error) {
 	mark, end = 0, t.off
 	off := t.off
 	for off+recHeaderBytes <= w.end {
@@ -409,12 +408,12 @@ func (t *tail) search(w *window) (mark, end int64, err error) {
 				continue
 			}
 			if h, ok := parseRecordHeader(b[i:], t.seed, off+int64(i)); ok {
-				mark = max(mark, h.mark)
+				mark = max(mark, h.syncedMark)
 				end = max(end, min(off+int64(i)+h.size(), w.end))
 			}
 		}
 		off += int64(i)
-		t.read(int64(i))
+		t.onProgress(int64(i))
 	}
 	return mark, end, nil
 }
@@ -456,7 +455,7 @@ func (l *Log) orphanHadManifest(s *segment) (bool, error) {
 
 	buf := scanBufs.Get().(*[]byte)
 	defer scanBufs.Put(buf)
-	w := window{f: f, end: size, buf: *buf}
+	w := fileWindow{f: f, end: size, buf: *buf}
 	b, err := w.at(0, segHeaderBytes)
 	if err != nil {
 		return false, err
@@ -469,7 +468,7 @@ func (l *Log) orphanHadManifest(s *segment) (bool, error) {
 		return true, nil
 	}
 
-	t := tail{off: segHeaderBytes, seed: seedOf(hdr.id), read: func(int64) {}}
-	mark, _, err := t.search(&w)
+	t := tailScanner{off: segHeaderBytes, seed: seedOf(hdr.id), onProgress: func(int64) {}}
+	mark, _, err := t.searchHeaders(&w)
 	return mark > 0, err
 }

@@ -37,7 +37,7 @@ func (s *segment) noteStaleBytesLocked(now int64) {
 // to send an [Extent] of a truncated tail, it may send zeros instead.
 func (l *Log) Purge(age time.Duration) (left bool, err error) {
 	now := l.now()
-	due := func(since int64) bool { // a time ahead of the clock must not keep anything
+	due := func(since int64) bool { // a time far in the future, from a wrong clock, counts as old
 		oldEnough := now-since >= age.Milliseconds() || since-now >= age.Milliseconds()
 		return since == 0 || age <= 0 || oldEnough
 	}
@@ -46,7 +46,7 @@ func (l *Log) Purge(age time.Duration) (left bool, err error) {
 	if err := l.usableLocked(); err != nil {
 		return false, err
 	}
-	err = l.purgeFilesLocked(l.free != 0 && due(l.freeSince))
+	err = l.purgeFilesLocked(l.spareFile != 0 && due(l.spareSince))
 	for _, s := range slices.Clone(l.segs) {
 		var failed error
 		hasDueBytes := func() bool { return !s.dropped && s.staleBytes.end > s.end && due(s.staleBytes.since) }
@@ -56,18 +56,18 @@ func (l *Log) Purge(age time.Duration) (left bool, err error) {
 		err = errors.Join(err, failed)
 	}
 	hasStaleBytes := func(s *segment) bool { return s.staleBytes.end > s.end }
-	return l.free != 0 || len(l.surplus) > 0 || slices.ContainsFunc(l.segs, hasStaleBytes), err
+	return l.spareFile != 0 || len(l.filesToRemove) > 0 || slices.ContainsFunc(l.segs, hasStaleBytes), err
 }
 
-// purgeFilesLocked removes the surplus files, and with spare the one that is kept for reuse. It releases the lock
-// meanwhile.
+// purgeFilesLocked removes the files of dropped segments. If spare is set, it also removes the file that is kept for
+// reuse. It releases the lock meanwhile.
 func (l *Log) purgeFilesLocked(spare bool) (err error) {
-	files := l.surplus
-	l.surplus = nil
+	files := l.filesToRemove
+	l.filesToRemove = nil
 	if spare {
-		files, l.free = append(files, l.free), 0
+		files, l.spareFile = append(files, l.spareFile), 0
 	}
-	l.outside++
+	l.tokenlessIO++
 	l.mu.Unlock()
 	files = slices.DeleteFunc(files, func(num uint32) bool {
 		failed := l.fs.Remove(filepath.Join(l.dir, segName(num)))
@@ -78,8 +78,8 @@ func (l *Log) purgeFilesLocked(spare bool) (err error) {
 		return false
 	})
 	l.mu.Lock()
-	l.surplus = append(l.surplus, files...)
-	l.outside--
+	l.filesToRemove = append(l.filesToRemove, files...)
+	l.tokenlessIO--
 	if l.closed {
 		l.closeCond.Broadcast()
 	}
@@ -109,7 +109,7 @@ func (l *Log) cutStaleBytesLocked(s *segment) error {
 }
 
 // shorten cuts up to purgeStepBytes off a segment's file, behind its records, and returns the new size. The caller has
-// both tokens.
+// exclusive access to the log.
 func (l *Log) shorten(s *segment) (int64, error) {
 	f, err := l.flusher.files.pin(&s.file, 0)
 	if err != nil {

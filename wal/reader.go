@@ -10,6 +10,10 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/sendfile"
 )
 
+// A Reader reads files without holding Log.mu, so a truncation or a replacement may change its segment at any time.
+// Every such change increments Log.gen. The Reader compares that counter before and after each read. If the counter has
+// changed, the Reader discards what it read, checks its position and tries again.
+
 // readBufBytes is how much a Reader reads at a time, unless a record is longer.
 const (
 	readBufBytes = 256 << 10
@@ -30,13 +34,13 @@ type Reader struct {
 	l      *Log
 	seg    *segment // nil: not positioned yet, must seek to from
 	from   uint64   // the position is before the first record with this key or more
-	gen    uint64
-	limit  int64 // records of seg are visible up to here
-	off    int64 // where in the file buf begins
+	gen    uint64   // Log.gen when the position was last checked
+	limit  int64    // records of seg are visible up to here
+	off    int64    // where in the file buf begins
 	buf    []byte
 	r, w   int        // buf[r:w] is read and not yet returned
 	back   *backBlock // what Prev read; nil: it was not called
-	gone   bool
+	gone   bool       // the position was truncated away
 	closed bool
 
 	// Used by AppendNext:
@@ -58,7 +62,7 @@ func (r *Reader) Seek(from uint64) {
 // Close releases the buffer. The reader then fails with ErrClosed. Idempotent.
 func (r *Reader) Close() error {
 	r.closed, r.w = true, r.r
-	r.returnDrained()
+	r.releaseDrainedBuffer()
 	r.seg, r.buf, r.back = nil, nil, nil
 	return nil
 }
@@ -188,7 +192,8 @@ func (r *Reader) revalidateLocked() {
 	}
 }
 
-// seekLocked finds the first record from r.from on. io.EOF: there is none yet.
+// seekLocked positions the reader at the first record whose key is at least r.from. It returns io.EOF if there is no
+// such record yet.
 func (r *Reader) seekLocked() error {
 	l := r.l
 	for {
@@ -207,8 +212,8 @@ func (r *Reader) seekLocked() error {
 			}
 			r.enter(l.segs[i+1], segHeaderBytes)
 			return nil
-		case r.from == s.sought.key: // records do not move, and a segment that was cut is sealed
-			r.enter(s, s.sought.off)
+		case r.from == s.lastSeek.key: // records do not move, and a segment that was cut is sealed
+			r.enter(s, s.lastSeek.off)
 			return nil
 		}
 		gen := l.gen.Load()
@@ -222,7 +227,7 @@ func (r *Reader) seekLocked() error {
 		if err != nil {
 			return err
 		}
-		s.sought = indexEntry{r.from, p.off}
+		s.lastSeek = indexEntry{r.from, p.off}
 		r.enter(s, p.off)
 		return nil
 	}
@@ -251,7 +256,7 @@ func (r *Reader) readAt(p []byte, off int64, need int) (got int, ok bool, err er
 		return 0, false, nil
 	}
 	r.limit = s.end
-	s.users++
+	s.activeReads++
 	l.mu.Unlock()
 
 	f, err := l.flusher.files.pin(&s.file, 0)
@@ -262,7 +267,7 @@ func (r *Reader) readAt(p []byte, off int64, need int) (got int, ok bool, err er
 	}
 
 	l.mu.Lock()
-	s.users--
+	s.activeReads--
 	changed := l.closed || r.gen != l.gen.Load()
 	l.mu.Unlock()
 	at := r.off + int64(r.r)
@@ -322,10 +327,10 @@ func (r *Reader) Wait(ctx context.Context) error {
 			l.mu.Unlock()
 			continue
 		}
-		if l.tail == nil {
-			l.tail = make(chan struct{})
+		if l.appended == nil {
+			l.appended = make(chan struct{})
 		}
-		tail := l.tail
+		tail := l.appended
 		l.mu.Unlock()
 		select {
 		case <-tail:

@@ -7,6 +7,9 @@ import (
 	"sync"
 )
 
+// This file has the reads that put a payload into the caller's buffer, which saves a copy of long payloads. The
+// reader's position in the file is r.off+r.r, and r.buf[r.r:r.w] holds the bytes that were read ahead from there.
+
 const (
 	// After a record of longBytes or more, AppendNext expects another long one and reads little ahead.
 	longBytes = 16 << 10
@@ -40,7 +43,7 @@ func (r *Reader) AppendHead(dst []byte, bytesMax int) (out []byte, rest Extent, 
 }
 
 func (r *Reader) appendNext(dst []byte, bytesMax int, rest *Extent) (out []byte, key uint64, err error) {
-	defer r.returnDrained()
+	defer r.releaseDrainedBuffer()
 	for {
 		if r.seg == nil || r.gen != r.l.gen.Load() || r.off+int64(r.r) >= r.limit {
 			if err := r.position(); err != nil {
@@ -53,12 +56,12 @@ func (r *Reader) appendNext(dst []byte, bytesMax int, rest *Extent) (out []byte,
 		}
 		asExtent := rest != nil && r.sendable && h.len >= extentMin
 		if ok && asExtent {
-			out, ok, err = r.checkPayload(dst, &h, rest)
+			out, ok, err = r.appendPayloadHead(dst, &h, rest)
 		} else if ok {
 			out, ok, err = r.appendPayload(dst, &h)
 		}
 		if ok {
-			r.pass(&h)
+			r.advancePast(&h)
 			return out, h.key, nil
 		}
 		if err != nil {
@@ -67,8 +70,8 @@ func (r *Reader) appendNext(dst []byte, bytesMax int, rest *Extent) (out []byte,
 	}
 }
 
-// returnDrained gives a borrowed buffer back when nothing in it is left to return.
-func (r *Reader) returnDrained() {
+// releaseDrainedBuffer gives a borrowed buffer back when nothing in it is left to return.
+func (r *Reader) releaseDrainedBuffer() {
 	if r.borrowed != nil && r.r >= r.w {
 		scanBufs.Put(r.borrowed)
 		r.off += int64(r.r)
@@ -110,7 +113,7 @@ func (r *Reader) appendPayload(dst []byte, h *recHeader) ([]byte, bool, error) {
 	}
 	body := dst[len(dst):][:n]
 	buffered := copy(body, r.buf[r.r+recHeaderBytes:r.w])
-	sum := crc32.Update(initOf(r.seg.seed, at), castagnoli, body[:buffered])
+	sum := crc32.Update(initialCRC(r.seg.seed, at), castagnoli, body[:buffered])
 	for done := buffered; done < n; done += pieceBytes {
 		piece := body[done:min(done+pieceBytes, n)]
 		if _, ok, err := r.readAt(piece, at+recHeaderBytes+int64(done), len(piece)); !ok {
@@ -118,18 +121,20 @@ func (r *Reader) appendPayload(dst []byte, h *recHeader) ([]byte, bool, error) {
 		}
 		sum = crc32.Update(sum, castagnoli, piece)
 	}
-	if sum != h.pcrc {
+	if sum != h.payloadCRC {
 		return nil, false, r.corrupt(at, badPayload)
 	}
 	return dst[:len(dst)+h.len], true, nil
 }
 
-// checkPayload is appendPayload that keeps only the head, and says where the rest is.
-func (r *Reader) checkPayload(dst []byte, h *recHeader, rest *Extent) ([]byte, bool, error) {
+// appendPayloadHead appends the first headBytes of the payload at the position, and sets rest to the remainder. It
+// verifies the whole payload, unless the record was appended recently. It returns false without an error if the log
+// changed.
+func (r *Reader) appendPayloadHead(dst []byte, h *recHeader, rest *Extent) ([]byte, bool, error) {
 	buf := pieces.Get().(*[pieceBytes]byte)
 	defer pieces.Put(buf)
 	at, n := r.off+int64(r.r), padded(h.len)
-	sum, trusted := initOf(r.seg.seed, at), r.l.appendedRecently(r.seg, at)
+	sum, trusted := initialCRC(r.seg.seed, at), r.l.appendedRecently(r.seg, at)
 	if trusted {
 		n = headBytes
 	}
@@ -143,15 +148,15 @@ func (r *Reader) checkPayload(dst []byte, h *recHeader, rest *Extent) ([]byte, b
 			dst = append(dst, piece[:headBytes]...)
 		}
 	}
-	if !trusted && sum != h.pcrc {
+	if !trusted && sum != h.payloadCRC {
 		return nil, false, r.corrupt(at, badPayload)
 	}
 	*rest = Extent{r.l, r.seg, at + recHeaderBytes + headBytes, int64(h.len - headBytes)}
 	return dst, true, nil
 }
 
-// pass advances past the record at the position.
-func (r *Reader) pass(h *recHeader) {
+// advancePast advances past the record at the position.
+func (r *Reader) advancePast(h *recHeader) {
 	r.r += int(h.size())
 	if r.r > r.w {
 		r.off, r.r, r.w = r.off+int64(r.r), 0, 0

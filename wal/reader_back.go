@@ -11,8 +11,10 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// backBytes is how much a Reader that goes backward reads at a time, roughly:
-// from an indexed record on, since records can only be parsed forward.
+// Records can only be parsed forward. To go backward, a Reader finds the start of an earlier record, usually in the
+// segment's index, and reads the block from there to its position. It then returns the block's records in reverse.
+
+// backBytes is the approximate size of a block.
 const backBytes = 64 << 10
 
 // backBlock is a run of records that was read to be returned backward.
@@ -25,8 +27,8 @@ type backBlock struct {
 
 // Prev returns the record before the position and moves there, so that Next
 // returns the same record again. A Reader made for the greatest uint64, or for
-// Log.Next, begins at the end. io.EOF says that there is none before; else
-// errors, and the life of the payload, are as with Next.
+// Log.Next, begins at the end. Prev returns io.EOF before the first record. Other
+// errors, and the lifetime of the payload, are as with Next.
 func (r *Reader) Prev() (Record, error) {
 	for {
 		if r.seg == nil || r.gen != r.l.gen.Load() || r.off+int64(r.r) <= segHeaderBytes {
@@ -62,8 +64,8 @@ func (r *Reader) positionBack() error {
 	}
 }
 
-// seekBackLocked finds the end of the last record below r.from. io.EOF: there is
-// none.
+// seekBackLocked positions the reader after the last record whose key is below r.from. It returns io.EOF if there is no
+// such record.
 func (r *Reader) seekBackLocked() error {
 	l := r.l
 	for {
@@ -137,7 +139,7 @@ func (r *Reader) loadBack(at int64) (bool, error) {
 		return false, nil
 	}
 	x := s.index
-	s.users++
+	s.activeReads++
 	l.mu.Unlock()
 
 	b.seg = nil
@@ -151,7 +153,7 @@ func (r *Reader) loadBack(at int64) (bool, error) {
 	}
 
 	l.mu.Lock()
-	s.users--
+	s.activeReads--
 	changed := l.closed || r.gen != l.gen.Load()
 	l.mu.Unlock()
 	switch {
@@ -197,7 +199,7 @@ func blockBefore(f vfs.File, s *segment, x *sparseIndex, at int64) (int64, error
 	}
 	buf := scanBufs.Get().(*[]byte)
 	defer scanBufs.Put(buf)
-	w := window{f: f, end: at, buf: *buf}
+	w := fileWindow{f: f, end: at, buf: *buf}
 	b, err := w.at(start, recHeaderBytes)
 	if err != nil {
 		return 0, err
@@ -206,7 +208,7 @@ func blockBefore(f vfs.File, s *segment, x *sparseIndex, at int64) (int64, error
 		return start, nil // one long record
 	}
 	for n := int64(backBytes); n < at-start; n *= 2 {
-		if e, ok, err := w.next(s.seed, at-n, at); ok || err != nil {
+		if e, ok, err := w.findRecord(s.seed, at-n, at); ok || err != nil {
 			return e.off, err
 		}
 	}

@@ -136,8 +136,8 @@ func (p *Replacement) add(r *Record) error {
 	return nil
 }
 
-// roll ends the segment being written and begins one in a file of its own. Until
-// Commit nothing names it: a crash leaves a free file.
+// roll ends the segment being written, and begins the next one in a new file. The manifest does not list that file
+// before Commit, so a crash only leaves an unused file.
 func (p *Replacement) roll(first uint64) error {
 	if err := p.flush(); err != nil {
 		return err
@@ -153,8 +153,8 @@ func (p *Replacement) roll(first uint64) error {
 	}
 
 	s := l.newSegment(num, hdr.id, first)
-	err := p.outside(func() error {
-		return l.persist(func() (err error) {
+	err := p.runTokenlessIO(func() error {
+		return l.retryWhileExhausted(func() (err error) {
 			p.f, err = l.flusher.files.pin(&s.file, os.O_CREATE|os.O_EXCL)
 			return err
 		})
@@ -174,8 +174,8 @@ func (p *Replacement) flush() error {
 	if len(p.buf) == 0 {
 		return nil
 	}
-	err := p.outside(func() error {
-		return p.l.persist(func() error {
+	err := p.runTokenlessIO(func() error {
+		return p.l.retryWhileExhausted(func() error {
 			_, err := p.f.WriteAt(p.buf, p.off)
 			return err
 		})
@@ -187,21 +187,21 @@ func (p *Replacement) flush() error {
 	return err
 }
 
-// outside runs I/O on files that are not yet part of the log. It needs no token, but makes Close wait. An error poisons
-// the log, unless a resource was exhausted: a replacement needs more space than an append, so appends may still
-// succeed.
-func (p *Replacement) outside(do func() error) error {
+// runTokenlessIO runs I/O on files that are not yet part of the log. Appends and flushes go on, but Close waits. An
+// error poisons the log, unless a resource was exhausted: a replacement needs more space than an append, so appends may
+// still succeed.
+func (p *Replacement) runTokenlessIO(do func() error) error {
 	l := p.l
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if err := l.usableLocked(); err != nil {
 		return err
 	}
-	l.outside++
+	l.tokenlessIO++
 	l.mu.Unlock()
 	err := do()
 	l.mu.Lock()
-	l.outside--
+	l.tokenlessIO--
 	if l.closed {
 		l.closeCond.Broadcast()
 	}
@@ -223,7 +223,7 @@ func (p *Replacement) Commit() error {
 
 	err := p.flush()
 	for i := 0; err == nil && i < len(p.segs); i++ {
-		err = p.outside(func() error { return p.segs[i].file.f.Sync() }) // pinned, so it is open
+		err = p.runTokenlessIO(func() error { return p.segs[i].file.f.Sync() }) // pinned, so it is open
 	}
 	if err != nil {
 		p.Abort()
@@ -296,7 +296,7 @@ func (p *Replacement) commitLocked() error {
 	l.stats.Replaced += uint64(n)
 	l.indexDue = true
 	p.end()
-	l.reapLocked()
+	l.removeDroppedFilesLocked()
 	return nil
 }
 
@@ -326,7 +326,7 @@ func (p *Replacement) abortLocked() {
 	l, segs := p.l, p.segs
 	p.end()
 	remove := l.usableLocked() == nil
-	l.outside++
+	l.tokenlessIO++
 	l.mu.Unlock()
 	for _, s := range segs {
 		l.flusher.files.drop(&s.file)
@@ -336,7 +336,7 @@ func (p *Replacement) abortLocked() {
 		}
 	}
 	l.mu.Lock()
-	l.outside--
+	l.tokenlessIO--
 	if l.closed {
 		l.closeCond.Broadcast()
 	}

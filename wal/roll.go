@@ -32,7 +32,7 @@ func (l *Log) Roll() error {
 // access. A failure only wastes space.
 func (l *Log) trimFileLocked(s *segment) {
 	l.mu.Unlock()
-	err := l.cutFile(s, false)
+	err := l.truncateToRecords(s, false)
 	l.mu.Lock()
 	if err != nil {
 		l.log.Warn("wal: a segment that has ended keeps its file's length", "file", s.file.name, "err", err)

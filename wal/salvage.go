@@ -44,47 +44,48 @@ type Salvaged struct {
 }
 
 // Salvage reads a log however damaged it is, and writes nothing. It calls whole for every record whose checksums are
-// right, in key order, and lost, unless that is nil, for every stretch in between that held records or may have. It
+// right, in key order. It calls lost, which may be nil, for every damaged stretch that may have held records. It
 // continues past damage, unreadable sectors and a torn tail. One wrong byte in the manifest or in a record's header is
 // corrected. A payload is valid until the callback returns, and a callback's error ends the call.
 //
 // A record's checksums cover its position and its segment's random id, so no part of a payload is taken for a record.
-// The errors are those of [Check]. fsys nil: vfs.OS.
+// The errors are those of [Check]. A nil fsys means vfs.OS.
 func Salvage(fsys vfs.FS, dir string, whole func(Record) error, lost func(Loss) error) (Salvaged, error) {
 	s, err := openSalvage(fsys, dir, vfs.LockShared)
 	if err == nil {
 		defer s.close()
-		s.whole, s.lost = whole, lost
-		for i := 0; i < len(s.parts) && err == nil; i++ {
-			err = s.scan(&s.parts[i])
+		s.onRecord, s.onLoss = whole, lost
+		for i := 0; i < len(s.segments) && err == nil; i++ {
+			err = s.scan(&s.segments[i])
 		}
 	}
 	if err != nil {
 		return Salvaged{}, fmt.Errorf("wal: salvage %s: %w", dir, err)
 	}
-	return Salvaged{Next: max(s.next, s.least), Findings: s.report.Findings, Guessed: s.guessed}, nil
+	return Salvaged{Next: max(s.next, s.minNextKey), Findings: s.report.Findings, Guessed: s.guessed}, nil
 }
 
 // salvage is one reading of a damaged log.
 type salvage struct {
-	fs      vfs.FS
-	dir     string
-	lock    io.Closer // nil if there is no lock file
-	names   []string
-	parts   []part
-	guessed bool
-	next    uint64 // of the manifest
-	least   uint64 // the least key that the next record may have
-	report  Report
-	buf     []byte
-	whole   func(Record) error
-	lost    func(Loss) error
+	fs         vfs.FS
+	dir        string
+	lock       io.Closer // nil if there is no lock file
+	names      []string
+	segments   []salvageSegment
+	guessed    bool
+	next       uint64 // of the manifest
+	minNextKey uint64 // the least key that the next record may have
+	report     Report
+	buf        []byte
+	onRecord   func(Record) error
+	onLoss     func(Loss) error
 }
 
-// part is a segment to read. If the manifest was guessed, last is not known, and neither is end unless sealed is set.
-type part struct {
+// salvageSegment is a segment to read. If the manifest was guessed, last is not known, and neither is end unless sealed
+// is set.
+type salvageSegment struct {
 	manifestEntry
-	detached bool // its header names another predecessor than the part before it
+	detached bool // a segment may be missing before this one: its header names a different predecessor
 }
 
 func openSalvage(fsys vfs.FS, dir string, lock func(vfs.FS, string) (io.Closer, error)) (_ *salvage, err error) {
@@ -100,7 +101,7 @@ func openSalvage(fsys vfs.FS, dir string, lock func(vfs.FS, string) (io.Closer, 
 			return nil, err
 		}
 	}
-	if err := s.findParts(); err != nil {
+	if err := s.findSegments(); err != nil {
 		s.close()
 		return nil, err
 	}
@@ -115,8 +116,8 @@ func (s *salvage) close() {
 
 func (s *salvage) path(name string) string { return filepath.Join(s.dir, name) }
 
-// findParts takes the segments from the manifest or, if that is lost, from their own headers.
-func (s *salvage) findParts() error {
+// findSegments takes the segments from the manifest or, if that is lost, from their own headers.
+func (s *salvage) findSegments() error {
 	b, err := s.readStart(manifestName, manifestBytesMax)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -137,22 +138,22 @@ func (s *salvage) findParts() error {
 		}
 	}
 	if err != nil {
-		return s.guessParts(missing)
+		return s.guessSegments(missing)
 	}
 
 	s.next = m.next
 	for _, e := range m.entries {
-		s.parts = append(s.parts, part{manifestEntry: e})
+		s.segments = append(s.segments, salvageSegment{manifestEntry: e})
 	}
 	return nil
 }
 
-// guessParts orders all segment files by their first keys. A file that awaited recycling may overlap the others. That
-// is harmless, because scan skips keys that it has already passed.
-func (s *salvage) guessParts(missing bool) error {
-	headers, ends := map[uint32]segHeader{}, map[uint64]int64{}
+// guessSegments orders all segment files by their first keys. A file that awaited recycling may overlap the others.
+// That is harmless, because scan skips keys that it has already passed.
+func (s *salvage) guessSegments(manifestMissing bool) error {
+	headers, endByID := map[uint32]segHeader{}, map[uint64]int64{}
 	severity, now := Corrupt, time.Now().UnixMilli()
-	if missing && s.neverHadManifest() {
+	if manifestMissing && s.neverHadManifest() {
 		severity = Torn
 	}
 
@@ -166,47 +167,50 @@ func (s *salvage) guessParts(missing bool) error {
 			return err
 		}
 		b = append(b, make([]byte, segHeaderBytes+recHeaderBytes-len(b))...)
-		h, whole := mendSegHeader(b)
+		h, headerIntact := correctSegHeader(b)
 		if first, ok := parseRecordHeader(b[segHeaderBytes:], seedOf(h.id), segHeaderBytes); ok {
 			h.base = first.key
-		} else if !whole {
+		} else if !headerIntact {
 			s.report.add(severity, name, 0, "the segment's id is lost with its header and the manifest")
 			continue
 		}
-		if end, known := ends[h.prevID]; whole && (!known || h.prevEnd < end) { // a truncation only shortens
-			ends[h.prevID] = h.prevEnd
+		if end, known := endByID[h.prevID]; headerIntact && (!known || h.prevEnd < end) { // a truncation only shortens
+			endByID[h.prevID] = h.prevEnd
 		}
 		headers[num] = h
-		s.parts = append(s.parts, part{manifestEntry: manifestEntry{file: num, id: h.id, first: h.base, firstAppend: now, lastAppend: now}})
+		s.segments = append(s.segments, salvageSegment{manifestEntry: manifestEntry{file: num, id: h.id, first: h.base, firstAppend: now, lastAppend: now}})
 	}
 
-	s.parts = slices.DeleteFunc(s.parts, func(p part) bool { // it followed records that were truncated
+	s.segments = slices.DeleteFunc(s.segments, func(p salvageSegment) bool { // it followed records that were truncated
 		h := headers[p.file]
-		end, known := ends[h.prevID]
+		end, known := endByID[h.prevID]
 		return known && h.prevID != 0 && h.prevEnd > end
 	})
-	slices.SortFunc(s.parts, func(a, b part) int { return cmp.Or(cmp.Compare(a.first, b.first), cmp.Compare(b.file, a.file)) })
-	for i := range s.parts {
-		p := &s.parts[i]
-		p.end, p.sealed = ends[p.id]
-		p.detached = i > 0 && headers[p.file].prevID != s.parts[i-1].id
+	slices.SortFunc(s.segments, func(a, b salvageSegment) int {
+		return cmp.Or(cmp.Compare(a.first, b.first), cmp.Compare(b.file, a.file))
+	})
+	for i := range s.segments {
+		p := &s.segments[i]
+		p.end, p.sealed = endByID[p.id]
+		p.detached = i > 0 && headers[p.file].prevID != s.segments[i-1].id
 	}
 
-	if s.guessed = !missing || len(s.parts) > 0; s.guessed {
+	if s.guessed = !manifestMissing || len(s.segments) > 0; s.guessed {
 		s.report.add(severity, manifestName, 0, "it is lost")
 	}
 	return nil
 }
 
-// neverHadManifest reports whether Open takes the segments for what a crash has left before the first manifest.
+// neverHadManifest reports whether Open accepts the directory without a manifest. It does so if the log crashed before
+// its first manifest was written.
 func (s *salvage) neverHadManifest() bool {
 	l, err := Open(s.dir, Config{FS: s.fs, NoLock: true, ReadOnly: true})
 	return err == nil && l.Close() == nil
 }
 
-// mendSegHeader decodes a segment's header, and reports whether it is whole or could be corrected. If not, it returns
-// the id that stands there, which the first record may confirm.
-func mendSegHeader(b []byte) (segHeader, bool) {
+// correctSegHeader decodes a segment's header, and reports whether it is whole or could be corrected. If not, it
+// returns the id that stands there, which the first record may confirm.
+func correctSegHeader(b []byte) (segHeader, bool) {
 	body := slices.Clone(b[:segHeaderBytes-4])
 	if crcfix.Mend(body, crc32.Checksum(body, castagnoli), binary.LittleEndian.Uint32(b[len(body):])) {
 		if h, err := parseSegHeader(binary.LittleEndian.AppendUint32(body, crc32.Checksum(body, castagnoli))); err == nil {

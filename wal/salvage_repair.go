@@ -15,6 +15,12 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// Repair never changes an existing segment file, so a crash leaves either the old log or the repaired one.
+//
+//  1. It scans each segment. An intact segment that needs no change keeps its file.
+//  2. It writes the surviving and the added records of every other segment to a new file.
+//  3. It replaces the manifest atomically, and then removes the obsolete files.
+
 // RepairConfig says what [Repair] does beyond keeping the whole records. The zero value does nothing more.
 type RepairConfig struct {
 	// FS is the file system; nil: vfs.OS.
@@ -60,24 +66,24 @@ func repair(dir string, cfg RepairConfig) error {
 			r.lastFile = max(r.lastFile, num)
 		}
 	}
-	for _, p := range s.parts { // a missing file's number stays unused
+	for _, p := range s.segments { // a missing file's number stays unused
 		r.lastFile = max(r.lastFile, p.file)
 	}
 
 	put := cfg.Put
-	for i := range s.parts {
+	for i := range s.segments {
 		n := len(put)
-		if i+1 < len(s.parts) {
-			n = sort.Search(n, func(j int) bool { return put[j].Key >= s.parts[i+1].first })
+		if i+1 < len(s.segments) {
+			n = sort.Search(n, func(j int) bool { return put[j].Key >= s.segments[i+1].first })
 		}
-		if put, err = r.segment(s.parts[i], put, n); err != nil {
+		if put, err = r.repairSegment(s.segments[i], put, n); err != nil {
 			return err
 		}
 	}
 
 	now := time.Now().UnixMilli()
 	if len(put) > 0 {
-		if _, err := r.rewrite(part{manifestEntry: manifestEntry{firstAppend: now, lastAppend: now}}, put, len(put)); err != nil {
+		if _, err := r.rewrite(salvageSegment{manifestEntry: manifestEntry{firstAppend: now, lastAppend: now}}, put, len(put)); err != nil {
 			return err
 		}
 	}
@@ -90,17 +96,17 @@ type repairer struct {
 	cfg      RepairConfig
 	lastFile uint32
 	entries  []manifestEntry // of the new manifest
-	replaced []uint32        // segments that it does not name
+	replaced []uint32        // file numbers of the segments that were rewritten
 }
 
 func (r *repairer) keeps(key uint64) bool { return r.cfg.Keep == nil || r.cfg.Keep(key) }
 
-// segment keeps a segment's file if nothing in it changes, and else rewrites it with the first n of put. It returns the
-// rest of put.
-func (r *repairer) segment(p part, put []Record, n int) ([]Record, error) {
-	least, findings, changed, records := r.least, len(r.report.Findings), n > 0, 0
+// repairSegment keeps a segment's file if nothing in it changes, and else rewrites it with the first n of put. It
+// returns the rest of put.
+func (r *repairer) repairSegment(p salvageSegment, put []Record, n int) ([]Record, error) {
+	least, findings, changed, records := r.minNextKey, len(r.report.Findings), n > 0, 0
 	seen := p
-	r.whole = func(rec Record) error {
+	r.onRecord = func(rec Record) error {
 		firstLost := records == 0 && rec.Key != p.first
 		overlapsPut := len(put) > 0 && put[0].Key <= rec.Key
 		changed = changed || !r.keeps(rec.Key)
@@ -114,7 +120,7 @@ func (r *repairer) segment(p part, put []Record, n int) ([]Record, error) {
 
 	damaged := slices.ContainsFunc(r.report.Findings[findings:], func(f Finding) bool { return f.File == segName(p.file) })
 	if changed || damaged || records == 0 {
-		r.least, r.replaced = least, append(r.replaced, p.file)
+		r.minNextKey, r.replaced = least, append(r.replaced, p.file)
 		return r.rewrite(p, put, n)
 	}
 
@@ -127,8 +133,8 @@ func (r *repairer) segment(p part, put []Record, n int) ([]Record, error) {
 }
 
 // rewrite writes a new segment with the records of p that stay, and with the first n of put and any others that lie
-// between those records. A part without a file has no records.
-func (r *repairer) rewrite(p part, put []Record, n int) ([]Record, error) {
+// between those records. If p.file is 0, only records of put are written.
+func (r *repairer) rewrite(p salvageSegment, put []Record, n int) ([]Record, error) {
 	if r.lastFile >= math.MaxUint32-1 {
 		return nil, errors.New("no file number is left")
 	}
@@ -138,7 +144,7 @@ func (r *repairer) rewrite(p part, put []Record, n int) ([]Record, error) {
 	name, done := r.path(segName(r.lastFile)), 0
 	err := vfs.ReplaceFile(r.fs, name, func(f vfs.File) error {
 		w.out = bufio.NewWriterSize(io.NewOffsetWriter(f, 0), scanBufBytes)
-		r.whole = func(rec Record) error {
+		r.onRecord = func(rec Record) error {
 			for ; done < len(put) && put[done].Key <= rec.Key; done++ {
 				w.add(put[done])
 			}
@@ -165,7 +171,7 @@ func (r *repairer) rewrite(p part, put []Record, n int) ([]Record, error) {
 	case w.entry.end == 0:
 		return put[done:], r.fs.Remove(name)
 	}
-	r.entries, r.least = append(r.entries, w.entry), max(r.least, w.entry.last+1)
+	r.entries, r.minNextKey = append(r.entries, w.entry), max(r.minNextKey, w.entry.last+1)
 	return put[done:], nil
 }
 
@@ -192,7 +198,7 @@ func (w *segmentWriter) add(rec Record) {
 
 // commit sets the replaced files aside, switches to the new manifest, and removes what that does not name.
 func (r *repairer) commit() error {
-	m := &manifest{clean: true, next: max(r.next, r.least), entries: r.entries}
+	m := &manifest{clean: true, next: max(r.next, r.minNextKey), entries: r.entries}
 	if err := m.check(); err != nil {
 		return err
 	}

@@ -10,37 +10,41 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/crcfix"
 )
 
-// partScan reads the whole records of one segment.
-type partScan struct {
+// Salvage and Repair read each segment of a damaged log with this scan. After damage, it tries every aligned offset
+// until a record header has a valid checksum. It grades damage as Corrupt below the offset known to be durable, and
+// otherwise as Torn, unless the damage is a single wrong byte, which a crash would not cause.
+
+// segmentScan reads the whole records of one segment.
+type segmentScan struct {
 	*salvage
-	p       *part
-	w       window
-	seed    uint32
-	durable int64 // damage below it is corruption; above it a crash may have torn the records
-	marked  bool  // durable includes the marks of the records
+	seg           *salvageSegment
+	w             fileWindow
+	seed          uint32
+	durableEnd    int64 // damage below it is corruption; above it a crash may have torn the records
+	marksSearched bool  // durableEnd takes the synced marks in later records' headers into account
 }
 
 // scan reports a segment's whole records and its losses. Afterwards p.end is where the records end.
-func (s *salvage) scan(p *part) error {
-	k := partScan{salvage: s, p: p, seed: seedOf(p.id), durable: p.end}
+func (s *salvage) scan(p *salvageSegment) error {
+	k := segmentScan{salvage: s, seg: p, seed: seedOf(p.id), durableEnd: p.end}
 	if p.detached {
-		if err := k.lose(Loss{First: s.least, Last: s.least}); err != nil {
+		if err := k.reportLoss(Loss{First: s.minNextKey, Last: s.minNextKey}); err != nil {
 			return err
 		}
 	}
-	s.least = max(s.least, p.first)
+	s.minNextKey = max(s.minNextKey, p.first)
 
 	f, size, err := s.open(segName(p.file))
 	if errors.Is(err, fs.ErrNotExist) {
 		s.report.add(Corrupt, segName(p.file), 0, "segment named in the manifest is missing")
-		return k.loseRest()
+		return k.reportRestLost()
 	}
 	if err != nil {
 		return err
 	}
 	defer f.Close()
 
-	k.w = (window{f: f, end: size, buf: s.buf})
+	k.w = (fileWindow{f: f, end: size, buf: s.buf})
 	if p.sealed {
 		k.w.end = min(size, p.end)
 	}
@@ -55,7 +59,7 @@ func (s *salvage) scan(p *part) error {
 	if s.indexDamaged(&p.manifestEntry) {
 		s.report.add(Note, indexName(p.file), 0, "the index is damaged")
 	}
-	return k.records()
+	return k.scanRecords()
 }
 
 // indexDamaged reports whether a segment has an index file that is of no use.
@@ -70,7 +74,7 @@ func (s *salvage) indexDamaged(e *manifestEntry) bool {
 	return err != nil
 }
 
-func (k *partScan) records() error {
+func (k *segmentScan) scanRecords() error {
 	off := int64(segHeaderBytes)
 	for {
 		at, h, err := k.find(off)
@@ -81,27 +85,28 @@ func (k *partScan) records() error {
 			break
 		}
 		if at > off {
-			if err := errors.Join(k.note(off, false, "no record begins here"), k.lose(Loss{First: k.least, Last: k.least})); err != nil {
+			if err := errors.Join(k.addFinding(off, false, "no record begins here"), k.reportLoss(Loss{First: k.minNextKey, Last: k.minNextKey})); err != nil {
 				return err
 			}
 		}
-		if err := k.record(at, h); err != nil {
+		if err := k.reportRecord(at, h); err != nil {
 			return err
 		}
 		off = at + h.size()
 	}
 
-	if off < k.p.end {
-		k.report.add(Corrupt, segName(k.p.file), off, "the records end here, but those up to %d were durable", k.p.end)
-		return k.loseRest()
+	if off < k.seg.end {
+		k.report.add(Corrupt, segName(k.seg.file), off, "the records end here, but those up to %d were durable", k.seg.end)
+		return k.reportRestLost()
 	}
-	k.p.end = off
+	k.seg.end = off
 	return nil
 }
 
-// find returns the first record from off on that has a whole header and fits into the file; -1 if there is none. At off
-// a record is expected, so there one wrong byte is corrected: its length then keeps the search out of its payload.
-func (k *partScan) find(off int64) (int64, recHeader, error) {
+// find returns the offset of the first record from off on that has a valid header and fits into the file, or -1. A
+// record is expected at off, so find corrects one wrong byte in the header there. The scan can then skip that record's
+// payload instead of searching it.
+func (k *segmentScan) find(off int64) (int64, recHeader, error) {
 	for at := off; at+recHeaderBytes <= k.w.end; at += recAlign {
 		b, err := k.w.at(at, recHeaderBytes)
 		if err != nil {
@@ -110,16 +115,16 @@ func (k *partScan) find(off int64) (int64, recHeader, error) {
 		h, ok := parseRecordHeader(b, k.seed, at)
 		mended := !ok && at == off
 		if mended {
-			h, ok = mendRecordHeader(b, k.seed, at)
+			h, ok = correctRecordHeader(b, k.seed, at)
 		}
 		switch {
-		case !ok || h.key > KeyMax || h.mark > at:
+		case !ok || h.key > KeyMax || h.syncedMark > at:
 		case at+h.size() > k.w.end:
 			if !mended {
 				return -1, h, nil // the file ends within its payload
 			}
 		case mended:
-			return at, h, k.note(at, true, "one byte of a record's header is wrong")
+			return at, h, k.addFinding(at, true, "one byte of a record's header is wrong")
 		default:
 			return at, h, nil
 		}
@@ -127,8 +132,8 @@ func (k *partScan) find(off int64) (int64, recHeader, error) {
 	return -1, recHeader{}, nil
 }
 
-func mendRecordHeader(damaged []byte, seed uint32, off int64) (recHeader, bool) {
-	b, init := [recHeaderBytes]byte(damaged), initOf(seed, off)
+func correctRecordHeader(damaged []byte, seed uint32, off int64) (recHeader, bool) {
+	b, init := [recHeaderBytes]byte(damaged), initialCRC(seed, off)
 	if !crcfix.Mend(b[4:], crc32.Update(init, castagnoli, b[4:]), binary.LittleEndian.Uint32(b[:])) {
 		return recHeader{}, false
 	}
@@ -136,60 +141,60 @@ func mendRecordHeader(damaged []byte, seed uint32, off int64) (recHeader, bool) 
 	return parseRecordHeader(b[:], seed, off)
 }
 
-// record reports the record at off, as whole or as lost.
-func (k *partScan) record(off int64, h recHeader) error {
-	if h.key < k.least {
-		k.report.add(Note, segName(k.p.file), off, "key %d is out of order, and left out", h.key)
+// reportRecord reports the record at off, as whole or as lost.
+func (k *segmentScan) reportRecord(off int64, h recHeader) error {
+	if h.key < k.minNextKey {
+		k.report.add(Note, segName(k.seg.file), off, "key %d is out of order, and left out", h.key)
 		return nil
 	}
 	b, err := k.w.at(off+recHeaderBytes, padded(h.len))
 	if err != nil {
 		return err
 	}
-	k.least = h.key + 1
-	sum := crc32.Update(initOf(k.seed, off), castagnoli, b)
-	if sum == h.pcrc {
-		return k.whole(Record{Key: h.key, Payload: b[:h.len:h.len]})
+	k.minNextKey = h.key + 1
+	sum := crc32.Update(initialCRC(k.seed, off), castagnoli, b)
+	if sum == h.payloadCRC {
+		return k.onRecord(Record{Key: h.key, Payload: b[:h.len:h.len]})
 	}
 	loss, likely, flipped := Loss{First: h.key, Last: h.key, Payload: b[:h.len:h.len]}, slices.Clone(b), false
-	if crcfix.Mend(likely, sum, h.pcrc) {
+	if crcfix.Mend(likely, sum, h.payloadCRC) {
 		loss.Likely = likely[:h.len]
 		for i := range b { // a zero byte may be a torn write and not corruption
 			flipped = flipped || (b[i] != likely[i] && b[i] != 0)
 		}
 	}
-	return errors.Join(k.note(off, flipped, "record payload checksum mismatch"), k.lose(loss))
+	return errors.Join(k.addFinding(off, flipped, "record payload checksum mismatch"), k.reportLoss(loss))
 }
 
-// note adds a finding about the records at off.
-func (k *partScan) note(off int64, flipped bool, text string) error {
-	if off >= k.durable && !k.marked {
-		w := window{f: k.w.f, end: k.w.end, buf: make([]byte, scanBufBytes)} // the caller still needs the buffer
-		t := tail{off: off, seed: k.seed, read: func(int64) {}}
-		mark, _, err := t.search(&w)
+// addFinding reports damage at off. flipped says that the damage is a single wrong byte.
+func (k *segmentScan) addFinding(off int64, flipped bool, text string) error {
+	if off >= k.durableEnd && !k.marksSearched {
+		w := fileWindow{f: k.w.f, end: k.w.end, buf: make([]byte, scanBufBytes)} // the caller still needs the buffer
+		t := tailScanner{off: off, seed: k.seed, onProgress: func(int64) {}}
+		mark, _, err := t.searchHeaders(&w)
 		if err != nil {
 			return err
 		}
-		k.durable, k.marked = max(k.durable, mark), true
+		k.durableEnd, k.marksSearched = max(k.durableEnd, mark), true
 	}
 	severity := Torn
-	if flipped || off < k.durable {
+	if flipped || off < k.durableEnd {
 		severity = Corrupt
 	}
-	k.report.add(severity, segName(k.p.file), off, "%s", text)
+	k.report.add(severity, segName(k.seg.file), off, "%s", text)
 	return nil
 }
 
-func (k *partScan) lose(l Loss) error {
-	if k.lost == nil {
+func (k *segmentScan) reportLoss(l Loss) error {
+	if k.onLoss == nil {
 		return nil
 	}
-	return k.lost(l)
+	return k.onLoss(l)
 }
 
-// loseRest reports that the segment's remaining records are lost.
-func (k *partScan) loseRest() error {
-	loss := Loss{First: k.least, Last: max(k.least, k.p.last)}
-	k.least = max(k.least, k.p.last+1)
-	return k.lose(loss)
+// reportRestLost reports that the segment's remaining records are lost.
+func (k *segmentScan) reportRestLost() error {
+	loss := Loss{First: k.minNextKey, Last: max(k.minNextKey, k.seg.last)}
+	k.minNextKey = max(k.minNextKey, k.seg.last+1)
+	return k.reportLoss(loss)
 }

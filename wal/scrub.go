@@ -23,7 +23,7 @@ func (l *Log) Scrub(from uint64, bytesMax int) (next uint64, verified int64, err
 	r := l.NewReader(from)
 	defer r.Close()
 	if err := r.position(); err == io.EOF {
-		return from, 0, cmp.Or(l.mendManifest(), io.EOF)
+		return from, 0, cmp.Or(l.repairManifest(), io.EOF)
 	} else if errors.Is(err, ErrGone) { // truncated during the search
 		return from, 0, nil
 	} else if err != nil {
@@ -69,7 +69,7 @@ func (r *Reader) scrub(bytesMax int64) (last uint64, end int64, err error) {
 
 	buf := scanBufs.Get().(*[]byte)
 	defer scanBufs.Put(buf)
-	w := window{f: f, end: segHeaderBytes, buf: *buf}
+	w := fileWindow{f: f, end: segHeaderBytes, buf: *buf}
 	if file := sendfile.Of(f); file != nil {
 		w.f = uncachedFile{f, uncached.Reader(file)}
 	}
@@ -80,7 +80,7 @@ func (r *Reader) scrub(bytesMax int64) (last uint64, end int64, err error) {
 	}
 	for reason == "" && err == nil && end < min(r.limit, r.off+bytesMax) {
 		var h recHeader
-		if h, reason, err = wholeRecord(&w, s.seed, end); reason == "" && err == nil {
+		if h, reason, err = verifyRecord(&w, s.seed, end); reason == "" && err == nil {
 			last, end = h.key, end+h.size()
 		}
 	}
@@ -95,7 +95,7 @@ func (r *Reader) scrub(bytesMax int64) (last uint64, end int64, err error) {
 }
 
 // segmentHeaderFault says what is wrong with the header of a segment's file.
-func segmentHeaderFault(w *window, s *segment) (reason string, err error) {
+func segmentHeaderFault(w *fileWindow, s *segment) (reason string, err error) {
 	b, err := w.at(0, segHeaderBytes)
 	if err != nil {
 		return "", err
@@ -110,8 +110,8 @@ func segmentHeaderFault(w *window, s *segment) (reason string, err error) {
 	return "", nil
 }
 
-// wholeRecord verifies the record at off; reason says what is wrong with it.
-func wholeRecord(w *window, seed uint32, off int64) (h recHeader, reason string, err error) {
+// verifyRecord verifies the record at off; reason says what is wrong with it.
+func verifyRecord(w *fileWindow, seed uint32, off int64) (h recHeader, reason string, err error) {
 	b, err := w.at(off, recHeaderBytes)
 	if err != nil {
 		return h, "", err
@@ -129,8 +129,8 @@ func wholeRecord(w *window, seed uint32, off int64) (h recHeader, reason string,
 	return h, reason, err
 }
 
-// mendManifest writes the manifest anew if it is damaged or missing.
-func (l *Log) mendManifest() error {
+// repairManifest writes the manifest anew if it is damaged or missing.
+func (l *Log) repairManifest() error {
 	l.mu.Lock()
 	written := l.hasManifest
 	l.mu.Unlock()
@@ -152,5 +152,5 @@ func (l *Log) mendManifest() error {
 	l.log.Warn("wal: writing a damaged manifest anew", "err", damage)
 	l.manifestDirty = true
 	l.changes++
-	return l.settleLocked(l.changes)
+	return l.waitDurableLocked(l.changes)
 }

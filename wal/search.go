@@ -11,8 +11,11 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// place is the result of a search in a segment.
-type place struct {
+// This file finds the record with a given key within one segment file. The search starts at the nearest entry of the
+// sparse index, bisects the file where the index has a gap, and then reads record headers one by one.
+
+// searchResult is the result of a search in a segment.
+type searchResult struct {
 	off     int64  // the first record with a key not below the wanted one, or end
 	prev    uint64 // the key of the record before it
 	hasPrev bool
@@ -28,17 +31,17 @@ var scanBufs = sync.Pool{New: func() any {
 
 const scanBufBytes = 64 << 10
 
-// window reads a file at rising offsets through a buffer.
-type window struct {
+// fileWindow reads a file at rising offsets through a buffer.
+type fileWindow struct {
 	f   vfs.File
-	end int64
+	end int64 // file offset beyond which nothing is read
 	buf []byte
-	off int64
-	n   int
+	off int64 // file offset of buf
+	n   int   // valid bytes in buf
 }
 
 // at returns n bytes at off, which must lie below end; valid until the next call.
-func (w *window) at(off int64, n int) ([]byte, error) {
+func (w *fileWindow) at(off int64, n int) ([]byte, error) {
 	if off >= w.off && off+int64(n) <= w.off+int64(w.n) {
 		return w.buf[off-w.off:][:n], nil
 	}
@@ -62,7 +65,7 @@ func (w *window) at(off int64, n int) ([]byte, error) {
 }
 
 // checksum updates sum with the bytes from off to end. It uses what the buffer has of them, and does not enlarge it.
-func (w *window) checksum(sum uint32, off, end int64) (uint32, error) {
+func (w *fileWindow) checksum(sum uint32, off, end int64) (uint32, error) {
 	for off < end {
 		n := w.off + int64(w.n) - off
 		if n <= 0 {
@@ -80,7 +83,7 @@ func (w *window) checksum(sum uint32, off, end int64) (uint32, error) {
 // search finds the first record with a key of at least key in a segment whose records end at end, starting from its
 // index. It reads headers only, and few of them however long the segment is: where the index has a gap, it bisects the
 // gap.
-func search(f vfs.File, s *segment, x sparseIndex, end int64, key uint64) (p place, err error) {
+func search(f vfs.File, s *segment, x sparseIndex, end int64, key uint64) (p searchResult, err error) {
 	lo, hi := indexEntry{s.first, segHeaderBytes}, end
 	i := sort.Search(len(x.entries), func(i int) bool { return x.entries[i].key >= key })
 	if i > 0 {
@@ -95,7 +98,7 @@ func search(f vfs.File, s *segment, x sparseIndex, end int64, key uint64) (p pla
 
 	buf := scanBufs.Get().(*[]byte)
 	defer scanBufs.Put(buf)
-	w := window{f: f, end: end, buf: *buf}
+	w := fileWindow{f: f, end: end, buf: *buf}
 	if lo, err = w.bisect(s.seed, lo, hi, key); err != nil {
 		return p, corruptIfShort(err, s, lo.off)
 	}
@@ -126,10 +129,10 @@ func search(f vfs.File, s *segment, x sparseIndex, end int64, key uint64) (p pla
 // bisect bisects the range between lo and hi, and returns a record below key that is close to it, or lo if it finds
 // none. lo's key must be below key, and records at or after hi must not be. The result only shortens the linear scan
 // that follows, so it need not be the closest record.
-func (w *window) bisect(seed uint32, lo indexEntry, hi int64, key uint64) (indexEntry, error) {
+func (w *fileWindow) bisect(seed uint32, lo indexEntry, hi int64, key uint64) (indexEntry, error) {
 	for hi-lo.off > 2*indexStride {
 		mid := (lo.off + (hi-lo.off)/2) &^ (recAlign - 1)
-		e, ok, err := w.next(seed, mid, hi)
+		e, ok, err := w.findRecord(seed, mid, hi)
 		if err != nil {
 			return lo, err
 		}
@@ -142,9 +145,9 @@ func (w *window) bisect(seed uint32, lo indexEntry, hi int64, key uint64) (index
 	return lo, nil
 }
 
-// next finds the first record that begins between from and to. A header's checksum covers its offset and segment. As a
-// further guard against mistaking payload bytes for a record, the following header must be valid too.
-func (w *window) next(seed uint32, from, to int64) (e indexEntry, ok bool, err error) {
+// findRecord finds the first record that begins between from and to. A header's checksum covers its offset and segment.
+// As a further guard against mistaking payload bytes for a record, the following header must be valid too.
+func (w *fileWindow) findRecord(seed uint32, from, to int64) (e indexEntry, ok bool, err error) {
 	for off := from; off+recHeaderBytes <= to; {
 		b, err := w.at(off, int(min(to-off, scanBufBytes)))
 		if err != nil {
@@ -176,7 +179,7 @@ func findHeader(b []byte, seed uint32, off int64) (recHeader, int) {
 }
 
 // isRecord reports whether a record begins at off, or the segment ends there.
-func (w *window) isRecord(seed uint32, off int64) (bool, error) {
+func (w *fileWindow) isRecord(seed uint32, off int64) (bool, error) {
 	if off+recHeaderBytes > w.end {
 		return off == w.end, nil
 	}

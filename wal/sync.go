@@ -10,10 +10,10 @@ import (
 
 // An fsync is slow, so concurrent callers share one. At most one flush runs at a time, and the manifest never lists
 // bytes that are not yet durable.
-//  1. A caller notes Log.changes as its target, and waits until Log.settled reaches it.
+//  1. A caller notes Log.changes as its target, and waits until Log.durableChanges reaches it.
 //  2. If no flush is running, the caller runs one for all waiters. For SyncAsync, a worker of the Flusher does.
 //  3. The flush syncs the dirty segments, and then writes the manifest if that is out of date.
-//  4. It advances settled, wakes the callers that it covered, and wakes one of the others to run the next flush.
+//  4. It advances durableChanges, wakes the callers that it covered, and wakes one of the others to run the next flush.
 
 // Sync makes all earlier appends durable. Concurrent callers share one fsync, and those that arrive during it share the
 // next. An error poisons the log.
@@ -23,15 +23,15 @@ func (l *Log) Sync() error {
 	if err := l.usableLocked(); err != nil {
 		return err
 	}
-	l.syncing = true
-	return l.settleLocked(l.changes)
+	l.syncRequested = true
+	return l.waitDurableLocked(l.changes)
 }
 
-// settleLocked waits until changes up to target are durable, flushing when
+// waitDurableLocked waits until changes up to target are durable, flushing when
 // nobody else does.
-func (l *Log) settleLocked(target uint64) error {
+func (l *Log) waitDurableLocked(target uint64) error {
 	l.arrivals++
-	for l.settled < target {
+	for l.durableChanges < target {
 		if err := l.usableLocked(); err != nil {
 			return err
 		}
@@ -54,6 +54,8 @@ func (l *Log) settleLocked(target uint64) error {
 	return nil
 }
 
+// waitRoundLocked waits for a wake-up from the flush with the number n. Log.rounds is the number of the running flush
+// or, if none is running, of the next.
 func (l *Log) waitRoundLocked(n uint64) {
 	l.waiting[n%2]++
 	l.round[n%2].Wait()
@@ -66,7 +68,7 @@ func (l *Log) waitRoundLocked(n uint64) {
 // none); err is nil, ErrPoisoned or ErrClosed.
 func (l *Log) SyncAsync(done func(synced uint64, err error)) {
 	l.mu.Lock()
-	l.syncing = l.syncing || !l.closed
+	l.syncRequested = l.syncRequested || !l.closed
 	l.asyncLocked(l.changes, done)
 }
 
@@ -80,7 +82,7 @@ func (l *Log) asyncLocked(target uint64, done func(synced uint64, err error)) {
 	}
 	l.async.push(asyncSync{target, done})
 	l.scheduleLocked()
-	alone := l.orphaned
+	alone := l.flusherClosed
 	l.mu.Unlock()
 	if alone {
 		l.serve()
@@ -94,16 +96,16 @@ func (l *Log) scheduleLocked() {
 	if l.scheduled || idle {
 		return
 	}
-	if (l.flushing || l.exclusive) && !l.headSettledLocked() {
+	if (l.flushing || l.exclusive) && !l.callbackReadyLocked() {
 		return
 	}
 	l.scheduled = l.flusher.enqueue(l)
-	l.orphaned = !l.scheduled
+	l.flusherClosed = !l.scheduled
 }
 
-// headSettledLocked reports whether the first SyncAsync can be answered.
-func (l *Log) headSettledLocked() bool {
-	return !l.async.empty() && (l.async.first().target <= l.settled || l.usableLocked() != nil)
+// callbackReadyLocked reports whether the first SyncAsync can be answered.
+func (l *Log) callbackReadyLocked() bool {
+	return !l.async.empty() && (l.async.first().target <= l.durableChanges || l.usableLocked() != nil)
 }
 
 // serve runs on a worker of the Flusher. It calls the callbacks that are ready, flushes at most once, calls those that
@@ -128,10 +130,10 @@ func (l *Log) serve() {
 
 // runCallbacksLocked calls the SyncAsync callbacks whose outcome is known, releasing the lock around each.
 func (l *Log) runCallbacksLocked() {
-	for l.headSettledLocked() {
+	for l.callbackReadyLocked() {
 		s := l.async.pop()
 		synced, err := l.syncedKey, error(nil)
-		if s.target > l.settled {
+		if s.target > l.durableChanges {
 			err = l.usableLocked()
 		}
 		l.mu.Unlock()
@@ -140,8 +142,8 @@ func (l *Log) runCallbacksLocked() {
 	}
 }
 
-// flushed is a segment as a flush found it.
-type flushed struct {
+// dirtySegment is a segment as a flush found it.
+type dirtySegment struct {
 	seg *segment
 	end int64
 }
@@ -152,7 +154,7 @@ type flushed struct {
 func (l *Log) flushLocked() error {
 	l.flushing = true
 	l.flushTarget = l.changes
-	err := l.flushTokenLocked()
+	err := l.runFlushLocked()
 	l.flushing = false
 	if err != nil {
 		l.poisonLocked(err)
@@ -173,29 +175,29 @@ func (l *Log) flushLocked() error {
 	return err
 }
 
-// flushAllLocked is flushLocked for an exclusive owner.
+// flushAllLocked flushes for a caller that has exclusive access to the log. A failure poisons the log.
 func (l *Log) flushAllLocked() error {
 	if l.err != nil {
 		return l.err
 	}
-	if l.settled == l.changes && !l.manifestDirty {
+	if l.durableChanges == l.changes && !l.manifestDirty {
 		return nil
 	}
-	if err := l.flushTokenLocked(); err != nil {
+	if err := l.runFlushLocked(); err != nil {
 		l.poisonLocked(err)
 		return l.err
 	}
 	return nil
 }
 
-// flushTokenLocked performs a flush; the caller owns the flushing token or both.
-func (l *Log) flushTokenLocked() error {
+// runFlushLocked performs a flush. The caller has set l.flushing, or has exclusive access to the log.
+func (l *Log) runFlushLocked() error {
 	target := l.changes
-	var one [1]flushed
+	var one [1]dirtySegment
 	dirty := one[:0]
 	for _, s := range l.segs {
 		if s.end != s.synced && !s.dropping {
-			dirty = append(dirty, flushed{s, s.end})
+			dirty = append(dirty, dirtySegment{s, s.end})
 		}
 	}
 	last, hasLast := uint64(0), len(l.segs) > 0
@@ -221,21 +223,21 @@ func (l *Log) flushTokenLocked() error {
 		return err
 	}
 
-	active, crowded := l.activeLocked(), false
+	active, tooManyOpen := l.activeLocked(), false
 	for _, d := range dirty {
 		l.syncBytes += (min(d.end-d.seg.synced, syncsAveraged*bulkSyncBytes) - l.syncBytes) / syncsAveraged
 		d.seg.synced = d.end
 		if d.seg.end == d.end && !(l.writing && d.seg == active) {
-			crowded = l.flusher.files.settle(&d.seg.file)
+			tooManyOpen = l.flusher.files.releaseHold(&d.seg.file)
 		}
 	}
 	if m != nil {
 		l.manifestWrittenLocked(drops)
 	}
-	l.settled = max(l.settled, target)
+	l.durableChanges = max(l.durableChanges, target)
 	l.syncedKey, l.hasSynced = last, hasLast
 	l.stats.Flushes++
-	if crowded {
+	if tooManyOpen {
 		l.mu.Unlock()
 		l.flusher.files.trim()
 		l.mu.Lock()
@@ -245,7 +247,7 @@ func (l *Log) flushTokenLocked() error {
 
 // syncFiles does a flush's I/O. A manifest names only what is durable, so it
 // comes last.
-func (l *Log) syncFiles(dirty []flushed, m *manifest, dirDirty bool) error {
+func (l *Log) syncFiles(dirty []dirtySegment, m *manifest, dirDirty bool) error {
 	for _, d := range dirty {
 		if err := l.flusher.files.sync(&d.seg.file); err != nil {
 			return err
@@ -255,16 +257,16 @@ func (l *Log) syncFiles(dirty []flushed, m *manifest, dirDirty bool) error {
 		return nil
 	}
 	if !l.hasDir { // only the holder of the token changes it
-		if err := l.persist(l.makeDir); err != nil {
+		if err := l.retryWhileExhausted(l.makeDir); err != nil {
 			return err
 		}
 	}
 	if dirDirty {
-		if err := l.persist(func() error { return l.syncDir(l.dir) }); err != nil {
+		if err := l.retryWhileExhausted(func() error { return l.syncDir(l.dir) }); err != nil {
 			return err
 		}
 	}
-	return l.persist(func() error { return l.writeManifest(m) })
+	return l.retryWhileExhausted(func() error { return l.writeManifest(m) })
 }
 
 func (l *Log) writeManifest(m *manifest) error {
@@ -308,7 +310,7 @@ func (l *Log) manifestWrittenLocked(drops int) {
 		// A new array: a flush may be looking at the old one.
 		l.segs = append([]*segment(nil), l.segs[drops:]...)
 	}
-	l.reapLocked()
+	l.removeDroppedFilesLocked()
 }
 
 // disposeLocked drops segments that the manifest no longer lists. It keeps one file for recycling, if no read is using
@@ -316,27 +318,27 @@ func (l *Log) manifestWrittenLocked(drops int) {
 func (l *Log) disposeLocked(segs []*segment) {
 	for _, s := range segs {
 		s.dropped, s.droppedAtHead = true, s.dropping
-		l.doomed = append(l.doomed, s)
-		inUse := s.users != 0 || s.sentByKernel
-		if l.free == 0 && !inUse && !l.inMemory {
-			l.free, l.freeSince = s.num, l.now()
+		l.segsToClose = append(l.segsToClose, s)
+		inUse := s.activeReads != 0 || s.sentByKernel
+		if l.spareFile == 0 && !inUse && !l.inMemory {
+			l.spareFile, l.spareSince = s.num, l.now()
 		} else {
-			l.surplus = append(l.surplus, s.num)
+			l.filesToRemove = append(l.filesToRemove, s.num)
 		}
 	}
 	l.gen.Add(1)
 	l.wakeReadersLocked()
 }
 
-// reapLocked closes and removes the files of dropped segments, releasing the lock meanwhile. The caller holds a token.
-// A failed removal is harmless: the manifest does not list the file, and the next Open finds it again.
-func (l *Log) reapLocked() {
-	doomed, surplus := l.doomed, l.surplus
+// removeDroppedFilesLocked closes and removes the files of dropped segments, releasing the lock meanwhile. The caller
+// holds a token. A failed removal is harmless: the manifest does not list the file, and the next Open finds it again.
+func (l *Log) removeDroppedFilesLocked() {
+	doomed, surplus := l.segsToClose, l.filesToRemove
 	if len(doomed)+len(surplus)+len(l.staleIndexes) == 0 {
 		return
 	}
 
-	l.doomed, l.surplus = nil, nil
+	l.segsToClose, l.filesToRemove = nil, nil
 	for _, s := range doomed {
 		l.forgetIndexLocked(s.num)
 	}
@@ -359,15 +361,15 @@ func (l *Log) reapLocked() {
 	l.mu.Lock()
 }
 
-// remove removes a file, without the lock. A segment's file that stays is tried again with the next manifest, and by
-// Purge.
+// remove removes a file of the log. The caller must not hold the lock. If a segment's file cannot be removed, the log
+// tries again after the next manifest, and in Purge.
 func (l *Log) remove(base string) {
 	name := filepath.Join(l.dir, base)
 	if err := l.fs.Remove(name); err != nil {
 		l.log.Warn("wal: a file that is no longer needed stays", "file", name, "err", err)
 		if num, ok := parseSegName(base); ok && !errors.Is(err, fs.ErrNotExist) {
 			l.mu.Lock()
-			l.surplus = append(l.surplus, num)
+			l.filesToRemove = append(l.filesToRemove, num)
 			l.mu.Unlock()
 		}
 		return
@@ -417,14 +419,14 @@ func (q *asyncQueue) pop() asyncSync {
 func (l *Log) Kept() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.settled >= l.rolled
+	return l.durableChanges >= l.lastRollChange
 }
 
 // KeepAsync calls done, as SyncAsync does, once Kept holds for all earlier appends or never will. It waits for the
 // flush that lists the newest segment, and requests no other.
 func (l *Log) KeepAsync(done func(synced uint64, err error)) {
 	l.mu.Lock()
-	l.asyncLocked(l.rolled, done)
+	l.asyncLocked(l.lastRollChange, done)
 }
 
 // Checkpoint syncs, and records in the manifest how far the log is durable. After a crash Open reads only the records
@@ -441,5 +443,5 @@ func (l *Log) Checkpoint() error {
 	}
 	l.manifestDirty = true
 	l.changes++
-	return l.settleLocked(l.changes)
+	return l.waitDurableLocked(l.changes)
 }

@@ -2,6 +2,9 @@ package wal
 
 import "sort"
 
+// A truncation takes effect by writing a new manifest, the file that lists the log's segments and where each ends. That
+// write is atomic. Segment files are shortened, removed or recycled only afterwards.
+
 // TruncateAfter removes the records with keys above key; durable on return. The
 // next append begins a segment, so that nothing of the removed records can come
 // back. Next is then one more than the greatest key left, or, if none is left,
@@ -66,7 +69,7 @@ func (l *Log) TruncateAfter(key uint64) error {
 		l.syncedKey = s.last
 	}
 
-	l.reapLocked()
+	l.removeDroppedFilesLocked()
 	if cut != nil && !cut.sentByKernel {
 		l.trimFileLocked(cut)
 	}
@@ -95,11 +98,11 @@ func (l *Log) TruncateBefore(key uint64) error {
 	l.manifestDirty = true
 	l.unclean = true
 	l.changes++
-	return l.settleLocked(l.changes)
+	return l.waitDurableLocked(l.changes)
 }
 
-// Reset removes all records and sets Next; durable on return, and at any crash
-// the log is as before or empty.
+// Reset removes all records and sets Next. The change is durable on return. After a crash the log is either unchanged
+// or empty.
 func (l *Log) Reset(next uint64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -124,9 +127,9 @@ func (l *Log) Reset(next uint64) error {
 	}
 	l.disposeLocked(l.segs)
 	l.segs, l.next, l.refused = nil, next, nil
-	l.settled = l.changes
+	l.durableChanges = l.changes
 	l.wantFlush = false
 	l.hasSynced, l.syncedKey = false, 0
-	l.reapLocked()
+	l.removeDroppedFilesLocked()
 	return nil
 }

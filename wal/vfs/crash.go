@@ -9,6 +9,13 @@ import (
 	"slices"
 )
 
+// This file simulates a power loss on a Mem, which records every change that is not yet synced.
+//
+//  1. The changes are split into units that a crash keeps or loses as a whole: a directory entry, a file's size, or the
+//     part of a write that lies in one sector.
+//  2. Each unit gets an outcome, at random or by enumeration.
+//  3. A copy of the file system is built by undoing all unsynced changes, and redoing each unit as its outcome says.
+
 // sectorBytes is what a disk writes at a time; a write is torn at its multiples.
 const sectorBytes = 512
 
@@ -54,8 +61,8 @@ func fit(b []byte, size int64) []byte {
 	return append(b, make([]byte, size-int64(len(b)))...)
 }
 
-// pieces calls fn for each part of [off, off+n) that lies in one sector.
-func pieces(off, n int64, fn func(from, to int64)) {
+// eachSector calls fn for each part of [off, off+n) that lies in one sector.
+func eachSector(off, n int64, fn func(from, to int64)) {
 	for end := off + n; off < end; {
 		to := min(end, off-off%sectorBytes+sectorBytes)
 		fn(off, to)
@@ -70,9 +77,9 @@ type pendingOp struct {
 	kinds []unitKind
 }
 
-// units numbers the units of unsynced change in the order in which they happened, and returns the kind of each. The
-// caller holds the exclusive lock.
-func (m *Mem) units() []unitKind {
+// numberUnits numbers the units of unsynced change in the order in which they happened, and returns the kind of each.
+// The caller holds the exclusive lock.
+func (m *Mem) numberUnits() []unitKind {
 	var ops []pendingOp
 	seen := map[any]bool{}
 	var visit func(node any)
@@ -90,7 +97,7 @@ func (m *Mem) units() []unitKind {
 			}
 		case *inode:
 			for i := range n.ops {
-				if op := &n.ops[i]; !op.lost && !op.done {
+				if op := &n.ops[i]; !op.lost && !op.synced {
 					ops = append(ops, pendingOp{op.seq, &op.unit, op.kinds()})
 				}
 			}
@@ -113,7 +120,7 @@ func (op *fileOp) kinds() []unitKind {
 		kinds = append(kinds, unitMeta)
 	}
 	if !op.truncate {
-		pieces(op.off, op.n, func(_, _ int64) { kinds = append(kinds, unitData) })
+		eachSector(op.off, op.n, func(_, _ int64) { kinds = append(kinds, unitData) })
 	}
 	return kinds
 }
@@ -221,7 +228,7 @@ func (n *inode) crash(outcomes []uint8) *inode {
 			switch {
 			case op.lost:
 				return outcomeOld
-			case op.done:
+			case op.synced:
 				return outcomeNew
 			}
 			unit++
@@ -236,7 +243,7 @@ func (n *inode) crash(outcomes []uint8) *inode {
 		if op.newSize > op.oldSize && outcome() != outcomeOld {
 			img = fit(img, max(op.newSize, int64(len(img))))
 		}
-		pieces(op.off, op.n, func(from, to int64) {
+		eachSector(op.off, op.n, func(from, to int64) {
 			o := outcome()
 			if o == outcomeOld {
 				return
@@ -268,14 +275,14 @@ func (n *inode) crash(outcomes []uint8) *inode {
 func (m *Mem) CrashClone(rng *rand.Rand) *Mem {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	kinds := m.units()
+	kinds := m.numberUnits()
 	outcomes := make([]uint8, len(kinds))
 	switch rng.IntN(4) {
 	case 0:
 	case 1:
 		fill(outcomes, outcomeNew)
 	default:
-		draw(outcomes, kinds, rng)
+		drawOutcomes(outcomes, kinds, rng)
 	}
 	return m.crash(outcomes)
 }
@@ -285,7 +292,7 @@ func (m *Mem) CrashClone(rng *rand.Rand) *Mem {
 func (m *Mem) Clone() *Mem {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	outcomes := make([]uint8, len(m.units()))
+	outcomes := make([]uint8, len(m.numberUnits()))
 	fill(outcomes, outcomeNew)
 	return m.crash(outcomes)
 }
@@ -296,7 +303,7 @@ func fill(outcomes []uint8, o uint8) {
 	}
 }
 
-func draw(outcomes []uint8, kinds []unitKind, rng *rand.Rand) {
+func drawOutcomes(outcomes []uint8, kinds []unitKind, rng *rand.Rand) {
 	p := rng.Float64()
 	for i, k := range kinds {
 		switch {
@@ -328,13 +335,13 @@ type CrashOptions struct {
 func (m *Mem) Crashes(o CrashOptions) iter.Seq[*Mem] {
 	return func(yield func(*Mem) bool) {
 		m.mu.Lock()
-		kinds := m.units()
+		kinds := m.numberUnits()
 		m.mu.Unlock()
 		n := len(kinds)
 		outcomes := make([]uint8, n)
 		try := func() bool {
 			m.mu.Lock()
-			m.units()
+			m.numberUnits()
 			c := m.crash(outcomes)
 			m.mu.Unlock()
 			return yield(c)
@@ -360,7 +367,7 @@ func (m *Mem) Crashes(o CrashOptions) iter.Seq[*Mem] {
 			if n == 0 {
 				return
 			}
-			draw(outcomes, kinds, o.Rand)
+			drawOutcomes(outcomes, kinds, o.Rand)
 			if !try() {
 				return
 			}

@@ -2,7 +2,8 @@ package vfs
 
 import "syscall"
 
-// ERROR_TOO_MANY_OPEN_FILES; ERROR_NOT_ENOUGH_MEMORY, ERROR_HANDLE_DISK_FULL,
+// These errors mean that a resource has run out; see OutOfFiles and Exhausted. The numbers are, in order:
+// ERROR_TOO_MANY_OPEN_FILES, ERROR_NOT_ENOUGH_MEMORY, ERROR_HANDLE_DISK_FULL,
 // ERROR_DISK_FULL, ERROR_DISK_QUOTA_EXCEEDED, ERROR_NO_SYSTEM_RESOURCES.
 var (
 	noDescriptor = []error{syscall.Errno(4), syscall.EMFILE, syscall.ENFILE}

@@ -7,6 +7,9 @@ import (
 	"syscall"
 )
 
+// This file implements the files of Mapped, which save the system call of a small write by storing into a shared memory
+// mapping.
+
 const (
 	// windowBytes is how much of a file is mapped at a time.
 	windowBytes = 1 << 20
@@ -22,14 +25,14 @@ const (
 // system call, which reports the cause.
 type mappedFile struct {
 	osFile
-	small atomic.Int32 // writes since the last Sync, up to storeAfter
+	smallWrites atomic.Int32 // writes since the last Sync, up to storeAfter
 
 	mu struct {
 		sync.Mutex
-		window []byte // nil: none
-		base   int64  // file offset of window
-		size   int64  // a lower bound of the file's size
-		off    bool   // closed, or mapping has failed
+		window   []byte // nil: none
+		base     int64  // file offset of window
+		size     int64  // a lower bound of the file's size
+		disabled bool   // closed, or mapping has failed
 	}
 }
 
@@ -39,9 +42,9 @@ func (f *mappedFile) WriteAt(p []byte, off int64) (int, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	switch {
-	case len(p) > storeBytesMax || off < 0 || f.mu.off:
-	case f.small.Load() < storeAfter:
-		f.small.Add(1)
+	case len(p) > storeBytesMax || off < 0 || f.mu.disabled:
+	case f.smallWrites.Load() < storeAfter:
+		f.smallWrites.Add(1)
 	case f.storeLocked(p, off):
 		return len(p), nil
 	}
@@ -56,13 +59,13 @@ func (f *mappedFile) WriteAt(p []byte, off int64) (int, error) {
 func (f *mappedFile) storeLocked(p []byte, off int64) bool {
 	at, n := off%windowBytes, int64(len(p))
 	if f.mu.window == nil || f.mu.base != off-at {
-		f.mu.off = f.mapLocked(off-at) != nil
+		f.mu.disabled = f.mapLocked(off-at) != nil
 	}
-	if f.mu.off || at+n > windowBytes || off > f.mu.size-n {
+	if f.mu.disabled || at+n > windowBytes || off > f.mu.size-n {
 		return false
 	}
-	f.mu.off = !store(f.mu.window[at:], p)
-	return !f.mu.off
+	f.mu.disabled = !store(f.mu.window[at:], p)
+	return !f.mu.disabled
 }
 
 // store copies into a mapping. It returns false after a fault: an I/O error, a full disk, or a file that another
@@ -98,7 +101,7 @@ func (f *mappedFile) unmapLocked() {
 
 // Sync covers the mapping too: its pages are those of the page cache.
 func (f *mappedFile) Sync() error {
-	f.small.Store(0)
+	f.smallWrites.Store(0)
 	return f.osFile.Sync()
 }
 
@@ -121,6 +124,6 @@ func (f *mappedFile) Close() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.unmapLocked()
-	f.mu.off = true
+	f.mu.disabled = true
 	return f.osFile.Close()
 }

@@ -50,7 +50,7 @@ func TestMappedAgainstModel(t *testing.T) {
 		n, _ = f.ReadAt(got, from)
 		require.True(t, bytes.Equal(want, got[:n]), "step %d", i)
 	}
-	require.False(t, f.mu.off)
+	require.False(t, f.mu.disabled)
 	require.NoError(t, f.Close())
 	require.Nil(t, f.mu.window)
 	_, err := f.WriteAt([]byte{1}, from)
@@ -62,7 +62,7 @@ func TestMappedSurvivesAFault(t *testing.T) {
 	require.NoError(t, os.Truncate(f.Name(), 0))
 	_, err := f.WriteAt([]byte("abc"), 1)
 	require.NoError(t, err)
-	require.True(t, f.mu.off)
+	require.True(t, f.mu.disabled)
 	got, err := os.ReadFile(f.Name())
 	require.NoError(t, err)
 	require.Equal(t, "\x00abc", string(got))

@@ -59,7 +59,7 @@ type dirOp struct {
 	seq        uint64
 	name       string
 	node, prev any
-	unit       int // see units
+	unit       int // index of this change among the outcomes of a simulated crash
 }
 
 var _ FS = (*Mem)(nil)
@@ -79,7 +79,7 @@ func (m *Mem) setLocked(d *dirNode, name string, node any) {
 	d.ops = append(d.ops, op)
 	for _, n := range []any{op.node, op.prev} {
 		if ino, ok := n.(*inode); ok {
-			ino.named = op.seq
+			ino.lastNameChange = op.seq
 		}
 	}
 	m.link(op.node, 1)
@@ -91,11 +91,11 @@ func (m *Mem) setLocked(d *dirNode, name string, node any) {
 	}
 }
 
-// settle makes the directory changes up to seq durable, in d and below it.
-func (d *dirNode) settle(seq uint64) {
+// makeDurable makes the directory changes up to seq durable, in d and below it.
+func (d *dirNode) makeDurable(seq uint64) {
 	d.eachNode(func(node any) {
 		if sub, ok := node.(*dirNode); ok {
-			sub.settle(seq)
+			sub.makeDurable(seq)
 		}
 	})
 	d.ops = slices.DeleteFunc(d.ops, func(op dirOp) bool { return op.seq <= seq })
@@ -144,7 +144,7 @@ func (m *Mem) OpenFile(name string, flag int, _ fs.FileMode) (File, error) {
 		return nil, &located{m.lock, m.space, name}
 	}
 	if flag&createFlags != 0 {
-		m.await()
+		m.waitWhileHung()
 	}
 
 	m.mu.Lock()
@@ -166,7 +166,7 @@ func (m *Mem) OpenFile(name string, flag int, _ fs.FileMode) (File, error) {
 			ino.mu.Lock()
 			ino.truncate(0, m.seq.Add(1))
 			ino.mu.Unlock()
-			m.resized(ino, size)
+			m.correctUsed(ino, size)
 		}
 	case nil:
 		if flag&os.O_CREATE == 0 {
@@ -187,7 +187,7 @@ func (m *Mem) Rename(oldName, newName string) error {
 }
 
 func (m *Mem) rename(oldName, newName string, writeThrough bool) error {
-	m.await()
+	m.waitWhileHung()
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	fail := func(err error) error {
@@ -220,14 +220,14 @@ func (m *Mem) rename(oldName, newName string, writeThrough bool) error {
 	m.setLocked(to, newBase, node)
 	m.setLocked(from, oldBase, nil)
 	if writeThrough {
-		m.root.settle(m.seq.Load())
+		m.root.makeDurable(m.seq.Load())
 	}
 	return nil
 }
 
 // Remove implements FS.
 func (m *Mem) Remove(name string) error {
-	m.await()
+	m.waitWhileHung()
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	d, base, err := m.parentLocked(name)
@@ -259,7 +259,7 @@ func (m *Mem) ReadDir(name string) ([]string, error) {
 
 // MkdirAll implements FS. Permissions are not kept.
 func (m *Mem) MkdirAll(name string, _ fs.FileMode) error {
-	m.await()
+	m.waitWhileHung()
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	d := m.root
@@ -280,7 +280,7 @@ func (m *Mem) MkdirAll(name string, _ fs.FileMode) error {
 
 // SyncDir implements FS.
 func (m *Mem) SyncDir(name string) error {
-	m.await()
+	m.waitWhileHung()
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	d, err := m.dirLocked(split(name))
@@ -378,7 +378,7 @@ func (m *Mem) Use() MemUse {
 		case *dirNode:
 			n.eachNode(count)
 		case *inode:
-			content, undo := n.use()
+			content, undo := n.memoryUse()
 			use.Undo += undo
 			if visible[n] {
 				use.Files += content
@@ -391,8 +391,8 @@ func (m *Mem) Use() MemUse {
 	return use
 }
 
-// use returns the memory of the content, and that of the data for undoing its changes.
-func (n *inode) use() (content, undo int64) {
+// memoryUse returns the memory of the content, and that of the data for undoing its changes.
+func (n *inode) memoryUse() (content, undo int64) {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 	for _, c := range n.chunks {

@@ -1,5 +1,7 @@
 package vfs
 
+// This file lets tests make a Mem, the in-memory file system, hang or run out of space.
+
 // Hang makes every operation that changes the disk or syncs it block until Resume, as on a frozen file system. Reads go
 // on, and so do CrashClone, Clone and Crashes, whose results do not hang. A blocked call is durably blocked for
 // testing/synctest; call Hang inside the bubble.
@@ -18,8 +20,8 @@ func (m *Mem) Resume() {
 // Hung reports whether the disk hangs now.
 func (m *Mem) Hung() bool { return m.hung.Load() != nil }
 
-// await blocks while the disk hangs. The caller holds no lock.
-func (m *Mem) await() {
+// waitWhileHung blocks while the disk hangs. The caller holds no lock.
+func (m *Mem) waitWhileHung() {
 	if resumed := m.hung.Load(); resumed != nil {
 		<-*resumed
 	}
@@ -71,9 +73,9 @@ func (m *Mem) allocate(n *inode, size int64) int64 {
 	}
 }
 
-// resized corrects the used space after a file, for which counted bytes were taken, has changed its size. The caller
-// holds Mem.mu and the file's lock.
-func (m *Mem) resized(n *inode, counted int64) {
+// correctUsed adjusts the used space to a file's actual size. counted is the size at which the file has been counted so
+// far. The caller holds Mem.mu and the file's lock.
+func (m *Mem) correctUsed(n *inode, counted int64) {
 	if n.links > 0 && n.size != counted {
 		m.used.Add(n.size - counted)
 	}

@@ -8,6 +8,9 @@ import (
 	"syscall"
 )
 
+// This file has the files of Mem, the in-memory file system. Beside its current content, each file keeps an undo
+// history of the changes since its last Sync, from which a simulated crash derives what the disk may hold.
+
 const (
 	chunkBytes = 64 << 10
 	// opsMax is the number of unsynced writes that are tracked separately. Beyond it, a write that continues the
@@ -20,12 +23,12 @@ const (
 // inode is a file's content. All chunks but the last are chunkBytes long;
 // beyond their end, up to size, are zeros.
 type inode struct {
-	named  uint64 // seq of the last directory change that concerned it; guarded by Mem.mu
-	links  int    // how many names it has; guarded by Mem.mu
-	mu     sync.RWMutex
-	chunks [][]byte
-	size   int64
-	ops    []fileOp // since the last Sync, in order
+	lastNameChange uint64 // seq of the last directory change that concerned it; guarded by Mem.mu
+	links          int    // how many names it has; guarded by Mem.mu
+	mu             sync.RWMutex
+	chunks         [][]byte
+	size           int64
+	ops            []fileOp // since the last Sync, in order
 }
 
 // fileOp is an unsynced write or change of size, with the bytes that it replaced or truncated, for undoing it.
@@ -35,10 +38,10 @@ type fileOp struct {
 	off, n           int64 // the bytes written
 	old              []byte
 	oldSize, newSize int64
-	// A lost operation was dropped by a failed Sync: it stays visible but never becomes durable. A done operation was
-	// synced, and stays in the history only because lost ones do.
-	lost, done bool
-	unit       int // see units
+	// A lost operation was dropped by a failed Sync: it stays visible but never becomes durable. A synced operation is
+	// durable, and stays in the history only because lost ones do.
+	lost, synced bool
+	unit         int // index of this change's first outcome in a simulated crash
 }
 
 // grow makes the chunks hold bytes up to end.
@@ -106,7 +109,7 @@ func (n *inode) write(p []byte, off int64, seq uint64) {
 		// If the last write extended the file, it ends at the file's end and this write replaces nothing. Either way
 		// the replaced bytes stay contiguous.
 		last := &n.ops[k-1]
-		pendingWrite := !last.truncate && !last.lost && !last.done
+		pendingWrite := !last.truncate && !last.lost && !last.synced
 		if pendingWrite && last.off+last.n == off {
 			last.n, last.old, last.newSize = last.n+op.n, append(last.old, op.old...), op.newSize
 			return
@@ -139,11 +142,13 @@ func (n *inode) truncate(size int64, seq uint64) {
 	n.ops = append(n.ops, op)
 }
 
+// sync makes the changes durable by forgetting their history. If some are lost, it keeps the history and marks the
+// others as synced.
 func (n *inode) sync() {
 	for i := range n.ops {
 		if n.ops[i].lost {
 			for j := range n.ops {
-				n.ops[j].done = n.ops[j].done || !n.ops[j].lost
+				n.ops[j].synced = n.ops[j].synced || !n.ops[j].lost
 			}
 			return
 		}
@@ -159,7 +164,7 @@ func (n *inode) sync() {
 // loseWrites marks the unsynced writes as lost: they stay visible but never become durable.
 func (n *inode) loseWrites() {
 	for i := range n.ops {
-		n.ops[i].lost = n.ops[i].lost || !n.ops[i].done
+		n.ops[i].lost = n.ops[i].lost || !n.ops[i].synced
 	}
 }
 
@@ -172,7 +177,7 @@ func (n *inode) dropCache() {
 	apply := func(done bool) {
 		for i, op := range ops {
 			switch {
-			case op.lost || op.done != done:
+			case op.lost || op.synced != done:
 			case op.truncate:
 				n.truncate(op.newSize, op.seq)
 			default:
@@ -230,7 +235,7 @@ func (f *memFile) WriteAt(p []byte, off int64) (int, error) {
 	if len(p) == 0 {
 		return 0, nil
 	}
-	f.m.await()
+	f.m.waitWhileHung()
 	f.lock()
 	defer f.unlock()
 	end := f.m.allocate(f.ino, off+int64(len(p)))
@@ -238,7 +243,7 @@ func (f *memFile) WriteAt(p []byte, off int64) (int, error) {
 	if n > 0 {
 		f.ino.write(p[:n], off, f.m.seq.Add(1))
 	} else {
-		f.m.resized(f.ino, end)
+		f.m.correctUsed(f.ino, end)
 	}
 	if n < len(p) {
 		return n, &fs.PathError{Op: "write", Path: f.name, Err: syscall.ENOSPC}
@@ -261,10 +266,10 @@ func (f *memFile) Sync() error {
 	if err := f.check("sync", false); err != nil {
 		return err
 	}
-	f.m.await()
+	f.m.waitWhileHung()
 	if f.m.names != NamesByDir {
 		f.m.mu.Lock()
-		f.m.root.settle(f.ino.named)
+		f.m.root.makeDurable(f.ino.lastNameChange)
 		f.m.mu.Unlock()
 	}
 	f.lock()
@@ -280,11 +285,11 @@ func (f *memFile) Truncate(size int64) error {
 	if size < 0 {
 		return &fs.PathError{Op: "truncate", Path: f.name, Err: fs.ErrInvalid}
 	}
-	f.m.await()
+	f.m.waitWhileHung()
 	f.lock()
 	defer f.unlock()
 	granted := f.m.allocate(f.ino, size)
-	defer f.m.resized(f.ino, max(granted, f.ino.size))
+	defer f.m.correctUsed(f.ino, max(granted, f.ino.size))
 	if granted < size {
 		return &fs.PathError{Op: "truncate", Path: f.name, Err: syscall.ENOSPC}
 	}
@@ -299,7 +304,7 @@ func (f *memFile) DropCache() error {
 	}
 	f.lock()
 	defer f.unlock()
-	defer f.m.resized(f.ino, f.ino.size)
+	defer f.m.correctUsed(f.ino, f.ino.size)
 	f.ino.dropCache()
 	return nil
 }

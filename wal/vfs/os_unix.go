@@ -15,6 +15,7 @@ const openFlags = syscall.O_NOFOLLOW
 
 var errWorldWritable = errors.New("everybody may write to it")
 
+// checkDir refuses a directory in which any user could replace files: one that is world-writable and not sticky.
 func checkDir(name string) error {
 	st, err := os.Stat(name)
 	if err == nil && st.Mode()&0o002 != 0 && st.Mode()&fs.ModeSticky == 0 {

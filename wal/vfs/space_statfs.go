@@ -7,6 +7,7 @@ import (
 	"syscall"
 )
 
+// volumeSpace implements Space for the operating system's file system.
 func volumeSpace(dir string) (total, free int64, err error) {
 	var st syscall.Statfs_t
 	if err := syscall.Statfs(dir, &st); err != nil {

@@ -28,7 +28,7 @@ func NewBarrier(c *zk.Client, path string) *Barrier { return &Barrier{c: c, path
 
 // Raise raises the barrier. If it is up already nothing happens.
 func (b *Barrier) Raise(ctx context.Context) error {
-	return failed("raise", b.path, ensurePath(ctx, b.c, b.path, b.ACL))
+	return wrapError("raise", b.path, ensurePath(ctx, b.c, b.path, b.ACL))
 }
 
 // Lower lets everybody pass. If it is down already nothing happens.
@@ -39,7 +39,7 @@ func (b *Barrier) Lower(ctx context.Context) error {
 		case errors.Is(err, zk.ErrNoNode):
 			return nil
 		case !lostResponse(ctx, err):
-			return failed("lower", b.path, err)
+			return wrapError("lower", b.path, err)
 		}
 	}
 }
@@ -47,26 +47,27 @@ func (b *Barrier) Lower(ctx context.Context) error {
 // Wait waits until the barrier is down. It may miss a barrier that is lowered and quickly raised again.
 func (b *Barrier) Wait(ctx context.Context) error {
 	for {
-		w := b.gone.on(b.path)
+		w := b.gone.forPath(b.path)
 		_, _, err := b.c.Get(ctx, b.path, w.option)
 		switch {
 		case errors.Is(err, zk.ErrNoNode):
 			w.drop()
 			return nil
 		case err != nil:
-			return failed("wait at", b.path, err)
+			return wrapError("wait at", b.path, err)
 		}
 		if err := w.wait(ctx, nil); err != nil {
-			return failed("wait at", b.path, err)
+			return wrapError("wait at", b.path, err)
 		}
 	}
 }
 
 // DoubleBarrier lets a number of parties begin together and end together, again and again.
 //
-// Its znode's data says whether it is open, and its version which round it is; its children are the parties. It opens
-// in one step that also checks that every party counted is still there, and a party enters in one step that checks that
-// it has not opened: a party of the next round that is early waits until those of this one have left.
+// The barrier's znode has a child for each party. Its data says whether the barrier is open, and its version numbers
+// the round. The transaction that opens the barrier checks that every counted party still exists. The transaction by
+// which a party enters checks that the barrier is still closed, so a party of the next round waits until this round's
+// parties have left.
 type DoubleBarrier struct {
 	// ACL is for the znodes made. Empty: zk.WorldACL(zk.PermAll).
 	ACL []zk.ACL
@@ -105,12 +106,12 @@ func (b *DoubleBarrier) Enter(ctx context.Context) (*Party, error) {
 	for {
 		path, err := b.join(ctx)
 		if err != nil {
-			return nil, failed("enter", b.path, err)
+			return nil, wrapError("enter", b.path, err)
 		}
-		g, err := newGrant(ctx, b.c, node{path: path})
+		g, err := newGrant(ctx, b.c, ownZnode{path: path})
 		var round int32
 		if err == nil {
-			if round, err = b.gather(ctx, g); err == nil {
+			if round, err = b.waitOpen(ctx, g); err == nil {
 				return &Party{g, b, round}, nil
 			}
 			g.end(ErrReleased)
@@ -118,8 +119,8 @@ func (b *DoubleBarrier) Enter(ctx context.Context) (*Party, error) {
 		if errors.Is(err, errGone) {
 			continue
 		}
-		removeLater(b.c, node{path: path})
-		return nil, failed("enter", b.path, err)
+		removeLater(b.c, ownZnode{path: path})
+		return nil, wrapError("enter", b.path, err)
 	}
 }
 
@@ -129,12 +130,12 @@ func (b *DoubleBarrier) join(ctx context.Context) (path string, err error) {
 	lost := false
 	defer func() {
 		if err != nil && lost {
-			removeLater(b.c, node{path: path})
+			removeLater(b.c, ownZnode{path: path})
 		}
 	}()
 
 	for {
-		state := b.state.on(b.path)
+		state := b.state.forPath(b.path)
 		data, stat, err := b.c.Get(ctx, b.path, state.option)
 		switch {
 		case errors.Is(err, zk.ErrNoNode):
@@ -174,8 +175,8 @@ func (b *DoubleBarrier) join(ctx context.Context) (path string, err error) {
 
 // waitClosed waits until the last party to leave has closed the barrier. If all parties have gone without doing so,
 // because their sessions ended, waitClosed closes the barrier itself.
-func (b *DoubleBarrier) waitClosed(ctx context.Context, state *wakeup, version int32) error {
-	members := b.members.on(b.path)
+func (b *DoubleBarrier) waitClosed(ctx context.Context, state *oneShotWatch, version int32) error {
+	members := b.members.forPath(b.path)
 	names, err := members.children(ctx, b.c)
 	if err != nil {
 		return err
@@ -186,7 +187,7 @@ func (b *DoubleBarrier) waitClosed(ctx context.Context, state *wakeup, version i
 	return state.wait(ctx, nil, members)
 }
 
-// close closes an open barrier that everybody has left: nobody can enter before.
+// close closes an open barrier that all parties have left, so that the next round can enter.
 func (b *DoubleBarrier) close(ctx context.Context, version int32) error {
 	_, err := b.c.Set(ctx, b.path, nil, version)
 	if errors.Is(err, zk.ErrBadVersion) || lostResponse(ctx, err) {
@@ -202,14 +203,14 @@ func parties(names []string) []string {
 	})
 }
 
-// gather waits until the barrier is open, and returns the round. The last party to arrive finds the count complete
+// waitOpen waits until the barrier is open, and returns the round. The last party to arrive finds the count complete
 // and opens the barrier; the others watch the barrier's data.
-func (b *DoubleBarrier) gather(ctx context.Context, g *Grant) (round int32, err error) {
+func (b *DoubleBarrier) waitOpen(ctx context.Context, g *Grant) (round int32, err error) {
 	for {
 		if err := g.Err(); err != nil {
 			return 0, err
 		}
-		state := b.state.on(b.path)
+		state := b.state.forPath(b.path)
 		data, stat, err := b.c.Get(ctx, b.path, state.option)
 		if err != nil {
 			return 0, err
@@ -246,9 +247,9 @@ func (b *DoubleBarrier) gather(ctx context.Context, g *Grant) (round int32, err 
 func (p *Party) Leave(ctx context.Context) error {
 	err := p.leave(ctx)
 	if p.end(ErrReleased) || err != nil { // it may not be deleted yet
-		removeLater(p.b.c, node{path: p.path})
+		removeLater(p.b.c, ownZnode{path: p.path})
 	}
-	return failed("leave", p.b.path, err)
+	return wrapError("leave", p.b.path, err)
 }
 
 func (p *Party) leave(ctx context.Context) error {
@@ -274,8 +275,8 @@ func (p *Party) leave(ctx context.Context) error {
 			err = b.waitGone(ctx, names[len(names)-1])
 		default:
 			p.end(ErrReleased)
-			if err = remove(ctx, b.c, node{path: p.path}); errors.Is(err, errGone) {
-				err = nil // it comes again and sees that it is not there
+			if err = remove(ctx, b.c, ownZnode{path: p.path}); errors.Is(err, errGone) {
+				err = nil // the next iteration finds this party's znode gone
 			}
 		}
 		if err != nil {
@@ -287,7 +288,7 @@ func (p *Party) leave(ctx context.Context) error {
 // waitGone waits for the end of a party.
 func (b *DoubleBarrier) waitGone(ctx context.Context, name string) error {
 	path := zk.JoinPath(b.path, name)
-	w := b.gone.on(path)
+	w := b.gone.forPath(path)
 	_, _, err := b.c.Get(ctx, path, w.option)
 	switch {
 	case errors.Is(err, zk.ErrNoNode):

@@ -29,14 +29,14 @@ type Cache struct {
 	inbox  inbox
 	cancel context.CancelFunc
 	ready  chan struct{}   // closed when the first copy is complete
-	done   chan struct{}   // closed when the keeper has ended
-	hidden map[string]bool // the keeper's: znodes that the client may not read
+	done   chan struct{}   // closed when updateLoop has ended
+	hidden map[string]bool // znodes that the client may not read; owned by updateLoop
 
 	mu struct {
 		sync.RWMutex
 		nodes    map[string]CacheNode
 		children map[string]map[string]struct{} // names, by the path of the parent
-		online   context.Context                // the client's connection on which the copy was compared; nil: it is not
+		online   context.Context                // lasts as long as the connection of the last full scan; nil while the copy is not known to be complete
 		err      error
 	}
 }
@@ -51,7 +51,7 @@ type CacheNode struct {
 // CacheEventType says what has changed.
 type CacheEventType int
 
-// The types of events. A znode that was deleted and made again between two looks is both, in that order.
+// The types of events. A znode that was deleted and recreated between two reads yields CacheDeleted, then CacheCreated.
 const (
 	CacheCreated CacheEventType = iota
 	CacheUpdated
@@ -85,12 +85,12 @@ func NewCache(c *zk.Client, path string) *Cache {
 	return k
 }
 
-// Start begins to keep the copy, by one goroutine, and returns when it is
-// complete for the first time. Call it once. If it fails nothing is kept.
+// Start starts the goroutine that updates the copy, and returns when the copy is complete for the first time. Call it
+// once. After an error the copy is not updated.
 func (k *Cache) Start(ctx context.Context) error {
-	if err := k.c.AddWatch(ctx, k.path, zk.WatchRecursive, k.inbox.hear); err != nil {
+	if err := k.c.AddWatch(ctx, k.path, zk.WatchRecursive, k.inbox.onWatchEvent); err != nil {
 		k.inbox.close()
-		return failed("cache", k.path, err)
+		return wrapError("cache", k.path, err)
 	}
 	run, cancel := context.WithCancel(context.Background())
 	k.cancel = cancel
@@ -104,20 +104,20 @@ func (k *Cache) Start(ctx context.Context) error {
 			defer k.mu.Unlock()
 			k.mu.online, k.mu.err = nil, err
 		}()
-		err = k.keep(run)
+		err = k.updateLoop(run)
 	}()
 	select {
 	case <-k.ready:
 		return nil
 	case <-k.done:
-		return failed("cache", k.path, k.Err())
+		return wrapError("cache", k.path, k.Err())
 	case <-ctx.Done():
 		k.Close()
-		return failed("cache", k.path, ctx.Err())
+		return wrapError("cache", k.path, ctx.Err())
 	}
 }
 
-// Close ends the keeping; the copy stays as it is. Other watches that this client has on exactly the Cache's path get
+// Close stops the updates; the copy stays as it is. Other watches that this client has on exactly the Cache's path get
 // an EventWatchRemoved; those of recipes are armed again.
 func (k *Cache) Close() {
 	k.inbox.close()
@@ -128,7 +128,7 @@ func (k *Cache) Close() {
 	<-k.done
 }
 
-// Done is closed when the copy is kept no more: the session has ended, or Close was called. Err says which.
+// Done is closed when the copy is no longer updated: the session has ended, or Close was called. Err says which.
 func (k *Cache) Done() <-chan struct{} { return k.done }
 
 // Err is nil until Done is closed, and then ErrLost with its cause, or ErrReleased after a Close.
@@ -176,7 +176,7 @@ func (k *Cache) All() iter.Seq[CacheNode] {
 	return slices.Values(all)
 }
 
-// inbox holds the watch's events until the keeper handles them. It lists each path once, so repeated changes do not
+// inbox holds the watch's events until updateLoop handles them. It lists each path once, so repeated changes do not
 // enlarge it.
 type inbox struct {
 	wake chan struct{} // capacity 1
@@ -192,8 +192,8 @@ type inbox struct {
 	}
 }
 
-// hear is the watch's callback. It does not block.
-func (b *inbox) hear(ev zk.Event) {
+// onWatchEvent is the watch's callback. It does not block.
+func (b *inbox) onWatchEvent(ev zk.Event) {
 	switch ev.Type {
 	case zk.EventResync:
 		b.add("", true)
@@ -204,7 +204,7 @@ func (b *inbox) hear(ev zk.Event) {
 		b.add("", true)
 	case zk.EventSession:
 		b.mu.Lock()
-		b.mu.ended = endedBy(ev.State)
+		b.mu.ended = finalStateError(ev.State)
 		b.mu.Unlock()
 		b.add("", true)
 	default:
@@ -231,18 +231,18 @@ func (b *inbox) add(path string, rescan bool) {
 	wake.Up(b.wake)
 }
 
-// news is the content that the keeper has taken from the inbox.
-type news struct {
+// pendingChanges is the content that updateLoop has taken from the inbox.
+type pendingChanges struct {
 	dirty           []string
 	rescan, removed bool
 	ended           error
 }
 
 // take empties the inbox.
-func (b *inbox) take() news {
+func (b *inbox) take() pendingChanges {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	n := news{b.mu.dirty, b.mu.rescan, b.mu.removed, b.mu.ended}
+	n := pendingChanges{b.mu.dirty, b.mu.rescan, b.mu.removed, b.mu.ended}
 	b.mu.dirty, b.mu.has, b.mu.rescan, b.mu.removed = nil, nil, false, false
 	return n
 }

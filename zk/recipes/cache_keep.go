@@ -16,13 +16,11 @@ import (
 // most, a reply 64 MiB.
 const cacheBatch = 32
 
-// keep is the keeper goroutine: it alone changes the copy.
+// updateLoop runs on the only goroutine that changes a Cache's copy of the subtree.
 //
 // The watch is armed before anything is read, and an event only says which znode
-// to read. Since a session's reads never go back in time, whatever order events
-// and reads come in, what is read later is at least as new: applying the reads in
-// their order is enough, and nothing is missed.
-func (k *Cache) keep(ctx context.Context) error {
+// to read. A session's reads never go back in time, so applying them in order misses no change.
+func (k *Cache) updateLoop(ctx context.Context) error {
 	complete := false
 	for {
 		select {
@@ -34,7 +32,7 @@ func (k *Cache) keep(ctx context.Context) error {
 		if n.ended != nil {
 			return fmt.Errorf("%w: %s: %w", ErrLost, k.path, n.ended)
 		}
-		err := persist(ctx, func() error { return k.look(ctx, &n) })
+		err := retryTransient(ctx, func() error { return k.applyChanges(ctx, &n) })
 		switch {
 		case ctx.Err() != nil:
 			return ErrReleased
@@ -42,16 +40,16 @@ func (k *Cache) keep(ctx context.Context) error {
 			return fmt.Errorf("%w: %s: %w", ErrLost, k.path, err)
 		case !complete && (!k.Stale() || k.c.State() == zk.StateReadOnly): // a read-only server gives a complete copy, though perhaps an old one
 			complete = true
-			k.tell(CacheInitialized, CacheNode{})
+			k.notify(CacheInitialized, CacheNode{})
 			close(k.ready)
 		}
 	}
 }
 
-// look updates the parts of the copy that n reports as changed.
-func (k *Cache) look(ctx context.Context, n *news) error {
+// applyChanges updates the parts of the copy that n reports as changed.
+func (k *Cache) applyChanges(ctx context.Context, n *pendingChanges) error {
 	if n.removed { // by somebody else who uses the client
-		if err := k.c.AddWatch(ctx, k.path, zk.WatchRecursive, k.inbox.hear); err != nil {
+		if err := k.c.AddWatch(ctx, k.path, zk.WatchRecursive, k.inbox.onWatchEvent); err != nil {
 			return err
 		}
 		n.removed = false
@@ -62,7 +60,7 @@ func (k *Cache) look(ctx context.Context, n *news) error {
 	k.mu.Lock()
 	k.mu.online = nil
 	k.mu.Unlock()
-	online := k.c.WhileConnected() // if it ends, the watch will ask for another look
+	online := k.c.WhileConnected() // after a reconnect, the watch requests another scan
 	err := k.scan(ctx)
 	if err == nil {
 		k.mu.Lock()
@@ -141,13 +139,13 @@ func (k *Cache) refresh(ctx context.Context, paths []string, list func(path stri
 		if err != nil {
 			return err
 		}
-		each := len(ops) / len(some)
+		opsPerPath := len(ops) / len(some)
 		for i, path := range some {
-			if err := k.apply(path, res[i*each]); err != nil {
+			if err := k.apply(path, res[i*opsPerPath]); err != nil {
 				return err
 			}
-			if list != nil && res[i*each+1].Err == nil {
-				list(path, res[i*each+1].Children)
+			if list != nil && res[i*opsPerPath+1].Err == nil {
+				list(path, res[i*opsPerPath+1].Children)
 			}
 		}
 		paths = paths[len(some):]
@@ -209,17 +207,17 @@ func (k *Cache) put(typ CacheEventType, n CacheNode) {
 		k.mu.children[parent][zk.BaseName(n.Path)] = struct{}{}
 	}
 	k.mu.Unlock()
-	k.tell(typ, n)
+	k.notify(typ, n)
 }
 
-// dropAll drops a znode and its descendants, children first. It keeps znodes created at the zxid before or later,
+// dropAll drops a znode and its descendants, children first. It keeps znodes whose czxid is at least keepFrom,
 // since a new child may have been read before its recreated parent.
-func (k *Cache) dropAll(path string, before int64) {
-	if n, had := k.Node(path); had && n.Stat.Czxid >= before {
+func (k *Cache) dropAll(path string, keepFrom int64) {
+	if n, had := k.Node(path); had && n.Stat.Czxid >= keepFrom {
 		return
 	}
 	for _, name := range k.Children(path) {
-		k.dropAll(zk.JoinPath(path, name), before)
+		k.dropAll(zk.JoinPath(path, name), keepFrom)
 	}
 	k.drop(path)
 }
@@ -235,11 +233,11 @@ func (k *Cache) drop(path string) {
 	}
 	k.mu.Unlock()
 	if had {
-		k.tell(CacheDeleted, n)
+		k.notify(CacheDeleted, n)
 	}
 }
 
-func (k *Cache) tell(typ CacheEventType, n CacheNode) {
+func (k *Cache) notify(typ CacheEventType, n CacheNode) {
 	if k.OnEvent != nil {
 		k.OnEvent(CacheEvent{typ, n})
 	}

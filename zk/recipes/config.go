@@ -34,7 +34,7 @@ func (w *ConfigWatch) Values(ctx context.Context) iter.Seq2[Config, error] {
 	return func(yield func(Config, error) bool) {
 		last, first := Config{}, true
 		for {
-			change := w.changed.on(w.path)
+			change := w.changed.forPath(w.path)
 			now, err := w.read(ctx, change.option)
 			if err == nil {
 				if first || now.Exists != last.Exists || now.Mzxid != last.Mzxid {
@@ -46,7 +46,7 @@ func (w *ConfigWatch) Values(ctx context.Context) iter.Seq2[Config, error] {
 				err = change.wait(ctx, nil)
 			}
 			if err != nil {
-				yield(Config{}, failed("watch", w.path, err))
+				yield(Config{}, wrapError("watch", w.path, err))
 				return
 			}
 		}
@@ -56,7 +56,7 @@ func (w *ConfigWatch) Values(ctx context.Context) iter.Seq2[Config, error] {
 // Value reads the configuration once. The result may be stale unless the caller calls Client.Sync first.
 func (w *ConfigWatch) Value(ctx context.Context) (Config, error) {
 	now, err := w.read(ctx)
-	return now, failed("read", w.path, err)
+	return now, wrapError("read", w.path, err)
 }
 
 // read reads the znode. A watch is armed whether or not it exists.

@@ -33,7 +33,7 @@ func (k *Counter) Value(ctx context.Context) (int64, error) {
 	if errors.Is(err, zk.ErrNoNode) {
 		return 0, nil
 	}
-	return v, failed("read the counter", k.path, err)
+	return v, wrapError("read the counter", k.path, err)
 }
 
 // Add adds delta and returns the sum. If it fails nothing was added, unless the
@@ -67,22 +67,22 @@ func (k *Counter) update(ctx context.Context, change func(int64) (int64, bool, e
 			}
 		}
 		if err != nil {
-			return 0, failed("change the counter", k.path, err)
+			return 0, wrapError("change the counter", k.path, err)
 		}
 		next, ok, err := change(v)
 		if (!ok || err != nil) && stale { // give up only on the newest value
 			stale = false
 			if err := k.c.Sync(ctx, k.path); err != nil {
-				return 0, failed("change the counter", k.path, err)
+				return 0, wrapError("change the counter", k.path, err)
 			}
 			continue
 		}
 		if err != nil || !ok {
-			return v, failed("change the counter", k.path, err)
+			return v, wrapError("change the counter", k.path, err)
 		}
 		err = k.set(ctx, next, version)
 		if !errors.Is(err, zk.ErrBadVersion) {
-			return next, failed("change the counter", k.path, err)
+			return next, wrapError("change the counter", k.path, err)
 		}
 	}
 }

@@ -39,8 +39,8 @@ func NewElection(c *zk.Client, path string) *Election {
 // Campaign waits until this candidate leads. It resigns by Grant.Release. Calling
 // it twice makes two candidates.
 func (e *Election) Campaign(ctx context.Context) (*Grant, error) {
-	g, err := e.waiters.acquire(ctx, contest{kind: kindLatch, kinds: []string{kindLatch}, data: e.Data, acl: e.ACL})
-	return g, failed("campaign", e.waiters.path, err)
+	g, err := e.waiters.acquire(ctx, acquireRequest{kind: kindLatch, kinds: []string{kindLatch}, data: e.Data, acl: e.ACL})
+	return g, wrapError("campaign", e.waiters.path, err)
 }
 
 // Candidate is a participant in an Election.
@@ -58,7 +58,7 @@ func (e *Election) Leader(ctx context.Context) (Candidate, error) {
 			err = ErrNone
 		}
 		if err != nil {
-			return Candidate{}, failed("find the leader of", e.waiters.path, err)
+			return Candidate{}, wrapError("find the leader of", e.waiters.path, err)
 		}
 		path := zk.JoinPath(e.waiters.path, es[0].name)
 		data, stat, err := e.waiters.c.Get(ctx, path)
@@ -66,7 +66,7 @@ func (e *Election) Leader(ctx context.Context) (Candidate, error) {
 			continue
 		}
 		if err != nil {
-			return Candidate{}, failed("find the leader of", e.waiters.path, err)
+			return Candidate{}, wrapError("find the leader of", e.waiters.path, err)
 		}
 		return Candidate{path, stat.Czxid, data}, nil
 	}
@@ -76,7 +76,7 @@ func (e *Election) Leader(ctx context.Context) (Candidate, error) {
 func (e *Election) Candidates(ctx context.Context) ([]Candidate, error) {
 	es, err := e.waiters.entries(ctx, kindLatch)
 	if err != nil {
-		return nil, failed("list candidates of", e.waiters.path, err)
+		return nil, wrapError("list candidates of", e.waiters.path, err)
 	}
 	var all []Candidate
 	for _, x := range es {
@@ -85,7 +85,7 @@ func (e *Election) Candidates(ctx context.Context) ([]Candidate, error) {
 		switch {
 		case errors.Is(err, zk.ErrNoNode):
 		case err != nil:
-			return nil, failed("list candidates of", e.waiters.path, err)
+			return nil, wrapError("list candidates of", e.waiters.path, err)
 		default:
 			all = append(all, Candidate{path, stat.Czxid, data})
 		}
@@ -100,9 +100,9 @@ func (e *Election) Observe(ctx context.Context) iter.Seq2[Candidate, error] {
 	return func(yield func(Candidate, error) bool) {
 		last, first := Candidate{}, true
 		for {
-			now, w, err := e.look(ctx)
+			now, w, err := e.watchLeader(ctx)
 			if err != nil {
-				yield(Candidate{}, failed("observe", e.waiters.path, err))
+				yield(Candidate{}, wrapError("observe", e.waiters.path, err))
 				return
 			}
 			if first || now.Token != last.Token || !bytes.Equal(now.Data, last.Data) {
@@ -112,19 +112,19 @@ func (e *Election) Observe(ctx context.Context) iter.Seq2[Candidate, error] {
 				last, first = now, false
 			}
 			if err := w.wait(ctx, nil); err != nil {
-				yield(Candidate{}, failed("observe", e.waiters.path, err))
+				yield(Candidate{}, wrapError("observe", e.waiters.path, err))
 				return
 			}
 		}
 	}
 }
 
-// look reads and watches the leader's znode. Without a leader it watches for new candidates.
-func (e *Election) look(ctx context.Context) (Candidate, *wakeup, error) {
+// watchLeader reads and watches the leader's znode. Without a leader it watches for new candidates.
+func (e *Election) watchLeader(ctx context.Context) (Candidate, *oneShotWatch, error) {
 	for {
 		es, err := e.waiters.entries(ctx, kindLatch)
 		if err == nil && len(es) == 0 {
-			w := e.changed.on(e.waiters.path)
+			w := e.changed.forPath(e.waiters.path)
 			var names []string
 			if names, err = w.children(ctx, e.waiters.c); err == nil && len(sortEntries(names, kindLatch)) == 0 {
 				return Candidate{}, w, nil
@@ -137,7 +137,7 @@ func (e *Election) look(ctx context.Context) (Candidate, *wakeup, error) {
 			continue
 		}
 		path := zk.JoinPath(e.waiters.path, es[0].name)
-		w := e.waiters.gone.on(path)
+		w := e.waiters.gone.forPath(path)
 		data, stat, err := e.waiters.c.Get(ctx, path, w.option)
 		switch {
 		case errors.Is(err, zk.ErrNoNode):

@@ -16,16 +16,16 @@ type PersistentEphemeral struct {
 	// ACL is for the znodes made. Empty: zk.WorldACL(zk.PermAll).
 	ACL []zk.ACL
 
-	path    string
-	named   named
-	done    chan struct{} // closed when the keeper has ended
-	writing chan struct{} // capacity 1: held to write the data, see write
+	path       string
+	ephemerals namedEphemerals
+	done       chan struct{} // closed when recreateLoop has ended
+	writing    chan struct{} // capacity 1: held to write the data, see write
 
 	mu struct {
 		sync.Mutex
 		data   []byte
 		grant  *Grant             // the last one; nil: none yet
-		cancel context.CancelFunc // ends the keeper; nil: it was not started
+		cancel context.CancelFunc // ends recreateLoop; nil before Start
 		err    error
 	}
 }
@@ -33,7 +33,7 @@ type PersistentEphemeral struct {
 // NewPersistentEphemeral makes a PersistentEphemeral at path. The data may be
 // reused when it returns.
 func NewPersistentEphemeral(c *zk.Client, path string, data []byte) *PersistentEphemeral {
-	p := &PersistentEphemeral{path: path, named: named{c: c}, done: make(chan struct{}), writing: make(chan struct{}, 1)}
+	p := &PersistentEphemeral{path: path, ephemerals: namedEphemerals{c: c}, done: make(chan struct{}), writing: make(chan struct{}, 1)}
 	p.mu.data = append([]byte(nil), data...)
 	return p
 }
@@ -46,29 +46,30 @@ func (p *PersistentEphemeral) Start(ctx context.Context) error {
 	data, err := p.mu.data, p.mu.err
 	p.mu.Unlock()
 	if err != nil {
-		return failed("create", p.path, err)
+		return wrapError("create", p.path, err)
 	}
-	g, err := p.named.create(ctx, p.path, data, p.ACL)
+	g, err := p.ephemerals.create(ctx, p.path, data, p.ACL)
 	if err != nil {
-		return failed("create", p.path, err)
+		return wrapError("create", p.path, err)
 	}
-	if err := p.renew(ctx, g, data); err != nil {
+	if err := p.setGrant(ctx, g, data); err != nil {
 		p.mu.Lock()
 		p.mu.grant = nil
 		p.mu.Unlock()
 		_ = g.Release(ctx) // in the background, if it cannot be now
-		return failed("create", p.path, err)
+		return wrapError("create", p.path, err)
 	}
 	run, cancel := context.WithCancel(context.Background())
 	p.mu.Lock()
 	p.mu.cancel = cancel
 	p.mu.Unlock()
-	go p.keep(run, g)
+	go p.recreateLoop(run, g)
 	return nil
 }
 
-// keep is the keeper goroutine.
-func (p *PersistentEphemeral) keep(ctx context.Context, g *Grant) {
+// recreateLoop creates the znode again whenever it is deleted, until ctx or the session ends, or a creation fails for
+// good.
+func (p *PersistentEphemeral) recreateLoop(ctx context.Context, g *Grant) {
 	defer close(p.done)
 	var err error
 	for err == nil {
@@ -84,12 +85,12 @@ func (p *PersistentEphemeral) keep(ctx context.Context, g *Grant) {
 		p.mu.Lock()
 		data := p.mu.data
 		p.mu.Unlock()
-		err = persist(ctx, func() (err error) {
-			g, err = p.named.create(ctx, p.path, data, p.ACL)
+		err = retryTransient(ctx, func() (err error) {
+			g, err = p.ephemerals.create(ctx, p.path, data, p.ACL)
 			return err
 		})
 		if err == nil {
-			err = persist(ctx, func() error { return p.renew(ctx, g, data) })
+			err = retryTransient(ctx, func() error { return p.setGrant(ctx, g, data) })
 		}
 	}
 	switch {
@@ -101,9 +102,9 @@ func (p *PersistentEphemeral) keep(ctx context.Context, g *Grant) {
 	p.finish(err)
 }
 
-// renew makes g the current grant, with the data that may have been set while it
-// was made.
-func (p *PersistentEphemeral) renew(ctx context.Context, g *Grant, data []byte) error {
+// setGrant makes g, whose znode was created with data, the current grant. If SetData has changed the data since then,
+// it writes the new data.
+func (p *PersistentEphemeral) setGrant(ctx context.Context, g *Grant, data []byte) error {
 	p.mu.Lock()
 	p.mu.grant = g
 	changed := string(p.mu.data) != string(data)
@@ -153,9 +154,9 @@ func (p *PersistentEphemeral) SetData(ctx context.Context, data []byte) error {
 	}
 	err := p.write(ctx)
 	if errors.Is(err, errGone) || errors.Is(err, zk.ErrNoNode) {
-		return nil // the keeper is creating the znode again, with this data
+		return nil // recreateLoop is creating the znode again, with this data
 	}
-	return failed("set", p.path, err)
+	return wrapError("set", p.path, err)
 }
 
 // Grant is what is held now, nil before Start. When its Done is closed another
@@ -178,8 +179,7 @@ func (p *PersistentEphemeral) Err() error {
 	return p.mu.err
 }
 
-// Stop deletes the znode and ends the keeper. If it was not started, or has
-// ended, nothing happens.
+// Stop deletes the znode and stops recreating it. Before Start, and after the recipe has ended, Stop does nothing.
 func (p *PersistentEphemeral) Stop(ctx context.Context) error {
 	p.mu.Lock()
 	cancel := p.mu.cancel
@@ -190,7 +190,7 @@ func (p *PersistentEphemeral) Stop(ctx context.Context) error {
 	cancel()
 	<-p.done
 	if g := p.Grant(); g.Err() == nil {
-		return failed("stop", p.path, g.Release(ctx))
+		return wrapError("stop", p.path, g.Release(ctx))
 	}
 	return nil
 }

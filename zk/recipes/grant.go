@@ -13,28 +13,28 @@ import (
 // of the client's session, and ends by Release, with the session, or when somebody deletes the znode. All methods are
 // safe for concurrent use.
 type Grant struct {
-	c     *zk.Client
-	path  string
-	token int64
-	named bool // see node
+	c          *zk.Client
+	path       string
+	token      int64
+	sharedPath bool // later holders create their znodes at the same path
 
 	mu struct {
 		sync.Mutex
-		err      error // why it has ended; nil: it has not
-		done     chan struct{}
-		doubt    chan struct{} // closed: in doubt
-		trust    func() bool   // stops waiting for the end of the connection; nil: in doubt
-		contexts map[*context.CancelCauseFunc]struct{}
+		err           error // why it has ended; nil: it has not
+		done          chan struct{}
+		doubt         chan struct{} // closed: in doubt
+		stopConnWatch func() bool   // stops waiting for the end of the connection; nil: in doubt
+		contexts      map[*context.CancelCauseFunc]struct{}
 	}
 }
 
 // newGrant returns a Grant for a znode of this session that has won its turn. It returns errGone if the znode was
 // deleted.
-func newGrant(ctx context.Context, c *zk.Client, n node) (*Grant, error) {
-	g := &Grant{c: c, path: n.path, token: n.czxid, named: n.named}
+func newGrant(ctx context.Context, c *zk.Client, n ownZnode) (*Grant, error) {
+	g := &Grant{c: c, path: n.path, token: n.czxid, sharedPath: n.sharedPath}
 	g.mu.done = make(chan struct{})
 	g.mu.doubt = make(chan struct{})
-	close(g.mu.doubt) // until somebody asks
+	close(g.mu.doubt) // Doubt and Context check the connection when they are called
 	g.mu.contexts = make(map[*context.CancelCauseFunc]struct{})
 	if err := g.watch(ctx); err != nil {
 		g.end(err)
@@ -58,7 +58,7 @@ func (g *Grant) watch(ctx context.Context) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.token == 0 {
-		g.token = stat.Czxid // a create in a Multi does not tell it everywhere
+		g.token = stat.Czxid // some servers return no Stat for a create in a Multi
 	}
 	if stat.Czxid != g.token {
 		return errGone
@@ -70,9 +70,9 @@ func (g *Grant) watch(ctx context.Context) error {
 func (g *Grant) onEvent(ev zk.Event) {
 	switch ev.Type {
 	case zk.EventDeleted:
-		g.end(g.lost(errGone))
+		g.end(g.lostError(errGone))
 	case zk.EventSession:
-		g.end(g.lost(endedBy(ev.State)))
+		g.end(g.lostError(finalStateError(ev.State)))
 	default: // the data was set, or the watch was removed
 		go g.rewatch()
 	}
@@ -84,38 +84,38 @@ func (g *Grant) rewatch() {
 		return
 	}
 	ctx := context.Background()
-	if err := persist(ctx, func() error { return g.watch(ctx) }); err != nil && g.end(g.lost(err)) {
-		removeAgain(g.c, node{path: g.path, czxid: g.token})
+	if err := retryTransient(ctx, func() error { return g.watch(ctx) }); err != nil && g.end(g.lostError(err)) {
+		removeIfOursLater(g.c, ownZnode{path: g.path, czxid: g.token})
 	}
 }
 
-func (g *Grant) lost(cause error) error {
+func (g *Grant) lostError(cause error) error {
 	return fmt.Errorf("%w: %s: %w", ErrLost, g.path, cause)
 }
 
-// lookLocked clears the doubt for as long as online lasts. It uses that context because a state callback could be
-// delayed by other callbacks.
-func (g *Grant) lookLocked(online context.Context) {
+// updateDoubtLocked puts the grant in doubt if online, the context of the client's connection, has ended. Otherwise it
+// clears the doubt until online ends. A state callback would not do, because other callbacks could delay it.
+func (g *Grant) updateDoubtLocked(online context.Context) {
 	switch {
 	case online.Err() != nil:
-		g.doubtLocked(ErrInDoubt)
-	case g.mu.err == nil && g.mu.trust == nil:
+		g.enterDoubtLocked(ErrInDoubt)
+	case g.mu.err == nil && g.mu.stopConnWatch == nil:
 		g.mu.doubt = make(chan struct{})
-		g.mu.trust = context.AfterFunc(online, func() {
+		g.mu.stopConnWatch = context.AfterFunc(online, func() {
 			g.mu.Lock()
 			defer g.mu.Unlock()
-			g.doubtLocked(ErrInDoubt)
+			g.enterDoubtLocked(ErrInDoubt)
 		})
 	}
 }
 
-// doubtLocked puts the grant in doubt, and cancels its contexts.
-func (g *Grant) doubtLocked(cause error) {
-	if g.mu.trust == nil {
+// enterDoubtLocked puts the grant in doubt, and cancels its contexts.
+func (g *Grant) enterDoubtLocked(cause error) {
+	if g.mu.stopConnWatch == nil {
 		return
 	}
-	g.mu.trust()
-	g.mu.trust = nil
+	g.mu.stopConnWatch()
+	g.mu.stopConnWatch = nil
 	for cancel := range g.mu.contexts {
 		(*cancel)(cause)
 	}
@@ -123,8 +123,8 @@ func (g *Grant) doubtLocked(cause error) {
 	close(g.mu.doubt)
 }
 
-// endedBy is the error of a client that has ended.
-func endedBy(s zk.State) error {
+// finalStateError is the error of a client that has ended.
+func finalStateError(s zk.State) error {
 	switch s {
 	case zk.StateExpired:
 		return zk.ErrSessionExpired
@@ -142,7 +142,7 @@ func (g *Grant) end(err error) bool {
 		return false
 	}
 	g.mu.err = err
-	g.doubtLocked(err)
+	g.enterDoubtLocked(err)
 	close(g.mu.done)
 	return true
 }
@@ -165,7 +165,7 @@ func (g *Grant) Doubt() <-chan struct{} {
 	online := g.c.WhileConnected()
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.lookLocked(online)
+	g.updateDoubtLocked(online)
 	return g.mu.doubt
 }
 
@@ -180,7 +180,7 @@ func (g *Grant) Confirm(ctx context.Context) error {
 		var stat zk.Stat
 		stat, err = g.c.Exists(ctx, g.path)
 		if errors.Is(err, zk.ErrNoNode) || (err == nil && stat.Czxid != g.token) {
-			g.end(g.lost(errGone))
+			g.end(g.lostError(errGone))
 		}
 	}
 	if lost := g.Err(); lost != nil {
@@ -199,8 +199,8 @@ func (g *Grant) Path() string { return g.path }
 // Check is an operation for a Multi that makes it fail, with ErrNoNode, unless the grant is held when the Multi is
 // executed. Writes to ZooKeeper that carry it need no other fence.
 //
-// Make it anew for each Multi. One that was made before the grant ended sees only whether there is a znode at Path, and
-// the paths of members, instances, items of queues and persistent ephemerals are used again by who comes next.
+// Call Check anew for each Multi. An operation from before the grant's end tests only that a znode exists at Path, and
+// later holders reuse the paths of members, instances, queue items and persistent ephemerals.
 func (g *Grant) Check() zk.Op {
 	if g.Err() != nil {
 		return zk.CheckOp(zk.JoinPath(g.path, "ended"), zk.AnyVersion) // an ephemeral has no children
@@ -216,11 +216,11 @@ func (g *Grant) Context(parent context.Context) (ctx context.Context, cancel con
 	online := g.c.WhileConnected()
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.lookLocked(online)
+	g.updateDoubtLocked(online)
 	switch {
 	case g.mu.err != nil:
 		cancelCause(g.mu.err)
-	case g.mu.trust == nil:
+	case g.mu.stopConnWatch == nil:
 		cancelCause(ErrInDoubt)
 	default:
 		g.mu.contexts[key] = struct{}{}
@@ -263,9 +263,9 @@ func (g *Grant) Release(ctx context.Context) error {
 		}
 		return nil
 	}
-	err := remove(ctx, g.c, node{path: g.path, czxid: g.token, named: g.named})
+	err := remove(ctx, g.c, ownZnode{path: g.path, czxid: g.token, sharedPath: g.sharedPath})
 	if errors.Is(err, errGone) || errors.Is(err, zk.ErrSessionExpired) {
-		return g.lost(err)
+		return g.lostError(err)
 	}
 	return err
 }

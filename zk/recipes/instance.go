@@ -2,14 +2,12 @@ package recipes
 
 import "encoding/json"
 
-// Instance is one server of a service. Its JSON is that of the ServiceInstance of
-// Curator's discovery, which Spring Cloud registers, too: on one path each sees the
-// other's.
+// Instance is one server of a service. Its JSON is that of Curator's ServiceInstance, which Spring Cloud uses too, so
+// Go and Java programs on the same path see each other's instances.
 //
-// A Java program reads payloads of one type only, and fails to list a service in which one
-// is of another. Metadata are a Map there. Among programs of Spring Cloud register what
-// ForSpringCloud returns; among those that want yet another type, an instance without
-// Metadata, or with a Payload that they take. Programs with Curator 2 take no Load.
+// A Java program expects one type of payload, and cannot list a service in which any instance has another type. Java
+// reads Metadata as a Map. For Spring Cloud, register the result of ForSpringCloud. For programs that expect yet
+// another type, leave Metadata empty or set a Payload of that type. Curator 2 does not accept an instance with a Load.
 type Instance struct {
 	Service    string            `json:"name"`
 	ID         string            `json:"id"` // unique in the service

@@ -37,9 +37,9 @@ func NewLeaderSelector(connect func(context.Context) (*zk.Client, error), path s
 // denying ACL, or zk.ErrClosed from connect.
 func (s *LeaderSelector) Run(ctx context.Context, lead func(context.Context, *zk.Client, *Grant) error) error {
 	if err := zk.ValidatePath(s.path); err != nil {
-		return failed("campaign", s.path, err)
+		return wrapError("campaign", s.path, err)
 	}
-	k := newKeeper(s.connect, s.Logger, s.path)
+	k := newSessionRunner(s.connect, s.Logger, s.path)
 	return k.run(ctx, func(c *zk.Client) func(context.Context) error {
 		e := NewElection(c, s.path)
 		e.ACL, e.Data = s.ACL, s.Data
@@ -71,7 +71,7 @@ func whileHeld(ctx context.Context, g *Grant, fn func(context.Context) error) er
 		if cause == nil {
 			return err
 		}
-		if !errors.Is(cause, ErrInDoubt) || persist(ctx, func() error { return g.Confirm(ctx) }) != nil {
+		if !errors.Is(cause, ErrInDoubt) || retryTransient(ctx, func() error { return g.Confirm(ctx) }) != nil {
 			return nil
 		}
 	}

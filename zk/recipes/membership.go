@@ -18,15 +18,15 @@ type Membership struct {
 	// ACL is for the znodes made. Empty: zk.WorldACL(zk.PermAll).
 	ACL []zk.ACL
 
-	path    string
-	named   named
-	changed watches
-	lasting bool // persistent znodes count as members too
+	path              string
+	ephemerals        namedEphemerals
+	changed           watches
+	includePersistent bool // persistent znodes count as members too
 }
 
 // NewMembership makes a Membership at path.
 func NewMembership(c *zk.Client, path string) *Membership {
-	return &Membership{path: path, named: named{c: c}}
+	return &Membership{path: path, ephemerals: namedEphemerals{c: c}}
 }
 
 // Join makes this program a member. While somebody else has the name, such as an
@@ -36,10 +36,10 @@ func NewMembership(c *zk.Client, path string) *Membership {
 func (m *Membership) Join(ctx context.Context, name string, data []byte) (*Grant, error) {
 	path := zk.JoinPath(m.path, name)
 	if err := checkName("member", name); err != nil {
-		return nil, failed("join", path, err)
+		return nil, wrapError("join", path, err)
 	}
-	g, err := m.named.create(ctx, path, data, m.ACL)
-	return g, failed("join", path, err)
+	g, err := m.ephemerals.create(ctx, path, data, m.ACL)
+	return g, wrapError("join", path, err)
 }
 
 // checkName refuses what is not the name of one znode.
@@ -59,7 +59,7 @@ type Member struct {
 
 // Members lists the members, sorted by name. The result may be stale unless the caller calls Client.Sync first.
 func (m *Membership) Members(ctx context.Context) ([]Member, error) {
-	names, _, err := m.named.c.Children(ctx, m.path)
+	names, _, err := m.ephemerals.c.Children(ctx, m.path)
 	if errors.Is(err, zk.ErrNoNode) {
 		return nil, nil
 	}
@@ -67,7 +67,7 @@ func (m *Membership) Members(ctx context.Context) ([]Member, error) {
 	if err == nil {
 		all, err = m.read(ctx, names)
 	}
-	return all, failed("list", m.path, err)
+	return all, wrapError("list", m.path, err)
 }
 
 // read reads the members of the names that are still there.
@@ -79,7 +79,7 @@ func (m *Membership) read(ctx context.Context, names []string) ([]Member, error)
 	for i, name := range names {
 		ops[i] = zk.GetOp(zk.JoinPath(m.path, name))
 	}
-	res, err := m.named.c.MultiRead(ctx, ops...)
+	res, err := m.ephemerals.c.MultiRead(ctx, ops...)
 	if err != nil {
 		return nil, err
 	}
@@ -89,7 +89,7 @@ func (m *Membership) read(ctx context.Context, names []string) ([]Member, error)
 		case errors.Is(r.Err, zk.ErrNoNode):
 		case r.Err != nil:
 			return nil, r.Err
-		case r.Stat.EphemeralOwner != 0 || m.lasting:
+		case r.Stat.EphemeralOwner != 0 || m.includePersistent:
 			all = append(all, Member{names[i], r.Data, r.Stat.Czxid})
 		}
 	}
@@ -102,8 +102,8 @@ func (m *Membership) read(ctx context.Context, names []string) ([]Member, error)
 func (m *Membership) Watch(ctx context.Context) iter.Seq2[[]Member, error] {
 	return func(yield func([]Member, error) bool) {
 		for {
-			w := m.changed.on(m.path)
-			names, err := w.children(ctx, m.named.c)
+			w := m.changed.forPath(m.path)
+			names, err := w.children(ctx, m.ephemerals.c)
 			var all []Member
 			if err == nil {
 				all, err = m.read(ctx, names)
@@ -115,7 +115,7 @@ func (m *Membership) Watch(ctx context.Context) iter.Seq2[[]Member, error] {
 				err = w.wait(ctx, nil)
 			}
 			if err != nil {
-				yield(nil, failed("watch", m.path, err))
+				yield(nil, wrapError("watch", m.path, err))
 				return
 			}
 		}

@@ -8,7 +8,7 @@ import (
 )
 
 // Mutex is a lock that one holder has at a time, among all clients of the
-// ensemble that use its path. Who waits is served in the order of arrival, and
+// ensemble that use its path. Waiters are served in the order of arrival, and
 // each release wakes one. It is not re-entrant: Lock called twice waits for the
 // first grant's release, also on the same Mutex.
 //
@@ -44,22 +44,22 @@ const (
 
 // Lock waits for the lock. If ctx or the session ends first, Lock returns an error and leaves the wait queue.
 func (m *Mutex) Lock(ctx context.Context) (*Grant, error) {
-	g, err := m.waiters.acquire(ctx, m.contest(false))
-	return g, failed("lock", m.waiters.path, err)
+	g, err := m.waiters.acquire(ctx, m.request(false))
+	return g, wrapError("lock", m.waiters.path, err)
 }
 
 // TryLock is Lock if that is possible without waiting for others, else ErrTaken.
 func (m *Mutex) TryLock(ctx context.Context) (*Grant, error) {
-	g, err := m.waiters.acquire(ctx, m.contest(true))
-	return g, failed("lock", m.waiters.path, err)
+	g, err := m.waiters.acquire(ctx, m.request(true))
+	return g, wrapError("lock", m.waiters.path, err)
 }
 
-func (m *Mutex) contest(try bool) contest {
-	return contest{kind: kindLock, kinds: []string{kindLock, kindKazoo}, try: try, data: m.Data, acl: m.ACL}
+func (m *Mutex) request(try bool) acquireRequest {
+	return acquireRequest{kind: kindLock, kinds: []string{kindLock, kindKazoo}, try: try, data: m.Data, acl: m.ACL}
 }
 
-// failed adds the operation and the path to an error.
-func failed(what, path string, err error) error {
+// wrapError adds the operation and the path to an error.
+func wrapError(what, path string, err error) error {
 	if err == nil {
 		return nil
 	}
@@ -91,27 +91,27 @@ func NewRWMutex(c *zk.Client, path string) *RWMutex {
 
 // Lock waits until it has the lock for writing; see Mutex.Lock.
 func (m *RWMutex) Lock(ctx context.Context) (*Grant, error) {
-	g, err := m.waiters.acquire(ctx, m.contest(kindWrite, false))
-	return g, failed("lock", m.waiters.path, err)
+	g, err := m.waiters.acquire(ctx, m.request(kindWrite, false))
+	return g, wrapError("lock", m.waiters.path, err)
 }
 
 // TryLock is Lock if that is possible without waiting for others, else ErrTaken.
 func (m *RWMutex) TryLock(ctx context.Context) (*Grant, error) {
-	g, err := m.waiters.acquire(ctx, m.contest(kindWrite, true))
-	return g, failed("lock", m.waiters.path, err)
+	g, err := m.waiters.acquire(ctx, m.request(kindWrite, true))
+	return g, wrapError("lock", m.waiters.path, err)
 }
 
 // RLock waits until it has the lock for reading; see Mutex.Lock.
 func (m *RWMutex) RLock(ctx context.Context) (*Grant, error) {
-	g, err := m.waiters.acquire(ctx, m.contest(kindRead, false))
-	return g, failed("lock for reading", m.waiters.path, err)
+	g, err := m.waiters.acquire(ctx, m.request(kindRead, false))
+	return g, wrapError("lock for reading", m.waiters.path, err)
 }
 
 // TryRLock is RLock if that is possible without waiting for others, else
 // ErrTaken.
 func (m *RWMutex) TryRLock(ctx context.Context) (*Grant, error) {
-	g, err := m.waiters.acquire(ctx, m.contest(kindRead, true))
-	return g, failed("lock for reading", m.waiters.path, err)
+	g, err := m.waiters.acquire(ctx, m.request(kindRead, true))
+	return g, wrapError("lock for reading", m.waiters.path, err)
 }
 
 // Downgrade turns a grant for writing into one for reading, with no writer in
@@ -119,15 +119,15 @@ func (m *RWMutex) TryRLock(ctx context.Context) (*Grant, error) {
 // grant's data is replaced by a mark. There is no upgrade: two readers that each
 // wait for the other to leave would wait for ever.
 func (m *RWMutex) Downgrade(ctx context.Context, g *Grant) error {
-	return failed("downgrade", m.waiters.path, g.SetData(ctx, []byte(downgraded)))
+	return wrapError("downgrade", m.waiters.path, g.SetData(ctx, []byte(downgraded)))
 }
 
-// downgraded is the data of a writer that only reads. It keeps its place: an
-// entry at the end of the line would stand behind writers that wait already.
+// downgraded is the data that marks a writer's znode as a reader's. The znode is kept, because a new one would queue
+// behind the writers that already wait.
 const downgraded = "\x00downgraded to reading"
 
-func (m *RWMutex) contest(kind string, try bool) contest {
-	q := contest{kind: kind, kinds: []string{kindRead, kindWrite}, try: try, data: m.Data, acl: m.ACL}
+func (m *RWMutex) request(kind string, try bool) acquireRequest {
+	q := acquireRequest{kind: kind, kinds: []string{kindRead, kindWrite}, try: try, data: m.Data, acl: m.ACL}
 	if kind == kindRead {
 		q.blocks = func(before entry) bool { return before.kind == kindWrite }
 		q.passes = func(data []byte) bool { return string(data) == downgraded }

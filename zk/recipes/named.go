@@ -8,9 +8,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// named creates ephemerals with names that the caller chooses. Such a name may still belong to another client, or to
-// an earlier session of this program.
-type named struct {
+// namedEphemerals creates ephemerals with names that the caller chooses. Such a name may still belong to another
+// client, or to an earlier session of this program.
+type namedEphemerals struct {
 	c    *zk.Client
 	gone watches
 
@@ -21,50 +21,50 @@ type named struct {
 // createAttempts is the state of the attempts to create one path. The goroutine that has set busy owns the other
 // fields.
 type createAttempts struct {
-	busy    bool            // an attempt is in progress; named.mu guards it
+	busy    bool            // an attempt is in progress; namedEphemerals.mu guards it
 	cleaned <-chan struct{} // closed when the last attempt's leftover znode is gone
 	grant   *Grant          // of the last that succeeded
 }
 
-// create makes an ephemeral and holds it, waiting until nobody else has it. It is
-// ErrTaken if it is held through n already.
-func (n *named) create(ctx context.Context, path string, data []byte, acl []zk.ACL) (*Grant, error) {
-	t := n.begin(path)
-	if t == nil {
+// create creates an ephemeral and returns its grant. It waits while another session owns the path. It returns ErrTaken
+// if n itself holds the path or is creating it.
+func (n *namedEphemerals) create(ctx context.Context, path string, data []byte, acl []zk.ACL) (*Grant, error) {
+	attempts := n.begin(path)
+	if attempts == nil {
 		return nil, ErrTaken
 	}
-	defer n.end(t)
+	defer n.end(attempts)
 	select {
-	case <-t.cleaned:
+	case <-attempts.cleaned:
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	own := node{path: path, named: true}
-	if t.grant != nil {
-		own.after = t.grant.token
+	own := ownZnode{path: path, sharedPath: true}
+	if attempts.grant != nil {
+		own.createdAfter = attempts.grant.token
 	}
 	for {
-		made, lost, err := n.createNode(ctx, own, data, acl)
+		made, mayExist, err := n.createNode(ctx, own, data, acl)
 		if err == nil {
 			var g *Grant
 			if g, err = newGrant(ctx, n.c, made); err == nil {
-				t.grant = g
+				attempts.grant = g
 				return g, nil
 			}
-			lost = true
+			mayExist = true
 		}
 		if errors.Is(err, errGone) {
 			continue
 		}
-		if lost {
-			t.cleaned = removeAgain(n.c, made)
+		if mayExist {
+			attempts.cleaned = removeIfOursLater(n.c, made)
 		}
 		return nil, err
 	}
 }
 
 // begin starts an attempt at path. It returns nil if another attempt is in progress, or the path is held.
-func (n *named) begin(path string) *createAttempts {
+func (n *namedEphemerals) begin(path string) *createAttempts {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	t := n.paths[path]
@@ -84,15 +84,15 @@ func (n *named) begin(path string) *createAttempts {
 	return t
 }
 
-func (n *named) end(t *createAttempts) {
+func (n *namedEphemerals) end(t *createAttempts) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	t.busy = false
 }
 
-// createNode creates the znode, or finds it after a lost response. lost reports that the znode may exist despite an
+// createNode creates the znode, or finds it after a lost response. mayExist reports that the znode may exist despite an
 // error.
-func (n *named) createNode(ctx context.Context, own node, data []byte, acl []zk.ACL) (made node, lost bool, err error) {
+func (n *namedEphemerals) createNode(ctx context.Context, own ownZnode, data []byte, acl []zk.ACL) (made ownZnode, mayExist bool, err error) {
 	for {
 		res, err := n.c.Do(ctx, zk.CreateOp(own.path, data, zk.Ephemeral, acl...))
 		switch {
@@ -102,7 +102,7 @@ func (n *named) createNode(ctx context.Context, own node, data []byte, acl []zk.
 		case errors.Is(err, zk.ErrNoNode):
 			err = ensureNode(ctx, n.c, zk.ParentPath(own.path), nil, zk.Container, acl, ensurePath)
 		case errors.Is(err, zk.ErrConnectionLoss):
-			lost = true
+			mayExist = true
 			if ctx.Err() == nil {
 				continue
 			}
@@ -113,15 +113,15 @@ func (n *named) createNode(ctx context.Context, own node, data []byte, acl []zk.
 			}
 		}
 		if err != nil {
-			return own, lost, err
+			return own, mayExist, err
 		}
 	}
 }
 
 // adopt takes over an existing znode of this session. If the znode belongs to another session or has been released,
 // adopt waits for its deletion.
-func (n *named) adopt(ctx context.Context, own node, data []byte) (czxid int64, ours bool, err error) {
-	w := n.gone.on(own.path)
+func (n *namedEphemerals) adopt(ctx context.Context, own ownZnode, data []byte) (czxid int64, ours bool, err error) {
+	w := n.gone.forPath(own.path)
 	_, stat, err := n.c.Get(ctx, own.path, w.option)
 	switch {
 	case errors.Is(err, zk.ErrNoNode):
@@ -130,8 +130,8 @@ func (n *named) adopt(ctx context.Context, own node, data []byte) (czxid int64, 
 	case err != nil:
 		return 0, false, err
 	case stat.EphemeralOwner == 0:
-		return 0, false, &zk.OpError{Op: "create", Path: own.path, Err: zk.ErrNodeExists} // it would wait for ever
-	case !own.is(n.c, stat):
+		return 0, false, &zk.OpError{Op: "create", Path: own.path, Err: zk.ErrNodeExists} // a persistent znode does not go with a session
+	case !own.matches(n.c, stat):
 		return 0, false, w.wait(ctx, nil)
 	}
 	_, err = n.c.Set(ctx, own.path, data, zk.AnyVersion)

@@ -7,6 +7,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// Recipes create their missing parent znodes on demand, either as persistent znodes or as containers.
+
 // ensureFunc makes a znode and the znodes above it, if they are missing.
 type ensureFunc func(ctx context.Context, c *zk.Client, path string, acl []zk.ACL) error
 
@@ -27,8 +29,8 @@ func ensureContainers(ctx context.Context, c *zk.Client, path string, acl []zk.A
 	return ensureNode(ctx, c, path, nil, zk.Container, acl, ensureContainers)
 }
 
-// parentsBy returns the ensureFunc that follows a recipe's field ContainerParents, which is set after the recipe is
-// made.
+// parentsBy returns an ensureFunc that creates containers if *containers is true, and otherwise persistent znodes. It
+// takes a pointer, because a program sets a recipe's ContainerParents after the constructor has returned.
 func parentsBy(containers *bool) ensureFunc {
 	return func(ctx context.Context, c *zk.Client, path string, acl []zk.ACL) error {
 		if *containers {

@@ -21,7 +21,7 @@ import (
 //   - Claim gives an item to one consumer and keeps it; Item.Ack removes it. If
 //     the consumer dies or releases it first, another gets it: at least once.
 //
-// Put is exactly once if it returns nil. Its outcome is unknown if it says so.
+// If Put returns nil, the item was added exactly once. After ErrConnectionLoss the outcome is unknown.
 type Queue struct {
 	// ACL is for the znodes made. Empty: zk.WorldACL(zk.PermAll).
 	ACL []zk.ACL

@@ -13,15 +13,15 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// queue is what the queues have in common. Below its path are
+// queue implements Queue, PriorityQueue and DelayQueue. Below its path are
 //
 //	items/_c_<uuid>-item-<rank>-<sequence>   persistent: an item
 //	claims/<name of an item>                 ephemeral: who holds it
 //	line/_c_<uuid>-lock-<sequence>           ephemeral: who waits for an item
 //
-// where the rank, 16 hexadecimal digits, decides before the sequence does. A claim is made in one step with a check
-// that its item is there, and deleted in one step with it, so an item is held by one session at a time, and only who
-// holds it removes it: that makes every lost response but a put's clear.
+// Items are ordered by rank, which is the priority or the due time in 16 hexadecimal digits, and then by sequence.
+// One transaction creates a claim and checks that its item exists. One transaction deletes both. So only the session
+// that holds an item removes it, and a consumer can find out the outcome of a request whose response was lost.
 type queue struct {
 	c       *zk.Client
 	path    string
@@ -44,39 +44,40 @@ func newQueue(c *zk.Client, path string) *queue {
 	}
 }
 
-// queued is an item's place.
-type queued struct {
+// itemPosition is an item's place.
+type itemPosition struct {
 	name string
 	rank int64
 	seq  int32
 }
 
+// rankText formats a rank for an item's name. It flips the sign bit, so that the texts sort as the ranks do.
 func rankText(rank int64) string { return fmt.Sprintf("%016x-", uint64(rank)^1<<63) }
 
-func parseQueued(name string) (queued, bool) {
+func parseItemName(name string) (itemPosition, bool) {
 	i := strings.LastIndex(name, kindItem)
 	if i < 0 || len(name) < i+len(kindItem)+rankDigits+1 {
-		return queued{}, false
+		return itemPosition{}, false
 	}
 	rank := name[i+len(kindItem):][:rankDigits]
 	u, err := strconv.ParseUint(rank, 16, 64)
 	e, ok := parseEntry(name, kindItem+rank+"-")
-	return queued{name, int64(u ^ 1<<63), e.seq}, ok && err == nil
+	return itemPosition{name, int64(u ^ 1<<63), e.seq}, ok && err == nil
 }
 
-// order gives the items that nobody has claimed, in the order in which they are to be taken.
-func order(items, claims []string) []queued {
+// unclaimedInOrder gives the items that nobody has claimed, in the order in which they are to be taken.
+func unclaimedInOrder(items, claims []string) []itemPosition {
 	claimed := make(map[string]bool, len(claims))
 	for _, name := range claims {
 		claimed[name] = true
 	}
-	var qs []queued
+	var qs []itemPosition
 	for _, name := range items {
-		if x, ok := parseQueued(name); ok && !claimed[name] {
+		if x, ok := parseItemName(name); ok && !claimed[name] {
 			qs = append(qs, x)
 		}
 	}
-	slices.SortFunc(qs, func(a, b queued) int {
+	slices.SortFunc(qs, func(a, b itemPosition) int {
 		return cmp.Or(cmp.Compare(a.rank, b.rank), compareSeq(a.seq, b.seq), strings.Compare(a.name, b.name))
 	})
 	return qs
@@ -90,20 +91,20 @@ func (q *queue) put(ctx context.Context, data []byte, rank int64, acl []zk.ACL) 
 		switch {
 		case errors.Is(err, zk.ErrNoNode):
 			if err := ensurePath(ctx, q.c, q.items.path, acl); err != nil {
-				return failed("put into", q.path, err)
+				return wrapError("put into", q.path, err)
 			}
 			continue
 		case lostResponse(ctx, err):
-			_, found := q.items.find(ctx, tag, false)
-			if found == nil {
+			_, findErr := q.items.findByTag(ctx, tag, false)
+			if findErr == nil {
 				return nil
 			}
 			// The item was never created, or has been taken already. A missing parent proves the former.
-			if _, missing := q.c.Exists(ctx, q.items.path); errors.Is(missing, zk.ErrNoNode) {
+			if _, existsErr := q.c.Exists(ctx, q.items.path); errors.Is(existsErr, zk.ErrNoNode) {
 				continue
 			}
 		}
-		return failed("put into", q.path, err)
+		return wrapError("put into", q.path, err)
 	}
 }
 
@@ -112,7 +113,7 @@ func (q *queue) len(ctx context.Context) (int, error) {
 	if errors.Is(err, zk.ErrNoNode) {
 		return 0, nil
 	}
-	return int(stat.NumChildren), failed("count", q.path, err)
+	return int(stat.NumChildren), wrapError("count", q.path, err)
 }
 
 // claim claims a free item. If there is none and wait is set, it joins the wait queue.
@@ -127,18 +128,18 @@ func (q *queue) claim(ctx context.Context, wait bool, acl []zk.ACL) (*Item, erro
 		}
 	}
 	if it != nil || err != nil {
-		return it, failed("claim from", q.path, err)
+		return it, wrapError("claim from", q.path, err)
 	}
 	for {
-		turn, err := q.takers.acquire(ctx, contest{kind: kindLock, kinds: []string{kindLock}, acl: acl})
+		turn, err := q.takers.acquire(ctx, acquireRequest{kind: kindLock, kinds: []string{kindLock}, acl: acl})
 		if err != nil {
-			return nil, failed("claim from", q.path, err)
+			return nil, wrapError("claim from", q.path, err)
 		}
 		it, err := q.claimInTurn(ctx, turn, acl)
 		turn.end(ErrReleased)
-		removeLater(q.c, node{path: turn.path})
+		removeLater(q.c, ownZnode{path: turn.path})
 		if !errors.Is(err, errGone) {
-			return it, failed("claim from", q.path, err)
+			return it, wrapError("claim from", q.path, err)
 		}
 	}
 }
@@ -146,7 +147,7 @@ func (q *queue) claim(ctx context.Context, wait bool, acl []zk.ACL) (*Item, erro
 // claimInTurn waits, first in line, for an item that it can claim.
 func (q *queue) claimInTurn(ctx context.Context, turn *Grant, acl []zk.ACL) (*Item, error) {
 	for {
-		items, claims := q.changed.on(q.items.path), q.changed.on(q.claims)
+		items, claims := q.changed.forPath(q.items.path), q.changed.forPath(q.claims)
 		it, due, err := q.claimFree(ctx, acl, items, claims)
 		if it != nil || err != nil {
 			return it, err
@@ -168,7 +169,7 @@ func (q *queue) claimInTurn(ctx context.Context, turn *Grant, acl []zk.ACL) (*It
 
 // claimFree claims the first free item. If there is none, it returns the time until the next item is due, or zero.
 // It arms the watches that are not nil.
-func (q *queue) claimFree(ctx context.Context, acl []zk.ACL, items, claims *wakeup) (*Item, time.Duration, error) {
+func (q *queue) claimFree(ctx context.Context, acl []zk.ACL, items, claims *oneShotWatch) (*Item, time.Duration, error) {
 	taken, err := q.list(ctx, q.claims, claims)
 	if err != nil {
 		return nil, 0, err
@@ -178,7 +179,7 @@ func (q *queue) claimFree(ctx context.Context, acl []zk.ACL, items, claims *wake
 		return nil, 0, err
 	}
 	now := time.Now().UnixMilli()
-	for _, x := range order(names, taken) {
+	for _, x := range unclaimedInOrder(names, taken) {
 		if q.delayed && x.rank > now {
 			return nil, time.Duration(x.rank-now) * time.Millisecond, nil
 		}
@@ -190,7 +191,7 @@ func (q *queue) claimFree(ctx context.Context, acl []zk.ACL, items, claims *wake
 	return nil, 0, nil
 }
 
-func (q *queue) list(ctx context.Context, path string, w *wakeup) ([]string, error) {
+func (q *queue) list(ctx context.Context, path string, w *oneShotWatch) ([]string, error) {
 	if w != nil {
 		return w.children(ctx, q.c)
 	}
@@ -215,16 +216,16 @@ func (q *queue) claimOne(ctx context.Context, name string, acl []zk.ACL) (it *It
 		switch {
 		case err == nil:
 			made = true
-			return q.hold(ctx, item, node{path: claim, czxid: res[1].Stat.Czxid, named: true})
+			return q.loadClaimed(ctx, item, ownZnode{path: claim, czxid: res[1].Stat.Czxid, sharedPath: true})
 		case errors.Is(err, zk.ErrConnectionLoss):
 			made = true
 			if ctx.Err() == nil {
 				continue
 			}
 		case made && errors.Is(err, zk.ErrNodeExists):
-			czxid, err := q.ours(ctx, claim, tag)
+			czxid, err := q.ownClaimCzxid(ctx, claim, tag)
 			if czxid != 0 {
-				return q.hold(ctx, item, node{path: claim, czxid: czxid, named: true})
+				return q.loadClaimed(ctx, item, ownZnode{path: claim, czxid: czxid, sharedPath: true})
 			}
 			return nil, err
 		case errors.Is(err, zk.ErrNoNode) && len(res) == 2 && errors.Is(res[1].Err, zk.ErrNoNode):
@@ -238,8 +239,8 @@ func (q *queue) claimOne(ctx context.Context, name string, acl []zk.ACL) (it *It
 	}
 }
 
-// ours gives the czxid of a claim if it is the one that we made with the tag, else 0.
-func (q *queue) ours(ctx context.Context, claim, tag string) (czxid int64, err error) {
+// ownClaimCzxid gives the czxid of a claim if it is the one that we made with the tag, else 0.
+func (q *queue) ownClaimCzxid(ctx context.Context, claim, tag string) (czxid int64, err error) {
 	data, stat, err := q.c.Get(ctx, claim)
 	switch {
 	case errors.Is(err, zk.ErrNoNode):
@@ -252,20 +253,20 @@ func (q *queue) ours(ctx context.Context, claim, tag string) (czxid int64, err e
 
 // unclaimLater deletes a claim that we may have made, in the background. Others may have one of the same name.
 func (q *queue) unclaimLater(claim, tag string) {
-	cleanUp(q.c, q.c.SessionTimeout(), func(ctx context.Context) error {
+	retryInBackground(q.c, q.c.SessionTimeout(), func(ctx context.Context) error {
 		if err := q.c.Sync(ctx, claim); err != nil {
 			return err
 		}
-		czxid, err := q.ours(ctx, claim, tag)
+		czxid, err := q.ownClaimCzxid(ctx, claim, tag)
 		if czxid != 0 {
-			return unlink(ctx, q.c, claim)
+			return deleteIfExists(ctx, q.c, claim)
 		}
 		return err
 	})
 }
 
-// hold makes an Item of a claim that is ours.
-func (q *queue) hold(ctx context.Context, item string, claim node) (*Item, error) {
+// loadClaimed makes an Item of a claim that is ours.
+func (q *queue) loadClaimed(ctx context.Context, item string, claim ownZnode) (*Item, error) {
 	g, err := newGrant(ctx, q.c, claim)
 	if err == nil {
 		var data []byte
@@ -294,8 +295,8 @@ func (q *queue) take(ctx context.Context, acl []zk.ACL) ([]byte, error) {
 		case errors.Is(err, ErrLost):
 			continue
 		}
-		removeLater(q.c, node{path: it.Path(), czxid: it.token}) // if it was not removed, others have it
-		return nil, failed("take from", q.path, err)
+		removeLater(q.c, ownZnode{path: it.Path(), czxid: it.token}) // if it was not removed, others have it
+		return nil, wrapError("take from", q.path, err)
 	}
 }
 
@@ -319,7 +320,7 @@ func (it *Item) Ack(ctx context.Context) error {
 	if err != nil && !errors.Is(err, ErrLost) {
 		it.removeLater()
 	}
-	return failed("ack", it.path, err)
+	return wrapError("ack", it.path, err)
 }
 
 func (it *Item) ops() []zk.Op {
@@ -335,8 +336,8 @@ func (it *Item) remove(ctx context.Context) error {
 		case errors.Is(err, zk.ErrNoNode) && lost: // only who holds the claim deletes it
 			return nil
 		case errors.Is(err, zk.ErrNoNode):
-			removeAgain(it.c, node{path: it.Path(), czxid: it.token}) // if it is the item that is gone
-			return it.lost(errGone)
+			removeIfOursLater(it.c, ownZnode{path: it.Path(), czxid: it.token}) // if it is the item that is gone
+			return it.lostError(errGone)
 		case lostResponse(ctx, err):
 			continue
 		case err != nil && lost && !errors.Is(err, zk.ErrConnectionLoss):
@@ -346,13 +347,13 @@ func (it *Item) remove(ctx context.Context) error {
 	}
 }
 
-// removeLater is remove without waiting. A Close of the client comes behind it.
+// removeLater is remove without waiting. A later Close of the client is ordered after the removal.
 func (it *Item) removeLater() {
 	it.c.GoMulti(context.Background(), func(_ []zk.OpResult, err error) {
 		if err == nil {
 			return
 		}
-		cleanUp(it.c, 0, func(ctx context.Context) error {
+		retryInBackground(it.c, 0, func(ctx context.Context) error {
 			if err := it.remove(ctx); !errors.Is(err, ErrLost) {
 				return err
 			}

@@ -43,7 +43,7 @@ func (r *Registrar) Run(ctx context.Context) error {
 	if _, _, err := encodeInstance(r.path, r.instance()); err != nil {
 		return err
 	}
-	return newKeeper(r.connect, r.Logger, r.path).run(ctx, func(c *zk.Client) func(context.Context) error {
+	return newSessionRunner(r.connect, r.Logger, r.path).run(ctx, func(c *zk.Client) func(context.Context) error {
 		registry := NewRegistry(c, r.path)
 		registry.ACL = r.ACL
 		return func(ctx context.Context) error { return r.register(ctx, registry) }
@@ -60,7 +60,7 @@ func (r *Registrar) register(ctx context.Context, registry *Registry) error {
 	for {
 		select {
 		case <-r.loadChanged:
-			if err := persist(ctx, func() error { return registration.SetLoad(ctx, r.instance().Load) }); err != nil {
+			if err := retryTransient(ctx, func() error { return registration.SetLoad(ctx, r.instance().Load) }); err != nil {
 				return err
 			}
 		case <-registration.Done():

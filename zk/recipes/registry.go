@@ -22,13 +22,13 @@ type Registry struct {
 	// ACL is for the znodes made. Empty: zk.WorldACL(zk.PermAll).
 	ACL []zk.ACL
 
-	path  string
-	named named
+	path       string
+	ephemerals namedEphemerals
 }
 
 // NewRegistry makes a Registry at path.
 func NewRegistry(c *zk.Client, path string) *Registry {
-	return &Registry{path: path, named: named{c: c}}
+	return &Registry{path: path, ephemerals: namedEphemerals{c: c}}
 }
 
 // Registration is an instance that is registered. As a Grant it tells when that
@@ -48,9 +48,9 @@ func (r *Registry) Register(ctx context.Context, in Instance) (*Registration, er
 	if err != nil {
 		return nil, err
 	}
-	g, err := r.named.create(ctx, path, data, r.ACL)
+	g, err := r.ephemerals.create(ctx, path, data, r.ACL)
 	if err != nil {
-		return nil, failed("register", path, err)
+		return nil, wrapError("register", path, err)
 	}
 	return &Registration{Grant: g, recording: make(chan struct{}, 1), instance: in}, nil
 }
@@ -62,7 +62,7 @@ func encodeInstance(registry string, in Instance) (path string, data []byte, err
 	if err == nil {
 		data, err = json.Marshal(in)
 	}
-	return path, data, failed("register", path, err)
+	return path, data, wrapError("register", path, err)
 }
 
 // SetLoad records how busy the instance is, for those who choose.
@@ -70,7 +70,7 @@ func (r *Registration) SetLoad(ctx context.Context, load float64) error {
 	select { // one at a time, so that the last to begin is the last to be written
 	case r.recording <- struct{}{}:
 	case <-ctx.Done():
-		return failed("set the load of", r.Path(), ctx.Err())
+		return wrapError("set the load of", r.Path(), ctx.Err())
 	}
 	defer func() { <-r.recording }()
 	r.instance.Load = load
@@ -78,23 +78,23 @@ func (r *Registration) SetLoad(ctx context.Context, load float64) error {
 	if err == nil {
 		err = r.SetData(ctx, data)
 	}
-	return failed("set the load of", r.Path(), err)
+	return wrapError("set the load of", r.Path(), err)
 }
 
 // Services lists the names of services that have been registered, sorted. One may
 // have no instance.
 func (r *Registry) Services(ctx context.Context) ([]string, error) {
-	names, _, err := r.named.c.Children(ctx, r.path)
+	names, _, err := r.ephemerals.c.Children(ctx, r.path)
 	if errors.Is(err, zk.ErrNoNode) {
 		return nil, nil
 	}
-	return names, failed("list", r.path, err)
+	return names, wrapError("list", r.path, err)
 }
 
 // Instances reads the instances of a service once, by ID. Znodes that do not hold
 // an Instance are left out.
 func (r *Registry) Instances(ctx context.Context, service string) ([]Instance, error) {
-	members, err := (&Membership{path: zk.JoinPath(r.path, service), named: named{c: r.named.c}, lasting: true}).Members(ctx)
+	members, err := (&Membership{path: zk.JoinPath(r.path, service), ephemerals: namedEphemerals{c: r.ephemerals.c}, includePersistent: true}).Members(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -107,7 +107,7 @@ func (r *Registry) Instances(ctx context.Context, service string) ([]Instance, e
 	return all, nil
 }
 
-// parseInstance reads a znode's data. Whatever is no instance has no ID.
+// parseInstance decodes a znode's data. It returns false unless the data is the JSON of an Instance with an ID.
 func parseInstance(data []byte) (in Instance, ok bool) {
 	err := json.Unmarshal(data, &in)
 	return in, err == nil && in.ID != ""
@@ -119,21 +119,21 @@ type Service struct {
 
 	mu struct {
 		sync.Mutex
-		changed   chan struct{} // closed at the next change
-		instances []picking     // by path
+		changed   chan struct{}     // closed at the next change
+		instances []countedInstance // by path
 	}
 }
 
-// picking is an instance, and how many of our picks count as its load.
-type picking struct {
+// countedInstance is an instance with the number of this Service's picks that are added to its reported load.
+type countedInstance struct {
 	Instance
-	path string
-	n    int
+	path  string
+	picks int
 }
 
 // Service begins to follow the instances of a service. Close it.
 func (r *Registry) Service(ctx context.Context, service string) (*Service, error) {
-	s := &Service{cache: NewCache(r.named.c, zk.JoinPath(r.path, service))}
+	s := &Service{cache: NewCache(r.ephemerals.c, zk.JoinPath(r.path, service))}
 	s.mu.changed = make(chan struct{})
 	s.cache.OnEvent = s.onEvent
 	if err := s.cache.Start(ctx); err != nil {
@@ -151,7 +151,7 @@ func (s *Service) onEvent(ev CacheEvent) {
 	if ev.Type == CacheInitialized || ev.Node.Path == s.cache.path {
 		return
 	}
-	i, found := slices.BinarySearchFunc(s.mu.instances, ev.Node.Path, func(p picking, path string) int { return strings.Compare(p.path, path) })
+	i, found := slices.BinarySearchFunc(s.mu.instances, ev.Node.Path, func(p countedInstance, path string) int { return strings.Compare(p.path, path) })
 	wasPickable := found && !s.mu.instances[i].Disabled
 	if wasPickable {
 		s.forgetCommonPicksLocked()
@@ -166,18 +166,18 @@ func (s *Service) onEvent(ev CacheEvent) {
 	if !ok {
 		return
 	}
-	s.mu.instances = slices.Insert(s.mu.instances, i, picking{Instance: in, path: ev.Node.Path})
+	s.mu.instances = slices.Insert(s.mu.instances, i, countedInstance{Instance: in, path: ev.Node.Path})
 	if !wasPickable && !in.Disabled { // a newcomer has nothing to catch up on
 		s.forgetPicksLocked(math.MaxInt)
 	}
 }
 
-// forgetCommonPicksLocked forgets as many picks as every picked instance has had. They say nothing about who is busier,
-// and an instance whose count begins anew would get every pick until it had as many.
+// forgetCommonPicksLocked subtracts the lowest positive count of picks from all instances. Otherwise an instance whose
+// count restarts at zero would get every pick until it had caught up with the others.
 func (s *Service) forgetCommonPicksLocked() {
 	common := math.MaxInt
 	for i := range s.mu.instances {
-		if n := s.mu.instances[i].n; n > 0 {
+		if n := s.mu.instances[i].picks; n > 0 {
 			common = min(common, n)
 		}
 	}
@@ -188,7 +188,7 @@ func (s *Service) forgetCommonPicksLocked() {
 func (s *Service) forgetPicksLocked(n int) {
 	for i := range s.mu.instances {
 		p := &s.mu.instances[i]
-		p.n -= min(p.n, n)
+		p.picks -= min(p.picks, n)
 	}
 }
 
@@ -250,17 +250,17 @@ func (s *Service) Watch(ctx context.Context) iter.Seq2[[]Instance, error] {
 func (s *Service) Pick() (Instance, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	var least *picking
+	var least *countedInstance
 	for i := range s.mu.instances {
 		if p := &s.mu.instances[i]; !p.Disabled && (least == nil || p.load() < least.load()) {
 			least = p
 		}
 	}
 	if least == nil {
-		return Instance{}, failed("pick from", s.cache.path, ErrNone)
+		return Instance{}, wrapError("pick from", s.cache.path, ErrNone)
 	}
-	least.n++
+	least.picks++
 	return least.Instance, nil
 }
 
-func (p *picking) load() float64 { return p.Load + float64(p.n) }
+func (p *countedInstance) load() float64 { return p.Load + float64(p.picks) }

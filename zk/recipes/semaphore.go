@@ -10,11 +10,11 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// Semaphore is a number of permits that clients of the ensemble share. Who waits
-// is served in the order of arrival; only the first in line watches the permits.
+// Semaphore is a number of permits that clients of the ensemble share. Waiters are served in the order of arrival; only
+// the first in line watches the permits.
 //
-// Below its path are locks, where clients stand in line, and leases, one znode for each permit that is held. The first
-// in line takes its lease and leaves the line in one step, so there are never more leases than permits.
+// Its znode has two children: "locks" is the wait queue, and "leases" has a znode for each permit that is held. The
+// first waiter creates its lease and leaves the queue in one transaction, so there are never more leases than permits.
 type Semaphore struct {
 	// ACL is for the znodes made. Empty: zk.WorldACL(zk.PermAll).
 	ACL []zk.ACL
@@ -25,7 +25,7 @@ type Semaphore struct {
 
 	path    string
 	permits int
-	turn    *waitQueue
+	waiters *waitQueue
 	leases  *waitQueue
 	changed watches     // of the leases
 	checked atomic.Bool // the number of permits agrees with what others think
@@ -38,9 +38,9 @@ const kindLease = "lease-"
 func NewSemaphore(c *zk.Client, path string, permits int) *Semaphore {
 	s := &Semaphore{
 		path: path, permits: permits,
-		turn: newWaitQueue(c, zk.JoinPath(path, "locks")), leases: newWaitQueue(c, zk.JoinPath(path, "leases")),
+		waiters: newWaitQueue(c, zk.JoinPath(path, "locks")), leases: newWaitQueue(c, zk.JoinPath(path, "leases")),
 	}
-	s.turn.ensureParent, s.leases.ensureParent = s.ensure, s.ensure
+	s.waiters.ensureParent, s.leases.ensureParent = s.ensure, s.ensure
 	return s
 }
 
@@ -56,29 +56,29 @@ func (s *Semaphore) ensure(ctx context.Context, c *zk.Client, path string, acl [
 // Acquire waits until it has a permit. If it fails it has none.
 func (s *Semaphore) Acquire(ctx context.Context) (*Grant, error) {
 	g, err := s.acquire(ctx, false)
-	return g, failed("acquire", s.path, err)
+	return g, wrapError("acquire", s.path, err)
 }
 
 // TryAcquire is Acquire if that is possible without waiting, else ErrTaken: all
 // permits are held, or others stand in line.
 func (s *Semaphore) TryAcquire(ctx context.Context) (*Grant, error) {
 	g, err := s.acquire(ctx, true)
-	return g, failed("acquire", s.path, err)
+	return g, wrapError("acquire", s.path, err)
 }
 
 func (s *Semaphore) acquire(ctx context.Context, try bool) (*Grant, error) {
-	if err := s.check(ctx); err != nil {
+	if err := s.checkPermits(ctx); err != nil {
 		return nil, err
 	}
 	for {
-		turn, err := s.turn.acquire(ctx, contest{kind: kindLock, kinds: []string{kindLock}, try: try, data: s.Data, acl: s.ACL})
+		turn, err := s.waiters.acquire(ctx, acquireRequest{kind: kindLock, kinds: []string{kindLock}, try: try, data: s.Data, acl: s.ACL})
 		if err != nil {
 			return nil, err
 		}
 		n, err := s.take(ctx, turn, try)
 		if err != nil {
 			turn.end(ErrReleased)
-			s.turn.leave(ctx, node{path: turn.path})
+			s.waiters.leave(ctx, ownZnode{path: turn.path})
 		}
 		if err == nil {
 			turn.end(ErrReleased)
@@ -94,15 +94,16 @@ func (s *Semaphore) acquire(ctx context.Context, try bool) (*Grant, error) {
 	}
 }
 
-// check compares the number of permits with what others have.
-func (s *Semaphore) check(ctx context.Context) error {
+// checkPermits returns an error unless the number of permits is positive, and equals the number in the semaphore's
+// znode.
+func (s *Semaphore) checkPermits(ctx context.Context) error {
 	if s.permits < 1 {
 		return fmt.Errorf("%w: %d permits", zk.ErrBadArguments, s.permits)
 	}
 	if s.checked.Load() {
 		return nil
 	}
-	c, want := s.turn.c, strconv.Itoa(s.permits)
+	c, want := s.waiters.c, strconv.Itoa(s.permits)
 	for {
 		data, _, err := c.Get(ctx, s.path)
 		switch {
@@ -121,25 +122,25 @@ func (s *Semaphore) check(ctx context.Context) error {
 	}
 }
 
-// take waits, first in line, for a permit to be free, and exchanges the turn for
-// a lease. It is errGone if the turn was lost.
-func (s *Semaphore) take(ctx context.Context, turn *Grant, try bool) (node, error) {
-	c := s.turn.c
+// take waits for a free permit, and returns the new lease. turn is the caller's entry at the head of the wait queue.
+// take returns errGone if that entry was lost.
+func (s *Semaphore) take(ctx context.Context, turn *Grant, try bool) (ownZnode, error) {
+	c := s.waiters.c
 	for {
-		w := s.changed.on(s.leases.path)
+		w := s.changed.forPath(s.leases.path)
 		names, err := w.children(ctx, c)
 		if err != nil {
-			return node{}, err
+			return ownZnode{}, err
 		}
 		if turn.Err() != nil {
-			return node{}, errGone
+			return ownZnode{}, errGone
 		}
 		if len(sortEntries(names, kindLease)) >= s.permits {
 			if try {
-				return node{}, ErrTaken
+				return ownZnode{}, ErrTaken
 			}
 			if err := w.wait(ctx, turn.Done()); err != nil {
-				return node{}, err
+				return ownZnode{}, err
 			}
 			continue
 		}
@@ -149,28 +150,28 @@ func (s *Semaphore) take(ctx context.Context, turn *Grant, try bool) (node, erro
 		}
 		// The turn is gone, or there is no znode for the leases yet.
 		if _, err := c.Exists(ctx, turn.path); errors.Is(err, zk.ErrNoNode) {
-			return node{}, errGone
+			return ownZnode{}, errGone
 		}
 		if err := s.leases.ensure(ctx, s.ACL); err != nil {
-			return node{}, err
+			return ownZnode{}, err
 		}
 	}
 }
 
 // exchange deletes the turn and creates a lease, both or neither.
-func (s *Semaphore) exchange(ctx context.Context, turn *Grant) (node, error) {
-	c, tag, lost := s.turn.c, newTag(), false
+func (s *Semaphore) exchange(ctx context.Context, turn *Grant) (ownZnode, error) {
+	c, tag, lost := s.waiters.c, newTag(), false
 	for {
 		res, err := c.Multi(ctx,
 			zk.DeleteOp(turn.path, zk.AnyVersion),
 			zk.CreateOp(zk.JoinPath(s.leases.path, tag+kindLease), s.Data, zk.EphemeralSequential, s.ACL...))
 		if err == nil {
-			return node{path: res[1].Path, czxid: res[1].Stat.Czxid}, nil
+			return ownZnode{path: res[1].Path, czxid: res[1].Stat.Czxid}, nil
 		}
 		if errors.Is(err, zk.ErrConnectionLoss) {
 			lost = true
-			var n node
-			if n, err = s.leases.find(ctx, tag, true); err == nil {
+			var n ownZnode
+			if n, err = s.leases.findByTag(ctx, tag, true); err == nil {
 				return n, nil
 			}
 			if errors.Is(err, zk.ErrNoNode) {
@@ -178,8 +179,8 @@ func (s *Semaphore) exchange(ctx context.Context, turn *Grant) (node, error) {
 			}
 		}
 		if lost {
-			s.leases.sweep(tag, "")
+			s.leases.removeTaggedLater(tag, "")
 		}
-		return node{}, err
+		return ownZnode{}, err
 	}
 }

@@ -14,8 +14,8 @@ import (
 // zk.ErrSessionExpired.
 //
 // It returns when ctx ends, when connect fails, or when fn returns while its
-// session lives, with their errors. The client is closed then. So a fn that
-// returns at a lost connection ends it: LeaderSelector and Registrar go on.
+// session lives, with their errors. The client is closed then. So RunSessions also ends if fn
+// returns because of a lost connection that the session survives. LeaderSelector and Registrar go on in that case.
 //
 // When fn has failed, RunSessions asks a server whether the session lives. If
 // fn's error tells of a lost grant or connection, or is context.Canceled, it waits
@@ -59,7 +59,7 @@ func hasExpired(ctx context.Context, c *zk.Client, workErr error) bool {
 		ctx, cancel = context.WithTimeout(ctx, c.SessionTimeout())
 		defer cancel()
 	}
-	err := persist(ctx, func() error { return c.Sync(ctx, "/") })
+	err := retryTransient(ctx, func() error { return c.Sync(ctx, "/") })
 	return errors.Is(err, zk.ErrSessionExpired) || errors.Is(c.Err(), zk.ErrSessionExpired)
 }
 

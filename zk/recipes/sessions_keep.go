@@ -13,33 +13,34 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// keeper repeats a recipe's work in one session after another, until its context ends.
-type keeper struct {
+// sessionRunner is the retry loop of LeaderSelector and Registrar. It repeats a recipe's work in one session after
+// another, until its context ends.
+type sessionRunner struct {
 	connect func(context.Context) (*zk.Client, error)
 	log     *slog.Logger
 
 	failures int // rounds in a row that ended soon
 }
 
-func newKeeper(connect func(context.Context) (*zk.Client, error), log *slog.Logger, path string) *keeper {
-	return &keeper{connect: connect, log: cmp.Or(log, slog.Default()).With("path", path)}
+func newSessionRunner(connect func(context.Context) (*zk.Client, error), log *slog.Logger, path string) *sessionRunner {
+	return &sessionRunner{connect: connect, log: cmp.Or(log, slog.Default()).With("path", path)}
 }
 
-var keeperBackoff = retry.Backoff{First: 10 * time.Millisecond, Max: time.Second}
+var sessionBackoff = retry.Backoff{First: 10 * time.Millisecond, Max: time.Second}
 
-// refusals are the errors that another attempt would meet again.
-var refusals = []error{
+// permanentErrors are the errors that another attempt would meet again.
+var permanentErrors = []error{
 	zk.ErrAuthFailed, zk.ErrNoAuth, zk.ErrInvalidACL, zk.ErrBadArguments, zk.ErrTooLarge, zk.ErrNodeExists,
 	zk.ErrEphemeralParent, zk.ErrUnimplemented,
 }
 
-func isRefusal(err error) bool {
-	return slices.ContainsFunc(refusals, func(refusal error) bool { return errors.Is(err, refusal) })
+func isPermanent(err error) bool {
+	return slices.ContainsFunc(permanentErrors, func(refusal error) bool { return errors.Is(err, refusal) })
 }
 
-// run calls begin for each session, and the function that begin returns for as long as the session lasts. It returns
-// the context's error or a refusal.
-func (k *keeper) run(ctx context.Context, begin func(*zk.Client) (round func(context.Context) error)) error {
+// run connects, calls begin with the new client, and repeats the function that begin returns while the session lasts.
+// Then it connects again. It returns ctx's error, a permanent error, or zk.ErrClosed from connect.
+func (k *sessionRunner) run(ctx context.Context, begin func(*zk.Client) (round func(context.Context) error)) error {
 	return k.repeat(ctx, func(ctx context.Context) error {
 		c, err := k.connect(ctx)
 		if err != nil {
@@ -56,24 +57,24 @@ func (k *keeper) run(ctx context.Context, begin func(*zk.Client) (round func(con
 	})
 }
 
-// repeat calls fn with growing pauses, until the context ends, fn is refused, or what fn uses has ended for good.
-func (k *keeper) repeat(ctx context.Context, fn func(context.Context) error) error {
+// repeat calls fn with growing pauses, until ctx ends or fn returns a permanent error or zk.ErrClosed.
+func (k *sessionRunner) repeat(ctx context.Context, fn func(context.Context) error) error {
 	for ctx.Err() == nil {
 		began := time.Now()
 		err := fn(ctx)
 		switch {
 		case ctx.Err() != nil:
 			return ctx.Err()
-		case isRefusal(err), errors.Is(err, zk.ErrClosed):
+		case isPermanent(err), errors.Is(err, zk.ErrClosed):
 			return err
 		case err != nil:
 			k.log.Warn("recipes: trying again", "err", err)
 		}
 		k.failures++
-		if time.Since(began) >= keeperBackoff.Max {
+		if time.Since(began) >= sessionBackoff.Max {
 			k.failures = 1
 		}
-		_ = retry.Sleep(ctx, retry.Jitter(keeperBackoff.Delay(k.failures), rand.Int64N))
+		_ = retry.Sleep(ctx, retry.Jitter(sessionBackoff.Delay(k.failures), rand.Int64N))
 	}
 	return ctx.Err()
 }

@@ -108,15 +108,15 @@ func sortEntries(names []string, kinds ...string) []entry {
 
 // enter creates an entry at the end of the queue. After a lost response it looks for the entry by its tag. After an
 // error, any leftover entry is deleted in the background.
-func (l *waitQueue) enter(ctx context.Context, kind string, data []byte, mode zk.CreateMode, acl []zk.ACL) (node, error) {
+func (l *waitQueue) enter(ctx context.Context, kind string, data []byte, mode zk.CreateMode, acl []zk.ACL) (ownZnode, error) {
 	tag, lost := newTag(), false
 	for {
 		res, err := l.c.Do(ctx, zk.CreateOp(zk.JoinPath(l.path, tag+kind), data, mode, acl...))
 		if errors.Is(err, zk.ErrConnectionLoss) {
 			lost = true
-			var n node
-			if n, err = l.find(ctx, tag, mode.Ephemeral()); err == nil {
-				l.sweep(tag, zk.BaseName(n.path))
+			var n ownZnode
+			if n, err = l.findByTag(ctx, tag, mode.Ephemeral()); err == nil {
+				l.removeTaggedLater(tag, zk.BaseName(n.path))
 				return n, nil
 			}
 			if errors.Is(err, zk.ErrNoNode) { // it was not executed
@@ -126,31 +126,31 @@ func (l *waitQueue) enter(ctx context.Context, kind string, data []byte, mode zk
 		switch {
 		case err == nil:
 			if lost {
-				l.sweep(tag, zk.BaseName(res.Path))
+				l.removeTaggedLater(tag, zk.BaseName(res.Path))
 			}
-			return node{path: res.Path, czxid: res.Stat.Czxid}, nil
+			return ownZnode{path: res.Path, czxid: res.Stat.Czxid}, nil
 		case errors.Is(err, zk.ErrNoNode):
 			if err = l.ensure(ctx, acl); err == nil {
 				continue
 			}
 		}
 		if lost {
-			l.sweep(tag, "")
+			l.removeTaggedLater(tag, "")
 		}
-		return node{}, err
+		return ownZnode{}, err
 	}
 }
 
-// find returns the entry with the tag, or ErrNoNode. It syncs first, so that the server has applied the create whose
-// response was lost. It checks the owner, because an entry of an earlier session is about to be deleted
+// findByTag returns the entry with the tag, or ErrNoNode. It syncs first, so that the server has applied the create
+// whose response was lost. It checks the owner, because an entry of an earlier session is about to be deleted
 // (CURATOR-498, -604).
-func (l *waitQueue) find(ctx context.Context, tag string, ephemeral bool) (node, error) {
+func (l *waitQueue) findByTag(ctx context.Context, tag string, ephemeral bool) (ownZnode, error) {
 	if err := l.c.Sync(ctx, l.path); err != nil {
-		return node{}, err
+		return ownZnode{}, err
 	}
 	names, _, err := l.c.Children(ctx, l.path)
 	if err != nil {
-		return node{}, err
+		return ownZnode{}, err
 	}
 	for _, name := range names {
 		if !strings.HasPrefix(name, tag) {
@@ -160,21 +160,21 @@ func (l *waitQueue) find(ctx context.Context, tag string, ephemeral bool) (node,
 		stat, err := l.c.Exists(ctx, path)
 		switch {
 		case err != nil && !errors.Is(err, zk.ErrNoNode):
-			return node{}, err
+			return ownZnode{}, err
 		case err == nil && (!ephemeral || stat.EphemeralOwner == l.c.SessionID()):
-			return node{path: path, czxid: stat.Czxid}, nil
+			return ownZnode{path: path, czxid: stat.Czxid}, nil
 		}
 	}
-	return node{}, &zk.OpError{Op: "find", Path: l.path, Err: zk.ErrNoNode}
+	return ownZnode{}, &zk.OpError{Op: "find", Path: l.path, Err: zk.ErrNoNode}
 }
 
-// sweep deletes, in the background, every entry with our tag but keep. It looks for
-// a session timeout, should a server that was cut off hold a create for a while.
-func (l *waitQueue) sweep(tag, keep string) {
-	cleanUp(l.c, l.c.SessionTimeout(), func(ctx context.Context) error { return l.sweepOnce(ctx, tag, keep) })
+// removeTaggedLater deletes, in the background, every entry with the tag except the one named keep. It keeps checking
+// for one session timeout, because a server that was cut off may pass a create on late.
+func (l *waitQueue) removeTaggedLater(tag, keep string) {
+	retryInBackground(l.c, l.c.SessionTimeout(), func(ctx context.Context) error { return l.removeTagged(ctx, tag, keep) })
 }
 
-func (l *waitQueue) sweepOnce(ctx context.Context, tag, keep string) error {
+func (l *waitQueue) removeTagged(ctx context.Context, tag, keep string) error {
 	if err := l.c.Sync(ctx, l.path); err != nil {
 		return err
 	}
@@ -186,7 +186,7 @@ func (l *waitQueue) sweepOnce(ctx context.Context, tag, keep string) error {
 		if !strings.HasPrefix(name, tag) || name == keep {
 			continue
 		}
-		if err := unlink(ctx, l.c, zk.JoinPath(l.path, name)); err != nil {
+		if err := deleteIfExists(ctx, l.c, zk.JoinPath(l.path, name)); err != nil {
 			return err
 		}
 	}
@@ -194,7 +194,7 @@ func (l *waitQueue) sweepOnce(ctx context.Context, tag, keep string) error {
 }
 
 // acquire joins the queue, waits until no earlier entry blocks the new one, and returns its grant.
-func (l *waitQueue) acquire(ctx context.Context, q contest) (*Grant, error) {
+func (l *waitQueue) acquire(ctx context.Context, q acquireRequest) (*Grant, error) {
 	for {
 		n, err := l.enter(ctx, q.kind, q.data, zk.EphemeralSequential, q.acl)
 		if err != nil {
@@ -212,8 +212,8 @@ func (l *waitQueue) acquire(ctx context.Context, q contest) (*Grant, error) {
 	}
 }
 
-// contest describes an entry, and the rules by which it waits.
-type contest struct {
+// acquireRequest describes an entry, and the rules by which it waits.
+type acquireRequest struct {
 	kind   string
 	kinds  []string                // the kinds of entries that count, including this entry's
 	blocks func(before entry) bool // nil: every earlier entry blocks
@@ -225,7 +225,7 @@ type contest struct {
 
 // await waits until no earlier entry blocks n. It watches only the nearest blocker, so that a release does not wake
 // all waiters.
-func (l *waitQueue) await(ctx context.Context, n node, q contest) (*Grant, error) {
+func (l *waitQueue) await(ctx context.Context, n ownZnode, q acquireRequest) (*Grant, error) {
 	var passed []string
 	for {
 		es, err := l.entries(ctx, q.kinds...)
@@ -247,9 +247,9 @@ func (l *waitQueue) await(ctx context.Context, n node, q contest) (*Grant, error
 		path := zk.JoinPath(l.path, es[blocker].name)
 		var ok bool
 		if q.try {
-			ok, err = l.lets(ctx, path, q.passes)
+			ok, err = l.tryPass(ctx, path, q.passes)
 		} else {
-			ok, err = l.wait(ctx, path, q.passes)
+			ok, err = l.waitForBlocker(ctx, path, q.passes)
 		}
 		if err != nil {
 			return nil, err
@@ -260,8 +260,8 @@ func (l *waitQueue) await(ctx context.Context, n node, q contest) (*Grant, error
 	}
 }
 
-// lets is like wait, but returns ErrTaken instead of blocking.
-func (l *waitQueue) lets(ctx context.Context, path string, passes func(data []byte) bool) (passed bool, err error) {
+// tryPass is like waitForBlocker, but returns ErrTaken instead of blocking.
+func (l *waitQueue) tryPass(ctx context.Context, path string, passes func(data []byte) bool) (passed bool, err error) {
 	data, _, err := l.c.Get(ctx, path)
 	switch {
 	case errors.Is(err, zk.ErrNoNode):
@@ -275,7 +275,7 @@ func (l *waitQueue) lets(ctx context.Context, path string, passes func(data []by
 }
 
 // leave deletes our entry, whether or not ctx has ended.
-func (l *waitQueue) leave(ctx context.Context, n node) {
+func (l *waitQueue) leave(ctx context.Context, n ownZnode) {
 	if ctx.Err() != nil {
 		removeLater(l.c, n)
 		return
@@ -283,11 +283,11 @@ func (l *waitQueue) leave(ctx context.Context, n node) {
 	_ = remove(ctx, l.c, n) // what fails is the end of the session, or goes on in the background
 }
 
-// wait blocks until a znode may have been deleted; the caller must check again. If passes accepts the znode's data,
-// wait returns true at once. It watches with Get, because Exists would leave a watch on a znode that is already
+// waitForBlocker blocks until a znode may have been deleted; the caller must check again. If passes accepts the znode's
+// data, it returns true at once. It watches with Get, because Exists would leave a watch on a znode that is already
 // gone.
-func (l *waitQueue) wait(ctx context.Context, path string, passes func(data []byte) bool) (passed bool, err error) {
-	w := l.gone.on(path)
+func (l *waitQueue) waitForBlocker(ctx context.Context, path string, passes func(data []byte) bool) (passed bool, err error) {
+	w := l.gone.forPath(path)
 	data, _, err := l.c.Get(ctx, path, w.option)
 	switch {
 	case errors.Is(err, zk.ErrNoNode):

@@ -58,8 +58,8 @@ func TestSequenceWraps(t *testing.T) {
 	require.Equal(t, "_c_b-lock--000000001", es[0].name)
 	require.Equal(t, "_c_a-lock-0000000001", es[2].name)
 
-	require.Equal(t, []queued{{"_c_a-item-7fffffffffffffff-0000000003", -1, 3}, {"_c_a-item-8000000000000000--2147483648", 0, math.MinInt32}},
-		order([]string{"_c_a-item-8000000000000000--2147483648", "_c_a-item-7fffffffffffffff-0000000003", "_c_b-item-7fffffffffffffff-0000000004"},
+	require.Equal(t, []itemPosition{{"_c_a-item-7fffffffffffffff-0000000003", -1, 3}, {"_c_a-item-8000000000000000--2147483648", 0, math.MinInt32}},
+		unclaimedInOrder([]string{"_c_a-item-8000000000000000--2147483648", "_c_a-item-7fffffffffffffff-0000000003", "_c_b-item-7fffffffffffffff-0000000004"},
 			[]string{"_c_b-item-7fffffffffffffff-0000000004"}))
 }
 
@@ -82,13 +82,13 @@ func TestFindIgnoresOtherSessions(t *testing.T) {
 		theirs, err := old.Create(ctx, "/m/"+tag+kindLock, nil, zk.EphemeralSequential)
 		require.NoError(t, err)
 		l := newWaitQueue(c, "/m")
-		_, err = l.find(ctx, tag, true)
+		_, err = l.findByTag(ctx, tag, true)
 		require.ErrorIs(t, err, zk.ErrNoNode)
 		ours, err := c.Do(ctx, zk.CreateOp("/m/"+tag+kindLock, nil, zk.EphemeralSequential))
 		require.NoError(t, err)
-		n, err := l.find(ctx, tag, true)
+		n, err := l.findByTag(ctx, tag, true)
 		require.NoError(t, err)
-		require.Equal(t, node{path: ours.Path, czxid: ours.Stat.Czxid}, n)
+		require.Equal(t, ownZnode{path: ours.Path, czxid: ours.Stat.Czxid}, n)
 		require.NotEqual(t, theirs, n.path)
 	})
 }
@@ -116,7 +116,7 @@ func TestClaimOfOthers(t *testing.T) {
 				require.NoError(t, err)
 			}
 			require.NoError(t, c.Sync(ctx, path))
-			czxid, err := q.ours(ctx, path, "tag")
+			czxid, err := q.ownClaimCzxid(ctx, path, "tag")
 			require.NoError(t, err)
 			require.Equal(t, ours, czxid != 0, path)
 		}
@@ -134,7 +134,7 @@ func TestSweepOfLateCreate(t *testing.T) {
 		require.NoError(t, c.EnsurePath(ctx, "/m"))
 		tag := newTag()
 		l := newWaitQueue(c, "/m")
-		l.sweep(tag, "")
+		l.removeTaggedLater(tag, "")
 		time.Sleep(3 * time.Second)
 		path, err := c.Create(ctx, "/m/"+tag+kindLock, nil, zk.EphemeralSequential)
 		require.NoError(t, err)

@@ -12,39 +12,39 @@ import (
 // do not pile up watches. The zero value is ready to use.
 type watches struct {
 	mu sync.Mutex
-	m  map[string]*wakeup
+	m  map[string]*oneShotWatch
 }
 
-// wakeup is one watch. It says that something may have changed, not what.
-type wakeup struct {
+// oneShotWatch is one watch. It says that something may have changed, not what.
+type oneShotWatch struct {
 	ws     *watches
 	path   string
 	option zk.ReadOption
 	fired  chan struct{}
 }
 
-// on gives the watch for path, to be passed to a read of it.
-func (ws *watches) on(path string) *wakeup {
+// forPath gives the watch for path, to be passed to a read of it.
+func (ws *watches) forPath(path string) *oneShotWatch {
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
 	if w := ws.m[path]; w != nil {
 		return w
 	}
-	w := &wakeup{ws: ws, path: path, fired: make(chan struct{})}
+	w := &oneShotWatch{ws: ws, path: path, fired: make(chan struct{})}
 	fire := sync.OnceFunc(func() { close(w.fired) }) // it may be armed again when it has fired
 	w.option = zk.Watch(func(zk.Event) {
 		w.drop()
 		fire()
 	})
 	if ws.m == nil {
-		ws.m = make(map[string]*wakeup)
+		ws.m = make(map[string]*oneShotWatch)
 	}
 	ws.m[path] = w
 	return w
 }
 
 // drop forgets a watch that has fired or was not armed.
-func (w *wakeup) drop() {
+func (w *oneShotWatch) drop() {
 	w.ws.mu.Lock()
 	defer w.ws.mu.Unlock()
 	if w.ws.m[w.path] == w {
@@ -52,9 +52,8 @@ func (w *wakeup) drop() {
 	}
 }
 
-// wait returns when one of the watches has fired, or done is closed, which may
-// be nil.
-func (w *wakeup) wait(ctx context.Context, done <-chan struct{}, more ...*wakeup) error {
+// wait blocks until w fires, the optional second watch fires, done is closed or ctx ends. done may be nil.
+func (w *oneShotWatch) wait(ctx context.Context, done <-chan struct{}, more ...*oneShotWatch) error {
 	var other <-chan struct{}
 	for _, m := range more { // one at most
 		other = m.fired
@@ -69,9 +68,9 @@ func (w *wakeup) wait(ctx context.Context, done <-chan struct{}, more ...*wakeup
 	return nil
 }
 
-// children lists the children of path and arms w for a change of them, or for
-// the creation of path: a list of children arms nothing where there is no znode.
-func (w *wakeup) children(ctx context.Context, c *zk.Client) ([]string, error) {
+// children lists the children of w's path, and arms w for a change of them. If the znode is missing, it arms w for the
+// znode's creation instead.
+func (w *oneShotWatch) children(ctx context.Context, c *zk.Client) ([]string, error) {
 	for {
 		names, _, err := c.Children(ctx, w.path, w.option)
 		if !errors.Is(err, zk.ErrNoNode) {

@@ -19,5 +19,5 @@ func StartFrom(t testing.TB, file string, cfg ...zk.EnsembleConfig) *Ensemble {
 	defer f.Close()
 	c, _ := configOf(cfg)
 	c.Backup = f
-	return Start(t, append([]zk.EnsembleConfig{c}, cfg...)...) // RealPorts counts wherever it stands
+	return Start(t, append([]zk.EnsembleConfig{c}, cfg...)...) // cfg is passed on, because it may include RealPorts
 }

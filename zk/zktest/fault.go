@@ -173,18 +173,25 @@ func (i *Injected) Wait(n int) {
 func (i *Injected) Remove() { i.fault.Remove() }
 
 func (f effect) matches(r *Request) bool {
-	return (f.Session == 0 || f.Session == r.Session) && (f.Server == 0 || f.Server == r.Server) &&
-		(f.picks(r.Op, r.Path) || f.within(r) >= 0) && (f.When == nil || f.When(r))
+	sessionMatches := f.Session == 0 || f.Session == r.Session
+	serverMatches := f.Server == 0 || f.Server == r.Server
+	opMatches := f.selectsOp(r.Op, r.Path) || f.indexInMulti(r) >= 0
+	if !sessionMatches || !serverMatches || !opMatches {
+		return false
+	}
+	return f.When == nil || f.When(r)
 }
 
-func (f effect) picks(op Op, path string) bool {
-	return (f.op == op || (f.op == AnyOp && op != Ping && op != Connect)) &&
-		(f.Path == "" || (strings.HasPrefix(path+"/", strings.TrimSuffix(f.Path, "/")+"/") && path != ""))
+func (f effect) selectsOp(op Op, path string) bool {
+	coveredByAny := f.op == AnyOp && op != Ping && op != Connect
+	opMatches := f.op == op || coveredByAny
+	inSubtree := path != "" && strings.HasPrefix(path+"/", strings.TrimSuffix(f.Path, "/")+"/")
+	return opMatches && (f.Path == "" || inSubtree)
 }
 
-// within returns the index of the first operation of a Multi that the fault selects, or -1.
-func (f effect) within(r *Request) int {
-	return slices.IndexFunc(r.Ops, func(op Request) bool { return f.picks(op.Op, op.Path) || f.picks(Multi, op.Path) })
+// indexInMulti returns the index of the first operation of a Multi that the fault selects, or -1.
+func (f effect) indexInMulti(r *Request) int {
+	return slices.IndexFunc(r.Ops, func(op Request) bool { return f.selectsOp(op.Op, op.Path) || f.selectsOp(Multi, op.Path) })
 }
 
 // hook implements intercept.Hook.
@@ -229,7 +236,7 @@ func (h *hook) Intercept(in *intercept.Request) func(context.Context) intercept.
 		for f.Expire && ctx.Err() == nil && slices.Contains(h.expire(ctx, r.Session), r.Server) {
 			_ = retry.Sleep(ctx, expirePause)
 		}
-		return intercept.Verdict{Drop: ended || f.Drop || f.Expire, Lose: f.LoseResponse, Code: jute.Code(f.Err), At: f.within(r)}
+		return intercept.Verdict{Drop: ended || f.Drop || f.Expire, Lose: f.LoseResponse, Code: jute.Code(f.Err), At: f.indexInMulti(r)}
 	}
 }
 

@@ -13,7 +13,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// ownHost is the host of the fixtures and checks.
+// ownHost is the host on the in-memory network from which Put and the Wait methods connect. Injected faults skip its
+// requests.
 const ownHost = "zktest"
 
 // await repeats a check until the check returns nil. The check's error describes the state that it found.

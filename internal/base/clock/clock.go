@@ -10,14 +10,17 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 )
 
-// Reading is one look at a Clock. The package documentation explains its times.
+// Reading holds the times of one call of Read, in milliseconds. Steady never steps, and Now is the date. Expiry is the
+// date by which times to live end, and Safe the date up to which old data may be deleted. Both lag behind Now while Now
+// may be wrong.
 type Reading struct {
 	Steady, Now, Expiry, Safe int64
 	// Level is the sum of the steps that Now has made. It is exactly the same in all readings between two steps.
 	Level int64
 }
 
-// Clock is safe for concurrent use. A nil Clock reads the wall clock for all its times, which is for tools and for
+// Clock tells the time by the machine's wall clock, unless the clocks of other processes outvote it.
+// It is safe for concurrent use. A nil Clock reads the wall clock for all its times, which is for tools and for
 // tests of single parts.
 type Clock struct {
 	machine *Machine
@@ -34,13 +37,13 @@ type Clock struct {
 	}
 }
 
-// New returns a clock on a machine, or on that of the process if machine is nil. Nothing is old by Expiry or Safe until
-// the first call of Asked, which an owner that has no use for them leaves out.
+// New returns a clock on a machine, or on that of the process if machine is nil. Expiry and Safe are 0, so that
+// nothing expires, until the first call of Asked. An owner that uses neither need not call Asked.
 func New(machine *Machine, log *slog.Logger) *Clock {
 	c := &Clock{machine: cmp.Or(machine, Process), log: log, stepped: make(chan struct{}, 1)}
 	now := c.machine.now()
 	c.origin = now.Add(-time.Duration(now.Nanosecond()) % time.Millisecond)
-	c.originMillis = now.UnixMilli() + c.machine.wrong.Load()
+	c.originMillis = now.UnixMilli() + c.machine.errorMillis.Load()
 	c.mu.byPeer, c.mu.absent, c.mu.started = map[int64]vote{}, -1, c.originMillis
 	c.update(nil)
 	return c
@@ -49,7 +52,7 @@ func New(machine *Machine, log *slog.Logger) *Clock {
 // sample reads the machine's two clocks.
 func (c *Clock) sample() (wall, steady int64) {
 	now := c.machine.now()
-	return now.UnixMilli() + c.machine.wrong.Load(), c.originMillis + now.Sub(c.origin).Milliseconds()
+	return now.UnixMilli() + c.machine.errorMillis.Load(), c.originMillis + now.Sub(c.origin).Milliseconds()
 }
 
 // Read returns the time. It takes no lock and allocates nothing, unless the machine's clock has stepped.
@@ -61,14 +64,14 @@ func (c *Clock) Read() Reading {
 	for {
 		v := c.verdict.Load()
 		now, steady := c.sample()
-		if distance(now-steady, v.own) > stepMin || steady >= v.reviewAt {
+		if distance(now-steady, v.ownLevel) > stepMin || steady >= v.reviewAt {
 			c.update(nil)
 			continue
 		}
 		if v.outvoted {
 			now = steady + v.level
 		}
-		return Reading{Steady: steady, Now: now, Expiry: max(now-v.dispute, 0), Safe: max(now-v.safeLag, 0), Level: v.level}
+		return Reading{Steady: steady, Now: now, Expiry: max(now-v.expiryLag, 0), Safe: max(now-v.safeLag, 0), Level: v.level}
 	}
 }
 
@@ -86,7 +89,7 @@ func (c *Clock) Steady() int64 {
 // Earliest returns Now, or the earlier date if the clocks are evenly split. It needs no call of Asked.
 func (c *Clock) Earliest() int64 {
 	now := c.Read()
-	return min(now.Now, now.Steady+c.verdict.Load().earliest+tolerance)
+	return min(now.Now, now.Steady+c.verdict.Load().earliestLevel+tolerance)
 }
 
 // Report returns what to tell other processes: the machine's own time, even if that is outvoted.
@@ -95,7 +98,8 @@ func (c *Clock) Report() Report {
 	return Report{Machine: c.machine.id, Millis: wall}
 }
 
-// Hear takes a report that a peer has just made. It returns false if the peer is in this process, and so no witness.
+// Hear takes a report that a peer has just made. It returns false if the peer is in this process, whose clock has only
+// one vote.
 func (c *Clock) Hear(peer int64, r Report) bool {
 	witness := r.Machine != c.machine.id
 	c.update(func(v *votes, steady int64) {
@@ -140,7 +144,7 @@ func (c *Clock) Offsets() (own time.Duration, peers map[int64]time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.mu.outvoted {
-		own = rounded(c.mu.own - c.mu.level)
+		own = rounded(c.mu.ownLevel - c.mu.level)
 	}
 	peers = map[int64]time.Duration{}
 	for peer, p := range c.mu.byPeer {
@@ -157,8 +161,8 @@ func (c *Clock) update(change func(v *votes, steady int64)) {
 	was := c.mu.votes
 	wall, steady := c.sample()
 	own := wall - steady
-	if distance(own, was.own) <= stepMin {
-		own = was.own
+	if distance(own, was.ownLevel) <= stepMin {
+		own = was.ownLevel
 	}
 	if change != nil {
 		change(&c.mu.votes, steady)
@@ -168,18 +172,18 @@ func (c *Clock) update(change func(v *votes, steady int64)) {
 	c.verdict.Store(new(is.verdict))
 	c.mu.Unlock()
 
-	if is.own != was.own {
-		c.log.Warn("the clock of this machine has stepped, or the machine has slept", "by", rounded(is.own-was.own))
+	if is.ownLevel != was.ownLevel {
+		c.log.Warn("the clock of this machine has stepped, or the machine has slept", "by", rounded(is.ownLevel-was.ownLevel))
 	}
 	if is.waitUntil != 0 && was.waitUntil == 0 && is.absent >= 0 {
 		c.log.Warn("retention waits, so that the clock can be corrected first", "for", rounded(waitMillis))
 	}
 	if is.outvoted && !was.outvoted {
-		c.log.Warn("the clock of this machine differs from most others, whose time is used instead", "ahead by", rounded(is.own-is.level))
+		c.log.Warn("the clock of this machine differs from most others, whose time is used instead", "ahead by", rounded(is.ownLevel-is.level))
 	} else if was.outvoted && !is.outvoted {
 		c.log.Info("the clock of this machine is used again")
 	}
-	if is.own != was.own || is.level != was.level || is.dispute != was.dispute {
+	if is.ownLevel != was.ownLevel || is.level != was.level || is.expiryLag != was.expiryLag {
 		wake.Up(c.stepped)
 	}
 }

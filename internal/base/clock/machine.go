@@ -9,8 +9,8 @@ import (
 
 // Machine is a wall clock. A process has one; a test makes more, and sets them.
 type Machine struct {
-	id    uint64
-	wrong atomic.Int64 // milliseconds
+	id          uint64
+	errorMillis atomic.Int64 // milliseconds
 	// simulated replaces time.Now, unless it is nil.
 	simulated func() time.Time
 }
@@ -41,7 +41,7 @@ func (m *Machine) now() time.Time {
 }
 
 // Set makes the clock wrong by d. Set(0) corrects it.
-func (m *Machine) Set(d time.Duration) { m.wrong.Store(d.Milliseconds()) }
+func (m *Machine) Set(d time.Duration) { m.errorMillis.Store(d.Milliseconds()) }
 
 // Machines has the clocks of brokers and servers, by their ids. A test attaches it to their network.
 type Machines map[int64]*Machine
@@ -52,7 +52,7 @@ type Report struct {
 	Millis  int64
 }
 
-// ReportAgeMax bounds the time from a request to the report in its response. An older report must not be heard.
+// ReportAgeMax bounds the time from a request to the report in its response. The caller must discard a slower report.
 const ReportAgeMax = time.Second
 
 // ReportBytes is the length of an encoded Report.

@@ -5,37 +5,46 @@ import (
 	"slices"
 )
 
+// A wrong wall clock must not make a broker delete data early. So processes report their clocks to one another, and a
+// clock that is far from the median is outvoted: its process takes the median as the date (Reading.Now).
+//
+// Clocks are compared by their level, which is the date minus this process's monotonic time (Reading.Steady). A level
+// changes only when a clock steps, so an old report stays usable.
+//
+// The dates that end times to live (Reading.Expiry) and allow deletion (Reading.Safe) lag behind Now while absent peers
+// could still outvote it. Safe also lags after a large forward step that no peer confirms.
+
 // Times are in milliseconds.
 const (
 	// stepMin is the least change of a clock that counts as a step.
 	stepMin = 1000
 	// tolerance is how far a clock may be from the median and still be used.
 	tolerance = 2000
-	// leapMin is the forward step above which deletion waits, and waitMillis is for how long.
-	leapMin    = 60_000
-	waitMillis = 10 * 60_000
-	// voteMillis is how long the last report of a silent peer counts.
-	voteMillis = 10 * 60_000
-	// unbounded is a doubt under which nothing is old.
+	// largeStepMin is the forward step above which deletion waits, and waitMillis is for how long.
+	largeStepMin = 60_000
+	waitMillis   = 10 * 60_000
+	// voteLifeMillis is how long the last report of a silent peer counts.
+	voteLifeMillis = 10 * 60_000
+	// unbounded is a lag so large that nothing counts as expired.
 	unbounded = 1 << 61
 )
 
-// vote is a peer's last report. A level is a date minus Steady, so it changes only when a clock steps.
+// vote is a peer's last report of its clock.
 type vote struct {
 	machine uint64
 	level   int64
 	heardAt int64
 }
 
-// verdict is what readings go by until the next step or report.
+// verdict is the result of the vote. Readings are computed from it until the next step or report.
 type verdict struct {
-	own      int64 // the level of the machine's clock
-	level    int64 // the level of Now
-	earliest int64 // the median level, or the lower one of two
-	outvoted bool
-	dispute  int64 // Now minus Expiry
-	safeLag  int64 // Now minus Safe
-	reviewAt int64 // when the verdict is out of date even if nothing happens
+	ownLevel      int64 // the level of the machine's clock
+	level         int64 // the level of Now
+	earliestLevel int64 // the median level, or the lower one of two
+	outvoted      bool
+	expiryLag     int64 // Now minus Expiry
+	safeLag       int64 // Now minus Safe
+	reviewAt      int64 // when the verdict is out of date even if nothing happens
 }
 
 // votes decides what time it is.
@@ -45,14 +54,14 @@ type votes struct {
 	// absent counts the peers that could still outvote this clock. It is negative until they have been asked.
 	absent  int
 	started int64
-	// trusted is the level of Safe. It is below the level of Now until waitUntil.
-	trusted, waitUntil int64
+	// safeLevel is the level of Safe. It is below the level of Now until waitUntil.
+	safeLevel, waitUntil int64
 }
 
 // decide brings the verdict up to date, given the level of the machine's clock.
 func (v *votes) decide(steady, own int64) {
-	maps.DeleteFunc(v.byPeer, func(_ int64, p vote) bool { return steady-p.heardAt >= voteMillis })
-	v.own = own
+	maps.DeleteFunc(v.byPeer, func(_ int64, p vote) bool { return steady-p.heardAt >= voteLifeMillis })
+	v.ownLevel = own
 	levels := v.levels()
 	low, high := levels[(len(levels)-1)/2], levels[len(levels)/2]
 	median := min(max(own, low), high)
@@ -63,34 +72,34 @@ func (v *votes) decide(steady, own int64) {
 	if distance(median, v.level) > stepMin {
 		v.level = median
 	}
-	if distance(low, v.earliest) > stepMin {
-		v.earliest = low
+	if distance(low, v.earliestLevel) > stepMin {
+		v.earliestLevel = low
 	}
 
-	v.reviewAt = steady + voteMillis
+	v.reviewAt = steady + voteLifeMillis
 	for _, p := range v.byPeer {
-		v.reviewAt = min(v.reviewAt, p.heardAt+voteMillis)
+		v.reviewAt = min(v.reviewAt, p.heardAt+voteLifeMillis)
 	}
-	confirmed := len(levels) > 1 && v.level-low <= leapMin
+	confirmed := len(levels) > 1 && v.level-low <= largeStepMin
 	v.awaitCorrection(steady, confirmed)
 	v.awaitAbsent(steady, len(levels) == 1)
 }
 
 // awaitAbsent holds deletion back while the peers that are absent could outvote this clock.
 func (v *votes) awaitAbsent(steady int64, alone bool) {
-	lead := v.level - v.earliest
+	lead := v.level - v.earliestLevel
 	switch {
 	case v.absent < 0:
-		v.dispute = unbounded
+		v.expiryLag = unbounded
 	case v.absent > 1 && alone && steady < v.started+waitMillis: // the process may have started with a wrong clock
-		v.dispute = unbounded
+		v.expiryLag = unbounded
 		v.reviewAt = min(v.reviewAt, v.started+waitMillis)
-	case v.absent > 0 && lead > leapMin: // an absent peer would break the tie
-		v.dispute = lead
+	case v.absent > 0 && lead > largeStepMin: // an absent peer would break the tie
+		v.expiryLag = lead
 	default:
-		v.dispute = 0
+		v.expiryLag = 0
 	}
-	v.safeLag = max(v.safeLag, v.dispute)
+	v.safeLag = max(v.safeLag, v.expiryLag)
 }
 
 // levels returns the level of each process, ascending.
@@ -102,7 +111,7 @@ func (v *votes) levels() []int64 {
 			newest[p.machine] = p
 		}
 	}
-	levels := []int64{v.own}
+	levels := []int64{v.ownLevel}
 	for _, p := range newest {
 		levels = append(levels, p.level)
 	}
@@ -113,14 +122,14 @@ func (v *votes) levels() []int64 {
 // awaitCorrection begins, continues or ends the wait that follows a forward step.
 func (v *votes) awaitCorrection(steady int64, confirmed bool) {
 	waited := v.waitUntil != 0 && steady >= v.waitUntil
-	if confirmed || waited || v.level-v.trusted <= leapMin {
-		v.trusted, v.waitUntil, v.safeLag = v.level, 0, 0
+	if confirmed || waited || v.level-v.safeLevel <= largeStepMin {
+		v.safeLevel, v.waitUntil, v.safeLag = v.level, 0, 0
 		return
 	}
 	if v.waitUntil == 0 {
 		v.waitUntil = steady + waitMillis
 	}
-	v.safeLag, v.reviewAt = v.level-v.trusted, min(v.reviewAt, v.waitUntil)
+	v.safeLag, v.reviewAt = v.level-v.safeLevel, min(v.reviewAt, v.waitUntil)
 }
 
 func distance(a, b int64) int64 { return max(a-b, b-a) }

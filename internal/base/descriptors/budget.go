@@ -7,15 +7,18 @@ import (
 	"sync/atomic"
 )
 
+// A flood of clients must not take the file descriptors that logs and the cluster's own connections need. So all
+// listeners of the process share one budget of connections, which is derived from the limit on descriptors.
+
 // The accepted connections of the process: those of clients, those that have been admitted by Pass, and the provisional
 // ones.
-var clients, passed, provisional atomic.Int64
+var clients, admittedPeers, provisional atomic.Int64
 
 // clientsMax returns how many connections of clients all listeners together may hold.
 func clientsMax(limit int) int64 { return int64(max(limit/2-16, limit/4)) }
 
-// passedMax returns how many connections beyond clientsMax may have been admitted by Pass.
-func passedMax(limit int) int64 { return int64(min(max(limit/16, 32), 1024)) }
+// admittedPeersMax returns how many connections beyond clientsMax may have been admitted by Pass.
+func admittedPeersMax(limit int) int64 { return int64(min(max(limit/16, 32), 1024)) }
 
 // provisionalMax returns how many connections of one listener may be provisional.
 func provisionalMax(limit int) int { return min(max(limit/64, 4), 64) }
@@ -24,7 +27,7 @@ func provisionalMax(limit int) int { return min(max(limit/64, 4), 64) }
 // need more than a quarter.
 func FilesMax() int {
 	limit := Limit()
-	return max(min(limit/2, limit/4*3-int(clients.Load()+passed.Load()+provisional.Load())), limit/8)
+	return max(min(limit/2, limit/4*3-int(clients.Load()+admittedPeers.Load()+provisional.Load())), limit/8)
 }
 
 // Counts reports whether a connection takes a descriptor, which one in memory does not.
@@ -36,8 +39,8 @@ func Counts(c net.Conn) bool {
 	return false
 }
 
-// take adds one to n unless it has reached most.
-func take(n *atomic.Int64, most int64) bool {
+// incrementUpTo adds one to n unless it has reached most.
+func incrementUpTo(n *atomic.Int64, most int64) bool {
 	if n.Add(1) <= most {
 		return true
 	}
@@ -61,18 +64,18 @@ type Slot struct {
 	gate *Gate
 	conn net.Conn
 	// The gate's mutex guards the rest.
-	counter *atomic.Int64 // that counts the connection; nil: none
+	counter *atomic.Int64 // the process-wide count that includes the connection; may be nil
 	element *list.Element
 	evicted bool
 }
 
-// Enter gives a new connection a client's slot, or else accepts it provisionally. It also does that if the process as a
-// whole has used seven eighths of its descriptors.
+// Enter gives a new connection a client's slot. It accepts the connection only provisionally if no slot is free, or if
+// the process has used seven eighths of its descriptors.
 func (g *Gate) Enter(c net.Conn) *Slot {
 	if !Counts(c) {
 		return &Slot{gate: g, conn: c}
 	}
-	if limit := Limit(); number(c) < limit-limit/8 && take(&clients, clientsMax(limit)) {
+	if limit := Limit(); descriptorNumber(c) < limit-limit/8 && incrementUpTo(&clients, clientsMax(limit)) {
 		return &Slot{gate: g, conn: c, counter: &clients}
 	}
 	return g.Try(c)
@@ -141,13 +144,13 @@ func (s *Slot) Pass(rank Rank) bool {
 	}
 	counts := s.counter != nil
 	if counts && rank == Server {
-		passed.Add(1)
-	} else if counts && !take(&passed, passedMax(Limit())>>(Broker-rank)) {
+		admittedPeers.Add(1)
+	} else if counts && !incrementUpTo(&admittedPeers, admittedPeersMax(Limit())>>(Broker-rank)) {
 		return false
 	}
 	s.leaveLocked()
 	if counts {
-		s.counter = &passed
+		s.counter = &admittedPeers
 	}
 	return true
 }

@@ -22,7 +22,7 @@ func (s *socket) Close() error {
 
 func TestSharesLeaveAQuarterFromALimitOf512(t *testing.T) {
 	for limit := 512; limit <= 1<<20; limit *= 2 {
-		require.LessOrEqual(t, clientsMax(limit)+passedMax(limit)+int64(4*provisionalMax(limit)+limit/8), int64(limit/4*3), limit)
+		require.LessOrEqual(t, clientsMax(limit)+admittedPeersMax(limit)+int64(4*provisionalMax(limit)+limit/8), int64(limit/4*3), limit)
 	}
 }
 
@@ -49,7 +49,7 @@ func TestGateBeyondTheBudget(t *testing.T) {
 			slots = append(slots, g.Enter(&socket{}))
 			passing = slots[len(slots)-1].Pass(Rank(rank))
 		}
-		require.Equal(t, passedMax(Limit())/share, passed.Load())
+		require.Equal(t, admittedPeersMax(Limit())/share, admittedPeers.Load())
 	}
 	require.True(t, slots[len(slots)-1].Pass(Server))
 
@@ -57,7 +57,7 @@ func TestGateBeyondTheBudget(t *testing.T) {
 		s.Release()
 		s.Release()
 	}
-	require.Equal(t, []int64{clientsMax(Limit()), 0, 0}, []int64{clients.Load(), passed.Load(), provisional.Load()})
+	require.Equal(t, []int64{clientsMax(Limit()), 0, 0}, []int64{clients.Load(), admittedPeers.Load(), provisional.Load()})
 }
 
 func TestConnectionsInMemoryAreFree(t *testing.T) {

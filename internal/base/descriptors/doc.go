@@ -11,21 +11,21 @@ package descriptors
 
 import "sync/atomic"
 
-var giver atomic.Pointer[func() bool]
+var cachedFileCloser atomic.Pointer[func() bool]
 
 // GiveBack registers f, which closes a cached file and reports whether there was one. Any goroutine may call f while it
 // opens a file.
-func GiveBack(f func() bool) { giver.Store(&f) }
+func GiveBack(f func() bool) { cachedFileCloser.Store(&f) }
 
 // Retry calls open, and repeats it while it fails for lack of a descriptor and a cached file can be closed.
-func Retry(open func() error, short func(error) bool) error {
+func Retry(open func() error, isOutOfFiles func(error) bool) error {
 	for {
 		err := open()
-		give := giver.Load()
-		if err == nil || !short(err) {
+		closeCached := cachedFileCloser.Load()
+		if err == nil || !isOutOfFiles(err) {
 			return err
 		}
-		if give == nil || !(*give)() {
+		if closeCached == nil || !(*closeCached)() {
 			return err
 		}
 	}

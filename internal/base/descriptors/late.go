@@ -1,7 +1,8 @@
 package descriptors
 
-// LateSyncer is a file whose bytes may be stored in another log. That log may be the one that waits for a descriptor,
-// so syncing the file before closing it to free one could deadlock.
+// LateSyncer is an optional interface of a log's file, for files whose Sync writes to a second log. A file is normally
+// synced before it is closed to free its descriptor. That could deadlock here, because the second log may be the one
+// that waits for the descriptor.
 type LateSyncer interface {
 	// SyncLater returns a function that syncs the file after it is closed, or nil if it must be synced before.
 	SyncLater() func() error

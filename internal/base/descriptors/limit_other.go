@@ -10,5 +10,5 @@ import (
 // Limit returns the process's limit on file descriptors. This system has none.
 func Limit() int { return math.MaxInt }
 
-// number returns 0: this system's handles say nothing about how many are in use.
-func number(net.Conn) int { return 0 }
+// descriptorNumber returns 0: this system's handles say nothing about how many are in use.
+func descriptorNumber(net.Conn) int { return 0 }

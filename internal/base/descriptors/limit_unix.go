@@ -17,9 +17,9 @@ func Limit() int {
 	return int(min(uint64(r.Cur), math.MaxInt32))
 }
 
-// number returns a connection's descriptor, or 0 if it does not tell. The system gives out the lowest free number, so
-// the process had at least that many in use.
-func number(c net.Conn) (n int) {
+// descriptorNumber returns a connection's descriptor, or 0 if it does not tell. The system gives out the lowest free
+// number, so the process had at least that many in use.
+func descriptorNumber(c net.Conn) (n int) {
 	if sc, ok := c.(syscall.Conn); ok {
 		if raw, err := sc.SyscallConn(); err == nil {
 			_ = raw.Control(func(fd uintptr) { n = int(fd) }) // fails only if the connection is closed

@@ -7,18 +7,18 @@ import (
 	"runtime"
 )
 
-// turns is sized before main runs. The command then raises GOMAXPROCS above the number of processors, for the threads
-// that wait for the disk. A holder only computes, so a wait here cannot freeze a synctest bubble.
-var turns = make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/2))
+// semaphore bounds the concurrent hashes. It is sized before main runs, because the vivarium command later raises
+// GOMAXPROCS above the number of processors. A holder only computes, so a wait here cannot freeze a synctest bubble.
+var semaphore = make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/2))
 
 // Max returns how many passwords are hashed at a time.
-func Max() int { return cap(turns) }
+func Max() int { return cap(semaphore) }
 
 // Do waits for a turn and calls hash, which must not block. If ctx ends first, it returns ctx's error.
 func Do(ctx context.Context, hash func() error) error {
 	select {
-	case turns <- struct{}{}:
-		defer func() { <-turns }()
+	case semaphore <- struct{}{}:
+		defer func() { <-semaphore }()
 		return hash()
 	case <-ctx.Done():
 		return ctx.Err()

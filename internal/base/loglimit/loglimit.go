@@ -32,7 +32,8 @@ const (
 
 type exemptKey struct{}
 
-// Exempt returns a context whose lines are never left out. It is for changes of service, which the caller sums up.
+// Exempt returns a context whose lines are never left out. It is for changes of availability, which the caller already
+// summarizes.
 func Exempt(ctx context.Context) context.Context { return context.WithValue(ctx, exemptKey{}, true) }
 
 // Wrap returns a logger that limits what it passes to log, and a function that writes the outstanding counts and must
@@ -59,27 +60,27 @@ func (h *handler) Enabled(ctx context.Context, level slog.Level) bool {
 func (h *handler) WithAttrs(attrs []slog.Attr) slog.Handler {
 	scope := h.scope
 	for _, a := range attrs {
-		scope = h.mix(scope, a)
+		scope = h.hashAttr(scope, a)
 	}
 	return &handler{h.limiter, h.next.WithAttrs(attrs), scope}
 }
 
 func (h *handler) WithGroup(name string) slog.Handler {
-	return &handler{h.limiter, h.next.WithGroup(name), h.mix(h.scope, slog.String("", name))}
+	return &handler{h.limiter, h.next.WithGroup(name), h.hashAttr(h.scope, slog.String("", name))}
 }
 
 func (h *handler) Handle(ctx context.Context, r slog.Record) error {
 	if r.Level < slog.LevelInfo || ctx.Value(exemptKey{}) != nil {
 		return h.next.Handle(ctx, r)
 	}
-	line, advice := h.mix(h.scope, slog.String("", r.Message)), false
+	line, advice := h.hashAttr(h.scope, slog.String("", r.Message)), false
 	r.Attrs(func(a slog.Attr) bool {
-		line = h.mix(line, a)
+		line = h.hashAttr(line, a)
 		advice = advice || (a.Value.Kind() == slog.KindString && strings.HasPrefix(a.Value.String(), commandPrefix))
 		return true
 	})
 	pass, ended := h.admit(line, advice, h.next, snapshot(r))
-	report(ended)
+	reportOmitted(ended)
 	if !pass {
 		return nil
 	}
@@ -102,8 +103,8 @@ func snapshot(r slog.Record) slog.Record {
 	return out
 }
 
-// mix adds an attribute to a hash, without what differs between repetitions.
-func (l *limiter) mix(hash uint64, a slog.Attr) uint64 {
+// hashAttr adds an attribute to a hash, without what differs between repetitions.
+func (l *limiter) hashAttr(hash uint64, a slog.Attr) uint64 {
 	var text string
 	switch kind := a.Value.Kind(); {
 	case kind == slog.KindDuration, kind == slog.KindTime, a.Key == "offset", a.Key == "stack":
@@ -133,35 +134,36 @@ func withoutLongNumbers(text string) string {
 	return string(out)
 }
 
-// limiter counts the lines of the current window. It has a timer only while it owes a count.
+// limiter counts the lines of the current window. It has a timer only while omitted lines are unreported.
 type limiter struct {
 	seed    maphash.Seed
 	reports sync.WaitGroup // the timer, until it is stopped or has written
 
-	mu       sync.Mutex
-	began    time.Time
-	lines    map[uint64]uint8
-	messages map[string]*message
-	owed     []*message // those with omitted lines, in the order of the first
-	timer    *time.Timer
-	stopped  bool
+	mu         sync.Mutex
+	began      time.Time
+	lines      map[uint64]uint8
+	messages   map[string]*messageCount
+	unreported []*messageCount // the messages that have omitted lines, in the order of their first omission
+	timer      *time.Timer
+	stopped    bool
 }
 
-// message counts the lines of one message.
-type message struct {
+// messageCount counts the lines of one message.
+type messageCount struct {
 	passed, omitted int
-	last            slog.Record // of those omitted
+	lastOmitted     slog.Record // of those omitted
 	to              slog.Handler
 }
 
-// admit reports whether a line passes. If a window has just ended, it also returns the counts that are owed for that.
-func (l *limiter) admit(line uint64, advice bool, to slog.Handler, r slog.Record) (pass bool, ended []*message) {
+// admit reports whether the line with the given hash is written. advice says that the line names a command for the
+// operator. If a window has just ended, admit also returns that window's messages with omitted lines.
+func (l *limiter) admit(line uint64, advice bool, to slog.Handler, r slog.Record) (pass bool, ended []*messageCount) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := time.Now()
 	if l.lines == nil || now.Sub(l.began) >= window {
 		ended = l.endWindowLocked()
-		l.began, l.lines, l.messages = now, map[uint64]uint8{}, map[string]*message{}
+		l.began, l.lines, l.messages = now, map[uint64]uint8{}, map[string]*messageCount{}
 	}
 
 	text := r.Message
@@ -170,7 +172,7 @@ func (l *limiter) admit(line uint64, advice bool, to slog.Handler, r slog.Record
 	}
 	m, most := l.messages[text], messageMax
 	if m == nil {
-		m = &message{}
+		m = &messageCount{}
 		l.messages[text] = m
 	}
 	if r.Level >= slog.LevelError {
@@ -186,9 +188,9 @@ func (l *limiter) admit(line uint64, advice bool, to slog.Handler, r slog.Record
 
 	m.omitted++
 	if m.omitted == 1 {
-		l.owed = append(l.owed, m)
+		l.unreported = append(l.unreported, m)
 	}
-	m.last, m.to = r, to
+	m.lastOmitted, m.to = r, to
 	if l.timer == nil && !l.stopped {
 		l.reports.Add(1)
 		l.timer = time.AfterFunc(window-now.Sub(l.began), func() {
@@ -199,13 +201,13 @@ func (l *limiter) admit(line uint64, advice bool, to slog.Handler, r slog.Record
 	return false, ended
 }
 
-// endWindowLocked forgets the window, and returns the counts that are owed for it.
-func (l *limiter) endWindowLocked() []*message {
+// endWindowLocked forgets the window, and returns its messages with omitted lines.
+func (l *limiter) endWindowLocked() []*messageCount {
 	if l.timer != nil && l.timer.Stop() {
 		l.reports.Done()
 	}
-	owed := l.owed
-	l.lines, l.messages, l.owed, l.timer = nil, nil, nil, nil
+	owed := l.unreported
+	l.lines, l.messages, l.unreported, l.timer = nil, nil, nil, nil
 	return owed
 }
 
@@ -214,7 +216,7 @@ func (l *limiter) flush(stop bool) {
 	l.stopped = l.stopped || stop
 	owed := l.endWindowLocked()
 	l.mu.Unlock()
-	report(owed)
+	reportOmitted(owed)
 }
 
 func (l *limiter) stop() {
@@ -222,10 +224,10 @@ func (l *limiter) stop() {
 	l.reports.Wait()
 }
 
-func report(owed []*message) {
+func reportOmitted(owed []*messageCount) {
 	for _, m := range owed {
-		m.last.Time = time.Now()
-		m.last.AddAttrs(slog.Int("omitted", m.omitted))
-		_ = m.to.Handle(context.Background(), m.last) // as a Logger does
+		m.lastOmitted.Time = time.Now()
+		m.lastOmitted.AddAttrs(slog.Int("omitted", m.omitted))
+		_ = m.to.Handle(context.Background(), m.lastOmitted) // as a Logger does
 	}
 }

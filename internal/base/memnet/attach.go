@@ -2,7 +2,11 @@ package memnet
 
 import "github.com/vivarium-go/vivarium/internal/base/beat"
 
-// Handle makes a type of another package that embeds it known to Of, without an exported method.
+// All servers of a test share its in-memory network, so the network also carries values from the test to the servers,
+// such as hooks and clocks. One such value is the pace, which slows the timers of an idle cluster.
+
+// Handle refers to a Network. A type of another package embeds it, so that Of finds the Network behind that type
+// without an exported method.
 type Handle struct{ net *Network }
 
 // Handle returns the network's handle.

@@ -30,7 +30,7 @@ func untilRetransmission(since time.Time, first time.Duration) time.Duration {
 }
 
 // awaitRetransmissionLocked keeps a half stalled after a partition, until the bytes that were held back are sent again.
-func (h *half) awaitRetransmissionLocked() {
+func (h *halfConn) awaitRetransmissionLocked() {
 	h.stalled = true
 	if h.retransmit != nil {
 		return
@@ -39,7 +39,7 @@ func (h *half) awaitRetransmissionLocked() {
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		h.retransmit = nil
-		if !h.blocked {
+		if !h.partitioned {
 			h.stalled, h.heldSince = false, time.Time{}
 			h.changedLocked()
 		}

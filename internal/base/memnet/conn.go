@@ -15,7 +15,7 @@ import (
 type conn struct {
 	net           *Network
 	peer          *conn
-	in, out       *half
+	in, out       *halfConn
 	local, remote Addr
 	from, to      string // hosts
 
@@ -56,8 +56,8 @@ func (c *conn) Close() error {
 	}
 	c.closed = true
 	c.closing.Unlock()
-	c.out.finish()
-	c.in.abandon()
+	c.out.closeWriter()
+	c.in.closeReader()
 	if c.peer.isClosed() {
 		c.net.forget(c)
 	}
@@ -66,7 +66,7 @@ func (c *conn) Close() error {
 
 // CloseWrite ends the stream to the peer; reading goes on.
 func (c *conn) CloseWrite() error {
-	c.out.finish()
+	c.out.closeWriter()
 	return nil
 }
 

@@ -9,24 +9,26 @@ import (
 	"sync"
 )
 
+// Expose lets other processes reach the listeners of an in-memory network, through a TCP proxy on the loopback address.
+
 const loopback = "127.0.0.1"
 
 // exposure is the state of Expose.
 type exposure struct {
-	ctx     context.Context
-	wg      sync.WaitGroup
-	private int
-	ports   map[Addr]int // by the address that was asked for; guarded by Network.mu
+	ctx         context.Context
+	wg          sync.WaitGroup
+	privatePort int
+	ports       map[Addr]int // by the address that was asked for; guarded by Network.mu
 }
 
-// Expose gives each later listener a TCP port of 127.0.0.1, unless it asks for the port private. The listener reports
+// Expose gives each later listener a TCP port of 127.0.0.1, unless its port number equals private. The listener reports
 // that as its address, and can be dialed under it both in memory and over TCP. A TCP connection is carried to the
 // listener from the host "", so faults apply to it. A listener that asks for the same address again gets the same port.
 //
 // stop closes the TCP ports and connections, and waits for their goroutines.
 func (n *Network) Expose(private int) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
-	e := &exposure{ctx: ctx, private: private, ports: map[Addr]int{}}
+	e := &exposure{ctx: ctx, privatePort: private, ports: map[Addr]int{}}
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.mu.exposure = e
@@ -42,7 +44,7 @@ func (n *Network) Expose(private int) (stop func()) {
 // exposeLocked opens a listener's TCP port, and changes its address to that. Binding a port does not block.
 func (n *Network) exposeLocked(l *listener, asked Addr) error {
 	e := n.mu.exposure
-	if e == nil || asked.Port == e.private {
+	if e == nil || asked.Port == e.privatePort {
 		return nil
 	}
 
@@ -72,7 +74,7 @@ func (n *Network) exposeLocked(l *listener, asked Addr) error {
 			if err != nil {
 				return
 			}
-			e.wg.Go(func() { n.carry(e.ctx, outer, l.addr) })
+			e.wg.Go(func() { n.proxy(e.ctx, outer, l.addr) })
 		}
 	})
 	return nil
@@ -96,8 +98,8 @@ func (e *exposure) reserve(tcp net.Listener) error {
 	return nil
 }
 
-// carry copies between a TCP connection and a new one to addr, until the listener's end closes it or ctx ends.
-func (n *Network) carry(ctx context.Context, outer net.Conn, addr Addr) {
+// proxy copies between a TCP connection and a new one to addr, until the listener's end closes it or ctx ends.
+func (n *Network) proxy(ctx context.Context, outer net.Conn, addr Addr) {
 	defer outer.Close()
 	inner, err := n.DialContext(ctx, "tcp", addr.String())
 	if err != nil {
@@ -108,7 +110,7 @@ func (n *Network) carry(ctx context.Context, outer net.Conn, addr Addr) {
 	var sending sync.WaitGroup
 	sending.Go(func() {
 		_, _ = io.Copy(inner, outer)
-		inner.(*conn).out.finish() // a client may close its half, and still read the response
+		inner.(*conn).out.closeWriter() // a client may close its half, and still read the response
 	})
 	_, _ = io.Copy(outer, inner)
 	end()

@@ -37,7 +37,7 @@ func (n *Network) Heal() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	clear(n.mu.links)
-	n.reshapeLocked()
+	n.applyAllFaultsLocked()
 }
 
 func (n *Network) setLinks(change func(*link), ds ...direction) {
@@ -48,13 +48,13 @@ func (n *Network) setLinks(change func(*link), ds ...direction) {
 		change(&l)
 		n.mu.links[d] = l
 	}
-	n.reshapeLocked()
+	n.applyAllFaultsLocked()
 }
 
-func (n *Network) reshapeLocked() {
+func (n *Network) applyAllFaultsLocked() {
 	n.holdPaceLocked()
 	for c := range n.mu.conns {
-		n.shapeLocked(c)
+		n.applyFaultsLocked(c)
 	}
 	n.mu.cond.Broadcast()
 }

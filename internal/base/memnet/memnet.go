@@ -146,9 +146,9 @@ func (n *Network) listen(ctx context.Context, from, network, address string) (ne
 	}
 
 	asked := addr
-	for free := addr.Port == 0; free; {
+	for needsPort := addr.Port == 0; needsPort; {
 		addr.Port = n.portLocked()
-		_, free = n.mu.listeners[addr.String()]
+		_, needsPort = n.mu.listeners[addr.String()]
 	}
 	if _, taken := n.mu.listeners[addr.String()]; taken {
 		return nil, opError("listen", network, addr, syscall.EADDRINUSE)
@@ -184,7 +184,7 @@ func (n *Network) dial(ctx context.Context, from, network, address string) (net.
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
-	for began, held := time.Now(), false; ; {
+	for began, awaitsRetransmission := time.Now(), false; ; {
 		if err := ctx.Err(); err != nil {
 			return nil, opError("dial", network, addr, err)
 		}
@@ -198,11 +198,11 @@ func (n *Network) dial(ctx context.Context, from, network, address string) (net.
 		}
 		if n.mu.links[direction{from, to}].blocked || n.mu.links[direction{to, from}].blocked {
 			n.mu.cond.Wait()
-			held = n.backOff.Load()
+			awaitsRetransmission = n.backOff.Load()
 			continue
 		}
-		if held {
-			held = false
+		if awaitsRetransmission {
+			awaitsRetransmission = false
 			n.mu.Unlock()
 			_ = retry.Sleep(ctx, untilRetransmission(began, synFirst))
 			n.mu.Lock()
@@ -228,7 +228,7 @@ func (n *Network) wake() {
 // connectLocked makes a connection and queues its far end; nil if the listener
 // has closed or is full.
 func (n *Network) connectLocked(from string, l *listener) *conn {
-	there, back := newHalf(n.pool), newHalf(n.pool)
+	there, back := newHalfConn(n.pool), newHalfConn(n.pool)
 	local := Addr{Host: from, Port: n.portLocked()}
 	if from == "" {
 		local.Host = "localhost"
@@ -236,7 +236,7 @@ func (n *Network) connectLocked(from string, l *listener) *conn {
 	near := &conn{net: n, in: back, out: there, local: local, remote: l.addr, from: from, to: l.host}
 	far := &conn{net: n, in: there, out: back, local: l.addr, remote: local, from: l.host, to: from}
 	near.peer, far.peer = far, near
-	n.shapeLocked(near)
+	n.applyFaultsLocked(near)
 	if !l.push(far) {
 		return nil
 	}
@@ -244,11 +244,11 @@ func (n *Network) connectLocked(from string, l *listener) *conn {
 	return near
 }
 
-// shapeLocked applies the partitions and delays between a connection's hosts to its two halves.
-func (n *Network) shapeLocked(c *conn) {
+// applyFaultsLocked applies the partitions and delays between a connection's hosts to its two halves.
+func (n *Network) applyFaultsLocked(c *conn) {
 	there, back := n.mu.links[direction{c.from, c.to}], n.mu.links[direction{c.to, c.from}]
-	c.out.shape(there.blocked, there.latency, n.backOff.Load())
-	c.in.shape(back.blocked, back.latency, n.backOff.Load())
+	c.out.setFaults(there.blocked, there.latency, n.backOff.Load())
+	c.in.setFaults(back.blocked, back.latency, n.backOff.Load())
 }
 
 // forget drops a connection of which both ends are closed.

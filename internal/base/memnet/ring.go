@@ -11,72 +11,76 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/workers"
 )
 
+// Each direction of an in-memory connection is a bounded ring buffer. The simulated faults act on that buffer: a
+// partition hides its bytes from the reader, a delay gives each write a time of arrival, and a cut resets the
+// connection after a number of bytes.
+
 const (
 	ringFirst = 512       // a ring's initial size; this buffer is embedded in the half
 	ringMin   = 4 << 10   // a ring's smallest size once it grows
 	ringMax   = 512 << 10 // bytes in flight in one direction before a write waits
 )
 
-// half is one direction of a connection.
+// halfConn is one direction of a connection.
 //
 // Bytes in [r, r+n) of the ring, modulo its size, are owned by the reader; the
 // rest is the writer's. The ring's size is a power of two.
-type half struct {
-	mu        sync.Mutex
-	writing   bool // a Write is in progress, and excludes others
-	finished  bool // the writer closed: the reader drains, then io.EOF
-	abandoned bool // the reader closed: writes fail
-	stalled   bool // a partition: bytes are kept, none arrive
-	readLate  bool // the reader's deadline has passed
-	writeLate bool // the writer's deadline has passed
-	ring      []byte
-	r, n      int
+type halfConn struct {
+	mu           sync.Mutex
+	writing      bool // a Write is in progress, and excludes others
+	writerClosed bool // the writer closed: the reader drains, then io.EOF
+	readerClosed bool // the reader closed: writes fail
+	stalled      bool // a partition: bytes are kept, none arrive
+	readExpired  bool // the reader's deadline has passed
+	writeExpired bool // the writer's deadline has passed
+	ring         []byte
+	r, n         int
 	// blockedWrite is the rest of a Write that waits for free space. When the ring is empty the reader copies from here
 	// directly.
 	blockedWrite []byte
 
-	cutLeft int64         // bytes until the connection is cut; negative: never
-	total   int64         // bytes ever written
-	latency time.Duration // each write arrives this much later
-	marks   []mark        // arrival times of what is in the ring, oldest first
-	broken  error         // reset: both ends fail at once, unread bytes are lost
-	cond    sync.Cond     // anything above changed, see changedLocked
-	pool    *workers.Pool
-	inPool  bool                  // this half is a member of the pool
-	resume  func(*workers.Worker) // the pool runs it when there is something to read; may be nil
+	bytesUntilCut int64         // bytes until the connection is cut; negative: never
+	total         int64         // bytes ever written
+	latency       time.Duration // each write arrives this much later
+	arrivals      []arrival     // arrival times of what is in the ring, oldest first
+	broken        error         // reset: both ends fail at once, unread bytes are lost
+	cond          sync.Cond     // anything above changed, see changedLocked
+	pool          *workers.Pool
+	inPool        bool                  // this half is a member of the pool
+	resume        func(*workers.Worker) // the pool runs it when there is something to read; may be nil
 
 	readDeadline, writeDeadline deadline
 
 	first [ringFirst]byte
 
-	blocked    bool        // the partition lasts; see Network.BackOff for a stall that outlasts it
-	heldSince  time.Time   // of the first write that the stall holds back; zero: there is none
-	retransmit *time.Timer // ends such a stall; may be nil
+	partitioned bool        // the partition lasts; see Network.BackOff for a stall that outlasts it
+	heldSince   time.Time   // of the first write that the stall holds back; zero: there is none
+	retransmit  *time.Timer // ends such a stall; may be nil
 
 	wakeAt time.Time // when the pending wake fires; zero: none is pending
-	cut    func()    // called without mu when cutLeft is used up
+	cut    func()    // called without mu when bytesUntilCut is used up
 }
 
-// mark records that the bytes before stream position end arrive at due.
-type mark struct {
+// arrival records that the bytes before stream position end arrive at due.
+type arrival struct {
 	end int64
 	due time.Time
 }
 
-func newHalf(c *workers.Pool) *half {
-	h := &half{cutLeft: -1, pool: c}
+func newHalfConn(c *workers.Pool) *halfConn {
+	h := &halfConn{bytesUntilCut: -1, pool: c}
 	h.cond.L = &h.mu
 	h.ring = h.first[:]
-	h.readDeadline = deadline{half: h, late: &h.readLate}
-	h.writeDeadline = deadline{half: h, late: &h.writeLate}
+	h.readDeadline = deadline{half: h, expired: &h.readExpired}
+	h.writeDeadline = deadline{half: h, expired: &h.writeExpired}
 	return h
 }
 
 // deadline is a read or write deadline. The half's mutex guards its fields. generation distinguishes a replaced timer
 // from its successor.
 type deadline struct {
-	half       *half
-	late       *bool
+	half       *halfConn
+	expired    *bool
 	timer      *time.Timer
 	generation uint64
 	at         time.Time // of timer
@@ -94,11 +98,11 @@ func (d *deadline) set(t time.Time) {
 		d.timer = nil
 	}
 	d.generation++
-	*d.late = false
+	*d.expired = false
 	if !t.IsZero() {
 		wait := time.Until(t)
 		if wait <= 0 {
-			*d.late = true
+			*d.expired = true
 		} else {
 			generation := d.generation
 			d.at = t
@@ -112,7 +116,7 @@ func (d *deadline) expire(generation uint64) {
 	d.half.mu.Lock()
 	defer d.half.mu.Unlock()
 	if d.generation == generation {
-		*d.late = true
+		*d.expired = true
 		d.half.changedLocked()
 	}
 }
@@ -127,10 +131,10 @@ func (d *deadline) stopLocked() {
 }
 
 // changedLocked wakes everybody who waits for a change of the half.
-func (h *half) changedLocked() {
+func (h *halfConn) changedLocked() {
 	h.cond.Broadcast()
-	ended := h.finished || h.abandoned || h.broken != nil
-	readable := h.n > 0 || ended || h.readLate
+	ended := h.writerClosed || h.readerClosed || h.broken != nil
+	readable := h.n > 0 || ended || h.readExpired
 	if resume := h.resume; resume != nil && readable {
 		h.resume = nil
 		h.pool.Run(resume)
@@ -138,16 +142,16 @@ func (h *half) changedLocked() {
 }
 
 // read waits for bytes. If resume is not nil it returns instead, and the pool calls resume when a retry may succeed.
-func (h *half) read(p []byte, resume func(*workers.Worker)) (int, error) {
+func (h *halfConn) read(p []byte, resume func(*workers.Worker)) (int, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for {
 		switch {
-		case h.abandoned:
+		case h.readerClosed:
 			return 0, net.ErrClosed
 		case h.broken != nil:
 			return 0, h.broken
-		case h.readLate:
+		case h.readExpired:
 			return 0, os.ErrDeadlineExceeded
 		case len(p) == 0:
 			return 0, nil
@@ -156,7 +160,7 @@ func (h *half) read(p []byte, resume func(*workers.Worker)) (int, error) {
 			n := h.takeLocked(p[:min(len(p), ready)])
 			return n + h.readBlockedWriteLocked(p[n:]), nil
 		}
-		if h.finished && h.n == 0 && !h.stalled {
+		if h.writerClosed && h.n == 0 && !h.stalled {
 			return 0, io.EOF
 		}
 		if resume != nil {
@@ -172,17 +176,17 @@ func (h *half) read(p []byte, resume func(*workers.Worker)) (int, error) {
 }
 
 // arrivedLocked returns how many bytes have arrived by now, and sets a timer for when the next ones are due.
-func (h *half) arrivedLocked() int {
+func (h *halfConn) arrivedLocked() int {
 	if h.stalled || h.n == 0 {
 		return 0
 	}
-	if len(h.marks) == 0 {
+	if len(h.arrivals) == 0 {
 		return h.n
 	}
 	now := time.Now()
 	read := h.total - int64(h.n)
 	ready := 0
-	for _, m := range h.marks {
+	for _, m := range h.arrivals {
 		if m.due.After(now) {
 			if ready == 0 && (h.wakeAt.IsZero() || m.due.Before(h.wakeAt)) {
 				h.wakeAt = m.due
@@ -195,14 +199,14 @@ func (h *half) arrivedLocked() int {
 	return ready
 }
 
-func (h *half) wake() {
+func (h *halfConn) wake() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.wakeAt = time.Time{}
 	h.changedLocked()
 }
 
-func (h *half) takeLocked(p []byte) int {
+func (h *halfConn) takeLocked(p []byte) int {
 	wasFull := h.n == ringMax
 	c := copy(p, h.ring[h.r:min(h.r+h.n, len(h.ring))])
 	if c < len(p) {
@@ -213,8 +217,8 @@ func (h *half) takeLocked(p []byte) int {
 	if h.n == 0 {
 		h.r = 0 // the start of the ring is likely in the CPU cache
 	}
-	for read := h.total - int64(h.n); len(h.marks) > 0 && h.marks[0].end <= read; {
-		h.marks = h.marks[1:]
+	for read := h.total - int64(h.n); len(h.arrivals) > 0 && h.arrivals[0].end <= read; {
+		h.arrivals = h.arrivals[1:]
 	}
 	if wasFull {
 		h.changedLocked()
@@ -224,8 +228,8 @@ func (h *half) takeLocked(p []byte) int {
 
 // readBlockedWriteLocked copies directly from a blocked Write, unless the ring holds earlier bytes or a fault must
 // count them.
-func (h *half) readBlockedWriteLocked(p []byte) int {
-	needsRing := h.n > 0 || h.latency > 0 || h.cutLeft >= 0
+func (h *halfConn) readBlockedWriteLocked(p []byte) int {
+	needsRing := h.n > 0 || h.latency > 0 || h.bytesUntilCut >= 0
 	if len(h.blockedWrite) == 0 || needsRing || h.writeErrorLocked() != nil {
 		return 0
 	}
@@ -235,17 +239,17 @@ func (h *half) readBlockedWriteLocked(p []byte) int {
 	return n
 }
 
-func (h *half) write(p []byte) (written int, err error) {
-	written, hit, err := h.fill(p)
-	if hit != nil {
-		hit()
+func (h *halfConn) write(p []byte) (written int, err error) {
+	written, cut, err := h.fill(p)
+	if cut != nil {
+		cut()
 	}
 	return written, err
 }
 
 // fill writes p, waiting for free space. If it reaches the byte at which the connection is to be cut, it returns a
 // function that the caller must call without the lock.
-func (h *half) fill(p []byte) (written int, hit func(), err error) {
+func (h *halfConn) fill(p []byte) (written int, cut func(), err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for h.writing {
@@ -267,7 +271,7 @@ func (h *half) fill(p []byte) (written int, hit func(), err error) {
 		if len(p) == 0 {
 			return written, nil, nil
 		}
-		if h.cutLeft == 0 {
+		if h.bytesUntilCut == 0 {
 			return written, h.cut, syscall.ECONNRESET
 		}
 		space := ringMax - h.n
@@ -281,9 +285,9 @@ func (h *half) fill(p []byte) (written int, hit func(), err error) {
 			continue
 		}
 		c := min(space, len(p))
-		if h.cutLeft > 0 {
-			c = int(min(int64(c), h.cutLeft))
-			h.cutLeft -= int64(c)
+		if h.bytesUntilCut > 0 {
+			c = int(min(int64(c), h.bytesUntilCut))
+			h.bytesUntilCut -= int64(c)
 		}
 		h.putLocked(p[:c])
 		written += c
@@ -291,10 +295,10 @@ func (h *half) fill(p []byte) (written int, hit func(), err error) {
 	}
 }
 
-func (h *half) writeNow(p []byte) int {
+func (h *halfConn) writeNow(p []byte) int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.writing || h.cutLeft >= 0 || h.writeErrorLocked() != nil {
+	if h.writing || h.bytesUntilCut >= 0 || h.writeErrorLocked() != nil {
 		return 0
 	}
 	n := min(len(p), ringMax-h.n)
@@ -304,21 +308,21 @@ func (h *half) writeNow(p []byte) int {
 	return n
 }
 
-func (h *half) writeErrorLocked() error {
+func (h *halfConn) writeErrorLocked() error {
 	switch {
-	case h.finished:
+	case h.writerClosed:
 		return net.ErrClosed
 	case h.broken != nil:
 		return h.broken
-	case h.abandoned:
+	case h.readerClosed:
 		return syscall.EPIPE
-	case h.writeLate:
+	case h.writeExpired:
 		return os.ErrDeadlineExceeded
 	}
 	return nil
 }
 
-func (h *half) putLocked(p []byte) {
+func (h *halfConn) putLocked(p []byte) {
 	if h.stalled && h.heldSince.IsZero() {
 		h.heldSince = time.Now()
 	}
@@ -330,13 +334,13 @@ func (h *half) putLocked(p []byte) {
 	copy(h.ring, p[c:])
 	h.n += len(p)
 	h.total += int64(len(p))
-	if h.latency > 0 || len(h.marks) > 0 {
-		h.marks = append(h.marks, mark{end: h.total, due: time.Now().Add(h.latency)})
+	if h.latency > 0 || len(h.arrivals) > 0 {
+		h.arrivals = append(h.arrivals, arrival{end: h.total, due: time.Now().Add(h.latency)})
 	}
 	h.changedLocked()
 }
 
-func (h *half) growLocked(need int) {
+func (h *halfConn) growLocked(need int) {
 	size := max(ringMin, len(h.ring))
 	for size < need {
 		size *= 2
@@ -347,20 +351,20 @@ func (h *half) growLocked(need int) {
 	h.ring, h.r = ring, 0
 }
 
-// finish closes the writer's side. abandon closes the reader's, and reset breaks both.
-func (h *half) finish() {
+// closeWriter ends the stream: the reader gets the buffered bytes, and then io.EOF.
+func (h *halfConn) closeWriter() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.finished = true
+	h.writerClosed = true
 	h.writeDeadline.stopLocked()
 	h.changedLocked()
 }
 
-func (h *half) abandon() {
+func (h *halfConn) closeReader() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.abandoned = true
-	h.ring, h.r, h.n, h.marks = nil, 0, 0, nil
+	h.readerClosed = true
+	h.ring, h.r, h.n, h.arrivals = nil, 0, 0, nil
 	h.readDeadline.stopLocked()
 	if h.retransmit != nil {
 		h.retransmit.Stop()
@@ -371,7 +375,7 @@ func (h *half) abandon() {
 	}
 }
 
-func (h *half) reset(err error) {
+func (h *halfConn) reset(err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.broken == nil {
@@ -380,13 +384,13 @@ func (h *half) reset(err error) {
 	h.changedLocked()
 }
 
-func (h *half) shape(blocked bool, latency time.Duration, backOff bool) {
+func (h *halfConn) setFaults(blocked bool, latency time.Duration, backOff bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.blocked, h.stalled, h.latency = blocked, blocked, latency
+	h.partitioned, h.stalled, h.latency = blocked, blocked, latency
 	switch {
 	case blocked:
-	case backOff && !h.heldSince.IsZero() && !h.abandoned:
+	case backOff && !h.heldSince.IsZero() && !h.readerClosed:
 		h.awaitRetransmissionLocked()
 	default:
 		h.heldSince = time.Time{}
@@ -394,8 +398,8 @@ func (h *half) shape(blocked bool, latency time.Duration, backOff bool) {
 	h.changedLocked()
 }
 
-func (h *half) cutAfter(n int64, cut func()) {
+func (h *halfConn) cutAfter(n int64, cut func()) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.cutLeft, h.cut = n, cut
+	h.bytesUntilCut, h.cut = n, cut
 }

@@ -44,6 +44,7 @@ type socket struct {
 	raw   syscall.RawConn
 	write func(fd uintptr) (done bool) // allocated once
 
+	// These are the argument and the results of write.
 	p   []byte
 	n   int
 	err error

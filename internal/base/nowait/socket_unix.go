@@ -7,6 +7,8 @@ import (
 	"syscall"
 )
 
+// newSocket returns a Conn that calls write(2) once, and never waits for space in the send buffer. It returns nil if c
+// is closed.
 func newSocket(c *net.TCPConn) Conn {
 	raw, err := c.SyscallConn()
 	if err != nil {

@@ -96,53 +96,59 @@ func LeastLoaded(brokers, replicas []int32, racks map[int32]string, load map[int
 // first. A replica never moves to a rack that has more of its partition's replicas, and a partition with a replica
 // outside brokers stays as it is. racks may be nil.
 func Spread(topics [][][]int32, brokers []int32, racks map[int32]string) {
-	even(topics, brokers, func(replicas []int32) []int32 { return replicas }, func(replicas []int32, at int, to int32) bool {
-		more := 0
+	allReplicas := func(replicas []int32) []int32 { return replicas }
+	balance(topics, brokers, allReplicas, func(replicas []int32, at int, to int32) bool {
+		extraInTargetRack := 0
 		for i, b := range replicas {
 			if i != at && racks[b] == racks[to] {
-				more++
+				extraInTargetRack++
 			}
 			if i != at && racks[b] == racks[replicas[at]] {
-				more--
+				extraInTargetRack--
 			}
 		}
-		return more <= 0 && !slices.Contains(replicas, to)
+		return extraInTargetRack <= 0 && !slices.Contains(replicas, to)
 	})
-	even(topics, brokers, func(replicas []int32) []int32 { return replicas[:min(1, len(replicas))] }, func(replicas []int32, _ int, to int32) bool {
+
+	leaderOnly := func(replicas []int32) []int32 { return replicas[:min(1, len(replicas))] }
+	balance(topics, brokers, leaderOnly, func(replicas []int32, _ int, to int32) bool {
 		return slices.Contains(replicas, to)
 	})
 }
 
-// even balances the positions that counted selects in each partition: all replicas, or only the leader. It moves a
-// position to another broker if may allows it, and the move evens out the topic, or evens out the cluster without
+// balance balances the positions that counted selects in each partition: all replicas, or only the leader. It moves a
+// position to another broker if mayMove allows it, and the move evens out the topic, or evens out the cluster without
 // harming the topic. If that broker is already in the partition, the two swap positions.
-func even(topics [][][]int32, brokers []int32, counted func(replicas []int32) []int32, may func(replicas []int32, at int, to int32) bool) {
-	all, within := map[int32]int{}, make([]map[int32]int, len(topics))
+func balance(topics [][][]int32, brokers []int32, counted func(replicas []int32) []int32, mayMove func(replicas []int32, at int, to int32) bool) {
+	inCluster, inTopics := map[int32]int{}, make([]map[int32]int, len(topics))
 	for i, partitions := range topics {
-		within[i] = map[int32]int{}
+		inTopics[i] = map[int32]int{}
 		for _, replicas := range partitions {
 			for _, b := range counted(replicas) {
-				all[b]++
-				within[i][b]++
+				inCluster[b]++
+				inTopics[i][b]++
 			}
 		}
 	}
 
-	step := func(own map[int32]int, replicas []int32, at int) bool {
+	tryMove := func(inTopic map[int32]int, replicas []int32, at int) bool {
 		from, to := replicas[at], replicas[at]
 		for _, b := range brokers {
-			if cmp.Or(own[b]-own[to], all[b]-all[to]) < 0 && may(replicas, at, b) {
+			if cmp.Or(inTopic[b]-inTopic[to], inCluster[b]-inCluster[to]) < 0 && mayMove(replicas, at, b) {
 				to = b
 			}
 		}
-		if gain := own[from] - own[to]; gain < 1 || (gain == 1 && all[from]-all[to] < 2) {
+		if gain := inTopic[from] - inTopic[to]; gain < 1 || (gain == 1 && inCluster[from]-inCluster[to] < 2) {
 			return false
 		}
 		if other := slices.Index(replicas, to); other >= 0 {
 			replicas[other] = from
 		}
 		replicas[at] = to
-		own[from], own[to], all[from], all[to] = own[from]-1, own[to]+1, all[from]-1, all[to]+1
+		inTopic[from]--
+		inTopic[to]++
+		inCluster[from]--
+		inCluster[to]++
 		return true
 	}
 
@@ -154,7 +160,7 @@ func even(topics [][][]int32, brokers []int32, counted func(replicas []int32) []
 					continue
 				}
 				for at := range counted(replicas) {
-					changed = step(within[i], replicas, at) || changed
+					changed = tryMove(inTopics[i], replicas, at) || changed
 				}
 			}
 		}

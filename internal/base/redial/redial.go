@@ -112,12 +112,12 @@ func outageByTicks(ctx context.Context, dial Func, address string, ticks <-chan 
 		}
 	}
 
-	away := min(time.Since(began), time.Duration(steps.Load()+1)*step)
-	if away < Period*3/2 {
+	unreachableFor := min(time.Since(began), time.Duration(steps.Load()+1)*step)
+	if unreachableFor < Period*3/2 {
 		return false
 	}
-	usual, _ := connect()
-	return usual < away/2 && retry.Sleep(ctx, Period) == nil
+	usualDialTime, _ := connect()
+	return usualDialTime < unreachableFor/2 && retry.Sleep(ctx, Period) == nil
 }
 
 // Probe runs Outage in the background for one connection. Its methods are for one goroutine, and the zero value is

@@ -39,8 +39,8 @@ const (
 	lastingPeriod = time.Minute
 )
 
-// Lasting tells when failures that are retried have gone on for long enough to be reported. The zero value has seen
-// none, and the caller assigns it after a success. A minute without failures counts as a success too.
+// Lasting tells when an operation has been failing for long enough to be reported. The zero value has seen no failure,
+// and the caller resets a Lasting to it after a success. A minute without failures also resets it.
 type Lasting struct{ first, last, due time.Time }
 
 // Failed records a failure. It returns how long the failures have lasted, and whether to report this one.

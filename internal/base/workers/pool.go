@@ -15,17 +15,18 @@ const (
 	bufferBytes = 32 << 10 // of Worker.Buffer
 )
 
-// Pool is a queue of functions and the goroutines that run them. Idle goroutines end when the pool has no members.
+// Pool is a queue of functions and the goroutines that run them. Its members are the connections that use it.
+// Idle goroutines end when the pool has no members.
 // Create one with New. All methods are safe for concurrent use.
 type Pool struct {
 	mu struct {
 		sync.Mutex
-		wanted  sync.Cond // signalled when called > 0 or members == 0
-		queue   []func(*Worker)
-		head    int // queue[:head] has been taken
-		idle    int // goroutines that wait on wanted
-		called  int // idle goroutines that have been signalled
-		members int
+		wanted    sync.Cond // signalled when signalled > 0 or members == 0
+		queue     []func(*Worker)
+		head      int // queue[:head] has been taken
+		idle      int // goroutines that wait on wanted
+		signalled int // idle goroutines that have been signalled
+		members   int
 	}
 	// active counts the goroutines that will return to the queue without blocking. It changes under mu, except in
 	// MayBlock.
@@ -47,125 +48,125 @@ type Worker struct {
 
 // New returns a pool without members.
 func New() *Pool {
-	c := &Pool{activeMax: int32(runtime.GOMAXPROCS(0))}
-	c.mu.wanted.L = &c.mu.Mutex
-	return c
+	p := &Pool{activeMax: int32(runtime.GOMAXPROCS(0))}
+	p.mu.wanted.L = &p.mu.Mutex
+	return p
 }
 
 // Self returns the calling goroutine as a worker without a pool.
 func Self() *Worker { return &Worker{Goroutine: GoroutineID()} }
 
 // Join adds a member, which may call Run until it leaves.
-func (c *Pool) Join() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.mu.members++
+func (p *Pool) Join() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.mu.members++
 }
 
 // Leave removes a member. Queued functions still run.
-func (c *Pool) Leave() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.mu.members--
-	if c.mu.members == 0 {
-		c.mu.wanted.Broadcast()
+func (p *Pool) Leave() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.mu.members--
+	if p.mu.members == 0 {
+		p.mu.wanted.Broadcast()
 	}
 }
 
 // Run queues fn for a goroutine of the pool. It does not block, so the caller may hold locks that fn takes.
-func (c *Pool) Run(fn func(*Worker)) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.mu.queue = append(c.mu.queue, fn)
-	if active := c.active.Load(); active < c.activeMax && len(c.mu.queue)-c.mu.head > backlog*int(active) {
-		c.callLocked()
+func (p *Pool) Run(fn func(*Worker)) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.mu.queue = append(p.mu.queue, fn)
+	if active := p.active.Load(); active < p.activeMax && len(p.mu.queue)-p.mu.head > backlog*int(active) {
+		p.addWorkerLocked()
 	}
 }
 
-// callLocked wakes or starts one more goroutine.
-func (c *Pool) callLocked() {
-	c.active.Add(1)
-	if c.mu.idle > c.mu.called {
-		c.mu.called++
-		c.mu.wanted.Signal()
+// addWorkerLocked wakes or starts one more goroutine.
+func (p *Pool) addWorkerLocked() {
+	p.active.Add(1)
+	if p.mu.idle > p.mu.signalled {
+		p.mu.signalled++
+		p.mu.wanted.Signal()
 		return
 	}
-	go c.work()
+	go p.work()
 }
 
-// MayBlock declares that the function which h is running may block, or end its goroutine, from now on. Before this call
-// it must not, because other functions may be queued behind it.
-func (h *Worker) MayBlock() {
-	if h.pool == nil || h.mayBlock {
+// MayBlock declares that the function which the worker is running may block, or end its goroutine, from now on. Before
+// this call it must not, because other functions may be queued behind it.
+func (w *Worker) MayBlock() {
+	if w.pool == nil || w.mayBlock {
 		return
 	}
-	h.mayBlock = true
-	c := h.pool
-	if c.active.Add(-1) > 0 {
+	w.mayBlock = true
+	p := w.pool
+	if p.active.Add(-1) > 0 {
 		return
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.active.Load() == 0 && c.mu.head < len(c.mu.queue) {
-		c.callLocked()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.active.Load() == 0 && p.mu.head < len(p.mu.queue) {
+		p.addWorkerLocked()
 	}
 }
 
 // work is a goroutine of the pool. It holds no lock around fn, which may panic or end the goroutine.
-func (c *Pool) work() {
-	h := &Worker{Goroutine: GoroutineID(), Buffer: make([]byte, bufferBytes), pool: c}
-	for fn := c.next(h); fn != nil; fn = c.next(h) {
-		fn(h)
+func (p *Pool) work() {
+	w := &Worker{Goroutine: GoroutineID(), Buffer: make([]byte, bufferBytes), pool: p}
+	for fn := p.next(w); fn != nil; fn = p.next(w) {
+		fn(w)
 	}
 }
 
-// next waits for h's next function. It returns nil if h must end.
-func (c *Pool) next(h *Worker) func(*Worker) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if h.mayBlock {
-		h.mayBlock = false
-		c.active.Add(1)
+// next waits for w's next function. It returns nil if w must end.
+func (p *Pool) next(w *Worker) func(*Worker) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if w.mayBlock {
+		w.mayBlock = false
+		p.active.Add(1)
 	}
 	for {
-		if fn := c.takeLocked(); fn != nil {
+		if fn := p.takeLocked(); fn != nil {
 			return fn
 		}
-		c.active.Add(-1)
-		if !c.waitLocked() {
+		p.active.Add(-1)
+		if !p.waitLocked() {
 			return nil
 		}
 	}
 }
 
-func (c *Pool) takeLocked() func(*Worker) {
-	if c.mu.head == len(c.mu.queue) {
-		c.mu.queue, c.mu.head = c.mu.queue[:0], 0
-		if cap(c.mu.queue) > queueMax {
-			c.mu.queue = nil
+func (p *Pool) takeLocked() func(*Worker) {
+	if p.mu.head == len(p.mu.queue) {
+		p.mu.queue, p.mu.head = p.mu.queue[:0], 0
+		if cap(p.mu.queue) > queueMax {
+			p.mu.queue = nil
 		}
 		return nil
 	}
-	fn := c.mu.queue[c.mu.head]
-	c.mu.queue[c.mu.head] = nil
-	c.mu.head++
+	fn := p.mu.queue[p.mu.head]
+	p.mu.queue[p.mu.head] = nil
+	p.mu.head++
 	return fn
 }
 
 // waitLocked waits until the goroutine is signalled. It returns false if the goroutine must end.
-func (c *Pool) waitLocked() bool {
-	if c.mu.idle >= idleMax {
+func (p *Pool) waitLocked() bool {
+	if p.mu.idle >= idleMax {
 		return false
 	}
-	c.mu.idle++
-	for c.mu.called == 0 && c.mu.members > 0 {
-		c.mu.wanted.Wait()
+	p.mu.idle++
+	for p.mu.signalled == 0 && p.mu.members > 0 {
+		p.mu.wanted.Wait()
 	}
-	c.mu.idle--
-	if c.mu.called == 0 {
+	p.mu.idle--
+	if p.mu.signalled == 0 {
 		return false
 	}
-	c.mu.called--
+	p.mu.signalled--
 	return true
 }
 

@@ -37,7 +37,7 @@ func TestLedgerFormat(t *testing.T) {
 	for range 100 {
 		l := ledger{}
 		for range rng.IntN(600) {
-			l[uint8(1+rng.IntN(255))] = names{byte(rng.Int())}
+			l[uint8(1+rng.IntN(255))] = certNamesHash{byte(rng.Int())}
 		}
 		data := l.append(nil)
 		back, err := decodeLedger(data)
@@ -51,7 +51,7 @@ func TestLedgerFormat(t *testing.T) {
 func TestLedgerOutlivesARestart(t *testing.T) {
 	disk := vfs.NewMem()
 	require.NoError(t, openGate(disk).Admit(Peer{ID: 2, Listed: true}))
-	openGate(disk).record(2, names{}, nil)
+	openGate(disk).record(2, certNamesHash{}, nil)
 	require.ErrorContains(t, openGate(disk).Admit(Peer{ID: 2, Listed: true}), "has not proved")
 	require.NoError(t, vfs.WriteFile(disk, ledgerFile, []byte("damaged")))
 	require.Empty(t, openGate(disk).ledger())

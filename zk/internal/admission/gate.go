@@ -18,6 +18,10 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// A server that is not in the ensemble's configuration must prove that it knows the join secret, by an HMAC over a
+// nonce. A listed member need not, so that the secret can be introduced one server at a time. To keep others from
+// posing as a member, the Gate keeps a ledger: the ids that have proved the secret, with their certificates' names.
+
 const (
 	ledgerFile = "proved"
 	nonceBytes = 16
@@ -90,11 +94,11 @@ func (g *Gate) Admit(p Peer) error {
 	case err != nil:
 		return fmt.Errorf("proving the join secret: %w", err)
 	case proved:
-		g.record(p.ID, namesOf(p.Conn), theirs)
+		g.record(p.ID, hashCertNames(p.Conn), theirs)
 		return nil
 	case !p.Listed:
 		return ErrUnlisted
-	case g.impersonates(p.ID, namesOf(p.Conn)):
+	case g.impersonates(p.ID, hashCertNames(p.Conn)):
 		return fmt.Errorf("it has not proved the join secret (on nodes: the brokers' login), as the member with its id did before (%s)", g.path)
 	}
 	return nil
@@ -103,10 +107,10 @@ func (g *Gate) Admit(p Peer) error {
 // impersonates reports whether a peer without a proof is impersonating the member whose id it claims. Without
 // certificates a member that went back to an older release looks the same, so in that case the ledger counts only once
 // every member is in it.
-func (g *Gate) impersonates(id uint8, shown names) bool {
+func (g *Gate) impersonates(id uint8, shown certNamesHash) bool {
 	l := g.ledger()
 	known, ok := l[id]
-	if shown != (names{}) {
+	if shown != (certNamesHash{}) {
 		return ok && known != shown
 	}
 	return ok && !slices.ContainsFunc(g.cfg.Others(), func(id uint8) bool { _, ok := l[id]; return !ok })
@@ -121,7 +125,7 @@ func (g *Gate) ledger() ledger {
 
 // record notes a peer that has proved the secret, and the entries of its ledger that this one lacks. A server whose
 // disk is full keeps its peers: the ledger in memory holds until the next start.
-func (g *Gate) record(id uint8, shown names, theirs ledger) {
+func (g *Gate) record(id uint8, shown certNamesHash, theirs ledger) {
 	g.mu.Lock()
 	old, next := g.mu.ledger, ledger{}
 	maps.Copy(next, theirs)

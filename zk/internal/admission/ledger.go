@@ -13,23 +13,26 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// names is a hash of a certificate's subject and alternative names, which a renewal keeps. It is zero without TLS.
-type names [sha256.Size]byte
+// certNamesHash is a hash of a certificate's subject and alternative names, which a renewal keeps. It is zero without
+// TLS.
+type certNamesHash [sha256.Size]byte
 
-func namesOf(conn net.Conn) names {
+func hashCertNames(conn net.Conn) certNamesHash {
 	secure, ok := conn.(*tls.Conn)
 	if !ok || len(secure.ConnectionState().PeerCertificates) == 0 {
-		return names{}
+		return certNamesHash{}
 	}
 	c := secure.ConnectionState().PeerCertificates[0]
 	return sha256.Sum256(fmt.Appendf(nil, "%q %q %q %q %q", c.Subject.String(), c.DNSNames, c.IPAddresses, c.URIs, c.EmailAddresses))
 }
 
-// ledger holds the servers that have proved the secret, by id. Its file has the same bytes as its part of the hello.
-type ledger map[uint8]names
+// ledger maps the id of each server that has proved the join secret to the names in its certificate. It exposes a peer
+// that later claims such an id without a proof. Its encoding, in its file and in the handshake, is a count of one byte
+// followed by the ids with their hashes.
+type ledger map[uint8]certNamesHash
 
 const (
-	entryBytes     = 1 + len(names{})
+	entryBytes     = 1 + len(certNamesHash{})
 	ledgerBytesMax = 1 + 255*entryBytes
 )
 
@@ -51,7 +54,7 @@ func decodeLedger(b []byte) (ledger, error) {
 		if entry[0] == 0 {
 			return nil, errors.New("server 0 is listed as having proved the join secret")
 		}
-		l[entry[0]] = names(entry[1:])
+		l[entry[0]] = certNamesHash(entry[1:])
 	}
 	return l, nil
 }

@@ -30,10 +30,11 @@ type Request struct {
 
 // Verdict is what a server does with a request. The zero value executes it.
 type Verdict struct {
-	// Drop closes the connection instead, and Lose closes it in place of the reply.
+	// Drop closes the connection without executing the request. Lose executes it, and closes the connection without a
+	// reply.
 	Drop, Lose bool
-	// Code is the reply instead, unless it is 0. In a multi it is the result of the operation with the index At, or of
-	// the whole request if At is negative.
+	// Code, unless it is 0, is returned without executing the request. In a multi it is the result of the operation
+	// with the index At, or of the whole request if At is negative.
 	Code jute.Code
 	At   int
 }

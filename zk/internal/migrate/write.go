@@ -20,8 +20,7 @@ const (
 	apacheVersion2 = "version-2"
 	apacheMyID     = "myid"
 
-	// apacheFieldBytesMax is what a server of Apache ZooKeeper reads of a znode unless
-	// jute.maxbuffer says otherwise, which it doubles when it reads files.
+	// apacheFieldBytesMax is the default of Apache ZooKeeper's jute.maxbuffer, which limits a znode's data.
 	apacheFieldBytesMax = 0xfffff
 )
 
@@ -39,8 +38,8 @@ func CheckEmpty(dir string) error {
 	return nil
 }
 
-// Write makes dir/version-2 in one step: a server that finds epochs and no snapshot
-// would begin with an empty tree.
+// Write exports a tree as a data directory of Apache ZooKeeper. It creates dir/version-2 by one rename, because a
+// server that found the epoch files without the snapshot would start with an empty tree.
 func Write(dir string, t *tree.Tree, epochs zab.Epochs) error {
 	made := filepath.Join(dir, apacheVersion2)
 	unfinished := made + ".tmp"
@@ -106,12 +105,12 @@ func apacheNodes(snap *tree.Snapshot) iter.Seq2[string, *apache.Node] {
 func Options(t *tree.Tree) (options []string) {
 	snap := t.Snapshot()
 	defer snap.Close()
-	timed, longest := false, 0
+	hasTTL, longest := false, 0
 	for z := range snap.Znodes() {
-		timed = timed || z.TTL != 0
+		hasTTL = hasTTL || z.TTL != 0
 		longest = max(longest, len(z.Data))
 	}
-	if timed {
+	if hasTTL {
 		options = append(options, "-Dzookeeper.extendedTypesEnabled=true")
 	}
 	if longest > apacheFieldBytesMax {

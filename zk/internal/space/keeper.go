@@ -11,6 +11,11 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// A server on a full disk must still log deletions and write a snapshot, or it could never free space. So each of its
+// directories has a reserve: a file that holds space, and shrinks when another write finds the disk full. A reserve's
+// target size is a fixed base, plus the size of a snapshot in the data directory. The server's budget is how many more
+// bytes it can store while keeping half of the base.
+
 const (
 	baseMin, baseMax = 2 << 20, 16 << 20
 	// Unlimited is the budget of a disk whose free space is not known and that has not been found full.
@@ -22,8 +27,8 @@ const (
 // Keeper holds the reserves of one server. Its methods are safe for concurrent use.
 type Keeper struct {
 	disk, guarded vfs.FS
-	dirs          []*dir // the data directory, and the log's if that is another
-	snapshot      func() int64
+	dirs          []*reservedDir // the data directory, and the log's if that is another
+	snapshotBytes func() int64
 	short         atomic.Bool // a reserve is below its target size
 	exhausted     atomic.Bool
 	compacting    atomic.Pointer[compactionSpace] // nil unless Compact runs
@@ -32,11 +37,11 @@ type Keeper struct {
 // compactionSpace is the space that a compaction's snapshot takes until the older files are removed.
 type compactionSpace struct{ bytes, budgetBefore int64 }
 
-type dir struct {
+type reservedDir struct {
 	*reserve.Reserve
-	path      string
-	base      int64
-	snapshots bool
+	path           string
+	base           int64
+	holdsSnapshots bool
 	// overstated says that the volume has refused the reserve some space that it reports as free, as under a quota.
 	overstated atomic.Bool
 }
@@ -44,16 +49,16 @@ type dir struct {
 // Open opens the reserves that the directories have, and changes nothing there. logDir may be empty. snapshot returns
 // about how large a snapshot would be; any goroutine may call it.
 func Open(disk vfs.FS, dataDir, logDir string, snapshot func() int64) *Keeper {
-	k := &Keeper{disk: disk, guarded: disk, snapshot: snapshot}
+	k := &Keeper{disk: disk, guarded: disk, snapshotBytes: snapshot}
 	paths := []string{filepath.Clean(dataDir)}
 	if logDir != "" && filepath.Clean(logDir) != paths[0] {
 		paths = append(paths, filepath.Clean(logDir))
 	}
 	for i, path := range paths {
 		r := reserve.Open(disk, filepath.Join(path, reserve.FileName), func(error) { k.short.Store(true) })
-		k.dirs = append(k.dirs, &dir{Reserve: r, path: path, snapshots: i == 0})
+		k.dirs = append(k.dirs, &reservedDir{Reserve: r, path: path, holdsSnapshots: i == 0})
 		k.guarded = r.Guard(k.guarded, func(name string, _ int) int64 {
-			if home(paths, name) != i {
+			if containingDir(paths, name) != i {
 				return reserve.All
 			}
 			return 0
@@ -62,8 +67,8 @@ func Open(disk vfs.FS, dataDir, logDir string, snapshot func() int64) *Keeper {
 	return k
 }
 
-// home returns the index of the longest of paths that name lies in, or 0.
-func home(paths []string, name string) (index int) {
+// containingDir returns the index of the longest of paths that name lies in, or 0.
+func containingDir(paths []string, name string) (index int) {
 	longest := 0
 	for i, path := range paths {
 		if strings.HasPrefix(name, path+string(filepath.Separator)) && len(path) > longest {
@@ -105,9 +110,9 @@ func (k *Keeper) Base() int64 { return k.dirs[len(k.dirs)-1].base }
 // Short reports whether a reserve lacks space that Refill should try to get. It does not wait for the disk.
 func (k *Keeper) Short() bool { return k.short.Load() }
 
-func (k *Keeper) target(d *dir) int64 {
-	if d.snapshots {
-		return d.base + k.snapshot()
+func (k *Keeper) target(d *reservedDir) int64 {
+	if d.holdsSnapshots {
+		return d.base + k.snapshotBytes()
 	}
 	return d.base
 }
@@ -159,7 +164,7 @@ func (k *Keeper) Budget() int64 {
 // other processes take the freed space. Meanwhile the snapshot does not count against the budget. One call may run at a
 // time.
 func (k *Keeper) Compact(replace func() error) error {
-	k.compacting.Store(&compactionSpace{k.snapshot(), k.Budget()})
+	k.compacting.Store(&compactionSpace{k.snapshotBytes(), k.Budget()})
 	defer k.compacting.Store(nil)
 	defer k.Refill()
 	return replace()

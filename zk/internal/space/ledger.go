@@ -6,6 +6,9 @@ import (
 	"sync/atomic"
 )
 
+// A leader must refuse a write that a quorum has no disk space for. Each server therefore reports its budget: how many
+// more bytes it can store.
+
 // measureBytes is how much a leader admits before it measures its own budget again.
 const measureBytes = 256 << 10
 
@@ -17,13 +20,13 @@ func Cost(entryBytes int) int64 { return 2*int64(entryBytes) + 128 }
 //
 // Report and Forget are safe for concurrent use. The other methods are for the server's loop.
 type Ledger struct {
-	applied atomic.Int64 // the cost of all entries that this process has applied
+	appliedCost atomic.Int64 // the cost of all entries that this process has applied
 
-	pending  int64 // the cost of this leader's proposals that are not applied yet
-	verified int64 // up to this value of applied plus pending, the quorum is known to have a budget
+	pendingCost  int64 // the cost of this leader's proposals that are not applied yet
+	verifiedCost int64 // up to this value of appliedCost plus pendingCost, the quorum is known to have a budget
 
 	mu     sync.Mutex
-	limits map[int64]int64 // by id: the value of applied at which another server's budget is used up
+	limits map[int64]int64 // by id: the value of appliedCost at which another server's budget is used up
 }
 
 // Report records the budget of another server.
@@ -33,7 +36,7 @@ func (l *Ledger) Report(server, budget int64) {
 	if l.limits == nil {
 		l.limits = make(map[int64]int64)
 	}
-	l.limits[server] = l.applied.Load() + min(max(budget, -Unlimited), Unlimited)
+	l.limits[server] = l.appliedCost.Load() + min(max(budget, -Unlimited), Unlimited)
 }
 
 // Forget drops the report of a server that is not connected any more.
@@ -44,23 +47,23 @@ func (l *Ledger) Forget(server int64) {
 }
 
 // Lead begins a leadership.
-func (l *Ledger) Lead() { l.pending, l.verified = 0, 0 }
+func (l *Ledger) Lead() { l.pendingCost, l.verifiedCost = 0, 0 }
 
 // Proposed counts an entry of this leader.
-func (l *Ledger) Proposed(entryBytes int) { l.pending += Cost(entryBytes) }
+func (l *Ledger) Proposed(entryBytes int) { l.pendingCost += Cost(entryBytes) }
 
 // Applied counts an entry of any leader.
 func (l *Ledger) Applied(entryBytes int) {
-	l.applied.Add(Cost(entryBytes))
-	l.pending = max(l.pending-Cost(entryBytes), 0)
+	l.appliedCost.Add(Cost(entryBytes))
+	l.pendingCost = max(l.pendingCost-Cost(entryBytes), 0)
 }
 
 // Spent returns the cost of all entries that this process has applied.
-func (l *Ledger) Spent() int64 { return l.applied.Load() }
+func (l *Ledger) Spent() int64 { return l.appliedCost.Load() }
 
 // Covered is the fast path of admission. It reports whether an entry fits the budget that Admits last verified.
 func (l *Ledger) Covered(entryBytes int) bool {
-	return l.applied.Load()+l.pending+Cost(entryBytes) <= l.verified
+	return l.appliedCost.Load()+l.pendingCost+Cost(entryBytes) <= l.verifiedCost
 }
 
 // Reports reports whether a server has sent its budget. One of an earlier release does not.
@@ -76,7 +79,7 @@ func (l *Ledger) Reports(server int64) bool {
 // connected voters; disconnected ones store nothing. A voter that has not reported is assumed to have this server's
 // budget.
 func (l *Ledger) Admits(entryBytes int, overdraft, own int64, voters int, others []int64) bool {
-	own += l.applied.Load()
+	own += l.appliedCost.Load()
 	limits := []int64{own}
 	l.mu.Lock()
 	for _, id := range others {
@@ -88,8 +91,8 @@ func (l *Ledger) Admits(entryBytes int, overdraft, own int64, voters int, others
 	}
 	l.mu.Unlock()
 	slices.Sort(limits)
-	limit, spent := limits[max(len(limits)-voters/2-1, 0)], l.applied.Load()+l.pending
-	l.verified = min(limit, spent+measureBytes)
+	limit, spent := limits[max(len(limits)-voters/2-1, 0)], l.appliedCost.Load()+l.pendingCost
+	l.verifiedCost = min(limit, spent+measureBytes)
 	if overdraft > 0 { // reports may be a heartbeat old, and brokers do not expect a refusal
 		limit = max(limit, own)
 	}

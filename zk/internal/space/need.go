@@ -7,6 +7,10 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 )
 
+// When disks are nearly full, the leader refuses ordinary writes, but must admit those that keep the cluster running or
+// free space. This file ranks transactions, and says how far each rank may exceed a server's budget of disk space. That
+// overdraft comes out of the server's reserve, which is a fixed base plus the space for a snapshot.
+
 // Need is a transaction's priority in an ensemble that is short of space.
 type Need int
 

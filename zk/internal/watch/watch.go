@@ -53,7 +53,7 @@ type Table[V any] struct {
 	data      int                        // see Stats
 	child     int
 	bytes     int
-	turn      uint64 // numbers the calls of Trigger, to detect duplicate watchers
+	eventSeq  uint64 // numbers the calls of Trigger, to detect duplicate watchers
 }
 
 // Watcher is a receiver of events. The caller sets Value, such as a connection, and a unique ID, which orders
@@ -62,17 +62,17 @@ type Watcher[V any] struct {
 	ID    uint64
 	Value V
 
-	first    *armed[V] // its watches, in no order
-	bytes    int       // see Bytes
-	lastTurn uint64    // Table.turn of the last event that it heard of
+	first        *registration[V] // its watches, in no order
+	bytes        int              // see Bytes
+	lastEventSeq uint64           // Table.eventSeq of the last event that it heard of
 }
 
-// armed is a watcher's watches of one path.
-type armed[V any] struct {
+// registration is a watcher's watches of one path.
+type registration[V any] struct {
 	watcher    *Watcher[V]
-	on         modes
-	at         *watchedPath[V]
-	prev, next *armed[V] // of the watcher
+	modes      modes
+	watched    *watchedPath[V]
+	prev, next *registration[V] // of the watcher
 }
 
 // watchedPath is a path that is watched.
@@ -82,8 +82,8 @@ type watchedPath[V any] struct {
 }
 
 type slot[V any] struct {
-	id uint64
-	a  *armed[V]
+	id  uint64
+	reg *registration[V]
 }
 
 func (p *watchedPath[V]) find(id uint64) (int, bool) {
@@ -108,38 +108,38 @@ func (t *Table[V]) Add(path string, kind Kind, w *Watcher[V]) bool {
 	}
 	i, found := p.find(w.ID)
 	if !found {
-		a := &armed[V]{watcher: w, at: p}
+		a := &registration[V]{watcher: w, watched: p}
 		p.list = slices.Insert(p.list, i, slot[V]{w.ID, a})
 		t.link(a)
 	}
 
-	a := p.list[i].a
-	if a.on&m != 0 {
+	a := p.list[i].reg
+	if a.modes&m != 0 {
 		return false
 	}
-	was := a.on
-	a.on |= m
+	was := a.modes
+	a.modes |= m
 	if m == recursive {
 		t.recursive++
 	}
-	t.count(was, a.on)
+	t.updateCounts(was, a.modes)
 	return true
 }
 
-// count updates the statistics when a watcher's modes at a path change.
-func (t *Table[V]) count(was, is modes) {
-	t.data += is.in(onData|persistent|recursive) - was.in(onData|persistent|recursive)
-	t.child += is.in(onChild|persistent) - was.in(onChild|persistent)
+// updateCounts updates the statistics when a watcher's modes at a path change.
+func (t *Table[V]) updateCounts(was, is modes) {
+	t.data += is.countIfAny(onData|persistent|recursive) - was.countIfAny(onData|persistent|recursive)
+	t.child += is.countIfAny(onChild|persistent) - was.countIfAny(onChild|persistent)
 }
 
-func (m modes) in(set modes) int {
+func (m modes) countIfAny(set modes) int {
 	if m&set != 0 {
 		return 1
 	}
 	return 0
 }
 
-func (t *Table[V]) link(a *armed[V]) {
+func (t *Table[V]) link(a *registration[V]) {
 	w := a.watcher
 	if a.next = w.first; a.next != nil {
 		a.next.prev = a
@@ -147,11 +147,11 @@ func (t *Table[V]) link(a *armed[V]) {
 		t.watchers++
 	}
 	w.first = a
-	w.bytes += Cost(a.at.path)
-	t.bytes += Cost(a.at.path)
+	w.bytes += Cost(a.watched.path)
+	t.bytes += Cost(a.watched.path)
 }
 
-func (t *Table[V]) unlink(a *armed[V]) {
+func (t *Table[V]) unlink(a *registration[V]) {
 	w := a.watcher
 	if a.prev != nil {
 		a.prev.next = a.next
@@ -161,8 +161,8 @@ func (t *Table[V]) unlink(a *armed[V]) {
 	if a.next != nil {
 		a.next.prev = a.prev
 	}
-	w.bytes -= Cost(a.at.path)
-	t.bytes -= Cost(a.at.path)
+	w.bytes -= Cost(a.watched.path)
+	t.bytes -= Cost(a.watched.path)
 }
 
 // Trigger appends to dst the watchers that hear of an event, in the order of their ids, each once, and disarms the
@@ -172,30 +172,30 @@ func (t *Table[V]) Trigger(dst []*Watcher[V], typ jute.EventType, path string) [
 		return dst
 	}
 
-	var hears, spends modes
+	var notified, consumed modes
 	switch typ {
 	case jute.EventCreated, jute.EventDataChanged:
-		hears, spends = onData|persistent|recursive, onData
+		notified, consumed = onData|persistent|recursive, onData
 	case jute.EventDeleted:
-		hears, spends = onData|onChild|persistent|recursive, onData|onChild
+		notified, consumed = onData|onChild|persistent|recursive, onData|onChild
 	case jute.EventChildrenChanged:
-		hears, spends = onChild|persistent, onChild
+		notified, consumed = onChild|persistent, onChild
 	default:
 		return dst
 	}
 
 	start := len(dst)
-	var turn uint64
+	var eventSeq uint64
 	if t.recursive > 0 { // without recursive watches, no watcher can match twice
-		t.turn++
-		turn = t.turn
+		t.eventSeq++
+		eventSeq = t.eventSeq
 	}
 	if p := t.paths[path]; p != nil {
-		dst = p.appendWatchers(dst, hears, turn)
-		t.disarm(p, spends)
+		dst = p.appendWatchers(dst, notified, eventSeq)
+		t.disarm(p, consumed)
 	}
 
-	if t.recursive == 0 || hears&recursive == 0 {
+	if t.recursive == 0 || notified&recursive == 0 {
 		return dst
 	}
 	here := len(dst)
@@ -205,7 +205,7 @@ func (t *Table[V]) Trigger(dst []*Watcher[V], typ jute.EventType, path string) [
 			up = "/"
 		}
 		if p := t.paths[up]; p != nil {
-			dst = p.appendWatchers(dst, recursive, turn)
+			dst = p.appendWatchers(dst, recursive, eventSeq)
 		}
 	}
 	if len(dst) > here {
@@ -214,21 +214,21 @@ func (t *Table[V]) Trigger(dst []*Watcher[V], typ jute.EventType, path string) [
 	return dst
 }
 
-// appendWatchers appends the watchers that have one of the modes m. If turn is not 0, it skips those already appended
-// in this turn.
-func (p *watchedPath[V]) appendWatchers(dst []*Watcher[V], m modes, turn uint64) []*Watcher[V] {
+// appendWatchers appends the watchers that have one of the modes m. If eventSeq is not 0, it skips those already
+// appended for that event.
+func (p *watchedPath[V]) appendWatchers(dst []*Watcher[V], m modes, eventSeq uint64) []*Watcher[V] {
 	for _, s := range p.list {
-		if s.a.on&m == 0 {
+		if s.reg.modes&m == 0 {
 			continue
 		}
-		w := s.a.watcher
-		if turn != 0 {
-			if w.lastTurn == turn {
+		w := s.reg.watcher
+		if eventSeq != 0 {
+			if w.lastEventSeq == eventSeq {
 				continue
 			}
-			w.lastTurn = turn
+			w.lastEventSeq = eventSeq
 		}
-		dst = append(dst, s.a.watcher)
+		dst = append(dst, s.reg.watcher)
 	}
 	return dst
 }
@@ -237,13 +237,13 @@ func (p *watchedPath[V]) appendWatchers(dst []*Watcher[V], m modes, turn uint64)
 func (t *Table[V]) disarm(p *watchedPath[V], m modes) {
 	kept := p.list[:0]
 	for _, s := range p.list {
-		was := s.a.on
-		s.a.on &^= m
-		t.count(was, s.a.on)
-		if s.a.on != 0 {
+		was := s.reg.modes
+		s.reg.modes &^= m
+		t.updateCounts(was, s.reg.modes)
+		if s.reg.modes != 0 {
 			kept = append(kept, s)
 		} else {
-			t.unlink(s.a)
+			t.unlink(s.reg)
 		}
 	}
 	t.shrink(p, len(kept))
@@ -258,8 +258,8 @@ func (t *Table[V]) shrink(p *watchedPath[V], n int) {
 	}
 }
 
-// wanted translates a WatcherType of the wire (jute.WatcherChildren and so on); 0 is an unknown one.
-func wanted(watcherType int32) modes {
+// modesOfType translates a WatcherType of the wire (jute.WatcherChildren and so on); 0 is an unknown one.
+func modesOfType(watcherType int32) modes {
 	switch watcherType {
 	case jute.WatcherChildren:
 		return onChild
@@ -276,7 +276,7 @@ func wanted(watcherType int32) modes {
 }
 
 // ValidWatcherType reports whether checkWatches and removeWatches know the type.
-func ValidWatcherType(watcherType int32) bool { return wanted(watcherType) != 0 }
+func ValidWatcherType(watcherType int32) bool { return modesOfType(watcherType) != 0 }
 
 // Contains reports whether the watcher has a watch of the type on the path (checkWatches).
 func (t *Table[V]) Contains(path string, watcherType int32, w *Watcher[V]) bool {
@@ -285,27 +285,27 @@ func (t *Table[V]) Contains(path string, watcherType int32, w *Watcher[V]) bool 
 		return false
 	}
 	i, found := p.find(w.ID)
-	return found && p.list[i].a.on&wanted(watcherType) != 0
+	return found && p.list[i].reg.modes&modesOfType(watcherType) != 0
 }
 
 // Remove disarms a watcher's watches of the type on the path and reports whether there was one (removeWatches).
 func (t *Table[V]) Remove(path string, watcherType int32, w *Watcher[V]) bool {
-	p, m := t.paths[path], wanted(watcherType)
+	p, m := t.paths[path], modesOfType(watcherType)
 	if p == nil {
 		return false
 	}
 	i, found := p.find(w.ID)
-	if !found || p.list[i].a.on&m == 0 {
+	if !found || p.list[i].reg.modes&m == 0 {
 		return false
 	}
-	a := p.list[i].a
-	if a.on&m&recursive != 0 {
+	a := p.list[i].reg
+	if a.modes&m&recursive != 0 {
 		t.recursive--
 	}
-	was := a.on
-	a.on &^= m
-	t.count(was, a.on)
-	if a.on == 0 {
+	was := a.modes
+	a.modes &^= m
+	t.updateCounts(was, a.modes)
+	if a.modes == 0 {
 		t.unlink(a)
 		copy(p.list[i:], p.list[i+1:])
 		t.shrink(p, len(p.list)-1)
@@ -322,7 +322,7 @@ func (t *Table[V]) RemoveAll(w *Watcher[V]) {
 // RemoveSome disarms everything that the watcher has on up to n paths, and reports whether there is more.
 func (t *Table[V]) RemoveSome(w *Watcher[V], n int) bool {
 	for ; n > 0 && w.first != nil; n-- {
-		t.Remove(w.first.at.path, jute.WatcherAny, w)
+		t.Remove(w.first.watched.path, jute.WatcherAny, w)
 	}
 	return w.first != nil
 }
@@ -357,7 +357,7 @@ func (t *Table[V]) ByPath(f func(path string, watchers []*Watcher[V])) {
 	for _, path := range slices.Sorted(maps.Keys(t.paths)) {
 		ws = ws[:0]
 		for _, s := range t.paths[path].list {
-			ws = append(ws, s.a.watcher)
+			ws = append(ws, s.reg.watcher)
 		}
 		f(path, ws)
 	}
