@@ -106,7 +106,7 @@ type Session struct {
 // The caller may reuse the slices that it passed when the call returns, and owns the slices that are returned.
 type Client struct {
 	// The fields that delivering an event touches come first, as in clientConn.
-	del      delivery
+	delivery delivery
 	lastZxid atomic.Int64
 	state    atomic.Int32 // State
 	mu       clientState
@@ -120,7 +120,7 @@ type Client struct {
 
 	requests sync.Pool // of *request; not global, because their channels belong to a synctest bubble
 
-	servers      atomic.Int32 // the servers' featureLevel
+	features     atomic.Int32 // the servers' featureLevel
 	unanswered   int          // connections closed during detectFeatures; owned by the session goroutine
 	probeRefused bool         // the last server has wanted authentication before the probe; owned by the session goroutine
 
@@ -273,8 +273,8 @@ func (c *Client) WhileConnected() context.Context {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.mu.online == nil { // it has not been in StateConnected yet
-		c.mu.online, c.mu.offline = context.WithCancel(context.Background())
-		c.mu.offline()
+		c.mu.online, c.mu.cancelOnline = context.WithCancel(context.Background())
+		c.mu.cancelOnline()
 	}
 	return c.mu.online
 }

@@ -8,28 +8,37 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
+// This file takes a call from its caller to the connection, and back.
+//
+//  1. submit waits until fewer than OutstandingMax requests are outstanding, and queues the request.
+//  2. The connection writes the request, and moves it to the list of sent requests.
+//  3. The reply arrives, and the client wakes the caller or calls the request's callback.
+//
+// If the caller's context ends first, the request is abandoned. A sent request then stays in its list, because replies
+// are matched to requests by their order.
+
 // clientState is what Client.mu guards.
 type clientState struct {
 	sync.Mutex
 
-	answered     int   // responses in the last read, which estimates the concurrent callers
-	answeredZxid int64 // of the newest answer to a request: all events up to it have come
-	watches      watchTable
+	lastReadReplies int   // responses in the last read, which estimates the concurrent callers
+	answeredZxid    int64 // of the newest answer to a request: all events up to it have come
+	watches         watchTable
 
 	// Requests move from queue to sent to their callers. queue is not yet sent;
 	// sent is on conn, whose replies come in the same order.
 	queue, sent requestList
 	outstanding int             // requests submitted and not answered
 	waiters     []chan struct{} // calls that wait for outstanding to fall
-	refuse      error           // why nothing more is accepted, once closing
+	refuseErr   error           // why nothing more is accepted, once closing
 	closeLost   bool            // a connection broke with the request to close on it
 
-	contexts map[<-chan struct{}]*contextWatch // by their Done
-	idle     *contextWatch                     // the entry of contexts that no request uses; may be nil
-	lastDone <-chan struct{}                   // of the last call's context
+	contexts      map[<-chan struct{}]*contextWatch // the watched contexts, by their Done channels
+	unusedContext *contextWatch                     // the entry of contexts that no request uses; may be nil
+	lastDone      <-chan struct{}                   // the Done channel of the last call's context; a context that is used again is worth watching
 
 	conn          *clientConn // nil without connection
-	writerIdle    bool        // conn's writer waits for a token
+	writerIdle    bool        // conn's writer goroutine waits to be woken
 	password      []byte
 	seenWritable  bool // the session is known to a server with a quorum
 	auths         []Auth
@@ -37,7 +46,7 @@ type clientState struct {
 	lastErr       error // why there is no connection
 	connected     chan struct{}
 	online        context.Context // of WhileConnected; nil: not asked for, and not connected yet
-	offline       context.CancelFunc
+	cancelOnline  context.CancelFunc
 }
 
 // read executes an operation that has one result. Its request is recycled.
@@ -90,17 +99,17 @@ func (c *Client) do(ctx context.Context, r *request) error {
 
 // wait waits until a request is finished, or else returns why it was given up.
 func (c *Client) wait(ctx context.Context, r *request) error {
-	if r.watched {
+	if r.skipContextSelect {
 		<-r.ready
-		return r.givenUp
+		return r.abandonErr
 	}
 	select {
 	case <-r.ready:
 		return nil
 	case <-ctx.Done():
 	}
-	given, err := c.abandon(r, ctx.Err())
-	if !given {
+	abandoned, err := c.abandon(r, ctx.Err())
+	if !abandoned {
 		<-r.ready
 	}
 	return err
@@ -115,7 +124,7 @@ func (c *Client) goRequest(ctx context.Context, r *request, err error) {
 		return
 	}
 	r.err = err
-	c.del.add([]item{{r: r}})
+	c.delivery.add([]item{{r: r}})
 }
 
 // recycle keeps a finished request for another call. One that was abandoned is left to the garbage collector.
@@ -138,18 +147,18 @@ func (c *Client) submit(ctx context.Context, r *request) error {
 
 	c.mu.Lock()
 	full := c.mu.outstanding >= c.cfg.OutstandingMax
-	if (full || r.done == nil) && c.del.busy() { // inCallback is slow
+	if (full || r.done == nil) && c.delivery.busy() { // inCallback is slow
 		c.mu.Unlock()
-		r.inCallback = c.del.inCallback()
+		r.inCallback = c.delivery.inCallback()
 		c.mu.Lock()
 	}
-	for c.mu.refuse == nil && c.mu.outstanding >= c.cfg.OutstandingMax && !r.inCallback {
+	for c.mu.refuseErr == nil && c.mu.outstanding >= c.cfg.OutstandingMax && !r.inCallback {
 		if err := c.waitSlotLocked(ctx); err != nil {
 			c.mu.Unlock()
 			return err
 		}
 	}
-	if err := c.mu.refuse; err != nil {
+	if err := c.mu.refuseErr; err != nil {
 		c.mu.Unlock()
 		return err
 	}
@@ -157,11 +166,11 @@ func (c *Client) submit(ctx context.Context, r *request) error {
 	done := ctx.Done()
 	switch {
 	case done == nil:
-		r.watched = true
+		r.skipContextSelect = true
 	case r.done != nil:
 		c.watchContextLocked(ctx, r)
-	case done == c.mu.lastDone && r.typ != jute.OpAuth: // those are not in sent
-		r.watched = true
+	case done == c.mu.lastDone && r.typ != jute.OpAuth: // abandonAll would miss an auth request, which is not in sent
+		r.skipContextSelect = true
 		c.watchContextLocked(ctx, r)
 	}
 	c.mu.lastDone = done
@@ -175,7 +184,7 @@ func (c *Client) enqueue(r *request) {
 	r.phase = phaseQueued
 	c.mu.queue.push(r)
 	cn, idle := c.mu.conn, c.mu.writerIdle
-	alone := c.mu.outstanding == 1 && c.mu.answered <= 1
+	alone := c.mu.outstanding == 1 && c.mu.lastReadReplies <= 1
 	c.mu.writerIdle = false
 	c.mu.Unlock()
 	switch {
@@ -188,19 +197,19 @@ func (c *Client) enqueue(r *request) {
 
 // waitSlotLocked waits, unlocked, until a request may have been answered.
 func (c *Client) waitSlotLocked(ctx context.Context) error {
-	space := make(chan struct{})
-	c.mu.waiters = append(c.mu.waiters, space)
+	slotFreed := make(chan struct{})
+	c.mu.waiters = append(c.mu.waiters, slotFreed)
 	c.mu.Unlock()
 	var err error
 	select {
-	case <-space:
+	case <-slotFreed:
 	case <-ctx.Done():
 		err = ctx.Err()
 	}
 	c.mu.Lock()
 	if err != nil {
 		n := len(c.mu.waiters)
-		c.mu.waiters = slices.DeleteFunc(c.mu.waiters, func(w chan struct{}) bool { return w == space })
+		c.mu.waiters = slices.DeleteFunc(c.mu.waiters, func(w chan struct{}) bool { return w == slotFreed })
 		if len(c.mu.waiters) == n { // it was our turn: pass it on
 			c.wakeWaiterLocked()
 		}
@@ -215,14 +224,14 @@ func (c *Client) wakeWaiterLocked() {
 	}
 }
 
-// answeredLocked stops counting a request as outstanding. The caller must finish the request.
+// popAnsweredLocked stops counting a request as outstanding. The caller must finish the request.
 func (c *Client) answeredLocked(r *request) {
 	r.phase = phaseAnswered
 	if w := r.context; w != nil {
 		r.context = nil
 		w.n--
 		if w.n == 0 {
-			c.idleLocked(w)
+			c.keepUnusedContextLocked(w)
 		}
 	}
 	c.mu.outstanding--
@@ -231,7 +240,7 @@ func (c *Client) answeredLocked(r *request) {
 
 // abandon gives up a request whose context has ended with err. It returns false if the response has already arrived.
 // Otherwise the client now owns the request, and a sent request stays in the list until its response arrives.
-func (c *Client) abandon(r *request, err error) (given bool, report error) {
+func (c *Client) abandon(r *request, err error) (abandoned bool, report error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if r.phase == phaseAnswered {
@@ -242,10 +251,11 @@ func (c *Client) abandon(r *request, err error) (given bool, report error) {
 		c.answeredLocked(r)
 		return true, c.giveUpLocked(r, err, false)
 	}
-	return true, c.giveUpLocked(r, err, !r.again)
+	return true, c.giveUpLocked(r, err, !r.resendable)
 }
 
-// giveUpLocked makes the error of a request that nobody waits for any more.
+// giveUpLocked marks a request as abandoned, and returns the error for its caller. unknown says that the server may
+// have executed the request.
 func (c *Client) giveUpLocked(r *request, err error, unknown bool) error {
 	r.abandoned = true
 	return &OpError{Op: r.name, Path: r.path, Err: err, Unknown: unknown}
@@ -272,31 +282,31 @@ func (c *Client) watchContextLocked(ctx context.Context, r *request) {
 		c.mu.contexts[done] = w
 	}
 	w.n++
-	if c.mu.idle == w {
-		c.mu.idle = nil
+	if c.mu.unusedContext == w {
+		c.mu.unusedContext = nil
 	}
 	r.context = w
 }
 
-// idleLocked keeps one unused contextWatch, because the next request is likely to have the same context.
-func (c *Client) idleLocked(w *contextWatch) {
+// keepUnusedContextLocked keeps one unused contextWatch, because the next request is likely to have the same context.
+func (c *Client) keepUnusedContextLocked(w *contextWatch) {
 	if c.mu.contexts[w.ctx.Done()] != w {
 		return // it has fired
 	}
-	if old := c.mu.idle; old != nil {
+	if old := c.mu.unusedContext; old != nil {
 		old.stop()
-		c.forgetLocked(old)
+		c.forgetContextLocked(old)
 	}
-	c.mu.idle = w
+	c.mu.unusedContext = w
 }
 
-// forgetLocked drops a watch on a context that nobody has any more.
-func (c *Client) forgetLocked(w *contextWatch) {
+// forgetContextLocked drops a watch on a context that nobody has any more.
+func (c *Client) forgetContextLocked(w *contextWatch) {
 	if done := w.ctx.Done(); c.mu.contexts[done] == w {
 		delete(c.mu.contexts, done)
 	}
-	if c.mu.idle == w {
-		c.mu.idle = nil
+	if c.mu.unusedContext == w {
+		c.mu.unusedContext = nil
 	}
 }
 
@@ -306,46 +316,46 @@ func (c *Client) abandonAll(w *contextWatch) {
 	abandon := func(r *request, unknown bool) {
 		err := c.giveUpLocked(r, w.ctx.Err(), unknown)
 		if r.done == nil {
-			r.givenUp = err
+			r.abandonErr = err
 			r.ready <- struct{}{}
 			return
 		}
 		reports = append(reports, item{r: &request{name: r.name, path: r.path, done: r.done, err: err}})
 	}
 	c.mu.Lock()
-	c.forgetLocked(w)
+	c.forgetContextLocked(w)
 	for r := c.mu.sent.head; r != nil; r = r.next {
 		if r.context == w && !r.abandoned {
-			abandon(r, !r.again)
+			abandon(r, !r.resendable)
 		}
 	}
-	given := c.mu.queue.remove(func(r *request) bool { return r.context == w })
-	for r := given.pop(); r != nil; r = given.pop() {
+	unsent := c.mu.queue.remove(func(r *request) bool { return r.context == w })
+	for r := unsent.pop(); r != nil; r = unsent.pop() {
 		c.answeredLocked(r)
 		abandon(r, false)
 	}
 	c.mu.Unlock()
-	c.del.add(reports)
+	c.delivery.add(reports)
 }
 
-// finished adds a finished request to what is to be delivered, unless nobody waits for it.
-func finished(items []item, r *request) []item {
+// appendFinished adds a finished request to what is to be delivered, unless nobody waits for it.
+func appendFinished(items []item, r *request) []item {
 	if r.abandoned {
 		return items
 	}
 	return append(items, item{r: r})
 }
 
-// setStateLocked changes the state and appends the news of it.
+// setStateLocked changes the state. If that is a change, it appends an event for the state watchers to items.
 func (c *Client) setStateLocked(items []item, s State) []item {
 	if State(c.state.Swap(int32(s))) == s {
 		return items
 	}
-	if c.mu.offline != nil {
-		c.mu.offline()
+	if c.mu.cancelOnline != nil {
+		c.mu.cancelOnline()
 	}
 	if s == StateConnected {
-		c.mu.online, c.mu.offline = context.WithCancel(context.Background())
+		c.mu.online, c.mu.cancelOnline = context.WithCancel(context.Background())
 	}
 	if len(c.mu.stateWatchers) == 0 {
 		return items

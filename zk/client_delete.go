@@ -23,10 +23,10 @@ const (
 // "/", the root and /zookeeper remain.
 func (c *Client) DeleteAll(ctx context.Context, path string) error {
 	d := deletion{c: c, slots: semaphore.NewWeighted(deletersMax)}
-	if err := d.below(ctx, path); err != nil || path == "/" {
+	if err := d.deleteDescendants(ctx, path); err != nil || path == "/" {
 		return err
 	}
-	return d.one(ctx, path)
+	return d.deleteLeaf(ctx, path)
 }
 
 // deletion is one call of DeleteAll.
@@ -35,9 +35,9 @@ type deletion struct {
 	slots *semaphore.Weighted // limits the goroutines
 }
 
-// below deletes a znode's descendants. Each goroutine holds one list of children for each level, never the names of
-// the whole tree.
-func (d *deletion) below(ctx context.Context, parent string) error {
+// deleteDescendants deletes a znode's descendants. Each goroutine holds one list of children for each level, never the
+// names of the whole tree.
+func (d *deletion) deleteDescendants(ctx context.Context, parent string) error {
 	names, _, err := d.c.Children(ctx, parent)
 	if err != nil {
 		return ignore(err, ErrNoNode)
@@ -48,11 +48,11 @@ func (d *deletion) below(ctx context.Context, parent string) error {
 	for i, name := range names {
 		names[i] = JoinPath(parent, name)
 	}
-	return spread(ctx, d, slices.Chunk(names, deleteChunk), d.chunk)
+	return forEachParallel(ctx, d, slices.Chunk(names, deleteChunk), d.deleteSiblings)
 }
 
-// spread calls f for each item until a call fails. It uses a new goroutine whenever a slot is free.
-func spread[T any](ctx context.Context, d *deletion, items iter.Seq[T], f func(context.Context, T) error) error {
+// forEachParallel calls f for each item until a call fails. It uses a new goroutine whenever a slot is free.
+func forEachParallel[T any](ctx context.Context, d *deletion, items iter.Seq[T], f func(context.Context, T) error) error {
 	group, ctx := errgroup.WithContext(ctx)
 	for item := range items {
 		if ctx.Err() != nil {
@@ -70,9 +70,9 @@ func spread[T any](ctx context.Context, d *deletion, items iter.Seq[T], f func(c
 	return group.Wait()
 }
 
-// chunk deletes siblings in one request. If one of them has children, is gone or may not be deleted, chunk deletes
-// them one by one.
-func (d *deletion) chunk(ctx context.Context, paths []string) error {
+// deleteSiblings deletes siblings in one request. If one of them has children, is gone or may not be deleted, it
+// deletes them one by one.
+func (d *deletion) deleteSiblings(ctx context.Context, paths []string) error {
 	if len(paths) > 1 {
 		ops := make([]Op, len(paths))
 		for i, path := range paths {
@@ -82,24 +82,24 @@ func (d *deletion) chunk(ctx context.Context, paths []string) error {
 			return nil
 		}
 	}
-	return spread(ctx, d, slices.Values(paths), d.tree)
+	return forEachParallel(ctx, d, slices.Values(paths), d.deleteSubtree)
 }
 
-// tree deletes a znode and its descendants. It tries the delete before it lists children, because most znodes have
-// none.
-func (d *deletion) tree(ctx context.Context, path string) error {
-	err := d.one(ctx, path)
+// deleteSubtree deletes a znode and its descendants. It tries the delete before it lists children, because most znodes
+// have none.
+func (d *deletion) deleteSubtree(ctx context.Context, path string) error {
+	err := d.deleteLeaf(ctx, path)
 	if errors.Is(err, ErrNotEmpty) {
-		if err = d.below(ctx, path); err == nil {
-			err = d.one(ctx, path)
+		if err = d.deleteDescendants(ctx, path); err == nil {
+			err = d.deleteLeaf(ctx, path)
 		}
 	}
 	return err
 }
 
-// one deletes a znode without children. Retrying after a lost response is safe, since a recreated znode should be
-// deleted too.
-func (d *deletion) one(ctx context.Context, path string) error {
+// deleteLeaf deletes a znode without children. Retrying after a lost response is safe, since a recreated znode should
+// be deleted too.
+func (d *deletion) deleteLeaf(ctx context.Context, path string) error {
 	for {
 		err := d.c.Delete(ctx, path, AnyVersion)
 		if !errors.Is(err, ErrConnectionLoss) || ctx.Err() != nil || d.c.Err() != nil {

@@ -38,18 +38,18 @@ type delivery struct {
 
 	mu struct {
 		sync.Mutex
-		queue   []item
-		head    int // queue[:head] has been taken
-		events  int // in the queue or running
-		closed  bool
-		ended   bool        // the goroutine has returned
-		taken   bool        // a goroutine is in drain, or about to be
-		running bool        // an item is being delivered
-		slow    bool        // that item is slow: replies are not held for it
-		turn    uint64      // items taken so far
-		watched uint64      // the turn that checkSlow expects to be over; 0: the timer is not set
-		held    uint64      // items queued so far, as of the last checkSlow
-		timer   *time.Timer // runs checkSlow
+		queue         []item
+		head          int // queue[:head] has been taken
+		events        int // in the queue or running
+		closed        bool
+		ended         bool        // the goroutine has returned
+		draining      bool        // a goroutine is in drain, or about to be
+		running       bool        // an item is being delivered
+		slow          bool        // that item is slow: replies are not held for it
+		takenCount    uint64      // items taken so far
+		takenAtCheck  uint64      // takenCount when the timer was set; 0: the timer is not set
+		queuedAtCheck uint64      // items queued so far, as of the last checkSlow
+		timer         *time.Timer // runs checkSlow
 	}
 
 	c       *Client
@@ -104,8 +104,9 @@ func (d *delivery) put(items []item, canDrain bool) (spare []item, drain bool) {
 	if restart {
 		d.mu.ended = false
 	}
-	drain = queued && canDrain && !d.mu.taken && !restart
-	d.mu.taken = d.mu.taken || drain
+	otherWillDrain := d.mu.draining || restart
+	drain = queued && canDrain && !otherWillDrain
+	d.mu.draining = d.mu.draining || drain
 	d.mu.Unlock()
 
 	switch {
@@ -129,25 +130,25 @@ func (d *delivery) checkSlow() {
 	defer d.mu.Unlock()
 	switch {
 	case !d.mu.running:
-		d.mu.watched = 0
-	case d.mu.turn != d.mu.watched: // many callbacks, which together are as slow as one
-		if d.mu.held > d.mu.turn {
-			d.releaseLocked(int(d.mu.held - d.mu.turn))
+		d.mu.takenAtCheck = 0
+	case d.mu.takenCount != d.mu.takenAtCheck: // many callbacks, which together are as slow as one
+		if d.mu.queuedAtCheck > d.mu.takenCount {
+			d.releaseLocked(int(d.mu.queuedAtCheck - d.mu.takenCount))
 		}
-		d.mu.watched, d.mu.held = d.mu.turn, d.mu.turn+uint64(len(d.mu.queue)-d.mu.head)
+		d.mu.takenAtCheck, d.mu.queuedAtCheck = d.mu.takenCount, d.mu.takenCount+uint64(len(d.mu.queue)-d.mu.head)
 		d.mu.timer.Reset(holdMax)
-		d.leaveReader()
+		d.replaceBusyReader()
 	default:
-		d.mu.watched, d.mu.slow = 0, true
+		d.mu.takenAtCheck, d.mu.slow = 0, true
 		d.releaseLocked(len(d.mu.queue) - d.mu.head)
-		d.leaveReader()
+		d.replaceBusyReader()
 	}
 }
 
-// leaveReader starts a new reader if the current one is running callbacks.
-func (d *delivery) leaveReader() {
+// replaceBusyReader starts a new reader if the current one is running callbacks.
+func (d *delivery) replaceBusyReader() {
 	if cn := d.reader.Load(); cn != nil {
-		cn.leave()
+		cn.replaceReader()
 	}
 }
 
@@ -165,12 +166,12 @@ func (d *delivery) releaseLocked(n int) {
 	d.mu.queue = kept
 }
 
-// next takes the next item. If there is none it returns false, and another goroutine may drain. told means that the
-// previous item was an event whose callbacks have returned.
-func (d *delivery) next(told bool) (it item, found bool) {
+// next takes the next item. If there is none it returns false, and another goroutine may drain. eventDone means that
+// the previous item was an event whose callbacks have returned.
+func (d *delivery) next(eventDone bool) (it item, found bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if told {
+	if eventDone {
 		d.mu.events--
 	}
 	d.mu.running, d.mu.slow = d.mu.head < len(d.mu.queue), false
@@ -179,7 +180,7 @@ func (d *delivery) next(told bool) (it item, found bool) {
 		if cap(d.mu.queue) > 4096 {
 			d.mu.queue = nil
 		}
-		d.mu.taken = false
+		d.mu.draining = false
 		if d.mu.closed {
 			d.wakeUp()
 		}
@@ -194,9 +195,9 @@ func (d *delivery) next(told bool) (it item, found bool) {
 	it = d.mu.queue[d.mu.head]
 	d.mu.queue[d.mu.head] = item{}
 	d.mu.head++
-	d.mu.turn++
-	if d.mu.watched == 0 {
-		d.mu.watched, d.mu.held = d.mu.turn, 0
+	d.mu.takenCount++
+	if d.mu.takenAtCheck == 0 {
+		d.mu.takenAtCheck, d.mu.queuedAtCheck = d.mu.takenCount, 0
 		if d.mu.timer == nil {
 			d.mu.timer = time.AfterFunc(holdMax, d.checkSlow)
 		} else {
@@ -210,7 +211,7 @@ func (d *delivery) next(told bool) (it item, found bool) {
 func (d *delivery) run() {
 	returned := false
 	defer func() {
-		if !returned { // see handOver
+		if !returned { // see resumeAfterGoexit
 			go d.run()
 			return
 		}
@@ -234,28 +235,28 @@ func (d *delivery) run() {
 func (d *delivery) begin() (drain, ended bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.mu.taken {
+	if d.mu.draining {
 		return false, false
 	}
-	d.mu.taken = d.mu.head < len(d.mu.queue)
-	d.mu.ended = !d.mu.taken && d.mu.closed
-	return d.mu.taken, d.mu.ended
+	d.mu.draining = d.mu.head < len(d.mu.queue)
+	d.mu.ended = !d.mu.draining && d.mu.closed
+	return d.mu.draining, d.mu.ended
 }
 
 // drain delivers the queued items. id identifies the calling goroutine.
 func (d *delivery) drain(id uint64) {
 	d.gid.Store(id)
 	var it item
-	told, returned := false, false
+	eventDone, returned := false, false
 	defer func() {
 		if !returned {
-			d.handOver(it)
+			d.resumeAfterGoexit(it)
 		}
 	}()
 	for {
 		var found bool
-		it, found = d.next(told)
-		told = false
+		it, found = d.next(eventDone)
+		eventDone = false
 		switch {
 		case !found:
 			returned = true
@@ -268,22 +269,22 @@ func (d *delivery) drain(id uint64) {
 			d.c.recycle(it.r)
 		default:
 			it.call()
-			told = true
+			eventDone = true
 		}
 	}
 }
 
-// handOver lets other goroutines continue after a callback has ended its goroutine, as a test's FailNow does. it is the
-// interrupted item, with the watchers that have not been called yet.
-func (d *delivery) handOver(it item) {
+// resumeAfterGoexit lets other goroutines continue after a callback has ended its goroutine, as a test's FailNow does.
+// it is the interrupted item, with the watchers that have not been called yet.
+func (d *delivery) resumeAfterGoexit(it item) {
 	d.mu.Lock()
 	if it.isEvent() {
 		d.mu.head--
 		d.mu.queue[d.mu.head] = it
 	}
-	d.mu.running, d.mu.taken = false, false
+	d.mu.running, d.mu.draining = false, false
 	d.mu.Unlock()
-	d.leaveReader()
+	d.replaceBusyReader()
 	d.wakeUp()
 }
 
@@ -323,6 +324,6 @@ func (d *delivery) inCallback() bool {
 	if !d.busy() || workers.GoroutineID() != d.gid.Load() {
 		return false
 	}
-	d.leaveReader()
+	d.replaceBusyReader()
 	return true
 }

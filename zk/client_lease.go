@@ -19,12 +19,12 @@ var errLeaseOver = errors.New("the server has not confirmed the session for two 
 
 // clientLease is a connection's lease. Its times are nanoseconds since clientConn.begun.
 type clientLease struct {
-	on     bool  // the server sends leases; the handshake sets on and origin
-	origin int64 // when the client asked for leases: the zero of times on the wire
+	enabled bool  // the server sends leases; the handshake sets enabled and origin
+	origin  int64 // when the client asked for leases: the zero of times on the wire
 
-	renewed atomic.Int64
-	over    atomic.Bool // the connection ends behind the response that is arriving
-	midway  atomic.Bool // the reader has a part of a frame
+	renewed  atomic.Int64
+	expired  atomic.Bool // the connection ends behind the response that is arriving
+	midFrame atomic.Bool // the reader has a part of a frame
 }
 
 // extendLease takes a lease from the body of a response, and reports whether the body is one.
@@ -39,7 +39,7 @@ func (cn *clientConn) extendLease(body *jute.Reader) bool {
 
 // leaseAge returns the time since the last renewal, or since floor if that is later. It is 0 without leases.
 func (cn *clientConn) leaseAge(now, floor int64) time.Duration {
-	if !cn.lease.on {
+	if !cn.lease.enabled {
 		return 0
 	}
 	return time.Duration(now - max(cn.lease.renewed.Load(), floor))
@@ -49,7 +49,7 @@ func (cn *clientConn) leaseAge(now, floor int64) time.Duration {
 // lease counts from before the session's commit. If that commit was slow, startLeases waits for a newer lease.
 func (cn *clientConn) startLeases(asked int64, body *jute.Reader) error {
 	cn.lease.origin = asked
-	cn.lease.on = cn.extendLease(body)
+	cn.lease.enabled = cn.extendLease(body)
 	if cn.leaseAge(cn.age(), 0) >= cn.timeout/2 {
 		if err := cn.awaitLease(); err != nil {
 			return fmt.Errorf("first lease: %w", err)
@@ -79,24 +79,25 @@ func (cn *clientConn) awaitLease() error {
 	return nil
 }
 
-// endLease makes the client unsure of its session at once, and reports whether it has ended the connection. It lets a
-// response finish that is arriving. Leases wait behind a large response, so on a slow link every retry would fail too.
+// endLease handles an expired lease: it ends the context of WhileConnected at once, and reports whether it has also
+// ended the connection. If a response is partly read, the connection ends only after that response. Otherwise a large
+// response on a slow link, which delays the leases behind it, would fail on every retry.
 func (cn *clientConn) endLease() (ended bool) {
 	cn.c.goOffline()
-	cn.lease.over.Store(true)
-	if cn.lease.midway.Load() {
+	cn.lease.expired.Store(true)
+	if cn.lease.midFrame.Load() {
 		return false
 	}
 	cn.fail(errLeaseOver)
 	return true
 }
 
-// checkLease returns an error if the connection was waiting for the end of a frame to end. The reader calls it after
-// parsing.
+// checkLease returns errLeaseOver if the lease has expired, and the response that endLease spared is complete. The
+// reader calls it after parsing.
 func (cn *clientConn) checkLease() error {
 	midway := len(cn.in) > 0 || cn.skip > 0
-	cn.lease.midway.Store(midway)
-	if cn.lease.over.Load() && (cn.replied || !midway) {
+	cn.lease.midFrame.Store(midway)
+	if cn.lease.expired.Load() && (cn.replied || !midway) {
 		return errLeaseOver
 	}
 	return nil
@@ -108,7 +109,7 @@ var pingFrame = jute.EndFrame((&jute.RequestHeader{Xid: jute.XidPing, Op: jute.O
 func (cn *clientConn) appendPing(out []byte) []byte {
 	start := len(out)
 	out = append(out, pingFrame...)
-	if !cn.lease.on {
+	if !cn.lease.enabled {
 		return out
 	}
 	out = binary.BigEndian.AppendUint64(out, uint64(cn.age()-cn.lease.origin))

@@ -19,10 +19,10 @@ import (
 type featureLevel = int32
 
 const (
-	unasked      featureLevel = iota
-	knowsCreate2              // and the probe: ZooKeeper 3.5 and later
-	knows34                   // the requests of ZooKeeper 3.4
-	knowsSome                 // those, and perhaps others: the server hangs up on the probe
+	featuresUnknown featureLevel = iota
+	knowsCreate2                 // and the probe: ZooKeeper 3.5 and later
+	knows34                      // the requests of ZooKeeper 3.4
+	knowsSome                    // those, and perhaps others: the server hangs up on the probe
 )
 
 const (
@@ -40,7 +40,7 @@ var errOlder = errors.New("the server knows the requests of ZooKeeper 3.4 only")
 // closes the connection, so detectFeatures then fails and the client uses the next connection.
 func (cn *clientConn) detectFeatures() error {
 	c := cn.c
-	level := c.servers.Load()
+	level := c.features.Load()
 	if level > knowsCreate2 || c.probeRefused {
 		c.probeRefused = false // the program may log in on this connection, and then the next probe passes
 		return nil
@@ -55,11 +55,11 @@ func (cn *clientConn) detectFeatures() error {
 	if err == nil {
 		response, err = cn.readFrame()
 	}
-	if level == unasked && nowait.HungUp(err) {
+	if level == featuresUnknown && nowait.HungUp(err) {
 		cn.keepSession()
 		c.unanswered++
 		if c.unanswered == unansweredMax {
-			c.servers.Store(knowsSome)
+			c.features.Store(knowsSome)
 		}
 	}
 	if err != nil {
@@ -74,11 +74,11 @@ func (cn *clientConn) detectFeatures() error {
 		return fmt.Errorf("first request: %w", d.Err())
 	case h.Err == jute.CodeUnimplemented:
 		cn.keepSession()
-		c.servers.Store(knows34)
+		c.features.Store(knows34)
 		return errOlder
 	}
 
-	c.servers.Store(knowsCreate2)
+	c.features.Store(knowsCreate2)
 	if h.Err == jute.CodeSessionClosedSASL { // the server closes every connection this way: let the program's first request report it
 		c.probeRefused = true
 		return fmt.Errorf("first request: %w", Error(h.Err))
@@ -96,7 +96,7 @@ func (cn *clientConn) keepSession() {
 // supportedOp returns the opcode under which the servers support op. It returns an error for one that they are known to
 // lack, because they would close the connection.
 func (c *Client) supportedOp(op jute.OpCode) (jute.OpCode, error) {
-	servers := c.servers.Load()
+	servers := c.features.Load()
 	lacks := false
 	switch {
 	case servers <= knowsCreate2:
@@ -105,7 +105,7 @@ func (c *Client) supportedOp(op jute.OpCode) (jute.OpCode, error) {
 	case op == jute.OpCreateContainer || op == jute.OpCreateTTL:
 		lacks = true
 	default:
-		lacks = servers == knows34 && (laterRead(op) || op == jute.OpReconfig)
+		lacks = servers == knows34 && (isReadAfter34(op) || op == jute.OpReconfig)
 	}
 	if lacks {
 		return op, fmt.Errorf("%w: %w", ErrUnimplemented, errOlder)
@@ -113,8 +113,8 @@ func (c *Client) supportedOp(op jute.OpCode) (jute.OpCode, error) {
 	return op, nil
 }
 
-// laterRead reports whether op is a read that ZooKeeper 3.4 lacks.
-func laterRead(op jute.OpCode) bool {
+// isReadAfter34 reports whether op is a read that ZooKeeper 3.4 lacks.
+func isReadAfter34(op jute.OpCode) bool {
 	switch op {
 	case jute.OpMultiRead, jute.OpAddWatch, jute.OpRemoveWatches, jute.OpCheckWatches, jute.OpGetEphemerals, jute.OpGetAllChildrenNumber, jute.OpWhoAmI:
 		return true
@@ -122,9 +122,9 @@ func laterRead(op jute.OpCode) bool {
 	return false
 }
 
-// hangsUp reports whether r seems to be unsupported, judging by the connections that broke under it.
-func (c *Client) hangsUp(r *request) bool {
-	return r.lost >= hangUpsMax && laterRead(r.typ) && c.servers.Load() == knowsSome
+// seemsUnsupported reports whether r seems to be unsupported, judging by the connections that broke under it.
+func (c *Client) seemsUnsupported(r *request) bool {
+	return r.connsLost >= hangUpsMax && isReadAfter34(r.typ) && c.features.Load() == knowsSome
 }
 
 // predictedStat returns the known part of the Stat for a create whose response has none. The reply adds the zxid.

@@ -150,7 +150,7 @@ func TestPoisonousRead(t *testing.T) {
 		note := func(res OpResult) { got = append(got, fmt.Sprint(res.Path, " ", res.Err)) }
 		c.Go(t.Context(), GetOp("/poison"), note)
 		c.Go(t.Context(), GetOp("/a"), note)
-		for range lostMax {
+		for range connsLostMax {
 			require.Equal(t, "/poison", s.expect(jute.OpGetData).path())
 			s.Close()
 			s = f.accept()

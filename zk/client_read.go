@@ -10,6 +10,11 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
+// One reader at a time parses a connection's frames, matches replies to the sent requests, and passes events to their
+// watches. The reader may also run the program's callbacks. If a callback is slow or makes a request, a new reader
+// takes over. clientConn.turn numbers the readers in steps of two, and its lowest bit is set while the current reader
+// runs callbacks.
+
 // read is the reader loop. It runs on a goroutine that blocks for bytes or, in memory, on the worker that the
 // connection calls when bytes arrive. See deliver for how another goroutine takes over.
 func (cn *clientConn) read(turn uint64, h *workers.Worker) {
@@ -86,7 +91,7 @@ func (cn *clientConn) compact() {
 // any, which saves a wake-up for each. If a callback is slow or needs the connection, another goroutine takes over
 // reading, and deliver returns false to end this one.
 func (cn *clientConn) deliver(turn uint64, h *workers.Worker, err error) bool {
-	d := &cn.c.del
+	d := &cn.c.delivery
 	var drain bool
 	if cn.items, drain = d.put(cn.items, err == nil); !drain {
 		return true
@@ -98,8 +103,8 @@ func (cn *clientConn) deliver(turn uint64, h *workers.Worker, err error) bool {
 	return cn.turn.CompareAndSwap(turn|1, turn)
 }
 
-// leave starts a new reader goroutine if the current one is running callbacks.
-func (cn *clientConn) leave() {
+// replaceReader starts a new reader goroutine if the current one is running callbacks.
+func (cn *clientConn) replaceReader() {
 	turn := cn.turn.Load()
 	if turn&1 == 1 && cn.turn.CompareAndSwap(turn, turn+1) {
 		go func() { cn.read(turn+1, workers.Self()) }()
@@ -111,7 +116,7 @@ func (cn *clientConn) parse() error {
 	c := cn.c
 	var err error
 	c.mu.Lock()
-	c.mu.answered = 0
+	c.mu.lastReadReplies = 0
 	for err == nil {
 		if cn.skip > 0 {
 			n := min(cn.skip, len(cn.in))
@@ -170,7 +175,7 @@ func (cn *clientConn) replyLocked(h jute.ReplyHeader, d *jute.Reader) error {
 		}
 		return nil
 	}
-	if h.Xid == jute.XidPing && cn.lease.on && cn.extendLease(d) {
+	if h.Xid == jute.XidPing && cn.lease.enabled && cn.extendLease(d) {
 		return nil // a lease may overtake setWatches, so its zxid says nothing of events
 	}
 	c.mu.answeredZxid = max(c.mu.answeredZxid, h.Zxid)
@@ -181,7 +186,7 @@ func (cn *clientConn) replyLocked(h jute.ReplyHeader, d *jute.Reader) error {
 		return cn.authLocked(h)
 	}
 
-	r, err := cn.answeredLocked(h)
+	r, err := cn.popAnsweredLocked(h)
 	if err != nil {
 		return err
 	}
@@ -194,8 +199,8 @@ func (cn *clientConn) replyLocked(h jute.ReplyHeader, d *jute.Reader) error {
 	}
 
 	r.buf = append(r.buf[:0], d.Rest()...)
-	cn.watchesLocked(r)
-	cn.items = finished(cn.items, r)
+	cn.updateWatchesLocked(r)
+	cn.items = appendFinished(cn.items, r)
 	if r.typ == jute.OpCloseSession {
 		return ErrClosed
 	}
@@ -215,14 +220,14 @@ func responseError(code jute.Code, body jute.Reader) error {
 	return fmt.Errorf("%w: reply %w: the server's %s is %d", Error(code), ErrTooLarge, limit.Limit, limit.Bytes)
 }
 
-// answeredLocked removes and returns the request that a reply answers, which must be the oldest.
-func (cn *clientConn) answeredLocked(h jute.ReplyHeader) (*request, error) {
+// popAnsweredLocked removes and returns the request that a reply answers, which must be the oldest.
+func (cn *clientConn) popAnsweredLocked(h jute.ReplyHeader) (*request, error) {
 	r := cn.c.mu.sent.head
 	if r == nil || r.xid != h.Xid {
 		return nil, fmt.Errorf("malformed frame: a reply to request %d, which is not the oldest", h.Xid)
 	}
 	cn.c.mu.sent.pop()
-	cn.c.mu.answered++
+	cn.c.mu.lastReadReplies++
 	cn.c.answeredLocked(r)
 	r.zxid = h.Zxid
 	return r, nil
@@ -233,13 +238,13 @@ func (cn *clientConn) oversizeLocked(header []byte, n int) error {
 	d := jute.NewReader(header)
 	var h jute.ReplyHeader
 	h.Decode(&d)
-	r, err := cn.answeredLocked(h)
+	r, err := cn.popAnsweredLocked(h)
 	if err != nil {
 		return err
 	}
 	r.err = fmt.Errorf("reply %w: %d bytes, ReplyBytesMax is %d", ErrTooLarge, n, cn.c.cfg.ReplyBytesMax)
-	r.unknown = !r.again
-	cn.items = finished(cn.items, r)
+	r.outcomeUnknown = !r.resendable
+	cn.items = appendFinished(cn.items, r)
 	return nil
 }
 
@@ -261,14 +266,15 @@ func (cn *clientConn) eventLocked(zxid int64, d *jute.Reader) error {
 	return nil
 }
 
-// watchesLocked arms or removes the request's watch in the client's table, if the reply shows that the server did.
-func (cn *clientConn) watchesLocked(r *request) {
+// updateWatchesLocked arms or removes the request's watch in the client's table, if the reply shows that the server
+// did.
+func (cn *clientConn) updateWatchesLocked(r *request) {
 	t := &cn.c.mu.watches
 	switch {
-	case r.w != nil && r.err == nil:
-		t.add(r.watchKind, r.watchPath, r.w)
-	case r.w != nil && r.typ == jute.OpExists && r.err == error(ErrNoNode): //nolint:errorlint // set by frameLocked
-		t.add(watchExist, r.watchPath, r.w)
+	case r.watcher != nil && r.err == nil:
+		t.add(r.watchKind, r.watchPath, r.watcher)
+	case r.watcher != nil && r.typ == jute.OpExists && r.err == error(ErrNoNode): //nolint:errorlint // set by frameLocked
+		t.add(watchExist, r.watchPath, r.watcher)
 	case r.typ == jute.OpRemoveWatches && r.err == nil:
 		if ws := t.remove(r.removeKind, r.watchPath); len(ws) > 0 {
 			ev := Event{Type: EventWatchRemoved, State: cn.c.State(), Path: r.path}
@@ -288,7 +294,7 @@ func (cn *clientConn) authLocked(h jute.ReplyHeader) error {
 	r.zxid, r.buf = h.Zxid, r.buf[:0]
 	if h.Err != jute.CodeOK {
 		r.err = Error(h.Err)
-		cn.items = finished(cn.items, r)
+		cn.items = appendFinished(cn.items, r)
 		return fmt.Errorf("scheme %q: %w", r.auth.Scheme, ErrAuthFailed)
 	}
 	auths := make([]Auth, 0, len(c.mu.auths)+1)
@@ -298,6 +304,6 @@ func (cn *clientConn) authLocked(h jute.ReplyHeader) error {
 		}
 	}
 	c.mu.auths = append(auths, *r.auth)
-	cn.items = finished(cn.items, r)
+	cn.items = appendFinished(cn.items, r)
 	return nil
 }

@@ -14,7 +14,7 @@ import (
 const ConfigPath = "/zookeeper/config"
 
 // Reconfiguration is a change of an ensemble: either Joining and Leaving, or
-// Members; both are ErrBadArguments.
+// Members. Setting both kinds is an ErrBadArguments.
 type Reconfiguration struct {
 	Joining []ServerSpec // servers to add or change; each needs a Client address if all members have one
 	Leaving []int64      // ids of servers to remove
@@ -22,18 +22,17 @@ type Reconfiguration struct {
 	Version int64        // the Membership.Version that it replaces; -1: whatever is in force
 }
 
-// Config reads the configuration of the ensemble; a Watch hears of the next one,
-// with ConfigPath as its path. It needs no permission. A server that is no ensemble
-// has an empty configuration.
+// Config reads the configuration of the ensemble, which needs no permission. A Watch fires at the next change, with
+// ConfigPath as its path. A standalone server has an empty configuration.
 func (c *Client) Config(ctx context.Context, opts ...ReadOption) (Membership, Stat, error) {
 	r := c.newRequest("config", ConfigPath, jute.OpGetData)
-	r.again = true
+	r.resendable = true
 	for _, opt := range opts {
 		if opt.w != nil {
-			r.w, r.watchPath, r.watchKind = opt.w, ConfigPath, watchData
+			r.watcher, r.watchPath, r.watchKind = opt.w, ConfigPath, watchData
 		}
 	}
-	r.buf = (&jute.PathWatchRequest{Path: ConfigPath, Watch: r.w != nil}).Append(r.buf)
+	r.buf = (&jute.PathWatchRequest{Path: ConfigPath, Watch: r.watcher != nil}).Append(r.buf)
 	return c.membership(ctx, r)
 }
 
@@ -71,7 +70,7 @@ func (c *Client) Reconfig(ctx context.Context, change Reconfiguration) (Membersh
 
 // membership executes a request whose answer is a configuration.
 func (c *Client) membership(ctx context.Context, r *request) (Membership, Stat, error) {
-	r, err := c.sealed(r)
+	r, err := c.finishFrame(r)
 	if err == nil {
 		err = c.do(ctx, r)
 	}

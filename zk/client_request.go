@@ -33,12 +33,12 @@ type request struct {
 	buf []byte
 
 	phase      uint8
-	lost       uint8 // connections that broke when it was the oldest on them
-	again      bool  // changes no znode, so it may be resent after a lost response
+	connsLost  uint8 // connections that broke when it was the oldest on them
+	resendable bool  // changes no znode, so it may be resent after a lost response
 	abandoned  bool  // guarded by Client.mu: nobody waits for it
 	inCallback bool  // submitted by a callback that waits for it: exempt from the limit
 
-	w          *watcher // to arm, if the reply says so
+	watcher    *watcher // to arm, if the reply says so
 	watchKind  watchKind
 	watchPath  string // at the server
 	removeKind WatchKind
@@ -47,13 +47,13 @@ type request struct {
 	ready chan struct{}    // capacity 1
 	done  func(r *request) // asynchronous: called instead, on the delivery goroutine
 
-	context *contextWatch // if its context is watched for it
-	watched bool          // the caller need not select on its context
-	givenUp error         // why the context's watcher abandoned it; set before ready is signalled
+	context           *contextWatch // if its context is watched for it
+	skipContextSelect bool          // the caller need not select on its context
+	abandonErr        error         // why the context's watcher abandoned it; set before ready is signalled
 
-	err     error // why it failed; an Error from the server, too
-	unknown bool  // see OpError
-	zxid    int64
+	err            error // why it failed; an Error from the server, too
+	outcomeUnknown bool  // see OpError
+	zxid           int64
 
 	ops     []Op // of a multi
 	res     OpResult
@@ -125,7 +125,7 @@ func (r *request) finalErr() error {
 	if e, ok := r.err.(*OpError); ok { //nolint:errorlint // one that we made, not one wrapped
 		return e
 	}
-	return &OpError{Op: r.name, Path: r.path, Err: r.err, Unknown: r.unknown}
+	return &OpError{Op: r.name, Path: r.path, Err: r.err, Unknown: r.outcomeUnknown}
 }
 
 // result returns the outcome that Do and Go report.
@@ -214,8 +214,8 @@ func (c *Client) newRequest(name, path string, typ jute.OpCode) *request {
 	return r
 }
 
-// sealed checks the request's size, when its body is complete.
-func (c *Client) sealed(r *request) (*request, error) {
+// finishFrame checks the request's size, when its body is complete.
+func (c *Client) finishFrame(r *request) (*request, error) {
 	if n := len(r.buf) - 4; n > c.cfg.RequestBytesMax {
 		err := fmt.Errorf("request %w: %d bytes, RequestBytesMax is %d", ErrTooLarge, n, c.cfg.RequestBytesMax)
 		return nil, &OpError{Op: r.name, Path: r.path, Err: err}
@@ -233,12 +233,12 @@ func (c *Client) newOpRequest(o Op) (*request, error) {
 	}
 	typ, _ := c.supportedOp(o.code(false)) // submit rejects a type that the server lacks
 	r := c.newRequest(o.name(), o.path, typ)
-	r.again = o.kind >= opGet
+	r.resendable = o.kind >= opGet
 	if typ == jute.OpCreate {
 		r.res.Stat = c.predictedStat(o)
 	}
 	r.buf = c.appendOp(r.buf, o)
-	return c.sealed(r)
+	return c.finishFrame(r)
 }
 
 func (c *Client) newReadRequest(o Op, opts []ReadOption) (*request, error) {
@@ -250,7 +250,7 @@ func (c *Client) newReadRequest(o Op, opts []ReadOption) (*request, error) {
 		if opt.w == nil {
 			continue
 		}
-		r.w, r.watchPath = opt.w, serverPath(c.cfg.Chroot, o.path)
+		r.watcher, r.watchPath = opt.w, serverPath(c.cfg.Chroot, o.path)
 		r.watchKind = watchData
 		if o.kind == opChildren {
 			r.watchKind = watchChild
@@ -325,7 +325,7 @@ func (c *Client) newMultiRequest(ops []Op, read bool) (*request, error) {
 	}
 
 	r := c.newRequest(name, "", typ)
-	r.again = read
+	r.resendable = read
 	r.ops = slices.Clone(ops)
 	for i := range r.ops {
 		code, err := c.supportedOp(r.ops[i].code(true))
@@ -338,7 +338,7 @@ func (c *Client) newMultiRequest(ops []Op, read bool) (*request, error) {
 		r.ops[i].data, r.ops[i].acl = nil, nil // do not retain the caller's memory
 	}
 	r.buf = jute.AppendMultiEnd(r.buf)
-	return c.sealed(r)
+	return c.finishFrame(r)
 }
 
 // newPathRequest returns a read whose only argument is a path.
@@ -347,9 +347,9 @@ func (c *Client) newPathRequest(name string, op jute.OpCode, path string) (*requ
 		return nil, err
 	}
 	r := c.newRequest(name, path, op)
-	r.again = true
+	r.resendable = true
 	r.buf = c.appendPath(r.buf, path)
-	return c.sealed(r)
+	return c.finishFrame(r)
 }
 
 func (c *Client) newSetACLRequest(path string, aversion int32, acl []ACL) (*request, error) {
@@ -361,15 +361,15 @@ func (c *Client) newSetACLRequest(path string, aversion int32, acl []ACL) (*requ
 	}
 	r := c.newRequest("set acl", path, jute.OpSetACL)
 	r.buf = jute.AppendInt32(appendACL(c.appendPath(r.buf, path), acl), aversion)
-	return c.sealed(r)
+	return c.finishFrame(r)
 }
 
 func (c *Client) newAuthRequest(a Auth) (*request, error) {
 	r := c.newRequest("add auth", "", jute.OpAuth)
-	r.again = true
+	r.resendable = true
 	r.auth = &Auth{a.Scheme, bytes.Clone(a.Data)}
 	r.buf = appendAuthFrame(r.buf[:0], a)
-	return c.sealed(r)
+	return c.finishFrame(r)
 }
 
 func (c *Client) newAddWatchRequest(path string, mode AddWatchMode, w *watcher) (*request, error) {
@@ -380,13 +380,13 @@ func (c *Client) newAddWatchRequest(path string, mode AddWatchMode, w *watcher) 
 		return nil, badOp("add watch", path, fmt.Sprintf("watch mode %d", mode))
 	}
 	r := c.newRequest("add watch", path, jute.OpAddWatch)
-	r.again = true
-	r.w, r.watchPath, r.watchKind = w, serverPath(c.cfg.Chroot, path), watchPersistent
+	r.resendable = true
+	r.watcher, r.watchPath, r.watchKind = w, serverPath(c.cfg.Chroot, path), watchPersistent
 	if mode == WatchRecursive {
 		r.watchKind = watchRecursive
 	}
 	r.buf = jute.AppendInt32(c.appendPath(r.buf, path), int32(mode))
-	return c.sealed(r)
+	return c.finishFrame(r)
 }
 
 // newWatchesRequest returns a request about armed watches: jute.OpRemoveWatches or jute.OpCheckWatches.
@@ -399,14 +399,14 @@ func (c *Client) newWatchesRequest(name string, op jute.OpCode, path string, kin
 	}
 	r := c.newRequest(name, path, op)
 	r.watchPath, r.removeKind = serverPath(c.cfg.Chroot, path), kind
-	r.again = true
+	r.resendable = true
 	r.buf = jute.AppendInt32(c.appendPath(r.buf, path), int32(kind))
-	return c.sealed(r)
+	return c.finishFrame(r)
 }
 
 func (c *Client) newWhoAmIRequest() *request {
 	r := c.newRequest("who am i", "", jute.OpWhoAmI)
-	r.again = true
+	r.resendable = true
 	r.buf = jute.EndFrame(r.buf, 0)
 	return r
 }
@@ -417,9 +417,9 @@ func (c *Client) newEphemeralsRequest(prefix string) (*request, error) {
 		return nil, badOp("ephemerals", prefix, "the prefix does not begin with a slash")
 	}
 	r := c.newRequest("ephemerals", prefix, jute.OpGetEphemerals)
-	r.again = true
+	r.resendable = true
 	r.buf = jute.AppendString(r.buf, c.cfg.Chroot+prefix) // excludes the chroot's siblings
-	return c.sealed(r)
+	return c.finishFrame(r)
 }
 
 // createAt creates a plain znode at a path of the server, for EnsurePath.
@@ -427,7 +427,7 @@ func (c *Client) createAt(ctx context.Context, full, path string, acl []ACL) err
 	r := c.newRequest("create", path, jute.OpCreate)
 	r.buf = jute.AppendBuffer(jute.AppendString(r.buf, full), []byte{})
 	r.buf = jute.AppendInt32(appendACL(r.buf, acl), int32(Persistent))
-	r, err := c.sealed(r)
+	r, err := c.finishFrame(r)
 	if err != nil {
 		return err
 	}
@@ -437,9 +437,9 @@ func (c *Client) createAt(ctx context.Context, full, path string, acl []ACL) err
 // existsAt asks for a znode at a path of the server, for EnsurePath.
 func (c *Client) existsAt(ctx context.Context, full, path string) error {
 	r := c.newRequest("exists", path, jute.OpExists)
-	r.again = true
+	r.resendable = true
 	r.buf = append(jute.AppendString(r.buf, full), 0)
-	r, err := c.sealed(r)
+	r, err := c.finishFrame(r)
 	if err != nil {
 		return err
 	}
@@ -503,7 +503,7 @@ func (r *request) decode(chroot string) {
 		r.decodeMulti(&d, chroot)
 	}
 	if err := d.Err(); err != nil {
-		r.err, r.unknown = fmt.Errorf("reply of the server: %w", err), !r.again
+		r.err, r.outcomeUnknown = fmt.Errorf("reply of the server: %w", err), !r.resendable
 	}
 }
 

@@ -18,10 +18,9 @@ const DefaultPort = "2181"
 // "host1:2181,host2:2181/chroot", into the Servers and the Chroot of a
 // ClientConfig. A server without a port gets DefaultPort.
 //
-// Semicolons and blanks separate servers as commas do, the chroot may stand behind
-// every server instead of the last, and zookeeper:// or zk:// in front of one. What is
-// wrong is ErrBadArguments and named. A chroot with a comma, a semicolon or a blank in
-// it cannot be written here: set ClientConfig.Chroot.
+// Semicolons and blanks separate servers as commas do. The chroot may follow every server instead of only the last, and
+// a server may have the prefix zookeeper:// or zk://. An invalid string is an ErrBadArguments that names the fault. For
+// a chroot that contains a comma, a semicolon or a blank, set ClientConfig.Chroot instead.
 func ParseConnectString(s string) (servers []string, chroot string, err error) {
 	for part := range strings.FieldsFuncSeq(s, func(r rune) bool { return r == ',' || r == ';' || unicode.IsSpace(r) }) {
 		server, path, err := parseServer(part)

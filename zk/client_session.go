@@ -27,8 +27,8 @@ import (
 // executed, so it must not repeat them.
 //
 // The session goroutine (run) dials a server and creates or resumes the session (connect). It installs the connection
-// (adopt), and uses it until it breaks (serve). It then fails the outstanding writes, queues the outstanding reads
-// again (dismiss), and dials again. When the session is over, it fails all waiting requests (end).
+// (attachConn), and uses it until it breaks (serve). It then fails the outstanding writes, queues the outstanding reads
+// again (detachConn), and dials again. When the session is over, it fails all waiting requests (end).
 
 const (
 	passwordBytes = 16
@@ -36,16 +36,16 @@ const (
 	// closeWait bounds how long Close waits for the server and for callbacks.
 	closeWait = time.Second
 
-	// lostMax is how many connections may break while a request is the oldest outstanding one, before the client stops
-	// resending it.
-	lostMax = 10
+	// connsLostMax is how many connections may break while a request is the oldest outstanding one, before the client
+	// stops resending it.
+	connsLostMax = 10
 
 	// The bounds of the back-off after all servers have been tried without success.
 	pauseMin = 10 * time.Millisecond
 	pauseMax = time.Second
 
-	// handshakeWait is how long a server may take for the handshake at first. After that, bytes that an outage has
-	// swallowed would wait too long for their retransmission. The wait doubles whenever it was too short.
+	// handshakeWait is the initial timeout of a handshake. It is short, because a new connection recovers from an
+	// outage sooner than TCP retransmits. The timeout doubles each time that it expires.
 	handshakeWait = 5 * time.Second
 )
 
@@ -76,7 +76,7 @@ func newClient(cfg ClientConfig) *Client {
 		ended:   make(chan struct{}),
 		done:    make(chan struct{}),
 	}
-	c.del.init(c)
+	c.delivery.init(c)
 	c.requests.New = func() any { return &request{ready: make(chan struct{}, 1)} }
 	c.timeout.Store(int64(cfg.SessionTimeout))
 	c.mu.auths = slices.Clone(cfg.Auth)
@@ -97,7 +97,7 @@ func newClient(cfg ClientConfig) *Client {
 func (c *Client) start() {
 	ctx, cancel := context.WithCancel(context.Background())
 	c.cancel = cancel
-	go c.del.run()
+	go c.delivery.run()
 	go c.run(ctx)
 }
 
@@ -149,7 +149,7 @@ func (c *Client) run(ctx context.Context) {
 		if err != nil {
 			failed++
 			c.noteFailure(server, err)
-			if state := endedBy(err); state.Final() {
+			if state := stateAfter(err); state.Final() {
 				c.end(state)
 				return
 			}
@@ -165,7 +165,7 @@ func (c *Client) run(ctx context.Context) {
 		if better, ok := errors.AsType[*writableFoundError](err); ok {
 			next = slices.Index(servers, better.server) - 1
 		}
-		if state := endedBy(err); state.Final() {
+		if state := stateAfter(err); state.Final() {
 			c.end(state)
 			return
 		}
@@ -173,8 +173,8 @@ func (c *Client) run(ctx context.Context) {
 	c.end(StateClosed)
 }
 
-// endedBy returns the final state that err causes, or StateConnecting if the session can go on.
-func endedBy(err error) State {
+// stateAfter returns the final state that err causes, or StateConnecting if the session can go on.
+func stateAfter(err error) State {
 	switch {
 	case errors.Is(err, ErrSessionExpired):
 		return StateExpired
@@ -252,7 +252,7 @@ func (c *Client) secure(ctx context.Context, nc net.Conn, server string) (net.Co
 
 // serve uses a connection until it breaks, and returns the cause.
 func (c *Client) serve(ctx context.Context, cn *clientConn) error {
-	c.adopt(cn)
+	c.attachConn(cn)
 	cn.goroutines.Add(1)
 	go func() { cn.read(0, workers.Self()) }()
 	cn.goroutines.Go(func() {
@@ -268,7 +268,7 @@ func (c *Client) serve(ctx context.Context, cn *clientConn) error {
 	cn.keepAlive(ctx)
 	c.goOffline() // the reader may be in a callback
 	cn.goroutines.Wait()
-	c.dismiss(cn)
+	c.detachConn(cn)
 	return cn.err
 }
 
@@ -276,14 +276,14 @@ func (c *Client) serve(ctx context.Context, cn *clientConn) error {
 func (c *Client) goOffline() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.mu.offline != nil {
-		c.mu.offline()
+	if c.mu.cancelOnline != nil {
+		c.mu.cancelOnline()
 	}
 }
 
-// adopt makes cn the client's connection. The frames that adopt queues precede every request, and the events that it
+// attachConn makes cn the client's connection. The frames that it queues precede every request, and the events that it
 // delivers precede everything that arrives on cn.
-func (c *Client) adopt(cn *clientConn) {
+func (c *Client) attachConn(cn *clientConn) {
 	c.mu.Lock()
 	c.mu.conn = cn
 	c.mu.seenWritable = c.mu.seenWritable || !cn.readOnly
@@ -302,62 +302,62 @@ func (c *Client) adopt(cn *clientConn) {
 	default:
 		close(c.mu.connected)
 	}
-	c.del.add(items)
+	c.delivery.add(items)
 	c.mu.Unlock()
 	c.log.Info("zk: connected", "server", cn.server, "session", fmt.Sprintf("%#x", c.SessionID()), "state", state)
 }
 
-// dismiss detaches a broken connection. Outstanding reads are queued again, and outstanding writes fail. So do the
+// detachConn detaches a broken connection. Outstanding reads are queued again, and outstanding writes fail. So do the
 // writes queued after one that was submitted by Go, whose caller relies on the order: they must not be executed without
 // it.
-func (c *Client) dismiss(cn *clientConn) {
+func (c *Client) detachConn(cn *clientConn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.mu.conn = nil
 	c.mu.writerIdle = false
 
-	var again requestList
+	var resend requestList
 	var items []item
 	lostWrite := false // an earlier write has failed
 	for _, list := range []*requestList{&cn.authSent, &c.mu.sent} {
-		blamed := false // only the oldest is: a request that servers cannot handle would break every connection
+		blamed := false // only the oldest read is blamed, since it may be what breaks each connection
 		for r := list.pop(); r != nil; r = list.pop() {
-			if r.again && !r.abandoned && !blamed {
+			if r.resendable && !r.abandoned && !blamed {
 				blamed = true
-				r.lost++
+				r.connsLost++
 			}
-			c.mu.closeLost = c.mu.closeLost || (r.typ == jute.OpCloseSession && !endedBy(cn.err).Final())
-			hangsUp := c.hangsUp(r)
-			mayResend := r.again && !r.abandoned && r.lost < lostMax
-			if mayResend && !hangsUp {
+			c.mu.closeLost = c.mu.closeLost || (r.typ == jute.OpCloseSession && !stateAfter(cn.err).Final())
+			unsupported := c.seemsUnsupported(r)
+			mayResend := r.resendable && !r.abandoned && r.connsLost < connsLostMax
+			if mayResend && !unsupported {
 				r.phase = phaseQueued
-				again.push(r)
+				resend.push(r)
 				continue
 			}
-			lostWrite = lostWrite || (!r.again && !r.abandoned && r.done != nil)
+			lostWrite = lostWrite || (!r.resendable && !r.abandoned && r.done != nil)
 			c.answeredLocked(r)
-			r.err, r.unknown = ErrConnectionLoss, !r.again
-			if hangsUp {
+			r.err, r.outcomeUnknown = ErrConnectionLoss, !r.resendable
+			if unsupported {
 				r.err = fmt.Errorf("%w: the server hangs up on it", ErrUnimplemented)
 			}
-			items = finished(items, r)
+			items = appendFinished(items, r)
 		}
 	}
 
-	ended := endedBy(cn.err).Final()
+	ended := stateAfter(cn.err).Final()
 	if lostWrite && !ended {
-		behind := c.mu.queue.remove(func(r *request) bool { return !r.again })
+		behind := c.mu.queue.remove(func(r *request) bool { return !r.resendable })
 		for r := behind.pop(); r != nil; r = behind.pop() {
 			c.answeredLocked(r)
 			r.err = ErrConnectionLoss
-			items = finished(items, r)
+			items = appendFinished(items, r)
 		}
 	}
-	c.mu.queue.prepend(&again)
+	c.mu.queue.prepend(&resend)
 	if !ended {
 		items = c.setStateLocked(items, StateConnecting)
 	}
-	c.del.add(items)
+	c.delivery.add(items)
 }
 
 // end fails all waiting requests and delivers the final state. It is the session goroutine's last call.
@@ -368,7 +368,7 @@ func (c *Client) end(state State) {
 		state = StateClosed
 	}
 	err := finalError(state)
-	c.mu.refuse = err
+	c.mu.refuseErr = err
 
 	var items []item
 	for r := c.mu.queue.pop(); r != nil; r = c.mu.queue.pop() {
@@ -377,7 +377,7 @@ func (c *Client) end(state State) {
 		if r.typ == jute.OpCloseSession {
 			r.err = nil // the session is closed
 		}
-		items = finished(items, r)
+		items = appendFinished(items, r)
 	}
 	items = c.setStateLocked(items, state)
 	c.mu.watches.each(0, watchKinds-1, func(path string, ws []*watcher) {
@@ -390,15 +390,15 @@ func (c *Client) end(state State) {
 		close(space)
 	}
 	c.mu.waiters = nil
-	if w := c.mu.idle; w != nil {
+	if w := c.mu.unusedContext; w != nil {
 		w.stop()
-		c.forgetLocked(w)
+		c.forgetContextLocked(w)
 	}
 
 	close(c.done) // first, so that a callback for the final state sees Done closed
-	c.del.add(items)
+	c.delivery.add(items)
 	c.mu.Unlock()
-	c.del.close()
+	c.delivery.close()
 }
 
 // Close ends the session: the ensemble deletes its ephemerals. Requests submitted before are executed first; later ones
@@ -407,17 +407,17 @@ func (c *Client) end(state State) {
 // has expired, does nothing.
 func (c *Client) Close() error {
 	r := c.newRequest("close", "", jute.OpCloseSession)
-	r.again = true
+	r.resendable = true
 	r.buf = jute.EndFrame(r.buf, 0)
 	c.mu.Lock()
-	if c.mu.refuse != nil {
+	if c.mu.refuseErr != nil {
 		c.mu.Unlock()
 		return c.waitEnded()
 	}
-	c.mu.refuse = ErrClosed
+	c.mu.refuseErr = ErrClosed
 	r.inCallback = true // exempt from the limit on outstanding requests
 	c.enqueue(r)
-	c.del.inCallback() // within a callback, another goroutine must read
+	c.delivery.inCallback() // within a callback, another goroutine must read
 	var err error
 	t := time.NewTimer(closeWait)
 	defer t.Stop()
@@ -436,8 +436,8 @@ func (c *Client) Close() error {
 // timeout, or are taken over through ClientConfig.Session. It waits for running callbacks at most a second.
 func (c *Client) Abandon() {
 	c.mu.Lock()
-	if c.mu.refuse == nil {
-		c.mu.refuse = ErrClosed
+	if c.mu.refuseErr == nil {
+		c.mu.refuseErr = ErrClosed
 	}
 	c.mu.Unlock()
 	c.cancel()
@@ -447,7 +447,7 @@ func (c *Client) Abandon() {
 // waitEnded waits for the client's goroutines, but not for the callback that it
 // is called from, nor for one that does not return.
 func (c *Client) waitEnded() error {
-	callback := c.del.inCallback()
+	callback := c.delivery.inCallback()
 	t := time.NewTimer(2 * closeWait)
 	defer t.Stop()
 	select {
@@ -460,7 +460,7 @@ func (c *Client) waitEnded() error {
 	}
 	t.Reset(closeWait)
 	select {
-	case <-c.del.done:
+	case <-c.delivery.done:
 	case <-t.C:
 	}
 	return nil

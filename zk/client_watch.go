@@ -130,23 +130,23 @@ const rearmChunkBytes = 128 << 10
 // rearmFrames returns the requests that arm all watches on a new connection. It uses setWatches2, which older
 // servers lack, only for persistent watches. The client has received all events up to the zxid seen.
 func (t *watchTable) rearmFrames(seen int64) []byte {
-	two := len(t[watchPersistent]) > 0 || len(t[watchRecursive]) > 0
+	useSetWatches2 := len(t[watchPersistent]) > 0 || len(t[watchRecursive]) > 0
 	var frames []byte
-	q := jute.SetWatchesRequest{Two: two, RelativeZxid: seen}
+	q := jute.SetWatchesRequest{Two: useSetWatches2, RelativeZxid: seen}
 	size := 0
 	flush := func() {
 		if size == 0 {
 			return
 		}
 		op := jute.OpSetWatches
-		if two {
+		if useSetWatches2 {
 			op = jute.OpSetWatches2
 		}
 		start := len(frames)
 		frames = jute.BeginFrame(frames)
 		frames = (&jute.RequestHeader{Xid: jute.XidSetWatches, Op: op}).Append(frames)
 		frames = jute.EndFrame(q.Append(frames), start)
-		q = jute.SetWatchesRequest{Two: two, RelativeZxid: seen}
+		q = jute.SetWatchesRequest{Two: useSetWatches2, RelativeZxid: seen}
 		size = 0
 	}
 
@@ -190,7 +190,7 @@ func (t *watchTable) besideFrames(r *request, sent *requestList, seen int64) []b
 	}
 
 	kind := r.watchKind
-	if r.w == nil {
+	if r.watcher == nil {
 		switch {
 		case r.typ == jute.OpRemoveWatches && r.removeKind == ChildWatches:
 			kind = watchChild

@@ -237,7 +237,7 @@ func FuzzSnapshot(f *testing.F) {
 	f.Add(version2(f)["snapshot.0"].Data)
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if im, err := ReadSnapshot(bytes.NewReader(b), 1); err == nil {
-			_ = im.settle()
+			_ = im.finishReplay()
 			_ = im.Paths()
 		}
 	})

@@ -67,7 +67,7 @@ func Load(snapshots, logs fs.FS) (*Image, error) {
 			failed, missed = errors.Join(failed, err), append(missed, s.zxid)
 			continue
 		}
-		im.missed = missed
+		im.unreadableSnapshots = missed
 		from, covered := txns.from(s.zxid)
 		if failed != nil && !covered {
 			return nil, errors.Join(failed, fmt.Errorf("%s: no log continues it", s.name))
@@ -82,7 +82,7 @@ func Load(snapshots, logs fs.FS) (*Image, error) {
 		return nil, errors.Join(failed, errors.New("no snapshot from which the logs go on, and they do not begin with the first transaction"))
 	}
 	im := newTree()
-	im.missed = missed
+	im.unreadableSnapshots = missed
 	return replay(logs, txns, im, failed)
 }
 
@@ -98,10 +98,10 @@ func replay(dir fs.FS, logs files, im *Image, failed error) (*Image, error) {
 			return nil, errors.Join(err, failed)
 		}
 	}
-	if err := im.reaches(math.MaxInt64); err != nil {
+	if err := im.checkNoGapBefore(math.MaxInt64); err != nil {
 		return nil, errors.Join(err, failed)
 	}
-	if err := im.settle(); err != nil {
+	if err := im.finishReplay(); err != nil {
 		return nil, err
 	}
 	return im, nil

@@ -13,6 +13,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
+// This file decodes Apache ZooKeeper's snapshots and transaction logs. The package documentation draws both formats.
+
 const (
 	snapshotMagic = 0x5a4b534e // ZKSN
 	logMagic      = 0x5a4b4c47 // ZKLG
@@ -36,11 +38,11 @@ var errTornTail = errors.New("nothing follows it")
 
 // reader decodes values from a file and computes their checksum. After the first error it returns zeros.
 type reader struct {
-	r   *bufio.Reader
-	sum hash.Hash32
-	at  int64
-	err error
-	few [8]byte
+	r       *bufio.Reader
+	sum     hash.Hash32
+	at      int64
+	err     error
+	scratch [8]byte
 }
 
 func newReader(r io.Reader) *reader {
@@ -74,24 +76,24 @@ func (r *reader) read(b []byte) bool {
 }
 
 func (r *reader) int32() int32 {
-	if !r.read(r.few[:4]) {
+	if !r.read(r.scratch[:4]) {
 		return 0
 	}
-	return int32(binary.BigEndian.Uint32(r.few[:]))
+	return int32(binary.BigEndian.Uint32(r.scratch[:]))
 }
 
 func (r *reader) int8() byte {
-	if !r.read(r.few[:1]) {
+	if !r.read(r.scratch[:1]) {
 		return 0
 	}
-	return r.few[0]
+	return r.scratch[0]
 }
 
 func (r *reader) int64() int64 {
-	if !r.read(r.few[:8]) {
+	if !r.read(r.scratch[:8]) {
 		return 0
 	}
-	return int64(binary.BigEndian.Uint64(r.few[:]))
+	return int64(binary.BigEndian.Uint64(r.scratch[:]))
 }
 
 // buffer reads a byte array, or nil for null. It allocates as bytes arrive, and does not trust the declared length.
@@ -146,7 +148,7 @@ func ReadSnapshot(in io.Reader, zxid int64) (*Image, error) {
 		im.Sessions[id] = r.int32()
 	}
 
-	lists := r.lists()
+	lists := r.readACLs()
 	for r.err == nil {
 		path := r.string()
 		if path == "/" || r.err != nil {
@@ -166,7 +168,7 @@ func ReadSnapshot(in io.Reader, zxid int64) (*Image, error) {
 	return im, r.err
 }
 
-func (r *reader) lists() map[int64][]jute.ACL {
+func (r *reader) readACLs() map[int64][]jute.ACL {
 	lists := map[int64][]jute.ACL{-1: jute.OpenACL()}
 	for range r.count() {
 		index := r.int64()
@@ -206,7 +208,7 @@ func (r *reader) node(im *Image, path string, lists map[int64][]jute.ACL) {
 
 // ReadLog applies a log to an image. last means that no other log follows, in which case a torn tail is allowed.
 func ReadLog(in io.ReaderAt, size int64, im *Image, last bool) error {
-	if begun, err := hasTornHeader(in, size); err != nil || begun {
+	if torn, err := hasTornHeader(in, size); err != nil || torn {
 		if err == nil && !last {
 			err = fmt.Errorf("%w: a header that was not written whole: %w", ErrCorrupt, errTornTail)
 		}

@@ -10,22 +10,23 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
-// Image is the state of a server.
+// Image is the state of an Apache ZooKeeper server, rebuilt from a snapshot and the transactions logged after it. The
+// snapshot is fuzzy: it may already contain the effects of some of those transactions.
 type Image struct {
 	Zxid     int64           // of the last transaction
 	Sessions map[int64]int32 // by id: timeout in ms
 	Nodes    map[string]*Node
 
-	ephemerals map[int64]map[string]struct{} // by session: paths
-	missed     []int64                       // zxids of newer snapshots, which cannot be read
-	exact      bool                          // no snapshot was read: the logs are all there is
-	gap        string                        // if exact: a znode that a transaction needs but no earlier one created
+	ephemerals          map[int64]map[string]struct{} // by session: paths
+	unreadableSnapshots []int64                       // zxids of newer snapshots, which cannot be read
+	logsOnly            bool                          // no snapshot was read: the logs are all there is
+	missingZnode        string                        // if logsOnly: a znode that a transaction needs but no earlier one created
 }
 
-// reaches returns an error if going on to transaction next would skip the zxid of an unreadable snapshot, which means
-// that the logs have a gap.
-func (im *Image) reaches(next int64) error {
-	for _, z := range im.missed {
+// checkNoGapBefore returns an error if going on to transaction next would skip the zxid of an unreadable snapshot,
+// which means that the logs have a gap.
+func (im *Image) checkNoGapBefore(next int64) error {
+	for _, z := range im.unreadableSnapshots {
 		if im.Zxid < z && z < next {
 			return fmt.Errorf("the logs end at 0x%x, before the snapshot of 0x%x that cannot be read", im.Zxid, z)
 		}
@@ -89,7 +90,7 @@ func newImage(zxid int64) *Image {
 // newTree returns the state that a server begins with.
 func newTree() *Image {
 	im := newImage(0)
-	im.exact = true
+	im.logsOnly = true
 	for _, path := range []string{"/", "/zookeeper", "/zookeeper/quota"} {
 		im.add(path, &Node{Data: []byte{}, ACL: jute.OpenACL()})
 	}
@@ -125,9 +126,9 @@ func depth(path string) int {
 
 func parent(path string) string { return path[:max(1, strings.LastIndexByte(path, '/'))] }
 
-// settle removes the ephemerals of closed sessions, as a starting leader does. It returns an error if a znode still has
-// no ACL.
-func (im *Image) settle() error {
+// finishReplay removes the ephemerals of closed sessions, as a starting leader does. It returns an error if a znode
+// still has no ACL.
+func (im *Image) finishReplay() error {
 	for session := range im.ephemerals {
 		if _, alive := im.Sessions[session]; !alive {
 			im.endSession(session, 0)
@@ -159,12 +160,12 @@ func (im *Image) Apply(txn []byte) error {
 	if h.zxid <= im.Zxid {
 		return nil
 	}
-	if err := im.reaches(h.zxid); err != nil {
+	if err := im.checkNoGapBefore(h.zxid); err != nil {
 		return err
 	}
 	err := im.apply(&h, &r)
-	if err == nil && im.gap != "" {
-		err = fmt.Errorf("what made %.200q is in none of the logs, and there is no snapshot", im.gap)
+	if err == nil && im.missingZnode != "" {
+		err = fmt.Errorf("what made %.200q is in none of the logs, and there is no snapshot", im.missingZnode)
 	}
 	if err != nil {
 		return fmt.Errorf("transaction 0x%x of type %d: %w", h.zxid, h.op, err)
@@ -209,8 +210,8 @@ func (im *Image) apply(h *header, r *jute.Reader) error {
 // find returns the znode that a transaction is about, nil if it has gone since.
 func (im *Image) find(path string) *Node {
 	n := im.Nodes[path]
-	if n == nil && im.exact {
-		im.gap = path
+	if n == nil && im.logsOnly {
+		im.missingZnode = path
 	}
 	return n
 }
@@ -235,8 +236,8 @@ func (im *Image) create(h *header, r *jute.Reader) {
 
 	p := im.Nodes[parent(max(path, "/"))]
 	missesEarlierCreate := p == nil || cversion > p.Cversion+1
-	if r.Err() == nil && im.exact && missesEarlierCreate {
-		im.gap = path // the logs lack the creation of its parent or of a sibling
+	if r.Err() == nil && im.logsOnly && missesEarlierCreate {
+		im.missingZnode = path // the logs lack the creation of its parent or of a sibling
 	}
 	if r.Err() != nil || p == nil {
 		return

@@ -14,9 +14,9 @@ import (
 //	82 'S' 'N' 'A' 'P' 'P' 'Y' 00 | version int32 | compatible int32
 //	{ length int32 | snappy block }
 type snappyReader struct {
-	in   *bufio.Reader
-	head bool   // has been read
-	rest []byte // of the block
+	in         *bufio.Reader
+	headerRead bool   // has been read
+	rest       []byte // of the block
 }
 
 const (
@@ -37,7 +37,7 @@ func (r *snappyReader) Read(p []byte) (int, error) {
 
 // fill reads a block. It is io.EOF if there is no more.
 func (r *snappyReader) fill() error {
-	if !r.head {
+	if !r.headerRead {
 		var b [len(snappyMagic) + 8]byte
 		if _, err := io.ReadFull(r.in, b[:]); err != nil {
 			return err
@@ -45,7 +45,7 @@ func (r *snappyReader) fill() error {
 		if string(b[:len(snappyMagic)]) != snappyMagic {
 			return fmt.Errorf("%w: no header of snappy-java", ErrCorrupt)
 		}
-		r.head = true
+		r.headerRead = true
 	}
 
 	var length [4]byte

@@ -19,8 +19,8 @@ const (
 	openList      = -1 // the list that is world:anyone with all permissions
 	digestVersion = 2
 
-	// undigested is what the digest leaves out: quotas' znodes change without a transaction.
-	undigested = "/zookeeper/"
+	// undigestedPrefix is what the digest leaves out: quotas' znodes change without a transaction.
+	undigestedPrefix = "/zookeeper/"
 )
 
 // Owner encodes a znode of kind k as an ephemeral owner. value is the session of an ephemeral, or the time to live in
@@ -61,7 +61,7 @@ func WriteSnapshot(to io.Writer, zxid int64, sessions map[int64]int32, znodes it
 		w.buf = jute.AppendInt32(w.buf, sessions[id])
 	}
 
-	lists := w.lists(znodes)
+	lists := w.appendACLs(znodes)
 	if err := w.flush(); err != nil {
 		return err
 	}
@@ -74,26 +74,26 @@ func WriteSnapshot(to io.Writer, zxid int64, sessions map[int64]int32, znodes it
 		}
 	}
 	w.buf = jute.AppendString(w.buf, "/")
-	if err := w.seal(); err != nil {
+	if err := w.writeChecksum(); err != nil {
 		return err
 	}
 
 	w.buf = jute.AppendInt64(w.buf, zxid)
 	w.buf = jute.AppendInt32(w.buf, digestVersion)
 	w.buf = jute.AppendInt64(w.buf, digest)
-	if err := w.seal(); err != nil {
+	if err := w.writeChecksum(); err != nil {
 		return err
 	}
 	w.buf = jute.AppendInt64(w.buf, zxid)
-	return w.seal()
+	return w.writeChecksum()
 }
 
 // writer computes the checksum of the bytes that it writes.
 type writer struct {
-	out  *bufio.Writer // to the file and to sum
-	sum  hash.Hash32
-	buf  []byte // not yet written
-	list []byte // scratch
+	out     *bufio.Writer // to the file and to sum
+	sum     hash.Hash32
+	buf     []byte // not yet written
+	scratch []byte // scratch
 }
 
 func (w *writer) flush() error {
@@ -102,8 +102,8 @@ func (w *writer) flush() error {
 	return err
 }
 
-// seal writes the checksum of all so far.
-func (w *writer) seal() error {
+// writeChecksum writes the checksum of all so far.
+func (w *writer) writeChecksum() error {
 	if err := w.flush(); err != nil {
 		return err
 	}
@@ -118,14 +118,14 @@ func (w *writer) seal() error {
 	return w.out.Flush()
 }
 
-// lists appends the access control lists, and returns their indexes by their bytes.
-func (w *writer) lists(znodes iter.Seq2[string, *Node]) map[string]int64 {
+// appendACLs appends the access control lists, and returns their indexes by their bytes.
+func (w *writer) appendACLs(znodes iter.Seq2[string, *Node]) map[string]int64 {
 	lists := map[string]int64{string(jute.AppendACLs(nil, nil)): openList, string(jute.AppendACLs(nil, jute.OpenACL())): openList}
 	var found []string
 	for _, n := range znodes {
-		w.list = jute.AppendACLs(w.list[:0], n.ACL)
-		if _, ok := lists[string(w.list)]; !ok {
-			found = append(found, string(w.list))
+		w.scratch = jute.AppendACLs(w.scratch[:0], n.ACL)
+		if _, ok := lists[string(w.scratch)]; !ok {
+			found = append(found, string(w.scratch))
 			lists[found[len(found)-1]] = int64(len(found))
 		}
 	}
@@ -141,20 +141,20 @@ func (w *writer) node(path string, n *Node, lists map[string]int64) int64 {
 	if path == "/" {
 		path = ""
 	}
-	w.list = jute.AppendACLs(w.list[:0], n.ACL)
+	w.scratch = jute.AppendACLs(w.scratch[:0], n.ACL)
 	w.buf = jute.AppendBuffer(jute.AppendString(w.buf, path), n.Data)
-	w.buf = jute.AppendInt64(w.buf, lists[string(w.list)])
+	w.buf = jute.AppendInt64(w.buf, lists[string(w.scratch)])
 	w.buf = appendInts(w.buf, n.Czxid, n.Mzxid, n.Ctime, n.Mtime)
 	w.buf = n.appendVersions(w.buf)
 	w.buf = appendInts(w.buf, n.Owner, n.Pzxid)
-	if strings.HasPrefix(path, undigested) {
+	if strings.HasPrefix(path, undigestedPrefix) {
 		return 0
 	}
-	sum := crc32.ChecksumIEEE(append(w.list[:0], path...))
+	sum := crc32.ChecksumIEEE(append(w.scratch[:0], path...))
 	sum = crc32.Update(sum, crc32.IEEETable, n.Data)
-	w.list = appendInts(w.list[:0], n.Czxid, n.Mzxid, n.Pzxid, n.Ctime, n.Mtime)
-	w.list = appendInts(n.appendVersions(w.list), n.Owner)
-	return int64(crc32.Update(sum, crc32.IEEETable, w.list))
+	w.scratch = appendInts(w.scratch[:0], n.Czxid, n.Mzxid, n.Pzxid, n.Ctime, n.Mtime)
+	w.scratch = appendInts(n.appendVersions(w.scratch), n.Owner)
+	return int64(crc32.Update(sum, crc32.IEEETable, w.scratch))
 }
 
 func (n *Node) appendVersions(dst []byte) []byte {

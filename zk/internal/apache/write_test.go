@@ -133,7 +133,7 @@ func FuzzWrite(f *testing.F) {
 		var sealed, file bytes.Buffer
 		w.out = bufio.NewWriter(io.MultiWriter(&sealed, w.sum))
 		w.buf = jute.AppendString(append(w.buf, b...), "/")
-		require.NoError(t, w.seal())
+		require.NoError(t, w.writeChecksum())
 		im, err := ReadSnapshot(&sealed, 1)
 		if err != nil {
 			return

@@ -30,20 +30,20 @@ const (
 	step = silenceMin / 2
 
 	heartbeatBytes = 8
-	// reportMark is no budget.
+	// reportMark announces a report of the clock. No heartbeat has this value.
 	reportMark = 1 << 63
 )
 
-// Send writes heartbeats to conn until that fails or ctx ends. While budget blocks, Send repeats the last one. It
-// reports the time of dates with each, unless that is nil.
-func Send(ctx context.Context, conn net.Conn, pace *beat.Pace, dates *clock.Clock, budget func() int64) {
+// Send writes heartbeats to conn until a write fails or ctx ends. While a call of budget blocks, Send repeats the last
+// heartbeat. If wallClock is not nil, its report precedes each new heartbeat.
+func Send(ctx context.Context, conn net.Conn, pace *beat.Pace, wallClock *clock.Clock, budget func() int64) {
 	tick := pace.New(Period)
 	defer tick.Stop()
 	var b []byte
 	for next := budget(); ; next = repeatDuring(conn, b[len(b)-heartbeatBytes:], budget) {
 		b = b[:0]
-		if dates != nil {
-			b = dates.Report().AppendTo(binary.BigEndian.AppendUint64(b, reportMark))
+		if wallClock != nil {
+			b = wallClock.Report().AppendTo(binary.BigEndian.AppendUint64(b, reportMark))
 		}
 		b = binary.BigEndian.AppendUint64(b, uint64(next))
 		if _, err := conn.Write(b); err != nil {
@@ -58,7 +58,7 @@ func Send(ctx context.Context, conn net.Conn, pace *beat.Pace, dates *clock.Cloc
 	}
 }
 
-// repeatDuring calls budget, and writes last twice in each Period that this takes.
+// repeatDuring returns the result of budget. While that call blocks, it writes the last heartbeat every half Period.
 func repeatDuring(conn net.Conn, last []byte, budget func() int64) int64 {
 	returned, ended := make(chan struct{}), make(chan struct{})
 	late := time.AfterFunc(Period/2, func() {
@@ -102,25 +102,25 @@ type Watcher struct {
 func (w Watcher) Watch(ctx context.Context, conn net.Conn) error {
 	silence := max(w.Silence, silenceMin)
 	var buf [heartbeatBytes + clock.ReportBytes + heartbeatBytes]byte
-	for have, missed, sends := 0, time.Duration(0), false; missed < silence; {
-		if err := conn.SetReadDeadline(time.Now().Add(min(step, silence-missed))); err != nil {
+	for buffered, silentFor, peerSends := 0, time.Duration(0), false; silentFor < silence; {
+		if err := conn.SetReadDeadline(time.Now().Add(min(step, silence-silentFor))); err != nil {
 			return err
 		}
-		n, err := conn.Read(buf[have:])
-		rest, heard := w.take(buf[:have+n])
-		have = copy(buf[:], rest)
+		n, err := conn.Read(buf[buffered:])
+		rest, heard := w.take(buf[:buffered+n])
+		buffered = copy(buf[:], rest)
 		if heard {
-			missed, sends = 0, true
+			silentFor, peerSends = 0, true
 		}
 		switch {
 		case err == nil:
 		case !errors.Is(err, os.ErrDeadlineExceeded):
 			return err
 		case ctx.Err() == nil && w.Pace.WaitWhileIdle(ctx):
-			missed = 0
-		case sends:
-			missed += step
-			if missed >= silenceMin && missed < silence {
+			silentFor = 0
+		case peerSends:
+			silentFor += step
+			if silentFor >= silenceMin && silentFor < silence {
 				w.Overdue()
 			}
 		default:

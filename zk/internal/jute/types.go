@@ -133,7 +133,7 @@ type ConnectRequest struct {
 	HasReadOnly     bool // the ReadOnly byte is there; old clients omit it
 	// Reserved is zk.ClientConfig.Reserved: one more byte after ReadOnly, which other servers ignore.
 	Reserved bool
-	// ShowKinds is zk.ClientConfig.ShowKinds: likewise, after that one.
+	// ShowKinds is zk.ClientConfig.ShowKinds: one more byte at the very end, which other servers also ignore.
 	ShowKinds bool
 }
 

@@ -12,7 +12,8 @@ type Config struct {
 	MaxTimeoutMillis int32 // 0: twenty times the tick
 }
 
-// Table holds sessions with their deadlines.
+// Table holds the leader's sessions with their deadlines, in milliseconds. A deadline is rounded up to a multiple of
+// the tick, and sessions with the same deadline share a bucket. So finding the expired sessions takes no scan.
 type Table struct {
 	tick     int64
 	min, max int32
@@ -65,7 +66,7 @@ func (t *Table) Add(id int64, timeout int32, now int64) {
 		t.sessions[id] = s
 	}
 	s.timeout = int64(max(timeout, 1))
-	t.restart(id, s, t.clock(now))
+	t.restart(id, s, t.advanceTo(now))
 }
 
 // Touch restarts a session's timer and reports whether the session is there and has not expired. One that Expired has
@@ -75,7 +76,7 @@ func (t *Table) Touch(id int64, now int64) bool {
 	if s == nil || s.expired {
 		return false
 	}
-	t.restart(id, s, t.clock(now))
+	t.restart(id, s, t.advanceTo(now))
 	return true
 }
 
@@ -93,7 +94,7 @@ func (t *Table) Remove(id int64) bool {
 // Restart restarts every timer, including those of expired sessions. A new leader calls it, and so does a leader whose
 // proposals to close sessions were lost.
 func (t *Table) Restart(now int64) {
-	at := t.clock(now)
+	at := t.advanceTo(now)
 	for id, s := range t.sessions { // map order does not affect the result
 		t.restart(id, s, at)
 	}
@@ -109,7 +110,7 @@ func (t *Table) Reset() {
 // Expired appends the sessions whose deadlines have passed at now, in the order of their deadlines, then of their ids.
 // Each is reported once, unless Add or Restart starts its timer again.
 func (t *Table) Expired(now int64, dst []int64) []int64 {
-	at := t.clock(now)
+	at := t.advanceTo(now)
 	for len(t.order) > 0 && t.order[0] <= at {
 		b := t.buckets[t.order[0]]
 		delete(t.buckets, t.order[0])
@@ -152,8 +153,8 @@ func (t *Table) Sessions() []Entry {
 	return all
 }
 
-// clock returns now, or the latest time known if that is later.
-func (t *Table) clock(now int64) int64 {
+// advanceTo returns now, or the latest time known if that is later.
+func (t *Table) advanceTo(now int64) int64 {
 	t.now = max(t.now, now)
 	return t.now
 }

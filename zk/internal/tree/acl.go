@@ -207,8 +207,8 @@ func (t *Tree) Allowed(a *ACL, perm int32, ids []jute.ID) bool {
 // aclEntriesMax bounds a stored list, since every access looks through it; ZooKeeper bounds it by the frame only.
 const aclEntriesMax = 1024
 
-// fixACL turns the list of a request into one to store: duplicates collapsed, "auth" expanded, entries checked.
-func (t *Tree) fixACL(list []jute.ACL, ids []jute.ID) (*ACL, jute.Code) {
+// resolveACL turns the list of a request into one to store: duplicates collapsed, "auth" expanded, entries checked.
+func (t *Tree) resolveACL(list []jute.ACL, ids []jute.ID) (*ACL, jute.Code) {
 	if len(list) > aclEntriesMax {
 		return nil, jute.CodeInvalidACL
 	}

@@ -15,7 +15,7 @@ func (t *Tree) Apply(zxid int64, txn *Txn, res *Result) {
 	if zxid <= t.applied {
 		invariant.Check(false, "applying zxid %#x after %#x", zxid, t.applied)
 	}
-	if len(t.ready)+len(t.pending)+len(t.pins) > 0 {
+	if len(t.sweepReady)+len(t.sweepPending)+len(t.pins) > 0 {
 		t.Sweep(sweepPerApply)
 	}
 
@@ -68,8 +68,8 @@ func (t *Tree) applyOp(txn *Txn, op *jute.Op, res *Result) jute.Code {
 // the type error: the earlier ones with code 0, the failed one with its cause, and the later ones with
 // CodeRuntimeInconsistency.
 func (t *Tree) applyMulti(txn *Txn, res *Result) {
-	frozen, digest, stats := t.frozen, t.digest, t.stats
-	t.inMulti, t.frozen = true, max(t.frozen, t.zxid-1) // each entry gets a new version, which rollBack can remove
+	frozen, digest, stats := t.frozenZxid, t.digest, t.stats
+	t.inMulti, t.frozenZxid = true, max(t.frozenZxid, t.zxid-1) // each entry gets a new version, which rollBack can remove
 
 	failed := -1
 	for i := range txn.Ops {
@@ -84,7 +84,7 @@ func (t *Tree) applyMulti(txn *Txn, res *Result) {
 	}
 
 	res.Path, res.Stat = "", jute.Stat{}
-	t.inMulti, t.frozen = false, frozen
+	t.inMulti, t.frozenZxid = false, frozen
 	t.endQuotas(failed >= 0)
 	if failed >= 0 {
 		t.rollBack()

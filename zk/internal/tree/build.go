@@ -54,7 +54,7 @@ func (b *Builder) Znode(n *Znode) error {
 	t := b.l.t
 	v := &version{znode: znode{
 		data: bytes.Clone(n.Data), acl: openACL, czxid: n.Czxid, mzxid: n.Mzxid, pzxid: n.Pzxid, ctime: n.Ctime, mtime: n.Mtime,
-		version: n.Version, creates: n.Creates, aver: n.Aver,
+		version: n.Version, creates: n.Creates, aversion: n.Aver,
 	}}
 	switch {
 	case n.Session != 0:
@@ -72,7 +72,7 @@ func (b *Builder) Znode(n *Znode) error {
 		v.acl = t.intern(n.ACL)
 	}
 
-	reason := b.l.impossible(n.Path, v)
+	reason := b.l.invalidReason(n.Path, v)
 	if reason == "" && t.table.find(n.Path) != nil {
 		reason = "there already"
 	}
@@ -96,9 +96,9 @@ func (b *Builder) Finish() (*Tree, error) {
 	}
 	t.insertSpecial()
 	for _, q := range t.quotas {
-		t.startQuota(q.stats) // the imported log does not record quota usage, so count it again
+		t.recountQuota(q.stats) // the imported log does not record quota usage, so count it again
 	}
-	t.frozen = t.zxid
-	t.show()
+	t.frozenZxid = t.zxid
+	t.storePublished()
 	return t, nil
 }

@@ -97,8 +97,8 @@ func (c *childSet) each(f func(*entry) bool) {
 	}
 }
 
-// after appends to dst up to n entries that follow last, all from the first if last is nil.
-func (c *childSet) after(dst []*entry, last *entry, n int) []*entry {
+// appendAfter appends to dst up to n entries that follow last, all from the first if last is nil.
+func (c *childSet) appendAfter(dst []*entry, last *entry, n int) []*entry {
 	take := func(e *entry) bool {
 		if e != last {
 			dst = append(dst, e)

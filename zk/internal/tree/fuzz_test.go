@@ -285,7 +285,7 @@ func FuzzACLID(f *testing.F) {
 		}
 		tr := New(Config{})
 		for _, scheme := range []string{"ip", "digest", "x509", "auth", "world", "super", id} {
-			acl, code := tr.fixACL([]jute.ACL{{Perms: jute.PermAll, ID: jute.ID{Scheme: scheme, ID: id}}}, []jute.ID{{Scheme: scheme, ID: caller}})
+			acl, code := tr.resolveACL([]jute.ACL{{Perms: jute.PermAll, ID: jute.ID{Scheme: scheme, ID: id}}}, []jute.ID{{Scheme: scheme, ID: caller}})
 			if code != jute.CodeOK {
 				continue
 			}

@@ -6,7 +6,7 @@ import "github.com/vivarium-go/vivarium/zk/internal/jute"
 const (
 	znodeHeapBytes    = 300
 	aclEntryHeapBytes = 64
-	// aclSharedBytes is the size up to which a list counts as nothing: most znodes share one of a few short ones.
+	// aclSharedBytes is the size up to which an ACL is not counted, because most znodes share one of a few short ACLs.
 	aclSharedBytes = 512
 )
 
@@ -22,12 +22,12 @@ func (a *ACL) heapBytes() int64 {
 
 // aclHeapBytes estimates the memory of a list after its "auth" entries are expanded to ids.
 func aclHeapBytes(list []jute.ACL, ids []jute.ID) (n int64) {
-	of := func(id jute.ID) int64 { return int64(aclEntryHeapBytes + len(id.Scheme) + len(id.ID)) }
+	entryBytes := func(id jute.ID) int64 { return int64(aclEntryHeapBytes + len(id.Scheme) + len(id.ID)) }
 	for _, e := range list[:min(len(list), aclEntriesMax)] {
-		n += of(e.ID)
+		n += entryBytes(e.ID)
 		if e.ID.Scheme == "auth" {
 			for _, id := range ids {
-				n += of(id)
+				n += entryBytes(id)
 			}
 		}
 	}

@@ -34,7 +34,7 @@ type Loader struct {
 // NewLoader returns a Loader of a tree with this configuration.
 func NewLoader(cfg Config) *Loader {
 	t := newEmpty(cfg)
-	t.frozen = -1 // nobody sees the tree before it is complete, so nothing needs copying
+	t.frozenZxid = -1 // nobody sees the tree before it is complete, so nothing needs copying
 	return &Loader{t: t}
 }
 
@@ -81,8 +81,8 @@ func (l *Loader) Finish() (*Tree, error) {
 	if l.err != nil {
 		return nil, l.err
 	}
-	t.frozen = t.zxid
-	t.show()
+	t.frozenZxid = t.zxid
+	t.storePublished()
 	return t, nil
 }
 
@@ -193,7 +193,7 @@ func (l *Loader) record(d *decoder) {
 func (l *Loader) session(d *decoder) {
 	l.sessions++
 	e := l.t.newEntry(sessionsRoot + string(d.bytes(8)))
-	v := &version{znode: znode{kind: kindSession, owner: d.varint(), aver: int32(d.byte()), czxid: d.varint(), ctime: d.varint()}}
+	v := &version{znode: znode{kind: kindSession, owner: d.varint(), aversion: int32(d.byte()), czxid: d.varint(), ctime: d.varint()}}
 	if d.err == nil && (v.owner != int64(int32(v.owner)) || sessionID(e.path) == 0) {
 		d.fail("impossible session")
 	}
@@ -240,27 +240,28 @@ func (l *Loader) znode(d *decoder) {
 	for _, n := range []*int64{&v.czxid, &v.mzxid, &v.pzxid, &v.ctime, &v.mtime} {
 		*n = d.varint()
 	}
-	v.version, v.creates, v.aver, v.owner = d.int32(), d.int32(), d.int32(), d.varint()
+	v.version, v.creates, v.aversion, v.owner = d.int32(), d.int32(), d.int32(), d.varint()
 	if d.err != nil {
 		return
 	}
 
 	e := l.t.newEntry(string(l.path))
-	if reason := l.impossible(e.path, v); reason != "" {
+	if reason := l.invalidReason(e.path, v); reason != "" {
 		d.fail(reason)
 		return
 	}
 	l.insertDecoded(d, e, v)
 }
 
-// impossible returns the reason why a znode cannot be inserted at path, or "".
-func (l *Loader) impossible(path string, v *version) string {
+// invalidReason returns the reason why a znode cannot be inserted at path, or "".
+func (l *Loader) invalidReason(path string, v *version) string {
 	if !ValidPath(path) {
 		return "impossible path"
 	}
+	strayOwner := (v.kind == kindPersistent || v.kind == kindContainer) && v.owner != 0
+	badTTL := v.kind == kindTTL && (v.owner <= 0 || v.owner > ttlMax)
 	switch {
-	case v.kind > kindTTL, (v.kind == kindPersistent || v.kind == kindContainer) && v.owner != 0,
-		v.kind == kindTTL && (v.owner <= 0 || v.owner > ttlMax):
+	case v.kind > kindTTL, strayOwner, badTTL:
 		return "impossible kind or owner"
 	case v.kind == kindEphemeral && l.t.session(v.owner) == nil:
 		return "ephemeral without its session"
@@ -277,6 +278,8 @@ func (l *Loader) impossible(path string, v *version) string {
 	return ""
 }
 
+// znodeACL decodes a znode's ACL. A first byte of 0 stands for the open ACL, and 1 for the last list that was spelled
+// out.
 func (l *Loader) znodeACL(d *decoder) *ACL {
 	if len(d.buf) > 0 && d.buf[0] == 1 {
 		d.byte()

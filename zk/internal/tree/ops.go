@@ -7,6 +7,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
+// This file applies the operations on single znodes. Each makes all its checks before it changes anything. An entry (e)
+// stands for a path, and a version (v) for the state of its znode. writable returns a version that no reader sees yet.
+
 // ttlMax is the longest TTL in ms, as much as ZooKeeper's ephemeralOwner has space for.
 const ttlMax = 0xffffffffff
 
@@ -56,22 +59,22 @@ func (t *Tree) create(txn *Txn, op *jute.Op, res *Result) jute.Code {
 	if slash < 0 || strings.IndexByte(op.Path, 0) >= 0 {
 		return jute.CodeBadArguments
 	}
-	acl, code := t.fixACL(op.ACL, txn.Auth)
+	acl, code := t.resolveACL(op.ACL, txn.Auth)
 	if code != jute.CodeOK {
 		return code
 	}
 
-	pe, pv := t.lookup(op.Path[:slash])
-	if pv == nil {
+	parentEntry, parent := t.lookup(op.Path[:slash])
+	if parent == nil {
 		return jute.CodeNoNode
 	}
-	if code := t.checkACL(txn, pv.acl, jute.PermCreate); code != jute.CodeOK {
+	if code := t.checkACL(txn, parent.acl, jute.PermCreate); code != jute.CodeOK {
 		return code
 	}
 
 	path := append(t.pathBuf[:0], op.Path...)
 	if sequential {
-		path = appendSequence(path, pv.creates)
+		path = appendSequence(path, parent.creates)
 	}
 	t.pathBuf = path
 	e := t.table.find(string(path))
@@ -80,7 +83,7 @@ func (t *Tree) create(txn *Txn, op *jute.Op, res *Result) jute.Code {
 		return jute.CodeBadArguments
 	case e.live() != nil:
 		return jute.CodeNodeExists
-	case pv.kind == kindEphemeral:
+	case parent.kind == kindEphemeral:
 		return jute.CodeNoChildrenForEphemerals
 	}
 
@@ -91,7 +94,7 @@ func (t *Tree) create(txn *Txn, op *jute.Op, res *Result) jute.Code {
 		return code
 	}
 
-	e.parent = pe
+	e.parent = parentEntry
 	v := &version{znode: znode{
 		data: cloneData(op.Data), acl: acl, kind: kind,
 		czxid: t.zxid, mzxid: t.zxid, pzxid: t.zxid, ctime: txn.Time, mtime: txn.Time,
@@ -108,18 +111,18 @@ func (t *Tree) create(txn *Txn, op *jute.Op, res *Result) jute.Code {
 
 // addCreated inserts a new znode, updates its parent and its quota, and adds its events to res.
 func (t *Tree) addCreated(e *entry, v *version, res *Result) {
-	size := int64(len(v.data)) // startQuota may change it
+	size := int64(len(v.data)) // recountQuota may change it
 	t.insert(e, v)
-	pv := t.writable(e.parent)
-	pv.creates++
-	pv.pzxid = t.zxid
-	t.updateDigest(e.parent, pv)
+	parent := t.writable(e.parent)
+	parent.creates++
+	parent.pzxid = t.zxid
+	t.updateDigest(e.parent, parent)
 	res.Path, res.Stat = e.path, v.stat()
-	t.startQuota(e.path)
-	t.account(e.path, size, 1, res)
+	t.recountQuota(e.path)
+	t.addQuotaUsage(e.path, size, 1, res)
 	res.Events = append(res.Events,
 		Event{jute.EventCreated, t.zxid, e.path, v.acl},
-		Event{jute.EventChildrenChanged, t.zxid, e.parent.path, pv.acl})
+		Event{jute.EventChildrenChanged, t.zxid, e.parent.path, parent.acl})
 }
 
 func pathMax(txn *Txn) int {
@@ -187,7 +190,7 @@ func (t *Tree) delete(txn *Txn, op *jute.Op, res *Result) jute.Code {
 	if _, code := nextVersion(v.version, op.Version); code != jute.CodeOK {
 		return code
 	}
-	if v.kids.len() > 0 {
+	if v.children.len() > 0 {
 		return jute.CodeNotEmpty
 	}
 
@@ -199,13 +202,13 @@ func (t *Tree) delete(txn *Txn, op *jute.Op, res *Result) jute.Code {
 func (t *Tree) deleteNode(e *entry, v *version, res *Result) {
 	acl, bytes := v.acl, int64(len(v.data))
 	t.remove(e)
-	t.account(e.path, -bytes, -1, res)
-	pv := t.writable(e.parent)
-	pv.pzxid = t.zxid
-	t.updateDigest(e.parent, pv)
+	t.addQuotaUsage(e.path, -bytes, -1, res)
+	parent := t.writable(e.parent)
+	parent.pzxid = t.zxid
+	t.updateDigest(e.parent, parent)
 	res.Events = append(res.Events,
 		Event{jute.EventDeleted, t.zxid, e.path, acl},
-		Event{jute.EventChildrenChanged, t.zxid, e.parent.path, pv.acl})
+		Event{jute.EventChildrenChanged, t.zxid, e.parent.path, parent.acl})
 }
 
 // deleteContainer deletes a container without children, or a TTL znode whose time is over. Only the server itself asks
@@ -222,7 +225,7 @@ func (t *Tree) deleteContainer(txn *Txn, op *jute.Op, res *Result) jute.Code {
 	switch {
 	case v == nil:
 		return jute.CodeNoNode
-	case v.kids.len() > 0:
+	case v.children.len() > 0:
 		return jute.CodeNotEmpty
 	case !reapable(v, txn.Time, op.TTL):
 		return jute.CodeBadVersion
@@ -283,7 +286,7 @@ func (t *Tree) setData(txn *Txn, op *jute.Op, res *Result) jute.Code {
 	v.version, v.mzxid, v.mtime = next, t.zxid, txn.Time
 	t.updateDigest(e, v)
 	res.Path, res.Stat = e.path, v.stat()
-	t.account(e.path, diff, 0, res)
+	t.addQuotaUsage(e.path, diff, 0, res)
 	res.Events = append(res.Events, Event{jute.EventDataChanged, t.zxid, e.path, v.acl})
 	return jute.CodeOK
 }
@@ -301,7 +304,7 @@ func (t *Tree) setACL(txn *Txn, op *jute.Op, res *Result) jute.Code {
 	if !t.validTarget(op.Path, v) {
 		return jute.CodeBadArguments
 	}
-	acl, code := t.fixACL(op.ACL, txn.Auth)
+	acl, code := t.resolveACL(op.ACL, txn.Auth)
 	if code != jute.CodeOK {
 		return code
 	}
@@ -311,14 +314,14 @@ func (t *Tree) setACL(txn *Txn, op *jute.Op, res *Result) jute.Code {
 	if code := t.checkACL(txn, v.acl, jute.PermAdmin); code != jute.CodeOK {
 		return code
 	}
-	next, code := nextVersion(v.aver, op.Version)
+	next, code := nextVersion(v.aversion, op.Version)
 	if code != jute.CodeOK {
 		return code
 	}
 
 	v = t.writable(e)
 	t.stats.ACLBytes += acl.heapBytes() - v.acl.heapBytes()
-	v.acl, v.aver = acl, next
+	v.acl, v.aversion = acl, next
 	t.updateDigest(e, v)
 	res.Path, res.Stat = e.path, v.stat()
 	return jute.CodeOK

@@ -68,8 +68,8 @@ func parentPath(p string) string {
 	return p[:i]
 }
 
-// name returns the last name of a path.
-func name(p string) string { return p[strings.LastIndexByte(p, '/')+1:] }
+// baseName returns the last name of a path.
+func baseName(p string) string { return p[strings.LastIndexByte(p, '/')+1:] }
 
 // sessionPath writes the hidden path of a session into b.
 func sessionPath(b *[9]byte, id int64) []byte {

@@ -193,9 +193,9 @@ func checkSnapshot(t *testing.T, p pinned, log [][]byte, zxids []int64, live *Tr
 // checkSwept checks that only newest versions are left once all is published and no snapshot is open.
 func checkSwept(t *testing.T, tr *Tree) {
 	require.Empty(t, tr.pins)
-	require.Empty(t, tr.held)
-	require.Empty(t, tr.ready)
-	require.Empty(t, tr.pending)
+	require.Empty(t, tr.heldBySnapshots)
+	require.Empty(t, tr.sweepReady)
+	require.Empty(t, tr.sweepPending)
 	entries := 0
 	for i := range tr.table.shards {
 		if p := tr.table.shards[i].slots.Load(); p != nil {

@@ -25,20 +25,20 @@ const (
 // quota is the paths of a quota's znodes.
 type quota struct{ limits, stats string }
 
-// on returns the path that the quota is on.
-func (q quota) on() string { return q.limits[len(quotaPath) : len(q.limits)-len(quotaLimitsName)] }
+// target returns the path that the quota is on.
+func (q quota) target() string { return q.limits[len(quotaPath) : len(q.limits)-len(quotaLimitsName)] }
 
-// quotaOn returns P for a path of the form /zookeeper/quota + P + last. ok is false for all other paths.
-func quotaOn(path, last string) (on string, ok bool) {
+// quotaTarget returns P for a path of the form /zookeeper/quota + P + last. ok is false for all other paths.
+func quotaTarget(path, last string) (on string, ok bool) {
 	if len(path) <= len(quotaPath) || path[:len(quotaPath)] != quotaPath {
 		return "", false
 	}
 	return strings.CutSuffix(path[len(quotaPath):], last)
 }
 
-// watchQuota updates the index of quotas after a znode was inserted or, if gone is set, removed.
-func (t *Tree) watchQuota(path string, gone bool) {
-	on, ok := quotaOn(path, quotaLimitsName)
+// indexQuota updates the index of quotas after a znode was inserted or, if gone is set, removed.
+func (t *Tree) indexQuota(path string, gone bool) {
+	on, ok := quotaTarget(path, quotaLimitsName)
 	if !ok || on == "" {
 		return
 	}
@@ -98,8 +98,8 @@ func (t *Tree) checkQuota(txn *Txn, path string, bytes, count int64, res *Result
 		return jute.CodeOK
 	}
 	limits, stats := t.quotaTrack(q.limits), t.quotaTrack(q.stats)
-	if exceeds(count, stats.of(trackCount), limits.of(trackCountHard)) || exceeds(bytes, stats.of(trackBytes), limits.of(trackBytesHard)) {
-		res.RefusedBy = q.on()
+	if exceeds(count, stats.value(trackCount), limits.value(trackCountHard)) || exceeds(bytes, stats.value(trackBytes), limits.value(trackBytesHard)) {
+		res.RefusedBy = q.target()
 		return jute.CodeQuotaExceeded
 	}
 	return jute.CodeOK
@@ -108,8 +108,8 @@ func (t *Tree) checkQuota(txn *Txn, path string, bytes, count int64, res *Result
 // exceeds reports whether a nonzero change leaves the usage above a limit.
 func exceeds(diff, have, limit int64) bool { return diff != 0 && limit > -1 && have+diff > limit }
 
-// account adds bytes and count to the usage of the nearest quota, and records in res if a limit is exceeded.
-func (t *Tree) account(path string, bytes, count int64, res *Result) {
+// addQuotaUsage adds bytes and count to the usage of the nearest quota, and records in res if a limit is exceeded.
+func (t *Tree) addQuotaUsage(path string, bytes, count int64, res *Result) {
 	if len(t.quotas) == 0 || (bytes == 0 && count == 0) {
 		return
 	}
@@ -119,17 +119,17 @@ func (t *Tree) account(path string, bytes, count int64, res *Result) {
 	}
 	stats := t.quotaTrack(q.stats)
 	limits := t.quotaTrack(q.limits)
-	if exceeds(count, stats.of(trackCount), limits.soft(trackCount, trackCountHard)) ||
-		exceeds(bytes, stats.of(trackBytes), limits.soft(trackBytes, trackBytesHard)) {
-		res.OverQuota = q.on()
+	if exceeds(count, stats.value(trackCount), limits.effectiveLimit(trackCount, trackCountHard)) ||
+		exceeds(bytes, stats.value(trackBytes), limits.effectiveLimit(trackBytes, trackBytesHard)) {
+		res.OverQuota = q.target()
 	}
-	stats = stats.set(trackCount, stats.of(trackCount)+count).set(trackBytes, stats.of(trackBytes)+bytes)
-	t.setQuietly(q.stats, stats)
+	stats = stats.set(trackCount, stats.value(trackCount)+count).set(trackBytes, stats.value(trackBytes)+bytes)
+	t.storeQuotaUsage(q.stats, stats)
 }
 
-// startQuota computes a quota's usage, if path is the quota's stats znode.
-func (t *Tree) startQuota(path string) {
-	on, ok := quotaOn(path, quotaStatsName)
+// recountQuota computes a quota's usage, if path is the quota's stats znode.
+func (t *Tree) recountQuota(path string) {
+	on, ok := quotaTarget(path, quotaStatsName)
 	if !ok {
 		return
 	}
@@ -141,14 +141,14 @@ func (t *Tree) startQuota(path string) {
 		if v := e.live(); v != nil {
 			count++
 			bytes += int64(len(v.data))
-			v.kids.each(func(c *entry) bool { stack = append(stack, c); return true })
+			v.children.each(func(c *entry) bool { stack = append(stack, c); return true })
 		}
 	}
-	t.setQuietly(path, quotaTrack(nil).set(trackCount, count).set(trackBytes, bytes))
+	t.storeQuotaUsage(path, quotaTrack(nil).set(trackCount, count).set(trackBytes, bytes))
 }
 
-// setQuietly replaces a znode's data, if the znode exists, without changing its versions or firing watches.
-func (t *Tree) setQuietly(path string, track quotaTrack) {
+// storeQuotaUsage replaces a znode's data, if the znode exists, without changing its versions or firing watches.
+func (t *Tree) storeQuotaUsage(path string, track quotaTrack) {
 	e, v := t.lookup(path)
 	if v == nil {
 		return
@@ -209,8 +209,8 @@ func parseQuotaTrack(s string) (track quotaTrack, ok bool) {
 	return track, true
 }
 
-// of returns a number, -1 if it is not there.
-func (k quotaTrack) of(name string) int64 {
+// value returns a number, -1 if it is not there.
+func (k quotaTrack) value(name string) int64 {
 	for i := range k {
 		if k[i].name == name {
 			return k[i].value
@@ -219,12 +219,12 @@ func (k quotaTrack) of(name string) int64 {
 	return -1
 }
 
-// soft returns the limit that is worth a warning: the hard one if there is one.
-func (k quotaTrack) soft(name, hard string) int64 {
-	if limit := k.of(hard); limit > -1 {
+// effectiveLimit returns the limit that is worth a warning: the hard one if there is one.
+func (k quotaTrack) effectiveLimit(name, hard string) int64 {
+	if limit := k.value(hard); limit > -1 {
 		return limit
 	}
-	return k.of(name)
+	return k.value(name)
 }
 
 // set returns the track with a number changed or added.
@@ -240,8 +240,8 @@ func (k quotaTrack) set(name string, value int64) quotaTrack {
 
 // append writes the track as StatsTrack.toString does: count and bytes first, then the others by name.
 func (k quotaTrack) append(dst []byte) []byte {
-	dst = strconv.AppendInt(append(dst, trackCount+"="...), k.of(trackCount), 10)
-	dst = strconv.AppendInt(append(dst, ","+trackBytes+"="...), k.of(trackBytes), 10)
+	dst = strconv.AppendInt(append(dst, trackCount+"="...), k.value(trackCount), 10)
+	dst = strconv.AppendInt(append(dst, ","+trackBytes+"="...), k.value(trackBytes), 10)
 	others := slices.DeleteFunc(slices.Clone(k), func(n quotaNumber) bool { return n.name == trackCount || n.name == trackBytes })
 	slices.SortFunc(others, func(a, b quotaNumber) int { return strings.Compare(a.name, b.name) })
 	separator := "=;"

@@ -11,39 +11,39 @@ type QuotaSum struct {
 	CountUsage, BytesUsage int64
 }
 
-// QuotaSums returns the totals of up to most namespaces with quotas, sorted by name. Clients can create any number of
-// znodes below /zookeeper/quota, so the argument znodes bounds how many are visited. The namespace in which that bound
+// QuotaSums returns the totals of up to namespacesMax namespaces with quotas, sorted by name. Clients can create any
+// number of znodes below /zookeeper/quota, so visitsLeft bounds how many are visited. The namespace in which that bound
 // is reached is omitted, as are all later ones.
 //
 // It is safe for concurrent use and never blocks the writer. It may read different znodes at different zxids.
-func (t *Tree) QuotaSums(most, znodes int) []QuotaSum {
+func (t *Tree) QuotaSums(namespacesMax, visitsLeft int) []QuotaSum {
 	var sums []QuotaSum
 	var paths []string // still to be visited
 	_, top, _ := t.readAt(quotaPath)
-	top.kids.each(func(e *entry) bool {
-		sum := QuotaSum{Namespace: name(e.path)}
-		znodes--
-		for paths = append(paths[:0], e.path); len(paths) > 0 && znodes >= 0; {
+	top.children.each(func(e *entry) bool {
+		sum := QuotaSum{Namespace: baseName(e.path)}
+		visitsLeft--
+		for paths = append(paths[:0], e.path); len(paths) > 0 && visitsLeft >= 0; {
 			path := paths[len(paths)-1]
 			paths = paths[:len(paths)-1]
 			_, v, _ := t.readAt(path)
 			if v == nil {
 				continue
 			}
-			if on, ok := quotaOn(path, quotaLimitsName); ok && on != "" {
+			if on, ok := quotaTarget(path, quotaLimitsName); ok && on != "" {
 				_, stats, _ := t.readAt(quotaPath + on + quotaStatsName)
 				sum.add(v.quotaTrack(), stats)
 			}
-			v.kids.each(func(kid *entry) bool {
-				paths = append(paths, kid.path)
-				znodes--
-				return znodes >= 0
+			v.children.each(func(child *entry) bool {
+				paths = append(paths, child.path)
+				visitsLeft--
+				return visitsLeft >= 0
 			})
 		}
-		if znodes >= 0 && sum.Quotas > 0 {
+		if visitsLeft >= 0 && sum.Quotas > 0 {
 			sums = append(sums, sum)
 		}
-		return znodes >= 0 && len(sums) < most
+		return visitsLeft >= 0 && len(sums) < namespacesMax
 	})
 	return sums
 }
@@ -51,12 +51,12 @@ func (t *Tree) QuotaSums(most, znodes int) []QuotaSum {
 // add adds a quota to the totals. A quota without a stats znode has no usage.
 func (s *QuotaSum) add(limits quotaTrack, counts *version) {
 	s.Quotas++
-	s.CountLimit = addNumber(s.CountLimit, limits.soft(trackCount, trackCountHard))
-	s.BytesLimit = addNumber(s.BytesLimit, limits.soft(trackBytes, trackBytesHard))
+	s.CountLimit = addNumber(s.CountLimit, limits.effectiveLimit(trackCount, trackCountHard))
+	s.BytesLimit = addNumber(s.BytesLimit, limits.effectiveLimit(trackBytes, trackBytesHard))
 	if counts != nil {
 		usage := counts.quotaTrack()
-		s.CountUsage = addNumber(s.CountUsage, usage.of(trackCount))
-		s.BytesUsage = addNumber(s.BytesUsage, usage.of(trackBytes))
+		s.CountUsage = addNumber(s.CountUsage, usage.value(trackCount))
+		s.BytesUsage = addNumber(s.BytesUsage, usage.value(trackBytes))
 	}
 }
 

@@ -158,7 +158,7 @@ func FuzzQuotaTrack(f *testing.F) {
 		again, ok := parseQuotaTrack(string(track.append(nil)))
 		require.True(t, ok)
 		for _, n := range track {
-			require.Equal(t, n.value, again.of(n.name), n.name)
+			require.Equal(t, n.value, again.value(n.name), n.name)
 		}
 	})
 }

@@ -6,6 +6,10 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
+// Reads take no lock. A read loads the published zxid, and picks each entry's version at that zxid. If the entry has a
+// newer version, the writer may meanwhile have freed the wanted one, so the result is not sure. The read then checks
+// that the published zxid has not moved, and otherwise starts over.
+
 // Node is a znode as it was at some zxid. It never changes. The zero value is a znode that does not exist, of which
 // only Exists may be asked.
 type Node struct {
@@ -40,7 +44,7 @@ func (n Node) StoredOwner() int64 {
 }
 
 // NumChildren returns the number of children.
-func (n Node) NumChildren() int { return n.v.kids.len() }
+func (n Node) NumChildren() int { return n.v.children.len() }
 
 // Mzxid returns the zxid of the last setData.
 func (n Node) Mzxid() int64 { return n.v.mzxid }
@@ -50,8 +54,8 @@ func (n Node) Pzxid() int64 { return n.v.pzxid }
 
 // AppendChildren appends the names of the children, in byte order.
 func (n Node) AppendChildren(dst []string) []string {
-	n.v.kids.each(func(e *entry) bool {
-		dst = append(dst, name(e.path))
+	n.v.children.each(func(e *entry) bool {
+		dst = append(dst, baseName(e.path))
 		return true
 	})
 	return dst
@@ -59,9 +63,9 @@ func (n Node) AppendChildren(dst []string) []string {
 
 // AppendChildrenRecord appends the names of the children as a vector of strings on the wire (jute.StringsResponse).
 func (n Node) AppendChildrenRecord(dst []byte) []byte {
-	dst = jute.AppendInt32(dst, int32(n.v.kids.len()))
-	n.v.kids.each(func(e *entry) bool {
-		dst = jute.AppendString(dst, name(e.path))
+	dst = jute.AppendInt32(dst, int32(n.v.children.len()))
+	n.v.children.each(func(e *entry) bool {
+		dst = jute.AppendString(dst, baseName(e.path))
 		return true
 	})
 	return dst
@@ -69,10 +73,10 @@ func (n Node) AppendChildrenRecord(dst []byte) []byte {
 
 // stat returns what a client sees: the cversion counts creates and deletes, containers and TTL znodes have no owner.
 func (v *version) stat() jute.Stat {
-	n := int32(v.kids.len())
+	n := int32(v.children.len())
 	s := jute.Stat{
 		Czxid: v.czxid, Mzxid: v.mzxid, Ctime: v.ctime, Mtime: v.mtime, Version: v.version, Cversion: v.creates*2 - n,
-		Aversion: v.aver, DataLength: int32(len(v.data)), NumChildren: n, Pzxid: v.pzxid,
+		Aversion: v.aversion, DataLength: int32(len(v.data)), NumChildren: n, Pzxid: v.pzxid,
 	}
 	if v.kind == kindEphemeral {
 		s.EphemeralOwner = v.owner
@@ -147,16 +151,16 @@ func countBelow(e *entry, z int64) (n int, sure bool) {
 	for stack := []*entry{e}; len(stack) > 0; {
 		e := stack[len(stack)-1]
 		stack = stack[:len(stack)-1]
-		v, one := e.at(z)
-		sure = sure && one
+		v, entrySure := e.at(z)
+		sure = sure && entrySure
 		if v == nil {
 			return 0, false
 		}
-		n += v.kids.len()
-		v.kids.each(func(c *entry) bool {
-			cv, one := c.at(z)
-			sure = sure && one
-			if cv != nil && cv.kids.len() > 0 {
+		n += v.children.len()
+		v.children.each(func(c *entry) bool {
+			cv, entrySure := c.at(z)
+			sure = sure && entrySure
+			if cv != nil && cv.children.len() > 0 {
 				stack = append(stack, c)
 			}
 			return cv != nil
@@ -173,7 +177,7 @@ func (t *Tree) Ephemerals(session int64, prefix string) ([]string, int64) {
 		return nil, z
 	}
 	var paths []string
-	v.kids.each(func(e *entry) bool {
+	v.children.each(func(e *entry) bool {
 		if strings.HasPrefix(e.path, prefix) {
 			paths = append(paths, e.path)
 		}
@@ -194,7 +198,7 @@ type Session struct {
 func (t *Tree) Session(id int64) (s Session, ok bool) {
 	var b [9]byte
 	if _, v, _ := t.readAt(string(sessionPath(&b, id))); v != nil {
-		return Session{ID: id, Timeout: int32(v.owner), Ephemerals: v.kids.len(), Owner: uint8(v.aver)}, true
+		return Session{ID: id, Timeout: int32(v.owner), Ephemerals: v.children.len(), Owner: uint8(v.aversion)}, true
 	}
 	return Session{}, false
 }
@@ -202,21 +206,22 @@ func (t *Tree) Session(id int64) (s Session, ok bool) {
 // Sessions appends the sessions at the published zxid, in the order of their ids taken as unsigned numbers.
 func (t *Tree) Sessions(dst []Session) []Session {
 	n := len(dst)
-	t.eachOf(sessionsRoot, func() { dst = dst[:n] }, func(e *entry, v *version) {
-		dst = append(dst, Session{ID: sessionID(e.path), Timeout: int32(v.owner), Ephemerals: v.kids.len(), Owner: uint8(v.aver)})
+	t.eachInSet(sessionsRoot, func() { dst = dst[:n] }, func(e *entry, v *version) {
+		dst = append(dst, Session{ID: sessionID(e.path), Timeout: int32(v.owner), Ephemerals: v.children.len(), Owner: uint8(v.aversion)})
 	})
 	return dst
 }
 
-// eachOf calls f for the members of a hidden set at the published zxid; it calls reset whenever it has to start over.
-func (t *Tree) eachOf(set string, reset func(), f func(*entry, *version)) {
+// eachInSet calls f for the members of a hidden set at the published zxid; it calls reset whenever it has to start
+// over.
+func (t *Tree) eachInSet(set string, reset func(), f func(*entry, *version)) {
 	for {
 		reset()
 		_, v, z := t.readAt(set)
 		sure := true
-		v.kids.each(func(e *entry) bool {
-			m, one := e.at(z)
-			sure = sure && one
+		v.children.each(func(e *entry) bool {
+			m, entrySure := e.at(z)
+			sure = sure && entrySure
 			if m != nil {
 				f(e, m)
 			}
@@ -245,12 +250,12 @@ type ExpiringNode struct {
 
 // ExpiringNodes returns the znodes that Reapable will name at a later time than now, if nothing changes.
 func (t *Tree) ExpiringNodes(now, neverUsed int64) (all []ExpiringNode) {
-	t.eachOf(reapRoot, func() { all = all[:0] }, func(e *entry, v *version) {
+	t.eachInSet(reapRoot, func() { all = all[:0] }, func(e *entry, v *version) {
 		span := neverUsed
 		if v.kind == kindTTL {
 			span = v.owner
 		}
-		if span > 0 && v.kids.len() == 0 && !reapable(v, now, neverUsed) {
+		if span > 0 && v.children.len() == 0 && !reapable(v, now, neverUsed) {
 			all = append(all, ExpiringNode{Path: e.path, Mzxid: v.mzxid, Span: span, Version: v.version})
 		}
 	})
@@ -262,8 +267,8 @@ func (t *Tree) ExpiringNodes(now, neverUsed int64) (all []ExpiringNode) {
 // and, if neverUsed is not 0, those that never had one and are older than neverUsed ms.
 func (t *Tree) Reapable(dst []string, now, neverUsed int64) []string {
 	n := len(dst)
-	t.eachOf(reapRoot, func() { dst = dst[:n] }, func(e *entry, v *version) {
-		if v.kids.len() == 0 && reapable(v, now, neverUsed) {
+	t.eachInSet(reapRoot, func() { dst = dst[:n] }, func(e *entry, v *version) {
+		if v.children.len() == 0 && reapable(v, now, neverUsed) {
 			dst = append(dst, e.path)
 		}
 	})

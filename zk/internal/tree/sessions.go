@@ -6,6 +6,10 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
+// Sessions and the server's properties are stored as hidden entries of the tree, so that versions, snapshots and the
+// digest cover them. A session reuses a znode's fields: owner holds its timeout, aversion the id of its server, and
+// children its ephemerals.
+
 // createSession adds a session, or changes the timeout and the owner of one.
 func (t *Tree) createSession(txn *Txn) jute.Code {
 	if txn.Session == 0 {
@@ -20,7 +24,7 @@ func (t *Tree) createSession(txn *Txn) jute.Code {
 	if e == nil {
 		e = t.newEntry(string(b[:]))
 	}
-	t.insert(e, &version{znode: znode{kind: kindSession, owner: timeout, aver: int32(txn.Owner), czxid: t.zxid, ctime: txn.Time}})
+	t.insert(e, &version{znode: znode{kind: kindSession, owner: timeout, aversion: int32(txn.Owner), czxid: t.zxid, ctime: txn.Time}})
 	return jute.CodeOK
 }
 
@@ -31,7 +35,7 @@ func (t *Tree) attachSession(txn *Txn) jute.Code {
 		return jute.CodeSessionExpired
 	}
 	v := t.writable(e)
-	v.owner, v.aver = int64(max(txn.Timeout, 0)), int32(txn.Owner)
+	v.owner, v.aversion = int64(max(txn.Timeout, 0)), int32(txn.Owner)
 	t.updateDigest(e, v)
 	return jute.CodeOK
 }
@@ -43,7 +47,7 @@ func (t *Tree) closeSession(id int64, res *Result) {
 		return
 	}
 	t.lastSession = 0
-	toDelete := e.head.Load().kids.after(t.toDelete[:0], nil, e.head.Load().kids.len()+1)
+	toDelete := e.head.Load().children.appendAfter(t.toDelete[:0], nil, e.head.Load().children.len()+1)
 	for _, d := range toDelete {
 		t.deleteNode(d, d.head.Load(), res)
 	}

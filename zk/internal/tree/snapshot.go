@@ -77,7 +77,7 @@ func (t *Tree) Snapshot() *Snapshot {
 	s := &Snapshot{t: t, zxid: t.applied, digest: t.digest}
 	t.dropClosedPins()
 	t.pins = append(t.pins, s)
-	t.frozen = t.applied
+	t.frozenZxid = t.applied
 	return s
 }
 
@@ -142,7 +142,7 @@ func (s *Snapshot) appendHeader(dst []byte) []byte {
 // push schedules the child sets of entries for the walk, in the order given.
 func (s *Snapshot) push(entries ...*entry) {
 	for i := len(entries) - 1; i >= 0; i-- {
-		if kids := s.at(entries[i]).kids; kids.len() > 0 {
+		if kids := s.at(entries[i]).children; kids.len() > 0 {
 			s.walk = append(s.walk, walkFrame{set: kids})
 		}
 	}
@@ -165,7 +165,7 @@ func (s *Snapshot) next() *entry {
 			if f.next > 0 {
 				last = f.window[f.next-1]
 			}
-			f.window, f.next = f.set.after(f.window[:0], last, walkWindow), 0
+			f.window, f.next = f.set.appendAfter(f.window[:0], last, walkWindow), 0
 		}
 		if f.next < len(f.window) {
 			f.next++
@@ -196,7 +196,7 @@ func (s *Snapshot) appendNext(dst []byte) []byte {
 	case kindSession:
 		s.sessions++
 		dst = append(append(dst, recordSession), e.path[len(sessionsRoot):]...)
-		dst = append(binary.AppendVarint(dst, v.owner), byte(v.aver))
+		dst = append(binary.AppendVarint(dst, v.owner), byte(v.aversion))
 		dst = binary.AppendVarint(dst, v.czxid)
 		return binary.AppendVarint(dst, v.ctime)
 	case kindProperty:
@@ -232,7 +232,7 @@ func (s *Snapshot) appendZnode(dst []byte, path string, v *version) []byte {
 
 	dst = append(dst, byte(v.kind))
 	for _, n := range [...]int64{
-		v.czxid, v.mzxid, v.pzxid, v.ctime, v.mtime, int64(v.version), int64(v.creates), int64(v.aver), v.owner,
+		v.czxid, v.mzxid, v.pzxid, v.ctime, v.mtime, int64(v.version), int64(v.creates), int64(v.aversion), v.owner,
 	} {
 		dst = binary.AppendVarint(dst, n)
 	}
@@ -250,7 +250,7 @@ func (s *Snapshot) Znodes() iter.Seq[*Znode] {
 			v := walk.at(e)
 			z = Znode{
 				Path: e.path, Data: v.data, ACL: v.acl.Entries(), Czxid: v.czxid, Mzxid: v.mzxid, Pzxid: v.pzxid, Ctime: v.ctime, Mtime: v.mtime,
-				Version: v.version, Creates: v.creates, Aver: v.aver, Container: v.kind == kindContainer,
+				Version: v.version, Creates: v.creates, Aver: v.aversion, Container: v.kind == kindContainer,
 			}
 			switch v.kind {
 			case kindEphemeral:

@@ -13,29 +13,31 @@ type Config struct {
 	Schemes map[string]Scheme // by name; nil: DefaultSchemes. The same on every server; not changed after New
 }
 
-// Tree is the state of a server. See the package's documentation for who may call what.
+// Tree is the replicated state of a server: its znodes, sessions and properties. One goroutine, the writer, applies
+// transactions and publishes them. Any goroutine may read the published state without locks, because each path has an
+// entry with a chain of versions, and a visible version never changes.
 type Tree struct {
-	table     table
-	root      *entry
-	config    *entry
-	sessions  *entry
-	props     *entry
-	reap      *entry
-	schemes   map[string]Scheme
-	published atomic.Int64
-	shown     shownStats
+	table          table
+	root           *entry
+	config         *entry
+	sessions       *entry // hidden entry whose children are the sessions
+	props          *entry // hidden entry whose children are the properties
+	reap           *entry // hidden entry that lists the containers and TTL znodes
+	schemes        map[string]Scheme
+	published      atomic.Int64
+	publishedStats atomicStats
 
 	// Owned by the writer.
-	applied  int64 // last transaction applied
-	zxid     int64 // the one being applied, or applied
-	frozen   int64 // versions up to here may be visible: the newest of published and snapshots
-	digest   uint64
-	stats    Stats
-	acls     map[string]*ACL
-	aclBuf   []jute.ACL
-	keyBuf   []byte
-	pathBuf  []byte
-	toDelete []*entry // the ephemerals that closeSession is deleting
+	applied    int64 // last transaction applied
+	zxid       int64 // the one being applied, or applied
+	frozenZxid int64 // versions up to here may be visible: the newest of published and snapshots
+	digest     uint64
+	stats      Stats
+	acls       map[string]*ACL
+	aclBuf     []jute.ACL
+	keyBuf     []byte
+	pathBuf    []byte
+	toDelete   []*entry // the ephemerals that closeSession is deleting
 
 	lastSession int64 // the last one found open, or 0: a session's writes come in runs
 
@@ -45,11 +47,11 @@ type Tree struct {
 	inMulti bool
 	touched []*entry // by the current multi
 
-	pins      []*Snapshot // open ones, oldest first
-	pending   []*entry    // see enqueue
-	pendingAt int64
-	ready     []*entry
-	held      []*entry
+	pins             []*Snapshot // open ones, oldest first
+	sweepPending     []*entry    // entries with old versions, to be swept after the next publication
+	sweepPendingZxid int64
+	sweepReady       []*entry
+	heldBySnapshots  []*entry
 }
 
 // Stats counts what a tree holds.
@@ -61,15 +63,15 @@ type Stats struct {
 	ACLBytes   int64 // memory of the long access control lists, which znodes may not share
 }
 
-type shownStats struct{ znodes, ephemerals, sessions, dataBytes, aclBytes atomic.Int64 }
+type atomicStats struct{ znodes, ephemerals, sessions, dataBytes, aclBytes atomic.Int64 }
 
 // New returns a tree at zxid 0 with the special znodes: /, /zookeeper, /zookeeper/quota and /zookeeper/config.
 func New(cfg Config) *Tree {
 	t := newEmpty(cfg)
-	t.frozen = -1
+	t.frozenZxid = -1
 	t.insertSpecial()
-	t.frozen = 0
-	t.show()
+	t.frozenZxid = 0
+	t.storePublished()
 	return t
 }
 
@@ -82,7 +84,7 @@ func (t *Tree) insertSpecial() {
 		v := &version{znode: znode{data: []byte{}, acl: openACL}}
 		if p == configPath {
 			v.acl = t.intern([]jute.ACL{{Perms: jute.PermRead, ID: jute.ID{Scheme: "world", ID: "anyone"}}})
-			v.aver = -1
+			v.aversion = -1
 		}
 		t.insert(t.newEntry(p), v)
 	}
@@ -114,7 +116,7 @@ func (t *Tree) insert(e *entry, v *version) {
 	v.zxid = t.zxid
 	v.dataSum = hashData(v.data)
 	switch old := e.head.Load(); {
-	case old != nil && old.zxid > t.frozen: // a tombstone that no reader has seen
+	case old != nil && old.zxid > t.frozenZxid: // a tombstone that no reader has seen
 		v.prev.Store(old.prev.Load())
 		e.head.Store(v)
 	case old != nil:
@@ -138,7 +140,7 @@ func (t *Tree) insert(e *entry, v *version) {
 		t.stats.Znodes++
 		t.stats.DataBytes += int64(len(e.path) + len(v.data))
 		t.stats.ACLBytes += v.acl.heapBytes()
-		t.watchQuota(e.path, false)
+		t.indexQuota(e.path, false)
 		switch e.path {
 		case rootPath:
 			t.root = e
@@ -151,9 +153,9 @@ func (t *Tree) insert(e *entry, v *version) {
 		}
 	}
 
-	t.writable(e.parent).writableKids().insert(e)
+	t.writable(e.parent).writableChildren().insert(e)
 	if set := t.ownerSet(v); set != nil {
-		t.writable(set).writableKids().insert(e)
+		t.writable(set).writableChildren().insert(e)
 	}
 	if v.kind == kindEphemeral {
 		t.stats.Ephemerals++
@@ -172,17 +174,17 @@ func (t *Tree) remove(e *entry) {
 		t.stats.Znodes--
 		t.stats.DataBytes -= int64(len(e.path) + len(v.data))
 		t.stats.ACLBytes -= v.acl.heapBytes()
-		t.watchQuota(e.path, true)
+		t.indexQuota(e.path, true)
 	}
-	t.writable(e.parent).writableKids().remove(e)
+	t.writable(e.parent).writableChildren().remove(e)
 	if set := t.ownerSet(v); set != nil {
-		t.writable(set).writableKids().remove(e)
+		t.writable(set).writableChildren().remove(e)
 	}
 	if v.kind == kindEphemeral {
 		t.stats.Ephemerals--
 	}
 	v.znode = znode{deleted: true}
-	t.enqueue(e)
+	t.scheduleSweep(e)
 }
 
 // ownerSet returns the hidden entry that lists a znode like v in addition to its parent, or nil.
@@ -233,20 +235,20 @@ func (t *Tree) Publish(zxid int64) {
 	if zxid != t.applied {
 		invariant.Check(false, "publishing zxid %#x where %#x is the last applied", zxid, t.applied)
 	}
-	t.frozen = zxid
-	t.show()
+	t.frozenZxid = zxid
+	t.storePublished()
 }
 
-func (t *Tree) show() {
-	t.shown.znodes.Store(t.stats.Znodes)
-	t.shown.ephemerals.Store(t.stats.Ephemerals)
-	t.shown.sessions.Store(t.stats.Sessions)
-	t.shown.dataBytes.Store(t.stats.DataBytes)
-	t.shown.aclBytes.Store(t.stats.ACLBytes)
+func (t *Tree) storePublished() {
+	t.publishedStats.znodes.Store(t.stats.Znodes)
+	t.publishedStats.ephemerals.Store(t.stats.Ephemerals)
+	t.publishedStats.sessions.Store(t.stats.Sessions)
+	t.publishedStats.dataBytes.Store(t.stats.DataBytes)
+	t.publishedStats.aclBytes.Store(t.stats.ACLBytes)
 	t.published.Store(t.applied)
 }
 
 // Stats returns the counts at the last publication. It is safe for concurrent use.
 func (t *Tree) Stats() Stats {
-	return Stats{t.shown.znodes.Load(), t.shown.ephemerals.Load(), t.shown.sessions.Load(), t.shown.dataBytes.Load(), t.shown.aclBytes.Load()}
+	return Stats{t.publishedStats.znodes.Load(), t.publishedStats.ephemerals.Load(), t.publishedStats.sessions.Load(), t.publishedStats.dataBytes.Load(), t.publishedStats.aclBytes.Load()}
 }

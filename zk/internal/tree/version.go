@@ -15,8 +15,8 @@ type entry struct {
 	pathSum uint64 // hash of path for the digest; the same on every server
 	head    atomic.Pointer[version]
 	parent  *entry // writer only; nil for roots
-	queued  bool   // writer only; the entry is in Tree.pending or Tree.ready
-	held    bool   // writer only; the entry is in Tree.held
+	queued  bool   // writer only; the entry is in Tree.sweepPending or Tree.sweepReady
+	held    bool   // writer only; the entry is in Tree.heldBySnapshots
 }
 
 // nodeKind tells znodes, sessions and properties apart. The numbers are part of the snapshot format.
@@ -34,23 +34,23 @@ const (
 
 // znode is the state of an entry in one version.
 type znode struct {
-	data    []byte // nil: null; never changed, shared by versions
-	acl     *ACL
-	kids    *childSet // nil: none. Children; of a session, its ephemerals
-	czxid   int64
-	mzxid   int64
-	pzxid   int64
-	ctime   int64 // ms
-	mtime   int64 // ms
-	owner   int64 // ephemeral: session id; TTL: ms; session: timeout in ms; else 0
-	dataSum uint64
-	sum     uint64 // what this version adds to the digest
-	version int32
-	creates int32 // children ever created; the next sequence number
-	aver    int32 // ACL version; for a session, the server that owns it
-	kind    nodeKind
-	deleted bool
-	ownKids bool // kids was made for this version, so the writer may change it with the version
+	data         []byte // nil: null; never changed, shared by versions
+	acl          *ACL
+	children     *childSet // nil: none. Children; of a session, its ephemerals
+	czxid        int64
+	mzxid        int64
+	pzxid        int64
+	ctime        int64 // ms
+	mtime        int64 // ms
+	owner        int64 // ephemeral: session id; TTL: ms; session: timeout in ms; else 0
+	dataSum      uint64
+	sum          uint64 // what this version adds to the digest
+	version      int32
+	creates      int32 // children ever created; the next sequence number
+	aversion     int32 // ACL version; for a session, the server that owns it
+	kind         nodeKind
+	deleted      bool
+	ownsChildren bool // the child set was made for this version, so the writer may change it with the version
 }
 
 // version is a znode between two zxids: its own and the next newer version's. Versions up to the frozen zxid are
@@ -96,44 +96,43 @@ func (t *Tree) push(e *entry, v *version) {
 		t.touched = append(t.touched, e)
 	}
 	if old != nil || v.deleted {
-		t.enqueue(e)
+		t.scheduleSweep(e)
 	}
 }
 
 // writable returns the newest version of e for changing in place, pushing a copy unless nobody can see the newest one.
 func (t *Tree) writable(e *entry) *version {
 	v := e.head.Load()
-	if v.zxid > t.frozen {
+	if v.zxid > t.frozenZxid {
 		return v
 	}
 	w := &version{znode: v.znode}
-	w.ownKids = false
+	w.ownsChildren = false
 	t.push(e, w)
 	return w
 }
 
-// writableKids returns the child set of w, a writable version, for changing in place.
-func (w *version) writableKids() *childSet {
-	if !w.ownKids {
-		w.kids = w.kids.clone()
-		w.ownKids = true
+// writableChildren returns the child set of w, a writable version, for changing in place.
+func (w *version) writableChildren() *childSet {
+	if !w.ownsChildren {
+		w.children = w.children.clone()
+		w.ownsChildren = true
 	}
-	return w.kids
+	return w.children
 }
 
-// enqueue schedules an entry for sweeping. An entry that got a second version, or a tombstone, waits in pending until
-// the next publication, then in ready until an Apply gets to it. One whose old versions a snapshot pins is also
-// remembered in held until a snapshot closes.
-
-func (t *Tree) enqueue(e *entry) {
+// scheduleSweep schedules an entry that got a second version, or a tombstone, for sweeping. The entry waits in
+// sweepPending until the next publication, and then in sweepReady until Sweep gets to it. If a snapshot pins its old
+// versions, the entry stays in heldBySnapshots until a snapshot closes.
+func (t *Tree) scheduleSweep(e *entry) {
 	if e.queued {
 		return
 	}
-	if len(t.pending) == 0 {
-		t.pendingAt = t.zxid
+	if len(t.sweepPending) == 0 {
+		t.sweepPendingZxid = t.zxid
 	}
 	e.queued = true
-	t.pending = append(t.pending, e)
+	t.sweepPending = append(t.sweepPending, e)
 }
 
 // sweepPerApply is how many entries an Apply sweeps; it exceeds what most transactions add, so the lists drain.
@@ -143,23 +142,23 @@ const sweepPerApply = 8
 // enough to keep up; an idle server may call Sweep to free the rest. Only the writer may call it.
 func (t *Tree) Sweep(n int) bool {
 	t.dropClosedPins()
-	if len(t.pending) > 0 && t.pendingAt <= t.published.Load() {
-		t.ready = append(t.ready, t.pending...)
-		clear(t.pending)
-		t.pending = t.pending[:0]
+	if len(t.sweepPending) > 0 && t.sweepPendingZxid <= t.published.Load() {
+		t.sweepReady = append(t.sweepReady, t.sweepPending...)
+		clear(t.sweepPending)
+		t.sweepPending = t.sweepPending[:0]
 	}
-	for ; n > 0 && len(t.ready) > 0; n-- {
-		last := len(t.ready) - 1
-		e := t.ready[last]
-		t.ready[last] = nil
-		t.ready = t.ready[:last]
+	for ; n > 0 && len(t.sweepReady) > 0; n-- {
+		last := len(t.sweepReady) - 1
+		e := t.sweepReady[last]
+		t.sweepReady[last] = nil
+		t.sweepReady = t.sweepReady[:last]
 		e.queued = false
 		t.sweep(e)
 	}
-	if cap(t.ready) > 4096 && len(t.ready) == 0 {
-		t.ready = nil
+	if cap(t.sweepReady) > 4096 && len(t.sweepReady) == 0 {
+		t.sweepReady = nil
 	}
-	return len(t.ready) > 0
+	return len(t.sweepReady) > 0
 }
 
 // sweep unlinks e's unreachable versions, and e itself if only a tombstone is left. What cannot go yet is queued again.
@@ -198,12 +197,12 @@ func (t *Tree) sweep(e *entry) {
 	switch {
 	case head.zxid > published:
 		if head.deleted || head.prev.Load() != nil {
-			t.enqueue(e)
+			t.scheduleSweep(e)
 		}
 	case head.prev.Load() != nil:
 		if !e.held {
 			e.held = true
-			t.held = append(t.held, e)
+			t.heldBySnapshots = append(t.heldBySnapshots, e)
 		}
 	case head.deleted: // no snapshot needs e, since it has no version old enough to be pinned
 		t.table.remove(e)
@@ -223,13 +222,13 @@ func (t *Tree) dropClosedPins() {
 	}
 	clear(t.pins[len(kept):])
 	t.pins = kept
-	for _, e := range t.held {
+	for _, e := range t.heldBySnapshots {
 		e.held = false
 		if !e.queued {
 			e.queued = true
-			t.ready = append(t.ready, e)
+			t.sweepReady = append(t.sweepReady, e)
 		}
 	}
-	clear(t.held)
-	t.held = t.held[:0]
+	clear(t.heldBySnapshots)
+	t.heldBySnapshots = t.heldBySnapshots[:0]
 }

@@ -2,9 +2,9 @@ package zab
 
 // Broadcast is the steady state of an established leader. Entries commit in zxid order, and only when a quorum has them
 // on disk.
-//  1. Propose appends an entry to the window.
+//  1. Propose appends an entry to the window, the part of the history that is in memory.
 //  2. flush, called by Ready, sends each learner the entries that it lacks.
-//  3. onAck records how far a learner's log is durable, and advance commits what a quorum holds.
+//  3. onAck records how far a learner's log is durable, and advanceCommit commits what a quorum holds.
 //  4. The next PROPOSAL, COMMIT or PING tells the learners.
 
 // Propose appends data to the history of an established leader and returns its zxid. The caller must not modify data
@@ -20,13 +20,13 @@ func (p *Peer) Propose(data []byte) (Zxid, error) {
 	case p.pending != 0:
 		return 0, ErrReconfig
 	}
-	if p.win.end()-p.committed >= uint64(p.cfg.InFlightEntriesMax) || p.ld.bytes >= p.cfg.InFlightBytesMax {
+	if p.win.end()-p.committed >= uint64(p.cfg.InFlightEntriesMax) || p.ld.inFlightBytes >= p.cfg.InFlightBytesMax {
 		return 0, ErrFull
 	}
 	p.ld.counter++
 	p.ld.draining = p.ld.counter == p.cfg.CounterMax || p.leaver
 	e := Entry{Zxid: MakeZxid(p.ld.epoch, p.ld.counter), Data: data}
-	p.ld.bytes += len(data)
+	p.ld.inFlightBytes += len(data)
 	p.win.append(e)
 	return e.Zxid, nil
 }
@@ -39,25 +39,25 @@ func (p *Peer) Barrier(token uint64) error {
 		return ErrNotLeader
 	}
 	// A follower may already have delivered entries that are durable here but not yet known here to be committed.
-	a := asked{token: token, round: p.askRound(), zxid: p.win.zxid(max(p.committed, p.durable))}
-	p.ld.asked = append(p.ld.asked, a)
+	a := pendingBarrier{token: token, round: p.requestPing(), zxid: p.win.zxid(max(p.committed, p.durable))}
+	p.ld.pendingBarriers = append(p.ld.pendingBarriers, a)
 	if p.alone {
 		p.countPongs()
 	}
 	return nil
 }
 
-// askRound schedules a ping for the next Ready, and returns its round.
-func (p *Peer) askRound() uint64 {
-	p.ld.ask = true
+// requestPing schedules a ping for the next Ready, and returns its round.
+func (p *Peer) requestPing() uint64 {
+	p.ld.pingWanted = true
 	return p.ld.round + 1
 }
 
 // ping asks all learners for a sign of life in a fresh round.
 func (p *Peer) ping() {
-	p.ld.ask = false
+	p.ld.pingWanted = false
 	p.ld.round++
-	p.ld.pings = p.now + uint64(p.cfg.PingTicks)
+	p.ld.nextPing = p.now + uint64(p.cfg.PingTicks)
 	for i := range p.ld.learners {
 		l := &p.ld.learners[i]
 		if l.phase == learnerGone {
@@ -79,23 +79,23 @@ func (p *Peer) ping() {
 // countPongs answers the barriers and invites the learners that wait for a round which a quorum has now
 // answered.
 func (p *Peer) countPongs() {
-	confirmed := p.rank(func(at int) uint64 {
+	confirmed := p.quorumValue(func(at int) uint64 {
 		if at == self {
 			return p.ld.round + 1 // alone, a leader confirms itself before it asks
 		}
 		if l := &p.ld.learners[at]; l.phase == learnerSynced {
-			return l.pong
+			return l.pongRound
 		}
 		return 0
 	})
 	n := 0
-	for n < len(p.ld.asked) && p.ld.asked[n].round <= confirmed {
-		p.barriers = append(p.barriers, Barrier{Token: p.ld.asked[n].token, Zxid: p.ld.asked[n].zxid})
+	for n < len(p.ld.pendingBarriers) && p.ld.pendingBarriers[n].round <= confirmed {
+		p.barriers = append(p.barriers, Barrier{Token: p.ld.pendingBarriers[n].token, Zxid: p.ld.pendingBarriers[n].zxid})
 		n++
 	}
-	p.ld.asked = p.ld.asked[:copy(p.ld.asked, p.ld.asked[n:])]
+	p.ld.pendingBarriers = p.ld.pendingBarriers[:copy(p.ld.pendingBarriers, p.ld.pendingBarriers[n:])]
 	for i := range p.ld.learners {
-		if l := &p.ld.learners[i]; l.phase == learnerWaiting && l.confirm != 0 && l.confirm <= confirmed {
+		if l := &p.ld.learners[i]; l.phase == learnerWaiting && l.confirmRound != 0 && l.confirmRound <= confirmed {
 			l.phase = learnerInvited
 			p.sendLeaderInfo(i)
 		}
@@ -119,21 +119,21 @@ func (p *Peer) onAck(i int, m *Message) {
 			p.countSynced()
 			return
 		}
-		p.advance()
+		p.advanceCommit()
 		p.sendUpToDate(i)
 		return
 	}
 
 	if l.acked > p.committed {
-		p.advance()
+		p.advanceCommit()
 	}
 	if m.Type == MsgAck && m.Commit <= z {
 		l.commit, l.infersCommits = max(l.commit, p.win.pos(m.Commit)), p.cfg.PersistFirst && m.Commit == z
 	}
 }
 
-// advance commits what a quorum holds.
-func (p *Peer) advance() {
+// advanceCommit commits what a quorum holds.
+func (p *Peer) advanceCommit() {
 	if !p.established {
 		return
 	}
@@ -147,8 +147,8 @@ func (p *Peer) advance() {
 		}
 		return 0
 	}
-	to := p.rules[0].rank(acked)
-	if p.pending != 0 && to >= p.pending && p.rules[1].rank(acked) < p.pending {
+	to := p.rules[0].quorumValue(acked)
+	if p.pending != 0 && to >= p.pending && p.rules[1].quorumValue(acked) < p.pending {
 		to = p.pending - 1 // a configuration needs its own quorum, too
 	}
 	if to <= p.committed {
@@ -156,7 +156,7 @@ func (p *Peer) advance() {
 	}
 
 	for _, e := range p.win.slice(max(p.committed, p.ld.initial), max(to, p.ld.initial)) {
-		p.ld.bytes -= len(e.Data)
+		p.ld.inFlightBytes -= len(e.Data)
 	}
 	p.committed = to
 	if p.pending != 0 && to >= p.pending {
@@ -166,7 +166,7 @@ func (p *Peer) advance() {
 
 // flush sends what was proposed since the last Ready, and commits that no proposal carries.
 func (p *Peer) flush() {
-	if p.ld.ask {
+	if p.ld.pingWanted {
 		p.ping()
 		if p.alone {
 			p.countPongs()

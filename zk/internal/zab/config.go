@@ -24,7 +24,8 @@ const (
 	DefaultInFlightBytesMax   = 32 << 20
 )
 
-// Config holds a peer's identity, timeouts and limits. A tick is one call of Peer.Tick; the shell chooses its length.
+// Config holds a peer's identity, timeouts and limits. A tick is one call of Peer.Tick; the peer's caller, called the
+// shell, chooses its length.
 type Config struct {
 	// ID is this server.
 	ID ServerID
@@ -163,18 +164,18 @@ func (c Config) withDefaults() Config {
 // validate reports every violation at once. It expects defaults.
 func (c Config) validate() error {
 	var errs []error
-	bad := func(ok bool, format string, args ...any) {
+	require := func(ok bool, format string, args ...any) {
 		if !ok {
 			errs = append(errs, fmt.Errorf("%w: "+format, append([]any{ErrConfig}, args...)...))
 		}
 	}
 
-	bad(c.ID > 0, "ID %d is not positive", c.ID)
+	require(c.ID > 0, "ID %d is not positive", c.ID)
 	if err := c.Initial.Validate(); err != nil {
 		errs = append(errs, err)
 	}
-	bad(c.Initial.Version == 0, "initial membership has version %v", c.Initial.Version)
-	bad(c.Rand != nil, "Rand is nil")
+	require(c.Initial.Version == 0, "initial membership has version %v", c.Initial.Version)
+	require(c.Rand != nil, "Rand is nil")
 
 	for _, f := range []struct {
 		name  string
@@ -194,13 +195,13 @@ func (c Config) validate() error {
 		{"InFlightEntriesMax", c.InFlightEntriesMax},
 		{"InFlightBytesMax", c.InFlightBytesMax},
 	} {
-		bad(f.value > 0, "%s %d is negative", f.name, f.value)
+		require(f.value > 0, "%s %d is negative", f.name, f.value)
 	}
 
-	bad(c.StartWaitTicks >= 0, "StartWaitTicks %d is negative", c.StartWaitTicks)
-	bad(c.StallTicks >= 0, "StallTicks %d is negative", c.StallTicks)
-	bad(c.WindowEntriesIdle <= c.WindowEntriesMax, "WindowEntriesIdle %d is above WindowEntriesMax %d", c.WindowEntriesIdle, c.WindowEntriesMax)
-	bad(c.SyncLimitTicks > c.PingTicks, "SyncLimitTicks %d is not above PingTicks %d", c.SyncLimitTicks, c.PingTicks)
+	require(c.StartWaitTicks >= 0, "StartWaitTicks %d is negative", c.StartWaitTicks)
+	require(c.StallTicks >= 0, "StallTicks %d is negative", c.StallTicks)
+	require(c.WindowEntriesIdle <= c.WindowEntriesMax, "WindowEntriesIdle %d is above WindowEntriesMax %d", c.WindowEntriesIdle, c.WindowEntriesMax)
+	require(c.SyncLimitTicks > c.PingTicks, "SyncLimitTicks %d is not above PingTicks %d", c.SyncLimitTicks, c.PingTicks)
 	return errors.Join(errs...)
 }
 

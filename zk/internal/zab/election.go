@@ -8,12 +8,12 @@ package zab
 
 // election is a looking server's view of the present round.
 type election struct {
-	round    uint64 // logical clock
-	vote     Vote   // the current vote; Leader is 0 if this server must not vote
-	self     Vote   // its first vote in a round; Leader is 0 if it must not lead
-	own      Vote   // the least history that it may vote for; Leader is 0 if it must not vote (R3)
-	finalize uint64 // tick at which to stop waiting for better votes; 0 while vote has no quorum
-	resend   uint64 // tick of the next notification
+	round     uint64 // logical clock
+	vote      Vote   // the current vote; Leader is 0 if this server must not vote
+	firstVote Vote   // its first vote in a round; Leader is 0 if it must not lead
+	minVote   Vote   // the least history that it may vote for; Leader is 0 if it must not vote (R3)
+	finalize  uint64 // tick at which to stop waiting for better votes; 0 while vote has no quorum
+	resend    uint64 // tick of the next notification
 	// epochSeen is the highest accepted epoch that any server has reported. The next leader's epoch must exceed it.
 	epochSeen uint32
 }
@@ -28,17 +28,17 @@ type ballot struct {
 // startElection opens a new round, in which this server votes for itself if it may lead, and asks all others.
 func (p *Peer) startElection() {
 	p.el.round++
-	p.el.self, p.el.own = Vote{}, Vote{}
+	p.el.firstVote, p.el.minVote = Vote{}, Vote{}
 	if p.voter() {
-		p.el.own = Vote{Epoch: p.epochs.Current, Zxid: p.win.zxid(p.durable), Leader: p.cfg.ID}
-		if !p.epochs.Voter && p.least.ahead(p.el.own) {
-			p.el.own = p.least
+		p.el.minVote = Vote{Epoch: p.epochs.Current, Zxid: p.win.zxid(p.durable), Leader: p.cfg.ID}
+		if !p.epochs.Voter && p.least.ahead(p.el.minVote) {
+			p.el.minVote = p.least
 		}
 	}
-	if p.votes() && p.epochs.Voter {
-		p.el.self = p.el.own
+	if p.ownVoteCounts() && p.epochs.Voter {
+		p.el.firstVote = p.el.minVote
 	}
-	p.propose(p.el.self)
+	p.beginRound(p.el.firstVote)
 	for i := range p.others {
 		if c := &p.others[i]; c.held.Type != 0 {
 			m := c.held
@@ -52,8 +52,8 @@ func (p *Peer) startElection() {
 	p.tally()
 }
 
-// propose sets the vote of a new round, forgets all ballots and tells everybody.
-func (p *Peer) propose(v Vote) {
+// beginRound sets the vote of a new round, forgets all ballots and tells everybody.
+func (p *Peer) beginRound(v Vote) {
 	p.el.vote, p.el.finalize = v, 0
 	for i := range p.others {
 		p.others[i].ballot, p.others[i].offer.Type = ballot{}, 0
@@ -98,7 +98,7 @@ func (p *Peer) tickLooking() {
 
 func (p *Peer) stepNotification(c *contact, i int, m Message) {
 	c.noteReport(&m)
-	if p.prove(m.Commit) && p.state == Looking && p.drained == drainedNothing {
+	if p.noteConfigCommitted(m.Commit) && p.state == Looking && p.drained == drainedNothing {
 		p.startElection() // the quorum has changed
 		if p.state != Looking {
 			p.notify(m.From, 0)
@@ -116,25 +116,25 @@ func (p *Peer) stepNotification(c *contact, i int, m Message) {
 		c.held = m
 	case p.state == Looking:
 		if m.State == Looking {
-			p.lookingHearsLooking(c, m)
+			p.onVoteWhileLooking(c, m)
 		} else {
-			p.lookingHearsOther(c, m)
+			p.onRoleWhileLooking(c, m)
 		}
 		if p.state == Looking {
 			p.tally()
 		}
 	case p.state == Following:
-		p.followingHears(m)
+		p.onNotificationAsFollower(m)
 	case p.state == Leading:
-		p.leadingHears(i, m)
+		p.onNotificationAsLeader(i, m)
 	}
 }
 
 // prefers reports whether this server would vote for v rather than w. Even a server that believes it has no vote must
 // choose safely, because a configuration that it has not received may count its vote.
-func (p *Peer) prefers(v, w Vote) bool { return v.Compare(w) > 0 && !p.el.own.ahead(v) }
+func (p *Peer) prefers(v, w Vote) bool { return v.Compare(w) > 0 && !p.el.minVote.ahead(v) }
 
-func (p *Peer) lookingHearsLooking(c *contact, m Message) {
+func (p *Peer) onVoteWhileLooking(c *contact, m Message) {
 	if !m.Flags.has(FlagVoter) || !p.voter() {
 		c.ballot = ballot{known: true}
 		if m.Flags.has(FlagAsk) {
@@ -146,18 +146,18 @@ func (p *Peer) lookingHearsLooking(c *contact, m Message) {
 	case m.Round < p.el.round:
 		p.notify(m.From, 0)
 		return
-	case m.Vote.Leader == p.cfg.ID && m.Vote.ahead(p.el.own):
+	case m.Vote.Leader == p.cfg.ID && m.Vote.ahead(p.el.minVote):
 		// The vote dates from before this server's log was truncated. A new round discards it.
 		p.el.round = m.Round
 		p.startElection()
 		return
 	case m.Round > p.el.round:
 		p.el.round = m.Round
-		v := p.el.self
+		v := p.el.firstVote
 		if p.prefers(m.Vote, v) {
 			v = m.Vote
 		}
-		p.propose(v)
+		p.beginRound(v)
 	case p.prefers(m.Vote, p.el.vote):
 		p.el.vote, p.el.finalize = m.Vote, 0
 		p.notifyAll(0)
@@ -167,8 +167,8 @@ func (p *Peer) lookingHearsLooking(c *contact, m Message) {
 	c.ballot = ballot{known: true, voted: true, vote: m.Vote}
 }
 
-// lookingHearsOther handles the answer of a server that has a leader, or is one.
-func (p *Peer) lookingHearsOther(c *contact, m Message) {
+// onRoleWhileLooking handles the answer of a server that has a leader, or is one.
+func (p *Peer) onRoleWhileLooking(c *contact, m Message) {
 	c.ballot.known = true
 	if m.Round == p.el.round && m.Flags.has(FlagVoter) {
 		c.ballot = ballot{known: true, voted: true, vote: m.Vote}
@@ -179,7 +179,7 @@ func (p *Peer) lookingHearsOther(c *contact, m Message) {
 		}
 		return
 	}
-	join := p.voter() && !p.el.own.ahead(m.Vote)
+	join := p.voter() && !p.el.minVote.ahead(m.Vote)
 	if m.Flags.has(FlagEstablished) {
 		join = m.Epoch >= p.epochs.Accepted || m.Epoch < p.epochs.Current
 	}
@@ -198,7 +198,7 @@ func (p *Peer) tally() {
 
 	waiting := false
 	for i := range p.others {
-		if c := &p.others[i]; !c.ballot.known && !c.unreachable && p.counts(i) {
+		if c := &p.others[i]; !c.ballot.known && !c.unreachable && p.isVoterAt(i) {
 			waiting = true
 		}
 	}

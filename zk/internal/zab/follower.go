@@ -32,13 +32,13 @@ type following struct {
 	progress uint64 // tick of the last progress towards followerActive
 	resend   uint64 // tick at which the last handshake message is sent again
 
-	newLeader uint64 // followerNewLeader: position up to which NEWLEADER wants the history durable
-	acked     bool   // the ACK of NEWLEADER is in p.msgs or p.afterSync, or has left
-	upToDate  bool   // UPTODATE arrived before Persisted reported the write of the current epoch
-	commit    Zxid   // the highest commit that the leader has announced
-	leaderHas uint64 // position up to which the leader's disk has the history
-	commits   uint64 // position that will be committed once the outstanding write is durable
-	held      []Message
+	newLeader        uint64 // followerNewLeader: position up to which NEWLEADER wants the history durable
+	acked            bool   // the ACK of NEWLEADER is in p.msgs or p.afterSync, or has left
+	upToDate         bool   // UPTODATE arrived before Persisted reported the write of the current epoch
+	commit           Zxid   // the highest commit that the leader has announced
+	leaderDurable    uint64 // position up to which the leader's disk has the history
+	commitAfterWrite uint64 // position that will be committed once the outstanding write is durable
+	held             []Message
 
 	// probe means that the leader's epoch is below this server's current one. The session only finds out whether a
 	// quorum of others confirms the leader, and where the two histories diverge.
@@ -115,9 +115,9 @@ func (p *Peer) tickFollowing() {
 	}
 }
 
-// followingHears handles a notification while following. It tells a looking server who leads, and starts an election if
-// the leader has given up.
-func (p *Peer) followingHears(m Message) {
+// onNotificationAsFollower handles a notification while following. It tells a looking server who leads, and starts an
+// election if the leader has given up.
+func (p *Peer) onNotificationAsFollower(m Message) {
 	if m.From == p.leader {
 		stillElecting := p.fl.phase <= followerDiscovery && m.Round == p.el.round && m.Vote.Leader == p.leader
 		lost := m.State == Following || (m.State == Looking && !stillElecting)
@@ -283,7 +283,7 @@ func (p *Peer) onProposal(m Message) {
 		p.fl.progress = p.now
 	}
 	if m.Flags.has(FlagDurable) && len(m.Entries) > 0 {
-		p.fl.leaderHas = max(p.fl.leaderHas, p.win.pos(m.Entries[len(m.Entries)-1].Zxid))
+		p.fl.leaderDurable = max(p.fl.leaderDurable, p.win.pos(m.Entries[len(m.Entries)-1].Zxid))
 	}
 	p.onCommit(m.Commit)
 }
@@ -341,7 +341,7 @@ func (p *Peer) commitsWith(pos uint64) uint64 {
 	if !p.quorate(func(at int) bool { return at == self || at == leader }) {
 		return 0
 	}
-	return min(pos, p.fl.leaderHas)
+	return min(pos, p.fl.leaderDurable)
 }
 
 func (p *Peer) onPing(m Message) {
@@ -380,16 +380,16 @@ func (p *Peer) followerPersisted(k WriteKind) {
 			}
 		}
 	case k == WriteEntries:
-		p.commitTo(p.fl.commits)
+		p.commitTo(p.fl.commitAfterWrite)
 	case p.fl.upToDate && k == WriteCurrentEpoch:
 		p.fl.upToDate = false
 		p.activate()
 	}
 }
 
-// pumpFollower issues the next write: history up to NEWLEADER, then the current epoch, then the rest. Nothing is
+// issueFollowerWrite issues the next write: history up to NEWLEADER, then the current epoch, then the rest. Nothing is
 // acknowledged before the current epoch is.
-func (p *Peer) pumpFollower() {
+func (p *Peer) issueFollowerWrite() {
 	ack := Message{Type: MsgAck, To: p.leader, Session: p.fl.session, Epoch: p.fl.epoch}
 	if p.fl.phase == followerNewLeader && !p.fl.acked {
 		if p.durable < p.fl.newLeader {
@@ -415,8 +415,8 @@ func (p *Peer) pumpFollower() {
 
 	to := p.win.batch(p.issued, p.win.end(), p.cfg.BatchEntriesMax, p.cfg.BatchBytesMax)
 	ack.Zxid = p.win.zxid(to)
-	if p.fl.commits = p.commitsWith(to); p.fl.commits > p.committed {
-		ack.Commit = p.win.zxid(p.fl.commits)
+	if p.fl.commitAfterWrite = p.commitsWith(to); p.fl.commitAfterWrite > p.committed {
+		ack.Commit = p.win.zxid(p.fl.commitAfterWrite)
 	}
 	p.issueEntries(to, ack)
 }

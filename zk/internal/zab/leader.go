@@ -43,15 +43,15 @@ const (
 type learner struct {
 	session       uint64
 	phase         learnerPhase
-	voter         bool // R3
+	voter         bool // false for a server whose disk was wiped, until it is synchronized (R3)
 	promised      bool
 	accepted      uint32
 	base          Zxid   // start of its log
 	tails         []Zxid // last zxid of each epoch of its log
 	truncate      Zxid   // learnerSnap: what MsgSnap removes first
-	confirm       uint64 // for a non-voter, the ping round that a quorum must answer first; 0: not asked yet
+	confirmRound  uint64 // for a non-voter, the ping round that a quorum must answer first; 0: not asked yet
 	heard         uint64 // tick
-	pong          uint64 // greatest round that it answered
+	pongRound     uint64 // greatest round that it answered
 	sent          uint64 // position up to which history was sent
 	acked         uint64 // position up to which it is durable there, once synced
 	synced        uint64 // position of its NEWLEADER
@@ -81,23 +81,24 @@ func (l *learner) noteAck(pos uint64) {
 
 // leading is the state of one leadership.
 type leading struct {
-	phase    leaderPhase
-	epoch    uint32
-	vote     Vote   // what this server was elected with
-	initial  uint64 // position of the end of the initial history
-	counter  uint32 // of the last proposal
-	draining bool   // counters are used up
-	progress uint64 // tick of the last progress towards leaderEstablished
-	contact  []uint64
-	learners []learner // as Peer.others
-	bytes    int       // proposed and not committed
-	pings    uint64    // tick of the next ping
-	round    uint64    // of the last ping
-	ask      bool      // a barrier wants a ping of a fresh round
-	asked    []asked
+	phase           leaderPhase
+	epoch           uint32
+	vote            Vote      // what this server was elected with
+	initial         uint64    // position of the end of the initial history
+	counter         uint32    // of the last proposal
+	draining        bool      // counters are used up
+	progress        uint64    // tick of the last progress towards leaderEstablished
+	lastContact     []uint64  // by index in Peer.others: the last tick at which the server was heard as a synchronized learner
+	learners        []learner // as Peer.others
+	inFlightBytes   int       // proposed and not committed
+	nextPing        uint64    // tick of the next ping
+	round           uint64    // of the last ping
+	pingWanted      bool      // a barrier wants a ping of a fresh round
+	pendingBarriers []pendingBarrier
 }
 
-type asked struct {
+// pendingBarrier is a call of Barrier that waits until a quorum has answered the ping of its round.
+type pendingBarrier struct {
 	token uint64
 	round uint64
 	zxid  Zxid
@@ -105,7 +106,7 @@ type asked struct {
 
 func (l *leading) reset() {
 	clear(l.learners)
-	*l = leading{learners: l.learners, contact: l.contact[:0], asked: l.asked[:0]}
+	*l = leading{learners: l.learners, lastContact: l.lastContact[:0], pendingBarriers: l.pendingBarriers[:0]}
 }
 
 // lead begins a leadership. No write is outstanding.
@@ -113,7 +114,7 @@ func (p *Peer) lead() {
 	p.ld.reset()
 	p.state, p.leader, p.established = Leading, p.cfg.ID, false
 	p.ld.vote, p.ld.initial, p.ld.progress = p.el.vote, p.win.end(), p.now
-	p.ld.pings = p.now + uint64(p.cfg.PingTicks)
+	p.ld.nextPing = p.now + uint64(p.cfg.PingTicks)
 	for i := range p.others {
 		if c := &p.others[i]; c.info.Type != 0 {
 			m := c.info
@@ -136,8 +137,8 @@ func (p *Peer) stepFollowerInfo(c *contact, i int, m Message) {
 		if p.drained != drainedNothing {
 			return
 		}
-		if m.Round == p.el.round && m.Flags.has(FlagVoter) && p.el.self.Leader != 0 {
-			c.ballot = ballot{known: true, voted: true, vote: p.el.self}
+		if m.Round == p.el.round && m.Flags.has(FlagVoter) && p.el.firstVote.Leader != 0 {
+			c.ballot = ballot{known: true, voted: true, vote: p.el.firstVote}
 			p.tally()
 		}
 		if p.state == Looking {
@@ -203,8 +204,8 @@ func (p *Peer) invite(i int) {
 	case l.voter:
 		l.phase = learnerInvited
 		p.sendLeaderInfo(i)
-	case p.ld.phase == leaderEstablished && l.confirm == 0:
-		l.confirm = p.askRound()
+	case p.ld.phase == leaderEstablished && l.confirmRound == 0:
+		l.confirmRound = p.requestPing()
 	}
 }
 
@@ -225,7 +226,7 @@ func (p *Peer) leaderPersisted(k WriteKind) {
 	case k == WriteCurrentEpoch && p.ld.phase == leaderSyncing:
 		p.countSynced()
 	case k == WriteEntries:
-		p.advance()
+		p.advanceCommit()
 	}
 }
 
@@ -258,9 +259,9 @@ func (p *Peer) stepLearner(i int, m Message) {
 		if m.Flags.has(FlagSynced) {
 			p.onAck(i, &m)
 		}
-		newRound := m.Round > l.pong && m.Round <= p.ld.round
+		newRound := m.Round > l.pongRound && m.Round <= p.ld.round
 		if p.state == Leading && l.phase == learnerSynced && newRound {
-			l.pong = m.Round
+			l.pongRound = m.Round
 			p.countPongs()
 		}
 	}
@@ -272,7 +273,7 @@ func (p *Peer) onAckEpoch(i int, m Message) {
 		return
 	}
 	ahead := m.Vote.Epoch != p.ld.epoch && m.Vote.ahead(p.ld.vote)
-	betterCandidate := l.voter && p.counts(i) && ahead
+	betterCandidate := l.voter && p.isVoterAt(i) && ahead
 	if p.ld.phase < leaderEstablished && betterCandidate {
 		p.look() // the learner should lead instead
 		return
@@ -313,11 +314,11 @@ func (p *Peer) countSynced() {
 	}
 	p.ld.phase, p.established = leaderEstablished, true
 	p.start = startup{}
-	p.ld.contact = p.ld.contact[:0]
+	p.ld.lastContact = p.ld.lastContact[:0]
 	for range p.others {
-		p.ld.contact = append(p.ld.contact, p.now)
+		p.ld.lastContact = append(p.ld.lastContact, p.now)
 	}
-	p.advance()
+	p.advanceCommit()
 	for i := range p.ld.learners {
 		switch p.ld.learners[i].phase {
 		case learnerSynced:
@@ -336,18 +337,18 @@ func (p *Peer) sendUpToDate(i int) {
 	})
 }
 
-// leadingHears handles a notification while leading. It tells a looking server who leads, or steps down if that server
-// is ahead.
-func (p *Peer) leadingHears(i int, m Message) {
+// onNotificationAsLeader handles a notification while leading. It tells a looking server who leads, or steps down if
+// that server is ahead.
+func (p *Peer) onNotificationAsLeader(i int, m Message) {
 	if m.State != Looking {
 		return
 	}
 	p.ld.learners[i].phase = learnerGone
 
-	voteCounts := p.ld.phase < leaderEstablished && m.Flags.has(FlagVoter) && p.counts(i)
+	voteCounts := p.ld.phase < leaderEstablished && m.Flags.has(FlagVoter) && p.isVoterAt(i)
 	switch {
 	case voteCounts && m.Vote.ahead(p.ld.vote) && m.Vote.Epoch != p.ld.epoch,
-		p.ld.phase > leaderDiscovery && m.Epoch > p.ld.epoch && !p.outvoted(&m):
+		p.ld.phase > leaderDiscovery && m.Epoch > p.ld.epoch && !p.mayIgnoreLaterEpoch(&m):
 		p.look()
 	default:
 		p.notify(m.From, 0)
@@ -361,7 +362,7 @@ func (p *Peer) tickLeading() {
 		limit := p.cfg.InitLimitTicks
 		if l.phase == learnerSynced && established {
 			limit = p.cfg.SyncLimitTicks
-			p.ld.contact[i] = max(p.ld.contact[i], l.heard)
+			p.ld.lastContact[i] = max(p.ld.lastContact[i], l.heard)
 		}
 		if l.acked < p.committed {
 			l.infersCommits = false // a learner with a stalled disk must learn that the others commit
@@ -384,7 +385,7 @@ func (p *Peer) tickLeading() {
 		return
 	}
 
-	if p.now >= p.ld.pings {
+	if p.now >= p.ld.nextPing {
 		p.ping()
 	}
 }
@@ -392,10 +393,10 @@ func (p *Peer) tickLeading() {
 // quorumContact returns the latest tick by which a quorum was heard from. If connected is set, every server whose
 // connection is still open counts as heard now.
 func (p *Peer) quorumContact(connected bool) uint64 {
-	return p.rank(func(at int) uint64 {
+	return p.quorumValue(func(at int) uint64 {
 		if at == self || (connected && !p.others[at].unreachable) {
 			return p.now
 		}
-		return p.ld.contact[at]
+		return p.ld.lastContact[at]
 	})
 }

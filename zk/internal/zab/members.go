@@ -57,7 +57,7 @@ func (p *Peer) contact(id ServerID) int {
 func (p *Peer) newContact(id ServerID) int {
 	p.others = append(p.others, contact{id: id})
 	p.ld.learners = append(p.ld.learners, learner{})
-	p.ld.contact = append(p.ld.contact, 0)
+	p.ld.lastContact = append(p.ld.lastContact, 0)
 	return len(p.others) - 1
 }
 
@@ -132,9 +132,9 @@ func (p *Peer) recount() {
 	p.reconfigured = p.reconfigured || p.reportedTo != p.Memberships()
 }
 
-// prove records another server's report that the configuration of this version is committed. It returns true if that
-// configuration was pending here. The only proof may be on a server that no longer has a vote.
-func (p *Peer) prove(version Zxid) bool {
+// noteConfigCommitted records another server's report that the configuration of this version is committed. It returns
+// true if that configuration was pending here. The only proof may be on a server that no longer has a vote.
+func (p *Peer) noteConfigCommitted(version Zxid) bool {
 	if p.pending == 0 || version != p.rules[1].m.Version {
 		return false
 	}
@@ -153,17 +153,17 @@ func (p *Peer) quorate(has func(at int) bool) bool {
 	return true
 }
 
-// rank returns the greatest value that a quorum of every configuration that counts has reached.
-func (p *Peer) rank(value func(at int) uint64) uint64 {
-	v := p.rules[0].rank(value)
+// quorumValue returns the greatest value that a quorum of every configuration that counts has reached.
+func (p *Peer) quorumValue(value func(at int) uint64) uint64 {
+	v := p.rules[0].quorumValue(value)
 	if len(p.rules) > 1 {
-		v = min(v, p.rules[1].rank(value))
+		v = min(v, p.rules[1].quorumValue(value))
 	}
 	return v
 }
 
-// votes reports whether this peer's vote counts, as far as it knows.
-func (p *Peer) votes() bool {
+// ownVoteCounts reports whether this peer's vote counts, as far as it knows.
+func (p *Peer) ownVoteCounts() bool {
 	if !p.voter() {
 		return false
 	}
@@ -175,8 +175,8 @@ func (p *Peer) votes() bool {
 	return false
 }
 
-// counts reports whether contact i is a voter in the active or the pending configuration.
-func (p *Peer) counts(i int) bool {
+// isVoterAt reports whether contact i is a voter in the active or the pending configuration.
+func (p *Peer) isVoterAt(i int) bool {
 	for _, e := range p.rules {
 		for _, v := range e.voters {
 			if v.at == i {
@@ -200,7 +200,7 @@ func (p *Peer) Quorum(has func(id ServerID) bool) bool {
 // Votes reports whether another server is a voter in the active or the pending configuration.
 func (p *Peer) Votes(id ServerID) bool {
 	i := p.index(id)
-	return i >= 0 && p.counts(i)
+	return i >= 0 && p.isVoterAt(i)
 }
 
 // CheckMembership returns nil if this peer could propose m now. Otherwise it returns ErrNotLeader, ErrReconfig,

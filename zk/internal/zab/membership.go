@@ -149,8 +149,8 @@ func (e *electorate) quorum(has func(at int) bool) bool {
 			weights[v.group] += v.weight
 		}
 	}
-	for g, half := range e.groupWeights {
-		if 2*weights[g] > half {
+	for g, total := range e.groupWeights {
+		if 2*weights[g] > total {
 			n++
 		}
 	}
@@ -163,8 +163,8 @@ type ranked struct {
 	voter *voter
 }
 
-// rank returns the greatest value that a quorum has reached. It is not safe for concurrent use.
-func (e *electorate) rank(value func(at int) uint64) uint64 {
+// quorumValue returns the greatest value that a quorum has reached. It is not safe for concurrent use.
+func (e *electorate) quorumValue(value func(at int) uint64) uint64 {
 	r := e.ranks[:0]
 	for i := range e.voters {
 		v := ranked{value(e.voters[i].at), &e.voters[i]}

@@ -50,10 +50,10 @@ func TestElectorate(t *testing.T) {
 			}
 			return 0
 		}
-		require.Equal(t, want, e.rank(value), "%v", c.has)
+		require.Equal(t, want, e.quorumValue(value), "%v", c.has)
 	}
 	e := newElectorate(&Membership{Members: groups}, byID)
-	require.Equal(t, uint64(3), e.rank(func(at int) uint64 { return []uint64{0, 9, 3, 9, 5, 9, 9}[at] }))
+	require.Equal(t, uint64(3), e.quorumValue(func(at int) uint64 { return []uint64{0, 9, 3, 9, 5, 9, 9}[at] }))
 }
 
 func TestMembershipRefuses(t *testing.T) {

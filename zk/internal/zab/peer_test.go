@@ -446,16 +446,16 @@ func TestWindow(t *testing.T) {
 		{MakeZxid(1, 4), nil, MakeZxid(1, 4), true},
 		{MakeZxid(1, 4), []Zxid{MakeZxid(2, 1)}, MakeZxid(1, 4), true},
 	} {
-		z, ok := w.common(c.base, c.tails)
+		z, ok := w.commonPrefixEnd(c.base, c.tails)
 		require.Equal(t, c.ok, ok)
 		require.Equal(t, c.want, z, "%v %v", c.base, c.tails)
 	}
 	kept := w.slice(0, 9)
 	w.trim(6)
 	require.Equal(t, MakeZxid(3, 1), w.base)
-	_, ok := w.common(0, []Zxid{MakeZxid(1, 3)})
+	_, ok := w.commonPrefixEnd(0, []Zxid{MakeZxid(1, 3)})
 	require.False(t, ok)
-	_, ok = w.common(0, []Zxid{MakeZxid(1, 3), MakeZxid(2, 9)})
+	_, ok = w.commonPrefixEnd(0, []Zxid{MakeZxid(1, 3), MakeZxid(2, 9)})
 	require.False(t, ok)
 	w.cut(8)
 	w.append(testEntries(4, 1)...)

@@ -1,5 +1,7 @@
 package zab
 
+// A Peer does no I/O. These types describe the work that it hands to its caller, which is called the shell.
+
 // WriteID numbers the durable writes of one Peer, from 1, without gaps.
 type WriteID uint64
 
@@ -41,7 +43,8 @@ type Epochs struct {
 	Accepted uint32
 	// Current is the greatest epoch whose history this server holds.
 	Current uint32
-	// Voter is the mark of R3: the server holds all that it ever acknowledged. Recovered.HasEpochs is this mark.
+	// Voter says that the server holds all that it ever acknowledged, as a wiped one does not (R3). It is read back as
+	// Recovered.HasEpochs.
 	Voter bool
 }
 

@@ -140,7 +140,7 @@ func (c *simCluster) electorate(s stateSnap) *electorate {
 func (c *simCluster) checkRole(nd *simNode, r Role) {
 	switch {
 	case r.State == Leading && r.Established:
-		if !nd.peer.votes() && nd.peer.delivered < nd.peer.win.end() {
+		if !nd.peer.ownVoteCounts() && nd.peer.delivered < nd.peer.win.end() {
 			c.failf("Leadership: node %d leads without a vote", nd.id)
 		}
 		t, ok := c.terms[r.Epoch]

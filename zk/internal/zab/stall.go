@@ -1,24 +1,33 @@
 package zab
 
+// A server whose disk hangs still answers pings, so no timeout would replace it. It therefore times its own writes, and
+// stands aside: it gives up its role until the write ends. It does so only if the others can do without it.
+//
+//  1. When a write begins, the server samples the newest entry of its history.
+//  2. If a quorum commits that entry while the write is still outstanding, the other disks are faster.
+//  3. The server waits for StallTicks, plus up to twice the time that the quorum took, and then stands aside.
+//
+// A leader that is not yet established commits nothing. It stands aside if the other voters form a quorum.
+
 // stallPatience bounds, in StallTicks, the extra wait of a server whose disk used to be fast, if the others are slow.
 const stallPatience = 3
 
 // diskClock times the durable writes in ticks, so a process that was paused does not blame its disk. See "Disks that
 // stall" in doc.go.
 type diskClock struct {
-	since uint64 // tick at which the outstanding write was issued, or last made progress
-	took  uint64 // ticks that the previous write took
+	since          uint64 // tick at which the outstanding write was issued, or last made progress
+	lastWriteTicks uint64 // ticks that the previous write took
 
-	newest arrival // the last entry of the history
-	sample arrival // what newest was when the outstanding write began; it times the other disks
-	due    uint64  // tick at which to stand aside; 0 until the others have committed the sample
+	newest       arrival // the last entry of the history
+	sample       arrival // what newest was when the outstanding write began; it times the other disks
+	standAsideAt uint64  // tick at which to stand aside; 0 until the others have committed the sample
 }
 
 // arrival is a position in the history, and the tick at which this server had it in memory.
 type arrival struct{ pos, tick uint64 }
 
 // Writing tells the peer that a long write (a snapshot) is making progress.
-func (p *Peer) Writing() { p.disk.since, p.disk.sample, p.disk.due = p.now, arrival{}, 0 }
+func (p *Peer) Writing() { p.disk.since, p.disk.sample, p.disk.standAsideAt = p.now, arrival{}, 0 }
 
 // Stalled reports whether a write has made no progress for Config.StallTicks.
 func (p *Peer) Stalled() bool {
@@ -43,18 +52,18 @@ func (p *Peer) tickDisk() {
 		d.sample = d.newest
 	}
 	overtaken := p.committed >= d.sample.pos && p.committed > p.durable
-	if d.due == 0 && p.established && overtaken {
-		others := p.now - d.sample.tick
-		d.due = p.now + limit + min(2*others, stallPatience*limit+2*d.took)
+	if d.standAsideAt == 0 && p.established && overtaken {
+		quorumTicks := p.now - d.sample.tick
+		d.standAsideAt = p.now + limit + min(2*quorumTicks, stallPatience*limit+2*d.lastWriteTicks)
 	}
 
 	switch {
 	case p.established:
-		if d.due != 0 && p.now >= d.due {
+		if d.standAsideAt != 0 && p.now >= d.standAsideAt {
 			p.standAside()
 		}
 	case p.state == Leading:
-		if p.now-d.since >= limit+2*d.took && p.replaceable() {
+		if p.now-d.since >= limit+2*d.lastWriteTicks && p.replaceable() {
 			p.standAside()
 		}
 	}

@@ -5,6 +5,14 @@ import (
 	"math"
 )
 
+// A server may start from an older copy of its disk, and cannot tell. Its vote could then elect a leader that lacks
+// committed entries. So until its first synchronization, a voter supports a leader only in one of these cases:
+//
+//   - A quorum without this server already follows that leader.
+//   - This server has heard every voter, and none is ahead of that leader.
+//   - StartWaitTicks have passed. The server then makes the leader skip many epochs, because a missing voter may hold
+//     entries of the next ones, and a zxid must never stand for two entries.
+
 // EpochGapMin is the least number of epochs that a server skips when it takes part in an election without having heard
 // all voters since its start. Ordinary elections skip a few at most.
 const EpochGapMin = 256
@@ -18,8 +26,7 @@ type report struct {
 	accepted uint32
 }
 
-// startup is the state of a voter that has not been synchronized since it started. Its disk may be an older copy, or
-// may have lost synced entries, and it cannot tell. See "After a start" in doc.go.
+// startup is the state of a voter that has not been synchronized since it started.
 type startup struct {
 	active   bool
 	deadline uint64 // tick at which the wait for all voters ends; 0: no election has had to wait yet
@@ -65,8 +72,8 @@ func (c *contact) noteReport(m *Message) {
 	c.report, c.offer.Type = r, 0
 }
 
-// backed reports whether a quorum without this server says that it follows or is the given leader.
-func (p *Peer) backed(leader ServerID) bool {
+// othersFollow reports whether a quorum without this server says that it follows or is the given leader.
+func (p *Peer) othersFollow(leader ServerID) bool {
 	return p.quorate(func(at int) bool {
 		return at != self && p.others[at].report.voter && p.others[at].report.leader == leader
 	})
@@ -77,17 +84,17 @@ func (p *Peer) backed(leader ServerID) bool {
 func (p *Peer) maySupport(v Vote) bool {
 	s := &p.start
 	s.claim = 0
-	if !s.active || !p.votes() {
+	if !s.active || !p.ownVoteCounts() {
 		return true
 	}
-	if v.Leader != p.cfg.ID && p.backed(v.Leader) {
+	if v.Leader != p.cfg.ID && p.othersFollow(v.Leader) {
 		return true
 	}
 
 	complete, accepted := true, p.epochs.Accepted
 	for i := range p.others {
 		r := &p.others[i].report
-		if p.counts(i) {
+		if p.isVoterAt(i) {
 			complete = complete && r.heard && !(r.voter && r.history.ahead(v))
 			accepted = max(accepted, r.accepted)
 		}
@@ -125,7 +132,7 @@ func (p *Peer) takeOffer(c *contact) {
 	}
 	// Either that leader was deposed and does not know it yet, or this server's history was abandoned.
 	probe := established && m.Epoch < p.epochs.Current
-	if (probe && !p.backed(m.From)) || !p.maySupport(v) {
+	if (probe && !p.othersFollow(m.From)) || !p.maySupport(v) {
 		return
 	}
 	c.offer.Type = 0
@@ -142,10 +149,10 @@ func (p *Peer) takeOffers() {
 	}
 }
 
-// outvoted reports whether an established leader may go on although the server that sent m has a later current epoch.
-// If the leader was deposed, it loses its quorum by SyncLimitTicks. If it keeps the quorum, the later epoch was
-// abandoned, and that server finds this out by its probe.
-func (p *Peer) outvoted(m *Message) bool {
+// mayIgnoreLaterEpoch reports whether an established leader may go on although the server that sent m has a later
+// current epoch. If the leader was deposed, it loses its quorum by SyncLimitTicks. If it keeps the quorum, the later
+// epoch was abandoned, and that server finds this out by its probe.
+func (p *Peer) mayIgnoreLaterEpoch(m *Message) bool {
 	return p.established && m.Prev.Epoch() > p.ld.epoch && p.quorate(func(at int) bool {
 		return at == self || (p.ld.learners[at].phase == learnerSynced && !p.others[at].unreachable)
 	})
@@ -167,7 +174,7 @@ func (p *Peer) Awaited() (ids []ServerID) {
 		return nil
 	}
 	for i := range p.others {
-		if p.counts(i) && !p.others[i].report.heard {
+		if p.isVoterAt(i) && !p.others[i].report.heard {
 			ids = append(ids, p.others[i].id)
 		}
 	}

@@ -20,7 +20,7 @@ const heldMax = 1024
 // common prefix is in the window, else by SNAP.
 func (p *Peer) synchronize(i int) {
 	l := &p.ld.learners[i]
-	z, ok := p.win.common(l.base, l.tails)
+	z, ok := p.win.commonPrefixEnd(l.base, l.tails)
 	switch {
 	case !ok && p.cfg.LogHistory:
 		l.phase = learnerLog

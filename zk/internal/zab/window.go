@@ -127,9 +127,9 @@ func (w *window) tails() []Zxid {
 	return ts
 }
 
-// common returns the end of the longest prefix that this history shares with a learner's log, which begins after base
-// and whose last zxid in each epoch are tails. It reports false if that end lies below the window.
-func (w *window) common(base Zxid, tails []Zxid) (Zxid, bool) {
+// commonPrefixEnd returns the end of the longest prefix that this history shares with a learner's log, which begins
+// after base and whose last zxid in each epoch are tails. It reports false if that end lies below the window.
+func (w *window) commonPrefixEnd(base Zxid, tails []Zxid) (Zxid, bool) {
 	for _, t := range slices.Backward(tails) {
 		mine := w.zxid(w.pos(MakeZxid(t.Epoch(), math.MaxUint32)))
 		if mine.Epoch() != t.Epoch() {

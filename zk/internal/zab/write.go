@@ -2,6 +2,10 @@ package zab
 
 import "fmt"
 
+// A Peer does no I/O. Its caller, the shell, takes the pending work from Ready, and reports each finished write to
+// Persisted. At most one write is outstanding, and the messages that depend on it leave only once it is durable. The
+// fields issued, durable, committed and delivered are positions in the window, the history in memory.
+
 // issue hands out a write; no other may be outstanding. The messages in after leave once it is durable.
 func (p *Peer) issue(w Write, after ...Message) {
 	p.lastWrite++
@@ -23,7 +27,7 @@ func (p *Peer) Persisted(id WriteID, err error) {
 		return
 	}
 	w := p.write
-	p.write, p.busy, p.disk.took = Write{}, false, p.now-p.disk.since
+	p.write, p.busy, p.disk.lastWriteTicks = Write{}, false, p.now-p.disk.since
 	if err != nil {
 		p.fail(fmt.Errorf("zab: write of %v failed: %w", w.Kind, err))
 		return
@@ -48,14 +52,14 @@ func (p *Peer) Persisted(id WriteID, err error) {
 	}
 }
 
-// pump issues the next write if none is outstanding and one is due.
-func (p *Peer) pump() {
+// issueNextWrite issues the next write if none is outstanding and one is due.
+func (p *Peer) issueNextWrite() {
 	if p.busy || p.drained != drainedNothing {
 		return
 	}
 	switch p.state {
 	case Following:
-		p.pumpFollower()
+		p.issueFollowerWrite()
 	case Leading:
 		if p.issued < p.win.end() {
 			p.issueEntries(p.win.end())
@@ -77,7 +81,7 @@ func (p *Peer) Ready() (Ready, bool) {
 	if p.state == Leading {
 		p.flush()
 	}
-	p.pump()
+	p.issueNextWrite()
 	p.check()
 
 	var rd Ready
@@ -141,7 +145,7 @@ func (p *Peer) deliver() []Entry {
 // trim drops the oldest delivered entries until the window is within its bounds.
 func (p *Peer) trim() {
 	if n := int(p.delivered - p.win.start); n > p.cfg.WindowEntriesIdle {
-		from := min(p.delivered-uint64(p.cfg.WindowEntriesIdle), p.needed())
+		from := min(p.delivered-uint64(p.cfg.WindowEntriesIdle), p.oldestNeeded())
 		if n > p.cfg.WindowEntriesMax {
 			from = max(from, p.delivered-uint64(p.cfg.WindowEntriesMax))
 		}
@@ -152,9 +156,9 @@ func (p *Peer) trim() {
 	}
 }
 
-// needed returns the lowest position from which a learner still has to be sent entries. A learner that waits for the
-// shell's log or snapshot needs the whole window.
-func (p *Peer) needed() uint64 {
+// oldestNeeded returns the lowest position from which a learner still has to be sent entries. A learner that waits for
+// the shell's log or snapshot needs the whole window.
+func (p *Peer) oldestNeeded() uint64 {
 	from := p.win.end()
 	if p.state != Leading {
 		return from

@@ -25,7 +25,7 @@ const serverIDOfZero = membership.ServerIDMax
 // configBytesMax bounds a configuration file.
 const configBytesMax = 1 << 20
 
-// FileConfig is zk.FileConfig, where every field is documented.
+// FileConfig holds the settings of a zoo.cfg. Its public counterpart, zk.FileConfig, documents the exported fields.
 type FileConfig struct {
 	File string
 
@@ -61,18 +61,18 @@ type FileConfig struct {
 
 	sasl     saslConfig
 	ensemble struct {
-		asks  bool // there is an EnsembleAuthenticationProvider
-		names string
+		hasProvider bool // there is an EnsembleAuthenticationProvider
+		names       string
 	}
-	hasZero bool              // a line server.0
-	isZero  bool              // myid is 0
-	lines   map[string]int    // of each key
-	files   map[string]string // of each key that is not in File
-	groups  map[string]string
-	errs    []error
+	hasServerZero bool              // a line server.0
+	myIDIsZero    bool              // myid is 0
+	lines         map[string]int    // of each key
+	files         map[string]string // of each key that is not in File
+	groups        map[string]string
+	errs          []error
 }
 
-// AdminConfig is zk.AdminConfig.
+// AdminConfig holds the keys admin.*; see zk.AdminConfig.
 type AdminConfig struct {
 	Disabled   bool
 	Address    string
@@ -81,14 +81,15 @@ type AdminConfig struct {
 	Explicit   bool
 }
 
-// MetricsConfig is zk.MetricsConfig.
+// MetricsConfig holds the keys metricsProvider.*; see zk.MetricsConfig.
 type MetricsConfig struct {
 	Enabled bool
 	Host    string
 	Port    int
 }
 
-// Parse is zk.ParseConfig. Here as elsewhere an Error stands for a ConfigError.
+// Parse reads and checks a zoo.cfg from r, and opens no other file. file names it in errors. Parse implements
+// zk.ParseConfig.
 func Parse(file string, r io.Reader) (*FileConfig, error) {
 	f := newFileConfig(file)
 	if err := f.read(file, r, false); err != nil {
@@ -115,7 +116,7 @@ func readFile(path string) (*FileConfig, error) {
 	return f, f.read(path, file, false)
 }
 
-// Load is zk.LoadConfig.
+// Load reads and checks a zoo.cfg, with its dynamic configuration file and myid. It implements zk.LoadConfig.
 func Load(path string) (*FileConfig, error) {
 	f, err := readFile(path)
 	if err != nil {
@@ -181,28 +182,28 @@ func (f *FileConfig) read(file string, r io.Reader, dynamic bool) error {
 		if dynamic {
 			f.files[p.Key] = file
 		}
-		said := len(f.Warnings)
+		firstWarning := len(f.Warnings)
 		err := f.checkMisread(p)
 		if err == nil {
-			err = f.take(p.Key, strings.TrimSpace(p.Value), dynamic)
+			err = f.applyKey(p.Key, strings.TrimSpace(p.Value), dynamic)
 		}
 		if err != nil {
 			f.errs = append(f.errs, &Error{File: file, Line: p.Line, Key: p.Key, Err: err})
 		}
-		f.locate(said, file, p.Line)
+		f.prefixWarnings(firstWarning, file, p.Line)
 	}
 	return nil
 }
 
-// locate prefixes the file and line to the warnings from an index on.
-func (f *FileConfig) locate(from int, file string, line int) {
+// prefixWarnings prefixes the file and line to the warnings from an index on.
+func (f *FileConfig) prefixWarnings(from int, file string, line int) {
 	for i, w := range f.Warnings[from:] {
 		f.Warnings[from+i] = fmt.Sprintf("%s:%d: %s", file, line, w)
 	}
 }
 
-// take applies one key.
-func (f *FileConfig) take(key, value string, dynamic bool) error {
+// applyKey applies one key.
+func (f *FileConfig) applyKey(key, value string, dynamic bool) error {
 	switch kind, number, dotted := strings.Cut(key, "."); {
 	case dotted && kind == "server":
 		id, err := strconv.ParseInt(number, 10, 64)
@@ -210,7 +211,7 @@ func (f *FileConfig) take(key, value string, dynamic bool) error {
 			return fmt.Errorf("server id %q is not a number", number)
 		}
 		if id == 0 {
-			id, f.hasZero = serverIDOfZero, true
+			id, f.hasServerZero = serverIDOfZero, true
 			f.warn("server.0 is known as server.%d here", id)
 		}
 		spec, err := membership.ParseServerSpec(id, value)
@@ -234,9 +235,9 @@ func (f *FileConfig) take(key, value string, dynamic bool) error {
 	if strings.HasPrefix(name, "ssl.") {
 		f.Properties["zookeeper."+name] = value
 		if !isConfigKey(key) {
-			return f.unknown(key, value)
+			return f.reportUnknownKey(key, value)
 		}
-		return f.takeTLS(strings.TrimPrefix(name, "ssl."), value)
+		return f.applyTLSKey(strings.TrimPrefix(name, "ssl."), value)
 	}
 
 	set, property := configKeys.Get()[name], isProperty(name)
@@ -251,9 +252,9 @@ func (f *FileConfig) take(key, value string, dynamic bool) error {
 	case name == "superUser" || strings.HasPrefix(name, "superUser."):
 		f.Server.SASLSuperUsers = append(f.Server.SASLSuperUsers, value)
 	case strings.HasPrefix(name, "authProvider.") && strings.HasSuffix(value, ".EnsembleAuthenticationProvider"):
-		f.ensemble.asks = true
+		f.ensemble.hasProvider = true
 	case !isConfigKey(key):
-		return f.unknown(key, value)
+		return f.reportUnknownKey(key, value)
 	default:
 		f.warnOfJava(name, value)
 	}
@@ -287,12 +288,12 @@ func numberError(value string, err error) error {
 	return nil
 }
 
-// applyGroups puts group.N=a:b:c and weight.N=w where they belong.
+// applyGroups sets the members' groups and weights from the keys group.N=a:b:c and weight.N=w.
 func (f *FileConfig) applyGroups() {
 	index := make(map[string]int)
 	for i := range f.Members {
 		index[strconv.FormatInt(f.Members[i].ID, 10)] = i
-		if f.hasZero && f.Members[i].ID == serverIDOfZero {
+		if f.hasServerZero && f.Members[i].ID == serverIDOfZero {
 			index["0"] = i
 		}
 	}
@@ -372,7 +373,7 @@ func (f *FileConfig) warn(format string, args ...any) {
 	f.Warnings = append(f.Warnings, fmt.Sprintf(format, args...))
 }
 
-// checkDynamic refuses members in a file that names another one for them.
+// checkDynamic refuses the keys server.N, group.N and weight.N in a zoo.cfg that names a dynamic configuration file.
 func (f *FileConfig) checkDynamic() {
 	for _, key := range slices.Sorted(maps.Keys(f.lines)) {
 		kind, _, dotted := strings.Cut(key, ".")
@@ -398,11 +399,11 @@ func (f *FileConfig) readDynamic() error {
 	return f.read(path, file, true)
 }
 
-// alone reports whether the file describes a standalone server, which may still have a line server.N. Its myid is
-// ignored.
-func (f *FileConfig) alone() bool {
-	_, said := f.lines["standaloneEnabled"]
-	return len(f.Members) == 0 || (len(f.Members) == 1 && (f.Server.Standalone || !said))
+// isStandalone reports whether the file describes a standalone server, which may still have a line server.N. Its myid
+// is ignored.
+func (f *FileConfig) isStandalone() bool {
+	_, isSet := f.lines["standaloneEnabled"]
+	return len(f.Members) == 0 || (len(f.Members) == 1 && (f.Server.Standalone || !isSet))
 }
 
 // readMyID reads the first line of the file myid, which an ensemble must have.
@@ -412,7 +413,7 @@ func (f *FileConfig) readMyID() error {
 	}
 	path := filepath.Join(f.DataDir, "myid")
 	file, err := os.Open(path)
-	if errors.Is(err, os.ErrNotExist) && f.alone() {
+	if errors.Is(err, os.ErrNotExist) && f.isStandalone() {
 		return nil
 	}
 	if err != nil {
@@ -428,7 +429,7 @@ func (f *FileConfig) readMyID() error {
 	text = strings.Trim(strings.TrimSpace(text), `"'`) // Windows' echo writes the quotes
 	id, err := strconv.ParseInt(text, 10, 64)
 	if err == nil && id == 0 {
-		id, f.isZero = serverIDOfZero, true
+		id, f.myIDIsZero = serverIDOfZero, true
 	}
 	if err != nil || id < 1 || id > membership.ServerIDMax {
 		return &Error{File: path, Line: 1, Err: fmt.Errorf("%.40q is not a number between 1 and %d", text, membership.ServerIDMax)}
@@ -440,7 +441,7 @@ func (f *FileConfig) readMyID() error {
 // address joins a host, empty for all interfaces, and a port.
 func address(host string, port int) string { return net.JoinHostPort(host, strconv.Itoa(port)) }
 
-// Error is zk.ConfigError.
+// Error is a fault at a line and key of a configuration file. Package zk returns it as a ConfigError.
 type Error struct {
 	File string
 	Line int

@@ -26,18 +26,18 @@ type jaasFile struct {
 	sections jaas.File
 }
 
-// Login is zk.SASLLoginFromJAAS.
+// Login returns the user name and password in a client's section of a JAAS file. It implements zk.SASLLoginFromJAAS.
 func Login(path, section string) (user, password string, err error) {
 	j, err := loadJAAS(path)
-	if _, inside := errors.AsType[*Error](err); err != nil && !inside {
+	if _, located := errors.AsType[*Error](err); err != nil && !located {
 		err = fmt.Errorf("zk: %w", err)
 	}
 	if err != nil {
 		return "", "", err
 	}
 
-	modules, there := j.sections[section]
-	if !there || len(modules) == 0 {
+	modules, found := j.sections[section]
+	if !found || len(modules) == 0 {
 		return "", "", &Error{File: path, Err: fmt.Errorf("there is no section %s", section)}
 	}
 	if err := j.check(section); err != nil {
@@ -46,7 +46,7 @@ func Login(path, section string) (user, password string, err error) {
 
 	m := modules[0]
 	for _, option := range []string{"username", "password"} {
-		if _, there := m.Options[option]; !there {
+		if _, found := m.Options[option]; !found {
 			return "", "", j.fail(m.Line, section, "%s is not set", option)
 		}
 	}

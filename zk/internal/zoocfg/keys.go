@@ -15,7 +15,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
 
-// configKey takes the value of a key, without blanks around it.
+// configKey validates the value of one key, and stores it in f. The value has no blanks around it.
 type configKey func(f *FileConfig, value string) error
 
 // configKeys are the keys of zoo.cfg and the system properties that mean
@@ -205,7 +205,8 @@ func hostKey(field func(*FileConfig) *string) configKey {
 	}
 }
 
-// millisKey is a duration in ms. With least -1 that stands for the default.
+// millisKey returns a configKey for a duration in milliseconds. If least allows the value -1, that value selects the
+// default.
 func millisKey(field func(*FileConfig) *time.Duration, least int64) configKey {
 	return func(f *FileConfig, v string) error {
 		n, err := parseInt(v, least, math.MaxInt32)
@@ -243,7 +244,7 @@ func oneOfKey(values ...string) configKey {
 	}
 }
 
-// forbidden is a key that may not have a value.
+// forbidden returns a configKey that refuses one value, and ignores all others.
 func forbidden(value, why string) configKey {
 	return func(_ *FileConfig, v string) error {
 		if strings.EqualFold(v, value) {
@@ -300,7 +301,7 @@ func snapCountKey(f *FileConfig, v string) error {
 	if err == nil && n < 2 {
 		f.warn("snapCount %d is taken as 2", n)
 	}
-	f.Server.SnapCount = int(max(n, 2)) // as there
+	f.Server.SnapCount = int(max(n, 2)) // as in Apache ZooKeeper
 	return err
 }
 
@@ -317,7 +318,7 @@ func metricsKey(f *FileConfig, v string) error {
 
 func retainKey(f *FileConfig, v string) error {
 	n, err := parseInt(v, math.MinInt32, math.MaxInt32)
-	f.Server.SnapRetainCount = int(max(n, 3)) // as there
+	f.Server.SnapRetainCount = int(max(n, 3)) // as in Apache ZooKeeper
 	if err == nil && n < 3 {
 		f.warn("autopurge.snapRetainCount %d is taken as 3", n)
 	}
@@ -333,7 +334,7 @@ func purgeKey(f *FileConfig, v string) error {
 	return err
 }
 
-// checkIntervalKey is in ms; 0 turns the look for containers off.
+// checkIntervalKey sets the time between two checks for empty containers, in milliseconds. 0 disables the checks.
 func checkIntervalKey(f *FileConfig, v string) error {
 	n, err := parseInt(v, 0, math.MaxInt32)
 	f.Server.ContainerCheckInterval = time.Duration(n) * time.Millisecond

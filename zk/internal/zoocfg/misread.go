@@ -12,6 +12,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/membership"
 )
 
+// This file finds the mistakes in a zoo.cfg that Apache ZooKeeper accepts silently: misspelled keys, and values that
+// Java's syntax reads differently from what their author meant.
+
 // readErrorOf adds the file name to an error from reading or parsing it.
 func readErrorOf(file string, err error) error {
 	if at, ok := errors.AsType[*properties.Error](err); ok {
@@ -31,15 +34,15 @@ func (f *FileConfig) checkMisread(p *properties.Property) error {
 	if kind == "server" && isMember(number, p.Value) {
 		return nil // a blank before the semicolon, for example
 	}
-	if there := p.ByJava(); placeKeys[p.Key] && there != p.Value {
-		f.warn("%s: Apache ZooKeeper takes it as %.200q, unless what is not ASCII is written as \\uXXXX", p.Key, strings.TrimSpace(there))
+	if inJava := p.ByJava(); locationKeys[p.Key] && inJava != p.Value {
+		f.warn("%s: Apache ZooKeeper takes it as %.200q, unless what is not ASCII is written as \\uXXXX", p.Key, strings.TrimSpace(inJava))
 	}
 	err := p.Suspect(isConfigKey)
 	switch {
 	case err == nil || !isConfigKey(p.Key):
 	case strings.HasSuffix(strings.ToLower(p.Key), "password"):
 		f.warn("%s: %v, unless the password is so", p.Key, err)
-	case placeKeys[p.Key]:
+	case locationKeys[p.Key]:
 		return fmt.Errorf("%w. Apache ZooKeeper takes it as %.200q: move what it keeps there", err, strings.TrimSpace(p.Value))
 	default:
 		return err
@@ -47,8 +50,8 @@ func (f *FileConfig) checkMisread(p *properties.Property) error {
 	return nil
 }
 
-// placeKeys locate the data and the members: with a wrong value the server would start empty.
-var placeKeys = map[string]bool{"dataDir": true, "dataLogDir": true, "dynamicConfigFile": true}
+// locationKeys locate the data and the members: with a wrong value the server would start empty.
+var locationKeys = map[string]bool{"dataDir": true, "dataLogDir": true, "dynamicConfigFile": true}
 
 // javaKeys are the keys, without their prefix, that Apache ZooKeeper knows and that have no effect here. An entry that
 // ends in a dot or an underscore is a prefix of keys.
@@ -83,7 +86,8 @@ func isConfigKey(key string) bool {
 		return err == nil
 	}
 	return configKeys.Get()[name] != nil || slices.ContainsFunc(javaKeys, func(k string) bool {
-		return k == name || (strings.HasSuffix(k, ".") && strings.HasPrefix(name, k)) || (strings.HasSuffix(k, "_") && strings.HasPrefix(name, k))
+		isPrefix := strings.HasSuffix(k, ".") || strings.HasSuffix(k, "_")
+		return k == name || (isPrefix && strings.HasPrefix(name, k))
 	})
 }
 
@@ -95,14 +99,14 @@ func isMember(number, value string) bool {
 	return err == nil
 }
 
-// unknown handles an unknown key, which Apache ZooKeeper ignores silently. It warns, or returns an error if the server
-// would have other members or other data than its operator believes.
-func (f *FileConfig) unknown(key, value string) error {
+// reportUnknownKey handles an unknown key, which Apache ZooKeeper ignores silently. It warns, or returns an error if
+// the server would have other members or other data than its operator believes.
+func (f *FileConfig) reportUnknownKey(key, value string) error {
 	if isMember("1", value) {
 		return errors.New("is no key, and its value is that of a member of the ensemble: the key is server.N, N being its myid")
 	}
 	switch near := nearestKey(key); {
-	case placeKeys[near]:
+	case locationKeys[near]:
 		return fmt.Errorf("is no key, and Apache ZooKeeper passes it over: the key is %s. Take the line away if it has never counted", near)
 	case near != "":
 		f.warn("%s means nothing, as there: the key is %s", key, near)

@@ -35,7 +35,7 @@ func requireClientSchemeKey(f *FileConfig, v string) error {
 	return nil
 }
 
-// anySASLUserKey would give one entry of an ACL a meaning of its own.
+// anySASLUserKey refuses letAnySaslUserDoX, with which one entry of an ACL would match every SASL user.
 func anySASLUserKey(_ *FileConfig, v string) error {
 	if v == "" {
 		return nil
@@ -43,9 +43,9 @@ func anySASLUserKey(_ *FileConfig, v string) error {
 	return errors.New("is not supported: name the users in the ACL")
 }
 
-// applyAuth says which schemes are required, and how the ensemble is called.
+// applyAuth sets the server's RequireAuth and EnsembleNames, each of which depends on several keys.
 func (f *FileConfig) applyAuth() {
-	if f.ensemble.asks {
+	if f.ensemble.hasProvider {
 		f.Server.EnsembleNames = []string{}
 		for name := range strings.SplitSeq(f.ensemble.names, ",") {
 			if name = strings.TrimSpace(name); name != "" {
@@ -57,14 +57,14 @@ func (f *FileConfig) applyAuth() {
 	case f.sasl.required:
 		f.Server.RequireAuth = []string{servercfg.SchemeSASL}
 	case f.sasl.enforce && len(f.sasl.schemes) == 0:
-		f.fail(f.given("enforce.auth.enabled"), "is true, but enforce.auth.schemes is not set")
+		f.fail(f.keyAsWritten("enforce.auth.enabled"), "is true, but enforce.auth.schemes is not set")
 	case f.sasl.enforce:
 		f.Server.RequireAuth = f.sasl.schemes
 	}
 }
 
-// given is a key as the file has it, with or without its prefix.
-func (f *FileConfig) given(key string) string {
+// keyAsWritten is a key as the file has it, with or without its prefix.
+func (f *FileConfig) keyAsWritten(key string) string {
 	if f.lines[key] == 0 && f.lines["zookeeper."+key] != 0 {
 		return "zookeeper." + key
 	}
@@ -84,7 +84,7 @@ func (f *FileConfig) SASLUsers() (map[string]string, error) {
 	section := f.sasl.section
 	if f.JAASFile == "" {
 		if section != "" {
-			return nil, f.keyError(f.given(jaasSectionKey), "is set, but %s is not", jaasKey)
+			return nil, f.keyError(f.keyAsWritten(jaasSectionKey), "is set, but %s is not", jaasKey)
 		}
 		return nil, nil
 	}
@@ -95,7 +95,7 @@ func (f *FileConfig) SASLUsers() (map[string]string, error) {
 		return nil, err
 	}
 	if err != nil {
-		return nil, f.keyError(f.given(jaasKey), "%w", err)
+		return nil, f.keyError(f.keyAsWritten(jaasKey), "%w", err)
 	}
 
 	for _, name := range slices.Sorted(maps.Keys(j.sections)) {
@@ -106,7 +106,7 @@ func (f *FileConfig) SASLUsers() (map[string]string, error) {
 
 	if _, there := j.sections[section]; !there {
 		if f.sasl.section != "" {
-			return nil, f.keyError(f.given(jaasSectionKey), "%s has no section %.60q", f.JAASFile, section)
+			return nil, f.keyError(f.keyAsWritten(jaasSectionKey), "%s has no section %.60q", f.JAASFile, section)
 		}
 		f.warn("%s has no section %s: clients cannot authenticate by SASL", f.JAASFile, section)
 		return nil, nil
@@ -148,7 +148,7 @@ func (f *FileConfig) rereadUsers(section string) (map[string]string, error) {
 	return f.usersOf(j, section)
 }
 
-// setAuth fills in the users, and refuses schemes that nobody can have.
+// setAuth fills in the SASL users, and refuses a required scheme by which no client could authenticate.
 func (f *FileConfig) setAuth(c *servercfg.Config) error {
 	users, err := f.SASLUsers()
 	if err != nil {
@@ -164,7 +164,7 @@ func (f *FileConfig) setAuth(c *servercfg.Config) error {
 	}
 	for _, scheme := range c.RequireAuth {
 		if err := c.CanRequire(scheme); err != nil {
-			return f.keyError(f.given(key), "%w", err)
+			return f.keyError(f.keyAsWritten(key), "%w", err)
 		}
 	}
 	return nil

@@ -26,10 +26,9 @@ const vivariumDir = "vivarium"
 // fileTickTime is the tickTime of a zoo.cfg that does not say it.
 const fileTickTime = 3 * time.Second
 
-// ServerConfig returns the configuration of the server that the file is about: the one of Members with the id MyID, or
-// one alone. Defaults that differ between a zoo.cfg and a Config are the file's here (tickTime 3 s, maxSessionTimeout
-// 20 ticks). Addresses are open to other machines where the file says so, which a Warning repeats. FS, Bootstrap and
-// Logger are left to the caller.
+// ServerConfig returns the configuration of the member with the id MyID, or of a standalone server. Keys that are not
+// set get Apache ZooKeeper's defaults: a tickTime of 3 s, and a maxSessionTimeout of 20 ticks. Listening on all
+// interfaces without TLS is allowed, and adds to Warnings. The caller sets FS, Bootstrap and Logger.
 func (f *FileConfig) ServerConfig() (servercfg.Config, error) {
 	c := f.Server
 	var errs []error
@@ -53,8 +52,8 @@ func (f *FileConfig) ServerConfig() (servercfg.Config, error) {
 	if _, said := f.lines["standaloneEnabled"]; !said {
 		c.Standalone = true
 	}
-	c.AllowInsecure = true // the file says where
-	errs = append(errs, f.identity(&c), f.clients(&c), f.setAuth(&c), f.setJoinSecret(&c))
+	c.AllowInsecure = true // the operator has chosen the addresses in the file
+	errs = append(errs, f.setIdentity(&c), f.setClientEndpoints(&c), f.setAuth(&c), f.setJoinSecret(&c))
 	var err error
 	if c.PeerTLS, err = f.PeerTLS(); err != nil {
 		errs = append(errs, err)
@@ -67,7 +66,7 @@ const joinSecretKey = "peerJoinSecretPath"
 
 // setJoinSecret reads the secret, which is the file's text without the blanks and line ends around it.
 func (f *FileConfig) setJoinSecret(c *servercfg.Config) error {
-	key := f.given(joinSecretKey)
+	key := f.keyAsWritten(joinSecretKey)
 	if f.lines[key] == 0 {
 		return nil
 	}
@@ -83,8 +82,8 @@ func (f *FileConfig) setJoinSecret(c *servercfg.Config) error {
 	return nil
 }
 
-// identity fills in the server's id and the ensemble's members.
-func (f *FileConfig) identity(c *servercfg.Config) error {
+// setIdentity fills in the server's id and the ensemble's members.
+func (f *FileConfig) setIdentity(c *servercfg.Config) error {
 	if len(f.Members) == 0 {
 		if !c.Standalone { // others could join it, at an address that nobody has said
 			return f.keyError("standaloneEnabled", "is false, which needs a line server.N for this server, as there")
@@ -95,7 +94,7 @@ func (f *FileConfig) identity(c *servercfg.Config) error {
 	}
 
 	c.ID, c.Servers = f.MyID, slices.Clone(f.Members)
-	if f.alone() {
+	if f.isStandalone() {
 		c.ID = f.Members[0].ID
 	}
 
@@ -127,10 +126,10 @@ func (f *FileConfig) identity(c *servercfg.Config) error {
 	return errors.Join(errs...)
 }
 
-// noSuchMember names the server that myid says this is, as the files number it.
+// noSuchMember returns the error for a myid that has no line server.N.
 func (f *FileConfig) noSuchMember() error {
 	id := f.MyID
-	if f.isZero && id == serverIDOfZero {
+	if f.myIDIsZero && id == serverIDOfZero {
 		id = 0
 	}
 	return &Error{File: f.MembersFile(), Err: fmt.Errorf("there is no server.%d, which the file %s says this is", id, filepath.Join(f.DataDir, "myid"))}
@@ -161,11 +160,11 @@ func within(dir, path string) bool {
 // keyOfAddress is the key that an address comes from.
 func (f *FileConfig) keyOfAddress(at *listen.AddressError) string {
 	own := "server." + strconv.FormatInt(f.MyID, 10)
-	if f.hasZero && f.MyID == serverIDOfZero {
+	if f.hasServerZero && f.MyID == serverIDOfZero {
 		own = "server.0"
 	}
 
-	if f.alone() && len(f.Members) == 1 {
+	if f.isStandalone() && len(f.Members) == 1 {
 		own = "server." + strconv.FormatInt(f.Members[0].ID, 10)
 	}
 	for _, c := range []struct{ host, port, address string }{
@@ -183,8 +182,9 @@ func (f *FileConfig) keyOfAddress(at *listen.AddressError) string {
 	return own
 }
 
-// clients fills in where clients are heard.
-func (f *FileConfig) clients(c *servercfg.Config) error {
+// setClientEndpoints sets the addresses on which the server listens for clients. They come from clientPort,
+// secureClientPort and the server's own line server.N.
+func (f *FileConfig) setClientEndpoints(c *servercfg.Config) error {
 	var errs []error
 	fail := func(key, format string, args ...any) { errs = append(errs, f.keyError(key, format, args...)) }
 	plain := ""

@@ -9,8 +9,8 @@ import (
 	"github.com/vivarium-go/vivarium/internal/security/tlskeys"
 )
 
-// takeTLS applies a key of ssl.* or ssl.quorum.*. It opens no file.
-func (f *FileConfig) takeTLS(key, value string) error {
+// applyTLSKey applies a key of ssl.* or ssl.quorum.*. It opens no file.
+func (f *FileConfig) applyTLSKey(key, value string) error {
 	side := &f.tls
 	if quorum, ok := strings.CutPrefix(key, "quorum."); ok {
 		side, key = &f.peerTLS, quorum
@@ -60,18 +60,19 @@ func (f *FileConfig) buildTLS(keys tlskeys.Keys, prefix string, reload bool) (*t
 		return nil, nil
 	}
 	c, err := keys.Server(reload)
-	return c, f.wrongTLS(prefix, err)
+	return c, f.tlsKeyError(prefix, err)
 }
 
-// wrongTLS locates a tlskeys.Error at its key, which has the given prefix.
-func (f *FileConfig) wrongTLS(prefix string, err error) error {
+// tlsKeyError locates a tlskeys.Error at its key, which has the given prefix.
+func (f *FileConfig) tlsKeyError(prefix string, err error) error {
 	if e, ok := errors.AsType[*tlskeys.Error](err); ok {
-		return f.keyError(f.given(prefix+e.Key), "%w", e.Err)
+		return f.keyError(f.keyAsWritten(prefix+e.Key), "%w", e.Err)
 	}
 	return err
 }
 
-// ClientTLS is zk.ClientTLSFromProperties.
+// ClientTLS reads a client's TLS settings from a properties file of zkCli or of Kafka's scripts. It returns nil if the
+// file does not enable TLS. It implements zk.ClientTLSFromProperties.
 func ClientTLS(path string) (*tls.Config, error) {
 	f, err := readFile(path)
 	if err != nil {
@@ -79,7 +80,7 @@ func ClientTLS(path string) (*tls.Config, error) {
 	}
 	kafka := strings.EqualFold(f.Properties["zookeeper.ssl.client.enable"], "true")
 	if kafka {
-		f.takeKafkaTLS(path)
+		f.applyKafkaTLS(path)
 	}
 	if len(f.errs) > 0 {
 		return nil, errors.Join(f.errs...)
@@ -89,7 +90,7 @@ func ClientTLS(path string) (*tls.Config, error) {
 	}
 	c, err := f.tls.Client()
 	if err != nil {
-		return nil, f.wrongTLS("ssl.", err)
+		return nil, f.tlsKeyError("ssl.", err)
 	}
 	return c, nil
 }
@@ -109,8 +110,8 @@ var kafkaTLSNames = [][2]string{
 	{"endpoint.identification.algorithm", "hostnameVerification"},
 }
 
-// takeKafkaTLS takes the settings of a file that was written for --zk-tls-config-file of Kafka's scripts.
-func (f *FileConfig) takeKafkaTLS(path string) {
+// applyKafkaTLS takes the settings of a file that was written for --zk-tls-config-file of Kafka's scripts.
+func (f *FileConfig) applyKafkaTLS(path string) {
 	for _, names := range kafkaTLSNames {
 		key := "zookeeper.ssl." + names[0]
 		value, given := f.Properties[key]
@@ -120,7 +121,7 @@ func (f *FileConfig) takeKafkaTLS(path string) {
 		if names[1] == "hostnameVerification" {
 			value = strconv.FormatBool(value != "")
 		}
-		if err := f.takeTLS(names[1], value); err != nil {
+		if err := f.applyTLSKey(names[1], value); err != nil {
 			f.errs = append(f.errs, &Error{File: path, Line: f.lines[key], Key: key, Err: err})
 		}
 	}
