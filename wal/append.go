@@ -208,7 +208,9 @@ func checkRecords(recs []Record, next uint64) (int, error) {
 
 // begin prepares an append of at most size bytes to the active segment, which may be nil.
 func (w *writer) begin(active *segment, now int64, size int) {
-	w.seg, w.f, w.now = active, nil, now
+	w.seg = active
+	w.f = nil
+	w.now = now
 	w.clockWentBack = active != nil && w.now < active.lastAppend-rewindMillis
 	if size <= smallBytes-segHeaderBytes {
 		w.buf = w.small[:0]
@@ -217,10 +219,16 @@ func (w *writer) begin(active *segment, now int64, size int) {
 		w.buf = (*w.pooled)[:0]
 	}
 	if active == nil {
-		w.bufOff, w.pos, w.last, w.syncedMark = 0, 0, 0, 0
+		w.bufOff = 0
+		w.pos = 0
+		w.last = 0
+		w.syncedMark = 0
 		return
 	}
-	w.bufOff, w.pos, w.last, w.syncedMark = active.end, active.end, active.last, active.synced
+	w.bufOff = active.end
+	w.pos = active.end
+	w.last = active.last
+	w.syncedMark = active.synced
 	w.lastIndexedOff = active.index.lastOff()
 }
 
@@ -233,14 +241,20 @@ func (w *writer) end() {
 	if marks == nil {
 		marks = w.firstWrite.indexEntries // published by copying
 	}
+
 	if cap(marks) > indexEntriesKeptMax {
 		marks = nil
 	}
-	w.seg, w.f, w.buf, w.pooled = nil, nil, nil, nil
+	w.seg = nil
+	w.f = nil
+	w.buf = nil
+	w.pooled = nil
 	if w.firstWrite.seg != nil {
 		w.firstWrite = segmentWrite{}
 	}
-	w.rolled, w.indexEntries, w.aheadTo = w.rolled[:0], marks[:0], 0
+	w.rolled = w.rolled[:0]
+	w.indexEntries = marks[:0]
+	w.aheadTo = 0
 	w.touchedActive, w.noSpace = false, nil
 }
 
@@ -283,6 +297,7 @@ func (l *Log) write(w *writer, recs []Record, prealloc int64) (err error) {
 		}
 		w.touchedActive = true
 	}
+
 	for i := range recs {
 		if err := l.writeRecord(w, &recs[i]); err != nil {
 			return err
@@ -291,6 +306,7 @@ func (l *Log) write(w *writer, recs []Record, prealloc int64) (err error) {
 	if err := w.flush(); err != nil {
 		return err
 	}
+
 	if prealloc > 0 {
 		return l.preallocate(w, prealloc)
 	}
@@ -337,6 +353,7 @@ func (w *writer) writeDirect(r *Record, size int64) error {
 			return err
 		}
 	}
+
 	at := len(w.buf)
 	w.buf = w.buf[:at+recHeaderBytes]
 	putRecordHeader(w.buf[at:], w.seg.seed, w.pos, r.Key, r.Payload, w.syncedMark)
@@ -345,6 +362,7 @@ func (w *writer) writeDirect(r *Record, size int64) error {
 	if err := w.flush(); err != nil {
 		return err
 	}
+
 	if err := w.zeroAhead(len(r.Payload)); err != nil {
 		return err
 	}
@@ -491,7 +509,9 @@ func (w *writer) leaveSegment() {
 		w.firstWrite = w.currentWrite()
 		w.indexEntries = nil
 	default:
-		w.seg.end, w.seg.last, w.seg.lastAppend = w.pos, w.last, w.now
+		w.seg.end = w.pos
+		w.seg.last = w.last
+		w.seg.lastAppend = w.now
 		w.seg.index.add(w.indexEntries, w.pos)
 		w.indexEntries = w.indexEntries[:0]
 	}
@@ -558,5 +578,7 @@ func (p *segmentWrite) publish(now int64) {
 	p.seg.recent.note(p.seg.end, now)
 	p.seg.index.resumeAt(p.seg.end)
 	p.seg.index.add(p.indexEntries, p.end)
-	p.seg.end, p.seg.last, p.seg.lastAppend = p.end, p.last, now
+	p.seg.end = p.end
+	p.seg.last = p.last
+	p.seg.lastAppend = now
 }

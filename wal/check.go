@@ -103,6 +103,7 @@ func (r *Report) String() string {
 	if r.Clean {
 		how = "closed"
 	}
+
 	fmt.Fprintf(&b, "%s: %d records in %d segments, %s\n", r.Dir, r.Records(), len(r.Segments), how)
 	for _, s := range r.Segments {
 		fmt.Fprintf(&b, "  %s: keys %d to %d, %d records, %d bytes", s.File, s.First, s.Last, s.Records, s.Bytes)
@@ -114,6 +115,7 @@ func (r *Report) String() string {
 		}
 		b.WriteByte('\n')
 	}
+
 	for _, f := range r.Findings {
 		fmt.Fprintf(&b, "  %s\n", f)
 	}
@@ -147,6 +149,7 @@ func Check(fsys vfs.FS, dir string) (*Report, error) {
 	for _, s := range l.segs {
 		l.flusher.files.drop(&s.file)
 	}
+
 	_ = l.flusher.Close() // never fails
 	if l.lock != nil {
 		err = cmp.Or(err, l.lock.Close())
@@ -154,6 +157,7 @@ func Check(fsys vfs.FS, dir string) (*Report, error) {
 	if err != nil {
 		return nil, fmt.Errorf("wal: check %s: %w", dir, err)
 	}
+
 	slices.SortStableFunc(c.r.Findings, func(a, b Finding) int {
 		return cmp.Or(cmp.Compare(a.File, b.File), cmp.Compare(a.Offset, b.Offset))
 	})
@@ -315,7 +319,8 @@ func (k *segmentCheck) loadIndex() error {
 
 // checkRecords verifies all records of the segment, and resumes after damage at the next valid header.
 func (k *segmentCheck) checkRecords() error {
-	off, previousIntact := int64(segHeaderBytes), true
+	off := int64(segHeaderBytes)
+	previousIntact := true
 	for off < k.w.end {
 		h, reason, err := k.checkRecord(off)
 		if err != nil {

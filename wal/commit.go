@@ -10,7 +10,7 @@ import (
 
 // Commit batches concurrent callers, so that one write and one fsync serve them all. At most one group is being
 // written, while the next one collects records.
-//  1. A caller adds its record to Log.gathering. The group's first caller becomes its leader, and the others wait.
+//  1. A caller adds its record to Log.openGroup. The group's first caller becomes its leader, and the others wait.
 //  2. The leader waits for the previous group, and yields briefly so that more callers can join.
 //  3. The leader closes the group, appends and syncs its records, and wakes the others.
 
@@ -68,7 +68,8 @@ func (l *Log) Commit(payload []byte) (key uint64, err error) {
 		g.done.Wait()
 	}
 
-	key, err = g.first+uint64(i), g.err
+	key = g.first + uint64(i)
+	err = g.err
 	if g.callersLeft.Add(-1) == 0 {
 		l.spareGroup.Store(g)
 	}
@@ -92,12 +93,14 @@ func (l *Log) leadLocked(g *commitGroup) {
 		l.syncRequested = true
 		err = l.waitDurableLocked(l.changes)
 	}
+
 	g.first, g.err = g.recs[0].Key, err
 	g.callersLeft.Store(int64(len(g.recs)))
 	l.committers = len(g.recs)
 	if l.openGroup != nil {
 		l.committers += len(l.openGroup.recs)
 	}
+
 	clear(g.recs)
 	if g.recs = g.recs[:0]; cap(g.recs) > commitsKeptMax {
 		g.recs = nil

@@ -36,6 +36,7 @@ func (l *Log) rollBack(w *writer, cause error) (error, bool) {
 	if !retriable(cause) {
 		return cause, false
 	}
+
 	for _, s := range w.rolled {
 		l.remove(segName(s.num))
 	}
@@ -43,6 +44,7 @@ func (l *Log) rollBack(w *writer, cause error) (error, bool) {
 	if len(w.rolled) > 0 {
 		s = w.firstWrite.seg
 	}
+
 	if s != nil && w.touchedActive {
 		if err := l.retryWhileExhausted(func() error { return l.truncateToRecords(s, true) }); err != nil {
 			return errors.Join(cause, err), false

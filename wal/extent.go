@@ -31,6 +31,7 @@ func (e Extent) WriteTo(w io.Writer) (int64, error) {
 	if err := e.markSent(); err != nil {
 		return 0, err
 	}
+
 	files := &e.l.flusher.files
 	f, err := files.pin(&e.seg.file, 0)
 	if err == nil {
@@ -42,6 +43,7 @@ func (e Extent) WriteTo(w io.Writer) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
+
 	sent := sendfile.Send(w, sendfile.Of(f), e.off, e.n)
 	if sent == e.n {
 		return sent, nil

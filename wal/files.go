@@ -149,6 +149,7 @@ func (c *fileCache) pinLocked(h *segFile, flag int) (vfs.File, error) {
 		h.pins++
 		return h.f, nil
 	}
+
 	h.busy = true
 	f, err := c.openLocked(h, flag)
 	h.busy = false
@@ -239,6 +240,7 @@ func (c *fileCache) evictLocked(unsynced bool) bool {
 		c.closeLocked(h, false)
 		return true
 	}
+
 	for h := c.held.prev; h != &c.held; h = h.prev {
 		if h.pins == 1 && h.hold.CompareAndSwap(holdIdle, holdNone) {
 			h.unlink()
@@ -261,6 +263,7 @@ func (c *fileCache) closeLocked(h *segFile, sync bool) {
 	if late, ok := f.(descriptors.LateSyncer); ok && sync {
 		later = late.SyncLater()
 	}
+
 	if sync && later == nil {
 		err = f.Sync()
 	}
@@ -269,6 +272,7 @@ func (c *fileCache) closeLocked(h *segFile, sync bool) {
 	if err != nil {
 		h.err = &unsyncedError{err}
 	}
+
 	if later != nil {
 		h.syncLater = later
 	}
@@ -320,6 +324,7 @@ func (c *fileCache) use(h *segFile, flag int) (vfs.File, error) {
 	if h.err != nil {
 		return nil, h.err
 	}
+
 	f, err := c.pinLocked(h, flag)
 	if err != nil {
 		return nil, err
@@ -358,6 +363,7 @@ func (c *fileCache) sync(h *segFile) error {
 		defer process.Lock()
 		return later()
 	}
+
 	if h.err != nil || h.f == nil {
 		return h.err
 	}

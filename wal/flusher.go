@@ -115,7 +115,8 @@ func NewFlusher(parallelism int) *Flusher {
 	}
 	f := &Flusher{parallelism: parallelism}
 	f.mu.work.L = &f.mu.Mutex
-	f.mu.durable, f.mu.warned = map[durableDir]bool{}, map[string]bool{}
+	f.mu.durable = map[durableDir]bool{}
+	f.mu.warned = map[string]bool{}
 	f.files.init()
 	return f
 }
@@ -135,6 +136,7 @@ func (f *Flusher) enqueue(l *Log) bool {
 	if f.mu.closed {
 		return false
 	}
+
 	if !l.hasManifest && f.mu.newLogWorkersMax > 0 {
 		f.mu.newLogs.push(l)
 		if f.mu.newLogWorkers < f.mu.newLogWorkersMax {
@@ -143,6 +145,7 @@ func (f *Flusher) enqueue(l *Log) bool {
 		}
 		return true
 	}
+
 	f.mu.queue.push(l)
 	switch {
 	case f.mu.idle > 0:

@@ -154,6 +154,7 @@ func parseSegHeader(b []byte) (h segHeader, err error) {
 	case binary.LittleEndian.Uint16(b[4:]) != formatVersion || binary.LittleEndian.Uint16(b[6:]) != segHeaderBytes:
 		return h, fmt.Errorf("segment format version %d is not known", binary.LittleEndian.Uint16(b[4:]))
 	}
+
 	h.id = binary.LittleEndian.Uint64(b[8:])
 	h.base = binary.LittleEndian.Uint64(b[16:])
 	h.prevID = binary.LittleEndian.Uint64(b[24:])

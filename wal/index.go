@@ -87,6 +87,7 @@ func (l *Log) searchLocked(s *segment, key uint64) (searchResult, error) {
 		p, err = search(f, s, x, end, key)
 		l.flusher.files.unpin(&s.file)
 	}
+
 	l.mu.Lock()
 	s.activeReads--
 	if errors.Is(err, os.ErrNotExist) && !s.dropped {

@@ -379,6 +379,7 @@ func (l *Log) sealLocked() error {
 			return l.err
 		}
 	}
+
 	m := l.manifestLocked(l.segs)
 	m.clean = true
 	if err := l.replaceManifestLocked(m, 0); err != nil {

@@ -69,7 +69,8 @@ func newLog(dir string, cfg Config) (*Log, error) {
 		l.prealloc = preallocDefault
 	}
 	if l.flusher == nil {
-		l.flusher, l.ownFlusher = NewFlusher(1), true
+		l.flusher = NewFlusher(1)
+		l.ownFlusher = true
 	}
 	if l.log == nil {
 		l.log = slog.New(slog.DiscardHandler)
@@ -165,6 +166,7 @@ func (l *Log) takeLock() error {
 		l.lock = lock
 		return err
 	}
+
 	if err := l.makeDir(); err != nil {
 		return err
 	}
@@ -313,7 +315,11 @@ func (l *Log) recoverTail(s *segment, f vfs.File, progress Progress) error {
 		}
 		s.lastAppend = max(s.lastAppend, l.now())
 	}
-	s.last, s.end, s.synced, s.alloc, s.index = t.last, t.off, t.off, size, t.index
+	s.last = t.last
+	s.end = t.off
+	s.synced = t.off
+	s.alloc = size
+	s.index = t.index
 	l.unclean = true
 	if validEnd > t.off {
 		// Overwriting the tear could make the old records after it valid again, so the segment is sealed.

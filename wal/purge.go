@@ -41,6 +41,7 @@ func (l *Log) Purge(age time.Duration) (left bool, err error) {
 		oldEnough := now-since >= age.Milliseconds() || since-now >= age.Milliseconds()
 		return since == 0 || age <= 0 || oldEnough
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if err := l.usableLocked(); err != nil {
@@ -65,8 +66,10 @@ func (l *Log) purgeFilesLocked(spare bool) (err error) {
 	files := l.filesToRemove
 	l.filesToRemove = nil
 	if spare {
-		files, l.spareFile = append(files, l.spareFile), 0
+		files = append(files, l.spareFile)
+		l.spareFile = 0
 	}
+
 	l.tokenlessIO++
 	l.mu.Unlock()
 	files = slices.DeleteFunc(files, func(num uint32) bool {
@@ -77,6 +80,7 @@ func (l *Log) purgeFilesLocked(spare bool) (err error) {
 		err = errors.Join(err, failed)
 		return false
 	})
+
 	l.mu.Lock()
 	l.filesToRemove = append(l.filesToRemove, files...)
 	l.tokenlessIO--

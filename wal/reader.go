@@ -63,7 +63,9 @@ func (r *Reader) Seek(from uint64) {
 func (r *Reader) Close() error {
 	r.closed, r.w = true, r.r
 	r.releaseDrainedBuffer()
-	r.seg, r.buf, r.back = nil, nil, nil
+	r.seg = nil
+	r.buf = nil
+	r.back = nil
 	return nil
 }
 
@@ -178,10 +180,12 @@ func (r *Reader) enter(s *segment, off int64) {
 
 // revalidateLocked adjusts the reader to what happened to its segment.
 func (r *Reader) revalidateLocked() {
-	s, at := r.seg, r.off+int64(r.r)
+	s := r.seg
+	at := r.off + int64(r.r)
 	switch {
 	case s.dropped && s.droppedAtHead && at == s.end:
-		r.seg, r.from = nil, s.last+1
+		r.seg = nil
+		r.from = s.last + 1
 	case s.replaced:
 		r.seg = nil // seek to from again
 	case s.dropped || at > s.end:

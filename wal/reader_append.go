@@ -94,6 +94,7 @@ func (r *Reader) peekHeader() (h recHeader, ok bool, err error) {
 			return h, false, err
 		}
 	}
+
 	at := r.off + int64(r.r)
 	if h, ok = parseRecordHeader(r.buf[r.r:r.w], r.seg.seed, at); !ok {
 		return h, false, r.corrupt(at, badHeader)
@@ -121,6 +122,7 @@ func (r *Reader) appendPayload(dst []byte, h *recHeader) ([]byte, bool, error) {
 		}
 		sum = crc32.Update(sum, castagnoli, piece)
 	}
+
 	if sum != h.payloadCRC {
 		return nil, false, r.corrupt(at, badPayload)
 	}
@@ -134,10 +136,12 @@ func (r *Reader) appendPayloadHead(dst []byte, h *recHeader, rest *Extent) ([]by
 	buf := pieces.Get().(*[pieceBytes]byte)
 	defer pieces.Put(buf)
 	at, n := r.off+int64(r.r), padded(h.len)
-	sum, trusted := initialCRC(r.seg.seed, at), r.l.appendedRecently(r.seg, at)
+	sum := initialCRC(r.seg.seed, at)
+	trusted := r.l.appendedRecently(r.seg, at)
 	if trusted {
 		n = headBytes
 	}
+
 	for done := 0; done < n; done += pieceBytes {
 		piece := buf[:min(pieceBytes, n-done)]
 		if _, ok, err := r.readAt(piece, at+recHeaderBytes+int64(done), len(piece)); !ok {
@@ -148,6 +152,7 @@ func (r *Reader) appendPayloadHead(dst []byte, h *recHeader, rest *Extent) ([]by
 			dst = append(dst, piece[:headBytes]...)
 		}
 	}
+
 	if !trusted && sum != h.payloadCRC {
 		return nil, false, r.corrupt(at, badPayload)
 	}
@@ -161,5 +166,6 @@ func (r *Reader) advancePast(h *recHeader) {
 	if r.r > r.w {
 		r.off, r.r, r.w = r.off+int64(r.r), 0, 0
 	}
-	r.from, r.long = h.key+1, h.len >= longBytes
+	r.from = h.key + 1
+	r.long = h.len >= longBytes
 }

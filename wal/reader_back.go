@@ -107,6 +107,7 @@ func (r *Reader) parseBack() (Record, bool, error) {
 		}
 		i = len(b.bounds) - 2
 	}
+
 	off := b.bounds[i]
 	rec := b.buf[off-b.start : b.bounds[i+1]-b.start]
 	h, ok := parseRecordHeader(rec, r.seg.seed, off)
@@ -131,7 +132,9 @@ func (b *backBlock) before(s *segment, at int64) (int, bool) {
 // loadBack reads a block of the records that end at a file offset. It returns false without an error if the log
 // changed.
 func (r *Reader) loadBack(at int64) (bool, error) {
-	l, s, b := r.l, r.seg, r.back
+	l := r.l
+	s := r.seg
+	b := r.back
 	l.mu.Lock()
 	l.loadIndexLocked(s)
 	if l.closed || r.gen != l.gen.Load() {
@@ -204,6 +207,7 @@ func blockBefore(f vfs.File, s *segment, x *sparseIndex, at int64) (int64, error
 	if err != nil {
 		return 0, err
 	}
+
 	if h, ok := parseRecordHeader(b, s.seed, start); ok && start+h.size() == at {
 		return start, nil // one long record
 	}

@@ -52,6 +52,7 @@ func (l *Log) newReplacement(first, last uint64, tail bool) (*Replacement, error
 	if err := l.usableLocked(); err != nil {
 		return nil, err
 	}
+
 	p := &Replacement{l: l, size: l.segmentBytes}
 	for i, s := range l.segs {
 		protected := i == len(l.segs)-1 && !(tail && s.sealed)
@@ -64,6 +65,7 @@ func (l *Log) newReplacement(first, last uint64, tail bool) (*Replacement, error
 		p.old = append(p.old, replaced{s, s.info()})
 		p.tail = i == len(l.segs)-1
 	}
+
 	if len(p.old) == 0 {
 		return nil, fmt.Errorf("%w: no sealed segment lies between the keys %d and %d", ErrGone, first, last)
 	}
@@ -93,6 +95,7 @@ func (p *Replacement) Append(recs ...Record) error {
 	if _, err := checkRecords(recs, p.next); err != nil {
 		return err
 	}
+
 	end := p.old[len(p.old)-1].info.Last
 	if n := len(recs); n > 0 && recs[n-1].Key > end {
 		return fmt.Errorf("%w: key %d where the replaced segments end at %d", ErrKeyOrder, recs[n-1].Key, end)
@@ -119,6 +122,7 @@ func (p *Replacement) add(r *Record) error {
 			return err
 		}
 	}
+
 	s, at := p.segs[len(p.segs)-1], p.pos()
 	if at-s.index.lastOff() >= indexStride {
 		s.index.entries = append(s.index.entries, indexEntry{r.Key, at})
@@ -149,7 +153,8 @@ func (p *Replacement) roll(first uint64) error {
 	num, hdr := l.lastFile, segHeader{id: l.newID(), base: first, flags: segAfterManifest}
 	l.mu.Unlock()
 	if n := len(p.segs); n > 0 {
-		hdr.prevID, hdr.prevEnd = p.segs[n-1].id, p.segs[n-1].end
+		hdr.prevID = p.segs[n-1].id
+		hdr.prevEnd = p.segs[n-1].end
 	}
 
 	s := l.newSegment(num, hdr.id, first)
@@ -165,7 +170,8 @@ func (p *Replacement) roll(first uint64) error {
 
 	s.pinned, s.sealed, p.split = true, true, false
 	p.segs = append(p.segs, s)
-	p.buf, p.off = hdr.append(p.buf), 0
+	p.buf = hdr.append(p.buf)
+	p.off = 0
 	return nil
 }
 
@@ -197,6 +203,7 @@ func (p *Replacement) runTokenlessIO(do func() error) error {
 	if err := l.usableLocked(); err != nil {
 		return err
 	}
+
 	l.tokenlessIO++
 	l.mu.Unlock()
 	err := do()
@@ -306,7 +313,10 @@ func (p *Replacement) origin(key uint64) *SegmentInfo {
 }
 
 func (p *Replacement) end() {
-	p.ended, p.segs, p.buf, p.f = true, nil, nil, nil
+	p.ended = true
+	p.segs = nil
+	p.buf = nil
+	p.f = nil
 }
 
 // Abort gives the replacement up and removes what it wrote. Idempotent; after
@@ -335,6 +345,7 @@ func (p *Replacement) abortLocked() {
 			l.remove(segName(s.num))
 		}
 	}
+
 	l.mu.Lock()
 	l.tokenlessIO--
 	if l.closed {

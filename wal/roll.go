@@ -14,6 +14,7 @@ func (l *Log) Roll() error {
 	if err := l.usableLocked(); err != nil {
 		return err
 	}
+
 	s := l.activeLocked()
 	if s == nil {
 		return nil
@@ -21,6 +22,7 @@ func (l *Log) Roll() error {
 	if err := l.flushAllLocked(); err != nil {
 		return err
 	}
+
 	s.sealed = true // the manifest says so when the next segment has begun
 	if s.alloc != s.end {
 		l.trimFileLocked(s)
@@ -50,6 +52,7 @@ func (l *Log) SetSegmentBytes(n int64) error {
 	if l.segmentBytes == n {
 		return nil
 	}
+
 	if err := l.enterExclusiveLocked(); err != nil {
 		return err
 	}

@@ -96,6 +96,7 @@ func openSalvage(fsys vfs.FS, dir string, lock func(vfs.FS, string) (io.Closer, 
 	if len(s.names) > 0 && !slices.ContainsFunc(s.names, isLogFile) {
 		return nil, errNoLog
 	}
+
 	if slices.Contains(s.names, lockName) {
 		if s.lock, err = lock(s.fs, s.path(lockName)); err != nil && !errors.Is(err, errors.ErrUnsupported) {
 			return nil, err
@@ -151,8 +152,10 @@ func (s *salvage) findSegments() error {
 // guessSegments orders all segment files by their first keys. A file that awaited recycling may overlap the others.
 // That is harmless, because scan skips keys that it has already passed.
 func (s *salvage) guessSegments(manifestMissing bool) error {
-	headers, endByID := map[uint32]segHeader{}, map[uint64]int64{}
-	severity, now := Corrupt, time.Now().UnixMilli()
+	headers := map[uint32]segHeader{}
+	endByID := map[uint64]int64{}
+	severity := Corrupt
+	now := time.Now().UnixMilli()
 	if manifestMissing && s.neverHadManifest() {
 		severity = Torn
 	}

@@ -104,14 +104,18 @@ func (r *repairer) keeps(key uint64) bool { return r.cfg.Keep == nil || r.cfg.Ke
 // repairSegment keeps a segment's file if nothing in it changes, and else rewrites it with the first n of put. It
 // returns the rest of put.
 func (r *repairer) repairSegment(p salvageSegment, put []Record, n int) ([]Record, error) {
-	least, findings, changed, records := r.minNextKey, len(r.report.Findings), n > 0, 0
+	least := r.minNextKey
+	findings := len(r.report.Findings)
+	changed := n > 0
+	records := 0
 	seen := p
 	r.onRecord = func(rec Record) error {
 		firstLost := records == 0 && rec.Key != p.first
 		overlapsPut := len(put) > 0 && put[0].Key <= rec.Key
 		changed = changed || !r.keeps(rec.Key)
 		changed = changed || firstLost || overlapsPut
-		seen.last, records = rec.Key, records+1
+		seen.last = rec.Key
+		records++
 		return nil
 	}
 	if err := r.scan(&seen); err != nil {
@@ -120,7 +124,8 @@ func (r *repairer) repairSegment(p salvageSegment, put []Record, n int) ([]Recor
 
 	damaged := slices.ContainsFunc(r.report.Findings[findings:], func(f Finding) bool { return f.File == segName(p.file) })
 	if changed || damaged || records == 0 {
-		r.minNextKey, r.replaced = least, append(r.replaced, p.file)
+		r.minNextKey = least
+		r.replaced = append(r.replaced, p.file)
 		return r.rewrite(p, put, n)
 	}
 
@@ -141,7 +146,8 @@ func (r *repairer) rewrite(p salvageSegment, put []Record, n int) ([]Record, err
 
 	r.lastFile++
 	w := segmentWriter{entry: manifestEntry{file: r.lastFile, id: randomID(), sealed: true, firstAppend: p.firstAppend, lastAppend: p.lastAppend}}
-	name, done := r.path(segName(r.lastFile)), 0
+	name := r.path(segName(r.lastFile))
+	done := 0
 	err := vfs.ReplaceFile(r.fs, name, func(f vfs.File) error {
 		w.out = bufio.NewWriterSize(io.NewOffsetWriter(f, 0), scanBufBytes)
 		r.onRecord = func(rec Record) error {
@@ -171,7 +177,8 @@ func (r *repairer) rewrite(p salvageSegment, put []Record, n int) ([]Record, err
 	case w.entry.end == 0:
 		return put[done:], r.fs.Remove(name)
 	}
-	r.entries, r.minNextKey = append(r.entries, w.entry), max(r.minNextKey, w.entry.last+1)
+	r.entries = append(r.entries, w.entry)
+	r.minNextKey = max(r.minNextKey, w.entry.last+1)
 	return put[done:], nil
 }
 

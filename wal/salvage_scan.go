@@ -133,7 +133,8 @@ func (k *segmentScan) find(off int64) (int64, recHeader, error) {
 }
 
 func correctRecordHeader(damaged []byte, seed uint32, off int64) (recHeader, bool) {
-	b, init := [recHeaderBytes]byte(damaged), initialCRC(seed, off)
+	b := [recHeaderBytes]byte(damaged)
+	init := initialCRC(seed, off)
 	if !crcfix.Mend(b[4:], crc32.Update(init, castagnoli, b[4:]), binary.LittleEndian.Uint32(b[:])) {
 		return recHeader{}, false
 	}
@@ -151,6 +152,7 @@ func (k *segmentScan) reportRecord(off int64, h recHeader) error {
 	if err != nil {
 		return err
 	}
+
 	k.minNextKey = h.key + 1
 	sum := crc32.Update(initialCRC(k.seed, off), castagnoli, b)
 	if sum == h.payloadCRC {
@@ -175,8 +177,10 @@ func (k *segmentScan) addFinding(off int64, flipped bool, text string) error {
 		if err != nil {
 			return err
 		}
-		k.durableEnd, k.marksSearched = max(k.durableEnd, mark), true
+		k.durableEnd = max(k.durableEnd, mark)
+		k.marksSearched = true
 	}
+
 	severity := Torn
 	if flipped || off < k.durableEnd {
 		severity = Corrupt

@@ -29,6 +29,7 @@ func (l *Log) Scrub(from uint64, bytesMax int) (next uint64, verified int64, err
 	} else if err != nil {
 		return from, 0, err
 	}
+
 	last, end, err := r.scrub(int64(max(bytesMax, 1)))
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -123,6 +124,7 @@ func verifyRecord(w *fileWindow, seed uint32, off int64) (h recHeader, reason st
 	case off+h.size() > w.end:
 		return h, beyondEnd, nil
 	}
+
 	if b, err = w.at(off+recHeaderBytes, int(h.size())-recHeaderBytes); err == nil && !h.payloadOK(b, seed, off) {
 		reason = badPayload
 	}
@@ -137,6 +139,7 @@ func (l *Log) repairManifest() error {
 	if !written {
 		return nil
 	}
+
 	_, damage := l.readManifest()
 	if !errors.Is(damage, ErrCorrupt) && !errors.Is(damage, fs.ErrNotExist) {
 		return damage
@@ -146,6 +149,7 @@ func (l *Log) repairManifest() error {
 	for l.exclusive && !l.closed {
 		l.writeCond.Wait()
 	}
+
 	if err := l.usableLocked(); err != nil {
 		return cmp.Or(err, damage)
 	}

@@ -48,6 +48,7 @@ func (w *fileWindow) at(off int64, n int) ([]byte, error) {
 	if n > len(w.buf) {
 		w.buf = make([]byte, n)
 	}
+
 	want := int(min(int64(len(w.buf)), w.end-off))
 	w.off, w.n = off, 0
 	if want < n {
@@ -58,6 +59,7 @@ func (w *fileWindow) at(off int64, n int) ([]byte, error) {
 		w.n = got
 		return w.buf[:n], nil
 	}
+
 	if err == io.EOF {
 		err = errShort
 	}
@@ -75,7 +77,8 @@ func (w *fileWindow) checksum(sum uint32, off, end int64) (uint32, error) {
 		if err != nil {
 			return 0, err
 		}
-		sum, off = crc32.Update(sum, castagnoli, b), off+int64(len(b))
+		sum = crc32.Update(sum, castagnoli, b)
+		off += int64(len(b))
 	}
 	return sum, nil
 }
@@ -84,7 +87,8 @@ func (w *fileWindow) checksum(sum uint32, off, end int64) (uint32, error) {
 // index. It reads headers only, and few of them however long the segment is: where the index has a gap, it bisects the
 // gap.
 func search(f vfs.File, s *segment, x sparseIndex, end int64, key uint64) (p searchResult, err error) {
-	lo, hi := indexEntry{s.first, segHeaderBytes}, end
+	lo := indexEntry{s.first, segHeaderBytes}
+	hi := end
 	i := sort.Search(len(x.entries), func(i int) bool { return x.entries[i].key >= key })
 	if i > 0 {
 		lo = x.entries[i-1]

@@ -119,6 +119,7 @@ func (l *Log) serve() {
 		_ = l.flushLocked() // a failure poisons the log, which the callbacks report
 		l.runCallbacksLocked()
 	}
+
 	l.saveIndexesLocked()
 	l.scheduled = false
 	l.scheduleLocked()
@@ -132,7 +133,8 @@ func (l *Log) serve() {
 func (l *Log) runCallbacksLocked() {
 	for l.callbackReadyLocked() {
 		s := l.async.pop()
-		synced, err := l.syncedKey, error(nil)
+		synced := l.syncedKey
+		err := error(nil)
 		if s.target > l.durableChanges {
 			err = l.usableLocked()
 		}
@@ -159,6 +161,7 @@ func (l *Log) flushLocked() error {
 	if err != nil {
 		l.poisonLocked(err)
 	}
+
 	now, next := l.rounds%2, (l.rounds+1)%2
 	l.syncers = 1 + l.waiting[now] + l.waiting[next]
 	l.round[now].Broadcast()
@@ -167,6 +170,7 @@ func (l *Log) flushLocked() error {
 		l.round[next].Signal() // one of them leads the next
 		l.waiting[next]--
 	}
+
 	l.rounds++
 	if l.exclusive {
 		l.idleCond.Broadcast()
@@ -200,7 +204,8 @@ func (l *Log) runFlushLocked() error {
 			dirty = append(dirty, dirtySegment{s, s.end})
 		}
 	}
-	last, hasLast := uint64(0), len(l.segs) > 0
+	last := uint64(0)
+	hasLast := len(l.segs) > 0
 	if hasLast {
 		last = l.segs[len(l.segs)-1].last
 	}
@@ -223,7 +228,8 @@ func (l *Log) runFlushLocked() error {
 		return err
 	}
 
-	active, tooManyOpen := l.activeLocked(), false
+	active := l.activeLocked()
+	tooManyOpen := false
 	for _, d := range dirty {
 		l.syncBytes += (min(d.end-d.seg.synced, syncsAveraged*bulkSyncBytes) - l.syncBytes) / syncsAveraged
 		d.seg.synced = d.end
@@ -253,6 +259,7 @@ func (l *Log) syncFiles(dirty []dirtySegment, m *manifest, dirDirty bool) error 
 			return err
 		}
 	}
+
 	if m == nil {
 		return nil
 	}
@@ -261,6 +268,7 @@ func (l *Log) syncFiles(dirty []dirtySegment, m *manifest, dirDirty bool) error 
 			return err
 		}
 	}
+
 	if dirDirty {
 		if err := l.retryWhileExhausted(func() error { return l.syncDir(l.dir) }); err != nil {
 			return err

@@ -60,9 +60,11 @@ func (l *Log) TruncateAfter(key uint64) error {
 	l.disposeLocked(l.segs[keep:])
 	l.segs = append([]*segment(nil), l.segs[:keep]...)
 	l.next = m.next
-	l.hasSynced, l.syncedKey = keep > 0, 0
+	l.hasSynced = keep > 0
+	l.syncedKey = 0
 	if keep > 0 {
-		e, s := m.entries[keep-1], l.segs[keep-1]
+		e := m.entries[keep-1]
+		s := l.segs[keep-1]
 		s.noteStaleBytesLocked(l.now())
 		s.last, s.end, s.synced, s.sealed = e.last, e.end, e.end, true
 		s.index.cut(s.end)
@@ -84,6 +86,7 @@ func (l *Log) TruncateBefore(key uint64) error {
 	for l.exclusive && !l.closed {
 		l.writeCond.Wait()
 	}
+
 	if err := l.usableLocked(); err != nil {
 		return err
 	}
@@ -92,6 +95,7 @@ func (l *Log) TruncateBefore(key uint64) error {
 		l.segs[n].dropping = true
 		n++
 	}
+
 	if n == 0 {
 		return nil
 	}
@@ -126,7 +130,9 @@ func (l *Log) Reset(next uint64) error {
 		s.dropping = false // so that even a reader at the segment's end gets ErrGone
 	}
 	l.disposeLocked(l.segs)
-	l.segs, l.next, l.refused = nil, next, nil
+	l.segs = nil
+	l.next = next
+	l.refused = nil
 	l.durableChanges = l.changes
 	l.wantFlush = false
 	l.hasSynced, l.syncedKey = false, 0

@@ -61,6 +61,7 @@ func (c *Client) read(ctx context.Context, op Op, opts []ReadOption) (OpResult, 
 	if err != nil {
 		return OpResult{Path: op.path, Err: err}, err
 	}
+
 	err = c.do(ctx, r)
 	if r.abandoned { // the client owns the request until its response arrives
 		return OpResult{Path: op.path, Err: err}, err
@@ -206,6 +207,7 @@ func (c *Client) waitSlotLocked(ctx context.Context) error {
 	case <-ctx.Done():
 		err = ctx.Err()
 	}
+
 	c.mu.Lock()
 	if err != nil {
 		n := len(c.mu.waiters)
@@ -281,6 +283,7 @@ func (c *Client) watchContextLocked(ctx context.Context, r *request) {
 		}
 		c.mu.contexts[done] = w
 	}
+
 	w.n++
 	if c.mu.unusedContext == w {
 		c.mu.unusedContext = nil
@@ -322,6 +325,7 @@ func (c *Client) abandonAll(w *contextWatch) {
 		}
 		reports = append(reports, item{r: &request{name: r.name, path: r.path, done: r.done, err: err}})
 	}
+
 	c.mu.Lock()
 	c.forgetContextLocked(w)
 	for r := c.mu.sent.head; r != nil; r = r.next {
@@ -329,6 +333,7 @@ func (c *Client) abandonAll(w *contextWatch) {
 			abandon(r, !r.resendable)
 		}
 	}
+
 	unsent := c.mu.queue.remove(func(r *request) bool { return r.context == w })
 	for r := unsent.pop(); r != nil; r = unsent.pop() {
 		c.answeredLocked(r)

@@ -59,7 +59,9 @@ type delivery struct {
 }
 
 func (d *delivery) init(c *Client) {
-	d.c, d.wake, d.done = c, make(chan struct{}, 1), make(chan struct{})
+	d.c = c
+	d.wake = make(chan struct{}, 1)
+	d.done = make(chan struct{})
 }
 
 // add delivers, in order, the items from one read of the connection or one change of state. It does not block.
@@ -90,7 +92,8 @@ func (d *delivery) put(items []item, canDrain bool) (spare []item, drain bool) {
 		n++
 	}
 	clear(items[n:])
-	spare, queued := items[:0], n > 0
+	spare = items[:0]
+	queued := n > 0
 	switch {
 	case !queued:
 	case len(d.mu.queue) == 0:
@@ -135,7 +138,8 @@ func (d *delivery) checkSlow() {
 		if d.mu.queuedAtCheck > d.mu.takenCount {
 			d.releaseLocked(int(d.mu.queuedAtCheck - d.mu.takenCount))
 		}
-		d.mu.takenAtCheck, d.mu.queuedAtCheck = d.mu.takenCount, d.mu.takenCount+uint64(len(d.mu.queue)-d.mu.head)
+		d.mu.takenAtCheck = d.mu.takenCount
+		d.mu.queuedAtCheck = d.mu.takenCount + uint64(len(d.mu.queue)-d.mu.head)
 		d.mu.timer.Reset(holdMax)
 		d.replaceBusyReader()
 	default:

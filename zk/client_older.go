@@ -107,6 +107,7 @@ func (c *Client) supportedOp(op jute.OpCode) (jute.OpCode, error) {
 	default:
 		lacks = servers == knows34 && (isReadAfter34(op) || op == jute.OpReconfig)
 	}
+
 	if lacks {
 		return op, fmt.Errorf("%w: %w", ErrUnimplemented, errOlder)
 	}

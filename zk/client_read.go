@@ -290,6 +290,7 @@ func (cn *clientConn) authLocked(h jute.ReplyHeader) error {
 	if r == nil {
 		return errors.New("malformed frame: a reply to no auth")
 	}
+
 	c.answeredLocked(r)
 	r.zxid, r.buf = h.Zxid, r.buf[:0]
 	if h.Err != jute.CodeOK {
@@ -297,6 +298,7 @@ func (cn *clientConn) authLocked(h jute.ReplyHeader) error {
 		cn.items = appendFinished(cn.items, r)
 		return fmt.Errorf("scheme %q: %w", r.auth.Scheme, ErrAuthFailed)
 	}
+
 	auths := make([]Auth, 0, len(c.mu.auths)+1)
 	for _, a := range c.mu.auths {
 		if a.Scheme != r.auth.Scheme || string(a.Data) != string(r.auth.Data) {

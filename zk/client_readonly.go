@@ -52,6 +52,7 @@ func (cn *clientConn) isWritable(ctx context.Context, server string) bool {
 		case <-asked:
 		}
 	})
+
 	nc, err := cn.c.dial(ctx, server)
 	if err != nil {
 		return false

@@ -29,7 +29,9 @@ func (c *Client) Config(ctx context.Context, opts ...ReadOption) (Membership, St
 	r.resendable = true
 	for _, opt := range opts {
 		if opt.w != nil {
-			r.watcher, r.watchPath, r.watchKind = opt.w, ConfigPath, watchData
+			r.watcher = opt.w
+			r.watchPath = ConfigPath
+			r.watchKind = watchData
 		}
 	}
 	r.buf = (&jute.PathWatchRequest{Path: ConfigPath, Watch: r.watcher != nil}).Append(r.buf)
@@ -54,7 +56,8 @@ func (c *Client) Reconfig(ctx context.Context, change Reconfiguration) (Membersh
 		lines := FormatMembers(change.Members, 0)
 		q.Members = &lines
 	} else {
-		joining, leaving := make([]string, 0, len(change.Joining)), make([]string, 0, len(change.Leaving))
+		joining := make([]string, 0, len(change.Joining))
+		leaving := make([]string, 0, len(change.Leaving))
 		for _, s := range change.Joining {
 			joining = append(joining, "server."+strconv.FormatInt(s.ID, 10)+"="+s.String())
 		}
@@ -77,6 +80,7 @@ func (c *Client) membership(ctx context.Context, r *request) (Membership, Stat, 
 	if err != nil {
 		return Membership{}, Stat{}, err
 	}
+
 	if len(r.res.Data) == 0 { // of a server that is no ensemble
 		return Membership{}, r.res.Stat, nil
 	}

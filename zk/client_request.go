@@ -209,7 +209,9 @@ func (c *Client) checkOp(o Op, name string) error {
 // newRequest returns a request whose buf holds the header for the type.
 func (c *Client) newRequest(name, path string, typ jute.OpCode) *request {
 	r := c.requests.Get().(*request)
-	r.name, r.path, r.typ = name, path, typ
+	r.name = name
+	r.path = path
+	r.typ = typ
 	r.buf = jute.AppendInt32(append(r.buf[:0], 0, 0, 0, 0, 0, 0, 0, 0), int32(typ))
 	return r
 }
@@ -267,6 +269,7 @@ func (c *Client) appendOp(b []byte, o Op) []byte {
 	} else {
 		b = c.appendPath(b, o.path)
 	}
+
 	switch o.kind {
 	case opCreate:
 		b = jute.AppendInt32(appendACL(jute.AppendBuffer(b, o.data), o.acl), o.mode.flags())
@@ -398,7 +401,8 @@ func (c *Client) newWatchesRequest(name string, op jute.OpCode, path string, kin
 		return nil, badOp(name, path, fmt.Sprintf("watch kind %d", kind))
 	}
 	r := c.newRequest(name, path, op)
-	r.watchPath, r.removeKind = serverPath(c.cfg.Chroot, path), kind
+	r.watchPath = serverPath(c.cfg.Chroot, path)
+	r.removeKind = kind
 	r.resendable = true
 	r.buf = jute.AppendInt32(c.appendPath(r.buf, path), int32(kind))
 	return c.finishFrame(r)
@@ -462,7 +466,8 @@ func (r *request) decode(chroot string) {
 	case jute.OpCreate2, jute.OpCreateContainer, jute.OpCreateTTL:
 		var p jute.Create2Response
 		p.Decode(&d)
-		r.res.Path, r.res.Stat = clientPath(chroot, p.Path), Stat(p.Stat)
+		r.res.Path = clientPath(chroot, p.Path)
+		r.res.Stat = Stat(p.Stat)
 	case jute.OpSetData, jute.OpExists, jute.OpSetACL:
 		var p jute.Stat
 		p.Decode(&d)
@@ -470,11 +475,13 @@ func (r *request) decode(chroot string) {
 	case jute.OpGetData, jute.OpReconfig:
 		var p jute.DataResponse
 		p.Decode(&d)
-		r.res.Data, r.res.Stat = bytes.Clone(p.Data), Stat(p.Stat)
+		r.res.Data = bytes.Clone(p.Data)
+		r.res.Stat = Stat(p.Stat)
 	case jute.OpGetChildren2:
 		var p jute.Children2Response
 		p.Decode(&d)
-		r.res.Children, r.res.Stat = p.Children, Stat(p.Stat)
+		r.res.Children = p.Children
+		r.res.Stat = Stat(p.Stat)
 		slices.Sort(r.res.Children)
 	case jute.OpGetACL:
 		var p jute.ACLResponse
@@ -503,7 +510,8 @@ func (r *request) decode(chroot string) {
 		r.decodeMulti(&d, chroot)
 	}
 	if err := d.Err(); err != nil {
-		r.err, r.outcomeUnknown = fmt.Errorf("reply of the server: %w", err), !r.resendable
+		r.err = fmt.Errorf("reply of the server: %w", err)
+		r.outcomeUnknown = !r.resendable
 	}
 }
 

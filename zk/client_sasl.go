@@ -30,6 +30,7 @@ func (cn *clientConn) login(l *SASLLogin) error {
 	if challenge == nil {
 		return fmt.Errorf("%w: the server has no SASL users", ErrAuthFailed)
 	}
+
 	response, proof, err := digestmd5.Respond(challenge, l.User, l.Password, crand.Text())
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrAuthFailed, err)
@@ -38,6 +39,7 @@ func (cn *clientConn) login(l *SASLLogin) error {
 	if err != nil {
 		return err
 	}
+
 	if err := digestmd5.CheckProof(reply, proof); err != nil {
 		return fmt.Errorf("%w: %w", ErrAuthFailed, err)
 	}
@@ -51,6 +53,7 @@ func (cn *clientConn) saslToken(token []byte) ([]byte, error) {
 	if _, err := cn.nc.Write(jute.EndFrame((&jute.SASLToken{Token: token}).Append(out), 0)); err != nil {
 		return nil, err
 	}
+
 	body, err := cn.readFrame()
 	if err != nil {
 		return nil, err
@@ -62,6 +65,7 @@ func (cn *clientConn) saslToken(token []byte) ([]byte, error) {
 	if d.Err() == nil && h.Xid == cn.xid && h.Err == jute.CodeOK {
 		response.Decode(&d)
 	}
+
 	switch {
 	case d.Err() != nil || h.Xid != cn.xid:
 		return nil, errors.New("not the reply to it")

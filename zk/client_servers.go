@@ -30,7 +30,8 @@ func ParseConnectString(s string) (servers []string, chroot string, err error) {
 		if err != nil {
 			return nil, "", fmt.Errorf("zk: connect string: %w: %w", ErrBadArguments, err)
 		}
-		servers, chroot = append(servers, server), path
+		servers = append(servers, server)
+		chroot = path
 	}
 	if len(servers) == 0 {
 		return nil, "", fmt.Errorf("zk: connect string %q: %w: no server named", s, ErrBadArguments)
@@ -68,6 +69,7 @@ func parseServer(part string) (address, chroot string, err error) {
 		}
 		rest = behind
 	}
+
 	if i := strings.IndexByte(rest, '/'); i >= 0 {
 		rest, chroot = rest[:i], rest[i:]
 		if fault := pathFault(chroot); fault != "" {
@@ -77,6 +79,7 @@ func parseServer(part string) (address, chroot string, err error) {
 			chroot = ""
 		}
 	}
+
 	if address, err = parseAddress(rest); err != nil {
 		return "", "", fmt.Errorf("server %q: %w", part, err)
 	}
@@ -99,6 +102,7 @@ func parseAddress(s string) (string, error) {
 			return "", errors.New("neither host:port nor an IPv6 address")
 		}
 	}
+
 	switch _, err := netip.ParseAddr(host); {
 	case host == "":
 		return "", errors.New("no host")
@@ -107,6 +111,7 @@ func parseAddress(s string) (string, error) {
 	case strings.ContainsAny(host, `?#&=[]"'`):
 		return "", fmt.Errorf("%q is no host", host)
 	}
+
 	if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 {
 		return "", fmt.Errorf("port %q is not a number from 1 to 65535", port)
 	}

@@ -76,6 +76,7 @@ func newClient(cfg ClientConfig) *Client {
 		ended:   make(chan struct{}),
 		done:    make(chan struct{}),
 	}
+
 	c.delivery.init(c)
 	c.requests.New = func() any { return &request{ready: make(chan struct{}, 1)} }
 	c.timeout.Store(int64(cfg.SessionTimeout))
@@ -87,6 +88,7 @@ func newClient(cfg ClientConfig) *Client {
 		c.mu.password = bytes.Clone(s.Password)
 		c.mu.seenWritable = true
 	}
+
 	if cfg.OnState != nil {
 		c.mu.stateWatchers = []*stateWatcher{{fn: cfg.OnState}}
 	}
@@ -115,6 +117,7 @@ func (c *Client) waitConnected(ctx context.Context) error {
 	case <-ctx.Done():
 		err = ctx.Err()
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.mu.lastErr != nil {
@@ -137,7 +140,8 @@ func (c *Client) run(ctx context.Context) {
 	servers := slices.Clone(c.cfg.Servers)
 	rng.Shuffle(len(servers), func(i, j int) { servers[i], servers[j] = servers[j], servers[i] })
 
-	backoff, wait := retry.Backoff{First: pauseMin, Max: pauseMax}, handshakeWait
+	backoff := retry.Backoff{First: pauseMin, Max: pauseMax}
+	wait := handshakeWait
 	for next, failed, rounds := 0, 0, 0; ctx.Err() == nil; next++ {
 		if failed == len(servers) {
 			failed, rounds = 0, rounds+1
@@ -204,6 +208,7 @@ func (c *Client) connect(ctx context.Context, server string, wait *time.Duration
 	if err != nil {
 		return nil, err
 	}
+
 	ctx, cancel = context.WithTimeout(ctx, *wait)
 	defer cancel()
 	stop := context.AfterFunc(ctx, func() { plain.Close() })
@@ -213,6 +218,7 @@ func (c *Client) connect(ctx context.Context, server string, wait *time.Duration
 		cn = newClientConn(c, nc, server)
 		err = cn.handshake()
 	}
+
 	if !stop() {
 		*wait = min(2**wait, max(timeout, handshakeWait))
 		err = cmp.Or(err, ctx.Err())
@@ -262,6 +268,7 @@ func (c *Client) serve(ctx context.Context, cn *clientConn) error {
 			cn.fail(err)
 		}
 	})
+
 	if cn.readOnly {
 		cn.goroutines.Go(cn.probe)
 	}
@@ -292,6 +299,7 @@ func (c *Client) attachConn(cn *clientConn) {
 	if cn.readOnly {
 		state = StateReadOnly
 	}
+
 	items := c.setStateLocked(nil, state)
 	c.mu.watches.each(watchPersistent, watchRecursive, func(path string, ws []*watcher) {
 		ev := Event{Type: EventResync, State: state, Path: clientPath(c.cfg.Chroot, path)}
@@ -414,6 +422,7 @@ func (c *Client) Close() error {
 		c.mu.Unlock()
 		return c.waitEnded()
 	}
+
 	c.mu.refuseErr = ErrClosed
 	r.inCallback = true // exempt from the limit on outstanding requests
 	c.enqueue(r)
@@ -455,6 +464,7 @@ func (c *Client) waitEnded() error {
 	case <-t.C:
 		return nil
 	}
+
 	if callback {
 		return nil
 	}

@@ -70,18 +70,21 @@ func (t *watchTable) fire(typ EventType, path string) []*watcher {
 	case EventDeleted:
 		from, to = watchData, watchChild+1
 	}
+
 	var ws []*watcher
 	for kind := from; kind < to; kind++ {
 		if len(t[kind]) > 0 {
 			ws = t.take(ws, kind, path)
 		}
 	}
+
 	if len(t[watchPersistent]) > 0 {
 		ws = appendNew(ws, t[watchPersistent][path])
 	}
 	if typ == EventChildrenChanged || len(t[watchRecursive]) == 0 {
 		return ws
 	}
+
 	for {
 		ws = appendNew(ws, t[watchRecursive][path])
 		if path == "/" {
@@ -98,12 +101,14 @@ func (t *watchTable) remove(kind WatchKind, path string) []*watcher {
 		ws = t.take(ws, watchData, path)
 		ws = t.take(ws, watchExist, path)
 	}
+
 	if kind == ChildWatches || kind == AnyWatches {
 		ws = t.take(ws, watchChild, path)
 	}
 	if kind == PersistentWatches || kind == AnyWatches {
 		ws = t.take(ws, watchPersistent, path)
 	}
+
 	if kind == RecursiveWatches || kind == AnyWatches {
 		ws = t.take(ws, watchRecursive, path)
 	}

@@ -139,7 +139,9 @@ func (d *dirNode) eachNode(fn func(node any)) {
 // crash builds the file system that results from the outcomes, one for each unit. The caller holds the exclusive lock.
 func (m *Mem) crash(outcomes []uint8) *Mem {
 	c := NewMemNames(m.names)
-	c.crashes, c.capacity, c.limited = m.crashes+1, m.capacity, m.limited
+	c.crashes = m.crashes + 1
+	c.capacity = m.capacity
+	c.limited = m.limited
 	lost := uint64(math.MaxUint64)
 	if m.names != NamesByDir {
 		lost = m.root.firstLost(outcomes)
@@ -200,6 +202,7 @@ func (d *dirNode) crash(outcomes []uint8, lost uint64) map[string]any {
 			entries[name] = node
 		}
 	}
+
 	for _, op := range slices.Backward(d.ops) {
 		set(op.name, op.prev)
 	}

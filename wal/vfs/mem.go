@@ -234,6 +234,7 @@ func (m *Mem) Remove(name string) error {
 	if err != nil {
 		return &fs.PathError{Op: "remove", Path: name, Err: err}
 	}
+
 	switch n := d.entries[base].(type) {
 	case nil:
 		return &fs.PathError{Op: "remove", Path: name, Err: fs.ErrNotExist}
@@ -312,6 +313,7 @@ func (m *Mem) lock(name string, shared bool) (io.Closer, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	_ = f.Close() // never fails here
 	key := strings.Join(split(name), "/")
 	m.mu.Lock()

@@ -34,7 +34,8 @@ func (m *Mem) waitWhileHung() {
 func (m *Mem) SetCapacity(bytes int64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.capacity, m.limited = bytes, bytes >= 0
+	m.capacity = bytes
+	m.limited = bytes >= 0
 }
 
 // Used returns the sum of the files' sizes, which is what SetCapacity limits.
@@ -44,7 +45,8 @@ func (m *Mem) Used() int64 { return m.used.Load() }
 func (m *Mem) Fill() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.capacity, m.limited = m.used.Load(), true
+	m.capacity = m.used.Load()
+	m.limited = true
 }
 
 func (m *Mem) space(dir string) (total, free int64, err error) {

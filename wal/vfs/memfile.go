@@ -84,7 +84,8 @@ func (n *inode) copyOut(p []byte, off int64) {
 			copied = copy(p[:space], n.chunks[i][at:])
 		}
 		clear(p[copied:space])
-		p, off = p[space:], off+int64(space)
+		p = p[space:]
+		off += int64(space)
 	}
 }
 
@@ -93,7 +94,8 @@ func (n *inode) copyIn(p []byte, off int64) {
 	n.grow(off + int64(len(p)))
 	for len(p) > 0 {
 		c := copy(n.chunks[off/chunkBytes][off%chunkBytes:], p)
-		p, off = p[c:], off+int64(c)
+		p = p[c:]
+		off += int64(c)
 	}
 }
 
@@ -103,6 +105,7 @@ func (n *inode) write(p []byte, off int64, seq uint64) {
 		op.old = make([]byte, min(n.size-off, op.n))
 		n.copyOut(op.old, off)
 	}
+
 	n.copyIn(p, off)
 	n.size = op.newSize
 	if k := len(n.ops); k >= opsMax {
@@ -111,7 +114,9 @@ func (n *inode) write(p []byte, off int64, seq uint64) {
 		last := &n.ops[k-1]
 		pendingWrite := !last.truncate && !last.lost && !last.synced
 		if pendingWrite && last.off+last.n == off {
-			last.n, last.old, last.newSize = last.n+op.n, append(last.old, op.old...), op.newSize
+			last.n += op.n
+			last.old = append(last.old, op.old...)
+			last.newSize = op.newSize
 			return
 		}
 	}
@@ -172,7 +177,9 @@ func (n *inode) loseWrites() {
 func (n *inode) dropCache() {
 	base, redo := n.rewind()
 	ops := n.ops
-	n.ops, n.chunks, n.size = nil, nil, int64(len(base))
+	n.ops = nil
+	n.chunks = nil
+	n.size = int64(len(base))
 	n.copyIn(base, 0)
 	apply := func(done bool) {
 		for i, op := range ops {
@@ -232,6 +239,7 @@ func (f *memFile) WriteAt(p []byte, off int64) (int, error) {
 	if off < 0 {
 		return 0, &fs.PathError{Op: "write", Path: f.name, Err: fs.ErrInvalid}
 	}
+
 	if len(p) == 0 {
 		return 0, nil
 	}
@@ -245,6 +253,7 @@ func (f *memFile) WriteAt(p []byte, off int64) (int, error) {
 	} else {
 		f.m.correctUsed(f.ino, end)
 	}
+
 	if n < len(p) {
 		return n, &fs.PathError{Op: "write", Path: f.name, Err: syscall.ENOSPC}
 	}
@@ -285,6 +294,7 @@ func (f *memFile) Truncate(size int64) error {
 	if size < 0 {
 		return &fs.PathError{Op: "truncate", Path: f.name, Err: fs.ErrInvalid}
 	}
+
 	f.m.waitWhileHung()
 	f.lock()
 	defer f.unlock()

@@ -32,6 +32,7 @@ func control(f *os.File, op string, call func(fd int) error) error {
 			}
 		}
 	})
+
 	if err == nil && cerr != nil {
 		err = &os.PathError{Op: op, Path: f.Name(), Err: cerr}
 	}

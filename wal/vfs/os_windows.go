@@ -86,6 +86,7 @@ func lockFile(name string, shared bool) (io.Closer, error) {
 	if err != nil {
 		return nil, &fs.PathError{Op: "lock", Path: name, Err: err}
 	}
+
 	h, err := syscall.CreateFile(p, access, share, nil, create, syscall.FILE_ATTRIBUTE_NORMAL, 0)
 	if err != nil {
 		const sharingViolation = syscall.Errno(32)

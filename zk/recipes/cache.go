@@ -243,7 +243,10 @@ func (b *inbox) take() pendingChanges {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	n := pendingChanges{b.mu.dirty, b.mu.rescan, b.mu.removed, b.mu.ended}
-	b.mu.dirty, b.mu.has, b.mu.rescan, b.mu.removed = nil, nil, false, false
+	b.mu.dirty = nil
+	b.mu.has = nil
+	b.mu.rescan = false
+	b.mu.removed = false
 	return n
 }
 

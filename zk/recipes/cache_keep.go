@@ -54,6 +54,7 @@ func (k *Cache) applyChanges(ctx context.Context, n *pendingChanges) error {
 		}
 		n.removed = false
 	}
+
 	if !n.rescan {
 		return k.refresh(ctx, n.dirty, nil)
 	}
@@ -98,6 +99,7 @@ func (k *Cache) scan(ctx context.Context) error {
 		}
 		level = next
 	}
+
 	var gone []string
 	k.mu.RLock()
 	for path := range k.mu.nodes {

@@ -32,7 +32,8 @@ type Config struct {
 // Without a connection it waits, and the last value may be stale.
 func (w *ConfigWatch) Values(ctx context.Context) iter.Seq2[Config, error] {
 	return func(yield func(Config, error) bool) {
-		last, first := Config{}, true
+		last := Config{}
+		first := true
 		for {
 			change := w.changed.forPath(w.path)
 			now, err := w.read(ctx, change.option)

@@ -98,7 +98,8 @@ func (e *Election) Candidates(ctx context.Context) ([]Candidate, error) {
 // the session ends.
 func (e *Election) Observe(ctx context.Context) iter.Seq2[Candidate, error] {
 	return func(yield func(Candidate, error) bool) {
-		last, first := Candidate{}, true
+		last := Candidate{}
+		first := true
 		for {
 			now, w, err := e.watchLeader(ctx)
 			if err != nil {

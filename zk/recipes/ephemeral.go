@@ -48,6 +48,7 @@ func (p *PersistentEphemeral) Start(ctx context.Context) error {
 	if err != nil {
 		return wrapError("create", p.path, err)
 	}
+
 	g, err := p.ephemerals.create(ctx, p.path, data, p.ACL)
 	if err != nil {
 		return wrapError("create", p.path, err)
@@ -59,6 +60,7 @@ func (p *PersistentEphemeral) Start(ctx context.Context) error {
 		_ = g.Release(ctx) // in the background, if it cannot be now
 		return wrapError("create", p.path, err)
 	}
+
 	run, cancel := context.WithCancel(context.Background())
 	p.mu.Lock()
 	p.mu.cancel = cancel
@@ -93,6 +95,7 @@ func (p *PersistentEphemeral) recreateLoop(ctx context.Context, g *Grant) {
 			err = retryTransient(ctx, func() error { return p.setGrant(ctx, g, data) })
 		}
 	}
+
 	switch {
 	case ctx.Err() != nil:
 		err = ErrReleased

@@ -55,6 +55,7 @@ func (g *Grant) watch(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.token == 0 {
@@ -183,6 +184,7 @@ func (g *Grant) Confirm(ctx context.Context) error {
 			g.end(g.lostError(errGone))
 		}
 	}
+
 	if lost := g.Err(); lost != nil {
 		return lost
 	}
@@ -225,6 +227,7 @@ func (g *Grant) Context(parent context.Context) (ctx context.Context, cancel con
 	default:
 		g.mu.contexts[key] = struct{}{}
 	}
+
 	return ctx, func() {
 		g.mu.Lock()
 		delete(g.mu.contexts, key)

@@ -65,6 +65,7 @@ func (in Instance) MarshalJSON() ([]byte, error) {
 	if in.SSLPort != 0 {
 		port = "ssl-port"
 	}
+
 	out.URI = &uriSpec{[]uriPart{{"scheme", true}, {"://", false}, {"address", true}, {":", false}, {port, true}}}
 	if in.Port != 0 || in.SSLPort == 0 { // Spring Cloud fails where there is neither
 		out.Port = &in.Port
@@ -72,6 +73,7 @@ func (in Instance) MarshalJSON() ([]byte, error) {
 	if in.Disabled {
 		out.Enabled = new(false)
 	}
+
 	if in.Payload == nil && len(in.Metadata) > 0 {
 		var err error
 		if out.Payload, err = json.Marshal(in.Metadata); err != nil {
@@ -88,6 +90,7 @@ func (in *Instance) UnmarshalJSON(data []byte) error {
 		Port    int   `json:"port"`
 		Enabled *bool `json:"enabled"`
 	}
+
 	if err := json.Unmarshal(data, &read); err != nil {
 		return err
 	}
@@ -114,11 +117,13 @@ func metadataOf(payload json.RawMessage) (metadata map[string]string, whole bool
 	if json.Unmarshal(payload, &members) != nil {
 		return nil, false // it is a string, a number or a list
 	}
+
 	if string(members["@class"]) == `"`+springInstance+`"` {
 		metadata, _ = metadataOf(members["metadata"])
 		return metadata, false
 	}
-	metadata, whole = make(map[string]string, len(members)), true
+	metadata = make(map[string]string, len(members))
+	whole = true
 	for name, value := range members {
 		var text string
 		isText := json.Unmarshal(value, &text) == nil && value[0] == '"'

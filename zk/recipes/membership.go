@@ -79,6 +79,7 @@ func (m *Membership) read(ctx context.Context, names []string) ([]Member, error)
 	for i, name := range names {
 		ops[i] = zk.GetOp(zk.JoinPath(m.path, name))
 	}
+
 	res, err := m.ephemerals.c.MultiRead(ctx, ops...)
 	if err != nil {
 		return nil, err

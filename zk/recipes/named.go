@@ -39,6 +39,7 @@ func (n *namedEphemerals) create(ctx context.Context, path string, data []byte, 
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
+
 	own := ownZnode{path: path, sharedPath: true}
 	if attempts.grant != nil {
 		own.createdAfter = attempts.grant.token
@@ -134,6 +135,7 @@ func (n *namedEphemerals) adopt(ctx context.Context, own ownZnode, data []byte) 
 	case !own.matches(n.c, stat):
 		return 0, false, w.wait(ctx, nil)
 	}
+
 	_, err = n.c.Set(ctx, own.path, data, zk.AnyVersion)
 	if errors.Is(err, zk.ErrNoNode) || lostResponse(ctx, err) {
 		return 0, false, nil

@@ -127,6 +127,7 @@ func (q *queue) claim(ctx context.Context, wait bool, acl []zk.ACL) (*Item, erro
 			err = ErrNone
 		}
 	}
+
 	if it != nil || err != nil {
 		return it, wrapError("claim from", q.path, err)
 	}
@@ -178,6 +179,7 @@ func (q *queue) claimFree(ctx context.Context, acl []zk.ACL, items, claims *oneS
 	if err != nil {
 		return nil, 0, err
 	}
+
 	now := time.Now().UnixMilli()
 	for _, x := range unclaimedInOrder(names, taken) {
 		if q.delayed && x.rank > now {

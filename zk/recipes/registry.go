@@ -151,6 +151,7 @@ func (s *Service) onEvent(ev CacheEvent) {
 	if ev.Type == CacheInitialized || ev.Node.Path == s.cache.path {
 		return
 	}
+
 	i, found := slices.BinarySearchFunc(s.mu.instances, ev.Node.Path, func(p countedInstance, path string) int { return strings.Compare(p.path, path) })
 	wasPickable := found && !s.mu.instances[i].Disabled
 	if wasPickable {
@@ -159,6 +160,7 @@ func (s *Service) onEvent(ev CacheEvent) {
 	if found {
 		s.mu.instances = slices.Delete(s.mu.instances, i, i+1)
 	}
+
 	if ev.Type == CacheDeleted || zk.ParentPath(ev.Node.Path) != s.cache.path {
 		return
 	}
@@ -166,6 +168,7 @@ func (s *Service) onEvent(ev CacheEvent) {
 	if !ok {
 		return
 	}
+
 	s.mu.instances = slices.Insert(s.mu.instances, i, countedInstance{Instance: in, path: ev.Node.Path})
 	if !wasPickable && !in.Disabled { // a newcomer has nothing to catch up on
 		s.forgetPicksLocked(math.MaxInt)

@@ -44,6 +44,7 @@ func remove(ctx context.Context, c *zk.Client, n ownZnode) error {
 		}
 		return err
 	}
+
 	err := c.Delete(ctx, n.path, zk.AnyVersion)
 	if errors.Is(err, zk.ErrNoNode) {
 		return errGone
@@ -52,6 +53,7 @@ func remove(ctx context.Context, c *zk.Client, n ownZnode) error {
 		removeLater(c, n)
 		return err
 	}
+
 	for lostResponse(ctx, err) {
 		err = removeIfOurs(ctx, c, n)
 	}

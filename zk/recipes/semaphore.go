@@ -103,6 +103,7 @@ func (s *Semaphore) checkPermits(ctx context.Context) error {
 	if s.checked.Load() {
 		return nil
 	}
+
 	c, want := s.waiters.c, strconv.Itoa(s.permits)
 	for {
 		data, _, err := c.Get(ctx, s.path)

@@ -109,7 +109,8 @@ func sortEntries(names []string, kinds ...string) []entry {
 // enter creates an entry at the end of the queue. After a lost response it looks for the entry by its tag. After an
 // error, any leftover entry is deleted in the background.
 func (l *waitQueue) enter(ctx context.Context, kind string, data []byte, mode zk.CreateMode, acl []zk.ACL) (ownZnode, error) {
-	tag, lost := newTag(), false
+	tag := newTag()
+	lost := false
 	for {
 		res, err := l.c.Do(ctx, zk.CreateOp(zk.JoinPath(l.path, tag+kind), data, mode, acl...))
 		if errors.Is(err, zk.ErrConnectionLoss) {
@@ -152,6 +153,7 @@ func (l *waitQueue) findByTag(ctx context.Context, tag string, ephemeral bool) (
 	if err != nil {
 		return ownZnode{}, err
 	}
+
 	for _, name := range names {
 		if !strings.HasPrefix(name, tag) {
 			continue
@@ -182,6 +184,7 @@ func (l *waitQueue) removeTagged(ctx context.Context, tag, keep string) error {
 	if err != nil && !errors.Is(err, zk.ErrNoNode) {
 		return err
 	}
+
 	for _, name := range names {
 		if !strings.HasPrefix(name, tag) || name == keep {
 			continue

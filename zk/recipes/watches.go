@@ -30,12 +30,14 @@ func (ws *watches) forPath(path string) *oneShotWatch {
 	if w := ws.m[path]; w != nil {
 		return w
 	}
+
 	w := &oneShotWatch{ws: ws, path: path, fired: make(chan struct{})}
 	fire := sync.OnceFunc(func() { close(w.fired) }) // it may be armed again when it has fired
 	w.option = zk.Watch(func(zk.Event) {
 		w.drop()
 		fire()
 	})
+
 	if ws.m == nil {
 		ws.m = make(map[string]*oneShotWatch)
 	}

@@ -135,6 +135,7 @@ func (e *Ensemble) Inject(op Op, f Fault) *Injected {
 		Skip: f.Skip, Times: f.Times, Optional: f.Optional, Delay: f.Delay, Hold: f.Hold,
 		Observes: f.Delay == 0 && !f.Hold && outcomes == 0,
 	}
+
 	rule.Match = rule.Effect.matches
 	wrong := rule.Check()
 	switch {
@@ -147,6 +148,7 @@ func (e *Ensemble) Inject(op Op, f Fault) *Injected {
 	case op == Connect && outcomes > 0 && !f.Drop:
 		wrong = "a handshake can only be delayed, held or dropped"
 	}
+
 	if wrong != "" {
 		e.t.Fatalf("%s: %s", rule.Name, wrong)
 	}
@@ -225,6 +227,7 @@ func (h *hook) Intercept(in *intercept.Request) func(context.Context) intercept.
 			r.Path, r.Data = op.Path, op.Data
 		}
 	}
+
 	hit := h.faults.Hit(r)
 	if hit == nil {
 		return nil

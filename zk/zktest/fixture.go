@@ -58,6 +58,7 @@ func (e *Ensemble) Put(znode, data string) {
 	if err == nil {
 		err = client.EnsurePath(ctx, path.Dir(znode))
 	}
+
 	if err == nil {
 		_, err = client.Create(ctx, znode, []byte(data), zk.Persistent)
 	}

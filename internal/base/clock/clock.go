@@ -44,7 +44,9 @@ func New(machine *Machine, log *slog.Logger) *Clock {
 	now := c.machine.now()
 	c.origin = now.Add(-time.Duration(now.Nanosecond()) % time.Millisecond)
 	c.originMillis = now.UnixMilli() + c.machine.errorMillis.Load()
-	c.mu.byPeer, c.mu.absent, c.mu.started = map[int64]vote{}, -1, c.originMillis
+	c.mu.byPeer = map[int64]vote{}
+	c.mu.absent = -1
+	c.mu.started = c.originMillis
 	c.update(nil)
 	return c
 }

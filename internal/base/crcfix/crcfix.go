@@ -36,7 +36,9 @@ func find(n int, computed, stored uint32) (at int, mask byte, ok bool) {
 			if ok {
 				return 0, 0, false
 			}
-			at, mask, ok = i, b, true
+			at = i
+			mask = b
+			ok = true
 		}
 		syndrome = (syndrome^table[b])<<8 | uint32(b)
 	}

@@ -91,6 +91,7 @@ func (g *Gate) Try(c net.Conn) *Slot {
 		oldest.leaveLocked()
 		oldest.evicted = true
 	}
+
 	s.element = g.provisional.PushBack(s)
 	if Counts(c) {
 		s.counter = &provisional
@@ -142,12 +143,14 @@ func (s *Slot) Pass(rank Rank) bool {
 	if s.element == nil {
 		return !s.evicted
 	}
+
 	counts := s.counter != nil
 	if counts && rank == Server {
 		admittedPeers.Add(1)
 	} else if counts && !incrementUpTo(&admittedPeers, admittedPeersMax(Limit())>>(Broker-rank)) {
 		return false
 	}
+
 	s.leaveLocked()
 	if counts {
 		s.counter = &admittedPeers

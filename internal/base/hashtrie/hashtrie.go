@@ -76,7 +76,8 @@ func (m Map[K, V]) With(key K, value V) Map[K, V] {
 // Without returns a map that lacks the key.
 func (m Map[K, V]) Without(key K) Map[K, V] {
 	if _, ok := m.Lookup(key); ok {
-		m.root, m.len = m.root.without(maphash.Comparable(seed, key), key, 0), m.len-1
+		m.root = m.root.without(maphash.Comparable(seed, key), key, 0)
+		m.len--
 	}
 	return m
 }
@@ -120,6 +121,7 @@ func (n *node[K, V]) with(e *entry[K, V], shift uint) *node[K, V] {
 	case len(n.entries) < leafMax || shift >= 64:
 		return &node[K, V]{entries: slices.Concat(n.entries, []*entry[K, V]{e})}
 	}
+
 	for _, e := range append(slices.Clip(n.entries), e) {
 		child := &children[e.hash>>shift%fanout]
 		*child = (*child).with(e, shift+levelBits)

@@ -73,12 +73,14 @@ func (h *handler) Handle(ctx context.Context, r slog.Record) error {
 	if r.Level < slog.LevelInfo || ctx.Value(exemptKey{}) != nil {
 		return h.next.Handle(ctx, r)
 	}
-	line, advice := h.hashAttr(h.scope, slog.String("", r.Message)), false
+	line := h.hashAttr(h.scope, slog.String("", r.Message))
+	advice := false
 	r.Attrs(func(a slog.Attr) bool {
 		line = h.hashAttr(line, a)
 		advice = advice || (a.Value.Kind() == slog.KindString && strings.HasPrefix(a.Value.String(), commandPrefix))
 		return true
 	})
+
 	pass, ended := h.admit(line, advice, h.next, snapshot(r))
 	reportOmitted(ended)
 	if !pass {
@@ -120,12 +122,14 @@ func (l *limiter) hashAttr(hash uint64, a slog.Attr) uint64 {
 }
 
 func withoutLongNumbers(text string) string {
-	out, digits := make([]byte, 0, len(text)), 0
+	out := make([]byte, 0, len(text))
+	digits := 0
 	for _, c := range []byte(text + " ") {
 		if '0' <= c && c <= '9' {
 			digits++
 		} else if digits >= volatileDigits {
-			out, digits = out[:len(out)-digits], 0
+			out = out[:len(out)-digits]
+			digits = 0
 		} else {
 			digits = 0
 		}
@@ -163,7 +167,9 @@ func (l *limiter) admit(line uint64, advice bool, to slog.Handler, r slog.Record
 	now := time.Now()
 	if l.lines == nil || now.Sub(l.began) >= window {
 		ended = l.endWindowLocked()
-		l.began, l.lines, l.messages = now, map[uint64]uint8{}, map[string]*messageCount{}
+		l.began = now
+		l.lines = map[uint64]uint8{}
+		l.messages = map[string]*messageCount{}
 	}
 
 	text := r.Message
@@ -207,7 +213,10 @@ func (l *limiter) endWindowLocked() []*messageCount {
 		l.reports.Done()
 	}
 	owed := l.unreported
-	l.lines, l.messages, l.unreported, l.timer = nil, nil, nil, nil
+	l.lines = nil
+	l.messages = nil
+	l.unreported = nil
+	l.timer = nil
 	return owed
 }
 

@@ -40,7 +40,8 @@ func (h *halfConn) awaitRetransmissionLocked() {
 		defer h.mu.Unlock()
 		h.retransmit = nil
 		if !h.partitioned {
-			h.stalled, h.heldSince = false, time.Time{}
+			h.stalled = false
+			h.heldSince = time.Time{}
 			h.changedLocked()
 		}
 	})

@@ -105,6 +105,7 @@ func (n *Network) proxy(ctx context.Context, outer net.Conn, addr Addr) {
 	if err != nil {
 		return
 	}
+
 	end := func() { _, _ = inner.Close(), outer.Close() }
 	defer context.AfterFunc(ctx, end)()
 	var sending sync.WaitGroup

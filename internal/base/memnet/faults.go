@@ -79,6 +79,7 @@ func (n *Network) Down(host string) {
 			ls = append(ls, l)
 		}
 	}
+
 	n.mu.cond.Broadcast()
 	n.mu.Unlock()
 	for _, l := range ls {

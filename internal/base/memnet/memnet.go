@@ -111,6 +111,7 @@ func parseAddr(own, network, address string) (Addr, error) {
 	default:
 		return Addr{}, net.UnknownNetworkError(network)
 	}
+
 	host, portText, err := net.SplitHostPort(address)
 	if err != nil {
 		return Addr{}, err

@@ -97,6 +97,7 @@ func (d *deadline) set(t time.Time) {
 		d.timer.Stop()
 		d.timer = nil
 	}
+
 	d.generation++
 	*d.expired = false
 	if !t.IsZero() {
@@ -183,6 +184,7 @@ func (h *halfConn) arrivedLocked() int {
 	if len(h.arrivals) == 0 {
 		return h.n
 	}
+
 	now := time.Now()
 	read := h.total - int64(h.n)
 	ready := 0
@@ -212,6 +214,7 @@ func (h *halfConn) takeLocked(p []byte) int {
 	if c < len(p) {
 		c += copy(p[c:], h.ring[:h.n-c])
 	}
+
 	h.r = (h.r + c) & (len(h.ring) - 1)
 	h.n -= c
 	if h.n == 0 {
@@ -220,6 +223,7 @@ func (h *halfConn) takeLocked(p []byte) int {
 	for read := h.total - int64(h.n); len(h.arrivals) > 0 && h.arrivals[0].end <= read; {
 		h.arrivals = h.arrivals[1:]
 	}
+
 	if wasFull {
 		h.changedLocked()
 	}
@@ -329,6 +333,7 @@ func (h *halfConn) putLocked(p []byte) {
 	if h.n+len(p) > len(h.ring) {
 		h.growLocked(h.n + len(p))
 	}
+
 	w := (h.r + h.n) & (len(h.ring) - 1)
 	c := copy(h.ring[w:], p)
 	copy(h.ring, p[c:])
@@ -364,7 +369,10 @@ func (h *halfConn) closeReader() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.readerClosed = true
-	h.ring, h.r, h.n, h.arrivals = nil, 0, 0, nil
+	h.ring = nil
+	h.r = 0
+	h.n = 0
+	h.arrivals = nil
 	h.readDeadline.stopLocked()
 	if h.retransmit != nil {
 		h.retransmit.Stop()
@@ -387,7 +395,9 @@ func (h *halfConn) reset(err error) {
 func (h *halfConn) setFaults(blocked bool, latency time.Duration, backOff bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.partitioned, h.stalled, h.latency = blocked, blocked, latency
+	h.partitioned = blocked
+	h.stalled = blocked
+	h.latency = latency
 	switch {
 	case blocked:
 	case backOff && !h.heldSince.IsZero() && !h.readerClosed:

@@ -51,7 +51,9 @@ type socket struct {
 }
 
 func (s *socket) WriteNow(p []byte) (int, error) {
-	s.p, s.n, s.err = p, 0, nil
+	s.p = p
+	s.n = 0
+	s.err = nil
 	err := s.raw.Write(s.write)
 	s.p = nil
 	if err == nil {

@@ -34,6 +34,7 @@ func Keep(disk vfs.FS, dirs ...string) (give func() error) {
 			transfers = append(transfers, func() error { return giveTo(owner, top) })
 		}
 	}
+
 	return func() error {
 		var errs []error
 		for _, transfer := range transfers {
@@ -70,6 +71,7 @@ func giveTo(owner *syscall.Stat_t, dir string) error {
 		}
 		return err
 	})
+
 	for _, name := range slices.Backward(names) { // directories after what is in them
 		err = errors.Join(err, giveOne(owner, root, name))
 	}
@@ -86,6 +88,7 @@ func giveOne(owner *syscall.Stat_t, root *os.Root, name string) error {
 	if err != nil {
 		return err
 	}
+
 	st, ok := info.Sys().(*syscall.Stat_t)
 	plainFile := ok && info.Mode().IsRegular() && st.Nlink == 1
 	transferable := info.IsDir() || plainFile

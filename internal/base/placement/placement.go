@@ -43,7 +43,8 @@ func RoundRobin(spec Spec, rng *rand.Rand) [][]int32 {
 			if (used[rack] && len(used) < racks) || slices.Contains(replicas, broker) {
 				continue
 			}
-			replicas, used[rack] = append(replicas, broker), true
+			replicas = append(replicas, broker)
+			used[rack] = true
 		}
 		for k := range spec.Replicas - n {
 			replicas = append(replicas, spec.Dead[(p+k)%len(spec.Dead)])
@@ -83,6 +84,7 @@ func LeastLoaded(brokers, replicas []int32, racks map[int32]string, load map[int
 			free = append(free, b)
 		}
 	}
+
 	if len(free) == 0 {
 		return 0, false
 	}
@@ -120,7 +122,8 @@ func Spread(topics [][][]int32, brokers []int32, racks map[int32]string) {
 // position to another broker if mayMove allows it, and the move evens out the topic, or evens out the cluster without
 // harming the topic. If that broker is already in the partition, the two swap positions.
 func balance(topics [][][]int32, brokers []int32, counted func(replicas []int32) []int32, mayMove func(replicas []int32, at int, to int32) bool) {
-	inCluster, inTopics := map[int32]int{}, make([]map[int32]int, len(topics))
+	inCluster := map[int32]int{}
+	inTopics := make([]map[int32]int, len(topics))
 	for i, partitions := range topics {
 		inTopics[i] = map[int32]int{}
 		for _, replicas := range partitions {

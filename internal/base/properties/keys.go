@@ -38,7 +38,8 @@ func Place(file string, line int, key string) string {
 
 // Nearest returns the known key that differs from key only in case or by a typo or two, or "" if there is none.
 func Nearest(key string, known []string) string {
-	nearest, least := "", min(2, len(key)/4)+1
+	nearest := ""
+	least := min(2, len(key)/4) + 1
 	for _, k := range known {
 		if max(len(k)-len(key), len(key)-len(k)) >= least {
 			continue

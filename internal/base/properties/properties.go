@@ -83,6 +83,7 @@ func cut(line string) (key, value string) {
 			break
 		}
 	}
+
 	rest := strings.TrimLeft(line[end:], blanks)
 	if rest != "" && (rest[0] == '=' || rest[0] == ':') {
 		rest = strings.TrimLeft(rest[1:], blanks)
@@ -150,6 +151,7 @@ func (p *Property) Suspect(known func(key string) bool) error {
 			return fmt.Errorf("the line before %s ends in a backslash, which makes both one: take the backslash away, or double it", key)
 		}
 	}
+
 	v := strings.TrimSpace(p.raw)
 	if quoted(v) {
 		return errors.New("the quotes are a part of the value: take them away")

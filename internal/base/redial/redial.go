@@ -32,6 +32,7 @@ func Dial(ctx context.Context, dial Func, address string) (net.Conn, error) {
 		cancel()
 		later <- conn
 	})
+
 	conn, err := dial(ctx, "tcp", address)
 	if timer.Stop() {
 		return conn, err

@@ -36,6 +36,7 @@ func (r *reader) ReadAt(p []byte, off int64) (int, error) {
 		buf := make([]byte, size+blockBytes)
 		r.blocks = buf[blockBytes-int(uintptr(unsafe.Pointer(&buf[0]))%blockBytes):][:size]
 	}
+
 	got, err := r.f.ReadAt(r.blocks[:size], off-int64(skip))
 	n := copy(p, r.blocks[min(skip, got):got])
 	switch {
@@ -57,6 +58,7 @@ func setDirect(f *os.File, on bool) error {
 	if on {
 		flags = syscall.O_DIRECT
 	}
+
 	var errno syscall.Errno
 	if err := conn.Control(func(fd uintptr) { _, _, errno = syscall.Syscall(syscall.SYS_FCNTL, fd, syscall.F_SETFL, flags) }); err != nil {
 		return err

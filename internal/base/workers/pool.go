@@ -128,6 +128,7 @@ func (p *Pool) next(w *Worker) func(*Worker) {
 		w.mayBlock = false
 		p.active.Add(1)
 	}
+
 	for {
 		if fn := p.takeLocked(); fn != nil {
 			return fn

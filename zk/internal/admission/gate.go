@@ -90,6 +90,7 @@ func (g *Gate) Admit(p Peer) error {
 	case p.HasSecret:
 		proved, err = g.challenge(&p)
 	}
+
 	switch {
 	case err != nil:
 		return fmt.Errorf("proving the join secret: %w", err)
@@ -136,6 +137,7 @@ func (g *Gate) record(id uint8, shown certNamesHash, theirs ledger) {
 	if maps.Equal(old, next) {
 		return
 	}
+
 	for other := range theirs {
 		if _, known := old[other]; !known && other != id {
 			g.cfg.Learned(other)
@@ -186,12 +188,14 @@ func (g *Gate) prove(p *Peer) (proved bool, theirs ledger, err error) {
 	if _, err := p.Conn.Write(g.mac(roleDialer, p, nonce)); err != nil {
 		return false, nil, err
 	}
+
 	if _, err := io.ReadFull(p.Conn, head); err != nil {
 		return false, nil, err
 	}
 	if !hmac.Equal(head[:sha256.Size], g.mac(roleAcceptor, p, nonce)) {
 		return false, nil, nil
 	}
+
 	list := make([]byte, 1+int(head[sha256.Size])*entryBytes)
 	list[0] = head[sha256.Size]
 	if _, err := io.ReadFull(p.Conn, list[1:]); err != nil {

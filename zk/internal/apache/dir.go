@@ -64,7 +64,8 @@ func Load(snapshots, logs fs.FS) (*Image, error) {
 	for _, s := range slices.Backward(snaps) {
 		im, err := readSnapshot(snapshots, s)
 		if err != nil {
-			failed, missed = errors.Join(failed, err), append(missed, s.zxid)
+			failed = errors.Join(failed, err)
+			missed = append(missed, s.zxid)
 			continue
 		}
 		im.unreadableSnapshots = missed
@@ -98,6 +99,7 @@ func replay(dir fs.FS, logs files, im *Image, failed error) (*Image, error) {
 			return nil, errors.Join(err, failed)
 		}
 	}
+
 	if err := im.checkNoGapBefore(math.MaxInt64); err != nil {
 		return nil, errors.Join(err, failed)
 	}
@@ -120,6 +122,7 @@ func Sides(data, logs fs.FS) (snapshotsIn, logsIn fs.FS, err error) {
 			has[i][j] = len(found) > 0
 		}
 	}
+
 	snapshotsIn, logsIn = data, logs
 	if !has[0][0] && has[1][0] {
 		snapshotsIn = logs
@@ -139,6 +142,7 @@ func (im *Image) Beyond(dir fs.FS) (string, error) {
 	if n := len(snaps); n > 0 && snaps[n-1].zxid > im.Zxid {
 		return snaps[n-1].name, nil
 	}
+
 	logs, err := list(dir, "log.")
 	if err != nil || len(logs) == 0 {
 		return "", err
@@ -182,6 +186,7 @@ func readSnapshot(dir fs.FS, s file) (*Image, error) {
 	case ".snappy":
 		r = &snappyReader{in: bufio.NewReader(f)}
 	}
+
 	im, err := ReadSnapshot(r, s.zxid)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", s.name, err)
@@ -199,6 +204,7 @@ func readLog(dir fs.FS, t file, im *Image, last bool) error {
 	if err != nil {
 		return err
 	}
+
 	in, ok := f.(io.ReaderAt)
 	if !ok {
 		return fmt.Errorf("%s: not a plain file", t.name)

@@ -106,6 +106,7 @@ func (r *reader) buffer() []byte {
 		r.fail("a length of %d", n)
 		return nil
 	}
+
 	b := make([]byte, 0, min(int(n), growStep))
 	for len(b) < int(n) {
 		from := len(b)
@@ -196,6 +197,7 @@ func (r *reader) node(im *Image, path string, lists map[int64][]jute.ACL) {
 	if r.err != nil {
 		return
 	}
+
 	n.ACL = lists[list]
 	if path == "" {
 		path = "/"

@@ -157,12 +157,14 @@ func (im *Image) Apply(txn []byte) error {
 	if r.Err() != nil {
 		return fmt.Errorf("transaction header: %w", r.Err())
 	}
+
 	if h.zxid <= im.Zxid {
 		return nil
 	}
 	if err := im.checkNoGapBefore(h.zxid); err != nil {
 		return err
 	}
+
 	err := im.apply(&h, &r)
 	if err == nil && im.missingZnode != "" {
 		err = fmt.Errorf("what made %.200q is in none of the logs, and there is no snapshot", im.missingZnode)
@@ -188,12 +190,19 @@ func (im *Image) apply(h *header, r *jute.Reader) error {
 	case jute.OpDelete, jute.OpDeleteContainer:
 		im.remove(r.String(), h.zxid)
 	case jute.OpSetData, jute.OpReconfig:
-		path, data, version := r.String(), r.Buffer(), r.Int32()
+		path := r.String()
+		data := r.Buffer()
+		version := r.Int32()
 		if n := im.find(path); n != nil {
-			n.Data, n.Version, n.Mzxid, n.Mtime = data, version, h.zxid, h.time
+			n.Data = data
+			n.Version = version
+			n.Mzxid = h.zxid
+			n.Mtime = h.time
 		}
 	case jute.OpSetACL:
-		path, acl, version := r.String(), r.ACLs(), r.Int32()
+		path := r.String()
+		acl := r.ACLs()
+		version := r.Int32()
 		if n := im.find(path); n != nil {
 			n.ACL, n.Aversion = acl, version
 		}
@@ -252,7 +261,8 @@ func (im *Image) create(h *header, r *jute.Reader) {
 		cversion = p.Cversion + 1
 	}
 	if cversion > p.Cversion {
-		p.Cversion, p.Pzxid = cversion, max(p.Pzxid, h.zxid)
+		p.Cversion = cversion
+		p.Pzxid = max(p.Pzxid, h.zxid)
 	}
 }
 

@@ -150,6 +150,7 @@ func (w *writer) node(path string, n *Node, lists map[string]int64) int64 {
 	if strings.HasPrefix(path, undigestedPrefix) {
 		return 0
 	}
+
 	sum := crc32.ChecksumIEEE(append(w.scratch[:0], path...))
 	sum = crc32.Update(sum, crc32.IEEETable, n.Data)
 	w.scratch = appendInts(w.scratch[:0], n.Czxid, n.Mzxid, n.Pzxid, n.Ctime, n.Mtime)

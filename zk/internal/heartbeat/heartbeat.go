@@ -74,6 +74,7 @@ func repeatDuring(conn net.Conn, last []byte, budget func() int64) int64 {
 			}
 		}
 	})
+
 	n := budget()
 	close(returned)
 	if !late.Stop() {
@@ -133,7 +134,8 @@ func (w Watcher) Watch(ctx context.Context, conn net.Conn) error {
 // take passes on the whole heartbeats and reports at the start of b, and returns the rest.
 func (w Watcher) take(b []byte) (rest []byte, heard bool) {
 	for len(b) >= heartbeatBytes {
-		value, after := binary.BigEndian.Uint64(b), b[heartbeatBytes:]
+		value := binary.BigEndian.Uint64(b)
+		after := b[heartbeatBytes:]
 		switch {
 		case value != reportMark:
 			w.Heard(int64(value))

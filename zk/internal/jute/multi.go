@@ -130,6 +130,7 @@ func (o *Op) fitFlags() bool {
 			o.Type = OpCreate
 		}
 	}
+
 	if o.Type == OpCreate && o.Flags == FlagContainer {
 		o.Type = OpCreateContainer
 	}

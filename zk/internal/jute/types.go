@@ -150,6 +150,7 @@ func (c *ConnectRequest) Append(dst []byte) []byte {
 	if c.HasReadOnly {
 		dst = AppendBool(dst, c.ReadOnly)
 	}
+
 	if c.HasReadOnly && c.Reserved {
 		dst = append(dst, reservedMark)
 	}

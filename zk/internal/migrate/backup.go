@@ -85,6 +85,7 @@ func addZnode(b *tree.Builder, z *backupfile.Znode) error {
 	for i, a := range z.ACL {
 		acl[i] = jute.ACL{Perms: a.Perms, ID: jute.ID{Scheme: a.Scheme, ID: a.ID}}
 	}
+
 	err := b.Znode(&tree.Znode{
 		Path: z.Path, Data: z.Data, ACL: acl, Czxid: z.Czxid, Mzxid: z.Mzxid, Pzxid: z.Pzxid, Ctime: z.Ctime, Mtime: z.Mtime,
 		Version: z.Version, Aver: z.Aversion, Creates: z.Creates, Container: z.Container, TTL: z.TTL,

@@ -38,6 +38,7 @@ func New(cfg Config) *Table {
 	if t.tick <= 0 {
 		t.tick = 50
 	}
+
 	const most = 1<<31 - 1
 	if t.min <= 0 {
 		t.min = int32(min(2*t.tick, most))

@@ -54,6 +54,7 @@ func Open(disk vfs.FS, dataDir, logDir string, snapshot func() int64) *Keeper {
 	if logDir != "" && filepath.Clean(logDir) != paths[0] {
 		paths = append(paths, filepath.Clean(logDir))
 	}
+
 	for i, path := range paths {
 		r := reserve.Open(disk, filepath.Join(path, reserve.FileName), func(error) { k.short.Store(true) })
 		k.dirs = append(k.dirs, &reservedDir{Reserve: r, path: path, holdsSnapshots: i == 0})
@@ -121,7 +122,8 @@ func (k *Keeper) target(d *reservedDir) int64 {
 func (k *Keeper) Refill() (tight bool) {
 	k.short.Store(false)
 	for _, d := range k.dirs {
-		target, refused := k.target(d), false
+		target := k.target(d)
+		refused := false
 		switch {
 		case d.Size() > target+d.base/8:
 			d.Shrink(target)
@@ -143,7 +145,8 @@ func (k *Keeper) Exhausted() bool { return k.exhausted.Load() }
 
 // Budget returns how many more bytes the server can take for its clients. It is negative when it has taken more.
 func (k *Keeper) Budget() int64 {
-	budget, compacting := int64(Unlimited), k.compacting.Load()
+	budget := int64(Unlimited)
+	compacting := k.compacting.Load()
 	for _, d := range k.dirs {
 		_, free, err := vfs.Space(k.disk, d.path)
 		if err != nil && !k.Short() {
@@ -154,6 +157,7 @@ func (k *Keeper) Budget() int64 {
 		}
 		budget = min(budget, max(free, 0)/freeShare+d.Size()-k.target(d)+d.base/2)
 	}
+
 	if compacting != nil {
 		return min(budget+compacting.bytes, compacting.budgetBefore)
 	}

@@ -66,12 +66,14 @@ func NeedOf(txn *tree.Txn, exists func(path string) bool) Need {
 	case txn.Kind != tree.KindMulti:
 		return Session
 	}
+
 	need := Always
 	for i := range txn.Ops {
 		if txn.Ops[i].Type != jute.OpCheck {
 			need = min(need, needOfOp(&txn.Ops[i], exists))
 		}
 	}
+
 	if need == Always {
 		return Futile
 	}
@@ -94,6 +96,7 @@ func needOfOp(op *jute.Op, exists func(path string) bool) Need {
 			return Ordinary // a new topic, other than the brokers' own
 		}
 	}
+
 	// A tombstone lists all partitions, so it may be large.
 	small := len(op.Data) <= essentialBytesMax || strings.Contains(op.Path, "/brokers/tombstones/")
 	for _, part := range kafkaPaths {

@@ -125,7 +125,8 @@ func parseIP(s string) (netip.Addr, bool) {
 		if !isByte || found != (i < 3) {
 			return netip.Addr{}, false
 		}
-		quad[i], rest = byte(n), tail
+		quad[i] = byte(n)
+		rest = tail
 	}
 	return netip.AddrFrom4(quad), true
 }
@@ -292,6 +293,7 @@ func (t *Tree) intern(entries []jute.ACL) *ACL {
 	if a := t.acls[string(t.keyBuf)]; a != nil {
 		return a
 	}
+
 	own := slices.Clone(entries)
 	for i := range own {
 		own[i].ID.Scheme = strings.Clone(own[i].ID.Scheme)
@@ -302,6 +304,7 @@ func (t *Tree) intern(entries []jute.ACL) *ACL {
 	if len(t.keyBuf) > internedBytesMax {
 		return a
 	}
+
 	if len(t.acls) >= internedMax {
 		clear(t.acls)
 	}

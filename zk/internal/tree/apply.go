@@ -68,13 +68,16 @@ func (t *Tree) applyOp(txn *Txn, op *jute.Op, res *Result) jute.Code {
 // the type error: the earlier ones with code 0, the failed one with its cause, and the later ones with
 // CodeRuntimeInconsistency.
 func (t *Tree) applyMulti(txn *Txn, res *Result) {
-	frozen, digest, stats := t.frozenZxid, t.digest, t.stats
+	frozen := t.frozenZxid
+	digest := t.digest
+	stats := t.stats
 	t.inMulti, t.frozenZxid = true, max(t.frozenZxid, t.zxid-1) // each entry gets a new version, which rollBack can remove
 
 	failed := -1
 	for i := range txn.Ops {
 		op := &txn.Ops[i]
-		res.Path, res.Stat = "", jute.Stat{}
+		res.Path = ""
+		res.Stat = jute.Stat{}
 		if code := t.applyOp(txn, op, res); code != jute.CodeOK {
 			res.Ops = append(res.Ops, jute.OpResult{Type: jute.OpError, Err: code})
 			failed = i
@@ -83,13 +86,16 @@ func (t *Tree) applyMulti(txn *Txn, res *Result) {
 		res.Ops = append(res.Ops, jute.OpResult{Type: op.Type, Path: res.Path, Stat: res.Stat})
 	}
 
-	res.Path, res.Stat = "", jute.Stat{}
+	res.Path = ""
+	res.Stat = jute.Stat{}
 	t.inMulti, t.frozenZxid = false, frozen
 	t.endQuotas(failed >= 0)
 	if failed >= 0 {
 		t.rollBack()
 		t.digest, t.stats = digest, stats
-		res.Failed, res.Events, res.OverQuota = true, res.Events[:0], ""
+		res.Failed = true
+		res.Events = res.Events[:0]
+		res.OverQuota = ""
 		for i := range failed {
 			res.Ops[i] = jute.OpResult{Type: jute.OpError}
 		}

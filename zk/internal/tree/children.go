@@ -57,6 +57,7 @@ func (c *childSet) insert(e *entry) {
 		c.few[i] = e
 		return
 	}
+
 	if len(c.few) < fewChildrenMax {
 		c.few = slices.Insert(c.few, i, e)
 		return
@@ -106,6 +107,7 @@ func (c *childSet) appendAfter(dst []*entry, last *entry, n int) []*entry {
 		}
 		return n > 0
 	}
+
 	switch {
 	case c == nil:
 	case c.many != nil && last != nil:

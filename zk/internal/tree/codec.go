@@ -121,9 +121,13 @@ func appendOp(dst []byte, o *jute.Op) []byte {
 // its lists is reused. The error wraps ErrMalformed or ErrUnknownVersion; t is then undefined.
 func DecodeTxn(b []byte, t *Txn) error {
 	d := decoder{buf: b}
-	auth, ops, acl := t.Auth[:0], t.Ops[:0], t.Op.ACL[:0]
+	auth := t.Auth[:0]
+	ops := t.Ops[:0]
+	acl := t.Op.ACL[:0]
 	*t = Txn{} // cleared in place, since a literal that reads t would be built on the stack and copied
-	t.Auth, t.Ops, t.Op.ACL = auth, ops, acl
+	t.Auth = auth
+	t.Ops = ops
+	t.Op.ACL = acl
 
 	t.Version = d.byte()
 	if d.err == nil && (t.Version == 0 || t.Version > ApplyVersion) {
@@ -184,7 +188,9 @@ type decoder struct {
 
 func (d *decoder) fail(reason string) {
 	if d.err == nil {
-		d.err, d.left, d.buf = errors.New(reason), len(d.buf), nil
+		d.err = errors.New(reason)
+		d.left = len(d.buf)
+		d.buf = nil
 	}
 }
 

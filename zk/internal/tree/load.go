@@ -53,6 +53,7 @@ func (l *Loader) Write(p []byte) (int, error) {
 		}
 		used += n
 	}
+
 	l.buf = l.buf[:copy(l.buf, l.buf[used:])]
 	l.offset += int64(used)
 	if l.err != nil {
@@ -73,6 +74,7 @@ func (l *Loader) Finish() (*Tree, error) {
 	case t.digest != l.digest:
 		l.fail(fmt.Sprintf("digest %016x, its contents have %016x", l.digest, t.digest))
 	}
+
 	for _, p := range []string{rootPath, zkPath, quotaPath, configPath} {
 		if _, v := t.lookup(p); v == nil && l.err == nil {
 			l.fail("no znode " + p)
@@ -266,6 +268,7 @@ func (l *Loader) invalidReason(path string, v *version) string {
 	case v.kind == kindEphemeral && l.t.session(v.owner) == nil:
 		return "ephemeral without its session"
 	}
+
 	if path == rootPath {
 		return ""
 	}
@@ -288,6 +291,7 @@ func (l *Loader) znodeACL(d *decoder) *ACL {
 		}
 		return l.acl
 	}
+
 	open := len(d.buf) > 0 && d.buf[0] == 0
 	l.aclBuf = d.acl(l.aclBuf[:0])
 	switch {

@@ -21,12 +21,14 @@ func createKind(txn *Txn, op *jute.Op) (kind nodeKind, sequential bool, code jut
 	case jute.FlagPersistentSequential:
 		sequential = true
 	case jute.FlagEphemeral, jute.FlagEphemeralSequential:
-		kind, sequential = kindEphemeral, op.Flags == jute.FlagEphemeralSequential
+		kind = kindEphemeral
+		sequential = op.Flags == jute.FlagEphemeralSequential
 	case jute.FlagTTL, jute.FlagPersistentSequentialTTL:
 		ttl, sequential = true, op.Flags == jute.FlagPersistentSequentialTTL
 	default:
 		return 0, false, jute.CodeBadArguments
 	}
+
 	if ttl && txn.Features&FeatureExtendedTypes == 0 {
 		return 0, false, jute.CodeUnimplemented
 	}
@@ -149,7 +151,9 @@ func appendSequence(dst []byte, n int32) []byte {
 	digits := strconv.AppendInt(b[:0], int64(n), 10)
 	width := 10
 	if n < 0 {
-		dst, digits, width = append(dst, '-'), digits[1:], 9
+		dst = append(dst, '-')
+		digits = digits[1:]
+		width = 9
 	}
 	for range width - len(digits) {
 		dst = append(dst, '0')
@@ -200,7 +204,8 @@ func (t *Tree) delete(txn *Txn, op *jute.Op, res *Result) jute.Code {
 
 // deleteNode deletes a znode without children.
 func (t *Tree) deleteNode(e *entry, v *version, res *Result) {
-	acl, bytes := v.acl, int64(len(v.data))
+	acl := v.acl
+	bytes := int64(len(v.data))
 	t.remove(e)
 	t.addQuotaUsage(e.path, -bytes, -1, res)
 	parent := t.writable(e.parent)
@@ -221,6 +226,7 @@ func (t *Tree) deleteContainer(txn *Txn, op *jute.Op, res *Result) jute.Code {
 	if _, code := deletable(op.Path); code != jute.CodeOK {
 		return code
 	}
+
 	e, v := t.lookup(op.Path)
 	switch {
 	case v == nil:
@@ -283,7 +289,9 @@ func (t *Tree) setData(txn *Txn, op *jute.Op, res *Result) jute.Code {
 	v = t.writable(e)
 	t.stats.DataBytes += diff
 	v.data, v.dataSum = cloneData(op.Data), hashData(op.Data)
-	v.version, v.mzxid, v.mtime = next, t.zxid, txn.Time
+	v.version = next
+	v.mzxid = t.zxid
+	v.mtime = txn.Time
 	t.updateDigest(e, v)
 	res.Path, res.Stat = e.path, v.stat()
 	t.addQuotaUsage(e.path, diff, 0, res)
@@ -335,6 +343,7 @@ func (t *Tree) check(txn *Txn, op *jute.Op) jute.Code {
 	if !t.validTarget(op.Path, v) {
 		return jute.CodeBadArguments
 	}
+
 	if v == nil {
 		return jute.CodeNoNode
 	}

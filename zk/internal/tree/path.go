@@ -41,6 +41,7 @@ func ValidPath(p string) bool {
 	if len(p) == 1 {
 		return true
 	}
+
 	start := 1 // of the current name
 	for i, c := range p {
 		switch {

@@ -46,6 +46,7 @@ func (t *Tree) indexQuota(path string, gone bool) {
 		was, had := t.quotas[on]
 		t.quotasUndo = append(t.quotasUndo, quotaUndo{on, was, had})
 	}
+
 	if gone {
 		delete(t.quotas, on)
 		return
@@ -117,6 +118,7 @@ func (t *Tree) addQuotaUsage(path string, bytes, count int64, res *Result) {
 	if !ok {
 		return
 	}
+
 	stats := t.quotaTrack(q.stats)
 	limits := t.quotaTrack(q.limits)
 	if exceeds(count, stats.value(trackCount), limits.effectiveLimit(trackCount, trackCountHard)) ||

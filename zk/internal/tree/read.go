@@ -130,6 +130,7 @@ func (t *Tree) CountDescendants(path string) (n int, zxid int64, ok bool) {
 	if path == "" {
 		start = rootPath
 	}
+
 	for {
 		e, v, z := t.readAt(start)
 		if v == nil {

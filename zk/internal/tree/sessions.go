@@ -35,7 +35,8 @@ func (t *Tree) attachSession(txn *Txn) jute.Code {
 		return jute.CodeSessionExpired
 	}
 	v := t.writable(e)
-	v.owner, v.aversion = int64(max(txn.Timeout, 0)), int32(txn.Owner)
+	v.owner = int64(max(txn.Timeout, 0))
+	v.aversion = int32(txn.Owner)
 	t.updateDigest(e, v)
 	return jute.CodeOK
 }
@@ -76,7 +77,8 @@ func (t *Tree) setProperty(txn *Txn) jute.Code {
 	default:
 		v = t.writable(e)
 		v.data = bytes.Clone(txn.Value)
-		v.dataSum, v.mzxid = hashData(v.data), t.zxid
+		v.dataSum = hashData(v.data)
+		v.mzxid = t.zxid
 		t.updateDigest(e, v)
 	}
 	return jute.CodeOK

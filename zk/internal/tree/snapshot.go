@@ -112,6 +112,7 @@ func (s *Snapshot) Append(dst []byte, chunkBytes int) ([]byte, bool) {
 		dst = s.appendHeader(dst)
 		s.push(s.t.sessions, s.t.props)
 	}
+
 	start := len(dst)
 	dst = append(dst, make([]byte, chunkHeader)...)
 	for len(dst)-start-chunkHeader < max(chunkBytes, chunkBytesMin) && !s.done {
@@ -165,7 +166,8 @@ func (s *Snapshot) next() *entry {
 			if f.next > 0 {
 				last = f.window[f.next-1]
 			}
-			f.window, f.next = f.set.appendAfter(f.window[:0], last, walkWindow), 0
+			f.window = f.set.appendAfter(f.window[:0], last, walkWindow)
+			f.next = 0
 		}
 		if f.next < len(f.window) {
 			f.next++

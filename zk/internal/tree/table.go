@@ -54,6 +54,7 @@ func (tb *table) find(path string) *entry {
 	if a == nil {
 		return nil
 	}
+
 	for i := h & a.mask; ; i = (i + 1) & a.mask {
 		s := &a.s[i]
 		e := s.e.Load()
@@ -74,6 +75,7 @@ func (tb *table) insert(e *entry) {
 	if a == nil || (sh.used+1)*3 > len(a.s)*2 {
 		a = sh.grow()
 	}
+
 	i := h & a.mask
 	for {
 		old := a.s[i].e.Load()
@@ -85,6 +87,7 @@ func (tb *table) insert(e *entry) {
 		}
 		i = (i + 1) & a.mask
 	}
+
 	a.s[i].hash.Store(h)
 	a.s[i].e.Store(e)
 	sh.live++
@@ -100,7 +103,8 @@ func (sh *shard) grow() *slots {
 	a := &slots{mask: uint64(size - 1), s: make([]slot, size)}
 	if old := sh.slots.Load(); old != nil {
 		for i := range old.s {
-			e, h := old.s[i].e.Load(), old.s[i].hash.Load()
+			e := old.s[i].e.Load()
+			h := old.s[i].hash.Load()
 			if e == nil || e == removed {
 				continue
 			}
@@ -125,6 +129,7 @@ func (tb *table) remove(e *entry) {
 	if a == nil {
 		return
 	}
+
 	for i := h & a.mask; ; i = (i + 1) & a.mask {
 		switch a.s[i].e.Load() {
 		case nil:

@@ -176,6 +176,7 @@ func (t *Tree) remove(e *entry) {
 		t.stats.ACLBytes -= v.acl.heapBytes()
 		t.indexQuota(e.path, true)
 	}
+
 	t.writable(e.parent).writableChildren().remove(e)
 	if set := t.ownerSet(v); set != nil {
 		t.writable(set).writableChildren().remove(e)

@@ -147,6 +147,7 @@ func (t *Tree) Sweep(n int) bool {
 		clear(t.sweepPending)
 		t.sweepPending = t.sweepPending[:0]
 	}
+
 	for ; n > 0 && len(t.sweepReady) > 0; n-- {
 		last := len(t.sweepReady) - 1
 		e := t.sweepReady[last]
@@ -155,6 +156,7 @@ func (t *Tree) Sweep(n int) bool {
 		e.queued = false
 		t.sweep(e)
 	}
+
 	if cap(t.sweepReady) > 4096 && len(t.sweepReady) == 0 {
 		t.sweepReady = nil
 	}
@@ -217,6 +219,7 @@ func (t *Tree) dropClosedPins() {
 			kept = append(kept, p)
 		}
 	}
+
 	if len(kept) == len(t.pins) {
 		return
 	}

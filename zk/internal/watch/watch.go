@@ -298,6 +298,7 @@ func (t *Table[V]) Remove(path string, watcherType int32, w *Watcher[V]) bool {
 	if !found || p.list[i].reg.modes&m == 0 {
 		return false
 	}
+
 	a := p.list[i].reg
 	if a.modes&m&recursive != 0 {
 		t.recursive--

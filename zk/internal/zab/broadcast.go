@@ -20,6 +20,7 @@ func (p *Peer) Propose(data []byte) (Zxid, error) {
 	case p.pending != 0:
 		return 0, ErrReconfig
 	}
+
 	if p.win.end()-p.committed >= uint64(p.cfg.InFlightEntriesMax) || p.ld.inFlightBytes >= p.cfg.InFlightBytesMax {
 		return 0, ErrFull
 	}
@@ -88,6 +89,7 @@ func (p *Peer) countPongs() {
 		}
 		return 0
 	})
+
 	n := 0
 	for n < len(p.ld.pendingBarriers) && p.ld.pendingBarriers[n].round <= confirmed {
 		p.barriers = append(p.barriers, Barrier{Token: p.ld.pendingBarriers[n].token, Zxid: p.ld.pendingBarriers[n].zxid})
@@ -128,7 +130,8 @@ func (p *Peer) onAck(i int, m *Message) {
 		p.advanceCommit()
 	}
 	if m.Type == MsgAck && m.Commit <= z {
-		l.commit, l.infersCommits = max(l.commit, p.win.pos(m.Commit)), p.cfg.PersistFirst && m.Commit == z
+		l.commit = max(l.commit, p.win.pos(m.Commit))
+		l.infersCommits = p.cfg.PersistFirst && m.Commit == z
 	}
 }
 

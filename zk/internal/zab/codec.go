@@ -202,6 +202,7 @@ func (r *reader) list(m *Message) {
 	if r.Err() != nil {
 		return
 	}
+
 	if m.Type == MsgAckEpoch {
 		r.check(n <= tailsMax, "too many tails")
 		for i := uint64(0); i < n && r.Err() == nil; i++ {
@@ -209,6 +210,7 @@ func (r *reader) list(m *Message) {
 		}
 		return
 	}
+
 	m.Entries = make([]Entry, n)
 	for i := range m.Entries {
 		e := &m.Entries[i]

@@ -144,6 +144,7 @@ func (c Config) withDefaults() Config {
 			*v = d
 		}
 	}
+
 	def(&c.PingTicks, DefaultPingTicks)
 	def(&c.SyncLimitTicks, DefaultSyncLimitTicks)
 	def(&c.InitLimitTicks, DefaultInitLimitTicks)
@@ -213,12 +214,14 @@ func (r Recovered) validate() error {
 		}
 		last = e.Zxid
 	}
+
 	if r.CurrentEpoch > r.AcceptedEpoch {
 		return fmt.Errorf("%w: current epoch %d is above accepted epoch %d", ErrRecovered, r.CurrentEpoch, r.AcceptedEpoch)
 	}
 	if m := r.Membership; m != nil && (m.Version > r.Snapshot || m.Validate() != nil) {
 		return fmt.Errorf("%w: membership of %v in a snapshot of %v", ErrRecovered, m.Version, r.Snapshot)
 	}
+
 	if r.Committed > last {
 		return fmt.Errorf("%w: committed up to %v, and the log ends at %v", ErrRecovered, r.Committed, last)
 	}

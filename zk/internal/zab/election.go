@@ -35,6 +35,7 @@ func (p *Peer) startElection() {
 			p.el.minVote = p.least
 		}
 	}
+
 	if p.ownVoteCounts() && p.epochs.Voter {
 		p.el.firstVote = p.el.minVote
 	}
@@ -56,7 +57,8 @@ func (p *Peer) startElection() {
 func (p *Peer) beginRound(v Vote) {
 	p.el.vote, p.el.finalize = v, 0
 	for i := range p.others {
-		p.others[i].ballot, p.others[i].offer.Type = ballot{}, 0
+		p.others[i].ballot = ballot{}
+		p.others[i].offer.Type = 0
 	}
 	p.notifyAll(FlagAsk)
 }
@@ -142,6 +144,7 @@ func (p *Peer) onVoteWhileLooking(c *contact, m Message) {
 		}
 		return
 	}
+
 	switch {
 	case m.Round < p.el.round:
 		p.notify(m.From, 0)
@@ -179,6 +182,7 @@ func (p *Peer) onRoleWhileLooking(c *contact, m Message) {
 		}
 		return
 	}
+
 	join := p.voter() && !p.el.minVote.ahead(m.Vote)
 	if m.Flags.has(FlagEstablished) {
 		join = m.Epoch >= p.epochs.Accepted || m.Epoch < p.epochs.Current

@@ -47,7 +47,9 @@ type following struct {
 
 // follow joins a leader. No write is outstanding.
 func (p *Peer) follow(leader ServerID, probe bool) {
-	p.state, p.leader, p.established = Following, leader, false
+	p.state = Following
+	p.leader = leader
+	p.established = false
 	p.fl = following{progress: p.now, heard: p.now, probe: probe}
 	p.openSession()
 }
@@ -181,6 +183,7 @@ func (p *Peer) onLeaderInfo(m Message) {
 	if p.fl.probe {
 		stale = m.Epoch >= p.epochs.Current // another leadership than the one that was probed
 	}
+
 	if stale || m.Epoch == 0 {
 		p.look()
 		return
@@ -192,6 +195,7 @@ func (p *Peer) onLeaderInfo(m Message) {
 		p.send(p.ackEpoch())
 		return
 	}
+
 	p.fl.phase = followerAccepting
 	p.acceptedFrom = p.leader
 	e := p.epochs

@@ -72,7 +72,9 @@ const lagFactor = 16
 func (l *learner) noteAck(pos uint64) {
 	l.acked = pos
 	if pos >= l.mark {
-		l.bytesAcked, l.mark, l.markBytes = l.markBytes, l.sent, l.bytes
+		l.bytesAcked = l.markBytes
+		l.mark = l.sent
+		l.markBytes = l.bytes
 	}
 	if pos >= l.sent {
 		l.bytesAcked = l.bytes
@@ -112,7 +114,9 @@ func (l *leading) reset() {
 // lead begins a leadership. No write is outstanding.
 func (p *Peer) lead() {
 	p.ld.reset()
-	p.state, p.leader, p.established = Leading, p.cfg.ID, false
+	p.state = Leading
+	p.leader = p.cfg.ID
+	p.established = false
 	p.ld.vote, p.ld.initial, p.ld.progress = p.el.vote, p.win.end(), p.now
 	p.ld.nextPing = p.now + uint64(p.cfg.PingTicks)
 	for i := range p.others {
@@ -185,13 +189,16 @@ func (p *Peer) chooseEpoch() {
 			e = max(e, l.accepted)
 		}
 	}
+
 	joined := p.quorate(func(at int) bool {
 		return at == self || (p.ld.learners[at].phase == learnerWaiting && p.ld.learners[at].voter)
 	})
 	if !joined || e >= epochMax {
 		return
 	}
-	p.ld.phase, p.ld.epoch, p.ld.progress = leaderAccepting, e+1, p.now
+	p.ld.phase = leaderAccepting
+	p.ld.epoch = e + 1
+	p.ld.progress = p.now
 	p.acceptedFrom = p.cfg.ID
 	p.issue(Write{Kind: WriteAcceptedEpoch, Epochs: Epochs{Accepted: e + 1, Current: p.epochs.Current, Voter: true}})
 }
@@ -278,7 +285,10 @@ func (p *Peer) onAckEpoch(i int, m Message) {
 		p.look() // the learner should lead instead
 		return
 	}
-	l.phase, l.base, l.tails = learnerAcked, m.Prev, m.Tails
+
+	l.phase = learnerAcked
+	l.base = m.Prev
+	l.tails = m.Tails
 	l.promised = l.voter && m.Flags.has(FlagPromise)
 	if p.ld.phase == leaderPromising {
 		p.countPromises()
@@ -312,12 +322,14 @@ func (p *Peer) countSynced() {
 	if !p.quorate(func(at int) bool { return at == self || p.ld.learners[at].phase == learnerSynced }) {
 		return
 	}
+
 	p.ld.phase, p.established = leaderEstablished, true
 	p.start = startup{}
 	p.ld.lastContact = p.ld.lastContact[:0]
 	for range p.others {
 		p.ld.lastContact = append(p.ld.lastContact, p.now)
 	}
+
 	p.advanceCommit()
 	for i := range p.ld.learners {
 		switch p.ld.learners[i].phase {

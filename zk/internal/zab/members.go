@@ -124,7 +124,8 @@ func (p *Peer) recount() {
 	p.rules, p.pending = p.rules[:0], 0
 	unproven := p.committed < last.pos && p.win.end() == last.pos && p.proven != last.e.m.Version
 	if n > 1 && unproven {
-		p.rules, p.pending = append(p.rules, p.configs[n-2].e), last.pos
+		p.rules = append(p.rules, p.configs[n-2].e)
+		p.pending = last.pos
 	}
 	p.rules = append(p.rules, last.e)
 	p.alone = p.quorate(func(at int) bool { return at == self })

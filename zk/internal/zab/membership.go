@@ -143,12 +143,14 @@ func (e *electorate) quorum(has func(at int) bool) bool {
 		}
 		return n >= e.need
 	}
+
 	var weights [VotersMax]int64
 	for i := range e.voters {
 		if v := &e.voters[i]; has(v.at) {
 			weights[v.group] += v.weight
 		}
 	}
+
 	for g, total := range e.groupWeights {
 		if 2*weights[g] > total {
 			n++

@@ -40,7 +40,8 @@ func (p *Peer) Aside() bool { return p.Stalled() && !p.established && !p.alone }
 
 // tickDisk makes a server stand aside if its disk has stalled and the others can do without it.
 func (p *Peer) tickDisk() {
-	d, limit := &p.disk, uint64(p.cfg.StallTicks)
+	d := &p.disk
+	limit := uint64(p.cfg.StallTicks)
 	if end := p.win.end(); end != d.newest.pos {
 		d.newest = arrival{end, p.now}
 	}

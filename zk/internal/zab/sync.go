@@ -69,7 +69,9 @@ func (p *Peer) HistoryRead(to ServerID, session uint64, from Zxid, entries []Ent
 		return
 	}
 
-	base, last, n := p.win.base, from, 0
+	base := p.win.base
+	last := from
+	n := 0
 	for n < len(entries) && entries[n].Zxid <= base && follows(last, entries[n].Zxid) {
 		last = entries[n].Zxid
 		n++
@@ -131,7 +133,9 @@ func (p *Peer) sendHistory(i int, from uint64) {
 	end := p.win.end()
 	l.sent = from
 	p.sendProposals(i, end)
-	l.phase, l.synced, l.tails = learnerSyncing, end, nil
+	l.phase = learnerSyncing
+	l.synced = end
+	l.tails = nil
 	p.send(Message{
 		Type: MsgNewLeader, To: p.others[i].id, Session: l.session, Epoch: p.ld.epoch, Zxid: p.win.zxid(end),
 	})

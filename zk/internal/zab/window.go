@@ -41,6 +41,7 @@ func (w *window) pos(z Zxid) uint64 {
 	if z >= last {
 		return w.end()
 	}
+
 	if z.Epoch() == last.Epoch() { // counters of an epoch have no gaps
 		if back := int(last - z); back < n {
 			return w.end() - uint64(back)
@@ -93,7 +94,9 @@ func (w *window) trim(pos uint64) {
 	for _, e := range w.entries[:n] {
 		w.bytes -= len(e.Data)
 	}
-	w.base, w.start, w.entries = base, pos, w.entries[n:]
+	w.base = base
+	w.start = pos
+	w.entries = w.entries[n:]
 }
 
 // reset replaces everything by the zxid of a snapshot. Positions go on from the former end.

@@ -10,7 +10,9 @@ import "fmt"
 func (p *Peer) issue(w Write, after ...Message) {
 	p.lastWrite++
 	w.ID = p.lastWrite
-	p.write, p.busy, p.handed = w, true, false
+	p.write = w
+	p.busy = true
+	p.handed = false
 	p.Writing()
 	clear(p.afterSync)
 	p.afterSync = p.afterSync[:0]
@@ -27,7 +29,9 @@ func (p *Peer) Persisted(id WriteID, err error) {
 		return
 	}
 	w := p.write
-	p.write, p.busy, p.disk.lastWriteTicks = Write{}, false, p.now-p.disk.since
+	p.write = Write{}
+	p.busy = false
+	p.disk.lastWriteTicks = p.now - p.disk.since
 	if err != nil {
 		p.fail(fmt.Errorf("zab: write of %v failed: %w", w.Kind, err))
 		return

@@ -367,7 +367,8 @@ func adminEnabledKey(f *FileConfig, v string) error {
 
 func adminPortKey(f *FileConfig, v string) error {
 	n, err := parseInt(v, 0, math.MaxUint16)
-	f.Admin.Port, f.Admin.Explicit = int(n), true
+	f.Admin.Port = int(n)
+	f.Admin.Explicit = true
 	return err
 }
 

@@ -37,6 +37,7 @@ func (f *FileConfig) checkMisread(p *properties.Property) error {
 	if inJava := p.ByJava(); locationKeys[p.Key] && inJava != p.Value {
 		f.warn("%s: Apache ZooKeeper takes it as %.200q, unless what is not ASCII is written as \\uXXXX", p.Key, strings.TrimSpace(inJava))
 	}
+
 	err := p.Suspect(isConfigKey)
 	switch {
 	case err == nil || !isConfigKey(p.Key):

@@ -53,6 +53,7 @@ func (f *FileConfig) applyAuth() {
 			}
 		}
 	}
+
 	switch {
 	case f.sasl.required:
 		f.Server.RequireAuth = []string{servercfg.SchemeSASL}
@@ -158,6 +159,7 @@ func (f *FileConfig) setAuth(c *servercfg.Config) error {
 		c.SASLUsers = users
 		c.SASLPassword = f.Server.SASLPassword
 	}
+
 	key := "enforce.auth.schemes"
 	if f.sasl.required {
 		key = "sessionRequireClientSASLAuth"

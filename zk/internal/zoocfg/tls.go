@@ -82,12 +82,14 @@ func ClientTLS(path string) (*tls.Config, error) {
 	if kafka {
 		f.applyKafkaTLS(path)
 	}
+
 	if len(f.errs) > 0 {
 		return nil, errors.Join(f.errs...)
 	}
 	if !kafka && !strings.EqualFold(f.Properties["zookeeper.client.secure"], "true") {
 		return nil, nil
 	}
+
 	c, err := f.tls.Client()
 	if err != nil {
 		return nil, f.tlsKeyError("ssl.", err)
