@@ -466,7 +466,7 @@ func (f *consumerFetcher) storeLocked(pp *consumerPartition, part *kmsg.FetchRes
 		chunk.aborted = append(chunk.aborted, abortedTxn{a.ProducerID, a.FirstOffset})
 	}
 	slices.SortFunc(chunk.aborted, func(a, b abortedTxn) int { return cmp.Compare(a.first, b.first) })
-	f.conn.Fed()
+	f.conn.NoteRecordsFetched()
 	pp.fetchOffset = next
 	pp.chunks++
 	chunk.size = len(chunk.bytes)

@@ -135,9 +135,9 @@ func (s *shareSession) modeLocked() share.Mode {
 		s.r.isolation.fetcher = s
 		return share.Alone
 	case s.hasSuspects:
-		return share.Beside
+		return share.SkipSuspects
 	}
-	return share.Careful
+	return share.StopAtSuspect
 }
 
 // isolateAfterFetchLocked applies the result of a fetch to the isolation, once its messages are ready.

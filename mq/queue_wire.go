@@ -257,7 +257,7 @@ func (s *shareSession) applyFetchLocked(call *shareCall, result *fetchResult, lo
 	}
 
 	if len(result.leases)+len(result.skipped) > 0 {
-		call.conn.Fed()
+		call.conn.NoteRecordsFetched()
 	} else if s.provesEmptyLocked(call, result) {
 		s.lastEmptyFetch = s.lastFetch
 		if s.r.poll.firstFetch > 0 {

@@ -342,7 +342,8 @@ func (c *Client) detachConn(cn *clientConn) {
 				resend.push(r)
 				continue
 			}
-			lostWrite = lostWrite || (!r.resendable && !r.abandoned && r.done != nil)
+			asyncWrite := !r.resendable && !r.abandoned && r.done != nil
+			lostWrite = lostWrite || asyncWrite
 			c.answeredLocked(r)
 			r.err, r.outcomeUnknown = ErrConnectionLoss, !r.resendable
 			if unsupported {

@@ -563,7 +563,7 @@ func FuzzRequest(f *testing.F) {
 			return
 		}
 		cl := &call{api: a}
-		body, err := cl.parseHeader(b, new(wire.Steady))
+		body, err := cl.parseHeader(b, new(wire.FastDecoder))
 		if err != nil || !a.serves(cl.version) {
 			return
 		}

@@ -27,9 +27,9 @@ type call struct {
 	corr     int32
 	clientID string
 	flexible bool
-	// steady reports that req lives in the reader's memory, which the next request overwrites.
-	steady bool
-	req    kmsg.Request
+	// fastDecoded reports that req lives in the reader's memory, which the next request overwrites.
+	fastDecoded bool
+	req         kmsg.Request
 	// kind is the request's index in the statistics. arrived is its arrival by the server's clock.
 	kind    int16
 	arrived time.Duration
@@ -79,7 +79,7 @@ func (cl *call) malformed(err error) error {
 
 // parseHeader reads a request header of version 1 or 2. It returns the encoded body. A frequent request is decoded
 // whole, into the connection's reusable memory, and then the result is nil.
-func (cl *call) parseHeader(frame []byte, memory *wire.Steady) ([]byte, error) {
+func (cl *call) parseHeader(frame []byte, memory *wire.FastDecoder) ([]byte, error) {
 	cl.key = kmsg.Key(binary.BigEndian.Uint16(frame))
 	cl.version = int16(binary.BigEndian.Uint16(frame[2:]))
 	cl.corr = int32(binary.BigEndian.Uint32(frame[4:]))
@@ -99,7 +99,7 @@ func (cl *call) parseHeader(frame []byte, memory *wire.Steady) ([]byte, error) {
 
 	rest = rest[n:]
 	if cl.req = memory.Request(cl.key.Int16(), cl.version, rest); cl.req != nil {
-		cl.flexible, cl.steady = true, true
+		cl.flexible, cl.fastDecoded = true, true
 		return nil, nil
 	}
 	cl.req = requestFor(cl.key)
@@ -119,7 +119,7 @@ func (cl *call) parseHeader(frame []byte, memory *wire.Steady) ([]byte, error) {
 // decode reads the request's body. Byte slices alias the frame, which the next request overwrites. So do the strings of
 // Produce and Fetch: see keepString.
 func (cl *call) decode(body []byte) error {
-	if cl.steady {
+	if cl.fastDecoded {
 		return nil
 	}
 	decode := wire.Decode
@@ -137,7 +137,7 @@ func (cl *call) decode(body []byte) error {
 
 // keepString returns a string of the request that outlasts the frame.
 func (cl *call) keepString(s string) string {
-	if cl.steady {
+	if cl.fastDecoded {
 		return s
 	}
 	return strings.Clone(s)

@@ -30,7 +30,7 @@ func (r *reader) openEnvelope(cl *call) error {
 		return fmt.Errorf("%w: an envelope without a request for the controller", errMalformed)
 	}
 	cl.api = apis.Get()[kmsg.Key(binary.BigEndian.Uint16(data))]
-	body, err := cl.parseHeader(data, &r.steady)
+	body, err := cl.parseHeader(data, &r.fastDecoder)
 	if err != nil {
 		return err
 	}

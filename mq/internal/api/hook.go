@@ -95,7 +95,7 @@ func (r *reader) intercept(cl *call, body []byte) (taken bool, err error) {
 	if !hook.Watching() {
 		return false, nil
 	}
-	if cl.steady {
+	if cl.fastDecoded {
 		body = cl.req.AppendTo(nil)
 	}
 

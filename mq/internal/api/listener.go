@@ -259,7 +259,7 @@ func refuse(r io.Reader, w io.Writer) {
 		return
 	}
 	cl := call{api: apis.Get()[kmsg.ApiVersions]}
-	body, err := cl.parseHeader(frame, new(wire.Steady))
+	body, err := cl.parseHeader(frame, new(wire.FastDecoder))
 	unreadable := err != nil || !cl.api.serves(cl.version) || wire.Decode(cl.req, body) != nil
 	if unreadable || cl.req.(*kmsg.ApiVersionsRequest).ClientSoftwareName != "vivarium" {
 		return

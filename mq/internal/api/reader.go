@@ -41,10 +41,10 @@ var errDraining = errors.New("draining")
 // reader reads a connection's requests. Only the reading goroutine may call its methods, unlike those of conn.
 type reader struct {
 	*conn
-	br     *bufio.Reader
-	head   [8]byte
-	frame  []byte
-	steady wire.Steady
+	br          *bufio.Reader
+	head        [8]byte
+	frame       []byte
+	fastDecoder wire.FastDecoder
 	// clientID is the client id of the latest request. The next one usually has the same, and reuses the string.
 	clientID string
 	// waiting is the fetch that waits for data, to be cut short by the next request.
@@ -160,7 +160,7 @@ func (r *reader) readOne() error {
 		r.br = bufio.NewReaderSize(r.nc, produceBufferBytes)
 	}
 	if cap(r.frame) > frameKeepBytes {
-		r.frame, r.steady = nil, wire.Steady{}
+		r.frame, r.fastDecoder = nil, wire.FastDecoder{}
 	}
 	return err
 }
@@ -250,7 +250,7 @@ func (r *reader) enqueue(cl *call) error {
 // handle decodes the request in the frame and calls its handler.
 func (r *reader) handle(a *api) error {
 	cl := &call{c: r.conn, api: a, inline: true, followed: r.br.Buffered() > 0, clientID: r.clientID}
-	body, err := cl.parseHeader(r.frame, &r.steady)
+	body, err := cl.parseHeader(r.frame, &r.fastDecoder)
 	if err != nil {
 		return err
 	}

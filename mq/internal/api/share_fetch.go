@@ -311,7 +311,7 @@ func (op *shareOp) respond() {
 		op.cl.reply(op.acknowledgeResponse(results, lock))
 	}
 	clear(results)
-	if op.cl.steady && len(results) <= keptPartsMax {
+	if op.cl.fastDecoded && len(results) <= keptPartsMax {
 		shares := op.cl.c.shares
 		op.cl, op.Rights = nil, nil
 		shares.spare.Store(op)

@@ -358,9 +358,10 @@ func (p *Peer) onNotificationAsLeader(i int, m Message) {
 	p.ld.learners[i].phase = learnerGone
 
 	voteCounts := p.ld.phase < leaderEstablished && m.Flags.has(FlagVoter) && p.isVoterAt(i)
+	betterCandidate := voteCounts && m.Vote.ahead(p.ld.vote) && m.Vote.Epoch != p.ld.epoch
+	laterEpoch := p.ld.phase > leaderDiscovery && m.Epoch > p.ld.epoch
 	switch {
-	case voteCounts && m.Vote.ahead(p.ld.vote) && m.Vote.Epoch != p.ld.epoch,
-		p.ld.phase > leaderDiscovery && m.Epoch > p.ld.epoch && !p.mayIgnoreLaterEpoch(&m):
+	case betterCandidate, laterEpoch && !p.mayIgnoreLaterEpoch(&m):
 		p.look()
 	default:
 		p.notify(m.From, 0)

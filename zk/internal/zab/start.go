@@ -95,7 +95,8 @@ func (p *Peer) maySupport(v Vote) bool {
 	for i := range p.others {
 		r := &p.others[i].report
 		if p.isVoterAt(i) {
-			complete = complete && r.heard && !(r.voter && r.history.ahead(v))
+			aheadOfLeader := r.voter && r.history.ahead(v)
+			complete = complete && r.heard && !aheadOfLeader
 			accepted = max(accepted, r.accepted)
 		}
 	}

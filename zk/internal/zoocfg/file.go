@@ -403,7 +403,8 @@ func (f *FileConfig) readDynamic() error {
 // is ignored.
 func (f *FileConfig) isStandalone() bool {
 	_, isSet := f.lines["standaloneEnabled"]
-	return len(f.Members) == 0 || (len(f.Members) == 1 && (f.Server.Standalone || !isSet))
+	enabled := f.Server.Standalone || !isSet
+	return len(f.Members) == 0 || (len(f.Members) == 1 && enabled)
 }
 
 // readMyID reads the first line of the file myid, which an ensemble must have.

@@ -38,8 +38,8 @@ type Conn struct {
 	pool         *Pool
 	key          connKey
 	conn         net.Conn
-	nonblocking  nowait.Conn // writes to conn without blocking; nil if conn cannot do that
-	decodeMemory wire.Steady // for Decode, which runs on the reading goroutine
+	nonblocking  nowait.Conn      // writes to conn without blocking; nil if conn cannot do that
+	decodeMemory wire.FastDecoder // for Decode, which runs on the reading goroutine
 
 	heard   atomic.Bool  // bytes have arrived since Pool.watch looked
 	silence atomic.Int64 // a time.Duration: for how long a response was awaited and nothing arrived

@@ -150,7 +150,7 @@ func (c *Conn) RoundTripAsIs(ctx context.Context, req kmsg.Request, wait time.Du
 // safe for concurrent use.
 type Poller struct {
 	slot   responseSlot
-	memory wire.Steady
+	memory wire.FastDecoder
 }
 
 // RoundTrip is like Conn.RoundTrip, but the response is valid only until the next call. If ctx ends while the request
@@ -233,7 +233,7 @@ func (c *Conn) Decode(key, version int16, body []byte) (kmsg.Response, error) {
 
 // decodeInto returns a response that aliases body and is valid until memory is used again, or nil if memory cannot
 // decode it.
-func (c *Conn) decodeInto(memory *wire.Steady, key, version int16, body []byte) kmsg.Response {
+func (c *Conn) decodeInto(memory *wire.FastDecoder, key, version int16, body []byte) kmsg.Response {
 	resp := memory.Response(key, version, body)
 	if resp != nil {
 		c.noteThrottle(resp)

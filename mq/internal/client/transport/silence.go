@@ -30,8 +30,8 @@ const (
 	crossCheckPeriod = 3 * time.Second
 )
 
-// Fed records that a fetch on this connection has brought records, so its broker still leads.
-func (c *Conn) Fed() { c.fed.Store(true) }
+// NoteRecordsFetched records that a fetch on this connection has brought records, so its broker still leads.
+func (c *Conn) NoteRecordsFetched() { c.fed.Store(true) }
 
 // starved reports whether the connection has carried fetches since the last call, and none has brought records.
 func (c *Conn) starved() bool {

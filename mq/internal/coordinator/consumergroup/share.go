@@ -110,7 +110,7 @@ func (g *Groups) ShareHeartbeat(now int64, name string, hb Heartbeat) {
 		}
 	}
 
-	g.shares.write(now, name, &fsm.Flight{Token: hb.Token, Reply: func(code kerr.Code) any {
+	g.shares.write(now, name, &fsm.PendingWrite{Token: hb.Token, Reply: func(code kerr.Code) any {
 		if m.saved = code == kerr.None; !m.saved {
 			return refused(code, "")
 		}
@@ -130,7 +130,7 @@ func (g *Groups) evictLoadedMembers(now int64, name string, hb *Heartbeat, membe
 	for _, id := range slices.Sorted(maps.Keys(s.members)) {
 		if s.members[id].epoch == 0 && len(s.members) >= membersMax {
 			delete(s.members, id)
-			g.shares.write(now, name, &fsm.Flight{}, s.memberRecord(name, id))
+			g.shares.write(now, name, &fsm.PendingWrite{}, s.memberRecord(name, id))
 		}
 	}
 }
@@ -295,7 +295,7 @@ func (g *Groups) VacantShare(now int64, token fsm.Token, name string, create boo
 	if create && g.refusesNewShare(name) {
 		g.shares.Respond(token, kerr.PolicyViolation)
 	} else if s := g.shareGroup(name, create); g.shares.vacant(token, s) {
-		g.shares.write(now, name, &fsm.Flight{Token: token, Reply: codeReply}, s.record(name))
+		g.shares.write(now, name, &fsm.PendingWrite{Token: token, Reply: codeReply}, s.record(name))
 	}
 }
 
@@ -306,7 +306,7 @@ func (g *Groups) DeleteShare(now int64, token fsm.Token, name string) {
 		return
 	}
 	this := s.writes + 1
-	g.shares.write(now, name, &fsm.Flight{Token: token, Reply: codeReply, Then: func(_ int64, code kerr.Code) {
+	g.shares.write(now, name, &fsm.PendingWrite{Token: token, Reply: codeReply, Then: func(_ int64, code kerr.Code) {
 		if code == kerr.None && s.writes == this {
 			delete(g.shares.byName, name)
 		}

@@ -62,7 +62,7 @@ func (g *shareGroups) vacant(token fsm.Token, s *shareGroup) bool {
 	return false
 }
 
-func (g *shareGroups) write(now int64, name string, f *fsm.Flight, records ...fsm.Record) {
+func (g *shareGroups) write(now int64, name string, f *fsm.PendingWrite, records ...fsm.Record) {
 	g.written = true
 	g.byName[name].writes++
 	f.Deadline = now + replyWaitMax
@@ -116,7 +116,7 @@ func (g *shareGroups) tick(now int64, cfg *Config) {
 		s := g.byName[m[0]]
 		delete(s.members, id)
 		s.epoch++
-		g.write(now, name, &fsm.Flight{}, s.record(name), s.memberRecord(name, id))
+		g.write(now, name, &fsm.PendingWrite{}, s.record(name), s.memberRecord(name, id))
 	}
 }
 

@@ -9,12 +9,12 @@ import (
 // Outbox collects a machine's output and tracks its writes in flight. The zero value is empty.
 type Outbox struct {
 	ready   Ready
-	flights []*Flight // oldest first
+	pending []*PendingWrite // oldest first
 	last    uint64
 }
 
-// Flight is a write in flight.
-type Flight struct {
+// PendingWrite is a write whose records are not yet replicated.
+type PendingWrite struct {
 	id uint64
 	// Then is called when the records are replicated at offset, or have failed. It may be nil.
 	Then func(offset int64, code kerr.Code)
@@ -34,11 +34,11 @@ func (o *Outbox) Ready() (Ready, bool) {
 }
 
 // Send queues records to be appended atomically.
-func (o *Outbox) Send(f *Flight, records ...Record) {
+func (o *Outbox) Send(w *PendingWrite, records ...Record) {
 	o.last++
-	f.id = o.last
-	o.flights = append(o.flights, f)
-	o.ready.Writes = append(o.ready.Writes, Write{ID: f.id, Records: records})
+	w.id = o.last
+	o.pending = append(o.pending, w)
+	o.ready.Writes = append(o.ready.Writes, Write{ID: w.id, Records: records})
 }
 
 // Respond replies to a request.
@@ -49,47 +49,47 @@ func (o *Outbox) Respond(token Token, value any) {
 // Want adds an effect.
 func (o *Outbox) Want(effect any) { o.ready.Effects = append(o.ready.Effects, effect) }
 
-// Flying returns the number of writes in flight.
-func (o *Outbox) Flying() int { return len(o.flights) }
+// PendingWrites returns the number of writes in flight.
+func (o *Outbox) PendingWrites() int { return len(o.pending) }
 
 // Written implements Machine.
 func (o *Outbox) Written(id uint64, offset int64, code kerr.Code) {
-	i := slices.IndexFunc(o.flights, func(f *Flight) bool { return f.id == id })
+	i := slices.IndexFunc(o.pending, func(w *PendingWrite) bool { return w.id == id })
 	if i < 0 {
 		return
 	}
-	f := o.flights[i]
-	copy(o.flights[1:i+1], o.flights[:i]) // usually copies nothing: the oldest completes first
-	o.flights[0] = nil
-	o.flights = o.flights[1:]
-	if f.Then != nil {
-		f.Then(offset, code)
+	w := o.pending[i]
+	copy(o.pending[1:i+1], o.pending[:i]) // usually copies nothing: the oldest completes first
+	o.pending[0] = nil
+	o.pending = o.pending[1:]
+	if w.Then != nil {
+		w.Then(offset, code)
 	}
-	o.replyOnce(f, code)
+	o.replyOnce(w, code)
 }
 
 // Expire fails the requests whose deadline has passed.
 func (o *Outbox) Expire(now int64) {
-	for _, f := range o.flights {
-		if now <= f.Deadline {
+	for _, w := range o.pending {
+		if now <= w.Deadline {
 			break
 		}
-		o.replyOnce(f, kerr.CoordinatorNotAvailable)
+		o.replyOnce(w, kerr.CoordinatorNotAvailable)
 	}
 }
 
 // Fail implements Machine for the requests that wait for writes.
 func (o *Outbox) Fail(code kerr.Code) {
-	for _, f := range o.flights {
-		o.replyOnce(f, code)
+	for _, w := range o.pending {
+		o.replyOnce(w, code)
 	}
-	o.flights = nil
+	o.pending = nil
 }
 
 // replyOnce replies to the request that waits for a write, unless it already has a reply.
-func (o *Outbox) replyOnce(f *Flight, code kerr.Code) {
-	if f.Token != 0 {
-		o.Respond(f.Token, f.Reply(code))
-		f.Token = 0
+func (o *Outbox) replyOnce(w *PendingWrite, code kerr.Code) {
+	if w.Token != 0 {
+		o.Respond(w.Token, w.Reply(code))
+		w.Token = 0
 	}
 }

@@ -12,7 +12,7 @@ func TestEachRequestGetsOneReply(t *testing.T) {
 	var o Outbox
 	var written []int64
 	for token := Token(1); token <= 3; token++ {
-		o.Send(&Flight{
+		o.Send(&PendingWrite{
 			Token: token, Deadline: 10 * int64(token),
 			Reply: func(code kerr.Code) any { return code },
 			Then:  func(offset int64, _ kerr.Code) { written = append(written, offset) },

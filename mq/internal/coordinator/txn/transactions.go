@@ -127,7 +127,7 @@ func (m *Transactions) Tick(now int64) {
 			m.timeOut(e)
 		case !e.State.ending() && e.State != Ongoing && m.SafeDate(now)-e.Updated > m.cfg.Expiration:
 			e.pending = &e.Transaction
-			m.Send(&fsm.Flight{Deadline: now + writeTimeout, Then: func(_ int64, code kerr.Code) {
+			m.Send(&fsm.PendingWrite{Deadline: now + writeTimeout, Then: func(_ int64, code kerr.Code) {
 				e.pending = nil
 				if code == kerr.None {
 					m.forget(e)
@@ -167,7 +167,7 @@ func (m *Transactions) forget(e *entry) {
 // outcome.
 func (m *Transactions) transition(e *entry, next Transaction, token fsm.Token, reply func(kerr.Code) any) {
 	e.pending = &next
-	m.Send(&fsm.Flight{
+	m.Send(&fsm.PendingWrite{
 		Token: token, Reply: reply, Deadline: m.now + writeTimeout,
 		Then: func(_ int64, code kerr.Code) {
 			e.pending = nil
@@ -265,7 +265,7 @@ func (m *Transactions) complete(e *entry) {
 		next.Next = None
 	}
 	e.Transaction = next
-	m.Send(&fsm.Flight{Deadline: m.now + writeTimeout}, e.record())
+	m.Send(&fsm.PendingWrite{Deadline: m.now + writeTimeout}, e.record())
 }
 
 // Describe returns a transaction by its id; false if there is none.

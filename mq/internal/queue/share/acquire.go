@@ -59,7 +59,7 @@ type Fetch struct {
 	Got []Delivery
 	// Change has to be saved before the member gets the records, unless it is 0.
 	Change int64
-	// Suspects reports that a Careful fetch has stopped at a suspect.
+	// Suspects reports that a StopAtSuspect fetch has stopped at a suspect.
 	Suspects bool
 	// Expiring reports that the member has got a record with a time to live. It is also set for a Relaying member,
 	// which may apply a time to live of its own.
@@ -149,7 +149,7 @@ func (p *Partition) acquireFree(now int64, f *Fetch, page *Page) {
 			}
 			continue
 		}
-		f.Suspects = e.suspect && f.Mode == Careful
+		f.Suspects = e.suspect && f.Mode == StopAtSuspect
 		if f.complete = f.Suspects || !p.fits(f, r) || !p.throttle(f, e); f.complete {
 			break
 		}

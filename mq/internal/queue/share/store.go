@@ -201,7 +201,7 @@ func (s *Store) Serve(now int64, token fsm.Token, c *Call) {
 	creates := c.Op == Claim || c.Op == Reset
 	full := s.GroupsMax > 0 && len(s.groups) >= s.GroupsMax
 	switch {
-	case s.Flying() >= inFlightMax:
+	case s.PendingWrites() >= inFlightMax:
 		s.Respond(token, Response{Code: kerr.CoordinatorNotAvailable})
 	case creates && full && s.groups[c.Group] == nil:
 		s.Respond(token, Response{Code: kerr.PolicyViolation})
@@ -299,7 +299,7 @@ func (s *Store) write(now int64, token fsm.Token, c *Call, stored *storedState, 
 			stored.key = key
 		}
 	}
-	s.Send(&fsm.Flight{Token: token, Deadline: now + responseWaitMax, Reply: reply},
+	s.Send(&fsm.PendingWrite{Token: token, Deadline: now + responseWaitMax, Reply: reply},
 		fsm.Record{Key: key, Value: encodeValue(&recordValue{stored.leaderEpoch, stored.owner, stored.number, state})})
 }
 
@@ -314,7 +314,7 @@ var success any = Response{}
 
 // delete writes the tombstones of states, one write each, since one batch may not hold them all.
 func (s *Store) delete(now int64, token fsm.Token, group string, selected func(Part) bool) {
-	var last *fsm.Flight
+	var last *fsm.PendingWrite
 	failed := kerr.None
 	for _, part := range s.parts(group) {
 		if !selected(part) {
@@ -326,7 +326,7 @@ func (s *Store) delete(now int64, token fsm.Token, group string, selected func(P
 		for slot := range records {
 			records[slot].Key = encodeKey(group, part, slot)
 		}
-		last = &fsm.Flight{Deadline: now + responseWaitMax, Then: func(_ int64, code kerr.Code) {
+		last = &fsm.PendingWrite{Deadline: now + responseWaitMax, Then: func(_ int64, code kerr.Code) {
 			if code != kerr.None {
 				failed = code
 			} else if stored.gone && s.groups[group][part] == stored {

@@ -5,7 +5,7 @@ package share
 //
 //  1. Every record that may have been in flight when its receiver or its leader crashed becomes a "suspect". The
 //     interrupted delivery does not count.
-//  2. A fetch in the mode Careful stops at a suspect and reports it. The receiver lets its handlers finish.
+//  2. A fetch in the mode StopAtSuspect stops at a suspect and reports it. The receiver lets its handlers finish.
 //  3. The receiver fetches one suspect in the mode Alone. This delivery is counted and saved before it begins.
 //  4. If the handler returns, the record is no longer a suspect. Another crash counts against this record only.
 //
@@ -26,10 +26,10 @@ const (
 	// Plain is the mode of clients that do not know of suspects. As in Kafka, they get suspects like any record, and a
 	// delivery that ends with the connection counts.
 	Plain Mode = iota
-	// Careful stops at a suspect and reports it.
-	Careful
-	// Beside skips suspects. A receiver uses it while it knows of suspects but cannot run them yet.
-	Beside
+	// StopAtSuspect stops at a suspect and reports it.
+	StopAtSuspect
+	// SkipSuspects skips suspects. A receiver uses it while it knows of suspects but cannot run them yet.
+	SkipSuspects
 	// Alone takes one suspect, and nothing else.
 	Alone
 	// Relaying is for gateways, which only forward records. It is like Plain, but the member is told which records are
@@ -52,7 +52,7 @@ const ReasonCrashed = "the receiver ended or lost its lock while the message ran
 // modeSkips reports whether a fetch leaves a free entry to others because of its mode.
 func (f *Fetch) modeSkips(e *entry) bool {
 	if e.suspect {
-		return f.Mode == Beside
+		return f.Mode == SkipSuspects
 	}
 	return f.Mode == Alone
 }

@@ -27,16 +27,16 @@ type Conn struct {
 	// slow link may take longer as a whole.
 	Patience time.Duration
 
-	plain    net.Conn // Net without TLS
-	addr     string
-	dial     redial.Func
-	br       *bufio.Reader // of Net
-	corr     int32         // the correlation id of the last request
-	out, in  []byte
-	steady   *wire.Steady // nil unless Stream was called
-	bytesMax int
-	login    *sasl.Client
-	renewAt  time.Time // when the next request has to log in again first; zero: never
+	plain       net.Conn // Net without TLS
+	addr        string
+	dial        redial.Func
+	br          *bufio.Reader // of Net
+	corr        int32         // the correlation id of the last request
+	out, in     []byte
+	fastDecoder *wire.FastDecoder // nil unless Stream was called
+	bytesMax    int
+	login       *sasl.Client
+	renewAt     time.Time // when the next request has to log in again first; zero: never
 
 	writeLimited bool // the socket has a write deadline, which each later write has to move
 }
@@ -53,7 +53,7 @@ const streamBufferBytes = 64 << 10
 // Stream prepares a connection without requests in flight for one Fetch after the other. From then on a whole response
 // is valid only until the next Receive.
 func (c *Conn) Stream() {
-	c.br, c.steady = bufio.NewReaderSize(c.Net, streamBufferBytes), new(wire.Steady)
+	c.br, c.fastDecoder = bufio.NewReaderSize(c.Net, streamBufferBytes), new(wire.FastDecoder)
 }
 
 // LogIn authenticates. Send repeats the login before its lifetime ends.
@@ -177,8 +177,8 @@ func (c *Conn) Receive(req kmsg.Request, corr int32) (kmsg.Response, error) {
 	}
 
 	body := c.in[4:]
-	if c.steady != nil {
-		if resp := c.steady.Response(req.Key(), req.GetVersion(), body); resp != nil {
+	if c.fastDecoder != nil {
+		if resp := c.fastDecoder.Response(req.Key(), req.GetVersion(), body); resp != nil {
 			return resp, nil
 		}
 	}

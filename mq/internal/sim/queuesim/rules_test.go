@@ -58,19 +58,19 @@ func TestRuleHealthyFetchesWaitForNoChange(t *testing.T) {
 	b := newBench(share.Settings{}, share.State{})
 	b.add(400, "")
 	for i := range 50 {
-		got, change := b.fetch(share.Careful, 8)
+		got, change := b.fetch(share.StopAtSuspect, 8)
 		require.Equal(t, i == 0, change > 0)
 		require.Less(t, b.accept(got...).Window, int64(16))
 	}
 	b.add(30, "")
-	_, change := b.fetch(share.Careful, 30)
+	_, change := b.fetch(share.StopAtSuspect, 30)
 	require.Positive(t, change, "a fetch beyond the window")
 }
 
 func TestRuleANewLeadersWindowIgnoresFinishedRecords(t *testing.T) {
 	b := newBench(share.Settings{}, share.State{Next: 300, Recall: 300})
 	b.add(400, "")
-	got, change := b.fetch(share.Careful, 8)
+	got, change := b.fetch(share.StopAtSuspect, 8)
 	require.Positive(t, change)
 	require.Less(t, b.accept(got...).Window, int64(16))
 }
@@ -93,7 +93,7 @@ func TestRuleSuspectsOutlastACrashDuringRecovery(t *testing.T) {
 	first.p.Recover(s, 10)
 	second := newBench(share.Settings{}, first.accept())
 	second.add(10, "")
-	got, _ := second.fetch(share.Beside, 2)
+	got, _ := second.fetch(share.SkipSuspects, 2)
 	require.Equal(t, []int64{4, 5}, got)
 }
 
@@ -104,11 +104,11 @@ func TestRuleBusyKeysHoldUpNoOther(t *testing.T) {
 		b.add(1, "warm")
 	}
 	b.add(1, "cold")
-	got, _ := b.fetch(share.Careful, 8)
+	got, _ := b.fetch(share.StopAtSuspect, 8)
 	require.Equal(t, []int64{0, 1, 200}, got)
 	for next := int64(2); next < 200; next += 2 {
 		b.accept(got...)
-		got, _ = b.fetch(share.Careful, 8)
+		got, _ = b.fetch(share.StopAtSuspect, 8)
 		require.Equal(t, []int64{next, next + 1}, got)
 	}
 	require.Zero(t, b.accept(got...).Backlogged)
@@ -127,7 +127,7 @@ func TestRuleRecordsExpireWithoutAFetch(t *testing.T) {
 func TestRuleLossesAreCounted(t *testing.T) {
 	b := newBench(share.Settings{Ordered: true, Backlogs: true, EntriesMax: 10}, share.State{})
 	b.add(30, "hot")
-	b.fetch(share.Careful, 2)
+	b.fetch(share.StopAtSuspect, 2)
 	require.EqualValues(t, 39, b.p.Removed(40), "all but the locked one")
 }
 

@@ -31,7 +31,7 @@ func (q *queue) mode() share.Mode {
 	if !q.isolates {
 		return share.Plain
 	}
-	return []share.Mode{share.Careful, share.Careful, share.Beside, share.Alone}[q.r.IntN(4)]
+	return []share.Mode{share.StopAtSuspect, share.StopAtSuspect, share.SkipSuspects, share.Alone}[q.r.IntN(4)]
 }
 
 // countIfCut returns how many deliveries count once one has ended without a verdict.

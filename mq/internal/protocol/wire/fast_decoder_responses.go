@@ -2,9 +2,9 @@ package wire
 
 import "github.com/twmb/franz-go/pkg/kmsg"
 
-// These are the response decoders of Steady, the fast path for frequent messages. Each type holds one response, and the
-// memory that its strings and arrays reuse. read takes the fields in wire order. Where it expects a rare field to be
-// absent and finds it, the scanner declines the message, and the caller falls back to Decode.
+// These are the response decoders of FastDecoder, the fast path for frequent messages. Each type holds one response,
+// and the memory that its strings and arrays reuse. read takes the fields in wire order. Where it expects a rare field
+// to be absent and finds it, the scanner declines the message, and the caller falls back to Decode.
 
 type produceResponse struct {
 	m          kmsg.ProduceResponse

@@ -6,9 +6,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// These are the request decoders of Steady, the fast path for frequent messages. Each type holds one request, and the
-// memory that its strings and arrays reuse. read takes the fields in wire order. Where it expects a rare field to be
-// absent and finds it, the scanner declines the message, and the caller falls back to Decode.
+// These are the request decoders of FastDecoder, the fast path for frequent messages. Each type holds one request, and
+// the memory that its strings and arrays reuse. read takes the fields in wire order. Where it expects a rare field to
+// be absent and finds it, the scanner declines the message, and the caller falls back to Decode.
 
 type produceRequest struct {
 	m          kmsg.ProduceRequest

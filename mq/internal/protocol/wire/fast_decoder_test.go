@@ -17,14 +17,14 @@ type keyed interface {
 	GetVersion() int16
 }
 
-func steadySamples() []sample {
+func fastSamples() []sample {
 	return slices.DeleteFunc(samples(), func(s sample) bool {
 		m, ok := s.make().(keyed)
-		return !ok || !steadyVersion(m.Key(), m.GetVersion())
+		return !ok || !fastVersion(m.Key(), m.GetVersion())
 	})
 }
 
-// everyday removes from a filled message the fields that Steady declines.
+// everyday removes from a filled message the fields that FastDecoder declines.
 func everyday(v reflect.Value) {
 	usual := reflect.New(v.Type())
 	usual.Interface().(interface{ Default() }).Default()
@@ -60,17 +60,17 @@ func (s *sample) everyday(rng *rand.Rand) []byte {
 	return m.AppendTo([]byte{noTags})
 }
 
-func (s *Steady) like(m encoder, b []byte) any {
+func (s *FastDecoder) like(m encoder, b []byte) any {
 	if r, ok := m.(kmsg.Request); ok {
 		return s.Request(r.Key(), r.GetVersion(), b)
 	}
 	return s.Response(m.(keyed).Key(), m.(keyed).GetVersion(), b)
 }
 
-// agrees checks that Steady declines b or decodes it as Decode does, and returns its message.
-func agrees(t *testing.T, steady *Steady, s *sample, b []byte) any {
+// agrees checks that FastDecoder declines b or decodes it as Decode does, and returns its message.
+func agrees(t *testing.T, fast *FastDecoder, s *sample, b []byte) any {
 	want := s.make()
-	got := steady.like(want, b)
+	got := fast.like(want, b)
 	if got != nil {
 		body, err := SkipTags(b)
 		require.NoError(t, err)
@@ -80,52 +80,52 @@ func agrees(t *testing.T, steady *Steady, s *sample, b []byte) any {
 	return got
 }
 
-func TestSteadyAgreesWithDecode(t *testing.T) {
-	rng, all := rand.New(rand.NewPCG(5, 6)), steadySamples()
-	var steady Steady
+func TestFastDecoderAgreesWithDecode(t *testing.T) {
+	rng, all := rand.New(rand.NewPCG(5, 6)), fastSamples()
+	var fast FastDecoder
 	for range 1000 {
 		s := &all[rng.IntN(len(all))]
 		b := s.everyday(rng)
-		got := agrees(t, &steady, s, b)
+		got := agrees(t, &fast, s, b)
 		require.NotNil(t, got, "%s % x", s.name, b)
 		if topics := reflect.ValueOf(got).Elem().FieldByName("Topics"); topics.Len() > 1 {
 			topics.Index(0).Set(topics.Index(1)) // as the broker does when it refuses the first
 		}
 		for i := range b {
-			require.Nil(t, agrees(t, &steady, s, b[:i]))
+			require.Nil(t, agrees(t, &fast, s, b[:i]))
 			damaged := slices.Clone(b)
 			damaged[i] = byte(rng.Uint32()) >> rng.IntN(8)
-			agrees(t, &steady, s, damaged)
+			agrees(t, &fast, s, damaged)
 		}
-		agrees(t, &steady, s, append([]byte{noTags}, s.random(rng)...))
+		agrees(t, &fast, s, append([]byte{noTags}, s.random(rng)...))
 	}
 }
 
-func TestSteadyMemory(t *testing.T) {
-	var steady Steady
+func TestFastDecoderMemory(t *testing.T) {
+	var fast FastDecoder
 	produce := func(partitions, bytes int) []byte {
 		parts := slices.Repeat([]kmsg.ProduceRequestTopicPartition{{Records: make([]byte, bytes)}}, partitions)
 		return (&kmsg.ProduceRequest{Version: 9, Topics: []kmsg.ProduceRequestTopic{{Topic: "orders", Partitions: parts}}}).AppendTo([]byte{noTags})
 	}
-	b := produce(steadyElementsMax, 100)
-	require.NotNil(t, steady.Request(0, 9, b))
-	require.Zero(t, testing.AllocsPerRun(100, func() { steady.Request(0, 9, b) }))
+	b := produce(fastElementsMax, 100)
+	require.NotNil(t, fast.Request(0, 9, b))
+	require.Zero(t, testing.AllocsPerRun(100, func() { fast.Request(0, 9, b) }))
 	earlier := weak.Make(&b[0])
-	require.NotNil(t, steady.Request(0, 9, produce(1, 100)))
+	require.NotNil(t, fast.Request(0, 9, produce(1, 100)))
 	runtime.GC()
 	require.Nil(t, earlier.Value(), "only the last input is kept alive")
-	require.Nil(t, steady.Request(0, 9, produce(steadyElementsMax+1, 100)))
-	require.Nil(t, steady.Request(0, 9, produce(1, SteadyBytesMax)))
+	require.Nil(t, fast.Request(0, 9, produce(fastElementsMax+1, 100)))
+	require.Nil(t, fast.Request(0, 9, produce(1, FastBytesMax)))
 }
 
-func FuzzSteady(f *testing.F) {
-	rng, all := rand.New(rand.NewPCG(7, 8)), steadySamples()
+func FuzzFastDecoder(f *testing.F) {
+	rng, all := rand.New(rand.NewPCG(7, 8)), fastSamples()
 	for i := range all {
 		f.Add(uint8(i), all[i].everyday(rng), all[i].everyday(rng))
 	}
 	f.Fuzz(func(t *testing.T, i uint8, first, second []byte) {
-		var steady Steady
-		agrees(t, &steady, &all[int(i)%len(all)], first)
-		agrees(t, &steady, &all[int(i)%len(all)], second)
+		var fast FastDecoder
+		agrees(t, &fast, &all[int(i)%len(all)], first)
+		agrees(t, &fast, &all[int(i)%len(all)], second)
 	})
 }

@@ -7,20 +7,20 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// The limits of a message that Steady takes: its size, and the elements of one type in all its arrays.
+// The limits of a message that FastDecoder takes: its size, and the elements of one type in all its arrays.
 const (
-	SteadyBytesMax    = 8 << 10
-	steadyElementsMax = 32
+	FastBytesMax    = 8 << 10
+	fastElementsMax = 32
 )
 
-// Steady decodes the messages that make up most traffic: Produce, Fetch, ShareFetch and ShareAcknowledge. It needs one
-// pass and reuses its memory, where Decode needs two and allocates every array.
+// FastDecoder decodes the messages that make up most traffic: Produce, Fetch, ShareFetch and ShareAcknowledge. It needs
+// one pass and reuses its memory, where Decode needs two and allocates every array.
 //
 // It takes small messages of flexible versions that have nothing rare in them, such as an error's text. For any other
 // bytes, also malformed ones, it returns nil, and the caller turns to Decode. A message may be changed, and is valid
 // until the next call. Its strings may be kept, but not pointers to them. Its records alias the input. The zero value
 // is ready. It is not safe for concurrent use.
-type Steady struct {
+type FastDecoder struct {
 	produce      *produceRequest
 	fetch        *fetchRequest
 	shareFetch   *shareFetchRequest
@@ -32,7 +32,7 @@ type Steady struct {
 }
 
 // Request decodes b, which begins with the tagged fields of the request's header.
-func (s *Steady) Request(key, version int16, b []byte) (m kmsg.Request) {
+func (s *FastDecoder) Request(key, version int16, b []byte) (m kmsg.Request) {
 	r, ok := scan(key, version, b)
 	if !ok {
 		return nil
@@ -54,7 +54,7 @@ func (s *Steady) Request(key, version int16, b []byte) (m kmsg.Request) {
 }
 
 // Response decodes b, which begins with the tagged fields of the response's header.
-func (s *Steady) Response(key, version int16, b []byte) (m kmsg.Response) {
+func (s *FastDecoder) Response(key, version int16, b []byte) (m kmsg.Response) {
 	r, ok := scan(key, version, b)
 	if !ok {
 		return nil
@@ -82,8 +82,8 @@ func ensureAllocated[T any](p **T) *T {
 	return *p
 }
 
-// steadyVersion reports whether Steady knows the fields of a version.
-func steadyVersion(key, version int16) bool {
+// fastVersion reports whether FastDecoder knows the fields of a version.
+func fastVersion(key, version int16) bool {
 	switch kmsg.Key(key) {
 	case kmsg.Produce:
 		return 9 <= version && version <= 13
@@ -105,7 +105,7 @@ type scanner struct {
 func scan(key, version int16, b []byte) (r scanner, ok bool) {
 	r = scanner{b: b, version: version}
 	r.expect(noTags)
-	return r, len(b) <= SteadyBytesMax && steadyVersion(key, version)
+	return r, len(b) <= FastBytesMax && fastVersion(key, version)
 }
 
 // The encodings of absent values.
@@ -193,11 +193,11 @@ func elements[T any](r *scanner, store *[]T) []T {
 	switch {
 	case n == 0:
 		return nil
-	case at+n > steadyElementsMax:
+	case at+n > fastElementsMax:
 		r.decline()
 		return nil
 	case at+n > cap(*store):
-		*store = make([]T, min(at+n+cap(*store), steadyElementsMax))
+		*store = make([]T, min(at+n+cap(*store), fastElementsMax))
 	}
 	*store = (*store)[:at+n]
 	return (*store)[at : at+n : at+n]
