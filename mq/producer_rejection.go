@@ -18,7 +18,7 @@ import (
 func (pp *producerPartition) suspectLeaderLocked() {
 	if pp.sink != nil {
 		if addr, ok := pp.p.c.cluster.View().Brokers[pp.sink.broker]; ok {
-			pp.p.c.cluster.Suspect(addr, pp.topic.name)
+			pp.p.c.cluster.RefreshAvoiding(addr, pp.topic.name)
 			return
 		}
 	}

@@ -132,7 +132,7 @@ func (s *shareSession) run() {
 			return
 		}
 
-		c.cluster.Suspect(addr) // refreshes the metadata, preferably from another broker
+		c.cluster.RefreshAvoiding(addr) // refreshes the metadata, preferably from another broker
 		if !transport.Temporary(err) {
 			r.fail(err)
 		}

@@ -107,7 +107,7 @@ func (r *Relay) connect() error {
 		select {
 		case <-r.wake:
 		case <-time.After(time.Until(time.Now().Truncate(relayProbe).Add(relayProbe))): // aligned, so that all relays share one refresh
-			r.c.cluster.Suspect(addr, r.topic)
+			r.c.cluster.RefreshAvoiding(addr, r.topic)
 		case <-r.ctx.Done():
 		}
 		r.mu.Lock()

@@ -159,7 +159,7 @@ func (p *Pool) connect(key connKey, slot *connSlot, dialing chan struct{}) {
 	ctx, cancel := context.WithTimeout(p.ctx, p.cfg.DialTimeout)
 	slow := time.AfterFunc(slowAfter, func() {
 		if key.class != QuickClass { // RequestAny moves on by itself
-			p.cluster.Suspect(key.addr)
+			p.cluster.RefreshAvoiding(key.addr)
 		}
 	})
 	conn, err := p.dial(ctx, key, apiVersionsDefault)
@@ -221,7 +221,7 @@ func (p *Pool) watch() {
 				c.keepAlive(now)
 				late, overdue := c.overdue(now)
 				if late {
-					p.cluster.Suspect(c.key.addr)
+					p.cluster.RefreshAvoiding(c.key.addr)
 				}
 				if overdue {
 					c.Fail(fmt.Errorf("mq: %s did not answer in time: %w", c.key.addr, os.ErrDeadlineExceeded))

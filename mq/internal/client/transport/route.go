@@ -17,7 +17,7 @@ import (
 // or cut off from its cluster and so have stale metadata. The client has three defences:
 //
 //   - Hedging: if a broker does not respond soon, the next is asked as well.
-//   - Suspicion: a broker that was recently slow or wrong (Suspect) is asked after the others.
+//   - Suspicion: a broker that was recently slow or wrong (RefreshAvoiding) is asked after the others.
 //   - Rotation: checks of the metadata go to a few brokers in turn, so that one stale broker cannot hide a change.
 
 const (
@@ -138,9 +138,9 @@ func (c *Cluster) AnyConn(ctx context.Context) (*Conn, error) {
 	return c.pool.Get(ctx, c.candidates()[0], QuickClass)
 }
 
-// Suspect asks for a refresh soon, from another broker than the one at addr if there is one. That broker may be cut off
-// from the cluster, and so have stale metadata. topics are those of RefreshSoon.
-func (c *Cluster) Suspect(addr string, topics ...string) {
+// RefreshAvoiding asks for a refresh soon, from another broker than the one at addr if there is one. That broker may be
+// cut off from the cluster, and so have stale metadata. topics are those of RefreshSoon.
+func (c *Cluster) RefreshAvoiding(addr string, topics ...string) {
 	c.mu.Lock()
 	c.mu.suspected[addr] = time.Now()
 	c.mu.Unlock()

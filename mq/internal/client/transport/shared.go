@@ -129,7 +129,7 @@ func (c *Conn) keepAlive(now time.Time) {
 	c.mu.Unlock()
 
 	if slow {
-		c.pool.cluster.Suspect(c.key.addr)
+		c.pool.cluster.RefreshAvoiding(c.key.addr)
 	}
 	for _, call := range overdue {
 		call.done(nil, fmt.Errorf("mq: %s did not answer in time: %w", c.key.addr, os.ErrDeadlineExceeded))

@@ -95,7 +95,7 @@ func (p *Pool) probe(addr string) {
 		if p.responds(addr) {
 			continue
 		}
-		p.cluster.Suspect(addr)
+		p.cluster.RefreshAvoiding(addr)
 		if brokers := p.cluster.View().Brokers; len(brokers) > 0 && !slices.Contains(slices.Collect(maps.Values(brokers)), addr) {
 			p.failSilent(addr, "is silent, and is not one of the cluster's brokers")
 		}
