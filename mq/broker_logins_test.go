@@ -2,10 +2,12 @@ package mq_test
 
 import (
 	"context"
+	"log/slog"
 	"net"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -85,6 +87,67 @@ func TestWithdrawnPasswordEndsItsConnections(t *testing.T) {
 		client, err := connect("PLAIN", "replaced", "new")
 		require.NoError(t, err)
 		require.NoError(t, client.Close())
+	})
+}
+
+// requireWithdrawal checks that withdraw replaces the password "old" of ann by "new", and removes bob.
+func requireWithdrawal(t *testing.T, l mq.Listener, mechanism string, withdraw func()) {
+	cluster, _ := startWithListener(t, l)
+	connect := func(user, password string) *mq.Client {
+		login := &mq.SASLLogin{Mechanism: mechanism, User: user, Password: password}
+		client, err := mq.Connect(t.Context(), mq.ClientConfig{Seeds: []string{"mq-1:9094"}, Network: cluster.Network, SASL: login})
+		require.NoError(t, err)
+		t.Cleanup(func() { _ = client.Close() })
+		_, err = client.Quotas(t.Context())
+		require.NoError(t, err)
+		return client
+	}
+	clients := []*mq.Client{connect("ann", "old"), connect("bob", "old")}
+
+	withdraw()
+	testwait.Sleep(3 * time.Second)
+	for _, client := range clients {
+		_, err := client.Quotas(t.Context())
+		require.ErrorIs(t, err, mq.ErrSASLAuthenticationFailed)
+	}
+	connect("ann", "new")
+}
+
+func TestConfiguredSCRAMPasswordIsWithdrawn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var withdrawn atomic.Bool
+		users := &mq.SASLConfig{
+			SCRAMUsers:    map[string]string{"ann": "old", "bob": "old"},
+			SCRAMPassword: func(user string) (string, bool) { return map[string]string{"ann": "new"}[user], withdrawn.Load() },
+		}
+		requireWithdrawal(t, mq.Listener{SASL: users}, "SCRAM-SHA-256", func() { withdrawn.Store(true) })
+	})
+}
+
+func TestInlinePasswordIsWithdrawn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const inline = "listener.name.sasl_plaintext.plain.sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required "
+		path := filepath.Join(t.TempDir(), "server.properties")
+		write := func(rest string) {
+			text := "\ufeffzookeeper.connect=localhost\r\nbroker.id=1\r\nsasl.enabled.mechanisms=PLAIN\r\n" +
+				"listeners=PLAINTEXT://localhost:9092,SASL_PLAINTEXT://localhost:9094\r\n" + inline + rest
+			require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
+		}
+		listenerOf := func(file *mq.FileConfig, err error) mq.Listener {
+			require.NoError(t, err)
+			file.Logger = slog.New(slog.DiscardHandler)
+			cfg, err := file.BrokerConfig()
+			require.NoError(t, err)
+			return cfg.Listeners[1]
+		}
+		write(`user_ann="old" user_bob="old";`)
+		overridden := mq.ConfigSources{File: path, Overrides: []string{inline + `user_eve="old";`}}
+		require.Nil(t, listenerOf(overridden.Load()).SASL.PlainPassword, "the file's line does not count")
+		require.NotNil(t, listenerOf(mq.LoadConfig(path)).SASL.PlainPassword)
+		l := listenerOf(mq.ConfigSources{File: path}.Load())
+
+		write(`user_ann="ne`) // a half-written file changes nothing
+		requireWithdrawal(t, l, "PLAIN", func() { write(`user_ann="new";` + "\nnum.partitions=many") })
 	})
 }
 

@@ -38,13 +38,17 @@ type FileConfig struct {
 }
 
 // LoadConfig reads a server.properties. It returns the errors of ParseConfig, or the error of opening the file.
+// Running brokers follow later changes of the PLAIN passwords in its sasl.jaas.config.
 func LoadConfig(path string) (*FileConfig, error) {
 	file, err := os.Open(path)
 	if err != nil {
 		return nil, fmt.Errorf("mq: %w", err)
 	}
 	defer file.Close()
-	return ParseConfig(path, file)
+
+	read := configkeys.Parse(path, file, brokercfg.CheckProperty)
+	read.OnDisk = true
+	return fileConfigOf(read)
 }
 
 // ParseConfig parses a server.properties of up to 1 MiB; file is the name used in messages. The text may have a
@@ -82,7 +86,9 @@ func (s ConfigSources) Load() (*FileConfig, error) {
 		text = file
 	}
 	settings := append(configkeys.FromEnvironment(s.Environ, configkeys.SecretsDir), configkeys.FromOverrides(s.Overrides)...)
-	return fileConfigOf(configkeys.Parse(s.File, text, brokercfg.CheckProperty, settings...))
+	read := configkeys.Parse(s.File, text, brokercfg.CheckProperty, settings...)
+	read.OnDisk = s.File != ""
+	return fileConfigOf(read)
 }
 
 func fileConfigOf(read *configkeys.File) (*FileConfig, error) {

@@ -93,13 +93,15 @@ type SASLConfig struct {
 	PlainUsers map[string]string
 	// PlainPassword changes those passwords while the broker runs. If ok is true, its password overrides the one in
 	// PlainUsers, and an empty one withdraws the user. The broker asks at each login and every second, and closes the
-	// connections whose password has changed. It must not block. FileConfig sets one that follows a JAAS file.
+	// connections whose password has changed. It must not block. FileConfig sets one that follows their file.
 	PlainPassword func(user string) (password string, ok bool)
 	// CheckPassword checks the PLAIN logins of all other users.
 	CheckPassword func(ctx context.Context, user, password string) error
 	// SCRAMUsers are passwords for SCRAM, by user. A password that the cluster stores for a user overrides the one
 	// here.
 	SCRAMUsers map[string]string
+	// SCRAMPassword changes or withdraws those passwords while the broker runs, as PlainPassword does for PlainUsers.
+	SCRAMPassword func(user string) (password string, ok bool)
 	// OAuth sets up OAUTHBEARER.
 	OAuth *OAuthConfig
 	// Custom are mechanisms of the program's own, by name; they override the built-in ones. The function is called for
@@ -161,6 +163,7 @@ func (c *SASLConfig) internal() *sasl.Config {
 	}
 	return &sasl.Config{
 		Mechanisms: c.Mechanisms, PlainUsers: c.PlainUsers, CheckPassword: c.CheckPassword, SCRAMUsers: c.SCRAMUsers,
-		OAuth: (*sasl.OAuthConfig)(c.OAuth), Custom: c.Custom, SessionMax: c.SessionMax, PlainPassword: c.PlainPassword,
+		OAuth: (*sasl.OAuthConfig)(c.OAuth), Custom: c.Custom, SessionMax: c.SessionMax,
+		PlainPassword: c.PlainPassword, SCRAMPassword: c.SCRAMPassword,
 	}
 }

@@ -47,7 +47,7 @@ func (f *follower) password(user string) (password string, changed bool) {
 	if f.beginRead() {
 		users, err := f.read()
 		if f.endRead(users, err) {
-			f.log.Warn("the JAAS file cannot be read again, so the former passwords stay in use", "err", err)
+			f.log.Warn("a file of passwords cannot be read again, so the former passwords stay in use", "err", err)
 		}
 	}
 

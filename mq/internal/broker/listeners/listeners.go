@@ -153,6 +153,7 @@ func (s *Set) secure(ctx context.Context, l *brokercfg.Listener) (security api.L
 		if own := s.cfg.InterBrokerSASL; own != nil && security.InterBroker {
 			security.BrokerUser = own.User
 			logins.PlainPassword = jaas.Except(logins.PlainPassword, own.User)
+			logins.SCRAMPassword = jaas.Except(logins.SCRAMPassword, own.User)
 		}
 		security.SASL, err = sasl.NewServer(ctx, logins, func(user string) map[string]string {
 			return s.image().ClientConfigs.Get(quota.Entity{User: quota.Named(user)})

@@ -35,6 +35,7 @@ func (e *Error) Error() string {
 // caller can report all errors at once.
 type File struct {
 	Name     string
+	OnDisk   bool         // Name is a path from which the properties can be read again
 	JAASFile string       // overrides the JAAS file that the properties name
 	Logger   *slog.Logger // logs the reloading of key stores
 	Warnings []string

@@ -1,10 +1,10 @@
 package configkeys
 
 import (
+	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
-	"log/slog"
 	"slices"
 	"strings"
 
@@ -151,28 +151,52 @@ func (f *File) ZookeeperUsers() (map[string]string, func(user string) (string, b
 	if l == nil {
 		return nil, nil
 	}
-	return l.users("DigestLoginModule", f.Logger)
+	return f.users(l, "DigestLoginModule")
 }
 
-// users returns the passwords in the modules of a class. For a section of a JAAS file it also returns the function of
+// users returns the passwords in a login's modules of a class. If they stand in a file, it also returns the function of
 // jaas.Follow.
-func (l *login) users(class string, log *slog.Logger) (map[string]string, func(user string) (string, bool)) {
+func (f *File) users(l *login, class string) (map[string]string, func(user string) (string, bool)) {
 	const prefix = "user_"
 	loaded := l.prefixed(class, prefix)
-	if !l.isSection || len(loaded) == 0 {
+	inProperties := f.OnDisk && f.sources[l.place.Key] == ""
+	inFile := l.isSection || inProperties
+	if !inFile || len(loaded) == 0 {
 		return loaded, nil
 	}
 
-	path, section := l.place.File, l.place.Key
-	return loaded, jaas.Follow(path, loaded, func() (map[string]string, error) {
-		again := &File{JAASFile: path}
-		present := again.login("", section)
-		switch {
-		case len(again.Errors) > 0:
-			return nil, fmt.Errorf("%s: %w", path, again.Errors[0].Err)
-		case present == nil:
-			return nil, fmt.Errorf("%s has no section %s", path, section)
+	return loaded, jaas.Follow(l.place.File, loaded, func() (map[string]string, error) {
+		present, err := l.reread()
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", l.place.File, err)
 		}
 		return present.prefixed(class, prefix), nil
-	}, log)
+	}, f.Logger)
+}
+
+// reread returns the login as its file has it now.
+func (l *login) reread() (*login, error) {
+	path, name := l.place.File, l.place.Key
+	var again File
+	var present *login
+	if l.isSection {
+		again.JAASFile = path
+		present = again.login("", name)
+	} else {
+		data, err := tlskeys.ReadFile(path)
+		if err != nil {
+			return nil, err
+		}
+		// Only the values are taken, so that a mistake in another line does not delay a withdrawal.
+		again.values = Parse(path, bytes.NewReader(data), func(_, _ string) error { return nil }).values
+		present = again.login(name)
+	}
+
+	switch {
+	case len(again.Errors) > 0:
+		return nil, again.Errors[0].Err
+	case present == nil:
+		return nil, fmt.Errorf("%s is missing", name)
+	}
+	return present, nil
 }

@@ -63,7 +63,7 @@ func (f *File) ListenerSASL(l *Listener) *sasl.Config {
 		switch {
 		case modules == nil:
 		case mechanism == "PLAIN":
-			c.PlainUsers, c.PlainPassword = modules.users(moduleOf[mechanism], f.Logger)
+			c.PlainUsers, c.PlainPassword = f.users(modules, moduleOf[mechanism])
 			if len(c.PlainUsers) == 0 {
 				f.failAt(modules.place, errors.New(`there is no PlainLoginModule with user_NAME="PASSWORD"`))
 			}

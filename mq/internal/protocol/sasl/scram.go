@@ -15,6 +15,7 @@ import (
 	"hash"
 	"strconv"
 	"strings"
+	"sync"
 
 	"github.com/vivarium-go/vivarium/internal/base/hashing"
 )
@@ -145,24 +146,57 @@ func attributes(list string, names ...string) (values []string, ok bool) {
 // scramUsers are the users that a server knows.
 type scramUsers struct {
 	stored     func(user string) map[string]string
-	configured map[string]map[string]string // in the same form
-	secret     []byte                       // the key from which salts are derived
+	configured map[string]string                // Config.SCRAMUsers
+	hook       func(user string) (string, bool) // Config.SCRAMPassword
+	secret     []byte                           // the key from which salts are derived
+
+	mu struct {
+		sync.Mutex
+		hashed map[string]hashedPassword // by user
+	}
 }
 
-func newSCRAMUsers(passwords map[string]string, stored func(string) map[string]string, secret []byte) (*scramUsers, error) {
-	u := &scramUsers{stored: stored, configured: map[string]map[string]string{}, secret: secret}
-	for user, password := range passwords {
-		u.configured[user] = map[string]string{}
-		for _, m := range SCRAMs {
-			salt := u.salt(m, user)
-			salted, err := m.Salted(password, salt, IterationsMin)
-			if err != nil {
-				return nil, fmt.Errorf("user %.100q: %w", user, err)
-			}
-			u.configured[user][m.Name] = m.Credential(salted, salt, IterationsMin).Encode()
+// hashedPassword is a configured password with its encoded credentials, by mechanism.
+type hashedPassword struct {
+	password    string
+	credentials map[string]string
+}
+
+// newSCRAMUsers hashes the configured passwords at once, so that the time of a login does not show who is a user.
+func newSCRAMUsers(c *Config, stored func(string) map[string]string, secret []byte) (*scramUsers, error) {
+	u := &scramUsers{stored: stored, configured: c.SCRAMUsers, hook: c.SCRAMPassword, secret: secret}
+	u.mu.hashed = map[string]hashedPassword{}
+	for user, password := range c.SCRAMUsers {
+		if _, err := u.hash(user, password); err != nil {
+			return nil, fmt.Errorf("user %.100q: %w", user, err)
 		}
 	}
 	return u, nil
+}
+
+// hash returns the credentials of a configured password, by mechanism. It remembers those of each user's last password.
+func (u *scramUsers) hash(user, password string) (map[string]string, error) {
+	u.mu.Lock()
+	last := u.mu.hashed[user]
+	u.mu.Unlock()
+	if last.password == password {
+		return last.credentials, nil
+	}
+
+	credentials := map[string]string{}
+	for _, m := range SCRAMs {
+		salt := u.salt(m, user)
+		salted, err := m.Salted(password, salt, IterationsMin)
+		if err != nil {
+			return nil, err
+		}
+		credentials[m.Name] = m.Credential(salted, salt, IterationsMin).Encode()
+	}
+
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.mu.hashed[user] = hashedPassword{password, credentials}
+	return credentials, nil
 }
 
 // saltBytes is the length of rand.Text, which our client uses for salts.
@@ -175,11 +209,17 @@ func (u *scramUsers) salt(m *SCRAM, user string) []byte {
 
 // encoded returns a user's present credential in the format of Encode, or "" if there is none.
 func (u *scramUsers) encoded(m *SCRAM, user string) string {
-	config := u.stored(user)
-	if config[SCRAMSHA256] == "" && config[SCRAMSHA512] == "" {
-		config = u.configured[user]
+	stored := u.stored(user)
+	if stored[SCRAMSHA256] != "" || stored[SCRAMSHA512] != "" {
+		return stored[m.Name]
 	}
-	return config[m.Name]
+
+	password, _ := currentPassword(user, u.configured, u.hook)
+	if password == "" {
+		return ""
+	}
+	credentials, _ := u.hash(user, password) // a password that cannot be hashed admits nobody
+	return credentials[m.Name]
 }
 
 // find returns a user's credential, and a function for Result.Withdrawn. An unknown user gets a credential that matches

@@ -28,6 +28,7 @@ type Config struct {
 	PlainPassword func(user string) (password string, ok bool)
 	CheckPassword func(ctx context.Context, user, password string) error
 	SCRAMUsers    map[string]string
+	SCRAMPassword func(user string) (password string, ok bool)
 	OAuth         *OAuthConfig
 	Custom        map[string]func() func(ctx context.Context, message []byte) (answer []byte, user string, err error)
 	SessionMax    time.Duration
@@ -96,7 +97,7 @@ func NewServer(ctx context.Context, c Config, stored func(user string) map[strin
 	c.Mechanisms, c.PlainUsers, c.Custom = slices.Clone(c.Enabled()), maps.Clone(c.PlainUsers), maps.Clone(c.Custom)
 	c.SCRAMUsers = maps.Clone(c.SCRAMUsers)
 	s = &Server{Config: c}
-	if s.users, err = newSCRAMUsers(c.SCRAMUsers, stored, []byte(rand.Text())); err == nil && c.OAuth != nil {
+	if s.users, err = newSCRAMUsers(&c, stored, []byte(rand.Text())); err == nil && c.OAuth != nil {
 		s.tokens, err = newTokenChecker(ctx, *c.OAuth)
 	}
 	return s, err
@@ -116,7 +117,7 @@ func (s *Server) TakesUnsignedTokens() bool {
 // salt on every broker and at every start, so a salt that varied would show that its user does not exist. The caller
 // sets the secret before the first login.
 func (s *Server) SetSaltSecret(secret []byte) error {
-	users, err := newSCRAMUsers(s.SCRAMUsers, s.users.stored, secret)
+	users, err := newSCRAMUsers(&s.Config, s.users.stored, secret)
 	if err == nil {
 		s.users = users
 	}
@@ -195,12 +196,17 @@ func (s *Server) plain(ctx context.Context, message []byte) (Result, error) {
 
 // plainPassword returns a user's current password. A withdrawn user has the empty password, which no client can send.
 func (s *Server) plainPassword(user string) (password string, known bool) {
-	if s.PlainPassword != nil {
-		if password, ok := s.PlainPassword(user); ok {
+	return currentPassword(user, s.PlainUsers, s.PlainPassword)
+}
+
+// currentPassword returns the password that the hook gives a user, or else the configured one. The hook may be nil.
+func currentPassword(user string, configured map[string]string, hook func(string) (string, bool)) (password string, known bool) {
+	if hook != nil {
+		if password, ok := hook(user); ok {
 			return password, true
 		}
 	}
-	password, known = s.PlainUsers[user]
+	password, known = configured[user]
 	return password, known
 }
 
