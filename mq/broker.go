@@ -55,7 +55,8 @@ func (b *Broker) Err() error { return b.broker.Err() }
 
 // Shutdown ends the broker gracefully: it hands leadership over, lets requests finish, closes its logs cleanly and
 // leaves the ensemble. If ctx ends first, Shutdown continues as Close and returns ctx's error. Before it hands queues
-// over to other brokers, it waits up to 2 s for the handlers of their messages.
+// over to other brokers, it waits for their running jobs: up to QueueConfig.LockDuration, and for two thirds of the
+// time that ctx has left at most.
 func (b *Broker) Shutdown(ctx context.Context) error { return b.broker.Shutdown(ctx) }
 
 // Close stops the broker abruptly, as a kill would: connections break and no leadership is handed over. The cluster

@@ -30,12 +30,17 @@ func startWorker(t *testing.T, c *mqtest.Cluster, handle func(context.Context, *
 
 // Each process has a broker and a worker, which handles messages of the other brokers too.
 func TestRollingDeployRunsEachJobOnce(t *testing.T) {
+	t.Run("short", func(t *testing.T) { deployBesideJobs(t, 120, 700*time.Millisecond) })
+	t.Run("long", func(t *testing.T) { deployBesideJobs(t, 48, 8*time.Second) })
+}
+
+func deployBesideJobs(t *testing.T, count int, length time.Duration) {
 	synctest.Test(t, func(t *testing.T) {
 		c := mqtest.Start(t, mq.ClusterConfig{Brokers: 3, Servers: 1})
 		c.CreateTopic("jobs", 3)
 		var jobs []*mq.Record
 		want := map[string]int{}
-		for i := range 120 {
+		for i := range count {
 			jobs = append(jobs, &mq.Record{Topic: "jobs", Key: []byte(strconv.Itoa(i))})
 			want[strconv.Itoa(i)] = 1
 		}
@@ -43,7 +48,7 @@ func TestRollingDeployRunsEachJobOnce(t *testing.T) {
 		var mu sync.Mutex
 		runs := map[string]int{}
 		handle := func(_ context.Context, m *mq.Message) error {
-			testwait.Sleep(700*time.Millisecond + time.Duration(m.Offset)*time.Millisecond)
+			testwait.Sleep(length + time.Duration(m.Offset%4)*length/3)
 			mu.Lock()
 			defer mu.Unlock()
 			runs[string(m.Key)]++
@@ -61,6 +66,7 @@ func TestRollingDeployRunsEachJobOnce(t *testing.T) {
 				c.WaitInSync("jobs", partition, 3)
 			}
 		}
+		c.Patience = 5 * time.Minute
 		c.WaitQueueEmpty("q")
 		for _, stop := range stops {
 			stop()
@@ -76,9 +82,35 @@ func TestBrokerStopsBesideAHandlerThatDoesNotReturn(t *testing.T) {
 		require.NoError(t, err)
 		for m, err := range q.Messages(t.Context()) {
 			require.NoError(t, err)
-			c.Stop(3)
+			require.NoError(t, c.Cluster.Stop(t.Context(), 3)) // without a deadline
 			<-m.Context().Done()
 			require.ErrorIs(t, context.Cause(m.Context()), mq.ErrLockLost)
+			break
+		}
+	})
+}
+
+func TestOtherQueuesGoOnWhileABrokerWaitsForAJob(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := leaderCluster(t)
+		slow, err := c.Connect().NewQueue(mq.QueueConfig{Name: "slow", Topic: "t"})
+		require.NoError(t, err)
+		quick, err := c.Connect().NewQueue(mq.QueueConfig{Name: "quick", Topic: "t"})
+		require.NoError(t, err)
+
+		for job, err := range slow.Messages(t.Context()) {
+			require.NoError(t, err)
+			stopped := make(chan error, 1)
+			go func() { stopped <- c.Cluster.Stop(t.Context(), 3) }()
+			testwait.Sleep(10 * time.Second)
+
+			for m, err := range quick.Messages(t.Context()) {
+				require.NoError(t, err)
+				require.NoError(t, m.Settle(t.Context(), nil))
+				break
+			}
+			require.NoError(t, job.Settle(t.Context(), nil))
+			require.NoError(t, <-stopped)
 			break
 		}
 	})

@@ -40,30 +40,84 @@ func (s *Service) Retire(ctx context.Context) {
 	}
 }
 
-// drainMax bounds how long a stopping broker waits for running handlers. Its partitions deliver nothing meanwhile.
-const drainMax = 2 * time.Second
+const (
+	// drainMin is how long a stopping broker waits for any verdict or dead letter. Only jobs can make it wait longer.
+	drainMin = 2 * time.Second
+	// longJob is the age from which a running job makes a stopping broker end its queue's deliveries ahead of the others.
+	longJob = 500 * time.Millisecond
+)
 
 // Drain is Retire for a broker that is about to hand its partitions over. Locks end with the leadership, so it also
-// waits for the verdicts on the messages that are being handled, which would otherwise run twice. That takes drainMax
-// at most, and a quarter of the time that ctx has left. It does not wait after Retire: the whole cluster is stopping.
+// waits for the verdicts on running jobs, which would otherwise run twice. It waits for a queue's lock duration at
+// most, and leaves a third of ctx's time for the rest of the stop. It does not wait after Retire: the whole cluster is
+// stopping.
 func (s *Service) Drain(ctx context.Context) {
-	retired := s.retired.Load()
-	s.Retire(ctx)
-	if retired {
+	if s.retired.Load() {
+		s.Retire(ctx)
 		return
 	}
 
-	wait := drainMax
+	began := time.Now()
+	waiting := ctx
 	if deadline, ok := ctx.Deadline(); ok {
-		wait = min(wait, time.Until(deadline)/4)
+		var cancel context.CancelFunc
+		waiting, cancel = context.WithTimeout(ctx, time.Until(deadline)/3*2)
+		defer cancel()
 	}
-	ctx, cancel := context.WithTimeout(ctx, wait)
-	defer cancel()
-	for slices.ContainsFunc(s.livePartitions(), (*partition).awaitsVerdicts) {
-		if retry.Sleep(ctx, retryPause) != nil {
+
+	s.drainSlowQueues(waiting, began)
+	s.Retire(ctx)
+
+	retiredAt := time.Now()
+	busy := func(p *partition) bool {
+		_, awaited := p.awaitedJob(began)
+		return awaited || (time.Since(retiredAt) < drainMin && p.awaitsVerdicts())
+	}
+	for slices.ContainsFunc(s.livePartitions(), busy) {
+		if retry.Sleep(waiting, retryPause) != nil {
 			return
 		}
 	}
+}
+
+// drainSlowQueues retires the queues that have a long job, and waits for their jobs. The other queues keep delivering
+// meanwhile, so that one long job does not hold them all up.
+func (s *Service) drainSlowQueues(ctx context.Context, began time.Time) {
+	slow := map[string]bool{}
+	retired := map[*partition]bool{}
+	for {
+		busy := false
+		for _, p := range s.livePartitions() {
+			age, awaited := p.awaitedJob(began)
+			if awaited && age >= longJob {
+				slow[p.group] = true
+			}
+			if slow[p.group] && !retired[p] {
+				p.retire()
+				retired[p] = true
+			}
+
+			mayBecomeLong := time.Since(began) <= longJob+retryPause
+			if awaited && (retired[p] || mayBecomeLong) {
+				busy = true
+			}
+		}
+		if !busy || retry.Sleep(ctx, retryPause) != nil {
+			return
+		}
+	}
+}
+
+// awaitedJob returns the age of the partition's oldest running job. It returns false if there is none, or if a drain
+// that began at the given time has waited for the lock duration.
+func (p *partition) awaitedJob(began time.Time) (age time.Duration, awaited bool) {
+	set := p.lock()
+	defer p.mu.Unlock()
+	if p.ended.Load() || p.mu.core == nil || time.Since(began).Milliseconds() >= set.LockDuration {
+		return 0, false
+	}
+	millis, running := p.mu.core.OldestJob(p.nowLocked())
+	return time.Duration(millis) * time.Millisecond, running
 }
 
 // awaitsVerdicts reports whether the partition has locks, or changes that are not saved.

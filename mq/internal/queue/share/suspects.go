@@ -91,3 +91,15 @@ func (p *Partition) interrupt(e *entry) {
 	p.locks--
 	p.decide(e, Open, 0)
 }
+
+// OldestJob returns the age of the oldest lock, or false if there is none. It leaves out Relaying members, whose peers
+// may hold a message for as long as they like.
+func (p *Partition) OldestJob(now int64) (age int64, found bool) {
+	for i := range p.entries {
+		if e := &p.entries[i]; e.phase == locked && e.mode != Relaying {
+			age = max(age, now-e.since)
+			found = true
+		}
+	}
+	return age, found
+}
