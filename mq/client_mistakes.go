@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
 // This file has the warnings and hints for settings that are valid, but seldom intended. Released programs must keep
@@ -120,4 +121,25 @@ func (g *consumerGroup) refusalDetail(ctx context.Context, err error) string {
 		return fmt.Sprintf("the members use the assignor %q, and ConsumerConfig.Assignors must have one in common with them", info.Protocol)
 	}
 	return ""
+}
+
+// warnOfOpenLetters logs once that the ACLs of a source do not protect the dead letters that Consumer.Handle writes.
+// Handle does not list the source itself, since that would lock out present readers of the letters.
+func (c *Client) warnOfOpenLetters(ctx context.Context, letters, source string) {
+	if _, checked := c.alerts.told.LoadOrStore(mistake("letters of "+source+" in "+letters), true); checked {
+		return
+	}
+
+	entries, _ := c.DescribeTopicConfigs(ctx, letters)
+	sources, known := byName(entries)[share.KeyLetterSources]
+	if !known || share.HasSource(sources.Value, source) {
+		return
+	}
+
+	_, err := c.DescribeACLs(ctx, ACLFilter{Name: source})
+	hasAuthorizer := err == nil || errors.Is(err, ErrClusterAuthorizationFailed)
+	if hasAuthorizer {
+		c.alerts.Warn("clients that may not read a topic can read its dead letters; add the source to the setting "+
+			share.KeyLetterSources+" of their topic", "source", source, "topic", letters)
+	}
 }

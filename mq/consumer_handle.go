@@ -180,6 +180,8 @@ func (h *recordHandler) writeDeadLetter(ctx context.Context, r *Record, deliveri
 	if err := h.created.do(declare); err != nil {
 		return err
 	}
+	h.c.c.warnOfOpenLetters(ctx, h.cfg.DeadLetters, r.Topic)
+
 	fate := share.Exhausted
 	if rejected {
 		fate = share.Rejected

@@ -19,6 +19,9 @@ import (
 // where it waits for [Queue.Redrive] or [Queue.DropLetters]. The queue turns the retention of these topics off, unless
 // a topic has its own setting. So without DeleteFinished it keeps all jobs.
 //
+// Redriven and dropped letters are deleted up to the oldest one that is still open, unless anything else uses their
+// topic. The topic's setting queue.delete.letters=false keeps them.
+//
 // Apache Kafka tries a job ten times at most, never deletes finished jobs, and has dead letters only from 4.4 on. The
 // queue runs with what the brokers have, and logs once what is missing.
 func JobQueue(name string) QueueConfig {

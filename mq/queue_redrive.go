@@ -45,8 +45,8 @@ const (
 
 // Redrive resends the queue's dead letters that exist at the call and were neither resent nor dropped, and returns
 // their number. Each is appended to its topic as a new message with a fresh delivery count and TTL. Other queues on
-// that topic skip it; ordinary consumers see it. The letters stay in their topic, and the group Name + ".redrive"
-// stores the progress, which does not expire.
+// that topic skip it; ordinary consumers see it. The group Name + ".redrive" stores the progress, which does not
+// expire. The letters stay in their topic, unless they are those of a [JobQueue].
 //
 // A letter that its topic refuses holds up no others: Redrive names it in its error, and the next call tries it again.
 // A call that is interrupted, or two concurrent calls, may resend a letter twice.
@@ -64,7 +64,7 @@ func (q *Queue) RedriveLetters(ctx context.Context, refs ...string) (int, error)
 
 // DropLetters marks the dead letters with these values of ListedMessage.Ref as dealt with, and returns how many of them
 // were still open. The queue no longer lists, counts or redrives them. They stay in their topic until its retention
-// ends.
+// ends, unless they are those of a [JobQueue].
 //
 // Errors: ErrInvalidRequest for a malformed Ref; ErrOffsetMetadataTooLarge if the open letters of a partition would
 // be split into more than about 8,000 runs, or 800 on Apache Kafka.
@@ -155,6 +155,9 @@ func (q *Queue) eachLetterPartition(ctx context.Context, sends bool, do func(*re
 		d.done = states[d.tp]
 		err = oneLine(err, do(d), d.refusal)
 		n += d.sent
+		if err == nil && d.sent > 0 && d.vivarium {
+			q.deleteLetters(ctx, d.tp, d.done.Next(0))
+		}
 	}
 	return n, err
 }

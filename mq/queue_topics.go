@@ -197,6 +197,9 @@ func (q *Queue) declareLetters(ctx context.Context, vivarium bool) error {
 	if err := q.ensureTopic(ctx, name, q.c.letterConfigs(ctx, q.cfg.Topic)); err != nil {
 		return fmt.Errorf("QueueConfig.DeadLetters: %w", err)
 	}
+	if vivarium && q.cfg.jobQueue && q.cfg.DeleteFinished {
+		q.allowDeletingLetters(ctx)
+	}
 	return q.c.retry(ctx, func() error {
 		entries, err := q.c.DescribeTopicConfigs(ctx, name)
 		if err != nil || slices.ContainsFunc(entries, func(e ConfigEntry) bool { return e.Name == share.KeyTakesLetters && e.Value == "true" }) {

@@ -314,6 +314,7 @@ var topicOnlyKeys = []Key{
 	{Topic: "remote.log.delete.on.disable", Type: boolean, Default: "false", Doc: tieringDoc},
 	{Topic: "remote.storage.enable", Type: boolean, Default: "false", refusal: noTiering, Doc: "stored if it is false; " + noTiering},
 	{Topic: share.KeyDeleteFinished, Type: boolean, Default: "false", Doc: "whether records go when all queues have finished them, and not by their age; it needs a declared queue"},
+	{Topic: share.KeyDeleteLetters, Type: boolean, Internal: true, Doc: "whether dead letters are deleted once they are redriven or dropped; job queues set it"},
 	{Topic: share.KeyOwned, Type: boolean, Internal: true, Doc: "whether the topic is deleted with its last queue; queues set it on the topics that they create"},
 	{Topic: share.KeyTakesLetters, Type: boolean, Default: "false", Doc: "whether share groups may write dead letters here"},
 	{

@@ -15,6 +15,10 @@ import (
 // RedriveSuffix, after a queue's name, names the consumer group whose offsets hold the queue's Redriven.
 const RedriveSuffix = ".redrive"
 
+// KeyDeleteLetters is the topic configuration that lets a queue delete the dead letters that it has redriven or
+// dropped. It is stored with the topic, so that commands and the console delete them too.
+const KeyDeleteLetters = "queue.delete.letters"
+
 // RedrivenKeptMillis is the retention of these offsets: 200 years.
 const RedrivenKeptMillis = 200 * 365 * 24 * 3600 * 1000
 

@@ -1,0 +1,73 @@
+package mq
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// A job queue's dead letters have no retention, so the queue itself deletes those that it has redriven or dropped.
+
+// allowDeletingLetters turns share.KeyDeleteLetters on, unless somebody has set it.
+func (q *Queue) allowDeletingLetters(ctx context.Context) {
+	entries, err := q.c.DescribeTopicConfigs(ctx, q.cfg.DeadLetters)
+	if err == nil && byName(entries)[share.KeyDeleteLetters].Value == "" {
+		// Earlier releases refuse the key, and a worker may lack the right. The next declaration tries again.
+		_ = q.c.AlterTopicConfigs(ctx, q.cfg.DeadLetters, ConfigChange{Name: share.KeyDeleteLetters, Value: "true"})
+	}
+}
+
+// deleteLetters deletes the queue's dead letters below end, if their topic has share.KeyDeleteLetters. It only logs a
+// failure, because the letters are dealt with, and the next redrive or drop deletes them too.
+func (q *Queue) deleteLetters(ctx context.Context, tp TopicPartition, end int64) {
+	ctx, cancel := context.WithTimeout(ctx, q.c.cfg.RequestTimeout)
+	defer cancel()
+	entries, _ := q.c.DescribeTopicConfigs(ctx, tp.Topic) // a redrive does not need this right
+	if !strings.EqualFold(byName(entries)[share.KeyDeleteLetters].Value, "true") {
+		return
+	}
+
+	end, err := q.deletableEnd(ctx, tp, end)
+	if err == nil && end > 0 {
+		_, err = q.c.DeleteRecords(ctx, tp.Topic, map[int32]int64{tp.Partition: end})
+	}
+	if err != nil {
+		q.c.alerts.Warn("dead letters that were redriven or dropped keep their disk space", "topic", tp.Topic, "err", err)
+	}
+}
+
+// deletableEnd lowers end to the first record that is not a letter of this queue. It returns 0 if another group uses the
+// topic, or if there is nothing to delete.
+func (q *Queue) deletableEnd(ctx context.Context, tp TopicPartition, end int64) (int64, error) {
+	asked := queueadmin.Queue{Name: queueadmin.Name(q.cfg.Name), Topics: []string{tp.Topic}}
+	users, err := q.atCoordinator(ctx, "deleting dead letters", q.cfg.Name, queueadmin.Users, asked)
+	if err != nil || !slices.Contains(users.Unused, tp.Topic) {
+		return 0, err
+	}
+
+	starts, err := q.c.ListOffsets(ctx, tp.Topic, OffsetEarliest)
+	start := starts[tp.Partition].Offset
+	if err != nil || start >= end {
+		return 0, err
+	}
+
+	c, err := q.c.NewConsumer(ConsumerConfig{Partitions: map[TopicPartition]int64{tp: start}, AutoOffsetReset: ResetNone, DisableHooks: true})
+	if err != nil {
+		return 0, err
+	}
+	defer c.Close()
+	for r, err := range c.Records(ctx) {
+		switch {
+		case err != nil:
+			return 0, err
+		case headerText(r, share.LetterGroup) != q.cfg.Name:
+			return min(r.Offset, end), nil
+		case r.Offset >= end-1:
+			return end, nil
+		}
+	}
+	return 0, ctx.Err()
+}
