@@ -67,6 +67,9 @@ type RestoreConfig struct {
 	// Name is any text that no other restore of this backup has used. The new cluster's identity is derived from it. It
 	// is required if Node is one of several. Empty: a random one.
 	Name string
+	// KeepExpired sets retention.ms=-1 on all topics but the internal ones. All nodes need the same value. False:
+	// retention soon removes the records that have expired since the backup.
+	KeepExpired bool
 }
 
 // nodesMax is the highest id of a ZooKeeper server.
@@ -111,7 +114,7 @@ func Restore(ctx context.Context, r io.Reader, cfg RestoreConfig) (Info, error) 
 	if err := cfg.complete(); err != nil {
 		return Info{}, fmt.Errorf("restore: %w", err)
 	}
-	plan := restore.Plan{Brokers: cfg.Nodes, Name: cfg.Name, Dirs: map[int32]restore.Dir{}}
+	plan := restore.Plan{Brokers: cfg.Nodes, Name: cfg.Name, KeepExpired: cfg.KeepExpired, Dirs: map[int32]restore.Dir{}}
 	for id := int32(1); int(id) <= cfg.Nodes; id++ {
 		if cfg.Node == 0 || cfg.Node == id {
 			plan.Dirs[id] = restore.Dir{FS: cfg.FS, Path: filepath.Join(cfg.DataDir, fmt.Sprint("mq-", id))}

@@ -245,7 +245,7 @@ func TestFixtureDoesNotExpire(t *testing.T) {
 	require.True(t, slices.ContainsFunc(entries, func(e mq.ConfigEntry) bool { return e.Name == "retention.ms" && e.Value == "-1" }))
 }
 
-// The manual's way to keep the records of a topic whose own retention has passed since the backup.
+// The topic's own retention has passed since the backup.
 func TestExpiredRecordsCanBeKept(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := mqtest.Start(t, oneBroker)
@@ -254,8 +254,10 @@ func TestExpiredRecordsCanBeKept(t *testing.T) {
 		stream := must(writeWhile(t, client, backup.Config{}, func() {}))(t)
 		require.NoError(t, c.Close())
 		time.Sleep(30 * 24 * time.Hour)
-		for interval, left := range map[time.Duration]int{time.Second: 0, time.Hour: 20} {
-			c := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1, Backup: bytes.NewReader(stream), Broker: mq.Config{LogRetentionCheckInterval: interval}})
+		for keep, left := range map[bool]int{false: 0, true: 20} {
+			disk := vfs.NewMem()
+			must(backup.Restore(t.Context(), bytes.NewReader(stream), backup.RestoreConfig{DataDir: "data", FS: disk, KeepExpired: keep}))(t)
+			c := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1, DataDir: "data", FS: disk, Broker: mq.Config{LogRetentionCheckInterval: time.Second}})
 			time.Sleep(10 * time.Second)
 			require.Len(t, read(t, c.Connect(), "a"), left)
 		}

@@ -36,6 +36,7 @@ var restoreTool = &tool{
 		{"nodes", "INT", "how many nodes the new cluster has; 1"},
 		{"id", "INT", "the one node to restore here; without it all, for vivarium up"},
 		{"name", "TEXT", "with --id: the same on all nodes, and a new one for each restore"},
+		{"keep-expired", "", "set retention.ms=-1 on all topics, so that records which have expired since the backup stay"},
 	},
 }
 
@@ -157,13 +158,14 @@ func verifyBackup(c *call) error {
 }
 
 // oldBackup is the age from which a restore warns of retention.
-const oldBackup = 24 * time.Hour
+const oldBackup = time.Hour
 
 func restore(c *call) error {
 	if err := cmp.Or(c.exactlyOneOf("file"), c.exactlyOneOf("data"), c.atLeast(1, "nodes", "id")); err != nil {
 		return err
 	}
 	cfg := backup.RestoreConfig{DataDir: c.text("data"), Nodes: int(c.number("nodes", 1)), Node: int32(c.number("id", 0)), Name: c.text("name")}
+	cfg.KeepExpired = c.has("keep-expired")
 	info, err := c.readBackup(c.text("file"), func(r io.Reader) (backup.Info, error) { return backup.Restore(c.ctx, r, cfg) })
 	if err != nil {
 		return err
@@ -172,9 +174,9 @@ func restore(c *call) error {
 	if info.Chroot != "" {
 		c.warnf("vivarium restore: the brokers' znodes are below %q: node and up find that chroot, and broker needs it in zookeeper.connect\n", info.Chroot)
 	}
-	if age := time.Since(info.Time); age > oldBackup {
+	if age := time.Since(info.Time); age > oldBackup && !cfg.KeepExpired {
 		c.warnf("vivarium restore: the backup is %v old, and retention will remove what has expired since; "+
-			"to keep it, start the brokers with a higher log.retention.check.interval.ms and offsets.retention.minutes, and then raise retention.ms\n", age.Round(time.Hour))
+			"to keep it, restore again with --keep-expired, and start the brokers with a higher offsets.retention.minutes\n", age.Round(time.Hour))
 	}
 	return nil
 }

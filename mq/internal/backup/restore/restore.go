@@ -44,6 +44,8 @@ type Plan struct {
 	Brokers int
 	// Name decides its identity, together with the backup's id and Brokers.
 	Name string
+	// KeepExpired gives all topics but the internal ones an unlimited retention.ms.
+	KeepExpired bool
 	// Dirs are the directories to write, by broker. They may be those of some brokers only.
 	Dirs map[int32]Dir
 	// Ensemble is given the znodes as a backup, once the brokers' directories are complete. If it refuses them with

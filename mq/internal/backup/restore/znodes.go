@@ -30,6 +30,7 @@ type rewriter struct {
 	header      backupfile.Header
 	catalog     *Catalog
 	cluster     string
+	keepExpired bool
 	directories []zklayout.ID        // by broker, from 1
 	replicas    map[string][][]int32 // by topic and partition
 	placed      int                  // partitions so far
@@ -39,8 +40,13 @@ type rewriter struct {
 }
 
 func newRewriter(h backupfile.Header, c *Catalog, plan *Plan) *rewriter {
-	rng := rand.New(rand.NewChaCha8(sha256.Sum256(fmt.Appendf(nil, "%q %d %q", h.ID, plan.Brokers, plan.Name))))
+	identity := fmt.Appendf(nil, "%q %d %q", h.ID, plan.Brokers, plan.Name)
+	if plan.KeepExpired { // nodes whose znodes differ must not form one cluster
+		identity = append(identity, " keep"...)
+	}
+	rng := rand.New(rand.NewChaCha8(sha256.Sum256(identity)))
 	w := &rewriter{header: h, catalog: c, cluster: zklayout.NewID(rng).String(), replicas: map[string][][]int32{}}
+	w.keepExpired = plan.KeepExpired
 	for range plan.Brokers {
 		w.directories = append(w.directories, zklayout.NewID(rng))
 	}
@@ -75,6 +81,11 @@ func (w *rewriter) rewrite(z *backupfile.Znode, emit func(*backupfile.Znode) err
 		z.Data, err = skipProducerIDs(z.Data)
 	case ref.Kind == zklayout.KindGroupConfig:
 		if config, err := zklayout.DecodeConfig(z.Data); err == nil && share.MoveRegistry(config, w.catalog.Info.Cluster, w.cluster) {
+			z.Data = zklayout.EncodeConfig(config)
+		}
+	case ref.Kind == zklayout.KindTopicConfig && w.keepExpired && !backend.InternalTopic(ref.Topic):
+		if config, err := zklayout.DecodeConfig(z.Data); err == nil {
+			config["retention.ms"] = "-1"
 			z.Data = zklayout.EncodeConfig(config)
 		}
 	case ref.Kind == zklayout.KindTopic && t != nil:
