@@ -259,3 +259,10 @@ func FuzzParseConfig(f *testing.F) {
 		}
 	})
 }
+
+func TestZeroThatCountsAsOneIsNamed(t *testing.T) {
+	f, err := ParseConfig("server.properties", strings.NewReader("broker.id=0\ngroup.initial.rebalance.delay.ms=0\nconnections.max.idle.ms=0"))
+	require.NoError(t, err)
+	require.Len(t, f.Warnings, 1)
+	require.Contains(t, f.Warnings[0], "connections.max.idle.ms: 0 counts as 1")
+}

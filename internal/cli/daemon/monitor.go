@@ -91,6 +91,12 @@ func (m *monitor) attach(s healthChecker, metrics http.Handler) *http.ServeMux {
 			err = both.Unwrap()[0] // drop the error of the cancelled context
 		}
 		respondToProbe(w, err)
+		if err != nil {
+			return
+		}
+		if fault := s.Health(); fault != nil { // a gateway's fault leaves the broker ready
+			fmt.Fprintln(w, "warning: /health fails:", fault)
+		}
 	})
 	m.routes.Store(routes)
 	return routes

@@ -42,7 +42,7 @@ const withRefs = "NAME REF… | NAME -all"
 
 var verbs = []verb{
 	{"list", "[NAME…]", "count the messages of all queues, or of some; the default", []string{"json"}, (*call).list},
-	{"declare", "NAME -topic TOPIC", "create a queue or replace its declaration", placeAnd(declareFlags...), (*call).declare},
+	{"declare", "NAME -topic TOPIC", "create a queue or replace its declaration", placeAnd(declareFlags...), onQueue((*call).declare)},
 	{"pause", "NAME", "stop deliveries", placeFlags, onQueue(func(c *call, q *mq.Queue) error { return c.said(q.Pause(c.ctx), "paused") })},
 	{"resume", "NAME", "continue them", placeFlags, onQueue(func(c *call, q *mq.Queue) error { return c.said(q.Resume(c.ctx), "resumed") })},
 	{"purge", "NAME", "discard the messages that no receiver holds, also delayed ones", placeFlags, onQueue((*call).purge)},
@@ -62,6 +62,7 @@ type call struct {
 	ctx    context.Context
 	client *mq.Client
 	stdout io.Writer
+	warn   func(line string)
 	verb   verb
 	// words are the names of queues for list, and otherwise the references after cfg.Name.
 	words []string
@@ -93,17 +94,17 @@ func run(ctx context.Context, network mq.Network, args []string, stdout, stderr 
 	var cancel context.CancelFunc
 	c.ctx, cancel = context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	warn := func(line string) { fmt.Fprintln(stderr, "vivarium queues:", line) }
+	c.warn = func(line string) { fmt.Fprintln(stderr, "vivarium queues:", line) }
 	if network != nil {
 		cfg.Network = network
 	}
 
-	if c.client, err = cmdline.ConnectKafka(c.ctx, cfg, warn); err != nil {
+	if c.client, err = cmdline.ConnectKafka(c.ctx, cfg, c.warn); err != nil {
 		return err
 	}
 	defer c.client.Close()
 	if f, ok := stderr.(*os.File); ok && term.IsTerminal(int(f.Fd())) {
-		defer cmdline.AfterNoticeDelay(func() { warn(c.verb.name + " is waiting for the brokers") })()
+		defer cmdline.AfterNoticeDelay(func() { c.warn(c.verb.name + " is waiting for the brokers") })()
 	}
 
 	if err := c.verb.run(c); err != nil {

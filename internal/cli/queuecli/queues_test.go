@@ -98,3 +98,31 @@ func TestAQueueFromDeclareToDelete(t *testing.T) {
 		require.ErrorContains(t, err, `there is no queue "mail"`)
 	})
 }
+
+func TestDeclareNamesWhatItTurnsOff(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1})
+		warnings := func(flags string) string {
+			var stderr strings.Builder
+			args := strings.Fields("declare mail -topic orders -server " + cluster.Addrs()[0] + " " + flags)
+			require.NoError(t, run(t.Context(), cluster.Network, args, t.Output(), &stderr))
+			return stderr.String()
+		}
+		const all = "-subject a.b -order-by-key -durable-locks -duplicate-window 1m -duplicate-window-fixed -dead-letters dead -deliveries-max 70 -lock-duration 7s"
+		require.Empty(t, warnings(all))
+		require.Empty(t, warnings(all))
+		before, err := cluster.Connect().DescribeGroupConfigs(t.Context(), "mail")
+		require.NoError(t, err)
+
+		said := warnings("")
+		after, err := cluster.Connect().DescribeGroupConfigs(t.Context(), "mail")
+		require.NoError(t, err)
+		require.Contains(t, said, "lacks queue.order.by.key=true")
+		for i, setting := range before {
+			if setting.Name != "queue.receivers" {
+				require.Equal(t, setting.Value != after[i].Value, strings.Contains(said, setting.Name+"="), setting.Name)
+			}
+		}
+		require.Empty(t, warnings(""))
+	})
+}

@@ -38,8 +38,28 @@ func (c *call) counted(done string, n int64, failure error) error {
 	return cmp.Or(failure, err)
 }
 
-func (c *call) declare() error {
-	return onQueue(func(c *call, q *mq.Queue) error { return c.said(q.Declare(c.ctx), "declared") })(c)
+// declare replaces the queue's declaration. It names each setting that this turns off, since its flag may only have
+// been forgotten.
+func (c *call) declare(q *mq.Queue) error {
+	before, _ := c.client.DescribeGroupConfigs(c.ctx, c.cfg.Name) // Declare reports a failure
+	if err := q.Declare(c.ctx); err != nil {
+		return err
+	}
+
+	omitted := map[string]bool{
+		"queue.filter":                 len(c.cfg.Filter.Subjects)+len(c.cfg.Filter.Headers) == 0,
+		"queue.order.by.key":           !c.cfg.OrderByKey,
+		"queue.durable.locks":          !c.cfg.DurableLocks,
+		"queue.duplicate.window.ms":    c.cfg.DuplicateWindow == 0,
+		"queue.duplicate.window.fixed": !c.cfg.DuplicateWindowFixed,
+	}
+	for _, setting := range before {
+		wasOn := setting.Value != "" && setting.Value != "false" && setting.Value != "0"
+		if wasOn && omitted[setting.Name] {
+			c.warn(fmt.Sprintf("the new declaration lacks %s=%s; to keep that, declare again with its flag", setting.Name, plain(setting.Value)))
+		}
+	}
+	return c.said(nil, "declared")
 }
 
 func (c *call) purge(q *mq.Queue) error {

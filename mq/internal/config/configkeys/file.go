@@ -166,6 +166,15 @@ func (f *File) warnOfSurprises() {
 		}
 	}
 
+	for _, k := range Keys {
+		if k.Use != InField || f.values[k.Name] != "0" {
+			continue
+		}
+		if n, _ := k.toFieldValue(0); n == 1 {
+			f.warn(k.Name, "0 counts as 1")
+		}
+	}
+
 	if key := "group.consumer.assignors"; f.Value(key) != Find(key).Default {
 		f.warn(key, "has no effect: members choose between uniform, which is the default, and range")
 	}
