@@ -47,6 +47,10 @@ func (c *Cluster) MQTT(config ...mqtt.Config) *mqtt.Gateway {
 // The URL has the user guest and the virtual host "/". Its scheme is amqps if the configuration has TLS.
 func (c *Cluster) AMQPURL(config ...amqp.Config) string {
 	c.t.Helper()
+	if len(config) == 0 && c.gateways.amqp.Load() > 0 {
+		c.t.Logf("mqtest: AMQPURL starts a further gateway, with the default configuration; to use an earlier one, keep its URL")
+	}
+
 	scheme := "amqp"
 	if atMostOne(c, "AMQPURL", config).TLS != nil {
 		scheme = "amqps"

@@ -2,6 +2,7 @@ package mqtest_test
 
 import (
 	"net"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -60,5 +61,28 @@ func TestAMQPAndSTOMPInABubble(t *testing.T) {
 		_, err = conn.Write([]byte("CONNECT\n\n\x00SEND\ndestination:/queue/orders\n\ntea\x00"))
 		require.NoError(t, err)
 		require.Equal(t, "tea", client.Receive())
+	})
+}
+
+// hintCounter counts what a test logs about AMQPURL.
+type hintCounter struct {
+	testing.TB
+	hints int
+}
+
+func (h *hintCounter) Logf(format string, _ ...any) {
+	if strings.Contains(format, "AMQPURL") {
+		h.hints++
+	}
+}
+
+func TestSecondAMQPURLSaysThatItStartsAGateway(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		log := &hintCounter{TB: t}
+		c := mqtest.Start(log, mq.ClusterConfig{Brokers: 1, Servers: 1})
+		first := c.AMQPURL()
+		require.Zero(t, log.hints)
+		require.NotEqual(t, first, c.AMQPURL())
+		require.Equal(t, 1, log.hints)
 	})
 }

@@ -59,9 +59,16 @@ type Ensemble struct {
 
 	t       testing.TB
 	disks   disks
-	clients map[*zk.Client]string // their hosts
+	clients clients
 	hook    hook
 	client  *zk.Client // see own
+}
+
+// clients are those that the Ensemble has opened.
+type clients struct {
+	sync.Mutex
+	named int // how many hosts have been given a name
+	hosts map[*zk.Client]string
 }
 
 // realPorts marks the configuration of RealPorts.
@@ -106,7 +113,8 @@ type disks struct {
 func Start(t testing.TB, cfg ...zk.EnsembleConfig) *Ensemble {
 	t.Helper()
 	c, exposed := configOf(cfg)
-	e := &Ensemble{t: inject.Shared{TB: t}, clients: make(map[*zk.Client]string)}
+	e := &Ensemble{t: inject.Shared{TB: t}}
+	e.clients.hosts = make(map[*zk.Client]string)
 	e.disks.slow = make(map[int64]time.Duration)
 	e.disks.fail = make(map[int64]error)
 	e.disks.next = c.DiskHook
@@ -150,7 +158,7 @@ func (e *Ensemble) context() (context.Context, context.CancelFunc) {
 
 func (e *Ensemble) patience() time.Duration { return cmp.Or(e.Patience, 30*time.Second) }
 
-// Connect opens a client that is closed with the test.
+// Connect opens a client that is closed with the test. For a function that connects, see [Ensemble.ConnectContext].
 func (e *Ensemble) Connect() *zk.Client {
 	e.t.Helper()
 	return e.ConnectConfig(zk.ClientConfig{})
@@ -191,25 +199,51 @@ func (e *Ensemble) ConnectConfig(cfg zk.ClientConfig) *zk.Client {
 	if len(cfg.Servers) == 0 {
 		cfg.Servers = e.Addrs()
 	}
-	host := ""
-	if cfg.Network == nil {
-		host = "zktest-" + strconv.Itoa(len(e.clients)+1)
-		cfg.Network = e.Memory.Host(host)
-	}
-	c, err := zk.Connect(ctx, cfg)
+	c, err := e.connect(ctx, cfg)
 	if err != nil {
 		e.t.Fatalf("zktest: connect to %v: %v", cfg.Servers, err)
 	}
-	e.clients[c] = host
 	e.t.Cleanup(func() { _ = c.Close() }) // its servers may be gone
 	return c
+}
+
+// ConnectContext is Connect for code that opens and closes sessions by itself. Any goroutine may call it.
+//
+//	selector := recipes.NewLeaderSelector(e.ConnectContext, "/leader")
+func (e *Ensemble) ConnectContext(ctx context.Context) (*zk.Client, error) {
+	e.hook.wake()
+	return e.connect(ctx, zk.ClientConfig{Servers: e.Addrs()})
+}
+
+// connect opens a client, on a new host unless cfg has a Network.
+func (e *Ensemble) connect(ctx context.Context, cfg zk.ClientConfig) (*zk.Client, error) {
+	e.clients.Lock()
+	e.clients.named++
+	host := "zktest-" + strconv.Itoa(e.clients.named)
+	e.clients.Unlock()
+	if cfg.Network != nil {
+		return zk.Connect(ctx, cfg)
+	}
+
+	cfg.Network = e.Memory.Host(host)
+	c, err := zk.Connect(ctx, cfg)
+	if err != nil {
+		return nil, err
+	}
+
+	e.clients.Lock()
+	defer e.clients.Unlock()
+	e.clients.hosts[c] = host
+	return c, nil
 }
 
 // ClientHost is the name of a client's host on Memory, such as zktest-1. The
 // client must have been made by this Ensemble.
 func (e *Ensemble) ClientHost(c *zk.Client) string {
 	e.t.Helper()
-	host := e.clients[c]
+	e.clients.Lock()
+	host := e.clients.hosts[c]
+	e.clients.Unlock()
 	if host == "" {
 		e.t.Fatal("zktest: the client was not made by Connect, or on a network of the test's own")
 	}

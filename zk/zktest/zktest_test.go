@@ -3,6 +3,7 @@ package zktest_test
 import (
 	"context"
 	"fmt"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -10,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/zk"
+	"github.com/vivarium-go/vivarium/zk/recipes"
 	"github.com/vivarium-go/vivarium/zk/zktest"
 )
 
@@ -119,5 +121,26 @@ func TestSnapshotToLearner(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, fmt.Sprint(writes-1), string(data))
 		require.EqualValues(t, writes, stat.Version)
+	})
+}
+
+func TestSelectorsLeaderCanBeCutOff(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := zktest.Start(t)
+		leaders := make(chan *zk.Client, 3)
+		lead := func(ctx context.Context, c *zk.Client, _ *recipes.Grant) error {
+			leaders <- c
+			<-ctx.Done()
+			return nil
+		}
+		var instances sync.WaitGroup
+		t.Cleanup(instances.Wait)
+		for range 2 {
+			instances.Go(func() { _ = recipes.NewLeaderSelector(e.ConnectContext, "/leader").Run(t.Context(), lead) })
+		}
+
+		first := <-leaders
+		e.CutOff(first)
+		require.NotEqual(t, e.ClientHost(first), e.ClientHost(<-leaders))
 	})
 }
