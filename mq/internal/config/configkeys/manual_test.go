@@ -2,12 +2,25 @@ package configkeys
 
 import (
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/script"
 )
+
+// ofGroupSetting matches the defaults and bounds of groups' settings, which the manual shows with those settings.
+var ofGroupSetting = regexp.MustCompile(`^group\.(share|consumer)\..*\.(ms|limit|locks)$`)
+
+// fallbacks are the keys whose values apply while a key is not set, whatever Kafka's default is.
+var fallbacks = map[string]string{
+	"group.consumer.max.size":                          "group.max.size",
+	"share.coordinator.state.topic.min.isr":            "min.insync.replicas",
+	"share.coordinator.state.topic.num.partitions":     "offsets.topic.num.partitions",
+	"share.coordinator.state.topic.replication.factor": "offsets.topic.replication.factor",
+	"transaction.state.log.min.isr":                    "min.insync.replicas",
+}
 
 func TestManualListsSettings(t *testing.T) {
 	var fields, properties []string
@@ -16,7 +29,7 @@ func TestManualListsSettings(t *testing.T) {
 		case InField:
 			fields = append(fields, fmt.Sprintf("| `%s` | `%s` | %s |\n", k.Name, k.Field, shownDefault(k)))
 		case InProperties:
-			if !strings.Contains(k.Doc, "no effect") {
+			if !strings.Contains(k.Doc, "no effect") && !ofGroupSetting.MatchString(k.Name) {
 				properties = append(properties, fmt.Sprintf("| `%s` | %s |\n", k.Name, shownDefault(k)))
 			}
 		}
@@ -31,8 +44,14 @@ func TestManualListsSettings(t *testing.T) {
 
 // shownDefault returns a key's default in Go, followed by that of a file if it differs.
 func shownDefault(k *Key) string {
+	if fallback := fallbacks[k.Name]; fallback != "" {
+		return "`" + fallback + "`"
+	}
+
 	shown := k.OwnDefault()
-	if inFile, ok := k.FileDefault(); ok && inFile != shown {
+	inFile, applies := k.FileDefault()
+	inField, _ := k.forField(number(inFile)) // 0 stands for our default
+	if applies && inFile != shown && inField != 0 {
 		shown += " (" + inFile + ")"
 	}
 	return strings.NewReplacer("9223372036854775807", "unlimited", "2147483647", "unlimited").Replace(shown)
