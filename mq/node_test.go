@@ -19,6 +19,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/internal/testtools/testcert"
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwatch"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -220,6 +221,26 @@ func TestNodesMove(t *testing.T) {
 		m.kill(1)
 		l.finish()
 	})
+}
+
+func TestGrowthNamesTopicsWithOneReplica(t *testing.T) {
+	for factor, warnings := range map[int16]int{0: 0, 1: 1} {
+		withMachines(t, func(m *machines) {
+			var log testlog.Buffer
+			m.cfg.Logger = log.Logger()
+			m.cfg.Broker.DefaultReplicationFactor = factor
+			m.startAlone()
+			c, err := m.nodes[1].Connect(m.ctx)
+			require.NoError(m, err)
+			defer c.Close()
+			require.NoError(m, c.CreateTopic(m.ctx, TopicSpec{Name: "orders"}))
+
+			m.start(2, 3)
+			m.ready(1, 2, 3)
+			synctest.Wait()
+			require.Equal(m, warnings, log.Count("first=[orders]"))
+		})
+	}
 }
 
 // No request of this client fails while the cluster grows, so no error tells it of the other nodes.

@@ -151,8 +151,28 @@ func (n *Node) grow(ctx context.Context, members zk.Membership, version int32) e
 	_, err := n.super.Set(ctx, nodesPath, fmt.Append(nil, len(live)), version)
 	if err == nil {
 		n.log.Info("the cluster has grown", "nodes", len(live), "voters", voters)
+		n.warnOfSingleReplicas(n.Broker.View().Image())
 	}
 	return err
+}
+
+// warnOfSingleReplicas logs the topics that growth has left with one replica, as the factors in Kafka's sample file do.
+func (n *Node) warnOfSingleReplicas(img *metadata.Image) {
+	var single []string
+	for name := range img.Topics.Keys() {
+		if !img.Deleting[name] && img.Topics.Get(name).Factor(0) == 1 {
+			single = append(single, name)
+		}
+	}
+	if len(single) == 0 {
+		return
+	}
+
+	const namesMax = 10
+	slices.Sort(single)
+	n.log.Warn("some topics still have one replica, and fail with its node; remove each replication.factor=1 from the "+
+		"settings and restart, which mends internal topics, and use vivarium reassign-partitions for the others",
+		"topics", len(single), "first", single[:min(len(single), namesMax)])
 }
 
 var errMoveRefused = errors.New("a partition gets no other replicas")
