@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -90,6 +91,56 @@ func TestServerFollowsItsJAASFile(t *testing.T) {
 		connect("eve")
 		require.Equal(t, 1, log.Count("withdrawn"))
 	})
+}
+
+func TestBrokersOutlastAChangeOfTheirPassword(t *testing.T) {
+	for _, closed := range []bool{true, false} {
+		synctest.Test(t, func(t *testing.T) {
+			var password atomic.Value // of both users
+			change := func(to string) {
+				password.Store(to)
+				testwait.Sleep(3 * time.Second)
+			}
+			change("old")
+			_, log, cfg := startLogged(t, zk.Config{SASLPassword: func(string) (string, bool) { return password.Load().(string), true }})
+			connect := func(user, password string) (*zk.Client, error) {
+				cfg.SASL = &zk.SASLLogin{User: user, Password: password}
+				client, err := zk.Connect(t.Context(), cfg)
+				if err == nil {
+					t.Cleanup(func() { _ = client.Close() })
+				}
+				return client, err
+			}
+			admits := func(user, password string) bool {
+				_, err := connect(user, password)
+				return err == nil
+			}
+
+			broker, err := connect("kafka", "old")
+			require.NoError(t, err)
+			var acl []zk.ACL
+			if closed {
+				acl = []zk.ACL{zk.AuthACL(zk.PermAll), zk.WorldACL(zk.PermRead)}
+			}
+			require.NoError(t, broker.EnsurePath(t.Context(), "/shop/brokers/ids"))
+			_, err = broker.Create(t.Context(), "/shop/brokers/ids/1", nil, zk.Ephemeral, acl...)
+			require.NoError(t, err)
+			require.True(t, admits("app", "old"))
+
+			change("new")
+			require.NoError(t, broker.Sync(t.Context(), "/"))
+			require.True(t, admits("kafka", "old"), "a broker that has not restarted may need a new session")
+			require.True(t, admits("kafka", "new"))
+			require.False(t, admits("kafka", "wrong"))
+			require.Equal(t, !closed, admits("app", "old"))
+			require.Regexp(t, "stays valid.*user=kafka", log.String())
+
+			change("")
+			change("new")
+			require.ErrorIs(t, broker.Sync(t.Context(), "/"), zk.ErrAuthFailed)
+			require.False(t, admits("kafka", "old"))
+		})
+	}
 }
 
 func TestJoinSecretOfAFile(t *testing.T) {

@@ -76,6 +76,7 @@ var layers = map[string][]string{
 	"zk/internal/listen":     {"internal/base", "internal/security", "zk/internal/membership", "zk/internal/servercfg"},
 	"zk/internal/logentry":   {"zk/internal/jute", "zk/internal/tree", "zk/internal/zab"},
 	"zk/internal/membership": {"internal/base", "zk/internal/jute", "zk/internal/logentry", "zk/internal/tree", "zk/internal/zab"},
+	"zk/internal/passwords":  {"internal/security", "zk/internal/jute", "zk/internal/servercfg", "zk/internal/tree"},
 	"zk/internal/peer":       {"internal/base", "internal/security", "wal/vfs", "zk/internal/admission", "zk/internal/heartbeat", "zk/internal/identity", "zk/internal/jute", "zk/internal/limits", "zk/internal/listen", "zk/internal/membership", "zk/internal/servercfg", "zk/internal/slab", "zk/internal/snapshot", "zk/internal/space", "zk/internal/tree", "zk/internal/zab"},
 	"zk/internal/reaper":     {"zk/internal/jute", "zk/internal/servercfg", "zk/internal/tree"},
 	"zk/internal/report":     {"internal/base", "internal/security", "internal/storage", "zk/internal/diskhealth", "zk/internal/jute", "zk/internal/membership", "zk/internal/servercfg", "zk/internal/stats", "zk/internal/tree", "zk/internal/zab"},
