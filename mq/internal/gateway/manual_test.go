@@ -20,15 +20,19 @@ func TestManualListsGatewayMetrics(t *testing.T) {
 		c := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1})
 		handlers := map[string]http.Handler{"amqp": c.AMQP().MetricsHandler(), "mqtt": c.MQTT().MetricsHandler(), "stomp": c.STOMP().MetricsHandler()}
 
+		var rows []string                    // in the order of the scrapes, since a help text may refer to the one before it
 		protocolsOf := map[string][]string{} // by row
 		for _, protocol := range slices.Sorted(maps.Keys(handlers)) {
 			for _, row := range helpRows(handlers[protocol], "vivarium_"+protocol+"_") {
+				if protocolsOf[row] == nil {
+					rows = append(rows, row)
+				}
 				protocolsOf[row] = append(protocolsOf[row], strings.ToUpper(protocol))
 			}
 		}
 
 		sections := map[string]string{} // the rows, by the protocols that have them
-		for _, row := range slices.Sorted(maps.Keys(protocolsOf)) {
+		for _, row := range rows {
 			sections[strings.Join(protocolsOf[row], ", ")] += row
 		}
 

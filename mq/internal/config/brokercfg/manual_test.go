@@ -24,6 +24,6 @@ func TestManualListsGroupSettings(t *testing.T) {
 // shownValues returns a key's valid values, as the error about an invalid one describes them.
 func shownValues(k *groupKey) string {
 	invalid := strings.Repeat("#", share.SourcesBytesMax+1)
-	values, _, _ := strings.Cut(k.wanted(defaults.Get(), invalid), ": ")
+	values, _, _ := strings.Cut(k.violation(defaults.Get(), invalid), ": ")
 	return strings.NewReplacer("a whole number from ", "", "a whole number, ", "", "*", `\*`).Replace(values)
 }

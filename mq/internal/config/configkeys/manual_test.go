@@ -50,7 +50,7 @@ func shownDefault(k *Key) string {
 
 	shown := k.OwnDefault()
 	inFile, applies := k.FileDefault()
-	inField, _ := k.forField(number(inFile)) // 0 stands for our default
+	inField, _ := k.toFieldValue(number(inFile)) // 0 stands for our default
 	if applies && inFile != shown && inField != 0 {
 		shown += " (" + inFile + ")"
 	}
