@@ -39,8 +39,8 @@ func (q *Queue) deleteLetters(ctx context.Context, tp TopicPartition, end int64)
 	}
 }
 
-// deletableEnd lowers end to the first record that is not a letter of this queue. It returns 0 if another group uses the
-// topic, or if there is nothing to delete.
+// deletableEnd lowers end to the first record that is not a letter of this queue. It returns 0 if another group uses
+// the topic, or if there is nothing to delete.
 func (q *Queue) deletableEnd(ctx context.Context, tp TopicPartition, end int64) (int64, error) {
 	asked := queueadmin.Queue{Name: queueadmin.Name(q.cfg.Name), Topics: []string{tp.Topic}}
 	users, err := q.atCoordinator(ctx, "deleting dead letters", q.cfg.Name, queueadmin.Users, asked)

@@ -43,7 +43,7 @@ func (s *Service) Retire(ctx context.Context) {
 const (
 	// drainMin is how long a stopping broker waits for any verdict or dead letter. Only jobs can make it wait longer.
 	drainMin = 2 * time.Second
-	// longJob is the age from which a running job makes a stopping broker end its queue's deliveries ahead of the others.
+	// longJob is the age of a running job from which a stopping broker retires its queue ahead of the others.
 	longJob = 500 * time.Millisecond
 )
 
