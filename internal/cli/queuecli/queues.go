@@ -28,33 +28,33 @@ type verb struct {
 
 var (
 	commonFlags = []string{"server", "bootstrap-server", "command-config", "timeout"}
-	// placeFlags name a queue's topics. Without them the command asks the brokers.
-	placeFlags   = []string{"topic", "priorities", "dead-letters"}
+	// topicFlags name a queue's topics. Without them the command asks the brokers.
+	topicFlags   = []string{"topic", "priorities", "dead-letters"}
 	declareFlags = []string{
 		"subject", "header", "any-header", "order-by-key", "duplicate-window", "duplicate-window-fixed", "deliveries-max", "durable-locks", "lock-duration",
 		"delete-finished",
 	}
 )
 
-func placeAnd(more ...string) []string { return slices.Concat(placeFlags, more) }
+func topicFlagsAnd(more ...string) []string { return slices.Concat(topicFlags, more) }
 
 const withRefs = "NAME REF… | NAME -all"
 
 var verbs = []verb{
 	{"list", "[NAME…]", "count the messages of all queues, or of some; the default", []string{"json"}, (*call).list},
-	{"declare", "NAME -topic TOPIC", "create a queue or replace its declaration", placeAnd(declareFlags...), onQueue((*call).declare)},
-	{"pause", "NAME", "stop deliveries", placeFlags, onQueue(func(c *call, q *mq.Queue) error { return c.said(q.Pause(c.ctx), "paused") })},
-	{"resume", "NAME", "continue them", placeFlags, onQueue(func(c *call, q *mq.Queue) error { return c.said(q.Resume(c.ctx), "resumed") })},
-	{"purge", "NAME", "discard the messages that no receiver holds, also delayed ones", placeFlags, onQueue((*call).purge)},
-	{"delete", "NAME", "delete the queue, and the topics that queues have created for it and no other group uses", placeFlags, onQueue((*call).delete)},
-	{"running", "NAME", "list the messages that receivers hold", placeAnd("json", "limit"), onQueue((*call).running)},
-	{"retrying", "NAME", "list the messages that wait for a retry, with their last errors", placeAnd("json", "limit"), onQueue((*call).retrying)},
-	{"retry", withRefs, "retry them now", placeAnd("all"), onQueue((*call).retry)},
-	{"delayed", "NAME", "list delayed messages", placeAnd("json", "limit"), onQueue((*call).delayed)},
-	{"cancel", withRefs, "cancel delayed messages, for all readers of the topic", placeAnd("all"), onQueue((*call).cancel)},
-	{"dead", "NAME", "list dead letters with their reasons", placeAnd("json", "limit"), onQueue((*call).dead)},
-	{"redrive", withRefs, "send dead letters back to the queue", placeAnd("all"), onQueue((*call).redrive)},
-	{"drop", withRefs, "discard dead letters", placeAnd("all"), onQueue((*call).drop)},
+	{"declare", "NAME -topic TOPIC", "create a queue or replace its declaration", topicFlagsAnd(declareFlags...), onQueue((*call).declare)},
+	{"pause", "NAME", "stop deliveries", topicFlags, onQueue(func(c *call, q *mq.Queue) error { return c.printDone(q.Pause(c.ctx), "paused") })},
+	{"resume", "NAME", "continue them", topicFlags, onQueue(func(c *call, q *mq.Queue) error { return c.printDone(q.Resume(c.ctx), "resumed") })},
+	{"purge", "NAME", "discard the messages that no receiver holds, also delayed ones", topicFlags, onQueue((*call).purge)},
+	{"delete", "NAME", "delete the queue, and the topics that queues have created for it and no other group uses", topicFlags, onQueue((*call).delete)},
+	{"running", "NAME", "list the messages that receivers hold", topicFlagsAnd("json", "limit"), onQueue((*call).running)},
+	{"retrying", "NAME", "list the messages that wait for a retry, with their last errors", topicFlagsAnd("json", "limit"), onQueue((*call).retrying)},
+	{"retry", withRefs, "retry them now", topicFlagsAnd("all"), onQueue((*call).retry)},
+	{"delayed", "NAME", "list delayed messages", topicFlagsAnd("json", "limit"), onQueue((*call).delayed)},
+	{"cancel", withRefs, "cancel delayed messages, for all readers of the topic", topicFlagsAnd("all"), onQueue((*call).cancel)},
+	{"dead", "NAME", "list dead letters with their reasons", topicFlagsAnd("json", "limit"), onQueue((*call).dead)},
+	{"redrive", withRefs, "send dead letters back to the queue", topicFlagsAnd("all"), onQueue((*call).redrive)},
+	{"drop", withRefs, "discard dead letters", topicFlagsAnd("all"), onQueue((*call).drop)},
 }
 
 // call is one run of the command.
@@ -197,7 +197,7 @@ func (c *call) parse(args []string, stderr io.Writer) error {
 	set.Visit(func(f *flag.Flag) {
 		if !slices.Contains(commonFlags, f.Name) && !slices.Contains(c.verb.flags, f.Name) {
 			err = usagef("queues %s takes no -%s", c.verb.name, f.Name)
-		} else if slices.Contains(placeFlags, f.Name) && c.cfg.Topic == "" {
+		} else if slices.Contains(topicFlags, f.Name) && c.cfg.Topic == "" {
 			err = usagef("-%s needs a -topic", f.Name)
 		}
 	})

@@ -20,17 +20,17 @@ import (
 // This file implements the verbs of "vivarium queues", one method of call for each, and their output as a table or
 // JSON.
 
-// said prints what was done to the queue, unless that has failed.
-func (c *call) said(failure error, done string) error {
+// printDone prints what was done to the queue, unless that has failed.
+func (c *call) printDone(failure error, done string) error {
 	if failure != nil {
 		return failure
 	}
-	_, err := fmt.Fprintln(c.stdout, done, plain(c.cfg.Name))
+	_, err := fmt.Fprintln(c.stdout, done, quoteIfNeeded(c.cfg.Name))
 	return err
 }
 
-// counted prints how many messages a call has changed, also if it has failed after some.
-func (c *call) counted(done string, n int64, failure error) error {
+// printCount prints how many messages a call has changed, also if it has failed after some.
+func (c *call) printCount(done string, n int64, failure error) error {
 	if failure != nil && n == 0 {
 		return failure
 	}
@@ -56,28 +56,28 @@ func (c *call) declare(q *mq.Queue) error {
 	for _, setting := range before {
 		wasOn := setting.Value != "" && setting.Value != "false" && setting.Value != "0"
 		if wasOn && omitted[setting.Name] {
-			c.warn(fmt.Sprintf("the new declaration lacks %s=%s; to keep that, declare again with its flag", setting.Name, plain(setting.Value)))
+			c.warn(fmt.Sprintf("the new declaration lacks %s=%s; to keep that, declare again with its flag", setting.Name, quoteIfNeeded(setting.Value)))
 		}
 	}
-	return c.said(nil, "declared")
+	return c.printDone(nil, "declared")
 }
 
 func (c *call) purge(q *mq.Queue) error {
 	n, err := q.Purge(c.ctx)
-	return c.counted("purged", n, err)
+	return c.printCount("purged", n, err)
 }
 
 func (c *call) delete(q *mq.Queue) error {
 	kept, err := q.Delete(c.ctx)
-	if err = c.said(err, "deleted"); err == nil && len(kept) > 0 {
+	if err = c.printDone(err, "deleted"); err == nil && len(kept) > 0 {
 		_, err = fmt.Fprintf(c.stdout, "kept, because other groups use them or no queue has created them: %s\n"+
 			"a new queue of this name would find their records again\n", strings.Join(kept, ", "))
 	}
 	return err
 }
 
-// chosen returns the message references on the command line or, with -all, the reference of every message in list.
-func (c *call) chosen(list iter.Seq2[*mq.ListedMessage, error]) (refs []string, _ error) {
+// chosenRefs returns the message references on the command line or, with -all, the reference of every message in list.
+func (c *call) chosenRefs(list iter.Seq2[*mq.ListedMessage, error]) (refs []string, _ error) {
 	if !c.all {
 		return c.words, nil
 	}
@@ -90,61 +90,61 @@ func (c *call) chosen(list iter.Seq2[*mq.ListedMessage, error]) (refs []string, 
 	return refs, nil
 }
 
-// changedChosen reports the number of changed messages, as counted does. It also returns an error if a reference on the
+// printChanged reports the number of changed messages, like printCount. It also returns an error if a reference on the
 // command line changed no message.
-func (c *call) changedChosen(done string, n int, failure error) error {
+func (c *call) printChanged(done string, n int, failure error) error {
 	named := map[string]bool{}
 	for _, ref := range c.words {
 		named[ref] = true
 	}
-	if err := c.counted(done, int64(n), failure); err != nil || n >= len(named) {
+	if err := c.printCount(done, int64(n), failure); err != nil || n >= len(named) {
 		return err
 	}
 	return fmt.Errorf("%d of the %d references name nothing that could be %s", len(named)-n, len(named), done)
 }
 
 func (c *call) cancel(q *mq.Queue) error {
-	refs, err := c.chosen(q.Delayed(c.ctx))
+	refs, err := c.chosenRefs(q.Delayed(c.ctx))
 	if err != nil {
 		return err
 	}
 	n, err := q.CancelDelayed(c.ctx, refs...)
-	return c.changedChosen("cancelled", n, err)
+	return c.printChanged("cancelled", n, err)
 }
 
 func (c *call) retry(q *mq.Queue) error {
 	if c.all {
 		n, err := q.RetryAllNow(c.ctx)
-		return c.counted("retried", int64(n), err)
+		return c.printCount("retried", int64(n), err)
 	}
 	n, err := q.RetryNow(c.ctx, c.words...)
-	return c.changedChosen("retried", n, err)
+	return c.printChanged("retried", n, err)
 }
 
-var errNoLetters = errors.New("the queue has no topic for dead letters")
+var errNoDeadLetters = errors.New("the queue has no topic for dead letters")
 
 func (c *call) redrive(q *mq.Queue) error {
 	if c.cfg.DeadLetters == "" {
-		return errNoLetters
+		return errNoDeadLetters
 	}
 	if c.all {
 		n, err := q.Redrive(c.ctx)
-		return c.counted("redriven", int64(n), err)
+		return c.printCount("redriven", int64(n), err)
 	}
 	n, err := q.RedriveLetters(c.ctx, c.words...)
-	return c.changedChosen("redriven", n, err)
+	return c.printChanged("redriven", n, err)
 }
 
 func (c *call) drop(q *mq.Queue) error {
 	if c.cfg.DeadLetters == "" {
-		return errNoLetters
+		return errNoDeadLetters
 	}
-	refs, err := c.chosen(q.DeadLetters(c.ctx))
+	refs, err := c.chosenRefs(q.DeadLetters(c.ctx))
 	if err != nil {
 		return err
 	}
 	n, err := q.DropLetters(c.ctx, refs...)
-	return c.changedChosen("dropped", n, err)
+	return c.printChanged("dropped", n, err)
 }
 
 // queueJSON is a queue in the output of list -json.
@@ -196,7 +196,7 @@ func (c *call) list() error {
 	fmt.Fprintln(table, "QUEUE\tTOPIC\tREADY\tLOCKED\tRETRYING\tBLOCKED\tDELAYED\tDEAD\tOLDEST\tRECEIVERS\tSTATE")
 	for _, i := range infos {
 		if !errors.Is(i.Err, mq.ErrGroupIDNotFound) {
-			fmt.Fprintf(table, "%s\t%s\t%d\t%d\t%d\t%d\t%d\t%d\t%v\t%d\t%s\n", plain(i.Name), plain(strings.Join(i.Topics, ",")),
+			fmt.Fprintf(table, "%s\t%s\t%d\t%d\t%d\t%d\t%d\t%d\t%v\t%d\t%s\n", quoteIfNeeded(i.Name), quoteIfNeeded(strings.Join(i.Topics, ",")),
 				i.Ready, i.Locked, i.Retrying, i.Blocked, i.Delayed, i.Dead, i.Oldest.Truncate(time.Second), i.Receivers, stateOf(&i))
 		}
 	}
@@ -226,8 +226,9 @@ func stateOf(i *mq.QueueInfo) string {
 // shownBytesMax bounds a key, a value or a reason in a table.
 const shownBytesMax = 80
 
-// plain quotes a text unless it is one printable word, so that it can neither break a table nor steer a terminal.
-func plain(text string) string {
+// quoteIfNeeded quotes a text unless it is one printable word, so that it can neither break a table nor steer a
+// terminal.
+func quoteIfNeeded(text string) string {
 	if text == "" {
 		return "-"
 	}
@@ -238,15 +239,15 @@ func plain(text string) string {
 	return text
 }
 
-func clipped(text string) string {
+func truncated(text string) string {
 	if len(text) <= shownBytesMax {
-		return plain(text)
+		return quoteIfNeeded(text)
 	}
 	end := shownBytesMax
 	for end > shownBytesMax-utf8.UTFMax && !utf8.RuneStart(text[end]) {
 		end--
 	}
-	return plain(text[:end]) + "…"
+	return quoteIfNeeded(text[:end]) + "…"
 }
 
 // bytesJSON is a key or a value: text if it is UTF-8, and otherwise in base64. A nil one is null.
@@ -287,8 +288,8 @@ type messageJSON struct {
 	Headers    []headerJSON `json:"headers,omitempty"`
 }
 
-// printable returns a time in UTC. It limits the year to what JSON takes.
-func printable(t time.Time) time.Time {
+// clampedUTC returns a time in UTC. It limits the year to what JSON takes.
+func clampedUTC(t time.Time) time.Time {
 	if t.Year() > 9999 {
 		return time.Date(9999, 12, 31, 0, 0, 0, 0, time.UTC)
 	}
@@ -297,7 +298,7 @@ func printable(t time.Time) time.Time {
 
 func messageOf(m *mq.ListedMessage) messageJSON {
 	out := messageJSON{
-		m.Ref, m.Topic, m.Priority, printable(m.DeliverAt), printable(m.Timestamp), m.Deliveries, m.Cause, m.Reason, m.ID, m.Subject,
+		m.Ref, m.Topic, m.Priority, clampedUTC(m.DeliverAt), clampedUTC(m.Timestamp), m.Deliveries, m.Cause, m.Reason, m.ID, m.Subject,
 		bytesOf(m.Key), bytesOf(m.Value), nil,
 	}
 	for _, h := range m.Headers {
@@ -315,21 +316,21 @@ func (c *call) retrying(q *mq.Queue) error {
 }
 
 func attemptCells(m *mq.ListedMessage) string {
-	return fmt.Sprintf("%s\t%d\t%s", printable(m.DeliverAt).Format(time.RFC3339), m.Deliveries, clipped(m.Reason))
+	return fmt.Sprintf("%s\t%d\t%s", clampedUTC(m.DeliverAt).Format(time.RFC3339), m.Deliveries, truncated(m.Reason))
 }
 
 func (c *call) delayed(q *mq.Queue) error {
 	return c.printMessages(q.Delayed(c.ctx), "DUE\tPRIORITY", func(m *mq.ListedMessage) string {
-		return fmt.Sprintf("%s\t%d", printable(m.DeliverAt).Format(time.RFC3339), m.Priority)
+		return fmt.Sprintf("%s\t%d", clampedUTC(m.DeliverAt).Format(time.RFC3339), m.Priority)
 	})
 }
 
 func (c *call) dead(q *mq.Queue) error {
 	if c.cfg.DeadLetters == "" {
-		return errNoLetters
+		return errNoDeadLetters
 	}
 	return c.printMessages(q.DeadLetters(c.ctx), "GIVEN-UP\tDELIVERIES\tREASON", func(m *mq.ListedMessage) string {
-		return fmt.Sprintf("%s\t%d\t%s", printable(m.Timestamp).Format(time.RFC3339), m.Deliveries, clipped(cmp.Or(m.Reason, m.Cause)))
+		return fmt.Sprintf("%s\t%d\t%s", clampedUTC(m.Timestamp).Format(time.RFC3339), m.Deliveries, truncated(cmp.Or(m.Reason, m.Cause)))
 	})
 }
 
@@ -353,11 +354,11 @@ func (c *call) printMessages(list iter.Seq2[*mq.ListedMessage, error], titles st
 		}
 		n++
 		if c.json {
-			text, _ := json.Marshal(messageOf(m)) // its times are printable
+			text, _ := json.Marshal(messageOf(m)) // cannot fail: the times are clamped
 			_, err = fmt.Fprintf(c.stdout, "%s\n%s", separator, escape.Lines(string(text)))
 			separator = ","
 		} else {
-			fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\n", m.Ref, cells(m), clipped(m.ID), clipped(string(m.Key)), clipped(string(m.Value)))
+			fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\n", m.Ref, cells(m), truncated(m.ID), truncated(string(m.Key)), truncated(string(m.Value)))
 			if n%tableRowsMax == 0 {
 				err = table.Flush()
 			}
