@@ -227,7 +227,7 @@ func TestSendAllocations(t *testing.T) {
 	p.expiry.set.Store(true)
 	topic := &producerTopic{p: p, name: "t"}
 	topic.partitions.Store(&[]*producerPartition{{p: p, topic: topic, sink: &producerSink{}, scheduled: true, bytesMax: p.cfg.BatchBytesMax, pid: -1}})
-	p.topics.Store(&map[string]*producerTopic{"t": topic})
+	p.topics.Store(new(producerTopics{}.With("t", topic)))
 	rng := rand.New(rand.NewPCG(1, 2))
 	r := &Record{Topic: "t", Key: []byte("key"), Value: make([]byte, 20), Headers: []Header{{"h", []byte("v")}}}
 	ctx := context.Background()

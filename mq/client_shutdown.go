@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"time"
 )
@@ -194,7 +193,7 @@ func (s *shutdown) flush(ctx context.Context, producers []*Producer) bool {
 		if ctx.Err() != nil && p.buffered.used.Load() == 0 {
 			continue // nothing is cut
 		}
-		name := fmt.Sprint("writing to ", slices.Sorted(maps.Keys(*p.topics.Load())))
+		name := fmt.Sprint("writing to ", slices.Sorted(p.topics.Load().Keys()))
 		tasks = append(tasks, shutdownTask{name, func() error { return p.flushAll(ctx) }})
 	}
 	return s.run(ctx, tasks...)

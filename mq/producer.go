@@ -122,7 +122,7 @@ type Producer struct {
 	wg     sync.WaitGroup // all goroutines of the producer
 	end    ending
 
-	topics   atomic.Pointer[map[string]*producerTopic] // copied on write, under mu
+	topics   atomic.Pointer[producerTopics] // copied on write, under mu
 	buffered producerBuffer
 	// lastFailure is the error of the latest batch that has failed. Client.Shutdown reads it.
 	lastFailure      atomic.Pointer[error]
@@ -158,7 +158,7 @@ func (c *Client) NewProducer(cfg ProducerConfig) (*Producer, error) {
 	c.warnOfUnits(reflect.ValueOf(cfg))
 	p := &Producer{c: c, cfg: cfg, end: newEnding(), partitionsByKey: isDefaultPartitioner(cfg.Partitioner)}
 	p.ctx, p.cancel = context.WithCancel(context.Background())
-	p.topics.Store(&map[string]*producerTopic{})
+	p.topics.Store(&producerTopics{})
 	p.buffered.init(int64(cfg.BufferBytesMax))
 	p.finisher.init(p)
 	p.waits.New = newSyncWait
@@ -325,7 +325,7 @@ func (p *Producer) awaitWritten(ctx context.Context) error {
 	p.flushing.Add(1)
 	defer p.flushing.Add(-1)
 	w := newFlushWait()
-	for _, t := range *p.topics.Load() {
+	for _, t := range p.topics.Load().All() {
 		for _, pp := range *t.partitions.Load() {
 			pp.flush(w)
 		}
@@ -376,7 +376,7 @@ func (p *Producer) Close() error {
 	for _, s := range sinks {
 		s.close()
 	}
-	for _, t := range *p.topics.Load() {
+	for _, t := range p.topics.Load().All() {
 		for _, pp := range *t.partitions.Load() {
 			pp.close(ErrClosed)
 		}

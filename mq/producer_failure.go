@@ -127,7 +127,7 @@ func (p *Producer) expire() {
 	p.expiry.set.Store(false)
 	now := time.Now()
 	waiting := false
-	for _, t := range *p.topics.Load() {
+	for _, t := range p.topics.Load().All() {
 		for _, pp := range *t.partitions.Load() {
 			pp.expire(now)
 			waiting = waiting || pp.unfinished()

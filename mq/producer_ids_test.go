@@ -32,7 +32,7 @@ func TestProducerOutlivesAClusterInMemory(t *testing.T) {
 			return r.Offset
 		}
 		idOf := func(p *Producer) int64 {
-			pp := (*(*p.topics.Load())["t"].partitions.Load())[0]
+			pp := (*p.topics.Load().Get("t").partitions.Load())[0]
 			pp.mu.Lock()
 			defer pp.mu.Unlock()
 			return pp.pid

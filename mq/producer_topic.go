@@ -2,17 +2,20 @@ package mq
 
 import (
 	"context"
-	"maps"
 	"slices"
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/hashtrie"
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
 )
 
 // This file keeps a producer's topics in step with the cluster's metadata. The first Send to a topic waits for its
 // metadata. From then on, metadataChanged points each partition to the sink (the sender) for its leader, and follows a
 // topic that grows, is deleted or is created again.
+
+// producerTopics has the topics of a producer by name. Adding one to thousands copies only a few.
+type producerTopics = hashtrie.Map[string, *producerTopic]
 
 // producerTopic holds a topic's partitions.
 type producerTopic struct {
@@ -44,7 +47,7 @@ func (t *producerTopic) moveSticky(from int32) {
 
 // topic returns the topic, and first waits for its metadata if necessary.
 func (p *Producer) topic(ctx context.Context, name string) (*producerTopic, error) {
-	if t := (*p.topics.Load())[name]; t != nil {
+	if t := p.topics.Load().Get(name); t != nil {
 		return t, nil
 	}
 	if p.isClosed() {
@@ -116,15 +119,13 @@ func (p *Producer) addTopic(name string, v *transport.View) (*producerTopic, err
 		return nil, ErrClosed
 	}
 
-	t := (*p.topics.Load())[name]
+	t := p.topics.Load().Get(name)
 	if t == nil {
 		t = &producerTopic{p: p, name: name, id: v.Topics.Get(name).ID}
 		t.partitions.Store(&[]*producerPartition{})
 		t.growLocked(len(v.Topics.Get(name).Partitions))
 		t.sticky.Store(int32(p.c.random.intN(len(v.Topics.Get(name).Partitions))))
-		topics := maps.Clone(*p.topics.Load())
-		topics[name] = t
-		p.topics.Store(&topics)
+		p.topics.Store(new(p.topics.Load().With(name, t)))
 		var tracked context.Context
 		tracked, t.untrack = context.WithCancel(p.ctx)
 		p.c.cluster.Track(tracked, p.cfg.AutoCreateTopics, t.metadataChanged, name)
@@ -180,10 +181,8 @@ func (t *producerTopic) missingForLongLocked(tv *transport.Topic) bool {
 
 // dropLocked fails the records of a deleted topic, to free the buffer for other topics. The producer's mutex is held.
 func (p *Producer) dropLocked(t *producerTopic) {
-	topics := maps.Clone(*p.topics.Load())
-	delete(topics, t.name)
 	t.untrack()
-	p.topics.Store(&topics)
+	p.topics.Store(new(p.topics.Load().Without(t.name)))
 	for _, pp := range *t.partitions.Load() {
 		pp.close(ErrUnknownTopicOrPartition)
 	}
@@ -195,7 +194,7 @@ func (t *producerTopic) metadataChanged() {
 	p := t.p
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.mu.closed || (*p.topics.Load())[t.name] != t {
+	if p.mu.closed || p.topics.Load().Get(t.name) != t {
 		return
 	}
 
@@ -241,7 +240,7 @@ func (p *Producer) noteClusterLocked(id string) {
 		return
 	}
 	p.identity.forget()
-	for _, t := range *p.topics.Load() {
+	for _, t := range p.topics.Load().All() {
 		for _, pp := range *t.partitions.Load() {
 			pp.retireID()
 		}

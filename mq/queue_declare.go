@@ -15,6 +15,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
@@ -35,6 +36,10 @@ func (q *Queue) Declare(ctx context.Context) error {
 	if q.producer.isClosed() {
 		return ErrClosed
 	}
+	if q.declareNew(ctx) {
+		return nil
+	}
+
 	configs, _, err := q.enroll(ctx)
 	if err != nil || !configs.hasRegistry() {
 		return q.failed("declare", q.withFieldNames(err))
@@ -60,6 +65,25 @@ func (q *Queue) Declare(ctx context.Context) error {
 		_, err = q.declareAs(ctx, q.cfg.raisedTo(agreed.Limits, agreed.Levels), nil)
 	}
 	return q.failed("declare", q.withFieldNames(err))
+}
+
+// declareNew declares a queue in one request, if the queue is new, has its topics, and asks for nothing but limits. It
+// reports whether it has.
+func (q *Queue) declareNew(ctx context.Context) bool {
+	own := q.cfg.receiverConfig()
+	needsTopicSettings := q.cfg.DeadLetters != "" || q.cfg.DeleteFinished || q.cfg.jobQueue
+	if q.filter != "" || own.Guarantees != (share.Guarantees{}) || needsTopicSettings {
+		return false
+	}
+	if q.tryAtCoordinator(ctx, queueadmin.Create, queueadmin.Queue{Topics: q.topics, Limits: own.Limits}) != nil {
+		return false
+	}
+	if len(q.c.cluster.View().Brokers) == 1 {
+		return true
+	}
+
+	_, missing, err := q.missingSettings(ctx, settingsAsksMax, true)
+	return err == nil && len(missing) == 0
 }
 
 // Pause stops deliveries to all receivers of the queue until Resume, also across restarts. Messages that a receiver has

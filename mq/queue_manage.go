@@ -214,6 +214,30 @@ func (q *Queue) atCoordinator(ctx context.Context, what, group string, op queuea
 	return r, err
 }
 
+// tryAtCoordinator makes one attempt at an operation that saves requests. After an error the caller does without it.
+func (q *Queue) tryAtCoordinator(ctx context.Context, op queueadmin.Op, queue queueadmin.Queue) error {
+	conn, err := q.c.cluster.AnyConn(ctx)
+	switch {
+	case err != nil:
+		return err
+	case q.producer.isClosed():
+		return ErrClosed
+	case !conn.IsVivarium():
+		return errors.ErrUnsupported
+	}
+
+	queue.Name = queueadmin.Name(q.cfg.Name)
+	request := &queueadmin.Request{Op: op, Queues: []queueadmin.Queue{queue}}
+	coordinator := &groupClient{c: q.c, group: q.cfg.Name, class: transport.ProduceClass}
+	return coordinator.once(ctx, 0, request.Message(), func(resp kmsg.Response) error {
+		results, err := queueadmin.Results(resp)
+		if err != nil || len(results) != 1 {
+			return cmp.Or(manageError(string(op), err), ErrProtocol)
+		}
+		return manageError(string(op), results[0].Error)
+	})
+}
+
 // lookUp returns the queue with the topics that the cluster has stored for it. If the cluster has none, lookUp uses the
 // topics of the local configuration, and known is false.
 func (q *Queue) lookUp(ctx context.Context, what string) (queue queueadmin.Queue, known bool, _ error) {
@@ -273,6 +297,17 @@ func (q *Queue) Delete(ctx context.Context) (kept []string, _ error) {
 
 func (q *Queue) delete(ctx context.Context) (kept []string, _ error) {
 	const what = "deleting a queue"
+	if q.cfg.DeadLetters == "" {
+		switch err := q.tryAtCoordinator(ctx, queueadmin.DeleteOrphan, queueadmin.Queue{Topics: q.topics[:1]}); {
+		case err == nil:
+			q.created.done.Store(false)
+			q.deletesFinished.Store(false)
+			return nil, nil
+		case errors.Is(err, ErrNonEmptyGroup):
+			return nil, err
+		}
+	}
+
 	queue, _, err := q.lookUp(ctx, what)
 	if err != nil {
 		return nil, err

@@ -236,7 +236,7 @@ func TestTrafficDoesNotGrowWithTopics(t *testing.T) {
 		require.Less(t, costs[22]+costs[23], (costs[4]+costs[5])*11/10)
 		time.Sleep(6 * time.Second)
 		require.Equal(t, 12, t.c.cluster.View().Topics.Len())
-		require.Len(t, *lasting.topics.Load(), 12)
+		require.Equal(t, 12, lasting.topics.Load().Len())
 	})
 }
 

@@ -113,6 +113,9 @@ func (q *Queue) declare(ctx context.Context, configs configsByName) (_ configsBy
 	if err := q.declareLetters(ctx, configs.vivarium()); err != nil {
 		return nil, err
 	}
+	if len(missing) == 0 && len(q.c.cluster.View().Brokers) == 1 { // the only broker has described configs
+		return configs, nil
+	}
 	if !configs.hasRegistry() || slices.ContainsFunc(missing, func(c ConfigChange) bool { return !everyQueueSets(c.Name) }) {
 		missing = nil // the other brokers may not know these keys, so they are asked first
 	}

@@ -440,7 +440,7 @@ func (t *transactor) failed(sequenced bool, err error) {
 // a broker after the transaction's end. Batches that are still open when ctx ends fail as well.
 func (p *Producer) abandon(ctx context.Context) {
 	for _, all := range []bool{false, true} {
-		for _, t := range *p.topics.Load() {
+		for _, t := range p.topics.Load().All() {
 			for _, pp := range *t.partitions.Load() {
 				pp.abandon(all)
 			}

@@ -155,7 +155,7 @@ func ReplaceFile(fsys FS, name string, write func(f File) error) error {
 
 	err = write(f)
 	if err == nil {
-		err = f.Sync()
+		err = syncBeforeRename(f)
 	}
 	cerr := f.Close()
 	if err == nil {
@@ -281,3 +281,12 @@ func (m *Mem) Boot() string { return "memory-" + strconv.Itoa(m.crashes) }
 
 // Boot implements Booter if the wrapped file system does.
 func (i *injectFS) Boot() string { return Boot(i.fsys) }
+
+// syncBeforeRename makes sure that no crash keeps a later rename of a file, but loses its content. A file system that
+// stores all changes in order needs no sync for that.
+func syncBeforeRename(f File) error {
+	if ordered, ok := f.(interface{ ChangesInOrder() bool }); ok && ordered.ChangesInOrder() {
+		return nil
+	}
+	return f.Sync()
+}

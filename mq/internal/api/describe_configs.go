@@ -33,6 +33,7 @@ func (s *Server) describeResources(ctx context.Context, req *kmsg.DescribeConfig
 		return backend.Resource{Type: r.ResourceType, Name: r.ResourceName}
 	})
 
+	topicDefaults := map[int][]backend.ConfigValue{} // by the number of replicas
 	for i := range req.Resources {
 		rr := &req.Resources[i]
 		out := kmsg.DescribeConfigsResponseResource{ResourceType: rr.ResourceType, ResourceName: rr.ResourceName}
@@ -51,7 +52,10 @@ func (s *Server) describeResources(ctx context.Context, req *kmsg.DescribeConfig
 				if len(t.Partitions) > 0 {
 					replicas = len(t.Partitions[0].Replicas)
 				}
-				own, values = t.Config, s.backend.Metadata.TopicDefaults(replicas)
+				if topicDefaults[replicas] == nil {
+					topicDefaults[replicas] = s.backend.Metadata.TopicDefaults(replicas)
+				}
+				own, values = t.Config, topicDefaults[replicas]
 			}
 		case kmsg.ConfigResourceTypeBroker:
 			if why = s.checkBrokerName(rr.ResourceName); why != "" {

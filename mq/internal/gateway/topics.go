@@ -15,7 +15,7 @@ const usualReplicas = 3
 // CreateTopic creates a topic unless it exists, and notes it for WidenTopics.
 func (z *Znodes) CreateTopic(ctx context.Context, kafka *mq.Client, spec mq.TopicSpec) error {
 	// Brokers may be missing at the moment of the creation, whatever the gateway has seen before: see WidenTopics.
-	_, err := z.Client.Create(ctx, z.Path(narrowDir, spec.Name), nil, zk.Persistent, z.ACL()...)
+	_, err := z.Client.Do(ctx, z.NoteOp(spec.Name))
 	if err != nil && !errors.Is(err, zk.ErrNodeExists) {
 		return err
 	}
@@ -25,19 +25,27 @@ func (z *Znodes) CreateTopic(ctx context.Context, kafka *mq.Client, spec mq.Topi
 	return nil
 }
 
-// DeleteTopic deletes a topic if it exists, and the note of CreateTopic.
-func (z *Znodes) DeleteTopic(ctx context.Context, kafka *mq.Client, topic string) error {
-	if err := Ignore(kafka.DeleteTopics(ctx, topic), mq.ErrUnknownTopicOrPartition); err != nil {
-		return err
+// NoteOp returns the write with which CreateTopic begins, for a caller that combines it with other writes.
+func (z *Znodes) NoteOp(topic string) zk.Op {
+	return zk.CreateOp(z.Path(narrowDir, topic), nil, zk.Persistent, z.ACL()...)
+}
+
+// RemoveNoteOps returns the writes that remove the notes of deleted topics.
+func (z *Znodes) RemoveNoteOps(ctx context.Context, topics []string) (ops []zk.Op, _ error) {
+	for _, topic := range topics {
+		switch _, err := z.Do(ctx, zk.GetOp(z.Path(narrowDir, topic))); {
+		case err == nil:
+			ops = append(ops, zk.DeleteOp(z.Path(narrowDir, topic), zk.AnyVersion))
+		case !errors.Is(err, zk.ErrNoNode):
+			return nil, err
+		}
 	}
-	_, err := z.Do(ctx, zk.DeleteOp(z.Path(narrowDir, topic), zk.AnyVersion))
-	return Ignore(err, zk.ErrNoNode)
+	return ops, nil
 }
 
 // WidenTopics adds replicas to the topics that a gateway created while the cluster was short of brokers.
 func (z *Znodes) WidenTopics(ctx context.Context, kafka *mq.Client) error {
-	topics, err := z.Children(ctx, narrowDir)
-	if err != nil || len(topics) == 0 {
+	if n, err := z.Count(ctx, narrowDir); n == 0 {
 		return err
 	}
 
@@ -56,23 +64,52 @@ func (z *Znodes) WidenTopics(ctx context.Context, kafka *mq.Client) error {
 		return err
 	}
 
-	for _, topic := range topics {
-		info, err := kafka.DescribeTopic(ctx, topic)
-		if errors.Is(err, mq.ErrUnknownTopicOrPartition) {
-			continue
-		} else if err != nil {
-			return err
-		}
-		if chosen || !slices.ContainsFunc(info.Partitions, func(p mq.PartitionInfo) bool { return len(p.Replicas) < usualReplicas }) {
-			err = Ignore(z.Client.Delete(ctx, z.Path(narrowDir, topic), zk.AnyVersion), zk.ErrNoNode)
-		} else if moves := widened(info, cluster.Brokers); len(moves) > 0 {
-			err = kafka.Reassign(ctx, moves)
-		}
+	topics, err := z.Children(ctx, narrowDir)
+	if err != nil {
+		return err
+	}
+	for some := range slices.Chunk(topics, widenedAtOnce) {
+		infos, err := describeExisting(ctx, kafka, some)
 		if err != nil {
 			return err
 		}
+
+		var obsolete []zk.Op
+		for _, info := range infos {
+			if chosen || !slices.ContainsFunc(info.Partitions, func(p mq.PartitionInfo) bool { return len(p.Replicas) < usualReplicas }) {
+				obsolete = append(obsolete, zk.DeleteOp(z.Path(narrowDir, info.Name), zk.AnyVersion))
+			} else if moves := widened(info, cluster.Brokers); len(moves) > 0 {
+				if err := kafka.Reassign(ctx, moves); err != nil {
+					return err
+				}
+			}
+		}
+		if len(obsolete) > 0 { // if another gateway has removed one of the notes, the others wait for the next call
+			if _, err := z.Client.Multi(ctx, obsolete...); Ignore(err, zk.ErrNoNode) != nil {
+				return err
+			}
+		}
 	}
 	return nil
+}
+
+// widenedAtOnce bounds the topics in one request of WidenTopics.
+const widenedAtOnce = 128
+
+// describeExisting describes those of some topics that exist. A missing topic fails a whole request, which is then
+// halved.
+func describeExisting(ctx context.Context, kafka *mq.Client, topics []string) ([]mq.TopicInfo, error) {
+	infos, err := kafka.Topics(ctx, topics...)
+	if len(topics) == 1 || !errors.Is(err, mq.ErrUnknownTopicOrPartition) {
+		return infos, Ignore(err, mq.ErrUnknownTopicOrPartition)
+	}
+
+	first, err := describeExisting(ctx, kafka, topics[:len(topics)/2])
+	if err != nil {
+		return nil, err
+	}
+	second, err := describeExisting(ctx, kafka, topics[len(topics)/2:])
+	return append(first, second...), err
 }
 
 // widened returns the new replicas of the partitions that can have more.

@@ -52,6 +52,10 @@ func (a *Access) NeedQueue(img *metadata.Image, op queueadmin.Op, q *queueadmin.
 		q.Unused = slices.DeleteFunc(q.Unused, func(topic string) bool { return !a.Can(acl.Delete, acl.Topic, topic) })
 	case queueadmin.ListRunning, queueadmin.ListRetrying, queueadmin.RetryNow: // the lists have the errors of its members
 		needs = append(needs, group(acl.Read), topics(acl.Read))
+	case queueadmin.Create:
+		needs = append(needs, group(acl.Read), group(acl.DescribeConfigs), group(acl.AlterConfigs), topics(acl.Read))
+	case queueadmin.DeleteOrphan:
+		needs = append(needs, group(acl.Read), group(acl.Delete), group(acl.AlterConfigs), topics(acl.Read))
 	case queueadmin.MarkLetters:
 		return cmp.Or(a.needEach(acl.Read, acl.Group, name+share.RedriveSuffix), a.needEach(acl.Read, acl.Topic, q.DeadLetters))
 	case queueadmin.Users:

@@ -88,6 +88,14 @@ func (c *Cluster) takeTurnLocked(addr string) {
 func (c *Cluster) requestFirst(ctx context.Context, addrs []string, build func() kmsg.Request) (kmsg.Response, string, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.pool.cfg.RequestTimeout)
 	defer cancel()
+	if len(addrs) == 1 { // there is no other broker to ask meanwhile
+		resp, err := c.pool.Request(ctx, addrs[0], QuickClass, build(), 0)
+		if err != nil {
+			return nil, "", err
+		}
+		c.lastResponder.Store(new(addrs[0]))
+		return resp, addrs[0], nil
+	}
 
 	type result struct {
 		addr string

@@ -293,3 +293,19 @@ func (a *Admin) AwaitGroupConfig(ctx context.Context, group string) {
 		a.awaitConfig(ctx, &node, config)
 	}
 }
+
+// CreateGroupConfig makes one attempt to store the configuration of a group that has none, and waits until the image
+// has it. The caller has checked the values.
+func (a *Admin) CreateGroupConfig(ctx context.Context, group string, config map[string]string) error {
+	session := a.view.Session()
+	if session == nil {
+		return zk.ErrSessionExpired
+	}
+
+	node := configZnodeOf(backend.Resource{Type: kmsg.ConfigResourceTypeGroupConfig, Name: group})
+	if err := node.write(ctx, session.ZK, a.cfg, config, noZnode); err != nil {
+		return err
+	}
+	a.awaitImage(ctx, func(img *metadata.Image) bool { return img.GroupConfig(group) != nil })
+	return nil
+}

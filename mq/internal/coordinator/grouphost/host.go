@@ -42,6 +42,7 @@ type Config struct {
 // Configs changes the configurations of groups. Package admin implements it.
 type Configs interface {
 	AlterConfig(ctx context.Context, of backend.Resource, changes map[string]*string, replace, validateOnly bool) backend.Outcome
+	CreateGroupConfig(ctx context.Context, group string, config map[string]string) error
 	AwaitGroupConfig(ctx context.Context, group string)
 }
 
@@ -289,6 +290,11 @@ func (g *Host) deleteShare(ctx context.Context, name string) kerr.Code {
 			return kerr.CoordinatorNotAvailable
 		}
 	}
+	return g.deleteUndeclared(ctx, name)
+}
+
+// deleteUndeclared is the rest of deleteShare. A leader would store new progress for a queue that is still declared.
+func (g *Host) deleteUndeclared(ctx context.Context, name string) kerr.Code {
 	if code := g.cfg.Queues.Call(ctx, &share.Call{Op: share.Delete, Group: name}).Code; code != kerr.None {
 		return code
 	}

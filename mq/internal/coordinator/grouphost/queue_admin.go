@@ -8,8 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kmsg"
-
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
@@ -36,6 +34,10 @@ func (g *Host) Manage(ctx context.Context, r *queueadmin.Request, rights backend
 		return []queueadmin.Result{{Name: q.Name, Error: g.commitRedriven(ctx, q), RedrivenBytesMax: share.RedrivenBytesMax}}
 	case queueadmin.Delete:
 		return outcome(g.deleteQueue(ctx, string(q.Name)))
+	case queueadmin.Create:
+		return outcome(g.createQueue(ctx, q))
+	case queueadmin.DeleteOrphan:
+		return outcome(g.deleteOrphan(ctx, q))
 	case queueadmin.Users:
 		if err := g.checkDeletable(q); err != nil {
 			return outcome(err)
@@ -204,21 +206,4 @@ func (g *Host) checkDeletable(q *queueadmin.Queue) *queueadmin.Error {
 		code = kerr.GroupIDNotFound
 	}
 	return queueadmin.Refusal(code, "the name is not that of a queue")
-}
-
-// deleteQueue deletes a share group with its progress and its configuration. It first creates a missing group, since a
-// queue can have the rest without it.
-func (g *Host) deleteQueue(ctx context.Context, name string) *queueadmin.Error {
-	code := g.VacantShare(ctx, name, true)
-	if code == kerr.None {
-		code = g.deleteShare(ctx, name)
-	}
-	if code != kerr.None {
-		return queueadmin.Refusal(code, "deleting the group")
-	}
-	out := g.cfg.Configs.AlterConfig(ctx, backend.Resource{Type: kmsg.ConfigResourceTypeGroupConfig, Name: name}, nil, true, false)
-	if out.Code == kerr.NotController { // the broker has no session
-		out.Code = kerr.CoordinatorNotAvailable
-	}
-	return queueadmin.Refusal(out.Code, "%s", strings.TrimSpace("deleting the group's configuration "+out.Text))
 }

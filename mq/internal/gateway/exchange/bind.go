@@ -84,7 +84,7 @@ func (ch *Channel) Bind(ctx context.Context, spec BindingSpec) error {
 		}
 		key := topology.Key(source.VirtualHost, source.Name)
 		if err == nil && source.AutoDelete {
-			err = b.change(ctx, topology.ExchangesDir, key, func(e *entry) error {
+			err = b.change(ctx, topology.ExchangesDir, key, func(_ *znodeLock, e *entry) error {
 				if e == nil || e.Exchange == nil || e.Exchange.ID != source.ID {
 					return missing("exchange", source.Name, source.VirtualHost)
 				}

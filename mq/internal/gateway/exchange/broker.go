@@ -181,13 +181,14 @@ type backend struct {
 	cancel context.CancelCauseFunc
 	wg     sync.WaitGroup
 
-	znodes gateway.Znodes
-	own    *user // the gateway itself
-	logins atomic.Pointer[logins]
-	events events
-	peers  peers
-	delays delayWriter
-	budget *gateway.Budget
+	znodes    gateway.Znodes
+	own       *user // the gateway itself
+	logins    atomic.Pointer[logins]
+	events    events
+	peers     peers
+	delays    delayWriter
+	budget    *gateway.Budget
+	sweepWake chan struct{} // see sweepSoon
 
 	// mu also guards the mutable fields of connections, channels, consumers, users, queues and sources.
 	mu struct {
@@ -195,15 +196,17 @@ type backend struct {
 		catalog
 		catalogMemory catalogMemory
 
-		closed  bool
-		trouble error // of the last look at the brokers
-		conns   map[*Connection]struct{}
-		users   map[userKey]*user
-		usages  map[string]*usage // by the user's name
-		rights  map[rightsKey]rights
-		quotas  []mq.Quota
-		sources map[*source]struct{} // those with a receiver
-		letters []*letter
+		closed          bool
+		trouble         error // of the last look at the brokers
+		conns           map[*Connection]struct{}
+		users           map[userKey]*user
+		usages          map[string]*usage // by the user's name
+		rights          map[rightsKey]rights
+		quotas          []mq.Quota
+		sources         map[*source]struct{} // those with a receiver
+		letters         []*letter
+		uncheckedTopics map[string]*queue // see checkTopicLocked
+		authorizer      authorizerCheck
 		// letterBytes has the size of the letter writers' batches under way, by virtual host.
 		letterBytes map[string]int
 		// routing is set while routeLetters runs. readsLetters and readsDelayed are set once the gateway reads
@@ -217,6 +220,7 @@ func (br *Broker) newBackend() *backend {
 	b := &backend{br: br, cfg: &br.cfg, log: br.cfg.Logger, id: rand.Text()}
 	b.ctx, b.cancel = context.WithCancelCause(br.ctx)
 	b.events.wake = make(chan struct{}, 1)
+	b.sweepWake = make(chan struct{}, 1)
 	b.peers.links, b.peers.inboxes, b.peers.suspects = map[string]*link{}, map[string]*inbox{}, map[string]bool{}
 	b.mu.catalog = newCatalog(br.cfg.VirtualHosts)
 	b.mu.conns, b.mu.users, b.mu.rights, b.mu.sources = map[*Connection]struct{}{}, map[userKey]*user{}, map[rightsKey]rights{}, map[*source]struct{}{}

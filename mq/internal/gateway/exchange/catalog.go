@@ -2,7 +2,6 @@ package exchange
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"slices"
 	"strings"
@@ -10,7 +9,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
@@ -253,6 +251,7 @@ func (b *backend) load(changed map[znodeName]struct{}) error {
 	defer b.mu.Unlock()
 	for i, n := range names {
 		b.applyLocked(n, entries[i])
+		b.sweepSoon()
 	}
 	return nil
 }
@@ -411,8 +410,12 @@ func (c *Connection) checkSpace(dir string, z topology.Znode) error {
 
 // create creates a znode unless it exists.
 func (b *backend) create(dir, name string, z topology.Znode, mode zk.CreateMode) error {
-	_, err := b.znodes.Do(b.ctx, zk.CreateOp(b.znodes.Path(dir, name), z.Encode(), mode, b.znodes.ACL()...))
+	_, err := b.znodes.Do(b.ctx, b.createOp(dir, name, z, mode))
 	return gateway.Ignore(err, zk.ErrNodeExists)
+}
+
+func (b *backend) createOp(dir, name string, z topology.Znode, mode zk.CreateMode) zk.Op {
+	return zk.CreateOp(b.znodes.Path(dir, name), z.Encode(), mode, b.znodes.ACL()...)
 }
 
 // update replaces the data of a znode. The caller holds the lock of a queue or an exchange.
@@ -425,63 +428,4 @@ func (b *backend) update(dir, name string, z topology.Znode) error {
 func (b *backend) remove(dir, name string) error {
 	_, err := b.znodes.Do(b.ctx, zk.DeleteOp(b.znodes.Path(dir, name), zk.AnyVersion))
 	return gateway.Ignore(err, zk.ErrNoNode)
-}
-
-var lockBackoff = retry.Backoff{First: time.Millisecond, Max: 20 * time.Millisecond}
-
-// locked calls fn while no other caller in any gateway holds the lock of that name.
-func (b *backend) locked(ctx context.Context, name string, fn func() error) error {
-	client, path, token := b.znodes.Client, b.znodes.Path(topology.LocksDir, name), rand.Text()
-	// holds also tells the outcome of a write whose response was lost.
-	holds := func() (bool, error) {
-		r, err := b.znodes.Do(b.ctx, zk.GetOp(path))
-		return string(r.Data) == token, gateway.Ignore(err, zk.ErrNoNode)
-	}
-
-	for attempts, held := 1, false; !held; attempts++ {
-		_, err := b.znodes.Do(b.ctx, zk.CreateOp(path, []byte(token), zk.Ephemeral, b.znodes.ACL()...))
-		held = err == nil
-		if errors.Is(err, zk.ErrNodeExists) {
-			held, err = holds()
-		}
-		if err == nil && !held {
-			err = retry.Sleep(ctx, lockBackoff.Delay(attempts))
-		}
-		if err != nil {
-			return err
-		}
-	}
-	defer func() {
-		again := false
-		err := gateway.Again(b.ctx, func() error {
-			if again {
-				if _, err := b.znodes.Do(b.ctx, zk.SyncOp(path)); err != nil {
-					return err
-				}
-				if held, err := holds(); !held {
-					return err
-				}
-			}
-			again = true
-			return client.Delete(b.ctx, path, zk.AnyVersion)
-		})
-		if gateway.Ignore(err, zk.ErrNoNode) != nil {
-			b.cancel(err) // only the end of the session frees the lock now
-		}
-	}()
-	return fn()
-}
-
-// change takes a znode's lock, syncs the catalog, and calls fn with the znode, or with nil if the znode does not exist.
-func (b *backend) change(ctx context.Context, dir, name string, fn func(*entry) error) error {
-	return b.locked(ctx, dir+":"+name, func() error {
-		if err := b.sync(ctx); err != nil {
-			return err
-		}
-		e := b.entry(dir, name)
-		if e != nil && e.Format == 0 {
-			return Refuse(PreconditionFailed, "the znode %s is damaged, or of a later release", b.znodes.Path(dir, name))
-		}
-		return fn(e)
-	})
 }

@@ -168,7 +168,7 @@ func (ch *Channel) globalCreditLocked(k *consumer) int {
 		ch.favoured = nil
 		return free
 	}
-	ch.c.throttled = true
+	ch.c.throttleLocked()
 	return free - 1
 }
 

@@ -169,6 +169,12 @@ func (c *Connection) Resume() {
 	c.dispatchLocked()
 }
 
+// throttleLocked has the sweeper try the connection's deliveries again.
+func (c *Connection) throttleLocked() {
+	c.throttled = true
+	c.b.sweepSoon()
+}
+
 func (c *Connection) dispatchLocked() {
 	for ch := range c.channels {
 		ch.dispatchLocked()

@@ -40,7 +40,7 @@ func (k *consumer) bytes() int { return consumerBytes + 2*len(k.tag) }
 func (k *consumer) creditLocked() int {
 	ch, c := k.ch, k.ch.c
 	if k.s.receiver == nil && time.Until(c.user.consumedUntil) > 0 {
-		c.throttled = true
+		c.throttleLocked()
 		return 0
 	}
 	switch {
@@ -51,7 +51,7 @@ func (k *consumer) creditLocked() int {
 	case k.noAck:
 		return window
 	case k.s.receiver != nil && c.fullLocked():
-		c.throttled = true
+		c.throttleLocked()
 		return 0
 	}
 
@@ -101,6 +101,8 @@ func (k *consumer) endLocked() {
 	k.ch.c.account.Release(k.bytes())
 	s.consumers = slices.DeleteFunc(s.consumers, func(other *consumer) bool { return other == k })
 	k.q.used = time.Now()
+	s.active = k.q.used
+	k.q.b.sweepSoon()
 	if k.ch.replies == k.q {
 		k.ch.replies = nil
 		k.q.endLocked()
@@ -216,12 +218,12 @@ func (q *queue) hasExclusiveConsumer() bool {
 }
 
 // changeQueue is backend.change for a shared queue that must be Ready.
-func (b *backend) changeQueue(ctx context.Context, q *queue, fn func(*entry) error) error {
-	return b.change(ctx, topology.QueuesDir, q.znode(), func(e *entry) error {
+func (b *backend) changeQueue(ctx context.Context, q *queue, fn func(*znodeLock, *entry) error) error {
+	return b.change(ctx, topology.QueuesDir, q.znode(), func(lock *znodeLock, e *entry) error {
 		if !e.isQueue(q.def.ID) || e.Queue.State != topology.Ready {
 			return q.missing()
 		}
-		return fn(e)
+		return fn(lock, e)
 	})
 }
 
@@ -231,7 +233,7 @@ func (b *backend) register(ctx context.Context, k *consumer) error {
 	if err := k.ch.c.checkSpace(topology.ConsumersDir, topology.Znode{}); err != nil {
 		return err
 	}
-	return b.changeQueue(ctx, q, func(e *entry) error {
+	return b.changeQueue(ctx, q, func(lock *znodeLock, e *entry) error {
 		if k.exclusive || q.options().SingleActive || q.hasExclusiveConsumer() {
 			if err := b.reclaimConsumers(ctx, q); err != nil {
 				return err
@@ -247,15 +249,16 @@ func (b *backend) register(ctx context.Context, k *consumer) error {
 		if conflict {
 			return inExclusiveUse(q)
 		}
+
+		var writes []zk.Op
 		if def := *e.Queue; !def.Consumed && (def.AutoDelete || q.options().ExpiresMillis != topology.None) {
 			def.Consumed = true
-			if err := b.setState(def, topology.Ready); err != nil {
-				return err
-			}
+			writes = append(writes, b.stateOp(def, topology.Ready))
 		}
 		k.znode = rand.Text()
 		z := topology.Znode{Consumer: &topology.Consumer{QueueID: q.def.ID, Connection: k.ch.c.info.ID, Tag: k.tag, Exclusive: k.exclusive, Turn: k.turn}}
-		if err := b.create(topology.ConsumersDir, k.znode, z, zk.Ephemeral); err != nil {
+		writes = append(writes, b.createOp(topology.ConsumersDir, k.znode, z, zk.Ephemeral))
+		if err := lock.release(writes...); err != nil {
 			return err
 		}
 		return b.sync(ctx)
@@ -268,7 +271,7 @@ func (b *backend) unregister(ctx context.Context, k *consumer) error {
 	q := k.q
 	if q.exclusive() {
 		if q.def.AutoDelete && q.consumers() == 0 && b.queue(q.def.VirtualHost, q.def.Name) == q {
-			return b.retire(ctx, q)
+			return b.retire(ctx, nil, q)
 		}
 		return nil
 	}

@@ -95,7 +95,7 @@ func (c *Connection) createExchange(ctx context.Context, x *topology.Exchange) e
 	if err != nil {
 		return err
 	}
-	return b.change(ctx, topology.ExchangesDir, key, func(*entry) error {
+	return b.change(ctx, topology.ExchangesDir, key, func(*znodeLock, *entry) error {
 		if err := b.checkFormat(ctx, topology.Znode{Exchange: x}); err != nil {
 			return err
 		}
@@ -130,7 +130,7 @@ func (ch *Channel) DeleteExchange(ctx context.Context, name string, ifUnused boo
 // deleteExchange deletes an exchange if it exists and decide says so. used says that it is the source of a binding.
 func (b *backend) deleteExchange(ctx context.Context, key string, decide func(x *topology.Exchange, used bool) (bool, error)) error {
 	var id string
-	err := b.change(ctx, topology.ExchangesDir, key, func(e *entry) error {
+	err := b.change(ctx, topology.ExchangesDir, key, func(_ *znodeLock, e *entry) error {
 		if e == nil || e.Exchange == nil {
 			return nil
 		}
@@ -333,11 +333,16 @@ func (c *Connection) createQueue(ctx context.Context, def topology.Queue, genera
 	}
 
 	def.ID = rand.Text()
-	if def.Connection != "" && b.entry(topology.QueuesDir, key) == nil {
-		return c.createExclusive(def)
+	if b.entry(topology.QueuesDir, key) == nil {
+		if def.Connection != "" {
+			return c.createExclusive(def)
+		}
+		if created, err := c.createFromScratch(ctx, def); created || err != nil {
+			return created, err
+		}
 	}
 
-	err := b.change(ctx, topology.QueuesDir, key, func(e *entry) error {
+	err := b.change(ctx, topology.QueuesDir, key, func(_ *znodeLock, e *entry) error {
 		switch {
 		case e != nil && (e.Queue == nil || e.Queue.State == topology.Ready):
 			return nil
@@ -397,7 +402,7 @@ func (b *backend) touch(ctx context.Context, q *queue) error {
 	if q.exclusive() || (e != nil && max(time.Since(e.seen), time.Since(e.stat.ModifiedAt())) < q.touchPeriod()) {
 		return nil
 	}
-	return b.changeQueue(ctx, q, func(e *entry) error { return b.setState(*e.Queue, topology.Ready) })
+	return b.changeQueue(ctx, q, func(_ *znodeLock, e *entry) error { return b.setState(*e.Queue, topology.Ready) })
 }
 
 // touchPeriod is how long the time in a shared queue's znode may lag its last use.
@@ -414,7 +419,7 @@ func (ch *Channel) DeleteQueue(ctx context.Context, name string, ifUnused, ifEmp
 			return err
 		}
 		q, err := ch.use(ctx, name, mq.ACLDelete)
-		remove := func(e *entry) (err error) {
+		remove := func(lock *znodeLock, e *entry) (err error) {
 			if ifUnused {
 				if err := b.reclaimConsumers(ctx, q); err != nil {
 					return err
@@ -428,12 +433,12 @@ func (ch *Channel) DeleteQueue(ctx context.Context, name string, ifUnused, ifEmp
 			case ifEmpty && messages > 0:
 				return q.notEmpty()
 			case ifEmpty && !q.exclusive():
-				return b.retireEmpty(ctx, q, *e.Queue)
+				return b.retireEmpty(ctx, lock, q, *e.Queue)
 			}
-			return b.retire(ctx, q)
+			return b.retire(ctx, lock, q)
 		}
 		if err == nil && q.exclusive() {
-			err = remove(nil)
+			err = remove(nil, nil)
 		} else if err == nil {
 			err = b.changeQueue(ctx, q, remove)
 		}

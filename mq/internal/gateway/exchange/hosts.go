@@ -67,7 +67,7 @@ func (b *backend) applyHostLocked(before, after *topology.Host) {
 // updateHost stores a virtual host, or merges settings into the stored one.
 func (b *backend) updateHost(ctx context.Context, update *topology.Host) error {
 	key := topology.Key(update.Name, "")
-	return b.change(ctx, topology.HostsDir, key, func(e *entry) error {
+	return b.change(ctx, topology.HostsDir, key, func(_ *znodeLock, e *entry) error {
 		before := b.host(update.Name)
 		after := topology.Znode{Host: before.Updated(update)}
 		if e != nil && bytes.Equal(e.Encode(), after.Encode()) {
@@ -127,7 +127,7 @@ func (q *queue) prepareForOptions(ctx context.Context, former *topology.Options)
 		return nil
 	}
 
-	return q.b.changeQueue(ctx, q, func(e *entry) error {
+	return q.b.changeQueue(ctx, q, func(_ *znodeLock, e *entry) error {
 		def := *e.Queue
 		def.Consumed = def.Consumed || q.consumers() > 0
 		if err := q.b.setState(def, topology.Ready); err != nil {

@@ -80,9 +80,9 @@ func (q *queue) limit(batch []put) {
 	defer cancel()
 	var outcomes []error
 	var err error
-	name := "limit:" + q.def.ID
+	lock := b.newLock("limit:" + q.def.ID)
 	if q.options().Overflow != topology.DropHead {
-		err = b.locked(ctx, name, func() (err error) {
+		err = b.locked(ctx, lock, func() (err error) {
 			outcomes, err = q.storeWhatFits(ctx, batch)
 			return err
 		})
@@ -90,7 +90,7 @@ func (q *queue) limit(batch []put) {
 		outcomes = q.storeAll(ctx, batch)
 		var excess int
 		if excess, err = q.excess(ctx); excess > 0 {
-			err = b.locked(ctx, name, func() error { return q.dropHead(ctx) })
+			err = b.locked(ctx, lock, func() error { return q.dropHead(ctx) })
 		}
 	}
 

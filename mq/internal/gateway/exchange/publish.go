@@ -424,7 +424,7 @@ func (q *queue) store(ctx context.Context, p put) {
 			q.noteExpiryLocked(millis(ttl))
 		}
 		if err == nil && r.Offset == 0 {
-			b.goLocked(func() { q.checkTopic(r.Topic) })
+			q.checkTopicLocked(r.Topic)
 		}
 		p.done(err)
 	}

@@ -1,29 +1,15 @@
 package exchange
 
 import (
-	"cmp"
 	"context"
 	"errors"
-	"slices"
-	"strconv"
 	"sync/atomic"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq"
-	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
-	"github.com/vivarium-go/vivarium/zk"
 )
-
-// A shared queue consists of a znode, topics and a share group, which cannot be created or deleted atomically. So the
-// znode records a state, from which any gateway's sweeper can finish the work.
-//
-// Invariant: only a Ready queue is in the routing table, and the state changes only under the znode's lock.
-//  1. Creating: createShared has written the znode, and provision creates the topics and the group.
-//  2. Ready: clients use the queue.
-//  3. Deleting: retire removes the bindings, and destroy deletes the topics, the group and the znode.
-//  4. Deleted: the topics are gone, but the group still has members. A client may declare the name again.
 
 // queue is a gateway's state for one queue. A shared queue keeps its messages in topics. An exclusive queue keeps them
 // in a single source, in the memory of its owner's gateway.
@@ -91,6 +77,14 @@ const lockDuration = 15 * time.Second
 // config returns the mq.Queue of a shared queue. Gateways apply x-delivery-limit themselves, to give the reason.
 func (q *queue) config() mq.QueueConfig {
 	return mq.QueueConfig{Name: q.def.Topic, Topic: q.def.Topic, Priorities: q.options().Levels(), DeliveriesMax: -1, LockDuration: lockDuration}
+}
+
+// topics returns the topics of a shared queue, one for each level of priority.
+func (q *queue) topics() (topics []string) {
+	for level := range q.options().Levels() {
+		topics = append(topics, topology.LevelTopic(q.def.Topic, level))
+	}
+	return topics
 }
 
 // with calls fn with an mq.Queue that lasts for the call.
@@ -304,254 +298,4 @@ func (q *queue) estimate(ctx context.Context, taken *item) (n int, _ error) {
 		n += int(max(ends[0].Offset-starts[0].Offset, 0))
 	}
 	return n, nil
-}
-
-// markBrokenLocked marks a shared queue as broken, so that the sweeper provisions it again.
-func (q *queue) markBrokenLocked() { q.broken, q.b.mu.watched[q.znode()] = true, struct{}{} }
-
-// deleteFinished is the setting with which a topic keeps exactly the messages that are not acknowledged.
-const deleteFinished = "queue.delete.finished"
-
-// checkTopic checks a topic's settings after a record was written at offset 0. If the topic was deleted, a receiver may
-// have created it again with the brokers' default retention.
-func (q *queue) checkTopic(topic string) {
-	b := q.b
-	ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
-	defer cancel()
-	if on, err := b.settingIsOn(ctx, topic, deleteFinished); !on && err == nil {
-		b.mu.Lock()
-		defer b.mu.Unlock()
-		q.markBrokenLocked()
-	}
-}
-
-// settingIsOn reports whether a topic exists, and has a setting with the value true.
-func (b *backend) settingIsOn(ctx context.Context, topic, name string) (bool, error) {
-	entries, err := b.own.kafka.DescribeTopicConfigs(ctx, topic)
-	on := slices.ContainsFunc(entries, func(e mq.ConfigEntry) bool { return e.Name == name && e.Value == "true" })
-	return on, gateway.Ignore(err, mq.ErrUnknownTopicOrPartition)
-}
-
-// ensureTopic creates a topic with one partition as u, or gives one that exists the same settings.
-func (b *backend) ensureTopic(ctx context.Context, u *user, topic string, further ...mq.ConfigChange) error {
-	configs := map[string]string{"max.message.bytes": strconv.Itoa(recordBytesMax + 4*textBytesMax), deleteFinished: "true"}
-	for _, setting := range further {
-		configs[setting.Name] = setting.Value
-	}
-	exists, err := b.topicExists(ctx, topic)
-	if exists {
-		var changes []mq.ConfigChange
-		for name, value := range configs {
-			changes = append(changes, mq.ConfigChange{Name: name, Value: value})
-		}
-		// A broker may still describe a topic that has just been deleted.
-		if err := b.own.kafka.AlterTopicConfigs(ctx, topic, changes...); !errors.Is(err, mq.ErrUnknownTopicOrPartition) {
-			return err
-		}
-	} else if err != nil {
-		return err
-	}
-	configs["retention.bytes"], configs["cleanup.policy"] = "-1", "delete" // whatever the brokers' defaults are
-	return b.znodes.CreateTopic(ctx, u.kafka, mq.TopicSpec{Name: topic, Partitions: 1, Configs: configs})
-}
-
-func (b *backend) topicExists(ctx context.Context, topic string) (bool, error) {
-	_, err := b.own.kafka.DescribeTopic(ctx, topic)
-	return err == nil, gateway.Ignore(err, mq.ErrUnknownTopicOrPartition)
-}
-
-// provision creates what the brokers lack of a shared queue. The caller holds the lock of its znode.
-func (q *queue) provision(ctx context.Context, u *user) error {
-	b, cfg := q.b, q.config()
-	var settings []mq.ConfigChange
-	if q.options().TTLMillis != topology.None { // a sender's clock must not decide when its records expire
-		settings = append(settings, mq.ConfigChange{Name: "message.timestamp.type", Value: "LogAppendTime"})
-	}
-	for level := range cfg.Priorities {
-		if err := b.ensureTopic(ctx, u, topology.LevelTopic(cfg.Topic, level), settings...); err != nil {
-			return err
-		}
-	}
-	if q.options().DeadLetterExchange != nil {
-		cfg.DeadLetters = b.lettersTopic()
-		if err := b.ensureLetters(ctx); err != nil {
-			return err
-		}
-	}
-	return with(b.own, cfg, func(stored *mq.Queue) error { return stored.Declare(ctx) })
-}
-
-// setState writes a shared queue's znode, whose lock the caller holds.
-func (b *backend) setState(def topology.Queue, state topology.State) error {
-	def.State = state
-	return b.update(topology.QueuesDir, topology.Key(def.VirtualHost, def.Name), topology.Znode{Queue: &def})
-}
-
-// createShared creates a shared queue. The caller holds the lock of its znode, which is missing or Deleted. If the
-// gateway ends halfway, a sweeper goes on.
-func (c *Connection) createShared(ctx context.Context, def topology.Queue) error {
-	def.State = topology.Creating
-	b, q := c.b, c.b.newQueue(&def, nil)
-	adopts, err := c.adopts(ctx, q)
-	if err == nil {
-		err = b.sync(ctx)
-	}
-
-	e := b.entry(topology.QueuesDir, q.znode())
-	markedDeleted := e != nil && e.Queue != nil && e.Queue.State == topology.Deleted
-	if err == nil && markedDeleted {
-		err = b.setState(def, topology.Creating)
-	} else if err == nil {
-		err = b.create(topology.QueuesDir, q.znode(), topology.Znode{Queue: &def}, zk.Persistent)
-	}
-	if err == nil {
-		err = b.sync(ctx)
-	}
-
-	if e := b.entry(topology.QueuesDir, q.znode()); err != nil || !e.isQueue(def.ID) {
-		return err // an exclusive queue has come first
-	}
-	q.applyPolicies(b.host(def.VirtualHost)) // whoever changes them from now on sees the znode
-	switch err = q.provision(ctx, c.user); {
-	case err == nil:
-		return b.setState(def, topology.Ready)
-	case AsError(err).Code == InternalError:
-		return err
-	case adopts:
-		return errors.Join(err, b.remove(topology.QueuesDir, q.znode()))
-	}
-	return errors.Join(err, b.setState(def, topology.Deleting), b.destroy(ctx, &def))
-}
-
-// adopts reports whether a topic of a new queue exists already. Such a topic will lose its acknowledged records and be
-// deleted with the queue, so the user needs the rights to read and delete it. The right to create each topic is checked
-// here too, because a sweeper may finish the creation with the gateway's login.
-func (c *Connection) adopts(ctx context.Context, q *queue) (some bool, _ error) {
-	for level := range q.options().Levels() {
-		topic, needed := topology.LevelTopic(q.def.Topic, level), []mq.ACLOperation{mq.ACLCreate}
-		exists, err := c.b.topicExists(ctx, topic)
-		if exists {
-			some, needed = true, append(needed, mq.ACLRead, mq.ACLDelete)
-		}
-		for _, op := range needed {
-			if err == nil {
-				err = c.need(ctx, op, "queue", q.def.Name, topic)
-			}
-		}
-		if err != nil {
-			return false, err
-		}
-	}
-	return some, nil
-}
-
-// retireEmpty deletes a shared queue that was empty a moment ago, unless it has got a message since. The caller holds
-// the lock of its znode, which has def. If the gateway ends halfway, a sweeper opens the queue again.
-func (b *backend) retireEmpty(ctx context.Context, q *queue, def topology.Queue) error {
-	def.Closing = true
-	err, messages := b.setState(def, topology.Ready), 0
-	if err == nil {
-		err = b.announce(ctx)
-	}
-	if err == nil {
-		messages, err = q.count(ctx, true)
-	}
-	if err == nil && messages == 0 {
-		return b.retire(ctx, q)
-	}
-	def.Closing = false
-	return cmp.Or(b.setState(def, topology.Ready), err, q.notEmpty())
-}
-
-func (q *queue) notEmpty() error { return Refuse(PreconditionFailed, "%s not empty", q) }
-
-// retire deletes a queue. For a shared queue the caller holds the znode's lock. If the brokers cannot delete the topics
-// now, a sweeper deletes them later.
-func (b *backend) retire(ctx context.Context, q *queue) error {
-	var err error
-	if q.exclusive() {
-		err = b.removeExclusive(q)
-	} else {
-		err = b.setState(*q.def, topology.Deleting)
-	}
-	if err == nil {
-		err = b.announce(ctx)
-	}
-	if err == nil {
-		err = b.unbindAll(ctx, q.def.ID)
-	}
-	if err == nil && !q.exclusive() {
-		ctx, cancel := context.WithTimeout(ctx, stepTimeout)
-		defer cancel()
-		b.warn("cannot delete the topics of a queue yet", b.destroy(ctx, q.def), "queue", q.def.Name)
-	}
-	return err
-}
-
-// removeExclusive deletes the znode of an exclusive queue, but not that of a later queue with its name.
-func (b *backend) removeExclusive(q *queue) error {
-	q.b.mu.Lock()
-	again := q.gone
-	q.endLocked()
-	q.b.mu.Unlock()
-	if again {
-		return nil
-	}
-	return gateway.Again(b.ctx, func() error {
-		if again {
-			if err := b.sync(b.ctx); err != nil {
-				return err
-			}
-			if e := b.entry(topology.QueuesDir, q.znode()); !e.isQueue(q.def.ID) {
-				return nil
-			}
-		}
-		again = true
-		return b.removeQueueWhile(b.znodes.Path(topology.GatewaysDir, b.id), q) // an evicted gateway has lost the name
-	})
-}
-
-// leaveTime is how long destroy waits for the members of a share group to leave.
-const leaveTime = 200 * time.Millisecond
-
-// destroy deletes the topics, the share group and the znode of a queue that is Deleting or Deleted. The caller holds
-// the lock of the znode.
-func (b *backend) destroy(ctx context.Context, def *topology.Queue) error {
-	q := b.newQueue(def, b.host(def.VirtualHost))
-	cfg, letters := q.config(), q.options().DeadLetterExchange != nil
-	if def.State != topology.Deleted {
-		if letters {
-			if err := b.awaitLetters(ctx, cfg.Name); err != nil {
-				return err
-			}
-		}
-		for level := range cfg.Priorities {
-			// If the session has ended meanwhile, so has the lock, and the topic may be that of a new queue.
-			if err := b.fresh(ctx); err != nil {
-				return err
-			}
-			if err := b.znodes.DeleteTopic(ctx, b.own.kafka, topology.LevelTopic(cfg.Topic, level)); err != nil {
-				return err
-			}
-		}
-	}
-
-	err := with(b.own, cfg, func(stored *mq.Queue) error {
-		for began, attempts := time.Now(), 1; ; attempts++ {
-			_, err := stored.Delete(ctx)
-			if !errors.Is(err, mq.ErrNonEmptyGroup) || time.Since(began) > leaveTime || retry.Sleep(ctx, lockBackoff.Delay(attempts)) != nil {
-				return err
-			}
-		}
-	})
-	switch {
-	case err == nil:
-		return b.remove(topology.QueuesDir, q.znode())
-	case !errors.Is(err, mq.ErrNonEmptyGroup):
-		return err
-	case def.State == topology.Deleted:
-		return nil
-	}
-	// The receivers of a killed gateway stay members for longer than a client can wait to declare the name again.
-	return b.setState(*def, topology.Deleted)
 }

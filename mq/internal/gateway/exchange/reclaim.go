@@ -38,7 +38,7 @@ func (b *backend) reclaimQueue(ctx context.Context, q *queue) error {
 	}
 
 	return gateway.Again(ctx, func() error {
-		return b.change(ctx, topology.QueuesDir, q.znode(), func(e *entry) error {
+		return b.change(ctx, topology.QueuesDir, q.znode(), func(_ *znodeLock, e *entry) error {
 			if !e.isQueue(q.def.ID) {
 				return nil
 			}

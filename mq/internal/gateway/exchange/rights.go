@@ -40,6 +40,10 @@ func (b *backend) decide(ctx context.Context, u *user, key rightsKey, op mq.ACLO
 	b.mu.Lock()
 	known, found := b.mu.rights[key]
 	b.mu.Unlock()
+	if !found && key.principal == "" && b.allowsEverything(ctx) {
+		return true, nil
+	}
+
 	permitted, timeout := slices.Contains(known.allowed, op), requestTimeout
 	trusted := permitted || (found && refusalLasts)
 	if trusted {
@@ -72,6 +76,37 @@ func (b *backend) decide(ctx context.Context, u *user, key rightsKey, op mq.ACLO
 	}
 	b.mu.rights[key] = rights{allowed, time.Now()}
 	return slices.Contains(allowed, op), nil
+}
+
+// authorizerCheck is what the brokers last said about their authorizer.
+type authorizerCheck struct {
+	present bool // it is never unset
+	absent  bool // neither is set if the brokers did not respond
+	asked   time.Time
+}
+
+// allowsEverything reports whether the brokers have no authorizer, which saves a request for each queue. The result is
+// remembered for as long as a permission.
+func (b *backend) allowsEverything(ctx context.Context) bool {
+	b.mu.Lock()
+	last := b.mu.authorizer
+	b.mu.Unlock()
+	if last.present || time.Since(last.asked) < checkPeriod {
+		return last.absent
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	hasACLs, err := b.hasACLs(ctx)
+	check := authorizerCheck{present: hasACLs && err == nil, absent: !hasACLs, asked: time.Now()}
+	if errors.Is(err, context.DeadlineExceeded) {
+		check.absent = last.absent
+	}
+
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.mu.authorizer = check
+	return check.absent
 }
 
 // forgetLocked drops the cached rights that are older than outageMax, and the quota usage of the users who have

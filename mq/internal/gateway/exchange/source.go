@@ -275,6 +275,10 @@ func (s *source) dispatchLocked() {
 		return
 	}
 
+	if !s.quietLocked() {
+		s.q.b.sweepSoon()
+	}
+
 	demand := 0
 	for _, k := range s.consumers {
 		demand += k.creditLocked()
@@ -449,6 +453,12 @@ func (s *source) purgeLocked() int {
 	all := s.drainLocked()
 	s.acceptLocked(all, nil)
 	return len(all)
+}
+
+// quietLocked reports whether the source has no work for the sweeper, and gets none before the next dispatchLocked.
+func (s *source) quietLocked() bool {
+	onlyWaits := len(s.consumers) > 0 && len(s.ready) == 0
+	return onlyWaits && s.pausedUntil.IsZero() && !s.needsLockCheckLocked()
 }
 
 // tendLocked gives back what no consumer takes, and ends a receiver that is not used.

@@ -2,9 +2,11 @@ package exchange
 
 import (
 	"context"
+	"maps"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
@@ -24,35 +26,65 @@ type sweeper struct {
 	b       *backend
 	running int
 	resting map[znodeName]time.Time // until when a znode's task is not begun again; zero while it runs
+
+	sweptBindings, prunedCaches time.Time
 }
 
+// sweepSoon tells the sweeper that it may have work. It does not block.
+func (b *backend) sweepSoon() { wake.Up(b.sweepWake) }
+
+// sweep runs a round in each sweepPeriod while there is work, and otherwise in each checkPeriod.
 func (b *backend) sweep() {
 	w := &sweeper{b: b, resting: map[znodeName]time.Time{}}
-	for round := 0; retry.Sleep(b.ctx, sweepPeriod) == nil; round++ {
+	for b.ctx.Err() == nil {
 		b.mu.Lock()
-		for s := range b.mu.sources {
-			s.tendLocked()
-		}
-		for c := range b.mu.conns {
-			c.timeOutIncomplete()
-			if c.throttled && time.Until(c.user.consumedUntil) <= 0 {
-				c.throttled = false
-				c.dispatchLocked()
-			}
-		}
-		for n, until := range w.resting {
-			if !until.IsZero() && time.Until(until) < 0 {
-				delete(w.resting, n)
-			}
-		}
-		w.sweepQueuesLocked()
-		if round%10 == 0 {
-			w.sweepBindingsLocked()
-		}
-		if round%100 == 0 {
-			b.forgetLocked()
-		}
+		w.roundLocked()
 		b.mu.Unlock()
+
+		select {
+		case <-b.sweepWake:
+			_ = retry.Sleep(b.ctx, sweepPeriod)
+		case <-time.After(checkPeriod):
+		case <-b.ctx.Done():
+		}
+	}
+}
+
+// roundLocked does what is due. It calls sweepSoon if anything may become due within a checkPeriod.
+func (w *sweeper) roundLocked() {
+	b := w.b
+	for s := range b.mu.sources {
+		if !s.quietLocked() {
+			s.tendLocked()
+			b.sweepSoon()
+		}
+	}
+
+	for c := range b.mu.conns {
+		c.timeOutIncomplete()
+		if c.throttled && time.Until(c.user.consumedUntil) <= 0 {
+			c.throttled = false
+			c.dispatchLocked()
+		}
+		if c.throttled || c.incompleteSince.Load() != nil {
+			b.sweepSoon()
+		}
+	}
+
+	maps.DeleteFunc(w.resting, func(_ znodeName, until time.Time) bool { return !until.IsZero() && time.Until(until) < 0 })
+	w.sweepQueuesLocked()
+
+	if time.Since(w.sweptBindings) >= time.Second {
+		w.sweptBindings = time.Now()
+		w.sweepBindingsLocked()
+	}
+	if len(b.mu.maybeDangling) > 0 {
+		b.sweepSoon()
+	}
+
+	if time.Since(w.prunedCaches) >= 2*checkPeriod {
+		w.prunedCaches = time.Now()
+		b.forgetLocked()
 	}
 }
 
@@ -91,25 +123,33 @@ func (w *sweeper) sweepQueuesLocked() {
 		}
 		n, q := znodeName{topology.QueuesDir, key}, b.mu.queues[e.Queue.ID]
 		needsWatching := func() bool { return q.broken || e.Queue.Consumed || q.options().ExpiresMillis != topology.None }
+		var due, dueSoon bool
+		task := func(ctx context.Context) error { return b.tendQueue(ctx, key) }
 		switch {
 		case e.Queue.State != topology.Ready || e.Queue.Closing:
-			if e.olderThan(graceTime) {
-				w.beginLocked(n, func(ctx context.Context) error { return b.tendQueue(ctx, key) })
-			}
+			due, dueSoon = e.olderThan(graceTime), true
 		case q == nil || !needsWatching():
 			delete(b.mu.watched, key)
 		case !q.exclusive():
-			if q.broken || q.dueLocked(e) {
-				w.beginLocked(n, func(ctx context.Context) error { return b.tendQueue(ctx, key) })
-			}
-		case q.owner != nil && q.consumersLocked() == 0 && time.Since(q.used) > millis(q.options().ExpiresMillis):
-			w.beginLocked(n, func(ctx context.Context) error { return b.retire(ctx, q) })
+			due, dueSoon = q.broken || q.dueLocked(e, 0), q.dueLocked(e, checkPeriod)
+		case q.owner != nil && q.consumersLocked() == 0:
+			left := millis(q.options().ExpiresMillis) - time.Since(q.used)
+			due, dueSoon = left < 0, left < checkPeriod
+			task = func(ctx context.Context) error { return b.retire(ctx, nil, q) }
+		}
+
+		if due {
+			w.beginLocked(n, task)
+		}
+		if due || dueSoon {
+			b.sweepSoon()
 		}
 	}
 }
 
-// dueLocked reports whether a shared queue with auto-delete or x-expires has lost its last consumer or has expired.
-func (q *queue) dueLocked(e *entry) bool {
+// dueLocked reports whether a shared queue with auto-delete or x-expires has lost its last consumer, or expires within
+// some time.
+func (q *queue) dueLocked(e *entry, within time.Duration) bool {
 	if (!e.Queue.Consumed && q.options().ExpiresMillis == topology.None) || q.consumersLocked() > 0 {
 		return false
 	}
@@ -117,12 +157,12 @@ func (q *queue) dueLocked(e *entry) bool {
 	if q.options().DeadLetterExchange != nil {
 		life += expiryLag
 	}
-	return e.Queue.Consumed || e.olderThan(life)
+	return e.Queue.Consumed || e.olderThan(life-within)
 }
 
 // tendQueue does what is due for the shared queue with a znode.
 func (b *backend) tendQueue(ctx context.Context, key string) error {
-	return b.change(ctx, topology.QueuesDir, key, func(e *entry) error {
+	return b.change(ctx, topology.QueuesDir, key, func(lock *znodeLock, e *entry) error {
 		if e == nil || e.Queue == nil || e.Queue.Topic == "" {
 			return nil
 		}
@@ -135,7 +175,7 @@ func (b *backend) tendQueue(ctx context.Context, key string) error {
 		}
 		b.mu.Lock()
 		q := b.mu.queues[def.ID]
-		due, broken := q != nil && q.dueLocked(e), q != nil && q.broken
+		due, broken := q != nil && q.dueLocked(e, 0), q != nil && q.broken
 		if broken {
 			q.broken = false
 		}
@@ -145,7 +185,7 @@ func (b *backend) tendQueue(ctx context.Context, key string) error {
 			def.Consumed = false
 			return b.setState(def, topology.Ready)
 		case due:
-			return b.retire(ctx, q)
+			return b.retire(ctx, lock, q)
 		case broken:
 			return q.provision(ctx, b.own)
 		}

@@ -54,6 +54,12 @@ const (
 	MarkLetters Op = "markLetters"
 	// Delete has the coordinator delete the group with its progress and its configuration.
 	Delete Op = "delete"
+	// Create has the coordinator declare a queue that has its Topics already, but no group and no configuration. The
+	// queue gets Queue.Limits, and no filter, guarantees or dead letters. Earlier releases lack this operation.
+	Create Op = "create"
+	// DeleteOrphan is Delete, provided that the queue's topics are gone and that it can have neither dead letters nor
+	// delayed messages. Earlier releases lack this operation.
+	DeleteOrphan Op = "deleteOrphan"
 )
 
 // Name is a text that need not be UTF-8, which JSON would alter.
@@ -98,6 +104,8 @@ type Queue struct {
 	Chosen ByPartition[[]int64] `json:"chosen,omitempty"`
 	// Deleting makes Users check that the queue can be deleted, and PurgeDelayed disregard the queue's filter.
 	Deleting bool `json:"deleting,omitempty"`
+	// Limits are those of the queue that Create declares.
+	Limits share.Limits `json:"limits,omitzero"`
 }
 
 // ByPartition has values by topic and partition.
@@ -135,7 +143,7 @@ func ParseRequest(b []byte) (*Request, error) {
 	switch r.Op {
 	case Describe, CountDelayed, CountMessages, CountDead:
 		most = queuesMax
-	case Users, ListDelayed, CancelDelayed, PurgeDelayed, Purge, ListRunning, ListRetrying, RetryNow, MarkLetters, Delete:
+	case Users, ListDelayed, CancelDelayed, PurgeDelayed, Purge, ListRunning, ListRetrying, RetryNow, MarkLetters, Delete, Create, DeleteOrphan:
 	default:
 		return nil, fmt.Errorf("operation %.40q: %w", r.Op, errors.ErrUnsupported)
 	}

@@ -3,6 +3,7 @@ package queuehost
 import (
 	"cmp"
 	"context"
+	"iter"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -373,16 +374,30 @@ func (s *Service) findUsers(img *metadata.Image, q *managedQueue) {
 
 // addConfigNeeds adds the topics that other groups are configured to read, or to put dead letters in.
 func (s *Service) addConfigNeeds(img *metadata.Image, q *share.NeedsQuery, n *share.Needs) {
-	for _, group := range img.ConfiguredGroups() {
-		if group == string(q.Except) {
-			continue
-		}
-		config := img.GroupConfig(group)
-		reads, letters := slices.Collect(share.Sources(config[share.KeyTopics])), share.LetterTopics(func(key string) string { return config[key] })
-		for _, topic := range q.Positions {
-			if slices.Contains(reads, topic) || slices.Contains(reads, share.BaseTopic(topic)) || slices.Contains(letters, topic) {
-				n.Keep(topic, 0, 0)
-			}
+	users := s.configuredUsers(img)
+	isOther := func(group string) bool { return group != string(q.Except) }
+	for _, topic := range q.Positions {
+		if slices.ContainsFunc(users.readers.of(topic), isOther) || slices.ContainsFunc(users.writers.queues.Get(topic), isOther) {
+			n.Keep(topic, 0, 0)
 		}
 	}
+}
+
+// topicUsers has the groups that are configured to read each topic, and those that put dead letters in it. Unlike
+// Service.declared it includes the groups that were copied from another cluster.
+type topicUsers struct{ readers, writers *declarations }
+
+// configuredUsers returns the topicUsers of an image. It derives them from the last ones.
+func (s *Service) configuredUsers(img *metadata.Image) *topicUsers {
+	last := cmp.Or(s.users.Load(), &topicUsers{})
+	next := &topicUsers{
+		readers: last.readers.advance(img, func(img *metadata.Image, group string) iter.Seq[string] {
+			return share.Sources(img.GroupConfig(group)[share.KeyTopics])
+		}),
+		writers: last.writers.advance(img, func(img *metadata.Image, group string) iter.Seq[string] {
+			return slices.Values(share.LetterTopics(func(key string) string { return img.GroupConfig(group)[key] }))
+		}),
+	}
+	s.users.Store(next)
+	return next
 }

@@ -111,6 +111,9 @@ func (s *Service) QueryNeeds(q *share.NeedsQuery) *share.Needs {
 func (s *Service) addStoreNeeds(names map[zklayout.ID]string, except string, n *share.Needs) {
 	for _, shard := range s.Stores.Shards() {
 		code := shard.Do(func(store *share.Store, _ int64) {
+			if len(names) == 0 { // the topics are deleted
+				return
+			}
 			store.EachNeed(except, func(part share.Part, offset int64) {
 				if name := names[part.Topic]; name != "" {
 					n.Keep(name, part.Index, offset)

@@ -82,6 +82,7 @@ type Service struct {
 	lost                  atomic.Int64 // see Lost
 	retired               atomic.Bool  // see Retire
 	declarations          atomic.Pointer[declarations]
+	users                 atomic.Pointer[topicUsers] // see configuredUsers
 	sweepWork, reviewWork *backend.Waiter
 	// The indexes by which queues are counted: of their records and dead letters, and of delayed messages.
 	recordIndexes indexCache[partitionKey, recordIndex]

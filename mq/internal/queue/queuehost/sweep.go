@@ -43,7 +43,14 @@ type declarations struct {
 
 // declared returns the declarations of an image. It derives them from the last ones.
 func (s *Service) declared(img *metadata.Image) *declarations {
-	last := s.declarations.Load()
+	next := s.declarations.Load().advance(img, declaredTopics)
+	s.declarations.Store(next)
+	return next
+}
+
+// advance returns the declarations of another image, in which topicsOf finds the topics of a group. d may be nil.
+func (d *declarations) advance(img *metadata.Image, topicsOf func(img *metadata.Image, group string) iter.Seq[string]) *declarations {
+	last := d
 	if last == nil || last.img.ClusterID != img.ClusterID {
 		last = &declarations{img: &metadata.Image{}}
 	}
@@ -54,10 +61,10 @@ func (s *Service) declared(img *metadata.Image) *declarations {
 	groups := img.ChangedGroups(last.img)
 	added := map[string][]string{}
 	for _, group := range groups {
-		for topic := range declaredTopics(last.img, group) {
+		for topic := range topicsOf(last.img, group) {
 			added[topic] = slices.Clip(added[topic])
 		}
-		for topic := range declaredTopics(img, group) {
+		for topic := range topicsOf(img, group) {
 			added[topic] = append(added[topic], group)
 		}
 	}
@@ -76,9 +83,7 @@ func (s *Service) declared(img *metadata.Image) *declarations {
 			queues = queues.With(topic, list)
 		}
 	}
-	next := &declarations{img, queues}
-	s.declarations.Store(next)
-	return next
+	return &declarations{img, queues}
 }
 
 func declaredTopics(img *metadata.Image, group string) iter.Seq[string] {
@@ -411,7 +416,7 @@ func (k *sweeper) logOf(part share.Part) *sweptLog {
 func (l *sweptLog) setQueues(s *Service, t *metadata.Topic, groups []string, reconfigured bool) {
 	for _, group := range groups {
 		if l.watches[group] == nil {
-			l.watches[group] = &watch{s: s, sweptLog: l, group: group}
+			l.watches[group] = &watch{s: s, sweptLog: l, group: group, settings: settingsCache{topic: l.Topic}}
 		} else if reconfigured || l.topic != t {
 			l.watches[group].resetBackoff()
 		}

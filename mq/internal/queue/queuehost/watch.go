@@ -33,8 +33,9 @@ const (
 // watch is what the sweeper knows of one declared queue in one log. None of it is saved.
 type watch struct {
 	*sweptLog
-	s     *Service
-	group string
+	s        *Service
+	group    string
+	settings settingsCache // for the time in which the group's partition does not run
 	// state is the group's progress when the sweeper last looked. Its zero value needs the whole log.
 	state    share.State
 	hasState bool
@@ -115,7 +116,7 @@ func (w *watch) running() *partition {
 
 // check looks at the group's progress, and visits its partition if there is something to do in it.
 func (w *watch) check() {
-	cache := &settingsCache{topic: w.Topic}
+	cache := &w.settings
 	before := w.state
 	if p := w.running(); p != nil {
 		cache = &p.settings

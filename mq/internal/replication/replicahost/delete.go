@@ -92,7 +92,7 @@ func (del *deleter) dropTombstoned(img *metadata.Image, session *zksession.Sessi
 func (del *deleter) deleteTopic(name string, id zklayout.ID, partitions int) error {
 	for _, p := range del.replicas.ofTopic(name) {
 		if p.key.Topic == id {
-			del.release(p, true)
+			del.release(p, false)
 		}
 	}
 	del.replicas.forgetBroken(id)

@@ -97,6 +97,9 @@ type Host struct {
 
 	ticks    atomic.Int64 // the clock of the replicas' cores
 	setAside atomic.Int64 // how many records the replicas have set aside
+
+	// appliedBrokers is the metadata.Revision of the brokers' configuration that all replicas last had.
+	appliedBrokers atomic.Pointer[byte]
 }
 
 // shouldPack reports whether new partitions are to be packed: the broker has many replicas, and every broker supports

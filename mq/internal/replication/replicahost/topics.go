@@ -14,19 +14,29 @@ import (
 
 // AwaitSettings implements backend.Logs.
 func (h *Host) AwaitSettings(ctx context.Context, topic string) {
-	names := []string{topic}
-	if topic == "" {
-		names = h.replicas.topicNames()
+	if topic != "" {
+		h.awaitSettingsOf(ctx, []string{topic})
+		return
 	}
+
+	// Gateways describe the brokers every few seconds, which must not cost a look at every topic.
+	version := h.view.Image().BrokersRevision()
+	if h.appliedBrokers.Load() != version && h.awaitSettingsOf(ctx, h.replicas.topicNames()) {
+		h.appliedBrokers.Store(version)
+	}
+}
+
+// awaitSettingsOf waits until the replicas of some topics have their settings. It returns false if ctx ends first.
+func (h *Host) awaitSettingsOf(ctx context.Context, names []string) bool {
 	for {
 		next := h.replicas.nextProgress()
 		if names = slices.DeleteFunc(names, h.hasCurrentSettings); len(names) == 0 {
-			return
+			return true
 		}
 		select {
 		case <-next:
 		case <-ctx.Done():
-			return
+			return false
 		}
 	}
 }
@@ -84,7 +94,7 @@ func (h *Host) applyTopic(img *metadata.Image, name string, incarnation int64) {
 		applied = nil
 		for _, p := range h.OfTopic(name) {
 			if t == nil || t.ID != p.key.Topic || int(p.key.Index) >= len(t.Partitions) {
-				h.release(p, true)
+				h.release(p, img.Tombstones[p.key.Topic] == nil) // files that are about to be deleted need no checkpoint
 			}
 		}
 	}

@@ -154,6 +154,10 @@ func (h *file) Sync() error {
 	return h.dir.sync()
 }
 
+// ChangesInOrder tells vfs.ReplaceFile that the writes so far become durable no later than the next rename. A crash
+// keeps a prefix of the journal, and Unpack syncs every file that it copies.
+func (h *file) ChangesInOrder() bool { return h.unpacked() == nil }
+
 // SyncLater implements descriptors.LateSyncer.
 func (h *file) SyncLater() func() error {
 	if h.unpacked() != nil {

@@ -84,8 +84,10 @@ func (ls *logStore) prepareWrite(size int) (*wal.Log, error) {
 			return nil, err
 		}
 		ls.packed.Store(packed)
-		if err := vfs.MakeDir(ls.cfg.FS, ls.cfg.Dir); err != nil {
-			return nil, err
+		if packed == nil { // a packed directory becomes durable with its first file
+			if err := vfs.MakeDir(ls.cfg.FS, ls.cfg.Dir); err != nil {
+				return nil, err
+			}
 		}
 		ls.fresh = true
 	}

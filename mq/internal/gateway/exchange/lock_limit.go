@@ -62,7 +62,7 @@ func (q *queue) checkLocks(ctx context.Context, user string) (mq.QueueInfo, erro
 	}
 
 	if limit.isDefault && limit.brokersUpgraded {
-		err := b.changeQueue(ctx, q, func(*entry) error {
+		err := b.changeQueue(ctx, q, func(*znodeLock, *entry) error {
 			return b.own.kafka.AlterGroupConfigs(ctx, q.def.Topic, mq.ConfigChange{Name: wideLocksKey, Value: strconv.Itoa(locksMax)})
 		})
 		if !errors.Is(err, mq.ErrInvalidConfig) { // which means that an operator has set a lower bound
@@ -77,11 +77,15 @@ func (q *queue) checkLocks(ctx context.Context, user string) (mq.QueueInfo, erro
 	return info, Refuse(PreconditionFailed, "%s has %d unacknowledged messages, which is its limit", q, info.Locked)
 }
 
-// watchLocksLocked starts checkLocks if the source holds many locks, and has got more since the last check.
+// needsLockCheckLocked reports whether the source holds many locks, and has got more since the last check.
+func (s *source) needsLockCheckLocked() bool {
+	return s.held >= manyLocks && s.received != s.receivedAtCheck
+}
+
+// watchLocksLocked starts checkLocks if the source needs it.
 func (s *source) watchLocksLocked() {
 	q := s.q
-	grows := s.held >= manyLocks && s.received != s.receivedAtCheck
-	if !grows || time.Until(q.nextLockCheck) > 0 {
+	if !s.needsLockCheckLocked() || time.Until(q.nextLockCheck) > 0 {
 		return
 	}
 

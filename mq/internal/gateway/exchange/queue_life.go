@@ -1,0 +1,295 @@
+package exchange
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// A shared queue consists of a znode, topics and a share group, which cannot be created or deleted atomically. So the
+// znode records a state, from which any gateway's sweeper can finish the work.
+//
+// Invariant: only a Ready queue is in the routing table, and the state changes only under the znode's lock.
+//  1. Creating: createShared has written the znode, and provision creates the topics and the group.
+//  2. Ready: clients use the queue.
+//  3. Deleting: retire removes the bindings, and destroy deletes the topics, the group and the znode.
+//  4. Deleted: the topics are gone, but the group still has members. A client may declare the name again.
+
+// setState writes a shared queue's znode, whose lock the caller holds.
+func (b *backend) setState(def topology.Queue, state topology.State) error {
+	_, err := b.znodes.Do(b.ctx, b.stateOp(def, state))
+	return err
+}
+
+// stateOp returns the write of setState.
+func (b *backend) stateOp(def topology.Queue, state topology.State) zk.Op {
+	def.State = state
+	z := topology.Znode{Queue: &def}
+	return zk.SetOp(b.znodes.Path(topology.QueuesDir, topology.Key(def.VirtualHost, def.Name)), z.Encode(), zk.AnyVersion)
+}
+
+// createFromScratch is createShared for the usual case, in two writes: the queue has one topic, all releases read its
+// znode, and nothing of it exists. In any other case it returns false and no error.
+func (c *Connection) createFromScratch(ctx context.Context, def topology.Queue) (created bool, _ error) {
+	b := c.b
+	def.State = topology.Creating
+	def.Topic = topology.QueueTopic(b.cfg.Name, def.VirtualHost, def.Name, false)
+	q, z := b.newQueue(&def, nil), topology.Znode{Queue: &def}
+	if q.options().Levels() > 1 || z.LaterFeature() != "" {
+		return false, nil
+	}
+	if exists, err := b.topicExists(ctx, def.Topic); exists || err != nil {
+		return false, err
+	}
+
+	lock := b.lockOf(topology.QueuesDir, q.znode())
+	if err := lock.tryAcquire(b.createOp(topology.QueuesDir, q.znode(), z, zk.Persistent), b.znodes.NoteOp(def.Topic)); err != nil {
+		return false, gateway.Ignore(err, zk.ErrNodeExists)
+	}
+	defer b.unlock(lock)
+	if err := b.sync(ctx); err != nil {
+		return false, err
+	}
+	q.applyPolicies(b.host(def.VirtualHost)) // whoever changes them from now on sees the znode
+
+	err := c.user.kafka.CreateTopic(ctx, newTopic(def.Topic, q.furtherSettings()))
+	if errors.Is(err, mq.ErrTopicAlreadyExists) { // createShared decides whether the queue may adopt the topic
+		return false, b.remove(topology.QueuesDir, q.znode())
+	}
+	if err == nil {
+		err = q.declareGroup(ctx)
+	}
+	if err != nil {
+		return false, gateway.Ignore(b.undoCreation(ctx, def, err), mq.ErrInvalidTopicException) // see twins.go
+	}
+
+	if err := lock.release(b.stateOp(def, topology.Ready)); err != nil {
+		return false, err
+	}
+	return true, b.announce(ctx)
+}
+
+// undoCreation deletes a queue that the brokers have refused, and returns the refusal. After any other failure a
+// sweeper finishes the creation.
+func (b *backend) undoCreation(ctx context.Context, def topology.Queue, cause error) error {
+	if AsError(cause).Code == InternalError {
+		return cause
+	}
+	return errors.Join(cause, b.setState(def, topology.Deleting), b.destroy(ctx, &def))
+}
+
+// createShared creates a shared queue. The caller holds the lock of its znode, which is missing or Deleted. If the
+// gateway ends halfway, a sweeper goes on.
+func (c *Connection) createShared(ctx context.Context, def topology.Queue) error {
+	def.State = topology.Creating
+	b, q := c.b, c.b.newQueue(&def, nil)
+	adopts, err := c.adopts(ctx, q)
+	if err == nil {
+		err = b.sync(ctx)
+	}
+
+	e := b.entry(topology.QueuesDir, q.znode())
+	markedDeleted := e != nil && e.Queue != nil && e.Queue.State == topology.Deleted
+	if err == nil && markedDeleted {
+		err = b.setState(def, topology.Creating)
+	} else if err == nil {
+		err = b.create(topology.QueuesDir, q.znode(), topology.Znode{Queue: &def}, zk.Persistent)
+	}
+	if err == nil {
+		err = b.sync(ctx)
+	}
+
+	if e := b.entry(topology.QueuesDir, q.znode()); err != nil || !e.isQueue(def.ID) {
+		return err // an exclusive queue has come first
+	}
+	q.applyPolicies(b.host(def.VirtualHost)) // whoever changes them from now on sees the znode
+	switch err = q.provision(ctx, c.user); {
+	case err == nil:
+		return b.setState(def, topology.Ready)
+	case adopts && AsError(err).Code != InternalError:
+		return errors.Join(err, b.remove(topology.QueuesDir, q.znode()))
+	}
+	return b.undoCreation(ctx, def, err)
+}
+
+// adopts reports whether a topic of a new queue exists already. Such a topic will lose its acknowledged records and be
+// deleted with the queue, so the user needs the rights to read and delete it. The right to create each topic is checked
+// here too, because a sweeper may finish the creation with the gateway's login.
+func (c *Connection) adopts(ctx context.Context, q *queue) (some bool, _ error) {
+	for level := range q.options().Levels() {
+		topic, needed := topology.LevelTopic(q.def.Topic, level), []mq.ACLOperation{mq.ACLCreate}
+		exists, err := c.b.topicExists(ctx, topic)
+		if exists {
+			some, needed = true, append(needed, mq.ACLRead, mq.ACLDelete)
+		}
+		for _, op := range needed {
+			if err == nil {
+				err = c.need(ctx, op, "queue", q.def.Name, topic)
+			}
+		}
+		if err != nil {
+			return false, err
+		}
+	}
+	return some, nil
+}
+
+// retireEmpty deletes a shared queue that was empty a moment ago, unless it has got a message since. The caller holds
+// the lock of its znode, which has def. If the gateway ends halfway, a sweeper opens the queue again.
+func (b *backend) retireEmpty(ctx context.Context, lock *znodeLock, q *queue, def topology.Queue) error {
+	def.Closing = true
+	err, messages := b.setState(def, topology.Ready), 0
+	if err == nil {
+		err = b.announce(ctx)
+	}
+	if err == nil {
+		messages, err = q.count(ctx, true)
+	}
+	if err == nil && messages == 0 {
+		return b.retire(ctx, lock, q)
+	}
+	def.Closing = false
+	return cmp.Or(b.setState(def, topology.Ready), err, q.notEmpty())
+}
+
+func (q *queue) notEmpty() error { return Refuse(PreconditionFailed, "%s not empty", q) }
+
+// retire deletes a queue. For a shared queue the caller holds the znode's lock, and does nothing more under
+// it. If the brokers cannot delete the topics now, a sweeper deletes them later.
+func (b *backend) retire(ctx context.Context, lock *znodeLock, q *queue) error {
+	var err error
+	if q.exclusive() {
+		err = b.removeExclusive(q)
+	} else {
+		err = b.setState(*q.def, topology.Deleting)
+	}
+	if err == nil {
+		err = b.announce(ctx)
+	}
+	if err == nil {
+		err = b.unbindAll(ctx, q.def.ID)
+	}
+	if err == nil && !q.exclusive() {
+		ctx, cancel := context.WithTimeout(ctx, stepTimeout)
+		defer cancel()
+		lastWrites, failure := b.deleteStorage(ctx, q.def)
+		if failure == nil {
+			failure = lock.release(lastWrites...)
+		}
+		if errors.Is(failure, zk.ErrNoNode) { // WidenTopics has just removed a topic's note
+			failure = b.writeEach(lastWrites)
+		}
+		b.warn("cannot delete the topics of a queue yet", failure, "queue", q.def.Name)
+	}
+	return err
+}
+
+// removeExclusive deletes the znode of an exclusive queue, but not that of a later queue with its name.
+func (b *backend) removeExclusive(q *queue) error {
+	q.b.mu.Lock()
+	again := q.gone
+	q.endLocked()
+	q.b.mu.Unlock()
+	if again {
+		return nil
+	}
+	return gateway.Again(b.ctx, func() error {
+		if again {
+			if err := b.sync(b.ctx); err != nil {
+				return err
+			}
+			if e := b.entry(topology.QueuesDir, q.znode()); !e.isQueue(q.def.ID) {
+				return nil
+			}
+		}
+		again = true
+		return b.removeQueueWhile(b.znodes.Path(topology.GatewaysDir, b.id), q) // an evicted gateway has lost the name
+	})
+}
+
+// leaveTime is how long deleteGroup waits for the members of a share group to leave.
+const leaveTime = 200 * time.Millisecond
+
+// destroy deletes the topics, the share group and the znode of a queue that is Deleting or Deleted. The caller holds
+// the lock of the znode.
+func (b *backend) destroy(ctx context.Context, def *topology.Queue) error {
+	lastWrites, err := b.deleteStorage(ctx, def)
+	if err != nil {
+		return err
+	}
+	return b.writeEach(lastWrites)
+}
+
+// writeEach makes some writes one by one, and skips those whose znodes are gone.
+func (b *backend) writeEach(writes []zk.Op) error {
+	for _, op := range writes {
+		if _, err := b.znodes.Do(b.ctx, op); gateway.Ignore(err, zk.ErrNoNode) != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// deleteStorage deletes the topics and the share group of a queue, and returns the writes that record the outcome.
+func (b *backend) deleteStorage(ctx context.Context, def *topology.Queue) ([]zk.Op, error) {
+	q := b.newQueue(def, b.host(def.VirtualHost))
+	if def.State != topology.Deleted {
+		if err := q.deleteTopics(ctx); err != nil {
+			return nil, err
+		}
+	}
+	writes, err := b.znodes.RemoveNoteOps(ctx, q.topics())
+	if err != nil {
+		return nil, err
+	}
+
+	switch err := q.deleteGroup(ctx); {
+	case err == nil:
+		return append(writes, zk.DeleteOp(b.znodes.Path(topology.QueuesDir, q.znode()), zk.AnyVersion)), nil
+	case !errors.Is(err, mq.ErrNonEmptyGroup):
+		return nil, err
+	case def.State == topology.Deleted:
+		return writes, nil
+	}
+	// The receivers of a killed gateway stay members for longer than a client can wait to declare the name again.
+	return append(writes, b.stateOp(*def, topology.Deleted)), nil
+}
+
+func (q *queue) deleteTopics(ctx context.Context) error {
+	b := q.b
+	if q.options().DeadLetterExchange != nil {
+		if err := b.awaitLetters(ctx, q.def.Topic); err != nil {
+			return err
+		}
+	}
+
+	for _, topic := range q.topics() {
+		// If the session has ended meanwhile, so has the lock, and the topic may be that of a new queue.
+		if err := b.fresh(ctx); err != nil {
+			return err
+		}
+		if err := b.own.kafka.DeleteTopics(ctx, topic); gateway.Ignore(err, mq.ErrUnknownTopicOrPartition) != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (q *queue) deleteGroup(ctx context.Context) error {
+	began := time.Now()
+	return with(q.b.own, q.config(), func(stored *mq.Queue) error {
+		for attempts := 1; ; attempts++ {
+			_, err := stored.Delete(ctx)
+			if !errors.Is(err, mq.ErrNonEmptyGroup) || time.Since(began) > leaveTime || retry.Sleep(ctx, lockBackoff.Delay(attempts)) != nil {
+				return err
+			}
+		}
+	})
+}

@@ -1,0 +1,110 @@
+package exchange
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+var lockBackoff = retry.Backoff{First: time.Millisecond, Max: 20 * time.Millisecond}
+
+// znodeLock excludes all other callers in all gateways. It is an ephemeral znode with a random token.
+//
+// Every write to ZooKeeper costs a sync. So the first and the last write under a lock can be one transaction with the
+// creation or the deletion of the lock. If a response is lost, the token tells whether the transaction took effect.
+type znodeLock struct {
+	session     context.Context // ends with the ZooKeeper session
+	znodes      *gateway.Znodes
+	path, token string
+	held        bool
+}
+
+func (b *backend) newLock(name string) *znodeLock {
+	return &znodeLock{session: b.ctx, znodes: &b.znodes, path: b.znodes.Path(topology.LocksDir, name), token: rand.Text()}
+}
+
+// lockOf returns the lock of a znode of the catalog.
+func (b *backend) lockOf(dir, name string) *znodeLock { return b.newLock(dir + ":" + name) }
+
+// tryAcquire takes the lock and makes some writes, or does neither. It returns zk.ErrNodeExists if the lock is taken.
+func (l *znodeLock) tryAcquire(writes ...zk.Op) error {
+	return l.setHeld(true, append(writes, zk.CreateOp(l.path, []byte(l.token), zk.Ephemeral, l.znodes.ACL()...)))
+}
+
+// release makes some writes and frees the lock, or does neither.
+func (l *znodeLock) release(writes ...zk.Op) error {
+	return l.setHeld(false, append(writes, zk.DeleteOp(l.path, zk.AnyVersion)))
+}
+
+// setHeld repeats the transaction that takes or frees the lock until its outcome is known, or the session ends.
+func (l *znodeLock) setHeld(held bool, transaction []zk.Op) error {
+	sent := false
+	err := gateway.Again(l.session, func() error {
+		if sent {
+			if hasToken, err := l.hasToken(); err != nil || hasToken == held {
+				return err
+			}
+		}
+		sent = true
+		_, err := l.znodes.Client.Multi(l.session, transaction...)
+		return err
+	})
+	if err == nil {
+		l.held = held
+	}
+	return err
+}
+
+func (l *znodeLock) hasToken() (bool, error) {
+	if _, err := l.znodes.Do(l.session, zk.SyncOp(l.path)); err != nil {
+		return false, err
+	}
+	result, err := l.znodes.Do(l.session, zk.GetOp(l.path))
+	return string(result.Data) == l.token, gateway.Ignore(err, zk.ErrNoNode)
+}
+
+// unlock frees a lock if it is still held.
+func (b *backend) unlock(l *znodeLock) {
+	if !l.held {
+		return
+	}
+	if err := gateway.Ignore(l.release(), zk.ErrNoNode); err != nil {
+		b.cancel(err) // only the end of the session frees the lock now
+	}
+}
+
+// locked waits for a lock, and calls fn under it. As its last step, fn may release the lock.
+func (b *backend) locked(ctx context.Context, l *znodeLock, fn func() error) error {
+	for attempts := 1; !l.held; attempts++ {
+		err := l.tryAcquire()
+		if errors.Is(err, zk.ErrNodeExists) {
+			err = retry.Sleep(ctx, lockBackoff.Delay(attempts))
+		}
+		if err != nil {
+			return err
+		}
+	}
+	defer b.unlock(l)
+	return fn()
+}
+
+// change takes a znode's lock, syncs the catalog, and calls fn with the znode, or with nil if the znode does not exist.
+func (b *backend) change(ctx context.Context, dir, name string, fn func(*znodeLock, *entry) error) error {
+	lock := b.lockOf(dir, name)
+	return b.locked(ctx, lock, func() error {
+		if err := b.sync(ctx); err != nil {
+			return err
+		}
+		e := b.entry(dir, name)
+		if e != nil && e.Format == 0 {
+			return Refuse(PreconditionFailed, "the znode %s is damaged, or of a later release", b.znodes.Path(dir, name))
+		}
+		return fn(lock, e)
+	})
+}
