@@ -92,8 +92,10 @@ type Client struct {
 	// receiver.handedOut over all receivers. See isolation.
 	isolating atomic.Pointer[time.Time]
 	handed    atomic.Int64
-	dates     *clock.Clock // dates records: a node's clock, or nil for the machine's
-	renewals  renewals
+	// forwardable is the size of the messages that forwarding receivers have fetched, and not yet handed out.
+	forwardable atomic.Int64
+	dates       *clock.Clock // dates records: a node's clock, or nil for the machine's
+	renewals    renewals
 
 	accepting     context.Context // ends when Shutdown begins
 	stopAccepting context.CancelFunc

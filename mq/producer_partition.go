@@ -104,7 +104,9 @@ func (pp *producerPartition) add(r *Record, headers []Header, entry producerEntr
 		r.Timestamp = b.now()
 	}
 
-	if err := b.append(r, entry, size, pp.headersOf(headers)); err != nil {
+	err := b.append(r, entry, size, pp.headersOf(headers))
+	clear(pp.headers) // or each idle partition would keep the headers of its last record in memory
+	if err != nil {
 		return err
 	}
 	if fresh {

@@ -139,3 +139,41 @@ func TestGrantBoundsWhatIsHandedOutAndFetched(t *testing.T) {
 		}
 	})
 }
+
+func TestForwardingReceiversShareABoundOnFetchedBytes(t *testing.T) {
+	withQueues(t, 1, func(t *queueTest) {
+		const receivers, size = 12, 900_000
+		for range 4 {
+			require.NoError(t, t.queue(QueueConfig{}).Send(t.ctx, &Message{Value: make([]byte, size)}))
+		}
+
+		resume := make(chan struct{})
+		received := make(chan []int64, receivers)
+		for _, name := range "abcdefghijkl"[:receivers] {
+			q := t.queue(QueueConfig{Name: string(name), Credit: 10, IgnoreSuspects: true})
+			go func() {
+				var offsets []int64
+				for m, err := range q.Messages(t.ctx) {
+					<-resume
+					if err != nil || m.Deliveries > 1 {
+						break
+					}
+					offsets = append(offsets, m.Offset)
+					if len(offsets) == 4 {
+						break
+					}
+				}
+				received <- offsets
+			}()
+		}
+
+		time.Sleep(500 * time.Millisecond)
+		held := int(t.c.forwardable.Load())
+		close(resume)
+		require.InDelta(t, forwardableMax, held, 4*size)
+		for range receivers {
+			require.Equal(t, []int64{0, 1, 2, 3}, <-received)
+		}
+		require.Zero(t, t.c.forwardable.Load())
+	})
+}

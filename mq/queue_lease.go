@@ -44,6 +44,7 @@ type lease struct {
 	leaseKey
 	session    *shareSession
 	deliveries int
+	size       int32 // its part of Client.forwardable
 	state      leaseState
 	// lockedAt is roughly when the broker granted or renewed the lock; retryAt is when leaseBackoff ends.
 	lockedAt, retryAt time.Time
@@ -335,6 +336,9 @@ func (l *lease) countLocked(n int) {
 	case leaseFetched:
 		s.fetched += n
 		s.member.fetched += n
+		if l.size > 0 {
+			s.r.q.c.forwardable.Add(int64(n) * int64(l.size))
+		}
 	case leaseHanded:
 		s.r.handedOut += n
 		s.r.q.c.handed.Add(int64(n))

@@ -82,7 +82,7 @@ type shareSession struct {
 	lastEmptyFetch int         // the number of its last fetch that found nothing
 	expectingSince time.Time   // since when the broker is expected to have messages; zero if it is not
 	lingerTimer    *time.Timer // runs while requests are held back, to collect verdicts
-	paused         bool        // a partition has failed: no fetch until the next tick
+	paused         bool        // a partition has failed, or the client is full: no fetch until the next tick
 	// awaitsHandler is set when the broker is drained and every handler is busy: no fetch until one is idle, or the
 	// next tick. Meanwhile new messages go to idle receivers, and the next verdict has no long poll to interrupt.
 	awaitsHandler bool

@@ -272,10 +272,13 @@ func (s *shareSession) applyFetchLocked(call *shareCall, result *fetchResult, lo
 	}
 
 	s.verdicts = append(s.verdicts, result.skipped...)
+	if s.r.q.cfg.copiesMessages() {
+		s.limitForwardableLocked(result)
+	}
 	for i := range result.leases {
 		l := &result.leases[i]
 		if s.r.q.cfg.copiesMessages() {
-			l = &lease{message: l.message, leaseKey: l.leaseKey, session: s, deliveries: l.deliveries}
+			l = &lease{message: l.message, leaseKey: l.leaseKey, session: s, deliveries: l.deliveries, size: l.size}
 		}
 		if old := s.leases[l.leaseKey]; old != nil {
 			old.loseLocked()
@@ -299,6 +302,41 @@ func (s *shareSession) applyFetchLocked(call *shareCall, result *fetchResult, lo
 		s.lingerLocked(time.Since(call.sent))
 	}
 	return nil
+}
+
+const (
+	// forwardableMax bounds Client.forwardable. A gateway has thousands of receivers, and each fetch may bring
+	// shareBytesMax for a peer that has stopped reading.
+	forwardableMax = 16 << 20
+	// smallFetchBytes is the size up to which a fetch passes all the same, so that small messages wait for no others.
+	smallFetchBytes = 8 << 10
+	// leaseBytes is roughly the memory of a lease with an empty message.
+	leaseBytes = 512
+)
+
+// limitForwardableLocked sets the sizes of fetched leases. If the client holds too much already, it releases them
+// instead, which uses up no delivery, and pauses the session.
+func (s *shareSession) limitForwardableLocked(result *fetchResult) {
+	total := 0
+	for i := range result.leases {
+		l := &result.leases[i]
+		l.size = int32(leaseBytes + sizeBound(l.message.Key, l.message.Value, l.message.Headers))
+		total += int(l.size)
+	}
+	if total <= smallFetchBytes || s.r.q.c.forwardable.Load() < forwardableMax {
+		return
+	}
+
+	for i := range result.leases {
+		key := result.leases[i].leaseKey
+		if old := s.leases[key]; old != nil {
+			old.loseLocked()
+		}
+		s.verdicts = append(s.verdicts, verdict{leaseKey: key, last: key.offset, kind: share.Release, Remark: share.Remark{Untouched: true}})
+	}
+	result.leases = nil
+	s.paused = true
+	s.expectingSince = time.Now() // lower priorities must not overtake
 }
 
 // provesEmptyLocked reports whether a fetch without records shows that the broker has no message for the session.

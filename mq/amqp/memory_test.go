@@ -17,6 +17,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/testheap"
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
+	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/amqp"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
 )
@@ -33,7 +34,7 @@ func (s *stage) connectGreedy(user string) *greedy {
 	go s.ServeConn(far)
 	c := testamqp.New(s, near)
 	if refusal := c.Open(testamqp.Plain(user, "secret"), "/"); refusal != nil {
-		require.Contains(s, refusal.Text, "MemoryBytesMax")
+		require.Regexp(s, "MemoryBytesMax|ConnectionsMax", refusal.Text)
 		require.NoError(s, near.Close())
 		return nil
 	}
@@ -96,6 +97,41 @@ var greeds = map[string]func(g *greedy, i int) bool{
 	},
 }
 
+// startWorker connects the well-behaved clients, and fills the queue "backlog". work passes messages between them.
+func (s *stage) startWorker() (work func()) {
+	publisher, worker := s.connect(), s.connect()
+	publisher.Declare("backlog")
+	for range 80 {
+		publisher.Publish("", "backlog", largeBody)
+	}
+	worker.Declare("work")
+	worker.Consume("work")
+	work = func() {
+		for _, body := range []string{"small", largeBody[:5000]} {
+			publisher.Publish("", "work", body)
+			require.Equal(s, body, worker.Receive())
+		}
+	}
+	work()
+	return work
+}
+
+// connectGreeds connects n clients for each of the greeds. take lets them take turns until none gets more.
+func (s *stage) connectGreeds(n int) (clients []*greedy, take func()) {
+	var steps []func(i int) bool
+	for _, name := range slices.Repeat(slices.Sorted(maps.Keys(greeds)), n) {
+		g := s.connectGreedy("greedy")
+		g.queue = testamqp.Call[*frame.QueueDeclareOK](g.Client, &frame.QueueDeclare{Exclusive: true}).Queue
+		clients = append(clients, g)
+		steps = append(steps, func(i int) bool { return greeds[name](g, i) })
+	}
+	return clients, func() {
+		for i := 0; len(steps) > 0; i++ {
+			steps = slices.DeleteFunc(steps, func(step func(int) bool) bool { return !step(i) })
+		}
+	}
+}
+
 func TestAllLimitsAtOnceStayWithinTheBudget(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it moves megabytes")
@@ -103,34 +139,12 @@ func TestAllLimitsAtOnceStayWithinTheBudget(t *testing.T) {
 	const budget = 16 << 20
 	var log testlog.Buffer
 	withStage(t, amqp.Config{MemoryBytesMax: budget, Logger: log.Logger()}, func(s *stage) {
-		publisher, worker := s.connect(), s.connect()
-		publisher.Declare("backlog")
-		for range 80 {
-			publisher.Publish("", "backlog", largeBody)
-		}
-		worker.Declare("work")
-		worker.Consume("work")
-		work := func() {
-			for _, body := range []string{"small", largeBody[:5000]} {
-				publisher.Publish("", "work", body)
-				require.Equal(s, body, worker.Receive())
-			}
-		}
-		work()
+		work := s.startWorker()
 		heapBefore, countedBefore := testheap.Live(), s.metric("memory_bytes")
 
-		// Each of these clients could take an eighth of the budget or more. They take turns.
-		var clients []*greedy
-		var steps []func(i int) bool
-		for _, name := range slices.Repeat(slices.Sorted(maps.Keys(greeds)), 6) {
-			g := s.connectGreedy("greedy")
-			g.queue = testamqp.Call[*frame.QueueDeclareOK](g.Client, &frame.QueueDeclare{Exclusive: true}).Queue
-			clients = append(clients, g)
-			steps = append(steps, func(i int) bool { return greeds[name](g, i) })
-		}
-		for i := 0; len(steps) > 0; i++ {
-			steps = slices.DeleteFunc(steps, func(step func(int) bool) bool { return !step(i) })
-		}
+		// Each of these clients could take an eighth of the budget or more.
+		clients, take := s.connectGreeds(6)
+		take()
 		for g := s.connectGreedy("greedy"); g != nil; g = s.connectGreedy("greedy") {
 			clients = append(clients, g)
 		}
@@ -147,6 +161,128 @@ func TestAllLimitsAtOnceStayWithinTheBudget(t *testing.T) {
 		}
 		testwait.Sleep(15 * time.Second)
 		require.Equal(s, countedBefore, s.metric("memory_bytes"))
+	})
+}
+
+// everyLimit is small enough for a test, and has space for the limits that are constants.
+var everyLimit = amqp.Config{ConnectionsMax: 150, QueuesMax: 200, BindingsMax: 600, MemoryBytesMax: 80 << 20}
+
+func longName(i int) string { return fmt.Sprintf("%0255d", i) }
+
+// untilRefused repeats a request on a channel of its own, and returns how many were granted.
+func (g *greedy) untilRefused(request func(i int) frame.Method) (n int) {
+	g.OpenChannel(g.Channel + 1)
+	for g.granted(request(n)) {
+		n++
+	}
+	return n
+}
+
+// fillCounts reaches each limit on a count, and keeps what it has got. A refusal closes a channel or a connection, so
+// where that would free anything, another one meets the refusal.
+func (s *stage) fillCounts() {
+	g := s.connectGreedy("greedy")
+	queues := g.untilRefused(func(i int) frame.Method { return &frame.QueueDeclare{Queue: longName(i), Exclusive: true} })
+	exchanges := g.untilRefused(func(i int) frame.Method { return &frame.ExchangeDeclare{Exchange: longName(i), Type: "topic"} })
+	require.Equal(s, everyLimit.QueuesMax, s.metric("queues"))
+	require.Equal(s, everyLimit.QueuesMax, exchanges)
+
+	// Large bindings fill the declarations' half of the budget. Some of them then give way to small ones.
+	g.untilRefused(func(i int) frame.Method {
+		return &frame.QueueBind{Queue: longName(i % queues), Exchange: "amq.headers", Key: longName(i), Arguments: tinyArguments}
+	})
+	g.OpenChannel(g.Channel + 1)
+	for i := range 100 {
+		require.True(s, g.granted(&frame.QueueUnbind{Queue: longName(i % queues), Exchange: "amq.headers", Key: longName(i), Arguments: tinyArguments}))
+	}
+	g.untilRefused(func(i int) frame.Method {
+		return &frame.QueueBind{Queue: longName(i % queues), Exchange: longName(0), Key: longName(i)}
+	})
+	require.Equal(s, everyLimit.BindingsMax, s.metric("bindings"))
+
+	consumeExactly := func(g *greedy, n int, queue func(i int) string) {
+		g.OpenChannel(g.Channel + 1)
+		for i := range n {
+			require.True(s, g.granted(&frame.Consume{Queue: queue(i), Consumer: longName(i)}))
+		}
+		require.Zero(s, g.untilRefused(func(i int) frame.Method { return &frame.Consume{Queue: queue(i)} }))
+	}
+	consumeExactly(g, 10_000, func(i int) string { return longName(i % queues) })
+	consumeExactly(s.connectGreedy("greedy"), everyLimit.BindingsMax-1, func(int) string { return "quiet" }) // the worker has one
+
+	for range 2 {
+		g = s.connectGreedy("greedy")
+		for g.Channel < 2047 {
+			g.OpenChannel(g.Channel + 1)
+		}
+	}
+	g.Channel++
+	require.False(s, g.granted(&frame.ChannelOpen{}))
+
+	// The limit of this queue is lower than the usual 20,000.
+	require.NoError(s, s.cluster.Connect().AlterGroupConfigs(s.ctx, "amqp.many", mq.ConfigChange{Name: "queue.locks.max", Value: "100"}))
+	g = s.connectGreedy("greedy")
+	for range 101 {
+		g.Publish("", "many", "small")
+	}
+	for range 100 {
+		require.True(s, g.granted(&frame.Get{Queue: "many"}))
+	}
+	require.Zero(s, g.untilRefused(func(int) frame.Method { return &frame.Get{Queue: "many"} }))
+}
+
+// exceedSizes sends a message that is too large, and more incomplete ones than a connection may have.
+func (s *stage) exceedSizes() {
+	g := s.connectGreedy("greedy")
+	g.Write(wire(method(1, &frame.Publish{}), header(1, 6<<20+1)))
+	require.False(s, g.granted())
+
+	for g.Channel++; g.granted(&frame.ChannelOpen{}); g.Channel++ {
+		g.Write(wire(method(g.Channel, &frame.Publish{}), header(g.Channel, 6<<20), payload(frame.TypeBody, g.Channel, largeBody)))
+	}
+	require.NoError(s, g.Conn.Close())
+}
+
+func TestEveryLimitIsReachedUnderACap(t *testing.T) {
+	if testing.Short() {
+		t.Skip("it moves megabytes")
+	}
+	testheap.Capped(t, 3*everyLimit.MemoryBytesMax, func(t *testing.T) {
+		cfg := everyLimit
+		cfg.Logger = slog.New(slog.DiscardHandler)
+		withStage(t, cfg, func(s *stage) {
+			work := s.startWorker()
+			hoarder := s.connectGreedy("greedy")
+			hoarder.Declare("quiet")
+			hoarder.Declare("many")
+			hoarder.queue = testamqp.Call[*frame.QueueDeclareOK](hoarder.Client, &frame.QueueDeclare{Exclusive: true}).Queue
+			heapBefore := testheap.Live()
+			_, takeTheRest := s.connectGreeds(4)
+
+			s.exceedSizes()
+			work()
+			s.fillCounts()
+			work()
+			for s.connectGreedy("greedy") != nil {
+			}
+			for range cfg.MemoryBytesMax/4/len(largeBody) + 1 {
+				hoarder.Write(publication(hoarder.queue, largeBody))
+			}
+			takeTheRest()
+			work()
+
+			grown := testheap.Live() - heapBefore
+			s.Logf("%d bytes counted, and the process has grown by %d", s.metric("memory_bytes"), grown)
+			require.Less(s, grown, cfg.MemoryBytesMax*5/4, "the broker and the clients are in this process too")
+			for _, limit := range []string{
+				"ConnectionsMax", "ChannelsMax", "MessageBytesMax", "QueuesMax", "BindingsMax", "MemoryBytesMax",
+				"consumers of a connection", "incomplete bytes of a connection", "unacknowledged messages of a queue",
+				"unacknowledged bytes within MemoryBytesMax", "a connection's quarter of MemoryBytesMax",
+				"the declarations' half of MemoryBytesMax",
+			} {
+				require.Positive(s, s.metric(fmt.Sprintf("limit_reached_total{limit=%q}", limit)))
+			}
+		})
 	})
 }
 

@@ -3,6 +3,7 @@ package stomp_test
 import (
 	"fmt"
 	"io"
+	"log/slog"
 	"net"
 	"net/http/httptest"
 	"slices"
@@ -75,6 +76,37 @@ var greeds = []struct {
 	{"BEGIN|transaction:t||", func(c *client, i int) bool { return i == 0 && c.offer("SEND|unending:"+long) }},
 }
 
+// startWorker connects the well-behaved clients. work passes messages between them.
+func (g *gateway) startWorker() (worker *client, work func()) {
+	publisher, worker := g.connect(), g.connect()
+	worker.do("SUBSCRIBE|id:1|destination:/queue/work||")
+	worker.do("SUBSCRIBE|id:2|destination:/topic/news||")
+	work = func() {
+		for _, destination := range []string{"/queue/work", "/topic/news"} {
+			publisher.do("SEND|destination:" + destination + "||" + long[:5000])
+			worker.message(long[:5000])
+		}
+	}
+	work()
+	return worker, work
+}
+
+// connectGreeds connects n clients for each of the greeds. take lets them take turns until none gets more.
+func (g *gateway) connectGreeds(n int) (clients []*client, take func()) {
+	var steps []func(i int) bool
+	for _, greed := range slices.Repeat(greeds, n) {
+		c := g.connectOverPipe()
+		c.do(greed.first)
+		clients = append(clients, c)
+		steps = append(steps, func(i int) bool { return greed.step(c, i) })
+	}
+	return clients, func() {
+		for i := 0; len(steps) > 0; i++ {
+			steps = slices.DeleteFunc(steps, func(step func(int) bool) bool { return !step(i) })
+		}
+	}
+}
+
 func TestAllLimitsAtOnceStayWithinTheBudget(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it moves megabytes")
@@ -83,29 +115,11 @@ func TestAllLimitsAtOnceStayWithinTheBudget(t *testing.T) {
 		const budget = 16 << 20
 		var log testlog.Buffer
 		g := s.start(1, stomp.Config{MemoryBytesMax: budget, Logger: log.Logger()})
-		publisher, worker := g.connect(), g.connect()
-		worker.do("SUBSCRIBE|id:1|destination:/queue/work||")
-		worker.do("SUBSCRIBE|id:2|destination:/topic/news||")
-		work := func() {
-			for _, destination := range []string{"/queue/work", "/topic/news"} {
-				publisher.do("SEND|destination:" + destination + "||" + long[:5000])
-				worker.message(long[:5000])
-			}
-		}
-		work()
+		worker, work := g.startWorker()
 		heapBefore, countedBefore := testheap.Live(), g.metric("memory_bytes")
 
-		var clients []*client
-		var steps []func(i int) bool
-		for _, greed := range slices.Repeat(greeds, 8) {
-			c := g.connectOverPipe()
-			c.do(greed.first)
-			clients = append(clients, c)
-			steps = append(steps, func(i int) bool { return greed.step(c, i) })
-		}
-		for i := 0; len(steps) > 0; i++ {
-			steps = slices.DeleteFunc(steps, func(step func(int) bool) bool { return !step(i) })
-		}
+		clients, take := g.connectGreeds(8)
+		take()
 		for c := g.connectOverPipe(); c != nil; c = g.connectOverPipe() {
 			clients = append(clients, c)
 		}
@@ -123,5 +137,90 @@ func TestAllLimitsAtOnceStayWithinTheBudget(t *testing.T) {
 		}
 		time.Sleep(15 * time.Second)
 		require.Equal(s, countedBefore, g.metric("memory_bytes"))
+	})
+}
+
+// everyLimit is small enough for a test, and has space for the limits that are constants.
+var everyLimit = stomp.Config{ConnectionsMax: 150, QueuesMax: 100, BindingsMax: 200, MemoryBytesMax: 48 << 20}
+
+// untilRefused sends a frame with rising numbers in it, and returns how many were granted.
+func (c *client) untilRefused(format string) (n int) {
+	for c.granted(fmt.Sprintf(format, n)) {
+		n++
+	}
+	return n
+}
+
+// fillCounts reaches each limit on a count, and keeps what it has got. Where a refusal ends the connection, another
+// connection meets it.
+func (g *gateway) fillCounts() {
+	c := g.connectOverPipe()
+	require.Equal(g.s, 2047, c.untilRefused("SUBSCRIBE|id:%01024d|destination:/queue/own|exclusive:true||"))
+	require.Equal(g.s, 1000, c.untilRefused("BEGIN|transaction:%01024d||"))
+
+	var ack string
+	for range 2 {
+		c = g.connectOverPipe()
+		c.do("SUBSCRIBE|id:1|ack:client|destination:/queue/acks|prefetch-count:1||")
+		c.do("BEGIN|transaction:t||")
+		c.send("SEND|destination:/queue/acks||a")
+		ack = "ACK|transaction:t" + c.message("a")
+		for range 100 {
+			c.send(slices.Repeat([]string{ack}, 1000)...)
+		}
+	}
+	require.False(g.s, c.granted(ack))
+
+	fill := func(metric string, limit int, format string) {
+		c, i := g.connectOverPipe(), 0
+		for ; g.metric(metric) != fmt.Sprint(limit); i++ {
+			c.do(fmt.Sprintf(format, i))
+		}
+		require.False(g.s, g.connectOverPipe().granted(fmt.Sprintf(format, i)))
+	}
+	fill("bindings", everyLimit.BindingsMax, "SUBSCRIBE|id:%[1]d|destination:/topic/%0255[1]d|x-queue-name:bound||")
+	fill("queues", everyLimit.QueuesMax, "SEND|destination:/queue/%0255d|exclusive:true||")
+}
+
+func TestEveryLimitIsReachedUnderACap(t *testing.T) {
+	if testing.Short() {
+		t.Skip("it moves megabytes")
+	}
+	testheap.Capped(t, 4*everyLimit.MemoryBytesMax, func(t *testing.T) {
+		withStage(t, 1, func(s *stage) {
+			cfg := everyLimit
+			cfg.Logger = slog.New(slog.DiscardHandler)
+			g := s.start(1, cfg)
+			_, work := g.startWorker()
+			hoarder, reader := g.connectOverPipe(), g.connectOverPipe()
+			hoarder.do("SEND|destination:/queue/hoard|exclusive:true||")
+			reader.do("SUBSCRIBE|id:1|ack:client|destination:/queue/unacknowledged||")
+			heapBefore := testheap.Live()
+			_, takeTheRest := g.connectGreeds(8)
+
+			require.False(s, g.connectOverPipe().granted("SEND|destination:/queue/work|content-length:6291457||"))
+			g.fillCounts()
+			work()
+			for g.connectOverPipe() != nil {
+			}
+			hoarder.untilRefused("SEND|destination:/queue/hoard||%d" + long)
+			takeTheRest()
+			for range 20 {
+				hoarder.do("SEND|destination:/amq/queue/unacknowledged||" + long[:5000])
+				_, _ = reader.read(100 * time.Millisecond) // its deliveries soon stop
+			}
+			work()
+
+			grown := testheap.Live() - heapBefore
+			s.Logf("%s bytes counted, and the process has grown by %d", g.metric("memory_bytes"), grown)
+			require.Less(s, grown, cfg.MemoryBytesMax*5/4, "the broker and the clients are in this process too")
+			for _, limit := range []string{
+				"ConnectionsMax", "MessageBytesMax", "QueuesMax", "BindingsMax", "MemoryBytesMax",
+				"subscriptions of a connection", "transactions of a connection", "acknowledgements in transactions",
+				"unacknowledged bytes within MemoryBytesMax", "a connection's quarter of MemoryBytesMax",
+			} {
+				require.NotEqual(s, "0", g.metric(fmt.Sprintf("limit_reached_total{limit=%q}", limit)))
+			}
+		})
 	})
 }

@@ -2,6 +2,7 @@ package exchange
 
 import (
 	"context"
+	"math"
 	"strings"
 	"time"
 
@@ -97,6 +98,7 @@ func (b *backend) readOwnTopic(topic string, ensure func(context.Context) error,
 	type recordKey struct{ offset, millis int64 } // offsets begin anew if somebody deletes the topic
 	served := map[recordKey][]destination{}       // of the records that were put back; the mutex guards it
 	read := func(records *mq.Queue) error {
+		settled := int64(0) // the mutex guards it
 		for stored, err := range records.Messages(b.ctx) {
 			if err != nil {
 				return err
@@ -105,17 +107,13 @@ func (b *backend) readOwnTopic(topic string, ensure func(context.Context) error,
 				return err
 			}
 
-			if stored.Topic != topic { // a receiver also reads the topics of further priorities, which no gateway writes
-				b.br.dropped.Add(1)
-				_ = stored.Settle(cancelled, nil)
-				continue
-			}
-
 			account := b.budget.CommonAccount()
 			account.Charge(overheadBytes + len(stored.Value))
 			settle := func(verdict error) {
 				account.Close()
 				_ = stored.Settle(cancelled, verdict)
+				settled++
+				grantLetters(records, settled, account)
 			}
 			key := recordKey{stored.Offset, stored.Timestamp.UnixMilli()}
 			from := origin{done: func() { settle(nil) }, putBack: func(destinations []destination) {
@@ -129,7 +127,13 @@ func (b *backend) readOwnTopic(topic string, ensure func(context.Context) error,
 			b.mu.Lock()
 			from.served = served[key]
 			delete(served, key)
-			takeLocked(stored, from)
+			grantLetters(records, settled, account)
+			if stored.Topic == topic {
+				takeLocked(stored, from)
+			} else { // a receiver also reads the topics of further priorities, which no gateway writes
+				b.br.dropped.Add(1)
+				from.done()
+			}
 			b.mu.Unlock()
 		}
 		return nil
@@ -143,6 +147,15 @@ func (b *backend) readOwnTopic(topic string, ensure func(context.Context) error,
 		b.warn("cannot read a topic of its own, and keeps trying", err, "topic", topic)
 		_ = retry.Sleep(b.ctx, gateway.Backoff.Delay(failures))
 	}
+}
+
+// grantLetters lets the reader of an own topic hold only a few letters while memory is tight.
+func grantLetters(records *mq.Queue, settled int64, account *gateway.Account) {
+	total := int64(math.MaxInt64)
+	if account.Tight() {
+		total = settled + 4
+	}
+	_ = records.Grant(total) // it has Credit
 }
 
 func (b *backend) takeLetterLocked(stored *mq.Message, from origin) {

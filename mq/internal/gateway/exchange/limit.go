@@ -8,6 +8,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
@@ -21,6 +22,8 @@ type limiter struct {
 	// These fields belong to the running goroutine. sizes has the body sizes of the last records before offset next.
 	sizes []int32
 	next  int64
+	// account counts sizes between two batches. It may be nil.
+	account *gateway.Account
 }
 
 const (
@@ -100,6 +103,7 @@ func (q *queue) limit(batch []put) {
 		err = nil
 	}
 
+	q.countSizesLocked()
 	b.warn("cannot apply the limit of a queue", err, "queue", q.def.Name)
 	for i, p := range batch {
 		if i >= len(outcomes) {
@@ -110,6 +114,23 @@ func (q *queue) limit(batch []put) {
 			q.refusedLocked(p.sealed)
 		}
 		p.done(outcomes[i])
+	}
+}
+
+// countSizesLocked counts limiter.sizes in the budget. If they do not fit, the next batch reads them again.
+func (q *queue) countSizesLocked() {
+	l := &q.limiter
+	l.closeAccount()
+	l.account = q.b.budget.CommonAccount()
+	sizes := Holding{account: l.account}
+	if q.gone || sizes.Grant(4*cap(l.sizes)) != nil {
+		l.sizes, l.next = nil, 0
+	}
+}
+
+func (l *limiter) closeAccount() {
+	if l.account != nil {
+		l.account.Close()
 	}
 }
 

@@ -67,6 +67,8 @@ type publication struct {
 	number uint64 // 0 without confirms
 	left   int    // copies without an outcome
 	err    error
+	// copiedBytes is the size of its copies in the buffers of producers.
+	copiedBytes int
 }
 
 // target is a queue that gets a publication. delegated is set if the publisher may not write the queue. The gateway
@@ -244,18 +246,48 @@ func (ch *Channel) send(ctx context.Context, p *publication) error {
 	done(nil)
 	b.mu.Unlock()
 
-	for _, t := range targets {
-		writer := c.user
-		if t.delegated {
-			writer = b.own
-		}
-		t.q.put(ctx, put{writer, p.sealed, done})
+	for i, t := range targets {
+		c.putCopy(ctx, p, t, i == 0, done)
 	}
 
 	for _, x := range p.delaying {
 		b.delay(ctx, x, c.principal, p.Message, done)
 	}
 	return nil
+}
+
+// putCopy passes a publication to one of its queues. The copy that a producer makes for a shared queue counts in the
+// budget. While memory is tight, a large publication has one such copy at a time.
+func (c *Connection) putCopy(ctx context.Context, p *publication, t target, first bool, done func(error)) {
+	writer := c.user
+	if t.delegated {
+		writer = c.b.own
+	}
+	if t.q.exclusive() {
+		t.q.put(ctx, put{writer, p.sealed, done})
+		return
+	}
+
+	var err error
+	if !first {
+		err = c.await(ctx, func() bool { return p.copiedBytes < SmallBytes || !c.account.Tight() })
+	}
+	c.b.mu.Lock()
+	if err != nil {
+		defer c.b.mu.Unlock()
+		done(err)
+		return
+	}
+	p.copiedBytes += p.size
+	c.b.mu.Unlock()
+
+	c.account.Charge(p.size)
+	t.q.put(ctx, put{writer, p.sealed, func(err error) {
+		p.copiedBytes -= p.size
+		c.account.Release(p.size)
+		c.changedLocked()
+		done(err)
+	}})
 }
 
 // confirmLocked reports the outcomes of the oldest publications, as far as they have one.

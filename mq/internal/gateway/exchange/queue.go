@@ -101,6 +101,7 @@ func with(u *user, cfg mq.QueueConfig, fn func(*mq.Queue) error) error {
 func (q *queue) endLocked() {
 	q.gone = true
 	delete(q.b.mu.queues, q.def.ID)
+	q.limiter.closeAccount()
 	q.reportWithheldLocked()
 	for _, s := range q.sources {
 		s.endLocked(nil)

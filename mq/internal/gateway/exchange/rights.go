@@ -26,8 +26,8 @@ type rights struct {
 	asked   time.Time
 }
 
-// rightsMax bounds the remembered rights.
-const rightsMax = 100_000
+// rightsMax bounds the cached rights, to about a tenth of the budget. Clients choose the names in them.
+func (cfg *Settings) rightsMax() int { return cfg.budgetBytes() / 5000 }
 
 // permits reports whether the brokers let a principal do something to a topic. It asks them as u. A permission is
 // remembered for checkPeriod, and for longer while the brokers do not respond.
@@ -71,7 +71,7 @@ func (b *backend) decide(ctx context.Context, u *user, key rightsKey, op mq.ACLO
 
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if len(b.mu.rights) >= rightsMax {
+	if len(b.mu.rights) >= b.cfg.rightsMax() {
 		clear(b.mu.rights)
 	}
 	b.mu.rights[key] = rights{allowed, time.Now()}

@@ -199,6 +199,7 @@ func (s *source) receivedLocked(it *item) {
 	switch {
 	case s.ended:
 	case !s.admitLocked(it):
+		it.Message, stored.Value, stored.Headers = nil, nil, nil // frees them before the brokers have responded
 		s.giveBackLocked([]*item{it}, nil)
 	case s.q.expiredLocked(stored):
 		s.deadLetterItemLocked(it, topology.Expired, nil)
