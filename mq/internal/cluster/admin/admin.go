@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strconv"
 	"sync"
 	"time"
 
@@ -321,20 +320,9 @@ func (a *Admin) awaitImage(ctx context.Context, shows func(*metadata.Image) bool
 // program that has seen its third broker start expects three replicas, and its request may arrive before the watch
 // event of that start.
 func (a *Admin) awaitBrokers(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, imageLag)
-	defer cancel()
-	session := a.view.Session()
-	if session == nil || session.ZK.Sync(ctx, zklayout.BrokerIDsPath) != nil {
-		return
+	if session := a.view.Session(); session != nil {
+		session.AwaitRegistrations(ctx)
 	}
-	names, _, _ := session.ZK.Children(ctx, zklayout.BrokerIDsPath)
-	_ = a.view.Await(ctx, func(img *metadata.Image) bool {
-		names = slices.DeleteFunc(names, func(name string) bool {
-			id, err := strconv.ParseInt(name, 10, 32)
-			return err != nil || img.Brokers[int32(id)] != nil
-		})
-		return len(names) == 0
-	})
 }
 
 // Reassign implements backend.Placement.

@@ -118,7 +118,7 @@ func (s *Session) Register(ctx context.Context, r Registration) error {
 }
 
 // catchUpWait bounds AwaitRegistrations: a registration may end before the image has it.
-const catchUpWait = time.Second
+const catchUpWait = 2 * time.Second
 
 // AwaitRegistrations waits until the image has the brokers that are registered now. The image follows the ensemble with
 // a delay, and a new controller that missed a registration would take that broker out of its ISRs.
@@ -128,12 +128,13 @@ func (s *Session) AwaitRegistrations(ctx context.Context) {
 	if s.ZK.Sync(ctx, zklayout.BrokerIDsPath) != nil {
 		return
 	}
-	ids, _, _ := s.ZK.Children(ctx, zklayout.BrokerIDsPath) // after an error there is nothing to wait for
+	unseen, _, _ := s.ZK.Children(ctx, zklayout.BrokerIDsPath) // after an error there is nothing to wait for
 	_ = s.view.Await(ctx, func(img *metadata.Image) bool {
-		return !slices.ContainsFunc(ids, func(name string) bool {
+		unseen = slices.DeleteFunc(unseen, func(name string) bool {
 			id, err := strconv.ParseInt(name, 10, 32)
-			return err == nil && img.Brokers[int32(id)] == nil
+			return err != nil || img.Brokers[int32(id)] != nil
 		})
+		return len(unseen) == 0
 	})
 }
 
