@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"context"
+	"log/slog"
 	"net"
 	"testing"
 	"testing/synctest"
@@ -11,7 +12,7 @@ import (
 
 func TestOnlySilentConnectionsAreEvicted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := &loginLimiter{places: make(chan struct{}, 2)}
+		l := &loginLimiter{limits: NewLimitLog("MQTT", slog.New(slog.DiscardHandler)), places: make(chan struct{}, 2)}
 		enter := func() *PendingConn {
 			c, _ := net.Pipe()
 			pending := l.enter(t.Context(), c)
