@@ -12,7 +12,7 @@ import (
 
 // accessOf returns the access of a call's client. The server must have an authorizer.
 func (s *Server) accessOf(cl *call) *authz.Access {
-	client := cl.c.client
+	client := cl.conn.client
 	if cl.forwarded != nil {
 		client = *cl.forwarded
 		if client.Principal == "" {
@@ -32,7 +32,7 @@ func (cl *call) authorize() (bool, error) {
 	}
 
 	if p, ok := cl.req.(*kmsg.ProduceRequest); ok && p.Acks == 0 {
-		cl.c.close() // there is no other way to tell the client
+		cl.conn.close() // there is no other way to tell the client
 	}
 	cl.reply(denied)
 	return false, nil

@@ -15,7 +15,7 @@ import (
 // body with an error and the list of APIs, so that a newer client can fall back (KIP-511).
 func (cl *call) apiVersions(body []byte) error {
 	resp := kmsg.NewPtrApiVersionsResponse()
-	resp.ApiKeys = apiVersionsKeys(cl.c.s.backend.Metadata.Image())
+	resp.ApiKeys = apiVersionsKeys(cl.conn.server.backend.Metadata.Image())
 	if !cl.api.serves(cl.version) {
 		resp.ErrorCode = int16(kerr.UnsupportedVersion)
 		cl.version = 0
@@ -26,17 +26,17 @@ func (cl *call) apiVersions(body []byte) error {
 		return err
 	}
 
-	if code := cl.c.s.checkExpected(cl.req.(*kmsg.ApiVersionsRequest)); code != kerr.None {
+	if code := cl.conn.server.checkExpected(cl.req.(*kmsg.ApiVersionsRequest)); code != kerr.None {
 		resp.ErrorCode, resp.ApiKeys = int16(code), nil
 	} else if cl.version >= 3 {
-		cl.c.s.addFeatures(resp)
-		cl.c.librdkafka = isLibrdkafka(cl.req.(*kmsg.ApiVersionsRequest).ClientSoftwareName)
+		cl.conn.server.addFeatures(resp)
+		cl.conn.librdkafka = isLibrdkafka(cl.req.(*kmsg.ApiVersionsRequest).ClientSoftwareName)
 		offerRemoval(cl.req.(*kmsg.ApiVersionsRequest), resp)
 		offerRelay(cl.req.(*kmsg.ApiVersionsRequest), resp)
-		cl.c.s.offerBackup(cl.req.(*kmsg.ApiVersionsRequest), resp)
-		cl.c.offerSharing(cl.req.(*kmsg.ApiVersionsRequest), resp)
-		cl.c.s.reportClock(cl.req.(*kmsg.ApiVersionsRequest), resp)
-		cl.c.noteProcess(cl.req.(*kmsg.ApiVersionsRequest))
+		cl.conn.server.offerBackup(cl.req.(*kmsg.ApiVersionsRequest), resp)
+		cl.conn.offerSharing(cl.req.(*kmsg.ApiVersionsRequest), resp)
+		cl.conn.server.reportClock(cl.req.(*kmsg.ApiVersionsRequest), resp)
+		cl.conn.noteProcess(cl.req.(*kmsg.ApiVersionsRequest))
 	}
 	if cl.version < 4 { // Java clients before Kafka 3.9 fail on a feature that may be switched off (KAFKA-17011)
 		resp.SupportedFeatures = slices.DeleteFunc(resp.SupportedFeatures, func(f kmsg.ApiVersionsResponseSupportedFeature) bool { return f.MinVersion == 0 })
@@ -92,7 +92,7 @@ func (s *Server) reportClock(req *kmsg.ApiVersionsRequest, resp *kmsg.ApiVersion
 
 // noteProcess records whether the client runs in this broker's process. See wire.LifeTag.
 func (c *conn) noteProcess(req *kmsg.ApiVersionsRequest) {
-	if c.s.cfg.ProcessOf == nil || c.process.Load() != nil {
+	if c.server.cfg.ProcessOf == nil || c.process.Load() != nil {
 		return
 	}
 	var token string
@@ -101,7 +101,7 @@ func (c *conn) noteProcess(req *kmsg.ApiVersionsRequest) {
 			token = string(value)
 		}
 	})
-	c.process.Store(new(c.s.cfg.ProcessOf(token, c.nc.RemoteAddr())))
+	c.process.Store(new(c.server.cfg.ProcessOf(token, c.nc.RemoteAddr())))
 }
 
 // memberHost is the client's host as the records of groups have it: Java's form NAME/ADDRESS, where the name is what

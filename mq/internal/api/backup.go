@@ -31,7 +31,7 @@ func (s *Server) offerBackup(req *kmsg.ApiVersionsRequest, resp *kmsg.ApiVersion
 }
 
 func (s *Server) backup(cl *call, req *backupwire.Request) {
-	c := cl.c
+	c := cl.conn
 	if c.backup.Load() == nil {
 		if s.backend.Backups == nil || !s.backend.Metadata.Image().Backups() {
 			cl.reply(&backupwire.Response{Code: kerr.UnsupportedVersion, Body: []byte("a broker of an earlier release is running")})
@@ -51,7 +51,7 @@ func (s *Server) backup(cl *call, req *backupwire.Request) {
 			l.Run()
 		})
 	}
-	cl.background(func() { cl.end(c.backup.Load().Serve(cl.begin(), &req.Args)) })
+	cl.background(func() { cl.endResponse(c.backup.Load().Serve(cl.beginResponse(), &req.Args)) })
 }
 
 // end ends a backup, which may be nil, when its connection is no longer read.

@@ -18,31 +18,31 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
-// call is one request in progress. The handler owns it until it calls reply, end or replyNothing, exactly once.
+// call is one request in progress. The handler owns it until it calls reply, endResponse or replyNothing, exactly once.
 type call struct {
-	c        *conn
-	api      *api
-	key      kmsg.Key
-	version  int16
-	corr     int32
-	clientID string
-	flexible bool
+	conn          *conn
+	api           *api
+	key           kmsg.Key
+	version       int16
+	correlationID int32
+	clientID      string
+	flexible      bool
 	// fastDecoded reports that req lives in the reader's memory, which the next request overwrites.
 	fastDecoded bool
 	req         kmsg.Request
-	// kind is the request's index in the statistics. arrived is its arrival by the server's clock.
-	kind    int16
-	arrived time.Duration
-	// decoded is how many bytes req has taken from the budget Server.decoded. It keeps them until the handler returns
-	// or its background work ends.
-	decoded int64
+	// statsIndex is the request's index in the statistics. arrived is its arrival by the server's clock.
+	statsIndex int16
+	arrived    time.Duration
+	// decodedBytes is how many bytes req has taken from the budget Server.decodeBudget. It keeps them until the handler
+	// returns or its background work ends.
+	decodedBytes int64
 	// inline lets the goroutine that responds block on the socket, as only the connection's own goroutines may. A
 	// handler clears it before it hands the call to any other goroutine.
 	inline bool
 	// eager makes the goroutine that responds try a write that does not block, which saves waking the writer.
 	eager bool
-	// followed reports that the next request had begun to arrive when this one was read.
-	followed bool
+	// nextRequestArrived reports that the next request had begun to arrive when this one was read.
+	nextRequestArrived bool
 	// waiting is set by the handler of a request that waits for data.
 	waiting longPoll
 	// session is set if the response may overtake those of other sessions.
@@ -56,10 +56,10 @@ type call struct {
 	buf     *[]byte
 	done    bool
 	regions []backend.FileRegion // in buf
-	// held is how many bytes a fetch response has taken from the budget Server.responses.
-	held int64
-	// relayed is how many bytes a relay response has taken from the budget relays.buffered.
-	relayed int64
+	// responseBytes is how many bytes a fetch response has taken from the budget Server.responseBudget.
+	responseBytes int64
+	// relayedBytes is how many bytes a relay response has taken from the budget relays.buffered.
+	relayedBytes int64
 	// captured takes the response instead of the connection, if a test's hook has made the call.
 	captured chan []byte
 }
@@ -82,7 +82,7 @@ func (cl *call) malformed(err error) error {
 func (cl *call) parseHeader(frame []byte, memory *wire.FastDecoder) ([]byte, error) {
 	cl.key = kmsg.Key(binary.BigEndian.Uint16(frame))
 	cl.version = int16(binary.BigEndian.Uint16(frame[2:]))
-	cl.corr = int32(binary.BigEndian.Uint32(frame[4:]))
+	cl.correlationID = int32(binary.BigEndian.Uint32(frame[4:]))
 	rest := frame[8:]
 	if len(rest) < 2 {
 		return nil, fmt.Errorf("%w: api key %d: no client id", errMalformed, cl.key)
@@ -143,38 +143,38 @@ func (cl *call) keepString(s string) string {
 	return strings.Clone(s)
 }
 
-// begin starts the response frame with a placeholder for its size, and the response header.
-func (cl *call) begin() []byte {
+// beginResponse starts the response frame with a placeholder for its size, and the response header.
+func (cl *call) beginResponse() []byte {
 	cl.buf = getBuffer(cl.key == kmsg.Fetch || cl.key == keyBackup)
 	b := append(*cl.buf, 0, 0, 0, 0)
-	b = binary.BigEndian.AppendUint32(b, uint32(cl.corr))
+	b = binary.BigEndian.AppendUint32(b, uint32(cl.correlationID))
 	if cl.flexible && cl.key != kmsg.ApiVersions {
 		b = append(b, 0)
 	}
 	return b
 }
 
-// end completes the frame that begin started, and sends it in request order.
-func (cl *call) end(b []byte) {
+// endResponse completes the frame that beginResponse started, and sends it in request order.
+func (cl *call) endResponse(b []byte) {
 	binary.BigEndian.PutUint32(b, uint32(len(b)-4))
 	if cl.metered != nil {
-		cl.metered.fetched(cl, b)
+		cl.metered.chargeResponse(cl, b)
 	}
 	*cl.buf = b
-	cl.c.finish(cl, cl.inline)
+	cl.conn.finish(cl, cl.inline)
 }
 
 // release returns the response's buffer and budget.
 func (cl *call) release() {
 	putBuffer(cl.buf)
 	cl.regions = nil
-	if cl.held > 0 {
-		cl.c.s.responses.put(cl.held)
+	if cl.responseBytes > 0 {
+		cl.conn.server.responseBudget.put(cl.responseBytes)
 	}
-	if cl.relayed > 0 {
-		cl.c.s.relays.buffered.put(cl.relayed)
+	if cl.relayedBytes > 0 {
+		cl.conn.server.relays.buffered.put(cl.relayedBytes)
 	}
-	cl.buf, cl.held, cl.relayed = nil, 0, 0
+	cl.buf, cl.responseBytes, cl.relayedBytes = nil, 0, 0
 }
 
 // reply sends a response. Any goroutine may call it.
@@ -189,15 +189,15 @@ func (cl *call) reply(resp kmsg.Response) {
 	if cl.forwarded != nil {
 		resp = &kmsg.EnvelopeResponse{ResponseData: cl.appendResponse([]byte{}, resp)}
 	}
-	cl.end(cl.appendResponse(cl.begin(), resp))
+	cl.endResponse(cl.appendResponse(cl.beginResponse(), resp))
 }
 
 // appendResponse appends resp to dst. If resp cannot be encoded it closes the connection, so that dst is not sent.
 func (cl *call) appendResponse(dst []byte, resp kmsg.Response) []byte {
 	b, err := wire.AppendResponse(dst, resp)
 	if err != nil {
-		cl.c.s.connLog.log(slog.LevelWarn, "connection closed", "remote", cl.c.remote, "err", err)
-		cl.c.close()
+		cl.conn.server.connLog.log(slog.LevelWarn, "connection closed", "remote", cl.conn.remote, "err", err)
+		cl.conn.close()
 		return dst
 	}
 	return b
@@ -206,10 +206,10 @@ func (cl *call) appendResponse(dst []byte, resp kmsg.Response) []byte {
 // replyNothing completes a request that has no response, so that later responses can be sent.
 func (cl *call) replyNothing() {
 	if cl.access != nil && cl.access.HasAmendments() {
-		cl.c.close() // a part was refused, and there is no other way to tell the client
+		cl.conn.close() // a part was refused, and there is no other way to tell the client
 	}
 	cl.buf = getBuffer(false)
-	cl.c.finish(cl, cl.inline)
+	cl.conn.finish(cl, cl.inline)
 }
 
 // response returns the empty response of the call's request, with its defaults set.
@@ -225,10 +225,10 @@ func response[T kmsg.Response](cl *call) T {
 // group members. The connection's limit of requests in flight bounds the number of these goroutines.
 func (cl *call) background(fn func()) {
 	cl.inline = false
-	held := cl.decoded
-	cl.decoded = 0
-	cl.c.s.wg.Go(func() {
-		defer cl.c.s.decoded.put(held)
+	held := cl.decodedBytes
+	cl.decodedBytes = 0
+	cl.conn.server.wg.Go(func() {
+		defer cl.conn.server.decodeBudget.put(held)
 		fn()
 	})
 }
@@ -236,7 +236,7 @@ func (cl *call) background(fn func()) {
 // backgroundFor is background with a context that ends after timeout, or with the server.
 func (cl *call) backgroundFor(timeout time.Duration, fn func(context.Context)) {
 	cl.background(func() {
-		ctx, cancel := context.WithTimeout(cl.c.s.ctx, timeout)
+		ctx, cancel := context.WithTimeout(cl.conn.server.ctx, timeout)
 		defer cancel()
 		fn(ctx)
 	})

@@ -31,41 +31,41 @@ const (
 
 // conn is one client's connection.
 type conn struct {
-	// working reports that the client has produced or fetched on this connection. The reader owns it.
-	working bool
+	// hasMovedRecords reports that the client has produced or fetched on this connection. The reader owns it.
+	hasMovedRecords bool
 	// librdkafka reports that the client is that library; the reader owns the field. owesOffsets is set from such a
 	// client's AddOffsetsToTxn to the end of its transaction.
 	librdkafka  bool
 	owesOffsets atomic.Bool
 	process     atomic.Pointer[string] // the result of Config.ProcessOf; nil before the first ApiVersions
 
-	s        *Server
-	nc       net.Conn
-	now      nowait.Conn // writes to nc without blocking; nil if nc cannot
-	listener string
-	remote   string
-	host     string // the client's address without its port
-	via      *Listener
+	server         *Server
+	nc             net.Conn
+	nonblocking    nowait.Conn // writes to nc without blocking; nil if nc cannot
+	listener       string
+	remote         string
+	host           string // the client's address without its port
+	listenerConfig *Listener
 	// client is set by the reader before any call can read it.
 	client acl.Client
 	// unauthenticated is the connection's element in the server's list of that name, and the server's mutex guards it.
-	// opened is the janitor's tick at which the connection was accepted.
+	// openedAtTick is the janitor's tick at which the connection was accepted.
 	unauthenticated *list.Element
-	opened          int64
+	openedAtTick    int64
 	// overLimit reports that the connection was admitted beyond the limits, as a broker's. The server's mutex guards
 	// it.
 	overLimit bool
 
 	// The fetch sessions of a follower and of a consumer, and the state of other fetches. The reader owns them.
-	session  *fetchSession
-	consumer *consumerSession
-	fetch    *fetchOp
+	followerSession *fetchSession
+	consumerSession *consumerSession
+	fetch           *fetchOp
 	// shares is set if share sessions may depend on the connection. The reader owns it.
 	shares *shareWaits
 	// shared is set if the connection carries many share sessions (shared.go). The reader owns it. On such a
-	// connection, heard is the arrival time of the latest request.
-	shared bool
-	heard  atomic.Int64
+	// connection, lastRequestAt is the arrival time of the latest request.
+	shared        bool
+	lastRequestAt atomic.Int64
 	// overQuota limits a shared connection to sharedRequestRate while its client is over the quota. The reader owns it.
 	overQuota quota.Bucket
 	// relay is set by the first relay request. The reader owns it.
@@ -79,44 +79,44 @@ type conn struct {
 	// been in progress. The latter two are 0 if none is.
 	lastFrame, frameSince, writeSince atomic.Int64
 	writerUntil                       atomic.Int64 // see HasWriters
-	// withdrawn reports whether the password of the latest login has been deleted or replaced. Once it is set, the
-	// principal is final.
-	withdrawn atomic.Pointer[func() bool]
+	// passwordWithdrawn reports whether the password of the latest login has been deleted or replaced. Once it is set,
+	// the principal is final.
+	passwordWithdrawn atomic.Pointer[func() bool]
 
 	mu struct {
 		sync.Mutex
-		queue     []*call // in order; the head is the next to be written
-		due       []*call // scratch space of the goroutine that writes
-		unsent    int     // bytes of done calls in queue
-		writing   bool
-		closed    bool
-		draining  bool      // no more requests are read
-		muted     time.Time // a quota suspends reading until then
-		interrupt func()    // ends the wait of a test's hook; may be nil
-		// fetch is the latest request if that is a Fetch or ShareFetch which a test's hook has left alone, and
-		// waiting is its wait once that has begun.
-		fetch   *call
-		waiting longPoll
+		queue      []*call // in order; the head is the next to be written
+		due        []*call // scratch space of the goroutine that writes
+		unsent     int     // bytes of done calls in queue
+		writing    bool
+		closed     bool
+		draining   bool      // no more requests are read
+		mutedUntil time.Time // a quota suspends reading until then
+		interrupt  func()    // ends the wait of a test's hook; may be nil
+		// hookedFetch is the latest request if that is a Fetch or ShareFetch which a test's hook has left alone, and
+		// hookedWait is its wait once that has begun.
+		hookedFetch *call
+		hookedWait  longPoll
 		// sessions has the calls of a shared connection that are not in queue yet, and sessionCalls counts them.
 		sessions     map[sessionName]*sessionCalls
 		sessionCalls int
 	}
-	ready  *sync.Cond // the head of the queue is done, or the connection is closed
-	shrunk *sync.Cond // the queue has become shorter
+	ready       *sync.Cond // the head of the queue is done, or the connection is closed
+	queueShrunk *sync.Cond // the queue has become shorter
 }
 
 func newConn(s *Server, nc net.Conn, l *Listener) *conn {
 	if l.TLS != nil {
 		nc = tlsconn.Server(nc, l.TLS)
 	}
-	c := &conn{s: s, nc: nc, listener: l.Name, via: l, opened: s.ticks.Load(), remote: nc.RemoteAddr().String()}
-	c.now, _ = nowait.New(nc)
+	c := &conn{server: s, nc: nc, listener: l.Name, listenerConfig: l, openedAtTick: s.ticks.Load(), remote: nc.RemoteAddr().String()}
+	c.nonblocking, _ = nowait.New(nc)
 	c.host = c.remote
 	if host, _, err := net.SplitHostPort(c.remote); err == nil {
 		c.host = host
 	}
 	c.client = acl.Client{Principal: acl.Anonymous, Host: acl.CanonicalHost(c.host)}
-	c.ready, c.shrunk = sync.NewCond(&c.mu), sync.NewCond(&c.mu)
+	c.ready, c.queueShrunk = sync.NewCond(&c.mu), sync.NewCond(&c.mu)
 	c.lastFrame.Store(s.ticks.Load())
 	return c
 }
@@ -143,7 +143,7 @@ func (c *conn) closeLocked() {
 	c.dropSessionsLocked()
 	c.mu.queue = nil
 	c.ready.Broadcast()
-	c.shrunk.Broadcast()
+	c.queueShrunk.Broadcast()
 }
 
 // drain closes the connection as soon as every received request has its response.
@@ -153,7 +153,7 @@ func (c *conn) drain() {
 	c.interruptLocked()
 	c.mu.Unlock()
 	_ = c.nc.SetReadDeadline(time.Unix(1, 0))
-	c.shrunk.Broadcast()
+	c.queueShrunk.Broadcast()
 	c.ready.Broadcast()
 }
 
@@ -162,7 +162,7 @@ func (c *conn) drain() {
 func (c *conn) startPolls() {
 	if c.polls == nil {
 		c.polls = make(chan func())
-		c.s.wg.Go(func() {
+		c.server.wg.Go(func() {
 			for fn := range c.polls {
 				fn()
 			}
@@ -170,12 +170,13 @@ func (c *conn) startPolls() {
 	}
 }
 
-// poll runs fn on the goroutine of startPolls, or on a new one if a slow client blocks it. poll itself never blocks.
-func (c *conn) poll(fn func()) {
+// runOnPoller runs fn on the goroutine of startPolls, or on a new one if a slow client blocks it. runOnPoller itself
+// never blocks.
+func (c *conn) runOnPoller(fn func()) {
 	select {
 	case c.polls <- fn:
 	default:
-		c.s.wg.Go(fn)
+		c.server.wg.Go(fn)
 	}
 }
 
@@ -186,7 +187,7 @@ func (c *conn) finish(cl *call, inline bool) {
 		return
 	}
 
-	c.s.times.add(cl.kind, time.Since(c.s.meter.began)-cl.arrived)
+	c.server.times.add(cl.statsIndex, time.Since(c.server.meter.began)-cl.arrived)
 	c.mu.Lock()
 	cl.done = true
 	if c.mu.closed {
@@ -205,7 +206,7 @@ func (c *conn) finish(cl *call, inline bool) {
 	}
 	if !inline {
 		onlyCall := len(c.mu.queue) == 1 && c.mu.queue[0] == cl
-		mayWriteNow := cl.eager && c.now != nil && onlyCall
+		mayWriteNow := cl.eager && c.nonblocking != nil && onlyCall
 		if mayWriteNow && len(*cl.buf) <= coalesceBytes {
 			c.writeNowLocked(cl)
 		}
@@ -225,7 +226,7 @@ func (c *conn) finish(cl *call, inline bool) {
 func (c *conn) writeNowLocked(cl *call) {
 	c.mu.writing, c.mu.queue = true, c.mu.queue[:0]
 	c.mu.Unlock()
-	n, _ := c.now.WriteNow(*cl.buf)
+	n, _ := c.nonblocking.WriteNow(*cl.buf)
 	c.mu.Lock()
 	c.mu.writing = false
 	c.mu.unsent -= n
@@ -235,7 +236,7 @@ func (c *conn) writeNowLocked(cl *call) {
 		return
 	}
 	cl.release()
-	c.shrunk.Broadcast()
+	c.queueShrunk.Broadcast()
 }
 
 // write writes the responses that other goroutines completed, until the connection is closed or drained.
@@ -248,7 +249,7 @@ func (c *conn) write() {
 			if c.mu.draining && len(c.mu.queue)+c.mu.sessionCalls == 0 && !c.mu.writing {
 				c.mu.closed = true
 				_ = c.nc.Close()
-				c.shrunk.Broadcast()
+				c.queueShrunk.Broadcast()
 				return
 			}
 			c.ready.Wait()
@@ -278,7 +279,7 @@ func (c *conn) flushLocked() {
 		clear(due)
 		c.mu.Lock()
 		c.mu.due = due
-		c.shrunk.Broadcast()
+		c.queueShrunk.Broadcast()
 		if err != nil && !c.mu.closed {
 			c.closeLocked()
 		}
@@ -291,7 +292,7 @@ func (c *conn) flushLocked() {
 
 // send writes responses, small ones together, and releases their buffers.
 func (c *conn) send(due []*call) error {
-	c.writeSince.Store(max(c.s.ticks.Load(), 1))
+	c.writeSince.Store(max(c.server.ticks.Load(), 1))
 	defer c.writeSince.Store(0)
 	var err error
 	for i := 0; i < len(due); i++ {

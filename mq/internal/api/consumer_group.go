@@ -52,7 +52,7 @@ func (s *Server) consumerGroupHeartbeat(cl *call, req *kmsg.ConsumerGroupHeartbe
 	}
 
 	hb := consumergroup.Heartbeat{
-		MemberID: req.MemberID, Epoch: req.MemberEpoch, InstanceID: apimsg.Text(req.InstanceID), ClientID: cl.clientID, ClientHost: cl.c.memberHost(),
+		MemberID: req.MemberID, Epoch: req.MemberEpoch, InstanceID: apimsg.Text(req.InstanceID), ClientID: cl.clientID, ClientHost: cl.conn.memberHost(),
 		RebalanceTimeout: int64(req.RebalanceTimeoutMillis), Rack: req.RackID, Topics: req.SubscribedTopicNames,
 		Regex: req.SubscribedTopicRegex, Assignor: req.ServerAssignor, SessionTimeout: int64(session),
 	}

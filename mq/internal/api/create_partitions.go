@@ -28,7 +28,7 @@ func (s *Server) createPartitions(cl *call, req *kmsg.CreatePartitionsRequest) {
 		}
 		for i := range req.Topics {
 			t := &req.Topics[i]
-			if out := s.guard(t.Topic, addPartitionsTo); out.Code != kerr.None {
+			if out := s.checkTopicChange(t.Topic, addPartitionsTo); out.Code != kerr.None {
 				one(t.Topic, out)
 				continue
 			}

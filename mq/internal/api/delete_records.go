@@ -22,7 +22,7 @@ func (s *Server) deleteRecords(cl *call, req *kmsg.DeleteRecordsRequest) {
 				po.Partition, po.LowWatermark = rt.Partitions[j].Partition, -1
 				p, code := s.backend.Logs.Find(rt.Topic, rt.Partitions[j].Partition)
 				if p != nil { // by now the image has the topic
-					code = s.guard(rt.Topic, deleteRecordsOf).Code
+					code = s.checkTopicChange(rt.Topic, deleteRecordsOf).Code
 				}
 				if p != nil && code == kerr.None {
 					po.LowWatermark, code = p.DeleteRecords(rt.Partitions[j].Offset)

@@ -61,7 +61,7 @@ func (s *Server) deleteTopic(ctx context.Context, t *kmsg.DeleteTopicsRequestTop
 	} else if known := img.Topics.Get(*t.Topic); known != nil {
 		t.TopicID = known.ID
 	}
-	if out := s.guard(*t.Topic, deleteWhole); out.Code != kerr.None {
+	if out := s.checkTopicChange(*t.Topic, deleteWhole); out.Code != kerr.None {
 		return out
 	}
 	out := s.backend.Admin.DeleteTopic(ctx, *t.Topic, id)

@@ -31,7 +31,7 @@ func (s *Server) describeCluster(cl *call, req *kmsg.DescribeClusterRequest) {
 	img := cl.clientImage()
 	resp.ClusterID, resp.ControllerID = img.ClusterID, img.Controller
 	for _, id := range img.Advertised() {
-		b, ok := brokerFor(img.Brokers[id], cl.c.listener)
+		b, ok := brokerFor(img.Brokers[id], cl.conn.listener)
 		if !ok {
 			continue
 		}

@@ -44,7 +44,7 @@ func (s *Server) describeTopicPartitions(cl *call, req *kmsg.DescribeTopicPartit
 			resp.NextCursor = &kmsg.DescribeTopicPartitionsResponseNextCursor{Topic: name}
 			return
 		}
-		t := s.requestedTopic(img, &kmsg.MetadataRequestTopic{Topic: &name}, false, cl.c.listener)
+		t := s.requestedTopic(img, &kmsg.MetadataRequestTopic{Topic: &name}, false, cl.conn.listener)
 		t.AuthorizedOperations = topicOperations
 		if name == from.Topic {
 			t.Partitions = t.Partitions[min(int(from.Partition), len(t.Partitions)):]

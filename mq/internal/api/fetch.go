@@ -45,7 +45,7 @@ type fetchRequest struct {
 	cl                 *call
 	bytesMin, bytesMax int
 	until              time.Time
-	parked             int64            // what it holds of Server.parked while it waits
+	parked             int64            // what it holds of Server.parkingBudget while it waits
 	parts              []*fetchPart     // in the order of the response
 	session            *consumerSession // nil if there is none
 }
@@ -56,8 +56,8 @@ type fetchPart struct {
 	p    backend.Partition
 	code kerr.Code // why p is nil
 	read backend.Read
-	// seen is the result of the last read. sent is what the session's last response reported.
-	seen, sent fetchOffsets
+	// lastRead is the result of the last read. lastSent is what the session's last response reported.
+	lastRead, lastSent fetchOffsets
 	// bytes and outcome are the size of the records and the error code of the last read.
 	bytes   int
 	outcome kerr.Code
@@ -79,10 +79,10 @@ const fetchWaitMax = 5 * time.Minute
 // responds when there are enough, when the wait is over, or when the next request arrives.
 func (s *Server) fetch(cl *call, req *kmsg.FetchRequest) {
 	if req.ReplicaID >= 0 || req.ReplicaState.ID >= 0 {
-		cl.kind = followerFetch
+		cl.statsIndex = followerFetch
 	}
 
-	who := backend.Read{Follower: req.ReplicaID, Incarnation: -1, Committed: req.IsolationLevel == readCommitted, Rack: cl.keepString(req.Rack), Listener: cl.c.listener}
+	who := backend.Read{Follower: req.ReplicaID, Incarnation: -1, Committed: req.IsolationLevel == readCommitted, Rack: cl.keepString(req.Rack), Listener: cl.conn.listener}
 	if cl.version >= apimsg.FetchReplicaStateVersion {
 		who.Follower, who.Incarnation = req.ReplicaState.ID, req.ReplicaState.Epoch
 		if who.Follower >= 0 && req.SessionEpoch >= 0 && s.fetchInSession(cl, req) {
@@ -90,13 +90,13 @@ func (s *Server) fetch(cl *call, req *kmsg.FetchRequest) {
 		}
 	}
 
-	op := cl.c.beginFetch()
+	op := cl.conn.beginFetch()
 	if follower := who.Follower >= 0; follower != op.follower {
 		op.unwatch()
 		op.follower = follower
 	}
 	op.fetchRequest = fetchRequest{
-		cl: cl, bytesMin: int(req.MinBytes), bytesMax: min(s.cfg.FetchBytesMax, int(max(req.MaxBytes, 0))), parked: cl.decoded,
+		cl: cl, bytesMin: int(req.MinBytes), bytesMax: min(s.cfg.FetchBytesMax, int(max(req.MaxBytes, 0))), parked: cl.decodedBytes,
 	}
 	op.parts = op.partsOf(req)
 	if code := op.enterSession(req); code != kerr.None {
@@ -106,9 +106,9 @@ func (s *Server) fetch(cl *call, req *kmsg.FetchRequest) {
 	}
 	op.find(s, &who)
 
-	body, total, mustRespond := op.build(cl.begin())
+	body, total, mustRespond := op.build(cl.beginResponse())
 	ready := mustRespond || total >= op.bytesMin
-	if ready || req.MaxWaitMillis <= 0 || !s.parked.tryTake(op.parked) {
+	if ready || req.MaxWaitMillis <= 0 || !s.parkingBudget.tryTake(op.parked) {
 		op.respond(body)
 		return
 	}
@@ -151,7 +151,7 @@ func (op *fetchOp) partsOf(req *kmsg.FetchRequest) []*fetchPart {
 // find authorizes and looks up the partitions, and copies the sender's fields into each read.
 func (op *fetchOp) find(s *Server, who *backend.Read) {
 	requested := 0
-	_, plain := op.cl.c.nc.(*net.TCPConn)
+	_, plain := op.cl.conn.nc.(*net.TCPConn) // only such a socket can take records straight from their files
 	for _, part := range op.parts {
 		r := &part.read
 		r.Regions = plain && !op.follower
@@ -169,15 +169,15 @@ func (op *fetchOp) find(s *Server, who *backend.Read) {
 // build appends the response, and returns the size of its records. mustRespond means that a partition has an error, a
 // divergence or a preferred replica, on which the client must act at once.
 func (op *fetchOp) build(dst []byte) (body []byte, total int, mustRespond bool) {
-	responses := &op.cl.c.s.responses
+	responses := &op.cl.conn.server.responseBudget
 	free := responses.takeUpTo(int64(op.bytesMax))
 	defer func() {
-		op.cl.held = min(int64(total), free)
-		responses.put(free - op.cl.held)
+		op.cl.responseBytes = min(int64(total), free)
+		responses.put(free - op.cl.responseBytes)
 	}()
 
 	w := &op.w
-	*w = fetchWriter{b: dst, version: op.cl.version, hints: leaderHints{c: op.cl.c}}
+	*w = fetchWriter{b: dst, version: op.cl.version, hints: leaderHints{c: op.cl.conn}}
 	id := int32(0)
 	if op.session != nil {
 		id = op.session.id
@@ -190,8 +190,8 @@ func (op *fetchOp) build(dst []byte) (body []byte, total int, mustRespond bool) 
 			part, at := rest[0], len(w.b)
 			n, needsAction := w.partition(part, int(free)-total, total == 0)
 			part.bytes, part.outcome = n, w.res.Code
-			part.seen = fetchOffsets{w.res.Code == kerr.None, w.res.HighWatermark, w.res.LastStable, w.res.LogStart}
-			if n == 0 && !needsAction && part.seen == part.sent {
+			part.lastRead = fetchOffsets{w.res.Code == kerr.None, w.res.HighWatermark, w.res.LastStable, w.res.LogStart}
+			if n == 0 && !needsAction && part.lastRead == part.lastSent { // a session leaves out partitions without news
 				w.b = w.b[:at]
 				continue
 			}
@@ -226,7 +226,7 @@ func (op *fetchOp) respond(body []byte) {
 	}
 	cl := op.cl
 	op.finish()
-	cl.end(body)
+	cl.endResponse(body)
 }
 
 const (
@@ -278,7 +278,7 @@ func (op *fetchOp) wait(d time.Duration) {
 		part.read.Again = true
 	}
 	op.cl.waiting, op.until = op, time.Now().Add(d)
-	op.cl.c.startPolls()
+	op.cl.conn.startPolls()
 	if op.watch() || !op.parking.park(op, d) {
 		op.resume()
 	}
@@ -320,7 +320,7 @@ func (op *fetchOp) endWait() {
 	op.parking.wake()
 }
 
-func (op *fetchOp) resume() { op.cl.c.poll(op.again) }
+func (op *fetchOp) resume() { op.cl.conn.runOnPoller(op.again) }
 
 // reauthorize fails the partitions for which the client has lost its rights while the request waited.
 func (op *fetchOp) reauthorize() {
@@ -339,10 +339,10 @@ func (op *fetchOp) run() {
 	for {
 		left := time.Until(op.until)
 		op.reauthorize()
-		body, total, mustRespond := op.build(op.cl.begin())
+		body, total, mustRespond := op.build(op.cl.beginResponse())
 		ready := mustRespond || total >= op.bytesMin
 		if left <= 0 || ready || op.cutShort.Load() {
-			op.cl.c.s.parked.put(op.parked)
+			op.cl.conn.server.parkingBudget.put(op.parked)
 			op.respond(body)
 			return
 		}

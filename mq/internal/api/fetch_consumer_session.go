@@ -19,7 +19,7 @@ import (
 type consumerSession struct {
 	id, epoch int32        // epoch is the next request's
 	byID      bool         // topics are named by id
-	held      int64        // of Server.parked
+	held      int64        // of Server.parkingBudget
 	parts     []*fetchPart // least recently served first
 	byKey     map[partitionRef]*fetchPart
 }
@@ -32,8 +32,8 @@ const (
 
 // enterSession starts, continues or ends the connection's session. In a session it sets op.parts to the session's.
 func (op *fetchOp) enterSession(req *kmsg.FetchRequest) kerr.Code {
-	c, byID := op.cl.c, req.Version >= apimsg.FetchIDsVersion
-	f, forgotten := c.consumer, req.ForgottenTopics
+	c, byID := op.cl.conn, req.Version >= apimsg.FetchIDsVersion
+	f, forgotten := c.consumerSession, req.ForgottenTopics
 	known := f != nil && f.id == req.SessionID
 	begins := req.SessionEpoch == epochNewSession
 	switch {
@@ -45,7 +45,7 @@ func (op *fetchOp) enterSession(req *kmsg.FetchRequest) kerr.Code {
 	case begins:
 		c.endConsumerSession()
 		f, forgotten = &consumerSession{id: newSessionID(), byID: byID, byKey: map[partitionRef]*fetchPart{}}, nil
-		c.consumer = f
+		c.consumerSession = f
 	case !known:
 		return kerr.FetchSessionIDNotFound
 	case req.SessionEpoch != f.epoch:
@@ -54,8 +54,8 @@ func (op *fetchOp) enterSession(req *kmsg.FetchRequest) kerr.Code {
 		return kerr.FetchSessionTopicIDError
 	}
 
-	fits := f.add(op.parts, &c.s.parked)
-	f.forget(forgotten, &c.s.parked)
+	fits := f.add(op.parts, &c.server.parkingBudget)
+	f.forget(forgotten, &c.server.parkingBudget)
 	if fits && (begins || len(f.parts) > 0) {
 		f.epoch = f.epoch%math.MaxInt32 + 1
 		op.session, op.parts = f, f.parts
@@ -111,7 +111,7 @@ func (f *consumerSession) responded() {
 	var served []*fetchPart
 	others := f.parts[:0]
 	for _, part := range f.parts {
-		part.sent, part.p = part.seen, nil
+		part.lastSent, part.p = part.lastRead, nil
 		if part.bytes > 0 {
 			served = append(served, part)
 		} else {
@@ -123,8 +123,8 @@ func (f *consumerSession) responded() {
 
 // endConsumerSession ends the connection's consumer session, if it has one. Only the reader calls it.
 func (c *conn) endConsumerSession() {
-	if c.consumer != nil {
-		c.s.parked.put(c.consumer.held)
-		c.consumer = nil
+	if c.consumerSession != nil {
+		c.server.parkingBudget.put(c.consumerSession.held)
+		c.consumerSession = nil
 	}
 }

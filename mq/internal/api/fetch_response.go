@@ -142,7 +142,8 @@ func (w *fetchWriter) topic(t topicRef) (countAt int) {
 }
 
 // partition writes one partition with at most free bytes of records, and returns their size. With first, the response
-// has no records yet, so one batch may exceed the limit. bad reports an error, a divergence or a preferred replica.
+// has no records yet, so one batch may exceed the limit. needsAction reports an error, a divergence or a preferred
+// replica.
 func (w *fetchWriter) partition(part *fetchPart, free int, first bool) (n int, needsAction bool) {
 	// The fields before the records have a fixed size, so they are filled in after the read.
 	at := len(w.b)

@@ -30,7 +30,7 @@ type fetchSession struct {
 	// to stop withdraw its fetches when it learns that it has left the ISR.
 	joining  map[*followerPart]struct{}
 	joinAt   time.Time
-	held     int64 // of Server.parked
+	held     int64 // of Server.parkingBudget
 	round    int64 // the last result of Config.FollowerFetched
 	parking  parking
 	reportAt time.Time // when the follower is next told the time
@@ -49,11 +49,11 @@ type partitionKey struct {
 
 // followerPart is a follower's fetch of one partition, and the backend.Watcher of that partition.
 type followerPart struct {
-	of   *fetchSession
-	key  partitionKey
-	p    backend.Partition // nil if the broker has no replica
-	read backend.Read      // Again is set once the replica knows the follower's position
-	open bool
+	session *fetchSession
+	key     partitionKey
+	p       backend.Partition // nil if the broker has no replica
+	read    backend.Read      // Again is set once the replica knows the follower's position
+	open    bool
 	// The offsets last sent to the follower.
 	highWatermark, logStart int64
 	// Guarded by changed.
@@ -73,24 +73,24 @@ func newSessionID() int32 { return max(sessions.Add(1)&(1<<31-1), 1) }
 
 // Wake implements backend.Watcher.
 func (q *followerPart) Wake() {
-	q.of.note(q, true)
-	q.of.parking.wake()
+	q.session.note(q, true)
+	q.session.parking.wake()
 }
 
 // Note implements backend.Watcher.
-func (q *followerPart) Note() { q.of.note(q, false) }
+func (q *followerPart) Note() { q.session.note(q, false) }
 
 // note adds a partition to one of the two lists of changed partitions, unless it is listed already.
-func (f *fetchSession) note(q *followerPart, urgent bool) {
+func (f *fetchSession) note(part *followerPart, urgent bool) {
 	f.changed.Lock()
 	defer f.changed.Unlock()
 	switch {
-	case urgent && !q.urgent:
-		q.urgent = true
-		f.changed.urgent = append(f.changed.urgent, q)
-	case !urgent && !q.news:
-		q.news = true
-		f.changed.news = append(f.changed.news, q)
+	case urgent && !part.urgent:
+		part.urgent = true
+		f.changed.urgent = append(f.changed.urgent, part)
+	case !urgent && !part.news:
+		part.news = true
+		f.changed.news = append(f.changed.news, part)
 	}
 }
 
@@ -101,24 +101,24 @@ func (f *fetchSession) takeChanged(urgent bool) []*followerPart {
 	var list []*followerPart
 	if urgent {
 		list, f.changed.urgent = f.changed.urgent, nil
-		for _, q := range list {
-			q.urgent = false
+		for _, part := range list {
+			part.urgent = false
 		}
 		return list
 	}
 	list, f.changed.news = f.changed.news, nil
-	for _, q := range list {
-		q.news = false
+	for _, part := range list {
+		part.news = false
 	}
 	return list
 }
 
 // fetchInSession handles a follower's fetch in a session. It returns false if there is no budget for a new session.
 func (s *Server) fetchInSession(cl *call, req *kmsg.FetchRequest) bool {
-	c := cl.c
-	f := c.session
+	c := cl.conn
+	f := c.followerSession
 	if req.SessionEpoch == 0 {
-		c.endSession()
+		c.endFollowerSession()
 		f = &fetchSession{s: s, id: newSessionID(), lock: make(chan struct{}, 1)}
 		f.parts, f.joining = map[partitionKey]*followerPart{}, map[*followerPart]struct{}{}
 	} else if f == nil || req.SessionID != f.id || req.SessionEpoch != f.epoch {
@@ -129,7 +129,7 @@ func (s *Server) fetchInSession(cl *call, req *kmsg.FetchRequest) bool {
 	f.lock <- struct{}{} // the previous request has been cut short
 	if !f.reserve(req) {
 		<-f.lock
-		c.endSession()
+		c.endFollowerSession()
 		if req.SessionEpoch == 0 {
 			return false
 		}
@@ -137,7 +137,7 @@ func (s *Server) fetchInSession(cl *call, req *kmsg.FetchRequest) bool {
 		return true
 	}
 
-	c.session = f
+	c.followerSession = f
 	f.epoch++
 	f.applyRequest(req)
 	f.rereadOpen()
@@ -162,7 +162,7 @@ func (f *fetchSession) reserve(req *kmsg.FetchRequest) bool {
 	if n <= f.held {
 		return true
 	}
-	if !f.s.parked.tryTake(n - f.held) {
+	if !f.s.parkingBudget.tryTake(n - f.held) {
 		return false
 	}
 	f.held = n
@@ -184,21 +184,21 @@ func (f *fetchSession) applyRequest(req *kmsg.FetchRequest) {
 			rp := &t.Partitions[j]
 			key := partitionKey{t.TopicID, rp.Partition}
 			p := f.s.backend.Logs.Replica(key.topic, key.index)
-			q := f.parts[key]
-			if q == nil || q.p != p {
+			part := f.parts[key]
+			if part == nil || part.p != p {
 				f.forget(key)
-				q = &followerPart{of: f, key: key, p: p, highWatermark: -1, logStart: -1}
-				f.parts[key] = q
+				part = &followerPart{session: f, key: key, p: p, highWatermark: -1, logStart: -1}
+				f.parts[key] = part
 				if p != nil {
-					p.Watch(q, true)
+					p.Watch(part, true)
 				}
 			}
-			q.open = true
-			q.read = backend.Read{
+			part.open = true
+			part.read = backend.Read{
 				Follower: req.ReplicaState.ID, Incarnation: req.ReplicaState.Epoch, Offset: rp.FetchOffset, MaxBytes: int(max(rp.PartitionMaxBytes, 0)),
 				CurrentEpoch: rp.CurrentLeaderEpoch, LastEpoch: rp.LastFetchedEpoch, LogStart: rp.LogStartOffset,
 			}
-			f.note(q, true)
+			f.note(part, true)
 		}
 	}
 }
@@ -211,41 +211,41 @@ func (f *fetchSession) rereadOpen() {
 	}
 	if round := f.s.cfg.FollowerFetched(); round != f.round {
 		f.round = round
-		for _, q := range f.parts {
-			if q.open {
-				q.read.Again = false
-				f.note(q, true)
+		for _, part := range f.parts {
+			if part.open {
+				part.read.Again = false
+				f.note(part, true)
 			}
 		}
 	}
 }
 
 func (f *fetchSession) forget(key partitionKey) {
-	q := f.parts[key]
-	if q == nil {
+	part := f.parts[key]
+	if part == nil {
 		return
 	}
-	if q.p != nil {
-		q.p.Unwatch(q)
+	if part.p != nil {
+		part.p.Unwatch(part)
 	}
-	q.open = false
+	part.open = false
 	delete(f.parts, key)
-	delete(f.joining, q)
+	delete(f.joining, part)
 }
 
-// endSession ends the connection's follower session, if it has one. Only the reader calls it.
-func (c *conn) endSession() {
-	f := c.session
+// endFollowerSession ends the connection's follower session, if it has one. Only the reader calls it.
+func (c *conn) endFollowerSession() {
+	f := c.followerSession
 	if f == nil {
 		return
 	}
-	c.session = nil
+	c.followerSession = nil
 	f.lock <- struct{}{}
 	for key := range f.parts {
 		f.forget(key)
 	}
 	f.parking.close()
-	f.s.parked.put(f.held)
+	f.s.parkingBudget.put(f.held)
 	<-f.lock
 }
 
@@ -268,9 +268,9 @@ func (op *sessionFetch) tryRespond(force bool) bool {
 	force = force || op.cutShort.Load()
 	if len(op.joining) > 0 && !time.Now().Before(op.joinAt) {
 		op.joinAt = time.Now().Add(joinPause)
-		for q := range op.joining {
-			q.read.Again = false
-			op.note(q, true)
+		for part := range op.joining {
+			part.read.Again = false
+			op.note(part, true)
 		}
 	}
 	urgent := op.takeChanged(true)
@@ -278,14 +278,14 @@ func (op *sessionFetch) tryRespond(force bool) bool {
 		return false
 	}
 
-	responses := &op.s.responses
+	responses := &op.s.responseBudget
 	wanted := 0
-	for _, q := range urgent {
-		wanted = min(wanted+q.read.MaxBytes, op.bytesMax)
+	for _, part := range urgent {
+		wanted = min(wanted+part.read.MaxBytes, op.bytesMax)
 	}
 	free := responses.takeUpTo(int64(wanted))
 
-	op.w, op.sent, op.total, op.free = fetchWriter{b: op.cl.begin(), version: op.cl.version}, 0, 0, int(free)
+	op.w, op.sent, op.total, op.free = fetchWriter{b: op.cl.beginResponse(), version: op.cl.version}, 0, 0, int(free)
 	count := op.w.header(op.id) // the response has one topic entry for each partition
 	op.readParts(urgent, false)
 	if op.sent > 0 || force {
@@ -293,8 +293,8 @@ func (op *sessionFetch) tryRespond(force bool) bool {
 		op.readParts(op.takeChanged(false), true)
 	}
 
-	op.cl.held = min(int64(op.total), free)
-	responses.put(free - op.cl.held)
+	op.cl.responseBytes = min(int64(op.total), free)
+	responses.put(free - op.cl.responseBytes)
 	if !force {
 		*op.cl.buf = op.w.b
 		op.cl.release()
@@ -306,7 +306,7 @@ func (op *sessionFetch) tryRespond(force bool) bool {
 	body := op.w.b
 	op.w.b = nil
 	<-op.lock
-	op.cl.end(body)
+	op.cl.endResponse(body)
 	return true
 }
 
@@ -325,61 +325,63 @@ func (op *sessionFetch) endWithClock() {
 
 // readParts writes the partitions of a list that need a response. With news it also writes those with minor changes.
 func (op *sessionFetch) readParts(list []*followerPart, news bool) {
-	for i, q := range list {
-		if !q.open {
+	for i, part := range list {
+		if !part.open {
 			continue
 		}
 		if op.total > 0 && op.total >= op.free {
-			for _, q := range list[i:] {
-				op.note(q, !news)
+			for _, part := range list[i:] {
+				op.note(part, !news)
 			}
 			return
 		}
-		op.readPart(q, news)
+		op.readPart(part, news)
 	}
 }
 
-func (op *sessionFetch) readPart(q *followerPart, news bool) {
+// readPart reads one partition into the response. If the follower need not hear of it now, readPart takes it out again.
+func (op *sessionFetch) readPart(part *followerPart, news bool) {
 	at := len(op.w.b)
-	op.w.setCount(op.w.topic(topicRef{id: q.key.topic}), 1)
-	n, _ := op.w.partition(&fetchPart{partitionRef: partitionRef{index: q.key.index}, p: q.p, code: kerr.UnknownTopicID, read: q.read}, op.free-op.total, op.total == 0)
+	op.w.setCount(op.w.topic(topicRef{id: part.key.topic}), 1)
+	n, _ := op.w.partition(&fetchPart{partitionRef: partitionRef{index: part.key.index}, p: part.p, code: kerr.UnknownTopicID, read: part.read}, op.free-op.total, op.total == 0)
 	op.w.tags()
 	res := &op.w.res
 	switch {
-	case op.awaitsLeadership(q, res.Code):
-		q.read.Again = false
+	case op.awaitsLeadership(part, res.Code):
+		part.read.Again = false
 		op.w.b = op.w.b[:at]
 		return
 	case res.EndsFetch(n):
-		q.open = false
-		delete(op.joining, q)
+		part.open = false
+		delete(op.joining, part)
 	default:
-		q.read.Again = true
+		part.read.Again = true
 		if !res.Outside {
-			delete(op.joining, q)
+			delete(op.joining, part)
 		} else {
 			if len(op.joining) == 0 {
 				op.joinAt = time.Now().Add(joinPause)
 			}
-			op.joining[q] = struct{}{}
+			op.joining[part] = struct{}{}
 		}
-		if res.LastStable > q.read.Offset { // its first batch does not fit into the rest of the response
-			op.note(q, true)
+		logEnd := res.LastStable       // followers get the log end in this field
+		if logEnd > part.read.Offset { // the next batch does not fit into the rest of the response
+			op.note(part, true)
 		}
-		if res.HighWatermark == q.highWatermark && res.LogStart == q.logStart {
+		if res.HighWatermark == part.highWatermark && res.LogStart == part.logStart {
 			op.w.b = op.w.b[:at]
 			return
 		}
 		// A follower that has started again counts as complete only after its first response.
-		first, deleted := q.logStart < 0, res.LogStart > q.logStart
+		first, deleted := part.logStart < 0, res.LogStart > part.logStart
 		urgent := res.Urgent || first || deleted
 		if !news && !urgent {
-			op.note(q, false)
+			op.note(part, false)
 			op.w.b = op.w.b[:at]
 			return
 		}
 	}
-	q.highWatermark, q.logStart = res.HighWatermark, res.LogStart
+	part.highWatermark, part.logStart = res.HighWatermark, res.LogStart
 	op.sent++
 	op.total += n
 }
@@ -387,17 +389,17 @@ func (op *sessionFetch) readPart(q *followerPart, news bool) {
 // awaitsLeadership reports whether the local replica has yet to learn what the follower knows: that it is the leader.
 // The fetch then waits for the new role. Refused followers would retry again and again, for every partition of a
 // starting broker.
-func (op *sessionFetch) awaitsLeadership(q *followerPart, code kerr.Code) bool {
+func (op *sessionFetch) awaitsLeadership(part *followerPart, code kerr.Code) bool {
 	notLeader := code == kerr.UnknownLeaderEpoch || code == kerr.NotLeaderOrFollower
-	return notLeader && q.p != nil && op.s.backend.Logs.Replica(q.key.topic, q.key.index) == q.p
+	return notLeader && part.p != nil && op.s.backend.Logs.Replica(part.key.topic, part.key.index) == part.p
 }
 
 var _ backend.InlineWatcher = (*followerPart)(nil)
 
 // Serve implements backend.InlineWatcher.
 func (q *followerPart) Serve() {
-	q.of.note(q, true)
-	if op, ok := q.of.parking.unpark().(*sessionFetch); ok {
+	q.session.note(q, true)
+	if op, ok := q.session.parking.unpark().(*sessionFetch); ok {
 		op.cl.inline, op.cl.eager = false, true
 		op.run()
 	}
@@ -405,7 +407,7 @@ func (q *followerPart) Serve() {
 
 func (op *sessionFetch) resume() {
 	op.cl.inline = true
-	op.cl.c.poll(op.run)
+	op.cl.conn.runOnPoller(op.run)
 }
 
 // run responds if there is something to send or the wait is over. Otherwise it parks the request.

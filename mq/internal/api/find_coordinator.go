@@ -47,7 +47,7 @@ func (s *Server) coordinatorFor(ctx context.Context, cl *call, kind int8, key st
 	}
 	if b := img.Brokers[id]; b == nil {
 		c.ErrorCode = int16(kerr.CoordinatorNotAvailable)
-	} else if e, ok := b.Endpoint(cl.c.listener); !ok {
+	} else if e, ok := b.Endpoint(cl.conn.listener); !ok {
 		c.ErrorCode = int16(kerr.ListenerNotFound)
 	} else {
 		c.NodeID, c.Host, c.Port = id, e.Host, e.Port

@@ -24,7 +24,7 @@ var forwardable = []kmsg.Key{
 // openEnvelope replaces the call's request by the one in its Envelope, and serves that. The caller has checked that the
 // sender may act for others.
 func (r *reader) openEnvelope(cl *call) error {
-	envelope, corr := cl.req.(*kmsg.EnvelopeRequest), cl.corr
+	envelope, corr := cl.req.(*kmsg.EnvelopeRequest), cl.correlationID
 	data := envelope.RequestData
 	if len(data) < 8 || !slices.Contains(forwardable, kmsg.Key(binary.BigEndian.Uint16(data))) {
 		return fmt.Errorf("%w: an envelope without a request for the controller", errMalformed)
@@ -34,8 +34,8 @@ func (r *reader) openEnvelope(cl *call) error {
 	if err != nil {
 		return err
 	}
-	r.s.decoded.put(cl.decoded)
-	cl.corr, cl.flexible, cl.decoded, cl.access = corr, true, 0, nil
+	r.server.decodeBudget.put(cl.decodedBytes)
+	cl.correlationID, cl.flexible, cl.decodedBytes, cl.access = corr, true, 0, nil
 	cl.forwarded = &acl.Client{Principal: string(envelope.RequestPrincipal), Host: string(envelope.ClientHostAddress)}
 	return r.serve(cl, body)
 }
@@ -61,7 +61,7 @@ func (s *Server) forward(ctx context.Context, cl *call, fail func(kerr.Code)) bo
 		return true
 	}
 
-	resp, err := s.backend.Admin.Forward(ctx, backend.OnBehalf{Request: cl.req, Client: cl.c.client})
+	resp, err := s.backend.Admin.Forward(ctx, backend.OnBehalf{Request: cl.req, Client: cl.conn.client})
 	if errors.Is(err, backend.ErrControls) {
 		return false
 	}

@@ -16,10 +16,10 @@ const (
 	addPartitionsTo               // CreatePartitions
 )
 
-// guard checks that a client may change a topic in this way. Every request that changes topics calls it, and changes of
-// configurations go through backend.GuardConfig. Apache Kafka refuses Produce and DeleteRecords with the same codes,
-// but lets authorized clients delete or extend an internal topic.
-func (s *Server) guard(topic string, what change) backend.Outcome {
+// checkTopicChange checks that a client may change a topic in this way. Every request that changes topics calls it, and
+// changes of configurations go through backend.GuardConfig. Apache Kafka refuses Produce and DeleteRecords with the
+// same codes, but lets authorized clients delete or extend an internal topic.
+func (s *Server) checkTopicChange(topic string, what change) backend.Outcome {
 	if backend.InternalTopic(topic) && (topic != delay.Topic || what != appendTo) { // Queues.CheckDelayed guards that
 		switch what {
 		case appendTo:

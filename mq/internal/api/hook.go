@@ -17,8 +17,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
-// routine reports whether a request is one that idle brokers and clients keep sending, and that needs no timer.
-func routine(req kmsg.Request) bool {
+// isIdleTraffic reports whether a request is one that idle brokers and clients keep sending, and that needs no timer.
+func isIdleTraffic(req kmsg.Request) bool {
 	switch req := req.(type) {
 	case *kmsg.FetchRequest, *kmsg.MetadataRequest, *kmsg.ListOffsetsRequest, *kmsg.HeartbeatRequest:
 		return true
@@ -61,7 +61,7 @@ func (r *reader) startHooked(cl *call, body []byte) error {
 func (c *conn) noteFetch(cl *call, waiting longPoll) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.mu.fetch, c.mu.waiting = cl, waiting
+	c.mu.hookedFetch, c.mu.hookedWait = cl, waiting
 }
 
 // endFetches makes the clients' fetches respond with what there is. It returns when they have, or when ctx ends.
@@ -71,7 +71,7 @@ func (s *Server) endFetches(ctx context.Context) {
 	s.mu.Unlock()
 	for _, c := range conns {
 		c.mu.Lock()
-		cl := c.mu.fetch
+		cl := c.mu.hookedFetch
 		c.mu.Unlock()
 		for cl != nil && c.cutFetch(cl) && retry.Sleep(ctx, time.Millisecond) == nil {
 		}
@@ -82,16 +82,16 @@ func (s *Server) endFetches(ctx context.Context) {
 func (c *conn) cutFetch(cl *call) (pending bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	pending = c.mu.fetch == cl && !cl.done && !c.mu.closed
-	if pending && c.mu.waiting != nil {
-		c.mu.waiting.endWait()
+	pending = c.mu.hookedFetch == cl && !cl.done && !c.mu.closed
+	if pending && c.mu.hookedWait != nil {
+		c.mu.hookedWait.endWait()
 	}
 	return pending
 }
 
 // intercept shows a client's request to the test's hook, and reports whether that has dealt with it.
 func (r *reader) intercept(cl *call, body []byte) (taken bool, err error) {
-	hook := r.s.cfg.Hook
+	hook := r.server.cfg.Hook
 	if !hook.Watching() {
 		return false, nil
 	}
@@ -104,17 +104,17 @@ func (r *reader) intercept(cl *call, body []byte) (taken bool, err error) {
 	if wire.Decode(req, slices.Clone(body)) != nil {
 		return false, nil // the ordinary path reports it
 	}
-	if cl.key == keyRelay && routine(req) {
+	if cl.key == keyRelay && isIdleTraffic(req) {
 		return false, nil
 	}
 	if fetch, ok := req.(*kmsg.FetchRequest); ok {
 		r.addSessionPartitions(fetch)
 	}
 
-	img := r.s.backend.Metadata.Image()
+	img := r.server.backend.Metadata.Image()
 	intercept.NameTopics(req, func(id [16]byte) string { return apimsg.TopicName(img, id) })
 	respond := hook.Intercept(&intercept.Request{
-		Broker: r.s.backend.Metadata.Self(), ClientID: cl.clientID, Host: r.host, Body: req,
+		Broker: r.server.backend.Metadata.Self(), ClientID: cl.clientID, Host: r.host, Body: req,
 		TopicID: func(name string) [16]byte {
 			id, _, _ := img.Topic(name)
 			return id
@@ -125,7 +125,7 @@ func (r *reader) intercept(cl *call, body []byte) (taken bool, err error) {
 	}
 
 	r.noteFetch(nil, nil)
-	ctx, cancel := context.WithCancel(r.s.ctx)
+	ctx, cancel := context.WithCancel(r.server.ctx)
 	defer cancel()
 	if !r.awaitSent(cancel) {
 		return true, net.ErrClosed
@@ -155,7 +155,7 @@ func (r *reader) awaitSent(interrupt func()) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for !r.mu.closed && (len(r.mu.queue) > 0 || r.mu.writing) {
-		r.shrunk.Wait()
+		r.queueShrunk.Wait()
 	}
 	r.mu.interrupt = interrupt
 	return !r.mu.closed && !r.mu.draining
@@ -171,8 +171,8 @@ func (c *conn) interruptLocked() {
 // ends the connection, after the response if there is one.
 func (r *reader) serveCaptured(ctx context.Context, outer *call, req kmsg.Request) (kmsg.Response, error) {
 	cl := &call{
-		c: r.conn, api: outer.api, key: outer.key, version: outer.version, clientID: outer.clientID, flexible: outer.flexible,
-		kind: outer.kind, req: requestFor(outer.key), inline: true, captured: make(chan []byte, 1),
+		conn: r.conn, api: outer.api, key: outer.key, version: outer.version, clientID: outer.clientID, flexible: outer.flexible,
+		statsIndex: outer.statsIndex, req: requestFor(outer.key), inline: true, captured: make(chan []byte, 1),
 	}
 	cl.req.SetVersion(cl.version)
 	req.SetVersion(cl.version)
@@ -213,7 +213,7 @@ func (r *reader) serveCaptured(ctx context.Context, outer *call, req kmsg.Reques
 func (cl *call) capture() {
 	var frame bytes.Buffer
 	if cl.writeTo(&frame) != nil {
-		cl.c.close() // a segment has gone, as it may before any write
+		cl.conn.close() // a segment has gone, as it may before any write
 	}
 	cl.release()
 	cl.captured <- frame.Bytes()
@@ -222,7 +222,7 @@ func (cl *call) capture() {
 // addSessionPartitions adds to an incremental fetch the partitions that it asks for without naming them. The request
 // means the same afterwards.
 func (r *reader) addSessionPartitions(req *kmsg.FetchRequest) {
-	f := r.consumer
+	f := r.consumerSession
 	if f == nil || f.id != req.SessionID || req.SessionEpoch <= epochNewSession {
 		return
 	}

@@ -19,7 +19,7 @@ func (s *Server) joinGroup(cl *call, req *kmsg.JoinGroupRequest) {
 	}
 	j := classicgroup.Join{
 		MemberID: req.MemberID, InstanceID: apimsg.Text(req.InstanceID), RequireKnownMemberID: cl.version >= 4, SkipsAssignment: cl.version >= 9,
-		ClientID: cl.clientID, ClientHost: cl.c.memberHost(),
+		ClientID: cl.clientID, ClientHost: cl.conn.memberHost(),
 		SessionTimeout: int64(req.SessionTimeoutMillis), RebalanceTimeout: int64(req.RebalanceTimeoutMillis),
 		ProtocolType: req.ProtocolType, Protocols: make([]classicgroup.Protocol, len(req.Protocols)),
 	}

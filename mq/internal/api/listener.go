@@ -68,12 +68,12 @@ const brokerLoginTicks = int64(3 * time.Second / janitorPeriod)
 // evictLocked closes the oldest unauthenticated connection if it predates the tick before, and reports whether it did.
 // It spares a broker's login, which each attempt of a refused client would end otherwise.
 func (s *Server) evictLocked(before int64, why string) bool {
-	spared := func(c *conn) bool { return c.overLimit && s.ticks.Load()-c.opened <= brokerLoginTicks }
+	spared := func(c *conn) bool { return c.overLimit && s.ticks.Load()-c.openedAtTick <= brokerLoginTicks }
 	oldest := s.mu.unauthenticated.Front()
 	for oldest != nil && spared(oldest.Value.(*conn)) {
 		oldest = oldest.Next()
 	}
-	if oldest == nil || oldest.Value.(*conn).opened >= before {
+	if oldest == nil || oldest.Value.(*conn).openedAtTick >= before {
 		return false
 	}
 	c := oldest.Value.(*conn)
@@ -168,7 +168,7 @@ func (s *Server) admit(nc net.Conn, l *Listener) {
 func (s *Server) serveLocked(c *conn, slot *descriptors.Slot, br *bufio.Reader) {
 	s.mu.conns[c] = struct{}{}
 	s.mu.hosts[c.host]++
-	if c.via.authenticates() {
+	if c.listenerConfig.authenticates() {
 		c.unauthenticated = s.mu.unauthenticated.PushBack(c)
 	}
 	read := make(chan struct{})
@@ -266,7 +266,7 @@ func refuse(r io.Reader, w io.Writer) {
 	}
 	resp := kmsg.NewApiVersionsResponse()
 	resp.Version, resp.ErrorCode = cl.version, int16(kerr.ThrottlingQuotaExceeded)
-	out := resp.AppendTo(binary.BigEndian.AppendUint32(make([]byte, 4), uint32(cl.corr)))
+	out := resp.AppendTo(binary.BigEndian.AppendUint32(make([]byte, 4), uint32(cl.correlationID)))
 	binary.BigEndian.PutUint32(out, uint32(len(out)-4))
 	_, _ = w.Write(out) // the connection ends either way
 }

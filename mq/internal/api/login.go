@@ -73,14 +73,14 @@ func (s *Server) closeWithdrawn(l *Listener) {
 	var withPasswords []*conn
 	s.mu.Lock()
 	for c := range s.mu.conns {
-		if c.via == l && c.withdrawn.Load() != nil {
+		if c.listenerConfig == l && c.passwordWithdrawn.Load() != nil {
 			withPasswords = append(withPasswords, c)
 		}
 	}
 	s.mu.Unlock()
 
 	for _, c := range withPasswords {
-		if withdrawn := *c.withdrawn.Load(); withdrawn() {
+		if withdrawn := *c.passwordWithdrawn.Load(); withdrawn() {
 			s.connLog.log(slog.LevelInfo, "connection closed", "remote", c.remote, "principal", c.client.Principal, "reason", "its password has been withdrawn")
 			c.close()
 		}
@@ -126,10 +126,10 @@ func (l *login) admit(key kmsg.Key, size int64) error {
 
 // handshake applies the connection quota and runs the TLS handshake, before the first request.
 func (r *reader) handshake() error {
-	if err := r.s.meterConnection(r.client.Host); err != nil {
+	if err := r.server.meterConnection(r.client.Host); err != nil {
 		return err
 	}
-	if r.via.SASL != nil {
+	if r.listenerConfig.SASL != nil {
 		r.login = &login{}
 	}
 
@@ -139,25 +139,25 @@ func (r *reader) handshake() error {
 	}
 	if err := secure.Handshake(); err != nil {
 		if tlsconn.Refused(err) || !quietEnd(err) {
-			return r.s.refuseLogin("TLS handshake: %v", err)
+			return r.server.refuseLogin("TLS handshake: %v", err)
 		}
 		return fmt.Errorf("TLS handshake: %w", err)
 	}
-	if err := tlsrenew.CheckClient(r.via.TLS, new(secure.ConnectionState())); err != nil {
-		return r.s.refuseLogin("TLS handshake: %v", err)
+	if err := tlsrenew.CheckClient(r.listenerConfig.TLS, new(secure.ConnectionState())); err != nil {
+		return r.server.refuseLogin("TLS handshake: %v", err)
 	}
 	if r.login != nil {
 		return nil
 	}
 
-	user, ok, err := secure.User(r.via.Rules)
+	user, ok, err := secure.User(r.listenerConfig.Rules)
 	if err != nil {
-		return r.s.refuseLogin("%v", err)
+		return r.server.refuseLogin("%v", err)
 	}
 	if ok {
 		r.client.Principal = acl.UserPrefix + user
 	}
-	r.s.authenticated(r.conn)
+	r.server.authenticated(r.conn)
 	return nil
 }
 
@@ -172,10 +172,10 @@ func (r *reader) saslHandshake(cl *call) error {
 		return nil
 	}
 
-	resp.SupportedMechanisms = r.via.SASL.Mechanisms
-	if l.exchange = r.via.SASL.Begin(mechanism); l.exchange == nil {
+	resp.SupportedMechanisms = r.listenerConfig.SASL.Mechanisms
+	if l.exchange = r.listenerConfig.SASL.Begin(mechanism); l.exchange == nil {
 		resp.ErrorCode = int16(kerr.UnsupportedSASLMechanism)
-		return r.s.refuseLogin("login by mechanism %.60q, which is not enabled", mechanism)
+		return r.server.refuseLogin("login by mechanism %.60q, which is not enabled", mechanism)
 	}
 	l.raw = cl.version == 0
 	if !l.succeeded {
@@ -222,18 +222,18 @@ func (r *reader) readRaw(size int64) error {
 	if err != nil {
 		return err
 	}
-	cl := &call{c: r.conn, inline: true}
+	cl := &call{conn: r.conn, inline: true}
 	if err := r.enqueue(cl); err != nil {
 		return err
 	}
 	cl.buf = getBuffer(false)
-	cl.end(append(binary.BigEndian.AppendUint32(*cl.buf, 0), challenge...))
+	cl.endResponse(append(binary.BigEndian.AppendUint32(*cl.buf, 0), challenge...))
 	return nil
 }
 
 // loginStep passes a message to the mechanism. A connection's principal never changes, since running calls read it.
 func (r *reader) loginStep(message []byte) ([]byte, error) {
-	ctx, cancel := context.WithTimeout(r.s.ctx, loginTimeMax)
+	ctx, cancel := context.WithTimeout(r.server.ctx, loginTimeMax)
 	defer cancel()
 	l := r.login
 	res, err := l.exchange(ctx, message)
@@ -244,22 +244,22 @@ func (r *reader) loginStep(message []byte) ([]byte, error) {
 		err = errors.New("the client logs in again as another user")
 	}
 	if err != nil {
-		_ = retry.Sleep(r.s.ctx, loginFailurePause)
-		if r.s.lastRefusal.note(r.client.Host, l.mechanism, err.Error()) {
+		_ = retry.Sleep(r.server.ctx, loginFailurePause)
+		if r.server.lastRefusal.note(r.client.Host, l.mechanism, err.Error()) {
 			return nil, errRefusedAgain
 		}
-		return nil, r.s.refuseLogin("login by %s: %v", l.mechanism, err)
+		return nil, r.server.refuseLogin("login by %s: %v", l.mechanism, err)
 	}
 	if !l.succeeded {
 		r.client.Principal = acl.UserPrefix + res.User
-		r.s.authenticated(r.conn)
+		r.server.authenticated(r.conn)
 	}
-	if res.Withdrawn != nil && res.User != r.via.BrokerUser {
-		r.withdrawn.Store(&res.Withdrawn)
+	if res.Withdrawn != nil && res.User != r.listenerConfig.BrokerUser {
+		r.passwordWithdrawn.Store(&res.Withdrawn)
 	}
 
 	*l = login{mechanism: l.mechanism, succeeded: true, expiry: res.Expiry}
-	if most := r.via.SASL.SessionMax; most > 0 && (l.expiry.IsZero() || most < time.Until(l.expiry)) {
+	if most := r.listenerConfig.SASL.SessionMax; most > 0 && (l.expiry.IsZero() || most < time.Until(l.expiry)) {
 		l.expiry = time.Now().Add(most)
 	}
 	return res.Response, nil

@@ -19,7 +19,7 @@ import (
 func (s *Server) metadata(cl *call, req *kmsg.MetadataRequest) {
 	resp := response[*kmsg.MetadataResponse](cl)
 	if s.cfg.AwaitFailover != nil {
-		s.cfg.AwaitFailover(cl.c.working)
+		s.cfg.AwaitFailover(cl.conn.hasMovedRecords)
 	}
 
 	img := cl.clientImage()
@@ -31,7 +31,7 @@ func (s *Server) metadata(cl *call, req *kmsg.MetadataRequest) {
 		resp.ClusterID = &img.ClusterID
 	}
 	for _, id := range img.Advertised() {
-		if b, ok := brokerFor(img.Brokers[id], cl.c.listener); ok {
+		if b, ok := brokerFor(img.Brokers[id], cl.conn.listener); ok {
 			resp.Brokers = append(resp.Brokers, b)
 		}
 	}
@@ -39,7 +39,7 @@ func (s *Server) metadata(cl *call, req *kmsg.MetadataRequest) {
 	all := req.Topics == nil || (cl.version == 0 && len(req.Topics) == 0)
 	if all {
 		for _, name := range img.TopicNames() {
-			resp.Topics = append(resp.Topics, topicFor(img, img.Topics.Get(name), cl.c.listener))
+			resp.Topics = append(resp.Topics, topicFor(img, img.Topics.Get(name), cl.conn.listener))
 		}
 	}
 	create := req.AllowAutoTopicCreation || cl.version < 4
@@ -54,7 +54,7 @@ func (s *Server) metadata(cl *call, req *kmsg.MetadataRequest) {
 		return subject{name: apimsg.Text(t.Topic)}
 	})
 	for i := range req.Topics {
-		resp.Topics = append(resp.Topics, s.requestedTopic(img, &req.Topics[i], create && cl.access.CanAutoCreate(apimsg.Text(req.Topics[i].Topic)), cl.c.listener))
+		resp.Topics = append(resp.Topics, s.requestedTopic(img, &req.Topics[i], create && cl.access.CanAutoCreate(apimsg.Text(req.Topics[i].Topic)), cl.conn.listener))
 	}
 	if cl.version == 0 {
 		withoutOffline(resp.Topics)
@@ -86,7 +86,7 @@ func (s *Server) describeGatewayLogin(gateway string, cl *call, resp *kmsg.Metad
 		return
 	}
 
-	resp.UnknownTags.Set(wire.GatewayTag, []byte(cl.c.client.Principal))
+	resp.UnknownTags.Set(wire.GatewayTag, []byte(cl.conn.client.Principal))
 	if cl.access == nil || !cl.access.ReliesOnWildcards(gateway) {
 		return
 	}
@@ -104,7 +104,7 @@ func (s *Server) narrowTo(principal string, cl *call, resp *kmsg.MetadataRespons
 	if s.cfg.Authorizer == nil {
 		return
 	}
-	other := s.authorizer.Access(acl.Client{Principal: principal, Host: cl.c.client.Host}, cl.key, cl.version)
+	other := s.authorizer.Access(acl.Client{Principal: principal, Host: cl.conn.client.Host}, cl.key, cl.version)
 	if !cl.access.CanCluster(acl.Describe) {
 		resp.Topics = nil
 	}
@@ -116,13 +116,13 @@ func (s *Server) narrowTo(principal string, cl *call, resp *kmsg.MetadataRespons
 // clientImage returns the image for a response that tells the client where to go. If the client should rather ask
 // another broker, the connection closes after that response.
 func (cl *call) clientImage() *metadata.Image {
-	s := cl.c.s
+	s := cl.conn.server
 	if s.cfg.ClientImage == nil {
 		return s.backend.Metadata.Image()
 	}
 	img, dismiss := s.cfg.ClientImage()
 	if dismiss {
-		cl.c.drain()
+		cl.conn.drain()
 	}
 	return img
 }
@@ -239,7 +239,7 @@ type leaderHints struct {
 
 // leader returns a partition's leader and leader epoch. Each is -1 if the broker does not know it.
 func (h *leaderHints) leader(topic topicRef, index int32, refusal kerr.Code) (id, epoch int32) {
-	m := h.c.s.backend.Metadata
+	m := h.c.server.backend.Metadata
 	img := m.Image()
 	if topic.name == "" {
 		topic.name = apimsg.TopicName(img, topic.id)

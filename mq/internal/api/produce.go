@@ -48,7 +48,7 @@ func (s *Server) produce(cl *call, req *kmsg.ProduceRequest) {
 	cl.inline = false
 	onePartition := len(req.Topics) == 1 && len(req.Topics[0].Partitions) == 1
 	// Waking a goroutine takes longer than a small write. It pays only under load, when the goroutine finds more to do.
-	cl.eager = s.producing.Add(1) == 1 && !cl.followed && req.Acks == -1 && onePartition
+	cl.eager = s.producing.Add(1) == 1 && !cl.nextRequestArrived && req.Acks == -1 && onePartition
 
 	refuse := kerr.None
 	switch {
@@ -173,7 +173,7 @@ func (op *produceOp) target(s *Server, topic *kmsg.ProduceResponseTopic, rp *kms
 	if byID && topic.Topic == "" {
 		return nil, kerr.UnknownTopicID
 	}
-	if code := s.guard(topic.Topic, appendTo).Code; code != kerr.None {
+	if code := s.checkTopicChange(topic.Topic, appendTo).Code; code != kerr.None {
 		return nil, code
 	}
 	p, code := s.findPartition(partitionRef{topicRef{topic.Topic, topic.TopicID}, rp.Partition}, byID)
@@ -255,7 +255,7 @@ func (op *produceOp) expire() {
 
 // respond sends the response. No other goroutine uses it any more.
 func (op *produceOp) respond(acks int16) {
-	op.cl.c.s.producing.Add(-1)
+	op.cl.conn.server.producing.Add(-1)
 	if acks != 0 {
 		if op.cl.version >= produceHintsVersion {
 			op.hintLeaders()
@@ -266,7 +266,7 @@ func (op *produceOp) respond(acks int16) {
 	for i := range op.resp.Topics {
 		for j := range op.resp.Topics[i].Partitions {
 			if code := op.resp.Topics[i].Partitions[j].ErrorCode; code != 0 {
-				op.cl.c.close()
+				op.cl.conn.close()
 			}
 		}
 	}
@@ -275,7 +275,7 @@ func (op *produceOp) respond(acks int16) {
 
 // hintLeaders names the leaders of the partitions that this broker does not lead.
 func (op *produceOp) hintLeaders() {
-	hints := leaderHints{c: op.cl.c}
+	hints := leaderHints{c: op.cl.conn}
 	for i := range op.resp.Topics {
 		t := &op.resp.Topics[i]
 		for j := range t.Partitions {

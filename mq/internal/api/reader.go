@@ -69,14 +69,14 @@ func (r *reader) read() {
 	}
 	r.endLongPoll()
 	r.endSessionPolls()
-	r.endSession()
+	r.endFollowerSession()
 	r.endFetches()
 	if r.polls != nil {
 		close(r.polls)
 	}
 	if r.shares != nil {
 		close(r.shares.work)
-		r.s.backend.Queues.Disconnected(r.conn)
+		r.server.backend.Queues.Disconnected(r.conn)
 	}
 
 	r.endConsumerSession()
@@ -86,9 +86,9 @@ func (r *reader) read() {
 		return // the writer closes when the queue is empty
 	}
 	if _, refused := errors.AsType[refusedLogin](err); refused {
-		r.s.connLog.log(slog.LevelWarn, "login refused", "remote", r.remote, "err", fmt.Sprintf("%.500s", err))
+		r.server.connLog.log(slog.LevelWarn, "login refused", "remote", r.remote, "err", fmt.Sprintf("%.500s", err))
 	} else if !quietEnd(err) && !errors.Is(err, errRefusedAgain) {
-		r.s.connLog.log(slog.LevelWarn, "connection closed", "remote", r.remote, "err", fmt.Sprintf("%.500s", err))
+		r.server.connLog.log(slog.LevelWarn, "connection closed", "remote", r.remote, "err", fmt.Sprintf("%.500s", err))
 	}
 	r.close()
 }
@@ -105,15 +105,15 @@ func (r *reader) readOne() error {
 	if _, err := io.ReadFull(r.br, head[:4]); err != nil {
 		return r.readEnd(err)
 	}
-	now := r.s.ticks.Load()
+	now := r.server.ticks.Load()
 	r.lastFrame.Store(now)
 	r.frameSince.Store(max(now, 1))
 	size := int64(int32(binary.BigEndian.Uint32(head[:4])))
 	if r.login != nil && r.login.raw {
 		return r.readRaw(size)
 	}
-	if size < 8 || size > int64(r.s.cfg.RequestBytesMax) {
-		return fmt.Errorf("request of %d bytes, want 8 to %d", size, r.s.cfg.RequestBytesMax)
+	if size < 8 || size > int64(r.server.cfg.RequestBytesMax) {
+		return fmt.Errorf("request of %d bytes, want 8 to %d", size, r.server.cfg.RequestBytesMax)
 	}
 	if _, err := io.ReadFull(r.br, head[4:]); err != nil {
 		return r.readEnd(err)
@@ -142,13 +142,13 @@ func (r *reader) readOne() error {
 		return err
 	}
 	if size > frameStepBytes { // small frames need no budget, so that other clients cannot delay them
-		if !r.s.frames.take(size) {
+		if !r.server.frameBudget.take(size) {
 			return net.ErrClosed
 		}
-		defer r.s.frames.put(size)
+		defer r.server.frameBudget.put(size)
 	}
 
-	r.frameSince.Store(max(r.s.ticks.Load(), 1))
+	r.frameSince.Store(max(r.server.ticks.Load(), 1))
 	if err := r.readBody(head[4:], int(size)); err != nil {
 		return r.readEnd(err)
 	}
@@ -193,7 +193,7 @@ func (r *reader) readBody(first []byte, n int) error {
 			grown := make([]byte, len(r.frame), min(n, 2*cap(r.frame)))
 			copy(grown, r.frame)
 			r.frame = grown
-			r.frameSince.Store(max(r.s.ticks.Load(), 1)) // a large frame on a slow link is making progress
+			r.frameSince.Store(max(r.server.ticks.Load(), 1)) // a large frame on a slow link is making progress
 		}
 		step := r.frame[len(r.frame):min(n, cap(r.frame))]
 		if _, err := io.ReadFull(r.br, step); err != nil {
@@ -215,19 +215,19 @@ func (r *reader) endLongPoll() {
 // awaitCapacity blocks while too many requests are in flight, too many response bytes are unsent, or a quota mutes the
 // connection. A request that may not overlap with earlier ones waits until none is in flight.
 func (r *reader) awaitCapacity(key kmsg.Key) error {
-	limit := r.s.cfg.InFlightMax
+	limit := r.server.cfg.InFlightMax
 	if !overlaps(r.last, key) {
 		limit = 1
 	}
 	r.last = key
 	movesRecords := key == kmsg.Produce || key == kmsg.Fetch || key == kmsg.ShareFetch
-	r.working = r.working || movesRecords
+	r.hasMovedRecords = r.hasMovedRecords || movesRecords
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for !r.mu.closed && (len(r.mu.queue) >= limit || r.mu.unsent > unsentBytesMax) {
-		r.shrunk.Wait()
+		r.queueShrunk.Wait()
 	}
-	if !r.mu.muted.IsZero() {
+	if !r.mu.mutedUntil.IsZero() {
 		r.awaitUnmutedLocked()
 	}
 	if r.mu.closed {
@@ -249,17 +249,17 @@ func (r *reader) enqueue(cl *call) error {
 
 // handle decodes the request in the frame and calls its handler.
 func (r *reader) handle(a *api) error {
-	cl := &call{c: r.conn, api: a, inline: true, followed: r.br.Buffered() > 0, clientID: r.clientID}
+	cl := &call{conn: r.conn, api: a, inline: true, nextRequestArrived: r.br.Buffered() > 0, clientID: r.clientID}
 	body, err := cl.parseHeader(r.frame, &r.fastDecoder)
 	if err != nil {
 		return err
 	}
 	r.clientID = cl.clientID
-	cl.kind, cl.arrived = kindOf(cl.key), time.Since(r.s.meter.began)
+	cl.statsIndex, cl.arrived = kindOf(cl.key), time.Since(r.server.meter.began)
 	if r.shared {
-		r.heard.Store(int64(cl.arrived))
+		r.lastRequestAt.Store(int64(cl.arrived))
 	}
-	if r.s.cfg.Hook != nil {
+	if r.server.cfg.Hook != nil {
 		return r.startHooked(cl, body)
 	}
 	return r.start(cl, body)
@@ -267,7 +267,7 @@ func (r *reader) handle(a *api) error {
 
 // start gives a call its place among the responses, and serves it.
 func (r *reader) start(cl *call, body []byte) error {
-	if r.overtakes(cl) { // its place depends on its body
+	if r.mayOvertake(cl) { // its place depends on its body
 		return r.serve(cl, body)
 	}
 	if err := r.enqueue(cl); err != nil {
@@ -289,13 +289,13 @@ func (r *reader) serve(cl *call, body []byte) error {
 		if err != nil {
 			return cl.malformed(err)
 		}
-		if !r.s.decoded.take(held) {
+		if !r.server.decodeBudget.take(held) {
 			return net.ErrClosed
 		}
-		cl.decoded = held
+		cl.decodedBytes = held
 		defer func() {
-			r.s.decoded.put(cl.decoded)
-			cl.decoded = 0
+			r.server.decodeBudget.put(cl.decodedBytes)
+			cl.decodedBytes = 0
 		}()
 	}
 	if err := cl.decode(body); err != nil {
@@ -308,7 +308,7 @@ func (r *reader) serve(cl *call, body []byte) error {
 	case kmsg.SASLAuthenticate:
 		return r.saslAuthenticate(cl)
 	}
-	if r.overtakes(cl) {
+	if r.mayOvertake(cl) {
 		return r.dispatchShared(cl)
 	}
 	return r.dispatch(cl)
@@ -316,16 +316,16 @@ func (r *reader) serve(cl *call, body []byte) error {
 
 // dispatch applies quotas and ACLs to a request, and calls its handler. It is the only caller of handlers.
 func (r *reader) dispatch(cl *call) error {
-	if r.s.cfg.Pace != nil && !routine(cl.req) {
-		r.s.cfg.Pace.Wake()
+	if r.server.cfg.Pace != nil && !isIdleTraffic(cl.req) {
+		r.server.cfg.Pace.Wake()
 	}
-	if r.s.cfg.Authorizer != nil {
-		cl.access = r.s.accessOf(cl)
+	if r.server.cfg.Authorizer != nil {
+		cl.access = r.server.accessOf(cl)
 	}
 
-	if table := r.s.quotas(); table != nil {
+	if table := r.server.quotas(); table != nil {
 		if cl.metered = cl.startMeter(table, len(r.frame)); cl.metered != nil {
-			defer cl.metered.handled()
+			defer cl.metered.chargeHandlerTime()
 		}
 	}
 	if cl.access != nil {
@@ -339,7 +339,7 @@ func (r *reader) dispatch(cl *call) error {
 	if cl.key == kmsg.Envelope {
 		return r.openEnvelope(cl)
 	}
-	cl.api.handle(r.s, cl)
+	cl.api.handle(r.server, cl)
 	r.waiting = cl.waiting
 	return nil
 }

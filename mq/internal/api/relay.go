@@ -86,7 +86,7 @@ func offerRelay(req *kmsg.ApiVersionsRequest, resp *kmsg.ApiVersionsResponse) {
 }
 
 func (s *Server) relay(cl *call, req *relay.Request) {
-	l, code := s.relayLink(cl.c, req.Topic)
+	l, code := s.relayLink(cl.conn, req.Topic)
 	if code != kerr.None {
 		cl.reply(&relay.Response{Code: code})
 		return
@@ -125,6 +125,7 @@ func (s *Server) relayLink(c *conn, topic []byte) (*relayLink, kerr.Code) {
 	if c.relay.topic != string(topic) {
 		return nil, kerr.InvalidRequest
 	}
+	// ListOffset is called only for its error code, which tells whether this broker still leads.
 	return c.relay, c.relay.log.ListOffset(-1, backend.OffsetLatest, true, false).Code
 }
 
@@ -132,7 +133,7 @@ func (l *relayLink) join() {
 	var address [8]byte
 	_, _ = rand.Read(address[:])
 	defer l.log.Watch(l, false)
-	all := &l.c.s.relays
+	all := &l.c.server.relays
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	if l.hub = all.hubs[l.log]; l.hub == nil {
@@ -152,7 +153,7 @@ func (l *relayLink) leave() {
 		return
 	}
 	l.log.Unwatch(l)
-	all := &l.c.s.relays
+	all := &l.c.server.relays
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	l.hub.mu.Lock()
@@ -197,9 +198,9 @@ func (l *relayLink) authorizeLocked(a *authz.Access) {
 // takeLocked ends the poll, and returns it with its response.
 func (l *relayLink) takeLocked() (*call, []byte) {
 	cl, resp := l.poll, relay.Response{Refusals: l.rights.Refusals}
-	resp.Ops, cl.relayed = l.hub.core.Take(l.member)
+	resp.Ops, cl.relayedBytes = l.hub.core.Take(l.member)
 	l.poll, l.responded = nil, time.Now()
-	return cl, resp.AppendTo(cl.begin())
+	return cl, resp.AppendTo(cl.beginResponse())
 }
 
 // respondLocked responds to the pending poll, if there is one, without blocking on the connection.
@@ -207,7 +208,7 @@ func (l *relayLink) respondLocked() {
 	if l.poll != nil {
 		cl, frame := l.takeLocked()
 		cl.inline, cl.eager = false, l.cheap
-		cl.end(frame)
+		cl.endResponse(frame)
 	}
 }
 
@@ -219,7 +220,7 @@ func (l *relayLink) respondAndUnlock() {
 	}
 	cl, frame := l.takeLocked()
 	l.hub.mu.Unlock()
-	cl.end(frame)
+	cl.endResponse(frame)
 }
 
 // endWait implements longPoll.
@@ -243,7 +244,7 @@ func (l *relayLink) expire() {
 	}
 	l.respondLocked()
 	l.c.mu.Lock()
-	if time.Now().Before(l.c.mu.muted) { // a quota keeps the client's polls from being read
+	if time.Now().Before(l.c.mu.mutedUntil) { // a quota keeps the client's polls from being read
 		l.responded = time.Now()
 	}
 	l.c.mu.Unlock()
@@ -251,7 +252,7 @@ func (l *relayLink) expire() {
 	l.timer.Reset(relayPoll)
 	l.hub.mu.Unlock()
 	if silent {
-		l.c.s.connLog.log(slog.LevelInfo, "connection closed", "remote", l.c.remote, "err", "the client of a relay has stopped polling")
+		l.c.server.connLog.log(slog.LevelInfo, "connection closed", "remote", l.c.remote, "err", "the client of a relay has stopped polling")
 		l.c.close()
 	}
 }

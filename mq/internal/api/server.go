@@ -97,15 +97,16 @@ type Server struct {
 	wg      sync.WaitGroup
 	// authorizer is nil if cfg.Authorizer is.
 	authorizer *authz.Authorizer
-	// frames is the budget for the bytes of large requests, and decoded for their decoded form. A reader always takes
-	// from frames first, so that two readers cannot wait for each other.
-	frames, decoded budget
-	// responses is the budget for unsent fetch responses. Nobody waits for it: responses get smaller when it runs out.
-	responses budget
-	// parked is the budget for fetch sessions, and for fetches that wait for records. A fetch that does not fit
+	// frameBudget is the budget for the bytes of large requests, and decodeBudget for their decoded form. A reader
+	// always takes from frameBudget first, so that two readers cannot wait for each other.
+	frameBudget, decodeBudget budget
+	// responseBudget is the budget for unsent fetch responses. Nobody waits for it: responses get smaller when it runs
+	// out.
+	responseBudget budget
+	// parkingBudget is the budget for fetch sessions, and for fetches that wait for records. A fetch that does not fit
 	// responds at once.
-	parked budget
-	relays relays
+	parkingBudget budget
+	relays        relays
 	// ticks counts the janitor's rounds. It is the clock for idle and stalled connections.
 	ticks atomic.Int64
 	// producing counts the Produce requests that have no response yet.
@@ -141,10 +142,10 @@ func New(cfg Config, b backend.Backend) *Server {
 		s.authorizer = &authz.Authorizer{Policy: *cfg.Authorizer, AutoCreates: cfg.AutoCreates, Metadata: b.Metadata, Shares: b.ShareMembers, Log: s.accessLog.log}
 	}
 
-	s.frames.init(cfg.QueuedBytesMax)
-	s.decoded.init(cfg.QueuedBytesMax)
-	s.responses.init(cfg.QueuedBytesMax)
-	s.parked.init(cfg.QueuedBytesMax)
+	s.frameBudget.init(cfg.QueuedBytesMax)
+	s.decodeBudget.init(cfg.QueuedBytesMax)
+	s.responseBudget.init(cfg.QueuedBytesMax)
+	s.parkingBudget.init(cfg.QueuedBytesMax)
 	s.relays.buffered.init(cfg.QueuedBytesMax)
 	s.relays.hubs = map[backend.Partition]*relayHub{}
 	s.mu.conns, s.mu.hosts = map[*conn]struct{}{}, map[string]int{}
@@ -169,8 +170,8 @@ func (s *Server) Drop() {
 	}
 	s.mu.Unlock()
 	s.cancel()
-	s.frames.close()
-	s.decoded.close()
+	s.frameBudget.close()
+	s.decodeBudget.close()
 }
 
 // Disconnect closes every connection without waiting. Clients may connect again.

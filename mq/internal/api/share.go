@@ -59,7 +59,7 @@ func (s *Server) shareGroupHeartbeat(cl *call, req *kmsg.ShareGroupHeartbeatRequ
 	}
 
 	hb := consumergroup.Heartbeat{
-		MemberID: req.MemberID, Epoch: req.MemberEpoch, ClientID: cl.clientID, ClientHost: cl.c.memberHost(), Rack: req.RackID, Topics: req.SubscribedTopicNames,
+		MemberID: req.MemberID, Epoch: req.MemberEpoch, ClientID: cl.clientID, ClientHost: cl.conn.memberHost(), Rack: req.RackID, Topics: req.SubscribedTopicNames,
 	}
 	switch why := cmp.Or(checkShareMember(req.GroupID, req.MemberID), malformed); {
 	case why != "":

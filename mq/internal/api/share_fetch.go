@@ -47,21 +47,21 @@ type shareOp struct {
 
 // newShareOp returns an op for a request. A late wake for the op's previous request only causes an extra read.
 func newShareOp(cl *call, r backend.ShareRequest) *shareOp {
-	if cl.c.shares == nil {
-		cl.c.shares = &shareWaits{work: make(chan func())}
+	if cl.conn.shares == nil {
+		cl.conn.shares = &shareWaits{work: make(chan func())}
 	}
-	op := cl.c.shares.spare.Swap(nil)
+	op := cl.conn.shares.spare.Swap(nil)
 	if op == nil {
 		op = &shareOp{ShareRequest: backend.ShareRequest{Waiter: backend.NewWaiter()}}
 	}
-	r.Conn, r.Waiter, r.Rights, r.Parts, r.Ended = cl.c, op.Waiter, cl, op.Parts[:0], op.ShareExchange
+	r.Conn, r.Waiter, r.Rights, r.Parts, r.Ended = cl.conn, op.Waiter, cl, op.Parts[:0], op.ShareExchange
 	op.ShareRequest, op.cl, op.fetching, op.waited = r, cl, false, 0
 	op.cutShort.Store(false)
 	return op
 }
 
-// name adds a partition without acknowledgements.
-func (op *shareOp) name(topic zklayout.ID, index int32) *backend.ShareAcks {
+// addPartition adds a partition without acknowledgements.
+func (op *shareOp) addPartition(topic zklayout.ID, index int32) *backend.ShareAcks {
 	named := wire.Extend(&op.Parts)
 	named.Part, named.Acks = share.Part{Topic: topic, Index: index}, named.Acks[:0]
 	return named
@@ -97,7 +97,7 @@ func (s *Server) shareFetch(cl *call, req *kmsg.ShareFetchRequest) {
 	acks := 0
 	for _, t := range req.Topics {
 		for _, p := range t.Partitions {
-			named := op.name(t.TopicID, p.Partition)
+			named := op.addPartition(t.TopicID, p.Partition)
 			for _, b := range p.AcknowledgementBatches {
 				named.Acks = append(named.Acks, shareAck(kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch(b)))
 			}
@@ -131,7 +131,7 @@ func (s *Server) shareAcknowledge(cl *call, req *kmsg.ShareAcknowledgeRequest) {
 	op := newShareOp(cl, backend.ShareRequest{Group: apimsg.Text(req.GroupID), Member: apimsg.Text(req.MemberID), Epoch: req.ShareSessionEpoch, Renews: req.IsRenewAck})
 	for _, t := range req.Topics {
 		for _, p := range t.Partitions {
-			named := op.name(t.TopicID, p.Partition)
+			named := op.addPartition(t.TopicID, p.Partition)
 			for _, b := range p.AcknowledgementBatches {
 				named.Acks = append(named.Acks, shareAck(b))
 			}
@@ -154,7 +154,7 @@ func (op *shareOp) refuse(code kerr.Code, why string) {
 
 // run begins the exchange on the reader, to keep a session's requests in order. Any waiting is on another goroutine.
 func (op *shareOp) run(wait time.Duration) {
-	cl, s := op.cl, op.cl.c.s
+	cl, s := op.cl, op.cl.conn.server
 	if why := checkShareMember(op.Group, op.Member); why != "" {
 		op.refuse(kerr.InvalidRequest, why)
 		return
@@ -169,15 +169,15 @@ func (op *shareOp) run(wait time.Duration) {
 		op.refuse(code, "")
 		return
 	}
-	parked, pause := cl.decoded, op.pause()
-	if (pause <= 0 && op.advance(wait <= 0)) || !s.parked.tryTake(parked) {
+	parked, pause := cl.decodedBytes, op.quotaPause()
+	if (pause <= 0 && op.advance(wait <= 0)) || !s.parkingBudget.tryTake(parked) {
 		op.respond()
 		return
 	}
 
 	cl.waiting, cl.inline = op, false
-	cl.c.shares.run(s, func() {
-		defer s.parked.put(parked)
+	cl.conn.shares.run(s, func() {
+		defer s.parkingBudget.put(parked)
 		if pause > 0 {
 			op.awaitQuota(pause)
 		}
@@ -220,11 +220,11 @@ func (w *shareWaits) next() func() {
 // advance reports whether the response is complete. over means that the client's wait time has passed.
 func (op *shareOp) advance(over bool) bool {
 	if op.fetching = op.fetching && !op.cutShort.Load(); op.fetching {
-		responses := &op.cl.c.s.responses
+		responses := &op.cl.conn.server.responseBudget
 		free := responses.takeUpTo(int64(max(op.bytesMax, 1)))
 		bytes, due, unsure := op.Fetch(max(int(free), 1))
-		op.cl.held = min(int64(bytes), free)
-		responses.put(free - op.cl.held)
+		op.cl.responseBytes = min(int64(bytes), free)
+		responses.put(free - op.cl.responseBytes)
 		op.fetching = !due && (!over || unsure)
 	}
 	return !op.fetching && op.Settled()
@@ -236,16 +236,17 @@ func (op *shareOp) endWait() {
 	op.Waiter.Wake()
 }
 
-// pause returns how long a quota still withholds records from the fetch. Like conn.mute, it ignores a pause of less
-// than a millisecond.
-func (op *shareOp) pause() time.Duration {
+// quotaPause returns how long a quota still withholds records from the fetch. Like conn.mute, it ignores a pause of
+// less than a millisecond.
+func (op *shareOp) quotaPause() time.Duration {
 	if !op.fetching || op.cl.metered == nil {
 		return 0
 	}
-	return (time.Duration(op.Paused.Load()) - time.Since(op.cl.c.s.meter.began)).Truncate(time.Millisecond)
+	return (time.Duration(op.Paused.Load()) - time.Since(op.cl.conn.server.meter.began)).Truncate(time.Millisecond)
 }
 
-// awaitQuota returns after a quota's pause, or when the fetch is cut. The client's wait time begins only then.
+// awaitQuota returns after a quota's pause, or when the next request ends the fetch's wait. The client's wait time
+// begins only then.
 func (op *shareOp) awaitQuota(pause time.Duration) {
 	defer op.Waiter.Wake() // for the first pass of wait
 	timer := time.NewTimer(pause)
@@ -258,12 +259,14 @@ func (op *shareOp) awaitQuota(pause time.Duration) {
 				op.waited = pause
 			}
 			return
-		case <-op.cl.c.s.ctx.Done():
+		case <-op.cl.conn.server.ctx.Done():
 			return
 		}
 	}
 }
 
+// wait calls advance after each wake, until the response is complete. It waits for records for the given time, and then
+// up to shareSettleMax for the share store.
 func (op *shareOp) wait(wait time.Duration) {
 	over := wait <= 0
 	if over {
@@ -284,11 +287,11 @@ func (op *shareOp) wait(wait time.Duration) {
 			}
 			over = true
 			timer.Reset(shareSettleMax)
-		case <-op.cl.c.s.ctx.Done():
+		case <-op.cl.conn.server.ctx.Done():
 			return
 		}
 		if cl := op.cl; cl.session != nil && op.fetching {
-			op.waited, op.fetching = time.Since(cl.c.s.meter.began)-cl.arrived, !cl.c.silent()
+			op.waited, op.fetching = time.Since(cl.conn.server.meter.began)-cl.arrived, !cl.conn.missedPing()
 		}
 		op.cl.access.Renew() // Fetch checks only the topics
 		op.fetching = op.fetching && op.cl.access.Can(acl.Read, acl.Group, op.Group)
@@ -300,7 +303,7 @@ func (op *shareOp) respond() {
 	// An empty response starts no pause, or a session could wait forever for what others have fetched.
 	acquired := func(r backend.ShareResult) bool { return len(r.Acquired) > 0 }
 	if m := op.cl.metered; m != nil && (op.Epoch == backend.ShareOpen || slices.ContainsFunc(results, acquired)) {
-		m.session = op.Paused
+		m.sessionPausedUntil = op.Paused
 	}
 	if op.Adds {
 		op.cl.reply(op.fetchResponse(results, lock))
@@ -312,7 +315,7 @@ func (op *shareOp) respond() {
 	}
 	clear(results)
 	if op.cl.fastDecoded && len(results) <= keptPartsMax {
-		shares := op.cl.c.shares
+		shares := op.cl.conn.shares
 		op.cl, op.Rights = nil, nil
 		shares.spare.Store(op)
 	}
@@ -328,7 +331,7 @@ func (op *shareOp) fetchResponse(results []backend.ShareResult, lock int32) *kms
 		resp.UnknownTags.Set(share.NoticeTag, op.Notice.Encode())
 	}
 	if slices.ContainsFunc(results, func(r backend.ShareResult) bool { return r.Expiring }) {
-		date := max(op.cl.c.s.cfg.Clock.Read().Expiry, 1) // the client takes 0 for none
+		date := max(op.cl.conn.server.cfg.Clock.Read().Expiry, 1) // the client takes 0 for none
 		resp.UnknownTags.Set(share.TimeTag, binary.BigEndian.AppendUint64(nil, uint64(date)))
 	}
 
@@ -380,7 +383,7 @@ func (op *shareOp) leaderOf(r *backend.ShareResult, nodes *[]kmsg.ShareFetchResp
 	if r.Code != kerr.NotLeaderOrFollower && r.AckCode != kerr.NotLeaderOrFollower {
 		return out
 	}
-	metadata := op.cl.c.s.backend.Metadata
+	metadata := op.cl.conn.server.backend.Metadata
 	img := metadata.Image()
 	t := img.TopicByID(r.Topic)
 	if t == nil || img.Partition(t.Name, r.Index) == nil {
@@ -392,7 +395,7 @@ func (op *shareOp) leaderOf(r *backend.ShareResult, nodes *[]kmsg.ShareFetchResp
 	if b == nil || b.ID == metadata.Self() {
 		return out
 	}
-	if e, ok := b.Endpoint(op.cl.c.listener); ok {
+	if e, ok := b.Endpoint(op.cl.conn.listener); ok {
 		out.LeaderID, out.LeaderEpoch = b.ID, p.State.LeaderEpoch
 		if !slices.ContainsFunc(*nodes, func(n kmsg.ShareFetchResponseNodeEndpoint) bool { return n.NodeID == b.ID }) {
 			*nodes = append(*nodes, kmsg.ShareFetchResponseNodeEndpoint{NodeID: b.ID, Host: e.Host, Port: e.Port, Rack: apimsg.Optional(b.Rack)})

@@ -33,14 +33,14 @@ type sessionCalls struct {
 // offerSharing handles wire.SharedTag. A test's hook holds or cuts whole connections, so a server with a hook offers no
 // sharing.
 func (c *conn) offerSharing(req *kmsg.ApiVersionsRequest, resp *kmsg.ApiVersionsResponse) {
-	if value := wire.Tagged(&req.UnknownTags, wire.SharedTag); len(value) == 1 && value[0] <= wire.SharedBegin && c.s.cfg.Hook == nil {
+	if value := wire.Tagged(&req.UnknownTags, wire.SharedTag); len(value) == 1 && value[0] <= wire.SharedBegin && c.server.cfg.Hook == nil {
 		resp.UnknownTags.Set(wire.SharedTag, value)
 		c.shared = c.shared || value[0] == wire.SharedBegin
 	}
 }
 
-// overtakes reports whether a call's response keeps its order only within its session.
-func (r *reader) overtakes(cl *call) bool {
+// mayOvertake reports whether a call's response keeps its order only within its session.
+func (r *reader) mayOvertake(cl *call) bool {
 	return r.shared && (cl.key == kmsg.ShareFetch || cl.key == kmsg.ShareAcknowledge)
 }
 
@@ -59,7 +59,7 @@ func (r *reader) dispatchShared(cl *call) error {
 		return err
 	}
 	if drop { // this needs no ACL, since closing the connection would do the same
-		r.s.backend.Queues.Drop(r.conn, name.group, name.member)
+		r.server.backend.Queues.Drop(r.conn, name.group, name.member)
 		cl.reply(&kmsg.ShareAcknowledgeResponse{})
 		return nil
 	}
@@ -77,7 +77,7 @@ func (r *reader) enqueueShared(cl *call, name sessionName) error {
 		s = &sessionCalls{sessionName: name, calls: make([]*call, 0, 2)}
 	}
 	// The reader cannot wait for capacity here, since that would hold up all sessions.
-	if len(s.calls) >= max(r.s.cfg.InFlightMax, sessionCallsMin) || r.mu.sessionCalls >= sharedCallsMax {
+	if len(s.calls) >= max(r.server.cfg.InFlightMax, sessionCallsMin) || r.mu.sessionCalls >= sharedCallsMax {
 		return fmt.Errorf("too many requests wait on a shared connection: %d of one session, %d of all", len(s.calls), r.mu.sessionCalls)
 	}
 	if r.mu.sessions == nil {
@@ -132,7 +132,7 @@ func (c *conn) dropSessionsLocked() {
 	}
 }
 
-// silent reports whether the client of a shared connection has missed its ping. See wire.PingLateMillis.
-func (c *conn) silent() bool {
-	return time.Since(c.s.meter.began)-time.Duration(c.heard.Load()) > wire.PingLateMillis*time.Millisecond
+// missedPing reports whether the client of a shared connection has missed its ping. See wire.PingLateMillis.
+func (c *conn) missedPing() bool {
+	return time.Since(c.server.meter.began)-time.Duration(c.lastRequestAt.Load()) > wire.PingLateMillis*time.Millisecond
 }

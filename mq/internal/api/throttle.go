@@ -126,8 +126,9 @@ type metered struct {
 	user, client string
 	began        time.Time
 	pause        time.Duration // as of the request's arrival
-	// session is the backend.ShareRequest.Paused that the response sets, as a time of the meter; nil if it sets none.
-	session *atomic.Int64
+	// sessionPausedUntil is the backend.ShareRequest.Paused that the response sets, as a time of the meter; nil if it
+	// sets none.
+	sessionPausedUntil *atomic.Int64
 }
 
 // startMeter counts a request and its bytes. It returns nil for brokers' requests: throttling those harms every client.
@@ -135,14 +136,14 @@ func (cl *call) startMeter(table *quota.Table, bytes int) *metered {
 	if cl.forwarded != nil || (amongBrokers(cl.req) && cl.access.Can(acl.ClusterAction, acl.Cluster, acl.ClusterName)) {
 		return nil
 	}
-	m := &metered{c: cl.c, table: table, user: strings.TrimPrefix(cl.c.client.Principal, acl.UserPrefix), client: cl.clientID, began: time.Now()}
+	m := &metered{c: cl.conn, table: table, user: strings.TrimPrefix(cl.conn.client.Principal, acl.UserPrefix), client: cl.clientID, began: time.Now()}
 	m.pause = min(m.use(quota.Request, 0), briefPause)
 	if cl.key == kmsg.Produce || cl.key == keyRelay {
 		m.pause = max(m.pause, m.use(quota.Produce, float64(bytes)))
 	}
-	c := cl.c
+	c := cl.conn
 	if cl.session != nil && m.pause > 0 {
-		c.mute(min(m.pause, time.Duration(c.overQuota.Use(c.s.meter.now(), 1, sharedRequestRate, 1)*float64(time.Second))))
+		c.mute(min(m.pause, time.Duration(c.overQuota.Use(c.server.meter.now(), 1, sharedRequestRate, 1)*float64(time.Second))))
 	} else {
 		c.mute(m.pause)
 	}
@@ -166,11 +167,12 @@ func (m *metered) use(kind quota.Kind, amount float64) time.Duration {
 	if !ok {
 		return 0
 	}
-	return m.c.s.meter.use(kind, sharers, amount, limit)
+	return m.c.server.meter.use(kind, sharers, amount, limit)
 }
 
-// handled counts the time that the connection's reader has spent on the request.
-func (m *metered) handled() { m.use(quota.Request, 100*time.Since(m.began).Seconds()) }
+// chargeHandlerTime counts the time that the connection's reader has spent on the request. The quota is a percentage of
+// one thread's time.
+func (m *metered) chargeHandlerTime() { m.use(quota.Request, 100*time.Since(m.began).Seconds()) }
 
 // admit counts and limits what an authorized request asks for. It returns false if it has responded itself.
 func (m *metered) admit(cl *call) bool {
@@ -206,7 +208,7 @@ func (m *metered) admit(cl *call) bool {
 // mutations returns how many partitions a request would create or delete. A topic of the default size counts as one.
 func mutations(cl *call) (n int) {
 	has := func(name string) int {
-		_, partitions, _ := cl.c.s.backend.Metadata.Image().Topic(name)
+		_, partitions, _ := cl.conn.server.backend.Metadata.Image().Topic(name)
 		return partitions
 	}
 	switch req := cl.req.(type) {
@@ -227,7 +229,7 @@ func mutations(cl *call) (n int) {
 			n += has(name)
 		}
 		for _, t := range req.Topics {
-			n += max(has(apimsg.Text(t.Topic)), has(apimsg.TopicName(cl.c.s.backend.Metadata.Image(), t.TopicID)))
+			n += max(has(apimsg.Text(t.Topic)), has(apimsg.TopicName(cl.conn.server.backend.Metadata.Image(), t.TopicID)))
 		}
 	}
 	return n
@@ -240,8 +242,9 @@ func (m *metered) setThrottle(resp kmsg.Response) {
 	}
 }
 
-// fetched counts a response with records, and patches the throttle time, its first field, into the encoded frame.
-func (m *metered) fetched(cl *call, frame []byte) {
+// chargeResponse counts a response with records, and patches the throttle time, its first field, into the encoded
+// frame.
+func (m *metered) chargeResponse(cl *call, frame []byte) {
 	if cl.key != kmsg.Fetch && cl.key != kmsg.ShareFetch && cl.key != keyRelay {
 		return
 	}
@@ -251,8 +254,8 @@ func (m *metered) fetched(cl *call, frame []byte) {
 	}
 	if cl.key != kmsg.ShareFetch {
 		m.c.mute(pause)
-	} else if m.session != nil {
-		m.session.Store(int64(time.Since(m.c.s.meter.began) + max(pause, m.pause)))
+	} else if m.sessionPausedUntil != nil {
+		m.sessionPausedUntil.Store(int64(time.Since(m.c.server.meter.began) + max(pause, m.pause)))
 	}
 	binary.BigEndian.PutUint32(frame[at:], uint32(max(pause, m.pause).Milliseconds()))
 }
@@ -265,21 +268,21 @@ func (c *conn) mute(pause time.Duration) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if until := time.Now().Add(pause); until.After(c.mu.muted) {
-		c.mu.muted = until
+	if until := time.Now().Add(pause); until.After(c.mu.mutedUntil) {
+		c.mu.mutedUntil = until
 	}
 }
 
 // awaitUnmutedLocked waits until the connection may be read again.
 func (c *conn) awaitUnmutedLocked() {
-	for !c.mu.closed && !c.mu.draining && time.Now().Before(c.mu.muted) {
-		wake := time.AfterFunc(time.Until(c.mu.muted), func() {
+	for !c.mu.closed && !c.mu.draining && time.Now().Before(c.mu.mutedUntil) {
+		wake := time.AfterFunc(time.Until(c.mu.mutedUntil), func() {
 			c.mu.Lock()
 			defer c.mu.Unlock()
-			c.shrunk.Broadcast()
+			c.queueShrunk.Broadcast()
 		})
-		c.shrunk.Wait()
+		c.queueShrunk.Wait()
 		wake.Stop()
 	}
-	c.mu.muted = time.Time{}
+	c.mu.mutedUntil = time.Time{}
 }

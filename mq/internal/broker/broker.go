@@ -63,8 +63,8 @@ type Broker struct {
 	stopLog  func()
 	stopping atomic.Bool // Shutdown has begun
 
-	// registered is called when the broker has registered, before it stands for controller.
-	registered func()
+	// onRegistered is called when the broker has registered, before it stands for controller.
+	onRegistered func()
 
 	endOnce wake.Once
 	ended   chan struct{}
@@ -93,7 +93,7 @@ func StartWith(ctx context.Context, cfg brokercfg.Config, registered func()) (*B
 		}
 	}
 
-	b := &Broker{cfg: cfg.WithDefaults(), random: newRandom(cfg.Seed, cfg.BrokerID), registered: registered, ended: make(chan struct{})}
+	b := &Broker{cfg: cfg.WithDefaults(), random: newRandom(cfg.Seed, cfg.BrokerID), onRegistered: registered, ended: make(chan struct{})}
 	id := slog.Int("broker", int(cfg.BrokerID))
 	if b.cfg.Logger == brokercfg.NoLogger {
 		b.alerts, b.stopLog = loglimit.Wrap(slog.Default().With(id))
@@ -154,7 +154,7 @@ func (b *Broker) start(ctx context.Context) error {
 	}
 	b.listeners.LogListening(b.began)
 	b.reportForgotten()
-	if open := b.openZnodes(); open != "" {
+	if open := b.openZnodesWarning(); open != "" {
 		b.cfg.Logger.Warn(open)
 	}
 

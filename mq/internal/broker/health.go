@@ -26,7 +26,7 @@ func (b *Broker) Health() error {
 
 // HealthDetails returns what an operator should mend although the broker may serve in full.
 func (b *Broker) HealthDetails() (details []string) {
-	if open := b.openZnodes(); open != "" {
+	if open := b.openZnodesWarning(); open != "" {
 		details = append(details, fmt.Sprintf("broker %d: %s", b.cfg.BrokerID, open))
 	}
 	if ahead := b.ClockOffset(); ahead != 0 {
@@ -38,8 +38,9 @@ func (b *Broker) HealthDetails() (details []string) {
 	return details
 }
 
-// openZnodes describes the risk if the broker has an authorizer that other clients of the ensemble can get around.
-func (b *Broker) openZnodes() string {
+// openZnodesWarning describes the risk if the broker has an authorizer that other clients of the ensemble can get
+// around.
+func (b *Broker) openZnodesWarning() string {
 	why := b.cfg.Znodes.WhyOpen()
 	if b.cfg.SkipsACLs {
 		why = "the node's server has SkipACL"

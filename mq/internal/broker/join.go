@@ -69,7 +69,7 @@ func (b *Broker) keepAlive(session *zksession.Session) {
 		if b.ctx.Err() != nil {
 			return
 		}
-		b.events.expired.Add(1)
+		b.events.sessionsExpired.Add(1)
 		b.cfg.Logger.Warn("the ZooKeeper session has ended", "err", session.ZK.Err())
 		b.view.End(false)
 		next := b.rejoin()
@@ -114,7 +114,7 @@ func (b *Broker) join(ctx context.Context, s *zksession.Session, first bool) err
 		}
 		b.host.ResumeMoves()
 	}
-	b.registered()
+	b.onRegistered()
 	if first {
 		s.AwaitRegistrations(ctx)
 	}

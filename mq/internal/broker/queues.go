@@ -30,14 +30,14 @@ type queueHost struct {
 	admin *admin.Admin
 	// Calls to share-state stores have their own connections. Acknowledgements wait for those calls, and must not wait
 	// behind a write of dead letters.
-	calls, others *peer.Sender[*peer.Call]
-	groups        *grouphost.Host // set before the first image
+	storeCalls, otherCalls *peer.Sender[*peer.Call]
+	groups                 *grouphost.Host // set before the first image
 }
 
 func (b *Broker) startQueues() *queueHost {
 	q := &queueHost{cfg: &b.cfg, view: b.view, admin: b.admin}
-	q.calls = peer.NewSender(b.ctx, b.dialer, b.view.Image, peer.Pipeline)
-	q.others = peer.NewSender(b.ctx, b.dialer, b.view.Image, peer.Pipeline)
+	q.storeCalls = peer.NewSender(b.ctx, b.dialer, b.view.Image, peer.Pipeline)
+	q.otherCalls = peer.NewSender(b.ctx, b.dialer, b.view.Image, peer.Pipeline)
 	q.Service = queuehost.Start(b.ctx, queuehost.Config{
 		Self: b.cfg.BrokerID, Cluster: q, Logs: b.host, CatchUp: b.admin.AwaitGroupConfig, GroupsMax: b.cfg.GroupsMax,
 		Pace: memnet.Pace(b.cfg.Network), Clock: b.cfg.Clock,
@@ -49,8 +49,8 @@ func (b *Broker) startQueues() *queueHost {
 // close returns when no goroutine is left. The broker's context has ended.
 func (q *queueHost) close() {
 	q.Close()
-	q.calls.Close()
-	q.others.Close()
+	q.storeCalls.Close()
+	q.otherCalls.Close()
 }
 
 // roleChanged is called with each role of a replica, in order. It never blocks.
@@ -117,7 +117,7 @@ func (q *queueHost) RaiseBatchBytesMax(ctx context.Context, topic string, bytes 
 // Ask implements queuehost.Cluster.
 func (q *queueHost) Ask(ctx context.Context, broker int32, req kmsg.Request) (kmsg.Response, error) {
 	if req.Key() == int16(kmsg.WriteShareGroupState) {
-		return peer.Ask(ctx, q.calls, broker, req)
+		return peer.Ask(ctx, q.storeCalls, broker, req)
 	}
-	return peer.Ask(ctx, q.others, broker, req)
+	return peer.Ask(ctx, q.otherCalls, broker, req)
 }

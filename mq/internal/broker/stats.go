@@ -56,7 +56,7 @@ func (b *Broker) disks() (all []DiskStats) {
 }
 
 // events counts what has happened to a broker and to the partitions that it leads.
-type events struct{ shrinks, expands, unclean, expired atomic.Int64 }
+type events struct{ shrinks, expands, unclean, sessionsExpired atomic.Int64 }
 
 // count compares two images. Changes that undo each other between the two are not seen.
 func (e *events) count(self int32, before, after *metadata.Image, changed []string) {
@@ -70,6 +70,8 @@ func (e *events) count(self int32, before, after *metadata.Image, changed []stri
 			if p.Version < 0 || q.Version <= p.Version || q.State.Leader != self {
 				continue
 			}
+			// A leader that was no trusted member of the ISR was elected uncleanly, unless it may have joined the ISR
+			// in a state between the two images.
 			trusted := slices.Contains(p.State.ISR, self) && !slices.Contains(p.State.Untrusted, self)
 			switch was, is := len(p.State.ISR), len(q.State.ISR); {
 			case !trusted && (q.Version == p.Version+1 || before.Leader(p) < 0):
@@ -90,11 +92,11 @@ func (b *Broker) Stats() Stats {
 		Uptime: time.Since(b.began), Controller: session != nil && session.Controller.Active(),
 		Connections: b.server.ListenerConnections(), Requests: b.server.Requests(), Compaction: b.host.CompactionStats(),
 		ISRShrinks: b.events.shrinks.Load(), ISRExpands: b.events.expands.Load(), UncleanElections: b.events.unclean.Load(),
-		SessionsExpired: b.events.expired.Load(), RecordsSetAside: b.host.RecordsSetAside(), QueueMessagesLost: b.queues.Lost(), Repair: b.host.RepairStats(),
+		SessionsExpired: b.events.sessionsExpired.Load(), RecordsSetAside: b.host.RecordsSetAside(), QueueMessagesLost: b.queues.Lost(), Repair: b.host.RepairStats(),
 	}
 
 	for _, l := range b.cfg.Listeners {
-		s.Connections[l.Name] += 0
+		s.Connections[l.Name] += 0 // a listener without connections is listed too
 	}
 	s.Resignations, s.Disks = b.host.Resignations(), b.disks()
 	s.RefusedLogins = b.server.RefusedLogins()

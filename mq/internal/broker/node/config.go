@@ -119,7 +119,7 @@ func (c *Config) complete(password string) ([]nodeHost, error) {
 		}
 	}
 	if err == nil {
-		err = c.closeEnsemble()
+		err = c.requireBrokerLogin()
 	}
 	if err != nil {
 		return nil, fmt.Errorf("mq: invalid configuration of node %d: %w", c.ID, err)
@@ -132,7 +132,7 @@ func (c Config) Validate() error {
 	if _, err := c.complete("unused"); err != nil {
 		return err
 	}
-	_, err := c.fresh()
+	_, err := c.isFresh()
 	if err = errors.Join(err, c.Server.Validate()); err != nil {
 		return fmt.Errorf("mq: invalid configuration of node %d: %w", c.ID, err)
 	}

@@ -23,9 +23,9 @@ import (
 // dataPattern matches what nodes, clusters and brokers keep in their directories.
 var dataPattern = lazy.Regexp{Expr: `^((zk|mq)(-\d+)?|broker\.json)$`}
 
-// fresh reports whether the node's broker has never run on its directory. Another node's data there is an error: this
+// isFresh reports whether the node's broker has never run on its directory. Another node's data there is an error: this
 // node would start empty beside it.
-func (c *Config) fresh() (bool, error) {
+func (c *Config) isFresh() (bool, error) {
 	used, err := logdir.Used(c.FS, c.Broker.DataDir)
 	if err != nil {
 		return false, err
@@ -59,7 +59,7 @@ const unitingName, unitedName = "uniting", "united"
 // directories stay as former-zk-ID. After a crash the next call continues.
 func (c *Config) mergeServers(ctx context.Context) error {
 	root := filepath.Dir(c.Server.DataDir)
-	names, _ := c.FS.ReadDir(root) // fresh has read it
+	names, _ := c.FS.ReadDir(root) // isFresh has read it
 	names = slices.DeleteFunc(names, func(name string) bool {
 		return name != unitedName && !(strings.HasPrefix(name, "zk-") && dataPattern.Get().MatchString(name))
 	})

@@ -42,31 +42,31 @@ const (
 // maintain follows the cluster's growth and the removal of nodes, and drives both while this node's broker is the
 // controller. Each round starts from what the ensemble holds, so the next controller continues where one has died.
 func (n *Node) maintain() {
-	listed, told := len(n.hosts), ""
+	listed, lastWarning := len(n.hosts), ""
 	for n.ctx.Err() == nil {
 		period := maintainPeriod
-		err := n.asSuper(n.ctx, func(ctx context.Context, members zk.Membership) error {
+		err := n.asSuperUser(n.ctx, func(ctx context.Context, members zk.Membership) error {
 			if len(members.Servers) > listed {
 				listed = len(members.Servers)
 				n.saveMembers(listed)
 				n.log.Info("the cluster has more nodes than this one lists: list all hosts at its next start", "nodes", listed)
 			}
-			st, err := n.readGrown(ctx, members)
+			st, err := n.readNodesZnode(ctx, members)
 			gone := n.departures.Load()
 			if int(n.grownTo.Load()) < len(members.Servers) || len(gone.leaving) > 0 {
-				period = nodeTick
+				period = nodeTick // a change is under way, so check more often
 			}
-			if _, member := memberOf(members, n.spec().ID); !member && gone.has(n.cfg.ID) {
+			if _, member := memberOf(members, n.ownServerSpec().ID); !member && gone.has(n.cfg.ID) {
 				return n.leave(ctx)
 			}
 			if err != nil || !n.Broker.Admin().Controls() {
 				return err
 			}
-			return errors.Join(n.grow(ctx, members, st.Version), n.readdress(ctx, members), n.shrink(ctx, members, st.Version))
+			return errors.Join(n.grow(ctx, members, st.Version), n.readdress(ctx, members), n.advanceRemovals(ctx, members, st.Version))
 		})
-		newFailure := err != nil && n.ctx.Err() == nil && err.Error() != told
+		newFailure := err != nil && n.ctx.Err() == nil && err.Error() != lastWarning
 		if newFailure && (!isRetriable(err) || errors.Is(err, errMoveRefused)) {
-			told = err.Error()
+			lastWarning = err.Error()
 			n.log.Warn("a change of the cluster's nodes failed, and is tried again", "err", err)
 		}
 		_ = retry.Sleep(n.ctx, period)
@@ -78,14 +78,14 @@ func (n *Node) readdress(ctx context.Context, members zk.Membership) error {
 	if len(n.cfg.Voters) > 0 {
 		return n.followVoters(ctx, members)
 	}
-	names, _, err := n.super.Children(ctx, nodesPath)
+	names, _, err := n.superClient.Children(ctx, nodesPath)
 	for _, name := range names {
 		id, _ := strconv.ParseInt(name, 10, 32)
 		was, member := memberOf(members, id)
 		if !member {
 			continue
 		}
-		data, _, _ := n.super.Get(ctx, path.Join(nodesPath, name))
+		data, _, _ := n.superClient.Get(ctx, path.Join(nodesPath, name))
 		now, err := zk.ParseServerSpec(id, string(data))
 		if err != nil || sameAddresses(was, now) || n.Broker.View().Image().Brokers[int32(id)] != nil {
 			continue
@@ -114,8 +114,8 @@ func (n *Node) liveNodes(members zk.Membership, img *metadata.Image) []int32 {
 func (n *Node) grow(ctx context.Context, members zk.Membership, version int32) error {
 	img := n.Broker.View().Image()
 	live, voters := n.liveNodes(members, img), 0
-	if len(live) > 1 && n.joined.IsZero() {
-		n.joined = time.Now()
+	if len(live) > 1 && n.secondBrokerSeenAt.IsZero() {
+		n.secondBrokerSeenAt = time.Now()
 	}
 
 	var promoted []zk.ServerSpec
@@ -139,7 +139,7 @@ func (n *Node) grow(ctx context.Context, members zk.Membership, version int32) e
 	if lacking > 0 || grownTo >= len(members.Servers) || len(live) < len(members.Servers) {
 		return nil
 	}
-	if grownTo == 1 && time.Since(n.joined) < 2*wire.BrokerDiscoveryMillis*time.Millisecond {
+	if grownTo == 1 && time.Since(n.secondBrokerSeenAt) < 2*wire.BrokerDiscoveryMillis*time.Millisecond {
 		return nil // the first node must not fail before its clients know another
 	}
 
@@ -148,7 +148,7 @@ func (n *Node) grow(ctx context.Context, members zk.Membership, version int32) e
 	if _, lacking = planMoreReplicas(n.Broker.Config(), n.Broker.View().Image(), grownTo, live); lacking > 0 {
 		return nil
 	}
-	_, err := n.super.Set(ctx, nodesPath, fmt.Append(nil, len(live)), version)
+	_, err := n.superClient.Set(ctx, nodesPath, fmt.Append(nil, len(live)), version)
 	if err == nil {
 		n.log.Info("the cluster has grown", "nodes", len(live), "voters", voters)
 		n.warnOfSingleReplicas(n.Broker.View().Image())

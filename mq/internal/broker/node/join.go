@@ -20,15 +20,17 @@ import (
 // A starting node may be new, may have lost its disk, or may have a new address. It must neither begin a second cluster
 // nor take the place of a node that runs.
 //
-// A node without data first checks that its start does no harm (checkStart). Every node waits for a leader
-// (awaitEnsemble), and becomes a member at its current address (becomeMember). If the ensemble has moved, the node also
-// waits until the brokers at the former addresses are no longer registered (awaitFormerBrokers).
+// A node without data, called fresh, first checks that its start does no harm (checkStart). Every node waits for a
+// leader (awaitEnsemble), and becomes a member at its current address (becomeMember). If the ensemble has moved, the
+// node also waits until the brokers at the former addresses are no longer registered (awaitFormerBrokers).
 
 // peerWaitMax is how long a start waits for other nodes that may be down. It is longer than a server's pause between
 // two dials.
 const peerWaitMax = 1500 * time.Millisecond
 
-func (n *Node) spec() zk.ServerSpec { return n.hosts[slices.IndexFunc(n.hosts, n.cfg.isOwn)].spec() }
+func (n *Node) ownServerSpec() zk.ServerSpec {
+	return n.hosts[slices.IndexFunc(n.hosts, n.cfg.isOwn)].spec()
+}
 
 // memberOf returns a server's entry in the ensemble's configuration.
 func memberOf(m zk.Membership, id int64) (zk.ServerSpec, bool) {
@@ -113,7 +115,7 @@ func (n *Node) requestAddress(ctx context.Context, fresh bool) error {
 		return nil // see followVoters
 	}
 
-	own, cfg := n.spec(), n.cfg.Broker.Zookeeper
+	own, cfg := n.ownServerSpec(), n.cfg.Broker.Zookeeper
 	cfg.Servers, cfg.Network, cfg.TLS, cfg.Logger, cfg.OnState = nil, n.cfg.Network, n.cfg.TLS, nil, nil
 	for _, s := range n.cfg.Server.Servers {
 		if s.ID != own.ID {
@@ -138,7 +140,8 @@ func (n *Node) requestAddress(ctx context.Context, fresh bool) error {
 	if found, _ := n.findChroot(asking, c); found { // after an error the next call fails too
 		return n.requestAddress(ctx, fresh)
 	}
-	// The quorum port of closed nodes would refuse this one without saying why.
+	// If the others have ZookeeperSetACL and this node lacks their login, their quorum ports would refuse this one
+	// without saying why.
 	if _, _, err := c.Children(asking, zklayout.BrokerIDsPath); errors.Is(err, zk.ErrNoAuth) && fresh {
 		return zksession.ExplainNoAuth(err)
 	}
@@ -203,9 +206,9 @@ func (n *Node) awaitFormerBrokers(ctx context.Context) error {
 	var expiry *zksession.Expiry
 	for told := false; movedAt != 0; _ = retry.Sleep(ctx, nodeTick) {
 		former := false
-		err := n.asSuper(ctx, func(ctx context.Context, _ zk.Membership) (err error) {
+		err := n.asSuperUser(ctx, func(ctx context.Context, _ zk.Membership) (err error) {
 			if expiry == nil {
-				expiry = zksession.NewExpiry(n.super, n.cfg.Broker.ZookeeperSessionTimeout)
+				expiry = zksession.NewExpiry(n.superClient, n.cfg.Broker.ZookeeperSessionTimeout)
 			}
 			if !expiry.Overdue(ctx) { // a registration that lasts longer belongs to a broker that has moved too
 				former, err = n.registeredBefore(ctx, movedAt)
@@ -230,9 +233,9 @@ func (n *Node) awaitFormerBrokers(ctx context.Context) error {
 
 // registeredBefore reports whether a broker's registration is older than a zxid.
 func (n *Node) registeredBefore(ctx context.Context, zxid int64) (bool, error) {
-	names, _, err := n.super.Children(ctx, zklayout.BrokerIDsPath)
+	names, _, err := n.superClient.Children(ctx, zklayout.BrokerIDsPath)
 	for _, name := range names {
-		_, st, err := n.super.Get(ctx, path.Join(zklayout.BrokerIDsPath, name))
+		_, st, err := n.superClient.Get(ctx, path.Join(zklayout.BrokerIDsPath, name))
 		if !errors.Is(err, zk.ErrNoNode) && (err != nil || st.Czxid < zxid) {
 			return true, err
 		}
@@ -247,24 +250,24 @@ func (n *Node) registeredBefore(ctx context.Context, zxid int64) (bool, error) {
 // until grow gives it a vote.
 func (n *Node) becomeMember(ctx context.Context, fresh bool) error {
 	for ; ; _ = retry.Sleep(ctx, zksession.RetryPause) {
-		err := n.asSuper(ctx, func(ctx context.Context, members zk.Membership) error {
-			if found, err := n.findChroot(ctx, n.super); err != nil || found {
-				n.super.Abandon()
+		err := n.asSuperUser(ctx, func(ctx context.Context, members zk.Membership) error {
+			if found, err := n.findChroot(ctx, n.superClient); err != nil || found {
+				n.superClient.Abandon()
 				return cmp.Or[error](err, zk.ErrSessionMoved) // the next session has the chroot
 			}
-			if err := n.cfg.Broker.Znodes.Probe(ctx, n.super); err != nil {
+			if err := n.cfg.Broker.Znodes.Probe(ctx, n.superClient); err != nil {
 				return err
 			}
-			if _, err := n.readGrown(ctx, members); err != nil {
+			if _, err := n.readNodesZnode(ctx, members); err != nil {
 				return err
 			}
-			own := n.spec()
+			own := n.ownServerSpec()
 			was, member := memberOf(members, own.ID)
-			if err := n.checkReturn(ctx, member, fresh); err != nil {
+			if err := n.refuseIfRemoved(ctx, member, fresh); err != nil {
 				return err
 			}
 			if member && !fresh && len(members.Servers) == 1 { // the ensemble has ended with the former broker
-				zksession.DropRegistration(ctx, n.super, "", n.cfg.ID, func(zk.Stat) bool { return true })
+				zksession.DropRegistration(ctx, n.superClient, "", n.cfg.ID, func(zk.Stat) bool { return true })
 			}
 			if member && sameAddresses(was, own) {
 				return nil

@@ -13,9 +13,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// closeEnsemble carries out ZookeeperSetACL: the server learns the broker's login, keeps the broker's znodes for that
-// login, and asks servers that it does not know to prove it.
-func (c *Config) closeEnsemble() error {
+// requireBrokerLogin carries out ZookeeperSetACL: the server learns the broker's login, keeps the broker's znodes for
+// that login, and asks servers that it does not know to prove it.
+func (c *Config) requireBrokerLogin() error {
 	s, client := &c.Server, &c.Broker.Zookeeper
 	if !c.Broker.ZookeeperSetACL {
 		return nil

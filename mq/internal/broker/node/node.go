@@ -39,18 +39,18 @@ type Node struct {
 	cfg   Config
 	hosts []nodeHost
 	log   *slog.Logger
-	// super is a session that may reconfigure the ensemble. Only start uses it, and after that only maintain. Its
+	// superClient is a session that may reconfigure the ensemble. Only start uses it, and after that only maintain. Its
 	// password never leaves the process.
-	super    *zk.Client
-	password string
+	superClient *zk.Client
+	password    string
 	// grownTo is the number of nodes to which the cluster has finished growing, as last read from nodesPath.
 	grownTo atomic.Int64
 	// departures are the children of nodesPath as last read.
 	departures atomic.Pointer[departures]
 	// serving is set once Server and Broker are.
 	serving atomic.Bool
-	// joined is when this node first saw a second broker. Only maintain uses it.
-	joined time.Time
+	// secondBrokerSeenAt is when this node first saw a second broker. Only maintain uses it.
+	secondBrokerSeenAt time.Time
 
 	ctx     context.Context // ends when the node begins to end
 	cancel  context.CancelCauseFunc
@@ -84,7 +84,7 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 
 // start starts the parts. If it fails, the caller ends those that have started.
 func (n *Node) start(ctx context.Context) error {
-	fresh, err := n.cfg.fresh()
+	fresh, err := n.cfg.isFresh()
 	if err != nil {
 		return err
 	}
@@ -251,6 +251,7 @@ func (n *Node) Ready(ctx context.Context) error {
 		if want := len(members.Servers) + n.countUnjoined(members); int(n.grownTo.Load()) < want {
 			return fmt.Errorf("%w: the cluster is growing to %d nodes, of which %d have joined", broker.ErrNotServing, want, len(members.Servers))
 		}
+		// No cluster grows beyond nodesMax, so with that as its former size only internal topics count.
 		if _, lacking := planMoreReplicas(n.Broker.Config(), n.Broker.View().Image(), nodesMax, n.liveNodes(members, n.Broker.View().Image())); lacking > 0 {
 			return fmt.Errorf("%w: %d partitions of internal topics are being copied", broker.ErrNotServing, lacking)
 		}
@@ -295,8 +296,8 @@ func (n *Node) Close() (err error) {
 			err = n.Broker.Close()
 		}
 		n.wg.Wait()
-		if n.super != nil {
-			n.super.Abandon()
+		if n.superClient != nil {
+			n.superClient.Abandon()
 		}
 		if n.Server != nil {
 			err = errors.Join(err, n.Server.Close())

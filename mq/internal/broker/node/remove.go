@@ -29,11 +29,11 @@ import (
 // ErrRemoved is mq.ErrNodeRemoved.
 var ErrRemoved = errors.New("the node was removed from its cluster")
 
-// checkReturn refuses the start of a node that was removed. An empty node may take a removed one's id.
-func (n *Node) checkReturn(ctx context.Context, member, fresh bool) error {
+// refuseIfRemoved refuses the start of a node that was removed. An empty node may take a removed one's id.
+func (n *Node) refuseIfRemoved(ctx context.Context, member, fresh bool) error {
 	switch gone := n.departures.Load(); {
 	case slices.Contains(gone.removed, n.cfg.ID) && (fresh || member):
-		return n.super.Delete(ctx, zklayout.RemovedPath(n.cfg.ID), zk.AnyVersion)
+		return n.superClient.Delete(ctx, zklayout.RemovedPath(n.cfg.ID), zk.AnyVersion)
 	case gone.has(n.cfg.ID) && !member:
 		return fmt.Errorf("%w: to add it again, start it with an empty directory", ErrRemoved)
 	}
@@ -43,7 +43,7 @@ func (n *Node) checkReturn(ctx context.Context, member, fresh bool) error {
 // leave ends a node that is no longer a member. After a power failure the others need its vote until they have stored
 // an entry that follows the reconfiguration, so it makes a write first.
 func (n *Node) leave(ctx context.Context) error {
-	if _, err := n.super.Set(ctx, zklayout.LeavingPath(n.cfg.ID), nil, zk.AnyVersion); err != nil && !errors.Is(err, zk.ErrNoNode) {
+	if _, err := n.superClient.Set(ctx, zklayout.LeavingPath(n.cfg.ID), nil, zk.AnyVersion); err != nil && !errors.Is(err, zk.ErrNoNode) {
 		return err
 	}
 	n.log.Info("this node has been removed from the cluster, and stops")
@@ -69,6 +69,7 @@ func (n *Node) remove(ctx context.Context, id int32) backend.Outcome {
 	return out
 }
 
+// askRemoval takes step 1 unless that is done, and returns the progress. The zero Outcome means that the node is gone.
 func (n *Node) askRemoval(ctx context.Context, c *zk.Client, id int32) (out backend.Outcome, err error) {
 	if err := c.Sync(ctx, nodesPath); err != nil {
 		return out, err
@@ -105,11 +106,11 @@ func (n *Node) askRemoval(ctx context.Context, c *zk.Client, id int32) (out back
 		if _, err := c.Multi(ctx, ops...); err != nil {
 			return out, err
 		}
-		n.log.Info("a node is being removed", "removing", id, "partitions", plan.left[id])
+		n.log.Info("a node is being removed", "removing", id, "partitions", plan.replicasLeft[id])
 	}
 
-	text := fmt.Sprintf("%d partitions have yet to leave it", plan.left[id])
-	if plan.left[id] == 0 {
+	text := fmt.Sprintf("%d partitions have yet to leave it", plan.replicasLeft[id])
+	if plan.replicasLeft[id] == 0 {
 		text = "its vote and its registration have yet to end"
 	}
 	if why := cmp.Or(plan.blocked, plan.lacksQuorum()); why != "" {
@@ -134,8 +135,8 @@ func (n *Node) refuseRemoval(members zk.Membership, plan *removal, id int32) bac
 	return backend.Outcome{}
 }
 
-// shrink takes the next step of the removals.
-func (n *Node) shrink(ctx context.Context, members zk.Membership, version int32) error {
+// advanceRemovals takes the next step of the removals.
+func (n *Node) advanceRemovals(ctx context.Context, members zk.Membership, version int32) error {
 	leaving := n.departures.Load().leaving
 	if len(leaving) == 0 {
 		return nil
@@ -146,9 +147,10 @@ func (n *Node) shrink(ctx context.Context, members zk.Membership, version int32)
 		n.log.Info("moving partitions off nodes that are being removed", "starting", len(plan.moves), "nodes", leaving)
 		return n.reassign(ctx, plan.moves)
 	}
+	// Find a node without replicas that is ready for step 3 (it is still a member) or step 4 (its broker is gone).
 	at := slices.IndexFunc(leaving, func(id int32) bool {
 		_, member := memberOf(members, configkeys.ServerID(id))
-		return plan.left[id] == 0 && (member || plan.img.Brokers[id] == nil)
+		return plan.replicasLeft[id] == 0 && (member || plan.img.Brokers[id] == nil)
 	})
 	if at < 0 {
 		return nil
@@ -157,7 +159,7 @@ func (n *Node) shrink(ctx context.Context, members zk.Membership, version int32)
 
 	// A topic may just have been placed there, and not be in the image yet.
 	_ = retry.Sleep(ctx, nodeTick)
-	if plan = n.planRemoval(members, n.Broker.View().Image(), leaving); plan.left[id] > 0 {
+	if plan = n.planRemoval(members, n.Broker.View().Image(), leaving); plan.replicasLeft[id] > 0 {
 		return nil
 	}
 	if _, member := memberOf(members, configkeys.ServerID(id)); !member {
@@ -174,7 +176,7 @@ func (n *Node) shrink(ctx context.Context, members zk.Membership, version int32)
 			change.Members = append(change.Members, s)
 		}
 	}
-	_, _, err := n.super.Reconfig(ctx, change)
+	_, _, err := n.superClient.Reconfig(ctx, change)
 	return err
 }
 
@@ -185,17 +187,17 @@ func (n *Node) forgetBroker(ctx context.Context, img *metadata.Image, id int32, 
 	for topic, t := range img.Tombstones {
 		confirm := zklayout.TombstoneConfirmPath(topic, id)
 		if !t.Confirmed[id] && slices.Contains(t.Brokers(), id) {
-			if _, err := n.super.Create(ctx, confirm, nil, zk.Persistent, acl(confirm)...); err != nil && !errors.Is(err, zk.ErrNodeExists) && !errors.Is(err, zk.ErrNoNode) {
+			if _, err := n.superClient.Create(ctx, confirm, nil, zk.Persistent, acl(confirm)...); err != nil && !errors.Is(err, zk.ErrNodeExists) && !errors.Is(err, zk.ErrNoNode) {
 				return err
 			}
 		}
 	}
 	for _, znode := range []string{zklayout.SuspicionPath(id), zklayout.ReportPath(id), zklayout.IncarnationPath(id)} {
-		if err := n.super.Delete(ctx, znode, zk.AnyVersion); err != nil && !errors.Is(err, zk.ErrNoNode) {
+		if err := n.superClient.Delete(ctx, znode, zk.AnyVersion); err != nil && !errors.Is(err, zk.ErrNoNode) {
 			return err
 		}
 	}
-	_, err := n.super.Multi(ctx, zk.SetOp(nodesPath, fmt.Append(nil, min(int(n.grownTo.Load()), members)), version),
+	_, err := n.superClient.Multi(ctx, zk.SetOp(nodesPath, fmt.Append(nil, min(int(n.grownTo.Load()), members)), version),
 		zk.DeleteOp(zklayout.LeavingPath(id), zk.AnyVersion), zk.CreateOp(zklayout.RemovedPath(id), nil, zk.Persistent, acl(nodesPath)...))
 	if err == nil {
 		n.log.Info("a node has been removed", "removed", id, "nodes", members)
@@ -213,9 +215,9 @@ type removal struct {
 	racks        map[int32]string
 	replicaCount map[int32]int // replicas, by broker
 
-	moves   []controller.Move // the reassignments to begin now
-	left    map[int32]int     // partitions that still have a replica there, by broker
-	blocked string            // why one of them cannot move now; may be empty
+	moves        []controller.Move // the reassignments to begin now
+	replicasLeft map[int32]int     // partitions that still have a replica there, by broker
+	blocked      string            // why one of them cannot move now; may be empty
 }
 
 func (r *removal) runs(id int32) bool { return r.img.Brokers[id] != nil && !r.img.Suspected(id) }
@@ -237,7 +239,7 @@ func (r *removal) lacksQuorum() string {
 }
 
 func (n *Node) planRemoval(members zk.Membership, img *metadata.Image, leaving []int32) *removal {
-	r := &removal{img: img, leaving: leaving, racks: map[int32]string{}, replicaCount: map[int32]int{}, left: map[int32]int{}}
+	r := &removal{img: img, leaving: leaving, racks: map[int32]string{}, replicaCount: map[int32]int{}, replicasLeft: map[int32]int{}}
 	for _, s := range members.Servers {
 		id := n.brokerOf(s)
 		if r.leaves(id) {
@@ -265,7 +267,7 @@ func (r *removal) planMoves() {
 		for i, p := range r.img.Topics.Get(name).Partitions {
 			for _, id := range p.Replicas {
 				r.replicaCount[id]++
-				r.left[id] += oneIf(r.leaves(id))
+				r.replicasLeft[id] += oneIf(r.leaves(id))
 			}
 			if !r.img.Deleting[name] && slices.ContainsFunc(p.Replicas, r.leaves) {
 				affected = append(affected, controller.TopicPartition{Topic: name, Partition: int32(i)})

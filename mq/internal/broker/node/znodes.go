@@ -19,15 +19,15 @@ import (
 // record removals, see departures.
 const nodesPath = zklayout.NodesPath
 
-// readGrown reads nodesPath and its children. The first node creates that znode, before any node can have joined the
-// initial ones.
-func (n *Node) readGrown(ctx context.Context, members zk.Membership) (zk.Stat, error) {
+// readNodesZnode reads nodesPath and its children. The first node creates that znode, before any node can have joined
+// the initial ones.
+func (n *Node) readNodesZnode(ctx context.Context, members zk.Membership) (zk.Stat, error) {
 	for {
-		data, st, err := n.super.Get(ctx, nodesPath)
+		data, st, err := n.superClient.Get(ctx, nodesPath)
 		if err == nil {
 			grownTo, _ := strconv.Atoi(string(data)) // an unreadable value makes the cluster grow again
 			var gone *departures
-			if gone, err = readDepartures(ctx, n.super, st); err == nil {
+			if gone, err = readDepartures(ctx, n.superClient, st); err == nil {
 				n.departures.Store(gone)
 				n.grownTo.Store(int64(grownTo))
 			}
@@ -35,26 +35,26 @@ func (n *Node) readGrown(ctx context.Context, members zk.Membership) (zk.Stat, e
 		if !errors.Is(err, zk.ErrNoNode) {
 			return st, err
 		}
-		if err := n.createGrown(ctx, len(members.Servers)); err != nil && !errors.Is(err, zk.ErrNodeExists) {
+		if err := n.createNodesZnode(ctx, len(members.Servers)); err != nil && !errors.Is(err, zk.ErrNodeExists) {
 			return st, err
 		}
 	}
 }
 
-// createGrown creates nodesPath. No node has started its broker yet, so any brokers on record are those of a Cluster or
-// a restore that has made the data. If they are fewer than the nodes, the cluster has yet to grow.
-func (n *Node) createGrown(ctx context.Context, nodes int) error {
-	brokers, _, err := n.super.Children(ctx, zklayout.IncarnationsPath)
+// createNodesZnode creates nodesPath. No node has started its broker yet, so any brokers on record are those of a
+// Cluster or a restore that has made the data. If they are fewer than the nodes, the cluster has yet to grow.
+func (n *Node) createNodesZnode(ctx context.Context, nodes int) error {
+	brokers, _, err := n.superClient.Children(ctx, zklayout.IncarnationsPath)
 	if err != nil && !errors.Is(err, zk.ErrNoNode) {
 		return err
 	}
 	if len(brokers) > 0 {
 		nodes = min(nodes, len(brokers))
 	}
-	if err := zksession.EnsurePaths(ctx, &n.cfg.Broker, n.super, path.Dir(nodesPath)); err != nil {
+	if err := zksession.EnsurePaths(ctx, &n.cfg.Broker, n.superClient, path.Dir(nodesPath)); err != nil {
 		return err
 	}
-	_, err = n.super.Create(ctx, nodesPath, fmt.Append(nil, nodes), zk.Persistent, n.cfg.Broker.Znodes.ACL(nodesPath)...)
+	_, err = n.superClient.Create(ctx, nodesPath, fmt.Append(nil, nodes), zk.Persistent, n.cfg.Broker.Znodes.ACL(nodesPath)...)
 	return err
 }
 
@@ -84,25 +84,25 @@ func readDepartures(ctx context.Context, c *zk.Client, nodes zk.Stat) (*departur
 	return d, err
 }
 
-// asSuper calls fn with the node's super user session, which it begins if needed, and the ensemble's configuration.
-func (n *Node) asSuper(ctx context.Context, fn func(context.Context, zk.Membership) error) error {
+// asSuperUser calls fn with the node's super user session, which it begins if needed, and the ensemble's configuration.
+func (n *Node) asSuperUser(ctx context.Context, fn func(context.Context, zk.Membership) error) error {
 	ctx, cancel := context.WithTimeout(ctx, zksession.CallTimeout)
 	defer cancel()
-	if n.super != nil && n.super.Err() != nil {
-		n.super.Abandon()
-		n.super = nil
+	if n.superClient != nil && n.superClient.Err() != nil {
+		n.superClient.Abandon()
+		n.superClient = nil
 	}
-	if n.super == nil {
+	if n.superClient == nil {
 		cfg := n.cfg.Broker.Zookeeper
 		cfg.Auth, cfg.OnState = append(slices.Clone(cfg.Auth), zk.DigestAuth("node", n.password)), nil
 		c, err := zk.Connect(ctx, cfg)
 		if err != nil {
 			return err
 		}
-		n.super = c
+		n.superClient = c
 	}
 
-	members, _, err := n.super.Config(ctx)
+	members, _, err := n.superClient.Config(ctx)
 	if err == nil && members.Version == 0 {
 		err = zk.ErrReconfigInProgress // the first leader is writing it
 	}
@@ -122,7 +122,7 @@ func (n *Node) reconfigure(ctx context.Context, members zk.Membership, servers .
 		})
 		change.Joining, change.Members = nil, append(kept, servers...)
 	}
-	_, _, err := n.super.Reconfig(ctx, change)
+	_, _, err := n.superClient.Reconfig(ctx, change)
 	return err
 }
 

@@ -11,9 +11,9 @@ import (
 //
 // A change passes these steps:
 //  1. Put or Remove records a changed znode, and queues the topics and partitions that it affects (znodes.go).
-//  2. Ready plans what is queued (plan.go), and returns the writes to the shell, which is the caller that does the I/O.
+//  2. Ready plans what is queued (plan.go), and returns the writes to the caller, which does the I/O.
 //  3. Done takes each write's outcome. It records a committed write in the copy. After any other outcome it has the
-//     shell read the write's znodes again.
+//     caller read the write's znodes again.
 //  4. The topic or partition is queued again, until planning finds nothing left to write.
 
 // Controller holds one broker's view of the cluster's znodes, and plans changes to them. Create it with New.
@@ -42,7 +42,7 @@ type Controller struct {
 	out Ready // what the next call of Ready returns
 }
 
-// pendingWrite is a write whose outcome the shell has not reported yet.
+// pendingWrite is a write whose outcome the caller has not reported yet.
 type pendingWrite struct {
 	ops       []zklayout.Op
 	topic     string  // "" for a write that concerns no topic
@@ -64,7 +64,7 @@ func New(cfg Config) *Controller {
 	}
 	return &Controller{
 		cfg: cfg, znodes: newZnodes(), requests: newRequests(), failover: newFailover(),
-		healthState: healthState{reports: make(map[int32]zklayout.Report), own: zklayout.Report{Incarnation: zklayout.NoIncarnation}},
+		healthState: healthState{reports: make(map[int32]zklayout.Report), ownReport: zklayout.Report{Incarnation: zklayout.NoIncarnation}},
 		inFlight:    make(map[uint64]*pendingWrite), queued: make(map[TopicPartition]bool),
 	}
 }
@@ -78,7 +78,7 @@ func (c *Controller) Start(session, nowMillis int64) {
 }
 
 // Stop ends this broker's time as controller or candidate, because its session has expired or it is shutting down.
-// Pending requests fail with NotController. The shell may still call Done for writes in flight.
+// Pending requests fail with NotController. The caller may still call Done for writes in flight.
 func (c *Controller) Stop() {
 	c.candidate = false
 	c.updateRole()
@@ -90,8 +90,8 @@ func (c *Controller) Role() Role { return c.role }
 // updateRole derives this broker's role from /controller. A change of role fails all pending requests.
 func (c *Controller) updateRole() {
 	c.failoverDirty = true
-	e := c.entry
-	holdsEntry := c.hasEntry && e.Broker == c.cfg.Broker && c.entryOwner == c.session
+	e := c.controllerZnode
+	holdsEntry := c.hasController && e.Broker == c.cfg.Broker && c.controllerSession == c.session
 	active := c.candidate && holdsEntry && e.Epoch >= 0
 	next := Role{Active: active}
 	if active {
@@ -111,7 +111,7 @@ func (c *Controller) updateRole() {
 
 // writeFenced adds a write to the output that ZooKeeper refuses if another controller has been elected since this one.
 func (c *Controller) writeFenced(reason string, p pendingWrite, ops ...zklayout.Op) {
-	p.ops = slices.Insert(ops, 0, zklayout.Check(zklayout.ControllerEpochPath, c.entry.EpochVersion))
+	p.ops = slices.Insert(ops, 0, zklayout.Check(zklayout.ControllerEpochPath, c.controllerZnode.EpochVersion))
 	c.writeUnfenced(reason, p)
 }
 
@@ -123,7 +123,7 @@ func (c *Controller) writeUnfenced(reason string, p pendingWrite) {
 	c.out.Writes = append(c.out.Writes, Write{ID: c.lastWrite, Ops: p.ops, Reason: reason})
 }
 
-// Done reports the outcome of a write. The shell must report every write, and an abandoned one as Unknown.
+// Done reports the outcome of a write. The caller must report every write, and an abandoned one as Unknown.
 func (c *Controller) Done(id uint64, outcome zklayout.Outcome) {
 	p, ok := c.inFlight[id]
 	if !ok {
@@ -135,7 +135,7 @@ func (c *Controller) Done(id uint64, outcome zklayout.Outcome) {
 		return
 	}
 
-	c.clearBusy(p, outcome)
+	c.clearWriting(p, outcome)
 	if outcome == zklayout.Committed {
 		c.recordCommitted(p)
 	} else {
@@ -156,13 +156,13 @@ func (c *Controller) Done(id uint64, outcome zklayout.Outcome) {
 	}
 }
 
-// clearBusy lets the subject of a finished write be planned again, and counts the topic's refused writes.
-func (c *Controller) clearBusy(p *pendingWrite, outcome zklayout.Outcome) {
+// clearWriting lets the subject of a finished write be planned again, and counts the topic's refused writes.
+func (c *Controller) clearWriting(p *pendingWrite, outcome zklayout.Outcome) {
 	if p.topic == "" {
 		if p.tombstone.IsZero() {
 			c.electing = false
 		} else if s := c.tombstones[p.tombstone]; s != nil {
-			s.busy = false
+			s.writing = false
 		}
 		return
 	}
@@ -170,7 +170,7 @@ func (c *Controller) clearBusy(p *pendingWrite, outcome zklayout.Outcome) {
 	t := c.topic(p.topic)
 	c.recheck(p.topic)
 	if p.parts == nil {
-		t.busy = false
+		t.writingTopic = false
 		for _, n := range t.postponed {
 			c.enqueue(p.topic, n)
 		}
@@ -178,17 +178,17 @@ func (c *Controller) clearBusy(p *pendingWrite, outcome zklayout.Outcome) {
 	}
 	for _, n := range p.parts {
 		if part := t.parts[n]; part != nil {
-			part.busy = false
+			part.writing = false
 		}
-		t.writes--
+		t.partitionWrites--
 	}
 
 	switch outcome {
 	case zklayout.Committed:
-		t.refusals = 0
+		t.refusedWrites = 0
 	case zklayout.Refused:
-		t.refusals++
-		if t.refusals == refusalsMax {
+		t.refusedWrites++
+		if t.refusedWrites == refusalsMax {
 			c.out.Notes = append(c.out.Notes, "topic "+p.topic+": writes refused though nothing changes; given up until it does")
 		}
 	}
@@ -197,7 +197,7 @@ func (c *Controller) clearBusy(p *pendingWrite, outcome zklayout.Outcome) {
 // recordCommitted applies a committed write to the copy of the znodes, so that planning need not wait for the watch.
 func (c *Controller) recordCommitted(p *pendingWrite) {
 	for _, op := range p.ops {
-		n := Node{Path: op.Path, Data: op.Data, Mzxid: c.seen[op.Path].mzxid}
+		n := Node{Path: op.Path, Data: op.Data, Mzxid: c.znodeVersions[op.Path].mzxid}
 		switch op.Type {
 		case zklayout.OpCreate:
 			if op.Ephemeral {
@@ -205,7 +205,7 @@ func (c *Controller) recordCommitted(p *pendingWrite) {
 			}
 			c.recordZnode(n, fromOwnWrite)
 		case zklayout.OpSet:
-			if n.Version = op.Version + 1; n.Version >= c.seen[op.Path].version { // otherwise Put has already recorded a later write
+			if n.Version = op.Version + 1; n.Version >= c.znodeVersions[op.Path].version { // otherwise Put has already recorded a later write
 				c.recordZnode(n, fromOwnWrite)
 			}
 		case zklayout.OpDelete:
@@ -214,13 +214,13 @@ func (c *Controller) recordCommitted(p *pendingWrite) {
 	}
 }
 
-// reread asks the shell to read a path again. Planning that depends on the path waits for the read.
+// reread asks the caller to read a path again. Planning that depends on the path waits for the read.
 func (c *Controller) reread(path string) {
 	ref := zklayout.ParsePath(path)
-	if c.reads[path] > 0 || ref.Kind == zklayout.KindOther {
+	if c.pendingReads[path] > 0 || ref.Kind == zklayout.KindOther {
 		return
 	}
-	c.reads[path] = 1
+	c.pendingReads[path] = 1
 	c.out.Reads = append(c.out.Reads, path)
 	c.countReads(ref, 1)
 }
@@ -232,14 +232,14 @@ func (c *Controller) countReads(ref zklayout.Ref, n int) {
 	case ref.Topic != "":
 		t := c.topic(ref.Topic)
 		c.recheck(ref.Topic)
-		t.reads += n
-		if t.reads == 0 {
+		t.pendingReads += n
+		if t.pendingReads == 0 {
 			c.enqueueTopic(t)
 		}
 	case !ref.ID.IsZero():
 		s := c.tombstone(ref.ID)
-		s.reads += n
-		if s.reads == 0 {
+		s.pendingReads += n
+		if s.pendingReads == 0 {
 			c.tombstoneQueue[ref.ID] = true
 			c.forgetTombstone(ref.ID)
 		}
@@ -251,22 +251,22 @@ func (c *Controller) countReads(ref zklayout.Ref, n int) {
 	}
 }
 
-// ReadDone reports that the shell has read a path of Ready.Reads and called Put or Remove. If ok is false, the read
-// failed and the next Ready asks for it again; the shell must pace such retries.
+// ReadDone reports that the caller has read a path of Ready.Reads and called Put or Remove. If ok is false, the read
+// failed and the next Ready asks for it again; the caller must pace such retries.
 func (c *Controller) ReadDone(path string, ok bool) {
 	switch {
-	case c.reads[path] == 0:
+	case c.pendingReads[path] == 0:
 	case !ok:
 		c.out.Reads = append(c.out.Reads, path)
 	default:
-		delete(c.reads, path)
+		delete(c.pendingReads, path)
 		c.countReads(zklayout.ParsePath(path), -1)
 	}
 }
 
-// Ready returns the work that the shell has to carry out, or false if there is none.
+// Ready returns the work that the caller has to carry out, or false if there is none.
 func (c *Controller) Ready() (Ready, bool) {
-	vacant := !c.hasEntry && c.electionReads == 0
+	vacant := !c.hasController && c.electionReads == 0
 	if c.candidate && vacant && !c.electing {
 		c.standForElection()
 	}

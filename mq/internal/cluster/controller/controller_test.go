@@ -93,7 +93,7 @@ func TestStaleNodesAreIgnored(t *testing.T) {
 	c.Put(Node{Path: path, Data: zklayout.EncodeState(zklayout.PartitionState{Leader: 2, ISR: []int32{2}}), Version: 3, Mzxid: 8})
 	c.Remove(path, 5)
 	require.Equal(t, int32(3), c.topics["topic-0"].parts[0].state.LeaderEpoch)
-	require.True(t, c.topics["topic-0"].parts[0].exists)
+	require.True(t, c.topics["topic-0"].parts[0].stateReadable)
 	c.Done(999, zklayout.Committed)
 	c.ReadDone("/nothing", true)
 	_, ok := c.Ready()

@@ -43,7 +43,7 @@ func (c *Controller) collides(name string) string {
 	flat := metricName(name)
 	others := slices.Clone(c.byMetricName[flat])
 	for other, r := range c.creations {
-		if r.flat == flat {
+		if r.metricName == flat {
 			others = append(others, other)
 		}
 	}

@@ -18,36 +18,36 @@ import (
 // planDeletion replaces a topic by its tombstone. A large topic takes several multis, of which the last deletes the
 // topic's own znode.
 func (c *Controller) planDeletion(t *topic) {
-	if t.writes > 0 {
+	if t.partitionWrites > 0 {
 		return
 	}
-	if !c.has(zklayout.TopicPath(t.name)) {
-		t.busy = true
+	if !c.znodeExists(zklayout.TopicPath(t.name)) {
+		t.writingTopic = true
 		c.writeFenced("no topic "+t.name+" to delete", pendingWrite{topic: t.name}, zklayout.Delete(zklayout.DeleteTopicPath(t.name), zklayout.AnyVersion))
 		return
 	}
-	if c.cfg.KeepTopics && !c.has(zklayout.TombstonePath(t.value.ID)) {
-		t.busy = true
+	if c.cfg.KeepTopics && !c.znodeExists(zklayout.TombstonePath(t.value.ID)) {
+		t.writingTopic = true
 		c.writeFenced("keep topic "+t.name, pendingWrite{topic: t.name}, zklayout.Delete(zklayout.DeleteTopicPath(t.name), zklayout.AnyVersion))
 		return
 	}
 	if !t.exists {
 		return // without a readable assignment, the tombstone could not list the brokers that hold data
 	}
-	if t.value.ID.IsZero() {
+	if t.value.ID.IsZero() { // a tombstone is named by the topic's id, which planTopic assigns
 		c.planTopic(t)
 		return
 	}
 
 	id := t.value.ID
 	var ops []zklayout.Op
-	if !c.has(zklayout.TombstonePath(id)) {
+	if !c.znodeExists(zklayout.TombstonePath(id)) {
 		ops = append(ops, zklayout.Create(zklayout.TombstonePath(id), zklayout.EncodeTombstone(zklayout.Tombstone{Topic: t.name, ID: id, Replicas: t.value.Replicas})))
 	}
 	left := 0
 	for _, p := range sortedParts(t) {
 		part := t.part(p)
-		if !part.present && !part.dir {
+		if !part.stateExists && !part.parentExists {
 			continue
 		}
 		left++
@@ -58,12 +58,12 @@ func (c *Controller) planDeletion(t *topic) {
 	}
 
 	ops = slices.Insert(ops, 0, zklayout.Check(zklayout.TopicPath(t.name), t.version))
-	if left <= c.cfg.ChunkMax {
+	if left <= c.cfg.ChunkMax { // the last multi: its deletion of the topic checks the version, so ops[0] is dropped
 		ops = append(ops[1:], deleteOps(c.existingPaths(zklayout.PartitionsPath(t.name), zklayout.TopicIDPath(t.name, id)))...)
 		ops = append(ops, zklayout.Delete(zklayout.TopicPath(t.name), t.version))
 		ops = append(ops, deleteOps(c.existingPaths(zklayout.TopicConfigPath(t.name), zklayout.DeleteTopicPath(t.name)))...)
 	}
-	t.busy = true
+	t.writingTopic = true
 	c.writeFenced("delete topic "+t.name, pendingWrite{topic: t.name}, ops...)
 }
 
@@ -83,7 +83,7 @@ func sortedParts(t *topic) []int32 {
 }
 
 func (c *Controller) existingPaths(paths ...string) []string {
-	return slices.DeleteFunc(paths, func(p string) bool { return !c.has(p) })
+	return slices.DeleteFunc(paths, func(p string) bool { return !c.znodeExists(p) })
 }
 
 func deleteOps(paths []string) []zklayout.Op {
@@ -113,7 +113,7 @@ func (c *Controller) planTombstone(id zklayout.ID) {
 	if s == nil || !s.exists {
 		return
 	}
-	if s.busy || s.reads > 0 {
+	if s.writing || s.pendingReads > 0 {
 		return
 	}
 
@@ -131,7 +131,7 @@ func (c *Controller) planTombstone(id zklayout.ID) {
 		ops = append(ops, zklayout.Delete(zklayout.TombstoneConfirmPath(id, b), zklayout.AnyVersion))
 	}
 	slices.SortFunc(ops, func(a, b zklayout.Op) int { return strings.Compare(a.Path, b.Path) })
-	s.busy = true
+	s.writing = true
 	c.writeFenced("topic "+s.value.Topic+" is gone everywhere", pendingWrite{tombstone: id},
 		append(ops, zklayout.Delete(zklayout.TombstonePath(id), zklayout.AnyVersion))...)
 }

@@ -4,10 +4,10 @@
 //
 // # Use
 //
-// The shell is the caller, which does the I/O. It passes every znode that it sees under the paths of package zklayout
+// The caller does the I/O. It passes every znode that it sees under the paths of package zklayout
 // to [Controller.Put], and every deletion to [Controller.Remove], in the order seen. [Controller.Ready] returns:
-//   - multis to execute. The shell reports each outcome to [Controller.Done];
-//   - paths to read again. For each the shell calls Put or Remove, and then [Controller.ReadDone];
+//   - multis to execute. The caller reports each outcome to [Controller.Done];
+//   - paths to read again. For each the caller calls Put or Remove, and then [Controller.ReadDone];
 //   - replies to client requests such as [Controller.CreateTopic], under the caller's token.
 //
 // # Why nothing is lost

@@ -25,29 +25,29 @@ import (
 // desiredState returns a partition's desired state and the reason for the change. An empty reason means no change.
 func (c *Controller) desiredState(t *topic, n int32) (zklayout.PartitionState, string) {
 	s, replicas := t.parts[n].state, t.value.Replicas[n]
-	led := c.hasValidLeader(s)
+	hasLeader := c.hasValidLeader(s)
 	request, requested := c.elections[TopicPartition{t.name, n}]
 	if requested && request.how == Preferred {
 		requested = len(replicas) > 0 && c.canLead(replicas[0], t, n)
 	}
 	if requested {
-		if next, reason := c.electOnRequest(s, replicas, led, request.how); reason != "" {
+		if next, reason := c.electOnRequest(s, replicas, hasLeader, request.how); reason != "" {
 			return next, reason
 		}
 	}
 
-	if led && slices.Contains(replicas, s.Leader) && len(without(s.ISR, replicas)) > 0 { // the leader had not heard of a reassignment
+	if hasLeader && slices.Contains(replicas, s.Leader) && len(without(s.ISR, replicas)) > 0 { // the leader had not heard of a reassignment
 		next, _ := c.restrictISR(s, replicas)
 		return next, "replicas that are not assigned leave the ISR"
 	}
-	unclean := t.unclean || (!t.uncleanSet && c.mayElectUncleanly())
+	unclean := t.allowsUnclean || (!t.uncleanSet && c.mayElectUncleanly())
 	if unclean && s.Pending == zklayout.PendingRecords {
 		if next, ok := c.electUncleanly(s, replicas); ok {
 			return next, fmt.Sprintf("broker %d leads by unclean election", next.Leader)
 		}
 	}
-	if led && c.isAvailable(s.Leader) {
-		if next, reason := c.handOver(t, n); reason != "" {
+	if hasLeader && c.isAvailable(s.Leader) {
+		if next, reason := c.replaceSickLeader(t, n); reason != "" {
 			return next, reason
 		}
 		return c.shrinkISR(s)
@@ -57,7 +57,7 @@ func (c *Controller) desiredState(t *topic, n int32) (zklayout.PartitionState, s
 		return c.elect(s, leader), fmt.Sprintf("broker %d leads", leader)
 	}
 	switch {
-	case led:
+	case hasLeader:
 		return s, "" // the leader is about to stop or suspected, and nobody can take over
 	case unclean:
 		if next, ok := c.electUncleanly(s, replicas); ok {
@@ -79,7 +79,7 @@ func (c *Controller) desiredState(t *topic, n int32) (zklayout.PartitionState, s
 func (c *Controller) firstState(replicas []int32) (zklayout.PartitionState, bool) {
 	s := zklayout.PartitionState{ControllerEpoch: c.role.Epoch}
 	for _, b := range replicas {
-		if _, ok := c.brokers[b]; ok {
+		if _, ok := c.liveIncarnations[b]; ok {
 			s.ISR = append(s.ISR, b)
 		}
 	}
@@ -89,15 +89,15 @@ func (c *Controller) firstState(replicas []int32) (zklayout.PartitionState, bool
 	if trusted := slices.DeleteFunc(slices.Clone(s.ISR), c.suspected); len(trusted) > 0 {
 		s.ISR = trusted
 	}
-	s.ISR = c.fitFirst(s.ISR)
-	s.Leader, s.LeaderIncarnation = s.ISR[0], c.brokers[s.ISR[0]]
+	s.ISR = c.healthyFirst(s.ISR)
+	s.Leader, s.LeaderIncarnation = s.ISR[0], c.liveIncarnations[s.ISR[0]]
 	return s, true
 }
 
 // hasValidLeader reports whether a state's leader still has the registration under which it was elected, and is a
 // trusted member of the ISR.
 func (c *Controller) hasValidLeader(s zklayout.PartitionState) bool {
-	incarnation, ok := c.brokers[s.Leader]
+	incarnation, ok := c.liveIncarnations[s.Leader]
 	sameRegistration := ok && incarnation == s.LeaderIncarnation
 	return sameRegistration && slices.Contains(s.ISR, s.Leader) && !slices.Contains(s.Untrusted, s.Leader)
 }
@@ -106,7 +106,7 @@ func (c *Controller) isShuttingDown(broker int32) bool { _, ok := c.shuttingDown
 
 // isAvailable reports whether a broker is registered, is not shutting down, and is not suspected of being dead.
 func (c *Controller) isAvailable(broker int32) bool {
-	_, live := c.brokers[broker]
+	_, live := c.liveIncarnations[broker]
 	return live && !c.isShuttingDown(broker) && !c.suspected(broker)
 }
 
@@ -134,10 +134,10 @@ func (c *Controller) shrinkISR(s zklayout.PartitionState) (zklayout.PartitionSta
 // pickCleanLeader returns the first assigned replica that can be elected cleanly. It picks a broker that is sick or
 // refuses connections only if there is no other.
 func (c *Controller) pickCleanLeader(s zklayout.PartitionState, replicas []int32) (int32, bool) {
-	replicas = c.fitFirst(replicas)
+	replicas = c.healthyFirst(replicas)
 	for _, refuses := range [...]bool{false, true} {
 		for _, b := range replicas {
-			if c.cleanlyElectable(s, b) && c.refuses(b) == refuses {
+			if c.cleanlyElectable(s, b) && c.refusesConnections(b) == refuses {
 				return b, true
 			}
 		}
@@ -149,7 +149,7 @@ func (c *Controller) pickCleanLeader(s zklayout.PartitionState, replicas []int32
 // which will find the best log among the live replicas and hand the partition over. Failing that, it prefers a replica
 // whose data is trusted. Only the leader stays in the ISR, because the other logs may diverge below the high watermark.
 func (c *Controller) electUncleanly(s zklayout.PartitionState, replicas []int32) (zklayout.PartitionState, bool) {
-	live := slices.DeleteFunc(slices.Clone(c.fitFirst(replicas)), func(b int32) bool { return !c.replicaOnline(s, b) })
+	live := slices.DeleteFunc(slices.Clone(c.healthyFirst(replicas)), func(b int32) bool { return !c.replicaOnline(s, b) })
 	if len(live) == 0 || slices.ContainsFunc(s.ISR, c.suspected) { // a suspected member may be alive, and has all records
 		return s, false
 	}
@@ -166,7 +166,7 @@ func (c *Controller) electUncleanly(s zklayout.PartitionState, replicas []int32)
 // elect makes a live broker the leader of a new epoch, with the live and trusted part of the ISR.
 func (c *Controller) elect(s zklayout.PartitionState, leader int32) zklayout.PartitionState {
 	next := s.Clone()
-	next.Leader, next.LeaderIncarnation = leader, c.brokers[leader]
+	next.Leader, next.LeaderIncarnation = leader, c.liveIncarnations[leader]
 	next.LeaderEpoch++
 	next.ISR = slices.DeleteFunc(next.ISR, func(b int32) bool {
 		return b != leader && (!c.isAvailable(b) || slices.Contains(s.Untrusted, b))
@@ -179,7 +179,7 @@ func (c *Controller) elect(s zklayout.PartitionState, leader int32) zklayout.Par
 }
 
 // electOnRequest serves ElectLeaders.
-func (c *Controller) electOnRequest(s zklayout.PartitionState, replicas []int32, led bool, how Election) (zklayout.PartitionState, string) {
+func (c *Controller) electOnRequest(s zklayout.PartitionState, replicas []int32, hasLeader bool, how Election) (zklayout.PartitionState, string) {
 	switch {
 	case len(replicas) == 0:
 	case how == Preferred:
@@ -187,7 +187,7 @@ func (c *Controller) electOnRequest(s zklayout.PartitionState, replicas []int32,
 			return c.elect(s, b), fmt.Sprintf("preferred broker %d leads", b)
 		}
 	default:
-		if _, clean := c.pickCleanLeader(s, replicas); (led || clean) && s.Pending != zklayout.PendingRecords {
+		if _, clean := c.pickCleanLeader(s, replicas); (hasLeader || clean) && s.Pending != zklayout.PendingRecords {
 			return s, ""
 		}
 		if next, ok := c.electUncleanly(s, replicas); ok {

@@ -54,9 +54,9 @@ type failover struct {
 	suspicions map[int32]*suspicion
 	watched    []Peer
 
-	failoverDirty bool // planFailover must run again
-	writing       bool
-	refusedWrites int // writes refused since a broker or a suspicion last changed
+	failoverDirty   bool // planFailover must run again
+	writingFailover bool
+	refusedWrites   int // writes refused since a broker or a suspicion last changed
 }
 
 // contact holds a broker's registration and the results of dialing that broker.
@@ -82,7 +82,8 @@ func newFailover() failover {
 	return failover{contacts: make(map[int32]*contact), suspicions: make(map[int32]*suspicion)}
 }
 
-// Watched returns the brokers to which the shell keeps a connection, ascending. The shell reports every dial to Dialed.
+// Watched returns the brokers to which the caller keeps a connection, ascending. The caller reports every dial to
+// Dialed.
 func (c *Controller) Watched() []Peer { return slices.Clone(c.watched) }
 
 // Endpoints returns the addresses of a registration, nil if it is gone.
@@ -94,7 +95,7 @@ func (c *Controller) Endpoints(p Peer) []zklayout.Endpoint {
 }
 
 func (c *Controller) contact(p Peer) *contact {
-	if c.brokers[p.Broker] != p.Incarnation {
+	if c.liveIncarnations[p.Broker] != p.Incarnation {
 		return nil
 	}
 	return c.contacts[p.Broker]
@@ -124,7 +125,7 @@ func (c *Controller) Dialed(p Peer, outcome Dial, nowMillis int64) {
 	}
 }
 
-// Suspected reports whether this broker is taken for dead. The shell then gives the controller a moment to move
+// Suspected reports whether this broker is taken for dead. The caller then gives the controller a moment to move
 // partitions, and calls Refute.
 func (c *Controller) Suspected() bool { return c.suspected(c.cfg.Broker) }
 
@@ -142,19 +143,19 @@ func (c *Controller) refute(broker int32) {
 func (c *Controller) suspected(broker int32) bool {
 	s := c.suspicions[broker]
 	open := s != nil && !s.refuted
-	return open && c.isLive(broker) && s.incarnation == c.brokers[broker]
+	return open && c.isLive(broker) && s.incarnation == c.liveIncarnations[broker]
 }
 
-// refuses reports whether a broker refuses this broker's connections. Such a broker is the last choice for a leader,
-// even if it is known to be alive.
-func (c *Controller) refuses(broker int32) bool {
+// refusesConnections reports whether a broker refuses this broker's connections. Such a broker is the last choice for a
+// leader, even if it is known to be alive.
+func (c *Controller) refusesConnections(broker int32) bool {
 	k := c.contacts[broker]
 	return k != nil && k.refused >= refusedDials
 }
 
 // shouldSuspect reports whether this broker has reason for a new suspicion of another.
 func (c *Controller) shouldSuspect(broker int32) bool {
-	refusalsCount := c.refuses(broker) && !c.contacts[broker].refusalsIgnored
+	refusalsCount := c.refusesConnections(broker) && !c.contacts[broker].refusalsIgnored
 	return refusalsCount && !c.isShuttingDown(broker) && !c.mayBeCutOff()
 }
 
@@ -169,7 +170,7 @@ func (c *Controller) mayBeCutOff() bool {
 
 // noteElected records that a broker was elected controller, which proves it alive despite any refusals.
 func (c *Controller) noteElected(broker int32) {
-	if c.refuses(broker) {
+	if c.refusesConnections(broker) {
 		c.contacts[broker].refusalsIgnored = true
 	}
 }
@@ -190,9 +191,9 @@ func (c *Controller) brokerChanged(broker int32) {
 	c.diagnose()
 }
 
-// noteReturns refutes the suspicion of a broker that a leader has let back into the same ISR twice. One return proves
-// nothing, because the last fetch of a dead broker can cause it.
-func (c *Controller) noteReturns(tp TopicPartition, before, now []int32) {
+// noteISRRejoins refutes the suspicion of a broker that a leader has let back into the same ISR twice. One return
+// proves nothing, because the last fetch of a dead broker can cause it.
+func (c *Controller) noteISRRejoins(tp TopicPartition, before, now []int32) {
 	for _, b := range now {
 		if !c.role.Active || !c.suspected(b) || slices.Contains(before, b) {
 			continue
@@ -212,23 +213,23 @@ func (c *Controller) planFailover() {
 	c.updateWatched()
 	reading := c.electionReads > 0
 	for b, k := range c.contacts {
-		networkAtFault := c.Suspected() && c.refuses(b)
+		networkAtFault := c.Suspected() && c.refusesConnections(b)
 		k.refusalsIgnored = k.refusalsIgnored || c.suspected(b) || networkAtFault
-		reading = reading || c.reads[zklayout.SuspicionPath(b)] > 0
+		reading = reading || c.pendingReads[zklayout.SuspicionPath(b)] > 0
 	}
 
-	if !c.writing && c.refusedWrites < refusalsMax && c.planReport() {
+	if !c.writingFailover && c.refusedWrites < refusalsMax && c.planReport() {
 		return
 	}
 	switch self := c.suspicions[c.cfg.Broker]; {
 	case !c.candidate || c.refusedWrites >= refusalsMax:
-	case c.writing || reading: // the end of the write or read triggers another plan
+	case c.writingFailover || reading: // the end of the write or read triggers another plan
 	case c.role.Active:
 		c.planSuspicions()
 	case self != nil && self.refuted:
-		c.writing = true
+		c.writingFailover = true
 		c.writeUnfenced("this broker is alive", pendingWrite{failover: true, ops: []zklayout.Op{zklayout.Delete(zklayout.SuspicionPath(c.cfg.Broker), zklayout.AnyVersion)}})
-	case c.shouldSuspect(c.entry.Broker) && c.isController(c.entry.Broker):
+	case c.shouldSuspect(c.controllerZnode.Broker) && c.isController(c.controllerZnode.Broker):
 		c.replaceController()
 	case c.shouldReplaceSick():
 		c.replaceController()
@@ -237,20 +238,22 @@ func (c *Controller) planFailover() {
 
 // isController reports whether a live broker holds /controller, in the session of its current registration.
 func (c *Controller) isController(b int32) bool {
-	return c.hasEntry && c.entry.Epoch >= 0 && c.entryOwner == c.contacts[b].session
+	return c.hasController && c.controllerZnode.Epoch >= 0 && c.controllerSession == c.contacts[b].session
 }
 
 // updateWatched updates the list that Watched returns. The list is empty while any live broker lacks the Failover
 // feature, because that broker would neither refute a suspicion nor honor one as the controller.
 func (c *Controller) updateWatched() {
 	var peers []Peer
-	for _, b := range slices.Sorted(maps.Keys(c.brokers)) {
-		if !c.candidate || !c.features[b].Failover || int64(c.seen[zklayout.IncarnationPath(b)].version) < c.brokers[b] {
+	for _, b := range slices.Sorted(maps.Keys(c.liveIncarnations)) {
+		// The features are in the incarnation znode, of which only the former registration's version may be known yet.
+		featuresStale := int64(c.znodeVersions[zklayout.IncarnationPath(b)].version) < c.liveIncarnations[b]
+		if !c.candidate || !c.features[b].Failover || featuresStale {
 			peers = nil
 			break
 		}
 		if b != c.cfg.Broker {
-			peers = append(peers, Peer{b, c.brokers[b]})
+			peers = append(peers, Peer{b, c.liveIncarnations[b]})
 		}
 	}
 	for _, p := range c.watched {
@@ -273,12 +276,12 @@ func (c *Controller) planSuspicions() {
 		}
 	}
 	for _, b := range slices.Sorted(maps.Keys(c.suspicions)) {
-		if path := zklayout.SuspicionPath(b); !c.suspected(b) && !c.shouldSuspect(b) && c.reads[path] == 0 {
-			ops = append(ops, zklayout.Delete(path, c.seen[path].version))
+		if path := zklayout.SuspicionPath(b); !c.suspected(b) && !c.shouldSuspect(b) && c.pendingReads[path] == 0 {
+			ops = append(ops, zklayout.Delete(path, c.znodeVersions[path].version))
 		}
 	}
 	if len(ops) > 0 {
-		c.writing = true
+		c.writingFailover = true
 		c.writeFenced(fmt.Sprintf("suspicions: %d new, %d over", len(write.suspects), len(ops)-len(write.suspects)), write, ops...)
 	}
 }
@@ -286,7 +289,7 @@ func (c *Controller) planSuspicions() {
 // suspicionOp is the operation that records a suspicion.
 func (c *Controller) suspicionOp(p Peer) zklayout.Op {
 	path, data := zklayout.SuspicionPath(p.Broker), zklayout.EncodeSuspicion(zklayout.Suspicion{Incarnation: p.Incarnation, By: c.cfg.Broker})
-	if m, ok := c.seen[path]; ok {
+	if m, ok := c.znodeVersions[path]; ok {
 		return zklayout.Set(path, data, m.version)
 	}
 	return zklayout.Create(path, data)
@@ -295,10 +298,10 @@ func (c *Controller) suspicionOp(p Peer) zklayout.Op {
 // replaceController replaces a controller that refuses connections or is sick. The multi raises the epoch from that
 // controller's own, so it fences the controller, and only one of the brokers that try succeeds.
 func (c *Controller) replaceController() {
-	old := c.entry
-	p := Peer{old.Broker, c.brokers[old.Broker]}
+	old := c.controllerZnode
+	p := Peer{old.Broker, c.liveIncarnations[old.Broker]}
 	e := zklayout.ControllerEntry{Broker: c.cfg.Broker, Timestamp: c.now, Epoch: old.Epoch + 1, EpochVersion: old.EpochVersion + 1}
-	c.writing = true
+	c.writingFailover = true
 	write := pendingWrite{failover: true, ops: []zklayout.Op{
 		zklayout.Set(zklayout.ControllerEpochPath, zklayout.EncodeControllerEpoch(e.Epoch), old.EpochVersion),
 		zklayout.Delete(zklayout.ControllerPath, zklayout.AnyVersion),
@@ -313,7 +316,7 @@ func (c *Controller) replaceController() {
 // failoverDone takes the outcome of a write of planFailover. Other brokers write the same znodes, so they are read
 // again even after a success.
 func (c *Controller) failoverDone(write *pendingWrite, outcome zklayout.Outcome) {
-	c.writing, c.failoverDirty = false, true
+	c.writingFailover, c.failoverDirty = false, true
 	for _, op := range write.ops {
 		if op.Type != zklayout.OpCheck {
 			c.reread(op.Path)

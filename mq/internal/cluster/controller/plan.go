@@ -10,7 +10,7 @@ import (
 
 // Planning compares one topic or partition with its desired state, and issues at most one multi to close the gap. Two
 // writes that were planned from the same state would conflict. So the topic or partition is then busy, and is not
-// planned again until the shell reports the outcome. A change that needs several multis advances one multi at a time.
+// planned again until the caller reports the outcome. A change that needs several multis advances one multi at a time.
 //
 // A topic first gets its id, then the first states of its partitions, and then its reassignments. A partition gets the
 // leader and the ISR that desiredState returns.
@@ -47,14 +47,14 @@ func (c *Controller) planQueued() {
 // plan issues the next write that a partition needs. With wholeTopic it issues the next one for the topic itself.
 func (c *Controller) plan(t *topic, partition int32) {
 	c.failUnwritableMoves(t)
-	if t.busy && partition != wholeTopic {
+	if t.writingTopic && partition != wholeTopic {
 		t.postponed = append(t.postponed, partition)
 	}
-	if t.busy || t.reads > 0 || t.refusals >= refusalsMax {
+	if t.writingTopic || t.pendingReads > 0 || t.refusedWrites >= refusalsMax {
 		return
 	}
 	switch {
-	case t.deleting || (t.exists && c.has(zklayout.TombstonePath(t.value.ID))):
+	case t.deleting || (t.exists && c.znodeExists(zklayout.TombstonePath(t.value.ID))):
 		c.planDeletion(t) // brokers that have seen the tombstone may have deleted their data
 	case !t.exists:
 		c.forgetTopic(t)
@@ -68,11 +68,11 @@ func (c *Controller) plan(t *topic, partition int32) {
 // forgetTopic drops a topic of which no znode is left.
 func (c *Controller) forgetTopic(t *topic) {
 	for _, p := range t.parts {
-		if p.exists {
+		if p.stateReadable {
 			return
 		}
 	}
-	if t.writes == 0 && !c.has(zklayout.TopicPath(t.name)) && c.creations[t.name] == nil {
+	if t.partitionWrites == 0 && !c.znodeExists(zklayout.TopicPath(t.name)) && c.creations[t.name] == nil {
 		delete(c.topics, t.name)
 	}
 }
@@ -80,10 +80,10 @@ func (c *Controller) forgetTopic(t *topic) {
 // planTopic issues the first write that a topic still needs, in this order: a lost id, requested partitions, a new id
 // and the id znode, the first states of partitions, and a step of its reassignments.
 func (c *Controller) planTopic(t *topic) {
-	if idPath := zklayout.TopicIDPath(t.name, t.lastID); t.value.ID.IsZero() && c.has(idPath) {
+	if idPath := zklayout.TopicIDPath(t.name, t.lastID); t.value.ID.IsZero() && c.znodeExists(idPath) {
 		// Kafka's tools before 2.8 leave out the id when they add partitions. Under a new id the topic would be empty.
 		v := t.value
-		v.ID, t.busy = t.lastID, true
+		v.ID, t.writingTopic = t.lastID, true
 		c.writeFenced("restore the id of topic "+t.name, pendingWrite{topic: t.name},
 			zklayout.Check(idPath, zklayout.AnyVersion), zklayout.Set(zklayout.TopicPath(t.name), zklayout.EncodeTopic(v), t.version))
 		return
@@ -92,7 +92,7 @@ func (c *Controller) planTopic(t *topic) {
 		return
 	}
 
-	if t.value.ID.IsZero() || !c.has(zklayout.TopicIDPath(t.name, t.value.ID)) {
+	if t.value.ID.IsZero() || !c.znodeExists(zklayout.TopicIDPath(t.name, t.value.ID)) {
 		var ops []zklayout.Op
 		v := t.value
 		if v.ID.IsZero() {
@@ -101,7 +101,7 @@ func (c *Controller) planTopic(t *topic) {
 		} else {
 			ops = append(ops, zklayout.Check(zklayout.TopicPath(t.name), t.version))
 		}
-		t.busy = true
+		t.writingTopic = true
 		c.writeFenced("name topic "+t.name, pendingWrite{topic: t.name}, append(ops, zklayout.Create(zklayout.TopicIDPath(t.name, v.ID), nil))...)
 		return
 	}
@@ -109,7 +109,7 @@ func (c *Controller) planTopic(t *topic) {
 	var ops []zklayout.Op
 	n := 0
 	for p := t.firstWithoutState(); p < len(t.value.Replicas) && n < c.cfg.ChunkMax; p++ {
-		if t.part(int32(p)).present {
+		if t.part(int32(p)).stateExists {
 			continue
 		}
 		replicas := t.value.Replicas[p]
@@ -119,7 +119,7 @@ func (c *Controller) planTopic(t *topic) {
 		}
 	}
 	if n > 0 {
-		t.busy = true
+		t.writingTopic = true
 		ops = slices.Insert(ops, 0, zklayout.Check(zklayout.TopicIDPath(t.name, t.value.ID), zklayout.AnyVersion))
 		c.writeFenced(fmt.Sprintf("%d partitions of topic %s", n, t.name), pendingWrite{topic: t.name}, ops...)
 		return
@@ -131,10 +131,10 @@ func (c *Controller) planTopic(t *topic) {
 // createState appends the operations that create a partition's znodes. If parent is set, it also creates the topic's
 // partitions znode where that is missing.
 func (c *Controller) createState(ops []zklayout.Op, topic string, p int32, s zklayout.PartitionState, parent bool) []zklayout.Op {
-	if parent && !c.has(zklayout.PartitionsPath(topic)) {
+	if parent && !c.znodeExists(zklayout.PartitionsPath(topic)) {
 		ops = append(ops, zklayout.Create(zklayout.PartitionsPath(topic), nil))
 	}
-	if !c.topic(topic).part(p).dir {
+	if !c.topic(topic).part(p).parentExists {
 		ops = append(ops, zklayout.Create(zklayout.PartitionPath(topic, p), nil))
 	}
 	return append(ops, zklayout.Create(zklayout.StatePath(topic, p), zklayout.EncodeState(s)))
@@ -143,8 +143,8 @@ func (c *Controller) createState(ops []zklayout.Op, topic string, p int32, s zkl
 // planPartition writes a partition's state if it differs from the desired state.
 func (c *Controller) planPartition(t *topic, n int32) {
 	p := t.parts[n]
-	idle := p != nil && p.exists && !p.busy
-	if !idle || int(n) >= len(t.value.Replicas) || !c.has(zklayout.TopicIDPath(t.name, t.value.ID)) {
+	idle := p != nil && p.stateReadable && !p.writing
+	if !idle || int(n) >= len(t.value.Replicas) || !c.znodeExists(zklayout.TopicIDPath(t.name, t.value.ID)) {
 		return
 	}
 	next, reason := c.desiredState(t, n)
@@ -155,8 +155,8 @@ func (c *Controller) planPartition(t *topic, n int32) {
 		return
 	}
 	next.ControllerEpoch = c.role.Epoch
-	p.busy = true
-	t.writes++
+	p.writing = true
+	t.partitionWrites++
 	c.writeFenced(fmt.Sprintf("%s-%d: %s", t.name, n, reason), pendingWrite{topic: t.name, parts: []int32{n}},
 		zklayout.Check(zklayout.TopicIDPath(t.name, t.value.ID), zklayout.AnyVersion),
 		zklayout.Set(zklayout.StatePath(t.name, n), zklayout.EncodeState(next), p.version))
@@ -196,15 +196,15 @@ func (c *Controller) enqueueBroker(broker int32) {
 
 	names := slices.Sorted(maps.Keys(c.topics))
 	for _, t := range c.topics {
-		t.refusals = 0 // something has changed
+		t.refusedWrites = 0 // something has changed
 	}
-	for _, led := range [...]bool{true, false} {
+	for _, hasLeader := range [...]bool{true, false} {
 		for _, name := range names {
 			t := c.topics[name]
 			for n, replicas := range t.value.Replicas {
 				p := t.parts[int32(n)]
 				switch {
-				case led:
+				case hasLeader:
 					if p != nil && p.state.Leader == broker {
 						c.enqueue(name, int32(n))
 					}

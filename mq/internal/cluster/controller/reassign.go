@@ -75,23 +75,23 @@ func (c *Controller) Reassign(token uint64, m Move) {
 	}
 }
 
-func (c *Controller) finishMove(w *pendingMove, code kerr.Code, text string) {
-	delete(c.moves[w.Topic], w.Partition)
-	if len(c.moves[w.Topic]) == 0 {
-		delete(c.moves, w.Topic)
+func (c *Controller) finishMove(move *pendingMove, code kerr.Code, text string) {
+	delete(c.moves[move.Topic], move.Partition)
+	if len(c.moves[move.Topic]) == 0 {
+		delete(c.moves, move.Topic)
 	}
-	c.reply(Reply{Token: w.token, Code: code, Text: text})
+	c.reply(Reply{Token: move.token, Code: code, Text: text})
 }
 
 // failUnwritableMoves fails a topic's pending moves if the topic is deleted or its writes keep being refused.
 func (c *Controller) failUnwritableMoves(t *topic) {
 	moves := c.moves[t.name]
-	writable := t.exists && !t.deleting && t.refusals < refusalsMax
+	writable := t.exists && !t.deleting && t.refusedWrites < refusalsMax
 	if moves == nil || writable {
 		return
 	}
 	for _, n := range slices.Sorted(maps.Keys(moves)) {
-		if t.refusals >= refusalsMax {
+		if t.refusedWrites >= refusalsMax {
 			c.finishMove(moves[n], kerr.RequestTimedOut, fmt.Sprintf("the replicas of topic %q could not be written", t.name))
 		} else {
 			c.finishMove(moves[n], kerr.UnknownTopicOrPartition, fmt.Sprintf("topic %q was deleted", t.name))
@@ -117,7 +117,7 @@ func (c *Controller) planMoves(t *topic) {
 	if len(states) == 0 {
 		return
 	}
-	t.busy = true
+	t.writingTopic = true
 	c.writeFenced(fmt.Sprintf("replicas of %d partitions of topic %s", len(states), t.name), pendingWrite{topic: t.name}, append(states,
 		zklayout.Check(zklayout.TopicIDPath(t.name, t.value.ID), zklayout.AnyVersion),
 		zklayout.Set(zklayout.TopicPath(t.name), zklayout.EncodeTopic(t.with(next)), t.version))...)
@@ -145,51 +145,53 @@ func (t *topic) with(next map[int32]assignment) zklayout.Topic {
 // nextMoveStep returns the next assignment and state of a partition, or false if there is nothing to write. It also
 // replies to the partition's pending move, once that move is recorded or proves invalid.
 func (c *Controller) nextMoveStep(t *topic, n int32) (next assignment, s zklayout.PartitionState, ok bool) {
-	p, w := t.parts[n], c.moves[t.name][n]
-	if p == nil || !p.exists || int(n) >= len(t.value.Replicas) {
-		if w != nil {
-			c.finishMove(w, kerr.UnknownTopicOrPartition, fmt.Sprintf("partition %s-%d does not exist", t.name, n))
+	p, move := t.parts[n], c.moves[t.name][n]
+	if p == nil || !p.stateReadable || int(n) >= len(t.value.Replicas) {
+		if move != nil {
+			c.finishMove(move, kerr.UnknownTopicOrPartition, fmt.Sprintf("partition %s-%d does not exist", t.name, n))
 		}
 		return next, s, false
 	}
-	if p.busy {
+	if p.writing {
 		return next, s, false // planPartition queues the topic again after the write
 	}
 
-	now := t.assignment(n)
-	if w != nil {
-		if w.Replicas == nil && now.moving() {
-			w.Replicas, w.KeepFactor = now.origin(), false
+	current := t.assignment(n)
+	if move != nil {
+		if move.Replicas == nil && current.moving() {
+			move.Replicas, move.KeepFactor = current.origin(), false
 		}
-		code, text := c.checkMove(w.Move, now)
-		if code == kerr.None && !slices.Equal(now.target(), w.Replicas) {
-			next = now.towards(w.Replicas)
-			if s, ok = c.restrictISR(p.state, intersect(next.replicas, now.replicas)); ok {
+		code, text := c.checkMove(move.Move, current)
+		if code == kerr.None && !slices.Equal(current.target(), move.Replicas) {
+			next = current.towards(move.Replicas)
+			if s, ok = c.restrictISR(p.state, intersect(next.replicas, current.replicas)); ok {
 				return next, s, true
 			}
 			code, text = kerr.InvalidReplicaAssignment, fmt.Sprintf("none of brokers %v is alive and in sync with %s-%d: records would be lost", next.replicas, t.name, n)
 		}
-		c.finishMove(w, code, text)
+		c.finishMove(move, code, text)
 	}
 
-	next = assignment{replicas: now.target()}
+	next = assignment{replicas: current.target()}
 	lags := func(b int32) bool { return !c.cleanlyElectable(p.state, b) }
-	if !now.moving() || slices.ContainsFunc(next.replicas, lags) {
+	if !current.moving() || slices.ContainsFunc(next.replicas, lags) {
 		return next, s, false
 	}
 	s, ok = c.restrictISR(p.state, next.replicas)
 	return next, s, ok
 }
 
-func (c *Controller) checkMove(m Move, now assignment) (kerr.Code, string) {
+func (c *Controller) checkMove(m Move, current assignment) (kerr.Code, string) {
 	if m.Replicas == nil {
 		return kerr.NoReassignmentInProgress, fmt.Sprintf("partition %s-%d is not being reassigned", m.Topic, m.Partition)
 	}
-	allowed := func(b int32) bool { return c.takesReplicas(b) || (c.isKnown(b) && slices.Contains(now.replicas, b)) }
+	allowed := func(b int32) bool {
+		return c.takesReplicas(b) || (c.isKnown(b) && slices.Contains(current.replicas, b))
+	}
 	if text := checkBrokers(int(m.Partition), m.Replicas, allowed); text != "" {
 		return kerr.InvalidReplicaAssignment, text
 	}
-	if have := len(now.target()); m.KeepFactor && len(m.Replicas) != have {
+	if have := len(current.target()); m.KeepFactor && len(m.Replicas) != have {
 		return kerr.InvalidReplicationFactor, fmt.Sprintf("partition %s-%d has %d replicas, and the request allows no other number", m.Topic, m.Partition, have)
 	}
 	return kerr.None, ""

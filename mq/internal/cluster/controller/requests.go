@@ -33,12 +33,12 @@ type requests struct {
 }
 
 type creation struct {
-	token uint64
-	also  []uint64 // later requests for a topic of this name
-	spec  TopicSpec
-	flat  string // metricName of its name
-	topic Created
-	tries int
+	token           uint64
+	duplicateTokens []uint64 // later requests for a topic of this name
+	spec            TopicSpec
+	metricName      string // metricName of its name
+	topic           Created
+	tries           int
 }
 
 // growth is a pending request for more partitions.
@@ -56,10 +56,10 @@ type deletion struct {
 }
 
 type election struct {
-	token uint64
-	how   Election
-	epoch int32 // the leader epoch before the election
-	reply bool
+	token       uint64
+	how         Election
+	epochBefore int32 // the leader epoch before the election
+	wantsReply  bool
 }
 
 type shutdown struct {
@@ -111,7 +111,7 @@ func (c *Controller) refuse(token uint64, code kerr.Code, format string, args ..
 func (c *Controller) failRequests() {
 	var tokens []uint64
 	for _, r := range c.creations {
-		tokens = append(append(tokens, r.token), r.also...)
+		tokens = append(append(tokens, r.token), r.duplicateTokens...)
 	}
 	for _, r := range c.growths {
 		tokens = append(tokens, r.token)
@@ -120,7 +120,7 @@ func (c *Controller) failRequests() {
 		tokens = append(tokens, r.token)
 	}
 	for _, r := range c.elections {
-		if r.reply {
+		if r.wantsReply {
 			tokens = append(tokens, r.token)
 		}
 	}
@@ -128,8 +128,8 @@ func (c *Controller) failRequests() {
 		tokens = append(tokens, r.token)
 	}
 	for _, moves := range c.moves {
-		for _, w := range moves {
-			tokens = append(tokens, w.token)
+		for _, move := range moves {
+			tokens = append(tokens, move.token)
 		}
 	}
 
@@ -151,7 +151,7 @@ func (c *Controller) CreateTopic(token uint64, spec TopicSpec) {
 		return
 	}
 	if r := c.creations[spec.Name]; r != nil {
-		r.also = append(r.also, token) // the topic does not exist yet, and may never
+		r.duplicateTokens = append(r.duplicateTokens, token) // the topic does not exist yet, and may never
 		return
 	}
 
@@ -170,7 +170,7 @@ func (c *Controller) CreateTopic(token uint64, spec TopicSpec) {
 		c.reply(Reply{Token: token, Topic: topic})
 		return
 	}
-	c.creations[spec.Name] = &creation{token: token, spec: spec, flat: metricName(spec.Name), topic: topic}
+	c.creations[spec.Name] = &creation{token: token, spec: spec, metricName: metricName(spec.Name), topic: topic}
 	c.recheck(spec.Name)
 }
 
@@ -184,7 +184,7 @@ func (c *Controller) endCreation(name string, code kerr.Code, format string, arg
 	} else {
 		c.refuse(r.token, code, format, args...)
 	}
-	for _, token := range r.also {
+	for _, token := range r.duplicateTokens {
 		c.refuse(token, code, format, args...)
 	}
 }
@@ -194,7 +194,7 @@ func (c *Controller) checkTopic(spec TopicSpec) ([][]int32, kerr.Code, string) {
 		return nil, kerr.InvalidTopicException, text
 	}
 	t := c.topics[spec.Name]
-	present := t != nil && (t.exists || c.has(zklayout.TopicPath(t.name)))
+	present := t != nil && (t.exists || c.znodeExists(zklayout.TopicPath(t.name)))
 	if present && !t.deleting {
 		return nil, kerr.TopicAlreadyExists, fmt.Sprintf("topic %q already exists", spec.Name)
 	}
@@ -243,15 +243,17 @@ func (c *Controller) placeReplicas(spec placement.Spec) [][]int32 {
 	return placement.RoundRobin(spec, c.cfg.Rand)
 }
 
-func (c *Controller) isLive(broker int32) bool { _, ok := c.brokers[broker]; return ok }
+func (c *Controller) isLive(broker int32) bool { _, ok := c.liveIncarnations[broker]; return ok }
 
 // isKnown reports whether a broker is or has been registered.
 func (c *Controller) isKnown(broker int32) bool {
-	return c.isLive(broker) || c.has(zklayout.IncarnationPath(broker))
+	return c.isLive(broker) || c.znodeExists(zklayout.IncarnationPath(broker))
 }
 
 // isBeingRemoved reports whether a broker's node is being removed.
-func (c *Controller) isBeingRemoved(broker int32) bool { return c.has(zklayout.LeavingPath(broker)) }
+func (c *Controller) isBeingRemoved(broker int32) bool {
+	return c.znodeExists(zklayout.LeavingPath(broker))
+}
 
 // takesReplicas reports whether a request may name a broker for a new replica.
 func (c *Controller) takesReplicas(broker int32) bool {
@@ -260,8 +262,8 @@ func (c *Controller) takesReplicas(broker int32) bool {
 
 // knownBrokers returns the brokers for which isKnown holds, ascending.
 func (c *Controller) knownBrokers() []int32 {
-	all := slices.Collect(maps.Keys(c.brokers))
-	for path := range c.seen {
+	all := slices.Collect(maps.Keys(c.liveIncarnations))
+	for path := range c.znodeVersions {
 		if ref := zklayout.ParsePath(path); ref.Kind == zklayout.KindIncarnation && !c.isLive(ref.Broker) {
 			all = append(all, ref.Broker)
 		}
@@ -272,7 +274,7 @@ func (c *Controller) knownBrokers() []int32 {
 
 // availableBrokers returns the brokers for which isAvailable holds, ascending.
 func (c *Controller) availableBrokers() []int32 {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(c.brokers)), func(b int32) bool { return !c.isAvailable(b) })
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(c.liveIncarnations)), func(b int32) bool { return !c.isAvailable(b) })
 }
 
 // racks returns the brokers' racks, or nil unless all of them have one.
@@ -295,7 +297,7 @@ func (c *Controller) planCreations() {
 			continue
 		}
 		t := c.topic(name)
-		absent := !t.deleting && !c.has(zklayout.TopicPath(name))
+		absent := !t.deleting && !c.znodeExists(zklayout.TopicPath(name))
 		if t.isIdle() && absent && !c.deletionPending(name) {
 			c.writeCreation(t, c.creations[name])
 		}
@@ -309,7 +311,7 @@ func (c *Controller) planCreations() {
 			continue
 		}
 		r.tries++
-		t.busy = true
+		t.writingTopic = true
 		c.writeFenced("mark topic "+name+" for deletion", pendingWrite{topic: name},
 			zklayout.Check(zklayout.TopicPath(name), t.version), zklayout.Create(zklayout.DeleteTopicPath(name), nil))
 	}
@@ -337,7 +339,7 @@ func (c *Controller) writeCreation(t *topic, r *creation) {
 	}
 	config := zklayout.EncodeConfig(r.spec.Config)
 	ops := []zklayout.Op{zklayout.Create(zklayout.TopicConfigPath(t.name), config)}
-	if m, ok := c.seen[zklayout.TopicConfigPath(t.name)]; ok {
+	if m, ok := c.znodeVersions[zklayout.TopicConfigPath(t.name)]; ok {
 		ops[0] = zklayout.Set(zklayout.TopicConfigPath(t.name), config, m.version)
 	}
 	ops = append(ops,
@@ -349,7 +351,7 @@ func (c *Controller) writeCreation(t *topic, r *creation) {
 			ops = c.createState(ops, t.name, int32(p), first, false)
 		}
 	}
-	t.busy = true
+	t.writingTopic = true
 	c.writeFenced("create topic "+t.name, pendingWrite{topic: t.name}, ops...)
 }
 
@@ -422,7 +424,7 @@ func (c *Controller) planGrowth(t *topic) bool {
 	}
 	v := t.value
 	v.Replicas = replicas
-	t.busy = true
+	t.writingTopic = true
 	c.writeFenced("partitions of topic "+t.name, pendingWrite{topic: t.name}, zklayout.Set(zklayout.TopicPath(t.name), zklayout.EncodeTopic(v), t.version))
 	return true
 }
@@ -455,10 +457,10 @@ func (c *Controller) ElectLeader(token uint64, topic string, partition int32, ho
 		c.notController(token)
 	case !t.hasPartition(partition):
 		c.refuse(token, kerr.UnknownTopicOrPartition, "partition %s-%d does not exist", topic, partition)
-	case c.elections[tp] != nil && c.elections[tp].reply:
+	case c.elections[tp] != nil && c.elections[tp].wantsReply:
 		c.refuse(token, kerr.InvalidRequest, "an election for %s-%d is under way", topic, partition)
 	default:
-		c.elections[tp] = &election{token: token, how: how, epoch: t.parts[partition].state.LeaderEpoch, reply: true}
+		c.elections[tp] = &election{token: token, how: how, epochBefore: t.parts[partition].state.LeaderEpoch, wantsReply: true}
 		c.enqueue(topic, partition)
 	}
 }
@@ -466,7 +468,7 @@ func (c *Controller) ElectLeader(token uint64, topic string, partition int32, ho
 // ShutDown moves leadership and ISR membership away from a stopping broker, registered as incarnation. The reply lists
 // the partitions that the broker still leads; another call retries. A new registration of the broker ends the shutdown.
 func (c *Controller) ShutDown(token uint64, broker int32, incarnation int64) {
-	switch was, ok := c.brokers[broker]; {
+	switch was, ok := c.liveIncarnations[broker]; {
 	case !c.role.Active:
 		c.notController(token)
 	case !ok:
@@ -493,13 +495,13 @@ func (c *Controller) Rebalance(percent int) {
 		t := c.topics[name]
 		for n, replicas := range t.value.Replicas {
 			p := t.parts[int32(n)]
-			hasState := t.exists && p != nil && p.exists
+			hasState := t.exists && p != nil && p.stateReadable
 			if !hasState || len(replicas) == 0 {
 				continue
 			}
 			b := replicas[0]
 			prefer[b]++
-			available := p.state.Leader != b && c.replicaOnline(p.state, b) && !c.refuses(b)
+			available := p.state.Leader != b && c.replicaOnline(p.state, b) && !c.refusesConnections(b)
 			if available && slices.Contains(p.state.ISR, b) {
 				missed[b] = append(missed[b], TopicPartition{name, int32(n)})
 			}
@@ -512,7 +514,7 @@ func (c *Controller) Rebalance(percent int) {
 		}
 		for _, tp := range missed[b] {
 			if c.elections[tp] == nil {
-				c.elections[tp] = &election{how: Preferred, epoch: c.topics[tp.Topic].parts[tp.Partition].state.LeaderEpoch}
+				c.elections[tp] = &election{how: Preferred, epochBefore: c.topics[tp.Topic].parts[tp.Partition].state.LeaderEpoch}
 				c.enqueue(tp.Topic, tp.Partition)
 			}
 		}

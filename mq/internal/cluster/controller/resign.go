@@ -22,23 +22,23 @@ import (
 type healthState struct {
 	reports        map[int32]zklayout.Report // as stored in ZooKeeper
 	diagnosis      zklayout.Diagnosis
-	own            zklayout.Report // the report that this broker wants stored
+	ownReport      zklayout.Report // the report that this broker wants stored
 	tolerateStalls bool            // see TolerateStalls
 }
 
 // Report sets this broker's report on its disks and links. The controller keeps the report's znode up to date while the
 // broker is registered in r's incarnation and every live broker supports reports. Report retains r's slices and map.
 func (c *Controller) Report(r zklayout.Report) {
-	if c.own.Disk == zklayout.DiskStalled && r.Disk != zklayout.DiskStalled {
-		c.enqueueAll() // handOver postponed elections during the stall
+	if c.ownReport.Disk == zklayout.DiskStalled && r.Disk != zklayout.DiskStalled {
+		c.enqueueAll() // replaceSickLeader postponed elections during the stall
 	}
-	if !r.Equal(c.own) {
-		c.own, c.failoverDirty, c.refusedWrites = r, true, 0
+	if !r.Equal(c.ownReport) {
+		c.ownReport, c.failoverDirty, c.refusedWrites = r, true, 0
 	}
 }
 
 // TolerateStalls sets whether brokers with stalled disks keep their leaderships, and the controller role, for now. The
-// shell sets it when this broker's disk has just been slow too.
+// caller sets it when this broker's disk has just been slow too.
 func (c *Controller) TolerateStalls(tolerateStalls bool) {
 	if c.tolerateStalls && !tolerateStalls && !c.diagnosis.Empty() {
 		c.failoverDirty = true
@@ -48,9 +48,9 @@ func (c *Controller) TolerateStalls(tolerateStalls bool) {
 }
 
 // toleratesStall reports whether TolerateStalls protects a sick broker. While this broker's own disk is stalled, the
-// stricter rules in handOver and shouldReplaceSick apply instead.
+// stricter rules in replaceSickLeader and shouldReplaceSick apply instead.
 func (c *Controller) toleratesStall(broker int32) bool {
-	tolerant := c.tolerateStalls && c.own.Disk != zklayout.DiskStalled
+	tolerant := c.tolerateStalls && c.ownReport.Disk != zklayout.DiskStalled
 	return tolerant && c.diagnosis.Disk(broker) == zklayout.DiskStalled && !c.diagnosis.Blamed(broker)
 }
 
@@ -68,7 +68,7 @@ func (c *Controller) recordReport(broker int32, data []byte) error {
 // diagnose recomputes which brokers are sick, after a report or a registration has changed.
 func (c *Controller) diagnose() {
 	before := c.diagnosis
-	c.diagnosis, c.failoverDirty, c.refusedWrites = zklayout.Diagnose(c.reports, c.brokers), true, 0
+	c.diagnosis, c.failoverDirty, c.refusedWrites = zklayout.Diagnose(c.reports, c.liveIncarnations), true, 0
 	if !before.Equal(&c.diagnosis) {
 		c.enqueueAll()
 	}
@@ -77,36 +77,36 @@ func (c *Controller) diagnose() {
 // planReport starts a write that brings this broker's report znode up to date. It returns false if none is needed.
 func (c *Controller) planReport() bool {
 	path := zklayout.ReportPath(c.cfg.Broker)
-	if incarnation, ok := c.brokers[c.cfg.Broker]; !ok || incarnation != c.own.Incarnation || c.reads[path] > 0 {
+	if incarnation, ok := c.liveIncarnations[c.cfg.Broker]; !ok || incarnation != c.ownReport.Incarnation || c.pendingReads[path] > 0 {
 		return false
 	}
-	wanted := !c.own.Empty()
-	for b := range c.brokers {
+	wanted := !c.ownReport.Empty()
+	for b := range c.liveIncarnations {
 		wanted = wanted && c.features[b].Resignations
 	}
 
 	var op zklayout.Op
-	switch m, exists := c.seen[path]; {
+	switch m, exists := c.znodeVersions[path]; {
 	case wanted && !exists:
-		op = zklayout.Create(path, zklayout.EncodeReport(c.own))
-	case wanted && !c.own.Equal(c.reports[c.cfg.Broker]):
-		op = zklayout.Set(path, zklayout.EncodeReport(c.own), m.version)
+		op = zklayout.Create(path, zklayout.EncodeReport(c.ownReport))
+	case wanted && !c.ownReport.Equal(c.reports[c.cfg.Broker]):
+		op = zklayout.Set(path, zklayout.EncodeReport(c.ownReport), m.version)
 	case !wanted && exists:
 		op = zklayout.Delete(path, m.version)
 	default:
 		return false
 	}
-	c.writing = true
+	c.writingFailover = true
 	c.writeUnfenced("report", pendingWrite{failover: true, ops: []zklayout.Op{op}})
 	return true
 }
 
 // shouldReplaceSick reports whether this broker is healthy and should replace a sick controller.
 func (c *Controller) shouldReplaceSick() bool {
-	if c.own.Disk == zklayout.DiskStalled && c.diagnosis.Disk(c.cfg.Broker) == "" { // the stall is not reported yet
+	if c.ownReport.Disk == zklayout.DiskStalled && c.diagnosis.Disk(c.cfg.Broker) == "" { // the stall is not reported yet
 		return false
 	}
-	old := c.entry.Broker
+	old := c.controllerZnode.Broker
 	if c.toleratesStall(old) {
 		return false
 	}
@@ -119,9 +119,9 @@ func (c *Controller) canLead(broker int32, t *topic, n int32) bool {
 	return c.diagnosis.Leads(broker, t.value.ID, n)
 }
 
-// handOver elects a healthy in-sync replica in place of a sick leader. The returned reason is empty if there is nothing
-// to do.
-func (c *Controller) handOver(t *topic, n int32) (zklayout.PartitionState, string) {
+// replaceSickLeader elects a healthy in-sync replica in place of a sick leader. The returned reason is empty if there
+// is nothing to do.
+func (c *Controller) replaceSickLeader(t *topic, n int32) (zklayout.PartitionState, string) {
 	s := t.parts[n].state
 	if c.canLead(s.Leader, t, n) {
 		return s, ""
@@ -130,7 +130,7 @@ func (c *Controller) handOver(t *topic, n int32) (zklayout.PartitionState, strin
 		return s, ""
 	}
 	healthy := slices.DeleteFunc(slices.Clone(t.value.Replicas[n]), func(b int32) bool { return !c.canLead(b, t, n) })
-	if c.own.Disk == zklayout.DiskStalled {
+	if c.ownReport.Disk == zklayout.DiskStalled {
 		// All disks may have stalled, the ensemble's too, which delays the reports. A broker that is really healthy
 		// replaces this controller, and then takes over.
 		healthy = slices.DeleteFunc(healthy, func(b int32) bool { return !c.diagnosis.Sick(b) })
@@ -142,8 +142,8 @@ func (c *Controller) handOver(t *topic, n int32) (zklayout.PartitionState, strin
 	return c.elect(s, leader), fmt.Sprintf("broker %d leads for sick broker %d", leader, s.Leader)
 }
 
-// fitFirst returns the brokers in their order, except that those too sick to lead any partition come last.
-func (c *Controller) fitFirst(brokers []int32) []int32 {
+// healthyFirst returns the brokers in their order, except that those too sick to lead any partition come last.
+func (c *Controller) healthyFirst(brokers []int32) []int32 {
 	if c.diagnosis.Empty() {
 		return brokers
 	}

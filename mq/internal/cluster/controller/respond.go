@@ -37,9 +37,9 @@ func (c *Controller) respond() {
 		} else if t.isIdle() && len(t.value.Replicas) >= g.total && c.hasAllStates(t) {
 			delete(c.growths, name)
 			c.reply(Reply{Token: g.token})
-		} else if t.refusals >= refusalsMax { // fail the request, but retry the topic's other writes
+		} else if t.refusedWrites >= refusalsMax { // fail the request, but retry the topic's other writes
 			delete(c.growths, name)
-			t.refusals = 0
+			t.refusedWrites = 0
 			c.enqueueTopic(t)
 			c.refuse(g.token, kerr.RequestTimedOut, "partitions of topic %q could not be written", name)
 		}
@@ -74,12 +74,12 @@ func (t *topic) hasPartition(n int32) bool {
 }
 
 // isIdle reports whether no read of the topic's znodes, and no write of the whole topic, is in flight.
-func (t *topic) isIdle() bool { return !t.busy && t.reads == 0 }
+func (t *topic) isIdle() bool { return !t.writingTopic && t.pendingReads == 0 }
 
 // hasAllStates reports whether every partition that can have a state has one.
 func (c *Controller) hasAllStates(t *topic) bool {
 	for n := t.firstWithoutState(); n < len(t.value.Replicas); n++ {
-		if t.part(int32(n)).present {
+		if t.part(int32(n)).stateExists {
 			continue
 		}
 		if _, ok := c.firstState(t.value.Replicas[n]); ok {
@@ -99,7 +99,7 @@ func (c *Controller) respondToCreation(name string, r *creation) {
 		c.endCreation(name, kerr.UnknownTopicOrPartition, "topic %q was deleted", name)
 		return
 	}
-	if !t.isIdle() || t.deleting || !c.has(zklayout.TopicPath(name)) {
+	if !t.isIdle() || t.deleting || !c.znodeExists(zklayout.TopicPath(name)) {
 		return
 	}
 	switch {
@@ -115,12 +115,12 @@ func (c *Controller) respondToElections() {
 		e := c.elections[tp]
 		t := c.topics[tp.Topic]
 		awaitsPlan := t != nil && (!t.isIdle() || c.queued[tp])
-		awaitsWrite := t != nil && t.parts[tp.Partition] != nil && t.parts[tp.Partition].busy
+		awaitsWrite := t != nil && t.parts[tp.Partition] != nil && t.parts[tp.Partition].writing
 		if awaitsPlan || awaitsWrite {
 			continue
 		}
 		delete(c.elections, tp)
-		if !e.reply {
+		if !e.wantsReply {
 			continue
 		}
 		code, text := c.electionResult(t, tp, e)
@@ -130,7 +130,7 @@ func (c *Controller) respondToElections() {
 
 // electionResult returns the error code and message with which a finished election is answered.
 func (c *Controller) electionResult(t *topic, tp TopicPartition, e *election) (kerr.Code, string) {
-	if !t.hasPartition(tp.Partition) || !t.parts[tp.Partition].exists {
+	if !t.hasPartition(tp.Partition) || !t.parts[tp.Partition].stateReadable {
 		return kerr.UnknownTopicOrPartition, fmt.Sprintf("partition %s-%d does not exist", tp.Topic, tp.Partition)
 	}
 	s, replicas := t.parts[tp.Partition].state, t.value.Replicas[tp.Partition]
@@ -139,7 +139,7 @@ func (c *Controller) electionResult(t *topic, tp TopicPartition, e *election) (k
 		good = good && slices.Index(replicas, s.Leader) == 0
 	}
 	switch {
-	case good && s.LeaderEpoch > e.epoch:
+	case good && s.LeaderEpoch > e.epochBefore:
 		return kerr.None, ""
 	case good:
 		return kerr.ElectionNotNeeded, ""
@@ -170,11 +170,11 @@ func (c *Controller) respondToShutdown(r shutdown) bool {
 		t := c.topics[name]
 		for n := range t.value.Replicas {
 			p := t.parts[int32(n)]
-			hasState := p != nil && p.exists
+			hasState := p != nil && p.stateReadable
 			if !hasState || (p.state.Leader != r.broker && !slices.Contains(p.state.ISR, r.broker)) {
 				continue
 			}
-			if p.busy || !t.isIdle() || c.queued[TopicPartition{name, int32(n)}] {
+			if p.writing || !t.isIdle() || c.queued[TopicPartition{name, int32(n)}] {
 				return false
 			}
 			if p.state.Leader == r.broker {

@@ -19,7 +19,7 @@ type Config struct {
 	ClusterPartitionsMax int
 }
 
-// Node is a znode as the shell has read it.
+// Node is a znode as the caller has read it.
 type Node struct {
 	Path    string
 	Data    []byte // not kept
@@ -83,7 +83,7 @@ type Role struct {
 	Epoch  int32
 }
 
-// Ready is the work that the shell must carry out. The caller owns the slices.
+// Ready is the work that the caller must carry out. The caller owns the slices.
 type Ready struct {
 	Writes    []Write  // may run in any order, or concurrently; call Done for each
 	Reads     []string // sync with ZooKeeper, read, Put or Remove, then ReadDone

@@ -12,27 +12,27 @@ import (
 // znodes is the controller's view of the cluster: the latest version of each znode, and what follows from them.
 // (Brokers serve requests from metadata.Image, an immutable model of the same znodes.)
 type znodes struct {
-	seen  map[string]znodeVersion // every znode of a kind that matters
-	reads map[string]int          // paths being read again
+	znodeVersions map[string]znodeVersion // every znode of a kind that matters
+	pendingReads  map[string]int          // paths being read again
 
 	// The value of /controller, and the session that owns that znode.
-	entry      zklayout.ControllerEntry
-	hasEntry   bool
-	entryOwner int64
+	controllerZnode   zklayout.ControllerEntry
+	hasController     bool
+	controllerSession int64
 
 	// The value and the data version of /controller_epoch.
 	epoch        int32
 	epochVersion int32
 	hasEpoch     bool
 
-	brokers        map[int32]int64             // the incarnations of the live brokers
-	features       map[int32]zklayout.Features // as of each broker's last registration
-	rackOf         map[int32]string            // of brokers that name one
-	unclean        map[string]bool             // dynamic unclean.leader.election.enable, by entity below /config/brokers
-	topics         map[string]*topic
-	tombstones     map[zklayout.ID]*tombstone
-	tombstoneQueue map[zklayout.ID]bool
-	tombstonesOf   map[string]map[zklayout.ID]*tombstone // those that exist, by the topic's name
+	liveIncarnations map[int32]int64             // the incarnations of the live brokers
+	features         map[int32]zklayout.Features // as of each broker's last registration
+	rackOf           map[int32]string            // of brokers that name one
+	unclean          map[string]bool             // dynamic unclean.leader.election.enable, by entity below /config/brokers
+	topics           map[string]*topic
+	tombstones       map[zklayout.ID]*tombstone
+	tombstoneQueue   map[zklayout.ID]bool
+	tombstonesOf     map[string]map[zklayout.ID]*tombstone // those that exist, by the topic's name
 	topicCounts
 }
 
@@ -45,47 +45,47 @@ type znodeVersion struct {
 
 // topic is a topic, or what is left of one.
 type topic struct {
-	name        string
-	value       zklayout.Topic
-	lastID      zklayout.ID // the id in the name of the topic's newest id znode, even if that znode is gone
-	exists      bool        // /brokers/topics/T is there and could be read
-	version     int32       // of /brokers/topics/T
-	deleting    bool        // under /admin/delete_topics
-	unclean     bool        // unclean.leader.election.enable
-	uncleanSet  bool        // the topic's configuration sets it
-	parts       map[int32]*part
-	statesKnown int // partitions below this are known to have a state znode; see topic.firstWithoutState
+	name          string
+	value         zklayout.Topic
+	lastID        zklayout.ID // the id in the name of the topic's newest id znode, even if that znode is gone
+	exists        bool        // /brokers/topics/T is there and could be read
+	version       int32       // of /brokers/topics/T
+	deleting      bool        // under /admin/delete_topics
+	allowsUnclean bool        // unclean.leader.election.enable
+	uncleanSet    bool        // the topic's configuration sets it
+	parts         map[int32]*part
+	statesKnown   int // partitions below this are known to have a state znode; see topic.firstWithoutState
 
-	busy     bool // a write of the topic as a whole is under way
-	writes   int  // writes of partitions under way
-	reads    int  // reads under way
-	refusals int  // consecutive refused writes
+	writingTopic    bool // a write of the topic as a whole is under way
+	partitionWrites int  // writes of partitions under way
+	pendingReads    int  // reads under way
+	refusedWrites   int  // consecutive refused writes
 	// postponed are the partitions that left the queue while the topic was busy, and must be queued again.
 	postponed []int32
 }
 
 // part is the state of a partition.
 type part struct {
-	state   zklayout.PartitionState
-	version int32
-	exists  bool // the state znode is there and could be read
-	present bool // the state znode is there, readable or not
-	dir     bool // the state znode's parent exists
-	busy    bool // a write is under way
+	state         zklayout.PartitionState
+	version       int32
+	stateReadable bool // the state znode is there and could be read
+	stateExists   bool // the state znode is there, readable or not
+	parentExists  bool // the state znode's parent exists
+	writing       bool // a write is under way
 }
 
 // tombstone is what is left of a deleted topic.
 type tombstone struct {
-	value     zklayout.Tombstone
-	exists    bool
-	confirmed map[int32]bool
-	busy      bool
-	reads     int
+	value        zklayout.Tombstone
+	exists       bool
+	confirmed    map[int32]bool
+	writing      bool
+	pendingReads int
 }
 
 func newZnodes() znodes {
 	return znodes{
-		seen: make(map[string]znodeVersion), reads: make(map[string]int), brokers: make(map[int32]int64), rackOf: make(map[int32]string), unclean: make(map[string]bool),
+		znodeVersions: make(map[string]znodeVersion), pendingReads: make(map[string]int), liveIncarnations: make(map[int32]int64), rackOf: make(map[int32]string), unclean: make(map[string]bool),
 		features: make(map[int32]zklayout.Features),
 		topics:   make(map[string]*topic), tombstones: make(map[zklayout.ID]*tombstone), tombstoneQueue: make(map[zklayout.ID]bool),
 		tombstonesOf: make(map[string]map[zklayout.ID]*tombstone), topicCounts: topicCounts{byMetricName: make(map[string][]string)},
@@ -132,7 +132,7 @@ func (c *Controller) setTombstone(id zklayout.ID, s *tombstone, exists bool) {
 // t.statesKnown, because searching from the start each time would be quadratic.
 func (t *topic) firstWithoutState() int {
 	for t.statesKnown < len(t.value.Replicas) {
-		if p := t.parts[int32(t.statesKnown)]; p == nil || !p.present {
+		if p := t.parts[int32(t.statesKnown)]; p == nil || !p.stateExists {
 			break
 		}
 		t.statesKnown++
@@ -143,25 +143,25 @@ func (t *topic) firstWithoutState() int {
 func (p *znodes) forgetTombstone(id zklayout.ID) {
 	s := p.tombstones[id]
 	gone := s != nil && !s.exists && len(s.confirmed) == 0
-	if gone && s.reads == 0 && !s.busy {
+	if gone && s.pendingReads == 0 && !s.writing {
 		delete(p.tombstones, id)
 		delete(p.tombstoneQueue, id)
 	}
 }
 
-func (p *znodes) has(path string) bool { _, ok := p.seen[path]; return ok }
+func (p *znodes) znodeExists(path string) bool { _, ok := p.znodeVersions[path]; return ok }
 
 func compareID(a, b zklayout.ID) int { return bytes.Compare(a[:], b[:]) }
 
-// Put records a znode that the shell has read. It ignores paths that do not concern the controller.
+// Put records a znode that the caller has read. It ignores paths that do not concern the controller.
 func (c *Controller) Put(n Node) { c.recordZnode(n, fromRead) }
 
 // Remove records that a znode did not exist at zxid. A zxid of 0 means now.
 func (c *Controller) Remove(path string, zxid int64) {
-	m, ok := c.seen[path]
+	m, ok := c.znodeVersions[path]
 	switch {
 	case !ok || (zxid != 0 && m.mzxid > zxid):
-	case m.local && c.reads[path] == 0:
+	case m.local && c.pendingReads[path] == 0:
 		c.reread(path) // we have just written this path, so the deletion may be that of an earlier znode
 	default:
 		c.recordDeletion(path)
@@ -177,21 +177,21 @@ func (c *Controller) recordZnode(n Node, local bool) {
 	if ref.Kind == zklayout.KindOther {
 		return
 	}
-	m, ok := c.seen[n.Path]
+	m, ok := c.znodeVersions[n.Path]
 	older := n.Mzxid < m.mzxid || (n.Mzxid == m.mzxid && n.Version < m.version)
 	if ok && !local && older {
 		return
 	}
 
 	same := ok && m == znodeVersion{version: n.Version, mzxid: n.Mzxid}
-	c.seen[n.Path] = znodeVersion{version: n.Version, mzxid: n.Mzxid, local: local}
+	c.znodeVersions[n.Path] = znodeVersion{version: n.Version, mzxid: n.Mzxid, local: local}
 	if same {
 		return
 	}
 	if ref.Topic != "" {
 		c.recheck(ref.Topic)
-		if t := c.topics[ref.Topic]; t != nil && !m.local && !local {
-			t.refusals = 0
+		if t := c.topics[ref.Topic]; t != nil && !m.local && !local { // another writer's change is a reason to try again
+			t.refusedWrites = 0
 		}
 	}
 	if err := c.decode(ref, n); err != nil {
@@ -202,9 +202,9 @@ func (c *Controller) recordZnode(n Node, local bool) {
 func (c *Controller) decode(ref zklayout.Ref, n Node) (err error) {
 	switch ref.Kind {
 	case zklayout.KindController:
-		c.entry, err = zklayout.DecodeController(n.Data)
-		c.hasEntry, c.entryOwner = true, n.Owner
-		c.noteElected(c.entry.Broker)
+		c.controllerZnode, err = zklayout.DecodeController(n.Data)
+		c.hasController, c.controllerSession = true, n.Owner
+		c.noteElected(c.controllerZnode.Broker)
 		c.updateRole()
 	case zklayout.KindControllerEpoch:
 		c.epoch, err = zklayout.DecodeControllerEpoch(n.Data)
@@ -263,20 +263,20 @@ func (c *Controller) decodeTopic(ref zklayout.Ref, n Node) (err error) {
 		p := t.part(ref.Partition)
 		var s zklayout.PartitionState
 		s, err = zklayout.DecodeState(n.Data)
-		p.exists, p.present = err == nil, true
+		p.stateReadable, p.stateExists = err == nil, true
 		if err == nil {
 			if n.Version > p.version {
-				c.noteReturns(TopicPartition{t.name, ref.Partition}, p.state.ISR, s.ISR)
+				c.noteISRRejoins(TopicPartition{t.name, ref.Partition}, p.state.ISR, s.ISR)
 			}
 			p.state, p.version = s, n.Version
 		}
 		c.enqueue(t.name, ref.Partition)
 		return err
 	case zklayout.KindPartition:
-		t.part(ref.Partition).dir = true
+		t.part(ref.Partition).parentExists = true
 		return nil
 	case zklayout.KindTopicID:
-		if n.Mzxid >= c.seen[zklayout.TopicIDPath(t.name, t.lastID)].mzxid {
+		if n.Mzxid >= c.znodeVersions[zklayout.TopicIDPath(t.name, t.lastID)].mzxid {
 			t.lastID = ref.ID
 		}
 	case zklayout.KindDeleteTopic:
@@ -284,7 +284,7 @@ func (c *Controller) decodeTopic(ref zklayout.Ref, n Node) (err error) {
 	case zklayout.KindTopicConfig:
 		var config map[string]string
 		if config, err = zklayout.DecodeConfig(n.Data); err == nil {
-			t.unclean, t.uncleanSet = uncleanIn(config)
+			t.allowsUnclean, t.uncleanSet = uncleanIn(config)
 			c.enqueueTopic(t)
 		}
 	}
@@ -338,21 +338,21 @@ func (t *topic) part(n int32) *part {
 
 // recordDeletion notes that a znode is gone.
 func (c *Controller) recordDeletion(path string) {
-	if _, ok := c.seen[path]; !ok {
+	if _, ok := c.znodeVersions[path]; !ok {
 		return
 	}
-	delete(c.seen, path)
+	delete(c.znodeVersions, path)
 
 	ref := zklayout.ParsePath(path)
 	switch ref.Kind {
 	case zklayout.KindController:
-		c.hasEntry = false
+		c.hasController = false
 		c.updateRole()
 	case zklayout.KindControllerEpoch:
 		c.hasEpoch, c.epoch, c.epochVersion = false, 0, 0
 	case zklayout.KindBroker:
-		if _, ok := c.brokers[ref.Broker]; ok {
-			delete(c.brokers, ref.Broker)
+		if _, ok := c.liveIncarnations[ref.Broker]; ok {
+			delete(c.liveIncarnations, ref.Broker)
 			delete(c.rackOf, ref.Broker)
 			delete(c.shuttingDown, ref.Broker)
 			delete(c.contacts, ref.Broker)
@@ -381,7 +381,7 @@ func (c *Controller) recordDeletion(path string) {
 
 func (c *Controller) dropTopic(ref zklayout.Ref) {
 	t := c.topic(ref.Topic)
-	t.refusals = 0
+	t.refusedWrites = 0
 	c.recheck(ref.Topic)
 
 	switch ref.Kind {
@@ -393,12 +393,12 @@ func (c *Controller) dropTopic(ref zklayout.Ref) {
 		}
 	case zklayout.KindState:
 		if p := t.parts[ref.Partition]; p != nil {
-			p.exists, p.present = false, false
+			p.stateReadable, p.stateExists = false, false
 		}
 		t.statesKnown = min(t.statesKnown, int(ref.Partition))
 	case zklayout.KindPartition:
 		if p := t.parts[ref.Partition]; p != nil {
-			p.dir = false
+			p.parentExists = false
 		}
 	case zklayout.KindDeleteTopic:
 		t.deleting = false
@@ -408,17 +408,17 @@ func (c *Controller) dropTopic(ref zklayout.Ref) {
 			}
 		}
 	case zklayout.KindTopicConfig:
-		t.unclean, t.uncleanSet = false, false
+		t.allowsUnclean, t.uncleanSet = false, false
 	}
 	c.enqueue(t.name, wholeTopic)
 }
 
 // recordRegistration records a registration. A broker that registers again has died and returned.
 func (c *Controller) recordRegistration(broker int32, incarnation int64, k *contact) {
-	if was, ok := c.brokers[broker]; ok && was == incarnation {
+	if was, ok := c.liveIncarnations[broker]; ok && was == incarnation {
 		return
 	}
-	c.brokers[broker], c.contacts[broker] = incarnation, k
+	c.liveIncarnations[broker], c.contacts[broker] = incarnation, k
 	if c.shuttingDown[broker] != incarnation {
 		delete(c.shuttingDown, broker)
 	}

@@ -79,13 +79,16 @@ func DecodeReport(data []byte) (Report, error) {
 	return v.Report, nil
 }
 
-// Diagnosis says which brokers are sick, judging by all reports (R18). Every broker derives the same one from the same
-// znodes. The zero value says that all brokers are healthy. It is immutable.
+// Diagnosis says which brokers are sick, judging by all reports. A sick broker is registered but cannot serve, because
+// its disk or its links to other brokers fail. It leaves its leaderships to healthy in-sync replicas.
+//
+// Every broker derives the same Diagnosis from the same znodes. The zero value says that all brokers are healthy. A
+// Diagnosis is immutable.
 type Diagnosis struct {
 	live    map[int32]int64  // incarnations
 	reports map[int32]Report // of those incarnations
-	cut     []link
-	blamed  []int32
+	cut     []link           // the links that one broker has reported as broken, and the other has acknowledged
+	blamed  []int32          // the brokers that give up their leaderships because of those links
 }
 
 // link is the network path from one broker to the listener of another.
@@ -115,19 +118,20 @@ func Diagnose(reports map[int32]Report, live map[int32]int64) Diagnosis {
 		}
 	}
 
-	open := slices.DeleteFunc(slices.Clone(d.cut), func(l link) bool { return d.Unfit(l.from) || d.Unfit(l.to) })
-	for len(open) > 0 {
-		b := culprit(open, reported)
+	// Each cut link needs one end that leads nothing. A broker whose whole disk has failed is such an end already.
+	unblamed := slices.DeleteFunc(slices.Clone(d.cut), func(l link) bool { return d.Unfit(l.from) || d.Unfit(l.to) })
+	for len(unblamed) > 0 {
+		b := culprit(unblamed, reported)
 		d.blamed = append(d.blamed, b)
-		open = slices.DeleteFunc(open, func(l link) bool { return l.touches(b) })
+		unblamed = slices.DeleteFunc(unblamed, func(l link) bool { return l.touches(b) })
 	}
 	return d
 }
 
-// culprit picks the broker to blame among the ends of the open links. It prefers the broker with the most reported
-// links, then the one that most brokers cannot reach, then the highest id. Unacknowledged links count too, so that the
-// order of the acknowledgements does not matter.
-func culprit(open, reported []link) int32 {
+// culprit picks the broker to blame among the ends of the links for which nobody is blamed yet. It prefers the broker
+// with the most reported links, then the one that most brokers cannot reach, then the highest id. Unacknowledged links
+// count too, so that the order of the acknowledgements does not matter.
+func culprit(unblamed, reported []link) int32 {
 	all, incoming := map[int32]int{}, map[int32]int{}
 	for _, l := range reported {
 		all[l.from]++
@@ -135,7 +139,7 @@ func culprit(open, reported []link) int32 {
 		incoming[l.to]++
 	}
 	var ends []int32
-	for _, l := range open {
+	for _, l := range unblamed {
 		ends = append(ends, l.from, l.to)
 	}
 	return slices.MaxFunc(ends, func(a, b int32) int {

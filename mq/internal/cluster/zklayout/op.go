@@ -28,7 +28,7 @@ func (t OpType) String() string {
 // AnyVersion as an Op's version lets any version pass, but the znode must exist.
 const AnyVersion int32 = -1
 
-// Op is one operation of a multi, as data: a shell carries it out with its ZooKeeper client. The operations of one
+// Op is one operation of a multi, as data: a caller carries it out with its ZooKeeper client. The operations of one
 // slice belong in one multi: all take effect or none does.
 type Op struct {
 	Type      OpType

@@ -104,7 +104,7 @@ func (r *Controller) Report(report zklayout.Report) {
 	r.step(func(c *controller.Controller) { c.Report(report) })
 }
 
-// TolerateStalls is controller.Controller.TolerateStalls.
+// TolerateStalls sets whether brokers with stalled disks keep their leaderships, and the controller role, for now.
 func (r *Controller) TolerateStalls(tolerateStalls bool) {
 	r.step(func(c *controller.Controller) { c.TolerateStalls(tolerateStalls) })
 }

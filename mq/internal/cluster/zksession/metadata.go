@@ -60,8 +60,8 @@ type metadataReader struct {
 		rescan bool
 	}
 	wake chan struct{}
-	// own is this broker's latest write of a large value, until the reader has used it.
-	own atomic.Pointer[ownWrite]
+	// lastOwnWrite is this broker's latest write of a large value, until the reader has used it.
+	lastOwnWrite atomic.Pointer[ownWrite]
 	// scanned is closed when the first image is published.
 	scanned chan struct{}
 	once    sync.Once
@@ -159,7 +159,7 @@ func (r *metadataLoop) run(ctx context.Context) {
 			}
 		}
 		if err == nil {
-			err = r.readTorn(ctx)
+			err = r.rereadTornACLs(ctx)
 		}
 		if err != nil {
 			if ctx.Err() != nil {
@@ -187,7 +187,7 @@ func (r *metadataLoop) run(ctx context.Context) {
 
 // read reads znodes and passes them to the builder and the sink.
 func (r *metadataLoop) read(ctx context.Context, paths []string) error {
-	if w := r.own.Load(); w != nil {
+	if w := r.lastOwnWrite.Load(); w != nil {
 		if i := slices.Index(paths, w.path); i >= 0 && r.deliverOwnWrite(ctx, w) {
 			paths = slices.Delete(paths, i, i+1)
 		}
@@ -210,9 +210,9 @@ func (r *metadataLoop) read(ctx context.Context, paths []string) error {
 	return nil
 }
 
-// readTorn rereads the list and the journal of each resource whose two ACL znodes are inconsistent. One request reads
-// both, so they come from the same state of the tree.
-func (r *metadataLoop) readTorn(ctx context.Context) error {
+// rereadTornACLs rereads the list and the journal of each resource whose two ACL znodes are inconsistent. One request
+// reads both, so they come from the same state of the tree.
+func (r *metadataLoop) rereadTornACLs(ctx context.Context) error {
 	for _, resource := range r.builder.Torn() {
 		list, journal := resource.Path(), resource.JournalPath()
 		results, err := r.zk.MultiRead(ctx, zk.GetOp(list), zk.GetOp(journal))
@@ -228,7 +228,7 @@ func (r *metadataLoop) readTorn(ctx context.Context) error {
 // deliverOwnWrite applies the value of this broker's own write without reading it back. It returns false if the znode
 // no longer holds that value.
 func (r *metadataLoop) deliverOwnWrite(ctx context.Context, w *ownWrite) bool {
-	r.own.CompareAndSwap(w, nil)
+	r.lastOwnWrite.CompareAndSwap(w, nil)
 	select {
 	case <-w.done: // the event precedes the write's response; a read would queue behind that response too
 	case <-ctx.Done():

@@ -58,7 +58,7 @@ type Registration struct {
 	// FormerDead says that the process of the former registration is known to be dead: that process ran since this
 	// machine started, and this one holds the lock of its data directory.
 	FormerDead bool
-	// Lock is zklayout.Broker.Lock.
+	// Lock identifies the lock files of the data directories that this process holds. It is empty if they are unknown.
 	Lock string
 }
 
@@ -92,7 +92,7 @@ func (s *Session) Register(ctx context.Context, r Registration) error {
 		overdue := expiry.Overdue(ctx)
 		data, st, gerr := s.ZK.Get(ctx, path)
 		switch {
-		case gerr == nil && st.EphemeralOwner == s.ZK.SessionID():
+		case gerr == nil && st.EphemeralOwner == s.ZK.SessionID(): // the multi succeeded, but its response was lost
 		case gerr == nil && overdue:
 			other, _ := zklayout.DecodeBroker(data)
 			return registeredError(s.cfg.BrokerID, other.Endpoints)
@@ -158,7 +158,7 @@ func (s *Session) CheckCluster(ctx context.Context, r *Registration, owns func([
 	if err != nil {
 		return err
 	}
-	if used && len(ours) == 0 {
+	if used && len(ours) == 0 { // Apache Kafka's brokers create no incarnation znodes
 		return errors.New("the ensemble holds a cluster of Apache Kafka, which these brokers cannot join: " +
 			"give them a chroot of their own in zookeeper.connect, and move the topics with vivarium copy")
 	}

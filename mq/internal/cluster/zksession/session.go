@@ -51,7 +51,7 @@ func (s *Session) Write(ctx context.Context, path string, data []byte, ops ...zk
 	w := &ownWrite{path: path, data: data, done: make(chan struct{})}
 	defer close(w.done)
 	if len(data) >= ownWriteBytesMin {
-		s.reader.own.Store(w)
+		s.reader.lastOwnWrite.Store(w)
 	}
 	results, err := s.ZK.Multi(ctx, ops...)
 	if err == nil {
@@ -63,12 +63,12 @@ func (s *Session) Write(ctx context.Context, path string, data []byte, ops ...zk
 // Start begins the duties of a registered broker: it enforces the ACLs of the cluster's znodes, and stands for
 // controller.
 func (s *Session) Start() {
-	s.keepZnodesClosed()
+	s.enforceZnodeACLs()
 	s.Controller.start(s.cfg.Clock.Now())
 }
 
-// keepZnodesClosed enforces ZookeeperSetACL for as long as the session lasts. The broker is registered.
-func (s *Session) keepZnodesClosed() {
+// enforceZnodeACLs enforces ZookeeperSetACL for as long as the session lasts. The broker is registered.
+func (s *Session) enforceZnodeACLs() {
 	cfg := s.cfg
 	if cfg.Znodes == nil {
 		return

@@ -109,7 +109,7 @@ func (g *Groups) validateCommit(now int64, c *Commit, inTxn bool) kerr.Code {
 		g.now = now
 		return k.ValidateCommit(c, inTxn)
 	}
-	if c.Generation < 0 && g.refusesNew(c.Group) {
+	if c.Generation < 0 && g.exceedsGroupLimit(c.Group) {
 		return kerr.PolicyViolation
 	}
 	e := g.find(now, c.Group, c.Generation < 0)
@@ -121,7 +121,7 @@ func (g *Groups) validateCommit(now int64, c *Commit, inTxn bool) kerr.Code {
 	case inTxn:
 		return e.group.ValidateTxnCommit(c.Member, c.Instance, c.Generation)
 	}
-	defer g.drain(e)
+	defer g.forwardOutput(e)
 	return e.group.ValidateCommit(c.Member, c.Instance, c.Generation)
 }
 
@@ -162,7 +162,7 @@ func (g *Groups) Committed(name string, partitions []TopicPartition, stable bool
 				unstable[c.TopicPartition] = true
 			}
 		}
-		for tp := range e.pending {
+		for tp := range e.txnOffsets {
 			unstable[tp] = true
 		}
 	}
@@ -200,7 +200,7 @@ func (g *Groups) Delete(now int64, token fsm.Token, name string) {
 		g.reply(token, code)
 		return
 	}
-	old := slices.AppendSeq(e.offsets.Partitions(), maps.Keys(e.pending))
+	old := slices.AppendSeq(e.offsets.Partitions(), maps.Keys(e.txnOffsets))
 	for _, w := range g.writes {
 		for _, c := range w.commits {
 			if c.group == name {

@@ -93,7 +93,7 @@ func (g *Groups) forgetTopics() {
 	left := map[string]bool{}
 	for _, e := range g.ordered {
 		old := slices.DeleteFunc(e.outdated(g.deletedTopics), func(tp TopicPartition) bool {
-			wait := newer[groupPartition{e.name, tp}] || slices.ContainsFunc(e.pending[tp], func(p pendingOffset) bool {
+			wait := newer[groupPartition{e.name, tp}] || slices.ContainsFunc(e.txnOffsets[tp], func(p pendingOffset) bool {
 				return p.CommitTime > g.deletedTopics[tp.Topic]
 			})
 			left[tp.Topic] = left[tp.Topic] || wait
@@ -114,7 +114,7 @@ func (e *entry) outdated(deleted map[string]int64) []TopicPartition {
 			out = append(out, tp)
 		}
 	}
-	for tp, pending := range e.pending {
+	for tp, pending := range e.txnOffsets {
 		at, ok := deleted[tp.Topic]
 		if c, known := e.offsets.byPartition[tp]; !ok || (known && c.CommitTime > at) {
 			continue // a commit after the deletion supersedes any pending offset from before it
@@ -152,8 +152,8 @@ func (g *Groups) expireAfterLoad() {
 
 func (g *Groups) expire(e *entry, newer map[groupPartition]bool) {
 	old := g.expired(e)
-	old = slices.DeleteFunc(old, func(tp TopicPartition) bool { return newer[groupPartition{e.name, tp}] || len(e.pending[tp]) > 0 })
-	last := len(old) == e.offsets.Len() && len(e.pending) == 0 && e.hasNoMembers()
+	old = slices.DeleteFunc(old, func(tp TopicPartition) bool { return newer[groupPartition{e.name, tp}] || len(e.txnOffsets[tp]) > 0 })
+	last := len(old) == e.offsets.Len() && len(e.txnOffsets) == 0 && e.hasNoMembers()
 	if len(old) > 0 || last {
 		g.writeTombstones(0, e.name, old, last)
 	}

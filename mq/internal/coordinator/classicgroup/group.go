@@ -23,15 +23,15 @@ type Group struct {
 	leader       string
 	// members is in order of first join. Invariant: ids are unique, and so are instance ids that are set.
 	members []*member
-	// pending holds the new members that must rejoin with the id they were given, with their deadlines.
-	pending []pendingMember
+	// pendingMembers holds the new members that must rejoin with the id they were given, with their deadlines.
+	pendingMembers []pendingMember
 
 	// joinDeadline ends PreparingRebalance and is meaningful there only.
 	joinDeadline int64
 	// syncDeadline is when members that joined the generation but did not sync are removed.
 	syncDeadline int64
-	// initial means that this rebalance is the first of an empty group, which waits for more members.
-	initial bool
+	// inInitialDelay means that this rebalance is the first of an empty group, which waits for more members.
+	inInitialDelay bool
 	// initialEnd is the latest end of an initial rebalance, extensions included.
 	initialEnd int64
 
@@ -67,9 +67,9 @@ type member struct {
 	// pendingAssignment is the leader's new assignment while it is being written.
 	pendingAssignment []byte
 	// heartbeatDeadline is when its session expires, unless it is waiting for the group.
-	heartbeatDeadline    int64
-	joinToken, syncToken fsm.Token
-	joining, syncing     bool
+	heartbeatDeadline                int64
+	joinToken, syncToken             fsm.Token
+	awaitsJoinReply, awaitsSyncReply bool
 	// joined means that the member has joined the generation being prepared.
 	joined bool
 	// owesSync means that the member has not sent its SyncGroup in this generation.
@@ -124,7 +124,7 @@ func (g *Group) Generation() int32 { return g.generation }
 
 // Idle reports whether the group needs no ticks: nothing in it can expire.
 func (g *Group) Idle() bool {
-	return len(g.members) == 0 && len(g.pending) == 0 && g.state != PreparingRebalance
+	return len(g.members) == 0 && len(g.pendingMembers) == 0 && g.state != PreparingRebalance
 }
 
 // MetadataBytes returns the size of the members' protocols and assignments.
@@ -165,10 +165,10 @@ func (g *Group) Tick(now int64) {
 		return
 	}
 	g.now = now
-	before := len(g.pending)
-	g.pending = slices.DeleteFunc(g.pending, func(p pendingMember) bool { return p.deadline <= now })
+	before := len(g.pendingMembers)
+	g.pendingMembers = slices.DeleteFunc(g.pendingMembers, func(p pendingMember) bool { return p.deadline <= now })
 	for _, m := range slices.Clone(g.members) {
-		if !m.joining && !m.syncing && m.heartbeatDeadline <= now {
+		if !m.awaitsJoinReply && !m.awaitsSyncReply && m.heartbeatDeadline <= now {
 			g.remove(m)
 		}
 	}
@@ -177,7 +177,7 @@ func (g *Group) Tick(now int64) {
 	case PreparingRebalance:
 		if now >= g.joinDeadline {
 			g.onJoinDeadline()
-		} else if before != len(g.pending) {
+		} else if before != len(g.pendingMembers) {
 			g.maybeCompleteJoin()
 		}
 	case CompletingRebalance, Stable:
@@ -193,7 +193,7 @@ func (g *Group) Fail(code kerr.Code) {
 	for _, m := range g.members {
 		g.failWaiting(m, code)
 	}
-	g.members, g.pending = nil, nil
+	g.members, g.pendingMembers = nil, nil
 	g.outstanding, g.onPersist = 0, persistNothing
 	g.ready.Persist = nil
 	g.setState(Dead)
@@ -201,12 +201,12 @@ func (g *Group) Fail(code kerr.Code) {
 
 // failWaiting fails m's waiting requests with code.
 func (g *Group) failWaiting(m *member, code kerr.Code) {
-	if m.joining {
-		m.joining = false
+	if m.awaitsJoinReply {
+		m.awaitsJoinReply = false
 		g.ready.Joins = append(g.ready.Joins, JoinReply{Token: m.joinToken, Code: code, Generation: -1, MemberID: m.id})
 	}
-	if m.syncing {
-		m.syncing = false
+	if m.awaitsSyncReply {
+		m.awaitsSyncReply = false
 		g.ready.Syncs = append(g.ready.Syncs, SyncReply{Token: m.syncToken, Code: code})
 	}
 
@@ -357,9 +357,9 @@ func (g *Group) Leave(leavers []Leaver) []kerr.Code {
 
 // dropPending removes the pending member with this id; false if there is none.
 func (g *Group) dropPending(id string) bool {
-	before := len(g.pending)
-	g.pending = slices.DeleteFunc(g.pending, func(p pendingMember) bool { return p.id == id })
-	return len(g.pending) != before
+	before := len(g.pendingMembers)
+	g.pendingMembers = slices.DeleteFunc(g.pendingMembers, func(p pendingMember) bool { return p.id == id })
+	return len(g.pendingMembers) != before
 }
 
 // ValidateCommit checks whether a member may commit offsets now. A negative generation without a member id is a

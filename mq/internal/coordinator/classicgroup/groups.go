@@ -55,17 +55,17 @@ type entry struct {
 	name    string
 	group   *Group
 	offsets Offsets
-	// pending holds the offsets of open transactions, at most one per producer.
-	pending map[TopicPartition][]pendingOffset
-	// recorded is the function that Adopt was given, until it has been called.
-	recorded func()
+	// txnOffsets holds the offsets of open transactions, at most one per producer.
+	txnOffsets map[TopicPartition][]pendingOffset
+	// onFirstRecord is the function that Adopt was given, until it has been called.
+	onFirstRecord func()
 }
 
 // hasNoMembers reports whether the group has no members, not even pending ones.
 func (e *entry) hasNoMembers() bool { return e.group.State() == Empty && e.group.Idle() }
 
 // hasNoOffsets reports whether the group has no offsets, not even pending ones.
-func (e *entry) hasNoOffsets() bool { return e.offsets.Len() == 0 && len(e.pending) == 0 }
+func (e *entry) hasNoOffsets() bool { return e.offsets.Len() == 0 && len(e.txnOffsets) == 0 }
 
 // write is a write in flight, with its completion.
 type write struct {
@@ -158,7 +158,7 @@ func (g *Groups) Tick(now int64) {
 	for _, e := range g.ordered {
 		if !e.group.Idle() {
 			e.group.Tick(now)
-			g.drain(e)
+			g.forwardOutput(e)
 			g.metadataBytes += e.group.MetadataBytes()
 		}
 	}
@@ -209,7 +209,7 @@ func (g *Groups) Fail(code kerr.Code) {
 	for _, e := range g.ordered {
 		if e.group != nil {
 			e.group.Fail(code)
-			g.drain(e)
+			g.forwardOutput(e)
 		}
 	}
 	for _, w := range g.writes {
@@ -268,8 +268,8 @@ func (g *Groups) forget(e *entry) {
 	}
 }
 
-// refusesNew reports whether this group is missing and the limit on groups is reached.
-func (g *Groups) refusesNew(name string) bool {
+// exceedsGroupLimit reports whether this group is missing and the limit on groups is reached.
+func (g *Groups) exceedsGroupLimit(name string) bool {
 	return g.cfg.Full(len(g.byName)) && g.byName[name] == nil
 }
 
@@ -286,8 +286,8 @@ func (g *Groups) find(now int64, name string, create bool) *entry {
 	return e
 }
 
-// drain forwards a group's replies and metadata writes.
-func (g *Groups) drain(e *entry) {
+// forwardOutput forwards a group's replies and metadata writes.
+func (g *Groups) forwardOutput(e *entry) {
 	for rd, ok := e.group.Ready(); ok; rd, ok = e.group.Ready() {
 		for _, r := range rd.Joins {
 			g.reply(r.Token, r)
@@ -301,12 +301,12 @@ func (g *Groups) drain(e *entry) {
 				if e.group != writer { // a Keeper has taken over
 					return
 				}
-				if code == kerr.None && e.recorded != nil {
-					e.recorded()
-					e.recorded = nil
+				if code == kerr.None && e.onFirstRecord != nil {
+					e.onFirstRecord()
+					e.onFirstRecord = nil
 				}
 				e.group.Persisted(id, code)
-				g.drain(e)
+				g.forwardOutput(e)
 			}
 			g.write(&write{then: then}, fsm.Record{Key: AppendGroupKey(nil, p.Snapshot.Group), Value: AppendGroupValue(nil, p.Snapshot)})
 		}
@@ -319,7 +319,7 @@ func (g *Groups) MetadataBytes() int64 { return g.metadataBytes }
 // Join passes a join to its group, which a new member creates if necessary.
 func (g *Groups) Join(now int64, name string, j Join) {
 	isNew := g.byName[name] == nil
-	if j.MemberID == "" && g.refusesNew(name) {
+	if j.MemberID == "" && g.exceedsGroupLimit(name) {
 		g.reply(j.Token, JoinReply{Code: kerr.PolicyViolation, Generation: -1})
 		return
 	}
@@ -329,7 +329,7 @@ func (g *Groups) Join(now int64, name string, j Join) {
 		return
 	}
 	e.group.Join(j)
-	g.drain(e)
+	g.forwardOutput(e)
 	if isNew && e.hasNoMembers() { // the join was refused
 		g.forget(e)
 	}
@@ -343,7 +343,7 @@ func (g *Groups) Sync(now int64, name string, s Sync) {
 		return
 	}
 	e.group.Sync(s)
-	g.drain(e)
+	g.forwardOutput(e)
 }
 
 // Heartbeat keeps a member alive.
@@ -352,7 +352,7 @@ func (g *Groups) Heartbeat(now int64, name, member, instance string, generation 
 	if e == nil {
 		return kerr.UnknownMemberID
 	}
-	defer g.drain(e)
+	defer g.forwardOutput(e)
 	return e.group.Heartbeat(member, instance, generation)
 }
 
@@ -362,7 +362,7 @@ func (g *Groups) Leave(now int64, name string, leavers []Leaver) []kerr.Code {
 	if e == nil {
 		return slices.Repeat([]kerr.Code{kerr.UnknownMemberID}, len(leavers))
 	}
-	defer g.drain(e)
+	defer g.forwardOutput(e)
 	return e.group.Leave(leavers)
 }
 
@@ -403,11 +403,11 @@ func (g *Group) due() int64 {
 	case CompletingRebalance, Stable:
 		due = g.syncDeadline
 	}
-	for _, p := range g.pending {
+	for _, p := range g.pendingMembers {
 		due = min(due, p.deadline)
 	}
 	for _, m := range g.members {
-		if !m.joining && !m.syncing {
+		if !m.awaitsJoinReply && !m.awaitsSyncReply {
 			due = min(due, m.heartbeatDeadline)
 		}
 	}

@@ -44,7 +44,7 @@ func (g *Groups) Yield(now int64, name string) {
 		return
 	}
 	e.group.Fail(kerr.RebalanceInProgress)
-	g.drain(e)
+	g.forwardOutput(e)
 	e.group = New(g.cfg, name, now)
 	if e.hasNoOffsets() {
 		g.forget(e)
@@ -61,7 +61,7 @@ func (g *Groups) Adopt(now int64, name string, h Handover, recorded func()) {
 	}
 	e := g.find(now, name, true)
 	e.group = Restore(g.cfg, s, now)
-	e.recorded = recorded
+	e.onFirstRecord = recorded
 	for i, m := range e.group.members {
 		m.protocols = h.Members[i].Protocols
 		m.generationLag = h.Generation - h.Members[i].Generation

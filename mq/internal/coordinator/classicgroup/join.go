@@ -45,28 +45,28 @@ func (g *Group) checkJoin(j *Join) kerr.Code {
 	if !g.cfg.AllowsSession(j.SessionTimeout) {
 		return kerr.InvalidSessionTimeout
 	}
-	if !g.accepts(j) {
+	if !g.fitsSizeLimit(j) {
 		return kerr.GroupMaxSizeReached
 	}
-	if !g.supports(j) {
+	if !g.sharesProtocol(j) {
 		return kerr.InconsistentGroupProtocol
 	}
 	return kerr.None
 }
 
-// accepts reports whether the group's size limit admits the joiner.
-func (g *Group) accepts(j *Join) bool {
-	if g.cfg.MembersMax == 0 || len(g.members)+len(g.pending) < g.cfg.MembersMax {
+// fitsSizeLimit reports whether the group's size limit admits the joiner.
+func (g *Group) fitsSizeLimit(j *Join) bool {
+	if g.cfg.MembersMax == 0 || len(g.members)+len(g.pendingMembers) < g.cfg.MembersMax {
 		return true
 	}
 	if g.find(j.MemberID) != nil || g.findStatic(j.InstanceID) != nil {
 		return true
 	}
-	return slices.ContainsFunc(g.pending, func(p pendingMember) bool { return p.id == j.MemberID }) && len(g.members) < g.cfg.MembersMax
+	return slices.ContainsFunc(g.pendingMembers, func(p pendingMember) bool { return p.id == j.MemberID }) && len(g.members) < g.cfg.MembersMax
 }
 
-// supports reports whether the joiner shares a protocol with all members.
-func (g *Group) supports(j *Join) bool {
+// sharesProtocol reports whether the joiner shares a protocol with all members.
+func (g *Group) sharesProtocol(j *Join) bool {
 	if j.ProtocolType == "" || len(j.Protocols) == 0 {
 		return false
 	}
@@ -88,7 +88,7 @@ func (g *Group) joinNewcomer(j *Join) {
 		return
 	}
 	if j.InstanceID == "" && j.RequireKnownMemberID {
-		g.pending = append(g.pending, pendingMember{id: j.NewMemberID, deadline: g.now + j.SessionTimeout})
+		g.pendingMembers = append(g.pendingMembers, pendingMember{id: j.NewMemberID, deadline: g.now + j.SessionTimeout})
 		g.failJoin(j.Token, kerr.MemberIDRequired, j.NewMemberID)
 		return
 	}
@@ -106,7 +106,7 @@ func (g *Group) addMember(j *Join, id string) {
 		g.leader = id
 	}
 	g.takeJoin(m, j)
-	if g.state == PreparingRebalance && g.initial {
+	if g.state == PreparingRebalance && g.inInitialDelay {
 		g.joinDeadline = min(g.now+g.cfg.InitialRebalanceDelay, g.initialEnd)
 	}
 	g.prepareRebalance()
@@ -115,11 +115,11 @@ func (g *Group) addMember(j *Join, id string) {
 
 // takeJoin records m's join until the rebalance completes. An earlier waiting join is failed: its connection is gone.
 func (g *Group) takeJoin(m *member, j *Join) {
-	if m.joining {
+	if m.awaitsJoinReply {
 		g.failJoin(m.joinToken, kerr.UnknownMemberID, m.id)
 	}
 	m.update(j)
-	m.joining = true
+	m.awaitsJoinReply = true
 	m.joined = true
 	m.joinToken = j.Token
 	g.restartSession(m)
@@ -181,7 +181,7 @@ func (g *Group) replaceStatic(m *member, j *Join) {
 		return
 	}
 
-	m.joining = true
+	m.awaitsJoinReply = true
 	m.joined = true
 	m.joinToken = j.Token
 	g.prepareRebalance()
@@ -198,8 +198,8 @@ func (g *Group) prepareRebalance() {
 		if g.state == CompletingRebalance {
 			m.assignment, m.pendingAssignment = nil, nil // the outcome of its write is unknown
 		}
-		if m.syncing {
-			m.syncing = false
+		if m.awaitsSyncReply {
+			m.awaitsSyncReply = false
 			g.restartSession(m)
 			g.ready.Syncs = append(g.ready.Syncs, SyncReply{Token: m.syncToken, Code: kerr.RebalanceInProgress})
 		}
@@ -209,9 +209,9 @@ func (g *Group) prepareRebalance() {
 		g.onPersist = persistNothing
 	}
 
-	g.initial = g.state == Empty && g.cfg.InitialRebalanceDelay > 0
+	g.inInitialDelay = g.state == Empty && g.cfg.InitialRebalanceDelay > 0
 	g.joinDeadline = g.now + g.rebalanceTimeout()
-	if g.initial {
+	if g.inInitialDelay {
 		g.initialEnd = g.joinDeadline
 		g.joinDeadline = min(g.now+g.cfg.InitialRebalanceDelay, g.initialEnd)
 	}
@@ -229,7 +229,7 @@ func (g *Group) rebalanceTimeout() int64 {
 
 // maybeCompleteJoin ends the preparation when every member has joined and no newcomer is expected.
 func (g *Group) maybeCompleteJoin() {
-	if g.state != PreparingRebalance || g.initial || len(g.pending) > 0 {
+	if g.state != PreparingRebalance || g.inInitialDelay || len(g.pendingMembers) > 0 {
 		return
 	}
 	if slices.ContainsFunc(g.members, func(m *member) bool { return !m.joined }) {
@@ -240,7 +240,7 @@ func (g *Group) maybeCompleteJoin() {
 
 // onJoinDeadline handles the join deadline.
 func (g *Group) onJoinDeadline() {
-	g.initial = false
+	g.inInitialDelay = false
 	g.completeJoin()
 }
 
@@ -267,8 +267,8 @@ func (g *Group) completeJoin() {
 	g.setState(CompletingRebalance)
 	for _, m := range g.members {
 		m.owesSync, m.generationLag = true, 0
-		if m.joining {
-			m.joining = false
+		if m.awaitsJoinReply {
+			m.awaitsJoinReply = false
 			g.restartSession(m)
 			g.replyCurrent(m, m.joinToken, g.leader)
 		}
@@ -288,7 +288,7 @@ func nextGeneration(n int32) int32 {
 func (g *Group) becomeEmpty() {
 	g.generation = nextGeneration(g.generation)
 	g.protocol, g.leader = "", ""
-	g.initial = false
+	g.inInitialDelay = false
 	g.setState(Empty)
 	g.persist(persistNothing)
 }

@@ -31,10 +31,10 @@ func (g *Group) Sync(s Sync) {
 	case Stable:
 		g.ready.Syncs = append(g.ready.Syncs, g.syncReply(m, s.Token))
 	case CompletingRebalance:
-		if m.syncing {
+		if m.awaitsSyncReply {
 			g.ready.Syncs = append(g.ready.Syncs, SyncReply{Token: m.syncToken, Code: kerr.UnknownMemberID})
 		}
-		m.syncing, m.syncToken = true, s.Token
+		m.awaitsSyncReply, m.syncToken = true, s.Token
 		if m.id == g.leader && g.onPersist != persistAssignment {
 			g.assign(s.Assignments)
 		}
@@ -90,8 +90,8 @@ func (g *Group) completeSync(code kerr.Code) {
 	g.setState(Stable)
 	for _, m := range g.members {
 		m.assignment, m.pendingAssignment = m.pendingAssignment, nil
-		if m.syncing {
-			m.syncing = false
+		if m.awaitsSyncReply {
+			m.awaitsSyncReply = false
 			g.restartSession(m)
 			g.ready.Syncs = append(g.ready.Syncs, g.syncReply(m, m.syncToken))
 		}

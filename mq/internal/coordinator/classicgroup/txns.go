@@ -102,17 +102,17 @@ func (g *Groups) addPending(producer int64, k groupPartition, c committed) {
 		}
 	}
 
-	for i := range e.pending[k.TopicPartition] {
-		if p := &e.pending[k.TopicPartition][i]; p.producer == producer {
+	for i := range e.txnOffsets[k.TopicPartition] {
+		if p := &e.txnOffsets[k.TopicPartition][i]; p.producer == producer {
 			p.committed = c
 			return
 		}
 	}
 
-	if e.pending == nil {
-		e.pending = map[TopicPartition][]pendingOffset{}
+	if e.txnOffsets == nil {
+		e.txnOffsets = map[TopicPartition][]pendingOffset{}
 	}
-	e.pending[k.TopicPartition] = append(e.pending[k.TopicPartition], pendingOffset{producer, c})
+	e.txnOffsets[k.TopicPartition] = append(e.txnOffsets[k.TopicPartition], pendingOffset{producer, c})
 	t.pending = append(t.pending, k)
 }
 
@@ -150,11 +150,11 @@ func (g *Groups) endTxn(producer int64, m marker) {
 
 // removePending removes the pending offsets of a partition for which done returns true.
 func (e *entry) removePending(tp TopicPartition, done func(p *pendingOffset) bool) {
-	left := slices.DeleteFunc(e.pending[tp], func(p pendingOffset) bool { return done(&p) })
+	left := slices.DeleteFunc(e.txnOffsets[tp], func(p pendingOffset) bool { return done(&p) })
 	if len(left) > 0 {
-		e.pending[tp] = left
+		e.txnOffsets[tp] = left
 	} else {
-		delete(e.pending, tp)
+		delete(e.txnOffsets, tp)
 	}
 }
 

@@ -35,7 +35,7 @@ func assignorNamed(name string) func(p *assignorInput) [][]Partition {
 // assignor returns the name of the assignor that most members ask for.
 func (g *Group) assignor() string {
 	votes := map[string]int{}
-	for _, m := range g.ordered {
+	for _, m := range g.sortedMembers {
 		if m.assignor == wire.ClassicRange {
 			votes[rangeAssignor]++
 		} else if m.assignor != "" {
@@ -51,9 +51,9 @@ func (g *Group) assignor() string {
 	return best
 }
 
-// assign computes the target assignment for the group's epoch. For N members that takes about N microseconds, so it
-// runs at most once in N milliseconds. When a thousand members join at once, most of them share one computation.
-func (g *Group) assign() {
+// computeTargets computes the target assignment for the group's epoch. For N members that takes about N microseconds,
+// so it runs at most once in N milliseconds. When a thousand members join at once, most of them share one computation.
+func (g *Group) computeTargets() {
 	if g.targetEpoch >= g.epoch || g.topics == nil {
 		return
 	}
@@ -62,7 +62,7 @@ func (g *Group) assign() {
 		return
 	}
 	for i, next := range assignorNamed(g.assignor())(g.assignorInput()) {
-		m := g.ordered[i]
+		m := g.sortedMembers[i]
 		slices.SortFunc(next, Partition.compare)
 		if !slices.Equal(next, m.target) {
 			m.target = next
@@ -70,7 +70,7 @@ func (g *Group) assign() {
 		}
 	}
 	g.targetEpoch = g.epoch
-	g.assignAt = g.now + int64(len(g.ordered))
+	g.assignAt = g.now + int64(len(g.sortedMembers))
 	g.markUnsaved(keyTargetEpoch, "")
 }
 
@@ -82,7 +82,7 @@ func (g *Group) targetIncomplete() bool {
 		return false
 	}
 	for i, next := range assignorNamed(g.assignor())(g.assignorInput()) {
-		m := g.ordered[i]
+		m := g.sortedMembers[i]
 		slices.SortFunc(next, Partition.compare)
 		reconciled := m.state == settled && m.epoch == g.targetEpoch
 		if !slices.Equal(next, m.target) || (reconciled && !slices.Equal(next, partitions(m.assigned))) {
@@ -121,10 +121,10 @@ type subscribedTopic struct {
 // assignorInput builds the assignor's input. Members with equal subscriptions form a class, so that each distinct
 // subscription is resolved only once.
 func (g *Group) assignorInput() *assignorInput {
-	p := &assignorInput{members: g.ordered, topics: map[zklayout.ID]*subscribedTopic{}}
+	p := &assignorInput{members: g.sortedMembers, topics: map[zklayout.ID]*subscribedTopic{}}
 	classes := map[string]int{}
 	classOf := [][]int(nil)
-	for i, m := range g.ordered {
+	for i, m := range g.sortedMembers {
 		key := m.key()
 		class, seen := classes[key]
 		if !seen {

@@ -28,7 +28,7 @@ func groupOf(topics testTopics, members map[string][]string) *Group {
 // loads are how many partitions of each topic members are to have.
 func loads(g *Group) map[string]int {
 	out := map[string]int{}
-	for _, m := range g.ordered {
+	for _, m := range g.sortedMembers {
 		out[m.id] = len(m.target)
 	}
 	return out
@@ -36,12 +36,12 @@ func loads(g *Group) map[string]int {
 
 func TestUniformIsEvenAndMovesLittle(t *testing.T) {
 	g := groupOf(testTopics{"a": 7, "b": 2}, map[string][]string{"m1": {"a", "b"}, "m2": {"a", "b"}})
-	g.assign()
+	g.computeTargets()
 	require.Equal(t, map[string]int{"m1": 5, "m2": 4}, loads(g))
 	before := [][]Partition{g.members["m1"].target, g.members["m2"].target}
 	g.add(&member{id: "m3", profile: profile{topics: []string{"a", "b"}}})
 	g.epoch, g.now = 2, 10
-	g.assign()
+	g.computeTargets()
 	require.Equal(t, map[string]int{"m1": 3, "m2": 3, "m3": 3}, loads(g))
 	for i, id := range []string{"m1", "m2"} {
 		require.Subset(t, before[i], g.members[id].target, "%s keeps what it has", id)
@@ -69,12 +69,12 @@ func TestUniformOnRandomSubscriptions(t *testing.T) {
 				}
 				g.add(&member{id: fmt.Sprint("m", round, i), profile: profile{topics: wants}})
 			}
-			if len(g.ordered) > 0 && rng.IntN(2) == 0 {
-				g.remove(g.ordered[rng.IntN(len(g.ordered))])
+			if len(g.sortedMembers) > 0 && rng.IntN(2) == 0 {
+				g.remove(g.sortedMembers[rng.IntN(len(g.sortedMembers))])
 			}
 			g.epoch++
 			g.now += 1000
-			g.assign()
+			g.computeTargets()
 			checkEven(t, g, topics, seed)
 		}
 	}
@@ -82,14 +82,14 @@ func TestUniformOnRandomSubscriptions(t *testing.T) {
 
 func checkEven(t *testing.T, g *Group, topics testTopics, seed uint64) {
 	owner := map[Partition]*member{}
-	for _, m := range g.ordered {
+	for _, m := range g.sortedMembers {
 		for _, p := range m.target {
 			require.Nil(t, owner[p], "seed %d: given twice", seed)
 			owner[p] = m
 		}
 	}
 	for name, n := range topics {
-		wants := slices.DeleteFunc(slices.Clone(g.ordered), func(m *member) bool { return !slices.Contains(m.topics, name) })
+		wants := slices.DeleteFunc(slices.Clone(g.sortedMembers), func(m *member) bool { return !slices.Contains(m.topics, name) })
 		for i := range n {
 			has := owner[Partition{topicID(name), int32(i)}]
 			if len(wants) == 0 {
@@ -107,7 +107,7 @@ func checkEven(t *testing.T, g *Group, topics testTopics, seed uint64) {
 func TestRangeDividesTopicsAlike(t *testing.T) {
 	g := groupOf(testTopics{"a": 5, "b": 5, "c": 1}, map[string][]string{"m1": {"a", "b"}, "m2": {"a", "b", "c"}})
 	g.add(&member{id: "z", profile: profile{instance: "i", topics: []string{"a", "b"}, assignor: "range"}})
-	g.assign()
+	g.computeTargets()
 	of := func(name string, indexes ...int32) (out []Partition) {
 		for _, i := range indexes {
 			out = append(out, Partition{topicID(name), i})

@@ -23,8 +23,8 @@ func (g *Groups) Join(now int64, name string, j classicgroup.Join) {
 		return
 	}
 	e := g.consumerAt(now, name)
-	if e != nil && len(e.ordered) > 0 {
-		g.refresh(e)
+	if e != nil && len(e.sortedMembers) > 0 {
+		g.refreshTopics(e)
 		g.respond(e, j.Token, e.classicJoin(&j))
 		return
 	}
@@ -37,7 +37,7 @@ func (g *Groups) Join(now int64, name string, j classicgroup.Join) {
 // Sync passes a SyncGroup to the group of that name.
 func (g *Groups) Sync(now int64, name string, s classicgroup.Sync) {
 	if e := g.consumerAt(now, name); e != nil {
-		g.refresh(e)
+		g.refreshTopics(e)
 		g.respond(e, s.Token, e.classicSync(&s))
 		return
 	}
@@ -60,7 +60,7 @@ func (g *Groups) Leave(now int64, name string, leavers []classicgroup.Leaver) []
 	}
 	codes := make([]kerr.Code, len(leavers))
 	for i, l := range leavers {
-		if static := e.static[l.InstanceID]; static != nil && l.MemberID == "" {
+		if static := e.byInstanceID[l.InstanceID]; static != nil && l.MemberID == "" {
 			l.MemberID = static.id
 		}
 		var m *member
@@ -79,7 +79,7 @@ func (g *Groups) Leave(now int64, name string, leavers []classicgroup.Leaver) []
 func (g *Group) findMember(id, instance string) (*member, kerr.Code) {
 	m := g.members[id]
 	if instance != "" {
-		m = g.static[instance]
+		m = g.byInstanceID[instance]
 	}
 	switch {
 	case m == nil:
@@ -114,10 +114,10 @@ func (g *Group) classicJoin(j *classicgroup.Join) classicgroup.JoinReply {
 	}
 
 	next.instance = cmp.Or(next.instance, m.instance)
-	g.update(m, next)
-	g.assign()
+	g.updateProfile(m, next)
+	g.computeTargets()
 	g.reconcile(m, owned)
-	m.stepDeadline = g.now + m.rebalanceTimeout
+	m.joinOrSyncDeadline = g.now + m.rebalanceTimeout
 	g.restartSession(m)
 	return classicgroup.JoinReply{Generation: m.epoch, ProtocolType: protocolType, Protocol: m.protocols[0].Name, MemberID: m.id}
 }
@@ -126,7 +126,7 @@ func (g *Group) classicJoin(j *classicgroup.Join) classicgroup.JoinReply {
 // downgraded later.
 func (g *Group) checkJoin(j *classicgroup.Join) kerr.Code {
 	common := func(p classicgroup.Protocol) bool {
-		return !slices.ContainsFunc(g.ordered, func(m *member) bool { return !m.accepts(p.Name) })
+		return !slices.ContainsFunc(g.sortedMembers, func(m *member) bool { return !m.accepts(p.Name) })
 	}
 	switch {
 	case g.topics == nil:
@@ -151,8 +151,8 @@ func (p *profile) accepts(assignor string) bool {
 // identifyClassic returns the sender of a JoinGroup, and adds it if it is new. It refuses the id of an expired member,
 // which would otherwise resume at its old positions in partitions that other members have consumed since.
 func (g *Group) identifyClassic(j *classicgroup.Join) (*member, kerr.Code) {
-	if static := g.static[j.InstanceID]; static != nil && j.MemberID == "" {
-		return g.replace(static, j.NewMemberID), kerr.None
+	if static := g.byInstanceID[j.InstanceID]; static != nil && j.MemberID == "" {
+		return g.replaceStatic(static, j.NewMemberID), kerr.None
 	}
 	m, code := g.findMember(j.MemberID, j.InstanceID)
 	_, isPending := g.pendingIDs[j.MemberID]
@@ -162,7 +162,7 @@ func (g *Group) identifyClassic(j *classicgroup.Join) (*member, kerr.Code) {
 		return nil, kerr.UnknownMemberID
 	case m != nil, j.MemberID != "" && (j.InstanceID != "" || !isPending):
 		return m, code
-	case g.cfg.full(len(g.ordered) + len(g.pendingIDs)):
+	case g.cfg.full(len(g.sortedMembers) + len(g.pendingIDs)):
 		return nil, kerr.GroupMaxSizeReached
 	case j.MemberID == "" && j.InstanceID == "" && j.RequireKnownMemberID:
 		g.pendingIDs[j.NewMemberID] = g.now + j.SessionTimeout
@@ -197,7 +197,7 @@ func (g *Group) classicSync(s *classicgroup.Sync) classicgroup.SyncReply {
 	case g.topics == nil, m.epoch < g.targetEpoch && m.state != revoking:
 		return classicgroup.SyncReply{Code: kerr.RebalanceInProgress}
 	}
-	m.stepDeadline = 0
+	m.joinOrSyncDeadline = 0
 	return classicgroup.SyncReply{ProtocolType: protocolType, Protocol: cmp.Or(s.Protocol, m.protocols[0].Name), Assignment: g.encodeAssignment(m, m.assigned)}
 }
 
@@ -213,7 +213,7 @@ func (g *Group) classicHeartbeat(id, instance string, generation int32) kerr.Cod
 	if reconciled || blocked {
 		return kerr.None
 	}
-	m.stepDeadline = cmp.Or(m.stepDeadline, g.now+m.rebalanceTimeout)
-	g.tickBy(m.stepDeadline)
+	m.joinOrSyncDeadline = cmp.Or(m.joinOrSyncDeadline, g.now+m.rebalanceTimeout)
+	g.tickBy(m.joinOrSyncDeadline)
 	return kerr.RebalanceInProgress
 }

@@ -129,7 +129,7 @@ func (r *reader) tags(fn func(tag uint64, value *reader)) {
 	}
 }
 
-func ignore(uint64, *reader) {}
+func skipTag(uint64, *reader) {}
 
 // owned decodes the output of appendOwned, and returns the partitions sorted and without duplicates.
 func (r *reader) owned() []ownedPartition {

@@ -99,7 +99,7 @@ func (g *Group) snapshot(m *member) classicgroup.MemberSnapshot {
 	return classicgroup.MemberSnapshot{
 		MemberID: m.id, InstanceID: m.instance, ClientID: m.clientID, ClientHost: m.clientHost,
 		SessionTimeout: m.sessionTimeout, RebalanceTimeout: m.rebalanceTimeout,
-		Metadata: sub.AppendTo(nil), Assignment: g.encodeAssignment(m, join(m.assigned, m.toRevoke)),
+		Metadata: sub.AppendTo(nil), Assignment: g.encodeAssignment(m, mergePartitions(m.assigned, m.toRevoke)),
 	}
 }
 

@@ -24,10 +24,11 @@ type Group struct {
 	epoch, targetEpoch int32
 	// topicsHash is the result of hashTopics when the epoch began.
 	topicsHash int64
-	// members indexes the members by id, and ordered sorts them by id. static indexes static members by instance id.
-	members map[string]*member
-	ordered []*member
-	static  map[string]*member
+	// members indexes the members by id, and sortedMembers sorts them by id. byInstanceID indexes static members by
+	// instance id.
+	members       map[string]*member
+	sortedMembers []*member
+	byInstanceID  map[string]*member
 	// pendingIDs maps the member ids handed out with MEMBER_ID_REQUIRED to their expiry times.
 	pendingIDs map[string]int64
 	// owners maps each partition to the member that is assigned it or is still revoking it.
@@ -44,7 +45,8 @@ type Group struct {
 	autoUpgraded bool
 	// metadataBytes is the total size of the members' subscriptions, in bytes.
 	metadataBytes int64
-	// assignAt is the earliest time at which assign may run again. nextTickAt is the time at which Tick next has work.
+	// assignAt is the earliest time at which computeTargets may run again. nextTickAt is the time at which Tick next
+	// has work.
 	assignAt, nextTickAt int64
 	// emptySince is the date at which the last member went. During loading it is 0 unless the group's record has it.
 	emptySince int64
@@ -55,7 +57,7 @@ type Group struct {
 func newGroup(cfg *Config, name string, topics Topics, now int64) *Group {
 	return &Group{
 		cfg: cfg, name: name, now: now, topics: topics, nextTickAt: never, emptySince: cfg.date(now),
-		members: map[string]*member{}, static: map[string]*member{}, owners: map[Partition]*member{},
+		members: map[string]*member{}, byInstanceID: map[string]*member{}, owners: map[Partition]*member{},
 		subscribersByTopic: map[string]int{}, patterns: map[string]*pattern{}, unsaved: map[recordKey]bool{}, pendingIDs: map[string]int64{},
 	}
 }
@@ -73,18 +75,18 @@ func (g *Group) markMemberUnsaved(id string) {
 // tickBy makes Tick examine the group no later than at.
 func (g *Group) tickBy(at int64) { g.nextTickAt = min(g.nextTickAt, at) }
 
-// search returns the position of a member id in ordered.
+// search returns the position of a member id in sortedMembers.
 func (g *Group) search(id string) (int, bool) {
-	return slices.BinarySearchFunc(g.ordered, id, func(m *member, id string) int { return cmp.Compare(m.id, id) })
+	return slices.BinarySearchFunc(g.sortedMembers, id, func(m *member, id string) int { return cmp.Compare(m.id, id) })
 }
 
 // add adds a member.
 func (g *Group) add(m *member) {
 	g.members[m.id] = m
 	i, _ := g.search(m.id)
-	g.ordered = slices.Insert(g.ordered, i, m)
+	g.sortedMembers = slices.Insert(g.sortedMembers, i, m)
 	if m.instance != "" {
-		g.static[m.instance] = m
+		g.byInstanceID[m.instance] = m
 	}
 	g.countSubscription(&m.profile, 1)
 	for _, list := range [][]ownedPartition{m.assigned, m.toRevoke} {
@@ -94,10 +96,10 @@ func (g *Group) add(m *member) {
 	}
 }
 
-// admit adds a new member without a profile. The caller must then call update.
+// admit adds a new member without a profile. The caller must then call updateProfile.
 func (g *Group) admit(id string) *member {
 	m := &member{id: id}
-	m.rebalanceTimeout = -1 // update recognizes a new member by this value
+	m.rebalanceTimeout = -1 // updateProfile recognizes a new member by this value
 	g.add(m)
 	return m
 }
@@ -106,22 +108,22 @@ func (g *Group) admit(id string) *member {
 func (g *Group) remove(gone ...*member) {
 	for _, m := range gone {
 		delete(g.members, m.id)
-		if g.static[m.instance] == m {
-			delete(g.static, m.instance)
+		if g.byInstanceID[m.instance] == m {
+			delete(g.byInstanceID, m.instance)
 		}
 		g.countSubscription(&m.profile, -1)
-		g.release(m)
+		g.releasePartitions(m)
 		g.markMemberUnsaved(m.id)
 	}
-	g.ordered = slices.DeleteFunc(g.ordered, func(m *member) bool { return g.members[m.id] != m })
-	if len(g.ordered) == 0 {
+	g.sortedMembers = slices.DeleteFunc(g.sortedMembers, func(m *member) bool { return g.members[m.id] != m })
+	if len(g.sortedMembers) == 0 {
 		g.emptySince = g.cfg.date(g.now)
 		g.markUnsaved(keyGroup, "")
 	}
 }
 
-// release frees the partitions that a member owns.
-func (g *Group) release(m *member) {
+// releasePartitions frees the partitions that a member owns.
+func (g *Group) releasePartitions(m *member) {
 	for _, list := range [][]ownedPartition{m.assigned, m.toRevoke} {
 		for _, h := range list {
 			if g.owners[h.Partition] == m {
@@ -148,8 +150,8 @@ func (g *Group) Tick(now int64) {
 	}
 	g.nextTickAt = never
 	var late []*member
-	for _, m := range g.ordered {
-		if at := m.due(); at <= g.now {
+	for _, m := range g.sortedMembers {
+		if at := m.nextDeadline(); at <= g.now {
 			late = append(late, m)
 		} else {
 			g.tickBy(at)
@@ -159,7 +161,7 @@ func (g *Group) Tick(now int64) {
 		g.remove(late...)
 		g.bumpEpoch()
 	}
-	g.assign()
+	g.computeTargets()
 }
 
 // settings returns the group's dynamic configuration.
@@ -175,13 +177,13 @@ func (g *Group) sessionTimeout(m *member) int64 {
 	if m.classic() { // the classic protocol cannot tell a member to use another timeout
 		return m.sessionTimeout
 	}
-	return cmp.Or(g.settings().SessionTimeout, g.cfg.bounded(m.sessionTimeout), g.cfg.SessionTimeout)
+	return cmp.Or(g.settings().SessionTimeout, g.cfg.clampSessionTimeout(m.sessionTimeout), g.cfg.SessionTimeout)
 }
 
 // restartSession restarts a member's session.
 func (g *Group) restartSession(m *member) {
-	m.deadline = g.now + g.sessionTimeout(m)
-	g.tickBy(m.due())
+	m.sessionDeadline = g.now + g.sessionTimeout(m)
+	g.tickBy(m.nextDeadline())
 }
 
 // blockingOwner returns another member that still owns a partition of m's target, or nil.
@@ -197,14 +199,14 @@ func (g *Group) blockingOwner(m *member) *member {
 // handoverTime is how long a fast member takes to revoke a partition, in milliseconds.
 const handoverTime = 10
 
-// interval returns the time until a member's next heartbeat, in milliseconds.
+// heartbeatInterval returns the time until a member's next heartbeat, in milliseconds.
 //
 // Unless the group configures an interval, it aims at 200 heartbeats a second for the whole group, so that small groups
 // learn of changes sooner. The result lies between a fifth of Config.HeartbeatInterval and all of it. A member that
 // awaits partitions or a new target sends ten times as often, and just after the owner that it waits for.
-func (g *Group) interval(m *member) int64 {
+func (g *Group) heartbeatInterval(m *member) int64 {
 	longest := g.cfg.HeartbeatInterval
-	n := cmp.Or(g.settings().HeartbeatInterval, min(longest, max(longest/5, 5*int64(len(g.ordered)), g.cfg.HeartbeatIntervalMin)))
+	n := cmp.Or(g.settings().HeartbeatInterval, min(longest, max(longest/5, 5*int64(len(g.sortedMembers)), g.cfg.HeartbeatIntervalMin)))
 	if m.sessionTimeout > 0 {
 		n = min(n, g.sessionTimeout(m)/3)
 	}
@@ -220,11 +222,11 @@ func (g *Group) interval(m *member) int64 {
 // state is the group's state, by Kafka's names.
 func (g *Group) state() string {
 	switch {
-	case len(g.ordered) == 0:
+	case len(g.sortedMembers) == 0:
 		return "Empty"
 	case g.epoch > g.targetEpoch:
 		return "Assigning"
-	case slices.ContainsFunc(g.ordered, func(m *member) bool { return m.state != settled || m.epoch != g.targetEpoch }):
+	case slices.ContainsFunc(g.sortedMembers, func(m *member) bool { return m.state != settled || m.epoch != g.targetEpoch }):
 		return "Reconciling"
 	}
 	return "Stable"
@@ -233,7 +235,7 @@ func (g *Group) state() string {
 // describe describes the group.
 func (g *Group) describe() Description {
 	d := Description{Group: g.name, State: g.state(), Epoch: g.epoch, AssignmentEpoch: g.targetEpoch, Assignor: g.assignor()}
-	for _, m := range g.ordered {
+	for _, m := range g.sortedMembers {
 		has := partitions(slices.Concat(m.assigned, m.toRevoke))
 		slices.SortFunc(has, Partition.compare)
 		d.Members = append(d.Members, MemberDescription{

@@ -21,9 +21,9 @@ type Groups struct {
 	topicsCurrent bool
 	topicsAt      int64
 	byName        map[string]*entry
-	// ordered holds the same entries, sorted by name.
-	ordered []*entry
-	loading bool
+	// sortedGroups holds the same entries, sorted by name.
+	sortedGroups []*entry
+	loading      bool
 	// writes are in flight, oldest first; lastWrite is the newest one's id.
 	writes    []*write
 	lastWrite uint64
@@ -89,7 +89,7 @@ func (g *Groups) Load(offset int64, key, value []byte) error {
 	}
 
 	if k.kind == keyGroup {
-		if e.deleted, e.recorded = value == nil, value != nil; !e.deleted {
+		if e.deleted, e.hasGroupRecord = value == nil, value != nil; !e.deleted {
 			// This record supersedes any classic group of the same name.
 			if err := g.Groups.Load(offset, classicgroup.AppendGroupKey(nil, name), nil); err != nil {
 				return err
@@ -104,17 +104,17 @@ func (g *Groups) Load(offset int64, key, value []byte) error {
 func (g *Groups) finishLoading() {
 	g.loading = false
 	for name, e := range g.byName {
-		if e.deleted && !e.recorded && len(e.members)+len(e.patterns) == 0 {
+		if e.deleted && !e.hasGroupRecord && len(e.members)+len(e.patterns) == 0 {
 			delete(g.byName, name)
 		} else {
-			g.ordered = append(g.ordered, e)
+			g.sortedGroups = append(g.sortedGroups, e)
 		}
 	}
-	slices.SortFunc(g.ordered, func(a, b *entry) int { return cmp.Compare(a.name, b.name) })
-	for _, e := range g.ordered {
+	slices.SortFunc(g.sortedGroups, func(a, b *entry) int { return cmp.Compare(a.name, b.name) })
+	for _, e := range g.sortedGroups {
 		e.finishLoading(g.now)
 		if e.deleted {
-			e.end()
+			e.markDeleted()
 		}
 		g.save(e)
 	}
@@ -126,8 +126,8 @@ func (g *Groups) SetTopics(topics Topics) {
 	g.topics, g.topicsCurrent = topics, g.topicsCurrent && g.topics == topics
 }
 
-// refresh updates one group's topics at once: a joining member may have just created its topic.
-func (g *Groups) refresh(e *entry) {
+// refreshTopics updates one group's topics at once: a joining member may have just created its topic.
+func (g *Groups) refreshTopics(e *entry) {
 	if e.topics != g.topics {
 		e.setTopics(g.topics, g.topics.TopicNames)
 	}
@@ -135,7 +135,7 @@ func (g *Groups) refresh(e *entry) {
 
 func (g *Groups) updateTopics() {
 	var names []string
-	for _, e := range g.ordered {
+	for _, e := range g.sortedGroups {
 		e.now = g.now
 		e.setTopics(g.topics, func() []string {
 			if names == nil {
@@ -160,9 +160,9 @@ func (g *Groups) Tick(now int64) {
 		g.updateTopics()
 	}
 
-	for _, e := range g.ordered {
+	for _, e := range g.sortedGroups {
 		e.Tick(g.now)
-		if len(e.waiting) > 0 && e.waiting[0].deadline < g.now {
+		if len(e.heldReplies) > 0 && e.heldReplies[0].deadline < g.now {
 			g.fail(e, kerr.CoordinatorNotAvailable)
 		}
 		if len(e.unsaved) > 0 && g.now >= e.retryAt {
@@ -173,8 +173,8 @@ func (g *Groups) Tick(now int64) {
 
 	if g.now >= g.expireAt {
 		g.expireAt = g.now + g.cfg.classic.ExpiryPeriod()
-		for _, e := range slices.Clone(g.ordered) {
-			if len(e.ordered) == 0 && !g.Has(e.name) && g.SafeDate(g.now)-e.emptySince >= emptyKept {
+		for _, e := range slices.Clone(g.sortedGroups) {
+			if len(e.sortedMembers) == 0 && !g.Has(e.name) && g.SafeDate(g.now)-e.emptySince >= emptyKept {
 				g.delete(e)
 			}
 		}
@@ -192,7 +192,7 @@ func (g *Groups) ConsumerHeartbeat(now int64, name string, hb Heartbeat) {
 	case hb.Epoch == JoinEpoch && g.exceedsLimit(name):
 		refusal = g.tooManyGroups()
 	case e == nil && hb.Epoch == JoinEpoch && g.shares.byName[name] == nil:
-		e, refusal = g.open(name, &hb)
+		e, refusal = g.createOrUpgrade(name, &hb)
 	case e == nil && len(g.Handover(name).Members) > 0:
 		// The group became classic when this member's session ended. Clients rejoin after this code, but give up after
 		// the one below.
@@ -200,7 +200,7 @@ func (g *Groups) ConsumerHeartbeat(now int64, name string, hb Heartbeat) {
 	case e == nil:
 		refusal = refused(kerr.GroupIDNotFound, fmt.Sprintf("Group %.100s is not a consumer group.", name))
 	case hb.isFull() || e.topics == nil:
-		g.refresh(e)
+		g.refreshTopics(e)
 	}
 
 	if refusal.Code != kerr.None {
@@ -220,9 +220,9 @@ func (g *Groups) tooManyGroups() HeartbeatReply {
 	return refused(kerr.PolicyViolation, fmt.Sprintf("the coordinator's partition has %d groups of this kind (max.groups)", g.cfg.classic.GroupsMax))
 }
 
-// search finds a name's position in ordered.
+// search finds a name's position in sortedGroups.
 func (g *Groups) search(name string) (int, bool) {
-	return slices.BinarySearchFunc(g.ordered, name, func(e *entry, name string) int { return cmp.Compare(e.name, name) })
+	return slices.BinarySearchFunc(g.sortedGroups, name, func(e *entry, name string) int { return cmp.Compare(e.name, name) })
 }
 
 // consumer returns the consumer protocol group with this name, or nil.
@@ -248,13 +248,13 @@ func (g *Groups) Delete(now int64, token fsm.Token, name string) {
 	e := g.consumerAt(now, name)
 	switch {
 	case e == nil:
-	case len(e.ordered) > 0:
+	case len(e.sortedMembers) > 0:
 		g.reply(token, kerr.NonEmptyGroup)
 		return
 	case g.Has(name):
 		g.delete(e)
 	default:
-		e.end()
+		e.markDeleted()
 		g.respond(e, token, kerr.None)
 		return
 	}
@@ -318,7 +318,7 @@ func (g *Groups) List() []Listed {
 			out = append(out, Listed{s.Group, "classic", s.ProtocolType, s.State.String()})
 		}
 	}
-	for _, e := range g.ordered {
+	for _, e := range g.sortedGroups {
 		if !e.deleted {
 			out = append(out, Listed{e.name, "consumer", "consumer", e.state()})
 		}
@@ -330,7 +330,7 @@ func (g *Groups) List() []Listed {
 // MetadataBytes returns the size of the metadata of all members.
 func (g *Groups) MetadataBytes() int64 {
 	n := g.Groups.MetadataBytes() + g.shares.metadataBytes
-	for _, e := range g.ordered {
+	for _, e := range g.sortedGroups {
 		n += e.metadataBytes
 	}
 	return n
@@ -342,7 +342,7 @@ func (g *Groups) Due() int64 {
 	if g.shares.firstDeadline > 0 {
 		due = min(due, max(g.shares.firstDeadline, g.shares.nextCheck))
 	}
-	for _, e := range g.ordered {
+	for _, e := range g.sortedGroups {
 		due = min(due, e.nextTickAt)
 	}
 	return due

@@ -14,7 +14,7 @@ import (
 //
 //  1. check validates the request by itself.
 //  2. identify finds or adds the member, and fences one with a wrong epoch.
-//  3. update stores its subscription, and assign computes new targets if the group has changed.
+//  3. updateProfile stores its subscription, and computeTargets computes new targets if the group has changed.
 //  4. reconcile moves the member one step towards its target, and the reply has the resulting assignment.
 //
 // Our own client asks for the assignor wire.ClassicRange when its user has chosen no protocol. Such a member is sent
@@ -80,16 +80,16 @@ func (g *Group) heartbeat(hb *Heartbeat) HeartbeatReply {
 	}
 
 	if hb.Epoch == JoinEpoch {
-		g.autoUpgraded = hb.classicRange() || (g.autoUpgraded && len(g.ordered) > 1)
+		g.autoUpgraded = hb.classicRange() || (g.autoUpgraded && len(g.sortedMembers) > 1)
 	}
-	m.stepDeadline = 0
-	g.update(m, m.profile.updated(hb))
-	g.assign()
+	m.joinOrSyncDeadline = 0
+	g.updateProfile(m, m.profile.updated(hb))
+	g.computeTargets()
 	before := m.assigned
 	g.reconcile(m, hb.Owned)
 	g.restartSession(m)
 
-	r := HeartbeatReply{MemberID: m.id, Epoch: m.epoch, Interval: g.interval(m), SessionTimeout: g.sessionTimeout(m)}
+	r := HeartbeatReply{MemberID: m.id, Epoch: m.epoch, Interval: g.heartbeatInterval(m), SessionTimeout: g.sessionTimeout(m)}
 	m.nextHeartbeatAt = g.now
 	if m.state != revoking { // a revoking member sends a heartbeat as soon as it has revoked
 		m.nextHeartbeatAt += r.Interval
@@ -107,7 +107,7 @@ func (hb *Heartbeat) classicRange() bool {
 
 // delayFirstTarget applies the classic protocol's initial rebalance delay when the first member joins.
 func (g *Group) delayFirstTarget() {
-	if delay := g.cfg.classic.InitialRebalanceDelay; delay > 0 && len(g.ordered) == 0 {
+	if delay := g.cfg.classic.InitialRebalanceDelay; delay > 0 && len(g.sortedMembers) == 0 {
 		g.bumpEpoch() // the member waits in this epoch, whose target is empty
 		g.targetEpoch = g.epoch
 		g.assignAt = g.now + delay
@@ -119,7 +119,7 @@ func (g *Group) delayFirstTarget() {
 func (g *Group) identify(hb *Heartbeat) (*member, kerr.Code, string) {
 	id := hb.MemberID
 	id = cmp.Or(id, hb.NewMemberID)
-	m, static := g.members[id], g.static[hb.InstanceID]
+	m, static := g.members[id], g.byInstanceID[hb.InstanceID]
 	ownsInstance := hb.Epoch != JoinEpoch && static != nil && static.id == id
 	unknownMember := hb.InstanceID == "" && m == nil && hb.Epoch != JoinEpoch
 	classicMember := m != nil && m.classic() && hb.Epoch != JoinEpoch
@@ -137,10 +137,10 @@ func (g *Group) identify(hb *Heartbeat) (*member, kerr.Code, string) {
 	case static != nil && m != nil && m != static:
 		return nil, kerr.InvalidRequest, fmt.Sprintf("Member id %.100s and instance id %.100s belong to two members.", id, hb.InstanceID)
 	case static != nil:
-		return g.replace(static, id), kerr.None, ""
+		return g.replaceStatic(static, id), kerr.None, ""
 	case m != nil: // it was a dynamic member, and becomes a static one
 		return m, kerr.None, ""
-	case g.cfg.full(len(g.ordered)):
+	case g.cfg.full(len(g.sortedMembers)):
 		return nil, kerr.GroupMaxSizeReached, g.cfg.fullMessage()
 	}
 	return g.admit(id), kerr.None, ""
@@ -169,8 +169,8 @@ func (m *member) checkEpoch(hb *Heartbeat) kerr.Code {
 	return kerr.FencedMemberEpoch
 }
 
-// replace gives a static member a new member id. The member keeps its partitions.
-func (g *Group) replace(old *member, id string) *member {
+// replaceStatic gives a static member a new member id. The member keeps its partitions.
+func (g *Group) replaceStatic(old *member, id string) *member {
 	if old.id == id {
 		return old
 	}
@@ -184,16 +184,16 @@ func (g *Group) replace(old *member, id string) *member {
 	return &m
 }
 
-// update stores a member's profile. It bumps the group epoch if the member is new or has changed its subscription or
-// assignor.
-func (g *Group) update(m *member, next profile) {
+// updateProfile stores a member's profile. It bumps the group epoch if the member is new or has changed its
+// subscription or assignor.
+func (g *Group) updateProfile(m *member, next profile) {
 	if next.equal(&m.profile) {
 		return
 	}
 	old := m.profile
 	if old.instance != next.instance {
-		delete(g.static, old.instance)
-		g.static[next.instance] = m
+		delete(g.byInstanceID, old.instance)
+		g.byInstanceID[next.instance] = m
 	}
 	m.profile = next
 	g.countSubscription(&m.profile, 1)
@@ -211,7 +211,7 @@ func (g *Group) update(m *member, next profile) {
 func (g *Group) leave(hb *Heartbeat) HeartbeatReply {
 	m := g.members[hb.MemberID]
 	if hb.InstanceID != "" {
-		m = g.static[hb.InstanceID]
+		m = g.byInstanceID[hb.InstanceID]
 	}
 	switch {
 	case m == nil, m.id == hb.MemberID && m.classic():
@@ -219,7 +219,7 @@ func (g *Group) leave(hb *Heartbeat) HeartbeatReply {
 	case m.id != hb.MemberID:
 		return refused(kerr.FencedInstanceID, fmt.Sprintf("Instance id %.100s is owned by member %.100s.", hb.InstanceID, m.id))
 	case hb.Epoch == PauseEpoch:
-		g.release(m)
+		g.releasePartitions(m)
 		m.epoch, m.toRevoke = PauseEpoch, nil
 		for i := range m.assigned {
 			m.assigned[i].assignedEpoch = 0

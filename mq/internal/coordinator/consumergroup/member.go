@@ -34,12 +34,13 @@ type member struct {
 	assigned, toRevoke []ownedPartition
 	// target is the member's target assignment for the group's target epoch.
 	target []Partition
-	// trimmed means that unsubscribed topics were removed from target after it was computed.
-	trimmed bool
-	// deadline is the end of the session. revokeDeadline is the time by which the member must have revoked.
-	deadline, revokeDeadline int64
-	// stepDeadline is when a classic member must have sent the JoinGroup or SyncGroup that it owes; 0: it owes none.
-	stepDeadline int64
+	// targetTrimmed means that unsubscribed topics were removed from target after it was computed.
+	targetTrimmed bool
+	// sessionDeadline is the end of the session. revokeDeadline is the time by which the member must have revoked.
+	sessionDeadline, revokeDeadline int64
+	// joinOrSyncDeadline is when a classic member must have sent the JoinGroup or SyncGroup that it owes; 0: it owes
+	// none.
+	joinOrSyncDeadline int64
 	// nextHeartbeatAt is when the next heartbeat should arrive, or 0 if that is unknown.
 	nextHeartbeatAt int64
 	// hasProfile is set during loading, once the record with the member's profile has been read.
@@ -112,9 +113,9 @@ func (p *profile) equal(q *profile) bool {
 // key is the same for members with the same subscription.
 func (p *profile) key() string { return p.regex + "\x00" + strings.Join(p.topics, "\x00") }
 
-// due returns the member's earliest deadline. The member is removed if it misses it.
-func (m *member) due() int64 {
-	at := min(m.deadline, cmp.Or(m.stepDeadline, never))
+// nextDeadline returns the member's earliest deadline. The member is removed if it misses it.
+func (m *member) nextDeadline() int64 {
+	at := min(m.sessionDeadline, cmp.Or(m.joinOrSyncDeadline, never))
 	if m.state == revoking && m.epoch != PauseEpoch {
 		return min(at, m.revokeDeadline)
 	}

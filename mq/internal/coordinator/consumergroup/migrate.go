@@ -9,8 +9,8 @@ import (
 )
 
 // A group changes protocol while its members keep consuming, so no partition may get a second owner on the way.
-//   - Upgrade: when the first consumer protocol member joins, open converts each classic member. Its assignment becomes
-//     its target, and it must revoke any other partition that it still owns.
+//   - Upgrade: when the first consumer protocol member joins, createOrUpgrade converts each classic member. Its
+//     assignment becomes its target, and it must revoke any other partition that it still owns.
 //   - Downgrade: when only classic members remain, downgrade hands them to a classic group, which rebalances.
 //
 // The package comment gives the order of the writes.
@@ -26,9 +26,9 @@ type migrant struct {
 // assignorMismatch is the reply that makes a member with wire.ClassicRange fall back to the classic protocol.
 var assignorMismatch = refused(kerr.InconsistentGroupProtocol, "A classic member of the group prefers another assignor than range.")
 
-// open creates a group for the first member that joins by this protocol. A classic group of the same name is upgraded,
-// and its members keep their partitions. If that is impossible, open returns nil and the refusal.
-func (g *Groups) open(name string, hb *Heartbeat) (*entry, HeartbeatReply) {
+// createOrUpgrade creates a group for the first member that joins by this protocol. A classic group of the same name is
+// upgraded, and its members keep their partitions. If that is impossible, it returns nil and the refusal.
+func (g *Groups) createOrUpgrade(name string, hb *Heartbeat) (*entry, HeartbeatReply) {
 	h := g.Handover(name)
 	migrants, refusal := g.migrants(name, &h, hb)
 	if refusal.Code != kerr.None {
@@ -41,7 +41,7 @@ func (g *Groups) open(name string, hb *Heartbeat) (*entry, HeartbeatReply) {
 		e = &entry{Group: newGroup(&g.cfg, name, g.topics, g.now)}
 		g.byName[name] = e
 		i, _ := g.search(name)
-		g.ordered = slices.Insert(g.ordered, i, e)
+		g.sortedGroups = slices.Insert(g.sortedGroups, i, e)
 	}
 
 	e.deleted = false
@@ -55,7 +55,7 @@ func (g *Groups) open(name string, hb *Heartbeat) (*entry, HeartbeatReply) {
 	e.markUnsaved(keyGroup, "")
 	if e.upgrading {
 		e.takeOver(h.Generation, migrants)
-		if e.static[hb.InstanceID] != nil || e.members[hb.MemberID] != nil {
+		if e.byInstanceID[hb.InstanceID] != nil || e.members[hb.MemberID] != nil {
 			e.bumpEpoch() // no new member will bump the epoch, and the classic assignment may have left partitions out
 		}
 	}
@@ -121,15 +121,15 @@ func (g *Group) takeOver(generation int32, migrants []migrant) {
 // downgrade converts a group that has only classic members left into a classic group. It waits until the group's
 // records are saved, because a new coordinator relies on them until the classic group has written its own record.
 func (g *Groups) downgrade(e *entry) {
-	onlyClassic := e.classicMembers != 0 && e.classicMembers >= len(e.ordered)
+	onlyClassic := e.classicMembers != 0 && e.classicMembers >= len(e.sortedMembers)
 	if !onlyClassic || !e.saved() || e.topics == nil {
 		return
 	}
 	h := classicgroup.Handover{ProtocolType: protocolType, Generation: e.epoch}
-	for _, m := range e.ordered {
+	for _, m := range e.sortedMembers {
 		h.Members = append(h.Members, classicgroup.HandedMember{MemberSnapshot: e.snapshot(m), Generation: m.epoch, Protocols: m.protocols})
 	}
-	e.end()
+	e.markDeleted()
 	e.downgrading = true
 	g.Adopt(g.now, e.name, h, func() { e.downgrading = false })
 }
@@ -149,7 +149,7 @@ func (g *Groups) DescribeAsClassic(name string) classicgroup.Snapshot {
 	case "Stable":
 		s.State = classicgroup.Stable
 	}
-	for _, m := range e.ordered {
+	for _, m := range e.sortedMembers {
 		s.Members = append(s.Members, e.snapshot(m))
 	}
 	return s

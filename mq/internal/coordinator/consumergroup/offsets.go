@@ -12,7 +12,7 @@ import (
 // older epoch, but only for partitions that it has owned since that epoch (KIP-1251).
 func (g *Group) ValidateCommit(c *classicgroup.Commit, inTxn bool) kerr.Code {
 	stale := kerr.StaleMemberEpoch
-	standalone := c.Generation < 0 && len(g.ordered) == 0
+	standalone := c.Generation < 0 && len(g.sortedMembers) == 0
 	namesNoMember := c.Generation == -1 && c.Member == "" && c.Instance == ""
 	switch m := g.members[c.Member]; {
 	case standalone, inTxn && namesNoMember:
@@ -49,7 +49,7 @@ func (g *Group) ValidateCommit(c *classicgroup.Commit, inTxn bool) kerr.Code {
 
 // Subscribed implements classicgroup.Keeper.
 func (g *Group) Subscribed() (topics map[string]bool, since int64) {
-	if len(g.ordered) == 0 {
+	if len(g.sortedMembers) == 0 {
 		return nil, g.emptySince
 	}
 	topics = map[string]bool{}
@@ -67,7 +67,7 @@ func (g *Group) Subscribed() (topics map[string]bool, since int64) {
 // EachPosition is classicgroup.Groups.EachPosition for the groups of both protocols.
 func (g *Groups) EachPosition(topics map[string]int32, keep func(classicgroup.TopicPartition, int64)) {
 	g.Groups.EachPosition(topics, keep)
-	for _, e := range g.ordered {
+	for _, e := range g.sortedGroups {
 		subscribed, _ := e.Subscribed()
 		if !e.deleted {
 			g.EachUncommitted(e.name, subscribed, topics, keep)

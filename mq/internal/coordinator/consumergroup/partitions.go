@@ -16,8 +16,8 @@ func find(list []ownedPartition, p Partition) (int, bool) {
 	return slices.BinarySearchFunc(list, p, func(h ownedPartition, p Partition) int { return h.compare(p) })
 }
 
-// split divides a member's partitions into those that are in target and the rest.
-func split(list []ownedPartition, target []Partition) (keep, rest []ownedPartition) {
+// splitByTarget divides a member's partitions into those that are in target and the rest.
+func splitByTarget(list []ownedPartition, target []Partition) (keep, rest []ownedPartition) {
 	for _, h := range list {
 		for len(target) > 0 && target[0].compare(h.Partition) < 0 {
 			target = target[1:]
@@ -31,16 +31,16 @@ func split(list []ownedPartition, target []Partition) (keep, rest []ownedPartiti
 	return keep, rest
 }
 
-// join merges two disjoint lists.
-func join(a, b []ownedPartition) []ownedPartition {
+// mergePartitions merges two disjoint lists.
+func mergePartitions(a, b []ownedPartition) []ownedPartition {
 	out := slices.Concat(a, b)
 	slices.SortFunc(out, func(a, b ownedPartition) int { return a.compare(b.Partition) })
 	return out
 }
 
-// owns reports whether a member may still own any partition in some. owned is the list that the member has reported. If
-// it is nil, the member is assumed to own them all.
-func owns(owned []Partition, some []ownedPartition) bool {
+// mayOwnAny reports whether a member may still own any partition in some. owned is the list that the member has
+// reported. If it is nil, the member is assumed to own them all.
+func mayOwnAny(owned []Partition, some []ownedPartition) bool {
 	if owned == nil {
 		return len(some) > 0
 	}

@@ -11,21 +11,21 @@ import "slices"
 // reconcile moves a member one step towards its target. owned lists the partitions that the member reports, and is nil
 // if its heartbeat omits them.
 func (g *Group) reconcile(m *member, owned []Partition) {
-	reconciled := m.state == settled && m.epoch == g.targetEpoch && !m.trimmed
+	reconciled := m.state == settled && m.epoch == g.targetEpoch && !m.targetTrimmed
 	if reconciled || g.topics == nil {
 		return
 	}
 
-	keep, drop := split(m.assigned, m.target)
-	if m.state == revoking && owns(owned, m.toRevoke) {
-		if m.trimmed && len(drop) > 0 {
-			g.setAssignment(m, revoking, m.epoch, keep, join(m.toRevoke, drop))
+	keep, drop := splitByTarget(m.assigned, m.target)
+	if m.state == revoking && mayOwnAny(owned, m.toRevoke) {
+		if m.targetTrimmed && len(drop) > 0 {
+			g.setAssignment(m, revoking, m.epoch, keep, mergePartitions(m.toRevoke, drop))
 		}
-		m.trimmed = false
+		m.targetTrimmed = false
 		return
 	}
-	m.trimmed = false
-	if owns(owned, drop) {
+	m.targetTrimmed = false
+	if mayOwnAny(owned, drop) {
 		m.revokeDeadline = g.now + m.rebalanceTimeout
 		g.tickBy(m.revokeDeadline)
 		g.setAssignment(m, revoking, m.epoch, keep, drop)
@@ -53,7 +53,7 @@ func (g *Group) setAssignment(m *member, state memberState, epoch int32, assigne
 	if sameStep && slices.Equal(m.assigned, assigned) && slices.Equal(m.toRevoke, toRevoke) {
 		return
 	}
-	g.release(m)
+	g.releasePartitions(m)
 	m.previousEpoch = m.epoch
 	m.state = state
 	m.epoch = epoch

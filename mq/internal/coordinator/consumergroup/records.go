@@ -108,7 +108,7 @@ func (g *Group) record(k recordKey, gone bool) fsm.Record {
 		rec.Value = append(appendInt32(v, g.targetEpoch), 0)
 	case k.kind == keyRegex:
 		if p := g.patterns[k.name]; p != nil {
-			rec.Value = append(appendInt64(appendInt64(appendTexts(v, p.topics), 0), p.at), 0)
+			rec.Value = append(appendInt64(appendInt64(appendTexts(v, p.topics), 0), p.changedAt), 0)
 		}
 	case m == nil:
 	case k.kind == keyMember:
@@ -145,7 +145,7 @@ func (g *Group) appendTags(b []byte) []byte {
 		b[count]++
 		b = appendTag(b, autoUpgradedTag, nil)
 	}
-	if len(g.ordered) == 0 {
+	if len(g.sortedMembers) == 0 {
 		b[count]++
 		b = appendTag(b, emptySinceTag, appendInt64(nil, g.emptySince))
 	}
@@ -185,7 +185,7 @@ func (p *profile) loadTag(tag uint64, r *reader) {
 		p.sessionTimeout = int64(r.int32())
 		for range r.length(3) {
 			p.protocols = append(p.protocols, classicgroup.Protocol{Name: r.text(), Metadata: []byte(r.text())})
-			r.tags(ignore)
+			r.tags(skipTag)
 		}
 	}
 }
@@ -225,15 +225,15 @@ func (g *Group) load(k recordKey, value []byte) error {
 		return r.Err()
 	case keyTargetEpoch:
 		epoch := r.int32()
-		r.tags(ignore)
+		r.tags(skipTag)
 		if r.Err() == nil {
 			g.targetEpoch = epoch
 		}
 		return r.Err()
 	case keyRegex:
 		p := &pattern{topics: r.texts()}
-		_, p.at = r.int64(), r.int64()
-		r.tags(ignore)
+		_, p.changedAt = r.int64(), r.int64()
+		r.tags(skipTag)
 		delete(g.patterns, k.name)
 		if value != nil && r.Err() == nil {
 			g.patterns[k.name] = p
@@ -249,7 +249,7 @@ func (g *Group) loadMember(k recordKey, value []byte, r *reader) error {
 		m = &member{id: k.name}
 	}
 
-	next, tag := *m, ignore
+	next, tag := *m, skipTag
 	switch {
 	case k.kind == keyMember && value == nil:
 		next.profile = profile{}
@@ -301,7 +301,7 @@ func (g *Group) finishLoading(now int64) {
 	taken := func(h ownedPartition) bool { return g.owners[h.Partition] != nil }
 	for _, id := range slices.Sorted(maps.Keys(loaded)) {
 		m := loaded[id]
-		if !m.hasProfile || g.static[m.instance] != nil {
+		if !m.hasProfile || g.byInstanceID[m.instance] != nil {
 			inconsistent = true
 			g.markMemberUnsaved(id)
 			continue
@@ -316,7 +316,7 @@ func (g *Group) finishLoading(now int64) {
 		m.revokeDeadline = now + m.rebalanceTimeout
 		g.restartSession(m)
 		if g.cfg.classic.Outlived(m.instance, m.clientHost) {
-			m.deadline = now
+			m.sessionDeadline = now
 			g.tickBy(now)
 		}
 		g.add(m)
@@ -324,13 +324,13 @@ func (g *Group) finishLoading(now int64) {
 
 	for expr, p := range patterns {
 		if e := g.patterns[expr]; e != nil {
-			e.topics, e.at = p.topics, p.at
+			e.topics, e.changedAt = p.topics, p.changedAt
 		} else {
 			g.markUnsaved(keyRegex, expr)
 		}
 	}
 
-	if len(g.ordered) == 0 && g.emptySince == 0 { // earlier releases did not record the time
+	if len(g.sortedMembers) == 0 && g.emptySince == 0 { // earlier releases did not record the time
 		g.emptySince = g.cfg.date(now)
 		g.markUnsaved(keyGroup, "")
 	}

@@ -19,16 +19,16 @@ type entry struct {
 	*Group
 	// deleted means that the group was deleted. It is kept until its tombstones are replicated.
 	deleted bool
-	// recorded means that the log has the group's keyGroup. It is used during loading.
-	recorded bool
+	// hasGroupRecord means that the log has the group's keyGroup. It is used during loading.
+	hasGroupRecord bool
 	// classicRecordLeft means that the record of the classic group with this name is still to be deleted.
 	classicRecordLeft bool
 	// upgrading and downgrading order the writes of a migration so that a single record switches the protocol. During
 	// an upgrade, the keyGroup record waits for the members' records. During a downgrade, the tombstones wait for the
 	// classic group's record.
 	upgrading, downgrading bool
-	// waiting holds the replies that depend on unreplicated records, oldest first.
-	waiting []heldReply
+	// heldReplies holds the replies that depend on unreplicated records, oldest first.
+	heldReplies []heldReply
 	// newest is the group's latest write, and writesInFlight counts its unfinished ones.
 	newest         uint64
 	writesInFlight int
@@ -39,9 +39,9 @@ type entry struct {
 // saved reports whether the log matches the group.
 func (e *entry) saved() bool { return e.writesInFlight == 0 && len(e.unsaved) == 0 }
 
-// end removes the members and marks the group's records for deletion.
-func (e *entry) end() {
-	e.remove(slices.Clone(e.ordered)...)
+// markDeleted removes the members and marks the group's records for deletion.
+func (e *entry) markDeleted() {
+	e.remove(slices.Clone(e.sortedMembers)...)
 	e.deleted, e.upgrading, e.downgrading, e.autoUpgraded = true, false, false, false
 	e.markUnsaved(keyTargetEpoch, "")
 	e.markUnsaved(keyGroup, "")
@@ -50,8 +50,8 @@ func (e *entry) end() {
 // heldReply is a reply that waits for a write.
 type heldReply struct {
 	fsm.Reply
-	until    uint64
-	deadline int64
+	awaitedWrite uint64
+	deadline     int64
 }
 
 // write is a write in flight, with its contents.
@@ -75,6 +75,7 @@ func (g *Groups) save(e *entry) {
 		return
 	}
 	keys := e.takeUnsaved()
+	// During an upgrade keys[0] is the keyGroup record, which waits until all other records are replicated.
 	if e.upgrading = e.upgrading && (len(keys) > 1 || e.writesInFlight > 0); e.upgrading {
 		keys = keys[1:]
 		e.markUnsaved(keyGroup, "")
@@ -86,8 +87,8 @@ func (g *Groups) save(e *entry) {
 	if e.classicRecordLeft && !e.upgrading {
 		w.deletesClassicRecord, e.classicRecordLeft = true, false
 		records = append(records, fsm.Record{Key: classicgroup.AppendGroupKey(nil, e.name)})
-		for i := range e.waiting {
-			e.waiting[i].until = (g.lastWrite + 1) | ownWrites
+		for i := range e.heldReplies {
+			e.heldReplies[i].awaitedWrite = (g.lastWrite + 1) | ownWrites
 		}
 	}
 
@@ -126,7 +127,7 @@ func (g *Groups) respond(e *entry, token fsm.Token, value any) {
 		g.reply(token, value)
 		return
 	}
-	e.waiting = append(e.waiting, heldReply{fsm.Reply{Token: token, Value: value}, e.newest, g.now + replyWaitMax})
+	e.heldReplies = append(e.heldReplies, heldReply{fsm.Reply{Token: token, Value: value}, e.newest, g.now + replyWaitMax})
 }
 
 func (g *Groups) reply(token fsm.Token, value any) {
@@ -135,7 +136,7 @@ func (g *Groups) reply(token fsm.Token, value any) {
 
 // fail tells all requests that wait for a group's records that the write may have failed.
 func (g *Groups) fail(e *entry, code kerr.Code) {
-	for _, r := range e.waiting {
+	for _, r := range e.heldReplies {
 		switch v := r.Value.(type) {
 		case HeartbeatReply:
 			g.reply(r.Token, refused(code, ""))
@@ -147,7 +148,7 @@ func (g *Groups) fail(e *entry, code kerr.Code) {
 			g.reply(r.Token, code)
 		}
 	}
-	e.waiting = nil
+	e.heldReplies = nil
 }
 
 // Ready implements fsm.Machine. Own writes come first, so a group's tombstone precedes its classic successor's records.
@@ -196,22 +197,22 @@ func (g *Groups) Written(id uint64, offset int64, code kerr.Code) {
 		return
 	}
 
-	for len(e.waiting) > 0 && e.waiting[0].until <= id {
-		g.reply(e.waiting[0].Token, e.waiting[0].Value)
-		e.waiting = e.waiting[1:]
+	for len(e.heldReplies) > 0 && e.heldReplies[0].awaitedWrite <= id {
+		g.reply(e.heldReplies[0].Token, e.heldReplies[0].Value)
+		e.heldReplies = e.heldReplies[1:]
 	}
 	g.downgrade(e)
 	if e.deleted && e.saved() {
 		delete(g.byName, e.name)
 		if i, ok := g.search(e.name); ok {
-			g.ordered = slices.Delete(g.ordered, i, i+1)
+			g.sortedGroups = slices.Delete(g.sortedGroups, i, i+1)
 		}
 	}
 }
 
 // Fail implements fsm.Machine.
 func (g *Groups) Fail(code kerr.Code) {
-	for _, e := range g.ordered {
+	for _, e := range g.sortedGroups {
 		g.fail(e, code)
 	}
 	g.shares.Fail(code)
@@ -220,6 +221,6 @@ func (g *Groups) Fail(code kerr.Code) {
 
 // delete deletes an empty group. Its offsets stay.
 func (g *Groups) delete(e *entry) {
-	e.end()
+	e.markDeleted()
 	g.save(e)
 }

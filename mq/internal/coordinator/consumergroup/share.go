@@ -16,8 +16,8 @@ import (
 type shareGroup struct {
 	epoch   int32
 	members map[string]*shareMember
-	// recorded says that the log had the group's own record when it was loaded.
-	recorded bool
+	// hasGroupRecord says that the log had the group's own record when it was loaded.
+	hasGroupRecord bool
 	// writes counts the group's writes, so that a deletion can tell whether one followed it.
 	writes int
 	// plain means that a member without a receiver configuration has joined under this coordinator.
@@ -257,11 +257,13 @@ func (g *Groups) DescribeShare(name string) (Description, bool) {
 	return d, true
 }
 
-// Membership says which receiver configs the members of a share group have. See share.Membership.
+// Membership says which receiver configurations the members of a share group have.
 type Membership struct {
-	ReceiverConfigs      []uint64
-	Plain, Unknown, Used bool
-	Since                int64
+	ReceiverConfigs []uint64
+	Plain           bool  // some member has sent no configuration
+	Unknown         bool  // some member was loaded from the log, and has sent no heartbeat since
+	Used            bool  // the group predates this coordinator, or has had a member without a configuration
+	Since           int64 // when this coordinator first heard of the member that asks
 }
 
 // ShareMembership returns the membership of a group, for a heartbeat of one of its members.
@@ -286,7 +288,7 @@ func (g *Groups) ShareMembership(now int64, name, member string) Membership {
 		}
 	}
 	slices.Sort(a.ReceiverConfigs)
-	a.Used = s.recorded || s.plain
+	a.Used = s.hasGroupRecord || s.plain
 	return a
 }
 

@@ -86,7 +86,7 @@ func (g *shareGroups) tick(now int64, cfg *Config) {
 		return
 	}
 	if g.nextCheck == 0 {
-		maps.DeleteFunc(g.byName, func(_ string, s *shareGroup) bool { return !s.recorded })
+		maps.DeleteFunc(g.byName, func(_ string, s *shareGroup) bool { return !s.hasGroupRecord })
 	} else if !g.written && (g.firstDeadline == 0 || g.firstDeadline >= now) {
 		g.nextCheck = now + sharePeriod
 		return
@@ -172,7 +172,7 @@ func (g *shareGroups) load(key, value []byte) error {
 		return nil
 	case kind == keyShareGroup:
 		s.epoch = v.int32()
-		s.recorded = true
+		s.hasGroupRecord = true
 	default:
 		s.members[id] = &shareMember{rack: v.text(), clientID: v.text(), clientHost: v.text(), topics: v.texts()}
 	}

@@ -142,7 +142,7 @@ func (s *world) check() {
 			}
 		}
 	}
-	for _, e := range s.m.ordered {
+	for _, e := range s.m.sortedGroups {
 		require.GreaterOrEqual(s.t, e.epoch, s.epochs[e.name], "the epoch of %s went back", e.name)
 		require.LessOrEqual(s.t, e.targetEpoch, e.epoch)
 	}
@@ -159,8 +159,8 @@ func (s *world) settled() bool {
 			owned[c.group][p] = owned[c.group][p] || !c.dead
 		}
 	}
-	for _, e := range s.m.ordered {
-		if e.deleted || len(e.ordered) == 0 {
+	for _, e := range s.m.sortedGroups {
+		if e.deleted || len(e.sortedMembers) == 0 {
 			continue
 		}
 		if e.state() != "Stable" {
@@ -275,9 +275,9 @@ func (c *simClient) leave(epoch int32) {
 // dump prints all of a machine's state that its records hold.
 func dump(m *Groups) string {
 	var b strings.Builder
-	for _, e := range m.ordered {
+	for _, e := range m.sortedGroups {
 		fmt.Fprintf(&b, "%s epoch %d target %d hash %x\n", e.name, e.epoch, e.targetEpoch, uint64(e.topicsHash))
-		for _, m := range e.ordered {
+		for _, m := range e.sortedMembers {
 			fmt.Fprintf(&b, " %s %+v epoch %d previous %d state %d\n  has %v gives %v\n  target %v\n",
 				m.id, m.profile, m.epoch, m.previousEpoch, m.state, m.assigned, m.toRevoke, m.target)
 		}

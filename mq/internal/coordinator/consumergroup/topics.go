@@ -20,9 +20,9 @@ import (
 type pattern struct {
 	re      *regexp.Regexp
 	members int
-	// topics holds the matching topic names, sorted. at is the time when that list last changed.
-	topics []string
-	at     int64
+	// topics holds the matching topic names, sorted. changedAt is the time when that list last changed.
+	topics    []string
+	changedAt int64
 }
 
 // compile compiles a regular expression that has to match whole names, in RE2's syntax as in Kafka.
@@ -104,9 +104,9 @@ func (g *Group) resolve(expr string, e *pattern, names []string) {
 			topics = append(topics, name)
 		}
 	}
-	if e.at == 0 || !slices.Equal(topics, e.topics) {
+	if e.changedAt == 0 || !slices.Equal(topics, e.topics) {
 		e.topics = topics
-		e.at = max(g.now, 1)
+		e.changedAt = max(g.now, 1)
 		g.markUnsaved(keyRegex, expr)
 	}
 }
@@ -146,7 +146,7 @@ func (g *Group) setTopics(topics Topics, names func() []string) {
 	for _, expr := range slices.Sorted(maps.Keys(g.patterns)) {
 		g.resolve(expr, g.patterns[expr], names())
 	}
-	if len(g.ordered) > 0 && g.targetOutdated(loaded) {
+	if len(g.sortedMembers) > 0 && g.targetOutdated(loaded) {
 		g.bumpEpoch()
 	}
 	g.tickBy(g.assignAt)
@@ -182,7 +182,7 @@ func (g *Group) trimTarget(m *member) {
 	})
 	left := slices.DeleteFunc(slices.Clone(m.target), func(p Partition) bool { return !ids[p.Topic] })
 	if len(left) < len(m.target) {
-		m.target, m.trimmed = left, true
+		m.target, m.targetTrimmed = left, true
 		g.markUnsaved(keyTarget, m.id)
 	}
 }

@@ -30,7 +30,7 @@ type Config struct {
 	SessionTimeout int64
 	// SessionTimeoutMin and SessionTimeoutMax bound the timeout of a member that chooses its own; 0: no bound.
 	SessionTimeoutMin, SessionTimeoutMax int64
-	// HeartbeatInterval is what members of large groups are told, in milliseconds; see Group.interval.
+	// HeartbeatInterval is what members of large groups are told, in milliseconds; see Group.heartbeatInterval.
 	HeartbeatInterval int64
 	// HeartbeatIntervalMin bounds the shorter interval of small groups.
 	HeartbeatIntervalMin int64
@@ -58,8 +58,8 @@ func (c *Config) allowsSession(timeout int64) bool {
 	return c.classic.AllowsSession(timeout) || (timeout >= c.SessionTimeoutMin && timeout <= c.SessionTimeoutMax)
 }
 
-// bounded clamps a requested session timeout to the bounds. It returns 0 if none was requested.
-func (c *Config) bounded(timeout int64) int64 {
+// clampSessionTimeout clamps a requested session timeout to the bounds. It returns 0 if none was requested.
+func (c *Config) clampSessionTimeout(timeout int64) int64 {
 	if timeout == 0 {
 		return 0
 	}

@@ -57,7 +57,7 @@ func (g *Host) describeQueues(ctx context.Context, queues []queueadmin.Queue) (r
 	ctx, cancel := context.WithTimeout(ctx, storeWait)
 	defer cancel()
 	img := g.cfg.Image()
-	if queues[0].Name == "" {
+	if queues[0].Name == "" { // an empty name asks for all queues
 		var listing queueadmin.Result
 		queues, listing = g.listQueues(img)
 		results = append(results, listing)
@@ -136,7 +136,8 @@ func (g *Host) describeQueue(ctx context.Context, img *metadata.Image, q *queuea
 	return r
 }
 
-// redriven returns which dead letters a queue has dealt with, or nil unless this broker coordinates that.
+// redriven returns which dead letters a queue has dealt with, or nil unless this broker coordinates the group whose
+// committed offsets record them.
 func (g *Host) redriven(q *queueadmin.Queue) (map[int32]queueadmin.Position, kerr.Code) {
 	offsets, code := g.Fetch(string(q.Name)+share.RedriveSuffix, nil, false)
 	if code != kerr.None && code != kerr.InvalidGroupID && hasGroups(g.cfg.Image()) { // the name may be too long for the suffix

@@ -56,14 +56,14 @@ func (m *Transactions) Init(now int64, token fsm.Token, r Init) {
 		m.Respond(token, refused(kerr.PolicyViolation))
 		return
 	default:
-		e = m.add(Transaction{ID: r.ID, Producer: r.Fresh, Epoch: None, Previous: None, Next: None, Before: None, Start: None, Updated: m.Date(now)})
+		e = m.add(Transaction{ID: r.ID, Producer: r.Fresh, Epoch: None, PreviousProducer: None, NextProducer: None, PreviousEpoch: None, Start: None, Updated: m.Date(now)})
 	}
 
 	again := func() { m.Init(m.now, token, r) }
 	refuse := func(code kerr.Code) any { return refused(code) }
 	zombie := r.Epoch != None && (r.Producer != e.Producer || r.Epoch != e.Epoch)
 	switch {
-	case e.pending != nil:
+	case e.stateInFlight != nil:
 		m.park(e, token, again, refuse)
 	case !e.mayBeOwner(r.Producer, r.Epoch):
 		m.Respond(token, refused(kerr.ProducerFenced))
@@ -90,7 +90,7 @@ func (m *Transactions) Init(now int64, token fsm.Token, r Init) {
 
 // mayBeOwner reports whether a producer's id and epoch may be those of the current owner. A new producer has neither.
 func (t *Transaction) mayBeOwner(producer int64, epoch int16) bool {
-	overflowed := producer == t.Previous && epoch >= LastEpoch
+	overflowed := producer == t.PreviousProducer && epoch >= LastEpoch
 	unassigned := epoch == None || t.Epoch == None
 	return unassigned || producer == t.Producer || overflowed
 }
@@ -101,15 +101,15 @@ func (t *Transaction) successor(r Init) (Transaction, bool) {
 	next.State = Empty
 	next.Start = None
 	next.Partitions = nil
-	next.Before = r.Epoch
+	next.PreviousEpoch = r.Epoch
 	switch {
 	case t.Epoch >= LastEpoch && (r.Epoch == None || r.Epoch == t.Epoch), t.awaitsID(r.Epoch):
-		next.Previous = t.Producer
+		next.PreviousProducer = t.Producer
 		next.Producer = r.Fresh
 		next.Epoch = 0
 	case t.Epoch == None || r.Epoch == None || r.Epoch == t.Epoch:
 		next.Epoch = t.Epoch + 1
-	case r.Epoch == t.Before: // the response to the first attempt was lost
+	case r.Epoch == t.PreviousEpoch: // the response to the first attempt was lost
 	default:
 		return next, false
 	}
@@ -117,10 +117,10 @@ func (t *Transaction) successor(r Init) (Transaction, bool) {
 }
 
 // awaitsID reports whether the coordinator aborted a transaction in the highest epoch on behalf of its producer, which
-// has not yet been given its next id. A fenced producer has no Before.
+// has not yet been given its next id. A fenced producer has no PreviousEpoch.
 func (t *Transaction) awaitsID(epoch int16) bool {
-	exhausted := t.Epoch > LastEpoch && t.Next == None
-	return exhausted && t.Before == LastEpoch && epoch == LastEpoch
+	exhausted := t.Epoch > LastEpoch && t.NextProducer == None
+	return exhausted && t.PreviousEpoch == LastEpoch && epoch == LastEpoch
 }
 
 // Join is an AddPartitionsToTxn request. The first one starts the transaction.
@@ -142,7 +142,7 @@ func (m *Transactions) Join(now int64, token fsm.Token, r Join) {
 		code = e.admits(r.Producer, r.Epoch)
 	}
 
-	if e != nil && (e.pending != nil || code == kerr.ConcurrentTransactions) { // the next state decides, and the producer may already know it
+	if e != nil && (e.stateInFlight != nil || code == kerr.ConcurrentTransactions) { // the next state decides, and the producer may already know it
 		m.park(e, token, func() { m.Join(m.now, token, r) }, func(code kerr.Code) any { return code })
 		return
 	}
@@ -153,7 +153,7 @@ func (m *Transactions) Join(now int64, token fsm.Token, r Join) {
 
 	next := e.Transaction
 	if next.State != Ongoing {
-		next.State, next.Start, next.Partitions, next.Before = Ongoing, m.Date(now), nil, None
+		next.State, next.Start, next.Partitions, next.PreviousEpoch = Ongoing, m.Date(now), nil, None
 		e.began = now
 	}
 	next = next.with(r.Partitions)
@@ -181,8 +181,8 @@ func isGrantable(epoch int16) bool { return epoch >= 0 && epoch <= LastEpoch }
 // isNext reports whether a request is for the transaction after this one, whose markers are still in flight. The
 // producer already knows its next id and epoch.
 func (t *Transaction) isNext(producer int64, epoch int16) bool {
-	if t.Next != None {
-		return t.State.ending() && producer == t.Next && epoch == 0
+	if t.NextProducer != None {
+		return t.State.ending() && producer == t.NextProducer && epoch == 0
 	}
 	return t.State.ending() && producer == t.Producer && epoch == t.Epoch
 }
@@ -233,7 +233,7 @@ func (m *Transactions) End(now int64, token fsm.Token, r End) {
 	next := e.Transaction
 	switch {
 	case done && e.awaitsID(r.Epoch):
-		next.Previous, next.Producer, next.Epoch, next.Updated = e.Producer, r.Fresh, 0, m.Date(now)
+		next.PreviousProducer, next.Producer, next.Epoch, next.Updated = e.Producer, r.Fresh, 0, m.Date(now)
 		m.grant(e, next, token, Granted{kerr.None, r.Fresh, 0})
 		return
 	case done:
@@ -253,11 +253,11 @@ func (m *Transactions) End(now int64, token fsm.Token, r End) {
 
 	after := Granted{kerr.None, next.Producer, next.Epoch}
 	if r.Bumps {
-		next.Before = e.Epoch
+		next.PreviousEpoch = e.Epoch
 		next.Epoch++
 		after.Epoch = next.Epoch
 		if e.Epoch >= LastEpoch {
-			next.Next = r.Fresh
+			next.NextProducer = r.Fresh
 			after.Producer, after.Epoch = r.Fresh, 0
 		}
 	}
@@ -278,21 +278,21 @@ func (m *Transactions) grant(e *entry, next Transaction, token fsm.Token, after 
 func (e *entry) mayEnd(r End) (code kerr.Code, done bool) {
 	// A retry carries the id and epoch from before its first attempt, which bumped the epoch or replaced the id.
 	oneEpochBehind := e.Producer == r.Producer && e.Epoch == r.Epoch+1
-	mayContinue := r.Epoch < LastEpoch || e.Next != None || e.awaitsID(r.Epoch)
+	mayContinue := r.Epoch < LastEpoch || e.NextProducer != None || e.awaitsID(r.Epoch)
 	bumped := r.Bumps && oneEpochBehind && mayContinue
-	oneIDBehind := e.Previous == r.Producer && r.Epoch == LastEpoch && e.Epoch == 0
+	oneIDBehind := e.PreviousProducer == r.Producer && r.Epoch == LastEpoch && e.Epoch == 0
 	overflowed := r.Bumps && oneIDBehind
 	repeated := e.Bumps && (bumped || overflowed)
 	decided := e.State != Empty && e.State != Ongoing
 
 	switch {
-	case r.Bumps && (e.pending != nil || e.isNext(r.Producer, r.Epoch)): // checked first: the producer may already know the next state
+	case r.Bumps && (e.stateInFlight != nil || e.isNext(r.Producer, r.Epoch)): // checked first: the producer may already know the next state
 		return kerr.ConcurrentTransactions, false
 	case e.Producer != r.Producer && !overflowed:
 		return kerr.InvalidProducerIDMapping, false
 	case !isGrantable(r.Epoch), e.Epoch != r.Epoch && !(decided && repeated):
 		return kerr.ProducerFenced, false
-	case e.pending != nil:
+	case e.stateInFlight != nil:
 		return kerr.ConcurrentTransactions, false
 	}
 

@@ -62,11 +62,12 @@ type Transaction struct {
 	ID       string
 	Producer int64
 	Epoch    int16
-	// Previous is the producer id before the current one, or None. Next is the id that the producer gets when the
-	// transaction ends, or None if it keeps its id.
-	Previous, Next int64
-	// Before is the producer's previous epoch for as long as the producer may not know Epoch, and None otherwise.
-	Before int16
+	// PreviousProducer is the producer id before the current one, or None. NextProducer is the id that the producer
+	// gets when the transaction ends, or None if it keeps its id.
+	PreviousProducer, NextProducer int64
+	// PreviousEpoch is the producer's previous epoch for as long as the producer may not know Epoch, and None
+	// otherwise.
+	PreviousEpoch int16
 	// Timeout, Start and Updated are in milliseconds; Start is None outside a transaction.
 	Timeout, Start, Updated int64
 	State                   State
@@ -99,9 +100,9 @@ const (
 // bumpingVersion is the transaction.version of Kafka with an epoch for each transaction.
 const bumpingVersion = 2
 
-// beforeTag is the tagged field for Transaction.Before, far above Kafka's own. Without it the next coordinator would
-// fence a producer that repeats its InitProducerId.
-const beforeTag = 10000
+// previousEpochTag is the tagged field for Transaction.PreviousEpoch, far above Kafka's own. Without it the next
+// coordinator would fence a producer that repeats its InitProducerId.
+const previousEpochTag = 10000
 
 // appendKey appends a record's key.
 func appendKey(dst []byte, id string) []byte {
@@ -120,12 +121,12 @@ func (t *Transaction) appendValue(dst []byte) []byte {
 	v.State = kmsg.TransactionState(t.State)
 	v.LastUpdateTimestamp = t.Updated
 	v.StartTimestamp = t.Start
-	v.PreviousProducerID, v.NextProducerID = t.Previous, t.Next
+	v.PreviousProducerID, v.NextProducerID = t.PreviousProducer, t.NextProducer
 	if t.Bumps {
 		v.ClientTransactionVersion = bumpingVersion
 	}
-	if t.Before != None {
-		v.UnknownTags.Set(beforeTag, binary.BigEndian.AppendUint16(nil, uint16(t.Before)))
+	if t.PreviousEpoch != None {
+		v.UnknownTags.Set(previousEpochTag, binary.BigEndian.AppendUint16(nil, uint16(t.PreviousEpoch)))
 	}
 	for _, p := range t.Partitions {
 		if n := len(v.Topics); n == 0 || v.Topics[n-1].Topic != p.Topic {
@@ -159,7 +160,7 @@ func parseValue(id string, b []byte) (Transaction, error) {
 	}
 
 	t := Transaction{
-		ID: id, Producer: v.ProducerID, Epoch: v.ProducerEpoch, Previous: v.PreviousProducerID, Next: v.NextProducerID, Before: None,
+		ID: id, Producer: v.ProducerID, Epoch: v.ProducerEpoch, PreviousProducer: v.PreviousProducerID, NextProducer: v.NextProducerID, PreviousEpoch: None,
 		Timeout: int64(v.TimeoutMillis), Start: v.StartTimestamp, Updated: v.LastUpdateTimestamp, State: State(v.State),
 		Bumps: v.ClientTransactionVersion >= bumpingVersion,
 	}
@@ -167,8 +168,8 @@ func parseValue(id string, b []byte) (Transaction, error) {
 		return Transaction{}, fmt.Errorf("txn: transaction %q: state %d", id, v.State)
 	}
 	v.UnknownTags.Each(func(tag uint32, b []byte) {
-		if tag == beforeTag && len(b) == 2 {
-			t.Before = int16(binary.BigEndian.Uint16(b))
+		if tag == previousEpochTag && len(b) == 2 {
+			t.PreviousEpoch = int16(binary.BigEndian.Uint16(b))
 		}
 	})
 

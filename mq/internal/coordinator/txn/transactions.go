@@ -56,17 +56,17 @@ type Transactions struct {
 	parked    []*parked // of all transactions, oldest first
 	loaded    bool
 	nextCheck int64
-	quiet     bool // the last look found no open transaction
+	noneOpen  bool // the last look found no open transaction
 }
 
 // entry is a transaction as of its latest replicated record.
 type entry struct {
 	Transaction
-	// pending is the state in the record in flight, or nil if there is none.
-	pending *Transaction
-	began   int64 // when the open transaction began, in the machine's time
-	index   int   // index in all
-	parked  []*parked
+	// stateInFlight is the state in the record in flight, or nil if there is none.
+	stateInFlight *Transaction
+	began         int64 // when the open transaction began, in the machine's time
+	index         int   // index in all
+	parked        []*parked
 }
 
 // New returns the transactions of an empty partition.
@@ -118,17 +118,17 @@ func (m *Transactions) Tick(now int64) {
 		return
 	}
 	m.nextCheck = now + checkPeriod
-	m.quiet = true
+	m.noneOpen = true
 	for _, e := range m.all {
-		m.quiet = m.quiet && e.pending == nil && e.State != Ongoing
+		m.noneOpen = m.noneOpen && e.stateInFlight == nil && e.State != Ongoing
 		switch {
-		case e.pending != nil:
+		case e.stateInFlight != nil:
 		case e.State == Ongoing && now-e.began > e.Timeout:
 			m.timeOut(e)
 		case !e.State.ending() && e.State != Ongoing && m.SafeDate(now)-e.Updated > m.cfg.Expiration:
-			e.pending = &e.Transaction
+			e.stateInFlight = &e.Transaction
 			m.Send(&fsm.PendingWrite{Deadline: now + writeTimeout, Then: func(_ int64, code kerr.Code) {
-				e.pending = nil
+				e.stateInFlight = nil
 				if code == kerr.None {
 					m.forget(e)
 				}
@@ -166,11 +166,11 @@ func (m *Transactions) forget(e *entry) {
 // transition switches a transaction to next once that is replicated. The request, if any, gets reply's value for the
 // outcome.
 func (m *Transactions) transition(e *entry, next Transaction, token fsm.Token, reply func(kerr.Code) any) {
-	e.pending = &next
+	e.stateInFlight = &next
 	m.Send(&fsm.PendingWrite{
 		Token: token, Reply: reply, Deadline: m.now + writeTimeout,
 		Then: func(_ int64, code kerr.Code) {
-			e.pending = nil
+			e.stateInFlight = nil
 			if code == kerr.None {
 				e.Transaction = next
 				m.requestMarkers(e)
@@ -210,7 +210,7 @@ func (t *Transaction) fenced(now int64) Transaction {
 	next := *t
 	next.State = PrepareAbort
 	next.Updated = now
-	next.Before = None
+	next.PreviousEpoch = None
 	next.Epoch++ // one epoch above LastEpoch is reserved for this
 	if t.Bumps && t.Epoch < LastEpoch {
 		next.Epoch++ // after a single bump, the producer's EndTxn would pass for a retry
@@ -244,7 +244,7 @@ func (m *Transactions) timeOut(e *entry) {
 // new id.
 func (m *Transactions) abortForProducer(e *entry) {
 	next := e.Transaction
-	next.State, next.Updated, next.Before, next.Epoch = PrepareAbort, m.Date(m.now), e.Epoch, e.Epoch+1
+	next.State, next.Updated, next.PreviousEpoch, next.Epoch = PrepareAbort, m.Date(m.now), e.Epoch, e.Epoch+1
 	m.transition(e, next, 0, nil)
 }
 
@@ -258,11 +258,11 @@ func (m *Transactions) complete(e *entry) {
 	if e.State == PrepareCommit {
 		next.State = CompleteCommit
 	}
-	if e.Next != None {
-		next.Previous = e.Producer
-		next.Producer = e.Next
+	if e.NextProducer != None {
+		next.PreviousProducer = e.Producer
+		next.Producer = e.NextProducer
 		next.Epoch = 0
-		next.Next = None
+		next.NextProducer = None
 	}
 	e.Transaction = next
 	m.Send(&fsm.PendingWrite{Deadline: m.now + writeTimeout}, e.record())
@@ -292,7 +292,7 @@ func (m *Transactions) List() []Transaction {
 
 // Due implements fsm.Timed.
 func (m *Transactions) Due() int64 {
-	if len(m.all) == 0 || m.quiet {
+	if len(m.all) == 0 || m.noneOpen {
 		return math.MaxInt64
 	}
 	return m.nextCheck

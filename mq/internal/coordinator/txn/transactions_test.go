@@ -365,7 +365,7 @@ func TestParked(t *testing.T) {
 // Records are Kafka's, and those of its earlier versions are read.
 func TestRecords(t *testing.T) {
 	in := Transaction{
-		ID: "ü", Producer: 7, Epoch: 3, Previous: 5, Next: 9, Before: None, Timeout: 60000, Start: 11, Updated: 12, State: PrepareCommit,
+		ID: "ü", Producer: 7, Epoch: 3, PreviousProducer: 5, NextProducer: 9, PreviousEpoch: None, Timeout: 60000, Start: 11, Updated: 12, State: PrepareCommit,
 		Partitions: []Partition{two, one, {"t", 2}}, Bumps: true,
 	}
 	id, err := parseKey(appendKey(nil, in.ID))
@@ -378,7 +378,7 @@ func TestRecords(t *testing.T) {
 	out, err = parseValue("a", v0)
 	require.NoError(t, err)
 	require.Equal(t, Transaction{
-		ID: "a", Producer: 7, Epoch: 3, Previous: None, Next: None, Before: None, Timeout: 60000, Start: 11, Updated: 12, State: Ongoing,
+		ID: "a", Producer: 7, Epoch: 3, PreviousProducer: None, NextProducer: None, PreviousEpoch: None, Timeout: 60000, Start: 11, Updated: 12, State: Ongoing,
 		Partitions: []Partition{one},
 	}, out)
 	v0[16] = 6

@@ -44,7 +44,7 @@ func (w *diskWatch) check(now int) (changed bool) {
 		if d.dir.Failure() == nil { // the replicas of an offline directory have left their ISRs
 			fault = d.dir.Condition()
 		}
-		if d.damper.Observe(now, fault != "") && fault == "" {
+		if d.damper.Observe(now, fault != "") && fault == "" { // the fault has ended too recently, and is still reported
 			fault = d.fault
 		}
 

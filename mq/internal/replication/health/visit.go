@@ -70,7 +70,7 @@ func (w *Watchdog) visit() {
 // foresee shows a core its partition's state in the image. A hung disk may keep the broker from applying that state.
 func foresee(c *replicastate.Replica, key logdir.Key, img *metadata.Image) {
 	t := img.TopicByID(key.Topic)
-	if img.Tombstones[key.Topic] != nil {
+	if img.Tombstones[key.Topic] != nil { // a deletion counts as a state that is newer than any other
 		c.Foresee(zklayout.PartitionState{LeaderEpoch: math.MaxInt32}, math.MaxInt32)
 	} else if t != nil && int(key.Index) < len(t.Partitions) && t.Partitions[key.Index].Version >= 0 {
 		c.Foresee(t.Partitions[key.Index].State, t.Partitions[key.Index].Version)

@@ -91,7 +91,7 @@ func (r *Repairer) Resume(p *Replica, log *replicastate.Log, cause error) (damag
 	listed := mp != nil && slices.Contains(mp.State.Damaged, r.self) // partition.DamagedFile may not have reached the disk
 	underRepair := was != nil || listed || d.HasQuarantined(p.Key)
 	if c == nil && underRepair {
-		c = &newCopy{topic: p.Topic, key: p.Key, dir: d, acknowledged: log.HighWatermark, bytes: d.DamagedBytes(p.Key)}
+		c = &newCopy{topic: p.Topic, key: p.Key, dir: d, oldHighWatermark: log.HighWatermark, expectedBytes: d.DamagedBytes(p.Key)}
 		r.table.begin(c)
 	}
 	if c != nil {

@@ -8,11 +8,11 @@ import (
 
 // oldFiles are the damaged files that a new copy replaces.
 type oldFiles struct {
-	reader   *damagedlog.Reader // nil unless the files are open
-	compared int64              // the batches below this offset have been compared with the new copy
-	missing  damagedlog.Missing // what the new copy lacks of those batches
-	saved    bool               // the missing records are set aside
-	keep     bool               // the files must stay nevertheless
+	reader         *damagedlog.Reader // nil unless the files are open
+	comparedOffset int64              // the batches below this offset have been compared with the new copy
+	missing        damagedlog.Missing // what the new copy lacks of those batches
+	saved          bool               // the missing records are set aside
+	keep           bool               // the files must stay nevertheless
 }
 
 func (c *newCopy) openOldFiles() (err error) {

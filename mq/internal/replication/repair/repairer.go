@@ -134,7 +134,7 @@ func (r *Repairer) Run(afterRound func() (waiting bool)) {
 	}
 }
 
-// round is what the steps of one round share.
+// round is one iteration of Run, in which each repair takes one step. It holds what those steps share.
 type round struct {
 	ctx     context.Context // of writes to ZooKeeper
 	session Session

@@ -33,11 +33,11 @@ type damage struct {
 	noSpace atomic.Bool
 
 	// Owned by Repairer.Run.
-	notBefore time.Time // of the next attempt to begin the repair
-	claim     int64     // the disk space that it was granted, until notBefore
-	sealed    bool      // the log is the last one in sync, and continues in a new segment
-	progress  progress
-	reread    reread
+	notBefore    time.Time // of the next attempt to begin the repair
+	claimedBytes int64     // the disk space that it was granted, until notBefore
+	sealed       bool      // the log is the last one in sync, and continues in a new segment
+	progress     progress
+	reread       reread
 }
 
 // newCopy is a replica that is copied anew, and has not been verified yet. Its damaged files are quarantined.
@@ -45,19 +45,20 @@ type newCopy struct {
 	topic string
 	key   logdir.Key
 	dir   *logdir.Dir
-	// acknowledged is the high watermark that the damaged replica had.
-	acknowledged int64
-	bytes        int64 // of the damaged files, which is about what the copy will take
-	patches      patches
+	// oldHighWatermark is the high watermark that the damaged replica had.
+	oldHighWatermark int64
+	expectedBytes    int64 // of the damaged files, which is about what the copy will take
+	patches          patches
 
 	// Owned by Repairer.Run.
 	notBefore time.Time // of the next step
 	progress  progress
-	// caughtUp is where the log ended when it had caught up with the leader.
-	caughtUp int64
-	// readBack is the offset below which the copy has been verified. It is math.MaxInt64 once it has passed caughtUp.
-	readBack int64
-	old      oldFiles
+	// caughtUpEnd is where the log ended when it had caught up with the leader.
+	caughtUpEnd int64
+	// verifiedOffset is the offset below which the copy has been verified. It is math.MaxInt64 once it has passed
+	// caughtUpEnd.
+	verifiedOffset int64
+	old            oldFiles
 }
 
 func (t *table) init() {

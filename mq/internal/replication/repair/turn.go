@@ -56,12 +56,12 @@ func (r *Repairer) countClaims(damaged []*damage, copying []*newCopy) map[*logdi
 	claimed := map[*logdir.Dir]int64{}
 	for _, d := range damaged {
 		if !time.Now().Before(d.notBefore) { // the replica claims its space again in this round
-			d.claim = 0
+			d.claimedBytes = 0
 		}
-		claimed[d.dir] += d.claim
+		claimed[d.dir] += d.claimedBytes
 	}
 	for _, c := range copying {
-		rest := c.bytes
+		rest := c.expectedBytes
 		if p := r.cfg.Find(c.key); p != nil {
 			rest -= p.Log.Size()
 		}
@@ -94,7 +94,7 @@ func (r *Repairer) requestTurn(rd *round, d *damage) {
 		d.progress = progress{}
 		return
 	}
-	r.passTurn(rd, t, d.key, d.progress.stuckAt(0))
+	r.passTurnIfStuck(rd, t, d.key, d.progress.stuckAt(0)) // until the copy begins, its position stays 0
 	if time.Now().Before(d.notBefore) {
 		return
 	}
@@ -103,7 +103,7 @@ func (r *Repairer) requestTurn(rd *round, d *damage) {
 	_, free := d.dir.Size()
 	d.noSpace.Store(!rd.space.claim(d.dir, free, bytes))
 	if d.noSpace.Load() {
-		d.claim, d.notBefore = 0, time.Now().Add(repairRetry)
+		d.claimedBytes, d.notBefore = 0, time.Now().Add(repairRetry)
 		return
 	}
 
@@ -112,14 +112,14 @@ func (r *Repairer) requestTurn(rd *round, d *damage) {
 		return replicastate.BeginRepair(s, r.self, repairers(rd.img, mp))
 	}) // the next round tries again
 	if granted != nil {
-		d.claim, d.notBefore = bytes, time.Now().Add(repairRetry) // in case the files cannot be quarantined
+		d.claimedBytes, d.notBefore = bytes, time.Now().Add(repairRetry) // in case the files cannot be quarantined
 		r.table.grant(d)
 		r.cfg.ApplySoon()
 	}
 }
 
-// passTurn lets the partition's next repair begin, if this one is stuck.
-func (r *Repairer) passTurn(rd *round, t *metadata.Topic, key logdir.Key, stuck bool) {
+// passTurnIfStuck lets the partition's next repair begin, if this one is stuck.
+func (r *Repairer) passTurnIfStuck(rd *round, t *metadata.Topic, key logdir.Key, stuck bool) {
 	if stuck && len(t.Partitions[key.Index].State.Damaged) > 1 {
 		_, _ = rd.session.AmendState(rd.ctx, t, key.Index, func(s zklayout.PartitionState) (zklayout.PartitionState, bool) {
 			return replicastate.PassTurn(s, r.self)
@@ -161,14 +161,14 @@ func (r *Repairer) quarantine(d *damage, closeReplica func(logdir.Key)) {
 		closeReplica(d.key)
 	}
 
-	c.acknowledged = c.dir.SavedWatermark(d.key)
+	c.oldHighWatermark = c.dir.SavedWatermark(d.key)
 	if err := c.dir.Quarantine(d.key); err != nil {
 		r.log.Warn("a damaged replica cannot be quarantined yet", "topic", d.topic, "partition", d.key.Index, "err", err)
 		c.dir.ProbeSoon()
 		return
 	}
 
-	c.bytes = c.dir.DamagedBytes(d.key)
+	c.expectedBytes = c.dir.DamagedBytes(d.key)
 	r.cfg.Dirs.AllowNewCopy(d.key)
 	r.table.begin(c)
 }

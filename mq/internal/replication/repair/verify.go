@@ -34,8 +34,8 @@ func (r *Repairer) advance(rd *round, c *newCopy) (more bool) {
 			end = p.Log.LEO()
 			more = c.preparePatch(p.Log.Erased(), r.log)
 		}
-		c.readBack = 0 // the log may yet be truncated
-		r.passTurn(rd, t, c.key, c.progress.stuckAt(end))
+		c.verifiedOffset = 0 // the log may yet be truncated
+		r.passTurnIfStuck(rd, t, c.key, c.progress.stuckAt(end))
 		return more
 	case time.Now().Before(c.notBefore):
 		return false
@@ -74,17 +74,17 @@ func (c *newCopy) hasCaughtUp(p *Replica) bool {
 // verify takes the next step with a copy that has caught up: it reads the copy back from the disk, keeps the records
 // that only the damaged files have, and deletes those files.
 func (r *Repairer) verify(c *newCopy, p *Replica, mp *metadata.Partition) (done bool, err error) {
-	if c.readBack == 0 {
-		c.caughtUp = p.Log.LEO()
+	if c.verifiedOffset == 0 {
+		c.caughtUpEnd = p.Log.LEO()
 		err = p.Log.Flush()
 	}
-	for read, n := int64(0), int64(0); c.readBack < math.MaxInt64 && err == nil; read += max(n, 1) {
+	for read, n := int64(0), int64(0); c.verifiedOffset < math.MaxInt64 && err == nil; read += max(n, 1) {
 		if read >= repairStepBytes {
 			return false, nil
 		}
-		c.readBack, n, err = p.Log.Integrity.Scrub(c.readBack, scrubPieceBytes)
-		if errors.Is(err, io.EOF) || (err == nil && c.readBack > c.caughtUp) {
-			c.readBack, err = math.MaxInt64, nil
+		c.verifiedOffset, n, err = p.Log.Integrity.Scrub(c.verifiedOffset, scrubPieceBytes)
+		if errors.Is(err, io.EOF) || (err == nil && c.verifiedOffset > c.caughtUpEnd) {
+			c.verifiedOffset, err = math.MaxInt64, nil
 		}
 	}
 	if err != nil {
@@ -106,9 +106,9 @@ func (r *Repairer) saveMissing(c *newCopy, p *Replica, mp *metadata.Partition) (
 		return false, err
 	}
 	old := &c.old
-	if old.compared < math.MaxInt64 {
-		old.compared, err = old.reader.Compare(p.Log, &old.missing, old.compared, repairStepBytes, p.Condition().Compacts)
-		if err != nil || old.compared < math.MaxInt64 {
+	if old.comparedOffset < math.MaxInt64 { // MaxInt64 means that all batches have been compared
+		old.comparedOffset, err = old.reader.Compare(p.Log, &old.missing, old.comparedOffset, repairStepBytes, p.Condition().Compacts)
+		if err != nil || old.comparedOffset < math.MaxInt64 {
 			return false, err
 		}
 	}
@@ -116,7 +116,7 @@ func (r *Repairer) saveMissing(c *newCopy, p *Replica, mp *metadata.Partition) (
 	// A replica that has joined the ISR may have been overruled before: joining removes it from that list.
 	overruled := slices.Contains(mp.State.Overruled, r.self) || slices.Contains(mp.State.ISR, r.self)
 	leaderIncomplete := slices.Contains(mp.State.Damaged, mp.State.Leader) || old.missing.Gaps
-	mayBeAcknowledged := overruled || leaderIncomplete || old.missing.From < c.acknowledged
+	mayBeAcknowledged := overruled || leaderIncomplete || old.missing.From < c.oldHighWatermark
 	if old.missing.End == 0 || (!mayBeAcknowledged && !old.keep) {
 		return true, nil
 	}

@@ -17,13 +17,13 @@ import (
 
 // effects is the work that a call of the core leaves for after the mutex is released.
 type effects struct {
-	acks       []ackWaiter
-	write      *replicastate.StateWrite
-	read       bool
-	role       bool
-	suspension bool // a suspension has begun or ended
-	hw         bool // the high watermark has moved
-	markDirty  bool // the replica follows, and its fetch position may have changed
+	acks              []ackWaiter
+	write             *replicastate.StateWrite
+	readState         bool
+	roleChanged       bool
+	suspensionChanged bool // a suspension has begun or ended
+	watermarkMoved    bool // the high watermark has moved
+	markDirty         bool // the replica follows, and its fetch position may have changed
 }
 
 // drainLocked collects the core's pending effects.
@@ -32,11 +32,11 @@ func (p *Replica) drainLocked() effects {
 	for rd, ok := p.mu.core.Ready(); ok; rd, ok = p.mu.core.Ready() {
 		if rd.Role != nil {
 			role := *rd.Role
-			p.mu.role, fx.role = &role, true
+			p.mu.role, fx.roleChanged = &role, true
 		}
 		if rd.SuspensionMoved {
 			p.suspensionChanges.Add(1)
-			fx.suspension = true
+			fx.suspensionChanged = true
 		}
 		if rd.Role != nil || rd.SuspensionMoved {
 			p.leads.Store(p.mu.core.Role().Kind == replicastate.Leader && !p.mu.core.Suspended())
@@ -46,8 +46,8 @@ func (p *Replica) drainLocked() effects {
 			w.State, w.Joins = w.State.Clone(), slices.Clone(w.Joins)
 			fx.write = &w
 		}
-		fx.read = fx.read || rd.Read
-		fx.hw = fx.hw || rd.HighWatermarkMoved
+		fx.readState = fx.readState || rd.Read
+		fx.watermarkMoved = fx.watermarkMoved || rd.HighWatermarkMoved
 		for _, a := range rd.Acks {
 			if w, ok := p.mu.acks[a.Token]; ok {
 				delete(p.mu.acks, a.Token)
@@ -60,10 +60,10 @@ func (p *Replica) drainLocked() effects {
 	}
 
 	_, version := p.mu.core.State()
-	all := fx.role || fx.suspension || version != p.mu.version // also wakes followers that have left the ISR
-	p.mu.version = version
-	if fx.hw || all {
-		p.wakeLocked(all || p.mu.referred)
+	all := fx.roleChanged || fx.suspensionChanged || version != p.mu.wokenAtVersion // also wakes followers that have left the ISR
+	p.mu.wokenAtVersion = version
+	if fx.watermarkMoved || all {
+		p.wakeLocked(all || p.mu.followersServeReads)
 	}
 
 	fx.markDirty = p.mu.core.Role().Kind == replicastate.Follower
@@ -71,7 +71,7 @@ func (p *Replica) drainLocked() effects {
 		p.mu.behind = true
 		p.shared.behind.Add(p)
 	}
-	if fx.hw {
+	if fx.watermarkMoved {
 		p.shared.watermarks.dirty.Store(true)
 	}
 	return fx
@@ -93,13 +93,13 @@ func (p *Replica) carryOut(fx *effects) {
 	for _, ack := range fx.acks {
 		ack.done(ack.res)
 	}
-	if fx.role {
+	if fx.roleChanged {
 		p.shared.wg.Go(func() { // whoever locks the log next applies the role; this makes sure that somebody does
 			p.lockLog()
 			p.unlockLog()
 		})
 	}
-	if fx.suspension {
+	if fx.suspensionChanged {
 		p.announceSuspension()
 	}
 	if fx.write != nil {
@@ -108,7 +108,7 @@ func (p *Replica) carryOut(fx *effects) {
 	if fx.markDirty {
 		p.markDirty()
 	}
-	if fx.read {
+	if fx.readState {
 		p.shared.readState(p)
 	}
 }

@@ -24,7 +24,7 @@ import (
 // acksOwn is acks=all without a timeout, for a coordinator on this broker, which has to learn the outcome of its write.
 const acksOwn = -2
 
-// Cold implements backend.Partition.
+// Cold implements backend.Partition. It reports whether the append would first have to wait for new files.
 func (p *Replica) Cold(size int) bool { return p.log.Cold(size) }
 
 // Append implements backend.Partition.
@@ -37,14 +37,15 @@ func (p *Replica) Append(records []byte, budget *codec.Budget, acks int16, done 
 	p.appendInspected(-1, in, acks, done)
 }
 
-// AppendAlone implements backend.Partition.
+// AppendAlone implements backend.Partition. It responds to the waiting followers on the caller's goroutine, instead of
+// waking theirs.
 func (p *Replica) AppendAlone(records []byte, budget *codec.Budget, acks int16, done func(backend.AppendResult)) {
-	p.serving.Add(1)
+	p.directAppends.Add(1)
 	p.Append(records, budget, acks, done)
 
 	followers := make([]backend.Watcher, 0, 4)
 	p.mu.Lock()
-	p.serving.Add(-1)
+	p.directAppends.Add(-1)
 	for _, w := range p.mu.watchers {
 		if w.follower {
 			followers = append(followers, w.w)
@@ -87,7 +88,7 @@ func (p *Replica) appendWith(epoch int32, acks int16, change func(epoch int32) (
 		return
 	}
 
-	p.shared.hold.wait()
+	p.shared.backupPause.wait()
 	p.lockLog()
 	p.mu.Lock()
 	if p.mu.closed {
@@ -96,7 +97,8 @@ func (p *Replica) appendWith(epoch int32, acks int16, change func(epoch int32) (
 		done(refused(kerr.NotLeaderOrFollower))
 		return
 	}
-	epoch, code := p.mu.core.BeginAppend(epoch, acks < 0)
+	acksAll := acks < 0
+	epoch, code := p.mu.core.BeginAppend(epoch, acksAll)
 	p.mu.Unlock()
 	if code != kerr.None {
 		p.unlockLog()
@@ -150,19 +152,19 @@ func (p *Replica) finishAppend(epoch int32, a partition.Appended, err error, ack
 	case err == nil:
 		p.endAppendLocked()
 		if acks != 0 {
-			p.mu.token++
-			p.mu.acks[p.mu.token] = ackWaiter{done, res}
+			p.mu.lastAckToken++
+			p.mu.acks[p.mu.lastAckToken] = ackWaiter{done, res}
 			switch acks {
 			case acksOwn:
-				p.mu.core.WaitReplicated(epoch, a.NextOffset, p.mu.token)
+				p.mu.core.WaitReplicated(epoch, a.NextOffset, p.mu.lastAckToken)
 			case -1:
-				p.mu.core.WaitAll(epoch, a.NextOffset, p.mu.token)
+				p.mu.core.WaitAll(epoch, a.NextOffset, p.mu.lastAckToken)
 			default:
-				p.mu.core.WaitSynced(epoch, a.NextOffset, p.mu.token)
+				p.mu.core.WaitSynced(epoch, a.NextOffset, p.mu.lastAckToken)
 			}
 		}
 		for _, w := range p.mu.watchers {
-			if w.follower && p.serving.Load() == 0 {
+			if w.follower && p.directAppends.Load() == 0 {
 				w.w.Wake()
 			}
 		}

@@ -63,7 +63,7 @@ func (del *deleter) dropStraysOf(d *logdir.Dir, t *metadata.Topic, session *zkse
 		if err := d.RemovePartition(key); err != nil {
 			return err
 		}
-		del.replicas.opened(key, nil)
+		del.replicas.recordOpenResult(key, nil)
 		del.watermarks.dirty.Store(true) // if the replica is assigned again, its saved high watermark would be evidence of a loss
 		del.log.Info("deleted a replica that was reassigned", "topic", t.Name, "partition", key.Index, "replicas", now.Replicas[key.Index])
 	}

@@ -36,7 +36,7 @@ func (h *Host) MoveReplica(topic string, partition int32, dir string) kerr.Code 
 
 	key, session := logdir.Key{Topic: img.Topics.Get(topic).ID, Index: partition}, h.view.Session()
 	switch p := h.ByKey(key); {
-	case h.replicas.isBroken(key):
+	case h.replicas.cannotOpen(key):
 		return kerr.KafkaStorageError
 	case p == nil:
 		h.dirs.Prefer(topic, partition, to)

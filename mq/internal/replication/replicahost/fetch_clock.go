@@ -9,7 +9,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
-// hearClock takes the report of the leader's clock, if the response to a fetch that began at the given time has one.
+// hearClock passes the leader's time, if a fetch response carries it, to the broker's clock for comparison. began is
+// when the fetch was sent. After a long fetch the leader's time may be stale, and is ignored.
 func (f *fetchLoop) hearClock(resp *kmsg.FetchResponse, began time.Time) {
 	if resp.UnknownTags.Len() == 0 || time.Since(began) > clock.ReportAgeMax {
 		return

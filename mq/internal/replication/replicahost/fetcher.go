@@ -109,7 +109,7 @@ func (f *fetcher) awaitResponse(c *peer.Conn, deadline time.Time) error {
 func (p *Replica) changeFetcher() {
 	defer p.Pause()()
 	p.mu.Lock()
-	role, closed := p.mu.applied, p.mu.closed
+	role, closed := p.mu.appliedRole, p.mu.closed
 	p.mu.Unlock()
 	if !closed {
 		p.shared.assignFetcher(p, role)

@@ -98,7 +98,7 @@ func (h *Host) awaitLeading(key logdir.Key) *Replica {
 		next := h.replicas.nextProgress()
 		p := h.ByKey(key)
 		decided := p != nil && (p.leads.Load() || p.failed())
-		if decided || h.replicas.isBroken(key) {
+		if decided || h.replicas.cannotOpen(key) {
 			return p
 		}
 		select {

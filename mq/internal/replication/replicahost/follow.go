@@ -22,6 +22,7 @@ import (
 // decides. It returns true if the next fetch should come after a pause. With syncNow it waits for the sync.
 func (p *Replica) takeFetched(req replicastate.FetchRequest, rp *kmsg.FetchResponseTopicPartition, syncNow bool) (failed bool) {
 	p.repair.Patch(req, rp)
+	// A leader sends followers its log end in the field LastStableOffset.
 	resp := replicastate.FetchResponse{
 		Code: kerr.Code(rp.ErrorCode), LeaderEpoch: req.LeaderEpoch, Offset: req.Offset, LastEpoch: req.LastEpoch,
 		DivergingEpoch: -1, HighWatermark: rp.HighWatermark, LogStart: rp.LogStartOffset, LogEnd: rp.LastStableOffset,
@@ -31,6 +32,7 @@ func (p *Replica) takeFetched(req replicastate.FetchRequest, rp *kmsg.FetchRespo
 	}
 
 	p.lockLog()
+	// Between brokers, SnapshotID carries the offset below which the leader's compaction has removed tombstones.
 	if erased := rp.SnapshotID.EndOffset; erased > p.log.Erased() {
 		resp.Erased = erased
 	}
@@ -60,14 +62,14 @@ func (p *Replica) takeFetched(req replicastate.FetchRequest, rp *kmsg.FetchRespo
 
 	p.mu.Lock()
 	more := p.drainLocked()
-	if p.mu.savedMax > p.mu.core.Checkpoint() { // the replica had lost records, and has caught up with a leader that lacks them too
+	if p.mu.savedWatermarkMax > p.mu.core.Checkpoint() { // the replica had lost records, and has caught up with a leader that lacks them too
 		p.shared.watermarks.dirty.Store(true)
 	}
 	p.mu.Unlock()
 	p.applyRole()
 	p.unlockLog()
 
-	fx.role, more.role = false, false
+	fx.roleChanged, more.roleChanged = false, false // applyRole has dealt with any new role
 	p.carryOut(&fx)
 	p.carryOut(&more)
 	return failed

@@ -9,7 +9,7 @@ import (
 // Appends under way and replication go on. release reports whether appends were still being held. HoldAppends returns
 // nil if they are held already.
 func (h *Host) HoldAppends(lease time.Duration) (release func() bool) {
-	return h.services.hold.begin(lease)
+	return h.services.backupPause.begin(lease)
 }
 
 // appendHold stops the leaders' appends while a backup chooses its offsets.

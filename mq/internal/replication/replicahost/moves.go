@@ -200,7 +200,7 @@ func (ms *mover) move(m *dirMove) {
 	case err == nil:
 		log.Info("moved a replica to another data directory", "bytes", m.p.log.Size())
 		m.p.changeFetcher()
-		m.p.failWithDisk()
+		m.p.failIfDirOffline()
 		ms.reportSoon()
 	case !errors.Is(ms.abortReason(m), context.Canceled):
 		log.Error("a replica could not be moved to another data directory", "err", err)

@@ -16,14 +16,14 @@ import (
 )
 
 // The controller must not elect a replica that has failed, and the failed disk cannot be relied on to record that. So
-// the broker writes it into the partition's state. Invariant: due compares the state with the replica's present
-// condition, so a lost write is simply repeated.
+// the broker writes it into the partition's state. Invariant: neededAmendment compares the state with the replica's
+// present condition, so a lost write is simply repeated.
 //
 //  1. A failure, a repair or a new state calls updateSoon.
 //  2. run writes an amendment for each partition whose state is out of date.
 
-// failWithDisk fails the replica if its directory is offline.
-func (p *Replica) failWithDisk() {
+// failIfDirOffline fails the replica if its directory is offline.
+func (p *Replica) failIfDirOffline() {
 	if p.dir.Load().Failure() != nil {
 		p.withCore(func(c *replicastate.Replica) { c.Fail() })
 	}
@@ -48,7 +48,7 @@ func (m *offlineReporter) run() {
 		var writing bulkio.Group
 		for _, t := range img.Topics.All() {
 			for i := range int32(len(t.Partitions)) {
-				if amend := m.due(img, t, i); amend != nil {
+				if amend := m.neededAmendment(img, t, i); amend != nil {
 					writing.Go(func() {
 						if session == nil {
 							m.updateSoon()
@@ -64,9 +64,9 @@ func (m *offlineReporter) run() {
 	}
 }
 
-// due returns the amendment that brings a partition's state in line with the condition of this broker's replica. It
-// returns nil if none is needed.
-func (m *offlineReporter) due(img *metadata.Image, t *metadata.Topic, index int32) zksession.Amendment {
+// neededAmendment returns the amendment that brings a partition's state in line with the condition of this broker's
+// replica. It returns nil if none is needed.
+func (m *offlineReporter) neededAmendment(img *metadata.Image, t *metadata.Topic, index int32) zksession.Amendment {
 	mp, key := &t.Partitions[index], logdir.Key{Topic: t.ID, Index: index}
 	if mp.Version < 0 || !slices.Contains(mp.Replicas, m.self) {
 		return nil
@@ -75,6 +75,8 @@ func (m *offlineReporter) due(img *metadata.Image, t *metadata.Topic, index int3
 		return amend
 	}
 
+	// A failed replica is also untrusted if it may have lost acknowledged records: its topic acknowledges them before
+	// they are synced, or its directory was unmounted or replaced.
 	untrusted := false
 	switch p := m.replicas.byKey(key); {
 	case p != nil && p.dir.Load().Failure() != nil:
@@ -84,7 +86,7 @@ func (m *offlineReporter) due(img *metadata.Image, t *metadata.Topic, index int3
 		untrusted = true
 	case p != nil && slices.Contains(mp.State.Offline, m.self):
 		return func(s zklayout.PartitionState) (zklayout.PartitionState, bool) { return replicastate.Online(s, m.self) }
-	case p != nil || !m.replicas.isBroken(key):
+	case p != nil || !m.replicas.cannotOpen(key):
 		return nil
 	default:
 		if _, err := m.dirs.Home(key); err == nil && len(mp.Replicas) == 1 { // with more replicas, an unclean election may choose another one

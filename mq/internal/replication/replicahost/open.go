@@ -66,12 +66,12 @@ func (h *Host) open(name string, key logdir.Key, s *brokercfg.TopicSettings, rep
 	p.mu.settings, p.mu.replicas = *s, replicas
 	p.relaxed.Store(!s.Durable)
 
-	starting := incarnation < 0 || h.replicas.isBroken(key)
+	starting := incarnation < 0 || h.replicas.cannotOpen(key)
 	if starting { // otherwise the replica was reassigned here, and the saved high watermark is out of date
-		p.mu.savedMax = d.SavedWatermark(key)
+		p.mu.savedWatermarkMax = d.SavedWatermark(key)
 	}
 	found := replicastate.Log{
-		Start: log.LogStart(), End: log.LEO(), Synced: log.SyncedEnd(), HighWatermark: p.mu.savedMax, Reopened: starting || d.Found(key),
+		Start: log.LogStart(), End: log.LEO(), Synced: log.SyncedEnd(), HighWatermark: p.mu.savedWatermarkMax, Reopened: starting || d.Found(key),
 	}
 	damaged := h.repairs.Resume(&p.repair, &found, knownDamage)
 	p.mu.core = replicastate.New(h.watchdog.ConfigureCore(key, replicastate.Config{
@@ -82,7 +82,7 @@ func (h *Host) open(name string, key logdir.Key, s *brokercfg.TopicSettings, rep
 	if lost := p.mu.core.Lost(); lost > 0 && !h.repairs.Pending(key) {
 		h.logLost(p, lost, len(replicas) == 1)
 	}
-	p.mu.applied = p.mu.core.Role()
+	p.mu.appliedRole = p.mu.core.Role()
 
 	if !h.replicas.add(p) {
 		log.Abort()
@@ -91,7 +91,7 @@ func (h *Host) open(name string, key logdir.Key, s *brokercfg.TopicSettings, rep
 	h.upkeep.Configure(&p.upkeep, s)
 	h.upkeep.EraseLater(&p.upkeep) // the last process may have left deleted records in the files
 	if h.dirs.Several() {
-		p.failWithDisk()               // watchDisk may have missed this replica
+		p.failIfDirOffline()           // watchDisk may have missed this replica
 		h.watermarks.dirty.Store(true) // the file of high watermarks records where an empty replica lives
 	}
 	// If the broker has registered again meanwhile, Register has missed this replica.
@@ -135,6 +135,6 @@ func (h *Host) closeBroken(p *Replica) {
 	hw := p.mu.core.Checkpoint()
 	p.mu.Unlock()
 	p.dir.Load().KeepWatermark(p.key, hw)
-	h.replicas.opened(p.key, partition.ErrClosed)
+	h.replicas.recordOpenResult(p.key, partition.ErrClosed)
 	h.release(p, false)
 }

@@ -100,7 +100,7 @@ func (sup *dirSupervisor) watchDisk(d *logdir.Dir) {
 	lost := sup.replicas.inDir(d)
 	sup.log.Error(logdir.OfflineMessage, "dir", d.Path(), "replicas", len(lost), "err", err)
 	for _, p := range lost {
-		p.failWithDisk()
+		p.failIfDirOffline()
 	}
 	sup.offline.updateSoon()
 	sup.loop.wakeUp()       // a topic's deletion may have failed in this directory
@@ -150,10 +150,10 @@ func (sup *dirSupervisor) closeReplicas(o *outage, session *zksession.Session) b
 	var ready []*Replica
 	var working bulkio.Group
 	for _, p := range open {
-		p.failWithDisk()
+		p.failIfDirOffline()
 		switch t, mp := sup.assigned(img, p.key); {
 		case mp == nil || mp.Version < 0:
-		case sup.offline.due(img, t, p.key.Index) != nil:
+		case sup.offline.neededAmendment(img, t, p.key.Index) != nil:
 			sup.offline.updateSoon()
 			continue
 		case !p.mayReopen(mp):

@@ -108,15 +108,15 @@ func TestMoveBackCancelsAMove(t *testing.T) {
 
 func TestWatermarksAreSavedWhenDirty(t *testing.T) {
 	p := bareReplica(replicastate.Log{End: 9, Synced: 9, HighWatermark: 7})
-	p.mu.savedMax = 8
+	p.mu.savedWatermarkMax = 8
 	e, replicas := twoDirs(t, p)
 	files := watermarkFiles{env: e, replicas: replicas, forgotten: &forgottenTopics{image: e.view.Image}}
 	files.saveIfDirty()
-	require.EqualValues(t, 8, p.mu.savedMax)
+	require.EqualValues(t, 8, p.mu.savedWatermarkMax)
 
 	files.dirty.Store(true)
 	files.saveIfDirty()
-	require.EqualValues(t, 7, p.mu.savedMax)
+	require.EqualValues(t, 7, p.mu.savedWatermarkMax)
 }
 
 func TestBrokenReplicaIsMarkedOfflineOnce(t *testing.T) {
@@ -127,13 +127,13 @@ func TestBrokenReplicaIsMarkedOfflineOnce(t *testing.T) {
 	topic := &metadata.Topic{ID: p.key.Topic, Partitions: []metadata.Partition{{Replicas: []int32{1, 2}}}}
 	state, img := &topic.Partitions[0].State, e.view.Image()
 	state.ISR = []int32{1, 2}
-	require.Nil(t, reporter.due(img, topic, 0), "the replica is not open yet")
+	require.Nil(t, reporter.neededAmendment(img, topic, 0), "the replica is not open yet")
 
-	replicas.opened(p.key, logdir.ErrOffline)
-	*state, _ = reporter.due(img, topic, 0)(*state)
+	replicas.recordOpenResult(p.key, logdir.ErrOffline)
+	*state, _ = reporter.neededAmendment(img, topic, 0)(*state)
 	require.Equal(t, []int32{1}, state.Offline)
 	require.Equal(t, []int32{2}, state.ISR)
-	require.Nil(t, reporter.due(img, topic, 0))
+	require.Nil(t, reporter.neededAmendment(img, topic, 0))
 }
 
 // imageWith returns an image in which broker 1 has the only replica of topic t, and a leader's throttle of 1,000 bytes

@@ -42,8 +42,8 @@ func (p *Replica) referLocked(r *backend.Read) (follower int32, ok bool) {
 		_, reachable := b.Endpoint(r.Listener)
 		return reachable
 	})
-	if ok && !p.mu.referred {
-		p.mu.referred = true
+	if ok && !p.mu.followersServeReads {
+		p.mu.followersServeReads = true
 		p.wakeLocked(true)
 	}
 	return follower, ok
@@ -85,7 +85,7 @@ func (p *Replica) readConsumer(dst []byte, r *backend.Read) ([]byte, backend.Rea
 			res.DivergingEpoch, res.DivergingEnd = epoch, ends
 			return dst, res
 		}
-		if epoch < 0 {
+		if epoch < 0 { // the log does not know the consumer's epoch, so no offset is in range
 			end = -1
 		}
 	}
@@ -100,7 +100,7 @@ func (p *Replica) readConsumer(dst []byte, r *backend.Read) ([]byte, backend.Rea
 		return dst, res
 	}
 	if r.Committed {
-		return p.readLog(dst, r, stable, res) // K20: only up to the offset reported above, even if it has moved since
+		return p.readLog(dst, r, stable, res) // only up to the offset reported above, even if it has moved since
 	}
 	return p.readLog(dst, r, hw, res)
 }
@@ -166,7 +166,7 @@ func (p *Replica) readFollower(dst []byte, r *backend.Read) ([]byte, backend.Rea
 	var resp replicastate.FetchResponse
 	if p.tooOldToFollow(r.Follower) {
 		resp = replicastate.FetchResponse{Code: kerr.ReplicaNotAvailable, DivergingEpoch: -1}
-	} else if r.Again {
+	} else if r.Again { // the core has counted this fetch before, so only the offsets are refreshed
 		hw, _ := p.mu.core.HighWatermark()
 		end, _ := p.mu.core.LogEnd()
 		resp = replicastate.FetchResponse{Code: p.mu.core.CheckFollower(r.CurrentEpoch), DivergingEpoch: -1, HighWatermark: hw, LogStart: p.log.LogStart(), LogEnd: end}
@@ -179,8 +179,8 @@ func (p *Replica) readFollower(dst []byte, r *backend.Read) ([]byte, backend.Rea
 
 	fx := p.drainLocked()
 	state, _ := p.mu.core.State()
-	outside := !slices.Contains(state.ISR, r.Follower)
-	res.Outside, res.Urgent = outside && !p.mu.core.Excludes(r.Follower), p.mu.referred // a sick follower need not try to join
+	outsideISR := !slices.Contains(state.ISR, r.Follower)
+	res.Outside, res.Urgent = outsideISR && !p.mu.core.Excludes(r.Follower), p.mu.followersServeReads // a sick follower need not try to join
 	p.mu.Unlock()
 	p.carryOut(&fx)
 
@@ -195,7 +195,7 @@ func (p *Replica) readFollower(dst []byte, r *backend.Read) ([]byte, backend.Rea
 		return dst, res
 	}
 
-	if outside && r.Offset < resp.LogEnd && p.shared.leaderThrottle.spend(p.key, 0) {
+	if outsideISR && r.Offset < resp.LogEnd && p.shared.leaderThrottle.spend(p.key, 0) {
 		res.Code = kerr.ThrottlingQuotaExceeded // the follower retries after a pause
 		return dst, res
 	}
@@ -205,7 +205,7 @@ func (p *Replica) readFollower(dst []byte, r *backend.Read) ([]byte, backend.Rea
 	// seem to be ahead of its leader.
 	dst, res = p.readLog(dst, r, resp.LogEnd, res)
 	p.traffic.replicationOut.Add(int64(len(dst) - at))
-	if outside {
+	if outsideISR {
 		p.shared.leaderThrottle.spend(p.key, len(dst)-at)
 	}
 	if erased := p.log.Erased(); erased > r.Offset { // checked after the read, since a compaction may have run just before it

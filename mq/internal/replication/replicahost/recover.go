@@ -82,7 +82,7 @@ func (h *Host) openReplicas(ctx context.Context, s *zksession.Session) error {
 			if untrusted || (alone && state.Pending == zklayout.PendingRecords) {
 				h.trust.logOffline(name, int32(i), "as an earlier start has said")
 			}
-			if !h.replicas.isBroken(key) {
+			if !h.replicas.cannotOpen(key) {
 				continue
 			}
 			const missing = "unknown: the log cannot be opened"

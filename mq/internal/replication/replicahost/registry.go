@@ -185,8 +185,8 @@ func (r *registry) hasSettings(name string, current brokercfg.TopicSettings) boo
 	return hosted == nil || hosted.settings == current
 }
 
-// opened records whether a partition could be opened. Requests do not wait for one that could not.
-func (r *registry) opened(key logdir.Key, err error) {
+// recordOpenResult records whether a partition could be opened. Requests do not wait for one that could not.
+func (r *registry) recordOpenResult(key logdir.Key, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	delete(r.mu.broken, key)
@@ -195,8 +195,8 @@ func (r *registry) opened(key logdir.Key, err error) {
 	}
 }
 
-// isBroken reports whether a partition could not be opened.
-func (r *registry) isBroken(key logdir.Key) bool {
+// cannotOpen reports whether a partition could not be opened.
+func (r *registry) cannotOpen(key logdir.Key) bool {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	_, broken := r.mu.broken[key]

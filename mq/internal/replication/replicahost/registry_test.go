@@ -33,9 +33,9 @@ func TestRemovedReplicaLeavesItsSuccessorAndItsTraffic(t *testing.T) {
 
 func TestBrokenReplicaKeepsItsTopicRelaxed(t *testing.T) {
 	r, key := newRegistry(), logdir.Key{Topic: zklayout.ID{1}}
-	r.opened(key, partition.ErrCorrupt)
+	r.recordOpenResult(key, partition.ErrCorrupt)
 	require.True(t, r.relaxing()[key.Topic])
 
-	r.opened(key, nil)
+	r.recordOpenResult(key, nil)
 	require.Empty(t, r.relaxing())
 }

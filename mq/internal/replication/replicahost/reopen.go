@@ -83,7 +83,7 @@ func (r *reopener) round() (waiting bool) {
 	failed := r.failed.Take()
 	for p := range failed {
 		_, mp := r.assigned(r.view.Image(), p.key)
-		down := r.replicas.byKey(p.key) == p || r.replicas.isBroken(p.key) // it is broken after a failed attempt
+		down := r.replicas.byKey(p.key) == p || r.replicas.cannotOpen(p.key) // it is broken after a failed attempt
 		unusable := r.repairs.Damaged(p.key) || p.dir.Load().Failure() != nil || r.dirs.IsRefused(p.key)
 		if mp == nil || !down || unusable {
 			delete(failed, p)
@@ -127,7 +127,7 @@ func (r *reopener) reopenReady(session *zksession.Session, failed map[*Replica]s
 			works[d] = d.Revive()
 		}
 		switch t, mp := r.assigned(img, p.key); {
-		case mp == nil || !works[d] || r.offline.due(img, t, p.key.Index) != nil:
+		case mp == nil || !works[d] || r.offline.neededAmendment(img, t, p.key.Index) != nil:
 		case p.mayReopen(mp):
 			ready = append(ready, p)
 			delete(failed, p)

@@ -21,17 +21,17 @@ import (
 // guards the core and is never held across I/O. It may be taken while the log is locked, but not the other way round.
 // When the core changes its role, the next goroutine that locks the log applies the role to it first (applyRole).
 type Replica struct {
-	shared  *services
-	topic   string
-	key     logdir.Key
-	log     *partition.Partition
-	dir     atomic.Pointer[logdir.Dir] // where the log is
-	logLock chan struct{}
-	leads   atomic.Bool             // whether the core's role is Leader, and it is not suspended
-	relaxed atomic.Bool             // whether records are acknowledged before they are synced
-	fetcher atomic.Pointer[fetcher] // nil unless the replica follows a leader
-	serving atomic.Int32            // running calls of AppendAlone, which respond to the followers themselves
-	traffic trafficCounters
+	shared        *services
+	topic         string
+	key           logdir.Key
+	log           *partition.Partition
+	dir           atomic.Pointer[logdir.Dir] // where the log is
+	logLock       chan struct{}
+	leads         atomic.Bool             // whether the core's role is Leader, and it is not suspended
+	relaxed       atomic.Bool             // whether records are acknowledged before they are synced
+	fetcher       atomic.Pointer[fetcher] // nil unless the replica follows a leader
+	directAppends atomic.Int32            // running calls of AppendAlone, which respond to the followers themselves
+	traffic       trafficCounters
 	// suspensionChanges counts the beginnings and ends of suspensions.
 	suspensionChanges atomic.Int64
 	announcing        sync.Mutex // keeps the calls of Hooks.RoleChanged in order
@@ -45,20 +45,20 @@ type Replica struct {
 		core *replicastate.Replica
 		// role is the role that has yet to be applied to the log, if any.
 		role *replicastate.Role
-		// applied is the role that the log is in.
-		applied     replicastate.Role
-		version     int32 // of the partition's state when the watchers were last woken
-		savedMax    int64 // an upper bound of the saved high watermark
-		behind      bool  // whether it is in services.behind
-		settings    brokercfg.TopicSettings
-		replicas    []int32 // the assignment
-		acks        map[uint64]ackWaiter
-		token       uint64
-		watchers    []watcher
-		closed      bool
-		referred    bool  // consumers were referred to followers, so those need each high watermark at once
-		retains     bool  // whether retention applies
-		flushMillis int64 // the topic's flush.ms
+		// appliedRole is the role that the log is in.
+		appliedRole         replicastate.Role
+		wokenAtVersion      int32 // of the partition's state when the watchers were last woken
+		savedWatermarkMax   int64 // an upper bound of the saved high watermark
+		behind              bool  // whether it is in services.behind
+		settings            brokercfg.TopicSettings
+		replicas            []int32 // the assignment
+		acks                map[uint64]ackWaiter
+		lastAckToken        uint64
+		watchers            []watcher
+		closed              bool
+		followersServeReads bool  // consumers were referred to followers, so those need each high watermark at once
+		retains             bool  // whether retention applies
+		flushMillis         int64 // the topic's flush.ms
 	}
 }
 
@@ -133,8 +133,8 @@ func (p *Replica) applyRole() {
 	}
 
 	p.mu.Lock()
-	compared := p.mu.applied.Kind == replicastate.Comparing
-	p.mu.applied = *role
+	compared := p.mu.appliedRole.Kind == replicastate.Comparing
+	p.mu.appliedRole = *role
 	p.mu.Unlock()
 
 	p.shared.log.Debug("role", "topic", p.topic, "partition", p.key.Index, "role", role.Kind.String(), "leader", role.Leader, "epoch", role.Epoch)
@@ -142,7 +142,7 @@ func (p *Replica) applyRole() {
 	if role.Kind == replicastate.Failed {
 		p.shared.reopenLater(p)
 	}
-	p.announce(true)
+	p.announceRole(true)
 	if compared {
 		p.shared.wakeRequests()
 	}
@@ -165,7 +165,7 @@ func (p *Replica) beginLeading(role *replicastate.Role) error {
 // not know where earlier epochs ended, and would tell a follower to truncate everything.
 func (p *Replica) lockInRole() {
 	p.mu.Lock()
-	for !p.mu.closed && p.mu.applied != p.mu.core.Role() {
+	for !p.mu.closed && p.mu.appliedRole != p.mu.core.Role() {
 		p.mu.Unlock()
 		p.lockLog()
 		p.unlockLog()
@@ -182,8 +182,8 @@ func (p *Replica) withCore(fn func(core *replicastate.Replica)) {
 // withLogLocked is like withCore, for a caller that has locked the log. It applies a change of role at once.
 func (p *Replica) withLogLocked(fn func(core *replicastate.Replica)) {
 	fx := p.callCore(fn)
-	if fx.role {
-		fx.role = false
+	if fx.roleChanged {
+		fx.roleChanged = false
 		p.applyRole()
 	}
 	p.carryOut(&fx)

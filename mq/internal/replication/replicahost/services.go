@@ -25,6 +25,6 @@ type services struct {
 	wakeRequests  func() // wakes the requests that wait for a replica to lead
 
 	behind         wake.Set[*Replica] // the replicas that need ticks, such as leaders whose followers lag
-	hold           appendHold
+	backupPause    appendHold
 	leaderThrottle *throttle
 }

@@ -71,6 +71,7 @@ func (r *stateReader) run() {
 	}
 }
 
+// read reads the states of the replicas' partitions. After an error, the replicas that are left ask again later.
 func (r *stateReader) read(stale []*Replica) {
 	defer func() {
 		for _, unread := range stale {

@@ -38,9 +38,9 @@ func (l StateLog) Replicated(epoch int32, end int64, done func(ok bool)) {
 		done(false)
 		return
 	}
-	p.mu.token++
-	p.mu.acks[p.mu.token] = ackWaiter{done: func(res backend.AppendResult) { done(res.Code == kerr.None) }}
-	p.mu.core.WaitReplicated(epoch, end, p.mu.token)
+	p.mu.lastAckToken++
+	p.mu.acks[p.mu.lastAckToken] = ackWaiter{done: func(res backend.AppendResult) { done(res.Code == kerr.None) }}
+	p.mu.core.WaitReplicated(epoch, end, p.mu.lastAckToken)
 	fx := p.drainLocked()
 	p.mu.Unlock()
 	p.carryOut(&fx)

@@ -115,7 +115,7 @@ func (h *Host) faultOf(img *metadata.Image, t *metadata.Topic, index int32, inSy
 	p := h.ByKey(key)
 	onlyReplica := p != nil && len(mp.Replicas) == 1
 	switch {
-	case p == nil && h.replicas.isBroken(key), p != nil && p.failed():
+	case p == nil && h.replicas.cannotOpen(key), p != nil && p.failed():
 		return "is offline"
 	case onlyReplica && p.lacksRecords() && !p.dir.Load().InMemory():
 		return "has lost records, and there is no other one: stop the broker and run " + p.dir.Load().RepairAdvice()
@@ -175,7 +175,7 @@ func (h *Host) Stats(t *metadata.Topic, index int32) ReplicaStats {
 	key := logdir.Key{Topic: t.ID, Index: index}
 	p := h.ByKey(key)
 	if p == nil {
-		s.Offline = h.replicas.isBroken(key)
+		s.Offline = h.replicas.cannotOpen(key)
 		return s
 	}
 

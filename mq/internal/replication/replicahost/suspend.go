@@ -5,13 +5,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
 )
 
-// announce tells the coordinators the role that the log is in; a suspended leader counts as waiting. Only a caller that
-// has locked the log announces a leader, so that no append of an earlier coordinator is under way.
-func (p *Replica) announce(logLocked bool) {
+// announceRole tells the coordinators the role that the log is in; a suspended leader counts as waiting. Only a caller
+// that has locked the log announces a leader, so that no append of an earlier coordinator is under way.
+func (p *Replica) announceRole(logLocked bool) {
 	p.announcing.Lock()
 	defer p.announcing.Unlock()
 	p.mu.Lock()
-	role, closed, leads := p.mu.applied, p.mu.closed, p.leads.Load()
+	role, closed, leads := p.mu.appliedRole, p.mu.closed, p.leads.Load()
 	p.mu.Unlock()
 
 	if role.Kind == replicastate.Leader && !leads {
@@ -28,13 +28,13 @@ func (p *Replica) announce(logLocked bool) {
 // announceSuspension tells the coordinators that a suspension has begun or ended.
 func (p *Replica) announceSuspension() {
 	if !p.leads.Load() {
-		p.announce(false)
+		p.announceRole(false)
 		return
 	}
 	p.shared.wg.Go(func() {
 		p.lockLog()
 		defer p.unlockLog()
-		p.announce(true)
+		p.announceRole(true)
 	})
 }
 

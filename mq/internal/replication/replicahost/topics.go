@@ -107,17 +107,19 @@ func (h *Host) applyTopic(img *metadata.Image, name string, incarnation int64) {
 		applied = nil
 	}
 
-	done := true
+	// A partition is skipped if it is unchanged since applied. The exception is one with another replication factor
+	// than the first partition, since s does not include its min.insync.replicas.
+	allApplied := true
 	for i := range t.Partitions {
 		if applied == nil || !partitionUnchanged(applied, t, i) || t.Factor(int32(i)) != t.Factor(0) {
-			done = h.applyPartition(img, t, int32(i), &s, incarnation) && done
-			if h.offline.due(img, t, int32(i)) != nil {
+			allApplied = h.applyPartition(img, t, int32(i), &s, incarnation) && allApplied
+			if h.offline.neededAmendment(img, t, int32(i)) != nil {
 				h.offline.updateSoon()
 			}
 		}
 	}
 
-	if done {
+	if allApplied {
 		applied = t
 	} else if applied != nil {
 		return // the next call compares with the same applied topic, and the settings have not changed
@@ -137,7 +139,7 @@ func (h *Host) applyPartition(img *metadata.Image, t *metadata.Topic, i int32, s
 		if p != nil {
 			h.release(p, true)
 		}
-		if p != nil || h.replicas.isBroken(key) {
+		if p != nil || h.replicas.cannotOpen(key) {
 			h.deleter.mayHaveStrays(t.Name)
 		}
 		return true
@@ -152,7 +154,7 @@ func (h *Host) applyPartition(img *metadata.Image, t *metadata.Topic, i int32, s
 	if p == nil {
 		var err error
 		p, err = h.open(t.Name, key, s, mp.Replicas, incarnation)
-		h.replicas.opened(key, err)
+		h.replicas.recordOpenResult(key, err)
 		if err != nil {
 			if !h.repairs.OpenFailed(t.Name, key, err) && !errors.Is(err, logdir.ErrOffline) { // an offline directory is logged once, not for each replica
 				h.log.Error("a partition cannot be opened", "topic", t.Name, "partition", i, "err", err)

@@ -38,7 +38,7 @@ func (w *watermarkFiles) saveAll() {
 // or its loss has been accepted. The log is locked.
 func (p *Replica) lowerWatermark() error {
 	p.mu.Lock()
-	tooHigh := p.mu.savedMax > p.mu.core.Checkpoint()
+	tooHigh := p.mu.savedWatermarkMax > p.mu.core.Checkpoint()
 	p.mu.Unlock()
 	if !tooHigh {
 		return nil
@@ -58,7 +58,7 @@ func (w *watermarkFiles) save(d *logdir.Dir) error {
 			}
 			p.mu.Lock()
 			written[p] = p.mu.core.Checkpoint()
-			p.mu.savedMax = max(p.mu.savedMax, written[p])
+			p.mu.savedWatermarkMax = max(p.mu.savedWatermarkMax, written[p])
 			p.mu.Unlock()
 			offsets = append(offsets, partition.Offset{TopicID: p.key.Topic, Partition: p.key.Index, Offset: written[p]})
 		}
@@ -66,7 +66,7 @@ func (w *watermarkFiles) save(d *logdir.Dir) error {
 	}, func() {
 		for p, hw := range written {
 			p.mu.Lock()
-			p.mu.savedMax = hw
+			p.mu.savedWatermarkMax = hw
 			p.mu.Unlock()
 		}
 	})

@@ -44,10 +44,10 @@ func allUntrusted(s zklayout.PartitionState) bool {
 }
 
 // acceptLoss drops the evidence of a loss, after an unclean election.
-func (r *Replica) acceptLoss() { r.trust.lost, r.leaderHW = 0, 0 }
+func (r *Replica) acceptLoss() { r.trust.lostHighWatermark, r.leaderHW = 0, 0 }
 
-// elected begins the epoch of a state that elects this replica.
-func (r *Replica) elected() {
+// handleElection begins the epoch of a state that elects this replica.
+func (r *Replica) handleElection() {
 	if r.state.Pending == zklayout.PendingUnclean {
 		r.acceptLoss()
 	}
@@ -75,7 +75,7 @@ func (r *Replica) noteReport(req FetchRequest) {
 // reviewTrust takes the next step of a replica that does not lead. If the log has lost records, the replica leaves the
 // ISR. If a comparison waits for no more replicas, it is decided.
 func (r *Replica) reviewTrust() {
-	if r.role.Kind == Leader || r.role.Kind == Failed || !r.isr.idle() {
+	if r.role.Kind == Leader || r.role.Kind == Failed || !r.stateWrites.idle() {
 		return
 	}
 	comparing := r.role.Kind == Comparing
@@ -94,7 +94,7 @@ func (r *Replica) committed() int64 {
 	if r.trust.verified {
 		return 0
 	}
-	return max(r.trust.lost, r.leaderHW)
+	return max(r.trust.lostHighWatermark, r.leaderHW)
 }
 
 // awaited reports whether the comparison still waits for a replica. The wait for a broker that is down counts from this
@@ -129,7 +129,7 @@ func (r *Replica) decide() {
 		r.setPending(zklayout.PendingRecords, Await)
 	case short:
 		r.yield(all, best, absent, Abandon)
-	case best[0].member != nil:
+	case best[0].member != nil: // another replica has a better log
 		r.yield(all, best, absent, Yield)
 	case slices.ContainsFunc(r.uncompared(absent), func(b int32) bool { return !slices.Contains(r.state.Overruled, b) }):
 		r.yield(all, best, absent, Overrule) // in a new epoch, so that no follower fetches before it has seen the list
@@ -137,7 +137,7 @@ func (r *Replica) decide() {
 		r.setPending("", Confirm)
 	default:
 		r.lead(len(absent) == 0 && all[0].log == r.Position())
-		r.advance()
+		r.advanceHighWatermark()
 	}
 }
 
@@ -230,7 +230,7 @@ func (r *Replica) yield(all, best []candidate, absent []int32, reason Reason) {
 
 	slices.Sort(s.Overruled)
 	s.Overruled = slices.DeleteFunc(slices.Compact(s.Overruled), func(b int32) bool { return slices.Contains(s.ISR, b) })
-	r.propose(s, reason, joins...)
+	r.proposeState(s, reason, joins...)
 }
 
 // sameHistory reports whether the offsets that a candidate has deleted are known to hold the same records in the best
@@ -259,7 +259,7 @@ func (r *Replica) setPending(pending zklayout.Pending, reason Reason) {
 	if r.state.Pending != pending {
 		s := r.state.Clone()
 		s.Pending = pending
-		r.propose(s, reason)
+		r.proposeState(s, reason)
 	}
 }
 

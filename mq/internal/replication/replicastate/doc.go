@@ -1,12 +1,12 @@
 // Package replicastate is the state machine of one partition's replica on one broker: its role, its log end, its high
-// watermark and, while it leads, the in-sync replicas. It does no I/O. Its caller, the shell, calls it under the
+// watermark and, while it leads, the in-sync replicas. It does no I/O. Its caller uses it under the
 // partition's lock, carries out what [Replica.Ready] says, and reports back.
 //
 // # Roles
 //
 // [Replica.SetState] hands over the partition's state znode with its version, whenever a watch, a scan or a read shows
 // one; older versions are ignored. The replica leads if the state names this broker in this incarnation; else it
-// follows the leader named, or waits if there is none. [Ready.Role] tells the shell what changed.
+// follows the leader named, or waits if there is none. [Ready.Role] tells the caller what changed.
 //
 // # Trust in the log
 //
@@ -14,7 +14,7 @@
 // before it has caught up with a leader, it takes the role Comparing, as it also does after an unclean election. The
 // other replicas' fetches say where their logs end, and the replica with the best log leads. compare.go has the rules,
 // and trust.go the evidence. A replica that may have lost records leaves the ISR. The last member cannot leave, so the
-// state lists it as "suspect", and only an unclean election lets it lead.
+// state lists it as untrusted, and only an unclean election lets it lead.
 //
 // # Sick brokers and lapsed sessions
 //
@@ -29,15 +29,15 @@
 //
 // # Changing the log
 //
-// The log belongs to the shell. Each change of it is bracketed, so that a role never changes in the middle:
+// The log belongs to the caller. Each change of it is bracketed, so that a role never changes in the middle:
 //
-//	epoch, code := r.BeginAppend(expected, acksAll)   // a leader's produce; the shell stamps the batches with epoch
+//	epoch, code := r.BeginAppend(expected, acksAll)   // a leader's produce; the caller stamps the batches with epoch
 //	action := r.HandleFetch(answer, records)          // a follower's fetch: append, truncate or reset
-//	… the shell writes to the log, with or without the partition's lock …
+//	… the caller writes to the log, with or without the partition's lock …
 //	r.EndAppend(end)                                  // or EndTruncate, EndReset, Fail
 //
 // Between begin and end no other change of the log may begin (BeginAppend answers Busy), and a newer state is kept
-// until the end. After an append the shell starts a sync of its log and reports [Replica.Synced]. On a topic that
+// until the end. After an append the caller starts a sync of its log and reports [Replica.Synced]. On a topic that
 // relaxes flush (Config.Durable false) nothing waits for it.
 //
 // # High watermark
@@ -49,8 +49,8 @@
 //
 // # The ISR
 //
-// The leader changes the ISR with a conditional write of the partition's state ([Ready.Write]), which the shell carries
-// out as one multi ([StateOps]). isr.go has the steps.
+// The leader changes the ISR with a conditional write of the partition's state ([Ready.Write]), which the caller
+// carries out as one multi ([StateOps]). isr.go has the steps.
 //
 // A Replica is not safe for concurrent use. It allocates nothing for appends, fetches and acknowledgements.
 //

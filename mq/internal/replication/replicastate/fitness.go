@@ -11,7 +11,8 @@ import (
 // Invariant: a sick leader does not drop the followers that could replace it.
 //
 //  1. HealthView.Fitness turns the diagnosis into what each replica of the partition can still do.
-//  2. A sick leader leaves its ISR as it is, until the controller has elected a healthy member (handsOver).
+//  2. A sick leader leaves its ISR as it is, until the controller has elected a healthy member
+//     (awaitsHealthySuccessor).
 //  3. A healthy leader drops sick followers at once and keeps them out, as long as min.insync.replicas healthy members
 //     are left (Excludes).
 
@@ -46,8 +47,8 @@ func (r *Replica) fitness(broker int32) Fitness {
 	return r.cfg.Fitness(broker)
 }
 
-// handsOver reports whether this leader is sick, and a member of the ISR can take over.
-func (r *Replica) handsOver() bool {
+// awaitsHealthySuccessor reports whether this leader is sick, and a member of the ISR can take over.
+func (r *Replica) awaitsHealthySuccessor() bool {
 	return !r.fitness(r.cfg.Broker).Leads && slices.ContainsFunc(r.state.ISR, func(b int32) bool {
 		return r.fitness(b).Leads && !slices.Contains(r.state.Untrusted, b)
 	})
@@ -72,7 +73,7 @@ func (r *Replica) Excludes(follower int32) bool {
 // until the brokers have had time to find that out.
 func (r *Replica) lagTicks() int {
 	keepsUp := func(m member) bool {
-		return slices.Contains(r.state.ISR, m.broker) && (m.end >= r.end || r.now-m.caughtUp <= r.cfg.LagTicks/2)
+		return slices.Contains(r.state.ISR, m.broker) && (m.end >= r.end || r.now-m.caughtUpAt <= r.cfg.LagTicks/2)
 	}
 	if r.cfg.LagTicks >= r.cfg.DiagnosisTicks || slices.ContainsFunc(r.members, keepsUp) {
 		return r.cfg.LagTicks

@@ -15,7 +15,7 @@ import (
 //  3. Otherwise HandleFetch orders an append. The next fetch, after the sync, acknowledges the records.
 
 // idleFollower reports whether the replica follows, and its log is not being changed.
-func (r *Replica) idleFollower() bool { return r.role.Kind == Follower && r.busy == idle }
+func (r *Replica) idleFollower() bool { return r.role.Kind == Follower && r.logChange == idle }
 
 // Retire prepares for shutdown: once out of the ISR the replica stops fetching, so the leader does not add it back.
 func (r *Replica) Retire() { r.retiring = true }
@@ -53,75 +53,75 @@ func (r *Replica) lastEpoch() int32 {
 }
 
 // HandleFetch handles a fetch response, unless it is stale; records says whether it carried any. After Append, Truncate
-// or Reset the shell changes the log and calls EndAppend, EndTruncate or EndReset.
-func (r *Replica) HandleFetch(a FetchResponse, records bool) Action {
+// or Reset the caller changes the log and calls EndAppend, EndTruncate or EndReset.
+func (r *Replica) HandleFetch(resp FetchResponse, records bool) Action {
 	if !r.idleFollower() {
 		return Action{}
 	}
-	if a.LeaderEpoch != r.role.Epoch || a.Offset != r.end || a.LastEpoch != r.lastEpoch() {
+	if resp.LeaderEpoch != r.role.Epoch || resp.Offset != r.end || resp.LastEpoch != r.lastEpoch() {
 		return Action{}
 	}
 
-	switch a.Code {
+	switch resp.Code {
 	case kerr.None:
 	case kerr.NotLeaderOrFollower, kerr.FencedLeaderEpoch, kerr.UnknownLeaderEpoch:
-		r.reread()
+		r.requestStateRead()
 		return Action{Kind: Stale}
 	case kerr.OffsetOutOfRange:
-		return r.outOfRange(a)
+		return r.outOfRange(resp)
 	default:
 		return Action{Kind: Stale}
 	}
-	if a.DivergingEpoch >= 0 {
-		return r.truncate(a)
+	if resp.DivergingEpoch >= 0 {
+		return r.truncate(resp)
 	}
-	if a.Erased > r.end { // keys whose tombstones are gone would stay here forever, and return when this replica leads
-		return r.reset(a.LogStart, a.Erased)
+	if resp.Erased > r.end { // keys whose tombstones are gone would stay here forever, and return when this replica leads
+		return r.reset(resp.LogStart, resp.Erased)
 	}
 
-	r.trust.follow(a.LogEnd)
-	r.trust.reached(r.end)
+	r.trust.noteLeaderEnd(resp.LogEnd)
+	r.trust.noteOwnEnd(r.end)
 	if records {
-		r.busy, r.leaderHW = appending, a.HighWatermark
+		r.logChange, r.leaderHW = appending, resp.HighWatermark
 		return Action{Kind: Append, Offset: r.end}
 	}
-	r.raiseHighWatermark(min(a.HighWatermark, r.end))
+	r.raiseHighWatermark(min(resp.HighWatermark, r.end))
 	return Action{}
 }
 
 // outOfRange resets a log that ends below the leader's start, or that is empty and lies beyond the leader's end. Any
 // other log waits for the next fetch: the leader compares it by epoch, and the end that the leader reports may briefly
 // lag behind its log.
-func (r *Replica) outOfRange(a FetchResponse) Action {
+func (r *Replica) outOfRange(resp FetchResponse) Action {
 	switch {
-	case r.end < a.LogStart:
-		return r.reset(a.LogStart, a.Erased)
-	case r.end > a.LogEnd && r.start == r.end:
-		return r.reset(a.LogEnd, a.Erased)
+	case r.end < resp.LogStart:
+		return r.reset(resp.LogStart, resp.Erased)
+	case r.end > resp.LogEnd && r.start == r.end:
+		return r.reset(resp.LogEnd, resp.Erased)
 	}
 	return Action{Kind: Stale}
 }
 
 func (r *Replica) reset(start, erased int64) Action {
-	r.busy, r.cut = resetting, start
+	r.logChange, r.truncationOffset = resetting, start
 	return Action{Kind: Reset, Offset: start, Erased: erased}
 }
 
 // truncate removes what diverges from the leader's log (KIP-101, KIP-279): everything after the largest epoch that both
 // may have, or the whole log if they share none. The next fetch compares again.
-func (r *Replica) truncate(a FetchResponse) Action {
-	if a.DivergingEnd <= a.LogStart {
-		return r.withSetAside(r.reset(a.LogStart, a.Erased), a.LogStart)
+func (r *Replica) truncate(resp FetchResponse) Action {
+	if resp.DivergingEnd <= resp.LogStart {
+		return r.withSetAside(r.reset(resp.LogStart, resp.Erased), resp.LogStart)
 	}
 
 	target := r.start
-	if epoch, end := r.epochs.EndOffsetFor(a.DivergingEpoch); epoch >= 0 {
-		target = min(end, a.DivergingEnd, r.end)
+	if epoch, end := r.epochs.EndOffsetFor(resp.DivergingEpoch); epoch >= 0 {
+		target = min(end, resp.DivergingEnd, r.end)
 	}
 	if target < r.start {
-		return r.withSetAside(r.reset(a.LogStart, a.Erased), a.LogStart)
+		return r.withSetAside(r.reset(resp.LogStart, resp.Erased), resp.LogStart)
 	}
-	r.busy, r.cut = truncating, target
+	r.logChange, r.truncationOffset = truncating, target
 	return r.withSetAside(Action{Kind: Truncate, Offset: target}, target)
 }
 
@@ -135,7 +135,7 @@ func (r *Replica) withSetAside(action Action, from int64) Action {
 	return action
 }
 
-// CancelChange cancels a Truncate or Reset that the shell has not begun. The next fetch calls for it again.
+// CancelChange cancels a Truncate or Reset that the caller has not begun. The next fetch calls for it again.
 func (r *Replica) CancelChange() {
 	if r.role.Kind != Failed {
 		r.endChange()
@@ -147,7 +147,7 @@ func (r *Replica) EndTruncate(end int64) {
 	if r.role.Kind == Failed {
 		return
 	}
-	invariant.Check(r.busy == truncating && end <= r.end, "replica: truncated to %d, log ended at %d, change %d", end, r.end, r.busy)
+	invariant.Check(r.logChange == truncating && end <= r.end, "replica: truncated to %d, log ended at %d, change %d", end, r.end, r.logChange)
 	r.end, r.synced = end, min(r.synced, end)
 	r.hw = min(r.hw, r.end)
 	r.endChange()
@@ -158,7 +158,7 @@ func (r *Replica) EndReset(start int64) {
 	if r.role.Kind == Failed {
 		return
 	}
-	invariant.Check(r.busy == resetting, "replica: reset to %d, change %d", start, r.busy)
+	invariant.Check(r.logChange == resetting, "replica: reset to %d, change %d", start, r.logChange)
 	r.start, r.end, r.synced, r.hw = start, start, start, start
 	r.endChange()
 }

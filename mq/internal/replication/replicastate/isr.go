@@ -9,8 +9,8 @@ import (
 // A write of the ISR may take effect although its response is lost, and even after a later read. Invariant: every
 // broker of a proposed ISR counts for the high watermark until that write can no longer take effect (R10).
 //
-//  1. propose hands the shell a write that is conditional on the state's version.
-//  2. After a refusal or a lost response, the shell syncs with ZooKeeper, and reads the state.
+//  1. proposeState hands the caller a write that is conditional on the state's version.
+//  2. After a refusal or a lost response, the caller syncs with ZooKeeper, and reads the state.
 //  3. A newer version settles all earlier writes. If the version is unchanged and an outcome is unknown, the replica
 //     writes the state as it is, which raises the version.
 
@@ -18,11 +18,11 @@ import (
 type isrWrite struct {
 	last     uint64 // id of the newest write
 	inFlight bool
-	fresh    bool       // write has not been handed out yet
+	unsent   bool       // write has not been handed out yet
 	write    StateWrite // while inFlight
-	// proposed is every broker in an ISR written at the present version whose write may take effect. It counts for the
-	// high watermark until a newer version is seen.
-	proposed []int32
+	// proposedISR is every broker in an ISR written at the present version whose write may take effect. It counts for
+	// the high watermark until a newer version is seen.
+	proposedISR []int32
 	// unknown says that some write at the current version may still take effect.
 	unknown  bool
 	refused  bool // the last write was refused, and the read that follows is not done yet
@@ -32,8 +32,8 @@ type isrWrite struct {
 
 // settle forgets the writes at an older version: none can take effect any more.
 func (w *isrWrite) settle() {
-	w.inFlight, w.fresh, w.unknown, w.refused = false, false, false, false
-	w.proposed = w.proposed[:0]
+	w.inFlight, w.unsent, w.unknown, w.refused = false, false, false, false
+	w.proposedISR = w.proposedISR[:0]
 }
 
 // idle reports whether a change of the ISR may be proposed, because no write or read is outstanding.
@@ -42,23 +42,23 @@ func (w *isrWrite) idle() bool {
 	return !writing && !w.wantRead && !w.reading
 }
 
-// propose makes s the state to write at the present version.
-func (r *Replica) propose(s zklayout.PartitionState, reason Reason, joins ...Join) {
-	w := &r.isr
+// proposeState makes s the state to write at the present version.
+func (r *Replica) proposeState(s zklayout.PartitionState, reason Reason, joins ...Join) {
+	w := &r.stateWrites
 	w.last++
-	w.inFlight, w.fresh = true, true
+	w.inFlight, w.unsent = true, true
 	w.write = StateWrite{ID: w.last, State: s, Version: r.version, Joins: joins, Reason: reason}
 	for _, b := range s.ISR {
-		if !slices.Contains(w.proposed, b) {
-			w.proposed = append(w.proposed, b)
+		if !slices.Contains(w.proposedISR, b) {
+			w.proposedISR = append(w.proposedISR, b)
 		}
 	}
 }
 
-// shrink proposes an ISR without the members that have been behind for too long, lack committed records, or are
+// shrinkISR proposes an ISR without the members that have been behind for too long, lack committed records, or are
 // sick.
-func (r *Replica) shrink() {
-	if !r.isr.idle() || r.handsOver() {
+func (r *Replica) shrinkISR() {
+	if !r.stateWrites.idle() || r.awaitsHealthySuccessor() {
 		return
 	}
 
@@ -66,7 +66,7 @@ func (r *Replica) shrink() {
 	lagTicks := r.lagTicks()
 	for i := range r.members {
 		m := &r.members[i]
-		lags, lost := m.end < r.end && r.now-m.caughtUp > lagTicks, m.end >= 0 && m.end < r.hw
+		lags, lost := m.end < r.end && r.now-m.caughtUpAt > lagTicks, m.end >= 0 && m.end < r.hw
 		unfit := lags || lost || r.Excludes(m.broker)
 		if unfit && slices.Contains(r.state.ISR, m.broker) {
 			out = append(out, m.broker)
@@ -79,13 +79,13 @@ func (r *Replica) shrink() {
 	s := r.state.Clone()
 	s.ISR = slices.DeleteFunc(s.ISR, func(b int32) bool { return slices.Contains(out, b) })
 	s.Untrusted = slices.DeleteFunc(s.Untrusted, func(b int32) bool { return slices.Contains(out, b) })
-	r.propose(s, Shrink)
+	r.proposeState(s, Shrink)
 }
 
-// expand proposes an ISR with m, if m has reached both the high watermark and the start of this leader's epoch (K5).
-func (r *Replica) expand(m *member) {
+// expandISR proposes an ISR with m, if m has reached both the high watermark and the start of this leader's epoch (K5).
+func (r *Replica) expandISR(m *member) {
 	candidate := m.incarnation >= 0 && !slices.Contains(r.state.ISR, m.broker)
-	if !r.isr.idle() || !candidate || r.Excludes(m.broker) {
+	if !r.stateWrites.idle() || !candidate || r.Excludes(m.broker) {
 		return
 	}
 	if m.refusedIncarnation == m.incarnation && r.now-m.refusedAt < r.cfg.LagTicks { // ZooKeeper may only have been busy, so it is tried again later
@@ -102,23 +102,23 @@ func (r *Replica) expand(m *member) {
 	s.ISR = append(s.ISR, m.broker)
 	s.Overruled = slices.DeleteFunc(s.Overruled, func(b int32) bool { return b == m.broker || r.unassigned(b) })
 	s.LogStart = 0
-	r.propose(s, Expand, Join{m.broker, m.incarnation})
+	r.proposeState(s, Expand, Join{m.broker, m.incarnation})
 }
 
 // leaveISR takes a replica whose log has failed or lost records out of the ISR. The last member stays, since nobody
 // could take over.
 func (r *Replica) leaveISR() {
-	if r.version < 0 || len(r.state.ISR) < 2 || !r.isr.idle() {
+	if r.version < 0 || len(r.state.ISR) < 2 || !r.stateWrites.idle() {
 		return
 	}
 	if s, changed := Leave(r.state, r.cfg.Broker); changed {
-		r.propose(s, Resign)
+		r.proposeState(s, Resign)
 	}
 }
 
 // WriteDone reports the outcome of Ready.Write.
 func (r *Replica) WriteDone(id uint64, outcome zklayout.Outcome) {
-	w := &r.isr
+	w := &r.stateWrites
 	if !w.inFlight || w.write.ID != id {
 		return
 	}
@@ -126,16 +126,16 @@ func (r *Replica) WriteDone(id uint64, outcome zklayout.Outcome) {
 	case zklayout.Committed:
 		r.SetState(w.write.State, w.write.Version+1) // settles it, now or at the end of a change of the log
 	case zklayout.Refused:
-		w.inFlight, w.fresh, w.refused, w.wantRead = false, false, true, true
+		w.inFlight, w.unsent, w.refused, w.wantRead = false, false, true, true
 	default:
-		w.inFlight, w.fresh, w.unknown, w.wantRead = false, false, true, true
+		w.inFlight, w.unsent, w.unknown, w.wantRead = false, false, true, true
 	}
 }
 
-// ReadDone ends a Ready.Read. If ok, the shell has called SetState or StateGone before. Otherwise the replica asks for
-// another read, so the shell should pause before it reports a failure.
+// ReadDone ends a Ready.Read. If ok, the caller has called SetState or StateGone before. Otherwise the replica asks for
+// another read, so the caller should pause before it reports a failure.
 func (r *Replica) ReadDone(ok bool) {
-	w := &r.isr
+	w := &r.stateWrites
 	w.reading = false
 	if !ok {
 		w.wantRead = true
@@ -155,11 +155,11 @@ func (r *Replica) ReadDone(ok bool) {
 			}
 		}
 		if !w.unknown {
-			w.proposed = w.proposed[:0]
+			w.proposedISR = w.proposedISR[:0]
 		}
 	}
 	if w.unknown {
-		r.propose(r.state.Clone(), Settle)
+		r.proposeState(r.state.Clone(), Settle)
 		return
 	}
 	r.resume()
@@ -169,7 +169,7 @@ func (r *Replica) ReadDone(ok bool) {
 func (r *Replica) resume() {
 	switch r.role.Kind {
 	case Leader:
-		r.advance()
+		r.advanceHighWatermark()
 	case Failed:
 		r.leaveISR()
 	default:
@@ -177,5 +177,5 @@ func (r *Replica) resume() {
 	}
 }
 
-// reread asks for the state znode to be read again: a peer knows another leader epoch than this replica (R8).
-func (r *Replica) reread() { r.isr.wantRead = true }
+// requestStateRead asks for the state znode to be read again: a peer knows another leader epoch than this replica (R8).
+func (r *Replica) requestStateRead() { r.stateWrites.wantRead = true }

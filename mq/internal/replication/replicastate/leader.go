@@ -11,7 +11,7 @@ import (
 //
 //  1. After an append, WaitAll queues the producer.
 //  2. Each follower's fetch tells Fetch how far that follower has synced.
-//  3. advance raises the high watermark to the lowest such offset, and releases the producers below it.
+//  3. advanceHighWatermark raises the high watermark to the lowest such offset, and releases the producers below it.
 
 // member is another replica of the partition, as the leader sees it.
 type member struct {
@@ -19,7 +19,7 @@ type member struct {
 	incarnation        int64    // the newest that fetched; -1: none yet
 	end                int64    // its fetch offset in this leader epoch; -1: it has not fetched yet
 	start              int64    // its log start offset at that fetch
-	caughtUp           int      // it has everything that the leader had at this tick
+	caughtUpAt         int      // it has everything that the leader had at this tick
 	fetchedAt          int      // tick of its last fetch in this leader epoch
 	fetchNumber        int64    // of that fetch; see Replica.Fetches
 	goal               int64    // a log end offset of the leader that it is catching up to
@@ -35,7 +35,7 @@ func newMember(broker int32) member {
 }
 
 // BeginAppend starts an append for a producer. expected is the caller's leader epoch, or -1 for any; acksAll refuses an
-// ISR below min.insync.replicas. On OK the shell stamps the batches with the returned epoch, then calls EndAppend or
+// ISR below min.insync.replicas. On OK the caller stamps the batches with the returned epoch, then calls EndAppend or
 // Fail.
 func (r *Replica) BeginAppend(expected int32, acksAll bool) (epoch int32, code kerr.Code) {
 	switch {
@@ -43,7 +43,7 @@ func (r *Replica) BeginAppend(expected int32, acksAll bool) (epoch int32, code k
 		return -1, kerr.KafkaStorageError
 	case r.role.Kind != Leader || r.suspension.active:
 		return -1, kerr.NotLeaderOrFollower
-	case r.busy != idle:
+	case r.logChange != idle:
 		return -1, Busy
 	case expected >= 0 && expected < r.role.Epoch:
 		return -1, kerr.FencedLeaderEpoch
@@ -52,7 +52,7 @@ func (r *Replica) BeginAppend(expected int32, acksAll bool) (epoch int32, code k
 	case acksAll && len(r.state.ISR) < r.cfg.MinInsync:
 		return -1, kerr.NotEnoughReplicas
 	}
-	r.busy = appending
+	r.logChange = appending
 	return r.role.Epoch, kerr.None
 }
 
@@ -66,7 +66,7 @@ func (r *Replica) WaitAll(epoch int32, end int64, token uint64) {
 	case len(r.state.ISR) < r.cfg.MinInsync:
 		r.acks = append(r.acks, Ack{token, kerr.NotEnoughReplicasAfterAppend})
 	default:
-		r.all.push(end, token, false)
+		r.acksAllWaiters.push(end, token, false)
 	}
 }
 
@@ -75,7 +75,7 @@ func (r *Replica) WaitAll(epoch int32, end int64, token uint64) {
 func (r *Replica) WaitReplicated(epoch int32, end int64, token uint64) {
 	serves := r.role.Kind == Leader && r.role.Epoch == epoch && !r.suspension.active
 	if serves && end > r.hw {
-		r.all.push(end, token, true)
+		r.acksAllWaiters.push(end, token, true)
 		return
 	}
 	r.WaitAll(epoch, end, token)
@@ -90,7 +90,7 @@ func (r *Replica) WaitSynced(epoch int32, end int64, token uint64) {
 	case end <= r.countedEnd():
 		r.acks = append(r.acks, Ack{token, kerr.None})
 	default:
-		r.one.push(end, token, false)
+		r.acksOneWaiters.push(end, token, false)
 	}
 }
 
@@ -131,33 +131,33 @@ func (r *Replica) OffsetForEpoch(currentEpoch, asked int32) (code kerr.Code, epo
 	return kerr.None, epoch, end
 }
 
-// Fetch handles a follower's fetch on the leader. The shell adds records from req.Offset if the response is OK without
+// Fetch handles a follower's fetch on the leader. The caller adds records from req.Offset if the response is OK without
 // a diverging epoch. A Comparing replica records the follower's log end and refuses; the follower retries.
 func (r *Replica) Fetch(req FetchRequest) FetchResponse {
-	a := FetchResponse{LeaderEpoch: req.LeaderEpoch, Offset: req.Offset, LastEpoch: req.LastEpoch, DivergingEpoch: -1, DivergingEnd: -1}
-	a.Code = r.checkFetch(req)
+	resp := FetchResponse{LeaderEpoch: req.LeaderEpoch, Offset: req.Offset, LastEpoch: req.LastEpoch, DivergingEpoch: -1, DivergingEnd: -1}
+	resp.Code = r.checkFetch(req)
 	if r.role.Kind == Comparing && req.LeaderEpoch == r.role.Epoch {
 		r.noteReport(req)
 	}
-	if a.Code != kerr.None {
-		return a
+	if resp.Code != kerr.None {
+		return resp
 	}
 
-	a.LogStart, a.LogEnd = r.start, r.end
+	resp.LogStart, resp.LogEnd = r.start, r.end
 	if epoch, end, differs := r.diverges(req); differs {
-		a.DivergingEpoch, a.DivergingEnd = epoch, end
+		resp.DivergingEpoch, resp.DivergingEnd = epoch, end
 	} else if req.Offset < r.start || req.Offset > r.end {
-		a.Code = kerr.OffsetOutOfRange
+		resp.Code = kerr.OffsetOutOfRange
 	} else {
-		r.fetched(req)
+		r.recordFetchOffset(req)
 	}
 
 	r.fetches++
 	m := r.member(req.Replica)
 	m.fetchedAt, m.fetchNumber = r.now, r.fetches
 	r.updateSuspension()
-	a.HighWatermark = r.hw
-	return a
+	resp.HighWatermark = r.hw
+	return resp
 }
 
 func (r *Replica) checkFetch(req FetchRequest) kerr.Code {
@@ -166,7 +166,7 @@ func (r *Replica) checkFetch(req FetchRequest) kerr.Code {
 	}
 	if code := r.checkLeader(req.LeaderEpoch); code != kerr.None {
 		if code == kerr.UnknownLeaderEpoch {
-			r.reread()
+			r.requestStateRead()
 		}
 		return code
 	}
@@ -202,12 +202,12 @@ func (r *Replica) diverges(req FetchRequest) (epoch int32, end int64, differs bo
 	return epoch, end, epoch < req.LastEpoch || end < req.Offset
 }
 
-// fetched records a follower's progress: it has everything below its fetch offset.
-func (r *Replica) fetched(req FetchRequest) {
+// recordFetchOffset records a follower's progress: it has everything below its fetch offset.
+func (r *Replica) recordFetchOffset(req FetchRequest) {
 	m := r.member(req.Replica)
 	if req.Incarnation > m.incarnation {
 		fresh := newMember(m.broker)
-		fresh.incarnation, fresh.caughtUp, fresh.refusedIncarnation, fresh.refusedAt = req.Incarnation, m.caughtUp, m.refusedIncarnation, m.refusedAt
+		fresh.incarnation, fresh.caughtUpAt, fresh.refusedIncarnation, fresh.refusedAt = req.Incarnation, m.caughtUpAt, m.refusedIncarnation, m.refusedAt
 		*m = fresh
 	}
 
@@ -215,15 +215,15 @@ func (r *Replica) fetched(req FetchRequest) {
 	// The goal stays until the follower reaches it. Kafka moves it with every fetch, but this leader appends while
 	// earlier requests of a connection wait, so one producer could keep it ahead of healthy followers indefinitely.
 	if req.Offset >= m.goal {
-		m.caughtUp = max(m.caughtUp, m.goalAt)
+		m.caughtUpAt = max(m.caughtUpAt, m.goalAt)
 		m.goal, m.goalAt = r.end, r.now
 	}
 	if req.Offset >= r.end {
-		m.caughtUp = r.now
+		m.caughtUpAt = r.now
 	}
 
-	r.advance()
-	r.expand(m)
+	r.advanceHighWatermark()
+	r.expandISR(m)
 }
 
 // Deleted reports whether every ISR member, and so any next leader, has deleted the records below start.
@@ -231,29 +231,29 @@ func (r *Replica) Deleted(start int64) bool {
 	return !slices.ContainsFunc(r.members, func(m member) bool { return m.start < start && slices.Contains(r.state.ISR, m.broker) })
 }
 
-// advance raises the leader's high watermark to the lowest offset that all members have synced. Members of a proposed
-// ISR count too (R10, K29). It does nothing while the ISR has fewer than min.insync.replicas members (K13).
-func (r *Replica) advance() {
+// advanceHighWatermark raises the leader's high watermark to the lowest offset that all members have synced. Members of
+// a proposed ISR count too (R10, K29). It does nothing while the ISR has fewer than min.insync.replicas members (K13).
+func (r *Replica) advanceHighWatermark() {
 	if r.role.Kind != Leader || len(r.state.ISR) < min(r.cfg.MinInsync, len(r.cfg.Replicas)) {
 		return
 	}
 	// A reassignment changes assignment and ISR together, but they are observed separately. Nothing is known of a
 	// member that is only in the ISR.
-	if slices.ContainsFunc(r.state.ISR, r.unassigned) || slices.ContainsFunc(r.isr.proposed, r.unassigned) {
+	if slices.ContainsFunc(r.state.ISR, r.unassigned) || slices.ContainsFunc(r.stateWrites.proposedISR, r.unassigned) {
 		return
 	}
 
 	hw := r.countedEnd()
 	for i := range r.members {
 		m := &r.members[i]
-		if slices.Contains(r.state.ISR, m.broker) || slices.Contains(r.isr.proposed, m.broker) {
+		if slices.Contains(r.state.ISR, m.broker) || slices.Contains(r.stateWrites.proposedISR, m.broker) {
 			hw = min(hw, m.end)
 		}
 	}
 
 	if hw > r.hw && r.mayCommit(hw) {
 		r.raiseHighWatermark(hw)
-		for w, ok := r.all.pop(r.hw); ok; w, ok = r.all.pop(r.hw) {
+		for w, ok := r.acksAllWaiters.pop(r.hw); ok; w, ok = r.acksAllWaiters.pop(r.hw) {
 			r.acks = append(r.acks, Ack{w.token, kerr.None})
 		}
 	}
@@ -262,7 +262,7 @@ func (r *Replica) advance() {
 func (r *Replica) unassigned(broker int32) bool { return !slices.Contains(r.cfg.Replicas, broker) }
 
 func (r *Replica) releaseSynced() {
-	for w, ok := r.one.pop(r.countedEnd()); ok; w, ok = r.one.pop(r.countedEnd()) {
+	for w, ok := r.acksOneWaiters.pop(r.countedEnd()); ok; w, ok = r.acksOneWaiters.pop(r.countedEnd()) {
 		r.acks = append(r.acks, Ack{w.token, kerr.None})
 	}
 }
@@ -270,13 +270,13 @@ func (r *Replica) releaseSynced() {
 // checkMinInsync fails the producers that wait for an ISR that has become too small; their records stay in the log.
 func (r *Replica) checkMinInsync() {
 	if len(r.state.ISR) < r.cfg.MinInsync {
-		r.release(&r.all, kerr.NotEnoughReplicasAfterAppend, false)
+		r.release(&r.acksAllWaiters, kerr.NotEnoughReplicasAfterAppend, false)
 	}
 }
 
 func (r *Replica) releaseAll(code kerr.Code) {
-	r.release(&r.all, code, true)
-	r.release(&r.one, code, true)
+	r.release(&r.acksAllWaiters, code, true)
+	r.release(&r.acksOneWaiters, code, true)
 }
 
 // release completes a queue's waiters with a code. It includes those of WaitReplicated only if ignoresMinInsync is set.

@@ -8,12 +8,12 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
-// A new state of the partition may arrive while the shell, which is this package's caller, writes to the log.
+// A new state of the partition may arrive while the caller writes to the log.
 // Invariant: a new state takes effect only between two changes of the log.
 //
 //  1. SetState adopts a state at once if the log is idle, and otherwise keeps it for endChange.
 //  2. adopt derives the role from the state.
-//  3. Ready hands the new role to the shell, together with the acknowledgements and the requests to ZooKeeper.
+//  3. Ready hands the new role to the caller, together with the acknowledgements and the requests to ZooKeeper.
 
 // change is the operation in progress on the log.
 type change uint8
@@ -32,9 +32,9 @@ type Replica struct {
 
 	// The log. Invariant: start <= hw <= end, synced <= end.
 	start, end, synced, hw int64
-	busy                   change
+	logChange              change
 	leaderHW               int64 // follower: the leader's high watermark that came with the records being appended
-	cut                    int64 // where the log is being truncated or reset to
+	truncationOffset       int64 // where the log is being truncated or reset to
 
 	// The state in effect, and a newer one that waits for a change of the log to end.
 	state       zklayout.PartitionState
@@ -48,17 +48,17 @@ type Replica struct {
 	retiring  bool
 	now       int
 
-	members []member // the other replicas, as a leader sees them
-	isr     isrWrite
-	trust   trust
+	members     []member // the other replicas, as a leader sees them
+	stateWrites isrWrite
+	trust       trust
 
 	suspension suspension
 	fetches    int64 // of followers, so far
 
-	all   waiters // acks=all, by high watermark
-	one   waiters // acks=1, by the leader's synced end
-	acks  []Ack
-	given []Ack // handed out by the last Ready; swapped with acks
+	acksAllWaiters waiters // acks=all, by high watermark
+	acksOneWaiters waiters // acks=1, by the leader's synced end
+	acks           []Ack
+	given          []Ack // handed out by the last Ready; swapped with acks
 
 	readyRole  Role
 	readyWrite StateWrite
@@ -84,8 +84,8 @@ func (r *Replica) Register(incarnation int64) {
 		r.trust.registeredAt = r.now
 	}
 	switch {
-	case r.version < 0 || r.nextVersion >= 0:
-	case r.busy != idle:
+	case r.version < 0 || r.nextVersion >= 0: // the role is derived when the next state is adopted
+	case r.logChange != idle:
 		r.nextState, r.nextVersion = r.state.Clone(), r.version
 	default:
 		r.adopt(r.state, r.version)
@@ -94,7 +94,7 @@ func (r *Replica) Register(incarnation int64) {
 
 // Configure changes Replicas, MinInsync, Durable and LagTicks, and ignores the other fields.
 func (r *Replica) Configure(cfg Config) {
-	if r.cfg.Replicas != nil {
+	if r.cfg.Replicas != nil { // nil only in the first call, from New
 		cfg.Broker, cfg.Incarnation = r.cfg.Broker, r.cfg.Incarnation
 		cfg.CompareTicks, cfg.Live = r.cfg.CompareTicks, r.cfg.Live
 		cfg.Fitness, cfg.DiagnosisTicks, cfg.FetchTicks = r.cfg.Fitness, r.cfg.DiagnosisTicks, r.cfg.FetchTicks
@@ -114,7 +114,7 @@ func (r *Replica) Configure(cfg Config) {
 			continue
 		}
 		m := newMember(b)
-		m.caughtUp = r.now
+		m.caughtUpAt = r.now
 		if i := slices.IndexFunc(old, func(o member) bool { return o.broker == b }); i >= 0 {
 			m = old[i]
 		}
@@ -123,7 +123,7 @@ func (r *Replica) Configure(cfg Config) {
 
 	if r.role.Kind == Leader {
 		r.checkMinInsync()
-		r.advance()
+		r.advanceHighWatermark()
 	}
 	r.reviewTrust()
 }
@@ -133,7 +133,7 @@ func (r *Replica) SetState(s zklayout.PartitionState, version int32) {
 	if version <= max(r.version, r.nextVersion) {
 		return
 	}
-	if r.busy != idle {
+	if r.logChange != idle {
 		r.nextState, r.nextVersion = s.Clone(), version
 		return
 	}
@@ -146,7 +146,7 @@ func (r *Replica) adopt(s zklayout.PartitionState, version int32) {
 		r.acceptLoss()
 	}
 	r.state, r.version, r.nextVersion = s, version, -1
-	r.isr.settle()
+	r.stateWrites.settle()
 	if r.role.Kind == Failed {
 		r.leaveISR()
 		return
@@ -157,10 +157,10 @@ func (r *Replica) adopt(s zklayout.PartitionState, version int32) {
 	switch {
 	case me && thisIncarnation && slices.Contains(s.ISR, r.cfg.Broker):
 		if (r.role.Kind != Leader && r.role.Kind != Comparing) || r.role.Epoch != s.LeaderEpoch {
-			r.elected()
+			r.handleElection()
 		}
 		r.checkMinInsync()
-		r.advance()
+		r.advanceHighWatermark()
 	case !me && s.Leader >= 0:
 		r.setRole(Role{Kind: Follower, Leader: s.Leader, Epoch: s.LeaderEpoch})
 	default:
@@ -179,7 +179,7 @@ func (r *Replica) lead(compared bool) {
 		r.SetLogStart(start)
 	}
 	r.setRole(role)
-	r.trust.begin(r, compared)
+	r.trust.beginLeading(r, compared)
 	r.forgetMembers()
 }
 
@@ -187,7 +187,7 @@ func (r *Replica) lead(compared bool) {
 func (r *Replica) forgetMembers() {
 	for i := range r.members {
 		m := newMember(r.members[i].broker)
-		m.caughtUp = r.now
+		m.caughtUpAt = r.now
 		r.members[i] = m
 	}
 }
@@ -205,7 +205,7 @@ func (r *Replica) setRole(role Role) {
 
 // endChange ends a change of the log, and applies a state that arrived meanwhile.
 func (r *Replica) endChange() {
-	r.busy = idle
+	r.logChange = idle
 	if r.nextVersion >= 0 {
 		s, v := r.nextState, r.nextVersion
 		r.nextState = zklayout.PartitionState{}
@@ -219,14 +219,14 @@ func (r *Replica) StateGone() {
 		return
 	}
 	r.nextVersion = -1
-	r.isr.settle()
+	r.stateWrites.settle()
 	r.setRole(Role{Kind: Waiting, Leader: zklayout.NoLeader, Epoch: r.role.Epoch})
 }
 
 // Tick advances time by one tick.
 func (r *Replica) Tick() { r.At(r.now + 1) }
 
-// At sets the time, in ticks. A shell with many replicas calls it before any other method, and regularly on replicas
+// At sets the time, in ticks. A caller with many replicas calls it before any other method, and regularly on replicas
 // that are Behind; the others do not need the time.
 func (r *Replica) At(now int) {
 	if now <= r.now {
@@ -234,7 +234,7 @@ func (r *Replica) At(now int) {
 	}
 	r.now = now
 	if r.role.Kind == Leader {
-		r.shrink()
+		r.shrinkISR()
 		r.updateSuspension()
 	} else if r.role.Kind == Comparing {
 		r.reviewTrust()
@@ -254,20 +254,20 @@ func (r *Replica) Behind() bool {
 	return false
 }
 
-// Ready returns what the shell has to carry out, or false if there is nothing.
+// Ready returns what the caller has to carry out, or false if there is nothing.
 func (r *Replica) Ready() (Ready, bool) {
 	var rd Ready
 	if r.roleMoved {
 		r.readyRole, r.roleMoved = r.role, false
 		rd.Role = &r.readyRole
 	}
-	if r.isr.fresh {
-		r.isr.fresh = false
-		r.readyWrite = r.isr.write
+	if r.stateWrites.unsent {
+		r.stateWrites.unsent = false
+		r.readyWrite = r.stateWrites.write
 		rd.Write = &r.readyWrite
 	}
-	if r.isr.wantRead && !r.isr.reading {
-		r.isr.wantRead, r.isr.reading = false, true
+	if r.stateWrites.wantRead && !r.stateWrites.reading {
+		r.stateWrites.wantRead, r.stateWrites.reading = false, true
 		rd.Read = true
 	}
 
@@ -287,27 +287,27 @@ func (r *Replica) EndAppend(end int64) {
 	if r.role.Kind == Failed {
 		return
 	}
-	if r.busy != appending || end < r.end {
-		invariant.Check(false, "replica: append ends at %d, log at %d, change %d", end, r.end, r.busy)
+	if r.logChange != appending || end < r.end {
+		invariant.Check(false, "replica: append ends at %d, log at %d, change %d", end, r.end, r.logChange)
 	}
 
 	if r.role.Kind == Follower {
 		r.end = end
 		r.raiseHighWatermark(min(r.leaderHW, r.end))
-		r.trust.reached(r.end)
+		r.trust.noteOwnEnd(r.end)
 	} else {
 		for i := range r.members { // a caught-up follower has nothing to fetch, and lags only from now on
 			if m := &r.members[i]; m.end >= r.end {
-				m.caughtUp = r.now
+				m.caughtUpAt = r.now
 			}
 		}
 		r.end = end
-		r.advance()
+		r.advanceHighWatermark()
 	}
 	r.endChange()
 }
 
-// Synced records that the log is on disk below end. The shell reads end under the partition's lock, so that it never
+// Synced records that the log is on disk below end. The caller reads end under the partition's lock, so that it never
 // covers truncated records.
 func (r *Replica) Synced(end int64) {
 	if end = min(end, r.end); end <= r.synced {
@@ -316,7 +316,7 @@ func (r *Replica) Synced(end int64) {
 	r.synced = end
 	if r.role.Kind == Leader {
 		r.releaseSynced()
-		r.advance()
+		r.advanceHighWatermark()
 	}
 }
 

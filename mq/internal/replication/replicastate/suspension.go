@@ -42,7 +42,7 @@ func (r *Replica) Renew() {
 	r.updateSuspension()
 }
 
-// Foresee shows the replica a state that the shell cannot apply yet, because the log is locked by a disk that hangs.
+// Foresee shows the replica a state that the caller cannot apply yet, because the log is locked by a disk that hangs.
 func (r *Replica) Foresee(s zklayout.PartitionState, version int32) {
 	r.suspension.newestEpoch = max(r.suspension.newestEpoch, s.LeaderEpoch)
 	if !slices.Contains(s.ISR, r.cfg.Broker) {
@@ -88,7 +88,7 @@ func (r *Replica) Confirmed(fetchesBefore int64) bool {
 
 // electable reports whether a member is in the ISR, or may be by now.
 func (r *Replica) electable(m member) bool {
-	return slices.Contains(r.state.ISR, m.broker) || slices.Contains(r.isr.proposed, m.broker)
+	return slices.Contains(r.state.ISR, m.broker) || slices.Contains(r.stateWrites.proposedISR, m.broker)
 }
 
 // stoppedFetching reports whether a member of the ISR has stopped fetching, or is about to.

@@ -19,8 +19,8 @@ type trust struct {
 	// goal is the lowest log end that a leader has told the unverified replica. Every record that was committed before
 	// the restart lies below it.
 	goal int64
-	// lost is a saved high watermark beyond the log's end, or 0.
-	lost int64
+	// lostHighWatermark is a saved high watermark beyond the log's end, or 0.
+	lostHighWatermark int64
 	// registeredAt and electedAt are the ticks of the broker's first registration (-1 before) and of the last election.
 	registeredAt, electedAt int
 	// inherited is the tail that the leader has to record in the state before it commits it. Zero: there is none.
@@ -32,24 +32,25 @@ type trust struct {
 func newTrust(log Log) trust {
 	t := trust{verified: !log.Reopened, goal: math.MaxInt64, registeredAt: -1}
 	if log.Reopened && log.HighWatermark > log.End {
-		t.lost = log.HighWatermark
+		t.lostHighWatermark = log.HighWatermark
 	}
 	return t
 }
 
-// follow notes the log end of a leader whose log continues this one.
-func (t *trust) follow(leaderEnd int64) { t.goal = min(t.goal, leaderEnd) }
+// noteLeaderEnd notes the log end of a leader whose log continues this one.
+func (t *trust) noteLeaderEnd(leaderEnd int64) { t.goal = min(t.goal, leaderEnd) }
 
-// reached notes where a follower's log ends.
-func (t *trust) reached(end int64) {
+// noteOwnEnd notes where a follower's log ends.
+func (t *trust) noteOwnEnd(end int64) {
 	if end >= t.goal {
-		t.verified, t.lost = true, 0
+		t.verified, t.lostHighWatermark = true, 0
 	}
 }
 
-// begin notes that the replica has begun to lead.
-func (t *trust) begin(r *Replica, compared bool) {
-	t.verified, t.lost, t.inherited = true, 0, zklayout.Tail{}
+// beginLeading notes that the replica has begun to lead. If it has uncommitted records of an old epoch that another log
+// could outrank, it notes them as the inherited tail; see mayCommit.
+func (t *trust) beginLeading(r *Replica, compared bool) {
+	t.verified, t.lostHighWatermark, t.inherited = true, 0, zklayout.Tail{}
 	if r.hw == r.end || compared || len(r.members) == 0 {
 		return
 	}
@@ -69,10 +70,10 @@ func (r *Replica) mayCommit(hw int64) bool {
 	if hw > tail.End || r.state.Inherited == tail {
 		return true
 	}
-	if hw == tail.End && r.isr.idle() {
+	if hw == tail.End && r.stateWrites.idle() {
 		s := r.state.Clone()
 		s.Inherited = tail
-		r.propose(s, Inherit)
+		r.proposeState(s, Inherit)
 	}
 	return false
 }
@@ -82,18 +83,19 @@ func (r *Replica) Verified() bool { return r.trust.verified }
 
 // Lost returns the offset up to which records are known to have been committed, if the log ends below it; else 0.
 func (r *Replica) Lost() int64 {
-	if r.trust.lost <= r.end {
+	if r.trust.lostHighWatermark <= r.end {
 		return 0
 	}
-	return r.trust.lost
+	return r.trust.lostHighWatermark
 }
 
-// Checkpoint returns the high watermark to save. The log on disk reaches it unless records are lost, so the shell saves
-// a lower one before it carries out a Truncate or Reset. Evidence of a loss stays in it until the log is verified.
+// Checkpoint returns the high watermark to save. The log on disk reaches it unless records are lost, so the caller
+// saves a lower one before it carries out a Truncate or Reset. Evidence of a loss stays in it until the log is
+// verified.
 func (r *Replica) Checkpoint() int64 {
 	hw := min(r.hw, r.countedEnd())
-	if r.busy == truncating || r.busy == resetting {
-		hw = min(hw, r.cut)
+	if r.logChange == truncating || r.logChange == resetting {
+		hw = min(hw, r.truncationOffset)
 	}
-	return max(hw, r.trust.lost)
+	return max(hw, r.trust.lostHighWatermark)
 }

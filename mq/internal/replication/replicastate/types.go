@@ -8,7 +8,7 @@ import (
 // Busy is not a Kafka code: an append is in progress, and the caller retries after it.
 const Busy kerr.Code = -2
 
-// Epochs is a log's leader epoch cache. The shell's log implements it, and so does EpochList, in memory.
+// Epochs is a log's leader epoch cache. The caller's log implements it, and so does EpochList, in memory.
 type Epochs interface {
 	// LatestEpoch returns the epoch of the newest entry of the cache, -1 if there is none.
 	LatestEpoch() int32
@@ -85,8 +85,8 @@ type FetchRequest struct {
 	LogStart    int64
 }
 
-// FetchResponse is the leader core's response to a fetch; the shell adds records if Code is OK and DivergingEpoch is
-// -1. LeaderEpoch, Offset and LastEpoch are not on the wire: the follower's shell copies them from its request.
+// FetchResponse is the leader core's response to a fetch; the caller adds records if Code is OK and DivergingEpoch is
+// -1. LeaderEpoch, Offset and LastEpoch are not on the wire: the follower copies them from its request.
 type FetchResponse struct {
 	Code           kerr.Code
 	LeaderEpoch    int32 // the request's; the follower drops a response to an earlier one
@@ -105,7 +105,7 @@ type FetchResponse struct {
 // ActionKind is the kind of an Action.
 type ActionKind uint8
 
-// The actions. After Append, Truncate and Reset the shell must make the call that is named.
+// The actions. After Append, Truncate and Reset the caller must make the call that is named.
 const (
 	Ignore   ActionKind = iota // nothing; the next fetch may follow
 	Append                     // append the records, which begin at Action.Offset; then EndAppend
@@ -119,8 +119,8 @@ type Action struct {
 	Kind   ActionKind
 	Offset int64
 	Erased int64 // for a Reset: the leader's value, which applies to the refilled log
-	// SetAside means that a Truncate or Reset removes possibly acknowledged records, from AsideFrom on. The shell saves
-	// them first, and calls CancelChange if it cannot.
+	// SetAside means that a Truncate or Reset removes possibly acknowledged records, from AsideFrom on. The caller
+	// saves them first, and calls CancelChange if it cannot.
 	SetAside  bool
 	AsideFrom int64
 }
@@ -152,7 +152,7 @@ const (
 	Abandon  Reason = "abandon"  // records are missing from all replicas
 )
 
-// ChoosesISR reports whether the write sets the ISR from a comparison of logs. The shell's multi must then check that
+// ChoosesISR reports whether the write sets the ISR from a comparison of logs. The caller's multi must then check that
 // the topic's assignment contains all members; if it cannot, the outcome is Refused.
 func (r Reason) ChoosesISR() bool { return r == Yield || r == Overrule || r == Abandon }
 
@@ -168,7 +168,7 @@ type Ack struct {
 	Code  kerr.Code
 }
 
-// Ready is what the shell carries out. Slices are valid until the next call of Ready.
+// Ready is what the caller carries out. Slices are valid until the next call of Ready.
 type Ready struct {
 	Role               *Role       // the role changed; comes before anything else is done
 	Write              *StateWrite // carry out as one multi, then WriteDone

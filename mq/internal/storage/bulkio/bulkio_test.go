@@ -47,7 +47,7 @@ func (d *disk) chains(t *testing.T, callers int, covered bool) {
 			for range chainLength {
 				testwait.Sleep(time.Duration(i) * 20 * time.Microsecond)
 				write, own := d.written.Add(1), false
-				r.changed()
+				r.noteChange()
 				assert.NoError(t, r.sync(func() error {
 					d.single.Add(1)
 					testwait.Sleep(5 * time.Millisecond)
@@ -133,7 +133,7 @@ func TestSettled(t *testing.T) {
 		require.False(t, r.join(roundMin-1))
 		require.True(t, syncsOwn(true))
 
-		during = func() error { r.changed(); return nil }
+		during = func() error { r.noteChange(); return nil }
 		require.True(t, r.join(roundMin))
 		require.True(t, syncsOwn(true))
 
@@ -154,9 +154,9 @@ func TestChangesAreCounted(t *testing.T) {
 	fsys, name := Open(root), filepath.Join(root, "file")
 	defer fsys.Close()
 	counted := func(do func() error) bool {
-		before := fsys.rounds.changes.Load()
+		before := fsys.coalescer.changes.Load()
 		require.NoError(t, do())
-		return fsys.rounds.changes.Load() > before
+		return fsys.coalescer.changes.Load() > before
 	}
 	var f vfs.File
 	open := func(flag int) func() error {
@@ -165,7 +165,7 @@ func TestChangesAreCounted(t *testing.T) {
 	for _, flag := range []int{os.O_CREATE, os.O_TRUNC, 0} {
 		require.Equal(t, flag != 0, counted(open(flag)))
 		require.True(t, counted(func() error { _, err := f.WriteAt([]byte("ab"), 0); return err }))
-		require.Equal(t, flag == 0, f.(*file).steady.Load(), "an append to an existing file waits for no round")
+		require.Equal(t, flag == 0, f.(*file).syncsAlone.Load(), "an append to an existing file waits for no round")
 		require.True(t, counted(func() error { return f.Truncate(1) }))
 		require.NoError(t, f.Close())
 	}

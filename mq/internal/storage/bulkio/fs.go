@@ -11,23 +11,23 @@ import (
 )
 
 // FS is vfs.OS for the files below one directory. Directory syncs, and the first sync of a new file or of one that the
-// last process wrote, are coalesced when many wait. Other syncs are a log's steady work, and wait for nothing else.
+// last process wrote, are coalesced when many wait. All other syncs follow a log's normal appends, and begin at once.
 //
 // What is synced through an FS must have been changed through it, or before it was opened.
 type FS struct {
 	vfs.FS
-	above  map[string]bool // the directories above the root
-	volume volume
-	rounds *rounds
+	ancestors map[string]bool // the directories above the root
+	volume    volume
+	coalescer *rounds // replaces many concurrent syncs with one sync of the file system
 }
 
 // Open returns the FS for a directory that is durable, as are its ancestors.
 func Open(root string) *FS {
-	f := &FS{FS: vfs.OS, above: map[string]bool{}}
+	f := &FS{FS: vfs.OS, ancestors: map[string]bool{}}
 	for dir := filepath.Clean(root); dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
-		f.above[filepath.Dir(dir)] = true
+		f.ancestors[filepath.Dir(dir)] = true
 	}
-	f.rounds = newRounds(f.volume.open(root))
+	f.coalescer = newRounds(f.volume.open(root))
 	return f
 }
 
@@ -39,46 +39,46 @@ func (f *FS) Boot() string { return vfs.Boot(f.FS) }
 
 // SyncDir implements vfs.FS.
 func (f *FS) SyncDir(name string) error {
-	if f.above[name] {
+	if f.ancestors[name] { // Open requires these directories to be durable already
 		return nil
 	}
-	return f.rounds.sync(func() error { return f.FS.SyncDir(name) }, func() bool { return f.volume.holds(os.Stat(name)) })
+	return f.coalescer.sync(func() error { return f.FS.SyncDir(name) }, func() bool { return f.volume.holds(os.Stat(name)) })
 }
 
 // SyncAll is for a caller that needs several syncs below a directory, in any order. If enough others wait too, it syncs
 // the file system and returns true. Otherwise the caller does its syncs itself, and learns of their failures.
 func (f *FS) SyncAll(dir string, syncs int) bool {
-	return f.volume.holds(os.Stat(dir)) && f.rounds.join(syncs)
+	return f.volume.holds(os.Stat(dir)) && f.coalescer.join(syncs)
 }
 
 // OpenFile implements vfs.FS.
 func (f *FS) OpenFile(name string, flag int, perm fs.FileMode) (vfs.File, error) {
-	fresh := flag&(os.O_CREATE|os.O_TRUNC) != 0
-	if fresh {
-		defer f.rounds.changed()
+	createsOrEmpties := flag&(os.O_CREATE|os.O_TRUNC) != 0
+	if createsOrEmpties {
+		defer f.coalescer.noteChange()
 	}
 	opened, err := f.FS.OpenFile(name, flag, perm)
 	if err != nil {
 		return nil, err
 	}
-	return &file{osFile: opened.(osFile), fs: f, fresh: fresh}, nil
+	return &file{osFile: opened.(osFile), fs: f, isNew: createsOrEmpties}, nil
 }
 
 // Rename implements vfs.FS.
 func (f *FS) Rename(oldName, newName string) error {
-	defer f.rounds.changed()
+	defer f.coalescer.noteChange()
 	return f.FS.Rename(oldName, newName)
 }
 
 // Remove implements vfs.FS.
 func (f *FS) Remove(name string) error {
-	defer f.rounds.changed()
+	defer f.coalescer.noteChange()
 	return f.FS.Remove(name)
 }
 
 // MkdirAll implements vfs.FS.
 func (f *FS) MkdirAll(name string, perm fs.FileMode) error {
-	defer f.rounds.changed()
+	defer f.coalescer.noteChange()
 	return f.FS.MkdirAll(name, perm)
 }
 
@@ -93,30 +93,32 @@ type osFile interface {
 
 type file struct {
 	osFile
-	fs     *FS
-	fresh  bool        // it was opened to be created or emptied
-	steady atomic.Bool // its later syncs join no round
+	fs         *FS
+	isNew      bool        // it was opened to be created or emptied
+	syncsAlone atomic.Bool // Sync goes straight to the file, and is not coalesced with other files' syncs
 }
 
 // WriteAt implements vfs.File.
 func (f *file) WriteAt(p []byte, off int64) (int, error) {
-	defer f.fs.rounds.changed()
-	if !f.fresh {
-		f.steady.Store(true) // a flusher has only a few workers, and each would wait for a round
+	defer f.fs.coalescer.noteChange()
+	if !f.isNew {
+		// A write to an existing file is a log's normal append. A few workers sync all logs, and must not wait for
+		// other syncs to gather.
+		f.syncsAlone.Store(true)
 	}
 	return f.osFile.WriteAt(p, off)
 }
 
 // Truncate implements vfs.File.
 func (f *file) Truncate(size int64) error {
-	defer f.fs.rounds.changed()
+	defer f.fs.coalescer.noteChange()
 	return f.osFile.Truncate(size)
 }
 
 // Sync implements vfs.File.
 func (f *file) Sync() error {
-	if f.steady.Swap(true) {
+	if f.syncsAlone.Swap(true) { // only a file's first sync may be coalesced
 		return f.osFile.Sync()
 	}
-	return f.fs.rounds.sync(f.osFile.Sync, func() bool { return f.fs.volume.holds(f.Stat()) })
+	return f.fs.coalescer.sync(f.osFile.Sync, func() bool { return f.fs.volume.holds(f.Stat()) })
 }

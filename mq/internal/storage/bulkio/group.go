@@ -23,7 +23,7 @@ type workers struct {
 }
 
 // Expect announces up to n calls of Go. If n is large, even the first functions run concurrently. Run inline, each of
-// their syncs would wait for a round of its own.
+// their syncs would wait in vain for other syncs to be coalesced with.
 func (g *Group) Expect(n int) {
 	if n > inline {
 		g.calls += inline

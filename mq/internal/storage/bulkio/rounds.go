@@ -7,7 +7,7 @@ import (
 )
 
 // One sync of the file system is cheaper than hundreds of syncs of small files, but it also writes other programs'
-// data. Invariant: a round counts only for the changes that ended before it began.
+// data. Such a sync is called a round. Invariant: a round counts only for the changes that ended before it began.
 //
 //  1. While few callers sync, each syncs its own file.
 //  2. Further callers join the next round. The first of them leads it, and waits briefly for more.
@@ -28,9 +28,9 @@ const (
 
 // rounds is group commit for files that have nothing in common but their file system.
 type rounds struct {
-	all   func() error  // syncs the file system; nil if the system cannot
-	alone chan struct{} // has an element for each caller that syncs its own file
-	turn  chan struct{} // has an element while a round is under way
+	syncVolume func() error  // syncs the file system; nil if the system cannot
+	alone      chan struct{} // has an element for each caller that syncs its own file
+	running    chan struct{} // has an element while a round is under way
 	// changes counts the changes that have ended, and durable those that a round has covered. changes starts at 1, for
 	// what the last process has left unsynced.
 	changes, durable atomic.Uint64
@@ -51,29 +51,29 @@ type round struct {
 }
 
 func newRounds(all func() error) *rounds {
-	r := &rounds{all: all, alone: make(chan struct{}, aloneMax), turn: make(chan struct{}, 1)}
+	r := &rounds{syncVolume: all, alone: make(chan struct{}, aloneMax), running: make(chan struct{}, 1)}
 	r.mu.failed = all == nil
-	r.changed()
+	r.noteChange()
 	return r
 }
 
-// changed must be called at the end of every change to a file or a directory, also of one that has failed.
-func (r *rounds) changed() { r.changes.Add(1) }
+// noteChange must be called at the end of every change to a file or a directory, also of one that has failed.
+func (r *rounds) noteChange() { r.changes.Add(1) }
 
-// sync makes a file durable. If many callers wait and covered says that the file is on this file system, it joins a
-// round; otherwise it calls own. It returns at once for a covered file if nothing has changed since the last round
+// sync makes a file durable. If many callers wait and onVolume says that the file is on this file system, it joins a
+// round; otherwise it calls syncFile. It returns at once for such a file if nothing has changed since the last round
 // began, as when a start recovers its logs.
-func (r *rounds) sync(own func() error, covered func() bool) error {
-	settled := r.changes.Load() <= r.durable.Load()
-	busy := len(r.turn) > 0 || len(r.alone) == aloneMax
-	mayShare := (settled || busy) && covered()
-	if mayShare && (settled || r.join(1)) {
+func (r *rounds) sync(syncFile func() error, onVolume func() bool) error {
+	allDurable := r.changes.Load() <= r.durable.Load()
+	busy := len(r.running) > 0 || len(r.alone) == aloneMax
+	mayShare := (allDurable || busy) && onVolume()
+	if mayShare && (allDurable || r.join(1)) {
 		return nil
 	}
 
 	r.alone <- struct{}{}
 	defer func() { <-r.alone }()
-	return own()
+	return syncFile()
 }
 
 // join adds a caller that needs this many syncs to the next round, and waits for it. It reports whether the round has
@@ -104,17 +104,17 @@ func (r *rounds) join(syncs int) bool {
 // nothing. After a failure every caller therefore syncs its own file, and learns whether that file has failed.
 func (r *rounds) lead(next *round) {
 	defer close(next.done)
-	r.turn <- struct{}{}
-	defer func() { <-r.turn }()
+	r.running <- struct{}{}
+	defer func() { <-r.running }()
 	if !r.gather(next) {
 		return
 	}
 
 	begin, changes := time.Now(), r.changes.Load()
-	if next.synced = r.all() == nil; next.synced {
+	if next.synced = r.syncVolume() == nil; next.synced {
 		r.durable.Store(changes)
 	} else {
-		r.changed() // the failure may be that of an earlier write
+		r.noteChange() // the failure may be that of an earlier write
 	}
 
 	r.mu.Lock()

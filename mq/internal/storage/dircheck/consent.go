@@ -39,11 +39,11 @@ func (r *repair) planConsent(stored map[logdir.Key]partition.SalvageConfig) erro
 		return nil
 	}
 	if damage != nil {
-		r.allow(&r.consent.Trust, r.given.Trust, fmt.Sprintf("%v; the next start writes it anew", damage))
+		r.allow(&r.consent.Trust, r.earlierConsent.Trust, fmt.Sprintf("%v; the next start writes it anew", damage))
 	}
-	if z == nil {
+	if z == nil { // the ensemble's files cannot be read here, so there is nothing to compare with
 		if r.mode == RecoverTopics {
-			r.allow(&r.consent.RecoverTopics, r.given.RecoverTopics, "ZooKeeper's files are not here: the next start finds the topics that it has forgotten")
+			r.allow(&r.consent.RecoverTopics, r.earlierConsent.RecoverTopics, "ZooKeeper's files are not here: the next start finds the topics that it has forgotten")
 			r.consent.Trust = true
 		}
 		return nil
@@ -57,9 +57,9 @@ func (r *repair) planConsent(stored map[logdir.Key]partition.SalvageConfig) erro
 				r.root, owner.Cluster, z.clusterID))
 			return nil
 		}
-		r.allow(&r.consent.NewCluster, r.given.NewCluster, "ZooKeeper has lost the cluster's id; the next start gives the cluster a new one")
+		r.allow(&r.consent.NewCluster, r.earlierConsent.NewCluster, "ZooKeeper has lost the cluster's id; the next start gives the cluster a new one")
 	}
-	if !r.given.Trust {
+	if !r.earlierConsent.Trust {
 		r.planTrust(z, broker, registered, stored)
 	}
 	return r.planForgotten(z, stored)
@@ -82,7 +82,7 @@ func (r *repair) planTrust(z *znodes, broker int32, registered bool, stored map[
 			isUntrusted := slices.Contains(state.Untrusted, broker)
 			_, hasFiles := stored[key]
 			_, listed := r.watermarks[key]
-			salvaged := r.own[key] != nil && len(r.own[key].Lost) > 0 && len(z.topics[name].Replicas[i]) == 1
+			salvaged := r.diskSalvages[key] != nil && len(r.diskSalvages[key].Lost) > 0 && len(z.topics[name].Replicas[i]) == 1
 			trusted := registered && !isUntrusted
 			if !slices.Equal(state.ISR, []int32{broker}) || trusted || salvaged {
 				continue // in the last case the salvage reports the loss, and the next start accepts the salvaged log
@@ -123,7 +123,7 @@ func (r *repair) planForgotten(z *znodes, stored map[logdir.Key]partition.Salvag
 	if r.mode == RecoverTopics && brokers > 1 {
 		return errSeveralBrokers(brokers)
 	}
-	if r.given.RecoverTopics {
+	if r.earlierConsent.RecoverTopics {
 		return nil
 	}
 

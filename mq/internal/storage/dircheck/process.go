@@ -30,8 +30,9 @@ const brokerPrefix, serverPrefix = "mq-", "zk-"
 // process lists the brokers and ZooKeeper servers that share the directory of a cluster or a node.
 type process struct {
 	brokers, servers []string // paths; those of brokers may be gone
-	// listed says that a cluster has saved its members here. So the ensemble has no other files, and no other servers.
-	listed bool
+	// hasMembersFile says that a cluster has saved its members here. So the ensemble has no other files, and no other
+	// servers.
+	hasMembersFile bool
 }
 
 // memberID returns the id in the name of a broker's or a server's directory.
@@ -58,7 +59,7 @@ func findProcess(root string) (p process) {
 	for _, name := range logdir.Members(vfs.OS, root) {
 		path := filepath.Join(root, filepath.Base(name))
 		if _, ok := memberID(serverPrefix, path); ok {
-			p.listed = true
+			p.hasMembersFile = true
 		} else if _, ok := memberID(brokerPrefix, path); ok && !slices.Contains(p.brokers, path) {
 			p.brokers = append(p.brokers, path)
 		}
@@ -123,7 +124,7 @@ func (r *Report) add(other Report) {
 
 // mayHaveLogDir reports whether a server may only seem damaged, because its log is in a separate dataLogDir.
 func (p process) mayHaveLogDir(server string, found zk.DataDirRepair) bool {
-	return len(found.Damage) > 0 && !p.listed && !exists(filepath.Join(server, "log"))
+	return len(found.Damage) > 0 && !p.hasMembersFile && !exists(filepath.Join(server, "log"))
 }
 
 func (p process) repairServer(dir string, mode Mode) (report Report, _ error) {

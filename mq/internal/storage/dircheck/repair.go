@@ -47,17 +47,17 @@ type repair struct {
 	root    string
 	mode    Mode
 	process process
-	// given is the consent of an earlier repair, and consent the one that this repair leaves.
-	given, consent logdir.Consent
-	clean          bool // the broker ended gracefully
+	// earlierConsent is the consent of an earlier repair, and consent the one that this repair leaves.
+	earlierConsent, consent logdir.Consent
+	endedCleanly            bool // the broker ended gracefully
 	// mayHaveMoved says that the saved high watermarks may name a partition that has moved to another directory since.
-	mayHaveMoved bool
-	names        map[zklayout.ID]string
-	watermarks   map[logdir.Key]int64
-	journal      *packfs.Salvaged // nil if there is none
-	own          map[logdir.Key]*partition.Salvage
-	packed       []*partition.Salvage
-	discard      []string // damaged files that the broker can do without, relative to root
+	mayHaveMoved    bool
+	names           map[zklayout.ID]string
+	watermarks      map[logdir.Key]int64
+	journal         *packfs.Salvaged                  // nil if there is none
+	diskSalvages    map[logdir.Key]*partition.Salvage // the plans for damaged partitions with directories of their own
+	journalSalvages []*partition.Salvage              // the plans for damaged partitions in the journal
+	discard         []string                          // damaged files that the broker can do without, relative to root
 }
 
 // Repair lists the damage in a stopped broker's data directory. With apply it then keeps what is intact.
@@ -72,13 +72,13 @@ func Repair(ctx context.Context, disk vfs.FS, dir string, apply bool) (Report, e
 // repairBroker repairs one broker's directory. p lists the servers and brokers beside it, and is zero if there are
 // none.
 func repairBroker(ctx context.Context, disk vfs.FS, dir string, mode Mode, p process) (_ Report, err error) {
-	r := &repair{ctx: ctx, disk: disk, root: filepath.Clean(dir), mode: mode, process: p, own: map[logdir.Key]*partition.Salvage{}}
+	r := &repair{ctx: ctx, disk: disk, root: filepath.Clean(dir), mode: mode, process: p, diskSalvages: map[logdir.Key]*partition.Salvage{}}
 	if err := p.refuseMode(mode); err != nil {
 		return Report{}, err
 	}
 
 	names, err := disk.ReadDir(dir)
-	expected := p.listed && slices.ContainsFunc(p.brokers, func(b string) bool { return filepath.Base(b) == filepath.Base(r.root) })
+	expected := p.hasMembersFile && slices.ContainsFunc(p.brokers, func(b string) bool { return filepath.Base(b) == filepath.Base(r.root) })
 	used := slices.Contains(names, identityFile) || (slices.Contains(names, topicsDir) && slices.Contains(names, lockFile))
 	switch {
 	case expected && errors.Is(err, fs.ErrNotExist):
@@ -109,10 +109,10 @@ func repairBroker(ctx context.Context, disk vfs.FS, dir string, mode Mode, p pro
 		return Report{}, err
 	}
 
-	r.clean, r.names = slices.Contains(names, cleanFile), logdir.TopicNames(disk, dir)
-	r.given = logdir.ReadConsent(disk, dir)
-	r.consent = r.given
-	r.mayHaveMoved = !r.clean && slices.Contains(names, stagesFile)
+	r.endedCleanly, r.names = slices.Contains(names, cleanFile), logdir.TopicNames(disk, dir)
+	r.earlierConsent = logdir.ReadConsent(disk, dir)
+	r.consent = r.earlierConsent
+	r.mayHaveMoved = !r.endedCleanly && slices.Contains(names, stagesFile)
 	if err := r.plan(); err != nil || !apply || len(r.Damage) == 0 {
 		return r.Report, err
 	}
@@ -163,9 +163,9 @@ func (r *repair) plan() error {
 		case len(s.Damage) == 0:
 			continue
 		case cfg.FS == r.disk:
-			r.own[key] = s
+			r.diskSalvages[key] = s
 		default:
-			r.packed = append(r.packed, s)
+			r.journalSalvages = append(r.journalSalvages, s)
 		}
 		r.describe(key, s)
 	}
@@ -246,7 +246,7 @@ func (r *repair) findPartitions() (map[logdir.Key]partition.SalvageConfig, error
 		r.Damage = append(r.Damage, r.journal.Damage...)
 		for _, d := range r.journal.Dirs {
 			if key, ok := parsePartitionName(d.Name); ok && isPartition(r.journal.Files, r.path(topicsDir, d.Name)) {
-				found[key] = partition.SalvageConfig{FS: r.journal.Files, MayLackWrites: d.MayLackWrites, MayLackTail: d.MayLackTail && !r.clean}
+				found[key] = partition.SalvageConfig{FS: r.journal.Files, MayLackWrites: d.MayLackWrites, MayLackTail: d.MayLackTail && !r.endedCleanly}
 			}
 		}
 	}
@@ -256,10 +256,10 @@ func (r *repair) findPartitions() (map[logdir.Key]partition.SalvageConfig, error
 		_, present := found[key]
 		missing := !present && watermark > 0 && !replaced[key]
 		if missing && (!r.mayHaveMoved || gaps) {
-			found[key] = partition.SalvageConfig{FS: r.disk, MayLackTail: !r.clean}
+			found[key] = partition.SalvageConfig{FS: r.disk, MayLackTail: !r.endedCleanly}
 		}
 	}
-	if gaps && !r.clean {
+	if gaps && !r.endedCleanly {
 		r.Lost = append(r.Lost, "partitions that got their first records within seconds of the broker's end may be lost without a trace")
 	}
 	return found, nil
@@ -312,18 +312,18 @@ func (r *repair) apply() error {
 		return err
 	}
 
-	for _, key := range slices.SortedFunc(maps.Keys(r.own), logdir.Key.Compare) {
-		if err := errors.Join(r.own[key].Apply(r.backupPath(partitionName(key))), r.ctx.Err()); err != nil {
+	for _, key := range slices.SortedFunc(maps.Keys(r.diskSalvages), logdir.Key.Compare) {
+		if err := errors.Join(r.diskSalvages[key].Apply(r.backupPath(partitionName(key))), r.ctx.Err()); err != nil {
 			return fmt.Errorf("%s: %w", r.label(key), err)
 		}
 	}
 
-	for _, s := range r.packed {
+	for _, s := range r.journalSalvages {
 		if err := s.Apply(nil); err != nil { // in memory; the journal's files are the originals
 			return err
 		}
 	}
-	if r.journal != nil && len(r.journal.Damage)+len(r.packed) > 0 {
+	if r.journal != nil && len(r.journal.Damage)+len(r.journalSalvages) > 0 {
 		if err := r.journal.Commit(r.backupPath(packfs.JournalDir)); err != nil {
 			return err
 		}
@@ -334,7 +334,7 @@ func (r *repair) apply() error {
 			return err
 		}
 	}
-	if r.consent == r.given {
+	if r.consent == r.earlierConsent {
 		return nil
 	}
 	return logdir.WriteConsent(r.disk, r.root, r.consent)

@@ -61,7 +61,7 @@ func (p process) newestServer() (newest string, known bool) {
 	zxid := int64(-1)
 	for _, dir := range p.servers {
 		found, err := zk.RepairDataDir(dir, "", false)
-		allHere := p.listed || (found.Voters > 0 && found.Voters <= len(p.servers))
+		allHere := p.hasMembersFile || (found.Voters > 0 && found.Voters <= len(p.servers))
 		if err != nil || !allHere || p.mayHaveLogDir(dir, found) {
 			return "", false
 		}
@@ -69,7 +69,7 @@ func (p process) newestServer() (newest string, known bool) {
 			newest, zxid = dir, found.Zxid
 		}
 	}
-	return newest, p.listed || newest != ""
+	return newest, p.hasMembersFile || newest != ""
 }
 
 // readZnodes returns what the ensemble will know of a cluster after its own repair, or nil if the directory does not

@@ -12,7 +12,8 @@ import (
 // been lost unnoticed.
 //
 //  1. A start compares the files with the present boot and mount. Where the system names no boot, they never match.
-//  2. If they differ, the broker leaves the ISRs of its relaxed topics. Then NoteBoot writes the files.
+//  2. If they differ, the broker leaves the ISRs of its relaxed topics, which acknowledge records before they are
+//     synced. Then NoteBoot writes the files.
 //  3. After a failed write, NoteFailedWrite removes the file boot.
 
 // bootBytesMax bounds the files boot and mount when they are read.
@@ -26,13 +27,13 @@ func (d *Dir) loadBoot() {
 	unnamed := errors.Is(err, fs.ErrNotExist) // an earlier release ran here, or the system does not name its mounts
 	sameBoot := len(boot) > 0 && string(boot) == vfs.Boot(d.fs)
 	sameMount := unnamed || (err == nil && string(mounted) == d.mount)
-	d.survived = sameBoot && sameMount
-	d.bootRecorded = d.survived && string(mounted) == d.mount
+	d.pageCacheSurvived = sameBoot && sameMount
+	d.bootRecorded = d.pageCacheSurvived && string(mounted) == d.mount
 }
 
 // PageCacheSurvived reports whether all that the last process wrote is there, synced or not: since then the machine has
 // not gone down, and the disk has neither failed nor been mounted anew.
-func (d *Dir) PageCacheSurvived() bool { return d.survived }
+func (d *Dir) PageCacheSurvived() bool { return d.pageCacheSurvived }
 
 // NoteBoot records durably the boot during which partitions are written from now on. The broker calls it before the
 // first append, but after it has left the ISRs of the replicas that may have lost records. If it crashes before that,
@@ -52,7 +53,7 @@ func (d *Dir) NoteBoot() error {
 	if err := vfs.WriteFile(d.fs, d.name(bootFile), []byte(boot)); err != nil {
 		return err
 	}
-	if d.failed.Load() {
+	if d.writeFailed.Load() { // NoteFailedWrite may have removed the file before it was written here
 		return d.forgetBoot()
 	}
 	return nil
@@ -72,7 +73,7 @@ func (d *Dir) noteMount() error {
 // and drop it later, even while the machine runs. So the next start behaves as if the machine had gone down.
 func (d *Dir) NoteFailedWrite() error {
 	d.ProbeSoon()
-	if d.failed.Swap(true) {
+	if d.writeFailed.Swap(true) {
 		return nil
 	}
 	return d.forgetBoot()

@@ -16,9 +16,10 @@ import (
 // bulkBytes is the amount of unsynced data above which a sync may take long even on a healthy disk.
 const bulkBytes = 32 << 20
 
-// watchedDisk counts the calls of a disk. The vital ones are those that appends, reads and test writes wait for. The
-// others prove no stall by themselves: they concern the directory's own small files, or move or free so many bytes that
-// they may take long on a healthy disk.
+// watchedDisk wraps a disk, and reports the beginning and the end of each call to one of two stall detectors. The vital
+// detector gets the calls that appends, reads and test writes wait for. The other detector gets the calls that prove no
+// stall by themselves: they concern the directory's own small files, or move or free so many bytes that they may take
+// long on a healthy disk.
 type watchedDisk struct {
 	disk      vfs.FS
 	condition *condition
@@ -27,8 +28,7 @@ type watchedDisk struct {
 	shared bool
 }
 
-// detectorFor returns the counter for the calls that concern a name. Calls that move many bytes count as other
-// regardless.
+// detectorFor returns the detector for calls on a path. Only the topics and the test file are vital.
 func (d watchedDisk) detectorFor(name string) *stall.Detector {
 	c := d.condition
 	rest, inside := strings.CutPrefix(filepath.ToSlash(name), c.root)
@@ -52,9 +52,9 @@ func (d watchedDisk) OpenFile(name string, flag int, perm fs.FileMode) (vfs.File
 	if err != nil {
 		return nil, err
 	}
-	watched := &watchedFile{file: f, kind: d.detectorFor(name), other: &d.condition.other}
+	watched := &watchedFile{file: f, detector: d.detectorFor(name), other: &d.condition.other}
 	if d.shared {
-		watched.unsynced.Store(bulkBytes)
+		watched.unsynced.Store(bulkBytes) // so that the first sync does not count as vital
 	}
 	return watched, nil
 }
@@ -89,11 +89,11 @@ func (d watchedDisk) MkdirAll(name string, perm fs.FileMode) error {
 }
 
 func (d watchedDisk) SyncDir(name string) error {
-	kind := d.detectorFor(name)
+	detector := d.detectorFor(name)
 	if d.shared {
-		kind = &d.condition.other
+		detector = &d.condition.other
 	}
-	defer kind.Begin().End()
+	defer detector.Begin().End()
 	if d.condition.fenced.Load() {
 		return ErrOffline
 	}
@@ -102,28 +102,28 @@ func (d watchedDisk) SyncDir(name string) error {
 
 // watchedFile is a file of a watchedDisk.
 type watchedFile struct {
-	file        vfs.File
-	kind, other *stall.Detector
-	unsynced    atomic.Int64 // bytes that the next sync may have to write
+	file            vfs.File
+	detector, other *stall.Detector
+	unsynced        atomic.Int64 // bytes that the next sync may have to write
 }
 
 func (f *watchedFile) ReadAt(p []byte, off int64) (int, error) {
-	defer f.kind.Begin().End()
+	defer f.detector.Begin().End()
 	return f.file.ReadAt(p, off)
 }
 
 func (f *watchedFile) WriteAt(p []byte, off int64) (int, error) {
-	defer f.kind.Begin().End()
+	defer f.detector.Begin().End()
 	f.unsynced.Add(int64(len(p)))
 	return f.file.WriteAt(p, off)
 }
 
 func (f *watchedFile) Sync() error {
-	kind := f.kind
+	detector := f.detector
 	if f.unsynced.Swap(0) >= bulkBytes {
-		kind = f.other
+		detector = f.other
 	}
-	defer kind.Begin().End()
+	defer detector.Begin().End()
 	return f.file.Sync()
 }
 
@@ -133,7 +133,7 @@ func (f *watchedFile) Truncate(size int64) error {
 }
 
 func (f *watchedFile) Size() (int64, error) {
-	defer f.kind.Begin().End()
+	defer f.detector.Begin().End()
 	return f.file.Size()
 }
 

@@ -67,22 +67,22 @@ func (d *Dir) OpenDamaged(key Key) (*damagedlog.Reader, error) {
 		return damagedlog.Open(d.disk, d.DamagedDir(key)), nil
 	}
 
-	d.salvaging <- struct{}{}
-	defer func() { <-d.salvaging }()
-	if d.salvaged == nil {
+	d.salvageLock <- struct{}{}
+	defer func() { <-d.salvageLock }()
+	if d.salvagedJournal == nil {
 		// Salvage skips each partition whose directory on the disk has the marker file. A name that no file has turns
 		// that off, so the result includes the partitions that have a new copy by now.
 		whole, err := packfs.Salvage(packfs.Config{Disk: d.disk, Root: d.name(topicsDir), MarkerFile: damagedSuffix})
 		switch {
 		case err == nil:
-			d.salvaged = whole.Files
+			d.salvagedJournal = whole.Files
 		case partition.IsDamage(err) || errors.Is(err, fs.ErrNotExist): // nothing is left to read
-			d.salvaged = vfs.NewMem()
+			d.salvagedJournal = vfs.NewMem()
 		default:
 			return nil, err
 		}
 	}
-	return damagedlog.Open(d.salvaged, d.PartitionDir(key)), nil
+	return damagedlog.Open(d.salvagedJournal, d.PartitionDir(key)), nil
 }
 
 // damagedInJournal reports whether a replica's old files are in the damaged journal, and not in its quarantine.
@@ -220,7 +220,7 @@ func InJournal(err error) bool { return errors.As(err, new(*packfs.JournalError)
 
 // CreateBesideJournal gives a replica that is new to this broker a directory of its own, if the journal is damaged.
 func (d *Dir) CreateBesideJournal(key Key) error {
-	if !d.JournalDamaged() || d.found[key] {
+	if !d.JournalDamaged() || d.foundAtOpen[key] {
 		return nil
 	}
 	if names, _ := d.disk.ReadDir(d.PartitionDir(key)); slices.Contains(names, partition.MarkerFile) {
@@ -234,13 +234,13 @@ func (set *Set) DiscardJournal(d *Dir) error {
 	if err := d.pack.Discard(); err != nil {
 		return err
 	}
-	d.salvaging <- struct{}{}
-	d.salvaged = nil
-	<-d.salvaging
+	d.salvageLock <- struct{}{}
+	d.salvagedJournal = nil
+	<-d.salvageLock
 
 	set.mu.Lock()
 	defer set.mu.Unlock()
-	maps.DeleteFunc(set.mu.refused, func(key Key, why error) bool { // replicas that were reassigned meanwhile
+	maps.DeleteFunc(set.mu.openErrors, func(key Key, why error) bool { // replicas that were reassigned meanwhile
 		return set.mu.homes[key] == d && InJournal(why)
 	})
 	return nil
@@ -259,7 +259,7 @@ func (set *Set) LastHome(key Key) *Dir {
 func (set *Set) AllowNewCopy(key Key) {
 	set.mu.Lock()
 	defer set.mu.Unlock()
-	if partition.IsDamage(set.mu.refused[key]) {
-		delete(set.mu.refused, key)
+	if partition.IsDamage(set.mu.openErrors[key]) {
+		delete(set.mu.openErrors, key)
 	}
 }

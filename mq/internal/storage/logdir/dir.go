@@ -49,58 +49,58 @@ type Dir struct {
 	fs    vfs.FS
 	dir   string
 	label string
-	// configured is dir as the configuration has it.
-	configured string
-	lock       io.Closer // nil if it could not be opened
-	id         identity
-	log        *slog.Logger
-	// lostID is set while the identity file is damaged. id is only provisional meanwhile.
-	lostID atomic.Pointer[lostIdentity]
-	disk   vfs.FS // fs without the packed partitions
-	// clean says that the broker ended gracefully last time.
-	clean        bool
-	survived     bool
-	lockID       string // see mountid.File; empty unless the disk is the operating system's
-	mount        string // see mountid.ID
-	bootRecorded bool   // the files boot and mount are up to date
-	aside        *setaside.Store
-	flusher      *wal.Flusher
-	unshared     vfs.FS      // fs without the layer that shares syncs, for test writes
-	shared       *bulkio.FS  // the layer below fs, on the operating system's disk
-	pack         *packfs.FS  // the same as fs; nil if partitions are never packed
-	packs        atomic.Bool // the identity file has packedVersion
-	shouldPack   func() bool // reports whether new partitions are to be packed
-	relaxed      relaxedTopics
-	stages       stages
-	reserve      *dirReserve
+	// configuredPath is dir as the configuration has it.
+	configuredPath string
+	lock           io.Closer // nil if it could not be opened
+	id             identity
+	log            *slog.Logger
+	// damagedIdentity is set while the identity file is damaged. id is only provisional meanwhile.
+	damagedIdentity atomic.Pointer[lostIdentity]
+	disk            vfs.FS // fs without the packed partitions
+	// endedCleanly says that the broker ended gracefully last time.
+	endedCleanly      bool
+	pageCacheSurvived bool
+	lockID            string // see mountid.File; empty unless the disk is the operating system's
+	mount             string // see mountid.ID
+	bootRecorded      bool   // the files boot and mount are up to date
+	aside             *setaside.Store
+	flusher           *wal.Flusher
+	unshared          vfs.FS      // fs without the layer that shares syncs, for test writes
+	bulkFS            *bulkio.FS  // the layer below fs, on the operating system's disk
+	pack              *packfs.FS  // the same as fs; nil if partitions are never packed
+	markedPacked      atomic.Bool // the identity file has packedVersion
+	shouldPack        func() bool // reports whether new partitions are to be packed
+	relaxed           relaxedTopics
+	stages            stages
+	reserve           *dirReserve
 	// As of the start: the saved high watermarks and names, a repair's consent, and the replicas that had files.
-	watermarks map[Key]int64
-	names      map[zklayout.ID]string
-	consent    Consent // only the start uses it
-	found      map[Key]bool
-	unlisted   map[zklayout.ID]error // topics whose directories could not be read then
-	saving     chan struct{}         // held while high watermarks or the version are saved
+	watermarks       map[Key]int64
+	names            map[zklayout.ID]string
+	consent          Consent // only the start uses it
+	foundAtOpen      map[Key]bool
+	unreadableTopics map[zklayout.ID]error // topics whose directories could not be read then
+	saveLock         chan struct{}         // held while high watermarks or the version are saved
 	// updates holds what has changed since the start. Its watermarks override those above.
 	updates struct {
 		sync.Mutex
 		watermarks  map[Key]int64
 		quarantined map[Key]bool // the replicas whose damaged files are quarantined
 	}
-	savedNames string // the content of namesFile; guarded by saving
-	// salvaged is what is intact in a damaged journal, once a repair has asked for it. salvaging guards it.
-	salvaged  *vfs.Mem
-	salvaging chan struct{}
-	// failed says that a write or sync has failed, and the file boot has been removed.
-	failed atomic.Bool
+	savedNames string // the content of namesFile; guarded by saveLock
+	// salvagedJournal is what is intact in a damaged journal, once a repair has asked for it. salvageLock guards it.
+	salvagedJournal *vfs.Mem
+	salvageLock     chan struct{}
+	// writeFailed says that a write or sync has failed, and the file boot has been removed.
+	writeFailed atomic.Bool
 	// offline is why the directory is no longer used.
 	offline     atomic.Pointer[error]
 	probeWanted chan struct{}
 	probing     chan struct{} // held while the file probe is written
 	condition   condition
-	// scanned says that the Set knows which replicas live here, and deleted has the topics that were deleted while the
-	// directory was offline. The Set's mutex guards both.
-	scanned bool
-	deleted map[zklayout.ID]bool
+	// scanned says that the Set knows which replicas live here, and deletedWhileOffline has the topics that were
+	// deleted while the directory was offline. The Set's mutex guards both.
+	scanned             bool
+	deletedWhileOffline map[zklayout.ID]bool
 }
 
 // Key names a partition of a topic by the topic's id.
@@ -118,10 +118,10 @@ func (k Key) Compare(other Key) int {
 var errForeign = errors.New("belongs to broker")
 
 func newDir(disk vfs.FS, dir string) *Dir {
-	d := &Dir{fs: disk, dir: dir, label: filepath.Clean(dir), probeWanted: make(chan struct{}, 1), saving: make(chan struct{}, 1)}
+	d := &Dir{fs: disk, dir: dir, label: filepath.Clean(dir), probeWanted: make(chan struct{}, 1), saveLock: make(chan struct{}, 1)}
 	d.probing, d.log = make(chan struct{}, 1), slog.New(slog.DiscardHandler)
-	d.watermarks, d.found, d.unlisted = map[Key]int64{}, map[Key]bool{}, map[zklayout.ID]error{}
-	d.configured, d.salvaging, d.deleted = dir, make(chan struct{}, 1), map[zklayout.ID]bool{}
+	d.watermarks, d.foundAtOpen, d.unreadableTopics = map[Key]int64{}, map[Key]bool{}, map[zklayout.ID]error{}
+	d.configuredPath, d.salvageLock, d.deletedWhileOffline = dir, make(chan struct{}, 1), map[zklayout.ID]bool{}
 	d.updates.watermarks, d.updates.quarantined = map[Key]int64{}, map[Key]bool{}
 	if abs, err := filepath.Abs(dir); err == nil && disk == vfs.OS {
 		d.label = abs
@@ -180,8 +180,8 @@ func (d *Dir) prepare(cfg *brokercfg.Config, fresh zklayout.ID) (err error) {
 		if err := vfs.MakeDir(d.fs, d.name(topicsDir)); err != nil {
 			return err
 		}
-		d.shared = bulkio.Open(d.dir)
-		d.fs = d.reserve.guard(d.condition.watchShared(d.shared))
+		d.bulkFS = bulkio.Open(d.dir)
+		d.fs = d.reserve.guard(d.condition.watchShared(d.bulkFS))
 		d.flusher.SetNewLogsMax(descriptors.Burst())
 	}
 	d.disk = d.fs
@@ -224,16 +224,16 @@ func (d *Dir) load(broker int32, fresh zklayout.ID) error {
 	}
 
 	d.names, d.consent = TopicNames(d.fs, d.dir), ReadConsent(d.fs, d.dir)
-	d.clean = isNew // a new directory has lost nothing
+	d.endedCleanly = isNew // a new directory has lost nothing
 	if err := vfs.Remove(d.fs, d.name(cleanFile)); err == nil {
-		d.clean = true
+		d.endedCleanly = true
 	} else if !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 
 	d.loadBoot()
 	d.relaxed.fs, d.relaxed.name = d.fs, d.name(relaxedFile)
-	if err := d.relaxed.load(d.clean); err != nil {
+	if err := d.relaxed.load(d.endedCleanly); err != nil {
 		return err
 	}
 
@@ -267,8 +267,8 @@ func (d *Dir) close(clean bool) error {
 			err = vfs.WriteFile(d.fs, d.name(cleanFile), nil)
 		}
 	}
-	if d.shared != nil {
-		d.shared.Close()
+	if d.bulkFS != nil {
+		d.bulkFS.Close()
 	}
 	return errors.Join(err, d.release())
 }
@@ -308,4 +308,4 @@ func (d *Dir) Size() (total, usable int64) {
 func (d *Dir) Aside() *setaside.Store { return d.aside }
 
 // Found reports whether the directory had files of the replica when it was opened.
-func (d *Dir) Found(key Key) bool { return d.found[key] }
+func (d *Dir) Found(key Key) bool { return d.foundAtOpen[key] }

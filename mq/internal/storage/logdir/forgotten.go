@@ -68,7 +68,7 @@ func (set *Set) Forgotten(known func(zklayout.ID) int) []Forgotten {
 	var stored, listed []Key
 	names := map[zklayout.ID]string{}
 	for _, d := range set.Online() {
-		stored = slices.AppendSeq(stored, maps.Keys(d.found))
+		stored = slices.AppendSeq(stored, maps.Keys(d.foundAtOpen))
 		listed = slices.AppendSeq(listed, maps.Keys(d.watermarks))
 		maps.Copy(names, d.names)
 	}

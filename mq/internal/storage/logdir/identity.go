@@ -82,19 +82,19 @@ func (d *Dir) loadIdentity(fresh identity) (isNew bool, err error) {
 		d.id, err = decodeIdentity(data)
 	}
 	_, journalErr := d.fs.ReadDir(d.name(topicsDir, packfs.JournalDir))
-	if err != nil && journalErr == nil {
+	if err != nil && journalErr == nil { // a new identity file must still keep out releases that cannot read the journal
 		fresh.Version = packedVersion
 	}
 
 	switch {
-	case err != nil && fresh.Directory.IsZero():
+	case err != nil && fresh.Directory.IsZero(): // the caller allows no new identity
 		return false, err
 	case errors.Is(err, fs.ErrNotExist):
 		d.id = fresh
 		return true, d.saveIdentity()
 	case errors.Is(err, ErrIdentityDamaged) || partition.IsDamage(err):
 		d.id = fresh
-		d.lostID.Store(&lostIdentity{err, data})
+		d.damagedIdentity.Store(&lostIdentity{err, data})
 	case err != nil:
 		return false, err
 	case d.id.Version > packedVersion:
@@ -107,7 +107,7 @@ func (d *Dir) loadIdentity(fresh identity) (isNew bool, err error) {
 
 // saveIdentity writes the identity file, unless that is damaged and not yet mended.
 func (d *Dir) saveIdentity() error {
-	if d.lostID.Load() != nil {
+	if d.damagedIdentity.Load() != nil {
 		return nil
 	}
 	return d.writeIdentity()
@@ -131,7 +131,7 @@ func (d *Dir) writeIdentity() error {
 // or if lastCopy names a partition that no other broker has in sync.
 func (set *Set) MendIdentities(former []zklayout.Directory, lastCopy func() string) error {
 	for _, d := range set.Online() {
-		lost := d.lostID.Load()
+		lost := d.damagedIdentity.Load()
 		if lost == nil {
 			if d.id.Checksum == 0 && d.among(former) {
 				_ = d.writeIdentity() // the file of an earlier release gets its checksum, now or at the next start
@@ -166,7 +166,7 @@ func (set *Set) MendIdentities(former []zklayout.Directory, lastCopy func() stri
 		if err := d.writeIdentity(); err != nil {
 			return err
 		}
-		d.lostID.Store(nil)
+		d.damagedIdentity.Store(nil)
 		d.log.Warn("a damaged identity is written anew: "+outcome, "dir", d.dir, "err", lost.cause)
 	}
 	return nil
@@ -175,7 +175,7 @@ func (set *Set) MendIdentities(former []zklayout.Directory, lastCopy func() stri
 // CheckIdentity returns ErrVanished if the path no longer leads to this directory. Writes to open files would not
 // notice that. If only the identity file is damaged or gone, it writes that anew.
 func (d *Dir) CheckIdentity() error {
-	if d.lostID.Load() != nil {
+	if d.damagedIdentity.Load() != nil {
 		return nil
 	}
 
@@ -194,8 +194,8 @@ func (d *Dir) CheckIdentity() error {
 	if names, _ := d.fs.ReadDir(d.dir); !slices.Contains(names, lockFile) || !slices.Contains(names, topicsDir) {
 		return ErrVanished
 	}
-	d.saving <- struct{}{}
-	defer func() { <-d.saving }()
+	d.saveLock <- struct{}{}
+	defer func() { <-d.saveLock }()
 	d.log.Warn(mendedMessage, "file", d.name(identityFile), "err", err)
 	return d.writeIdentity()
 }

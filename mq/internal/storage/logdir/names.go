@@ -26,8 +26,8 @@ func (d *Dir) SaveTopicNames(names map[zklayout.ID]string) {
 	slices.Sort(lines)
 	text := strings.Join(lines, "")
 
-	d.saving <- struct{}{}
-	defer func() { <-d.saving }()
+	d.saveLock <- struct{}{}
+	defer func() { <-d.saveLock }()
 	if text != d.savedNames && vfs.WriteFile(d.fs, d.name(namesFile), []byte(text)) == nil {
 		d.savedNames = text
 	}

@@ -16,8 +16,8 @@ const packedVersion = 1.1
 // openPack layers the packed partitions over the disk.
 func (d *Dir) openPack(cfg *brokercfg.Config) {
 	size := cfg.LogPackPartitionBytes
-	d.packs.Store(d.id.Version == packedVersion)
-	if vfs.InMemory(d.fs) && !d.packs.Load() && cfg.LogPackMinReplicas > 0 {
+	d.markedPacked.Store(d.id.Version == packedVersion)
+	if vfs.InMemory(d.fs) && !d.markedPacked.Load() && cfg.LogPackMinReplicas > 0 {
 		return
 	}
 
@@ -38,7 +38,7 @@ func (d *Dir) openPack(cfg *brokercfg.Config) {
 // syncAll implements packfs.Config.SyncAll. The stall detector counts it, like the syncs that it replaces.
 func (d *Dir) syncAll(dir string, syncs int) bool {
 	defer d.condition.other.Begin().End()
-	return d.shared != nil && d.shared.SyncAll(dir, syncs)
+	return d.bulkFS != nil && d.bulkFS.SyncAll(dir, syncs)
 }
 
 // Journal returns the journal of packed partitions, or nil if the directory cannot have one.
@@ -46,21 +46,21 @@ func (d *Dir) Journal() *packfs.FS { return d.pack }
 
 // markPacked durably sets the directory's version to packedVersion, and reports whether that worked.
 func (d *Dir) markPacked() bool {
-	if d.packs.Load() {
+	if d.markedPacked.Load() {
 		return true
 	}
-	d.saving <- struct{}{}
-	defer func() { <-d.saving }()
-	if !d.packs.Load() {
+	d.saveLock <- struct{}{}
+	defer func() { <-d.saveLock }()
+	if !d.markedPacked.Load() {
 		d.id.Version = packedVersion
-		d.packs.Store(d.saveIdentity() == nil)
+		d.markedPacked.Store(d.saveIdentity() == nil)
 	}
-	return d.packs.Load()
+	return d.markedPacked.Load()
 }
 
 // logs returns the file system that partitions use.
 func (d *Dir) logs() vfs.FS {
-	if d.shared == nil {
+	if d.bulkFS == nil {
 		return d.fs
 	}
 	return belowTopics{d.fs, filepath.Clean(d.dir)}

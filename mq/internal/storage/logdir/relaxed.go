@@ -98,7 +98,7 @@ func (d *Dir) assumeRelaxed() error {
 	}
 	d.log.Warn("the list of topics that relax flush is damaged: any topic may have been in it", "file", d.relaxed.name, "err", d.relaxed.lost)
 	var found []zklayout.ID
-	for key := range d.found {
+	for key := range d.foundAtOpen {
 		found = append(found, key.Topic)
 	}
 	all := d.relaxed.ids.Load().with(found)
@@ -175,7 +175,7 @@ func (set *Set) ForgetRelaxed(topics []zklayout.ID) error {
 // those topics out of their ISRs.
 func (set *Set) ForgetLostRelaxed() error {
 	return set.Each(func(d *Dir) error {
-		if d.survived {
+		if d.pageCacheSurvived {
 			return nil
 		}
 		return d.relaxed.write(nil)

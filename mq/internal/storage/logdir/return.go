@@ -52,9 +52,9 @@ type Return struct {
 	old *Dir
 
 	// These fields matter only for the replicas that the start has found nowhere.
-	trusted bool // no directory that is still absent was in use later than this one
-	absent  bool // another registered directory has not been online since the start
-	waiting bool // that other directory may still return
+	trusted         bool // no directory that is still absent was in use later than this one
+	someAbsent      bool // another registered directory has not been online since the start
+	absentMayReturn bool // that other directory may still return
 }
 
 // Reopen opens the path of a retired directory again, if that leads to the same directory and takes writes (R9).
@@ -64,7 +64,7 @@ func (set *Set) Reopen(old *Dir, cluster string) (*Return, error) {
 	}
 
 	disk, _ := set.cfg.Storage()
-	d := newDir(disk, old.configured)
+	d := newDir(disk, old.configuredPath)
 	id, err := set.recognize(old, disk)
 	if err != nil {
 		return nil, err
@@ -78,12 +78,12 @@ func (set *Set) Reopen(old *Dir, cluster string) (*Return, error) {
 	switch {
 	case d.id.Directory != id:
 		err = ErrUnknown
-	case d.stages.lost:
+	case d.stages.fileDamaged:
 		err = errors.New("its list of moves is damaged: restart the broker to use it")
 	case d.pack.Err() != nil && !d.JournalDamaged():
 		err = d.pack.Err()
 	default:
-		err = errors.Join(append(slices.Collect(maps.Values(d.unlisted)), d.joinCluster(cluster))...)
+		err = errors.Join(append(slices.Collect(maps.Values(d.unreadableTopics)), d.joinCluster(cluster))...)
 	}
 	if err != nil {
 		r.Abort()
@@ -96,7 +96,7 @@ func (set *Set) Reopen(old *Dir, cluster string) (*Return, error) {
 // recognize returns the id of the directory that is now at old's path. It fails unless that is the missing directory
 // and takes a write. It never writes to any other directory.
 func (set *Set) recognize(old *Dir, disk vfs.FS) (zklayout.ID, error) {
-	name, data, err := findIdentity(disk, old.configured)
+	name, data, err := findIdentity(disk, old.configuredPath)
 	var id identity
 	if err == nil {
 		id, err = decodeIdentity(data)
@@ -134,11 +134,11 @@ func (r *Return) decideTrust() {
 	})
 	self := set.mu.registered[slices.IndexFunc(set.mu.registered, d.is)]
 	r.trusted = !slices.ContainsFunc(absent, func(a zklayout.Directory) bool { return lastUsed(a) > lastUsed(self) })
-	r.absent = len(absent) > 0
-	r.waiting = r.absent && slices.ContainsFunc(set.All(), func(o *Dir) bool { return o != r.old && !o.scanned })
+	r.someAbsent = len(absent) > 0
+	r.absentMayReturn = r.someAbsent && slices.ContainsFunc(set.All(), func(o *Dir) bool { return o != r.old && !o.scanned })
 
 	if r.old.scanned { // the disk may have lost writes, including the removal of the file boot
-		d.survived, d.bootRecorded = false, false
+		d.pageCacheSurvived, d.bootRecorded = false, false
 	}
 	r.old.updates.Lock()
 	defer r.old.updates.Unlock()
@@ -151,7 +151,7 @@ func (r *Return) Judge(key Key) (found *Dir, missing string) {
 	r.set.mu.Lock()
 	defer r.set.mu.Unlock()
 	becomesHome, missing := r.judgeLocked(key)
-	if becomesHome && missing == "" && r.Dir.found[key] {
+	if becomesHome && missing == "" && r.Dir.foundAtOpen[key] {
 		return r.Dir, ""
 	}
 	return nil, missing
@@ -161,28 +161,28 @@ func (r *Return) Judge(key Key) (found *Dir, missing string) {
 func (r *Return) judgeLocked(key Key) (becomesHome bool, missing string) {
 	d, set := r.Dir, r.set
 	livedHere := set.mu.homes[key] == r.old
-	if !livedHere && !errors.Is(set.mu.refused[key], ErrOffline) {
+	if !livedHere && !errors.Is(set.mu.openErrors[key], ErrOffline) {
 		return false, ""
 	}
 
 	_, listed := d.watermarks[key]
 	knownEmpty := listed && r.trusted
-	written := func(o *Dir) bool { return o.scanned && !livedHere && o.watermarks[key] > 0 }
-	moved := func(o *Dir) bool { return o.Staged()[key] == StageReady }
+	knowsOfRecords := func(o *Dir) bool { return o.scanned && !livedHere && o.watermarks[key] > 0 }
+	hasMovedCopy := func(o *Dir) bool { return o.Staged()[key] == StageReady }
 	switch {
-	case d.found[key] && !livedHere && !r.trusted:
+	case d.foundAtOpen[key] && !livedHere && !r.trusted:
 		return true, "what was written while the broker ran without the data directory " + d.dir
-	case d.found[key]:
+	case d.foundAtOpen[key]:
 		return true, ""
-	case !livedHere && (moved(d) || slices.ContainsFunc(set.Online(), moved)): // only a start adopts the copy of a move
+	case !livedHere && (hasMovedCopy(d) || slices.ContainsFunc(set.Online(), hasMovedCopy)): // only a start adopts the copy of a move
 		return false, ""
-	case !livedHere && r.waiting && !knownEmpty:
+	case !livedHere && r.absentMayReturn && !knownEmpty:
 		return false, ""
 	case d.JournalDamaged():
 		return true, ""
-	case d.SavedWatermark(key) > 0 || slices.ContainsFunc(set.Online(), written):
+	case d.SavedWatermark(key) > 0 || slices.ContainsFunc(set.Online(), knowsOfRecords):
 		return true, "everything: its files are gone from the data directory"
-	case !livedHere && !listed && r.absent:
+	case !livedHere && !listed && r.someAbsent:
 		return true, "everything: the data directory is not the one that the broker had"
 	}
 	return true, ""
@@ -197,22 +197,22 @@ func (r *Return) Commit() (deleted []zklayout.ID, duplicates error) {
 	d, set := r.Dir, r.set
 	set.mu.Lock()
 	defer set.mu.Unlock()
-	for _, key := range slices.Concat(slices.Collect(maps.Keys(set.mu.homes)), slices.Collect(maps.Keys(set.mu.refused))) {
+	for _, key := range slices.Concat(slices.Collect(maps.Keys(set.mu.homes)), slices.Collect(maps.Keys(set.mu.openErrors))) {
 		if becomesHome, _ := r.judgeLocked(key); !becomesHome {
 			continue
 		}
-		if why := set.mu.refused[key]; errors.Is(why, ErrOffline) || InJournal(why) {
-			delete(set.mu.refused, key)
+		if why := set.mu.openErrors[key]; errors.Is(why, ErrOffline) || InJournal(why) {
+			delete(set.mu.openErrors, key)
 		}
 		set.setHomeLocked(key, d)
-		if d.JournalDamaged() && !d.found[key] && set.mu.refused[key] == nil {
-			set.mu.refused[key] = d.pack.Err()
+		if d.JournalDamaged() && !d.foundAtOpen[key] && set.mu.openErrors[key] == nil {
+			set.mu.openErrors[key] = d.pack.Err()
 		}
 	}
 
-	for key := range d.found {
+	for key := range d.foundAtOpen {
 		switch home := set.mu.homes[key]; {
-		case r.old.deleted[key.Topic]:
+		case r.old.deletedWhileOffline[key.Topic]:
 		case home == nil:
 			set.setHomeLocked(key, d)
 		case home != d:
@@ -220,11 +220,11 @@ func (r *Return) Commit() (deleted []zklayout.ID, duplicates error) {
 		}
 	}
 
-	delete(set.mu.load, r.old)
+	delete(set.mu.replicaCounts, r.old)
 	set.mu.registered = slices.Clone(set.mu.registered)
 	set.mu.registered[slices.IndexFunc(set.mu.registered, d.is)].OfflineSince = 0
 	all := slices.Clone(set.All())
 	all[slices.Index(all, r.old)], d.scanned = d, true
 	set.all.Store(&all)
-	return slices.Collect(maps.Keys(r.old.deleted)), duplicates
+	return slices.Collect(maps.Keys(r.old.deletedWhileOffline)), duplicates
 }

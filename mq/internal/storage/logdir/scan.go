@@ -21,12 +21,12 @@ import (
 // directory. A directory's high watermarks tell the two apart, since they list its empty replicas too. If they are out
 // of date, the scan errs towards distrust.
 type Scan struct {
-	set     *Set
-	online  []*Dir
-	trusted []*Dir // no absent directory can have a newer copy of what they hold
-	fresh   []*Dir // not registered
-	absent  bool   // a registered directory is not online, or there was no registration
-	waiting bool   // the absent one may be among the offline ones, and come back
+	set             *Set
+	online          []*Dir
+	trusted         []*Dir // no absent directory can have a newer copy of what they hold
+	unregistered    []*Dir // not registered
+	someAbsent      bool   // a registered directory is not online, or there was no registration
+	absentMayReturn bool   // the absent one may be among the offline ones, and come back
 }
 
 // lastUsed orders registered directories by when they were last online.
@@ -41,18 +41,18 @@ func (set *Set) Scan(former []zklayout.Directory, incarnation int64) *Scan {
 		absent, now = slices.DeleteFunc(absent, d.is), append(now, zklayout.Directory{ID: d.id.Directory})
 	}
 
-	s.absent = len(absent) > 0 || len(former) == 0
-	s.waiting = len(absent) > 0 && len(s.online) < len(set.All())
+	s.someAbsent = len(absent) > 0 || len(former) == 0
+	s.absentMayReturn = len(absent) > 0 && len(s.online) < len(set.All())
 	for _, d := range s.online {
 		if i := slices.IndexFunc(former, d.is); i < 0 {
-			s.fresh = append(s.fresh, d)
+			s.unregistered = append(s.unregistered, d)
 		} else if !slices.ContainsFunc(absent, func(a zklayout.Directory) bool { return lastUsed(a) > lastUsed(former[i]) }) {
 			s.trusted = append(s.trusted, d)
 		}
 	}
 
 	s.resolveLostStages()
-	if s.waiting {
+	if s.absentMayReturn {
 		for _, a := range absent {
 			now = append(now, zklayout.Directory{ID: a.ID, OfflineSince: cmp.Or(a.OfflineSince, incarnation)})
 		}
@@ -65,9 +65,9 @@ func (set *Set) Scan(former []zklayout.Directory, incarnation int64) *Scan {
 	set.mu.registered = now
 	for _, d := range s.online {
 		d.scanned = true
-		for key := range d.found {
+		for key := range d.foundAtOpen {
 			if other := set.mu.homes[key]; other != nil && other != d {
-				set.mu.refused[key] = fmt.Errorf("it is both in %s and in %s: remove the older one, and restart the broker", other.PartitionDir(key), d.PartitionDir(key))
+				set.mu.openErrors[key] = fmt.Errorf("it is both in %s and in %s: remove the older one, and restart the broker", other.PartitionDir(key), d.PartitionDir(key))
 			} else {
 				set.setHomeLocked(key, d)
 			}
@@ -81,17 +81,17 @@ func (set *Set) Scan(former []zklayout.Directory, incarnation int64) *Scan {
 // such a leftover, so none is trusted.
 func (s *Scan) resolveLostStages() {
 	for _, d := range s.online {
-		if !d.stages.lost {
+		if !d.stages.fileDamaged {
 			continue
 		}
-		if s.absent {
+		if s.someAbsent {
 			s.trusted = slices.DeleteFunc(s.trusted, func(t *Dir) bool { return t == d })
 			continue
 		}
-		for key := range d.found {
-			current := func(o *Dir) bool { return o != d && !o.stages.lost && o.found[key] }
+		for key := range d.foundAtOpen {
+			current := func(o *Dir) bool { return o != d && !o.stages.fileDamaged && o.foundAtOpen[key] }
 			if slices.ContainsFunc(s.trusted, current) && d.SetStage(key, StageObsolete) == nil {
-				delete(d.found, key)
+				delete(d.foundAtOpen, key)
 				delete(d.watermarks, key)
 			}
 		}
@@ -102,8 +102,8 @@ func (s *Scan) resolveLostStages() {
 func (s *Scan) adoptReady() {
 	for _, d := range s.online {
 		for _, key := range d.stages.ready {
-			if !slices.ContainsFunc(s.online, func(o *Dir) bool { return (o.found[key] && !o.adopted(key)) || o.listingError(key) != nil }) {
-				d.found[key] = true
+			if !slices.ContainsFunc(s.online, func(o *Dir) bool { return (o.foundAtOpen[key] && !o.adopted(key)) || o.listingError(key) != nil }) {
+				d.foundAtOpen[key] = true
 			}
 		}
 	}
@@ -116,13 +116,13 @@ func (s *Scan) Judge(key Key) (found *Dir, missing string) {
 	set.mu.Lock()
 	defer set.mu.Unlock()
 	home := set.mu.homes[key]
-	if home == nil || !home.found[key] {
+	if home == nil || !home.foundAtOpen[key] {
 		return nil, s.judgeUnfoundLocked(key)
 	}
 	switch {
-	case set.mu.refused[key] != nil:
+	case set.mu.openErrors[key] != nil:
 		return nil, "unknown: it is in two data directories"
-	case home.adopted(key) && s.absent:
+	case home.adopted(key) && s.someAbsent:
 		return nil, "unknown: it was being moved, perhaps from a data directory that is gone"
 	case !slices.Contains(s.trusted, home):
 		return nil, "what was written while the broker ran without the data directory " + home.dir
@@ -136,36 +136,36 @@ func (s *Scan) judgeUnfoundLocked(key Key) (missing string) {
 	set := s.set
 	for _, d := range s.online {
 		if err := d.listingError(key); err != nil {
-			if _, named := d.watermarks[key]; d.JournalDamaged() && s.waiting && !named {
+			if _, named := d.watermarks[key]; d.JournalDamaged() && s.absentMayReturn && !named {
 				err = ErrOffline // the replica may be in the offline directory, and a new copy here would make two
 			} else if d.JournalDamaged() {
 				set.setHomeLocked(key, d) // where its new copy goes
 			}
-			set.mu.refused[key] = err
+			set.mu.openErrors[key] = err
 			return ""
 		}
 	}
 
 	var empty []*Dir
-	written := false
+	hadRecords := false
 	for _, d := range s.trusted {
 		if offset, named := d.watermarks[key]; offset > 0 {
-			written = true
+			hadRecords = true
 		} else if named {
 			empty = append(empty, d)
 		}
 	}
 
-	homes := s.fresh // a replacement disk takes the replicas of the old one
+	homes := s.unregistered // a replacement disk takes the replicas of the old one
 	switch {
-	case len(empty) > 0 && !written:
+	case len(empty) > 0 && !hadRecords:
 		homes = empty
-	case s.waiting:
-		set.mu.refused[key] = ErrOffline
+	case s.absentMayReturn:
+		set.mu.openErrors[key] = ErrOffline
 		return ""
-	case s.absent:
+	case s.someAbsent:
 		missing = "everything: the data directory is not the one that the broker had"
-	case written:
+	case hadRecords:
 		missing = "everything: its files are gone from the data directory"
 	}
 	if set.mu.homes[key] == nil { // otherwise an earlier attempt to start has chosen one

@@ -39,11 +39,11 @@ type Set struct {
 		sync.Mutex
 		// homes also has the replicas that were reassigned to other brokers. If one is assigned here again, it gets its
 		// former directory, whose files may still list it.
-		homes      map[Key]*Dir
-		load       map[*Dir]int        // the number of replicas in each directory
-		refused    map[Key]error       // replicas that get no home while this process runs
-		preferred  map[topicIndex]*Dir // for replicas that the broker does not have yet
-		registered []zklayout.Directory
+		homes         map[Key]*Dir
+		replicaCounts map[*Dir]int        // the number of replicas in each directory
+		openErrors    map[Key]error       // replicas that get no home while this process runs
+		preferred     map[topicIndex]*Dir // for replicas that the broker does not have yet
+		registered    []zklayout.Directory
 	}
 }
 
@@ -51,7 +51,7 @@ type Set struct {
 // locked or belongs to another broker is an error.
 func Open(cfg *brokercfg.Config, rng *rand.Rand) (*Set, error) {
 	set := &Set{cfg: cfg}
-	set.mu.homes, set.mu.load, set.mu.refused = map[Key]*Dir{}, map[*Dir]int{}, map[Key]error{}
+	set.mu.homes, set.mu.replicaCounts, set.mu.openErrors = map[Key]*Dir{}, map[*Dir]int{}, map[Key]error{}
 
 	disk, dirs := cfg.Storage()
 	var all, used, empty []*Dir
@@ -143,7 +143,7 @@ func (set *Set) JoinCluster(id string) error {
 func (set *Set) Home(key Key) (*Dir, error) {
 	set.mu.Lock()
 	defer set.mu.Unlock()
-	if err := set.mu.refused[key]; err != nil {
+	if err := set.mu.openErrors[key]; err != nil {
 		return nil, err
 	}
 	if set.mu.homes[key] == nil {
@@ -161,18 +161,18 @@ func (set *Set) placeLocked(key Key, among []*Dir) {
 		among = healthy
 	}
 	if len(among) > 0 {
-		set.setHomeLocked(key, slices.MinFunc(among, func(a, b *Dir) int { return cmp.Compare(set.mu.load[a], set.mu.load[b]) }))
+		set.setHomeLocked(key, slices.MinFunc(among, func(a, b *Dir) int { return cmp.Compare(set.mu.replicaCounts[a], set.mu.replicaCounts[b]) }))
 	}
 }
 
 // setHomeLocked sets a replica's home; nil removes it.
 func (set *Set) setHomeLocked(key Key, d *Dir) {
 	if old := set.mu.homes[key]; old != nil {
-		set.mu.load[old]--
+		set.mu.replicaCounts[old]--
 		delete(set.mu.homes, key)
 	}
 	if d != nil {
-		set.mu.load[d]++
+		set.mu.replicaCounts[d]++
 		set.mu.homes[key] = d
 	}
 }
@@ -188,14 +188,14 @@ func (set *Set) Rehome(key Key, d *Dir) {
 func (set *Set) Refuse(key Key, why error) {
 	set.mu.Lock()
 	defer set.mu.Unlock()
-	set.mu.refused[key] = why
+	set.mu.openErrors[key] = why
 }
 
 // IsRefused reports whether the replica must not be opened, because it is unclear which directory has its files.
 func (set *Set) IsRefused(key Key) bool {
 	set.mu.Lock()
 	defer set.mu.Unlock()
-	return set.mu.refused[key] != nil
+	return set.mu.openErrors[key] != nil
 }
 
 // Prefer records where a replica is to go if the broker gets it.
@@ -225,12 +225,12 @@ func (set *Set) Forget(topic zklayout.ID, partitions int) {
 	defer set.mu.Unlock()
 	for _, d := range set.All() {
 		if d.Failure() != nil {
-			d.deleted[topic] = true
+			d.deletedWhileOffline[topic] = true
 		}
 	}
 	for i := range int32(partitions) {
 		set.setHomeLocked(Key{Topic: topic, Index: i}, nil)
-		delete(set.mu.refused, Key{Topic: topic, Index: i})
+		delete(set.mu.openErrors, Key{Topic: topic, Index: i})
 	}
 }
 
@@ -261,7 +261,7 @@ func (set *Set) All() []*Dir { return *set.all.Load() }
 
 // SurvivedAmong reports whether a registration lists an online directory whose page cache has survived.
 func (set *Set) SurvivedAmong(registered []zklayout.Directory) bool {
-	return slices.ContainsFunc(set.Online(), func(d *Dir) bool { return d.survived && d.among(registered) })
+	return slices.ContainsFunc(set.Online(), func(d *Dir) bool { return d.pageCacheSurvived && d.among(registered) })
 }
 
 // Lock returns a name for the directory locks that the broker holds. An earlier process with the same name must be

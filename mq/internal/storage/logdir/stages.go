@@ -44,8 +44,8 @@ type stages struct {
 	all  atomic.Pointer[map[Key]Stage] // replaced with each change
 	// ready are the copies that were in StageReady at the start.
 	ready []Key
-	// lost says that the start found the file damaged.
-	lost bool
+	// fileDamaged says that the start found the file damaged.
+	fileDamaged bool
 }
 
 type stageJSON struct {
@@ -64,7 +64,7 @@ func (d *Dir) loadStages() error {
 	if err == nil {
 		entries, err = decodeStages(data)
 	}
-	if d.stages.lost = partition.IsDamage(err); d.stages.lost {
+	if d.stages.fileDamaged = partition.IsDamage(err); d.stages.fileDamaged {
 		d.log.Warn("the list of moves is damaged: the other data directories tell which copies count", "file", d.name(stagesFile), "err", err)
 	} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("%s: %w", stagesFile, err)
@@ -73,10 +73,10 @@ func (d *Dir) loadStages() error {
 	for _, e := range entries {
 		key := Key{Topic: e.Topic, Index: e.Partition}
 		all[key] = e.Stage
-		if e.Stage == StageReady && d.found[key] {
+		if e.Stage == StageReady && d.foundAtOpen[key] {
 			d.stages.ready = append(d.stages.ready, key)
 		}
-		delete(d.found, key)
+		delete(d.foundAtOpen, key)
 		delete(d.watermarks, key)
 	}
 	return nil
@@ -116,7 +116,7 @@ func (d *Dir) Staged() map[Key]Stage { return *d.stages.all.Load() }
 
 // adopted reports whether the start has taken a ready copy as the replica, which is not open yet.
 func (d *Dir) adopted(key Key) bool {
-	return d.Staged()[key] == StageReady && d.found[key]
+	return d.Staged()[key] == StageReady && d.foundAtOpen[key]
 }
 
 // SetStage changes a stage durably. After an error the file may have the old stage or the new one.

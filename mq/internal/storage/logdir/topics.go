@@ -26,10 +26,10 @@ func (d *Dir) listReplicas() error {
 		}
 		keys, damaged, err := d.listTopic(id)
 		if err != nil {
-			d.unlisted[id] = err
+			d.unreadableTopics[id] = err
 		}
 		for _, key := range keys {
-			d.found[key] = true
+			d.foundAtOpen[key] = true
 		}
 		for _, key := range damaged {
 			d.noteQuarantined(key, true)
@@ -44,7 +44,7 @@ func (d *Dir) listReplicas() error {
 
 // listingError returns the error that may have kept a replica from being found here, or nil.
 func (d *Dir) listingError(key Key) error {
-	return errors.Join(d.pack.Err(), d.unlisted[key.Topic])
+	return errors.Join(d.pack.Err(), d.unreadableTopics[key.Topic])
 }
 
 // PartitionsOf lists the partitions of a topic that have files here, including quarantined files.

@@ -27,8 +27,8 @@ func (d *Dir) KeepWatermark(key Key, hw int64) {
 // SaveWatermarks replaces the file of high watermarks by what collect returns, and on success calls saved. Both run
 // under the lock of the file, so that an older list never replaces a newer one.
 func (d *Dir) SaveWatermarks(collect func() []partition.Offset, saved func()) error {
-	d.saving <- struct{}{}
-	defer func() { <-d.saving }()
+	d.saveLock <- struct{}{}
+	defer func() { <-d.saveLock }()
 	offsets := collect()
 	slices.SortFunc(offsets, func(a, b partition.Offset) int {
 		return cmp.Or(slices.Compare(a.TopicID[:], b.TopicID[:]), cmp.Compare(a.Partition, b.Partition))

@@ -47,7 +47,7 @@ func (f *FS) Scrub(budget Budget) (mended, err error) {
 	}
 
 	j := &f.journal
-	for key, last := uint64(0), j.last.Load(); err == nil; {
+	for key, last := uint64(0), j.lastKey.Load(); err == nil; {
 		var read int64
 		if key > last {
 			key = wal.KeyMax // what was appended meanwhile waits for the next time
@@ -117,14 +117,14 @@ func (f *FS) Revive() error {
 		return err
 	}
 
-	first := max(j.last.Load()+1, log.Next())
-	last, err := f.snapshotAll(log, first, slices.DeleteFunc(slices.Clone(dirs), func(d *Dir) bool { return d.gone.Load() }))
+	first := max(j.lastKey.Load()+1, log.Next())
+	last, err := f.snapshotAll(log, first, slices.DeleteFunc(slices.Clone(dirs), func(d *Dir) bool { return d.leftJournal.Load() }))
 	if err != nil {
 		return errors.Join(err, log.Close())
 	}
 
 	j.log.Store(log) // not earlier, because a sync of the new log counts for all earlier records
-	j.last.Store(last)
+	j.lastKey.Store(last)
 	j.size.Store(log.Size())
 	return nil
 }
@@ -133,13 +133,13 @@ func (f *FS) Revive() error {
 // key. The caller holds every ioMu.
 func (f *FS) snapshotAll(log *wal.Log, first uint64, dirs []*Dir) (last uint64, err error) {
 	if err = log.Roll(); err == nil {
-		err = log.Append(wal.Record{Key: first, Payload: appendRecord(nil, noDir, change{kind: drop})})
+		err = log.Append(wal.Record{Key: first, Payload: appendRecord(nil, noDir, change{kind: dropDir})})
 	}
 	for last = first; err == nil && len(dirs) > 0; dirs = dirs[1:] {
 		last++
 		err = log.Append(wal.Record{Key: last, Payload: appendRecord(nil, dirs[0].name, dirs[0].tree.snapshot()...)})
 		f.mu.Lock()
-		dirs[0].first = first
+		dirs[0].snapshotKey = first
 		f.mu.Unlock()
 	}
 	if err == nil {

@@ -9,11 +9,11 @@ import (
 
 // Dir is a directory that is packed, or was.
 type Dir struct {
-	fs    *FS
-	name  string // below the root
-	bytes atomic.Int64
-	last  atomic.Uint64 // the key of its newest record
-	gone  atomic.Bool   // unpacked or removed
+	fs          *FS
+	name        string // below the root
+	bytes       atomic.Int64
+	lastKey     atomic.Uint64 // the key of its newest record
+	leftJournal atomic.Bool   // unpacked or removed
 
 	ioMu ioMutex
 	// staleCopy says that the disk may hold a copy from a failed Unpack. That copy is removed before the next change,
@@ -21,10 +21,10 @@ type Dir struct {
 	staleCopy bool
 
 	// Writers of these fields hold both ioMu and FS.mu.
-	tree  tree
-	first uint64 // the key of its newest snapshot, from which a replay can rebuild it
+	tree        tree
+	snapshotKey uint64 // the key of its newest snapshot, from which a replay can rebuild it
 
-	open []*file // guarded by FS.mu
+	openFiles []*file // guarded by FS.mu
 }
 
 // Find returns the directory of a name if it is packed. f may be nil.
@@ -61,8 +61,8 @@ func (f *FS) Add(name string, size int) (*Dir, error) {
 	d.ioMu.lock() // it is free: no other goroutine knows d
 	f.mu.Unlock()
 	defer d.ioMu.unlock()
-	if err := d.change(change{kind: begin}); err != nil {
-		d.apply(0, change{kind: drop})
+	if err := d.change(change{kind: beginDir}); err != nil {
+		d.apply(0, change{kind: dropDir})
 		return nil, err
 	}
 	return d, nil
@@ -74,7 +74,7 @@ func (f *FS) fits(has int64, more int) bool {
 
 // Outgrows reports whether the directory is to be unpacked before it takes size bytes more. d may be nil.
 func (d *Dir) Outgrows(size int) bool {
-	packed := d != nil && !d.gone.Load()
+	packed := d != nil && !d.leftJournal.Load()
 	return packed && size > 0 && !d.fs.fits(d.bytes.Load(), size)
 }
 
@@ -93,7 +93,7 @@ func (d *Dir) lockIfPacked() bool {
 		return false
 	}
 	d.ioMu.lock()
-	if d.gone.Load() {
+	if d.leftJournal.Load() {
 		d.ioMu.unlock()
 		return false
 	}
@@ -131,17 +131,17 @@ func (d *Dir) apply(key uint64, c change) {
 	}
 
 	d.tree.apply(c)
-	d.last.Store(key)
+	d.lastKey.Store(key)
 	size := d.tree.bytes()
 	switch c.kind {
-	case begin:
-		d.first = key
-		raise(&f.parentLocked(path.Dir(d.name)).last, key)
-	case drop:
+	case beginDir:
+		d.snapshotKey = key
+		raise(&f.parentLocked(path.Dir(d.name)).lastKey, key)
+	case dropDir:
 		size = 0
-		d.gone.Store(true)
+		d.leftJournal.Store(true)
 		p := f.parentLocked(path.Dir(d.name))
-		raise(&p.last, key)
+		raise(&p.lastKey, key)
 		delete(p.packed, path.Base(d.name))
 		delete(f.mu.dirs, d.name)
 	}
@@ -153,11 +153,11 @@ func (d *Dir) appendSnapshot() error {
 	key, err := d.fs.journal.append(d.name, d.tree.snapshot()...)
 	if err == nil {
 		d.fs.mu.Lock()
-		d.first = key
+		d.snapshotKey = key
 		d.fs.mu.Unlock()
 	}
 	return err
 }
 
 // sync makes the directory's changes durable.
-func (d *Dir) sync() error { return d.fs.journal.sync(d.last.Load()) }
+func (d *Dir) sync() error { return d.fs.journal.sync(d.lastKey.Load()) }

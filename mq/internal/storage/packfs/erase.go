@@ -17,7 +17,7 @@ const noDir = "-/-"
 // rename does not count: those are the small files that describe a log, and they hold no records.
 func (t tree) discards(c change) bool {
 	switch c.kind {
-	case drop:
+	case dropDir:
 		return true
 	case write, truncate, remove:
 		return c.offset < int64(len(t.find(c.name).data))
@@ -62,7 +62,7 @@ func (j *journal) roll() (uint64, error) {
 	defer j.ioMu.unlock()
 	err := j.log.Load().Roll()
 	if err == nil {
-		err = j.write(noDir, change{kind: drop})
+		err = j.write(noDir, change{kind: dropDir})
 	}
-	return j.last.Load(), err
+	return j.lastKey.Load(), err
 }

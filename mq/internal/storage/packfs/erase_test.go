@@ -56,7 +56,7 @@ func TestErase(t *testing.T) {
 		"removed before a trim": func(f *FS, file vfs.File) error { // a replay skips the changes that the trim leaves
 			rolled := f.journal.log.Load().Roll()
 			_, err := file.WriteAt([]byte("private"), 20)
-			return errors.Join(rolled, err, f.Remove(secretFile), f.rewrite(f.journal.last.Load()+1, unlimited.Pace))
+			return errors.Join(rolled, err, f.Remove(secretFile), f.rewrite(f.journal.lastKey.Load()+1, unlimited.Pace))
 		},
 		"removed after unpacking": func(f *FS, _ vfs.File) error {
 			return errors.Join(f.Find("root/t/0").Unpack(), f.Remove(secretFile))

@@ -38,7 +38,7 @@ func (d *Dir) openFile(name string, flag int) (vfs.File, error) {
 	h := &file{dir: d, node: d.tree.find(name), access: flag & os.O_RDWR}
 	d.fs.mu.Lock()
 	defer d.fs.mu.Unlock()
-	d.open = append(d.open, h)
+	d.openFiles = append(d.openFiles, h)
 	return h, nil
 }
 
@@ -79,6 +79,7 @@ func (h *file) change(c change) (vfs.File, error) {
 		return f, nil
 	}
 
+	// Zeros behind a file's data, as a log preallocates them, only raise the file's size.
 	if c.kind == write && c.offset >= int64(len(n.data)) && bytes.Count(c.data, []byte{0}) == len(c.data) {
 		c = change{kind: truncate, offset: max(n.size, c.offset+int64(len(c.data)))}
 	}
@@ -86,7 +87,7 @@ func (h *file) change(c change) (vfs.File, error) {
 	switch {
 	case h.access == os.O_RDONLY:
 		return nil, pathError("write", d.path(n.name), fs.ErrPermission)
-	case n.name != "":
+	case n.name != "": // a removed file has no name, and changes only in memory
 		// A log cuts off its preallocated zeros when it undoes an append, which must work on a full disk. That change
 		// is then made in memory only, and a crash may bring the zeros back.
 		err := d.change(c)
@@ -169,7 +170,7 @@ func (h *file) SyncLater() func() error {
 // Close implements vfs.File.
 func (h *file) Close() error {
 	d := h.dir
-	if f := h.readIfPacked(func() { d.open = slices.DeleteFunc(d.open, func(other *file) bool { return other == h }) }); f != nil {
+	if f := h.readIfPacked(func() { d.openFiles = slices.DeleteFunc(d.openFiles, func(other *file) bool { return other == h }) }); f != nil {
 		return f.Close()
 	}
 	return nil

@@ -25,10 +25,10 @@ type FS struct {
 	flusher *wal.Flusher
 	journal journal
 
-	bytes       atomic.Int64 // of all packed directories
-	trimming    atomic.Bool
-	hasDeadData atomic.Bool  // the journal may hold data that no file has any more
-	trimAgain   atomic.Int64 // after a failed trim: the journal size at which to retry
+	bytes            atomic.Int64 // of all packed directories
+	trimming         atomic.Bool
+	hasDeadData      atomic.Bool  // the journal may hold data that no file has any more
+	retryTrimAtBytes atomic.Int64 // after a failed trim: the journal size at which to retry
 
 	mu struct {
 		sync.Mutex
@@ -94,7 +94,7 @@ func (f *FS) Boot() string { return vfs.Boot(f.disk) }
 func (f *FS) OpenFile(name string, flag int, perm fs.FileMode) (vfs.File, error) {
 	at := f.locate(name)
 	if !at.dir.lockIfPacked() {
-		defer f.changed(at)
+		defer f.noteDiskChange(at)
 		opened, err := f.disk.OpenFile(name, flag, perm)
 		return opened, f.explainMissing(at, err)
 	}
@@ -116,7 +116,7 @@ func (f *FS) Rename(oldName, newName string) error {
 	if err := f.beforeRemoval(from); err != nil {
 		return err
 	}
-	defer f.changed(from)
+	defer f.noteDiskChange(from)
 	return f.disk.Rename(oldName, newName)
 }
 
@@ -131,7 +131,7 @@ func (f *FS) Remove(name string) error {
 		case len(d.tree) > 0:
 			return pathError("remove", name, syscall.ENOTEMPTY)
 		}
-		return pathError("remove", name, d.change(change{kind: drop}))
+		return pathError("remove", name, d.change(change{kind: dropDir}))
 	}
 
 	if at.depth == 1 && len(f.packedIn(at.name, 1)) > 0 {
@@ -140,7 +140,7 @@ func (f *FS) Remove(name string) error {
 	if err := f.beforeRemoval(at); err != nil {
 		return err
 	}
-	defer f.changed(at)
+	defer f.noteDiskChange(at)
 	return f.disk.Remove(name)
 }
 
@@ -187,7 +187,7 @@ func (f *FS) MkdirAll(name string, perm fs.FileMode) error {
 	}
 	err := f.disk.MkdirAll(name, perm)
 	for ; at.depth > 0; at.name, at.depth = path.Dir(at.name), at.depth-1 {
-		f.changed(at)
+		f.noteDiskChange(at)
 	}
 	return err
 }

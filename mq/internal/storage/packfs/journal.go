@@ -27,9 +27,9 @@ func (m ioMutex) unlock() { <-m }
 
 // journal appends records and syncs them. Keys begin at 1.
 type journal struct {
-	log          atomic.Pointer[wal.Log] // nil while it cannot be read
-	last, synced atomic.Uint64
-	size         atomic.Int64
+	log                atomic.Pointer[wal.Log] // nil while it cannot be read
+	lastKey, syncedKey atomic.Uint64
+	size               atomic.Int64
 
 	ioMu ioMutex
 	buf  []byte
@@ -46,15 +46,15 @@ func (j *journal) append(dir string, changes ...change) (uint64, error) {
 	if err == nil {
 		err = j.write(dir, changes...)
 	}
-	return j.last.Load(), err
+	return j.lastKey.Load(), err
 }
 
 func (j *journal) write(dir string, changes ...change) error {
 	j.buf = appendRecord(j.buf[:0], dir, changes...)
-	if err := j.log.Load().Append(wal.Record{Key: j.last.Load() + 1, Payload: j.buf}); err != nil {
+	if err := j.log.Load().Append(wal.Record{Key: j.lastKey.Load() + 1, Payload: j.buf}); err != nil {
 		return err
 	}
-	j.last.Add(1)
+	j.lastKey.Add(1)
 	j.size.Add(int64(recordBytes + len(j.buf)))
 	if !j.log.Load().Kept() {
 		return j.log.Load().Sync()
@@ -64,7 +64,7 @@ func (j *journal) write(dir string, changes ...change) error {
 
 func (j *journal) writeDrops() error {
 	for ; len(j.pendingDrops) > 0; j.pendingDrops = j.pendingDrops[1:] {
-		if err := j.write(j.pendingDrops[0], change{kind: drop}); err != nil {
+		if err := j.write(j.pendingDrops[0], change{kind: dropDir}); err != nil {
 			return err
 		}
 	}
@@ -84,19 +84,19 @@ func (j *journal) flush() error {
 	j.ioMu.lock()
 	err := j.writeDrops()
 	j.ioMu.unlock()
-	return cmp.Or(err, j.sync(j.last.Load()))
+	return cmp.Or(err, j.sync(j.lastKey.Load()))
 }
 
 // sync makes the records up to a key durable.
 func (j *journal) sync(key uint64) error {
-	if key <= j.synced.Load() {
+	if key <= j.syncedKey.Load() {
 		return nil
 	}
-	last := j.last.Load()
+	last := j.lastKey.Load()
 	if err := j.log.Load().Sync(); err != nil {
 		return err
 	}
-	raise(&j.synced, last)
+	raise(&j.syncedKey, last)
 	return nil
 }
 
@@ -110,11 +110,11 @@ func raise(v *atomic.Uint64, to uint64) {
 // many segments as it can, by rewriting the oldest directories first, and tries again a segment later.
 func (f *FS) trim() {
 	j := &f.journal
-	if j.size.Load() < max(2*(f.bytes.Load()+f.cfg.SegmentBytes), f.trimAgain.Load()) || f.trimming.Swap(true) {
+	if j.size.Load() < max(2*(f.bytes.Load()+f.cfg.SegmentBytes), f.retryTrimAtBytes.Load()) || f.trimming.Swap(true) {
 		return
 	}
 	defer f.trimming.Store(false)
-	_ = f.rewrite(j.last.Load()+1, func(int) error { return nil }) // the next record reports a lasting failure
+	_ = f.rewrite(j.lastKey.Load()+1, func(int) error { return nil }) // the next record reports a lasting failure
 }
 
 // rewrite appends every directory anew, and deletes the segments that lie below the key keep. If a directory cannot be
@@ -122,16 +122,16 @@ func (f *FS) trim() {
 func (f *FS) rewrite(keep uint64, pace func(bytes int) error) (err error) {
 	j, again := &f.journal, int64(0)
 	f.mu.Lock()
-	dirs := slices.SortedFunc(maps.Values(f.mu.dirs), func(a, b *Dir) int { return cmp.Compare(a.first, b.first) })
+	dirs := slices.SortedFunc(maps.Values(f.mu.dirs), func(a, b *Dir) int { return cmp.Compare(a.snapshotKey, b.snapshotKey) })
 	f.mu.Unlock()
 
 	for _, d := range dirs {
 		d.ioMu.lock()
-		if !d.gone.Load() && err == nil {
+		if !d.leftJournal.Load() && err == nil {
 			err = d.appendSnapshot()
 		}
-		if !d.gone.Load() && err != nil {
-			keep, again = min(keep, d.first), j.size.Load()+f.cfg.SegmentBytes
+		if !d.leftJournal.Load() && err != nil {
+			keep, again = min(keep, d.snapshotKey), j.size.Load()+f.cfg.SegmentBytes
 		}
 		d.ioMu.unlock()
 		if err == nil {
@@ -144,6 +144,6 @@ func (f *FS) rewrite(keep uint64, pace func(bytes int) error) (err error) {
 		failed = j.log.Load().TruncateBefore(keep)
 	}
 	j.size.Store(j.log.Load().Size())
-	f.trimAgain.Store(again)
+	f.retryTrimAtBytes.Store(again)
 	return cmp.Or(err, failed)
 }

@@ -115,8 +115,8 @@ func (f *FS) replay() error {
 	j.log.Store(log)
 	first, _ := j.log.Load().First()
 	last, _ := j.log.Load().Last()
-	j.last.Store(last)
-	j.synced.Store(last)
+	j.lastKey.Store(last)
+	j.syncedKey.Store(last)
 	j.size.Store(j.log.Load().Size())
 
 	r := j.log.Load().NewReader(first)
@@ -144,7 +144,7 @@ func (f *FS) replayRecord(rec wal.Record) error {
 	}
 	for _, c := range changes {
 		d := f.mu.dirs[name]
-		if d == nil && c.kind != begin {
+		if d == nil && c.kind != beginDir {
 			if len(c.data) > 0 {
 				f.hasDeadData.Store(true)
 			}
@@ -201,6 +201,6 @@ func (d *Dir) reconcile() error {
 		}
 		f.journal.forget(d.name)
 	}
-	d.apply(0, change{kind: drop})
+	d.apply(0, change{kind: dropDir})
 	return nil
 }

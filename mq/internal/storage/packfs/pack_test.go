@@ -223,7 +223,7 @@ func TestFormat(t *testing.T) {
 	require.NoError(t, f.replayRecord(wal.Record{Payload: []byte("\x03t/0\x02\x00\x00\x00")}))
 	require.Nil(t, f.Find("root/t/0"))
 	require.ErrorContains(t, f.replayRecord(wal.Record{Payload: []byte("\x03t/0\x09")}), "kind 9")
-	require.ErrorContains(t, f.replayRecord(wal.Record{Payload: appendRecord(nil, "../0", change{kind: begin})}), "malformed")
+	require.ErrorContains(t, f.replayRecord(wal.Record{Payload: appendRecord(nil, "../0", change{kind: beginDir})}), "malformed")
 }
 
 // The snapshot of a directory rebuilds the same directory, whatever record has made it.

@@ -8,8 +8,8 @@ import (
 // parent is a directory above the packed ones: the root, or a topic's directory. It is on the disk, but some of its
 // entries may exist only in the journal.
 type parent struct {
-	packed map[string]struct{} // guarded by FS.mu
-	last   atomic.Uint64       // the key of the record that changed packed last
+	packed  map[string]struct{} // guarded by FS.mu
+	lastKey atomic.Uint64       // the key of the record that changed packed last
 	// changes counts the changes of its entries on the disk, and synced those that are durable. Every new directory
 	// syncs all its ancestors, and the counts let syncParent skip the needless syncs.
 	changes, synced atomic.Uint64
@@ -39,8 +39,8 @@ func (f *FS) packedIn(name string, most int) (names []string) {
 	return names
 }
 
-// changed notes that a name on the disk may have come or gone.
-func (f *FS) changed(at place) {
+// noteDiskChange notes that a name on the disk may have come or gone.
+func (f *FS) noteDiskChange(at place) {
 	if at.depth != 1 && at.depth != 2 {
 		return
 	}
@@ -49,7 +49,8 @@ func (f *FS) changed(at place) {
 	if p := f.mu.parents[path.Dir(at.name)]; p != nil {
 		p.changes.Add(1)
 	}
-	if p := f.mu.parents[at.name]; p != nil && len(p.packed) == 0 && p.last.Load() <= f.journal.synced.Load() {
+	// The name may be that of a removed parent. Its entry goes once nothing in the journal depends on it.
+	if p := f.mu.parents[at.name]; p != nil && len(p.packed) == 0 && p.lastKey.Load() <= f.journal.syncedKey.Load() {
 		delete(f.mu.parents, at.name)
 	}
 }
@@ -59,7 +60,7 @@ func (f *FS) syncParent(name string) error {
 	p := f.parentLocked(name)
 	f.mu.Unlock()
 	changes := p.changes.Load()
-	if err := f.journal.sync(p.last.Load()); err != nil || p.synced.Load() >= changes {
+	if err := f.journal.sync(p.lastKey.Load()); err != nil || p.synced.Load() >= changes {
 		return err
 	}
 	err := f.disk.SyncDir(f.path(name))

@@ -14,8 +14,8 @@ import (
 type kind byte
 
 const (
-	begin    kind = 1 // the directory is there, and empty
-	drop     kind = 2 // it has left the journal
+	beginDir kind = 1 // the directory is there, and empty
+	dropDir  kind = 2 // it has left the journal
 	mkdir    kind = 3
 	create   kind = 4
 	write    kind = 5 // data at offset
@@ -60,12 +60,12 @@ func parseRecord(b []byte, changes []change) (dir string, _ []change, err error)
 	dir = string(readText(&r))
 	for r.Len() > 0 {
 		c := change{kind: kind(r.Uint8())}
-		if c.kind < begin || c.kind > remove {
+		if c.kind < beginDir || c.kind > remove {
 			return "", nil, fmt.Errorf("a change of kind %d, which this version does not know", c.kind)
 		}
 		c.name, c.offset, c.data = string(readText(&r)), r.UpTo(fileBytesMax), readText(&r)
 		c.dataAt = len(b) - r.Len() - len(c.data)
-		badName := c.kind > drop && !fs.ValidPath(c.name)
+		badName := c.kind > dropDir && !fs.ValidPath(c.name)
 		badTarget := c.kind == rename && !fs.ValidPath(string(c.data))
 		validPaths = validPaths && !badName && !badTarget
 		changes = append(changes, c)

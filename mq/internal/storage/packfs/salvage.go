@@ -141,18 +141,18 @@ func parseDamaged(l wal.Loss) (dir string, changes []change, ok bool) {
 // replayRecord applies a record as far as it can. It supplies the directories and files whose creation is lost.
 func (s *Salvaged) replayRecord(trees map[string]*salvagedTree, name string, changes []change, damaged bool) {
 	for _, c := range changes {
-		if c.kind == drop {
+		if c.kind == dropDir {
 			delete(trees, name)
 			continue
 		}
 		t := trees[name]
-		if t == nil || c.kind == begin {
-			t = &salvagedTree{SalvagedDir: SalvagedDir{Name: name, MayLackWrites: c.kind != begin, MayLackTail: c.kind != begin}}
+		if t == nil || c.kind == beginDir {
+			t = &salvagedTree{SalvagedDir: SalvagedDir{Name: name, MayLackWrites: c.kind != beginDir, MayLackTail: c.kind != beginDir}}
 			trees[name] = t
 		}
 
 		var steps []change
-		if t.MayLackWrites && c.kind != begin {
+		if t.MayLackWrites && c.kind != beginDir {
 			steps = []change{{kind: mkdir, name: path.Dir(c.name)}}
 			switch c.kind {
 			case create:

@@ -58,7 +58,7 @@ func (t tree) bytes() int64 {
 func (t tree) check(c change) error {
 	n := t.find(c.name)
 	switch {
-	case c.kind == begin || c.kind == drop:
+	case c.kind == beginDir || c.kind == dropDir:
 	case !t.isDir(path.Dir(c.name)):
 		return fs.ErrNotExist
 	case c.kind == mkdir || c.kind == create:
@@ -85,7 +85,7 @@ func (t tree) check(c change) error {
 func (t *tree) apply(c change) {
 	n := t.find(c.name)
 	switch c.kind {
-	case begin, drop:
+	case beginDir, dropDir:
 		*t = nil
 	case mkdir, create:
 		*t = append(*t, &node{name: c.name, isDir: c.kind == mkdir})
@@ -120,7 +120,7 @@ func (n *node) apply(c change) {
 
 // snapshot returns the changes that build the tree from nothing.
 func (t tree) snapshot() []change {
-	changes := []change{{kind: begin}}
+	changes := []change{{kind: beginDir}}
 	for _, n := range t {
 		if n.isDir {
 			changes = append(changes, change{kind: mkdir, name: n.name})

@@ -45,7 +45,7 @@ func (d *Dir) Unpack() error {
 		return err
 	}
 	d.fs.journal.forget(d.name)
-	d.apply(0, change{kind: drop})
+	d.apply(0, change{kind: dropDir})
 	return nil
 }
 
@@ -149,7 +149,7 @@ func (n *node) save(disk vfs.FS, name string) error {
 func (d *Dir) redirect() error {
 	f := d.fs
 	f.mu.Lock()
-	open := slices.Clone(d.open)
+	open := slices.Clone(d.openFiles)
 	f.mu.Unlock()
 
 	copies := map[*file]vfs.File{}
@@ -171,7 +171,7 @@ func (d *Dir) redirect() error {
 
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	for _, h := range d.open { // some may have been closed meanwhile
+	for _, h := range d.openFiles { // some may have been closed meanwhile
 		if onDisk := copies[h]; onDisk != nil {
 			h.onDisk.Store(&onDisk)
 			h.node.data = nil

@@ -46,7 +46,7 @@ type stamp struct{ end, time int64 }
 func noAges() *ages { return &ages{clampFrom: math.MaxInt64} }
 
 func (a *ages) encode() []byte {
-	return seal(agesMagic, formatV1, func(b []byte) []byte {
+	return frameFile(agesMagic, formatV1, func(b []byte) []byte {
 		b = binary.AppendVarint(b, a.clampFrom)
 		b = binary.AppendUvarint(b, uint64(len(a.stamps)))
 		for _, s := range a.stamps {
@@ -57,11 +57,11 @@ func (a *ages) encode() []byte {
 }
 
 func decodeAges(b []byte) (*ages, error) {
-	_, b, err := unseal(agesMagic, formatV1, b)
+	_, b, err := unframeFile(agesMagic, formatV1, b)
 	if err != nil {
 		return nil, err
 	}
-	f := fields{binread.New(b, ErrCorrupt)}
+	f := fieldReader{binread.New(b, ErrCorrupt)}
 	a, before := &ages{clampFrom: f.Varint()}, stamp{0, math.MinInt64}
 	for range f.Count(2) {
 		s := stamp{f.Varint(), f.Varint()}

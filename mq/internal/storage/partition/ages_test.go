@@ -340,7 +340,7 @@ func FuzzAges(f *testing.F) {
 		f.Add(b[5 : len(b)-4])
 	}
 	f.Fuzz(func(t *testing.T, body []byte) {
-		a, err := decodeAges(seal(agesMagic, formatV1, func(b []byte) []byte { return append(b, body...) }))
+		a, err := decodeAges(frameFile(agesMagic, formatV1, func(b []byte) []byte { return append(b, body...) }))
 		if err != nil {
 			require.ErrorIs(t, err, ErrCorrupt)
 			return

@@ -73,7 +73,7 @@ func (p *Partition) assignOffsets(in *Inspected, epoch int32, now int64, res *Ap
 
 		base := next
 		if h.IsIdempotent() {
-			q := p.staged.find(p.live.st.producers, h.ProducerID)
+			q := p.staged.find(p.live.state.producers, h.ProducerID)
 			v, was, err := q.check(&h)
 			if v == fresh {
 				if err := p.Txns.check(q, &h, in.guard); err != nil {
@@ -104,7 +104,7 @@ func (p *Partition) assignOffsets(in *Inspected, epoch int32, now int64, res *Ap
 			return err
 		}
 		if h.IsIdempotent() && len(rest) > 0 {
-			p.staged.add(p.live.st.producers, &h)
+			p.staged.add(p.live.state.producers, &h)
 		}
 
 		next = h.NextOffset()
@@ -137,9 +137,10 @@ func (p *Partition) write(s *Settings, now int64, syncNow bool) error {
 		return p.store.failUnlessExhausted(err)
 	}
 
-	sync, kept := s.durable(), l.Kept()
+	// Even a topic that does not sync each append must wait until the next process would find the newest segment.
+	sync, survivesKill := s.durable(), l.Kept()
 	p.live.mu.Lock()
-	st := p.live.st
+	st := p.live.state
 	p.Txns.forgetReplicatedLocked()
 	for i := range p.headers {
 		if err := st.apply(&p.headers[i], p.records[i].Payload); err != nil {
@@ -157,9 +158,9 @@ func (p *Partition) write(s *Settings, now int64, syncNow bool) error {
 	if !sync && p.unsynced >= s.FlushMessages {
 		sync = true
 	}
-	syncNow = syncNow && s.durable() && kept
-	if !syncNow && (sync || !kept) {
-		p.pending.push(end)
+	syncNow = syncNow && s.durable() && survivesKill
+	if !syncNow && (sync || !survivesKill) {
+		p.pendingSyncs.push(end)
 	}
 	if sync {
 		p.unsynced = 0
@@ -177,7 +178,7 @@ func (p *Partition) write(s *Settings, now int64, syncNow bool) error {
 		p.live.mu.Unlock()
 	case sync:
 		l.SyncAsync(p.onSynced)
-	case !kept:
+	case !survivesKill:
 		l.KeepAsync(p.onSynced)
 	}
 	return nil
@@ -237,14 +238,14 @@ func (p *Partition) appendFollowing(epoch int32, records []byte, s *Settings, sy
 
 	p.headers, p.records = p.headers[:0], p.records[:0]
 	next := p.live.leo.Load()
-	latest := p.live.st.epochs.truncateEnd(next).latest() // the latest epoch with records
+	latest := p.live.state.epochs.truncateEnd(next).latest() // the latest epoch with records
 	for rest := records; len(rest) > 0; {
 		h, b, after, err := batch.Cut(rest)
 		if err != nil {
 			return err
 		}
 		rest = after
-		firstOfLog := len(p.headers) == 0 && p.live.st.lastBase < 0
+		firstOfLog := len(p.headers) == 0 && p.live.state.lastBatchOffset < 0
 		if firstOfLog && h.BaseOffset < next && next < h.NextOffset() {
 			if err := p.restartAt(h.BaseOffset); err != nil {
 				return err
@@ -282,8 +283,8 @@ func (p *Partition) restartAt(base int64) error {
 		return p.store.fail(err)
 	}
 	p.live.mu.Lock()
-	p.live.st.end = base
+	p.live.state.end = base
 	p.live.mu.Unlock()
-	p.store.discarded() // the batch that follows has records below the log start
+	p.store.notifyDiscard() // the batch that follows has records below the log start
 	return nil
 }

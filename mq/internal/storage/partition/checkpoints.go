@@ -22,8 +22,8 @@ const checkpointBytes = 32 << 20
 // checkpointFiles are the two newest checkpoints of a log's state. The older one serves after a truncation below the
 // newer one.
 type checkpointFiles struct {
-	dir    *directory
-	newest int64 // the log end of the newest checkpoint on disk, or -1
+	dir       *directory
+	newestEnd int64 // the log end of the newest checkpoint on disk, or -1
 }
 
 // read returns a checkpoint, or nil if the file does not exist.
@@ -44,7 +44,7 @@ func (c *checkpointFiles) read(name string) (*state, error) {
 // write stores b, the encoded state at end, as the newest checkpoint. The previous one becomes the older one.
 func (c *checkpointFiles) write(b []byte, end int64) error {
 	fsys := c.dir.cfg.FS
-	if c.newest >= 0 && c.newest != end {
+	if c.newestEnd >= 0 && c.newestEnd != end {
 		err := fsys.Rename(c.dir.path(stateFile), c.dir.path(oldStateFile))
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
@@ -54,21 +54,21 @@ func (c *checkpointFiles) write(b []byte, end int64) error {
 	if err := vfs.WriteFile(fsys, c.dir.path(stateFile), b); err != nil {
 		return err
 	}
-	c.newest = end
+	c.newestEnd = end
 	return nil
 }
 
 // dropAbove durably removes the checkpoints that reach above end or cannot be read. Other batches will get those
 // offsets (K25).
 func (c *checkpointFiles) dropAbove(end int64) error {
-	c.newest = -1
+	c.newestEnd = -1
 	for _, name := range []string{stateFile, oldStateFile} {
 		st, err := c.read(name)
 		if err == nil && st == nil {
 			continue
 		}
 		if err == nil && st.end <= end {
-			c.newest = max(c.newest, st.end)
+			c.newestEnd = max(c.newestEnd, st.end)
 			continue
 		}
 		if err := vfs.Remove(c.dir.cfg.FS, c.dir.path(name)); err != nil {
@@ -99,8 +99,8 @@ func (cp *Checkpointer) makeDue() { cp.sinceCheckpoint = max(cp.sinceCheckpoint,
 
 // writeLast leaves a checkpoint at the end of a log that has been closed.
 func (cp *Checkpointer) writeLast() error {
-	st := cp.live.st
-	if cp.files.newest == st.end && cp.sinceCheckpoint == 0 {
+	st := cp.live.state
+	if cp.files.newestEnd == st.end && cp.sinceCheckpoint == 0 {
 		return nil
 	}
 	return cp.files.write(st.encode(), st.end)
@@ -121,18 +121,18 @@ func (p *Partition) Checkpoint() error {
 	p.store.upkeepMu.lock()
 	defer p.store.upkeepMu.unlock()
 	p.cursors.closeIdle()
-	return p.Checkpoints.writeAfter(checkpointBytes)
+	return p.Checkpoints.writeIfGrownBy(checkpointBytes)
 }
 
-// writeAfter writes the state if at least atLeast bytes were appended since the last checkpoint. It holds changeMu only
-// while it encodes the state. The caller holds upkeepMu, which excludes truncations.
-func (cp *Checkpointer) writeAfter(atLeast int64) error {
+// writeIfGrownBy writes the state if at least atLeast bytes were appended since the last checkpoint. It holds changeMu
+// only while it encodes the state. The caller holds upkeepMu, which excludes truncations.
+func (cp *Checkpointer) writeIfGrownBy(atLeast int64) error {
 	cp.store.changeMu.lock()
 	if err := cp.store.usable(); err != nil || cp.sinceCheckpoint < atLeast || cp.sinceCheckpoint == 0 {
 		cp.store.changeMu.unlock()
 		return err
 	}
-	b, end := cp.live.st.encode(), cp.live.st.end
+	b, end := cp.live.state.encode(), cp.live.state.end
 	cp.sinceCheckpoint = 0
 	cp.store.changeMu.unlock()
 	return cp.files.write(b, end)
@@ -143,14 +143,14 @@ func (cp *Checkpointer) writeNow() error {
 	cp.store.changeMu.lock()
 	cp.makeDue()
 	cp.store.changeMu.unlock()
-	return cp.writeAfter(1)
+	return cp.writeIfGrownBy(1)
 }
 
 // saveProducers writes a checkpoint before batches are deleted, because a replay would no longer find their producers.
 // It only logs a failure: the disk may be full, and then the deletion must go on.
 func (cp *Checkpointer) saveProducers() {
 	cp.store.changeMu.lock()
-	due := len(cp.live.st.producers) > 0 && cp.files.newest != cp.live.st.end
+	due := len(cp.live.state.producers) > 0 && cp.files.newestEnd != cp.live.state.end
 	if due {
 		cp.makeDue() // replayed bytes are not counted
 	}
@@ -158,7 +158,7 @@ func (cp *Checkpointer) saveProducers() {
 	if !due {
 		return
 	}
-	if err := cp.writeAfter(1); err != nil {
+	if err := cp.writeIfGrownBy(1); err != nil {
 		cp.store.cfg.Logger.Warn("a checkpoint failed", "dir", cp.store.cfg.Dir, "err", err)
 	}
 }

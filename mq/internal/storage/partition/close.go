@@ -40,7 +40,7 @@ func (p *Partition) Close() error {
 	}
 
 	m := p.store.meta
-	m.dirty, m.end, m.logStart = false, p.live.st.end, p.live.logStart.Load()
+	m.dirty, m.end, m.logStart = false, p.live.state.end, p.live.logStart.Load()
 	return p.store.writeMeta(m)
 }
 
@@ -55,7 +55,7 @@ func (p *Partition) Abort() {
 // Delete closes the partition and removes its directory.
 func (p *Partition) Delete() error {
 	p.Abort()
-	if !p.store.exists {
+	if !p.store.dirExists {
 		return nil
 	}
 	return Remove(p.store.cfg.FS, p.store.cfg.Dir)

@@ -35,7 +35,7 @@ type Compactor struct {
 
 	// upkeepMu guards these fields.
 	firstDirty      firstDirty
-	tombstonesAhead futureTime // corrects compacted.since
+	tombstonesAhead futureTime // corrects a stored tombstonesSince that lies in the future
 }
 
 // Compact removes superseded records and expired tombstones, if the settings make that due at now (milliseconds), and
@@ -73,7 +73,7 @@ func (co *Compactor) compact(now, upTo int64, pace func(bytes int) error, sorts 
 	}
 	defer r.Abort()
 
-	c.narrow(r.Segments())
+	c.limitToSegments(r.Segments())
 	if err := c.findSuperseded(sorts); err != nil {
 		return 0, err
 	}
@@ -103,9 +103,9 @@ func (co *Compactor) plan(now, upTo int64) (*compaction, error) {
 	}
 
 	stored := co.store.meta.compacted
-	stored.since = co.tombstonesAhead.of(stored.since, now)
+	stored.tombstonesSince = co.tombstonesAhead.of(stored.tombstonesSince, now)
 	expiredBelow := stored.expiredBelow(now, s.Compaction.DeleteRetention)
-	if expiredBelow == 0 && co.store.meta.done >= co.live.leo.Load() {
+	if expiredBelow == 0 && co.store.meta.compactedBelow >= co.live.leo.Load() {
 		return nil, nil
 	}
 
@@ -123,9 +123,9 @@ func (co *Compactor) plan(now, upTo int64) (*compaction, error) {
 	}
 
 	upTo = co.lastStable(upTo)
-	c := &compaction{dir: &co.store.dir, closed: co.store.isClosed, log: l, settings: s, was: co.store.meta.compacted, now: now, expiredBelow: expiredBelow, epoch: noEpoch - 1}
+	c := &compaction{dir: &co.store.dir, closed: co.store.isClosed, log: l, settings: s, progressBefore: co.store.meta.compacted, now: now, expiredBelow: expiredBelow, epoch: noEpoch - 1}
 	co.live.mu.Lock()
-	c.lastBase, c.end = co.live.st.lastBase, co.live.st.end
+	c.lastBase, c.end = co.live.state.lastBatchOffset, co.live.state.end
 	co.live.mu.Unlock()
 	if !c.plan(l.Segments(), co.times, upTo, overdue > 0) {
 		return nil, nil
@@ -133,7 +133,7 @@ func (co *Compactor) plan(now, upTo int64) (*compaction, error) {
 
 	co.live.mu.Lock()
 	defer co.live.mu.Unlock()
-	c.gen, c.lastBatches, c.txns = co.live.gen, newLastBatches(co.live.st.producers, c.to), newTxnCleaner(co.live.st, c.to, upTo)
+	c.gen, c.lastBatches, c.txns = co.live.generation, newLastBatches(co.live.state.producers, c.to), newTxnCleaner(co.live.state, c.to, upTo)
 	return c, nil
 }
 
@@ -147,9 +147,9 @@ func (co *Compactor) commit(c *compaction, r *wal.Replacement) error {
 	}
 
 	co.live.mu.Lock()
-	cut := c.gen != co.live.gen
+	truncated := c.gen != co.live.generation
 	co.live.mu.Unlock()
-	if cut {
+	if truncated {
 		c.removed = 0
 		return nil
 	}
@@ -184,21 +184,22 @@ func (co *Compactor) commit(c *compaction, r *wal.Replacement) error {
 		}
 		co.cursors.closeIdle()
 		co.updateLastBatch(c)
-		co.store.discarded()
+		co.store.notifyDiscard()
 	}
 
-	m.done = max(m.done, c.covered)
-	if c.expiredBelow > 0 || m.tombstones == 0 {
-		m.tombstones, m.since = 0, 0
-		if c.tombstones {
-			m.tombstones, m.since = m.done, c.now
+	m.compactedBelow = max(m.compactedBelow, c.keysScannedTo)
+	// One range of tombstones waits for its expiry at a time. If none waits now, those that this run has kept are next.
+	if c.expiredBelow > 0 || m.tombstonesBelow == 0 {
+		m.tombstonesBelow, m.tombstonesSince = 0, 0
+		if c.keptTombstones {
+			m.tombstonesBelow, m.tombstonesSince = m.compactedBelow, c.now
 		}
 	}
 	if err := co.store.writeMeta(m); err != nil {
 		return err
 	}
 	// A checkpoint that ends within the replaced segments no longer matches the log.
-	return co.checkpoints.writeAfter(1)
+	return co.checkpoints.writeIfGrownBy(1)
 }
 
 // updateLastBatch gives the state the checksum that the log's last batch has after a compaction, and makes a checkpoint
@@ -209,8 +210,8 @@ func (co *Compactor) updateLastBatch(c *compaction) {
 	co.checkpoints.makeDue()
 	co.live.mu.Lock()
 	defer co.live.mu.Unlock()
-	if c.lastBase < c.to && co.live.st.lastBase == c.lastBase {
-		co.live.st.lastCRC = c.lastCRC
+	if c.lastBase < c.to && co.live.state.lastBatchOffset == c.lastBase {
+		co.live.state.lastCRC = c.lastCRC
 	}
 }
 
@@ -223,8 +224,8 @@ func (co *Compactor) forgetAborted(markers []int64) error {
 	}
 	co.store.changeMu.lock()
 	co.live.mu.Lock()
-	co.live.st.txns.forgetAborted(markers)
-	co.live.forgot++
+	co.live.state.txns.forgetAborted(markers)
+	co.live.abortedForgetCount++
 	co.live.mu.Unlock()
 	co.checkpoints.makeDue()
 	co.store.changeMu.unlock()
@@ -250,7 +251,7 @@ type firstDirty struct {
 // rewrites.
 func (co *Compactor) overdueByTimestamp(l *wal.Log, lagMax, now int64) (int64, error) {
 	co.live.mu.Lock()
-	at := position{co.live.gen, co.store.meta.done}
+	at := position{co.live.generation, co.store.meta.compactedBelow}
 	co.live.mu.Unlock()
 	inherited := min(co.caughtUpEnd.Load(), co.live.leo.Load())
 	if lagMax <= 0 || at.offset >= inherited {
@@ -285,20 +286,20 @@ func (co *Compactor) DirtyBytes() (n int64) {
 	co.store.upkeepMu.lock()
 	defer co.store.upkeepMu.unlock()
 	for _, s := range l.Segments() {
-		if s.Sealed && int64(s.Last) >= co.store.meta.done {
+		if s.Sealed && int64(s.Last) >= co.store.meta.compactedBelow {
 			n += s.Bytes
 		}
 	}
 	return n
 }
 
-// endInheritedTxns takes the transactions that have ended out of the file, before compaction removes their markers. The
-// caller holds upkeepMu.
+// endInheritedTxns takes the transactions that have ended out of the file of inherited producers, before compaction
+// removes their markers. The caller holds upkeepMu.
 func (co *Compactor) endInheritedTxns() error {
 	in, ended := co.store.dir.loadInherited(), false
 	co.live.mu.Lock()
 	for id, old := range in.producers {
-		if now := co.live.st.producers[id]; old.txnStart >= 0 && (now == nil || now.txnStart != old.txnStart) {
+		if now := co.live.state.producers[id]; old.txnStart >= 0 && (now == nil || now.txnStart != old.txnStart) {
 			old.txnStart, ended = -1, true
 		}
 	}

@@ -326,7 +326,7 @@ func (h *compactedHistory) compact() {
 		h.marks["erased"]++
 	}
 	for _, e := range h.model {
-		if _, ok := h.passed[e.offset]; !ok && e.value == "" && e.offset < h.store.meta.done {
+		if _, ok := h.passed[e.offset]; !ok && e.value == "" && e.offset < h.store.meta.compactedBelow {
 			h.passed[e.offset] = h.now
 		}
 	}
@@ -352,7 +352,7 @@ func (h *compactedHistory) truncate() {
 	clear(h.seq)
 	clear(h.sent)
 	for id, p := range h.state().producers {
-		for _, w := range p.window[:p.n] {
+		for _, w := range p.window[:p.batchCount] {
 			h.sent[id] = append(h.sent[id], sentBatch{w.First, int(w.Last-w.First) + 1, w.Base})
 			h.seq[id] = w.Last + 1
 		}
@@ -481,8 +481,8 @@ func (h *compactedHistory) check() {
 	}
 	for id, p := range h.state().producers {
 		q := f.state().producers[id]
-		require.Equal(h.t, p.n, q.n, "producer %d of the follower", id)
-		for i := range p.n {
+		require.Equal(h.t, p.batchCount, q.batchCount, "producer %d of the follower", id)
+		for i := range p.batchCount {
 			p, q := p.window[i], q.window[i]
 			p.Timestamp, q.Timestamp = 0, 0 // the latest record may be gone
 			require.Equal(h.t, p, q, "producer %d of the follower", id)

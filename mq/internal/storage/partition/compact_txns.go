@@ -13,24 +13,24 @@ import (
 // the producer has a later marker. It first waits as long as a tombstone: a follower that has the records but not yet
 // the marker would consider the transaction open for ever.
 type txnCleaner struct {
-	aborted       map[int64][]abortedTxn // by producer, in order
-	last          map[int64]int64        // each producer's last replicated marker, as far as it is known
-	known         map[int64]bool         // the state's producers, whose last markers a replay needs
-	open          map[int64]bool         // producers whose marker the copy has not reached yet; true if one of their batches stays
-	removedAborts []int64                // the abort markers that are removed
+	aborted          map[int64][]abortedTxn // by producer, in order
+	lastMarkerOffset map[int64]int64        // each producer's last replicated marker, as far as it is known
+	knownProducers   map[int64]bool         // the state's producers, whose last markers a replay needs
+	keepsBatchOfTxn  map[int64]bool         // producers whose marker the copy has not reached yet; true if one of their batches stays
+	removedAborts    []int64                // the abort markers that are removed
 }
 
 func newTxnCleaner(st *state, to, upTo int64) txnCleaner {
-	c := txnCleaner{aborted: map[int64][]abortedTxn{}, last: map[int64]int64{}, known: map[int64]bool{}, open: map[int64]bool{}}
+	c := txnCleaner{aborted: map[int64][]abortedTxn{}, lastMarkerOffset: map[int64]int64{}, knownProducers: map[int64]bool{}, keepsBatchOfTxn: map[int64]bool{}}
 	for _, a := range st.txns.aborted {
 		if a.First < to {
 			c.aborted[a.Producer] = append(c.aborted[a.Producer], a)
 		}
 	}
 	for id, p := range st.producers {
-		c.known[id] = true
-		if p.marker < upTo {
-			c.last[id] = p.marker
+		c.knownProducers[id] = true
+		if p.markerOffset < upTo {
+			c.lastMarkerOffset[id] = p.markerOffset
 		}
 	}
 	return c
@@ -39,7 +39,7 @@ func newTxnCleaner(st *state, to, upTo int64) txnCleaner {
 // see takes the next batch of the pass that reads the keys.
 func (c *txnCleaner) see(h *batch.Header) {
 	if h.IsControl() {
-		c.last[h.ProducerID] = max(c.last[h.ProducerID], h.BaseOffset)
+		c.lastMarkerOffset[h.ProducerID] = max(c.lastMarkerOffset[h.ProducerID], h.BaseOffset)
 	}
 }
 
@@ -63,8 +63,8 @@ func (c *txnCleaner) isAborted(h *batch.Header) bool {
 func (c *txnCleaner) noteCopied(h *batch.Header, stays bool) {
 	switch {
 	case h.IsControl():
-		delete(c.open, h.ProducerID)
+		delete(c.keepsBatchOfTxn, h.ProducerID)
 	case h.IsTransactional():
-		c.open[h.ProducerID] = stays || c.open[h.ProducerID]
+		c.keepsBatchOfTxn[h.ProducerID] = stays || c.keepsBatchOfTxn[h.ProducerID]
 	}
 }

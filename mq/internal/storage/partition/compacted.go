@@ -3,36 +3,38 @@ package partition
 // compacted is the progress of a log's compaction, as the meta file stores it. It is zero for a log that was never
 // compacted.
 type compacted struct {
-	// done is the offset below which each key has at most one record.
-	done int64
-	// tombstones is an offset, and since is the time in milliseconds at which compaction had removed the values that
-	// the tombstones below it delete. Those tombstones may be removed DeleteRetention later. Both are 0 if no tombstone
-	// waits.
-	tombstones, since int64
-	// erased: see Partition.Erased.
+	// compactedBelow is the offset below which each key has at most one record.
+	compactedBelow int64
+	// tombstonesBelow is an offset, and tombstonesSince is the time in milliseconds at which compaction had removed the
+	// values that the tombstones below it delete. Those tombstones may be removed DeleteRetention later. Both are 0 if
+	// no tombstone waits.
+	tombstonesBelow, tombstonesSince int64
+	// erased is the offset below which compaction may have removed tombstones; see Partition.Erased.
 	erased int64
 }
 
 // fields are the fields in the order of the file.
-func (c *compacted) fields() []*int64 { return []*int64{&c.done, &c.tombstones, &c.since, &c.erased} }
+func (c *compacted) fields() []*int64 {
+	return []*int64{&c.compactedBelow, &c.tombstonesBelow, &c.tombstonesSince, &c.erased}
+}
 
 func (c *compacted) valid() bool {
-	return c.erased >= 0 && 0 <= c.tombstones && c.tombstones <= c.done
+	return c.erased >= 0 && 0 <= c.tombstonesBelow && c.tombstonesBelow <= c.compactedBelow
 }
 
 // expiredBelow returns the offset below which tombstones have stayed for long enough at now, or 0.
 func (c *compacted) expiredBelow(now, deleteRetention int64) int64 {
-	if now-c.since < deleteRetention {
+	if now-c.tombstonesSince < deleteRetention {
 		return 0
 	}
-	return c.tombstones
+	return c.tombstonesBelow
 }
 
-// cut returns the progress that is left after the log is truncated to end.
-func (c compacted) cut(end int64) compacted {
-	c.done, c.tombstones, c.erased = min(c.done, end), min(c.tombstones, end), min(c.erased, end)
-	if c.tombstones == 0 {
-		c.since = 0
+// truncatedTo returns the progress that is left after the log is truncated to end.
+func (c compacted) truncatedTo(end int64) compacted {
+	c.compactedBelow, c.tombstonesBelow, c.erased = min(c.compactedBelow, end), min(c.tombstonesBelow, end), min(c.erased, end)
+	if c.tombstonesBelow == 0 {
+		c.tombstonesSince = 0
 	}
 	return c
 }

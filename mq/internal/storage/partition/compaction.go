@@ -34,34 +34,34 @@ var errCannotSort = errors.New("no space or descriptor for sorting keys")
 // compaction is one run of compaction. It reads the wal and fills a replacement, and shares no state with the
 // Partition.
 type compaction struct {
-	dir      *directory  // for the temporary file of sorted keys
-	closed   func() bool // reports whether the run must give up
-	log      *wal.Log
-	settings *Settings
-	pace     func(bytes int) error
-	was      compacted
-	gen      uint64 // of the log
-	now      int64
+	dir            *directory  // for the temporary file of sorted keys
+	closed         func() bool // reports whether the run must give up
+	log            *wal.Log
+	settings       *Settings
+	pace           func(bytes int) error
+	progressBefore compacted
+	gen            uint64 // of the log
+	now            int64
 
 	from, to      int64 // the log's first offset, and the first of the segments that stay as they are
 	lastBase, end int64 // the base offset of the log's last batch, and the log end
-	covered       int64 // the keys are known up to here
+	keysScannedTo int64 // the keys are known up to here
 	expiredBelow  int64 // tombstones below this offset are removed
 
 	// scanKeys fills latest with the offset of each new key's last record. sortKeys fills sorted with the superseded
 	// records instead.
-	latest map[superseded.Hash]int64
-	hasher superseded.Hasher
-	sorted superseded.Set
-	number uint64 // the number, in sorted, of the next record that is copied
+	latest           map[superseded.Hash]int64
+	hasher           superseded.Hasher
+	sorted           superseded.Set
+	nextRecordNumber uint64 // the number, in sorted, of the next record that is copied
 
-	lastBatches lastBatches
-	txns        txnCleaner
-	epoch       int32  // the leader epoch of the previous batch
-	erased      int64  // offset after the last removed tombstone
-	tombstones  bool   // some tombstones stayed that may be removed later
-	removed     int    // records
-	lastCRC     uint32 // the checksum of the batch at lastBase after compaction
+	lastBatches    lastBatches
+	txns           txnCleaner
+	epoch          int32  // the leader epoch of the previous batch
+	erased         int64  // offset after the last removed tombstone
+	keptTombstones bool   // some tombstones stayed that may be removed later
+	removed        int    // records
+	lastCRC        uint32 // the checksum of the batch at lastBase after compaction
 
 	section, records, packed, out []byte // scratch
 }
@@ -91,7 +91,7 @@ func (c *compaction) plan(segments []wal.SegmentInfo, times *segmentTimes, upTo 
 		}
 
 		c.to = next
-		if int64(s.Last) < c.was.done {
+		if int64(s.Last) < c.progressBefore.compactedBelow {
 			clean += s.Bytes
 			continue
 		}
@@ -120,7 +120,7 @@ func (c *compaction) findSuperseded(sorts bool) error {
 	if !sorts {
 		return c.scanKeys(compactKeysMax)
 	}
-	if err := c.scanKeys(compactFewKeys); err != nil || c.covered == c.to {
+	if err := c.scanKeys(compactFewKeys); err != nil || c.keysScannedTo == c.to {
 		return err
 	}
 	err := c.sortKeys()
@@ -134,11 +134,11 @@ func (c *compaction) findSuperseded(sorts bool) error {
 // is unique.
 func (c *compaction) scanKeys(keysMax int) error {
 	c.latest, c.hasher = map[superseded.Hash]int64{}, superseded.NewHasher()
-	c.covered = c.to
-	dirty := max(c.was.done, c.from)
+	c.keysScannedTo = c.to
+	dirty := max(c.progressBefore.compactedBelow, c.from)
 	err := c.each(dirty, func(h *batch.Header, b []byte) (bool, error) {
 		if len(c.latest) >= cmp.Or(c.settings.Compaction.keysMax, keysMax) {
-			c.covered = h.BaseOffset
+			c.keysScannedTo = h.BaseOffset
 			return false, nil
 		}
 		c.lastBatches.see(h)
@@ -169,13 +169,13 @@ func (c *compaction) scanKeys(keysMax int) error {
 func (c *compaction) sortKeys() error {
 	finder := superseded.NewFinder(c.dir.cfg.FS, c.dir.path(keysFile))
 	defer finder.Close()
-	c.latest, c.covered = nil, c.to
-	c.lastBatches.open = c.lastBatches.older().open
+	c.latest, c.keysScannedTo = nil, c.to
+	c.lastBatches.fromLog = c.lastBatches.older().fromLog
 
 	var old uint64 // records in the compacted part
 	err := c.each(c.from, func(h *batch.Header, b []byte) (bool, error) {
 		if finder.Records()-old >= cmp.Or(c.settings.Compaction.recordsMax, compactRecordsMax) {
-			c.covered = h.BaseOffset
+			c.keysScannedTo = h.BaseOffset
 			return false, nil
 		}
 		c.lastBatches.see(h)
@@ -192,7 +192,7 @@ func (c *compaction) sortKeys() error {
 				}
 			}
 		}
-		if h.NextOffset() <= c.was.done {
+		if h.NextOffset() <= c.progressBefore.compactedBelow {
 			old = finder.Records()
 		}
 		return true, nil
@@ -222,8 +222,8 @@ func (c *compaction) unpack(h *batch.Header, b []byte) ([]byte, bool) {
 	return c.section, err == nil
 }
 
-// narrow limits the run to the segments that the log lets it replace, which may be fewer than planned.
-func (c *compaction) narrow(segments []wal.SegmentInfo) {
+// limitToSegments limits the run to the segments that the log lets it replace, which may be fewer than planned.
+func (c *compaction) limitToSegments(segments []wal.SegmentInfo) {
 	if last := int64(segments[len(segments)-1].Last); last < c.to-1 {
 		all := c.log.Segments()
 		if i := sort.Search(len(all), func(i int) bool { return int64(all[i].First) > last }); i < len(all) {
@@ -311,8 +311,8 @@ func (c *compaction) reduce(h *batch.Header, b []byte) []byte {
 
 // keeps reports whether a record stays.
 func (c *compaction) keeps(rec *batch.Record) bool {
-	number := c.number
-	c.number++
+	number := c.nextRecordNumber
+	c.nextRecordNumber++
 	if rec.Key == nil {
 		return true
 	}
@@ -321,7 +321,7 @@ func (c *compaction) keeps(rec *batch.Record) bool {
 		return false
 	}
 
-	if rec.Value != nil || rec.Offset >= c.covered {
+	if rec.Value != nil || rec.Offset >= c.keysScannedTo {
 		return true
 	}
 	// Kafka never removes a log's last record, and some clients read until they see it. Only max.compaction.lag.ms
@@ -334,13 +334,13 @@ func (c *compaction) keeps(rec *batch.Record) bool {
 		c.erased = rec.Offset + 1
 		return false
 	}
-	c.tombstones = true
+	c.keptTombstones = true
 	return true
 }
 
 // drops takes the place of keeps for the records of aborted transactions, and removes them all.
 func (c *compaction) drops(*batch.Record) bool {
-	c.number++
+	c.nextRecordNumber++
 	c.removed++
 	return false
 }
@@ -348,12 +348,12 @@ func (c *compaction) drops(*batch.Record) bool {
 // dropsMarker decides whether a marker is removed, and counts it if so.
 func (c *compaction) dropsMarker(h *batch.Header) bool {
 	t := &c.txns
-	stays, begun := t.open[h.ProducerID]
-	if stays || (t.known[h.ProducerID] && t.last[h.ProducerID] <= h.BaseOffset) {
+	stays, begun := t.keepsBatchOfTxn[h.ProducerID]
+	if stays || (t.knownProducers[h.ProducerID] && t.lastMarkerOffset[h.ProducerID] <= h.BaseOffset) {
 		return false
 	}
 	if begun || h.BaseOffset >= c.expiredBelow {
-		c.tombstones = true
+		c.keptTombstones = true
 		return false
 	}
 	if _, aborted := t.abortedTxnOf(h); aborted {

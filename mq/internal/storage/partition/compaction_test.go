@@ -26,7 +26,7 @@ func TestCompactionRulesForARecord(t *testing.T) {
 		"a recent tombstone":   {batch.Record{Offset: 5, Key: key}, true, 0},
 	} {
 		c := compaction{
-			settings: &Settings{}, expiredBelow: 5, covered: 10, end: 10,
+			settings: &Settings{}, expiredBelow: 5, keysScannedTo: 10, end: 10,
 			hasher: hasher, latest: map[superseded.Hash]int64{hasher.Hash(key): 2},
 		}
 		require.Equal(t, r.stays, c.keeps(&r.record), name)

@@ -125,7 +125,7 @@ func (ig *Integrity) Scrub(from int64, bytesMax int) (next, read int64, err erro
 func (ig *Integrity) HasFiles() (has, packed bool) {
 	ig.store.changeMu.lock()
 	defer ig.store.changeMu.unlock()
-	return ig.store.exists, ig.store.cfg.Pack.Find(ig.store.cfg.Dir) != nil
+	return ig.store.dirExists, ig.store.cfg.Pack.Find(ig.store.cfg.Dir) != nil
 }
 
 // rewriteDamagedFiles replaces the damaged files beside the log.
@@ -145,11 +145,11 @@ func (ig *Integrity) rewriteDamagedFiles() error {
 		{metaFile, true, errorOf(decodeMeta), func() error { return ig.store.writeMeta(ig.store.meta) }},
 		{oldStateFile, false, errorOf(decodeState), func() error { return removeFile(ig.store.cfg.FS, ig.store.dir.path(oldStateFile)) }},
 		{stateFile, false, errorOf(decodeState), func() error {
-			ig.checkpoints.files.newest = -1 // the damaged file must not replace the older checkpoint
-			return ig.checkpoints.files.write(ig.live.st.encode(), ig.live.st.end)
+			ig.checkpoints.files.newestEnd = -1 // the damaged file must not replace the older checkpoint
+			return ig.checkpoints.files.write(ig.live.state.encode(), ig.live.state.end)
 		}},
 		{agesFile, false, errorOf(decodeAges), ig.ages.rewrite},
-		{inheritedFile, false, errorOf(decodeInherited), func() error { return ig.store.dir.saveInherited(ig.live.st.producersBelow(ig.live.logStart.Load())) }},
+		{inheritedFile, false, errorOf(decodeInherited), func() error { return ig.store.dir.saveInherited(ig.live.state.producersBelow(ig.live.logStart.Load())) }},
 	} {
 		b, err := vfs.ReadFile(ig.store.cfg.FS, ig.store.dir.path(f.name), stateFileMax)
 		if err == nil {

@@ -31,7 +31,8 @@ func removeFile(fsys vfs.FS, name string) error {
 	return nil
 }
 
-// Remove permanently deletes a partition's directory, which must not be open. R12 in mq/DESIGN.md says when it may.
+// Remove permanently deletes a partition's directory, which must not be open. The caller must know that the files are
+// obsolete, for example from the topic's tombstone. A topic's mere absence from ZooKeeper does not prove that.
 func Remove(fsys vfs.FS, dir string) error {
 	logs := filepath.Join(dir, logDir)
 	for _, d := range []string{logs, dir} {

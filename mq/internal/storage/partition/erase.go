@@ -60,7 +60,7 @@ func (er *Eraser) Erase(budget packfs.Budget) (left bool, err error) {
 
 	er.store.changeMu.lock()
 	er.live.mu.Lock()
-	exists, start, gen := er.store.exists, er.live.logStart.Load(), er.live.gen
+	exists, start, gen := er.store.dirExists, er.live.logStart.Load(), er.live.generation
 	er.live.mu.Unlock()
 	er.store.changeMu.unlock()
 	if err := er.store.usable(); err != nil {
@@ -164,7 +164,7 @@ func (er *Eraser) eraseHead(l *wal.Log, start int64, budget packfs.Budget) (rewr
 	}
 	defer r.Abort()
 	er.live.mu.Lock()
-	stubs := newStubs(er.live.st.producers)
+	stubs := newStubs(er.live.state.producers)
 	er.live.mu.Unlock()
 	if err := head.copyTo(r, stubs); err != nil {
 		return false, err
@@ -178,7 +178,7 @@ func (er *Eraser) commitHead(l *wal.Log, r *wal.Replacement, start int64) error 
 	er.store.upkeepMu.lock()
 	defer er.store.upkeepMu.unlock()
 	er.live.mu.Lock()
-	truncated := er.live.gen != er.erasure.gen
+	truncated := er.live.generation != er.erasure.gen
 	er.live.mu.Unlock()
 	if truncated {
 		return wal.ErrGone
@@ -210,7 +210,7 @@ func (er *Eraser) advanceInherited(start int64) error {
 		return nil
 	}
 	er.live.mu.Lock()
-	now := er.live.st.producersBelow(start)
+	now := er.live.state.producersBelow(start)
 	er.live.mu.Unlock()
 	return er.store.dir.saveInherited(now)
 }
@@ -219,11 +219,11 @@ func (er *Eraser) advanceInherited(start int64) error {
 func (er *Eraser) rereadLast(l *wal.Log, start int64) (bool, error) {
 	er.store.changeMu.lock()
 	defer er.store.changeMu.unlock()
-	st := er.live.st
-	if st.lastBase >= start {
+	st := er.live.state
+	if st.lastBatchOffset >= start {
 		return false, nil
 	}
-	h, err := headerAt(l, st.lastBase)
+	h, err := headerAt(l, st.lastBatchOffset)
 	if err != nil {
 		return false, err
 	}

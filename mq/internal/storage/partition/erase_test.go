@@ -118,7 +118,7 @@ func (b *bench) observe() observed {
 		o.aborted = append(o.aborted, a.Producer)
 	}
 	for id, p := range b.state().producers {
-		o.producers = append(o.producers, fmt.Sprint(id, p.epoch, p.window, p.txnStart >= 0, p.coordinatorEpoch, p.marker))
+		o.producers = append(o.producers, fmt.Sprint(id, p.epoch, p.window, p.txnStart >= 0, p.coordinatorEpoch, p.markerOffset))
 	}
 	slices.Sort(o.producers)
 	return o

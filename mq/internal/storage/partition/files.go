@@ -47,15 +47,15 @@ type meta struct {
 	compacted
 }
 
-// seal frames a file: the magic (4 bytes), the format (1), the body, and the CRC-32C of all that (4).
-func seal(magic string, format byte, body func(b []byte) []byte) []byte {
+// frameFile frames a file: the magic (4 bytes), the format (1), the body, and the CRC-32C of all that (4).
+func frameFile(magic string, format byte, body func(b []byte) []byte) []byte {
 	b := append([]byte(magic), format)
 	b = body(b)
 	return binary.BigEndian.AppendUint32(b, crc32.Checksum(b, castagnoli))
 }
 
-// unseal returns the format, which is at most newest, and the body.
-func unseal(magic string, newest byte, b []byte) (format byte, body []byte, err error) {
+// unframeFile returns the format, which is at most newest, and the body.
+func unframeFile(magic string, newest byte, b []byte) (format byte, body []byte, err error) {
 	if len(b) < 9 || string(b[:4]) != magic {
 		return 0, nil, fmt.Errorf("%w: not a %q file", ErrCorrupt, magic)
 	}
@@ -75,7 +75,7 @@ func (m *meta) encode() []byte {
 	if m.compacted != (compacted{}) {
 		format = formatV2
 	}
-	return seal(metaMagic, format, func(b []byte) []byte {
+	return frameFile(metaMagic, format, func(b []byte) []byte {
 		b = append(b, m.topicID[:]...)
 		b = binary.BigEndian.AppendUint64(b, uint64(m.logStart))
 		b = binary.BigEndian.AppendUint64(b, uint64(m.end))
@@ -94,7 +94,7 @@ func (m *meta) encode() []byte {
 }
 
 func decodeMeta(b []byte) (meta, error) {
-	format, b, err := unseal(metaMagic, formatV2, b)
+	format, b, err := unframeFile(metaMagic, formatV2, b)
 	if err != nil {
 		return meta{}, err
 	}
@@ -128,9 +128,9 @@ func (s *state) encode() []byte {
 	if s.sawMarkers() {
 		format = formatV3
 	}
-	return seal(stateMagic, format, func(b []byte) []byte {
+	return frameFile(stateMagic, format, func(b []byte) []byte {
 		b = binary.AppendVarint(b, s.end)
-		b = binary.AppendVarint(b, s.lastBase)
+		b = binary.AppendVarint(b, s.lastBatchOffset)
 		b = binary.AppendVarint(b, int64(s.lastEpoch))
 		b = binary.BigEndian.AppendUint32(b, s.lastCRC)
 		b = binary.AppendVarint(b, s.maxTime)
@@ -151,13 +151,13 @@ func (s *state) encode() []byte {
 			b = s.producers[id].encode(binary.AppendVarint(b, id))
 		}
 
-		b = binary.AppendUvarint(b, uint64(len(s.index)))
-		for _, e := range s.index {
+		b = binary.AppendUvarint(b, uint64(len(s.timeIndex)))
+		for _, e := range s.timeIndex {
 			b = binary.AppendVarint(b, e.Offset)
 			b = binary.AppendVarint(b, e.Max)
 		}
 		b = binary.AppendVarint(b, s.sinceIndex)
-		b = binary.AppendVarint(b, s.untimed)
+		b = binary.AppendVarint(b, s.untimedBelow)
 		if format == formatV3 {
 			b = s.encodeTxns(b, ids)
 		}
@@ -170,8 +170,8 @@ func (p *producer) encode(b []byte) []byte {
 	b = binary.AppendVarint(b, p.lastTimestamp)
 	b = binary.AppendVarint(b, p.txnStart)
 	b = binary.AppendVarint(b, int64(p.coordinatorEpoch))
-	b = append(b, p.n)
-	for _, w := range p.window[:p.n] {
+	b = append(b, p.batchCount)
+	for _, w := range p.window[:p.batchCount] {
 		b = binary.AppendVarint(b, int64(w.First))
 		b = binary.AppendVarint(b, int64(w.Last))
 		b = binary.AppendVarint(b, w.Base)
@@ -181,17 +181,17 @@ func (p *producer) encode(b []byte) []byte {
 	return b
 }
 
-// fields decodes the body of a file beside the log.
-type fields struct{ binread.Reader }
+// fieldReader decodes the body of a file beside the log.
+type fieldReader struct{ binread.Reader }
 
 func decodeState(b []byte) (*state, error) {
-	format, b, err := unseal(stateMagic, formatV3, b)
+	format, b, err := unframeFile(stateMagic, formatV3, b)
 	if err != nil {
 		return nil, err
 	}
-	f := fields{binread.New(b, ErrCorrupt)}
+	f := fieldReader{binread.New(b, ErrCorrupt)}
 	s := newState(f.Varint(), indexBytes)
-	s.lastBase = f.Varint()
+	s.lastBatchOffset = f.Varint()
 	s.lastEpoch = int32(f.Varint())
 	s.lastCRC = f.Uint32()
 	s.maxTime = f.Varint()
@@ -205,35 +205,35 @@ func decodeState(b []byte) (*state, error) {
 		s.producers[ids[len(ids)-1]] = f.producer()
 	}
 	for range f.Count(2) {
-		s.index = append(s.index, indexEntry{Offset: f.Varint(), Max: f.Varint()})
+		s.timeIndex = append(s.timeIndex, indexEntry{Offset: f.Varint(), Max: f.Varint()})
 	}
 
 	s.sinceIndex = f.Varint()
-	s.untimed = s.end
+	s.untimedBelow = s.end
 	if format >= formatV2 { // earlier formats trusted batch headers
-		s.untimed = f.Varint()
+		s.untimedBelow = f.Varint()
 	}
 	if format >= formatV3 {
 		f.txns(s, ids)
 	}
 
 	s.findOpen()
-	negative := s.end < 0 || s.lastBase < -1
-	badOffsets := negative || (s.lastBase >= s.end && s.end > 0)
+	negative := s.end < 0 || s.lastBatchOffset < -1
+	badOffsets := negative || (s.lastBatchOffset >= s.end && s.end > 0)
 	if f.Err() != nil || f.Len() != 0 || badOffsets {
 		return nil, fmt.Errorf("%w: checkpoint", ErrCorrupt)
 	}
 	return s, nil
 }
 
-func (f *fields) producer() *producer {
+func (f *fieldReader) producer() *producer {
 	p := &producer{
-		epoch: int16(f.Varint()), lastTimestamp: f.Varint(), txnStart: f.Varint(), coordinatorEpoch: int32(f.Varint()), marker: -1, n: f.Uint8(),
+		epoch: int16(f.Varint()), lastTimestamp: f.Varint(), txnStart: f.Varint(), coordinatorEpoch: int32(f.Varint()), markerOffset: -1, batchCount: f.Uint8(),
 	}
-	if !f.Require(p.n <= windowLen) {
-		p.n = 0
+	if !f.Require(p.batchCount <= windowLen) {
+		p.batchCount = 0
 	}
-	for i := range p.n {
+	for i := range p.batchCount {
 		p.window[i] = sequenceRange{
 			First: int32(f.Varint()), Last: int32(f.Varint()), Base: f.Varint(), End: f.Varint(), Timestamp: f.Varint(),
 		}

@@ -60,7 +60,7 @@ func TestGoldenFiles(t *testing.T) {
 	require.Equal(t, m, got)
 
 	st := goldenState(t)
-	st.untimed = 15
+	st.untimedBelow = 15
 	require.Equal(t, wantStateV2, hex.EncodeToString(st.encode()))
 	back, err := decodeState(st.encode())
 	require.NoError(t, err)
@@ -71,9 +71,9 @@ func TestGoldenFiles(t *testing.T) {
 	require.NoError(t, err)
 	back, err = decodeState(v1)
 	require.NoError(t, err)
-	back.indexEvery, st.untimed = st.indexEvery, st.end
+	back.indexEvery, st.untimedBelow = st.indexEvery, st.end
 	require.Equal(t, st, back, "all times of format 1 are in doubt")
-	_, err = decodeState(seal(stateMagic, formatV3+1, func(b []byte) []byte { return b }))
+	_, err = decodeState(frameFile(stateMagic, formatV3+1, func(b []byte) []byte { return b }))
 	require.ErrorContains(t, err, "format 4, this program knows 3")
 
 	const wantStateV3 = "56565053032624061bb38f94b06d040006020e0416061e029a0106b06d0108009c0106b06d010800080a020ed20f12a21f16f22e" +
@@ -99,7 +99,7 @@ func FuzzFiles(f *testing.F) {
 	f.Fuzz(func(t *testing.T, body []byte) {
 		// With a right checksum, so that the fields behind it are reached.
 		sealed := func(magic string, format byte) []byte {
-			return seal(magic, format, func(b []byte) []byte { return append(b, body...) })
+			return frameFile(magic, format, func(b []byte) []byte { return append(b, body...) })
 		}
 		file := sealed(metaMagic, formatV1)
 		if m, err := decodeMeta(file); err == nil {
@@ -158,13 +158,13 @@ func scenario(p *Partition) (synced int64, err error) {
 		func() error { _, err := p.produce(1, plain(3, 100, 0), 0); return err },
 		func() error { _, err := p.produce(1, idempotent(1, 0, 0, 3), 0); return err },
 		p.Flush,
-		func() error { return p.Checkpoints.writeAfter(1) },
+		func() error { return p.Checkpoints.writeIfGrownBy(1) },
 		func() error { _, err := p.produce(1, plain(3, 600, 0), 0); return err },
 		func() error { return p.Follow(2) },
 		func() error { _, err := p.AppendAsFollower(2, placed(9, 2, 3)); return err },
 		p.Flush,
 		func() error { return p.Retention.DeleteRecordsBefore(4) },
-		func() error { return p.Checkpoints.writeAfter(1) },
+		func() error { return p.Checkpoints.writeIfGrownBy(1) },
 		func() error { _, err := p.TruncateTo(2, 10); return err },
 		func() error { _, err := p.AppendAsFollower(2, placed(9, 2, 2)); return err },
 		p.Flush,

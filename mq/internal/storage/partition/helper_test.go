@@ -141,7 +141,7 @@ func (b *bench) all() []byte {
 // replayed is the state that the log alone gives.
 func (b *bench) replayed() *state {
 	b.tb.Helper()
-	if !b.store.exists {
+	if !b.store.dirExists {
 		return b.store.newState(b.LEO())
 	}
 	l, err := b.store.wal()
@@ -161,7 +161,7 @@ func (b *bench) sameAsReplay() {
 	b.tb.Helper()
 	want, got := b.replayed(), b.state()
 	require.Equal(b.tb, want.end, got.end)
-	require.Equal(b.tb, want.lastBase, got.lastBase)
+	require.Equal(b.tb, want.lastBatchOffset, got.lastBatchOffset)
 	require.Equal(b.tb, want.lastCRC, got.lastCRC)
 	first := uint64(0)
 	if l := b.store.log.Load(); l != nil {
@@ -198,16 +198,16 @@ func (b *bench) sameProducers(want, got map[int64]*producer, first int64) {
 		}
 		require.Equal(b.tb, w.epoch, g.epoch)
 		require.Equal(b.tb, w.lastTimestamp, g.lastTimestamp)
-		if w.marker != g.marker {
-			require.Equal(b.tb, int64(-1), w.marker)
-			require.Less(b.tb, g.marker, first)
+		if w.markerOffset != g.markerOffset {
+			require.Equal(b.tb, int64(-1), w.markerOffset)
+			require.Less(b.tb, g.markerOffset, first)
 		}
 		if w.txnStart != g.txnStart {
 			require.Less(b.tb, g.txnStart, first)
 		}
-		require.GreaterOrEqual(b.tb, g.n, w.n)
-		require.Equal(b.tb, w.window[:w.n], g.window[g.n-w.n:g.n])
-		for _, old := range g.window[:g.n-w.n] {
+		require.GreaterOrEqual(b.tb, g.batchCount, w.batchCount)
+		require.Equal(b.tb, w.window[:w.batchCount], g.window[g.batchCount-w.batchCount:g.batchCount])
+		for _, old := range g.window[:g.batchCount-w.batchCount] {
 			require.LessOrEqual(b.tb, old.End, first)
 		}
 	}
@@ -216,4 +216,4 @@ func (b *bench) sameProducers(want, got map[int64]*producer, first int64) {
 	}
 }
 
-func (p *Partition) state() *state { return p.live.st }
+func (p *Partition) state() *state { return p.live.state }

@@ -192,10 +192,10 @@ func asFormatV1(t *testing.T, b *bench) {
 	name := b.store.dir.path(stateFile)
 	file, err := vfs.ReadFile(b.fs, name, stateFileMax)
 	require.NoError(t, err)
-	_, body, err := unseal(stateMagic, formatV2, file)
+	_, body, err := unframeFile(stateMagic, formatV2, file)
 	require.NoError(t, err)
 	field := binary.AppendVarint(nil, 200)
 	require.True(t, bytes.HasSuffix(body, field))
-	v1 := seal(stateMagic, formatV1, func(b []byte) []byte { return append(b, bytes.TrimSuffix(body, field)...) })
+	v1 := frameFile(stateMagic, formatV1, func(b []byte) []byte { return append(b, bytes.TrimSuffix(body, field)...) })
 	require.NoError(t, vfs.WriteFile(b.fs, name, v1))
 }

@@ -14,10 +14,10 @@ type liveState struct {
 
 	// mu guards the fields below, and is never held across I/O. It also guards what has to change in one step with
 	// the state: the pending syncs, the pins and the transactions' guards.
-	mu     sync.Mutex
-	st     *state // writers hold changeMu too, so either lock is enough for reading
-	gen    uint64 // the log's generation, which each truncation or move raises
-	forgot uint64 // how often aborted transactions were forgotten
+	mu                 sync.Mutex
+	state              *state // writers hold changeMu too, so either lock is enough for reading
+	generation         uint64 // the log's generation, which each truncation or move raises
+	abortedForgetCount uint64 // how often aborted transactions were forgotten
 }
 
 // inRange checks an offset to read from.
@@ -33,12 +33,12 @@ func (live *liveState) inRange(from int64) error {
 func (live *liveState) aborted(dst []batch.AbortedTxn, from, to int64) []batch.AbortedTxn {
 	live.mu.Lock()
 	defer live.mu.Unlock()
-	return live.st.txns.appendAborted(dst, from, to)
+	return live.state.txns.appendAborted(dst, from, to)
 }
 
 // forgetCount changes whenever aborted transactions have been forgotten.
 func (live *liveState) forgetCount() uint64 {
 	live.mu.Lock()
 	defer live.mu.Unlock()
-	return live.forgot
+	return live.abortedForgetCount
 }

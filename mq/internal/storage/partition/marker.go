@@ -36,13 +36,13 @@ func (p *Partition) appendMarker(epoch int32, producer int64, producerEpoch int1
 		return res, fmt.Errorf("%w: marker of type %d for producer id %d, epoch %d", ErrInvalidRecord, m.Type, producer, producerEpoch)
 	}
 
-	q := p.live.st.producers[producer]
+	q := p.live.state.producers[producer]
 	again, err := q.checkMarker(producer, producerEpoch, m, strict)
 	if err != nil {
 		return res, err
 	}
 	if again {
-		res.BaseOffset, res.NextOffset, res.Duplicate = q.marker, q.marker+1, true
+		res.BaseOffset, res.NextOffset, res.Duplicate = q.markerOffset, q.markerOffset+1, true
 		return res, nil
 	}
 

@@ -209,12 +209,12 @@ func (p *Partition) finishMove(m *move) error {
 	if err := p.store.usable(); err != nil {
 		return err
 	}
-	if !p.store.exists {
+	if !p.store.dirExists {
 		return errors.New("partition: its directory cannot be created")
 	}
 
 	p.live.mu.Lock()
-	p.live.gen++
+	p.live.generation++
 	p.live.mu.Unlock()
 	closeCursors(p.cursors.invalidate())
 	if err := m.log.Close(); err != nil {

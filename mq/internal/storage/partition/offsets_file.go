@@ -20,7 +20,7 @@ type Offset struct {
 
 // SaveOffsets writes offsets, such as a data directory's high watermarks, to a file, atomically and durably.
 func SaveOffsets(fsys vfs.FS, name string, offsets []Offset) error {
-	return vfs.WriteFile(fsys, name, seal(offsetsMagic, formatV1, func(b []byte) []byte {
+	return vfs.WriteFile(fsys, name, frameFile(offsetsMagic, formatV1, func(b []byte) []byte {
 		b = slices.Grow(b, len(offsets)*28+4)
 		for _, o := range offsets {
 			b = append(b, o.TopicID[:]...)
@@ -40,7 +40,7 @@ func LoadOffsets(fsys vfs.FS, name string) ([]Offset, error) {
 	if err != nil {
 		return nil, err
 	}
-	if _, b, err = unseal(offsetsMagic, formatV1, b); err != nil {
+	if _, b, err = unframeFile(offsetsMagic, formatV1, b); err != nil {
 		return nil, err
 	}
 	if len(b)%28 != 0 {

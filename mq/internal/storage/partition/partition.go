@@ -41,16 +41,16 @@ type Partition struct {
 	records  []wal.Record    // scratch
 	staged   stagedProducers // scratch
 
-	syncedEnd atomic.Int64
-	pending   pendingSyncs                   // guarded by live.mu
-	onSynced  func(synced uint64, err error) // p.synced, bound once so that appends do not allocate
+	syncedEnd    atomic.Int64
+	pendingSyncs pendingSyncs                   // guarded by live.mu
+	onSynced     func(synced uint64, err error) // p.synced, bound once so that appends do not allocate
 }
 
 // newPartition connects the parts of an empty partition.
 func newPartition(cfg Config) *Partition {
 	live := new(liveState)
 	store := newLogStore(cfg, live)
-	live.st = store.newState(0)
+	live.state = store.newState(0)
 	p := &Partition{store: store, live: live, ages: ageStore{dir: &store.dir}, pins: pinSet{live: live}, epoch: noEpoch}
 	p.onSynced = p.synced
 
@@ -59,7 +59,7 @@ func newPartition(cfg Config) *Partition {
 	p.Reader = Reader{store: store, live: live, cursors: cursors}
 	p.Txns = Transactions{live: live}
 	p.ProducerExpiry = ProducerExpiry{store: store, live: live, ages: ages, times: times, expireGuards: p.Txns.expireGuards}
-	p.Checkpoints = Checkpointer{store: store, live: live, files: checkpointFiles{dir: &store.dir, newest: -1}}
+	p.Checkpoints = Checkpointer{store: store, live: live, files: checkpointFiles{dir: &store.dir, newestEnd: -1}}
 	p.Retention = Retention{store: store, live: live, checkpoints: checkpoints, cursors: cursors, pins: pins, ages: ages, times: times}
 	p.Compactor = Compactor{
 		store: store, live: live, checkpoints: checkpoints, cursors: cursors, pins: pins, times: times, lastStable: p.Txns.LastStable,
@@ -108,12 +108,12 @@ func (p *Partition) load() error {
 		return fmt.Errorf("%w: %x, not %x", ErrTopicID, m.topicID, p.store.cfg.TopicID)
 	}
 
-	p.store.meta, p.store.exists, p.unclean = m, true, m.dirty
+	p.store.meta, p.store.dirExists, p.unclean = m, true, m.dirty
 	p.store.dirty.Store(m.dirty)
 	p.store.erased.Store(m.erased)
 	if !m.dirty {
 		if st, err := p.Checkpoints.readState(stateFile); err == nil && st != nil && st.end == m.end {
-			p.Checkpoints.files.newest = st.end
+			p.Checkpoints.files.newestEnd = st.end
 			p.adopt(st, m.logStart)
 			return nil
 		}
@@ -125,7 +125,7 @@ func (p *Partition) load() error {
 func (p *Partition) adopt(st *state, logStart int64) {
 	st.raiseStart(logStart)
 	p.live.mu.Lock()
-	p.live.st = st
+	p.live.state = st
 	p.live.mu.Unlock()
 	p.live.logStart.Store(logStart)
 	p.live.leo.Store(st.end)

@@ -20,13 +20,13 @@ func emptyDirectory(t *testing.T) *directory {
 }
 
 func TestOlderCheckpointServesAfterATruncation(t *testing.T) {
-	files := checkpointFiles{dir: emptyDirectory(t), newest: -1}
+	files := checkpointFiles{dir: emptyDirectory(t), newestEnd: -1}
 	for _, end := range []int64{10, 20, 30, 30} {
 		require.NoError(t, files.write(newState(end, 0).encode(), end))
 	}
 	for _, c := range []struct{ end, left int64 }{{30, 30}, {29, 20}, {19, -1}} {
 		require.NoError(t, files.dropAbove(c.end))
-		require.Equal(t, c.left, files.newest)
+		require.Equal(t, c.left, files.newestEnd)
 	}
 }
 
@@ -82,7 +82,7 @@ func TestSegmentDatedAheadAgesFromNow(t *testing.T) {
 
 // bareStore returns the store of an empty log, without a Partition.
 func bareStore(t *testing.T) *logStore {
-	store := newLogStore(*emptyDirectory(t).cfg, &liveState{st: newState(0, indexBytes)})
+	store := newLogStore(*emptyDirectory(t).cfg, &liveState{state: newState(0, indexBytes)})
 	t.Cleanup(func() {
 		if l := store.log.Load(); l != nil {
 			require.NoError(t, l.Close())
@@ -116,22 +116,22 @@ func TestStoreReportsOnlyItsFirstFailure(t *testing.T) {
 
 func TestCheckpointWaitsForEnoughBytes(t *testing.T) {
 	store := bareStore(t)
-	cp := Checkpointer{store: store, live: store.live, files: checkpointFiles{dir: &store.dir, newest: -1}}
+	cp := Checkpointer{store: store, live: store.live, files: checkpointFiles{dir: &store.dir, newestEnd: -1}}
 	for _, newest := range []int64{-1, 2, 2, 4} {
-		store.live.st.end++
+		store.live.state.end++
 		cp.appended(50)
-		require.NoError(t, cp.writeAfter(100))
-		require.Equal(t, newest, cp.files.newest)
+		require.NoError(t, cp.writeIfGrownBy(100))
+		require.Equal(t, newest, cp.files.newestEnd)
 	}
 }
 
 func TestMarkerAfterATruncationIsNotYetStable(t *testing.T) {
-	tx := Transactions{live: &liveState{st: newState(0, indexBytes)}}
+	tx := Transactions{live: &liveState{state: newState(0, indexBytes)}}
 	require.EqualValues(t, 100, tx.LastStable(100))
 	tx.truncatedLocked(10)
 
-	tx.live.st.txns.begin(10)
-	tx.live.st.txns.end(1, 10, 20, batch.Commit)
+	tx.live.state.txns.begin(10)
+	tx.live.state.txns.end(1, 10, 20, batch.Commit)
 	tx.forgetReplicatedLocked()
 	require.EqualValues(t, 10, tx.LastStable(20))
 	require.EqualValues(t, 21, tx.LastStable(21))

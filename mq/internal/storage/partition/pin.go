@@ -35,14 +35,14 @@ type Pin struct {
 func (p *Partition) Pin() *Pin {
 	p.live.mu.Lock()
 	start := p.live.logStart.Load()
-	k := &Pin{
+	pin := &Pin{
 		Start: start, end: p.live.leo.Load(), from: start, cutAt: math.MaxInt64,
 		store: p.store, live: p.live, set: &p.pins, reader: &p.Reader, retention: &p.Retention,
 	}
-	p.pins.all = append(p.pins.all, k)
+	p.pins.all = append(p.pins.all, pin)
 	p.live.mu.Unlock()
-	k.Producers = p.ProducersBelow(start)
-	return k
+	pin.Producers = p.ProducersBelow(start)
+	return pin
 }
 
 // pinSet holds the pins of one log.
@@ -56,18 +56,18 @@ func (ps *pinSet) lowest() int64 {
 	ps.live.mu.Lock()
 	defer ps.live.mu.Unlock()
 	from := int64(math.MaxInt64)
-	for _, k := range ps.all {
-		from = min(from, k.from)
+	for _, pin := range ps.all {
+		from = min(from, pin.from)
 	}
 	return from
 }
 
 // truncatedLocked tells the pins about a truncation. st is the state after it.
 func (ps *pinSet) truncatedLocked(st *state) {
-	for _, k := range ps.all {
-		k.cutAt = min(k.cutAt, st.end)
-		if st.lastBase < 0 {
-			k.cutAt = 0
+	for _, pin := range ps.all {
+		pin.cutAt = min(pin.cutAt, st.end)
+		if st.lastBatchOffset < 0 {
+			pin.cutAt = 0
 		}
 	}
 }

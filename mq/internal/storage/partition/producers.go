@@ -26,12 +26,12 @@ type sequenceRange struct {
 // producer is what the log says of one producer id.
 type producer struct {
 	epoch            int16
-	n                uint8 // the number of batches in window
+	batchCount       uint8 // the number of batches in window
 	window           [windowLen]sequenceRange
 	lastTimestamp    int64
 	txnStart         int64 // first offset of the open transaction, -1 if none
 	coordinatorEpoch int32 // of the last marker, -1 if none
-	marker           int64 // offset of the last marker, -1 if none
+	markerOffset     int64 // offset of the last marker, -1 if none
 }
 
 // Producer describes what is known of a producer id.
@@ -45,16 +45,16 @@ type Producer struct {
 }
 
 func (p *producer) last() (sequenceRange, bool) {
-	if p.n == 0 {
+	if p.batchCount == 0 {
 		return sequenceRange{}, false
 	}
-	return p.window[p.n-1], true
+	return p.window[p.batchCount-1], true
 }
 
 // end is the offset after the producer's last batch or marker.
 func (p *producer) end() int64 {
 	last, _ := p.last()
-	return max(last.End, p.marker+1)
+	return max(last.End, p.markerOffset+1)
 }
 
 // verdict is what becomes of an idempotent batch.
@@ -78,7 +78,7 @@ func (p *producer) check(h *batch.Header) (verdict, sequenceRange, error) {
 			ErrInvalidProducerEpoch, h.ProducerID, h.ProducerEpoch, p.epoch)
 	case h.BaseSequence < 0: // a broker's own: see InspectOwn
 		return fresh, none, nil
-	case h.ProducerEpoch > p.epoch || p.n == 0:
+	case h.ProducerEpoch > p.epoch || p.batchCount == 0:
 		if h.BaseSequence != 0 {
 			return fresh, none, fmt.Errorf("%w: producer id %d begins epoch %d with sequence %d",
 				ErrOutOfOrderSequence, h.ProducerID, h.ProducerEpoch, h.BaseSequence)
@@ -87,12 +87,12 @@ func (p *producer) check(h *batch.Header) (verdict, sequenceRange, error) {
 	}
 
 	lastSeq := h.LastSequence()
-	for i := range p.n {
+	for i := range p.batchCount {
 		if w := &p.window[i]; w.First == h.BaseSequence && w.Last == lastSeq {
 			return duplicate, *w, nil
 		}
 	}
-	if prev := p.window[p.n-1].Last; h.BaseSequence != batch.AddSequence(prev, 1) {
+	if prev := p.window[p.batchCount-1].Last; h.BaseSequence != batch.AddSequence(prev, 1) {
 		return fresh, none, fmt.Errorf("%w: producer id %d, sequence %d after %d",
 			ErrOutOfOrderSequence, h.ProducerID, h.BaseSequence, prev)
 	}
@@ -102,7 +102,7 @@ func (p *producer) check(h *batch.Header) (verdict, sequenceRange, error) {
 // apply adds a batch of the log. The result depends only on the batches and their order (K22).
 func (p *producer) apply(h *batch.Header) {
 	if h.ProducerEpoch != p.epoch {
-		p.epoch, p.n, p.window = h.ProducerEpoch, 0, [windowLen]sequenceRange{}
+		p.epoch, p.batchCount, p.window = h.ProducerEpoch, 0, [windowLen]sequenceRange{}
 	}
 	p.lastTimestamp = h.MaxTimestamp
 	if h.IsTransactional() && p.txnStart < 0 {
@@ -112,28 +112,28 @@ func (p *producer) apply(h *batch.Header) {
 		return
 	}
 
-	if p.n == windowLen {
+	if p.batchCount == windowLen {
 		copy(p.window[:], p.window[1:])
-		p.n--
+		p.batchCount--
 	}
-	p.window[p.n] = sequenceRange{
+	p.window[p.batchCount] = sequenceRange{
 		First: h.BaseSequence, Last: h.LastSequence(), Base: h.BaseOffset, End: h.NextOffset(), Timestamp: h.MaxTimestamp,
 	}
-	p.n++
+	p.batchCount++
 }
 
 // applyMarker adds a transaction marker of the log.
 func (p *producer) applyMarker(h *batch.Header, m batch.Marker) {
 	if h.ProducerEpoch != p.epoch {
-		p.epoch, p.n, p.window = h.ProducerEpoch, 0, [windowLen]sequenceRange{}
+		p.epoch, p.batchCount, p.window = h.ProducerEpoch, 0, [windowLen]sequenceRange{}
 	}
 	p.lastTimestamp = h.MaxTimestamp
 	p.txnStart = -1
-	p.coordinatorEpoch, p.marker = m.CoordinatorEpoch, h.BaseOffset
+	p.coordinatorEpoch, p.markerOffset = m.CoordinatorEpoch, h.BaseOffset
 }
 
 func newProducer(h *batch.Header) *producer {
-	return &producer{epoch: h.ProducerEpoch, lastTimestamp: math.MinInt64, txnStart: -1, coordinatorEpoch: -1, marker: -1}
+	return &producer{epoch: h.ProducerEpoch, lastTimestamp: math.MinInt64, txnStart: -1, coordinatorEpoch: -1, markerOffset: -1}
 }
 
 // checkMarker returns an error if the leader must refuse a marker. again says that the log has the marker already. p is
@@ -142,7 +142,7 @@ func (p *producer) checkMarker(id int64, epoch int16, m batch.Marker, strict boo
 	if p == nil {
 		return false, nil
 	}
-	begun := p.n > 0 || p.txnStart >= 0 // this epoch has batches other than markers
+	begun := p.batchCount > 0 || p.txnStart >= 0 // this epoch has batches other than markers
 	ofEarlierTxn := strict && epoch == p.epoch && begun
 	if epoch < p.epoch || ofEarlierTxn {
 		return false, fmt.Errorf("%w: marker for producer id %d, epoch %d, newest %d", ErrInvalidProducerEpoch, id, epoch, p.epoch)
@@ -151,7 +151,7 @@ func (p *producer) checkMarker(id int64, epoch int16, m batch.Marker, strict boo
 		return false, fmt.Errorf("%w: marker for producer id %d, coordinator epoch %d, newest %d",
 			ErrCoordinatorFenced, id, m.CoordinatorEpoch, p.coordinatorEpoch)
 	}
-	return strict && epoch == p.epoch && p.marker >= 0, nil
+	return strict && epoch == p.epoch && p.markerOffset >= 0, nil
 }
 
 // continuesTxn reports whether a batch of this epoch belongs to the producer's open transaction. One that is open in an
@@ -190,7 +190,7 @@ func (t producerTable) end() int64 {
 // usedTxns reports whether some producer has an open transaction or a marker.
 func (t producerTable) usedTxns() bool {
 	for _, p := range t {
-		if p.txnStart >= 0 || p.marker >= 0 {
+		if p.txnStart >= 0 || p.markerOffset >= 0 {
 			return true
 		}
 	}

@@ -27,8 +27,8 @@ func (ex *ProducerExpiry) Expire(now, idleMax int64) error {
 	ex.expireGuards(now, idleMax)
 
 	ex.store.changeMu.lock()
-	newest := ex.live.st.producers.end()
-	stored := ex.store.exists
+	newest := ex.live.state.producers.end()
+	stored := ex.store.dirExists
 	ex.store.changeMu.unlock()
 	if newest < 0 || !stored || ex.store.usable() != nil {
 		return nil
@@ -85,5 +85,5 @@ func (ex *ProducerExpiry) forgetProducers(below int64) {
 	defer ex.store.changeMu.unlock()
 	ex.live.mu.Lock()
 	defer ex.live.mu.Unlock()
-	ex.live.st.producers.forgetBelow(below)
+	ex.live.state.producers.forgetBelow(below)
 }

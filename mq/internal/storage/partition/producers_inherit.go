@@ -40,24 +40,24 @@ func (s *state) producersBelow(offset int64) inherited {
 	out := inherited{offset, map[int64]*producer{}}
 	for id, p := range s.producers {
 		q := *p
-		for q.n > 0 && q.window[q.n-1].End > offset {
-			q.n--
-			q.window[q.n] = sequenceRange{}
+		for q.batchCount > 0 && q.window[q.batchCount-1].End > offset {
+			q.batchCount--
+			q.window[q.batchCount] = sequenceRange{}
 		}
-		if q.marker >= offset {
-			q.marker, q.coordinatorEpoch = -1, -1
+		if q.markerOffset >= offset {
+			q.markerOffset, q.coordinatorEpoch = -1, -1
 		}
 		if q.txnStart >= offset {
 			q.txnStart = -1
 		}
-		if q.n > 0 && q.n < p.n {
-			q.lastTimestamp = q.window[q.n-1].Timestamp
+		if q.batchCount > 0 && q.batchCount < p.batchCount {
+			q.lastTimestamp = q.window[q.batchCount-1].Timestamp
 		}
 
 		// A known producer without batches must start at sequence 0. One that is past 0 is left out, so that any
 		// sequence is accepted.
-		forgotten := q.n == 0 && p.n > 0 && p.window[0].First != 0
-		hasHistory := q.n > 0 || q.marker >= 0 || q.txnStart >= 0
+		forgotten := q.batchCount == 0 && p.batchCount > 0 && p.window[0].First != 0
+		hasHistory := q.batchCount > 0 || q.markerOffset >= 0 || q.txnStart >= 0
 		if hasHistory && !forgotten {
 			out.producers[id] = &q
 		}
@@ -76,9 +76,9 @@ func (s *state) inherit(in inherited) {
 				s.txns.open = append(s.txns.open, old.txnStart)
 			}
 		case p.epoch == old.epoch:
-			older := slices.DeleteFunc(old.window[:old.n], func(w sequenceRange) bool { return p.n > 0 && w.End > p.window[0].Base })
-			all := slices.Concat(older, p.window[:p.n])
-			p.n = uint8(copy(p.window[:], all[max(len(all)-windowLen, 0):]))
+			older := slices.DeleteFunc(old.window[:old.batchCount], func(w sequenceRange) bool { return p.batchCount > 0 && w.End > p.window[0].Base })
+			all := slices.Concat(older, p.window[:p.batchCount])
+			p.batchCount = uint8(copy(p.window[:], all[max(len(all)-windowLen, 0):]))
 		}
 	}
 	slices.Sort(s.txns.open)
@@ -89,26 +89,26 @@ func (in inherited) encode(bytesMax int) []byte {
 	ids := slices.SortedFunc(maps.Keys(in.producers), func(a, b int64) int {
 		return cmp.Or(cmp.Compare(in.producers[b].end(), in.producers[a].end()), cmp.Compare(a, b))
 	})
-	return seal(inheritedMagic, formatV1, func(b []byte) []byte {
+	return frameFile(inheritedMagic, formatV1, func(b []byte) []byte {
 		b = binary.AppendVarint(b, in.below)
 		for i := 0; i < len(ids) && len(b) < bytesMax; i++ {
 			p := in.producers[ids[i]]
-			b = binary.AppendVarint(p.encode(binary.AppendVarint(b, ids[i])), p.marker)
+			b = binary.AppendVarint(p.encode(binary.AppendVarint(b, ids[i])), p.markerOffset)
 		}
 		return b
 	})
 }
 
 func decodeInherited(b []byte) (inherited, error) {
-	_, b, err := unseal(inheritedMagic, formatV1, b)
+	_, b, err := unframeFile(inheritedMagic, formatV1, b)
 	if err != nil {
 		return inherited{}, err
 	}
-	f := fields{binread.New(b, ErrCorrupt)}
+	f := fieldReader{binread.New(b, ErrCorrupt)}
 	in := inherited{f.Varint(), map[int64]*producer{}}
 	for f.Len() > 0 {
 		id, p := f.Varint(), f.producer()
-		p.marker = f.Varint()
+		p.markerOffset = f.Varint()
 		if p.end() > in.below || p.txnStart >= in.below {
 			return inherited{}, fmt.Errorf("%w: producer id %d is not below offset %d", ErrCorrupt, id, in.below)
 		}
@@ -127,7 +127,7 @@ func (p *Partition) ProducersBelow(offset int64) []byte {
 		return nil
 	}
 	p.live.mu.Lock()
-	in := p.live.st.producersBelow(offset)
+	in := p.live.state.producersBelow(offset)
 	p.live.mu.Unlock()
 	if len(in.producers) == 0 {
 		return nil

@@ -168,10 +168,10 @@ func TestInheritedProducersAreBounded(t *testing.T) {
 
 // FuzzInherited decodes any body with a valid checksum. What is accepted survives another encoding.
 func FuzzInherited(f *testing.F) {
-	sample := inherited{9, map[int64]*producer{7: {n: 1, window: [windowLen]sequenceRange{{End: 4}}, txnStart: 3, marker: 1}}}.encode(math.MaxInt)
+	sample := inherited{9, map[int64]*producer{7: {batchCount: 1, window: [windowLen]sequenceRange{{End: 4}}, txnStart: 3, markerOffset: 1}}}.encode(math.MaxInt)
 	f.Add(sample[5 : len(sample)-4])
 	f.Fuzz(func(t *testing.T, body []byte) {
-		in, err := decodeInherited(seal(inheritedMagic, formatV1, func(b []byte) []byte { return append(b, body...) }))
+		in, err := decodeInherited(frameFile(inheritedMagic, formatV1, func(b []byte) []byte { return append(b, body...) }))
 		if err != nil {
 			return
 		}

@@ -82,8 +82,8 @@ func (h *history) step() {
 	case k < 14:
 		h.truncate()
 	case k < 15:
-		require.NoError(h.t, h.Checkpoints.writeAfter(1))
-		if h.Checkpoints.files.newest >= 0 {
+		require.NoError(h.t, h.Checkpoints.writeIfGrownBy(1))
+		if h.Checkpoints.files.newestEnd >= 0 {
 			h.marks["checkpoint used"]++
 		}
 	case k < 16:
@@ -206,7 +206,7 @@ func (h *history) truncate() {
 	if to <= logStart && to < before {
 		require.Equal(h.t, to, leo)
 		h.restart(leo)
-	} else if h.state().lastBase < 0 { // the batches below were in segments that are gone
+	} else if h.state().lastBatchOffset < 0 { // the batches below were in segments that are gone
 		require.Equal(h.t, logStart, leo)
 		h.restart(leo)
 	} else {
@@ -247,7 +247,7 @@ func (h *history) forget() {
 	clear(h.seq)
 	clear(h.sent)
 	for id, p := range h.state().producers {
-		for _, w := range p.window[:p.n] {
+		for _, w := range p.window[:p.batchCount] {
 			h.sent[id] = append(h.sent[id], sentBatch{w.First, int(w.End - w.Base), w.Base})
 			h.seq[id] = w.Last + 1
 		}
@@ -273,7 +273,7 @@ func (h *history) losePower() {
 	} else if synced < end {
 		h.marks["kept unsynced"]++
 	}
-	if end == logStart && h.state().lastBase < 0 {
+	if end == logStart && h.state().lastBatchOffset < 0 {
 		h.restart(end) // the tail that the log start was raised into is lost
 		return
 	}

@@ -63,7 +63,7 @@ func (p *Partition) recover() (err error) {
 		return err
 	}
 
-	if p.Checkpoints.files.newest != st.end {
+	if p.Checkpoints.files.newestEnd != st.end {
 		p.Checkpoints.unsettled.Store(l.Size())
 	}
 	p.adopt(st, logStart)
@@ -118,7 +118,7 @@ func (cp *Checkpointer) rebuild(l *wal.Log, first, end int64) (*state, error) {
 
 	// The inherited producers help unless the checkpoint is newer, or batches above them have been deleted since.
 	before := cp.store.dir.loadInherited()
-	helps := before.below >= st.end || (st.lastBase < 0 && before.below >= cp.store.meta.logStart)
+	helps := before.below >= st.end || (st.lastBatchOffset < 0 && before.below >= cp.store.meta.logStart)
 	if len(before.producers) > 0 && helps {
 		if err := replay(l, st, min(before.below, end)); err != nil {
 			return st, err
@@ -132,12 +132,12 @@ func (cp *Checkpointer) rebuild(l *wal.Log, first, end int64) (*state, error) {
 
 // fits reports whether the checkpoint describes a prefix of the log below end.
 func (s *state) fits(l *wal.Log, logStart, end int64) bool {
-	if s.lastBase < 0 || s.lastBase >= end {
+	if s.lastBatchOffset < 0 || s.lastBatchOffset >= end {
 		return false
 	}
-	h, err := headerAt(l, s.lastBase)
+	h, err := headerAt(l, s.lastBatchOffset)
 	// Erase changes the checksum of a batch that begins below the log start.
-	reduced := s.lastBase < logStart && h.BaseOffset == s.lastBase && h.LeaderEpoch == s.lastEpoch
+	reduced := s.lastBatchOffset < logStart && h.BaseOffset == s.lastBatchOffset && h.LeaderEpoch == s.lastEpoch
 	sameBatch := h.CRC == s.lastCRC || reduced
 	return err == nil && sameBatch && h.NextOffset() == s.end
 }

@@ -71,11 +71,11 @@ func (ret *Retention) raiseStart(offset int64) error {
 
 	ret.live.mu.Lock()
 	ret.live.logStart.Store(offset)
-	if ret.live.st.raiseStart(offset) {
-		ret.live.forgot++
+	if ret.live.state.raiseStart(offset) {
+		ret.live.abortedForgetCount++
 	}
 	ret.live.mu.Unlock()
-	defer ret.store.discarded()
+	defer ret.store.notifyDiscard()
 
 	l, err := ret.store.wal()
 	if err != nil {
@@ -193,6 +193,6 @@ func (ret *Retention) freeUnpinned() {
 		if err := ret.free(l, ret.live.logStart.Load()); err != nil {
 			ret.store.cfg.Logger.Warn("the segments that a backup has kept cannot be freed yet", "dir", ret.store.cfg.Dir, "err", err)
 		}
-		ret.store.discarded()
+		ret.store.notifyDiscard()
 	}
 }

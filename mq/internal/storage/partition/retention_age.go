@@ -36,7 +36,7 @@ const warnAhead = 60_000
 // before the cutoff.
 func (ret *Retention) expired(l *wal.Log, seg *wal.SegmentInfo, next, cutoff int64) (bool, error) {
 	ret.live.mu.Lock()
-	bound, gen := ret.live.st.latest(seg, next), ret.live.gen
+	bound, gen := ret.live.state.maxTimestampBound(seg, next), ret.live.generation
 	ret.live.mu.Unlock()
 	start := ret.live.logStart.Load()
 	if bound < cutoff || next <= start {
@@ -127,7 +127,7 @@ func (ret *Retention) SaveLastAppend() error {
 	defer ret.store.upkeepMu.unlock()
 	l, s := ret.store.log.Load(), ret.store.settings.Load()
 	ret.live.mu.Lock()
-	now, untimed := position{ret.live.gen, ret.live.st.end}, ret.live.st.untimed > ret.live.logStart.Load()
+	now, untimed := position{ret.live.generation, ret.live.state.end}, ret.live.state.untimedBelow > ret.live.logStart.Load()
 	ret.live.mu.Unlock()
 	if l == nil || now == ret.saved || ret.store.usable() != nil {
 		return nil
@@ -156,7 +156,7 @@ func (ret *Retention) SaveLastAppend() error {
 // returns true if a clock that was ahead has dated the first segment. It opens the log.
 func (ret *Retention) AppendedBefore(millis int64) (bool, error) {
 	ret.live.mu.Lock()
-	empty := ret.live.st.lastBase < 0
+	empty := ret.live.state.lastBatchOffset < 0
 	ret.live.mu.Unlock()
 	if empty {
 		return false, nil

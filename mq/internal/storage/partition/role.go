@@ -15,7 +15,7 @@ func (p *Partition) StartEpoch(epoch int32) error {
 	if err := p.store.usable(); err != nil {
 		return err
 	}
-	begunLater := epoch < p.epoch || epoch < p.live.st.epochs.latest()
+	begunLater := epoch < p.epoch || epoch < p.live.state.epochs.latest()
 	followsInIt := epoch == p.epoch && !p.leading
 	if epoch < 0 || begunLater || followsInIt {
 		return p.fenced("lead", epoch)
@@ -26,7 +26,7 @@ func (p *Partition) StartEpoch(epoch int32) error {
 	}
 	p.epoch, p.leading = epoch, true
 	p.live.mu.Lock()
-	p.live.st.epochs = p.live.st.epochs.assign(epoch, p.live.leo.Load())
+	p.live.state.epochs = p.live.state.epochs.assign(epoch, p.live.leo.Load())
 	p.live.mu.Unlock()
 	return nil
 }
@@ -42,8 +42,8 @@ func (p *Partition) capErased() error {
 	if err := p.store.usable(); err != nil {
 		return err
 	}
-	if !p.store.exists {
-		p.store.meta.compacted = p.store.meta.cut(p.live.leo.Load())
+	if !p.store.dirExists {
+		p.store.meta.compacted = p.store.meta.truncatedTo(p.live.leo.Load())
 		p.store.erased.Store(p.store.meta.erased)
 		return nil
 	}
@@ -91,7 +91,7 @@ func (p *Partition) checkRole(what string, epoch int32, leading bool) error {
 func (p *Partition) LatestEpoch() int32 {
 	p.live.mu.Lock()
 	defer p.live.mu.Unlock()
-	return p.live.st.epochs.latest()
+	return p.live.state.epochs.latest()
 }
 
 // EpochStart returns the offset at which an epoch's records begin; ok is false
@@ -99,14 +99,14 @@ func (p *Partition) LatestEpoch() int32 {
 func (p *Partition) EpochStart(epoch int32) (offset int64, ok bool) {
 	p.live.mu.Lock()
 	defer p.live.mu.Unlock()
-	return p.live.st.epochs.startOf(epoch)
+	return p.live.state.epochs.startOf(epoch)
 }
 
 // EpochAt returns the leader epoch at an offset, -1 if it is not known.
 func (p *Partition) EpochAt(offset int64) int32 {
 	p.live.mu.Lock()
 	defer p.live.mu.Unlock()
-	return p.live.st.epochs.at(offset)
+	return p.live.state.epochs.at(offset)
 }
 
 // EndOffsetFor answers OffsetForLeaderEpoch (KIP-101, KIP-279): the largest epoch
@@ -116,5 +116,5 @@ func (p *Partition) EpochAt(offset int64) int32 {
 func (p *Partition) EndOffsetFor(epoch int32) (int32, int64) {
 	p.live.mu.Lock()
 	defer p.live.mu.Unlock()
-	return p.live.st.epochs.endFor(epoch, p.live.leo.Load())
+	return p.live.state.epochs.endFor(epoch, p.live.leo.Load())
 }

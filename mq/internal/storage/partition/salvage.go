@@ -62,20 +62,20 @@ type Salvage struct {
 	End       int64
 	Unbounded bool
 
-	cfg     SalvageConfig
-	meta    meta
-	discard []string // damaged files that the partition can do without
-	rewrite bool     // the log or the meta file is damaged
-	changed bool     // the log may differ from the one that was written
-	put     []wal.Record
-	drop    map[uint64]bool
+	cfg        SalvageConfig
+	meta       meta
+	discard    []string // damaged files that the partition can do without
+	rewrite    bool     // the log or the meta file is damaged
+	changed    bool     // the log may differ from the one that was written
+	newBatches []wal.Record
+	drop       map[uint64]bool
 }
 
 // PlanSalvage reads all of a partition's files and changes nothing. An error means that the files could not be read, or
 // that a later release wrote them.
 func PlanSalvage(cfg SalvageConfig) (*Salvage, error) {
 	s := &Salvage{cfg: cfg, rewrite: cfg.MayLackWrites, drop: map[uint64]bool{}}
-	closed, err := s.readMeta()
+	closedCleanly, err := s.readMeta()
 	if err != nil {
 		return nil, err
 	}
@@ -83,7 +83,7 @@ func PlanSalvage(cfg SalvageConfig) (*Salvage, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := s.readLog(checkpoint, closed); err != nil {
+	if err := s.readLog(checkpoint, closedCleanly); err != nil {
 		return nil, err
 	}
 
@@ -92,14 +92,14 @@ func PlanSalvage(cfg SalvageConfig) (*Salvage, error) {
 	}
 	s.changed = s.changed || s.Unbounded
 	if len(s.Damage) == 0 && s.changed {
-		s.damaged(".", "writes to its files are lost")
+		s.noteDamage(".", "writes to its files are lost")
 	}
 	return s, nil
 }
 
 func (s *Salvage) path(name string) string { return filepath.Join(s.cfg.Dir, name) }
 
-func (s *Salvage) damaged(name string, what any) {
+func (s *Salvage) noteDamage(name string, what any) {
 	s.Damage = append(s.Damage, fmt.Sprintf("%s: %v", s.path(name), what))
 }
 
@@ -122,7 +122,7 @@ func (s *Salvage) readMeta() (closed bool, err error) {
 		return false, err
 	}
 	if s.resume(b) {
-		s.damaged(metaFile, "an earlier repair was interrupted")
+		s.noteDamage(metaFile, "an earlier repair was interrupted")
 		return !s.meta.dirty, nil
 	}
 
@@ -140,7 +140,7 @@ func (s *Salvage) readMeta() (closed bool, err error) {
 	}
 
 	s.rewrite = true
-	s.damaged(metaFile, err)
+	s.noteDamage(metaFile, err)
 	if m, err := decodeMeta(correctOneByte(b)); err == nil && m.topicID == s.cfg.TopicID {
 		s.meta = m
 		return !m.dirty, nil
@@ -149,7 +149,7 @@ func (s *Salvage) readMeta() (closed bool, err error) {
 	return false, nil
 }
 
-// correctOneByte returns a sealed file with its one wrong byte corrected, or nil.
+// correctOneByte returns a file that ends in a CRC-32C with its one wrong byte corrected, or nil.
 func correctOneByte(b []byte) []byte {
 	if len(b) < 4 {
 		return nil
@@ -185,7 +185,7 @@ func (s *Salvage) readSideFiles() (checkpoint *state, _ error) {
 			err = f.decode(b)
 		}
 		if errors.Is(err, ErrCorrupt) {
-			s.damaged(f.name, err)
+			s.noteDamage(f.name, err)
 			s.discard = append(s.discard, f.name)
 		} else if err != nil {
 			return nil, fmt.Errorf("%s: %w", s.path(f.name), err)
@@ -201,22 +201,22 @@ func (s *Salvage) readSideFiles() (checkpoint *state, _ error) {
 
 	cause, recorded, err := s.read(DamagedFile)
 	if recorded && string(cause) != salvagedText {
-		s.damaged(DamagedFile, fmt.Sprintf("the broker has found damage: %q", cause))
+		s.noteDamage(DamagedFile, fmt.Sprintf("the broker has found damage: %q", cause))
 		s.discard = append(s.discard, DamagedFile)
 	}
 	return checkpoint, err
 }
 
 // readLog finds the log's damage, and plans the batches that take the place of lost ones.
-func (s *Salvage) readLog(checkpoint *state, closed bool) error {
+func (s *Salvage) readLog(checkpoint *state, closedCleanly bool) error {
 	scan := newSalvageScan(s.meta.logStart, checkpoint)
-	found, err := wal.Salvage(s.cfg.FS, s.path(logDir), scan.whole, scan.lost)
+	found, err := wal.Salvage(s.cfg.FS, s.path(logDir), scan.addIntact, scan.addLost)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 
-	reached, end := scan.reached(int64(found.Next)), max(s.cfg.Replicated, s.End)
-	if closed {
+	reached, end := scan.intactEnd(int64(found.Next)), max(s.cfg.Replicated, s.End)
+	if closedCleanly {
 		end = max(end, s.meta.end)
 	}
 	// What looks like a torn tail is damage if acknowledged records lie behind it.
@@ -232,15 +232,15 @@ func (s *Salvage) readLog(checkpoint *state, closed bool) error {
 		default:
 			continue
 		}
-		s.damaged(name, fmt.Sprintf("at position %d: %s", f.Offset, f.Text))
+		s.noteDamage(name, fmt.Sprintf("at position %d: %s", f.Offset, f.Text))
 	}
 
 	if reached < end {
 		s.rewrite = true
-		s.damaged(logDir, fmt.Sprintf("the whole records end at offset %d, and there were records below %d", reached, end))
+		s.noteDamage(logDir, fmt.Sprintf("the whole records end at offset %d, and there were records below %d", reached, end))
 	}
-	if closed && reached > s.meta.end && s.cfg.MayLackWrites {
-		s.damaged(metaFile, "it is older than the log")
+	if closedCleanly && reached > s.meta.end && s.cfg.MayLackWrites {
+		s.noteDamage(metaFile, "it is older than the log")
 	}
 	if !s.rewrite { // the broker itself cuts off a tail that a crash has torn
 		return nil
@@ -249,7 +249,7 @@ func (s *Salvage) readLog(checkpoint *state, closed bool) error {
 	if checkpoint != nil {
 		end = max(end, checkpoint.end)
 	}
-	endUnknown := !closed && (found.Guessed || scan.gap.unbounded)
+	endUnknown := !closedCleanly && (found.Guessed || scan.gap.unbounded)
 	s.Unbounded = s.Unbounded || s.cfg.MayLackTail || endUnknown
 	scan.finish(s, reached, end)
 	s.meta.end = s.End
@@ -324,7 +324,7 @@ func (s *Salvage) repairLog(backupPath func(name string) string) error {
 	if err := vfs.WriteFile(s.cfg.FS, s.path(metaFile), s.encodeBegun()); err != nil {
 		return err
 	}
-	cfg := wal.RepairConfig{FS: s.cfg.FS, Put: s.put, Keep: func(key uint64) bool { return !s.drop[key] }}
+	cfg := wal.RepairConfig{FS: s.cfg.FS, Put: s.newBatches, Keep: func(key uint64) bool { return !s.drop[key] }}
 	if backupPath != nil {
 		cfg.Aside = func(name string) string { return backupPath(path.Join(logDir, name)) }
 	}
@@ -341,7 +341,7 @@ func (s *Salvage) backUp(name string, backupPath func(name string) string) error
 
 // encodeBegun returns the meta file of a partition whose salvage has begun.
 func (s *Salvage) encodeBegun() []byte {
-	return seal(salvagingMagic, formatV1, func(b []byte) []byte {
+	return frameFile(salvagingMagic, formatV1, func(b []byte) []byte {
 		m := s.meta.encode()
 		b = append(binary.AppendUvarint(b, uint64(len(m))), m...)
 		for _, flag := range []bool{s.changed, s.Unbounded} {
@@ -362,11 +362,11 @@ func (s *Salvage) encodeBegun() []byte {
 
 // resume restores an interrupted salvage from the meta file b. It returns false if encodeBegun did not write b.
 func (s *Salvage) resume(b []byte) bool {
-	_, b, err := unseal(salvagingMagic, formatV1, b)
+	_, b, err := unframeFile(salvagingMagic, formatV1, b)
 	if err != nil {
 		return false
 	}
-	f, next := fields{binread.New(b, ErrCorrupt)}, *s
+	f, next := fieldReader{binread.New(b, ErrCorrupt)}, *s
 	next.meta, err = decodeMeta(f.Bytes(f.Count(1)))
 	next.rewrite, next.End = true, next.meta.end
 	next.changed, next.Unbounded = f.Uint8() == 1, f.Uint8() == 1

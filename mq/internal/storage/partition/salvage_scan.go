@@ -23,31 +23,31 @@ type salvageScan struct {
 	checkpoint *state // nil if there is none
 	findings   []wal.Finding
 
-	batches int
-	last    batch.Header // if there are batches
-	gap     gap          // since the last batch
-	gaps    []gap        // those that are over
-	put     map[int64][]byte
-	drop    map[uint64]bool
-	open    map[int64]*salvagedTxn // by producer
-	ends    []missingMarker
-	aborted []Range
+	batches        int
+	last           batch.Header // if there are batches
+	gap            gap          // since the last batch
+	gaps           []gap        // those that are over
+	newBatches     map[int64][]byte
+	drop           map[uint64]bool
+	openTxns       map[int64]*salvagedTxn // by producer
+	missingMarkers []missingMarker
+	aborted        []Range
 }
 
 // gap is a run of lost batches. Until it is over, End is the least end that it can have.
 type gap struct {
 	Range
-	found     bool
-	markers   bool  // a marker may be among the batches
-	unbounded bool  // the end of its last batch is not known
-	epoch     int32 // the leader epoch and the time for batches that are put there
-	timestamp int64
+	found         bool
+	mayHaveMarker bool  // a marker may be among the batches
+	unbounded     bool  // the end of its last batch is not known
+	epoch         int32 // the leader epoch and the time for batches that are put there
+	timestamp     int64
 }
 
 func newSalvageScan(logStart int64, checkpoint *state) *salvageScan {
 	return &salvageScan{
 		logStart: logStart, checkpoint: checkpoint,
-		put: map[int64][]byte{}, drop: map[uint64]bool{}, open: map[int64]*salvagedTxn{},
+		newBatches: map[int64][]byte{}, drop: map[uint64]bool{}, openTxns: map[int64]*salvagedTxn{},
 	}
 }
 
@@ -66,13 +66,13 @@ func (s *salvageScan) parse(rec wal.Record) (h batch.Header, m batch.Marker, err
 	return h, m, err
 }
 
-// whole takes a record whose checksum in the wal is correct. If it is no valid batch, it counts as lost.
-func (s *salvageScan) whole(rec wal.Record) error {
+// addIntact takes a record whose checksum in the wal is correct. If it is no valid batch, it counts as lost.
+func (s *salvageScan) addIntact(rec wal.Record) error {
 	h, m, err := s.parse(rec)
 	if err != nil {
 		s.findings = append(s.findings, wal.Finding{Severity: wal.Corrupt, Text: fmt.Sprintf("the batch of offset %d: %v", rec.Key, err)})
 		s.drop[rec.Key] = true
-		return s.lost(wal.Loss{First: rec.Key, Last: rec.Key})
+		return s.addLost(wal.Loss{First: rec.Key, Last: rec.Key})
 	}
 	s.take(&h, m)
 	return nil
@@ -89,11 +89,11 @@ func (s *salvageScan) take(h *batch.Header, m batch.Marker) {
 	s.batches++
 }
 
-// lost adds damaged records to the current gap.
-func (s *salvageScan) lost(l wal.Loss) error {
+// addLost adds damaged records to the current gap.
+func (s *salvageScan) addLost(l wal.Loss) error {
 	h, m, err := s.parse(wal.Record{Key: l.First, Payload: l.Likely})
 	if err == nil && h.IsControl() { // a marker is so short and regular that its one-byte correction can be trusted
-		s.put[h.BaseOffset] = slices.Clone(l.Likely)
+		s.newBatches[h.BaseOffset] = slices.Clone(l.Likely)
 		s.take(&h, m)
 		return nil
 	}
@@ -106,7 +106,7 @@ func (s *salvageScan) lost(l wal.Loss) error {
 		}
 	}
 	mayBeMarker := err != nil && (l.Payload == nil || len(l.Payload) == markerBytes)
-	g.markers = g.markers || mayBeMarker
+	g.mayHaveMarker = g.mayHaveMarker || mayBeMarker
 	if err != nil { // a header that agrees with itself and with the wal is probably not where the damage is
 		if h, err = RecordHeader(wal.Record{Key: l.First, Payload: l.Payload}); err == nil && h.Count != h.LastOffsetDelta+1 {
 			err = ErrCorrupt
@@ -130,18 +130,18 @@ func (s *salvageScan) closeGap(end int64) {
 	g.End, g.epoch, g.timestamp = end, s.last.LeaderEpoch, s.last.MaxTimestamp
 	s.gaps = append(s.gaps, g)
 	if start := max(g.From, s.logStart); s.batches == 0 && start < end {
-		s.put[start] = emptyBatch(start, g.epoch, g.timestamp)
+		s.newBatches[start] = emptyBatch(start, g.epoch, g.timestamp)
 	}
-	for _, t := range s.open {
-		if g.markers {
+	for _, t := range s.openTxns {
+		if g.mayHaveMarker {
 			t.lastGapEnd = end
 		}
 	}
 }
 
-// reached returns the offset at which the intact batches end. next is the wal's next key, which counts for an empty
+// intactEnd returns the offset at which the intact batches end. next is the wal's next key, which counts for an empty
 // log.
-func (s *salvageScan) reached(next int64) int64 {
+func (s *salvageScan) intactEnd(next int64) int64 {
 	switch {
 	case s.batches > 0:
 		return max(s.logStart, s.last.NextOffset())
@@ -161,33 +161,33 @@ func (s *salvageScan) finish(plan *Salvage, reached, end int64) {
 	}
 
 	if end > max(reached, s.gap.End) || plan.Unbounded { // batches are gone without a trace
-		s.gap.found, s.gap.markers = true, true
+		s.gap.found, s.gap.mayHaveMarker = true, true
 	}
 	end = max(end, reached, s.gap.End)
 	s.gap.From = reached
 	s.closeGap(end)
 
-	for _, id := range slices.Sorted(maps.Keys(s.open)) {
+	for _, id := range slices.Sorted(maps.Keys(s.openTxns)) {
 		if plan.Unbounded {
-			s.open[id].lastGapEnd = end + 1
+			s.openTxns[id].lastGapEnd = end + 1
 		}
-		s.needsMarker(s.open[id], nil, batch.Marker{})
+		s.needsMarker(s.openTxns[id], nil, batch.Marker{})
 	}
 
 	plan.End = s.placeMarkers(plan, end)
-	if plan.End > reached && s.put[plan.End-1] == nil {
-		s.put[end-1] = emptyBatch(end-1, s.last.LeaderEpoch, s.last.MaxTimestamp)
+	if plan.End > reached && s.newBatches[plan.End-1] == nil {
+		s.newBatches[end-1] = emptyBatch(end-1, s.last.LeaderEpoch, s.last.MaxTimestamp)
 	}
 
 	for _, g := range s.gaps {
 		plan.Lost = append(plan.Lost, g.Range)
 	}
-	for offset, b := range s.put {
-		plan.put = append(plan.put, wal.Record{Key: uint64(offset), Payload: b})
+	for offset, b := range s.newBatches {
+		plan.newBatches = append(plan.newBatches, wal.Record{Key: uint64(offset), Payload: b})
 	}
-	slices.SortFunc(plan.put, func(a, b wal.Record) int { return cmp.Compare(a.Key, b.Key) })
+	slices.SortFunc(plan.newBatches, func(a, b wal.Record) int { return cmp.Compare(a.Key, b.Key) })
 	plan.Aborted, plan.drop = append(plan.Aborted, s.aborted...), s.drop
-	plan.changed = plan.changed || len(plan.Lost)+len(s.ends)+len(s.drop) > 0
+	plan.changed = plan.changed || len(plan.Lost)+len(s.missingMarkers)+len(s.drop) > 0
 }
 
 // emptyBatch returns a batch of one offset without a record, like those that compaction leaves.

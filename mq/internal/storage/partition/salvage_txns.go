@@ -70,24 +70,24 @@ func (s *salvageScan) followTxn(h *batch.Header, m batch.Marker) {
 	if !h.IsTransactional() && !h.IsControl() {
 		return
 	}
-	if t := s.open[h.ProducerID]; (t != nil && s.needsMarker(t, h, m)) || h.IsControl() {
-		delete(s.open, h.ProducerID)
+	if t := s.openTxns[h.ProducerID]; (t != nil && s.needsMarker(t, h, m)) || h.IsControl() {
+		delete(s.openTxns, h.ProducerID)
 	}
 	if h.IsControl() {
 		return
 	}
 
-	t := s.open[h.ProducerID]
+	t := s.openTxns[h.ProducerID]
 	if t == nil {
 		t = &salvagedTxn{producer: h.ProducerID}
-		s.open[h.ProducerID] = t
+		s.openTxns[h.ProducerID] = t
 	}
 	t.epoch, t.lastGapEnd = h.ProducerEpoch, 0
 	t.batches = append(t.batches, salvagedBatch{Range{h.BaseOffset, h.NextOffset()}, h.LeaderEpoch, h.MaxTimestamp})
 }
 
 // needsMarker reports whether a transaction has lost its marker before its producer's next batch, and if so adds one to
-// s.ends. next is nil at the end of the log. m is the marker in next, if that is one.
+// s.missingMarkers. next is nil at the end of the log. m is the marker in next, if that is one.
 func (s *salvageScan) needsMarker(t *salvagedTxn, next *batch.Header, m batch.Marker) bool {
 	if t.lastGapEnd == 0 {
 		return false
@@ -120,7 +120,7 @@ func (s *salvageScan) needsMarker(t *salvagedTxn, next *batch.Header, m batch.Ma
 			return false
 		}
 	}
-	s.ends = append(s.ends, need)
+	s.missingMarkers = append(s.missingMarkers, need)
 	return true
 }
 
@@ -128,8 +128,8 @@ func (s *salvageScan) needsMarker(t *salvagedTxn, next *batch.Header, m batch.Ma
 // behind the end instead, which raises it. A transaction loses its records if no offset is free before its producer's
 // next batch.
 func (s *salvageScan) placeMarkers(plan *Salvage, end int64) int64 {
-	slices.SortStableFunc(s.ends, func(a, b missingMarker) int { return cmp.Or(cmp.Compare(b.at, a.at), cmp.Compare(a.before, b.before)) })
-	for _, need := range s.ends {
+	slices.SortStableFunc(s.missingMarkers, func(a, b missingMarker) int { return cmp.Or(cmp.Compare(b.at, a.at), cmp.Compare(a.before, b.before)) })
+	for _, need := range s.missingMarkers {
 		offset, g := s.freeOffset(Range{max(need.span().End, need.at), need.before})
 		if offset < 0 && need.before == math.MaxInt64 {
 			offset, g.epoch, g.timestamp = end, s.last.LeaderEpoch, s.last.MaxTimestamp
@@ -137,11 +137,11 @@ func (s *salvageScan) placeMarkers(plan *Salvage, end int64) int64 {
 		}
 		if offset >= 0 {
 			spec := batch.Spec{BaseOffset: offset, LeaderEpoch: g.epoch, ProducerID: need.producer, ProducerEpoch: need.epoch}
-			s.put[offset] = batch.AppendMarker(nil, spec, batch.Marker{Type: need.how, Timestamp: g.timestamp})
+			s.newBatches[offset] = batch.AppendMarker(nil, spec, batch.Marker{Type: need.how, Timestamp: g.timestamp})
 			continue
 		}
 		for _, b := range need.batches {
-			s.put[b.From] = emptyBatch(b.From, b.leaderEpoch, b.timestamp)
+			s.newBatches[b.From] = emptyBatch(b.From, b.leaderEpoch, b.timestamp)
 			plan.Lost = append(plan.Lost, b.Range)
 		}
 	}
@@ -152,7 +152,7 @@ func (s *salvageScan) placeMarkers(plan *Salvage, end int64) int64 {
 func (s *salvageScan) freeOffset(within Range) (int64, gap) {
 	for _, g := range s.gaps {
 		for offset := max(g.From, within.From); offset < min(g.End, within.End); offset++ {
-			if s.put[offset] == nil {
+			if s.newBatches[offset] == nil {
 				return offset, g
 			}
 		}

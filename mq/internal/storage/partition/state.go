@@ -31,18 +31,18 @@ type indexEntry struct {
 
 // state is the result of applying the log's batches in order.
 type state struct {
-	end        int64 // log end offset
-	lastBase   int64 // base offset of the last batch, -1 if there is none
-	lastEpoch  int32 // its leader epoch
-	lastCRC    uint32
-	maxTime    int64 // of all batches, MinInt64 if there is none
-	untimed    int64 // the offset after the last batch whose time maxTime and index may not cover, or 0
-	epochs     epochs
-	producers  producerTable
-	txns       txns
-	index      []indexEntry
-	sinceIndex int64 // bytes since the last entry of the index
-	indexEvery int64 // not part of the checkpoint
+	end             int64 // log end offset
+	lastBatchOffset int64 // base offset of the last batch, -1 if there is none
+	lastEpoch       int32 // its leader epoch
+	lastCRC         uint32
+	maxTime         int64 // of all batches, MinInt64 if there is none
+	untimedBelow    int64 // the offset after the last batch whose time maxTime and index may not cover, or 0
+	epochs          epochs
+	producers       producerTable
+	txns            txns
+	timeIndex       []indexEntry
+	sinceIndex      int64 // bytes since the last entry of the index
+	indexEvery      int64 // not part of the checkpoint
 }
 
 // aheadMax is how far a timestamp may be ahead of the clock before it counts as a mistake: ten years, in milliseconds.
@@ -51,7 +51,7 @@ const aheadMax = 10 * 365 * 24 * 3600 * 1000
 // newState is the state of an empty log that begins at offset.
 func newState(offset, indexEvery int64) *state {
 	return &state{
-		end: offset, lastBase: -1, lastEpoch: -1, maxTime: math.MinInt64, producers: map[int64]*producer{}, indexEvery: indexEvery,
+		end: offset, lastBatchOffset: -1, lastEpoch: -1, maxTime: math.MinInt64, producers: map[int64]*producer{}, indexEvery: indexEvery,
 	}
 }
 
@@ -79,17 +79,17 @@ func (s *state) apply(h *batch.Header, b []byte) error {
 	}
 
 	if s.sinceIndex >= s.indexEvery {
-		s.index = append(s.index, indexEntry{Offset: h.BaseOffset, Max: s.maxTime})
+		s.timeIndex = append(s.timeIndex, indexEntry{Offset: h.BaseOffset, Max: s.maxTime})
 		s.sinceIndex = 0
 	}
 	s.sinceIndex += int64(len(b))
 	s.maxTime = max(s.maxTime, h.MaxTimestamp)
 	if h.MaxTimestamp == batch.NoTimestamp {
-		s.untimed = h.NextOffset()
+		s.untimedBelow = h.NextOffset()
 	}
 
 	s.epochs = s.epochs.assign(h.LeaderEpoch, h.BaseOffset)
-	s.end, s.lastBase, s.lastEpoch, s.lastCRC = h.NextOffset(), h.BaseOffset, h.LeaderEpoch, h.CRC
+	s.end, s.lastBatchOffset, s.lastEpoch, s.lastCRC = h.NextOffset(), h.BaseOffset, h.LeaderEpoch, h.CRC
 
 	if h.IsIdempotent() {
 		p := s.producers[h.ProducerID]
@@ -117,10 +117,10 @@ func (s *state) apply(h *batch.Header, b []byte) error {
 func (s *state) raiseStart(start int64) (forgot bool) {
 	s.epochs = s.epochs.truncateStart(start)
 	i := 0
-	for i+1 < len(s.index) && s.index[i+1].Offset <= start {
+	for i+1 < len(s.timeIndex) && s.timeIndex[i+1].Offset <= start {
 		i++
 	}
-	s.index = slices.Delete(s.index, 0, i)
+	s.timeIndex = slices.Delete(s.timeIndex, 0, i)
 	return s.txns.raiseStart(start)
 }
 
@@ -130,7 +130,7 @@ func (s *state) dropEmptyEpochs() {
 	for len(s.epochs) > 0 && s.epochs.latest() > s.lastEpoch {
 		s.epochs = s.epochs[:len(s.epochs)-1]
 	}
-	if len(s.epochs) == 0 && s.lastBase >= 0 {
+	if len(s.epochs) == 0 && s.lastBatchOffset >= 0 {
 		// All records were deleted, so the last batch's epoch began at the log end, where an empty epoch replaced it.
 		s.epochs = append(s.epochs, epochStart{s.lastEpoch, s.end})
 	}
@@ -139,7 +139,7 @@ func (s *state) dropEmptyEpochs() {
 // seekTime returns an offset below which all batches are older than ts. Older batches may also follow it.
 func (s *state) seekTime(ts, logStart int64) int64 {
 	at := logStart
-	for _, e := range s.index {
+	for _, e := range s.timeIndex {
 		if e.Max >= ts {
 			break
 		}
@@ -148,18 +148,18 @@ func (s *state) seekTime(ts, logStart int64) int64 {
 	return at
 }
 
-// latest returns an upper bound of the timestamps in a segment and before it. next is the first offset after the
-// segment. Batches without a timestamp are dated to the segment's last append, as in Kafka. So are implausible ones: a
-// single timestamp in microseconds would otherwise keep all later records for ever.
-func (s *state) latest(seg *wal.SegmentInfo, next int64) int64 {
+// maxTimestampBound returns an upper bound of the timestamps in a segment and before it. next is the first offset after
+// the segment. Batches without a timestamp are dated to the segment's last append, as in Kafka. So are implausible
+// ones: a single timestamp in microseconds would otherwise keep all later records for ever.
+func (s *state) maxTimestampBound(seg *wal.SegmentInfo, next int64) int64 {
 	t := s.maxTime
-	for _, e := range s.index {
+	for _, e := range s.timeIndex {
 		if e.Offset >= next {
 			t = e.Max
 			break
 		}
 	}
-	if int64(seg.First) < s.untimed {
+	if int64(seg.First) < s.untimedBelow {
 		t = max(t, seg.LastAppend)
 	}
 	if t > seg.LastAppend+aheadMax {

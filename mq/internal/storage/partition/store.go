@@ -30,9 +30,9 @@ type logStore struct {
 	packed atomic.Pointer[packfs.Dir] // nil unless the directory was packed in this run
 
 	// changeMu guards these fields.
-	exists bool        // the directory exists
-	fresh  bool        // the wal is new, and has yet to be reset to the log end
-	dirty  atomic.Bool // meta says that the log may have changed; Cold reads it without the lock
+	dirExists bool        // the directory exists
+	fresh     bool        // the wal is new, and has yet to be reset to the log end
+	dirty     atomic.Bool // meta says that the log may have changed; Cold reads it without the lock
 
 	meta   meta         // guarded by changeMu until dirty is set, and then by upkeepMu
 	erased atomic.Int64 // a copy of meta.erased
@@ -78,7 +78,7 @@ func (ls *logStore) markDirty() error {
 // prepareWrite returns the log, ready for a change that appends size bytes. It creates the directory if there is none,
 // and sets the meta file's dirty flag. The caller holds changeMu.
 func (ls *logStore) prepareWrite(size int) (*wal.Log, error) {
-	if !ls.exists {
+	if !ls.dirExists {
 		packed, err := ls.cfg.Pack.Add(ls.cfg.Dir, size)
 		if err != nil {
 			return nil, err
@@ -98,7 +98,7 @@ func (ls *logStore) prepareWrite(size int) (*wal.Log, error) {
 		if err := ls.writeMeta(m); err != nil {
 			return nil, err
 		}
-		ls.exists = true
+		ls.dirExists = true
 		ls.dirty.Store(true)
 	}
 
@@ -164,8 +164,8 @@ func (ls *logStore) openLog(at *Config) (*wal.Log, error) {
 // state yet.
 func (ls *logStore) verify(l *wal.Log) error {
 	ls.live.mu.Lock()
-	st := ls.live.st
-	base, end := st.lastBase, st.end
+	st := ls.live.state
+	base, end := st.lastBatchOffset, st.end
 	ls.live.mu.Unlock()
 	if base < 0 {
 		return nil
@@ -190,7 +190,7 @@ func (ls *logStore) segmentBytes(s *Settings) int64 {
 	return n
 }
 
-// writeMeta replaces the meta file. The caller holds the lock that guards p.meta.
+// writeMeta replaces the meta file. The caller holds the lock that guards ls.meta.
 func (ls *logStore) writeMeta(m meta) error {
 	if err := vfs.WriteFile(ls.cfg.FS, ls.dir.path(metaFile), m.encode()); err != nil {
 		return err
@@ -282,8 +282,8 @@ func (ls *logStore) interrupted(err error) bool {
 	return ls.usable() == nil
 }
 
-// discarded reports that records have left the log.
-func (ls *logStore) discarded() {
+// notifyDiscard reports that records have left the log.
+func (ls *logStore) notifyDiscard() {
 	if ls.cfg.OnDiscard != nil {
 		ls.cfg.OnDiscard()
 	}

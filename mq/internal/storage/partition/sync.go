@@ -40,7 +40,7 @@ func (p *Partition) requestSync() error {
 	}
 
 	p.live.mu.Lock()
-	p.pending.push(p.live.leo.Load())
+	p.pendingSyncs.push(p.live.leo.Load())
 	p.live.mu.Unlock()
 	l.SyncAsync(p.onSynced)
 	return nil
@@ -49,7 +49,7 @@ func (p *Partition) requestSync() error {
 // synced is called by the wal when the oldest pending sync has ended.
 func (p *Partition) synced(_ uint64, err error) {
 	p.live.mu.Lock()
-	end := p.pending.pop()
+	end := p.pendingSyncs.pop()
 	advanced := err == nil && end > p.syncedEnd.Load()
 	if advanced {
 		p.syncedEnd.Store(end)

@@ -33,9 +33,9 @@ func (rd *Reader) offsetForTimestamp(ts, upTo int64) (found Found, ok bool, err 
 
 	rd.live.mu.Lock()
 	logStart := rd.live.logStart.Load()
-	from := rd.live.st.seekTime(ts, logStart)
-	later := rd.live.st.maxTime >= ts
-	untimed := rd.live.st.untimed
+	from := rd.live.state.seekTime(ts, logStart)
+	later := rd.live.state.maxTime >= ts
+	untimed := rd.live.state.untimedBelow
 	rd.live.mu.Unlock()
 	upTo = min(upTo, rd.live.leo.Load())
 	if untimed > logStart {

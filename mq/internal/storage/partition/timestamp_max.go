@@ -30,8 +30,8 @@ func (rd *Reader) offsetOfMaxTimestamp(upTo int64) (Found, error) {
 	rd.live.mu.Lock()
 	from := rd.live.logStart.Load()
 	var last indexEntry
-	for _, e := range rd.live.st.index {
-		if e.Offset <= upTo && rd.live.st.untimed <= from {
+	for _, e := range rd.live.state.timeIndex {
+		if e.Offset <= upTo && rd.live.state.untimedBelow <= from {
 			last = e
 		}
 	}

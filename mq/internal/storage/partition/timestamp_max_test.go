@@ -22,7 +22,7 @@ func TestOffsetOfMaxTimestamp(t *testing.T) {
 			}
 			b.add(0, build(batch.NewSpec(), n, 200, ts, batch.None))
 		}
-		require.Greater(t, len(b.state().index), 5)
+		require.Greater(t, len(b.state().timeIndex), 5)
 		for start := int64(0); start < b.LEO(); start += 23 {
 			require.NoError(t, b.Retention.DeleteRecordsBefore(start))
 			var want Found

@@ -20,7 +20,7 @@ type Transactions struct {
 func (tx *Transactions) Producers() []Producer {
 	tx.live.mu.Lock()
 	defer tx.live.mu.Unlock()
-	return tx.live.st.producers.describe()
+	return tx.live.state.producers.describe()
 }
 
 // CoordinatorEpoch returns the coordinator epoch of the producer's last marker in this log, or -1. A coordinator with
@@ -28,7 +28,7 @@ func (tx *Transactions) Producers() []Producer {
 func (tx *Transactions) CoordinatorEpoch(producer int64) int32 {
 	tx.live.mu.Lock()
 	defer tx.live.mu.Unlock()
-	if q := tx.live.st.producers[producer]; q != nil {
+	if q := tx.live.state.producers[producer]; q != nil {
 		return q.coordinatorEpoch
 	}
 	return -1
@@ -38,7 +38,7 @@ func (tx *Transactions) CoordinatorEpoch(producer int64) int32 {
 func (tx *Transactions) Fenced(producer int64, epoch int16) bool {
 	tx.live.mu.Lock()
 	defer tx.live.mu.Unlock()
-	q := tx.live.st.producers[producer]
+	q := tx.live.state.producers[producer]
 	return q != nil && epoch < q.epoch
 }
 
@@ -55,7 +55,7 @@ func (tx *Transactions) Guard(producer int64, producerEpoch int16) uint64 {
 func (tx *Transactions) GuardSequence(producer int64, producerEpoch int16, sequence int32) uint64 {
 	tx.live.mu.Lock()
 	defer tx.live.mu.Unlock()
-	if tx.live.st.producers[producer].continuesTxn(producerEpoch) {
+	if tx.live.state.producers[producer].continuesTxn(producerEpoch) {
 		return 0
 	}
 	return tx.guards.take(producer, producerEpoch, sequence)
@@ -108,7 +108,7 @@ func (tx *Transactions) LastStable(hw int64) int64 {
 	tx.live.mu.Lock()
 	defer tx.live.mu.Unlock()
 	tx.hw = max(tx.hw, hw)
-	return max(tx.live.st.txns.lastStable(hw), min(hw, tx.live.logStart.Load()))
+	return max(tx.live.state.txns.lastStable(hw), min(hw, tx.live.logStart.Load()))
 }
 
 // Used reports whether the log has an aborted transaction, or a producer
@@ -116,7 +116,7 @@ func (tx *Transactions) LastStable(hw int64) int64 {
 func (tx *Transactions) Used() bool {
 	tx.live.mu.Lock()
 	defer tx.live.mu.Unlock()
-	return tx.live.st.producers.usedTxns() || len(tx.live.st.txns.aborted) > 0
+	return tx.live.state.producers.usedTxns() || len(tx.live.state.txns.aborted) > 0
 }
 
 // Aborted appends the aborted transactions with records in [from, to), in the order in which they were aborted.
@@ -129,7 +129,7 @@ func (tx *Transactions) StableEnd() int64 {
 	end := tx.live.leo.Load()
 	tx.live.mu.Lock()
 	defer tx.live.mu.Unlock()
-	return tx.live.st.txns.lastStable(end)
+	return tx.live.state.txns.lastStable(end)
 }
 
 // markerAppended invalidates the guard of the transaction that a marker has ended.
@@ -146,7 +146,7 @@ func (tx *Transactions) expireGuards(now, idleMax int64) {
 }
 
 // forgetReplicatedLocked forgets the transactions whose markers can no longer be truncated.
-func (tx *Transactions) forgetReplicatedLocked() { tx.live.st.txns.replicated(tx.hw) }
+func (tx *Transactions) forgetReplicatedLocked() { tx.live.state.txns.replicated(tx.hw) }
 
 // truncatedLocked records that the markers which are appended from end on are not replicated yet.
 func (tx *Transactions) truncatedLocked(end int64) { tx.hw = min(tx.hw, end) }

@@ -30,12 +30,12 @@ func (p *Partition) TruncateTo(epoch int32, offset int64) (int64, error) {
 
 	if offset >= p.live.leo.Load() {
 		p.live.mu.Lock()
-		p.live.st.dropEmptyEpochs()
+		p.live.state.dropEmptyEpochs()
 		p.live.mu.Unlock()
 		return p.live.leo.Load(), nil
 	}
 	if offset <= p.live.logStart.Load() {
-		return offset, p.startAt(offset, p.live.st.producersBelow(offset))
+		return offset, p.startAt(offset, p.live.state.producersBelow(offset))
 	}
 	if err := p.truncate(offset); err != nil {
 		return p.live.leo.Load(), p.store.fail(err)
@@ -66,7 +66,7 @@ func (p *Partition) TruncateFullyAndStartAt(epoch int32, offset, erased int64, p
 
 	m := p.store.meta
 	m.erased = erased
-	if !p.store.exists { // the first append writes it
+	if !p.store.dirExists { // the first append writes it
 		p.store.meta = m
 		p.store.erased.Store(erased)
 		return nil
@@ -89,14 +89,14 @@ func (p *Partition) truncate(offset int64) error {
 	}
 	if keep < 0 {
 		start := min(offset, p.live.logStart.Load())
-		return p.startAt(start, p.live.st.producersBelow(start))
+		return p.startAt(start, p.live.state.producersBelow(start))
 	}
 
 	logStart := min(p.live.logStart.Load(), end)
 	if err := p.lowerMeta(logStart, end); err != nil {
 		return err
 	}
-	if err := p.store.dir.saveInherited(p.live.st.producersBelow(logStart)); err != nil {
+	if err := p.store.dir.saveInherited(p.live.state.producersBelow(logStart)); err != nil {
 		return err
 	}
 	if err := p.Checkpoints.files.dropAbove(end); err != nil {
@@ -143,7 +143,7 @@ func lastBatchBelow(l *wal.Log, offset int64) (base, end int64, err error) {
 // startAt empties the log and lets it begin at offset, with the producers of earlier batches. If there is neither a
 // directory nor such a producer, it leaves the disk to the first append.
 func (p *Partition) startAt(offset int64, before inherited) error {
-	if p.store.exists || len(before.producers) > 0 {
+	if p.store.dirExists || len(before.producers) > 0 {
 		l, err := p.store.prepareWrite(0)
 		if err == nil {
 			err = p.store.dir.saveInherited(before)
@@ -181,7 +181,7 @@ func (p *Partition) lowerMeta(start, end int64) error {
 	}
 	m := p.store.meta
 	m.logStart = min(m.logStart, start)
-	m.compacted = m.compacted.cut(end)
+	m.compacted = m.compacted.truncatedTo(end)
 	if m == p.store.meta {
 		return nil
 	}
@@ -191,16 +191,16 @@ func (p *Partition) lowerMeta(start, end int64) error {
 // replaceState publishes what a truncation left.
 func (p *Partition) replaceState(st *state, logStart int64) {
 	p.live.mu.Lock()
-	p.live.st = st
+	p.live.state = st
 	p.pins.truncatedLocked(st)
-	p.live.gen++
-	p.live.forgot++
+	p.live.generation++
+	p.live.abortedForgetCount++
 	p.Txns.truncatedLocked(st.end)
 	cursors := p.cursors.invalidate()
-	p.pending.truncate(st.end)
+	p.pendingSyncs.truncate(st.end)
 
 	p.syncedEnd.Store(min(p.syncedEnd.Load(), st.end))
-	if st.lastBase < 0 {
+	if st.lastBatchOffset < 0 {
 		p.syncedEnd.Store(st.end)
 	}
 	p.live.logStart.Store(logStart)
@@ -208,5 +208,5 @@ func (p *Partition) replaceState(st *state, logStart int64) {
 	p.live.mu.Unlock()
 
 	closeCursors(cursors)
-	p.store.discarded()
+	p.store.notifyDiscard()
 }

@@ -140,7 +140,7 @@ func (s *state) sawMarkers() bool {
 		return true
 	}
 	for _, p := range s.producers {
-		if p.marker >= 0 {
+		if p.markerOffset >= 0 {
 			return true
 		}
 	}
@@ -151,7 +151,7 @@ func (s *state) sawMarkers() bool {
 // ids are the producers' ids in the file's order.
 func (s *state) encodeTxns(b []byte, ids []int64) []byte {
 	for _, id := range ids {
-		b = binary.AppendVarint(b, s.producers[id].marker)
+		b = binary.AppendVarint(b, s.producers[id].markerOffset)
 	}
 	b = binary.AppendUvarint(b, uint64(len(s.txns.ended)))
 	for _, e := range s.txns.ended {
@@ -168,9 +168,9 @@ func (s *state) encodeTxns(b []byte, ids []int64) []byte {
 }
 
 // txns reads what encodeTxns wrote. ids are those of the producers, in the file's order.
-func (f *fields) txns(s *state, ids []int64) {
+func (f *fieldReader) txns(s *state, ids []int64) {
 	for _, id := range ids {
-		s.producers[id].marker = f.Varint()
+		s.producers[id].markerOffset = f.Varint()
 	}
 	for range f.Count(2) {
 		s.txns.ended = append(s.txns.ended, endedTxn{f.Varint(), f.Varint(), 1})

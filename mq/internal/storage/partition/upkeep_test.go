@@ -75,7 +75,7 @@ func TestTimeIndex(t *testing.T) {
 	for i := range int64(60) {
 		b.add(0, plain(10, 5000, i*100))
 	}
-	require.Greater(t, len(b.state().index), 5)
+	require.Greater(t, len(b.state().timeIndex), 5)
 	for i := range int64(60) {
 		got, ok, err := b.Reader.OffsetForTimestamp(i*100+3, math.MaxInt64)
 		require.NoError(t, err)
@@ -83,9 +83,9 @@ func TestTimeIndex(t *testing.T) {
 		require.Equal(t, Found{Offset: i*10 + 3, Timestamp: i*100 + 3}, got)
 	}
 	require.Greater(t, b.state().seekTime(5000, 0), int64(400))
-	entries := len(b.state().index)
+	entries := len(b.state().timeIndex)
 	require.NoError(t, b.Retention.DeleteRecordsBefore(450))
-	require.Less(t, len(b.state().index), entries)
+	require.Less(t, len(b.state().timeIndex), entries)
 	got, ok, err := b.Reader.OffsetForTimestamp(0, math.MaxInt64)
 	require.NoError(t, err)
 	require.True(t, ok)
