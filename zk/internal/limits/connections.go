@@ -34,8 +34,8 @@ func NewConnections(total, perHost int) *Connections {
 	return &Connections{max: total, perHost: perHost, hosts: make(map[string]int), conns: make(map[net.Conn]string)}
 }
 
-// Enter admits a connection, or returns an error that names the exceeded limit. The limit per host does not apply to
-// loopback and in-memory connections. Sockets and in-memory connections are counted separately, so that clients
+// Enter admits a connection, or returns an error that names the exceeded limit. The limit per host applies only to
+// remote connections. Sockets and in-memory connections are counted separately, so that clients
 // cannot lock a node's broker out. A reserved connection may exceed the limits by ReservedMax and
 // reservedPerHostMax.
 func (l *Connections) Enter(c net.Conn, reserved bool) error {
@@ -43,7 +43,7 @@ func (l *Connections) Enter(c net.Conn, reserved bool) error {
 	if reserved {
 		extra, extraOfHost = ReservedMax, reservedPerHostMax
 	}
-	if loopback.IsExposed(c.RemoteAddr()) {
+	if IsRemote(c) {
 		host = RemoteIP(c).String()
 	}
 	l.mu.Lock()
@@ -107,7 +107,14 @@ func (l *Connections) Close() {
 	}
 }
 
-// RemoteIP returns the remote IP address, or nil for an in-memory connection, whose host is a name.
+// IsRemote reports whether the limits for other machines apply to a connection. They also apply to an in-memory host
+// whose name is an IP address, so that a test can simulate another machine.
+func IsRemote(c net.Conn) bool {
+	ip := RemoteIP(c)
+	return ip != nil && !loopback.IsHost(ip.String())
+}
+
+// RemoteIP returns the remote IP address, or nil if the connection has none, as is usual in memory.
 func RemoteIP(c net.Conn) net.IP {
 	host, _, err := net.SplitHostPort(c.RemoteAddr().String())
 	if err != nil {

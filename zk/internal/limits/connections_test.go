@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
 )
 
 type connFrom struct {
@@ -49,4 +51,28 @@ func TestWatchesOfAllConnectionsHaveALimit(t *testing.T) {
 	require.Equal(t, 64<<10, WatchBytesMax(64<<20, 1<<30))
 	require.Equal(t, 1<<20, WatchBytesMax(1<<20, 1<<29), "a low limit for each does not lower that for all")
 	require.Equal(t, 100<<20, WatchBytesMax(100<<20, 1<<30), "a higher one raises it")
+}
+
+type connAt struct {
+	net.Conn
+	remote net.Addr
+}
+
+func (c *connAt) RemoteAddr() net.Addr { return c.remote }
+
+func TestLimitOfAnAddressAppliesToOtherMachines(t *testing.T) {
+	for addr, remote := range map[net.Addr]bool{
+		memnet.Addr{Host: "10.0.0.1", Port: 1}:                 true,
+		memnet.Addr{Host: "127.0.0.1", Port: 1}:                false,
+		memnet.Addr{Host: "client", Port: 1}:                   false,
+		&net.TCPAddr{IP: net.ParseIP("fe80::1"), Zone: "eth0"}: true,
+		&net.TCPAddr{}:           false, // a tunnel may know no address
+		&net.UnixAddr{Name: "@"}: false,
+	} {
+		conns := NewConnections(10, 1)
+		require.NoError(t, conns.Enter(&connAt{remote: addr}, false))
+
+		err := conns.Enter(&connAt{remote: addr}, false)
+		require.Equal(t, remote, err != nil, "%v: %v", addr, err)
+	}
 }

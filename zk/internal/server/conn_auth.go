@@ -14,12 +14,12 @@ import (
 	"strings"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/base/loopback"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/security/digestmd5"
 	"github.com/vivarium-go/vivarium/internal/security/tlskeys"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
+	"github.com/vivarium-go/vivarium/zk/internal/limits"
 	"github.com/vivarium-go/vivarium/zk/internal/passwords"
 	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
@@ -173,9 +173,9 @@ func (c *conn) refuseAuth(h *jute.RequestHeader, why error) error {
 	return why
 }
 
-// delayRefusal slows down password guessing. Clients on the memory network are in this process, and are not delayed.
+// delayRefusal slows down password guessing. A client without an IP address, such as one in memory, is not delayed.
 func (c *conn) delayRefusal() {
-	if !loopback.IsPrivate(c.net.RemoteAddr()) {
+	if limits.RemoteIP(c.net) != nil {
 		_ = retry.Sleep(c.ctx, authRefusedPause)
 	}
 }

@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/base/loopback"
 	"github.com/vivarium-go/vivarium/zk/internal/identity"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 	"github.com/vivarium-go/vivarium/zk/internal/limits"
@@ -168,7 +167,7 @@ func (f *frontend) checkSessionLimits(c *conn, reserved bool) error {
 	if limit := f.cfg.SessionsMax; limit > 0 && sessions-extra >= int64(limit) {
 		return fmt.Errorf("%w: %d", errSessionsMany, sessions)
 	}
-	if !loopback.IsExposed(c.net.RemoteAddr()) || f.cfg.SessionRateMax < 0 {
+	if !limits.IsRemote(c.net) || f.cfg.SessionRateMax < 0 {
 		return nil
 	}
 	if !newSessions.Take(f.cfg.SessionRateMax, time.Since(f.started)) {
