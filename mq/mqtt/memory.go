@@ -40,8 +40,8 @@ func (c *Config) memoryParts() memoryParts {
 		stored: rest / 4,
 	}
 
-	if c.MemoryBytesMax == 0 { // the default grows, so that ConnectionsMax clients with TLS fit
-		const bytesEach = 64 << 10
+	if c.MemoryBytesMax == 0 { // the default grows, so that ConnectionsMax clients with TLS and WebSockets fit
+		const bytesEach = (connectionBytes + gateway.UsualTransportBytes) * 8 / 7 // Grant leaves an eighth
 		needed := min(c.ConnectionsMax, math.MaxInt/4/bytesEach) * bytesEach
 		more := max(needed-parts.connections, 0)
 		parts.connections += more

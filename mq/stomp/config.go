@@ -53,7 +53,8 @@ type Config struct {
 	QueuesMax int
 	// BindingsMax bounds the bindings of all gateways, and likewise the consumers. 0: 100,000.
 	BindingsMax int
-	// MemoryBytesMax bounds the sum of what clients make this gateway hold. 0: 512 MiB.
+	// MemoryBytesMax bounds the sum of what clients make this gateway hold. 0: 512 MiB, plus what TLS and
+	// WebSockets need.
 	MemoryBytesMax int
 	// UserMemoryBytesMax is the share of MemoryBytesMax that the clients of one user may take. 0: all of it.
 	UserMemoryBytesMax int

@@ -22,6 +22,10 @@ const (
 	headerBytes = 128
 )
 
+// UsualTransportBytes is enough for TLS and a WebSocket with a browser's request. The gateways' default budgets allow
+// that much for each of ConnectionsMax clients.
+const UsualTransportBytes = tlsBytes + upgradedBytes + 16<<10
+
 // Origin is where a connection comes from.
 type Origin struct {
 	Address string

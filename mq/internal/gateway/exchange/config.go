@@ -49,6 +49,10 @@ type Settings struct {
 	gatewayName string       // in the znodes of the gateway's connections
 	limitLogger *slog.Logger // the Logger as it was configured; nil stands for slog.Default
 	defined     *definitions.File
+
+	// freeTransportBytes is how much of a connection's TLS and WebSocket is bounded by ConnectionsMax instead of the
+	// budget. It is 0 if MemoryBytesMax was set.
+	freeTransportBytes int
 }
 
 // Check returns the settings of a gateway for a protocol. It reports every violation that shows without listening or
@@ -58,6 +62,9 @@ func (c Config) Check(protocol string) (Settings, error) {
 	cfg.Name = cmp.Or(c.Name, "amqp")
 	cfg.ACL = c.cluster().ACL(c.ACL)
 	cfg.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
+	if c.MemoryBytesMax == 0 {
+		cfg.freeTransportBytes = gateway.UsualTransportBytes
+	}
 
 	pkg := cfg.packageName()
 	errs := []error{cfg.endpoint().Check(), gateway.CheckName(pkg, cfg.Name), gateway.FillLimits(pkg, []gateway.Limit{

@@ -79,7 +79,8 @@ func (br *Broker) Login(ctx context.Context, who Credentials) (_ *Connection, er
 	}
 
 	c := b.newConnection(u, principal, who.User)
-	if err := c.account.Grant(connectionBytes + who.TransportBytes); err != nil {
+	transportBytes := max(who.TransportBytes-b.cfg.freeTransportBytes, 0)
+	if err := c.account.Grant(connectionBytes + transportBytes); err != nil {
 		c.cancel(nil)
 		b.releaseLocked(u)
 		return nil, Refuse(NotAllowed, "%v", err)

@@ -158,3 +158,22 @@ func TestCopiesForManyQueuesStayWithinTheBudget(t *testing.T) {
 		require.Equal(s, 2, c.status(fmt.Sprint(queues-1)).Messages)
 	})
 }
+
+func TestDefaultBudgetAdmitsConnectionsMaxWebSockets(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		const connections = 10_000
+		browser := exchange.Credentials{TransportBytes: 100 << 10}
+		g := s.startWith(exchange.Config{ConnectionsMax: connections})
+		for range connections {
+			_, err := g.Login(s.ctx, browser)
+			require.NoError(s, err)
+		}
+
+		g = s.startWith(exchange.Config{MemoryBytesMax: 16 << 20})
+		var err error
+		for range 200 {
+			_, err = g.Login(s.ctx, browser)
+		}
+		s.refused(exchange.NotAllowed, "MemoryBytesMax", err)
+	})
+}
