@@ -191,6 +191,12 @@ func (f *injectFile) WriteAt(p []byte, off int64) (int, error) {
 	return f.f.WriteAt(p, off)
 }
 
+// UnwrapForWrite returns the wrapped file, to a caller that allocates n bytes at off by a system call of its own. The
+// hook sees that as a write.
+func (f *injectFile) UnwrapForWrite(off int64, n int) (File, error) {
+	return f.f, f.i.fail(Op{Kind: OpWrite, Name: f.name, Off: off, Len: n})
+}
+
 func (f *injectFile) Sync() error {
 	if err := f.i.fail(Op{Kind: OpSync, Name: f.name}); err != nil {
 		if m, ok := f.f.(*memFile); ok && errors.Is(err, ErrSyncLost) {

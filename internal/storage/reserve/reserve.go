@@ -88,7 +88,7 @@ func (r *Reserve) Grow(size int64) error {
 	if vfs.InMemory(r.disk) {
 		return r.extend(size)
 	}
-	if allocate(sendfile.Of(r.file), r.Size(), size) {
+	if allocate(r.osFile(size), r.Size(), size) {
 		r.size.Store(size)
 		return nil
 	}
@@ -104,6 +104,24 @@ func (r *Reserve) Grow(size int64) error {
 		}
 	}
 	return nil
+}
+
+// injectedFile is a file of vfs.Inject, which the servers of an ensemble in one process use.
+type injectedFile interface {
+	UnwrapForWrite(off int64, n int) (vfs.File, error)
+}
+
+// osFile returns the operating system's file in which the reserve may be allocated up to size, or nil.
+func (r *Reserve) osFile(size int64) *os.File {
+	injected, ok := r.file.(injectedFile)
+	if !ok {
+		return sendfile.Of(r.file)
+	}
+	file, err := injected.UnwrapForWrite(r.Size(), int(size-r.Size()))
+	if err != nil {
+		return nil // smaller writes may still succeed
+	}
+	return sendfile.Of(file)
 }
 
 // extend is Grow in memory, where a file's length takes space but no memory.

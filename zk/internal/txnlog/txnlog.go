@@ -86,6 +86,9 @@ func Create(fsys vfs.FS, dir string, bootstrap bool) error {
 	if err != nil || !fresh || !bootstrap {
 		return err
 	}
+	if marked, _ := HasBootstrapMark(fsys, dir); marked { // after an error the mark is written again
+		return vfs.SyncDir(fsys, dir) // its writer may have ended before this step
+	}
 	if err := vfs.MakeDir(fsys, dir); err != nil {
 		return err
 	}
