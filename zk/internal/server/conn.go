@@ -224,6 +224,13 @@ func (c *conn) enqueueLocked(op *operation) bool {
 	return true
 }
 
+// idle reports whether all earlier requests have their replies.
+func (c *conn) idle() bool {
+	c.queue.Lock()
+	defer c.queue.Unlock()
+	return c.queue.head == nil
+}
+
 // waitIdle waits until all earlier requests have their replies. It returns false if the connection ends first.
 func (c *conn) waitIdle() bool {
 	c.queue.Lock()

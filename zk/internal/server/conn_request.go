@@ -427,7 +427,9 @@ func (q *requestReader) sync(h *jute.RequestHeader, body *jute.Reader) error {
 	if body.Err() != nil {
 		return q.replyInOrder(h, jute.CodeMarshallingError)
 	}
-	q.flush()
+	if mustWait := !q.synced || !q.c.idle(); mustWait { // otherwise the replies to one read leave in one write
+		q.flush()
+	}
 	if !q.c.waitIdle() {
 		return io.EOF
 	}
