@@ -17,6 +17,7 @@ import (
 type natsOf struct {
 	servers     int
 	inProcess   bool // clients connect in memory, else over TCP
+	noPort      bool // the server does not listen on TCP
 	disk, fsync bool // streams are files, synced at each message or every two minutes
 	workQueue   bool // the stream deletes what is acknowledged
 }
@@ -52,7 +53,7 @@ func (s *natsServers) start(dir string) error {
 	}
 	for i := range s.of.servers {
 		o := &server.Options{
-			ServerName: fmt.Sprint("n", i), Host: "127.0.0.1", Port: server.RANDOM_PORT, NoLog: true, NoSigs: true,
+			ServerName: fmt.Sprint("n", i), Host: "127.0.0.1", Port: server.RANDOM_PORT, NoLog: true, NoSigs: true, DontListen: s.of.noPort,
 			JetStream: true, StoreDir: filepath.Join(dir, fmt.Sprint(i)), JetStreamMaxMemory: 8 << 30, JetStreamMaxStore: 40 << 30, SyncAlways: s.of.fsync,
 		}
 		if s.of.servers > 1 {

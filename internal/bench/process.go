@@ -90,9 +90,11 @@ func (p *process) awaitOutput(ctx context.Context, pattern string) (string, erro
 }
 
 // processorTime is the user and system time of all threads that the process has had.
-func (p *process) processorTime() (time.Duration, error) {
+func (p *process) processorTime() (time.Duration, error) { return processorTimeOf(p.cmd.Process.Pid) }
+
+func processorTimeOf(pid int) (time.Duration, error) {
 	var ts unix.Timespec
-	err := unix.ClockGettime(int32(^p.cmd.Process.Pid<<3|2), &ts) // the clock that clock_getcpuclockid(3) returns
+	err := unix.ClockGettime(int32(^pid<<3|2), &ts) // the clock that clock_getcpuclockid(3) returns
 	return time.Duration(ts.Nano()), err
 }
 
