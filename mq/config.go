@@ -71,8 +71,8 @@ type Config struct {
 	// ZookeeperSessionTimeout overrides its SessionTimeout; its OnState and ReadOnly fields are ignored.
 	Zookeeper zk.ClientConfig
 	// ZookeeperSessionTimeout (zookeeper.session.timeout.ms) is how long the broker may be silent before the cluster
-	// considers it dead. 0: 1 s, which suits a single process; across machines 6-18 s is usual. A broker whose port
-	// refuses connections is replaced sooner
+	// considers it dead. 0: 1 s, which suits a single process; across machines 6-18 s is usual. A Cluster of one
+	// broker and one server without a Network takes 6 s. A broker whose port refuses connections is replaced sooner
 	// (https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/faults.md).
 	ZookeeperSessionTimeout time.Duration
 	// ZookeeperSetACL (zookeeper.set.acl) lets only clients with this broker's login to the ensemble (SASL, Auth or TLS

@@ -13,6 +13,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/timer"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
@@ -197,12 +198,13 @@ func (c *Consumer) commitLast(ctx context.Context) error {
 // offsets as soon as a reset has found them, and the offsets that would expire. It renews the latter as soon as it has
 // the partitions, since the consumer may not live for a whole interval.
 func (c *Consumer) keepCommits() {
-	auto := time.Tick(c.cfg.AutoCommitInterval) // nil without an interval
+	auto := timer.NewInterval(c.cfg.AutoCommitInterval)
 	r := renewal{succeeded: time.Now()}
 	for {
 		scope := commitStarts
 		select {
-		case <-auto:
+		case <-auto.Due():
+			auto.Advance()
 			scope = commitConsumed
 		case <-c.found:
 		case <-c.assigned:

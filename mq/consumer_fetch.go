@@ -244,6 +244,9 @@ func (f *consumerFetcher) run() {
 		if err == nil && bufferFull {
 			f.idle(bufferFullWait)
 		}
+		if err == nil && !bufferFull && pause == 0 {
+			f.awaitActivity(items)
+		}
 		if err == nil || f.ctx.Err() != nil {
 			continue
 		}
@@ -276,6 +279,22 @@ func (f *consumerFetcher) idle(pause time.Duration) {
 	case <-f.wake:
 	case <-timer:
 	case <-f.c.ctx.Done():
+	}
+}
+
+// awaitActivity puts off the next fetch while a test's cluster is in idle mode, if the last one has brought nothing for
+// its items. An append ends that mode, and so does a fault.
+func (f *consumerFetcher) awaitActivity(items []fetchItem) {
+	pace := f.c.c.pool.Pace()
+	if !pace.Idle() {
+		return
+	}
+
+	f.c.mu.Lock()
+	hasWork := slices.ContainsFunc(items, func(it fetchItem) bool { return it.pp.fetchOffset != it.offset || it.pp.failures > 0 })
+	f.c.mu.Unlock()
+	if !hasWork {
+		pace.WaitWhileIdleOr(f.c.ctx, f.wake)
 	}
 }
 

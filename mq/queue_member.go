@@ -13,6 +13,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/beat"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
@@ -273,7 +274,7 @@ func (n *renewals) resume(m *shareMember) {
 
 // run renews the members of one round until none is left. When the client closes, their receivers resume them.
 func (n *renewals) run(c *Client, key renewalKey) {
-	for retry.Sleep(c.ctx, key.interval) == nil {
+	for retry.Sleep(c.ctx, beat.Within(key.interval)) == nil {
 		var members []*shareMember
 		var list []share.Renewal
 		n.mu.Lock()

@@ -213,7 +213,7 @@ func (cn *clientConn) readFrame() ([]byte, error) {
 func (cn *clientConn) keepAlive(ctx context.Context) {
 	third := cn.timeout / 3
 	ping := min(third, 10*time.Second)
-	early := min(beat.IdlePeriod, ping/2) // how early a ping may be sent, to share a timer beat
+	early := beat.Slack(ping) // how early a ping may be sent, to share a timer beat
 	t := time.NewTimer(min(ping-cn.leaseAge(cn.age(), 0), lookPeriod))
 	defer t.Stop()
 	var probe redial.Probe
@@ -263,7 +263,7 @@ func (cn *clientConn) keepAlive(ctx context.Context) {
 				}
 			})
 		}
-		if idle >= ping-early {
+		if idle > ping-early {
 			pinged = now
 			cn.pingDue.Store(true)
 			cn.wakeIdle()

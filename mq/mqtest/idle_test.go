@@ -2,6 +2,7 @@ package mqtest_test
 
 import (
 	"context"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -75,6 +76,59 @@ func BenchmarkIdleWeek(b *testing.B) {
 			})
 		})
 	}
+}
+
+// startConsumer starts a member of a group on a new topic t. The channel gets the values that it handles.
+func startConsumer(t *testing.T, c *mqtest.Cluster) <-chan string {
+	c.CreateTopic("t", 3)
+	consumer, err := c.Connect().NewConsumer(mq.ConsumerConfig{Group: "g", Topics: []string{"t"}})
+	require.NoError(t, err)
+	values := make(chan string, 1)
+	go consumer.Handle(t.Context(), mq.HandleConfig{}, func(_ context.Context, r *mq.Record) error {
+		values <- string(r.Value)
+		return nil
+	})
+	return values
+}
+
+func BenchmarkIdleHour(b *testing.B) {
+	run := func(name string, idle time.Duration, prepare func(*testing.T, *mqtest.Cluster)) {
+		b.Run(name, func(b *testing.B) {
+			for b.Loop() {
+				example.Test(func(t *testing.T) {
+					synctest.Test(t, func(t *testing.T) {
+						prepare(t, mqtest.Start(t))
+						time.Sleep(idle)
+					})
+				})
+			}
+		})
+	}
+	withConsumer := func(t *testing.T, c *mqtest.Cluster) { startConsumer(t, c) }
+	run("consumer", time.Hour, withConsumer)
+	run("first-minute", time.Minute, withConsumer)
+	run("no-client", time.Hour, func(_ *testing.T, c *mqtest.Cluster) { c.CreateTopic("t", 3) })
+}
+
+func TestConsumerStopsPollingInIdleMode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := mqtest.Start(t)
+		values := startConsumer(t, c)
+		var fetches atomic.Int64
+		c.Inject(kmsg.Fetch, mqtest.Fault{When: func(*mqtest.Request) bool {
+			fetches.Add(1)
+			return false
+		}})
+		time.Sleep(10 * time.Minute)
+		require.Positive(t, fetches.Swap(0))
+		time.Sleep(time.Minute)
+		require.Less(t, fetches.Load(), int64(20), "polls of three brokers would make 360")
+
+		c.Produce("t", "a")
+		produced := time.Now()
+		require.Equal(t, "a", <-values)
+		require.Zero(t, time.Since(produced))
+	})
 }
 
 func TestFailoverAfterIdleMode(t *testing.T) {

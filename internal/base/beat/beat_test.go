@@ -37,3 +37,14 @@ func TestWithin(t *testing.T) {
 		}
 	})
 }
+
+func TestLongWaitsEndOnWholeSeconds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for d := 2 * QuietPeriod; d < 5*QuietPeriod; d += 170 * time.Millisecond {
+			got := Within(d)
+			require.True(t, d-Slack(d) < got && got <= d, "%v for %v", got, d)
+			require.Zero(t, time.Now().Add(got).Nanosecond())
+			testwait.Sleep(d)
+		}
+	})
+}

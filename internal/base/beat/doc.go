@@ -8,6 +8,10 @@ import "time"
 // instants.
 const IdlePeriod = 100 * time.Millisecond
 
+// QuietPeriod is the timer period of a part that has no peer to watch and no deadline near. A lone broker with its
+// server and its clients wakes up only at these instants.
+const QuietPeriod = time.Second
+
 // Timer fires at the next multiple of its period on the wall clock.
 type Timer struct {
 	*time.Timer
@@ -21,6 +25,9 @@ func New(period time.Duration) Timer { return (*Pace)(nil).New(period) }
 // Again restarts a timer that has fired.
 func (t Timer) Again() { t.pace.Reset(t.Timer, until(t.period)) }
 
+// AgainQuiet is Again, but for the next multiple of QuietPeriod.
+func (t Timer) AgainQuiet() { t.pace.Reset(t.Timer, Next(t.period/8, QuietPeriod)) }
+
 // until returns the time to the next multiple of period. It skips one that is very near: if the wall clock lags, that
 // is the instant for which the timer has just fired.
 func until(period time.Duration) time.Duration {
@@ -32,11 +39,20 @@ func Next(least, period time.Duration) time.Duration {
 	return least + period - time.Duration(uint64(time.Now().Add(least).UnixNano())%uint64(period))
 }
 
-// Within shortens a wait that may end early, so that it ends on a multiple of IdlePeriod. It takes off less than
-// IdlePeriod, and less than half.
+// Within shortens a wait that may end early, so that it ends on a multiple of QuietPeriod or else of IdlePeriod. It
+// takes off less than Slack(d).
 func Within(d time.Duration) time.Duration {
 	if d < 2*IdlePeriod {
 		return d
 	}
-	return Next(d-IdlePeriod, IdlePeriod)
+	period := Slack(d)
+	return Next(d-period, period)
+}
+
+// Slack returns how early a wait may end so that it shares an instant with other timers. That is half of it at most.
+func Slack(d time.Duration) time.Duration {
+	if d >= 2*QuietPeriod {
+		return QuietPeriod
+	}
+	return min(IdlePeriod, d/2)
 }

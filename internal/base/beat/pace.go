@@ -144,7 +144,10 @@ func (p *Pace) ResetWithin(t *time.Timer, d, limit time.Duration) (stretched boo
 
 // WaitWhileIdle waits until the round ends, the cluster wakes or ctx ends. If the cluster is awake it returns false at
 // once.
-func (p *Pace) WaitWhileIdle(ctx context.Context) bool {
+func (p *Pace) WaitWhileIdle(ctx context.Context) bool { return p.WaitWhileIdleOr(ctx, nil) }
+
+// WaitWhileIdleOr is WaitWhileIdle that also ends with a receive from work.
+func (p *Pace) WaitWhileIdleOr(ctx context.Context, work <-chan struct{}) bool {
 	if p == nil {
 		return false
 	}
@@ -163,6 +166,7 @@ func (p *Pace) WaitWhileIdle(ctx context.Context) bool {
 	select {
 	case <-t.C:
 	case <-woken:
+	case <-work:
 	case <-ctx.Done():
 	}
 	return true

@@ -6,11 +6,18 @@
 // waiting.
 package stall
 
-import "sync/atomic"
+import (
+	"sync/atomic"
+
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+)
 
 // Detector measures for how long calls have been outstanding. The zero value is ready. Only one goroutine at a time may
 // call Tick; the other methods are safe for concurrent use.
 type Detector struct {
+	// Begun rings at each Begin, for an observer that does not tick while the detector is Idle.
+	Begun wake.Alarm
+
 	round atomic.Uint32
 	open  [2]atomic.Int32
 	age   int // ticks since the round began
@@ -23,6 +30,7 @@ type Call struct{ open *atomic.Int32 }
 func (d *Detector) Begin() Call {
 	open := &d.open[d.round.Load()%2]
 	open.Add(1)
+	d.Begun.Ring()
 	return Call{open}
 }
 

@@ -26,6 +26,28 @@ func Reset(t *time.Timer, d time.Duration) <-chan time.Time {
 	return t.C
 }
 
+// Interval replaces a time.Ticker whose tick may fall due while its goroutine does other work. It needs no Stop.
+type Interval struct {
+	period time.Duration
+	next   time.Time
+}
+
+// NewInterval returns an Interval that is first due after period, or never if period is not positive.
+func NewInterval(period time.Duration) *Interval {
+	return &Interval{period: period, next: time.Now().Add(period)}
+}
+
+// Due returns a channel for one wait for the next tick. After a receive from it, the caller calls Advance.
+func (i *Interval) Due() <-chan time.Time {
+	if i.period <= 0 {
+		return nil
+	}
+	return After(time.Until(i.next))
+}
+
+// Advance begins the next period.
+func (i *Interval) Advance() { i.next = time.Now().Add(i.period) }
+
 func elapsed() <-chan time.Time {
 	c := make(chan time.Time)
 	close(c)

@@ -2,14 +2,17 @@ package coordinator
 
 import (
 	"cmp"
+	"context"
 	"log/slog"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
 	"github.com/vivarium-go/vivarium/internal/base/clock"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
 // Config configures a Coordinator.
@@ -38,13 +41,17 @@ type Coordinator[M fsm.Machine] struct {
 	cfg   Config[M]
 	wg    sync.WaitGroup
 	wake  chan struct{}
-	alarm alarm
 	ended chan struct{} // closed by Close
+
+	alarm  wake.Alarm    // brings the next tick forward, at most once between two ticks
+	rung   chan struct{} // the alarm signals it
+	rungAt time.Time     // belongs to tick
 
 	mu struct {
 		sync.RWMutex
 		closed bool
 		shards map[int32]*Shard[M]
+		added  chan struct{} // closed and replaced with each new shard
 	}
 	// roles holds the latest unapplied role of each partition.
 	roles struct {
@@ -63,7 +70,7 @@ type role struct {
 func New[M fsm.Machine](cfg Config[M]) *Coordinator[M] {
 	c := &Coordinator[M]{cfg: cfg, wake: make(chan struct{}, 1), ended: make(chan struct{})}
 	c.mu.shards, c.roles.m = map[int32]*Shard[M]{}, map[int32]role{}
-	c.alarm.rung = make(chan struct{}, 1)
+	c.rung, c.mu.added = make(chan struct{}, 1), make(chan struct{})
 	return c
 }
 
@@ -130,7 +137,9 @@ func (c *Coordinator[M]) follow(partition int32, r role) {
 	s := newShard(&c.cfg, &c.alarm, partition, r)
 	c.mu.shards[partition] = s
 	c.wg.Go(s.run)
-	c.alarm.ring()
+	c.alarm.Ring()
+	close(c.mu.added)
+	c.mu.added = make(chan struct{})
 }
 
 // Shard returns a partition's shard, nil if this broker does not lead it.
@@ -138,6 +147,30 @@ func (c *Coordinator[M]) Shard(partition int32) *Shard[M] {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	return c.mu.shards[partition]
+}
+
+// shardWaitMax bounds AwaitShard.
+const shardWaitMax = 20 * time.Millisecond
+
+// AwaitShard waits briefly until a partition's shard is loaded. It is for a caller whose metadata says that this broker
+// leads the partition. The shard follows a moment later, and a request that came before it would back off for longer.
+func (c *Coordinator[M]) AwaitShard(ctx context.Context, partition int32) {
+	if s := c.Shard(partition); s != nil && s.Available() == kerr.None {
+		return
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, shardWaitMax)
+	defer cancel()
+	for ctx.Err() == nil {
+		c.mu.RLock()
+		s, added := c.mu.shards[partition], c.mu.added
+		c.mu.RUnlock()
+		if s != nil {
+			wake.Wait(ctx, s.loaded)
+			return
+		}
+		wake.Wait(ctx, added)
+	}
 }
 
 // Shards returns all shards, sorted by partition.

@@ -4,6 +4,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
@@ -16,7 +17,7 @@ import (
 type Shard[M fsm.Machine] struct {
 	role
 	cfg       *Config[M]
-	alarm     *alarm
+	alarm     *wake.Alarm
 	partition int32
 	wake      chan struct{}
 	done      chan struct{} // closed by Close
@@ -45,7 +46,7 @@ type Shard[M fsm.Machine] struct {
 	}
 }
 
-func newShard[M fsm.Machine](cfg *Config[M], alarm *alarm, partition int32, r role) *Shard[M] {
+func newShard[M fsm.Machine](cfg *Config[M], alarm *wake.Alarm, partition int32, r role) *Shard[M] {
 	s := &Shard[M]{role: r, cfg: cfg, alarm: alarm, partition: partition, wake: make(chan struct{}, 1), done: make(chan struct{}), loaded: make(chan struct{})}
 	s.mu.machine, s.mu.waiting = cfg.New(), map[fsm.Token]func(any){}
 	return s
@@ -173,7 +174,7 @@ func (s *Shard[M]) unlock() {
 		}
 	}
 	if len(s.mu.waiting) > 0 {
-		s.alarm.ring()
+		s.alarm.Ring()
 	}
 	s.mu.Unlock()
 

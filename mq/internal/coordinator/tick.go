@@ -2,29 +2,23 @@ package coordinator
 
 import (
 	"math"
-	"sync/atomic"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
-	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 )
 
-// TickPeriod is the interval of ticks while a request waits, and the resolution of fsm.Timed. Otherwise machines are
-// ticked every beat.IdlePeriod, and a coordinator without shards sleeps.
-const TickPeriod = 20 * time.Millisecond
+// Machines are ticked every TickPeriod while a request waits, then every beat.IdlePeriod for followUpTime, and then
+// every beat.QuietPeriod. They are also ticked at their deadlines. A coordinator without shards sleeps.
+const (
+	// TickPeriod is also the resolution of fsm.Timed.
+	TickPeriod = 20 * time.Millisecond
+	// followUpTime covers the work that machines put off after a change, such as repeating a failed write.
+	followUpTime = 2 * time.Second
+)
 
-// alarm brings the next tick forward. It fires at most once between two ticks.
-type alarm struct {
-	set  atomic.Bool
-	rung chan struct{}
-}
-
-func (a *alarm) ring() {
-	if a.set.Load() && a.set.Swap(false) {
-		wake.Up(a.rung)
-	}
-}
+// TickSoon brings the next tick forward, for a change that the machines notice only at a tick. It does not block.
+func (c *Coordinator[M]) TickSoon() { c.alarm.Ring() }
 
 // tick advances the machines' time.
 func (c *Coordinator[M]) tick() {
@@ -32,7 +26,7 @@ func (c *Coordinator[M]) tick() {
 	t := time.NewTimer(beat.IdlePeriod)
 	defer t.Stop()
 	for more := true; more; more = c.awaitTick(t) {
-		c.alarm.set.Store(true) // before visiting the shards: one with a waiting request fires the alarm when ticked
+		c.alarm.Arm(c.rung) // before visiting the shards: one with a waiting request fires the alarm when ticked
 		shards, due := c.Shards(), int64(math.MaxInt64)
 		for _, s := range shards {
 			s.Do(func(m M, now int64) {
@@ -48,7 +42,7 @@ func (c *Coordinator[M]) tick() {
 		if len(shards) > 0 {
 			now := c.cfg.Clock.Steady()
 			left := time.Duration(min(due, now+beat.RoundMax.Milliseconds())-now) * time.Millisecond
-			c.cfg.Pace.ResetWithin(t, untilTick(left), left)
+			c.cfg.Pace.ResetWithin(t, c.untilTick(left), left)
 		} else {
 			t.Stop()
 		}
@@ -61,7 +55,8 @@ func (c *Coordinator[M]) awaitTick(t *time.Timer) bool {
 		select {
 		case <-t.C:
 			return true
-		case <-c.alarm.rung:
+		case <-c.rung:
+			c.rungAt = time.Now()
 			t.Reset(beat.Next(0, TickPeriod))
 		case <-c.ended:
 			return false
@@ -70,8 +65,13 @@ func (c *Coordinator[M]) awaitTick(t *time.Timer) bool {
 }
 
 // untilTick is the time until the next beat, or until the first tick after left if that comes sooner.
-func untilTick(left time.Duration) time.Duration {
+func (c *Coordinator[M]) untilTick(left time.Duration) time.Duration {
+	period := beat.QuietPeriod
+	if time.Since(c.rungAt) < followUpTime {
+		period = beat.IdlePeriod
+	}
+
 	const near = TickPeriod / 8
-	left = min(left, beat.IdlePeriod) - time.Millisecond // the machines' time is rounded down
-	return min(beat.Next(near, beat.IdlePeriod), beat.Next(max(left, near), TickPeriod))
+	left = min(left, period) - time.Millisecond // the machines' time is rounded down
+	return min(beat.Next(near, period), beat.Next(max(left, near), TickPeriod))
 }

@@ -36,9 +36,15 @@ type Reaper struct {
 // New returns a Reaper, whose Tick the server must call once in each Config.TimerTick.
 func New(host Host) *Reaper { return &Reaper{host: host} }
 
-// IdleUntil reports whether a leader's Reaper has nothing to do up to that time.
-func (r *Reaper) IdleUntil(end time.Duration) bool {
-	return r.host.Config.ContainerCheckInterval < 0 || (!r.busy() && end < r.scanAt)
+// IdleFor returns for how long from now a leader's Reaper has nothing to do.
+func (r *Reaper) IdleFor(now time.Duration) time.Duration {
+	switch {
+	case r.host.Config.ContainerCheckInterval < 0:
+		return math.MaxInt64
+	case r.busy():
+		return 0
+	}
+	return r.scanAt - now
 }
 
 // Tick scans the tree once in each ContainerCheckInterval, and proposes at most ContainersPerMinute deletions. now is

@@ -42,11 +42,11 @@ func TestDeletionsWaitForTheGraceAndTheRate(t *testing.T) {
 
 	r.Tick(reapGrace, true)
 	require.Len(t, proposed, 2, "one token was saved")
-	require.False(t, r.IdleUntil(reapGrace))
+	require.Zero(t, r.IdleFor(reapGrace))
 
 	r.Tick(reapGrace, false)
 	require.Len(t, proposed, 2, "only a leader deletes")
-	require.True(t, r.IdleUntil(reapGrace))
+	require.Positive(t, r.IdleFor(reapGrace))
 }
 
 func TestZnodesExpireAlthoughTheClockWasSetBack(t *testing.T) {

@@ -295,13 +295,20 @@ func (s *Server) sleepTicks() int {
 // sleep sets the timer after a tick.
 func (s *loop) sleep() {
 	busy, n := s.busy, s.sleepTicks()
+	hasSlept := s.idleSleep.until != 0
 	s.busy, s.idleSleep = false, idleSleep{}
 	if !s.role.Established || s.writing != nil || s.front.steppedAside.isOpen() {
 		s.pace.Wake()
 	}
 	if !busy && n > 1 && !s.pace.Idle() { // in idle mode, all servers count one tick a round
 		now, d := time.Since(s.started), beat.Next(s.tick/2, time.Duration(n)*s.tick)
-		if s.idleUntil(now, now+d) && s.zab.MaySkipTicks(n) {
+		if hasSlept && s.maySleepLong() {
+			d = beat.Next(s.tick/2, beat.QuietPeriod)
+		}
+		if s.lead != nil {
+			d = min(d, s.reaper.IdleFor(now))
+		}
+		if d > s.tick/2 && s.idleFor(d) && s.zab.MaySkipTicks(n) {
 			s.idleSleep = idleSleep{until: now + d, ticks: int((d - s.tick/2) / s.tick), touches: 1 + int(2*d/s.cfg.TickTime)}
 			s.ticker.Reset(d)
 			return
@@ -310,8 +317,21 @@ func (s *loop) sleep() {
 	s.ticker.Again()
 }
 
-// idleUntil reports whether the server's own housekeeping has nothing to do before end.
-func (s *loop) idleUntil(now, end time.Duration) bool {
+// sleepsInSession is the least number of long sleeps that fit into the time that any session has left. If the process
+// is paused during a sleep, the session clock counts the rest of that sleep, although no client could be heard.
+const sleepsInSession = 3
+
+// maySleepLong reports whether a sleep may last for beat.QuietPeriod. Only a server without peers sleeps so long.
+func (s *loop) maySleepLong() bool {
+	if s.lead == nil || s.zab.HasPeers() || s.disk.keeper.Short() {
+		return false
+	}
+	deadline, ok := s.lead.sessions.NextDeadline()
+	return !ok || deadline > s.now()+sleepsInSession*beat.QuietPeriod.Milliseconds()
+}
+
+// idleFor reports whether the server's own housekeeping has nothing to do for that long.
+func (s *loop) idleFor(d time.Duration) bool {
 	unfinished := s.unswept || s.mustDiscard || !s.digests.Idle()
 	if s.front.heard.Load() || unfinished || len(s.requests)+len(s.damage) > 0 {
 		return false
@@ -319,12 +339,9 @@ func (s *loop) idleUntil(now, end time.Duration) bool {
 	if s.lead == nil {
 		return s.fence.passed
 	}
-	if !s.reaper.IdleUntil(end) {
-		return false
-	}
 	// A late timer can advance the clock by another TickTime before the loop hears from any client.
 	deadline, ok := s.lead.sessions.NextDeadline()
-	return !ok || deadline > s.now()+(end-now+s.cfg.TickTime).Milliseconds()
+	return !ok || deadline > s.now()+(d+s.cfg.TickTime).Milliseconds()
 }
 
 // catchUp advances the clocks by the part of a sleep that has passed.

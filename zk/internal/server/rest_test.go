@@ -57,6 +57,34 @@ func TestIdleServersRest(t *testing.T) {
 	})
 }
 
+func TestLoneServerSleepsLongAndEndsSessionsOnTime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const timeout = 6 * time.Second
+		f := newFlock(t, nil)
+		f.start(1, true, specs(1)...)
+		f.ready(1)
+		ticks := func() (n int) {
+			f.servers[1].OnLoop(t.Context(), func(l *server.Loop) { n = l.Ticks() })
+			return n
+		}
+		c := f.connectFor(1, timeout)
+		require.Equal(t, timeout, c.SessionTimeout())
+		before := ticks()
+		time.Sleep(100*beat.QuietPeriod + 370*time.Millisecond)
+		require.Less(t, ticks()-before, 200, "a server with peers takes 1000")
+
+		_, err := c.Create(t.Context(), "/a", nil, zk.Ephemeral) // a write renews the session at once
+		require.NoError(t, err)
+		c.Abandon()
+		tree := f.servers[1].Tree()
+		last := tree.Published()
+		time.Sleep(timeout - tick)
+		require.Equal(t, last, tree.Published())
+		time.Sleep(ensemble.TickTime + 4*tick) // its bucket, and the next housekeeping
+		require.Equal(t, last+1, tree.Published())
+	})
+}
+
 func TestShortestSessionsOutliveRests(t *testing.T) {
 	resting(t, func(t *testing.T, f *flock) {
 		for _, ticks := range []time.Duration{2, 4} {

@@ -365,6 +365,10 @@ func (p *Peer) MaySkipTicks(n int) bool {
 	})
 }
 
+// HasPeers reports whether the peer has ever known of another server. If not, it sends no pings and awaits none, so a
+// true result of MaySkipTicks holds for any number of ticks.
+func (p *Peer) HasPeers() bool { return len(p.others) > 0 }
+
 // SkippedTicks tells the peer of n ticks that the shell has slept through, as MaySkipTicks allowed. They count towards
 // every limit. Call it before the event that ends the sleep. A ping that became due leaves with the next Tick.
 func (p *Peer) SkippedTicks(n int) {

@@ -52,6 +52,7 @@ type clusterBroker struct {
 	op     chan struct{}
 	disk   *vfs.Mem // nil: not in memory; changed under op and the cluster's mutex
 	listen []brokercfg.Listener
+	hasRun bool           // changed under op
 	b      *broker.Broker // nil: not running; guarded by the cluster's mutex
 }
 
@@ -363,6 +364,9 @@ func (c *Cluster) restart(ctx context.Context, id int32, registered func()) erro
 	}
 
 	c.resumeDisk(id)
+	if m.hasRun && c.hasLoneSession(id) {
+		c.dropRegistration(ctx, id)
+	}
 	b, err := broker.StartWith(ctx, c.config(m), registered)
 	if err != nil {
 		return err
@@ -372,7 +376,7 @@ func (c *Cluster) restart(ctx context.Context, id int32, registered func()) erro
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	m.b = b
+	m.b, m.hasRun = b, true
 	return nil
 }
 

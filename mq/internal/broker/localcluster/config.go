@@ -91,6 +91,9 @@ func (c *Cluster) config(m *clusterBroker) brokercfg.Config {
 	cfg.Properties = map[string]string{"controlled.shutdown.linger.ms": "0"} // tests stop brokers often
 	maps.Copy(cfg.Properties, c.cfg.Broker.Properties)
 	cfg.Network, cfg.Owner = c.network, c.owner()
+	if c.hasLoneSession(m.id) {
+		cfg.ZookeeperSessionTimeout = loneSessionTimeout
+	}
 
 	cfg.Zookeeper = c.cfg.Zookeeper
 	if c.ensemble != nil {

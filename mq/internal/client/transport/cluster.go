@@ -210,7 +210,7 @@ func (c *Cluster) awaitDue(ctx context.Context, complete time.Time) {
 	age := time.After(left)
 
 	const period = wire.BrokerDiscoveryMillis * time.Millisecond
-	pollTimer := time.NewTimer(period)
+	pollTimer := c.pool.cfg.Pace.New(period)
 	defer pollTimer.Stop()
 	if len(c.View().Brokers) != 1 {
 		pollTimer.Stop()
@@ -220,7 +220,7 @@ func (c *Cluster) awaitDue(ctx context.Context, complete time.Time) {
 		select {
 		case <-pollTimer.C:
 			c.pollBrokers()
-			c.pool.cfg.Pace.Reset(pollTimer, period)
+			pollTimer.Again()
 			continue
 		case <-c.wake:
 		case <-age:

@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/sasl"
 )
@@ -107,6 +108,9 @@ func Open(ctx context.Context, cfg Config) (*Pool, *Cluster) {
 	return p, p.cluster
 }
 
+// Pace returns Config.Pace.
+func (p *Pool) Pace() *beat.Pace { return p.cfg.Pace }
+
 // Request is Get followed by Conn.RoundTrip.
 func (p *Pool) Request(ctx context.Context, addr string, class Class, req kmsg.Request, wait time.Duration) (kmsg.Response, error) {
 	conn, err := p.Get(ctx, addr, class)
@@ -198,40 +202,63 @@ func (p *Pool) onFail(c *Conn, err error) {
 
 // watch checks all connections periodically. It fails those whose oldest request has timed out, reports slow and
 // starved ones to the cluster, and starts a probe for silent ones.
+//
+// A client that knows only one broker has no other to turn to. It checks once in a beat.QuietPeriod until a response is
+// late, which it notices before that request times out.
 func (p *Pool) watch() {
 	period := max(min(p.cfg.RequestTimeout/20, slowAfter/5), 10*time.Millisecond)
+	mayBeQuiet := p.cfg.RequestTimeout > slowAfter+beat.QuietPeriod
 	tick := p.cfg.Pace.New(period)
 	defer tick.Stop()
 
-	for checked := time.Now(); ; {
-		select {
-		case <-p.ctx.Done():
-			return
-		case now := <-tick.C:
+	crossChecked, waited := time.Now(), period
+	for wake.Wait(p.ctx, tick.C) {
+		now := time.Now()
+		if now.Sub(crossChecked) >= crossCheckPeriod {
+			crossChecked = now
+			p.crossCheckIfStarved()
+		}
+		anyLate := p.checkConns(now, waited)
+
+		if mayBeQuiet && !anyLate && len(p.cluster.View().Brokers) == 1 {
+			waited = beat.QuietPeriod
+			tick.AgainQuiet()
+		} else {
+			waited = period
 			tick.Again()
-			check, starved := now.Sub(checked) >= crossCheckPeriod, false
-			if check {
-				checked = now
-			}
-			for _, c := range p.conns() {
-				starved = (check && c.starved()) || starved
-				if c.age(period) >= silentAfter {
-					p.startProbe(c.key.addr)
-				}
-				c.keepAlive(now)
-				late, overdue := c.overdue(now)
-				if late {
-					p.cluster.RefreshAvoiding(c.key.addr)
-				}
-				if overdue {
-					c.Fail(fmt.Errorf("mq: %s did not answer in time: %w", c.key.addr, os.ErrDeadlineExceeded))
-				}
-			}
-			if starved {
-				p.cluster.crossCheck()
-			}
 		}
 	}
+}
+
+// crossCheckIfStarved asks another broker for the metadata if some connection's fetches bring no records.
+func (p *Pool) crossCheckIfStarved() {
+	starved := false
+	for _, c := range p.conns() {
+		starved = c.starved() || starved
+	}
+	if starved {
+		p.cluster.crossCheck()
+	}
+}
+
+// checkConns checks each connection after a tick of the given length, and reports whether any response is late.
+func (p *Pool) checkConns(now time.Time, tick time.Duration) (anyLate bool) {
+	for _, c := range p.conns() {
+		if c.age(tick) >= silentAfter {
+			p.startProbe(c.key.addr)
+		}
+		c.keepAlive(now)
+
+		late, overdue := c.overdue(now)
+		if late {
+			anyLate = true
+			p.cluster.RefreshAvoiding(c.key.addr)
+		}
+		if overdue {
+			c.Fail(fmt.Errorf("mq: %s did not answer in time: %w", c.key.addr, os.ErrDeadlineExceeded))
+		}
+	}
+	return anyLate
 }
 
 // conns returns the open connections.

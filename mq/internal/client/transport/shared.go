@@ -12,6 +12,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/beat"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
@@ -109,7 +110,8 @@ func (c *Conn) overtakes(key kmsg.Key) bool {
 // show the broker that the client is alive, and time out like any request if the broker is not. An overdue share
 // request fails without closing the connection.
 func (c *Conn) keepAlive(now time.Time) {
-	second := now.Truncate(wire.PingMillis * time.Millisecond) // all connections ping at the same tick
+	// All connections ping at the tick that begins a second, which may come a little early by the wall clock.
+	second := now.Add(beat.IdlePeriod).Truncate(wire.PingMillis * time.Millisecond)
 	if c.key.class >= 0 || second.Equal(c.pinged) {
 		return
 	}

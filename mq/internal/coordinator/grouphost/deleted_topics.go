@@ -15,6 +15,7 @@ import (
 // ImageChanged removes the offsets of topics that a new image has deleted. In the first image, those are the topics
 // with tombstones: the cluster may have been killed before its coordinators heard of them.
 func (g *Host) ImageChanged(before, after *metadata.Image, changed []string) {
+	g.shards.TickSoon() // the groups get the topics at a tick
 	for _, name := range changed {
 		if old := before.Topics.Get(name); old != nil && !old.ID.IsZero() {
 			g.forgetIfDeleted(after, name, old.ID)

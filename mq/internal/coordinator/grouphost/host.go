@@ -178,7 +178,11 @@ func (g *Host) Coordinator(ctx context.Context, name string) (int32, kerr.Code) 
 	if len(name) > backend.GroupNameMax {
 		return -1, kerr.InvalidGroupID
 	}
-	return g.cfg.Finder.Coordinator(ctx, name, backend.OffsetsTopic, g.cfg.Broker.OffsetsTopicNumPartitions, g.cfg.Broker.OffsetsTopicReplicationFactor)
+	leader, code := g.cfg.Finder.Coordinator(ctx, name, backend.OffsetsTopic, g.cfg.Broker.OffsetsTopicNumPartitions, g.cfg.Broker.OffsetsTopicReplicationFactor)
+	if index, ok := locate.Partition(g.cfg.Image(), backend.OffsetsTopic, name); ok && leader == g.cfg.Broker.BrokerID {
+		g.shards.AwaitShard(ctx, index)
+	}
+	return leader, code
 }
 
 // DeleteGroup implements backend.Groups.

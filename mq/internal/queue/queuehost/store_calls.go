@@ -60,6 +60,9 @@ func (s *Service) callOnce(ctx context.Context, c *share.Call) share.Response {
 		return unavailable
 	}
 	index := s.storeOf(c.Group)
+	if s.leader(backend.ShareTopic, index) == s.cfg.Self {
+		s.Stores.AwaitShard(ctx, index)
+	}
 	if s.Stores.Shard(index) != nil {
 		response := make(chan share.Response, 1)
 		s.Serve(c, func(resp share.Response) { response <- resp })

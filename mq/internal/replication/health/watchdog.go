@@ -151,6 +151,17 @@ func (w *Watchdog) Check(now int) {
 	}
 }
 
+// Quiet reports whether the watchdog has nothing to time: as of the last Check the broker is healthy and the only one,
+// and its disks are not in use. If so, their next use signals activity. Only the caller of Check may call it.
+func (w *Watchdog) Quiet(activity chan<- struct{}) bool {
+	alone := len(w.links.peers) == 0
+	sessionConfirmed := w.reportedIn != nil && w.session.unconfirmed == 0
+	if !alone || !sessionConfirmed || w.troubled {
+		return false
+	}
+	return !slices.ContainsFunc(w.disks.all, func(d disk) bool { return !d.dir.Quiet(activity) })
+}
+
 // checkSharedStall tells the replicas and the controller whether other brokers' stalls are probably this broker's too.
 // Stalled brokers then keep their partitions.
 func (w *Watchdog) checkSharedStall(img *metadata.Image, session *zksession.Session) {

@@ -93,6 +93,7 @@ type Host struct {
 		all    bool                // every topic counts as changed
 	}
 	wake     chan struct{}
+	activity chan struct{} // capacity 1: tick must stop skipping ticks
 	applying chan struct{} // held by run while it applies an image; see pauseRun
 
 	ticks    atomic.Int64 // the clock of the replicas' cores
@@ -123,24 +124,6 @@ func (h *Host) Start() {
 	}
 }
 
-// tick ticks the watchdog, and the replicas that wait for followers. It never waits for a disk: one stalled
-// log must not keep other leaders from noticing that a follower lags.
-func (h *Host) tick() {
-	tick := h.pace.New(health.Tick)
-	defer tick.Stop()
-	for wake.Wait(h.ctx, tick.C) {
-		tick.Again()
-		h.watchdog.Check(int(h.ticks.Add(1)))
-		for p := range h.services.behind.Take() {
-			h.pace.Wake()
-			p.mu.Lock()
-			p.mu.behind = false // drainLocked sets it again if a follower still lags
-			p.mu.Unlock()
-			p.withCore(func(*replicastate.Replica) {})
-		}
-	}
-}
-
 // Changed tells the host that these topics have changed in the image.
 func (h *Host) Changed(topics []string) {
 	h.pending.Lock()
@@ -159,7 +142,10 @@ func (h *Host) ChangedAll() {
 	h.wakeUp()
 }
 
-func (h *Host) wakeUp() { wake.Up(h.wake) }
+func (h *Host) wakeUp() {
+	wake.Up(h.wake)
+	wake.Up(h.activity) // another broker may have registered
+}
 
 // run applies each new image to the replicas, until the host ends.
 func (h *Host) run() {

@@ -23,7 +23,7 @@ func New(ctx context.Context, cfg *brokercfg.Config, dirs *logdir.Set, dialer *p
 	replicas := newRegistry()
 	h := &Host{
 		env: e, replicas: replicas,
-		wake: make(chan struct{}, 1), applying: make(chan struct{}, 1),
+		wake: make(chan struct{}, 1), activity: make(chan struct{}, 1), applying: make(chan struct{}, 1),
 	}
 	h.pending.topics = map[string]struct{}{}
 	dirs.PackWhen(h.shouldPack)

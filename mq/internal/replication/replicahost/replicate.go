@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/timer"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
@@ -132,9 +133,13 @@ func (f *fetchLoop) run(ctx context.Context) {
 
 // await waits until a fetch position may have changed. It returns false if ctx has ended or over has fired.
 func (f *fetchLoop) await(ctx context.Context, over <-chan time.Time) bool {
+	var retryDue <-chan time.Time
+	if f.retrying {
+		retryDue = timer.Reset(f.retry, time.Until(f.retryAt))
+	}
 	select {
 	case <-f.wake:
-	case <-f.retry.C:
+	case <-retryDue:
 		f.resume()
 	case <-over:
 		return false
@@ -146,9 +151,9 @@ func (f *fetchLoop) await(ctx context.Context, over <-chan time.Time) bool {
 
 // waitSynced gives logs a moment to be synced.
 func (f *fetchLoop) waitSynced(ctx context.Context) {
-	f.syncWait.Reset(syncWaitMax)
+	deadline := time.Now().Add(syncWaitMax)
 	defer f.syncWait.Stop()
-	for len(f.syncing) > 0 && f.await(ctx, f.syncWait.C) {
+	for len(f.syncing) > 0 && f.await(ctx, timer.Reset(f.syncWait, time.Until(deadline))) {
 		f.inspectDirty()
 	}
 }
@@ -241,7 +246,6 @@ func (f *fetchLoop) pauseAt(p *Replica, epoch int32, unknown bool) {
 func (f *fetchLoop) retryWithin(d time.Duration) {
 	if at := time.Now().Add(d); !f.retrying || at.Before(f.retryAt) {
 		f.retrying, f.retryAt = true, at
-		f.retry.Reset(d)
 	}
 }
 
@@ -355,7 +359,6 @@ func (f *fetchLoop) awaitOrInterrupt(deadline time.Time) (interrupt kmsg.Request
 			return nil, err
 		}
 		if f.retrying && !time.Now().Before(f.retryAt) {
-			f.retry.Stop()
 			f.resume()
 		}
 		f.inspectDirty()

@@ -47,7 +47,7 @@ func TestFollowerSoonRetriesATopicThatItsLeaderLacks(t *testing.T) {
 			f.retrying = false
 			f.retryWithin(fetchRetryPause) // for another partition
 			f.pauseAt(p, 0, true)
-			require.Equal(t, want, (<-f.retry.C).Sub(began))
+			require.Equal(t, want, f.retryAt.Sub(began))
 		}
 		for range earlyPausedMax {
 			p = &Replica{}

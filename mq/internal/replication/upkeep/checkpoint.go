@@ -17,23 +17,34 @@ const (
 	CheckpointPeriod = 5 * time.Second
 )
 
-// flush syncs the logs of topics that set flush.ms.
+// flush syncs the logs of topics that set flush.ms. It sleeps while there are none.
 func (s *Scheduler) flush() {
+	added := make(chan struct{}, 1)
 	tick := s.cfg.Pace.New(flushPeriod)
 	defer tick.Stop()
 	for wake.Wait(s.ctx, tick.C) {
-		tick.Again()
-		for p := range s.flushed.Take() {
-			status := p.UpkeepStatus()
-			if status.Closed || status.FlushMillis == 0 {
-				continue
-			}
+		s.flushDue()
 
-			s.flushed.Add(p)
-			if now := s.cfg.Broker.Clock.Steady(); now-p.flushedAt >= status.FlushMillis {
-				p.flushedAt = now
-				_ = p.Log.Flush() // the log reports a failure to its replica
-			}
+		s.flushed.Added.Arm(added)
+		if s.flushed.Empty() {
+			wake.Wait(s.ctx, added)
+		}
+		tick.Again()
+	}
+}
+
+// flushDue syncs the logs whose flush.ms has passed.
+func (s *Scheduler) flushDue() {
+	for p := range s.flushed.Take() {
+		status := p.UpkeepStatus()
+		if status.Closed || status.FlushMillis == 0 {
+			continue
+		}
+
+		s.flushed.Add(p)
+		if now := s.cfg.Broker.Clock.Steady(); now-p.flushedAt >= status.FlushMillis {
+			p.flushedAt = now
+			_ = p.Log.Flush() // the log reports a failure to its replica
 		}
 	}
 }

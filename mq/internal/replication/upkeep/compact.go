@@ -57,7 +57,7 @@ func (c *compactor) run() {
 	tick := time.NewTimer(CompactPeriod)
 	defer tick.Stop()
 	for wake.Wait(c.ctx, tick.C) {
-		c.pace.Reset(tick, CompactPeriod)
+		c.pace.Reset(tick, beat.Within(CompactPeriod))
 
 		all, dirty := c.toCompact(), int64(0)
 		for _, p := range all {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
+	"github.com/vivarium-go/vivarium/internal/base/timer"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
@@ -135,16 +136,17 @@ func (s *Scheduler) CompactionStats() (stats CompactionStats) {
 
 // run writes checkpoints and applies retention.
 func (s *Scheduler) run() {
-	checkpoint, retention := time.NewTimer(CheckpointPeriod), time.NewTicker(s.cfg.Broker.LogRetentionCheckInterval)
+	checkpoint := time.NewTimer(CheckpointPeriod)
 	defer checkpoint.Stop()
-	defer retention.Stop()
+	retention := timer.NewInterval(s.cfg.Broker.LogRetentionCheckInterval)
 	for {
 		select {
 		case <-checkpoint.C:
-			s.cfg.Pace.Reset(checkpoint, CheckpointPeriod)
 			s.checkpoint()
 			s.cfg.AfterCheckpoint()
-		case <-retention.C:
+			s.cfg.Pace.Reset(checkpoint, beat.Within(CheckpointPeriod))
+		case <-retention.Due():
+			retention.Advance()
 			s.retain(s.cfg.Replicas())
 			s.expireSetAside()
 		case <-s.ctx.Done():

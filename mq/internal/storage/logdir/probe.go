@@ -29,6 +29,7 @@ func (d *Dir) Failure() error {
 func (d *Dir) ProbeSoon() {
 	wake.Up(d.probeWanted)
 	d.condition.errorSeen.Store(true)
+	d.condition.testRequested.Ring()
 }
 
 // Watch takes the directory offline when it fails, and returns the reason, or nil when ctx ends. A lack of space or of

@@ -4,6 +4,7 @@ import (
 	"sync/atomic"
 
 	"github.com/vivarium-go/vivarium/internal/base/stall"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
@@ -30,6 +31,7 @@ type condition struct {
 
 	slow, hung, stalled, failing atomic.Bool
 	errorSeen, testWanted        atomic.Bool // a test write is due: after an error, or for TestSoon
+	testRequested                wake.Alarm  // rings when errorSeen or testWanted is set
 	testing                      atomic.Bool
 	fenced                       atomic.Bool // see Dir.Fence
 
@@ -83,6 +85,22 @@ func (d *Dir) Tick(limit int) (test bool) {
 	return false
 }
 
+// Quiet reports whether the directory needs no ticks: it is healthy, no call is outstanding, and no test write is
+// wanted. If so, the next call or request for a test write signals activity.
+func (d *Dir) Quiet(activity chan<- struct{}) bool {
+	c := &d.condition
+	c.vital.Begun.Arm(activity)
+	c.other.Begun.Arm(activity)
+	c.testRequested.Arm(activity)
+
+	testPending := c.errorSeen.Load() || c.testWanted.Load() || c.testing.Load()
+	healthy := !d.Slow() && d.Condition() == ""
+	return c.idle() && !testPending && healthy
+}
+
+// SkippedTicks counts ticks that the caller of Tick has left out while the directory was Quiet.
+func (d *Dir) SkippedTicks(n int) { d.condition.sinceTest += n }
+
 // Test makes the test write that Tick has asked for.
 func (d *Dir) Test() {
 	d.condition.failing.Store(d.probe() != nil)
@@ -90,7 +108,10 @@ func (d *Dir) Test() {
 }
 
 // TestSoon requests a test write within a few seconds. Without it, a disk that nobody uses can hang unnoticed.
-func (d *Dir) TestSoon() { d.condition.testWanted.Store(true) }
+func (d *Dir) TestSoon() {
+	d.condition.testWanted.Store(true)
+	d.condition.testRequested.Ring()
+}
 
 // Hung reports whether a call of the disk is overdue right now, so that another one would probably block too.
 func (d *Dir) Hung() bool { return d.condition.hung.Load() }

@@ -1,0 +1,76 @@
+package replicahost
+
+import (
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/beat"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/health"
+	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
+)
+
+// tick ticks the watchdog, and the replicas that wait for followers. It never waits for a disk: one stalled
+// log must not keep other leaders from noticing that a follower lags.
+//
+// While no timeout is running, it ticks only once in a beat.QuietPeriod.
+func (h *Host) tick() {
+	timer := h.pace.New(health.Tick)
+	defer timer.Stop()
+	var quietSince time.Time // zero unless ticks are being skipped
+
+	for {
+		select {
+		case <-h.ctx.Done():
+			return
+		case <-h.activity:
+			if !quietSince.IsZero() {
+				quietSince = time.Time{}
+				timer.Again()
+			}
+			continue
+		case <-timer.C:
+		}
+
+		if !quietSince.IsZero() && h.quiet() { // skipped ticks must not count towards a timeout that has just begun
+			h.countSkippedTicks(time.Since(quietSince))
+		}
+		h.watchdog.Check(int(h.ticks.Add(1)))
+		h.tickReplicas()
+
+		if h.quiet() {
+			quietSince = time.Now()
+			timer.AgainQuiet()
+		} else {
+			quietSince = time.Time{}
+			timer.Again()
+		}
+	}
+}
+
+// quiet reports whether no timeout is running. If so, whatever starts one signals h.activity.
+func (h *Host) quiet() bool {
+	if !h.watchdog.Quiet(h.activity) {
+		return false
+	}
+	h.services.behind.Added.Arm(h.activity)
+	return h.services.behind.Empty()
+}
+
+// countSkippedTicks advances the clock by all but the last tick of a sleep. A pause of the process does not count.
+func (h *Host) countSkippedTicks(slept time.Duration) {
+	skipped := max(health.Ticks(min(slept, beat.QuietPeriod))-1, 0)
+	h.ticks.Add(int64(skipped))
+	for _, d := range h.dirs.All() {
+		d.SkippedTicks(skipped)
+	}
+}
+
+// tickReplicas shows the time to the replicas that need ticks.
+func (h *Host) tickReplicas() {
+	for p := range h.services.behind.Take() {
+		h.pace.Wake()
+		p.mu.Lock()
+		p.mu.behind = false // drainLocked sets it again if a follower still lags
+		p.mu.Unlock()
+		p.withCore(func(*replicastate.Replica) {})
+	}
+}

@@ -1,0 +1,142 @@
+package mqtest_test
+
+import (
+	"context"
+	"runtime"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// These tests count what an embedded bus costs its host. They do not use mqtest.Start, whose idle mode would hide that.
+
+// startBus starts one broker and one server, and returns when a receiver has handled their first job. disk may be nil.
+func startBus(t *testing.T, disk vfs.FS) (*mq.Cluster, *mq.Client, *mq.Queue) {
+	cfg := mq.ClusterConfig{Brokers: 1, Servers: 1}
+	if disk != nil {
+		cfg.FS, cfg.DataDir = disk, "data"
+	}
+	cluster, err := mq.StartCluster(t.Context(), cfg)
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = cluster.Close() })
+	client, err := cluster.Connect(t.Context())
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = client.Close() })
+
+	jobs, err := client.NewQueue(mq.JobQueue("jobs"))
+	require.NoError(t, err)
+	require.NoError(t, jobs.Send(t.Context(), &mq.Message{}))
+	waiting, handled := context.WithCancel(t.Context())
+	go jobs.Receive(t.Context(), func(context.Context, *mq.Message) error {
+		handled()
+		return nil
+	})
+	<-waiting.Done()
+	return cluster, client, jobs
+}
+
+// wakeUps returns how often goroutines have woken from channels, locks and conditions while the block profile was on.
+func wakeUps(t *testing.T, records []runtime.BlockProfileRecord) (total int64) {
+	n, fits := runtime.BlockProfile(records)
+	require.True(t, fits)
+	for _, r := range records[:n] {
+		total += r.Count
+	}
+	return total
+}
+
+// activeInstants sleeps for d, and counts the steps of 20 ms in which any other goroutine has woken up.
+func activeInstants(t *testing.T, d time.Duration) (active int) {
+	const step = 20 * time.Millisecond
+	runtime.SetBlockProfileRate(1)
+	defer runtime.SetBlockProfileRate(0)
+	records := make([]runtime.BlockProfileRecord, 10_000)
+
+	for range d / step {
+		before := wakeUps(t, records)
+		time.Sleep(step)
+		synctest.Wait()
+		if wakeUps(t, records) > before {
+			active++
+		}
+	}
+	return active
+}
+
+func TestIdleBusWakesOnceASecond(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		time.Sleep(370 * time.Millisecond) // timers that are not aligned must not fall on whole seconds by chance
+		startBus(t, vfs.NewMem())
+		time.Sleep(15 * time.Second)
+		require.InDelta(t, 60, activeInstants(t, time.Minute), 10)
+	})
+}
+
+func TestFirstJobWaitsOnlyForSyncs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var syncs atomic.Int64
+		disk := vfs.Inject(vfs.NewMem(), func(op vfs.Op) error {
+			if op.Kind == vfs.OpSync || op.Kind == vfs.OpSyncDir {
+				syncs.Add(1)
+			}
+			return nil
+		})
+		began := time.Now()
+		startBus(t, disk)
+		require.Zero(t, time.Since(began), "no step waits for a timer")
+		require.LessOrEqual(t, syncs.Load(), int64(112), "a few writes to the ensemble may or may not share a sync")
+	})
+}
+
+func TestIdleBusNoticesAStalledDiskOnTime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster, _, jobs := startBus(t, nil)
+		time.Sleep(16*time.Second + time.Millisecond) // the broker has just begun to sleep
+
+		cluster.Disk(1).Hang()
+		defer cluster.Disk(1).Resume()
+		go jobs.Send(t.Context(), &mq.Message{})
+		time.Sleep(2200 * time.Millisecond)
+		require.ErrorContains(t, cluster.Health(), "stalled")
+	})
+}
+
+// The first broker of a bus has a long session, which must not delay its replacement once the cluster has grown.
+func TestGrownBusReplacesItsFirstBrokerAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster, client, _ := startBus(t, nil)
+		time.Sleep(15 * time.Second)
+		for range 2 {
+			_, err := cluster.AddBroker(t.Context())
+			require.NoError(t, err)
+		}
+		require.NoError(t, client.CreateTopic(t.Context(), mq.TopicSpec{Name: "t", Partitions: 3, Replicas: 3}))
+		time.Sleep(5 * time.Second)
+
+		require.NoError(t, cluster.Kill(1))
+		time.Sleep(500 * time.Millisecond)
+		for partition := range int32(3) {
+			require.Greater(t, cluster.Leader("t", partition), int32(1))
+		}
+
+		began := time.Now()
+		require.NoError(t, cluster.Restart(t.Context(), 1))
+		require.Less(t, time.Since(began), time.Second)
+	})
+}
+
+func TestBusRestartsWithoutWaitingForItsSession(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster, _, _ := startBus(t, nil)
+		require.NoError(t, cluster.Kill(1))
+		began := time.Now()
+		require.NoError(t, cluster.Restart(t.Context(), 1))
+		require.Less(t, time.Since(began), time.Second)
+	})
+}
