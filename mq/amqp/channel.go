@@ -254,7 +254,7 @@ func (ch *channel) Cancel(consumer string) {
 		ch.mu.cancelled = append(ch.mu.cancelled, consumer)
 	}
 	ch.mu.Unlock()
-	if !held && ch.c.takesCancel {
+	if !held && ch.c.supportsCancel {
 		ch.c.out.reply(ch.number, &frame.Cancel{Consumer: consumer, NoWait: true})
 	}
 }

@@ -55,7 +55,7 @@ type peer struct {
 	address, name, user string
 	// These flags are the client's capabilities authentication_failure_close, consumer_cancel_notify and
 	// connection.blocked.
-	takesRefusal, takesCancel, takesBlocked bool
+	supportsLoginClose, supportsCancel, supportsBlocked bool
 
 	channelsMax, frameMax int
 	heartbeat             time.Duration // zero for none
@@ -160,9 +160,9 @@ func (h *handshake) credentials() (c exchange.Credentials, _ error) {
 	}
 	h.name, _ = lookUp(properties, "connection_name").Text()
 	capabilities, _ := lookUp(properties, "capabilities").Table()
-	h.takesRefusal, _ = lookUp(capabilities, "authentication_failure_close").Bool()
-	h.takesCancel, _ = lookUp(capabilities, "consumer_cancel_notify").Bool()
-	h.takesBlocked, _ = lookUp(capabilities, "connection.blocked").Bool()
+	h.supportsLoginClose, _ = lookUp(capabilities, "authentication_failure_close").Bool()
+	h.supportsCancel, _ = lookUp(capabilities, "consumer_cancel_notify").Bool()
+	h.supportsBlocked, _ = lookUp(capabilities, "connection.blocked").Bool()
 	c, err = parseLogin(m.Mechanism, m.Response)
 	h.user = c.User
 	return c, err
@@ -267,7 +267,7 @@ func (h *handshake) refuse(err error) {
 	}
 	e := refusal(err)
 	h.g.report(&h.peer, e)
-	if e.Code == exchange.AccessRefused && !h.takesRefusal {
+	if e.Code == exchange.AccessRefused && !h.supportsLoginClose {
 		return // the specification has the server hang up on a failed login
 	}
 	_ = h.pending.Socket.SetDeadline(time.Now().Add(gateway.FarewellTimeout)) // if it fails, so does the write

@@ -129,7 +129,7 @@ func (c *conn) beginPublishing() {
 	fired := make(chan struct{}, 1)
 	c.blocking = blocking{fired: fired, timer: time.AfterFunc(blockedAfter, func() {
 		c.g.blocked.Add(1)
-		if c.takesBlocked {
+		if c.supportsBlocked {
 			c.out.reply(0, &frame.Blocked{Reason: "waiting for the cluster to take publications"})
 		}
 		fired <- struct{}{}
@@ -142,7 +142,7 @@ func (c *conn) endPublishing() {
 	}
 	<-c.blocking.fired
 	c.g.blocked.Add(-1)
-	if c.takesBlocked {
+	if c.supportsBlocked {
 		c.out.reply(0, frame.Unblocked)
 	}
 }

@@ -436,19 +436,19 @@ func (c *conn) finish(last *frame.Frame, reason error) {
 	ctx, cancel = context.WithTimeout(c.g.shell.Context, stepTimeout)
 	defer cancel()
 	c.session.Close(ctx)
-	var farewell *frame.Frame
+	var lastFrame *frame.Frame
 	if reason != errDisconnect && reason != errGone {
 		why := failureOf(reason).about(last)
 		c.g.counts.failedConnections.Add(1)
 		c.g.shell.Log.Info("the STOMP gateway disconnects a client", "address", c.address, "reason", why)
-		farewell = why.frame()
+		lastFrame = why.frame()
 	}
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	id, found := last.Get("receipt")
-	if farewell != nil {
-		c.replyLocked(farewell)
+	if lastFrame != nil {
+		c.replyLocked(lastFrame)
 	} else if found {
 		c.receiptLocked(id)
 	}

@@ -33,14 +33,14 @@ func (ch *Channel) binding(ctx context.Context, spec BindingSpec) (_ *topology.B
 		return nil, nil, 0, err
 	}
 	if source = c.b.exchange(vhost, binding.Source); source == nil {
-		return nil, nil, 0, missing("exchange", binding.Source, vhost)
+		return nil, nil, 0, notFound("exchange", binding.Source, vhost)
 	}
 
 	binding.SourceID = source.ID
 	if spec.ToExchange {
 		x := c.b.exchange(vhost, binding.Destination)
 		if err := c.needExchange(ctx, mq.ACLWrite, binding.Destination); err != nil || x == nil {
-			return nil, nil, 0, cmp.Or(err, error(missing("exchange", binding.Destination, vhost)))
+			return nil, nil, 0, cmp.Or(err, error(notFound("exchange", binding.Destination, vhost)))
 		}
 		binding.DestinationID = x.ID
 		return binding, source, zk.Persistent, nil
@@ -86,7 +86,7 @@ func (ch *Channel) Bind(ctx context.Context, spec BindingSpec) error {
 		if err == nil && source.AutoDelete {
 			err = b.change(ctx, topology.ExchangesDir, key, func(_ *znodeLock, e *entry) error {
 				if e == nil || e.Exchange == nil || e.Exchange.ID != source.ID {
-					return missing("exchange", source.Name, source.VirtualHost)
+					return notFound("exchange", source.Name, source.VirtualHost)
 				}
 				x := *e.Exchange
 				if err := create(); err != nil || x.Bound {

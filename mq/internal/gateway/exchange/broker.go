@@ -86,7 +86,7 @@ func (br *Broker) Health() error {
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.mu.trouble
+	return b.mu.brokersErr
 }
 
 // Clients returns this gateway's open connections, the oldest first.
@@ -117,7 +117,7 @@ func (br *Broker) Queue(ctx context.Context, vhost, name string) (mq.QueueConfig
 	}
 	switch q := b.queue(vhost, name); {
 	case q == nil:
-		return mq.QueueConfig{}, missing("queue", name, vhost)
+		return mq.QueueConfig{}, notFound("queue", name, vhost)
 	case q.exclusive():
 		return mq.QueueConfig{}, Refuse(ResourceLocked, "%s is exclusive, and has no topic", q)
 	default:
@@ -197,7 +197,7 @@ type backend struct {
 		catalogMemory catalogMemory
 
 		closed          bool
-		trouble         error // of the last look at the brokers
+		brokersErr      error // the result of the last check of the brokers
 		conns           map[*Connection]struct{}
 		users           map[userKey]*user
 		usages          map[string]*usage // by the user's name
@@ -267,7 +267,7 @@ func (b *backend) Open() error {
 		return err
 	}
 
-	b.tendDelayedTopic(ctx)
+	b.checkDelayedTopic(ctx)
 	b.wg.Go(b.sweep)
 	b.wg.Go(b.watchPasswords)
 	b.wg.Go(b.watchBrokers)
@@ -334,31 +334,31 @@ func (b *backend) warn(what string, err error, args ...any) {
 func (b *backend) watchBrokers() {
 	for reached := time.Now(); retry.Sleep(b.ctx, checkPeriod) == nil; {
 		ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
-		trouble := b.findLogins(ctx)
-		if trouble == nil {
-			trouble = b.checkRelay()
+		brokersErr := b.findLogins(ctx)
+		if brokersErr == nil {
+			brokersErr = b.checkRelay()
 		}
 		b.mu.Lock()
-		b.mu.trouble = trouble
+		b.mu.brokersErr = brokersErr
 		readsLetters := b.mu.readsLetters
 		b.mu.Unlock()
 		switch {
-		case trouble == nil:
+		case brokersErr == nil:
 			reached = time.Now()
 			b.loadQuotas(ctx)
-			b.tendDelayedTopic(ctx)
+			b.checkDelayedTopic(ctx)
 			if readsLetters {
 				b.warn("cannot set up the topic of the dead letters", b.ensureLetters(ctx))
 			}
 			b.warn("cannot add replicas to its topics", gateway.Ignore(b.znodes.WidenTopics(ctx, b.own.kafka), mq.ErrClusterAuthorizationFailed))
-		case errors.Is(trouble, mq.ErrClosed) || time.Since(reached) >= outageMax:
-			b.cancel(fmt.Errorf("the brokers do not respond: %w", trouble))
+		case errors.Is(brokersErr, mq.ErrClosed) || time.Since(reached) >= outageMax:
+			b.cancel(fmt.Errorf("the brokers do not respond: %w", brokersErr))
 		}
 		cancel()
 	}
 }
 
-func missing(kind, name, vhost string) *Error {
+func notFound(kind, name, vhost string) *Error {
 	return Refuse(NotFound, "no %s", describe(kind, name, vhost))
 }
 

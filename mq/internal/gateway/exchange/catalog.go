@@ -103,15 +103,15 @@ func (b *backend) openCatalog(ctx context.Context) error {
 	if err := b.create(topology.GatewaysDir, b.id, topology.Znode{Reads: topology.Format}, zk.Ephemeral); err != nil {
 		return err
 	}
-	if err := b.znodes.Client.AddWatch(ctx, b.znodes.Root, zk.WatchRecursive, b.notice); err != nil {
+	if err := b.znodes.Client.AddWatch(ctx, b.znodes.Root, zk.WatchRecursive, b.onEvent); err != nil {
 		return err
 	}
-	b.notice(zk.Event{Type: zk.EventResync})
+	b.onEvent(zk.Event{Type: zk.EventResync})
 	b.wg.Go(b.follow)
 	return b.sync(ctx)
 }
 
-func (b *backend) notice(e zk.Event) {
+func (b *backend) onEvent(e zk.Event) {
 	dir, name, _ := strings.Cut(strings.TrimPrefix(e.Path, b.znodes.Root+"/"), "/")
 	v := &b.events
 	v.mu.Lock()
@@ -158,9 +158,9 @@ func (b *backend) sync(ctx context.Context) error {
 	})
 }
 
-// fresh returns when the catalog has every change that was confirmed to a client. It syncs only if the lease has
+// ensureFresh returns when the catalog has every change that was confirmed to a client. It syncs only if the lease has
 // expired.
-func (b *backend) fresh(ctx context.Context) error {
+func (b *backend) ensureFresh(ctx context.Context) error {
 	if until := b.events.freshUntil.Load(); until != nil && time.Until(*until) > 0 {
 		return nil
 	}

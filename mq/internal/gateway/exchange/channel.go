@@ -29,10 +29,10 @@ type Channel struct {
 	unacked                 []*delivery // by tag
 	// globalPrefetch bounds consumed, which counts the unacknowledged deliveries to consumers.
 	globalPrefetch, consumed int
-	// favoured is a consumer whose message went back to the brokers for lack of global credit. The channel reserves one
-	// credit for that consumer until favourEnds. favourEnds is zero until a credit is free.
-	favoured   *consumer
-	favourEnds time.Time
+	// starved is a consumer whose message went back to the brokers for lack of global credit. The channel reserves one
+	// credit for that consumer until reservedUntil. reservedUntil is zero until a credit is free.
+	starved       *consumer
+	reservedUntil time.Time
 
 	confirms  bool
 	published uint64
@@ -58,17 +58,17 @@ const (
 	reject
 )
 
-type judgement struct {
+type acknowledgement struct {
 	deliveries []*delivery
 	verdict    verdict
 }
 
 // transaction is what a channel has done since its last commit or rollback.
 type transaction struct {
-	publications []*publication
-	judgements   []judgement
-	bytes        int
-	failed       bool // a publication of the commit under way
+	publications     []*publication
+	acknowledgements []acknowledgement
+	bytes            int
+	failed           bool // a publication of the commit under way
 }
 
 // Channel opens a channel.
@@ -138,7 +138,7 @@ func (ch *Channel) stopLocked() {
 func (ch *Channel) recoverLocked() {
 	all := ch.unacked
 	ch.unacked = nil
-	ch.judgeLocked(judgement{all, requeue})
+	ch.applyVerdictLocked(acknowledgement{all, requeue})
 }
 
 // dispatchLocked lets the consumers take what they can. If they share a prefetch count, they take turns.
@@ -152,33 +152,33 @@ func (ch *Channel) dispatchLocked() {
 	}
 }
 
-// headStart is how long a channel reserves a credit for its favoured consumer, whose queue may have become empty.
-const headStart = 100 * time.Millisecond
+// reservationTime is how long a channel reserves a credit for its starved consumer, whose queue may have become empty.
+const reservationTime = 100 * time.Millisecond
 
 // globalCreditLocked returns what a consumer may use of the channel's prefetch count.
 func (ch *Channel) globalCreditLocked(k *consumer) int {
 	free := ch.globalPrefetch - ch.consumed
-	if ch.favoured == nil || ch.favoured == k || free <= 0 {
+	if ch.starved == nil || ch.starved == k || free <= 0 {
 		return free
 	}
-	if ch.favourEnds.IsZero() {
-		ch.favourEnds = time.Now().Add(headStart)
+	if ch.reservedUntil.IsZero() {
+		ch.reservedUntil = time.Now().Add(reservationTime)
 	}
-	if time.Until(ch.favourEnds) <= 0 {
-		ch.favoured = nil
+	if time.Until(ch.reservedUntil) <= 0 {
+		ch.starved = nil
 		return free
 	}
 	ch.c.throttleLocked()
 	return free - 1
 }
 
-// favourLocked notes that a consumer's message goes back to the brokers, and may reserve the next credit for that
-// consumer. A channel with free credit fetches from all its queues, so otherwise the queue on the nearest broker would
-// always win.
-func (ch *Channel) favourLocked(k *consumer) {
+// reserveCreditLocked notes that a consumer's message goes back to the brokers, and may reserve the next credit for
+// that consumer. A channel with free credit fetches from all its queues, so otherwise the queue on the nearest broker
+// would always win.
+func (ch *Channel) reserveCreditLocked(k *consumer) {
 	outOfCredit := ch.globalPrefetch > 0 && ch.consumed >= ch.globalPrefetch
-	if outOfCredit && (ch.favoured == nil || k.lastTag < ch.favoured.lastTag) {
-		ch.favoured, ch.favourEnds = k, time.Time{}
+	if outOfCredit && (ch.starved == nil || k.lastTag < ch.starved.lastTag) {
+		ch.starved, ch.reservedUntil = k, time.Time{}
 	}
 }
 
@@ -194,8 +194,8 @@ func (ch *Channel) Qos(prefetch int, global bool) {
 	ch.dispatchLocked()
 }
 
-// handLocked makes a delivery of an item. k is nil for Get.
-func (ch *Channel) handLocked(it *item, k *consumer, noAck bool) Delivery {
+// newDeliveryLocked makes a delivery of an item. k is nil for Get.
+func (ch *Channel) newDeliveryLocked(it *item, k *consumer, noAck bool) Delivery {
 	c, d := ch.c, it.deliveryLocked()
 	ch.lastTag++
 	c.b.br.delivered.Add(1)
@@ -248,18 +248,18 @@ func (ch *Channel) countLocked(d *delivery, n int) {
 // Ack acknowledges a delivery. With multiple it acknowledges all deliveries up to tag, and tag 0 means all. It does not
 // wait for the brokers.
 func (ch *Channel) Ack(_ context.Context, tag uint64, multiple bool) error {
-	return ch.judge(tag, multiple, accept)
+	return ch.acknowledge(tag, multiple, accept)
 }
 
 // Nack is like Ack, but requeues the messages or makes dead letters of them.
 func (ch *Channel) Nack(_ context.Context, tag uint64, multiple, again bool) error {
 	if again {
-		return ch.judge(tag, multiple, requeue)
+		return ch.acknowledge(tag, multiple, requeue)
 	}
-	return ch.judge(tag, multiple, reject)
+	return ch.acknowledge(tag, multiple, reject)
 }
 
-func (ch *Channel) judge(tag uint64, multiple bool, v verdict) error {
+func (ch *Channel) acknowledge(tag uint64, multiple bool, v verdict) error {
 	ch.c.b.mu.Lock()
 	defer ch.c.b.mu.Unlock()
 	i, found := slices.BinarySearchFunc(ch.unacked, tag, func(d *delivery, tag uint64) int { return cmp.Compare(d.tag, tag) })
@@ -273,7 +273,7 @@ func (ch *Channel) judge(tag uint64, multiple bool, v verdict) error {
 		from = 0
 	}
 
-	j := judgement{slices.Clone(ch.unacked[from:to]), v}
+	j := acknowledgement{slices.Clone(ch.unacked[from:to]), v}
 	if from == 0 {
 		clear(ch.unacked[:to])
 		ch.unacked = ch.unacked[to:]
@@ -282,15 +282,15 @@ func (ch *Channel) judge(tag uint64, multiple bool, v verdict) error {
 	}
 
 	if !ch.transactional {
-		ch.judgeLocked(j)
+		ch.applyVerdictLocked(j)
 	} else if len(j.deliveries) > 0 {
-		ch.tx.judgements = append(ch.tx.judgements, j)
+		ch.tx.acknowledgements = append(ch.tx.acknowledgements, j)
 	}
 	return nil
 }
 
-// judgeLocked applies a verdict to deliveries that are no longer in unacked.
-func (ch *Channel) judgeLocked(j judgement) {
+// applyVerdictLocked applies a verdict to deliveries that are no longer in unacked.
+func (ch *Channel) applyVerdictLocked(j acknowledgement) {
 	c, full := ch.c, ch.c.fullLocked()
 	bySource := make(map[*source][]*item, 1)
 	for _, d := range j.deliveries {
@@ -393,8 +393,8 @@ func (ch *Channel) Commit(ctx context.Context) error {
 	if tx.failed = tx.failed || ch.stopped; !tx.failed { // stopLocked has dropped the verdicts, and any failure
 		ch.tx = transaction{}
 		c.messages.Release(tx.bytes)
-		for _, j := range tx.judgements {
-			ch.judgeLocked(j)
+		for _, j := range tx.acknowledgements {
+			ch.applyVerdictLocked(j)
 		}
 	}
 	b.mu.Unlock()
@@ -417,7 +417,7 @@ func (ch *Channel) Rollback() error {
 }
 
 func (ch *Channel) rollbackLocked() {
-	for _, j := range ch.tx.judgements {
+	for _, j := range ch.tx.acknowledgements {
 		ch.unacked = append(ch.unacked, j.deliveries...)
 	}
 	slices.SortFunc(ch.unacked, func(a, b *delivery) int { return cmp.Compare(a.tag, b.tag) })

@@ -40,7 +40,7 @@ type Connection struct {
 	channels map[*Channel]struct{}
 	queues   map[*queue]struct{} // the exclusive ones
 	// Both flags stop deliveries. paused is set when Handler.Deliver returns false. throttled is set by a quota, by
-	// fullLocked or for a favoured consumer, and the sweeper clears it.
+	// fullLocked or for a starved consumer, and the sweeper clears it.
 	paused, throttled     bool
 	pending, pendingBytes int           // publications without an outcome
 	settling              int           // verdicts that the brokers have not saved
@@ -125,7 +125,7 @@ func (c *Connection) do(ctx context.Context, op func(context.Context) error) err
 	defer cancel()
 	defer context.AfterFunc(c.ctx, cancel)()
 	if err == nil {
-		err = c.b.fresh(ctx)
+		err = c.b.ensureFresh(ctx)
 	}
 	if err == nil {
 		err = op(ctx)
@@ -135,7 +135,7 @@ func (c *Connection) do(ctx context.Context, op func(context.Context) error) err
 
 // Open enters a virtual host. name is what the client calls the connection.
 func (c *Connection) Open(ctx context.Context, vhost, address, name string) error {
-	if err := c.b.fresh(ctx); err != nil {
+	if err := c.b.ensureFresh(ctx); err != nil {
 		return c.reply(err)
 	}
 	if !c.HasVirtualHost(vhost) {

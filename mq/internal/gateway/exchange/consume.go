@@ -80,10 +80,10 @@ func (k *consumer) activeLocked() bool {
 }
 
 func (k *consumer) deliverLocked(it *item) {
-	d := k.ch.handLocked(it, k, k.noAck)
+	d := k.ch.newDeliveryLocked(it, k, k.noAck)
 	k.lastTag = d.Tag
-	if k.ch.favoured == k {
-		k.ch.favoured = nil
+	if k.ch.starved == k {
+		k.ch.starved = nil
 	}
 	d.Consumer = k.tag
 	if !k.ch.h.Deliver(d) {
@@ -221,7 +221,7 @@ func (q *queue) hasExclusiveConsumer() bool {
 func (b *backend) changeQueue(ctx context.Context, q *queue, fn func(*znodeLock, *entry) error) error {
 	return b.change(ctx, topology.QueuesDir, q.znode(), func(lock *znodeLock, e *entry) error {
 		if !e.isQueue(q.def.ID) || e.Queue.State != topology.Ready {
-			return q.missing()
+			return q.notFound()
 		}
 		return fn(lock, e)
 	})
@@ -271,7 +271,7 @@ func (b *backend) unregister(ctx context.Context, k *consumer) error {
 	q := k.q
 	if q.exclusive() {
 		if q.def.AutoDelete && q.consumers() == 0 && b.queue(q.def.VirtualHost, q.def.Name) == q {
-			return b.retire(ctx, nil, q)
+			return b.deleteQueue(ctx, nil, q)
 		}
 		return nil
 	}
@@ -284,7 +284,7 @@ func (b *backend) unregister(ctx context.Context, k *consumer) error {
 	err := b.remove(topology.ConsumersDir, k.znode)
 	mayBeDeleted := err == nil && (q.def.AutoDelete || q.options().ExpiresMillis != topology.None)
 	if mayBeDeleted && b.queue(q.def.VirtualHost, q.def.Name) == q {
-		return b.tendQueue(ctx, q.znode())
+		return b.maintainQueue(ctx, q.znode())
 	}
 	return err
 }
@@ -293,12 +293,12 @@ func (b *backend) unregister(ctx context.Context, k *consumer) error {
 // consumer, which has ended. Otherwise the next one would get the messages out of order.
 func (q *queue) awaitSurplus(ctx context.Context) {
 	q.b.mu.Lock()
-	until, last := q.unsettledUntilLocked(sourceKey{}), (q.consumersLocked() == 1 || q.options().SingleActive) && !q.gone
+	until, last := q.surplusUntilLocked(sourceKey{}), (q.consumersLocked() == 1 || q.options().SingleActive) && !q.gone
 	q.b.mu.Unlock()
 	if last && time.Until(until) > 0 {
 		ctx, cancel := context.WithDeadline(ctx, until)
 		defer cancel()
-		_, _ = q.count(ctx, true) // it waits for just that
+		_, _ = q.count(ctx, true) // called only for its wait
 	}
 }
 
@@ -339,7 +339,7 @@ func (ch *Channel) Get(ctx context.Context, name string, noAck bool, ok func(d D
 			err = errStopped
 		}
 		if found = err == nil; found {
-			ok(ch.handLocked(taken[0], nil, noAck), left)
+			ok(ch.newDeliveryLocked(taken[0], nil, noAck), left)
 		} else {
 			taken[0].s.giveBackLocked(taken, c)
 		}
@@ -351,7 +351,7 @@ func (ch *Channel) Get(ctx context.Context, name string, noAck bool, ok func(d D
 func (ch *Channel) takeOne(ctx context.Context, q *queue, noAck bool) ([]*item, error) {
 	c, b := ch.c, ch.c.b
 	b.mu.Lock()
-	full, debt := c.fullLocked(), time.Until(c.user.consumedUntil)
+	full, throttle := c.fullLocked(), time.Until(c.user.consumedUntil)
 	b.mu.Unlock()
 
 	if full && !noAck && !q.exclusive() {
@@ -360,8 +360,8 @@ func (ch *Channel) takeOne(ctx context.Context, q *queue, noAck bool) ([]*item, 
 	err := b.touch(ctx, q)
 	if err == nil && !q.exclusive() {
 		err = cmp.Or(q.awaitNewConsumer(ctx), q.awaitOthers(ctx, sourceKey{c.user, true}))
-	} else if err == nil && debt > 0 {
-		err = retry.Sleep(ctx, debt)
+	} else if err == nil && throttle > 0 {
+		err = retry.Sleep(ctx, throttle)
 	}
 	if err != nil {
 		return nil, err

@@ -72,7 +72,7 @@ func (ch *Channel) DeclareExchange(ctx context.Context, spec ExchangeSpec) error
 			case err != nil:
 				return err
 			case current == nil:
-				return missing("exchange", x.Name, vhost)
+				return notFound("exchange", x.Name, vhost)
 			case spec.Passive:
 				return nil
 			}
@@ -203,12 +203,12 @@ func (ch *Channel) use(ctx context.Context, name string, op mq.ACLOperation) (*q
 	q := c.b.queue(c.info.VirtualHost, name)
 	switch {
 	case q == nil:
-		return nil, cmp.Or(c.needName(ctx, op, name), error(missing("queue", name, c.info.VirtualHost)))
+		return nil, cmp.Or(c.needName(ctx, op, name), error(notFound("queue", name, c.info.VirtualHost)))
 	case q.exclusive() && q.def.Connection != c.info.ID:
 		if err := c.needQueue(ctx, op, q); err != nil {
 			return nil, err
 		}
-		return nil, cmp.Or(c.b.reclaimQueue(ctx, q), q.missing())
+		return nil, cmp.Or(c.b.reclaimQueue(ctx, q), q.notFound())
 	case q.exclusive() && op == mq.ACLDelete:
 		return q, nil
 	case op == mq.ACLRead:
@@ -274,7 +274,7 @@ func (c *Connection) declareReplies(ctx context.Context, name string) (QueueStat
 	if q := c.b.replyQueue(c.info.VirtualHost, name); q != nil && c.b.exists(ctx, q) {
 		return status, nil
 	}
-	return status, missing("queue", name, c.info.VirtualHost)
+	return status, notFound("queue", name, c.info.VirtualHost)
 }
 
 func (ch *Channel) redeclare(ctx context.Context, def *topology.Queue, passive bool) (QueueStatus, error) {
@@ -347,7 +347,7 @@ func (c *Connection) createQueue(ctx context.Context, def topology.Queue, genera
 		case e != nil && (e.Queue == nil || e.Queue.State == topology.Ready):
 			return nil
 		case e != nil && e.Queue.State != topology.Deleted:
-			return b.complete(ctx, e.Queue)
+			return b.finishStateChange(ctx, e.Queue)
 		case def.Connection != "":
 			if e == nil {
 				return nil
@@ -433,9 +433,9 @@ func (ch *Channel) DeleteQueue(ctx context.Context, name string, ifUnused, ifEmp
 			case ifEmpty && messages > 0:
 				return q.notEmpty()
 			case ifEmpty && !q.exclusive():
-				return b.retireEmpty(ctx, lock, q, *e.Queue)
+				return b.deleteIfEmpty(ctx, lock, q, *e.Queue)
 			}
-			return b.retire(ctx, lock, q)
+			return b.deleteQueue(ctx, lock, q)
 		}
 		if err == nil && q.exclusive() {
 			err = remove(nil, nil)
@@ -462,7 +462,7 @@ func (ch *Channel) Purge(ctx context.Context, name string) (messages int, _ erro
 			_, err = q.count(ctx, true) // it waits for what receivers give back
 		}
 		if err == nil && !q.exclusive() {
-			err = with(c.user, q.config(), func(stored *mq.Queue) error {
+			err = withQueue(c.user, q.config(), func(stored *mq.Queue) error {
 				n, err := stored.Purge(ctx)
 				messages = int(n)
 				return err

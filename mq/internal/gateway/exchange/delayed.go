@@ -97,8 +97,8 @@ func (b *backend) ensureDelayedTopic(ctx context.Context) error {
 	return err
 }
 
-// tendDelayedTopic begins to read the topic once any gateway has created it, and mends it after a deletion.
-func (b *backend) tendDelayedTopic(ctx context.Context) {
+// checkDelayedTopic begins to read the topic once any gateway has created it, and creates it again after a deletion.
+func (b *backend) checkDelayedTopic(ctx context.Context) {
 	intact, err := b.settingIsOn(ctx, b.delayedTopic(), deleteFinished)
 	switch {
 	case intact:

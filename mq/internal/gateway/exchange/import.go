@@ -190,7 +190,7 @@ func (b *backend) declareAll(file *definitions.File) error {
 		x := e.Object
 		c.info.VirtualHost = x.VirtualHost
 		spec := ExchangeSpec{Name: x.Name, Type: x.Type, Durable: x.Durable, AutoDelete: x.AutoDelete, Internal: x.Internal, Arguments: x.Arguments.Table}
-		if err := b.judgeDeclaration(e.Place, ch.DeclareExchange(b.ctx, spec)); err != nil {
+		if err := b.importError(e.Place, ch.DeclareExchange(b.ctx, spec)); err != nil {
 			return err
 		}
 	}
@@ -200,7 +200,7 @@ func (b *backend) declareAll(file *definitions.File) error {
 		c.info.VirtualHost = q.VirtualHost
 		spec := QueueSpec{Name: q.Name, Durable: q.Durable, AutoDelete: q.AutoDelete, Arguments: q.Arguments.Table}
 		_, err := ch.DeclareQueue(b.ctx, spec)
-		if err := b.judgeDeclaration(e.Place, err); err != nil {
+		if err := b.importError(e.Place, err); err != nil {
 			return err
 		}
 	}
@@ -212,16 +212,16 @@ func (b *backend) declareAll(file *definitions.File) error {
 			Source: binding.Source, Destination: binding.Destination, ToExchange: binding.ToExchange,
 			Key: binding.Key, Arguments: binding.Arguments.Table,
 		}
-		if err := b.judgeDeclaration(e.Place, ch.Bind(b.ctx, spec)); err != nil {
+		if err := b.importError(e.Place, ch.Bind(b.ctx, spec)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// judgeDeclaration decides whether a declaration's error fails the import. A refusal that clients may have caused is
+// importError decides whether a declaration's error fails the import. A refusal that clients may have caused is
 // only logged, because removing its cause needs a running gateway.
-func (b *backend) judgeDeclaration(place string, err error) error {
+func (b *backend) importError(place string, err error) error {
 	switch {
 	case err == nil:
 		return nil

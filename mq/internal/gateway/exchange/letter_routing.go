@@ -112,7 +112,7 @@ type attempt struct {
 
 // routeLetter begins an attempt. It waits for no destination.
 func (b *backend) routeLetter(l *letter) {
-	m := seal(l.message)
+	m := encodeMessage(l.message)
 	queues, delaying, err := b.destinations(b.ctx, l)
 
 	b.mu.Lock()
@@ -213,7 +213,7 @@ func (b *backend) postpone(l *letter) {
 // as served. It omits a destination unless the letter's principal may write it, or reaches it through another user's
 // binding.
 func (b *backend) destinations(ctx context.Context, l *letter) (queues []*queue, delaying []*topology.Exchange, _ error) {
-	if err := b.fresh(ctx); err != nil {
+	if err := b.ensureFresh(ctx); err != nil {
 		return nil, nil, err
 	}
 
@@ -236,7 +236,7 @@ func (b *backend) destinations(ctx context.Context, l *letter) (queues []*queue,
 	}
 
 	permitted := func(topic string, borrows bool) (bool, error) {
-		ok, err := b.decide(ctx, b.own, rightsKey{principal: l.Principal, topic: topic}, mq.ACLWrite, borrows)
+		ok, err := b.permitsKey(ctx, b.own, rightsKey{principal: l.Principal, topic: topic}, mq.ACLWrite, borrows)
 		if err == nil && !ok && borrows {
 			ok, err = b.mayWriteExchanges(ctx, &l.envelope, entered)
 		}

@@ -106,7 +106,7 @@ func (q *queue) putLetters(batch []put) {
 	defer cancel()
 	left := len(batch)
 	for i, p := range batch {
-		q.put(b.ctx, put{p.user, p.sealed, func(err error) {
+		q.put(b.ctx, put{p.user, p.encodedMessage, func(err error) {
 			reportLocked(i, err)
 			left--
 			if left == 0 {

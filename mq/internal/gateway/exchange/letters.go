@@ -103,7 +103,7 @@ func (b *backend) readOwnTopic(topic string, ensure func(context.Context) error,
 			if err != nil {
 				return err
 			}
-			if err := b.fresh(b.ctx); err != nil {
+			if err := b.ensureFresh(b.ctx); err != nil {
 				return err
 			}
 
@@ -142,7 +142,7 @@ func (b *backend) readOwnTopic(topic string, ensure func(context.Context) error,
 	for failures := 1; b.ctx.Err() == nil; failures++ {
 		err := ensure(b.ctx)
 		if err == nil {
-			err = with(b.own, ownQueue(topic), read)
+			err = withQueue(b.own, ownQueue(topic), read)
 		}
 		b.warn("cannot read a topic of its own, and keeps trying", err, "topic", topic)
 		_ = retry.Sleep(b.ctx, gateway.Backoff.Delay(failures))
@@ -195,7 +195,7 @@ func (b *backend) awaitLetters(ctx context.Context, group string) error {
 
 	// Queue.Info, unlike Client.Queues, counts the letters even if no gateway has begun to read them.
 	written := time.Now()
-	return with(b.own, ownQueue(b.lettersTopic()), func(letters *mq.Queue) error {
+	return withQueue(b.own, ownQueue(b.lettersTopic()), func(letters *mq.Queue) error {
 		return awaitInfo(ctx, func() (mq.QueueInfo, error) { return letters.Info(ctx) }, func(info mq.QueueInfo) bool {
 			return info.Unfinished() == 0 || info.Oldest+time.Second < time.Since(written)
 		})

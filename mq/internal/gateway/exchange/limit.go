@@ -47,7 +47,7 @@ func (q *queue) requeuedLocked() {
 }
 
 // refusedLocked dead-letters a message that a full queue has refused, if x-overflow asks for that and memory allows.
-func (q *queue) refusedLocked(m *sealed) {
+func (q *queue) refusedLocked(m *encodedMessage) {
 	if q.options().Overflow != topology.RejectPublishDLX {
 		return
 	}
@@ -111,7 +111,7 @@ func (q *queue) limit(batch []put) {
 			continue
 		}
 		if errors.Is(outcomes[i], errOverflow) {
-			q.refusedLocked(p.sealed)
+			q.refusedLocked(p.encodedMessage)
 		}
 		p.done(outcomes[i])
 	}
@@ -138,7 +138,7 @@ func (l *limiter) closeAccount() {
 func (q *queue) storeAll(ctx context.Context, batch []put) []error {
 	outcomes, done := make([]error, len(batch)), make(chan struct{}, len(batch))
 	for i, p := range batch {
-		q.store(ctx, put{p.user, p.sealed, func(err error) {
+		q.store(ctx, put{p.user, p.encodedMessage, func(err error) {
 			outcomes[i] = err
 			done <- struct{}{}
 		}})
@@ -163,7 +163,7 @@ func (q *queue) storeWhatFits(ctx context.Context, batch []put) (outcomes []erro
 		switch {
 		case n > 0:
 			outcomes, waited = append(outcomes, q.storeAll(ctx, rest[:n])...), false
-		case !waited && q.drains():
+		case !waited && q.hasReadyConsumer():
 			waited = retry.Sleep(ctx, drainTime) == nil
 		default:
 			for _, p := range rest {
@@ -177,9 +177,9 @@ func (q *queue) storeWhatFits(ctx context.Context, batch []put) (outcomes []erro
 	return outcomes, nil
 }
 
-// drains reports whether a consumer may be about to take a message: a local consumer has credit, or another gateway has
-// a consumer.
-func (q *queue) drains() bool {
+// hasReadyConsumer reports whether a consumer may be about to take a message: a local consumer has credit, or another
+// gateway has a consumer.
+func (q *queue) hasReadyConsumer() bool {
 	q.b.mu.Lock()
 	defer q.b.mu.Unlock()
 	elsewhere := q.consumersLocked()
@@ -199,7 +199,7 @@ func (q *queue) dropHead(ctx context.Context) error {
 		if excess == 0 {
 			return err
 		}
-		if (before < 0 || excess < before) && q.drains() {
+		if (before < 0 || excess < before) && q.hasReadyConsumer() {
 			before = excess
 			if retry.Sleep(ctx, drainTime) == nil {
 				continue
@@ -219,7 +219,7 @@ func (q *queue) dropHead(ctx context.Context) error {
 // be overestimated, because expired messages count as ready until a fetch skips them.
 func (q *queue) dropExcess(ctx context.Context, taken []*item) error {
 	n := len(taken)
-	messages, bytes, err := q.behind(ctx, taken[n-1].stored)
+	messages, bytes, err := q.countNewerThan(ctx, taken[n-1].stored)
 	for ; n > 0; n-- {
 		if messages, bytes = messages+1, bytes+int64(len(taken[n-1].Body)); err == nil && q.exceeded(messages, bytes) {
 			break
@@ -235,9 +235,10 @@ func (q *queue) dropExcess(ctx context.Context, taken []*item) error {
 	return err
 }
 
-// behind returns the number and the bytes of the messages that are newer than head. It counts by offsets where it can.
-// Otherwise a consumer that takes a newer message meanwhile would make head fit, and then get head out of order.
-func (q *queue) behind(ctx context.Context, head *mq.Message) (messages int, bytes int64, _ error) {
+// countNewerThan returns the number and the bytes of the messages that are newer than head. It counts by offsets where
+// it can. Otherwise a consumer that takes a newer message meanwhile would make head fit, and then get head out of
+// order.
+func (q *queue) countNewerThan(ctx context.Context, head *mq.Message) (messages int, bytes int64, _ error) {
 	ends, err := q.b.own.kafka.ListOffsets(ctx, q.def.Topic, mq.OffsetLatest)
 	if err != nil || len(ends) > 1 || q.options().Levels() > 1 {
 		return q.measure(ctx)
@@ -331,8 +332,8 @@ func (q *queue) expiredLocked(stored *mq.Message) bool {
 	if stored.TTL != 0 || ttl == topology.None {
 		return false
 	}
-	if !q.metPlainRecord { // an earlier release may have created the topic, which then has the senders' timestamps
-		q.metPlainRecord = true
+	if !q.sawRecordWithoutTTL { // an earlier release may have created the topic, which then has the senders' timestamps
+		q.sawRecordWithoutTTL = true
 		q.markBrokenLocked()
 	}
 	return stored.Age() > max(millis(ttl), transitTime)
@@ -388,7 +389,7 @@ func (q *queue) expire() {
 	b := q.b
 	ctx, cancel := context.WithTimeout(b.ctx, time.Second)
 	defer cancel()
-	taken, _ := q.take(ctx, b.own, 1) // the brokers will see to it
+	taken, _ := q.take(ctx, b.own, 1) // on failure the brokers expire the message
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	q.expiring = false

@@ -23,7 +23,7 @@ type peers struct {
 	relay    atomic.Pointer[mq.Relay]
 	links    map[string]*link  // by gateway
 	inboxes  map[string]*inbox // by gateway
-	suspects map[string]bool   // those for which suspect runs
+	suspects map[string]bool   // those for which startEviction runs
 }
 
 // request is a message from one gateway to another, as JSON. An empty request asks the receiver to sync its catalog.
@@ -83,7 +83,7 @@ func (b *backend) peerChangedLocked(id string, e *entry) {
 	case id == b.id && e == nil:
 		b.cancel(errors.New("another gateway has taken this one for dead"))
 	case id == b.id && e.stat.Version%2 == 1:
-		b.goLocked(func() { _ = b.toggle(id, e) }) // otherwise the gateway ends
+		b.goLocked(func() { _ = b.bumpVersion(id, e) }) // otherwise the gateway ends
 	case e == nil:
 		delete(b.peers.links, id)
 		delete(b.peers.inboxes, id)
@@ -107,7 +107,7 @@ const (
 	silenceMax = 8 * time.Second
 )
 
-func (b *backend) toggle(id string, e *entry) error {
+func (b *backend) bumpVersion(id string, e *entry) error {
 	z := e.Znode
 	if id == b.id { // a gateway of an earlier release drops this field
 		z.Reads = topology.Format
@@ -125,8 +125,8 @@ func (b *backend) responds(id string, within time.Duration) bool {
 	return err == nil
 }
 
-// suspect watches a gateway until it responds, or has lost its znode.
-func (b *backend) suspect(id string) {
+// startEviction watches a gateway until it responds, or has lost its znode.
+func (b *backend) startEviction(id string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.peers.suspects[id] {
@@ -157,7 +157,7 @@ func (b *backend) evict(id string) bool {
 		case e == nil:
 			return false
 		case e.stat.Version%2 == 0:
-			_ = b.toggle(id, e) // another gateway has been faster
+			_ = b.bumpVersion(id, e) // fails if another gateway has written first
 		case min(time.Since(asked), time.Since(e.seen)) > suspectTime && client.Delete(b.ctx, path, e.stat.Version) == nil:
 			return true
 		}
@@ -292,11 +292,11 @@ func (b *backend) receivePart(req *request) *response {
 
 	in.data, in.response = nil, &response{Refusals: make([]string, len(copies))}
 	for i, f := range copies {
-		m := seal(messageOf("", f.Headers, f.Body))
+		m := encodeMessage(messageOf("", f.Headers, f.Body))
 		b.mu.Lock()
 		var err error
 		if q := b.mu.queues[f.Queue]; q != nil {
-			err = q.keepLocked(m)
+			err = q.appendInMemoryLocked(m)
 		}
 		b.mu.Unlock()
 		if errors.Is(err, errOverflow) {
@@ -328,7 +328,7 @@ func (b *backend) call(ctx context.Context, id string, req *request) (resp respo
 			return resp, json.Unmarshal(reply.Value, &resp)
 		}
 		if time.Since(began) >= callTimeout/2 {
-			b.suspect(id)
+			b.startEviction(id)
 		}
 		if err := retry.Sleep(ctx, lockBackoff.Delay(attempts)); err != nil {
 			return resp, err

@@ -34,23 +34,23 @@ var (
 // long to reach a consumer.
 const transitTime = 200 * time.Millisecond
 
-// sealed is a message with its record headers, size and expiration, which are computed once for all its queues.
-type sealed struct {
+// encodedMessage is a message with its record headers, size and expiration, which are computed once for all its queues.
+type encodedMessage struct {
 	*Message
 	headers    []mq.Header
 	size       int
 	expiration int64
 }
 
-func seal(m *Message) *sealed {
-	s := &sealed{Message: m, headers: m.recordHeaders()}
+func encodeMessage(m *Message) *encodedMessage {
+	s := &encodedMessage{Message: m, headers: m.recordHeaders()}
 	s.size = m.sizeIn(s.headers)
 	s.expiration, _ = topology.Expiration(&m.Properties) // checked when it was published
 	return s
 }
 
 // ttlIn returns the message's time to live in a queue, or None.
-func (m *sealed) ttlIn(q *queue) int64 {
+func (m *encodedMessage) ttlIn(q *queue) int64 {
 	if ttl := q.options().TTLMillis; ttl != topology.None && (m.expiration == topology.None || ttl < m.expiration) {
 		return ttl
 	}
@@ -59,7 +59,7 @@ func (m *sealed) ttlIn(q *queue) int64 {
 
 // publication is a message on its way to its queues.
 type publication struct {
-	*sealed
+	*encodedMessage
 	mandatory bool
 	targets   []target
 	delaying  []*topology.Exchange
@@ -141,7 +141,7 @@ func (ch *Channel) prepare(m *Message) (err error) {
 
 // route finds the destinations of a client's message. If the user may not take some hops, it routes again without them.
 func (c *Connection) route(ctx context.Context, m *Message) (*publication, error) {
-	if err := c.b.fresh(ctx); err != nil {
+	if err := c.b.ensureFresh(ctx); err != nil {
 		return nil, err
 	}
 	if err := c.needExchange(ctx, mq.ACLWrite, m.Exchange); err != nil {
@@ -151,7 +151,7 @@ func (c *Connection) route(ctx context.Context, m *Message) (*publication, error
 	for w := (hopAuthorizer{c: c, m: m}); ; {
 		x, queues, delaying := c.b.route(c.info.VirtualHost, m.Exchange, m, w.openLocked)
 		if x == nil {
-			return nil, missing("exchange", m.Exchange, c.info.VirtualHost)
+			return nil, notFound("exchange", m.Exchange, c.info.VirtualHost)
 		} else if x.Internal {
 			return nil, Refuse(AccessRefused, "cannot publish to internal %s", describe("exchange", x.Name, x.VirtualHost))
 		}
@@ -159,7 +159,7 @@ func (c *Connection) route(ctx context.Context, m *Message) (*publication, error
 			return nil, err
 		} else if open {
 			targets, err := w.targets(ctx, queues)
-			return &publication{sealed: seal(m), targets: targets, delaying: delaying}, err
+			return &publication{encodedMessage: encodeMessage(m), targets: targets, delaying: delaying}, err
 		}
 	}
 }
@@ -197,17 +197,17 @@ func (b *backend) route(vhost, name string, m *Message, open func(topology.Hop) 
 func (ch *Channel) send(ctx context.Context, p *publication) error {
 	c, b, targets := ch.c, ch.c.b, p.targets
 	c.account.Charge(p.size) // the Intake or the transaction has admitted it
-	var debt time.Duration
+	var throttle time.Duration
 	err := c.await(ctx, func() bool {
-		debt = time.Until(c.user.producedUntil)
+		throttle = time.Until(c.user.producedUntil)
 		if slices.ContainsFunc(targets, func(t target) bool { return ch.copies[target{t.q, !t.delegated}] > 0 }) {
 			return false // the user's right has changed, and two producers keep no order
 		}
 		withinLimits := c.pending < pendingMax && c.pendingBytes < pendingBytesMax
 		return c.pendingBytes < SmallBytes || (withinLimits && !c.account.Tight())
 	})
-	if err == nil && debt > 0 {
-		err = retry.Sleep(ctx, debt)
+	if err == nil && throttle > 0 {
+		err = retry.Sleep(ctx, throttle)
 	}
 	if err != nil {
 		c.account.Release(p.size)
@@ -264,7 +264,7 @@ func (c *Connection) putCopy(ctx context.Context, p *publication, t target, firs
 		writer = c.b.own
 	}
 	if t.q.exclusive() {
-		t.q.put(ctx, put{writer, p.sealed, done})
+		t.q.put(ctx, put{writer, p.encodedMessage, done})
 		return
 	}
 
@@ -282,7 +282,7 @@ func (c *Connection) putCopy(ctx context.Context, p *publication, t target, firs
 	c.b.mu.Unlock()
 
 	c.account.Charge(p.size)
-	t.q.put(ctx, put{writer, p.sealed, func(err error) {
+	t.q.put(ctx, put{writer, p.encodedMessage, func(err error) {
 		p.copiedBytes -= p.size
 		c.account.Release(p.size)
 		c.changedLocked()
@@ -342,7 +342,7 @@ func (ch *Channel) Flush(ctx context.Context) error {
 // put is a copy of a message for one queue.
 type put struct {
 	user *user
-	*sealed
+	*encodedMessage
 	// done is called once, under the mutex, with nil when the queue has the message or is deleted.
 	done func(error)
 }
@@ -360,7 +360,7 @@ func (q *queue) put(ctx context.Context, p put) {
 	case q.exclusive() && q.def.Gateway != b.id:
 		b.forwardLocked(q, p)
 	case q.exclusive():
-		p.done(q.keepLocked(p.sealed))
+		p.done(q.appendInMemoryLocked(p.encodedMessage))
 	case p.ttlIn(q) == 0 && q.consumersLocked() == 0 && !p.dead: // dead letters that multiply must wait in topics
 		q.deadLetterLocked(p.Message, topology.Expired, origin{done: func() { p.done(nil) }})
 	case q.options().Limited():
@@ -394,9 +394,9 @@ func (q *queue) reportWithheldLocked() {
 	}
 }
 
-// keepLocked appends a message to an exclusive queue of this gateway.
-func (q *queue) keepLocked(m *sealed) error {
-	s, o := q.memoryLocked(), q.options()
+// appendInMemoryLocked appends a message to an exclusive queue of this gateway.
+func (q *queue) appendInMemoryLocked(m *encodedMessage) error {
+	s, o := q.exclusiveSourceLocked(), q.options()
 	if s == nil {
 		return nil
 	}

@@ -37,10 +37,10 @@ type queue struct {
 	nextLockCheck   time.Time // see watchLocksLocked
 	consumerStarted time.Time // of the latest one in this gateway
 	// expiries are the times at which messages that this gateway has stored expire, in order.
-	expiries       []time.Time
-	expiry         *time.Timer
-	expiring       bool // expire runs
-	metPlainRecord bool // see expiredLocked
+	expiries            []time.Time
+	expiry              *time.Timer
+	expiring            bool // expire runs
+	sawRecordWithoutTTL bool // see expiredLocked
 }
 
 type sourceKey struct {
@@ -69,7 +69,7 @@ func (q *queue) applyPolicies(host *topology.Host) {
 func (q *queue) String() string  { return describe("queue", q.def.Name, q.def.VirtualHost) }
 func (q *queue) exclusive() bool { return q.def.Topic == "" }
 func (q *queue) znode() string   { return topology.Key(q.def.VirtualHost, q.def.Name) }
-func (q *queue) missing() error  { return missing("queue", q.def.Name, q.def.VirtualHost) }
+func (q *queue) notFound() error { return notFound("queue", q.def.Name, q.def.VirtualHost) }
 
 // lockDuration is how long the messages of a gateway that hangs stay locked.
 const lockDuration = 15 * time.Second
@@ -87,8 +87,8 @@ func (q *queue) topics() (topics []string) {
 	return topics
 }
 
-// with calls fn with an mq.Queue that lasts for the call.
-func with(u *user, cfg mq.QueueConfig, fn func(*mq.Queue) error) error {
+// withQueue calls fn with an mq.Queue that lasts for the call.
+func withQueue(u *user, cfg mq.QueueConfig, fn func(*mq.Queue) error) error {
 	stored, err := u.kafka.NewQueue(cfg)
 	if err != nil {
 		return err
@@ -116,7 +116,7 @@ func (q *queue) endLocked() {
 
 // consumersLocked counts the queue's consumers in all gateways.
 func (q *queue) consumersLocked() int {
-	if s := q.memoryLocked(); s != nil {
+	if s := q.exclusiveSourceLocked(); s != nil {
 		return len(s.consumers)
 	}
 	return len(q.b.mu.consumers[q.def.ID])
@@ -128,30 +128,30 @@ func (q *queue) consumers() int {
 	return q.consumersLocked()
 }
 
-// memoryLocked returns the source of an exclusive queue in this gateway, and otherwise nil.
-func (q *queue) memoryLocked() *source { return q.sources[sourceKey{}] }
+// exclusiveSourceLocked returns the source of an exclusive queue in this gateway, and otherwise nil.
+func (q *queue) exclusiveSourceLocked() *source { return q.sources[sourceKey{}] }
 
-// giveBackTime is a little more than a receiver takes to give back what it has fetched in vain.
+// giveBackTime is a little more than a receiver takes to give back the messages that no consumer has taken.
 const giveBackTime = 300 * time.Millisecond
 
-// unsettledUntilLocked returns the latest source.unsettledUntil of all sources but one.
-func (q *queue) unsettledUntilLocked(except sourceKey) (until time.Time) {
+// surplusUntilLocked returns the latest source.surplusUntil of all sources but one.
+func (q *queue) surplusUntilLocked(except sourceKey) (until time.Time) {
 	for key, s := range q.sources {
-		if key != except && s.unsettledUntil.After(until) {
-			until = s.unsettledUntil
+		if key != except && s.surplusUntil.After(until) {
+			until = s.surplusUntil
 		}
 	}
 	return until
 }
 
-// awaitOthers waits until the gateway's other sources have given back what they have fetched in vain, so that a source
+// awaitOthers waits until the gateway's other sources have given back their surplus messages, so that a source
 // does not hand out later messages first. A source that has lost its consumers waits for itself too.
 func (q *queue) awaitOthers(ctx context.Context, key sourceKey) (err error) {
 	q.b.mu.Lock()
 	if s := q.sources[key]; s != nil && !key.polls && len(s.consumers) == 0 {
 		key = sourceKey{}
 	}
-	until := q.unsettledUntilLocked(key)
+	until := q.surplusUntilLocked(key)
 	q.b.mu.Unlock()
 	if time.Until(until) > 0 {
 		_, err = q.count(ctx, true)
@@ -164,11 +164,11 @@ func (q *queue) awaitOthers(ctx context.Context, key sourceKey) (err error) {
 func (q *queue) count(ctx context.Context, exact bool) (int, error) {
 	b := q.b
 	b.mu.Lock()
-	s, until := q.memoryLocked(), q.unsettledUntilLocked(sourceKey{})
+	s, until := q.exclusiveSourceLocked(), q.surplusUntilLocked(sourceKey{})
 	if q.exclusive() {
 		defer b.mu.Unlock()
 		if s == nil {
-			return 0, q.missing()
+			return 0, q.notFound()
 		}
 		s.expireLocked()
 		return len(s.ready), nil
@@ -185,7 +185,7 @@ func (q *queue) count(ctx context.Context, exact bool) (int, error) {
 		b.mu.Unlock()
 		switch {
 		case gone:
-			return 0, q.missing()
+			return 0, q.notFound()
 		case err != nil:
 			return 0, err
 		}
@@ -217,7 +217,7 @@ func (q *queue) info(ctx context.Context) (info mq.QueueInfo, _ error) {
 	b.mu.Lock()
 	q.markBrokenLocked()
 	b.mu.Unlock()
-	err = with(b.own, q.config(), func(stored *mq.Queue) (err error) {
+	err = withQueue(b.own, q.config(), func(stored *mq.Queue) (err error) {
 		info, err = stored.Info(ctx)
 		return err
 	})

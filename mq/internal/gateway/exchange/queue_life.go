@@ -19,7 +19,7 @@ import (
 // Invariant: only a Ready queue is in the routing table, and the state changes only under the znode's lock.
 //  1. Creating: createShared has written the znode, and provision creates the topics and the group.
 //  2. Ready: clients use the queue.
-//  3. Deleting: retire removes the bindings, and destroy deletes the topics, the group and the znode.
+//  3. Deleting: deleteQueue removes the bindings, and finishDeletion deletes the topics, the group and the znode.
 //  4. Deleted: the topics are gone, but the group still has members. A client may declare the name again.
 
 // setState writes a shared queue's znode, whose lock the caller holds.
@@ -82,7 +82,7 @@ func (b *backend) undoCreation(ctx context.Context, def topology.Queue, cause er
 	if AsError(cause).Code == InternalError {
 		return cause
 	}
-	return errors.Join(cause, b.setState(def, topology.Deleting), b.destroy(ctx, &def))
+	return errors.Join(cause, b.setState(def, topology.Deleting), b.finishDeletion(ctx, &def))
 }
 
 // createShared creates a shared queue. The caller holds the lock of its znode, which is missing or Deleted. If the
@@ -90,7 +90,7 @@ func (b *backend) undoCreation(ctx context.Context, def topology.Queue, cause er
 func (c *Connection) createShared(ctx context.Context, def topology.Queue) error {
 	def.State = topology.Creating
 	b, q := c.b, c.b.newQueue(&def, nil)
-	adopts, err := c.adopts(ctx, q)
+	adopts, err := c.checkExistingTopics(ctx, q)
 	if err == nil {
 		err = b.sync(ctx)
 	}
@@ -119,10 +119,10 @@ func (c *Connection) createShared(ctx context.Context, def topology.Queue) error
 	return b.undoCreation(ctx, def, err)
 }
 
-// adopts reports whether a topic of a new queue exists already. Such a topic will lose its acknowledged records and be
-// deleted with the queue, so the user needs the rights to read and delete it. The right to create each topic is checked
-// here too, because a sweeper may finish the creation with the gateway's login.
-func (c *Connection) adopts(ctx context.Context, q *queue) (some bool, _ error) {
+// checkExistingTopics reports whether a topic of a new queue exists already. Such a topic will lose its acknowledged
+// records and be deleted with the queue, so the user needs the rights to read and delete it. The right to create each
+// topic is checked here too, because a sweeper may finish the creation with the gateway's login.
+func (c *Connection) checkExistingTopics(ctx context.Context, q *queue) (some bool, _ error) {
 	for level := range q.options().Levels() {
 		topic, needed := topology.LevelTopic(q.def.Topic, level), []mq.ACLOperation{mq.ACLCreate}
 		exists, err := c.b.topicExists(ctx, topic)
@@ -141,9 +141,9 @@ func (c *Connection) adopts(ctx context.Context, q *queue) (some bool, _ error) 
 	return some, nil
 }
 
-// retireEmpty deletes a shared queue that was empty a moment ago, unless it has got a message since. The caller holds
+// deleteIfEmpty deletes a shared queue that was empty a moment ago, unless it has got a message since. The caller holds
 // the lock of its znode, which has def. If the gateway ends halfway, a sweeper opens the queue again.
-func (b *backend) retireEmpty(ctx context.Context, lock *znodeLock, q *queue, def topology.Queue) error {
+func (b *backend) deleteIfEmpty(ctx context.Context, lock *znodeLock, q *queue, def topology.Queue) error {
 	def.Closing = true
 	err, messages := b.setState(def, topology.Ready), 0
 	if err == nil {
@@ -153,7 +153,7 @@ func (b *backend) retireEmpty(ctx context.Context, lock *znodeLock, q *queue, de
 		messages, err = q.count(ctx, true)
 	}
 	if err == nil && messages == 0 {
-		return b.retire(ctx, lock, q)
+		return b.deleteQueue(ctx, lock, q)
 	}
 	def.Closing = false
 	return cmp.Or(b.setState(def, topology.Ready), err, q.notEmpty())
@@ -161,9 +161,9 @@ func (b *backend) retireEmpty(ctx context.Context, lock *znodeLock, q *queue, de
 
 func (q *queue) notEmpty() error { return Refuse(PreconditionFailed, "%s not empty", q) }
 
-// retire deletes a queue. For a shared queue the caller holds the znode's lock, and does nothing more under
+// deleteQueue deletes a queue. For a shared queue the caller holds the znode's lock, and does nothing more under
 // it. If the brokers cannot delete the topics now, a sweeper deletes them later.
-func (b *backend) retire(ctx context.Context, lock *znodeLock, q *queue) error {
+func (b *backend) deleteQueue(ctx context.Context, lock *znodeLock, q *queue) error {
 	var err error
 	if q.exclusive() {
 		err = b.removeExclusive(q)
@@ -217,9 +217,9 @@ func (b *backend) removeExclusive(q *queue) error {
 // leaveTime is how long deleteGroup waits for the members of a share group to leave.
 const leaveTime = 200 * time.Millisecond
 
-// destroy deletes the topics, the share group and the znode of a queue that is Deleting or Deleted. The caller holds
-// the lock of the znode.
-func (b *backend) destroy(ctx context.Context, def *topology.Queue) error {
+// finishDeletion deletes the topics, the share group and the znode of a queue that is Deleting or Deleted. The caller
+// holds the lock of the znode.
+func (b *backend) finishDeletion(ctx context.Context, def *topology.Queue) error {
 	lastWrites, err := b.deleteStorage(ctx, def)
 	if err != nil {
 		return err
@@ -272,7 +272,7 @@ func (q *queue) deleteTopics(ctx context.Context) error {
 
 	for _, topic := range q.topics() {
 		// If the session has ended meanwhile, so has the lock, and the topic may be that of a new queue.
-		if err := b.fresh(ctx); err != nil {
+		if err := b.ensureFresh(ctx); err != nil {
 			return err
 		}
 		if err := b.own.kafka.DeleteTopics(ctx, topic); gateway.Ignore(err, mq.ErrUnknownTopicOrPartition) != nil {
@@ -284,7 +284,7 @@ func (q *queue) deleteTopics(ctx context.Context) error {
 
 func (q *queue) deleteGroup(ctx context.Context) error {
 	began := time.Now()
-	return with(q.b.own, q.config(), func(stored *mq.Queue) error {
+	return withQueue(q.b.own, q.config(), func(stored *mq.Queue) error {
 		for attempts := 1; ; attempts++ {
 			_, err := stored.Delete(ctx)
 			if !errors.Is(err, mq.ErrNonEmptyGroup) || time.Since(began) > leaveTime || retry.Sleep(ctx, lockBackoff.Delay(attempts)) != nil {

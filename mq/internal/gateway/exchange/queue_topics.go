@@ -164,5 +164,5 @@ func (q *queue) declareGroup(ctx context.Context) error {
 			return err
 		}
 	}
-	return with(b.own, cfg, func(stored *mq.Queue) error { return stored.Declare(ctx) })
+	return withQueue(b.own, cfg, func(stored *mq.Queue) error { return stored.Declare(ctx) })
 }

@@ -32,11 +32,11 @@ func (cfg *Settings) rightsMax() int { return cfg.budgetBytes() / 5000 }
 // permits reports whether the brokers let a principal do something to a topic. It asks them as u. A permission is
 // remembered for checkPeriod, and for longer while the brokers do not respond.
 func (b *backend) permits(ctx context.Context, u *user, principal string, op mq.ACLOperation, topic string) (bool, error) {
-	return b.decide(ctx, u, rightsKey{asker: u.key, principal: principal, topic: topic}, op, false)
+	return b.permitsKey(ctx, u, rightsKey{asker: u.key, principal: principal, topic: topic}, op, false)
 }
 
-// decide is like permits, but takes any key. With refusalLasts it caches a refusal for as long as a permission.
-func (b *backend) decide(ctx context.Context, u *user, key rightsKey, op mq.ACLOperation, refusalLasts bool) (bool, error) {
+// permitsKey is like permits, but takes any key. With refusalLasts it caches a refusal for as long as a permission.
+func (b *backend) permitsKey(ctx context.Context, u *user, key rightsKey, op mq.ACLOperation, refusalLasts bool) (bool, error) {
 	b.mu.Lock()
 	known, found := b.mu.rights[key]
 	b.mu.Unlock()
@@ -109,9 +109,9 @@ func (b *backend) allowsEverything(ctx context.Context) bool {
 	return check.absent
 }
 
-// forgetLocked drops the cached rights that are older than outageMax, and the quota usage of the users who have
+// pruneCachesLocked drops the cached rights that are older than outageMax, and the quota usage of the users who have
 // disconnected and whose quota has recovered.
-func (b *backend) forgetLocked() {
+func (b *backend) pruneCachesLocked() {
 	maps.DeleteFunc(b.mu.rights, func(_ rightsKey, r rights) bool { return time.Since(r.asked) > outageMax })
 	maps.DeleteFunc(b.mu.usages, func(_ string, u *usage) bool {
 		return min(time.Since(u.producedUntil), time.Since(u.consumedUntil)) > quotaBurst
@@ -170,7 +170,7 @@ func (c *Connection) needToTake(ctx context.Context, q *queue) error {
 		}
 	}
 	for _, op := range groupNeeds {
-		if ok, err := c.b.decide(ctx, c.user, rightsKey{principal: c.principal, topic: q.resource, group: true}, op, false); err != nil {
+		if ok, err := c.b.permitsKey(ctx, c.user, rightsKey{principal: c.principal, topic: q.resource, group: true}, op, false); err != nil {
 			return err
 		} else if !ok {
 			return Refuse(AccessRefused, "read access to %s refused for user '%s': it needs %s on the group %s", q, c.info.User, op, q.resource)
@@ -278,7 +278,7 @@ func (w *hopAuthorizer) openLocked(h topology.Hop) bool {
 func (w *hopAuthorizer) check(ctx context.Context) (open bool, _ error) {
 	c, b, closed := w.c, w.c.b, len(w.closed)
 	for _, k := range w.unchecked {
-		ok, err := b.decide(ctx, c.user, rightsKey{asker: c.user.key, principal: c.principal, topic: k.topic}, mq.ACLWrite, true)
+		ok, err := b.permitsKey(ctx, c.user, rightsKey{asker: c.user.key, principal: c.principal, topic: k.topic}, mq.ACLWrite, true)
 		if err != nil {
 			return false, err
 		} else if !ok && w.delegated == nil {

@@ -75,7 +75,7 @@ func (s *source) settleLocked(all []*item, verdict error, c *Connection) {
 	}
 	if verdict != nil {
 		s.releasing, s.q.counted = s.releasing+len(all), 0
-		s.unsettledUntil = time.Now().Add(giveBackTime)
+		s.surplusUntil = time.Now().Add(giveBackTime)
 	}
 	s.account.Release(bytesOf(all))
 	c.beginSettlingLocked()

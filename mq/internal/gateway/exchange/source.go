@@ -84,8 +84,8 @@ type source struct {
 	settling    bool      // settle runs
 	active      time.Time // when it last had a consumer, a lock or a poll
 	filled      time.Time // when ready last got an item
-	// unsettledUntil is when the receiver will have given back what it has fetched in vain.
-	unsettledUntil time.Time
+	// surplusUntil is when the receiver will have given back the messages that no consumer has taken.
+	surplusUntil time.Time
 
 	polling wake.Mutex
 	poll    *poll
@@ -115,7 +115,7 @@ func (q *queue) sourceLocked(u *user, polls bool) (*source, error) {
 		s.active = time.Now()
 		return s, nil
 	} else if q.gone || q.exclusive() {
-		return nil, q.missing()
+		return nil, q.notFound()
 	}
 	account := accountOf(b.budget, u.key.name)
 	if !polls { // admitConsumer has checked it
@@ -194,7 +194,7 @@ func (s *source) receivedLocked(it *item) {
 	s.held++
 	it.number, it.deliveries = s.received, stored.Deliveries-1
 	if o.Levels() > 1 {
-		s.unsettledUntil = time.Now().Add(giveBackTime) // the other levels have been asked too
+		s.surplusUntil = time.Now().Add(giveBackTime) // the other levels have been asked too
 	}
 	switch {
 	case s.ended:
@@ -297,7 +297,7 @@ func (s *source) dispatchLocked() {
 	}
 	if total := s.received + int64(demand); total != s.granted {
 		if total < s.granted {
-			s.unsettledUntil = time.Now().Add(giveBackTime)
+			s.surplusUntil = time.Now().Add(giveBackTime)
 		}
 		s.granted = total
 		_ = s.receiver.Grant(total) // it has Credit
@@ -382,7 +382,7 @@ func (q *queue) take(ctx context.Context, u *user, n int) ([]*item, error) {
 	s.poll = p
 	s.dispatchLocked()
 	if s.ended {
-		s.endPollLocked(q.missing())
+		s.endPollLocked(q.notFound())
 	} else if s.receiver == nil {
 		s.endPollLocked(nil)
 	}
@@ -420,7 +420,7 @@ func (s *source) endLocked(err error) {
 		s.q.b.goLocked(func() { s.q.b.warn("cannot remove a consumer", s.q.b.unregister(s.q.b.ctx, k)) })
 	}
 	if err == nil {
-		err = s.q.missing()
+		err = s.q.notFound()
 	}
 
 	s.endPollLocked(err)
@@ -462,8 +462,8 @@ func (s *source) quietLocked() bool {
 	return onlyWaits && s.pausedUntil.IsZero() && !s.needsLockCheckLocked()
 }
 
-// tendLocked gives back what no consumer takes, and ends a receiver that is not used.
-func (s *source) tendLocked() {
+// releaseUnusedLocked gives back what no consumer takes, and ends a receiver that is not used.
+func (s *source) releaseUnusedLocked() {
 	s.watchLocksLocked()
 	if !s.pausedUntil.IsZero() && time.Until(s.pausedUntil) <= 0 {
 		s.pausedUntil = time.Time{}
@@ -471,7 +471,7 @@ func (s *source) tendLocked() {
 	}
 	if len(s.ready) > 0 && (len(s.consumers) == 0 || time.Since(s.filled) > giveBackTime) {
 		for _, k := range s.consumers {
-			k.ch.favourLocked(k)
+			k.ch.reserveCreditLocked(k)
 		}
 		s.giveBackLocked(s.drainLocked(), nil)
 	}

@@ -23,9 +23,9 @@ const (
 // sweeper does the periodic cleanup, and finishes the work of gateways that have ended. Every gateway has a sweeper,
 // because an elected gateway could be the one that cannot reach the brokers. The backend's mutex guards the fields.
 type sweeper struct {
-	b       *backend
-	running int
-	resting map[znodeName]time.Time // until when a znode's task is not begun again; zero while it runs
+	b         *backend
+	running   int
+	notBefore map[znodeName]time.Time // the earliest next start of each znode's task; zero while it runs
 
 	sweptBindings, prunedCaches time.Time
 }
@@ -35,7 +35,7 @@ func (b *backend) sweepSoon() { wake.Up(b.sweepWake) }
 
 // sweep runs a round in each sweepPeriod while there is work, and otherwise in each checkPeriod.
 func (b *backend) sweep() {
-	w := &sweeper{b: b, resting: map[znodeName]time.Time{}}
+	w := &sweeper{b: b, notBefore: map[znodeName]time.Time{}}
 	for b.ctx.Err() == nil {
 		b.mu.Lock()
 		w.roundLocked()
@@ -55,7 +55,7 @@ func (w *sweeper) roundLocked() {
 	b := w.b
 	for s := range b.mu.sources {
 		if !s.quietLocked() {
-			s.tendLocked()
+			s.releaseUnusedLocked()
 			b.sweepSoon()
 		}
 	}
@@ -71,7 +71,7 @@ func (w *sweeper) roundLocked() {
 		}
 	}
 
-	maps.DeleteFunc(w.resting, func(_ znodeName, until time.Time) bool { return !until.IsZero() && time.Until(until) < 0 })
+	maps.DeleteFunc(w.notBefore, func(_ znodeName, until time.Time) bool { return !until.IsZero() && time.Until(until) < 0 })
 	w.sweepQueuesLocked()
 
 	if time.Since(w.sweptBindings) >= time.Second {
@@ -84,18 +84,18 @@ func (w *sweeper) roundLocked() {
 
 	if time.Since(w.prunedCaches) >= 2*checkPeriod {
 		w.prunedCaches = time.Now()
-		b.forgetLocked()
+		b.pruneCachesLocked()
 	}
 }
 
 // beginLocked starts the task for a znode, unless that task runs or has just run, or tasksMax tasks are running.
 func (w *sweeper) beginLocked(n znodeName, task func(context.Context) error) {
 	b := w.b
-	if _, rests := w.resting[n]; rests || w.running >= tasksMax {
+	if _, tooEarly := w.notBefore[n]; tooEarly || w.running >= tasksMax {
 		return
 	}
 
-	w.running, w.resting[n] = w.running+1, time.Time{}
+	w.running, w.notBefore[n] = w.running+1, time.Time{}
 	b.goLocked(func() {
 		ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
 		defer cancel()
@@ -109,7 +109,7 @@ func (w *sweeper) beginLocked(n znodeName, task func(context.Context) error) {
 		if err != nil || unfinished {
 			rest = checkPeriod
 		}
-		w.running, w.resting[n] = w.running-1, time.Now().Add(rest)
+		w.running, w.notBefore[n] = w.running-1, time.Now().Add(rest)
 	})
 }
 
@@ -124,7 +124,7 @@ func (w *sweeper) sweepQueuesLocked() {
 		n, q := znodeName{topology.QueuesDir, key}, b.mu.queues[e.Queue.ID]
 		needsWatching := func() bool { return q.broken || e.Queue.Consumed || q.options().ExpiresMillis != topology.None }
 		var due, dueSoon bool
-		task := func(ctx context.Context) error { return b.tendQueue(ctx, key) }
+		task := func(ctx context.Context) error { return b.maintainQueue(ctx, key) }
 		switch {
 		case e.Queue.State != topology.Ready || e.Queue.Closing:
 			due, dueSoon = e.olderThan(graceTime), true
@@ -135,7 +135,7 @@ func (w *sweeper) sweepQueuesLocked() {
 		case q.owner != nil && q.consumersLocked() == 0:
 			left := millis(q.options().ExpiresMillis) - time.Since(q.used)
 			due, dueSoon = left < 0, left < checkPeriod
-			task = func(ctx context.Context) error { return b.retire(ctx, nil, q) }
+			task = func(ctx context.Context) error { return b.deleteQueue(ctx, nil, q) }
 		}
 
 		if due {
@@ -160,15 +160,15 @@ func (q *queue) dueLocked(e *entry, within time.Duration) bool {
 	return e.Queue.Consumed || e.olderThan(life-within)
 }
 
-// tendQueue does what is due for the shared queue with a znode.
-func (b *backend) tendQueue(ctx context.Context, key string) error {
+// maintainQueue does what is due for the shared queue with a znode.
+func (b *backend) maintainQueue(ctx context.Context, key string) error {
 	return b.change(ctx, topology.QueuesDir, key, func(lock *znodeLock, e *entry) error {
 		if e == nil || e.Queue == nil || e.Queue.Topic == "" {
 			return nil
 		}
 		def := *e.Queue
 		if def.State != topology.Ready {
-			return b.complete(ctx, &def)
+			return b.finishStateChange(ctx, &def)
 		} else if def.Closing { // its deleter has lost the lock
 			def.Closing = false
 			return b.setState(def, topology.Ready)
@@ -185,7 +185,7 @@ func (b *backend) tendQueue(ctx context.Context, key string) error {
 			def.Consumed = false
 			return b.setState(def, topology.Ready)
 		case due:
-			return b.retire(ctx, lock, q)
+			return b.deleteQueue(ctx, lock, q)
 		case broken:
 			return q.provision(ctx, b.own)
 		}
@@ -193,13 +193,13 @@ func (b *backend) tendQueue(ctx context.Context, key string) error {
 	})
 }
 
-// complete finishes the creation or the deletion of a shared queue. The caller holds the lock of its znode.
-func (b *backend) complete(ctx context.Context, def *topology.Queue) error {
+// finishStateChange finishes the creation or the deletion of a shared queue. The caller holds the lock of its znode.
+func (b *backend) finishStateChange(ctx context.Context, def *topology.Queue) error {
 	if def.State != topology.Creating {
 		if err := b.announce(ctx); err != nil {
 			return err
 		}
-		return b.destroy(ctx, def)
+		return b.finishDeletion(ctx, def)
 	}
 	switch err := b.newQueue(def, b.host(def.VirtualHost)).provision(ctx, b.own); {
 	case err == nil:
