@@ -308,33 +308,36 @@ const (
 	// forwardableMax bounds Client.forwardable. A gateway has thousands of receivers, and each fetch may bring
 	// shareBytesMax for a peer that has stopped reading.
 	forwardableMax = 16 << 20
-	// smallFetchBytes is the size up to which a fetch passes all the same, so that small messages wait for no others.
+	// smallFetchBytes is how much of a fetch passes all the same, so that small messages keep moving.
 	smallFetchBytes = 8 << 10
 	// leaseBytes is roughly the memory of a lease with an empty message.
 	leaseBytes = 512
 )
 
-// limitForwardableLocked sets the sizes of fetched leases. If the client holds too much already, it releases them
-// instead, which uses up no delivery, and pauses the session.
+// limitForwardableLocked sets the sizes of fetched leases. If the client holds too much already, it releases those
+// beyond smallFetchBytes, and pauses the session. Apache Kafka would count that as a delivery, so there it keeps all.
 func (s *shareSession) limitForwardableLocked(result *fetchResult) {
-	total := 0
+	total, kept := 0, 0
 	for i := range result.leases {
 		l := &result.leases[i]
 		l.size = int32(leaseBytes + sizeBound(l.message.Key, l.message.Value, l.message.Headers))
 		total += int(l.size)
+		if total <= smallFetchBytes {
+			kept++
+		}
 	}
-	if total <= smallFetchBytes || s.r.q.c.forwardable.Load() < forwardableMax {
+	if kept == len(result.leases) || !s.r.onVivarium || s.r.q.c.forwardable.Load() < forwardableMax {
 		return
 	}
 
-	for i := range result.leases {
+	for i := kept; i < len(result.leases); i++ {
 		key := result.leases[i].leaseKey
 		if old := s.leases[key]; old != nil {
 			old.loseLocked()
 		}
 		s.verdicts = append(s.verdicts, verdict{leaseKey: key, last: key.offset, kind: share.Release, Remark: share.Remark{Untouched: true}})
 	}
-	result.leases = nil
+	result.leases = result.leases[:kept]
 	s.paused = true
 	s.expectingSince = time.Now() // lower priorities must not overtake
 }

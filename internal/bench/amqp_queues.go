@@ -142,7 +142,8 @@ func (l queueLoad) idleCost(ctx context.Context) (float64, error) {
 			return 0, err
 		}
 	}
-	if err := l.pause(ctx, 5*time.Millisecond); err != nil {
+	// Our brokers erase the consumed messages from their files within 40 s, which only the full size waits for.
+	if err := l.pause(ctx, 22*time.Millisecond); err != nil {
 		return 0, err
 	}
 

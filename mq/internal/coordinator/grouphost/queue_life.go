@@ -104,21 +104,36 @@ func (g *Host) deleteOrphan(ctx context.Context, q *queueadmin.Queue) *queueadmi
 	if hasTopics || mayHaveLetters || mayHaveDelayed {
 		return queueadmin.Refusal(kerr.InvalidRequest, "more than its group may be left of the queue")
 	}
-	return g.deleteQueue(ctx, name)
-}
 
-// deleteQueue deletes a share group with its configuration and its progress. It first creates a missing group, since a
-// queue can have the rest without it.
-func (g *Host) deleteQueue(ctx context.Context, name string) *queueadmin.Error {
 	ctx, cancel := context.WithTimeout(ctx, zksession.CallTimeout)
 	defer cancel()
 	if code := g.VacantShare(ctx, name, true); code != kerr.None {
 		return queueadmin.Refusal(code, "deleting the group")
 	}
-
-	out := g.cfg.Configs.AlterConfig(ctx, backend.Resource{Type: kmsg.ConfigResourceTypeGroupConfig, Name: name}, nil, true, false)
-	if out.Code != kerr.None {
-		return queueadmin.Refusal(kerr.CoordinatorNotAvailable, "%s", strings.TrimSpace("deleting the group's configuration "+out.Text))
+	// Deleting the configuration first saves a write. Without topics there is no message that it could still apply to.
+	if refusal := g.deleteQueueConfig(ctx, name); refusal != nil {
+		return refusal
 	}
 	return queueadmin.Refusal(g.deleteUndeclared(ctx, name), "deleting the group")
+}
+
+// deleteQueue deletes a share group with its progress and its configuration. It first creates a missing group, since a
+// queue can have the rest without it. The configuration goes last, so a queue that survives a failure still has it.
+func (g *Host) deleteQueue(ctx context.Context, name string) *queueadmin.Error {
+	code := g.VacantShare(ctx, name, true)
+	if code == kerr.None {
+		code = g.deleteShare(ctx, name)
+	}
+	if code != kerr.None {
+		return queueadmin.Refusal(code, "deleting the group")
+	}
+	return g.deleteQueueConfig(ctx, name)
+}
+
+func (g *Host) deleteQueueConfig(ctx context.Context, name string) *queueadmin.Error {
+	out := g.cfg.Configs.AlterConfig(ctx, backend.Resource{Type: kmsg.ConfigResourceTypeGroupConfig, Name: name}, nil, true, false)
+	if out.Code == kerr.NotController { // the broker has no session
+		out.Code = kerr.CoordinatorNotAvailable
+	}
+	return queueadmin.Refusal(out.Code, "%s", strings.TrimSpace("deleting the group's configuration "+out.Text))
 }

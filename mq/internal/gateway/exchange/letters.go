@@ -98,7 +98,7 @@ func (b *backend) readOwnTopic(topic string, ensure func(context.Context) error,
 	type recordKey struct{ offset, millis int64 } // offsets begin anew if somebody deletes the topic
 	served := map[recordKey][]destination{}       // of the records that were put back; the mutex guards it
 	read := func(records *mq.Queue) error {
-		settled := int64(0) // the mutex guards it
+		settled, heldBytes := int64(0), 0 // the mutex guards them
 		for stored, err := range records.Messages(b.ctx) {
 			if err != nil {
 				return err
@@ -108,12 +108,14 @@ func (b *backend) readOwnTopic(topic string, ensure func(context.Context) error,
 			}
 
 			account := b.budget.CommonAccount()
-			account.Charge(overheadBytes + len(stored.Value))
+			size := overheadBytes + len(stored.Value)
+			account.Charge(size)
 			settle := func(verdict error) {
 				account.Close()
 				_ = stored.Settle(cancelled, verdict)
 				settled++
-				grantLetters(records, settled, account)
+				heldBytes -= size
+				grantLetters(records, settled, heldBytes, account)
 			}
 			key := recordKey{stored.Offset, stored.Timestamp.UnixMilli()}
 			from := origin{done: func() { settle(nil) }, putBack: func(destinations []destination) {
@@ -127,7 +129,8 @@ func (b *backend) readOwnTopic(topic string, ensure func(context.Context) error,
 			b.mu.Lock()
 			from.served = served[key]
 			delete(served, key)
-			grantLetters(records, settled, account)
+			heldBytes += size
+			grantLetters(records, settled, heldBytes, account)
 			if stored.Topic == topic {
 				takeLocked(stored, from)
 			} else { // a receiver also reads the topics of further priorities, which no gateway writes
@@ -149,10 +152,10 @@ func (b *backend) readOwnTopic(topic string, ensure func(context.Context) error,
 	}
 }
 
-// grantLetters lets the reader of an own topic hold only a few letters while memory is tight.
-func grantLetters(records *mq.Queue, settled int64, account *gateway.Account) {
+// grantLetters lets the reader of an own topic hold only a few large letters while memory is tight.
+func grantLetters(records *mq.Queue, settled int64, heldBytes int, account *gateway.Account) {
 	total := int64(math.MaxInt64)
-	if account.Tight() {
+	if heldBytes >= 1<<20 && account.Tight() {
 		total = settled + 4
 	}
 	_ = records.Grant(total) // it has Credit

@@ -117,14 +117,14 @@ func (q *queue) limit(batch []put) {
 	}
 }
 
-// countSizesLocked counts limiter.sizes in the budget. If they do not fit, the next batch reads them again.
+// countSizesLocked counts limiter.sizes in the budget, even if they do not fit: without them each batch would read the
+// whole queue.
 func (q *queue) countSizesLocked() {
 	l := &q.limiter
 	l.closeAccount()
-	l.account = q.b.budget.CommonAccount()
-	sizes := Holding{account: l.account}
-	if q.gone || sizes.Grant(4*cap(l.sizes)) != nil {
-		l.sizes, l.next = nil, 0
+	if !q.gone {
+		l.account = q.b.budget.CommonAccount()
+		l.account.Charge(4 * cap(l.sizes))
 	}
 }
 

@@ -67,8 +67,9 @@ type publication struct {
 	number uint64 // 0 without confirms
 	left   int    // copies without an outcome
 	err    error
-	// copiedBytes is the size of its copies in the buffers of producers.
-	copiedBytes int
+	// copiedBytes is the size of its copies in the buffers of producers. stalledBytes is the part of it that
+	// awaitCopies no longer waits for.
+	copiedBytes, stalledBytes int
 }
 
 // target is a queue that gets a publication. delegated is set if the publisher may not write the queue. The gateway
@@ -247,7 +248,11 @@ func (ch *Channel) send(ctx context.Context, p *publication) error {
 	b.mu.Unlock()
 
 	for i, t := range targets {
-		c.putCopy(ctx, p, t, i == 0, done)
+		if i > 0 && !t.q.exclusive() && c.account.Tight() {
+			ctx = b.ctx // the other queues get the message even if its publisher leaves during the wait
+			c.awaitCopies(ctx, p)
+		}
+		c.putCopy(ctx, p, t, done)
 	}
 
 	for _, x := range p.delaying {
@@ -256,9 +261,24 @@ func (ch *Channel) send(ctx context.Context, p *publication) error {
 	return nil
 }
 
+// copyWaitMax is how long a queue that does not respond holds up a publication's copies for other queues.
+const copyWaitMax = time.Second
+
+// awaitCopies lets a large publication have one copy at a time in the producers, while memory is tight.
+func (c *Connection) awaitCopies(ctx context.Context, p *publication) {
+	ctx, cancel := context.WithTimeout(ctx, copyWaitMax)
+	defer cancel()
+	err := c.await(ctx, func() bool { return p.copiedBytes-p.stalledBytes < SmallBytes || !c.account.Tight() })
+	if err != nil {
+		c.b.mu.Lock()
+		p.stalledBytes = p.copiedBytes
+		c.b.mu.Unlock()
+	}
+}
+
 // putCopy passes a publication to one of its queues. The copy that a producer makes for a shared queue counts in the
-// budget. While memory is tight, a large publication has one such copy at a time.
-func (c *Connection) putCopy(ctx context.Context, p *publication, t target, first bool, done func(error)) {
+// budget.
+func (c *Connection) putCopy(ctx context.Context, p *publication, t target, done func(error)) {
 	writer := c.user
 	if t.delegated {
 		writer = c.b.own
@@ -268,16 +288,7 @@ func (c *Connection) putCopy(ctx context.Context, p *publication, t target, firs
 		return
 	}
 
-	var err error
-	if !first {
-		err = c.await(ctx, func() bool { return p.copiedBytes < SmallBytes || !c.account.Tight() })
-	}
 	c.b.mu.Lock()
-	if err != nil {
-		defer c.b.mu.Unlock()
-		done(err)
-		return
-	}
 	p.copiedBytes += p.size
 	c.b.mu.Unlock()
 

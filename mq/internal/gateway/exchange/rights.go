@@ -71,8 +71,11 @@ func (b *backend) permitsKey(ctx context.Context, u *user, key rightsKey, op mq.
 
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if len(b.mu.rights) >= b.cfg.rightsMax() {
-		clear(b.mu.rights)
+	for other := range b.mu.rights { // a full cache drops a random entry
+		if len(b.mu.rights) < b.cfg.rightsMax() {
+			break
+		}
+		delete(b.mu.rights, other)
 	}
 	b.mu.rights[key] = rights{allowed, time.Now()}
 	return slices.Contains(allowed, op), nil
