@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -167,7 +168,7 @@ func TestForwardingReceiversShareABoundOnFetchedBytes(t *testing.T) {
 			}()
 		}
 
-		time.Sleep(500 * time.Millisecond)
+		testwait.Sleep(500 * time.Millisecond)
 		held := int(t.c.forwardable.Load())
 		close(resume)
 		require.InDelta(t, forwardableMax, held, 4*size)

@@ -272,9 +272,7 @@ func (s *shareSession) applyFetchLocked(call *shareCall, result *fetchResult, lo
 	}
 
 	s.verdicts = append(s.verdicts, result.skipped...)
-	if s.r.q.cfg.copiesMessages() {
-		s.limitForwardableLocked(result)
-	}
+	s.limitForwardableLocked(result)
 	for i := range result.leases {
 		l := &result.leases[i]
 		if s.r.q.cfg.copiesMessages() {
@@ -317,6 +315,10 @@ const (
 // limitForwardableLocked sets the sizes of fetched leases. If the client holds too much already, it releases those
 // beyond smallFetchBytes, and pauses the session. Apache Kafka would count that as a delivery, so there it keeps all.
 func (s *shareSession) limitForwardableLocked(result *fetchResult) {
+	if !s.r.q.cfg.copiesMessages() {
+		return
+	}
+
 	total, kept := 0, 0
 	for i := range result.leases {
 		l := &result.leases[i]
