@@ -365,7 +365,7 @@ func (cn *clientConn) collect() (more bool) {
 		}
 		cn.out = append(cn.out, r.buf...)
 		if r.watchPath != "" {
-			cn.out = append(cn.out, c.mu.watches.besideFrames(r, &c.mu.sent, c.mu.answeredZxid)...)
+			cn.out = append(cn.out, c.mu.watches.rearmPathFrames(r, &c.mu.sent, c.mu.answeredZxid)...)
 		}
 	}
 	c.mu.writerIdle = len(cn.out) == 0

@@ -157,7 +157,7 @@ func (t *watchTable) rearmFrames(seen int64) []byte {
 
 	for _, k := range [...]watchKind{watchData, watchExist, watchRecursive, watchChild, watchPersistent} {
 		if k == watchChild && len(t[watchRecursive]) > 0 && len(t[watchChild]) > 0 {
-			flush() // a server arms recursive ones last, see besideFrames
+			flush() // a server arms recursive ones last, see rearmPathFrames
 		}
 		for _, path := range slices.Sorted(maps.Keys(t[k])) {
 			if size > 0 && size+len(path)+4 > rearmChunkBytes {
@@ -172,13 +172,13 @@ func (t *watchTable) rearmFrames(seen int64) []byte {
 	return frames
 }
 
-// besideFrames returns the requests that arm the other watches on a path again, after r has armed or removed one
+// rearmPathFrames returns the requests that arm the other watches on a path again, after r has armed or removed one
 // there. It leaves out the watches that a request in sent removes.
 //
 // ZooKeeper 3.6 to 3.8 keeps only a client's newest watch mode for a path (ZOOKEEPER-4466, -4471). Without these
 // requests, a one-shot watch would silently end a persistent one, and a recursive watch would silence a child watch.
 // A persistent and a recursive watch still cannot share a path on those servers.
-func (t *watchTable) besideFrames(r *request, sent *requestList, seen int64) []byte {
+func (t *watchTable) rearmPathFrames(r *request, sent *requestList, seen int64) []byte {
 	if r.watchKind != watchRecursive && len(t[watchPersistent])+len(t[watchRecursive]) == 0 {
 		return nil
 	}

@@ -237,7 +237,7 @@ func TestWatchRearmChunks(t *testing.T) {
 		n++
 	}
 	require.Empty(t, want)
-	require.Equal(t, 5, n) // one of them ends before the children, see besideFrames
+	require.Equal(t, 5, n) // one of them ends before the children, see rearmPathFrames
 	require.Empty(t, new(watchTable).rearmFrames(42))
 }
 

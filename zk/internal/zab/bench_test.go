@@ -44,7 +44,7 @@ func BenchmarkFailover(b *testing.B) {
 				p.Unreachable(l.cfg.ID)
 			}
 		}
-		l.look()
+		l.becomeLooking()
 		c.settle()
 		for c.leader() == nil {
 			for _, p := range c.peers {

@@ -163,7 +163,7 @@ func (p *Peer) advanceCommit() {
 	}
 	p.committed = to
 	if p.pending != 0 && to >= p.pending {
-		p.recount()
+		p.updateQuorums()
 	}
 }
 

@@ -29,7 +29,7 @@ type ballot struct {
 func (p *Peer) startElection() {
 	p.el.round++
 	p.el.firstVote, p.el.minVote = Vote{}, Vote{}
-	if p.voter() {
+	if p.mayVote() {
 		p.el.minVote = Vote{Epoch: p.epochs.Current, Zxid: p.win.zxid(p.durable), Leader: p.cfg.ID}
 		if !p.epochs.Voter && p.least.ahead(p.el.minVote) {
 			p.el.minVote = p.least
@@ -72,7 +72,7 @@ func (p *Peer) notifyAll(flags Flags) {
 
 // notify sends this server's state and vote to one server.
 func (p *Peer) notify(to ServerID, flags Flags) {
-	if p.voter() {
+	if p.mayVote() {
 		flags |= FlagVoter
 	}
 	if p.established {
@@ -137,7 +137,7 @@ func (p *Peer) stepNotification(c *contact, i int, m Message) {
 func (p *Peer) prefers(v, w Vote) bool { return v.Compare(w) > 0 && !p.el.minVote.ahead(v) }
 
 func (p *Peer) onVoteWhileLooking(c *contact, m Message) {
-	if !m.Flags.has(FlagVoter) || !p.voter() {
+	if !m.Flags.has(FlagVoter) || !p.mayVote() {
 		c.ballot = ballot{known: true}
 		if m.Flags.has(FlagAsk) {
 			p.notify(m.From, 0)
@@ -183,7 +183,7 @@ func (p *Peer) onRoleWhileLooking(c *contact, m Message) {
 		return
 	}
 
-	join := p.voter() && !p.el.minVote.ahead(m.Vote)
+	join := p.mayVote() && !p.el.minVote.ahead(m.Vote)
 	if m.Flags.has(FlagEstablished) {
 		join = m.Epoch >= p.epochs.Accepted || m.Epoch < p.epochs.Current
 	}

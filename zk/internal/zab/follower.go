@@ -66,7 +66,7 @@ func (p *Peer) sendFollowerInfo() {
 	m := Message{Type: MsgFollowerInfo, To: p.leader, Session: p.fl.session, Round: p.el.round}
 	if !p.fl.probe { // a probe asks as a wiped server does, so that a quorum confirms the leader first (R3)
 		m.Epoch = max(p.epochs.Accepted, p.start.claim)
-		if p.voter() {
+		if p.mayVote() {
 			m.Flags = FlagVoter
 		}
 	}
@@ -89,7 +89,7 @@ func (p *Peer) resync() {
 func (p *Peer) tickFollowing() {
 	silent := p.now - p.fl.heard
 	if silent > uint64(p.cfg.SyncLimitTicks) {
-		p.look()
+		p.becomeLooking()
 		return
 	}
 
@@ -101,7 +101,7 @@ func (p *Peer) tickFollowing() {
 		return
 	}
 	if p.now-p.fl.progress > uint64(p.cfg.InitLimitTicks) {
-		p.look()
+		p.becomeLooking()
 		return
 	}
 
@@ -124,7 +124,7 @@ func (p *Peer) onNotificationAsFollower(m Message) {
 		stillElecting := p.fl.phase <= followerDiscovery && m.Round == p.el.round && m.Vote.Leader == p.leader
 		lost := m.State == Following || (m.State == Looking && !stillElecting)
 		if lost {
-			p.look()
+			p.becomeLooking()
 			return
 		}
 		p.fl.heard = p.now
@@ -185,7 +185,7 @@ func (p *Peer) onLeaderInfo(m Message) {
 	}
 
 	if stale || m.Epoch == 0 {
-		p.look()
+		p.becomeLooking()
 		return
 	}
 	p.fl.epoch, p.fl.progress = m.Epoch, p.now
@@ -226,7 +226,7 @@ func validSnap(m *Message, epoch uint32) bool {
 func (p *Peer) onSync(m Message) {
 	committed := p.win.zxid(p.committed)
 	if m.Type == MsgSnap && !validSnap(&m, p.fl.epoch) {
-		p.look()
+		p.becomeLooking()
 		return
 	}
 	if p.fl.probe || (m.Type != MsgDiff && m.Zxid < committed) {
@@ -237,13 +237,13 @@ func (p *Peer) onSync(m Message) {
 	switch m.Type {
 	case MsgDiff:
 		if m.Zxid != p.win.last() {
-			p.look()
+			p.becomeLooking()
 			return
 		}
 	case MsgTrunc:
 		pos := p.win.pos(m.Zxid)
 		if p.win.zxid(pos) != m.Zxid {
-			p.look()
+			p.becomeLooking()
 			return
 		}
 		if pos < p.win.end() {
@@ -331,7 +331,7 @@ func (p *Peer) onCommit(z Zxid) {
 func (p *Peer) commitTo(pos uint64) {
 	p.committed = max(p.committed, pos)
 	if p.pending != 0 && p.committed >= p.pending {
-		p.recount()
+		p.updateQuorums()
 	}
 }
 

@@ -172,7 +172,7 @@ func (p *Peer) stepFollowerInfo(c *contact, i int, m Message) {
 	case p.ld.phase == leaderDiscovery:
 		p.chooseEpoch()
 	case m.Epoch > p.ld.epoch:
-		p.look() // the learner has promised a later epoch, and could never join this one
+		p.becomeLooking() // the learner has promised a later epoch, and could never join this one
 	case p.ld.phase >= leaderPromising:
 		p.invite(i)
 	}
@@ -282,7 +282,7 @@ func (p *Peer) onAckEpoch(i int, m Message) {
 	ahead := m.Vote.Epoch != p.ld.epoch && m.Vote.ahead(p.ld.vote)
 	betterCandidate := l.voter && p.isVoterAt(i) && ahead
 	if p.ld.phase < leaderEstablished && betterCandidate {
-		p.look() // the learner should lead instead
+		p.becomeLooking() // the learner should lead instead
 		return
 	}
 
@@ -362,7 +362,7 @@ func (p *Peer) onNotificationAsLeader(i int, m Message) {
 	laterEpoch := p.ld.phase > leaderDiscovery && m.Epoch > p.ld.epoch
 	switch {
 	case betterCandidate, laterEpoch && !p.mayIgnoreLaterEpoch(&m):
-		p.look()
+		p.becomeLooking()
 	default:
 		p.notify(m.From, 0)
 	}
@@ -391,7 +391,7 @@ func (p *Peer) tickLeading() {
 		p.ld.phase == leaderDiscovery && p.now-p.ld.progress > uint64(p.cfg.FinalizeTicks+p.cfg.SyncLimitTicks),
 		established && (p.now-p.quorumContact(false) > uint64(p.cfg.SyncLimitTicks) || p.quorumDisconnected()),
 		p.ld.draining && p.delivered == p.win.end():
-		p.look()
+		p.becomeLooking()
 		return
 	case established && p.committed > p.durable && p.win.bytes >= p.cfg.WindowBytesMax+lagFactor*p.cfg.InFlightBytesMax:
 		p.standAside() // unwritten entries are filling the leader's memory

@@ -8,7 +8,7 @@ import (
 // The configuration is part of the replicated history, so servers may disagree about it during a change. To keep
 // quorums intersecting, a decision needs a quorum of both configurations until the new one is known to be committed.
 //  1. ProposeMembership appends the new configuration, which is pending and blocks other proposals.
-//  2. Quorums of both configurations commit it, and recount drops the old one.
+//  2. Quorums of both configurations commit it, and updateQuorums drops the old one.
 //  3. The shell proposes one more entry (Unproven), which proves the commit to later leaders.
 //
 // "Configurations" in doc.go has the full argument.
@@ -79,7 +79,7 @@ func (p *Peer) rebase(m *Membership) {
 		m = &p.cfg.Initial
 	}
 	p.configs = append(p.configs[:0], configAt{pos: p.win.start, e: p.electorate(m)})
-	p.recount()
+	p.updateQuorums()
 }
 
 // noteConfigs records the configurations among es, which were just appended after pos.
@@ -93,10 +93,10 @@ func (p *Peer) noteConfigs(pos uint64, es []Entry) {
 			continue
 		}
 		p.configs = append(p.configs, configAt{pos: pos + uint64(i) + 1, e: p.electorate(m)})
-		p.recount()
+		p.updateQuorums()
 	}
 	if len(p.rules) > 1 {
-		p.recount() // an entry after a configuration proves that it is committed
+		p.updateQuorums() // an entry after a configuration proves that it is committed
 	}
 }
 
@@ -109,13 +109,14 @@ func (p *Peer) cut(pos uint64) {
 	}
 	if n < len(p.configs) || len(p.configs) > 1 {
 		p.configs = p.configs[:n]
-		p.recount()
+		p.updateQuorums()
 	}
 }
 
-// recount decides which configurations count. The latest counts alone if it is known to be committed: either this peer
+// updateQuorums decides which configurations count.
+// The latest counts alone if it is known to be committed: either this peer
 // was told so, or an entry follows it. Otherwise the previous configuration counts too.
-func (p *Peer) recount() {
+func (p *Peer) updateQuorums() {
 	for len(p.configs) > 1 && p.configs[1].pos <= p.win.start {
 		p.configs = p.configs[:copy(p.configs, p.configs[1:])]
 	}
@@ -140,7 +141,7 @@ func (p *Peer) noteConfigCommitted(version Zxid) bool {
 		return false
 	}
 	p.proven = version
-	p.recount()
+	p.updateQuorums()
 	return true
 }
 
@@ -165,7 +166,7 @@ func (p *Peer) quorumValue(value func(at int) uint64) uint64 {
 
 // ownVoteCounts reports whether this peer's vote counts, as far as it knows.
 func (p *Peer) ownVoteCounts() bool {
-	if !p.voter() {
+	if !p.mayVote() {
 		return false
 	}
 	for _, e := range p.rules {
@@ -239,7 +240,7 @@ func (p *Peer) ProposeMembership(data []byte) (Zxid, error) {
 	z, err := p.Propose(data)
 	if err == nil {
 		p.configs = append(p.configs, configAt{pos: p.win.end(), e: p.electorate(m)})
-		p.recount()
+		p.updateQuorums()
 	}
 	return z, err
 }

@@ -178,7 +178,7 @@ func (p *Peer) Unreachable(id ServerID) {
 	c.unreachable, c.held.Type, c.info.Type, c.offer.Type, c.report.leader = true, 0, 0, 0, 0
 	switch {
 	case p.state == Following && p.leader == id:
-		p.look()
+		p.becomeLooking()
 	case p.state == Looking && p.drained == drainedNothing:
 		if p.el.vote.Leader == id {
 			p.startElection()
@@ -211,14 +211,14 @@ func (p *Peer) Heard(id ServerID) {
 func (p *Peer) Compact(upTo Zxid) {
 	p.win.trim(min(p.win.pos(upTo), p.delivered))
 	if len(p.configs) > 1 {
-		p.recount()
+		p.updateQuorums()
 	}
 }
 
 // Status returns the peer's state.
 func (p *Peer) Status() Status {
 	s := Status{
-		ID: p.cfg.ID, State: p.state, Leader: p.leader, Established: p.established, Voter: p.voter(),
+		ID: p.cfg.ID, State: p.state, Leader: p.leader, Established: p.established, Voter: p.mayVote(),
 		Epoch: p.roleEpoch(), AcceptedEpoch: p.epochs.Accepted, CurrentEpoch: p.epochs.Current,
 		Round: p.el.round, Vote: p.el.vote, WindowBase: p.win.base, LastZxid: p.win.last(),
 		Durable: p.win.zxid(p.durable), Committed: p.win.zxid(p.committed), Delivered: p.win.zxid(p.delivered), Err: p.err,
@@ -260,8 +260,8 @@ func (p *Peer) AppendSynced(dst []ServerID) []ServerID {
 	return dst
 }
 
-// look leaves whatever role the peer has and, once no write is outstanding, starts an election.
-func (p *Peer) look() {
+// becomeLooking leaves whatever role the peer has and, once no write is outstanding, starts an election.
+func (p *Peer) becomeLooking() {
 	p.leave()
 	p.state, p.leader, p.established = Looking, 0, false
 	p.fl = following{}
@@ -311,8 +311,8 @@ func (p *Peer) roleEpoch() uint32 {
 	return 0
 }
 
-// voter reports whether this server's votes and acks may count (R3).
-func (p *Peer) voter() bool { return p.epochs.Voter || p.newcomer }
+// mayVote reports whether this server's votes and acks may count (R3).
+func (p *Peer) mayVote() bool { return p.epochs.Voter || p.newcomer }
 
 // index returns the index of id in p.others, or -1.
 func (p *Peer) index(id ServerID) int {

@@ -249,7 +249,7 @@ func TestDiverged(t *testing.T) {
 				require.Equal(t, MakeZxid(1, 2), p.Status().Committed)
 				require.Zero(t, p.Status().Delivered, "not before there is a leader")
 			} else {
-				p.look()
+				p.becomeLooking()
 			}
 			p.Step(Message{
 				Type: MsgNotification, From: 2, To: 1, State: Leading, Flags: FlagVoter | FlagEstablished, Round: 9, Epoch: 9, Vote: Vote{Leader: 2},

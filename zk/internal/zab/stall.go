@@ -80,7 +80,7 @@ func (p *Peer) replaceable() bool {
 // standAside leaves leading and serving to the others. Until its write ends the server has no vote. It tells the
 // others, so that their election does not wait for it.
 func (p *Peer) standAside() {
-	p.look()
+	p.becomeLooking()
 	if p.drained == drainedNothing {
 		return // no write is outstanding, so look has already sent a regular vote
 	}

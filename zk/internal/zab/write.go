@@ -141,7 +141,7 @@ func (p *Peer) deliver() []Entry {
 	p.delivered = to
 	p.trim()
 	if len(p.configs) > 1 && p.configs[1].pos <= p.win.start {
-		p.recount()
+		p.updateQuorums()
 	}
 	return es
 }
