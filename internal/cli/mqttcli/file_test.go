@@ -70,7 +70,7 @@ func TestErrorsNameTheLine(t *testing.T) {
 	for line, want := range map[string]string{
 		"alow ann both a":                     "did you mean allow",
 		"memory-bytes-max 2000000":            "32 times PacketBytesMax",
-		"user-memory-bytes-max 9999":     "UserMemoryBytesMax is 9999",
+		"user-memory-bytes-max 9999":          "UserMemoryBytesMax is 9999",
 		"bob:hunter2":                         "a line begins with",
 		"user bob hunter2":                    "not a hash",
 		"user bob " + secretHash[:60]:         "cut off",
