@@ -160,18 +160,18 @@ type Consumer struct {
 
 	mu struct {
 		sync.Mutex
-		closed     bool
-		revoking   bool // partitions are being revoked: transactions get no records
-		partitions map[TopicPartition]*consumerPartition
-		former     map[TopicPartition]*consumerPartition // revoked before their start offset was committed
-		topics     map[string]firstSeenTopic             // the configured topics that the consumer has seen
-		fetchers   map[int32]*consumerFetcher
-		chunks     []*consumerChunk   // fetched and not yet yielded, in order of arrival
-		buffered   int                // bytes of chunks, those of the one being yielded included
-		errs       []error            // to be yielded
-		deniedAt   time.Time          // when an authorization error was last reported
-		left       *consumerPartition // the partition whose last loop body was left by break or return
-		leftNext   int64              // the offset after that record
+		closed            bool
+		revoking          bool // partitions are being revoked: transactions get no records
+		partitions        map[TopicPartition]*consumerPartition
+		former            map[TopicPartition]*consumerPartition // revoked before their start offset was committed
+		topics            map[string]firstSeenTopic             // the configured topics that the consumer has seen
+		fetchers          map[int32]*consumerFetcher
+		chunks            []*consumerChunk   // fetched and not yet yielded, in order of arrival
+		buffered          int                // bytes of chunks, those of the one being yielded included
+		errs              []error            // to be yielded
+		deniedAt          time.Time          // when an authorization error was last reported
+		loopExitPartition *consumerPartition // the partition whose last loop body was left by break or return
+		loopExitOffset    int64              // the offset after that record
 	}
 	txn        consumerTxn   // guarded by mu, too
 	committing chan struct{} // a lock: holds a value while no commit is in progress
@@ -276,11 +276,11 @@ func (c *Consumer) seekToLocked(tp TopicPartition, offset int64) error {
 	if pp == nil || pp.revoked.Load() {
 		return &OpError{Op: "seek", Subject: tp.String(), Err: ErrNotAssigned}
 	}
-	if pp.position.Load() <= max(pp.origin, 0) || (offset >= 0 && offset < pp.origin) {
-		pp.origin = offset
+	if pp.position.Load() <= max(pp.txnRewindOffset, 0) || (offset >= 0 && offset < pp.txnRewindOffset) {
+		pp.txnRewindOffset = offset
 	}
 	c.seekLocked(pp, offset, -1)
-	c.coverLocked(pp, offset)
+	c.setConsumedLocked(pp, offset)
 	c.wakeLocked(pp)
 	return nil
 }

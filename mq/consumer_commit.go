@@ -52,10 +52,10 @@ const (
 
 // commitItem is a partition's offset in a commit.
 type commitItem struct {
-	pp    *consumerPartition
-	tp    TopicPartition
-	o     CommittedOffset
-	start CommittedOffset // pp.start when the commit began
+	pp               *consumerPartition
+	tp               TopicPartition
+	o                CommittedOffset
+	uncommittedReset CommittedOffset // pp.uncommittedReset when the commit began
 	// renews says that the group had this offset a moment ago. It is the same for all items of a request.
 	renews bool
 }
@@ -98,7 +98,7 @@ func (c *Consumer) commit(ctx context.Context, scope commitScope) error {
 			c.mu.Unlock()
 			return ErrClosed
 		}
-		c.coverLeftLocked()
+		c.consumeLoopExitLocked()
 	}
 	items := c.commitItemsLocked(scope)
 	c.mu.Unlock()
@@ -138,14 +138,14 @@ func (c *Consumer) sendCommits(ctx context.Context, generation int32, member str
 func (c *Consumer) commitItemsLocked(scope commitScope) []commitItem {
 	var items []commitItem
 	for tp, pp := range c.mu.partitions {
-		o := pp.start
+		o := pp.uncommittedReset
 		if scope >= commitConsumed {
-			o = CommittedOffset{Offset: pp.covered.Load(), LeaderEpoch: pp.epoch.Load()}
+			o = CommittedOffset{Offset: pp.consumedOffset.Load(), LeaderEpoch: pp.epoch.Load()}
 		} else if pp.inDoubt {
 			continue
 		}
 		if o.Offset >= 0 && o.Offset != pp.committed.Offset {
-			items = append(items, commitItem{pp: pp, tp: tp, o: o, start: pp.start})
+			items = append(items, commitItem{pp: pp, tp: tp, o: o, uncommittedReset: pp.uncommittedReset})
 		}
 	}
 	slices.SortFunc(items, func(a, b commitItem) int { return compareTopicPartitions(a.tp, b.tp) })
@@ -169,7 +169,7 @@ func (c *Consumer) forgetProgress() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, pp := range c.mu.partitions {
-		c.coverLocked(pp, -1)
+		c.setConsumedLocked(pp, -1)
 	}
 }
 

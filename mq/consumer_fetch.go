@@ -68,14 +68,14 @@ func sortByPartition(items []fetchItem) {
 
 // wakeLocked tells the partition's fetcher that it has work.
 func (c *Consumer) wakeLocked(pp *consumerPartition) {
-	if f := c.mu.fetchers[pp.source()]; f != nil {
+	if f := c.mu.fetchers[pp.fetchBroker()]; f != nil {
 		wake.Up(f.wake)
 	}
 }
 
 // refetchLocked is wakeLocked that also cancels the fetch in flight, so that the partition need not wait for it.
 func (c *Consumer) refetchLocked(pp *consumerPartition) {
-	if f := c.mu.fetchers[pp.source()]; f != nil {
+	if f := c.mu.fetchers[pp.fetchBroker()]; f != nil {
 		if f.fetching {
 			f.cancel()
 		}
@@ -91,11 +91,11 @@ func (c *Consumer) seekLocked(pp *consumerPartition, offset int64, epoch int32) 
 	pp.nextEpoch = epoch
 	pp.needsValidation = false
 	pp.needsSeek = false
-	pp.reset = false
+	pp.commitNextReset = false
 	pp.position.Store(offset)
 	pp.epoch.Store(epoch)
-	if offset < pp.start.Offset {
-		pp.start = CommittedOffset{Offset: offset, LeaderEpoch: epoch}
+	if offset < pp.uncommittedReset.Offset {
+		pp.uncommittedReset = CommittedOffset{Offset: offset, LeaderEpoch: epoch}
 	}
 	c.purgeLocked(pp)
 	if offset < 0 { // only the leader finds offsets
@@ -157,15 +157,15 @@ func (c *Consumer) metadataChanged() {
 	c.noteTopicsLocked(v, false)
 	c.reportHiddenLocked(v)
 	for _, pp := range c.mu.partitions {
-		if !c.followLocked(v, pp) {
+		if !c.updateLeaderLocked(v, pp) {
 			c.c.cluster.RefreshSoon(pp.tp.Topic)
 		}
 	}
 	wake.Up(c.topicsNew)
 }
 
-// followLocked points the partition to its leader. It returns false if there is none.
-func (c *Consumer) followLocked(v *transport.View, pp *consumerPartition) bool {
+// updateLeaderLocked points the partition to its leader. It returns false if there is none.
+func (c *Consumer) updateLeaderLocked(v *transport.View, pp *consumerPartition) bool {
 	id, epoch, ok := v.Leader(pp.tp.Topic, pp.tp.Partition)
 	if !ok {
 		pp.leader = -1
@@ -216,10 +216,10 @@ func (c *Consumer) setTopicIDLocked(pp *consumerPartition, topic [16]byte) {
 	pp.topic = topic
 	if was != [16]byte{} {
 		c.seekLocked(pp, OffsetEarliest, -1)
-		c.coverLocked(pp, -1)
+		c.setConsumedLocked(pp, -1)
 		pp.committed = noOffset
-		pp.reset = true
-		pp.origin = -1
+		pp.commitNextReset = true
+		pp.txnRewindOffset = -1
 	}
 }
 
@@ -257,7 +257,7 @@ func (f *consumerFetcher) run() {
 		}
 		for _, it := range items {
 			c.retryLocked(it.pp, err)
-			if it.pp.source() == f.broker {
+			if it.pp.fetchBroker() == f.broker {
 				c.leaveFollowerLocked(it.pp, true)
 			}
 		}
@@ -315,7 +315,7 @@ func (f *consumerFetcher) plan() (req *kmsg.FetchRequest, items []fetchItem, pau
 	for _, pp := range c.mu.partitions {
 		suspended := pp.paused || pp.needsSeek
 		switch {
-		case pp.source() != f.broker || suspended || pp.revoked.Load():
+		case pp.fetchBroker() != f.broker || suspended || pp.revoked.Load():
 			continue
 		case now.Before(pp.notBefore):
 			if d := pp.notBefore.Sub(now); pause == 0 || d < pause {
@@ -419,7 +419,7 @@ func (f *consumerFetcher) currentLocked(items []fetchItem, topic string, partiti
 	it := items[i]
 	pp := it.pp
 	samePosition := pp.version == it.version && pp.fetchOffset == it.offset
-	if samePosition && pp.source() == f.broker && !pp.revoked.Load() {
+	if samePosition && pp.fetchBroker() == f.broker && !pp.revoked.Load() {
 		return pp
 	}
 	return nil
@@ -509,23 +509,23 @@ func (c *Consumer) resetLocked(pp *consumerPartition) {
 	c.c.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, "mq consumer: offset out of range",
 		slog.String("partition", pp.tp.String()), slog.Int64("offset", pp.fetchOffset))
 	known := pp.committed.Offset
-	if pp.start.Offset >= 0 {
-		known = pp.start.Offset
+	if pp.uncommittedReset.Offset >= 0 {
+		known = pp.uncommittedReset.Offset
 	}
 
 	untouched := pp.position.Load() == known // else the caller may hold records that it has yet to commit
-	if pp.position.Load() <= pp.origin {
-		pp.origin = -1
+	if pp.position.Load() <= pp.txnRewindOffset {
+		pp.txnRewindOffset = -1
 	}
 	switch c.cfg.AutoOffsetReset {
 	case ResetEarliest:
 		c.seekLocked(pp, OffsetEarliest, -1)
-		c.coverLocked(pp, -1)
-		pp.reset = untouched
+		c.setConsumedLocked(pp, -1)
+		pp.commitNextReset = untouched
 	case ResetLatest:
 		c.seekLocked(pp, OffsetLatest, -1)
-		c.coverLocked(pp, -1)
-		pp.reset = untouched
+		c.setConsumedLocked(pp, -1)
+		pp.commitNextReset = untouched
 	default:
 		c.reportLocked(&OpError{Op: "fetch", Subject: pp.tp.String(), Err: ErrNoOffset})
 		c.seekLocked(pp, pp.fetchOffset, -1)
@@ -544,9 +544,9 @@ func (c *Consumer) truncatedLocked(pp *consumerPartition, end int64) {
 	if position := pp.position.Load(); position >= 0 && position < end {
 		end = position
 	}
-	pp.origin = min(pp.origin, end)
+	pp.txnRewindOffset = min(pp.txnRewindOffset, end)
 	c.seekLocked(pp, end, -1)
-	if pp.covered.Load() > end || (c.mu.left == pp && c.mu.leftNext > end) {
-		c.coverLocked(pp, end) // the new records at these offsets have not been consumed
+	if pp.consumedOffset.Load() > end || (c.mu.loopExitPartition == pp && c.mu.loopExitOffset > end) {
+		c.setConsumedLocked(pp, end) // the new records at these offsets have not been consumed
 	}
 }

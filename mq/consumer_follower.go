@@ -20,8 +20,8 @@ type readReplica struct {
 	until  time.Time // the lease's end; if none is chosen, when the consumer may use one again
 }
 
-// source returns the broker that the partition is fetched from.
-func (pp *consumerPartition) source() int32 {
+// fetchBroker returns the broker that the partition is fetched from.
+func (pp *consumerPartition) fetchBroker() int32 {
 	if pp.replica.chosen {
 		return pp.replica.broker
 	}

@@ -68,7 +68,7 @@ func (c *Consumer) resetToLocked(tp TopicPartition) int64 {
 
 // startLocked sets where a new partition starts.
 func (c *Consumer) startLocked(pp *consumerPartition, offsets map[TopicPartition]int64, committed map[TopicPartition]CommittedOffset) {
-	pp.covered.Store(-1)
+	pp.consumedOffset.Store(-1)
 	pp.epoch.Store(-1)
 	former := c.mu.former[pp.tp]
 	delete(c.mu.former, pp.tp)
@@ -77,24 +77,24 @@ func (c *Consumer) startLocked(pp *consumerPartition, offsets map[TopicPartition
 	switch {
 	case explicit && given != OffsetCommitted:
 		pp.fetchOffset = given
-		pp.covered.Store(given)
+		pp.consumedOffset.Store(given)
 	case ok:
 		pp.committed = o
 		pp.fetchOffset, pp.nextEpoch = o.Offset, o.LeaderEpoch
-		pp.covered.Store(o.Offset)
+		pp.consumedOffset.Store(o.Offset)
 		pp.epoch.Store(o.LeaderEpoch)
-	case former != nil: // its start was never committed; followLocked notices if the topic was recreated
-		pp.topic, pp.reset = former.topic, true
-		c.beginLocked(pp, former.start)
+	case former != nil: // its start was never committed; updateLeaderLocked notices if the topic was recreated
+		pp.topic, pp.commitNextReset = former.topic, true
+		c.beginLocked(pp, former.uncommittedReset)
 	case c.cfg.AutoOffsetReset == ResetNone:
 		pp.fetchOffset = OffsetCommitted
 		pp.needsSeek = true // unless OnAssigned seeks
 	default:
 		pp.fetchOffset = c.resetToLocked(pp.tp)
-		pp.reset = true
+		pp.commitNextReset = true
 	}
 	pp.position.Store(pp.fetchOffset)
-	pp.origin = pp.fetchOffset
+	pp.txnRewindOffset = pp.fetchOffset
 }
 
 // beginLocked makes the partition continue at an offset that was looked up. Earlier records count as consumed.
@@ -105,12 +105,12 @@ func (c *Consumer) beginLocked(pp *consumerPartition, o CommittedOffset) {
 	pp.position.CompareAndSwap(OffsetEarliest, o.Offset)
 	pp.position.CompareAndSwap(OffsetLatest, o.Offset)
 	pp.epoch.Store(o.LeaderEpoch)
-	c.coverLocked(pp, o.Offset)
-	if pp.origin < 0 {
-		pp.origin = o.Offset
+	c.setConsumedLocked(pp, o.Offset)
+	if pp.txnRewindOffset < 0 {
+		pp.txnRewindOffset = o.Offset
 	}
-	if pp.reset {
-		pp.reset, pp.start = false, o
+	if pp.commitNextReset {
+		pp.commitNextReset, pp.uncommittedReset = false, o
 		wake.Up(c.found)
 	}
 }

@@ -21,10 +21,10 @@ import (
 //
 //   - fetchOffset, where the next fetch begins;
 //   - position, the next record to yield;
-//   - covered, what a commit stores: the offset after the last record whose loop body has ended.
+//   - consumedOffset, what a commit stores: the offset after the last record whose loop body has ended.
 //
 // Another goroutine may seek or revoke at any time. So the loop checks for that before each record, and advances
-// position and covered only by compare-and-swap.
+// position and consumedOffset only by compare-and-swap.
 
 // recordSlab is how many records are allocated at a time.
 const recordSlab = 64
@@ -32,35 +32,35 @@ const recordSlab = 64
 // consumerPartition is an assigned partition. Its atomics are written by the iterating goroutine. Other goroutines
 // write them to seek or to revoke. Consumer.mu guards the other fields.
 type consumerPartition struct {
-	tp       TopicPartition
-	revoked  atomic.Bool  // no more of its records are yielded
-	moved    atomic.Bool  // a seek or truncation happened: what is being yielded is out of date
-	position atomic.Int64 // of the next record to yield
-	covered  atomic.Int64 // what Commit commits: the offset after the last record whose body ended; negative: nothing
-	epoch    atomic.Int32 // leader epoch of the last record that was yielded; -1: unknown, as after a seek
+	tp             TopicPartition
+	revoked        atomic.Bool  // no more of its records are yielded
+	moved          atomic.Bool  // a seek or truncation happened: what is being yielded is out of date
+	position       atomic.Int64 // of the next record to yield
+	consumedOffset atomic.Int64 // what Commit commits; negative: nothing
+	epoch          atomic.Int32 // leader epoch of the last record that was yielded; -1: unknown, as after a seek
 
-	origin          int64           // where an aborted transaction rewinds to; negative until fetchOffset is resolved
-	committed       CommittedOffset // the last offset that this consumer has committed or fetched; negative: none
-	deleted         bool            // a renewal found that somebody has deleted the committed offset
-	start           CommittedOffset // found by a reset, and to be committed automatically; negative: nothing
-	inDoubt         bool            // a transaction with an unknown outcome may have committed beyond start
-	reset           bool            // the offset that fetchOffset resolves to becomes start
-	version         int             // counts seeks; responses to earlier fetches are dropped
-	fetchOffset     int64           // offset to fetch, or OffsetEarliest or OffsetLatest until resolved
-	nextEpoch       int32           // leader epoch of the record before fetchOffset; -1: unknown
-	topic           [16]byte        // id, if known
-	leader          int32           // -1: none known
-	leaderEpoch     int32
-	replica         readReplica
-	needsValidation bool // the leader changed: check for truncation (KIP-320)
-	paused          bool // not to be fetched yet, as while OnAssigned runs
-	failureStreak   retry.Lasting
-	needsSeek       bool // it has no valid offset: not to be fetched before a Seek
-	chunks          int  // fetched and not yet yielded
-	failures        int
-	notBefore       time.Time // the end of a backoff
-	rewound         int64     // the offset of the last Rewind
-	rewinds         int       // consecutive calls of Rewind for that offset
+	txnRewindOffset  int64           // where an aborted transaction rewinds to; negative until fetchOffset is resolved
+	committed        CommittedOffset // the last offset that this consumer has committed or fetched; negative: none
+	deleted          bool            // a renewal found that somebody has deleted the committed offset
+	uncommittedReset CommittedOffset // found by a reset, and to be committed automatically; negative: nothing
+	inDoubt          bool            // a transaction with an unknown outcome may have committed beyond uncommittedReset
+	commitNextReset  bool            // the offset that fetchOffset resolves to becomes uncommittedReset
+	version          int             // counts seeks; responses to earlier fetches are dropped
+	fetchOffset      int64           // offset to fetch, or OffsetEarliest or OffsetLatest until resolved
+	nextEpoch        int32           // leader epoch of the record before fetchOffset; -1: unknown
+	topic            [16]byte        // id, if known
+	leader           int32           // -1: none known
+	leaderEpoch      int32
+	replica          readReplica
+	needsValidation  bool // the leader changed: check for truncation (KIP-320)
+	paused           bool // not to be fetched yet, as while OnAssigned runs
+	failureStreak    retry.Lasting
+	needsSeek        bool // it has no valid offset: not to be fetched before a Seek
+	chunks           int  // fetched and not yet yielded
+	failures         int
+	notBefore        time.Time // the end of a backoff
+	rewound          int64     // the offset of the last Rewind
+	rewinds          int       // consecutive calls of Rewind for that offset
 }
 
 // consumerChunk is one partition's batches from one fetch.
@@ -111,7 +111,7 @@ func (c *Consumer) records(ctx context.Context, transaction bool, yield func(*Re
 	defer c.iterating.Store(false)
 
 	c.mu.Lock()
-	c.coverLeftLocked()
+	c.consumeLoopExitLocked()
 	c.mu.Unlock()
 	for {
 		chunk, err := c.nextChunk(ctx, transaction)
@@ -130,19 +130,19 @@ func (c *Consumer) records(ctx context.Context, transaction bool, yield func(*Re
 	}
 }
 
-// coverLocked sets the offset that Commit commits, regardless of what was consumed. Negative means none.
-func (c *Consumer) coverLocked(pp *consumerPartition, offset int64) {
-	pp.covered.Store(offset)
-	if c.mu.left == pp {
-		c.mu.left = nil
+// setConsumedLocked sets the offset that Commit commits, regardless of what was consumed. Negative means none.
+func (c *Consumer) setConsumedLocked(pp *consumerPartition, offset int64) {
+	pp.consumedOffset.Store(offset)
+	if c.mu.loopExitPartition == pp {
+		c.mu.loopExitPartition = nil
 	}
 }
 
-// coverLeftLocked counts a record as consumed whose loop body was left by break or return.
-func (c *Consumer) coverLeftLocked() {
-	if pp := c.mu.left; pp != nil {
-		pp.covered.Store(c.mu.leftNext)
-		c.mu.left = nil
+// consumeLoopExitLocked counts a record as consumed whose loop body was left by break or return.
+func (c *Consumer) consumeLoopExitLocked() {
+	if pp := c.mu.loopExitPartition; pp != nil {
+		pp.consumedOffset.Store(c.mu.loopExitOffset)
+		c.mu.loopExitPartition = nil
 	}
 }
 
@@ -313,12 +313,12 @@ func (y *chunkYielder) yieldBatch(h batch.Header, b []byte, filter *abortFilter)
 	}
 
 	// Offsets after the batch's last visible record, of markers or compacted records, are consumed with the batch.
-	position, covered := y.pp.position.Load(), y.pp.covered.Load()
+	position, consumed := y.pp.position.Load(), y.pp.consumedOffset.Load()
 	if y.pp.revoked.Load() || y.pp.moved.Load() || !y.pp.position.CompareAndSwap(position, h.NextOffset()) {
 		return errOutOfDate
 	}
-	if covered == position || covered < 0 {
-		y.pp.covered.CompareAndSwap(covered, h.NextOffset())
+	if consumed == position || consumed < 0 {
+		y.pp.consumedOffset.CompareAndSwap(consumed, h.NextOffset())
 	}
 	return nil
 }
@@ -386,7 +386,7 @@ func (y *chunkYielder) yieldRecords(h batch.Header, section []byte) error {
 // yieldRecord yields a record.
 func (y *chunkYielder) yieldRecord(rec *Record) error {
 	pp := y.pp
-	position, covered := pp.position.Load(), pp.covered.Load()
+	position, consumed := pp.position.Load(), pp.consumedOffset.Load()
 	if pp.revoked.Load() || pp.moved.Load() || y.ctx.Err() != nil {
 		return errOutOfDate
 	}
@@ -397,15 +397,15 @@ func (y *chunkYielder) yieldRecord(rec *Record) error {
 	if !y.yield(rec, nil) {
 		y.c.mu.Lock()
 		if !pp.moved.Load() {
-			y.c.mu.left = pp
-			y.c.mu.leftNext = rec.Offset + 1
+			y.c.mu.loopExitPartition = pp
+			y.c.mu.loopExitOffset = rec.Offset + 1
 		}
 		y.c.mu.Unlock()
 		return errLoopLeft
 	}
 
 	if !pp.moved.Load() {
-		pp.covered.CompareAndSwap(covered, rec.Offset+1) // unless a Seek came between
+		pp.consumedOffset.CompareAndSwap(consumed, rec.Offset+1) // unless a Seek came between
 	}
 	return nil
 }

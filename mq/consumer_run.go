@@ -96,10 +96,10 @@ func (c *Consumer) assign(ctx context.Context, partitions []TopicPartition, offs
 
 	v := c.c.cluster.View()
 	for _, tp := range partitions {
-		pp := &consumerPartition{tp: tp, committed: noOffset, start: noOffset, leader: -1, leaderEpoch: -1, nextEpoch: -1, paused: true}
+		pp := &consumerPartition{tp: tp, committed: noOffset, uncommittedReset: noOffset, leader: -1, leaderEpoch: -1, nextEpoch: -1, paused: true}
 		c.startLocked(pp, offsets, committed)
 		c.mu.partitions[tp] = pp
-		c.followLocked(v, pp)
+		c.updateLeaderLocked(v, pp)
 	}
 	c.mu.Unlock()
 
@@ -177,11 +177,11 @@ func (c *Consumer) unassign(ctx context.Context, partitions []TopicPartition, co
 	c.mu.Lock()
 	for _, tp := range partitions {
 		if pp := c.mu.partitions[tp]; pp != nil {
-			if c.mu.left == pp {
-				c.mu.left = nil
+			if c.mu.loopExitPartition == pp {
+				c.mu.loopExitPartition = nil
 			}
 			c.txn.lost = c.txn.lost || (c.txn.enlisted && pp.consumed())
-			if pp.start.Offset >= 0 {
+			if pp.uncommittedReset.Offset >= 0 {
 				c.mu.former[tp] = pp
 			}
 			delete(c.mu.partitions, tp)

@@ -536,11 +536,11 @@ func TestConsumerReadCommitted(t *testing.T) {
 				values = append(values, string(r.Value))
 				return false
 			})
-			c.coverLeftLocked()
+			c.consumeLoopExitLocked()
 		}
 		require.Equal(t, want, values)
 		require.EqualValues(t, 8, pp.position.Load())
-		require.EqualValues(t, 8, pp.covered.Load())
+		require.EqualValues(t, 8, pp.consumedOffset.Load())
 	}
 }
 

@@ -21,17 +21,17 @@ import (
 
 // consumed reports whether an abort would yield records of the partition again. The consumer's mutex is held.
 func (pp *consumerPartition) consumed() bool {
-	return pp.origin >= 0 && pp.position.Load() > pp.origin
+	return pp.txnRewindOffset >= 0 && pp.position.Load() > pp.txnRewindOffset
 }
 
 // committedLocked records that the offset is committed.
 func (it *commitItem) committedLocked() {
 	it.pp.committed = it.o
-	if it.pp.start == it.start {
-		it.pp.start = noOffset
+	if it.pp.uncommittedReset == it.uncommittedReset {
+		it.pp.uncommittedReset = noOffset
 	}
 	if it.o.Offset <= it.pp.position.Load() { // else a Seek came between
-		it.pp.origin = max(it.pp.origin, it.o.Offset)
+		it.pp.txnRewindOffset = max(it.pp.txnRewindOffset, it.o.Offset)
 	}
 }
 
@@ -73,7 +73,7 @@ func (c *Consumer) commitIn(ctx context.Context, tx *Transaction) error {
 	for tp, pp := range c.mu.partitions {
 		if pp.consumed() {
 			o := CommittedOffset{Offset: pp.position.Load(), LeaderEpoch: pp.epoch.Load()}
-			c.txn.items = append(c.txn.items, commitItem{pp: pp, tp: tp, o: o, start: pp.start})
+			c.txn.items = append(c.txn.items, commitItem{pp: pp, tp: tp, o: o, uncommittedReset: pp.uncommittedReset})
 		}
 	}
 
@@ -166,16 +166,16 @@ func (c *Consumer) leaveTransaction(outcome txnOutcome) {
 	case txnCommitted:
 		for _, it := range c.txn.items {
 			it.committedLocked()
-			if it.pp.covered.Load() < it.o.Offset {
-				c.coverLocked(it.pp, it.o.Offset)
+			if it.pp.consumedOffset.Load() < it.o.Offset {
+				c.setConsumedLocked(it.pp, it.o.Offset)
 			}
 		}
 	case txnAborted:
 		for _, pp := range c.mu.partitions {
 			if pp.consumed() && !pp.revoked.Load() {
-				c.rewindLocked(pp, CommittedOffset{Offset: pp.origin, LeaderEpoch: -1})
+				c.rewindLocked(pp, CommittedOffset{Offset: pp.txnRewindOffset, LeaderEpoch: -1})
 			} else if pp.consumed() {
-				c.coverLocked(pp, -1) // OnRevoked may call Commit
+				c.setConsumedLocked(pp, -1) // OnRevoked may call Commit
 			}
 		}
 	case txnUnknown:
@@ -191,9 +191,9 @@ func (c *Consumer) leaveTransaction(outcome txnOutcome) {
 
 // rewindLocked rewinds the partition to an offset, and treats everything from there on as not consumed.
 func (c *Consumer) rewindLocked(pp *consumerPartition, o CommittedOffset) {
-	pp.origin = o.Offset
+	pp.txnRewindOffset = o.Offset
 	c.seekLocked(pp, o.Offset, o.LeaderEpoch)
-	c.coverLocked(pp, o.Offset)
+	c.setConsumedLocked(pp, o.Offset)
 }
 
 // reloadOffsetsLocked handles a transaction with an unknown outcome. Its partitions pause until the group's offsets are
@@ -206,10 +206,10 @@ func (c *Consumer) reloadOffsetsLocked() {
 		if !pp.consumed() {
 			continue
 		}
-		c.coverLocked(pp, -1)
+		c.setConsumedLocked(pp, -1)
 		pp.inDoubt = true
 		if !pp.revoked.Load() && !c.mu.closed {
-			c.seekLocked(pp, pp.origin, -1)
+			c.seekLocked(pp, pp.txnRewindOffset, -1)
 			pp.paused = true
 			versions[pp] = pp.version
 			partitions = append(partitions, tp)
@@ -231,10 +231,11 @@ func (c *Consumer) reloadOffsetsLocked() {
 			for pp, version := range versions {
 				pp.paused, pp.inDoubt = false, false
 				o, ok := committed[pp.tp]
-				if ok && (pp.start.Offset < 0 || o.Offset != pp.committed.Offset) { // not the old offset that a reset has abandoned
-					pp.committed, pp.start = o, noOffset
+				// A committed offset that a reset has abandoned does not count.
+				if ok && (pp.uncommittedReset.Offset < 0 || o.Offset != pp.committed.Offset) {
+					pp.committed, pp.uncommittedReset = o, noOffset
 				} else {
-					o = CommittedOffset{Offset: pp.origin, LeaderEpoch: -1}
+					o = CommittedOffset{Offset: pp.txnRewindOffset, LeaderEpoch: -1}
 					wake.Up(c.found)
 				}
 				if pp.version == version { // else a Seek came between

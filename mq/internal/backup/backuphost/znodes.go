@@ -56,8 +56,10 @@ func (b *backup) awaitCopy(dst []byte) ([]byte, error) {
 	}
 }
 
-// copyZnodes fills c with the whole tree, in which the brokers have this chroot. With the chroot "" it copies the tree
-// as the brokers see it. The session is a new one, since a long list of children may break its connection.
+// copyZnodes fills c through a new session, since a long list of children may break a session's connection.
+//
+// chroot is the path that the brokers' znodes have in the copy. If it is the brokers' chroot, the session drops its own
+// chroot and copies the ensemble's whole tree. If it is "", the session copies only the tree that the brokers see.
 func (b *backup) copyZnodes(c *znodeCopy, chroot string) (err error) {
 	cfg := *b.cfg
 	cfg.Znodes, cfg.Zookeeper.ShowKinds = nil, true

@@ -171,6 +171,9 @@ func (s *Service) partitionFor(sess *session, part share.Part, rights backend.Ri
 		delete(sess.mu.joined, part) // the next request asks the store again
 	}
 	sess.mu.Unlock()
+
+	// A topic that this client may not add is still admitted if the group has no list of sources (LettersFrom) and
+	// already has a state in the topic. The partition asks the store about that, and sets sourceDenied on a refusal.
 	if !mayAddSource && (refused || set.LettersFrom != "") {
 		return nil, denySource(rights, set)
 	}
