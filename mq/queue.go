@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/timer"
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
@@ -299,7 +300,7 @@ func (q *Queue) close(grace time.Duration) {
 		return
 	}
 	q.end.run([]*callback{&q.handlers}, func() {
-		defer time.AfterFunc(grace, func() { close(q.abandon) }).Stop()
+		defer time.AfterFunc(max(grace, timer.Soonest), func() { close(q.abandon) }).Stop()
 		q.wg.Wait()
 		_ = q.producer.Close()
 		q.c.disown(q)

@@ -1,8 +1,8 @@
 // Package timer waits for durations that may have run out already, without touching a timer that is due.
 //
-// It works around a fault of Go (golang/go#78156). In a synctest bubble, a goroutine that receives from a due timer
-// runs that timer itself, with a race detector context that the whole bubble shares. If two goroutines do so at once,
-// "go test -race" can crash. This shows the fault:
+// It works around a fault of Go (golang/go#78156). In a synctest bubble, a goroutine that starts or receives from a
+// due timer runs that timer itself, with a race detector context that the whole bubble shares. If two goroutines do so
+// at once, "go test -race" can crash. This shows the fault:
 //
 //	go test -race ./internal/base/timer/testdata/crash
 package timer
@@ -25,6 +25,9 @@ func Reset(t *time.Timer, d time.Duration) <-chan time.Time {
 	t.Reset(d)
 	return t.C
 }
+
+// Soonest is the least duration for a timer of time.AfterFunc. With less, the timer would be due when it starts.
+const Soonest = time.Nanosecond
 
 // Interval replaces a time.Ticker whose tick may fall due while its goroutine does other work. It needs no Stop.
 type Interval struct {

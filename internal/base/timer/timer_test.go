@@ -11,6 +11,24 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/timer"
 )
 
+// With a duration of 0 this test can crash under the race detector.
+func TestSoonestFunctionsInABubble(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		began := time.Now()
+		var calls sync.WaitGroup
+		for range 8 {
+			calls.Go(func() {
+				for range 500 {
+					calls.Add(1)
+					time.AfterFunc(timer.Soonest, calls.Done)
+				}
+			})
+		}
+		calls.Wait()
+		require.Equal(t, time.Nanosecond, time.Since(began))
+	})
+}
+
 // This is the program in testdata/crash with the workaround. It is most sensitive under the race detector.
 func TestElapsedWaitsInABubble(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -3,6 +3,8 @@ package api
 import (
 	"sync"
 	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/timer"
 )
 
 // parking holds a Fetch request that waits, without a goroutine. The goroutine that unparks the request owns it.
@@ -35,6 +37,7 @@ func (p *parking) park(op resumable, d time.Duration) bool {
 		return false
 	}
 	p.op = op
+	d = max(d, timer.Soonest)
 	if p.timer == nil {
 		p.timer = time.AfterFunc(d, p.wake)
 	} else {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/timer"
 	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
@@ -99,8 +100,8 @@ func (s *Server) produce(cl *call, req *kmsg.ProduceRequest) {
 		op.respond(req.Acks)
 		return
 	}
-	timeout := min(time.Duration(max(req.TimeoutMillis, 0))*time.Millisecond, produceTimeoutMax)
-	op.timer = time.AfterFunc(timeout, op.expire)
+	timeout := min(time.Duration(req.TimeoutMillis)*time.Millisecond, produceTimeoutMax)
+	op.timer = time.AfterFunc(max(timeout, timer.Soonest), op.expire)
 	op.mu.Unlock()
 }
 

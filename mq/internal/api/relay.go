@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/nowait"
+	"github.com/vivarium-go/vivarium/internal/base/timer"
 	"github.com/vivarium-go/vivarium/mq/internal/api/authz"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/backup/backupwire"
@@ -230,7 +231,7 @@ func (l *relayLink) endWait() {
 }
 
 // Wake implements backend.Watcher. It ends the poll, so that the client's next request finds out about a new leader.
-func (l *relayLink) Wake() { l.timer.Reset(0) }
+func (l *relayLink) Wake() { l.timer.Reset(timer.Soonest) }
 
 // Note implements backend.Watcher.
 func (l *relayLink) Note() {}
