@@ -11,7 +11,7 @@ import (
 )
 
 // An append must not hold Log.mu during I/O, and readers must never see a part of an append that then fails.
-//  1. appendLocked takes the writing token, which excludes other appends, and releases the mutex.
+//  1. appendLocked sets Log.writing, which excludes other appends, and releases the mutex.
 //  2. write puts the records into the files, rolling to new segments as needed. Readers cannot see them yet.
 //  3. publishLocked advances the segments' ends under the mutex. After an error, the append is instead rolled back, or
 //     the log is poisoned.
@@ -59,22 +59,22 @@ var zeros [aheadStepLong]byte
 // writer is the state of an append in progress.
 type writer struct {
 	seg            *segment     // being written
-	rolled         []*segment   // created by this append, in order
+	newSegments    []*segment   // created by this append, in order
 	firstWrite     segmentWrite // what the append wrote to the previously active segment
 	f              vfs.File     // of seg
 	buf            []byte       // not yet written
 	bufOff         int64        // file offset of buf
 	pos            int64        // bufOff + len(buf)
-	last           uint64       // key of the last record written
+	lastKey        uint64       // key of the last record written
 	indexEntries   []indexEntry // for the index of seg
 	lastIndexedOff int64        // file offset of the last index entry
 	syncedMark     int64        // file offset up to which seg is durable; each record's header stores it
 	clock          cachedClock
 	clockWentBack  bool    // the clock has gone back since the last append to seg
 	now            int64   // time of the append, in Unix milliseconds
-	aheadTo        int64   // zeros may precede writes up to here
+	zeroAheadLimit int64   // zeros may precede writes up to here
 	touchedActive  bool    // something may have been written to the segment that was active
-	noSpace        error   // why writing zeros ahead was given up
+	zerosErr       error   // why writing zeros ahead was given up
 	pooled         *[]byte // the pooled buffer behind buf; nil: buf is in small
 	small          [smallBytes]byte
 }
@@ -83,7 +83,7 @@ type writer struct {
 type segmentWrite struct {
 	seg          *segment // nil: there was none
 	end          int64
-	last         uint64
+	lastKey      uint64
 	indexEntries []indexEntry
 }
 
@@ -107,7 +107,7 @@ func (l *Log) Append(recs ...Record) error {
 // appendLocked implements Append, releasing the lock during I/O. With assignKeys it numbers the records from Next on.
 func (l *Log) appendLocked(recs []Record, assignKeys bool) error {
 	for l.writing || l.exclusive {
-		if l.err != nil || l.closed {
+		if l.poisonErr != nil || l.closed {
 			break
 		}
 		l.writeCond.Wait()
@@ -117,29 +117,29 @@ func (l *Log) appendLocked(recs []Record, assignKeys bool) error {
 	}
 	if assignKeys {
 		for i := range recs {
-			recs[i].Key = l.next + uint64(i)
+			recs[i].Key = l.nextKey + uint64(i)
 		}
 	}
-	payloadBytes, err := checkRecords(recs, l.next)
+	payloadBytes, err := checkRecords(recs, l.nextKey)
 	if err != nil {
 		return err
 	}
-	if l.refused != nil && recs[0].Key > l.refusedKey {
-		return l.refused
+	if l.rollbackErr != nil && recs[0].Key > l.rolledBackKey {
+		return l.rollbackErr
 	}
 	l.writing = true
-	w := &l.w
+	w := &l.writer
 	w.begin(l.activeLocked(), w.clock.now(l), payloadBytes+len(recs)*(recHeaderBytes+recAlign))
 	var prealloc int64
-	prealloc, w.aheadTo = l.planZerosLocked(payloadBytes, len(recs))
+	prealloc, w.zeroAheadLimit = l.planZerosLocked(payloadBytes, len(recs))
 	l.mu.Unlock()
 
 	err = l.write(w, recs, prealloc)
 	if w.f != nil {
-		w.seg.file.endUse()
+		w.seg.file.endWrite()
 	}
-	if w.noSpace != nil {
-		l.warnOnce("wal: no space for zeros ahead of the records; syncs take longer", "dir", l.dir, "err", w.noSpace)
+	if w.zerosErr != nil {
+		l.warnOnce("wal: no space for zeros ahead of the records; syncs take longer", "dir", l.dir, "err", w.zerosErr)
 	}
 	rolledBack := false
 	if err != nil {
@@ -149,15 +149,15 @@ func (l *Log) appendLocked(recs []Record, assignKeys bool) error {
 	l.mu.Lock()
 	switch {
 	case err == nil:
-		l.refused = nil
+		l.rollbackErr = nil
 		l.publishLocked(w, recs, payloadBytes)
 	case !rolledBack:
 		l.poisonLocked(err)
-		err = l.err
+		err = l.poisonErr
 	default:
-		l.refused, l.refusedKey = err, recs[0].Key
-		if s := l.activeLocked(); s != nil && s.synced == s.end {
-			l.flusher.files.releaseHold(&s.file) // no flush will release the file
+		l.rollbackErr, l.rolledBackKey = err, recs[0].Key
+		if s := l.activeLocked(); s != nil && s.syncedEnd == s.end {
+			l.flusher.files.markSynced(&s.file) // no flush will release the file
 		}
 	}
 	w.end()
@@ -170,21 +170,21 @@ func (l *Log) appendLocked(recs []Record, assignKeys bool) error {
 }
 
 // planZerosLocked chooses the zeros that accompany an append. prealloc is the largest step of the zeros that make syncs
-// cheaper; aheadTo is the offset limit of those that make writes cheaper.
+// cheaper; zeroAheadLimit is the offset limit of those that make writes cheaper.
 func (l *Log) planZerosLocked(payload, records int) (prealloc, aheadTo int64) {
 	switch {
-	case l.prealloc <= 0:
+	case l.preallocStepMax <= 0: // zeros are turned off
 	case !l.syncRequested:
 		if payload/aheadStepLong < records { // a longer record is a large write by itself
 			aheadTo = l.segmentBytes
 		}
-	case l.syncBytes > bulkSyncBytes:
+	case l.averageSyncBytes > bulkSyncBytes:
 		if payload < aheadLong {
 			aheadTo = l.segmentBytes
 		}
 	// For a larger append, the next step would not hold two more of its size.
-	case int64(payload) <= min(max(l.w.pos, preallocMin/2), preallocUpTo):
-		prealloc = l.prealloc
+	case int64(payload) <= min(max(l.writer.pos, preallocMin/2), preallocUpTo):
+		prealloc = l.preallocStepMax
 	}
 	return prealloc, aheadTo
 }
@@ -221,14 +221,14 @@ func (w *writer) begin(active *segment, now int64, size int) {
 	if active == nil {
 		w.bufOff = 0
 		w.pos = 0
-		w.last = 0
+		w.lastKey = 0
 		w.syncedMark = 0
 		return
 	}
 	w.bufOff = active.end
 	w.pos = active.end
-	w.last = active.last
-	w.syncedMark = active.synced
+	w.lastKey = active.lastKey
+	w.syncedMark = active.syncedEnd
 	w.lastIndexedOff = active.index.lastOff()
 }
 
@@ -236,14 +236,14 @@ func (w *writer) end() {
 	if w.pooled != nil {
 		writeBufs.Put(w.pooled)
 	}
-	clear(w.rolled)
-	marks := w.indexEntries
-	if marks == nil {
-		marks = w.firstWrite.indexEntries // published by copying
+	clear(w.newSegments)
+	entries := w.indexEntries
+	if entries == nil {
+		entries = w.firstWrite.indexEntries // published by copying
 	}
 
-	if cap(marks) > indexEntriesKeptMax {
-		marks = nil
+	if cap(entries) > indexEntriesKeptMax {
+		entries = nil
 	}
 	w.seg = nil
 	w.f = nil
@@ -252,10 +252,10 @@ func (w *writer) end() {
 	if w.firstWrite.seg != nil {
 		w.firstWrite = segmentWrite{}
 	}
-	w.rolled = w.rolled[:0]
-	w.indexEntries = marks[:0]
-	w.aheadTo = 0
-	w.touchedActive, w.noSpace = false, nil
+	w.newSegments = w.newSegments[:0]
+	w.indexEntries = entries[:0]
+	w.zeroAheadLimit = 0
+	w.touchedActive, w.zerosErr = false, nil
 }
 
 // rewindMillis is how far the clock must have gone back for an append to begin a new segment. So a segment keeps the
@@ -292,7 +292,7 @@ func (c *cachedClock) now(l *Log) int64 {
 // write does an append's I/O. The caller has set l.writing.
 func (l *Log) write(w *writer, recs []Record, prealloc int64) (err error) {
 	if w.seg != nil {
-		if w.f, err = l.flusher.files.use(&w.seg.file, 0); err != nil {
+		if w.f, err = l.flusher.files.beginWrite(&w.seg.file, 0); err != nil {
 			return err
 		}
 		w.touchedActive = true
@@ -315,8 +315,8 @@ func (l *Log) write(w *writer, recs []Record, prealloc int64) (err error) {
 
 func (l *Log) writeRecord(w *writer, r *Record) error {
 	size := recordBytes(len(r.Payload))
-	ends := w.clockWentBack || w.pos+size > l.segmentBytes
-	full := (ends && w.pos > segHeaderBytes) || w.pos+size > segmentEndMax
+	shouldRoll := w.clockWentBack || w.pos+size > l.segmentBytes
+	full := (shouldRoll && w.pos > segHeaderBytes) || w.pos+size > segmentEndMax
 	if w.seg == nil || full {
 		if err := l.roll(w, r.Key); err != nil {
 			return err
@@ -340,9 +340,9 @@ func (l *Log) writeRecord(w *writer, r *Record) error {
 		at = 0
 	}
 	w.buf = w.buf[:at+int(size)]
-	putRecord(w.buf[at:], w.seg.seed, w.pos, r.Key, r.Payload, w.syncedMark)
+	putRecord(w.buf[at:], w.seg.crcSeed, w.pos, r.Key, r.Payload, w.syncedMark)
 	w.pos += size
-	w.last = r.Key
+	w.lastKey = r.Key
 	return nil
 }
 
@@ -356,9 +356,9 @@ func (w *writer) writeDirect(r *Record, size int64) error {
 
 	at := len(w.buf)
 	w.buf = w.buf[:at+recHeaderBytes]
-	putRecordHeader(w.buf[at:], w.seg.seed, w.pos, r.Key, r.Payload, w.syncedMark)
+	putRecordHeader(w.buf[at:], w.seg.crcSeed, w.pos, r.Key, r.Payload, w.syncedMark)
 	w.pos += size
-	w.last = r.Key
+	w.lastKey = r.Key
 	if err := w.flush(); err != nil {
 		return err
 	}
@@ -379,7 +379,7 @@ func (w *writer) flush() error {
 	if len(w.buf) == 0 {
 		return nil
 	}
-	if w.pos > w.seg.alloc {
+	if w.pos > w.seg.fileSize {
 		if err := w.zeroAhead(len(w.buf)); err != nil {
 			return err
 		}
@@ -395,7 +395,7 @@ func (w *writer) flush() error {
 // zeroAhead extends the file with zeros before a write of n bytes, where that pays; see aheadStep.
 func (w *writer) zeroAhead(n int) error {
 	end := w.bufOff + int64(n)
-	pays := end > w.seg.alloc && end < w.aheadTo && w.bufOff >= aheadMin
+	pays := end > w.seg.fileSize && end < w.zeroAheadLimit && w.bufOff >= aheadMin
 	if !pays || w.seg.noZerosAhead {
 		return nil
 	}
@@ -403,27 +403,27 @@ func (w *writer) zeroAhead(n int) error {
 	if n >= aheadLong {
 		step = aheadStepLong
 	}
-	return w.zero(min((end+step-1)/step*step, w.aheadTo), step)
+	return w.zero(min((end+step-1)/step*step, w.zeroAheadLimit), step)
 }
 
 // zero fills the file with zeros from its current end up to end, in writes that end at multiples of step.
 func (w *writer) zero(end, step int64) error {
 	s := w.seg
-	for s.alloc < end {
-		n := min(end-s.alloc, step-s.alloc%step)
-		if _, err := w.f.WriteAt(zeros[:n], s.alloc); err != nil {
+	for s.fileSize < end {
+		n := min(end-s.fileSize, step-s.fileSize%step)
+		if _, err := w.f.WriteAt(zeros[:n], s.fileSize); err != nil {
 			return w.giveUpZeros(err)
 		}
-		s.alloc += n
+		s.fileSize += n
 	}
 	return nil
 }
 
 // wrote advances past n bytes that are now in the file. Every write of records must call it, because zeros are written
-// from alloc on and would overwrite them.
+// from fileSize on and would overwrite them.
 func (w *writer) wrote(n int) {
 	w.bufOff += int64(n)
-	w.seg.alloc = max(w.seg.alloc, w.bufOff)
+	w.seg.fileSize = max(w.seg.fileSize, w.bufOff)
 }
 
 // roll starts a new segment, in a recycled file if there is one. The segment becomes visible with the append, and
@@ -434,11 +434,11 @@ func (l *Log) roll(w *writer, first uint64) error {
 	}
 	if w.f != nil {
 		// Release the old file first: opening the new one may have to wait for some file to be closed.
-		w.seg.file.endUse()
+		w.seg.file.endWrite()
 		w.f = nil
 	}
 	l.mu.Lock()
-	hdr := segHeader{id: l.newID(), base: first}
+	hdr := segHeader{id: l.newID(), firstKey: first}
 	prev := w.seg
 	if prev == nil && len(l.segs) > 0 {
 		prev = l.segs[len(l.segs)-1]
@@ -453,8 +453,8 @@ func (l *Log) roll(w *writer, first uint64) error {
 	num, recycled, freeSince := l.spareFile, l.spareFile != 0, l.spareSince
 	l.spareFile = 0
 	if !recycled {
-		l.lastFile++
-		num = l.lastFile
+		l.lastFileNum++
+		num = l.lastFileNum
 	}
 	hasDir := l.hasDir
 	l.mu.Unlock()
@@ -470,25 +470,25 @@ func (l *Log) roll(w *writer, first uint64) error {
 	if !recycled {
 		flag = os.O_CREATE | os.O_EXCL
 	}
-	f, err := l.flusher.files.use(&s.file, flag)
+	f, err := l.flusher.files.beginWrite(&s.file, flag)
 	if err != nil {
 		if recycled {
-			l.remove(segName(num)) // or Purge would not know of it
+			l.removeFile(segName(num)) // or Purge would not know of it
 		}
 		return err
 	}
 	w.leaveSegment()
-	w.rolled = append(w.rolled, s)
+	w.newSegments = append(w.newSegments, s)
 	if recycled {
-		if s.alloc, err = f.Size(); err != nil {
+		if s.fileSize, err = f.Size(); err != nil {
 			return err
 		}
-		s.staleBytes = staleBytes{end: s.alloc, since: freeSince}
+		s.staleBytes = staleBytes{end: s.fileSize, since: freeSince}
 	}
 	w.seg, w.f = s, f
 	w.buf = hdr.append(w.buf)
 	w.bufOff, w.pos, w.syncedMark, w.lastIndexedOff = 0, segHeaderBytes, 0, 0
-	s.index.covered = segHeaderBytes
+	s.index.indexedEnd = segHeaderBytes
 	l.mu.Lock()
 	l.dirDirty = l.dirDirty || !recycled
 	l.stats.Rolls++
@@ -505,12 +505,12 @@ func (l *Log) roll(w *writer, first uint64) error {
 func (w *writer) leaveSegment() {
 	switch {
 	case w.seg == nil:
-	case len(w.rolled) == 0:
+	case len(w.newSegments) == 0:
 		w.firstWrite = w.currentWrite()
 		w.indexEntries = nil
 	default:
 		w.seg.end = w.pos
-		w.seg.last = w.last
+		w.seg.lastKey = w.lastKey
 		w.seg.lastAppend = w.now
 		w.seg.index.add(w.indexEntries, w.pos)
 		w.indexEntries = w.indexEntries[:0]
@@ -520,26 +520,26 @@ func (w *writer) leaveSegment() {
 // preallocate writes zeros after the records if they have reached the end of the file.
 func (l *Log) preallocate(w *writer, stepMax int64) error {
 	s := w.seg
-	if w.pos < s.alloc || w.pos >= l.segmentBytes || s.noZerosAhead {
+	if w.pos < s.fileSize || w.pos >= l.segmentBytes || s.noZerosAhead {
 		return nil
 	}
-	invariant.Check(s.alloc == w.pos, "wal: records end at %d, zeros would begin at %d", w.pos, s.alloc)
+	invariant.Check(s.fileSize == w.pos, "wal: records end at %d, zeros would begin at %d", w.pos, s.fileSize)
 	end := min(w.pos+min(max(w.pos, preallocMin), stepMax), l.segmentBytes)
 	if r, ok := w.f.(vfs.Reserver); ok {
-		_ = r.Reserve(end - s.alloc) // the writes below report a full disk
+		_ = r.Reserve(end - s.fileSize) // the writes below report a full disk
 	}
 	return w.zero(end, aheadStep)
 }
 
 // currentWrite returns what the append has written to its current segment.
 func (w *writer) currentWrite() segmentWrite {
-	return segmentWrite{seg: w.seg, end: w.pos, last: w.last, indexEntries: w.indexEntries}
+	return segmentWrite{seg: w.seg, end: w.pos, lastKey: w.lastKey, indexEntries: w.indexEntries}
 }
 
 // publishLocked makes an append visible.
 func (l *Log) publishLocked(w *writer, recs []Record, payload int) {
 	last := recs[len(recs)-1].Key
-	if len(w.rolled) == 0 {
+	if len(w.newSegments) == 0 {
 		part := w.currentWrite()
 		part.publish(w.now)
 	} else {
@@ -547,7 +547,7 @@ func (l *Log) publishLocked(w *writer, recs []Record, payload int) {
 		if w.firstWrite.seg != nil {
 			w.firstWrite.publish(w.now)
 		}
-		for _, s := range w.rolled {
+		for _, s := range w.newSegments {
 			if n := len(l.segs); n > 0 {
 				l.segs[n-1].sealed = true
 			}
@@ -555,18 +555,18 @@ func (l *Log) publishLocked(w *writer, recs []Record, payload int) {
 		}
 		l.manifestDirty = true
 		l.wantFlush = true
-		l.lastRollChange = l.changes + 1
+		l.lastRollChange = l.changeCount + 1
 	}
 
-	l.next = last + 1
-	l.changes++
-	l.unclean = true
+	l.nextKey = last + 1
+	l.changeCount++
+	l.needsCleanClose = true
 	l.stats.Appends++
 	l.stats.Records += uint64(len(recs))
 	l.stats.BytesAppended += uint64(payload)
 
 	if l.wantFlush {
-		l.scheduleLocked()
+		l.scheduleFlushLocked()
 	}
 	l.wakeReadersLocked()
 }
@@ -575,10 +575,10 @@ func (p *segmentWrite) publish(now int64) {
 	if p.end == p.seg.end {
 		return
 	}
-	p.seg.recent.note(p.seg.end, now)
+	p.seg.recentAppends.note(p.seg.end, now)
 	p.seg.index.resumeAt(p.seg.end)
 	p.seg.index.add(p.indexEntries, p.end)
 	p.seg.end = p.end
-	p.seg.last = p.last
+	p.seg.lastKey = p.lastKey
 	p.seg.lastAppend = now
 }

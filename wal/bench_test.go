@@ -202,11 +202,11 @@ func BenchmarkRead(b *testing.B) {
 func BenchmarkFirstSearch(b *testing.B) {
 	for _, records := range []int{1 << 12, 1 << 16, 1 << 20} {
 		b.Run(fmt.Sprint(records), func(b *testing.B) {
-			s := &segment{seed: seedOf(1), end: segHeaderBytes + int64(records)*headersOnlyStep}
+			s := &segment{crcSeed: seedOf(1), end: segHeaderBytes + int64(records)*headersOnlyStep}
 			for b.Loop() {
-				p, err := search(headersOnly{seed: s.seed}, s, sparseIndex{covered: segHeaderBytes}, s.end, uint64(records/3))
-				if err != nil || p.prev != uint64(records/3-1) {
-					b.Fatal(p.prev, err)
+				p, err := search(headersOnly{seed: s.crcSeed}, s, sparseIndex{indexedEnd: segHeaderBytes}, s.end, uint64(records/3))
+				if err != nil || p.prevKey != uint64(records/3-1) {
+					b.Fatal(p.prevKey, err)
 				}
 			}
 		})

@@ -13,6 +13,12 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// Check reads a log that is not open for writing:
+//
+//  1. It reads the manifest, and loads each listed segment as Open would.
+//  2. It verifies every record of the segment, and compares the index file with the records.
+//  3. It notes the files that the manifest does not list.
+
 // Severity grades what Check found.
 type Severity int
 
@@ -147,7 +153,7 @@ func Check(fsys vfs.FS, dir string) (*Report, error) {
 	c := checker{l: l, r: &Report{Dir: dir}}
 	err = c.run()
 	for _, s := range l.segs {
-		l.flusher.files.drop(&s.file)
+		l.flusher.files.closeForGood(&s.file)
 	}
 
 	_ = l.flusher.Close() // never fails
@@ -201,13 +207,13 @@ func (c *checker) run() error {
 
 	live := map[uint32]bool{}
 	for i, e := range m.entries {
-		live[e.file] = true
-		if err := c.checkSegment(e, slices.Contains(names, segName(e.file)), m.clean && i == len(m.entries)-1); err != nil {
+		live[e.fileNum] = true
+		if err := c.checkSegment(e, slices.Contains(names, segName(e.fileNum)), m.clean && i == len(m.entries)-1); err != nil {
 			return err
 		}
 	}
 
-	r.Clean = m.clean && !l.unclean && r.Err() == nil
+	r.Clean = m.clean && !l.needsCleanClose && r.Err() == nil
 	c.noteUnusedFiles(names, live)
 	return nil
 }
@@ -245,10 +251,10 @@ func (c *checker) noteUnusedFiles(names []string, live map[uint32]bool) {
 // checkSegment checks a segment that the manifest names.
 func (c *checker) checkSegment(e manifestEntry, exists, clean bool) error {
 	l, r := c.l, c.r
-	s := l.newSegment(e.file, e.id, e.first)
-	s.last, s.end, s.synced, s.sealed = e.last, e.end, e.end, e.sealed
+	s := l.newSegment(e.fileNum, e.id, e.firstKey)
+	s.lastKey, s.end, s.syncedEnd, s.sealed = e.lastKey, e.end, e.end, e.sealed
 	s.firstAppend, s.lastAppend = e.firstAppend, e.lastAppend
-	s.index.covered = segHeaderBytes
+	s.index.indexedEnd = segHeaderBytes
 	l.segs = append(l.segs, s)
 
 	if !exists {
@@ -301,7 +307,7 @@ type segmentCheck struct {
 }
 
 func (k *segmentCheck) loadIndex() error {
-	name := indexName(k.s.num)
+	name := indexName(k.s.fileNum)
 	b, err := vfs.ReadFile(k.l.fs, filepath.Join(k.l.dir, name), indexBytesMax)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -343,14 +349,14 @@ func (k *segmentCheck) checkRecords() error {
 	}
 
 	reachedEnd := previousIntact && k.w.end == k.s.end && k.intact > 0
-	if reachedEnd && k.last != k.s.last {
-		k.r.add(Corrupt, k.s.file.name, off, "the last record has key %d, not %d", k.last, k.s.last)
+	if reachedEnd && k.last != k.s.lastKey {
+		k.r.add(Corrupt, k.s.file.name, off, "the last record has key %d, not %d", k.last, k.s.lastKey)
 	}
 
 	if k.indexOK {
 		for i := range k.index.entries { // the remaining entries matched no record
 			if e := k.index.entries[i]; e.off < k.s.end {
-				k.r.add(Note, indexName(k.s.num), 0, "no record at %d; it will not be used", e.off)
+				k.r.add(Note, indexName(k.s.fileNum), 0, "no record at %d; it will not be used", e.off)
 				k.indexOK = false
 				break
 			}
@@ -364,29 +370,29 @@ func (k *segmentCheck) checkRecord(off int64) (h recHeader, reason string, err e
 	if off+recHeaderBytes > k.w.end {
 		return h, "no space for a record before the end", nil
 	}
-	b, err := k.w.at(off, recHeaderBytes)
+	b, err := k.w.bytesAt(off, recHeaderBytes)
 	if err != nil {
 		return h, "", err
 	}
 
-	h, ok := parseRecordHeader(b, k.s.seed, off)
+	h, ok := parseRecordHeader(b, k.s.crcSeed, off)
 	switch {
 	case !ok:
 		return h, "record header checksum mismatch", nil
 	case off+h.size() > k.w.end:
 		return h, fmt.Sprintf("a record of %d bytes reaches beyond the end", h.size()), nil
-	case off == segHeaderBytes && h.key != k.s.first:
-		return h, fmt.Sprintf("the first record has key %d, not %d", h.key, k.s.first), nil
+	case off == segHeaderBytes && h.key != k.s.firstKey:
+		return h, fmt.Sprintf("the first record has key %d, not %d", h.key, k.s.firstKey), nil
 	case k.intact > 0 && h.key <= k.last, h.key > KeyMax:
 		return h, fmt.Sprintf("key %d behind key %d", h.key, k.last), nil
 	case h.syncedMark > off:
 		return h, fmt.Sprintf("it says that %d bytes were synced before it", h.syncedMark), nil
 	}
 
-	if b, err = k.w.at(off+recHeaderBytes, int(h.size())-recHeaderBytes); err != nil {
+	if b, err = k.w.bytesAt(off+recHeaderBytes, int(h.size())-recHeaderBytes); err != nil {
 		return h, "", err
 	}
-	if !h.payloadOK(b, k.s.seed, off) {
+	if !h.payloadOK(b, k.s.crcSeed, off) {
 		return h, fmt.Sprintf("record payload checksum mismatch, key %d", h.key), nil
 	}
 	return h, "", nil
@@ -395,14 +401,14 @@ func (k *segmentCheck) checkRecord(off int64) (h recHeader, reason string, err e
 // nextRecord returns where the next valid header is, from off on, or the end.
 func (k *segmentCheck) nextRecord(off int64) (int64, error) {
 	for ; off+recHeaderBytes <= k.w.end; off += recAlign {
-		b, err := k.w.at(off, recHeaderBytes)
+		b, err := k.w.bytesAt(off, recHeaderBytes)
 		if err != nil {
 			return 0, err
 		}
 		if binary.LittleEndian.Uint64(b) == 0 {
 			continue
 		}
-		if _, ok := parseRecordHeader(b, k.s.seed, off); ok {
+		if _, ok := parseRecordHeader(b, k.s.crcSeed, off); ok {
 			return off, nil
 		}
 	}
@@ -415,7 +421,7 @@ func (k *segmentCheck) checkIndex(h recHeader, off int64) {
 		return
 	}
 	if e := k.index.entries[0]; e != (indexEntry{h.key, off}) {
-		k.r.add(Note, indexName(k.s.num), 0, "key %d at %d where the segment has key %d at %d; it will not be used", e.key, e.off, h.key, off)
+		k.r.add(Note, indexName(k.s.fileNum), 0, "key %d at %d where the segment has key %d at %d; it will not be used", e.key, e.off, h.key, off)
 		k.indexOK = false
 	}
 	k.index.entries = k.index.entries[1:]

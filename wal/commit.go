@@ -56,7 +56,7 @@ func (l *Log) Commit(payload []byte) (key uint64, err error) {
 		l.openGroup = g
 	}
 	i := len(g.recs)
-	l.arrivals++
+	l.syncRequests++
 	g.recs = append(g.recs, Record{Payload: payload})
 
 	if i == 0 {
@@ -86,19 +86,19 @@ func (l *Log) leadLocked(g *commitGroup) {
 		l.commitCond.Wait()
 	}
 	l.committing = true
-	l.yieldLocked(func() bool { return len(g.recs) >= l.committers })
+	l.yieldLocked(func() bool { return len(g.recs) >= l.expectedCommits })
 	l.openGroup = nil
 	err := l.appendLocked(g.recs, true)
 	if err == nil {
 		l.syncRequested = true
-		err = l.waitDurableLocked(l.changes)
+		err = l.waitDurableLocked(l.changeCount)
 	}
 
 	g.first, g.err = g.recs[0].Key, err
 	g.callersLeft.Store(int64(len(g.recs)))
-	l.committers = len(g.recs)
+	l.expectedCommits = len(g.recs)
 	if l.openGroup != nil {
-		l.committers += len(l.openGroup.recs)
+		l.expectedCommits += len(l.openGroup.recs)
 	}
 
 	clear(g.recs)
@@ -117,14 +117,14 @@ func (l *Log) yieldLocked(enough func() bool) {
 	}
 	start := time.Now()
 	for idle := 0; idle < yieldIdleMax; idle++ {
-		before := l.arrivals
+		before := l.syncRequests
 		l.mu.Unlock()
 		runtime.Gosched()
 		l.mu.Lock()
 		if enough() || time.Since(start) > yieldTimeMax {
 			return
 		}
-		if l.arrivals != before {
+		if l.syncRequests != before {
 			idle = 0
 		}
 	}

@@ -79,7 +79,7 @@ func damagedLog(t testing.TB, segmentBytes int64, clean bool) (img image, want [
 			want = append(want, recs(0, 1, key, key+1)...)
 			key += 2
 		}
-		synced = int(l.segs[2].synced)
+		synced = int(l.segs[2].syncedEnd)
 		fs = fs.Clone()
 	}
 	return imageOf(t, fs, "d/log"), want, synced

@@ -30,18 +30,18 @@ func retriable(err error) bool {
 // go to the same place, and after a crash no record of this append may follow them. It returns false if the log must be
 // poisoned.
 func (l *Log) rollBack(w *writer, cause error) (error, bool) {
-	for _, s := range w.rolled {
-		l.flusher.files.drop(&s.file)
+	for _, s := range w.newSegments {
+		l.flusher.files.closeForGood(&s.file)
 	}
 	if !retriable(cause) {
 		return cause, false
 	}
 
-	for _, s := range w.rolled {
-		l.remove(segName(s.num))
+	for _, s := range w.newSegments {
+		l.removeFile(segName(s.fileNum))
 	}
 	s := w.seg
-	if len(w.rolled) > 0 {
+	if len(w.newSegments) > 0 {
 		s = w.firstWrite.seg
 	}
 
@@ -49,7 +49,7 @@ func (l *Log) rollBack(w *writer, cause error) (error, bool) {
 		if err := l.retryWhileExhausted(func() error { return l.truncateToRecords(s, true) }); err != nil {
 			return errors.Join(cause, err), false
 		}
-		s.alloc = s.end
+		s.fileSize = s.end
 	}
 	return fmt.Errorf("wal: nothing was appended: %w", cause), true
 }
@@ -60,9 +60,9 @@ func (w *writer) giveUpZeros(cause error) error {
 	if !vfs.Exhausted(cause) && !errors.Is(cause, syscall.EFBIG) {
 		return cause
 	}
-	w.noSpace, w.seg.noZerosAhead = cause, true
+	w.zerosErr, w.seg.noZerosAhead = cause, true
 	if err := w.f.Truncate(w.bufOff); err == nil {
-		w.seg.alloc = w.bufOff
+		w.seg.fileSize = w.bufOff
 	} // on failure the space is only lost until the log is closed
 	return nil
 }
@@ -114,6 +114,6 @@ func (l *Log) removeSpareFile() bool {
 	if num == 0 {
 		return false
 	}
-	l.remove(segName(num))
+	l.removeFile(segName(num))
 	return true
 }

@@ -86,10 +86,10 @@ func (l *Log) appendedRecently(s *segment, at int64) bool {
 	now := l.now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for _, r := range s.recent {
+	for _, r := range s.recentAppends {
 		fresh := now >= r.at && now-r.at < recentMillis
 		if r.from > 0 && at >= r.from && fresh {
-			return l.err == nil
+			return l.poisonErr == nil
 		}
 	}
 	return false

@@ -17,8 +17,8 @@ import (
 // demand and closes the least recently used. Two things keep a file open:
 //
 //   - A pin lasts for one operation, such as a read (pin, unpin). The cache never closes a file during that operation.
-//   - A hold lasts from an append until the file is synced (use, endUse, releaseHold). If descriptors run out, the
-//     cache syncs the file and ends the hold itself.
+//   - Unsynced appends keep the file open until a sync (beginWrite, endWrite, markSynced). If descriptors run out, the
+//     cache itself syncs the file and closes it.
 
 const (
 	// openFilesMax is the default for Flusher.SetOpenFilesMax.
@@ -28,28 +28,28 @@ const (
 	fullPauseMax = 2000
 )
 
-// A log holds the file that it appends to for as long as the file has unsynced bytes, because the kernel may report a
-// failed write-back only to descriptors that were open at the time. A held file is synced before it is closed.
+// The values of segFile.writeState. A file stays open for as long as it has unsynced bytes, because the kernel may
+// report a failed write-back only to descriptors that were open at the time.
 const (
-	holdNone  = iota
-	holdIdle  // the cache may sync and close the file, which ends the hold
-	holdInUse // an append is writing to it
+	fileSynced   = iota
+	fileUnsynced // the cache may sync and close the file
+	fileWriting  // an append is writing to it
 )
 
-// segFile is a segment's file, open or not. An open file is in its cache's held ring if the log holds it, else in the
-// idle ring if it is not pinned, else in no ring. The fields after hold are guarded by process.
+// segFile is a segment's file, open or not. An open file is in its cache's unsynced ring if it has unsynced appends,
+// else in the idle ring if it is not pinned, else in no ring. The mutex of process guards the fields after writeState.
 type segFile struct {
 	fs             vfs.FS
 	name           string
 	readOnly       bool
 	usesDescriptor bool // takes a descriptor of the process while it is open
-	hold           atomic.Int32
+	writeState     atomic.Int32
 
 	f            vfs.File     // nil: not open
-	pins         int          // the hold counts as one
+	pins         int          // being in the unsynced ring counts as one
 	busy         bool         // being opened or closed
 	closeOnUnpin bool         // close for good at the last unpin
-	err          error        // why the last bytes may not be synced
+	syncErr      error        // why the last bytes may not be synced
 	syncLater    func() error // of a descriptors.LateSyncer that was closed unsynced
 	prev, next   *segFile
 }
@@ -72,17 +72,17 @@ func init() {
 
 // fileCache is an LRU cache of open segment files.
 type fileCache struct {
-	cond       sync.Cond // signalled when a file is no longer busy
-	open       int       // files, those being opened or closed included
-	max        int
-	idle, held segFile // rings: next is the newest
+	cond           sync.Cond // signalled when a file is no longer busy
+	open           int       // files, those being opened or closed included
+	max            int
+	idle, unsynced segFile // rings: next is the newest
 }
 
 func (c *fileCache) init() {
 	c.cond.L = &process
 	c.max = openFilesMax
 	c.idle.prev, c.idle.next = &c.idle, &c.idle
-	c.held.prev, c.held.next = &c.held, &c.held
+	c.unsynced.prev, c.unsynced.next = &c.unsynced, &c.unsynced
 }
 
 // SetOpenFilesMax sets how many files the Flusher's logs keep open; the default is 512. Files that are in use or not
@@ -228,8 +228,8 @@ func evictAnywhereLocked(c *fileCache) bool {
 	return false
 }
 
-// evictLocked closes the least recently used idle file or, if unsynced is set, syncs and closes a held one. It reports
-// whether it found a file; if so, it has released the lock meanwhile.
+// evictLocked closes the least recently used idle file or, if unsynced is set, syncs and closes an unsynced one. It
+// reports whether it found a file; if so, it has released the lock meanwhile.
 func (c *fileCache) evictLocked(unsynced bool) bool {
 	if !unsynced {
 		h := c.idle.prev
@@ -241,8 +241,8 @@ func (c *fileCache) evictLocked(unsynced bool) bool {
 		return true
 	}
 
-	for h := c.held.prev; h != &c.held; h = h.prev {
-		if h.pins == 1 && h.hold.CompareAndSwap(holdIdle, holdNone) {
+	for h := c.unsynced.prev; h != &c.unsynced; h = h.prev {
+		if h.pins == 1 && h.writeState.CompareAndSwap(fileUnsynced, fileSynced) {
 			h.unlink()
 			h.pins = 0
 			c.closeLocked(h, true)
@@ -270,7 +270,7 @@ func (c *fileCache) closeLocked(h *segFile, sync bool) {
 	_ = f.Close() // the file is synced or no longer needed
 	process.Lock()
 	if err != nil {
-		h.err = &unsyncedError{err}
+		h.syncErr = &unsyncedError{err}
 	}
 
 	if later != nil {
@@ -305,44 +305,44 @@ func (c *fileCache) trimLocked() {
 	}
 }
 
-// trim closes the idle files that exceed the limit after releaseHold.
+// trim closes the idle files that exceed the limit after markSynced.
 func (c *fileCache) trim() {
 	process.Lock()
 	defer process.Unlock()
 	c.trimLocked()
 }
 
-// use returns the file for appending and makes the log hold it. The file stays open until endUse. use takes no lock if
-// the log already holds the file.
-func (c *fileCache) use(h *segFile, flag int) (vfs.File, error) {
-	if h.hold.CompareAndSwap(holdIdle, holdInUse) {
+// beginWrite returns the file for appending, and marks it as unsynced. The cache does not close the file before
+// endWrite. If the file is already unsynced, beginWrite takes no lock.
+func (c *fileCache) beginWrite(h *segFile, flag int) (vfs.File, error) {
+	if h.writeState.CompareAndSwap(fileUnsynced, fileWriting) {
 		return h.f, nil
 	}
 	process.Lock()
 	defer process.Unlock()
 	c.waitLocked(h)
-	if h.err != nil {
-		return nil, h.err
+	if h.syncErr != nil {
+		return nil, h.syncErr
 	}
 
 	f, err := c.pinLocked(h, flag)
 	if err != nil {
 		return nil, err
 	}
-	h.link(&c.held)
-	h.hold.Store(holdInUse)
+	h.link(&c.unsynced)
+	h.writeState.Store(fileWriting)
 	return f, nil
 }
 
-// endUse ends a use. The log still holds the file.
-func (h *segFile) endUse() { h.hold.Store(holdIdle) }
+// endWrite ends an append. The file counts as unsynced until markSynced.
+func (h *segFile) endWrite() { h.writeState.Store(fileUnsynced) }
 
-// releaseHold ends the log's hold on a fully synced file, unless an append is using it. It closes nothing, so it may be
-// called under Log.mu. It reports whether the caller should call trim.
-func (c *fileCache) releaseHold(h *segFile) bool {
+// markSynced lets the cache close a fully synced file, unless an append is writing to it. It closes nothing itself, so
+// it may be called under Log.mu. It reports whether the caller should call trim.
+func (c *fileCache) markSynced(h *segFile) bool {
 	process.Lock()
 	defer process.Unlock()
-	if h.hold.CompareAndSwap(holdIdle, holdNone) {
+	if h.writeState.CompareAndSwap(fileUnsynced, fileSynced) {
 		h.unlink()
 		h.pins--
 		if h.pins == 0 {
@@ -358,14 +358,14 @@ func (c *fileCache) sync(h *segFile) error {
 	process.Lock()
 	defer process.Unlock()
 	c.waitLocked(h)
-	if later := h.syncLater; later != nil && h.err == nil && h.f == nil {
+	if later := h.syncLater; later != nil && h.syncErr == nil && h.f == nil {
 		process.Unlock()
 		defer process.Lock()
 		return later()
 	}
 
-	if h.err != nil || h.f == nil {
-		return h.err
+	if h.syncErr != nil || h.f == nil {
+		return h.syncErr
 	}
 	f, err := c.pinLocked(h, 0)
 	if err != nil {
@@ -378,13 +378,13 @@ func (c *fileCache) sync(h *segFile) error {
 	return err
 }
 
-// drop ends the log's hold on the file, and closes it for good now or at the last unpin.
-func (c *fileCache) drop(h *segFile) {
+// closeForGood closes the file without a sync, now or at the last unpin.
+func (c *fileCache) closeForGood(h *segFile) {
 	process.Lock()
 	defer process.Unlock()
 	c.waitLocked(h)
 	h.closeOnUnpin = true
-	if h.hold.Swap(holdNone) != holdNone {
+	if h.writeState.Swap(fileSynced) != fileSynced {
 		h.unlink()
 		h.pins--
 	} else if h.pins == 0 && h.f != nil {

@@ -172,7 +172,7 @@ func (f *Flusher) run() {
 			return
 		}
 		f.mu.Unlock()
-		l.serve()
+		l.runScheduledFlush()
 	}
 }
 
@@ -182,7 +182,7 @@ func (f *Flusher) serveNewLogs() {
 	defer f.mu.Unlock()
 	for l := f.mu.newLogs.pop(); l != nil; l = f.mu.newLogs.pop() {
 		f.mu.Unlock()
-		l.serve()
+		l.runScheduledFlush()
 		f.mu.Lock()
 	}
 	f.mu.newLogWorkers--

@@ -121,11 +121,11 @@ func (h *recHeader) payloadOK(paddedPayload []byte, seed uint32, off int64) bool
 
 // segHeader is what a segment file begins with.
 type segHeader struct {
-	id      uint64 // random
-	base    uint64 // key of its first record
-	prevID  uint64 // the segment before it; 0: none
-	prevEnd int64  // where that one ends
-	flags   uint32
+	id       uint64 // random
+	firstKey uint64 // key of its first record
+	prevID   uint64 // the segment before it; 0: none
+	prevEnd  int64  // where that one ends
+	flags    uint32
 }
 
 func (h *segHeader) append(b []byte) []byte {
@@ -134,7 +134,7 @@ func (h *segHeader) append(b []byte) []byte {
 	b = binary.LittleEndian.AppendUint16(b, formatVersion)
 	b = binary.LittleEndian.AppendUint16(b, segHeaderBytes)
 	b = binary.LittleEndian.AppendUint64(b, h.id)
-	b = binary.LittleEndian.AppendUint64(b, h.base)
+	b = binary.LittleEndian.AppendUint64(b, h.firstKey)
 	b = binary.LittleEndian.AppendUint64(b, h.prevID)
 	b = binary.LittleEndian.AppendUint64(b, uint64(h.prevEnd))
 	b = binary.LittleEndian.AppendUint32(b, h.flags)
@@ -156,7 +156,7 @@ func parseSegHeader(b []byte) (h segHeader, err error) {
 	}
 
 	h.id = binary.LittleEndian.Uint64(b[8:])
-	h.base = binary.LittleEndian.Uint64(b[16:])
+	h.firstKey = binary.LittleEndian.Uint64(b[16:])
 	h.prevID = binary.LittleEndian.Uint64(b[24:])
 	h.prevEnd = int64(binary.LittleEndian.Uint64(b[32:]))
 	h.flags = binary.LittleEndian.Uint32(b[40:])
@@ -168,16 +168,16 @@ type manifest struct {
 	// clean: the last segment's file ended where its records did when the log
 	// was closed.
 	clean   bool
-	next    uint64 // least key that may be appended if no segment remains
+	nextKey uint64 // least key that may be appended if no segment remains
 	entries []manifestEntry
 }
 
 type manifestEntry struct {
-	file        uint32
-	sealed      bool
-	id          uint64
-	first, last uint64
-	end         int64 // end of the records; a lower bound if the segment is not sealed
+	fileNum           uint32
+	sealed            bool
+	id                uint64
+	firstKey, lastKey uint64
+	end               int64 // end of the records; a lower bound if the segment is not sealed
 	// The file stores firstAppend as its distance from lastAppend. Earlier releases store a distance of zero.
 	firstAppend, lastAppend int64
 }
@@ -192,7 +192,7 @@ func (m *manifest) encode() []byte {
 	b = binary.LittleEndian.AppendUint32(b, manifestMagic)
 	b = binary.LittleEndian.AppendUint16(b, formatVersion)
 	b = binary.LittleEndian.AppendUint16(b, flags)
-	b = binary.LittleEndian.AppendUint64(b, m.next)
+	b = binary.LittleEndian.AppendUint64(b, m.nextKey)
 	b = binary.LittleEndian.AppendUint32(b, uint32(len(m.entries)))
 	b = binary.LittleEndian.AppendUint16(b, manifestEntryBytes)
 	b = append(b, make([]byte, manifestHeaderBytes-len(b))...)
@@ -202,11 +202,11 @@ func (m *manifest) encode() []byte {
 		if e.sealed {
 			flags |= entrySealed
 		}
-		b = binary.LittleEndian.AppendUint32(b, e.file)
+		b = binary.LittleEndian.AppendUint32(b, e.fileNum)
 		b = binary.LittleEndian.AppendUint32(b, flags)
 		b = binary.LittleEndian.AppendUint64(b, e.id)
-		b = binary.LittleEndian.AppendUint64(b, e.first)
-		b = binary.LittleEndian.AppendUint64(b, e.last)
+		b = binary.LittleEndian.AppendUint64(b, e.firstKey)
+		b = binary.LittleEndian.AppendUint64(b, e.lastKey)
 		b = binary.LittleEndian.AppendUint64(b, uint64(e.end))
 		b = binary.LittleEndian.AppendUint64(b, uint64(e.lastAppend))
 		b = binary.LittleEndian.AppendUint64(b, uint64(e.lastAppend-e.firstAppend))
@@ -237,17 +237,17 @@ func parseManifest(b []byte) (*manifest, error) {
 
 	m := &manifest{
 		clean:   binary.LittleEndian.Uint16(b[6:])&manifestClean != 0,
-		next:    binary.LittleEndian.Uint64(b[8:]),
+		nextKey: binary.LittleEndian.Uint64(b[8:]),
 		entries: make([]manifestEntry, n),
 	}
 	for i := range m.entries {
 		e := body[manifestHeaderBytes+i*manifestEntryBytes:]
 		m.entries[i] = manifestEntry{
-			file:       binary.LittleEndian.Uint32(e),
+			fileNum:    binary.LittleEndian.Uint32(e),
 			sealed:     binary.LittleEndian.Uint32(e[4:])&entrySealed != 0,
 			id:         binary.LittleEndian.Uint64(e[8:]),
-			first:      binary.LittleEndian.Uint64(e[16:]),
-			last:       binary.LittleEndian.Uint64(e[24:]),
+			firstKey:   binary.LittleEndian.Uint64(e[16:]),
+			lastKey:    binary.LittleEndian.Uint64(e[24:]),
 			end:        int64(binary.LittleEndian.Uint64(e[32:])),
 			lastAppend: int64(binary.LittleEndian.Uint64(e[40:])),
 		}
@@ -260,16 +260,16 @@ func (m *manifest) check() error {
 	files := make(map[uint32]bool, len(m.entries))
 	for i, e := range m.entries {
 		switch {
-		case files[e.file]:
-			return fmt.Errorf("manifest names file %s twice", segName(e.file))
-		case e.first > e.last, e.last > KeyMax, i > 0 && e.first <= m.entries[i-1].last:
+		case files[e.fileNum]:
+			return fmt.Errorf("manifest names file %s twice", segName(e.fileNum))
+		case e.firstKey > e.lastKey, e.lastKey > KeyMax, i > 0 && e.firstKey <= m.entries[i-1].lastKey:
 			return fmt.Errorf("manifest: keys of segment %d are out of order", i)
 		case e.end < segHeaderBytes+recHeaderBytes || e.end%recAlign != 0 || e.end > 1<<35:
 			return fmt.Errorf("manifest: segment %d cannot end at %d", i, e.end)
 		case !e.sealed && i < len(m.entries)-1:
 			return fmt.Errorf("manifest: segment %d is open but not the last", i)
 		}
-		files[e.file] = true
+		files[e.fileNum] = true
 	}
 	return nil
 }

@@ -22,10 +22,10 @@ func FuzzSegmentTail(f *testing.F) {
 	}
 	f.Add(make([]byte, 100), true)
 	const id = 42
-	hdr := segHeader{id: id, base: 1}
+	hdr := segHeader{id: id, firstKey: 1}
 	first := make([]byte, recHeaderBytes)
 	putRecordHeader(first, seedOf(id), segHeaderBytes, 1, nil, 0)
-	m := manifest{entries: []manifestEntry{{file: 1, id: id, first: 1, last: 1, end: segHeaderBytes + recHeaderBytes}}}
+	m := manifest{entries: []manifestEntry{{fileNum: 1, id: id, firstKey: 1, lastKey: 1, end: segHeaderBytes + recHeaderBytes}}}
 	f.Fuzz(func(t *testing.T, tail []byte, fix bool) {
 		seg := append(hdr.append(nil), first...)
 		at := len(seg)
@@ -140,7 +140,7 @@ func FuzzIndex(f *testing.F) {
 	id, name := l.Segments()[0].ID, indexName(1)
 	f.Add(img[name], false)
 	f.Add(img[name], true)
-	f.Add(encodeIndex(&sparseIndex{covered: 1000}, id), true)
+	f.Add(encodeIndex(&sparseIndex{indexedEnd: 1000}, id), true)
 	f.Fuzz(func(t *testing.T, b []byte, fix bool) {
 		if fix && len(b) >= indexHeaderBytes+4 {
 			binary.LittleEndian.PutUint64(b[8:], id)

@@ -17,29 +17,29 @@ type indexEntry struct {
 	off int64
 }
 
-// sparseIndex holds the offsets of some records, in order. Between from and covered it has an entry about every
-// indexStride bytes; before from it may have gaps, which a search bisects. Entries come from appends, recovery and the
-// index file. Log.mu guards the index, but entries are never overwritten, so a copy of the slice may be read without
-// it.
+// sparseIndex holds the offsets of some records, in order. Between denseStart and indexedEnd it has an entry about
+// every indexStride bytes; before denseStart it may have gaps, which a search bisects. Entries come from appends,
+// recovery and the index file. Log.mu guards the index, but entries are never overwritten, so a copy of the slice may
+// be read without it.
 type sparseIndex struct {
-	from, covered int64 // from is 0 if nothing is left out
-	entries       []indexEntry
+	denseStart, indexedEnd int64 // file offsets; denseStart is 0 if there is no gap
+	entries                []indexEntry
 }
 
 // resumeAt prepares for entries from the offset off on. If the index does not end exactly there, its range without gaps
 // begins anew at off.
 func (x *sparseIndex) resumeAt(off int64) {
-	if x.covered != off {
-		x.from, x.covered = off, off
+	if x.indexedEnd != off {
+		x.denseStart, x.indexedEnd = off, off
 	}
 }
 
-// prependSaved prepends the entries of an index file that lie before x.from.
+// prependSaved prepends the entries of an index file that lie before x.denseStart.
 func (x *sparseIndex) prependSaved(file sparseIndex) {
-	end := file.covered
-	file.cut(x.from)
-	if end >= x.from {
-		x.from = 0
+	end := file.indexedEnd
+	file.truncate(x.denseStart)
+	if end >= x.denseStart {
+		x.denseStart = 0
 	}
 	x.entries = append(file.entries, x.entries...)
 }
@@ -53,18 +53,18 @@ func (x *sparseIndex) lastOff() int64 {
 
 func (x *sparseIndex) add(entries []indexEntry, covered int64) {
 	x.entries = append(x.entries, entries...)
-	x.covered = covered
+	x.indexedEnd = covered
 }
 
-// cut drops the entries at or after end.
-func (x *sparseIndex) cut(end int64) {
+// truncate drops the entries at or after end.
+func (x *sparseIndex) truncate(end int64) {
 	n := sort.Search(len(x.entries), func(i int) bool { return x.entries[i].off >= end })
 	x.entries = x.entries[:n:n]
-	x.from, x.covered = min(x.from, end), min(x.covered, end)
+	x.denseStart, x.indexedEnd = min(x.denseStart, end), min(x.indexedEnd, end)
 }
 
 // locateLocked finds the first record at or above key in a segment. It releases the lock during I/O, so the result is
-// valid only if l.gen has not changed.
+// valid only if l.generation has not changed.
 func (l *Log) locateLocked(s *segment, key uint64) (searchResult, error) {
 	l.loadIndexLocked(s)
 	p, err := l.searchLocked(s, key)
@@ -98,7 +98,7 @@ func (l *Log) searchLocked(s *segment, key uint64) (searchResult, error) {
 
 // segmentForLocked returns the index of the last segment that begins at or below key, or -1.
 func (l *Log) segmentForLocked(key uint64) int {
-	return sort.Search(len(l.segs), func(i int) bool { return l.segs[i].first > key }) - 1
+	return sort.Search(len(l.segs), func(i int) bool { return l.segs[i].firstKey > key }) - 1
 }
 
 // Floor returns the greatest key that is not above key, or false if there is
@@ -115,17 +115,17 @@ func (l *Log) Floor(key uint64) (uint64, bool, error) {
 			return 0, false, nil
 		}
 		s := l.segs[i]
-		if key >= s.last {
-			return s.last, true, nil
+		if key >= s.lastKey {
+			return s.lastKey, true, nil
 		}
-		if key == s.first {
+		if key == s.firstKey {
 			return key, true, nil
 		}
-		gen := l.gen.Load()
+		gen := l.generation.Load()
 		p, err := l.locateLocked(s, key+1)
-		if l.gen.Load() != gen {
+		if l.generation.Load() != gen {
 			continue
 		}
-		return p.prev, p.hasPrev, err
+		return p.prevKey, p.hasPrev, err
 	}
 }

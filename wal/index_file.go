@@ -47,7 +47,7 @@ func encodeIndex(x *sparseIndex, id uint64) []byte {
 	b = binary.LittleEndian.AppendUint16(b, formatVersion)
 	b = binary.LittleEndian.AppendUint16(b, indexEntryBytes)
 	b = binary.LittleEndian.AppendUint64(b, id)
-	b = binary.LittleEndian.AppendUint64(b, uint64(x.covered))
+	b = binary.LittleEndian.AppendUint64(b, uint64(x.indexedEnd))
 	b = binary.LittleEndian.AppendUint32(b, uint32(len(x.entries)))
 	b = append(b, 0, 0, 0, 0)
 	for _, e := range x.entries {
@@ -77,7 +77,7 @@ func decodeIndex(b []byte, id uint64) (x sparseIndex, err error) {
 		return x, fmt.Errorf("index of %d bytes cannot hold its %d entries", len(b), n)
 	}
 
-	x.covered = int64(binary.LittleEndian.Uint64(b[16:]))
+	x.indexedEnd = int64(binary.LittleEndian.Uint64(b[16:]))
 	x.entries = make([]indexEntry, 0, (len(body)-indexHeaderBytes)/indexEntryBytes)
 	last := indexEntry{off: segHeaderBytes}
 	for e := body[indexHeaderBytes:]; len(e) > 0; e = e[indexEntryBytes:] {
@@ -89,8 +89,8 @@ func decodeIndex(b []byte, id uint64) (x sparseIndex, err error) {
 		last = next
 	}
 
-	if x.covered < last.off || x.covered > segmentEndMax*2 {
-		return x, fmt.Errorf("index covers %d bytes, but has an entry at %d", x.covered, last.off)
+	if x.indexedEnd < last.off || x.indexedEnd > segmentEndMax*2 {
+		return x, fmt.Errorf("index covers %d bytes, but has an entry at %d", x.indexedEnd, last.off)
 	}
 	return x, nil
 }
@@ -101,13 +101,13 @@ func (l *Log) loadIndexLocked(s *segment) {
 		return
 	}
 	s.indexTried = true
-	if !l.indexFiles[s.num] || (s.index.from == 0 && s.index.covered == s.end) {
+	if !l.indexFiles[s.fileNum] || (s.index.denseStart == 0 && s.index.indexedEnd == s.end) {
 		return
 	}
 
 	s.activeReads++
 	l.mu.Unlock()
-	b, err := vfs.ReadFile(l.fs, filepath.Join(l.dir, indexName(s.num)), indexBytesMax)
+	b, err := vfs.ReadFile(l.fs, filepath.Join(l.dir, indexName(s.fileNum)), indexBytesMax)
 	var x sparseIndex
 	if err == nil {
 		x, err = decodeIndex(b, s.id)
@@ -119,13 +119,13 @@ func (l *Log) loadIndexLocked(s *segment) {
 	case s.dropped:
 	case err != nil:
 		if !errors.Is(err, fs.ErrNotExist) {
-			l.log.Warn("wal: an index file is of no use", "file", indexName(s.num), "dir", l.dir, "err", err)
-			l.forgetIndexLocked(s.num)
+			l.log.Warn("wal: an index file is of no use", "file", indexName(s.fileNum), "dir", l.dir, "err", err)
+			l.forgetIndexLocked(s.fileNum)
 		}
 	default:
-		s.indexSaved = x.covered
-		x.cut(s.end)
-		if s.index.covered == segHeaderBytes {
+		s.indexSavedEnd = x.indexedEnd
+		x.truncate(s.end)
+		if s.index.indexedEnd == segHeaderBytes { // nothing has been indexed since Open
 			s.index = x
 		} else {
 			s.index.prependSaved(x)
@@ -141,22 +141,22 @@ func (l *Log) distrustIndexLocked(s *segment) bool {
 	if !s.indexLoaded || s.dropped {
 		return false
 	}
-	l.log.Warn("wal: an index file was wrong", "file", indexName(s.num), "dir", l.dir)
-	s.index = sparseIndex{covered: segHeaderBytes}
-	s.indexLoaded, s.indexSaved = false, 0
-	l.forgetIndexLocked(s.num) // the file is removed after the next manifest
+	l.log.Warn("wal: an index file was wrong", "file", indexName(s.fileNum), "dir", l.dir)
+	s.index = sparseIndex{indexedEnd: segHeaderBytes}
+	s.indexLoaded, s.indexSavedEnd = false, 0
+	l.forgetIndexLocked(s.fileNum) // the file is removed after the next manifest
 	return true
 }
 
 // wantsIndexLocked reports whether a segment's index file should be written now: the segment is sealed, synced and
 // large enough, and no saved index covers all of it.
 func (s *segment) wantsIndexLocked() bool {
-	final := s.sealed && s.synced == s.end
+	final := s.sealed && s.syncedEnd == s.end
 	if !final || s.dropped || s.dropping {
 		return false
 	}
 	largeEnough := s.end-segHeaderBytes >= int64(indexFileMin)*indexStride
-	return largeEnough && s.indexSaved < s.end && s.index.covered == s.end
+	return largeEnough && s.indexSavedEnd < s.end && s.index.indexedEnd == s.end
 }
 
 // saveIndexesLocked writes the index files that are due, releasing the lock
@@ -177,7 +177,7 @@ func (l *Log) saveIndexesLocked() {
 // logged.
 func (l *Log) saveIndexLocked(s *segment) {
 	l.loadIndexLocked(s) // add the entries for records from before Open
-	worthSaving := s.index.from <= 0 && len(s.index.entries) >= indexFileMin && !s.dropped
+	worthSaving := s.index.denseStart <= 0 && len(s.index.entries) >= indexFileMin && !s.dropped
 	if l.usableLocked() != nil || s.indexSaving || !worthSaving {
 		return
 	}
@@ -185,25 +185,25 @@ func (l *Log) saveIndexLocked(s *segment) {
 	x := s.index
 	s.indexSaving = true
 	s.activeReads++
-	l.tokenlessIO++
+	l.backgroundIO++
 	l.mu.Unlock()
-	err := writeIndex(l.fs, filepath.Join(l.dir, indexName(s.num)), encodeIndex(&x, s.id))
+	err := writeIndex(l.fs, filepath.Join(l.dir, indexName(s.fileNum)), encodeIndex(&x, s.id))
 	l.mu.Lock()
 
-	l.tokenlessIO--
+	l.backgroundIO--
 	s.activeReads--
 	s.indexSaving = false
-	s.indexSaved = x.covered // also after a failure, which is not retried
+	s.indexSavedEnd = x.indexedEnd // also after a failure, which is not retried
 	if l.indexFiles == nil {
 		l.indexFiles = map[uint32]bool{}
 	}
-	l.indexFiles[s.num] = true
-	l.staleIndexes = slices.DeleteFunc(l.staleIndexes, func(num uint32) bool { return num == s.num })
+	l.indexFiles[s.fileNum] = true
+	l.staleIndexes = slices.DeleteFunc(l.staleIndexes, func(num uint32) bool { return num == s.fileNum })
 	if s.dropped { // it may have been written after the segment was removed
-		l.staleIndexes = append(l.staleIndexes, s.num)
+		l.staleIndexes = append(l.staleIndexes, s.fileNum)
 	}
 	if err != nil {
-		l.log.Warn("wal: no index file", "file", indexName(s.num), "dir", l.dir, "err", err)
+		l.log.Warn("wal: no index file", "file", indexName(s.fileNum), "dir", l.dir, "err", err)
 	} else {
 		l.stats.IndexesSaved++
 	}

@@ -180,14 +180,14 @@ func TestDamagedIndexes(t *testing.T) {
 	try("of another segment", img[indexName(2)])
 	for i := range x.entries {
 		for _, wrong := range []indexEntry{{x.entries[i].key, x.entries[i].off + 8}, {x.entries[i].key + 1, x.entries[i].off}} {
-			y := sparseIndex{covered: x.covered, entries: slices.Clone(x.entries)}
+			y := sparseIndex{indexedEnd: x.indexedEnd, entries: slices.Clone(x.entries)}
 			y.entries[i] = wrong
 			try(fmt.Sprintf("entry %d is %v", i, wrong), encodeIndex(&y, id))
 		}
 	}
-	try("covers too little", encodeIndex(&sparseIndex{covered: x.covered - 100, entries: x.entries[:3]}, id))
-	try("covers too much", encodeIndex(&sparseIndex{covered: x.covered + 800, entries: x.entries}, id))
-	try("covers what it does not", encodeIndex(&sparseIndex{covered: x.covered, entries: x.entries[:1]}, id))
+	try("covers too little", encodeIndex(&sparseIndex{indexedEnd: x.indexedEnd - 100, entries: x.entries[:3]}, id))
+	try("covers too much", encodeIndex(&sparseIndex{indexedEnd: x.indexedEnd + 800, entries: x.entries}, id))
+	try("covers what it does not", encodeIndex(&sparseIndex{indexedEnd: x.indexedEnd, entries: x.entries[:1]}, id))
 }
 
 // TestDamagedIndexBackward: a reader that goes backward through a large segment

@@ -16,27 +16,27 @@ import (
 // effect in the order in which they are called, syncs share one fsync, readers
 // neither block nor wait for anybody.
 type Log struct {
-	dir          string
-	fs           vfs.FS
-	segmentBytes int64
-	clock        Clock // may be nil
-	prealloc     int64 // greatest step; 0: none
-	flusher      *Flusher
-	ownFlusher   bool
-	log          *slog.Logger
-	lock         io.Closer // nil with NoLock
-	newID        func() uint64
-	readOnly     bool
-	inMemory     bool           // unneeded files are freed at once, not recycled
-	progress     func(Progress) // nil after Open
+	dir             string
+	fs              vfs.FS
+	segmentBytes    int64
+	clock           Clock // may be nil
+	preallocStepMax int64 // greatest step; 0: none
+	flusher         *Flusher
+	ownFlusher      bool
+	log             *slog.Logger
+	lock            io.Closer // nil with NoLock
+	newID           func() uint64
+	readOnly        bool
+	inMemory        bool           // unneeded files are freed at once, not recycled
+	progress        func(Progress) // nil after Open
 
-	// gen changes whenever a reader's position may have become invalid.
-	gen         atomic.Uint64
+	// generation changes whenever a reader's position may have become invalid.
+	generation  atomic.Uint64
 	flusherNext *Log // owned by the flusher
 	spareGroup  atomic.Pointer[commitGroup]
 
-	// Owned by whoever holds the writing token.
-	w writer
+	// The append that has set the flag writing owns the writer.
+	writer writer
 
 	mu sync.Mutex // guards all below; never held across I/O
 	logState
@@ -44,86 +44,87 @@ type Log struct {
 
 // logState is what Log.mu guards.
 //
-// Two tokens serialize I/O: writing (appends) and flushing (syncs and the manifest). Truncations and Close need both.
-// They set exclusive, which stops others from taking either token.
+// The mutex is released during I/O, so two flags serialize I/O: writing (appends) and flushing (syncs and the
+// manifest). Truncations and Close set exclusive, which keeps others from setting either flag, and wait for both to
+// clear.
 type logState struct {
 	writing   bool
 	flushing  bool
 	exclusive bool
 	writeCond sync.Cond // writing or exclusive ended
-	idleCond  sync.Cond // a token was given back while somebody wants both
-	// A caller that the current flush covers waits on round[rounds%2]. One that needs the next flush waits on the other
-	// element.
-	round     [2]sync.Cond
-	waiting   [2]int // callers waiting on each round
-	rounds    uint64
-	leading   bool      // a caller is about to flush for the waiters on round[rounds%2]
-	syncers   int       // callers that waited for the last flush or arrived during it
-	arrivals  uint64    // counts the requests for a sync
-	closeCond sync.Cond // the async queue ran empty
+	idleCond  sync.Cond // writing or flushing ended while exclusive is set
+	// A caller whose changes the running flush makes durable waits on flushDone[flushNumber%2]. A caller that needs the
+	// next flush waits on the other element.
+	flushDone       [2]sync.Cond
+	flushWaiters    [2]int    // callers waiting on each element of flushDone
+	flushNumber     uint64    // of the running flush, or else of the next one
+	flushStarting   bool      // a caller is about to flush for the waiters on flushDone[flushNumber%2]
+	expectedSyncers int       // callers that waited for the last flush or arrived during it
+	syncRequests    uint64    // counts the requests for a sync
+	closeCond       sync.Cond // scheduled or backgroundIO has changed; Close waits on it
 
-	openGroup  *commitGroup // collects the records of Commit; nil if there are none
-	committing bool         // the group before is being appended and synced
-	commitCond sync.Cond    // committing has become false
-	committers int          // records of the last group, and those that came meanwhile
+	openGroup       *commitGroup // collects the records of Commit; nil if there are none
+	committing      bool         // the group before is being appended and synced
+	commitCond      sync.Cond    // committing has become false
+	expectedCommits int          // records of the last group, and those that came meanwhile
 
-	err error // not nil once a failed write or sync has poisoned the log
-	// refused is the error of the last append if it was rolled back, or else nil. The next append must start at or
-	// below refusedKey. Otherwise a caller that pipelines its appends would leave a gap.
-	refused    error
-	refusedKey uint64
-	closed     bool
+	poisonErr error // not nil once a failed write or sync has poisoned the log
+	// rollbackErr is the error of the last append if it was rolled back, or else nil. The next append must start at or
+	// below rolledBackKey. Otherwise a caller that pipelines its appends would leave a gap.
+	rollbackErr   error
+	rolledBackKey uint64
+	closed        bool
 
-	segs []*segment // live, in key order
-	next uint64     // least key for Append
+	segs    []*segment // live, in key order
+	nextKey uint64     // least key for Append
 	// spareFile is the number of a file that may be overwritten; 0: none.
 	spareFile     uint32
 	spareSince    int64      // when its segment was dropped, in Unix milliseconds; 0: before Open
-	lastFile      uint32     // the highest file number used so far
+	lastFileNum   uint32     // the highest file number used so far
 	filesToRemove []uint32   // files to remove after the manifest was written
 	segsToClose   []*segment // segments to close after the manifest was written
-	tokenlessIO   int        // I/O under way without a token, which Close waits for
+	backgroundIO  int        // I/O that runs beside appends and flushes; Close waits for it
 
 	indexFiles   map[uint32]bool // which segments, by number, have an index file
 	staleIndexes []uint32        // index files to remove
 	indexDue     bool            // newly sealed segments may need index files
 
-	hasDir        bool // the directory is durable
-	hasManifest   bool // there is one on the disk
-	manifestDirty bool // the manifest on disk is out of date
-	dirDirty      bool // a file was created since the last SyncDir
-	unclean       bool // Close must flush and write a clean manifest
+	hasDir          bool // the directory is durable
+	hasManifest     bool // there is one on the disk
+	manifestDirty   bool // the manifest on disk is out of date
+	dirDirty        bool // a file was created since the last SyncDir
+	needsCleanClose bool // Close must flush and write a clean manifest
 
-	// changes counts the changes to the log. A flush makes durable all that were counted when it began.
-	changes        uint64
+	// changeCount counts the changes to the log. A flush makes durable all that were counted when it began.
+	changeCount    uint64
 	durableChanges uint64 // changes that are durable
 	lastRollChange uint64 // the newest change that began a segment
 	flushTarget    uint64 // changes that the flush under way covers
 	syncedKey      uint64
 	hasSynced      bool
 
-	async         asyncQueue
-	scheduled     bool  // in the flusher's queue or being served
-	wantFlush     bool  // a flush that nobody waits for
-	flusherClosed bool  // the Flusher was closed before the log, so callers of SyncAsync flush by themselves
-	syncRequested bool  // somebody asked for durability since Open
-	syncBytes     int64 // what recent syncs made durable: a moving average
+	syncCallbacks    asyncQueue
+	scheduled        bool  // in the flusher's queue or being served
+	wantFlush        bool  // a flush that nobody waits for
+	flusherClosed    bool  // the Flusher was closed before the log, so callers of SyncAsync flush by themselves
+	syncRequested    bool  // somebody asked for durability since Open
+	averageSyncBytes int64 // what recent syncs made durable: a moving average
 
 	appended chan struct{} // closed at the next append; nil: nobody waits
 	stats    Stats
 }
 
-// segment is one file of the log. Log.mu guards its fields, except id, seed, first and file. alloc and noZerosAhead
-// belong to the holder of the writing token.
+// segment is one file of the log. Log.mu guards its fields, except id, crcSeed, firstKey and file. fileSize and
+// noZerosAhead belong to the append that has set Log.writing.
 type segment struct {
 	file        segFile
-	num         uint32
+	fileNum     uint32
 	id          uint64
-	seed        uint32
-	first       uint64
-	last        uint64
+	crcSeed     uint32
+	firstKey    uint64
+	lastKey     uint64
 	end         int64 // file offset at which the visible records end
-	synced      int64 // file offset up to which the records are durable; 0: not in the manifest yet
+	syncedEnd   int64 // file offset up to which the records are durable; 0: not in the manifest yet
 	firstAppend int64
 	lastAppend  int64
 	sealed      bool
@@ -136,22 +137,22 @@ type segment struct {
 	droppedAtHead bool
 	activeReads   int   // reads under way; their file is not recycled
 	sentByKernel  bool  // sockets may refer to its pages: the file is not recycled, and no record is cut off it
-	alloc         int64 // the file's size, including zeros written ahead of the records
+	fileSize      int64 // the file's size, including zeros written ahead of the records
 	noZerosAhead  bool  // the disk was full, so no more zeros are written ahead
-	recent        recentAppends
+	recentAppends recentAppends
 	staleBytes    staleBytes
 	index         sparseIndex
 	indexTried    bool  // the index file was looked for
 	indexLoaded   bool  // index has entries from the index file
-	indexSaved    int64 // file offset up to which the index file covers the segment
+	indexSavedEnd int64 // file offset up to which the index file covers the segment
 	indexSaving   bool
 	lastSeek      indexEntry // caches the last search, since tailing readers seek the same key
 }
 
 func (l *Log) newSegment(num uint32, id, first uint64) *segment {
 	return &segment{
-		file: l.segFile(segName(num)),
-		num:  num, id: id, seed: seedOf(id), first: first,
+		file:    l.segFile(segName(num)),
+		fileNum: num, id: id, crcSeed: seedOf(id), firstKey: first,
 	}
 }
 
@@ -178,7 +179,7 @@ func (l *Log) First() (uint64, bool) {
 	if len(l.segs) == 0 {
 		return 0, false
 	}
-	return l.segs[0].first, true
+	return l.segs[0].firstKey, true
 }
 
 // Last returns the key of the last record appended, durable or not, or false if
@@ -189,7 +190,7 @@ func (l *Log) Last() (uint64, bool) {
 	if len(l.segs) == 0 {
 		return 0, false
 	}
-	return l.segs[len(l.segs)-1].last, true
+	return l.segs[len(l.segs)-1].lastKey, true
 }
 
 // Synced returns the key of the last record known durable, or false if there is
@@ -205,7 +206,7 @@ func (l *Log) Synced() (uint64, bool) {
 func (l *Log) Next() uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.next
+	return l.nextKey
 }
 
 // Size returns how many bytes the log's headers and records take together;
@@ -237,7 +238,7 @@ func (l *Log) Segments() []SegmentInfo {
 
 func (s *segment) info() SegmentInfo {
 	return SegmentInfo{
-		File: segName(s.num), ID: s.id, First: s.first, Last: s.last,
+		File: segName(s.fileNum), ID: s.id, First: s.firstKey, Last: s.lastKey,
 		Bytes: s.end, FirstAppend: s.firstAppend, LastAppend: s.lastAppend, Sealed: s.sealed,
 	}
 }
@@ -265,8 +266,8 @@ func (l *Log) usableLocked() error {
 	switch {
 	case l.closed:
 		return ErrClosed
-	case l.err != nil:
-		return l.err
+	case l.poisonErr != nil:
+		return l.poisonErr
 	case l.readOnly:
 		return ErrReadOnly
 	}
@@ -275,22 +276,22 @@ func (l *Log) usableLocked() error {
 
 // poisonLocked records the first failed write or sync, after which the log refuses all changes.
 func (l *Log) poisonLocked(cause error) {
-	if l.err != nil {
+	if l.poisonErr != nil {
 		return
 	}
-	l.err = &poisonError{cause}
+	l.poisonErr = &poisonError{cause}
 	l.log.Error("wal: poisoned until reopened", "dir", l.dir, "err", cause)
 	l.wakeLocked()
-	l.scheduleLocked()
+	l.scheduleFlushLocked()
 }
 
-// wakeLocked wakes all goroutines that wait for a token or a flush.
+// wakeLocked wakes all goroutines that wait to write, or for a flush.
 func (l *Log) wakeLocked() {
 	l.writeCond.Broadcast()
 	l.idleCond.Broadcast()
-	l.round[0].Broadcast()
-	l.round[1].Broadcast()
-	l.waiting = [2]int{}
+	l.flushDone[0].Broadcast()
+	l.flushDone[1].Broadcast()
+	l.flushWaiters = [2]int{}
 }
 
 // wakeReadersLocked wakes the callers of Reader.Wait.
@@ -301,8 +302,8 @@ func (l *Log) wakeReadersLocked() {
 	}
 }
 
-// enterExclusiveLocked takes both tokens, and makes later appends and flushes wait. It fails if the log is closed, but
-// not if it is poisoned.
+// enterExclusiveLocked waits for the running append and flush, and makes later ones wait. It fails if the log is
+// closed, but not if it is poisoned.
 func (l *Log) enterExclusiveLocked() error {
 	for l.exclusive && !l.closed {
 		l.writeCond.Wait()
@@ -320,7 +321,7 @@ func (l *Log) enterExclusiveLocked() error {
 func (l *Log) leaveExclusiveLocked() {
 	l.exclusive = false
 	l.wakeLocked()
-	l.scheduleLocked()
+	l.scheduleFlushLocked()
 }
 
 // Close makes everything durable, seals the log so that the next Open need not
@@ -333,16 +334,16 @@ func (l *Log) Close() error {
 		l.mu.Unlock()
 		return nil
 	}
-	err := l.err
-	if err == nil && l.unclean && !l.readOnly {
-		err = l.sealLocked()
+	err := l.poisonErr
+	if err == nil && l.needsCleanClose && !l.readOnly {
+		err = l.closeCleanlyLocked()
 	}
 
 	l.closed = true
-	l.gen.Add(1)
+	l.generation.Add(1)
 	l.wakeReadersLocked()
 	l.leaveExclusiveLocked()
-	for l.scheduled || l.tokenlessIO > 0 {
+	for l.scheduled || l.backgroundIO > 0 {
 		l.closeCond.Wait()
 	}
 	l.runCallbacksLocked()
@@ -350,7 +351,7 @@ func (l *Log) Close() error {
 	l.mu.Unlock()
 
 	for _, s := range segs {
-		l.flusher.files.drop(&s.file)
+		l.flusher.files.closeForGood(&s.file)
 	}
 	if l.ownFlusher {
 		_ = l.flusher.Close() // never fails
@@ -364,19 +365,19 @@ func (l *Log) Close() error {
 	return err
 }
 
-// sealLocked flushes, truncates the preallocated zeros, and writes a manifest that marks the log as cleanly closed. The
-// caller holds both tokens.
-func (l *Log) sealLocked() error {
+// closeCleanlyLocked flushes, truncates the preallocated zeros, and writes a manifest that marks the log as cleanly
+// closed. The caller has exclusive access.
+func (l *Log) closeCleanlyLocked() error {
 	if err := l.flushAllLocked(); err != nil {
 		return err
 	}
-	if a := l.activeLocked(); a != nil && a.alloc != a.end {
+	if a := l.activeLocked(); a != nil && a.fileSize != a.end {
 		l.mu.Unlock()
 		err := l.truncateToRecords(a, true)
 		l.mu.Lock()
 		if err != nil {
 			l.poisonLocked(err)
-			return l.err
+			return l.poisonErr
 		}
 	}
 
@@ -387,7 +388,7 @@ func (l *Log) sealLocked() error {
 	}
 	l.indexDue = true
 	l.saveIndexesLocked()
-	if a := l.activeLocked(); a != nil && a.indexSaved < a.end {
+	if a := l.activeLocked(); a != nil && a.indexSavedEnd < a.end {
 		l.saveIndexLocked(a)
 	}
 	return nil

@@ -16,7 +16,8 @@ import (
 )
 
 // Recovery must tell a torn tail, which it may drop, from corruption of synced records, which it must report. The
-// manifest and each record's synced mark say how far the log was durable.
+// manifest says how far the log was durable, and so does each record's synced mark: the file offset that had been
+// synced when the record was written.
 //  1. Open checks each segment's header and size against the manifest.
 //  2. Unless the log was closed cleanly, it scans the last segment from the manifest's end to the first invalid record.
 //  3. It searches the rest of the file for valid headers. If one has a mark beyond that record, the log is corrupt.
@@ -32,7 +33,7 @@ func Open(dir string, cfg Config) (*Log, error) {
 	}
 	if err := l.open(cfg.NoLock); err != nil {
 		for _, s := range l.segs {
-			l.flusher.files.drop(&s.file)
+			l.flusher.files.closeForGood(&s.file)
 		}
 		if l.ownFlusher {
 			_ = l.flusher.Close() // never fails
@@ -52,7 +53,7 @@ var memoryIsDisk = false
 func newLog(dir string, cfg Config) (*Log, error) {
 	l := &Log{
 		dir: dir, fs: cfg.FS,
-		prealloc: cfg.PreallocateBytes, flusher: cfg.Flusher, log: cfg.Logger,
+		preallocStepMax: cfg.PreallocateBytes, flusher: cfg.Flusher, log: cfg.Logger,
 		newID: randomID, readOnly: cfg.ReadOnly, progress: cfg.Progress,
 	}
 
@@ -65,8 +66,8 @@ func newLog(dir string, cfg Config) (*Log, error) {
 		return nil, err
 	}
 	l.inMemory = vfs.InMemory(l.fs) && !memoryIsDisk
-	if l.prealloc == 0 && !vfs.InMemory(l.fs) {
-		l.prealloc = preallocDefault
+	if l.preallocStepMax == 0 && !vfs.InMemory(l.fs) {
+		l.preallocStepMax = preallocDefault
 	}
 	if l.flusher == nil {
 		l.flusher = NewFlusher(1)
@@ -78,8 +79,8 @@ func newLog(dir string, cfg Config) (*Log, error) {
 
 	l.writeCond.L = &l.mu
 	l.idleCond.L = &l.mu
-	l.round[0].L = &l.mu
-	l.round[1].L = &l.mu
+	l.flushDone[0].L = &l.mu
+	l.flushDone[1].L = &l.mu
 	l.closeCond.L = &l.mu
 	l.commitCond.L = &l.mu
 	return l, nil
@@ -104,7 +105,7 @@ func (l *Log) open(noLock bool) error {
 	for _, name := range names {
 		if num, ok := parseSegName(name); ok && num != 0 {
 			files[num] = false
-			l.lastFile = max(l.lastFile, num)
+			l.lastFileNum = max(l.lastFileNum, num)
 		} else if num, ok := parseIndexName(name); ok {
 			if l.indexFiles == nil {
 				l.indexFiles = map[uint32]bool{}
@@ -112,8 +113,8 @@ func (l *Log) open(noLock bool) error {
 			l.indexFiles[num] = true
 		}
 	}
-	if l.lastFile == math.MaxUint32 {
-		return &CorruptError{File: filepath.Join(l.dir, segName(l.lastFile)), Reason: "no file number is left above this one"}
+	if l.lastFileNum == math.MaxUint32 {
+		return &CorruptError{File: filepath.Join(l.dir, segName(l.lastFileNum)), Reason: "no file number is left above this one"}
 	}
 
 	m, err := l.readManifest()
@@ -196,25 +197,25 @@ func (l *Log) readManifest() (*manifest, error) {
 
 // load checks the segments that the manifest names and recovers the last one.
 func (l *Log) load(m *manifest, files map[uint32]bool) error {
-	l.next = m.next
+	l.nextKey = m.nextKey
 	done := Progress{SegmentsTotal: len(m.entries)}
 	for i, e := range m.entries {
 		l.report(done)
 		done.Segments++
-		s := l.newSegment(e.file, e.id, e.first)
-		s.last, s.end, s.synced, s.sealed = e.last, e.end, e.end, e.sealed
+		s := l.newSegment(e.fileNum, e.id, e.firstKey)
+		s.lastKey, s.end, s.syncedEnd, s.sealed = e.lastKey, e.end, e.end, e.sealed
 		s.firstAppend, s.lastAppend = e.firstAppend, e.lastAppend
-		s.index.covered = segHeaderBytes
-		if _, ok := files[e.file]; !ok {
+		s.index.indexedEnd = segHeaderBytes
+		if _, ok := files[e.fileNum]; !ok {
 			return &CorruptError{File: s.file.name, Reason: "segment named in the manifest is missing"}
 		}
-		files[e.file] = true
+		files[e.fileNum] = true
 		l.segs = append(l.segs, s)
 		if err := l.loadSegment(s, m.clean && i == len(m.entries)-1, done); err != nil {
 			return err
 		}
-		l.next = s.last + 1
-		l.syncedKey, l.hasSynced = s.last, true
+		l.nextKey = s.lastKey + 1
+		l.syncedKey, l.hasSynced = s.lastKey, true
 	}
 	l.report(done)
 	return nil
@@ -252,11 +253,11 @@ func (l *Log) loadSegment(s *segment, clean bool, done Progress) error {
 	if err != nil {
 		return corrupt(0, err.Error())
 	}
-	if hdr.id != s.id || hdr.base != s.first {
-		return corrupt(0, fmt.Sprintf("this is segment %016x from key %d where the manifest names %016x from key %d", hdr.id, hdr.base, s.id, s.first))
+	if hdr.id != s.id || hdr.firstKey != s.firstKey {
+		return corrupt(0, fmt.Sprintf("this is segment %016x from key %d where the manifest names %016x from key %d", hdr.id, hdr.firstKey, s.id, s.firstKey))
 	}
 
-	s.alloc, s.staleBytes.end = size, size
+	s.fileSize, s.staleBytes.end = size, size
 	if s.sealed || (clean && size == s.end) {
 		return nil
 	}
@@ -274,7 +275,7 @@ func (l *Log) recoverTail(s *segment, f vfs.File, progress Progress) error {
 		if err := f.Sync(); err != nil {
 			return err
 		}
-		if s.alloc > s.end { // else all that the file holds was durable
+		if s.fileSize > s.end { // else all that the file holds was durable
 			dropCacheErr = dropCache(f)
 		}
 	}
@@ -290,7 +291,7 @@ func (l *Log) recoverTail(s *segment, f vfs.File, progress Progress) error {
 	buf := scanBufs.Get().(*[]byte)
 	defer scanBufs.Put(buf)
 	w := fileWindow{f: f, end: size, buf: *buf}
-	t := tailScanner{off: s.end, last: s.last, seed: s.seed, index: s.index}
+	t := tailScanner{off: s.end, last: s.lastKey, seed: s.crcSeed, index: s.index}
 	t.onProgress = l.tailProgress(progress, size-s.end)
 	if err := t.scan(&w); err != nil {
 		return err
@@ -315,12 +316,12 @@ func (l *Log) recoverTail(s *segment, f vfs.File, progress Progress) error {
 		}
 		s.lastAppend = max(s.lastAppend, l.now())
 	}
-	s.last = t.last
+	s.lastKey = t.last
 	s.end = t.off
-	s.synced = t.off
-	s.alloc = size
+	s.syncedEnd = t.off
+	s.fileSize = size
 	s.index = t.index
-	l.unclean = true
+	l.needsCleanClose = true
 	if validEnd > t.off {
 		// Overwriting the tear could make the old records after it valid again, so the segment is sealed.
 		s.sealed = true
@@ -374,7 +375,7 @@ type tailScanner struct {
 func (t *tailScanner) scan(w *fileWindow) error {
 	t.index.resumeAt(t.off)
 	for t.off+recHeaderBytes <= w.end {
-		b, err := w.at(t.off, recHeaderBytes)
+		b, err := w.bytesAt(t.off, recHeaderBytes)
 		if err != nil {
 			return err
 		}
@@ -391,7 +392,7 @@ func (t *tailScanner) scan(w *fileWindow) error {
 		}
 		t.off += h.size()
 		t.onProgress(h.size())
-		t.last, t.index.covered = h.key, t.off
+		t.last, t.index.indexedEnd = h.key, t.off
 	}
 	return nil
 }
@@ -404,7 +405,7 @@ func (t *tailScanner) searchHeaders(w *fileWindow) (mark, end int64, err error) 
 	off := t.off
 	for off+recHeaderBytes <= w.end {
 		n := int(min(w.end-off, scanBufBytes))
-		b, err := w.at(off, n)
+		b, err := w.bytesAt(off, n)
 		if err != nil {
 			return 0, 0, err
 		}
@@ -434,7 +435,7 @@ func (l *Log) checkOrphans(names []string) error {
 		}
 		s := &segment{file: l.segFile(name)}
 		hadManifest, err := l.orphanHadManifest(s)
-		l.flusher.files.drop(&s.file)
+		l.flusher.files.closeForGood(&s.file)
 		if err != nil {
 			return err
 		}
@@ -445,6 +446,8 @@ func (l *Log) checkOrphans(names []string) error {
 	return nil
 }
 
+// orphanHadManifest reports whether a segment proves that the log once had a manifest: by the flag in its header, or by
+// a record that was written after a sync.
 func (l *Log) orphanHadManifest(s *segment) (bool, error) {
 	f, err := l.flusher.files.pin(&s.file, 0)
 	if err != nil {
@@ -462,7 +465,7 @@ func (l *Log) orphanHadManifest(s *segment) (bool, error) {
 	buf := scanBufs.Get().(*[]byte)
 	defer scanBufs.Put(buf)
 	w := fileWindow{f: f, end: size, buf: *buf}
-	b, err := w.at(0, segHeaderBytes)
+	b, err := w.bytesAt(0, segHeaderBytes)
 	if err != nil {
 		return false, err
 	}

@@ -149,7 +149,7 @@ func TestNoZerosBehindTheFirstLargeAppend(t *testing.T) {
 	zerosAfter := func(bytes int) int64 {
 		require.NoError(t, l.Append(Record{l.Next(), make([]byte, bytes)}))
 		require.NoError(t, l.Sync())
-		return l.segs[0].alloc - l.segs[0].end
+		return l.segs[0].fileSize - l.segs[0].end
 	}
 	require.EqualValues(t, preallocMin, zerosAfter(100))
 	require.Zero(t, zerosAfter(preallocMin+100))

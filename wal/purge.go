@@ -52,7 +52,7 @@ func (l *Log) Purge(age time.Duration) (left bool, err error) {
 		var failed error
 		hasDueBytes := func() bool { return !s.dropped && s.staleBytes.end > s.end && due(s.staleBytes.since) }
 		for failed == nil && hasDueBytes() {
-			failed = l.cutStaleBytesLocked(s)
+			failed = l.truncateStaleBytesLocked(s)
 		}
 		err = errors.Join(err, failed)
 	}
@@ -70,7 +70,7 @@ func (l *Log) purgeFilesLocked(spare bool) (err error) {
 		l.spareFile = 0
 	}
 
-	l.tokenlessIO++
+	l.backgroundIO++
 	l.mu.Unlock()
 	files = slices.DeleteFunc(files, func(num uint32) bool {
 		failed := l.fs.Remove(filepath.Join(l.dir, segName(num)))
@@ -83,16 +83,16 @@ func (l *Log) purgeFilesLocked(spare bool) (err error) {
 
 	l.mu.Lock()
 	l.filesToRemove = append(l.filesToRemove, files...)
-	l.tokenlessIO--
+	l.backgroundIO--
 	if l.closed {
 		l.closeCond.Broadcast()
 	}
 	return err
 }
 
-// cutStaleBytesLocked truncates up to purgeStepBytes of a segment's stale bytes. It first yields the lock to waiting
-// appends, and releases it again during I/O.
-func (l *Log) cutStaleBytesLocked(s *segment) error {
+// truncateStaleBytesLocked truncates up to purgeStepBytes of a segment's stale bytes. It first yields the lock to
+// waiting appends, and releases it again during I/O.
+func (l *Log) truncateStaleBytesLocked(s *segment) error {
 	l.mu.Unlock()
 	runtime.Gosched() // appends that waited for the last step go first
 	l.mu.Lock()
@@ -107,7 +107,7 @@ func (l *Log) cutStaleBytesLocked(s *segment) error {
 	size, err := l.shorten(s)
 	l.mu.Lock()
 	if err == nil {
-		s.alloc, s.staleBytes.end = size, min(size, s.staleBytes.end)
+		s.fileSize, s.staleBytes.end = size, min(size, s.staleBytes.end)
 	}
 	return err
 }

@@ -11,8 +11,8 @@ import (
 )
 
 // A Reader reads files without holding Log.mu, so a truncation or a replacement may change its segment at any time.
-// Every such change increments Log.gen. The Reader compares that counter before and after each read. If the counter has
-// changed, the Reader discards what it read, checks its position and tries again.
+// Every such change increments Log.generation. The Reader compares that counter before and after each read. If the
+// counter has changed, the Reader discards what it read, checks its position and tries again.
 
 // readBufBytes is how much a Reader reads at a time, unless a record is longer.
 const (
@@ -31,37 +31,37 @@ const (
 // and, before the first Next, no buffer. A Reader is for one goroutine at a time, but many Readers may run concurrently
 // with the Log.
 type Reader struct {
-	l      *Log
-	seg    *segment // nil: not positioned yet, must seek to from
-	from   uint64   // the position is before the first record with this key or more
-	gen    uint64   // Log.gen when the position was last checked
-	limit  int64    // records of seg are visible up to here
-	off    int64    // where in the file buf begins
-	buf    []byte
-	r, w   int        // buf[r:w] is read and not yet returned
-	back   *backBlock // what Prev read; nil: it was not called
-	gone   bool       // the position was truncated away
-	closed bool
+	l              *Log
+	seg            *segment // nil: not positioned yet, must seek to fromKey
+	fromKey        uint64   // the position is before the first record with this key or more
+	generation     uint64   // Log.generation when the position was last checked
+	visibleEnd     int64    // records of seg are visible up to here
+	bufOffset      int64    // where in the file buf begins
+	buf            []byte
+	bufPos, bufEnd int        // buf[bufPos:bufEnd] is read and not yet returned
+	back           *backBlock // what Prev read; nil: it was not called
+	gone           bool       // the position was truncated away
+	closed         bool
 
 	// Used by AppendNext:
-	borrowed *[]byte // the entry of scanBufs that buf came from
-	long     bool    // the last record was a long one
-	sendable bool    // the kernel can send the file that was read last
+	pooledBuf   *[]byte // the entry of scanBufs that buf came from
+	lastWasLong bool    // the last record was a long one
+	sendable    bool    // the kernel can send the file that was read last
 }
 
 // NewReader returns a Reader positioned at the first record whose key is at least from. That record need not exist yet.
 func (l *Log) NewReader(from uint64) *Reader {
-	return &Reader{l: l, from: from}
+	return &Reader{l: l, fromKey: from}
 }
 
 // Seek positions the reader anew, as NewReader does. It keeps its buffer.
 func (r *Reader) Seek(from uint64) {
-	r.seg, r.from, r.gone, r.r, r.w = nil, from, false, 0, 0
+	r.seg, r.fromKey, r.gone, r.bufPos, r.bufEnd = nil, from, false, 0, 0
 }
 
 // Close releases the buffer. The reader then fails with ErrClosed. Idempotent.
 func (r *Reader) Close() error {
-	r.closed, r.w = true, r.r
+	r.closed, r.bufEnd = true, r.bufPos
 	r.releaseDrainedBuffer()
 	r.seg = nil
 	r.buf = nil
@@ -75,8 +75,8 @@ func (r *Reader) Close() error {
 // the file system may be transient.
 func (r *Reader) Next() (Record, error) {
 	for {
-		if r.seg == nil || r.gen != r.l.gen.Load() || r.off+int64(r.r) >= r.limit {
-			if err := r.position(); err != nil {
+		if r.seg == nil || r.generation != r.l.generation.Load() || r.fileOffset() >= r.visibleEnd {
+			if err := r.advanceToRecord(); err != nil {
 				return Record{}, err
 			}
 		}
@@ -90,22 +90,22 @@ func (r *Reader) Next() (Record, error) {
 // parse returns the record at the position. It returns false if the log changed
 // under it.
 func (r *Reader) parse() (Record, bool, error) {
-	if r.w-r.r < recHeaderBytes {
+	if r.bufEnd-r.bufPos < recHeaderBytes {
 		if ok, err := r.fill(recHeaderBytes, readBufBytes); !ok {
 			return Record{}, false, err
 		}
 	}
 
-	at := r.off + int64(r.r)
-	seed := r.seg.seed
-	h, ok := parseRecordHeader(r.buf[r.r:r.w], seed, at)
+	at := r.fileOffset()
+	seed := r.seg.crcSeed
+	h, ok := parseRecordHeader(r.buf[r.bufPos:r.bufEnd], seed, at)
 	if !ok {
 		return Record{}, false, r.corrupt(at, badHeader)
 	}
 
 	size := int(h.size())
-	if r.w-r.r < size {
-		if at+h.size() > r.limit {
+	if r.bufEnd-r.bufPos < size {
+		if at+h.size() > r.visibleEnd {
 			return Record{}, false, r.corrupt(at, beyondEnd)
 		}
 		if ok, err := r.fill(size, readBufBytes); !ok {
@@ -113,18 +113,18 @@ func (r *Reader) parse() (Record, bool, error) {
 		}
 	}
 
-	body := r.buf[r.r+recHeaderBytes : r.r+size]
+	body := r.buf[r.bufPos+recHeaderBytes : r.bufPos+size]
 	if !h.payloadOK(body, seed, at) {
 		return Record{}, false, r.corrupt(at, badPayload)
 	}
-	r.r += size
-	r.from = h.key + 1
+	r.bufPos += size
+	r.fromKey = h.key + 1
 	return Record{Key: h.key, Payload: body[:h.len:h.len]}, true, nil
 }
 
 // corrupt reports damage, unless the log changed meanwhile: then the file may have been reused, and Next reads again.
 func (r *Reader) corrupt(at int64, reason string) error {
-	if r.gen != r.l.gen.Load() {
+	if r.generation != r.l.generation.Load() {
 		return nil
 	}
 	return &CorruptError{File: r.seg.file.name, Offset: at, Reason: reason}
@@ -151,9 +151,9 @@ func (r *Reader) attachLocked(seek func() error) error {
 	}
 }
 
-// position makes sure that there is a record at the position, moving on to the
+// advanceToRecord makes sure that there is a record at the position, moving on to the
 // next segment at the end of one.
-func (r *Reader) position() error {
+func (r *Reader) advanceToRecord() error {
 	l := r.l
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -161,78 +161,81 @@ func (r *Reader) position() error {
 		if err := r.attachLocked(r.seekLocked); err != nil {
 			return err
 		}
-		if r.off+int64(r.r) < r.limit {
+		if r.fileOffset() < r.visibleEnd {
 			return nil
 		}
 		i := slices.Index(l.segs, r.seg)
 		if i+1 >= len(l.segs) {
 			return io.EOF
 		}
-		r.enter(l.segs[i+1], segHeaderBytes)
+		r.moveTo(l.segs[i+1], segHeaderBytes)
 	}
 }
 
-// enter positions the reader at an offset of a segment.
-func (r *Reader) enter(s *segment, off int64) {
-	r.seg, r.off, r.r, r.w = s, off, 0, 0
-	r.limit, r.gen = s.end, r.l.gen.Load()
+// fileOffset returns the reader's position in the file of its segment.
+func (r *Reader) fileOffset() int64 { return r.bufOffset + int64(r.bufPos) }
+
+// moveTo positions the reader at an offset of a segment.
+func (r *Reader) moveTo(s *segment, off int64) {
+	r.seg, r.bufOffset, r.bufPos, r.bufEnd = s, off, 0, 0
+	r.visibleEnd, r.generation = s.end, r.l.generation.Load()
 }
 
 // revalidateLocked adjusts the reader to what happened to its segment.
 func (r *Reader) revalidateLocked() {
 	s := r.seg
-	at := r.off + int64(r.r)
+	at := r.fileOffset()
 	switch {
 	case s.dropped && s.droppedAtHead && at == s.end:
 		r.seg = nil
-		r.from = s.last + 1
+		r.fromKey = s.lastKey + 1
 	case s.replaced:
-		r.seg = nil // seek to from again
+		r.seg = nil // seek to fromKey again
 	case s.dropped || at > s.end:
 		r.gone = true
 	default:
-		r.limit, r.gen = s.end, r.l.gen.Load()
-		r.w = int(min(int64(r.w), r.limit-r.off))
+		r.visibleEnd, r.generation = s.end, r.l.generation.Load()
+		r.bufEnd = int(min(int64(r.bufEnd), r.visibleEnd-r.bufOffset))
 	}
 }
 
-// seekLocked positions the reader at the first record whose key is at least r.from. It returns io.EOF if there is no
+// seekLocked positions the reader at the first record whose key is at least r.fromKey. It returns io.EOF if there is no
 // such record yet.
 func (r *Reader) seekLocked() error {
 	l := r.l
 	for {
-		if len(l.segs) == 0 || r.from >= l.next {
+		if len(l.segs) == 0 || r.fromKey >= l.nextKey {
 			return io.EOF
 		}
-		i := max(l.segmentForLocked(r.from), 0)
+		i := max(l.segmentForLocked(r.fromKey), 0)
 		s := l.segs[i]
 		switch {
-		case r.from <= s.first:
-			r.enter(s, segHeaderBytes)
+		case r.fromKey <= s.firstKey:
+			r.moveTo(s, segHeaderBytes)
 			return nil
-		case r.from > s.last:
+		case r.fromKey > s.lastKey:
 			if i+1 == len(l.segs) {
 				return io.EOF
 			}
-			r.enter(l.segs[i+1], segHeaderBytes)
+			r.moveTo(l.segs[i+1], segHeaderBytes)
 			return nil
-		case r.from == s.lastSeek.key: // records do not move, and a segment that was cut is sealed
-			r.enter(s, s.lastSeek.off)
+		case r.fromKey == s.lastSeek.key: // records do not move, and a segment that was truncated is sealed
+			r.moveTo(s, s.lastSeek.off)
 			return nil
 		}
-		gen := l.gen.Load()
-		p, err := l.locateLocked(s, r.from)
+		gen := l.generation.Load()
+		p, err := l.locateLocked(s, r.fromKey)
 		if l.closed {
 			return ErrClosed
 		}
-		if l.gen.Load() != gen {
+		if l.generation.Load() != gen {
 			continue
 		}
 		if err != nil {
 			return err
 		}
-		s.lastSeek = indexEntry{r.from, p.off}
-		r.enter(s, p.off)
+		s.lastSeek = indexEntry{r.fromKey, p.off}
+		r.moveTo(s, p.off)
 		return nil
 	}
 }
@@ -240,13 +243,13 @@ func (r *Reader) seekLocked() error {
 // fill buffers at least n bytes from the position on, and reads up to ahead more if the segment has them. It returns
 // false without an error if the log changed.
 func (r *Reader) fill(n, ahead int) (bool, error) {
-	if at := r.off + int64(r.r); at+int64(n) > r.limit {
+	if at := r.fileOffset(); at+int64(n) > r.visibleEnd {
 		return false, r.corrupt(at, beyondEnd)
 	}
 	r.compact(n, ahead)
-	end := min(int64(min(len(r.buf), n+ahead)), r.limit-r.off)
-	got, ok, err := r.readAt(r.buf[r.w:end], r.off+int64(r.w), n-r.w)
-	r.w += got
+	end := min(int64(min(len(r.buf), n+ahead)), r.visibleEnd-r.bufOffset)
+	got, ok, err := r.readAt(r.buf[r.bufEnd:end], r.bufOffset+int64(r.bufEnd), n-r.bufEnd)
+	r.bufEnd += got
 	return ok, err
 }
 
@@ -255,11 +258,11 @@ func (r *Reader) fill(n, ahead int) (bool, error) {
 func (r *Reader) readAt(p []byte, off int64, need int) (got int, ok bool, err error) {
 	l, s := r.l, r.seg
 	l.mu.Lock()
-	if l.closed || r.gen != l.gen.Load() {
+	if l.closed || r.generation != l.generation.Load() {
 		l.mu.Unlock()
 		return 0, false, nil
 	}
-	r.limit = s.end
+	r.visibleEnd = s.end
 	s.activeReads++
 	l.mu.Unlock()
 
@@ -272,9 +275,9 @@ func (r *Reader) readAt(p []byte, off int64, need int) (got int, ok bool, err er
 
 	l.mu.Lock()
 	s.activeReads--
-	changed := l.closed || r.gen != l.gen.Load()
+	changed := l.closed || r.generation != l.generation.Load()
 	l.mu.Unlock()
-	at := r.off + int64(r.r)
+	at := r.fileOffset()
 	switch {
 	case changed:
 		return 0, false, nil
@@ -291,8 +294,8 @@ func (r *Reader) readAt(p []byte, off int64, need int) (got int, ok bool, err er
 // compact moves the unread bytes to the front of the buffer. It grows the buffer to hold n bytes or the read-ahead,
 // whichever is more.
 func (r *Reader) compact(n, ahead int) {
-	rest := r.buf[r.r:r.w]
-	avail := r.limit - (r.off + int64(r.r))
+	rest := r.buf[r.bufPos:r.bufEnd]
+	avail := r.visibleEnd - r.fileOffset()
 	size := max(n, int(min(avail, int64(ahead))))
 	if size > len(r.buf) {
 		// Doubling, so that a tail that grows a little each time does not make
@@ -305,8 +308,8 @@ func (r *Reader) compact(n, ahead int) {
 	} else {
 		copy(r.buf, rest)
 	}
-	r.off += int64(r.r)
-	r.r, r.w = 0, len(rest)
+	r.bufOffset += int64(r.bufPos)
+	r.bufPos, r.bufEnd = 0, len(rest)
 }
 
 // Wait returns nil when Next will return something other than io.EOF (a record
@@ -315,7 +318,7 @@ func (r *Reader) compact(n, ahead int) {
 func (r *Reader) Wait(ctx context.Context) error {
 	l := r.l
 	for {
-		err := r.position()
+		err := r.advanceToRecord()
 		if err != io.EOF {
 			if err == ErrClosed {
 				return err
@@ -344,11 +347,11 @@ func (r *Reader) Wait(ctx context.Context) error {
 	}
 }
 
-// hasMoreLocked reports whether records were appended since position returned io.EOF.
+// hasMoreLocked reports whether records were appended since advanceToRecord returned io.EOF.
 func (r *Reader) hasMoreLocked() bool {
 	l := r.l
 	if r.seg == nil {
-		return len(l.segs) > 0 && r.from < l.next
+		return len(l.segs) > 0 && r.fromKey < l.nextKey
 	}
-	return r.gen != l.gen.Load() || r.seg.end > r.limit || l.segs[len(l.segs)-1] != r.seg
+	return r.generation != l.generation.Load() || r.seg.end > r.visibleEnd || l.segs[len(l.segs)-1] != r.seg
 }

@@ -8,7 +8,8 @@ import (
 )
 
 // This file has the reads that put a payload into the caller's buffer, which saves a copy of long payloads. The
-// reader's position in the file is r.off+r.r, and r.buf[r.r:r.w] holds the bytes that were read ahead from there.
+// reader's position in the file is bufOffset+bufPos, and buf[bufPos:bufEnd] holds the bytes that were read ahead from
+// there.
 
 const (
 	// After a record of longBytes or more, AppendNext expects another long one and reads little ahead.
@@ -45,8 +46,8 @@ func (r *Reader) AppendHead(dst []byte, bytesMax int) (out []byte, rest Extent, 
 func (r *Reader) appendNext(dst []byte, bytesMax int, rest *Extent) (out []byte, key uint64, err error) {
 	defer r.releaseDrainedBuffer()
 	for {
-		if r.seg == nil || r.gen != r.l.gen.Load() || r.off+int64(r.r) >= r.limit {
-			if err := r.position(); err != nil {
+		if r.seg == nil || r.generation != r.l.generation.Load() || r.fileOffset() >= r.visibleEnd {
+			if err := r.advanceToRecord(); err != nil {
 				return dst, 0, err
 			}
 		}
@@ -72,22 +73,22 @@ func (r *Reader) appendNext(dst []byte, bytesMax int, rest *Extent) (out []byte,
 
 // releaseDrainedBuffer gives a borrowed buffer back when nothing in it is left to return.
 func (r *Reader) releaseDrainedBuffer() {
-	if r.borrowed != nil && r.r >= r.w {
-		scanBufs.Put(r.borrowed)
-		r.off += int64(r.r)
-		r.borrowed, r.buf, r.r, r.w = nil, nil, 0, 0
+	if r.pooledBuf != nil && r.bufPos >= r.bufEnd {
+		scanBufs.Put(r.pooledBuf)
+		r.bufOffset += int64(r.bufPos)
+		r.pooledBuf, r.buf, r.bufPos, r.bufEnd = nil, nil, 0, 0
 	}
 }
 
 // peekHeader returns the header at the position; false without an error if the log changed.
 func (r *Reader) peekHeader() (h recHeader, ok bool, err error) {
-	if r.w-r.r < recHeaderBytes {
+	if r.bufEnd-r.bufPos < recHeaderBytes {
 		if r.buf == nil {
-			r.borrowed = scanBufs.Get().(*[]byte)
-			r.buf = *r.borrowed
+			r.pooledBuf = scanBufs.Get().(*[]byte)
+			r.buf = *r.pooledBuf
 		}
 		ahead := scanBufBytes
-		if r.long {
+		if r.lastWasLong {
 			ahead = readBufMin
 		}
 		if ok, err := r.fill(recHeaderBytes, ahead); !ok {
@@ -95,11 +96,11 @@ func (r *Reader) peekHeader() (h recHeader, ok bool, err error) {
 		}
 	}
 
-	at := r.off + int64(r.r)
-	if h, ok = parseRecordHeader(r.buf[r.r:r.w], r.seg.seed, at); !ok {
+	at := r.fileOffset()
+	if h, ok = parseRecordHeader(r.buf[r.bufPos:r.bufEnd], r.seg.crcSeed, at); !ok {
 		return h, false, r.corrupt(at, badHeader)
 	}
-	if at+h.size() > r.limit {
+	if at+h.size() > r.visibleEnd {
 		return h, false, r.corrupt(at, beyondEnd)
 	}
 	return h, true, nil
@@ -108,13 +109,13 @@ func (r *Reader) peekHeader() (h recHeader, ok bool, err error) {
 // appendPayload appends the payload of the record at the position, from the buffer and then from the file. It returns
 // false without an error if the log changed.
 func (r *Reader) appendPayload(dst []byte, h *recHeader) ([]byte, bool, error) {
-	at, n := r.off+int64(r.r), padded(h.len)
+	at, n := r.fileOffset(), padded(h.len)
 	if cap(dst)-len(dst) < n {
 		dst = slices.Grow(dst, max(n, len(dst)/2))
 	}
 	body := dst[len(dst):][:n]
-	buffered := copy(body, r.buf[r.r+recHeaderBytes:r.w])
-	sum := crc32.Update(initialCRC(r.seg.seed, at), castagnoli, body[:buffered])
+	buffered := copy(body, r.buf[r.bufPos+recHeaderBytes:r.bufEnd])
+	sum := crc32.Update(initialCRC(r.seg.crcSeed, at), castagnoli, body[:buffered])
 	for done := buffered; done < n; done += pieceBytes {
 		piece := body[done:min(done+pieceBytes, n)]
 		if _, ok, err := r.readAt(piece, at+recHeaderBytes+int64(done), len(piece)); !ok {
@@ -135,8 +136,8 @@ func (r *Reader) appendPayload(dst []byte, h *recHeader) ([]byte, bool, error) {
 func (r *Reader) appendPayloadHead(dst []byte, h *recHeader, rest *Extent) ([]byte, bool, error) {
 	buf := pieces.Get().(*[pieceBytes]byte)
 	defer pieces.Put(buf)
-	at, n := r.off+int64(r.r), padded(h.len)
-	sum := initialCRC(r.seg.seed, at)
+	at, n := r.fileOffset(), padded(h.len)
+	sum := initialCRC(r.seg.crcSeed, at)
 	trusted := r.l.appendedRecently(r.seg, at)
 	if trusted {
 		n = headBytes
@@ -162,10 +163,10 @@ func (r *Reader) appendPayloadHead(dst []byte, h *recHeader, rest *Extent) ([]by
 
 // advancePast advances past the record at the position.
 func (r *Reader) advancePast(h *recHeader) {
-	r.r += int(h.size())
-	if r.r > r.w {
-		r.off, r.r, r.w = r.off+int64(r.r), 0, 0
+	r.bufPos += int(h.size())
+	if r.bufPos > r.bufEnd {
+		r.bufOffset, r.bufPos, r.bufEnd = r.fileOffset(), 0, 0
 	}
-	r.from = h.key + 1
-	r.long = h.len >= longBytes
+	r.fromKey = h.key + 1
+	r.lastWasLong = h.len >= longBytes
 }

@@ -31,7 +31,7 @@ type backBlock struct {
 // errors, and the lifetime of the payload, are as with Next.
 func (r *Reader) Prev() (Record, error) {
 	for {
-		if r.seg == nil || r.gen != r.l.gen.Load() || r.off+int64(r.r) <= segHeaderBytes {
+		if r.seg == nil || r.generation != r.l.generation.Load() || r.fileOffset() <= segHeaderBytes {
 			if err := r.positionBack(); err != nil {
 				return Record{}, err
 			}
@@ -53,41 +53,41 @@ func (r *Reader) positionBack() error {
 		if err := r.attachLocked(r.seekBackLocked); err != nil {
 			return err
 		}
-		if r.off+int64(r.r) > segHeaderBytes {
+		if r.fileOffset() > segHeaderBytes {
 			return nil
 		}
 		i := slices.Index(l.segs, r.seg)
 		if i <= 0 {
 			return io.EOF
 		}
-		r.enter(l.segs[i-1], l.segs[i-1].end)
+		r.moveTo(l.segs[i-1], l.segs[i-1].end)
 	}
 }
 
-// seekBackLocked positions the reader after the last record whose key is below r.from. It returns io.EOF if there is no
-// such record.
+// seekBackLocked positions the reader after the last record whose key is below r.fromKey. It returns io.EOF if there is
+// no such record.
 func (r *Reader) seekBackLocked() error {
 	l := r.l
 	for {
-		if len(l.segs) == 0 || r.from <= l.segs[0].first {
+		if len(l.segs) == 0 || r.fromKey <= l.segs[0].firstKey {
 			return io.EOF
 		}
-		s := l.segs[l.segmentForLocked(r.from-1)]
-		if r.from > s.last {
-			r.enter(s, s.end)
+		s := l.segs[l.segmentForLocked(r.fromKey-1)]
+		if r.fromKey > s.lastKey {
+			r.moveTo(s, s.end)
 			return nil
 		}
-		gen := l.gen.Load()
-		p, err := l.locateLocked(s, r.from)
+		gen := l.generation.Load()
+		p, err := l.locateLocked(s, r.fromKey)
 		switch {
 		case l.closed:
 			return ErrClosed
-		case l.gen.Load() != gen:
+		case l.generation.Load() != gen:
 			continue
 		case err != nil:
 			return err
 		}
-		r.enter(s, p.off)
+		r.moveTo(s, p.off)
 		return nil
 	}
 }
@@ -95,7 +95,7 @@ func (r *Reader) seekBackLocked() error {
 // parseBack returns the record before the position. It returns false if the log
 // changed under it.
 func (r *Reader) parseBack() (Record, bool, error) {
-	at := r.off + int64(r.r)
+	at := r.fileOffset()
 	if r.back == nil {
 		r.back = &backBlock{}
 	}
@@ -110,13 +110,13 @@ func (r *Reader) parseBack() (Record, bool, error) {
 
 	off := b.bounds[i]
 	rec := b.buf[off-b.start : b.bounds[i+1]-b.start]
-	h, ok := parseRecordHeader(rec, r.seg.seed, off)
+	h, ok := parseRecordHeader(rec, r.seg.crcSeed, off)
 	body := rec[recHeaderBytes:]
-	if !ok || !h.payloadOK(body, r.seg.seed, off) {
+	if !ok || !h.payloadOK(body, r.seg.crcSeed, off) {
 		b.seg = nil
 		return Record{}, false, r.corrupt(off, "record payload checksum mismatch")
 	}
-	r.off, r.r, r.w, r.from = off, 0, 0, h.key
+	r.bufOffset, r.bufPos, r.bufEnd, r.fromKey = off, 0, 0, h.key
 	return Record{Key: h.key, Payload: body[:h.len:h.len]}, true, nil
 }
 
@@ -137,7 +137,7 @@ func (r *Reader) loadBack(at int64) (bool, error) {
 	b := r.back
 	l.mu.Lock()
 	l.loadIndexLocked(s)
-	if l.closed || r.gen != l.gen.Load() {
+	if l.closed || r.generation != l.generation.Load() {
 		l.mu.Unlock()
 		return false, nil
 	}
@@ -157,7 +157,7 @@ func (r *Reader) loadBack(at int64) (bool, error) {
 
 	l.mu.Lock()
 	s.activeReads--
-	changed := l.closed || r.gen != l.gen.Load()
+	changed := l.closed || r.generation != l.generation.Load()
 	l.mu.Unlock()
 	switch {
 	case changed:
@@ -169,7 +169,7 @@ func (r *Reader) loadBack(at int64) (bool, error) {
 	case err != nil:
 		return false, err
 	}
-	if off, ok := b.split(s.seed); !ok {
+	if off, ok := b.split(s.crcSeed); !ok {
 		l.mu.Lock()
 		again := l.distrustIndexLocked(s)
 		l.mu.Unlock()
@@ -194,7 +194,8 @@ func (x *sparseIndex) blockBefore(at int64) int64 {
 	return x.entries[i].off
 }
 
-// blockBefore is sparseIndex.blockBefore for an index with gaps.
+// blockBefore returns where to begin reading the records that end at a file offset. If the nearest index entry is far
+// away, it searches the file for a nearer record.
 func blockBefore(f vfs.File, s *segment, x *sparseIndex, at int64) (int64, error) {
 	start := x.blockBefore(at)
 	if at-start <= 2*backBytes {
@@ -203,16 +204,16 @@ func blockBefore(f vfs.File, s *segment, x *sparseIndex, at int64) (int64, error
 	buf := scanBufs.Get().(*[]byte)
 	defer scanBufs.Put(buf)
 	w := fileWindow{f: f, end: at, buf: *buf}
-	b, err := w.at(start, recHeaderBytes)
+	b, err := w.bytesAt(start, recHeaderBytes)
 	if err != nil {
 		return 0, err
 	}
 
-	if h, ok := parseRecordHeader(b, s.seed, start); ok && start+h.size() == at {
+	if h, ok := parseRecordHeader(b, s.crcSeed, start); ok && start+h.size() == at {
 		return start, nil // one long record
 	}
 	for n := int64(backBytes); n < at-start; n *= 2 {
-		if e, ok, err := w.findRecord(s.seed, at-n, at); ok || err != nil {
+		if e, ok, err := w.findRecord(s.crcSeed, at-n, at); ok || err != nil {
 			return e.off, err
 		}
 	}

@@ -9,21 +9,27 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// A replacement never changes an existing segment file, so a crash leaves either all old or all new segments.
+//
+//  1. NewReplacement notes the old segments.
+//  2. Append writes new segment files, which the manifest does not list yet.
+//  3. Commit syncs those files, checks that no truncation has changed the old segments, and writes the new manifest.
+
 // Replacement holds new contents for a run of sealed segments, such as the result of compaction. Append fills it,
 // Commit swaps it in atomically, and Abort discards it. Until Commit the log is unchanged, and appends, reads and syncs
 // continue. A Replacement is for one goroutine at a time, but may run concurrently with the Log.
 type Replacement struct {
-	l     *Log
-	size  int64 // at which a segment is followed by another
-	old   []replaced
-	next  uint64 // least key for Append
-	segs  []*segment
-	f     vfs.File // of the last of segs
-	buf   []byte   // not yet written
-	off   int64    // where in the file it goes
-	tail  bool     // old ends with the segment of the log's last record
-	split bool     // the next record begins a segment
-	ended bool
+	l            *Log
+	segmentBytes int64 // at which a segment is followed by another
+	old          []replaced
+	nextKey      uint64 // least key for Append
+	segs         []*segment
+	f            vfs.File // of the last of segs
+	buf          []byte   // not yet written
+	off          int64    // where in the file it goes
+	includesTail bool     // old ends with the segment of the log's last record
+	rollNext     bool     // the next record begins a segment
+	ended        bool
 }
 
 // replaced is a segment as the Replacement found it.
@@ -53,23 +59,23 @@ func (l *Log) newReplacement(first, last uint64, tail bool) (*Replacement, error
 		return nil, err
 	}
 
-	p := &Replacement{l: l, size: l.segmentBytes}
+	p := &Replacement{l: l, segmentBytes: l.segmentBytes}
 	for i, s := range l.segs {
 		protected := i == len(l.segs)-1 && !(tail && s.sealed)
-		if s.first < first || s.last > last || protected {
+		if s.firstKey < first || s.lastKey > last || protected {
 			continue
 		}
-		if s.synced != s.end || s.dropping {
+		if s.syncedEnd != s.end || s.dropping {
 			break
 		}
 		p.old = append(p.old, replaced{s, s.info()})
-		p.tail = i == len(l.segs)-1
+		p.includesTail = i == len(l.segs)-1
 	}
 
 	if len(p.old) == 0 {
 		return nil, fmt.Errorf("%w: no sealed segment lies between the keys %d and %d", ErrGone, first, last)
 	}
-	p.next = p.old[0].info.First
+	p.nextKey = p.old[0].info.First
 	return p, nil
 }
 
@@ -83,7 +89,7 @@ func (p *Replacement) Segments() []SegmentInfo {
 }
 
 // SetSegmentBytes lowers the size at which the new segments end from now on. The default is that of the log.
-func (p *Replacement) SetSegmentBytes(n int64) { p.size = min(p.size, n) }
+func (p *Replacement) SetSegmentBytes(n int64) { p.segmentBytes = min(p.segmentBytes, n) }
 
 // Append adds records to the replacement. Keys must increase and lie within the range of the replaced segments; any or
 // all of the old keys may be left out. The caller may reuse the payloads on return. After ErrKeyOrder or ErrTooLarge
@@ -92,7 +98,7 @@ func (p *Replacement) Append(recs ...Record) error {
 	if p.ended {
 		return ErrClosed
 	}
-	if _, err := checkRecords(recs, p.next); err != nil {
+	if _, err := checkRecords(recs, p.nextKey); err != nil {
 		return err
 	}
 
@@ -104,20 +110,20 @@ func (p *Replacement) Append(recs ...Record) error {
 		if err := p.add(&recs[i]); err != nil {
 			return err
 		}
-		p.next = recs[i].Key + 1
+		p.nextKey = recs[i].Key + 1
 	}
 	return nil
 }
 
 // Roll makes the next record begin a new segment, for example to keep records of different ages apart.
-func (p *Replacement) Roll() { p.split = true }
+func (p *Replacement) Roll() { p.rollNext = true }
 
 func (p *Replacement) pos() int64 { return p.off + int64(len(p.buf)) }
 
 func (p *Replacement) add(r *Record) error {
 	size := recordBytes(len(r.Payload))
-	full := (p.pos()+size > p.size && p.pos() > segHeaderBytes) || p.pos()+size > segmentEndMax
-	if p.f == nil || p.split || full {
+	full := (p.pos()+size > p.segmentBytes && p.pos() > segHeaderBytes) || p.pos()+size > segmentEndMax
+	if p.f == nil || p.rollNext || full {
 		if err := p.roll(r.Key); err != nil {
 			return err
 		}
@@ -129,11 +135,11 @@ func (p *Replacement) add(r *Record) error {
 	}
 	n := len(p.buf)
 	p.buf = slices.Grow(p.buf, int(size))[:n+recHeaderBytes]
-	putRecordHeader(p.buf[n:], s.seed, at, r.Key, r.Payload, 0)
+	putRecordHeader(p.buf[n:], s.crcSeed, at, r.Key, r.Payload, 0)
 	p.buf = append(p.buf, r.Payload...)
 	p.buf = append(p.buf, zeroPad[:padded(len(r.Payload))-len(r.Payload)]...)
-	s.last, s.end = r.Key, p.pos()
-	s.index.covered = s.end
+	s.lastKey, s.end = r.Key, p.pos()
+	s.index.indexedEnd = s.end
 	if len(p.buf) >= writeBufBytes {
 		return p.flush()
 	}
@@ -149,8 +155,8 @@ func (p *Replacement) roll(first uint64) error {
 
 	l := p.l
 	l.mu.Lock()
-	l.lastFile++
-	num, hdr := l.lastFile, segHeader{id: l.newID(), base: first, flags: segAfterManifest}
+	l.lastFileNum++
+	num, hdr := l.lastFileNum, segHeader{id: l.newID(), firstKey: first, flags: segAfterManifest}
 	l.mu.Unlock()
 	if n := len(p.segs); n > 0 {
 		hdr.prevID = p.segs[n-1].id
@@ -158,7 +164,7 @@ func (p *Replacement) roll(first uint64) error {
 	}
 
 	s := l.newSegment(num, hdr.id, first)
-	err := p.runTokenlessIO(func() error {
+	err := p.runBackgroundIO(func() error {
 		return l.retryWhileExhausted(func() (err error) {
 			p.f, err = l.flusher.files.pin(&s.file, os.O_CREATE|os.O_EXCL)
 			return err
@@ -168,7 +174,7 @@ func (p *Replacement) roll(first uint64) error {
 		return err
 	}
 
-	s.pinned, s.sealed, p.split = true, true, false
+	s.pinned, s.sealed, p.rollNext = true, true, false
 	p.segs = append(p.segs, s)
 	p.buf = hdr.append(p.buf)
 	p.off = 0
@@ -180,7 +186,7 @@ func (p *Replacement) flush() error {
 	if len(p.buf) == 0 {
 		return nil
 	}
-	err := p.runTokenlessIO(func() error {
+	err := p.runBackgroundIO(func() error {
 		return p.l.retryWhileExhausted(func() error {
 			_, err := p.f.WriteAt(p.buf, p.off)
 			return err
@@ -193,10 +199,10 @@ func (p *Replacement) flush() error {
 	return err
 }
 
-// runTokenlessIO runs I/O on files that are not yet part of the log. Appends and flushes go on, but Close waits. An
+// runBackgroundIO runs I/O on files that are not yet part of the log. Appends and flushes go on, but Close waits. An
 // error poisons the log, unless a resource was exhausted: a replacement needs more space than an append, so appends may
 // still succeed.
-func (p *Replacement) runTokenlessIO(do func() error) error {
+func (p *Replacement) runBackgroundIO(do func() error) error {
 	l := p.l
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -204,17 +210,17 @@ func (p *Replacement) runTokenlessIO(do func() error) error {
 		return err
 	}
 
-	l.tokenlessIO++
+	l.backgroundIO++
 	l.mu.Unlock()
 	err := do()
 	l.mu.Lock()
-	l.tokenlessIO--
+	l.backgroundIO--
 	if l.closed {
 		l.closeCond.Broadcast()
 	}
 	if err != nil && !vfs.Exhausted(err) {
 		l.poisonLocked(err)
-		return l.err
+		return l.poisonErr
 	}
 	return err
 }
@@ -230,7 +236,7 @@ func (p *Replacement) Commit() error {
 
 	err := p.flush()
 	for i := 0; err == nil && i < len(p.segs); i++ {
-		err = p.runTokenlessIO(func() error { return p.segs[i].file.f.Sync() }) // pinned, so it is open
+		err = p.runBackgroundIO(func() error { return p.segs[i].file.f.Sync() }) // pinned, so it is open
 	}
 	if err != nil {
 		p.Abort()
@@ -265,10 +271,10 @@ func (p *Replacement) commitLocked() error {
 
 	i := slices.Index(l.segs, p.old[0].seg)
 	n := len(p.old)
-	if last := p.old[n-1].info.Last; p.tail && p.next != last+1 {
+	if last := p.old[n-1].info.Last; p.includesTail && p.nextKey != last+1 {
 		return fmt.Errorf("%w: the replacement lacks the log's last key, %d", ErrKeyOrder, last)
 	}
-	inRange := i+n < len(l.segs) || (p.tail && i+n == len(l.segs))
+	inRange := i+n < len(l.segs) || (p.includesTail && i+n == len(l.segs))
 	same := i >= 0 && inRange
 	for k := 0; same && k < n; k++ {
 		s := l.segs[i+k]
@@ -279,11 +285,11 @@ func (p *Replacement) commitLocked() error {
 	}
 
 	for _, s := range p.segs {
-		s.synced, s.alloc = s.end, s.end
-		s.firstAppend, s.lastAppend = p.origin(s.first).FirstAppend, p.origin(s.last).LastAppend
+		s.syncedEnd, s.fileSize = s.end, s.end
+		s.firstAppend, s.lastAppend = p.oldSegmentOf(s.firstKey).FirstAppend, p.oldSegmentOf(s.lastKey).LastAppend
 	}
 	segs := slices.Concat(l.segs[:i], p.segs, l.segs[i+n:])
-	l.unclean = true
+	l.needsCleanClose = true
 	l.dirDirty = true
 	if err := l.replaceManifestLocked(l.manifestLocked(segs), 0); err != nil {
 		return err
@@ -294,7 +300,7 @@ func (p *Replacement) commitLocked() error {
 		s.replaced = true
 	}
 	l.segs = segs
-	l.disposeLocked(old)
+	l.dropSegmentsLocked(old)
 	for _, s := range p.segs {
 		s.pinned = false
 		l.flusher.files.unpin(&s.file)
@@ -307,8 +313,8 @@ func (p *Replacement) commitLocked() error {
 	return nil
 }
 
-// origin returns the old segment in whose range a key lies.
-func (p *Replacement) origin(key uint64) *SegmentInfo {
+// oldSegmentOf returns the old segment in whose range a key lies.
+func (p *Replacement) oldSegmentOf(key uint64) *SegmentInfo {
 	return &p.old[sort.Search(len(p.old), func(k int) bool { return p.old[k].info.First > key })-1].info
 }
 
@@ -336,18 +342,18 @@ func (p *Replacement) abortLocked() {
 	l, segs := p.l, p.segs
 	p.end()
 	remove := l.usableLocked() == nil
-	l.tokenlessIO++
+	l.backgroundIO++
 	l.mu.Unlock()
 	for _, s := range segs {
-		l.flusher.files.drop(&s.file)
+		l.flusher.files.closeForGood(&s.file)
 		l.flusher.files.unpin(&s.file)
 		if remove {
-			l.remove(segName(s.num))
+			l.removeFile(segName(s.fileNum))
 		}
 	}
 
 	l.mu.Lock()
-	l.tokenlessIO--
+	l.backgroundIO--
 	if l.closed {
 		l.closeCond.Broadcast()
 	}

@@ -24,7 +24,7 @@ func (l *Log) Roll() error {
 	}
 
 	s.sealed = true // the manifest says so when the next segment has begun
-	if s.alloc != s.end {
+	if s.fileSize != s.end {
 		l.trimFileLocked(s)
 	}
 	return nil

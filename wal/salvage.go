@@ -62,42 +62,42 @@ func Salvage(fsys vfs.FS, dir string, whole func(Record) error, lost func(Loss) 
 	if err != nil {
 		return Salvaged{}, fmt.Errorf("wal: salvage %s: %w", dir, err)
 	}
-	return Salvaged{Next: max(s.next, s.minNextKey), Findings: s.report.Findings, Guessed: s.guessed}, nil
+	return Salvaged{Next: max(s.manifestNextKey, s.minNextKey), Findings: s.report.Findings, Guessed: s.manifestGuessed}, nil
 }
 
 // salvage is one reading of a damaged log.
 type salvage struct {
-	fs         vfs.FS
-	dir        string
-	lock       io.Closer // nil if there is no lock file
-	names      []string
-	segments   []salvageSegment
-	guessed    bool
-	next       uint64 // of the manifest
-	minNextKey uint64 // the least key that the next record may have
-	report     Report
-	buf        []byte
-	onRecord   func(Record) error
-	onLoss     func(Loss) error
+	fs              vfs.FS
+	dir             string
+	lock            io.Closer // nil if there is no lock file
+	fileNames       []string
+	segments        []salvageSegment
+	manifestGuessed bool
+	manifestNextKey uint64 // of the manifest
+	minNextKey      uint64 // the least key that the next record may have
+	report          Report
+	buf             []byte
+	onRecord        func(Record) error
+	onLoss          func(Loss) error
 }
 
-// salvageSegment is a segment to read. If the manifest was guessed, last is not known, and neither is end unless sealed
-// is set.
+// salvageSegment is a segment to read. If the manifest was guessed, lastKey is not known, and neither is end unless
+// sealed is set.
 type salvageSegment struct {
 	manifestEntry
-	detached bool // a segment may be missing before this one: its header names a different predecessor
+	gapBefore bool // a segment may be missing before this one: its header names a different predecessor
 }
 
 func openSalvage(fsys vfs.FS, dir string, lock func(vfs.FS, string) (io.Closer, error)) (_ *salvage, err error) {
 	s := &salvage{fs: cmp.Or(fsys, vfs.OS), dir: dir, buf: make([]byte, scanBufBytes)}
-	if s.names, err = s.fs.ReadDir(dir); err != nil {
+	if s.fileNames, err = s.fs.ReadDir(dir); err != nil {
 		return nil, err
 	}
-	if len(s.names) > 0 && !slices.ContainsFunc(s.names, isLogFile) {
+	if len(s.fileNames) > 0 && !slices.ContainsFunc(s.fileNames, isLogFile) {
 		return nil, errNoLog
 	}
 
-	if slices.Contains(s.names, lockName) {
+	if slices.Contains(s.fileNames, lockName) {
 		if s.lock, err = lock(s.fs, s.path(lockName)); err != nil && !errors.Is(err, errors.ErrUnsupported) {
 			return nil, err
 		}
@@ -142,7 +142,7 @@ func (s *salvage) findSegments() error {
 		return s.guessSegments(missing)
 	}
 
-	s.next = m.next
+	s.manifestNextKey = m.nextKey
 	for _, e := range m.entries {
 		s.segments = append(s.segments, salvageSegment{manifestEntry: e})
 	}
@@ -153,14 +153,14 @@ func (s *salvage) findSegments() error {
 // That is harmless, because scan skips keys that it has already passed.
 func (s *salvage) guessSegments(manifestMissing bool) error {
 	headers := map[uint32]segHeader{}
-	endByID := map[uint64]int64{}
+	endByID := map[uint64]int64{} // where each segment ends, as the header of its successor says
 	severity := Corrupt
 	now := time.Now().UnixMilli()
 	if manifestMissing && s.neverHadManifest() {
 		severity = Torn
 	}
 
-	for _, name := range s.names {
+	for _, name := range s.fileNames {
 		num, ok := parseSegName(name)
 		if !ok || num == 0 {
 			continue
@@ -172,7 +172,7 @@ func (s *salvage) guessSegments(manifestMissing bool) error {
 		b = append(b, make([]byte, segHeaderBytes+recHeaderBytes-len(b))...)
 		h, headerIntact := correctSegHeader(b)
 		if first, ok := parseRecordHeader(b[segHeaderBytes:], seedOf(h.id), segHeaderBytes); ok {
-			h.base = first.key
+			h.firstKey = first.key
 		} else if !headerIntact {
 			s.report.add(severity, name, 0, "the segment's id is lost with its header and the manifest")
 			continue
@@ -181,24 +181,24 @@ func (s *salvage) guessSegments(manifestMissing bool) error {
 			endByID[h.prevID] = h.prevEnd
 		}
 		headers[num] = h
-		s.segments = append(s.segments, salvageSegment{manifestEntry: manifestEntry{file: num, id: h.id, first: h.base, firstAppend: now, lastAppend: now}})
+		s.segments = append(s.segments, salvageSegment{manifestEntry: manifestEntry{fileNum: num, id: h.id, firstKey: h.firstKey, firstAppend: now, lastAppend: now}})
 	}
 
 	s.segments = slices.DeleteFunc(s.segments, func(p salvageSegment) bool { // it followed records that were truncated
-		h := headers[p.file]
+		h := headers[p.fileNum]
 		end, known := endByID[h.prevID]
 		return known && h.prevID != 0 && h.prevEnd > end
 	})
 	slices.SortFunc(s.segments, func(a, b salvageSegment) int {
-		return cmp.Or(cmp.Compare(a.first, b.first), cmp.Compare(b.file, a.file))
+		return cmp.Or(cmp.Compare(a.firstKey, b.firstKey), cmp.Compare(b.fileNum, a.fileNum))
 	})
 	for i := range s.segments {
 		p := &s.segments[i]
 		p.end, p.sealed = endByID[p.id]
-		p.detached = i > 0 && headers[p.file].prevID != s.segments[i-1].id
+		p.gapBefore = i > 0 && headers[p.fileNum].prevID != s.segments[i-1].id
 	}
 
-	if s.guessed = !manifestMissing || len(s.segments) > 0; s.guessed {
+	if s.manifestGuessed = !manifestMissing || len(s.segments) > 0; s.manifestGuessed {
 		s.report.add(severity, manifestName, 0, "it is lost")
 	}
 	return nil

@@ -61,20 +61,20 @@ func repair(dir string, cfg RepairConfig) error {
 	defer s.close()
 
 	r := &repairer{salvage: s, cfg: cfg}
-	for _, name := range s.names {
+	for _, name := range s.fileNames {
 		if num, ok := parseSegName(name); ok {
 			r.lastFile = max(r.lastFile, num)
 		}
 	}
 	for _, p := range s.segments { // a missing file's number stays unused
-		r.lastFile = max(r.lastFile, p.file)
+		r.lastFile = max(r.lastFile, p.fileNum)
 	}
 
 	put := cfg.Put
 	for i := range s.segments {
 		n := len(put)
 		if i+1 < len(s.segments) {
-			n = sort.Search(n, func(j int) bool { return put[j].Key >= s.segments[i+1].first })
+			n = sort.Search(n, func(j int) bool { return put[j].Key >= s.segments[i+1].firstKey })
 		}
 		if put, err = r.repairSegment(s.segments[i], put, n); err != nil {
 			return err
@@ -104,17 +104,17 @@ func (r *repairer) keeps(key uint64) bool { return r.cfg.Keep == nil || r.cfg.Ke
 // repairSegment keeps a segment's file if nothing in it changes, and else rewrites it with the first n of put. It
 // returns the rest of put.
 func (r *repairer) repairSegment(p salvageSegment, put []Record, n int) ([]Record, error) {
-	least := r.minNextKey
+	minKeyBefore := r.minNextKey
 	findings := len(r.report.Findings)
 	changed := n > 0
 	records := 0
 	seen := p
 	r.onRecord = func(rec Record) error {
-		firstLost := records == 0 && rec.Key != p.first
+		firstLost := records == 0 && rec.Key != p.firstKey
 		overlapsPut := len(put) > 0 && put[0].Key <= rec.Key
 		changed = changed || !r.keeps(rec.Key)
 		changed = changed || firstLost || overlapsPut
-		seen.last = rec.Key
+		seen.lastKey = rec.Key
 		records++
 		return nil
 	}
@@ -122,30 +122,30 @@ func (r *repairer) repairSegment(p salvageSegment, put []Record, n int) ([]Recor
 		return nil, err
 	}
 
-	damaged := slices.ContainsFunc(r.report.Findings[findings:], func(f Finding) bool { return f.File == segName(p.file) })
+	damaged := slices.ContainsFunc(r.report.Findings[findings:], func(f Finding) bool { return f.File == segName(p.fileNum) })
 	if changed || damaged || records == 0 {
-		r.minNextKey = least
-		r.replaced = append(r.replaced, p.file)
+		r.minNextKey = minKeyBefore // rewrite scans the segment again
+		r.replaced = append(r.replaced, p.fileNum)
 		return r.rewrite(p, put, n)
 	}
 
 	seen.sealed = true
 	r.entries = append(r.entries, seen.manifestEntry)
-	if p.sealed && !r.guessed {
+	if p.sealed && !r.manifestGuessed {
 		return put, nil
 	}
-	return put, syncSegment(r.fs, r.path(segName(p.file))) // the manifest is about to call it durable
+	return put, syncSegment(r.fs, r.path(segName(p.fileNum))) // the manifest is about to call it durable
 }
 
 // rewrite writes a new segment with the records of p that stay, and with the first n of put and any others that lie
-// between those records. If p.file is 0, only records of put are written.
+// between those records. If p.fileNum is 0, only records of put are written.
 func (r *repairer) rewrite(p salvageSegment, put []Record, n int) ([]Record, error) {
 	if r.lastFile >= math.MaxUint32-1 {
 		return nil, errors.New("no file number is left")
 	}
 
 	r.lastFile++
-	w := segmentWriter{entry: manifestEntry{file: r.lastFile, id: randomID(), sealed: true, firstAppend: p.firstAppend, lastAppend: p.lastAppend}}
+	w := segmentWriter{entry: manifestEntry{fileNum: r.lastFile, id: randomID(), sealed: true, firstAppend: p.firstAppend, lastAppend: p.lastAppend}}
 	name := r.path(segName(r.lastFile))
 	done := 0
 	err := vfs.ReplaceFile(r.fs, name, func(f vfs.File) error {
@@ -159,7 +159,7 @@ func (r *repairer) rewrite(p salvageSegment, put []Record, n int) ([]Record, err
 			}
 			return nil
 		}
-		if p.file != 0 {
+		if p.fileNum != 0 {
 			if err := r.scan(&p); err != nil {
 				return err
 			}
@@ -178,7 +178,7 @@ func (r *repairer) rewrite(p salvageSegment, put []Record, n int) ([]Record, err
 		return put[done:], r.fs.Remove(name)
 	}
 	r.entries = append(r.entries, w.entry)
-	r.minNextKey = max(r.minNextKey, w.entry.last+1)
+	r.minNextKey = max(r.minNextKey, w.entry.lastKey+1)
 	return put[done:], nil
 }
 
@@ -191,27 +191,27 @@ type segmentWriter struct {
 func (w *segmentWriter) add(rec Record) {
 	e := &w.entry
 	if e.end == 0 {
-		header := segHeader{id: e.id, base: rec.Key, flags: segAfterManifest}
+		header := segHeader{id: e.id, firstKey: rec.Key, flags: segAfterManifest}
 		_, _ = w.out.Write(header.append(nil))
-		e.first, e.end = rec.Key, segHeaderBytes
+		e.firstKey, e.end = rec.Key, segHeaderBytes
 	}
 	var header [recHeaderBytes]byte
 	putRecordHeader(header[:], seedOf(e.id), e.end, rec.Key, rec.Payload, 0)
 	for _, b := range [][]byte{header[:], rec.Payload, zeroPad[:padded(len(rec.Payload))-len(rec.Payload)]} {
 		_, _ = w.out.Write(b)
 	}
-	e.last, e.end = rec.Key, e.end+recordBytes(len(rec.Payload))
+	e.lastKey, e.end = rec.Key, e.end+recordBytes(len(rec.Payload))
 }
 
 // commit sets the replaced files aside, switches to the new manifest, and removes what that does not name.
 func (r *repairer) commit() error {
-	m := &manifest{clean: true, next: max(r.next, r.minNextKey), entries: r.entries}
+	m := &manifest{clean: true, nextKey: max(r.manifestNextKey, r.minNextKey), entries: r.entries}
 	if err := m.check(); err != nil {
 		return err
 	}
 
 	var obsolete []string
-	for _, name := range r.names {
+	for _, name := range r.fileNames {
 		if r.obsolete(name) {
 			obsolete = append(obsolete, name)
 		}
@@ -243,9 +243,9 @@ func (r *repairer) obsolete(name string) bool {
 			return false
 		}
 	}
-	at := slices.IndexFunc(r.entries, func(e manifestEntry) bool { return e.file == num })
+	at := slices.IndexFunc(r.entries, func(e manifestEntry) bool { return e.fileNum == num })
 	if segment || at < 0 {
-		superseded := !segment || r.guessed || slices.Contains(r.replaced, num)
+		superseded := !segment || r.manifestGuessed || slices.Contains(r.replaced, num)
 		return at < 0 && superseded
 	}
 	return r.indexDamaged(&r.entries[at])

@@ -27,16 +27,16 @@ type segmentScan struct {
 // scan reports a segment's whole records and its losses. Afterwards p.end is where the records end.
 func (s *salvage) scan(p *salvageSegment) error {
 	k := segmentScan{salvage: s, seg: p, seed: seedOf(p.id), durableEnd: p.end}
-	if p.detached {
+	if p.gapBefore {
 		if err := k.reportLoss(Loss{First: s.minNextKey, Last: s.minNextKey}); err != nil {
 			return err
 		}
 	}
-	s.minNextKey = max(s.minNextKey, p.first)
+	s.minNextKey = max(s.minNextKey, p.firstKey)
 
-	f, size, err := s.open(segName(p.file))
+	f, size, err := s.open(segName(p.fileNum))
 	if errors.Is(err, fs.ErrNotExist) {
-		s.report.add(Corrupt, segName(p.file), 0, "segment named in the manifest is missing")
+		s.report.add(Corrupt, segName(p.fileNum), 0, "segment named in the manifest is missing")
 		return k.reportRestLost()
 	}
 	if err != nil {
@@ -48,26 +48,26 @@ func (s *salvage) scan(p *salvageSegment) error {
 	if p.sealed {
 		k.w.end = min(size, p.end)
 	}
-	b, err := k.w.at(0, int(min(segHeaderBytes, k.w.end)))
+	b, err := k.w.bytesAt(0, int(min(segHeaderBytes, k.w.end)))
 	if err != nil {
 		return err
 	}
-	if h, err := parseSegHeader(b); err != nil || h.id != p.id || h.base != p.first {
-		s.report.add(Corrupt, segName(p.file), 0, "the segment's header is damaged, or is that of another segment")
+	if h, err := parseSegHeader(b); err != nil || h.id != p.id || h.firstKey != p.firstKey {
+		s.report.add(Corrupt, segName(p.fileNum), 0, "the segment's header is damaged, or is that of another segment")
 	}
 
 	if s.indexDamaged(&p.manifestEntry) {
-		s.report.add(Note, indexName(p.file), 0, "the index is damaged")
+		s.report.add(Note, indexName(p.fileNum), 0, "the index is damaged")
 	}
 	return k.scanRecords()
 }
 
 // indexDamaged reports whether a segment has an index file that is of no use.
 func (s *salvage) indexDamaged(e *manifestEntry) bool {
-	if _, exists := slices.BinarySearch(s.names, indexName(e.file)); !exists {
+	if _, exists := slices.BinarySearch(s.fileNames, indexName(e.fileNum)); !exists {
 		return false
 	}
-	b, err := s.readStart(indexName(e.file), indexBytesMax)
+	b, err := s.readStart(indexName(e.fileNum), indexBytesMax)
 	if err == nil {
 		_, err = decodeIndex(b, e.id)
 	}
@@ -96,7 +96,7 @@ func (k *segmentScan) scanRecords() error {
 	}
 
 	if off < k.seg.end {
-		k.report.add(Corrupt, segName(k.seg.file), off, "the records end here, but those up to %d were durable", k.seg.end)
+		k.report.add(Corrupt, segName(k.seg.fileNum), off, "the records end here, but those up to %d were durable", k.seg.end)
 		return k.reportRestLost()
 	}
 	k.seg.end = off
@@ -108,7 +108,7 @@ func (k *segmentScan) scanRecords() error {
 // payload instead of searching it.
 func (k *segmentScan) find(off int64) (int64, recHeader, error) {
 	for at := off; at+recHeaderBytes <= k.w.end; at += recAlign {
-		b, err := k.w.at(at, recHeaderBytes)
+		b, err := k.w.bytesAt(at, recHeaderBytes)
 		if err != nil {
 			return 0, recHeader{}, err
 		}
@@ -145,10 +145,10 @@ func correctRecordHeader(damaged []byte, seed uint32, off int64) (recHeader, boo
 // reportRecord reports the record at off, as whole or as lost.
 func (k *segmentScan) reportRecord(off int64, h recHeader) error {
 	if h.key < k.minNextKey {
-		k.report.add(Note, segName(k.seg.file), off, "key %d is out of order, and left out", h.key)
+		k.report.add(Note, segName(k.seg.fileNum), off, "key %d is out of order, and left out", h.key)
 		return nil
 	}
-	b, err := k.w.at(off+recHeaderBytes, padded(h.len))
+	b, err := k.w.bytesAt(off+recHeaderBytes, padded(h.len))
 	if err != nil {
 		return err
 	}
@@ -185,7 +185,7 @@ func (k *segmentScan) addFinding(off int64, flipped bool, text string) error {
 	if flipped || off < k.durableEnd {
 		severity = Corrupt
 	}
-	k.report.add(severity, segName(k.seg.file), off, "%s", text)
+	k.report.add(severity, segName(k.seg.fileNum), off, "%s", text)
 	return nil
 }
 
@@ -198,7 +198,7 @@ func (k *segmentScan) reportLoss(l Loss) error {
 
 // reportRestLost reports that the segment's remaining records are lost.
 func (k *segmentScan) reportRestLost() error {
-	loss := Loss{First: k.minNextKey, Last: max(k.minNextKey, k.seg.last)}
-	k.minNextKey = max(k.minNextKey, k.seg.last+1)
+	loss := Loss{First: k.minNextKey, Last: max(k.minNextKey, k.seg.lastKey)}
+	k.minNextKey = max(k.minNextKey, k.seg.lastKey+1)
 	return k.reportLoss(loss)
 }

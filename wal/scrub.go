@@ -22,7 +22,7 @@ import (
 func (l *Log) Scrub(from uint64, bytesMax int) (next uint64, verified int64, err error) {
 	r := l.NewReader(from)
 	defer r.Close()
-	if err := r.position(); err == io.EOF {
+	if err := r.advanceToRecord(); err == io.EOF {
 		return from, 0, cmp.Or(l.repairManifest(), io.EOF)
 	} else if errors.Is(err, ErrGone) { // truncated during the search
 		return from, 0, nil
@@ -37,8 +37,8 @@ func (l *Log) Scrub(from uint64, bytesMax int) (next uint64, verified int64, err
 	case l.closed:
 		return from, 0, ErrClosed
 	case err == nil:
-		return last + 1, end - r.off, nil
-	case r.gen != l.gen.Load(): // the file may have been cut or reused
+		return last + 1, end - r.bufOffset, nil
+	case r.generation != l.generation.Load(): // the file may have been cut or reused
 		return from, 0, nil
 	}
 	return from, 0, err
@@ -77,11 +77,11 @@ func (r *Reader) scrub(bytesMax int64) (last uint64, end int64, err error) {
 
 	reason, err := segmentHeaderFault(&w, s)
 	if reason == "" && err == nil {
-		w.end, end = r.limit, r.off
+		w.end, end = r.visibleEnd, r.bufOffset
 	}
-	for reason == "" && err == nil && end < min(r.limit, r.off+bytesMax) {
+	for reason == "" && err == nil && end < min(r.visibleEnd, r.bufOffset+bytesMax) {
 		var h recHeader
-		if h, reason, err = verifyRecord(&w, s.seed, end); reason == "" && err == nil {
+		if h, reason, err = verifyRecord(&w, s.crcSeed, end); reason == "" && err == nil {
 			last, end = h.key, end+h.size()
 		}
 	}
@@ -97,7 +97,7 @@ func (r *Reader) scrub(bytesMax int64) (last uint64, end int64, err error) {
 
 // segmentHeaderFault says what is wrong with the header of a segment's file.
 func segmentHeaderFault(w *fileWindow, s *segment) (reason string, err error) {
-	b, err := w.at(0, segHeaderBytes)
+	b, err := w.bytesAt(0, segHeaderBytes)
 	if err != nil {
 		return "", err
 	}
@@ -113,7 +113,7 @@ func segmentHeaderFault(w *fileWindow, s *segment) (reason string, err error) {
 
 // verifyRecord verifies the record at off; reason says what is wrong with it.
 func verifyRecord(w *fileWindow, seed uint32, off int64) (h recHeader, reason string, err error) {
-	b, err := w.at(off, recHeaderBytes)
+	b, err := w.bytesAt(off, recHeaderBytes)
 	if err != nil {
 		return h, "", err
 	}
@@ -125,7 +125,7 @@ func verifyRecord(w *fileWindow, seed uint32, off int64) (h recHeader, reason st
 		return h, beyondEnd, nil
 	}
 
-	if b, err = w.at(off+recHeaderBytes, int(h.size())-recHeaderBytes); err == nil && !h.payloadOK(b, seed, off) {
+	if b, err = w.bytesAt(off+recHeaderBytes, int(h.size())-recHeaderBytes); err == nil && !h.payloadOK(b, seed, off) {
 		reason = badPayload
 	}
 	return h, reason, err
@@ -155,6 +155,6 @@ func (l *Log) repairManifest() error {
 	}
 	l.log.Warn("wal: writing a damaged manifest anew", "err", damage)
 	l.manifestDirty = true
-	l.changes++
-	return l.waitDurableLocked(l.changes)
+	l.changeCount++
+	return l.waitDurableLocked(l.changeCount)
 }

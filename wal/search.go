@@ -17,7 +17,7 @@ import (
 // searchResult is the result of a search in a segment.
 type searchResult struct {
 	off     int64  // the first record with a key not below the wanted one, or end
-	prev    uint64 // the key of the record before it
+	prevKey uint64 // the key of the record before it
 	hasPrev bool
 }
 
@@ -40,8 +40,8 @@ type fileWindow struct {
 	n   int   // valid bytes in buf
 }
 
-// at returns n bytes at off, which must lie below end; valid until the next call.
-func (w *fileWindow) at(off int64, n int) ([]byte, error) {
+// bytesAt returns n bytes at off, which must lie below end; valid until the next call.
+func (w *fileWindow) bytesAt(off int64, n int) ([]byte, error) {
 	if off >= w.off && off+int64(n) <= w.off+int64(w.n) {
 		return w.buf[off-w.off:][:n], nil
 	}
@@ -73,7 +73,7 @@ func (w *fileWindow) checksum(sum uint32, off, end int64) (uint32, error) {
 		if n <= 0 {
 			n = int64(len(w.buf))
 		}
-		b, err := w.at(off, int(min(n, end-off, int64(len(w.buf)))))
+		b, err := w.bytesAt(off, int(min(n, end-off, int64(len(w.buf)))))
 		if err != nil {
 			return 0, err
 		}
@@ -87,7 +87,7 @@ func (w *fileWindow) checksum(sum uint32, off, end int64) (uint32, error) {
 // index. It reads headers only, and few of them however long the segment is: where the index has a gap, it bisects the
 // gap.
 func search(f vfs.File, s *segment, x sparseIndex, end int64, key uint64) (p searchResult, err error) {
-	lo := indexEntry{s.first, segHeaderBytes}
+	lo := indexEntry{s.firstKey, segHeaderBytes}
 	hi := end
 	i := sort.Search(len(x.entries), func(i int) bool { return x.entries[i].key >= key })
 	if i > 0 {
@@ -96,23 +96,23 @@ func search(f vfs.File, s *segment, x sparseIndex, end int64, key uint64) (p sea
 	if i < len(x.entries) {
 		hi = min(hi, x.entries[i].off)
 	}
-	if x.from <= lo.off && hi <= x.covered {
+	if x.denseStart <= lo.off && hi <= x.indexedEnd {
 		hi = lo.off // the index has no gap here: what makes it wide is one long record
 	}
 
 	buf := scanBufs.Get().(*[]byte)
 	defer scanBufs.Put(buf)
 	w := fileWindow{f: f, end: end, buf: *buf}
-	if lo, err = w.bisect(s.seed, lo, hi, key); err != nil {
+	if lo, err = w.bisect(s.crcSeed, lo, hi, key); err != nil {
 		return p, corruptIfShort(err, s, lo.off)
 	}
 
 	for off := lo.off; off < end; {
-		b, err := w.at(off, recHeaderBytes)
+		b, err := w.bytesAt(off, recHeaderBytes)
 		if err != nil {
 			return p, corruptIfShort(err, s, off)
 		}
-		h, ok := parseRecordHeader(b, s.seed, off)
+		h, ok := parseRecordHeader(b, s.crcSeed, off)
 		if !ok {
 			return p, &CorruptError{File: s.file.name, Offset: off, Reason: "record header checksum mismatch"}
 		}
@@ -123,7 +123,7 @@ func search(f vfs.File, s *segment, x sparseIndex, end int64, key uint64) (p sea
 			p.off = off
 			return p, nil
 		}
-		p.prev, p.hasPrev = h.key, true
+		p.prevKey, p.hasPrev = h.key, true
 		off += h.size()
 	}
 	p.off = end
@@ -153,7 +153,7 @@ func (w *fileWindow) bisect(seed uint32, lo indexEntry, hi int64, key uint64) (i
 // As a further guard against mistaking payload bytes for a record, the following header must be valid too.
 func (w *fileWindow) findRecord(seed uint32, from, to int64) (e indexEntry, ok bool, err error) {
 	for off := from; off+recHeaderBytes <= to; {
-		b, err := w.at(off, int(min(to-off, scanBufBytes)))
+		b, err := w.bytesAt(off, int(min(to-off, scanBufBytes)))
 		if err != nil {
 			return e, false, err
 		}
@@ -187,7 +187,7 @@ func (w *fileWindow) isRecord(seed uint32, off int64) (bool, error) {
 	if off+recHeaderBytes > w.end {
 		return off == w.end, nil
 	}
-	b, err := w.at(off, recHeaderBytes)
+	b, err := w.bytesAt(off, recHeaderBytes)
 	if err != nil {
 		return false, err
 	}

@@ -10,7 +10,7 @@ import (
 
 // An fsync is slow, so concurrent callers share one. At most one flush runs at a time, and the manifest never lists
 // bytes that are not yet durable.
-//  1. A caller notes Log.changes as its target, and waits until Log.durableChanges reaches it.
+//  1. A caller notes Log.changeCount as its target, and waits until Log.durableChanges reaches it.
 //  2. If no flush is running, the caller runs one for all waiters. For SyncAsync, a worker of the Flusher does.
 //  3. The flush syncs the dirty segments, and then writes the manifest if that is out of date.
 //  4. It advances durableChanges, wakes the callers that it covered, and wakes one of the others to run the next flush.
@@ -24,28 +24,31 @@ func (l *Log) Sync() error {
 		return err
 	}
 	l.syncRequested = true
-	return l.waitDurableLocked(l.changes)
+	return l.waitDurableLocked(l.changeCount)
 }
 
 // waitDurableLocked waits until changes up to target are durable, flushing when
 // nobody else does.
 func (l *Log) waitDurableLocked(target uint64) error {
-	l.arrivals++
+	l.syncRequests++
 	for l.durableChanges < target {
 		if err := l.usableLocked(); err != nil {
 			return err
 		}
 		switch {
 		case l.flushing && target <= l.flushTarget:
-			l.waitRoundLocked(l.rounds)
+			l.waitForFlushLocked(l.flushNumber)
 		case l.flushing || l.exclusive:
-			l.waitRoundLocked(l.rounds + 1)
-		case l.leading:
-			l.waitRoundLocked(l.rounds)
+			l.waitForFlushLocked(l.flushNumber + 1)
+		case l.flushStarting:
+			l.waitForFlushLocked(l.flushNumber)
 		default:
-			l.leading = true
-			l.yieldLocked(func() bool { return l.flushing || l.exclusive || l.waiting[l.rounds%2]+1 >= l.syncers })
-			l.leading = false
+			// This caller flushes, after it has let as many callers arrive as the last flush had.
+			l.flushStarting = true
+			l.yieldLocked(func() bool {
+				return l.flushing || l.exclusive || l.flushWaiters[l.flushNumber%2]+1 >= l.expectedSyncers
+			})
+			l.flushStarting = false
 			if !l.flushing && !l.exclusive {
 				_ = l.flushLocked() // the loop finds the error
 			}
@@ -54,11 +57,11 @@ func (l *Log) waitDurableLocked(target uint64) error {
 	return nil
 }
 
-// waitRoundLocked waits for a wake-up from the flush with the number n. Log.rounds is the number of the running flush
-// or, if none is running, of the next.
-func (l *Log) waitRoundLocked(n uint64) {
-	l.waiting[n%2]++
-	l.round[n%2].Wait()
+// waitForFlushLocked waits for a wake-up from the flush with the number n. Log.flushNumber is the number of the running
+// flush or, if none is running, of the next.
+func (l *Log) waitForFlushLocked(n uint64) {
+	l.flushWaiters[n%2]++
+	l.flushDone[n%2].Wait()
 }
 
 // SyncAsync calls done once what was appended before it is durable, or will
@@ -69,7 +72,7 @@ func (l *Log) waitRoundLocked(n uint64) {
 func (l *Log) SyncAsync(done func(synced uint64, err error)) {
 	l.mu.Lock()
 	l.syncRequested = l.syncRequested || !l.closed
-	l.asyncLocked(l.changes, done)
+	l.asyncLocked(l.changeCount, done)
 }
 
 // asyncLocked arranges for done to be called once the changes up to target are durable. It unlocks l.mu.
@@ -80,19 +83,19 @@ func (l *Log) asyncLocked(target uint64, done func(synced uint64, err error)) {
 		done(synced, ErrClosed)
 		return
 	}
-	l.async.push(asyncSync{target, done})
-	l.scheduleLocked()
-	alone := l.flusherClosed
+	l.syncCallbacks.push(asyncSync{target, done})
+	l.scheduleFlushLocked()
+	flusherClosed := l.flusherClosed
 	l.mu.Unlock()
-	if alone {
-		l.serve()
+	if flusherClosed {
+		l.runScheduledFlush()
 	}
 }
 
-// scheduleLocked queues the log with the Flusher if it has callbacks or a flush pending. Work that must wait for a
+// scheduleFlushLocked queues the log with the Flusher if it has callbacks or a flush pending. Work that must wait for a
 // running flush or an exclusive operation is queued when that ends.
-func (l *Log) scheduleLocked() {
-	idle := l.async.empty() && (!l.wantFlush || l.usableLocked() != nil)
+func (l *Log) scheduleFlushLocked() {
+	idle := l.syncCallbacks.empty() && (!l.wantFlush || l.usableLocked() != nil)
 	if l.scheduled || idle {
 		return
 	}
@@ -105,24 +108,24 @@ func (l *Log) scheduleLocked() {
 
 // callbackReadyLocked reports whether the first SyncAsync can be answered.
 func (l *Log) callbackReadyLocked() bool {
-	return !l.async.empty() && (l.async.first().target <= l.durableChanges || l.usableLocked() != nil)
+	return !l.syncCallbacks.empty() && (l.syncCallbacks.first().target <= l.durableChanges || l.usableLocked() != nil)
 }
 
-// serve runs on a worker of the Flusher. It calls the callbacks that are ready, flushes at most once, calls those that
-// the flush completed, and queues the log again if more work has arrived.
-func (l *Log) serve() {
+// runScheduledFlush runs on a worker of the Flusher. It calls the callbacks that are ready, flushes at most once, calls
+// those that the flush completed, and queues the log again if more work has arrived.
+func (l *Log) runScheduledFlush() {
 	l.mu.Lock()
 	l.runCallbacksLocked()
-	wanted := !l.async.empty() || l.wantFlush
-	tokenFree := !l.flushing && !l.exclusive
-	if wanted && tokenFree && l.usableLocked() == nil {
+	wanted := !l.syncCallbacks.empty() || l.wantFlush
+	mayFlush := !l.flushing && !l.exclusive
+	if wanted && mayFlush && l.usableLocked() == nil {
 		_ = l.flushLocked() // a failure poisons the log, which the callbacks report
 		l.runCallbacksLocked()
 	}
 
 	l.saveIndexesLocked()
 	l.scheduled = false
-	l.scheduleLocked()
+	l.scheduleFlushLocked()
 	if !l.scheduled {
 		l.closeCond.Broadcast()
 	}
@@ -132,7 +135,7 @@ func (l *Log) serve() {
 // runCallbacksLocked calls the SyncAsync callbacks whose outcome is known, releasing the lock around each.
 func (l *Log) runCallbacksLocked() {
 	for l.callbackReadyLocked() {
-		s := l.async.pop()
+		s := l.syncCallbacks.pop()
 		synced := l.syncedKey
 		err := error(nil)
 		if s.target > l.durableChanges {
@@ -151,63 +154,63 @@ type dirtySegment struct {
 }
 
 // flushLocked makes everything visible durable: the files with unsynced bytes, then the manifest if it has to name new
-// segments or forget old ones. Neither l.flushing nor l.exclusive may be set. It takes the flushing token, and releases
+// segments or forget old ones. Neither l.flushing nor l.exclusive may be set. It sets l.flushing, and releases
 // the lock during I/O.
 func (l *Log) flushLocked() error {
 	l.flushing = true
-	l.flushTarget = l.changes
+	l.flushTarget = l.changeCount
 	err := l.runFlushLocked()
 	l.flushing = false
 	if err != nil {
 		l.poisonLocked(err)
 	}
 
-	now, next := l.rounds%2, (l.rounds+1)%2
-	l.syncers = 1 + l.waiting[now] + l.waiting[next]
-	l.round[now].Broadcast()
-	l.waiting[now] = 0
-	if l.waiting[next] > 0 {
-		l.round[next].Signal() // one of them leads the next
-		l.waiting[next]--
+	now, next := l.flushNumber%2, (l.flushNumber+1)%2
+	l.expectedSyncers = 1 + l.flushWaiters[now] + l.flushWaiters[next]
+	l.flushDone[now].Broadcast()
+	l.flushWaiters[now] = 0
+	if l.flushWaiters[next] > 0 {
+		l.flushDone[next].Signal() // the woken caller runs the next flush
+		l.flushWaiters[next]--
 	}
 
-	l.rounds++
+	l.flushNumber++
 	if l.exclusive {
 		l.idleCond.Broadcast()
 	}
-	l.scheduleLocked()
+	l.scheduleFlushLocked()
 	return err
 }
 
 // flushAllLocked flushes for a caller that has exclusive access to the log. A failure poisons the log.
 func (l *Log) flushAllLocked() error {
-	if l.err != nil {
-		return l.err
+	if l.poisonErr != nil {
+		return l.poisonErr
 	}
-	if l.durableChanges == l.changes && !l.manifestDirty {
+	if l.durableChanges == l.changeCount && !l.manifestDirty {
 		return nil
 	}
 	if err := l.runFlushLocked(); err != nil {
 		l.poisonLocked(err)
-		return l.err
+		return l.poisonErr
 	}
 	return nil
 }
 
 // runFlushLocked performs a flush. The caller has set l.flushing, or has exclusive access to the log.
 func (l *Log) runFlushLocked() error {
-	target := l.changes
+	target := l.changeCount
 	var one [1]dirtySegment
 	dirty := one[:0]
 	for _, s := range l.segs {
-		if s.end != s.synced && !s.dropping {
+		if s.end != s.syncedEnd && !s.dropping {
 			dirty = append(dirty, dirtySegment{s, s.end})
 		}
 	}
 	last := uint64(0)
 	hasLast := len(l.segs) > 0
 	if hasLast {
-		last = l.segs[len(l.segs)-1].last
+		last = l.segs[len(l.segs)-1].lastKey
 	}
 
 	var m *manifest
@@ -231,10 +234,11 @@ func (l *Log) runFlushLocked() error {
 	active := l.activeLocked()
 	tooManyOpen := false
 	for _, d := range dirty {
-		l.syncBytes += (min(d.end-d.seg.synced, syncsAveraged*bulkSyncBytes) - l.syncBytes) / syncsAveraged
-		d.seg.synced = d.end
+		// Update the moving average. One large sync counts only up to a limit.
+		l.averageSyncBytes += (min(d.end-d.seg.syncedEnd, syncsAveraged*bulkSyncBytes) - l.averageSyncBytes) / syncsAveraged
+		d.seg.syncedEnd = d.end
 		if d.seg.end == d.end && !(l.writing && d.seg == active) {
-			tooManyOpen = l.flusher.files.releaseHold(&d.seg.file)
+			tooManyOpen = l.flusher.files.markSynced(&d.seg.file)
 		}
 	}
 	if m != nil {
@@ -263,7 +267,7 @@ func (l *Log) syncFiles(dirty []dirtySegment, m *manifest, dirDirty bool) error 
 	if m == nil {
 		return nil
 	}
-	if !l.hasDir { // only the holder of the token changes it
+	if !l.hasDir { // only the running flush changes it
 		if err := l.retryWhileExhausted(l.makeDir); err != nil {
 			return err
 		}
@@ -283,11 +287,11 @@ func (l *Log) writeManifest(m *manifest) error {
 
 // manifestLocked describes segments as they are now.
 func (l *Log) manifestLocked(segs []*segment) *manifest {
-	m := &manifest{next: l.next, entries: make([]manifestEntry, len(segs))}
+	m := &manifest{nextKey: l.nextKey, entries: make([]manifestEntry, len(segs))}
 	for i, s := range segs {
 		m.entries[i] = manifestEntry{
-			file: s.num, sealed: s.sealed, id: s.id,
-			first: s.first, last: s.last, end: s.end, firstAppend: s.firstAppend, lastAppend: s.lastAppend,
+			fileNum: s.fileNum, sealed: s.sealed, id: s.id,
+			firstKey: s.firstKey, lastKey: s.lastKey, end: s.end, firstAppend: s.firstAppend, lastAppend: s.lastAppend,
 		}
 	}
 	return m
@@ -303,7 +307,7 @@ func (l *Log) replaceManifestLocked(m *manifest, drops int) error {
 	l.mu.Lock()
 	if err != nil {
 		l.poisonLocked(err)
-		return l.err
+		return l.poisonErr
 	}
 	l.manifestWrittenLocked(drops)
 	return nil
@@ -314,64 +318,65 @@ func (l *Log) replaceManifestLocked(m *manifest, drops int) error {
 func (l *Log) manifestWrittenLocked(drops int) {
 	l.hasDir, l.hasManifest, l.indexDue = true, true, true
 	if drops > 0 {
-		l.disposeLocked(l.segs[:drops])
+		l.dropSegmentsLocked(l.segs[:drops])
 		// A new array: a flush may be looking at the old one.
 		l.segs = append([]*segment(nil), l.segs[drops:]...)
 	}
 	l.removeDroppedFilesLocked()
 }
 
-// disposeLocked drops segments that the manifest no longer lists. It keeps one file for recycling, if no read is using
-// it. In memory it keeps none, because a new file is free there and an old one takes up memory.
-func (l *Log) disposeLocked(segs []*segment) {
+// dropSegmentsLocked drops segments that the manifest no longer lists. It keeps one file for recycling, if no read is
+// using it. In memory it keeps none, because a new file is free there and an old one takes up memory.
+func (l *Log) dropSegmentsLocked(segs []*segment) {
 	for _, s := range segs {
 		s.dropped, s.droppedAtHead = true, s.dropping
 		l.segsToClose = append(l.segsToClose, s)
 		inUse := s.activeReads != 0 || s.sentByKernel
 		if l.spareFile == 0 && !inUse && !l.inMemory {
-			l.spareFile, l.spareSince = s.num, l.now()
+			l.spareFile, l.spareSince = s.fileNum, l.now()
 		} else {
-			l.filesToRemove = append(l.filesToRemove, s.num)
+			l.filesToRemove = append(l.filesToRemove, s.fileNum)
 		}
 	}
-	l.gen.Add(1)
+	l.generation.Add(1)
 	l.wakeReadersLocked()
 }
 
 // removeDroppedFilesLocked closes and removes the files of dropped segments, releasing the lock meanwhile. The caller
-// holds a token. A failed removal is harmless: the manifest does not list the file, and the next Open finds it again.
+// is flushing or has exclusive access. A failed removal is harmless: the manifest does not list the file, and the next
+// Open finds it again.
 func (l *Log) removeDroppedFilesLocked() {
-	doomed, surplus := l.segsToClose, l.filesToRemove
-	if len(doomed)+len(surplus)+len(l.staleIndexes) == 0 {
+	toClose, toRemove := l.segsToClose, l.filesToRemove
+	if len(toClose)+len(toRemove)+len(l.staleIndexes) == 0 {
 		return
 	}
 
 	l.segsToClose, l.filesToRemove = nil, nil
-	for _, s := range doomed {
-		l.forgetIndexLocked(s.num)
+	for _, s := range toClose {
+		l.forgetIndexLocked(s.fileNum)
 	}
-	for _, num := range surplus {
+	for _, num := range toRemove {
 		l.forgetIndexLocked(num)
 	}
 	stale := l.staleIndexes
 	l.staleIndexes = nil
 
 	l.mu.Unlock()
-	for _, s := range doomed {
-		l.flusher.files.drop(&s.file)
+	for _, s := range toClose {
+		l.flusher.files.closeForGood(&s.file)
 	}
-	for _, num := range surplus {
-		l.remove(segName(num))
+	for _, num := range toRemove {
+		l.removeFile(segName(num))
 	}
 	for _, num := range stale {
-		l.remove(indexName(num))
+		l.removeFile(indexName(num))
 	}
 	l.mu.Lock()
 }
 
-// remove removes a file of the log. The caller must not hold the lock. If a segment's file cannot be removed, the log
-// tries again after the next manifest, and in Purge.
-func (l *Log) remove(base string) {
+// removeFile removes a file of the log. The caller must not hold the lock. If a segment's file cannot be removed, the
+// log tries again after the next manifest, and in Purge.
+func (l *Log) removeFile(base string) {
 	name := filepath.Join(l.dir, base)
 	if err := l.fs.Remove(name); err != nil {
 		l.log.Warn("wal: a file that is no longer needed stays", "file", name, "err", err)
@@ -446,10 +451,10 @@ func (l *Log) Checkpoint() error {
 	for l.exclusive && !l.closed {
 		l.writeCond.Wait()
 	}
-	if err := l.usableLocked(); err != nil || !l.unclean {
+	if err := l.usableLocked(); err != nil || !l.needsCleanClose {
 		return err
 	}
 	l.manifestDirty = true
-	l.changes++
-	return l.waitDurableLocked(l.changes)
+	l.changeCount++
+	return l.waitDurableLocked(l.changeCount)
 }

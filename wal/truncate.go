@@ -21,9 +21,9 @@ func (l *Log) TruncateAfter(key uint64) error {
 	}
 
 	n := len(l.segs)
-	nothingAbove := l.next <= key+1
+	nothingAbove := l.nextKey <= key+1
 	if n > 0 {
-		nothingAbove = l.segs[n-1].last <= key
+		nothingAbove = l.segs[n-1].lastKey <= key
 	}
 	if key >= KeyMax || nothingAbove {
 		return nil
@@ -34,41 +34,41 @@ func (l *Log) TruncateAfter(key uint64) error {
 		return err
 	}
 
-	keep := sort.Search(len(l.segs), func(i int) bool { return l.segs[i].first > key })
+	keep := sort.Search(len(l.segs), func(i int) bool { return l.segs[i].firstKey > key })
 	m := l.manifestLocked(l.segs[:keep])
-	m.next = min(l.next, key+1)
+	m.nextKey = min(l.nextKey, key+1)
 	var cut *segment
 	if keep > 0 {
-		if s := l.segs[keep-1]; s.last > key {
+		if s := l.segs[keep-1]; s.lastKey > key {
 			cut = s
 			p, err := l.locateLocked(s, key+1)
 			if err != nil {
 				return err
 			}
 			e := &m.entries[keep-1]
-			e.last, e.end = p.prev, p.off
+			e.lastKey, e.end = p.prevKey, p.off
 		}
 		m.entries[keep-1].sealed = true
-		m.next = m.entries[keep-1].last + 1
+		m.nextKey = m.entries[keep-1].lastKey + 1
 	}
 
-	l.unclean = true
+	l.needsCleanClose = true
 	if err := l.replaceManifestLocked(m, 0); err != nil {
 		return err
 	}
 
-	l.disposeLocked(l.segs[keep:])
+	l.dropSegmentsLocked(l.segs[keep:])
 	l.segs = append([]*segment(nil), l.segs[:keep]...)
-	l.next = m.next
+	l.nextKey = m.nextKey
 	l.hasSynced = keep > 0
 	l.syncedKey = 0
 	if keep > 0 {
 		e := m.entries[keep-1]
 		s := l.segs[keep-1]
 		s.noteStaleBytesLocked(l.now())
-		s.last, s.end, s.synced, s.sealed = e.last, e.end, e.end, true
-		s.index.cut(s.end)
-		l.syncedKey = s.last
+		s.lastKey, s.end, s.syncedEnd, s.sealed = e.lastKey, e.end, e.end, true
+		s.index.truncate(s.end)
+		l.syncedKey = s.lastKey
 	}
 
 	l.removeDroppedFilesLocked()
@@ -91,7 +91,7 @@ func (l *Log) TruncateBefore(key uint64) error {
 		return err
 	}
 	n := 0
-	for n < len(l.segs)-1 && l.segs[n].last < key {
+	for n < len(l.segs)-1 && l.segs[n].lastKey < key {
 		l.segs[n].dropping = true
 		n++
 	}
@@ -100,9 +100,9 @@ func (l *Log) TruncateBefore(key uint64) error {
 		return nil
 	}
 	l.manifestDirty = true
-	l.unclean = true
-	l.changes++
-	return l.waitDurableLocked(l.changes)
+	l.needsCleanClose = true
+	l.changeCount++
+	return l.waitDurableLocked(l.changeCount)
 }
 
 // Reset removes all records and sets Next. The change is durable on return. After a crash the log is either unchanged
@@ -117,23 +117,23 @@ func (l *Log) Reset(next uint64) error {
 	if err := l.usableLocked(); err != nil {
 		return err
 	}
-	if len(l.segs) == 0 && l.next == next {
+	if len(l.segs) == 0 && l.nextKey == next {
 		return nil
 	}
 
-	l.unclean = true
-	if err := l.replaceManifestLocked(&manifest{next: next}, 0); err != nil {
+	l.needsCleanClose = true
+	if err := l.replaceManifestLocked(&manifest{nextKey: next}, 0); err != nil {
 		return err
 	}
 
 	for _, s := range l.segs {
 		s.dropping = false // so that even a reader at the segment's end gets ErrGone
 	}
-	l.disposeLocked(l.segs)
+	l.dropSegmentsLocked(l.segs)
 	l.segs = nil
-	l.next = next
-	l.refused = nil
-	l.durableChanges = l.changes
+	l.nextKey = next
+	l.rollbackErr = nil
+	l.durableChanges = l.changeCount
 	l.wantFlush = false
 	l.hasSynced, l.syncedKey = false, 0
 	l.removeDroppedFilesLocked()

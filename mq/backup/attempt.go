@@ -33,9 +33,9 @@ type attempt struct {
 	cfg    *Config
 	number int
 
-	brokers  []*broker // the brokers that have pinned their logs
-	catalog  *restore.Catalog
-	accepted bool // the cut is consistent, and its records are being read
+	brokers     []*broker // the brokers that have pinned their logs
+	catalog     *restore.Catalog
+	cutAccepted bool // the cut is consistent, and its records are being read
 }
 
 // section is a partition of the cut.
@@ -54,24 +54,26 @@ func (a *attempt) run(ctx context.Context) error {
 		return err
 	}
 
-	source := a.brokers[a.number%len(a.brokers)]
-	for ready := !source.begun.Copies; !ready; {
-		if ready, err = askJSON[bool](source, backupwire.Args{Op: backupwire.Copy}); err != nil {
+	// Each attempt takes the znodes from another broker. A broker whose ensemble runs in other processes must first
+	// copy the tree, which may take several requests.
+	znodeBroker := a.brokers[a.number%len(a.brokers)]
+	for ready := !znodeBroker.beginResponse.Copies; !ready; {
+		if ready, err = requestJSON[bool](znodeBroker, backupwire.Args{Op: backupwire.Copy}); err != nil {
 			return err
 		}
 	}
-	if err := errors.Join(askAll(leaders, func(b *broker) error { _, err := b.ask(backupwire.Args{Op: backupwire.Hold}); return err })...); err != nil {
+	if err := errors.Join(onEachBroker(leaders, func(b *broker) error { _, err := b.request(backupwire.Args{Op: backupwire.Hold}); return err })...); err != nil {
 		return err
 	}
 
-	header, err := askJSON[backupfile.Header](source, backupwire.Args{Op: backupwire.Snapshot})
+	header, err := requestJSON[backupfile.Header](znodeBroker, backupwire.Args{Op: backupwire.Snapshot})
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(askAll(leaders, (*broker).cut)...); err != nil {
+	if err := errors.Join(onEachBroker(leaders, (*broker).readLogEnds)...); err != nil {
 		return err
 	}
-	if err := a.copyZnodes(source, &header); err != nil {
+	if err := a.copyZnodes(znodeBroker, &header); err != nil {
 		return err
 	}
 
@@ -79,7 +81,7 @@ func (a *attempt) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	a.accepted = true
+	a.cutAccepted = true
 	done := int64(0)
 	for i := range sections {
 		if err := a.copySection(&sections[i], done); err != nil {
@@ -90,8 +92,8 @@ func (a *attempt) run(ctx context.Context) error {
 	return nil
 }
 
-// askAll calls ask for all brokers at once.
-func askAll(brokers []*broker, ask func(*broker) error) []error {
+// onEachBroker calls ask for all brokers at once.
+func onEachBroker(brokers []*broker, ask func(*broker) error) []error {
 	errs := make([]error, len(brokers))
 	var wg sync.WaitGroup
 	for i, b := range brokers {
@@ -109,7 +111,7 @@ func (a *attempt) begin(ctx context.Context) (leaders []*broker, _ error) {
 	defer cancel()
 	cluster, err := a.client.Cluster(asking)
 	if errors.Is(err, mq.ErrClosed) {
-		return nil, fatal{err}
+		return nil, fatalError{err}
 	} else if err != nil {
 		return nil, err
 	}
@@ -119,15 +121,15 @@ func (a *attempt) begin(ctx context.Context) (leaders []*broker, _ error) {
 		all = append(all, &broker{BrokerInfo: b})
 	}
 	args := backupwire.Args{Op: backupwire.Begin, KeepMillis: max(a.cfg.KeepMax.Milliseconds(), 1), KeepBytes: a.cfg.KeepBytesMax}
-	errs := askAll(all, func(b *broker) (err error) {
+	errs := onEachBroker(all, func(b *broker) (err error) {
 		if err = b.connect(ctx, &cfg); err == nil {
-			b.begun, err = askJSON[backupwire.Begun](b, args)
+			b.beginResponse, err = requestJSON[backupwire.Begun](b, args)
 		}
 		return err
 	})
 
 	for i, b := range all {
-		if _, ends := errors.AsType[fatal](errs[i]); ends {
+		if _, isFatal := errors.AsType[fatalError](errs[i]); isFatal {
 			return nil, errs[i]
 		} else if errs[i] == nil {
 			a.brokers = append(a.brokers, b)
@@ -138,10 +140,10 @@ func (a *attempt) begin(ctx context.Context) (leaders []*broker, _ error) {
 	}
 
 	for _, b := range a.brokers {
-		if b.begun.Missing != "" {
-			return nil, fmt.Errorf("%s has no leader that serves it", b.begun.Missing)
+		if b.beginResponse.Missing != "" {
+			return nil, fmt.Errorf("%s has no leader that serves it", b.beginResponse.Missing)
 		}
-		for _, id := range b.begun.Leaders {
+		for _, id := range b.beginResponse.Leaders {
 			if leader := a.broker(id); leader == nil {
 				return nil, errors.Join(append(errs, fmt.Errorf("broker %d leads partitions, and does not take part", id))...)
 			} else if !slices.Contains(leaders, leader) {
@@ -152,7 +154,7 @@ func (a *attempt) begin(ctx context.Context) (leaders []*broker, _ error) {
 	return leaders, nil
 }
 
-// broker returns a broker that has begun, or nil.
+// broker returns a broker that has pinned its logs, or nil.
 func (a *attempt) broker(id int32) *broker {
 	if i := slices.IndexFunc(a.brokers, func(b *broker) bool { return b.ID == id }); i >= 0 {
 		return a.brokers[i]
@@ -164,18 +166,18 @@ func (a *attempt) broker(id int32) *broker {
 // repairs.
 func asFatal(err error) error {
 	if err != nil {
-		return fatal{err}
+		return fatalError{err}
 	}
 	return nil
 }
 
-func (a *attempt) copyZnodes(source *broker, h *backupfile.Header) error {
+func (a *attempt) copyZnodes(znodeBroker *broker, h *backupfile.Header) error {
 	a.catalog = restore.NewCatalog(h)
 	if err := backupfile.JSON(a.out, backupfile.KindHeader, h); err != nil {
 		return asFatal(err)
 	}
 	for {
-		znodes, err := source.ask(backupwire.Args{Op: backupwire.Znodes})
+		znodes, err := znodeBroker.request(backupwire.Args{Op: backupwire.Znodes})
 		if err != nil || len(znodes) == 0 {
 			return err
 		}
@@ -192,9 +194,9 @@ func (a *attempt) matchSections() ([]section, error) {
 	for _, name := range slices.Sorted(maps.Keys(a.catalog.Topics)) {
 		t := a.catalog.Topics[name]
 		for i := range int32(len(t.Replicas)) {
-			state, led := t.States[i]
+			state, hasState := t.States[i]
 			part := backupwire.Part{Topic: t.ID, Index: i}
-			if !led { // unless its znodes were being deleted while they were read, it has never had a leader
+			if !hasState { // unless its znodes were being deleted while they were read, it has never had a leader
 				if slices.ContainsFunc(a.brokers, func(b *broker) bool { _, listed := b.logs[part]; return listed }) {
 					return nil, fmt.Errorf("%s-%d is being deleted", name, i)
 				}
@@ -205,7 +207,7 @@ func (a *attempt) matchSections() ([]section, error) {
 			if s.leader == nil || s.leader.logs == nil {
 				return nil, fmt.Errorf("%s-%d has no leader that took part in the cut", name, i)
 			}
-			// A partition that its first leader does not list is newer than the hold, and so empty.
+			// A partition that its first leader does not list is newer than the pause of appends, and so empty.
 			if s.log = s.leader.logs[part]; s.log.Problem != "" || s.log.Epoch != state.LeaderEpoch {
 				return nil, fmt.Errorf("%s-%d: %s", name, i, cmp.Or(s.log.Problem, "its leader has changed"))
 			}
@@ -226,7 +228,7 @@ func (a *attempt) matchSections() ([]section, error) {
 func (a *attempt) copySection(s *section, done int64) (err error) {
 	described := s.Section
 	if s.log.HasProducers {
-		if described.Producers, err = s.leader.ask(backupwire.Args{Op: backupwire.Producers, Part: s.log.Part}); err != nil {
+		if described.Producers, err = s.leader.request(backupwire.Args{Op: backupwire.Producers, Part: s.log.Part}); err != nil {
 			return err
 		}
 	}
@@ -235,7 +237,7 @@ func (a *attempt) copySection(s *section, done int64) (err error) {
 	}
 
 	for next := s.Start; next < s.End; {
-		batches, err := s.leader.ask(backupwire.Args{Op: backupwire.Batches, Part: s.log.Part, From: next})
+		batches, err := s.leader.request(backupwire.Args{Op: backupwire.Batches, Part: s.log.Part, From: next})
 		if err != nil {
 			return err
 		}
@@ -260,8 +262,8 @@ func (a *attempt) copySection(s *section, done int64) (err error) {
 	return nil
 }
 
-func askJSON[T any](b *broker, args backupwire.Args) (value T, err error) {
-	body, err := b.ask(args)
+func requestJSON[T any](b *broker, args backupwire.Args) (value T, err error) {
+	body, err := b.request(args)
 	if err == nil {
 		err = json.Unmarshal(body, &value)
 	}

@@ -25,9 +25,9 @@ import (
 // broker is an attempt's connection to a broker, and what the broker has reported.
 type broker struct {
 	mq.BrokerInfo
-	conn  *peer.Conn
-	begun backupwire.Begun                   // the response to Begin
-	logs  map[backupwire.Part]backupwire.Log // nil unless it has held appends for the cut
+	conn          *peer.Conn
+	beginResponse backupwire.Begun                   // the response to Begin
+	logs          map[backupwire.Part]backupwire.Log // the ends of the logs that it leads; nil until readLogEnds
 }
 
 // connect makes a connection that is closed when ctx ends.
@@ -71,7 +71,7 @@ func (b *broker) connect(ctx context.Context, cfg *mq.ClientConfig) (err error) 
 		return mq.Error(versions.ErrorCode)
 	}
 	if !slices.ContainsFunc(versions.ApiKeys, func(k kmsg.ApiVersionsResponseApiKey) bool { return k.ApiKey == backupwire.Key }) {
-		return fatal{fmt.Errorf("%w: a backup needs a release of vivarium that has backups on every broker", mq.ErrUnsupportedVersion)}
+		return fatalError{fmt.Errorf("%w: a backup needs a release of vivarium that has backups on every broker", mq.ErrUnsupportedVersion)}
 	}
 	if cfg.SASL == nil {
 		return nil
@@ -79,13 +79,13 @@ func (b *broker) connect(ctx context.Context, cfg *mq.ClientConfig) (err error) 
 
 	err = b.conn.LogIn(dialing, sasl.NewClient((*sasl.Login)(cfg.SASL)))
 	if refused, ok := errors.AsType[*sasl.RefusedError](err); ok {
-		return fatal{fmt.Errorf("%w: %s", mq.Error(refused.Code), refused.Text)}
+		return fatalError{fmt.Errorf("%w: %s", mq.Error(refused.Code), refused.Text)}
 	}
 	return err
 }
 
-// ask returns the body of the response, which is valid until the next request.
-func (b *broker) ask(args backupwire.Args) ([]byte, error) {
+// request returns the body of the response, which is valid until the next request.
+func (b *broker) request(args backupwire.Args) ([]byte, error) {
 	wait := b.conn.Patience
 	if args.Op == backupwire.Cut {
 		wait += backupwire.CommitWait
@@ -100,15 +100,15 @@ func (b *broker) ask(args backupwire.Args) ([]byte, error) {
 	case kerr.None:
 		return resp.Body, nil
 	case kerr.ClusterAuthorizationFailed, kerr.PolicyViolation:
-		return nil, fatal{fmt.Errorf("broker %d: %w: %.1000s", b.ID, mq.Error(resp.Code), resp.Body)}
+		return nil, fatalError{fmt.Errorf("broker %d: %w: %.1000s", b.ID, mq.Error(resp.Code), resp.Body)}
 	default:
 		return nil, fmt.Errorf("broker %d: %.1000s", b.ID, resp.Body)
 	}
 }
 
-// cut asks for the ends of the logs, which lets appends go on.
-func (b *broker) cut() error {
-	logs, err := askJSON[[]backupwire.Log](b, backupwire.Args{Op: backupwire.Cut})
+// readLogEnds asks for the ends of the logs, which lets appends go on.
+func (b *broker) readLogEnds() error {
+	logs, err := requestJSON[[]backupwire.Log](b, backupwire.Args{Op: backupwire.Cut})
 	b.logs = make(map[backupwire.Part]backupwire.Log, len(logs))
 	for _, l := range logs {
 		b.logs[l.Part] = l

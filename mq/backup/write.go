@@ -37,10 +37,10 @@ const restartsMax = 5
 
 var cutBackoff = retry.Backoff{First: 20 * time.Millisecond, Max: 2 * time.Second}
 
-// fatal is an error after which a backup does not begin again.
-type fatal struct{ error }
+// fatalError is an error after which a backup does not begin again.
+type fatalError struct{ error }
 
-func (e fatal) Unwrap() error { return e.error }
+func (e fatalError) Unwrap() error { return e.error }
 
 // Write writes a backup of the client's cluster to w, while the cluster goes on. It makes connections of its own, with
 // the client's configuration. Its memory grows with the largest batch and the number of partitions only. w is written
@@ -85,21 +85,21 @@ func tryCuts(ctx context.Context, client *mq.Client, out *backupfile.Writer, cfg
 		}
 
 		failures++
-		if a.accepted {
+		if a.cutAccepted {
 			since = time.Now()
 			failures = 1
 			restarts++
 		}
-		switch _, ends := errors.AsType[fatal](err); {
+		switch _, isFatal := errors.AsType[fatalError](err); {
 		case ctx.Err() != nil:
 			return Info{}, context.Cause(ctx)
-		case ends:
+		case isFatal:
 			return Info{}, err
 		case restarts > restartsMax:
 			return Info{}, fmt.Errorf("it was interrupted %d times: %w", restarts, err)
 		case time.Since(since) >= cfg.Timeout:
 			return Info{}, fmt.Errorf("no cut within %v: %w", cfg.Timeout, err)
-		case a.accepted:
+		case a.cutAccepted:
 			cmp.Or(cfg.Logger, client.Config().Logger).Warn("the backup begins again, with a new cut", "err", err)
 		}
 		if retry.Sleep(ctx, retry.Jitter(cutBackoff.Delay(failures), rng.Int64N)) != nil {

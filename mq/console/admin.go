@@ -56,7 +56,7 @@ func (be *backend) serveCreate(w http.ResponseWriter, r *http.Request) error {
 	if err := client.CreateTopic(ctx, spec); err != nil {
 		return err
 	}
-	reply(w, struct{}{})
+	replyJSON(w, struct{}{})
 	return nil
 }
 
@@ -92,7 +92,7 @@ func (be *backend) serveSetting(w http.ResponseWriter, r *http.Request) error {
 	}
 	if err == nil {
 		be.settingsChanged.Add(1)
-		reply(w, struct{}{})
+		replyJSON(w, struct{}{})
 	}
 	return err
 }
@@ -112,7 +112,7 @@ func (be *backend) findGroup(ctx context.Context, name string) (*group, error) {
 		return nil, err
 	}
 	if s.groups[name] == nil {
-		return nil, refuse(http.StatusNotFound, "there is no group %q", name)
+		return nil, statusError(http.StatusNotFound, "there is no group %q", name)
 	}
 	return s.groups[name], nil
 }
@@ -158,9 +158,9 @@ func (be *backend) serveReset(w http.ResponseWriter, r *http.Request) error {
 	}
 
 	if errors.Is(err, mq.ErrNonEmptyGroup) || errors.Is(err, mq.ErrUnknownMemberID) {
-		return refuse(http.StatusConflict, "the group has members: stop them first")
+		return statusError(http.StatusConflict, "the group has members: stop them first")
 	} else if err == nil {
-		reply(w, map[string]int{"partitions": len(offsets)})
+		replyJSON(w, map[string]int{"partitions": len(offsets)})
 	}
 	return err
 }
@@ -188,19 +188,19 @@ func (in *resetRequest) offsets(ctx context.Context, client *mq.Client) (map[mq.
 		since = at
 	}
 
-	readOffsetRanges(ctx, client, t.parts, since)
+	readOffsetRanges(ctx, client, t.partitionList, since)
 	offsets := map[mq.TopicPartition]int64{}
-	for _, p := range t.parts {
-		offsets[p.name()] = int64(p.Start)
+	for _, p := range t.partitionList {
+		offsets[p.topicPartition()] = int64(p.Start)
 		switch {
 		case !p.hasFreshOffsets():
 			return nil, errNoLeader(p)
 		case in.To == "latest":
-			offsets[p.name()] = int64(p.End)
+			offsets[p.topicPartition()] = int64(p.End)
 		case in.To == "offset" && (jsonInt64(at) < p.Start || jsonInt64(at) > p.End):
 			return nil, badRequest("partition %d has the offsets %d to %d, not %d", p.Partition, p.Start, p.End, at)
 		case in.To == "offset":
-			offsets[p.name()] = at
+			offsets[p.topicPartition()] = at
 		}
 	}
 	return offsets, nil

@@ -107,7 +107,7 @@ func (be *backend) amqpPage(ctx context.Context, query url.Values) (any, error) 
 	}
 
 	if err := be.countAMQPQueues(ctx, page.Queues.Items); err != nil {
-		page.Problems = append(page.Problems, "The messages cannot be counted: "+errorText(explainCount(err)))
+		page.Problems = append(page.Problems, "The messages cannot be counted: "+errorText(explainCountError(err)))
 	}
 	return page, nil
 }
@@ -139,7 +139,7 @@ func amqpRoots(ctx context.Context, client *zk.Client) (roots []string, _ error)
 	}
 
 	slices.Sort(names)
-	names = slices.Compact(slices.Sorted(slices.Values(append(firstOf(names, listMax), "amqp"))))
+	names = slices.Compact(slices.Sorted(slices.Values(append(firstN(names, listMax), "amqp"))))
 	var reads []zk.Op
 	for _, name := range names {
 		reads = append(reads, zk.GetOp("/"+name+"/"+topology.ExchangesDir), zk.GetOp("/"+name+"/"+topology.BindingsDir))
@@ -158,7 +158,7 @@ func amqpRoots(ctx context.Context, client *zk.Client) (roots []string, _ error)
 	return roots, nil
 }
 
-// readRoot returns the znodes that the page shows. It passes over those that have just gone, or are not a gateway's.
+// readRoot returns the znodes that the page shows. A znode that has just gone, or is not a gateway's, decodes as empty.
 func (p *amqpPage) readRoot(ctx context.Context, client *zk.Client, root string) (znodes []topology.Znode, _ error) {
 	for _, dir := range []string{topology.ConnectionsDir, topology.ExchangesDir, topology.QueuesDir, topology.ConsumersDir, topology.BindingsDir} {
 		parent := "/" + root + "/" + dir
@@ -171,7 +171,7 @@ func (p *amqpPage) readRoot(ctx context.Context, client *zk.Client, root string)
 		if len(children) > amqpZnodesMax {
 			p.Problems = append(p.Problems, fmt.Sprintf("The console reads only %d of the %d znodes in %s.", amqpZnodesMax, len(children), parent))
 		}
-		results, err := getChildren(ctx, client, parent, firstOf(children, amqpZnodesMax))
+		results, err := getChildren(ctx, client, parent, firstN(children, amqpZnodesMax))
 		if err != nil {
 			return nil, err
 		}

@@ -30,15 +30,15 @@ type backend struct {
 	*Handler
 	// A broker answers a connection's requests in order. So samples have a client apart from viewers' reads and writes,
 	// and another for the offsets of share groups, which a broker holds back while their store is offline.
-	kafka, sampler, shares *onDemand[*mq.Client]
+	kafka, sampleClient, shareClient *onDemand[*mq.Client]
 
 	zookeeper *onDemand[*zk.Client]
 	samples   *feed[*sample]
-	machines  *feed[rows]
+	machines  *feed[pageRows]
 	scanSlots chan struct{}
 	// settingsChanged counts the viewers' changes, after which the cached settings of queues are read again.
 	settingsChanged atomic.Int64
-	end             context.CancelFunc
+	cancelBackend   context.CancelFunc
 	idle            *time.Timer // guarded by Handler.mu
 }
 
@@ -50,7 +50,7 @@ func (h *Handler) acquireBackend() (*backend, error) {
 		return nil, errClosed
 	}
 	if h.mu.requests >= h.cfg.RequestsMax {
-		return nil, refuse(http.StatusTooManyRequests, "too many viewers: the console serves %d requests at once", h.cfg.RequestsMax)
+		return nil, statusError(http.StatusTooManyRequests, "too many viewers: the console serves %d requests at once", h.cfg.RequestsMax)
 	}
 	if h.mu.backend == nil {
 		h.mu.backend = h.startBackend()
@@ -71,9 +71,9 @@ func (h *Handler) releaseBackend(be *backend) {
 func (h *Handler) startBackend() *backend {
 	ctx, cancel := context.WithCancel(h.ctx)
 	be := &backend{
-		Handler: h, end: cancel, scanSlots: make(chan struct{}, readersMax),
-		kafka: newOnDemand(h.connectKafka), sampler: newOnDemand(h.connectKafka), shares: newOnDemand(h.connectKafka),
-		zookeeper: newOnDemand(h.connectZookeeper), samples: newFeed[*sample](), machines: newFeed[rows](),
+		Handler: h, cancelBackend: cancel, scanSlots: make(chan struct{}, readersMax),
+		kafka: newOnDemand(h.connectKafka), sampleClient: newOnDemand(h.connectKafka), shareClient: newOnDemand(h.connectKafka),
+		zookeeper: newOnDemand(h.connectZookeeper), samples: newFeed[*sample](), machines: newFeed[pageRows](),
 	}
 
 	be.idle = time.AfterFunc(linger, be.endIfIdle)
@@ -89,8 +89,8 @@ func (h *Handler) startBackend() *backend {
 		be.machines.run(ctx, pause, be.pollMachines)
 		feeds.Wait()
 		be.kafka.close()
-		be.sampler.close()
-		be.shares.close()
+		be.sampleClient.close()
+		be.shareClient.close()
 		be.zookeeper.close()
 	})
 	return be
@@ -101,7 +101,7 @@ func (be *backend) endIfIdle() {
 	defer be.mu.Unlock()
 	if be.mu.backend == be && be.mu.requests == 0 {
 		be.mu.backend = nil
-		be.end()
+		be.cancelBackend()
 	}
 }
 
@@ -110,9 +110,9 @@ func (h *Handler) connectKafka(ctx context.Context) (*mq.Client, error) {
 	case len(h.cfg.Kafka.Seeds) > 0:
 		return mq.Connect(ctx, h.cfg.Kafka)
 	case h.cfg.Cluster == nil:
-		return nil, refuse(http.StatusNotFound, "this console has no brokers")
+		return nil, statusError(http.StatusNotFound, "this console has no brokers")
 	case len(h.cfg.Cluster.Addrs()) == 0:
-		return nil, refuse(http.StatusBadGateway, "no broker is running")
+		return nil, statusError(http.StatusBadGateway, "no broker is running")
 	}
 	return h.cfg.Cluster.Connect(ctx)
 }
@@ -120,7 +120,7 @@ func (h *Handler) connectKafka(ctx context.Context) (*mq.Client, error) {
 func (h *Handler) connectZookeeper(ctx context.Context) (*zk.Client, error) {
 	cfg := h.cfg.Zookeeper
 	if !h.cfg.hasZookeeper() {
-		return nil, refuse(http.StatusNotFound, "this console has no ensemble")
+		return nil, statusError(http.StatusNotFound, "this console has no ensemble")
 	}
 	if len(cfg.Servers) == 0 {
 		own := h.cfg.ensemble().ClientConfig()

@@ -79,8 +79,8 @@ func (f *faults) network(m machine) *zk.MemoryNetwork {
 	return memory
 }
 
-// link returns whole, cut or slow; empty if the link cannot be changed.
-func (f *faults) link(m machine) string {
+// linkState returns whole, cut or slow; empty if the link cannot be changed.
+func (f *faults) linkState(m machine) string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if link := f.mu.links[m]; link != "" || f.network(m) == nil {
@@ -91,7 +91,7 @@ func (f *faults) link(m machine) string {
 
 func (f *faults) setLink(m machine, link string) error {
 	if f.network(m) == nil {
-		return refuse(http.StatusConflict, "the network of %s %d has no faults: see Config.AllowFaults", m.Kind, m.ID)
+		return statusError(http.StatusConflict, "the network of %s %d has no faults: see Config.AllowFaults", m.Kind, m.ID)
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -136,7 +136,7 @@ func (f *faults) close() {
 
 func (f *faults) apply(ctx context.Context, m machine, action string) error {
 	if !slices.Contains(f.machines(), m) {
-		return refuse(http.StatusNotFound, "there is no %.20s %d", m.Kind, m.ID)
+		return statusError(http.StatusNotFound, "there is no %.20s %d", m.Kind, m.ID)
 	}
 	switch action {
 	case "cut", "slow":
@@ -163,7 +163,7 @@ func (f *faults) apply(ctx context.Context, m machine, action string) error {
 
 func (be *backend) serveFault(w http.ResponseWriter, r *http.Request) error {
 	if !be.cfg.AllowFaults {
-		return refuse(http.StatusForbidden, "this console allows no faults")
+		return statusError(http.StatusForbidden, "this console allows no faults")
 	}
 	var in struct {
 		machine
@@ -178,6 +178,6 @@ func (be *backend) serveFault(w http.ResponseWriter, r *http.Request) error {
 	if err := be.faults.apply(ctx, in.machine, in.Action); err != nil {
 		return err
 	}
-	reply(w, in.machine)
+	replyJSON(w, in.machine)
 	return nil
 }

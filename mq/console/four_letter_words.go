@@ -21,8 +21,8 @@ import (
 // wordBytesMax bounds the response to a four-letter word.
 const wordBytesMax = 8 << 20
 
-// servers returns the servers of Config.Zookeeper, and the chroot without a trailing slash.
-func (h *Handler) servers() (addresses []string, chroot string) {
+// zookeeperServers returns the servers of Config.Zookeeper, and the chroot without a trailing slash.
+func (h *Handler) zookeeperServers() (addresses []string, chroot string) {
 	chroot = h.cfg.Zookeeper.Chroot
 	for _, entry := range h.cfg.Zookeeper.Servers {
 		servers, root, _ := zk.ParseConnectString(entry) // New has checked it

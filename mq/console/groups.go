@@ -35,12 +35,12 @@ type group struct {
 	Topics      []string `json:"topics,omitempty"`
 	Queue       *queue   `json:"queue,omitempty"`
 
-	id        string // as the brokers have it
-	members   []*member
-	positions map[mq.TopicPartition]*position
-	byTopic   map[string]*groupProgress
-	busy      map[*member]bool // members with recent progress in some partition; nil stands for standalone consumers
-	err       error            // members and positions are those of an earlier sample
+	id          string // as the brokers have it
+	members     []*member
+	positions   map[mq.TopicPartition]*position
+	byTopic     map[string]*groupProgress
+	progressing map[*member]bool // members with recent progress in some partition; nil stands for standalone consumers
+	readErr     error            // members and positions are those of an earlier sample
 }
 
 type member struct {
@@ -65,7 +65,7 @@ type position struct {
 
 	movedAt    time.Time // when Offset last changed; zero: not since the console began watching
 	stuckSince time.Time // since when it has lagged without moving
-	next       probeResult
+	lastProbe  probeResult
 }
 
 func (g *group) isShareGroup() bool { return g.Type == "share" }
@@ -94,7 +94,7 @@ func (g *group) assign(m *member, topic string, partitions []int32) {
 // staleCopy returns a copy of the group for a later sample that failed to query it.
 func (g *group) staleCopy(err error) *group {
 	out := newGroup(g.id, g.Type, g.State, g.Coordinator)
-	out.members, out.err = g.members, err
+	out.members, out.readErr = g.members, err
 	for _, p := range g.positions {
 		kept := out.ensurePosition(p.Topic, p.Partition)
 		kept.Offset = p.Offset
@@ -108,7 +108,7 @@ func newGroup(id, kind, state string, coordinator int32) *group {
 	return &group{
 		groupProgress: groupProgress{Name: displayName(id), Type: cmp.Or(strings.ToLower(kind), "classic"), Lag: unknown},
 		State:         state, Coordinator: coordinator, id: id, positions: map[mq.TopicPartition]*position{}, byTopic: map[string]*groupProgress{},
-		busy: map[*member]bool{},
+		progressing: map[*member]bool{},
 	}
 }
 
@@ -128,23 +128,25 @@ func (s *sample) readGroups(ctx context.Context, client *mq.Client, shares *onDe
 		for _, listed := range resp.Groups {
 			lists[i] = append(lists[i], newGroup(listed.Group, listed.GroupType, listed.GroupState, b.ID))
 		}
-		slices.SortFunc(lists[i], func(a, b *group) int { return boolToInt(a.isShareGroup()) - boolToInt(b.isShareGroup()) }) // those that may hang come last
-		inParallel(ctx, lists[i], func(ctx context.Context, _ int, g *group) { g.err = g.read(ctx, client, shares) })
+		// Share groups come last, because a broker does not respond about them while their store is offline.
+		slices.SortFunc(lists[i], func(a, b *group) int { return boolToInt(a.isShareGroup()) - boolToInt(b.isShareGroup()) })
+		inParallel(ctx, lists[i], func(ctx context.Context, _ int, g *group) { g.readErr = g.read(ctx, client, shares) })
 	})
 
 	for _, g := range slices.Concat(lists...) {
 		s.groups[g.Name] = g
 	}
 	s.listGroupsErr = cmp.Or(errs...)
-	if t := s.topics["__consumer_offsets"]; t != nil && slices.ContainsFunc(t.parts, func(p *partition) bool { return p.Leader < 0 }) {
+	// No broker lists the groups of an offsets partition without a leader.
+	if t := s.topics["__consumer_offsets"]; t != nil && slices.ContainsFunc(t.partitionList, func(p *partition) bool { return p.Leader < 0 }) {
 		s.listGroupsErr = mq.ErrCoordinatorNotAvailable
 	}
 
 	for name, old := range before.groups {
 		if g := s.groups[name]; g == nil && s.listGroupsErr != nil {
 			s.groups[name] = old.staleCopy(s.listGroupsErr)
-		} else if g != nil && g.err != nil {
-			s.groups[name] = old.staleCopy(g.err)
+		} else if g != nil && g.readErr != nil {
+			s.groups[name] = old.staleCopy(g.readErr)
 		}
 	}
 }
@@ -226,17 +228,17 @@ func (g *group) readCommits(ctx context.Context, client *mq.Client) error {
 }
 
 // oneGroup returns the rows of a group's view.
-func (s *sample) oneGroup(name string) rows {
+func (s *sample) oneGroup(name string) pageRows {
 	g := s.groups[name]
 	if g == nil {
 		return nil
 	}
-	out := rows{"group": encode(g)}
+	out := pageRows{"group": encodeJSON(g)}
 	for _, m := range g.members {
-		out["member/"+m.ID] = encode(m)
+		out["member/"+m.ID] = encodeJSON(m)
 	}
 	for tp, p := range g.positions {
-		out["position/"+tp.String()] = encode(p)
+		out["position/"+tp.String()] = encodeJSON(p)
 	}
 	return out
 }

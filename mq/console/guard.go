@@ -33,10 +33,10 @@ func checkHost(r *http.Request, hosts []string) error {
 		return nil
 	}
 	if !loopback.IsHost(host) {
-		return refuse(http.StatusForbidden, "this console does not answer for the host %q: open it as localhost, or add the name to Config.Hosts", host)
+		return statusError(http.StatusForbidden, "this console does not answer for the host %q: open it as localhost, or add the name to Config.Hosts", host)
 	}
 	if loopback.IsProxied(r.Header) || !loopback.IsPeer(r.RemoteAddr) {
-		return refuse(http.StatusForbidden, "this console answers other machines and proxies only for the names in Config.Hosts")
+		return statusError(http.StatusForbidden, "this console answers other machines and proxies only for the names in Config.Hosts")
 	}
 	return nil
 }
@@ -49,7 +49,7 @@ func checkSameOrigin(r *http.Request) error {
 	asChange := *r
 	asChange.Method = http.MethodPost // Check lets every GET pass
 	if err := new(http.CrossOriginProtection).Check(&asChange); err != nil {
-		return refuse(http.StatusForbidden, "%v", err)
+		return statusError(http.StatusForbidden, "%v", err)
 	}
 	return nil
 }
@@ -59,5 +59,5 @@ func checkMethod(w http.ResponseWriter, r *http.Request, methods ...string) erro
 		return nil
 	}
 	w.Header().Set("Allow", strings.Join(methods, ", "))
-	return refuse(http.StatusMethodNotAllowed, "this address takes %s, not %s", methods[0], r.Method)
+	return statusError(http.StatusMethodNotAllowed, "this address takes %s, not %s", methods[0], r.Method)
 }

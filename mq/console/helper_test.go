@@ -110,11 +110,11 @@ type viewer struct {
 	ctx    context.Context
 	leave  context.CancelFunc
 	events chan []byte
-	rows   rows
+	rows   pageRows
 }
 
 func (b *bench) stream(route string) *viewer {
-	v := &viewer{t: b.T, events: make(chan []byte), rows: rows{}}
+	v := &viewer{t: b.T, events: make(chan []byte), rows: pageRows{}}
 	v.ctx, v.leave = context.WithCancel(b.Context())
 	go b.handler.ServeHTTP(v, request("/api/"+route, "").WithContext(v.ctx))
 	return v

@@ -26,10 +26,10 @@ type machineStatus struct {
 	Connections string `json:"connections,omitempty"`
 }
 
-func (be *backend) pollMachines(ctx context.Context) rows {
+func (be *backend) pollMachines(ctx context.Context) pageRows {
 	var all []machineStatus
 	if be.cfg.ensemble() == nil {
-		addresses, _ := be.servers()
+		addresses, _ := be.zookeeperServers()
 		all = make([]machineStatus, len(addresses))
 		inParallel(ctx, addresses, func(ctx context.Context, i int, address string) {
 			all[i] = be.remoteServer(ctx, address)
@@ -40,15 +40,15 @@ func (be *backend) pollMachines(ctx context.Context) rows {
 	for _, m := range be.faults.machines() {
 		all = append(all, be.localStatus(m))
 	}
-	out := rows{}
+	out := pageRows{}
 	for _, p := range all {
-		out[fmt.Sprint(p.Kind, "/", p.ID)] = encode(p)
+		out[fmt.Sprint(p.Kind, "/", p.ID)] = encodeJSON(p)
 	}
 	return out
 }
 
 func (be *backend) localStatus(m machine) machineStatus {
-	p := machineStatus{machine: m, Link: be.faults.link(m), Down: true}
+	p := machineStatus{machine: m, Link: be.faults.linkState(m), Down: true}
 	if m.Kind == "broker" {
 		if b := be.cfg.Cluster.Broker(int32(m.ID)); b != nil {
 			p.Down, p.Problem = false, errorText(b.Health())

@@ -92,14 +92,14 @@ func (out *mqttClients) read(ctx context.Context, client *zk.Client, name, filte
 	children = append(named, hashed...)
 	out.Names = append(out.Names, name)
 	out.Count += len(children)
-	results, err := getChildren(ctx, client, parent, firstOf(children, listMax-len(out.Clients)))
+	results, err := getChildren(ctx, client, parent, firstN(children, listMax-len(out.Clients)))
 	if err != nil {
 		return err
 	}
 
 	for _, result := range results {
 		var c mqttClient
-		if json.Unmarshal(result.Data, &c) != nil || c.Version == 0 || !passes(c.ID) { // also one that has just left
+		if json.Unmarshal(result.Data, &c) != nil || c.Version == 0 || !passes(c.ID) { // a client that has just left has no data
 			out.Count--
 			continue
 		}

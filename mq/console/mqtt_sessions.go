@@ -38,7 +38,7 @@ func (be *backend) eachMQTTStore(ctx context.Context, do func(sessionadmin.Store
 			be.zookeeper.discard()
 			return client.Err()
 		case errors.Is(err, zk.ErrNoAuth):
-			return refuse(http.StatusForbidden, "the ACL of /%s closes the sessions to the console: it needs the gateways' login at ZooKeeper", name)
+			return statusError(http.StatusForbidden, "the ACL of /%s closes the sessions to the console: it needs the gateways' login at ZooKeeper", name)
 		case err != nil && !errors.Is(err, zk.ErrNoNode):
 			return err
 		}
@@ -62,14 +62,14 @@ func (be *backend) mqttSessions(ctx context.Context, query url.Values) (any, err
 // serveDeleteMQTTSessions deletes the session with a name and an id, or all whose ids have a prefix.
 func (be *backend) serveDeleteMQTTSessions(w http.ResponseWriter, r *http.Request) error {
 	if !be.cfg.AllowWrites {
-		return refuse(http.StatusForbidden, "this console is read-only")
+		return statusError(http.StatusForbidden, "this console is read-only")
 	}
 	var in struct{ Name, ID, Prefix string }
 	if err := readBody(w, r, &in); err != nil {
 		return err
 	}
 	if in.ID == "" && in.Prefix == "" {
-		return refuse(http.StatusBadRequest, "the client id, or its beginning, is missing")
+		return statusError(http.StatusBadRequest, "the client id, or its beginning, is missing")
 	}
 
 	ctx, cancel := context.WithTimeout(be.ctx, actionTimeout)
@@ -90,6 +90,6 @@ func (be *backend) serveDeleteMQTTSessions(w http.ResponseWriter, r *http.Reques
 	if err != nil {
 		return err
 	}
-	reply(w, out)
+	replyJSON(w, out)
 	return nil
 }

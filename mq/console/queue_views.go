@@ -42,15 +42,15 @@ type queueRow struct {
 	Problem string `json:"problem,omitempty"`
 }
 
-// nameOf returns the name behind a displayed one, which is quoted if the name is not valid UTF-8.
-func nameOf(shown string) string {
+// parseDisplayName returns the name behind a displayed one, which is quoted if the name is not valid UTF-8.
+func parseDisplayName(shown string) string {
 	if name, err := strconv.Unquote(shown); err == nil && !utf8.ValidString(name) {
 		return name
 	}
 	return shown
 }
 
-// queueCluster returns the brokers that have answered the last sample.
+// queueCluster returns the Kafka client, and a queueadmin.Cluster of the brokers that have responded to the last poll.
 func (be *backend) queueCluster(ctx context.Context) (*mq.Client, *queueadmin.Cluster, error) {
 	client, err := be.kafka.get(ctx)
 	if err != nil {
@@ -99,10 +99,10 @@ func alertsOf(info *queueadmin.Info) (alerts []string) {
 	return alerts
 }
 
-// explainCount words the error of a count for a viewer.
-func explainCount(err error) error {
+// explainCountError words the error of a count for a viewer.
+func explainCountError(err error) error {
 	if e, ok := errors.AsType[*queueadmin.Error](err); ok && mq.Error(e.Code) == mq.ErrUnsupportedVersion {
-		return refuse(http.StatusNotImplemented, "these brokers cannot count or manage queues; Groups shows what they tell about them")
+		return statusError(http.StatusNotImplemented, "these brokers cannot count or manage queues; Groups shows what they tell about them")
 	}
 	return err
 }
@@ -118,7 +118,7 @@ func (be *backend) allQueues(ctx context.Context, _ url.Values) (any, error) {
 		return nil, err
 	}
 	infos, err := cluster.Count(ctx)
-	list := queueList{Problem: errorText(explainCount(err))}
+	list := queueList{Problem: errorText(explainCountError(err))}
 	for _, info := range infos {
 		list.Queues = append(list.Queues, rowOf(info))
 	}
@@ -181,9 +181,9 @@ func (be *backend) openQueue(ctx context.Context, shown string) (*queueRow, *mq.
 		return nil, nil, err
 	}
 
-	infos, err := cluster.Count(ctx, queueadmin.Queue{Name: queueadmin.Name(nameOf(shown))})
+	infos, err := cluster.Count(ctx, queueadmin.Queue{Name: queueadmin.Name(parseDisplayName(shown))})
 	if err != nil || (infos[0].Error == nil && !infos[0].Exists) {
-		return nil, nil, explainCount(err)
+		return nil, nil, explainCountError(err)
 	}
 	row := rowOf(infos[0])
 	if len(row.Topics) == 0 {
@@ -230,14 +230,14 @@ func (be *backend) serveQueue(w http.ResponseWriter, r *http.Request) error {
 	case err != nil:
 		return err
 	case row == nil:
-		return refuse(http.StatusNotFound, "there is no queue %q", in.Queue)
+		return statusError(http.StatusNotFound, "there is no queue %q", in.Queue)
 	case q == nil:
-		return refuse(http.StatusConflict, "the queue's topic is not known: %s", cmp.Or(row.Problem, "it has read nothing yet"))
+		return statusError(http.StatusConflict, "the queue's topic is not known: %s", cmp.Or(row.Problem, "it has read nothing yet"))
 	}
 	defer q.Close()
 	if in.Action == "redrive" {
 		if len(row.Topics) > 1 {
-			return refuse(http.StatusConflict, "%s reads both %s and %s, and a redrive sends letters back to one topic", row.Name, row.Topics[0], row.Topics[1])
+			return statusError(http.StatusConflict, "%s reads both %s and %s, and a redrive sends letters back to one topic", row.Name, row.Topics[0], row.Topics[1])
 		}
 		if err := be.beginRedrive(); err != nil {
 			return err
@@ -248,9 +248,9 @@ func (be *backend) serveQueue(w http.ResponseWriter, r *http.Request) error {
 	out, err := applyQueueAction(ctx, q, in.Action, in.Refs)
 	be.settingsChanged.Add(1) // a pause is a setting
 	if err != nil && out.Count > 0 {
-		return refuse(http.StatusBadGateway, "after %d messages: %s", out.Count, errorText(err))
+		return statusError(http.StatusBadGateway, "after %d messages: %s", out.Count, errorText(err))
 	} else if err == nil {
-		reply(w, out)
+		replyJSON(w, out)
 	}
 	return err
 }
@@ -316,11 +316,11 @@ func (be *backend) serveDeclare(w http.ResponseWriter, r *http.Request) error {
 	case err != nil:
 		return err
 	case info.State != "Dead":
-		return refuse(http.StatusConflict, "a queue or a group named %q exists", in.Name)
+		return statusError(http.StatusConflict, "a queue or a group named %q exists", in.Name)
 	}
 	if err := q.Declare(ctx); err != nil {
 		return err
 	}
-	reply(w, struct{}{})
+	replyJSON(w, struct{}{})
 	return nil
 }

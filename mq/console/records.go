@@ -50,8 +50,8 @@ func (f *fetchedRecord) toRecord(limit int) *record {
 	return r
 }
 
-// merge joins two lists by time. Each keeps its own order, also where producers' clocks have gone back.
-func merge(a, b []*record) []*record {
+// mergeByTime joins two lists by time. Each keeps its own order, also where producers' clocks have gone back.
+func mergeByTime(a, b []*record) []*record {
 	out := make([]*record, 0, len(a)+len(b))
 	for len(a) > 0 && len(b) > 0 {
 		if b[0].Time < a[0].Time {
@@ -75,7 +75,7 @@ func (be *backend) scan(ctx context.Context, q *query, budget int, read func(con
 		return err
 	}
 
-	readOffsetRanges(ctx, client, t.parts, q.since)
+	readOffsetRanges(ctx, client, t.partitionList, q.since)
 	select {
 	case be.scanSlots <- struct{}{}:
 		defer func() { <-be.scanSlots }()
@@ -85,7 +85,7 @@ func (be *backend) scan(ctx context.Context, q *query, budget int, read func(con
 
 	ctx, cancel := context.WithTimeout(ctx, scanTimeout)
 	defer cancel()
-	read(ctx, &scanner{client: client, fetchBytes: 256 << 10, budget: budget}, t)
+	read(ctx, &scanner{client: client, fetchBytes: 256 << 10, bytesLeft: budget}, t)
 	return nil
 }
 
@@ -98,11 +98,11 @@ func describeTopic(ctx context.Context, client *mq.Client, name string, index in
 		return nil, err
 	}
 	t := newTopic(info, nil)
-	if index >= int64(len(t.parts)) {
-		return nil, badRequest("%s has no partition %d: its last one is %d", name, index, len(t.parts)-1)
+	if index >= int64(len(t.partitionList)) {
+		return nil, badRequest("%s has no partition %d: its last one is %d", name, index, len(t.partitionList)-1)
 	}
 	if index >= 0 {
-		t.parts = t.parts[index : index+1]
+		t.partitionList = t.partitionList[index : index+1]
 	}
 	return t, nil
 }
@@ -121,9 +121,9 @@ func (be *backend) serveRecord(w http.ResponseWriter, r *http.Request) error {
 		return badRequest("a record needs a partition and an offset")
 	}
 
-	failed := refuse(http.StatusNotFound, "partition %d of %s has no record at offset %d", q.partition, q.topic, q.offset)
+	failed := statusError(http.StatusNotFound, "partition %d of %s has no record at offset %d", q.partition, q.topic, q.offset)
 	err = be.scan(r.Context(), q, batchBytesMax, func(ctx context.Context, s *scanner, t *topic) {
-		p := t.parts[0]
+		p := t.partitionList[0]
 		if !p.hasFreshOffsets() {
 			failed = errNoLeader(p)
 			return
@@ -147,9 +147,9 @@ func (be *backend) serveRecord(w http.ResponseWriter, r *http.Request) error {
 
 func sendRecord(w http.ResponseWriter, f *fetchedRecord, download bool) {
 	if !download {
-		reply(w, f.toRecord(wholeBytes))
+		replyJSON(w, f.toRecord(wholeBytes))
 		return
 	}
 	w.Header().Set("Content-Disposition", fmt.Sprintf(`attachment; filename="record-%d-%d.bin"`, f.partition, f.Offset))
-	write(w, "application/octet-stream", f.Value)
+	writeAndFlush(w, "application/octet-stream", f.Value)
 }

@@ -75,9 +75,9 @@ func TestLargeRecordsAreClippedAndBudgeted(t *testing.T) {
 		require.Equal(b, &blob{Text: string(large), Size: len(large)}, whole.Value)
 		require.Len(b, whole.Headers, 1000)
 
-		parts := must(describeTopic(b.Context(), b.client, "t", -1)).parts
+		parts := must(describeTopic(b.Context(), b.client, "t", -1)).partitionList
 		readOffsetRanges(b.Context(), b.client, parts, mq.OffsetEarliest)
-		short := &scanner{client: b.client, fetchBytes: 1 << 20, budget: 400_000} // all three come in one fetch, compressed
+		short := &scanner{client: b.client, fetchBytes: 1 << 20, bytesLeft: 400_000} // all three come in one fetch, compressed
 		require.Equal(b, page{Records: []*record{}, Scanned: 2, Cursor: "0:2"}, search(b.Context(), short, &query{text: []byte("$")}, parts))
 	})
 }
@@ -152,7 +152,7 @@ func FuzzParsers(f *testing.F) {
 	f.Add("\ufeff€\x00\xff", uint8(4))
 	f.Add("0x1a:\r\n\t/a\n /[::1]:5[1](queued=0,sid=0x1a,lop=PING,to=4000)", uint8(200))
 	f.Fuzz(func(t *testing.T, text string, limit uint8) {
-		sent := decoded[*blob](encode(newBlob([]byte(text), int(limit))))
+		sent := decoded[*blob](encodeJSON(newBlob([]byte(text), int(limit))))
 		back := must(sent.bytes("value"))
 		require.LessOrEqual(t, len(back), int(limit))
 		require.Equal(t, text[:len(back)], string(back))

@@ -16,12 +16,12 @@ import (
 // listMax bounds a list in the details of a view: copies, sessions, children of a znode.
 const listMax = 500
 
-func (s *sample) unhealthyPartitions(string) rows {
-	out := rows{}
+func (s *sample) unhealthyPartitions(string) pageRows {
+	out := pageRows{}
 	for _, t := range s.topics {
-		for _, p := range t.parts {
+		for _, p := range t.partitionList {
 			if p.Leader < 0 || p.underReplicated() {
-				out["partition/"+p.name().String()] = encode(p)
+				out["partition/"+p.topicPartition().String()] = encodeJSON(p)
 			}
 		}
 	}
@@ -78,8 +78,8 @@ func (st *storage) read(ctx context.Context, client *mq.Client, id int32) {
 	}
 }
 
-// copies returns the brokers' log directories, and the progress of the replicas that are catching up.
-func (be *backend) copies(ctx context.Context, _ url.Values) (any, error) {
+// replicaDetails returns the brokers' log directories, and the progress of the replicas that are catching up.
+func (be *backend) replicaDetails(ctx context.Context, _ url.Values) (any, error) {
 	client, err := be.kafka.get(ctx)
 	if err != nil {
 		return nil, err
@@ -105,9 +105,9 @@ func (be *backend) copies(ctx context.Context, _ url.Values) (any, error) {
 	}
 
 	for _, t := range s.topics {
-		for _, p := range t.parts {
+		for _, p := range t.partitionList {
 			for _, id := range p.Replicas {
-				if from, to, tp := stored[p.Leader], stored[id], p.name(); from != nil && to != nil && !slices.Contains(p.ISR, id) {
+				if from, to, tp := stored[p.Leader], stored[id], p.topicPartition(); from != nil && to != nil && !slices.Contains(p.ISR, id) {
 					copies = append(copies, replicaProgress{p.Topic, p.Partition, p.Leader, id, to.sizes[tp], from.sizes[tp], slices.Contains(moves[tp].Adding, id)})
 				}
 			}
@@ -117,5 +117,5 @@ func (be *backend) copies(ctx context.Context, _ url.Values) (any, error) {
 	slices.SortFunc(copies, func(a, b replicaProgress) int {
 		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition), cmp.Compare(a.To, b.To))
 	})
-	return map[string]any{"dirs": dirs, "copies": firstOf(copies, listMax), "count": len(copies)}, nil
+	return map[string]any{"dirs": dirs, "copies": firstN(copies, listMax), "count": len(copies)}, nil
 }

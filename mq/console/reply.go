@@ -28,17 +28,17 @@ type httpError struct {
 	status int
 }
 
-func refuse(status int, format string, args ...any) error {
+func statusError(status int, format string, args ...any) error {
 	return &httpError{fmt.Errorf(format, args...), status}
 }
 
 func badRequest(format string, args ...any) error {
-	return refuse(http.StatusBadRequest, format, args...)
+	return statusError(http.StatusBadRequest, format, args...)
 }
 
 var (
-	errNotFound = refuse(http.StatusNotFound, "not found: the console is at the path that ends in a slash")
-	errClosed   = refuse(http.StatusServiceUnavailable, "the console is closed")
+	errNotFound = statusError(http.StatusNotFound, "not found: the console is at the path that ends in a slash")
+	errClosed   = statusError(http.StatusServiceUnavailable, "the console is closed")
 )
 
 func statusOf(err error) int {
@@ -59,13 +59,13 @@ func statusOf(err error) int {
 // readBody decodes a request's JSON. No form of another site can send that content type.
 func readBody(w http.ResponseWriter, r *http.Request, into any) error {
 	if kind, _, _ := mime.ParseMediaType(r.Header.Get("Content-Type")); kind != "application/json" {
-		return refuse(http.StatusUnsupportedMediaType, "the body is %q, not application/json", kind)
+		return statusError(http.StatusUnsupportedMediaType, "the body is %q, not application/json", kind)
 	}
 	control := http.NewResponseController(w)
 	_ = control.SetReadDeadline(time.Now().Add(transferTimeout))
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, bodyBytesMax))
 	if _, large := errors.AsType[*http.MaxBytesError](err); large {
-		return refuse(http.StatusRequestEntityTooLarge, "the request is larger than %d bytes", bodyBytesMax)
+		return statusError(http.StatusRequestEntityTooLarge, "the request is larger than %d bytes", bodyBytesMax)
 	}
 
 	if err == nil {
@@ -78,9 +78,9 @@ func readBody(w http.ResponseWriter, r *http.Request, into any) error {
 	return nil
 }
 
-// write sends bytes at once, and says whether the browser is still there. Its deadline replaces the server's, which
-// would end a stream.
-func write(w http.ResponseWriter, contentType string, b []byte) bool {
+// writeAndFlush sends bytes at once, and says whether the browser is still there. Its deadline replaces the server's,
+// which would end a stream.
+func writeAndFlush(w http.ResponseWriter, contentType string, b []byte) bool {
 	w.Header().Set("Content-Type", contentType)
 	control := http.NewResponseController(w)
 	_ = control.SetWriteDeadline(time.Now().Add(transferTimeout))
@@ -89,17 +89,19 @@ func write(w http.ResponseWriter, contentType string, b []byte) bool {
 	return err == nil && control.Flush() == nil
 }
 
-func reply(w http.ResponseWriter, response any) { write(w, "application/json", encode(response)) }
+func replyJSON(w http.ResponseWriter, response any) {
+	writeAndFlush(w, "application/json", encodeJSON(response))
+}
 
 // sendEvent sends a server-sent event. Behind a middleware that cannot flush it ends the stream, so that the event
 // arrives, and the page asks again.
 func sendEvent(w http.ResponseWriter, event any) bool {
 	w.Header().Set("X-Accel-Buffering", "no")
-	return write(w, "text/event-stream", fmt.Appendf(nil, "data: %s\n\n", encode(event)))
+	return writeAndFlush(w, "text/event-stream", fmt.Appendf(nil, "data: %s\n\n", encodeJSON(event)))
 }
 
-// encode returns JSON. It takes only this package's own types, whose encoding cannot fail.
-func encode(value any) json.RawMessage {
+// encodeJSON returns JSON. It takes only this package's own types, whose encoding cannot fail.
+func encodeJSON(value any) json.RawMessage {
 	b, _ := json.Marshal(value)
 	return b
 }

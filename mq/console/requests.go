@@ -51,7 +51,7 @@ func listOffsets(ctx context.Context, client *mq.Client, leader int32, parts []*
 		}
 		t := &req.Topics[len(req.Topics)-1]
 		t.Partitions = append(t.Partitions, kmsg.ListOffsetsRequestTopicPartition{Partition: p.Partition, Timestamp: at})
-		asked[p.name()] = p
+		asked[p.topicPartition()] = p
 	}
 
 	resp, err := requestOnce[*kmsg.ListOffsetsResponse](ctx, client, leader, req)

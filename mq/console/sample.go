@@ -19,16 +19,16 @@ import (
 // sample is the state of the cluster at one moment. It does not change once it is published. If a broker fails to
 // respond, its values are taken from the previous sample.
 type sample struct {
-	at     time.Time
-	status status
-	topics map[string]*topic
-	groups map[string]*group // by legible name
+	takenAt time.Time
+	status  status
+	topics  map[string]*topic
+	groups  map[string]*group // by displayName
 	// listGroupsErr says why some coordinator has not listed its groups.
 	listGroupsErr error
 	// settingsChanged is the number of viewers' changes before the sample was taken.
 	settingsChanged int64
 	// The long lists are encoded once for all viewers.
-	topicRows, groupRows func() rows
+	topicRows, groupRows func() pageRows
 }
 
 // status is the summary of the cluster that every view receives.
@@ -71,8 +71,8 @@ type topic struct {
 	Rate            float64          `json:"rate,omitempty"`
 	Readers         []*groupProgress `json:"readers,omitempty"`
 
-	id    [16]byte
-	parts []*partition
+	id            [16]byte
+	partitionList []*partition
 }
 
 type partition struct {
@@ -88,7 +88,7 @@ type partition struct {
 	endBefore   jsonInt64 // End in the previous sample, for the rate
 }
 
-func (p *partition) name() mq.TopicPartition {
+func (p *partition) topicPartition() mq.TopicPartition {
 	return mq.TopicPartition{Topic: p.Topic, Partition: p.Partition}
 }
 
@@ -103,7 +103,7 @@ type trend []float64
 
 const trendLength = 40
 
-func (t trend) with(value float64) trend {
+func (t trend) appended(value float64) trend {
 	if !slices.ContainsFunc(t, func(v float64) bool { return v != value }) {
 		return trend{value}
 	}
@@ -112,15 +112,15 @@ func (t trend) with(value float64) trend {
 
 func newSample() *sample {
 	s := &sample{topics: map[string]*topic{}, groups: map[string]*group{}}
-	s.topicRows = sync.OnceValue(func() rows { return rowsOf("topic/", s.topics) })
-	s.groupRows = sync.OnceValue(func() rows { return rowsOf("group/", s.groups) })
+	s.topicRows = sync.OnceValue(func() pageRows { return rowsOf("topic/", s.topics) })
+	s.groupRows = sync.OnceValue(func() pageRows { return rowsOf("group/", s.groups) })
 	return s
 }
 
-func rowsOf[T any](prefix string, all map[string]T) rows {
-	out := make(rows, len(all))
+func rowsOf[T any](prefix string, all map[string]T) pageRows {
+	out := make(pageRows, len(all))
 	for name, row := range all {
-		out[prefix+name] = encode(row)
+		out[prefix+name] = encodeJSON(row)
 	}
 	return out
 }
@@ -130,22 +130,22 @@ func newTopic(info mq.TopicInfo, before *topic) *topic {
 	for i, in := range info.Partitions {
 		p := &partition{Topic: t.Name, Partition: in.Partition, Leader: in.Leader, Replicas: in.Replicas, ISR: in.ISR, Start: unknown, End: unknown}
 		p.endBefore = unknown
-		if before != nil && before.id == t.id && i < len(before.parts) {
-			old := before.parts[i]
+		if before != nil && before.id == t.id && i < len(before.partitionList) {
+			old := before.partitionList[i]
 			p.Start, p.End = old.Start, old.End
 			if old.hasFreshOffsets() {
 				p.endBefore = old.End
 			}
 		}
-		t.parts = append(t.parts, p)
+		t.partitionList = append(t.partitionList, p)
 	}
 	return t
 }
 
 // partition returns nil if there is no such partition.
 func (s *sample) partition(tp mq.TopicPartition) *partition {
-	if t := s.topics[tp.Topic]; t != nil && tp.Partition >= 0 && int(tp.Partition) < len(t.parts) {
-		return t.parts[tp.Partition]
+	if t := s.topics[tp.Topic]; t != nil && tp.Partition >= 0 && int(tp.Partition) < len(t.partitionList) {
+		return t.partitionList[tp.Partition]
 	}
 	return nil
 }
@@ -163,12 +163,12 @@ func (be *backend) takeSample(ctx context.Context) *sample {
 
 	s := newSample()
 	s.settingsChanged = be.settingsChanged.Load()
-	client, err := be.sampler.get(ctx)
+	client, err := be.sampleClient.get(ctx)
 	if err == nil {
 		if err = s.readMetadata(ctx, client, before); err != nil {
 			// The brokers that the clients know may all be gone, while others have come.
-			be.sampler.discard()
-			be.shares.discard()
+			be.sampleClient.discard()
+			be.shareClient.discard()
 			be.kafka.discard()
 		}
 	}
@@ -178,10 +178,10 @@ func (be *backend) takeSample(ctx context.Context) *sample {
 		return &stale
 	}
 
-	s.readGroups(ctx, client, be.shares, before) // before the ends, so that no group seems to be ahead of them
+	s.readGroups(ctx, client, be.shareClient, before) // before the ends, so that no group seems to be ahead of them
 	s.readClocks(ctx, client)
 	s.readEnds(ctx, client)
-	s.at = time.Now()
+	s.takenAt = time.Now()
 	s.readQueues(ctx, client, before)
 	s.diagnoseGroups(ctx, client, before)
 	s.computeTotals(before)
@@ -235,14 +235,14 @@ func boolToInt(yes bool) int {
 }
 
 func (s *sample) readEnds(ctx context.Context, client *mq.Client) {
-	responses := map[int32]bool{}
+	responsive := map[int32]bool{}
 	for _, b := range s.responsiveBrokers() {
-		responses[b.ID] = true
+		responsive[b.ID] = true
 	}
 	var parts []*partition
 	for _, t := range s.topics {
-		for _, p := range t.parts {
-			if responses[p.Leader] {
+		for _, p := range t.partitionList {
+			if responsive[p.Leader] {
 				parts = append(parts, p)
 			}
 		}
@@ -252,10 +252,10 @@ func (s *sample) readEnds(ctx context.Context, client *mq.Client) {
 
 // computeTotals works out the totals of topics and of the cluster.
 func (s *sample) computeTotals(before *sample) {
-	all, seconds := &s.status, max(s.at.Sub(before.at), time.Millisecond).Seconds()
+	all, seconds := &s.status, max(s.takenAt.Sub(before.takenAt), time.Millisecond).Seconds()
 	for _, t := range s.topics {
 		var appended jsonInt64
-		for _, p := range t.parts {
+		for _, p := range t.partitionList {
 			t.Replicas = max(t.Replicas, len(p.Replicas))
 			t.Offline += boolToInt(p.Leader < 0)
 			t.UnderReplicated += boolToInt(p.underReplicated())
@@ -281,9 +281,9 @@ func (s *sample) computeTotals(before *sample) {
 		all.Lag = all.Lag.plus(g.Lag)
 	}
 
-	all.Lags = before.status.Lags.with(float64(all.Lag))
-	if !before.at.IsZero() {
-		all.Rates = before.status.Rates.with(math.Round(all.Rate))
+	all.Lags = before.status.Lags.appended(float64(all.Lag))
+	if !before.takenAt.IsZero() {
+		all.Rates = before.status.Rates.appended(math.Round(all.Rate))
 	}
 }
 

@@ -34,18 +34,18 @@ type fetchedRecord struct {
 type scanner struct {
 	client     *mq.Client
 	fetchBytes int32
-	budget     int // bytes after decompression; the batch that overdraws it is still read
+	bytesLeft  int // bytes after decompression; the batch that overdraws it is still read
 	scanned    int // records
 }
 
-func (s *scanner) exhausted(ctx context.Context) bool { return s.budget <= 0 || ctx.Err() != nil }
+func (s *scanner) exhausted(ctx context.Context) bool { return s.bytesLeft <= 0 || ctx.Err() != nil }
 
 // read calls take for the records from an offset to p.End, until take refuses one or the scanner is exhausted. It
 // returns the offset to go on from.
 func (s *scanner) read(ctx context.Context, p *partition, from int64, take func(*fetchedRecord) bool) (int64, error) {
 	for more := true; more && from < int64(p.End) && !s.exhausted(ctx); {
 		got, err := s.fetch(ctx, p, from, true)
-		if err == nil && from >= got.LastStableOffset {
+		if err == nil && from >= got.LastStableOffset { // only an uncommitted read returns these records
 			got, err = s.fetch(ctx, p, from, false)
 		}
 		before := from
@@ -87,7 +87,7 @@ func (s *scanner) fetch(ctx context.Context, p *partition, from int64, committed
 // walk calls take for the records of one response from *next up to end, and advances *next. It reports whether to fetch
 // more.
 func (s *scanner) walk(got *kmsg.FetchResponseTopicPartition, next *int64, end int64, take func(*fetchedRecord) bool) (bool, error) {
-	for rest := got.RecordBatches; *next < end && s.budget > 0; {
+	for rest := got.RecordBatches; *next < end && s.bytesLeft > 0; {
 		h, b, after, err := batch.Cut(rest)
 		if errors.Is(err, batch.ErrPartial) {
 			break
@@ -100,7 +100,7 @@ func (s *scanner) walk(got *kmsg.FetchResponseTopicPartition, next *int64, end i
 			return false, err
 		}
 		rest = after
-		s.budget = s.budget - batch.HeaderLen - len(section)
+		s.bytesLeft = s.bytesLeft - batch.HeaderLen - len(section)
 		r, records := fetchedRecord{partition: got.Partition, transaction: transactionState(got, &h)}, batch.NewReader(h, section)
 		for !h.IsControl() && records.Next() {
 			r.Record = records.Record()
@@ -120,7 +120,7 @@ func (s *scanner) walk(got *kmsg.FetchResponseTopicPartition, next *int64, end i
 		}
 		*next = max(*next, min(h.NextOffset(), end))
 	}
-	return s.budget > 0, nil
+	return s.bytesLeft > 0, nil
 }
 
 func unpack(h *batch.Header, b []byte) ([]byte, error) {

@@ -32,10 +32,10 @@ func (be *backend) serveSearch(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	var out page
-	if err := be.scan(r.Context(), q, searchBytesMax, func(ctx context.Context, s *scanner, t *topic) { out = search(ctx, s, q, t.parts) }); err != nil {
+	if err := be.scan(r.Context(), q, searchBytesMax, func(ctx context.Context, s *scanner, t *topic) { out = search(ctx, s, q, t.partitionList) }); err != nil {
 		return err
 	}
-	reply(w, out)
+	replyJSON(w, out)
 	return nil
 }
 
@@ -68,8 +68,8 @@ func search(ctx context.Context, s *scanner, q *query, parts []*partition) (out 
 		if next < int64(p.End) {
 			rest[p.Partition] = next
 		}
-		all := merge(out.Records, matches)
-		out.Records = firstOf(all, pageRecords)
+		all := mergeByTime(out.Records, matches)
+		out.Records = firstN(all, pageRecords)
 		for _, later := range slices.Backward(all[len(out.Records):]) {
 			rest[later.Partition] = int64(later.Offset)
 		}

@@ -35,11 +35,11 @@ type paths struct {
 
 func newPaths(all []string) paths {
 	slices.Sort(all)
-	return paths{len(all), firstOf(all, 10)}
+	return paths{len(all), firstN(all, 10)}
 }
 
 func (be *backend) sessions(ctx context.Context, _ url.Values) (any, error) {
-	servers, chroot := be.servers()
+	servers, chroot := be.zookeeperServers()
 	read := be.remoteSessions
 	if e := be.cfg.ensemble(); e != nil {
 		running := map[string]*zk.Server{}
@@ -67,7 +67,7 @@ func (be *backend) sessions(ctx context.Context, _ url.Values) (any, error) {
 		}
 	}
 	slices.SortFunc(all, func(a, b session) int { return cmp.Compare(a.ID, b.ID) })
-	return map[string]any{"sessions": firstOf(all, listMax), "count": len(all), "problems": problems, "chroot": chroot}, nil
+	return map[string]any{"sessions": firstN(all, listMax), "count": len(all), "problems": problems, "chroot": chroot}, nil
 }
 
 // localSessions asks the AdminServer's commands, for which a server in this process needs no whitelist.

@@ -95,12 +95,12 @@ func (s *sample) readQueues(ctx context.Context, client *mq.Client, before *samp
 		if old := before.groups[g.Name]; old != nil && old.Queue != nil {
 			*g.Queue = *old.Queue
 		}
-		if g.err == nil && (s.at.Sub(g.Queue.settingsReadAt) >= settingsAgeMax || s.settingsChanged != before.settingsChanged) {
+		if g.readErr == nil && (s.takenAt.Sub(g.Queue.settingsReadAt) >= settingsAgeMax || s.settingsChanged != before.settingsChanged) {
 			if entries, err := client.DescribeGroupConfigs(ctx, g.id); err == nil {
 				entries = slices.DeleteFunc(entries, func(e mq.ConfigEntry) bool { // those of other types of groups
 					return strings.HasPrefix(e.Name, "consumer.") || strings.HasPrefix(e.Name, "streams.")
 				})
-				g.Queue.Settings, g.Queue.DeadLetters, g.Queue.settingsReadAt = settingsOf(entries), deadLetterTopic(entries), s.at
+				g.Queue.Settings, g.Queue.DeadLetters, g.Queue.settingsReadAt = settingsOf(entries), deadLetterTopic(entries), s.takenAt
 				g.Queue.paused = strings.EqualFold(valueOf(entries, share.KeyPaused), "true")
 			}
 		}
@@ -109,8 +109,9 @@ func (s *sample) readQueues(ctx context.Context, client *mq.Client, before *samp
 	for _, g := range queues {
 		s.countDead(g)
 	}
+	// Only vivarium's brokers count messages, and only they have this setting.
 	ours := func(set setting) bool { return set.Name == share.KeyFilter }
-	queues = slices.DeleteFunc(queues, func(g *group) bool { return g.err != nil || !slices.ContainsFunc(g.Queue.Settings, ours) })
+	queues = slices.DeleteFunc(queues, func(g *group) bool { return g.readErr != nil || !slices.ContainsFunc(g.Queue.Settings, ours) })
 	if len(queues) > 0 {
 		s.readCounts(ctx, client, queues)
 	}
@@ -130,7 +131,7 @@ func (s *sample) countDead(g *group) {
 	}
 
 	listingFailed := progress == nil && s.listGroupsErr != nil
-	if listingFailed || (progress != nil && progress.err != nil) {
+	if listingFailed || (progress != nil && progress.readErr != nil) {
 		return // the last count stands
 	}
 
@@ -139,11 +140,11 @@ func (s *sample) countDead(g *group) {
 		return
 	}
 
-	for _, p := range t.parts {
+	for _, p := range t.partitionList {
 		var done share.Redriven
-		if progress != nil && progress.positions[p.name()] != nil {
-			at := progress.positions[p.name()]
-			done, _ = share.ParseRedriven(int64(at.Offset), at.metadata) // a redrive reports one that is malformed
+		if progress != nil && progress.positions[p.topicPartition()] != nil {
+			at := progress.positions[p.topicPartition()]
+			done, _ = share.ParseRedriven(int64(at.Offset), at.metadata) // Queue.Redrive reports malformed metadata
 		}
 		if p.Start >= 0 {
 			g.Queue.Dead = g.Queue.Dead.plus(max(p.End-p.Start-jsonInt64(done.Count(int64(p.Start), int64(p.End))), 0))

@@ -54,10 +54,10 @@ func (s *sample) diagnoseGroups(ctx context.Context, client *mq.Client, before *
 	for name, g := range s.groups {
 		stuck = append(stuck, s.trackProgress(g, cmp.Or(before.groups[name], &group{}))...)
 	}
-	slices.SortFunc(stuck, func(a, b *position) int { return a.next.probedAt.Compare(b.next.probedAt) })
+	slices.SortFunc(stuck, func(a, b *position) int { return a.lastProbe.probedAt.Compare(b.lastProbe.probedAt) })
 	probing, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	for _, p := range firstOf(stuck, probesMax) {
+	for _, p := range firstN(stuck, probesMax) {
 		s.probe(probing, client, p)
 	}
 	for _, name := range slices.Sorted(maps.Keys(s.groups)) {
@@ -78,18 +78,18 @@ func (s *sample) trackProgress(g, before *group) (stuck []*position) {
 			continue
 		}
 		p.End = part.End
-		p.stuckSince = s.at
+		p.stuckSince = s.takenAt
 		if !g.isShareGroup() && p.Offset >= 0 && p.End >= 0 {
 			p.Lag = max(p.End-max(p.Offset, part.Start), 0)
 		}
 		if old := before.positions[tp]; old != nil {
-			p.inherit(old, s.at)
+			p.inherit(old, s.takenAt)
 		}
-		if s.at.Sub(p.movedAt) < stallTime {
-			g.busy[p.Owner] = true
+		if s.takenAt.Sub(p.movedAt) < stallTime {
+			g.progressing[p.Owner] = true
 		}
 		worthProbing := p.Owner != nil || p.Lag <= markersMax
-		probeDue := s.at.Sub(p.stuckSince) >= stallTime && s.at.Sub(p.next.probedAt) >= stallTime
+		probeDue := s.takenAt.Sub(p.stuckSince) >= stallTime && s.takenAt.Sub(p.lastProbe.probedAt) >= stallTime
 		if worthProbing && part.hasFreshOffsets() && probeDue {
 			stuck = append(stuck, p)
 		}
@@ -107,16 +107,16 @@ func (p *position) inherit(old *position, now time.Time) {
 
 	stillLags := old.Lag > 0 && p.Lag >= old.Lag
 	sameOwnership := (old.Owner == nil) == (p.Owner == nil)
-	probeValid := !old.next.onlyMarkers || old.End == p.End
+	probeValid := !old.lastProbe.onlyMarkers || old.End == p.End
 	if stillLags && sameOwnership && probeValid {
-		p.stuckSince, p.next = old.stuckSince, old.next
+		p.stuckSince, p.lastProbe = old.stuckSince, old.lastProbe
 	}
 }
 
 func (s *sample) probe(ctx context.Context, client *mq.Client, p *position) {
 	part := s.partitionOf(p)
-	next := probeResult{probedAt: s.at}
-	scan := scanner{client: client, fetchBytes: 4 << 10, budget: 64 << 10}
+	next := probeResult{probedAt: s.takenAt}
+	scan := scanner{client: client, fetchBytes: 4 << 10, bytesLeft: 64 << 10}
 	reached, _ := scan.read(ctx, part, int64(max(p.Offset, part.Start)), func(r *fetchedRecord) bool {
 		if r.transaction == aborted {
 			return true
@@ -128,7 +128,7 @@ func (s *sample) probe(ctx context.Context, client *mq.Client, p *position) {
 		return false
 	})
 	next.onlyMarkers = reached >= int64(part.End)
-	p.next = next
+	p.lastProbe = next
 }
 
 // diagnose sums a group's lags by topic and in total, and sets the stalls.
@@ -151,16 +151,16 @@ func (s *sample) diagnose(g, before *group) {
 		g.Lag, g.Stall = g.Lag.plus(p.Lag), cmp.Or(g.Stall, p.Stall)
 	}
 
-	g.Lags = before.Lags.with(float64(max(g.Lag, 0)))
+	g.Lags = before.Lags.appended(float64(max(g.Lag, 0)))
 	for name, r := range g.byTopic {
-		r.Lags = cmp.Or(before.byTopic[name], r).Lags.with(float64(max(r.Lag, 0)))
+		r.Lags = cmp.Or(before.byTopic[name], r).Lags.appended(float64(max(r.Lag, 0)))
 	}
 }
 
 // stall returns what blocks the whole group, or nil.
 func (g *group) stall() *stall {
-	if g.err != nil {
-		return stalled("no answer", "The coordinator tells nothing (%s). These are the last figures known.", errorText(g.err))
+	if g.readErr != nil {
+		return stalled("no answer", "The coordinator tells nothing (%s). These are the last figures known.", errorText(g.readErr))
 	}
 	if g.Queue != nil && g.Queue.paused {
 		return stalled("paused", "The queue delivers nothing until it is resumed.")
@@ -180,11 +180,13 @@ func (g *group) stall() *stall {
 // stallAt returns what blocks a group in one partition, or nil.
 func (s *sample) stallAt(g *group, p *position) *stall {
 	part := s.partitionOf(p)
-	stuckFor := s.at.Sub(p.stuckSince)
+	stuckFor := s.takenAt.Sub(p.stuckSince)
 	switch {
 	case part.Leader < 0:
 		return stalled("no leader", "Partition %d of %s has no leader.", p.Partition, p.Topic)
-	case p.Lag <= 0, p.next.onlyMarkers, p.Owner == nil && g.busy[nil] && !g.isShareGroup():
+	case p.Lag <= 0, p.lastProbe.onlyMarkers:
+		return nil
+	case p.Owner == nil && g.progressing[nil] && !g.isShareGroup(): // consumers commit without being members
 		return nil
 	case g.State == "Empty":
 		return stalled("no member", "Records wait, and the group has no member.")
@@ -195,22 +197,22 @@ func (s *sample) stallAt(g *group, p *position) *stall {
 		return why
 	}
 	switch {
-	case p.next.probedAt.IsZero() || p.Owner == nil:
+	case p.lastProbe.probedAt.IsZero() || p.Owner == nil:
 		return nil
-	case p.next.behindOpenTransaction:
+	case p.lastProbe.behindOpenTransaction:
 		return stalled("open transaction", "In partition %d a transaction is open. Readers of committed records wait until it ends.", p.Partition)
 	case g.isShareGroup():
 		return stalled("no progress", "No receiver has finished offset %d of partition %d for %s or more.", p.Offset, p.Partition, formatDuration(stuckFor))
-	case g.busy[p.Owner] && stuckFor < busyStallTime:
+	case g.progressing[p.Owner] && stuckFor < busyStallTime:
 		return nil
-	case g.busy[p.Owner]:
+	case g.progressing[p.Owner]:
 		return stalled("no progress", "Partition %d has been at offset %d for %s or more, while its member commits in others.", p.Partition, p.Offset, formatDuration(stuckFor))
 	}
 
 	why := stalled("no progress", "%s on %s has not committed past offset %d of partition %d for %s or more: its handler is still running, or it does not commit.",
 		cmp.Or(p.Owner.Client, p.Owner.ID), p.Owner.Host, p.Offset, p.Partition, formatDuration(stuckFor))
-	if written := p.next.writtenAt; !written.IsZero() && written.Before(s.at) {
-		why.Detail += fmt.Sprintf(" That record is %s old.", formatDuration(s.at.Sub(written)))
+	if written := p.lastProbe.writtenAt; !written.IsZero() && written.Before(s.takenAt) {
+		why.Detail += fmt.Sprintf(" That record is %s old.", formatDuration(s.takenAt.Sub(written)))
 	}
 	return why
 }

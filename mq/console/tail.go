@@ -17,9 +17,9 @@ const (
 
 // tail follows a topic's ends. It skips ahead, so a busy topic costs at most pageRecords per partition and event.
 type tail struct {
-	topic [16]byte
-	next  cursor
-	turn  int // the partition to begin with: the first that the last budget did not reach
+	topicID       [16]byte
+	next          cursor
+	nextPartition int // the partition to begin with: the first that the last budget did not reach
 }
 
 type tailEvent struct {
@@ -52,7 +52,7 @@ func (be *backend) serveTail(w http.ResponseWriter, r *http.Request) error {
 			event.Skipped = 0 // the first event's skipped records are simply older
 		}
 		hasNews := len(event.Records) > 0 || event.Skipped > 0 || event.Problem != problem
-		if hasNews || time.Since(sent) >= heartbeat {
+		if hasNews || time.Since(sent) >= streamHeartbeat {
 			if r.Context().Err() != nil || !sendEvent(w, event) {
 				break
 			}
@@ -64,14 +64,14 @@ func (be *backend) serveTail(w http.ResponseWriter, r *http.Request) error {
 }
 
 func (f *tail) advance(ctx context.Context, s *scanner, t *topic) (event tailEvent) {
-	if f.next == nil || f.topic != t.id || f.turn >= len(t.parts) {
-		*f = tail{topic: t.id, next: cursor{}}
+	if f.next == nil || f.topicID != t.id || f.nextPartition >= len(t.partitionList) {
+		*f = tail{topicID: t.id, next: cursor{}}
 	}
-	for _, p := range slices.Concat(t.parts[f.turn:], t.parts[:f.turn]) {
+	for _, p := range slices.Concat(t.partitionList[f.nextPartition:], t.partitionList[:f.nextPartition]) {
 		if s.exhausted(ctx) {
 			break
 		}
-		f.turn = (f.turn + 1) % len(t.parts)
+		f.nextPartition = (f.nextPartition + 1) % len(t.partitionList)
 		if !p.hasFreshOffsets() {
 			event.Problem = errorText(errNoLeader(p))
 			continue
@@ -90,7 +90,7 @@ func (f *tail) advance(ctx context.Context, s *scanner, t *topic) (event tailEve
 		if err != nil {
 			event.Problem = errorText(err)
 		}
-		all := merge(event.Records, fresh)
+		all := mergeByTime(event.Records, fresh)
 		surplus := max(len(all)-pageRecords, 0)
 		event.Records = all[surplus:]
 		event.Skipped += jsonInt64(surplus)

@@ -11,14 +11,14 @@ import (
 
 // The view of one topic shows its partitions, from the latest snapshot of the cluster, and its settings.
 
-func (s *sample) oneTopic(name string) rows {
+func (s *sample) oneTopic(name string) pageRows {
 	t := s.topics[name]
 	if t == nil {
 		return nil
 	}
-	out := rows{"topic": encode(t)}
-	for _, p := range t.parts {
-		out["partition/"+p.name().String()] = encode(p)
+	out := pageRows{"topic": encodeJSON(t)}
+	for _, p := range t.partitionList {
+		out["partition/"+p.topicPartition().String()] = encodeJSON(p)
 	}
 	return out
 }

@@ -98,4 +98,4 @@ func errorText(err error) string {
 	return err.Error()
 }
 
-func firstOf[T any](list []T, n int) []T { return list[:min(len(list), n)] }
+func firstN[T any](list []T, n int) []T { return list[:min(len(list), n)] }

@@ -16,12 +16,12 @@ import (
 // An open page holds one stream of server-sent events. The stream merges three polled sources: the sample (a snapshot
 // of the cluster), the status of the machines, and the details of the page's view. It sends only the rows that changed.
 
-// rows are what a page shows, by keys such as "status" and "topic/orders". An event has the rows that changed, and null
-// for those that are gone.
-type rows map[string]json.RawMessage
+// pageRows are what a page shows, by keys such as "status" and "topic/orders". An event has the rows that changed, and
+// null for those that are gone.
+type pageRows map[string]json.RawMessage
 
 // addChanges adds the difference between two states.
-func (event rows) addChanges(before, after rows) {
+func (event pageRows) addChanges(before, after pageRows) {
 	for key, row := range after {
 		if !bytes.Equal(before[key], row) {
 			event[key] = row
@@ -36,19 +36,19 @@ func (event rows) addChanges(before, after rows) {
 
 // view is one screen. It picks rows from the shared sample, and may ask for details of its own, again after each pause.
 type view struct {
-	pick   func(s *sample, name string) rows
+	pick   func(s *sample, name string) pageRows
 	detail func(be *backend, ctx context.Context, query url.Values) (any, error)
 	pause  time.Duration
 }
 
 var views = map[string]view{
-	"topics":   {pick: func(s *sample, _ string) rows { return s.topicRows() }},
-	"groups":   {pick: func(s *sample, _ string) rows { return s.groupRows() }},
+	"topics":   {pick: func(s *sample, _ string) pageRows { return s.topicRows() }},
+	"groups":   {pick: func(s *sample, _ string) pageRows { return s.groupRows() }},
 	"topic":    {pick: (*sample).oneTopic, detail: (*backend).topicSettings, pause: 2 * time.Second},
 	"group":    {pick: (*sample).oneGroup},
 	"queues":   {detail: (*backend).allQueues, pause: 2 * time.Second},
 	"queue":    {detail: (*backend).oneQueue, pause: time.Second},
-	"brokers":  {pick: (*sample).unhealthyPartitions, detail: (*backend).copies, pause: 2 * time.Second},
+	"brokers":  {pick: (*sample).unhealthyPartitions, detail: (*backend).replicaDetails, pause: 2 * time.Second},
 	"ensemble": {detail: (*backend).sessions, pause: 3 * time.Second},
 	"stored":   {detail: (*backend).mqttSessions, pause: 2 * time.Second},
 	"mqtt":     {detail: (*backend).mqttClients, pause: 2 * time.Second},
@@ -56,8 +56,8 @@ var views = map[string]view{
 	"znode":    {detail: (*backend).znode, pause: time.Second},
 }
 
-// heartbeat is the longest silence on a stream: proxies end idle ones, and the page takes them for broken.
-const heartbeat = 5 * time.Second
+// streamHeartbeat is the longest silence on a stream: proxies end idle ones, and the page takes them for broken.
+const streamHeartbeat = 5 * time.Second
 
 // serveWatch streams a view.
 func (be *backend) serveWatch(w http.ResponseWriter, r *http.Request) error {
@@ -71,14 +71,14 @@ func (be *backend) serveWatch(w http.ResponseWriter, r *http.Request) error {
 	defer asking.Wait()
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
-	details := newFeed[rows]()
+	details := newFeed[pageRows]()
 	if shown.detail != nil {
 		asking.Go(func() {
-			details.run(ctx, shown.pause, func(ctx context.Context) rows { return be.detailRows(ctx, shown, query) })
+			details.run(ctx, shown.pause, func(ctx context.Context) pageRows { return be.detailRows(ctx, shown, query) })
 		})
 	}
 
-	be.stream(ctx, w, details, func(s *sample) rows {
+	be.stream(ctx, w, details, func(s *sample) pageRows {
 		if shown.pick == nil {
 			return nil
 		}
@@ -87,24 +87,24 @@ func (be *backend) serveWatch(w http.ResponseWriter, r *http.Request) error {
 	return nil
 }
 
-func (be *backend) detailRows(ctx context.Context, shown view, query url.Values) rows {
+func (be *backend) detailRows(ctx context.Context, shown view, query url.Values) pageRows {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	detail, err := shown.detail(be, ctx, query)
 	if err != nil {
-		return rows{"problem": encode(errorText(err))}
+		return pageRows{"problem": encodeJSON(errorText(err))}
 	}
-	return rows{"detail": encode(detail)}
+	return pageRows{"detail": encodeJSON(detail)}
 }
 
-func (be *backend) stream(ctx context.Context, w http.ResponseWriter, details *feed[rows], pick func(*sample) rows) {
+func (be *backend) stream(ctx context.Context, w http.ResponseWriter, details *feed[pageRows], pick func(*sample) pageRows) {
 	var sent struct {
 		sample                   *sample
-		picked, machines, detail rows
+		picked, machines, detail pageRows
 		at                       time.Time
 	}
 
-	event := rows{"console": encode(map[string]bool{
+	event := pageRows{"console": encodeJSON(map[string]bool{
 		"kafka": be.cfg.hasKafka(), "zookeeper": be.cfg.hasZookeeper(), "writes": be.cfg.AllowWrites, "faults": be.cfg.AllowFaults,
 	})}
 	for ctx.Err() == nil {
@@ -114,18 +114,18 @@ func (be *backend) stream(ctx context.Context, w http.ResponseWriter, details *f
 		if s != sent.sample {
 			picked := pick(s)
 			event.addChanges(sent.picked, picked)
-			event["status"] = encode(s.status)
+			event["status"] = encodeJSON(s.status)
 			sent.sample = s
 			sent.picked = picked
 		}
 		event.addChanges(sent.machines, machines)
 		event.addChanges(sent.detail, detail)
 		sent.machines, sent.detail = machines, detail
-		if len(event) > 0 || time.Since(sent.at) >= heartbeat {
+		if len(event) > 0 || time.Since(sent.at) >= streamHeartbeat {
 			if !sendEvent(w, event) {
 				return
 			}
-			event = rows{}
+			event = pageRows{}
 			sent.at = time.Now()
 		}
 		select {

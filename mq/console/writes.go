@@ -23,7 +23,7 @@ const (
 // beginWrite decodes a write request into body, and returns the Kafka client. It fails if the console is read-only.
 func (be *backend) beginWrite(w http.ResponseWriter, r *http.Request, body any) (*mq.Client, error) {
 	if !be.cfg.AllowWrites {
-		return nil, refuse(http.StatusForbidden, "this console is read-only")
+		return nil, statusError(http.StatusForbidden, "this console is read-only")
 	}
 	if err := readBody(w, r, body); err != nil {
 		return nil, err
@@ -76,7 +76,7 @@ func (be *backend) serveProduce(w http.ResponseWriter, r *http.Request) error {
 	if err := producer.SendSync(r.Context(), out); err != nil {
 		return err
 	}
-	reply(w, map[string]any{"partition": out.Partition, "offset": jsonInt64(out.Offset)})
+	replyJSON(w, map[string]any{"partition": out.Partition, "offset": jsonInt64(out.Offset)})
 	return nil
 }
 
@@ -85,7 +85,7 @@ func (be *backend) beginRedrive() error {
 	case be.redriving <- struct{}{}:
 		return nil
 	default:
-		return refuse(http.StatusConflict, "a redrive is running")
+		return statusError(http.StatusConflict, "a redrive is running")
 	}
 }
 
@@ -115,9 +115,9 @@ func (be *backend) serveRedrive(w http.ResponseWriter, r *http.Request) error {
 	defer q.Close()
 	n, err := q.Redrive(ctx)
 	if err != nil {
-		return refuse(http.StatusBadGateway, "after %d messages: %s", n, errorText(err))
+		return statusError(http.StatusBadGateway, "after %d messages: %s", n, errorText(err))
 	}
-	reply(w, map[string]int{"sent": n})
+	replyJSON(w, map[string]int{"sent": n})
 	return nil
 }
 
@@ -130,12 +130,13 @@ func (be *backend) queueConfig(ctx context.Context, client *mq.Client, name stri
 
 	g := s.groups[name]
 	if g == nil || !g.isShareGroup() || len(g.Topics) == 0 {
-		return none, refuse(http.StatusNotFound, "there is no queue %q", name)
+		return none, statusError(http.StatusNotFound, "there is no queue %q", name)
 	}
 
+	// All topics must be the priority topics of one base topic.
 	for level, topic := range g.Topics {
 		if level >= share.PrioritiesMax || topic != share.LevelTopic(g.Topics[0], level) {
-			return none, refuse(http.StatusConflict, "%s reads both %s and %s, and a redrive sends letters back to one topic", name, g.Topics[0], topic)
+			return none, statusError(http.StatusConflict, "%s reads both %s and %s, and a redrive sends letters back to one topic", name, g.Topics[0], topic)
 		}
 	}
 
@@ -144,7 +145,7 @@ func (be *backend) queueConfig(ctx context.Context, client *mq.Client, name stri
 		return none, err
 	}
 	if valueOf(entries, share.KeyDeadLetters) == "" && valueOf(entries, share.KeyLetterCopy) != "true" {
-		return none, refuse(http.StatusConflict, "%s keeps no dead letters with their messages", name)
+		return none, statusError(http.StatusConflict, "%s keeps no dead letters with their messages", name)
 	}
 	return mq.QueueConfig{Name: g.id, Topic: g.Topics[0], Priorities: len(g.Topics), DeadLetters: deadLetterTopic(entries)}, nil
 }

@@ -60,7 +60,7 @@ func (be *backend) znode(ctx context.Context, query url.Values) (any, error) {
 	filter := strings.ToLower(query.Get("filter"))
 	out.Children = slices.DeleteFunc(out.Children, func(name string) bool { return !strings.Contains(strings.ToLower(name), filter) })
 	slices.Sort(out.Children)
-	out.Children, out.Count, out.Stat = firstOf(out.Children, listMax), len(out.Children), statFields(stat)
+	out.Children, out.Count, out.Stat = firstN(out.Children, listMax), len(out.Children), statFields(stat)
 	acl, _, err := client.ACL(ctx, path)
 	if err != nil && !errors.Is(err, zk.ErrNoAuth) {
 		return nil, err
@@ -96,7 +96,7 @@ var secretPattern = regexp.MustCompile(`/config/users/|passw|passphrase|\bpass\b
 // isSecret errs on the side of hiding. It looks a little further than the page shows, and passes over the zeros of
 // UTF-16.
 func isSecret(path string, data []byte) bool {
-	text := bytes.ReplaceAll(firstOf(data, 2*znodeBytesMax), []byte{0}, nil)
+	text := bytes.ReplaceAll(firstN(data, 2*znodeBytesMax), []byte{0}, nil)
 	return len(data) > 0 && (secretPattern.MatchString(strings.ToLower(path)) || secretPattern.Match(bytes.ToLower(text)))
 }
 

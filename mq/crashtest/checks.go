@@ -33,7 +33,7 @@ func (r *Round) CheckAtLeastOnce(flow Flow) {
 // CheckExactlyOnce is CheckAtLeastOnce, and also ends the test if an input has two outputs, or an output has no input.
 func (r *Round) CheckExactlyOnce(flow Flow) {
 	r.t.Helper()
-	if err := r.awaitOutputs(flow).surplus(); err != nil {
+	if err := r.awaitOutputs(flow).checkSurplus(); err != nil {
 		r.t.Fatalf("crashtest: %v", err)
 	}
 }
@@ -42,7 +42,7 @@ func (r *Round) CheckExactlyOnce(flow Flow) {
 // partition and in the same order. Only an input's first output counts, since a service repeats some after a crash.
 func (r *Round) CheckOrderByKey(flow Flow) {
 	r.t.Helper()
-	if err := r.awaitOutputs(flow).disorder(); err != nil {
+	if err := r.awaitOutputs(flow).checkOrder(); err != nil {
 		r.t.Fatalf("crashtest: %v", err)
 	}
 }
@@ -58,7 +58,7 @@ func (r *Round) awaitOutputs(flow Flow) *comparison {
 	for {
 		outputs := r.Records(flow.To) // first, so that each has its input even while another service writes those
 		c := &comparison{flow, indexByID(r.Records(flow.From), flow.ID), indexByID(outputs, flow.ID), r.story.timeOf}
-		err := c.missing()
+		err := c.checkMissing()
 		if err == nil {
 			return c
 		}
@@ -124,7 +124,7 @@ func (c *comparison) place(r *mq.Record) string {
 	return fmt.Sprintf("%s-%d offset %d, sent at %s", r.Topic, r.Partition, r.Offset, c.timeOf(r.Timestamp))
 }
 
-func (c *comparison) missing() error {
+func (c *comparison) checkMissing() error {
 	if len(c.inputs.ids) == 0 {
 		return fmt.Errorf("%s has no record with an id, so there is nothing to check", c.From)
 	}
@@ -145,7 +145,7 @@ func (c *comparison) missing() error {
 	return errors.New(text)
 }
 
-func (c *comparison) surplus() error {
+func (c *comparison) checkSurplus() error {
 	id, count := c.inputs.find(func(id string) bool { return len(c.outputs.records[id]) > 1 })
 	if count > 0 {
 		copies := c.outputs.records[id]
@@ -161,8 +161,8 @@ func (c *comparison) surplus() error {
 	return nil
 }
 
-// disorder compares each input with the one before it of the same key and partition. No output may be missing.
-func (c *comparison) disorder() error {
+// checkOrder compares each input with the one before it of the same key and partition. No output may be missing.
+func (c *comparison) checkOrder() error {
 	type sequence struct {
 		key       string
 		partition int32

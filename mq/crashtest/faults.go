@@ -17,53 +17,53 @@ const (
 	unreplicatedTime = 100 * time.Millisecond
 )
 
-// kinds lists the faults. One with an aim begins when it holds such a request. The others begin while the service works
-// on a burst of inputs.
-var kinds = []struct {
-	aim   *target
+// faultKinds lists the faults. A fault with an aim, which is a class of requests, stops the service's next such request
+// at its broker and then begins. The other faults begin while the service works on a burst of inputs.
+var faultKinds = []struct {
+	aim   *requestClass
 	apply func(*fault)
 }{
 	{nil, (*fault).crashOne},
-	{nil, (*fault).crashOne}, // twice, since a handler has many places for it
+	{nil, (*fault).crashOne}, // twice, since a handler can crash in many places
 	{nil, (*fault).crashAll},
 	{nil, (*fault).deploy},
 	{nil, (*fault).cutOff},
 	{nil, (*fault).killBroker},
 	{nil, (*fault).moveLeaders},
-	{outputs, (*fault).crashBeforeRequest},
-	{outputs, (*fault).crashAfterRequest},
-	{outputs, (*fault).deployDuringRequest},
-	{outputs, (*fault).delayRequest},
-	{outputs, (*fault).refuseRequest},
-	{outputs, (*fault).refuseRequest}, // twice, since nothing else reaches the code that handles errors
-	{outputs, (*fault).loseResponse},
-	{outputs, (*fault).killBrokerBeforeReplication},
-	{commits, (*fault).crashBeforeRequest},
-	{commits, (*fault).crashAfterRequest},
-	{commits, (*fault).loseResponse},
+	{outputRequests, (*fault).crashBeforeRequest},
+	{outputRequests, (*fault).crashAfterRequest},
+	{outputRequests, (*fault).deployDuringRequest},
+	{outputRequests, (*fault).delayRequest},
+	{outputRequests, (*fault).refuseRequest},
+	{outputRequests, (*fault).refuseRequest}, // twice, since nothing else reaches the code that handles errors
+	{outputRequests, (*fault).loseResponse},
+	{outputRequests, (*fault).killBrokerBeforeReplication},
+	{commitRequests, (*fault).crashBeforeRequest},
+	{commitRequests, (*fault).crashAfterRequest},
+	{commitRequests, (*fault).loseResponse},
 }
 
 // fault carries out one step of a plan, on the round's goroutine. It leaves brokers and links as it has found them.
 type fault struct {
 	step
-	cluster *mqtest.Cluster
-	service *service
-	story   *story
-	fed     <-chan struct{} // see feeder
+	cluster  *mqtest.Cluster
+	service  *service
+	story    *story
+	burstFed <-chan struct{} // signals that the load has sent a burst of inputs
 
 	victim  *Process
 	request *heldRequest // nil unless the kind has an aim
 }
 
 func (f *fault) run() {
-	kind := kinds[f.kindIndex]
+	kind := faultKinds[f.kindIndex]
 	if kind.aim == nil {
 		f.victim = f.awaitBusyProcess()
 		kind.apply(f)
 		return
 	}
 
-	f.request = holdNext(f.cluster, f.service, kind.aim, f.skip)
+	f.request = holdNextRequest(f.cluster, f.service, kind.aim, f.skipCount)
 	if f.request == nil {
 		f.story.add("no hit: a fault has waited %v for a %s of %s", recoveryTime, kind.aim.name, f.service.name)
 		f.victim = f.awaitBusyProcess()
@@ -77,15 +77,15 @@ func (f *fault) run() {
 // awaitBusyProcess waits until the service works and has just got inputs, and picks a process. It prefers one that
 // has worked, since another may have no partition with inputs.
 func (f *fault) awaitBusyProcess() *Process {
-	request := holdNext(f.cluster, f.service, work, 0)
+	request := holdNextRequest(f.cluster, f.service, workRequests, 0)
 	if request != nil {
 		request.pass()
 	}
 	select {
-	case <-f.fed:
+	case <-f.burstFed:
 	case <-time.After(recoveryTime):
 	}
-	time.Sleep(f.offset)
+	time.Sleep(f.delayAfterBurst)
 
 	if request != nil && !request.sender.killed.Load() {
 		return request.sender
@@ -95,12 +95,13 @@ func (f *fault) awaitBusyProcess() *Process {
 		candidates = f.service.processes()
 	}
 	slices.SortFunc(candidates, func(a, b *Process) int { return cmp.Compare(a.Name, b.Name) })
-	return candidates[f.choice%len(candidates)]
+	return candidates[f.victimChoice%len(candidates)]
 }
 
-// crashOne aims at a write to a fake database, if the service makes any.
+// crashOne crashes a process in one of its next calls of Process.Alive, which a fake database makes before a write. If
+// the service makes no such call, crashOne kills the victim.
 func (f *fault) crashOne() {
-	if p := f.service.crashPoint.crashAfter(f.skip); p != nil {
+	if p := f.service.crashPoint.crashAfter(f.skipCount); p != nil {
 		f.story.add("%s crashes as it calls Alive", p.Name)
 		return
 	}
@@ -152,14 +153,14 @@ func (f *fault) partition(host string) (join func()) {
 
 func (f *fault) killBroker() {
 	brokers := f.cluster.IDs()
-	id := brokers[f.choice%len(brokers)]
+	id := brokers[f.victimChoice%len(brokers)]
 	f.story.add("broker %d is killed", id)
 	f.cluster.Kill(id)
 	f.restartLater(id)
 }
 
 func (f *fault) restartLater(broker int32) {
-	time.Sleep(f.hold)
+	time.Sleep(f.holdTime)
 	f.cluster.Restart(broker)
 	f.story.add("broker %d is back", broker)
 }
@@ -175,7 +176,7 @@ func (f *fault) moveLeaders() {
 
 func (f *fault) crashBeforeRequest() {
 	f.story.add("%v is held", f.request)
-	time.Sleep(f.hold)
+	time.Sleep(f.holdTime)
 
 	f.story.add("%s crashes, and that request is lost", f.victim.Name)
 	f.victim.kill()
@@ -192,7 +193,7 @@ func (f *fault) crashAfterRequest() {
 func (f *fault) deployDuringRequest() {
 	f.story.add("%v is held, and %s is told to stop, for a deploy", f.request, f.victim.Name)
 	f.victim.cancel()
-	if f.victim.task.wait(f.hold) {
+	if f.victim.task.wait(f.holdTime) {
 		f.story.add("%s has stopped, and that request is lost", f.victim.Name)
 		f.request.drop()
 		return
@@ -204,8 +205,8 @@ func (f *fault) deployDuringRequest() {
 }
 
 func (f *fault) delayRequest() {
-	f.story.add("%v is delayed by %.1fs", f.request, f.hold.Seconds())
-	time.Sleep(f.hold)
+	f.story.add("%v is delayed by %.1fs", f.request, f.holdTime.Seconds())
+	time.Sleep(f.holdTime)
 	f.request.pass()
 }
 
@@ -213,7 +214,7 @@ func (f *fault) delayRequest() {
 // there are later inputs that could overtake the failed one.
 func (f *fault) refuseRequest() {
 	f.story.add("%v is held", f.request)
-	time.Sleep(f.hold)
+	time.Sleep(f.holdTime)
 
 	f.story.add("that request is refused with TOPIC_AUTHORIZATION_FAILED")
 	f.request.respond(f.request.Refuse(mq.ErrTopicAuthorizationFailed))

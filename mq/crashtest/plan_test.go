@@ -17,7 +17,7 @@ func TestThreeSeedsTryEveryKind(t *testing.T) {
 			tried[s.kindIndex] = true
 		}
 	}
-	require.Len(t, tried, len(kinds))
+	require.Len(t, tried, len(faultKinds))
 }
 
 func TestCommandQuotesTheName(t *testing.T) {

@@ -9,17 +9,17 @@ import (
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 )
 
-// target is a class of requests that faults aim at.
-type target struct {
+// requestClass is a class of requests that faults aim at.
+type requestClass struct {
 	name    string
 	matches func(kmsg.Request) bool
 }
 
 var (
-	outputs = &target{"Produce", isOutput}
-	commits = &target{"commit", isCommit}
-	// work shows that a service has recovered from the last fault.
-	work = &target{"Produce or commit", func(req kmsg.Request) bool { return isOutput(req) || isCommit(req) }}
+	outputRequests = &requestClass{"Produce", isOutput}
+	commitRequests = &requestClass{"commit", isCommit}
+	// workRequests shows that a service has recovered from the last fault.
+	workRequests = &requestClass{"Produce or commit", func(req kmsg.Request) bool { return isOutput(req) || isCommit(req) }}
 )
 
 func isOutput(req kmsg.Request) bool { return req.Key() == kmsg.Produce.Int16() }
@@ -48,9 +48,9 @@ type heldRequest struct {
 	response chan kmsg.Response
 }
 
-// holdNext lets skip matching requests of a service pass, and holds the next. It returns nil if none comes within
-// recoveryTime.
-func holdNext(cluster *mqtest.Cluster, s *service, aim *target, skip int) *heldRequest {
+// holdNextRequest lets skip matching requests of a service pass, and holds the next. It returns nil if none comes
+// within recoveryTime.
+func holdNextRequest(cluster *mqtest.Cluster, s *service, aim *requestClass, skip int) *heldRequest {
 	held, tooLate := make(chan *heldRequest), make(chan struct{})
 	defer close(tooLate)
 

@@ -28,7 +28,7 @@ type Round struct {
 	t            *testing.T
 	story        *story
 	services     []*service
-	faults       int    // for each call of Disturb
+	faultCount   int    // for each call of Disturb
 	disturbances uint64 // the calls of Disturb so far
 }
 
@@ -63,18 +63,18 @@ func (r *Round) Disturb(load func(n int)) {
 	if len(r.services) == 0 || load == nil {
 		r.t.Fatal("crashtest: Disturb needs a load, and an earlier call of Service")
 	}
-	position := int(r.Seed-1+r.disturbances) * r.faults
+	position := int(r.Seed-1+r.disturbances) * r.faultCount
 	r.disturbances++
 	random := rand.New(rand.NewPCG(r.Seed, r.disturbances))
-	plan := drawPlan(random, position, r.faults, len(r.services))
+	plan := drawPlan(random, position, r.faultCount, len(r.services))
 
-	r.pass(settleTime)
+	r.sleep(settleTime)
 	feed := startFeeder(random, load)
 	defer feed.stop()
 	for _, step := range plan {
-		f := fault{step: step, cluster: r.Cluster, service: r.services[step.serviceIndex], story: r.story, fed: feed.fed}
+		f := fault{step: step, cluster: r.Cluster, service: r.services[step.serviceIndex], story: r.story, burstFed: feed.fed}
 		f.run()
-		r.pass(step.pause)
+		r.sleep(step.pause)
 	}
 
 	feed.stop()
@@ -88,11 +88,11 @@ func (r *Round) Disturb(load func(n int)) {
 	}
 
 	r.story.add("the faults and the load end, after %d inputs", feed.calls)
-	r.pass(recoveryTime)
+	r.sleep(recoveryTime)
 }
 
-// pass lets virtual time pass. It ends the round if the load or a service has failed the test.
-func (r *Round) pass(d time.Duration) {
+// sleep lets virtual time pass. It ends the round if the load or a service has failed the test.
+func (r *Round) sleep(d time.Duration) {
 	time.Sleep(d)
 	if r.t.Failed() {
 		r.t.FailNow()

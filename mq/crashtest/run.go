@@ -97,7 +97,7 @@ func runRound(t *testing.T, cfg Config, seed uint64, round func(*testing.T, *Rou
 	cluster := mqtest.Start(t, cfg.Cluster)
 	cluster.Patience = patience
 
-	r := &Round{Cluster: cluster, Seed: seed, t: t, story: story, faults: cmp.Or(cfg.Faults, 6)}
+	r := &Round{Cluster: cluster, Seed: seed, t: t, story: story, faultCount: cmp.Or(cfg.Faults, 6)}
 	running := startTask(func() {
 		defer r.stopServices()
 		round(t, r)
@@ -106,7 +106,7 @@ func runRound(t *testing.T, cfg Config, seed uint64, round func(*testing.T, *Rou
 		}
 	})
 
-	timeout := cmp.Or(cfg.Timeout, time.Hour+time.Duration(r.faults)*5*time.Minute)
+	timeout := cmp.Or(cfg.Timeout, time.Hour+time.Duration(r.faultCount)*5*time.Minute)
 	if !running.wait(timeout) {
 		t.Errorf("crashtest: the round has not ended within Config.Timeout, %v of virtual time:\n%s", timeout, running.stack())
 	}

@@ -149,7 +149,7 @@ func (c *Cluster) Inject(key kmsg.Key, f Fault) *Injected {
 		c.t.Fatalf("%s: %s", rule.Name, wrong)
 	}
 	if f.Broker != 0 {
-		c.mustKnow(f.Broker)
+		c.mustHaveBroker(f.Broker)
 	}
 
 	injected := &Injected{c, c.faults.Add(c.t, rule)}
@@ -251,7 +251,7 @@ func (h hook) faultFor(in *intercept.Request) responder {
 		return nil
 	}
 
-	h.c.wake()
+	h.c.leaveIdleMode()
 	return func(ctx context.Context, serve intercept.Serve) kmsg.Response {
 		f := &hit.Effect
 		r.ctx, r.serve = ctx, serve

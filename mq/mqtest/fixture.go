@@ -39,7 +39,7 @@ func (c *Cluster) ownClient(ctx context.Context) (*mq.Client, error) {
 	return c.client.Load(), err
 }
 
-// mustDo runs one step with that client, and ends the test if it fails.
+// mustDo runs one step with the client of the fixtures and checks, and ends the test if it fails.
 func (c *Cluster) mustDo(what string, step func(ctx context.Context, client *mq.Client) error) {
 	c.t.Helper()
 	ctx, cancel := c.context()
@@ -63,7 +63,7 @@ func (c *Cluster) await(what string, check func(ctx context.Context, client *mq.
 			if err == nil {
 				return nil
 			}
-			if deadline, _ := ctx.Deadline(); last == nil || time.Now().Before(deadline) { // or the check was cut short
+			if deadline, _ := ctx.Deadline(); last == nil || time.Now().Before(deadline) { // a later error is only the deadline's
 				last = err
 			}
 			if retry.Sleep(ctx, inject.Poll.Delay(polls)) != nil {
@@ -125,7 +125,7 @@ func (c *Cluster) Records(topic string) []*mq.Record {
 	c.t.Helper()
 	var records []*mq.Record
 	c.mustDo("read "+topic, func(ctx context.Context, client *mq.Client) error {
-		all, err := spans(ctx, client, topic)
+		all, err := readableSpans(ctx, client, topic)
 		if err == nil {
 			records, err = readSpans(ctx, client, all)
 		}
@@ -138,9 +138,9 @@ func (c *Cluster) Records(topic string) []*mq.Record {
 func (c *Cluster) WaitRecords(topic string, n int) []*mq.Record {
 	c.t.Helper()
 	var records []*mq.Record
-	var known map[mq.TopicPartition]span // of records
+	var known map[mq.TopicPartition]span // the offsets that were last read into records
 	c.await(fmt.Sprintf("%d records in %s", n, topic), func(ctx context.Context, client *mq.Client) error {
-		now, err := spans(ctx, client, topic)
+		now, err := readableSpans(ctx, client, topic)
 		if err == nil && !maps.Equal(now, known) {
 			records, err = readSpans(ctx, client, now)
 		}
@@ -200,7 +200,7 @@ func (c *Cluster) WaitCaughtUp(group string, topics ...string) {
 
 // uncommitted returns the first few records of each partition that follow a group's offsets.
 func uncommitted(ctx context.Context, client *mq.Client, topic string, committed map[mq.TopicPartition]mq.CommittedOffset) ([]*mq.Record, error) {
-	all, err := spans(ctx, client, topic)
+	all, err := readableSpans(ctx, client, topic)
 	if err != nil {
 		return nil, err
 	}
@@ -273,8 +273,8 @@ type span struct {
 	limit      int
 }
 
-// spans returns what can be read of a topic's partitions.
-func spans(ctx context.Context, client *mq.Client, topic string) (map[mq.TopicPartition]span, error) {
+// readableSpans returns what can be read of a topic's partitions.
+func readableSpans(ctx context.Context, client *mq.Client, topic string) (map[mq.TopicPartition]span, error) {
 	starts, err := client.ListOffsets(ctx, topic, mq.OffsetEarliest)
 	if err != nil {
 		return nil, err
@@ -289,23 +289,23 @@ func spans(ctx context.Context, client *mq.Client, topic string) (map[mq.TopicPa
 
 // readSpans returns the committed records of spans, ordered by partition and offset.
 func readSpans(ctx context.Context, client *mq.Client, all map[mq.TopicPartition]span) (records []*mq.Record, _ error) {
-	open := map[mq.TopicPartition]int64{}
+	unread := map[mq.TopicPartition]int64{}
 	counts := map[mq.TopicPartition]int{}
 	for tp, s := range all {
 		if s.start < s.end {
-			open[tp] = s.start
+			unread[tp] = s.start
 		}
 	}
 
-	if len(open) == 0 {
+	if len(unread) == 0 {
 		return nil, nil
 	}
-	consumer, err := client.NewConsumer(mq.ConsumerConfig{Partitions: maps.Clone(open), Isolation: mq.ReadCommitted, FetchWaitMax: readPause})
+	consumer, err := client.NewConsumer(mq.ConsumerConfig{Partitions: maps.Clone(unread), Isolation: mq.ReadCommitted, FetchWaitMax: readPause})
 	if err != nil {
 		return nil, err
 	}
 	defer consumer.Close()
-	for len(open) > 0 && ctx.Err() == nil {
+	for len(unread) > 0 && ctx.Err() == nil {
 		pause, cancel := context.WithTimeout(ctx, readPause)
 		for r, err := range consumer.Records(pause) {
 			if err != nil {
@@ -313,26 +313,26 @@ func readSpans(ctx context.Context, client *mq.Client, all map[mq.TopicPartition
 				return nil, err
 			}
 			tp := mq.TopicPartition{Topic: r.Topic, Partition: r.Partition}
-			if _, ok := open[tp]; ok && r.Offset < all[tp].end {
+			if _, ok := unread[tp]; ok && r.Offset < all[tp].end {
 				records = append(records, r)
 			}
 			counts[tp]++
 			if r.Offset+1 >= all[tp].end || counts[tp] == all[tp].limit {
-				delete(open, tp)
+				delete(unread, tp)
 			}
-			if len(open) == 0 {
+			if len(unread) == 0 {
 				break
 			}
 		}
 		cancel()
-		maps.DeleteFunc(open, func(tp mq.TopicPartition, _ int64) bool {
+		maps.DeleteFunc(unread, func(tp mq.TopicPartition, _ int64) bool {
 			position, _ := consumer.Position(tp)
 			return position >= all[tp].end
 		})
 	}
 
-	if len(open) > 0 {
-		return nil, fmt.Errorf("%v could not be read: %w", slices.Collect(maps.Keys(open)), ctx.Err())
+	if len(unread) > 0 {
+		return nil, fmt.Errorf("%v could not be read: %w", slices.Collect(maps.Keys(unread)), ctx.Err())
 	}
 	slices.SortStableFunc(records, func(a, b *mq.Record) int { return cmp.Compare(a.Partition, b.Partition) })
 	return records, nil

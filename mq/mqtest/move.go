@@ -18,7 +18,7 @@ import (
 // that of the preferred leader. Clients learn of the move from the former leader's NOT_LEADER_OR_FOLLOWER.
 func (c *Cluster) MoveLeader(topic string, partition, to int32) {
 	c.t.Helper()
-	c.mustKnow(to)
+	c.mustHaveBroker(to)
 	tp := mq.TopicPartition{Topic: topic, Partition: partition}
 	c.mustDo("move the leader of "+tp.String(), func(ctx context.Context, client *mq.Client) error {
 		info, err := client.DescribeTopic(ctx, topic)

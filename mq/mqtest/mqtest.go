@@ -130,14 +130,14 @@ func CheckClosed(t testing.TB) { testwatch.Watch(t, true) }
 
 // context returns the context for one step.
 func (c *Cluster) context() (context.Context, context.CancelFunc) {
-	c.wake()
+	c.leaveIdleMode()
 	return context.WithTimeout(context.WithoutCancel(c.t.Context()), c.patience())
 }
 
 func (c *Cluster) patience() time.Duration { return cmp.Or(c.Patience, 30*time.Second) }
 
-// wake ends the cluster's idle mode.
-func (c *Cluster) wake() { memnet.Pace(c.Network).Wake() }
+// leaveIdleMode ends the cluster's idle mode.
+func (c *Cluster) leaveIdleMode() { memnet.Pace(c.Network).Wake() }
 
 // Host is the name of a broker's host on Network.
 func Host(id int32) string { return "mq-" + strconv.Itoa(int(id)) }
@@ -209,7 +209,7 @@ func (c *Cluster) Heal() {
 // HealDisk ends what HangDisk and FillDisk did to a broker's disk.
 func (c *Cluster) HealDisk(id int32) {
 	c.t.Helper()
-	c.mustKnow(id)
+	c.mustHaveBroker(id)
 	if disk := c.Disk(id); disk != nil {
 		disk.SetCapacity(-1)
 		disk.Resume()
@@ -233,8 +233,8 @@ func (c *Cluster) FillDisk(id int32) {
 // memoryDisk returns a broker's disk, and ends the test if that is not in memory.
 func (c *Cluster) memoryDisk(id int32) *vfs.Mem {
 	c.t.Helper()
-	c.mustKnow(id)
-	c.wake()
+	c.mustHaveBroker(id)
+	c.leaveIdleMode()
 	disk := c.Disk(id)
 	if disk == nil {
 		c.t.Fatalf("mqtest: the disk of broker %d cannot hang or be filled: it is not in memory, since DataDir is set", id)
@@ -242,8 +242,8 @@ func (c *Cluster) memoryDisk(id int32) *vfs.Mem {
 	return disk
 }
 
-// mustKnow ends the test if the cluster has no such broker.
-func (c *Cluster) mustKnow(id int32) {
+// mustHaveBroker ends the test if the cluster has no such broker.
+func (c *Cluster) mustHaveBroker(id int32) {
 	c.t.Helper()
 	if !slices.Contains(c.IDs(), id) {
 		c.t.Fatalf("mqtest: there is no broker %d: they are %v", id, c.IDs())
@@ -254,7 +254,7 @@ func (c *Cluster) mustKnow(id int32) {
 func (c *Cluster) WaitLeader(topic string, partition int32, but ...int32) int32 {
 	c.t.Helper()
 	leader := int32(-1)
-	c.wait("a leader", topic, partition, func() bool {
+	c.waitForPartition("a leader", topic, partition, func() bool {
 		leader = c.Leader(topic, partition)
 		if slices.Contains(but, leader) {
 			return false
@@ -267,13 +267,13 @@ func (c *Cluster) WaitLeader(topic string, partition int32, but ...int32) int32 
 // WaitInSync waits until a partition has this many in-sync replicas.
 func (c *Cluster) WaitInSync(topic string, partition int32, n int) {
 	c.t.Helper()
-	c.wait(strconv.Itoa(n)+" in-sync replicas", topic, partition, func() bool {
+	c.waitForPartition(strconv.Itoa(n)+" in-sync replicas", topic, partition, func() bool {
 		return len(c.InSync(topic, partition)) == n
 	})
 }
 
-// wait polls until ok holds of a partition.
-func (c *Cluster) wait(what, topic string, partition int32, ok func() bool) {
+// waitForPartition polls until ok holds of a partition.
+func (c *Cluster) waitForPartition(what, topic string, partition int32, ok func() bool) {
 	c.t.Helper()
 	ctx, cancel := c.context()
 	defer cancel()

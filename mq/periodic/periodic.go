@@ -94,11 +94,11 @@ func Run(ctx context.Context, client *mq.Client, queue *mq.Queue, cfg Config) er
 
 	r := &runner{
 		cfg: cfg, schedule: s, queue: queue, store: store{client, topicPrefix + cfg.Name}, started: time.Now(),
-		log: cmp.Or(cfg.Logger, slog.Default()).With("schedule", cfg.Name),
-		job: jobOf(queue.Config().Topic, &cfg.Message),
+		log:            cmp.Or(cfg.Logger, slog.Default()).With("schedule", cfg.Name),
+		jobDescription: jobOf(queue.Config().Topic, &cfg.Message),
 	}
 	r.warnOfConfig()
-	defer r.resign()
+	defer r.standBy()
 
 	running, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -138,7 +138,7 @@ type runner struct {
 	started  time.Time
 	// loggedAhead is the last tick that was logged as being ahead of the clock.
 	loggedAhead    time.Time
-	job            string       // identifies the message and its topic, to detect two schedules with one name
+	jobDescription string       // identifies the message and its topic, to detect two schedules with one name
 	loggedConflict string       // the other schedule of this name that was last logged
 	validated      bool         // the queue has accepted the message in a trial transaction
 	producer       *mq.Producer // nil while another process is believed to send
@@ -152,7 +152,7 @@ func (r *runner) run(ctx context.Context) error {
 		case ctx.Err() != nil || isPermanent(err):
 			return err
 		case err != nil:
-			r.resign()
+			r.standBy()
 			if !errors.Is(err, mq.ErrProducerFenced) { // which means that another process is at work
 				r.log.Warn("a periodic message is held up, and is tried again", "err", err)
 			}
@@ -173,7 +173,7 @@ func (r *runner) run(ctx context.Context) error {
 }
 
 // sleep waits until wake, in steps, since the clock may be set or the machine suspended. While the last tick lies ahead
-// it returns after one step, so that the runner notices a reset.
+// it returns after one step, so that the runner notices if the schedule's topic is deleted.
 func (r *runner) sleep(ctx context.Context, last, wake time.Time) error {
 	for time.Until(wake) > 0 {
 		ahead := time.Until(last.Round(0)) > lateMax
@@ -203,8 +203,8 @@ func isPermanent(err error) bool {
 	}, func(target error) bool { return errors.Is(err, target) })
 }
 
-// resign leaves the next tick to another process, if there is one.
-func (r *runner) resign() {
+// standBy leaves the next tick to another process, if there is one.
+func (r *runner) standBy() {
 	if r.producer != nil {
 		_ = r.producer.Close()
 		r.producer = nil
@@ -256,7 +256,7 @@ func (r *runner) sentByAnother(ctx context.Context) (last time.Time, ok bool) {
 	}
 	r.warnOfNameConflict(stored)
 	last = r.resumeAfter(stored)
-	return last, !dueBy(r.schedule.next(last), asked.Add(-standbyDelay))
+	return last, !isDueBy(r.schedule.next(last), asked.Add(-standbyDelay))
 }
 
 // validateMessage validates the message by sending it in a transaction, which it aborts before anything is written.
@@ -308,7 +308,7 @@ func (r *runner) sendDue(ctx context.Context, tx *mq.Transaction) (through time.
 		}
 	}
 
-	record := r.store.record(&state{Through: through.UTC(), Schedule: r.schedule.text, Job: r.job})
+	record := r.store.record(&state{Through: through.UTC(), Schedule: r.schedule.text, Job: r.jobDescription})
 	if err := cmp.Or(tx.Send(record), r.producer.Flush(ctx)); err != nil {
 		return through, false, err
 	}

@@ -38,8 +38,9 @@ type schedule struct {
 	text  string // the same for equal configurations
 	every time.Duration
 	spec  *cron.SpecSchedule
-	// wall is the zone of an expression that names hours. spec is then in UTC, and yields that clock's readings.
-	wall *time.Location
+	// wallClockZone is the zone of an expression that names hours. spec is then in UTC, and yields that clock's
+	// readings.
+	wallClockZone *time.Location
 }
 
 func newSchedule(cfg *Config) (*schedule, error) {
@@ -86,8 +87,8 @@ func parseCron(text string, zone *time.Location) (*schedule, error) {
 
 	s := &schedule{text: text + " in " + zone.String(), spec: spec}
 	spec.Location = zone
-	if bits.OnesCount64(spec.Hour&(1<<24-1)) < 24 {
-		spec.Location, s.wall = time.UTC, zone
+	if bits.OnesCount64(spec.Hour&(1<<24-1)) < 24 { // the expression names some hours, not all
+		spec.Location, s.wallClockZone = time.UTC, zone
 	}
 	if s.next(time.Now()).IsZero() {
 		return nil, errors.New("that time never comes")
@@ -101,15 +102,15 @@ func (s *schedule) next(after time.Time) time.Time {
 	case s.spec == nil:
 		every := s.every.Milliseconds()
 		return time.UnixMilli((after.UnixMilli()/every + 1) * every)
-	case s.wall == nil:
+	case s.wallClockZone == nil:
 		return s.spec.Next(after)
 	}
-	_, offset := after.In(s.wall).Zone()
+	_, offset := after.In(s.wallClockZone).Zone()
 	for reading := after.UTC().Add(time.Duration(offset) * time.Second); ; {
 		if reading = s.spec.Next(reading); reading.IsZero() {
 			return reading
 		}
-		if tick := firstReaching(reading, s.wall); tick.After(after) {
+		if tick := firstReaching(reading, s.wallClockZone); tick.After(after) {
 			return tick
 		}
 	}
@@ -133,21 +134,21 @@ func firstReaching(reading time.Time, zone *time.Location) time.Time {
 	}
 }
 
-// dueBy reports whether a tick has come.
-func dueBy(tick, now time.Time) bool { return !tick.IsZero() && !tick.After(now) }
+// isDueBy reports whether a tick has come.
+func isDueBy(tick, now time.Time) bool { return !tick.IsZero() && !tick.After(now) }
 
 // due returns the ticks after last that must be sent now. Once they are, every tick up to through has been sent or
 // skipped. skipped reports whether the policy for missed ticks left any out.
 func (s *schedule) due(last, now time.Time, missed Missed) (ticks []time.Time, through time.Time, skipped bool) {
 	first := s.next(last)
-	if dueBy(first, now.Add(-lateMax)) && missed != SendAll {
+	if isDueBy(first, now.Add(-lateMax)) && missed != SendAll {
 		latest := s.latest(first, now)
 		if missed == Skip && now.Sub(latest) >= lateMax {
 			return nil, latest, true
 		}
 		return []time.Time{latest}, latest, latest.After(first)
 	}
-	for tick := first; dueBy(tick, now) && len(ticks) < ticksMax; tick = s.next(tick) {
+	for tick := first; isDueBy(tick, now) && len(ticks) < ticksMax; tick = s.next(tick) {
 		ticks, last = append(ticks, tick), tick
 	}
 	return ticks, last, false
@@ -157,11 +158,11 @@ func (s *schedule) due(last, now time.Time, missed Missed) (ticks []time.Time, t
 // ticks.
 func (s *schedule) latest(tick, now time.Time) time.Time {
 	for back := time.Second; back > 0 && now.Add(-back).After(tick); back *= 2 {
-		if later := s.next(now.Add(-back)); dueBy(later, now) {
+		if later := s.next(now.Add(-back)); isDueBy(later, now) {
 			tick = later
 		}
 	}
-	for later := s.next(tick); dueBy(later, now); later = s.next(later) {
+	for later := s.next(tick); isDueBy(later, now); later = s.next(later) {
 		tick = later
 	}
 	return tick

@@ -108,8 +108,8 @@ func (s store) lastCommitted(ctx context.Context, from, end int64) (last *mq.Rec
 	defer c.Close()
 
 	backoff := retry.Backoff{First: time.Millisecond, Max: endPoll}
-	for at, round := from, 1; at < end; at, _ = c.Position(tp) {
-		poll, cancel := context.WithTimeout(ctx, backoff.Delay(round))
+	for at, polls := from, 1; at < end; at, _ = c.Position(tp) {
+		poll, cancel := context.WithTimeout(ctx, backoff.Delay(polls))
 		for last, err = range c.Records(poll) {
 			if err != nil {
 				break
@@ -119,7 +119,7 @@ func (s store) lastCommitted(ctx context.Context, from, end int64) (last *mq.Rec
 		if err != nil || ctx.Err() != nil {
 			return nil, cmp.Or(err, ctx.Err())
 		}
-		round++
+		polls++
 	}
 	return last, nil
 }

@@ -35,12 +35,12 @@ func (r *runner) warnOfNameConflict(stored *state) {
 	if stored == nil || !stored.Through.After(r.started) {
 		return
 	}
-	sameJob := stored.Job == r.job || stored.Job == "" // earlier releases store no job
+	sameJob := stored.Job == r.jobDescription || stored.Job == "" // earlier releases store no job
 	other := stored.Schedule + ", " + stored.Job
 	if (sameJob && stored.Schedule == r.schedule.text) || other == r.loggedConflict {
 		return
 	}
 	r.loggedConflict = other
 	r.log.Warn("a different schedule runs under the same Config.Name, and a tick that both have is sent for only one; "+
-		"unless a deploy is changing the schedule, give each its own Name", "this", r.schedule.text+", "+r.job, "other", other)
+		"unless a deploy is changing the schedule, give each its own Name", "this", r.schedule.text+", "+r.jobDescription, "other", other)
 }

@@ -33,19 +33,19 @@ var errOutdated = errors.New("the table is reading its topic anew")
 
 // reader reads the topic from its start into rows, with a fixed number of partitions.
 type reader struct {
-	s        *store
+	store    *store
 	consumer *mq.Consumer
 	topicID  [16]byte
 	ctx      context.Context
 	stop     context.CancelCauseFunc // the rows do not change afterwards
 
 	// The store's mutex guards the rest.
-	rows       *rows
-	next       []int64            // by partition: rows has the records below this offset
-	changed    chan struct{}      // closed when next changes; nil unless a caller waits
-	interrupt  context.CancelFunc // ends the loop over the consumer's records
-	completeAt time.Time          // rows has every record that was stable at this time
-	skipped    bool               // an offset without a record was passed since completeAt
+	rows           *rows
+	nextOffsets    []int64            // by partition: rows has the records below this offset
+	changed        chan struct{}      // closed when nextOffsets changes; nil unless a caller waits
+	interrupt      context.CancelFunc // ends the loop over the consumer's records
+	completeAt     time.Time          // rows has every record that was stable at this time
+	skippedOffsets bool               // an offset without a record was passed since completeAt
 	// misplacedTombstoneAt is the timestamp of the latest tombstone that was read outside its key's partition. New
 	// writes must be newer than that, even after rows has dropped the tombstone.
 	misplacedTombstoneAt time.Time
@@ -68,8 +68,8 @@ func (s *store) startReader(ctx context.Context) (*reader, error) {
 		return nil, err
 	}
 	r := &reader{
-		s: s, consumer: consumer, topicID: info.ID,
-		rows: newRows(), next: make([]int64, len(starts)), interrupt: func() {},
+		store: s, consumer: consumer, topicID: info.ID,
+		rows: newRows(), nextOffsets: make([]int64, len(starts)), interrupt: func() {},
 	}
 
 	r.ctx, r.stop = context.WithCancelCause(s.ctx)
@@ -94,9 +94,9 @@ func (r *reader) run() {
 	defer r.consumer.Close()
 	for r.ctx.Err() == nil {
 		ctx, cancel := context.WithCancel(r.ctx)
-		r.s.mu.Lock()
+		r.store.mu.Lock()
 		r.interrupt = cancel
-		r.s.mu.Unlock()
+		r.store.mu.Unlock()
 		for record, err := range r.consumer.Records(ctx) {
 			r.apply(record, err)
 			if err == nil {
@@ -104,24 +104,24 @@ func (r *reader) run() {
 			}
 		}
 		cancel()
-		for p := range int32(len(r.next)) {
+		for p := range int32(len(r.nextOffsets)) {
 			at := r.position(p)
-			r.s.mu.Lock()
+			r.store.mu.Lock()
 			r.advanceLocked(p, at, at)
-			r.s.mu.Unlock()
+			r.store.mu.Unlock()
 		}
 	}
 }
 
 // position returns the consumer's position, or a negative number while it has none.
 func (r *reader) position(p int32) int64 {
-	at, _ := r.consumer.Position(mq.TopicPartition{Topic: r.s.topic, Partition: p})
+	at, _ := r.consumer.Position(mq.TopicPartition{Topic: r.store.topic, Partition: p})
 	return at
 }
 
 // apply takes what the consumer yields.
 func (r *reader) apply(record *mq.Record, err error) {
-	s := r.s
+	s := r.store
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
@@ -131,12 +131,12 @@ func (r *reader) apply(record *mq.Record, err error) {
 	case err != nil:
 		r.err = err
 		r.errTime = time.Now()
-	case record.Offset < r.next[record.Partition]: // the log was truncated, or the topic created again
+	case record.Offset < r.nextOffsets[record.Partition]: // the log was truncated, or the topic created again
 		r.stop(errOutdated)
 	default:
 		if record.Key != nil { // one without a key may be from before the topic was compacted
 			r.storeLocked(record)
-			if record.Value == nil && record.Timestamp.After(r.misplacedTombstoneAt) && record.Partition != partitionOf(string(record.Key), len(r.next)) {
+			if record.Value == nil && record.Timestamp.After(r.misplacedTombstoneAt) && record.Partition != partitionOf(string(record.Key), len(r.nextOffsets)) {
 				r.misplacedTombstoneAt = record.Timestamp
 			}
 		}
@@ -146,12 +146,12 @@ func (r *reader) apply(record *mq.Record, err error) {
 
 // warnOfMisplacedKey logs the table's first record that is in another partition than the table would write its key to.
 func (r *reader) warnOfMisplacedKey(record *mq.Record) {
-	if record.Key == nil || r.s.warned.Load() {
+	if record.Key == nil || r.store.warnedOfMisplacedKey.Load() {
 		return
 	}
-	want := mq.DefaultPartitioner(record, int32(len(r.next)), 0)
-	if record.Partition != want && !r.s.warned.Swap(true) {
-		r.s.client.Logger().Warn("a table has read a key in a partition where it would not write it, so a key that another producer "+
+	want := mq.DefaultPartitioner(record, int32(len(r.nextOffsets)), 0)
+	if record.Partition != want && !r.store.warnedOfMisplacedKey.Swap(true) {
+		r.store.client.Logger().Warn("a table has read a key in a partition where it would not write it, so a key that another producer "+
 			"deletes may come back; all producers of the topic must partition by murmur2, as mq.DefaultPartitioner does, "+
 			"and the topic must not gain partitions",
 			"topic", record.Topic, "partition", record.Partition, "offset", record.Offset, "expected", want)
@@ -161,15 +161,15 @@ func (r *reader) warnOfMisplacedKey(record *mq.Record) {
 // storeLocked applies a record to its row. If this reader serves the table's reads, it also notifies the watchers.
 func (r *reader) storeLocked(record *mq.Record) {
 	key := string(record.Key)
-	published := r.s.mu.reader == r
+	published := r.store.mu.reader == r
 	was, _ := r.rows.Get(row{key: key})
-	now := row{key, was.versions}.withVersion(version{record.Partition, record.Offset, record.Timestamp.UnixMilli(), bytes.Clone(record.Value)}, len(r.next))
-	if published && !now.same(was) {
-		for w := range r.s.mu.watchers {
+	now := row{key, was.versions}.withVersion(version{record.Partition, record.Offset, record.Timestamp.UnixMilli(), bytes.Clone(record.Value)}, len(r.nextOffsets))
+	if published && !now.sameWrite(was) {
+		for w := range r.store.mu.watchers {
 			w.notifyLocked(r.rows, now)
 		}
 	}
-	if published && now.empty() { // until then a tombstone stays, to hide older values in partitions yet to be read
+	if published && now.onlyTombstones() { // while loading, a tombstone must hide older values in unread partitions
 		r.rows.Delete(now)
 	} else {
 		r.rows.ReplaceOrInsert(now)
@@ -178,11 +178,11 @@ func (r *reader) storeLocked(record *mq.Record) {
 
 // advanceLocked advances a partition to next. The offsets between its old position and from had no record.
 func (r *reader) advanceLocked(p int32, from, next int64) {
-	if next <= r.next[p] {
+	if next <= r.nextOffsets[p] {
 		return
 	}
-	r.skipped = r.skipped || from > r.next[p]
-	r.next[p] = next
+	r.skippedOffsets = r.skippedOffsets || from > r.nextOffsets[p]
+	r.nextOffsets[p] = next
 	if r.changed != nil {
 		close(r.changed)
 		r.changed = nil
@@ -191,10 +191,10 @@ func (r *reader) advanceLocked(p int32, from, next int64) {
 
 // catchUp waits until the rows have reached the ends that list returns. If they are outdated, it stops the reader.
 func (r *reader) catchUp(ctx context.Context, list listEnds) error {
-	s := r.s
+	s := r.store
 	began := time.Now()
 	s.mu.Lock()
-	before := slices.Clone(r.next)
+	before := slices.Clone(r.nextOffsets)
 	s.mu.Unlock()
 	asking, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -211,7 +211,7 @@ func (r *reader) catchUp(ctx context.Context, list listEnds) error {
 	ends := map[int32]int64{}
 	for p, end := range listed {
 		ends[p] = end.Offset
-		if int(p) >= len(before) || end.Offset < before[p] {
+		if int(p) >= len(before) || end.Offset < before[p] { // the partition is new, or was truncated
 			r.stop(errOutdated)
 		}
 	}
@@ -227,9 +227,9 @@ func (r *reader) catchUp(ctx context.Context, list listEnds) error {
 // checkGaps advances completeAt to stable. It stops the reader instead if the reader has skipped offsets, and was
 // behind for long enough that one of them may have held a tombstone.
 func (r *reader) checkGaps(ctx context.Context, stable time.Time) error {
-	s := r.s
+	s := r.store
 	s.mu.Lock()
-	skipped, behind := r.skipped && s.mu.reader == r, time.Since(r.completeAt)
+	skipped, behind := r.skippedOffsets && s.mu.reader == r, time.Since(r.completeAt)
 	s.mu.Unlock()
 	if skipped && behind > retentionMin {
 		_, retention, err := s.describe(ctx)
@@ -244,7 +244,7 @@ func (r *reader) checkGaps(ctx context.Context, stable time.Time) error {
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	r.skipped = false
+	r.skippedOffsets = false
 	if stable.After(r.completeAt) {
 		r.completeAt = stable
 	}
@@ -257,18 +257,18 @@ func (r *reader) await(ctx context.Context, ends map[int32]int64) error {
 	began := time.Now()
 	defer poll.Stop()
 	for {
-		r.s.mu.Lock()
+		r.store.mu.Lock()
 		if r.ctx.Err() != nil {
-			r.s.mu.Unlock()
+			r.store.mu.Unlock()
 			return context.Cause(r.ctx)
 		}
 
-		maps.DeleteFunc(ends, func(p int32, end int64) bool { return r.next[p] >= end })
+		maps.DeleteFunc(ends, func(p int32, end int64) bool { return r.nextOffsets[p] >= end })
 		if r.changed == nil {
 			r.changed = make(chan struct{})
 		}
 		changed, interrupt, err, failing := r.changed, r.interrupt, r.err, r.errTime.Sub(began) > errorGrace
-		r.s.mu.Unlock()
+		r.store.mu.Unlock()
 		switch {
 		case len(ends) == 0:
 			return nil

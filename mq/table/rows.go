@@ -45,8 +45,8 @@ func (r row) value() []byte {
 	return r.versions[0].value
 }
 
-// same reports whether both rows show the same write, or both no value.
-func (r row) same(other row) bool {
+// sameWrite reports whether both rows show the same write, or both no value.
+func (r row) sameWrite(other row) bool {
 	if r.value() == nil || other.value() == nil {
 		return r.value() == nil && other.value() == nil
 	}
@@ -54,8 +54,8 @@ func (r row) same(other row) bool {
 	return a.partition == b.partition && a.offset == b.offset && bytes.Equal(a.value, b.value)
 }
 
-// empty reports whether no partition has a value for the key.
-func (r row) empty() bool {
+// onlyTombstones reports whether no partition has a value for the key.
+func (r row) onlyTombstones() bool {
 	return !slices.ContainsFunc(r.versions, func(v version) bool { return v.value != nil })
 }
 
@@ -74,6 +74,7 @@ func (r row) withVersion(v version, n int) row {
 		}
 	}
 	if len(versions) > 1 {
+		// Among equal timestamps the key's own partition wins, and then the partitions after it.
 		first := partitionOf(r.key, n)
 		rank := func(v version) int32 { return (v.partition - first + int32(n)) % int32(n) }
 		slices.SortFunc(versions, func(a, b version) int { return cmp.Or(cmp.Compare(b.millis, a.millis), cmp.Compare(rank(a), rank(b))) })
@@ -81,10 +82,10 @@ func (r row) withVersion(v version, n int) row {
 	return row{r.key, versions}
 }
 
-// records returns the records that set the key's value, or delete the key if value is nil, in a topic of n partitions.
-// The first record is newer than the key's other versions, and than misplacedTombstoneAt, which covers the tombstones
-// in other partitions that the table has already dropped.
-func (r row) records(topic string, n int, value []byte, misplacedTombstoneAt time.Time) []*mq.Record {
+// recordsToWrite returns the records that set the key's value, or delete the key if value is nil, in a topic of n
+// partitions. The first record is newer than the key's other versions, and than misplacedTombstoneAt, which covers the
+// tombstones in other partitions that the table has already dropped.
+func (r row) recordsToWrite(topic string, n int, value []byte, misplacedTombstoneAt time.Time) []*mq.Record {
 	key := []byte(r.key)
 	out := []*mq.Record{{Topic: topic, Partition: partitionOf(r.key, n), Key: key, Value: value, Timestamp: time.Now()}}
 	if after := misplacedTombstoneAt.Add(time.Millisecond); after.After(out[0].Timestamp) {
@@ -105,8 +106,8 @@ func (r row) records(topic string, n int, value []byte, misplacedTombstoneAt tim
 	return out
 }
 
-// live yields the rows that have a value, from a key on.
-func live(all *rows, from string) iter.Seq[row] {
+// liveRows yields the rows that have a value, from a key on.
+func liveRows(all *rows, from string) iter.Seq[row] {
 	return func(yield func(row) bool) {
 		all.AscendGreaterOrEqual(row{key: from}, func(r row) bool { return r.value() == nil || yield(r) })
 	}
@@ -115,7 +116,7 @@ func live(all *rows, from string) iter.Seq[row] {
 // difference yields the changes that lead from old to now among the keys with a prefix, deletions first.
 func difference(old, now *rows, prefix string) iter.Seq[row] {
 	return func(yield func(row) bool) {
-		for r := range live(old, prefix) {
+		for r := range liveRows(old, prefix) {
 			if !strings.HasPrefix(r.key, prefix) {
 				break
 			}
@@ -123,8 +124,8 @@ func difference(old, now *rows, prefix string) iter.Seq[row] {
 				return
 			}
 		}
-		for r := range live(now, prefix) {
-			if was, _ := old.Get(r); !strings.HasPrefix(r.key, prefix) || (!was.same(r) && !yield(r)) {
+		for r := range liveRows(now, prefix) {
+			if was, _ := old.Get(r); !strings.HasPrefix(r.key, prefix) || (!was.sameWrite(r) && !yield(r)) {
 				return
 			}
 		}

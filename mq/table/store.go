@@ -31,14 +31,14 @@ const (
 
 // store is a table without its codec. It has one goroutine, which runs follow, and one for each reader.
 type store struct {
-	client    *mq.Client
-	topic     string
-	producer  *mq.Producer
-	ctx       context.Context // ends with the table, with the cause mq.ErrClosed
-	cancel    context.CancelCauseFunc
-	wg        sync.WaitGroup
-	reloading chan struct{} // a lock: holds a value while a new reader catches up
-	warned    atomic.Bool   // see warnOfMisplacedKey
+	client               *mq.Client
+	topic                string
+	producer             *mq.Producer
+	ctx                  context.Context // ends with the table, with the cause mq.ErrClosed
+	cancel               context.CancelCauseFunc
+	wg                   sync.WaitGroup
+	reloading            chan struct{} // a lock: holds a value while a new reader catches up
+	warnedOfMisplacedKey atomic.Bool   // see warnOfMisplacedKey
 
 	mu struct { // also guards the readers and watchers
 		sync.Mutex
@@ -96,22 +96,22 @@ func (s *store) follow() {
 		err := r.catchUp(ctx, s.client.ListStableOffsets)
 		cancel()
 		if r.ctx.Err() != nil {
-			slow := time.AfterFunc(checkTimeout, func() { s.report(r, errOutdated) })
+			slow := time.AfterFunc(checkTimeout, func() { s.setErr(r, errOutdated) })
 			err = s.reload(s.ctx, r)
 			slow.Stop()
 		}
 		if errors.Is(err, mq.ErrClosed) { // the client is closed, and no reader may be left to notice
 			s.cancel(mq.ErrClosed)
 		}
-		s.report(r, err)
+		s.setErr(r, err)
 		if err != nil {
 			_ = retry.Sleep(s.ctx, time.Second)
 		}
 	}
 }
 
-// report sets the result of Table.Err, unless r has been replaced.
-func (s *store) report(r *reader, err error) {
+// setErr sets the result of Table.Err, unless r has been replaced.
+func (s *store) setErr(r *reader, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.mu.reader == r {
@@ -122,7 +122,7 @@ func (s *store) report(r *reader, err error) {
 // reportDeletion makes err the result of Table.Err if a call has found the topic gone before the next check does.
 func (s *store) reportDeletion(err error) {
 	if errors.Is(err, mq.ErrUnknownTopicOrPartition) {
-		s.report(s.reader(), err)
+		s.setErr(s.reader(), err)
 	}
 }
 
@@ -161,7 +161,7 @@ func (s *store) sync(ctx context.Context, list listEnds) error {
 		err := r.catchUp(ctx, list)
 		if !errors.Is(err, errOutdated) {
 			if err == nil {
-				s.report(r, nil)
+				s.setErr(r, nil)
 			}
 			s.reportDeletion(err)
 			return err
@@ -179,7 +179,7 @@ func (s *store) remove(ctx context.Context, key string) error {
 		return mq.ErrClosed
 	}
 	info, err := s.client.DescribeTopic(ctx, s.topic)
-	if r := s.reader(); err == nil && len(info.Partitions) > len(r.next) {
+	if r := s.reader(); err == nil && len(info.Partitions) > len(r.nextOffsets) {
 		r.stop(errOutdated)
 		err = s.reload(ctx, r)
 	}
@@ -195,8 +195,8 @@ func (s *store) write(ctx context.Context, key string, value []byte) error {
 	s.mu.Lock()
 	r := s.mu.reader
 	known, _ := r.rows.Get(row{key: key})
-	records := row{key, known.versions}.records(s.topic, len(r.next), value, r.misplacedTombstoneAt)
-	before := r.next[records[0].Partition]
+	records := row{key, known.versions}.recordsToWrite(s.topic, len(r.nextOffsets), value, r.misplacedTombstoneAt)
+	before := r.nextOffsets[records[0].Partition]
 	s.mu.Unlock()
 	if s.ctx.Err() != nil {
 		return mq.ErrClosed
@@ -206,7 +206,7 @@ func (s *store) write(ctx context.Context, key string, value []byte) error {
 		s.reportDeletion(err)
 		return err
 	}
-	if records[0].Offset < before {
+	if records[0].Offset < before { // the log was truncated, or the topic created again
 		r.stop(errOutdated)
 	}
 
@@ -255,8 +255,9 @@ func (s *store) reload(ctx context.Context, old *reader) error {
 func (s *store) publish(r *reader) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	// The reader has kept tombstones while it was loading. They are no longer needed.
 	r.rows.Clone().Ascend(func(kept row) bool {
-		if kept.empty() {
+		if kept.onlyTombstones() {
 			r.rows.Delete(kept)
 		}
 		return true
@@ -282,7 +283,7 @@ func (s *store) describe(ctx context.Context) (info mq.TopicInfo, retention time
 		}
 	}
 
-	retention = 24 * time.Hour
+	retention = 24 * time.Hour // Kafka's default
 	for _, c := range configs {
 		if c.Name == "cleanup.policy" && c.Value != "compact" {
 			err = fmt.Errorf("the topic's cleanup.policy is %q, want \"compact\": %w", c.Value, mq.ErrInvalidConfig)

@@ -109,7 +109,7 @@ func (t *Table[V]) scan(from string, within func(key string) bool) iter.Seq2[Ent
 			yield(Entry[V]{}, t.opError("read", err))
 			return
 		}
-		for r := range live(all, from) {
+		for r := range liveRows(all, from) {
 			if !within(r.key) || !yield(t.decode(r)) {
 				return
 			}

@@ -16,7 +16,7 @@ import (
 // pendingMax bounds the changes that wait for one watcher.
 const pendingMax = 1024
 
-// watcher is one loop over Watch. The store's mutex guards pending and base.
+// watcher is one loop over Watch. The store's mutex guards pending and snapshot.
 type watcher struct {
 	prefix  string
 	wake    chan struct{}
@@ -65,7 +65,7 @@ func (s *store) watch(ctx context.Context, prefix string, yield func(row) bool) 
 		if len(w.pending) == 0 && w.snapshot != nil {
 			changes = difference(w.snapshot, s.mu.reader.rows.Clone(), prefix)
 			w.snapshot = nil
-		} else if w.snapshot != nil {
+		} else if w.snapshot != nil { // the difference follows in the next iteration
 			wake.Up(w.wake)
 		}
 

@@ -35,19 +35,19 @@ const (
 	unitMeta unitKind = false
 )
 
-// rewind returns the content without the unsynced writes, and the bytes of each of those writes.
-func (n *inode) rewind() (base []byte, redo [][]byte) {
+// undoUnsynced returns the content without the unsynced writes, and the bytes of each of those writes.
+func (n *inode) undoUnsynced() (base []byte, redo [][]byte) {
 	base = make([]byte, n.size)
 	n.copyOut(base, 0)
-	redo = make([][]byte, len(n.ops))
-	for i, op := range slices.Backward(n.ops) {
+	redo = make([][]byte, len(n.unsyncedOps))
+	for i, op := range slices.Backward(n.unsyncedOps) {
 		if op.truncate {
-			base = append(base[:min(op.oldSize, op.newSize)], op.old...)
+			base = append(base[:min(op.oldSize, op.newSize)], op.oldBytes...)
 			base = base[:min(int64(len(base)), op.oldSize)]
 			continue
 		}
 		redo[i] = slices.Clone(base[op.off : op.off+op.n])
-		copy(base[op.off:], op.old)
+		copy(base[op.off:], op.oldBytes)
 		base = base[:op.oldSize]
 	}
 	return base, redo
@@ -91,13 +91,13 @@ func (m *Mem) numberUnits() []unitKind {
 		switch n := node.(type) {
 		case *dirNode:
 			n.eachNode(visit)
-			for i := range n.ops {
-				op := &n.ops[i]
+			for i := range n.unsyncedOps {
+				op := &n.unsyncedOps[i]
 				ops = append(ops, pendingOp{op.seq, &op.unit, []unitKind{unitMeta}})
 			}
 		case *inode:
-			for i := range n.ops {
-				if op := &n.ops[i]; !op.lost && !op.synced {
+			for i := range n.unsyncedOps {
+				if op := &n.unsyncedOps[i]; !op.lostBySync && !op.synced {
 					ops = append(ops, pendingOp{op.seq, &op.unit, op.kinds()})
 				}
 			}
@@ -130,7 +130,7 @@ func (d *dirNode) eachNode(fn func(node any)) {
 	for _, name := range slices.Sorted(maps.Keys(d.entries)) {
 		fn(d.entries[name])
 	}
-	for _, op := range d.ops {
+	for _, op := range d.unsyncedOps {
 		fn(op.prev)
 		fn(op.node)
 	}
@@ -138,12 +138,12 @@ func (d *dirNode) eachNode(fn func(node any)) {
 
 // crash builds the file system that results from the outcomes, one for each unit. The caller holds the exclusive lock.
 func (m *Mem) crash(outcomes []uint8) *Mem {
-	c := NewMemNames(m.names)
+	c := NewMemNames(m.nameSync)
 	c.crashes = m.crashes + 1
 	c.capacity = m.capacity
 	c.limited = m.limited
 	lost := uint64(math.MaxUint64)
-	if m.names != NamesByDir {
+	if m.nameSync != NamesByDir {
 		lost = m.root.firstLost(outcomes)
 	}
 
@@ -157,13 +157,13 @@ func (m *Mem) crash(outcomes []uint8) *Mem {
 		case *dirNode:
 			d := newDir()
 			cloned[node] = d
-			for name, sub := range n.crash(outcomes, lost) {
+			for name, sub := range n.entriesAfterCrash(outcomes, lost) {
 				d.entries[name] = clone(sub)
-				c.link(d.entries[name], 1)
+				c.addLinks(d.entries[name], 1)
 			}
 			return d
 		case *inode:
-			ino := n.crash(outcomes)
+			ino := n.afterCrash(outcomes)
 			cloned[node] = ino
 			return ino
 		}
@@ -183,7 +183,7 @@ func (d *dirNode) firstLost(outcomes []uint8) uint64 {
 			lost = min(lost, sub.firstLost(outcomes))
 		}
 	})
-	for _, op := range d.ops {
+	for _, op := range d.unsyncedOps {
 		if outcomes[op.unit] == outcomeOld {
 			lost = min(lost, op.seq)
 		}
@@ -191,8 +191,9 @@ func (d *dirNode) firstLost(outcomes []uint8) uint64 {
 	return lost
 }
 
-// crash returns the directory's entries after undoing every change from lost on. The outcomes decide the earlier ones.
-func (d *dirNode) crash(outcomes []uint8, lost uint64) map[string]any {
+// entriesAfterCrash returns the directory's entries after undoing every change from lost on. The outcomes decide the
+// earlier ones.
+func (d *dirNode) entriesAfterCrash(outcomes []uint8, lost uint64) map[string]any {
 	entries := make(map[string]any, len(d.entries))
 	maps.Copy(entries, d.entries)
 	set := func(name string, node any) {
@@ -203,10 +204,10 @@ func (d *dirNode) crash(outcomes []uint8, lost uint64) map[string]any {
 		}
 	}
 
-	for _, op := range slices.Backward(d.ops) {
+	for _, op := range slices.Backward(d.unsyncedOps) {
 		set(op.name, op.prev)
 	}
-	for _, op := range d.ops {
+	for _, op := range d.unsyncedOps {
 		if op.seq < lost && outcomes[op.unit] != outcomeOld {
 			set(op.name, op.node)
 		}
@@ -214,9 +215,9 @@ func (d *dirNode) crash(outcomes []uint8, lost uint64) map[string]any {
 	return entries
 }
 
-func (n *inode) crash(outcomes []uint8) *inode {
+func (n *inode) afterCrash(outcomes []uint8) *inode {
 	c := &inode{size: n.size}
-	if len(n.ops) == 0 {
+	if len(n.unsyncedOps) == 0 {
 		c.chunks = make([][]byte, len(n.chunks))
 		for i, chunk := range n.chunks {
 			c.chunks[i] = slices.Clone(chunk)
@@ -224,12 +225,12 @@ func (n *inode) crash(outcomes []uint8) *inode {
 		return c
 	}
 
-	img, redo := n.rewind()
-	for i, op := range n.ops {
+	img, redo := n.undoUnsynced()
+	for i, op := range n.unsyncedOps {
 		unit := op.unit
 		outcome := func() uint8 {
 			switch {
-			case op.lost:
+			case op.lostBySync:
 				return outcomeOld
 			case op.synced:
 				return outcomeNew

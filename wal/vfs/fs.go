@@ -193,8 +193,8 @@ func SyncName(fsys FS, name string) error {
 
 // dirsSync reports whether a successful SyncDir has an effect.
 func dirsSync(fsys FS) bool {
-	if m := memory(fsys); m != nil {
-		return m.names == NamesByDir
+	if m := unwrapMem(fsys); m != nil {
+		return m.nameSync == NamesByDir
 	}
 	return runtime.GOOS != "windows"
 }

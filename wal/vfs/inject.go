@@ -86,10 +86,10 @@ type injectFS struct {
 
 // InMemory reports whether fsys is a *Mem, directly or behind Inject or another wrapper with a method Unwrap() FS. Such
 // a disk gains nothing from preallocation or from dropping a cache.
-func InMemory(fsys FS) bool { return memory(fsys) != nil }
+func InMemory(fsys FS) bool { return unwrapMem(fsys) != nil }
 
-// memory returns the Mem that fsys is or wraps, or nil.
-func memory(fsys FS) *Mem {
+// unwrapMem returns the Mem that fsys is or wraps, or nil.
+func unwrapMem(fsys FS) *Mem {
 	for {
 		wrapper, ok := fsys.(interface{ Unwrap() FS })
 		if !ok {
@@ -104,7 +104,7 @@ func memory(fsys FS) *Mem {
 // Unwrap returns the wrapped file system.
 func (i *injectFS) Unwrap() FS { return i.fsys }
 
-func (i *injectFS) fail(op Op) error {
+func (i *injectFS) runHook(op Op) error {
 	if err := i.hook(op); err != nil {
 		return &fs.PathError{Op: op.Kind.String(), Path: op.Name, Err: err}
 	}
@@ -119,7 +119,7 @@ func (i *injectFS) OpenFile(name string, flag int, perm fs.FileMode) (File, erro
 	if flag&createFlags != 0 {
 		kind = OpCreate
 	}
-	if err := i.fail(Op{Kind: kind, Name: name}); err != nil {
+	if err := i.runHook(Op{Kind: kind, Name: name}); err != nil {
 		return nil, err
 	}
 	f, err := i.fsys.OpenFile(name, flag, perm)
@@ -130,7 +130,7 @@ func (i *injectFS) OpenFile(name string, flag int, perm fs.FileMode) (File, erro
 }
 
 func (i *injectFS) Rename(oldName, newName string) error {
-	if err := i.fail(Op{Kind: OpRename, Name: oldName}); err != nil {
+	if err := i.runHook(Op{Kind: OpRename, Name: oldName}); err != nil {
 		if m, ok := i.fsys.(*Mem); ok && errors.Is(err, ErrSyncLost) {
 			_ = m.rename(oldName, newName, false) // the injected error takes precedence
 		}
@@ -140,28 +140,28 @@ func (i *injectFS) Rename(oldName, newName string) error {
 }
 
 func (i *injectFS) Remove(name string) error {
-	if err := i.fail(Op{Kind: OpRemove, Name: name}); err != nil {
+	if err := i.runHook(Op{Kind: OpRemove, Name: name}); err != nil {
 		return err
 	}
 	return i.fsys.Remove(name)
 }
 
 func (i *injectFS) ReadDir(name string) ([]string, error) {
-	if err := i.fail(Op{Kind: OpReadDir, Name: name}); err != nil {
+	if err := i.runHook(Op{Kind: OpReadDir, Name: name}); err != nil {
 		return nil, err
 	}
 	return i.fsys.ReadDir(name)
 }
 
 func (i *injectFS) MkdirAll(name string, perm fs.FileMode) error {
-	if err := i.fail(Op{Kind: OpMkdir, Name: name}); err != nil {
+	if err := i.runHook(Op{Kind: OpMkdir, Name: name}); err != nil {
 		return err
 	}
 	return i.fsys.MkdirAll(name, perm)
 }
 
 func (i *injectFS) SyncDir(name string) error {
-	if err := i.fail(Op{Kind: OpSyncDir, Name: name}); err != nil {
+	if err := i.runHook(Op{Kind: OpSyncDir, Name: name}); err != nil {
 		return err
 	}
 	return i.fsys.SyncDir(name)
@@ -174,14 +174,14 @@ type injectFile struct {
 }
 
 func (f *injectFile) ReadAt(p []byte, off int64) (int, error) {
-	if err := f.i.fail(Op{Kind: OpRead, Name: f.name, Off: off, Len: len(p)}); err != nil {
+	if err := f.i.runHook(Op{Kind: OpRead, Name: f.name, Off: off, Len: len(p)}); err != nil {
 		return 0, err
 	}
 	return f.f.ReadAt(p, off)
 }
 
 func (f *injectFile) WriteAt(p []byte, off int64) (int, error) {
-	if err := f.i.fail(Op{Kind: OpWrite, Name: f.name, Off: off, Len: len(p)}); err != nil {
+	if err := f.i.runHook(Op{Kind: OpWrite, Name: f.name, Off: off, Len: len(p)}); err != nil {
 		n := 0
 		if short, ok := errors.AsType[*ShortWriteError](err); ok {
 			n, _ = f.f.WriteAt(p[:min(short.N, len(p))], off)
@@ -194,11 +194,11 @@ func (f *injectFile) WriteAt(p []byte, off int64) (int, error) {
 // UnwrapForWrite returns the wrapped file, to a caller that allocates n bytes at off by a system call of its own. The
 // hook sees that as a write.
 func (f *injectFile) UnwrapForWrite(off int64, n int) (File, error) {
-	return f.f, f.i.fail(Op{Kind: OpWrite, Name: f.name, Off: off, Len: n})
+	return f.f, f.i.runHook(Op{Kind: OpWrite, Name: f.name, Off: off, Len: n})
 }
 
 func (f *injectFile) Sync() error {
-	if err := f.i.fail(Op{Kind: OpSync, Name: f.name}); err != nil {
+	if err := f.i.runHook(Op{Kind: OpSync, Name: f.name}); err != nil {
 		if m, ok := f.f.(*memFile); ok && errors.Is(err, ErrSyncLost) {
 			m.loseWrites()
 		}
@@ -208,7 +208,7 @@ func (f *injectFile) Sync() error {
 }
 
 func (f *injectFile) Truncate(size int64) error {
-	if err := f.i.fail(Op{Kind: OpTruncate, Name: f.name, Off: size}); err != nil {
+	if err := f.i.runHook(Op{Kind: OpTruncate, Name: f.name, Off: size}); err != nil {
 		return err
 	}
 	return f.f.Truncate(size)
@@ -216,7 +216,7 @@ func (f *injectFile) Truncate(size int64) error {
 
 // DropCache implements CacheDropper. It fails if the wrapped file is not a CacheDropper.
 func (f *injectFile) DropCache() error {
-	if err := f.i.fail(Op{Kind: OpDropCache, Name: f.name}); err != nil {
+	if err := f.i.runHook(Op{Kind: OpDropCache, Name: f.name}); err != nil {
 		return err
 	}
 	if d, ok := f.f.(CacheDropper); ok {
@@ -226,14 +226,14 @@ func (f *injectFile) DropCache() error {
 }
 
 func (f *injectFile) Size() (int64, error) {
-	if err := f.i.fail(Op{Kind: OpSize, Name: f.name}); err != nil {
+	if err := f.i.runHook(Op{Kind: OpSize, Name: f.name}); err != nil {
 		return 0, err
 	}
 	return f.f.Size()
 }
 
 func (f *injectFile) Close() error {
-	err := f.i.fail(Op{Kind: OpClose, Name: f.name})
+	err := f.i.runHook(Op{Kind: OpClose, Name: f.name})
 	cerr := f.f.Close()
 	if err == nil {
 		err = cerr

@@ -16,13 +16,13 @@ import (
 // Mem is an in-memory file system that tracks which changes would survive a power loss. It starts with an empty root
 // directory, against which it resolves relative names. It is safe for concurrent use. Create one with NewMem.
 type Mem struct {
-	names NameSync // constant
+	nameSync NameSync // constant
 	// mu is held shared by operations on file contents, and exclusively by directory operations and crashes, which thus
 	// see a consistent state. Each inode's own mutex guards its content.
-	mu    sync.RWMutex
-	root  *dirNode
-	locks map[string]int // number of shared holders; -1: held exclusively
-	seq   atomic.Uint64  // of the last change
+	mu        sync.RWMutex
+	root      *dirNode
+	locks     map[string]int // number of shared holders; -1: held exclusively
+	changeSeq atomic.Uint64  // of the last change
 	// crashes counts the crashes that led to this file system.
 	crashes int
 
@@ -50,8 +50,8 @@ const (
 
 // dirNode is a directory: its visible entries, and the changes to them that are not durable.
 type dirNode struct {
-	entries map[string]any // *dirNode or *inode
-	ops     []dirOp        // not durable, in order
+	entries     map[string]any // *dirNode or *inode
+	unsyncedOps []dirOp        // not durable, in order
 }
 
 // dirOp records that an entry was created (node is not nil) or removed, and the previous node.
@@ -69,21 +69,21 @@ func NewMem() *Mem { return NewMemNames(NamesByDir) }
 
 // NewMemNames returns an empty file system whose directory changes become durable as names says.
 func NewMemNames(names NameSync) *Mem {
-	return &Mem{names: names, root: newDir(), locks: map[string]int{}}
+	return &Mem{nameSync: names, root: newDir(), locks: map[string]int{}}
 }
 
 func newDir() *dirNode { return &dirNode{entries: map[string]any{}} }
 
 func (m *Mem) setLocked(d *dirNode, name string, node any) {
-	op := dirOp{seq: m.seq.Add(1), name: name, node: node, prev: d.entries[name]}
-	d.ops = append(d.ops, op)
+	op := dirOp{seq: m.changeSeq.Add(1), name: name, node: node, prev: d.entries[name]}
+	d.unsyncedOps = append(d.unsyncedOps, op)
 	for _, n := range []any{op.node, op.prev} {
 		if ino, ok := n.(*inode); ok {
 			ino.lastNameChange = op.seq
 		}
 	}
-	m.link(op.node, 1)
-	m.link(op.prev, -1)
+	m.addLinks(op.node, 1)
+	m.addLinks(op.prev, -1)
 	if node == nil {
 		delete(d.entries, name)
 	} else {
@@ -98,7 +98,7 @@ func (d *dirNode) makeDurable(seq uint64) {
 			sub.makeDurable(seq)
 		}
 	})
-	d.ops = slices.DeleteFunc(d.ops, func(op dirOp) bool { return op.seq <= seq })
+	d.unsyncedOps = slices.DeleteFunc(d.unsyncedOps, func(op dirOp) bool { return op.seq <= seq })
 }
 
 func split(name string) []string {
@@ -164,7 +164,7 @@ func (m *Mem) OpenFile(name string, flag int, _ fs.FileMode) (File, error) {
 		if flag&os.O_TRUNC != 0 {
 			size := ino.size
 			ino.mu.Lock()
-			ino.truncate(0, m.seq.Add(1))
+			ino.truncate(0, m.changeSeq.Add(1))
 			ino.mu.Unlock()
 			m.correctUsed(ino, size)
 		}
@@ -183,7 +183,7 @@ func (m *Mem) OpenFile(name string, flag int, _ fs.FileMode) (File, error) {
 // Rename implements FS. Unless it is written through, a crash may keep only one half of it: the creation of the new
 // name, or the removal of the old one.
 func (m *Mem) Rename(oldName, newName string) error {
-	return m.rename(oldName, newName, m.names == NamesByRename)
+	return m.rename(oldName, newName, m.nameSync == NamesByRename)
 }
 
 func (m *Mem) rename(oldName, newName string, writeThrough bool) error {
@@ -220,7 +220,7 @@ func (m *Mem) rename(oldName, newName string, writeThrough bool) error {
 	m.setLocked(to, newBase, node)
 	m.setLocked(from, oldBase, nil)
 	if writeThrough {
-		m.root.makeDurable(m.seq.Load())
+		m.root.makeDurable(m.changeSeq.Load())
 	}
 	return nil
 }
@@ -288,9 +288,9 @@ func (m *Mem) SyncDir(name string) error {
 	if err != nil {
 		return &fs.PathError{Op: "sync", Path: name, Err: err}
 	}
-	switch m.names {
+	switch m.nameSync {
 	case NamesByDir:
-		d.ops = nil
+		d.unsyncedOps = nil
 	case NamesByFile:
 		return &fs.PathError{Op: "sync", Path: name, Err: syscall.EINVAL}
 	}
@@ -400,8 +400,8 @@ func (n *inode) memoryUse() (content, undo int64) {
 	for _, c := range n.chunks {
 		content += int64(cap(c))
 	}
-	for i := range n.ops {
-		undo += int64(cap(n.ops[i].old))
+	for i := range n.unsyncedOps {
+		undo += int64(cap(n.unsyncedOps[i].oldBytes))
 	}
 	return content, undo
 }

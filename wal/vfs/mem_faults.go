@@ -83,9 +83,9 @@ func (m *Mem) correctUsed(n *inode, counted int64) {
 	}
 }
 
-// link adds delta to the number of names of a node. A file takes space while it has a name. The caller holds Mem.mu
+// addLinks adds delta to the number of names of a node. A file takes space while it has a name. The caller holds Mem.mu
 // exclusively.
-func (m *Mem) link(node any, delta int) {
+func (m *Mem) addLinks(node any, delta int) {
 	n, ok := node.(*inode)
 	if !ok {
 		return

@@ -28,7 +28,7 @@ type inode struct {
 	mu             sync.RWMutex
 	chunks         [][]byte
 	size           int64
-	ops            []fileOp // since the last Sync, in order
+	unsyncedOps    []fileOp // since the last Sync, in order
 }
 
 // fileOp is an unsynced write or change of size, with the bytes that it replaced or truncated, for undoing it.
@@ -36,12 +36,12 @@ type fileOp struct {
 	seq              uint64 // orders the operations of the whole file system
 	truncate         bool
 	off, n           int64 // the bytes written
-	old              []byte
+	oldBytes         []byte
 	oldSize, newSize int64
 	// A lost operation was dropped by a failed Sync: it stays visible but never becomes durable. A synced operation is
 	// durable, and stays in the history only because lost ones do.
-	lost, synced bool
-	unit         int // index of this change's first outcome in a simulated crash
+	lostBySync, synced bool
+	unit               int // index of this change's first outcome in a simulated crash
 }
 
 // grow makes the chunks hold bytes up to end.
@@ -102,25 +102,25 @@ func (n *inode) copyIn(p []byte, off int64) {
 func (n *inode) write(p []byte, off int64, seq uint64) {
 	op := fileOp{seq: seq, off: off, n: int64(len(p)), oldSize: n.size, newSize: max(n.size, off+int64(len(p)))}
 	if off < n.size {
-		op.old = make([]byte, min(n.size-off, op.n))
-		n.copyOut(op.old, off)
+		op.oldBytes = make([]byte, min(n.size-off, op.n))
+		n.copyOut(op.oldBytes, off)
 	}
 
 	n.copyIn(p, off)
 	n.size = op.newSize
-	if k := len(n.ops); k >= opsMax {
+	if k := len(n.unsyncedOps); k >= opsMax {
 		// If the last write extended the file, it ends at the file's end and this write replaces nothing. Either way
 		// the replaced bytes stay contiguous.
-		last := &n.ops[k-1]
-		pendingWrite := !last.truncate && !last.lost && !last.synced
+		last := &n.unsyncedOps[k-1]
+		pendingWrite := !last.truncate && !last.lostBySync && !last.synced
 		if pendingWrite && last.off+last.n == off {
 			last.n += op.n
-			last.old = append(last.old, op.old...)
+			last.oldBytes = append(last.oldBytes, op.oldBytes...)
 			last.newSize = op.newSize
 			return
 		}
 	}
-	n.ops = append(n.ops, op)
+	n.unsyncedOps = append(n.unsyncedOps, op)
 }
 
 func (n *inode) truncate(size int64, seq uint64) {
@@ -129,8 +129,8 @@ func (n *inode) truncate(size int64, seq uint64) {
 	}
 	op := fileOp{seq: seq, truncate: true, oldSize: n.size, newSize: size}
 	if size < n.size {
-		op.old = make([]byte, n.size-size)
-		n.copyOut(op.old, size)
+		op.oldBytes = make([]byte, n.size-size)
+		n.copyOut(op.oldBytes, size)
 		keep := int((size + chunkBytes - 1) / chunkBytes)
 		if keep < len(n.chunks) {
 			clear(n.chunks[keep:])
@@ -144,47 +144,47 @@ func (n *inode) truncate(size int64, seq uint64) {
 		}
 	}
 	n.size = size
-	n.ops = append(n.ops, op)
+	n.unsyncedOps = append(n.unsyncedOps, op)
 }
 
 // sync makes the changes durable by forgetting their history. If some are lost, it keeps the history and marks the
 // others as synced.
 func (n *inode) sync() {
-	for i := range n.ops {
-		if n.ops[i].lost {
-			for j := range n.ops {
-				n.ops[j].synced = n.ops[j].synced || !n.ops[j].lost
+	for i := range n.unsyncedOps {
+		if n.unsyncedOps[i].lostBySync {
+			for j := range n.unsyncedOps {
+				n.unsyncedOps[j].synced = n.unsyncedOps[j].synced || !n.unsyncedOps[j].lostBySync
 			}
 			return
 		}
 	}
-	if cap(n.ops) > opsKept {
-		n.ops = nil
+	if cap(n.unsyncedOps) > opsKept {
+		n.unsyncedOps = nil
 		return
 	}
-	clear(n.ops)
-	n.ops = n.ops[:0]
+	clear(n.unsyncedOps)
+	n.unsyncedOps = n.unsyncedOps[:0]
 }
 
 // loseWrites marks the unsynced writes as lost: they stay visible but never become durable.
 func (n *inode) loseWrites() {
-	for i := range n.ops {
-		n.ops[i].lost = n.ops[i].lost || !n.ops[i].synced
+	for i := range n.unsyncedOps {
+		n.unsyncedOps[i].lostBySync = n.unsyncedOps[i].lostBySync || !n.unsyncedOps[i].synced
 	}
 }
 
 // dropCache makes the lost writes invisible.
 func (n *inode) dropCache() {
-	base, redo := n.rewind()
-	ops := n.ops
-	n.ops = nil
+	base, redo := n.undoUnsynced()
+	ops := n.unsyncedOps
+	n.unsyncedOps = nil
 	n.chunks = nil
 	n.size = int64(len(base))
 	n.copyIn(base, 0)
-	apply := func(done bool) {
+	apply := func(synced bool) {
 		for i, op := range ops {
 			switch {
-			case op.lost || op.synced != done:
+			case op.lostBySync || op.synced != synced:
 			case op.truncate:
 				n.truncate(op.newSize, op.seq)
 			default:
@@ -192,8 +192,10 @@ func (n *inode) dropCache() {
 			}
 		}
 	}
+
+	// Redo the synced changes and forget their history. Then redo the unsynced ones, which a crash may still undo.
 	apply(true)
-	n.ops = nil
+	n.unsyncedOps = nil
 	apply(false)
 }
 
@@ -249,7 +251,7 @@ func (f *memFile) WriteAt(p []byte, off int64) (int, error) {
 	end := f.m.allocate(f.ino, off+int64(len(p)))
 	n := int(max(end-off, 0))
 	if n > 0 {
-		f.ino.write(p[:n], off, f.m.seq.Add(1))
+		f.ino.write(p[:n], off, f.m.changeSeq.Add(1))
 	} else {
 		f.m.correctUsed(f.ino, end)
 	}
@@ -276,7 +278,7 @@ func (f *memFile) Sync() error {
 		return err
 	}
 	f.m.waitWhileHung()
-	if f.m.names != NamesByDir {
+	if f.m.nameSync != NamesByDir {
 		f.m.mu.Lock()
 		f.m.root.makeDurable(f.ino.lastNameChange)
 		f.m.mu.Unlock()
@@ -303,7 +305,7 @@ func (f *memFile) Truncate(size int64) error {
 	if granted < size {
 		return &fs.PathError{Op: "truncate", Path: f.name, Err: syscall.ENOSPC}
 	}
-	f.ino.truncate(size, f.m.seq.Add(1))
+	f.ino.truncate(size, f.m.changeSeq.Add(1))
 	return nil
 }
 

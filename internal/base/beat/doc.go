@@ -23,14 +23,14 @@ type Timer struct {
 func New(period time.Duration) Timer { return (*Pace)(nil).New(period) }
 
 // Again restarts a timer that has fired.
-func (t Timer) Again() { t.pace.Reset(t.Timer, until(t.period)) }
+func (t Timer) Again() { t.pace.Reset(t.Timer, untilNextMultiple(t.period)) }
 
 // AgainQuiet is Again, but for the next multiple of QuietPeriod.
 func (t Timer) AgainQuiet() { t.pace.Reset(t.Timer, Next(t.period/8, QuietPeriod)) }
 
-// until returns the time to the next multiple of period. It skips one that is very near: if the wall clock lags, that
-// is the instant for which the timer has just fired.
-func until(period time.Duration) time.Duration {
+// untilNextMultiple returns the time to the next multiple of period. It skips one that is very near: if the wall clock
+// lags, that is the instant for which the timer has just fired.
+func untilNextMultiple(period time.Duration) time.Duration {
 	return Next(period/8, period)
 }
 

@@ -9,34 +9,35 @@ import (
 const (
 	// AwakeFor is how long timers keep their periods after the last activity.
 	AwakeFor = time.Minute
-	// A round lasts the time for which the cluster has been in idle mode, divided by roundShare, within these bounds.
-	roundShare = 32
-	roundMin   = time.Second
+	// The interval between idle ticks is the time spent in idle mode so far, divided by idleTickDivisor, within these
+	// bounds.
+	idleTickDivisor = 32
+	idleTickMin     = time.Second
 	// RoundMax is thus the most by which a timer is late.
 	RoundMax = 5 * time.Minute
 )
 
 // Pace puts a test's cluster into idle mode, in which virtual time costs little. Once nothing has happened for
-// AwakeFor, all periodic timers that use the Pace fire together, once in each of a series of growing rounds. Servers
+// AwakeFor, all periodic timers that use the Pace fire together, at idle ticks that lie ever further apart. Servers
 // count ticks to judge one another, so to them the cluster merely runs in slow motion. Any activity restores every
 // period at once.
 //
 // A nil Pace never enters idle mode, and that is what servers have outside of tests. All methods are safe for
 // concurrent use.
 type Pace struct {
-	mu       sync.Mutex
-	until    time.Time // when idle mode begins
-	held     bool
-	roundEnd time.Time
-	// stretched has the timers that wait for roundEnd, with their own periods.
-	stretched map[*time.Timer]time.Duration
-	woken     chan struct{} // closed by Wake; nil if nobody rests
-	enlisted  sync.Map      // its keys are the sessions whose clients use the Pace
+	mu           sync.Mutex
+	idleFrom     time.Time // when idle mode begins
+	keptAwake    bool
+	nextIdleTick time.Time
+	// stretched has the timers that wait for nextIdleTick, with their own periods.
+	stretched     map[*time.Timer]time.Duration
+	woken         chan struct{} // closed by Wake; nil unless a caller waits in WaitWhileIdle
+	pacedSessions sync.Map      // its keys are the sessions whose clients use the Pace
 }
 
 // NewPace returns a Pace that has just been woken.
 func NewPace() *Pace {
-	return &Pace{until: time.Now().Add(AwakeFor), stretched: map[*time.Timer]time.Duration{}}
+	return &Pace{idleFrom: time.Now().Add(AwakeFor), stretched: map[*time.Timer]time.Duration{}}
 }
 
 // Wake reports activity.
@@ -53,8 +54,8 @@ func (p *Pace) WakeFor(d time.Duration) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if until := time.Now().Add(AwakeFor + d); until.After(p.until) {
-		p.until = until
+	if until := time.Now().Add(AwakeFor + d); until.After(p.idleFrom) {
+		p.idleFrom = until
 	}
 	for t, period := range p.stretched {
 		t.Reset(period)
@@ -63,13 +64,13 @@ func (p *Pace) WakeFor(d time.Duration) {
 	if p.woken != nil {
 		close(p.woken)
 	}
-	p.woken, p.roundEnd = nil, time.Time{}
+	p.woken, p.nextIdleTick = nil, time.Time{}
 }
 
 // Enlist records that a session's client uses the Pace.
 func (p *Pace) Enlist(session int64) {
 	if p != nil {
-		p.enlisted.Store(session, true)
+		p.pacedSessions.Store(session, true)
 	}
 }
 
@@ -79,7 +80,7 @@ func (p *Pace) Heard(session int64, timeout time.Duration) {
 	if p == nil {
 		return
 	}
-	if _, paced := p.enlisted.Load(session); !paced {
+	if _, paced := p.pacedSessions.Load(session); !paced {
 		p.WakeFor(timeout)
 	}
 }
@@ -90,7 +91,7 @@ func (p *Pace) Hold(held bool) {
 		return
 	}
 	p.mu.Lock()
-	p.held = held
+	p.keptAwake = held
 	p.mu.Unlock()
 	p.Wake()
 }
@@ -102,23 +103,23 @@ func (p *Pace) Idle() bool {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.leftLocked() > 0
+	return p.untilIdleTickLocked() > 0
 }
 
-// leftLocked returns what is left of the round, or 0 while the cluster is awake.
-func (p *Pace) leftLocked() time.Duration {
+// untilIdleTickLocked returns the time until the next idle tick, or 0 while the cluster is awake.
+func (p *Pace) untilIdleTickLocked() time.Duration {
 	now := time.Now()
-	if p.held || now.Before(p.until) {
+	if p.keptAwake || now.Before(p.idleFrom) {
 		return 0
 	}
-	if !now.Before(p.roundEnd) {
-		p.roundEnd = now.Add(min(max(now.Sub(p.until)/roundShare, roundMin), RoundMax)).Truncate(roundMin)
+	if !now.Before(p.nextIdleTick) {
+		p.nextIdleTick = now.Add(min(max(now.Sub(p.idleFrom)/idleTickDivisor, idleTickMin), RoundMax)).Truncate(idleTickMin)
 		clear(p.stretched) // they are due
 	}
-	return p.roundEnd.Sub(now)
+	return p.nextIdleTick.Sub(now)
 }
 
-// Reset makes t fire after d, or at the end of the round if the cluster is in idle mode and that is later. It reports
+// Reset makes t fire after d, or at the next idle tick if the cluster is in idle mode and that is later. It reports
 // whether it has stretched d. Wake may reset such a timer to d even after it was stopped.
 func (p *Pace) Reset(t *time.Timer, d time.Duration) (stretched bool) {
 	return p.ResetWithin(t, d, RoundMax)
@@ -132,7 +133,7 @@ func (p *Pace) ResetWithin(t *time.Timer, d, limit time.Duration) (stretched boo
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	long := min(p.leftLocked(), limit)
+	long := min(p.untilIdleTickLocked(), limit)
 	t.Reset(max(d, long))
 	if long > d {
 		p.stretched[t] = d
@@ -142,8 +143,8 @@ func (p *Pace) ResetWithin(t *time.Timer, d, limit time.Duration) (stretched boo
 	return long > d
 }
 
-// WaitWhileIdle waits until the round ends, the cluster wakes or ctx ends. If the cluster is awake it returns false at
-// once.
+// WaitWhileIdle waits until the next idle tick, or until the cluster wakes or ctx ends. If the cluster is awake it
+// returns false at once.
 func (p *Pace) WaitWhileIdle(ctx context.Context) bool { return p.WaitWhileIdleOr(ctx, nil) }
 
 // WaitWhileIdleOr is WaitWhileIdle that also ends with a receive from work.
@@ -152,7 +153,7 @@ func (p *Pace) WaitWhileIdleOr(ctx context.Context, work <-chan struct{}) bool {
 		return false
 	}
 	p.mu.Lock()
-	left := p.leftLocked()
+	left := p.untilIdleTickLocked()
 	if left > 0 && p.woken == nil {
 		p.woken = make(chan struct{})
 	}
@@ -174,5 +175,5 @@ func (p *Pace) WaitWhileIdleOr(ctx context.Context, work <-chan struct{}) bool {
 
 // New is like the function New, for a timer that idle mode stretches.
 func (p *Pace) New(period time.Duration) Timer {
-	return Timer{time.NewTimer(until(period)), period, p}
+	return Timer{time.NewTimer(untilNextMultiple(period)), period, p}
 }

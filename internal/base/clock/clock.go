@@ -10,6 +10,15 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 )
 
+// A Clock compares clocks by their level: the date that a clock shows, minus this process's monotonic time
+// (Reading.Steady). A level changes only when its clock steps.
+//
+//  1. Hear stores the level of a peer's clock as that peer's vote.
+//  2. update counts the votes, and publishes a verdict: which level is the date, and how far deletion must lag behind
+//     it.
+//  3. Read applies the verdict without a lock. If the machine's clock has stepped, or the verdict is old, it first
+//     calls update.
+
 // Reading holds the times of one call of Read, in milliseconds. Steady never steps, and Now is the date. Expiry is the
 // date by which times to live end, and Safe the date up to which old data may be deleted. Both lag behind Now while Now
 // may be wrong.
@@ -45,14 +54,14 @@ func New(machine *Machine, log *slog.Logger) *Clock {
 	c.origin = now.Add(-time.Duration(now.Nanosecond()) % time.Millisecond)
 	c.originMillis = now.UnixMilli() + c.machine.errorMillis.Load()
 	c.mu.byPeer = map[int64]vote{}
-	c.mu.absent = -1
-	c.mu.started = c.originMillis
+	c.mu.absentPeers = -1
+	c.mu.startedAt = c.originMillis
 	c.update(nil)
 	return c
 }
 
-// sample reads the machine's two clocks.
-func (c *Clock) sample() (wall, steady int64) {
+// readMachine reads the machine's two clocks.
+func (c *Clock) readMachine() (wall, steady int64) {
 	now := c.machine.now()
 	return now.UnixMilli() + c.machine.errorMillis.Load(), c.originMillis + now.Sub(c.origin).Milliseconds()
 }
@@ -65,7 +74,7 @@ func (c *Clock) Read() Reading {
 	}
 	for {
 		v := c.verdict.Load()
-		now, steady := c.sample()
+		now, steady := c.readMachine()
 		if distance(now-steady, v.ownLevel) > stepMin || steady >= v.reviewAt {
 			c.update(nil)
 			continue
@@ -96,21 +105,21 @@ func (c *Clock) Earliest() int64 {
 
 // Report returns what to tell other processes: the machine's own time, even if that is outvoted.
 func (c *Clock) Report() Report {
-	wall, _ := c.sample()
+	wall, _ := c.readMachine()
 	return Report{Machine: c.machine.id, Millis: wall}
 }
 
 // Hear takes a report that a peer has just made. It returns false if the peer is in this process, whose clock has only
 // one vote.
 func (c *Clock) Hear(peer int64, r Report) bool {
-	witness := r.Machine != c.machine.id
+	otherProcess := r.Machine != c.machine.id
 	c.update(func(v *votes, steady int64) {
 		delete(v.byPeer, peer)
-		if witness {
+		if otherProcess {
 			v.byPeer[peer] = vote{machine: r.Machine, level: r.Millis - steady, heardAt: steady}
 		}
 	})
-	return witness
+	return otherProcess
 }
 
 // HeardWithin reports whether a peer's last report is younger than d.
@@ -123,7 +132,7 @@ func (c *Clock) HeardWithin(peer int64, d time.Duration) bool {
 
 // Asked records that all peers have been asked for their reports, and how many of them are down or silent.
 func (c *Clock) Asked(absent int) {
-	c.update(func(v *votes, _ int64) { v.absent = absent })
+	c.update(func(v *votes, _ int64) { v.absentPeers = absent })
 }
 
 // Compared reports whether Asked has been called.
@@ -133,7 +142,7 @@ func (c *Clock) Compared() bool {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.mu.absent >= 0
+	return c.mu.absentPeers >= 0
 }
 
 // Stepped is signalled when the machine's clock, Now or Expiry has stepped. It is for one receiver.
@@ -146,12 +155,12 @@ func (c *Clock) Offsets() (own time.Duration, peers map[int64]time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.mu.outvoted {
-		own = rounded(c.mu.ownLevel - c.mu.level)
+		own = roundedDuration(c.mu.ownLevel - c.mu.level)
 	}
 	peers = map[int64]time.Duration{}
 	for peer, p := range c.mu.byPeer {
 		if distance(p.level, c.mu.level) > tolerance {
-			peers[peer] = rounded(p.level - c.mu.level)
+			peers[peer] = roundedDuration(p.level - c.mu.level)
 		}
 	}
 	return own, peers
@@ -161,7 +170,7 @@ func (c *Clock) Offsets() (own time.Duration, peers map[int64]time.Duration) {
 func (c *Clock) update(change func(v *votes, steady int64)) {
 	c.mu.Lock()
 	was := c.mu.votes
-	wall, steady := c.sample()
+	wall, steady := c.readMachine()
 	own := wall - steady
 	if distance(own, was.ownLevel) <= stepMin {
 		own = was.ownLevel
@@ -175,13 +184,13 @@ func (c *Clock) update(change func(v *votes, steady int64)) {
 	c.mu.Unlock()
 
 	if is.ownLevel != was.ownLevel {
-		c.log.Warn("the clock of this machine has stepped, or the machine has slept", "by", rounded(is.ownLevel-was.ownLevel))
+		c.log.Warn("the clock of this machine has stepped, or the machine has slept", "by", roundedDuration(is.ownLevel-was.ownLevel))
 	}
-	if is.waitUntil != 0 && was.waitUntil == 0 && is.absent >= 0 {
-		c.log.Warn("retention waits, so that the clock can be corrected first", "for", rounded(waitMillis))
+	if is.correctionDeadline != 0 && was.correctionDeadline == 0 && is.absentPeers >= 0 {
+		c.log.Warn("retention waits, so that the clock can be corrected first", "for", roundedDuration(waitMillis))
 	}
 	if is.outvoted && !was.outvoted {
-		c.log.Warn("the clock of this machine differs from most others, whose time is used instead", "ahead by", rounded(is.ownLevel-is.level))
+		c.log.Warn("the clock of this machine differs from most others, whose time is used instead", "ahead by", roundedDuration(is.ownLevel-is.level))
 	} else if was.outvoted && !is.outvoted {
 		c.log.Info("the clock of this machine is used again")
 	}
@@ -190,8 +199,8 @@ func (c *Clock) update(change func(v *votes, steady int64)) {
 	}
 }
 
-// rounded converts milliseconds to whole seconds, up to the 292 years that a Duration holds.
-func rounded(millis int64) time.Duration {
+// roundedDuration converts milliseconds to whole seconds, up to the 292 years that a Duration holds.
+func roundedDuration(millis int64) time.Duration {
 	const most = (1<<63 - 1) / int64(time.Millisecond)
 	return (time.Duration(min(max(millis, -most), most)) * time.Millisecond).Round(time.Second)
 }

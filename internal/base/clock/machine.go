@@ -10,7 +10,7 @@ import (
 // Machine is a wall clock. A process has one; a test makes more, and sets them.
 type Machine struct {
 	id          uint64
-	errorMillis atomic.Int64 // milliseconds
+	errorMillis atomic.Int64 // by how much Set has made the clock wrong
 	// simulated replaces time.Now, unless it is nil.
 	simulated func() time.Time
 }

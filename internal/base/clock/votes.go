@@ -51,11 +51,11 @@ type verdict struct {
 type votes struct {
 	verdict
 	byPeer map[int64]vote
-	// absent counts the peers that could still outvote this clock. It is negative until they have been asked.
-	absent  int
-	started int64
-	// safeLevel is the level of Safe. It is below the level of Now until waitUntil.
-	safeLevel, waitUntil int64
+	// absentPeers counts the peers that could still outvote this clock. It is negative until they have been asked.
+	absentPeers int
+	startedAt   int64
+	// safeLevel is the level of Safe. It is below the level of Now until correctionDeadline.
+	safeLevel, correctionDeadline int64
 }
 
 // decide brings the verdict up to date, given the level of the machine's clock.
@@ -64,7 +64,7 @@ func (v *votes) decide(steady, own int64) {
 	v.ownLevel = own
 	levels := v.levels()
 	low, high := levels[(len(levels)-1)/2], levels[len(levels)/2]
-	median := min(max(own, low), high)
+	median := min(max(own, low), high) // between two middle votes, the level nearest to this machine's
 	v.outvoted = distance(own, median) > tolerance
 	if !v.outvoted {
 		median = own
@@ -89,12 +89,12 @@ func (v *votes) decide(steady, own int64) {
 func (v *votes) awaitAbsent(steady int64, alone bool) {
 	lead := v.level - v.earliestLevel
 	switch {
-	case v.absent < 0:
+	case v.absentPeers < 0:
 		v.expiryLag = unbounded
-	case v.absent > 1 && alone && steady < v.started+waitMillis: // the process may have started with a wrong clock
+	case v.absentPeers > 1 && alone && steady < v.startedAt+waitMillis: // the process may have started with a wrong clock
 		v.expiryLag = unbounded
-		v.reviewAt = min(v.reviewAt, v.started+waitMillis)
-	case v.absent > 0 && lead > largeStepMin: // an absent peer would break the tie
+		v.reviewAt = min(v.reviewAt, v.startedAt+waitMillis)
+	case v.absentPeers > 0 && lead > largeStepMin: // an absent peer would break the tie
 		v.expiryLag = lead
 	default:
 		v.expiryLag = 0
@@ -121,15 +121,15 @@ func (v *votes) levels() []int64 {
 
 // awaitCorrection begins, continues or ends the wait that follows a forward step.
 func (v *votes) awaitCorrection(steady int64, confirmed bool) {
-	waited := v.waitUntil != 0 && steady >= v.waitUntil
+	waited := v.correctionDeadline != 0 && steady >= v.correctionDeadline
 	if confirmed || waited || v.level-v.safeLevel <= largeStepMin {
-		v.safeLevel, v.waitUntil, v.safeLag = v.level, 0, 0
+		v.safeLevel, v.correctionDeadline, v.safeLag = v.level, 0, 0
 		return
 	}
-	if v.waitUntil == 0 {
-		v.waitUntil = steady + waitMillis
+	if v.correctionDeadline == 0 {
+		v.correctionDeadline = steady + waitMillis
 	}
-	v.safeLag, v.reviewAt = v.level-v.safeLevel, min(v.reviewAt, v.waitUntil)
+	v.safeLag, v.reviewAt = v.level-v.safeLevel, min(v.reviewAt, v.correctionDeadline)
 }
 
 func distance(a, b int64) int64 { return max(a-b, b-a) }

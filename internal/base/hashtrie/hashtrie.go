@@ -122,6 +122,7 @@ func (n *node[K, V]) with(e *entry[K, V], shift uint) *node[K, V] {
 		return &node[K, V]{entries: slices.Concat(n.entries, []*entry[K, V]{e})}
 	}
 
+	// The new entry goes into a child. If n is a full leaf, so do its entries, which splits it.
 	for _, e := range append(slices.Clip(n.entries), e) {
 		child := &children[e.hash>>shift%fanout]
 		*child = (*child).with(e, shift+levelBits)
@@ -173,6 +174,7 @@ func (n *node[K, V]) changed(other *node[K, V], yield func(K) bool) bool {
 		return true
 	}
 
+	// At least one node is a leaf or nil. Let that be n.
 	if n != nil && n.children != nil {
 		n, other = other, n
 	}

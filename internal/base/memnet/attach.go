@@ -48,12 +48,12 @@ func (n *Network) EnableIdleMode() {
 	defer n.mu.Unlock()
 	if len(n.mu.listeners) == 0 && Pace(n) == nil {
 		Attach(n, beat.NewPace())
-		n.holdPaceLocked()
+		n.updateIdleModeLocked()
 	}
 }
 
-// holdPaceLocked tells the pace whether a fault lasts.
-func (n *Network) holdPaceLocked() {
+// updateIdleModeLocked keeps the cluster out of idle mode while a host is down or a link has a fault.
+func (n *Network) updateIdleModeLocked() {
 	faulty := len(n.mu.down) > 0
 	for _, l := range n.mu.links {
 		faulty = faulty || l != link{}

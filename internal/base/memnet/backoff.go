@@ -29,19 +29,20 @@ func untilRetransmission(since time.Time, first time.Duration) time.Duration {
 	return left
 }
 
-// awaitRetransmissionLocked keeps a half stalled after a partition, until the bytes that were held back are sent again.
+// awaitRetransmissionLocked keeps one direction of a connection stalled after a partition, until the bytes that were
+// held back are sent again.
 func (h *halfConn) awaitRetransmissionLocked() {
 	h.stalled = true
 	if h.retransmit != nil {
 		return
 	}
-	h.retransmit = time.AfterFunc(untilRetransmission(h.heldSince, retransmitFirst), func() {
+	h.retransmit = time.AfterFunc(untilRetransmission(h.stalledWriteAt, retransmitFirst), func() {
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		h.retransmit = nil
 		if !h.partitioned {
 			h.stalled = false
-			h.heldSince = time.Time{}
+			h.stalledWriteAt = time.Time{}
 			h.changedLocked()
 		}
 	})

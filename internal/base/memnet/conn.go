@@ -13,11 +13,11 @@ import (
 // conn is one end of a connection. It reads from in and writes to out; its peer
 // has them the other way round.
 type conn struct {
-	net           *Network
-	peer          *conn
-	in, out       *halfConn
-	local, remote Addr
-	from, to      string // hosts
+	net                   *Network
+	peer                  *conn
+	in, out               *halfConn
+	local, remote         Addr
+	localHost, remoteHost string // hosts
 
 	closing sync.Mutex
 	closed  bool

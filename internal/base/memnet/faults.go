@@ -52,7 +52,7 @@ func (n *Network) setLinks(change func(*link), ds ...direction) {
 }
 
 func (n *Network) applyAllFaultsLocked() {
-	n.holdPaceLocked()
+	n.updateIdleModeLocked()
 	for c := range n.mu.conns {
 		n.applyFaultsLocked(c)
 	}
@@ -62,7 +62,7 @@ func (n *Network) applyAllFaultsLocked() {
 // Reset breaks every connection between a and b; both ends learn at once.
 func (n *Network) Reset(a, b string) {
 	n.resetWhere(func(c *conn) bool {
-		forward, backward := c.from == a && c.to == b, c.from == b && c.to == a
+		forward, backward := c.localHost == a && c.remoteHost == b, c.localHost == b && c.remoteHost == a
 		return forward || backward
 	})
 }
@@ -72,7 +72,7 @@ func (n *Network) Reset(a, b string) {
 func (n *Network) Down(host string) {
 	n.mu.Lock()
 	n.mu.down[host] = true
-	n.holdPaceLocked()
+	n.updateIdleModeLocked()
 	var ls []*listener
 	for _, l := range n.mu.listeners {
 		if l.host == host {
@@ -85,7 +85,7 @@ func (n *Network) Down(host string) {
 	for _, l := range ls {
 		_ = l.Close() // it may be closed already
 	}
-	n.resetWhere(func(c *conn) bool { return c.from == host || c.to == host })
+	n.resetWhere(func(c *conn) bool { return c.localHost == host || c.remoteHost == host })
 }
 
 // Up lets a host that was Down listen and dial again.
@@ -93,7 +93,7 @@ func (n *Network) Up(host string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	delete(n.mu.down, host)
-	n.holdPaceLocked()
+	n.updateIdleModeLocked()
 	n.mu.cond.Broadcast()
 }
 
@@ -105,10 +105,10 @@ func (n *Network) CutAfter(a, b string, count int64) {
 	defer n.mu.Unlock()
 	for c := range n.mu.conns {
 		switch {
-		case c.from == a && c.to == b:
-			c.out.cutAfter(count, c.reset)
-		case c.from == b && c.to == a:
-			c.in.cutAfter(count, c.reset)
+		case c.localHost == a && c.remoteHost == b:
+			c.out.resetAfter(count, c.reset)
+		case c.localHost == b && c.remoteHost == a:
+			c.in.resetAfter(count, c.reset)
 		}
 	}
 }

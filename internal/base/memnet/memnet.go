@@ -155,12 +155,12 @@ func (n *Network) listen(ctx context.Context, from, network, address string) (ne
 		return nil, opError("listen", network, addr, syscall.EADDRINUSE)
 	}
 
-	l := &listener{net: n, addr: addr, name: addr, host: owner}
+	l := &listener{net: n, addr: addr, memoryAddr: addr, host: owner}
 	l.cond.L = &l.mu
 	if err := n.exposeLocked(l, asked); err != nil {
 		return nil, err
 	}
-	n.mu.listeners[l.name.String()], n.mu.listeners[l.addr.String()] = l, l
+	n.mu.listeners[l.memoryAddr.String()], n.mu.listeners[l.addr.String()] = l, l
 	n.mu.cond.Broadcast()
 	return l, nil
 }
@@ -234,8 +234,8 @@ func (n *Network) connectLocked(from string, l *listener) *conn {
 	if from == "" {
 		local.Host = "localhost"
 	}
-	near := &conn{net: n, in: back, out: there, local: local, remote: l.addr, from: from, to: l.host}
-	far := &conn{net: n, in: there, out: back, local: l.addr, remote: local, from: l.host, to: from}
+	near := &conn{net: n, in: back, out: there, local: local, remote: l.addr, localHost: from, remoteHost: l.host}
+	far := &conn{net: n, in: there, out: back, local: l.addr, remote: local, localHost: l.host, remoteHost: from}
 	near.peer, far.peer = far, near
 	n.applyFaultsLocked(near)
 	if !l.push(far) {
@@ -247,7 +247,7 @@ func (n *Network) connectLocked(from string, l *listener) *conn {
 
 // applyFaultsLocked applies the partitions and delays between a connection's hosts to its two halves.
 func (n *Network) applyFaultsLocked(c *conn) {
-	there, back := n.mu.links[direction{c.from, c.to}], n.mu.links[direction{c.to, c.from}]
+	there, back := n.mu.links[direction{c.localHost, c.remoteHost}], n.mu.links[direction{c.remoteHost, c.localHost}]
 	c.out.setFaults(there.blocked, there.latency, n.backOff.Load())
 	c.in.setFaults(back.blocked, back.latency, n.backOff.Load())
 }
@@ -262,11 +262,11 @@ func (n *Network) forget(c *conn) {
 
 // listener is a queue of connections that were dialled and not yet accepted.
 type listener struct {
-	net  *Network
-	addr Addr
-	name Addr // the same as addr, unless the listener is exposed
-	host string
-	tcp  net.Listener // nil unless it is exposed
+	net        *Network
+	addr       Addr
+	memoryAddr Addr // the same as addr, unless the listener is exposed
+	host       string
+	tcp        net.Listener // nil unless it is exposed
 
 	mu     sync.Mutex
 	cond   sync.Cond

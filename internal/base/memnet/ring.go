@@ -12,7 +12,7 @@ import (
 )
 
 // Each direction of an in-memory connection is a bounded ring buffer. The simulated faults act on that buffer: a
-// partition hides its bytes from the reader, a delay gives each write a time of arrival, and a cut resets the
+// partition hides its bytes from the reader, a delay gives each write a time of arrival, and CutAfter resets the
 // connection after a number of bytes.
 
 const (
@@ -23,42 +23,42 @@ const (
 
 // halfConn is one direction of a connection.
 //
-// Bytes in [r, r+n) of the ring, modulo its size, are owned by the reader; the
+// Bytes in [readPos, readPos+buffered) of the ring, modulo its size, are owned by the reader; the
 // rest is the writer's. The ring's size is a power of two.
 type halfConn struct {
-	mu           sync.Mutex
-	writing      bool // a Write is in progress, and excludes others
-	writerClosed bool // the writer closed: the reader drains, then io.EOF
-	readerClosed bool // the reader closed: writes fail
-	stalled      bool // a partition: bytes are kept, none arrive
-	readExpired  bool // the reader's deadline has passed
-	writeExpired bool // the writer's deadline has passed
-	ring         []byte
-	r, n         int
+	mu                sync.Mutex
+	writing           bool // a Write is in progress, and excludes others
+	writerClosed      bool // the writer closed: the reader drains, then io.EOF
+	readerClosed      bool // the reader closed: writes fail
+	stalled           bool // a partition: bytes are kept, none arrive
+	readExpired       bool // the reader's deadline has passed
+	writeExpired      bool // the writer's deadline has passed
+	ring              []byte
+	readPos, buffered int
 	// blockedWrite is the rest of a Write that waits for free space. When the ring is empty the reader copies from here
 	// directly.
 	blockedWrite []byte
 
-	bytesUntilCut int64         // bytes until the connection is cut; negative: never
-	total         int64         // bytes ever written
-	latency       time.Duration // each write arrives this much later
-	arrivals      []arrival     // arrival times of what is in the ring, oldest first
-	broken        error         // reset: both ends fail at once, unread bytes are lost
-	cond          sync.Cond     // anything above changed, see changedLocked
-	pool          *workers.Pool
-	inPool        bool                  // this half is a member of the pool
-	resume        func(*workers.Worker) // the pool runs it when there is something to read; may be nil
+	bytesUntilReset int64         // bytes until the connection is reset; negative: never
+	totalWritten    int64         // bytes ever written
+	latency         time.Duration // each write arrives this much later
+	arrivals        []arrival     // arrival times of what is in the ring, oldest first
+	resetErr        error         // reset: both ends fail at once, unread bytes are lost
+	cond            sync.Cond     // anything above changed, see changedLocked
+	pool            *workers.Pool
+	inPool          bool                  // this half is a member of the pool
+	resume          func(*workers.Worker) // the pool runs it when there is something to read; may be nil
 
 	readDeadline, writeDeadline deadline
 
-	first [ringFirst]byte
+	initialRing [ringFirst]byte
 
-	partitioned bool        // the partition lasts; see Network.BackOff for a stall that outlasts it
-	heldSince   time.Time   // of the first write that the stall holds back; zero: there is none
-	retransmit  *time.Timer // ends such a stall; may be nil
+	partitioned    bool        // the partition lasts; see Network.BackOff for a stall that outlasts it
+	stalledWriteAt time.Time   // of the first write that the stall holds back; zero: there is none
+	retransmit     *time.Timer // ends such a stall; may be nil
 
-	wakeAt time.Time // when the pending wake fires; zero: none is pending
-	cut    func()    // called without mu when bytesUntilCut is used up
+	wakeAt    time.Time // when the pending wake fires; zero: none is pending
+	resetConn func()    // called without mu when bytesUntilReset is used up
 }
 
 // arrival records that the bytes before stream position end arrive at due.
@@ -68,9 +68,9 @@ type arrival struct {
 }
 
 func newHalfConn(c *workers.Pool) *halfConn {
-	h := &halfConn{bytesUntilCut: -1, pool: c}
+	h := &halfConn{bytesUntilReset: -1, pool: c}
 	h.cond.L = &h.mu
-	h.ring = h.first[:]
+	h.ring = h.initialRing[:]
 	h.readDeadline = deadline{half: h, expired: &h.readExpired}
 	h.writeDeadline = deadline{half: h, expired: &h.writeExpired}
 	return h
@@ -134,8 +134,8 @@ func (d *deadline) stopLocked() {
 // changedLocked wakes everybody who waits for a change of the half.
 func (h *halfConn) changedLocked() {
 	h.cond.Broadcast()
-	ended := h.writerClosed || h.readerClosed || h.broken != nil
-	readable := h.n > 0 || ended || h.readExpired
+	ended := h.writerClosed || h.readerClosed || h.resetErr != nil
+	readable := h.buffered > 0 || ended || h.readExpired
 	if resume := h.resume; resume != nil && readable {
 		h.resume = nil
 		h.pool.Run(resume)
@@ -150,8 +150,8 @@ func (h *halfConn) read(p []byte, resume func(*workers.Worker)) (int, error) {
 		switch {
 		case h.readerClosed:
 			return 0, net.ErrClosed
-		case h.broken != nil:
-			return 0, h.broken
+		case h.resetErr != nil:
+			return 0, h.resetErr
 		case h.readExpired:
 			return 0, os.ErrDeadlineExceeded
 		case len(p) == 0:
@@ -161,7 +161,7 @@ func (h *halfConn) read(p []byte, resume func(*workers.Worker)) (int, error) {
 			n := h.takeLocked(p[:min(len(p), ready)])
 			return n + h.readBlockedWriteLocked(p[n:]), nil
 		}
-		if h.writerClosed && h.n == 0 && !h.stalled {
+		if h.writerClosed && h.buffered == 0 && !h.stalled {
 			return 0, io.EOF
 		}
 		if resume != nil {
@@ -178,15 +178,15 @@ func (h *halfConn) read(p []byte, resume func(*workers.Worker)) (int, error) {
 
 // arrivedLocked returns how many bytes have arrived by now, and sets a timer for when the next ones are due.
 func (h *halfConn) arrivedLocked() int {
-	if h.stalled || h.n == 0 {
+	if h.stalled || h.buffered == 0 {
 		return 0
 	}
 	if len(h.arrivals) == 0 {
-		return h.n
+		return h.buffered
 	}
 
 	now := time.Now()
-	read := h.total - int64(h.n)
+	read := h.totalWritten - int64(h.buffered)
 	ready := 0
 	for _, m := range h.arrivals {
 		if m.due.After(now) {
@@ -209,18 +209,18 @@ func (h *halfConn) wake() {
 }
 
 func (h *halfConn) takeLocked(p []byte) int {
-	wasFull := h.n == ringMax
-	c := copy(p, h.ring[h.r:min(h.r+h.n, len(h.ring))])
+	wasFull := h.buffered == ringMax
+	c := copy(p, h.ring[h.readPos:min(h.readPos+h.buffered, len(h.ring))])
 	if c < len(p) {
-		c += copy(p[c:], h.ring[:h.n-c])
+		c += copy(p[c:], h.ring[:h.buffered-c])
 	}
 
-	h.r = (h.r + c) & (len(h.ring) - 1)
-	h.n -= c
-	if h.n == 0 {
-		h.r = 0 // the start of the ring is likely in the CPU cache
+	h.readPos = (h.readPos + c) & (len(h.ring) - 1)
+	h.buffered -= c
+	if h.buffered == 0 {
+		h.readPos = 0 // the start of the ring is likely in the CPU cache
 	}
-	for read := h.total - int64(h.n); len(h.arrivals) > 0 && h.arrivals[0].end <= read; {
+	for read := h.totalWritten - int64(h.buffered); len(h.arrivals) > 0 && h.arrivals[0].end <= read; {
 		h.arrivals = h.arrivals[1:]
 	}
 
@@ -233,13 +233,13 @@ func (h *halfConn) takeLocked(p []byte) int {
 // readBlockedWriteLocked copies directly from a blocked Write, unless the ring holds earlier bytes or a fault must
 // count them.
 func (h *halfConn) readBlockedWriteLocked(p []byte) int {
-	needsRing := h.n > 0 || h.latency > 0 || h.bytesUntilCut >= 0
+	needsRing := h.buffered > 0 || h.latency > 0 || h.bytesUntilReset >= 0
 	if len(h.blockedWrite) == 0 || needsRing || h.writeErrorLocked() != nil {
 		return 0
 	}
 	n := copy(p, h.blockedWrite)
 	h.blockedWrite = h.blockedWrite[n:]
-	h.total += int64(n)
+	h.totalWritten += int64(n)
 	return n
 }
 
@@ -251,7 +251,7 @@ func (h *halfConn) write(p []byte) (written int, err error) {
 	return written, err
 }
 
-// fill writes p, waiting for free space. If it reaches the byte at which the connection is to be cut, it returns a
+// fill writes p, waiting for free space. If it reaches the byte at which the connection is to be reset, it returns a
 // function that the caller must call without the lock.
 func (h *halfConn) fill(p []byte) (written int, cut func(), err error) {
 	h.mu.Lock()
@@ -275,10 +275,10 @@ func (h *halfConn) fill(p []byte) (written int, cut func(), err error) {
 		if len(p) == 0 {
 			return written, nil, nil
 		}
-		if h.bytesUntilCut == 0 {
-			return written, h.cut, syscall.ECONNRESET
+		if h.bytesUntilReset == 0 {
+			return written, h.resetConn, syscall.ECONNRESET
 		}
-		space := ringMax - h.n
+		space := ringMax - h.buffered
 		if space == 0 {
 			h.blockedWrite = p
 			h.cond.Wait()
@@ -289,9 +289,9 @@ func (h *halfConn) fill(p []byte) (written int, cut func(), err error) {
 			continue
 		}
 		c := min(space, len(p))
-		if h.bytesUntilCut > 0 {
-			c = int(min(int64(c), h.bytesUntilCut))
-			h.bytesUntilCut -= int64(c)
+		if h.bytesUntilReset > 0 {
+			c = int(min(int64(c), h.bytesUntilReset))
+			h.bytesUntilReset -= int64(c)
 		}
 		h.putLocked(p[:c])
 		written += c
@@ -302,10 +302,10 @@ func (h *halfConn) fill(p []byte) (written int, cut func(), err error) {
 func (h *halfConn) writeNow(p []byte) int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.writing || h.bytesUntilCut >= 0 || h.writeErrorLocked() != nil {
+	if h.writing || h.bytesUntilReset >= 0 || h.writeErrorLocked() != nil {
 		return 0
 	}
-	n := min(len(p), ringMax-h.n)
+	n := min(len(p), ringMax-h.buffered)
 	if n > 0 {
 		h.putLocked(p[:n])
 	}
@@ -316,8 +316,8 @@ func (h *halfConn) writeErrorLocked() error {
 	switch {
 	case h.writerClosed:
 		return net.ErrClosed
-	case h.broken != nil:
-		return h.broken
+	case h.resetErr != nil:
+		return h.resetErr
 	case h.readerClosed:
 		return syscall.EPIPE
 	case h.writeExpired:
@@ -327,20 +327,20 @@ func (h *halfConn) writeErrorLocked() error {
 }
 
 func (h *halfConn) putLocked(p []byte) {
-	if h.stalled && h.heldSince.IsZero() {
-		h.heldSince = time.Now()
+	if h.stalled && h.stalledWriteAt.IsZero() {
+		h.stalledWriteAt = time.Now()
 	}
-	if h.n+len(p) > len(h.ring) {
-		h.growLocked(h.n + len(p))
+	if h.buffered+len(p) > len(h.ring) {
+		h.growLocked(h.buffered + len(p))
 	}
 
-	w := (h.r + h.n) & (len(h.ring) - 1)
+	w := (h.readPos + h.buffered) & (len(h.ring) - 1)
 	c := copy(h.ring[w:], p)
 	copy(h.ring, p[c:])
-	h.n += len(p)
-	h.total += int64(len(p))
+	h.buffered += len(p)
+	h.totalWritten += int64(len(p))
 	if h.latency > 0 || len(h.arrivals) > 0 {
-		h.arrivals = append(h.arrivals, arrival{end: h.total, due: time.Now().Add(h.latency)})
+		h.arrivals = append(h.arrivals, arrival{end: h.totalWritten, due: time.Now().Add(h.latency)})
 	}
 	h.changedLocked()
 }
@@ -351,9 +351,9 @@ func (h *halfConn) growLocked(need int) {
 		size *= 2
 	}
 	ring := make([]byte, size)
-	c := copy(ring, h.ring[h.r:min(h.r+h.n, len(h.ring))])
-	copy(ring[c:], h.ring[:h.n-c])
-	h.ring, h.r = ring, 0
+	c := copy(ring, h.ring[h.readPos:min(h.readPos+h.buffered, len(h.ring))])
+	copy(ring[c:], h.ring[:h.buffered-c])
+	h.ring, h.readPos = ring, 0
 }
 
 // closeWriter ends the stream: the reader gets the buffered bytes, and then io.EOF.
@@ -370,8 +370,8 @@ func (h *halfConn) closeReader() {
 	defer h.mu.Unlock()
 	h.readerClosed = true
 	h.ring = nil
-	h.r = 0
-	h.n = 0
+	h.readPos = 0
+	h.buffered = 0
 	h.arrivals = nil
 	h.readDeadline.stopLocked()
 	if h.retransmit != nil {
@@ -386,8 +386,8 @@ func (h *halfConn) closeReader() {
 func (h *halfConn) reset(err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.broken == nil {
-		h.broken = err
+	if h.resetErr == nil {
+		h.resetErr = err
 	}
 	h.changedLocked()
 }
@@ -400,16 +400,16 @@ func (h *halfConn) setFaults(blocked bool, latency time.Duration, backOff bool) 
 	h.latency = latency
 	switch {
 	case blocked:
-	case backOff && !h.heldSince.IsZero() && !h.readerClosed:
+	case backOff && !h.stalledWriteAt.IsZero() && !h.readerClosed:
 		h.awaitRetransmissionLocked()
 	default:
-		h.heldSince = time.Time{}
+		h.stalledWriteAt = time.Time{}
 	}
 	h.changedLocked()
 }
 
-func (h *halfConn) cutAfter(n int64, cut func()) {
+func (h *halfConn) resetAfter(n int64, cut func()) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.bytesUntilCut, h.cut = n, cut
+	h.bytesUntilReset, h.resetConn = n, cut
 }

@@ -19,8 +19,8 @@ type Spec struct {
 }
 
 // RoundRobin returns the replicas of each partition, as Kafka's AdminUtils assigns them: the brokers lead in turn, and
-// the followers come after the leader at a shift that grows with each round. Racks alternate in the order of the
-// brokers, and a partition gets a second replica in a rack only when it has one in every rack.
+// the followers come after the leader at a shift that grows each time that all brokers have led. Racks alternate in the
+// order of the brokers, and a partition gets a second replica in a rack only when it has one in every rack.
 func RoundRobin(spec Spec, rng *rand.Rand) [][]int32 {
 	order, racks := alternateRacks(spec.Brokers, spec.Racks)
 	n := len(order)
@@ -141,6 +141,7 @@ func balance(topics [][][]int32, brokers []int32, counted func(replicas []int32)
 				to = b
 			}
 		}
+		// A difference of one within the topic would only change sides, so such a move must help the cluster.
 		if gain := inTopic[from] - inTopic[to]; gain < 1 || (gain == 1 && inCluster[from]-inCluster[to] < 2) {
 			return false
 		}

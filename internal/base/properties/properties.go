@@ -15,8 +15,8 @@ type Property struct {
 	Line       int // of its first character, from 1
 	Key, Value string
 
-	raw  string   // Value with its escapes
-	more []string // its continuation lines
+	raw           string   // Value with its escapes
+	continuations []string // its continuation lines
 }
 
 // Parse reads Java's properties syntax from a text that Decode returned: comments that start with # or !, keys that end
@@ -36,11 +36,11 @@ func Parse(text string) ([]Property, error) {
 			logical.WriteString(line[:len(line)-1])
 			i++
 			line = strings.TrimLeft(lines[i], blanks)
-			p.more = append(p.more, line)
+			p.continuations = append(p.continuations, line)
 		}
 		logical.WriteString(line)
 		var key string
-		key, p.raw = cut(logical.String())
+		key, p.raw = splitKeyValue(logical.String())
 		var errKey, errValue error
 		p.Key, errKey = unescape(key)
 		p.Value, errValue = unescape(p.raw)
@@ -70,8 +70,8 @@ func continues(line string) bool {
 	return n%2 == 1
 }
 
-// cut splits a logical line at the first unescaped separator.
-func cut(line string) (key, value string) {
+// splitKeyValue splits a logical line at the first unescaped separator.
+func splitKeyValue(line string) (key, value string) {
 	end := len(line)
 	for i := 0; i < len(line); i++ {
 		if line[i] == '\\' {
@@ -146,8 +146,8 @@ const twoBackslashes = `write \\ for a backslash, or / in a path`
 // before such a character marks it as intended. known reports whether a key is valid in this kind of file. The error
 // names the fix and does not repeat the value.
 func (p *Property) Suspect(known func(key string) bool) error {
-	for _, line := range p.more {
-		if key, _ := cut(line); known(key) {
+	for _, line := range p.continuations {
+		if key, _ := splitKeyValue(line); known(key) {
 			return fmt.Errorf("the line before %s ends in a backslash, which makes both one: take the backslash away, or double it", key)
 		}
 	}

@@ -113,6 +113,7 @@ func outageByTicks(ctx context.Context, dial Func, address string, ticks <-chan 
 		}
 	}
 
+	// The count of steps leaves out the time for which this process was paused.
 	unreachableFor := min(time.Since(began), time.Duration(steps.Load()+1)*step)
 	if unreachableFor < Period*3/2 {
 		return false

@@ -40,7 +40,7 @@ func Broker(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 	}
 
 	if file.KRaft() {
-		node, err := convert(file, log, (*mq.FileConfig).NodeConfig)
+		node, err := buildConfig(file, log, (*mq.FileConfig).NodeConfig)
 		if err != nil {
 			return err
 		}
@@ -50,7 +50,7 @@ func Broker(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 		return fmt.Errorf("%w: -listen, -tls-*, -mqtt*, -amqp*, -stomp*, -new and -survivor are for a file with process.roles=broker,controller", cmdline.ErrUsage)
 	}
 
-	cfg, err := convert(file, log, (*mq.FileConfig).BrokerConfig)
+	cfg, err := buildConfig(file, log, (*mq.FileConfig).BrokerConfig)
 	if err != nil {
 		return err
 	}
@@ -73,11 +73,11 @@ func runBroker(ctx context.Context, cfg mq.Config, monitor *monitor, stdout io.W
 	}
 	defer stopMonitor()
 
-	manager := findManager(log)
+	manager := findServiceManager(log)
 	manager.notify("STATUS=joins the cluster at " + strings.Join(cfg.Zookeeper.Servers, ","))
 	b, err := mq.StartBroker(ctx, cfg)
 	if err != nil {
-		return unlessStopped(ctx, err, log)
+		return ignoreIfInterrupted(ctx, err, log)
 	}
 
 	monitor.attach(b, b.MetricsHandler())

@@ -50,8 +50,8 @@ func (s *kafkaSources) load(log *slog.Logger) (*mq.FileConfig, error) {
 	return file, nil
 }
 
-// convert builds a broker's or a node's configuration from file, and logs the file's warnings.
-func convert[C mq.Config | mq.NodeConfig](file *mq.FileConfig, log *slog.Logger, build func(*mq.FileConfig) (C, error)) (C, error) {
+// buildConfig builds a broker's or a node's configuration from file, and logs the file's warnings.
+func buildConfig[C mq.Config | mq.NodeConfig](file *mq.FileConfig, log *slog.Logger, build func(*mq.FileConfig) (C, error)) (C, error) {
 	cfg, err := build(file)
 	for _, w := range file.Warnings {
 		log.Warn(w)

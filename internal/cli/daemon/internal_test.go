@@ -27,13 +27,13 @@ func TestNotifyWatchdogOfOthers(t *testing.T) {
 	for _, env := range [][2]string{{"", ""}, {"0", ""}, {"x", ""}, {"20000", "1"}} {
 		t.Setenv("WATCHDOG_USEC", env[0])
 		t.Setenv("WATCHDOG_PID", env[1])
-		m := findManager(log)
+		m := findServiceManager(log)
 		require.False(t, m.watchdog, env)
 		require.Equal(t, statusPeriod, m.period)
 	}
 	t.Setenv("NOTIFY_SOCKET", filepath.Join(t.TempDir(), "nobody"))
 	var said bytes.Buffer
-	require.Nil(t, findManager(new(logFlags).newLog(&said)))
+	require.Nil(t, findServiceManager(new(logFlags).newLog(&said)))
 	require.Contains(t, said.String(), "the service manager is not told")
 }
 

@@ -90,7 +90,7 @@ func Node(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	switch byHosts := *hosts != ""; {
 	case byHosts && lacksIDOrData, !byHosts && !sources.given():
 		return errNodeUsage
-	case byHosts && sources.given():
+	case byHosts && sources.given(): // -hosts describes the cluster, so a file's KRaft roles do not count
 		sources.Overrides = append(sources.Overrides, "process.roles=")
 	case !byHosts:
 		if *id != -1 {
@@ -110,7 +110,7 @@ func Node(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		return errNodeUsage
 	}
 
-	cfg, err := convert(file, log, (*mq.FileConfig).NodeConfig)
+	cfg, err := buildConfig(file, log, (*mq.FileConfig).NodeConfig)
 	if err != nil {
 		return err
 	}
@@ -147,7 +147,7 @@ func (f *nodeFlags) run(ctx context.Context, cfg mq.NodeConfig, stdout io.Writer
 	}
 	defer stop()
 
-	manager := findManager(log)
+	manager := findServiceManager(log)
 	manager.notify("STATUS=waits for the other nodes")
 	n, err := mq.StartNode(ctx, cfg)
 	if errors.Is(err, mq.ErrNodeRemoved) {
@@ -155,13 +155,13 @@ func (f *nodeFlags) run(ctx context.Context, cfg mq.NodeConfig, stdout io.Writer
 		return cmdline.ExitCode(2) // as for a wrong flag, so that a service manager does not start it again
 	}
 	if err != nil {
-		return unlessStopped(ctx, err, log)
+		return ignoreIfInterrupted(ctx, err, log)
 	}
 
 	if err := gateways.start(ctx, nil, n, cfg.Broker.Zookeeper); err != nil {
 		stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), brokerShutdownTimeout)
 		defer cancel()
-		return errors.Join(unlessStopped(ctx, err, log), n.Shutdown(stopCtx))
+		return errors.Join(ignoreIfInterrupted(ctx, err, log), n.Shutdown(stopCtx))
 	}
 
 	gateways.attachMonitor(f.monitor, n, n.Broker().MetricsHandler()).Handle("/metrics/zookeeper", n.Server().MetricsHandler())

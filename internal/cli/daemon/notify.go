@@ -15,18 +15,18 @@ const (
 	notifyTimeout = time.Second     // bounds a write to a manager that does not read
 )
 
-// manager is the connection to the service manager that started this process, such as systemd (sd_notify(3)). The
-// methods of a nil manager do nothing.
-type manager struct {
+// serviceManager is the connection to the service manager that started this process, such as systemd (sd_notify(3)).
+// The methods of a nil manager do nothing.
+type serviceManager struct {
 	conn     net.Conn
 	log      *slog.Logger
 	watchdog bool          // the manager expects keep-alives
 	period   time.Duration // between status checks and keep-alives
 }
 
-// findManager looks for the manager's socket in $NOTIFY_SOCKET: a path, or @ and a name
+// findServiceManager looks for the manager's socket in $NOTIFY_SOCKET: a path, or @ and a name
 // in Linux' abstract namespace.
-func findManager(log *slog.Logger) *manager {
+func findServiceManager(log *slog.Logger) *serviceManager {
 	socket := os.Getenv("NOTIFY_SOCKET")
 	if socket == "" {
 		return nil
@@ -37,7 +37,7 @@ func findManager(log *slog.Logger) *manager {
 		return nil
 	}
 
-	m := &manager{conn: conn, log: log, period: statusPeriod}
+	m := &serviceManager{conn: conn, log: log, period: statusPeriod}
 	pid := os.Getenv("WATCHDOG_PID")
 	forThisProcess := pid == "" || pid == strconv.Itoa(os.Getpid())
 	if usec, err := strconv.ParseInt(os.Getenv("WATCHDOG_USEC"), 10, 64); err == nil && usec > 0 && forThisProcess {
@@ -48,7 +48,7 @@ func findManager(log *slog.Logger) *manager {
 }
 
 // notify sends assignments, such as READY=1.
-func (m *manager) notify(assignments ...string) {
+func (m *serviceManager) notify(assignments ...string) {
 	if m == nil {
 		return
 	}
@@ -60,7 +60,7 @@ func (m *manager) notify(assignments ...string) {
 
 // reportStatus sends the result of state whenever it changes, and keep-alives if the watchdog is on, until stop is
 // called.
-func (m *manager) reportStatus(state func() string) (stop func()) {
+func (m *serviceManager) reportStatus(state func() string) (stop func()) {
 	if m == nil {
 		return func() {}
 	}

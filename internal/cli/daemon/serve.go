@@ -22,7 +22,7 @@ type stoppable interface {
 // service is what a process runs in the foreground.
 type service struct {
 	stoppable
-	manager *manager
+	manager *serviceManager
 	timeout time.Duration                    // of a graceful stop
 	ready   func() (addrs string, err error) // waits until clients are served
 	state   func() string                    // the status line for the service manager
@@ -54,8 +54,8 @@ func serve(ctx context.Context, s service, stdout io.Writer, log *slog.Logger) e
 	return s.Shutdown(stopCtx)
 }
 
-// unlessStopped returns the error of a start, or nil if the operator stopped the server before it served clients.
-func unlessStopped(ctx context.Context, err error, log *slog.Logger) error {
+// ignoreIfInterrupted returns the error of a start, or nil if the operator stopped the server before it served clients.
+func ignoreIfInterrupted(ctx context.Context, err error, log *slog.Logger) error {
 	if !cmdline.Interrupted(ctx, err) {
 		return err
 	}

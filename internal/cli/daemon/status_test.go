@@ -34,7 +34,7 @@ func TestStatusFollowsReady(t *testing.T) {
 		status.Store(new("starts"))
 		require.NoError(t, serve(ctx, service{
 			stoppable: idleService{},
-			manager:   &manager{conn: ours, log: log, period: statusPeriod},
+			manager:   &serviceManager{conn: ours, log: log, period: statusPeriod},
 			state:     func() string { return *status.Load() },
 			ready: func() (string, error) {
 				synctest.Wait()

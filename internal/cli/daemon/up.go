@@ -138,13 +138,13 @@ func Up(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	}
 	defer stopMonitor()
 
-	manager := findManager(log)
-	ensemble, cluster, err := startBoth(ctx, &f, settings, log)
+	manager := findServiceManager(log)
+	ensemble, cluster, err := startEnsembleAndCluster(ctx, &f, settings, log)
 	if err != nil {
-		return unlessStopped(ctx, err, log)
+		return ignoreIfInterrupted(ctx, err, log)
 	}
 	if err := gateways.start(ctx, cluster, nil, zk.ClientConfig{SASL: settings.login}); err != nil {
-		return errors.Join(unlessStopped(ctx, err, log), stopBoth(ctx, ensemble, cluster))
+		return errors.Join(ignoreIfInterrupted(ctx, err, log), stopEnsembleAndCluster(ctx, ensemble, cluster))
 	}
 
 	gateways.attachMonitor(f.monitor, cluster, cluster.MetricsHandler())
@@ -164,11 +164,11 @@ func Up(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	log.Info("stopping")
 	f.console.close()
 	gateways.shutdown(context.WithoutCancel(ctx))
-	return stopBoth(ctx, ensemble, cluster)
+	return stopEnsembleAndCluster(ctx, ensemble, cluster)
 }
 
-// stopBoth shuts the cluster and its ensemble down, also if ctx has ended.
-func stopBoth(ctx context.Context, ensemble *zk.Ensemble, cluster *mq.Cluster) error {
+// stopEnsembleAndCluster shuts the cluster and its ensemble down, also if ctx has ended.
+func stopEnsembleAndCluster(ctx context.Context, ensemble *zk.Ensemble, cluster *mq.Cluster) error {
 	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), shutdownTimeout)
 	defer cancel()
 	return errors.Join(cluster.Shutdown(stopCtx), ensemble.Shutdown(stopCtx))
@@ -212,7 +212,7 @@ func (f *upFlags) settings(log *slog.Logger) (s upSettings, err error) {
 	if err != nil {
 		return s, err
 	}
-	if s.broker, err = convert(file, log, (*mq.FileConfig).SharedConfig); err != nil {
+	if s.broker, err = buildConfig(file, log, (*mq.FileConfig).SharedConfig); err != nil {
 		return s, err
 	}
 
@@ -242,8 +242,8 @@ func (s upSettings) validate() error {
 	return c.Validate()
 }
 
-// startBoth starts the ensemble and the cluster on it, or neither.
-func startBoth(ctx context.Context, f *upFlags, s upSettings, log *slog.Logger) (*zk.Ensemble, *mq.Cluster, error) {
+// startEnsembleAndCluster starts the ensemble and the cluster on it, or neither.
+func startEnsembleAndCluster(ctx context.Context, f *upFlags, s upSettings, log *slog.Logger) (*zk.Ensemble, *mq.Cluster, error) {
 	f.console.cfg.Zookeeper.SASL = s.login
 	startCtx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()

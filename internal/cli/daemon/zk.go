@@ -80,9 +80,9 @@ func Zookeeper(ctx context.Context, args []string, stdout, stderr io.Writer) err
 		return exports.write(cfg, stdout)
 	}
 	if imports != (importFlags{}) {
-		return imports.seed(file, cfg, stdout)
+		return imports.createDataDir(file, cfg, stdout)
 	}
-	return unlessStopped(ctx, runServer(ctx, file, cfg, *isNew, stdout), log)
+	return ignoreIfInterrupted(ctx, runServer(ctx, file, cfg, *isNew, stdout), log)
 }
 
 // runServer starts a server and serves until ctx ends.
@@ -122,7 +122,7 @@ func runServer(ctx context.Context, file *zk.FileConfig, cfg zk.Config, isNew bo
 	defer stop()
 
 	return serve(ctx, service{
-		stoppable: s, manager: findManager(log), timeout: shutdownTimeout,
+		stoppable: s, manager: findServiceManager(log), timeout: shutdownTimeout,
 		ready: func() (string, error) {
 			err := s.Ready(ctx)
 			return "zookeeper=" + clientAddrs(s), err
@@ -180,8 +180,8 @@ type importFlags struct {
 	survivor                     bool
 }
 
-// seed creates the data directory and prints a summary of its contents.
-func (src importFlags) seed(file *zk.FileConfig, cfg zk.Config, stdout io.Writer) (err error) {
+// createDataDir creates the data directory and prints a summary of its contents.
+func (src importFlags) createDataDir(file *zk.FileConfig, cfg zk.Config, stdout io.Writer) (err error) {
 	if src.survivor {
 		got, err := zk.Recover(cfg)
 		if err != nil {

@@ -31,7 +31,7 @@ const (
 
 // serveAdmin serves the AdminServer and the metrics on the ports that zoo.cfg names, until stop is called. As in Apache
 // ZooKeeper, a taken AdminServer port is fatal only to a standalone server whose file names the port.
-func serveAdmin(ctx context.Context, s *zk.Server, file *zk.FileConfig, member bool, log *slog.Logger) (stop func(), err error) {
+func serveAdmin(ctx context.Context, s *zk.Server, file *zk.FileConfig, inEnsemble bool, log *slog.Logger) (stop func(), err error) {
 	var servers []*http.Server
 	stop = func() {
 		for _, h := range servers {
@@ -64,7 +64,7 @@ func serveAdmin(ctx context.Context, s *zk.Server, file *zk.FileConfig, member b
 		mux := http.NewServeMux()
 		mux.Handle(url, s.AdminHandler())
 		mux.Handle(url+"/", s.AdminHandler())
-		if err := open("AdminServer", host, port, mux, a.Explicit && !member); err != nil {
+		if err := open("AdminServer", host, port, mux, a.Explicit && !inEnsemble); err != nil {
 			stop()
 			return nil, err
 		}

@@ -20,11 +20,11 @@ type memberKeeper struct {
 	file    *zk.FileConfig
 	log     *slog.Logger
 	changes chan zk.Membership // the newest that keep has not seen
-	kept    chan struct{}      // closed when keep has returned
+	done    chan struct{}      // closed when keep has returned
 }
 
 func newMemberKeeper(file *zk.FileConfig, log *slog.Logger) *memberKeeper {
-	return &memberKeeper{file: file, log: log, changes: make(chan zk.Membership, 1), kept: make(chan struct{})}
+	return &memberKeeper{file: file, log: log, changes: make(chan zk.Membership, 1), done: make(chan struct{})}
 }
 
 // onMembership is the callback Config.OnMembership. It never blocks.
@@ -45,7 +45,7 @@ func (k *memberKeeper) onMembership(m zk.Membership) {
 // keep writes each new membership to the file. It runs until close is called, which must be after the server has
 // stopped.
 func (k *memberKeeper) keep() {
-	defer close(k.kept)
+	defer close(k.done)
 	known := membersText(k.file.Members)
 	warned := false
 	for first := true; ; first = false {
@@ -82,7 +82,7 @@ const lostDiskHint = "If this server lost its disk, it would ask only the server
 
 func (k *memberKeeper) close() {
 	close(k.changes)
-	<-k.kept
+	<-k.done
 }
 
 // keepWildcardHost returns servers as this server's file should list them. Where the file has the wildcard host, which

@@ -13,6 +13,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// This file implements "vivarium acls". It expands the flags into resources with their ACLs, and then adds, removes or
+// lists those through the brokers or directly in ZooKeeper.
+
 var aclsTool = &tool{
 	name: "acls", script: "kafka-acls", about: "adds, lists and removes ACLs", run: acls,
 	flags: []flag{
@@ -40,8 +43,8 @@ var aclsTool = &tool{
 		{"consumer", "", "the operations that a consumer needs"},
 		{"principal", "[User:NAME]…", "list only the ACLs of this principal"},
 	},
-	failed: func(c *call, err error) int {
-		c.printf("Error while executing ACL command: %s\n", exception(err))
+	reportFailure: func(c *call, err error) int {
+		c.printf("Error while executing ACL command: %s\n", javaExceptionText(err))
 		return 1
 	},
 }
@@ -64,9 +67,9 @@ func acls(c *call) error {
 		return err
 	}
 	switch {
-	case c.has("list"):
+	case c.hasFlag("list"):
 		return listACLs(c, store, targets)
-	case c.has("add"):
+	case c.hasFlag("add"):
 		err = addACLs(c, store, targets)
 	default:
 		err = removeACLs(c, store, targets)
@@ -76,28 +79,28 @@ func acls(c *call) error {
 	}
 
 	c.awaitPropagation()
-	if c.release == kafka2 {
+	if c.outputRelease == kafka2 { // its script prints the resulting ACLs
 		return listACLs(c, store, targets)
 	}
 	return nil
 }
 
 func openACLs(c *call) (aclStore, error) {
-	if !c.has("authorizer-properties") {
+	if !c.hasFlag("authorizer-properties") {
 		err := c.connect(adminClientID)
 		return c.client, err
 	}
 
-	if class := className(c.text("authorizer")); class != "" && class != "AclAuthorizer" && class != "SimpleAclAuthorizer" {
-		return nil, usagef("--authorizer %s %s", c.text("authorizer"), noJava)
+	if class := className(c.flagText("authorizer")); class != "" && class != "AclAuthorizer" && class != "SimpleAclAuthorizer" {
+		return nil, usagef("--authorizer %s %s", c.flagText("authorizer"), unsupportedJavaClass)
 	}
 	s, _ := c.readSettings("", "authorizer-properties") // fails only with a file
 	if !s.has("zookeeper.connect") {
 		return nil, usagef("--authorizer-properties needs zookeeper.connect=HOST:PORT")
 	}
 
-	if c.release == kafka4 {
-		c.release = kafka2
+	if c.outputRelease == kafka4 { // the script of Kafka 4 cannot work on ZooKeeper
+		c.outputRelease = kafka2
 	}
 	err := c.connectZookeeper(s.text("zookeeper.connect", ""))
 	c.zkAuthenticated = s.boolean("zookeeper.set.acl", c.zkAuthenticated)
@@ -112,18 +115,18 @@ func entryText(a mq.ACL) string {
 	return fmt.Sprintf("(principal=%s, host=%s, operation=%s, permissionType=%s)", a.Principal, a.Host, a.Operation, a.Permission)
 }
 
-func entriesText(all []mq.ACL) formatted {
+func entriesText(all []mq.ACL) escapedText {
 	var lines []string
 	for _, a := range all {
 		lines = append(lines, "\t"+escape.Name(entryText(a)))
 	}
 	slices.Sort(lines)
-	return formatted(strings.Join(slices.Compact(lines), "\n"))
+	return escapedText(strings.Join(slices.Compact(lines), "\n"))
 }
 
 func addACLs(c *call, store aclStore, targets []aclTarget) error {
 	for _, t := range targets {
-		if c.release >= kafka4 {
+		if c.outputRelease >= kafka4 {
 			before, err := store.DescribeACLs(c.stepContext(), mq.ACLFilter(t.resource))
 			if err != nil {
 				return err
@@ -138,7 +141,7 @@ func addACLs(c *call, store aclStore, targets []aclTarget) error {
 		if len(t.acls) == 0 {
 			continue
 		}
-		c.printf("Adding ACLs for resource `%s`: \n %s%s\n\n", patternText(t.resource), entriesText(t.acls), ifAtLeast(c, kafka4, "", " "))
+		c.printf("Adding ACLs for resource `%s`: \n %s%s\n\n", patternText(t.resource), entriesText(t.acls), ifReleaseAtLeast(c, kafka4, "", " "))
 		if err := store.CreateACLs(c.stepContext(), t.acls...); err != nil {
 			return err
 		}
@@ -147,12 +150,12 @@ func addACLs(c *call, store aclStore, targets []aclTarget) error {
 }
 
 func removeACLs(c *call, store aclStore, targets []aclTarget) error {
-	confirm := func(formatted) (bool, error) { return true, nil }
-	if !c.has("force") { // with --force standard input is left alone: a shell loop may be reading it
+	confirm := func(escapedText) (bool, error) { return true, nil }
+	if !c.hasFlag("force") { // with --force standard input is left alone: a shell loop may be reading it
 		answers, stop := scanLines(c.ctx, c.env.stdin)
 		defer stop()
-		c.progress(nil)
-		confirm = func(question formatted) (bool, error) {
+		c.setProgressLine(nil)
+		confirm = func(question escapedText) (bool, error) {
 			c.printf("Are you sure you want to %s? (y/n)\n", question)
 			if !answers.Scan() {
 				return false, errors.New("there is no answer; --force removes without asking")
@@ -162,7 +165,7 @@ func removeACLs(c *call, store aclStore, targets []aclTarget) error {
 	}
 
 	for _, t := range targets {
-		question := sprintf("remove ACLs: \n %s%s\n from resource filter `%s`", entriesText(t.acls), ifAtLeast(c, kafka4, "", " "), patternText(t.resource))
+		question := sprintf("remove ACLs: \n %s%s\n from resource filter `%s`", entriesText(t.acls), ifReleaseAtLeast(c, kafka4, "", " "), patternText(t.resource))
 		if len(t.acls) == 0 {
 			t.acls, question = []mq.ACL{t.resource}, sprintf("delete all ACLs for resource filter `%s`", patternText(t.resource))
 		}
@@ -195,7 +198,7 @@ func listACLs(c *call, store aclStore, targets []aclTarget) error {
 		all = append(all, found...)
 	}
 
-	for _, principal := range c.allOr("principal", "") {
+	for _, principal := range c.flagValuesOr("principal", "") {
 		if principal != "" {
 			c.printf("ACLs for principal `%s`\n", principal)
 		}
@@ -207,7 +210,7 @@ func listACLs(c *call, store aclStore, targets []aclTarget) error {
 			}
 		}
 		for _, name := range slices.Sorted(maps.Keys(resources)) {
-			c.printf("Current ACLs for resource `%s`:"+ifAtLeast(c, kafka4, "\n%s\n\n", " \n %s \n\n"), name, entriesText(resources[name]))
+			c.printf("Current ACLs for resource `%s`:"+ifReleaseAtLeast(c, kafka4, "\n%s\n\n", " \n %s \n\n"), name, entriesText(resources[name]))
 		}
 	}
 	return nil
@@ -236,9 +239,9 @@ type aclTarget struct {
 	acls     []mq.ACL
 }
 
-// allOr returns a flag's trimmed values. If the flag is not given, it returns the argument otherwise.
-func (f *flags) allOr(name, otherwise string) []string {
-	values := f.all(name)
+// flagValuesOr returns a flag's trimmed values. If the flag is not given, it returns the argument otherwise.
+func (f *flags) flagValuesOr(name, otherwise string) []string {
+	values := f.flagValues(name)
 	if len(values) == 0 {
 		return []string{otherwise}
 	}
@@ -267,16 +270,16 @@ func checkACLFlags(f *flags) error {
 		f.refuseController(), f.exactlyOneOf("bootstrap-server", "authorizer-properties"), f.exactlyOneOf("add", "list", "remove"),
 		f.excludes("list", "producer", "consumer", "allow-principal", "deny-principal", "allow-host", "deny-host"),
 		f.excludes("producer", "operation", "deny-principal"), f.excludes("consumer", "operation", "deny-principal"),
-		f.needs("principal json", "list"), f.needs("idempotent", "producer"), f.needs("producer consumer", "topic"), f.needs("consumer", "group"),
-		f.needs("add remove", "topic", "group", "cluster", "transactional-id", "delegation-token", "user-principal"),
-		f.needs("allow-host producer consumer", "allow-principal"), f.needs("deny-host", "deny-principal"),
+		f.needsAnyOf("principal json", "list"), f.needsAnyOf("idempotent", "producer"), f.needsAnyOf("producer consumer", "topic"), f.needsAnyOf("consumer", "group"),
+		f.needsAnyOf("add remove", "topic", "group", "cluster", "transactional-id", "delegation-token", "user-principal"),
+		f.needsAnyOf("allow-host producer consumer", "allow-principal"), f.needsAnyOf("deny-host", "deny-principal"),
 	)
-	if !f.has("producer") {
+	if !f.hasFlag("producer") {
 		err = cmp.Or(err, f.excludes("consumer", "cluster", "transactional-id"))
 	}
 
-	if !f.has("list") { // with --remove --operation alone, Kafka's script removes the other operations too
-		err = cmp.Or(err, f.needs("add operation", "allow-principal", "deny-principal"))
+	if !f.hasFlag("list") { // with --remove --operation alone, Kafka's script removes the other operations too
+		err = cmp.Or(err, f.needsAnyOf("add operation", "allow-principal", "deny-principal"))
 	}
 	return err
 }
@@ -286,17 +289,17 @@ func parseACLFlags(f *flags) (targets []aclTarget, _ error) {
 		return nil, err
 	}
 	patterns := []string{"LITERAL", "PREFIXED", "MATCH", "ANY"}
-	if f.has("add") {
-		patterns = patterns[:2]
+	if f.hasFlag("add") {
+		patterns = patterns[:2] // MATCH and ANY are only for filters
 	}
 
-	pattern := findIgnoringCase(patterns, cmp.Or(f.text("resource-pattern-type"), "LITERAL"))
+	pattern := findIgnoringCase(patterns, cmp.Or(f.flagText("resource-pattern-type"), "LITERAL"))
 	if pattern == "" {
-		return nil, usagef("--resource-pattern-type %q is none of %s", f.text("resource-pattern-type"), strings.Join(patterns, ", "))
+		return nil, usagef("--resource-pattern-type %q is none of %s", f.flagText("resource-pattern-type"), strings.Join(patterns, ", "))
 	}
 
 	for _, r := range aclResources {
-		if !f.has(r.flag) {
+		if !f.hasFlag(r.flag) {
 			continue
 		}
 		operations, err := r.chosenOperations(f)
@@ -304,9 +307,9 @@ func parseACLFlags(f *flags) (targets []aclTarget, _ error) {
 			return nil, err
 		}
 		if len(operations) == 0 {
-			continue // neither role needs this resource
+			continue // the chosen role, --producer or --consumer, needs no ACL on this resource
 		}
-		for _, name := range f.allOr(r.flag, "") {
+		for _, name := range f.flagValuesOr(r.flag, "") {
 			res := mq.ACL{Resource: r.kind, Name: name, Pattern: mq.ACLPattern(strings.TrimPrefix(pattern, "ANY"))}
 			if r.kind == mq.ACLCluster {
 				res.Name, res.Pattern = "kafka-cluster", mq.ACLLiteral
@@ -318,18 +321,18 @@ func parseACLFlags(f *flags) (targets []aclTarget, _ error) {
 }
 
 func (r aclResource) chosenOperations(f *flags) (chosen []string, _ error) {
-	if f.has("producer") {
+	if f.hasFlag("producer") {
 		chosen = strings.Fields(r.producer)
 	}
-	if f.has("consumer") {
+	if f.hasFlag("consumer") {
 		chosen = append(chosen, strings.Fields(r.consumer)...)
 	}
-	if f.has("producer", "consumer") {
+	if f.hasFlag("producer", "consumer") {
 		return chosen, nil
 	}
 
 	valid := append(strings.Fields(r.operations), "ALL")
-	for _, name := range f.allOr("operation", "All") {
+	for _, name := range f.flagValuesOr("operation", "All") {
 		i := slices.IndexFunc(valid, func(v string) bool { return strings.EqualFold(v, name) || strings.EqualFold(camelCase(v), name) })
 		if i < 0 {
 			return nil, usagef("--operation %q does not fit --%s, which has %s", name, r.flag, strings.Join(valid, ", "))
@@ -342,8 +345,8 @@ func (r aclResource) chosenOperations(f *flags) (chosen []string, _ error) {
 // namedACLs returns every combination of the principals and hosts that are to be allowed, or denied.
 func namedACLs(f *flags, a mq.ACL, permission string, operations []string) (all []mq.ACL) {
 	a.Permission = mq.ACLPermission(strings.ToUpper(permission))
-	for _, principal := range f.all(permission + "-principal") {
-		for _, host := range f.allOr(permission+"-host", "*") {
+	for _, principal := range f.flagValues(permission + "-principal") {
+		for _, host := range f.flagValuesOr(permission+"-host", "*") {
 			for _, operation := range operations {
 				a.Principal, a.Host, a.Operation = strings.TrimSpace(principal), host, mq.ACLOperation(operation)
 				if !slices.Contains(all, a) {

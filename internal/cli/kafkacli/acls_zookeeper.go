@@ -98,8 +98,9 @@ func (z aclZnodes) replay(path string, v *aclZnode) ([]zk.Op, error) {
 	return []zk.Op{zk.DeleteOp(journal, found[1].Stat.Version)}, nil
 }
 
-// replayed applies the lines of a journal to a list of ACLs. It returns false if the journal is empty or damaged, or
-// belongs to another list.
+// replayed applies a journal to a list of ACLs. Each line is + or -, followed by the entry to add or remove as JSON.
+// The first line must name the list's journal mark. The result is false if the journal is empty or damaged, or belongs
+// to another list.
 func replayed(list []aclEntry, journal []byte) (_ []aclEntry, marked bool) {
 	list = slices.Clone(list)
 	for line := range bytes.Lines(journal) {
@@ -179,7 +180,7 @@ func (z aclZnodes) find(filters ...mq.ACLFilter) (found []mq.ACL, _ error) {
 					found = append(found, a)
 				}
 			}
-			below, err := z.c.children(paths[0])
+			below, err := z.c.znodeChildren(paths[0])
 			if err != nil {
 				return nil, err
 			}

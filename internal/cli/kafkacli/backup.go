@@ -44,19 +44,19 @@ var restoreTool = &tool{
 const standardStream = "-"
 
 func backUp(c *call) error {
-	if c.has("verify") {
+	if c.hasFlag("verify") {
 		return verifyBackup(c)
 	}
 	if err := cmp.Or(c.exactlyOneOf("file"), c.atLeast(1, "keep-ms", "keep-bytes", "timeout-ms")); err != nil {
 		return err
 	}
 
-	name := c.text("file")
+	name := c.flagText("file")
 	if name == standardStream && isTerminal(c.env.stdout) {
 		return usagef("standard output is a terminal: redirect it, or name a file")
 	}
 
-	c.timeout = milliseconds(c.number("timeout-ms", 60_000))
+	c.timeout = milliseconds(c.flagNumber("timeout-ms", 60_000))
 	if err := c.connect("vivarium-backup"); err != nil {
 		return err
 	}
@@ -65,14 +65,14 @@ func backUp(c *call) error {
 	write := func(w io.Writer) (err error) {
 		info, err = backup.Write(c.ctx, c.client, w, backup.Config{
 			Logger:  slog.New(slog.NewTextHandler(warnings{c.screen}, nil)),
-			KeepMax: milliseconds(c.number("keep-ms", 0)), KeepBytesMax: c.number("keep-bytes", 0), Timeout: c.timeout, Progress: c.showProgress("offsets"),
+			KeepMax: milliseconds(c.flagNumber("keep-ms", 0)), KeepBytesMax: c.flagNumber("keep-bytes", 0), Timeout: c.timeout, Progress: c.showProgress("offsets"),
 		})
 		return cmp.Or(errors.Unwrap(err), err) // without the name of the operation, which the command adds
 	}
 
 	report, err := c.printf, error(nil)
 	if name == standardStream {
-		report, err = c.warnf, write(c.env.stdout) // not through the screen, for which a closed pipe is no failure
+		report, err = c.warnf, write(c.env.stdout) // not through c.Write, which would let a closed pipe pass as success
 	} else {
 		err = replaceFile(name, write)
 	}
@@ -140,12 +140,12 @@ func describeBackup(i backup.Info) string {
 }
 
 func verifyBackup(c *call) error {
-	name := cmp.Or(c.text("verify"), c.text("file"))
+	name := cmp.Or(c.flagText("verify"), c.flagText("file"))
 	switch {
-	case name == "" || (c.text("verify") != "" && c.has("file")):
+	case name == "" || (c.flagText("verify") != "" && c.hasFlag("file")):
 		return usagef("name one backup, after --verify or after --file")
-	case c.has("bootstrap-server"):
-		return usagef("--verify reads an existing backup, and takes no %s", c.typed("bootstrap-server"))
+	case c.hasFlag("bootstrap-server"):
+		return usagef("--verify reads an existing backup, and takes no %s", c.flagAsTyped("bootstrap-server"))
 	}
 	if err := c.excludes("verify", "command-config", "keep-ms", "keep-bytes", "timeout-ms"); err != nil {
 		return err
@@ -164,9 +164,9 @@ func restore(c *call) error {
 	if err := cmp.Or(c.exactlyOneOf("file"), c.exactlyOneOf("data"), c.atLeast(1, "nodes", "id")); err != nil {
 		return err
 	}
-	cfg := backup.RestoreConfig{DataDir: c.text("data"), Nodes: int(c.number("nodes", 1)), Node: int32(c.number("id", 0)), Name: c.text("name")}
-	cfg.KeepExpired = c.has("keep-expired")
-	info, err := c.readBackup(c.text("file"), func(r io.Reader) (backup.Info, error) { return backup.Restore(c.ctx, r, cfg) })
+	cfg := backup.RestoreConfig{DataDir: c.flagText("data"), Nodes: int(c.flagNumber("nodes", 1)), Node: int32(c.flagNumber("id", 0)), Name: c.flagText("name")}
+	cfg.KeepExpired = c.hasFlag("keep-expired")
+	info, err := c.readBackup(c.flagText("file"), func(r io.Reader) (backup.Info, error) { return backup.Restore(c.ctx, r, cfg) })
 	if err != nil {
 		return err
 	}

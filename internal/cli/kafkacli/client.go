@@ -23,11 +23,11 @@ func (c *call) clientSettings() (*settings, error) {
 	}
 	for _, d := range c.tool.flags {
 		// A flag whose help text is "sets KEY" sets the property KEY.
-		if key, sets := strings.CutPrefix(d.help, "sets "); sets && c.has(d.name()) {
-			if key == "group.id" && s.text(key, c.text(d.name())) != c.text(d.name()) {
-				s.refuse(key, "contradicts "+c.typed(d.name()))
+		if key, sets := strings.CutPrefix(d.help, "sets "); sets && c.hasFlag(d.name()) {
+			if key == "group.id" && s.text(key, c.flagText(d.name())) != c.flagText(d.name()) {
+				s.refuse(key, "contradicts "+c.flagAsTyped(d.name()))
 			}
-			s.set(key, c.text(d.name()), c.typed(d.name()))
+			s.set(key, c.flagText(d.name()), c.flagAsTyped(d.name()))
 		}
 	}
 	c.timeout = cmp.Or(s.millis("default.api.timeout.ms"), s.millis("max.block.ms"), c.timeout)
@@ -38,7 +38,7 @@ func (c *call) clientSettings() (*settings, error) {
 func clientConfig(s *settings, clientID string) (mq.ClientConfig, error) {
 	cfg, err := mq.ClientConfigFromProperties(s.values)
 	if at, ok := errors.AsType[*mq.ConfigError](err); ok {
-		return cfg, usagef("%s%v", properties.Place(cmp.Or(at.File, s.places[at.Key]), at.Line, at.Key), at.Err)
+		return cfg, usagef("%s%v", properties.Place(cmp.Or(at.File, s.givenAt[at.Key]), at.Line, at.Key), at.Err)
 	}
 	cfg.ClientID = cmp.Or(cfg.ClientID, clientID)
 	cfg.RequestTimeout = cmp.Or(cfg.RequestTimeout, 30*time.Second)
@@ -47,10 +47,10 @@ func clientConfig(s *settings, clientID string) (mq.ClientConfig, error) {
 
 // connect sets c.client. With --zookeeper, the brokers are those that are registered there.
 func (c *call) connect(clientID string) error {
-	if !c.props.has(cmdline.JAASOption) {
-		c.props.set(cmdline.JAASOption, c.javaOption(cmdline.JAASOption), "KAFKA_OPTS")
+	if !c.clientProps.has(cmdline.JAASOption) {
+		c.clientProps.set(cmdline.JAASOption, c.javaOption(cmdline.JAASOption), "KAFKA_OPTS")
 	}
-	cfg, err := clientConfig(c.props, clientID)
+	cfg, err := clientConfig(c.clientProps, clientID)
 	if err == nil && c.zookeeper != nil {
 		cfg.Seeds, err = c.registeredAddrs()
 	}
@@ -64,7 +64,7 @@ func (c *call) connect(clientID string) error {
 	if c.env.network != nil {
 		cfg.Network = c.env.network
 	}
-	c.progress(func() string { return "connecting to " + strings.Join(cfg.Seeds, ",") })
+	c.setProgressLine(func() string { return "connecting to " + strings.Join(cfg.Seeds, ",") })
 	c.client, err = cmdline.ConnectKafka(c.stepContext(), cfg, func(line string) { c.printError(errors.New(line)) })
 	c.endStep() // stops the timer that would report a slow request
 	c.setActivity("waiting for the brokers")
@@ -81,9 +81,9 @@ func producerConfig(s *settings) (mq.ProducerConfig, error) {
 	}
 
 	cfg := mq.ProducerConfig{
-		Acks:                choice(s, "acks", "all", map[string]mq.Acks{"all": mq.AcksAll, "-1": mq.AcksAll, "1": mq.AcksLeader, "0": mq.AcksNone}),
+		Acks:                enumSetting(s, "acks", "all", map[string]mq.Acks{"all": mq.AcksAll, "-1": mq.AcksAll, "1": mq.AcksLeader, "0": mq.AcksNone}),
 		DisableIdempotence:  !s.boolean("enable.idempotence", true),
-		Compression:         choice(s, "compression.type", "none", codecs),
+		Compression:         enumSetting(s, "compression.type", "none", codecs),
 		Linger:              s.millis("linger.ms"),
 		BatchBytesMax:       min(cmp.Or(s.count("max.request.size"), 1<<20), recordBytesMax),
 		BufferBytesMax:      s.count("buffer.memory"),
@@ -107,7 +107,7 @@ func producerConfig(s *settings) (mq.ProducerConfig, error) {
 			return chosen
 		}
 	default:
-		s.refuse("partitioner.class", noJava)
+		s.refuse("partitioner.class", unsupportedJavaClass)
 	}
 	return cfg, s.err
 }
@@ -119,10 +119,10 @@ func consumerConfig(s *settings, reset string) (mq.ConsumerConfig, error) {
 	cfg := mq.ConsumerConfig{
 		Group:             s.text("group.id", ""),
 		Rack:              s.text("client.rack", ""),
-		GroupProtocol:     choice(s, "group.protocol", "classic", map[string]mq.GroupProtocol{"classic": mq.GroupProtocolClassic, "consumer": mq.GroupProtocolConsumer}),
+		GroupProtocol:     enumSetting(s, "group.protocol", "classic", map[string]mq.GroupProtocol{"classic": mq.GroupProtocolClassic, "consumer": mq.GroupProtocolConsumer}),
 		InstanceID:        s.text("group.instance.id", ""),
-		AutoOffsetReset:   choice(s, "auto.offset.reset", reset, map[string]mq.Reset{"earliest": mq.ResetEarliest, "latest": mq.ResetLatest, "none": mq.ResetNone}),
-		Isolation:         choice(s, "isolation.level", "read_uncommitted", map[string]mq.Isolation{"read_uncommitted": mq.ReadUncommitted, "read_committed": mq.ReadCommitted}),
+		AutoOffsetReset:   enumSetting(s, "auto.offset.reset", reset, map[string]mq.Reset{"earliest": mq.ResetEarliest, "latest": mq.ResetLatest, "none": mq.ResetNone}),
+		Isolation:         enumSetting(s, "isolation.level", "read_uncommitted", map[string]mq.Isolation{"read_uncommitted": mq.ReadUncommitted, "read_committed": mq.ReadCommitted}),
 		SessionTimeout:    s.millis("session.timeout.ms"),
 		HeartbeatInterval: s.millis("heartbeat.interval.ms"),
 		RebalanceTimeout:  s.millis("max.poll.interval.ms"),
@@ -144,7 +144,7 @@ func consumerConfig(s *settings, reset string) (mq.ConsumerConfig, error) {
 	}
 
 	if len(classes) > 0 && len(cfg.Assignors) == 0 {
-		s.refuse("partition.assignment.strategy", noJava)
+		s.refuse("partition.assignment.strategy", unsupportedJavaClass)
 	}
 	return cfg, s.err
 }

@@ -35,23 +35,23 @@ type clusterRow struct {
 }
 
 func cluster(c *call) error {
-	if c.has("include-fenced-brokers") {
+	if c.hasFlag("include-fenced-brokers") {
 		return usagef("--include-fenced-brokers: this program lists only live brokers")
 	}
-	err := cmp.Or(c.refuseController(), c.needs("unregister", "id"), c.needs("id", "unregister"), c.atMostOneOf("unregister", "json"))
+	err := cmp.Or(c.refuseController(), c.needsAnyOf("unregister", "id"), c.needsAnyOf("id", "unregister"), c.atMostOneOf("unregister", "json"))
 	if err == nil {
 		err = c.connect(adminClientID)
 	}
 	if err == nil {
-		_, err = c.toAny(c.stepContext(), 0)
+		err = c.loadCluster(c.stepContext())
 	}
 
 	switch {
 	case err != nil:
 		return err
-	case c.has("unregister"):
+	case c.hasFlag("unregister"):
 		return unregister(c)
-	case c.has("cluster-id"):
+	case c.hasFlag("cluster-id"):
 		addJSONRow(c, clusterRow{c.cluster.ID})
 		c.printf("Cluster ID: %s\n", c.cluster.ID)
 		return nil
@@ -69,9 +69,9 @@ func cluster(c *call) error {
 }
 
 func unregister(c *call) error {
-	req := &kmsg.UnregisterBrokerRequest{BrokerID: int32(c.number("id", -1))}
-	err := request(c, c.toAny, req, func(r *kmsg.UnregisterBrokerResponse) error {
-		return responseError("broker "+c.text("id"), r.ErrorCode, r.ErrorMessage)
+	req := &kmsg.UnregisterBrokerRequest{BrokerID: int32(c.flagNumber("id", -1))}
+	err := request(c, c.toAnyBroker, req, func(r *kmsg.UnregisterBrokerResponse) error {
+		return responseError("broker "+c.flagText("id"), r.ErrorCode, r.ErrorMessage)
 	})
 	switch {
 	case err == nil:

@@ -14,6 +14,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
+// This file implements "vivarium configs". The flags name an entity, which is of one of two kinds:
+//
+//   - Topics, brokers, groups and the like are resources of the requests DescribeConfigs and IncrementalAlterConfigs.
+//   - Users, client ids and IP addresses have quotas and passwords instead; see configs_users.go.
+//
+// With --zookeeper, configs_zookeeper.go handles both kinds.
+
 var configsTool = &tool{
 	name: "configs", script: "kafka-configs", about: "prints and changes configurations, quotas and SCRAM passwords", run: configs,
 	flags: []flag{
@@ -45,10 +52,10 @@ var configsTool = &tool{
 
 // entityType is a value of --entity-type.
 type entityType struct {
-	name, flag string
-	resource   kmsg.ConfigResourceType // 0: it has quotas instead
-	label      string                  // in descriptions of quotas and znodes
-	hasDefault bool
+	name, flag   string
+	resourceType kmsg.ConfigResourceType // 0: it has quotas instead
+	label        string                  // in descriptions of quotas and znodes
+	hasDefault   bool
 }
 
 var entityTypes = []entityType{
@@ -73,8 +80,8 @@ type entity struct {
 
 // parseEntities returns one entity, or a user and a client id in the order of the flags.
 func parseEntities(f *flags) (all []entity, _ error) {
-	names := f.all("entity-name", "entity-default")
-	for i, name := range f.all("entity-type") {
+	names := f.flagValues("entity-name", "entity-default")
+	for i, name := range f.flagValues("entity-type") {
 		j := slices.IndexFunc(entityTypes, func(t entityType) bool { return t.name == name })
 		if j < 0 {
 			return nil, usagef("--entity-type %q is not known", name)
@@ -93,8 +100,8 @@ func parseEntities(f *flags) (all []entity, _ error) {
 			if err := f.excludes("entity-type", t.flag+suffix); err != nil {
 				return nil, err
 			}
-			if f.has(t.flag + suffix) {
-				all = append(all, entity{t, true, f.text(t.flag + suffix)})
+			if f.hasFlag(t.flag + suffix) {
+				all = append(all, entity{t, true, f.flagText(t.flag + suffix)})
 			}
 		}
 	}
@@ -119,15 +126,15 @@ func (e entity) check(f *flags) error {
 	_, addrErr := netip.ParseAddr(e.name)
 	invalidIP := e.name != "" && e.kind.name == "ips" && addrErr != nil
 	switch {
-	case !e.named && (f.has("alter") || e.kind.name == "broker-loggers"):
+	case !e.named && (f.hasFlag("alter") || e.kind.name == "broker-loggers"):
 		return usagef("--entity-type %s needs --entity-name", e.kind.name)
 	case e.named && e.name == "" && !e.kind.hasDefault:
 		return usagef("%s need a name: they have no --entity-default", e.kind.name)
 	case e.name != "" && strings.HasPrefix(e.kind.name, "broker") && idErr != nil:
 		return usagef("%q is not the id of a broker", e.name)
-	case invalidIP && f.has("zookeeper"): // without --zookeeper the broker validates it
+	case invalidIP && f.hasFlag("zookeeper"): // without --zookeeper the broker validates it
 		return usagef("%q is not an IP address", e.name)
-	case e.kind.label == "" && f.has("zookeeper"):
+	case e.kind.label == "" && f.hasFlag("zookeeper"):
 		return usagef("%s need --bootstrap-server", e.kind.name)
 	}
 	return nil
@@ -153,11 +160,11 @@ func parseChange(f *flags) (configChange, error) {
 	if err != nil {
 		return configChange{}, err
 	}
-	change := configChange{make(map[string]string), commaList(strings.Join(f.all("delete-config"), ","))}
+	change := configChange{make(map[string]string), commaList(strings.Join(f.flagValues("delete-config"), ","))}
 	for key := range s.values {
 		change.set[key] = s.text(key, "")
 	}
-	return change, parseConfigList(f.text("add-config"), change.set)
+	return change, parseConfigList(f.flagText("add-config"), change.set)
 }
 
 func (change configChange) keys() []string {
@@ -179,13 +186,13 @@ func configs(c *call) error {
 	change, errChange := parseChange(c.flags)
 	err := cmp.Or(
 		c.exactlyOneOf("describe", "alter"), c.refuseController(), c.exactlyOneOf("bootstrap-server", "zookeeper"), errEntities,
-		c.needs("alter", "add-config", "add-config-file", "delete-config"), c.needs("add-config add-config-file delete-config", "alter"),
-		c.atMostOneOf("add-config", "add-config-file"), c.excludes("zookeeper", "all"), c.needs("json", "describe"), errChange,
+		c.needsAnyOf("alter", "add-config", "add-config-file", "delete-config"), c.needsAnyOf("add-config add-config-file delete-config", "alter"),
+		c.atMostOneOf("add-config", "add-config-file"), c.excludes("zookeeper", "all"), c.needsAnyOf("json", "describe"), errChange,
 	)
 	if err != nil {
 		return err
 	}
-	if c.has("zookeeper") {
+	if c.hasFlag("zookeeper") {
 		return configsInZookeeper(c, entities, change)
 	}
 	if err := c.connect(adminClientID); err != nil {
@@ -194,12 +201,12 @@ func configs(c *call) error {
 
 	e := entities[0]
 	switch {
-	case c.has("describe") && e.kind.resource != 0:
+	case c.hasFlag("describe") && e.kind.resourceType != 0:
 		return describeConfigs(c, e)
-	case c.has("describe"):
+	case c.hasFlag("describe"):
 		return describeUsers(c, userFirst(entities))
-	case e.kind.resource != 0:
-		err = alterConfigs(c, resource{e.kind.resource, e.name}, change)
+	case e.kind.resourceType != 0:
+		err = alterConfigs(c, resource{e.kind.resourceType, e.name}, change)
 	default:
 		err = alterUsers(c, userFirst(entities), change)
 	}
@@ -214,12 +221,14 @@ func configs(c *call) error {
 	return err
 }
 
+// userFirst returns the entities with the user before the client id, which is their order in znode paths and in output.
 func userFirst(entities []entity) []entity {
 	return slices.SortedFunc(slices.Values(entities), func(a, b entity) int { return cmp.Compare(b.kind.name, a.kind.name) })
 }
 
 func alterConfigs(c *call, res resource, change configChange) error {
-	if len(change.remove) > 0 && c.release < kafka4 {
+	// The scripts before Kafka 4 refuse to remove a key that is not set.
+	if len(change.remove) > 0 && c.outputRelease < kafka4 {
 		entries, err := describeResource(c, res)
 		if err = cmp.Or(err, change.checkRemovals(res.overrides(entries, nil))); err != nil {
 			return err
@@ -238,15 +247,17 @@ func resourceNames(c *call, kind kmsg.ConfigResourceType) (names []string, compl
 		}
 		return names, true, err
 	case kmsg.ConfigResourceTypeBroker, kmsg.ConfigResourceTypeBrokerLogger:
-		_, err := c.toAny(c.stepContext(), 0)
+		err := c.loadCluster(c.stepContext())
 		for _, b := range c.cluster.Brokers {
 			names = append(names, fmt.Sprint(b.ID))
 		}
-		return append(names, ""), true, err
+		return append(names, ""), true, err // the empty name is the default of all brokers
 	}
 
-	err := ignoreUnsupported(request(c, c.toAny, &kmsg.ListConfigResourcesRequest{Version: 1, ResourceTypes: []int8{int8(kind)}}, func(r *kmsg.ListConfigResourcesResponse) error {
-		if complete = r.ErrorCode == 0 && (r.Version > 0 || kind == kmsg.ConfigResourceTypeClientMetrics); complete {
+	err := ignoreUnsupported(request(c, c.toAnyBroker, &kmsg.ListConfigResourcesRequest{Version: 1, ResourceTypes: []int8{int8(kind)}}, func(r *kmsg.ListConfigResourcesResponse) error {
+		// Version 0 of the request lists only client metrics.
+		complete = r.ErrorCode == 0 && (r.Version > 0 || kind == kmsg.ConfigResourceTypeClientMetrics)
+		if complete {
 			for _, res := range r.ConfigResources {
 				names = append(names, res.Name)
 			}
@@ -266,14 +277,14 @@ func resourceNames(c *call, kind kmsg.ConfigResourceType) (names []string, compl
 }
 
 func describeConfigs(c *call, e entity) error {
-	names, complete, err := resourceNames(c, e.kind.resource)
+	names, complete, err := resourceNames(c, e.kind.resourceType)
 	if err != nil {
 		return err
 	}
 
 	if e.named {
 		missing := complete && !slices.Contains(names, e.name)
-		if missing && !c.has("all") && c.release >= kafka4 {
+		if missing && !c.hasFlag("all") && c.outputRelease >= kafka4 {
 			c.printf("The %s '%s' doesn't exist and doesn't have dynamic config.\n", e.kind.singular(), e.name)
 			return nil
 		}
@@ -285,19 +296,19 @@ func describeConfigs(c *call, e entity) error {
 		switch {
 		case name == "":
 			c.printf("Default configs for %s in the cluster are:\n", e.kind.name)
-		case c.has("all"):
+		case c.hasFlag("all"):
 			c.printf("All configs for %s %s are:\n", e.kind.singular(), name)
 		default:
 			c.printf("Dynamic configs for %s %s are:\n", e.kind.singular(), name)
 		}
 
-		res := resource{e.kind.resource, name}
+		res := resource{e.kind.resourceType, name}
 		entries, err := describeResource(c, res)
 		if err != nil {
 			return err
 		}
 		for _, entry := range entries {
-			if c.has("all") || res.isOwn(entry) {
+			if c.hasFlag("all") || res.isOverride(entry) {
 				addJSONRow(c, configRow{map[string]string{e.kind.name: name}, entry.Name, entry.Value})
 				printConfigEntry(c, entry)
 			}

@@ -90,13 +90,14 @@ func entitiesText(entities []entity, article string) string {
 	return strings.Join(parts, ", ")
 }
 
-func (t entityType) field(q *mq.QuotaEntity) *string {
+// nameField returns the field of q that holds the name of an entity of this type.
+func (t entityType) nameField(q *mq.QuotaEntity) *string {
 	return map[string]*string{"users": &q.User, "clients": &q.ClientID, "ips": &q.IP}[t.name]
 }
 
 func quotaEntity(entities []entity) (q mq.QuotaEntity) {
 	for _, e := range entities {
-		*e.kind.field(&q) = cmp.Or(e.name, mq.QuotaDefault)
+		*e.kind.nameField(&q) = cmp.Or(e.name, mq.QuotaDefault)
 	}
 	return q
 }
@@ -105,9 +106,10 @@ func quotaEntity(entities []entity) (q mq.QuotaEntity) {
 func eachQuota(c *call, filter []entity, f func(found []entity, limits map[string]string)) error {
 	all, err := c.client.Quotas(c.stepContext())
 	for _, q := range all {
+		// A filter entity without a name matches every name, so it takes the name of this quota.
 		found := slices.Clone(filter)
 		for i, e := range found {
-			if name := *e.kind.field(&q.Entity); !e.named && name != mq.QuotaDefault {
+			if name := *e.kind.nameField(&q.Entity); !e.named && name != mq.QuotaDefault {
 				found[i].name = name
 			}
 		}

@@ -34,18 +34,19 @@ func entityPath(entities []entity) string {
 // work before the first broker runs: brokers may need a password to talk to one another. Changes of topics and brokers
 // go through the brokers, which validate the values.
 func configsInZookeeper(c *call, entities []entity, change configChange) error {
-	c.release = kafka2
+	c.outputRelease = kafka2
 	entities = userFirst(entities)
-	err := c.connectZookeeper(c.text("zookeeper"))
+	err := c.connectZookeeper(c.flagText("zookeeper"))
 	switch e := entities[0]; {
 	case err != nil:
-	case c.has("describe"):
-		return describeConfigZnodes(c, entities, len(entities) == 1 && e.kind.name == "users" && !e.named)
-	case e.kind.resource == 0:
+	case c.hasFlag("describe"):
+		allUsers := len(entities) == 1 && e.kind.name == "users" && !e.named
+		return describeConfigZnodes(c, entities, allUsers) // a user's znode may exist only as the parent of client ids
+	case e.kind.resourceType == 0: // users, clients and ips
 		err = alterConfigZnode(c, entities, change)
 	default:
 		if err = c.connect(adminClientID); err == nil {
-			err = alterConfigs(c, resource{e.kind.resource, e.name}, change)
+			err = alterConfigs(c, resource{e.kind.resourceType, e.name}, change)
 		}
 	}
 	if err == nil {
@@ -68,7 +69,7 @@ func describeConfigZnodes(c *call, entities []entity, skipEmpty bool) error {
 		return err
 	}
 
-	names, err := c.children(strings.TrimSuffix("/config/"+entityPath(entities[:i+1]), "/"+defaultZnode))
+	names, err := c.znodeChildren(strings.TrimSuffix("/config/"+entityPath(entities[:i+1]), "/"+defaultZnode))
 	for _, name := range names {
 		one := slices.Clone(entities)
 		one[i].named = true

@@ -42,29 +42,29 @@ var printFlags = []flag{
 
 func consoleConsumerConfig(c *call) (mq.ConsumerConfig, error) {
 	reset := "latest"
-	if c.has("from-beginning") {
-		if reset = "earliest"; c.props.text("auto.offset.reset", reset) != reset {
-			c.props.refuse("auto.offset.reset", "contradicts --from-beginning")
+	if c.hasFlag("from-beginning") {
+		if reset = "earliest"; c.clientProps.text("auto.offset.reset", reset) != reset {
+			c.clientProps.refuse("auto.offset.reset", "contradicts --from-beginning")
 		}
 	}
 
-	if c.has("partition") && c.props.has("group.id") {
-		c.props.refuse("group.id", "cannot be used with --partition")
+	if c.hasFlag("partition") && c.clientProps.has("group.id") {
+		c.clientProps.refuse("group.id", "cannot be used with --partition")
 	}
-	cfg, err := consumerConfig(c.props, reset)
-	err = cmp.Or(c.exactlyOneOf("topic", "include"), c.needs("partition", "topic"), c.needs("offset", "partition"), c.atMostOneOf("from-beginning", "offset"), c.atLeast(0, "partition"), err)
-	if err != nil || !c.has("partition") {
+	cfg, err := consumerConfig(c.clientProps, reset)
+	err = cmp.Or(c.exactlyOneOf("topic", "include"), c.needsAnyOf("partition", "topic"), c.needsAnyOf("offset", "partition"), c.atMostOneOf("from-beginning", "offset"), c.atLeast(0, "partition"), err)
+	if err != nil || !c.hasFlag("partition") {
 		return cfg, err
 	}
 
-	where := strings.ToLower(cmp.Or(c.text("offset"), reset))
+	where := strings.ToLower(cmp.Or(c.flagText("offset"), reset))
 	offset, named := map[string]int64{"earliest": mq.OffsetEarliest, "latest": mq.OffsetLatest}[where]
 	if !named {
 		if offset, err = strconv.ParseInt(where, 10, 64); err != nil || offset < 0 {
-			return cfg, usagef("--offset %q is not earliest, latest or a whole number from 0 up", c.text("offset"))
+			return cfg, usagef("--offset %q is not earliest, latest or a whole number from 0 up", c.flagText("offset"))
 		}
 	}
-	cfg.Partitions = map[mq.TopicPartition]int64{{Topic: c.text("topic"), Partition: int32(c.number("partition", 0))}: offset}
+	cfg.Partitions = map[mq.TopicPartition]int64{{Topic: c.flagText("topic"), Partition: int32(c.flagNumber("partition", 0))}: offset}
 	return cfg, nil
 }
 
@@ -80,8 +80,8 @@ func consoleConsumer(c *call) error {
 
 	p := newPrinter(c, format)
 	p.cfg = cfg
-	p.each = func(r *mq.Record) error {
-		_, err := p.print(r, c.has("skip-message-on-error"))
+	p.onRecord = func(r *mq.Record) error {
+		_, err := p.print(r, c.hasFlag("skip-message-on-error"))
 		return err
 	}
 	return p.consume(p.run)
@@ -97,7 +97,7 @@ type printer struct {
 
 func newPrinter(c *call, format formatter) *printer {
 	return &printer{
-		consumption: consumption{c: c, limit: c.number("max-messages", -1), idle: milliseconds(c.number("timeout-ms", -1))},
+		consumption: consumption{c: c, recordsMax: c.flagNumber("max-messages", -1), idleTimeout: milliseconds(c.flagNumber("timeout-ms", -1))},
 		format:      format,
 	}
 }
@@ -124,9 +124,9 @@ func (p *printer) consume(run func() error) error {
 		return err
 	}
 
-	c.progress(nil)
-	if c.toFile {
-		c.progress(func() string { return fmt.Sprintf("%d records", p.done.Load()) })
+	c.setProgressLine(nil)
+	if c.stdoutIsFile { // on a terminal, the progress line would mix with the records
+		c.setProgressLine(func() string { return fmt.Sprintf("%d records", p.recordsDone.Load()) })
 	}
 
 	// The scripts end with status 0 after an error of the consumer.
@@ -137,8 +137,8 @@ func (p *printer) consume(run func() error) error {
 		c.warnf("ERROR Error processing message, terminating consumer process: %v\n", err)
 	}
 
-	c.warnf("Processed a total of %d messages\n", p.done.Load())
-	if c.has("enable-systest-events") {
+	c.warnf("Processed a total of %d messages\n", p.recordsDone.Load())
+	if c.hasFlag("enable-systest-events") {
 		c.printf("shutdown_complete\n")
 	}
 	return p.formatErr

@@ -39,7 +39,7 @@ var consoleProducerTool = &tool{
 
 // newProducer connects, and returns a producer as the client's properties describe it.
 func (c *call) newProducer(clientID string) (*mq.Producer, error) {
-	cfg, err := producerConfig(c.props)
+	cfg, err := producerConfig(c.clientProps)
 	if err == nil {
 		err = c.connect(clientID)
 	}
@@ -53,8 +53,8 @@ func consoleProducer(c *call) error {
 	if err := c.exactlyOneOf("topic"); err != nil {
 		return err
 	}
-	if c.has("line-reader") && className(c.text("line-reader")) != "LineMessageReader" {
-		return usagef("--line-reader %s %s", c.text("line-reader"), noJava)
+	if c.hasFlag("line-reader") && className(c.flagText("line-reader")) != "LineMessageReader" {
+		return usagef("--line-reader %s %s", c.flagText("line-reader"), unsupportedJavaClass)
 	}
 
 	s, err := c.readSettings("reader-config", "reader-property")
@@ -75,7 +75,7 @@ func consoleProducer(c *call) error {
 	sender := &lineSender{c: c, p: p, records: sync.Pool{New: func() any { return new(mq.Record) }}}
 	err = sender.sendLines(parser)
 	// The lines before a bad one are written, and so are those before a signal: a second signal ends the process.
-	c.progress(sender.status)
+	c.setProgressLine(sender.status)
 	err = cmp.Or(err, p.Flush(context.WithoutCancel(c.ctx)))
 	if n := sender.failed.Load(); n > 0 {
 		c.printError(fmt.Errorf("%d of %d records failed", n, sender.read.Load())) // the script's status is 0 all the same
@@ -109,13 +109,13 @@ func (s *lineSender) done(r *mq.Record, err error) {
 
 func (s *lineSender) sendLines(parser *lineParser) error {
 	c := s.c
-	name := c.text("topic")
-	oneByOne := c.has("sync")
+	name := c.flagText("topic")
+	oneByOne := c.hasFlag("sync")
 	done := s.done
-	prompt := c.release == kafka2 || (isTerminal(c.env.stdin) && isTerminal(c.env.stdout))
-	c.progress(nil)
+	prompt := c.outputRelease == kafka2 || (isTerminal(c.env.stdin) && isTerminal(c.env.stdout))
+	c.setProgressLine(nil)
 	if !isTerminal(c.env.stdin) {
-		c.progress(s.status)
+		c.setProgressLine(s.status)
 	}
 
 	lines, stop := scanLines(c.ctx, c.env.stdin)

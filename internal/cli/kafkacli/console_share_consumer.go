@@ -19,6 +19,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// This file has the share group member (KIP-932) of console-share-consumer and perf-share-consumer. It repeats three
+// steps:
+//
+//  1. If a heartbeat is due, it sends one, and looks up the leaders of the partitions that it is assigned.
+//  2. It fetches from each leader in turn. The leader locks the returned records for this member, which acquires them.
+//  3. It handles those records, and acknowledges them before the next fetch.
+
 var consoleShareConsumerTool = &tool{
 	name: "console-share-consumer", script: "kafka-console-share-consumer", run: consoleShareConsumer,
 	about: "prints the records of a topic as a member of a share group",
@@ -85,7 +92,7 @@ type shareMember struct {
 	topicID       [16]byte
 	leaders       map[int32][]int32      // the assigned partitions, by leader
 	sessions      map[int32]shareSession // by broker
-	stopped       error                  // why no further record is handled
+	stopErr       error                  // why no further record is handled
 }
 
 // shareSession is a member's session with one broker.
@@ -100,9 +107,9 @@ func consoleShareConsumer(c *call) error {
 	}
 	deliveries := 0
 	verdict := ackAccept
-	if c.has("release") {
+	if c.hasFlag("release") {
 		verdict = ackRelease
-	} else if c.has("reject") {
+	} else if c.hasFlag("reject") {
 		verdict = ackReject
 	}
 
@@ -121,7 +128,7 @@ func consoleShareConsumer(c *call) error {
 
 	m.handleRecord = func(r *mq.Record, count int) (int8, error) {
 		deliveries = count
-		if omitted, err := p.print(r, c.has("reject-message-on-error")); omitted || err != nil {
+		if omitted, err := p.print(r, c.hasFlag("reject-message-on-error")); omitted || err != nil {
 			return ackReject, err
 		}
 		return verdict, nil
@@ -131,7 +138,7 @@ func consoleShareConsumer(c *call) error {
 
 // newShareMember returns a member of the group that the properties name, or else of defaultGroup.
 func newShareMember(k *consumption, defaultGroup string) (*shareMember, error) {
-	props := k.c.props
+	props := k.c.clientProps
 	return &shareMember{
 		consumption: k, group: props.text("group.id", defaultGroup), id: rand.Text(),
 		bytesMax: int32(cmp.Or(props.count("fetch.max.bytes"), shareFetchBytesMax)), sessions: make(map[int32]shareSession),
@@ -145,12 +152,12 @@ func (m *shareMember) receive() error {
 	var wait time.Duration
 	warned := false
 	lastRecord := time.Now()
-	for m.done.Load() != m.limit && m.c.ctx.Err() == nil {
-		before := m.done.Load()
+	for m.recordsDone.Load() != m.recordsMax && m.c.ctx.Err() == nil {
+		before := m.recordsDone.Load()
 		err := m.poll(wait)
 		switch {
-		case m.stopped != nil:
-			return m.stopped
+		case m.stopErr != nil:
+			return m.stopErr
 		case m.c.ctx.Err() != nil:
 			return nil
 		case err == nil:
@@ -165,9 +172,9 @@ func (m *shareMember) receive() error {
 		}
 
 		wait = shareFetchWait
-		if m.done.Load() != before {
+		if m.recordsDone.Load() != before {
 			wait, lastRecord = 0, time.Now()
-		} else if m.idle >= 0 && time.Since(lastRecord) >= m.idle {
+		} else if m.idleTimeout >= 0 && time.Since(lastRecord) >= m.idleTimeout {
 			return errIdle
 		}
 
@@ -195,7 +202,7 @@ func (m *shareMember) poll(wait time.Duration) (err error) {
 	}
 	for _, broker := range slices.Sorted(maps.Keys(m.leaders)) {
 		failedForGood := err != nil && !mayRetryShare(err)
-		finished := m.stopped != nil || m.done.Load() == m.limit
+		finished := m.stopErr != nil || m.recordsDone.Load() == m.recordsMax
 		if failedForGood || finished || m.c.ctx.Err() != nil {
 			break
 		}
@@ -225,9 +232,9 @@ func (m *shareMember) heartbeatRequest(epoch int32) *kmsg.ShareGroupHeartbeatReq
 // heartbeat joins the group or stays in it, and takes the assignment.
 func (m *shareMember) heartbeat() error {
 	req := m.heartbeatRequest(m.epoch)
-	req.SubscribedTopicNames = []string{m.c.text("topic")}
-	if m.c.props.has("client.rack") {
-		req.RackID = new(m.c.props.text("client.rack", ""))
+	req.SubscribedTopicNames = []string{m.c.flagText("topic")}
+	if m.c.clientProps.has("client.rack") {
+		req.RackID = new(m.c.clientProps.text("client.rack", ""))
 	}
 	defer func() { m.c.endStep() }()
 	return request(m.c, groupCoordinator(m.c, m.group).route, req, func(r *kmsg.ShareGroupHeartbeatResponse) error {
@@ -256,7 +263,7 @@ func (m *shareMember) findLeaders() error {
 
 	ctx, cancel := context.WithTimeout(m.c.ctx, shareRequestTimeout)
 	defer cancel()
-	topic, err := m.c.client.DescribeTopic(ctx, m.c.text("topic"))
+	topic, err := m.c.client.DescribeTopic(ctx, m.c.flagText("topic"))
 	if err != nil {
 		return err
 	}
@@ -282,7 +289,7 @@ func (m *shareMember) findLeaders() error {
 }
 
 func (m *shareMember) partitionError(partition int32, code int16, message *string) error {
-	return responseError(partitionText(mq.TopicPartition{Topic: m.c.text("topic"), Partition: partition}), code, message)
+	return responseError(partitionText(mq.TopicPartition{Topic: m.c.flagText("topic"), Partition: partition}), code, message)
 }
 
 // nextEpoch returns the epoch of the next request to a broker. If the partitions have changed, it opens a new session.
@@ -298,8 +305,8 @@ func (m *shareMember) nextEpoch(broker int32) int32 {
 // fetch locks records on one broker, handles them and acknowledges those that it has handled.
 func (m *shareMember) fetch(broker int32, wait time.Duration) error {
 	records := int32(shareFetchRecordsMax)
-	if m.limit > 0 {
-		records = int32(min(m.limit-m.done.Load(), shareFetchRecordsMax))
+	if m.recordsMax > 0 {
+		records = int32(min(m.recordsMax-m.recordsDone.Load(), shareFetchRecordsMax))
 	}
 
 	topic := kmsg.ShareFetchRequestTopic{TopicID: m.topicID}
@@ -339,7 +346,7 @@ func (m *shareMember) fetch(broker int32, wait time.Duration) error {
 }
 
 // handleAcquired handles those records of the batches that the member has acquired, and returns their acknowledgements.
-// It leaves out the records behind the limit or an error, which the end of the session releases.
+// It leaves out the records after the record limit or an error. The broker releases those when the session ends.
 func (m *shareMember) handleAcquired(partition int32, batches []byte, acquired []acquiredRange) (acks []ackRange) {
 	// settle acknowledges the acquired offsets up to last.
 	settle := func(last int64, kind int8) {
@@ -358,7 +365,7 @@ func (m *shareMember) handleAcquired(partition int32, batches []byte, acquired [
 		}
 	}
 
-	if m.stopped != nil || len(acquired) == 0 {
+	if m.stopErr != nil || len(acquired) == 0 {
 		return nil
 	}
 	err := eachRecord(batches, func(r *mq.Record) error {
@@ -366,11 +373,11 @@ func (m *shareMember) handleAcquired(partition int32, batches []byte, acquired [
 		if len(acquired) == 0 || r.Offset < acquired[0].FirstOffset {
 			return nil
 		}
-		if m.done.Load() == m.limit || m.c.ctx.Err() != nil {
-			return errEnough
+		if m.recordsDone.Load() == m.recordsMax || m.c.ctx.Err() != nil {
+			return errRecordsMax
 		}
-		r.Topic, r.Partition = m.c.text("topic"), partition
-		m.done.Add(1)
+		r.Topic, r.Partition = m.c.flagText("topic"), partition
+		m.recordsDone.Add(1)
 		verdict, err := m.handleRecord(r, int(acquired[0].DeliveryCount))
 		if err == nil {
 			settle(r.Offset, verdict)
@@ -379,8 +386,8 @@ func (m *shareMember) handleAcquired(partition int32, batches []byte, acquired [
 	})
 	if err == nil {
 		settle(math.MaxInt64, ackGap)
-	} else if !errors.Is(err, errEnough) {
-		m.stopped = err
+	} else if !errors.Is(err, errRecordsMax) {
+		m.stopErr = err
 	}
 	return acks
 }
@@ -392,7 +399,7 @@ func eachRecord(b []byte, f func(*mq.Record) error) error {
 		if err != nil || h.Attributes&controlBit != 0 {
 			return err
 		}
-		if uint32(h.CRC) != crc32.Checksum(b[checksumFrom:], castagnoli) {
+		if uint32(h.CRC) != crc32.Checksum(b[checksumStart:], castagnoli) {
 			return fmt.Errorf("the batch at offset %d: %w", h.FirstOffset, mq.ErrCorruptMessage)
 		}
 		records, err := mq.DecodeBatch(b, batchBytesMax)
@@ -427,7 +434,7 @@ func (m *shareMember) acknowledge(broker, epoch int32, acks []kmsg.ShareAcknowle
 // leave closes the sessions and leaves the group. It ignores errors: a broker ends a session with its connection, and
 // the coordinator drops a silent member.
 func (m *shareMember) leave() {
-	m.ended = time.Now()
+	m.endedAt = time.Now()
 	for broker, s := range m.sessions {
 		if s.epoch > 0 {
 			_ = m.acknowledge(broker, -1, nil)

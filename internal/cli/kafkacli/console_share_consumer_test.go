@@ -139,13 +139,13 @@ func TestGroupsOfAllTypes(t *testing.T) {
 // Apache Kafka sends whole batches, and locks offsets that compaction has emptied.
 func TestShareConsumerHandlesOnlyAcquiredRecords(t *testing.T) {
 	var handled []int64
-	m := &shareMember{consumption: &consumption{c: &call{flags: new(flags), ctx: t.Context()}, limit: -1}}
+	m := &shareMember{consumption: &consumption{c: &call{flags: new(flags), ctx: t.Context()}, recordsMax: -1}}
 	m.handleRecord = func(r *mq.Record, _ int) (int8, error) {
 		handled = append(handled, r.Offset)
 		return ackAccept, nil
 	}
 	acks := m.handleAcquired(0, batchAt(0, 1, 2, 5, 6, 7), []acquiredRange{{FirstOffset: 1, LastOffset: 5}, {FirstOffset: 7, LastOffset: 9}})
-	require.NoError(t, m.stopped)
+	require.NoError(t, m.stopErr)
 	require.Equal(t, []int64{1, 2, 5, 7}, handled)
 	var got []string
 	for _, a := range acks {
@@ -163,6 +163,6 @@ func batchAt(offsets ...int32) []byte {
 		h.Records = r.AppendTo(h.Records)
 	}
 	h.Length = int32(len(h.AppendTo(nil)) - batchPrefixLen)
-	h.CRC = int32(crc32.Checksum(h.AppendTo(nil)[checksumFrom:], castagnoli))
+	h.CRC = int32(crc32.Checksum(h.AppendTo(nil)[checksumStart:], castagnoli))
 	return h.AppendTo(nil)
 }

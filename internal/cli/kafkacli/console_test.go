@@ -138,7 +138,7 @@ func TestMeasurements(t *testing.T) {
 			sh.ok("perf-consumer $B --topic a --messages 200 --timeout 2000 --hide-header --date-format yyyy --command-property isolation.level=read_committed --command-property group.id=billing"))
 		require.NotContains(t, sh.ok("consumer-groups $B --list"), "billing")
 	})
-	var latencies tally
+	var latencies recordStats
 	for millis := range 1000 {
 		latencies.add(float64(999-millis), 1)
 	}

@@ -17,14 +17,17 @@ import (
 )
 
 // This file has the read loop of console-consumer and perf-consumer. A consumer's topics are fixed, but the pattern of
-// --include may match new ones. So the loop runs in rounds: when the matching partitions change, it closes its consumer
-// and starts another at the same positions.
+// --include may match new ones. So the loop may run several consumers, one after another:
+//
+//  1. It starts a consumer for the partitions that match now.
+//  2. Two goroutines watch for the idle timeout and for a change of the matching partitions, and stop the consumer.
+//  3. After such a change, the loop starts the next consumer at the positions of the last one.
 
-// The reasons why a round of consuming ends.
+// The reasons why a consumer is stopped.
 var (
-	errIdle        = errors.New("no record has come in time")
-	errEnough      = errors.New("enough records have come")
-	errOtherTopics = errors.New("other topics match")
+	errIdle          = errors.New("no record has come in time")
+	errRecordsMax    = errors.New("enough records have come")
+	errTopicsChanged = errors.New("other topics match")
 )
 
 // matchEvery is how often --include looks for new topics.
@@ -32,29 +35,30 @@ const matchEvery = 5 * time.Second
 
 // consumption reads the topics of --topic or --include, for console-consumer and perf-consumer.
 type consumption struct {
-	c     *call
-	cfg   mq.ConsumerConfig
-	limit int64         // of records; negative: none
-	idle  time.Duration // the longest wait for a record; negative: no limit
-	each  func(*mq.Record) error
+	c           *call
+	cfg         mq.ConsumerConfig
+	recordsMax  int64         // of records; negative: none
+	idleTimeout time.Duration // the longest wait for a record; negative: no limit
+	onRecord    func(*mq.Record) error
 
-	pattern     *regexp.Regexp
-	internal    bool    // --include matches internal topics too
-	positions   offsets // where the last round has ended
-	matched     []mq.TopicPartition
-	begun, done atomic.Int64 // calls of each that have begun and ended
-	ended       time.Time    // when the last round stopped reading, before it committed and left
+	pattern                   *regexp.Regexp
+	matchInternal             bool    // --include matches internal topics too
+	positions                 offsets // where the previous consumer stopped
+	matched                   []mq.TopicPartition
+	recordsBegun, recordsDone atomic.Int64 // calls of onRecord that have begun and ended
+	endedAt                   time.Time    // when the last consumer stopped reading, before it left its group
 }
 
-// connect prepares run.
+// connect connects to the brokers, and finds the topics to read. A broker may create the topic of --topic in response
+// to the metadata request.
 func (k *consumption) connect(clientID string) (err error) {
 	c := k.c
-	req := metadataRequest(c.text("topic"))
-	req.AllowAutoTopicCreation = c.props.boolean("allow.auto.create.topics", true)
-	k.internal = !c.props.boolean("exclude.internal.topics", true)
-	if c.has("include") {
-		if k.pattern, err = wholeMatch(c.text("include")); err != nil {
-			return usagef("%s: %v", c.typed("include"), err)
+	req := metadataRequest(c.flagText("topic"))
+	req.AllowAutoTopicCreation = c.clientProps.boolean("allow.auto.create.topics", true)
+	k.matchInternal = !c.clientProps.boolean("exclude.internal.topics", true)
+	if c.hasFlag("include") {
+		if k.pattern, err = wholeMatch(c.flagText("include")); err != nil {
+			return usagef("%s: %v", c.flagAsTyped("include"), err)
 		}
 	}
 
@@ -67,11 +71,11 @@ func (k *consumption) connect(clientID string) (err error) {
 	}
 
 	if k.cfg.Partitions == nil {
-		k.cfg.Topics = []string{c.text("topic")}
+		k.cfg.Topics = []string{c.flagText("topic")}
 	}
-	return request(c, c.toAny, req, func(r *kmsg.MetadataResponse) error {
+	return request(c, c.toAnyBroker, req, func(r *kmsg.MetadataResponse) error {
 		if len(r.Topics) > 0 && r.Topics[0].ErrorCode != 0 {
-			c.warnf("WARN topic %s: %v\n", c.text("topic"), mq.Error(r.Topics[0].ErrorCode))
+			c.warnf("WARN topic %s: %v\n", c.flagText("topic"), mq.Error(r.Topics[0].ErrorCode))
 		}
 		return nil
 	})
@@ -80,7 +84,7 @@ func (k *consumption) connect(clientID string) (err error) {
 func (k *consumption) match(ctx context.Context) (matched []mq.TopicPartition, _ error) {
 	infos, err := k.c.client.Topics(ctx)
 	for _, t := range infos {
-		if k.pattern.MatchString(t.Name) && (k.internal || !t.Internal) {
+		if k.pattern.MatchString(t.Name) && (k.matchInternal || !t.Internal) {
 			matched = append(matched, partitionsOf(t)...)
 		}
 	}
@@ -95,20 +99,20 @@ func partitionsOf(t mq.TopicInfo) (all []mq.TopicPartition) {
 }
 
 // run consumes until the limit is reached or the command is interrupted. Any other end is an error: errIdle, or an
-// error of k.each or of the consumer.
+// error of k.onRecord or of the consumer.
 func (k *consumption) run() error {
-	if k.limit == 0 {
+	if k.recordsMax == 0 {
 		return nil
 	}
 	for ; ; k.cfg.AutoOffsetReset = mq.ResetEarliest { // what appears later is read from its start
 		if k.pattern != nil {
 			k.subscribe()
 		}
-		err := k.round()
-		if errors.Is(err, errEnough) || k.c.ctx.Err() != nil {
+		err := k.runConsumer()
+		if errors.Is(err, errRecordsMax) || k.c.ctx.Err() != nil {
 			return nil
 		}
-		if !errors.Is(err, errOtherTopics) {
+		if !errors.Is(err, errTopicsChanged) {
 			return err
 		}
 	}
@@ -131,7 +135,7 @@ func (k *consumption) subscribe() {
 	}
 }
 
-// newConsumer starts a round's consumer. A group member that does not commit still resumes at the last round's
+// newConsumer starts a consumer. A group member that does not commit still resumes at the previous consumer's
 // positions.
 func (k *consumption) newConsumer() (*mq.Consumer, error) {
 	cfg := k.cfg
@@ -151,8 +155,8 @@ func (k *consumption) newConsumer() (*mq.Consumer, error) {
 	return k.c.client.NewConsumer(cfg)
 }
 
-// round runs one consumer, and returns why it has ended.
-func (k *consumption) round() error {
+// runConsumer runs one consumer, and returns why it has ended.
+func (k *consumption) runConsumer() error {
 	ctx, end := context.WithCancelCause(k.c.ctx)
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -174,13 +178,13 @@ func (k *consumption) round() error {
 		if failed = k.handle(r, err); failed != nil {
 			break // the record is not committed
 		}
-		if k.done.Load() == k.limit {
-			failed = errEnough
+		if k.recordsDone.Load() == k.recordsMax {
+			failed = errRecordsMax
 			end(failed)
 		}
 	}
 
-	k.ended = time.Now()
+	k.endedAt = time.Now()
 	k.positions = make(offsets)
 	maps.Copy(k.positions, k.cfg.Partitions)
 	for _, tp := range consumer.Assignment() {
@@ -209,29 +213,29 @@ func (k *consumption) handle(r *mq.Record, err error) error {
 	if err != nil {
 		return err
 	}
-	k.begun.Add(1)
-	defer k.done.Add(1)
-	return k.each(r)
+	k.recordsBegun.Add(1)
+	defer k.recordsDone.Add(1)
+	return k.onRecord(r)
 }
 
-// watchIdle ends the round when no record comes. The time that a slow reader of the output takes does not count.
+// watchIdle stops the consumer when no record comes. The time that a slow reader of the output takes does not count.
 func (k *consumption) watchIdle(ctx context.Context, end func(error)) {
-	seen, since := k.done.Load(), time.Now()
-	for k.idle >= 0 && retry.Sleep(ctx, retryPause) == nil {
-		if k.begun.Load() != seen {
-			seen, since = k.done.Load(), time.Now()
-		} else if time.Since(since) >= k.idle {
+	seen, since := k.recordsDone.Load(), time.Now()
+	for k.idleTimeout >= 0 && retry.Sleep(ctx, retryPause) == nil {
+		if k.recordsBegun.Load() != seen {
+			seen, since = k.recordsDone.Load(), time.Now()
+		} else if time.Since(since) >= k.idleTimeout {
 			end(errIdle)
 		}
 	}
 }
 
-// watchTopics ends the round when the pattern matches other partitions. It owns k.matched during the round.
+// watchTopics stops the consumer when the pattern matches other partitions. It owns k.matched until it returns.
 func (k *consumption) watchTopics(ctx context.Context, end func(error)) {
 	for k.pattern != nil && retry.Sleep(ctx, matchEvery) == nil {
 		if now, err := k.match(ctx); err == nil && !slices.Equal(now, k.matched) {
 			k.matched = now
-			end(errOtherTopics)
+			end(errTopicsChanged)
 		}
 	}
 }

@@ -9,29 +9,31 @@ import (
 )
 
 // This file decodes the records of __consumer_offsets and __transaction_state, for console-consumer and dump-log. Each
-// decoder lists the fields in wire order, and returns an object: alternating JSON names and values.
+// decoder lists the fields in wire order, and returns a jsonObject: alternating JSON names and values.
 
 // recordType reads one type of the records that coordinators keep their state in.
 type recordType struct {
-	key      func(r *fields) object
-	value    func(r *fields, version int64) object
-	flexible int64 // the first version of the value with flexible encoding
+	key           func(r *wireReader) jsonObject
+	value         func(r *wireReader, version int64) jsonObject
+	flexibleSince int64 // the first version of the value with flexible encoding
 }
 
 // recordTypes maps the number at the start of a record's key to its type.
 type recordTypes map[int64]recordType
 
 var (
-	commitRecord       = recordType{func(r *fields) object { return object{"group", r.text(), "topic", r.text(), "partition", r.number(4)} }, commitValue, 4}
-	classicGroupRecord = recordType{func(r *fields) object { return object{"group", r.text()} }, classicGroupValue, 4}
+	commitRecord = recordType{func(r *wireReader) jsonObject {
+		return jsonObject{"group", r.text(), "topic", r.text(), "partition", r.number(4)}
+	}, commitValue, 4}
+	classicGroupRecord = recordType{func(r *wireReader) jsonObject { return jsonObject{"group", r.text()} }, classicGroupValue, 4}
 
 	commitRecords      = recordTypes{0: commitRecord, 1: commitRecord}
 	groupRecords       = recordTypes{0: commitRecord, 1: commitRecord, 2: classicGroupRecord}
-	transactionRecords = recordTypes{0: {func(r *fields) object { return object{"transactionalId", r.text()} }, transactionValue, 1}}
+	transactionRecords = recordTypes{0: {func(r *wireReader) jsonObject { return jsonObject{"transactionalId", r.text()} }, transactionValue, 1}}
 )
 
-func commitValue(r *fields, version int64) object {
-	o := object{"offset", r.number(8)}
+func commitValue(r *wireReader, version int64) jsonObject {
+	o := jsonObject{"offset", r.number(8)}
 	if version >= 3 {
 		o = append(o, "leaderEpoch", r.number(4))
 	}
@@ -45,14 +47,14 @@ func commitValue(r *fields, version int64) object {
 	return o
 }
 
-func classicGroupValue(r *fields, version int64) object {
-	o := object{"protocolType", r.text(), "generation", r.number(4), "protocol", r.text(), "leader", r.text()}
+func classicGroupValue(r *wireReader, version int64) jsonObject {
+	o := jsonObject{"protocolType", r.text(), "generation", r.number(4), "protocol", r.text(), "leader", r.text()}
 	if version >= 2 {
 		o = append(o, "currentStateTimestamp", r.number(8))
 	}
 	return append(o, "members", r.array(func() any {
 		defer r.tags()
-		m := object{"memberId", r.text()}
+		m := jsonObject{"memberId", r.text()}
 		if version >= 3 {
 			m = append(m, "groupInstanceId", r.text())
 		}
@@ -64,19 +66,19 @@ func classicGroupValue(r *fields, version int64) object {
 	}))
 }
 
-func transactionValue(r *fields, _ int64) object {
-	id, epoch := object{"producerId", r.number(8)}, object{"producerEpoch", r.number(2)}
-	rest := object{"transactionTimeoutMs", r.number(4), "transactionStatus", r.number(1), "transactionPartitions", r.array(func() any {
+func transactionValue(r *wireReader, _ int64) jsonObject {
+	id, epoch := jsonObject{"producerId", r.number(8)}, jsonObject{"producerEpoch", r.number(2)}
+	rest := jsonObject{"transactionTimeoutMs", r.number(4), "transactionStatus", r.number(1), "transactionPartitions", r.array(func() any {
 		defer r.tags()
-		return object{"topic", r.text(), "partitionIds", r.array(func() any { return r.number(4) })}
+		return jsonObject{"topic", r.text(), "partitionIds", r.array(func() any { return r.number(4) })}
 	}), "transactionLastUpdateTimestampMs", r.number(8), "transactionStartTimestampMs", r.number(8)}
 
 	tags := r.tags()
-	tagged := func(name string, tag, size int64) object {
+	tagged := func(name string, tag, size int64) jsonObject {
 		if tags[tag] == nil {
 			return nil
 		}
-		return object{name, newFields(tags[tag]).number(size)}
+		return jsonObject{name, newWireReader(tags[tag]).number(size)}
 	}
 	return slices.Concat(id, tagged("previousProducerId", 0, 8), tagged("nextProducerId", 1, 8), epoch, tagged("nextProducerEpoch", 3, 2), rest, tagged("clientTransactionVersion", 2, 2))
 }
@@ -85,17 +87,17 @@ func transactionValue(r *fields, _ int64) object {
 // tombstone.
 type stateRecord struct {
 	kind, version int64
-	key, value    object
+	key, value    jsonObject
 }
 
 func (types recordTypes) read(r *mq.Record) (s stateRecord, _ error) {
-	key, value := newFields(r.Key), newFields(r.Value)
+	key, value := newWireReader(r.Key), newWireReader(r.Value)
 	s.kind = key.number(2)
 	if t, ok := types[s.kind]; ok {
 		s.key = t.key(key)
 		if r.Value != nil {
 			s.version = value.number(2)
-			value.flexible = s.version >= t.flexible
+			value.flexible = s.version >= t.flexibleSince
 			s.value = t.value(value, s.version)
 		}
 	}
@@ -112,14 +114,14 @@ func stateFormatter(c *call, types recordTypes) formatter {
 		if s.key == nil {
 			return dst, err
 		}
-		if c.release >= kafka4 {
+		if c.outputRelease >= kafka4 {
 			s.nameStatus()
 		}
 		var value any
 		if s.value != nil {
-			value = object{"version", s.version, "data", s.value}
+			value = jsonObject{"version", s.version, "data", s.value}
 		}
-		return append(dst, jsonOf(object{"key", object{ifAtLeast(c, kafka4, "type", "version"), s.kind, "data", s.key}, "value", value})...), nil
+		return append(dst, jsonOf(jsonObject{"key", jsonObject{ifReleaseAtLeast(c, kafka4, "type", "version"), s.kind, "data", s.key}, "value", value})...), nil
 	}
 }
 
@@ -166,8 +168,8 @@ func dumpState(types recordTypes) formatter {
 		s.nameStatus()
 		value := []byte("<DELETE>")
 		if s.value != nil {
-			value = jsonOf(object{"version", fmt.Sprint(s.version), "data", s.value})
+			value = jsonOf(jsonObject{"version", fmt.Sprint(s.version), "data", s.value})
 		}
-		return fmt.Appendf(dst, " key: %s payload: %s", jsonOf(object{"type", fmt.Sprint(s.kind), "data", s.key}), value), nil
+		return fmt.Appendf(dst, " key: %s payload: %s", jsonOf(jsonObject{"type", fmt.Sprint(s.kind), "data", s.key}), value), nil
 	}
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// copyTool replaces none of Kafka's scripts, so it is not in the list scripts.
+// copyTool is "vivarium copy", which has no counterpart among Kafka's scripts. Package transfer does the work.
 var copyTool = &tool{
 	name: "copy", about: "copies topics to another cluster, with their settings, delayed messages, groups and queues", run: copyTopics,
 	flags: []flag{
@@ -63,11 +63,11 @@ func copyTopics(c *call) error {
 		return fmt.Errorf("target: %w", err)
 	}
 
-	if c.has("verify") {
+	if c.hasFlag("verify") {
 		sum, err := transfer.Verify(c.ctx, cfg)
 		if err == nil {
 			c.printf("verified %s removed=%d behind=%d\n", counts(sum), sum.Removed, sum.Behind)
-			c.printLeft(sum)
+			c.printLeftBehind(sum)
 		}
 		return err
 	}
@@ -76,8 +76,8 @@ func copyTopics(c *call) error {
 	switch {
 	case err == nil:
 		c.printf("copied %s\n", counts(sum))
-		c.printLeft(sum)
-	case c.ctx.Err() != nil: // exec prints nothing then
+		c.printLeftBehind(sum)
+	case c.ctx.Err() != nil: // tool.exec does not print the error of an interrupted command
 		c.printError(err)
 	}
 	return err
@@ -91,7 +91,7 @@ func counts(s transfer.Summary) string {
 	return text
 }
 
-func (c *call) printLeft(s transfer.Summary) {
+func (c *call) printLeftBehind(s transfer.Summary) {
 	for _, left := range s.Left {
 		c.printf("%s\n", left)
 	}
@@ -99,10 +99,10 @@ func (c *call) printLeft(s transfer.Summary) {
 
 // accepted reads --accept.
 func (c *call) accepted() (kinds []transfer.Kind, _ error) {
-	if c.has("accept") && !c.has("verify") {
+	if c.hasFlag("accept") && !c.hasFlag("verify") {
 		return nil, usagef("--accept goes with --verify")
 	}
-	for _, word := range commaList(c.text("accept")) {
+	for _, word := range commaList(c.flagText("accept")) {
 		if !slices.Contains(transfer.Kinds, transfer.Kind(word)) {
 			return nil, usagef("--accept: %q is none of %v", word, transfer.Kinds)
 		}
@@ -113,19 +113,19 @@ func (c *call) accepted() (kinds []transfer.Kind, _ error) {
 
 // copyConfig reads the flags that apply to the copy as a whole.
 func (c *call) copyConfig() (transfer.Config, error) {
-	if len(c.stray) > 0 {
+	if len(c.strayWords) > 0 {
 		return transfer.Config{}, usagef("topics are chosen by --topics")
 	}
-	if c.text("state") == "" {
+	if c.flagText("state") == "" {
 		return transfer.Config{}, usagef("--state is missing")
 	}
 
-	c.timeout = milliseconds(c.number("timeout-ms", 120_000))
+	c.timeout = milliseconds(c.flagNumber("timeout-ms", 120_000))
 	topics, errTopics := c.chooser("topics")
 	groups, errGroups := c.chooser("groups")
 	accept, errAccept := c.accepted()
 	cfg := transfer.Config{
-		Dir: c.text("state"), Topics: topics, Groups: groups, Replicas: int(c.number("replication-factor", 0)), Follow: c.has("follow"),
+		Dir: c.flagText("state"), Topics: topics, Groups: groups, Replicas: int(c.flagNumber("replication-factor", 0)), Follow: c.hasFlag("follow"),
 		Accept: accept, Timeout: c.timeout, Progress: c.showProgress("offsets"), Logger: slog.New(slog.NewTextHandler(warnings{c.screen}, nil)),
 	}
 	return cfg, cmp.Or(errTopics, errGroups, errAccept, c.excludes("verify", "follow"), c.atLeast(1, "replication-factor", "timeout-ms"))
@@ -133,12 +133,12 @@ func (c *call) copyConfig() (transfer.Config, error) {
 
 // chooser returns a predicate for the names that match a flag's pattern. Without the flag all names match.
 func (c *call) chooser(name string) (func(string) bool, error) {
-	if !c.has(name) {
+	if !c.hasFlag(name) {
 		return func(string) bool { return true }, nil
 	}
-	pattern, err := regexp.Compile("^(?:" + c.text(name) + ")$")
+	pattern, err := regexp.Compile("^(?:" + c.flagText(name) + ")$")
 	if err != nil {
-		return nil, usagef("%s: %v", c.typed(name), err)
+		return nil, usagef("%s: %v", c.flagAsTyped(name), err)
 	}
 	return pattern.MatchString, nil
 }
@@ -149,8 +149,8 @@ func (c *call) readSide(side string) (*settings, error) {
 	if err != nil {
 		return nil, err
 	}
-	if c.has(side) {
-		s.set("bootstrap.servers", c.text(side), c.typed(side))
+	if c.hasFlag(side) {
+		s.set("bootstrap.servers", c.flagText(side), c.flagAsTyped(side))
 	}
 	if s.text("bootstrap.servers", "") == "" {
 		return nil, usagef("--%s is missing", side)
@@ -160,7 +160,7 @@ func (c *call) readSide(side string) (*settings, error) {
 
 // connectSide connects to one cluster. The call closes only the client that was connected last.
 func (c *call) connectSide(s *settings) (*mq.Client, error) {
-	c.props = s
+	c.clientProps = s
 	err := c.connect("vivarium-copy")
 	return c.client, err
 }
@@ -175,7 +175,7 @@ func (c *call) showProgress(unit string) func(done, total int64) {
 			text = fmt.Sprintf("%d %s", done, unit)
 		}
 		text += fmt.Sprintf(", %.0f a second", float64(done)/time.Since(began).Seconds())
-		c.progress(func() string { return text })
+		c.setProgressLine(func() string { return text })
 		if !terminal && time.Since(lastLogged) >= logProgressEvery {
 			lastLogged = time.Now()
 			c.warnf("vivarium %s: %s\n", c.tool.name, text)

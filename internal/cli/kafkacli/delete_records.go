@@ -69,14 +69,14 @@ func deleteRecords(c *call) error {
 	if err := c.exactlyOneOf("offset-json-file"); err != nil {
 		return err
 	}
-	text, err := c.readText("offset-json-file")
+	text, err := c.readFlagFile("offset-json-file")
 	if err != nil {
 		return err
 	}
 
 	before, err := parseDeletions(text)
 	if err != nil {
-		return fmt.Errorf("%s: %w", c.text("offset-json-file"), err)
+		return fmt.Errorf("%s: %w", c.flagText("offset-json-file"), err)
 	}
 	if err := c.connect(adminClientID); err != nil {
 		return err
@@ -87,7 +87,7 @@ func deleteRecords(c *call) error {
 		c.setActivity("partition %d of %d", i+1, len(before))
 		starts, err := c.client.DeleteRecords(c.stepContext(), tp.Topic, map[int32]int64{tp.Partition: before[tp]})
 		if err != nil {
-			c.printf("partition: %s\terror: %s\n", partitionText(tp), exception(err)) // the script's status is 0 all the same
+			c.printf("partition: %s\terror: %s\n", partitionText(tp), javaExceptionText(err)) // the script's status is 0 all the same
 		} else {
 			c.printf("partition: %s\tlow_watermark: %d\n", partitionText(tp), starts[tp.Partition])
 		}

@@ -23,6 +23,9 @@ import (
 	"github.com/vivarium-go/vivarium/wal"
 )
 
+// This file implements "vivarium dump-log". It reads two formats: our segments, which hold one record batch in each
+// record of a wal.Log, and the files of Apache Kafka. Both are printed as kafka-dump-log.sh prints the latter.
+
 var dumpLogTool = &tool{
 	name: "dump-log", script: "kafka-dump-log", about: "prints what is in a broker's files", run: dumpLog,
 	flags: []flag{
@@ -49,11 +52,11 @@ const batchBytesMax = 128 << 20
 
 // dump is a run of dump-log.
 type dump struct {
-	c        *call
-	out      *bufio.Writer
-	contents formatter // nil: keys and values are not printed
-	limit    int64
-	position atomic.Int64 // in the current segment
+	c               *call
+	out             *bufio.Writer
+	formatContents  formatter // nil: keys and values are not printed
+	segmentBytesMax int64
+	position        atomic.Int64 // in the current segment
 }
 
 func dumpLog(c *call) error {
@@ -61,10 +64,10 @@ func dumpLog(c *call) error {
 	if err = cmp.Or(c.exactlyOneOf("files"), c.atLeast(0, "max-bytes"), err); err != nil {
 		return err
 	}
-	d := &dump{c: c, out: bufio.NewWriterSize(c, 64<<10), contents: contents, limit: c.number("max-bytes", math.MaxInt64)}
+	d := &dump{c: c, out: bufio.NewWriterSize(c, 64<<10), formatContents: contents, segmentBytesMax: c.flagNumber("max-bytes", math.MaxInt64)}
 	defer d.out.Flush() // the screen keeps the error
-	for _, path := range commaList(c.text("files")) {
-		if err := d.file(filepath.Clean(path)); err != nil {
+	for _, path := range commaList(c.flagText("files")) {
+		if err := d.printFile(filepath.Clean(path)); err != nil {
 			return fmt.Errorf("%s: %w", path, err)
 		}
 	}
@@ -73,7 +76,7 @@ func dumpLog(c *call) error {
 
 func (d *dump) printf(format string, args ...any) { fmt.Fprintf(d.out, format, args...) }
 
-func (d *dump) file(path string) error {
+func (d *dump) printFile(path string) error {
 	info, err := os.Stat(path)
 	if err != nil && filepath.Ext(path) == "" {
 		return fmt.Errorf("%w; a partition gets its directory with its first record, unless it is packed: vivarium wal check reads those", errors.Unwrap(err))
@@ -82,15 +85,15 @@ func (d *dump) file(path string) error {
 		if _, err := os.Stat(filepath.Join(path, "log")); err == nil {
 			path = filepath.Join(path, "log")
 		}
-		return d.segments(path, "")
+		return d.printSegments(path, "")
 	}
 	if filepath.Ext(path) == ".seg" {
-		return d.segments(filepath.Dir(path), filepath.Base(path))
+		return d.printSegments(filepath.Dir(path), filepath.Base(path))
 	}
 
 	d.printf("Dumping %s\n", path)
 	read := map[string]func(*apacheFile) error{
-		".log": d.apacheLog, ".index": d.offsetIndex, ".timeindex": d.timeIndex, ".txnindex": d.txnIndex, ".snapshot": d.producers,
+		".log": d.printApacheLog, ".index": d.printOffsetIndex, ".timeindex": d.printTimeIndex, ".txnindex": d.printTxnIndex, ".snapshot": d.printProducerSnapshot,
 	}[filepath.Ext(path)]
 	if read == nil {
 		d.c.warnf("Ignoring unknown file %s\n", path)
@@ -105,14 +108,14 @@ func (d *dump) file(path string) error {
 	return read(f)
 }
 
-func (d *dump) begin(name string, start, size int64) {
-	d.printf("%s offset: %d\n", ifAtLeast(d.c, kafka3, "Log starting", "Starting"), start)
+func (d *dump) beginSegment(name string, start, size int64) {
+	d.printf("%s offset: %d\n", ifReleaseAtLeast(d.c, kafka3, "Log starting", "Starting"), start)
 	d.position.Store(0)
-	d.c.progress(func() string { return name + ": " + progressLine(d.position.Load(), size, "bytes") })
+	d.c.setProgressLine(func() string { return name + ": " + progressLine(d.position.Load(), size, "bytes") })
 }
 
-// segments prints one segment of a log of ours, or all.
-func (d *dump) segments(dir, only string) error {
+// printSegments prints one segment of a log of ours, or all.
+func (d *dump) printSegments(dir, only string) error {
 	l, err := wal.Open(dir, wal.Config{ReadOnly: true})
 	if err != nil {
 		return fmt.Errorf("%w; vivarium wal check tells more", err)
@@ -125,15 +128,15 @@ func (d *dump) segments(dir, only string) error {
 
 	for _, s := range all {
 		d.printf("Dumping %s\n", filepath.Join(dir, s.File))
-		d.begin(s.File, int64(s.First), s.Bytes)
+		d.beginSegment(s.File, int64(s.First), s.Bytes)
 		for r, err := range l.All(s.First) {
 			if err != nil {
 				return err
 			}
-			if r.Key > s.Last || d.position.Load()+int64(len(r.Payload)) > d.limit {
+			if r.Key > s.Last || d.position.Load()+int64(len(r.Payload)) > d.segmentBytesMax {
 				break
 			}
-			if err := d.batch(r.Payload); err != nil {
+			if err := d.printBatch(r.Payload); err != nil {
 				return err
 			}
 		}
@@ -193,11 +196,11 @@ func eachBatch(in io.Reader, size int64, f func([]byte) error) error {
 	return nil
 }
 
-func (d *dump) apacheLog(f *apacheFile) error {
+func (d *dump) printApacheLog(f *apacheFile) error {
 	name := filepath.Base(f.Name())
-	d.begin(name, f.base, f.size)
-	err := eachBatch(f, min(f.size, d.limit), d.batch)
-	if rest := f.size - d.position.Load(); err == nil && rest > 0 && !d.c.has("max-bytes") {
+	d.beginSegment(name, f.base, f.size)
+	err := eachBatch(f, min(f.size, d.segmentBytesMax), d.printBatch)
+	if rest := f.size - d.position.Load(); err == nil && rest > 0 && !d.c.hasFlag("max-bytes") {
 		d.printf("Found %d invalid bytes at the end of %s\n", rest, name)
 	}
 	return err
@@ -212,31 +215,31 @@ const (
 	deleteHorizonBit = 1 << 6
 )
 
-// checksumFrom is the first byte of a batch that its checksum covers.
-const checksumFrom = 21
+// checksumStart is the first byte of a batch that its checksum covers.
+const checksumStart = 21
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // dumpContents returns the formatter that appends " key: … payload: …", or nil if the flags do not ask for contents.
 func dumpContents(f *flags) (formatter, error) {
 	for _, name := range []string{"cluster-metadata-decoder", "remote-log-metadata-decoder", "share-group-state-decoder"} {
-		if f.has(name) {
+		if f.hasFlag(name) {
 			return nil, usagef("--%s: only Apache Kafka's own script reads these records", name)
 		}
 	}
 	switch {
-	case f.has("offsets-decoder"):
+	case f.hasFlag("offsets-decoder"):
 		return dumpState(groupRecords), nil
-	case f.has("transaction-log-decoder"):
+	case f.hasFlag("transaction-log-decoder"):
 		return dumpState(transactionRecords), nil
-	case !f.has("print-data-log", "key-decoder-class", "value-decoder-class"):
+	case !f.hasFlag("print-data-log", "key-decoder-class", "value-decoder-class"):
 		return nil, nil
 	}
 
 	var decode [2]deserializer
 	for i, name := range []string{"key-decoder-class", "value-decoder-class"} {
-		if decode[i] = deserializers[cmp.Or(strings.TrimSuffix(className(f.text(name)), "Decoder"), "String")+"Deserializer"]; decode[i] == nil {
-			return nil, usagef("--%s %s %s", name, f.text(name), noJava)
+		if decode[i] = deserializers[cmp.Or(strings.TrimSuffix(className(f.flagText(name)), "Decoder"), "String")+"Deserializer"]; decode[i] == nil {
+			return nil, usagef("--%s %s %s", name, f.flagText(name), unsupportedJavaClass)
 		}
 	}
 	return func(dst []byte, r *mq.Record) (_ []byte, err error) {
@@ -250,6 +253,8 @@ func dumpContents(f *flags) (formatter, error) {
 	}, nil
 }
 
+// sequenceAt returns the producer's sequence number of the record at offset, or -1 if the batch has none. Sequence
+// numbers wrap around at 31 bits.
 func sequenceAt(h *kmsg.RecordBatch, offset int64) int64 {
 	if h.FirstSequence < 0 {
 		return -1
@@ -264,8 +269,8 @@ func readBatchHeader(b []byte, position int64) (h kmsg.RecordBatch, last int64, 
 	return h, h.FirstOffset + int64(h.LastOffsetDelta), nil
 }
 
-// batch prints a batch, and its records if the flags say so.
-func (d *dump) batch(b []byte) error {
+// printBatch prints a batch, and its records if the flags say so.
+func (d *dump) printBatch(b []byte) error {
 	position := d.position.Add(int64(len(b))) - int64(len(b))
 	h, last, err := readBatchHeader(b, position)
 	if err = cmp.Or(err, d.c.ctx.Err(), d.c.outputError()); err != nil {
@@ -274,7 +279,7 @@ func (d *dump) batch(b []byte) error {
 
 	codec := mq.Compression(h.Attributes & codecBits).String()
 	horizon := " deleteHorizonMs: OptionalLong.empty"
-	if d.c.release == kafka2 {
+	if d.c.outputRelease == kafka2 {
 		codec, horizon = strings.ToUpper(codec), ""
 	} else if h.Attributes&deleteHorizonBit != 0 {
 		horizon = fmt.Sprintf(" deleteHorizonMs: OptionalLong[%d]", h.FirstTimestamp)
@@ -283,24 +288,24 @@ func (d *dump) batch(b []byte) error {
 	d.printf("baseOffset: %d lastOffset: %d count: %d baseSequence: %d lastSequence: %d producerId: %d producerEpoch: %d partitionLeaderEpoch: %d isTransactional: %t isControl: %t%s",
 		h.FirstOffset, last, h.NumRecords, h.FirstSequence, sequenceAt(&h, last), h.ProducerID, h.ProducerEpoch, h.PartitionLeaderEpoch, h.Attributes&transactionalBit != 0, h.Attributes&controlBit != 0, horizon)
 	d.printf(" position: %d %s: %d size: %d magic: 2 compresscodec: %s crc: %d isvalid: %t\n",
-		position, timestampType(h.Attributes&logAppendTimeBit != 0), h.MaxTimestamp, len(b), codec, uint32(h.CRC), uint32(h.CRC) == crc32.Checksum(b[checksumFrom:], castagnoli))
-	if d.contents == nil && !d.c.has("deep-iteration") {
+		position, timestampType(h.Attributes&logAppendTimeBit != 0), h.MaxTimestamp, len(b), codec, uint32(h.CRC), uint32(h.CRC) == crc32.Checksum(b[checksumStart:], castagnoli))
+	if d.formatContents == nil && !d.c.hasFlag("deep-iteration") {
 		return nil
 	}
 
 	records, damage := mq.DecodeBatch(b, batchBytesMax)
-	bare := d.c.has("skip-record-metadata")
+	bare := d.c.hasFlag("skip-record-metadata")
 	for i := range records {
 		line := append(d.out.AvailableBuffer(), '|')
 		if !bare {
 			line = d.appendMetadata(line, &h, &records[i])
 		}
-		if d.contents != nil && h.Attributes&controlBit == 0 {
-			if line, err = d.contents(line, &records[i]); err != nil {
+		if d.formatContents != nil && h.Attributes&controlBit == 0 {
+			if line, err = d.formatContents(line, &records[i]); err != nil {
 				return fmt.Errorf("offset %d: %w", records[i].Offset, err)
 			}
 		}
-		omitsBar := bare && d.c.release < kafka4 && records[i].Key == nil
+		omitsBar := bare && d.c.outputRelease < kafka4 && records[i].Key == nil
 		if len(line) == 1 || omitsBar {
 			line = line[1:]
 		}
@@ -326,13 +331,14 @@ func (d *dump) appendMetadata(dst []byte, h *kmsg.RecordBatch, r *mq.Record) []b
 		keys = append(keys, escape.Name(header.Key))
 	}
 
-	word := ifAtLeast(d.c, kafka3, "Size", "size")
+	word := ifReleaseAtLeast(d.c, kafka3, "Size", "size")
 	dst = fmt.Appendf(dst, " offset: %d %s: %d key%s: %d value%s: %d sequence: %d headerKeys: [%s]",
 		r.Offset, timestampType(r.LogAppendTime), r.Timestamp.UnixMilli(), word, size(r.Key), word, size(r.Value), sequenceAt(h, r.Offset), strings.Join(keys, ","))
 	if h.Attributes&controlBit == 0 || len(r.Key) < 4 {
 		return dst
 	}
 
+	// A control record's key is a version and a type. A transaction marker's value is a version and an epoch.
 	kind := binary.BigEndian.Uint16(r.Key[2:])
 	if kind > 1 || len(r.Value) < 6 {
 		return fmt.Appendf(dst, " controlType: UNKNOWN(%d)", kind)
@@ -344,37 +350,37 @@ func (d *dump) appendMetadata(dst []byte, h *kmsg.RecordBatch, r *mq.Record) []b
 // none.
 
 // readEntries reads a file of fixed-size entries after a header.
-func (f *apacheFile) readEntries(header, entry int64) (*fields, error) {
+func (f *apacheFile) readEntries(header, entry int64) (*wireReader, error) {
 	if f.size > fileBytesMax || f.size < header || (f.size-header)%entry != 0 {
 		return nil, fmt.Errorf("%d bytes are not the length of such a file", f.size)
 	}
 	b := make([]byte, f.size)
 	_, err := io.ReadFull(f, b)
-	return newFields(b), err
+	return newWireReader(b), err
 }
 
 // indexEntry maps the last offset of a batch to its position or its maximum timestamp.
 type indexEntry struct{ offset, value int64 }
 
-func (d *dump) offsetIndex(f *apacheFile) error {
+func (d *dump) printOffsetIndex(f *apacheFile) error {
 	if f.size == 0 {
 		d.printf("%s is empty.\n", f.Name())
 		return nil
 	}
-	return d.index(f, 8, "offset: %d position: %d\n",
-		func(r *fields) indexEntry { return indexEntry{offset: r.number(4), value: r.number(4)} },
+	return d.printIndex(f, 8, "offset: %d position: %d\n",
+		func(r *wireReader) indexEntry { return indexEntry{offset: r.number(4), value: r.number(4)} },
 		func(position, _ int64) int64 { return position })
 }
 
-func (d *dump) timeIndex(f *apacheFile) error {
-	return d.index(f, 12, "timestamp: %[2]d offset: %[1]d\n",
-		func(r *fields) indexEntry { return indexEntry{value: r.number(8), offset: r.number(4)} },
+func (d *dump) printTimeIndex(f *apacheFile) error {
+	return d.printIndex(f, 12, "timestamp: %[2]d offset: %[1]d\n",
+		func(r *wireReader) indexEntry { return indexEntry{value: r.number(8), offset: r.number(4)} },
 		func(_, timestamp int64) int64 { return timestamp })
 }
 
-// index prints an index file with entries of the given size, and warns of entries that match no batch of the log. read
-// decodes an entry, and value returns what a batch's entry should hold.
-func (d *dump) index(f *apacheFile, size int64, format string, read func(*fields) indexEntry, value func(position, timestamp int64) int64) error {
+// printIndex prints an index file with entries of the given size, and warns of entries that match no batch of the log.
+// read decodes an entry, and value returns what a batch's entry should hold.
+func (d *dump) printIndex(f *apacheFile, size int64, format string, read func(*wireReader) indexEntry, value func(position, timestamp int64) int64) error {
 	r, err := f.readEntries(0, size)
 	if err != nil {
 		return err
@@ -389,7 +395,7 @@ func (d *dump) index(f *apacheFile, size int64, format string, read func(*fields
 		entries = append(entries, indexEntry{f.base + e.offset, e.value})
 	}
 
-	if d.c.has("index-sanity-check") {
+	if d.c.hasFlag("index-sanity-check") {
 		if !slices.IsSortedFunc(entries, func(a, b indexEntry) int { return min(cmp.Compare(a.offset, b.offset), cmp.Compare(a.value, b.value)) }) {
 			return errors.New("the entries are out of order")
 		}
@@ -405,7 +411,7 @@ func (d *dump) index(f *apacheFile, size int64, format string, read func(*fields
 	var position int64
 	unseen := make(map[indexEntry]bool)
 	for _, e := range entries {
-		unseen[e] = e.value != 0
+		unseen[e] = e.value != 0 // an entry of zeros may be preallocated space
 	}
 
 	err = eachBatch(log, log.size, func(b []byte) error {
@@ -416,7 +422,7 @@ func (d *dump) index(f *apacheFile, size int64, format string, read func(*fields
 	})
 
 	for _, e := range entries {
-		if !d.c.has("verify-index-only") {
+		if !d.c.hasFlag("verify-index-only") {
 			d.printf(format, e.offset, e.value)
 		}
 		if unseen[e] && err == nil {
@@ -426,16 +432,18 @@ func (d *dump) index(f *apacheFile, size int64, format string, read func(*fields
 	return err
 }
 
-func (d *dump) txnIndex(f *apacheFile) error {
-	r, err := f.readEntries(0, 34)
+func (d *dump) printTxnIndex(f *apacheFile) error {
+	const entryBytes = 34
+	r, err := f.readEntries(0, entryBytes)
 	for err == nil && r.Len() > 0 {
 		d.printf("version: %d producerId: %d firstOffset: %d lastOffset: %d lastStableOffset: %d\n", r.number(2), r.number(8), r.number(8), r.number(8), r.number(8))
 	}
 	return err
 }
 
-func (d *dump) producers(f *apacheFile) error {
-	r, err := f.readEntries(10, 46)
+func (d *dump) printProducerSnapshot(f *apacheFile) error {
+	const headerBytes, entryBytes = 10, 46
+	r, err := f.readEntries(headerBytes, entryBytes)
 	if err != nil {
 		return err
 	}
@@ -443,18 +451,19 @@ func (d *dump) producers(f *apacheFile) error {
 		return errors.New("the snapshot is damaged, or not of version 1")
 	}
 
-	for r.Bytes(4); r.Len() > 0; {
+	r.Bytes(4) // skips the number of entries
+	for r.Len() > 0 {
 		id, epoch := r.number(8), r.number(2)
 		sequence, offset, delta := r.number(4), r.number(8), r.number(4)
 		timestamp := r.number(8)
 		coordinator := r.number(4)
 		txnFirstOffset := r.number(8)
-		first := ifAtLeast(d.c, kafka3, "OptionalLong.empty", "None")
+		first := ifReleaseAtLeast(d.c, kafka3, "OptionalLong.empty", "None")
 		if txnFirstOffset >= 0 {
-			first = fmt.Sprintf(ifAtLeast(d.c, kafka3, "OptionalLong[%d]", "Some(%d)"), txnFirstOffset)
+			first = fmt.Sprintf(ifReleaseAtLeast(d.c, kafka3, "OptionalLong[%d]", "Some(%d)"), txnFirstOffset)
 		}
 		d.printf("producerId: %d producerEpoch: %d coordinatorEpoch: %d currentTxnFirstOffset: %s", id, epoch, coordinator, first)
-		if d.c.release > kafka2 {
+		if d.c.outputRelease > kafka2 {
 			d.printf(" lastTimestamp: %d", timestamp)
 		}
 		if offset >= 0 {

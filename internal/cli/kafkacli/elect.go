@@ -37,7 +37,7 @@ func Elect(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if !known {
 		return fmt.Errorf("%w: -type %q is neither preferred nor unclean", cmdline.ErrUsage, *kind)
 	}
-	if *all == (len(names) > 0) {
+	if *all == (len(names) > 0) { // either -all or a topic, but not both
 		return fmt.Errorf("%w: elect [-server HOST:PORT,…] [-type preferred|unclean] -all | TOPIC [PARTITION…]", cmdline.ErrUsage)
 	}
 

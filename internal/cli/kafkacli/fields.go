@@ -8,26 +8,28 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/binread"
 )
 
-// fields decodes values in Kafka's wire encoding.
-type fields struct {
+// wireReader decodes values in Kafka's wire encoding.
+type wireReader struct {
 	binread.Reader
 	flexible bool // lengths are varints, and structures end in tagged fields (KIP-482)
 }
 
-func newFields(b []byte) *fields { return &fields{Reader: binread.New(b, io.ErrUnexpectedEOF)} }
+func newWireReader(b []byte) *wireReader {
+	return &wireReader{Reader: binread.New(b, io.ErrUnexpectedEOF)}
+}
 
 // number reads a big-endian signed integer of size bytes.
-func (r *fields) number(size int64) (n int64) {
+func (r *wireReader) number(size int64) (n int64) {
 	for _, b := range r.Bytes(size) {
 		n = n<<8 | int64(b)
 	}
-	return n << (64 - 8*size) >> (64 - 8*size)
+	return n << (64 - 8*size) >> (64 - 8*size) // extends the sign
 }
 
-func (r *fields) varint() int64 { return int64(r.Uvarint()) }
+func (r *wireReader) varint() int64 { return int64(r.Uvarint()) }
 
 // length reads the length of a string, byte array or array, which is negative for null.
-func (r *fields) length(size int64) int64 {
+func (r *wireReader) length(size int64) int64 {
 	if r.flexible {
 		return r.varint() - 1
 	}
@@ -35,21 +37,21 @@ func (r *fields) length(size int64) int64 {
 }
 
 // text returns a string, or nil.
-func (r *fields) text() any {
+func (r *wireReader) text() any {
 	if n := r.length(2); n >= 0 {
 		return string(r.Bytes(n))
 	}
 	return nil
 }
 
-func (r *fields) bytes() []byte {
+func (r *wireReader) bytes() []byte {
 	if n := r.length(4); n >= 0 {
 		return r.Bytes(n)
 	}
 	return nil
 }
 
-func (r *fields) array(item func() any) (items []any) {
+func (r *wireReader) array(item func() any) (items []any) {
 	n := r.length(4)
 	if n >= 0 {
 		items = []any{}
@@ -61,7 +63,7 @@ func (r *fields) array(item func() any) (items []any) {
 }
 
 // tags reads the tagged fields at the end of a structure.
-func (r *fields) tags() map[int64][]byte {
+func (r *wireReader) tags() map[int64][]byte {
 	if !r.flexible {
 		return nil
 	}
@@ -73,10 +75,10 @@ func (r *fields) tags() map[int64][]byte {
 	return all
 }
 
-// object is a JSON object with ordered members. Its elements alternate between names and values.
-type object []any
+// jsonObject is a JSON object with ordered members. Its elements alternate between names and values.
+type jsonObject []any
 
-func (o object) MarshalJSON() ([]byte, error) {
+func (o jsonObject) MarshalJSON() ([]byte, error) {
 	var members [][]byte
 	for i := 0; i < len(o); i += 2 {
 		members = append(members, append(append(jsonOf(o[i]), ':'), jsonOf(o[i+1])...))
@@ -84,7 +86,7 @@ func (o object) MarshalJSON() ([]byte, error) {
 	return []byte("{" + string(bytes.Join(members, []byte(","))) + "}"), nil
 }
 
-func (o object) get(name string) any {
+func (o jsonObject) get(name string) any {
 	for i := 0; i < len(o); i += 2 {
 		if o[i] == name {
 			return o[i+1]

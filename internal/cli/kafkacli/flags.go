@@ -51,8 +51,8 @@ func usagef(format string, args ...any) error { return usageError(fmt.Sprintf(fo
 
 // flags is a parsed command line.
 type flags struct {
-	given []givenFlag
-	stray []string // words that belong to no flag
+	given      []givenFlag
+	strayWords []string // words that belong to no flag
 }
 
 // givenFlag is a flag on the command line: its name in the table, its spelling as typed, and its value.
@@ -70,7 +70,7 @@ func parseFlags(table []flag, args []string) (*flags, error) {
 
 	for len(args) > 0 {
 		if isValue() {
-			f.stray = append(f.stray, next())
+			f.strayWords = append(f.strayWords, next())
 			continue
 		}
 
@@ -111,15 +111,15 @@ func (f *flags) takeVerb(verbs []verb) error {
 		names = append(names, v.name)
 	}
 	switch {
-	case len(f.stray) == 0:
+	case len(f.strayWords) == 0:
 		return usagef("one of %s is missing", strings.Join(names, ", "))
-	case !slices.Contains(names, f.stray[0]):
-		return usagef("%q is none of %s", f.stray[0], strings.Join(names, ", "))
-	case len(f.stray) > 1:
-		return usagef("%q belongs to no flag", f.stray[1])
+	case !slices.Contains(names, f.strayWords[0]):
+		return usagef("%q is none of %s", f.strayWords[0], strings.Join(names, ", "))
+	case len(f.strayWords) > 1:
+		return usagef("%q belongs to no flag", f.strayWords[1])
 	}
-	f.given = append(f.given, givenFlag{name: f.stray[0], typed: f.stray[0]})
-	f.stray = nil
+	f.given = append(f.given, givenFlag{name: f.strayWords[0], typed: f.strayWords[0]})
+	f.strayWords = nil
 	return nil
 }
 
@@ -129,15 +129,15 @@ func (f *flags) add(d flag, typed, value string) error {
 			return usagef("%s %q is not a whole number of %d bits", typed, value, bits)
 		}
 	}
-	if f.has(d.name()) && f.text(d.name()) != value && !strings.ContainsAny(d.arg, "…+") {
-		return usagef("%s %q contradicts %s %q", typed, value, f.typed(d.name()), f.text(d.name()))
+	if f.hasFlag(d.name()) && f.flagText(d.name()) != value && !strings.ContainsAny(d.arg, "…+") {
+		return usagef("%s %q contradicts %s %q", typed, value, f.flagAsTyped(d.name()), f.flagText(d.name()))
 	}
 	f.given = append(f.given, givenFlag{d.name(), typed, value})
 	return nil
 }
 
-// all returns the values of the named flags, in the order of the command line.
-func (f *flags) all(names ...string) (values []string) {
+// flagValues returns the values of the named flags, in the order of the command line.
+func (f *flags) flagValues(names ...string) (values []string) {
 	for _, g := range f.given {
 		if slices.Contains(names, g.name) {
 			values = append(values, g.value)
@@ -146,23 +146,23 @@ func (f *flags) all(names ...string) (values []string) {
 	return values
 }
 
-// has reports whether any of the flags is given.
-func (f *flags) has(names ...string) bool { return len(f.all(names...)) > 0 }
+// hasFlag reports whether any of the flags is given.
+func (f *flags) hasFlag(names ...string) bool { return len(f.flagValues(names...)) > 0 }
 
-// text returns a flag's first value, or "" if the flag is not given.
-func (f *flags) text(name string) string { return append(f.all(name), "")[0] }
+// flagText returns a flag's first value, or "" if the flag is not given.
+func (f *flags) flagText(name string) string { return append(f.flagValues(name), "")[0] }
 
-// number returns the value of an INT or LONG flag.
-func (f *flags) number(name string, otherwise int64) int64 {
-	n, err := strconv.ParseInt(f.text(name), 10, 64)
+// flagNumber returns the value of an INT or LONG flag.
+func (f *flags) flagNumber(name string, otherwise int64) int64 {
+	n, err := strconv.ParseInt(f.flagText(name), 10, 64)
 	if err != nil {
 		return otherwise
 	}
 	return n
 }
 
-// typed returns a flag as the user has spelled it.
-func (f *flags) typed(name string) string {
+// flagAsTyped returns a flag as the user has spelled it.
+func (f *flags) flagAsTyped(name string) string {
 	for _, g := range f.given {
 		if g.name == name {
 			return g.typed
@@ -175,7 +175,7 @@ func joinAlternatives(names []string) string { return "--" + strings.Join(names,
 
 // exactlyOneOf returns an error unless exactly one of the flags is given.
 func (f *flags) exactlyOneOf(names ...string) error {
-	if !f.has(names...) {
+	if !f.hasFlag(names...) {
 		return usagef("%s is missing", joinAlternatives(names))
 	}
 	return f.atMostOneOf(names...)
@@ -194,25 +194,25 @@ func (f *flags) atMostOneOf(names ...string) error {
 // excludes returns an error if name is given together with one of others.
 func (f *flags) excludes(name string, others ...string) error {
 	for _, other := range others {
-		if f.has(name) && f.has(other) {
-			return usagef("%s cannot be used with %s", f.typed(other), f.typed(name))
+		if f.hasFlag(name) && f.hasFlag(other) {
+			return usagef("%s cannot be used with %s", f.flagAsTyped(other), f.flagAsTyped(name))
 		}
 	}
 	return nil
 }
 
-// needs returns an error if one of the space-separated names is given without any of others.
-func (f *flags) needs(names string, others ...string) error {
+// needsAnyOf returns an error if one of the space-separated names is given without any of others.
+func (f *flags) needsAnyOf(names string, others ...string) error {
 	for name := range strings.FieldsSeq(names) {
-		if f.has(name) && !f.has(others...) {
-			return usagef("%s needs %s", f.typed(name), joinAlternatives(others))
+		if f.hasFlag(name) && !f.hasFlag(others...) {
+			return usagef("%s needs %s", f.flagAsTyped(name), joinAlternatives(others))
 		}
 	}
 	return nil
 }
 
 func (f *flags) refuseController() error {
-	if f.has("bootstrap-controller") {
+	if f.hasFlag("bootstrap-controller") {
 		return usagef("--bootstrap-controller: this program does not speak to KRaft's controllers, name a broker with --bootstrap-server")
 	}
 	return nil
@@ -221,8 +221,8 @@ func (f *flags) refuseController() error {
 // atLeast returns an error if the value of one of the flags is below least.
 func (f *flags) atLeast(least int64, names ...string) error {
 	for _, name := range names {
-		if f.number(name, least) < least {
-			return usagef("%s %s is less than %d", f.typed(name), f.text(name), least)
+		if f.flagNumber(name, least) < least {
+			return usagef("%s %s is less than %d", f.flagAsTyped(name), f.flagText(name), least)
 		}
 	}
 	return nil

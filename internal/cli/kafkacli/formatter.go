@@ -30,17 +30,17 @@ func newFormatter(c *call, delivery formatter) (formatter, error) {
 	}
 
 	for _, part := range []string{"key", "value"} {
-		if name := part + "-deserializer"; c.has(name) {
-			s.set(part+".deserializer", c.text(name), c.typed(name))
+		if name := part + "-deserializer"; c.hasFlag(name) {
+			s.set(part+".deserializer", c.flagText(name), c.flagAsTyped(name))
 		}
 	}
 
-	switch className(c.text("formatter")) {
+	switch className(c.flagText("formatter")) {
 	case "", "DefaultMessageFormatter", "LoggingMessageFormatter":
 		format := defaultFormatter(s, delivery)
 		return format, s.err
 	case "OffsetsMessageFormatter":
-		if strings.HasPrefix(c.text("formatter"), "kafka.") {
+		if strings.HasPrefix(c.flagText("formatter"), "kafka.") {
 			return commitLine, nil
 		}
 		return stateFormatter(c, commitRecords), nil
@@ -51,7 +51,7 @@ func newFormatter(c *call, delivery formatter) (formatter, error) {
 	case "NoOpMessageFormatter":
 		return func(dst []byte, _ *mq.Record) ([]byte, error) { return dst, nil }, nil
 	}
-	return nil, usagef("--formatter %s %s", c.text("formatter"), noJava)
+	return nil, usagef("--formatter %s %s", c.flagText("formatter"), unsupportedJavaClass)
 }
 
 func timestampType(logAppendTime bool) string {
@@ -85,7 +85,7 @@ func defaultFormatter(s *settings, delivery formatter) formatter {
 	column("key", func(dst []byte, r *mq.Record) ([]byte, error) { return key(dst, r.Key) })
 	column("value", func(dst []byte, r *mq.Record) ([]byte, error) { return value(dst, r.Value) })
 
-	between, after := s.raw("key.separator", "\t"), s.raw("line.separator", "\n")
+	between, after := s.untrimmed("key.separator", "\t"), s.untrimmed("line.separator", "\n")
 	return func(dst []byte, r *mq.Record) (_ []byte, err error) {
 		for i, f := range columns {
 			if dst, err = f(dst, r); err != nil {
@@ -102,7 +102,7 @@ func defaultFormatter(s *settings, delivery formatter) formatter {
 }
 
 func headersFormatter(s *settings) formatter {
-	value, between := newDeserializer(s, "headers.deserializer"), s.raw("headers.separator", ",")
+	value, between := newDeserializer(s, "headers.deserializer"), s.untrimmed("headers.separator", ",")
 	return func(dst []byte, r *mq.Record) (_ []byte, err error) {
 		if len(r.Headers) == 0 {
 			return append(dst, "NO_HEADERS"...), nil
@@ -161,9 +161,9 @@ var deserializers = map[string]deserializer{
 func newDeserializer(s *settings, key string) deserializer {
 	d := deserializers[cmp.Or(className(s.text(key, "")), "StringDeserializer")]
 	if d == nil {
-		s.refuse(key, noJava)
+		s.refuse(key, unsupportedJavaClass)
 	}
-	null := s.raw("null.literal", "null")
+	null := s.untrimmed("null.literal", "null")
 	return func(dst, b []byte) ([]byte, error) {
 		if b == nil {
 			return append(dst, null...), nil

@@ -55,10 +55,10 @@ func parseRule(topics, partitions string) (partitionRule, error) {
 }
 
 func partitionRules(f *flags) (rules []partitionRule, _ error) {
-	items := commaList(cmp.Or(f.text("topic-partitions"), f.text("partitions"), "-"))
+	items := commaList(cmp.Or(f.flagText("topic-partitions"), f.flagText("partitions"), "-"))
 	for _, partitions := range items {
-		topics := f.text("topic")
-		if f.text("topic-partitions") != "" {
+		topics := f.flagText("topic")
+		if f.flagText("topic-partitions") != "" {
 			topics, partitions, _ = strings.Cut(partitions, ":")
 		}
 		rule, err := parseRule(topics, partitions)
@@ -76,10 +76,10 @@ func getOffsets(c *call) error {
 		return err
 	}
 
-	at, named := namedTimes[c.text("time")]
+	at, named := namedTimes[c.flagText("time")]
 	if !named {
-		if at, err = strconv.ParseInt(c.text("time"), 10, 64); err != nil || at < offsetPendingUpload {
-			return usagef("--time %q is neither a time in milliseconds nor a word such as earliest", c.text("time"))
+		if at, err = strconv.ParseInt(c.flagText("time"), 10, 64); err != nil || at < offsetPendingUpload {
+			return usagef("--time %q is neither a time in milliseconds nor a word such as earliest", c.flagText("time"))
 		}
 	}
 
@@ -97,7 +97,7 @@ func getOffsets(c *call) error {
 			selects := func(r partitionRule) bool {
 				return r.first <= tp.Partition && tp.Partition <= r.last && r.topics.MatchString(t.Name)
 			}
-			if slices.ContainsFunc(rules, selects) && (!t.Internal || !c.has("exclude-internal-topics")) {
+			if slices.ContainsFunc(rules, selects) && (!t.Internal || !c.hasFlag("exclude-internal-topics")) {
 				chosen = append(chosen, tp)
 			}
 		}
@@ -106,7 +106,7 @@ func getOffsets(c *call) error {
 	if len(chosen) == 0 {
 		return errors.New("no partition matches the flags")
 	}
-	if c.release > kafka2 { // these releases sort as text: 10 comes before 2
+	if c.outputRelease > kafka2 { // these releases sort as text: 10 comes before 2
 		slices.SortFunc(chosen, func(a, b mq.TopicPartition) int { return cmp.Compare(partitionText(a), partitionText(b)) })
 	}
 
@@ -114,13 +114,13 @@ func getOffsets(c *call) error {
 	for _, tp := range chosen {
 		addJSONRow(c, offsetRow{partitionName(tp), orNull(found[tp])})
 		switch {
-		case failed[tp] != nil && c.has("json"):
+		case failed[tp] != nil && c.hasFlag("json"):
 			return fmt.Errorf("%s: %w", partitionText(tp), failed[tp])
 		case failed[tp] != nil:
 			c.warnf("Skip getting offsets for topic-partition %s due to error: %v\n", partitionText(tp), failed[tp])
 		case found[tp] >= 0:
 			c.printf("%s:%d:%d\n", tp.Topic, tp.Partition, found[tp])
-		case c.release == kafka2:
+		case c.outputRelease == kafka2:
 			c.printf("%s:%d:\n", tp.Topic, tp.Partition)
 		}
 	}

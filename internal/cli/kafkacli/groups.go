@@ -12,6 +12,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// This file has two commands: "vivarium consumer-groups", whose --describe and --reset-offsets have files of their own,
+// and "vivarium groups", which lists the groups of all types.
+
 var groupsTool = &tool{
 	name: "consumer-groups", script: "kafka-consumer-groups", about: "lists, describes and deletes groups and sets their offsets", run: groups,
 	flags: slices.Concat([]flag{
@@ -25,8 +28,8 @@ var groupsTool = &tool{
 		{"state", "[STATES]", "describe the state; with --list print states, and only groups in these"},
 		{"type", "[TYPES]", "with --list print types, and only groups of these"},
 	}, groupFlags),
-	failed: func(c *call, err error) int {
-		c.printf("\nError: Executing consumer group command failed due to %s\n", exception(err))
+	reportFailure: func(c *call, err error) int {
+		c.printf("\nError: Executing consumer group command failed due to %s\n", javaExceptionText(err))
 		return 0 // Kafka's script exits with 0 here too
 	},
 }
@@ -57,24 +60,24 @@ var groupFlags = []flag{
 var resetFlags = []string{"to-earliest", "to-latest", "to-current", "to-offset", "shift-by", "to-datetime", "by-duration", "from-file"}
 
 func checkGroupsFlags(f *flags) error {
-	if f.has("describe") && f.text("state") != "" {
+	if f.hasFlag("describe") && f.flagText("state") != "" {
 		return usagef("--state takes no value with --describe")
 	}
-	if f.has("delete-offsets") && len(f.all("group")) != 1 {
+	if f.hasFlag("delete-offsets") && len(f.flagValues("group")) != 1 {
 		return usagef("--delete-offsets needs one --group")
 	}
 	return cmp.Or(
 		f.exactlyOneOf("list", "describe", "delete", "reset-offsets", "delete-offsets", "validate-regex"),
-		f.needs("describe delete reset-offsets", "group", "all-groups"),
+		f.needsAnyOf("describe delete reset-offsets", "group", "all-groups"),
 		f.excludes("group", "all-groups", "list"),
-		f.needs("topic", "reset-offsets", "delete-offsets"),
-		f.needs("delete-offsets", "topic"),
-		f.needs("members offsets verbose", "describe"),
-		f.needs("state json", "describe", "list"),
-		f.needs("type", "list"),
+		f.needsAnyOf("topic", "reset-offsets", "delete-offsets"),
+		f.needsAnyOf("delete-offsets", "topic"),
+		f.needsAnyOf("members offsets verbose", "describe"),
+		f.needsAnyOf("state json", "describe", "list"),
+		f.needsAnyOf("type", "list"),
 		f.atMostOneOf("members", "offsets", "state"),
-		f.needs("reset-offsets", resetFlags...),
-		f.needs("reset-offsets", "topic", "all-topics", "from-file"),
+		f.needsAnyOf("reset-offsets", resetFlags...),
+		f.needsAnyOf("reset-offsets", "topic", "all-topics", "from-file"),
 		f.atMostOneOf(resetFlags...),
 		f.excludes("dry-run", "execute", "delete", "delete-offsets"), // Kafka's script would delete despite --dry-run
 	)
@@ -84,8 +87,8 @@ func groups(c *call) error {
 	if err := checkGroupsFlags(c.flags); err != nil {
 		return err
 	}
-	expr := c.text("validate-regex")
-	if c.has("validate-regex") {
+	expr := c.flagText("validate-regex")
+	if c.hasFlag("validate-regex") {
 		verdict := "valid"
 		_, err := syntax.Parse(expr, syntax.Perl)
 		if bad, ok := errors.AsType[*syntax.Error](err); ok {
@@ -99,14 +102,14 @@ func groups(c *call) error {
 		return err
 	}
 
-	names := slices.Compact(slices.Sorted(slices.Values(c.all("group"))))
-	if c.has("list", "all-groups") {
+	names := slices.Compact(slices.Sorted(slices.Values(c.flagValues("group"))))
+	if c.hasFlag("list", "all-groups") {
 		all, err := c.client.ListGroups(c.stepContext())
 		if err != nil {
 			return err
 		}
 		all = slices.DeleteFunc(all, func(g mq.GroupListing) bool { return g.ProtocolType != "" && g.ProtocolType != "consumer" })
-		if c.has("list") {
+		if c.hasFlag("list") {
 			return listGroups(c, all)
 		}
 		for _, g := range all {
@@ -115,11 +118,11 @@ func groups(c *call) error {
 	}
 
 	switch {
-	case c.has("describe"):
+	case c.hasFlag("describe"):
 		return describeGroups(c, names)
-	case c.has("reset-offsets"):
+	case c.hasFlag("reset-offsets"):
 		return resetOffsets(c, names, consumerOffsets{})
-	case c.has("delete-offsets"):
+	case c.hasFlag("delete-offsets"):
 		return deleteOffsets(c, names[0])
 	}
 	deleteGroups(c, "consumer", names, func(name string) error { return c.client.DeleteGroups(c.stepContext(), name) })
@@ -143,7 +146,7 @@ func findIgnoringCase(list []string, word string) string {
 
 func listGroups(c *call, all []mq.GroupListing) error {
 	for name, valid := range map[string][]string{"state": groupStates, "type": groupTypes} {
-		for _, word := range commaList(c.text(name)) {
+		for _, word := range commaList(c.flagText(name)) {
 			if findIgnoringCase(valid, word) == "" {
 				return usagef("--%s %q is none of %s", name, word, strings.Join(valid, ", "))
 			}
@@ -151,7 +154,7 @@ func listGroups(c *call, all []mq.GroupListing) error {
 	}
 
 	wanted := func(name, word string) bool {
-		return c.text(name) == "" || findIgnoringCase(commaList(c.text(name)), word) != ""
+		return c.flagText(name) == "" || findIgnoringCase(commaList(c.flagText(name)), word) != ""
 	}
 	var rows [][]string
 	width := 15
@@ -160,7 +163,7 @@ func listGroups(c *call, all []mq.GroupListing) error {
 			continue
 		}
 		addJSONRow(c, groupRow{Group: g.Group, State: g.State, Type: g.Type})
-		if !c.has("state", "type") {
+		if !c.hasFlag("state", "type") {
 			c.printf("%s\n", g.Group)
 		} else {
 			rows = append(rows, []string{g.Group, cmp.Or(findIgnoringCase(groupTypes, g.Type), "Unknown"), cmp.Or(findIgnoringCase(groupStates, g.State), "Unknown")})
@@ -168,10 +171,10 @@ func listGroups(c *call, all []mq.GroupListing) error {
 		}
 	}
 
-	if c.tool.name == "share-groups" && c.has("state") {
-		c.printf("%s", table(rows, col("GROUP", width), col("TYPE", 0).when(false), col("STATE", 0)))
-	} else if c.has("state", "type") {
-		c.printf("%s", table(rows, col("GROUP", width+ifAtLeast(c, kafka3, 10, 0)), col("TYPE", 20).when(c.has("type")), col("STATE", ifAtLeast(c, kafka3, 20, 0)).when(c.has("state"))))
+	if c.tool.name == "share-groups" && c.hasFlag("state") {
+		c.printf("%s", table(rows, col("GROUP", width), col("TYPE", 0).shownIf(false), col("STATE", 0)))
+	} else if c.hasFlag("state", "type") {
+		c.printf("%s", table(rows, col("GROUP", width+ifReleaseAtLeast(c, kafka3, 10, 0)), col("TYPE", 20).shownIf(c.hasFlag("type")), col("STATE", ifReleaseAtLeast(c, kafka3, 20, 0)).shownIf(c.hasFlag("state"))))
 	}
 	return nil
 }
@@ -179,11 +182,11 @@ func listGroups(c *call, all []mq.GroupListing) error {
 // deleteGroups calls remove for each group of a kind, and prints the results.
 func deleteGroups(c *call, kind string, names []string, remove func(name string) error) {
 	var deleted []string
-	var failures formatted
+	var failures escapedText
 	for i, name := range names {
 		c.setActivity("deleting group %d of %d", i+1, len(names))
 		if err := remove(name); err != nil {
-			failures += sprintf("* Group '%s' could not be deleted due to: %s%s\n", name, ifAtLeast(c, kafka4, "", "java.util.concurrent.ExecutionException: "), exception(err))
+			failures += sprintf("* Group '%s' could not be deleted due to: %s%s\n", name, ifReleaseAtLeast(c, kafka4, "", "java.util.concurrent.ExecutionException: "), javaExceptionText(err))
 		} else {
 			deleted = append(deleted, "'"+name+"'")
 		}
@@ -216,7 +219,7 @@ func namedPartitions(c *call, text string) ([]mq.TopicPartition, error) {
 func deleteOffsets(c *call, name string) error {
 	results := make(map[mq.TopicPartition]error)
 	var asked []mq.TopicPartition
-	for _, text := range c.all("topic") {
+	for _, text := range c.flagValues("topic") {
 		partitions, err := namedPartitions(c, text)
 		if _, refused := errors.AsType[mq.Error](err); refused {
 			results[mq.TopicPartition{Topic: text, Partition: -1}] = err
@@ -235,12 +238,12 @@ func deleteOffsets(c *call, name string) error {
 		req.Topics = append(req.Topics, t)
 	}
 
-	partly := false
+	partitionFailed := false
 	err := request(c, groupCoordinator(c, name).route, req, func(r *kmsg.OffsetDeleteResponse) error {
 		for _, t := range r.Topics {
 			for _, p := range t.Partitions {
 				results[mq.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = responseError(t.Topic, p.ErrorCode, nil)
-				partly = partly || p.ErrorCode != 0
+				partitionFailed = partitionFailed || p.ErrorCode != 0
 			}
 		}
 		return responseError(name, r.ErrorCode, nil)
@@ -251,14 +254,14 @@ func deleteOffsets(c *call, name string) error {
 	}
 
 	switch {
-	case errors.Is(err, mq.ErrGroupIDNotFound) && c.release < kafka4:
+	case errors.Is(err, mq.ErrGroupIDNotFound) && c.outputRelease < kafka4:
 		c.printf("\nError: '%s' does not exist.\n", name)
 	case err != nil:
-		c.printf("\nError: %s\n", message(err))
-	case partly:
-		c.printf("\nError: %s\n", ifAtLeast(c, kafka4, "Encountered some partition-level error, see the follow-up details.", "Encounter some partition level error, see the follow-up details:"))
-	case c.release < kafka4:
-		c.printf("Request succeed for deleting offsets with topic %s group %s\n", strings.Join(c.all("topic"), ", "), name)
+		c.printf("\nError: %s\n", errorMessage(err))
+	case partitionFailed:
+		c.printf("\nError: %s\n", ifReleaseAtLeast(c, kafka4, "Encountered some partition-level error, see the follow-up details.", "Encounter some partition level error, see the follow-up details:"))
+	case c.outputRelease < kafka4:
+		c.printf("Request succeed for deleting offsets with topic %s group %s\n", strings.Join(c.flagValues("topic"), ", "), name)
 	default:
 		c.printf("Request succeeded for deleting offsets from group %s.\n", name)
 	}
@@ -270,15 +273,15 @@ func printDeletedOffsets(c *call, results map[mq.TopicPartition]error) {
 	var rows [][]string
 	for _, tp := range sortedPartitions(results) {
 		partition, status := numberCell(tp.Partition), "Successful"
-		if tp.Partition < 0 && c.release < kafka4 {
+		if tp.Partition < 0 && c.outputRelease < kafka4 {
 			partition = "Not Provided"
 		}
 		if err := results[tp]; err != nil {
-			status = "Error: " + exception(err)
+			status = "Error: " + javaExceptionText(err)
 		}
 		rows = append(rows, []string{tp.Topic, partition, status})
 	}
-	c.printf("\n%s", table(rows, ifAtLeast(c, kafka4, autoCol("TOPIC", 15), col("TOPIC", 30)), col("PARTITION", ifAtLeast(c, kafka4, 10, 15)), col("STATUS", 15)))
+	c.printf("\n%s", table(rows, ifReleaseAtLeast(c, kafka4, autoCol("TOPIC", 15), col("TOPIC", 30)), col("PARTITION", ifReleaseAtLeast(c, kafka4, 10, 15)), col("STATUS", 15)))
 }
 
 var allGroupsTool = &tool{
@@ -303,9 +306,9 @@ type groupTypeRow struct {
 }
 
 func listAllGroups(c *call) error {
-	kind := findIgnoringCase(allGroupTypes, c.text("group-type"))
-	if c.has("group-type") && kind == "" {
-		return usagef("--group-type %q is none of %s", c.text("group-type"), strings.Join(allGroupTypes, ", "))
+	kind := findIgnoringCase(allGroupTypes, c.flagText("group-type"))
+	if c.hasFlag("group-type") && kind == "" {
+		return usagef("--group-type %q is none of %s", c.flagText("group-type"), strings.Join(allGroupTypes, ", "))
 	}
 
 	err := cmp.Or(c.exactlyOneOf("list"), c.atMostOneOf("consumer", "share", "streams", "group-type"), c.atMostOneOf("consumer", "share", "streams", "protocol"))
@@ -326,9 +329,9 @@ func listAllGroups(c *call) error {
 	for _, g := range all {
 		otherProtocol := g.ProtocolType != "consumer" && g.ProtocolType != ""
 		switch name := findIgnoringCase(allGroupTypes, g.Type); {
-		case kind != "" && name != kind, c.has("protocol") && g.ProtocolType != c.text("protocol"):
-		case c.has("share") && name != "Share", c.has("streams") && name != "Streams":
-		case c.has("consumer") && name != "Consumer" && otherProtocol:
+		case kind != "" && name != kind, c.hasFlag("protocol") && g.ProtocolType != c.flagText("protocol"):
+		case c.hasFlag("share") && name != "Share", c.hasFlag("streams") && name != "Streams":
+		case c.hasFlag("consumer") && name != "Consumer" && otherProtocol:
 		default:
 			addJSONRow(c, groupTypeRow{g.Group, g.Type, g.ProtocolType})
 			rows = append(rows, []string{g.Group, name, g.ProtocolType})
@@ -338,6 +341,6 @@ func listAllGroups(c *call) error {
 
 	text := table(rows, col("GROUP", width), col("TYPE", width), col("PROTOCOL", width))
 	titles, body, _ := strings.Cut(string(text), "\n")
-	c.printf("%s\n%s", titles, formatted(strings.ReplaceAll(body, "\n", " \n"))) // the script ends each row with a blank
+	c.printf("%s\n%s", titles, escapedText(strings.ReplaceAll(body, "\n", " \n"))) // the script ends each row with a blank
 	return nil
 }

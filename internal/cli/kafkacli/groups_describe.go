@@ -69,9 +69,9 @@ func describeGroups(c *call, names []string) error {
 		switch {
 		case err != nil:
 			return err
-		case g.State == "Dead" && c.has("all-groups"): // deleted meanwhile
+		case g.State == "Dead" && c.hasFlag("all-groups"): // deleted meanwhile
 			continue
-		case g.State == "Dead" && c.release >= kafka4:
+		case g.State == "Dead" && c.outputRelease >= kafka4:
 			return responseError(name, mq.ErrGroupIDNotFound.Code(), new("Group "+name+" not found."))
 		case g.State == "Dead":
 			c.printf("\nError: Consumer group '%s' does not exist.\n", name)
@@ -83,9 +83,9 @@ func describeGroups(c *call, names []string) error {
 		}
 
 		switch {
-		case c.has("members"):
+		case c.hasFlag("members"):
 			err = printMembers(c, g)
-		case c.has("state"):
+		case c.hasFlag("state"):
 			err = printState(c, g)
 		default:
 			err = printLag(c, g)
@@ -115,12 +115,12 @@ func printLag(c *call, g *group) error {
 	ends, failed := listOffsets(c, all, mq.OffsetLatest)
 	var rows [][]string
 	// A last, made-up member holds the partitions that have an offset but are not assigned.
-	for _, m := range append(g.Members, mq.MemberInfo{ID: missing, Host: missing, ClientID: missing, Assigned: sortedPartitions(unassigned)}) {
+	for _, m := range append(g.Members, mq.MemberInfo{ID: missingCell, Host: missingCell, ClientID: missingCell, Assigned: sortedPartitions(unassigned)}) {
 		for _, tp := range slices.SortedFunc(slices.Values(m.Assigned), comparePartitions) {
 			commit, hasCommit := committed[tp]
 			lag := fmt.Sprint(ends[tp] - commit.Offset)
 			row := lagRow{Group: g.Group, partitionName: partitionName(tp)}
-			if m.ID != missing {
+			if m.ID != missingCell {
 				row.Member = m.ID
 			}
 			if hasCommit && failed[tp] == nil {
@@ -132,20 +132,20 @@ func printLag(c *call, g *group) error {
 			addJSONRow(c, row)
 
 			if !hasCommit {
-				commit.Offset, commit.LeaderEpoch, lag = -1, -1, missing
+				commit.Offset, commit.LeaderEpoch, lag = -1, -1, missingCell
 			}
 			if failed[tp] != nil {
 				c.printError(fmt.Errorf("the end of %s is unknown: %w", partitionText(tp), failed[tp]))
-				ends[tp], lag = -1, missing
+				ends[tp], lag = -1, missingCell
 			}
 			rows = append(rows, []string{g.Group, tp.Topic, numberCell(tp.Partition), numberCell(commit.LeaderEpoch), numberCell(commit.Offset), numberCell(ends[tp]), lag, m.ID, m.Host, m.ClientID})
 		}
 	}
 
-	text := table(rows, autoCol("GROUP", 15), autoCol("TOPIC", 15), col("PARTITION", 10), col("LEADER-EPOCH", 15).when(c.has("verbose") && c.release >= kafka4),
+	text := table(rows, autoCol("GROUP", 15), autoCol("TOPIC", 15), col("PARTITION", 10), col("LEADER-EPOCH", 15).shownIf(c.hasFlag("verbose") && c.outputRelease >= kafka4),
 		col("CURRENT-OFFSET", 15), col("LOG-END-OFFSET", 15), col("LAG", 15), autoCol("CONSUMER-ID", 15), autoCol("HOST", 15), col("CLIENT-ID", 0))
-	if c.release == kafka3 {
-		text = formatted(strings.TrimSuffix(string(text), "\n"))
+	if c.outputRelease == kafka3 {
+		text = escapedText(strings.TrimSuffix(string(text), "\n"))
 	}
 
 	if len(rows) > 0 {
@@ -157,14 +157,14 @@ func printLag(c *call, g *group) error {
 func assignmentText(c *call, partitions []mq.TopicPartition) string {
 	var topics []string
 	for name, numbers := range byTopic(partitions) {
-		topics = append(topics, fmt.Sprintf([]string{kafka2: "%s(%s)", kafka3: "(%[2]s)", kafka4: "%s:%s"}[c.release], name, joinIDs(numbers)))
+		topics = append(topics, fmt.Sprintf([]string{kafka2: "%s(%s)", kafka3: "(%[2]s)", kafka4: "%s:%s"}[c.outputRelease], name, joinIDs(numbers)))
 	}
-	return cmp.Or(strings.Join(topics, ifAtLeast(c, kafka4, ";", ", ")), missing)
+	return cmp.Or(strings.Join(topics, ifReleaseAtLeast(c, kafka4, ";", ", ")), missingCell)
 }
 
 func printMembers(c *call, g *group) error {
 	d, err := g.epochs()
-	if err != nil || (len(g.Members) == 0 && c.release == kafka2) {
+	if err != nil || (len(g.Members) == 0 && c.outputRelease == kafka2) {
 		return err
 	}
 
@@ -182,7 +182,7 @@ func printMembers(c *call, g *group) error {
 			target = append(target, topicPartitions(t.Topic, t.Partitions)...)
 		}
 		assigned := assignmentText(c, m.Assigned)
-		upgraded := cmp.Or(map[int8]string{0: "false", 1: "true"}[details.MemberType], missing)
+		upgraded := cmp.Or(map[int8]string{0: "false", 1: "true"}[details.MemberType], missingCell)
 		addJSONRow(c, memberRow{g.Group, m.ID, m.Host, m.ClientID, partitionNames(m.Assigned)})
 		anyStatic = anyStatic || m.InstanceID != ""
 		seenUpgraded[upgraded] = true
@@ -192,12 +192,12 @@ func printMembers(c *call, g *group) error {
 		})
 	}
 
-	verbose := c.has("verbose")
-	epochs := verbose && c.release >= kafka4
-	c.printf("\n%s", table(rows, autoCol("GROUP", 15), autoCol("CONSUMER-ID", 15), autoCol("GROUP-INSTANCE-ID", 17).when(anyStatic), autoCol("HOST", 15), autoCol("CLIENT-ID", 15),
-		col("#PARTITIONS", 15), col("", 0).when(!verbose), col("ASSIGNMENT", 0).when(verbose && !epochs),
-		col("CURRENT-EPOCH", 15).when(epochs), autoCol("CURRENT-ASSIGNMENT", 20).when(epochs), col("TARGET-EPOCH", 15).when(epochs), autoCol("TARGET-ASSIGNMENT", 20).when(epochs),
-		col("UPGRADED", 0).when(epochs && seenUpgraded["true"] && seenUpgraded["false"])))
+	verbose := c.hasFlag("verbose")
+	epochs := verbose && c.outputRelease >= kafka4
+	c.printf("\n%s", table(rows, autoCol("GROUP", 15), autoCol("CONSUMER-ID", 15), autoCol("GROUP-INSTANCE-ID", 17).shownIf(anyStatic), autoCol("HOST", 15), autoCol("CLIENT-ID", 15),
+		col("#PARTITIONS", 15), col("", 0).shownIf(!verbose), col("ASSIGNMENT", 0).shownIf(verbose && !epochs),
+		col("CURRENT-EPOCH", 15).shownIf(epochs), autoCol("CURRENT-ASSIGNMENT", 20).shownIf(epochs), col("TARGET-EPOCH", 15).shownIf(epochs), autoCol("TARGET-ASSIGNMENT", 20).shownIf(epochs),
+		col("UPGRADED", 0).shownIf(epochs && seenUpgraded["true"] && seenUpgraded["false"])))
 	return nil
 }
 
@@ -217,12 +217,12 @@ func printState(c *call, g *group) error {
 		return err
 	}
 
-	at := g.coordinator.found
+	at := g.coordinator.lastResponse
 	addJSONRow(c, groupRow{g.Group, g.State, cmp.Or(g.Type, "classic"), &at.NodeID, new(len(g.Members))})
-	where := fmt.Sprintf(ifAtLeast(c, kafka3, "%s:%d  (%d)", "%s:%d (%d)"), at.Host, at.Port, at.NodeID)
-	row := []string{g.Group, where, cmp.Or(g.Protocol, ifAtLeast(c, kafka4, missing, "")), g.State, numberCell(d.Epoch), numberCell(d.AssignmentEpoch), fmt.Sprint(len(g.Members))}
-	epochs := c.has("verbose") && c.release >= kafka4
-	c.printf("\n%s", table([][]string{row}, ifAtLeast(c, kafka4, autoCol("GROUP", 15), col("GROUP", max(25, len(where)))), ifAtLeast(c, kafka4, autoCol, col)("COORDINATOR (ID)", 25),
-		col("ASSIGNMENT-STRATEGY", 20), col("STATE", ifAtLeast(c, kafka4, 20, 15)), col("GROUP-EPOCH", 15).when(epochs), col("TARGET-ASSIGNMENT-EPOCH", 25).when(epochs), col("#MEMBERS", 0)))
+	where := fmt.Sprintf(ifReleaseAtLeast(c, kafka3, "%s:%d  (%d)", "%s:%d (%d)"), at.Host, at.Port, at.NodeID)
+	row := []string{g.Group, where, cmp.Or(g.Protocol, ifReleaseAtLeast(c, kafka4, missingCell, "")), g.State, numberCell(d.Epoch), numberCell(d.AssignmentEpoch), fmt.Sprint(len(g.Members))}
+	epochs := c.hasFlag("verbose") && c.outputRelease >= kafka4
+	c.printf("\n%s", table([][]string{row}, ifReleaseAtLeast(c, kafka4, autoCol("GROUP", 15), col("GROUP", max(25, len(where)))), ifReleaseAtLeast(c, kafka4, autoCol, col)("COORDINATOR (ID)", 25),
+		col("ASSIGNMENT-STRATEGY", 20), col("STATE", ifReleaseAtLeast(c, kafka4, 20, 15)), col("GROUP-EPOCH", 15).shownIf(epochs), col("TARGET-ASSIGNMENT-EPOCH", 25).shownIf(epochs), col("#MEMBERS", 0)))
 	return nil
 }

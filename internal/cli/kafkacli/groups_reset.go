@@ -15,6 +15,10 @@ import (
 )
 
 // This file implements --reset-offsets of consumer-groups and share-groups.
+//
+//  1. It reads each group's offsets. A group with members is not reset.
+//  2. It computes the new offsets from the flags, within each partition's start and end.
+//  3. With --execute it writes the new offsets. In any case it prints them.
 
 // offsetStore reads and writes the offsets of one kind of group.
 type offsetStore interface {
@@ -61,25 +65,25 @@ type reset struct {
 func newReset(c *call) (*reset, error) {
 	r := &reset{c: c}
 	switch {
-	case c.has("to-datetime"):
-		t, ok := parseDateTime(c.text("to-datetime"))
+	case c.hasFlag("to-datetime"):
+		t, ok := parseDateTime(c.flagText("to-datetime"))
 		if !ok {
-			return nil, usagef("--to-datetime %q is not like 2026-01-31T12:00:00.000 or 2026-01-31T12:00:00.000+01:00", c.text("to-datetime"))
+			return nil, usagef("--to-datetime %q is not like 2026-01-31T12:00:00.000 or 2026-01-31T12:00:00.000+01:00", c.flagText("to-datetime"))
 		}
 		r.at = max(t.UnixMilli(), 0) // negative times mean something else to brokers
-	case c.has("by-duration"):
-		d, ok := parseDuration(c.text("by-duration"))
+	case c.hasFlag("by-duration"):
+		d, ok := parseDuration(c.flagText("by-duration"))
 		if !ok {
-			return nil, usagef("--by-duration %q is not like P1DT2H30M or PT10S", c.text("by-duration"))
+			return nil, usagef("--by-duration %q is not like P1DT2H30M or PT10S", c.flagText("by-duration"))
 		}
 		r.at = max(time.Now().Add(-d).UnixMilli(), 0)
-	case c.has("from-file"):
-		text, err := c.readText("from-file")
+	case c.hasFlag("from-file"):
+		text, err := c.readFlagFile("from-file")
 		if err != nil {
 			return nil, err
 		}
-		if r.plan, err = parsePlan(text, c.all("group")); err != nil {
-			return nil, usagef("%s: %v", c.text("from-file"), err)
+		if r.plan, err = parsePlan(text, c.flagValues("group")); err != nil {
+			return nil, usagef("%s: %v", c.flagText("from-file"), err)
 		}
 	}
 	return r, nil
@@ -128,7 +132,7 @@ func resetOffsets(c *call, names []string, store offsetStore) error {
 		return err
 	}
 
-	if !c.has("dry-run", "execute") {
+	if !c.hasFlag("dry-run", "execute") {
 		c.warnf("WARN: nothing is changed without --execute\n")
 	}
 	targets := make([]offsets, len(names))
@@ -141,7 +145,7 @@ func resetOffsets(c *call, names []string, store offsetStore) error {
 
 	var rows [][]string
 	for i, name := range names {
-		if c.has("execute") && len(targets[i]) > 0 {
+		if c.hasFlag("execute") && len(targets[i]) > 0 {
 			if err = store.write(c, name, targets[i]); err != nil {
 				break
 			}
@@ -158,20 +162,20 @@ func resetOffsets(c *call, names []string, store offsetStore) error {
 
 func printReset(c *call, rows [][]string) {
 	switch {
-	case c.has("export"):
+	case c.hasFlag("export"):
 		for i := range rows {
-			if len(c.all("group")) == 1 {
+			if len(c.flagValues("group")) == 1 {
 				rows[i] = rows[i][1:]
 			}
 		}
 		var plan strings.Builder
 		_ = csv.NewWriter(&plan).WriteAll(rows) // a Builder does not fail
 		if isTerminal(c.env.stdout) {
-			c.printf("%s\n", formatted(plan.String()))
+			c.printf("%s\n", escapedText(plan.String()))
 		} else { // --from-file needs the names as they are
 			fmt.Fprintln(c, plan.String())
 		}
-	case c.release < kafka4:
+	case c.outputRelease < kafka4:
 		c.printf("\n%s", table(rows, col("GROUP", 30), col("TOPIC", 30), col("PARTITION", 10), col("NEW-OFFSET", 15)))
 	default:
 		c.printf("\n%s", table(rows, autoCol("GROUP", 15), autoCol("TOPIC", 15), col("PARTITION", 10), col("NEW-OFFSET", 0)))
@@ -190,12 +194,12 @@ func (r *reset) targets(name string, store offsetStore) (offsets, error) {
 	switch {
 	case r.plan != nil:
 		if partitions = sortedPartitions(r.plan[name]); len(partitions) == 0 {
-			c.printf("\nError: No reset plan for group %s found%s\n", name, ifAtLeast(c, kafka4, ".", ""))
+			c.printf("\nError: No reset plan for group %s found%s\n", name, ifReleaseAtLeast(c, kafka4, ".", ""))
 		}
-	case c.has("all-topics"):
+	case c.hasFlag("all-topics"):
 		partitions = sortedPartitions(committed)
 	default:
-		for _, text := range c.all("topic") {
+		for _, text := range c.flagValues("topic") {
 			more, err := namedPartitions(c, text)
 			if err != nil {
 				return nil, err
@@ -211,7 +215,7 @@ func (r *reset) choose(name string, partitions []mq.TopicPartition, committed of
 	c := r.c
 	var timed offsets
 	var timeErrs map[mq.TopicPartition]error
-	if c.has("to-datetime", "by-duration") {
+	if c.hasFlag("to-datetime", "by-duration") {
 		timed, timeErrs = listOffsets(c, partitions, r.at)
 	}
 
@@ -227,22 +231,22 @@ func (r *reset) choose(name string, partitions []mq.TopicPartition, committed of
 
 		current, hasCommit := committed[tp]
 		hasCommit = hasCommit && current >= 0 // a share group that has not fetched has -1
-		want := c.number("to-offset", ends[tp])
+		want := c.flagNumber("to-offset", ends[tp])
 		switch {
-		case c.has("to-current") && hasCommit:
+		case c.hasFlag("to-current") && hasCommit:
 			chosen[tp] = current
 			continue
-		case c.has("to-earliest"):
+		case c.hasFlag("to-earliest"):
 			want = starts[tp]
-		case c.has("shift-by") && !hasCommit:
+		case c.hasFlag("shift-by") && !hasCommit:
 			return nil, usagef("--shift-by: group %s has no offset for %s", name, partitionText(tp))
-		case c.has("shift-by"):
-			want = current + min(c.number("shift-by", 0), math.MaxInt64-current)
+		case c.hasFlag("shift-by"):
+			want = current + min(c.flagNumber("shift-by", 0), math.MaxInt64-current)
 		case r.plan != nil:
 			want = r.plan[name][tp]
 		case timed != nil && timed[tp] >= 0:
 			want = timed[tp]
-		case timed != nil && c.release > kafka2 && !c.has("export"):
+		case timed != nil && c.outputRelease > kafka2 && !c.hasFlag("export"):
 			c.printf("\nWarn: Partition %d from topic %s is empty. Falling back to latest known offset.\n", tp.Partition, tp.Topic)
 		}
 

@@ -15,8 +15,8 @@ import (
 
 // This file formats errors and numbers, and parses and formats times, as Java programs do.
 
-// noJava is the error text for a plug-in class.
-const noJava = "is a Java class that this program does not have"
+// unsupportedJavaClass is the error text for a plug-in class.
+const unsupportedJavaClass = "is a Java class that this program does not have"
 
 // className returns the name of one of Kafka's classes without its package, which releases have changed. Other names
 // stay whole.
@@ -48,8 +48,8 @@ var exceptions = map[mq.Error]struct{ class, message string }{
 	mq.ErrSecurityDisabled:           {"SecurityDisabled", "Security features are disabled."},
 }
 
-// message returns the broker's message for err, or else the Java client's, or else ours.
-func message(err error) string {
+// errorMessage returns the broker's message for err, or else the Java client's, or else ours.
+func errorMessage(err error) string {
 	if op, ok := errors.AsType[*mq.OpError](err); ok && op.Detail != "" {
 		return op.Detail
 	}
@@ -57,10 +57,10 @@ func message(err error) string {
 	return cmp.Or(exceptions[code].message, err.Error())
 }
 
-// exception returns message(err), after the name of the Java exception if there is one.
-func exception(err error) string {
+// javaExceptionText returns errorMessage(err), after the name of the Java exception if there is one.
+func javaExceptionText(err error) string {
 	if code, _ := errors.AsType[mq.Error](err); exceptions[code].class != "" {
-		return "org.apache.kafka.common.errors." + exceptions[code].class + "Exception: " + message(err)
+		return "org.apache.kafka.common.errors." + exceptions[code].class + "Exception: " + errorMessage(err)
 	}
 	return err.Error()
 }
@@ -137,10 +137,10 @@ func formatDate(pattern string, t time.Time) (string, error) {
 		field := pattern[:n]
 		pattern = pattern[n:]
 		switch number, numeric := numbers[letter]; {
-		case letter == '\'':
+		case letter == '\'': // two quotes stand for one; a single quote begins or ends literal text
 			text.WriteString(field[:n/2])
 			quoted = quoted != (n%2 == 1)
-		case quoted || letter|0x20 < 'a' || letter|0x20 > 'z':
+		case quoted || letter|0x20 < 'a' || letter|0x20 > 'z': // only unquoted ASCII letters are fields
 			text.WriteString(field)
 		case dateFields[field] != "":
 			text.WriteString(t.Format(dateFields[field]))

@@ -14,20 +14,20 @@ var jsonFlag = flag{"json", "", "print the list as one JSON array; any failure t
 
 // runForJSON runs the tool with its text discarded, and prints the rows that the tool has emitted.
 func (c *call) runForJSON() error {
-	c.release = kafka4
+	c.outputRelease = kafka4
 	c.muted = true
 	if err := c.tool.run(c); err != nil {
 		return err
 	}
-	text, err := json.MarshalIndent(append([]json.RawMessage{}, c.rows...), "", "  ")
+	text, err := json.MarshalIndent(append([]json.RawMessage{}, c.jsonRows...), "", "  ")
 	fmt.Fprintf(c.screen, "%s\n", escape.Lines(string(text)))
 	return err
 }
 
 // addJSONRow adds a row to the output of --json.
 func addJSONRow[Row any](c *call, row Row) {
-	if c.has("json") {
-		c.rows = append(c.rows, jsonOf(row))
+	if c.hasFlag("json") {
+		c.jsonRows = append(c.jsonRows, jsonOf(row))
 	}
 }
 

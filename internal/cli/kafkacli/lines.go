@@ -106,7 +106,7 @@ type lineParser struct {
 func newLineParser(s *settings) (*lineParser, error) {
 	marks := map[string]string{"key.separator": "\t", "headers.delimiter": "\t", "headers.separator": ",", "headers.key.separator": ":"}
 	for key, otherwise := range marks {
-		marks[key] = s.raw(key, otherwise)
+		marks[key] = s.untrimmed(key, otherwise)
 	}
 
 	p := &lineParser{
@@ -115,7 +115,7 @@ func newLineParser(s *settings) (*lineParser, error) {
 	}
 
 	if s.has("null.marker") {
-		marks["null.marker"] = s.raw("null.marker", "")
+		marks["null.marker"] = s.untrimmed("null.marker", "")
 		p.null = []byte(marks["null.marker"])
 	}
 

@@ -24,14 +24,14 @@ var serversFlag = flag{"bootstrap-server|server", bootstrapFlag.arg, bootstrapFl
 
 // listedBrokers returns the brokers of --broker-list, which must be alive, or without the flag all live brokers.
 func listedBrokers(c *call) (ids []int32, err error) {
-	if _, err := c.toAny(c.stepContext(), 0); err != nil {
+	if err := c.loadCluster(c.stepContext()); err != nil {
 		return nil, err
 	}
 	var alive []int32
 	for _, b := range c.cluster.Brokers {
 		alive = append(alive, b.ID)
 	}
-	if ids, err = parseIDs(cmp.Or(c.text("broker-list"), joinIDs(alive)), ","); err != nil {
+	if ids, err = parseIDs(cmp.Or(c.flagText("broker-list"), joinIDs(alive)), ","); err != nil {
 		return nil, usagef("--broker-list: %v", err)
 	}
 	for _, id := range ids {
@@ -57,9 +57,9 @@ func logDirs(c *call) error {
 	}
 
 	c.printf("Querying brokers for log directories information\n")
-	var brokers []object
+	var brokers []jsonObject
 	for _, id := range ids {
-		dirs := []object{}
+		dirs := []jsonObject{}
 		err := request(c, toBroker(id), &kmsg.DescribeLogDirsRequest{Version: 4}, func(r *kmsg.DescribeLogDirsResponse) error {
 			for _, d := range r.Dirs {
 				dirs = append(dirs, dirObject(c, id, d))
@@ -69,28 +69,28 @@ func logDirs(c *call) error {
 		if err != nil {
 			return err
 		}
-		brokers = append(brokers, object{"broker", id, "logDirs", dirs})
+		brokers = append(brokers, jsonObject{"broker", id, "logDirs", dirs})
 	}
 
 	c.printf("Received log directory information from brokers %s\n%s\n", joinIDs(ids),
-		jsonOf(ifAtLeast(c, kafka3, object{"brokers", brokers, "version", 1}, object{"version", 1, "brokers", brokers})))
+		jsonOf(ifReleaseAtLeast(c, kafka3, jsonObject{"brokers", brokers, "version", 1}, jsonObject{"version", 1, "brokers", brokers})))
 	return nil
 }
 
-func dirObject(c *call, broker int32, d kmsg.DescribeLogDirsResponseDir) object {
-	wanted := commaList(c.text("topic-list"))
-	found := make(map[mq.TopicPartition]object)
+func dirObject(c *call, broker int32, d kmsg.DescribeLogDirsResponseDir) jsonObject {
+	wanted := commaList(c.flagText("topic-list"))
+	found := make(map[mq.TopicPartition]jsonObject)
 	for _, t := range d.Topics {
 		for _, p := range t.Partitions {
 			tp := mq.TopicPartition{Topic: t.Topic, Partition: p.Partition}
 			if len(wanted) == 0 || slices.Contains(wanted, t.Topic) {
 				addJSONRow(c, replicaRow{broker, d.Dir, partitionName(tp), p.Size, p.OffsetLag, p.IsFuture})
-				found[tp] = object{"partition", partitionText(tp), "size", p.Size, "offsetLag", p.OffsetLag, "isFuture", p.IsFuture}
+				found[tp] = jsonObject{"partition", partitionText(tp), "size", p.Size, "offsetLag", p.OffsetLag, "isFuture", p.IsFuture}
 			}
 		}
 	}
 
-	replicas := []object{}
+	replicas := []jsonObject{}
 	for _, tp := range sortedPartitions(found) {
 		replicas = append(replicas, found[tp])
 	}
@@ -101,5 +101,5 @@ func dirObject(c *call, broker int32, d kmsg.DescribeLogDirsResponseDir) object 
 	} else if code != 0 {
 		failure = code.Error()
 	}
-	return ifAtLeast(c, kafka3, object{"partitions", replicas, "error", failure, "logDir", d.Dir}, object{"logDir", d.Dir, "error", failure, "partitions", replicas})
+	return ifReleaseAtLeast(c, kafka3, jsonObject{"partitions", replicas, "error", failure, "logDir", d.Dir}, jsonObject{"logDir", d.Dir, "error", failure, "partitions", replicas})
 }

@@ -108,7 +108,7 @@ func listOffsetsOfTopic(c *call, name string, numbers []int32, at int64, report 
 
 	for leader, asked := range byLeader {
 		resp, err := c.client.RoundTrip(c.stepContext(), leader, &kmsg.ListOffsetsRequest{
-			Version: 11, ReplicaID: -1, TimeoutMillis: c.brokerMillis(), Topics: []kmsg.ListOffsetsRequestTopic{{Topic: name, Partitions: asked}},
+			Version: 11, ReplicaID: -1, TimeoutMillis: c.brokerTimeoutMillis(), Topics: []kmsg.ListOffsetsRequestTopic{{Topic: name, Partitions: asked}},
 		})
 		if err == nil && resp.GetVersion() < listOffsetsSince[at] {
 			err = mq.ErrUnsupportedVersion

@@ -27,7 +27,7 @@ const (
 // screen is a command's output, and a line of progress if standard error is a terminal. It is safe for concurrent use.
 type screen struct {
 	stdout, stderr io.Writer
-	toFile         bool // standard output cannot end up on the terminal
+	stdoutIsFile   bool // standard output cannot end up on the terminal
 	muted          bool // printf prints nothing; set before the command runs
 	stopProgress   func()
 
@@ -42,7 +42,7 @@ func newScreen(stdout, stderr io.Writer) *screen {
 	s := &screen{stdout: stdout, stderr: stderr, mutex: make(chan struct{}, 1), stopProgress: func() {}}
 	if f, ok := stdout.(*os.File); ok {
 		info, err := f.Stat()
-		s.toFile = err == nil && info.Mode().IsRegular()
+		s.stdoutIsFile = err == nil && info.Mode().IsRegular()
 	}
 	if isTerminal(stderr) {
 		width, _, _ := term.GetSize(int(stderr.(*os.File).Fd()))
@@ -69,7 +69,7 @@ func (s *screen) startProgress(width int) {
 	s.stopProgress = func() {
 		cancel()
 		wg.Wait()
-		s.progress(nil)
+		s.setProgressLine(nil)
 	}
 
 	began := time.Now()
@@ -86,8 +86,9 @@ func (s *screen) startProgress(width int) {
 	})
 }
 
-// progress sets the function that returns the progress line; nil removes the line. Another goroutine calls status.
-func (s *screen) progress(status func() string) {
+// setProgressLine sets the function that returns the progress line; nil removes the line. Another goroutine calls
+// status.
+func (s *screen) setProgressLine(status func() string) {
 	s.lock()
 	defer s.unlock()
 	s.status, s.activity = status, ""
@@ -123,7 +124,7 @@ func (s *screen) erase() {
 func (s *screen) Write(b []byte) (n int, _ error) {
 	s.lock()
 	defer s.unlock()
-	if !s.toFile {
+	if !s.stdoutIsFile {
 		s.erase()
 	}
 	if s.writeErr == nil {
@@ -132,19 +133,19 @@ func (s *screen) Write(b []byte) (n int, _ error) {
 	return n, s.writeErr
 }
 
-// formatted is text whose line feeds and tabs are the command's own. The names in it have been escaped.
-type formatted string
+// escapedText is text whose line feeds and tabs are the command's own. The names in it have been escaped.
+type escapedText string
 
 // sprintf is fmt.Sprintf that escapes control characters. A string argument may be a name that a client has chosen, so
 // its line feeds are escaped too. Other values, such as errors, may have several lines.
-func sprintf(format string, args ...any) formatted {
+func sprintf(format string, args ...any) escapedText {
 	escaped := slices.Clone(args)
 	for i, arg := range args {
 		if name, ok := arg.(string); ok {
 			escaped[i] = escape.Name(name)
 		}
 	}
-	return formatted(escape.Lines(fmt.Sprintf(format, escaped...)))
+	return escapedText(escape.Lines(fmt.Sprintf(format, escaped...)))
 }
 
 // printf writes the result of sprintf to standard output.
@@ -178,24 +179,24 @@ type column struct {
 func col(title string, width int) column     { return column{title: title, width: width} }
 func autoCol(title string, width int) column { return column{title: title, width: width, grows: true} }
 
-func (col column) when(shown bool) column {
+func (col column) shownIf(shown bool) column {
 	col.hidden = !shown
 	return col
 }
 
-// missing is a cell without a value.
-const missing = "-"
+// missingCell is a cell without a value.
+const missingCell = "-"
 
 // numberCell formats n for a cell. A negative n is unknown.
 func numberCell[N int32 | int64](n N) string {
 	if n < 0 {
-		return missing
+		return missingCell
 	}
 	return fmt.Sprint(n)
 }
 
 // table formats the titles and rows. Each row has a cell for every column, hidden ones included.
-func table(rows [][]string, columns ...column) formatted {
+func table(rows [][]string, columns ...column) escapedText {
 	titles := make([]string, len(columns))
 	for i := range columns {
 		titles[i] = columns[i].title
@@ -217,5 +218,5 @@ func table(rows [][]string, columns ...column) formatted {
 		}
 		text.WriteByte('\n')
 	}
-	return formatted(text.String())
+	return escapedText(text.String())
 }

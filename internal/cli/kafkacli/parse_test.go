@@ -57,7 +57,7 @@ func TestWhatIsWrittenIsRead(t *testing.T) {
 
 		f, err := parseFlags(groupsTool.flags, []string{"--group", a, "--state", "--group=" + b, "-group", c})
 		require.NoError(t, err, seed)
-		require.Equal(t, []string{a, b, c}, f.all("group"), seed)
+		require.Equal(t, []string{a, b, c}, f.flagValues("group"), seed)
 
 		values := map[string]string{}
 		require.NoError(t, parseConfigList(fmt.Sprintf("x=[%s], y = [%s],z=", a, b), values), seed)
@@ -125,8 +125,8 @@ func FuzzInput(f *testing.F) {
 			}
 		}
 		c := &call{flags: new(flags), screen: newScreen(io.Discard, io.Discard), ctx: t.Context()}
-		d := &dump{c: c, out: bufio.NewWriter(c), contents: dumpState(groupRecords)}
-		_ = eachBatch(bytes.NewReader(b), int64(len(b)), d.batch)
+		d := &dump{c: c, out: bufio.NewWriter(c), formatContents: dumpState(groupRecords)}
+		_ = eachBatch(bytes.NewReader(b), int64(len(b)), d.printBatch)
 		require.LessOrEqual(t, d.position.Load(), int64(len(b)))
 	})
 }

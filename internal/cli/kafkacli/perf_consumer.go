@@ -13,6 +13,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// This file has the commands perf-consumer and perf-share-consumer. Both read records with the loop of the matching
+// console consumer, and count them in a readMeter instead of printing them.
+
 var perfConsumerTool = &tool{
 	name: "perf-consumer", script: "kafka-consumer-perf-test", about: "measures how fast records are read", run: perfConsumer,
 	flags: slices.Concat([]flag{
@@ -63,26 +66,26 @@ const (
 
 // readMeter prints the reports of perf-consumer.
 type readMeter struct {
-	c          *call
-	dateFormat string
-	every      time.Duration // 0: there is one report, at the end
+	c           *call
+	dateFormat  string
+	reportEvery time.Duration // 0: there is one report, at the end
 
 	records, bytes int64
-	reported       tally // the totals at the last report, and its time
+	reported       recordStats // the totals at the last report, and its time
 
-	unassigned time.Time    // since when the member has no partitions; the consumer's callbacks own it
-	joining    atomic.Int64 // nanoseconds without partitions since the last report
+	unassignedSince time.Time    // since when the member has no partitions; the consumer's callbacks own it
+	rebalanceNanos  atomic.Int64 // nanoseconds without partitions since the last report
 }
 
 // newMeasurement reads the flags that both tools have. group is the default of --group.
 func newMeasurement(c *call, group string) (*readMeter, *consumption, error) {
-	m := &readMeter{c: c, dateFormat: cmp.Or(c.text("date-format"), defaultDateFormat)}
+	m := &readMeter{c: c, dateFormat: cmp.Or(c.flagText("date-format"), defaultDateFormat)}
 	if _, err := formatDate(m.dateFormat, time.Now()); err != nil {
 		return nil, nil, usagef("--date-format: %v", err)
 	}
 	// Ignore the group.id of the properties file: a measurement would take the records of the application that owns it.
-	c.props.set("group.id", cmp.Or(c.text("group"), group), "--group")
-	return m, &consumption{c: c, limit: c.number("num-records", 0), idle: milliseconds(c.number("timeout", 10_000))}, nil
+	c.clientProps.set("group.id", cmp.Or(c.flagText("group"), group), "--group")
+	return m, &consumption{c: c, recordsMax: c.flagNumber("num-records", 0), idleTimeout: milliseconds(c.flagNumber("timeout", 10_000))}, nil
 }
 
 // checkCounts checks the numbers that both tools take.
@@ -91,15 +94,15 @@ func (m *readMeter) checkCounts() error {
 }
 
 func (m *readMeter) interval() time.Duration {
-	return milliseconds(m.c.number("reporting-interval", 5000))
+	return milliseconds(m.c.flagNumber("reporting-interval", 5000))
 }
 
 // begin prints the titles, and shows the progress from now on.
 func (m *readMeter) begin(k *consumption, titles string) {
-	if !m.c.has("hide-header") {
+	if !m.c.hasFlag("hide-header") {
 		m.c.printf("%s\n", titles)
 	}
-	m.c.progress(func() string { return progressLine(k.done.Load(), k.limit, "records") })
+	m.c.setProgressLine(func() string { return progressLine(k.recordsDone.Load(), k.recordsMax, "records") })
 }
 
 // printTotals prints the metrics of a measurement that took d.
@@ -117,7 +120,7 @@ func (m *readMeter) date(t time.Time) string {
 func (m *readMeter) add(r *mq.Record) error {
 	m.records++
 	m.bytes += int64(len(r.Key) + len(r.Value))
-	if m.every > 0 && time.Since(m.reported.since) >= m.every {
+	if m.reportEvery > 0 && time.Since(m.reported.since) >= m.reportEvery {
 		m.report(time.Now())
 	}
 	return nil
@@ -126,32 +129,32 @@ func (m *readMeter) add(r *mq.Record) error {
 func (m *readMeter) report(now time.Time) {
 	records, bytes := m.records-m.reported.records, m.bytes-m.reported.bytes
 	d := now.Sub(m.reported.since)
-	joining := min(time.Duration(m.joining.Swap(0)), d)
+	joining := min(time.Duration(m.rebalanceNanos.Swap(0)), d)
 	first, second := m.date(m.reported.since), m.date(now)
-	if m.every > 0 {
-		first, second = second, "0"
+	if m.reportEvery > 0 {
+		first, second = second, "0" // the columns are time and threadId instead of start.time and end.time
 	}
 	m.c.printf("%s, %s, %.4f, %.4f, %d, %.4f, %d, %d, %.4f, %.4f\n", first, second, float64(m.bytes)/mebibyte, perSecond(bytes, d)/mebibyte, m.records, perSecond(records, d),
 		joining.Milliseconds(), (d - joining).Milliseconds(), perSecond(bytes, d-joining)/mebibyte, perSecond(records, d-joining))
-	m.reported = tally{since: now, records: m.records, bytes: m.bytes}
+	m.reported = recordStats{since: now, records: m.records, bytes: m.bytes}
 }
 
 func perfConsumerConfig(c *call, m *readMeter) (mq.ConsumerConfig, error) {
-	cfg, err := consumerConfig(c.props, "earliest")
+	cfg, err := consumerConfig(c.clientProps, "earliest")
 	cfg.AutoOffsetReset = mq.ResetEarliest
-	if c.has("from-latest") {
+	if c.hasFlag("from-latest") {
 		cfg.AutoOffsetReset = mq.ResetLatest
 	}
 
 	cfg.OnRevoked = func(_ context.Context, k *mq.Consumer, partitions []mq.TopicPartition) {
-		if len(k.Assignment()) <= len(partitions) {
-			m.unassigned = time.Now()
+		if len(k.Assignment()) <= len(partitions) { // the member loses all its partitions
+			m.unassignedSince = time.Now()
 		}
 	}
 	cfg.OnAssigned = func(context.Context, *mq.Consumer, []mq.TopicPartition) {
-		if !m.unassigned.IsZero() {
-			m.joining.Add(int64(time.Since(m.unassigned)))
-			m.unassigned = time.Time{}
+		if !m.unassignedSince.IsZero() {
+			m.rebalanceNanos.Add(int64(time.Since(m.unassignedSince)))
+			m.unassignedSince = time.Time{}
 		}
 	}
 	return cfg, cmp.Or(c.exactlyOneOf("topic", "include"), m.checkCounts(), err)
@@ -166,27 +169,27 @@ func perfConsumer(c *call) error {
 		return err
 	}
 
-	k.each = m.add
+	k.onRecord = m.add
 	if err := k.connect(perfConsumerID); err != nil {
 		return err
 	}
 
 	titles := "start.time, end.time"
-	if c.has("show-detailed-stats") {
-		titles, m.every = "time, threadId", m.interval()
+	if c.hasFlag("show-detailed-stats") {
+		titles, m.reportEvery = "time, threadId", m.interval()
 	}
 
 	m.begin(k, titles+", data.consumed.in.MB, MB.sec, data.consumed.in.nMsg, nMsg.sec, rebalance.time.ms, fetch.time.ms, fetch.MB.sec, fetch.nMsg.sec")
 	began := time.Now()
-	m.reported.since, m.unassigned = began, began
+	m.reported.since, m.unassignedSince = began, began
 	if err := k.run(); errors.Is(err, errIdle) {
 		k.printTimeout()
 	} else if err != nil {
 		return err
 	}
 
-	ended := cmp.Or(k.ended, time.Now())
-	if m.every == 0 {
+	ended := cmp.Or(k.endedAt, time.Now())
+	if m.reportEvery == 0 {
 		m.report(ended)
 	}
 	m.printTotals("consumer-fetch-manager-metrics", perfConsumerID, ended.Sub(began))
@@ -196,11 +199,11 @@ func perfConsumer(c *call) error {
 // printTimeout says that a measurement has ended before its number of records.
 func (k *consumption) printTimeout() {
 	k.c.printf("WARNING: Exiting before consuming the expected number of %s: timeout (%d ms) exceeded. You can use the --timeout option to increase the timeout.\n",
-		ifAtLeast(k.c, kafka4, "records", "messages"), k.idle.Milliseconds())
+		ifReleaseAtLeast(k.c, kafka4, "records", "messages"), k.idleTimeout.Milliseconds())
 }
 
-// shareFigures returns a line of perf-share-consumer: the totals, and the rates since an earlier tally.
-func (m *readMeter) shareFigures(from tally, now time.Time) string {
+// shareFigures returns a line of perf-share-consumer: the totals, and the rates since the earlier totals in from.
+func (m *readMeter) shareFigures(from recordStats, now time.Time) string {
 	d := now.Sub(from.since)
 	return fmt.Sprintf("%s, %s, %.4f, %.4f, %.4f, %d, %d", m.date(from.since), m.date(now), float64(m.bytes)/mebibyte,
 		perSecond(m.bytes-from.bytes, d)/mebibyte, perSecond(m.records-from.records, d), m.records, d.Milliseconds())
@@ -211,8 +214,8 @@ func perfShareConsumer(c *call) error {
 	if err != nil {
 		return err
 	}
-	if c.number("threads", 1) != 1 {
-		return usagef("--threads %s: this program runs one member; for more, run it several times", c.text("threads"))
+	if c.flagNumber("threads", 1) != 1 {
+		return usagef("--threads %s: this program runs one member; for more, run it several times", c.flagText("threads"))
 	}
 
 	member, err := newShareMember(k, "")
@@ -223,10 +226,10 @@ func perfShareConsumer(c *call) error {
 		return err
 	}
 
-	c.release = kafka4 // older releases have no such script
+	c.outputRelease = kafka4 // older releases have no such script
 	m.begin(k, "start.time, end.time, data.consumed.in.MB, MB.sec, nMsg.sec, data.consumed.in.nMsg, fetch.time.ms")
-	began := tally{since: time.Now()}
-	detailed := c.has("show-detailed-stats")
+	began := recordStats{since: time.Now()}
+	detailed := c.hasFlag("show-detailed-stats")
 	every := m.interval()
 	last := began
 	member.handleRecord = func(r *mq.Record, _ int) (int8, error) {
@@ -234,7 +237,7 @@ func perfShareConsumer(c *call) error {
 		if detailed && time.Since(last.since) >= every {
 			now := time.Now()
 			c.printf("%s for share consumer 1\n", m.shareFigures(last, now))
-			last = tally{since: now, records: m.records, bytes: m.bytes}
+			last = recordStats{since: now, records: m.records, bytes: m.bytes}
 		}
 		return ackAccept, err
 	}
@@ -244,13 +247,13 @@ func perfShareConsumer(c *call) error {
 		return err
 	}
 
-	if c.has("show-consumer-stats") {
-		c.printf("Share consumer 1 having client id %s consumption metrics- %s\n", c.props.text("client.id", perfShareConsumerID), m.shareFigures(began, k.ended))
+	if c.hasFlag("show-consumer-stats") {
+		c.printf("Share consumer 1 having client id %s consumption metrics- %s\n", c.clientProps.text("client.id", perfShareConsumerID), m.shareFigures(began, k.endedAt))
 	}
 	if err != nil {
 		k.printTimeout()
 	}
-	c.printf("%s\n", m.shareFigures(began, k.ended))
-	m.printTotals("consumer-share-fetch-manager-metrics", perfShareConsumerID, k.ended.Sub(began.since))
+	c.printf("%s\n", m.shareFigures(began, k.endedAt))
+	m.printTotals("consumer-share-fetch-manager-metrics", perfShareConsumerID, k.endedAt.Sub(began.since))
 	return nil
 }

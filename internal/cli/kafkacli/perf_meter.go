@@ -27,22 +27,22 @@ func perSecond(n int64, d time.Duration) float64 {
 
 func fractionalMillis(d time.Duration) float64 { return d.Seconds() * 1000 }
 
-// tally accumulates the sizes and latencies of records since a point in time.
-type tally struct {
-	since          time.Time
-	records, bytes int64
-	waited, worst  float64 // the total and the maximum latency, in milliseconds
-	byMillis       []int64 // a histogram of latencies, rounded to milliseconds
+// recordStats accumulates the sizes and latencies of records since a point in time.
+type recordStats struct {
+	since                  time.Time
+	records, bytes         int64
+	latencySum, latencyMax float64 // the total and the maximum latency, in milliseconds
+	byMillis               []int64 // a histogram of latencies, rounded to milliseconds
 }
 
 // latencyMillisMax is the last bucket of the histogram.
 const latencyMillisMax = 1 << 20
 
-func (t *tally) add(millis float64, size int) {
+func (t *recordStats) add(millis float64, size int) {
 	t.records++
 	t.bytes += int64(size)
-	t.waited += millis
-	t.worst = max(t.worst, millis)
+	t.latencySum += millis
+	t.latencyMax = max(t.latencyMax, millis)
 
 	i := int(min(millis+0.5, latencyMillisMax))
 	if i >= len(t.byMillis) {
@@ -51,9 +51,9 @@ func (t *tally) add(millis float64, size int) {
 	t.byMillis[i]++
 }
 
-func (t *tally) mean() float64 { return t.waited / float64(max(t.records, 1)) }
+func (t *recordStats) mean() float64 { return t.latencySum / float64(max(t.records, 1)) }
 
-func (t *tally) percentile(p float64) int {
+func (t *recordStats) percentile(p float64) int {
 	below := int64(p * float64(t.records))
 	for millis, n := range t.byMillis {
 		below -= n
@@ -68,15 +68,15 @@ func (t *tally) percentile(p float64) int {
 type sendMeter struct {
 	c                   *call
 	began               time.Time
-	every               time.Duration
-	warmup              int64 // how many records count as warm-up
-	all, steady, window tally // the whole run; the part after the warm-up; the current interval
+	reportEvery         time.Duration
+	warmup              int64       // how many records count as warm-up
+	all, steady, window recordStats // the whole run; the part after the warm-up; the current interval
 	saidSteady          bool
 	written             atomic.Int64
 }
 
 func newSendMeter(c *call) *sendMeter {
-	m := &sendMeter{c: c, began: time.Now(), every: milliseconds(c.number("reporting-interval", 5000)), warmup: c.number("warmup-records", 0)}
+	m := &sendMeter{c: c, began: time.Now(), reportEvery: milliseconds(c.flagNumber("reporting-interval", 5000)), warmup: c.flagNumber("warmup-records", 0)}
 	m.all.since, m.window.since = m.began, m.began
 	if m.warmup > 0 {
 		c.printf("Warmup first %d records. Steady state results will print after the complete test summary.\n", m.warmup)
@@ -89,7 +89,7 @@ func (m *sendMeter) add(number int64, sent time.Time, size int) {
 	took := time.Since(sent)
 	if m.warmup > 0 && number >= m.warmup {
 		if m.steady.records == 0 {
-			m.window = tally{since: sent}
+			m.window = recordStats{since: sent}
 		}
 		if number == m.warmup || m.steady.records == 0 {
 			m.steady.since = sent
@@ -100,23 +100,23 @@ func (m *sendMeter) add(number int64, sent time.Time, size int) {
 	m.written.Add(1)
 	m.all.add(fractionalMillis(took), size)
 	m.window.add(fractionalMillis(took), size)
-	if w, d := &m.window, sent.Sub(m.window.since)+took; d >= m.every {
+	if w, d := &m.window, sent.Sub(m.window.since)+took; d >= m.reportEvery {
 		if m.steady.records > 0 && !m.saidSteady {
 			m.c.printf("In steady state.\n")
 			m.saidSteady = true
 		}
 		m.c.printf("%d records sent, %.1f records/sec (%.2f MB/sec), %.1f ms avg latency, %.1f ms max latency.\n",
-			w.records, perSecond(w.records, d), perSecond(w.bytes, d)/mebibyte, w.mean(), w.worst)
-		m.window = tally{since: sent.Add(took)}
+			w.records, perSecond(w.records, d), perSecond(w.bytes, d)/mebibyte, w.mean(), w.latencyMax)
+		m.window = recordStats{since: sent.Add(took)}
 	}
 }
 
 func (m *sendMeter) printSummary(failed int64) {
 	now := time.Now()
-	line := func(t *tally, kind string) {
+	line := func(t *recordStats, kind string) {
 		d := now.Sub(t.since)
 		m.c.printf("%d %s sent, %f records/sec (%.2f MB/sec), %.2f ms avg latency, %.2f ms max latency, %d ms 50th, %d ms 95th, %d ms 99th, %d ms 99.9th.\n",
-			t.records, kind, perSecond(t.records, d), perSecond(t.bytes, d)/mebibyte, t.mean(), t.worst, t.percentile(0.5), t.percentile(0.95), t.percentile(0.99), t.percentile(0.999))
+			t.records, kind, perSecond(t.records, d), perSecond(t.bytes, d)/mebibyte, t.mean(), t.latencyMax, t.percentile(0.5), t.percentile(0.95), t.percentile(0.99), t.percentile(0.999))
 	}
 	line(&m.all, "records")
 	if m.warmup > 0 {
@@ -129,12 +129,12 @@ func (m *sendMeter) printSummary(failed int64) {
 
 // printMetrics prints, for --print-metrics, those of the Java client's metrics that a command measures itself.
 func printMetrics(c *call, group, clientID string, values map[string]float64) {
-	if !c.has("print-metrics") {
+	if !c.hasFlag("print-metrics") {
 		return
 	}
 	var rows [][]string
 	for _, name := range slices.Sorted(maps.Keys(values)) {
-		rows = append(rows, []string{fmt.Sprintf("%s:%s:{client-id=%s}", group, name, c.props.text("client.id", clientID)), ":", fmt.Sprintf("%.3f", values[name])})
+		rows = append(rows, []string{fmt.Sprintf("%s:%s:{client-id=%s}", group, name, c.clientProps.text("client.id", clientID)), ":", fmt.Sprintf("%.3f", values[name])})
 	}
 	c.printf("\n%s", table(rows, autoCol("Metric Name", 0), col("", 1), col("Value", 0)))
 }

@@ -41,20 +41,21 @@ var perfProducerTool = &tool{
 	},
 }
 
-// source returns the key or value of the n-th record. The bytes are valid until the next call.
-type source func(n int64) []byte
+// bytesGenerator returns the key or value of the n-th record. The bytes are valid until the next call.
+type bytesGenerator func(n int64) []byte
 
-func counter(of func(n int64) int64) source {
+// counter returns a generator of the decimal digits of number(n).
+func counter(number func(n int64) int64) bytesGenerator {
 	var text []byte
 	return func(n int64) []byte {
-		text = strconv.AppendInt(text[:0], of(n), 10)
+		text = strconv.AppendInt(text[:0], number(n), 10)
 		return text
 	}
 }
 
-func keySource(f *flags, rng *rand.Rand) (source, error) {
-	keys := f.number("record-key-range", 0)
-	switch kind := cmp.Or(f.text("key-distribution"), "none"); {
+func keySource(f *flags, rng *rand.Rand) (bytesGenerator, error) {
+	keys := f.flagNumber("record-key-range", 0)
+	switch kind := cmp.Or(f.flagText("key-distribution"), "none"); {
 	case kind == "none" && keys == 0:
 		return func(int64) []byte { return nil }, nil
 	case kind == "range" && keys > 0:
@@ -65,9 +66,9 @@ func keySource(f *flags, rng *rand.Rand) (source, error) {
 	return nil, usagef("--key-distribution is none, or with --record-key-range either range or random")
 }
 
-func valueSource(c *call, rng *rand.Rand) (source, error) {
-	switch size := c.number("record-size", 0); {
-	case c.has("payload-monotonic"):
+func valueSource(c *call, rng *rand.Rand) (bytesGenerator, error) {
+	switch size := c.flagNumber("record-size", 0); {
+	case c.hasFlag("payload-monotonic"):
 		return counter(func(n int64) int64 { return n }), nil
 	case size > recordBytesMax:
 		return nil, usagef("--record-size %d is more than %d", size, recordBytesMax)
@@ -86,14 +87,14 @@ func valueSource(c *call, rng *rand.Rand) (source, error) {
 		}, nil
 	}
 
-	delimiter, err := regexp.Compile(cmp.Or(c.text("payload-delimiter"), `\n`))
+	delimiter, err := regexp.Compile(cmp.Or(c.flagText("payload-delimiter"), `\n`))
 	if err != nil {
 		return nil, usagef("--payload-delimiter: %v", err)
 	}
 
-	path, _ := filepath.Abs(c.text("payload-file"))
+	path, _ := filepath.Abs(c.flagText("payload-file"))
 	c.printf("Reading payloads from: %s\n", path)
-	text, err := c.readText("payload-file")
+	text, err := c.readFlagFile("payload-file")
 	var values [][]byte
 	for _, value := range delimiter.Split(text, -1) {
 		if value != "" {
@@ -104,16 +105,16 @@ func valueSource(c *call, rng *rand.Rand) (source, error) {
 	if len(values) == 0 {
 		return nil, cmp.Or(err, usagef("--payload-file %s is empty", path))
 	}
-	c.printf("Number of %s read: %d\n", ifAtLeast(c, kafka4, "records", "messages"), len(values))
+	c.printf("Number of %s read: %d\n", ifReleaseAtLeast(c, kafka4, "records", "messages"), len(values))
 	return func(int64) []byte { return values[rng.IntN(len(values))] }, nil
 }
 
-// load is a run of perf-producer.
-type load struct {
+// producerLoad is a run of perf-producer.
+type producerLoad struct {
 	c           *call
 	p           *mq.Producer
 	topic       string
-	key, value  source
+	key, value  bytesGenerator
 	rate        float64 // negative: no limit
 	sent, total int64
 	meter       *sendMeter
@@ -129,18 +130,18 @@ type timedRecord struct {
 	done   func(*mq.Record, error)
 }
 
-func newLoad(c *call) (l *load, err error) {
+func newLoad(c *call) (l *producerLoad, err error) {
 	err = cmp.Or(c.exactlyOneOf("topic"), c.exactlyOneOf("num-records"), c.exactlyOneOf("throughput"), c.exactlyOneOf("record-size", "payload-file", "payload-monotonic"),
 		c.atLeast(1, "num-records", "record-size", "record-key-range", "reporting-interval", "transaction-duration-ms"))
 	if err != nil {
 		return nil, err
 	}
 
-	l = &load{c: c, topic: c.text("topic"), total: c.number("num-records", 0)}
-	if l.rate, err = strconv.ParseFloat(c.text("throughput"), 64); err != nil || l.rate == 0 || math.IsNaN(l.rate) {
-		return nil, usagef("--throughput %q is neither a number above 0 nor -1", c.text("throughput"))
+	l = &producerLoad{c: c, topic: c.flagText("topic"), total: c.flagNumber("num-records", 0)}
+	if l.rate, err = strconv.ParseFloat(c.flagText("throughput"), 64); err != nil || l.rate == 0 || math.IsNaN(l.rate) {
+		return nil, usagef("--throughput %q is neither a number above 0 nor -1", c.flagText("throughput"))
 	}
-	if c.number("warmup-records", 0) >= l.total {
+	if c.flagNumber("warmup-records", 0) >= l.total {
 		return nil, usagef("--warmup-records has to be less than --num-records")
 	}
 
@@ -150,7 +151,7 @@ func newLoad(c *call) (l *load, err error) {
 		return r
 	}
 
-	rng := rand.New(rand.NewPCG(uint64(c.number("random-seed", 0)), 0))
+	rng := rand.New(rand.NewPCG(uint64(c.flagNumber("random-seed", 0)), 0))
 	if l.key, err = keySource(c.flags, rng); err == nil {
 		l.value, err = valueSource(c, rng)
 	}
@@ -165,18 +166,18 @@ func perfProducer(c *call) error {
 		return err
 	}
 
-	if c.has("transaction-duration-ms") && !c.props.has("transactional.id") {
-		c.props.set("transactional.id", "performance-producer-"+cryptorand.Text(), "--transaction-duration-ms")
+	if c.hasFlag("transaction-duration-ms") && !c.clientProps.has("transactional.id") {
+		c.clientProps.set("transactional.id", "performance-producer-"+cryptorand.Text(), "--transaction-duration-ms")
 	}
 	if l.p, err = c.newProducer(perfProducerID); err != nil {
 		return err
 	}
 
 	l.meter = newSendMeter(c)
-	c.progress(func() string { return progressLine(l.meter.written.Load(), l.total, "records") })
-	for transactional := c.props.has("transactional.id"); l.sent < l.total && err == nil; err = cmp.Or(err, c.ctx.Err()) {
+	c.setProgressLine(func() string { return progressLine(l.meter.written.Load(), l.total, "records") })
+	for transactional := c.clientProps.has("transactional.id"); l.sent < l.total && err == nil; err = cmp.Or(err, c.ctx.Err()) {
 		if transactional {
-			err = l.p.Transact(c.ctx, l.fill)
+			err = l.p.Transact(c.ctx, l.fillTransaction)
 		} else {
 			r := l.next()
 			err = l.p.Send(c.ctx, &r.Record, r.done)
@@ -194,7 +195,7 @@ func perfProducer(c *call) error {
 }
 
 // aheadOfRate returns how far the next record is ahead of --throughput.
-func (l *load) aheadOfRate() time.Duration {
+func (l *producerLoad) aheadOfRate() time.Duration {
 	if l.rate < 0 {
 		return 0
 	}
@@ -202,7 +203,7 @@ func (l *load) aheadOfRate() time.Duration {
 }
 
 // next returns the next record when it is due.
-func (l *load) next() *timedRecord {
+func (l *producerLoad) next() *timedRecord {
 	if d := l.aheadOfRate(); d > 0 {
 		_ = retry.Sleep(l.c.ctx, d)
 	}
@@ -213,7 +214,7 @@ func (l *load) next() *timedRecord {
 	return r
 }
 
-func (l *load) finish(r *timedRecord, err error) {
+func (l *producerLoad) finish(r *timedRecord, err error) {
 	if err == nil {
 		l.meter.add(r.number, r.began, len(r.Value))
 	} else if l.failed.Add(1) <= failuresShown {
@@ -226,9 +227,9 @@ func (l *load) finish(r *timedRecord, err error) {
 // so latencies are taken at a flush.
 const flushRecords = 10_000
 
-// fill sends the records of one transaction.
-func (l *load) fill(tx *mq.Transaction) error {
-	end := time.Now().Add(milliseconds(l.c.number("transaction-duration-ms", 3000)))
+// fillTransaction sends the records of one transaction.
+func (l *producerLoad) fillTransaction(tx *mq.Transaction) error {
+	end := time.Now().Add(milliseconds(l.c.flagNumber("transaction-duration-ms", 3000)))
 	var waiting []*timedRecord
 	for last := false; !last; {
 		r := l.next()

@@ -14,6 +14,12 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// This file implements "vivarium reassign-partitions". A user runs it once for each step:
+//
+//  1. --generate prints a plan, which lists the brokers that each partition should have.
+//  2. --execute sets the replication throttles, and asks the controller to start the plan.
+//  3. --verify prints the progress, and removes the throttles once nothing moves. --cancel stops the plan instead.
+
 var reassignTool = &tool{
 	name: "reassign-partitions", script: "kafka-reassign-partitions", about: "moves replicas between brokers and between their directories", run: reassign,
 	flags: []flag{
@@ -34,7 +40,7 @@ var reassignTool = &tool{
 		{"replica-alter-log-dirs-throttle", "LONG", "bytes a second that each broker may copy between its directories"},
 		{"timeout", "LONG", "milliseconds to wait until moves between directories can start (10000)"},
 	},
-	failed: func(c *call, err error) int {
+	reportFailure: func(c *call, err error) int {
 		c.printf("Error: %v\n", err)
 		return 1
 	},
@@ -43,7 +49,7 @@ var reassignTool = &tool{
 // mover is a run of reassign-partitions.
 type mover struct {
 	c             *call
-	brokers       []int32
+	liveBrokers   []int32
 	moving        map[mq.TopicPartition]reassignment
 	current, plan assignment
 	dirs          dirMoves
@@ -51,10 +57,10 @@ type mover struct {
 
 func reassign(c *call) error {
 	err := cmp.Or(c.refuseController(), c.exactlyOneOf("generate", "execute", "verify", "cancel", "list"),
-		c.needs("generate", "topics-to-move-json-file"), c.needs("generate", "broker-list"), c.needs("topics-to-move-json-file broker-list disable-rack-aware", "generate"),
-		c.needs("execute verify cancel", "reassignment-json-file"), c.needs("reassignment-json-file", "execute", "verify", "cancel"),
-		c.needs("throttle additional disallow-replication-factor-change", "execute"), c.needs("preserve-throttles", "verify", "cancel"),
-		c.needs("json", "list"))
+		c.needsAnyOf("generate", "topics-to-move-json-file"), c.needsAnyOf("generate", "broker-list"), c.needsAnyOf("topics-to-move-json-file broker-list disable-rack-aware", "generate"),
+		c.needsAnyOf("execute verify cancel", "reassignment-json-file"), c.needsAnyOf("reassignment-json-file", "execute", "verify", "cancel"),
+		c.needsAnyOf("throttle additional disallow-replication-factor-change", "execute"), c.needsAnyOf("preserve-throttles", "verify", "cancel"),
+		c.needsAnyOf("json", "list"))
 	m := &mover{c: c}
 	if err == nil {
 		err = m.read()
@@ -63,13 +69,13 @@ func reassign(c *call) error {
 	switch {
 	case err != nil:
 		return err
-	case c.has("generate"):
+	case c.hasFlag("generate"):
 		return m.generate()
-	case c.has("execute"):
+	case c.hasFlag("execute"):
 		return m.execute()
-	case c.has("verify"):
+	case c.hasFlag("verify"):
 		return m.verify()
-	case c.has("cancel"):
+	case c.hasFlag("cancel"):
 		return m.cancel()
 	}
 	m.list()
@@ -79,20 +85,20 @@ func reassign(c *call) error {
 // read reads the plan and the cluster.
 func (m *mover) read() (err error) {
 	c := m.c
-	if name := "reassignment-json-file"; c.has(name) {
-		text, err := c.readText(name)
+	if name := "reassignment-json-file"; c.hasFlag(name) {
+		text, err := c.readFlagFile(name)
 		if err != nil {
 			return err
 		}
 		if m.plan, m.dirs.plan, err = parseReassignment(text); err != nil {
-			return fmt.Errorf("%s: %w", c.text(name), err)
+			return fmt.Errorf("%s: %w", c.flagText(name), err)
 		}
 	}
 
 	if err := c.connect("reassign-partitions-tool"); err != nil {
 		return err
 	}
-	if m.brokers, err = listedBrokers(c); err != nil {
+	if m.liveBrokers, err = listedBrokers(c); err != nil {
 		return err
 	}
 
@@ -130,15 +136,15 @@ func plural(n int) string {
 	return "s"
 }
 
-// sources returns the replicas that a partition had before it began to move.
-func (m *mover) sources(tp mq.TopicPartition) []int32 {
+// originalReplicas returns the replicas that a partition had before it began to move.
+func (m *mover) originalReplicas(tp mq.TopicPartition) []int32 {
 	return without(m.current[tp], m.moving[tp].adding)
 }
 
 func (m *mover) execute() error {
 	c := m.c
 	before := make(assignment)
-	if len(m.moving) > 0 && !c.has("additional") {
+	if len(m.moving) > 0 && !c.hasFlag("additional") {
 		return errors.New("partitions are moving already; --additional starts more, or changes the throttle")
 	}
 
@@ -146,24 +152,24 @@ func (m *mover) execute() error {
 		switch before[tp] = m.current[tp]; {
 		case before[tp] == nil:
 			return fmt.Errorf("there is no partition %s", partitionText(tp))
-		case len(without(m.plan[tp], m.brokers)) > 0:
-			return scriptErrorf("Unknown broker id %d", without(m.plan[tp], m.brokers)[0])
-		case c.has("disallow-replication-factor-change") && len(m.plan[tp]) != len(m.sources(tp)):
-			return fmt.Errorf("%s would have %d replicas instead of %d", partitionText(tp), len(m.plan[tp]), len(m.sources(tp)))
+		case len(without(m.plan[tp], m.liveBrokers)) > 0:
+			return scriptErrorf("Unknown broker id %d", without(m.plan[tp], m.liveBrokers)[0])
+		case c.hasFlag("disallow-replication-factor-change") && len(m.plan[tp]) != len(m.originalReplicas(tp)):
+			return fmt.Errorf("%s would have %d replicas instead of %d", partitionText(tp), len(m.plan[tp]), len(m.originalReplicas(tp)))
 		}
 	}
 
 	c.printf("Current partition replica assignment\n\n%s\n\nSave this to use as the --reassignment-json-file option during rollback\n", before.json(m.dirs.current))
-	dirThrottle := c.number("replica-alter-log-dirs-throttle", -1)
-	if c.number("throttle", -1) >= 0 || dirThrottle >= 0 {
+	dirThrottle := c.flagNumber("replica-alter-log-dirs-throttle", -1)
+	if c.flagNumber("throttle", -1) >= 0 || dirThrottle >= 0 {
 		c.printf("Warning: You must run --verify periodically, until the reassignment completes, to ensure the throttle is removed.\n")
 	}
 
-	if c.number("throttle", -1) >= 0 {
-		if err := m.throttle(c.text("throttle")); err != nil {
+	if c.flagNumber("throttle", -1) >= 0 {
+		if err := m.throttle(c.flagText("throttle")); err != nil {
 			return err
 		}
-		c.printf("The inter-broker throttle limit was set to %s B/s\n", c.text("throttle"))
+		c.printf("The inter-broker throttle limit was set to %s B/s\n", c.flagText("throttle"))
 	}
 
 	if dirThrottle >= 0 {
@@ -179,10 +185,11 @@ func (m *mover) execute() error {
 	return m.moveDirs(m.dirs.plan)
 }
 
-// alter starts moves, or cancels those without replicas.
+// alter asks the controller to move each partition to its replicas in p. A nil list cancels the partition's move.
+// success is the format of the line to print, which takes a plural suffix and the partitions' names.
 func (m *mover) alter(p assignment, success string) error {
 	req := kmsg.NewPtrAlterPartitionAssignmentsRequest()
-	req.TimeoutMillis = m.c.brokerMillis()
+	req.TimeoutMillis = m.c.brokerTimeoutMillis()
 	var names []string
 	for name, numbers := range byTopic(sortedPartitions(p)) {
 		t := kmsg.AlterPartitionAssignmentsRequestTopic{Topic: name}
@@ -217,7 +224,7 @@ func (m *mover) verify() error {
 		case moving:
 			c.printf("Reassignment of partition %s is still in progress.\n", partitionText(tp))
 		case slices.Equal(m.current[tp], m.plan[tp]):
-			c.printf("Reassignment of partition %s is %s.\n", partitionText(tp), ifAtLeast(c, kafka3, "completed", "complete"))
+			c.printf("Reassignment of partition %s is %s.\n", partitionText(tp), ifReleaseAtLeast(c, kafka3, "completed", "complete"))
 		default:
 			c.printf("There is no active reassignment of partition %s, but replica set is %s rather than %s.\n", partitionText(tp), joinIDs(m.current[tp]), joinIDs(m.plan[tp]))
 		}
@@ -272,15 +279,15 @@ func (m *mover) throttle(rate string) error {
 			if m.plan[tp] == nil {
 				return m.moving[tp].adding
 			}
-			return without(m.plan[tp], m.sources(tp))
+			return without(m.plan[tp], m.originalReplicas(tp))
 		}
-		change := configChange{set: map[string]string{leaderReplicas: list(m.sources), followerReplicas: list(targets)}}
+		change := configChange{set: map[string]string{leaderReplicas: list(m.originalReplicas), followerReplicas: list(targets)}}
 		if err := alterResource(m.c, resource{kmsg.ConfigResourceTypeTopic, name}, change); err != nil {
 			return err
 		}
 	}
 
-	alive := without(m.brokers, without(m.brokers, involved)) // the intersection of the live and the involved brokers
+	alive := without(m.liveBrokers, without(m.liveBrokers, involved)) // the intersection of the live and the involved brokers
 	return m.alterBrokers(alive, configChange{set: map[string]string{leaderRate: rate, followerRate: rate}})
 }
 
@@ -294,11 +301,11 @@ func (m *mover) alterBrokers(ids []int32, change configChange) error {
 }
 
 func (m *mover) unthrottle() error {
-	if m.c.has("preserve-throttles") {
+	if m.c.hasFlag("preserve-throttles") {
 		return nil
 	}
-	m.c.printf("Clearing broker-level throttles on broker%s %s\n", plural(len(m.brokers)), joinIDs(m.brokers))
-	err := m.alterBrokers(m.brokers, configChange{remove: []string{leaderRate, followerRate, dirRate}})
+	m.c.printf("Clearing broker-level throttles on broker%s %s\n", plural(len(m.liveBrokers)), joinIDs(m.liveBrokers))
+	err := m.alterBrokers(m.liveBrokers, configChange{remove: []string{leaderRate, followerRate, dirRate}})
 	var names []string
 	for name := range byTopic(sortedPartitions(m.plan)) {
 		names = append(names, name)
@@ -312,15 +319,15 @@ func (m *mover) unthrottle() error {
 type assignment map[mq.TopicPartition][]int32
 
 func (p assignment) json(known replicaDirs) []byte {
-	all := []object{}
+	all := []jsonObject{}
 	for _, tp := range sortedPartitions(p) {
 		var dirs []string
 		for _, id := range p[tp] {
 			dirs = append(dirs, cmp.Or(known[replicaName{tp, id}], "any"))
 		}
-		all = append(all, object{"topic", tp.Topic, "partition", tp.Partition, "replicas", p[tp], "log_dirs", dirs})
+		all = append(all, jsonObject{"topic", tp.Topic, "partition", tp.Partition, "replicas", p[tp], "log_dirs", dirs})
 	}
-	return jsonOf(object{"version", 1, "partitions", all})
+	return jsonOf(jsonObject{"version", 1, "partitions", all})
 }
 
 // parseReassignment parses a reassignment file into its replicas and its log directories.
@@ -376,14 +383,14 @@ func currentAssignment(c *call) (assignment, error) {
 
 func (m *mover) generate() error {
 	c := m.c
-	text, err := c.readText("topics-to-move-json-file")
+	text, err := c.readFlagFile("topics-to-move-json-file")
 	if err != nil {
 		return err
 	}
 
 	var file struct{ Topics []struct{ Topic string } }
 	if err := parseJSON(text, &file); err != nil {
-		return fmt.Errorf("%s: %w", c.text("topics-to-move-json-file"), err)
+		return fmt.Errorf("%s: %w", c.flagText("topics-to-move-json-file"), err)
 	}
 
 	wanted := make(map[string]bool)
@@ -397,15 +404,15 @@ func (m *mover) generate() error {
 	maps.DeleteFunc(m.current, func(tp mq.TopicPartition, _ []int32) bool { return !wanted[tp.Topic] })
 	racks := make(map[int32]string)
 	for _, b := range c.cluster.Brokers {
-		if b.Rack != "" && slices.Contains(m.brokers, b.ID) && !c.has("disable-rack-aware") {
+		if b.Rack != "" && slices.Contains(m.liveBrokers, b.ID) && !c.hasFlag("disable-rack-aware") {
 			racks[b.ID] = b.Rack
 		}
 	}
 
-	if len(racks) > 0 && len(racks) < len(m.brokers) {
+	if len(racks) > 0 && len(racks) < len(m.liveBrokers) {
 		return errors.New("only some of the brokers have a rack; --disable-rack-aware ignores racks")
 	}
-	proposed, err := spread(m.current, m.brokers, racks)
+	proposed, err := spread(m.current, m.liveBrokers, racks)
 	if err == nil {
 		c.printf("Current partition replica assignment\n%s\n\nProposed partition reassignment configuration\n%s\n", m.current.json(nil), proposed.json(nil))
 	}

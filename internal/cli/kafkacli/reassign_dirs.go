@@ -53,7 +53,7 @@ func (m *mover) readDirs() error {
 	d.current, d.future = replicaDirs{}, replicaDirs{}
 	online := map[int32][]string{}
 	for _, id := range d.plan.brokers() {
-		if !slices.Contains(m.brokers, id) {
+		if !slices.Contains(m.liveBrokers, id) {
 			continue
 		}
 		dirs, err := m.c.client.LogDirs(m.c.stepContext(), id)
@@ -76,7 +76,7 @@ func (m *mover) readDirs() error {
 	}
 
 	for _, r := range d.plan.sorted() {
-		if dirs, alive := online[r.broker]; alive && m.c.has("execute") && !slices.Contains(dirs, d.plan[r]) {
+		if dirs, alive := online[r.broker]; alive && m.c.hasFlag("execute") && !slices.Contains(dirs, d.plan[r]) {
 			return fmt.Errorf("%s cannot move to %q: the directories that broker %d has online are %q", partitionText(r.TopicPartition), d.plan[r], r.broker, dirs)
 		}
 	}
@@ -94,7 +94,7 @@ func (m *mover) moveDirs(to replicaDirs) error {
 			if err == nil {
 				break
 			}
-			if !errors.Is(err, mq.ErrReplicaNotAvailable) || time.Since(began).Milliseconds() >= c.number("timeout", 10_000) {
+			if !errors.Is(err, mq.ErrReplicaNotAvailable) || time.Since(began).Milliseconds() >= c.flagNumber("timeout", 10_000) {
 				return err
 			}
 			if retry.Sleep(ctx, 100*time.Millisecond) != nil {
@@ -141,7 +141,7 @@ func (m *mover) cancelDirs() error {
 		}
 	}
 	if len(back) == 0 {
-		m.c.printf("None of the specified partition moves are active.%s", ifAtLeast[formatted](m.c, kafka3, "", "\n"))
+		m.c.printf("None of the specified partition moves are active.%s", ifReleaseAtLeast[escapedText](m.c, kafka3, "", "\n"))
 	}
 	return m.moveDirs(back)
 }

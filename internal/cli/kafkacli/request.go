@@ -22,8 +22,9 @@ func toBroker(id int32) route {
 	return func(context.Context, int) (int32, error) { return id, nil }
 }
 
-// toAny is the route that tries the brokers in turn.
-func (c *call) toAny(ctx context.Context, failures int) (_ int32, err error) {
+// toAnyBroker is the route that tries the brokers in turn. It also loads c.cluster, on the first call and after a
+// failure.
+func (c *call) toAnyBroker(ctx context.Context, failures int) (_ int32, err error) {
 	if failures > 0 || len(c.cluster.Brokers) == 0 {
 		if c.cluster, err = c.client.Cluster(ctx); err != nil {
 			return 0, err
@@ -35,8 +36,14 @@ func (c *call) toAny(ctx context.Context, failures int) (_ int32, err error) {
 	return c.cluster.Brokers[failures%len(c.cluster.Brokers)].ID, nil
 }
 
+// loadCluster fills c.cluster with the brokers and the controller, unless an earlier request has done so.
+func (c *call) loadCluster(ctx context.Context) error {
+	_, err := c.toAnyBroker(ctx, 0)
+	return err
+}
+
 func (c *call) toController(ctx context.Context, failures int) (int32, error) {
-	_, err := c.toAny(ctx, failures)
+	_, err := c.toAnyBroker(ctx, failures)
 	return c.cluster.Controller, err
 }
 
@@ -58,10 +65,10 @@ func (c *call) toLeader(tp mq.TopicPartition) route {
 
 // coordinator finds the coordinator of a group or of a transactional id.
 type coordinator struct {
-	c     *call
-	key   string
-	kind  int8
-	found *kmsg.FindCoordinatorResponse // by the last call of route
+	c            *call
+	key          string
+	kind         int8                          // FindCoordinator's type: 0 for a group, 1 for a transactional id
+	lastResponse *kmsg.FindCoordinatorResponse // by the last call of route
 }
 
 func groupCoordinator(c *call, group string) *coordinator { return &coordinator{c: c, key: group} }
@@ -71,7 +78,7 @@ func transactionCoordinator(c *call, id string) *coordinator {
 }
 
 func (o *coordinator) route(ctx context.Context, failures int) (int32, error) {
-	broker, err := o.c.toAny(ctx, failures)
+	broker, err := o.c.toAnyBroker(ctx, failures)
 	if err != nil {
 		return 0, err
 	}
@@ -79,8 +86,8 @@ func (o *coordinator) route(ctx context.Context, failures int) (int32, error) {
 	if err != nil {
 		return 0, err
 	}
-	o.found = resp.(*kmsg.FindCoordinatorResponse)
-	return o.found.NodeID, responseError(o.key, o.found.ErrorCode, o.found.ErrorMessage)
+	o.lastResponse = resp.(*kmsg.FindCoordinatorResponse)
+	return o.lastResponse.NodeID, responseError(o.key, o.lastResponse.ErrorCode, o.lastResponse.ErrorMessage)
 }
 
 // nonIdempotent are the requests that are not retried after their response was lost.
@@ -119,15 +126,15 @@ func request[R kmsg.Response](c *call, to route, req kmsg.Request, read func(R) 
 	}
 }
 
-// settleTime is how long a command waits for a change to reach all brokers.
-const settleTime = 2 * time.Second
+// propagationTimeout is how long a command waits for a change to reach all brokers.
+const propagationTimeout = 2 * time.Second
 
-// settle waits until every broker's response to req shows a change. Users' scripts rely on their next command seeing
-// the change: a JVM takes longer to start than metadata takes to propagate, but this program does not.
-func settle[R kmsg.Response](c *call, req kmsg.Request, shows func(R) bool) {
-	ctx, cancel := context.WithTimeout(c.ctx, settleTime)
+// awaitOnAllBrokers waits until every broker's response to req shows a change. Users' scripts rely on their next
+// command seeing the change: a JVM takes longer to start than metadata takes to propagate, but this program does not.
+func awaitOnAllBrokers[R kmsg.Response](c *call, req kmsg.Request, shows func(R) bool) {
+	ctx, cancel := context.WithTimeout(c.ctx, propagationTimeout)
 	defer cancel()
-	if _, err := c.toAny(ctx, 0); err != nil {
+	if err := c.loadCluster(ctx); err != nil {
 		return
 	}
 	for _, b := range c.cluster.Brokers {
@@ -140,7 +147,7 @@ func settle[R kmsg.Response](c *call, req kmsg.Request, shows func(R) bool) {
 	}
 }
 
-// awaitPropagation replaces settle for passwords, ACLs and quotas, which cannot be polled: no broker shows a new
+// awaitPropagation pauses after a change of passwords, ACLs and quotas, which cannot be polled: no broker shows a new
 // password, or shows ACLs to a user who has just lost access.
 func (c *call) awaitPropagation() { _ = retry.Sleep(c.ctx, 200*time.Millisecond) }
 

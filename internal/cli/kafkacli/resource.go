@@ -37,8 +37,8 @@ func (r resource) describeRequest() kmsg.Request {
 	return &kmsg.DescribeConfigsRequest{Version: 4, IncludeSynonyms: true, Resources: []kmsg.DescribeConfigsRequestResource{{ResourceType: r.kind, ResourceName: r.name}}}
 }
 
-// isOwn reports whether an entry was set for this very resource.
-func (r resource) isOwn(e configEntry) bool {
+// isOverride reports whether an entry was set for this very resource.
+func (r resource) isOverride(e configEntry) bool {
 	switch e.Source {
 	case kmsg.ConfigSourceDefaultConfig, kmsg.ConfigSourceStaticBrokerConfig:
 		return false
@@ -54,7 +54,7 @@ func (r resource) isOwn(e configEntry) bool {
 func (r resource) overrides(entries []configEntry, hidden map[string]string) map[string]string {
 	values := make(map[string]string)
 	for _, e := range entries {
-		if r.isOwn(e) {
+		if r.isOverride(e) {
 			values[e.Name] = orElse(e.Value, hidden[e.Name])
 		}
 	}
@@ -63,7 +63,7 @@ func (r resource) overrides(entries []configEntry, hidden map[string]string) map
 
 // describeResource returns all configurations of a resource, in the order of their names.
 func describeResource(c *call, res resource) (entries []configEntry, _ error) {
-	err := request(c, res.route(c.toAny), res.describeRequest(), func(r *kmsg.DescribeConfigsResponse) (err error) {
+	err := request(c, res.route(c.toAnyBroker), res.describeRequest(), func(r *kmsg.DescribeConfigsResponse) (err error) {
 		for _, r := range r.Resources {
 			entries, err = r.Configs, responseError(res.name, r.ErrorCode, r.ErrorMessage)
 		}
@@ -93,7 +93,7 @@ func alterResource(c *call, res resource, change configChange) error {
 		return err
 	}
 
-	settle(c, res.describeRequest(), func(r *kmsg.DescribeConfigsResponse) bool {
+	awaitOnAllBrokers(c, res.describeRequest(), func(r *kmsg.DescribeConfigsResponse) bool {
 		if len(r.Resources) == 0 || r.Resources[0].ErrorCode != 0 {
 			return true // polling this broker is of no use
 		}

@@ -16,16 +16,16 @@ import (
 // fileBytesMax bounds a file that a command reads whole.
 const fileBytesMax = 256 << 20
 
-// readText reads the file that a flag names, whatever its byte-order mark and line ends are.
-func (f *flags) readText(name string) (string, error) {
-	file, err := os.Open(f.text(name))
+// readFlagFile reads the file that a flag names, whatever its byte-order mark and line ends are.
+func (f *flags) readFlagFile(name string) (string, error) {
+	file, err := os.Open(f.flagText(name))
 	if err != nil {
-		return "", usagef("%s: %v", f.typed(name), err)
+		return "", usagef("%s: %v", f.flagAsTyped(name), err)
 	}
 	defer file.Close()
 	text, err := properties.ReadText(file, fileBytesMax)
 	if err != nil {
-		return "", usagef("%s %s: %v", f.typed(name), f.text(name), err)
+		return "", usagef("%s %s: %v", f.flagAsTyped(name), f.flagText(name), err)
 	}
 	return text, nil
 }
@@ -33,40 +33,40 @@ func (f *flags) readText(name string) (string, error) {
 // settings are properties from a file and from flags. The accessors return a default for a bad value, and keep the
 // first error in err.
 type settings struct {
-	values map[string]string
-	places map[string]string // where each was given: file and line, or flag
-	err    error
+	values  map[string]string
+	givenAt map[string]string // where each was given: file and line, or flag
+	err     error
 }
 
 // readSettings reads the file that fileFlag names, and overrides it with the KEY=VALUE pairs of pairFlag.
 func (f *flags) readSettings(fileFlag, pairFlag string) (*settings, error) {
-	s := &settings{values: make(map[string]string), places: make(map[string]string)}
-	if f.has(fileFlag) {
-		text, err := f.readText(fileFlag)
+	s := &settings{values: make(map[string]string), givenAt: make(map[string]string)}
+	if f.hasFlag(fileFlag) {
+		text, err := f.readFlagFile(fileFlag)
 		if err != nil {
 			return nil, err
 		}
 		all, err := properties.Parse(text)
 		if err != nil {
-			return nil, usagef("%s: %v", f.text(fileFlag), err)
+			return nil, usagef("%s: %v", f.flagText(fileFlag), err)
 		}
 		for _, p := range all {
-			s.set(p.Key, p.Value, fmt.Sprintf("%s:%d", f.text(fileFlag), p.Line))
+			s.set(p.Key, p.Value, fmt.Sprintf("%s:%d", f.flagText(fileFlag), p.Line))
 		}
 	}
-	for _, pair := range f.all(pairFlag) {
+	for _, pair := range f.flagValues(pairFlag) {
 		key, value, _ := strings.Cut(pair, "=")
-		s.set(key, value, f.typed(pairFlag))
+		s.set(key, value, f.flagAsTyped(pairFlag))
 	}
 	return s, nil
 }
 
-func (s *settings) set(key, value, place string) { s.values[key], s.places[key] = value, place }
+func (s *settings) set(key, value, place string) { s.values[key], s.givenAt[key] = value, place }
 
-func (s *settings) has(key string) bool { return s.places[key] != "" }
+func (s *settings) has(key string) bool { return s.givenAt[key] != "" }
 
-// raw returns a value without trimming it.
-func (s *settings) raw(key, otherwise string) string {
+// untrimmed returns a value without trimming it.
+func (s *settings) untrimmed(key, otherwise string) string {
 	if !s.has(key) {
 		return otherwise
 	}
@@ -74,13 +74,13 @@ func (s *settings) raw(key, otherwise string) string {
 }
 
 func (s *settings) text(key, otherwise string) string {
-	return strings.TrimSpace(s.raw(key, otherwise))
+	return strings.TrimSpace(s.untrimmed(key, otherwise))
 }
 
 // refuse records an error about the value of key, unless there is an earlier one.
 func (s *settings) refuse(key, why string) {
 	if s.err == nil {
-		s.err = usagef("%s: %s=%q %s", s.places[key], key, s.values[key], why)
+		s.err = usagef("%s: %s=%q %s", s.givenAt[key], key, s.values[key], why)
 	}
 }
 
@@ -104,11 +104,11 @@ func (s *settings) count(key string) int {
 func (s *settings) millis(key string) time.Duration { return milliseconds(int64(s.count(key))) }
 
 func (s *settings) boolean(key string, otherwise bool) bool {
-	return choice(s, key, strconv.FormatBool(otherwise), map[string]bool{"true": true, "false": false})
+	return enumSetting(s, key, strconv.FormatBool(otherwise), map[string]bool{"true": true, "false": false})
 }
 
-// choice reads one of several words, in any case.
-func choice[T any](s *settings, key, otherwise string, words map[string]T) T {
+// enumSetting reads one of several words, in any case.
+func enumSetting[T any](s *settings, key, otherwise string, words map[string]T) T {
 	v, known := words[strings.ToLower(s.text(key, otherwise))]
 	if !known {
 		s.refuse(key, "is none of "+strings.Join(slices.Sorted(maps.Keys(words)), ", "))

@@ -24,12 +24,12 @@ var shareGroupsTool = &tool{
 		{"delete-offsets", "", "delete the progress of a group without members in some topics"},
 		{"state", "[STATES]", "describe the state; with --list print states, and only groups in these"},
 	}, groupFlags),
-	failed: func(c *call, err error) int {
+	reportFailure: func(c *call, err error) int {
 		if _, refused := errors.AsType[scriptError](err); refused {
 			c.printError(err)
 			return 1
 		}
-		c.printf("\nError: Executing share group command failed due to %s\n", exception(err))
+		c.printf("\nError: Executing share group command failed due to %s\n", javaExceptionText(err))
 		return 0 // Kafka's script exits with 0 here too
 	},
 }
@@ -38,7 +38,7 @@ func shareGroups(c *call) error {
 	if err := cmp.Or(c.exactlyOneOf("list", "describe", "delete", "reset-offsets", "delete-offsets"), checkGroupsFlags(c.flags)); err != nil {
 		return err
 	}
-	c.release = kafka4 // older releases have no such script
+	c.outputRelease = kafka4 // older releases have no such script
 	if err := c.connect(adminClientID); err != nil {
 		return err
 	}
@@ -54,18 +54,18 @@ func shareGroups(c *call) error {
 		names = append(names, g.Group)
 	}
 
-	chosen := slices.Compact(slices.Sorted(slices.Values(c.all("group"))))
-	if c.has("all-groups") {
+	chosen := slices.Compact(slices.Sorted(slices.Values(c.flagValues("group"))))
+	if c.hasFlag("all-groups") {
 		chosen = names
 	}
 	switch {
-	case c.has("list"):
+	case c.hasFlag("list"):
 		return listGroups(c, all)
-	case c.has("describe"):
+	case c.hasFlag("describe"):
 		return describeShareGroups(c, chosen)
-	case c.has("reset-offsets"):
+	case c.hasFlag("reset-offsets"):
 		return resetOffsets(c, chosen, shareOffsets{})
-	case c.has("delete-offsets"):
+	case c.hasFlag("delete-offsets"):
 		return deleteShareOffsets(c, chosen[0])
 	}
 
@@ -117,7 +117,7 @@ func describeShareGroups(c *call, names []string) error {
 	for i, name := range names {
 		c.setActivity("describing group %d of %d", i+1, len(names))
 		g, owner, err := readShareGroup(c, name)
-		if errors.Is(err, mq.ErrGroupIDNotFound) && c.has("all-groups") { // deleted meanwhile
+		if errors.Is(err, mq.ErrGroupIDNotFound) && c.hasFlag("all-groups") { // deleted meanwhile
 			continue
 		}
 		if err != nil {
@@ -127,14 +127,14 @@ func describeShareGroups(c *call, names []string) error {
 			c.warnf("\nShare group '%s' has no active members.\n", name)
 		}
 		switch {
-		case c.has("members"):
+		case c.hasFlag("members"):
 			printShareMembers(c, g)
-		case c.has("state"):
-			addJSONRow(c, groupRow{name, g.GroupState, "share", &owner.found.NodeID, new(len(g.Members))})
-			where := fmt.Sprintf("%s:%d  (%d)", owner.found.Host, owner.found.Port, owner.found.NodeID)
+		case c.hasFlag("state"):
+			addJSONRow(c, groupRow{name, g.GroupState, "share", &owner.lastResponse.NodeID, new(len(g.Members))})
+			where := fmt.Sprintf("%s:%d  (%d)", owner.lastResponse.Host, owner.lastResponse.Port, owner.lastResponse.NodeID)
 			row := []string{name, where, g.GroupState, numberCell(g.GroupEpoch), numberCell(g.AssignmentEpoch), fmt.Sprint(len(g.Members))}
 			c.printf("\n%s", table([][]string{row}, autoCol("GROUP", 15), autoCol("COORDINATOR (ID)", 25), col("STATE", 15),
-				col("GROUP-EPOCH", 12).when(c.has("verbose")), col("ASSIGNMENT-EPOCH", 17).when(c.has("verbose")), col("#MEMBERS", 0)))
+				col("GROUP-EPOCH", 12).shownIf(c.hasFlag("verbose")), col("ASSIGNMENT-EPOCH", 17).shownIf(c.hasFlag("verbose")), col("#MEMBERS", 0)))
 		default:
 			if err := printShareLag(c, name); err != nil {
 				return err
@@ -157,7 +157,7 @@ func printShareMembers(c *call, g kmsg.ShareGroupDescribeResponseGroup) {
 	}
 	if len(rows) > 0 {
 		c.printf("\n%s", table(rows, autoCol("GROUP", 15), autoCol("CONSUMER-ID", 15), autoCol("HOST", 15), autoCol("CLIENT-ID", 15),
-			col("#PARTITIONS", 12), col("MEMBER-EPOCH", 13).when(c.has("verbose")), col("ASSIGNMENT", 0)))
+			col("#PARTITIONS", 12), col("MEMBER-EPOCH", 13).shownIf(c.hasFlag("verbose")), col("ASSIGNMENT", 0)))
 	}
 }
 
@@ -177,7 +177,7 @@ func printShareLag(c *call, name string) error {
 		return nil
 	}
 	c.printf("\n%s", table(rows, autoCol("GROUP", 15), autoCol("TOPIC", 15), col("PARTITION", 10),
-		col("LEADER-EPOCH", 13).when(c.has("verbose")), col("START-OFFSET", 13), col("LAG", 0)))
+		col("LEADER-EPOCH", 13).shownIf(c.hasFlag("verbose")), col("START-OFFSET", 13), col("LAG", 0)))
 	return nil
 }
 
@@ -224,7 +224,7 @@ func (shareOffsets) write(c *call, name string, targets offsets) error {
 
 func deleteShareOffsets(c *call, name string) error {
 	req := &kmsg.DeleteShareGroupOffsetsRequest{GroupID: name}
-	for _, topic := range slices.Compact(slices.Sorted(slices.Values(c.all("topic")))) {
+	for _, topic := range slices.Compact(slices.Sorted(slices.Values(c.flagValues("topic")))) {
 		if strings.Contains(topic, ":") {
 			return usagef("--topic %s: a share group's offsets are deleted for whole topics", topic)
 		}
@@ -246,7 +246,7 @@ func deleteShareOffsets(c *call, name string) error {
 	for _, topic := range slices.Sorted(maps.Keys(results)) {
 		status := "Successful"
 		if results[topic] != nil {
-			status = "Error: " + message(results[topic])
+			status = "Error: " + errorMessage(results[topic])
 		}
 		rows = append(rows, []string{topic, status})
 	}

@@ -27,9 +27,9 @@ type tool struct {
 	verbs  []verb // if there are any, the command line names one, and the call has it as a flag
 	flags  []flag
 	run    func(*call) error
-	// failed prints an error on standard output, for the scripts that do so, and returns the exit status. If it is nil,
-	// errors go to standard error and the status is 1.
-	failed func(*call, error) int
+	// reportFailure prints an error on standard output, for the scripts that do so, and returns the exit status. If it
+	// is nil, errors go to standard error and the status is 1.
+	reportFailure func(*call, error) int
 }
 
 // scripts are the tools that replace one of Kafka's scripts.
@@ -39,7 +39,7 @@ var scripts = []*tool{
 	shareGroupsTool, consoleShareConsumerTool, perfShareConsumerTool, allGroupsTool, transactionsTool, clusterTool,
 }
 
-// find is [Find] for the tool itself.
+// find returns the tool with a command's name or a script's name, or nil.
 func find(name string) *tool {
 	for _, t := range []*tool{copyTool, backupTool, restoreTool} { // Kafka has no such scripts
 		if name == t.name {
@@ -81,9 +81,10 @@ var releaseNames = []string{kafka2: "2.7", kafka3: "3.9", kafka4: "4.4"}
 // releaseVariable is the environment variable that chooses the release.
 const releaseVariable = "VIVARIUM_KAFKA_OUTPUT"
 
-// ifAtLeast returns newer if the command imitates the output of Kafka's release r or a later one, and older otherwise.
-func ifAtLeast[T any](c *call, r release, newer, older T) T {
-	if c.release >= r {
+// ifReleaseAtLeast returns newer if the command imitates the output of Kafka's release r or a later one, and older
+// otherwise.
+func ifReleaseAtLeast[T any](c *call, r release, newer, older T) T {
+	if c.outputRelease >= r {
 		return newer
 	}
 	return older
@@ -93,12 +94,12 @@ func ifAtLeast[T any](c *call, r release, newer, older T) T {
 type call struct {
 	*flags
 	*screen
-	ctx     context.Context
-	tool    *tool
-	env     environment
-	release release
+	ctx           context.Context
+	tool          *tool
+	env           environment
+	outputRelease release
 
-	props           *settings // of the client
+	clientProps     *settings // of the client
 	client          *mq.Client
 	cluster         mq.ClusterInfo // cached; empty until the first request
 	zookeeper       *zk.Client
@@ -106,12 +107,12 @@ type call struct {
 	znodesHidden    bool               // the brokers' znodes are not world-readable
 	timeout         time.Duration      // of one step
 	endStep         context.CancelFunc // cancels the last step
-	rows            []json.RawMessage  // of --json
+	jsonRows        []json.RawMessage  // of --json
 }
 
 // exec runs the command and returns its exit status.
 func (t *tool) exec(ctx context.Context, args []string, env environment) int {
-	c := &call{ctx: ctx, tool: t, env: env, screen: newScreen(env.stdout, env.stderr), release: kafka4, timeout: time.Minute, endStep: func() {}}
+	c := &call{ctx: ctx, tool: t, env: env, screen: newScreen(env.stdout, env.stderr), outputRelease: kafka4, timeout: time.Minute, endStep: func() {}}
 	defer c.close()
 	err := c.start(args)
 
@@ -126,15 +127,15 @@ func (t *tool) exec(ctx context.Context, args []string, env environment) int {
 	case err == nil:
 		return 0
 	case errors.Is(err, errHelp):
-		c.warnf("%s", formatted(t.help()))
-		if c.has("help") && !env.asScript {
+		c.warnf("%s", escapedText(t.help()))
+		if c.hasFlag("help") && !env.asScript {
 			return 0
 		}
-		return 1 // as the scripts
+		return 1 // Kafka's scripts exit with 1 after their help
 	case misused:
 		err = fmt.Errorf("%w; --help lists the flags", err)
-	case t.failed != nil && !c.muted:
-		return t.failed(c, err)
+	case t.reportFailure != nil && !c.muted:
+		return t.reportFailure(c, err)
 	}
 	c.printError(err)
 	return 1
@@ -147,16 +148,16 @@ func (c *call) start(args []string) (err error) {
 		return err
 	}
 	if name := c.env.getenv(releaseVariable); name != "" {
-		if c.release = release(slices.Index(releaseNames, name)); c.release < 0 {
+		if c.outputRelease = release(slices.Index(releaseNames, name)); c.outputRelease < 0 {
 			return usagef("%s is %q, which is none of %s", releaseVariable, name, strings.Join(releaseNames, ", "))
 		}
 	}
 
 	switch {
-	case len(args) == 0 || c.has("help"):
+	case len(args) == 0 || c.hasFlag("help"):
 		return errHelp
-	case c.has("version"):
-		c.printf("%s.0 (vivarium)\n", releaseNames[c.release])
+	case c.hasFlag("version"):
+		c.printf("%s.0 (vivarium)\n", releaseNames[c.outputRelease])
 		return nil
 	}
 
@@ -166,13 +167,13 @@ func (c *call) start(args []string) (err error) {
 		}
 	}
 
-	for _, word := range c.stray {
+	for _, word := range c.strayWords {
 		c.printError(fmt.Errorf("%q belongs to no flag and is ignored", word)) // the scripts ignore it silently
 	}
-	if c.props, err = c.clientSettings(); err != nil {
+	if c.clientProps, err = c.clientSettings(); err != nil {
 		return err
 	}
-	if c.has("json") {
+	if c.hasFlag("json") {
 		return c.runForJSON()
 	}
 	return c.tool.run(c)

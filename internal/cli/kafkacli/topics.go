@@ -42,8 +42,8 @@ var topicsTool = &tool{
 		{"disable-rack-aware", "", noEffect},
 		{"force", "", noEffect},
 	},
-	failed: func(c *call, err error) int {
-		c.printf("Error while executing topic command : %s\n", message(err))
+	reportFailure: func(c *call, err error) int {
+		c.printf("Error while executing topic command : %s\n", errorMessage(err))
 		return 1
 	},
 }
@@ -55,42 +55,42 @@ func checkTopicsFlags(f *flags) error {
 	err := cmp.Or(
 		f.exactlyOneOf("create", "list", "describe", "alter", "delete"),
 		f.exactlyOneOf("bootstrap-server", "zookeeper"),
-		f.needs("create alter delete", "topic"),
-		f.needs("config partitions replica-assignment", "create", "alter"),
-		f.needs("replication-factor if-not-exists", "create"),
-		f.needs("topic-id topics-with-overrides "+strings.Join(healthFilterFlags, " "), "describe"),
-		f.needs("if-exists", "alter", "delete", "describe"),
-		f.needs("if-exists", "topic", "topic-id"),
-		f.needs("exclude-internal json", "list", "describe"),
-		f.needs("delete-config", "alter"),
+		f.needsAnyOf("create alter delete", "topic"),
+		f.needsAnyOf("config partitions replica-assignment", "create", "alter"),
+		f.needsAnyOf("replication-factor if-not-exists", "create"),
+		f.needsAnyOf("topic-id topics-with-overrides "+strings.Join(healthFilterFlags, " "), "describe"),
+		f.needsAnyOf("if-exists", "alter", "delete", "describe"),
+		f.needsAnyOf("if-exists", "topic", "topic-id"),
+		f.needsAnyOf("exclude-internal json", "list", "describe"),
+		f.needsAnyOf("delete-config", "alter"),
 		f.excludes("topics-with-overrides", healthFilterFlags...),
 		f.excludes("zookeeper", "topic-id", "under-min-isr-partitions", "at-min-isr-partitions"),
 		f.atLeast(1, "partition-size-limit-per-response"),
 	)
 	switch {
-	case f.has("create"):
+	case f.hasFlag("create"):
 		return cmp.Or(err, f.excludes("replica-assignment", "partitions", "replication-factor"))
-	case f.has("zookeeper"):
-		return cmp.Or(err, f.needs("alter", "partitions", "config", "delete-config"))
+	case f.hasFlag("zookeeper"):
+		return cmp.Or(err, f.needsAnyOf("alter", "partitions", "config", "delete-config"))
 	}
-	return cmp.Or(err, f.needs("config delete-config", "zookeeper"), f.needs("alter", "partitions"))
+	return cmp.Or(err, f.needsAnyOf("config delete-config", "zookeeper"), f.needsAnyOf("alter", "partitions"))
 }
 
 // topics reads from ZooKeeper if it is given, which works while brokers are down. Changes are always made by brokers,
 // which check them.
 func topics(c *call) error {
 	err := checkTopicsFlags(c.flags)
-	if err == nil && c.has("zookeeper") {
-		c.release = kafka2
-		err = c.connectZookeeper(c.text("zookeeper"))
+	if err == nil && c.hasFlag("zookeeper") {
+		c.outputRelease = kafka2
+		err = c.connectZookeeper(c.flagText("zookeeper"))
 	}
-	if err == nil && (c.zookeeper == nil || !c.has("list", "describe")) {
+	if err == nil && (c.zookeeper == nil || !c.hasFlag("list", "describe")) {
 		err = c.connect(adminClientID)
 	}
 	if err != nil {
 		return err
 	}
-	if c.has("create") {
+	if c.hasFlag("create") {
 		return createTopic(c)
 	}
 
@@ -98,21 +98,21 @@ func topics(c *call) error {
 	switch {
 	case err != nil:
 		return err
-	case c.has("list"):
+	case c.hasFlag("list"):
 		listTopics(c, chosen)
 		return nil
-	case len(chosen) == 0 && !c.has("if-exists") && byTopicID(c):
-		return scriptErrorf("TopicId '%s' does not exist as expected", c.text("topic-id"))
-	case len(chosen) == 0 && !c.has("if-exists") && c.text("topic") != "":
-		if c.release == kafka3 {
-			return scriptErrorf("Topic 'Optional[%s]' does not exist as expected", c.text("topic"))
+	case len(chosen) == 0 && !c.hasFlag("if-exists") && byTopicID(c):
+		return scriptErrorf("TopicId '%s' does not exist as expected", c.flagText("topic-id"))
+	case len(chosen) == 0 && !c.hasFlag("if-exists") && c.flagText("topic") != "":
+		if c.outputRelease == kafka3 {
+			return scriptErrorf("Topic 'Optional[%s]' does not exist as expected", c.flagText("topic"))
 		}
-		return scriptErrorf("Topic '%s' does not exist as expected", c.text("topic"))
+		return scriptErrorf("Topic '%s' does not exist as expected", c.flagText("topic"))
 	case len(chosen) == 0:
 		return nil
-	case c.has("describe"):
+	case c.hasFlag("describe"):
 		return describeTopics(c, chosen)
-	case c.has("alter"):
+	case c.hasFlag("alter"):
 		return alterTopics(c, chosen)
 	}
 	return deleteTopics(c, chosen)
@@ -128,23 +128,26 @@ type topic struct {
 
 func uuidText(id [16]byte) string { return base64.RawURLEncoding.EncodeToString(id[:]) }
 
-func byTopicID(c *call) bool { return c.has("topic-id") && c.text("topic-id") != uuidText([16]byte{}) }
+// byTopicID reports whether --topic-id chooses the topic. The id of all zeros means none.
+func byTopicID(c *call) bool {
+	return c.hasFlag("topic-id") && c.flagText("topic-id") != uuidText([16]byte{})
+}
 
 // chooseTopics returns the topics that the flags mean, in the order of their names.
 func chooseTopics(c *call) ([]*topic, error) {
-	pattern, err := topicPattern(c.text("topic"))
+	pattern, err := topicPattern(c.flagText("topic"))
 	if err != nil {
 		return nil, err
 	}
 	all, err := allTopics(c)
 	return slices.DeleteFunc(all, func(t *topic) bool {
 		switch {
-		case t.Internal && c.has("exclude-internal"):
+		case t.Internal && c.hasFlag("exclude-internal"):
 			return true
 		case byTopicID(c):
-			return uuidText(t.ID) != c.text("topic-id")
+			return uuidText(t.ID) != c.flagText("topic-id")
 		}
-		return c.has("topic") && !pattern.MatchString(t.Name)
+		return c.hasFlag("topic") && !pattern.MatchString(t.Name)
 	}), err
 }
 
@@ -157,11 +160,11 @@ func allTopics(c *call) (all []*topic, _ error) {
 		return all, err
 	}
 
-	marked, err := c.children("/admin/delete_topics")
+	marked, err := c.znodeChildren("/admin/delete_topics")
 	if err != nil {
 		return nil, err
 	}
-	names, err := c.children("/brokers/topics")
+	names, err := c.znodeChildren("/brokers/topics")
 	for _, name := range names {
 		internal := name == "__consumer_offsets" || name == "__transaction_state" || name == "__share_group_state"
 		all = append(all, &topic{TopicInfo: mq.TopicInfo{Name: name, Internal: internal}, markedForDeletion: slices.Contains(marked, name)})
@@ -205,7 +208,7 @@ func parseAssignment(text string) (all [][]int32, _ error) {
 // topicFlags reads --config and --replica-assignment.
 func topicFlags(c *call) (configs map[string]string, assignment [][]int32, err error) {
 	configs = make(map[string]string)
-	for _, pair := range c.all("config") {
+	for _, pair := range c.flagValues("config") {
 		key, value, ok := strings.Cut(pair, "=")
 		if !ok {
 			c.printError(usagef("--config %q has no =", pair))
@@ -213,12 +216,12 @@ func topicFlags(c *call) (configs map[string]string, assignment [][]int32, err e
 		}
 		configs[strings.TrimSpace(key)] = strings.TrimSpace(value)
 	}
-	assignment, err = parseAssignment(c.text("replica-assignment"))
+	assignment, err = parseAssignment(c.flagText("replica-assignment"))
 	return configs, assignment, err
 }
 
-// brokerMillis is how long a broker may work on a request.
-func (c *call) brokerMillis() int32 { return int32(c.timeout.Milliseconds() / 2) }
+// brokerTimeoutMillis is how long a broker may work on a request.
+func (c *call) brokerTimeoutMillis() int32 { return int32(c.timeout.Milliseconds() / 2) }
 
 func createTopic(c *call) error {
 	configs, assignment, err := topicFlags(c)
@@ -226,19 +229,19 @@ func createTopic(c *call) error {
 		return err
 	}
 
-	name := c.text("topic")
+	name := c.flagText("topic")
 	if strings.ContainsAny(name, "._") {
 		c.printf("WARNING: Due to limitations in metric names, topics with a period ('.') or underscore ('_') could collide. To avoid issues it is best to use either, but not both.\n")
 	}
 
-	if n := c.number("replication-factor", 1); n < 1 || n > math.MaxInt16 {
+	if n := c.flagNumber("replication-factor", 1); n < 1 || n > math.MaxInt16 {
 		return scriptError("The replication factor must be between 1 and 32767 inclusive")
 	}
-	if c.number("partitions", 1) < 1 {
+	if c.flagNumber("partitions", 1) < 1 {
 		return scriptError("The partitions must be greater than 0")
 	}
 
-	t := kmsg.CreateTopicsRequestTopic{Topic: name, NumPartitions: int32(c.number("partitions", -1)), ReplicationFactor: int16(c.number("replication-factor", -1))}
+	t := kmsg.CreateTopicsRequestTopic{Topic: name, NumPartitions: int32(c.flagNumber("partitions", -1)), ReplicationFactor: int16(c.flagNumber("replication-factor", -1))}
 	for i, ids := range assignment {
 		t.ReplicaAssignment = append(t.ReplicaAssignment, kmsg.CreateTopicsRequestTopicReplicaAssignment{Partition: int32(i), Replicas: ids})
 	}
@@ -248,18 +251,18 @@ func createTopic(c *call) error {
 	}
 
 	c.setActivity("creating topic %s", name)
-	req := &kmsg.CreateTopicsRequest{Version: 6, Topics: []kmsg.CreateTopicsRequestTopic{t}, TimeoutMillis: c.brokerMillis()}
+	req := &kmsg.CreateTopicsRequest{Version: 6, Topics: []kmsg.CreateTopicsRequestTopic{t}, TimeoutMillis: c.brokerTimeoutMillis()}
 	err = request(c, c.toController, req, func(r *kmsg.CreateTopicsResponse) (err error) {
 		for _, t := range r.Topics {
 			err = cmp.Or(err, responseError(name, t.ErrorCode, t.ErrorMessage))
 		}
 		return err
 	})
-	if errors.Is(err, mq.ErrTopicAlreadyExists) && c.has("if-not-exists") {
+	if errors.Is(err, mq.ErrTopicAlreadyExists) && c.hasFlag("if-not-exists") {
 		return nil
 	}
 	if err == nil {
-		settleTopic(c, name, func(withLeader int) bool { return withLeader >= max(int(t.NumPartitions), len(assignment), 1) })
+		awaitTopicLeaders(c, name, func(withLeader int) bool { return withLeader >= max(int(t.NumPartitions), len(assignment), 1) })
 		c.printf("Created topic %s.\n", name)
 	}
 	return err
@@ -269,9 +272,9 @@ func metadataRequest(name string) *kmsg.MetadataRequest {
 	return &kmsg.MetadataRequest{Version: 9, Topics: []kmsg.MetadataRequestTopic{{Topic: &name}}}
 }
 
-// settleTopic polls each broker until done accepts its count of the topic's partitions that have a leader.
-func settleTopic(c *call, name string, done func(withLeader int) bool) {
-	settle(c, metadataRequest(name), func(r *kmsg.MetadataResponse) bool {
+// awaitTopicLeaders polls each broker until done accepts its count of the topic's partitions that have a leader.
+func awaitTopicLeaders(c *call, name string, done func(withLeader int) bool) {
+	awaitOnAllBrokers(c, metadataRequest(name), func(r *kmsg.MetadataResponse) bool {
 		withLeader := 0
 		for _, t := range r.Topics {
 			withLeader += len(slices.DeleteFunc(t.Partitions, func(p kmsg.MetadataResponseTopicPartition) bool { return p.Leader < 0 }))
@@ -289,15 +292,15 @@ func alterTopics(c *call, chosen []*topic) error {
 	var failed error // the first topic that failed; the others are still changed
 	for i, t := range chosen {
 		c.setActivity("changing topic %d of %d", i+1, len(chosen))
-		if c.has("config", "delete-config") {
+		if c.hasFlag("config", "delete-config") {
 			c.printf("WARNING: Altering topic configuration from this script has been deprecated and may be removed in future releases.\n" +
 				"         Going forward, please use kafka-configs.sh for this functionality\n")
-			if err := alterResource(c, resource{kmsg.ConfigResourceTypeTopic, t.Name}, configChange{configs, c.all("delete-config")}); err != nil {
+			if err := alterResource(c, resource{kmsg.ConfigResourceTypeTopic, t.Name}, configChange{configs, c.flagValues("delete-config")}); err != nil {
 				return err
 			}
 			c.printf("Updated config for topic %s.\n", t.Name)
 		}
-		if c.has("partitions") {
+		if c.hasFlag("partitions") {
 			failed = cmp.Or(failed, addPartitions(c, t, assignment))
 		}
 	}
@@ -312,7 +315,7 @@ func addPartitions(c *call, t *topic, assignment [][]int32) error {
 		c.printf("WARNING: If partitions are increased for a topic that has a key, the partition logic or ordering of the messages will be affected\n")
 	}
 
-	more := kmsg.CreatePartitionsRequestTopic{Topic: t.Name, Count: int32(c.number("partitions", 0))}
+	more := kmsg.CreatePartitionsRequestTopic{Topic: t.Name, Count: int32(c.flagNumber("partitions", 0))}
 	if len(assignment) > 0 && len(assignment) != int(more.Count) {
 		return usagef("--replica-assignment names %d partitions, and has to name all %d", len(assignment), more.Count)
 	}
@@ -320,7 +323,7 @@ func addPartitions(c *call, t *topic, assignment [][]int32) error {
 	for _, ids := range assignment[min(len(t.Partitions), len(assignment)):] {
 		more.Assignment = append(more.Assignment, kmsg.CreatePartitionsRequestTopicAssignment{Replicas: ids})
 	}
-	req := &kmsg.CreatePartitionsRequest{Version: 3, Topics: []kmsg.CreatePartitionsRequestTopic{more}, TimeoutMillis: c.brokerMillis()}
+	req := &kmsg.CreatePartitionsRequest{Version: 3, Topics: []kmsg.CreatePartitionsRequestTopic{more}, TimeoutMillis: c.brokerTimeoutMillis()}
 	err := request(c, c.toController, req, func(r *kmsg.CreatePartitionsResponse) (err error) {
 		for _, t := range r.Topics {
 			err = cmp.Or(err, responseError(t.Topic, t.ErrorCode, t.ErrorMessage))
@@ -331,7 +334,7 @@ func addPartitions(c *call, t *topic, assignment [][]int32) error {
 		return err
 	}
 
-	settleTopic(c, t.Name, func(withLeader int) bool { return withLeader >= int(more.Count) })
+	awaitTopicLeaders(c, t.Name, func(withLeader int) bool { return withLeader >= int(more.Count) })
 	if c.zookeeper != nil {
 		c.printf("Adding partitions succeeded!\n")
 	}
@@ -351,7 +354,7 @@ func deleteTopics(c *call, chosen []*topic) (failed error) {
 			failed = cmp.Or(failed, err)
 			continue
 		}
-		settleTopic(c, t.Name, func(withLeader int) bool { return withLeader == 0 })
+		awaitTopicLeaders(c, t.Name, func(withLeader int) bool { return withLeader == 0 })
 		if c.zookeeper != nil {
 			c.printf("Topic %s is marked for deletion.\nNote: This will have no impact if delete.topic.enable is not set to true.\n", t.Name)
 		}

@@ -63,7 +63,7 @@ func readTopicZnodes(c *call, t *topic) error {
 	var assigned struct{ Partitions map[int32][]int32 }
 	_, errConfig := c.readZnode("/config/topics/"+t.Name, &config)
 	_, errTopic := c.readZnode("/brokers/topics/"+t.Name, &assigned)
-	live, errLive := c.children("/brokers/ids")
+	live, errLive := c.znodeChildren("/brokers/ids")
 	if err := errors.Join(errConfig, errTopic, errLive); err != nil {
 		return err
 	}
@@ -86,11 +86,11 @@ func readTopicZnodes(c *call, t *topic) error {
 
 // reassignments returns the partitions that are being moved.
 func reassignments(c *call) (map[mq.TopicPartition]reassignment, error) {
-	if c.client == nil {
+	if c.client == nil { // the command reads only ZooKeeper
 		return nil, nil
 	}
 	moving := make(map[mq.TopicPartition]reassignment)
-	err := request(c, c.toController, &kmsg.ListPartitionReassignmentsRequest{TimeoutMillis: c.brokerMillis()}, func(r *kmsg.ListPartitionReassignmentsResponse) error {
+	err := request(c, c.toController, &kmsg.ListPartitionReassignmentsRequest{TimeoutMillis: c.brokerTimeoutMillis()}, func(r *kmsg.ListPartitionReassignmentsResponse) error {
 		for _, t := range r.Topics {
 			for _, p := range t.Partitions {
 				moving[mq.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = reassignment{p.AddingReplicas, p.RemovingReplicas}
@@ -115,22 +115,22 @@ func isUnsupported(err error) bool {
 }
 
 // eligibleLeaders returns each partition's columns Elr and LastKnownElr, the eligible leader replicas of KIP-966.
-func eligibleLeaders(c *call, t *topic) (map[int32]formatted, error) {
-	if c.release == kafka2 {
+func eligibleLeaders(c *call, t *topic) (map[int32]escapedText, error) {
+	if c.outputRelease == kafka2 {
 		return nil, nil
 	}
-	columns := make(map[int32]formatted)
+	columns := make(map[int32]escapedText)
 	for _, p := range t.Partitions {
 		columns[p.Partition] = "\tElr: N/A\tLastKnownElr: N/A"
 	}
 
 	req := &kmsg.DescribeTopicPartitionsRequest{
 		Topics:                 []kmsg.DescribeTopicPartitionsRequestTopic{{Topic: t.Name}},
-		ResponsePartitionLimit: int32(c.number("partition-size-limit-per-response", 2000)),
+		ResponsePartitionLimit: int32(c.flagNumber("partition-size-limit-per-response", 2000)),
 	}
 
 	for more := !byTopicID(c); more; {
-		err := request(c, c.toAny, req, func(r *kmsg.DescribeTopicPartitionsResponse) error {
+		err := request(c, c.toAnyBroker, req, func(r *kmsg.DescribeTopicPartitionsResponse) error {
 			for _, t := range r.Topics {
 				for _, p := range t.Partitions {
 					columns[p.Partition] = sprintf("\tElr: %s\tLastKnownElr: %s", joinIDs(p.EligibleLeaderReplicas), joinIDs(p.LastKnownELR))
@@ -152,20 +152,20 @@ func printTopic(c *call, t *topic, moving map[mq.TopicPartition]reassignment) er
 	factor := func(p mq.PartitionInfo) int {
 		return len(p.Replicas) - len(moving[mq.TopicPartition{Topic: t.Name, Partition: p.Partition}].adding)
 	}
-	var id, deletionMark formatted
+	var id, deletionMark escapedText
 	row := topicRow{Topic: t.Name, Internal: t.Internal, Configs: t.configs}
-	if t.ID != [16]byte{} && c.release > kafka2 {
+	if t.ID != [16]byte{} && c.outputRelease > kafka2 {
 		id, row.ID = sprintf("\tTopicId: %s", uuidText(t.ID)), uuidText(t.ID)
 	}
 
 	if t.markedForDeletion {
 		deletionMark = "\tMarkedForDeletion: true"
 	}
-	if !c.has(healthFilterFlags...) && (len(t.configs) > 0 || !c.has("topics-with-overrides")) {
+	if !c.hasFlag(healthFilterFlags...) && (len(t.configs) > 0 || !c.hasFlag("topics-with-overrides")) {
 		c.printf("Topic: %s%s\tPartitionCount: %d\tReplicationFactor: %d\tConfigs: %s%s\n", t.Name, id, len(t.Partitions), factor(t.Partitions[0]), joinPairs(t.configs, ","), deletionMark)
 	}
 
-	if c.has("topics-with-overrides") {
+	if c.hasFlag("topics-with-overrides") {
 		if len(t.configs) > 0 {
 			addJSONRow(c, row)
 		}
@@ -178,16 +178,16 @@ func printTopic(c *call, t *topic, moving map[mq.TopicPartition]reassignment) er
 	}
 
 	for _, p := range t.Partitions {
-		underReplicated := c.has("under-replicated-partitions") && len(p.ISR) < factor(p)
-		unavailable := c.has("unavailable-partitions") && (p.Leader < 0 || slices.Contains(p.Offline, p.Leader))
-		underMinISR := c.has("under-min-isr-partitions") && (p.Leader < 0 || len(p.ISR) < t.minISR)
-		atMinISR := c.has("at-min-isr-partitions") && len(p.ISR) == t.minISR
-		wanted := !c.has(healthFilterFlags...) || underReplicated || unavailable || underMinISR || atMinISR
+		underReplicated := c.hasFlag("under-replicated-partitions") && len(p.ISR) < factor(p)
+		unavailable := c.hasFlag("unavailable-partitions") && (p.Leader < 0 || slices.Contains(p.Offline, p.Leader))
+		underMinISR := c.hasFlag("under-min-isr-partitions") && (p.Leader < 0 || len(p.ISR) < t.minISR)
+		atMinISR := c.hasFlag("at-min-isr-partitions") && len(p.ISR) == t.minISR
+		wanted := !c.hasFlag(healthFilterFlags...) || underReplicated || unavailable || underMinISR || atMinISR
 		if !wanted {
 			continue
 		}
 		row.Partitions = append(row.Partitions, partitionRow{p.Partition, orNull(p.Leader), orEmpty(p.Replicas), orEmpty(p.ISR)})
-		leader, move := "none", formatted("")
+		leader, move := "none", escapedText("")
 		if p.Leader >= 0 {
 			leader = fmt.Sprint(p.Leader)
 		}

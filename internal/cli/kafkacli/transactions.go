@@ -43,41 +43,41 @@ var transactionsTool = &tool{
 
 func transactions(c *call) error {
 	err := cmp.Or(
-		c.needs("duration-filter transactional-id-pattern", "list"), c.needs("max-transaction-timeout", "find-hanging"),
-		c.needs("describe forceTerminateTransaction", "transactional-id"), c.needs("transactional-id", "describe", "forceTerminateTransaction"),
-		c.needs("describe-producers abort partition", "topic"), c.needs("describe-producers abort", "partition"),
-		c.needs("topic", "describe-producers", "abort", "find-hanging"), c.needs("broker-id", "describe-producers", "find-hanging"),
-		c.needs("find-hanging", "topic", "broker-id"), c.excludes("json", "abort", "forceTerminateTransaction"),
-		c.needs("abort", "start-offset", "producer-id"), c.needs("start-offset producer-id", "abort"), c.atMostOneOf("start-offset", "producer-id"),
-		c.needs("producer-id", "producer-epoch"), c.needs("producer-id", "coordinator-epoch"), c.needs("producer-epoch coordinator-epoch", "producer-id"),
+		c.needsAnyOf("duration-filter transactional-id-pattern", "list"), c.needsAnyOf("max-transaction-timeout", "find-hanging"),
+		c.needsAnyOf("describe forceTerminateTransaction", "transactional-id"), c.needsAnyOf("transactional-id", "describe", "forceTerminateTransaction"),
+		c.needsAnyOf("describe-producers abort partition", "topic"), c.needsAnyOf("describe-producers abort", "partition"),
+		c.needsAnyOf("topic", "describe-producers", "abort", "find-hanging"), c.needsAnyOf("broker-id", "describe-producers", "find-hanging"),
+		c.needsAnyOf("find-hanging", "topic", "broker-id"), c.excludes("json", "abort", "forceTerminateTransaction"),
+		c.needsAnyOf("abort", "start-offset", "producer-id"), c.needsAnyOf("start-offset producer-id", "abort"), c.atMostOneOf("start-offset", "producer-id"),
+		c.needsAnyOf("producer-id", "producer-epoch"), c.needsAnyOf("producer-id", "coordinator-epoch"), c.needsAnyOf("producer-epoch coordinator-epoch", "producer-id"),
 		c.atLeast(0, "partition", "producer-epoch", "max-transaction-timeout"),
 	)
-	if err == nil && c.number("producer-epoch", 0) > math.MaxInt16 {
-		err = usagef("--producer-epoch %s is more than %d", c.text("producer-epoch"), math.MaxInt16)
+	if err == nil && c.flagNumber("producer-epoch", 0) > math.MaxInt16 {
+		err = usagef("--producer-epoch %s is more than %d", c.flagText("producer-epoch"), math.MaxInt16)
 	}
 	if err == nil {
 		err = c.connect(adminClientID)
 	}
 
-	tp := mq.TopicPartition{Topic: c.text("topic"), Partition: int32(c.number("partition", 0))}
+	tp := mq.TopicPartition{Topic: c.flagText("topic"), Partition: int32(c.flagNumber("partition", 0))}
 	switch {
 	case err != nil:
 		return err
-	case c.has("list"):
+	case c.hasFlag("list"):
 		return listTransactions(c)
-	case c.has("describe"):
+	case c.hasFlag("describe"):
 		return printTransaction(c)
-	case c.has("describe-producers"):
+	case c.hasFlag("describe-producers"):
 		return printProducers(c, tp)
-	case c.has("find-hanging"):
+	case c.hasFlag("find-hanging"):
 		return findHanging(c)
-	case c.has("abort"):
+	case c.hasFlag("abort"):
 		return abortTransaction(c, tp)
 	}
 
-	// The remaining verb is forceTerminateTransaction.
-	id := c.text("transactional-id")
-	req := &kmsg.InitProducerIDRequest{Version: 4, TransactionalID: &id, TransactionTimeoutMillis: c.brokerMillis(), ProducerID: -1, ProducerEpoch: -1}
+	// The remaining verb is forceTerminateTransaction. A new producer epoch aborts the open transaction.
+	id := c.flagText("transactional-id")
+	req := &kmsg.InitProducerIDRequest{Version: 4, TransactionalID: &id, TransactionTimeoutMillis: c.brokerTimeoutMillis(), ProducerID: -1, ProducerEpoch: -1}
 	return request(c, transactionCoordinator(c, id).route, req, func(r *kmsg.InitProducerIDResponse) error { return responseError(id, r.ErrorCode, nil) })
 }
 
@@ -119,7 +119,7 @@ type transactionRow struct {
 
 // allTransactions sends req to every broker, and returns the transactions in the order of their ids.
 func allTransactions(c *call, req *kmsg.ListTransactionsRequest) (all []transactionRow, _ error) {
-	if _, err := c.toAny(c.stepContext(), 0); err != nil {
+	if err := c.loadCluster(c.stepContext()); err != nil {
 		return nil, err
 	}
 	for _, b := range c.cluster.Brokers {
@@ -144,8 +144,8 @@ func allTransactions(c *call, req *kmsg.ListTransactionsRequest) (all []transact
 }
 
 func listTransactions(c *call) error {
-	req := &kmsg.ListTransactionsRequest{DurationFilterMillis: c.number("duration-filter", -1)}
-	if pattern := c.text("transactional-id-pattern"); pattern != "" {
+	req := &kmsg.ListTransactionsRequest{DurationFilterMillis: c.flagNumber("duration-filter", -1)}
+	if pattern := c.flagText("transactional-id-pattern"); pattern != "" {
 		req.TransactionalIDPattern = &pattern
 	}
 	all, err := allTransactions(c, req)
@@ -173,14 +173,14 @@ func describeTransaction(c *call, id string) (row transactionRow, _ error) {
 		for _, topic := range t.Topics {
 			partitions = append(partitions, topicPartitions(topic.Topic, topic.Partitions)...)
 		}
-		row = transactionRow{id, owner.found.NodeID, t.ProducerID, t.State, &t.ProducerEpoch, t.TimeoutMillis, orNull(t.StartTimestamp), partitionNames(partitions)}
+		row = transactionRow{id, owner.lastResponse.NodeID, t.ProducerID, t.State, &t.ProducerEpoch, t.TimeoutMillis, orNull(t.StartTimestamp), partitionNames(partitions)}
 		return responseError(id, t.ErrorCode, nil)
 	})
 	return row, err
 }
 
 func printTransaction(c *call) error {
-	t, err := describeTransaction(c, c.text("transactional-id"))
+	t, err := describeTransaction(c, c.flagText("transactional-id"))
 	if err != nil {
 		return err
 	}
@@ -217,8 +217,8 @@ type producerRow struct {
 // producersOf returns a partition's producers, from --broker-id or else from its leader.
 func producersOf(c *call, tp mq.TopicPartition) (all []producerRow, _ error) {
 	to := c.toLeader(tp)
-	if c.has("broker-id") {
-		to = toBroker(int32(c.number("broker-id", -1)))
+	if c.hasFlag("broker-id") {
+		to = toBroker(int32(c.flagNumber("broker-id", -1)))
 	}
 	req := &kmsg.DescribeProducersRequest{Topics: []kmsg.DescribeProducersRequestTopic{{Topic: tp.Topic, Partitions: []int32{tp.Partition}}}}
 	err := request(c, to, req, func(r *kmsg.DescribeProducersResponse) error {
@@ -255,17 +255,17 @@ func printProducers(c *call, tp mq.TopicPartition) error {
 
 // searchedPartitions returns the partitions that --topic, --partition and --broker-id select.
 func searchedPartitions(c *call) (all []mq.TopicPartition, _ error) {
-	topics, err := c.client.Topics(c.stepContext(), c.all("topic")...)
+	topics, err := c.client.Topics(c.stepContext(), c.flagValues("topic")...)
 	for _, t := range topics {
 		for _, p := range t.Partitions {
-			hosted := !c.has("broker-id") || slices.Contains(p.Replicas, int32(c.number("broker-id", -1)))
-			if hosted && c.number("partition", int64(p.Partition)) == int64(p.Partition) {
+			hosted := !c.hasFlag("broker-id") || slices.Contains(p.Replicas, int32(c.flagNumber("broker-id", -1)))
+			if hosted && c.flagNumber("partition", int64(p.Partition)) == int64(p.Partition) {
 				all = append(all, mq.TopicPartition{Topic: t.Name, Partition: p.Partition})
 			}
 		}
 	}
-	if err == nil && len(all) == 0 && c.has("partition") {
-		err = responseError(c.text("topic")+"-"+c.text("partition"), mq.ErrUnknownTopicOrPartition.Code(), nil)
+	if err == nil && len(all) == 0 && c.hasFlag("partition") {
+		err = responseError(c.flagText("topic")+"-"+c.flagText("partition"), mq.ErrUnknownTopicOrPartition.Code(), nil)
 	}
 	return all, err
 }
@@ -298,7 +298,7 @@ func findHanging(c *call) error {
 		}
 		for _, p := range producers {
 			idle := time.Since(time.UnixMilli(p.LastMillis))
-			if p.StartOffset == nil || idle.Minutes() <= float64(c.number("max-transaction-timeout", 15)) {
+			if p.StartOffset == nil || idle.Minutes() <= float64(c.flagNumber("max-transaction-timeout", 15)) {
 				continue
 			}
 			if hanging, err := hangs(c, p); err != nil {
@@ -317,17 +317,17 @@ func findHanging(c *call) error {
 }
 
 func abortTransaction(c *call, tp mq.TopicPartition) error {
-	p := producerRow{ID: c.number("producer-id", -1), Epoch: int32(c.number("producer-epoch", 0)), CoordinatorEpoch: int32(c.number("coordinator-epoch", 0))}
-	if c.has("start-offset") {
+	p := producerRow{ID: c.flagNumber("producer-id", -1), Epoch: int32(c.flagNumber("producer-epoch", 0)), CoordinatorEpoch: int32(c.flagNumber("coordinator-epoch", 0))}
+	if c.hasFlag("start-offset") {
 		all, err := producersOf(c, tp)
 		if err != nil {
 			return err
 		}
 		i := slices.IndexFunc(all, func(p producerRow) bool {
-			return p.StartOffset != nil && *p.StartOffset == c.number("start-offset", -1)
+			return p.StartOffset != nil && *p.StartOffset == c.flagNumber("start-offset", -1)
 		})
 		if i < 0 {
-			return fmt.Errorf("no open transaction of %s starts at offset %s", partitionText(tp), c.text("start-offset"))
+			return fmt.Errorf("no open transaction of %s starts at offset %s", partitionText(tp), c.flagText("start-offset"))
 		}
 		p = all[i]
 	}

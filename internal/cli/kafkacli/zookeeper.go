@@ -17,8 +17,8 @@ import (
 // connectZookeeper sets c.zookeeper. As the scripts do, it logs in by the JAAS file that KAFKA_OPTS names.
 func (c *call) connectZookeeper(servers string) (err error) {
 	cfg := zk.ClientConfig{Servers: []string{servers}, Network: c.env.network}
-	if c.has("zk-tls-config-file") {
-		if cfg.TLS, err = zk.ClientTLSFromProperties(c.text("zk-tls-config-file")); err != nil {
+	if c.hasFlag("zk-tls-config-file") {
+		if cfg.TLS, err = zk.ClientTLSFromProperties(c.flagText("zk-tls-config-file")); err != nil {
 			return err
 		}
 	}
@@ -46,8 +46,8 @@ func (c *call) connectZookeeper(servers string) (err error) {
 
 func (c *call) javaOption(name string) string { return cmdline.JavaOption(c.env.getenv, name) }
 
-// children returns a znode's children in order; none if it is not there.
-func (c *call) children(path string) ([]string, error) {
+// znodeChildren returns a znode's children in order; none if it is not there.
+func (c *call) znodeChildren(path string) ([]string, error) {
 	names, _, err := c.zookeeper.Children(c.stepContext(), path)
 	if errors.Is(err, zk.ErrNoNode) {
 		return nil, nil
@@ -56,14 +56,14 @@ func (c *call) children(path string) ([]string, error) {
 	return names, err
 }
 
-// absent is the version of a znode that is not there.
-const absent = -1
+// absentVersion is the version of a znode that is not there.
+const absentVersion = -1
 
 // readZnode reads JSON into v, if there is any, and returns the znode's version.
 func (c *call) readZnode(path string, v any) (int32, error) {
 	data, stat, err := c.zookeeper.Get(c.stepContext(), path)
 	if errors.Is(err, zk.ErrNoNode) {
-		return absent, nil
+		return absentVersion, nil
 	}
 	if err == nil && len(data) > 0 {
 		if err = json.Unmarshal(data, v); err != nil {
@@ -81,15 +81,15 @@ type configZnode struct {
 
 // registeredAddrs returns for each live broker its first listener with the client's security protocol.
 func (c *call) registeredAddrs() (addrs []string, _ error) {
-	ids, err := c.children("/brokers/ids")
+	ids, err := c.znodeChildren("/brokers/ids")
 	if err != nil {
 		return nil, err
 	}
 	if len(ids) == 0 {
-		return nil, fmt.Errorf("no broker is registered at %s: are they running, and is the chroot that of their zookeeper.connect?", c.text("zookeeper"))
+		return nil, fmt.Errorf("no broker is registered at %s: are they running, and is the chroot that of their zookeeper.connect?", c.flagText("zookeeper"))
 	}
 
-	protocol := c.props.text("security.protocol", "PLAINTEXT")
+	protocol := c.clientProps.text("security.protocol", "PLAINTEXT")
 	for _, id := range ids {
 		var broker struct {
 			Endpoints []string
@@ -130,7 +130,7 @@ func updateZnode[V any](c *call, path string, notification changeNotification, e
 		}
 
 		keep, also, err := edit(&v)
-		if err != nil || (!keep && version == absent) {
+		if err != nil || (!keep && version == absentVersion) {
 			return err
 		}
 		if err := cmp.Or(c.makeParents(path), c.makeParents(notification.prefix)); err != nil {
@@ -138,9 +138,9 @@ func updateZnode[V any](c *call, path string, notification changeNotification, e
 		}
 
 		op := zk.SetOp(path, jsonOf(v), version)
-		if version == absent {
+		if version == absentVersion {
 			op = zk.CreateOp(path, jsonOf(v), zk.Persistent, c.znodeACL(path)...)
-		} else if below, _ := c.children(path); !keep && len(below) == 0 {
+		} else if below, _ := c.znodeChildren(path); !keep && len(below) == 0 {
 			op = zk.DeleteOp(path, version)
 		}
 

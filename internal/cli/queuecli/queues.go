@@ -20,7 +20,7 @@ import (
 
 // verb is an operation of "vivarium queues", such as list or purge.
 type verb struct {
-	name, words, about string // words is the synopsis of the arguments
+	name, synopsis, about string // synopsis shows the arguments
 	// flags are those that it takes besides commonFlags.
 	flags []string
 	run   func(*call) error
@@ -64,14 +64,14 @@ type call struct {
 	stdout io.Writer
 	warn   func(line string)
 	verb   verb
-	// words are the names of queues for list, and otherwise the references after cfg.Name.
-	words []string
+	// operands are the names of queues for list, and otherwise the references after the queue's name.
+	operands []string
 
 	server, commandConfig *string
 	timeout               time.Duration
 	json, all             bool
 	limit                 uint
-	cfg                   mq.QueueConfig
+	queueConfig           mq.QueueConfig
 }
 
 // Run runs the subcommand.
@@ -115,7 +115,7 @@ func run(ctx context.Context, network mq.Network, args []string, stdout, stderr 
 
 func (c *call) flags() *flag.FlagSet {
 	set := cmdline.NewFlags("queues")
-	cfg := &c.cfg
+	cfg := &c.queueConfig
 	c.server = cmdline.ServerFlag(set, "127.0.0.1:9092", "host:port[,host:port…] of Kafka brokers")
 	c.commandConfig = set.String("command-config", "", cmdline.CommandConfigUsage)
 	set.DurationVar(&c.timeout, "timeout", 5*time.Minute, "give up after this long")
@@ -176,7 +176,7 @@ func (c *call) parse(args []string, stderr io.Writer) error {
 	if errors.Is(err, flag.ErrHelp) {
 		fmt.Fprintln(stderr, "usage: vivarium queues [VERB [NAME]] [FLAGS]")
 		for _, v := range verbs {
-			fmt.Fprintf(stderr, "  %-30s %s\n", v.name+" "+v.words, v.about)
+			fmt.Fprintf(stderr, "  %-30s %s\n", v.name+" "+v.synopsis, v.about)
 		}
 		set.SetOutput(stderr)
 		set.PrintDefaults()
@@ -193,11 +193,11 @@ func (c *call) parse(args []string, stderr io.Writer) error {
 		return usagef("queues has no verb %q; -h lists them", words[0])
 	}
 
-	c.verb, c.words = verbs[i], words[1:]
+	c.verb, c.operands = verbs[i], words[1:]
 	set.Visit(func(f *flag.Flag) {
 		if !slices.Contains(commonFlags, f.Name) && !slices.Contains(c.verb.flags, f.Name) {
 			err = usagef("queues %s takes no -%s", c.verb.name, f.Name)
-		} else if slices.Contains(topicFlags, f.Name) && c.cfg.Topic == "" {
+		} else if slices.Contains(topicFlags, f.Name) && c.queueConfig.Topic == "" {
 			err = usagef("-%s needs a -topic", f.Name)
 		}
 	})
@@ -205,24 +205,24 @@ func (c *call) parse(args []string, stderr io.Writer) error {
 		return err
 	}
 
-	lacksTopic := c.verb.name == "declare" && c.cfg.Topic == ""
-	needsRefs := c.verb.words == withRefs && !c.all
-	if len(c.words) == 0 || lacksTopic || (len(c.words) > 1) != needsRefs {
-		return usagef("queues %s %s", c.verb.name, c.verb.words)
+	lacksTopic := c.verb.name == "declare" && c.queueConfig.Topic == ""
+	needsRefs := c.verb.synopsis == withRefs && !c.all
+	if len(c.operands) == 0 || lacksTopic || (len(c.operands) > 1) != needsRefs {
+		return usagef("queues %s %s", c.verb.name, c.verb.synopsis)
 	}
-	c.cfg.Name, c.words = c.words[0], c.words[1:]
+	c.queueConfig.Name, c.operands = c.operands[0], c.operands[1:]
 	return nil
 }
 
 // onQueue makes a verb of a function that needs the named queue.
 func onQueue(do func(*call, *mq.Queue) error) func(*call) error {
 	return func(c *call) error {
-		if c.cfg.Topic == "" {
+		if c.queueConfig.Topic == "" {
 			if err := c.findQueue(); err != nil {
 				return err
 			}
 		}
-		q, err := c.client.NewQueue(c.cfg)
+		q, err := c.client.NewQueue(c.queueConfig)
 		if err != nil {
 			return usagef("%v", err)
 		}
@@ -233,15 +233,15 @@ func onQueue(do func(*call, *mq.Queue) error) func(*call) error {
 
 // findQueue asks the brokers for the queue's topics. It ignores an error that only made the message counts incomplete.
 func (c *call) findQueue() error {
-	infos, err := c.client.Queues(c.ctx, c.cfg.Name)
+	infos, err := c.client.Queues(c.ctx, c.queueConfig.Name)
 	switch {
 	case errors.Is(err, mq.ErrGroupIDNotFound):
-		return fmt.Errorf("there is no queue %q", c.cfg.Name)
+		return fmt.Errorf("there is no queue %q", c.queueConfig.Name)
 	case len(infos) == 0 || len(infos[0].Topics) == 0:
 		return fmt.Errorf("%w; name the queue's topic with -topic", cmp.Or(err, errors.New("the queue has read nothing yet")))
 	case len(infos[0].Topics) > 1 && c.verb.name == "redrive":
 		return fmt.Errorf("the queue reads %s; name the one that the letters go to with -topic and -dead-letters", strings.Join(infos[0].Topics, " and "))
 	}
-	c.cfg.Topic, c.cfg.Priorities, c.cfg.DeadLetters = infos[0].Topics[0], infos[0].Priorities, infos[0].DeadLetters
+	c.queueConfig.Topic, c.queueConfig.Priorities, c.queueConfig.DeadLetters = infos[0].Topics[0], infos[0].Priorities, infos[0].DeadLetters
 	return nil
 }

@@ -25,7 +25,7 @@ func (c *call) printDone(failure error, done string) error {
 	if failure != nil {
 		return failure
 	}
-	_, err := fmt.Fprintln(c.stdout, done, quoteIfNeeded(c.cfg.Name))
+	_, err := fmt.Fprintln(c.stdout, done, quoteIfNeeded(c.queueConfig.Name))
 	return err
 }
 
@@ -41,17 +41,17 @@ func (c *call) printCount(done string, n int64, failure error) error {
 // declare replaces the queue's declaration. It names each setting that this turns off, since its flag may only have
 // been forgotten.
 func (c *call) declare(q *mq.Queue) error {
-	before, _ := c.client.DescribeGroupConfigs(c.ctx, c.cfg.Name) // Declare reports a failure
+	before, _ := c.client.DescribeGroupConfigs(c.ctx, c.queueConfig.Name) // Declare reports a failure
 	if err := q.Declare(c.ctx); err != nil {
 		return err
 	}
 
 	omitted := map[string]bool{
-		"queue.filter":                 len(c.cfg.Filter.Subjects)+len(c.cfg.Filter.Headers) == 0,
-		"queue.order.by.key":           !c.cfg.OrderByKey,
-		"queue.durable.locks":          !c.cfg.DurableLocks,
-		"queue.duplicate.window.ms":    c.cfg.DuplicateWindow == 0,
-		"queue.duplicate.window.fixed": !c.cfg.DuplicateWindowFixed,
+		"queue.filter":                 len(c.queueConfig.Filter.Subjects)+len(c.queueConfig.Filter.Headers) == 0,
+		"queue.order.by.key":           !c.queueConfig.OrderByKey,
+		"queue.durable.locks":          !c.queueConfig.DurableLocks,
+		"queue.duplicate.window.ms":    c.queueConfig.DuplicateWindow == 0,
+		"queue.duplicate.window.fixed": !c.queueConfig.DuplicateWindowFixed,
 	}
 	for _, setting := range before {
 		wasOn := setting.Value != "" && setting.Value != "false" && setting.Value != "0"
@@ -79,7 +79,7 @@ func (c *call) delete(q *mq.Queue) error {
 // chosenRefs returns the message references on the command line or, with -all, the reference of every message in list.
 func (c *call) chosenRefs(list iter.Seq2[*mq.ListedMessage, error]) (refs []string, _ error) {
 	if !c.all {
-		return c.words, nil
+		return c.operands, nil
 	}
 	for m, err := range list {
 		if err != nil {
@@ -94,7 +94,7 @@ func (c *call) chosenRefs(list iter.Seq2[*mq.ListedMessage, error]) (refs []stri
 // command line changed no message.
 func (c *call) printChanged(done string, n int, failure error) error {
 	named := map[string]bool{}
-	for _, ref := range c.words {
+	for _, ref := range c.operands {
 		named[ref] = true
 	}
 	if err := c.printCount(done, int64(n), failure); err != nil || n >= len(named) {
@@ -117,26 +117,26 @@ func (c *call) retry(q *mq.Queue) error {
 		n, err := q.RetryAllNow(c.ctx)
 		return c.printCount("retried", int64(n), err)
 	}
-	n, err := q.RetryNow(c.ctx, c.words...)
+	n, err := q.RetryNow(c.ctx, c.operands...)
 	return c.printChanged("retried", n, err)
 }
 
 var errNoDeadLetters = errors.New("the queue has no topic for dead letters")
 
 func (c *call) redrive(q *mq.Queue) error {
-	if c.cfg.DeadLetters == "" {
+	if c.queueConfig.DeadLetters == "" {
 		return errNoDeadLetters
 	}
 	if c.all {
 		n, err := q.Redrive(c.ctx)
 		return c.printCount("redriven", int64(n), err)
 	}
-	n, err := q.RedriveLetters(c.ctx, c.words...)
+	n, err := q.RedriveLetters(c.ctx, c.operands...)
 	return c.printChanged("redriven", n, err)
 }
 
 func (c *call) drop(q *mq.Queue) error {
-	if c.cfg.DeadLetters == "" {
+	if c.queueConfig.DeadLetters == "" {
 		return errNoDeadLetters
 	}
 	refs, err := c.chosenRefs(q.DeadLetters(c.ctx))
@@ -170,7 +170,7 @@ type queueJSON struct {
 }
 
 func (c *call) list() error {
-	infos, failure := c.client.Queues(c.ctx, c.words...)
+	infos, failure := c.client.Queues(c.ctx, c.operands...)
 	if failure != nil && len(infos) == 0 {
 		return failure
 	}
@@ -326,7 +326,7 @@ func (c *call) delayed(q *mq.Queue) error {
 }
 
 func (c *call) dead(q *mq.Queue) error {
-	if c.cfg.DeadLetters == "" {
+	if c.queueConfig.DeadLetters == "" {
 		return errNoDeadLetters
 	}
 	return c.printMessages(q.DeadLetters(c.ctx), "GIVEN-UP\tDELIVERIES\tREASON", func(m *mq.ListedMessage) string {
@@ -371,6 +371,7 @@ func (c *call) printMessages(list iter.Seq2[*mq.ListedMessage, error], titles st
 	if !c.json {
 		return cmp.Or(err, table.Flush())
 	}
+	// If the list was empty, the opening bracket is still to be printed.
 	_, closing := fmt.Fprintln(c.stdout, strings.TrimPrefix(separator, ",")+"]")
 	return cmp.Or(err, closing)
 }

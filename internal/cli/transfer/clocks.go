@@ -35,7 +35,7 @@ func withoutClockHeaders(headers []mq.Header) []mq.Header {
 // they are recognized by a topic setting that Apache Kafka lacks.
 func (c *copier) stampsAppends(topic string) bool {
 	t := c.topics[topic]
-	return t != nil && t.current["queue.delete.finished"].Name != ""
+	return t != nil && t.targetSettings["queue.delete.finished"].Name != ""
 }
 
 func hasHeader(r *mq.Record, key string) bool {

@@ -17,7 +17,7 @@ import (
 type cursor struct {
 	c       *copier
 	side    string       // "source" or "target", for messages
-	reader  *reader      // nil: the span is empty
+	reader  *reader      // nil: the range is empty
 	to      int64        // the offset at which the range ends
 	records []*mq.Record // fetched, and not yet returned
 	err     error
@@ -25,14 +25,14 @@ type cursor struct {
 	skips func(*mq.Record) bool
 }
 
-func (c *copier) newCursor(cluster *mq.Client, p *partition, s span) *cursor {
+func (c *copier) newCursor(cluster *mq.Client, p *partition, s offsetRange) *cursor {
 	cur := &cursor{c: c, side: "target", to: s.to}
 	if cluster == c.Source {
 		cur.side = "source"
 	}
 
 	if s.from < s.to {
-		cur.reader, cur.err = newReader(cluster, map[mq.TopicPartition]span{p.TopicPartition: s})
+		cur.reader, cur.err = newReader(cluster, map[mq.TopicPartition]offsetRange{p.TopicPartition: s})
 	}
 	return cur
 }
@@ -65,12 +65,12 @@ func (cur *cursor) canRead() bool {
 
 // peek returns the next record without consuming it, or nil. It fetches more records if none is buffered.
 func (cur *cursor) peek(ctx context.Context) *mq.Record {
-	for passed := int64(1); len(cur.records) == 0 && cur.canRead(); {
+	for advanced := int64(1); len(cur.records) == 0 && cur.canRead(); {
 		tp, offset := cur.reader.nextUnread()
-		if passed > 0 {
+		if advanced > 0 {
 			cur.c.beginStep("reading %s at offset %d of the %s", tp, offset, cur.side)
 		}
-		if cur.records, passed, cur.err = cur.reader.read(ctx); cur.err != nil {
+		if cur.records, advanced, cur.err = cur.reader.read(ctx); cur.err != nil {
 			cur.err = fmt.Errorf("%s: %w", cur.side, cur.err)
 		}
 	}
@@ -90,8 +90,8 @@ func (cur *cursor) close() {
 type comparison struct {
 	*partition
 	from                     int64
-	sourceRange, targetRange span // the offsets that each cluster holds
-	compacted                bool // compaction may have removed any record from either side
+	sourceRange, targetRange offsetRange // the offsets that each cluster holds
+	compacted                bool        // compaction may have removed any record from either side
 }
 
 // progressEvery is how many records are compared between two reports.
@@ -101,28 +101,30 @@ const progressEvery = 4096
 func (c *copier) compare(ctx context.Context, p comparison) (equal int64, err error) {
 	first, _ := p.toTarget(p.sourceRange.from)
 	first = max(first, p.from, p.targetRange.from)
-	doneBefore := c.done
-	c.done += max(p.end-p.from, 0)
-	c.total = max(c.total, c.done)
-	if p.find(first) == len(p.runs) {
+	doneBefore := c.offsetsDone
+	c.offsetsDone += max(p.targetEnd-p.from, 0)
+	c.offsetsTotal = max(c.offsetsTotal, c.offsetsDone)
+	if p.runIndex(first) == len(p.runs) { // no copied record is left in both clusters
 		return 0, nil
 	}
 
-	originals := span{p.toSource(first), min(p.sourceEnd(), p.sourceRange.to)}
-	if c.readOnly && p.compacted && first <= p.runs[0].target { // records without a key may come before the first copy
+	originals := offsetRange{p.toSource(first), min(p.sourceEnd(), p.sourceRange.to)}
+	if c.verifyOnly && p.compacted && first <= p.runs[0].target { // records without a key may come before the first copy
 		originals.from = p.sourceRange.from
 	}
 
 	source := c.newCursor(c.Source, p.partition, originals)
 	defer source.close()
-	target := c.newCursor(c.Target, p.partition, span{first, p.end})
+	target := c.newCursor(c.Target, p.partition, offsetRange{first, p.targetEnd})
 	defer target.close()
 
+	// Two kinds of records have no copy: delayed messages that the target delivers itself, and records without a key in
+	// a compacted topic.
 	source.skips = func(r *mq.Record) bool {
 		if _, isMapped := p.toTarget(r.Offset); isMapped {
 			return false
 		}
-		return c.journal.handovers.of(p.TopicPartition).source.at[r.Offset] != nil || (c.readOnly && c.keyless(r))
+		return c.journal.handovers.inPartition(p.TopicPartition).source.deliveredAt[r.Offset] != nil || (c.verifyOnly && c.dropIfKeyless(r))
 	}
 
 	target.skips = func(r *mq.Record) bool { return !p.isCopy(r.Offset) }
@@ -130,7 +132,7 @@ func (c *copier) compare(ctx context.Context, p comparison) (equal int64, err er
 	original, copied := source.next(ctx), target.next(ctx)
 	readable := func() bool { return source.err == nil && target.err == nil }
 	for (original != nil || copied != nil) && readable() {
-		targetOffset, isMapped := p.end, false
+		targetOffset, isMapped := p.targetEnd, false
 		if original != nil {
 			targetOffset, isMapped = p.toTarget(original.Offset)
 		}
@@ -151,12 +153,12 @@ func (c *copier) compare(ctx context.Context, p comparison) (equal int64, err er
 			}
 			equal++
 			if equal%progressEvery == 0 {
-				c.Progress(doneBefore+targetOffset-p.from, c.total)
+				c.Progress(doneBefore+targetOffset-p.from, c.offsetsTotal)
 			}
 			original, copied = source.next(ctx), target.next(ctx)
 		}
 	}
-	c.Progress(c.done, c.total)
+	c.Progress(c.offsetsDone, c.offsetsTotal)
 	return equal, cmp.Or(source.err, target.err)
 }
 

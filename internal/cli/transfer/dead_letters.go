@@ -19,9 +19,9 @@ const (
 	headerDeadLetterSource = "__dlq.errors.topic"
 )
 
-// satisfies reports whether the actual value of the named topic setting is as good as the wanted one. The values must
-// be equal, except that the list of keyDeadLetterSources, which only grows, may be longer.
-func satisfies(name, actual, want string) bool {
+// settingSatisfies reports whether the actual value of the named topic setting is as good as the wanted one. The values
+// must be equal, except that the list of keyDeadLetterSources, which only grows, may be longer.
+func settingSatisfies(name, actual, want string) bool {
 	if name != keyDeadLetterSources {
 		return sameValue(actual, want)
 	}
@@ -39,17 +39,18 @@ func (c *copier) syncDeadLetterSources(ctx context.Context, records []*mq.Record
 			continue
 		}
 		t := c.topics[r.Topic]
-		if t.letterSources[string(origin)] || t.current[keyDeadLetterSources].Name == "" {
+		targetKnowsSetting := t.targetSettings[keyDeadLetterSources].Name != ""
+		if t.deadLetterOrigins[string(origin)] || !targetKnowsSetting {
 			continue
 		}
 
-		t.letterSources[string(origin)] = true
+		t.deadLetterOrigins[string(origin)] = true
 		settings, err := describeSettings(ctx, c.Source, t.Name)
 		if err != nil {
 			return inSource(err)
 		}
-		if want := settings[keyDeadLetterSources].Value; !satisfies(keyDeadLetterSources, t.current[keyDeadLetterSources].Value, want) {
-			if err := c.alter(ctx, t, mq.ConfigChange{Name: keyDeadLetterSources, Value: want}); err != nil {
+		if want := settings[keyDeadLetterSources].Value; !settingSatisfies(keyDeadLetterSources, t.targetSettings[keyDeadLetterSources].Value, want) {
+			if err := c.alterSetting(ctx, t, mq.ConfigChange{Name: keyDeadLetterSources, Value: want}); err != nil {
 				return inTarget(err)
 			}
 		}

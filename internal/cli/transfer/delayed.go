@@ -37,16 +37,16 @@ const (
 
 // delays is what a run knows of the two clusters' delayed messages.
 type delays struct {
-	// noDelays is set if the target does not support delayed messages.
-	noDelays  bool
-	recovered map[string]bool // the topics that recoverHandovers has handled
-	scanAt    time.Time       // when Config.Follow next reads the source's delayed messages
+	// targetLacksDelays is set if the target does not support delayed messages.
+	targetLacksDelays  bool
+	handoversRecovered map[string]bool // the topics that recoverHandovers has handled
+	nextDelayScan      time.Time       // when Config.Follow next reads the source's delayed messages
 }
 
 func idOfMessage(m *mq.DelayedMessage) string { return fmt.Sprintf("%d/%d", m.WaitsIn, m.Offset) }
 
-// prepared reports whether this run has set the topic up for copying or verifying.
-func (c *copier) prepared(topic string) bool { return c.topics[topic] != nil }
+// isPrepared reports whether this run has set the topic up for copying or verifying.
+func (c *copier) isPrepared(topic string) bool { return c.topics[topic] != nil }
 
 // handoverOf returns the handover of a message that no cluster has delivered.
 func (c *copier) handoverOf(m *mq.DelayedMessage, id string) handover {
@@ -60,7 +60,7 @@ func (c *copier) handoverOf(m *mq.DelayedMessage, id string) handover {
 func (c *copier) waitingInTarget(ctx context.Context, topics func(string) bool) (map[string]*mq.DelayedMessage, error) {
 	c.beginStep("reading the target's delayed messages")
 	all, err := c.Target.DelayedMessages(ctx, topics)
-	if c.noDelays = errors.Is(err, errors.ErrUnsupported); err != nil && !c.noDelays {
+	if c.targetLacksDelays = errors.Is(err, errors.ErrUnsupported); err != nil && !c.targetLacksDelays {
 		return nil, inTarget(err)
 	}
 
@@ -78,13 +78,13 @@ func (c *copier) waitingInTarget(ctx context.Context, topics func(string) bool) 
 // earlier run may have ended during a handover, or have used another state directory.
 func (c *copier) recoverHandovers(ctx context.Context) error {
 	handovers := &c.journal.handovers
-	needsRecovery := func(topic string) bool { return c.prepared(topic) && !c.recovered[topic] }
-	if len(c.recovered) == len(c.topics) {
+	needsRecovery := func(topic string) bool { return c.isPrepared(topic) && !c.handoversRecovered[topic] }
+	if len(c.handoversRecovered) == len(c.topics) {
 		return nil
 	}
 
 	unconfirmed := func(h *handover) bool { return !h.Confirmed && needsRecovery(h.Topic) }
-	anyUnconfirmed := len(handovers.all(unconfirmed)) > 0
+	anyUnconfirmed := len(handovers.matching(unconfirmed)) > 0
 	if anyUnconfirmed {
 		if err := c.awaitLateHandovers(ctx); err != nil {
 			return inTarget(err)
@@ -100,7 +100,7 @@ func (c *copier) recoverHandovers(ctx context.Context) error {
 	}
 
 	for id, m := range waiting {
-		if h := handovers.byID[id]; h == nil {
+		if h := handovers.byID[id]; h == nil { // a run with another state directory has sent the message
 			adopted := c.handoverOf(m, id)
 			adopted.Confirmed = true
 			adopted.Due -= clockSlackMillis // the source's due time is a little earlier
@@ -110,16 +110,16 @@ func (c *copier) recoverHandovers(ctx context.Context) error {
 		}
 	}
 
-	handovers.align(waiting)
+	handovers.rematchDeliveries(waiting)
 	if err := c.noteDeliveries(ctx, unconfirmed); err != nil { // what does not wait has been delivered, or has never arrived
 		return err
 	}
 
-	for _, h := range handovers.all(unconfirmed) {
+	for _, h := range handovers.matching(unconfirmed) {
 		handovers.drop(h)
 	}
 	for name := range c.topics {
-		c.recovered[name] = true
+		c.handoversRecovered[name] = true
 	}
 	return c.journal.write(nil)
 }
@@ -132,7 +132,7 @@ func (c *copier) awaitLateHandovers(ctx context.Context) error {
 			return err
 		}
 		info, err := retryUnknownTopic(ctx, func() (mq.TopicInfo, error) { return c.Target.DescribeTopic(ctx, delayTopic) })
-		var held []span
+		var held []offsetRange
 		if err == nil {
 			held, err = offsetRanges(ctx, c.Target, info)
 		}
@@ -151,8 +151,8 @@ func (c *copier) awaitLateHandovers(ctx context.Context) error {
 func (c *copier) notHandedOver(ctx context.Context) ([]*mq.DelayedMessage, error) {
 	c.beginStep("reading the source's delayed messages")
 
-	c.leftBehind.forget(Delayed)
-	all, err := c.Source.DelayedMessages(ctx, c.prepared)
+	c.leftBehind.resetKind(Delayed)
+	all, err := c.Source.DelayedMessages(ctx, c.isPrepared)
 	switch {
 	case errors.Is(err, mq.ErrTopicAuthorizationFailed):
 		c.leftBehind.add(Delayed, 0, "the source's delayed messages", "reading "+delayTopic+" takes Read on every topic")
@@ -187,7 +187,7 @@ func (c *copier) withoutMoved(messages []*mq.DelayedMessage, inPlace map[string]
 		return messageKey{h.partition(), waitsIn, h.Digest}
 	}
 
-	gone := c.journal.handovers.all(func(h *handover) bool { return h.Source == undelivered && !inPlace[h.ID] })
+	gone := c.journal.handovers.matching(func(h *handover) bool { return h.Source == undelivered && !inPlace[h.ID] })
 	slices.SortFunc(gone, func(a, b *handover) int { return cmp.Compare(a.Due, b.Due) })
 	dueTimes := map[messageKey][]int64{}
 	for _, h := range gone {
@@ -218,15 +218,15 @@ const whyNoDelays = "the target has no delayed messages; a copy after they are d
 // handover table knows which handovers the source has delivered, and after, for the messages that have left meanwhile.
 func (c *copier) copyDelayed(ctx context.Context) error {
 	began := time.Now()
-	if began.Before(c.scanAt) {
+	if began.Before(c.nextDelayScan) {
 		return nil
 	}
 
 	messages, err := c.notHandedOver(ctx)
-	c.scanAt = began.Add(scanShare * time.Since(began))
+	c.nextDelayScan = began.Add(scanShare * time.Since(began))
 	messages = slices.DeleteFunc(messages, func(m *mq.DelayedMessage) bool {
 		switch {
-		case c.noDelays:
+		case c.targetLacksDelays:
 			c.reportDelayedLeft(m, whyNoDelays)
 		case c.Follow && time.Until(m.Due) < followHorizon:
 			c.reportDelayedLeft(m, "they were about to be due; the next copy takes them")
@@ -319,12 +319,12 @@ func (c *copier) recordOf(m *mq.DelayedMessage) *mq.Record {
 func (c *copier) awaitDeliveries(ctx context.Context) error {
 	c.beginStep("waiting for the target to deliver delayed messages that are due")
 	late := func(h *handover) bool {
-		return h.Source != undelivered && h.Target == undelivered && c.prepared(h.Topic)
+		return h.Source != undelivered && h.Target == undelivered && c.isPrepared(h.Topic)
 	}
 	for {
 		now := time.Now().UnixMilli()
 		err := c.noteDeliveries(ctx, func(h *handover) bool { return h.Due <= now || h.Source != undelivered })
-		if err != nil || c.Follow || len(c.journal.handovers.all(late)) == 0 {
+		if err != nil || c.Follow || len(c.journal.handovers.matching(late)) == 0 {
 			return cmp.Or(err, c.journal.write(nil))
 		}
 		if err := retry.Sleep(ctx, retryPause); err != nil {
@@ -335,13 +335,13 @@ func (c *copier) awaitDeliveries(ctx context.Context) error {
 
 // verifyDelayed counts the source's messages that were not handed over, and returns those that wait in the target.
 func (c *copier) verifyDelayed(ctx context.Context) (waiting map[string]*mq.DelayedMessage, _ error) {
-	waiting, refused := c.waitingInTarget(ctx, c.prepared)
+	waiting, refused := c.waitingInTarget(ctx, c.isPrepared)
 	if refused != nil && !errors.Is(refused, mq.ErrTopicAuthorizationFailed) {
 		return nil, refused
 	}
 	messages, err := c.notHandedOver(ctx)
 	why := "they were not copied"
-	if c.noDelays {
+	if c.targetLacksDelays {
 		why = whyNoDelays
 	}
 	for _, m := range messages {
@@ -356,9 +356,9 @@ const dueSlack = time.Minute
 // verifyHandovers checks that the target has each message that was handed over: either it was waiting before the
 // target's records were read, or it is among them. waiting is nil if the target denies reading delayed messages.
 func (c *copier) verifyHandovers(waiting map[string]*mq.DelayedMessage) (errs []error) {
-	c.journal.handovers.align(waiting)
+	c.journal.handovers.rematchDeliveries(waiting)
 	wrong := map[string]int{}
-	for _, h := range c.journal.handovers.all(func(h *handover) bool { return h.Target == undelivered && c.prepared(h.Topic) }) {
+	for _, h := range c.journal.handovers.matching(func(h *handover) bool { return h.Target == undelivered && c.isPrepared(h.Topic) }) {
 		m, due := waiting[h.ID], time.UnixMilli(h.Due)
 		switch {
 		case waiting == nil:

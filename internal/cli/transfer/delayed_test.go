@@ -284,9 +284,9 @@ func TestEqualMessagesAreAligned(t *testing.T) {
 	var l handoverTable
 	l.put(handover{ID: "first", Due: 1, Confirmed: true, Source: undelivered, Target: 5})
 	l.put(handover{ID: "second", Due: 2, Source: undelivered, Target: undelivered})
-	l.align(map[string]*mq.DelayedMessage{"first": {}})
+	l.rematchDeliveries(map[string]*mq.DelayedMessage{"first": {}})
 	require.EqualValues(t, undelivered, l.byID["first"].Target)
-	require.Equal(t, &handover{ID: "second", Due: 2, Confirmed: true, Source: undelivered, Target: 5}, l.of(mq.TopicPartition{}).target.at[5])
+	require.Equal(t, &handover{ID: "second", Due: 2, Confirmed: true, Source: undelivered, Target: 5}, l.inPartition(mq.TopicPartition{}).target.deliveredAt[5])
 }
 
 // A copier died before it sent the first of two equal messages, and the target has delivered the second.
@@ -295,7 +295,7 @@ func TestDeliveryIsNotTakenForAnUnsureMessage(t *testing.T) {
 	r := &mq.Record{Offset: 5}
 	l.put(handover{ID: "unsure", Digest: digestOf(r), Due: 1, Source: undelivered, Target: undelivered})
 	l.put(handover{ID: "sure", Digest: digestOf(r), Due: 2, Confirmed: true, Source: undelivered, Target: undelivered})
-	require.True(t, l.targetDelivered(r))
+	require.True(t, l.matchTargetDelivery(r))
 	require.EqualValues(t, 5, l.byID["sure"].Target)
 	require.False(t, l.byID["unsure"].Confirmed)
 }

@@ -75,36 +75,36 @@ func digestOf(r *mq.Record) string {
 
 // deliveries indexes the handovers of one partition by whether one cluster has delivered them.
 type deliveries struct {
-	awaited map[string][]*handover // not delivered yet: by digest, the earliest due first
-	at      map[int64]*handover    // delivered: by the offset of the delivery
-	last    int64                  // an upper bound of the delivered offsets
+	awaitedByDigest map[string][]*handover // not delivered yet: by digest, the earliest due first
+	deliveredAt     map[int64]*handover    // delivered: by the offset of the delivery
+	deliveredMax    int64                  // an upper bound of the delivered offsets
 }
 
 func (d *deliveries) add(h *handover, offset int64) {
-	if d.at == nil {
-		d.awaited, d.at, d.last = map[string][]*handover{}, map[int64]*handover{}, undelivered
+	if d.deliveredAt == nil {
+		d.awaitedByDigest, d.deliveredAt, d.deliveredMax = map[string][]*handover{}, map[int64]*handover{}, undelivered
 	}
 	if offset != undelivered {
-		d.at[offset], d.last = h, max(d.last, offset)
+		d.deliveredAt[offset], d.deliveredMax = h, max(d.deliveredMax, offset)
 		return
 	}
-	identical := d.awaited[h.Digest]
-	d.awaited[h.Digest] = slices.Insert(identical, sort.Search(len(identical), func(i int) bool { return identical[i].Due > h.Due }), h)
+	identical := d.awaitedByDigest[h.Digest]
+	d.awaitedByDigest[h.Digest] = slices.Insert(identical, sort.Search(len(identical), func(i int) bool { return identical[i].Due > h.Due }), h)
 }
 
 func (d *deliveries) remove(h *handover, offset int64) {
-	identical := d.awaited[h.Digest]
+	identical := d.awaitedByDigest[h.Digest]
 	switch {
 	case offset != undelivered:
-		delete(d.at, offset)
+		delete(d.deliveredAt, offset)
 	case len(identical) == 1:
-		delete(d.awaited, h.Digest)
+		delete(d.awaitedByDigest, h.Digest)
 	case identical[0] == h:
-		d.awaited[h.Digest] = identical[1:]
+		d.awaitedByDigest[h.Digest] = identical[1:]
 	default:
 		from := sort.Search(len(identical), func(i int) bool { return identical[i].Due >= h.Due })
 		i := from + slices.Index(identical[from:], h)
-		d.awaited[h.Digest] = slices.Delete(identical, i, i+1)
+		d.awaitedByDigest[h.Digest] = slices.Delete(identical, i, i+1)
 	}
 }
 
@@ -117,11 +117,11 @@ type partitionHandovers struct{ source, target deliveries }
 type handoverTable struct {
 	byID        map[string]*handover
 	byPartition map[mq.TopicPartition]*partitionHandovers
-	changed     []handover // not in the journal yet
+	unwritten   []handover // not in the journal yet
 }
 
-// of returns a partition's handovers. The result is never nil.
-func (t *handoverTable) of(tp mq.TopicPartition) *partitionHandovers {
+// inPartition returns a partition's handovers. The result is never nil.
+func (t *handoverTable) inPartition(tp mq.TopicPartition) *partitionHandovers {
 	if p := t.byPartition[tp]; p != nil {
 		return p
 	}
@@ -142,7 +142,7 @@ func (t *handoverTable) load(h handover) {
 	if h.Dropped {
 		return
 	}
-	p := t.of(h.partition())
+	p := t.inPartition(h.partition())
 	t.byID[h.ID], t.byPartition[h.partition()] = &h, p
 	p.source.add(&h, h.Source)
 	p.target.add(&h, h.Target)
@@ -151,7 +151,7 @@ func (t *handoverTable) load(h handover) {
 // put stores a handover, and queues it for the journal's next write.
 func (t *handoverTable) put(h handover) {
 	t.load(h)
-	t.changed = append(t.changed, h)
+	t.unwritten = append(t.unwritten, h)
 }
 
 // change replaces a handover by an edited copy.
@@ -163,8 +163,8 @@ func (t *handoverTable) change(h *handover, edit func(*handover)) {
 
 func (t *handoverTable) drop(h *handover) { t.change(h, func(h *handover) { h.Dropped = true }) }
 
-// all returns the handovers for which matches returns true.
-func (t *handoverTable) all(matches func(*handover) bool) (found []*handover) {
+// matching returns the handovers for which matches returns true.
+func (t *handoverTable) matching(matches func(*handover) bool) (found []*handover) {
 	for _, h := range t.byID {
 		if matches(h) {
 			found = append(found, h)
@@ -173,19 +173,20 @@ func (t *handoverTable) all(matches func(*handover) bool) (found []*handover) {
 	return found
 }
 
-// sourceDelivered reports whether a record of the source is the delivery of a handover, and notes that.
-func (t *handoverTable) sourceDelivered(r *mq.Record) bool {
+// matchSourceDelivery reports whether a record of the source is the delivery of a handover, and notes that.
+func (t *handoverTable) matchSourceDelivery(r *mq.Record) bool {
 	p := t.byPartition[partitionOf(r)]
-	if p == nil || p.source.at[r.Offset] != nil || len(p.source.awaited) == 0 {
-		return p != nil && p.source.at[r.Offset] != nil
+	if p == nil || p.source.deliveredAt[r.Offset] != nil || len(p.source.awaitedByDigest) == 0 {
+		return p != nil && p.source.deliveredAt[r.Offset] != nil
 	}
 
+	// A record cannot be the delivery of a message that was due after the record's timestamp.
 	latest := r.Timestamp.UnixMilli()
 	if r.LogAppendTime {
 		latest += clockSlackMillis
 	}
 
-	identical := p.source.awaited[digestOf(r)]
+	identical := p.source.awaitedByDigest[digestOf(r)]
 	if len(identical) == 0 || identical[0].Due > latest {
 		return false
 	}
@@ -193,10 +194,10 @@ func (t *handoverTable) sourceDelivered(r *mq.Record) bool {
 	return true
 }
 
-// targetDelivered reports whether r is the target's delivery of a handover, and if so records its offset. The caller
-// has established that r is not a copied record.
-func (t *handoverTable) targetDelivered(r *mq.Record) bool {
-	identical := t.of(partitionOf(r)).target.awaited[digestOf(r)]
+// matchTargetDelivery reports whether r is the target's delivery of a handover, and if so records its offset. The
+// caller has established that r is not a copied record.
+func (t *handoverTable) matchTargetDelivery(r *mq.Record) bool {
+	identical := t.inPartition(partitionOf(r)).target.awaitedByDigest[digestOf(r)]
 	if len(identical) > 0 {
 		t.change(bestMatch(identical), func(h *handover) { h.Target, h.Confirmed = r.Offset, true })
 	}
@@ -218,11 +219,11 @@ func bestMatch(identical []*handover) *handover {
 	return identical[0]
 }
 
-// targetRemoved handles an offset whose record the target has removed. It assumes that the record was the delivery of
-// the handover that is due first.
-func (t *handoverTable) targetRemoved(tp mq.TopicPartition, offset int64) bool {
+// matchRemovedDelivery handles an offset whose record the target has removed. It assumes that the record was the
+// delivery of the handover that is due first.
+func (t *handoverTable) matchRemovedDelivery(tp mq.TopicPartition, offset int64) bool {
 	var first *handover
-	for _, identical := range t.of(tp).target.awaited {
+	for _, identical := range t.inPartition(tp).target.awaitedByDigest {
 		if first == nil || identical[0].Due < first.Due {
 			first = identical[0]
 		}
@@ -233,11 +234,12 @@ func (t *handoverTable) targetRemoved(tp mq.TopicPartition, offset int64) bool {
 	return first != nil
 }
 
-// align corrects which of several equal messages count as delivered by the target, given those that wait there. Their
-// records cannot be told apart, and the target need not deliver them in the order of the source's due times.
-func (t *handoverTable) align(waiting map[string]*mq.DelayedMessage) {
-	for _, h := range t.all(func(h *handover) bool { return h.Target != undelivered && waiting[h.ID] != nil }) {
-		identical := slices.Clone(t.of(h.partition()).target.awaited[h.Digest])
+// rematchDeliveries corrects which of several equal messages count as delivered by the target, given those that wait
+// there. Their records cannot be told apart, and the target need not deliver them in the order of the source's due
+// times.
+func (t *handoverTable) rematchDeliveries(waiting map[string]*mq.DelayedMessage) {
+	for _, h := range t.matching(func(h *handover) bool { return h.Target != undelivered && waiting[h.ID] != nil }) {
+		identical := slices.Clone(t.inPartition(h.partition()).target.awaitedByDigest[h.Digest])
 		if identical = slices.DeleteFunc(identical, func(other *handover) bool { return waiting[other.ID] != nil }); len(identical) > 0 {
 			other := bestMatch(identical)
 			t.change(h, func(h *handover) { h.Target = undelivered })
@@ -249,26 +251,26 @@ func (t *handoverTable) align(waiting map[string]*mq.DelayedMessage) {
 // mayInterleave reports whether the target may have delivered delayed messages into the partition at or after
 // p.confirmedEnd.
 func (t *handoverTable) mayInterleave(p *partition) bool {
-	target := &t.of(p.TopicPartition).target
-	return len(target.awaited) > 0 || (len(target.at) > 0 && target.last >= p.confirmedEnd)
+	target := &t.inPartition(p.TopicPartition).target
+	return len(target.awaitedByDigest) > 0 || (len(target.deliveredAt) > 0 && target.deliveredMax >= p.confirmedEnd)
 }
 
-// cut drops the handovers whose deliveries the target has lost, from an offset on.
-func (t *handoverTable) cut(tp mq.TopicPartition, end int64) {
-	for offset, h := range t.of(tp).target.at {
+// dropLostDeliveries drops the handovers whose deliveries the target has lost, from an offset on.
+func (t *handoverTable) dropLostDeliveries(tp mq.TopicPartition, end int64) {
+	for offset, h := range t.inPartition(tp).target.deliveredAt {
 		if offset >= end {
 			t.drop(h)
 		}
 	}
 }
 
-// restart resets the delayed messages of a partition whose copy begins anew. The messages that the target had delivered
-// are gone. The waiting messages may have been dropped, so they become unconfirmed.
-func (t *handoverTable) restart(tp mq.TopicPartition) {
+// resetPartition resets the delayed messages of a partition whose copy begins anew. The messages that the target had
+// delivered are gone. The waiting messages may have been dropped, so they become unconfirmed.
+func (t *handoverTable) resetPartition(tp mq.TopicPartition) {
 	if t.byPartition[tp] == nil {
 		return
 	}
-	for _, h := range t.all(func(h *handover) bool { return h.partition() == tp }) {
+	for _, h := range t.matching(func(h *handover) bool { return h.partition() == tp }) {
 		t.change(h, func(h *handover) {
 			h.Dropped = h.Target != undelivered
 			h.Confirmed = false

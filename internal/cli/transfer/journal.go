@@ -45,18 +45,18 @@ type partition struct {
 	mq.TopicPartition
 	offsetMap
 	sourceID, targetID string
-	// confirmedEnd is the target's offset below which records were acknowledged. Those from there to end may not have
-	// arrived.
+	// confirmedEnd is the target's offset below which records were acknowledged. Those from there to targetEnd may not
+	// have arrived.
 	confirmedEnd int64
 
 	// Not in the journal:
-	resumed bool  // this run has checked the offset map against the target
-	next    int64 // the next source offset to copy
+	mapChecked       bool  // this run has checked the offset map against the target
+	nextSourceOffset int64 // the next source offset to copy
 }
 
 // fullEntry returns an entry with the partition's complete state.
 func (p *partition) fullEntry() entry {
-	e := p.entryFrom(p.start)
+	e := p.entryFrom(p.targetStart)
 	e.Whole, e.Source, e.Target = true, p.sourceID, p.targetID
 	return e
 }
@@ -133,13 +133,13 @@ func (j *journal) apply(payload []byte) error {
 	if err := p.decode(e.From, e.Runs); err != nil {
 		return fmt.Errorf("%s: %w", tp, err)
 	}
-	p.confirmedEnd = min(max(e.Confirmed, p.start), p.end)
+	p.confirmedEnd = min(max(e.Confirmed, p.targetStart), p.targetEnd)
 	return nil
 }
 
 // beginPartition starts a partition afresh, at an offset of the target. The caller writes the partition to the journal.
 func (j *journal) beginPartition(tp mq.TopicPartition, sourceID, targetID string, at int64) *partition {
-	p := &partition{TopicPartition: tp, offsetMap: offsetMap{start: at, end: at}, sourceID: sourceID, targetID: targetID, confirmedEnd: at}
+	p := &partition{TopicPartition: tp, offsetMap: offsetMap{targetStart: at, targetEnd: at}, sourceID: sourceID, targetID: targetID, confirmedEnd: at}
 	j.partitions[tp] = p
 	return p
 }
@@ -155,10 +155,10 @@ func (j *journal) write(entries []entry) error {
 
 // takeChanges returns the handover table's changes as entries.
 func (j *journal) takeChanges() (entries []entry) {
-	for chunk := range slices.Chunk(j.handovers.changed, handoverChunk) {
+	for chunk := range slices.Chunk(j.handovers.unwritten, handoverChunk) {
 		entries = append(entries, entry{Version: handoverVersion, Handovers: chunk})
 	}
-	j.handovers.changed = nil
+	j.handovers.unwritten = nil
 	return entries
 }
 
@@ -183,7 +183,7 @@ func (j *journal) rewrite() error {
 	}
 
 	for _, h := range j.handovers.byID { // after the changes, which may drop some
-		j.handovers.changed = append(j.handovers.changed, *h)
+		j.handovers.unwritten = append(j.handovers.unwritten, *h)
 	}
 	first := j.log.Next()
 	entries := append([]entry{j.clusters}, j.takeChanges()...)

@@ -43,19 +43,19 @@ func (l Left) String() string {
 	return fmt.Sprintf("left behind (%s, count %s): %s: %s", l.Kind, count, l.What, l.Why)
 }
 
-// leftovers counts what is left behind. Its keys have no Count.
-type leftovers map[Left]int64
+// leftBehindCounts counts what is left behind. Its keys have no Count.
+type leftBehindCounts map[Left]int64
 
-func (l leftovers) add(kind Kind, count int64, what, why string) {
+func (l leftBehindCounts) add(kind Kind, count int64, what, why string) {
 	l[Left{Kind: kind, What: what, Why: why}] += count
 }
 
-// forget drops a kind, which is about to be counted anew.
-func (l leftovers) forget(kind Kind) {
+// resetKind drops a kind, which is about to be counted anew.
+func (l leftBehindCounts) resetKind(kind Kind) {
 	maps.DeleteFunc(l, func(key Left, _ int64) bool { return key.Kind == kind })
 }
 
-func (l leftovers) list() (all []Left) {
+func (l leftBehindCounts) list() (all []Left) {
 	for key, count := range l {
 		key.Count = count
 		all = append(all, key)

@@ -9,25 +9,26 @@ import (
 // run is count records that have consecutive offsets in both clusters, starting at the offsets source and target.
 type run struct{ source, target, count int64 }
 
-// offsetMap translates a partition's offsets from the source to the target, where the records lie between start and
-// end. A target offset outside every run holds a delayed message that the target has delivered itself.
+// offsetMap translates a partition's offsets from the source to the target, where the records lie between
+// targetStart and targetEnd. A target offset outside every run holds a delayed message that the target has delivered
+// itself.
 type offsetMap struct {
-	start, end int64
-	runs       []run
+	targetStart, targetEnd int64
+	runs                   []run
 }
 
-// add appends count records that begin at an offset of the source, which is sourceEnd or later.
-func (m *offsetMap) add(source, count int64) {
-	if n := len(m.runs); n > 0 && source == m.sourceEnd() && m.runs[n-1].target+m.runs[n-1].count == m.end {
+// addCopies appends count records that begin at an offset of the source, which is sourceEnd or later.
+func (m *offsetMap) addCopies(source, count int64) {
+	if n := len(m.runs); n > 0 && source == m.sourceEnd() && m.runs[n-1].target+m.runs[n-1].count == m.targetEnd {
 		m.runs[len(m.runs)-1].count += count
 	} else {
-		m.runs = append(m.runs, run{source, m.end, count})
+		m.runs = append(m.runs, run{source, m.targetEnd, count})
 	}
-	m.end += count
+	m.targetEnd += count
 }
 
-// skip appends offsets of the target that have no copies.
-func (m *offsetMap) skip(count int64) { m.end += count }
+// skipTarget appends offsets of the target that have no copies.
+func (m *offsetMap) skipTarget(count int64) { m.targetEnd += count }
 
 // count returns the number of records.
 func (m *offsetMap) count() (n int64) {
@@ -51,40 +52,40 @@ func (m *offsetMap) sourceEnd() int64 {
 func (m *offsetMap) toTarget(source int64) (target int64, exact bool) {
 	i := sort.Search(len(m.runs), func(i int) bool { return source < m.runs[i].source+m.runs[i].count })
 	if i == len(m.runs) {
-		return m.end, false
+		return m.targetEnd, false
 	}
 	r := m.runs[i]
 	return r.target + max(source-r.source, 0), source >= r.source
 }
 
-// find returns the index of the first run that ends after an offset of the target.
-func (m *offsetMap) find(target int64) int {
+// runIndex returns the index of the first run that ends after an offset of the target.
+func (m *offsetMap) runIndex(target int64) int {
 	return sort.Search(len(m.runs), func(i int) bool { return target < m.runs[i].target+m.runs[i].count })
 }
 
 // isCopy says whether an offset of the target belongs to a run.
 func (m *offsetMap) isCopy(target int64) bool {
-	i := m.find(target)
+	i := m.runIndex(target)
 	return i < len(m.runs) && m.runs[i].target <= target
 }
 
 // toSource returns the source's offset of the first record at or after an offset of the target, or sourceEnd.
 func (m *offsetMap) toSource(target int64) int64 {
-	i := m.find(target)
+	i := m.runIndex(target)
 	if i == len(m.runs) {
 		return m.sourceEnd()
 	}
 	return m.runs[i].source + max(target-m.runs[i].target, 0)
 }
 
-// cut forgets the records from an offset of the target on, which is between start and end.
-func (m *offsetMap) cut(target int64) {
-	i := m.find(target)
+// truncate forgets the records from an offset of the target on, which is between targetStart and targetEnd.
+func (m *offsetMap) truncate(target int64) {
+	i := m.runIndex(target)
 	if i < len(m.runs) && m.runs[i].target < target {
 		m.runs[i].count = target - m.runs[i].target
 		i++
 	}
-	m.runs, m.end = m.runs[:i], target
+	m.runs, m.targetEnd = m.runs[:i], target
 }
 
 // encode returns the runs from an offset of the target on, as pairs of uvarints: the gap in the source before the run,
@@ -96,14 +97,14 @@ func (m *offsetMap) encode(target int64) (b []byte) {
 			b = append(binary.AppendUvarint(b, uint64(end-target)), 0)
 		}
 	}
-	for _, r := range m.runs[m.find(target):] {
+	for _, r := range m.runs[m.runIndex(target):] {
 		gapUpTo(r.target)
 		skip := max(target-r.target, 0)
 		b = binary.AppendUvarint(b, uint64(r.source+skip-previousEnd))
 		b = binary.AppendUvarint(b, uint64(r.count-skip))
 		previousEnd, target = r.source+r.count, r.target+r.count
 	}
-	gapUpTo(m.end)
+	gapUpTo(m.targetEnd)
 	return b
 }
 
@@ -114,24 +115,24 @@ const offsetMax = 1 << 61
 
 // decode replaces the runs from an offset of the target on by what encode has returned.
 func (m *offsetMap) decode(target int64, b []byte) error {
-	if target < m.start || target > m.end {
+	if target < m.targetStart || target > m.targetEnd {
 		return errRuns
 	}
-	m.cut(target)
+	m.truncate(target)
 
 	for previousEnd := int64(0); len(b) > 0; {
 		gap, gapLen := binary.Uvarint(b)
 		count, countLen := binary.Uvarint(b[max(gapLen, 0):])
-		malformed := gapLen <= 0 || countLen <= 0 || max(gap, count, uint64(previousEnd), uint64(m.end)) > offsetMax
+		malformed := gapLen <= 0 || countLen <= 0 || max(gap, count, uint64(previousEnd), uint64(m.targetEnd)) > offsetMax
 		if malformed || (count > 0 && previousEnd+int64(gap) < m.sourceEnd()) {
 			return errRuns
 		}
 		b = b[gapLen+countLen:]
 		if count == 0 {
-			m.skip(int64(gap))
+			m.skipTarget(int64(gap))
 			continue
 		}
-		m.add(previousEnd+int64(gap), int64(count))
+		m.addCopies(previousEnd+int64(gap), int64(count))
 		previousEnd = m.sourceEnd()
 	}
 	return nil

@@ -16,15 +16,15 @@ func TestOffsetMap(t *testing.T) {
 	for seed := range uint64(200) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		start := rng.Int64N(3)
-		m, twin := offsetMap{start: start, end: start}, offsetMap{start: start, end: start}
+		m, twin := offsetMap{targetStart: start, targetEnd: start}, offsetMap{targetStart: start, targetEnd: start}
 		var list []int64
 		for range 10 {
-			from := max(m.end-rng.Int64N(4), start)
-			m.cut(from)
+			from := max(m.targetEnd-rng.Int64N(4), start)
+			m.truncate(from)
 			list = list[:from-start]
 			for range rng.IntN(8) {
 				list = append(list, m.sourceEnd()+rng.Int64N(5)/3*2)
-				m.add(list[len(list)-1], 1)
+				m.addCopies(list[len(list)-1], 1)
 			}
 			require.NoError(t, twin.decode(from, m.encode(from)), "seed %d", seed)
 		}
@@ -56,7 +56,7 @@ func TestJournalFormatWithHandovers(t *testing.T) {
 	tp := mq.TopicPartition{Topic: "t"}
 	require.Equal(t, offsetMap{0, 4, []run{{0, 0, 1}, {2, 2, 1}}}, j.partitions[tp].offsetMap)
 	require.Equal(t, runs, base64.StdEncoding.EncodeToString(j.partitions[tp].encode(0)))
-	require.Equal(t, &handover{ID: "0/7", Topic: "t", Digest: "d", Due: 9, Confirmed: true, Source: undelivered, Target: 1}, j.handovers.of(tp).target.at[1])
+	require.Equal(t, &handover{ID: "0/7", Topic: "t", Digest: "d", Due: 9, Confirmed: true, Source: undelivered, Target: 1}, j.handovers.inPartition(tp).target.deliveredAt[1])
 	require.Equal(t, "GbECRve1SjUYYDByOC9vew", digestOf(&mq.Record{Value: []byte("v"), Headers: []mq.Header{{Key: "h"}, {Key: headerWait}}}))
 }
 
@@ -64,10 +64,10 @@ func FuzzOffsetMap(f *testing.F) {
 	f.Add(int64(1), []byte{5, 2, 2, 1})
 	f.Fuzz(func(t *testing.T, from int64, runs []byte) {
 		var m, again offsetMap
-		m.add(1, 2)
-		if m.decode(from, runs) == nil && max(m.sourceEnd(), m.end) < offsetMax {
+		m.addCopies(1, 2)
+		if m.decode(from, runs) == nil && max(m.sourceEnd(), m.targetEnd) < offsetMax {
 			require.NoError(t, again.decode(0, m.encode(0)))
-			require.True(t, slices.Equal(m.runs, again.runs) && m.end == again.end)
+			require.True(t, slices.Equal(m.runs, again.runs) && m.targetEnd == again.targetEnd)
 		}
 	})
 }

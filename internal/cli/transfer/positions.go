@@ -29,7 +29,7 @@ type group struct {
 // readGroups reads the committed offsets of the chosen groups, and the states of those that are queues.
 func (c *copier) readGroups(ctx context.Context) (all []group, queues []*queue, err error) {
 	c.beginStep("listing the source's groups")
-	c.leftBehind.forget(Queues)
+	c.leftBehind.resetKind(Queues)
 	listed, err := c.Source.ListGroups(ctx)
 	if err != nil {
 		return nil, nil, inSource(err)
@@ -60,11 +60,11 @@ func (c *copier) readGroups(ctx context.Context) (all []group, queues []*queue, 
 	return all, queues, nil
 }
 
-// translate returns a group's positions in the target, for the topics of this run.
-func (c *copier) translate(g group) offsets {
+// translatePositions returns a group's positions in the target, for the topics of this run.
+func (c *copier) translatePositions(g group) offsets {
 	all := offsets{}
 	for tp, o := range g.offsets {
-		if p := c.journal.partitions[tp]; p != nil && p.resumed && o.Offset >= 0 {
+		if p := c.journal.partitions[tp]; p != nil && p.mapChecked && o.Offset >= 0 {
 			o.Offset = c.resumeOffset(p, o.Offset)
 			o.LeaderEpoch = -1 // the source's epochs mean nothing there
 			all[tp] = o
@@ -77,13 +77,13 @@ func (c *copier) translate(g group) offsets {
 func (c *copier) copyPositions(ctx context.Context, groups []group) error {
 	for _, g := range groups {
 		c.beginStep("setting the positions of group %q in the target", g.name)
-		err := c.commit(ctx, g.name, c.translate(g))
+		err := c.commit(ctx, g.name, c.translatePositions(g))
 		if errors.Is(err, mq.ErrUnknownMemberID) || errors.Is(err, mq.ErrRebalanceInProgress) {
 			c.warn("a group has members in the target, and keeps its positions there", "group", g.name)
 		} else if err != nil {
 			return fmt.Errorf("group %q: %w", g.name, inTarget(err))
 		}
-		c.summary.Positions = len(c.committed)
+		c.summary.Positions = len(c.committedByCopy)
 	}
 	return nil
 }
@@ -92,7 +92,7 @@ func (c *copier) copyPositions(ctx context.Context, groups []group) error {
 // moves back a group that has advanced in the target by itself.
 func (c *copier) commit(ctx context.Context, group string, want offsets) error {
 	maps.DeleteFunc(want, func(tp mq.TopicPartition, o mq.CommittedOffset) bool {
-		previous, ok := c.committed[position{group, tp}]
+		previous, ok := c.committedByCopy[position{group, tp}]
 		return ok && previous == o.Offset
 	})
 	if len(want) == 0 {
@@ -105,7 +105,7 @@ func (c *copier) commit(ctx context.Context, group string, want offsets) error {
 	}
 
 	for tp, o := range want {
-		if targetOffset := current[tp].Offset; targetOffset > o.Offset && targetOffset != c.committed[position{group, tp}] {
+		if targetOffset := current[tp].Offset; targetOffset > o.Offset && targetOffset != c.committedByCopy[position{group, tp}] {
 			c.warn("a group is further in the target than in the source, and is not moved back", "group", group, "topic", tp.Topic)
 			delete(want, tp)
 		}
@@ -119,7 +119,7 @@ func (c *copier) commit(ctx context.Context, group string, want offsets) error {
 	}
 
 	for tp, o := range want {
-		c.committed[position{group, tp}] = o.Offset
+		c.committedByCopy[position{group, tp}] = o.Offset
 	}
 	return nil
 }

@@ -42,18 +42,18 @@ func sameState(a, b mq.ShareState) bool {
 func (c *copier) translateState(q *queue, p *partition, s mq.ShareState) mq.ShareState {
 	if !s.Detailed {
 		start := c.resumeOffset(p, s.Start)
-		if start < p.end {
-			c.leftBehind.add(Queues, p.end-start, fmt.Sprintf("what queue %q knows of the messages from its first unfinished one on", q.name),
+		if start < p.targetEnd {
+			c.leftBehind.add(Queues, p.targetEnd-start, fmt.Sprintf("what queue %q knows of the messages from its first unfinished one on", q.name),
 				"the source tells only that offset, so finished messages may come again")
 		}
 		return mq.ShareState{Start: start}
 	}
 
-	handovers := c.journal.handovers.of(p.TopicPartition)
+	handovers := c.journal.handovers.inPartition(p.TopicPartition)
 	out := mq.ShareState{Detailed: true}
 	for _, r := range s.Unfinished {
 		at, ok := p.toTarget(r.Offset)
-		if h := handovers.source.at[r.Offset]; h != nil {
+		if h := handovers.source.deliveredAt[r.Offset]; h != nil {
 			at, ok = h.Target, h.Target != undelivered
 		}
 		r.Offset = at
@@ -98,7 +98,7 @@ func readUpTo(p *partition, handovers *partitionHandovers, source int64) (next i
 	first, _ := p.toTarget(source)
 	next = first
 	read := func(h *handover) bool { return h.Source != undelivered && h.Source < source }
-	for offset, h := range handovers.target.at {
+	for offset, h := range handovers.target.deliveredAt {
 		if read(h) {
 			next = max(next, offset+1)
 		} else if offset < first {
@@ -107,7 +107,7 @@ func readUpTo(p *partition, handovers *partitionHandovers, source int64) (next i
 	}
 
 	for offset := first; offset < next; offset++ {
-		if h := handovers.target.at[offset]; h == nil || !read(h) {
+		if h := handovers.target.deliveredAt[offset]; h == nil || !read(h) {
 			unread = append(unread, offset)
 		}
 	}
@@ -122,7 +122,7 @@ func readUpTo(p *partition, handovers *partitionHandovers, source int64) (next i
 // resumeOffset translates a reader's offset in the source to the offset in the target from which the reader misses
 // nothing.
 func (c *copier) resumeOffset(p *partition, source int64) int64 {
-	next, unread := readUpTo(p, c.journal.handovers.of(p.TopicPartition), source)
+	next, unread := readUpTo(p, c.journal.handovers.inPartition(p.TopicPartition), source)
 	if len(unread) > 0 {
 		return unread[0]
 	}

@@ -80,6 +80,7 @@ func (c *copier) readQueue(ctx context.Context, name string) (q *queue, err erro
 		}
 	}
 
+	// A queue that has read nothing yet is copied too, for its settings.
 	begun := len(q.states) > 0
 	maps.DeleteFunc(q.states, func(tp mq.TopicPartition, _ mq.ShareState) bool { return !c.Topics(tp.Topic) })
 	if begun && len(q.states) == 0 {
@@ -120,7 +121,7 @@ func (c *copier) countDeadLetters(ctx context.Context, q *queue) error {
 // countPriorities notes the unfinished messages of a queue whose priority's topic is not chosen.
 func (c *copier) countPriorities(ctx context.Context, q *queue) error {
 	const part = "unfinished messages"
-	available := map[string][]span{}
+	available := map[string][]offsetRange{}
 	for tp, s := range q.priorities {
 		if available[tp.Topic] == nil {
 			info, err := c.Source.DescribeTopic(ctx, tp.Topic)
@@ -171,7 +172,7 @@ func (c *copier) settingChanges(ctx context.Context, q *queue) (changes []mq.Con
 func (c *copier) stateChanges(ctx context.Context, q *queue) (want, current shareStates, equal int, _ error) {
 	want = shareStates{}
 	for tp, s := range q.states {
-		if p := c.journal.partitions[tp]; p != nil && p.resumed {
+		if p := c.journal.partitions[tp]; p != nil && p.mapChecked {
 			want[tp] = c.translateState(q, p, s)
 		}
 	}
@@ -218,14 +219,15 @@ func (c *copier) copyQueue(ctx context.Context, q *queue) error {
 	}
 
 	c.summary.Queues += equal
-	used := false
+	usedInTarget := false
 	for tp, s := range want {
 		actual, ok := current[tp]
-		advancedInTarget := ok && finishedCount(actual) > finishedCount(s) && finishedCount(actual) != c.queued[position{q.name, tp}]
+		// Progress that this run has set itself may be moved back. Progress that receivers have made there may not.
+		advancedInTarget := ok && finishedCount(actual) > finishedCount(s) && finishedCount(actual) != c.finishedCountsSet[position{q.name, tp}]
 		if advancedInTarget && (actual.Detailed == s.Detailed || actual.Start > s.Start) {
 			c.leftBehind.add(Queues, 1, fmt.Sprintf("%s of queue %q", partStates, q.name), "it is further in the target, and is not moved back")
 			delete(want, tp)
-			used = true
+			usedInTarget = true
 		}
 	}
 
@@ -235,16 +237,16 @@ func (c *copier) copyQueue(ctx context.Context, q *queue) error {
 	}
 
 	for tp, s := range want {
-		c.queued[position{q.name, tp}] = finishedCount(s)
+		c.finishedCountsSet[position{q.name, tp}] = finishedCount(s)
 		if !detailed {
-			c.queued[position{q.name, tp}] = s.Start
+			c.finishedCountsSet[position{q.name, tp}] = s.Start
 			c.reportDetailsLeft(q, s)
 		}
 	}
 
 	c.summary.Queues += len(want)
 	changes, err := c.settingChanges(ctx, q)
-	if used && len(changes) > 0 {
+	if usedInTarget && len(changes) > 0 {
 		c.leftBehind.add(Queues, int64(len(changes)), fmt.Sprintf("%s of queue %q", partSettings, q.name), "it is in use in the target")
 	} else if len(changes) > 0 && c.Target.AlterGroupConfigs(ctx, q.name, changes...) != nil { // tried together first, since some settings bound others
 		for _, change := range changes {

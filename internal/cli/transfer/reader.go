@@ -21,12 +21,12 @@ const (
 // beyond the end of a range.
 type reader struct {
 	*mq.Consumer
-	remaining map[mq.TopicPartition]span // what has not been read
+	remaining map[mq.TopicPartition]offsetRange // what has not been read
 	chunk     []*mq.Record
 }
 
 // newReader returns a reader that owns the map spans, and changes it.
-func newReader(cluster *mq.Client, spans map[mq.TopicPartition]span) (*reader, error) {
+func newReader(cluster *mq.Client, spans map[mq.TopicPartition]offsetRange) (*reader, error) {
 	starts := map[mq.TopicPartition]int64{}
 	for tp, s := range spans {
 		starts[tp] = s.from
@@ -75,7 +75,7 @@ func (r *reader) read(ctx context.Context) (records []*mq.Record, advanced int64
 		}
 		position = min(max(position, s.from), s.to)
 		advanced += position - s.from
-		r.remaining[tp] = span{position, s.to}
+		r.remaining[tp] = offsetRange{position, s.to}
 		if position == s.to {
 			delete(r.remaining, tp)
 		}

@@ -14,18 +14,18 @@ import (
 // The target delivers delayed messages into partitions that the copier also writes, so a copied record may get a later
 // offset than the journal has planned.
 //
-// The invariant is that the offset map is correct below partition.confirmedEnd. To restore the rest, reconcile cuts the
-// map there and reads the target. It maps each copy to the next planned record, and skips each delivery. Any other
-// record is an error, unless the run only verifies.
+// The invariant is that the offset map is correct below partition.confirmedEnd. To restore the rest, reconcile
+// truncates the map there and reads the target. It maps each copy to the next planned record, and skips each delivery.
+// Any other record is an error, unless the run only verifies.
 
-// noteDeliveries looks for new deliveries in the target. It reconciles each partition that has an undelivered handover
-// for which test returns true.
+// noteDeliveries looks for new deliveries in the target. It reconciles each partition that still awaits a handed-over
+// delayed message for which test returns true.
 func (c *copier) noteDeliveries(ctx context.Context, test func(*handover) bool) error {
 	var partitions []*partition
 	seen := map[mq.TopicPartition]bool{}
 	for _, h := range c.journal.handovers.byID {
 		tp := h.partition()
-		candidate := h.Target == undelivered && !seen[tp] && c.prepared(h.Topic)
+		candidate := h.Target == undelivered && !seen[tp] && c.isPrepared(h.Topic)
 		if candidate && test(h) {
 			seen[tp] = true
 			partitions = append(partitions, c.journal.partitions[tp])
@@ -37,7 +37,7 @@ func (c *copier) noteDeliveries(ctx context.Context, test func(*handover) bool) 
 // reconcileAll reconciles partitions of which every planned record has been acknowledged, and writes the journal.
 func (c *copier) reconcileAll(ctx context.Context, partitions []*partition) (err error) {
 	var entries []entry
-	targetRanges := map[string][]span{}
+	targetRanges := map[string][]offsetRange{}
 	for _, p := range partitions {
 		t := c.topics[p.Topic]
 		if targetRanges[t.Name] == nil {
@@ -47,12 +47,12 @@ func (c *copier) reconcileAll(ctx context.Context, partitions []*partition) (err
 		}
 		targetRange := targetRanges[t.Name][p.Partition]
 		from, sourceEnd := p.confirmedEnd, p.sourceEnd()
-		if targetRange.to == p.confirmedEnd && p.confirmedEnd == p.end {
+		if targetRange.to == p.confirmedEnd && p.confirmedEnd == p.targetEnd {
 			continue
 		}
 
-		var sourceRange span
-		if p.confirmedEnd < p.end {
+		var sourceRange offsetRange
+		if p.confirmedEnd < p.targetEnd {
 			all, err := offsetRanges(ctx, c.Source, t.TopicInfo)
 			if err != nil {
 				return inSource(err)
@@ -61,7 +61,7 @@ func (c *copier) reconcileAll(ctx context.Context, partitions []*partition) (err
 		}
 
 		if err := c.reconcile(ctx, p, sourceRange, targetRange); err != nil {
-			return fmt.Errorf("topic %s: %w: %s", t.Name, err, startOver)
+			return fmt.Errorf("topic %s: %w: %s", t.Name, err, startOverAdvice)
 		}
 		if p.sourceEnd() != sourceEnd {
 			return fmt.Errorf("%s: the target lacks records that it has acknowledged", p)
@@ -78,27 +78,27 @@ func (c *copier) reconcileAll(ctx context.Context, partitions []*partition) (err
 // reconcile reads the target's partition from p.confirmedEnd on, where planned records and the target's deliveries of
 // delayed messages may be interleaved, and corrects the offset map. It removes planned records that never arrived from
 // the map.
-func (c *copier) reconcile(ctx context.Context, p *partition, sourceRange, targetRange span) error {
+func (c *copier) reconcile(ctx context.Context, p *partition, sourceRange, targetRange offsetRange) error {
 	handovers := &c.journal.handovers
 	var planned []int64 // offsets of the source
-	for _, r := range p.runs[p.find(p.confirmedEnd):] {
+	for _, r := range p.runs[p.runIndex(p.confirmedEnd):] {
 		for i := max(p.confirmedEnd-r.target, 0); i < r.count; i++ {
 			planned = append(planned, r.source+i)
 		}
 	}
 
-	var originals span
+	var originals offsetRange
 	if len(planned) > 0 {
-		originals = span{max(planned[0], sourceRange.from), min(p.sourceEnd(), sourceRange.to)}
+		originals = offsetRange{max(planned[0], sourceRange.from), min(p.sourceEnd(), sourceRange.to)}
 	}
 
-	p.cut(min(p.confirmedEnd, targetRange.to))
-	source, target := c.newCursor(c.Source, p, originals), c.newCursor(c.Target, p, span{max(p.end, targetRange.from), targetRange.to})
+	p.truncate(min(p.confirmedEnd, targetRange.to))
+	source, target := c.newCursor(c.Source, p, originals), c.newCursor(c.Target, p, offsetRange{max(p.targetEnd, targetRange.from), targetRange.to})
 	defer source.close()
 	defer target.close()
 
-	for p.end < targetRange.to {
-		copied := target.at(ctx, p.end)
+	for p.targetEnd < targetRange.to {
+		copied := target.at(ctx, p.targetEnd)
 		var original *mq.Record
 		if len(planned) > 0 {
 			original = source.at(ctx, planned[0])
@@ -109,7 +109,7 @@ func (c *copier) reconcile(ctx context.Context, p *partition, sourceRange, targe
 
 		bothExist := copied != nil && original != nil // else a side has removed the record
 		equal := bothExist && difference(original, copied) == ""
-		if equal && len(handovers.of(p.TopicPartition).target.awaited[digestOf(copied)]) > 0 { // a delivery may have the same timestamp
+		if equal && len(handovers.inPartition(p.TopicPartition).target.awaitedByDigest[digestOf(copied)]) > 0 { // a delivery may have the same timestamp
 			delivery, err := c.writtenByBroker(ctx, copied)
 			if err != nil {
 				return inTarget(err)
@@ -118,20 +118,20 @@ func (c *copier) reconcile(ctx context.Context, p *partition, sourceRange, targe
 		}
 
 		switch {
-		case handovers.of(p.TopicPartition).target.at[p.end] != nil, !equal && copied != nil && handovers.targetDelivered(copied):
-			p.skip(1)
+		case handovers.inPartition(p.TopicPartition).target.deliveredAt[p.targetEnd] != nil, !equal && copied != nil && handovers.matchTargetDelivery(copied):
+			p.skipTarget(1) // the target has delivered a delayed message here
 		case equal, !bothExist && len(planned) > 0:
-			p.add(planned[0], 1)
+			p.addCopies(planned[0], 1) // the next planned copy; if a side has removed the record, that is assumed
 			planned = planned[1:]
-		case copied == nil && handovers.targetRemoved(p.TopicPartition, p.end):
-			p.skip(1)
-		case c.readOnly: // applications may have begun to write to the target
-			p.skip(1)
+		case copied == nil && handovers.matchRemovedDelivery(p.TopicPartition, p.targetEnd):
+			p.skipTarget(1) // no copy is planned, so the removed record was a delivery
+		case c.verifyOnly: // applications may have begun to write to the target
+			p.skipTarget(1)
 		default:
-			return fmt.Errorf("partition %d: the record at offset %d of the target is neither a copy nor a delayed message that was copied", p.Partition, p.end)
+			return fmt.Errorf("partition %d: the record at offset %d of the target is neither a copy nor a delayed message that was copied", p.Partition, p.targetEnd)
 		}
 	}
-	p.confirmedEnd = p.end
+	p.confirmedEnd = p.targetEnd
 	return nil
 }
 

@@ -28,12 +28,12 @@ const (
 )
 
 // copyRecords copies the spans, a chunk at a time. The consumer fetches ahead while a chunk is written.
-func (c *copier) copyRecords(ctx context.Context, spans map[mq.TopicPartition]span) error {
+func (c *copier) copyRecords(ctx context.Context, spans map[mq.TopicPartition]offsetRange) error {
 	if len(spans) == 0 {
 		return nil
 	}
 	for _, s := range spans {
-		c.total += s.to - s.from
+		c.offsetsTotal += s.to - s.from
 	}
 
 	r, err := newReader(c.Source, maps.Clone(spans))
@@ -45,41 +45,41 @@ func (c *copier) copyRecords(ctx context.Context, spans map[mq.TopicPartition]sp
 	for len(r.remaining) > 0 {
 		tp, offset := r.nextUnread()
 		c.step.Store(fmt.Sprintf("reading %s at offset %d of the source, where a transaction may be open", tp, offset))
-		records, passed, err := r.read(ctx)
+		records, advanced, err := r.read(ctx)
 		if err != nil {
 			return inSource(err)
 		}
-		if passed > 0 {
+		if advanced > 0 {
 			c.beginStep("writing to the target")
 		}
 
 		if err := c.syncDeadLetterSources(ctx, records); err != nil {
 			return err
 		}
-		if err := c.write(slices.DeleteFunc(records, c.notCopied)); err != nil {
+		if err := c.write(slices.DeleteFunc(records, c.skipsRecord)); err != nil {
 			return err
 		}
-		c.done += passed
-		c.Progress(c.done, c.total)
+		c.offsetsDone += advanced
+		c.Progress(c.offsetsDone, c.offsetsTotal)
 	}
 
 	var entries []entry
 	for tp, s := range spans {
 		p := c.journal.partitions[tp]
-		p.next = max(s.to, p.sourceEnd())
-		entries = append(entries, p.entryFrom(p.end)) // so that the next run has nothing to check
+		p.nextSourceOffset = max(s.to, p.sourceEnd())
+		entries = append(entries, p.entryFrom(p.targetEnd)) // so that the next run has nothing to check
 	}
 	return c.journal.write(entries)
 }
 
-// notCopied reports whether a record of the source is not to be written to the target.
-func (c *copier) notCopied(r *mq.Record) bool {
-	return c.journal.handovers.sourceDelivered(r) || c.keyless(r)
+// skipsRecord reports whether a record of the source is not to be written to the target.
+func (c *copier) skipsRecord(r *mq.Record) bool {
+	return c.journal.handovers.matchSourceDelivery(r) || c.dropIfKeyless(r)
 }
 
-// keyless reports whether a record has no key although its topic is now compacted. No broker takes such a record, so
-// keyless counts it as left behind.
-func (c *copier) keyless(r *mq.Record) bool {
+// dropIfKeyless reports whether a record has no key although its topic is now compacted. No broker takes such a record,
+// so it is counted as left behind.
+func (c *copier) dropIfKeyless(r *mq.Record) bool {
 	if r.Key != nil || !c.topics[r.Topic].compacted {
 		return false
 	}
@@ -94,11 +94,11 @@ func (c *copier) plan(records []*mq.Record) error {
 		p := c.journal.partitions[partitionOf(r)]
 		switch {
 		case r.Offset < p.sourceEnd():
-			return fmt.Errorf("%s: the source has lost the records from offset %d on, which were copied: %s", p, r.Offset, startOver)
-		case p.confirmedEnd == p.end:
+			return fmt.Errorf("%s: the source has lost the records from offset %d on, which were copied: %s", p, r.Offset, startOverAdvice)
+		case p.confirmedEnd == p.targetEnd: // the partition's first record in this chunk
 			touched = append(touched, p)
 		}
-		p.add(r.Offset, 1)
+		p.addCopies(r.Offset, 1)
 	}
 	entries := make([]entry, len(touched))
 	for i, p := range touched {
@@ -141,7 +141,7 @@ func (c *copier) write(records []*mq.Record) error {
 		case r.Offset != p.confirmedEnd && c.journal.handovers.mayInterleave(p):
 			mixed = append(mixed, p)
 		case r.Offset != p.confirmedEnd && r.Offset >= 0: // a broker need not tell the offset of a batch that it was sent twice
-			return fmt.Errorf("%s: a record got offset %d in the target, not %d, so something else writes there: %s", p, r.Offset, p.confirmedEnd, startOver)
+			return fmt.Errorf("%s: a record got offset %d in the target, not %d, so something else writes there: %s", p, r.Offset, p.confirmedEnd, startOverAdvice)
 		default:
 			p.confirmedEnd++
 		}

@@ -44,11 +44,11 @@ const batchBytesMax = 1_000_000
 
 // settings holds the current and the wanted configuration of a topic in the target.
 type settings struct {
-	want       map[string]string         // the overrides that the target's topic should have
-	current    map[string]mq.ConfigEntry // in the target
-	restore    []mq.ConfigChange         // undoes the lenient settings
-	compacted  bool
-	batchBytes int
+	wantedSettings   map[string]string         // the overrides that the target's topic should have
+	targetSettings   map[string]mq.ConfigEntry // in the target
+	restoreAfterCopy []mq.ConfigChange         // undoes the lenient settings
+	compacted        bool
+	batchBytes       int
 }
 
 func isTopicOverride(e mq.ConfigEntry) bool { return e.Source == "DYNAMIC_TOPIC" }
@@ -75,26 +75,26 @@ func (c *copier) readSettings(ctx context.Context, target mq.TopicInfo) (s setti
 	if err != nil {
 		return s, inSource(err)
 	}
-	if s.current, err = describeSettings(ctx, c.Target, target.Name); err != nil {
+	if s.targetSettings, err = describeSettings(ctx, c.Target, target.Name); err != nil {
 		return s, inTarget(err)
 	}
 
-	s.want = map[string]string{}
+	s.wantedSettings = map[string]string{}
 	s.compacted = strings.Contains(source["cleanup.policy"].Value, "compact")
 	for name, e := range source {
-		actual, known := s.current[name]
+		actual, known := s.targetSettings[name]
 		needsOverride := isTopicOverride(actual) || actual.Value != e.Value
 		switch {
 		case e.IsNull || slices.Contains(localSettings, name):
 		case isTopicOverride(e) && !known:
 			c.reportSettingLeft(target.Name, name, "the target does not know it")
 		case isTopicOverride(e), known && slices.Contains(vitalSettings, name) && needsOverride:
-			s.want[name] = e.Value
+			s.wantedSettings[name] = e.Value
 		}
 	}
 
-	if n, _ := strconv.Atoi(s.want["min.insync.replicas"]); len(target.Partitions) > 0 && n > len(target.Partitions[0].Replicas) {
-		s.want["min.insync.replicas"] = strconv.Itoa(len(target.Partitions[0].Replicas))
+	if n, _ := strconv.Atoi(s.wantedSettings["min.insync.replicas"]); len(target.Partitions) > 0 && n > len(target.Partitions[0].Replicas) {
+		s.wantedSettings["min.insync.replicas"] = strconv.Itoa(len(target.Partitions[0].Replicas))
 		c.warn("min.insync.replicas is lowered to the number of replicas", "topic", target.Name, "was", n)
 	}
 	return s, nil
@@ -107,10 +107,10 @@ func (c *copier) reportSettingLeft(topic, name, why string) {
 
 // applySettings gives the target's topic the settings that hold while records are copied.
 func (c *copier) applySettings(ctx context.Context, t *topic) error {
-	whileCopying := maps.Clone(t.want)
+	whileCopying := maps.Clone(t.wantedSettings)
 	for name, value := range lenientSettings {
-		actual, known := t.current[name]
-		finalValue, wanted := t.want[name]
+		actual, known := t.targetSettings[name]
+		finalValue, wanted := t.wantedSettings[name]
 		if !wanted && isTopicOverride(actual) && actual.Value != value {
 			finalValue, wanted = actual.Value, true
 		}
@@ -118,15 +118,15 @@ func (c *copier) applySettings(ctx context.Context, t *topic) error {
 		resetAfter := !wanted && known && (actual.Value != value || isTopicOverride(actual))
 		if (wanted && finalValue != value) || resetAfter {
 			whileCopying[name] = value
-			t.restore = append(t.restore, mq.ConfigChange{Name: name, Value: finalValue, Delete: !wanted})
+			t.restoreAfterCopy = append(t.restoreAfterCopy, mq.ConfigChange{Name: name, Value: finalValue, Delete: !wanted})
 		}
 	}
 
 	for _, name := range slices.Sorted(maps.Keys(whileCopying)) {
-		if actual := t.current[name]; isTopicOverride(actual) && actual.Value == whileCopying[name] {
+		if actual := t.targetSettings[name]; isTopicOverride(actual) && actual.Value == whileCopying[name] {
 			continue
 		}
-		err := c.alter(ctx, t, mq.ConfigChange{Name: name, Value: whileCopying[name]})
+		err := c.alterSetting(ctx, t, mq.ConfigChange{Name: name, Value: whileCopying[name]})
 		if errors.Is(err, mq.ErrInvalidConfig) && !slices.Contains(vitalSettings, name) {
 			c.reportSettingLeft(t.Name, name, "the target refuses it: "+err.Error())
 		} else if err != nil {
@@ -136,27 +136,27 @@ func (c *copier) applySettings(ctx context.Context, t *topic) error {
 
 	t.batchBytes = batchBytesMax
 	for _, name := range []string{"max.message.bytes", "segment.bytes"} {
-		if n, _ := strconv.Atoi(t.current[name].Value); n > 0 {
+		if n, _ := strconv.Atoi(t.targetSettings[name].Value); n > 0 {
 			t.batchBytes = min(t.batchBytes, n)
 		}
 	}
 	return nil
 }
 
-// alter changes a setting in the target, and waits until a broker shows that.
-func (c *copier) alter(ctx context.Context, t *topic, change mq.ConfigChange) error {
+// alterSetting changes a setting in the target, and waits until a broker shows that.
+func (c *copier) alterSetting(ctx context.Context, t *topic, change mq.ConfigChange) error {
 	c.beginStep("changing %s of topic %s in the target", change.Name, t.Name)
-	before := t.current[change.Name]
-	c.altered = true
+	before := t.targetSettings[change.Name]
+	c.settingsAltered = true
 	err := c.Target.AlterTopicConfigs(ctx, t.Name, change)
 	for err == nil {
-		t.current, err = describeSettings(ctx, c.Target, t.Name)
-		now := t.current[change.Name]
+		t.targetSettings, err = describeSettings(ctx, c.Target, t.Name)
+		now := t.targetSettings[change.Name]
 		if err != nil {
 			break
 		}
 		deleted := change.Delete && !isTopicOverride(now)
-		updated := !change.Delete && (now != before || satisfies(change.Name, now.Value, change.Value))
+		updated := !change.Delete && (now != before || settingSatisfies(change.Name, now.Value, change.Value))
 		if deleted || updated {
 			break
 		}
@@ -177,8 +177,8 @@ func sameValue(a, b string) bool {
 func (c *copier) restoreSettings(ctx context.Context) error {
 	var errs []error
 	for _, t := range c.topics {
-		for _, change := range t.restore {
-			if err := c.alter(ctx, t, change); err != nil {
+		for _, change := range t.restoreAfterCopy {
+			if err := c.alterSetting(ctx, t, change); err != nil {
 				errs = append(errs, fmt.Errorf("topic %s: %s is as the copy needs it, until the next run has ended: %w", t.Name, change.Name, inTarget(err)))
 			}
 		}

@@ -16,9 +16,9 @@ import (
 )
 
 // This file prepares a topic for copying. It creates the topic in the target cluster, and finds where each partition's
-// copy resumes. The journal predicts target offsets up to partition.end, but only those below partition.confirmedEnd
-// are known to have arrived. resume therefore waits for late writes of an earlier run, cuts the journal's offset map to
-// the target's end, and checks the unconfirmed records against the source.
+// copy resumes. The journal predicts target offsets up to partition.targetEnd, but only those below
+// partition.confirmedEnd are known to have arrived. resume therefore waits for late writes of an earlier run, truncates
+// the journal's offset map to the target's end, and checks the unconfirmed records against the source.
 
 const (
 	// settleTime is how long brokers get for what cannot be polled: the last write of a killed copier, or applying a
@@ -28,18 +28,18 @@ const (
 	retryPause = 20 * time.Millisecond
 )
 
-// startOver is the advice at the end of errors after which a topic's copy cannot continue.
-const startOver = "to copy the topic anew, delete it in the target"
+// startOverAdvice is the advice at the end of errors after which a topic's copy cannot continue.
+const startOverAdvice = "to copy the topic anew, delete it in the target"
 
 // topic is a topic that this run has prepared.
 type topic struct {
 	mq.TopicInfo // in the source
 	settings
-	letterSources map[string]bool // the topics from which the copied dead letters came
+	deadLetterOrigins map[string]bool // the topics from which the copied dead letters came
 }
 
-// span is the half-open range of offsets [from, to).
-type span struct{ from, to int64 }
+// offsetRange is the half-open range of offsets [from, to).
+type offsetRange struct{ from, to int64 }
 
 // chosenTopics lists the source's topics that are to be copied.
 func (c *copier) chosenTopics(ctx context.Context) ([]mq.TopicInfo, error) {
@@ -57,7 +57,7 @@ func (c *copier) chosenTopics(ctx context.Context) ([]mq.TopicInfo, error) {
 
 // offsetRanges returns the offsets that each partition of a topic holds. It waits for partitions that are new, or lack
 // a leader.
-func offsetRanges(ctx context.Context, cluster *mq.Client, t mq.TopicInfo) ([]span, error) {
+func offsetRanges(ctx context.Context, cluster *mq.Client, t mq.TopicInfo) ([]offsetRange, error) {
 	for {
 		starts, err := cluster.ListOffsets(ctx, t.Name, mq.OffsetEarliest)
 		var ends map[int32]mq.ListedOffset
@@ -65,9 +65,9 @@ func offsetRanges(ctx context.Context, cluster *mq.Client, t mq.TopicInfo) ([]sp
 			ends, err = cluster.ListOffsets(ctx, t.Name, mq.OffsetLatest)
 		}
 		if err == nil && min(len(starts), len(ends)) >= len(t.Partitions) {
-			all := make([]span, len(t.Partitions))
+			all := make([]offsetRange, len(t.Partitions))
 			for i := range all {
-				all[i] = span{starts[int32(i)].Offset, ends[int32(i)].Offset}
+				all[i] = offsetRange{starts[int32(i)].Offset, ends[int32(i)].Offset}
 			}
 			return all, nil
 		}
@@ -103,7 +103,7 @@ func (c *copier) prepare(ctx context.Context, source mq.TopicInfo) error {
 		return inTarget(err)
 	}
 
-	t := &topic{TopicInfo: source, letterSources: map[string]bool{}}
+	t := &topic{TopicInfo: source, deadLetterOrigins: map[string]bool{}}
 	if t.settings, err = c.readSettings(ctx, target); err != nil {
 		return err
 	}
@@ -122,7 +122,7 @@ func (c *copier) prepare(ctx context.Context, source mq.TopicInfo) error {
 	}
 
 	c.topics[source.Name] = t
-	delete(c.recovered, source.Name)
+	delete(c.handoversRecovered, source.Name)
 	c.summary.Topics = len(c.topics)
 	return c.applySettings(ctx, t)
 }
@@ -137,7 +137,7 @@ func (c *copier) ensureTopic(ctx context.Context, source mq.TopicInfo) (mq.Topic
 		return target, err
 	})
 	if err == nil && len(target.Partitions) > len(source.Partitions) {
-		err = fmt.Errorf("it has %d partitions, the source %d, so that keys would change partitions: %s", len(target.Partitions), len(source.Partitions), startOver)
+		err = fmt.Errorf("it has %d partitions, the source %d, so that keys would change partitions: %s", len(target.Partitions), len(source.Partitions), startOverAdvice)
 	}
 	return target, err
 }
@@ -146,18 +146,18 @@ func (c *copier) ensureTopic(ctx context.Context, source mq.TopicInfo) (mq.Topic
 // reports that a topic exists while it is being deleted.
 func (c *copier) create(ctx context.Context, source mq.TopicInfo) error {
 	sourceReplicas := len(source.Partitions[0].Replicas)
-	if c.Replicas == 0 && sourceReplicas > c.brokers {
-		c.warn("the topic gets fewer replicas: the target has too few brokers", "topic", source.Name, "replicas", c.brokers)
+	if c.Replicas == 0 && sourceReplicas > c.targetBrokerCount {
+		c.warn("the topic gets fewer replicas: the target has too few brokers", "topic", source.Name, "replicas", c.targetBrokerCount)
 	}
-	err := c.Target.CreateTopic(ctx, mq.TopicSpec{Name: source.Name, Partitions: len(source.Partitions), Replicas: cmp.Or(c.Replicas, min(sourceReplicas, c.brokers))})
+	err := c.Target.CreateTopic(ctx, mq.TopicSpec{Name: source.Name, Partitions: len(source.Partitions), Replicas: cmp.Or(c.Replicas, min(sourceReplicas, c.targetBrokerCount))})
 	if errors.Is(err, mq.ErrTopicAlreadyExists) {
 		return nil
 	}
 	return err
 }
 
-// idOf is a topic's id as Kafka shows it; empty before Kafka 2.8.
-func idOf(t mq.TopicInfo) string {
+// topicIDText is a topic's id as Kafka shows it; empty before Kafka 2.8.
+func topicIDText(t mq.TopicInfo) string {
 	if t.ID == [16]byte{} {
 		return ""
 	}
@@ -165,7 +165,9 @@ func idOf(t mq.TopicInfo) string {
 }
 
 // wasRecreated reports whether t is known to have an id other than id.
-func wasRecreated(id string, t mq.TopicInfo) bool { return id != "" && idOf(t) != "" && id != idOf(t) }
+func wasRecreated(id string, t mq.TopicInfo) bool {
+	return id != "" && topicIDText(t) != "" && id != topicIDText(t)
+}
 
 // resume brings the journal into line with what the target's partitions hold.
 func (c *copier) resume(ctx context.Context, t *topic, target mq.TopicInfo) error {
@@ -184,55 +186,58 @@ func (c *copier) resume(ctx context.Context, t *topic, target mq.TopicInfo) erro
 		tp := mq.TopicPartition{Topic: t.Name, Partition: int32(i)}
 		p := c.journal.partitions[tp]
 		if p != nil && targetRange.to < p.confirmedEnd {
-			c.journal.handovers.cut(tp, targetRange.to)
+			c.journal.handovers.dropLostDeliveries(tp, targetRange.to)
 		}
-		if p == nil || !p.resumed {
+		if p == nil || !p.mapChecked {
 			c.summary.Partitions++
 		}
 
-		switch notInJournal := p == nil || wasRecreated(p.targetID, target) || targetRange.to < p.start; {
+		switch notInJournal := p == nil || wasRecreated(p.targetID, target) || targetRange.to < p.targetStart; {
 		case targetRange.to == 0, notInJournal && targetRange.from == targetRange.to:
-			startsOver := p != nil && (notInJournal || p.confirmedEnd > p.start || wasRecreated(p.sourceID, t.TopicInfo))
+			// The target's partition is empty, so its copy begins here.
+			startsOver := p != nil && (notInJournal || p.confirmedEnd > p.targetStart || wasRecreated(p.sourceID, t.TopicInfo))
 			if startsOver {
-				c.journal.handovers.restart(tp)
+				c.journal.handovers.resetPartition(tp)
 			}
-			p = c.journal.beginPartition(tp, idOf(t.TopicInfo), idOf(target), targetRange.to)
+			p = c.journal.beginPartition(tp, topicIDText(t.TopicInfo), topicIDText(target), targetRange.to)
 			entries = append(entries, p.fullEntry())
 		case !notInJournal && !wasRecreated(p.sourceID, t.TopicInfo) && c.journal.handovers.mayInterleave(p):
+			// The target may have delivered delayed messages between the unconfirmed copies.
 			from := min(p.confirmedEnd, targetRange.to)
 			if err := c.reconcile(ctx, p, sourceRanges[i], targetRange); err != nil {
-				return fmt.Errorf("%w: %s", err, startOver)
+				return fmt.Errorf("%w: %s", err, startOverAdvice)
 			}
 			entries = append(entries, p.entryFrom(from))
-		case notInJournal, targetRange.to > p.end:
-			return fmt.Errorf("partition %d has records in the target that the state in %s does not know: name the state that they were copied with, or, %s", i, c.Dir, startOver)
+		case notInJournal, targetRange.to > p.targetEnd:
+			return fmt.Errorf("partition %d has records in the target that the state in %s does not know: name the state that they were copied with, or, %s", i, c.Dir, startOverAdvice)
 		case wasRecreated(p.sourceID, t.TopicInfo):
-			return errors.New("the source has deleted it and created another: " + startOver)
+			return errors.New("the source has deleted it and created another: " + startOverAdvice)
 		default:
-			p.cut(targetRange.to)
+			// The target has only copies. Those that were never acknowledged are checked against the source.
+			p.truncate(targetRange.to)
 			if _, err := c.compare(ctx, comparison{p, p.confirmedEnd, sourceRanges[i], targetRange, t.compacted}); err != nil {
-				return fmt.Errorf("%w: %s", err, startOver)
+				return fmt.Errorf("%w: %s", err, startOverAdvice)
 			}
-			p.confirmedEnd = p.end
-			entries = append(entries, p.entryFrom(p.end))
+			p.confirmedEnd = p.targetEnd
+			entries = append(entries, p.entryFrom(p.targetEnd))
 		}
 
-		p.resumed, p.next = true, p.sourceEnd()
+		p.mapChecked, p.nextSourceOffset = true, p.sourceEnd()
 	}
 	return c.journal.write(entries)
 }
 
 // settledRanges returns the offsets of the target's partitions, once no write of an earlier run can still arrive.
-func (c *copier) settledRanges(ctx context.Context, target mq.TopicInfo) ([]span, error) {
+func (c *copier) settledRanges(ctx context.Context, target mq.TopicInfo) ([]offsetRange, error) {
 	for waited := false; ; waited = true {
-		targetRanges, err := retryUnknownTopic(ctx, func() ([]span, error) { return offsetRanges(ctx, c.Target, target) })
+		targetRanges, err := retryUnknownTopic(ctx, func() ([]offsetRange, error) { return offsetRanges(ctx, c.Target, target) })
 		if err != nil {
 			return nil, err
 		}
 		complete := true
 		for i, targetRange := range targetRanges {
 			p := c.journal.partitions[mq.TopicPartition{Topic: target.Name, Partition: int32(i)}]
-			endInDoubt := p != nil && (targetRange.to < p.end || (p.confirmedEnd < p.end && c.journal.handovers.mayInterleave(p)))
+			endInDoubt := p != nil && (targetRange.to < p.targetEnd || (p.confirmedEnd < p.targetEnd && c.journal.handovers.mayInterleave(p)))
 			if endInDoubt && !wasRecreated(p.targetID, target) {
 				complete = complete && waited && c.logEndsAt(ctx, p.TopicPartition, targetRange.to)
 			}
@@ -271,8 +276,8 @@ func (c *copier) logEndsAt(ctx context.Context, tp mq.TopicPartition, offset int
 	return listed.ErrorCode == 0 && listed.Offset == offset
 }
 
-// addSpans adds to spans the source offsets that remain to be copied in each partition of a topic.
-func (c *copier) addSpans(ctx context.Context, name string, spans map[mq.TopicPartition]span) error {
+// addRangesToCopy adds to spans the source offsets that remain to be copied in each partition of a topic.
+func (c *copier) addRangesToCopy(ctx context.Context, name string, spans map[mq.TopicPartition]offsetRange) error {
 	c.beginStep("asking the source for the offsets of topic %s", name)
 	sourceRanges, err := offsetRanges(ctx, c.Source, c.topics[name].TopicInfo)
 	if err != nil {
@@ -280,14 +285,14 @@ func (c *copier) addSpans(ctx context.Context, name string, spans map[mq.TopicPa
 	}
 	for i, sourceRange := range sourceRanges {
 		p := c.journal.partitions[mq.TopicPartition{Topic: name, Partition: int32(i)}]
-		if sourceRange.to < p.next {
-			return fmt.Errorf("partition %d ends at offset %d in the source, and was copied up to %d: %s", i, sourceRange.to, p.next, startOver)
+		if sourceRange.to < p.nextSourceOffset {
+			return fmt.Errorf("partition %d ends at offset %d in the source, and was copied up to %d: %s", i, sourceRange.to, p.nextSourceOffset, startOverAdvice)
 		}
-		if sourceRange.from > p.next && p.next > 0 {
-			c.warn("the source has removed offsets before they were copied", "partition", p.String(), "from", p.next, "to", sourceRange.from-1)
+		if sourceRange.from > p.nextSourceOffset && p.nextSourceOffset > 0 {
+			c.warn("the source has removed offsets before they were copied", "partition", p.String(), "from", p.nextSourceOffset, "to", sourceRange.from-1)
 		}
-		if p.next = max(p.next, sourceRange.from); p.next < sourceRange.to {
-			spans[p.TopicPartition] = span{p.next, sourceRange.to}
+		if p.nextSourceOffset = max(p.nextSourceOffset, sourceRange.from); p.nextSourceOffset < sourceRange.to {
+			spans[p.TopicPartition] = offsetRange{p.nextSourceOffset, sourceRange.to}
 		}
 	}
 	return nil

@@ -15,6 +15,13 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// A copy is one pass or, with Config.Follow, a series of passes. Each pass has these steps:
+//
+//  1. It reads the progress of the source's groups and queues.
+//  2. It creates the topics in the target, and finds where their copies resume.
+//  3. It copies the records and the delayed messages.
+//  4. It translates the progress from step 1 to the target's offsets, and sets it there.
+
 // Config says what to copy or verify. Only FS, Replicas, Compression, Follow and Accept may be zero.
 type Config struct {
 	Source, Target *mq.Client
@@ -52,26 +59,26 @@ type Summary struct {
 	Left []Left
 }
 
-// followPause is the time between two rounds of Config.Follow.
+// followPause is the time between two passes of Config.Follow.
 const followPause = 500 * time.Millisecond
 
 // copier is one call of Copy or Verify. One goroutine owns it.
 type copier struct {
 	Config
-	summary    Summary
-	journal    *journal
-	topics     map[string]*topic
-	producers  map[int]*mq.Producer // by the size of their batches
-	committed  map[position]int64   // what this run has committed in the target
-	queued     map[position]int64   // the same for queues, as a count of finished offsets
-	leftBehind leftovers
-	readOnly   bool // set by Verify
+	summary           Summary
+	journal           *journal
+	topics            map[string]*topic
+	producers         map[int]*mq.Producer // by the size of their batches
+	committedByCopy   map[position]int64   // what this run has committed in the target
+	finishedCountsSet map[position]int64   // how many offsets this run has marked as finished in the target's queues
+	leftBehind        leftBehindCounts
+	verifyOnly        bool // set by Verify
 	delays
-	warned  map[string]bool
-	brokers int  // of the target
-	altered bool // a setting has changed that the target's leaders may not apply yet
-	// done and total count offsets, for Config.Progress.
-	done, total int64
+	warned            map[string]bool
+	targetBrokerCount int  // of the target
+	settingsAltered   bool // a setting has changed that the target's leaders may not apply yet
+	// These counts are for Config.Progress.
+	offsetsDone, offsetsTotal int64
 
 	// workCtx is a context that ends after Timeout without progress, but not with the caller's context. Work that has
 	// begun is completed under it.
@@ -88,11 +95,11 @@ func Copy(ctx context.Context, cfg Config) (Summary, error) {
 	return withCopier(ctx, cfg, false, func(ctx context.Context, c *copier) error {
 		err := c.countSecurity(ctx)
 		if err == nil {
-			err = c.round(ctx)
+			err = c.copyPass(ctx)
 		}
 		for err == nil && cfg.Follow {
 			if err = retry.Sleep(ctx, followPause); err == nil {
-				err = c.round(ctx)
+				err = c.copyPass(ctx)
 			}
 		}
 
@@ -109,8 +116,8 @@ func Copy(ctx context.Context, cfg Config) (Summary, error) {
 // withCopier runs fn with a new copier, and with a context that also ends after Timeout without progress.
 func withCopier(ctx context.Context, cfg Config, readOnly bool, fn func(context.Context, *copier) error) (Summary, error) {
 	c := &copier{
-		Config: cfg, topics: map[string]*topic{}, producers: map[int]*mq.Producer{}, committed: map[position]int64{}, queued: map[position]int64{},
-		leftBehind: leftovers{}, readOnly: readOnly, delays: delays{recovered: map[string]bool{}}, warned: map[string]bool{},
+		Config: cfg, topics: map[string]*topic{}, producers: map[int]*mq.Producer{}, committedByCopy: map[position]int64{}, finishedCountsSet: map[position]int64{},
+		leftBehind: leftBehindCounts{}, verifyOnly: readOnly, delays: delays{handoversRecovered: map[string]bool{}}, warned: map[string]bool{},
 	}
 
 	workCtx, giveUp := context.WithCancelCause(context.WithoutCancel(ctx))
@@ -159,16 +166,16 @@ func (c *copier) open(ctx context.Context) error {
 		return fmt.Errorf("source and target are the same cluster, %s", source.ID)
 	}
 
-	c.brokers = len(target.Brokers)
-	if c.journal, err = openJournal(c.Dir, wal.Config{FS: c.FS, ReadOnly: c.readOnly, PreallocateBytes: -1}, source.ID, target.ID); err != nil {
+	c.targetBrokerCount = len(target.Brokers)
+	if c.journal, err = openJournal(c.Dir, wal.Config{FS: c.FS, ReadOnly: c.verifyOnly, PreallocateBytes: -1}, source.ID, target.ID); err != nil {
 		return fmt.Errorf("the state in %s: %w", c.Dir, err)
 	}
 	return nil
 }
 
-// round copies up to the source's present end. It reads the groups' positions before the end offsets, so that every
-// position refers to records that the round copies.
-func (c *copier) round(ctx context.Context) error {
+// copyPass copies up to the source's present end. It reads the groups' positions before the end offsets, so that every
+// position refers to records that the pass copies.
+func (c *copier) copyPass(ctx context.Context) error {
 	chosen, err := c.chosenTopics(ctx)
 	if err != nil {
 		return err
@@ -185,8 +192,8 @@ func (c *copier) round(ctx context.Context) error {
 		}
 	}
 
-	if c.altered {
-		c.altered = false
+	if c.settingsAltered { // the target's leaders need time to apply the new settings
+		c.settingsAltered = false
 		if err := retry.Sleep(ctx, settleTime); err != nil {
 			return err
 		}
@@ -211,9 +218,9 @@ func (c *copier) round(ctx context.Context) error {
 // copyMessages copies the records and the delayed messages of prepared topics.
 func (c *copier) copyMessages(ctx context.Context, topics []mq.TopicInfo) error {
 	records := func(ctx context.Context) error {
-		spans := map[mq.TopicPartition]span{}
+		spans := map[mq.TopicPartition]offsetRange{}
 		for _, info := range topics {
-			if err := c.addSpans(ctx, info.Name, spans); err != nil {
+			if err := c.addRangesToCopy(ctx, info.Name, spans); err != nil {
 				return fmt.Errorf("topic %s: %w", info.Name, err)
 			}
 		}
@@ -221,7 +228,7 @@ func (c *copier) copyMessages(ctx context.Context, topics []mq.TopicInfo) error 
 	}
 
 	steps := []func(context.Context) error{c.recoverHandovers, records, c.copyDelayed, records, c.awaitDeliveries}
-	if c.Follow { // the next round copies the records
+	if c.Follow { // the next pass does the second copying of records
 		steps = slices.Delete(steps, 3, 4)
 	}
 	for _, step := range steps {

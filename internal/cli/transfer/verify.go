@@ -23,7 +23,7 @@ func Verify(ctx context.Context, cfg Config) (Summary, error) {
 
 		for _, p := range c.journal.partitions {
 			if c.Topics(p.Topic) {
-				c.total += p.end - p.start
+				c.offsetsTotal += p.targetEnd - p.targetStart
 			}
 		}
 		for _, info := range chosen {
@@ -72,13 +72,13 @@ func (c *copier) verifyTopic(ctx context.Context, source mq.TopicInfo) (errs []e
 		return []error{err}
 	}
 
-	for _, name := range slices.Sorted(maps.Keys(s.want)) {
+	for _, name := range slices.Sorted(maps.Keys(s.wantedSettings)) {
 		switch {
-		case satisfies(name, s.current[name].Value, s.want[name]):
+		case settingSatisfies(name, s.targetSettings[name].Value, s.wantedSettings[name]):
 		case slices.Contains(vitalSettings, name):
-			errs = append(errs, fmt.Errorf("%s is %q in the source and %q in the target", name, s.want[name], s.current[name].Value))
+			errs = append(errs, fmt.Errorf("%s is %q in the source and %q in the target", name, s.wantedSettings[name], s.targetSettings[name].Value))
 		default:
-			c.reportSettingLeft(source.Name, name, fmt.Sprintf("it is %q in the source and %q in the target", s.want[name], s.current[name].Value))
+			c.reportSettingLeft(source.Name, name, fmt.Sprintf("it is %q in the source and %q in the target", s.wantedSettings[name], s.targetSettings[name].Value))
 		}
 	}
 	c.topics[source.Name].settings = s
@@ -110,13 +110,13 @@ func (c *copier) verifyRecords(ctx context.Context, source, target mq.TopicInfo,
 		}
 
 		if !c.journal.handovers.mayInterleave(p) {
-			p.cut(min(targetRange.to, p.end))
+			p.truncate(min(targetRange.to, p.targetEnd))
 		} else if err := c.reconcile(ctx, p, sourceRanges[i], targetRange); err != nil {
 			errs = append(errs, err)
 			continue
 		}
 
-		equal, err := c.compare(ctx, comparison{p, p.start, sourceRanges[i], targetRange, compacted})
+		equal, err := c.compare(ctx, comparison{p, p.targetStart, sourceRanges[i], targetRange, compacted})
 		if err == nil {
 			err = c.countBehind(ctx, p, sourceRanges[i])
 		}
@@ -127,7 +127,7 @@ func (c *copier) verifyRecords(ctx context.Context, source, target mq.TopicInfo,
 			errs = append(errs, err)
 		}
 
-		p.resumed = true
+		p.mapChecked = true
 		c.summary.Partitions++
 		c.summary.Records += equal
 		c.summary.Removed += p.count() - equal
@@ -136,10 +136,10 @@ func (c *copier) verifyRecords(ctx context.Context, source, target mq.TopicInfo,
 }
 
 // countBehind counts the source's offsets from the first record that has not been copied.
-func (c *copier) countBehind(ctx context.Context, p *partition, sourceRange span) error {
-	rest := c.newCursor(c.Source, p, span{max(sourceRange.from, p.sourceEnd()), sourceRange.to})
+func (c *copier) countBehind(ctx context.Context, p *partition, sourceRange offsetRange) error {
+	rest := c.newCursor(c.Source, p, offsetRange{max(sourceRange.from, p.sourceEnd()), sourceRange.to})
 	defer rest.close()
-	rest.skips = c.notCopied
+	rest.skips = c.skipsRecord
 	if r := rest.next(ctx); r != nil {
 		c.summary.Behind += sourceRange.to - r.Offset
 	}
@@ -148,11 +148,11 @@ func (c *copier) countBehind(ctx context.Context, p *partition, sourceRange span
 
 // countOvertaken counts the keys of a compacted partition whose newest records differ, because the target has delivered
 // a delayed message in another place than the source. It looks at the records that both sides have been given.
-func (c *copier) countOvertaken(ctx context.Context, p *partition, sourceRange, targetRange span) error {
-	handovers := c.journal.handovers.of(p.TopicPartition)
+func (c *copier) countOvertaken(ctx context.Context, p *partition, sourceRange, targetRange offsetRange) error {
+	handovers := c.journal.handovers.inPartition(p.TopicPartition)
 	inBoth := func(h *handover) bool { return h != nil && h.Source != undelivered && h.Target != undelivered }
-	sourceFrom, targetFrom := sourceRange.to, p.end
-	for _, h := range handovers.source.at {
+	sourceFrom, targetFrom := sourceRange.to, p.targetEnd
+	for _, h := range handovers.source.deliveredAt {
 		if inBoth(h) {
 			place, _ := p.toTarget(h.Source)
 			sourceFrom, targetFrom = min(sourceFrom, h.Source), min(targetFrom, h.Target, place)
@@ -162,22 +162,22 @@ func (c *copier) countOvertaken(ctx context.Context, p *partition, sourceRange, 
 	if sourceFrom == sourceRange.to {
 		return nil
 	}
-	source := c.newCursor(c.Source, p, span{max(sourceFrom, sourceRange.from), sourceRange.to})
+	source := c.newCursor(c.Source, p, offsetRange{max(sourceFrom, sourceRange.from), sourceRange.to})
 	defer source.close()
 	newest := map[string]string{} // the source's digests, by the keys of delayed messages
 	for r := source.next(ctx); r != nil; r = source.next(ctx) {
-		if _, copied := p.toTarget(r.Offset); inBoth(handovers.source.at[r.Offset]) || (copied && newest[string(r.Key)] != "") {
+		if _, copied := p.toTarget(r.Offset); inBoth(handovers.source.deliveredAt[r.Offset]) || (copied && newest[string(r.Key)] != "") {
 			newest[string(r.Key)] = digestOf(r)
 		}
 	}
 
-	target := c.newCursor(c.Target, p, span{max(targetFrom, targetRange.from), p.end})
+	target := c.newCursor(c.Target, p, offsetRange{max(targetFrom, targetRange.from), p.targetEnd})
 	defer target.close()
 	differing := map[string]bool{}
 	for r := target.next(ctx); r != nil; r = target.next(ctx) {
 		want := newest[string(r.Key)]
 		switch {
-		case want == "" || (!p.isCopy(r.Offset) && !inBoth(handovers.target.at[r.Offset])):
+		case want == "" || (!p.isCopy(r.Offset) && !inBoth(handovers.target.deliveredAt[r.Offset])):
 		case want == digestOf(r):
 			delete(differing, string(r.Key))
 		default:
@@ -187,7 +187,7 @@ func (c *copier) countOvertaken(ctx context.Context, p *partition, sourceRange, 
 
 	if len(differing) > 0 {
 		c.leftBehind.add(Records, int64(len(differing)), "the newest values of keys in topic "+p.Topic,
-			"the target has delivered a delayed message in another order than the source; "+startOver)
+			"the target has delivered a delayed message in another order than the source; "+startOverAdvice)
 	}
 	return cmp.Or(source.err, target.err)
 }
@@ -206,7 +206,7 @@ func (c *copier) verifyPositions(ctx context.Context) (errs []error) {
 	}
 
 	for _, g := range groups {
-		want := c.translate(g)
+		want := c.translatePositions(g)
 		if len(want) == 0 {
 			continue
 		}

@@ -40,20 +40,20 @@ func Dirs(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 
 	r := &dataRepair{dataCheck: newDataCheck(ctx, paths, stdout)}
 	for _, path := range paths {
-		before := len(r.dirs)
-		if err := r.find(filepath.Clean(path)); err != nil {
+		before := len(r.dataDirs)
+		if err := r.findDataDirs(filepath.Clean(path)); err != nil {
 			return err
 		}
-		if len(r.dirs) == before && !r.isLogDir(filepath.Clean(path)) {
+		if len(r.dataDirs) == before && !r.isDataLogDir(filepath.Clean(path)) {
 			return fmt.Errorf("there is no data directory of a broker at or below %s", path)
 		}
 	}
 
-	if !slices.ContainsFunc(r.dirs, isBrokerDir) {
+	if !slices.ContainsFunc(r.dataDirs, isBrokerDir) {
 		return fmt.Errorf("there is no data directory of a broker at or below %s", strings.Join(paths, " "))
 	}
 	var replicas []mq.StoredReplica
-	for _, dir := range r.dirs {
+	for _, dir := range r.dataDirs {
 		if isBrokerDir(dir) {
 			found, err := mq.ListDataDir(dir)
 			if err != nil {
@@ -93,7 +93,7 @@ func (r *dataRepair) nameTopics(replicas []mq.StoredReplica, stderr io.Writer) {
 			break
 		}
 		names := map[string]string{}
-		err := zk.ReadDataDir(dir, r.logDirOf(dir), func(path string, data []byte) {
+		err := zk.ReadDataDir(dir, r.dataLogDirOf(dir), func(path string, data []byte) {
 			var topic struct {
 				ID string `json:"topic_id"`
 			}
@@ -120,7 +120,7 @@ func (r *dataRepair) nameTopics(replicas []mq.StoredReplica, stderr io.Writer) {
 // serverDirs returns the ZooKeeper data directories that were found, and those named zk-ID beside the brokers'
 // directories.
 func (r *dataRepair) serverDirs() (dirs []string) {
-	for _, dir := range r.dirs {
+	for _, dir := range r.dataDirs {
 		if !isBrokerDir(dir) {
 			dirs = append(dirs, dir)
 			continue

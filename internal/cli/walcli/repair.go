@@ -40,19 +40,19 @@ func Repair(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 	}
 
 	for _, path := range paths {
-		before := len(r.dirs)
-		if err := r.find(filepath.Clean(path)); err != nil {
+		before := len(r.dataDirs)
+		if err := r.findDataDirs(filepath.Clean(path)); err != nil {
 			return err
 		}
-		if len(r.dirs) == before && !r.isLogDir(filepath.Clean(path)) {
+		if len(r.dataDirs) == before && !r.isDataLogDir(filepath.Clean(path)) {
 			return noDataDir(path)
 		}
 	}
 
-	if r.recoverTopics && !slices.ContainsFunc(r.dirs, belongsToBroker) {
+	if r.recoverTopics && !slices.ContainsFunc(r.dataDirs, belongsToBroker) {
 		return fmt.Errorf("-recover-topics needs the directory of a broker, and %s has none", strings.Join(paths, " "))
 	}
-	for _, dir := range r.dirs {
+	for _, dir := range r.dataDirs {
 		if err = errors.Join(r.repair(dir), ctx.Err()); err != nil {
 			break
 		}
@@ -78,7 +78,7 @@ func (r *dataRepair) verdict(paths []string) error {
 	for _, root := range r.enclosingDirs() {
 		report, err := mq.RepairDataDir(r.ctx, root, false)
 		if err == nil && len(report.Damage)+len(report.Left) > 0 { // an error means that the other members run, or are not brokers
-			r.apply = false
+			r.apply = false // this directory was only checked, and must not be printed as repaired
 			r.print(root, report, nil)
 			return fmt.Errorf("other directories of the same process are damaged: run vivarium repair -apply %s", root)
 		}
@@ -94,7 +94,7 @@ var memberName = regexp.MustCompile(`^(mq|zk)-\d+$`)
 
 // enclosingDirs returns the directories of the clusters and nodes of which only some members were named.
 func (r *dataRepair) enclosingDirs() (roots []string) {
-	for _, dir := range r.dirs {
+	for _, dir := range r.dataDirs {
 		root := filepath.Dir(dir)
 		real, _ := filepath.EvalSymlinks(root) // after an error here, RepairDataDir fails too
 		if memberName.MatchString(filepath.Base(dir)) && !r.visited[real] && !slices.Contains(roots, root) {
@@ -145,7 +145,7 @@ func parsePaths(flags *flag.FlagSet, synopsis string, args []string, stderr io.W
 type dataRepair struct {
 	*dataCheck
 	apply, recoverTopics     bool
-	dirs                     []string // of brokers and servers
+	dataDirs                 []string // of brokers and servers
 	repairable, unrepairable int      // lines of damage
 	rows                     []repairRow
 }
@@ -172,16 +172,16 @@ func looksLikeServerDir(dir string) bool {
 		return slices.ContainsFunc([]string{"epochs", "base.", "snapshot.", "damaged-", "repairing-"}, func(prefix string) bool {
 			return strings.HasPrefix(name, prefix)
 		})
-	}) && (isLog(filepath.Join(dir, "log")) || hasFile(dir, func(name string) bool { return name == "myid" }))
+	}) && (isWALDir(filepath.Join(dir, "log")) || hasFile(dir, func(name string) bool { return name == "myid" }))
 }
 
-// isLogDir reports whether a path is a candidate for a server's dataLogDir.
-func (r *dataRepair) isLogDir(path string) bool {
+// isDataLogDir reports whether a path is a candidate for a server's dataLogDir.
+func (r *dataRepair) isDataLogDir(path string) bool {
 	return slices.Contains(r.logDirs[serverID(path)], path) && len(r.logDirs[serverID(path)]) == 1
 }
 
-// find collects the data directories at and below dir.
-func (r *dataRepair) find(dir string) error {
+// findDataDirs collects the data directories at and below dir.
+func (r *dataRepair) findDataDirs(dir string) error {
 	real, err := filepath.EvalSymlinks(dir)
 	if err != nil || r.visited[real] {
 		return err
@@ -195,16 +195,17 @@ func (r *dataRepair) find(dir string) error {
 
 	isDataDir := isBrokerDir(dir) || looksLikeServerDir(dir)
 	if isDataDir {
-		r.dirs = append(r.dirs, dir)
+		r.dataDirs = append(r.dataDirs, dir)
 	}
 
-	r.dirs = append(r.dirs, slices.DeleteFunc(listedBrokers(dir), isBrokerDir)...)
+	// The search below would miss a listed broker whose directory is empty or gone.
+	r.dataDirs = append(r.dataDirs, slices.DeleteFunc(listedBrokers(dir), isBrokerDir)...)
 	for _, e := range entries {
 		path := filepath.Join(dir, e.Name())
 		isDataContent := isDataDir && (e.Name() == "topics" || e.Name() == "set-aside" || strings.HasPrefix(e.Name(), "aside-"))
 		searchable := !isDataContent && e.Name() != "lost+found"
 		if info, err := os.Stat(path); err == nil && info.IsDir() && searchable {
-			if err := r.find(path); err != nil {
+			if err := r.findDataDirs(path); err != nil {
 				return err
 			}
 		}
@@ -244,11 +245,11 @@ func (r *dataRepair) repair(dir string) error {
 		}
 	}
 
-	report, err := zk.RepairDataDir(dir, r.logDirOf(dir), r.apply)
+	report, err := zk.RepairDataDir(dir, r.dataLogDirOf(dir), r.apply)
 	lines := mq.DataDirRepair{Damage: report.Damage, Lost: report.Lost}
 	if err == nil && r.apply && len(report.Damage) > 0 { // some damage is left to the server
 		var after zk.DataDirRepair
-		if after, err = zk.RepairDataDir(dir, r.logDirOf(dir), false); len(after.Damage) > 0 {
+		if after, err = zk.RepairDataDir(dir, r.dataLogDirOf(dir), false); len(after.Damage) > 0 {
 			lines = mq.DataDirRepair{Left: after.Damage}
 		}
 	}

@@ -39,7 +39,7 @@ func Run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if len(args) != 2 || args[0] != "dump" {
 		return fmt.Errorf("%w: wal check DIR… | wal dump DIR", cmdline.ErrUsage)
 	}
-	if _, err := os.Stat(args[1]); err == nil && !isLog(args[1]) {
+	if _, err := os.Stat(args[1]); err == nil && !isWALDir(args[1]) {
 		return fmt.Errorf("%s is no log; wal check lists the logs below it", args[1])
 	}
 
@@ -66,17 +66,17 @@ func Run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 type dataCheck struct {
 	ctx     context.Context
 	out     io.Writer
-	read    map[string]bool // paths that were checked, with all below them
+	checked map[string]bool // paths that were checked, with all below them
 	visited map[string]bool // directories by their real paths, against cycles of symbolic links
 	// logDirs has the candidates for a ZooKeeper server's dataLogDir, keyed by the contents of their myid.
 	logDirs map[string][]string
 
-	whole, unread int // counts of intact paths, and of files that no check has read
-	damage        []error
+	intactCount, unreadCount int // counts of intact paths, and of files that no check has read
+	damage                   []error
 }
 
 func newDataCheck(ctx context.Context, paths []string, out io.Writer) *dataCheck {
-	c := &dataCheck{ctx: ctx, out: out, read: map[string]bool{}, visited: map[string]bool{}, logDirs: map[string][]string{}}
+	c := &dataCheck{ctx: ctx, out: out, checked: map[string]bool{}, visited: map[string]bool{}, logDirs: map[string][]string{}}
 	for _, path := range paths {
 		c.findLogDirs(filepath.Clean(path))
 	}
@@ -92,19 +92,19 @@ func checkData(ctx context.Context, paths []string, out io.Writer) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
-	if c.whole+len(c.damage)+c.unread > 1 {
-		fmt.Fprintf(out, "whole=%d failed=%d unread=%d\n", c.whole, len(c.damage), c.unread)
+	if c.intactCount+len(c.damage)+c.unreadCount > 1 {
+		fmt.Fprintf(out, "whole=%d failed=%d unread=%d\n", c.intactCount, len(c.damage), c.unreadCount)
 	}
 	return errors.Join(c.damage...)
 }
 
 // recordResult records and prints the result of checking path.
 func (c *dataCheck) recordResult(path, summary string, err error) {
-	c.read[path] = true
+	c.checked[path] = true
 	fmt.Fprint(c.out, summary)
 	switch {
 	case err == nil:
-		c.whole++
+		c.intactCount++
 	case strings.Contains(err.Error(), path):
 		c.damage = append(c.damage, err)
 	default:
@@ -116,7 +116,7 @@ func (c *dataCheck) checkPath(path string) {
 	switch info, err := os.Stat(path); {
 	case err == nil && info.IsDir():
 		c.descend(path, false)
-	case err == nil && isLog(filepath.Dir(path)):
+	case err == nil && isWALDir(filepath.Dir(path)):
 		c.descend(filepath.Dir(path), false) // a segment cannot be checked without its manifest
 		return
 	default:
@@ -134,7 +134,7 @@ var errNoLog = errors.New("it is no log, and holds none")
 
 // hasRead reports whether anything at or below path was checked.
 func (c *dataCheck) hasRead(path string) bool {
-	for name := range c.read {
+	for name := range c.checked {
 		if rel, err := filepath.Rel(path, name); err == nil && filepath.IsLocal(rel) {
 			return true
 		}
@@ -142,8 +142,9 @@ func (c *dataCheck) hasRead(path string) bool {
 	return false
 }
 
-// descend checks a directory and everything below it. owned is set below a broker's data directory that was checked.
-func (c *dataCheck) descend(dir string, owned bool) {
+// descend checks a directory and everything below it. inBrokerDir is set below a broker's data directory that was
+// checked.
+func (c *dataCheck) descend(dir string, inBrokerDir bool) {
 	real, err := filepath.EvalSymlinks(dir)
 	if c.ctx.Err() != nil || (err == nil && c.visited[real]) {
 		return
@@ -156,41 +157,41 @@ func (c *dataCheck) descend(dir string, owned bool) {
 		return
 	}
 
-	log := isLog(dir)
+	isWAL := isWALDir(dir)
 	switch {
-	case c.read[dir]:
-	case log && filepath.Base(dir) != "packed":
+	case c.checked[dir]:
+	case isWAL && filepath.Base(dir) != "packed": // package mq checks a broker's journal of packed partitions
 		c.checkLog(dir)
-	case !owned && mq.CheckDataDir(c.ctx, dir, c.recordResult):
-		owned = true
-	case log:
+	case !inBrokerDir && mq.CheckDataDir(c.ctx, dir, c.recordResult):
+		inBrokerDir = true
+	case isWAL:
 		c.checkLog(dir)
 	case isServerDir(dir):
-		zk.CheckDataDir(dir, c.logDirOf(dir), c.recordResult)
+		zk.CheckDataDir(dir, c.dataLogDirOf(dir), c.recordResult)
 	}
-	if !c.read[dir] || log { // otherwise dir was unreadable, which has been reported
-		c.visitEntries(dir, entries, owned, log)
+	if !c.checked[dir] || isWAL { // otherwise dir was unreadable, which has been reported
+		c.visitEntries(dir, entries, inBrokerDir, isWAL)
 	}
 }
 
-// visitEntries descends into the subdirectories of dir, and lists the files that were not read. A log's report lists
-// its own.
-func (c *dataCheck) visitEntries(dir string, entries []fs.DirEntry, owned, log bool) {
+// visitEntries descends into the subdirectories of dir, and lists the files that were not read. In a log's directory
+// it lists none, because wal.Check has done so.
+func (c *dataCheck) visitEntries(dir string, entries []fs.DirEntry, inBrokerDir, isWAL bool) {
 	var unread []string
 	for _, e := range entries {
 		path := filepath.Join(dir, e.Name())
-		reported := log || c.read[path]
+		reported := isWAL || c.checked[path]
 		mayHoldData := e.Name() != "lock" && e.Name() != membersFile
 		switch info, err := os.Stat(path); {
 		case err != nil:
 			c.recordResult(path, "", err)
 		case info.IsDir() && e.Name() != "lost+found":
-			c.descend(path, owned)
+			c.descend(path, inBrokerDir)
 		case !reported && info.Size() > 0 && mayHoldData:
 			unread = append(unread, e.Name())
 		}
 	}
-	c.unread += len(unread)
+	c.unreadCount += len(unread)
 	if len(unread) > 0 {
 		fmt.Fprintf(c.out, "%s: not read: %s\n", dir, strings.Join(unread, ", "))
 	}
@@ -209,9 +210,9 @@ func hasFile(dir string, named func(name string) bool) bool {
 	return slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return !e.IsDir() && named(e.Name()) })
 }
 
-// isLog reports whether dir has files of package wal. Other stores have a LOCK too, so LOCK counts only if it is the
+// isWALDir reports whether dir has files of package wal. Other stores have a LOCK too, so LOCK counts only if it is the
 // only file.
-func isLog(dir string) bool {
+func isWALDir(dir string) bool {
 	return hasFile(dir, func(name string) bool { return name == "MANIFEST" || filepath.Ext(name) == ".seg" }) ||
 		(hasFile(dir, func(name string) bool { return name == "LOCK" }) &&
 			!hasFile(dir, func(name string) bool { return name != "LOCK" && name != "MANIFEST.tmp" }))
@@ -233,16 +234,16 @@ func (c *dataCheck) findLogDirs(path string) {
 	_ = filepath.WalkDir(path+string(filepath.Separator), func(name string, e fs.DirEntry, err error) error { // descend reports errors
 		dir := filepath.Dir(name)
 		isIDFile := err == nil && e.Name() == "myid"
-		if isIDFile && !isServerDir(dir) && isLog(filepath.Join(dir, "log")) {
+		if isIDFile && !isServerDir(dir) && isWALDir(filepath.Join(dir, "log")) {
 			c.logDirs[serverID(dir)] = append(c.logDirs[serverID(dir)], dir)
 		}
 		return c.ctx.Err()
 	})
 }
 
-// logDirOf returns the dataLogDir of a server that has no log in its dataDir, if exactly one fits; else "".
-func (c *dataCheck) logDirOf(dir string) string {
-	if found := c.logDirs[serverID(dir)]; len(found) == 1 && !isLog(filepath.Join(dir, "log")) {
+// dataLogDirOf returns the dataLogDir of a server that has no log in its dataDir, if exactly one fits; else "".
+func (c *dataCheck) dataLogDirOf(dir string) string {
+	if found := c.logDirs[serverID(dir)]; len(found) == 1 && !isWALDir(filepath.Join(dir, "log")) {
 		return found[0]
 	}
 	return ""

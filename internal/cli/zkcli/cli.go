@@ -56,13 +56,13 @@ func runCLI(ctx context.Context, args []string, stdin io.Reader, stdout, stderr 
 	}
 
 	sh := &shell{
-		ctx: ctx, out: &lines{w: stdout}, err: &lines{w: stderr}, server: *server, timeout: time.Duration(timeout),
-		readOnly: *readOnly, wait: *wait, login: security.SASL, tls: security.TLS, json: *asJSON,
+		ctx: ctx, stdout: &lineWriter{w: stdout}, stderr: &lineWriter{w: stderr}, server: *server, timeout: time.Duration(timeout),
+		readOnly: *readOnly, waitForConnection: *wait, login: security.SASL, tls: security.TLS, json: *asJSON,
 	}
 
-	sh.silent.Store(sh.json)
+	sh.eventsMuted.Store(sh.json)
 	defer func() {
-		sh.silent.Store(true) // only quit and close print the Closed event
+		sh.eventsMuted.Store(true) // only quit and close print the Closed event
 		sh.close()
 	}()
 
@@ -76,8 +76,8 @@ func runCLI(ctx context.Context, args []string, stdin io.Reader, stdout, stderr 
 	if err := sh.connect(*server); err != nil {
 		return err
 	}
-	if sh.wait {
-		if err := sh.await(sh.timeout); err != nil {
+	if sh.waitForConnection {
+		if err := sh.awaitFirstConnection(sh.timeout); err != nil {
 			return err
 		}
 	}
@@ -85,7 +85,7 @@ func runCLI(ctx context.Context, args []string, stdin io.Reader, stdout, stderr 
 	if len(rest) > 0 {
 		return sh.run(rest)
 	}
-	return sh.read(stdin)
+	return sh.runLines(stdin)
 }
 
 // takeJSON removes the flag -json from a command that lists, and refuses the flag for other commands.
@@ -130,9 +130,9 @@ func firstCommand(args []string) int {
 	return min(i, len(args))
 }
 
-// read runs the commands of in, one a line, until the input ends or the command is quit. It returns the error of the
-// last command other than quit.
-func (sh *shell) read(in io.Reader) error {
+// runLines runs the commands of in, one a line, until the input ends or the command is quit. It returns the error of
+// the last command other than quit.
+func (sh *shell) runLines(in io.Reader) error {
 	texts, ended := make(chan string), make(chan error, 1)
 	done := make(chan struct{})
 	defer close(done)
@@ -153,7 +153,7 @@ func (sh *shell) read(in io.Reader) error {
 	for {
 		select {
 		case text := <-texts:
-			err := sh.line(text)
+			err := sh.runLine(text)
 			if sh.quit {
 				return last
 			} else {
@@ -169,9 +169,9 @@ func (sh *shell) read(in io.Reader) error {
 
 // greet prints what zkCli prints before it connects. A single command gets no welcome line.
 func (sh *shell) greet(single bool) {
-	sh.out.println("Connecting to " + sh.server)
+	sh.stdout.println("Connecting to " + sh.server)
 	if !single {
-		sh.out.println("Welcome to ZooKeeper!")
+		sh.stdout.println("Welcome to ZooKeeper!")
 	}
 }
 
@@ -184,15 +184,15 @@ func (sh *shell) onState(s zk.State) {
 		zk.StateConnecting: "Disconnected", zk.StateConnected: "SyncConnected", zk.StateReadOnly: "ConnectedReadOnly",
 		zk.StateExpired: "Expired", zk.StateAuthFailed: "AuthFailed", zk.StateClosed: "Closed",
 	}[s]
-	sh.event(text, "None", "null", -1)
+	sh.printEvent(text, "None", "null", -1)
 	if sh.login != nil && (s == zk.StateConnected || s == zk.StateReadOnly) {
-		sh.event("SaslAuthenticated", "None", "null", -1)
+		sh.printEvent("SaslAuthenticated", "None", "null", -1)
 	}
 }
 
-func (sh *shell) event(state, typ, path string, zxid int64) {
-	if !sh.silent.Load() {
-		sh.out.println(fmt.Sprintf("\nWATCHER::\n\nWatchedEvent state:%s type:%s path:%s zxid: %d", state, typ, path, zxid))
+func (sh *shell) printEvent(state, typ, path string, zxid int64) {
+	if !sh.eventsMuted.Load() {
+		sh.stdout.println(fmt.Sprintf("\nWATCHER::\n\nWatchedEvent state:%s type:%s path:%s zxid: %d", state, typ, path, zxid))
 	}
 }
 
@@ -213,11 +213,11 @@ func (sh *shell) watcher(removed string) func(zk.Event) {
 		}[e.Type]
 		switch {
 		case e.Type == zk.EventWatchRemoved:
-			sh.event("SyncConnected", removed, e.Path, -1)
+			sh.printEvent("SyncConnected", removed, e.Path, -1)
 		case typ == "", e == sh.lastEvent: // onState prints the session's events
 		default:
 			sh.lastEvent = e
-			sh.event("SyncConnected", typ, e.Path, e.Zxid)
+			sh.printEvent("SyncConnected", typ, e.Path, e.Zxid)
 		}
 	}
 }

@@ -195,7 +195,7 @@ func TestCLITerminal(t *testing.T) {
 	addr := startAlone(t)
 	keys := "cre\t/app one\r" + "create /apple two\r" + "get /ap\t\t\r" + "get /appl\t\r" + "\x1b[A\r" + "quit\r"
 	y := &typist{Reader: strings.NewReader(keys)}
-	sh := &shell{ctx: t.Context(), out: &lines{}, err: &lines{}, server: addr, timeout: 10 * time.Second, wait: true}
+	sh := &shell{ctx: t.Context(), stdout: &lineWriter{}, stderr: &lineWriter{}, server: addr, timeout: 10 * time.Second, waitForConnection: true}
 	require.NoError(t, sh.promptLoop(term.NewTerminal(y, "")))
 	text := y.String()
 	require.Contains(t, text, "[zk: "+addr+"(CONNECTED) 0] ")

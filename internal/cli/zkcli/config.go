@@ -15,7 +15,7 @@ import (
 // version and where clients connect.
 func showConfig(c *call) error {
 	var watch []zk.ReadOption
-	if c.has("w") {
+	if c.hasOption("w") {
 		watch = append(watch, zk.Watch(c.watcher(dataWatchRemoved)))
 	}
 
@@ -25,15 +25,15 @@ func showConfig(c *call) error {
 	}
 	switch {
 	case len(m.Servers) == 0: // a standalone server
-		c.out.println("")
-	case c.has("c"):
+		c.stdout.println("")
+	case c.hasOption("c"):
 		var clients []string
 		for _, s := range m.Servers {
 			clients = append(clients, s.Client)
 		}
-		c.out.println(fmt.Sprintf("%x %s", uint64(m.Version), strings.Join(clients, ",")))
+		c.stdout.println(fmt.Sprintf("%x %s", uint64(m.Version), strings.Join(clients, ",")))
 	default:
-		c.out.println(m.String())
+		c.stdout.println(m.String())
 	}
 	c.printStatIfAsked(st)
 	return nil
@@ -41,14 +41,14 @@ func showConfig(c *call) error {
 
 // reconfig changes the configuration of the ensemble.
 func reconfig(c *call) error {
-	replacesAll := c.has("file") || c.has("members")
-	incremental := c.has("add") || c.has("remove")
+	replacesAll := c.hasOption("file") || c.hasOption("members")
+	incremental := c.hasOption("add") || c.hasOption("remove")
 	switch {
 	case !replacesAll && !incremental:
 		return usageOf("reconfig")
 	case replacesAll && incremental:
 		return cliError("Can't use -file or -members together with -add or -remove (mixing incremental and non-incremental modes is not allowed)")
-	case c.has("file") && c.has("members"):
+	case c.hasOption("file") && c.hasOption("members"):
 		return cliError("Can't use -file and -members together (conflicting non-incremental modes)")
 	}
 
@@ -73,7 +73,7 @@ func reconfig(c *call) error {
 	if err != nil {
 		return withPath("", err)
 	}
-	c.out.println("Committed new configuration:\n" + m.String())
+	c.stdout.println("Committed new configuration:\n" + m.String())
 	c.printStatIfAsked(st)
 	return nil
 }
@@ -81,7 +81,7 @@ func reconfig(c *call) error {
 // parseMembers reads the complete membership from -members or -file.
 func (c *call) parseMembers(change *zk.Reconfiguration) error {
 	text, name := strings.ToLower(c.opts["members"]), c.opts["file"]
-	if c.has("file") {
+	if c.hasOption("file") {
 		data, err := os.ReadFile(name)
 		if err != nil {
 			return cliError("Error processing " + name + err.Error())
@@ -89,7 +89,7 @@ func (c *call) parseMembers(change *zk.Reconfiguration) error {
 		text = string(data)
 	}
 	m, err := zk.ParseMembership(text)
-	if err != nil && c.has("file") {
+	if err != nil && c.hasOption("file") {
 		return cliError("Error processing " + name + err.Error())
 	}
 	if err != nil {
@@ -101,7 +101,7 @@ func (c *call) parseMembers(change *zk.Reconfiguration) error {
 
 // parseIncremental reads -add and -remove.
 func (c *call) parseIncremental(change *zk.Reconfiguration) error {
-	if c.has("add") {
+	if c.hasOption("add") {
 		for one := range strings.SplitSeq(strings.ToLower(c.opts["add"]), ",") {
 			key, value, _ := strings.Cut(one, "=")
 			id, err := strconv.ParseInt(key[strings.LastIndexByte(key, '.')+1:], 10, 64)
@@ -116,7 +116,7 @@ func (c *call) parseIncremental(change *zk.Reconfiguration) error {
 		}
 	}
 
-	if c.has("remove") {
+	if c.hasOption("remove") {
 		for one := range strings.SplitSeq(c.opts["remove"], ",") {
 			id, err := strconv.ParseInt(strings.TrimSpace(one), 10, 64)
 			if err != nil {

@@ -91,7 +91,7 @@ func (a *countedConn) Close() error {
 	return a.Conn.Close()
 }
 
-// connect starts a session without waiting for it; see online. The session's state changes are printed as events.
+// connect starts a session without waiting for it; see awaitSession. The session's state changes are printed as events.
 func (sh *shell) connect(server string) error {
 	servers, chroot, err := zk.ParseConnectString(server)
 	if err != nil {
@@ -127,31 +127,31 @@ func (sh *shell) connect(server string) error {
 	return nil
 }
 
-// online waits until there is a session, or ctx ends. If that takes long, or a server has rejected the handshake,
+// awaitSession waits until there is a session, or ctx ends. If that takes long, or a server has rejected the handshake,
 // standard error says why.
-func (sh *shell) online(ctx context.Context) error {
+func (sh *shell) awaitSession(ctx context.Context) error {
 	if sh.pending == nil {
 		return nil
 	}
 	for slow := time.After(connectNotice); ; {
 		select {
 		case <-sh.pending.ready:
-			return sh.adopt()
+			return sh.adoptPendingClient()
 		case <-slow:
-			sh.err.println(fmt.Sprintf("still connecting to %s: %v", sh.server, sh.pending.failure.load()))
+			sh.stderr.println(fmt.Sprintf("still connecting to %s: %v", sh.server, sh.pending.failure.load()))
 		case <-ctx.Done():
 			err := sh.pending.failure.load()
 			if op, ok := errors.AsType[*net.OpError](err); err != errNoResponse && (!ok || op.Op != "dial") {
-				sh.err.println(fmt.Sprintf("cannot connect to %s: %v", sh.server, err))
+				sh.stderr.println(fmt.Sprintf("cannot connect to %s: %v", sh.server, err))
 			}
 			return context.Cause(ctx)
 		}
 	}
 }
 
-// adopt makes the pending connection the shell's client if it is ready. A failed one stays pending, and adopt returns
-// its error.
-func (sh *shell) adopt() error {
+// adoptPendingClient makes the pending connection the shell's client if it is ready. A failed one stays pending, and
+// its error is returned.
+func (sh *shell) adoptPendingClient() error {
 	p := sh.pending
 	if p == nil {
 		return nil
@@ -180,10 +180,10 @@ func (p *connection) connected() bool {
 // commandContext returns the context of one command. It ends with ErrConnectionLoss when no server accepts the client,
 // which would otherwise retry forever, and with errInterrupted on Ctrl-C. A recursive command has no deadline, and
 // survives a lost connection that comes back within -timeout.
-func (sh *shell) commandContext(walks bool) (context.Context, context.CancelFunc) {
+func (sh *shell) commandContext(recursive bool) (context.Context, context.CancelFunc) {
 	timed, cancel := context.WithTimeout(sh.ctx, sh.timeout)
 	reconnectGrace := connectGrace
-	if walks {
+	if recursive {
 		cancel()
 		timed, reconnectGrace = sh.ctx, sh.timeout
 	}
@@ -191,7 +191,7 @@ func (sh *shell) commandContext(walks bool) (context.Context, context.CancelFunc
 	ctx, end := context.WithCancelCause(timed)
 	ignore := sh.onInterrupt(func() { end(errInterrupted) })
 	if sh.session != nil {
-		go sh.session.watch(ctx, sh.pending != nil, reconnectGrace, func() { end(zk.ErrConnectionLoss) })
+		go sh.session.watchForLoss(ctx, sh.pending != nil, reconnectGrace, func() { end(zk.ErrConnectionLoss) })
 	}
 	return ctx, func() {
 		ignore()
@@ -202,16 +202,16 @@ func (sh *shell) commandContext(walks bool) (context.Context, context.CancelFunc
 
 // onInterrupt makes Ctrl-C call f until ignore is called.
 func (sh *shell) onInterrupt(f func()) (ignore func()) {
-	if sh.interruptible == nil {
+	if sh.setInterruptHandler == nil {
 		return func() {}
 	}
-	sh.interruptible(f)
-	return func() { sh.interruptible(nil) }
+	sh.setInterruptHandler(f)
+	return func() { sh.setInterruptHandler(nil) }
 }
 
-// watch calls lost once all servers have been tried in vain, counting from now or, for a new session, from its start. A
-// session that has been connected gets reconnectGrace to connect again.
-func (p *connection) watch(ctx context.Context, isNew bool, reconnectGrace time.Duration, lost func()) {
+// watchForLoss calls lost once all servers have been tried in vain, counting from now or, for a new session, from its
+// start. A session that has been connected gets reconnectGrace to connect again.
+func (p *connection) watchForLoss(ctx context.Context, isNew bool, reconnectGrace time.Duration, lost func()) {
 	endedBefore, began, grace := p.net.ended.Load(), time.Now(), connectGrace
 	if isNew {
 		endedBefore = 0
@@ -235,12 +235,12 @@ func (p *connection) watch(ctx context.Context, isNew bool, reconnectGrace time.
 	}
 }
 
-// await waits for the first connection, for at most the given time.
-func (sh *shell) await(timeout time.Duration) error {
+// awaitFirstConnection waits for the first connection, for at most the given time.
+func (sh *shell) awaitFirstConnection(timeout time.Duration) error {
 	ctx, cancel := context.WithTimeoutCause(sh.ctx, timeout, zk.ErrConnectionLoss)
 	defer cancel()
 	defer sh.onInterrupt(cancel)()
-	return withPath("", sh.online(ctx))
+	return withPath("", sh.awaitSession(ctx))
 }
 
 // close ends the session, if there is one.
@@ -262,6 +262,6 @@ func (sh *shell) close() {
 		return
 	}
 	if err := c.Close(); err != nil {
-		sh.err.println(err.Error())
+		sh.stderr.println(err.Error())
 	}
 }

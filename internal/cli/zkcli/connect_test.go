@@ -64,12 +64,12 @@ func TestCLIServerGoesAway(t *testing.T) {
 	}
 	s := start("127.0.0.1:0")
 	var out, errs testlog.Buffer
-	sh := &shell{ctx: t.Context(), out: &lines{w: &out}, err: &lines{w: &errs}, timeout: time.Hour}
+	sh := &shell{ctx: t.Context(), stdout: &lineWriter{w: &out}, stderr: &lineWriter{w: &errs}, timeout: time.Hour}
 	defer sh.close()
 	require.NoError(t, sh.connect(s.Addrs()[0].String()))
-	require.NoError(t, sh.line("ls /"))
+	require.NoError(t, sh.runLine("ls /"))
 	require.NoError(t, s.Close())
-	require.ErrorIs(t, sh.line("ls /"), errCommand)
+	require.ErrorIs(t, sh.runLine("ls /"), errCommand)
 	require.Equal(t, "KeeperErrorCode = ConnectionLoss for /\n", errs.String())
 }
 
@@ -83,7 +83,7 @@ func TestCLITerminalInterrupt(t *testing.T) {
 	in, hand := io.Pipe()
 	screen := new(testlog.Buffer)
 	typed := newKeys(ctx, in)
-	sh := &shell{ctx: ctx, out: &lines{}, err: &lines{}, server: silent.Addr().String(), timeout: time.Hour, interruptible: typed.setInterrupt}
+	sh := &shell{ctx: ctx, stdout: &lineWriter{}, stderr: &lineWriter{}, server: silent.Addr().String(), timeout: time.Hour, setInterruptHandler: typed.setInterrupt}
 	ended := make(chan error, 1)
 	go func() {
 		defer close(ended)

@@ -194,7 +194,7 @@ func (c *call) warnOfQuota(limits quotaValues, statsPath string) error {
 		overSoft := soft > -1 && soft < have
 		overHard := hard > -1 && hard < have
 		if overSoft || overHard {
-			c.out.println(fmt.Sprintf("[Warning]: the %s quota you create is less than the existing %s:%d", w.name, w.name, have))
+			c.stdout.println(fmt.Sprintf("[Warning]: the %s quota you create is less than the existing %s:%d", w.name, w.name, have))
 		}
 	}
 	return nil
@@ -210,7 +210,7 @@ func (c *call) readQuota(path string) (quotaValues, error) {
 
 func listQuota(c *call) error {
 	target := c.args[0]
-	c.err.println("absolute path is " + quotaRoot + target + quotaLimits)
+	c.stderr.println("absolute path is " + quotaRoot + target + quotaLimits)
 	if err := checkPath(quotaRoot + target + quotaLimits); err != nil {
 		return err
 	}
@@ -225,8 +225,8 @@ func listQuota(c *call) error {
 	if err != nil {
 		return err
 	}
-	c.out.println("Output quota for " + target + " " + limits.String())
-	c.out.println("Output stat for " + target + " " + stats.String())
+	c.stdout.println("Output quota for " + target + " " + limits.String())
+	c.stdout.println("Output stat for " + target + " " + stats.String())
 	return nil
 }
 
@@ -240,7 +240,7 @@ func delQuota(c *call) error {
 
 	limits, err := c.readQuota(limitsPath)
 	if errors.Is(err, zk.ErrNoNode) {
-		c.out.println("Quota does not exist for " + target)
+		c.stdout.println("Quota does not exist for " + target)
 		return nil
 	}
 	if err != nil {
@@ -249,7 +249,7 @@ func delQuota(c *call) error {
 
 	if len(c.opts) > 0 {
 		for _, o := range quotaOptions {
-			if c.has(o.option) {
+			if c.hasOption(o.option) {
 				limits[o.name] = -1
 			}
 		}

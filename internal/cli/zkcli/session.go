@@ -38,13 +38,13 @@ func addWatch(c *call) error {
 func removeWatches(c *call) error {
 	kind := zk.AnyWatches
 	switch {
-	case c.has("c"):
+	case c.hasOption("c"):
 		kind = zk.ChildWatches
-	case c.has("d"):
+	case c.hasOption("d"):
 		kind = zk.DataWatches
-	case c.has("p"):
+	case c.hasOption("p"):
 		kind = zk.PersistentWatches
-	case c.has("r"):
+	case c.hasOption("r"):
 		kind = zk.RecursiveWatches
 	}
 	return withPath(c.args[0], c.client.RemoveWatches(c.ctx, c.args[0], kind))
@@ -54,14 +54,14 @@ func syncPath(c *call) error {
 	if err := c.client.Sync(c.ctx, c.args[0]); err != nil {
 		return withPath(c.args[0], err)
 	}
-	c.out.println("Sync is OK")
+	c.stdout.println("Sync is OK")
 	return nil
 }
 
 func countAll(c *call) error {
 	n, err := c.client.CountDescendants(c.ctx, c.args[0])
 	if err == nil {
-		c.out.println(strconv.Itoa(n))
+		c.stdout.println(strconv.Itoa(n))
 	}
 	return withPath(c.args[0], err)
 }
@@ -83,15 +83,15 @@ func whoAmI(c *call) error {
 	if err != nil {
 		return err
 	}
-	c.out.println("Auth scheme: User")
+	c.stdout.println("Auth scheme: User")
 	for _, id := range ids {
-		c.out.println(escape.Name(id.Scheme + ": " + id.ID))
+		c.stdout.println(escape.Name(id.Scheme + ": " + id.ID))
 	}
 	return nil
 }
 
 func showVersion(c *call) error {
-	c.out.println("ZooKeeper CLI version: vivarium")
+	c.stdout.println("ZooKeeper CLI version: vivarium")
 	return nil
 }
 
@@ -106,9 +106,9 @@ func connectTo(c *call) error {
 func printWatches(c *call) error {
 	switch {
 	case len(c.args) == 0:
-		c.out.println("printwatches is " + map[bool]string{true: "off", false: "on"}[c.silent.Load()])
+		c.stdout.println("printwatches is " + map[bool]string{true: "off", false: "on"}[c.eventsMuted.Load()])
 	case c.args[0] == "on" || c.args[0] == "off":
-		c.silent.Store(c.args[0] == "off")
+		c.eventsMuted.Store(c.args[0] == "off")
 	default:
 		return usageError{"printwatches on|off"}
 	}
@@ -118,7 +118,7 @@ func printWatches(c *call) error {
 func showHistory(c *call) error {
 	current := len(c.history) - 1
 	for i := max(0, current-historyShown); i <= current; i++ {
-		c.out.println(fmt.Sprintf("%d - %s", i, c.history[i]))
+		c.stdout.println(fmt.Sprintf("%d - %s", i, c.history[i]))
 	}
 	return nil
 }

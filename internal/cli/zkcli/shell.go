@@ -17,17 +17,18 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// lines is the output of the commands. A watch event may be printed at any time, so each line is written atomically.
-type lines struct {
+// lineWriter is the output of the commands. A watch event may be printed at any time, so each line is written
+// atomically.
+type lineWriter struct {
 	mu sync.Mutex
 	w  io.Writer
 }
 
 // println writes a text with its control characters escaped, except for line feeds and tabs.
-func (l *lines) println(text string) { l.printData(escape.Lines(text)) }
+func (l *lineWriter) println(text string) { l.printData(escape.Lines(text)) }
 
 // printData writes a text as it is, and a line feed.
-func (l *lines) printData(text string) {
+func (l *lineWriter) printData(text string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	_, _ = io.WriteString(l.w, text+"\n") // fails only if the reader has gone
@@ -35,26 +36,26 @@ func (l *lines) printData(text string) {
 
 // shell runs zkCli's commands. One goroutine uses it.
 type shell struct {
-	ctx      context.Context // of the whole run
-	out, err *lines
-	server   string
-	timeout  time.Duration
-	readOnly bool
-	json     bool          // lists are printed as JSON
-	wait     bool          // wait for a connection before the first command
-	login    *zk.SASLLogin // nil means no SASL
-	tls      *tls.Config   // nil means plaintext
+	ctx               context.Context // of the whole run
+	stdout, stderr    *lineWriter
+	server            string
+	timeout           time.Duration
+	readOnly          bool
+	json              bool          // lists are printed as JSON
+	waitForConnection bool          // wait for a connection before the first command
+	login             *zk.SASLLogin // nil means no SASL
+	tls               *tls.Config   // nil means plaintext
 
 	session *connection // the newest connection
-	pending *connection // the same as session until adopt has set client; then nil
+	pending *connection // the same as session until that has connected and client is set; then nil
 	client  *zk.Client  // nil: not connected
 
-	interruptible func(interrupt func()) // sets the terminal's handler of Ctrl-C; may be nil
+	setInterruptHandler func(interrupt func()) // sets the terminal's handler of Ctrl-C; may be nil
 
-	silent    atomic.Bool // events are not printed
-	lastEvent zk.Event    // the last event printed; only the client's callbacks use it
-	history   []string    // all commands, by their number
-	quit      bool
+	eventsMuted atomic.Bool // events are not printed
+	lastEvent   zk.Event    // the last event printed; only the client's callbacks use it
+	history     []string    // all commands, by their number
+	quit        bool
 }
 
 // usageError is the error of a command with wrong arguments. Its text is the command's usage.
@@ -130,12 +131,12 @@ func withPath(path string, err error) error {
 	return pathError{path, err}
 }
 
-// line runs one line and keeps it in the history. The error is errCommand or
+// runLine runs one line and keeps it in the history. The error is errCommand or
 // errUnknown.
-func (sh *shell) line(text string) error {
+func (sh *shell) runLine(text string) error {
 	words, err := splitWords(text)
 	if err != nil {
-		sh.err.println(err.Error())
+		sh.stderr.println(err.Error())
 		return errCommand
 	}
 	if len(words) == 0 {
@@ -152,9 +153,9 @@ func (sh *shell) run(words []string) error {
 	case err == nil:
 		return nil
 	case errors.As(err, &u):
-		sh.err.println(u.usage)
+		sh.stderr.println(u.usage)
 	default:
-		sh.err.println(err.Error())
+		sh.stderr.println(err.Error())
 	}
 	if errors.As(err, new(unknownCommand)) {
 		return errUnknown
@@ -170,7 +171,7 @@ func (u unknownCommand) Error() string { return "Command not found: Command not 
 func (sh *shell) command(words []string) error {
 	v, known := verbs[words[0]]
 	if !known {
-		sh.err.println(help())
+		sh.stderr.println(help())
 		if words[0] == "help" {
 			return nil
 		}
@@ -178,7 +179,7 @@ func (sh *shell) command(words []string) error {
 	}
 
 	if v.kind != offline && sh.client == nil && sh.pending == nil {
-		sh.out.println("Not connected")
+		sh.stdout.println("Not connected")
 		return nil
 	}
 
@@ -203,7 +204,7 @@ func (sh *shell) command(words []string) error {
 	defer cancel()
 	var err error
 	if v.kind != offline {
-		err = withPath(path, sh.online(ctx))
+		err = withPath(path, sh.awaitSession(ctx))
 	}
 	if err == nil {
 		err = v.run(&call{shell: sh, name: words[0], ctx: ctx, opts: opts, args: rest})

@@ -31,7 +31,7 @@ func (sh *shell) interact(in *os.File, stdout io.Writer) error {
 	defer func() { _ = term.Restore(int(in.Fd()), before) }()
 
 	typed := newKeys(sh.ctx, in)
-	sh.interruptible = typed.setInterrupt
+	sh.setInterruptHandler = typed.setInterrupt
 	t := term.NewTerminal(struct {
 		io.Reader
 		io.Writer
@@ -44,7 +44,7 @@ func (sh *shell) interact(in *os.File, stdout io.Writer) error {
 
 // promptLoop runs the prompt loop on a raw terminal. All output goes through t, which redraws the line being edited.
 func (sh *shell) promptLoop(t *term.Terminal) error {
-	sh.out.w, sh.err.w = t, t
+	sh.stdout.w, sh.stderr.w = t, t
 	t.AutoCompleteCallback = func(line string, pos int, key rune) (string, int, bool) {
 		if key != '\t' {
 			return "", 0, false
@@ -57,10 +57,10 @@ func (sh *shell) promptLoop(t *term.Terminal) error {
 		return err
 	}
 
-	if !sh.wait {
-		_ = sh.await(promptWait) // the first command reports any error
-	} else if err := sh.await(sh.timeout); err != nil {
-		sh.err.println(err.Error())
+	if !sh.waitForConnection {
+		_ = sh.awaitFirstConnection(promptWait) // the first command reports any error
+	} else if err := sh.awaitFirstConnection(sh.timeout); err != nil {
+		sh.stderr.println(err.Error())
 	}
 
 	var last error
@@ -77,7 +77,7 @@ func (sh *shell) promptLoop(t *term.Terminal) error {
 		if err != nil && !errors.Is(err, term.ErrPasteIndicator) {
 			return err
 		}
-		err = sh.line(line)
+		err = sh.runLine(line)
 		if sh.quit {
 			return last
 		}
@@ -87,7 +87,7 @@ func (sh *shell) promptLoop(t *term.Terminal) error {
 
 func (sh *shell) prompt() string {
 	state := "CLOSED"
-	_ = sh.adopt() // commands report the error
+	_ = sh.adoptPendingClient() // commands report the error
 	if sh.pending != nil {
 		state = "CONNECTING"
 	}
@@ -125,7 +125,7 @@ func (sh *shell) complete(line string, pos int) (string, int, bool) {
 
 	if len(found) > 1 && common == word {
 		list := strings.Join(found, " ")
-		go sh.out.println(list) // the terminal holds its lock during this callback
+		go sh.stdout.println(list) // the terminal holds its lock during this callback
 	}
 	return line[:start] + common + line[pos:], start + len(common), true
 }

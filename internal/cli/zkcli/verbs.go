@@ -24,7 +24,7 @@ type call struct {
 	args []string
 }
 
-func (c *call) has(option string) bool {
+func (c *call) hasOption(option string) bool {
 	_, ok := c.opts[option]
 	return ok
 }
@@ -42,12 +42,12 @@ func (c *call) version() (int32, error) {
 	return int32(n), nil
 }
 
-// watch returns the read option for -w, or for the deprecated argument "watch" after the path. removed is the event
-// type to print when the watch is removed.
-func (c *call) watch(removed string) []zk.ReadOption {
+// watchOption returns the read option for -w, or for the deprecated argument "watch" after the path. removed is the
+// event type to print when the watch is removed.
+func (c *call) watchOption(removed string) []zk.ReadOption {
 	if len(c.args) > 1 {
-		c.err.println(fmt.Sprintf("'%s path [watch]' has been deprecated. Please use '%s path' instead.", c.name, c.name+map[string]string{"get": " [-s]"}[c.name]+" [-w]"))
-	} else if !c.has("w") {
+		c.stderr.println(fmt.Sprintf("'%s path [watch]' has been deprecated. Please use '%s path' instead.", c.name, c.name+map[string]string{"get": " [-s]"}[c.name]+" [-w]"))
+	} else if !c.hasOption("w") {
 		return nil
 	}
 	return []zk.ReadOption{zk.Watch(c.watcher(removed))}
@@ -137,7 +137,7 @@ const ttlMax = 1<<40 - 1 // milliseconds; ZooKeeper's limit
 
 func create(c *call) error {
 	checked := c.args[0]
-	if c.has("s") {
+	if c.hasOption("s") {
 		checked += "1" // the server appends the sequence number
 	}
 
@@ -147,11 +147,11 @@ func create(c *call) error {
 	var mode zk.CreateMode
 	ttl, hasTTL := c.opts["t"]
 	switch {
-	case c.has("c") && (c.has("s") || c.has("e")):
+	case c.hasOption("c") && (c.hasOption("s") || c.hasOption("e")):
 		return cliError("-c cannot be combined with -s or -e. Containers cannot be ephemeral or sequential.")
-	case hasTTL && c.has("e"):
+	case hasTTL && c.hasOption("e"):
 		return cliError("TTLs cannot be used with Ephemeral znodes")
-	case hasTTL && c.has("c"):
+	case hasTTL && c.hasOption("c"):
 		return cliError("TTLs cannot be used with Container znodes")
 	case hasTTL:
 		ms, err := strconv.ParseInt(ttl, 10, 64)
@@ -162,16 +162,16 @@ func create(c *call) error {
 			return cliError(fmt.Sprintf("ttl must be positive and cannot be larger than: %d", int64(ttlMax)))
 		}
 		mode = zk.PersistentTTL(time.Duration(ms) * time.Millisecond)
-		if c.has("s") {
+		if c.hasOption("s") {
 			mode = zk.PersistentSequentialTTL(time.Duration(ms) * time.Millisecond)
 		}
-	case c.has("c"):
+	case c.hasOption("c"):
 		mode = zk.Container
-	case c.has("s") && c.has("e"):
+	case c.hasOption("s") && c.hasOption("e"):
 		mode = zk.EphemeralSequential
-	case c.has("s"):
+	case c.hasOption("s"):
 		mode = zk.PersistentSequential
-	case c.has("e"):
+	case c.hasOption("e"):
 		mode = zk.Ephemeral
 	}
 
@@ -190,13 +190,13 @@ func create(c *call) error {
 
 	made, err := c.client.Create(c.ctx, c.args[0], data, mode, acl...)
 	if err == nil {
-		c.err.println("Created " + made)
+		c.stderr.println("Created " + made)
 	}
 	return withPath(c.args[0], err)
 }
 
 func get(c *call) error {
-	data, st, err := c.client.Get(c.ctx, c.args[0], c.watch(dataWatchRemoved)...)
+	data, st, err := c.client.Get(c.ctx, c.args[0], c.watchOption(dataWatchRemoved)...)
 	if err != nil {
 		return withPath(c.args[0], err)
 	}
@@ -204,12 +204,12 @@ func get(c *call) error {
 		data = []byte("null")
 	}
 	switch {
-	case c.has("x"):
-		c.out.println(hexDump(data))
-	case c.has("b"):
-		c.out.println(base64.StdEncoding.EncodeToString(data))
+	case c.hasOption("x"):
+		c.stdout.println(hexDump(data))
+	case c.hasOption("b"):
+		c.stdout.println(base64.StdEncoding.EncodeToString(data))
 	default:
-		c.out.printData(string(data))
+		c.stdout.printData(string(data))
 	}
 	c.printStatIfAsked(st)
 	return nil
@@ -221,7 +221,7 @@ func setData(c *call) error {
 		return err
 	}
 	data := []byte(c.args[1])
-	if c.has("b") {
+	if c.hasOption("b") {
 		if data, err = base64.StdEncoding.DecodeString(c.args[1]); err != nil {
 			return err
 		}
@@ -235,8 +235,8 @@ func setData(c *call) error {
 
 func remove(c *call) error {
 	if len(c.args) > 1 {
-		c.err.println("'delete path [version]' has been deprecated. Please use 'delete [-v version] path' instead.")
-		if !c.has("v") {
+		c.stderr.println("'delete path [version]' has been deprecated. Please use 'delete [-v version] path' instead.")
+		if !c.hasOption("v") {
 			c.opts["v"] = c.args[1]
 		}
 	}
@@ -248,10 +248,10 @@ func remove(c *call) error {
 }
 
 func list(c *call) error {
-	if c.has("R") {
+	if c.hasOption("R") {
 		return c.listAll()
 	}
-	names, st, err := c.client.Children(c.ctx, c.args[0], c.watch(childWatchRemoved)...)
+	names, st, err := c.client.Children(c.ctx, c.args[0], c.watchOption(childWatchRemoved)...)
 	if err != nil {
 		return withPath(c.args[0], err)
 	}
@@ -263,26 +263,26 @@ func list(c *call) error {
 
 func (c *call) printList(names []string) {
 	if !c.json {
-		c.out.println("[" + strings.Join(names, ", ") + "]")
+		c.stdout.println("[" + strings.Join(names, ", ") + "]")
 		return
 	}
 	text, _ := json.Marshal(append([]string{}, names...)) // strings always encode
-	c.out.println(string(text))
+	c.stdout.println(string(text))
 }
 
 func stat(c *call) error {
-	st, err := c.client.Exists(c.ctx, c.args[0], c.watch(dataWatchRemoved)...)
+	st, err := c.client.Exists(c.ctx, c.args[0], c.watchOption(dataWatchRemoved)...)
 	if err != nil {
 		return withPath(c.args[0], err)
 	}
-	c.out.println(statText(st))
+	c.stdout.println(statText(st))
 	return nil
 }
 
 // printStatIfAsked prints st if the command has the option -s.
 func (c *call) printStatIfAsked(st zk.Stat) {
-	if c.has("s") {
-		c.out.println(statText(st))
+	if c.hasOption("s") {
+		c.stdout.println(statText(st))
 	}
 }
 
@@ -300,7 +300,7 @@ func getACL(c *call) error {
 		return withPath(c.args[0], err)
 	}
 	for _, a := range acl {
-		c.out.println(fmt.Sprintf("'%s,'%s\n: %s", escape.Name(a.ID.Scheme), escape.Name(a.ID.ID), a.Perms))
+		c.stdout.println(fmt.Sprintf("'%s,'%s\n: %s", escape.Name(a.ID.Scheme), escape.Name(a.ID.ID), a.Perms))
 	}
 	c.printStatIfAsked(st)
 	return nil
@@ -315,7 +315,7 @@ func setACL(c *call) error {
 	if err != nil {
 		return err
 	}
-	if c.has("R") {
+	if c.hasOption("R") {
 		return c.setAllACL(version, acl)
 	}
 	st, err := c.client.SetACL(c.ctx, c.args[0], version, acl...)

@@ -33,7 +33,7 @@ func removeAll(c *call) error {
 		return cliError("-b argument must be an int value")
 	}
 	root := c.args[0]
-	err := c.each(1, func(ctx context.Context, _ int) error { _, err := c.client.Exists(ctx, root); return err })
+	err := c.inParallel(1, func(ctx context.Context, _ int) error { _, err := c.client.Exists(ctx, root); return err })
 	for err == nil {
 		before := c.client.LastZxid()
 		ctx, cancel := context.WithTimeout(c.ctx, c.timeout)
@@ -60,7 +60,7 @@ func (c *call) listAll() error {
 		if c.json {
 			all = append(all, paths...)
 		} else {
-			c.out.println(strings.Join(paths, "\n"))
+			c.stdout.println(strings.Join(paths, "\n"))
 		}
 		return nil
 	})
@@ -73,7 +73,7 @@ func (c *call) listAll() error {
 // setAllACL sets the ACL of a znode and of all below it.
 func (c *call) setAllACL(version int32, acl []zk.ACL) error {
 	return c.walk(c.args[0], func(paths []string) error {
-		return c.each(len(paths), func(ctx context.Context, i int) error {
+		return c.inParallel(len(paths), func(ctx context.Context, i int) error {
 			for {
 				_, err := c.client.SetACL(ctx, paths[i], version, acl...)
 				mayRepeat := errors.Is(err, zk.ErrConnectionLoss) && version == zk.AnyVersion
@@ -89,7 +89,7 @@ func (c *call) setAllACL(version int32, acl []zk.ACL) error {
 // walk calls f for root and its descendants: for all children of a znode, then for theirs. It holds the children of one
 // znode for each level in memory.
 func (c *call) walk(root string, f func(paths []string) error) error {
-	err := c.each(1, func(ctx context.Context, _ int) error { _, err := c.client.Exists(ctx, root); return err })
+	err := c.inParallel(1, func(ctx context.Context, _ int) error { _, err := c.client.Exists(ctx, root); return err })
 	if err != nil {
 		return withPath(root, err)
 	}
@@ -101,7 +101,7 @@ func (c *call) walk(root string, f func(paths []string) error) error {
 
 func (c *call) walkBelow(parent string, f func(paths []string) error) error {
 	var paths []string
-	err := c.each(1, func(ctx context.Context, _ int) (err error) {
+	err := c.inParallel(1, func(ctx context.Context, _ int) (err error) {
 		paths, _, err = c.client.Children(ctx, parent)
 		return err
 	})
@@ -138,7 +138,7 @@ func (c *call) walkBelow(parent string, f func(paths []string) error) error {
 // withChildren returns those of the znodes that have children, or may have.
 func (c *call) withChildren(paths []string) (below []string, err error) {
 	hasChildren := make([]bool, len(paths))
-	err = c.each(len(paths), func(ctx context.Context, i int) error {
+	err = c.inParallel(len(paths), func(ctx context.Context, i int) error {
 		st, err := c.client.Exists(ctx, paths[i])
 		hasChildren[i] = st.NumChildren > 0 || errors.Is(err, zk.ErrNoAuth)
 		if errors.Is(err, zk.ErrNoNode) || errors.Is(err, zk.ErrNoAuth) {
@@ -154,9 +154,9 @@ func (c *call) withChildren(paths []string) (below []string, err error) {
 	return below, err
 }
 
-// each calls f concurrently for 0 to n-1, each call with the timeout of one request. After a failure no new call
-// starts. each returns the error with the lowest index.
-func (c *call) each(n int, f func(ctx context.Context, i int) error) error {
+// inParallel calls f concurrently for 0 to n-1, each call with the timeout of one request. After a failure no new call
+// starts. inParallel returns the error with the lowest index.
+func (c *call) inParallel(n int, f func(ctx context.Context, i int) error) error {
 	errs := make([]error, n)
 	var next atomic.Int64
 	var failed atomic.Bool

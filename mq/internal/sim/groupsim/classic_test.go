@@ -10,16 +10,18 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
+// This file has a simulated consumer's side of the classic group protocol: JoinGroup, SyncGroup and Heartbeat.
+
 func (c *client) classicHeartbeat() {
 	w := c.w
-	call(c, func(t fsm.Token) { w.answer(t, w.m.Heartbeat(w.now(), name, c.id, c.instance, c.epoch)) }, func(code kerr.Code) {
+	call(c, func(t fsm.Token) { w.respond(t, w.coordinator.Heartbeat(w.now(), name, c.id, c.instance, c.epoch)) }, func(code kerr.Code) {
 		if code != kerr.None {
-			c.refused(code)
+			c.onError(code)
 			return
 		}
-		c.confirmed()
-		c.rejoin = c.divided != 0 && c.divided != w.topic.partitions
-		c.pause()
+		c.onConfirmed()
+		c.rejoin = c.partitionsAssigned != 0 && c.partitionsAssigned != w.topic.partitions
+		c.scheduleStep()
 	})
 }
 
@@ -29,10 +31,10 @@ func (c *client) join() {
 	sub := kmsg.ConsumerMemberMetadata{Version: 1, Topics: []string{name}, OwnedPartitions: []kmsg.ConsumerMemberMetadataOwnedPartition{{Topic: name, Partitions: c.owned()}}}
 	j := classicgroup.Join{
 		MemberID: c.id, InstanceID: c.instance, NewMemberID: w.newID(), RequireKnownMemberID: true, SkipsAssignment: true, ClientID: w.padding,
-		SessionTimeout: session.Milliseconds(), RebalanceTimeout: rebalance.Milliseconds(), ProtocolType: "consumer",
+		SessionTimeout: sessionTimeout.Milliseconds(), RebalanceTimeout: rebalanceTimeout.Milliseconds(), ProtocolType: "consumer",
 		ClientHost: w.padding, Protocols: []classicgroup.Protocol{{Name: "sim", Metadata: sub.AppendTo(nil)}},
 	}
-	call(c, func(t fsm.Token) { j.Token = t; w.m.Join(w.now(), name, j) }, func(r classicgroup.JoinReply) {
+	call(c, func(t fsm.Token) { j.Token = t; w.coordinator.Join(w.now(), name, j) }, func(r classicgroup.JoinReply) {
 		switch r.Code {
 		case kerr.MemberIDRequired:
 			c.id = r.MemberID
@@ -41,7 +43,7 @@ func (c *client) join() {
 			c.id, c.epoch = r.MemberID, r.Generation
 			c.sync(&r)
 		default:
-			c.refused(r.Code)
+			c.onError(r.Code)
 		}
 	})
 }
@@ -49,16 +51,16 @@ func (c *client) join() {
 func (c *client) sync(joined *classicgroup.JoinReply) {
 	w := c.w
 	s := classicgroup.Sync{MemberID: c.id, InstanceID: c.instance, Generation: c.epoch}
-	c.divided = 0
+	c.partitionsAssigned = 0
 	switch {
 	case joined.SkipAssignment:
-		c.divided = -1 // it does not know, and will divide them anew
+		c.partitionsAssigned = -1 // the leader does not know the assignment, and rejoins to make a new one
 	case joined.Leader == c.id:
-		s.Assignments = c.divide(joined.Members)
+		s.Assignments = c.assignPartitions(joined.Members)
 	}
-	call(c, func(t fsm.Token) { s.Token = t; w.m.Sync(w.now(), name, s) }, func(r classicgroup.SyncReply) {
+	call(c, func(t fsm.Token) { s.Token = t; w.coordinator.Sync(w.now(), name, s) }, func(r classicgroup.SyncReply) {
 		if r.Code != kerr.None {
-			c.refused(r.Code)
+			c.onError(r.Code)
 			return
 		}
 		var a kmsg.ConsumerMemberAssignment
@@ -69,14 +71,15 @@ func (c *client) sync(joined *classicgroup.JoinReply) {
 		for _, t := range a.Topics {
 			c.assigned = t.Partitions
 		}
-		c.confirmed()
-		c.pause()
+		c.onConfirmed()
+		c.scheduleStep()
 	})
 }
 
-// divide deals the partitions out. One that another member still has is left for the next round (KIP-429).
-func (c *client) divide(members []classicgroup.JoinedMember) (out []classicgroup.Assignment) {
-	c.divided = c.w.topic.partitions
+// assignPartitions assigns the partitions in turn, as the group's leader. A partition that another member still owns
+// stays unassigned until the next rebalance (KIP-429).
+func (c *client) assignPartitions(members []classicgroup.JoinedMember) (out []classicgroup.Assignment) {
+	c.partitionsAssigned = c.w.topic.partitions
 	owned := make([][]int32, len(members))
 	for i, m := range members {
 		var sub kmsg.ConsumerMemberMetadata
@@ -93,7 +96,7 @@ func (c *client) divide(members []classicgroup.JoinedMember) (out []classicgroup
 			if slices.Contains(owned[i], p) || !slices.Contains(taken, p) {
 				t.Partitions = append(t.Partitions, p)
 			} else {
-				c.divided = -1
+				c.partitionsAssigned = -1
 			}
 		}
 		a := kmsg.ConsumerMemberAssignment{Topics: []kmsg.ConsumerMemberAssignmentTopic{t}}

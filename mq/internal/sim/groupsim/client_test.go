@@ -15,40 +15,39 @@ import (
 // client is a consumer. It has one request in flight at most.
 type client struct {
 	w            *world
-	modern       bool // of KIP-848
+	usesKIP848   bool // of KIP-848
 	id, instance string
 	epoch        int32 // or generation
 	// positions are those of the partitions that it has; assigned is what it was last told to have.
 	positions map[int32]int64
 	assigned  []int32
-	// rejoin says that a classic member is to join; divided is how many partitions it has divided as the leader, -1 if
-	// another round is due.
-	rejoin  bool
-	divided int32
-	// sent is when the last request left. Until lease the session certainly lasts; afterwards the client goes on as a
-	// zombie would.
-	sent, lease, stall time.Duration
-	retiring, dead     bool
+	// rejoin says that a classic member is to join; partitionsAssigned is how many partitions it has
+	// assigned as the leader, or -1 if another rebalance is due.
+	rejoin             bool
+	partitionsAssigned int32
+	// After sessionSafeUntil the session may have expired, and the client goes on as a zombie would.
+	lastSentAt, sessionSafeUntil, nextStall time.Duration
+	retiring, dead                          bool
 }
 
 // spawn starts a client, which takes the place of a static member if it is given an instance id.
 func (w *world) spawn(instance string) {
-	c := &client{w: w, modern: w.modern, rejoin: !w.modern, instance: instance, positions: map[int32]int64{}}
-	if c.modern {
+	c := &client{w: w, usesKIP848: w.spawnKIP848, rejoin: !w.spawnKIP848, instance: instance, positions: map[int32]int64{}}
+	if c.usesKIP848 {
 		c.id = w.newID()
 	}
-	if instance == "" && sim.Chance(w.r, 0.1) {
+	if instance == "" && sim.Chance(w.rng, 0.1) {
 		c.instance = w.newID()
 	}
 	w.clients = append(w.clients, c)
-	c.pause()
+	c.scheduleStep()
 }
 
 // end stops the client, and starts another.
 func (c *client) end() {
-	c.w.e.Tracef("%s ends", c.id)
+	c.w.engine.Tracef("%s ends", c.id)
 	c.dead = true
-	if !c.w.gentle && sim.Chance(c.w.r, 0.3) {
+	if !c.w.faultFree && sim.Chance(c.w.rng, 0.3) {
 		c.instance = "" // it never comes back
 	}
 	c.w.clients = slices.DeleteFunc(c.w.clients, func(o *client) bool { return o == c })
@@ -58,17 +57,17 @@ func (c *client) end() {
 }
 
 func (c *client) after(d time.Duration, fn func()) {
-	c.w.e.After(d, func() {
+	c.w.engine.After(d, func() {
 		if !c.dead {
 			fn()
 		}
 	})
 }
 
-// pause has the next turn come later.
-func (c *client) pause() {
-	c.after(c.stall+time.Duration(c.w.r.Int64N(int64(300*time.Millisecond))), c.turn)
-	c.stall = 0
+// scheduleStep runs the client's next step after a random pause.
+func (c *client) scheduleStep() {
+	c.after(c.nextStall+time.Duration(c.w.rng.Int64N(int64(300*time.Millisecond))), c.step)
+	c.nextStall = 0
 }
 
 func (c *client) owned() []int32 { return slices.Sorted(maps.Keys(c.positions)) }
@@ -76,11 +75,11 @@ func (c *client) owned() []int32 { return slices.Sorted(maps.Keys(c.positions)) 
 // consumes says that the client has a partition, and a right to it.
 func (c *client) consumes(p int32) bool {
 	_, has := c.positions[p]
-	return has && c.w.e.Now() < c.lease
+	return has && c.w.engine.Now() < c.sessionSafeUntil
 }
 
-// turn consumes, and sends whichever request is next.
-func (c *client) turn() {
+// step consumes, and sends whichever request is next.
+func (c *client) step() {
 	c.consume()
 	if c.retiring || (c.rejoin && !c.w.cooperative) {
 		c.assigned = nil
@@ -91,18 +90,18 @@ func (c *client) turn() {
 	case slices.ContainsFunc(c.owned(), revoked):
 		c.commit(func() {
 			maps.DeleteFunc(c.positions, func(p int32, _ int64) bool { return revoked(p) })
-			c.rejoin = !c.modern
-			c.turn()
+			c.rejoin = !c.usesKIP848
+			c.step()
 		})
 		return
 	case c.retiring:
 		next = c.leave
-	case c.modern:
+	case c.usesKIP848:
 		next = c.heartbeat
 	case c.rejoin:
 		next = c.join
 	}
-	if len(c.positions) > 0 && sim.Chance(c.w.r, 0.3) {
+	if len(c.positions) > 0 && sim.Chance(c.w.rng, 0.3) {
 		c.commit(next)
 	} else {
 		next()
@@ -115,7 +114,7 @@ func (c *client) consume() {
 	for _, p := range c.owned() {
 		at := c.positions[p]
 		switch {
-		case w.gentle && at != w.delivered[p]:
+		case w.faultFree && at != w.delivered[p]:
 			w.failf("without any fault %s gets offset %d of partition %d, want %d", c.id, at, p, w.delivered[p])
 		case !c.consumes(p):
 		case at < w.committed[p]:
@@ -130,13 +129,13 @@ func (c *client) consume() {
 // commit commits the positions, and goes on whatever the response is.
 func (c *client) commit(then func()) {
 	w := c.w
-	req := classicgroup.Commit{Group: name, Member: c.id, Instance: c.instance, Generation: c.epoch, Epochs: c.modern}
+	req := classicgroup.Commit{Group: name, Member: c.id, Instance: c.instance, Generation: c.epoch, Epochs: c.usesKIP848}
 	for _, p := range c.owned() {
 		req.Offsets = append(req.Offsets, classicgroup.OffsetCommit{TopicPartition: classicgroup.TopicPartition{Topic: name, Partition: p}, Offset: classicgroup.Offset{Offset: c.positions[p]}})
 	}
-	call(c, func(t fsm.Token) { w.m.Commit(w.now(), t, req) }, func(code kerr.Code) {
+	call(c, func(t fsm.Token) { w.coordinator.Commit(w.now(), t, req) }, func(code kerr.Code) {
 		if code != kerr.None {
-			w.e.Mark("commit refused")
+			w.engine.Mark("commit refused")
 			req.Offsets = nil
 		}
 		for _, o := range req.Offsets {
@@ -146,27 +145,27 @@ func (c *client) commit(then func()) {
 	})
 }
 
-// confirmed renews the lease, and takes the assigned partitions whose offsets are stable.
-func (c *client) confirmed() {
-	c.lease = c.sent + session - 100*time.Millisecond // classic groups read the clock at ticks only
+// onConfirmed extends the session, and takes the assigned partitions whose offsets are stable.
+func (c *client) onConfirmed() {
+	c.sessionSafeUntil = c.lastSentAt + sessionTimeout - 100*time.Millisecond // classic groups read the clock at ticks only
 	for _, p := range c.assigned {
 		if _, has := c.positions[p]; has {
 			continue
 		}
-		if o := c.w.m.Committed(name, []classicgroup.TopicPartition{{Topic: name, Partition: p}}, true)[0]; !o.Unstable {
+		if o := c.w.coordinator.Committed(name, []classicgroup.TopicPartition{{Topic: name, Partition: p}}, true)[0]; !o.Unstable {
 			c.positions[p] = o.Offset.Offset
 		}
 	}
 }
 
-// refused takes an error.
-func (c *client) refused(code kerr.Code) {
+// onError handles the error code of a response.
+func (c *client) onError(code kerr.Code) {
 	switch code {
 	case kerr.UnknownMemberID, kerr.FencedInstanceID, kerr.FencedMemberEpoch, kerr.IllegalGeneration, kerr.GroupIDNotFound:
-		c.w.e.Count("partitions lost", uint64(len(c.positions)))
+		c.w.engine.Count("partitions lost", uint64(len(c.positions)))
 		clear(c.positions)
-		c.epoch, c.assigned, c.rejoin = 0, nil, !c.modern
-		if !c.modern && code != kerr.IllegalGeneration {
+		c.epoch, c.assigned, c.rejoin = 0, nil, !c.usesKIP848
+		if !c.usesKIP848 && code != kerr.IllegalGeneration {
 			c.id = ""
 		}
 	case kerr.RebalanceInProgress:
@@ -175,25 +174,25 @@ func (c *client) refused(code kerr.Code) {
 	default:
 		c.w.failf("%s is told %v", c.id, code)
 	}
-	c.pause()
+	c.scheduleStep()
 }
 
-// beat sends a heartbeat of KIP-848.
-func (c *client) beat(epoch int32, done func(consumergroup.HeartbeatReply)) {
+// sendHeartbeat sends a heartbeat of KIP-848.
+func (c *client) sendHeartbeat(epoch int32, done func(consumergroup.HeartbeatReply)) {
 	hb := consumergroup.Heartbeat{
-		MemberID: c.id, InstanceID: c.instance, Epoch: epoch, ClientID: c.w.padding, ClientHost: c.w.padding, RebalanceTimeout: rebalance.Milliseconds(),
+		MemberID: c.id, InstanceID: c.instance, Epoch: epoch, ClientID: c.w.padding, ClientHost: c.w.padding, RebalanceTimeout: rebalanceTimeout.Milliseconds(),
 		Topics: []string{name}, Owned: []consumergroup.Partition{},
 	}
 	for _, p := range c.owned() {
 		hb.Owned = append(hb.Owned, consumergroup.Partition{Topic: topicID, Index: p})
 	}
-	call(c, func(t fsm.Token) { hb.Token = t; c.w.m.ConsumerHeartbeat(c.w.now(), name, hb) }, done)
+	call(c, func(t fsm.Token) { hb.Token = t; c.w.coordinator.ConsumerHeartbeat(c.w.now(), name, hb) }, done)
 }
 
 func (c *client) heartbeat() {
-	c.beat(c.epoch, func(r consumergroup.HeartbeatReply) {
+	c.sendHeartbeat(c.epoch, func(r consumergroup.HeartbeatReply) {
 		if r.Code != kerr.None {
-			c.refused(r.Code)
+			c.onError(r.Code)
 			return
 		}
 		if r.Epoch < max(c.epoch, 1) {
@@ -203,8 +202,8 @@ func (c *client) heartbeat() {
 		for _, p := range r.Assignment {
 			c.assigned = append(c.assigned, p.Index)
 		}
-		c.confirmed()
-		c.pause()
+		c.onConfirmed()
+		c.scheduleStep()
 	})
 }
 
@@ -212,13 +211,15 @@ func (c *client) heartbeat() {
 func (c *client) leave() {
 	w := c.w
 	switch {
-	case c.modern && c.instance != "":
-		c.beat(consumergroup.PauseEpoch, func(consumergroup.HeartbeatReply) { c.end() })
-	case c.modern:
-		c.beat(consumergroup.LeaveEpoch, func(consumergroup.HeartbeatReply) { c.end() })
+	case c.usesKIP848 && c.instance != "":
+		c.sendHeartbeat(consumergroup.PauseEpoch, func(consumergroup.HeartbeatReply) { c.end() })
+	case c.usesKIP848:
+		c.sendHeartbeat(consumergroup.LeaveEpoch, func(consumergroup.HeartbeatReply) { c.end() })
 	case c.instance != "":
 		c.end()
 	default:
-		call(c, func(t fsm.Token) { w.answer(t, w.m.Leave(w.now(), name, []classicgroup.Leaver{{MemberID: c.id}})) }, func([]kerr.Code) { c.end() })
+		call(c, func(t fsm.Token) {
+			w.respond(t, w.coordinator.Leave(w.now(), name, []classicgroup.Leaver{{MemberID: c.id}}))
+		}, func([]kerr.Code) { c.end() })
 	}
 }

@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	chaos = 30 * time.Second
-	heal  = 20 * time.Second
+	faultPhase = 30 * time.Second
+	healPhase  = 20 * time.Second
 )
 
 // TestSim runs seeds: a group under faults, then healed, then deleted; see package sim for the flag -seeds.
@@ -38,17 +38,17 @@ func TestMutants(t *testing.T) {
 // run is one seed.
 func run(e *sim.Engine) error {
 	w := newWorld(e)
-	for range 2 + w.r.IntN(3) {
+	for range 2 + w.rng.IntN(3) {
 		w.spawn("")
 	}
-	nem := sim.NewNemesis(e, chaos, 0, w.faults())
+	nem := sim.NewNemesis(e, faultPhase, 0, w.faults())
 	for _, phase := range []struct {
 		lasts time.Duration
 		then  func()
 	}{
-		{chaos, func() { nem.Stop(); w.calm = true }},
-		{heal, w.checkSettled},
-		{heal, func() { w.ask(func(t fsm.Token) { w.m.Delete(w.now(), t, name) }, func(any) {}) }},
+		{faultPhase, func() { nem.Stop(); w.faultsEnded = true }},
+		{healPhase, w.checkSettled},
+		{healPhase, func() { w.request(func(t fsm.Token) { w.coordinator.Delete(w.now(), t, name) }, func(any) {}) }},
 		{time.Second, w.checkDeleted},
 	} {
 		if err := e.RunUntil(e.Now()+phase.lasts, func() error { return w.err }); err != nil {
@@ -61,19 +61,19 @@ func run(e *sim.Engine) error {
 
 func (w *world) faults() []sim.Fault {
 	do := func(fn func()) func(*rand.Rand) bool { return func(*rand.Rand) bool { fn(); return true } }
-	some := func() *client { return w.clients[w.r.IntN(len(w.clients))] }
+	some := func() *client { return w.clients[w.rng.IntN(len(w.clients))] }
 	changes := []sim.Fault{
-		{Name: "other protocol", Mean: 4 * time.Second, Always: true, Do: do(func() { w.modern = !w.modern })},
+		{Name: "other protocol", Mean: 4 * time.Second, Always: true, Do: do(func() { w.spawnKIP848 = !w.spawnKIP848 })},
 		{Name: "replace", Mean: 700 * time.Millisecond, Always: true, Do: do(func() { w.clients[0].retiring = true })},
-		{Name: "more partitions", Mean: 8 * time.Second, Do: do(w.grow)},
+		{Name: "more partitions", Mean: 8 * time.Second, Do: do(w.addPartition)},
 	}
-	if w.gentle {
+	if w.faultFree {
 		return changes
 	}
 	return append(changes,
-		sim.Fault{Name: "coordinator", Mean: 2 * time.Second, Do: do(w.elect)},
+		sim.Fault{Name: "coordinator", Mean: 2 * time.Second, Do: do(w.replaceCoordinator)},
 		sim.Fault{Name: "crash", Mean: 6 * time.Second, Do: do(func() { some().end() })},
-		sim.Fault{Name: "stall", Mean: 4 * time.Second, Do: do(func() { some().stall = time.Duration(w.r.Int64N(int64(3 * session))) })},
+		sim.Fault{Name: "stall", Mean: 4 * time.Second, Do: do(func() { some().nextStall = time.Duration(w.rng.Int64N(int64(3 * sessionTimeout))) })},
 	)
 }
 
@@ -87,11 +87,11 @@ func (w *world) checkSettled() {
 	want := "classic"
 	for _, c := range w.clients {
 		c.retiring = true
-		if c.modern {
+		if c.usesKIP848 {
 			want = "consumer"
 		}
 	}
-	if l := w.m.List(); len(l) != 1 || l[0].Type != want || l[0].State != "Stable" {
+	if l := w.coordinator.List(); len(l) != 1 || l[0].Type != want || l[0].State != "Stable" {
 		w.failf("the groups are %v, want a stable %s one", l, want)
 	}
 	w.ending = true

@@ -16,9 +16,9 @@ import (
 )
 
 const (
-	name      = "g" // of the group and of its topic
-	session   = 2 * time.Second
-	rebalance = 6 * time.Second
+	name             = "g" // of the group and of its topic
+	sessionTimeout   = 2 * time.Second
+	rebalanceTimeout = 6 * time.Second
 )
 
 // topic is the only one, at one moment.
@@ -31,26 +31,26 @@ func (t topic) TopicNames() []string                    { return []string{name} 
 
 // world is everything that a seed simulates.
 type world struct {
-	e   *sim.Engine
-	r   *rand.Rand
-	err error
+	engine *sim.Engine
+	rng    *rand.Rand
+	err    error
 
-	// What the seed has drawn: no faults at all; classic members keep their partitions while they join; how often
-	// writes fail; the members' client id and host.
-	gentle, cooperative bool
-	failing             float64
-	padding             string
-	// What holds at the moment: no faults; no new members; the protocol of new members.
-	calm, ending, modern bool
+	// The seed draws these once. Cooperative classic members keep their partitions while they join. padding is the
+	// members' client id and host.
+	faultFree, cooperative bool
+	writeFailureRate       float64
+	padding                string
+	// These change during a run. Once ending is set, no new member starts.
+	faultsEnded, ending, spawnKIP848 bool
 
-	calendar fsm.Calendar // of the coordinator's machine
-	topic    topic
-	m        *consumergroup.Groups
-	listed   consumergroup.Listed // the group when it was last looked at
-	log      []fsm.Record
-	queue    []fsm.Write // in flight to the log
-	token    fsm.Token
-	replies  map[fsm.Token]func(any)
+	calendar       fsm.Calendar // of the coordinator's machine
+	topic          topic
+	coordinator    *consumergroup.Groups
+	listed         consumergroup.Listed // the group when it was last looked at
+	log            []fsm.Record
+	writesInFlight []fsm.Write // in flight to the log
+	token          fsm.Token
+	replies        map[fsm.Token]func(any)
 
 	clients []*client // alive, oldest first
 	ids     int
@@ -60,13 +60,13 @@ type world struct {
 }
 
 func newWorld(e *sim.Engine) *world {
-	w := &world{e: e, r: e.Rand("world"), replies: map[fsm.Token]func(any){}, committed: map[int32]int64{}, delivered: map[int32]int64{}}
-	w.gentle, w.cooperative, w.failing = sim.Chance(w.r, 0.25), sim.Chance(w.r, 0.5), sim.LogUniform(w.r, 0.005, 0.2)
-	w.calm, w.topic.partitions = w.gentle, 1+w.r.Int32N(8)
-	if sim.Chance(w.r, 0.2) {
+	w := &world{engine: e, rng: e.Rand("world"), replies: map[fsm.Token]func(any){}, committed: map[int32]int64{}, delivered: map[int32]int64{}}
+	w.faultFree, w.cooperative, w.writeFailureRate = sim.Chance(w.rng, 0.25), sim.Chance(w.rng, 0.5), sim.LogUniform(w.rng, 0.005, 0.2)
+	w.faultsEnded, w.topic.partitions = w.faultFree, 1+w.rng.Int32N(8)
+	if sim.Chance(w.rng, 0.2) {
 		w.padding = strings.Repeat("c", 32767) // a group takes several writes, as a large one does
 	}
-	w.elect()
+	w.replaceCoordinator()
 	w.tick()
 	w.stepClock(e.Rand("clock"))
 	return w
@@ -79,61 +79,61 @@ func (w *world) failf(format string, args ...any) {
 }
 
 // now is the time in milliseconds.
-func (w *world) now() int64 { return 1_800_000_000_000 + w.e.Now().Milliseconds() }
+func (w *world) now() int64 { return 1_800_000_000_000 + w.engine.Now().Milliseconds() }
 
 func (w *world) newID() string { w.ids++; return fmt.Sprint("m", w.ids) }
 
-// strikes draws whether a fault happens.
-func (w *world) strikes(p float64) bool { return !w.calm && sim.Chance(w.r, p) }
+// drawFault draws whether a fault happens.
+func (w *world) drawFault(p float64) bool { return !w.faultsEnded && sim.Chance(w.rng, p) }
 
 func (w *world) tick() {
-	w.m.Tick(w.now())
-	w.act()
-	w.e.After(50*time.Millisecond, w.tick)
+	w.coordinator.Tick(w.now())
+	w.drainCoordinator()
+	w.engine.After(50*time.Millisecond, w.tick)
 }
 
 // stepClock sets the coordinator's wall clock, now and from time to time. That is no fault: it must cost no session.
 func (w *world) stepClock(r *rand.Rand) {
-	lead := clocksim.DrawError(w.e, r).Milliseconds()
+	lead := clocksim.DrawError(w.engine, r).Milliseconds()
 	w.calendar = fsm.Calendar{DateLead: lead, SafeLead: min(lead, 0)}
-	w.m.SetCalendar(w.calendar)
-	w.e.After(sim.Exp(r, 8*time.Second), func() { w.stepClock(r) })
+	w.coordinator.SetCalendar(w.calendar)
+	w.engine.After(sim.Exp(r, 8*time.Second), func() { w.stepClock(r) })
 }
 
-func (w *world) grow() {
+func (w *world) addPartition() {
 	w.topic.partitions++
-	w.m.SetTopics(w.topic)
+	w.coordinator.SetTopics(w.topic)
 }
 
-// elect replaces the coordinator. The next one finds the first few of the writes that were in flight.
-func (w *world) elect() {
-	kept := w.r.IntN(len(w.queue) + 1)
-	w.e.Tracef("another coordinator finds %d of %d writes", kept, len(w.queue))
-	for _, write := range w.queue[:kept] {
+// replaceCoordinator replaces the coordinator. The next one finds the first few of the writes that were in flight.
+func (w *world) replaceCoordinator() {
+	kept := w.rng.IntN(len(w.writesInFlight) + 1)
+	w.engine.Tracef("another coordinator finds %d of %d writes", kept, len(w.writesInFlight))
+	for _, write := range w.writesInFlight[:kept] {
 		w.log = append(w.log, write.Records...)
 	}
-	if w.m != nil {
-		w.m.Fail(kerr.NotCoordinator)
-		w.act()
+	if w.coordinator != nil {
+		w.coordinator.Fail(kerr.NotCoordinator)
+		w.drainCoordinator()
 	}
 	if len(w.replies) > 0 {
 		w.failf("%d requests are never answered", len(w.replies))
 	}
-	w.queue = nil
-	if sim.Chance(w.r, 0.5) {
-		w.e.Mark("compacted")
+	w.writesInFlight = nil
+	if sim.Chance(w.rng, 0.5) {
+		w.engine.Mark("compacted")
 		w.compact()
 	}
-	w.m = consumergroup.NewGroups(consumergroup.Config{SessionTimeout: session.Milliseconds(), HeartbeatInterval: 1000}, classicgroup.Config{})
+	w.coordinator = consumergroup.NewGroups(consumergroup.Config{SessionTimeout: sessionTimeout.Milliseconds(), HeartbeatInterval: 1000}, classicgroup.Config{})
 	for i, r := range w.log {
-		if err := w.m.Load(int64(i), r.Key, r.Value); err != nil {
+		if err := w.coordinator.Load(int64(i), r.Key, r.Value); err != nil {
 			w.failf("%v", err)
 		}
 	}
-	w.m.SetCalendar(w.calendar)
-	w.m.Tick(w.now())
-	w.m.SetTopics(w.topic)
-	w.act()
+	w.coordinator.SetCalendar(w.calendar)
+	w.coordinator.Tick(w.now())
+	w.coordinator.SetTopics(w.topic)
+	w.drainCoordinator()
 }
 
 // compact leaves the last record of each key, unless that is a tombstone.
@@ -151,14 +151,14 @@ func (w *world) compact() {
 	w.log = left
 }
 
-// act does what the coordinator wants.
-func (w *world) act() {
-	m := w.m
+// drainCoordinator carries out the coordinator's writes and replies.
+func (w *world) drainCoordinator() {
+	m := w.coordinator
 	for rd, ok := m.Ready(); ok; rd, ok = m.Ready() {
-		w.queue = append(w.queue, rd.Writes...)
+		w.writesInFlight = append(w.writesInFlight, rd.Writes...)
 		for range rd.Writes {
-			w.e.After(sim.Exp(w.r, 10*time.Millisecond), func() {
-				if w.m == m {
+			w.engine.After(sim.Exp(w.rng, 10*time.Millisecond), func() {
+				if w.coordinator == m {
 					w.write()
 				}
 			})
@@ -167,85 +167,85 @@ func (w *world) act() {
 			w.replies[r.Token](r.Value)
 			delete(w.replies, r.Token)
 		}
-		w.watch()
+		w.noteMigrations()
 	}
 }
 
 // write appends the oldest write, or refuses it.
 func (w *world) write() {
-	write, offset, code := w.queue[0], len(w.log), kerr.None
-	w.queue = w.queue[1:]
-	if w.strikes(w.failing) {
+	write, offset, code := w.writesInFlight[0], len(w.log), kerr.None
+	w.writesInFlight = w.writesInFlight[1:]
+	if w.drawFault(w.writeFailureRate) {
 		code = kerr.CoordinatorNotAvailable
-		w.e.Mark("write failed")
-		w.electSoon(0.1)
+		w.engine.Mark("write failed")
+		w.maybeReplaceCoordinator(0.1)
 	} else {
 		w.log = append(w.log, write.Records...)
 	}
-	w.e.Tracef("write %x of %d records: %d", write.ID, len(write.Records), code)
-	w.m.Written(write.ID, int64(offset), code)
-	w.act()
+	w.engine.Tracef("write %x of %d records: %d", write.ID, len(write.Records), code)
+	w.coordinator.Written(write.ID, int64(offset), code)
+	w.drainCoordinator()
 }
 
-// electSoon may replace the coordinator when that does most harm.
-func (w *world) electSoon(p float64) {
-	if w.strikes(p) {
-		w.e.After(sim.Exp(w.r, 30*time.Millisecond), w.elect)
+// maybeReplaceCoordinator may replace the coordinator when that does most harm.
+func (w *world) maybeReplaceCoordinator(p float64) {
+	if w.drawFault(p) {
+		w.engine.After(sim.Exp(w.rng, 30*time.Millisecond), w.replaceCoordinator)
 	}
 }
 
-// watch takes note of moves between the protocols.
-func (w *world) watch() {
-	for _, l := range w.m.List() {
+// noteMigrations takes note of moves between the protocols.
+func (w *world) noteMigrations() {
+	for _, l := range w.coordinator.List() {
 		was := w.listed
 		w.listed = l
 		if l.Type == was.Type || was.State == "Empty" || was.State == "" {
 			continue
 		}
-		w.e.Tracef("%v becomes %v", was, l)
-		w.electSoon(0.3)
+		w.engine.Tracef("%v becomes %v", was, l)
+		w.maybeReplaceCoordinator(0.3)
 		switch {
 		case l.Type == "classic":
-			w.e.Mark("downgraded")
+			w.engine.Mark("downgraded")
 		case was.State == "Stable":
-			w.e.Mark("upgraded")
+			w.engine.Mark("upgraded")
 		default:
-			w.e.Mark("upgraded in a rebalance")
+			w.engine.Mark("upgraded in a rebalance")
 		}
 	}
 }
 
-// ask passes a request to the coordinator.
-func (w *world) ask(request func(fsm.Token), reply func(any)) {
+// request passes a request to the coordinator.
+func (w *world) request(request func(fsm.Token), reply func(any)) {
 	w.token++
 	w.replies[w.token] = reply
 	request(w.token)
-	w.act()
+	w.drainCoordinator()
 }
 
-// answer sends a response that the coordinator gives at once.
-func (w *world) answer(t fsm.Token, reply any) {
+// respond sends a response that the coordinator gives at once.
+func (w *world) respond(t fsm.Token, reply any) {
 	w.replies[t](reply)
 	delete(w.replies, t)
 }
 
-// call sends a client's request and calls done with the response. If either is lost the client takes its next turn
+// call sends a client's request and calls done with the response. If either is lost the client takes its next step
 // instead.
 func call[R any](c *client, request func(fsm.Token), done func(R)) {
 	w := c.w
 	travel := func(arrive func()) {
-		if w.strikes(0.01) {
-			c.after(300*time.Millisecond, c.turn)
+		if w.drawFault(0.01) {
+			c.after(300*time.Millisecond, c.step)
 		} else {
-			c.after(sim.Exp(w.r, 3*time.Millisecond), arrive)
+			c.after(sim.Exp(w.rng, 3*time.Millisecond), arrive)
 		}
 	}
-	c.sent = w.e.Now()
+	c.lastSentAt = w.engine.Now()
 	travel(func() {
-		w.ask(request, func(reply any) {
+		w.request(request, func(reply any) {
 			travel(func() {
-				if w.e.Tracing() {
-					w.e.Tracef("%s in %d with %v: %T %v", c.id, c.epoch, c.positions, reply, reply)
+				if w.engine.Tracing() {
+					w.engine.Tracef("%s in %d with %v: %T %v", c.id, c.epoch, c.positions, reply, reply)
 				}
 				done(reply.(R))
 			})

@@ -42,7 +42,7 @@ type benchBroker struct {
 	dir         zklayout.ID
 	log         *modelLog
 	hw          int64
-	r           *replicastate.Replica
+	replica     *replicastate.Replica
 	write       *replicastate.StateWrite
 	read        bool
 	held        map[string]replicastate.FetchResponse
@@ -131,7 +131,7 @@ func (n *bench) run(c *script.Cmd) {
 		n.produce(c, b)
 	case "sync":
 		b.log.synced = b.log.end()
-		b.r.Synced(b.log.synced)
+		b.replica.Synced(b.log.synced)
 	case "fetch":
 		for range c.IntOr("times", 1) {
 			n.fetch(c, b)
@@ -140,7 +140,7 @@ func (n *bench) run(c *script.Cmd) {
 		n.deliver(b, b.held[c.String("held")], b.heldRecs[c.String("held")], true)
 	case "tick":
 		for range c.Int("n") {
-			b.r.Tick()
+			b.replica.Tick()
 		}
 	case "write":
 		n.write(c, b)
@@ -148,7 +148,7 @@ func (n *bench) run(c *script.Cmd) {
 		if b.read {
 			b.read = false
 			n.show(b)
-			b.r.ReadDone(true)
+			b.replica.ReadDone(true)
 		}
 	case "crash":
 		n.crash(c, b)
@@ -163,10 +163,10 @@ func (n *bench) run(c *script.Cmd) {
 	case "register":
 		n.register(c, b)
 	case "fail":
-		b.r.Fail()
+		b.replica.Fail()
 	case "trim":
 		b.log.trim(c.Int64("to"))
-		b.r.SetLogStart(b.log.start)
+		b.replica.SetLogStart(b.log.start)
 	case "lead": // an election as one on request is: the ISR stays
 		z, s := n.state()
 		s.Leader, s.LeaderIncarnation, s.LeaderEpoch = b.id, b.incarnation, s.LeaderEpoch+1
@@ -193,7 +193,7 @@ func (n *bench) state() (*znode, zklayout.PartitionState) {
 
 func (n *bench) show(b *benchBroker) {
 	if z, s := n.state(); z != nil && b.up {
-		b.r.SetState(s, z.version)
+		b.replica.SetState(s, z.version)
 		n.drain(b)
 	}
 }
@@ -203,7 +203,7 @@ func (n *bench) drain(b *benchBroker) {
 	if !b.up {
 		return
 	}
-	for rd, ok := b.r.Ready(); ok; rd, ok = b.r.Ready() {
+	for rd, ok := b.replica.Ready(); ok; rd, ok = b.replica.Ready() {
 		if rd.Role != nil {
 			n.printf("%d: %s, epoch %d", b.id, rd.Role.Kind, rd.Role.Epoch)
 			if rd.Role.Kind == replicastate.Leader {
@@ -211,7 +211,7 @@ func (n *bench) drain(b *benchBroker) {
 			}
 		}
 		if rd.HighWatermarkMoved {
-			b.hw, _ = b.r.HighWatermark()
+			b.hw, _ = b.replica.HighWatermark()
 			n.printf("%d: high watermark %d", b.id, b.hw)
 		}
 		for _, a := range rd.Acks {
@@ -232,7 +232,7 @@ func (n *bench) drain(b *benchBroker) {
 func (n *bench) produce(c *script.Cmd, b *benchBroker) {
 	name := c.Positional()[1]
 	all := !c.Has("one")
-	epoch, code := b.r.BeginAppend(-1, all)
+	epoch, code := b.replica.BeginAppend(-1, all)
 	if code != kerr.None {
 		n.printf("%d: %s answered %d", b.id, name, code)
 		return
@@ -242,25 +242,25 @@ func (n *bench) produce(c *script.Cmd, b *benchBroker) {
 		n.names[n.values[name]] = name
 	}
 	b.log.append(rec{epoch, n.values[name]})
-	b.r.EndAppend(b.log.end())
+	b.replica.EndAppend(b.log.end())
 	n.printf("%d: %s at %d", b.id, name, b.log.end()-1)
 	n.tokens++
 	n.waiting[n.tokens] = name
 	if all {
-		b.r.WaitAll(epoch, b.log.end(), n.tokens)
+		b.replica.WaitAll(epoch, b.log.end(), n.tokens)
 	} else {
-		b.r.WaitSynced(epoch, b.log.end(), n.tokens)
+		b.replica.WaitSynced(epoch, b.log.end(), n.tokens)
 	}
 	n.drain(b)
 	if !c.Has("unsynced") {
 		b.log.synced = b.log.end()
-		b.r.Synced(b.log.synced)
+		b.replica.Synced(b.log.synced)
 	}
 }
 
 // fetch does a follower's whole fetch; with hold= the response is kept for deliver, with lost it is lost.
 func (n *bench) fetch(c *script.Cmd, b *benchBroker) {
-	req, ok := b.r.NextFetch()
+	req, ok := b.replica.NextFetch()
 	if !ok {
 		n.printf("%d: does not fetch", b.id)
 		return
@@ -274,7 +274,7 @@ func (n *bench) fetch(c *script.Cmd, b *benchBroker) {
 		return
 	}
 	n.printf("%d: fetches from %d in epoch %d: offset %d, last epoch %d", b.id, lead.id, req.LeaderEpoch, req.Offset, req.LastEpoch)
-	a := lead.r.Fetch(req)
+	a := lead.replica.Fetch(req)
 	n.drain(lead)
 	var recs []rec
 	if a.Code == kerr.None && a.DivergingEpoch < 0 {
@@ -289,7 +289,7 @@ func (n *bench) fetch(c *script.Cmd, b *benchBroker) {
 }
 
 func (n *bench) deliver(b *benchBroker, a replicastate.FetchResponse, recs []rec, sync bool) {
-	act := b.r.HandleFetch(a, len(recs) > 0)
+	act := b.replica.HandleFetch(a, len(recs) > 0)
 	if act.SetAside {
 		n.printf("%d: sets aside from %d", b.id, act.AsideFrom)
 	}
@@ -297,19 +297,19 @@ func (n *bench) deliver(b *benchBroker, a replicastate.FetchResponse, recs []rec
 	case replicastate.Append:
 		n.printf("%d: appends %d at %d", b.id, len(recs), act.Offset)
 		b.log.append(recs...)
-		b.r.EndAppend(b.log.end())
+		b.replica.EndAppend(b.log.end())
 		if sync {
 			b.log.synced = b.log.end()
-			b.r.Synced(b.log.synced)
+			b.replica.Synced(b.log.synced)
 		}
 	case replicastate.Truncate:
 		n.printf("%d: truncates to %d", b.id, act.Offset)
 		b.log.truncate(act.Offset)
-		b.r.EndTruncate(act.Offset)
+		b.replica.EndTruncate(act.Offset)
 	case replicastate.Reset:
 		n.printf("%d: starts anew at %d", b.id, act.Offset)
 		b.log.reset(act.Offset, act.Erased)
-		b.r.EndReset(act.Offset)
+		b.replica.EndReset(act.Offset)
 	case replicastate.Stale:
 		n.printf("%d: refused with %d", b.id, a.Code)
 	default:
@@ -336,17 +336,17 @@ func (n *bench) write(c *script.Cmd, b *benchBroker) {
 	name, held := c.Lookup("hold")
 	switch {
 	case held && c.Has("inflight"):
-		n.held[name] = func() { b.r.WriteDone(w.ID, do()); n.drain(b) }
+		n.held[name] = func() { b.replica.WriteDone(w.ID, do()); n.drain(b) }
 	case held:
 		n.held[name] = func() { do() }
-		b.r.WriteDone(w.ID, zklayout.Unknown)
+		b.replica.WriteDone(w.ID, zklayout.Unknown)
 	case c.Has("lost"):
-		b.r.WriteDone(w.ID, zklayout.Unknown)
+		b.replica.WriteDone(w.ID, zklayout.Unknown)
 	case c.Has("unanswered"):
 		do()
-		b.r.WriteDone(w.ID, zklayout.Unknown)
+		b.replica.WriteDone(w.ID, zklayout.Unknown)
 	default:
-		b.r.WriteDone(w.ID, do())
+		b.replica.WriteDone(w.ID, do())
 	}
 }
 
@@ -356,7 +356,7 @@ func (n *bench) crash(c *script.Cmd, b *benchBroker) {
 	if c.Has("power") {
 		keep = b.log.synced
 	}
-	b.log.lose(keep)
+	b.log.loseFrom(keep)
 	b.hw = int64(c.IntOr("saved", int(b.hw)))
 	if c.Has("wipe") {
 		b.log, b.hw, b.dir[1] = &modelLog{}, 0, b.dir[1]+1
@@ -371,7 +371,7 @@ func (n *bench) boot(b *benchBroker) {
 	for _, o := range n.brokers {
 		replicas = append(replicas, o.id)
 	}
-	b.r = replicastate.New(replicastate.Config{Broker: b.id, Incarnation: -1, Replicas: replicas, MinInsync: n.min, Durable: !n.relaxed, LagTicks: n.lag, CompareTicks: n.compare},
+	b.replica = replicastate.New(replicastate.Config{Broker: b.id, Incarnation: -1, Replicas: replicas, MinInsync: n.min, Durable: !n.relaxed, LagTicks: n.lag, CompareTicks: n.compare},
 		replicastate.Log{Start: b.log.start, End: b.log.end(), Synced: b.log.synced, HighWatermark: b.hw, Reopened: n.compare > 0 && b.unclean}, &b.log.epochs)
 	n.show(b)
 }
@@ -419,7 +419,7 @@ func (n *bench) register(c *script.Cmd, b *benchBroker) {
 	reg := zklayout.Broker{}
 	n.must(c, replicastate.RegisterOps(b.id, &reg, zklayout.Incarnation{Directories: []zklayout.Directory{{ID: b.dir}}, Features: zklayout.Features{Comparisons: n.compare > 0}}, version)...)
 	b.incarnation, b.unclean = reg.Incarnation, false
-	b.r.Register(b.incarnation)
+	b.replica.Register(b.incarnation)
 }
 
 // control lets a new controller on this broker do all that there is to do.
@@ -468,8 +468,8 @@ func (n *bench) print() {
 		}
 		role, hw, known := "down", b.hw, false
 		if b.up {
-			role = b.r.Role().Kind.String()
-			hw, known = b.r.HighWatermark()
+			role = b.replica.Role().Kind.String()
+			hw, known = b.replica.HighWatermark()
 		}
 		note := ""
 		if role == "leader" && !known {

@@ -13,22 +13,23 @@ import (
 
 const topicName = "t"
 
-// broker is the shell of the cores, as thin as a model allows.
+// broker is a simulated broker. It feeds events to the real state machines, one controller and a replica for each
+// partition, and carries out their output on the simulated disk, network and ZooKeeper.
 type broker struct {
-	c    *cluster
-	id   int32
-	disk *disk
-	up   bool
-	life int // grows with each start and crash: events of a former life do nothing
+	c          *cluster
+	id         int32
+	disk       *disk
+	up         bool
+	generation int // grows with each start and crash: events from before that do nothing
 
-	conn      *zkConn
-	session   int64
-	seen      int64
-	cutUntil  time.Duration // no connection to ZooKeeper before
-	image     map[string]nodeView
-	buffering bool
-	buffered  []string
-	rejoining int // the newest attempt to register
+	conn               *zkConn
+	session            int64
+	lastZxid           int64
+	zkUnreachableUntil time.Duration // no connection to ZooKeeper before
+	image              map[string]nodeView
+	buffering          bool
+	buffered           []string
+	rejoining          int // the newest attempt to register
 
 	registered  bool
 	incarnation int64
@@ -42,59 +43,59 @@ type broker struct {
 	stopping    bool
 	opened      int // replicas so far
 
-	released bool // of a release that knows no suspicions
-	dark     bool // its machine is down too, and refuses nothing
-	lookout
+	oldRelease  bool // of a release that knows no suspicions
+	machineDown bool // its machine is down too, and refuses nothing
+	peerWatcher
 	diskFault zklayout.DiskFault
 	watchdog
 }
 
 // partition is a replica with its log.
 type partition struct {
-	n        int32
-	r        *replicastate.Replica
-	log      *modelLog
-	syncing  bool
-	failed   bool
-	amending bool // a step of a repair is under way
-	// evidence is the saved high watermark, if the log ended below it at the start and has not caught up since.
-	evidence int64
-	target   int64 // what the sync under way covers
-	fetch    uint64
-	sentAt   time.Duration
-	asked    replicastate.FetchRequest
-	waiting  map[uint64]func(code kerr.Code)
+	n             int32
+	replica       *replicastate.Replica
+	log           *modelLog
+	syncing       bool
+	failed        bool
+	updatingState bool // a step of a repair is under way
+	// lostWatermark is the saved high watermark, if the log ended below it at the start and has not caught up since.
+	lostWatermark int64
+	syncTarget    int64 // what the sync under way covers
+	fetchID       uint64
+	sentAt        time.Duration
+	lastFetch     replicastate.FetchRequest
+	waiting       map[uint64]func(code kerr.Code)
 }
 
 func (c *cluster) newBroker(id int32) *broker {
-	return &broker{c: c, id: id, disk: newDisk(c.r)}
+	return &broker{c: c, id: id, disk: newDisk(c.rng)}
 }
 
 func (b *broker) node() int { return int(b.id) - 1 }
 
-// guard returns fn for this life only.
+// guard returns a function that calls fn, unless the broker has crashed or restarted since.
 func (b *broker) guard(fn func()) func() {
-	life := b.life
+	life := b.generation
 	return func() {
-		if b.life == life {
+		if b.generation == life {
 			fn()
 		}
 	}
 }
 
-func (b *broker) after(d time.Duration, fn func()) { b.c.e.After(d, b.guard(fn)) }
+func (b *broker) after(d time.Duration, fn func()) { b.c.engine.After(d, b.guard(fn)) }
 
 func (b *broker) start() {
-	b.life++
+	b.generation++
 	b.up, b.stopping, b.registered, b.incarnation = true, false, false, zklayout.NoIncarnation
-	b.session, b.seen, b.conn = 0, 0, nil
+	b.session, b.lastZxid, b.conn = 0, 0, nil
 	b.image, b.parts, b.buffered = map[string]nodeView{}, map[int32]*partition{}, nil
-	b.reopening, b.startedAt = true, b.c.e.Now()
-	b.untrusted = !b.disk.clean && b.c.relaxed
+	b.reopening, b.startedAt = true, b.c.engine.Now()
+	b.untrusted = !b.disk.clean && b.c.relaxedFlush
 	b.disk.clean = false
-	b.ctl = controller.New(controller.Config{Broker: b.id, Rand: b.c.r, ChunkMax: 2, WritesMax: 4})
-	b.lookout = lookout{watches: map[controller.Peer]*watch{}, accused: map[controller.Peer]bool{}}
-	b.watchdog = watchdog{silent: map[int32]int{}}
+	b.ctl = controller.New(controller.Config{Broker: b.id, Rand: b.c.rng, ChunkMax: 2, WritesMax: 4})
+	b.peerWatcher = peerWatcher{watches: map[controller.Peer]*watch{}, accused: map[controller.Peer]bool{}}
+	b.watchdog = watchdog{silentTicks: map[int32]int{}}
 	b.c.net.Up(b.node())
 	b.c.clocks.Start(b.node())
 	b.connect()
@@ -103,11 +104,11 @@ func (b *broker) start() {
 
 // crash ends the process. lose says what the disk keeps of records that are not synced.
 func (b *broker) crash(lose bool) {
-	b.life++
+	b.generation++
 	b.rejoining++
-	b.up, b.registered, b.blocked = false, false, nil
+	b.up, b.registered, b.blockedWrites = false, false, nil
 	b.c.net.Down(b.node())
-	b.dark = lose && sim.Chance(b.c.r, 0.7)
+	b.machineDown = lose && sim.Chance(b.c.rng, 0.7)
 	for _, other := range b.c.brokers {
 		other.hangUp(b.id)
 	}
@@ -115,26 +116,26 @@ func (b *broker) crash(lose bool) {
 		b.conn.sever()
 	}
 	b.conn = nil
-	for _, n := range b.c.numbers() {
+	for _, n := range b.c.allPartitions() {
 		l := b.disk.logs[n]
 		if l == nil {
 			continue
 		}
 		keep := l.end()
 		if lose && l.synced < keep {
-			b.c.e.Mark("crash.lost.tail")
-			keep = l.synced + b.c.r.Int64N(keep-l.synced+1)
+			b.c.engine.Mark("crash.lost.tail")
+			keep = l.synced + b.c.rng.Int64N(keep-l.synced+1)
 		}
-		counted := b.c.relaxed && keep < l.end()
-		l.lose(keep)
+		counted := b.c.relaxedFlush && keep < l.end()
+		l.loseFrom(keep)
 		b.c.check.lost(b, n, counted)
 	}
 }
 
 // wipe replaces the disk of a broker that is down.
 func (b *broker) wipe() {
-	b.disk = newDisk(b.c.r)
-	for _, n := range b.c.numbers() {
+	b.disk = newDisk(b.c.rng)
+	for _, n := range b.c.allPartitions() {
 		b.c.check.lost(b, n, true)
 	}
 }
@@ -153,45 +154,46 @@ func (b *broker) connect() {
 	if !b.up || b.conn != nil {
 		return
 	}
-	if now := b.c.e.Now(); now < b.cutUntil {
-		b.after(b.cutUntil-now+sim.Exp(b.c.r, 20*time.Millisecond), b.connect)
+	if now := b.c.engine.Now(); now < b.zkUnreachableUntil {
+		b.after(b.zkUnreachableUntil-now+sim.Exp(b.c.rng, 20*time.Millisecond), b.connect)
 		return
 	}
-	conn := b.c.zk.connect(b.session, b.c.sessionTimeout, b.seen)
+	conn := b.c.zk.connect(b.session, b.c.sessionTimeout, b.lastZxid)
 	if conn == nil {
 		b.expired()
 		b.connect()
 		return
 	}
 	if b.session != 0 {
-		b.c.e.Mark("zk.reconnect")
+		b.c.engine.Mark("zk.reconnect")
 	}
 	b.conn, b.session, b.buffering, b.buffered = conn, conn.session.id, true, nil
-	life := b.life
+	life := b.generation
 	conn.onEvent = func(path string, _ int64) {
-		if b.life == life {
+		if b.generation == life {
 			b.event(path)
 		}
 	}
 	conn.onBreak = func() {
-		if b.life == life && b.conn == conn {
+		if b.generation == life && b.conn == conn {
 			b.conn = nil
-			b.after(sim.Exp(b.c.r, 100*time.Millisecond), b.connect)
+			b.after(sim.Exp(b.c.rng, 100*time.Millisecond), b.connect)
 		}
 	}
 	b.scan(conn)
 }
 
-// expired begins a life without a registration; the process and its data go on.
+// expired handles the end of the ZooKeeper session. The broker loses its registration, but keeps running.
 func (b *broker) expired() {
-	b.c.e.Mark("broker.session.expired")
+	b.c.engine.Mark("broker.session.expired")
 	b.session, b.registered = 0, false
 	b.rejoining++
 	b.ctl.Stop()
 	b.drain()
 }
 
-// scan reads everything, after the watch is set, and lets the image show it (R8).
+// scan sets the watch, and then reads all znodes into the broker's image, its cached copy of the tree. Events wait
+// until the scan has ended.
 func (b *broker) scan(conn *zkConn) {
 	conn.request(false, func() { conn.watching = true }, func() {})
 	var all []nodeView
@@ -221,13 +223,13 @@ func (b *broker) scanned(all []nodeView) {
 	for _, n := range all {
 		there[n.path] = !n.gone
 		if !n.gone {
-			b.show(n)
+			b.applyZnode(n)
 		}
 	}
 	for _, path := range sortedKeys(b.image) {
 		if !there[path] {
-			b.c.e.Mark("scan.deletion")
-			b.show(nodeView{path: path, gone: true})
+			b.c.engine.Mark("scan.deletion")
+			b.applyZnode(nodeView{path: path, gone: true})
 		}
 	}
 	b.buffering = false
@@ -248,8 +250,8 @@ func (b *broker) event(path string) {
 		return
 	}
 	conn := b.conn
-	if path == zklayout.TopicPath(topicName) && !b.topicID.IsZero() && sim.Chance(b.c.r, 0.4) {
-		b.after(sim.Exp(b.c.r, 100*time.Millisecond), func() { // a new assignment is read later than the states that changed with it
+	if path == zklayout.TopicPath(topicName) && !b.topicID.IsZero() && sim.Chance(b.c.rng, 0.4) {
+		b.after(sim.Exp(b.c.rng, 100*time.Millisecond), func() { // a new assignment is read later than the states that changed with it
 			if b.conn == conn {
 				b.event(path)
 			}
@@ -258,15 +260,15 @@ func (b *broker) event(path string) {
 	}
 	b.conn.read(false, func(nodes []nodeView, ok bool) {
 		if ok {
-			b.show(nodes[0])
+			b.applyZnode(nodes[0])
 			b.drain()
 		}
 	}, path)
 }
 
-// show lets the image and the cores see a znode.
-func (b *broker) show(n nodeView) {
-	if kind := zklayout.ParsePath(n.path).Kind; b.released && (kind == zklayout.KindSuspicion || kind == zklayout.KindReport) {
+// applyZnode applies a znode to the broker's image and to its state machines.
+func (b *broker) applyZnode(n nodeView) {
+	if kind := zklayout.ParsePath(n.path).Kind; b.oldRelease && (kind == zklayout.KindSuspicion || kind == zklayout.KindReport) {
 		return
 	}
 	old, had := b.image[n.path]
@@ -279,18 +281,18 @@ func (b *broker) show(n nodeView) {
 		if had && n.mzxid < old.mzxid {
 			return
 		}
-		b.seen = max(b.seen, n.mzxid)
+		b.lastZxid = max(b.lastZxid, n.mzxid)
 		b.image[n.path] = n
 		b.ctl.Put(controller.Node{Path: n.path, Data: n.data, Version: n.version, Mzxid: n.mzxid, Owner: n.owner})
 	}
 	switch ref := zklayout.ParsePath(n.path); ref.Kind {
 	case zklayout.KindTopic:
 		if !n.gone {
-			b.host(n)
+			b.openReplicas(n)
 		}
 	case zklayout.KindState:
 		if p := b.parts[ref.Partition]; p != nil {
-			b.showState(p, n)
+			b.applyState(p, n)
 		}
 	case zklayout.KindReport:
 		b.diagnose()
@@ -302,9 +304,9 @@ func (b *broker) show(n nodeView) {
 	}
 }
 
-func (b *broker) showState(p *partition, n nodeView) {
+func (b *broker) applyState(p *partition, n nodeView) {
 	if n.gone {
-		p.r.StateGone()
+		p.replica.StateGone()
 		return
 	}
 	s, err := zklayout.DecodeState(n.data)
@@ -312,11 +314,11 @@ func (b *broker) showState(p *partition, n nodeView) {
 		b.c.check.failf("state: %v", err)
 		return
 	}
-	p.r.SetState(s, n.version)
+	p.replica.SetState(s, n.version)
 }
 
-// host opens the partitions assigned to this broker, and releases the others.
-func (b *broker) host(n nodeView) {
+// openReplicas opens the partitions assigned to this broker, and releases the others.
+func (b *broker) openReplicas(n nodeView) {
 	t, err := zklayout.DecodeTopic(n.data)
 	if err != nil {
 		b.c.check.failf("topic: %v", err)
@@ -330,7 +332,7 @@ func (b *broker) host(n nodeView) {
 			continue
 		}
 		if p := b.parts[n]; p != nil {
-			p.r.Configure(b.c.config(b, n, replicas))
+			p.replica.Configure(b.c.config(b, n, replicas))
 			continue
 		}
 		b.opened++
@@ -341,12 +343,12 @@ func (b *broker) host(n nodeView) {
 		p := &partition{n: n, log: l, waiting: map[uint64]func(kerr.Code){}}
 		found := replicastate.Log{Start: l.start, End: l.end(), Synced: l.synced, HighWatermark: b.disk.hw[n], Reopened: b.reopening || l.end() > 0}
 		found.Reopened = found.Reopened || b.disk.repairs[n].copying
-		p.r = replicastate.New(b.c.config(b, n, replicas), found, &l.epochs)
-		p.r.SetDamaged(b.disk.repairs[n].damaged)
-		p.evidence = b.c.check.evidence(b, n)
+		p.replica = replicastate.New(b.c.config(b, n, replicas), found, &l.epochs)
+		p.replica.SetDamaged(b.disk.repairs[n].damaged)
+		p.lostWatermark = b.c.check.lostWatermarkOf(b, n)
 		b.parts[n] = p
 		if s, ok := b.image[zklayout.StatePath(topicName, n)]; ok {
-			b.showState(p, s)
+			b.applyState(p, s)
 		}
 	}
 }
@@ -377,10 +379,10 @@ func (b *broker) rejoin() {
 				again()
 			case !nodes[0].gone && nodes[0].owner == b.session:
 				reg, _ := zklayout.DecodeBroker(nodes[0].data)
-				b.c.e.Mark("register.found.done")
+				b.c.engine.Mark("register.found.done")
 				b.register(reg.Incarnation)
 			case !nodes[0].gone:
-				b.c.e.Mark("register.waits.for.former")
+				b.c.engine.Mark("register.waits.for.former")
 				again()
 			default:
 				b.fence(conn, nodes[1], step, again)
@@ -404,7 +406,7 @@ func (b *broker) fence(conn *zkConn, n nodeView, step func(func()) func(), again
 			}
 			finish := func() { b.finishRejoin(conn, version+1, step, again) }
 			if untrusted && !b.topicID.IsZero() {
-				b.leave(conn, b.c.numbers(), step, again, finish)
+				b.leave(conn, b.c.allPartitions(), step, again, finish)
 			} else {
 				finish()
 			}
@@ -434,7 +436,7 @@ func (b *broker) leave(conn *zkConn, left []int32, step func(func()) func(), aga
 				b.leave(conn, left[1:], step, again, finish)
 				return
 			}
-			b.c.e.Mark("rejoin.left.isr")
+			b.c.engine.Mark("rejoin.left.isr")
 			conn.multi(replicastate.StateOps(topicName, b.topicID, n, next, nodes[0].version, nil), func(o zklayout.Outcome) {
 				step(func() {
 					if o == zklayout.Unknown {
@@ -450,7 +452,7 @@ func (b *broker) leave(conn *zkConn, left []int32, step func(func()) func(), aga
 
 func (b *broker) finishRejoin(conn *zkConn, version int32, step func(func()) func(), again func()) {
 	reg := zklayout.Broker{Endpoints: []zklayout.Endpoint{{Listener: "PLAINTEXT", Host: "h", Port: 1, Protocol: "PLAINTEXT"}}}
-	now := zklayout.Incarnation{Directories: []zklayout.Directory{{ID: b.disk.dir}}, Features: zklayout.Features{Failover: !b.released, Resignations: !b.released, Comparisons: true}}
+	now := zklayout.Incarnation{Directories: []zklayout.Directory{{ID: b.disk.dir}}, Features: zklayout.Features{Failover: !b.oldRelease, Resignations: !b.oldRelease, Comparisons: true}}
 	conn.multi(replicastate.RegisterOps(b.id, &reg, now, version), func(o zklayout.Outcome) {
 		step(func() {
 			if o == zklayout.Committed {
@@ -465,17 +467,17 @@ func (b *broker) finishRejoin(conn *zkConn, version int32, step func(func()) fun
 func (b *broker) register(incarnation int64) {
 	b.registered, b.incarnation, b.untrusted, b.reopening = true, incarnation, false, false
 	b.c.check.registered(b)
-	b.c.e.Tracef("broker %d registered, incarnation %d", b.id, incarnation)
-	for _, n := range b.c.numbers() {
+	b.c.engine.Tracef("broker %d registered, incarnation %d", b.id, incarnation)
+	for _, n := range b.c.allPartitions() {
 		if p := b.parts[n]; p != nil {
-			p.r.Register(incarnation)
+			p.replica.Register(incarnation)
 		}
 	}
 	b.ctl.Start(b.session, 0)
 	b.drain()
 }
 
-// drain carries out what the cores want.
+// drain carries out the output of the state machines.
 func (b *broker) drain() {
 	for again := true; again; {
 		again = false
@@ -483,12 +485,12 @@ func (b *broker) drain() {
 			again = true
 			b.control(rd)
 		}
-		for _, n := range b.c.numbers() {
+		for _, n := range b.c.allPartitions() {
 			p := b.parts[n]
 			if p == nil {
 				continue
 			}
-			if rd, ok := p.r.Ready(); ok {
+			if rd, ok := p.replica.Ready(); ok {
 				again = true
 				b.replicate(p, rd)
 			}
@@ -499,13 +501,13 @@ func (b *broker) drain() {
 
 func (b *broker) control(rd controller.Ready) {
 	if rd.Role != nil {
-		b.c.check.reign(b, *rd.Role)
+		b.c.check.noteControllerRole(b, *rd.Role)
 	}
 	if rd.Watch {
 		b.rewatch()
 	}
 	for _, w := range rd.Writes {
-		b.c.e.Tracef("controller %d: %s", b.id, w.Reason)
+		b.c.engine.Tracef("controller %d: %s", b.id, w.Reason)
 		b.c.check.reporting(b, w.Ops)
 		accused := b.c.check.accusations(b, w.Ops)
 		b.multi(w.Ops, func(o zklayout.Outcome) {
@@ -516,9 +518,9 @@ func (b *broker) control(rd controller.Ready) {
 		})
 	}
 	for _, path := range rd.Reads {
-		b.synced(path, func(n nodeView, ok bool) {
+		b.readSynced(path, func(n nodeView, ok bool) {
 			if ok {
-				b.show(n)
+				b.applyZnode(n)
 			}
 			b.ctl.ReadDone(path, ok)
 		})
@@ -527,15 +529,15 @@ func (b *broker) control(rd controller.Ready) {
 		b.c.replied(b, r)
 	}
 	for _, n := range rd.Notes {
-		b.c.e.Tracef("controller %d notes: %s", b.id, n)
-		b.c.e.Mark("controller.note")
+		b.c.engine.Tracef("controller %d notes: %s", b.id, n)
+		b.c.engine.Mark("controller.note")
 	}
 }
 
 // multi carries a write out on whatever connection there is.
 func (b *broker) multi(ops []zklayout.Op, done func(zklayout.Outcome)) {
 	fin := func(o zklayout.Outcome) {
-		b.c.e.Mark("write." + o.String())
+		b.c.engine.Mark("write." + o.String())
 		done(o)
 		b.drain()
 	}
@@ -543,16 +545,16 @@ func (b *broker) multi(ops []zklayout.Op, done func(zklayout.Outcome)) {
 		b.after(time.Millisecond, func() { fin(zklayout.Unknown) })
 		return
 	}
-	life := b.life
+	life := b.generation
 	b.conn.multi(ops, func(o zklayout.Outcome) {
-		if b.life == life {
+		if b.generation == life {
 			fin(o)
 		}
 	})
 }
 
-func (b *broker) synced(path string, done func(nodeView, bool)) {
-	life := b.life
+func (b *broker) readSynced(path string, done func(nodeView, bool)) {
+	life := b.generation
 	fail := func() { b.after(30*time.Millisecond, func() { done(nodeView{}, false); b.drain() }) }
 	if b.conn == nil {
 		fail()
@@ -560,7 +562,7 @@ func (b *broker) synced(path string, done func(nodeView, bool)) {
 	}
 	b.conn.read(true, func(nodes []nodeView, ok bool) {
 		switch {
-		case b.life != life:
+		case b.generation != life:
 		case !ok:
 			fail()
 		default:
@@ -573,15 +575,15 @@ func (b *broker) synced(path string, done func(nodeView, bool)) {
 // replicate carries out what a replica wants.
 func (b *broker) replicate(p *partition, rd replicastate.Ready) {
 	if rd.Role != nil {
-		b.c.e.Tracef("broker %d partition %d: %s of epoch %d, leader %d, start %d, log end %d", b.id, p.n, rd.Role.Kind, rd.Role.Epoch, rd.Role.Leader, rd.Role.EpochStart, p.log.end())
+		b.c.engine.Tracef("broker %d partition %d: %s of epoch %d, leader %d, start %d, log end %d", b.id, p.n, rd.Role.Kind, rd.Role.Epoch, rd.Role.Leader, rd.Role.EpochStart, p.log.end())
 		if rd.Role.Kind == replicastate.Leader {
 			p.log.epochs.Assign(rd.Role.Epoch, rd.Role.EpochStart)
 			if rd.Role.LogStart > 0 {
-				b.c.e.Mark("leader.trims")
+				b.c.engine.Mark("leader.trims")
 				p.log.trim(rd.Role.LogStart)
 			}
 			b.lowerWatermark(p)
-			p.log.compaction.cut(p.log.end())
+			p.log.compaction.truncateCompaction(p.log.end())
 			b.c.check.elected(b, p, *rd.Role)
 		}
 	}
@@ -592,8 +594,8 @@ func (b *broker) replicate(p *partition, rd replicastate.Ready) {
 	}
 	if rd.Write != nil {
 		w := *rd.Write
-		b.c.e.Mark("isr." + string(w.Reason))
-		b.c.e.Tracef("broker %d partition %d: %s to %v at version %d", b.id, p.n, w.Reason, w.State.ISR, w.Version)
+		b.c.engine.Mark("isr." + string(w.Reason))
+		b.c.engine.Tracef("broker %d partition %d: %s to %v at version %d", b.id, p.n, w.Reason, w.State.ISR, w.Version)
 		if w.Reason == replicastate.Shrink {
 			b.c.check.shrinking(b, p)
 		}
@@ -602,44 +604,44 @@ func (b *broker) replicate(p *partition, rd replicastate.Ready) {
 			ops = append(ops, b.assignmentCheck(p.n, w.State.ISR))
 		}
 		b.multi(ops, func(o zklayout.Outcome) {
-			b.c.e.Mark("isr." + string(w.Reason) + "." + o.String())
-			p.r.WriteDone(w.ID, o)
+			b.c.engine.Mark("isr." + string(w.Reason) + "." + o.String())
+			p.replica.WriteDone(w.ID, o)
 		})
 	}
 	if rd.Read {
-		b.synced(zklayout.StatePath(topicName, p.n), func(n nodeView, ok bool) {
+		b.readSynced(zklayout.StatePath(topicName, p.n), func(n nodeView, ok bool) {
 			if ok {
-				b.show(n)
+				b.applyZnode(n)
 			}
-			p.r.ReadDone(ok)
+			p.replica.ReadDone(ok)
 		})
 	}
 }
 
 // tick drives fetching, and every fourth time the replicas' own ticks.
 func (b *broker) tick(n int) {
-	if until := b.c.net.Paused(b.node()); until > b.c.e.Now() {
-		b.after(until-b.c.e.Now(), func() { b.tick(n) })
+	if until := b.c.net.Paused(b.node()); until > b.c.engine.Now() {
+		b.after(until-b.c.engine.Now(), func() { b.tick(n) })
 		return
 	}
-	for _, i := range b.c.numbers() {
+	for _, i := range b.c.allPartitions() {
 		p := b.parts[i]
 		if p == nil {
 			continue
 		}
 		if n%4 == 0 {
-			p.r.Tick()
+			p.replica.Tick()
 			b.repair(p)
 		}
 		if n%32 == 0 {
-			b.disk.hw[i] = p.r.Checkpoint()
+			b.disk.hw[i] = p.replica.Checkpoint()
 		}
-		b.kick(p)
+		b.sendFetch(p)
 		b.sync(p)
 	}
 	b.drain()
 	if n%4 == 0 {
-		b.check()
+		b.tickWatchdog()
 		b.drain()
 	}
 	b.after(25*time.Millisecond, func() { b.tick(n + 1) })
@@ -647,21 +649,21 @@ func (b *broker) tick(n int) {
 
 // sync syncs the log in the background, at once on a durable topic.
 func (b *broker) sync(p *partition) {
-	if p.syncing || p.failed || b.diskFault == zklayout.DiskStalled || p.log.synced == p.log.end() || (b.c.relaxed && !sim.Chance(b.c.r, 0.05)) {
+	if p.syncing || p.failed || b.diskFault == zklayout.DiskStalled || p.log.synced == p.log.end() || (b.c.relaxedFlush && !sim.Chance(b.c.rng, 0.05)) {
 		return
 	}
-	p.syncing, p.target = true, p.log.end()
-	b.after(sim.Exp(b.c.r, b.c.syncDelay), func() {
+	p.syncing, p.syncTarget = true, p.log.end()
+	b.after(sim.Exp(b.c.rng, b.c.syncDelay), func() {
 		p.syncing = false
 		if p.failed {
 			return
 		}
-		p.log.synced = max(p.log.synced, min(p.target, p.log.end()))
-		p.r.Synced(p.log.synced)
-		if !b.c.relaxed {
+		p.log.synced = max(p.log.synced, min(p.syncTarget, p.log.end()))
+		p.replica.Synced(p.log.synced)
+		if !b.c.relaxedFlush {
 			b.sync(p)
 		}
-		b.kick(p)
+		b.sendFetch(p)
 		b.drain()
 	})
 }
@@ -673,16 +675,16 @@ func (b *broker) write(p *partition, fn func()) {
 			fn()
 		}
 		b.sync(p)
-		b.kick(p)
+		b.sendFetch(p)
 		b.drain()
 	}
 	if b.diskFault == zklayout.DiskStalled {
-		b.blocked = append(b.blocked, late)
+		b.blockedWrites = append(b.blockedWrites, late)
 		return
 	}
-	if sim.Chance(b.c.r, b.c.slowWrites) {
-		b.c.e.Mark("slow.write")
-		b.after(sim.Exp(b.c.r, 20*time.Millisecond), late)
+	if sim.Chance(b.c.rng, b.c.slowWrites) {
+		b.c.engine.Mark("slow.write")
+		b.after(sim.Exp(b.c.rng, 20*time.Millisecond), late)
 		return
 	}
 	fn()

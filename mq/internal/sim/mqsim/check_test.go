@@ -10,33 +10,37 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
 )
 
+// The checker sees every step of every broker. For each partition it keeps the records that were ever committed, and
+// compares each election, ISR change, append, truncation and read with them. A label such as StrongIsr or K13 in a
+// failure names the invariant that was broken.
+
 // checker holds what must be true, and fails at the step at which it is not.
 type checker struct {
-	c      *cluster
-	err    error
-	truth  []*truth
-	reigns map[int32]int32 // controller epoch: broker
-	epoch  int32           // of the controller, as ZooKeeper has committed it
+	c                 *cluster
+	err               error
+	truth             []*truth
+	controllerByEpoch map[int32]int32 // controller epoch: broker
+	controllerEpoch   int32           // of the controller, as ZooKeeper has committed it
 }
 
 // truth is what is known for sure about a partition.
 type truth struct {
-	committed []rec // every record that was below some leader's high watermark, by offset
-	written   map[place]entry
-	leaders   map[int32]tenure
-	ended     map[int32]int64 // leader epoch: how many were committed when the next one began
-	state     zklayout.PartitionState
-	known     bool
-	replicas  []int32
-	deleted   map[int32]int32 // reassigned replicas: leaders below this epoch may count on a log that is gone
-	tainted   map[int32]bool  // replicas that lost something since they joined the ISR, if they ever did
-	pending   map[int32]bool  // replicas that lost something in a life that has not registered since
-	verified  map[int32]int64 // replicas: below this offset its log is known to equal committed
-	observed  map[int32]int64 // high watermark last seen at a replica
-	acked     map[int64]int64
-	stale     map[int32]bool // replicas that have not given up yet what a person's election has lost
-	lossy     bool           // a person's election has lost records, perhaps those for which others were compacted away
-	human     bool           // a person has asked for an unclean election: the next leader's log becomes the truth
+	committed             []rec // every record that was below some leader's high watermark, by offset
+	written               map[place]entry
+	leaders               map[int32]leadership
+	committedAtEpochEnd   map[int32]int64 // leader epoch: how many were committed when the next one began
+	state                 zklayout.PartitionState
+	hasState              bool
+	replicas              []int32
+	deletedBeforeEpoch    map[int32]int32 // reassigned replicas: leaders below this epoch may count on a log that is gone
+	lostData              map[int32]bool  // replicas that lost something since they joined the ISR, if they ever did
+	lostBeforeRegistering map[int32]bool  // replicas that lost something in a life that has not registered since
+	verifiedEnd           map[int32]int64 // replicas: below this offset its log is known to equal committed
+	lastWatermark         map[int32]int64 // high watermark last seen at a replica
+	acked                 map[int64]int64
+	divergent             map[int32]bool // replicas that have not given up yet what a person's election has lost
+	lostCommitted         bool           // a person's election has lost records, perhaps those for which others were compacted away
+	uncleanRequested      bool           // a person has asked for an unclean election: the next leader's log becomes the truth
 	damage
 }
 
@@ -50,18 +54,18 @@ type entry struct {
 	before int32 // epoch of the record before, -1 if the leader held none
 }
 
-type tenure struct {
+type leadership struct {
 	broker      int32
 	incarnation int64
 	start       int64
 }
 
 func newChecker(c *cluster) *checker {
-	k := &checker{c: c, reigns: map[int32]int32{}}
+	k := &checker{c: c, controllerByEpoch: map[int32]int32{}}
 	for range c.partitions {
 		k.truth = append(k.truth, &truth{
-			written: map[place]entry{}, leaders: map[int32]tenure{}, ended: map[int32]int64{}, tainted: map[int32]bool{}, pending: map[int32]bool{}, verified: map[int32]int64{},
-			observed: map[int32]int64{}, acked: map[int64]int64{}, stale: map[int32]bool{}, deleted: map[int32]int32{},
+			written: map[place]entry{}, leaders: map[int32]leadership{}, committedAtEpochEnd: map[int32]int64{}, lostData: map[int32]bool{}, lostBeforeRegistering: map[int32]bool{}, verifiedEnd: map[int32]int64{},
+			lastWatermark: map[int32]int64{}, acked: map[int64]int64{}, divergent: map[int32]bool{}, deletedBeforeEpoch: map[int32]int32{},
 			damage: damage{damaged: map[int32]bool{}, givenUp: map[int64]rec{}},
 		})
 	}
@@ -71,30 +75,31 @@ func newChecker(c *cluster) *checker {
 func (k *checker) failf(format string, args ...any) {
 	if k.err == nil {
 		k.err = fmt.Errorf(format, args...)
-		k.c.e.Tracef("FAILED: %v", k.err)
+		k.c.engine.Tracef("FAILED: %v", k.err)
 	}
 }
 
 func (k *checker) error() error { return k.err }
 
-func (k *checker) reign(b *broker, r controller.Role) {
-	k.c.e.Tracef("broker %d controls: %v, epoch %d", b.id, r.Active, r.Epoch)
+func (k *checker) noteControllerRole(b *broker, r controller.Role) {
+	k.c.engine.Tracef("broker %d controls: %v, epoch %d", b.id, r.Active, r.Epoch)
 	if !r.Active {
 		return
 	}
-	k.c.e.Mark("controller.elected")
-	if was, ok := k.reigns[r.Epoch]; ok && was != b.id {
+	k.c.engine.Mark("controller.elected")
+	if was, ok := k.controllerByEpoch[r.Epoch]; ok && was != b.id {
 		k.failf("controller epoch %d is broker %d's and broker %d's", r.Epoch, was, b.id)
 	}
-	k.reigns[r.Epoch] = b.id
+	k.controllerByEpoch[r.Epoch] = b.id
 }
 
-// committedTxn checks what ZooKeeper has committed: TypeOk, LeaderInIsr, StrongIsr.
+// committedTxn checks each partition state that ZooKeeper has committed: it is well-formed, its leader is in the ISR,
+// and the members of the ISR have all committed records.
 func (k *checker) committedTxn(t txn) {
 	k.committedAssignment(t)
 	for _, ch := range t.changes {
 		if ch.path == zklayout.ControllerEpochPath && ch.node != nil {
-			k.epoch, _ = zklayout.DecodeControllerEpoch(ch.node.data)
+			k.controllerEpoch, _ = zklayout.DecodeControllerEpoch(ch.node.data)
 		}
 		ref := zklayout.ParsePath(ch.path)
 		if ref.Kind != zklayout.KindState || ch.node == nil {
@@ -105,18 +110,18 @@ func (k *checker) committedTxn(t txn) {
 			k.failf("TypeOk: %v", err)
 			return
 		}
-		k.c.e.Tracef("state of %d is now %s, version %d", ref.Partition, ch.node.data, ch.node.version)
+		k.c.engine.Tracef("state of %d is now %s, version %d", ref.Partition, ch.node.data, ch.node.version)
 		k.newState(ref.Partition, s)
 	}
 }
 
 func (k *checker) newState(n int32, s zklayout.PartitionState) {
 	t := k.truth[n]
-	old, had := t.state, t.known
-	t.state, t.known = s, true
+	old, had := t.state, t.hasState
+	t.state, t.hasState = s, true
 	k.markState(old, s, had)
 	if s.LeaderEpoch > old.LeaderEpoch {
-		t.ended[old.LeaderEpoch] = int64(len(t.committed))
+		t.committedAtEpochEnd[old.LeaderEpoch] = int64(len(t.committed))
 	}
 	switch {
 	case len(s.ISR) == 0 || len(s.ISR) > len(k.c.brokers):
@@ -131,26 +136,26 @@ func (k *checker) newState(n int32, s zklayout.PartitionState) {
 		k.failf("TypeOk: partition %d: leader epoch %d after %d", n, s.LeaderEpoch, old.LeaderEpoch)
 	case had && s.ControllerEpoch < old.ControllerEpoch:
 		k.failf("K11: partition %d: controller epoch %d after %d", n, s.ControllerEpoch, old.ControllerEpoch)
-	case had && s.ControllerEpoch != k.epoch && (s.ControllerEpoch != old.ControllerEpoch || (s.LeaderEpoch != old.LeaderEpoch && s.Leader >= 0 && !overrules(old, s))):
+	case had && s.ControllerEpoch != k.controllerEpoch && (s.ControllerEpoch != old.ControllerEpoch || (s.LeaderEpoch != old.LeaderEpoch && s.Leader >= 0 && !overrules(old, s))):
 		// A broker that leaves or overrules keeps the epoch of the last election.
-		k.failf("K11: partition %d: leader %d was elected in controller epoch %d, which is over: it is %d", n, s.Leader, s.ControllerEpoch, k.epoch)
+		k.failf("K11: partition %d: leader %d was elected in controller epoch %d, which is over: it is %d", n, s.Leader, s.ControllerEpoch, k.controllerEpoch)
 	case had && s.LeaderEpoch == old.LeaderEpoch && (s.Leader != old.Leader || s.LeaderIncarnation != old.LeaderIncarnation):
 		k.failf("TypeOk: partition %d: epoch %d has leaders %d and %d", n, s.LeaderEpoch, old.Leader, s.Leader)
 	}
 	for _, b := range s.ISR {
 		if had && !slices.Contains(old.ISR, b) && !t.removed(b) {
 			k.admitted(b, n, old, s)
-			if t.pending[b] {
-				t.tainted[b] = true // let in by what its former life had fetched; it leaves before it registers
-				k.c.e.Mark("isr.joined.dead")
+			if t.lostBeforeRegistering[b] {
+				t.lostData[b] = true // let in by what its former life had fetched; it leaves before it registers
+				k.c.engine.Mark("isr.joined.dead")
 				continue
 			}
-			delete(t.tainted, b)
-			if s.Leader < 0 && len(t.damaged) > 0 && k.kept(b, n) < int64(len(t.committed)) {
+			delete(t.lostData, b)
+			if s.Leader < 0 && len(t.damaged) > 0 && k.committedPrefix(b, n) < int64(len(t.committed)) {
 				t.damaged[b] = true // the best that a damaged replica has heard of; electedAfterDamage judges it
 			}
-			if start := t.leaders[s.LeaderEpoch].start; !t.human && !t.damaged[b] && k.held(b, n) < start {
-				k.failf("KIP-320 rule 4: partition %d: broker %d joins at %d, below %d, the start of epoch %d", n, b, k.held(b, n), start, s.LeaderEpoch)
+			if start := t.leaders[s.LeaderEpoch].start; !t.uncleanRequested && !t.damaged[b] && k.countedEnd(b, n) < start {
+				k.failf("KIP-320 rule 4: partition %d: broker %d joins at %d, below %d, the start of epoch %d", n, b, k.countedEnd(b, n), start, s.LeaderEpoch)
 			}
 		}
 	}
@@ -158,7 +163,7 @@ func (k *checker) newState(n int32, s zklayout.PartitionState) {
 }
 
 func (k *checker) markState(old, s zklayout.PartitionState, had bool) {
-	e := k.c.e
+	e := k.c.engine
 	if !had {
 		return
 	}
@@ -179,13 +184,14 @@ func (k *checker) markState(old, s zklayout.PartitionState, had bool) {
 	}
 }
 
-// held is up to where a replica's log counts, whether its broker is up or not.
-func (k *checker) held(b, n int32) int64 {
+// countedEnd returns the offset up to which a replica's log counts for commits: its synced end or, with relaxed
+// flushing, its end. The broker may be down.
+func (k *checker) countedEnd(b, n int32) int64 {
 	l := k.c.broker(b).disk.logs[n]
 	switch {
 	case l == nil:
 		return 0
-	case k.c.relaxed:
+	case k.c.relaxedFlush:
 		return l.end()
 	}
 	return l.synced
@@ -194,61 +200,61 @@ func (k *checker) held(b, n int32) int64 {
 // strongISR: every member of the ISR has every committed record.
 func (k *checker) strongISR(n int32) {
 	t := k.truth[n]
-	if !t.known || t.human {
+	if !t.hasState || t.uncleanRequested {
 		return
 	}
 	for _, b := range t.state.ISR {
-		if t.tainted[b] || t.damaged[b] || t.removed(b) {
+		if t.lostData[b] || t.damaged[b] || t.removed(b) {
 			continue
 		}
-		if held := k.held(b, n); held < int64(len(t.committed)) {
+		if held := k.countedEnd(b, n); held < int64(len(t.committed)) {
 			k.failf("StrongIsr: partition %d: broker %d is in the ISR %v with %d of %d committed records", n, b, t.state.ISR, held, len(t.committed))
 			return
 		}
-		k.equal(b, n, int64(len(t.committed)))
+		k.checkLogMatches(b, n, int64(len(t.committed)))
 	}
 }
 
-// equal checks that a replica's log equals the committed records below end.
-func (k *checker) equal(b, n int32, end int64) {
+// checkLogMatches checks that a replica's log equals the committed records below end.
+func (k *checker) checkLogMatches(b, n int32, end int64) {
 	t, l := k.truth[n], k.c.broker(b).disk.logs[n]
-	if l == nil || t.stale[b] {
+	if l == nil || t.divergent[b] {
 		return
 	}
 	end = min(end, l.end(), int64(len(t.committed)))
-	for o := max(l.start, t.verified[b]); o < end; o++ {
+	for o := max(l.start, t.verifiedEnd[b]); o < end; o++ {
 		if l.at(o) != t.committed[o] {
 			k.failf("partition %d: broker %d has %v at %d, committed is %v", n, b, l.at(o), o, t.committed[o])
 			return
 		}
 	}
-	t.verified[b] = max(t.verified[b], end)
+	t.verifiedEnd[b] = max(t.verifiedEnd[b], end)
 }
 
 // observe looks at a replica's high watermark after each event of its broker.
 func (k *checker) observe(b *broker, p *partition) {
 	t := k.truth[p.n]
-	hw, _ := p.r.HighWatermark()
-	was := t.observed[b.id]
-	t.observed[b.id] = hw
-	if t.stale[b.id] && hw <= int64(len(t.committed)) && p.log.agrees(t.committed) {
-		delete(t.stale, b.id) // a cut may take several rounds
+	hw, _ := p.replica.HighWatermark()
+	was := t.lastWatermark[b.id]
+	t.lastWatermark[b.id] = hw
+	if t.divergent[b.id] && hw <= int64(len(t.committed)) && p.log.agrees(t.committed) {
+		delete(t.divergent, b.id) // a truncation may take several fetches
 	}
 	k.observeDamage(b, p)
-	if hw <= was || t.stale[b.id] {
+	if hw <= was || t.divergent[b.id] {
 		return
 	}
-	if p.r.Role().Kind != replicastate.Leader || hw <= int64(len(t.committed)) {
-		if hw > int64(len(t.committed)) && !t.human {
+	if p.replica.Role().Kind != replicastate.Leader || hw <= int64(len(t.committed)) {
+		if hw > int64(len(t.committed)) && !t.uncleanRequested {
 			k.failf("partition %d: broker %d, not leading, has high watermark %d of %d committed", p.n, b.id, hw, len(t.committed))
 		}
-		k.equal(b.id, p.n, hw)
+		k.checkLogMatches(b.id, p.n, hw)
 		return
 	}
-	if t.human {
+	if t.uncleanRequested {
 		return
 	}
-	s, _ := p.r.State()
+	s, _ := p.replica.State()
 	for o := int64(len(t.committed)); o < hw; o++ {
 		if o < p.log.start {
 			k.failf("partition %d: broker %d committed %d, below its log start", p.n, b.id, o)
@@ -256,10 +262,10 @@ func (k *checker) observe(b *broker, p *partition) {
 		}
 		t.committed = append(t.committed, p.log.at(o))
 	}
-	k.equal(b.id, p.n, hw)
-	for _, m := range s.ISR { // WeakIsr
-		if !t.tainted[m] && !t.damaged[m] && s.LeaderEpoch >= t.deleted[m] && k.held(m, p.n) < hw {
-			k.failf("WeakIsr: partition %d: broker %d leads with high watermark %d; %d of its ISR %v has %d", p.n, b.id, hw, m, s.ISR, k.held(m, p.n))
+	k.checkLogMatches(b.id, p.n, hw)
+	for _, m := range s.ISR { // the ISR as the leader knows it must have the records too
+		if !t.lostData[m] && !t.damaged[m] && s.LeaderEpoch >= t.deletedBeforeEpoch[m] && k.countedEnd(m, p.n) < hw {
+			k.failf("WeakIsr: partition %d: broker %d leads with high watermark %d; %d of its ISR %v has %d", p.n, b.id, hw, m, s.ISR, k.countedEnd(m, p.n))
 		}
 	}
 	if len(s.ISR) < min(k.c.minInsync, k.c.replicas) {
@@ -270,23 +276,23 @@ func (k *checker) observe(b *broker, p *partition) {
 
 // elected checks a new leader: it is the only one of its epoch, and has all that was committed.
 func (k *checker) elected(b *broker, p *partition, role replicastate.Role) {
-	k.c.e.Mark("leader.elected")
+	k.c.engine.Mark("leader.elected")
 	t := k.truth[p.n]
-	now := tenure{b.id, b.incarnation, role.EpochStart}
+	now := leadership{b.id, b.incarnation, role.EpochStart}
 	if was, ok := t.leaders[role.Epoch]; ok && was != now {
 		k.failf("partition %d: epoch %d is led by %v and %v", p.n, role.Epoch, was, now)
 	}
 	t.leaders[role.Epoch] = now
 	k.regain(b, p)
-	if t.human && role.Epoch >= t.state.LeaderEpoch {
-		k.c.e.Mark("human.loss")
+	if t.uncleanRequested && role.Epoch >= t.state.LeaderEpoch {
+		k.c.engine.Mark("human.loss")
 		k.bestOfLive(b, p)
-		k.forgive(t, p)
-		delete(t.tainted, b.id) // its log is the truth now
-		p.evidence = 0
+		k.acceptLoss(t, p)
+		delete(t.lostData, b.id) // its log is the truth now
+		p.lostWatermark = 0
 		return
 	}
-	if t.tainted[b.id] {
+	if t.lostData[b.id] {
 		k.failf("K13, K27: partition %d: broker %d leads though it lost what it had", p.n, b.id)
 	}
 	if k.electedAfterDamage(b, p, role) {
@@ -294,18 +300,18 @@ func (k *checker) elected(b *broker, p *partition, role replicastate.Role) {
 	}
 	whole := int64(len(t.committed))
 	if role.Epoch < t.state.LeaderEpoch { // over before it began: others may have committed since
-		k.c.e.Mark("leader.elected.late")
-		whole = min(whole, t.ended[role.Epoch])
+		k.c.engine.Mark("leader.elected.late")
+		whole = min(whole, t.committedAtEpochEnd[role.Epoch])
 	}
 	if p.log.end() < whole {
 		k.failf("P11: partition %d: broker %d leads epoch %d with %d of %d committed records", p.n, b.id, role.Epoch, p.log.end(), whole)
 	}
-	k.equal(b.id, p.n, whole)
+	k.checkLogMatches(b.id, p.n, whole)
 }
 
-// forgive takes the log of a leader for the truth, though it lacks committed records.
-func (k *checker) forgive(t *truth, p *partition) {
-	t.human, t.lossy = false, true
+// acceptLoss takes the log of a leader for the truth, though it lacks committed records.
+func (k *checker) acceptLoss(t *truth, p *partition) {
+	t.uncleanRequested, t.lostCommitted = false, true
 	keep := min(int64(len(t.committed)), p.log.end())
 	for o := p.log.start; o < keep; o++ {
 		if p.log.at(o) != t.committed[o] {
@@ -321,19 +327,19 @@ func (k *checker) forgive(t *truth, p *partition) {
 			delete(t.acked, o)
 		}
 	}
-	clear(t.verified)
+	clear(t.verifiedEnd)
 	for _, b := range k.c.brokers {
-		t.observed[b.id] = min(t.observed[b.id], keep)
+		t.lastWatermark[b.id] = min(t.lastWatermark[b.id], keep)
 		if l := b.disk.logs[p.n]; l != nil && l.end() > keep && l != p.log {
-			t.stale[b.id] = true
+			t.divergent[b.id] = true
 		}
 	}
 	reader := k.c.clients[p.n]
 	reader.id, reader.hw, reader.offset = 0, 0, min(reader.offset, keep) // what it has asked for is no response any more
 }
 
-// led notes a record that a leader is about to append.
-func (k *checker) led(b *broker, p *partition, r rec) {
+// noteLeaderAppend notes a record that a leader is about to append.
+func (k *checker) noteLeaderAppend(b *broker, p *partition, r rec) {
 	t := k.truth[p.n]
 	at := place{r.epoch, p.log.end()}
 	e := entry{r.value, -1}
@@ -367,44 +373,45 @@ func (k *checker) copied(b *broker, p *partition, recs []rec) {
 // truncated notes that a log is about to be cut.
 func (k *checker) truncated(b *broker, p *partition, end int64) {
 	t := k.truth[p.n]
-	t.verified[b.id] = min(t.verified[b.id], end)
-	if hw, _ := p.r.HighWatermark(); end < hw && !t.stale[b.id] && !t.human && end > 0 {
+	t.verifiedEnd[b.id] = min(t.verifiedEnd[b.id], end)
+	if hw, _ := p.replica.HighWatermark(); end < hw && !t.divergent[b.id] && !t.uncleanRequested && end > 0 {
 		k.failf("K1: partition %d: broker %d cuts its log to %d, below its high watermark %d", p.n, b.id, end, hw)
 	}
-	if end < t.observed[b.id] {
-		t.observed[b.id] = end
+	if end < t.lastWatermark[b.id] {
+		t.lastWatermark[b.id] = end
 	}
-	if slices.Contains(t.state.ISR, b.id) && !t.tainted[b.id] && !t.damaged[b.id] && end < int64(len(t.committed)) && !t.human && end > 0 {
+	if slices.Contains(t.state.ISR, b.id) && !t.lostData[b.id] && !t.damaged[b.id] && end < int64(len(t.committed)) && !t.uncleanRequested && end > 0 {
 		k.failf("partition %d: broker %d of the ISR cuts its log to %d, committed are %d", p.n, b.id, end, len(t.committed))
 	}
 }
 
-// lost notes that a broker's disk may hold less than it did; counted: also of what its leader may count on.
+// lost notes that a broker's disk may hold less than it did. counted says that the leader may have counted on the lost
+// records.
 func (k *checker) lost(b *broker, n int32, counted bool) {
 	t := k.truth[n]
-	t.observed[b.id] = 0
-	t.verified[b.id] = min(t.verified[b.id], k.held(b.id, n))
-	if k.held(b.id, n) < int64(len(t.committed)) && slices.Contains(t.state.ISR, b.id) && !t.damaged[b.id] {
-		k.c.e.Mark("lost.committed")
+	t.lastWatermark[b.id] = 0
+	t.verifiedEnd[b.id] = min(t.verifiedEnd[b.id], k.countedEnd(b.id, n))
+	if k.countedEnd(b.id, n) < int64(len(t.committed)) && slices.Contains(t.state.ISR, b.id) && !t.damaged[b.id] {
+		k.c.engine.Mark("lost.committed")
 		counted = true
 	}
 	if counted {
 		// Of the ISR or not: a leader that has not heard yet that it has left counts on it still.
-		t.pending[b.id], t.tainted[b.id] = true, t.known
+		t.lostBeforeRegistering[b.id], t.lostData[b.id] = true, t.hasState
 	}
 }
 
 // registered notes that a broker has left every ISR that it had to leave.
 func (k *checker) registered(b *broker) {
 	for _, t := range k.truth {
-		delete(t.pending, b.id)
+		delete(t.lostBeforeRegistering, b.id)
 	}
 }
 
 // acked checks an acknowledgement with acks=all: the record is committed, there.
 func (k *checker) acked(c *client, offset, value int64) {
 	t := k.truth[c.n]
-	if t.human {
+	if t.uncleanRequested {
 		return
 	}
 	if offset >= int64(len(t.committed)) || t.committed[offset].value != value {
@@ -417,7 +424,7 @@ func (k *checker) acked(c *client, offset, value int64) {
 func (k *checker) read(n int32, offset int64, recs []rec) {
 	t := k.truth[n]
 	for i, r := range recs {
-		if o := offset + int64(i); !t.human && (o >= int64(len(t.committed)) || t.committed[o] != r) {
+		if o := offset + int64(i); !t.uncleanRequested && (o >= int64(len(t.committed)) || t.committed[o] != r) {
 			k.failf("P13: partition %d: a reader was given %v at %d, which is not committed", n, r, o)
 			return
 		}
@@ -426,7 +433,7 @@ func (k *checker) read(n int32, offset int64, recs []rec) {
 
 // final checks a healed cluster: everything is everywhere, and writes are taken.
 func (k *checker) final() error {
-	for _, n := range k.c.nums {
+	for _, n := range k.c.partitionIDs {
 		if err := k.finalPartition(n); err != nil {
 			return errors.Join(k.err, err)
 		}
@@ -437,7 +444,7 @@ func (k *checker) final() error {
 func (k *checker) finalPartition(n int32) error {
 	t := k.truth[n]
 	s := t.state
-	if !t.known || s.Leader < 0 || len(s.ISR) != k.c.replicas {
+	if !t.hasState || s.Leader < 0 || len(s.ISR) != k.c.replicas {
 		return fmt.Errorf("P17: partition %d is not whole after the heal: %+v", n, s)
 	}
 	if err := errors.Join(k.reassigned(n), k.repaired(n)); err != nil {
@@ -445,16 +452,16 @@ func (k *checker) finalPartition(n int32) error {
 	}
 	lead := k.c.broker(s.Leader)
 	p := lead.parts[n]
-	if p == nil || p.r.Role().Kind != replicastate.Leader {
+	if p == nil || p.replica.Role().Kind != replicastate.Leader {
 		return fmt.Errorf("P17: partition %d: broker %d does not lead", n, s.Leader)
 	}
 	for _, b := range s.ISR {
 		q := k.c.broker(b).parts[n]
-		hw, _ := q.r.HighWatermark()
+		hw, _ := q.replica.HighWatermark()
 		if q.log.end() != p.log.end() || hw != p.log.end() {
 			return fmt.Errorf("P17: partition %d: broker %d ends at %d, high watermark %d; the leader %d at %d", n, b, q.log.end(), hw, s.Leader, p.log.end())
 		}
-		if err := q.log.revived(t.committed); err != nil && !t.lossy {
+		if err := q.log.checkLastValues(t.committed); err != nil && !t.lostCommitted {
 			return fmt.Errorf("partition %d: broker %d: %w", n, b, err)
 		}
 		for o := max(p.log.start, q.log.start); o < p.log.end(); o++ {

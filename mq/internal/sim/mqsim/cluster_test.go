@@ -16,20 +16,20 @@ import (
 
 // cluster is brokers, clients, a network and a model of ZooKeeper.
 type cluster struct {
-	clocks  *clocksim.Clocks
-	e       *sim.Engine
-	r       *rand.Rand
-	net     *sim.Net[msg]
-	zk      *ensemble
-	brokers []*broker
-	check   *checker
-	clients []*client // one a partition
-	gates   map[route]gate
+	clocks      *clocksim.Clocks
+	engine      *sim.Engine
+	rng         *rand.Rand
+	net         *sim.Net[msg]
+	zk          *ensemble
+	brokers     []*broker
+	check       *checker
+	clients     []*client // one a partition
+	routeFaults map[route]routeFault
 
 	partitions     int
 	replicas       int
 	minInsync      int
-	relaxed        bool // the topic relaxes flush
+	relaxedFlush   bool // the topic relaxes flush
 	lagTicks       int
 	compareTicks   int
 	diagnosisTicks int
@@ -38,14 +38,14 @@ type cluster struct {
 	slowWrites     float64
 	tokens         uint64
 	pace           time.Duration // mean time between a client's requests
-	nums           []int32
+	partitionIDs   []int32
 }
 
-// draw makes a cluster as the seed says.
-func draw(e *sim.Engine) *cluster {
+// drawCluster makes a cluster as the seed says.
+func drawCluster(e *sim.Engine) *cluster {
 	r := e.Rand("cluster")
 	c := &cluster{
-		e: e, r: r, partitions: 1 + r.IntN(2), replicas: 3, minInsync: 1 + min(r.IntN(4), 1), relaxed: sim.Chance(r, 0.35),
+		engine: e, rng: r, partitions: 1 + r.IntN(2), replicas: 3, minInsync: 1 + min(r.IntN(4), 1), relaxedFlush: sim.Chance(r, 0.35),
 		lagTicks: 3 + r.IntN(20), sessionTimeout: time.Duration(sim.LogUniform(r, 3e8, 2e9)),
 		syncDelay: time.Duration(sim.LogUniform(r, 2e5, 2e7)), pace: 45 * time.Millisecond,
 	}
@@ -55,34 +55,34 @@ func draw(e *sim.Engine) *cluster {
 	lag, net := time.Duration(sim.LogUniform(r, 1e5, 1e8)), time.Duration(sim.LogUniform(r, 1e5, 5e6))
 	c.build(3+r.IntN(3), lag, net, sim.DrawNetFaults(e.Rand("swarm")))
 	if sim.Chance(r, 0.5) {
-		c.zk.snap = sim.LogUniform(r, 0.01, 0.3)
+		c.zk.breakRate = sim.LogUniform(r, 0.01, 0.3)
 	}
 	c.compareTicks = 5 + e.Rand("comparison").IntN(35)
 	c.diagnosisTicks = diagnosisTicks
-	c.brokers[0].released = sim.Chance(r, 0.2)
+	c.brokers[0].oldRelease = sim.Chance(r, 0.2)
 	return c
 }
 
 // build makes the parts; brokers are not started.
 func (c *cluster) build(brokers int, lag, net time.Duration, faults sim.NetFaults) {
-	c.zk = newEnsemble(c.e, lag, net)
-	c.check, c.gates = newChecker(c), map[route]gate{}
+	c.zk = newEnsemble(c.engine, lag, net)
+	c.check, c.routeFaults = newChecker(c), map[route]routeFault{}
 	c.zk.onCommit = c.check.committedTxn
-	c.net = sim.NewNet[msg](c.e, brokers+1, faults, c)
+	c.net = sim.NewNet[msg](c.engine, brokers+1, faults, c)
 	for i := range brokers {
 		c.brokers = append(c.brokers, c.newBroker(int32(i+1)))
 	}
 	for n := range c.partitions {
-		c.nums = append(c.nums, int32(n))
+		c.partitionIDs = append(c.partitionIDs, int32(n))
 		c.clients = append(c.clients, &client{c: c, n: int32(n)})
 	}
 }
 
-func (c *cluster) numbers() []int32 { return c.nums }
+func (c *cluster) allPartitions() []int32 { return c.partitionIDs }
 
 func (c *cluster) config(b *broker, n int32, replicas []int32) replicastate.Config {
 	return replicastate.Config{
-		Broker: b.id, Incarnation: b.incarnation, Replicas: replicas, MinInsync: c.minInsync, Durable: !c.relaxed, LagTicks: c.lagTicks,
+		Broker: b.id, Incarnation: b.incarnation, Replicas: replicas, MinInsync: c.minInsync, Durable: !c.relaxedFlush, LagTicks: c.lagTicks,
 		CompareTicks: c.compareTicks, Live: func(id int32) bool { _, live := b.image[zklayout.BrokerPath(id)]; return live },
 		Fitness: b.fitness(n), DiagnosisTicks: c.diagnosisTicks, FetchTicks: fetchTicks,
 	}
@@ -111,17 +111,17 @@ func (c *cluster) create() {
 		b.ctl.CreateTopic(c.token(), controller.TopicSpec{Name: topicName, Partitions: c.partitions, Replicas: c.replicas})
 		b.drain()
 	}
-	c.e.After(100*time.Millisecond, c.create)
+	c.engine.After(100*time.Millisecond, c.create)
 }
 
 func (c *cluster) replied(b *broker, r controller.Reply) {
-	c.e.Tracef("controller %d replies %d: %d %s", b.id, r.Token, r.Code, r.Text)
-	c.e.Mark(fmt.Sprintf("reply.%d", r.Code))
+	c.engine.Tracef("controller %d replies %d: %d %s", b.id, r.Token, r.Code, r.Text)
+	c.engine.Mark(fmt.Sprintf("reply.%d", r.Code))
 }
 
 // state is the truth about a partition's state.
 func (c *cluster) state(n int32) (zklayout.PartitionState, bool) {
-	return c.check.truth[n].state, c.check.truth[n].known
+	return c.check.truth[n].state, c.check.truth[n].hasState
 }
 
 // msg is what brokers and clients send one another.
@@ -130,7 +130,7 @@ type msg struct {
 	n     int32
 	id    uint64
 	req   replicastate.FetchRequest
-	ans   replicastate.FetchResponse
+	resp  replicastate.FetchResponse
 	recs  []rec
 	gone  []bool // which of recs the leader has no more
 	value int64
@@ -146,12 +146,12 @@ type msg struct {
 type kind uint8
 
 const (
-	fetchAsk kind = iota
-	fetchAnswer
-	produceAsk
-	produceAnswer
-	consumeAsk
-	consumeAnswer
+	fetchRequest kind = iota
+	fetchResponse
+	produceRequest
+	produceResponse
+	consumeRequest
+	consumeResponse
 )
 
 func (c *cluster) clientNode() int { return len(c.brokers) }
@@ -168,7 +168,7 @@ func (c *cluster) Deliver(to, from int, m msg) {
 		return
 	}
 	if p == nil {
-		if m.kind == produceAsk || m.kind == consumeAsk {
+		if m.kind == produceRequest || m.kind == consumeRequest {
 			m.kind++
 			m.code = kerr.NotLeaderOrFollower
 			c.net.Send(to, from, m)
@@ -176,13 +176,13 @@ func (c *cluster) Deliver(to, from int, m msg) {
 		return
 	}
 	switch m.kind {
-	case fetchAsk:
+	case fetchRequest:
 		b.serve(p, from, m)
-	case fetchAnswer:
-		b.answered(p, m)
-	case produceAsk:
+	case fetchResponse:
+		b.onFetchResponse(p, m)
+	case produceRequest:
 		b.produce(p, from, m)
-	case consumeAsk:
+	case consumeRequest:
 		b.consume(p, from, m)
 	}
 	b.drain()
@@ -193,95 +193,95 @@ func (c *cluster) Reset(at, peer int) {
 	if at == c.clientNode() || !c.brokers[at].up {
 		return
 	}
-	for _, n := range c.nums {
-		if p := c.brokers[at].parts[n]; p != nil && int(p.asked.Leader)-1 == peer {
-			p.fetch = 0
+	for _, n := range c.partitionIDs {
+		if p := c.brokers[at].parts[n]; p != nil && int(p.lastFetch.Leader)-1 == peer {
+			p.fetchID = 0
 		}
 	}
 }
 
-// kick sends the next fetch, unless one is under way.
-func (b *broker) kick(p *partition) {
-	now := b.c.e.Now()
-	if p.fetch != 0 && now-p.sentAt < 500*time.Millisecond {
+// sendFetch sends the next fetch, unless one is under way.
+func (b *broker) sendFetch(p *partition) {
+	now := b.c.engine.Now()
+	if p.fetchID != 0 && now-p.sentAt < 500*time.Millisecond {
 		return
 	}
-	req, ok := p.r.NextFetch()
-	if !ok || int(req.Leader) > len(b.c.brokers) || b.c.gates[route{b.id, req.Leader}].fetches {
+	req, ok := p.replica.NextFetch()
+	if !ok || int(req.Leader) > len(b.c.brokers) || b.c.routeFaults[route{b.id, req.Leader}].blocksFetches {
 		return
 	}
-	p.fetch, p.sentAt, p.asked = b.c.token(), now, req
-	b.c.net.Send(b.node(), int(req.Leader)-1, msg{kind: fetchAsk, n: p.n, id: p.fetch, req: req})
+	p.fetchID, p.sentAt, p.lastFetch = b.c.token(), now, req
+	b.c.net.Send(b.node(), int(req.Leader)-1, msg{kind: fetchRequest, n: p.n, id: p.fetchID, req: req})
 }
 
 func (b *broker) serve(p *partition, from int, m msg) {
-	a := p.r.Fetch(m.req)
-	out := msg{kind: fetchAnswer, n: p.n, id: m.id, ans: a}
+	a := p.replica.Fetch(m.req)
+	out := msg{kind: fetchResponse, n: p.n, id: m.id, resp: a}
 	if a.Code == kerr.None && a.DivergingEpoch < 0 {
 		out.recs = p.log.read(m.req.Offset, 20)
-		out.gone, out.ans.Erased = p.log.goneFrom(m.req.Offset, len(out.recs)), p.log.erased
+		out.gone, out.resp.Erased = p.log.goneFrom(m.req.Offset, len(out.recs)), p.log.erased
 	}
 	b.c.net.Send(b.node(), from, out)
 }
 
-func (b *broker) answered(p *partition, m msg) {
-	if m.id == p.fetch {
-		p.fetch = 0
+func (b *broker) onFetchResponse(p *partition, m msg) {
+	if m.id == p.fetchID {
+		p.fetchID = 0
 	} else {
-		b.c.e.Mark("fetch.answer.stale")
+		b.c.engine.Mark("fetch.answer.stale")
 	}
-	if m.ans.Erased <= p.log.erased {
-		m.ans.Erased = 0
+	if m.resp.Erased <= p.log.erased {
+		m.resp.Erased = 0
 	}
 	if b.diskFault == zklayout.DiskFull && len(m.recs) > 0 {
 		return
 	}
-	act := p.r.HandleFetch(m.ans, len(m.recs) > 0)
+	act := p.replica.HandleFetch(m.resp, len(m.recs) > 0)
 	switch act.Kind {
 	case replicastate.Append:
 		b.write(p, func() {
 			b.c.check.copied(b, p, m.recs)
-			p.log.lack(p.log.end(), m.gone)
+			p.log.markCompactedAway(p.log.end(), m.gone)
 			p.log.append(m.recs...)
-			p.r.EndAppend(p.log.end())
+			p.replica.EndAppend(p.log.end())
 		})
 	case replicastate.Truncate:
-		b.c.e.Mark("truncate")
-		b.c.e.Tracef("broker %d partition %d truncates from %d to %d", b.id, p.n, p.log.end(), act.Offset)
+		b.c.engine.Mark("truncate")
+		b.c.engine.Tracef("broker %d partition %d truncates from %d to %d", b.id, p.n, p.log.end(), act.Offset)
 		b.write(p, func() {
 			b.c.check.truncated(b, p, act.Offset)
-			b.prepareCut(p, act, m.ans.LogStart)
+			b.prepareTruncation(p, act, m.resp.LogStart)
 			p.log.truncate(act.Offset)
-			p.r.EndTruncate(act.Offset)
+			p.replica.EndTruncate(act.Offset)
 		})
 	case replicastate.Reset:
-		b.c.e.Mark("reset")
-		if m.ans.Code == kerr.None && m.ans.DivergingEpoch < 0 && p.log.end() > p.log.start {
-			b.c.e.Mark("missed.tombstone")
+		b.c.engine.Mark("reset")
+		if m.resp.Code == kerr.None && m.resp.DivergingEpoch < 0 && p.log.end() > p.log.start {
+			b.c.engine.Mark("missed.tombstone")
 		}
 		b.write(p, func() {
 			b.c.check.truncated(b, p, 0)
-			b.prepareCut(p, act, m.ans.LogStart)
+			b.prepareTruncation(p, act, m.resp.LogStart)
 			p.log.reset(act.Offset, act.Erased)
-			p.r.EndReset(act.Offset)
+			p.replica.EndReset(act.Offset)
 		})
 	default:
-		if hw, _ := p.r.HighWatermark(); m.ans.Code == kerr.None && m.ans.LogStart > p.log.start && m.ans.LogStart <= hw {
-			b.trim(p, m.ans.LogStart)
+		if hw, _ := p.replica.HighWatermark(); m.resp.Code == kerr.None && m.resp.LogStart > p.log.start && m.resp.LogStart <= hw {
+			b.trim(p, m.resp.LogStart)
 		}
 		return
 	}
-	b.kick(p)
+	b.sendFetch(p)
 }
 
 func (b *broker) trim(p *partition, start int64) {
-	b.c.e.Mark("trim")
+	b.c.engine.Mark("trim")
 	p.log.trim(start)
-	p.r.SetLogStart(start)
+	p.replica.SetLogStart(start)
 }
 
 func (b *broker) produce(p *partition, from int, m msg) {
-	out := msg{kind: produceAnswer, n: m.n, id: m.id, value: m.value, all: m.all}
+	out := msg{kind: produceResponse, n: m.n, id: m.id, value: m.value, all: m.all}
 	reply := func(code kerr.Code) {
 		out.code = code
 		b.c.net.Send(b.node(), from, out)
@@ -290,7 +290,7 @@ func (b *broker) produce(p *partition, from int, m msg) {
 		reply(kerr.KafkaStorageError)
 		return
 	}
-	epoch, code := p.r.BeginAppend(-1, m.all)
+	epoch, code := p.replica.BeginAppend(-1, m.all)
 	switch code {
 	case replicastate.Busy:
 		if b.diskFault == "" { // else the client gives up
@@ -299,15 +299,15 @@ func (b *broker) produce(p *partition, from int, m msg) {
 	case kerr.None:
 		b.write(p, func() {
 			out.at = p.log.end()
-			b.c.check.led(b, p, rec{epoch, m.value})
+			b.c.check.noteLeaderAppend(b, p, rec{epoch, m.value})
 			p.log.append(rec{epoch, m.value})
-			p.r.EndAppend(p.log.end())
+			p.replica.EndAppend(p.log.end())
 			token := b.c.token()
 			p.waiting[token] = reply
 			if m.all {
-				p.r.WaitAll(epoch, out.at+1, token)
+				p.replica.WaitAll(epoch, out.at+1, token)
 			} else {
-				p.r.WaitSynced(epoch, out.at+1, token)
+				p.replica.WaitSynced(epoch, out.at+1, token)
 			}
 		})
 	default:
@@ -316,10 +316,10 @@ func (b *broker) produce(p *partition, from int, m msg) {
 }
 
 func (b *broker) consume(p *partition, from int, m msg) {
-	out := msg{kind: consumeAnswer, n: m.n, id: m.id, at: m.at, code: p.r.CheckReader(m.epoch)}
+	out := msg{kind: consumeResponse, n: m.n, id: m.id, at: m.at, code: p.replica.CheckReader(m.epoch)}
 	if out.code == kerr.None {
-		out.hw, out.known = p.r.HighWatermark()
-		out.epoch, out.start = p.r.Role().Epoch, p.log.start
+		out.hw, out.known = p.replica.HighWatermark()
+		out.epoch, out.start = p.replica.Role().Epoch, p.log.start
 		if m.at < p.log.start || m.at > p.log.end() {
 			out.code = kerr.OffsetOutOfRange
 		} else if m.at < out.hw {
@@ -347,42 +347,42 @@ func (k *client) run() {
 		return
 	}
 	k.read()
-	k.produce(sim.Chance(k.c.r, 0.75))
-	k.c.e.After(sim.Exp(k.c.r, k.c.pace), k.run)
+	k.produce(sim.Chance(k.c.rng, 0.75))
+	k.c.engine.After(sim.Exp(k.c.rng, k.c.pace), k.run)
 }
 
 // leader is where the client believes the leader to be.
 func (k *client) leader() int {
-	if s, ok := k.c.state(k.n); ok && s.Leader > 0 && !sim.Chance(k.c.r, 0.1) {
+	if s, ok := k.c.state(k.n); ok && s.Leader > 0 && !sim.Chance(k.c.rng, 0.1) {
 		k.epoch = max(k.epoch, s.LeaderEpoch)
 		return int(s.Leader) - 1
 	}
-	return k.c.r.IntN(len(k.c.brokers))
+	return k.c.rng.IntN(len(k.c.brokers))
 }
 
 func (k *client) produce(all bool) {
 	k.sent++
 	id := k.c.token()
-	k.c.net.Send(k.c.clientNode(), k.leader(), msg{kind: produceAsk, n: k.n, id: id, value: int64(id), all: all})
+	k.c.net.Send(k.c.clientNode(), k.leader(), msg{kind: produceRequest, n: k.n, id: id, value: int64(id), all: all})
 }
 
 func (k *client) read() {
 	k.id = k.c.token()
 	leader := k.leader()
-	k.c.net.Send(k.c.clientNode(), leader, msg{kind: consumeAsk, n: k.n, id: k.id, at: k.offset, epoch: k.epoch})
+	k.c.net.Send(k.c.clientNode(), leader, msg{kind: consumeRequest, n: k.n, id: k.id, at: k.offset, epoch: k.epoch})
 }
 
 func (k *client) deliver(m msg) {
 	switch m.kind {
-	case produceAnswer:
-		k.c.e.Mark(fmt.Sprintf("produce.%d", m.code))
+	case produceResponse:
+		k.c.engine.Mark(fmt.Sprintf("produce.%d", m.code))
 		if m.code == kerr.None {
 			k.done++
 			if m.all {
 				k.c.check.acked(k, m.at, m.value)
 			}
 		}
-	case consumeAnswer:
+	case consumeResponse:
 		if m.id == k.id {
 			k.consumed(m)
 		}
@@ -395,7 +395,7 @@ func (k *client) consumed(m msg) {
 	case kerr.OffsetOutOfRange:
 		if m.at < m.start {
 			k.offset = m.start
-			k.c.e.Mark("consume.behind.start")
+			k.c.engine.Mark("consume.behind.start")
 		} else {
 			k.c.check.failf("partition %d: a reader at %d is beyond the log of the leader of epoch %d", k.n, m.at, m.epoch)
 		}
@@ -412,7 +412,7 @@ func (k *client) consumed(m msg) {
 	}
 	k.c.check.read(k.n, m.at, m.recs)
 	k.offset = m.at + int64(len(m.recs))
-	k.c.e.Count("consumed", uint64(len(m.recs)))
+	k.c.engine.Count("consumed", uint64(len(m.recs)))
 	if len(m.recs) > 0 && !k.stop {
 		k.read()
 	}

@@ -12,28 +12,28 @@ import (
 // compaction is what a model log lacks. The records stay in recs, since everything else that is checked goes by
 // offsets.
 type compaction struct {
-	gone   map[int64]bool
-	done   int64 // compacted below this offset
-	erased int64 // tombstones may be missing below this one
+	compactedAway map[int64]bool
+	compactedEnd  int64 // compacted below this offset
+	erased        int64 // tombstones may be missing below this one
 }
 
 // key and tombstone say what a record is to compaction.
 func (r rec) key() int64      { return r.value % 199 }
 func (r rec) tombstone() bool { return r.value%3 == 0 }
 
-// cut notes that a log is truncated.
-func (c *compaction) cut(end int64) {
-	c.done, c.erased = min(c.done, end), min(c.erased, end)
+// truncateCompaction notes that a log is truncated.
+func (c *compaction) truncateCompaction(end int64) {
+	c.compactedEnd, c.erased = min(c.compactedEnd, end), min(c.erased, end)
 	c.forget(end)
 }
 
 // forget forgets what is gone from end on: other records may come there.
 func (c *compaction) forget(end int64) {
-	maps.DeleteFunc(c.gone, func(o int64, _ bool) bool { return o >= end })
+	maps.DeleteFunc(c.compactedAway, func(o int64, _ bool) bool { return o >= end })
 }
 
-// lack notes which of the records that come at offset are gone already.
-func (c *compaction) lack(offset int64, gone []bool) {
+// markCompactedAway notes which of the records that come at offset are gone already.
+func (c *compaction) markCompactedAway(offset int64, gone []bool) {
 	for i, g := range gone {
 		if g {
 			c.remove(offset + int64(i))
@@ -42,16 +42,16 @@ func (c *compaction) lack(offset int64, gone []bool) {
 }
 
 func (c *compaction) remove(offset int64) {
-	if c.gone == nil {
-		c.gone = map[int64]bool{}
+	if c.compactedAway == nil {
+		c.compactedAway = map[int64]bool{}
 	}
-	c.gone[offset] = true
+	c.compactedAway[offset] = true
 }
 
 func (c *compaction) goneFrom(offset int64, n int) []bool {
 	out := make([]bool, n)
 	for i := range out {
-		out[i] = c.gone[offset+int64(i)]
+		out[i] = c.compactedAway[offset+int64(i)]
 	}
 	return out
 }
@@ -60,30 +60,30 @@ func (c *compaction) goneFrom(offset int64, n int) []bool {
 func (l *modelLog) compact(end int64) {
 	last := map[int64]int64{}
 	for o := l.start; o < end; o++ {
-		if !l.gone[o] {
+		if !l.compactedAway[o] {
 			last[l.at(o).key()] = o
 		}
 	}
 	for o := l.start; o < end; o++ {
 		switch r := l.at(o); {
-		case l.gone[o]:
+		case l.compactedAway[o]:
 		case last[r.key()] > o:
 			l.remove(o)
-		case r.tombstone() && o < l.done:
+		case r.tombstone() && o < l.compactedEnd:
 			l.remove(o)
 			l.erased = max(l.erased, o+1)
 		}
 	}
-	l.done = max(l.done, end)
+	l.compactedEnd = max(l.compactedEnd, end)
 }
 
-// revived finds a key that the log has another last record of than was committed.
-func (l *modelLog) revived(committed []rec) error {
+// checkLastValues finds a key that the log has another last record of than was committed.
+func (l *modelLog) checkLastValues(committed []rec) error {
 	want, got := map[int64]int64{}, map[int64]int64{}
 	for o := l.start; o < min(l.end(), int64(len(committed))); o++ {
 		r := committed[o]
 		want[r.key()] = o
-		if !l.gone[o] {
+		if !l.compactedAway[o] {
 			got[r.key()] = o
 		}
 	}
@@ -97,17 +97,17 @@ func (l *modelLog) revived(committed []rec) error {
 
 // compactLater has brokers compact their logs now and then, each its own.
 func (c *cluster) compactLater(r *rand.Rand) {
-	c.e.After(sim.Exp(r, 400*time.Millisecond), func() {
-		b, n := c.brokers[r.IntN(len(c.brokers))], c.nums[r.IntN(len(c.nums))]
+	c.engine.After(sim.Exp(r, 400*time.Millisecond), func() {
+		b, n := c.brokers[r.IntN(len(c.brokers))], c.partitionIDs[r.IntN(len(c.partitionIDs))]
 		if p := b.parts[n]; b.up && p != nil && !p.failed {
 			erased := p.log.erased
-			hw, _ := p.r.HighWatermark()
-			if end := min(hw, p.log.synced); end > p.log.done {
+			hw, _ := p.replica.HighWatermark()
+			if end := min(hw, p.log.synced); end > p.log.compactedEnd {
 				p.log.compact(end)
-				c.e.Mark("compacted")
+				c.engine.Mark("compacted")
 			}
 			if p.log.erased > erased {
-				c.e.Mark("erased")
+				c.engine.Mark("erased")
 			}
 		}
 		c.compactLater(r)

@@ -16,9 +16,9 @@ import (
 
 // damage is what the checker knows about such faults in one partition.
 type damage struct {
-	damaged   map[int32]bool // replicas that have not caught up or led since their fault
-	givenUp   map[int64]rec  // records that were committed, and that a leader lacked
-	everShort bool           // a tail has been cut in this run
+	damaged      map[int32]bool // replicas that have not caught up or led since their fault
+	givenUp      map[int64]rec  // records that were committed, and that a leader lacked
+	everLostTail bool           // a tail has been cut in this run
 }
 
 // clone copies a directory as a snapshot of its volume would: what is not synced is missing.
@@ -26,8 +26,8 @@ func (d *disk) clone() *disk {
 	c := &disk{dir: d.dir, logs: map[int32]*modelLog{}, hw: maps.Clone(d.hw), repairs: maps.Clone(d.repairs)}
 	for n, l := range d.logs {
 		copied := &modelLog{start: l.start, recs: slices.Clone(l.recs), compaction: l.compaction}
-		copied.gone = maps.Clone(l.gone)
-		copied.lose(l.synced)
+		copied.compactedAway = maps.Clone(l.compactedAway)
+		copied.loseFrom(l.synced)
 		c.logs[n] = copied
 	}
 	return c
@@ -35,9 +35,9 @@ func (d *disk) clone() *disk {
 
 // backUpLater copies a broker's directory now and then, while there are faults.
 func (c *cluster) backUpLater(r *rand.Rand) {
-	c.e.After(sim.Exp(r, time.Second), func() {
+	c.engine.After(sim.Exp(r, time.Second), func() {
 		b := c.brokers[r.IntN(len(c.brokers))]
-		if c.e.Now() < chaos {
+		if c.engine.Now() < faultPhase {
 			b.backup = b.disk.clone()
 			c.backUpLater(r)
 		}
@@ -53,11 +53,11 @@ func (b *broker) restore(*rand.Rand) {
 
 // cutTail takes synced records from the logs of a broker that is down.
 func (b *broker) cutTail(r *rand.Rand) {
-	for _, n := range b.c.nums {
+	for _, n := range b.c.partitionIDs {
 		if l := b.disk.logs[n]; l != nil {
-			l.lose(max(l.start, l.end()-1-r.Int64N(40)))
-			l.compaction.cut(l.end())
-			b.c.check.truth[n].everShort = true
+			l.loseFrom(max(l.start, l.end()-1-r.Int64N(40)))
+			l.compaction.truncateCompaction(l.end())
+			b.c.check.truth[n].everLostTail = true
 		}
 	}
 }
@@ -67,28 +67,28 @@ func (b *broker) cutTail(r *rand.Rand) {
 func (c *cluster) mayDamage(b *broker) bool {
 	for n, t := range c.check.truth {
 		whole := func(m int32) bool {
-			return m != b.id && !t.tainted[m] && !t.stale[m] && c.check.kept(m, int32(n)) == int64(len(t.committed))
+			return m != b.id && !t.lostData[m] && !t.divergent[m] && c.check.committedPrefix(m, int32(n)) == int64(len(t.committed))
 		}
-		if !t.known || t.human || len(t.damaged) > 0 || len(t.stale) > 0 || !slices.ContainsFunc(t.replicas, whole) {
+		if !t.hasState || t.uncleanRequested || len(t.damaged) > 0 || len(t.divergent) > 0 || !slices.ContainsFunc(t.replicas, whole) {
 			return false
 		}
 	}
 	return true
 }
 
-// spoil damages a broker that is down, if the fault model allows it.
-func (c *cluster) spoil(b *broker, r *rand.Rand, how func(*broker, *rand.Rand)) {
+// damageDisk damages a broker that is down, if the fault model allows it.
+func (c *cluster) damageDisk(b *broker, r *rand.Rand, how func(*broker, *rand.Rand)) {
 	if b.up || !c.mayDamage(b) {
 		return
 	}
 	how(b, r)
 	for n, t := range c.check.truth {
-		t.damaged[b.id], t.observed[b.id], t.verified[b.id] = true, 0, 0
-		if c.check.kept(b.id, int32(n)) < int64(len(t.committed)) {
-			c.e.Mark("damage.lost.committed")
+		t.damaged[b.id], t.lastWatermark[b.id], t.verifiedEnd[b.id] = true, 0, 0
+		if c.check.committedPrefix(b.id, int32(n)) < int64(len(t.committed)) {
+			c.engine.Mark("damage.lost.committed")
 		}
-		if l := b.disk.logs[int32(n)]; l != nil && t.lossy && !l.agrees(t.committed) {
-			t.stale[b.id] = true
+		if l := b.disk.logs[int32(n)]; l != nil && t.lostCommitted && !l.agrees(t.committed) {
+			t.divergent[b.id] = true
 		}
 	}
 }
@@ -103,13 +103,13 @@ func (c *cluster) damageFaults() []sim.Fault {
 // damageFault damages one broker while the others run.
 func (c *cluster) damageFault(name string, how func(*broker, *rand.Rand)) sim.Fault {
 	return sim.Fault{Name: name, Mean: 6 * time.Second, Do: func(r *rand.Rand) bool {
-		b := c.pick(r, up)
+		b := c.pick(r, isUp)
 		if b == nil || !c.mayDamage(b) {
 			return false
 		}
 		b.crash(false)
-		c.spoil(b, r, how)
-		c.later(b, r, time.Duration(sim.LogUniform(r, 1e6, 2e9)))
+		c.damageDisk(b, r, how)
+		c.restartLater(b, r, time.Duration(sim.LogUniform(r, 1e6, 2e9)))
 		return true
 	}}
 }
@@ -117,7 +117,7 @@ func (c *cluster) damageFault(name string, how func(*broker, *rand.Rand)) sim.Fa
 // outageFault ends all brokers, at once or gracefully one after the other, and damages the last.
 func (c *cluster) outageFault(name string, how func(*broker, *rand.Rand)) sim.Fault {
 	return sim.Fault{Name: name, Mean: 10 * time.Second, Do: func(r *rand.Rand) bool {
-		if c.e.Now() > chaos-2*time.Second || slices.ContainsFunc(c.brokers, func(b *broker) bool { return b.life == 0 }) {
+		if c.engine.Now() > faultPhase-2*time.Second || slices.ContainsFunc(c.brokers, func(b *broker) bool { return b.generation == 0 }) {
 			return false // it would outlast the faults, or start a broker twice
 		}
 		order, gap := r.Perm(len(c.brokers)), time.Duration(0)
@@ -125,7 +125,7 @@ func (c *cluster) outageFault(name string, how func(*broker, *rand.Rand)) sim.Fa
 			gap = 200 * time.Millisecond
 		}
 		for i, at := range order {
-			c.e.After(time.Duration(i)*gap, func() {
+			c.engine.After(time.Duration(i)*gap, func() {
 				if b := c.brokers[at]; b.up && gap == 0 {
 					b.crash(sim.Chance(r, 0.5))
 				} else if b.up {
@@ -133,13 +133,13 @@ func (c *cluster) outageFault(name string, how func(*broker, *rand.Rand)) sim.Fa
 				}
 			})
 		}
-		c.e.After(time.Duration(len(order))*gap+time.Millisecond, func() {
+		c.engine.After(time.Duration(len(order))*gap+time.Millisecond, func() {
 			last, away := c.brokers[order[len(order)-1]], time.Duration(sim.LogUniform(r, 2e8, 8e9))
-			c.spoil(last, r, how)
-			c.later(last, r, 200*time.Millisecond)
+			c.damageDisk(last, r, how)
+			c.restartLater(last, r, 200*time.Millisecond)
 			for _, b := range c.brokers {
-				c.e.After(sim.Exp(r, away), func() { // often later than a comparison waits
-					if !b.up && c.e.Now() < chaos {
+				c.engine.After(sim.Exp(r, away), func() { // often later than a comparison waits
+					if !b.up && c.engine.Now() < faultPhase {
 						b.start()
 					}
 				})
@@ -150,7 +150,9 @@ func (c *cluster) outageFault(name string, how func(*broker, *rand.Rand)) sim.Fa
 }
 
 // lowerWatermark saves a high watermark that has become lower.
-func (b *broker) lowerWatermark(p *partition) { b.disk.hw[p.n] = min(b.disk.hw[p.n], p.r.Checkpoint()) }
+func (b *broker) lowerWatermark(p *partition) {
+	b.disk.hw[p.n] = min(b.disk.hw[p.n], p.replica.Checkpoint())
+}
 
 // assignmentCheck is the check of a write that chooses the ISR. Without all members assigned it is one that fails.
 func (b *broker) assignmentCheck(n int32, isr []int32) zklayout.Op {
@@ -162,9 +164,9 @@ func (b *broker) assignmentCheck(n int32, isr []int32) zklayout.Op {
 	return zklayout.Check("/absent", zklayout.AnyVersion)
 }
 
-// prepareCut does what precedes a follower's Truncate or Reset, and checks that no record which was ever committed is
-// deleted for a leader that lacks it.
-func (b *broker) prepareCut(p *partition, act replicastate.Action, leaderStart int64) {
+// prepareTruncation does what precedes a follower's Truncate or Reset, and checks that no record which was ever
+// committed is deleted for a leader that lacks it.
+func (b *broker) prepareTruncation(p *partition, act replicastate.Action, leaderStart int64) {
 	b.lowerWatermark(p)
 	t := b.c.check.truth[p.n]
 	for o := max(p.log.start, act.Offset, leaderStart); o < p.log.end(); o++ {
@@ -174,13 +176,13 @@ func (b *broker) prepareCut(p *partition, act replicastate.Action, leaderStart i
 		if !act.SetAside || o < act.AsideFrom {
 			b.c.check.failf("R17: partition %d: broker %d deletes %v at %d, which was committed", p.n, b.id, p.log.at(o), o)
 		}
-		b.c.e.Mark("set.aside.committed")
+		b.c.engine.Mark("set.aside.committed")
 		return
 	}
 }
 
-// kept returns up to where a replica has the committed records, or has deleted them.
-func (k *checker) kept(b, n int32) int64 {
+// committedPrefix returns up to where a replica has the committed records, or has deleted them.
+func (k *checker) committedPrefix(b, n int32) int64 {
 	committed, l := k.truth[n].committed, k.c.broker(b).disk.logs[n]
 	if l == nil {
 		return 0
@@ -192,15 +194,15 @@ func (k *checker) kept(b, n int32) int64 {
 	return o
 }
 
-// evidence returns a starting replica's saved high watermark if its log ends below it. That must not happen without a
-// loss.
-func (k *checker) evidence(b *broker, n int32) int64 {
+// lostWatermarkOf returns a starting replica's saved high watermark if its log ends below it. That must not happen
+// without a loss.
+func (k *checker) lostWatermarkOf(b *broker, n int32) int64 {
 	t, hw := k.truth[n], b.disk.hw[n]
 	if hw <= b.disk.logs[n].end() {
 		return 0
 	}
-	k.c.e.Mark("damage.evidence")
-	if !t.everShort && !k.c.relaxed {
+	k.c.engine.Mark("damage.evidence")
+	if !t.everLostTail && !k.c.relaxedFlush {
 		k.failf("partition %d: broker %d has saved the high watermark %d beyond its log, and lost nothing", n, b.id, hw)
 	}
 	return hw
@@ -209,11 +211,11 @@ func (k *checker) evidence(b *broker, n int32) int64 {
 // observeDamage notes that a damaged replica is whole again.
 func (k *checker) observeDamage(b *broker, p *partition) {
 	t := k.truth[p.n]
-	if p.r.Role().Kind != replicastate.Follower || !p.r.Verified() {
+	if p.replica.Role().Kind != replicastate.Follower || !p.replica.Verified() {
 		return
 	}
-	p.evidence = 0
-	if t.damaged[b.id] && slices.Contains(t.state.ISR, b.id) && k.held(b.id, p.n) >= int64(len(t.committed)) {
+	p.lostWatermark = 0
+	if t.damaged[b.id] && slices.Contains(t.state.ISR, b.id) && k.countedEnd(b.id, p.n) >= int64(len(t.committed)) {
 		delete(t.damaged, b.id)
 	}
 }
@@ -222,9 +224,9 @@ func (k *checker) observeDamage(b *broker, p *partition) {
 // It must have no evidence, must have waited, and every replica that has more must know that it was overruled.
 func (k *checker) electedAfterDamage(b *broker, p *partition, role replicastate.Role) bool {
 	t := k.truth[p.n]
-	kept, s := k.kept(b.id, p.n), stateOf(p)
-	if p.evidence > p.log.end() {
-		k.failf("R17: partition %d: broker %d leads with %d records, and knows of %d", p.n, b.id, p.log.end(), p.evidence)
+	kept, s := k.committedPrefix(b.id, p.n), stateOf(p)
+	if p.lostWatermark > p.log.end() {
+		k.failf("R17: partition %d: broker %d leads with %d records, and knows of %d", p.n, b.id, p.log.end(), p.lostWatermark)
 	}
 	if len(t.damaged) == 0 || kept == int64(len(t.committed)) {
 		if role.Epoch >= t.state.LeaderEpoch {
@@ -233,13 +235,13 @@ func (k *checker) electedAfterDamage(b *broker, p *partition, role replicastate.
 		return false
 	}
 	for _, other := range t.replicas {
-		if k.kept(other, p.n) > kept && !slices.Contains(s.Overruled, other) && role.Epoch >= t.state.LeaderEpoch {
-			k.failf("R17: partition %d: broker %d leads with %d committed records; broker %d has %d", p.n, b.id, kept, other, k.kept(other, p.n))
+		if k.committedPrefix(other, p.n) > kept && !slices.Contains(s.Overruled, other) && role.Epoch >= t.state.LeaderEpoch {
+			k.failf("R17: partition %d: broker %d leads with %d committed records; broker %d has %d", p.n, b.id, kept, other, k.committedPrefix(other, p.n))
 		}
 	}
 	if role.Epoch >= t.state.LeaderEpoch {
-		k.c.e.Mark("damage.loss")
-		k.forgive(t, p)
+		k.c.engine.Mark("damage.loss")
+		k.acceptLoss(t, p)
 		clear(t.damaged)
 	}
 	return true
@@ -255,35 +257,35 @@ func overrules(old, s zklayout.PartitionState) bool {
 // them below its high watermark has won a later comparison.
 func (k *checker) regain(b *broker, p *partition) {
 	t := k.truth[p.n]
-	if !t.stale[b.id] || t.human || !p.log.agrees(t.committed) {
+	if !t.divergent[b.id] || t.uncleanRequested || !p.log.agrees(t.committed) {
 		return
 	}
-	delete(t.stale, b.id)
-	for hw, _ := p.r.HighWatermark(); int64(len(t.committed)) < hw; {
+	delete(t.divergent, b.id)
+	for hw, _ := p.replica.HighWatermark(); int64(len(t.committed)) < hw; {
 		was, ok := t.givenUp[int64(len(t.committed))]
 		if !ok {
 			k.failf("partition %d: broker %d leads with high watermark %d, beyond all that was ever committed", p.n, b.id, hw)
 			return
 		}
-		k.c.e.Mark("regained")
+		k.c.engine.Mark("regained")
 		t.committed = append(t.committed, was)
 	}
 }
 
 func stateOf(p *partition) zklayout.PartitionState {
-	s, _ := p.r.State()
+	s, _ := p.replica.State()
 	return s
 }
 
 // bestOfLive checks the leader that an unclean election has made: no replica that runs has a better log.
 func (k *checker) bestOfLive(b *broker, p *partition) {
-	own := p.r.Position()
+	own := p.replica.Position()
 	for _, id := range k.truth[p.n].replicas {
 		other := k.c.broker(id).parts[p.n]
-		if other == nil || !k.c.broker(id).up || k.kept(id, p.n) <= k.kept(b.id, p.n) {
+		if other == nil || !k.c.broker(id).up || k.committedPrefix(id, p.n) <= k.committedPrefix(b.id, p.n) {
 			continue
 		}
-		if at := other.r.Position(); at.Epoch > own.Epoch || (at.Epoch == own.Epoch && at.End > own.End) {
+		if at := other.replica.Position(); at.Epoch > own.Epoch || (at.Epoch == own.Epoch && at.End > own.End) {
 			k.failf("R17: partition %d: an unclean election took broker %d at %v, and not %d at %v", p.n, b.id, own, id, at)
 		}
 	}

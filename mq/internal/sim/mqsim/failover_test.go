@@ -13,8 +13,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 )
 
-// lookout is the part of a broker's shell that watches other brokers.
-type lookout struct {
+// peerWatcher is the part of a simulated broker that watches other brokers.
+type peerWatcher struct {
 	watches  map[controller.Peer]*watch
 	accused  map[controller.Peer]bool // suspected by this broker, and no connection accepted since
 	refuting bool
@@ -29,11 +29,11 @@ type watch struct {
 // route is the way from one broker to the port of another.
 type route struct{ from, to int32 }
 
-// gate is what happens to dials on a route though the broker is alive.
-type gate struct {
-	outcome controller.Dial
-	fetches bool // the connection for fetches broke too
-	probes  bool // and the watchdog's probes fail
+// routeFault is what happens to dials on a route though the broker is alive.
+type routeFault struct {
+	outcome       controller.Dial
+	blocksFetches bool // the connection for fetches broke too
+	blocksProbes  bool // and the watchdog's probes fail
 }
 
 func (b *broker) rewatch() {
@@ -53,13 +53,13 @@ func (b *broker) rewatch() {
 
 // dial connects after a pause, and again until it succeeds.
 func (b *broker) dial(p controller.Peer, w *watch, pause time.Duration) {
-	b.after(pause+sim.Exp(b.c.r, b.c.net.Faults().Delay), func() {
+	b.after(pause+sim.Exp(b.c.rng, b.c.net.Faults().Delay), func() {
 		if b.watches[p] != w {
 			return
 		}
-		outcome := b.c.gates[route{b.id, p.Broker}].outcome
+		outcome := b.c.routeFaults[route{b.id, p.Broker}].outcome
 		switch to := b.c.broker(p.Broker); {
-		case b.c.net.IsCut(b.node(), to.node()) || (!to.up && to.dark):
+		case b.c.net.IsCut(b.node(), to.node()) || (!to.up && to.machineDown):
 			outcome = controller.DialFailed
 		case !to.up:
 			outcome = controller.DialRefused
@@ -79,7 +79,7 @@ func (b *broker) dialed(p controller.Peer, w *watch, outcome controller.Dial) {
 	if outcome == controller.DialAccepted {
 		delete(b.accused, p)
 	}
-	b.ctl.Dialed(p, outcome, b.c.e.Now().Milliseconds())
+	b.ctl.Dialed(p, outcome, b.c.engine.Now().Milliseconds())
 	b.drain()
 }
 
@@ -109,42 +109,44 @@ func (k *checker) accusations(b *broker, ops []zklayout.Op) (peers []controller.
 			k.failf("broker %d suspects %v, which has not refused it twice", b.id, p)
 		case b.accused[p]:
 			k.failf("broker %d suspects %v again for the same reason", b.id, p)
-		case k.c.broker(p.Broker).released:
+		case k.c.broker(p.Broker).oldRelease:
 			k.failf("broker %d suspects %v, whose release knows no suspicions", b.id, p)
 		}
-		k.c.e.Mark(fmt.Sprintf("suspect.alive=%v.controller=%v", k.c.broker(p.Broker).up, !b.ctl.Role().Active))
+		k.c.engine.Mark(fmt.Sprintf("suspect.alive=%v.controller=%v", k.c.broker(p.Broker).up, !b.ctl.Role().Active))
 		peers = append(peers, p)
 	}
 	return peers
 }
 
-// shutGates has the port of one broker, or of all, turn away some of the others, or all.
-func (c *cluster) shutGates(r *rand.Rand, outcome controller.Dial) {
+// blockPorts has the port of one broker, or of all, turn away some of the others, or all.
+func (c *cluster) blockPorts(r *rand.Rand, outcome controller.Dial) {
 	victim := int32(r.IntN(len(c.brokers) + 1)) // 0: all
 	all, fetches := sim.Chance(r, 0.5), sim.Chance(r, 0.5)
 	for _, from := range c.brokers {
 		for _, to := range c.brokers {
 			if (victim == 0 || to.id == victim) && (all || sim.Chance(r, 0.5)) {
-				c.gates[route{from.id, to.id}] = gate{outcome: outcome, fetches: fetches}
+				c.routeFaults[route{from.id, to.id}] = routeFault{outcome: outcome, blocksFetches: fetches}
 				from.hangUp(to.id)
 			}
 		}
 	}
 }
 
-func (c *cluster) gateFault(name string, outcome controller.Dial) sim.Fault {
+func (c *cluster) portFault(name string, outcome controller.Dial) sim.Fault {
 	return sim.Fault{Name: name, Mean: 6 * time.Second, Do: func(r *rand.Rand) bool {
-		c.shutGates(r, outcome)
-		c.e.After(time.Duration(sim.LogUniform(r, 1e6, 5e9)), func() { clear(c.gates) })
+		c.blockPorts(r, outcome)
+		c.engine.After(time.Duration(sim.LogUniform(r, 1e6, 5e9)), func() { clear(c.routeFaults) })
 		return true
 	}}
 }
 
-func (c *cluster) runFor(d time.Duration) error { return c.e.RunUntil(c.e.Now()+d, c.check.error) }
+func (c *cluster) runFor(d time.Duration) error {
+	return c.engine.RunUntil(c.engine.Now()+d, c.check.error)
+}
 
-// drill checks on a healed cluster what holds only without other faults.
-func (c *cluster) drill(r *rand.Rand) error {
-	if slices.ContainsFunc(c.brokers, func(b *broker) bool { return b.released }) {
+// drillFailover checks on a healed cluster what holds only without other faults.
+func (c *cluster) drillFailover(r *rand.Rand) error {
+	if slices.ContainsFunc(c.brokers, func(b *broker) bool { return b.oldRelease }) {
 		return nil
 	}
 	if sim.Chance(r, 0.5) {
@@ -157,12 +159,12 @@ func (c *cluster) drill(r *rand.Rand) error {
 
 // drillRefusals has live brokers refuse connections for long. The cluster must come to rest, with no broker suspected.
 func (c *cluster) drillRefusals(r *rand.Rand) error {
-	epoch := c.check.epoch
-	c.shutGates(r, controller.DialRefused)
+	epoch := c.check.controllerEpoch
+	c.blockPorts(r, controller.DialRefused)
 	if err := c.runFor(500 * time.Millisecond); err != nil {
 		return err
 	}
-	settled := c.check.epoch
+	settled := c.check.controllerEpoch
 	if err := c.runFor(8 * time.Second); err != nil {
 		return err
 	}
@@ -171,14 +173,14 @@ func (c *cluster) drillRefusals(r *rand.Rand) error {
 		return err
 	}
 	switch {
-	case int(settled-epoch) > len(c.brokers) || c.check.epoch != settled:
-		return fmt.Errorf("controllers duel: %d elections at once, %d later", settled-epoch, c.check.epoch-settled)
+	case int(settled-epoch) > len(c.brokers) || c.check.controllerEpoch != settled:
+		return fmt.Errorf("controllers duel: %d elections at once, %d later", settled-epoch, c.check.controllerEpoch-settled)
 	case c.zk.store.zxid() != zxid:
 		return fmt.Errorf("refused connections still cause writes, such as of %s", c.zk.store.log[zxid].changes[0].path)
 	case c.zk.store.children[zklayout.SuspicionsPath] > 0:
 		return fmt.Errorf("a live broker stays suspected")
 	}
-	clear(c.gates)
+	clear(c.routeFaults)
 	return c.runFor(3 * time.Second)
 }
 
@@ -190,9 +192,9 @@ func (c *cluster) drillRejected(r *rand.Rand) error {
 	b := c.replicaOf(r)
 	for _, o := range c.brokers {
 		if o != b {
-			c.gates[route{b.id, o.id}], c.gates[route{o.id, b.id}] = rejected, rejected
-			c.e.After(time.Duration(sim.LogUniform(r, 1e6, 1e9)), func() { b.hangUp(o.id) })
-			c.e.After(time.Duration(sim.LogUniform(r, 1e7, 3e9)), func() { o.hangUp(b.id) })
+			c.routeFaults[route{b.id, o.id}], c.routeFaults[route{o.id, b.id}] = rejected, rejected
+			c.engine.After(time.Duration(sim.LogUniform(r, 1e6, 1e9)), func() { b.hangUp(o.id) })
+			c.engine.After(time.Duration(sim.LogUniform(r, 1e7, 3e9)), func() { o.hangUp(b.id) })
 		}
 	}
 	for range 140 {
@@ -205,7 +207,7 @@ func (c *cluster) drillRejected(r *rand.Rand) error {
 			}
 		}
 	}
-	return c.commits()
+	return c.checkCommits()
 }
 
 // TestRejected runs drillRejected.
@@ -213,7 +215,7 @@ func TestRejected(t *testing.T) {
 	sim.Batch{Package: "./mq/internal/sim/mqsim", Name: "TestRejected", Seeds: "1-16", Run: func(e *sim.Engine) error {
 		c := startCalm(e)
 		err := c.runFor(5 * time.Second)
-		if err == nil && !c.brokers[0].released { // otherwise nobody suspects or reports
+		if err == nil && !c.brokers[0].oldRelease { // otherwise nobody suspects or reports
 			err = c.drillRejected(e.Rand("sickness drill"))
 		}
 		e.Count("ops", uint64(c.clients[0].sent))
@@ -224,13 +226,13 @@ func TestRejected(t *testing.T) {
 
 // drillKill kills a broker. Others must have taken over within half a second, while it is still registered.
 func (c *cluster) drillKill(r *rand.Rand) error {
-	b := c.pick(r, up)
+	b := c.pick(r, isUp)
 	b.conn.session.timeout = time.Second
 	b.crash(false)
 	if err := c.runFor(500 * time.Millisecond); err != nil {
 		return err
 	}
-	for _, n := range c.nums {
+	for _, n := range c.partitionIDs {
 		if s, _ := c.state(n); s.Leader < 0 || slices.Contains(s.ISR, b.id) || c.controller() == nil {
 			return fmt.Errorf("no failover within half a second of the kill of broker %d: partition %d is %+v", b.id, n, s)
 		}
@@ -249,10 +251,10 @@ func (c *cluster) drillKill(r *rand.Rand) error {
 func TestLongDead(t *testing.T) {
 	sim.Batch{Package: "./mq/internal/sim/mqsim", Name: "TestLongDead", Seeds: "1-4", Run: func(e *sim.Engine) error {
 		c := startCalm(e)
-		if err := c.runFor(5 * time.Second); err != nil || c.brokers[0].released { // then nobody suspects
+		if err := c.runFor(5 * time.Second); err != nil || c.brokers[0].oldRelease { // then nobody suspects
 			return err
 		}
-		b := c.pick(e.Rand("victim"), up)
+		b := c.pick(e.Rand("victim"), isUp)
 		b.conn.session.timeout = 10 * time.Second
 		b.crash(false)
 		err := c.runFor(8 * time.Second)

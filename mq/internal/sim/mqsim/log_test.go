@@ -55,7 +55,7 @@ func (l *modelLog) read(offset int64, n int) []rec {
 }
 
 func (l *modelLog) truncate(end int64) {
-	l.compaction.cut(end)
+	l.compaction.truncateCompaction(end)
 	l.recs = l.recs[:end-l.start]
 	l.synced = min(l.synced, end)
 	l.epochs.TruncateFrom(end)
@@ -72,8 +72,8 @@ func (l *modelLog) trim(start int64) {
 	l.epochs.TruncateTo(start)
 }
 
-// lose leaves what is below end; what a restart finds is all synced. The epochs are those of the records.
-func (l *modelLog) lose(end int64) {
+// loseFrom leaves what is below end; what a restart finds is all synced. The epochs are those of the records.
+func (l *modelLog) loseFrom(end int64) {
 	recs, start := l.recs[:end-l.start], l.start
 	*l = modelLog{start: start, compaction: l.compaction}
 	l.forget(end)

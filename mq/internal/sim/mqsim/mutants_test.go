@@ -6,8 +6,8 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 )
 
-// TestMutants puts known bugs back into the cores and demands that the simulator finds them. Without the flag it only
-// checks that they still apply.
+// TestMutants puts known bugs back into the state machines and demands that the simulator finds them. Without the flag
+// it only checks that they still apply.
 //
 //	go test ./mq/internal/sim/mqsim -run TestMutants -v -mutants all
 func TestMutants(t *testing.T) {

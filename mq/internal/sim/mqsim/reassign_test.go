@@ -17,7 +17,7 @@ func (c *cluster) reassign(r *rand.Rand) bool {
 	if b == nil {
 		return false
 	}
-	m := controller.Move{TopicPartition: controller.TopicPartition{Topic: topicName, Partition: c.nums[r.IntN(len(c.nums))]}}
+	m := controller.Move{TopicPartition: controller.TopicPartition{Topic: topicName, Partition: c.partitionIDs[r.IntN(len(c.partitionIDs))]}}
 	if sim.Chance(r, 0.75) {
 		for _, i := range r.Perm(len(c.brokers))[:c.replicas] {
 			m.Replicas = append(m.Replicas, c.brokers[i].id)
@@ -25,8 +25,8 @@ func (c *cluster) reassign(r *rand.Rand) bool {
 	}
 	b.ctl.Reassign(c.token(), m)
 	b.drain()
-	if sim.Chance(r, 0.6) && c.e.Now() < chaos {
-		c.e.After(sim.Exp(r, 100*time.Millisecond), func() { c.reassign(r) })
+	if sim.Chance(r, 0.6) && c.engine.Now() < faultPhase {
+		c.engine.After(sim.Exp(r, 100*time.Millisecond), func() { c.reassign(r) })
 	}
 	return true
 }
@@ -35,27 +35,27 @@ func (c *cluster) reassign(r *rand.Rand) bool {
 func (b *broker) release(n int32) {
 	t := b.c.check.truth[n]
 	if p := b.parts[n]; p != nil {
-		b.c.e.Mark("reassign.released")
+		b.c.engine.Mark("reassign.released")
 		p.failed = true // what is under way must not touch the log
-		p.r.Fail()
-		p.log.lose(p.log.end())
+		p.replica.Fail()
+		p.log.loseFrom(p.log.end())
 		delete(b.parts, n)
-		t.observed[b.id] = 0
+		t.lastWatermark[b.id] = 0
 	}
 	if b.disk.logs[n] == nil {
 		return
 	}
 	opened := b.opened
-	b.synced(zklayout.TopicPath(topicName), func(node nodeView, ok bool) {
+	b.readSynced(zklayout.TopicPath(topicName), func(node nodeView, ok bool) {
 		now, err := zklayout.DecodeTopic(node.data)
 		if !ok || err != nil || b.opened != opened || slices.Contains(now.Replicas[n], b.id) {
 			return
 		}
-		b.c.e.Mark("reassign.deleted")
+		b.c.engine.Mark("reassign.deleted")
 		delete(b.disk.logs, n)
 		delete(b.disk.hw, n)
 		delete(b.disk.repairs, n)
-		t.verified[b.id], t.deleted[b.id] = 0, t.state.LeaderEpoch+1
+		t.verifiedEnd[b.id], t.deletedBeforeEpoch[b.id] = 0, t.state.LeaderEpoch+1
 		b.c.check.strongISR(n)
 	})
 }

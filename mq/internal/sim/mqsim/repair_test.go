@@ -11,7 +11,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
 )
 
-// The fault of this file makes a broker find a replica damaged, on any number of brokers at once (R19). The model has
+// The fault of this file makes a broker find a replica damaged, on any number of brokers at once. The model has
 // the steps of the repair, and no damaged bytes: package clustertest tests what is read from those.
 
 // repairStage is what a disk says about a replica's repair.
@@ -22,37 +22,37 @@ type repairStage struct {
 	since int64
 }
 
-// rotLater damages a replica now and then, while there are faults.
-func (c *cluster) rotLater(r *rand.Rand) {
-	c.e.After(sim.Exp(r, 3*time.Second), func() {
-		if c.e.Now() >= chaos {
+// scheduleCorruption damages a replica now and then, while there are faults.
+func (c *cluster) scheduleCorruption(r *rand.Rand) {
+	c.engine.After(sim.Exp(r, 3*time.Second), func() {
+		if c.engine.Now() >= faultPhase {
 			return
 		}
-		n := c.nums[r.IntN(len(c.nums))]
+		n := c.partitionIDs[r.IntN(len(c.partitionIDs))]
 		for range 1 + r.IntN(3) {
-			if b := c.pick(r, func(b *broker) bool { return b.up && !b.released && b.parts[n] != nil }); b != nil {
-				c.e.Mark("rot." + b.parts[n].r.Role().Kind.String())
+			if b := c.pick(r, func(b *broker) bool { return b.up && !b.oldRelease && b.parts[n] != nil }); b != nil {
+				c.engine.Mark("rot." + b.parts[n].replica.Role().Kind.String())
 				b.disk.repairs[n] = repairStage{damaged: true}
-				b.parts[n].r.SetDamaged(true)
+				b.parts[n].replica.SetDamaged(true)
 			}
 		}
-		c.rotLater(r)
+		c.scheduleCorruption(r)
 	})
 }
 
 // repair takes the next step of a replica's repair.
 func (b *broker) repair(p *partition) {
 	stage, s := b.disk.repairs[p.n], stateOf(p)
-	if p.amending || !b.registered || b.diskFault != "" || (stage == (repairStage{}) && !slices.Contains(s.Damaged, b.id)) {
+	if p.updatingState || !b.registered || b.diskFault != "" || (stage == (repairStage{}) && !slices.Contains(s.Damaged, b.id)) {
 		return
 	}
-	if stage.copying && !p.failed && p.r.Verified() {
-		b.c.e.Mark("repair.verified")
+	if stage.copying && !p.failed && p.replica.Verified() {
+		b.c.engine.Mark("repair.verified")
 		delete(b.disk.repairs, p.n)
 		return
 	}
 	granted, rival := false, int32(0)
-	b.amend(p, func(s zklayout.PartitionState) (zklayout.PartitionState, bool) {
+	b.updateState(p, func(s zklayout.PartitionState) (zklayout.PartitionState, bool) {
 		switch stage := b.disk.repairs[p.n]; {
 		case stage == repairStage{}:
 			return replicastate.EndRepair(s, b.id)
@@ -62,7 +62,7 @@ func (b *broker) repair(p *partition) {
 		next, changed := replicastate.ListDamaged(s, b.id)
 		if !changed && b.disk.repairs[p.n].damaged {
 			next, granted = replicastate.BeginRepair(s, b.id, b.repairers(p.n))
-			rival = b.rival(p.n, s)
+			rival = b.otherRepairingBroker(p.n, s)
 			if granted && (s.Leader == zklayout.NoLeader || s.Leader == b.id) {
 				b.c.check.failf("R19: partition %d: broker %d begins a repair without another leader: %+v", p.n, b.id, s)
 			}
@@ -84,24 +84,25 @@ func (b *broker) repairers(n int32) func(int32) bool {
 	}
 }
 
-// rival returns another broker that has been copying the partition undisturbed, as this one knows; 0 if there is none.
-func (b *broker) rival(n int32, s zklayout.PartitionState) int32 {
+// otherRepairingBroker returns another broker that has been copying the partition undisturbed, as this one knows; 0 if
+// there is none.
+func (b *broker) otherRepairingBroker(n int32, s zklayout.PartitionState) int32 {
 	for _, o := range b.c.brokers {
 		stage := o.disk.repairs[n]
 		if o != b && stage.copying && o.registered && o.incarnation == stage.since && b.repairers(n)(o.id) && !slices.Contains(s.ISR, o.id) {
-			b.c.e.Mark("repair.waits")
+			b.c.engine.Mark("repair.waits")
 			return o.id
 		}
 	}
 	return 0
 }
 
-// amend changes a partition's state by a conditional write, and calls done if the state is then as fn wants it.
-func (b *broker) amend(p *partition, fn func(zklayout.PartitionState) (zklayout.PartitionState, bool), done func()) {
-	p.amending = true
-	b.synced(zklayout.StatePath(topicName, p.n), func(node nodeView, ok bool) {
+// updateState changes a partition's state by a conditional write, and calls done if the state is then as fn wants it.
+func (b *broker) updateState(p *partition, fn func(zklayout.PartitionState) (zklayout.PartitionState, bool), done func()) {
+	p.updatingState = true
+	b.readSynced(zklayout.StatePath(topicName, p.n), func(node nodeView, ok bool) {
 		s, err := zklayout.DecodeState(node.data)
-		p.amending = false
+		p.updatingState = false
 		if !ok || err != nil || b.parts[p.n] != p {
 			return
 		}
@@ -110,9 +111,9 @@ func (b *broker) amend(p *partition, fn func(zklayout.PartitionState) (zklayout.
 			done()
 			return
 		}
-		p.amending = true
+		p.updatingState = true
 		b.multi(replicastate.StateOps(topicName, b.topicID, p.n, next, node.version, nil), func(o zklayout.Outcome) {
-			p.amending = false
+			p.updatingState = false
 			if o == zklayout.Committed && b.parts[p.n] == p {
 				done()
 			}
@@ -124,18 +125,18 @@ func (b *broker) amend(p *partition, fn func(zklayout.PartitionState) (zklayout.
 // all committed records.
 func (b *broker) setAside(p *partition, rival int32) {
 	k, t := b.c.check, b.c.check.truth[p.n]
-	b.c.e.Mark("repair.set.aside")
-	b.c.e.Tracef("broker %d partition %d sets its log aside at %d", b.id, p.n, p.log.end())
+	b.c.engine.Mark("repair.set.aside")
+	b.c.engine.Tracef("broker %d partition %d sets its log aside at %d", b.id, p.n, p.log.end())
 	if rival != 0 {
 		k.failf("R19: partition %d: broker %d begins a repair while broker %d is being repaired", p.n, b.id, rival)
 	}
-	b.disk.hw[p.n] = p.r.Checkpoint()
+	b.disk.hw[p.n] = p.replica.Checkpoint()
 	p.failed = true // what is under way must not touch the log
-	p.r.Fail()
+	p.replica.Fail()
 	delete(b.parts, p.n)
 	b.disk.logs[p.n], b.disk.repairs[p.n] = &modelLog{}, repairStage{copying: true, since: b.incarnation}
-	t.observed[b.id], t.verified[b.id], t.deleted[b.id], t.everShort = 0, 0, t.state.LeaderEpoch+1, true
-	b.host(b.image[zklayout.TopicPath(topicName)])
+	t.lastWatermark[b.id], t.verifiedEnd[b.id], t.deletedBeforeEpoch[b.id], t.everLostTail = 0, 0, t.state.LeaderEpoch+1, true
+	b.openReplicas(b.image[zklayout.TopicPath(topicName)])
 	k.strongISR(p.n)
 }
 

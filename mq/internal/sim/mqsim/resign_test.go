@@ -14,6 +14,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/replication/replicastate"
 )
 
+// This file simulates brokers that run but cannot serve, because a disk hangs or is full, or a route is broken. A drill
+// is a scripted scenario: it gives a healthy cluster one such fault, and checks what the other brokers do.
+
 // The model's times, in ticks: until a broker notices a fault, until all have acted on it, and between two fetches.
 const (
 	noticeTicks    = 10
@@ -21,19 +24,19 @@ const (
 	fetchTicks     = 10
 )
 
-// watchdog is the part of a broker's shell that finds out whether it can serve.
+// watchdog is the part of a simulated broker that finds out whether it can serve.
 type watchdog struct {
-	ticks       int
-	faulty      int  // ticks of the disk's fault
-	sluggish    bool // the disk is always slow, though it works
-	patience    replicastate.SharedStallDetector
-	sparing     bool
-	damper      replicastate.Damper
-	reported    zklayout.DiskFault
-	silent      map[int32]int // ticks for which each other broker has not responded
-	unconfirmed int           // ticks without a registration and a connection to ZooKeeper
-	diagnosis   zklayout.Diagnosis
-	blocked     []func() // writes that wait for a disk that hangs
+	ticks             int
+	faultTicks        int  // ticks of the disk's fault
+	sluggish          bool // the disk is always slow, though it works
+	sharedStalls      replicastate.SharedStallDetector
+	toleratesStalls   bool
+	damper            replicastate.Damper
+	reported          zklayout.DiskFault
+	silentTicks       map[int32]int // ticks for which each other broker has not responded
+	disconnectedTicks int           // ticks without a registration and a connection to ZooKeeper
+	diagnosis         zklayout.Diagnosis
+	blockedWrites     []func() // writes that wait for a disk that hangs
 
 	resignations int
 }
@@ -55,46 +58,46 @@ func (b *broker) diagnose() {
 
 func (b *broker) fitness(n int32) func(int32) replicastate.Fitness {
 	return func(id int32) replicastate.Fitness {
-		unreported := b.reported == zklayout.DiskStalled && b.diagnosis.Disk(b.id) == "" && !slices.ContainsFunc(b.c.brokers, b.knowsReleased)
-		return replicastate.HealthView{Broker: b.id, Diagnosis: &b.diagnosis, Unreported: unreported, SharedStall: b.sparing}.Fitness(id, b.topicID, n)
+		unreported := b.reported == zklayout.DiskStalled && b.diagnosis.Disk(b.id) == "" && !slices.ContainsFunc(b.c.brokers, b.seesOldRelease)
+		return replicastate.HealthView{Broker: b.id, Diagnosis: &b.diagnosis, Unreported: unreported, SharedStall: b.toleratesStalls}.Fitness(id, b.topicID, n)
 	}
 }
 
-// knowsReleased reports whether a broker of a release without reports is live, as far as b knows.
-func (b *broker) knowsReleased(o *broker) bool {
+// seesOldRelease reports whether a broker of a release without reports is live, as far as b knows.
+func (b *broker) seesOldRelease(o *broker) bool {
 	_, live := b.image[zklayout.BrokerPath(o.id)]
-	return live && o.released
+	return live && o.oldRelease
 }
 
-// check is a tick of the watchdog.
-func (b *broker) check() {
-	if b.released {
+// tickWatchdog is a tick of the watchdog.
+func (b *broker) tickWatchdog() {
+	if b.oldRelease {
 		return
 	}
 	b.ticks++
-	b.faulty++
+	b.faultTicks++
 	if b.diskFault == "" {
-		b.faulty = 0
+		b.faultTicks = 0
 	}
-	switch sick := b.damper.Observe(b.ticks, b.faulty > noticeTicks || b.diskFault == zklayout.DiskFull); {
+	switch sick := b.damper.Observe(b.ticks, b.faultTicks > noticeTicks || b.diskFault == zklayout.DiskFull); {
 	case !sick:
 		b.reported = ""
 	case b.reported == "":
 		b.reported = b.diskFault
 		b.resignations++
 	}
-	slow := b.sluggish || (b.diskFault == zklayout.DiskStalled && b.faulty > noticeTicks/2)
+	slow := b.sluggish || (b.diskFault == zklayout.DiskStalled && b.faultTicks > noticeTicks/2)
 	others := slices.ContainsFunc(b.c.brokers, func(o *broker) bool { return o != b && b.diagnosis.Disk(o.id) == zklayout.DiskStalled })
-	b.sparing = b.patience.Tick(slow, b.reported == zklayout.DiskStalled, others)
-	b.ctl.TolerateStalls(b.sparing)
+	b.toleratesStalls = b.sharedStalls.Tick(slow, b.reported == zklayout.DiskStalled, others)
+	b.ctl.TolerateStalls(b.toleratesStalls)
 	b.ctl.Report(zklayout.Report{Incarnation: b.incarnation, Disk: b.reported, Unreached: b.unreached(), Acknowledged: b.diagnosis.Accusers(b.id)})
-	b.unconfirmed++
+	b.disconnectedTicks++
 	if b.conn != nil && b.registered {
-		b.unconfirmed = 0
+		b.disconnectedTicks = 0
 	}
-	for _, n := range b.c.nums {
+	for _, n := range b.c.partitionIDs {
 		if p := b.parts[n]; p != nil {
-			b.visit(p)
+			b.updateSuspension(p)
 		}
 	}
 }
@@ -102,12 +105,12 @@ func (b *broker) check() {
 func (b *broker) unreached() (all []zklayout.Registration) {
 	for _, o := range b.c.brokers {
 		n, live := b.image[zklayout.BrokerPath(o.id)]
-		cut := b.c.gates[route{b.id, o.id}].probes || b.c.net.IsCut(b.node(), o.node()) || b.c.net.IsCut(o.node(), b.node())
-		b.silent[o.id]++
+		cut := b.c.routeFaults[route{b.id, o.id}].blocksProbes || b.c.net.IsCut(b.node(), o.node()) || b.c.net.IsCut(o.node(), b.node())
+		b.silentTicks[o.id]++
 		if !live || o == b || (o.up && !cut) {
-			b.silent[o.id] = 0
+			b.silentTicks[o.id] = 0
 		}
-		if b.silent[o.id] > noticeTicks {
+		if b.silentTicks[o.id] > noticeTicks {
 			reg, _ := zklayout.DecodeBroker(n.data)
 			all = append(all, zklayout.Registration{Broker: o.id, Incarnation: reg.Incarnation})
 		}
@@ -115,40 +118,40 @@ func (b *broker) unreached() (all []zklayout.Registration) {
 	return all
 }
 
-func (b *broker) visit(p *partition) {
+func (b *broker) updateSuspension(p *partition) {
 	stalled := b.reported == zklayout.DiskStalled
-	if time.Duration(b.unconfirmed)*100*time.Millisecond > b.c.sessionTimeout {
-		p.r.Lapse(b.unconfirmed, stalled)
+	if time.Duration(b.disconnectedTicks)*100*time.Millisecond > b.c.sessionTimeout {
+		p.replica.Lapse(b.disconnectedTicks, stalled)
 	} else {
-		p.r.Renew()
+		p.replica.Renew()
 	}
 	if n, ok := b.image[zklayout.StatePath(topicName, p.n)]; ok && stalled {
 		s, _ := zklayout.DecodeState(n.data)
-		p.r.Foresee(s, n.version)
+		p.replica.Foresee(s, n.version)
 	}
-	if p.r.Suspended() {
-		b.c.e.Mark(fmt.Sprintf("suspended.stalled=%v", stalled))
+	if p.replica.Suspended() {
+		b.c.engine.Mark(fmt.Sprintf("suspended.stalled=%v", stalled))
 	}
 }
 
 // Routes that nothing passes: packets are dropped, or a firewall rejects them.
-var severed, rejected = gate{controller.DialFailed, true, true}, gate{controller.DialRefused, true, true}
+var severed, rejected = routeFault{controller.DialFailed, true, true}, routeFault{controller.DialRefused, true, true}
 
 // cutPort cuts the routes to a broker's port, those from it to the others' ports, or both.
 func (c *cluster) cutPort(b *broker, in, out bool) {
 	for _, o := range c.brokers {
 		if o != b && in {
-			c.gates[route{o.id, b.id}] = severed
+			c.routeFaults[route{o.id, b.id}] = severed
 		}
 		if o != b && out {
-			c.gates[route{b.id, o.id}] = severed
+			c.routeFaults[route{b.id, o.id}] = severed
 		}
 	}
 }
 
 func (b *broker) healDisk() {
-	blocked := b.blocked
-	b.diskFault, b.blocked = "", nil
+	blocked := b.blockedWrites
+	b.diskFault, b.blockedWrites = "", nil
 	for _, write := range blocked {
 		write()
 	}
@@ -160,7 +163,7 @@ func (c *cluster) sicknessFaults() []sim.Fault {
 			b := c.pick(r, func(b *broker) bool { return b.diskFault == "" })
 			if b != nil {
 				b.diskFault = fault
-				c.e.After(sim.Exp(r, 3*time.Second), b.healDisk)
+				c.engine.After(sim.Exp(r, 3*time.Second), b.healDisk)
 			}
 			return b != nil
 		}}
@@ -171,7 +174,7 @@ func (c *cluster) sicknessFaults() []sim.Fault {
 		{Name: "port.cut", Mean: 8 * time.Second, Do: func(r *rand.Rand) bool {
 			in := sim.Chance(r, 0.7)
 			c.cutPort(c.brokers[r.IntN(len(c.brokers))], in, !in || sim.Chance(r, 0.5))
-			c.e.After(sim.Exp(r, 3*time.Second), func() { clear(c.gates) })
+			c.engine.After(sim.Exp(r, 3*time.Second), func() { clear(c.routeFaults) })
 			return true
 		}},
 	}
@@ -179,7 +182,7 @@ func (c *cluster) sicknessFaults() []sim.Fault {
 
 // shrinking checks an ISR that a leader is about to shrink: a sick one must not drop those that could take over.
 func (k *checker) shrinking(b *broker, p *partition) {
-	s, _ := p.r.State()
+	s, _ := p.replica.State()
 	fitness := b.fitness(p.n)
 	if !fitness(b.id).Leads && slices.ContainsFunc(s.ISR, func(m int32) bool { return fitness(m).Leads && !slices.Contains(s.Untrusted, m) }) {
 		k.failf("R18: partition %d: sick broker %d shrinks the ISR %v before it has handed over", p.n, b.id, s.ISR)
@@ -192,7 +195,7 @@ func (k *checker) reporting(b *broker, ops []zklayout.Op) {
 		return
 	}
 	for _, o := range k.c.brokers {
-		if b.knowsReleased(o) {
+		if b.seesOldRelease(o) {
 			k.failf("broker %d reports beside broker %d, whose release knows no reports", b.id, o.id)
 		}
 	}
@@ -217,7 +220,7 @@ func TestSharedStall(t *testing.T) {
 	sim.Batch{Package: "./mq/internal/sim/mqsim", Name: "TestSharedStall", Seeds: "1-8", Run: func(e *sim.Engine) error {
 		c, r := startCalm(e), e.Rand("sickness drill")
 		err := c.runFor(5 * time.Second)
-		if c.brokers[0].released { // nobody reports
+		if c.brokers[0].oldRelease { // nobody reports
 			return err
 		}
 		for _, drill := range []func(*rand.Rand) error{c.drillSharedStall, c.drillSlowRelievers} {
@@ -233,8 +236,8 @@ func TestSharedStall(t *testing.T) {
 
 // startCalm returns a cluster that gets a topic and clients, and no random faults.
 func startCalm(e *sim.Engine) *cluster {
-	c := draw(e)
-	c.calm()
+	c := drawCluster(e)
+	c.endFaults()
 	e.After(time.Second, c.create)
 	for _, k := range c.clients {
 		e.After(2*time.Second, k.run)
@@ -242,7 +245,7 @@ func startCalm(e *sim.Engine) *cluster {
 	return c
 }
 
-// drillSickness gives a healed cluster one fault of R18, and checks that service goes on.
+// drillSickness gives a healed cluster one sick disk or broken route, and checks that service goes on.
 func (c *cluster) drillSickness(r *rand.Rand) error {
 	for _, b := range c.brokers {
 		b.damper = replicastate.Damper{}
@@ -251,7 +254,7 @@ func (c *cluster) drillSickness(r *rand.Rand) error {
 		c.drillSickBroker, c.drillSickBroker, c.drillSickBroker, c.drillSickBroker, c.drillLateController,
 		c.drillAllFull, c.drillIdle, c.drillFlapping, c.drillNoEnsemble, c.drillCutOff,
 	}
-	if c.brokers[0].released {
+	if c.brokers[0].oldRelease {
 		drills = []func(*rand.Rand) error{c.drillFlapping} // which must cause no report
 	}
 	if err := drills[r.IntN(len(drills))](r); err != nil {
@@ -268,7 +271,7 @@ func (c *cluster) drillSickness(r *rand.Rand) error {
 }
 
 func (c *cluster) endSickness() {
-	clear(c.gates)
+	clear(c.routeFaults)
 	for _, b := range c.brokers {
 		b.healDisk()
 	}
@@ -277,7 +280,7 @@ func (c *cluster) endSickness() {
 func (c *cluster) setLagTicks(ticks int) {
 	c.lagTicks = ticks
 	for _, b := range c.brokers {
-		b.host(b.image[zklayout.TopicPath(topicName)])
+		b.openReplicas(b.image[zklayout.TopicPath(topicName)])
 	}
 }
 
@@ -290,8 +293,8 @@ func (c *cluster) replicaOf(r *rand.Rand) *broker {
 	return c.broker(s.ISR[r.IntN(len(s.ISR))])
 }
 
-// commits runs for a second, and fails unless every partition commits records meanwhile.
-func (c *cluster) commits() error {
+// checkCommits runs for a second, and fails unless every partition commits records meanwhile.
+func (c *cluster) checkCommits() error {
 	var before []int
 	for _, t := range c.check.truth {
 		before = append(before, len(t.committed))
@@ -307,8 +310,8 @@ func (c *cluster) commits() error {
 	return nil
 }
 
-// rests fails if anything is written to ZooKeeper within two seconds, though the balancer runs.
-func (c *cluster) rests() error {
+// checkNoWrites fails if anything is written to ZooKeeper within two seconds, though the balancer runs.
+func (c *cluster) checkNoWrites() error {
 	zxid := c.zk.store.zxid()
 	c.rebalance(nil)
 	if err := c.runFor(2 * time.Second); err != nil {
@@ -341,17 +344,17 @@ func (c *cluster) drillSickBroker(r *rand.Rand) error {
 	}
 	for n, t := range c.check.truth {
 		p := b.parts[int32(n)]
-		if t.state.Leader == b.id || (p != nil && p.r.CheckReader(-1) == kerr.None) || (kind != 2 && slices.Contains(t.state.ISR, b.id)) {
+		if t.state.Leader == b.id || (p != nil && p.replica.CheckReader(-1) == kerr.None) || (kind != 2 && slices.Contains(t.state.ISR, b.id)) {
 			return fmt.Errorf("sick broker %d keeps its place in partition %d: %+v", b.id, n, t.state)
 		}
 	}
 	if c.controller() == nil || c.controller() == b {
 		return fmt.Errorf("no healthy broker has replaced the controller")
 	}
-	if err := c.commits(); err != nil {
+	if err := c.checkCommits(); err != nil {
 		return err
 	}
-	return c.rests()
+	return c.checkNoWrites()
 }
 
 // drillLateController has a leader wait for the controller, while the followers that do not reach it lag.
@@ -379,7 +382,7 @@ func (c *cluster) drillAllFull(*rand.Rand) error {
 			}
 		}
 	}
-	return c.rests()
+	return c.checkNoWrites()
 }
 
 // drillSharedStall stalls all disks, and ends the stall for one broker after the other. Nothing may move.
@@ -399,7 +402,7 @@ func (c *cluster) drillSharedStall(r *rand.Rand) error {
 		b.diskFault = zklayout.DiskStalled
 	}
 	for i, n := range r.Perm(len(c.brokers)) {
-		c.e.After(5*time.Second+time.Duration(i)*400*time.Millisecond, c.brokers[n].healDisk)
+		c.engine.After(5*time.Second+time.Duration(i)*400*time.Millisecond, c.brokers[n].healDisk)
 	}
 	if err := c.runFor(12 * time.Second); err != nil {
 		return err
@@ -412,7 +415,7 @@ func (c *cluster) drillSharedStall(r *rand.Rand) error {
 	if c.controller() != controller {
 		return fmt.Errorf("a shared stall has replaced the controller")
 	}
-	return c.commits()
+	return c.checkCommits()
 }
 
 // drillSlowRelievers hangs one disk while all others are always slow. Their brokers take over, a little later.
@@ -431,7 +434,7 @@ func (c *cluster) drillSlowRelievers(r *rand.Rand) error {
 	if c.controller() == b {
 		return fmt.Errorf("no slow broker has replaced the controller, whose disk hangs")
 	}
-	return c.commits()
+	return c.checkCommits()
 }
 
 // drillIdle fills a disk while nobody writes. Its broker has caught up, and must stay out of the ISRs all the same.
@@ -440,7 +443,7 @@ func (c *cluster) drillIdle(r *rand.Rand) error {
 		k.stop = true
 		defer func() { k.stop = false; k.run() }()
 	}
-	c.rebalance(nil) // so that the balancer has nothing left to do in rests
+	c.rebalance(nil) // so that the balancer has nothing left to do in checkNoWrites
 	if err := c.runFor(time.Second); err != nil {
 		return err
 	}
@@ -448,7 +451,7 @@ func (c *cluster) drillIdle(r *rand.Rand) error {
 	if err := c.runFor(time.Second); err != nil {
 		return err
 	}
-	return c.rests()
+	return c.checkNoWrites()
 }
 
 // drillFlapping has a disk recover for a second whenever it has been full for a moment.
@@ -471,14 +474,14 @@ func (c *cluster) drillFlapping(r *rand.Rand) error {
 func (c *cluster) drillNoEnsemble(*rand.Rand) error {
 	away := c.sessionTimeout + 2*time.Second
 	for _, b := range c.brokers {
-		b.conn.session.timeout, b.cutUntil = time.Minute, c.e.Now()+away+time.Second
+		b.conn.session.timeout, b.zkUnreachableUntil = time.Minute, c.engine.Now()+away+time.Second
 		b.conn.sever()
 		defer func() { c.zk.sessions[b.session].timeout = c.sessionTimeout }()
 	}
 	if err := c.runFor(away); err != nil {
 		return err
 	}
-	if err := c.commits(); err != nil {
+	if err := c.checkCommits(); err != nil {
 		return err
 	}
 	return c.runFor(time.Second)
@@ -487,13 +490,13 @@ func (c *cluster) drillNoEnsemble(*rand.Rand) error {
 // drillCutOff takes ZooKeeper from one broker. Once the others have taken over, it must send clients elsewhere.
 func (c *cluster) drillCutOff(r *rand.Rand) error {
 	b, away := c.replicaOf(r), c.sessionTimeout+2*time.Second
-	b.conn.session.timeout, b.cutUntil = c.sessionTimeout, c.e.Now()+away+100*time.Millisecond
+	b.conn.session.timeout, b.zkUnreachableUntil = c.sessionTimeout, c.engine.Now()+away+100*time.Millisecond
 	b.conn.sever()
 	if err := c.runFor(away); err != nil {
 		return err
 	}
-	for _, n := range c.nums {
-		if p := b.parts[n]; p != nil && (p.r.CheckReader(-1) == kerr.None || p.r.FollowsInSync() || len(p.waiting) > 0) {
+	for _, n := range c.partitionIDs {
+		if p := b.parts[n]; p != nil && (p.replica.CheckReader(-1) == kerr.None || p.replica.FollowsInSync() || len(p.waiting) > 0) {
 			return fmt.Errorf("broker %d is cut off, and still holds clients of partition %d", b.id, n)
 		}
 	}

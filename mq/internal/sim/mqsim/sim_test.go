@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	chaos = 60 * time.Second
-	heal  = 20 * time.Second
+	faultPhase = 60 * time.Second
+	healPhase  = 20 * time.Second
 )
 
 // TestSim runs seeds: brokers under faults for a minute, then healed; see package sim for the flag -seeds.
@@ -43,10 +43,10 @@ func TestSim(t *testing.T) {
 
 // run is one seed.
 func run(e *sim.Engine) error {
-	c := draw(e)
+	c := drawCluster(e)
 	c.clocks = clocksim.New(e, len(c.brokers), c.net, c.check.failf)
 	for _, b := range c.brokers {
-		e.After(sim.Exp(c.r, 200*time.Millisecond), b.start)
+		e.After(sim.Exp(c.rng, 200*time.Millisecond), b.start)
 	}
 	e.After(300*time.Millisecond, c.create)
 	for _, k := range c.clients {
@@ -58,24 +58,24 @@ func run(e *sim.Engine) error {
 		c.backUpLater(r)
 		faults = append(faults, c.damageFaults()...)
 	} else if sim.Chance(r, 0.5) {
-		c.rotLater(r)
+		c.scheduleCorruption(r)
 	}
 	if sim.Chance(e.Rand("sickness"), 0.5) {
 		faults = append(faults, c.sicknessFaults()...)
 	}
-	nem := sim.NewNemesis(e, chaos, 30, faults)
-	if err := e.RunUntil(chaos, c.check.error); err != nil {
+	nem := sim.NewNemesis(e, faultPhase, 30, faults)
+	if err := e.RunUntil(faultPhase, c.check.error); err != nil {
 		return err
 	}
 	nem.Stop()
-	c.calm()
-	if err := e.RunUntil(chaos+heal, c.check.error); err != nil {
+	c.endFaults()
+	if err := e.RunUntil(faultPhase+healPhase, c.check.error); err != nil {
 		return err
 	}
 	if err := c.drillSickness(e.Rand("sickness drill")); err != nil {
 		return err
 	}
-	if err := c.drill(e.Rand("drill")); err != nil {
+	if err := c.drillFailover(e.Rand("drill")); err != nil {
 		return err
 	}
 	for _, k := range c.clients {
@@ -101,46 +101,46 @@ func run(e *sim.Engine) error {
 	return c.check.final()
 }
 
-// calm ends all faults and starts every broker.
-func (c *cluster) calm() {
+// endFaults ends all faults and starts every broker.
+func (c *cluster) endFaults() {
 	c.net.Calm()
 	c.endSickness()
-	c.zk.snap = 0
+	c.zk.breakRate = 0
 	c.zk.lag, c.slowWrites = min(c.zk.lag, 5*time.Millisecond), 0
 	for _, b := range c.brokers {
-		b.cutUntil = 0
-		if b.up && slices.ContainsFunc(c.nums, func(n int32) bool { return b.parts[n] != nil && b.parts[n].failed }) {
+		b.zkUnreachableUntil = 0
+		if b.up && slices.ContainsFunc(c.partitionIDs, func(n int32) bool { return b.parts[n] != nil && b.parts[n].failed }) {
 			b.crash(false)
 		}
 		if !b.up {
-			c.e.After(sim.Exp(c.r, 300*time.Millisecond), func() {
+			c.engine.After(sim.Exp(c.rng, 300*time.Millisecond), func() {
 				if !b.up {
 					b.start()
 				}
 			})
 		}
 	}
-	c.e.After(8*time.Second, c.human)
+	c.engine.After(8*time.Second, c.electUnclean)
 }
 
-// human is an operator who finds partitions offline because every replica that could lead is suspect.
-func (c *cluster) human() {
-	for _, n := range c.nums {
+// electUnclean plays an operator, who requests an unclean election for each partition that has no trusted leader.
+func (c *cluster) electUnclean() {
+	for _, n := range c.partitionIDs {
 		s, ok := c.state(n)
 		if b := c.controller(); ok && (s.Leader < 0 || s.Pending == zklayout.PendingRecords) && b != nil {
-			c.e.Mark("human.unclean.election")
-			c.check.truth[n].human = true
+			c.engine.Mark("human.unclean.election")
+			c.check.truth[n].uncleanRequested = true
 			b.ctl.ElectLeader(c.token(), topicName, n, controller.Unclean)
 			b.drain()
 		}
 	}
 }
 
-func up(b *broker) bool { return b.up }
+func isUp(b *broker) bool { return b.up }
 
-// later starts a broker again after a while.
-func (c *cluster) later(b *broker, r *rand.Rand, mean time.Duration) {
-	c.e.After(sim.Exp(r, mean), func() {
+// restartLater starts a broker again after a while.
+func (c *cluster) restartLater(b *broker, r *rand.Rand, mean time.Duration) {
+	c.engine.After(sim.Exp(r, mean), func() {
 		if !b.up {
 			b.start()
 		}
@@ -150,9 +150,9 @@ func (c *cluster) later(b *broker, r *rand.Rand, mean time.Duration) {
 // mayWipe reports whether the fault model allows to lose a broker's disk: each partition has another member of its ISR
 // that holds all.
 func (c *cluster) mayWipe(b *broker) bool {
-	for _, n := range c.nums {
+	for _, n := range c.partitionIDs {
 		t := c.check.truth[n]
-		if t.known && !slices.ContainsFunc(t.state.ISR, func(m int32) bool { return m != b.id && !t.tainted[m] && !t.damaged[m] && !t.removed(m) }) {
+		if t.hasState && !slices.ContainsFunc(t.state.ISR, func(m int32) bool { return m != b.id && !t.lostData[m] && !t.damaged[m] && !t.removed(m) }) {
 			return false
 		}
 	}
@@ -162,14 +162,14 @@ func (c *cluster) mayWipe(b *broker) bool {
 func (c *cluster) faults() []sim.Fault {
 	down := func(name string, mean, away time.Duration, how func(b *broker) bool) sim.Fault {
 		return sim.Fault{Name: name, Mean: mean, Do: func(r *rand.Rand) bool {
-			b := c.pick(r, up)
+			b := c.pick(r, isUp)
 			if b == nil || !how(b) {
 				return false
 			}
 			if away == 0 {
 				b.start()
 			} else {
-				c.later(b, r, away)
+				c.restartLater(b, r, away)
 			}
 			return true
 		}}
@@ -191,13 +191,13 @@ func (c *cluster) faults() []sim.Fault {
 		down("wipe", 9*time.Second, 2*time.Second, wipe),
 		down("wipe.bounce", 9*time.Second, 0, wipe),
 		down("stop", 9*time.Second, time.Second, c.stop),
-		c.gateFault("port.refuses", controller.DialRefused),
-		c.gateFault("port.silent", controller.DialFailed),
+		c.portFault("port.refuses", controller.DialRefused),
+		c.portFault("port.silent", controller.DialFailed),
 		{Name: "disk.fail", Mean: 12 * time.Second, Do: c.failDisk},
-		{Name: "storm", Mean: 20 * time.Second, Do: c.storm},
-		{Name: "zk.disconnect", Mean: 2 * time.Second, Do: func(r *rand.Rand) bool { return c.unplug(r, 0) }},
-		{Name: "zk.partition", Mean: 6 * time.Second, Do: func(r *rand.Rand) bool { return c.unplug(r, 1500*time.Millisecond) }},
-		{Name: "net.partition", Mean: 6 * time.Second, Do: c.cut},
+		{Name: "storm", Mean: 20 * time.Second, Do: c.powerOffAll},
+		{Name: "zk.disconnect", Mean: 2 * time.Second, Do: func(r *rand.Rand) bool { return c.disconnectZookeeper(r, 0) }},
+		{Name: "zk.partition", Mean: 6 * time.Second, Do: func(r *rand.Rand) bool { return c.disconnectZookeeper(r, 1500*time.Millisecond) }},
+		{Name: "net.partition", Mean: 6 * time.Second, Do: c.partitionNetwork},
 		{Name: "pause", Mean: 6 * time.Second, Do: c.pause},
 		{Name: "rebalance", Mean: 5 * time.Second, Do: c.rebalance, Always: true},
 		{Name: "depose", Mean: 8 * time.Second, Do: func(*rand.Rand) bool {
@@ -214,14 +214,14 @@ func (c *cluster) stop(b *broker) bool {
 		ctl.ctl.ShutDown(c.token(), b.id, b.incarnation)
 		ctl.drain()
 		for _, p := range b.parts {
-			p.r.Retire()
+			p.replica.Retire()
 		}
 	}
-	life := b.life
-	c.e.After(300*time.Millisecond, func() {
-		if b.life == life {
+	life := b.generation
+	c.engine.After(300*time.Millisecond, func() {
+		if b.generation == life {
 			b.stop()
-			c.later(b, c.r, time.Second)
+			c.restartLater(b, c.rng, time.Second)
 		}
 	})
 	return true
@@ -233,18 +233,18 @@ func (c *cluster) failDisk(r *rand.Rand) bool {
 	if b == nil {
 		return false
 	}
-	for _, n := range c.nums {
-		if p := b.parts[n]; p != nil && p.r.Role().Kind != replicastate.Failed {
-			c.e.Mark("failed." + p.r.Role().Kind.String())
+	for _, n := range c.partitionIDs {
+		if p := b.parts[n]; p != nil && p.replica.Role().Kind != replicastate.Failed {
+			c.engine.Mark("failed." + p.replica.Role().Kind.String())
 			p.failed = true
-			p.r.Fail()
+			p.replica.Fail()
 			b.drain()
 			break
 		}
 	}
-	life := b.life
-	c.e.After(sim.Exp(r, 3*time.Second), func() {
-		if b.life == life {
+	life := b.generation
+	c.engine.After(sim.Exp(r, 3*time.Second), func() {
+		if b.generation == life {
 			b.crash(false)
 			b.start()
 		}
@@ -252,43 +252,43 @@ func (c *cluster) failDisk(r *rand.Rand) bool {
 	return true
 }
 
-// storm takes the power from every broker.
-func (c *cluster) storm(r *rand.Rand) bool {
+// powerOffAll takes the power from every broker.
+func (c *cluster) powerOffAll(r *rand.Rand) bool {
 	for _, b := range c.brokers {
 		if b.up {
 			b.crash(true)
-			c.later(b, r, time.Second)
+			c.restartLater(b, r, time.Second)
 		}
 	}
 	return true
 }
 
-func (c *cluster) unplug(r *rand.Rand, mean time.Duration) bool {
+func (c *cluster) disconnectZookeeper(r *rand.Rand, mean time.Duration) bool {
 	b := c.pick(r, func(b *broker) bool { return b.up && b.conn != nil })
 	if b == nil {
 		return false
 	}
-	b.cutUntil = c.e.Now() + sim.Exp(r, mean)
+	b.zkUnreachableUntil = c.engine.Now() + sim.Exp(r, mean)
 	b.conn.sever()
 	return true
 }
 
-func (c *cluster) cut(r *rand.Rand) bool {
+func (c *cluster) partitionNetwork(r *rand.Rand) bool {
 	if a, b := r.IntN(len(c.brokers)), r.IntN(len(c.brokers)); a == b || sim.Chance(r, 0.3) {
 		c.net.Isolate(a)
 	} else {
 		c.net.CutOneWay(a, b)
 	}
-	c.e.After(sim.Exp(r, 1500*time.Millisecond), c.net.Heal)
+	c.engine.After(sim.Exp(r, 1500*time.Millisecond), c.net.Heal)
 	return true
 }
 
 func (c *cluster) pause(r *rand.Rand) bool {
-	b := c.pick(r, up)
+	b := c.pick(r, isUp)
 	if b == nil {
 		return false
 	}
-	c.net.Pause(b.node(), c.e.Now()+sim.Exp(r, time.Second))
+	c.net.Pause(b.node(), c.engine.Now()+sim.Exp(r, time.Second))
 	return true
 }
 
@@ -304,7 +304,7 @@ func (c *cluster) rebalance(*rand.Rand) bool {
 
 // retain moves a leader's log start up, at most to its high watermark.
 func (c *cluster) retain(r *rand.Rand) bool {
-	for _, n := range c.nums {
+	for _, n := range c.partitionIDs {
 		s, ok := c.state(n)
 		if !ok || s.Leader < 0 {
 			continue
@@ -313,7 +313,7 @@ func (c *cluster) retain(r *rand.Rand) bool {
 		if p == nil || !c.broker(s.Leader).up {
 			continue
 		}
-		if hw, known := p.r.HighWatermark(); known && hw > p.log.start && p.log.synced >= hw {
+		if hw, known := p.replica.HighWatermark(); known && hw > p.log.start && p.log.synced >= hw {
 			c.broker(s.Leader).trim(p, p.log.start+1+r.Int64N(hw-p.log.start))
 			return true
 		}

@@ -124,7 +124,7 @@ func (s *store) expire(session int64) {
 	}
 }
 
-// node shows a znode as the cores take it.
+// node returns the znode as a broker reads it.
 func (n *znode) node(path string) nodeView {
 	return nodeView{path: path, data: n.data, version: n.version, mzxid: n.mzxid, owner: n.owner}
 }
@@ -164,19 +164,19 @@ type zkSession struct {
 // server applies, and a connection that breaks loses responses and events in flight, while a request in flight may
 // still take effect.
 type ensemble struct {
-	e        *sim.Engine
-	r        *rand.Rand
-	store    *store
-	servers  []*zkServer
-	sessions map[int64]*zkSession
-	lag      time.Duration // mean delay of a server
-	net      time.Duration // mean delay of a message
-	snap     float64       // probability that a connection breaks while a write is in flight
-	onCommit func(t txn)
+	engine    *sim.Engine
+	rng       *rand.Rand
+	store     *store
+	servers   []*zkServer
+	sessions  map[int64]*zkSession
+	lag       time.Duration // mean delay of a server
+	net       time.Duration // mean delay of a message
+	breakRate float64       // probability that a connection breaks while a write is in flight
+	onCommit  func(t txn)
 }
 
 func newEnsemble(e *sim.Engine, lag, net time.Duration) *ensemble {
-	z := &ensemble{e: e, r: e.Rand("zk"), store: newStore(), sessions: map[int64]*zkSession{}, lag: lag, net: net}
+	z := &ensemble{engine: e, rng: e.Rand("zk"), store: newStore(), sessions: map[int64]*zkSession{}, lag: lag, net: net}
 	for range 3 {
 		z.servers = append(z.servers, &zkServer{nodes: maps.Clone(z.store.nodes), applied: z.store.zxid(), told: z.store.zxid()})
 	}
@@ -196,8 +196,8 @@ func (z *ensemble) follow() {
 	for zxid := z.servers[0].told + 1; zxid <= z.store.zxid(); zxid++ {
 		t := z.store.log[zxid-1]
 		for _, s := range z.servers {
-			s.last = max(s.last, z.e.Now()+sim.Exp(z.r, z.lag))
-			z.e.At(s.last, func() { s.apply(t) })
+			s.last = max(s.last, z.engine.Now()+sim.Exp(z.rng, z.lag))
+			z.engine.At(s.last, func() { s.apply(t) })
 		}
 		z.servers[0].told = t.zxid
 		if z.onCommit != nil {
@@ -267,7 +267,7 @@ func (z *ensemble) connect(id int64, timeout time.Duration, seen int64) *zkConn 
 		return nil
 	}
 	s.lost = -1
-	server := z.servers[z.r.IntN(len(z.servers))]
+	server := z.servers[z.rng.IntN(len(z.servers))]
 	if server.applied < seen {
 		server = slices.MaxFunc(z.servers, func(a, b *zkServer) int { return int(a.applied - b.applied) })
 	}
@@ -285,9 +285,9 @@ func (c *zkConn) sever() {
 	c.broken = true
 	c.server.conns = slices.DeleteFunc(c.server.conns, func(o *zkConn) bool { return o == c })
 	s, z := c.session, c.z
-	s.lost = z.e.Now()
-	z.e.After(s.timeout, func() {
-		if s.lost >= 0 && z.e.Now()-s.lost >= s.timeout && !s.expired {
+	s.lost = z.engine.Now()
+	z.engine.After(s.timeout, func() {
+		if s.lost >= 0 && z.engine.Now()-s.lost >= s.timeout && !s.expired {
 			z.expire(s)
 		}
 	})
@@ -306,7 +306,7 @@ func (c *zkConn) sever() {
 
 func (z *ensemble) expire(s *zkSession) {
 	s.expired = true
-	z.e.Mark("zk.expired")
+	z.engine.Mark("zk.expired")
 	z.store.expire(s.id)
 	z.follow()
 }
@@ -326,23 +326,23 @@ func (c *zkConn) request(write bool, fn func(), fail func()) *zkCall {
 	c.calls = slices.DeleteFunc(c.calls, func(o *zkCall) bool { return o.done })
 	c.calls = append(c.calls, call)
 	if c.broken {
-		c.z.e.After(0, func() { call.done = true; fail() })
+		c.z.engine.After(0, func() { call.done = true; fail() })
 		return call
 	}
-	c.sent = max(c.sent, c.z.e.Now()+sim.Exp(c.z.r, c.z.net))
-	if write && sim.Chance(c.z.r, c.z.snap) {
-		c.z.e.Mark("zk.snap")
-		c.z.e.After(sim.Exp(c.z.r, 2*c.z.net), c.sever)
+	c.sent = max(c.sent, c.z.engine.Now()+sim.Exp(c.z.rng, c.z.net))
+	if write && sim.Chance(c.z.rng, c.z.breakRate) {
+		c.z.engine.Mark("zk.snap")
+		c.z.engine.After(sim.Exp(c.z.rng, 2*c.z.net), c.sever)
 	}
-	c.z.e.At(c.sent, func() {
+	c.z.engine.At(c.sent, func() {
 		if !c.broken {
 			fn()
 			return
 		}
-		if write && sim.Chance(c.z.r, 0.5) {
-			c.z.e.After(sim.Exp(c.z.r, 300*time.Millisecond), func() {
+		if write && sim.Chance(c.z.rng, 0.5) {
+			c.z.engine.After(sim.Exp(c.z.rng, 300*time.Millisecond), func() {
 				if !c.session.expired {
-					c.z.e.Mark("zk.write.late")
+					c.z.engine.Mark("zk.write.late")
 					fn()
 				}
 			})
@@ -353,8 +353,8 @@ func (c *zkConn) request(write bool, fn func(), fail func()) *zkCall {
 
 // answer delivers fn to the client after everything sent to it before.
 func (c *zkConn) answer(fn func()) {
-	c.received = max(c.received, c.z.e.Now()+sim.Exp(c.z.r, c.z.net))
-	c.z.e.At(c.received, func() {
+	c.received = max(c.received, c.z.engine.Now()+sim.Exp(c.z.rng, c.z.net))
+	c.z.engine.At(c.received, func() {
 		if !c.broken {
 			fn()
 		}
@@ -380,7 +380,7 @@ func (c *zkConn) multi(ops []zklayout.Op, done func(zklayout.Outcome)) {
 		}
 		if c.broken {
 			if outcome == zklayout.Committed {
-				c.z.e.Mark("zk.write.unknown.took.effect")
+				c.z.engine.Mark("zk.write.unknown.took.effect")
 			}
 			return
 		}

@@ -12,15 +12,15 @@ import (
 // delayMax bounds how long a message has waited before it reaches the queue's log.
 const delayMax = 1500
 
-// dated returns a new record's timestamp, which may be from a wrong clock, and when it was sent.
-func (q *queue) dated(headers []string) (timestamp, sent int64, _ []string) {
+// drawTimestamp returns a new record's timestamp, which may be from a wrong clock, and when it was sent.
+func (q *queue) drawTimestamp(headers []string) (timestamp, sent int64, _ []string) {
 	now := q.now()
-	switch q.r.IntN(4) {
+	switch q.rng.IntN(4) {
 	case 0:
-		q.e.Mark("skewed")
-		return now + (1-2*q.r.Int64N(2))*(1000+q.r.Int64N(60_000)), now, headers
+		q.engine.Mark("skewed")
+		return now + (1-2*q.rng.Int64N(2))*(1000+q.rng.Int64N(60_000)), now, headers
 	case 1:
-		waited := 1 + q.r.Int64N(delayMax)
+		waited := 1 + q.rng.Int64N(delayMax)
 		return now, now - waited, append(headers, share.HeaderDelayed, fmt.Sprint(waited))
 	default:
 		return now, now, headers
@@ -31,7 +31,7 @@ func (q *queue) dated(headers []string) (timestamp, sent int64, _ []string) {
 func (q *queue) stampLast() {
 	last := &q.log[len(q.log)-1]
 	b, err := share.Stamp(q.now(), &batch.Header{BaseTimestamp: last.Timestamp, Count: 1}, last.Raw)
-	q.want(err == nil, "a record cannot be stamped")
+	q.assert(err == nil, "a record cannot be stamped")
 	if b != nil {
 		h, whole, _, _ := batch.Cut(b.Build(batch.Spec{BaseOffset: last.Offset}))
 		r := batch.NewReader(h, batch.Section(whole))
@@ -40,47 +40,47 @@ func (q *queue) stampLast() {
 	}
 }
 
-// repeats reports whether a copy of an id is a duplicate, and notes it.
-func (q *queue) repeats(id string, sent int64) bool {
-	duplicate := slices.ContainsFunc(q.sent[id], func(other int64) bool { return max(sent-other, other-sent) < q.set.DuplicateWindow })
+// noteID reports whether a copy of an id is a duplicate, and notes it.
+func (q *queue) noteID(id string, sent int64) bool {
+	duplicate := slices.ContainsFunc(q.sent[id], func(other int64) bool { return max(sent-other, other-sent) < q.settings.DuplicateWindow })
 	if duplicate {
-		q.e.Mark("duplicate")
+		q.engine.Mark("duplicate")
 	}
-	if !duplicate || !q.set.FixedWindow {
+	if !duplicate || !q.settings.FixedWindow {
 		q.sent[id] = append(q.sent[id], sent)
 	} else {
-		q.e.Mark("window not extended")
+		q.engine.Mark("window not extended")
 	}
 	return duplicate
 }
 
 // sweep does what the leader's sweeper does, and checks what that would delete.
 func (q *queue) sweep() {
-	q.store.m.EachNeed("", func(_ share.Part, floor int64) {
+	q.store.machine.EachNeed("", func(_ share.Part, floor int64) {
 		for offset, f := range q.facts[:floor] {
-			q.want(f.finished || !f.wanted, "%d would be deleted, and is not finished", offset)
+			q.assert(f.finished || !f.wanted, "%d would be deleted, and is not finished", offset)
 		}
 	})
-	p := q.leaders[0].p
+	p := q.leaders[0].partition
 	if p == nil {
 		return
 	}
 	p.Forget(int64(len(q.log)), q.now()-delayMax)
 	var due []int64
 	state := p.State()
-	q.want(q.set.EntriesMax == 0 || state.Pending() <= int64(q.set.EntriesMax), "the leader has %d entries", state.Pending())
+	q.assert(q.settings.EntriesMax == 0 || state.Pending() <= int64(q.settings.EntriesMax), "the leader has %d entries", state.Pending())
 	for offset := state.Start(); offset < int64(len(q.log)); offset = state.Unfinished(offset + 1) {
-		if q.now() > q.combined.ExpiresAt(group, p.Topic, &q.log[offset]) {
+		if q.now() > q.leaderSettings.ExpiresAt(group, p.Topic, &q.log[offset]) {
 			due = append(due, offset)
 		}
 	}
-	if len(due) == 0 || sim.Chance(q.r, 0.5) { // fetches must find expired records too
+	if len(due) == 0 || sim.Chance(q.rng, 0.5) { // fetches must find expired records too
 		return
 	}
 	end := due[len(due)-1] + 1
 	for from, ok := p.Behind(end); ok; from, ok = p.Behind(end) {
-		p.ReadAhead(q.now(), q.log.page(q.r, from), end)
+		p.ReadAhead(q.now(), q.log.page(q.rng, from), end)
 	}
 	p.Expire(due)
-	q.e.Mark("swept")
+	q.engine.Mark("swept")
 }

@@ -17,7 +17,7 @@ var limits = delay.Limits{Spans: 8, Slack: 50}
 type delays struct {
 	*world
 	log         topic
-	s           *delay.Schedule
+	schedule    *delay.Schedule
 	outbox      *delay.Outbox
 	staging     delay.Staging
 	open        map[int64]bool // offsets of messages whose transactions are open
@@ -42,13 +42,13 @@ func newDelays(w *world) *delays {
 	d := &delays{world: w, own: producers{}, orders: producers{}, messages: map[string]*delayed{}, open: map[int64]bool{}}
 	d.load()
 	w.every(20*time.Millisecond, func() {
-		if w.calm {
+		if w.faultsEnded {
 			return
 		}
-		name, wait := fmt.Sprint(len(d.messages)), w.r.Int64N([]int64{1, 100, 1000, 1000, 8000}[w.r.IntN(5)])
+		name, wait := fmt.Sprint(len(d.messages)), w.rng.Int64N([]int64{1, 100, 1000, 1000, 8000}[w.rng.IntN(5)])
 		d.messages[name] = &delayed{due: d.clock() + wait}
 		d.put([]byte(name), wait)
-		if sim.Chance(w.r, 0.2) {
+		if sim.Chance(w.rng, 0.2) {
 			d.stageLast(d.messages[name])
 		}
 	})
@@ -58,13 +58,13 @@ func newDelays(w *world) *delays {
 
 func (d *delays) clock() int64 { return d.now() + d.skew }
 
-func (d *delays) jump() {
+func (d *delays) stepClock() {
 	for _, m := range d.messages {
 		m.reached = m.reached || m.due <= d.clock()
 	}
 	before := d.skew
-	if d.skew = []int64{-3_600_000, 0, 0, 300, 12_000, 3_600_000}[d.r.IntN(6)]; d.skew < before {
-		d.e.Mark("clock set back")
+	if d.skew = []int64{-3_600_000, 0, 0, 300, 12_000, 3_600_000}[d.rng.IntN(6)]; d.skew < before {
+		d.engine.Mark("clock set back")
 		for _, m := range d.messages { // the step may shorten every wait by as much as it would lengthen it
 			m.due -= before - d.skew
 		}
@@ -72,16 +72,16 @@ func (d *delays) jump() {
 }
 
 func (d *delays) put(name []byte, wait int64, more ...string) {
-	d.log.add(d.clock(), name, nil, append(more, delay.HeaderTopic, "orders", delay.HeaderPartition, fmt.Sprint(d.r.IntN(2)), delay.HeaderWait, fmt.Sprint(wait))...)
+	d.log.add(d.clock(), name, nil, append(more, delay.HeaderTopic, "orders", delay.HeaderPartition, fmt.Sprint(d.rng.IntN(2)), delay.HeaderWait, fmt.Sprint(wait))...)
 }
 
 // stageLast makes the last record part of a transaction, which ends later.
 func (d *delays) stageLast(m *delayed) {
 	offset := int64(len(d.log) - 1)
 	m.uncommitted, d.open[offset] = delay.Stage(&d.log[offset].Record), true
-	d.e.After(sim.Exp(d.r, 100*time.Millisecond), func() {
-		if m.uncommitted = sim.Chance(d.r, 0.3); m.uncommitted {
-			d.e.Mark("staged aborted")
+	d.engine.After(sim.Exp(d.rng, 100*time.Millisecond), func() {
+		if m.uncommitted = sim.Chance(d.rng, 0.3); m.uncommitted {
+			d.engine.Mark("staged aborted")
 		}
 		delete(d.open, offset)
 	})
@@ -94,18 +94,19 @@ func (d *delays) adopt() {
 	if !ok || from >= stable {
 		return
 	}
-	g := d.log[:stable].page(d.r, from)
+	g := d.log[:stable].page(d.rng, from)
 	g.Records = slices.DeleteFunc(g.Records, func(r share.Record) bool {
 		m := d.messages[string(r.Key)]
 		return m != nil && m.uncommitted
 	})
-	if out := d.s.Cancellations.Uncancelled(d.staging.Adopt(nil, g)); len(out) > 0 {
+	if out := d.schedule.Cancellations.Uncancelled(d.staging.Adopt(nil, g)); len(out) > 0 {
 		d.outbox.Add(d.clock(), out, nil)
-		d.e.Mark("adopted")
+		d.engine.Mark("adopted")
 	}
 }
 
-// load is a new leader. The log is trimmed as far as it may be.
+// load replaces the leader by a new one, which loads its state from the log. It first deletes the records that the
+// saved progress no longer needs.
 func (d *delays) load() {
 	var last delay.Plan
 	var cancellations delay.Cancellations
@@ -125,19 +126,19 @@ func (d *delays) load() {
 	}
 	clear(d.log[:start])
 	if last.At > 0 {
-		d.e.Mark("round resumed")
+		d.engine.Mark("round resumed")
 	}
-	d.s, d.outbox, d.inRound = delay.New(limits, last.Progress), delay.NewOutbox(d.clock(), share.FirstBatchID(d.r.Uint64()), last.Pending), false
-	d.s.Cancellations, d.levels = cancellations, delay.Levels{}
+	d.schedule, d.outbox, d.inRound = delay.New(limits, last.Progress), delay.NewOutbox(d.clock(), share.FirstBatchID(d.rng.Uint64()), last.Pending), false
+	d.schedule.Cancellations, d.levels = cancellations, delay.Levels{}
 }
 
-// step does one thing that a mover does, and may be its last.
+// step takes one step of the goroutine that moves due messages to their topics, or replaces the leader.
 func (d *delays) step() {
 	switch lines := d.outbox.SendQueues(d.clock()); {
-	case d.mishap(0.005):
+	case d.drawFault(0.005):
 		d.load()
 	case d.outbox.Unsaved:
-		key, value := d.outbox.Plan(d.s.Progress).Encode()
+		key, value := d.outbox.Plan(d.schedule.Progress).Encode()
 		d.log.add(d.clock(), key, value)
 		if key, value, ok := d.staging.Save(); ok {
 			d.log.add(d.clock(), key, value)
@@ -150,26 +151,26 @@ func (d *delays) step() {
 		d.outbox.Report(d.clock(), lines)
 	case d.inRound:
 		var out []delay.Leaving
-		for n := 1 + d.r.IntN(8); n > 0 && d.inRound; n-- {
+		for n := 1 + d.rng.IntN(8); n > 0 && d.inRound; n-- {
 			var from int64
-			if from, d.inRound = d.s.Wants(); d.inRound {
-				out = d.s.Read(out, d.log.page(d.r, from))
+			if from, d.inRound = d.schedule.Wants(); d.inRound {
+				out = d.schedule.Read(out, d.log.page(d.rng, from))
 			}
 		}
 		d.outbox.Add(d.clock(), out, func(string) int { return 300 })
 	default:
-		indexed := d.s.Indexed()
-		for g := d.log.page(d.r, d.s.Indexed()); g != nil; g = d.log.page(d.r, d.s.Indexed()) {
-			d.s.Index(g)
+		indexed := d.schedule.Indexed()
+		for g := d.log.page(d.rng, d.schedule.Indexed()); g != nil; g = d.log.page(d.rng, d.schedule.Indexed()) {
+			d.schedule.Index(g)
 			d.staging.Index(g)
 		}
-		if d.levels.Observe(d.skew, indexed, d.outbox.Plan(d.s.Progress).Start()) {
-			d.s.Redate()
+		if d.levels.Observe(d.skew, indexed, d.outbox.Plan(d.schedule.Progress).Start()) {
+			d.schedule.Redate()
 		}
-		d.s.Check(d.clock())
+		d.schedule.Check(d.clock())
 		d.cancelSome()
 		d.adopt()
-		d.inRound = d.s.Begin(d.clock())
+		d.inRound = d.schedule.Begin(d.clock())
 	}
 }
 
@@ -179,19 +180,19 @@ func (d *delays) attempt(s *delay.PendingBatch) delay.Outcome {
 	for _, offset := range s.Offsets {
 		records = append(records, d.log[offset])
 		if d.log[offset].Raw == nil {
-			d.want(false, "offset %d was deleted before it had arrived", offset)
+			d.assert(false, "offset %d was deleted before it had arrived", offset)
 			return delay.Away
 		}
 	}
-	if d.mishap(0.03) {
-		return []delay.Outcome{delay.Away, delay.Refused}[d.r.IntN(2)]
+	if d.drawFault(0.03) {
+		return []delay.Outcome{delay.Away, delay.Refused}[d.rng.IntN(2)]
 	}
 	if s.Topic == "" {
 		return d.own.send(d.world, s.BatchID.Spec(0), len(records), func() {
 			for _, r := range records {
 				d.put(r.Key, max(d.levels.Left(&r.Record, d.clock(), d.skew), s.Pause(d.clock())), d.skipHeaders(&r)...)
 				if s.NotBefore == 0 {
-					d.e.Mark("moved")
+					d.engine.Mark("moved")
 				}
 			}
 		})
@@ -201,9 +202,9 @@ func (d *delays) attempt(s *delay.PendingBatch) delay.Outcome {
 			m := d.messages[string(r.Key)]
 			m.arrivals++
 			d.checkCancelled(m, &r)
-			d.want(m.reached || d.clock() >= m.due, "message %s arrives %d ms early", r.Key, m.due-d.clock())
-			d.want(!m.uncommitted, "message %s arrives, and its transaction has not committed", r.Key)
-			d.want(m.arrivals == 1, "message %s arrives twice", r.Key)
+			d.assert(m.reached || d.clock() >= m.due, "message %s arrives %d ms early", r.Key, m.due-d.clock())
+			d.assert(!m.uncommitted, "message %s arrives, and its transaction has not committed", r.Key)
+			d.assert(m.arrivals == 1, "message %s arrives twice", r.Key)
 		}
 	})
 }
@@ -211,8 +212,8 @@ func (d *delays) attempt(s *delay.PendingBatch) delay.Outcome {
 func (d *delays) final() {
 	for i := range len(d.messages) {
 		m := d.messages[fmt.Sprint(i)]
-		d.want(m.arrivals > 0 || m.uncommitted || m.cancelled, "delayed message %d is lost", i)
+		d.assert(m.arrivals > 0 || m.uncommitted || m.cancelled, "delayed message %d is lost", i)
 	}
-	d.want(min(d.s.WakeAt(d.clock()), d.outbox.WakeAt(d.clock())) == share.Never, "something still waits")
-	d.e.Count("delayed", uint64(len(d.messages)))
+	d.assert(min(d.schedule.WakeAt(d.clock()), d.outbox.WakeAt(d.clock())) == share.Never, "something still waits")
+	d.engine.Count("delayed", uint64(len(d.messages)))
 }

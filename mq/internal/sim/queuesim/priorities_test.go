@@ -32,22 +32,22 @@ func newPriorities(w *world) *priorities {
 	return p
 }
 
-func (p *priorities) elect() { p.levels[p.r.IntN(len(p.levels))].q.elect() }
+func (p *priorities) elect() { p.levels[p.rng.IntN(len(p.levels))].q.elect() }
 
 func (p *priorities) serve() {
 	var ready, expected uint
 	for i, l := range p.levels {
 		if len(l.ready) > 0 {
 			ready |= 1 << i
-		} else if p.mishap(0.3) {
+		} else if p.drawFault(0.3) {
 			expected |= 1 << i
 		}
 	}
 	next, ok := p.turns.Next(ready, expected)
 	if !ok {
 		if ready != 0 {
-			p.want(expected > ready&-ready, "the receiver idles with levels %b ready and %b expected", ready, expected)
-			p.e.Mark("waited for urgent")
+			p.assert(expected > ready&-ready, "the receiver idles with levels %b ready and %b expected", ready, expected)
+			p.engine.Mark("waited for urgent")
 		}
 		return
 	}
@@ -57,12 +57,12 @@ func (p *priorities) serve() {
 			l.ready[0]()
 			l.ready, l.passed, l.credit = l.ready[1:], 0, l.credit+1
 		case i > next && (ready|expected)>>i&1 != 0:
-			p.want(l.credit >= 8, "level %d is overtaken after %d turns", i, l.credit)
-			p.e.Mark("turn left")
+			p.assert(l.credit >= 8, "level %d is overtaken after %d turns", i, l.credit)
+			p.engine.Mark("turn left")
 			l.credit = 0
 		case i < next && len(l.ready) > 0:
 			l.passed++
-			p.want(l.passed < []int{81, 17}[i], "level %d starves", i) // the middle one may leave its turn too
+			p.assert(l.passed < []int{81, 17}[i], "level %d starves", i) // the middle one may leave its turn too
 		}
 	}
 }

@@ -13,11 +13,11 @@ import (
 // purges is a queue that keeps order, and is purged while its members work.
 type purges struct {
 	*world
-	set    share.Settings
-	store  *store
-	log    topic
-	facts  []purgeFact
-	leader *leader
+	settings share.Settings
+	store    *store
+	log      topic
+	facts    []purgeFact
+	leader   *leader
 }
 
 type purgeFact struct {
@@ -27,15 +27,15 @@ type purgeFact struct {
 }
 
 func newPurges(w *world) *purges {
-	u := &purges{world: w, store: &store{world: w, m: share.NewStore()}, leader: &leader{}}
-	u.set = share.Settings{DeliveriesMax: share.Unlimited, LockDuration: 60_000, LocksMax: 100, Ordered: true, Backlogs: true, EntriesMax: 14 + w.r.IntN(60)}
+	u := &purges{world: w, store: &store{world: w, machine: share.NewStore()}, leader: &leader{}}
+	u.settings = share.Settings{DeliveriesMax: share.Unlimited, LockDuration: 60_000, LocksMax: 100, Ordered: true, Backlogs: true, EntriesMax: 14 + w.rng.IntN(60)}
 	w.every(20*time.Millisecond, func() {
-		if !w.calm {
-			u.log.add(w.now(), fmt.Append(nil, w.r.IntN(6)), nil)
+		if !w.faultsEnded {
+			u.log.add(w.now(), fmt.Append(nil, w.rng.IntN(6)), nil)
 			u.facts = append(u.facts, purgeFact{})
 		}
 	})
-	w.every(5*time.Millisecond, u.keep)
+	w.every(5*time.Millisecond, u.tickLeader)
 	w.every(30*time.Millisecond, u.fetch)
 	w.every(400*time.Millisecond, u.purge)
 	return u
@@ -43,26 +43,26 @@ func newPurges(w *world) *purges {
 
 func (u *purges) elect() { u.leader = &leader{epoch: u.leader.epoch + 1} }
 
-// keep claims the state, or saves it.
-func (u *purges) keep() {
+// tickLeader claims the state, or saves it.
+func (u *purges) tickLeader() {
 	l := u.leader
-	if l.p != nil {
-		l.p.Tick(u.now())
-		if l.p.Unsaved() {
-			change, number := l.p.Change()
-			l.change, l.askAt = &share.Call{Op: share.Save, Owner: l.owner, Number: number, State: change}, 0
+	if l.partition != nil {
+		l.partition.Tick(u.now())
+		if l.partition.Unsaved() {
+			change, number := l.partition.Change()
+			l.change, l.nextCallAt = &share.Call{Op: share.Save, Owner: l.owner, Number: number, State: change}, 0
 		}
 	}
-	if u.now() < l.askAt {
+	if u.now() < l.nextCallAt {
 		return
 	}
-	l.askAt = u.now() + 50
-	if l.p == nil {
-		owner := u.r.Uint64()
+	l.nextCallAt = u.now() + 50
+	if l.partition == nil {
+		owner := u.rng.Uint64()
 		l.owner = owner
 		u.store.call(share.Call{Op: share.Claim, LeaderEpoch: l.epoch, Owner: owner, End: int64(len(u.log))}, func(a share.Response) {
-			if a.Code == kerr.None && l.owner == owner && l.p == nil {
-				l.p, l.locks, l.saved = share.NewPartition(u.now(), group, &u.set, a.State), map[int64]*held{}, map[int64][]func(){}
+			if a.Code == kerr.None && l.owner == owner && l.partition == nil {
+				l.partition, l.locks, l.onSaved = share.NewPartition(u.now(), group, &u.settings, a.State), map[int64]*recordLock{}, map[int64][]func(){}
 			}
 		})
 	} else if c := l.change; c != nil {
@@ -73,8 +73,8 @@ func (u *purges) keep() {
 				u.elect()
 			case a.Code == kerr.None:
 				l.change = nil
-				l.p.Saved(u.now())
-				for _, then := range l.saved[c.Number] {
+				l.partition.Saved(u.now())
+				for _, then := range l.onSaved[c.Number] {
 					then()
 				}
 			}
@@ -83,32 +83,32 @@ func (u *purges) keep() {
 }
 
 func (u *purges) fetch() {
-	l, f := u.leader, share.Fetch{Holder: 1, Records: 1 + u.r.IntN(4), Bytes: 1 << 20, Strict: true}
-	for l.p != nil {
-		from, ok := l.p.Wants(&f)
-		g := u.log.page(u.r, from)
+	l, f := u.leader, share.Fetch{Holder: 1, Records: 1 + u.rng.IntN(4), Bytes: 1 << 20, Strict: true}
+	for l.partition != nil {
+		from, ok := l.partition.Wants(&f)
+		g := u.log.page(u.rng, from)
 		if !ok || g == nil {
 			return
 		}
-		l.p.Acquire(u.now(), &f, g)
+		l.partition.Acquire(u.now(), &f, g)
 		for _, d := range f.Got {
-			u.want(!u.facts[d.Offset].purged, "offset %d is delivered after its purge", d.Offset)
+			u.assert(!u.facts[d.Offset].purged, "offset %d is delivered after its purge", d.Offset)
 			for offset := range l.locks {
-				u.want(string(u.log[offset].Key) != string(d.Key), "key %s is held twice after a purge", d.Key)
+				u.assert(string(u.log[offset].Key) != string(d.Key), "key %s is held twice after a purge", d.Key)
 			}
-			l.locks[d.Offset] = &held{}
-			u.e.After(sim.Exp(u.r, 100*time.Millisecond), func() { u.judge(l, d.Offset) })
+			l.locks[d.Offset] = &recordLock{}
+			u.engine.After(sim.Exp(u.rng, 100*time.Millisecond), func() { u.acknowledge(l, d.Offset) })
 		}
 	}
 }
 
-func (u *purges) judge(l *leader, offset int64) {
+func (u *purges) acknowledge(l *leader, offset int64) {
 	ack := share.Ack{First: offset, Last: offset, Verdicts: []int8{share.Accept}}
-	if u.mishap(0.4) {
-		ack.Verdicts[0], ack.Wait = share.Release, u.r.Int64N(2)*500
+	if u.drawFault(0.4) {
+		ack.Verdicts[0], ack.Wait = share.Release, u.rng.Int64N(2)*500
 	}
-	_, code, why := l.p.Acknowledge(u.now(), 1, []share.Ack{ack})
-	u.want(code == kerr.None, "the verdict on offset %d is refused: %s", offset, why)
+	_, code, why := l.partition.Acknowledge(u.now(), 1, []share.Ack{ack})
+	u.assert(code == kerr.None, "the verdict on offset %d is refused: %s", offset, why)
 	delete(l.locks, offset)
 	if ack.Verdicts[0] == share.Accept {
 		u.facts[offset].accepted = true
@@ -117,28 +117,28 @@ func (u *purges) judge(l *leader, offset int64) {
 
 func (u *purges) purge() {
 	l := u.leader
-	if l.p == nil || u.calm {
+	if l.partition == nil || u.faultsEnded {
 		return
 	}
 	var selected []int
 	for offset := range u.facts {
 		if l.locks[int64(offset)] != nil {
-			u.e.Mark("purge spared")
+			u.engine.Mark("purge spared")
 		} else {
 			u.facts[offset].selected, selected = true, append(selected, offset)
 		}
 	}
-	before := l.p.Tally(u.now(), 0)
-	n, unread := l.p.Purge(int64(len(u.log)))
+	before := l.partition.Tally(u.now(), 0)
+	n, unread := l.partition.Purge(int64(len(u.log)))
 	n -= before.Ready + before.Retrying + before.Blocked
-	u.want(unread == before.Next && n >= 0 && n <= before.Locked-int64(len(l.locks)), "a purge counts %d more than %+v", n, before)
+	u.assert(unread == before.Next && n >= 0 && n <= before.Locked-int64(len(l.locks)), "a purge counts %d more than %+v", n, before)
 	confirm := func(then func()) {
-		change := l.p.Confirm()
-		l.saved[change] = append(l.saved[change], then)
+		change := l.partition.Confirm()
+		l.onSaved[change] = append(l.onSaved[change], then)
 	}
 	confirm(func() {
 		confirm(func() {
-			u.e.Mark("purged")
+			u.engine.Mark("purged")
 			for _, offset := range selected {
 				u.facts[offset].purged = true
 			}
@@ -148,33 +148,33 @@ func (u *purges) purge() {
 
 func (u *purges) final() {
 	for offset, f := range u.facts {
-		u.want(f.accepted || f.selected, "offset %d was neither handled nor purged", offset)
+		u.assert(f.accepted || f.selected, "offset %d was neither handled nor purged", offset)
 	}
 }
 
 // cancelSome now and then cancels or hides messages. It asks for any in the log, as an administrator with an old list
 // does.
 func (d *delays) cancelSome() {
-	if !d.mishap(0.05) || len(d.log) == 0 {
+	if !d.drawFault(0.05) || len(d.log) == 0 {
 		return
 	}
 	var asked []delay.Entry
-	for _, r := range d.log[max(len(d.log)-d.r.IntN(40), 0):] {
-		if e, _, ok := delay.EntryOf(&r.Record); ok && sim.Chance(d.r, 0.2) {
+	for _, r := range d.log[max(len(d.log)-d.rng.IntN(40), 0):] {
+		if e, _, ok := delay.EntryOf(&r.Record); ok && sim.Chance(d.rng, 0.2) {
 			asked = append(asked, e)
 		}
 	}
-	cancellation := d.s.Prepare(&d.staging, []string{"", group}[d.r.IntN(2)], asked)
+	cancellation := d.schedule.Prepare(&d.staging, []string{"", group}[d.rng.IntN(2)], asked)
 	key, value := cancellation.Encode()
 	d.log.add(d.clock(), key, value)
-	d.s.Cancel(cancellation)
+	d.schedule.Cancel(cancellation)
 	for _, offset := range cancellation.Offsets {
 		m := d.messages[string(d.log[offset].Key)]
-		d.want(m.arrivals == 0, "message %s is cancelled after it has arrived", d.log[offset].Key)
+		d.assert(m.arrivals == 0, "message %s is cancelled after it has arrived", d.log[offset].Key)
 		m.hidden = m.hidden || cancellation.Queue != ""
 		if cancellation.Queue == "" {
 			m.cancelled = true
-			d.e.Mark("cancelled")
+			d.engine.Mark("cancelled")
 		}
 	}
 }
@@ -186,7 +186,7 @@ func (d *delays) skipHeaders(r *share.Record) (headers []string) {
 			headers = append(headers, string(k), string(v))
 		}
 	}
-	for _, h := range d.s.Cancellations.Headers(r.Offset, []byte(topicName)) {
+	for _, h := range d.schedule.Cancellations.Headers(r.Offset, []byte(topicName)) {
 		headers = append(headers, h.Key, string(h.Value))
 	}
 	return headers
@@ -197,10 +197,10 @@ func (d *delays) checkCancelled(m *delayed, r *share.Record) {
 	var arrived topic
 	var all share.Settings
 	arrived.add(0, nil, nil, d.skipHeaders(r)...)
-	d.want(!m.cancelled, "message %s arrives, and was cancelled", r.Key)
-	d.want(all.Takes(group, topicName, &arrived[0]) != m.hidden, "message %s is hidden: %v", r.Key, m.hidden)
-	d.want(all.Takes("another", topicName, &arrived[0]), "message %s is hidden from others", r.Key)
+	d.assert(!m.cancelled, "message %s arrives, and was cancelled", r.Key)
+	d.assert(all.Takes(group, topicName, &arrived[0]) != m.hidden, "message %s is hidden: %v", r.Key, m.hidden)
+	d.assert(all.Takes("another", topicName, &arrived[0]), "message %s is hidden from others", r.Key)
 	if m.hidden {
-		d.e.Mark("hidden")
+		d.engine.Mark("hidden")
 	}
 }

@@ -18,7 +18,7 @@ const (
 // joins.
 type registry struct {
 	*world
-	set       share.Settings
+	settings  share.Settings
 	receivers []*receiver
 	lookedAt  int64
 }
@@ -32,21 +32,21 @@ type receiver struct {
 }
 
 func newRegistry(w *world) *registry {
-	r := &registry{world: w, set: share.Settings{Grace: grace}}
+	r := &registry{world: w, settings: share.Settings{Grace: grace}}
 	for _, subject := range []string{"old", "mail", "sms", "fax"} {
 		r.receivers = append(r.receivers, &receiver{receiverConfig: share.ReceiverConfig{
 			Topic: "orders", Filter: share.Filter{Subjects: []string{subject}},
-			Guarantees: share.Guarantees{Ordered: sim.Chance(w.r, 0.4), DurableLocks: sim.Chance(w.r, 0.4), DuplicateWindow: w.r.Int64N(3)},
+			Guarantees: share.Guarantees{Ordered: sim.Chance(w.rng, 0.4), DurableLocks: sim.Chance(w.rng, 0.4), DuplicateWindow: w.rng.Int64N(3)},
 		}})
 	}
 	r.toggle(1)
 	w.every(500*time.Millisecond, func() {
-		if i := w.r.IntN(len(r.receivers)); !w.calm || r.receivers[i].running != (i == 1) {
+		if i := w.rng.IntN(len(r.receivers)); !w.faultsEnded || r.receivers[i].running != (i == 1) {
 			r.toggle(i)
 		}
 	})
 	w.every(30*time.Millisecond, func() {
-		if i := w.r.IntN(len(r.receivers)); r.receivers[i].running {
+		if i := w.rng.IntN(len(r.receivers)); r.receivers[i].running {
 			r.heartbeat(i)
 		}
 	})
@@ -61,7 +61,7 @@ func (r *registry) move() {
 }
 
 func (r *registry) setKeys(keys share.ReceiverConfig) {
-	r.set.Filter, r.set.Ordered, r.set.DurableLocks, r.set.DuplicateWindow = keys.Filter, keys.Ordered, keys.DurableLocks, keys.DuplicateWindow
+	r.settings.Filter, r.settings.Ordered, r.settings.DurableLocks, r.settings.DuplicateWindow = keys.Filter, keys.Ordered, keys.DurableLocks, keys.DuplicateWindow
 }
 
 // elapse returns the time, and counts it against the receivers that are missing while others run.
@@ -109,38 +109,38 @@ func (r *registry) heartbeat(i int) {
 	if i > 0 && m.running {
 		own = &m.receiverConfig
 	}
-	wasPlain := r.set.Registry != nil && r.set.Registry.Plain
-	next, keys, lapsed := r.set.Update(now, own, a)
+	wasPlain := r.settings.Registry != nil && r.settings.Registry.Plain
+	next, keys, lapsed := r.settings.Update(now, own, a)
 	var err error
-	r.set.Registry, err = share.ParseRegistry(share.JSON(next))
-	r.want(err == nil, "a registry cannot be read: %v", err)
+	r.settings.Registry, err = share.ParseRegistry(share.JSON(next))
+	r.assert(err == nil, "a registry cannot be read: %v", err)
 	r.setKeys(keys)
 	if len(lapsed) > 0 {
-		r.e.Mark("receiver config lapsed")
+		r.engine.Mark("receiver config lapsed")
 	}
 	if wasPlain && !next.Plain {
-		r.e.Mark("keys restored")
+		r.engine.Mark("keys restored")
 	}
 	r.check()
 }
 
 func (r *registry) check() {
-	set := r.set.For("orders")
+	set := r.settings.For("orders")
 	for i, m := range r.receivers {
 		subject := m.receiverConfig.Filter.Subjects[0]
-		kept := (r.set.Registry.Plain && slices.Contains(r.set.Filter.Subjects, subject)) ||
-			slices.ContainsFunc(r.set.Registry.ReceiverConfigs, func(l share.Listed) bool { return slices.Contains(l.Filter.Subjects, subject) })
-		r.want(kept || !m.joined || (!m.running && m.missed >= grace), "the filter of receiver %d has ended after %d ms", i, m.missed)
+		kept := (r.settings.Registry.Plain && slices.Contains(r.settings.Filter.Subjects, subject)) ||
+			slices.ContainsFunc(r.settings.Registry.ReceiverConfigs, func(l share.Listed) bool { return slices.Contains(l.Filter.Subjects, subject) })
+		r.assert(kept || !m.joined || (!m.running && m.missed >= grace), "the filter of receiver %d has ended after %d ms", i, m.missed)
 		if !m.running && kept {
-			r.e.Mark("receiver config waits")
+			r.engine.Mark("receiver config waits")
 		}
 		holds := (set.Ordered || !m.receiverConfig.Ordered) && (set.DurableLocks || !m.receiverConfig.DurableLocks) && set.DuplicateWindow >= m.receiverConfig.DuplicateWindow
-		r.want(holds || !m.running, "a guarantee of receiver %d does not hold", i)
+		r.assert(holds || !m.running, "a guarantee of receiver %d does not hold", i)
 	}
 }
 
 // final finds the queue as its last receiver asks.
 func (r *registry) final() {
-	keys := r.set.Keys()
-	r.want(len(r.set.Registry.ReceiverConfigs) == 1 && keys.Selects(&r.receivers[1].receiverConfig), "the registry ends as %s", share.JSON(r.set.Registry))
+	keys := r.settings.Keys()
+	r.assert(len(r.settings.Registry.ReceiverConfigs) == 1 && keys.Selects(&r.receivers[1].receiverConfig), "the registry ends as %s", share.JSON(r.settings.Registry))
 }

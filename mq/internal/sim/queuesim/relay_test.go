@@ -15,10 +15,10 @@ import (
 // relays is a relay.Hub whose clients request, reply, stall and lose connections. Each may have two subscriptions.
 type relays struct {
 	*world
-	hub       *relay.Hub
-	budget    int64
-	clients   [4]client
-	questions []*question
+	hub      *relay.Hub
+	budget   int64
+	clients  [4]client
+	requests []*relayRequest
 }
 
 const (
@@ -37,7 +37,7 @@ type client struct {
 	owed       []int // to the watcher
 }
 
-type question struct {
+type relayRequest struct {
 	calm            bool
 	workers         bool // there were some
 	watchers        int
@@ -50,11 +50,11 @@ var allRights = &relay.Rights{Subscribe: func(string) kerr.Code { return kerr.No
 func newRelays(w *world) *relays {
 	h := &relays{world: w, budget: relayBudget}
 	h.move()
-	w.every(10*time.Millisecond, func() { h.act(&h.clients[w.r.IntN(len(h.clients))]) })
+	w.every(10*time.Millisecond, func() { h.act(&h.clients[w.rng.IntN(len(h.clients))]) })
 	return h
 }
 
-// move is a new leader.
+// move replaces the hub, as a new leader does.
 func (h *relays) move() {
 	last := h.hub
 	h.hub = relay.NewHub(relay.Limits{BytesFree: 200, BytesMax: 500, Reserve: func(bytes int64) bool {
@@ -69,24 +69,24 @@ func (h *relays) move() {
 	}
 }
 
-func (h *relays) disconnect() { h.reconnect(h.hub, &h.clients[h.r.IntN(len(h.clients))]) }
+func (h *relays) disconnect() { h.reconnect(h.hub, &h.clients[h.rng.IntN(len(h.clients))]) }
 
 func (h *relays) reconnect(from *relay.Hub, c *client) {
 	if from != nil {
 		h.budget += from.Leave(c.member)
 	}
-	*c = client{member: h.hub.Join(h.r.Uint64())}
+	*c = client{member: h.hub.Join(h.rng.Uint64())}
 }
 
 func (h *relays) act(c *client) {
-	switch id := h.r.IntN(2); {
-	case h.now() < c.stalled || h.e.Now() > chaos+5*time.Second:
-	case h.mishap(0.02):
-		c.stalled = h.now() + h.r.Int64N(1000)
-	case !c.subscribed[id] && sim.Chance(h.r, 0.3):
+	switch id := h.rng.IntN(2); {
+	case h.now() < c.stalled || h.engine.Now() > faultPhase+5*time.Second:
+	case h.drawFault(0.02):
+		c.stalled = h.now() + h.rng.Int64N(1000)
+	case !c.subscribed[id] && sim.Chance(h.rng, 0.3):
 		c.subscribed[id] = true
 		h.request(c, []relay.Op{{ID: watcher, Body: []byte(`{"subjects":["eu"]}`)}, {ID: worker, Meta: []byte("shop")}}[id])
-	case h.mishap(0.1):
+	case h.drawFault(0.1):
 		c.subscribed[id] = false
 		h.request(c, relay.Op{Kind: relay.Unsubscribe, ID: uint64(id)})
 	default:
@@ -95,7 +95,7 @@ func (h *relays) act(c *client) {
 }
 
 func (h *relays) ask(c *client, subject string) {
-	n, q := len(h.questions), &question{calm: h.e.Now() > chaos+2*time.Second}
+	n, q := len(h.requests), &relayRequest{calm: h.engine.Now() > faultPhase+2*time.Second}
 	for i := range h.clients {
 		other := &h.clients[i]
 		q.workers = q.workers || other.subscribed[worker]
@@ -103,10 +103,10 @@ func (h *relays) ask(c *client, subject string) {
 			other.owed, q.watchers = append(other.owed, n), q.watchers+1
 		}
 	}
-	h.questions, c.asked = append(h.questions, q), append(c.asked, n)
+	h.requests, c.asked = append(h.requests, q), append(c.asked, n)
 	body := relay.Encode(new(batch.Builder), nil, binary.AppendUvarint(nil, uint64(n)), []batch.RecordHeader{{Key: share.HeaderSubject, Value: []byte(subject)}})
 	h.request(c, relay.Op{Kind: relay.Publish, ID: uint64(len(c.asked)), Body: body})
-	h.want(q.unheard == (!q.workers && q.watchers == 0), "question %d: %+v", n, q)
+	h.assert(q.unheard == (!q.workers && q.watchers == 0), "question %d: %+v", n, q)
 }
 
 // request sends an operation. As on a broker, other clients get their mail only if the hub has named them.
@@ -119,13 +119,13 @@ func (h *relays) request(c *client, op relay.Op) {
 		if other.woken = other.woken || slices.Contains(woken, other.member); other == c || (other.woken && h.now() >= other.stalled) {
 			h.read(other)
 		}
-		h.want(other.woken || !other.member.HasMail(), "a client is not woken")
+		h.assert(other.woken || !other.member.HasMail(), "a client is not woken")
 	}
 }
 
 func (h *relays) read(c *client) {
 	mail, reserved := h.hub.Take(c.member)
-	h.want(len(mail) <= 550, "%d bytes wait for a client", len(mail))
+	h.assert(len(mail) <= 550, "%d bytes wait for a client", len(mail))
 	h.budget, c.woken, mail = h.budget+reserved, false, slices.Clone(mail)
 	for op, ok := mail.Next(); ok; op, ok = mail.Next() {
 		n, _ := binary.Uvarint(relay.Decode(op.Body).Value)
@@ -135,48 +135,48 @@ func (h *relays) read(c *client) {
 				h.answer(c, id, int(n), op)
 			}
 		case relay.Reply:
-			h.want(op.ID <= uint64(len(c.asked)) && c.asked[op.ID-1] == int(n), "the answer to question %d reaches another asker", n)
-			h.questions[n].answers++
-			h.e.Mark("answered")
+			h.assert(op.ID <= uint64(len(c.asked)) && c.asked[op.ID-1] == int(n), "the answer to question %d reaches another asker", n)
+			h.requests[n].answers++
+			h.engine.Mark("answered")
 		case relay.Unheard:
-			h.questions[c.asked[op.ID-1]].unheard = true
-			h.e.Mark("unheard")
+			h.requests[c.asked[op.ID-1]].unheard = true
+			h.engine.Mark("unheard")
 		case relay.Lost:
 			c.owed = nil
-			h.e.Mark("dropped")
+			h.engine.Mark("dropped")
 		}
 	}
-	h.want(len(c.owed) == 0, "a subscriber misses %v, and is not told", c.owed)
+	h.assert(len(c.owed) == 0, "a subscriber misses %v, and is not told", c.owed)
 }
 
 func (h *relays) answer(c *client, subscription byte, n int, op relay.Op) {
-	q := h.questions[n]
+	q := h.requests[n]
 	if subscription == worker {
 		q.worked++
-		h.want(q.workers && q.worked == 1, "question %d: %+v", n, q)
+		h.assert(q.workers && q.worked == 1, "question %d: %+v", n, q)
 	} else {
-		h.want(slices.Index(c.owed, n) == 0, "a subscriber gets %d, not %v", n, c.owed)
+		h.assert(slices.Index(c.owed, n) == 0, "a subscriber gets %d, not %v", n, c.owed)
 		if len(c.owed) > 0 {
 			c.owed = c.owed[1:]
 		}
 	}
 	hub := h.hub
-	h.e.After(sim.Exp(h.r, 5*time.Millisecond), func() {
+	h.engine.After(sim.Exp(h.rng, 5*time.Millisecond), func() {
 		h.request(c, relay.Op{Kind: relay.Reply, ID: op.ID, Peer: op.Peer, Body: op.Body})
 		if hub != h.hub {
-			h.e.Mark("late answer")
+			h.engine.Mark("late answer")
 		}
 	})
 }
 
 func (h *relays) final() {
-	for n, q := range h.questions {
+	for n, q := range h.requests {
 		want := q.watchers
 		if q.workers {
 			want++
 		}
-		h.want(q.answers == want || (q.answers < want && !q.calm), "question %d: %+v", n, q)
+		h.assert(q.answers == want || (q.answers < want && !q.calm), "question %d: %+v", n, q)
 	}
-	h.want(h.budget == relayBudget, "%d bytes stay reserved", relayBudget-h.budget)
-	h.e.Count("questions", uint64(len(h.questions)))
+	h.assert(h.budget == relayBudget, "%d bytes stay reserved", relayBudget-h.budget)
+	h.engine.Count("questions", uint64(len(h.requests)))
 }

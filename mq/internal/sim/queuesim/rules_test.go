@@ -23,7 +23,7 @@ type bench struct {
 }
 
 func newBench(set share.Settings, s share.State) *bench {
-	set.DeliveriesMax, set.LockDuration, set.LocksMax = 5, lock, 100
+	set.DeliveriesMax, set.LockDuration, set.LocksMax = 5, lockMillis, 100
 	return &bench{p: share.NewPartition(0, group, &set, s), r: rand.New(rand.NewPCG(1, 1))}
 }
 

@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	chaos = 10 * time.Second
-	heal  = 30 * time.Second
+	faultPhase = 10 * time.Second
+	healPhase  = 30 * time.Second
 )
 
 // TestSim runs seeds; see package sim for the flag -seeds.
@@ -46,44 +46,44 @@ func TestMutants(t *testing.T) {
 }
 
 type world struct {
-	e      *sim.Engine
-	r      *rand.Rand
-	calm   bool
-	queues []*queue
-	err    error
+	engine      *sim.Engine
+	rng         *rand.Rand
+	faultsEnded bool
+	queues      []*queue
+	err         error
 }
 
 func run(e *sim.Engine) error {
-	w := &world{e: e, r: e.Rand("world")}
+	w := &world{engine: e, rng: e.Rand("world")}
 	fault := func(name string, mean time.Duration, do func()) sim.Fault {
 		return sim.Fault{Name: name, Mean: mean, Do: func(*rand.Rand) bool { do(); return true }}
 	}
 	var faults []sim.Fault
 	var finals []func()
-	if sim.Chance(w.r, 0.2) { // these take longer, and have fewer ways to go wrong
+	if sim.Chance(w.rng, 0.2) { // these take longer, and have fewer ways to go wrong
 		p, h := newPriorities(w), newRelays(w)
 		u := newPurges(w)
 		finals, faults = []func(){p.final, h.final, u.final}, []sim.Fault{
-			fault("purged leader", time.Second, u.elect), fault("purged store", time.Second, u.store.move),
+			fault("purged leader", time.Second, u.elect), fault("purged store", time.Second, u.store.failOver),
 			fault("leader", time.Second, p.elect), fault("hub", time.Second/2, h.move), fault("connection", time.Second, h.disconnect),
 		}
 	} else {
 		q, d, r := newQueue(w, nil), newDelays(w), newRegistry(w)
 		finals, faults = []func(){q.final, d.final, r.final}, []sim.Fault{
 			fault("coordinator", 3*time.Second, r.move),
-			fault("leader", time.Second, q.elect), fault("store", time.Second, q.store.move), fault("compaction", time.Second, q.store.compact),
-			fault("mover", time.Second, d.load), fault("clock", 2*time.Second, d.jump),
+			fault("leader", time.Second, q.elect), fault("store", time.Second, q.store.failOver), fault("compaction", time.Second, q.store.compact),
+			fault("mover", time.Second, d.load), fault("clock", 2*time.Second, d.stepClock),
 		}
 	}
-	nemesis := sim.NewNemesis(e, chaos, 60, faults)
+	nemesis := sim.NewNemesis(e, faultPhase, 60, faults)
 	check := func() error { return w.err }
-	if err := e.RunUntil(chaos, check); err != nil {
+	if err := e.RunUntil(faultPhase, check); err != nil {
 		return err
 	}
 	nemesis.Stop()
-	w.calm = true
+	w.faultsEnded = true
 	// Suspects run one at a time, so a slow receiver can need several periods for its backlog.
-	for end := chaos + heal; end == chaos+heal || (end <= chaos+5*heal && slices.ContainsFunc(w.queues, (*queue).busy)); end += heal {
+	for end := faultPhase + healPhase; end == faultPhase+healPhase || (end <= faultPhase+5*healPhase && slices.ContainsFunc(w.queues, (*queue).busy)); end += healPhase {
 		if err := e.RunUntil(end, check); err != nil {
 			return err
 		}
@@ -94,31 +94,31 @@ func run(e *sim.Engine) error {
 	return w.err
 }
 
-func (w *world) now() int64 { return 1e9 + w.e.Now().Milliseconds() }
+func (w *world) now() int64 { return 1e9 + w.engine.Now().Milliseconds() }
 
-func (w *world) want(ok bool, format string, args ...any) {
+func (w *world) assert(ok bool, format string, args ...any) {
 	if !ok && w.err == nil {
 		w.err = fmt.Errorf(format, args...)
 	}
 }
 
-// mishap is true now and then, until the world is calm.
-func (w *world) mishap(p float64) bool { return !w.calm && sim.Chance(w.r, p) }
+// drawFault is true now and then, until the world is calm.
+func (w *world) drawFault(p float64) bool { return !w.faultsEnded && sim.Chance(w.rng, p) }
 
 func (w *world) every(mean time.Duration, fn func()) {
-	w.e.After(sim.Exp(w.r, mean), func() {
+	w.engine.After(sim.Exp(w.rng, mean), func() {
 		fn()
 		w.every(mean, fn)
 	})
 }
 
-// travel runs fn soon, late, twice or never.
-func (w *world) travel(fn func()) {
-	if !w.mishap(0.03) {
-		w.e.After(sim.Exp(w.r, 2*time.Millisecond), fn)
+// deliverUnreliably runs fn soon, late, twice or never.
+func (w *world) deliverUnreliably(fn func()) {
+	if !w.drawFault(0.03) {
+		w.engine.After(sim.Exp(w.rng, 2*time.Millisecond), fn)
 	}
-	if w.mishap(0.03) {
-		w.e.After(sim.Exp(w.r, 500*time.Millisecond), fn)
+	if w.drawFault(0.03) {
+		w.engine.After(sim.Exp(w.rng, 500*time.Millisecond), fn)
 	}
 }
 
@@ -169,19 +169,19 @@ func (p producers) send(w *world, spec batch.Spec, records int, appended func())
 			p[spec.ProducerID] = lastBatch{spec.ProducerEpoch, records}
 			appended()
 		case last.epoch > spec.ProducerEpoch:
-			w.e.Mark("batch id fenced")
+			w.engine.Mark("batch id fenced")
 			return delay.Fenced
 		default:
-			w.want(last.records == records, "a batch id has %d records, and then %d", last.records, records)
-			w.e.Mark("batch id repeated")
+			w.assert(last.records == records, "a batch id has %d records, and then %d", last.records, records)
+			w.engine.Mark("batch id repeated")
 		}
 		return delay.Arrived
 	}
-	if !w.mishap(0.05) {
+	if !w.drawFault(0.05) {
 		return arrive()
 	}
-	if w.mishap(0.6) {
-		w.travel(func() { arrive() })
+	if w.drawFault(0.6) {
+		w.deliverUnreliably(func() { arrive() })
 	}
 	return delay.Unknown
 }

@@ -15,14 +15,14 @@ import (
 
 // txnTruth is what is known for sure about a transaction.
 type txnTruth struct {
-	n        int
-	client   *client
-	over     bool // its producer has asked for its end
-	commits  bool // it has asked to commit, so that all of it is acknowledged
-	told     bool // it knows that it got what it asked for
-	sent     int
-	consumes int64          // the offset that it takes from its group, which it raises by one; -1: none
-	seen     map[string]int // how often readers of committed records were given each of its records
+	n               int
+	client          *client
+	endRequested    bool // its producer has asked for its end
+	commitRequested bool // it has asked to commit, so that all of it is acknowledged
+	endConfirmed    bool // it knows that it got what it asked for
+	sent            int
+	consumedOffset  int64          // the offset that it takes from its group, which it raises by one; -1: none
+	seen            map[string]int // how often readers of committed records were given each of its records
 }
 
 // hotKeys are keys of which the last value counts; all others are there once.
@@ -35,12 +35,12 @@ func (t *txnTruth) batch(w *world, to int32) (*batch.Builder, int32) {
 		value := fmt.Sprintf("%d %s %d/%d %s", t.n, kind, to, t.sent, strings.Repeat("x", 60))
 		w.must(b.Append(w.now(), []byte(key), []byte(value), nil))
 	}
-	for range 1 + w.r.IntN(2) {
+	for range 1 + w.rng.IntN(2) {
 		t.sent++
 		add(fmt.Sprintf("%d/%d", t.n, t.sent), "once")
 	}
-	if w.r.IntN(2) == 0 {
-		add(fmt.Sprint("hot", w.r.IntN(hotKeys)), "hot")
+	if w.rng.IntN(2) == 0 {
+		add(fmt.Sprint("hot", w.rng.IntN(hotKeys)), "hot")
 	}
 	return b, int32(b.Count())
 }
@@ -99,7 +99,7 @@ func (r *reader) read(log *partition.Partition, hw int64, bytesMax int) {
 			r.w.failf("a reader was given %q", value)
 			return
 		}
-		if t := r.w.txns[n]; !t.commits {
+		if t := r.w.txns[n]; !t.commitRequested {
 			r.w.failf("a reader was given %q at %d, of a transaction that nobody has committed", value, offset)
 		}
 		if strings.HasPrefix(key, "hot") {
@@ -124,7 +124,7 @@ func (w *world) final() {
 			return
 		}
 	}
-	for _, p := range w.data() {
+	for _, p := range w.dataPartitions() {
 		p.reader.read(p.leader(), p.hw, math.MaxInt32)
 		for i, l := range p.logs {
 			again := reader{w: w}
@@ -143,7 +143,7 @@ func (w *world) final() {
 	}
 	for _, t := range w.txns {
 		switch got := len(t.seen); {
-		case t.commits && t.told && got != t.sent:
+		case t.commitRequested && t.endConfirmed && got != t.sent:
 			w.failf("transaction %d was committed, and %d of its %d records count", t.n, got, t.sent)
 		case got != 0 && got != t.sent:
 			w.failf("transaction %d is torn: %d of its %d records count", t.n, got, t.sent)
@@ -152,7 +152,7 @@ func (w *world) final() {
 }
 
 // sameProducers checks replicas whose logs end at the same offset: whatever was truncated, compacted or replayed on one
-// of them, both know the same of every producer (K22).
+// of them, both know the same of every producer.
 func (p *part) sameProducers() {
 	var known [2][]partition.Producer
 	for i, l := range p.logs {

@@ -12,32 +12,33 @@ import (
 
 type stateRecord struct{ key, value []byte }
 
-// coordinator carries the core in one leader epoch of the model's __transaction_state.
+// coordinator runs the transaction coordinator's state machine for one leader epoch of the model's __transaction_state.
 type coordinator struct {
-	w       *world
-	m       *txn.Transactions
-	epoch   int32
-	ended   bool // it knows that another one has taken its place
-	tokens  fsm.Token
-	replies map[fsm.Token]func(any)
-	busy    time.Duration // until then the log is at work
+	w         *world
+	machine   *txn.Transactions
+	epoch     int32
+	ended     bool // it knows that another one has taken its place
+	tokens    fsm.Token
+	replies   map[fsm.Token]func(any)
+	busyUntil time.Duration // until then the log is at work
 }
 
-// coordinate begins a new coordinator. The one before goes on for a while, though none of its records are taken.
-func (w *world) coordinate() {
-	c := &coordinator{w: w, m: txn.New(txn.Config{TimeoutMax: 10_000}), epoch: 1, replies: map[fsm.Token]func(any){}}
+// replaceCoordinator begins a new coordinator. The one before goes on for a while, though none of its records are
+// taken.
+func (w *world) replaceCoordinator() {
+	c := &coordinator{w: w, machine: txn.New(txn.Config{TimeoutMax: 10_000}), epoch: 1, replies: map[fsm.Token]func(any){}}
 	if old := w.coord; old != nil {
 		c.epoch = old.epoch + 1
-		w.e.Mark("coordinator moved")
-		w.former = old
-		w.e.After(sim.Exp(w.r, 100*time.Millisecond), func() {
+		w.engine.Mark("coordinator moved")
+		w.formerCoord = old
+		w.engine.After(sim.Exp(w.rng, 100*time.Millisecond), func() {
 			old.ended = true
-			old.m.Fail(kerr.NotCoordinator)
+			old.machine.Fail(kerr.NotCoordinator)
 			old.drain()
 		})
 	}
-	for i, r := range w.state {
-		w.must(c.m.Load(int64(i), r.key, r.value))
+	for i, r := range w.stateLog {
+		w.must(c.machine.Load(int64(i), r.key, r.value))
 	}
 	w.coord = c
 	c.tick()
@@ -45,13 +46,13 @@ func (w *world) coordinate() {
 
 func (c *coordinator) tick() {
 	if !c.ended {
-		c.m.Tick(c.w.now())
+		c.machine.Tick(c.w.now())
 		c.drain()
-		c.w.e.After(50*time.Millisecond, c.tick)
+		c.w.engine.After(50*time.Millisecond, c.tick)
 	}
 }
 
-// ask has the core handle a request.
+// ask has the state machine handle a request.
 func (c *coordinator) ask(request func(token fsm.Token), reply func(any)) {
 	c.tokens++
 	c.replies[c.tokens] = reply
@@ -59,12 +60,12 @@ func (c *coordinator) ask(request func(token fsm.Token), reply func(any)) {
 	c.drain()
 }
 
-// drain carries out what the core wants.
+// drain carries out the state machine's writes, replies and markers.
 func (c *coordinator) drain() {
-	for rd, ok := c.m.Ready(); ok; rd, ok = c.m.Ready() {
+	for rd, ok := c.machine.Ready(); ok; rd, ok = c.machine.Ready() {
 		for _, wr := range rd.Writes {
-			c.busy = max(c.busy, c.w.e.Now()) + sim.Exp(c.w.r, 2*time.Millisecond)
-			c.w.e.At(c.busy, func() { c.written(wr) })
+			c.busyUntil = max(c.busyUntil, c.w.engine.Now()) + sim.Exp(c.w.rng, 2*time.Millisecond)
+			c.w.engine.At(c.busyUntil, func() { c.written(wr) })
 		}
 		for _, r := range rd.Replies {
 			reply := c.replies[r.Token]
@@ -74,7 +75,7 @@ func (c *coordinator) drain() {
 		for _, fx := range rd.Effects {
 			m := fx.(txn.Markers)
 			if !c.ended {
-				c.mark(m)
+				c.writeMarkers(m)
 			}
 		}
 	}
@@ -86,39 +87,39 @@ func (c *coordinator) written(wr fsm.Write) {
 	}
 	offset, code := int64(-1), kerr.NotCoordinator
 	if c.w.coord == c {
-		offset, code = int64(len(c.w.state)), kerr.None
+		offset, code = int64(len(c.w.stateLog)), kerr.None
 		for _, r := range wr.Records {
-			c.w.state = append(c.w.state, stateRecord{r.Key, r.Value})
+			c.w.stateLog = append(c.w.stateLog, stateRecord{r.Key, r.Value})
 		}
 	}
-	c.m.Written(wr.ID, offset, code)
+	c.machine.Written(wr.ID, offset, code)
 	c.drain()
 }
 
-// mark has the markers of a transaction written, each until it is.
-func (c *coordinator) mark(m txn.Markers) {
+// writeMarkers writes the markers of a transaction, and retries each until its partition has it.
+func (c *coordinator) writeMarkers(m txn.Markers) {
 	left := len(m.Partitions)
 	marker := batch.Marker{Type: batch.Abort, CoordinatorEpoch: c.epoch, Timestamp: c.w.now()}
 	if m.Commit {
 		marker.Type = batch.Commit
 	}
-	c.w.e.Tracef("coordinator %d: markers %+v", c.epoch, m)
+	c.w.engine.Tracef("coordinator %d: markers %+v", c.epoch, m)
 	for _, to := range m.Partitions {
 		p := c.w.parts[to.Index]
 		var try func()
-		again := func() { c.w.e.After(10*time.Millisecond, try) }
+		again := func() { c.w.engine.After(10*time.Millisecond, try) }
 		try = func() {
 			if c.ended {
 				return
 			}
-			call(c.w, !m.Bumps, func(reply func(kerr.Code)) { p.mark(m.Producer, m.Epoch, marker, m.Bumps, reply) }, func(code kerr.Code, ok bool) {
+			call(c.w, !m.Bumps, func(reply func(kerr.Code)) { p.writeMarker(m.Producer, m.Epoch, marker, m.Bumps, reply) }, func(code kerr.Code, ok bool) {
 				switch {
 				case !ok:
 					again()
 				case code == kerr.None || code == kerr.InvalidProducerEpoch:
 					left--
 					if left == 0 && !c.ended {
-						c.m.Marked(c.w.now(), m.ID, m.Producer, m.Epoch)
+						c.machine.Marked(c.w.now(), m.ID, m.Producer, m.Epoch)
 						c.drain()
 					}
 				case code != kerr.TransactionCoordinatorFenced:
@@ -136,7 +137,7 @@ func (c *coordinator) confirm(k *client, spec batch.Spec, n int32, reply func(ke
 		reply(kerr.NotCoordinator)
 		return
 	}
-	join := txn.Join{ID: k.id, Producer: spec.ProducerID, Epoch: spec.ProducerEpoch, Partitions: []txn.Partition{{Topic: "t", Index: n}}, Bumps: k.bumps}
+	join := txn.Join{ID: k.id, Producer: spec.ProducerID, Epoch: spec.ProducerEpoch, Partitions: []txn.Partition{{Topic: "t", Index: n}}, Bumps: k.bumpsEpoch}
 	answer := func(code kerr.Code) {
 		switch code {
 		case kerr.TransactionAbortable:
@@ -146,19 +147,19 @@ func (c *coordinator) confirm(k *client, spec batch.Spec, n int32, reply func(ke
 		}
 		reply(code)
 	}
-	if k.bumps {
-		c.ask(func(token fsm.Token) { c.m.Join(c.w.now(), token, join) }, func(v any) { answer(v.(kerr.Code)) })
+	if k.bumpsEpoch {
+		c.ask(func(token fsm.Token) { c.machine.Join(c.w.now(), token, join) }, func(v any) { answer(v.(kerr.Code)) })
 		return
 	}
-	answer(c.m.Verify(join)[0])
+	answer(c.machine.Verify(join)[0])
 	c.drain()
 }
 
-// asked is the coordinator that a broker asks: at times one that has been replaced, before either knows.
-func (w *world) asked() *coordinator {
-	if w.former != nil && !w.former.ended && sim.Chance(w.r, 0.5) {
-		w.e.Mark("former coordinator asked")
-		return w.former
+// pickCoordinator is the coordinator that a broker asks: at times one that has been replaced, before either knows.
+func (w *world) pickCoordinator() *coordinator {
+	if w.formerCoord != nil && !w.formerCoord.ended && sim.Chance(w.rng, 0.5) {
+		w.engine.Mark("former coordinator asked")
+		return w.formerCoord
 	}
 	return w.coord
 }

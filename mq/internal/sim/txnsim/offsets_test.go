@@ -13,10 +13,10 @@ import (
 // input is what the producers consume, each in a group that is named after its transactional id.
 var input = classicgroup.TopicPartition{Topic: "in"}
 
-// groups carries the group coordinator's core in one leader epoch of its partition.
+// groups runs the group coordinator's state machine for one leader epoch of its partition.
 type groups struct {
 	p       *part
-	m       *classicgroup.Groups
+	machine *classicgroup.Groups
 	tokens  fsm.Token
 	replies map[fsm.Token]func(kerr.Code)
 }
@@ -36,12 +36,12 @@ func (w *world) loadGroups() {
 	})
 	w.must(err)
 	m.Tick(w.now())
-	w.groups = &groups{p: w.offsets, m: m, replies: map[fsm.Token]func(kerr.Code){}}
+	w.groups = &groups{p: w.offsets, machine: m, replies: map[fsm.Token]func(kerr.Code){}}
 }
 
-// drain carries out what the core wants.
+// drain carries out the state machine's writes and replies.
 func (g *groups) drain() {
-	for rd, ok := g.m.Ready(); ok; rd, ok = g.m.Ready() {
+	for rd, ok := g.machine.Ready(); ok; rd, ok = g.machine.Ready() {
 		for _, wr := range rd.Writes {
 			g.write(wr)
 		}
@@ -63,14 +63,14 @@ func (g *groups) write(wr fsm.Write) {
 	w.must(err)
 	a, err := g.p.leader().AppendAsLeader(g.p.epoch, in.Guarded(wr.Txn.Guard), w.now())
 	g.p.appended(a, err, func(code kerr.Code) {
-		g.m.Written(wr.ID, a.BaseOffset, code)
+		g.machine.Written(wr.ID, a.BaseOffset, code)
 		g.drain()
 	})
 }
 
 // fetch is an OffsetFetch that wants a stable offset.
 func (g *groups) fetch(name string) classicgroup.OffsetFetched {
-	o := g.m.Committed(name, []classicgroup.TopicPartition{input}, true)[0]
+	o := g.machine.Committed(name, []classicgroup.TopicPartition{input}, true)[0]
 	o.Offset.Offset = max(o.Offset.Offset, 0)
 	return o
 }
@@ -79,7 +79,7 @@ func (g *groups) fetch(name string) classicgroup.OffsetFetched {
 func (c *client) fetchOffset(done func(int64)) {
 	call(c.w, false, func(reply func(classicgroup.OffsetFetched)) { reply(c.w.groups.fetch(c.id)) }, func(o classicgroup.OffsetFetched, ok bool) {
 		if o.Unstable {
-			c.w.e.Mark("unstable offset")
+			c.w.engine.Mark("unstable offset")
 		}
 		switch {
 		case c.w.ending:
@@ -95,28 +95,28 @@ func (c *client) fetchOffset(done func(int64)) {
 // out of the next.
 func (c *client) commitOffset(t *txnTruth, done func(ok bool)) {
 	spec := batch.Spec{ProducerID: c.producer, ProducerEpoch: c.epoch, BaseSequence: batch.NoSequence}
-	c.send(t, !c.bumps, func(reply func(kerr.Code)) {
+	c.send(t, !c.bumpsEpoch, func(reply func(kerr.Code)) {
 		c.w.offsets.join(c, spec, reply, func(guard uint64) {
 			g := c.w.groups
 			g.tokens++
 			g.replies[g.tokens] = reply
-			g.m.CommitTxn(c.w.now(), g.tokens, spec.ProducerID, spec.ProducerEpoch, guard, classicgroup.Commit{
-				Group: c.id, Generation: -1, Offsets: []classicgroup.OffsetCommit{{TopicPartition: input, Offset: classicgroup.Offset{Offset: t.consumes + 1}}},
+			g.machine.CommitTxn(c.w.now(), g.tokens, spec.ProducerID, spec.ProducerEpoch, guard, classicgroup.Commit{
+				Group: c.id, Generation: -1, Offsets: []classicgroup.OffsetCommit{{TopicPartition: input, Offset: classicgroup.Offset{Offset: t.consumedOffset + 1}}},
 			})
 			g.drain()
 		})
 	}, done)
 }
 
-// finalOffsets checks that the transactions that count have consumed each offset once (K26), and that a new coordinator
+// finalOffsets checks that the transactions that count have consumed each offset once, and that a new coordinator
 // knows where they ended.
 func (w *world) finalOffsets() {
 	next := map[string]int64{}
 	for _, t := range w.txns {
 		id := t.client.id
-		if t.consumes >= 0 && len(t.seen) > 0 {
-			if t.consumes != next[id] {
-				w.failf("K26: transaction %d of %s has consumed offset %d, not %d", t.n, id, t.consumes, next[id])
+		if t.consumedOffset >= 0 && len(t.seen) > 0 {
+			if t.consumedOffset != next[id] {
+				w.failf("K26: transaction %d of %s has consumed offset %d, not %d", t.n, id, t.consumedOffset, next[id])
 			}
 			next[id]++
 		}

@@ -16,17 +16,17 @@ import (
 
 // part is a partition with two replicas. What one of them replicates counts when the other, if it is in sync, has it.
 type part struct {
-	w       *world
-	n       int32
-	logs    [2]*partition.Partition
-	cfgs    [2]partition.Config
-	lead    int
-	epoch   int32
-	alone   bool          // the other one is not in sync
-	away    time.Duration // until then it fetches nothing
-	hw      int64
-	waiting []waiter
-	reader  reader
+	w                 *world
+	n                 int32
+	logs              [2]*partition.Partition
+	cfgs              [2]partition.Config
+	leaderIndex       int
+	epoch             int32
+	followerOutOfSync bool          // the other one is not in sync
+	followerAwayUntil time.Duration // until then it fetches nothing
+	hw                int64
+	waiting           []waiter
+	reader            reader
 }
 
 // waiter waits until what is below end is replicated.
@@ -51,8 +51,8 @@ func (w *world) newPart(n int32) *part {
 	return p
 }
 
-func (p *part) leader() *partition.Partition   { return p.logs[p.lead] }
-func (p *part) follower() *partition.Partition { return p.logs[1-p.lead] }
+func (p *part) leader() *partition.Partition   { return p.logs[p.leaderIndex] }
+func (p *part) follower() *partition.Partition { return p.logs[1-p.leaderIndex] }
 
 func (p *part) open(i int) {
 	log, err := partition.Open(p.cfgs[i])
@@ -82,12 +82,12 @@ func (p *part) begin() {
 
 // elect has the other replica lead, if it may.
 func (p *part) elect() bool {
-	if p.alone {
+	if p.followerOutOfSync {
 		return false
 	}
-	p.lead, p.epoch = 1-p.lead, p.epoch+1
+	p.leaderIndex, p.epoch = 1-p.leaderIndex, p.epoch+1
 	if p.follower().LEO() > p.leader().LEO() {
-		p.w.e.Mark("truncated")
+		p.w.engine.Mark("truncated")
 	}
 	end := p.leader().LEO()
 	p.begin()
@@ -98,10 +98,10 @@ func (p *part) elect() bool {
 
 // restart ends a replica's process and starts it again, with what it knew at its end or with what the log says.
 func (p *part) restart(i int) {
-	if i == p.lead && !p.elect() {
+	if i == p.leaderIndex && !p.elect() {
 		p.epoch++
 	}
-	if sim.Chance(p.w.r, 0.5) {
+	if sim.Chance(p.w.rng, 0.5) {
 		p.w.must(p.logs[i].Close())
 	} else {
 		p.logs[i].Abort()
@@ -114,7 +114,7 @@ func (p *part) restart(i int) {
 func (p *part) replicate() {
 	l, f := p.leader(), p.follower()
 	if erased := l.Erased(); erased > f.LEO() && erased > f.Erased() {
-		p.w.e.Mark("copied anew")
+		p.w.engine.Mark("copied anew")
 		p.w.must(f.TruncateFullyAndStartAt(p.epoch, l.LogStart(), erased, nil))
 	}
 	records, err := l.Read(nil, f.LEO(), 2000, l.LEO())
@@ -122,7 +122,7 @@ func (p *part) replicate() {
 	_, err = f.AppendAsFollower(p.epoch, records)
 	p.w.must(err)
 	if f.LEO() == l.LEO() {
-		p.alone = false
+		p.followerOutOfSync = false
 		if len(records) > 0 {
 			p.sameProducers()
 		}
@@ -133,7 +133,7 @@ func (p *part) replicate() {
 // advance moves the high watermark, and releases its waiters.
 func (p *part) advance() {
 	hw := p.leader().LEO()
-	if !p.alone {
+	if !p.followerOutOfSync {
 		hw = min(hw, p.follower().LEO())
 	}
 	p.hw = max(p.hw, hw)
@@ -151,10 +151,10 @@ func (p *part) advance() {
 
 // run replicates now and then.
 func (p *part) run() {
-	if !p.alone || p.w.calm || (p.w.e.Now() > p.away && sim.Chance(p.w.r, 0.05)) {
+	if !p.followerOutOfSync || p.w.faultsEnded || (p.w.engine.Now() > p.followerAwayUntil && sim.Chance(p.w.rng, 0.05)) {
 		p.replicate()
 	}
-	p.w.e.After(sim.Exp(p.w.r, 8*time.Millisecond), p.run)
+	p.w.engine.After(sim.Exp(p.w.rng, 8*time.Millisecond), p.run)
 }
 
 // compact compacts one of the replicas.
@@ -164,7 +164,7 @@ func (p *part) compact(i int) {
 	removed, err := l.Compactor.Compact(p.w.now(), min(p.hw, l.LEO()), func(int) error { return nil })
 	p.w.must(err)
 	if removed > 0 {
-		p.w.e.Mark("compacted")
+		p.w.engine.Mark("compacted")
 	}
 }
 
@@ -181,8 +181,8 @@ func (w *world) codeOf(err error) kerr.Code {
 		{partition.ErrCoordinatorFenced, kerr.TransactionCoordinatorFenced},
 	} {
 		if errors.Is(err, c.err) {
-			w.e.Mark("log." + c.code.String())
-			w.e.Tracef("refused: %v", err)
+			w.engine.Mark("log." + c.code.String())
+			w.engine.Tracef("refused: %v", err)
 			return c.code
 		}
 	}
@@ -225,7 +225,7 @@ func (p *part) join(c *client, spec batch.Spec, reply func(kerr.Code), then func
 		finish()
 		return
 	}
-	asked := p.w.asked()
+	asked := p.w.pickCoordinator()
 	call(p.w, false, func(reply func(kerr.Code)) { asked.confirm(c, spec, p.n, reply) }, func(code kerr.Code, ok bool) {
 		switch {
 		case !ok || (code == kerr.None && p.leader().Txns.CoordinatorEpoch(spec.ProducerID) > asked.epoch):
@@ -238,15 +238,15 @@ func (p *part) join(c *client, spec batch.Spec, reply func(kerr.Code), then func
 	})
 }
 
-// mark writes a transaction's marker.
-func (p *part) mark(producer int64, epoch int16, m batch.Marker, strict bool, reply func(kerr.Code)) {
+// writeMarker writes a transaction's marker.
+func (p *part) writeMarker(producer int64, epoch int16, m batch.Marker, strict bool, reply func(kerr.Code)) {
 	a, err := p.leader().AppendMarker(p.epoch, producer, epoch, m, strict)
 	if a.Duplicate {
-		p.w.e.Mark("marker again")
+		p.w.engine.Mark("marker again")
 	}
 	p.appended(a, err, func(code kerr.Code) {
 		if code == kerr.None && p == p.w.offsets {
-			p.w.groups.m.EndTxn(p.w.now(), producer, a.BaseOffset, m.Type == batch.Commit)
+			p.w.groups.machine.EndTxn(p.w.now(), producer, a.BaseOffset, m.Type == batch.Commit)
 		}
 		reply(code)
 	})

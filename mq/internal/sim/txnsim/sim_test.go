@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	chaos = 12 * time.Second
-	heal  = 6 * time.Second
+	faultPhase = 12 * time.Second
+	healPhase  = 6 * time.Second
 )
 
 // TestSim runs seeds: transactions under faults, then healed; see package sim for the flag -seeds.
@@ -42,21 +42,21 @@ func TestMutants(t *testing.T) {
 
 // run is one seed.
 func run(e *sim.Engine) error {
-	w := &world{e: e, r: e.Rand("world"), flusher: wal.NewFlusher(1)}
+	w := &world{engine: e, rng: e.Rand("world"), flusher: wal.NewFlusher(1)}
 	defer w.flusher.Close()
 	defer func() {
 		for _, p := range w.parts {
 			p.close()
 		}
 	}()
-	for n := range 2 + w.r.IntN(2) {
+	for n := range 2 + w.rng.IntN(2) {
 		w.parts = append(w.parts, w.newPart(int32(n)))
 	}
 	w.offsets = w.newPart(int32(len(w.parts)))
 	w.parts = append(w.parts, w.offsets)
 	w.loadGroups()
-	w.coordinate()
-	for _, p := range w.data() {
+	w.replaceCoordinator()
+	for _, p := range w.dataPartitions() {
 		w.every(e.Rand(fmt.Sprint("reader", p.n)), 30*time.Millisecond, func(r *rand.Rand) { p.reader.read(p.leader(), p.hw, 200+r.IntN(5000)) })
 	}
 	for _, p := range w.parts {
@@ -64,19 +64,19 @@ func run(e *sim.Engine) error {
 		w.every(e.Rand(fmt.Sprint("compaction", p.n)), 300*time.Millisecond, func(r *rand.Rand) { p.compact(r.IntN(2)) })
 	}
 	for i := range 3 {
-		w.spawn(fmt.Sprint("producer", i), sim.Chance(w.r, 0.5))
+		w.spawn(fmt.Sprint("producer", i), sim.Chance(w.rng, 0.5))
 	}
-	nem := sim.NewNemesis(e, chaos, 30, w.faults())
-	if err := e.RunUntil(chaos, w.error); err != nil {
+	nem := sim.NewNemesis(e, faultPhase, 30, w.faults())
+	if err := e.RunUntil(faultPhase, w.error); err != nil {
 		return err
 	}
 	nem.Stop()
-	w.calm = true
-	if err := e.RunUntil(chaos+heal/3, w.error); err != nil {
+	w.faultsEnded = true
+	if err := e.RunUntil(faultPhase+healPhase/3, w.error); err != nil {
 		return err
 	}
 	w.ending = true
-	if err := e.RunUntil(chaos+heal, w.error); err != nil {
+	if err := e.RunUntil(faultPhase+healPhase, w.error); err != nil {
 		return err
 	}
 	w.final()
@@ -87,7 +87,7 @@ func run(e *sim.Engine) error {
 
 // every does something now and then.
 func (w *world) every(r *rand.Rand, mean time.Duration, fn func(*rand.Rand)) {
-	w.e.After(sim.Exp(r, mean), func() {
+	w.engine.After(sim.Exp(r, mean), func() {
 		fn(r)
 		w.every(r, mean, fn)
 	})
@@ -98,25 +98,25 @@ func (w *world) faults() []sim.Fault {
 	return []sim.Fault{
 		{Name: "elect", Mean: time.Second, Do: func(r *rand.Rand) bool { return some(r).elect() }},
 		{Name: "restart", Mean: 2 * time.Second, Do: func(r *rand.Rand) bool { some(r).restart(r.IntN(2)); return true }},
-		{Name: "lag", Mean: 3 * time.Second, Do: func(r *rand.Rand) bool { some(r).alone = true; return true }},
+		{Name: "lag", Mean: 3 * time.Second, Do: func(r *rand.Rand) bool { some(r).followerOutOfSync = true; return true }},
 		{Name: "clock", Mean: 2 * time.Second, Do: func(r *rand.Rand) bool {
 			// The date of this coordinator steps, and stays wrong. The next one has the right date.
 			lead := []int64{-3_600_000, -2000, 0, 2000, 3_600_000}[r.IntN(5)]
-			w.coord.m.SetCalendar(fsm.Calendar{DateLead: lead, SafeLead: lead})
+			w.coord.machine.SetCalendar(fsm.Calendar{DateLead: lead, SafeLead: lead})
 			return true
 		}},
 		{Name: "away", Mean: 5 * time.Second, Do: func(r *rand.Rand) bool {
 			p := some(r)
-			p.alone, p.away = true, w.e.Now()+sim.Exp(r, 4*time.Second)
+			p.followerOutOfSync, p.followerAwayUntil = true, w.engine.Now()+sim.Exp(r, 4*time.Second)
 			return true
 		}},
-		{Name: "coordinator", Mean: 2 * time.Second, Do: func(*rand.Rand) bool { w.coordinate(); return true }},
+		{Name: "coordinator", Mean: 2 * time.Second, Do: func(*rand.Rand) bool { w.replaceCoordinator(); return true }},
 		{Name: "zombie", Mean: 2 * time.Second, Do: func(r *rand.Rand) bool {
 			c := w.clients[r.IntN(len(w.clients))]
 			if !c.dead {
-				w.e.Mark("zombie")
+				w.engine.Mark("zombie")
 			}
-			w.spawn(c.id, c.bumps)
+			w.spawn(c.id, c.bumpsEpoch)
 			return true
 		}},
 	}
