@@ -157,7 +157,7 @@ func (c *Client) CreatePartitions(ctx context.Context, topic string, count int) 
 // NOT_CONTROLLER, nothing was done and the request is retried. Topics refused by a quota (KIP-599) are retried after
 // the throttle time.
 func (c *Client) controllerChange(ctx context.Context, op string, req kmsg.Request, results func(kmsg.Response) []error) error {
-	var settled []error
+	var finalErrs []error
 	err := c.retry(ctx, func() error {
 		c.cluster.Confirm(ctx)
 		v := c.cluster.View()
@@ -184,20 +184,20 @@ func (c *Client) controllerChange(ctx context.Context, op string, req kmsg.Reque
 			return ErrNotController
 		}
 
-		var refused []string
+		var throttled []string
 		for _, err := range errs {
 			if e, ok := errors.AsType[*OpError](err); ok && errors.Is(err, ErrThrottlingQuotaExceeded) {
-				refused = append(refused, e.Subject)
+				throttled = append(throttled, e.Subject)
 			} else {
-				settled = append(settled, err)
+				finalErrs = append(finalErrs, err)
 			}
 		}
-		if len(refused) == 0 {
+		if len(throttled) == 0 {
 			return nil
 		}
-		onlyTopics(req, refused)
+		onlyTopics(req, throttled)
 		if err := c.sleep(ctx, throttleOf(resp)); err != nil {
-			return final(fmt.Errorf("topics %v: %w; %w", refused, ErrThrottlingQuotaExceeded, err))
+			return final(fmt.Errorf("topics %v: %w; %w", throttled, ErrThrottlingQuotaExceeded, err))
 		}
 		return ErrThrottlingQuotaExceeded
 	})
@@ -205,10 +205,10 @@ func (c *Client) controllerChange(ctx context.Context, op string, req kmsg.Reque
 		err = &OpError{Op: op, Err: err}
 	}
 
-	if len(settled) == 0 {
+	if len(finalErrs) == 0 {
 		return err
 	}
-	return errors.Join(append(settled, err)...)
+	return errors.Join(append(finalErrs, err)...)
 }
 
 func throttleOf(resp kmsg.Response) time.Duration {
@@ -232,7 +232,8 @@ func onlyTopics(req kmsg.Request, names []string) {
 	}
 }
 
-// changeError is codeError for a change: one that timed out on the broker may still take effect.
+// changeError returns the error for the code of a change, or nil. A timeout also wraps ErrUnknownOutcome, because the
+// change may still take effect.
 func changeError(code int16) error {
 	err := codeError(code)
 	if errors.Is(err, ErrRequestTimedOut) {
@@ -362,7 +363,7 @@ func btoi(b bool) int {
 // Errors: ErrVersion if the broker has no such version; ErrUnknownOutcome if the request was sent and no response came,
 // with ErrProtocol if this client cannot decode the response. After any other error the request was not sent.
 func (c *Client) RoundTrip(ctx context.Context, broker int32, req kmsg.Request) (kmsg.Response, error) {
-	resp, err := c.requestUpTo(ctx, broker, req)
+	resp, err := c.requestAtCommonVersion(ctx, broker, req)
 	if err != nil {
 		if !errors.Is(err, ErrVersion) {
 			c.cluster.RefreshSoon()
@@ -372,7 +373,9 @@ func (c *Client) RoundTrip(ctx context.Context, broker int32, req kmsg.Request) 
 	return resp, nil
 }
 
-func (c *Client) requestUpTo(ctx context.Context, broker int32, req kmsg.Request) (kmsg.Response, error) {
+// requestAtCommonVersion sends req once, in the highest version that the broker supports and that is not above req's
+// own.
+func (c *Client) requestAtCommonVersion(ctx context.Context, broker int32, req kmsg.Request) (kmsg.Response, error) {
 	switch kmsg.Key(req.Key()) {
 	case kmsg.Produce, kmsg.SASLHandshake, kmsg.SASLAuthenticate: // they would disturb the connection's other users
 		return nil, errors.ErrUnsupported

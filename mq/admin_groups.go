@@ -157,7 +157,7 @@ func (c *Client) CommittedOffsets(ctx context.Context, group string) (map[TopicP
 func (c *Client) CommitOffsets(ctx context.Context, group string, offsets map[TopicPartition]CommittedOffset) error {
 	for _, consumer := range childrenOf[*Consumer](c) {
 		if consumer.cfg.Group == group {
-			consumer.reminder.dismiss()
+			consumer.commitReminder.dismiss()
 		}
 	}
 

@@ -98,7 +98,7 @@ type recordDeletion struct {
 	before       map[int32]int64 // the caller's argument
 	ends         map[int32]int64 // what -1 resolved to: a retry must not delete records written meanwhile
 	earliest     map[int32]int64
-	responseLost bool // a response was lost
+	responseLost bool
 }
 
 // request asks a leader to delete records of its partitions. It is safe to repeat.
@@ -153,29 +153,29 @@ func (d *recordDeletion) request(ctx context.Context, leader int32, partitions [
 // eachLeader retries after temporary errors, so ask must be idempotent. It fails if the topic is recreated meanwhile. A
 // leaderless partition does not delay the others, and is awaited for the request timeout.
 func (c *Client) eachLeader(ctx context.Context, topic string, only []int32, ask func(leader int32, partitions []int32) error) error {
-	var unknownSince, leaderless time.Time
-	var id [16]byte
+	var unknownSince, leaderlessSince time.Time
+	var topicID [16]byte
 	return c.retry(ctx, func() error {
 		info, err := c.DescribeTopic(ctx, topic)
 		var leaders map[int32][]int32
-		var missing error
+		var leaderlessErr error
 		if err == nil {
-			leaders, missing, err = leadersOf(&info, only)
+			leaders, leaderlessErr, err = leadersOf(&info, only)
 		} else if errors.Is(err, ErrUnknownTopicOrPartition) {
 			err = ErrUnknownTopicOrPartition // the caller names the topic
 		}
-		if errors.Is(err, ErrUnknownTopicOrPartition) && lastsFor(&unknownSince, newTopicTime) {
+		if errors.Is(err, ErrUnknownTopicOrPartition) && lastsFor(&unknownSince, newTopicWaitMax) {
 			return final(err)
 		}
 		if err != nil {
 			return err
 		}
-		if id != [16]byte{} && info.ID != id {
+		if topicID != [16]byte{} && info.ID != topicID {
 			return final(fmt.Errorf("the topic was deleted and created anew meanwhile: %w", ErrUnknownTopicID))
 		}
-		id = info.ID
+		topicID = info.ID
 
-		errs := []error{missing}
+		errs := []error{leaderlessErr}
 		for _, leader := range slices.Sorted(maps.Keys(leaders)) {
 			if _, known := c.cluster.View().Brokers[leader]; !known {
 				if err := c.cluster.Refresh(ctx); err != nil {
@@ -185,9 +185,9 @@ func (c *Client) eachLeader(ctx context.Context, topic string, only []int32, ask
 			errs = append(errs, ask(leader, leaders[leader]))
 		}
 		err = joinPermanentFirst(errs)
-		if missing == nil {
-			leaderless = time.Time{}
-		} else if lastsFor(&leaderless, c.cfg.RequestTimeout) {
+		if leaderlessErr == nil {
+			leaderlessSince = time.Time{}
+		} else if lastsFor(&leaderlessSince, c.cfg.RequestTimeout) {
 			return final(err)
 		}
 		return err
@@ -233,5 +233,5 @@ func leadersOf(info *TopicInfo, only []int32) (leaders map[int32][]int32, missin
 	return leaders, oneLine(errs...), nil
 }
 
-// newTopicTime is how long an unknown topic is retried, in case it was just created.
-const newTopicTime = time.Second
+// newTopicWaitMax is how long an unknown topic is retried, in case it was just created.
+const newTopicWaitMax = time.Second

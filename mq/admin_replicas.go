@@ -24,29 +24,30 @@ const drainPeriod = 250 * time.Millisecond
 //
 // Errors: ErrInvalidReplicationFactor if the other brokers are too few for some partition; those of Reassign.
 func (c *Client) DrainBroker(ctx context.Context, broker int32) error {
-	asked := map[TopicPartition][]int32{}
+	targets := map[TopicPartition][]int32{}
 	for {
-		left, err := c.drainOnce(ctx, broker, asked)
-		if err == nil && len(left) == 0 {
+		remaining, err := c.drainOnce(ctx, broker, targets)
+		if err == nil && len(remaining) == 0 {
 			return nil
 		}
 		failure := &OpError{Op: "drain", Subject: fmt.Sprint("broker ", broker), Err: err}
-		if err == nil || errors.Is(err, ErrUnknownTopicOrPartition) || errors.Is(err, ErrUnknownOutcome) { // the next round will tell
+		if err == nil || errors.Is(err, ErrUnknownTopicOrPartition) || errors.Is(err, ErrUnknownOutcome) { // the next attempt sees the outcome
 			failure.Err = c.sleep(ctx, drainPeriod)
 		}
 		if failure.Err == nil {
 			continue
 		}
-		if len(left) > 0 {
-			failure.Detail = fmt.Sprintf("it still has %v, the first of %d", left[0], len(left))
+		if len(remaining) > 0 {
+			failure.Detail = fmt.Sprintf("it still has %v, the first of %d", remaining[0], len(remaining))
 		}
 		return failure
 	}
 }
 
 // drainOnce starts the reassignments that it can, and returns the broker's remaining partitions. Stale metadata may
-// show both the old and the new replicas of a finished reassignment, so asked remembers the targets.
-func (c *Client) drainOnce(ctx context.Context, broker int32, asked map[TopicPartition][]int32) (left []TopicPartition, err error) {
+// show both the old and the new replicas of a finished reassignment, so targets remembers the replicas that each
+// partition is to get.
+func (c *Client) drainOnce(ctx context.Context, broker int32, targets map[TopicPartition][]int32) (remaining []TopicPartition, err error) {
 	moving, err := c.Reassignments(ctx)
 	if err != nil {
 		return nil, err
@@ -58,12 +59,12 @@ func (c *Client) drainOnce(ctx context.Context, broker int32, asked map[TopicPar
 
 	delete(racks, broker)
 	others := slices.Sorted(maps.Keys(racks))
-	held := map[int32]int{}
+	replicaCounts := map[int32]int{}
 	plan := map[TopicPartition][]int32{}
 	for _, t := range topics {
 		for _, p := range t.Partitions {
 			for _, id := range p.Replicas {
-				held[id]++
+				replicaCounts[id]++
 			}
 		}
 	}
@@ -74,34 +75,34 @@ func (c *Client) drainOnce(ctx context.Context, broker int32, asked map[TopicPar
 			if !slices.Contains(p.Replicas, broker) {
 				continue
 			}
-			left = append(left, tp)
+			remaining = append(remaining, tp)
 			if r, ok := moving[tp]; ok {
-				asked[tp] = slices.DeleteFunc(r.Replicas, func(id int32) bool { return slices.Contains(r.Removing, id) })
+				targets[tp] = slices.DeleteFunc(r.Replicas, func(id int32) bool { return slices.Contains(r.Removing, id) })
 				continue
 			}
 
-			if asked[tp] == nil {
-				asked[tp] = slices.Clone(p.Replicas)
+			if targets[tp] == nil {
+				targets[tp] = slices.Clone(p.Replicas)
 			}
-			plan[tp] = asked[tp]
+			plan[tp] = targets[tp]
 			at := slices.Index(plan[tp], broker)
 			if at < 0 {
 				continue
 			}
 
-			id, ok := placement.LeastLoaded(others, plan[tp], racks, held)
+			id, ok := placement.LeastLoaded(others, plan[tp], racks, replicaCounts)
 			if !ok {
 				return nil, fmt.Errorf("%w: %v has %d replicas, and no other live broker is without one", ErrInvalidReplicationFactor, tp, len(plan[tp]))
 			}
 			plan[tp][at] = id
-			held[id]++
+			replicaCounts[id]++
 		}
 	}
 
 	if len(plan) == 0 {
-		return left, nil
+		return remaining, nil
 	}
-	return left, c.Reassign(ctx, plan)
+	return remaining, c.Reassign(ctx, plan)
 }
 
 // topicsAndRacks returns what a plan of reassignments starts from: all topics, and the rack of each live broker.
@@ -319,7 +320,7 @@ func (c *Client) MoveToLogDir(ctx context.Context, broker int32, p TopicPartitio
 // requestLiveBroker retries a request until the broker responds or the cluster no longer lists it.
 func (c *Client) requestLiveBroker(ctx context.Context, broker int32, req kmsg.Request) (resp kmsg.Response, err error) {
 	err = c.retry(ctx, func() (err error) {
-		if resp, err = c.requestUpTo(ctx, broker, req); err == nil || c.cluster.Refresh(ctx) != nil {
+		if resp, err = c.requestAtCommonVersion(ctx, broker, req); err == nil || c.cluster.Refresh(ctx) != nil {
 			return err
 		}
 		if _, known := c.cluster.View().Brokers[broker]; !known {

@@ -59,16 +59,16 @@ func (cb *callback) mayAwait(others []*callback) bool {
 	return cb == nil || !slices.ContainsFunc(others, func(other *callback) bool { return other == cb || other.closing.Load() > 0 })
 }
 
-// ending tracks the closing of a client, producer or consumer.
-type ending struct {
+// closeState tracks the closing of a client, producer or consumer.
+type closeState struct {
 	background atomic.Bool   // the first Close returned without waiting
 	done       chan struct{} // closed when the closing is complete
 }
 
-func newEnding() ending { return ending{done: make(chan struct{})} }
+func newCloseState() closeState { return closeState{done: make(chan struct{})} }
 
 // run calls finish, which waits for the awaited callbacks. If that could deadlock, finish runs in the background.
-func (e *ending) run(awaited []*callback, finish func()) {
+func (e *closeState) run(awaited []*callback, finish func()) {
 	cb := currentCallback()
 	if cb != nil {
 		cb.closing.Add(1)
@@ -86,9 +86,9 @@ func (e *ending) run(awaited []*callback, finish func()) {
 	}()
 }
 
-// awaitFirst makes a repeated Close wait for a closing that runs in the background, unless it is called from a
-// callback.
-func (e *ending) awaitFirst() {
+// awaitBackgroundClose makes a repeated Close wait for a closing that runs in the background, unless it is called from
+// a callback.
+func (e *closeState) awaitBackgroundClose() {
 	if e.background.Load() && currentCallback() == nil {
 		<-e.done
 	}

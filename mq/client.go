@@ -83,21 +83,21 @@ type Client struct {
 	random  lockedRand
 	ctx     context.Context // ends when the client can no longer talk to brokers
 	cancel  context.CancelFunc
-	end     ending
+	closing closeState
 	// inboxes has an *inbox for each topic that Request was called with.
 	inboxes sync.Map
 	alerts  alerts
 	stopLog func()
-	// isolating is when one of the client's receivers began to run suspects, or nil. handed is the sum of
-	// receiver.handedOut over all receivers. See isolation.
-	isolating atomic.Pointer[time.Time]
-	handed    atomic.Int64
-	// forwardable is the size of the messages that forwarding receivers have fetched, and not yet handed out.
-	forwardable atomic.Int64
-	dates       *clock.Clock // dates records: a node's clock, or nil for the machine's
-	renewals    renewals
+	// isolatingSince is when one of the client's receivers began to run suspects (queue_isolation.go), or nil.
+	isolatingSince atomic.Pointer[time.Time]
+	// handedOut counts the messages that all receivers have given to the program, and that are not settled.
+	handedOut atomic.Int64
+	// unforwardedBytes is the size of the messages that forwarding receivers have fetched, and not yet handed out.
+	unforwardedBytes atomic.Int64
+	timestampClock   *clock.Clock // gives records their timestamps: a node's clock, or nil for the machine's
+	renewals         renewals
 
-	accepting     context.Context // ends when Shutdown begins
+	untilShutdown context.Context // ends when Shutdown begins
 	stopAccepting context.CancelFunc
 	loops         loopSet
 	embedded      embeddedCluster // nil unless Open has started a cluster
@@ -119,8 +119,8 @@ type embeddedCluster interface {
 // clientChild is what Client.Close closes first.
 type clientChild interface {
 	Close() error
-	// called returns the callback that Close waits for.
-	called() *callback
+	// awaitedCallback returns the callback that Close waits for.
+	awaitedCallback() *callback
 }
 
 // Connect returns a client once a seed has responded. It retries until ctx ends; ctx does not bound the client's life.
@@ -142,8 +142,8 @@ func connect(ctx context.Context, cfg ClientConfig, lifeToken string) (*Client, 
 	}
 	var stopLog func()
 	cfg.Logger, stopLog = loglimit.Wrap(cfg.Logger)
-	c := &Client{cfg: cfg, end: newEnding(), stopLog: stopLog}
-	c.alerts.Logger, c.alerts.unasked = cfg.Logger, unlogged
+	c := &Client{cfg: cfg, closing: newCloseState(), stopLog: stopLog}
+	c.alerts.Logger, c.alerts.usesDefaultLogger = cfg.Logger, unlogged
 	if unlogged {
 		c.alerts.Logger, c.stopLog = loglimit.Wrap(slog.Default())
 	}
@@ -151,7 +151,7 @@ func connect(ctx context.Context, cfg ClientConfig, lifeToken string) (*Client, 
 	c.warnOfUnits(reflect.ValueOf(cfg))
 	c.mu.children = make(map[clientChild]struct{})
 	c.ctx, c.cancel = context.WithCancel(context.Background())
-	c.accepting, c.stopAccepting = context.WithCancel(context.Background())
+	c.untilShutdown, c.stopAccepting = context.WithCancel(context.Background())
 	c.random.seed()
 	c.pool, c.cluster = transport.Open(c.ctx, transport.Config{
 		Seeds: cfg.Seeds, Dial: cfg.Network.DialContext, TLS: cfg.TLS, SASL: (*sasl.Login)(cfg.SASL), ClientID: cfg.ClientID,
@@ -256,8 +256,8 @@ func setDefault[T comparable](v *T, def T) {
 	}
 }
 
-// adopt registers a producer or consumer for Close; it fails if the client is closed.
-func (c *Client) adopt(child clientChild) error {
+// addChild registers a producer or consumer for Close; it fails if the client is closed.
+func (c *Client) addChild(child clientChild) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.mu.closed {
@@ -273,8 +273,8 @@ func (c *Client) isClosed() bool {
 	return c.mu.closed
 }
 
-// disown undoes adopt.
-func (c *Client) disown(child clientChild) {
+// removeChild removes a child, which Close then no longer closes.
+func (c *Client) removeChild(child clientChild) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.mu.children, child)
@@ -293,7 +293,7 @@ func (c *Client) close(endCluster func(embeddedCluster)) {
 	c.mu.Lock()
 	if c.mu.closed {
 		c.mu.Unlock()
-		c.end.awaitFirst()
+		c.closing.awaitBackgroundClose()
 		return
 	}
 
@@ -304,11 +304,11 @@ func (c *Client) close(endCluster func(embeddedCluster)) {
 	children := slices.Collect(maps.Keys(c.mu.children))
 	c.mu.Unlock()
 
-	called := make([]*callback, len(children))
+	awaited := make([]*callback, len(children))
 	for i, child := range children {
-		called[i] = child.called()
+		awaited[i] = child.awaitedCallback()
 	}
-	c.end.run(called, func() {
+	c.closing.run(awaited, func() {
 		var wg sync.WaitGroup
 		for _, child := range children {
 			wg.Go(func() { _ = child.Close() })

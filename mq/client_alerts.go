@@ -37,8 +37,8 @@ const panicsKept = 1024
 // alerts logs the warnings that a program must see even if it has set no Logger.
 type alerts struct {
 	*slog.Logger
-	unasked bool     // the logger is slog's default
-	told    sync.Map // has each mistake that was logged
+	usesDefaultLogger bool     // the logger is slog's default
+	loggedMistakes    sync.Map // has each mistake that was logged
 
 	mu     sync.Mutex
 	seed   maphash.Seed
@@ -48,7 +48,7 @@ type alerts struct {
 // shouldLogPanic reports whether to log the panic that the calling goroutine is recovering from. Without a Logger, a
 // panic with the same text and stack is logged only once, not at each redelivery.
 func (a *alerts) shouldLogPanic(err error) bool {
-	if !a.unasked {
+	if !a.usesDefaultLogger {
 		return true
 	}
 	place := struct {

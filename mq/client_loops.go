@@ -13,11 +13,11 @@ type loop struct {
 	name      string // for the error of Shutdown
 	goroutine uint64 // the caller's
 
-	// intake ends when the loop must take no more work, and work when its running handlers must give up. Both end with
-	// the caller's context.
-	intake, work           context.Context
-	stopIntake, cancelWork context.CancelFunc
-	done                   chan struct{}
+	// intakeCtx ends when the loop must take no more work, and handlerCtx when its running handlers must give up. Both
+	// end with the caller's context.
+	intakeCtx, handlerCtx      context.Context
+	stopIntake, cancelHandlers context.CancelFunc
+	done                       chan struct{}
 }
 
 // loopSet holds a client's running loops. The zero value is ready for use.
@@ -30,8 +30,8 @@ type loopSet struct {
 // begin adds a loop, which the caller must pass to end. After stop, the new loop's intake has ended already.
 func (s *loopSet) begin(ctx context.Context, name string) *loop {
 	l := &loop{name: name, goroutine: goroutineID(), done: make(chan struct{})}
-	l.work, l.cancelWork = context.WithCancel(ctx)
-	l.intake, l.stopIntake = context.WithCancel(l.work)
+	l.handlerCtx, l.cancelHandlers = context.WithCancel(ctx)
+	l.intakeCtx, l.stopIntake = context.WithCancel(l.handlerCtx)
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -46,7 +46,7 @@ func (s *loopSet) begin(ctx context.Context, name string) *loop {
 }
 
 func (s *loopSet) end(l *loop) {
-	l.cancelWork()
+	l.cancelHandlers()
 	close(l.done)
 
 	s.mu.Lock()

@@ -21,7 +21,7 @@ type mistake string
 
 // warnOnce logs a mistake, unless the client has logged it before.
 func (c *Client) warnOnce(m mistake, text string, args ...any) {
-	if _, logged := c.alerts.told.LoadOrStore(m, true); !logged {
+	if _, logged := c.alerts.loggedMistakes.LoadOrStore(m, true); !logged {
 		c.alerts.Warn(string(m)+" "+text, args...)
 	}
 }
@@ -63,18 +63,18 @@ func isDefaultPartitioner(p Partitioner) bool {
 
 const (
 	unknownTopicText = "mq consumer: waiting for a topic that the cluster does not know"
-	// missingPatience is how long a program has to create a topic after it has created the consumer.
-	missingPatience = 2 * time.Second
+	// missingTopicGrace is how long a program has to create a topic after it has created the consumer.
+	missingTopicGrace = 2 * time.Second
 )
 
-// warnOfMissing logs the consumer's topics and partitions that the cluster still lacks a moment after the start.
-func (c *Consumer) warnOfMissing(topics []string) {
-	if retry.Sleep(c.ctx, missingPatience) != nil {
+// warnOfMissingTopics logs the consumer's topics and partitions that the cluster still lacks a moment after the start.
+func (c *Consumer) warnOfMissingTopics(topics []string) {
+	if retry.Sleep(c.ctx, missingTopicGrace) != nil {
 		return
 	}
 	needed := map[string]int32{} // the highest partition
 	for _, topic := range c.cfg.Topics {
-		if c.c.alerts.unasked { // a Logger hears of the topic at once, from noteTopicsLocked
+		if c.client.alerts.usesDefaultLogger { // a Logger hears of the topic at once, from noteTopicsLocked
 			needed[topic] = 0
 		}
 	}
@@ -82,22 +82,22 @@ func (c *Consumer) warnOfMissing(topics []string) {
 		needed[tp.Topic] = max(needed[tp.Topic], tp.Partition)
 	}
 	present := func(topic string, partition int32) bool {
-		tv := c.c.cluster.View().Topics.Get(topic)
+		tv := c.client.cluster.View().Topics.Get(topic)
 		return tv != nil && int(partition) < len(tv.Partitions)
 	}
 	maps.DeleteFunc(needed, present)
-	if len(needed) == 0 || c.c.cluster.Refresh(c.ctx, topics...) != nil {
+	if len(needed) == 0 || c.client.cluster.Refresh(c.ctx, topics...) != nil {
 		return
 	}
 
 	maps.DeleteFunc(needed, present)
 	for topic, partition := range needed {
-		switch tv := c.c.cluster.View().Topics.Get(topic); {
+		switch tv := c.client.cluster.View().Topics.Get(topic); {
 		case tv == nil:
 		case Error(tv.ErrorCode) == ErrUnknownTopicOrPartition:
-			c.c.alerts.Warn(unknownTopicText, "topic", topic)
+			c.client.alerts.Warn(unknownTopicText, "topic", topic)
 		case tv.ErrorCode == 0:
-			c.c.alerts.Warn("mq consumer: waiting for a partition that the cluster does not know", "topic", topic, "partition", partition)
+			c.client.alerts.Warn("mq consumer: waiting for a partition that the cluster does not know", "topic", topic, "partition", partition)
 		}
 	}
 }
@@ -107,9 +107,9 @@ func (g *consumerGroup) refusalDetail(ctx context.Context, err error) string {
 	if !errors.Is(err, ErrInconsistentGroupProtocol) && !errors.Is(err, ErrGroupIDNotFound) {
 		return ""
 	}
-	ctx, cancel := context.WithTimeout(ctx, g.c.c.cfg.RequestTimeout)
+	ctx, cancel := context.WithTimeout(ctx, g.consumer.client.cfg.RequestTimeout)
 	defer cancel()
-	info, failed := g.c.c.DescribeGroup(ctx, g.c.cfg.Group)
+	info, failed := g.consumer.client.DescribeGroup(ctx, g.consumer.cfg.Group)
 	switch {
 	case failed != nil:
 		return ""
@@ -123,10 +123,11 @@ func (g *consumerGroup) refusalDetail(ctx context.Context, err error) string {
 	return ""
 }
 
-// warnOfOpenLetters logs once that the ACLs of a source do not protect the dead letters that Consumer.Handle writes.
-// Handle does not list the source itself, since that would lock out present readers of the letters.
-func (c *Client) warnOfOpenLetters(ctx context.Context, letters, source string) {
-	if _, checked := c.alerts.told.LoadOrStore(mistake("letters of "+source+" in "+letters), true); checked {
+// warnOfUnprotectedLetters logs once that the ACLs of the consumed topic (source) do not protect the dead letters that
+// Consumer.Handle writes. Handle does not turn that protection on, since it would lock out present readers of the
+// letters.
+func (c *Client) warnOfUnprotectedLetters(ctx context.Context, letters, source string) {
+	if _, checked := c.alerts.loggedMistakes.LoadOrStore(mistake("letters of "+source+" in "+letters), true); checked {
 		return
 	}
 

@@ -20,7 +20,7 @@ func withDefaultLog(t *testing.T, fn func(ctx context.Context, t *testing.T, cli
 		client, err := c.Connect(ctx)
 		require.NoError(t, err)
 		defer client.Close()
-		require.True(t, client.alerts.unasked)
+		require.True(t, client.alerts.usesDefaultLogger)
 		var log testlog.Buffer
 		client.alerts.Logger = slog.New(slog.NewTextHandler(&log, nil))
 		require.NoError(t, client.CreateTopic(ctx, TopicSpec{Name: "t", Partitions: 3}))

@@ -140,7 +140,7 @@ func (c *Client) retry(ctx context.Context, op func() error) error {
 		if ctx.Err() != nil {
 			return err
 		}
-		c.reportLasting(&streak, "a request keeps failing, and is tried again", "", err)
+		c.logIfPersistent(&streak, "a request keeps failing, and is tried again", "", err)
 		doublings := failures
 		if errors.Is(err, ErrConcurrentTransactions) { // normal after each transaction, until its markers are written
 			doublings = 1 + failures/8
@@ -151,9 +151,9 @@ func (c *Client) retry(ctx context.Context, op func() error) error {
 	}
 }
 
-// reportLasting records a failure that is retried, and logs it if such failures have gone on for long. The subject may
-// be empty.
-func (c *Client) reportLasting(streak *retry.Lasting, what, subject string, err error) {
+// logIfPersistent records a failure that is retried, and logs it if such failures have gone on for long. The subject
+// may be empty.
+func (c *Client) logIfPersistent(streak *retry.Lasting, what, subject string, err error) {
 	if lasted, report := streak.Failed(time.Now()); report {
 		if subject != "" {
 			err = fmt.Errorf("%s: %w", subject, err)
@@ -191,11 +191,12 @@ func (c *Client) brokerIDs() ([]int32, error) {
 	return ids, nil
 }
 
-// eachBroker calls ask for one broker after the other. It returns a final error at once, and otherwise the first one.
-// With skipNonLeaders it passes over a broker that does not respond and leads no partition of the topics. It then asks
-// the earlier ones again, which may have taken over from that broker after their responses.
+// eachBroker calls ask for one broker after the other. It stops at an error that is marked as final, and otherwise
+// returns the first error at the end. With skipNonLeaders it passes over a broker that does not respond and leads no
+// partition of the topics. It then asks the earlier ones again, which may have taken over from that broker after their
+// responses.
 func (c *Client) eachBroker(ctx context.Context, topics []string, skipNonLeaders bool, ask func(ctx context.Context, id int32) error) error {
-	ids, first := c.brokerIDs()
+	ids, firstErr := c.brokerIDs()
 	skipper := c.newBrokerSkipper(ctx, topics, skipNonLeaders)
 	for i := 0; i < len(ids); i++ {
 		asking, end := skipper.ask(ctx, ids[i])
@@ -203,13 +204,13 @@ func (c *Client) eachBroker(ctx context.Context, topics []string, skipNonLeaders
 		if err = end(err, isFinal(err)); isFinal(err) {
 			return err
 		}
-		first = cmp.Or(first, err)
+		firstErr = cmp.Or(firstErr, err)
 		if skipper.skipped.Swap(nil) != nil {
 			ids = slices.Delete(ids, i, i+1)
 			i = -1
 		}
 	}
-	return first
+	return firstErr
 }
 
 // eachCoordinator is eachBroker for a request about the groups that a broker coordinates.

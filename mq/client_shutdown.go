@@ -51,7 +51,7 @@ func (c *Client) Shutdown(ctx context.Context) error {
 		s.stopReceiving(ctx, childrenOf[*Queue](c), childrenOf[*Consumer](c))
 		s.run(ctx, shutdownTask{"closing the client", func() error { return c.closeWithin(ctx) }})
 	}
-	if !awaitClosed(ctx, c.end.done) && len(s.errs) == 0 {
+	if !awaitClosed(ctx, c.closing.done) && len(s.errs) == 0 {
 		s.noteCutShort("closing the client", ctx.Err())
 	}
 
@@ -62,13 +62,13 @@ func (c *Client) Shutdown(ctx context.Context) error {
 }
 
 // Stopping returns a channel that is closed when Shutdown begins, so that the program's own loops can end too.
-func (c *Client) Stopping() <-chan struct{} { return c.accepting.Done() }
+func (c *Client) Stopping() <-chan struct{} { return c.untilShutdown.Done() }
 
 // stopping reports whether Shutdown has begun.
-func (c *Client) stopping() bool { return c.accepting.Err() != nil }
+func (c *Client) stopping() bool { return c.untilShutdown.Err() != nil }
 
-// unlessShutDown returns a loop's error, or nil if the error only says that Shutdown has closed something.
-func (c *Client) unlessShutDown(err error) error {
+// ignoreClosedInShutdown returns a loop's error, or nil if the error only says that Shutdown has closed something.
+func (c *Client) ignoreClosedInShutdown(err error) error {
 	if c.stopping() && errors.Is(err, ErrClosed) {
 		return nil
 	}
@@ -83,7 +83,7 @@ func (c *Client) beginShutdown() bool {
 		return false
 	}
 	c.stopAccepting()
-	c.end.background.Store(true)
+	c.closing.background.Store(true) // a repeated Close then waits for the closing to complete
 	return true
 }
 
@@ -99,7 +99,7 @@ func (c *Client) closeWithin(ctx context.Context) (err error) {
 
 func (c *Client) calledFromHandler() bool {
 	current := currentCallback()
-	isCurrent := func(child clientChild) bool { return child.called() == current }
+	isCurrent := func(child clientChild) bool { return child.awaitedCallback() == current }
 	return c.loops.hasCaller() || slices.ContainsFunc(childrenOf[clientChild](c), isCurrent)
 }
 
@@ -166,7 +166,7 @@ func (s *shutdown) finishHandlers(ctx context.Context, loops []*loop, relays []*
 	for _, l := range loops {
 		if !awaitClosed(finishing, l.done) {
 			s.noteCutShort(l.name, finishing.Err())
-			l.cancelWork()
+			l.cancelHandlers()
 		}
 	}
 
@@ -191,7 +191,7 @@ func (s *shutdown) flush(ctx context.Context, producers []*Producer) bool {
 	var tasks []shutdownTask
 	for _, p := range producers {
 		if ctx.Err() != nil && p.buffered.used.Load() == 0 {
-			continue // nothing is cut
+			continue // the time is up, but this producer loses nothing
 		}
 		name := fmt.Sprint("writing to ", slices.Sorted(p.topics.Load().Keys()))
 		tasks = append(tasks, shutdownTask{name, func() error { return p.flushAll(ctx) }})
@@ -212,7 +212,7 @@ func (s *shutdown) stopReceiving(ctx context.Context, queues []*Queue, consumers
 		if c.group != nil {
 			tasks = append(tasks, shutdownTask{"leaving " + c.name(), func() error {
 				err := c.Shutdown(ctx)
-				<-c.end.done // the program's own Close may have come first, and still be committing
+				<-c.closing.done // the program's own Close may have come first, and still be committing
 				return err
 			}})
 		}

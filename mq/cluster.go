@@ -78,7 +78,7 @@ func StartCluster(ctx context.Context, cfg ClusterConfig) (*Cluster, error) {
 		return nil, err
 	}
 	out := &Cluster{cluster: c, logger: cfg.Logger, brokers: map[int32]*Broker{}}
-	out.ctx, out.cancel = newLife(c.Token())
+	out.ctx, out.cancel = newLifetimeContext(c.Token())
 	testwatch.Started("cluster", out.ctx.Err, out.Close)
 	return out, nil
 }
@@ -117,20 +117,20 @@ func (c *Cluster) Connect(ctx context.Context) (*Client, error) {
 // unset, except that the brokers' certificate and login are never sent to Seeds that the caller names.
 func (c *Cluster) ConnectWith(ctx context.Context, cfg ClientConfig) (*Client, error) {
 	secure, login := c.cluster.Credentials()
-	return connectWithin(ctx, c.ctx, cfg, ClientConfig{Seeds: c.Addrs(), Network: c.Network(), TLS: secure, SASL: (*SASLLogin)(login), Logger: c.logger})
+	return connectForLifetime(ctx, c.ctx, cfg, ClientConfig{Seeds: c.Addrs(), Network: c.Network(), TLS: secure, SASL: (*SASLLogin)(login), Logger: c.logger})
 }
 
-// lifeKey is the context key of the token that newLife stores.
+// lifeKey is the context key of the token that newLifetimeContext stores.
 type lifeKey struct{}
 
-// newLife returns the context that a cluster or node cancels when it ends. It carries the token by which the brokers
-// recognize the clients that end with it, so that groups do not wait for them after a restart.
-func newLife(token string) (context.Context, context.CancelFunc) {
+// newLifetimeContext returns the context that a cluster or node cancels when it ends. It carries the token by which the
+// brokers recognize the clients that end with it, so that groups do not wait for them after a restart.
+func newLifetimeContext(token string) (context.Context, context.CancelFunc) {
 	return context.WithCancel(context.WithValue(context.Background(), lifeKey{}, token))
 }
 
-// connectWithin returns a client that is closed when life ends. own has the defaults for cfg.
-func connectWithin(ctx, life context.Context, cfg, own ClientConfig) (*Client, error) {
+// connectForLifetime returns a client that is closed when life ends. own has the defaults for cfg.
+func connectForLifetime(ctx, life context.Context, cfg, own ClientConfig) (*Client, error) {
 	if len(cfg.Seeds) == 0 {
 		cfg.Seeds = own.Seeds
 		setDefault(&cfg.TLS, own.TLS)

@@ -19,6 +19,13 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// A server.properties becomes a configuration in three steps:
+//
+//  1. Package configkeys parses the text, and checks each value by itself.
+//  2. BrokerConfig, SharedConfig or NodeConfig translates a copy of the parsed file. The copy's methods return no
+//     errors: they record each error in the copy, with its line.
+//  3. validateFile checks the resulting Config, and returns all recorded errors together.
+
 // FileConfig holds the contents of a server.properties. LoadConfig and ParseConfig create it; BrokerConfig turns it
 // into the Config of one broker. The zero value is an empty file. [The page on settings] describes the effect of each
 // key.
@@ -34,7 +41,7 @@ type FileConfig struct {
 	// BrokerConfig and SharedConfig append to it.
 	Warnings []string
 
-	read configkeys.File
+	parsed configkeys.File
 }
 
 // LoadConfig reads a server.properties. It returns the errors of ParseConfig, or the error of opening the file.
@@ -46,9 +53,9 @@ func LoadConfig(path string) (*FileConfig, error) {
 	}
 	defer file.Close()
 
-	read := configkeys.Parse(path, file, brokercfg.CheckProperty)
-	read.OnDisk = true
-	return fileConfigOf(read)
+	parsed := configkeys.Parse(path, file, brokercfg.CheckProperty)
+	parsed.OnDisk = true
+	return fileConfigOf(parsed)
 }
 
 // ParseConfig parses a server.properties of up to 1 MiB; file is the name used in messages. The text may have a
@@ -86,21 +93,21 @@ func (s ConfigSources) Load() (*FileConfig, error) {
 		text = file
 	}
 	settings := append(configkeys.FromEnvironment(s.Environ, configkeys.SecretsDir), configkeys.FromOverrides(s.Overrides)...)
-	read := configkeys.Parse(s.File, text, brokercfg.CheckProperty, settings...)
-	read.OnDisk = s.File != ""
-	return fileConfigOf(read)
+	parsed := configkeys.Parse(s.File, text, brokercfg.CheckProperty, settings...)
+	parsed.OnDisk = s.File != ""
+	return fileConfigOf(parsed)
 }
 
-func fileConfigOf(read *configkeys.File) (*FileConfig, error) {
-	read.Fill(new(Config), false)
-	if err := configErrors(read); err != nil {
+func fileConfigOf(parsed *configkeys.File) (*FileConfig, error) {
+	parsed.Fill(new(Config), false) // only to record the errors of the values
+	if err := configErrors(parsed); err != nil {
 		return nil, err
 	}
-	return &FileConfig{Warnings: read.Warnings, read: *read}, nil
+	return &FileConfig{Warnings: parsed.Warnings, parsed: *parsed}, nil
 }
 
 // KRaft reports whether the file sets process.roles, as Kafka 4's does. Such a file describes a node: see NodeConfig.
-func (f *FileConfig) KRaft() bool { return f.read.KRaft() }
+func (f *FileConfig) KRaft() bool { return f.parsed.KRaft() }
 
 // BrokerConfig returns the Config of the broker that the file describes, for StartBroker. Keys that the file does not
 // set get Apache Kafka's defaults instead of those of Config, except for three that would risk acknowledged records:
@@ -113,25 +120,25 @@ func (f *FileConfig) KRaft() bool { return f.read.KRaft() }
 // The error joins a *ConfigError for each key that is missing or conflicts with another, and for a directory that holds
 // Apache Kafka's logs.
 func (f *FileConfig) BrokerConfig() (Config, error) {
-	read := f.begin()
-	defer func() { f.Warnings = read.Warnings }()
-	read.RefuseKRaft()
-	if read.KRaft() {
-		return Config{}, configErrors(&read)
+	parsed := f.parsedCopy()
+	defer func() { f.Warnings = parsed.Warnings }()
+	parsed.RefuseKRaft()
+	if parsed.KRaft() {
+		return Config{}, configErrors(&parsed)
 	}
 
 	c := Config{Logger: f.Logger, AllowInsecureNonLoopback: true}
-	c.DataDir, c.ExtraDataDirs = read.DataDirs(broker.IsDataDir)
-	c.Properties = read.Fill(&c, true)
-	c.BrokerID = read.ID(broker.StoredID(c.internal()))
-	c.setAccess(&read)
-	c.setListeners(&read, configkeys.Hostname)
-	read.CheckPorts()
-	c.setZookeeper(&read)
-	if err := c.validateFile(&read); err != nil {
+	c.DataDir, c.ExtraDataDirs = parsed.DataDirs(broker.IsDataDir)
+	c.Properties = parsed.Fill(&c, true)
+	c.BrokerID = parsed.ID(broker.StoredID(c.internal()))
+	c.setAccess(&parsed)
+	c.setListeners(&parsed, configkeys.Hostname)
+	parsed.CheckPorts()
+	c.setZookeeper(&parsed)
+	if err := c.validateFile(&parsed); err != nil {
 		return Config{}, err
 	}
-	c.file = brokercfg.NewFile(read.Written(), c.internal(), true)
+	c.file = brokercfg.NewFile(parsed.Written(), c.internal(), true)
 	return c, nil
 }
 
@@ -172,10 +179,10 @@ func (f *FileConfig) NodeConfig() (NodeConfig, error) {
 	first, further := &c.Listeners[0], c.Listeners[1:]
 	// The first listener's name must not change when a running cluster gets a second listener, because brokers find one
 	// another by that name.
-	taken := func(l Listener) bool {
+	hasDefaultName := func(l Listener) bool {
 		return l.Name == sasl.Protocol(true, first.SASL != nil) || l.Name == sasl.Protocol(first.TLS != nil, first.SASL != nil)
 	}
-	if !slices.ContainsFunc(further, taken) {
+	if !slices.ContainsFunc(further, hasDefaultName) {
 		if c.InterBrokerListenerName == first.Name {
 			c.InterBrokerListenerName = ""
 		}
@@ -183,9 +190,9 @@ func (f *FileConfig) NodeConfig() (NodeConfig, error) {
 	}
 
 	node.Broker = c
-	read := f.begin()
-	node.setUsers(&read)
-	if err := configErrors(&read); err != nil {
+	parsed := f.parsedCopy()
+	node.setUsers(&parsed)
+	if err := configErrors(&parsed); err != nil {
 		return NodeConfig{}, err
 	}
 	return node, nil
@@ -204,33 +211,33 @@ func (c *NodeConfig) setUsers(f *configkeys.File) {
 
 // kraftNode translates the file of a KRaft server.
 func (f *FileConfig) kraftNode() (NodeConfig, error) {
-	read := f.begin()
-	defer func() { f.Warnings = read.Warnings }()
-	quorum := read.Quorum()
-	if err := configErrors(&read); err != nil {
+	parsed := f.parsedCopy()
+	defer func() { f.Warnings = parsed.Warnings }()
+	quorum := parsed.Quorum()
+	if err := configErrors(&parsed); err != nil {
 		return NodeConfig{}, err
 	}
 
 	node := NodeConfig{ID: quorum.ID, Voters: quorum.Voters, Logger: f.Logger}
 	node.Server.PeerListen, node.Server.PeerTLS = quorum.Listen, quorum.TLS
 	c := &node.Broker
-	c.Properties = read.Fill(c, true)
-	c.BrokerID, c.ZookeeperSessionTimeout = quorum.ID, read.SessionTimeout()
-	node.setDirs(&read)
-	c.setAccess(&read)
-	c.setListeners(&read, configkeys.Hostname)
-	read.CheckPorts()
+	c.Properties = parsed.Fill(c, true)
+	c.BrokerID, c.ZookeeperSessionTimeout = quorum.ID, parsed.SessionTimeout()
+	node.setDirs(&parsed)
+	c.setAccess(&parsed)
+	c.setListeners(&parsed, configkeys.Hostname)
+	parsed.CheckPorts()
 	if c.ZookeeperSetACL {
-		c.setZookeeperLogin(&read)
+		c.setZookeeperLogin(&parsed)
 	}
 
-	node.setUsers(&read)
-	if err := c.validatePart(&read); err != nil {
+	node.setUsers(&parsed)
+	if err := c.validatePart(&parsed); err != nil {
 		return NodeConfig{}, err
 	}
 	started := c.internal() // with the directory that StartNode derives, so that log.dirs is shown as it was written
 	started.DataDir = cmp.Or(started.DataDir, datadir.BrokerDir(node.DataDir, node.ID))
-	c.file = brokercfg.NewFile(read.Written(), started, true)
+	c.file = brokercfg.NewFile(parsed.Written(), started, true)
 	return node, nil
 }
 
@@ -250,22 +257,22 @@ func (c *NodeConfig) setDirs(f *configkeys.File) {
 // shared is like SharedConfig but keeps the listeners' addresses, whose hosts may be empty. placed names the
 // listeners whose addresses the caller replaces.
 func (f *FileConfig) shared(placed string) (Config, error) {
-	read := f.begin()
-	defer func() { f.Warnings = read.Warnings }()
+	parsed := f.parsedCopy()
+	defer func() { f.Warnings = parsed.Warnings }()
 	c := Config{Logger: f.Logger, AutoCreateTopicsEnable: true}
-	c.Properties = read.Fill(&c, false)
+	c.Properties = parsed.Fill(&c, false)
 	c.BrokerID = 0
-	read.WarnOfUnshared()
-	read.WarnOfAddresses(placed)
-	c.setAccess(&read)
-	c.setListeners(&read, func() string { return "" })
+	parsed.WarnOfUnshared()
+	parsed.WarnOfAddresses(placed)
+	c.setAccess(&parsed)
+	c.setListeners(&parsed, func() string { return "" })
 	if c.ZookeeperSetACL {
-		c.setZookeeperLogin(&read)
+		c.setZookeeperLogin(&parsed)
 	}
-	if err := c.validatePart(&read); err != nil {
+	if err := c.validatePart(&parsed); err != nil {
 		return Config{}, err
 	}
-	c.file = brokercfg.NewFile(read.Written(), c.internal(), false)
+	c.file = brokercfg.NewFile(parsed.Written(), c.internal(), false)
 	return c, nil
 }
 
@@ -278,11 +285,11 @@ func (c Config) validatePart(f *configkeys.File) error {
 	return c.validateFile(f)
 }
 
-// begin returns a copy of the parsed file, which collects the errors of one call.
-func (f *FileConfig) begin() configkeys.File {
-	read := f.read
-	read.JAASFile, read.Logger = f.JAASFile, f.Logger
-	return read
+// parsedCopy returns a copy of the parsed file, which collects the errors of one call.
+func (f *FileConfig) parsedCopy() configkeys.File {
+	parsed := f.parsed
+	parsed.JAASFile, parsed.Logger = f.JAASFile, f.Logger
+	return parsed
 }
 
 func (c *Config) setAccess(f *configkeys.File) {

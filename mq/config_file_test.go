@@ -239,7 +239,7 @@ func TestEveryFieldHasAKey(t *testing.T) {
 		f, err := fileOf(key.Name + "=" + value)
 		require.NoError(t, err)
 		var c Config
-		f.read.Fill(&c, false)
+		f.parsed.Fill(&c, false)
 		require.Equal(t, value, key.Value(&c), key.Name)
 	}
 }

@@ -16,6 +16,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
+// A record takes this way through a Consumer:
+//
+//  1. The configuration or the group assigns its partition (consumer_run.go), which gets a start offset
+//     (consumer_position.go).
+//  2. The fetcher for the partition's broker buffers the record's batch (consumer_fetch.go).
+//  3. The caller's loop decodes the batch, and yields the record (consumer_records.go).
+//  4. After the loop body, a commit stores the next offset (consumer_commit.go, consumer_transaction.go).
+
 // ConsumerConfig configures a Consumer: what it consumes, and how.
 //
 // With Group and Topics the consumer is a member of a group, whose members share the partitions of the topics. With
@@ -135,58 +143,59 @@ func (cfg ConsumerConfig) withDefaults() (ConsumerConfig, error) {
 // background commits, one that takes or revokes partitions under GroupProtocolConsumer, and at the start one that looks
 // for missing topics.
 type Consumer struct {
-	c      *Client
-	cfg    ConsumerConfig
-	ctx    context.Context // ends with the consumer
-	cancel context.CancelFunc
-	wg     sync.WaitGroup
-	class  transport.Class // of fetches
-	group  *consumerGroup  // nil without a group
+	client     *Client
+	cfg        ConsumerConfig
+	ctx        context.Context // ends with the consumer
+	cancel     context.CancelFunc
+	wg         sync.WaitGroup
+	fetchClass transport.Class // of fetches
+	group      *consumerGroup  // nil without a group
 
-	// running ends when Close begins, before the last commit, which a renewal must not hold up.
-	running context.Context
-	stop    context.CancelFunc
+	// untilClose ends when Close begins, before the last commit, so that a background renewal of offsets does not delay
+	// that commit.
+	untilClose context.Context
+	stop       context.CancelFunc
 
 	commitsAtClose atomic.Bool // Handle has left its last commit to Shutdown
 
-	iterating atomic.Bool
-	warned    atomic.Bool                       // of uncommitted records in a transaction
-	active    atomic.Pointer[consumerPartition] // whose records are being yielded
-	idle      chan struct{}                     // capacity 1: active has changed
-	more      chan struct{}                     // capacity 1: there is something to yield
-	topicsNew chan struct{}                     // capacity 1: the topics' partitions may have changed
-	found     chan struct{}                     // capacity 1: a reset found a position that is not committed
-	assigned  chan struct{}                     // capacity 1: partitions were added, whose offsets may be about to expire
+	iterating           atomic.Bool
+	warnedOfUncommitted atomic.Bool                       // the log has said that a transaction reads uncommitted records
+	yieldingPartition   atomic.Pointer[consumerPartition] // whose records are being yielded
+	bodyEnded           chan struct{}                     // capacity 1: a chunk's last loop body or a transaction has ended
+	readyToYield        chan struct{}                     // capacity 1: there is something to yield
+	metadataUpdated     chan struct{}                     // capacity 1: the topics' partitions may have changed
+	resetResolved       chan struct{}                     // capacity 1: a reset found a position that is not committed
+	partitionsAdded     chan struct{}                     // capacity 1: partitions were added, whose offsets may be about to expire
 
 	mu struct {
 		sync.Mutex
 		closed            bool
 		revoking          bool // partitions are being revoked: transactions get no records
 		partitions        map[TopicPartition]*consumerPartition
-		former            map[TopicPartition]*consumerPartition // revoked before their start offset was committed
-		topics            map[string]firstSeenTopic             // the configured topics that the consumer has seen
+		revokedWithReset  map[TopicPartition]*consumerPartition // revoked before their start offset was committed
+		firstSeenTopics   map[string]firstSeenTopic             // the configured topics that the consumer has seen
 		fetchers          map[int32]*consumerFetcher
 		chunks            []*consumerChunk   // fetched and not yet yielded, in order of arrival
-		buffered          int                // bytes of chunks, those of the one being yielded included
+		bufferedBytes     int                // bytes of chunks, those of the one being yielded included
 		errs              []error            // to be yielded
 		deniedAt          time.Time          // when an authorization error was last reported
 		loopExitPartition *consumerPartition // the partition whose last loop body was left by break or return
 		loopExitOffset    int64              // the offset after that record
 	}
-	txn        consumerTxn   // guarded by mu, too
-	committing chan struct{} // a lock: holds a value while no commit is in progress
-	callback   callback      // marks the goroutines that run the configuration's callbacks
-	reminder   commitReminder
-	end        ending
+	txn            consumerTxn   // guarded by mu, too
+	commitLock     chan struct{} // a lock: holds a value while no commit is in progress
+	callback       callback      // marks the goroutines that run the configuration's callbacks
+	commitReminder commitReminder
+	closing        closeState
 }
 
 // consumerTxn is a consumer's state for the transaction that it is enlisted in.
 type consumerTxn struct {
-	enlisted   bool
-	used       bool         // records were yielded to it
-	lost       bool         // some of their partitions were revoked since
-	committing bool         // it holds Consumer.committing
-	items      []commitItem // the offsets that it commits
+	enlisted        bool
+	hasRecords      bool         // records were yielded to it
+	lostPartitions  bool         // some of their partitions were revoked since
+	holdsCommitLock bool         // it holds Consumer.commitLock
+	items           []commitItem // the offsets that it commits
 }
 
 // NewConsumer returns a consumer, which starts to join and fetch at once. It fails if cfg is invalid, or with
@@ -198,27 +207,27 @@ func (c *Client) NewConsumer(cfg ConsumerConfig) (*Consumer, error) {
 		return nil, err
 	}
 
-	k := &Consumer{
-		c: c, cfg: cfg, class: c.pool.NewClass(),
-		idle: make(chan struct{}, 1), more: make(chan struct{}, 1), topicsNew: make(chan struct{}, 1),
-		found: make(chan struct{}, 1), assigned: make(chan struct{}, 1), committing: make(chan struct{}, 1), end: newEnding(),
+	consumer := &Consumer{
+		client: c, cfg: cfg, fetchClass: c.pool.NewClass(),
+		bodyEnded: make(chan struct{}, 1), readyToYield: make(chan struct{}, 1), metadataUpdated: make(chan struct{}, 1),
+		resetResolved: make(chan struct{}, 1), partitionsAdded: make(chan struct{}, 1), commitLock: make(chan struct{}, 1), closing: newCloseState(),
 	}
 
-	k.ctx, k.cancel = context.WithCancel(context.Background())
-	k.running, k.stop = context.WithCancel(k.ctx)
-	k.mu.partitions = make(map[TopicPartition]*consumerPartition)
-	k.mu.former = make(map[TopicPartition]*consumerPartition)
-	k.mu.topics = make(map[string]firstSeenTopic)
-	k.noteTopicsLocked(c.cluster.View(), true)
-	k.mu.fetchers = make(map[int32]*consumerFetcher)
-	k.committing <- struct{}{}
-	k.reminder = commitReminder{log: c.alerts.Logger, group: cfg.Group, armed: cfg.Group != "" && cfg.AutoCommitInterval == 0}
+	consumer.ctx, consumer.cancel = context.WithCancel(context.Background())
+	consumer.untilClose, consumer.stop = context.WithCancel(consumer.ctx)
+	consumer.mu.partitions = make(map[TopicPartition]*consumerPartition)
+	consumer.mu.revokedWithReset = make(map[TopicPartition]*consumerPartition)
+	consumer.mu.firstSeenTopics = make(map[string]firstSeenTopic)
+	consumer.noteTopicsLocked(c.cluster.View(), true)
+	consumer.mu.fetchers = make(map[int32]*consumerFetcher)
+	consumer.commitLock <- struct{}{}
+	consumer.commitReminder = commitReminder{log: c.alerts.Logger, group: cfg.Group, armed: cfg.Group != "" && cfg.AutoCommitInterval == 0}
 	if cfg.Group != "" {
-		k.group = newConsumerGroup(k)
+		consumer.group = newConsumerGroup(consumer)
 	}
 
-	if err := c.adopt(k); err != nil {
-		k.cancel()
+	if err := c.addChild(consumer); err != nil {
+		consumer.cancel()
 		return nil, err
 	}
 	topics := slices.Clone(cfg.Topics)
@@ -226,16 +235,16 @@ func (c *Client) NewConsumer(cfg ConsumerConfig) (*Consumer, error) {
 		topics = append(topics, tp.Topic)
 	}
 
-	c.cluster.Track(k.ctx, false, k.metadataChanged, topics...)
+	c.cluster.Track(consumer.ctx, false, consumer.metadataChanged, topics...)
 	if view := c.cluster.View(); slices.ContainsFunc(topics, func(name string) bool { return view.Topics.Get(name) == nil }) {
 		c.cluster.RefreshSoon(topics...)
 	}
-	k.wg.Go(k.run)
-	k.wg.Go(func() { k.warnOfMissing(topics) })
-	if k.group != nil {
-		k.wg.Go(k.keepCommits)
+	consumer.wg.Go(consumer.run)
+	consumer.wg.Go(func() { consumer.warnOfMissingTopics(topics) })
+	if consumer.group != nil {
+		consumer.wg.Go(consumer.commitInBackground)
 	}
-	return k, nil
+	return consumer, nil
 }
 
 // Assignment returns the consumer's current partitions, sorted.
@@ -276,12 +285,15 @@ func (c *Consumer) seekToLocked(tp TopicPartition, offset int64) error {
 	if pp == nil || pp.revoked.Load() {
 		return &OpError{Op: "seek", Subject: tp.String(), Err: ErrNotAssigned}
 	}
+
+	// An abort must yield the transaction's records again. So its rewind offset follows a seek only if no such record
+	// was yielded, or if the seek goes further back.
 	if pp.position.Load() <= max(pp.txnRewindOffset, 0) || (offset >= 0 && offset < pp.txnRewindOffset) {
 		pp.txnRewindOffset = offset
 	}
 	c.seekLocked(pp, offset, -1)
 	c.setConsumedLocked(pp, offset)
-	c.wakeLocked(pp)
+	c.wakeFetcherLocked(pp)
 	return nil
 }
 
@@ -299,11 +311,11 @@ func (c *Consumer) Rewind(r *Record) error {
 		return err
 	}
 	pp := c.mu.partitions[tp]
-	if pp.rewound != r.Offset {
-		pp.rewound, pp.rewinds = r.Offset, 0
+	if pp.lastRewindOffset != r.Offset {
+		pp.lastRewindOffset, pp.rewinds = r.Offset, 0
 	}
 	pp.rewinds++
-	pp.notBefore = time.Now().Add(c.c.longBackoff(pp.rewinds))
+	pp.backoffUntil = time.Now().Add(c.client.longBackoff(pp.rewinds))
 	return nil
 }
 
@@ -314,7 +326,7 @@ func (c *Consumer) Shutdown(ctx context.Context) error {
 	c.mu.Lock()
 	if c.mu.closed {
 		c.mu.Unlock()
-		c.end.awaitFirst()
+		c.closing.awaitBackgroundClose()
 		return nil
 	}
 
@@ -323,25 +335,25 @@ func (c *Consumer) Shutdown(ctx context.Context) error {
 		pp.revoked.Store(true)
 	}
 	c.mu.Unlock()
-	wake.Up(c.more)
+	wake.Up(c.readyToYield)
 
-	c.reminder.remind()
+	c.commitReminder.remind()
 	c.stop()
 	err := c.commitLast(ctx)
 	c.cancel()
-	c.end.run([]*callback{&c.callback}, func() {
+	c.closing.run([]*callback{&c.callback}, func() {
 		c.wg.Wait()
 		if c.group != nil {
-			if c.end.background.Load() { // the caller has returned, so ctx may have ended
+			if c.closing.background.Load() { // the caller has returned, so ctx may have ended
 				after, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 				defer cancel()
 				ctx = after
 			}
 			c.group.leave(ctx)
-			c.c.pool.CloseClass(c.group.coordinator.class)
+			c.client.pool.CloseClass(c.group.coordinator.class)
 		}
-		c.c.pool.CloseClass(c.class)
-		c.c.disown(c)
+		c.client.pool.CloseClass(c.fetchClass)
+		c.client.removeChild(c)
 	})
 	return err
 }
@@ -354,14 +366,14 @@ func (c *Consumer) name() string {
 	return "a consumer without a group"
 }
 
-func (c *Consumer) called() *callback { return &c.callback }
+func (c *Consumer) awaitedCallback() *callback { return &c.callback }
 
 // closeTimeout bounds the best-effort requests of Consumer.Close.
 const closeTimeout = 2 * time.Second
 
 // Close is Shutdown within 2 seconds. It is idempotent.
 func (c *Consumer) Close() error {
-	ctx, cancel := context.WithTimeout(context.Background(), min(closeTimeout, c.c.cfg.RequestTimeout))
+	ctx, cancel := context.WithTimeout(context.Background(), min(closeTimeout, c.client.cfg.RequestTimeout))
 	defer cancel()
 	return c.Shutdown(ctx)
 }

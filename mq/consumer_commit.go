@@ -23,7 +23,7 @@ import (
 // expiring. An older commit must never overtake a newer one, and offsets must not be committed in a later generation
 // than the one in which they were read. So every commit follows these steps:
 //
-//  1. Take Consumer.committing.
+//  1. Take Consumer.commitLock.
 //  2. Read the membership, and only then the offsets.
 //  3. Send the offsets, and record those that the coordinator has accepted.
 
@@ -45,9 +45,9 @@ const (
 type commitScope int
 
 const (
-	commitStarts   commitScope = iota // positions that a reset found
+	commitResets   commitScope = iota // only the start offsets that AutoOffsetReset has chosen
 	commitConsumed                    // what AutoCommitInterval commits
-	commitAll                         // also a record whose body was left: what Commit commits
+	commitAll                         // what Commit commits: also a record whose loop body ended by break or return
 )
 
 // commitItem is a partition's offset in a commit.
@@ -56,7 +56,8 @@ type commitItem struct {
 	tp               TopicPartition
 	o                CommittedOffset
 	uncommittedReset CommittedOffset // pp.uncommittedReset when the commit began
-	// renews says that the group had this offset a moment ago. It is the same for all items of a request.
+	// renews is set if the commit only repeats the group's stored offset, to keep it from expiring. The field is the
+	// same for all items of a request.
 	renews bool
 }
 
@@ -73,23 +74,23 @@ func (c *Consumer) Commit(ctx context.Context) error {
 		return &OpError{Op: "commit", Err: errors.New("mq: the consumer has no Group")}
 	}
 	c.mu.Lock()
-	on := c.txn.enlisted
+	inTransaction := c.txn.enlisted
 	c.mu.Unlock()
-	if on {
+	if inTransaction {
 		return &OpError{Op: "commit", Err: errors.New("mq: a transaction consumes, and commits the offsets itself")}
 	}
-	c.reminder.dismiss()
+	c.commitReminder.dismiss()
 	return c.commit(ctx, commitAll)
 }
 
 // commit commits the offsets in scope that are not committed yet.
 func (c *Consumer) commit(ctx context.Context, scope commitScope) error {
 	select {
-	case <-c.committing: // one at a time, so that no older commit overtakes a newer one
+	case <-c.commitLock: // one at a time, so that no older commit overtakes a newer one
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	defer func() { c.committing <- struct{}{} }()
+	defer func() { c.commitLock <- struct{}{} }()
 
 	generation, member := c.group.membership() // before the offsets, which must not be committed in a later generation
 	c.mu.Lock()
@@ -102,21 +103,21 @@ func (c *Consumer) commit(ctx context.Context, scope commitScope) error {
 	}
 	items := c.commitItemsLocked(scope)
 	c.mu.Unlock()
-	return c.sendCommits(ctx, generation, member, items, (*commitItem).committedLocked)
+	return c.sendCommits(ctx, generation, member, items, (*commitItem).markCommittedLocked)
 }
 
-// sendCommits commits the items in as few requests as it can, and calls committedLocked for each that has succeeded.
-// The caller holds c.committing.
-func (c *Consumer) sendCommits(ctx context.Context, generation int32, member string, items []commitItem, committedLocked func(*commitItem)) error {
-	var unknown error
+// sendCommits commits the items in as few requests as it can, and calls onSuccessLocked for each that has succeeded.
+// The caller holds c.commitLock.
+func (c *Consumer) sendCommits(ctx context.Context, generation int32, member string, items []commitItem, onSuccessLocked func(*commitItem)) error {
+	var unknownTopicErr error
 	for len(items) > 0 {
-		n := c.commitFit(items)
+		n := c.countFittingItems(items)
 		err := error(ErrIllegalGeneration)
-		if generation >= 0 || len(c.cfg.Partitions) > 0 {
+		if generation >= 0 || len(c.cfg.Partitions) > 0 { // a consumer with fixed partitions commits without a generation
 			err = c.group.commit(ctx, generation, member, items[:n])
 		}
 		if errors.Is(err, ErrUnknownTopicOrPartition) { // the request's other partitions are committed
-			unknown = cmp.Or(unknown, error(&OpError{Op: "commit", Subject: "group " + c.cfg.Group, Err: err}))
+			unknownTopicErr = cmp.Or(unknownTopicErr, error(&OpError{Op: "commit", Subject: "group " + c.cfg.Group, Err: err}))
 			items = items[n:]
 			continue
 		}
@@ -126,12 +127,12 @@ func (c *Consumer) sendCommits(ctx context.Context, generation int32, member str
 
 		c.mu.Lock()
 		for i := range n {
-			committedLocked(&items[i])
+			onSuccessLocked(&items[i])
 		}
 		c.mu.Unlock()
 		items = items[n:]
 	}
-	return unknown
+	return unknownTopicErr
 }
 
 // commitItemsLocked returns the offsets to commit, sorted by partition.
@@ -140,8 +141,8 @@ func (c *Consumer) commitItemsLocked(scope commitScope) []commitItem {
 	for tp, pp := range c.mu.partitions {
 		o := pp.uncommittedReset
 		if scope >= commitConsumed {
-			o = CommittedOffset{Offset: pp.consumedOffset.Load(), LeaderEpoch: pp.epoch.Load()}
-		} else if pp.inDoubt {
+			o = CommittedOffset{Offset: pp.consumedOffset.Load(), LeaderEpoch: pp.yieldedEpoch.Load()}
+		} else if pp.txnOutcomeUnknown { // the start offset could undo what the transaction has committed
 			continue
 		}
 		if o.Offset >= 0 && o.Offset != pp.committed.Offset {
@@ -152,8 +153,8 @@ func (c *Consumer) commitItemsLocked(scope commitScope) []commitItem {
 	return items
 }
 
-// commitFit returns how many of the items fit into one request.
-func (c *Consumer) commitFit(items []commitItem) int {
+// countFittingItems returns how many of the items fit into one request.
+func (c *Consumer) countFittingItems(items []commitItem) int {
 	size := 0
 	for i, it := range items {
 		size += commitItemBytes + len(c.cfg.Group) + len(it.tp.Topic) + len(it.o.Metadata)
@@ -183,31 +184,31 @@ func (c *Consumer) commitLast(ctx context.Context) error {
 		return nil
 	}
 	c.mu.Lock()
-	pending := len(c.commitItemsLocked(commitStarts)) > 0
+	pending := len(c.commitItemsLocked(commitResets)) > 0
 	c.mu.Unlock()
 	if !pending {
 		return nil // without waiting for a commit that the caller has begun
 	}
 	ctx, cancel := context.WithTimeout(ctx, closeTimeout)
 	defer cancel()
-	c.startsCommitted(c.commit(ctx, commitStarts))
+	c.handleResetCommitError(c.commit(ctx, commitResets))
 	return nil
 }
 
-// keepCommits commits in the background until the consumer is closed: consumed offsets every AutoCommitInterval, start
-// offsets as soon as a reset has found them, and the offsets that would expire. It renews the latter as soon as it has
-// the partitions, since the consumer may not live for a whole interval.
-func (c *Consumer) keepCommits() {
+// commitInBackground commits in the background until the consumer is closed: consumed offsets every AutoCommitInterval,
+// start offsets as soon as a reset has found them, and the offsets that would expire. It renews the latter as soon as
+// it has the partitions, since the consumer may not live for a whole interval.
+func (c *Consumer) commitInBackground() {
 	auto := timer.NewInterval(c.cfg.AutoCommitInterval)
-	r := renewal{succeeded: time.Now()}
+	r := offsetRenewal{succeeded: time.Now()}
 	for {
-		scope := commitStarts
+		scope := commitResets
 		select {
 		case <-auto.Due():
 			auto.Advance()
 			scope = commitConsumed
-		case <-c.found:
-		case <-c.assigned:
+		case <-c.resetResolved:
+		case <-c.partitionsAdded:
 			r.seen = nil
 			c.renew(&r)
 			continue
@@ -218,31 +219,31 @@ func (c *Consumer) keepCommits() {
 			return
 		}
 
-		ctx, cancel := context.WithTimeout(c.ctx, max(c.cfg.AutoCommitInterval, c.c.cfg.RequestTimeout))
+		ctx, cancel := context.WithTimeout(c.ctx, max(c.cfg.AutoCommitInterval, c.client.cfg.RequestTimeout))
 		err := c.commit(ctx, scope)
 		cancel()
 		if scope != commitConsumed {
-			c.startsCommitted(err)
-		} else if err != nil && c.ctx.Err() == nil && !rebalanced(err) {
-			c.report(err)
+			c.handleResetCommitError(err)
+		} else if err != nil && c.ctx.Err() == nil && !isRebalanceError(err) {
+			c.queueError(err)
 		}
 	}
 }
 
-// startsCommitted logs the failure of a commit that the caller did not ask for, and retries it if that may help.
-func (c *Consumer) startsCommitted(err error) {
-	if err == nil || c.ctx.Err() != nil || rebalanced(err) {
+// handleResetCommitError logs the failure of a commit that the caller did not ask for, and retries it if that may help.
+func (c *Consumer) handleResetCommitError(err error) {
+	if err == nil || c.ctx.Err() != nil || isRebalanceError(err) {
 		return
 	}
-	c.c.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, "mq consumer: where the group starts could not be committed", slog.Any("err", err))
+	c.client.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, "mq consumer: where the group starts could not be committed", slog.Any("err", err))
 	if transport.Temporary(err) {
-		wake.Up(c.found) // no backoff: the attempt already lasted a whole timeout
+		wake.Up(c.resetResolved) // no backoff: the attempt already lasted a whole timeout
 	}
 }
 
-// renewal is the state of keepCommits for offsets that expire although the consumer runs. That happens if the consumer
-// is not a member of its group, and always before Kafka 2.1.
-type renewal struct {
+// offsetRenewal is the state of commitInBackground for offsets that expire although the consumer runs. That happens if
+// the consumer is not a member of its group, and always before Kafka 2.1.
+type offsetRenewal struct {
 	due      <-chan time.Time
 	seen     map[TopicPartition]CommittedOffset // what the group had last time; nil: unknown
 	failures int                                // in a row
@@ -261,21 +262,21 @@ func (k *groupClient) offsetRetention() time.Duration {
 }
 
 // lapsed reports whether renewals have stopped for so long that an offset may have expired. It allows for one more
-// period, because the last renewal skipped recently committed offsets. Offsets expire by the wall clock, also while
-// this machine sleeps.
-func (r *renewal) lapsed(retention time.Duration) bool {
+// period, because the last renewal skipped recently committed offsets. Round(0) selects the wall clock, by which
+// offsets expire also while this machine sleeps.
+func (r *offsetRenewal) lapsed(retention time.Duration) bool {
 	return time.Since(r.succeeded.Round(0)) >= retention-renewalPeriod(retention)
 }
 
 // renew keeps the offsets of the consumer's partitions from expiring, and sets when to do so again.
-func (c *Consumer) renew(r *renewal) {
+func (c *Consumer) renew(r *offsetRenewal) {
 	coordinator := &c.group.coordinator
 	r.due = nil
 	if len(c.cfg.Partitions) == 0 && !coordinator.expiresOffsets.Load() {
 		return
 	}
 
-	ctx, cancel := context.WithTimeout(c.ctx, c.c.cfg.RequestTimeout)
+	ctx, cancel := context.WithTimeout(c.ctx, c.client.cfg.RequestTimeout)
 	defer cancel()
 	began := time.Now()
 	seen, err := c.recommit(ctx, r)
@@ -285,17 +286,17 @@ func (c *Consumer) renew(r *renewal) {
 
 	wait := renewalPeriod(coordinator.offsetRetention())
 	r.seen = seen
-	if err == nil || rebalanced(err) || c.running.Err() != nil {
+	if err == nil || isRebalanceError(err) || c.untilClose.Err() != nil {
 		r.failures, r.due = 0, time.After(wait)
 		return
 	}
 
 	r.failures++
 	if r.failures == 1 {
-		c.c.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, "mq consumer: the group's offsets could not be renewed, and may expire", slog.Any("err", err))
+		c.client.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, "mq consumer: the group's offsets could not be renewed, and may expire", slog.Any("err", err))
 	}
 	if transport.Temporary(err) && !errors.Is(err, ErrUnknownTopicOrPartition) {
-		wait = min(wait, c.c.longBackoff(r.failures))
+		wait = min(wait, c.client.longBackoff(r.failures))
 	}
 	r.due = time.After(wait)
 }
@@ -304,13 +305,13 @@ func (c *Consumer) renew(r *renewal) {
 // not to undo a commit that the consumer knows nothing of: a successor's, an administrator's, or its own with an
 // unknown outcome. It skips offsets that differ from r.seen, which are recent. It restores a missing offset only if the
 // offset may have expired; otherwise somebody has deleted it.
-func (c *Consumer) recommit(ctx context.Context, r *renewal) (map[TopicPartition]CommittedOffset, error) {
+func (c *Consumer) recommit(ctx context.Context, r *offsetRenewal) (map[TopicPartition]CommittedOffset, error) {
 	select {
-	case <-c.committing:
+	case <-c.commitLock:
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	defer func() { c.committing <- struct{}{} }()
+	defer func() { c.commitLock <- struct{}{} }()
 
 	generation, member := c.group.membership() // before the offsets, as in commit
 	partitions := c.committedPartitions()
@@ -319,7 +320,7 @@ func (c *Consumer) recommit(ctx context.Context, r *renewal) (map[TopicPartition
 	}
 
 	// Close ends the fetch, which waits for open transactions, but not the commit, which could then arrive late.
-	fetching, cancel := context.WithTimeout(c.running, c.c.cfg.RequestTimeout)
+	fetching, cancel := context.WithTimeout(c.untilClose, c.client.cfg.RequestTimeout)
 	defer cancel()
 	stored, err := c.group.coordinator.fetchCommitted(fetching, partitions)
 	if err != nil {
@@ -335,11 +336,11 @@ func (c *Consumer) recommit(ctx context.Context, r *renewal) (map[TopicPartition
 			continue
 		}
 		o, ok := stored[tp]
-		pp.deleted = !ok && (pp.deleted || !lapsed)
+		pp.commitDeleted = !ok && (pp.commitDeleted || !lapsed)
 		switch {
 		case ok && (r.seen == nil || o == r.seen[tp]):
 			renewed = append(renewed, commitItem{pp: pp, tp: tp, o: o, renews: true})
-		case !ok && !pp.deleted && pp.committed.Offset >= 0:
+		case !ok && !pp.commitDeleted && pp.committed.Offset >= 0:
 			restored = append(restored, commitItem{pp: pp, tp: tp, o: pp.committed})
 		}
 	}
@@ -366,20 +367,21 @@ func (c *Consumer) committedPartitions() (partitions []TopicPartition) {
 	return partitions
 }
 
-// offsetFetchKeeps is the first OffsetFetch version of brokers that keep subscribed offsets (KIP-211, Kafka 2.1).
-const offsetFetchKeeps = 5
+// offsetFetchVersionKIP211 is the first OffsetFetch version of brokers that keep subscribed offsets (KIP-211, Kafka
+// 2.1).
+const offsetFetchVersionKIP211 = 5
 
-// rebalanced reports whether a commit failed because of a rebalance, which is not worth reporting.
-func rebalanced(err error) bool {
+// isRebalanceError reports whether a commit failed because of a rebalance, which is not worth reporting.
+func isRebalanceError(err error) bool {
 	return errors.Is(err, ErrIllegalGeneration) || errors.Is(err, ErrUnknownMemberID) || errors.Is(err, ErrRebalanceInProgress)
 }
 
 // commit sends the offsets to the coordinator as the given member.
 func (g *consumerGroup) commit(ctx context.Context, generation int32, member string, items []commitItem) error {
 	req := kmsg.NewPtrOffsetCommitRequest()
-	req.Group = g.c.cfg.Group
+	req.Group = g.consumer.cfg.Group
 	req.Generation, req.MemberID = generation, member
-	if id := g.c.cfg.InstanceID; id != "" && req.Generation >= 0 {
+	if id := g.consumer.cfg.InstanceID; id != "" && req.Generation >= 0 {
 		req.InstanceID = &id
 	}
 
@@ -400,16 +402,16 @@ func (g *consumerGroup) commit(ctx context.Context, generation int32, member str
 		req.UnknownTags.Set(wire.RenewalTag, []byte{1})
 	}
 	if g.incremental.Load() != nil {
-		req.SetVersion(offsetCommitEpochs)
+		req.SetVersion(offsetCommitVersionKIP848)
 	}
 
 	for failures := 1; ; failures++ {
 		err := g.coordinator.do(ctx, req, func(resp kmsg.Response) error { return commitError(resp.(*kmsg.OffsetCommitResponse)) })
 		if errors.Is(err, ErrStaleMemberEpoch) { // the heartbeat response with the next epoch has come, or soon will
-			if err := g.c.c.sleep(ctx, g.c.c.backoff(failures)); err != nil {
+			if err := g.consumer.client.sleep(ctx, g.consumer.client.backoff(failures)); err != nil {
 				return err
 			}
-			if req.Generation, _ = g.membership(); req.Generation >= 0 && g.c.stillHas(items) {
+			if req.Generation, _ = g.membership(); req.Generation >= 0 && g.consumer.stillHas(items) {
 				continue
 			}
 		}
@@ -420,8 +422,8 @@ func (g *consumerGroup) commit(ctx context.Context, generation int32, member str
 	}
 }
 
-// offsetCommitEpochs is the first version of OffsetCommit for members of the consumer protocol.
-const offsetCommitEpochs = 9
+// offsetCommitVersionKIP848 is the first version of OffsetCommit for members of the consumer protocol.
+const offsetCommitVersionKIP848 = 9
 
 // stillHas reports whether the consumer is running and has had the items' partitions ever since the commit began.
 func (c *Consumer) stillHas(items []commitItem) bool {
@@ -470,7 +472,7 @@ func (k *groupClient) fetchCommitted(ctx context.Context, partitions []TopicPart
 		return nil
 	})
 	if err == nil {
-		k.expiresOffsets.Store(req.GetVersion() < offsetFetchKeeps)
+		k.expiresOffsets.Store(req.GetVersion() < offsetFetchVersionKIP211)
 	}
 	return found, err
 }

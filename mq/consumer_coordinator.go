@@ -38,7 +38,7 @@ type groupClient struct {
 }
 
 // coordinatorCheckPeriod is how often a client asks other brokers who the coordinator is, while the known coordinator
-// holds a request.
+// has yet to respond to a request.
 const coordinatorCheckPeriod = 2 * time.Second
 
 var errCoordinatorMoved = errors.New("mq: the coordinator has moved while it held the request")
@@ -49,9 +49,9 @@ func (k *groupClient) find(ctx context.Context) (string, error) {
 	view := k.c.cluster.View()
 	k.mu.Lock()
 	_, listed := view.Brokers[k.mu.broker]
-	known := k.mu.known && (listed || view == k.mu.view)
+	known := k.mu.known && (listed || view == k.mu.view) // only newer metadata can show that the broker has left
 	addr := k.mu.addr
-	again := k.mu.view != nil
+	askOtherBroker := k.mu.view != nil
 	k.mu.view = view
 	k.mu.Unlock()
 	if known {
@@ -59,7 +59,7 @@ func (k *groupClient) find(ctx context.Context) (string, error) {
 	}
 
 	k.forget()
-	broker, addr, err := k.lookUp(ctx, again, addr)
+	broker, addr, err := k.lookUp(ctx, askOtherBroker, addr)
 	if err != nil {
 		return "", err
 	}
@@ -166,27 +166,28 @@ func (k *groupClient) once(ctx context.Context, wait time.Duration, req kmsg.Req
 
 // do sends req, and retries temporary errors until ctx ends or retryLimit is reached.
 func (k *groupClient) do(ctx context.Context, req kmsg.Request, check func(kmsg.Response) error) error {
-	lost, err := k.try(ctx, ctx, req, check)
+	lost, err := k.doReportingLoss(ctx, ctx, req, check)
 	if err != nil && lost && ctx.Err() != nil {
 		err = unknownOutcome(err)
 	}
 	return err
 }
 
-// try is do without ErrUnknownOutcome: lost reports that an attempt got no response. attempt bounds each attempt.
-func (k *groupClient) try(ctx, attempt context.Context, req kmsg.Request, check func(kmsg.Response) error) (lost bool, err error) {
-	var last Error
-	var since time.Time
+// doReportingLoss sends and retries as do does, but adds no ErrUnknownOutcome. Instead, lost reports that an attempt
+// got no response. ctx bounds the retries, and attemptCtx each request.
+func (k *groupClient) doReportingLoss(ctx, attemptCtx context.Context, req kmsg.Request, check func(kmsg.Response) error) (lost bool, err error) {
+	var lastCode Error
+	var lastCodeSince time.Time
 	err = k.c.retry(ctx, func() error {
-		err := k.once(attempt, 0, req, check)
+		err := k.once(attemptCtx, 0, req, check)
 		code, responded := errors.AsType[Error](err)
 		unanswered := err != nil && !responded && transport.WasSent(err)
 		lost = err != nil && (lost || unanswered)
-		if code != last {
-			last = code
-			since = time.Now()
+		if code != lastCode {
+			lastCode = code
+			lastCodeSince = time.Now()
 		}
-		if limit := k.c.retryLimit(code); limit > 0 && time.Since(since) >= limit {
+		if limit := k.c.retryLimit(code); limit > 0 && time.Since(lastCodeSince) >= limit {
 			return final(err)
 		}
 		return err
@@ -199,7 +200,7 @@ func (k *groupClient) try(ctx, attempt context.Context, req kmsg.Request, check 
 func (c *Client) retryLimit(code Error) time.Duration {
 	switch code {
 	case ErrUnknownTopicOrPartition, ErrUnknownTopicID:
-		return newTopicTime
+		return newTopicWaitMax
 	case ErrUnstableOffsetCommit:
 		return c.cfg.RequestTimeout
 	}

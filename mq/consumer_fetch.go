@@ -18,10 +18,10 @@ import (
 )
 
 // A consumer fetches ahead of its loop, while seeks, rebalances and leader changes move its partitions. A response
-// counts for a partition only if the partition's version, offset and source broker are still those of the request. Each
+// counts for a partition only if the partition's seek count, offset and broker are still those of the request. Each
 // broker's fetcher repeats these steps:
 //
-//  1. locate resolves symbolic offsets, and checks for truncation after a leader change.
+//  1. resolveOffsets looks up OffsetEarliest and OffsetLatest, and checks for truncation after a leader change.
 //  2. plan selects the partitions that have buffer space and no backoff.
 //  3. fetch sends the request, and queues each partition's whole batches as a chunk for Records.
 
@@ -38,9 +38,9 @@ const (
 // consumerFetcher fetches from one broker, one request at a time, for all its partitions that have buffer space. Its
 // run goroutine lives until the consumer is closed.
 type consumerFetcher struct {
-	c      *Consumer
-	broker int32
-	wake   chan struct{} // capacity 1: partitions may have become fetchable
+	consumer *Consumer
+	broker   int32
+	wake     chan struct{} // capacity 1: partitions may have become fetchable
 	// fetching is set while a fetch is planned or in flight. Consumer.mu guards it.
 	fetching bool
 
@@ -56,24 +56,25 @@ type consumerFetcher struct {
 
 // fetchItem is a partition in a fetch.
 type fetchItem struct {
-	pp      *consumerPartition
-	version int
-	offset  int64
+	pp        *consumerPartition
+	seekCount int
+	offset    int64
 }
 
-// sortByPartition groups items by topic, in the order in which currentLocked searches them.
+// sortByPartition groups items by topic, in the order in which unchangedPartitionLocked searches them.
 func sortByPartition(items []fetchItem) {
 	slices.SortFunc(items, func(a, b fetchItem) int { return compareTopicPartitions(a.pp.tp, b.pp.tp) })
 }
 
-// wakeLocked tells the partition's fetcher that it has work.
-func (c *Consumer) wakeLocked(pp *consumerPartition) {
+// wakeFetcherLocked tells the partition's fetcher that it has work.
+func (c *Consumer) wakeFetcherLocked(pp *consumerPartition) {
 	if f := c.mu.fetchers[pp.fetchBroker()]; f != nil {
 		wake.Up(f.wake)
 	}
 }
 
-// refetchLocked is wakeLocked that also cancels the fetch in flight, so that the partition need not wait for it.
+// refetchLocked wakes the partition's fetcher and cancels its fetch in flight, so that the partition need not wait for
+// a long poll.
 func (c *Consumer) refetchLocked(pp *consumerPartition) {
 	if f := c.mu.fetchers[pp.fetchBroker()]; f != nil {
 		if f.fetching {
@@ -85,33 +86,33 @@ func (c *Consumer) refetchLocked(pp *consumerPartition) {
 
 // seekLocked makes the partition continue at offset, after a record of the given leader epoch.
 func (c *Consumer) seekLocked(pp *consumerPartition, offset int64, epoch int32) {
-	pp.version++
-	pp.moved.Store(true)
+	pp.seekCount++
+	pp.repositioned.Store(true)
 	pp.fetchOffset = offset
-	pp.nextEpoch = epoch
-	pp.needsValidation = false
+	pp.fetchedEpoch = epoch
+	pp.needsTruncationCheck = false
 	pp.needsSeek = false
 	pp.commitNextReset = false
 	pp.position.Store(offset)
-	pp.epoch.Store(epoch)
-	if offset < pp.uncommittedReset.Offset {
+	pp.yieldedEpoch.Store(epoch)
+	if offset < pp.uncommittedReset.Offset { // the automatic commit must not skip records that are still to come
 		pp.uncommittedReset = CommittedOffset{Offset: offset, LeaderEpoch: epoch}
 	}
-	c.purgeLocked(pp)
+	c.dropChunksLocked(pp)
 	if offset < 0 { // only the leader finds offsets
 		c.leaveFollowerLocked(pp, false)
 	}
 	c.refetchLocked(pp)
 }
 
-// purgeLocked drops the partition's waiting chunks.
-func (c *Consumer) purgeLocked(pp *consumerPartition) {
+// dropChunksLocked drops the partition's waiting chunks.
+func (c *Consumer) dropChunksLocked(pp *consumerPartition) {
 	c.mu.chunks = slices.DeleteFunc(c.mu.chunks, func(chunk *consumerChunk) bool {
 		if chunk.pp != pp {
 			return false
 		}
-		c.mu.buffered -= chunk.size
-		pp.chunks--
+		c.mu.bufferedBytes -= chunk.size
+		pp.bufferedChunks--
 		return true
 	})
 }
@@ -119,31 +120,32 @@ func (c *Consumer) purgeLocked(pp *consumerPartition) {
 // backOffLocked delays the partition's next fetch.
 func (c *Consumer) backOffLocked(pp *consumerPartition) {
 	pp.failures++
-	pp.notBefore = time.Now().Add(c.c.backoff(pp.failures))
+	pp.backoffUntil = time.Now().Add(c.client.backoff(pp.failures))
 }
 
-// retryLocked is backOffLocked after an error that the caller does not see. It logs the error if it persists.
-func (c *Consumer) retryLocked(pp *consumerPartition, err error) {
+// backOffAndLogLocked delays the partition's next fetch after an error that the caller does not see. It logs the error
+// if the error persists.
+func (c *Consumer) backOffAndLogLocked(pp *consumerPartition, err error) {
 	if pp.failures == 0 {
 		pp.failureStreak = retry.Lasting{}
 	}
-	c.c.reportLasting(&pp.failureStreak, "mq consumer: a partition is held up", pp.tp.String(), err)
+	c.client.logIfPersistent(&pp.failureStreak, "mq consumer: a partition is held up", pp.tp.String(), err)
 	c.backOffLocked(pp)
 }
 
-// report queues an error for Records to yield.
-func (c *Consumer) report(err error) {
+// queueError queues an error for Records to yield.
+func (c *Consumer) queueError(err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.reportLocked(err)
+	c.queueErrorLocked(err)
 }
 
-func (c *Consumer) reportLocked(err error) {
+func (c *Consumer) queueErrorLocked(err error) {
 	if len(c.mu.errs) >= consumerErrorsMax {
 		c.mu.errs = slices.Delete(c.mu.errs, 0, 1)
 	}
 	c.mu.errs = append(c.mu.errs, err)
-	wake.Up(c.more)
+	wake.Up(c.readyToYield)
 }
 
 // metadataChanged gives each partition its leader's fetcher.
@@ -153,15 +155,15 @@ func (c *Consumer) metadataChanged() {
 	if c.mu.closed {
 		return
 	}
-	v := c.c.cluster.View()
+	v := c.client.cluster.View()
 	c.noteTopicsLocked(v, false)
-	c.reportHiddenLocked(v)
+	c.reportDeniedTopicsLocked(v)
 	for _, pp := range c.mu.partitions {
 		if !c.updateLeaderLocked(v, pp) {
-			c.c.cluster.RefreshSoon(pp.tp.Topic)
+			c.client.cluster.RefreshSoon(pp.tp.Topic)
 		}
 	}
-	wake.Up(c.topicsNew)
+	wake.Up(c.metadataUpdated)
 }
 
 // updateLeaderLocked points the partition to its leader. It returns false if there is none.
@@ -173,27 +175,27 @@ func (c *Consumer) updateLeaderLocked(v *transport.View, pp *consumerPartition) 
 	}
 
 	c.setTopicIDLocked(pp, v.Topics.Get(pp.tp.Topic).ID)
-	if epoch != pp.leaderEpoch && pp.nextEpoch >= 0 && pp.fetchOffset >= 0 {
-		pp.needsValidation = true
+	if epoch != pp.leaderEpoch && pp.fetchedEpoch >= 0 && pp.fetchOffset >= 0 {
+		pp.needsTruncationCheck = true
 	}
 	if pp.leader != id || pp.leaderEpoch != epoch {
 		pp.failures = 0
-		pp.notBefore = time.Time{}
+		pp.backoffUntil = time.Time{}
 	}
 
-	moved := pp.leader != id
-	newLeader := moved || pp.leaderEpoch != epoch
-	if pp.replica.chosen && (newLeader || !slices.Contains(v.Topics.Get(pp.tp.Topic).Partitions[pp.tp.Partition].ISR, pp.replica.broker)) {
-		pp.replica = readReplica{}
-		moved = true
+	brokerChanged := pp.leader != id
+	newLeader := brokerChanged || pp.leaderEpoch != epoch
+	if pp.follower.chosen && (newLeader || !slices.Contains(v.Topics.Get(pp.tp.Topic).Partitions[pp.tp.Partition].ISR, pp.follower.broker)) {
+		pp.follower = readReplica{}
+		brokerChanged = true
 	}
 
 	pp.leader, pp.leaderEpoch = id, epoch
 	c.startFetcherLocked(id)
-	if moved {
+	if brokerChanged {
 		c.refetchLocked(pp)
 	} else {
-		c.wakeLocked(pp)
+		c.wakeFetcherLocked(pp)
 	}
 	return true
 }
@@ -201,7 +203,7 @@ func (c *Consumer) updateLeaderLocked(v *transport.View, pp *consumerPartition) 
 // startFetcherLocked gives a broker a fetcher, unless it has one.
 func (c *Consumer) startFetcherLocked(id int32) {
 	if c.mu.fetchers[id] == nil && !c.mu.closed {
-		f := &consumerFetcher{c: c, broker: id, wake: make(chan struct{}, 1)}
+		f := &consumerFetcher{consumer: c, broker: id, wake: make(chan struct{}, 1)}
 		c.mu.fetchers[id] = f
 		c.wg.Go(f.run)
 	}
@@ -209,12 +211,12 @@ func (c *Consumer) startFetcherLocked(id int32) {
 
 // setTopicIDLocked records the partition's topic id. If it changed, the topic was recreated and is read from its start.
 func (c *Consumer) setTopicIDLocked(pp *consumerPartition, topic [16]byte) {
-	was := pp.topic
-	if topic == was || topic == [16]byte{} {
+	previousID := pp.topicID
+	if topic == previousID || topic == [16]byte{} {
 		return
 	}
-	pp.topic = topic
-	if was != [16]byte{} {
+	pp.topicID = topic
+	if previousID != [16]byte{} {
 		c.seekLocked(pp, OffsetEarliest, -1)
 		c.setConsumedLocked(pp, -1)
 		pp.committed = noOffset
@@ -225,12 +227,12 @@ func (c *Consumer) setTopicIDLocked(pp *consumerPartition, topic [16]byte) {
 
 // run fetches until the consumer is closed.
 func (f *consumerFetcher) run() {
-	c := f.c
+	c := f.consumer
 	for c.ctx.Err() == nil {
 		if f.ctx == nil || f.ctx.Err() != nil {
 			f.ctx, f.cancel = context.WithCancel(c.ctx)
 		}
-		if f.locate() {
+		if f.resolveOffsets() {
 			continue
 		}
 
@@ -253,17 +255,17 @@ func (f *consumerFetcher) run() {
 
 		c.mu.Lock()
 		if transport.AuthenticationFailed(err) {
-			c.reportDeniedLocked(err)
+			c.queueDenialLocked(err)
 		}
 		for _, it := range items {
-			c.retryLocked(it.pp, err)
+			c.backOffAndLogLocked(it.pp, err)
 			if it.pp.fetchBroker() == f.broker {
 				c.leaveFollowerLocked(it.pp, true)
 			}
 		}
 		c.mu.Unlock()
-		c.c.cfg.Logger.LogAttrs(c.ctx, slog.LevelDebug, "mq consumer: fetch failed", slog.Int("broker", int(f.broker)), slog.Any("err", err))
-		c.c.cluster.RefreshSoon()
+		c.client.cfg.Logger.LogAttrs(c.ctx, slog.LevelDebug, "mq consumer: fetch failed", slog.Int("broker", int(f.broker)), slog.Any("err", err))
+		c.client.cluster.RefreshSoon()
 	}
 }
 
@@ -278,30 +280,30 @@ func (f *consumerFetcher) idle(pause time.Duration) {
 	select {
 	case <-f.wake:
 	case <-timer:
-	case <-f.c.ctx.Done():
+	case <-f.consumer.ctx.Done():
 	}
 }
 
-// awaitActivity puts off the next fetch while a test's cluster is in idle mode, if the last one has brought nothing for
-// its items. An append ends that mode, and so does a fault.
+// awaitActivity matters only in tests, where a cluster without traffic enters an idle mode to save processor time. If
+// the last fetch has brought nothing, awaitActivity waits until an append or a fault ends that mode.
 func (f *consumerFetcher) awaitActivity(items []fetchItem) {
-	pace := f.c.c.pool.Pace()
+	pace := f.consumer.client.pool.Pace()
 	if !pace.Idle() {
 		return
 	}
 
-	f.c.mu.Lock()
+	f.consumer.mu.Lock()
 	hasWork := slices.ContainsFunc(items, func(it fetchItem) bool { return it.pp.fetchOffset != it.offset || it.pp.failures > 0 })
-	f.c.mu.Unlock()
+	f.consumer.mu.Unlock()
 	if !hasWork {
-		pace.WaitWhileIdleOr(f.c.ctx, f.wake)
+		pace.WaitWhileIdleOr(f.consumer.ctx, f.wake)
 	}
 }
 
 // plan builds the next fetch. pause is the time until the first backoff ends; bufferFull reports a partition with a
 // full buffer.
 func (f *consumerFetcher) plan() (req *kmsg.FetchRequest, items []fetchItem, pause time.Duration, bufferFull bool) {
-	c := f.c
+	c := f.consumer
 	now := time.Now()
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -317,19 +319,19 @@ func (f *consumerFetcher) plan() (req *kmsg.FetchRequest, items []fetchItem, pau
 		switch {
 		case pp.fetchBroker() != f.broker || suspended || pp.revoked.Load():
 			continue
-		case now.Before(pp.notBefore):
-			if d := pp.notBefore.Sub(now); pause == 0 || d < pause {
+		case now.Before(pp.backoffUntil):
+			if d := pp.backoffUntil.Sub(now); pause == 0 || d < pause {
 				pause = d
 			}
 			continue
-		case pp.fetchOffset < 0 || pp.needsValidation: // locate comes first
+		case pp.fetchOffset < 0 || pp.needsTruncationCheck: // resolveOffsets comes first
 			pause = time.Millisecond
 			continue
-		case pp.chunks >= partitionChunksMax || c.mu.buffered >= c.cfg.PrefetchBytesMax:
+		case pp.bufferedChunks >= partitionChunksMax || c.mu.bufferedBytes >= c.cfg.PrefetchBytesMax:
 			req.MaxWaitMillis, bufferFull = 0, true
 			continue
 		}
-		items = append(items, fetchItem{pp, pp.version, pp.fetchOffset})
+		items = append(items, fetchItem{pp, pp.seekCount, pp.fetchOffset})
 	}
 
 	if pause > 0 {
@@ -337,7 +339,7 @@ func (f *consumerFetcher) plan() (req *kmsg.FetchRequest, items []fetchItem, pau
 	}
 	req.Rack = c.rackLocked(items, now)
 	slices.SortFunc(items, func(a, b fetchItem) int { // those with less buffered first
-		return cmp.Or(cmp.Compare(a.pp.chunks, b.pp.chunks), compareTopicPartitions(a.pp.tp, b.pp.tp))
+		return cmp.Or(cmp.Compare(a.pp.bufferedChunks, b.pp.bufferedChunks), compareTopicPartitions(a.pp.tp, b.pp.tp))
 	})
 
 	topics := make(map[string]int) // the index in req.Topics
@@ -362,12 +364,12 @@ func (f *consumerFetcher) plan() (req *kmsg.FetchRequest, items []fetchItem, pau
 
 // request sends req over the consumer's own connection. The response is valid until the next request.
 func (f *consumerFetcher) request(req kmsg.Request, wait time.Duration) (kmsg.Response, error) {
-	c := f.c
-	addr, ok := c.c.cluster.View().Brokers[f.broker]
+	c := f.consumer
+	addr, ok := c.client.cluster.View().Brokers[f.broker]
 	if !ok {
 		return nil, ErrBrokerNotAvailable
 	}
-	conn, err := c.c.pool.Get(f.ctx, addr, c.class)
+	conn, err := c.client.pool.Get(f.ctx, addr, c.fetchClass)
 	if err != nil {
 		return nil, err
 	}
@@ -377,7 +379,7 @@ func (f *consumerFetcher) request(req kmsg.Request, wait time.Duration) (kmsg.Re
 
 // fetch sends the request and stores the response.
 func (f *consumerFetcher) fetch(req *kmsg.FetchRequest, items []fetchItem) error {
-	c := f.c
+	c := f.consumer
 	resp, err := f.request(req, c.cfg.FetchWaitMax)
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -395,21 +397,22 @@ func (f *consumerFetcher) fetch(req *kmsg.FetchRequest, items []fetchItem) error
 		t := &r.Topics[ti]
 		for pi := range t.Partitions {
 			part := &t.Partitions[pi]
-			if pp := f.currentLocked(items, t.Topic, part.Partition); pp != nil && f.storeLocked(pp, part) {
+			if pp := f.unchangedPartitionLocked(items, t.Topic, part.Partition); pp != nil && f.storeLocked(pp, part) {
 				stale = append(stale, pp.tp.Topic)
 			}
 		}
 	}
 
 	if len(stale) > 0 {
-		c.c.cluster.RefreshSoon(stale...)
+		c.client.cluster.RefreshSoon(stale...)
 	}
 	return nil
 }
 
-// currentLocked returns the partition of items that a response names, or nil if the response is stale for it: meanwhile
-// it may have been sought, revoked, or fetched further from another leader. items are sorted by partition.
-func (f *consumerFetcher) currentLocked(items []fetchItem, topic string, partition int32) *consumerPartition {
+// unchangedPartitionLocked returns the partition of items that a response names, or nil if the response is stale for
+// it: meanwhile it may have been sought, revoked, or fetched further from another leader. items are sorted by
+// partition.
+func (f *consumerFetcher) unchangedPartitionLocked(items []fetchItem, topic string, partition int32) *consumerPartition {
 	i, found := slices.BinarySearchFunc(items, TopicPartition{topic, partition}, func(it fetchItem, tp TopicPartition) int {
 		return compareTopicPartitions(it.pp.tp, tp)
 	})
@@ -418,7 +421,7 @@ func (f *consumerFetcher) currentLocked(items []fetchItem, topic string, partiti
 	}
 	it := items[i]
 	pp := it.pp
-	samePosition := pp.version == it.version && pp.fetchOffset == it.offset
+	samePosition := pp.seekCount == it.seekCount && pp.fetchOffset == it.offset
 	if samePosition && pp.fetchBroker() == f.broker && !pp.revoked.Load() {
 		return pp
 	}
@@ -427,49 +430,49 @@ func (f *consumerFetcher) currentLocked(items []fetchItem, topic string, partiti
 
 // storeLocked processes one partition of a fetch response. It returns true if the metadata seems stale.
 func (f *consumerFetcher) storeLocked(pp *consumerPartition, part *kmsg.FetchResponseTopicPartition) (stale bool) {
-	c := f.c
+	c := f.consumer
 	code := Error(part.ErrorCode)
 	redirected := c.cfg.Rack != "" && part.PreferredReadReplica >= 0 && part.PreferredReadReplica != f.broker
 	switch {
-	case code == 0 && redirected && !pp.replica.chosen:
+	case code == 0 && redirected && !pp.follower.chosen:
 		return !c.useFollowerLocked(pp, part.PreferredReadReplica)
 	case code == 0:
 		c.renewFollowerLeaseLocked(pp, len(part.RecordBatches) > 0)
-	case pp.replica.chosen: // also an offset out of range: the leader decides
+	case pp.follower.chosen: // also an offset out of range: the leader decides
 		c.leaveFollowerLocked(pp, true)
 		return true
-	case code == ErrOffsetOutOfRange && pp.chunks > 0 && pp.position.Load() < pp.fetchOffset: // yield the buffered ones first
+	case code == ErrOffsetOutOfRange && pp.bufferedChunks > 0 && pp.position.Load() < pp.fetchOffset: // yield the buffered ones first
 		c.backOffLocked(pp)
 		return false
 	case code == ErrOffsetOutOfRange:
 		c.resetLocked(pp)
 		return false
 	case code.Retriable():
-		c.retryLocked(pp, code)
+		c.backOffAndLogLocked(pp, code)
 		return true
 	default:
 		c.backOffLocked(pp)
-		c.reportLocked(&OpError{Op: "fetch", Subject: pp.tp.String(), Err: code})
+		c.queueErrorLocked(&OpError{Op: "fetch", Subject: pp.tp.String(), Err: code})
 		return true
 	}
 
 	if part.DivergingEpoch.EndOffset >= 0 {
-		c.truncatedLocked(pp, part.DivergingEpoch.EndOffset)
+		c.handleTruncationLocked(pp, part.DivergingEpoch.EndOffset)
 		return false
 	}
-	chunk := &consumerChunk{pp: pp, version: pp.version, bytes: part.RecordBatches}
+	chunk := &consumerChunk{pp: pp, seekCount: pp.seekCount, bytes: part.RecordBatches}
 	next, rest := pp.fetchOffset, part.RecordBatches
 	for {
 		h, _, after, err := batch.Cut(rest)
 		if err != nil { // a batch that was cut off, or bytes that yieldChunk will report
 			if len(rest) == len(part.RecordBatches) && len(rest) > 0 {
 				c.backOffLocked(pp)
-				c.reportLocked(unreadable(pp.tp, pp.fetchOffset, min(offsetIn(rest)+1, part.HighWatermark), err))
+				c.queueErrorLocked(unreadable(pp.tp, pp.fetchOffset, min(offsetIn(rest)+1, part.HighWatermark), err))
 			}
 			break
 		}
 		next = max(next, h.NextOffset())
-		pp.nextEpoch = h.LeaderEpoch
+		pp.fetchedEpoch = h.LeaderEpoch
 		rest = after
 	}
 
@@ -487,12 +490,12 @@ func (f *consumerFetcher) storeLocked(pp *consumerPartition, part *kmsg.FetchRes
 	slices.SortFunc(chunk.aborted, func(a, b abortedTxn) int { return cmp.Compare(a.first, b.first) })
 	f.conn.NoteRecordsFetched()
 	pp.fetchOffset = next
-	pp.chunks++
+	pp.bufferedChunks++
 	chunk.size = len(chunk.bytes)
-	c.mu.buffered += chunk.size
+	c.mu.bufferedBytes += chunk.size
 	c.mu.chunks = append(c.mu.chunks, chunk)
 	wake.Up(f.wake) // there may be more
-	wake.Up(c.more)
+	wake.Up(c.readyToYield)
 	return false
 }
 
@@ -506,14 +509,14 @@ func offsetIn(b []byte) int64 {
 
 // resetLocked handles an offset that is out of range.
 func (c *Consumer) resetLocked(pp *consumerPartition) {
-	c.c.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, "mq consumer: offset out of range",
+	c.client.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, "mq consumer: offset out of range",
 		slog.String("partition", pp.tp.String()), slog.Int64("offset", pp.fetchOffset))
-	known := pp.committed.Offset
+	startOffset := pp.committed.Offset
 	if pp.uncommittedReset.Offset >= 0 {
-		known = pp.uncommittedReset.Offset
+		startOffset = pp.uncommittedReset.Offset
 	}
 
-	untouched := pp.position.Load() == known // else the caller may hold records that it has yet to commit
+	nothingUncommitted := pp.position.Load() == startOffset // only then may the new position be committed automatically
 	if pp.position.Load() <= pp.txnRewindOffset {
 		pp.txnRewindOffset = -1
 	}
@@ -521,25 +524,26 @@ func (c *Consumer) resetLocked(pp *consumerPartition) {
 	case ResetEarliest:
 		c.seekLocked(pp, OffsetEarliest, -1)
 		c.setConsumedLocked(pp, -1)
-		pp.commitNextReset = untouched
+		pp.commitNextReset = nothingUncommitted
 	case ResetLatest:
 		c.seekLocked(pp, OffsetLatest, -1)
 		c.setConsumedLocked(pp, -1)
-		pp.commitNextReset = untouched
+		pp.commitNextReset = nothingUncommitted
 	default:
-		c.reportLocked(&OpError{Op: "fetch", Subject: pp.tp.String(), Err: ErrNoOffset})
+		c.queueErrorLocked(&OpError{Op: "fetch", Subject: pp.tp.String(), Err: ErrNoOffset})
 		c.seekLocked(pp, pp.fetchOffset, -1)
 		pp.needsSeek = true
 	}
 }
 
-// truncatedLocked handles a leader whose log ends or diverges below the fetch offset: an unclean election lost records.
-func (c *Consumer) truncatedLocked(pp *consumerPartition, end int64) {
-	pp.needsValidation = false
+// handleTruncationLocked handles a leader whose log ends or diverges below the fetch offset: an unclean election lost
+// records.
+func (c *Consumer) handleTruncationLocked(pp *consumerPartition, end int64) {
+	pp.needsTruncationCheck = false
 	if end >= pp.fetchOffset {
 		return
 	}
-	c.c.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, "mq consumer: the log was truncated below what was fetched",
+	c.client.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, "mq consumer: the log was truncated below what was fetched",
 		slog.String("partition", pp.tp.String()), slog.Int64("offset", pp.fetchOffset), slog.Int64("end", end))
 	if position := pp.position.Load(); position >= 0 && position < end {
 		end = position

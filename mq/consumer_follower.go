@@ -22,19 +22,19 @@ type readReplica struct {
 
 // fetchBroker returns the broker that the partition is fetched from.
 func (pp *consumerPartition) fetchBroker() int32 {
-	if pp.replica.chosen {
-		return pp.replica.broker
+	if pp.follower.chosen {
+		return pp.follower.broker
 	}
 	return pp.leader
 }
 
 // useFollowerLocked switches the partition to a follower. It returns false if the client does not know that broker.
 func (c *Consumer) useFollowerLocked(pp *consumerPartition, follower int32) bool {
-	if _, known := c.c.cluster.View().Brokers[follower]; !known {
+	if _, known := c.client.cluster.View().Brokers[follower]; !known {
 		c.backOffLocked(pp)
 		return false
 	}
-	pp.replica = readReplica{true, follower, time.Now().Add(followerLease)}
+	pp.follower = readReplica{true, follower, time.Now().Add(followerLease)}
 	c.startFetcherLocked(follower)
 	c.refetchLocked(pp)
 	return true
@@ -42,12 +42,12 @@ func (c *Consumer) useFollowerLocked(pp *consumerPartition, follower int32) bool
 
 // leaveFollowerLocked switches the partition back to its leader, if a follower serves it.
 func (c *Consumer) leaveFollowerLocked(pp *consumerPartition, failed bool) {
-	if !pp.replica.chosen {
+	if !pp.follower.chosen {
 		return
 	}
-	pp.replica = readReplica{}
+	pp.follower = readReplica{}
 	if failed {
-		pp.replica.until = time.Now().Add(followerLease)
+		pp.follower.until = time.Now().Add(followerLease)
 	}
 	c.refetchLocked(pp)
 }
@@ -55,20 +55,20 @@ func (c *Consumer) leaveFollowerLocked(pp *consumerPartition, failed bool) {
 // renewFollowerLeaseLocked extends the lease of a follower that returned records, and ends a lease that has expired.
 func (c *Consumer) renewFollowerLeaseLocked(pp *consumerPartition, records bool) {
 	switch {
-	case !pp.replica.chosen:
+	case !pp.follower.chosen:
 	case records:
-		pp.replica.until = time.Now().Add(followerLease)
-	case time.Now().After(pp.replica.until):
+		pp.follower.until = time.Now().Add(followerLease)
+	case time.Now().After(pp.follower.until):
 		c.leaveFollowerLocked(pp, false)
 	}
 }
 
 // rackLocked returns the rack for a fetch, or none while the leader would choose a follower that has just failed.
 func (c *Consumer) rackLocked(items []fetchItem, now time.Time) string {
-	if c.cfg.Rack == "" || slices.ContainsFunc(items, func(it fetchItem) bool { return it.pp.replica.chosen }) {
+	if c.cfg.Rack == "" || slices.ContainsFunc(items, func(it fetchItem) bool { return it.pp.follower.chosen }) {
 		return c.cfg.Rack
 	}
-	if slices.ContainsFunc(items, func(it fetchItem) bool { return now.Before(it.pp.replica.until) }) {
+	if slices.ContainsFunc(items, func(it fetchItem) bool { return now.Before(it.pp.follower.until) }) {
 		return ""
 	}
 	return c.cfg.Rack

@@ -29,10 +29,10 @@ import (
 // consumerGroup is the consumer's membership in its group. With ConsumerConfig.Partitions the consumer never joins and
 // only commits.
 type consumerGroup struct {
-	untrack       context.CancelFunc // see track; may be nil
+	untrack       context.CancelFunc // stops following the metadata of the other members' topics; may be nil
 	failureStreak retry.Lasting      // guarded by Consumer.mu
 
-	c           *Consumer
+	consumer    *Consumer
 	coordinator groupClient
 
 	// These three belong to the consumer's run goroutine.
@@ -51,8 +51,8 @@ type consumerGroup struct {
 }
 
 func newConsumerGroup(c *Consumer) *consumerGroup {
-	g := &consumerGroup{c: c}
-	g.coordinator = groupClient{c: c.c, group: c.cfg.Group, class: c.c.pool.NewClass()}
+	g := &consumerGroup{consumer: c}
+	g.coordinator = groupClient{c: c.client, group: c.cfg.Group, class: c.client.pool.NewClass()}
 	g.mu.generation = -1
 	return g
 }
@@ -80,10 +80,10 @@ func (g *consumerGroup) runClassic(ctx context.Context) {
 	for failures := 0; ctx.Err() == nil; {
 		partitions, err := g.join(ctx)
 		if err != nil {
-			err = &OpError{Op: "join", Subject: "group " + g.c.cfg.Group, Detail: g.refusalDetail(ctx, err), Err: err}
+			err = &OpError{Op: "join", Subject: "group " + g.consumer.cfg.Group, Detail: g.refusalDetail(ctx, err), Err: err}
 		} else {
 			g.withHeartbeats(ctx, func() {
-				if err = g.c.assign(ctx, partitions, nil); err == nil && g.resumedTopics != nil {
+				if err = g.consumer.assign(ctx, partitions, nil); err == nil && g.resumedTopics != nil {
 					g.resumeLead(ctx)
 				}
 			})
@@ -91,7 +91,7 @@ func (g *consumerGroup) runClassic(ctx context.Context) {
 		if err != nil {
 			failures++
 			g.report(ctx, err)
-			_ = retry.Sleep(ctx, g.c.c.longBackoff(failures))
+			_ = retry.Sleep(ctx, g.consumer.client.longBackoff(failures))
 			continue
 		}
 
@@ -106,13 +106,13 @@ func (g *consumerGroup) runClassic(ctx context.Context) {
 
 // revokeAll gives up all partitions before the next join.
 func (g *consumerGroup) revokeAll(ctx context.Context, lost bool) {
-	limit, cancel := context.WithTimeout(ctx, g.c.cfg.RebalanceTimeout/2)
+	limit, cancel := context.WithTimeout(ctx, g.consumer.cfg.RebalanceTimeout/2)
 	defer cancel()
 	if lost {
-		g.c.unassign(limit, g.c.Assignment(), false)
+		g.consumer.unassign(limit, g.consumer.Assignment(), false)
 		return
 	}
-	g.withHeartbeats(limit, func() { g.c.unassign(limit, g.c.Assignment(), true) })
+	g.withHeartbeats(limit, func() { g.consumer.unassign(limit, g.consumer.Assignment(), true) })
 }
 
 // withHeartbeats calls fn and sends heartbeats meanwhile, so that the session survives a long loop body or callback. It
@@ -123,7 +123,7 @@ func (g *consumerGroup) withHeartbeats(ctx context.Context, fn func()) {
 	defer wg.Wait()
 	defer cancel()
 	wg.Go(func() {
-		for g.c.c.sleep(ctx, g.c.cfg.HeartbeatInterval) == nil {
+		for g.consumer.client.sleep(ctx, g.consumer.cfg.HeartbeatInterval) == nil {
 			_ = g.heartbeat(ctx)
 		}
 	})
@@ -139,8 +139,9 @@ func (g *consumerGroup) join(ctx context.Context) ([]TopicPartition, error) {
 	return partitions, err
 }
 
+// joinOnce sends JoinGroup and then SyncGroup. In between, the group's leader computes the assignment.
 func (g *consumerGroup) joinOnce(ctx context.Context) ([]TopicPartition, error) {
-	cfg := &g.c.cfg
+	cfg := &g.consumer.cfg
 	_, member := g.membership()
 	req := kmsg.NewPtrJoinGroupRequest()
 	req.Group, req.MemberID, req.ProtocolType = cfg.Group, member, "consumer"
@@ -183,9 +184,9 @@ func (g *consumerGroup) joinOnce(ctx context.Context) ([]TopicPartition, error) 
 	g.assignedCounts, g.resumedTopics = nil, nil
 	restartedStatic := member == "" && cfg.InstanceID != ""
 	switch leads := joined.LeaderID == joined.MemberID; {
-	case joined.SkipAssignment:
+	case joined.SkipAssignment: // a restarted static leader, whose earlier assignment still applies
 		_, g.resumedTopics = g.members(ctx, joined)
-	case !leads && req.Version < joinTellsLeader && restartedStatic:
+	case !leads && req.Version < joinGroupVersionKIP814 && restartedStatic:
 		g.resumedTopics = cfg.Topics
 	case leads:
 		if sync.GroupAssignment, err = g.assignAll(ctx, joined); err != nil {
@@ -226,21 +227,21 @@ func (g *consumerGroup) rejoinOn(err error) error {
 func (g *consumerGroup) assignAll(ctx context.Context, joined *kmsg.JoinGroupResponse) ([]kmsg.SyncGroupRequestGroupAssignment, error) {
 	members, topics := g.members(ctx, joined)
 	g.track(topics)
-	attempt, cancel := context.WithTimeout(ctx, g.c.c.cfg.RequestTimeout)
+	attempt, cancel := context.WithTimeout(ctx, g.consumer.client.cfg.RequestTimeout)
 	defer cancel()
-	if err := g.c.c.cluster.Refresh(attempt, topics...); err != nil {
+	if err := g.consumer.client.cluster.Refresh(attempt, topics...); err != nil {
 		return nil, err
 	}
 
 	name := deref(joined.Protocol)
-	i := slices.IndexFunc(g.c.cfg.assignors(), func(a Assignor) bool { return a.Name() == name })
+	i := slices.IndexFunc(g.consumer.cfg.assignors(), func(a Assignor) bool { return a.Name() == name })
 	if i < 0 {
 		return nil, fmt.Errorf("%w: the group chose assignor %q", ErrProtocol, name)
 	}
 
 	g.assignedCounts = g.partitionCounts(topics)
 	var assigned map[string][]TopicPartition
-	g.c.callback.run(func() { assigned = g.c.cfg.assignors()[i].Assign(members, existing(g.assignedCounts)) })
+	g.consumer.callback.run(func() { assigned = g.consumer.cfg.assignors()[i].Assign(members, existing(g.assignedCounts)) })
 	parts := make([]kmsg.SyncGroupRequestGroupAssignment, 0, len(members))
 	for _, m := range members {
 		part := kmsg.NewSyncGroupRequestGroupAssignment()
@@ -255,8 +256,8 @@ func (g *consumerGroup) members(ctx context.Context, joined *kmsg.JoinGroupRespo
 	for i := range joined.Members {
 		m, err := decodeMember(&joined.Members[i])
 		if err != nil { // the others still get their partitions
-			g.c.c.cfg.Logger.LogAttrs(ctx, slog.LevelWarn, "mq consumer: a member gets no partitions, since its subscription cannot be read",
-				slog.String("group", g.c.cfg.Group), slog.String("member", m.ID), slog.Any("err", err))
+			g.consumer.client.cfg.Logger.LogAttrs(ctx, slog.LevelWarn, "mq consumer: a member gets no partitions, since its subscription cannot be read",
+				slog.String("group", g.consumer.cfg.Group), slog.String("member", m.ID), slog.Any("err", err))
 		}
 		members = append(members, m)
 		topics = append(topics, m.Topics...)
@@ -266,16 +267,17 @@ func (g *consumerGroup) members(ctx context.Context, joined *kmsg.JoinGroupRespo
 	return members, slices.Compact(topics)
 }
 
-// joinTellsLeader is the first JoinGroup version that tells a restarted static member that it is the leader (KIP-814).
-const joinTellsLeader = 9
+// joinGroupVersionKIP814 is the first JoinGroup version that tells a restarted static member that it is the leader
+// (KIP-814).
+const joinGroupVersionKIP814 = 9
 
 // resumeLead makes a restarted static member watch the partition counts, as a leader does. The member may be the leader
 // without knowing it, because older coordinators hide that fact to keep it from assigning. When the topics have
 // unassigned partitions the member joins again, which starts a rebalance if it is the leader.
 func (g *consumerGroup) resumeLead(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, g.c.c.cfg.RequestTimeout)
+	ctx, cancel := context.WithTimeout(ctx, g.consumer.client.cfg.RequestTimeout)
 	defer cancel()
-	info, err := g.c.c.DescribeGroup(ctx, g.c.cfg.Group)
+	info, err := g.consumer.client.DescribeGroup(ctx, g.consumer.cfg.Group)
 	if err != nil { // assume that nothing has changed
 		g.assignedCounts = g.partitionCounts(g.resumedTopics)
 		return
@@ -292,7 +294,7 @@ func (g *consumerGroup) resumeLead(ctx context.Context) {
 	}
 	topics := slices.Collect(maps.Keys(g.assignedCounts))
 	g.track(topics)
-	_ = g.c.c.cluster.Refresh(ctx, topics...) // keepSession then compares the counts
+	_ = g.consumer.client.cluster.Refresh(ctx, topics...) // keepSession then compares the counts
 }
 
 // track makes the client follow the metadata of all members' topics, instead of the topics of the previous call.
@@ -301,13 +303,13 @@ func (g *consumerGroup) track(topics []string) {
 		defer g.untrack()
 	}
 	var ctx context.Context
-	ctx, g.untrack = context.WithCancel(g.c.ctx)
-	g.c.c.cluster.Track(ctx, false, g.c.metadataChanged, topics...)
+	ctx, g.untrack = context.WithCancel(g.consumer.ctx)
+	g.consumer.client.cluster.Track(ctx, false, g.consumer.metadataChanged, topics...)
 }
 
 // partitionCounts returns how many partitions each topic has, 0 for those that are not there.
 func (g *consumerGroup) partitionCounts(topics []string) map[string]int32 {
-	v := g.c.c.cluster.View()
+	v := g.consumer.client.cluster.View()
 	counts := make(map[string]int32, len(topics))
 	for _, t := range topics {
 		counts[t] = 0
@@ -318,6 +320,7 @@ func (g *consumerGroup) partitionCounts(topics []string) map[string]int32 {
 	return counts
 }
 
+// existing returns the partition counts without the topics that do not exist.
 func existing(counts map[string]int32) map[string]int32 {
 	m := maps.Clone(counts)
 	maps.DeleteFunc(m, func(_ string, n int32) bool { return n == 0 })
@@ -326,15 +329,15 @@ func existing(counts map[string]int32) map[string]int32 {
 
 // keepSession sends heartbeats until the group rebalances, the group removes this member (lost), or ctx ends.
 func (g *consumerGroup) keepSession(ctx context.Context) (lost bool) {
-	cfg := &g.c.cfg
-	last := time.Now()
+	cfg := &g.consumer.cfg
+	lastHeartbeatAt := time.Now()
 	timer := time.NewTimer(cfg.HeartbeatInterval)
 	defer timer.Stop()
 	for failures := 0; ; {
 		select {
 		case <-ctx.Done():
 			return false
-		case <-g.c.topicsNew:
+		case <-g.consumer.metadataUpdated:
 			if g.topicsChanged() {
 				g.reason = "the topics' partitions have changed"
 				return false
@@ -344,13 +347,13 @@ func (g *consumerGroup) keepSession(ctx context.Context) (lost bool) {
 		}
 
 		if g.missingTopics() {
-			g.c.c.cluster.RefreshSoon(slices.Collect(maps.Keys(g.assignedCounts))...)
+			g.consumer.client.cluster.RefreshSoon(slices.Collect(maps.Keys(g.assignedCounts))...)
 		}
 		err := g.heartbeat(ctx)
 		wait := cfg.HeartbeatInterval
 		switch {
 		case err == nil:
-			last = time.Now()
+			lastHeartbeatAt = time.Now()
 			failures = 0
 		case errors.Is(err, ErrRebalanceInProgress):
 			g.reason = "the group rebalances"
@@ -359,24 +362,24 @@ func (g *consumerGroup) keepSession(ctx context.Context) (lost bool) {
 			g.reason = "the group gave this member up: " + err.Error()
 			_ = g.rejoinOn(err)
 			return true
-		case time.Since(last) > cfg.SessionTimeout:
+		case time.Since(lastHeartbeatAt) > cfg.SessionTimeout:
 			g.reason = "the coordinator could not be reached for a session"
 			return true // the session has expired, or will before a heartbeat arrives
 		default:
 			failures++
-			wait = min(wait, g.c.c.backoff(failures))
+			wait = min(wait, g.consumer.client.backoff(failures))
 		}
 		timer.Reset(wait)
 	}
 }
 
 func (g *consumerGroup) heartbeat(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, min(g.c.c.cfg.RequestTimeout, g.c.cfg.SessionTimeout/2))
+	ctx, cancel := context.WithTimeout(ctx, min(g.consumer.client.cfg.RequestTimeout, g.consumer.cfg.SessionTimeout/2))
 	defer cancel()
 	req := kmsg.NewPtrHeartbeatRequest()
-	req.Group = g.c.cfg.Group
+	req.Group = g.consumer.cfg.Group
 	req.Generation, req.MemberID = g.membership()
-	if id := g.c.cfg.InstanceID; id != "" {
+	if id := g.consumer.cfg.InstanceID; id != "" {
 		req.InstanceID = &id
 	}
 	return g.coordinator.once(ctx, 0, req, func(resp kmsg.Response) error {
@@ -403,16 +406,16 @@ func (g *consumerGroup) missingTopics() bool {
 // (KIP-345).
 func (g *consumerGroup) leaveClassic(ctx context.Context) {
 	_, member := g.membership()
-	if member == "" || g.c.cfg.InstanceID != "" {
+	if member == "" || g.consumer.cfg.InstanceID != "" {
 		return
 	}
 	req := kmsg.NewPtrLeaveGroupRequest()
-	req.Group, req.MemberID = g.c.cfg.Group, member
+	req.Group, req.MemberID = g.consumer.cfg.Group, member
 	m := kmsg.NewLeaveGroupRequestMember()
 	m.MemberID = member
 	m.Reason = new("the consumer was closed")
 	req.Members = append(req.Members, m)
-	g.c.c.pool.Interrupt(g.coordinator.class) // a join may be waiting for other members
+	g.consumer.client.pool.Interrupt(g.coordinator.class) // a join may be waiting for other members
 	_ = g.coordinator.once(ctx, 0, req, func(kmsg.Response) error { return nil })
 	g.setMembership(-1, "")
 }
@@ -473,14 +476,14 @@ func (cfg *ConsumerConfig) serverAssignor() (name *string, ok bool) {
 
 // run takes part in the group until ctx ends: by the consumer protocol while it can, and then by the classic one.
 func (g *consumerGroup) run(ctx context.Context) {
-	if assignor, ok := g.c.cfg.serverAssignor(); ok {
+	if assignor, ok := g.consumer.cfg.serverAssignor(); ok {
 		m := newIncrementalMember(g, assignor)
 		g.incremental.Store(m)
 		why := m.run(ctx)
 		if ctx.Err() != nil {
 			return
 		}
-		g.c.c.cfg.Logger.LogAttrs(ctx, slog.LevelDebug, "mq consumer: using the classic group protocol", slog.String("group", g.c.cfg.Group), slog.Any("why", why))
+		g.consumer.client.cfg.Logger.LogAttrs(ctx, slog.LevelDebug, "mq consumer: using the classic group protocol", slog.String("group", g.consumer.cfg.Group), slog.Any("why", why))
 		m.leave(ctx, leaveEpoch)
 		g.incremental.Store(nil)
 	}
@@ -492,8 +495,8 @@ func (g *consumerGroup) leave(ctx context.Context) {
 	switch m := g.incremental.Load(); {
 	case m == nil:
 		g.leaveClassic(ctx)
-	case g.c.cfg.InstanceID != "":
-		m.leave(ctx, pauseEpoch)
+	case g.consumer.cfg.InstanceID != "":
+		m.leave(ctx, staticLeaveEpoch)
 	default:
 		m.leave(ctx, leaveEpoch)
 	}
@@ -502,10 +505,10 @@ func (g *consumerGroup) leave(ctx context.Context) {
 // report queues a membership error for Records to yield, unless it is temporary.
 func (g *consumerGroup) report(ctx context.Context, err error) {
 	if ctx.Err() == nil && !transport.Temporary(err) {
-		g.c.report(err)
+		g.consumer.queueError(err)
 	} else if ctx.Err() == nil {
-		g.c.mu.Lock()
-		defer g.c.mu.Unlock()
-		g.c.c.reportLasting(&g.failureStreak, "mq consumer: the group is held up", "", err)
+		g.consumer.mu.Lock()
+		defer g.consumer.mu.Unlock()
+		g.consumer.client.logIfPersistent(&g.failureStreak, "mq consumer: the group is held up", "", err)
 	}
 }

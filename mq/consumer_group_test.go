@@ -354,7 +354,7 @@ func TestGroupError(t *testing.T) {
 func TestStaticLeaderReturns(t *testing.T) {
 	newest := clientVersions[kmsg.JoinGroup]
 	defer func() { clientVersions[kmsg.JoinGroup] = newest }()
-	for _, version := range []int16{joinTellsLeader - 1, newest.Max} {
+	for _, version := range []int16{joinGroupVersionKIP814 - 1, newest.Max} {
 		clientVersions[kmsg.JoinGroup] = transport.VersionRange{Min: newest.Min, Max: version}
 		t.Run(fmt.Sprint("version ", version), func(t *testing.T) { inBubble(t, 5*time.Minute, staticLeaderReturns) })
 	}

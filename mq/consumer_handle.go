@@ -13,6 +13,12 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
+// Handle retries a failed record without blocking other partitions:
+//
+//  1. handleRecord calls the handler. After a failure it seeks back to the record, and pauses the partition.
+//  2. The consumer fetches the record again after the pause. recordHandler.failing counts its deliveries.
+//  3. After the last delivery or a Reject, the record becomes a dead letter, or Handle returns its error.
+
 // HandleConfig says what Consumer.Handle does about records that fail.
 type HandleConfig struct {
 	// DeliveriesMax is how often a record is tried before it is given up, counted per call of Handle. 0: 5. -1: no
@@ -44,38 +50,38 @@ func (c *Consumer) Handle(ctx context.Context, cfg HandleConfig, handle func(ctx
 	case slices.Contains(c.cfg.Topics, cfg.DeadLetters):
 		return fmt.Errorf("mq: HandleConfig.DeadLetters is %q, which the consumer itself reads", cfg.DeadLetters)
 	}
-	c.c.warnOfUnits(reflect.ValueOf(cfg))
-	c.reminder.dismiss()
+	c.client.warnOfUnits(reflect.ValueOf(cfg))
+	c.commitReminder.dismiss()
 
-	running := c.c.loops.begin(ctx, "the handler of "+c.name())
-	defer c.c.loops.end(running)
-	return c.c.unlessShutDown(c.handleAndCommit(running, cfg, handle))
+	running := c.client.loops.begin(ctx, "the handler of "+c.name())
+	defer c.client.loops.end(running)
+	return c.client.ignoreClosedInShutdown(c.handleAndCommit(running, cfg, handle))
 }
 
 func (c *Consumer) handleAndCommit(running *loop, cfg HandleConfig, handle func(context.Context, *Record) error) error {
-	ctx := running.work
-	producer, err := c.c.NewProducer(ProducerConfig{DisableHooks: true})
+	ctx := running.handlerCtx
+	producer, err := c.client.NewProducer(ProducerConfig{DisableHooks: true})
 	if err != nil {
 		return err
 	}
 	defer producer.Close()
 
-	h := &recordHandler{c: c, cfg: cfg, handle: handle, letters: producer, failing: map[TopicPartition]failingRecord{}}
+	h := &recordHandler{consumer: c, cfg: cfg, handle: handle, letters: producer, failing: map[TopicPartition]failingRecord{}}
 	if c.cfg.Group == "" {
-		return h.run(ctx, running.intake)
+		return h.run(ctx, running.intakeCtx)
 	}
 	committing, stop := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		for c.c.sleep(committing, handleCommitPeriod) == nil {
+		for c.client.sleep(committing, handleCommitPeriod) == nil {
 			_ = c.Commit(committing) // after a failure, the next commit covers the same records
 		}
 	})
 
-	err = h.run(ctx, running.intake)
+	err = h.run(ctx, running.intakeCtx)
 	stop()
 	wg.Wait()
-	if c.c.stopping() { // the client commits after it has flushed what the handler has sent
+	if c.client.stopping() { // the client commits after it has flushed what the handler has sent
 		c.commitsAtClose.Store(true)
 		return err
 	}
@@ -87,12 +93,12 @@ func (c *Consumer) handleAndCommit(running *loop, cfg HandleConfig, handle func(
 
 // recordHandler is one call of Handle.
 type recordHandler struct {
-	c       *Consumer
-	cfg     HandleConfig
-	handle  func(context.Context, *Record) error
-	letters *Producer
-	created onceOK
-	failing map[TopicPartition]failingRecord
+	consumer *Consumer
+	cfg      HandleConfig
+	handle   func(context.Context, *Record) error
+	letters  *Producer
+	created  onceOK
+	failing  map[TopicPartition]failingRecord
 }
 
 // failingRecord is the last record of a partition that has failed.
@@ -104,7 +110,7 @@ type failingRecord struct {
 
 // run handles records until intake ends. ctx is for the handler.
 func (h *recordHandler) run(ctx, intake context.Context) (failure error) {
-	h.c.records(intake, false, func(r *Record, err error) bool {
+	h.consumer.records(intake, false, func(r *Record, err error) bool {
 		if err == nil {
 			err = h.handleRecord(ctx, r)
 		}
@@ -118,17 +124,17 @@ func (h *recordHandler) run(ctx, intake context.Context) (failure error) {
 
 func (h *recordHandler) handleRecord(ctx context.Context, r *Record) error {
 	tp := TopicPartition{r.Topic, r.Partition}
-	f, again := h.failing[tp]
+	f, failedBefore := h.failing[tp]
 	delete(h.failing, tp)
-	if !again || f.offset != r.Offset {
+	if !failedBefore || f.offset != r.Offset {
 		f = failingRecord{offset: r.Offset}
 	} else if time.Now().Before(f.due) { // a new leader or a rebalance has ended the pause
 		h.retry(tp, f)
 		return nil
 	}
 
-	failure := callRecovering(ctx, h.c.c, func(ctx context.Context, r *Record) error { // the hook may panic too
-		return h.c.handling(ctx, r, f.deliveries+1, func(ctx context.Context) error { return callRecovering(ctx, h.c.c, h.handle, r) })
+	failure := callRecovering(ctx, h.consumer.client, func(ctx context.Context, r *Record) error { // the hook may panic too
+		return h.consumer.withinHandleHook(ctx, r, f.deliveries+1, func(ctx context.Context) error { return callRecovering(ctx, h.consumer.client, h.handle, r) })
 	}, r)
 	if failure == nil {
 		return nil
@@ -147,7 +153,7 @@ func (h *recordHandler) handleRecord(ctx context.Context, r *Record) error {
 	if h.cfg.DeadLetters != "" {
 		err := h.writeDeadLetter(ctx, r, f.deliveries, reject, failure)
 		if err == nil {
-			h.c.c.alerts.Warn("a record is given up", "group", h.c.cfg.Group, "record", fmt.Sprintf("%s at offset %d", tp, f.offset),
+			h.consumer.client.alerts.Warn("a record is given up", "group", h.consumer.cfg.Group, "record", fmt.Sprintf("%s at offset %d", tp, f.offset),
 				"deliveries", f.deliveries, "err", failure)
 			return nil
 		}
@@ -160,16 +166,16 @@ func (h *recordHandler) handleRecord(ctx context.Context, r *Record) error {
 // retry pauses the partition and seeks back to the record, unless the partition has been revoked.
 func (h *recordHandler) retry(tp TopicPartition, f failingRecord) {
 	h.failing[tp] = f
-	h.c.mu.Lock()
-	defer h.c.mu.Unlock()
-	if h.c.seekToLocked(tp, f.offset) == nil {
-		h.c.mu.partitions[tp].notBefore = f.due
+	h.consumer.mu.Lock()
+	defer h.consumer.mu.Unlock()
+	if h.consumer.seekToLocked(tp, f.offset) == nil {
+		h.consumer.mu.partitions[tp].backoffUntil = f.due
 	}
 }
 
 func (h *recordHandler) writeDeadLetter(ctx context.Context, r *Record, deliveries int, rejected bool, failure error) error {
 	declare := func() error {
-		client := h.c.c
+		client := h.consumer.client
 		err := client.ensureTopic(ctx, h.cfg.DeadLetters, client.letterConfigs(ctx, r.Topic))
 		if err == nil {
 			client.disownTopic(ctx, h.cfg.DeadLetters) // a queue may have created it, and would delete these letters
@@ -180,7 +186,7 @@ func (h *recordHandler) writeDeadLetter(ctx context.Context, r *Record, deliveri
 	if err := h.created.do(declare); err != nil {
 		return err
 	}
-	h.c.c.warnOfOpenLetters(ctx, h.cfg.DeadLetters, r.Topic)
+	h.consumer.client.warnOfUnprotectedLetters(ctx, h.cfg.DeadLetters, r.Topic)
 
 	fate := share.Exhausted
 	if rejected {
@@ -189,7 +195,7 @@ func (h *recordHandler) writeDeadLetter(ctx context.Context, r *Record, deliveri
 
 	letter := &Record{Topic: h.cfg.DeadLetters, Key: r.Key, Value: r.Value, Headers: ownHeaders(r)}
 	about := share.Letter{Offset: r.Offset, Fate: fate, Count: deliveries, Reason: reasonOf(failure)}
-	about.Headers(h.c.cfg.Group, r.Topic, r.Partition, func(key, value string) { letter.Headers = append(letter.Headers, Header{key, []byte(value)}) })
+	about.Headers(h.consumer.cfg.Group, r.Topic, r.Partition, func(key, value string) { letter.Headers = append(letter.Headers, Header{key, []byte(value)}) })
 	err := h.letters.sendAnySize(ctx, letter)
 	if errors.Is(err, ErrUnknownTopicOrPartition) { // the topic was deleted
 		if err = declare(); err == nil {

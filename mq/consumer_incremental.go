@@ -17,9 +17,9 @@ import (
 
 // The member epochs that have a special meaning in a heartbeat.
 const (
-	joinEpoch  int32 = 0
-	leaveEpoch int32 = -1
-	pauseEpoch int32 = -2 // a static member will be back
+	joinEpoch        int32 = 0
+	leaveEpoch       int32 = -1
+	staticLeaveEpoch int32 = -2 // a static member will be back
 )
 
 // incrementalMember is the consumer's membership by the consumer protocol (KIP-848). Heartbeat responses carry a target
@@ -33,17 +33,18 @@ type incrementalMember struct {
 	id       string
 	assignor *string
 	epoch    int32
-	// known is set if the coordinator may know the member. informed is set if the coordinator has the current
-	// subscription and owned partitions.
-	known, informed bool
-	// session and interval are the values in effect. renewed is when the last successful heartbeat was sent.
-	session, interval time.Duration
-	renewed           time.Time
-	target            []kmsg.ConsumerGroupHeartbeatResponseAssignmentTopic
+	// mayHaveJoined is set if the coordinator may know the member. fullStateSent is set if the coordinator has the
+	// current subscription and owned partitions.
+	mayHaveJoined, fullStateSent bool
+	// sessionTimeout and interval may come from the coordinator. lastHeartbeatAt is when the last successful heartbeat
+	// was sent.
+	sessionTimeout, interval time.Duration
+	lastHeartbeatAt          time.Time
+	target                   []kmsg.ConsumerGroupHeartbeatResponseAssignmentTopic
 	// owned has the id of each partition's topic.
 	owned map[TopicPartition][16]byte
-	// reached is set when owned equals target.
-	reached bool
+	// targetReached is set when owned equals target.
+	targetReached bool
 	// stepDone delivers the partitions that the running step revoked or failed to take. It is nil while no step runs.
 	stepDone chan []TopicPartition
 	stopStep context.CancelFunc
@@ -52,20 +53,20 @@ type incrementalMember struct {
 }
 
 func newIncrementalMember(g *consumerGroup, assignor *string) *incrementalMember {
-	name := g.c.c.cfg.ClientID
+	name := g.consumer.client.cfg.ClientID
 	if len(name) > 255 {
 		name = ""
 	}
 	return &incrementalMember{
 		consumerGroup: g, id: name + "-" + rand.Text(), assignor: assignor,
-		session: g.c.cfg.SessionTimeout, interval: g.c.cfg.HeartbeatInterval, owned: map[TopicPartition][16]byte{},
+		sessionTimeout: g.consumer.cfg.SessionTimeout, interval: g.consumer.cfg.HeartbeatInterval, owned: map[TopicPartition][16]byte{},
 	}
 }
 
 // run takes part in the group until ctx ends, or revokes everything and returns why the protocol cannot be used.
 func (m *incrementalMember) run(ctx context.Context) error {
-	if m.c.cfg.GroupProtocol == GroupProtocolAuto {
-		if err := m.c.c.retry(ctx, func() error { return m.probe(ctx) }); err != nil {
+	if m.consumer.cfg.GroupProtocol == GroupProtocolAuto {
+		if err := m.consumer.client.retry(ctx, func() error { return m.probe(ctx) }); err != nil {
 			return err
 		}
 	}
@@ -109,10 +110,10 @@ func (m *incrementalMember) probe(ctx context.Context) error {
 
 // handleError acts on the error of a heartbeat, and returns when to send the next one.
 func (m *incrementalMember) handleError(ctx context.Context, err error, failures int) time.Duration {
-	client := m.c.c
+	client := m.consumer.client
 	code, _ := errors.AsType[Error](err)
 	joinRefused := func() bool {
-		return code == ErrGroupIDNotFound || code == ErrUnsupportedAssignor || (m.c.cfg.GroupProtocol == GroupProtocolAuto && !transport.Temporary(err))
+		return code == ErrGroupIDNotFound || code == ErrUnsupportedAssignor || (m.consumer.cfg.GroupProtocol == GroupProtocolAuto && !transport.Temporary(err))
 	}
 
 	switch joining := m.epoch == joinEpoch; {
@@ -120,15 +121,15 @@ func (m *incrementalMember) handleError(ctx context.Context, err error, failures
 		joining && joinRefused():
 		m.fallbackCause = err
 		m.losePartitions(ctx)
-	case code == ErrInconsistentGroupProtocol:
-		m.fallbackCause, m.reached = err, false
+	case code == ErrInconsistentGroupProtocol: // the member still owns its partitions, and can commit before it falls back
+		m.fallbackCause, m.targetReached = err, false
 		m.step(ctx)
 	case code == ErrUnknownMemberID, code == ErrFencedMemberEpoch, code == ErrFencedInstanceID, code == ErrGroupIDNotFound:
 		m.losePartitions(ctx)
 	case joining:
 		m.report(ctx, err)
 		return client.longBackoff(failures)
-	case time.Since(m.renewed) >= m.session: // the session has expired, or will before a heartbeat arrives
+	case time.Since(m.lastHeartbeatAt) >= m.sessionTimeout: // the session has expired, or will before a heartbeat arrives
 		m.losePartitions(ctx)
 	}
 	return min(m.interval, client.backoff(failures))
@@ -136,16 +137,16 @@ func (m *incrementalMember) handleError(ctx context.Context, err error, failures
 
 // pause waits until the next heartbeat is due: after d, when a step ends, or on new metadata that the member waits for.
 func (m *incrementalMember) pause(ctx context.Context, d time.Duration) {
-	var news chan struct{}
-	awaitsTopics := !m.reached || len(m.owned) == 0
-	if m.informed && m.stepDone == nil && awaitsTopics {
-		news = m.c.topicsNew
+	var metadataUpdated chan struct{}
+	awaitsTopics := !m.targetReached || len(m.owned) == 0
+	if m.fullStateSent && m.stepDone == nil && awaitsTopics {
+		metadataUpdated = m.consumer.metadataUpdated
 	}
 	select {
 	case gone := <-m.stepDone:
 		m.finishStep(gone)
-	case <-news:
-		m.informed = false
+	case <-metadataUpdated:
+		m.fullStateSent = false
 	case <-time.After(d):
 	case <-ctx.Done():
 	}
@@ -154,11 +155,11 @@ func (m *incrementalMember) pause(ctx context.Context, d time.Duration) {
 // request returns a heartbeat with only the member's identity.
 func (m *incrementalMember) request(epoch int32) *kmsg.ConsumerGroupHeartbeatRequest {
 	req := kmsg.NewPtrConsumerGroupHeartbeatRequest()
-	req.Group = m.c.cfg.Group
+	req.Group = m.consumer.cfg.Group
 	req.MemberID = m.id
 	req.MemberEpoch = epoch
-	wire.SetSessionTimeout(&req.UnknownTags, int32(m.c.cfg.SessionTimeout.Milliseconds()))
-	if id := m.c.cfg.InstanceID; id != "" {
+	wire.SetSessionTimeout(&req.UnknownTags, int32(m.consumer.cfg.SessionTimeout.Milliseconds()))
+	if id := m.consumer.cfg.InstanceID; id != "" {
 		req.InstanceID = &id
 	}
 	return req
@@ -166,7 +167,7 @@ func (m *incrementalMember) request(epoch int32) *kmsg.ConsumerGroupHeartbeatReq
 
 // addFullState adds the subscription and the owned partitions, which also makes the coordinator repeat the assignment.
 func (m *incrementalMember) addFullState(req *kmsg.ConsumerGroupHeartbeatRequest) {
-	cfg := &m.c.cfg
+	cfg := &m.consumer.cfg
 	req.RebalanceTimeoutMillis = int32(cfg.RebalanceTimeout.Milliseconds())
 	req.SubscribedTopicNames = cfg.Topics
 	req.ServerAssignor = m.assignor
@@ -179,13 +180,13 @@ func (m *incrementalMember) addFullState(req *kmsg.ConsumerGroupHeartbeatRequest
 // sendHeartbeat sends a heartbeat and records the response.
 func (m *incrementalMember) sendHeartbeat(ctx context.Context) error {
 	req := m.request(m.epoch)
-	limit := m.c.c.cfg.RequestTimeout
+	limit := m.consumer.client.cfg.RequestTimeout
 	sent := time.Now()
-	if !m.informed {
+	if !m.fullStateSent {
 		m.addFullState(req)
 	}
 	if m.epoch != joinEpoch {
-		limit = min(limit, m.session/2, m.session-sent.Sub(m.renewed))
+		limit = min(limit, m.sessionTimeout/2, m.sessionTimeout-sent.Sub(m.lastHeartbeatAt))
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, limit)
@@ -197,22 +198,22 @@ func (m *incrementalMember) sendHeartbeat(ctx context.Context) error {
 	})
 
 	mayHaveJoined := err == nil || (transport.WasSent(err) && transport.Temporary(err))
-	m.informed, m.known = err == nil, m.known || mayHaveJoined
+	m.fullStateSent, m.mayHaveJoined = err == nil, m.mayHaveJoined || mayHaveJoined
 	if err == nil || errors.Is(err, ErrInconsistentGroupProtocol) {
-		m.renewed = sent
+		m.lastHeartbeatAt = sent
 	}
 	if err != nil {
 		return &OpError{Op: "join", Subject: "group " + req.Group, Detail: deref(r.ErrorMessage), Err: err}
 	}
 
 	if millis, _ := wire.SessionTimeout(&r.UnknownTags); millis > 0 {
-		m.session = time.Duration(millis) * time.Millisecond
+		m.sessionTimeout = time.Duration(millis) * time.Millisecond
 	}
 	if r.HeartbeatIntervalMillis > 0 {
-		m.interval = min(m.c.cfg.HeartbeatInterval, time.Duration(r.HeartbeatIntervalMillis)*time.Millisecond)
+		m.interval = min(m.consumer.cfg.HeartbeatInterval, time.Duration(r.HeartbeatIntervalMillis)*time.Millisecond)
 	}
 	if r.Assignment != nil {
-		m.target, m.reached = r.Assignment.Topics, false
+		m.target, m.targetReached = r.Assignment.Topics, false
 	}
 	m.epoch = r.MemberEpoch
 	m.setMembership(m.epoch, m.id)
@@ -224,8 +225,8 @@ func (m *incrementalMember) wanted() (want map[TopicPartition][16]byte, all bool
 	if m.fallbackCause != nil {
 		return nil, true
 	}
-	names, v := map[[16]byte]string{}, m.c.c.cluster.View()
-	for _, topic := range m.c.cfg.Topics {
+	names, v := map[[16]byte]string{}, m.consumer.client.cluster.View()
+	for _, topic := range m.consumer.cfg.Topics {
 		if tv := v.Topics.Get(topic); tv != nil {
 			names[tv.ID] = topic
 		}
@@ -255,13 +256,13 @@ func without(a, b map[TopicPartition][16]byte) []TopicPartition {
 
 // step begins the next step towards the target, unless one is running.
 func (m *incrementalMember) step(ctx context.Context) {
-	if m.stepDone != nil || m.reached {
+	if m.stepDone != nil || m.targetReached {
 		return
 	}
-	c := m.c
+	c := m.consumer
 	want, all := m.wanted()
 	if !all {
-		c.c.cluster.RefreshSoon(c.cfg.Topics...)
+		c.client.cluster.RefreshSoon(c.cfg.Topics...)
 	}
 
 	switch revoked, added := without(m.owned, want), without(want, m.owned); {
@@ -277,13 +278,13 @@ func (m *incrementalMember) step(ctx context.Context) {
 		m.startStep(ctx, func(ctx context.Context) []TopicPartition {
 			if err := c.assign(ctx, added, nil); err != nil {
 				m.report(ctx, err)
-				_ = retry.Sleep(ctx, c.c.cfg.RetryBackoffMax)
+				_ = retry.Sleep(ctx, c.client.cfg.RetryBackoffMax)
 				return added
 			}
 			return nil
 		})
 	default:
-		m.reached = all
+		m.targetReached = all
 	}
 }
 
@@ -292,7 +293,7 @@ func (m *incrementalMember) startStep(ctx context.Context, step func(context.Con
 	stepped := make(chan []TopicPartition, 1)
 	ctx, m.stopStep = context.WithCancel(ctx)
 	m.stepDone = stepped
-	m.c.wg.Go(func() { stepped <- step(ctx) })
+	m.consumer.wg.Go(func() { stepped <- step(ctx) })
 }
 
 // finishStep records the end of a step.
@@ -301,7 +302,7 @@ func (m *incrementalMember) finishStep(gone []TopicPartition) {
 		delete(m.owned, tp)
 	}
 	m.stopStep()
-	m.stepDone, m.informed = nil, false
+	m.stepDone, m.fullStateSent = nil, false
 }
 
 // interrupt ends the running step, if there is one.
@@ -315,18 +316,18 @@ func (m *incrementalMember) interrupt() {
 // losePartitions drops all partitions, which other members may have by now. The next heartbeat joins again.
 func (m *incrementalMember) losePartitions(ctx context.Context) {
 	m.setMembership(-1, "")
-	m.c.withhold(m.c.Assignment()) // at once: the step may be in a callback
+	m.consumer.stopYielding(m.consumer.Assignment()) // at once: the step may be in a callback
 	m.interrupt()
 	m.revokeAll(ctx, true)
 	clear(m.owned)
 	m.epoch = joinEpoch
 	m.target = nil
-	m.informed = false
+	m.fullStateSent = false
 }
 
 // leave sends the last heartbeat.
 func (m *incrementalMember) leave(ctx context.Context, epoch int32) {
-	if m.known {
+	if m.mayHaveJoined {
 		_ = m.coordinator.once(ctx, 0, m.request(epoch), func(kmsg.Response) error { return nil })
 	}
 	m.setMembership(-1, "")

@@ -21,7 +21,7 @@ func (c *Consumer) Lag(ctx context.Context) (map[TopicPartition]int64, error) {
 	if c.ctx.Err() != nil {
 		return nil, &OpError{Op: "lag", Err: ErrClosed}
 	}
-	from, err := c.lagOrigins(ctx)
+	from, err := c.lagStartOffsets(ctx)
 	if err != nil {
 		err = &OpError{Op: "lag", Err: err}
 	}
@@ -30,11 +30,11 @@ func (c *Consumer) Lag(ctx context.Context) (map[TopicPartition]int64, error) {
 	errs := []error{err}
 	for topic, partitions := range byTopic(slices.SortedFunc(maps.Keys(from), compareTopicPartitions)) {
 		starts, ends := map[int32]ListedOffset{}, map[int32]ListedOffset{}
-		err := c.c.eachLeader(ctx, topic, partitions, func(leader int32, led []int32) error {
-			if err := c.c.listOffsets(ctx, leader, topic, led, OffsetEarliest, c.cfg.Isolation, starts); err != nil {
+		err := c.client.eachLeader(ctx, topic, partitions, func(leader int32, led []int32) error {
+			if err := c.client.listOffsets(ctx, leader, topic, led, OffsetEarliest, c.cfg.Isolation, starts); err != nil {
 				return err
 			}
-			return c.c.listOffsets(ctx, leader, topic, led, OffsetLatest, c.cfg.Isolation, ends)
+			return c.client.listOffsets(ctx, leader, topic, led, OffsetLatest, c.cfg.Isolation, ends)
 		})
 		if err != nil {
 			errs = append(errs, &OpError{Op: "lag in", Subject: topic, Err: err})
@@ -55,9 +55,9 @@ func (c *Consumer) Lag(ctx context.Context) (map[TopicPartition]int64, error) {
 	return lag, errors.Join(errs...)
 }
 
-// lagOrigins returns the partitions that Lag reports, each with its position or the one that it would start at. With an
-// error it returns those that are assigned.
-func (c *Consumer) lagOrigins(ctx context.Context) (map[TopicPartition]int64, error) {
+// lagStartOffsets returns the partitions that Lag reports, each with its position or the one that it would start at.
+// With an error it returns those that are assigned.
+func (c *Consumer) lagStartOffsets(ctx context.Context) (map[TopicPartition]int64, error) {
 	from := map[TopicPartition]int64{}
 	c.mu.Lock()
 	for tp, pp := range c.mu.partitions {
@@ -86,7 +86,7 @@ func (c *Consumer) lagOrigins(ctx context.Context) (map[TopicPartition]int64, er
 		} else if o, ok := committed[tp]; ok {
 			from[tp] = o.Offset
 		} else {
-			from[tp] = c.resetToLocked(tp)
+			from[tp] = c.resetOffsetLocked(tp)
 		}
 	}
 	return from, nil
@@ -96,7 +96,7 @@ func (c *Consumer) lagOrigins(ctx context.Context) (map[TopicPartition]int64, er
 func (c *Consumer) awaitedPartitions(ctx context.Context) ([]TopicPartition, error) {
 	partitions := slices.Collect(maps.Keys(c.cfg.Partitions))
 	for _, topic := range c.cfg.Topics {
-		info, err := c.c.DescribeTopic(ctx, topic)
+		info, err := c.client.DescribeTopic(ctx, topic)
 		if err != nil && !errors.Is(err, ErrUnknownTopicOrPartition) {
 			return nil, err
 		}
@@ -108,7 +108,7 @@ func (c *Consumer) awaitedPartitions(ctx context.Context) ([]TopicPartition, err
 	if c.group == nil || len(c.cfg.Topics) == 0 {
 		return partitions, nil
 	}
-	group, err := c.c.DescribeGroup(ctx, c.cfg.Group)
+	group, err := c.client.DescribeGroup(ctx, c.cfg.Group)
 	_, self := c.group.membership()
 	if err != nil || group.State != "Stable" || !slices.ContainsFunc(group.Members, func(m MemberInfo) bool { return m.ID == self }) {
 		return partitions, err

@@ -28,50 +28,50 @@ type firstSeenTopic struct {
 }
 
 // noteTopicsLocked records which partitions the topics began with. All partitions of a missing or recreated topic count
-// as new. If old is set, the view predates the consumer and may lack an existing topic, so missing topics are not
+// as new. If viewIsOld is set, the view predates the consumer and may lack an existing topic, so missing topics are not
 // recorded.
-func (c *Consumer) noteTopicsLocked(v *transport.View, old bool) {
+func (c *Consumer) noteTopicsLocked(v *transport.View, viewIsOld bool) {
 	for _, topic := range c.cfg.Topics {
 		tv := v.Topics.Get(topic)
 		if tv == nil {
 			continue
 		}
-		knownMissing := !old && Error(tv.ErrorCode) == ErrUnknownTopicOrPartition
+		knownMissing := !viewIsOld && Error(tv.ErrorCode) == ErrUnknownTopicOrPartition
 		if tv.ErrorCode != 0 && !knownMissing {
 			continue
 		}
 
-		was, known := c.mu.topics[topic]
+		firstSeen, known := c.mu.firstSeenTopics[topic]
 		switch {
 		case !known:
 			if tv.ErrorCode != 0 {
-				c.c.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, unknownTopicText, slog.String("topic", topic))
+				c.client.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, unknownTopicText, slog.String("topic", topic))
 			}
-			c.mu.topics[topic] = firstSeenTopic{tv.ID, len(tv.Partitions)}
-		case len(tv.Partitions) == 0 || tv.ID == was.id:
-		case was.id == [16]byte{}: // the topic exists by now, or the cluster has begun to report ids
-			c.mu.topics[topic] = firstSeenTopic{tv.ID, was.partitions}
+			c.mu.firstSeenTopics[topic] = firstSeenTopic{tv.ID, len(tv.Partitions)}
+		case len(tv.Partitions) == 0 || tv.ID == firstSeen.id:
+		case firstSeen.id == [16]byte{}: // the topic exists by now, or the cluster has begun to report ids
+			c.mu.firstSeenTopics[topic] = firstSeenTopic{tv.ID, firstSeen.partitions}
 		default:
-			c.mu.topics[topic] = firstSeenTopic{id: tv.ID}
+			c.mu.firstSeenTopics[topic] = firstSeenTopic{id: tv.ID}
 		}
 	}
 }
 
-// resetToLocked returns where a partition without a committed offset starts.
-func (c *Consumer) resetToLocked(tp TopicPartition) int64 {
-	begin, known := c.mu.topics[tp.Topic]
-	if c.cfg.AutoOffsetReset == ResetLatest && (!known || int(tp.Partition) < begin.partitions) {
+// resetOffsetLocked returns where a partition without a committed offset starts.
+func (c *Consumer) resetOffsetLocked(tp TopicPartition) int64 {
+	firstSeen, known := c.mu.firstSeenTopics[tp.Topic]
+	if c.cfg.AutoOffsetReset == ResetLatest && (!known || int(tp.Partition) < firstSeen.partitions) {
 		return OffsetLatest
 	}
 	return OffsetEarliest
 }
 
-// startLocked sets where a new partition starts.
-func (c *Consumer) startLocked(pp *consumerPartition, offsets map[TopicPartition]int64, committed map[TopicPartition]CommittedOffset) {
+// setStartOffsetLocked sets where a new partition starts.
+func (c *Consumer) setStartOffsetLocked(pp *consumerPartition, offsets map[TopicPartition]int64, committed map[TopicPartition]CommittedOffset) {
 	pp.consumedOffset.Store(-1)
-	pp.epoch.Store(-1)
-	former := c.mu.former[pp.tp]
-	delete(c.mu.former, pp.tp)
+	pp.yieldedEpoch.Store(-1)
+	former := c.mu.revokedWithReset[pp.tp]
+	delete(c.mu.revokedWithReset, pp.tp)
 	o, ok := committed[pp.tp]
 	given, explicit := offsets[pp.tp]
 	switch {
@@ -80,92 +80,93 @@ func (c *Consumer) startLocked(pp *consumerPartition, offsets map[TopicPartition
 		pp.consumedOffset.Store(given)
 	case ok:
 		pp.committed = o
-		pp.fetchOffset, pp.nextEpoch = o.Offset, o.LeaderEpoch
+		pp.fetchOffset, pp.fetchedEpoch = o.Offset, o.LeaderEpoch
 		pp.consumedOffset.Store(o.Offset)
-		pp.epoch.Store(o.LeaderEpoch)
+		pp.yieldedEpoch.Store(o.LeaderEpoch)
 	case former != nil: // its start was never committed; updateLeaderLocked notices if the topic was recreated
-		pp.topic, pp.commitNextReset = former.topic, true
-		c.beginLocked(pp, former.uncommittedReset)
+		pp.topicID, pp.commitNextReset = former.topicID, true
+		c.setResolvedOffsetLocked(pp, former.uncommittedReset)
 	case c.cfg.AutoOffsetReset == ResetNone:
 		pp.fetchOffset = OffsetCommitted
 		pp.needsSeek = true // unless OnAssigned seeks
 	default:
-		pp.fetchOffset = c.resetToLocked(pp.tp)
+		pp.fetchOffset = c.resetOffsetLocked(pp.tp)
 		pp.commitNextReset = true
 	}
 	pp.position.Store(pp.fetchOffset)
 	pp.txnRewindOffset = pp.fetchOffset
 }
 
-// beginLocked makes the partition continue at an offset that was looked up. Earlier records count as consumed.
-func (c *Consumer) beginLocked(pp *consumerPartition, o CommittedOffset) {
+// setResolvedOffsetLocked makes the partition continue at an offset that was looked up. Earlier records count as
+// consumed.
+func (c *Consumer) setResolvedOffsetLocked(pp *consumerPartition, o CommittedOffset) {
 	pp.fetchOffset = o.Offset
-	pp.nextEpoch = o.LeaderEpoch
-	pp.needsValidation = false
+	pp.fetchedEpoch = o.LeaderEpoch
+	pp.needsTruncationCheck = false
 	pp.position.CompareAndSwap(OffsetEarliest, o.Offset)
 	pp.position.CompareAndSwap(OffsetLatest, o.Offset)
-	pp.epoch.Store(o.LeaderEpoch)
+	pp.yieldedEpoch.Store(o.LeaderEpoch)
 	c.setConsumedLocked(pp, o.Offset)
 	if pp.txnRewindOffset < 0 {
 		pp.txnRewindOffset = o.Offset
 	}
 	if pp.commitNextReset {
 		pp.commitNextReset, pp.uncommittedReset = false, o
-		wake.Up(c.found)
+		wake.Up(c.resetResolved)
 	}
 }
 
-// locate resolves OffsetEarliest and OffsetLatest for the broker's partitions, and after a leader change checks that
-// the new leader has the records fetched so far. It returns false if there was nothing to do.
-func (f *consumerFetcher) locate() bool {
-	c := f.c
-	var search, validate []fetchItem
+// resolveOffsets resolves OffsetEarliest and OffsetLatest for the broker's partitions, and after a leader change checks
+// that the new leader has the records fetched so far. It returns false if there was nothing to do.
+func (f *consumerFetcher) resolveOffsets() bool {
+	c := f.consumer
+	var unresolved, validate []fetchItem
 	epochs := make(map[*consumerPartition]int32)
 	now := time.Now()
 	c.mu.Lock()
 	for _, pp := range c.mu.partitions {
 		suspended := pp.paused || pp.needsSeek || pp.revoked.Load()
-		if pp.leader != f.broker || suspended || now.Before(pp.notBefore) {
+		if pp.leader != f.broker || suspended || now.Before(pp.backoffUntil) {
 			continue
 		}
 		switch {
 		case pp.fetchOffset == OffsetEarliest || pp.fetchOffset == OffsetLatest:
-			search = append(search, fetchItem{pp, pp.version, pp.fetchOffset})
-		case pp.needsValidation && pp.fetchOffset >= 0 && pp.nextEpoch >= 0:
-			validate = append(validate, fetchItem{pp, pp.version, pp.fetchOffset})
-			epochs[pp] = pp.nextEpoch
-		case pp.needsValidation:
-			pp.needsValidation = false
+			unresolved = append(unresolved, fetchItem{pp, pp.seekCount, pp.fetchOffset})
+		case pp.needsTruncationCheck && pp.fetchOffset >= 0 && pp.fetchedEpoch >= 0:
+			validate = append(validate, fetchItem{pp, pp.seekCount, pp.fetchOffset})
+			epochs[pp] = pp.fetchedEpoch
+		case pp.needsTruncationCheck:
+			pp.needsTruncationCheck = false
 		}
 	}
 	c.mu.Unlock()
-	if len(search)+len(validate) == 0 {
+	if len(unresolved)+len(validate) == 0 {
 		return false
 	}
 
-	sortByPartition(search)
+	sortByPartition(unresolved)
 	sortByPartition(validate)
 	var err error
-	if len(search) > 0 {
-		err = f.listOffsets(search)
+	if len(unresolved) > 0 {
+		err = f.listOffsets(unresolved)
 	}
 	if err == nil && len(validate) > 0 {
 		err = f.validate(validate, epochs)
 	}
 	if err != nil {
 		c.mu.Lock()
-		for _, it := range slices.Concat(search, validate) {
-			c.retryLocked(it.pp, err)
+		for _, it := range slices.Concat(unresolved, validate) {
+			c.backOffAndLogLocked(it.pp, err)
 		}
 		c.mu.Unlock()
-		c.c.cluster.RefreshSoon()
+		c.client.cluster.RefreshSoon()
 	}
 	return true
 }
 
 // listOffsets asks for the earliest or latest offsets.
 func (f *consumerFetcher) listOffsets(items []fetchItem) error {
-	c := f.c
+	c := f.consumer
 	req := kmsg.NewPtrListOffsetsRequest()
 	req.IsolationLevel = int8(c.cfg.Isolation)
 	for _, it := range items {
@@ -189,7 +190,7 @@ func (f *consumerFetcher) listOffsets(items []fetchItem) error {
 	for _, t := range resp.(*kmsg.ListOffsetsResponse).Topics {
 		for _, part := range t.Partitions {
 			if pp := f.partitionOfLocked(items, t.Topic, part.Partition, part.ErrorCode); pp != nil {
-				c.beginLocked(pp, CommittedOffset{Offset: part.Offset, LeaderEpoch: part.LeaderEpoch})
+				c.setResolvedOffsetLocked(pp, CommittedOffset{Offset: part.Offset, LeaderEpoch: part.LeaderEpoch})
 			}
 		}
 	}
@@ -198,7 +199,7 @@ func (f *consumerFetcher) listOffsets(items []fetchItem) error {
 
 // validate asks where the leader's log ends for the epoch of the last record before the position (KIP-320).
 func (f *consumerFetcher) validate(items []fetchItem, epochs map[*consumerPartition]int32) error {
-	c := f.c
+	c := f.consumer
 	req := kmsg.NewPtrOffsetForLeaderEpochRequest()
 	req.ReplicaID = -1
 	for _, it := range items {
@@ -221,7 +222,7 @@ func (f *consumerFetcher) validate(items []fetchItem, epochs map[*consumerPartit
 	defer c.mu.Unlock()
 	if err != nil { // the broker is too old for this request
 		for _, it := range items {
-			it.pp.needsValidation = false
+			it.pp.needsTruncationCheck = false
 		}
 		return nil
 	}
@@ -229,9 +230,9 @@ func (f *consumerFetcher) validate(items []fetchItem, epochs map[*consumerPartit
 	for _, t := range resp.(*kmsg.OffsetForLeaderEpochResponse).Topics {
 		for _, part := range t.Partitions {
 			if pp := f.partitionOfLocked(items, t.Topic, part.Partition, part.ErrorCode); pp != nil {
-				pp.needsValidation = false
+				pp.needsTruncationCheck = false
 				if part.EndOffset >= 0 { // else the leader has no epochs that old: there is nothing to compare
-					c.truncatedLocked(pp, part.EndOffset)
+					c.handleTruncationLocked(pp, part.EndOffset)
 				}
 			}
 		}
@@ -239,18 +240,19 @@ func (f *consumerFetcher) validate(items []fetchItem, epochs map[*consumerPartit
 	return nil
 }
 
-// partitionOfLocked is currentLocked that also handles the partition's error code, and returns nil after an error.
+// partitionOfLocked returns the partition that a response names. It returns nil if the partition has moved since the
+// request, or if code is an error, after which the partition backs off.
 func (f *consumerFetcher) partitionOfLocked(items []fetchItem, topic string, partition int32, code int16) *consumerPartition {
-	pp := f.currentLocked(items, topic, partition)
+	pp := f.unchangedPartitionLocked(items, topic, partition)
 	if pp == nil {
 		return nil
 	}
 	if err := Error(code); err != 0 {
-		f.c.retryLocked(pp, err)
+		f.consumer.backOffAndLogLocked(pp, err)
 		if !err.Retriable() {
-			f.c.reportLocked(&OpError{Op: "find an offset of", Subject: pp.tp.String(), Err: err})
+			f.consumer.queueErrorLocked(&OpError{Op: "find an offset of", Subject: pp.tp.String(), Err: err})
 		}
-		f.c.c.cluster.RefreshSoon(topic)
+		f.consumer.client.cluster.RefreshSoon(topic)
 		return nil
 	}
 	pp.failures = 0

@@ -34,42 +34,42 @@ const recordSlab = 64
 type consumerPartition struct {
 	tp             TopicPartition
 	revoked        atomic.Bool  // no more of its records are yielded
-	moved          atomic.Bool  // a seek or truncation happened: what is being yielded is out of date
+	repositioned   atomic.Bool  // a seek or truncation happened: what is being yielded is out of date
 	position       atomic.Int64 // of the next record to yield
 	consumedOffset atomic.Int64 // what Commit commits; negative: nothing
-	epoch          atomic.Int32 // leader epoch of the last record that was yielded; -1: unknown, as after a seek
+	yieldedEpoch   atomic.Int32 // leader epoch of the last record that was yielded; -1: unknown, as after a seek
 
-	txnRewindOffset  int64           // where an aborted transaction rewinds to; negative until fetchOffset is resolved
-	committed        CommittedOffset // the last offset that this consumer has committed or fetched; negative: none
-	deleted          bool            // a renewal found that somebody has deleted the committed offset
-	uncommittedReset CommittedOffset // found by a reset, and to be committed automatically; negative: nothing
-	inDoubt          bool            // a transaction with an unknown outcome may have committed beyond uncommittedReset
-	commitNextReset  bool            // the offset that fetchOffset resolves to becomes uncommittedReset
-	version          int             // counts seeks; responses to earlier fetches are dropped
-	fetchOffset      int64           // offset to fetch, or OffsetEarliest or OffsetLatest until resolved
-	nextEpoch        int32           // leader epoch of the record before fetchOffset; -1: unknown
-	topic            [16]byte        // id, if known
-	leader           int32           // -1: none known
-	leaderEpoch      int32
-	replica          readReplica
-	needsValidation  bool // the leader changed: check for truncation (KIP-320)
-	paused           bool // not to be fetched yet, as while OnAssigned runs
-	failureStreak    retry.Lasting
-	needsSeek        bool // it has no valid offset: not to be fetched before a Seek
-	chunks           int  // fetched and not yet yielded
-	failures         int
-	notBefore        time.Time // the end of a backoff
-	rewound          int64     // the offset of the last Rewind
-	rewinds          int       // consecutive calls of Rewind for that offset
+	txnRewindOffset      int64           // where an aborted transaction rewinds to; negative until fetchOffset is resolved
+	committed            CommittedOffset // the last offset that this consumer has committed or fetched; negative: none
+	commitDeleted        bool            // a renewal found that somebody has deleted the committed offset
+	uncommittedReset     CommittedOffset // found by a reset, and to be committed automatically; negative: nothing
+	txnOutcomeUnknown    bool            // a transaction with an unknown outcome may have committed beyond uncommittedReset
+	commitNextReset      bool            // the offset that fetchOffset resolves to becomes uncommittedReset
+	seekCount            int             // counts seeks; responses to earlier fetches are dropped
+	fetchOffset          int64           // offset to fetch, or OffsetEarliest or OffsetLatest until resolved
+	fetchedEpoch         int32           // leader epoch of the record before fetchOffset; -1: unknown
+	topicID              [16]byte        // id, if known
+	leader               int32           // -1: none known
+	leaderEpoch          int32
+	follower             readReplica
+	needsTruncationCheck bool // the leader changed: check for truncation (KIP-320)
+	paused               bool // not to be fetched yet, as while OnAssigned runs
+	failureStreak        retry.Lasting
+	needsSeek            bool // it has no valid offset: not to be fetched before a Seek
+	bufferedChunks       int  // fetched and not yet yielded
+	failures             int
+	backoffUntil         time.Time // the end of a backoff
+	lastRewindOffset     int64     // the offset of the last Rewind
+	rewinds              int       // consecutive calls of Rewind for that offset
 }
 
 // consumerChunk is one partition's batches from one fetch.
 type consumerChunk struct {
-	pp      *consumerPartition
-	version int
-	bytes   []byte // whole batches
-	size    int    // as counted in Consumer.mu.buffered
-	aborted []abortedTxn
+	pp        *consumerPartition
+	seekCount int
+	bytes     []byte // whole batches
+	size      int    // as counted in Consumer.mu.bufferedBytes
+	aborted   []abortedTxn
 }
 
 // abortedTxn is a transaction whose records are skipped under ReadCommitted.
@@ -90,13 +90,13 @@ func (c *Consumer) Records(ctx context.Context) iter.Seq2[*Record, error] {
 	return func(yield func(*Record, error) bool) {
 		intake := ctx
 		if c.group != nil { // other consumers may serve handlers during Client.Shutdown
-			if c.c.stopping() {
+			if c.client.stopping() {
 				yield(nil, ErrClosed)
 				return
 			}
-			running := c.c.loops.begin(ctx, "the loop of "+c.name())
-			defer c.c.loops.end(running)
-			intake = running.intake
+			running := c.client.loops.begin(ctx, "the loop of "+c.name())
+			defer c.client.loops.end(running)
+			intake = running.intakeCtx
 		}
 		c.records(intake, false, c.withHandleHook(ctx, yield))
 	}
@@ -165,29 +165,30 @@ func (c *Consumer) nextChunk(ctx context.Context, transaction bool) (*consumerCh
 			return nil, err
 		}
 
+		// During a revocation a transaction gets no more records, because the revocation waits for its end.
 		for len(c.mu.chunks) > 0 && (!c.txn.enlisted || !c.mu.revoking) {
 			chunk := c.mu.chunks[0]
 			c.mu.chunks[0] = nil
 			c.mu.chunks = c.mu.chunks[1:]
-			if chunk.version != chunk.pp.version || chunk.pp.revoked.Load() {
+			if chunk.seekCount != chunk.pp.seekCount || chunk.pp.revoked.Load() {
 				c.releaseLocked(chunk)
 				continue
 			}
-			chunk.pp.moved.Store(false)
-			c.active.Store(chunk.pp)
-			c.txn.used = c.txn.enlisted
+			chunk.pp.repositioned.Store(false)
+			c.yieldingPartition.Store(chunk.pp)
+			c.txn.hasRecords = c.txn.enlisted
 			c.mu.Unlock()
 			return chunk, nil
 		}
 
-		used := c.txn.used
+		txnHasRecords := c.txn.hasRecords
 		c.mu.Unlock()
-		if transaction && used {
+		if transaction && txnHasRecords {
 			return nil, nil
 		}
 
 		select {
-		case <-c.more:
+		case <-c.readyToYield:
 		case <-ctx.Done():
 		}
 	}
@@ -195,30 +196,30 @@ func (c *Consumer) nextChunk(ctx context.Context, transaction bool) (*consumerCh
 
 // releaseLocked frees a chunk's buffer space, and lets its partition be fetched again.
 func (c *Consumer) releaseLocked(chunk *consumerChunk) {
-	c.mu.buffered -= chunk.size
-	chunk.pp.chunks--
+	c.mu.bufferedBytes -= chunk.size
+	chunk.pp.bufferedChunks--
 	if !chunk.pp.revoked.Load() {
-		c.wakeLocked(chunk.pp)
+		c.wakeFetcherLocked(chunk.pp)
 	}
 }
 
 // yieldChunk yields the chunk's records. It returns false if the loop was left or ctx has ended.
 func (c *Consumer) yieldChunk(ctx context.Context, chunk *consumerChunk, yield func(*Record, error) bool) (more bool) {
-	y := chunkYielder{c: c, pp: chunk.pp, ctx: ctx, yield: yield}
+	y := chunkYielder{consumer: c, pp: chunk.pp, ctx: ctx, yield: yield}
 	finished := false
 	defer func() { // also when the body panics
 		c.mu.Lock()
-		c.active.Store(nil)
+		c.yieldingPartition.Store(nil)
 		if finished {
 			chunk.pp.failures = 0 // only now, since a successful fetch may bring corrupt bytes again
 		}
-		if finished || chunk.version != chunk.pp.version || chunk.pp.revoked.Load() {
+		if finished || chunk.seekCount != chunk.pp.seekCount || chunk.pp.revoked.Load() {
 			c.releaseLocked(chunk)
 		} else {
 			c.mu.chunks = slices.Insert(c.mu.chunks, 0, chunk) // the rest of it is for the next loop
 		}
 		c.mu.Unlock()
-		wake.Up(c.idle)
+		wake.Up(c.bodyEnded)
 	}()
 
 	rest := chunk.bytes
@@ -242,7 +243,7 @@ func (c *Consumer) yieldChunk(ctx context.Context, chunk *consumerChunk, yield f
 	return true
 }
 
-// Internal to yieldChunk.
+// These errors tell yieldChunk why a batch has ended early. The caller's loop never sees them.
 var (
 	errLoopLeft  = errors.New("loop left")
 	errOutOfDate = errors.New("chunk out of date")
@@ -252,7 +253,7 @@ var (
 func (c *Consumer) yieldCorrupt(pp *consumerPartition, next int64, cause error, yield func(*Record, error) bool) bool {
 	c.mu.Lock()
 	position := pp.position.Load()
-	c.seekLocked(pp, position, pp.nextEpoch)
+	c.seekLocked(pp, position, pp.fetchedEpoch)
 	c.backOffLocked(pp)
 	c.mu.Unlock()
 	if errors.Is(cause, codec.ErrTooLarge) {
@@ -271,10 +272,10 @@ func unreadable(tp TopicPartition, offset, next int64, cause error) error {
 
 // chunkYielder yields the records of a chunk, a batch at a time.
 type chunkYielder struct {
-	c     *Consumer
-	pp    *consumerPartition
-	ctx   context.Context
-	yield func(*Record, error) bool
+	consumer *Consumer
+	pp       *consumerPartition
+	ctx      context.Context
+	yield    func(*Record, error) bool
 }
 
 // yieldBatch yields the records of one batch from the position on.
@@ -292,21 +293,21 @@ func (y *chunkYielder) yieldBatch(h batch.Header, b []byte, filter *abortFilter)
 		return err
 	}
 	if !skip {
-		if h.IsTransactional() && y.c.cfg.Isolation != ReadCommitted {
-			y.c.warnOfUncommitted(y.pp.tp.Topic)
+		if h.IsTransactional() && y.consumer.cfg.Isolation != ReadCommitted {
+			y.consumer.warnOfUncommitted(y.pp.tp.Topic)
 		}
 		section := batch.Section(b)
 		if h.Codec() != batch.None {
-			if section, err = codec.Decompress(nil, section, h.Codec(), y.c.cfg.BatchBytesMax); err != nil {
+			if section, err = codec.Decompress(nil, section, h.Codec(), y.consumer.cfg.BatchBytesMax); err != nil {
 				return err
 			}
 		}
-		y.pp.epoch.Store(h.LeaderEpoch)
-		if y.pp.moved.Load() {
-			y.pp.epoch.Store(-1) // another goroutine's Seek may have come between
+		y.pp.yieldedEpoch.Store(h.LeaderEpoch)
+		if y.pp.repositioned.Load() {
+			y.pp.yieldedEpoch.Store(-1) // another goroutine's Seek may have come between
 			return errOutOfDate
 		}
-		y.c.reminder.noteRecords()
+		y.consumer.commitReminder.noteRecords()
 		if err := y.yieldRecords(h, section); err != nil {
 			return err
 		}
@@ -314,7 +315,7 @@ func (y *chunkYielder) yieldBatch(h batch.Header, b []byte, filter *abortFilter)
 
 	// Offsets after the batch's last visible record, of markers or compacted records, are consumed with the batch.
 	position, consumed := y.pp.position.Load(), y.pp.consumedOffset.Load()
-	if y.pp.revoked.Load() || y.pp.moved.Load() || !y.pp.position.CompareAndSwap(position, h.NextOffset()) {
+	if y.pp.revoked.Load() || y.pp.repositioned.Load() || !y.pp.position.CompareAndSwap(position, h.NextOffset()) {
 		return errOutOfDate
 	}
 	if consumed == position || consumed < 0 {
@@ -329,8 +330,8 @@ func (c *Consumer) warnOfUncommitted(topic string) {
 	c.mu.Lock()
 	input := c.txn.enlisted
 	c.mu.Unlock()
-	if input && !c.warned.Swap(true) {
-		c.c.alerts.Warn("a transaction reads uncommitted records, and so also those of aborted transactions; set ConsumerConfig.Isolation to ReadCommitted",
+	if input && !c.warnedOfUncommitted.Swap(true) {
+		c.client.alerts.Warn("a transaction reads uncommitted records, and so also those of aborted transactions; set ConsumerConfig.Isolation to ReadCommitted",
 			"group", c.cfg.Group, "topic", topic)
 	}
 }
@@ -339,18 +340,18 @@ func (c *Consumer) warnOfUncommitted(topic string) {
 func (y *chunkYielder) yieldRecords(h batch.Header, section []byte) error {
 	r := batch.NewReader(h, section)
 	from := y.pp.position.Load()
-	left := int(h.Count)
+	remaining := int(h.Count)
 	var slab []Record
 	var stamp time.Time
-	last := int64(batch.NoTimestamp)
+	lastMillis := int64(batch.NoTimestamp)
 	for r.Next() {
 		in := r.Record()
-		left--
+		remaining--
 		if in.Offset < from {
 			continue
 		}
 		if len(slab) == 0 {
-			slab = make([]Record, min(recordSlab, max(left+1, 1)))
+			slab = make([]Record, min(recordSlab, max(remaining+1, 1)))
 		}
 
 		rec := &slab[0]
@@ -365,9 +366,9 @@ func (y *chunkYielder) yieldRecords(h batch.Header, section []byte) error {
 			ts, rec.LogAppendTime = h.MaxTimestamp, true
 		}
 
-		if ts != last {
+		if ts != lastMillis {
 			stamp = time.UnixMilli(ts)
-			last = ts
+			lastMillis = ts
 		}
 		rec.Timestamp = stamp
 		if n := in.Headers.Len(); n > 0 {
@@ -387,7 +388,7 @@ func (y *chunkYielder) yieldRecords(h batch.Header, section []byte) error {
 func (y *chunkYielder) yieldRecord(rec *Record) error {
 	pp := y.pp
 	position, consumed := pp.position.Load(), pp.consumedOffset.Load()
-	if pp.revoked.Load() || pp.moved.Load() || y.ctx.Err() != nil {
+	if pp.revoked.Load() || pp.repositioned.Load() || y.ctx.Err() != nil {
 		return errOutOfDate
 	}
 	if !pp.position.CompareAndSwap(position, rec.Offset+1) { // another goroutine's Seek came between
@@ -395,16 +396,16 @@ func (y *chunkYielder) yieldRecord(rec *Record) error {
 	}
 
 	if !y.yield(rec, nil) {
-		y.c.mu.Lock()
-		if !pp.moved.Load() {
-			y.c.mu.loopExitPartition = pp
-			y.c.mu.loopExitOffset = rec.Offset + 1
+		y.consumer.mu.Lock()
+		if !pp.repositioned.Load() {
+			y.consumer.mu.loopExitPartition = pp
+			y.consumer.mu.loopExitOffset = rec.Offset + 1
 		}
-		y.c.mu.Unlock()
+		y.consumer.mu.Unlock()
 		return errLoopLeft
 	}
 
-	if !pp.moved.Load() {
+	if !pp.repositioned.Load() {
 		pp.consumedOffset.CompareAndSwap(consumed, rec.Offset+1) // unless a Seek came between
 	}
 	return nil
@@ -437,19 +438,19 @@ func (f *abortFilter) skips(h *batch.Header, b []byte) (bool, error) {
 // denialInterval is how often a consumer yields a lasting authorization error. It keeps trying, since ACLs may change.
 const denialInterval = time.Second
 
-// reportDeniedLocked queues an authentication or authorization error, at most one per denialInterval.
-func (c *Consumer) reportDeniedLocked(err error) {
+// queueDenialLocked queues an authentication or authorization error, at most one per denialInterval.
+func (c *Consumer) queueDenialLocked(err error) {
 	if now := time.Now(); now.Sub(c.mu.deniedAt) >= denialInterval {
 		c.mu.deniedAt = now
-		c.reportLocked(err)
+		c.queueErrorLocked(err)
 	}
 }
 
-// reportHiddenLocked reports topics that the consumer may not describe, which would otherwise just seem empty.
-func (c *Consumer) reportHiddenLocked(v *transport.View) {
+// reportDeniedTopicsLocked reports topics that the consumer may not describe, which would otherwise just seem empty.
+func (c *Consumer) reportDeniedTopicsLocked(v *transport.View) {
 	note := func(topic string) {
 		if tv := v.Topics.Get(topic); tv != nil && Error(tv.ErrorCode) == ErrTopicAuthorizationFailed {
-			c.reportDeniedLocked(&OpError{Op: "consume", Subject: topic, Err: ErrTopicAuthorizationFailed})
+			c.queueDenialLocked(&OpError{Op: "consume", Subject: topic, Err: ErrTopicAuthorizationFailed})
 		}
 	}
 	for _, topic := range c.cfg.Topics {

@@ -37,15 +37,15 @@ func (c *Consumer) runFixed() {
 		if err == nil || c.ctx.Err() != nil {
 			return
 		}
-		c.report(err)
-		_ = retry.Sleep(c.ctx, c.c.longBackoff(failures))
+		c.queueError(err)
+		_ = retry.Sleep(c.ctx, c.client.longBackoff(failures))
 	}
 }
 
 // runTopics consumes all partitions of the configured topics, also those that are added later.
 func (c *Consumer) runTopics() {
 	for {
-		v := c.c.cluster.View()
+		v := c.client.cluster.View()
 		offsets := make(map[TopicPartition]int64)
 		missing := false
 		for _, topic := range c.cfg.Topics {
@@ -58,7 +58,7 @@ func (c *Consumer) runTopics() {
 			for i := range tv.Partitions {
 				tp := TopicPartition{topic, int32(i)}
 				if c.mu.partitions[tp] == nil {
-					offsets[tp] = c.resetToLocked(tp)
+					offsets[tp] = c.resetOffsetLocked(tp)
 				}
 			}
 			c.mu.Unlock()
@@ -67,15 +67,15 @@ func (c *Consumer) runTopics() {
 		if len(offsets) > 0 {
 			_ = c.assign(c.ctx, slices.SortedFunc(maps.Keys(offsets), compareTopicPartitions), offsets)
 		}
-		var again <-chan time.Time
+		var retryMissing <-chan time.Time
 		if missing {
-			again = time.After(c.c.longBackoff(10))
+			retryMissing = time.After(c.client.longBackoff(10))
 		}
 
 		select {
-		case <-c.topicsNew:
-		case <-again:
-			c.c.cluster.RefreshSoon(c.cfg.Topics...)
+		case <-c.metadataUpdated:
+		case <-retryMissing:
+			c.client.cluster.RefreshSoon(c.cfg.Topics...)
 		case <-c.ctx.Done():
 			return
 		}
@@ -94,32 +94,32 @@ func (c *Consumer) assign(ctx context.Context, partitions []TopicPartition, offs
 		return ErrClosed
 	}
 
-	v := c.c.cluster.View()
+	v := c.client.cluster.View()
 	for _, tp := range partitions {
-		pp := &consumerPartition{tp: tp, committed: noOffset, uncommittedReset: noOffset, leader: -1, leaderEpoch: -1, nextEpoch: -1, paused: true}
-		c.startLocked(pp, offsets, committed)
+		pp := &consumerPartition{tp: tp, committed: noOffset, uncommittedReset: noOffset, leader: -1, leaderEpoch: -1, fetchedEpoch: -1, paused: true}
+		c.setStartOffsetLocked(pp, offsets, committed)
 		c.mu.partitions[tp] = pp
 		c.updateLeaderLocked(v, pp)
 	}
 	c.mu.Unlock()
 
-	c.c.cfg.Logger.LogAttrs(ctx, slog.LevelDebug, "mq consumer: partitions assigned", slog.Any("partitions", partitions))
+	c.client.cfg.Logger.LogAttrs(ctx, slog.LevelDebug, "mq consumer: partitions assigned", slog.Any("partitions", partitions))
 	c.call(ctx, c.cfg.OnAssigned, partitions)
 	c.mu.Lock()
 	for _, tp := range partitions {
 		if pp := c.mu.partitions[tp]; pp != nil {
 			pp.paused = false
 			if pp.needsSeek {
-				c.reportLocked(&OpError{Op: "start", Subject: tp.String(), Err: ErrNoOffset})
+				c.queueErrorLocked(&OpError{Op: "start", Subject: tp.String(), Err: ErrNoOffset})
 			}
 			if pp.leader < 0 {
-				c.c.cluster.RefreshSoon(tp.Topic)
+				c.client.cluster.RefreshSoon(tp.Topic)
 			}
 			c.refetchLocked(pp)
 		}
 	}
 	c.mu.Unlock()
-	wake.Up(c.assigned)
+	wake.Up(c.partitionsAdded)
 	return nil
 }
 
@@ -154,22 +154,22 @@ func (c *Consumer) committedFor(ctx context.Context, partitions []TopicPartition
 }
 
 // unassign revokes partitions: it stops yielding their records, waits for the running loop body, and calls the
-// callback. commits says whether the group still accepts commits.
-func (c *Consumer) unassign(ctx context.Context, partitions []TopicPartition, commits bool) {
+// callback. mayCommit says whether the group still accepts commits.
+func (c *Consumer) unassign(ctx context.Context, partitions []TopicPartition, mayCommit bool) {
 	if len(partitions) == 0 {
 		return
 	}
-	c.withhold(partitions)
-	if commits {
+	c.stopYielding(partitions)
+	if mayCommit {
 		c.awaitBody(ctx)
-		if err := c.commitLast(ctx); err != nil && !rebalanced(err) && !errors.Is(err, context.Canceled) {
-			c.report(err)
+		if err := c.commitLast(ctx); err != nil && !isRebalanceError(err) && !errors.Is(err, context.Canceled) {
+			c.queueError(err)
 		}
 	}
 
-	c.c.cfg.Logger.LogAttrs(ctx, slog.LevelDebug, "mq consumer: partitions revoked", slog.Any("partitions", partitions), slog.Bool("lost", !commits))
+	c.client.cfg.Logger.LogAttrs(ctx, slog.LevelDebug, "mq consumer: partitions revoked", slog.Any("partitions", partitions), slog.Bool("lost", !mayCommit))
 	callback := c.cfg.OnRevoked
-	if !commits {
+	if !mayCommit {
 		callback = c.cfg.OnLost
 	}
 
@@ -180,29 +180,29 @@ func (c *Consumer) unassign(ctx context.Context, partitions []TopicPartition, co
 			if c.mu.loopExitPartition == pp {
 				c.mu.loopExitPartition = nil
 			}
-			c.txn.lost = c.txn.lost || (c.txn.enlisted && pp.consumed())
+			c.txn.lostPartitions = c.txn.lostPartitions || (c.txn.enlisted && pp.yieldedSinceCommit())
 			if pp.uncommittedReset.Offset >= 0 {
-				c.mu.former[tp] = pp
+				c.mu.revokedWithReset[tp] = pp
 			}
 			delete(c.mu.partitions, tp)
 		}
 	}
 	c.mu.revoking = false
 	c.mu.Unlock()
-	wake.Up(c.more)
+	wake.Up(c.readyToYield)
 }
 
-// withhold stops yielding records of the partitions; unassign must follow. Until then a transaction gets no records of
-// other partitions either: back-to-back transactions would keep unassign waiting, and one would commit the positions
+// stopYielding stops yielding records of the partitions; unassign must follow. Until then a transaction gets no records
+// of other partitions either: back-to-back transactions would keep unassign waiting, and one would commit the positions
 // that an aborted one left in these partitions.
-func (c *Consumer) withhold(partitions []TopicPartition) {
+func (c *Consumer) stopYielding(partitions []TopicPartition) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, tp := range partitions {
 		if pp := c.mu.partitions[tp]; pp != nil {
 			c.mu.revoking = true
 			pp.revoked.Store(true)
-			c.purgeLocked(pp)
+			c.dropChunksLocked(pp)
 		}
 	}
 }
@@ -211,13 +211,13 @@ func (c *Consumer) withhold(partitions []TopicPartition) {
 func (c *Consumer) awaitBody(ctx context.Context) {
 	for {
 		c.mu.Lock()
-		used := c.txn.used
+		txnHasRecords := c.txn.hasRecords
 		c.mu.Unlock()
-		if pp := c.active.Load(); !used && (pp == nil || !pp.revoked.Load()) {
+		if pp := c.yieldingPartition.Load(); !txnHasRecords && (pp == nil || !pp.revoked.Load()) {
 			return
 		}
 		select {
-		case <-c.idle:
+		case <-c.bodyEnded:
 		case <-ctx.Done():
 			return
 		}

@@ -61,7 +61,7 @@ func TestGroupDeletedTopic(t *testing.T) {
 			seen++
 			if seen == 2 {
 				f.with(func() { delete(f.topics, "gone") })
-				c.c.cluster.RefreshSoon()
+				c.client.cluster.RefreshSoon()
 			}
 			if r.Topic == "kept" && r.Offset == 1 {
 				break

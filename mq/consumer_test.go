@@ -485,7 +485,7 @@ func TestConsumerPrefetch(t *testing.T) {
 			require.NoError(t, err)
 			synctest.Wait()
 			c.mu.Lock()
-			require.LessOrEqual(t, c.mu.buffered, 4000+3000)
+			require.LessOrEqual(t, c.mu.bufferedBytes, 4000+3000)
 			c.mu.Unlock()
 			got++
 			if got == 1200 {

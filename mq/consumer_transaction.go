@@ -19,13 +19,13 @@ import (
 //  3. leaveTransaction keeps the positions after a commit, and rewinds them after an abort. If the outcome is unknown,
 //     it reloads them from the coordinator.
 
-// consumed reports whether an abort would yield records of the partition again. The consumer's mutex is held.
-func (pp *consumerPartition) consumed() bool {
+// yieldedSinceCommit reports whether an abort would yield records of the partition again. The consumer's mutex is held.
+func (pp *consumerPartition) yieldedSinceCommit() bool {
 	return pp.txnRewindOffset >= 0 && pp.position.Load() > pp.txnRewindOffset
 }
 
-// committedLocked records that the offset is committed.
-func (it *commitItem) committedLocked() {
+// markCommittedLocked records that the offset is committed.
+func (it *commitItem) markCommittedLocked() {
 	it.pp.committed = it.o
 	if it.pp.uncommittedReset == it.uncommittedReset {
 		it.pp.uncommittedReset = noOffset
@@ -50,29 +50,29 @@ func (c *Consumer) enlist() error {
 		return errors.New("mq: another transaction consumes with the consumer")
 	}
 	c.txn = consumerTxn{enlisted: true}
-	c.reminder.dismiss()
+	c.commitReminder.dismiss()
 	return nil
 }
 
 // commitIn adds the offsets of the yielded records to the transaction. Other commits wait until it has ended.
 func (c *Consumer) commitIn(ctx context.Context, tx *Transaction) error {
 	select {
-	case <-c.committing:
+	case <-c.commitLock:
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 
 	generation, member := c.group.membership() // before the offsets, as in commit
 	c.mu.Lock()
-	c.txn.committing = true
-	if c.txn.lost || (generation < 0 && len(c.cfg.Partitions) == 0) {
+	c.txn.holdsCommitLock = true
+	if c.txn.lostPartitions || (generation < 0 && len(c.cfg.Partitions) == 0) {
 		c.mu.Unlock()
 		return &OpError{Op: "commit", Subject: "group " + c.cfg.Group, Err: ErrIllegalGeneration}
 	}
 
 	for tp, pp := range c.mu.partitions {
-		if pp.consumed() {
-			o := CommittedOffset{Offset: pp.position.Load(), LeaderEpoch: pp.epoch.Load()}
+		if pp.yieldedSinceCommit() {
+			o := CommittedOffset{Offset: pp.position.Load(), LeaderEpoch: pp.yieldedEpoch.Load()}
 			c.txn.items = append(c.txn.items, commitItem{pp: pp, tp: tp, o: o, uncommittedReset: pp.uncommittedReset})
 		}
 	}
@@ -87,7 +87,7 @@ func (c *Consumer) commitIn(ctx context.Context, tx *Transaction) error {
 	}
 
 	for len(items) > 0 {
-		n := c.commitFit(items)
+		n := c.countFittingItems(items)
 		if err := c.group.commitIn(ctx, tx, generation, member, items[:n]); err != nil {
 			return &OpError{Op: "commit", Subject: "group " + c.cfg.Group, Err: err}
 		}
@@ -98,7 +98,7 @@ func (c *Consumer) commitIn(ctx context.Context, tx *Transaction) error {
 	// commit arrived. From now on such a fetch waits for the transaction's end.
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.txn.lost {
+	if c.txn.lostPartitions {
 		return &OpError{Op: "commit", Subject: "group " + c.cfg.Group, Err: ErrIllegalGeneration}
 	}
 	return nil
@@ -107,15 +107,15 @@ func (c *Consumer) commitIn(ctx context.Context, tx *Transaction) error {
 // addOffsets adds the group's offsets to the transaction.
 func (tx *Transaction) addOffsets(group string) error {
 	tx.mu.Lock()
-	tx.mu.begun = true
+	tx.mu.mayBeAtCoordinator = true
 	tx.mu.Unlock()
-	if tx.implicit {
+	if tx.joinsImplicitly {
 		return nil
 	}
 	req := kmsg.NewPtrAddOffsetsToTxnRequest()
-	req.TransactionalID, req.Group = tx.t.p.cfg.TransactionalID, group
-	req.ProducerID, req.ProducerEpoch = tx.t.identity()
-	return tx.request(tx.ctx, &tx.t.coordinator, req, func(resp kmsg.Response) error {
+	req.TransactionalID, req.Group = tx.transactor.p.cfg.TransactionalID, group
+	req.ProducerID, req.ProducerEpoch = tx.transactor.identity()
+	return tx.request(tx.ctx, &tx.transactor.coordinator, req, func(resp kmsg.Response) error {
 		return codeError(resp.(*kmsg.AddOffsetsToTxnResponse).ErrorCode)
 	})
 }
@@ -123,13 +123,13 @@ func (tx *Transaction) addOffsets(group string) error {
 // commitIn sends the offsets to the group's coordinator, which holds them back until the transaction commits.
 func (g *consumerGroup) commitIn(ctx context.Context, tx *Transaction, generation int32, member string, items []commitItem) error {
 	req := kmsg.NewPtrTxnOffsetCommitRequest()
-	req.TransactionalID, req.Group = tx.t.p.cfg.TransactionalID, g.c.cfg.Group
-	req.ProducerID, req.ProducerEpoch = tx.t.identity()
+	req.TransactionalID, req.Group = tx.transactor.p.cfg.TransactionalID, g.consumer.cfg.Group
+	req.ProducerID, req.ProducerEpoch = tx.transactor.identity()
 	req.Generation, req.MemberID = generation, member
-	if id := g.c.cfg.InstanceID; id != "" && generation >= 0 {
+	if id := g.consumer.cfg.InstanceID; id != "" && generation >= 0 {
 		req.InstanceID = &id
 	}
-	if tx.implicit {
+	if tx.joinsImplicitly {
 		req.SetVersion(txnOffsetCommitVersionV2)
 	}
 
@@ -165,16 +165,16 @@ func (c *Consumer) leaveTransaction(outcome txnOutcome) {
 	switch outcome {
 	case txnCommitted:
 		for _, it := range c.txn.items {
-			it.committedLocked()
+			it.markCommittedLocked()
 			if it.pp.consumedOffset.Load() < it.o.Offset {
 				c.setConsumedLocked(it.pp, it.o.Offset)
 			}
 		}
 	case txnAborted:
 		for _, pp := range c.mu.partitions {
-			if pp.consumed() && !pp.revoked.Load() {
+			if pp.yieldedSinceCommit() && !pp.revoked.Load() {
 				c.rewindLocked(pp, CommittedOffset{Offset: pp.txnRewindOffset, LeaderEpoch: -1})
-			} else if pp.consumed() {
+			} else if pp.yieldedSinceCommit() {
 				c.setConsumedLocked(pp, -1) // OnRevoked may call Commit
 			}
 		}
@@ -182,11 +182,11 @@ func (c *Consumer) leaveTransaction(outcome txnOutcome) {
 		c.reloadOffsetsLocked()
 	}
 
-	if c.txn.committing {
-		c.committing <- struct{}{}
+	if c.txn.holdsCommitLock {
+		c.commitLock <- struct{}{}
 	}
 	c.txn = consumerTxn{}
-	wake.Up(c.idle)
+	wake.Up(c.bodyEnded)
 }
 
 // rewindLocked rewinds the partition to an offset, and treats everything from there on as not consumed.
@@ -198,20 +198,20 @@ func (c *Consumer) rewindLocked(pp *consumerPartition, o CommittedOffset) {
 
 // reloadOffsetsLocked handles a transaction with an unknown outcome. Its partitions pause until the group's offsets are
 // stable, and then continue from those. Meanwhile they commit nothing: their positions would skip the records of an
-// aborted transaction, and their starts would undo the offsets of a committed one.
+// aborted transaction, and their start offsets would undo the offsets of a committed one.
 func (c *Consumer) reloadOffsetsLocked() {
 	versions := make(map[*consumerPartition]int)
 	var partitions []TopicPartition
 	for tp, pp := range c.mu.partitions {
-		if !pp.consumed() {
+		if !pp.yieldedSinceCommit() {
 			continue
 		}
 		c.setConsumedLocked(pp, -1)
-		pp.inDoubt = true
+		pp.txnOutcomeUnknown = true
 		if !pp.revoked.Load() && !c.mu.closed {
 			c.seekLocked(pp, pp.txnRewindOffset, -1)
 			pp.paused = true
-			versions[pp] = pp.version
+			versions[pp] = pp.seekCount
 			partitions = append(partitions, tp)
 		}
 	}
@@ -223,22 +223,22 @@ func (c *Consumer) reloadOffsetsLocked() {
 		for failures := 1; c.ctx.Err() == nil; failures++ {
 			committed, err := c.group.coordinator.fetchCommitted(c.ctx, partitions)
 			if err != nil {
-				_ = retry.Sleep(c.ctx, c.c.longBackoff(failures))
+				_ = retry.Sleep(c.ctx, c.client.longBackoff(failures))
 				continue
 			}
 			c.mu.Lock()
 			defer c.mu.Unlock()
 			for pp, version := range versions {
-				pp.paused, pp.inDoubt = false, false
+				pp.paused, pp.txnOutcomeUnknown = false, false
 				o, ok := committed[pp.tp]
-				// A committed offset that a reset has abandoned does not count.
+				// Ignore the stored offset if it is still the out-of-range one that made the consumer reset.
 				if ok && (pp.uncommittedReset.Offset < 0 || o.Offset != pp.committed.Offset) {
 					pp.committed, pp.uncommittedReset = o, noOffset
 				} else {
 					o = CommittedOffset{Offset: pp.txnRewindOffset, LeaderEpoch: -1}
-					wake.Up(c.found)
+					wake.Up(c.resetResolved)
 				}
-				if pp.version == version { // else a Seek came between
+				if pp.seekCount == version { // else a Seek came between
 					c.rewindLocked(pp, o)
 				}
 				c.refetchLocked(pp)

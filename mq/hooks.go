@@ -179,7 +179,7 @@ func (p *Producer) sendSyncHooked(ctx context.Context, records []*Record, calls 
 		if op := &calls[i].op; op.Kind == OperationRecord {
 			headers = op.Headers
 		}
-		waits[i] = p.waits.Get().(*syncWait)
+		waits[i] = p.syncWaitPool.Get().(*syncWait)
 		waits[i].prepare(1)
 		if err := p.send(ctx, r, headers, producerEntry{record: r, wait: waits[i]}); err != nil {
 			waits[i].finish(err)
@@ -196,7 +196,7 @@ func (p *Producer) sendSyncHooked(ctx context.Context, records []*Record, calls 
 		}
 		calls[i].endSend(records[i], w.err())
 		all.errs = append(all.errs, w.errs...)
-		p.waits.Put(w)
+		p.syncWaitPool.Put(w)
 	}
 	return cmp.Or(unknown, all.err())
 }
@@ -265,10 +265,10 @@ func (l *lease) beginYield() *Message {
 	return &l.message
 }
 
-func (c *Consumer) hasHook() bool { return c.c.cfg.OnHandle != nil && !c.cfg.DisableHooks }
+func (c *Consumer) hasHook() bool { return c.client.cfg.OnHandle != nil && !c.cfg.DisableHooks }
 
-// handling calls fn with OnHandle around it, if the consumer has that hook.
-func (c *Consumer) handling(ctx context.Context, r *Record, deliveries int, fn func(context.Context) error) error {
+// withinHandleHook calls fn with OnHandle around it, if the consumer has that hook.
+func (c *Consumer) withinHandleHook(ctx context.Context, r *Record, deliveries int, fn func(context.Context) error) error {
 	if !c.hasHook() {
 		return fn(ctx)
 	}
@@ -277,7 +277,7 @@ func (c *Consumer) handling(ctx context.Context, r *Record, deliveries int, fn f
 	op.Partition = r.Partition
 	op.Offset = r.Offset
 	op.Deliveries = deliveries
-	h := c.c.beginHandle(ctx, op)
+	h := c.client.beginHandle(ctx, op)
 	r.hook, r.Headers = h, h.op.Headers
 	return h.around(func() error { return fn(h.ctx) })
 }
@@ -291,7 +291,7 @@ func (c *Consumer) withHandleHook(ctx context.Context, yield func(*Record, error
 		if err != nil {
 			return yield(r, err)
 		}
-		_ = c.handling(ctx, r, 0, func(context.Context) error {
+		_ = c.withinHandleHook(ctx, r, 0, func(context.Context) error {
 			more = yield(r, nil)
 			return nil
 		})

@@ -113,7 +113,7 @@ func StartNode(ctx context.Context, cfg NodeConfig) (*Node, error) {
 		return nil, err
 	}
 	out := &Node{node: n, broker: Broker{n.Broker}, logger: cfg.Logger}
-	out.ctx, out.cancel = newLife(n.Token())
+	out.ctx, out.cancel = newLifetimeContext(n.Token())
 	testwatch.Started("node", out.Err, out.Close)
 	return out, nil
 }
@@ -133,11 +133,11 @@ func (n *Node) Connect(ctx context.Context) (*Client, error) {
 // ConnectWith is Connect with a configuration, whose unset fields are filled in as by Cluster.ConnectWith.
 func (n *Node) ConnectWith(ctx context.Context, cfg ClientConfig) (*Client, error) {
 	network, secure, login := n.node.Access()
-	client, err := connectWithin(ctx, n.ctx, cfg, ClientConfig{Seeds: n.node.Seeds(), Network: network, TLS: secure, SASL: (*SASLLogin)(login), Logger: n.logger})
+	client, err := connectForLifetime(ctx, n.ctx, cfg, ClientConfig{Seeds: n.node.Seeds(), Network: network, TLS: secure, SASL: (*SASLLogin)(login), Logger: n.logger})
 	if err != nil {
 		return nil, err
 	}
-	client.dates = n.node.Broker.Clock()
+	client.timestampClock = n.node.Broker.Clock()
 	return client, nil
 }
 

@@ -115,12 +115,12 @@ func (cfg ProducerConfig) withDefaults() (ProducerConfig, error) {
 // It is idempotent by default: a retry never writes a record twice or out of order (KIP-98, KIP-360). An error that
 // wraps ErrUnknownOutcome means that the record may or may not be in the log.
 type Producer struct {
-	c      *Client
-	cfg    ProducerConfig
-	ctx    context.Context // ends with the producer
-	cancel context.CancelFunc
-	wg     sync.WaitGroup // all goroutines of the producer
-	end    ending
+	c       *Client
+	cfg     ProducerConfig
+	ctx     context.Context // ends with the producer
+	cancel  context.CancelFunc
+	wg      sync.WaitGroup // all goroutines of the producer
+	closing closeState
 
 	topics   atomic.Pointer[producerTopics] // copied on write, under mu
 	buffered producerBuffer
@@ -128,9 +128,9 @@ type Producer struct {
 	lastFailure      atomic.Pointer[error]
 	finisher         producerFinisher
 	identity         producerIdentity
-	txns             *transactor // nil without a TransactionalID
+	transactor       *transactor // nil without a TransactionalID
 	compressionLevel int         // of the compression; 0: the codec's default
-	waits            sync.Pool   // of *syncWait; per producer, since channels belong to a synctest bubble
+	syncWaitPool     sync.Pool   // of *syncWait; per producer, since channels belong to a synctest bubble
 
 	partitionsByKey bool // the partitioner is DefaultPartitioner
 
@@ -140,7 +140,7 @@ type Producer struct {
 		clusterID string // of the last metadata; empty: none yet
 		sinks     map[int32]*producerSink
 	}
-	requests atomic.Int64 // numbers the produce requests
+	requestCount atomic.Int64 // numbers the produce requests
 	// expiry calls expire periodically while records wait, and once more after the last has finished.
 	expiry struct {
 		timer *time.Timer
@@ -156,21 +156,21 @@ func (c *Client) NewProducer(cfg ProducerConfig) (*Producer, error) {
 		return nil, err
 	}
 	c.warnOfUnits(reflect.ValueOf(cfg))
-	p := &Producer{c: c, cfg: cfg, end: newEnding(), partitionsByKey: isDefaultPartitioner(cfg.Partitioner)}
+	p := &Producer{c: c, cfg: cfg, closing: newCloseState(), partitionsByKey: isDefaultPartitioner(cfg.Partitioner)}
 	p.ctx, p.cancel = context.WithCancel(context.Background())
 	p.topics.Store(&producerTopics{})
 	p.buffered.init(int64(cfg.BufferBytesMax))
 	p.finisher.init(p)
-	p.waits.New = newSyncWait
+	p.syncWaitPool.New = newSyncWait
 	p.identity.init()
 	p.expiry.timer = time.AfterFunc(time.Hour, p.expire)
 	p.expiry.timer.Stop()
 	p.mu.sinks = make(map[int32]*producerSink)
 	if cfg.TransactionalID != "" {
-		p.txns = newTransactor(p)
+		p.transactor = newTransactor(p)
 	}
 
-	if err := c.adopt(p); err != nil {
+	if err := c.addChild(p); err != nil {
 		p.cancel()
 		return nil, err
 	}
@@ -188,7 +188,7 @@ func (c *Client) NewProducer(cfg ProducerConfig) (*Producer, error) {
 // error. done gets a broker's error, ErrDeliveryTimeout or ErrClosed, any of which may also wrap
 // ErrUnknownOutcome.
 func (p *Producer) Send(ctx context.Context, r *Record, done func(*Record, error)) error {
-	if p.txns != nil {
+	if p.transactor != nil {
 		return errOutsideTransaction
 	}
 	if r == nil {
@@ -207,7 +207,7 @@ func (p *Producer) hasHook() bool { return p.c.cfg.OnSend != nil && !p.cfg.Disab
 // SendSync sends the records and waits for all of them. It joins the errors of those that failed, each naming its
 // partition. If ctx ends first, the records may still be written, and must not be reused before Flush has returned.
 func (p *Producer) SendSync(ctx context.Context, records ...*Record) error {
-	if p.txns != nil {
+	if p.transactor != nil {
 		return errOutsideTransaction
 	}
 	if slices.Contains(records, nil) {
@@ -226,8 +226,8 @@ func (p *Producer) sendSync(ctx context.Context, records []*Record, calls hookCa
 	if calls != nil {
 		return p.sendSyncHooked(ctx, records, calls)
 	}
-	w := p.waits.Get().(*syncWait)
-	w.prepare(len(records) + 1)
+	w := p.syncWaitPool.Get().(*syncWait)
+	w.prepare(len(records) + 1) // the extra count keeps w pending until all records are added
 	for _, r := range records {
 		if err := p.send(ctx, r, r.Headers, producerEntry{record: r, wait: w}); err != nil {
 			w.finish(err)
@@ -238,7 +238,7 @@ func (p *Producer) sendSync(ctx context.Context, records []*Record, calls hookCa
 		return unknownOutcome(ctx.Err())
 	}
 	err := w.err()
-	p.waits.Put(w)
+	p.syncWaitPool.Put(w)
 	return err
 }
 
@@ -247,7 +247,7 @@ func (p *Producer) send(ctx context.Context, r *Record, headers []Header, entry 
 	return p.sendBy(ctx, p.cfg.Partitioner, r, headers, entry)
 }
 
-// sendBy is send with another partitioner.
+// sendBy chooses r's partition with the given partitioner, reserves buffer space, and adds r to that partition's batch.
 func (p *Producer) sendBy(ctx context.Context, partitioner Partitioner, r *Record, headers []Header, entry producerEntry) error {
 	size := batch.HeaderLen + sizeBound(r.Key, r.Value, headers)
 	if size > p.cfg.BatchBytesMax {
@@ -320,7 +320,8 @@ func (p *Producer) flushAll(ctx context.Context) error {
 	return err
 }
 
-// awaitWritten is Flush without waiting for the callbacks.
+// awaitWritten sends lingering batches, and waits until all present batches are written or have failed. It does not
+// wait for their callbacks.
 func (p *Producer) awaitWritten(ctx context.Context) error {
 	p.flushing.Add(1)
 	defer p.flushing.Add(-1)
@@ -332,7 +333,7 @@ func (p *Producer) awaitWritten(ctx context.Context) error {
 	}
 	w.done() // the count starts at one
 	select {
-	case <-w.all:
+	case <-w.allDone:
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()
@@ -364,7 +365,7 @@ func (p *Producer) Close() error {
 	p.mu.Lock()
 	if p.mu.closed {
 		p.mu.Unlock()
-		p.end.awaitFirst()
+		p.closing.awaitBackgroundClose()
 		return nil
 	}
 
@@ -383,17 +384,17 @@ func (p *Producer) Close() error {
 	}
 
 	p.expiry.timer.Stop()
-	p.end.run([]*callback{&p.finisher.callback}, func() {
+	p.closing.run([]*callback{&p.finisher.callback}, func() {
 		p.wg.Wait()
-		if p.txns != nil {
-			p.txns.close()
+		if p.transactor != nil {
+			p.transactor.close()
 		}
-		p.c.disown(p)
+		p.c.removeChild(p)
 	})
 	return nil
 }
 
-func (p *Producer) called() *callback { return &p.finisher.callback }
+func (p *Producer) awaitedCallback() *callback { return &p.finisher.callback }
 
 func (p *Producer) isClosed() bool {
 	p.mu.Lock()

@@ -33,24 +33,24 @@ type producerBatch struct {
 	bytes   []byte // the encoded batch, valid once it was sent; aliases the builder
 	entries []producerEntry
 
-	created      time.Time
-	stamp        time.Time     // the cached result of now
-	stampUntil   time.Duration // how long after created the cache is valid
-	size         int64         // accounted in the producer's buffer
-	callbacks    int           // how many entries have a callback
-	state        batchState
-	sealed       bool // accepts no more records
-	encoding     bool // a sink is reading the batch
-	leaked       bool // it finished while a sink was reading it, so it must not be reused
-	sequenced    bool
-	maybeWritten bool // by an earlier attempt
-	attempt      int  // unique in the partition, so that late responses are recognized
-	pid          int64
-	epoch        int16
-	seq          int32
-	leaderEpoch  int32
-	flushers     []*flushWait
-	err          error // for callbacks, once done
+	created       time.Time
+	stamp         time.Time     // the cached result of now
+	stampUntil    time.Duration // how long after created the cache is valid
+	size          int64         // accounted in the producer's buffer
+	callbacks     int           // how many entries have a callback
+	state         batchState
+	sealed        bool // accepts no more records
+	encoding      bool // a sink is reading the batch
+	unsafeToReuse bool // it finished while a sink was reading it, so it must not be reused
+	sequenced     bool // seq and epoch are assigned, and a retry keeps them
+	maybeWritten  bool // by an earlier attempt
+	attempt       int  // unique in the partition, so that late responses are recognized
+	pid           int64
+	epoch         int16
+	seq           int32
+	leaderEpoch   int32
+	flushers      []*flushWait // the calls of Flush that wait for the batch
+	err           error        // for callbacks, once done
 }
 
 // producerEntry is a record in a batch, with its callback or its waiter.
@@ -71,7 +71,7 @@ func newProducerBatch(pp *producerPartition) *producerBatch {
 
 // recycle returns the batch to the pool. It must not be used afterwards.
 func (b *producerBatch) recycle() {
-	if b.leaked || cap(b.entries) > 1<<16 || b.builder.Size() > pooledBatchBytes {
+	if b.unsafeToReuse || cap(b.entries) > 1<<16 || b.builder.Size() > pooledBatchBytes {
 		return
 	}
 	clear(b.entries)
@@ -85,7 +85,7 @@ func (b *producerBatch) recycle() {
 func (b *producerBatch) now() time.Time {
 	if b.stamp.IsZero() || time.Since(b.created) >= b.stampUntil {
 		now := time.Now()
-		b.stamp = time.UnixMilli(b.pp.p.c.dates.Now())
+		b.stamp = time.UnixMilli(b.pp.p.c.timestampClock.Now())
 		b.stampUntil = now.Sub(b.created) + time.Millisecond - time.Duration(now.Nanosecond())%time.Millisecond
 	}
 	return b.stamp
@@ -118,7 +118,7 @@ func (b *producerBatch) encode(c Compression) error {
 	}
 
 	spec := batch.NewSpec()
-	if b.pp.p.txns != nil {
+	if b.pp.p.transactor != nil {
 		spec.Attributes = batch.Transactional
 	}
 	if b.pid >= 0 {

@@ -7,6 +7,9 @@ import (
 
 // This file fails a partition's batches without a response from the broker: after DeliveryTimeout, when the producer
 // closes, or when no request can be built. A batch that may have reached the log also gets ErrUnknownOutcome.
+//
+// A failed batch that had a sequence number leaves a gap, after which the broker would refuse every later batch. The
+// partition then bumps its producer epoch, which starts a new sequence.
 
 // fail fails all queued batches.
 func (pp *producerPartition) fail(err error) {
@@ -28,14 +31,14 @@ func (pp *producerPartition) failQueueLocked(cause func(*producerBatch) error) {
 		if b.maybeWritten {
 			err = unknownOutcome(err)
 		}
-		pp.needsBump = pp.needsBump || b.sequenced
-		pp.doneLocked(b, -1, -1, err)
+		pp.needsEpochBump = pp.needsEpochBump || b.sequenced
+		pp.completeBatchLocked(b, -1, -1, err)
 	}
 
 	clear(pp.queue[len(kept):])
 	pp.queue = kept
-	if pp.needsBump && len(pp.sent) == 0 && !pp.recovering {
-		pp.needsBump = false
+	if pp.needsEpochBump && len(pp.sent) == 0 && !pp.recovering {
+		pp.needsEpochBump = false
 		pp.bumpEpochLocked()
 	}
 }
@@ -69,7 +72,7 @@ func (pp *producerPartition) expire(now time.Time) {
 			if b.maybeWritten || b.state == batchInFlight {
 				err = unknownOutcome(err)
 			}
-			pp.finishLocked(0, -1, -1, err)
+			pp.finishSentLocked(0, -1, -1, err)
 		}
 		pp.inFlight, pp.recovering = 0, false
 	}
@@ -86,7 +89,7 @@ func (pp *producerPartition) expire(now time.Time) {
 	}
 
 	if sentExpired && pp.pid >= 0 {
-		pp.needsBump = false
+		pp.needsEpochBump = false
 		pp.bumpEpochLocked()
 	}
 	pp.scheduleLocked()
@@ -96,7 +99,7 @@ func (pp *producerPartition) expire(now time.Time) {
 func (pp *producerPartition) close(cause error) {
 	pp.mu.Lock()
 	defer pp.mu.Unlock()
-	pp.closed = cause
+	pp.closeErr = cause
 	if pp.resumeTimer != nil {
 		pp.resumeTimer.Stop()
 	}
@@ -105,16 +108,16 @@ func (pp *producerPartition) close(cause error) {
 		if b.maybeWritten || b.state == batchInFlight {
 			err = unknownOutcome(err)
 		}
-		pp.doneLocked(b, -1, -1, err)
+		pp.completeBatchLocked(b, -1, -1, err)
 	}
 	pp.sent = nil
 	pp.queue = nil
 	pp.inFlight = 0
 }
 
-// expireLater starts the timer of expire, unless it runs. The timers of all producers fire together, which wakes the
-// process once.
-func (p *Producer) expireLater() {
+// startExpiryTimer starts the timer of expire, unless it runs. The timers of all producers fire together, which wakes
+// the process once.
+func (p *Producer) startExpiryTimer() {
 	if !p.expiry.set.Load() && !p.expiry.set.Swap(true) {
 		now := time.Now()
 		period := max(p.cfg.DeliveryTimeout/20, 10*time.Millisecond)
@@ -134,7 +137,7 @@ func (p *Producer) expire() {
 		}
 	}
 	if waiting {
-		p.expireLater()
+		p.startExpiryTimer()
 		return
 	}
 	p.mu.Lock()

@@ -30,26 +30,26 @@ type producerPartition struct {
 	topic  *producerTopic
 	number int32
 
-	mu           sync.Mutex
-	closed       error         // why it accepts no more records
-	bytesMax     int           // of a batch; lowered when the broker rejects one as too large
-	sink         *producerSink // of the leader; nil: none is known
-	leaderEpoch  int32
-	queue        []*producerBatch // to be sent, in order; only the last one may be unsealed
-	sent         []*producerBatch // sent, in order; batchInFlight or batchFailed
-	inFlight     int              // how many of sent are batchInFlight
-	scheduled    bool             // in sink's ready list
-	recovering   bool             // something failed: nothing is sent until nothing is in flight
-	needsBump    bool             // bump the epoch after the recovery, once no queued batch can be in the log
-	split        bool             // the recovery is only for a split batch: no backoff
-	backingOff   bool             // a backoff is running
-	resumeTimer  *time.Timer      // ends the backoff, or the linger of the first batch
-	failures     int              // in a row
-	lastCode     Error            // of the leader's last response
-	unknownSince time.Time        // since when the leader reports the partition as unknown
-	attempts     int
-	request      int64                // number of the last request with a batch of this partition
-	headers      []batch.RecordHeader // reused by headersOf
+	mu                sync.Mutex
+	closeErr          error         // why it accepts no more records
+	bytesMax          int           // of a batch; lowered when the broker rejects one as too large
+	sink              *producerSink // of the leader; nil: none is known
+	leaderEpoch       int32
+	queue             []*producerBatch // to be sent, in order; only the last one may be unsealed
+	sent              []*producerBatch // sent, in order; batchInFlight or batchFailed
+	inFlight          int              // how many of sent are batchInFlight
+	scheduled         bool             // in sink's ready list
+	recovering        bool             // something failed: nothing is sent until nothing is in flight
+	needsEpochBump    bool             // bump the epoch after the recovery, once no queued batch can be in the log
+	recoversFromSplit bool             // the recovery is only for a split batch: no backoff
+	backingOff        bool             // a backoff is running
+	resumeTimer       *time.Timer      // ends the backoff, or the linger of the first batch
+	failures          int              // in a row
+	lastCode          Error            // of the leader's last response
+	unknownSince      time.Time        // since when the leader reports the partition as unknown
+	attempts          int
+	lastRequest       int64                // number of the last request with a batch of this partition
+	headers           []batch.RecordHeader // reused by headersOf
 
 	pid           int64 // -1: none yet
 	epoch         int16
@@ -70,7 +70,7 @@ func (pp *producerPartition) inFlightMaxLocked() int {
 	switch {
 	case pp.p.cfg.Acks == AcksNone:
 		return pp.p.cfg.InFlightMax
-	case pp.p.cfg.DisableIdempotence, !pp.knownToBroker, pp.needsBump:
+	case pp.p.cfg.DisableIdempotence, !pp.knownToBroker, pp.needsEpochBump:
 		return 1
 	}
 	return pp.p.cfg.InFlightMax
@@ -80,8 +80,8 @@ func (pp *producerPartition) inFlightMaxLocked() int {
 func (pp *producerPartition) add(r *Record, headers []Header, entry producerEntry, size int) error {
 	pp.mu.Lock()
 	defer pp.mu.Unlock()
-	if pp.closed != nil {
-		return pp.closed
+	if pp.closeErr != nil {
+		return pp.closeErr
 	}
 
 	r.Partition = pp.number
@@ -111,12 +111,12 @@ func (pp *producerPartition) add(r *Record, headers []Header, entry producerEntr
 	}
 	if fresh {
 		pp.queue = append(pp.queue, b)
-		pp.p.expireLater()
+		pp.p.startExpiryTimer()
 		if pp.sink == nil {
 			pp.p.c.cluster.RefreshSoon(pp.topic.name)
 		}
-		if pp.p.txns != nil {
-			pp.p.txns.notePartition(pp)
+		if pp.p.transactor != nil {
+			pp.p.transactor.notePartition(pp)
 		}
 	}
 
@@ -143,7 +143,7 @@ func (pp *producerPartition) scheduleLocked() {
 
 // sendableLocked reports whether the first batch may be sent, its linger aside.
 func (pp *producerPartition) sendableLocked() bool {
-	running := pp.closed == nil && !pp.recovering && !pp.backingOff
+	running := pp.closeErr == nil && !pp.recovering && !pp.backingOff
 	return running && len(pp.queue) > 0 && len(pp.sent) < pp.inFlightMaxLocked()
 }
 
@@ -188,7 +188,7 @@ func (pp *producerPartition) resumeLocked() {
 func (pp *producerPartition) take(s *producerSink, request, pid int64, epoch int16) *producerBatch {
 	pp.mu.Lock()
 	defer pp.mu.Unlock()
-	if pp.sink != s || pp.request == request {
+	if pp.sink != s || pp.lastRequest == request {
 		return nil // the leader changed meanwhile; metadataChanged cleared scheduled
 	}
 
@@ -196,13 +196,13 @@ func (pp *producerPartition) take(s *producerSink, request, pid int64, epoch int
 	if !pp.sendableLocked() {
 		return nil
 	}
-	adoptsID := pp.pid < 0 && pid >= 0 && pp.p.txns == nil
+	adoptsID := pp.pid < 0 && pid >= 0 && pp.p.transactor == nil
 	if adoptsID && !pp.p.identity.is(pid) { // the id was given up since the sink obtained it
 		pp.scheduleLocked()
 		return nil
 	}
 
-	pp.request = request
+	pp.lastRequest = request
 	b := pp.queue[0]
 	pp.queue[0] = nil
 	pp.queue = pp.queue[1:]
@@ -227,7 +227,7 @@ func (pp *producerPartition) take(s *producerSink, request, pid int64, epoch int
 
 // sequenceLocked assigns the batch's sequence number, unless it has one.
 func (pp *producerPartition) sequenceLocked(b *producerBatch, pid int64, epoch int16) {
-	if pp.p.txns != nil && (pp.pid != pid || pp.epoch != epoch) {
+	if pp.p.transactor != nil && (pp.pid != pid || pp.epoch != epoch) { // a new identity from the coordinator starts a new sequence
 		pp.knownToBroker = pp.knownToBroker && pp.pid == pid
 		pp.pid = -1
 	}
@@ -256,8 +256,8 @@ func (pp *producerPartition) findLocked(b *producerBatch, attempt int) int {
 	return -1
 }
 
-// encoded records that the sink no longer reads the batch.
-func (pp *producerPartition) encoded(b *producerBatch, attempt int) {
+// endEncoding records that the sink no longer reads the batch.
+func (pp *producerPartition) endEncoding(b *producerBatch, attempt int) {
 	pp.mu.Lock()
 	defer pp.mu.Unlock()
 	for _, s := range pp.sent {
@@ -279,18 +279,19 @@ func (pp *producerPartition) headersOf(headers []Header) []batch.RecordHeader {
 	return pp.headers
 }
 
-// finishLocked removes sent[i], which is not in flight, and completes it.
-func (pp *producerPartition) finishLocked(i int, base, appendTime int64, err error) {
+// finishSentLocked removes sent[i], which is not in flight, and completes it. base is the offset of its first record,
+// and appendTime the broker's timestamp; each is -1 if it is unknown.
+func (pp *producerPartition) finishSentLocked(i int, base, appendTime int64, err error) {
 	b := pp.sent[i]
 	pp.sent = slices.Delete(pp.sent, i, i+1)
-	pp.doneLocked(b, base, appendTime, err)
+	pp.completeBatchLocked(b, base, appendTime, err)
 }
 
-// doneLocked completes a batch that is in neither list: it frees its buffer space and notifies its waiters.
-func (pp *producerPartition) doneLocked(b *producerBatch, base, appendTime int64, err error) {
-	b.state, b.leaked = batchDone, b.encoding
-	if err != nil && pp.p.txns != nil {
-		pp.p.txns.failed(b.sequenced, err)
+// completeBatchLocked completes a batch that is in neither list: it frees its buffer space and notifies its waiters.
+func (pp *producerPartition) completeBatchLocked(b *producerBatch, base, appendTime int64, err error) {
+	b.state, b.unsafeToReuse = batchDone, b.encoding
+	if err != nil && pp.p.transactor != nil {
+		pp.p.transactor.noteBatchFailed(b.sequenced, err)
 	}
 	if err != nil {
 		pp.p.lastFailure.Store(new(err))
@@ -328,7 +329,7 @@ func (pp *producerPartition) flush(w *flushWait) {
 	defer pp.mu.Unlock()
 	for _, list := range [][]*producerBatch{pp.sent, pp.queue} {
 		for _, b := range list {
-			w.left.Add(1)
+			w.pending.Add(1)
 			b.flushers = append(b.flushers, w)
 		}
 	}

@@ -23,7 +23,7 @@ type producerResult struct {
 	invalidRecords map[int]string // the broker's message for each invalid record, by index in the batch
 	baseOffset     int64
 	appendTime     int64
-	lost           error // there was no response, and the fields above are unset
+	transportErr   error // there was no response, and the fields above are unset
 	sent           bool  // the request may have reached the broker
 }
 
@@ -38,10 +38,10 @@ func (pp *producerPartition) handleResult(b *producerBatch, attempt int, r produ
 
 	pp.inFlight--
 	b.state = batchFailed // until found otherwise
-	if r.lost != nil {
+	if r.transportErr != nil {
 		b.maybeWritten = b.maybeWritten || r.sent
 		if r.sent && pp.p.cfg.Acks == AcksNone { // no response will ever tell
-			pp.finishLocked(i, -1, -1, unknownOutcome(r.lost))
+			pp.finishSentLocked(i, -1, -1, unknownOutcome(r.transportErr))
 		}
 		pp.recovering = true
 		pp.suspectLeaderLocked()
@@ -62,13 +62,14 @@ func (pp *producerPartition) handleResult(b *producerBatch, attempt int, r produ
 	case r.code == 0, r.code == ErrDuplicateSequenceNumber:
 		pp.failures = 0
 		pp.knownToBroker = pp.knownToBroker || (pp.sent[i].epoch == pp.epoch && pp.sent[i].pid == pp.pid)
-		pp.finishLocked(i, r.baseOffset, r.appendTime, nil)
+		pp.finishSentLocked(i, r.baseOffset, r.appendTime, nil)
 	case sequenceError(r.code) && !pp.p.cfg.DisableIdempotence:
 		pp.outOfSequenceLocked(i, r)
 	case r.code.Retriable() && !pp.unknownForLongLocked(r):
 		b.maybeWritten = b.maybeWritten || !notWritten(r.code)
 		pp.recovering = true
-		if r.code != ErrNotEnoughReplicas && r.code != ErrNotEnoughReplicasAfterAppend && r.code != ErrConcurrentTransactions {
+		stillLeads := r.code == ErrNotEnoughReplicas || r.code == ErrNotEnoughReplicasAfterAppend || r.code == ErrConcurrentTransactions
+		if !stillLeads {
 			pp.suspectLeaderLocked()
 		}
 	case tooLarge && len(b.entries) > 1 && !b.maybeWritten:
@@ -80,7 +81,7 @@ func (pp *producerPartition) handleResult(b *producerBatch, attempt int, r produ
 	default:
 		pp.rejectLocked(i, r)
 	}
-	pp.recovering = pp.recovering || pp.needsBump // the batch that delayed the bump may have finished
+	pp.recovering = pp.recovering || pp.needsEpochBump // the batch that delayed the bump may have finished
 	pp.endRecoveryLocked()
 	pp.scheduleLocked()
 }
@@ -94,16 +95,16 @@ func (pp *producerPartition) endRecoveryLocked() {
 	}
 	pp.recovering = false
 	if len(pp.sent) > 0 {
-		if !pp.split {
+		if !pp.recoversFromSplit {
 			pp.failures++
 		}
-		pp.split = false
+		pp.recoversFromSplit = false
 		pp.queue = slices.Concat(pp.sent, pp.queue)
 		pp.sent = pp.sent[:0]
 	}
 
-	if pp.needsBump && (len(pp.queue) == 0 || !pp.queue[0].maybeWritten) {
-		pp.needsBump = false
+	if pp.needsEpochBump && (len(pp.queue) == 0 || !pp.queue[0].maybeWritten) {
+		pp.needsEpochBump = false
 		pp.bumpEpochLocked()
 	}
 	for _, b := range pp.queue {
@@ -118,11 +119,11 @@ func (pp *producerPartition) endRecoveryLocked() {
 // its epochs are exhausted. No queued batch is in the log: the first was rejected or never sent, and the others
 // come after it.
 func (pp *producerPartition) bumpEpochLocked() {
-	if pp.p.txns != nil { // the transaction has failed, and the next one has another epoch
+	if pp.p.transactor != nil { // the transaction has failed, and the next one has another epoch
 		queue := pp.queue
 		pp.queue = nil
 		for _, b := range queue {
-			pp.doneLocked(b, -1, -1, ErrTransactionAbortable)
+			pp.completeBatchLocked(b, -1, -1, ErrTransactionAbortable)
 		}
 		return
 	}
@@ -145,7 +146,7 @@ func (pp *producerPartition) bumpEpochLocked() {
 func (pp *producerPartition) setLeader(s *producerSink, leaderEpoch int32) {
 	pp.mu.Lock()
 	defer pp.mu.Unlock()
-	if pp.closed != nil || pp.sink == s {
+	if pp.closeErr != nil || pp.sink == s {
 		pp.leaderEpoch = leaderEpoch
 		return
 	}
@@ -176,24 +177,24 @@ func (pp *producerPartition) setLeader(s *producerSink, leaderEpoch int32) {
 func (pp *producerPartition) retireID() {
 	pp.mu.Lock()
 	defer pp.mu.Unlock()
-	if pp.pid < 0 || pp.closed != nil {
+	if pp.pid < 0 || pp.closeErr != nil {
 		return
 	}
-	pp.needsNewID, pp.needsBump, pp.recovering = true, true, true
+	pp.needsNewID, pp.needsEpochBump, pp.recovering = true, true, true
 	pp.endRecoveryLocked()
 	pp.scheduleLocked()
 }
 
-// recreated records that the topic was created again, so the broker does not know this producer and accepts any
-// sequence.
-func (pp *producerPartition) recreated() {
+// noteTopicRecreated records that the topic was created again, so the broker does not know this producer and accepts
+// any sequence.
+func (pp *producerPartition) noteTopicRecreated() {
 	pp.mu.Lock()
 	defer pp.mu.Unlock()
 	pp.knownToBroker, pp.bytesMax = false, pp.p.cfg.BatchBytesMax
 }
 
-// unreachable starts a backoff after a failed connect to the leader. Nothing was sent.
-func (pp *producerPartition) unreachable(s *producerSink) {
+// backOffAfterDialError starts a backoff after a failed connect to the leader. Nothing was sent.
+func (pp *producerPartition) backOffAfterDialError(s *producerSink) {
 	pp.mu.Lock()
 	defer pp.mu.Unlock()
 	if pp.sink != s {

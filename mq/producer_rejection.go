@@ -49,28 +49,28 @@ func (pp *producerPartition) unknownForLongLocked(r producerResult) bool {
 func (pp *producerPartition) outOfSequenceLocked(i int, r producerResult) {
 	b := pp.sent[i]
 	pp.recovering = true
-	if i > 0 {
+	if i > 0 { // an earlier batch is unfinished, and this one is resent after it
 		return
 	}
-	if pp.p.txns != nil { // only the coordinator may bump the epoch
-		pp.needsBump = true
-		pp.finishLocked(i, -1, -1, pp.errorOf(r))
+	if pp.p.transactor != nil { // only the coordinator may bump the epoch
+		pp.needsEpochBump = true
+		pp.finishSentLocked(i, -1, -1, pp.errorOf(r))
 		return
 	}
 
-	if pp.needsBump && r.code == ErrOutOfOrderSequenceNumber {
+	if pp.needsEpochBump && r.code == ErrOutOfOrderSequenceNumber { // an earlier batch has left a gap
 		b.maybeWritten = false
 		return
 	}
 	if r.code == ErrInvalidProducerIDMapping {
 		pp.needsNewID = true
 	}
-	if !pp.needsBump {
-		pp.needsBump = true
+	if !pp.needsEpochBump {
+		pp.needsEpochBump = true
 		pp.p.warn("mq producer: the broker no longer knows this producer's sequence", pp.name(), r.code)
 	}
 	if b.maybeWritten {
-		pp.finishLocked(i, -1, -1, unknownOutcome(pp.errorOf(r)))
+		pp.finishSentLocked(i, -1, -1, unknownOutcome(pp.errorOf(r)))
 	}
 }
 
@@ -118,7 +118,7 @@ func (pp *producerPartition) splitLocked(i, limit int, bad map[int]string) (firs
 	for _, part := range parts {
 		part.flushers = slices.Clone(b.flushers)
 		for _, w := range part.flushers {
-			w.left.Add(1)
+			w.pending.Add(1)
 		}
 	}
 
@@ -126,9 +126,9 @@ func (pp *producerPartition) splitLocked(i, limit int, bad map[int]string) (firs
 		w.done()
 	}
 	pp.sent = slices.Replace(pp.sent, i, i+1, parts...)
-	b.state, b.leaked = batchDone, b.encoding
+	b.state, b.unsafeToReuse = batchDone, b.encoding
 	b.recycle()
-	pp.recovering, pp.split = true, true
+	pp.recovering, pp.recoversFromSplit = true, true
 	return first
 }
 
@@ -158,9 +158,9 @@ func (pp *producerPartition) rejectLocked(i int, r producerResult) {
 		err = unknownOutcome(err)
 	}
 	if !pp.p.cfg.DisableIdempotence {
-		pp.recovering, pp.needsBump = true, true
+		pp.recovering, pp.needsEpochBump = true, true
 	}
-	pp.finishLocked(i, -1, -1, err)
+	pp.finishSentLocked(i, -1, -1, err)
 }
 
 func (pp *producerPartition) errorOf(r producerResult) error {

@@ -158,17 +158,17 @@ func (s *producerSink) sendRequest(ready []*producerPartition) (rest []*producer
 	req := &s.req
 	*req = kmsg.ProduceRequest{Topics: req.Topics[:0]}
 	var tx *Transaction
-	if p.txns != nil && err == nil {
-		if tx = p.txns.use(); tx == nil { // the transaction has ended, and its batches have failed
+	if p.transactor != nil && err == nil {
+		if tx = p.transactor.acquireForSink(); tx == nil { // the transaction has ended, and its batches have failed
 			for _, pp := range ready {
 				pp.unschedule(s)
 			}
 			s.freeSlot()
 			return nil
 		}
-		defer tx.users.Done()
+		defer tx.activeSinks.Done()
 		req.TransactionID = &p.cfg.TransactionalID
-		if tx.implicit {
+		if tx.joinsImplicitly {
 			req.SetVersion(produceVersionV2)
 		}
 	}
@@ -179,7 +179,7 @@ func (s *producerSink) sendRequest(ready []*producerPartition) (rest []*producer
 	if err != nil {
 		p.c.cluster.RefreshSoon()
 		for _, pp := range ready {
-			pp.unreachable(s)
+			pp.backOffAfterDialError(s)
 		}
 		s.freeSlot()
 		return nil
@@ -225,7 +225,7 @@ func (s *producerSink) fill(req *kmsg.ProduceRequest, ready []*producerPartition
 		req.Acks = 0
 	}
 
-	number := s.p.requests.Add(1)
+	number := s.p.requestCount.Add(1)
 	total := 0
 	topics := make(map[string]int) // the index in req.Topics
 	for i, pp := range ready {
@@ -266,7 +266,7 @@ func (s *producerSink) ackTimeout() time.Duration {
 func (s *producerSink) send(conn *transport.Conn, req *kmsg.ProduceRequest, items []sinkItem) {
 	f := conn.Encode(req)
 	for _, it := range items {
-		it.pp.encoded(it.b, it.attempt)
+		it.pp.endEncoding(it.b, it.attempt)
 	}
 	for i := range req.Topics {
 		clear(req.Topics[i].Partitions)
@@ -276,13 +276,13 @@ func (s *producerSink) send(conn *transport.Conn, req *kmsg.ProduceRequest, item
 	var err error
 	if req.Acks == 0 {
 		err = conn.SendOneWay(f, timeout, func(err error) {
-			s.finishAll(items, producerResult{baseOffset: -1, appendTime: -1, lost: err, sent: transport.WasSent(err)})
+			s.finishAll(items, producerResult{baseOffset: -1, appendTime: -1, transportErr: err, sent: transport.WasSent(err)})
 		})
 	} else {
 		err = conn.Send(f, timeout, func(body []byte, err error) { s.handleResponse(conn, version, items, body, err) })
 	}
 	if err != nil {
-		s.finishAll(items, producerResult{lost: err})
+		s.finishAll(items, producerResult{transportErr: err})
 	}
 }
 
@@ -304,7 +304,7 @@ func (s *producerSink) handleResponse(conn *transport.Conn, version int16, items
 		}
 	}
 	if err != nil {
-		s.finishAll(items, producerResult{lost: err, sent: true})
+		s.finishAll(items, producerResult{transportErr: err, sent: true})
 		return
 	}
 
@@ -327,7 +327,7 @@ func (s *producerSink) handleResponse(conn *transport.Conn, version int16, items
 
 	for _, it := range items {
 		if it.b != nil { // missing from the response
-			it.pp.handleResult(it.b, it.attempt, producerResult{lost: ErrProtocol, sent: true})
+			it.pp.handleResult(it.b, it.attempt, producerResult{transportErr: ErrProtocol, sent: true})
 		}
 	}
 	s.requestDone()

@@ -63,7 +63,7 @@ func (p *Producer) topic(ctx context.Context, name string) (*producerTopic, erro
 	tracked, untrack := context.WithCancel(p.ctx) // not ctx: after a timeout the view still tells its cause
 	defer untrack()
 	p.c.cluster.Track(tracked, p.cfg.AutoCreateTopics, nil, name)
-	for fresh := false; ; fresh = true { // a cached error may be stale: permissions change
+	for refreshed := false; ; refreshed = true { // a cached error may be stale: permissions change
 		v := p.c.cluster.View()
 		if tv := v.Topics.Get(name); tv != nil {
 			if len(tv.Partitions) > 0 {
@@ -71,7 +71,7 @@ func (p *Producer) topic(ctx context.Context, name string) (*producerTopic, erro
 			}
 			code := Error(tv.ErrorCode)
 			permanent := code != 0 && code != ErrUnknownTopicOrPartition && !code.Retriable()
-			if fresh && permanent {
+			if refreshed && permanent {
 				return nil, code
 			}
 		}
@@ -153,7 +153,7 @@ func (t *producerTopic) recreatedLocked(id [16]byte, n int) {
 	t.id = id
 	partitions := *t.partitions.Load()
 	for _, pp := range partitions {
-		pp.recreated()
+		pp.noteTopicRecreated()
 	}
 	if len(partitions) <= n {
 		return
@@ -211,13 +211,13 @@ func (t *producerTopic) metadataChanged() {
 		t.growLocked(len(tv.Partitions))
 	}
 
-	again := false
+	needsRefresh := false
 	for _, pp := range *t.partitions.Load() {
 		id, epoch, ok := v.Leader(t.name, pp.number)
 		if !ok {
 			t.moveSticky(pp.number) // records without a key should not wait for this leader
 			pp.setLeader(nil, epoch)
-			again = again || t.missingSince.IsZero() || pp.unfinished()
+			needsRefresh = needsRefresh || t.missingSince.IsZero() || pp.unfinished()
 			continue
 		}
 		if p.mu.sinks[id] == nil {
@@ -225,7 +225,7 @@ func (t *producerTopic) metadataChanged() {
 		}
 		pp.setLeader(p.mu.sinks[id], epoch)
 	}
-	if again {
+	if needsRefresh {
 		p.c.cluster.RefreshSoon(t.name)
 	}
 }
@@ -236,7 +236,7 @@ func (t *producerTopic) metadataChanged() {
 func (p *Producer) noteClusterLocked(id string) {
 	was := p.mu.clusterID
 	p.mu.clusterID = id
-	if was == "" || was == id || p.txns != nil {
+	if was == "" || was == id || p.transactor != nil {
 		return
 	}
 	p.identity.forget()

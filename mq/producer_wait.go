@@ -77,8 +77,8 @@ func (b *producerBuffer) release(size int64) {
 
 // syncWait is a SendSync in progress.
 type syncWait struct {
-	left atomic.Int64
-	done chan struct{} // one value when left reaches zero
+	pending atomic.Int64
+	done    chan struct{} // one value when pending reaches zero
 
 	mu   sync.Mutex
 	errs []error
@@ -87,7 +87,7 @@ type syncWait struct {
 func newSyncWait() any { return &syncWait{done: make(chan struct{}, 1)} }
 
 func (w *syncWait) prepare(n int) {
-	w.left.Store(int64(n))
+	w.pending.Store(int64(n))
 	w.errs = nil
 }
 
@@ -98,7 +98,7 @@ func (w *syncWait) finish(err error) {
 		w.errs = append(w.errs, err)
 		w.mu.Unlock()
 	}
-	if w.left.Add(-1) == 0 {
+	if w.pending.Add(-1) == 0 {
 		w.done <- struct{}{}
 	}
 }
@@ -124,21 +124,21 @@ func (w *syncWait) err() error {
 	return errors.Join(w.errs...)
 }
 
-// flushWait is a Flush in progress: all is closed when every batch it was added to is done.
+// flushWait is a Flush in progress: allDone is closed when every batch it was added to is done.
 type flushWait struct {
-	left atomic.Int64
-	all  chan struct{}
+	pending atomic.Int64
+	allDone chan struct{}
 }
 
 func newFlushWait() *flushWait {
-	w := &flushWait{all: make(chan struct{})}
-	w.left.Store(1)
+	w := &flushWait{allDone: make(chan struct{})}
+	w.pending.Store(1)
 	return w
 }
 
 func (w *flushWait) done() {
-	if w.left.Add(-1) == 0 {
-		close(w.all)
+	if w.pending.Add(-1) == 0 {
+		close(w.allDone)
 	}
 }
 

@@ -16,6 +16,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
+// A message takes this way through a Queue:
+//
+//  1. Send writes the message as a record to the topic of its priority (queue_message.go).
+//  2. Receive or Messages starts a receiver (queue_receive.go), which joins the share group (queue_member.go).
+//  3. A session fetches the message, which the broker locks (queue_session.go). A lease tracks that lock
+//     (queue_lease.go).
+//  4. The handler's result becomes a verdict (accept, release or reject), which the session sends to the broker.
+
 // QueueConfig describes a Queue. Name and Topic have no default. For jobs, start from [JobQueue]: with the
 // defaults here, a queue skips a message after five failures, and retention removes unhandled ones.
 //
@@ -182,33 +190,33 @@ func (cfg QueueConfig) topics() []string {
 // A queue is a share group (KIP-932) on an ordinary topic, so other clients can take part. It needs vivarium brokers or
 // Apache Kafka 4.2 or later.
 type Queue struct {
-	c        *Client
-	cfg      QueueConfig
-	topics   []string // by priority
-	filter   string
-	producer *Producer
-	ctx      context.Context // ends with the queue
-	cancel   context.CancelFunc
-	open     context.Context // ends when Close, or the Shutdown of the queue or its client, begins
-	drain    context.CancelFunc
-	abandon  chan struct{}  // closed when receivers must stop waiting for their handlers
-	wg       sync.WaitGroup // receivers
-	handlers callback
-	end      ending
-	created  onceOK    // the topics exist
-	tracked  sync.Once // the client follows the topics, from the first Send on
-	delays   onceOK    // the cluster supports delays
-	// stagedDelays succeeds if the cluster supports delays in transactions too.
-	stagedDelays onceOK
+	c               *Client
+	cfg             QueueConfig
+	topics          []string // by priority
+	filter          string
+	producer        *Producer
+	ctx             context.Context // ends with the queue
+	cancel          context.CancelFunc
+	untilDrain      context.Context // ends when Close, or the Shutdown of the queue or its client, begins
+	beginDrain      context.CancelFunc
+	abandonHandlers chan struct{}  // closed when receivers must stop waiting for their handlers
+	wg              sync.WaitGroup // receivers
+	handlers        callback
+	closing         closeState
+	created         onceOK    // the topics exist
+	tracked         sync.Once // the client follows the topics, from the first Send on
+	delaySupport    onceOK    // the cluster supports delays
+	// txnDelaySupport succeeds if the cluster supports delays in transactions too.
+	txnDelaySupport onceOK
 	// deletesFinished is set once this Queue has declared QueueConfig.DeleteFinished. Topics that it recreates then
 	// get the setting too.
 	deletesFinished atomic.Bool
 	// verdictsLost is set if a message was handled during the client's Shutdown, and no broker confirmed its verdict.
 	verdictsLost atomic.Bool
 
-	sending     atomic.Int32 // calls of Send, and those of SendIn whose transactions are open
-	topicsAgain redeclarer
-	granted     atomic.Int64 // see Grant
+	activeSends     atomic.Int32 // calls of Send, and those of SendIn whose transactions are open
+	topicRedeclarer redeclarer
+	grantedTotal    atomic.Int64 // how many messages each receiver may hand out in all; Grant sets it
 
 	mu struct {
 		sync.Mutex
@@ -224,7 +232,7 @@ func (c *Client) NewQueue(cfg QueueConfig) (*Queue, error) {
 		return nil, err
 	}
 	c.warnOfUnits(reflect.ValueOf(cfg))
-	q := &Queue{c: c, cfg: cfg, topics: cfg.topics(), end: newEnding(), abandon: make(chan struct{})}
+	q := &Queue{c: c, cfg: cfg, topics: cfg.topics(), closing: newCloseState(), abandonHandlers: make(chan struct{})}
 	if q.filter, err = cfg.Filter.text(); err != nil {
 		return nil, fmt.Errorf("mq: QueueConfig.Filter: %w", err)
 	}
@@ -233,11 +241,11 @@ func (c *Client) NewQueue(cfg QueueConfig) (*Queue, error) {
 		return nil, err
 	}
 	q.ctx, q.cancel = context.WithCancel(context.Background())
-	q.open, q.drain = context.WithCancel(c.accepting)
-	q.granted.Store(math.MaxInt64)
-	if err := c.adopt(q); err != nil {
+	q.untilDrain, q.beginDrain = context.WithCancel(c.untilShutdown)
+	q.grantedTotal.Store(math.MaxInt64)
+	if err := c.addChild(q); err != nil {
 		q.cancel()
-		q.drain()
+		q.beginDrain()
 		return nil, err
 	}
 	return q, nil
@@ -265,7 +273,7 @@ func (q *Queue) Shutdown(ctx context.Context) error {
 	}
 	defer q.close(shutdownGrace)
 	q.mu.Lock()
-	q.drain()
+	q.beginDrain()
 	q.mu.Unlock()
 	drained := make(chan struct{})
 	go func() {
@@ -290,24 +298,24 @@ func (q *Queue) Close() error {
 
 func (q *Queue) close(grace time.Duration) {
 	q.mu.Lock()
-	again := q.mu.closed
+	alreadyClosed := q.mu.closed
 	q.mu.closed = true
 	q.cancel()
-	q.drain()
+	q.beginDrain()
 	q.mu.Unlock()
-	if again {
-		q.end.awaitFirst()
+	if alreadyClosed {
+		q.closing.awaitBackgroundClose()
 		return
 	}
-	q.end.run([]*callback{&q.handlers}, func() {
-		defer time.AfterFunc(max(grace, timer.Soonest), func() { close(q.abandon) }).Stop()
+	q.closing.run([]*callback{&q.handlers}, func() {
+		defer time.AfterFunc(max(grace, timer.Soonest), func() { close(q.abandonHandlers) }).Stop()
 		q.wg.Wait()
 		_ = q.producer.Close()
-		q.c.disown(q)
+		q.c.removeChild(q)
 	})
 }
 
-func (q *Queue) called() *callback { return &q.handlers }
+func (q *Queue) awaitedCallback() *callback { return &q.handlers }
 
 // failed wraps a non-nil error with the queue's name.
 func (q *Queue) failed(op string, err error) error {
@@ -331,6 +339,7 @@ func (o *onceOK) do(fn func() error) error {
 	return err
 }
 
+// unsupported returns an errors.ErrUnsupported that names a feature which the brokers lack.
 func unsupported(what string) error {
 	return fmt.Errorf("these brokers have no means for %s: %w", what, errors.ErrUnsupported)
 }

@@ -32,6 +32,8 @@ func (q *Queue) attempts(ctx context.Context, state string, op queueadmin.Op) it
 	}
 }
 
+// yieldAttempts asks all brokers for one page of messages after another. Each partition's part of a page has the offset
+// at which its next page begins, or a negative one after the last page. what names the feature in errors.
 func (q *Queue) yieldAttempts(ctx context.Context, what string, op queueadmin.Op, yield func(*ListedMessage, error) bool) error {
 	queue, _, err := q.lookUp(ctx, what)
 	if err != nil {
@@ -108,7 +110,7 @@ func (q *Queue) retryChosen(ctx context.Context, chosen queueadmin.ByPartition[[
 		for _, part := range results[queue.Name].Parts {
 			retried += int(part.Changed)
 			if !part.Unfinished {
-				queue.From.Set(part.Topic, part.Index, -1)
+				queue.From.Set(part.Topic, part.Index, -1) // the next attempt skips this partition
 			}
 		}
 		return manageError(what, results[queue.Name].Error)

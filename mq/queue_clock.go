@@ -28,6 +28,6 @@ func (c *brokerClock) age(m *Message) time.Duration {
 	case c.brokerMillis == 0:
 		return time.Since(m.Timestamp)
 	}
-	appended, _ := share.AppendedAt(m.appended, m.Timestamp.UnixMilli())
+	appended, _ := share.AppendedAt(m.appendedHeader, m.Timestamp.UnixMilli())
 	return time.UnixMilli(c.brokerMillis + time.Since(c.local).Milliseconds()).Sub(time.UnixMilli(appended))
 }

@@ -156,7 +156,7 @@ func TestJobThatEndsItsWorkerTakesNoNeighbour(t *testing.T) {
 			t.pass(50 * time.Millisecond)
 			r := m.lease.session.r
 			r.mu.Lock()
-			require.True(t, len(starts) == 0 || r.members[0].fetched == 0, "a message is fetched behind a suspect")
+			require.True(t, len(starts) == 0 || r.members[0].awaitingHandler == 0, "a message is fetched behind a suspect")
 			sessions := slices.Collect(maps.Values(r.members[0].sessions))
 			r.mu.Unlock()
 			starts = append(starts, m.Deliveries)

@@ -169,12 +169,12 @@ func TestForwardingReceiversShareABoundOnFetchedBytes(t *testing.T) {
 		}
 
 		testwait.Sleep(500 * time.Millisecond)
-		held := int(t.c.forwardable.Load())
+		held := int(t.c.unforwardedBytes.Load())
 		close(resume)
-		require.InDelta(t, forwardableMax, held, 4*size)
+		require.InDelta(t, unforwardedBytesMax, held, 4*size)
 		for range receivers {
 			require.Equal(t, []int64{0, 1, 2, 3}, <-received)
 		}
-		require.Zero(t, t.c.forwardable.Load())
+		require.Zero(t, t.c.unforwardedBytes.Load())
 	})
 }

@@ -125,7 +125,8 @@ func (q *Queue) setPaused(ctx context.Context, paused bool) error {
 	})
 }
 
-// hasRegistry reports whether a group's configuration comes from a cluster whose coordinators keep a share.Registry.
+// hasRegistry reports whether a group's configuration comes from a cluster whose coordinators record each receiver's
+// configuration, and combine them.
 func (c configsByName) hasRegistry() bool { return c[share.KeyReceivers].Name != "" }
 
 // receiverConfig returns what the queue's receivers ask for.
@@ -156,8 +157,8 @@ func (cfg QueueConfig) raisedTo(others share.Limits, levels int) QueueConfig {
 	return cfg
 }
 
-// declareAs is declare for a variant of the queue's configuration. If current is nil, it reads the group's settings
-// first.
+// declareAs creates the topics and stores the settings of cfg, a variant of the queue's configuration. current has the
+// group's settings; if it is nil, declareAs reads them first.
 func (q *Queue) declareAs(ctx context.Context, cfg QueueConfig, current configsByName) (_ configsByName, err error) {
 	if current == nil {
 		if current, err = q.groupSettings(ctx); err != nil {
@@ -192,8 +193,9 @@ func (c *Client) deleteFinished(ctx context.Context, topic string) error {
 	})
 }
 
-// enroll is declare for a receiver that is about to join, and also returns the limits that it has set. It lowers no
-// limit of a listed receiver: only the coordinator knows whether that receiver still runs.
+// enroll creates the topics and stores the settings for a receiver that is about to join. It returns the group's
+// settings, and the limits that it has set. It lowers no limit of a listed receiver: only the coordinator knows whether
+// that receiver still runs.
 func (q *Queue) enroll(ctx context.Context) (configsByName, share.Limits, error) {
 	configs, err := q.groupSettings(ctx)
 	if err != nil {
@@ -247,10 +249,10 @@ func (r *receiver) applyAgreement(a share.Agreement, hasAgreement bool) (complet
 	ctx, cancel := context.WithTimeout(r.ctx, agreeTimeout)
 	defer cancel()
 	q := r.q
-	last := r.agreed
-	heard := time.Now()
+	last := r.lastAgreement
+	receivedAt := time.Now()
 	complete = true
-	if !hasAgreement {
+	if !hasAgreement { // the coordinator combines nothing, so the receiver looks for changes itself
 		a = last
 		a.Levels = q.countLevels(ctx, max(last.Levels, len(q.topics)))
 		entries, _ := q.c.DescribeGroupConfigs(ctx, q.cfg.Name) // another receiver may have changed the limit
@@ -261,17 +263,19 @@ func (r *receiver) applyAgreement(a share.Agreement, hasAgreement bool) (complet
 	if a.Differences != "" && a.Differences != last.Differences {
 		q.c.cfg.Logger.Warn("other receivers of the queue have another QueueConfig", "queue", q.cfg.Name, "about", a.Differences)
 	}
-	r.agreed = a
-	undone := (a.Unset && !last.Unset) || (q.cfg.DeleteFinished && a.KeepsFinished && !last.KeepsFinished)
-	changed := hasAgreement && (a.Limits != last.Limits || a.Plain != last.Plain || undone)
+	r.lastAgreement = a
+	// The settings are stored again if somebody has deleted them (Unset) or turned DeleteFinished off (KeepsFinished).
+	// A member that sends no receiver config (Plain) may have overwritten them too.
+	settingsUndone := (a.Unset && !last.Unset) || (q.cfg.DeleteFinished && a.KeepsFinished && !last.KeepsFinished)
+	changed := hasAgreement && (a.Limits != last.Limits || a.Plain != last.Plain || settingsUndone)
 	moreLevels := a.Levels > max(last.Levels, len(q.topics))
 	if changed || moreLevels {
 		switch _, err := q.declareAs(ctx, q.cfg.raisedTo(a.Limits, a.Levels), nil); {
 		case err == nil:
-			r.agreed.Unset = false // the next receiver of an earlier release may undo it before the next heartbeat
+			r.lastAgreement.Unset = false // the next receiver of an earlier release may undo it before the next heartbeat
 		case ctx.Err() != nil:
-			r.agreed, r.agreed.Differences, complete = last, a.Differences, false // the next heartbeat tries again
-		case errors.Is(err, ErrInvalidConfig) && last.Now == 0:
+			r.lastAgreement, r.lastAgreement.Differences, complete = last, a.Differences, false // the next heartbeat tries again
+		case errors.Is(err, ErrInvalidConfig) && last.Now == 0: // this is the receiver's first agreement
 			r.fail(q.withFieldNames(err))
 		default:
 			q.c.cfg.Logger.Warn("the queue's settings cannot be brought in line with its receivers", "queue", q.cfg.Name, "err", err)
@@ -281,7 +285,7 @@ func (r *receiver) applyAgreement(a share.Agreement, hasAgreement bool) (complet
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if hasAgreement {
-		r.clock.brokerMillis, r.clock.local = a.Now, heard
+		r.clock.brokerMillis, r.clock.local = a.Now, receivedAt
 	}
 
 	for level := len(r.members); level < a.Levels && r.ctx.Err() == nil; level++ {
@@ -310,11 +314,11 @@ func (q *Queue) countLevels(ctx context.Context, known int) int {
 // has not asked for and may not read, only the member stops fetching.
 func (m *shareMember) failLocked(err error) {
 	q := m.r.q
-	if m.level < len(q.topics) || (!errors.Is(err, ErrTopicAuthorizationFailed) && !errors.Is(err, ErrGroupMaxSizeReached)) {
+	if m.priority < len(q.topics) || (!errors.Is(err, ErrTopicAuthorizationFailed) && !errors.Is(err, ErrGroupMaxSizeReached)) {
 		m.r.failLocked(err)
-	} else if !m.refused {
+	} else if !m.topicRefused {
 		q.c.cfg.Logger.Error("a priority of the queue cannot be read, and its messages wait", "queue", q.cfg.Name, "topic", m.topic, "err", err)
-		m.refused = true
+		m.topicRefused = true
 		m.routeLocked()
 	}
 }

@@ -47,7 +47,7 @@ func (c *Client) DelayedMessages(ctx context.Context, wanted func(topic string) 
 			m.Topic = string(w.Topic)
 			m.Partition = w.Partition
 			m.Headers = slices.DeleteFunc(m.Headers, func(h Header) bool { return h.Key == delay.HeaderFirst })
-			for _, h := range w.Gains {
+			for _, h := range w.Gains { // headers that the broker will add on delivery, because of cancellations
 				m.Headers = append(m.Headers, Header(h))
 			}
 			all = append(all, m)
@@ -92,7 +92,7 @@ func (c *Client) delayPartitions(ctx context.Context) (int32, error) {
 	})
 }
 
-// readBacklog reads a partition of delay.Topic until the backlog is complete.
+// readBacklog reads a partition of delay.Topic into b, until b has all messages that still wait there.
 func (c *Client) readBacklog(ctx context.Context, partition int32, b *delay.Backlog) error {
 	return c.eachLeader(ctx, delay.Topic, []int32{partition}, func(leader int32, only []int32) error {
 		for {

@@ -21,12 +21,12 @@ import (
 // inbox, which reads one partition of that reply topic. Other clients may use the same partition, so each request id
 // begins with the inbox's random name, and the inbox ignores the other replies.
 
-// request sends a record with the inbox's reply address, and yields the replies. It ends the use that Client.inbox
-// has begun.
+// request sends a record with the inbox's reply address, and yields the replies. It releases the inbox, which
+// Client.inbox has acquired for this call.
 func (in *inbox) request(ctx context.Context, producer *Producer, r *Record, w *requester, yield func(*Message, error) bool) error {
 	defer in.release()
-	id := in.expect(w)
-	defer in.forget(w)
+	id := in.register(w)
+	defer in.unregister(w)
 	if in.closed.Load() {
 		return ErrClosed
 	}
@@ -56,7 +56,7 @@ type inbox struct {
 	closed     atomic.Bool
 	replies    TopicPartition
 	redeclarer redeclarer
-	lookups    singleflight.Group // of the topic's responders
+	lookups    singleflight.Group // joins concurrent lookups of the queues that could reply
 	requesters
 	// requesters.mu guards these fields. uses counts the running calls. retired is set when the inbox has ended because
 	// a topic was deleted.
@@ -94,7 +94,7 @@ func (c *Client) inbox(ctx context.Context, topic string) (*inbox, error) {
 	if err := in.open(ctx, c, topic); err != nil {
 		return nil, errors.Join(err, producer.Close())
 	}
-	if _, lost := c.inboxes.LoadOrStore(topic, in); lost {
+	if _, otherCallWon := c.inboxes.LoadOrStore(topic, in); otherCallWon {
 		_, _ = producer.Close(), in.consumer.Close()
 		return c.inbox(ctx, topic)
 	}
@@ -125,7 +125,7 @@ func (c *Client) checkRequestTopic(ctx context.Context, topic string) error {
 		case time.Since(since) >= responderGrace:
 			return ErrUnknownTopicOrPartition
 		}
-		_ = c.sleep(ctx, responderGrace/15) // the next round sees the end of ctx
+		_ = c.sleep(ctx, responderGrace/15) // the next iteration sees the end of ctx
 	}
 }
 
@@ -184,7 +184,7 @@ func (in *inbox) metadataChanged() {
 	in.retireLocked()
 }
 
-// acquire begins a use, unless the inbox has ended.
+// acquire counts a running request, until release. It returns false if the inbox is retired and must not be used.
 func (in *inbox) acquire() bool {
 	in.mu.Lock()
 	defer in.mu.Unlock()

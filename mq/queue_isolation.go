@@ -27,7 +27,7 @@ type isolation struct {
 	progressAt time.Time
 	stuck      bool
 	fetcher    *shareSession // its fetch of a suspect is in flight
-	lease      *lease        // the suspect, until its verdict is saved
+	suspect    *lease        // the suspect, until its verdict is saved
 }
 
 const (
@@ -38,9 +38,10 @@ const (
 	othersPauseMax = 5 * time.Second
 )
 
-// yieldsToSuspects reports whether the receiver is to start no handler, because another has just begun an isolation.
-func (r *receiver) yieldsToSuspects() bool {
-	since := r.q.c.isolating.Load()
+// pausedForOtherIsolation reports whether the receiver is to start no handler, because another has just begun an
+// isolation.
+func (r *receiver) pausedForOtherIsolation() bool {
+	since := r.q.c.isolatingSince.Load()
 	return since != nil && time.Since(*since) < othersPauseMax
 }
 
@@ -49,16 +50,16 @@ func (r *receiver) yieldsToSuspects() bool {
 func (r *receiver) advanceIsolationLocked() {
 	iso := &r.isolation
 	now := time.Now()
-	if iso.lease != nil || r.idleHandlers > 0 {
+	if iso.suspect != nil || r.idleHandlers > 0 {
 		iso.progressAt = now
 	}
-	l := iso.lease
-	judged := l != nil && l.state >= leaseSettled
-	if judged && len(l.session.verdicts) == 0 && l.session.ack == nil {
-		iso.lease = nil
+	l := iso.suspect
+	hasVerdict := l != nil && l.state >= leaseSettled
+	if hasVerdict && len(l.session.verdicts) == 0 && l.session.pendingAck == nil {
+		iso.suspect = nil
 	}
 
-	if iso.lease != nil || iso.fetcher != nil {
+	if iso.suspect != nil || iso.fetcher != nil {
 		return
 	}
 	next := r.nextSuspectSessionLocked()
@@ -69,22 +70,23 @@ func (r *receiver) advanceIsolationLocked() {
 	case next != nil && iso.active:
 		wake.Up(next.wake)
 		return
-	case next != nil && !r.stopped() && r.q.c.isolating.CompareAndSwap(nil, new(now)):
+	case next != nil && !r.stopped() && r.q.c.isolatingSince.CompareAndSwap(nil, new(now)):
 		iso.active = true
 		iso.since = now
 		iso.progressAt = now
 		r.q.c.cfg.Logger.Warn("messages that may have been in flight when a process ended run one at a time", "queue", r.q.cfg.Name)
 	case next == nil && iso.active:
 		iso.active = false
-		r.q.c.isolating.Store(nil)
+		r.q.c.isolatingSince.Store(nil)
 	default:
 		return
 	}
 
+	// The isolation has just begun or ended, so all sessions fetch anew in their new mode.
 	for _, m := range r.members {
 		m.releaseFetchedLocked()
 		for _, s := range m.sessions {
-			s.expectingSince = time.Now()
+			s.backlogExpectedAt = time.Now()
 			wake.Up(s.wake)
 		}
 	}
@@ -93,7 +95,7 @@ func (r *receiver) advanceIsolationLocked() {
 // releaseFetchedLocked releases the member's fetched messages, except a suspect.
 func (m *shareMember) releaseFetchedLocked() {
 	for _, l := range m.ready {
-		if l.state == leaseFetched && l != m.r.isolation.lease {
+		if l.state == leaseFetched && l != m.r.isolation.suspect {
 			l.releaseLocked(true)
 		}
 	}
@@ -103,7 +105,7 @@ func (m *shareMember) releaseFetchedLocked() {
 func (r *receiver) nextSuspectSessionLocked() (next *shareSession) {
 	for _, m := range r.members {
 		for _, s := range m.sessions {
-			goesFirst := next == nil || m.level > next.member.level || s.broker < next.broker
+			goesFirst := next == nil || m.priority > next.member.priority || s.broker < next.broker
 			if s.hasSuspects && goesFirst {
 				next = s
 			}
@@ -116,17 +118,18 @@ func (r *receiver) nextSuspectSessionLocked() (next *shareSession) {
 func (s *shareSession) mayFetchSuspectLocked() bool {
 	r, iso := s.r, &s.r.isolation
 	waited := time.Since(iso.since)
-	others := r.q.c.handed.Load() > 0 && waited < othersPauseMax/2
-	allIdle := r.idleHandlers == r.pace.Handlers && r.handedOut == 0 && !others
+	otherReceiversBusy := r.q.c.handedOut.Load() > 0 && waited < othersPauseMax/2
+	allIdle := r.idleHandlers == r.pace.Handlers && r.handedOut == 0 && !otherReceiversBusy
 	waitedEnough := r.idleHandlers > 0 && waited >= handlersWaitMax
-	quiet := allIdle || waitedEnough
-	noSuspectRuns := iso.lease == nil && iso.fetcher == nil
-	canFetch := s.conn != nil && s.fetch == nil && !s.paused
-	ready := quiet && noSuspectRuns && canFetch
+	mayRunAlone := allIdle || waitedEnough
+	noSuspectRuns := iso.suspect == nil && iso.fetcher == nil
+	canFetch := s.conn != nil && s.pendingFetch == nil && !s.pausedUntilTick
+	ready := mayRunAlone && noSuspectRuns && canFetch
 	return ready && !r.stopped() && r.nextSuspectSessionLocked() == s
 }
 
-// modeLocked returns the mode of the fetch that the session is about to send.
+// modeLocked returns how the broker is to treat suspects in the fetch that the session is about to send. During an
+// isolation it also records that this session fetches the suspect.
 func (s *shareSession) modeLocked() share.Mode {
 	switch {
 	case s.r.q.cfg.IgnoreSuspects:
@@ -147,9 +150,9 @@ func (s *shareSession) isolateAfterFetchLocked(result *fetchResult) {
 		iso.fetcher = nil
 		s.hasSuspects = len(result.leases)+len(result.skipped) > 0
 		if len(result.leases) > 0 {
-			iso.lease = &result.leases[0]
+			iso.suspect = &result.leases[0]
 		}
-		if l := iso.lease; l != nil && l.deliveries >= int(s.r.deliveriesMax.Load()) {
+		if l := iso.suspect; l != nil && l.deliveries >= int(s.r.deliveriesMax.Load()) {
 			s.r.q.c.alerts.Warn("a message runs alone for the last time, and is given up if the process ends", "queue", s.r.q.cfg.Name, "message", l.String())
 		}
 	}

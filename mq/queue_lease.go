@@ -19,16 +19,20 @@ import (
 // map exactly while it is in one of the first three states below. The states only advance.
 //
 //  1. leaseFetched: the message waits for a handler.
-//  2. leaseHanded: the application has the message. The session renews the lock after a third of its duration.
+//  2. leaseHandedOut: the application has the message. The session renews the lock after a third of its duration.
 //  3. leaseBackoff: the client waits out a retry's delay, for a broker that cannot do so itself.
 //  4. leaseSettled or leaseLost: a verdict is queued for the broker, or the lock is gone.
+//
+// A verdict is the acknowledgement of a message: accept, release, reject, or renew the lock. For vivarium's brokers it
+// may carry a share.Remark, with the wait before a retry, the failure's text, or Untouched: the delivery does not
+// count.
 
 type leaseState uint8
 
 const (
-	leaseFetched leaseState = iota
-	leaseHanded             // to the application
-	leaseBackoff            // the lock is kept during a wait, because the broker would redeliver at once
+	leaseFetched   leaseState = iota
+	leaseHandedOut            // to the application
+	leaseBackoff              // the lock is kept during a wait, because the broker would redeliver at once
 	leaseSettled
 	leaseLost
 )
@@ -44,39 +48,40 @@ type lease struct {
 	leaseKey
 	session    *shareSession
 	deliveries int
-	size       int32 // its part of Client.forwardable
+	size       int32 // its part of Client.unforwardedBytes
 	state      leaseState
 	// lockedAt is roughly when the broker granted or renewed the lock; retryAt is when leaseBackoff ends.
 	lockedAt, retryAt time.Time
 	renewing          bool
-	unattended        bool // the loop body of Messages has returned, so the lock is not renewed
-	uncounted         bool // the release after leaseBackoff uses up no delivery
-	waited            bool // it was waiting for a handler at the last tick
+	bodyReturned      bool // the loop body of Messages has returned, so the lock is not renewed
+	releaseUncounted  bool // the release after leaseBackoff uses up no delivery
+	waitedAtLastTick  bool // it was waiting for a handler at the last tick
 	ctx               leaseContext
 }
 
-// verdict is a pending acknowledgement of the offsets up to last.
+// verdict is a pending acknowledgement of the offsets from offset to lastOffset.
 type verdict struct {
 	leaseKey
-	last int64
-	kind int8
+	lastOffset int64
+	kind       int8
 	share.Remark
-	renews *lease
-	// failed and failure are set for a failure that uses up a delivery.
-	failed  *lease
-	failure error
+	renewedLease *lease // set if the verdict only renews this lease's lock
+	// failedLease and failure are set for a failure that uses up a delivery.
+	failedLease *lease
+	failure     error
 	// result is set if Settle waits. ctx then ends only after the result is sent, because Settle may be waiting on it.
 	result chan<- error
 	ctx    *leaseContext
 }
 
-// joins reports whether next can be merged into v: both accept adjacent offsets, and nobody waits for next.
-func (v *verdict) joins(next *verdict) bool {
+// canMerge reports whether next can be merged into v: both accept adjacent offsets, and nobody waits for next.
+func (v *verdict) canMerge(next *verdict) bool {
 	bothAccept := v.kind == share.Accept && next.kind == share.Accept
-	adjacent := v.last+1 == next.offset && v.Part == next.Part
+	adjacent := v.lastOffset+1 == next.offset && v.Part == next.Part
 	return bothAccept && next.result == nil && adjacent
 }
 
+// finish passes the outcome to the call of Settle that waits for it, if there is one.
 func (v *verdict) finish(err error) {
 	if v.result != nil {
 		v.result <- err
@@ -109,21 +114,22 @@ func (m *Message) Age() time.Duration {
 	return max(s.clockLocked().age(m), 0)
 }
 
-// beginLocked prepares a fetched message for its handler, or reports false if it must no longer be handed out.
-func (l *lease) beginLocked() bool {
+// handOutLocked prepares a fetched message for its handler, or reports false if it must no longer be handed
+// out.
+func (l *lease) handOutLocked() bool {
 	m := &l.message
 	switch {
 	case l.state != leaseFetched:
-	case l.overdue(time.Now()):
+	case l.aboutToExpire(time.Now()):
 		l.loseLocked()
 	case l.session.expiredLocked(m):
 		v := verdict{kind: share.Reject, Remark: share.Remark{Reason: share.Expired.Message()}}
-		if !m.quiet {
-			v.failed, v.failure = l, errExpired
+		if !m.expiresQuietly {
+			v.failedLease, v.failure = l, errExpired
 		}
 		l.queueVerdictLocked(v)
 	default:
-		l.setLocked(leaseHanded)
+		l.setStateLocked(leaseHandedOut)
 		l.ctx.Context = l.session.r.ctx
 		if l.session.r.q.cfg.HandlerTimeout > 0 {
 			l.limitTime()
@@ -155,7 +161,7 @@ func (l *lease) limitTime() {
 		l.settle(errHandlerTimeout, nil)
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		if l.state == leaseSettled {
+		if l.state == leaseSettled { // a late Settle then gets ErrLockLost
 			l.state = leaseLost
 		}
 	})
@@ -165,8 +171,8 @@ func (l *lease) limitTime() {
 	}
 }
 
-// overdue reports whether the lock is about to expire. The margin lets the handler know before any redelivery.
-func (l *lease) overdue(now time.Time) bool {
+// aboutToExpire reports whether the lock is about to expire. The margin lets the handler know before any redelivery.
+func (l *lease) aboutToExpire(now time.Time) bool {
 	return now.Sub(l.lockedAt) > l.session.lockDuration-l.session.lockDuration/20-sessionTick
 }
 
@@ -184,7 +190,7 @@ func (l *lease) settle(failure error, result chan<- error) {
 	switch {
 	case l.state == leaseLost:
 		r.loseVerdict(&v, nil)
-	case l.state != leaseHanded:
+	case l.state != leaseHandedOut:
 		if result != nil {
 			result <- errors.New("mq: the message has its verdict already")
 		}
@@ -225,7 +231,7 @@ func (l *lease) verdictOf(failure error) verdict {
 		failure = fmt.Errorf("QueueConfig.HandlerTimeout has passed: %w", failure)
 	}
 
-	v := verdict{kind: share.Release, Remark: share.Remark{Wait: millisUp(wait), Reason: reasonOf(failure)}, failed: l, failure: failure}
+	v := verdict{kind: share.Release, Remark: share.Remark{Wait: millisUp(wait), Reason: reasonOf(failure)}, failedLease: l, failure: failure}
 	if reject {
 		v.kind = share.Reject
 	}
@@ -234,18 +240,20 @@ func (l *lease) verdictOf(failure error) verdict {
 
 // wrapsStopError reports whether a failure wraps the error with which a stop ends contexts or calls.
 func (r *receiver) wrapsStopError(failure error) bool {
-	return slices.ContainsFunc([]error{context.Canceled, ErrClosed, r.caller.Err(), context.Cause(r.caller)}, func(stop error) bool { return errors.Is(failure, stop) })
+	return slices.ContainsFunc([]error{context.Canceled, ErrClosed, r.callerCtx.Err(), context.Cause(r.callerCtx)}, func(stop error) bool { return errors.Is(failure, stop) })
 }
 
+// givenUp reports whether the verdict ends the message's deliveries: it rejects the message, or fails the last
+// delivery.
 func (l *lease) givenUp(v *verdict) bool {
 	most := int(l.session.r.deliveriesMax.Load())
 	lastDelivery := most > 0 && l.deliveries >= most
 	return v.kind == share.Reject || (!v.Untouched && lastDelivery)
 }
 
-// reportLocked logs the message if the verdict has given it up. It runs after the broker's response, which carries the
-// delivery limit that applied.
-func (l *lease) reportLocked(v *verdict) {
+// logIfGivenUpLocked logs the message if the verdict has given it up. It runs after the broker's response, which
+// carries the delivery limit that applied.
+func (l *lease) logIfGivenUpLocked(v *verdict) {
 	q := l.session.r.q
 	if l.givenUp(v) {
 		q.c.alerts.Warn("a message is given up", "queue", q.cfg.Name, "message", l.String(), "deliveries", l.deliveries, "err", v.failure)
@@ -255,9 +263,10 @@ func (l *lease) reportLocked(v *verdict) {
 // failLocked applies a verdict other than an acceptance, and makes up for what the broker cannot do.
 func (l *lease) failLocked(v verdict, postponed bool) {
 	r := l.session.r
-	if postponed && l == r.isolation.lease { // a wait tells the broker that the handler has returned
+	if postponed && l == r.isolation.suspect { // a wait tells the broker that the handler has returned
 		v.Wait = max(v.Wait, 1)
 	}
+	// Apache Kafka cannot delay a redelivery. Earlier releases, which send no notices, cannot delay an uncounted one.
 	clientMustWait := !r.onVivarium || (v.Untouched && !l.session.sendsNotices)
 	switch {
 	case postponed && !r.onVivarium:
@@ -270,9 +279,9 @@ func (l *lease) failLocked(v verdict, postponed bool) {
 			r.declareLettersAgain()
 		}
 	case v.Wait > 0 && clientMustWait:
-		l.setLocked(leaseBackoff)
+		l.setStateLocked(leaseBackoff)
 		l.retryAt = time.Now().Add(time.Duration(min(v.Wait, math.MaxInt64/int64(time.Millisecond))) * time.Millisecond)
-		l.unattended, l.uncounted = false, v.Untouched
+		l.bodyReturned, l.releaseUncounted = false, v.Untouched
 		v.finish(nil)
 		l.ctx.end(nil)
 	default:
@@ -280,7 +289,7 @@ func (l *lease) failLocked(v verdict, postponed bool) {
 	}
 }
 
-// releaseLocked gives the message back for redelivery at once.
+// releaseLocked gives the message back for redelivery at once. If uncounted is set, that uses up no delivery.
 func (l *lease) releaseLocked(uncounted bool) {
 	l.queueVerdictLocked(verdict{kind: share.Release, Remark: share.Remark{Untouched: uncounted}})
 }
@@ -290,9 +299,9 @@ func (l *lease) String() string {
 }
 
 func (l *lease) queueVerdictLocked(v verdict) {
-	v.leaseKey, v.last = l.leaseKey, l.offset
-	if n := len(l.session.verdicts); n > 0 && l.session.verdicts[n-1].joins(&v) {
-		l.session.verdicts[n-1].last = v.last
+	v.leaseKey, v.lastOffset = l.leaseKey, l.offset
+	if n := len(l.session.verdicts); n > 0 && l.session.verdicts[n-1].canMerge(&v) {
+		l.session.verdicts[n-1].lastOffset = v.lastOffset
 	} else {
 		l.session.verdicts = append(l.session.verdicts, v)
 	}
@@ -302,46 +311,48 @@ func (l *lease) queueVerdictLocked(v verdict) {
 	}
 }
 
+// loseLocked records that the lock is gone, and ends the handler's context with ErrLockLost.
 func (l *lease) loseLocked() {
 	r := l.session.r
-	if l.state == leaseHanded && l.unattended {
-		r.unsettled = append(r.unsettled, &OpError{Op: "settle", Subject: l.String(), Detail: errUnsettled.Error(), Err: ErrLockLost})
-		r.changed.Signal()
+	if l.state == leaseHandedOut && l.bodyReturned {
+		r.unsettledErrs = append(r.unsettledErrs, &OpError{Op: "settle", Subject: l.String(), Detail: errUnsettled.Error(), Err: ErrLockLost})
+		r.wakeHandlers.Signal()
 	}
 	l.endLocked(leaseLost)
 	l.ctx.end(ErrLockLost)
 }
 
 func (l *lease) endLocked(state leaseState) {
-	l.setLocked(state)
+	l.setStateLocked(state)
 	delete(l.session.leases, l.leaseKey)
 	if len(l.session.leases) == 0 {
 		l.session.endLingerLocked()
 	}
 }
 
-// setLocked changes the lease's state, and the counts of leases by state.
-func (l *lease) setLocked(state leaseState) {
-	if l.state == leaseHanded && l.session.r.atUnsettledLimitLocked() {
-		l.session.r.changed.Signal()
+// setStateLocked changes the lease's state, and the counts of leases by state.
+func (l *lease) setStateLocked(state leaseState) {
+	if l.state == leaseHandedOut && l.session.r.atUnsettledLimitLocked() {
+		l.session.r.wakeHandlers.Signal()
 	}
-	l.countLocked(-1)
+	l.addToCountsLocked(-1)
 	l.state = state
-	l.countLocked(1)
+	l.addToCountsLocked(1)
 }
 
-func (l *lease) countLocked(n int) {
+// addToCountsLocked adds n to the counters of the lease's current state.
+func (l *lease) addToCountsLocked(n int) {
 	s := l.session
 	switch l.state {
 	case leaseFetched:
-		s.fetched += n
-		s.member.fetched += n
+		s.awaitingHandler += n
+		s.member.awaitingHandler += n
 		if l.size > 0 {
-			s.r.q.c.forwardable.Add(int64(n) * int64(l.size))
+			s.r.q.c.unforwardedBytes.Add(int64(n) * int64(l.size))
 		}
-	case leaseHanded:
+	case leaseHandedOut:
 		s.r.handedOut += n
-		s.r.q.c.handed.Add(int64(n))
+		s.r.q.c.handedOut.Add(int64(n))
 	case leaseBackoff:
 		s.backingOff += n
 	}
@@ -350,23 +361,23 @@ func (l *lease) countLocked(n int) {
 // tickLocked expires, releases or renews the lock when that is due.
 func (l *lease) tickLocked(now time.Time) {
 	switch {
-	case l.overdue(now):
-		forgotten, left := l.state == leaseHanded && l.unattended, l.session.lockDuration-now.Sub(l.lockedAt)
+	case l.aboutToExpire(now):
+		neverSettled, lockTimeLeft := l.state == leaseHandedOut && l.bodyReturned, l.session.lockDuration-now.Sub(l.lockedAt)
 		l.loseLocked()
-		if forgotten && l.session.sendsNotices && left > 0 { // the broker would take an expired lock for a crash, and not count the delivery
-			remark := share.Remark{Wait: millisUp(left), Reason: errUnsettled.Error()}
-			l.session.verdicts = append(l.session.verdicts, verdict{leaseKey: l.leaseKey, last: l.offset, kind: share.Release, Remark: remark, failed: l, failure: errUnsettled})
+		if neverSettled && l.session.sendsNotices && lockTimeLeft > 0 { // the broker would take an expired lock for a crash, and not count the delivery
+			remark := share.Remark{Wait: millisUp(lockTimeLeft), Reason: errUnsettled.Error()}
+			l.session.verdicts = append(l.session.verdicts, verdict{leaseKey: l.leaseKey, lastOffset: l.offset, kind: share.Release, Remark: remark, failedLease: l, failure: errUnsettled})
 		}
 	case l.state == leaseBackoff && !now.Before(l.retryAt):
-		l.releaseLocked(l.uncounted)
+		l.releaseLocked(l.releaseUncounted)
 	case l.state == leaseFetched && l.session.r.onVivarium && now.Sub(l.lockedAt) >= min(l.session.lockDuration/3, fetchedWaitMax):
 		// Stuck handlers must not keep the message from other receivers forever.
-		l.session.r.stalled = true
+		l.session.r.handlersStalled = true
 		l.releaseLocked(true)
-	case l.renewing || l.unattended || now.Sub(l.lockedAt) < l.session.lockDuration/3:
+	case l.renewing || l.bodyReturned || now.Sub(l.lockedAt) < l.session.lockDuration/3:
 	default:
 		l.renewing = true
-		l.session.verdicts = append(l.session.verdicts, verdict{leaseKey: l.leaseKey, last: l.offset, kind: share.Renew, renews: l})
+		l.session.verdicts = append(l.session.verdicts, verdict{leaseKey: l.leaseKey, lastOffset: l.offset, kind: share.Renew, renewedLease: l})
 	}
 }
 

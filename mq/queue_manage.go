@@ -140,9 +140,9 @@ func (c *Client) countQueues(ctx context.Context, asked ...queueadmin.Queue) (in
 }
 
 // manage calls attempt with the current brokers until it succeeds or fails permanently. what names the feature in
-// errors. Read-only callers set brief, which shortens the first attempt's timeout: a broker that is cut off has
+// errors. readOnly shortens the first attempt's timeout: a broker that is cut off has
 // resigned, so its response is not needed.
-func (c *Client) manage(ctx context.Context, what string, brief bool, attempt func(context.Context, *queueadmin.Cluster) error) error {
+func (c *Client) manage(ctx context.Context, what string, readOnly bool, attempt func(context.Context, *queueadmin.Cluster) error) error {
 	return c.retry(ctx, func() error {
 		conn, err := c.cluster.AnyConn(ctx)
 		if err != nil {
@@ -152,9 +152,9 @@ func (c *Client) manage(ctx context.Context, what string, brief bool, attempt fu
 			return unsupported(what)
 		}
 		timeout := c.cfg.RequestTimeout
-		if brief && len(c.cluster.View().Brokers) > 1 {
+		if readOnly && len(c.cluster.View().Brokers) > 1 {
 			timeout = min(timeout, 2*nonLeaderWait)
-			brief = false
+			readOnly = false
 		}
 		ctx, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()
@@ -214,7 +214,8 @@ func (q *Queue) atCoordinator(ctx context.Context, what, group string, op queuea
 	return r, err
 }
 
-// tryAtCoordinator makes one attempt at an operation that saves requests. After an error the caller does without it.
+// tryAtCoordinator makes one attempt at an operation that replaces several requests. After an error the caller falls
+// back to those requests.
 func (q *Queue) tryAtCoordinator(ctx context.Context, op queueadmin.Op, queue queueadmin.Queue) error {
 	conn, err := q.c.cluster.AnyConn(ctx)
 	switch {
@@ -337,7 +338,7 @@ func (q *Queue) delete(ctx context.Context) (kept []string, _ error) {
 	// The group is deleted last, because a repeated call needs it to find the topics.
 	for _, topic := range users.Unused {
 		if base, ok := strings.CutSuffix(topic, relay.RepliesSuffix); ok && slices.Contains(users.Used, base) && !slices.Contains(queue.Topics, topic) {
-			continue
+			continue // a topic that is kept still needs its reply topic
 		}
 		if err := q.c.DeleteTopics(ctx, topic); err != nil && !errors.Is(err, ErrUnknownTopicOrPartition) {
 			return nil, err

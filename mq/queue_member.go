@@ -22,7 +22,8 @@ import (
 )
 
 // A receiver must stay in its share group to be assigned partitions, and a client may have thousands of idle receivers.
-// A member's heartbeats come either from its own goroutine or from the client's renewals, never from both.
+// A member's heartbeats come either from its own goroutine or from the client's renewals, never from both. A renewal is
+// a short heartbeat that says "nothing has changed"; one request carries those of many members.
 //
 //  1. run joins the group, and routes each assigned partition to the session with its leader.
 //  2. Once the member has applied a whole response, run passes the member to renewals and returns.
@@ -31,31 +32,33 @@ import (
 // shareMember is a member of a share group that subscribes to the topic of one priority.
 type shareMember struct {
 	r           *receiver
-	level       int
+	priority    int
 	topic, id   string
 	class       transport.Class
 	coordinator groupClient
-	epoch       int32  // belongs to run
-	stamp       uint64 // belongs to run: the last heartbeat's share.Agreement.Stamp, or 0 if that agreement is not fully applied
+	epoch       int32 // belongs to run
+	// agreementStamp identifies the last heartbeat response, which a renewal asks the coordinator to confirm. It is 0
+	// unless the member has applied that response fully. It belongs to run.
+	agreementStamp uint64
 
-	assigned []share.Part
-	sessions map[int32]*shareSession
-	ready    []*lease // fetched, oldest first
-	fetched  int      // leases in leaseFetched; ready also has some that have ended
-	started  time.Time
-	refused  bool  // see failLocked
-	routeErr error // why an assigned partition has no session
+	assigned        []share.Part
+	sessions        map[int32]*shareSession
+	ready           []*lease // fetched, oldest first
+	awaitingHandler int      // leases in leaseFetched; ready also has some that have ended
+	started         time.Time
+	topicRefused    bool  // the brokers refuse this priority, which the receiver has not asked for, so it is not fetched
+	routeErr        error // why an assigned partition has no session
 }
 
-// expectMax is how long lower priorities wait for a broker's response about a higher priority.
-const expectMax = time.Second
+// backlogWaitMax is how long lower priorities wait for a broker's response about a higher priority.
+const backlogWaitMax = time.Second
 
 func newShareMember(r *receiver, level int) *shareMember {
 	var id [16]byte
 	_, _ = rand.Read(id[:])
 	c := r.q.c
 	return &shareMember{
-		r: r, level: level, topic: share.LevelTopic(r.q.cfg.Topic, level), id: base64.RawURLEncoding.EncodeToString(id[:]), class: c.pool.NewClass(),
+		r: r, priority: level, topic: share.LevelTopic(r.q.cfg.Topic, level), id: base64.RawURLEncoding.EncodeToString(id[:]), class: c.pool.NewClass(),
 		coordinator: groupClient{c: c, group: r.q.cfg.Name, class: transport.ProduceClass}, sessions: map[int32]*shareSession{}, started: time.Now(),
 	}
 }
@@ -66,13 +69,13 @@ func (m *shareMember) run() {
 	r := m.r
 	var streak retry.Lasting
 	for failures := 0; ; {
-		m.stamp = 0
+		m.agreementStamp = 0
 		interval, err := m.heartbeat(r.netCtx)
 		switch {
 		case err == nil:
 			failures = 0
 		case errors.Is(err, ErrUnknownMemberID), errors.Is(err, ErrFencedMemberEpoch), errors.Is(err, ErrGroupIDNotFound) && m.epoch > 0:
-			m.epoch = 0
+			m.epoch = 0 // the next heartbeat joins again
 		case errors.Is(err, ErrGroupIDNotFound):
 			r.fail(fmt.Errorf("QueueConfig.Name: %w", err))
 			return
@@ -84,10 +87,10 @@ func (m *shareMember) run() {
 		}
 
 		if why := cmp.Or(err, m.assignmentError()); why != nil {
-			r.reportLasting(&streak, why)
+			r.logIfPersistent(&streak, why)
 		} else {
 			streak = retry.Lasting{}
-			if m.stamp != 0 && r.q.c.renewals.add(m, interval) {
+			if m.agreementStamp != 0 && r.q.c.renewals.add(m, interval) {
 				return
 			}
 		}
@@ -114,16 +117,16 @@ func (m *shareMember) leave() {
 func (m *shareMember) assignmentError() error {
 	m.r.mu.Lock()
 	defer m.r.mu.Unlock()
-	if len(m.assigned) == 0 && m.level < len(m.r.q.topics) {
+	if len(m.assigned) == 0 && m.priority < len(m.r.q.topics) {
 		return fmt.Errorf("the group assigns no partition of %s", m.topic)
 	}
 	return m.routeErr
 }
 
-// reportLasting logs a failure that is retried, if it has gone on for long.
-func (r *receiver) reportLasting(streak *retry.Lasting, err error) {
+// logIfPersistent logs a failure that is retried, if it has gone on for long.
+func (r *receiver) logIfPersistent(streak *retry.Lasting, err error) {
 	if !r.stopped() {
-		r.q.c.reportLasting(streak, "a receiver is held up, and keeps trying", "queue "+r.q.cfg.Name, err)
+		r.q.c.logIfPersistent(streak, "a receiver is held up, and keeps trying", "queue "+r.q.cfg.Name, err)
 	}
 }
 
@@ -139,9 +142,9 @@ func (m *shareMember) heartbeat(ctx context.Context) (interval time.Duration, er
 		m.epoch = resp.MemberEpoch
 		interval = max(time.Duration(resp.HeartbeatIntervalMillis)*time.Millisecond, sessionTick)
 		a, hasAgreement := agreementOf(resp)
-		m.stamp = a.Stamp
-		if m.level == 0 && m.epoch > 0 && !m.r.applyAgreement(a, hasAgreement) {
-			m.stamp = 0
+		m.agreementStamp = a.Stamp
+		if m.priority == 0 && m.epoch > 0 && !m.r.applyAgreement(a, hasAgreement) {
+			m.agreementStamp = 0
 		}
 		m.r.mu.Lock()
 		defer m.r.mu.Unlock()
@@ -178,7 +181,7 @@ func (m *shareMember) routeLocked() {
 	}
 	view := m.r.q.c.cluster.View()
 	wanted := map[int32][]share.Part{}
-	if m.refused {
+	if m.topicRefused {
 		m.assigned = nil
 	}
 
@@ -193,7 +196,7 @@ func (m *shareMember) routeLocked() {
 		wanted[leader] = append(wanted[leader], p)
 		if m.sessions[leader] == nil {
 			m.sessions[leader] = newShareSession(m, leader)
-			m.r.sessions++
+			m.r.sessionCount++
 			m.r.wg.Go(m.sessions[leader].run)
 		}
 	}
@@ -204,21 +207,22 @@ func (m *shareMember) routeLocked() {
 	}
 }
 
-// expectsLocked reports whether messages are likely to arrive: a broker has yet to respond, or its last fetch was full.
-func (m *shareMember) expectsLocked() bool {
+// expectsMessagesLocked reports whether messages are likely to arrive: a broker has yet to respond, or its last fetch
+// was full.
+func (m *shareMember) expectsMessagesLocked() bool {
 	for _, s := range m.sessions {
-		if time.Since(s.expectingSince) < expectMax {
+		if time.Since(s.backlogExpectedAt) < backlogWaitMax {
 			return true
 		}
 	}
-	return len(m.sessions) == 0 && time.Since(m.started) < expectMax
+	return len(m.sessions) == 0 && time.Since(m.started) < backlogWaitMax
 }
 
 // renewals sends the heartbeats of a client's steady members, as one request for each coordinator (share.RenewalTag).
 // Such a member has no goroutine. It runs again when its renewal is not granted, or its receiver stops.
 type renewals struct {
 	mu      sync.Mutex
-	rounds  map[renewalKey]map[*shareMember]struct{} // each has a goroutine
+	batches map[renewalKey]map[*shareMember]struct{} // the members that are renewed together; each batch has a goroutine
 	members map[*shareMember]renewalKey
 }
 
@@ -235,17 +239,17 @@ func (n *renewals) add(m *shareMember, interval time.Duration) bool {
 	if m.r.ctx.Err() != nil {
 		return false
 	}
-	if n.rounds == nil {
-		n.rounds = map[renewalKey]map[*shareMember]struct{}{}
+	if n.batches == nil {
+		n.batches = map[renewalKey]map[*shareMember]struct{}{}
 		n.members = map[*shareMember]renewalKey{}
 	}
-	if n.rounds[key] == nil {
+	if n.batches[key] == nil {
 		if !c.pool.Go(func() { n.run(c, key) }) {
 			return false
 		}
-		n.rounds[key] = map[*shareMember]struct{}{}
+		n.batches[key] = map[*shareMember]struct{}{}
 	}
-	n.rounds[key][m] = struct{}{}
+	n.batches[key][m] = struct{}{}
 	n.members[m] = key
 	m.r.wg.Add(1)
 	return true
@@ -260,7 +264,7 @@ func (n *renewals) resume(m *shareMember) {
 		return
 	}
 	delete(n.members, m)
-	delete(n.rounds[key], m)
+	delete(n.batches[key], m)
 	go func() {
 		defer m.r.wg.Done()
 		select {
@@ -272,18 +276,18 @@ func (n *renewals) resume(m *shareMember) {
 	}()
 }
 
-// run renews the members of one round until none is left. When the client closes, their receivers resume them.
+// run renews the members of one batch until none is left. When the client closes, their receivers resume them.
 func (n *renewals) run(c *Client, key renewalKey) {
 	for retry.Sleep(c.ctx, beat.Within(key.interval)) == nil {
 		var members []*shareMember
 		var list []share.Renewal
 		n.mu.Lock()
-		for m := range n.rounds[key] {
+		for m := range n.batches[key] {
 			members = append(members, m)
-			list = append(list, share.Renewal{Group: m.r.q.cfg.Name, Member: m.id, Topic: m.r.q.cfg.Topic, Stamp: m.stamp})
+			list = append(list, share.Renewal{Group: m.r.q.cfg.Name, Member: m.id, Topic: m.r.q.cfg.Topic, Stamp: m.agreementStamp})
 		}
 		if len(members) == 0 {
-			delete(n.rounds, key)
+			delete(n.batches, key)
 		}
 		n.mu.Unlock()
 		if len(members) == 0 {

@@ -54,12 +54,12 @@ type Message struct {
 	// Kafka and brokers of earlier releases do not tell.
 	Suspect bool
 
-	quiet    bool // share.HeaderQuiet
-	replyTo  string
-	appended []byte // share.HeaderAppended
-	lease    *lease
-	relayed  *relayed
-	hook     *hookCall // of OnHandle
+	expiresQuietly bool // the sender has asked that an expiry is not logged (share.HeaderQuiet)
+	replyTo        string
+	appendedHeader []byte // when the broker appended the record (share.HeaderAppended)
+	lease          *lease
+	relayed        *relayed
+	hook           *hookCall // of OnHandle
 }
 
 // headerReplyTo holds a request's reply address: a partition of the reply topic, a colon, and the headerReplyID.
@@ -236,7 +236,7 @@ func (m *Message) read(r *batch.Record) (queue []byte) {
 		case share.HeaderQueue:
 			queue = v
 		case share.HeaderQueueTopic:
-			if string(v) != m.Topic { // the record is a copy
+			if string(v) != m.Topic { // the record was copied from another topic, whose queue it named
 				queue = nil
 			}
 		case share.LetterGroup: // earlier headers were for the queue that gave the message up
@@ -255,11 +255,11 @@ func (m *Message) readHeader(key string, value []byte) {
 	case key == share.HeaderID:
 		m.ID = string(value)
 	case key == share.HeaderAppended:
-		m.appended = value
+		m.appendedHeader = value
 	case key == headerReplyTo:
 		m.replyTo = string(value)
 	case key == share.HeaderQuiet:
-		m.quiet = true
+		m.expiresQuietly = true
 	case key == share.HeaderTTL:
 		ms, _ := strconv.ParseInt(string(value), 10, 44) // 44 bits of milliseconds fit into a Duration
 		m.TTL = time.Duration(max(ms, 0)) * time.Millisecond
@@ -280,8 +280,8 @@ func (q *Queue) Send(ctx context.Context, messages ...*Message) (err error) {
 	if q.producer.isClosed() {
 		return ErrClosed
 	}
-	q.sending.Add(1)
-	defer q.sending.Add(-1)
+	q.activeSends.Add(1)
+	defer q.activeSends.Add(-1)
 	records, err := q.recordsOf(ctx, messages)
 	if err != nil {
 		return q.failed("send to", err)
@@ -300,19 +300,19 @@ func (q *Queue) SendIn(tx *Transaction, messages ...*Message) error {
 		return q.failed("send to", errors.New("the transaction is nil"))
 	}
 	var calls hookCalls
-	if tx.t.p.hasHook() {
+	if tx.transactor.p.hasHook() {
 		messages, calls = q.beginSends(tx.hookContext(), messages)
 	}
 
 	err := ErrClosed
 	var records []*Record
 	if !q.producer.isClosed() {
-		q.sending.Add(1)
-		context.AfterFunc(tx.ctx, func() { q.sending.Add(-1) }) // the records may be written as late as the commit
+		q.activeSends.Add(1)
+		context.AfterFunc(tx.ctx, func() { q.activeSends.Add(-1) }) // the records may be written as late as the commit
 		records, err = q.recordsOf(tx.ctx, messages)
 	}
 	if err == nil && slices.ContainsFunc(messages, (*Message).delayed) {
-		err = q.stagedDelays.do(func() error { return q.checkStagedDelays(tx.ctx) })
+		err = q.txnDelaySupport.do(func() error { return q.checkTxnDelaySupport(tx.ctx) })
 	}
 
 	if err = q.failed("send to", err); err == nil {
@@ -325,13 +325,13 @@ func (q *Queue) SendIn(tx *Transaction, messages ...*Message) error {
 	return err
 }
 
-// stagedDelaysWait is how long checkStagedDelays waits for a broker.
-const stagedDelaysWait = time.Second
+// txnDelayCheckTimeout is how long checkTxnDelaySupport waits for a broker.
+const txnDelayCheckTimeout = time.Second
 
-// checkStagedDelays returns an error if a broker is of a release that refuses delayed messages in transactions. It
+// checkTxnDelaySupport returns an error if a broker is of a release that refuses delayed messages in transactions. It
 // passes over a broker that does not respond: the leader checks too, only with a less specific error.
-func (q *Queue) checkStagedDelays(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, stagedDelaysWait)
+func (q *Queue) checkTxnDelaySupport(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, txnDelayCheckTimeout)
 	defer cancel()
 	var g errgroup.Group
 	for id := range q.c.cluster.View().Brokers {
@@ -387,7 +387,7 @@ func (q *Queue) recordOf(m *Message) (*Record, error) {
 
 // addressDelayed turns the record of a delayed message into one for delay.Topic.
 func (q *Queue) addressDelayed(ctx context.Context, m *Message, r *Record) error {
-	err := q.delays.do(func() error {
+	err := q.delaySupport.do(func() error {
 		configs, err := q.groupSettings(ctx)
 		if err == nil && !configs.vivarium() {
 			return unsupported("Message.Delay and Message.DeliverAt")

@@ -10,66 +10,69 @@ import (
 // only its own partitions. The receiver has one session for each broker and priority, and numbers all their fetches.
 //
 //  1. The loop finds no message, and waits for WaitMax.
-//  2. beginPollLocked notes the number of the next fetch, and wakes the sessions.
+//  2. beginEmptyCheckLocked notes the number of the next fetch, and wakes the sessions.
 //  3. When each session has had an empty response to that fetch or a later one, the loop gets ErrNoMessage.
 
 // ErrNoMessage is what Queue.Messages yields when QueueConfig.WaitMax has passed and the brokers have no message to
 // hand out. Messages may still be locked, delayed or waiting for a retry. The loop may continue.
 var ErrNoMessage = errors.New("mq: the queue has no message ready")
 
-// poll is how a loop with QueueConfig.WaitMax learns that the queue is empty. Every session must get an empty response
-// to a fetch that it sent after the wait. An earlier fetch could miss a message that was sent during the wait.
-type poll struct {
+// emptyCheck is how a loop with QueueConfig.WaitMax learns that the queue is empty. Every session must get an empty
+// response to a fetch that it sent after the wait. An earlier fetch could miss a message that was sent during the wait.
+type emptyCheck struct {
 	timer      *time.Timer // runs during the wait
 	firstFetch int         // the number of the first fetch that counts; 0 until the wait is over
 }
 
-// emptyLocked starts or continues the poll of a loop that finds no message, and reports whether the poll has ended.
+// emptyLocked starts or continues the check for a loop that finds no message, and reports whether the queue is empty.
 func (r *receiver) emptyLocked() bool {
 	switch wait := r.q.cfg.WaitMax; {
 	case wait == 0:
-	case r.poll.firstFetch > 0 && r.isolation.active: // a suspect comes only when the loop has settled what it has
+	case r.emptyCheck.firstFetch > 0 && r.isolation.active: // a suspect comes only when the loop has settled what it has
 		return r.handedOut > 0
-	case r.poll.firstFetch > 0:
+	case r.emptyCheck.firstFetch > 0:
 		return !slices.ContainsFunc(r.members, func(m *shareMember) bool { return !m.emptyLocked() })
 	case wait < 0:
-		r.beginPollLocked()
-	case r.poll.timer == nil:
+		r.beginEmptyCheckLocked()
+	case r.emptyCheck.timer == nil:
 		var timer *time.Timer
 		timer = time.AfterFunc(wait, func() {
 			r.mu.Lock()
 			defer r.mu.Unlock()
-			if r.poll.timer == timer {
-				r.beginPollLocked()
+			if r.emptyCheck.timer == timer {
+				r.beginEmptyCheckLocked()
 			}
 		})
-		r.poll.timer = timer
+		r.emptyCheck.timer = timer
 	}
 	return false
 }
 
-func (r *receiver) beginPollLocked() {
-	r.poll.firstFetch = r.fetches + 1
+func (r *receiver) beginEmptyCheckLocked() {
+	r.emptyCheck.firstFetch = r.fetchCount + 1
 	r.routeLocked() // wakes the sessions
 }
 
-func (r *receiver) endPollLocked() {
-	if r.poll.timer != nil {
-		r.poll.timer.Stop()
+func (r *receiver) endEmptyCheckLocked() {
+	if r.emptyCheck.timer != nil {
+		r.emptyCheck.timer.Stop()
 	}
-	r.poll = poll{}
+	r.emptyCheck = emptyCheck{}
 }
 
-// emptyLocked reports whether the leaders of all partitions of the member have responded to the poll without a message.
+// emptyLocked reports whether the leaders of all partitions of the member have responded to the check without a
+// message.
 func (m *shareMember) emptyLocked() bool {
 	for _, s := range m.sessions {
-		if len(s.assigned) > 0 && s.owesPollLocked() {
+		if len(s.assigned) > 0 && s.emptyCheckPendingLocked() {
 			return false
 		}
 	}
 	fullyRouted := len(m.assigned) > 0 && m.routeErr == nil
-	return m.refused || (len(m.ready) == 0 && fullyRouted)
+	return m.topicRefused || (len(m.ready) == 0 && fullyRouted)
 }
 
-// owesPollLocked reports whether a poll waits for this session.
-func (s *shareSession) owesPollLocked() bool { return s.lastEmptyFetch < s.r.poll.firstFetch }
+// emptyCheckPendingLocked reports whether a check for an empty queue waits for this session.
+func (s *shareSession) emptyCheckPendingLocked() bool {
+	return s.lastEmptyFetch < s.r.emptyCheck.firstFetch
+}

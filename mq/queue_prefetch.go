@@ -34,12 +34,13 @@ func (r *receiver) reportBusyLocked() {
 
 func (r *receiver) updatePaceLocked() { r.pace.Update(time.Since(r.started).Microseconds()) }
 
-// prefetchLocked returns how many messages of each session may wait for a handler. 0 means that the handlers are slow.
-func (r *receiver) prefetchLocked() int {
+// prefetchLimitLocked returns how many messages of each session may wait for a handler. 0 means that the handlers are
+// slow.
+func (r *receiver) prefetchLimitLocked() int {
 	if r.q.cfg.Credit > 0 {
 		return 0
 	}
-	ahead := r.pace.Ahead() / max(r.sessions, 1)
+	ahead := r.pace.Ahead() / max(r.sessionCount, 1)
 	if !r.onVivarium { // Apache Kafka counts a delivery for each message that is given back
 		return min(ahead, r.q.cfg.Concurrency)
 	}
@@ -57,14 +58,14 @@ func (q *Queue) Grant(total int64) error {
 		return errors.New("mq: Grant needs QueueConfig.Credit")
 	}
 	total = max(total, 0)
-	lowered := q.granted.Swap(total) > total
+	lowered := q.grantedTotal.Swap(total) > total
 
 	q.mu.Lock()
 	receivers := q.mu.receivers
 	q.mu.Unlock()
 	for _, r := range receivers {
 		r.mu.Lock()
-		r.changed.Broadcast()
+		r.wakeHandlers.Broadcast()
 		if lowered {
 			r.routeLocked() // wakes the sessions, which end their fetches
 		} else if q.cfg.StrictPriorities && len(r.members) > 1 {
@@ -80,8 +81,8 @@ func (q *Queue) Grant(total int64) error {
 func (r *receiver) expectMessagesLocked() {
 	for _, m := range r.members {
 		for _, s := range m.sessions {
-			if s.fetch == nil && m.fetched == 0 && len(s.assigned) > 0 {
-				s.expectingSince = time.Now()
+			if s.pendingFetch == nil && m.awaitingHandler == 0 && len(s.assigned) > 0 {
+				s.backlogExpectedAt = time.Now()
 			}
 		}
 	}
@@ -89,7 +90,7 @@ func (r *receiver) expectMessagesLocked() {
 
 // creditLocked returns how many more messages a receiver with QueueConfig.Credit may hand out now.
 func (r *receiver) creditLocked() int {
-	return int(max(min(int64(r.q.cfg.Credit-r.handedOut), r.q.granted.Load()-r.handedOutTotal), 0))
+	return int(max(min(int64(r.q.cfg.Credit-r.handedOut), r.q.grantedTotal.Load()-r.handedOutTotal), 0))
 }
 
 // atUnsettledLimitLocked reports whether the loop of Messages must wait until one of the messages that it was given is
@@ -98,50 +99,51 @@ func (r *receiver) atUnsettledLimitLocked() bool {
 	if r.q.cfg.Credit > 0 {
 		return r.creditLocked() == 0
 	}
-	return r.q.cfg.InFlightMax == 0 && r.handedOut >= 2*r.q.cfg.Concurrency*max(r.sessions, 1)
+	return r.q.cfg.InFlightMax == 0 && r.handedOut >= 2*r.q.cfg.Concurrency*max(r.sessionCount, 1)
 }
 
 // demandLocked returns how many more messages a receiver with slow handlers takes. It is negative for a surplus.
 func (m *shareMember) demandLocked() int {
 	if m.r.q.cfg.Credit > 0 {
-		return m.r.creditLocked() - m.fetched
+		return m.r.creditLocked() - m.awaitingHandler
 	}
-	return max(m.r.idleHandlers, m.r.q.cfg.InFlightMax-m.r.handedOut) - m.fetched
+	return max(m.r.idleHandlers, m.r.q.cfg.InFlightMax-m.r.handedOut) - m.awaitingHandler
 }
 
 // inFlightLocked returns how many of the session's messages count for QueueConfig.InFlightMax.
 func (s *shareSession) inFlightLocked() int { return len(s.leases) - s.backingOff }
 
-// budgetLocked returns how many messages the session could fetch now. It waits until half of its space is free, unless
-// the handlers have run out of messages.
+// budgetLocked returns how many messages the session could fetch now. To avoid small fetches it returns 0 until half of
+// the session's capacity is free, unless the handlers have run out of messages.
 func (s *shareSession) budgetLocked() int {
 	r := s.r
 	if r.isolation.active {
 		return btoi(s.mayFetchSuspectLocked())
 	}
-	suspended := s.paused || s.awaitsHandler || r.stalled
-	cannotSend := s.conn == nil || s.fetch != nil
-	nothingToFetch := len(s.assigned)+len(s.atBroker) == 0
+	suspended := s.pausedUntilTick || s.pausedForBusyHandlers || r.handlersStalled
+	cannotSend := s.conn == nil || s.pendingFetch != nil
+	nothingToFetch := len(s.assigned)+len(s.partitionsAtBroker) == 0
 	blocked := cannotSend || suspended
 	if blocked || nothingToFetch || r.stopped() {
 		return 0
 	}
 
-	if r.q.cfg.WaitMax < 0 && r.q.granted.Load() < math.MaxInt64 && !s.owesPollLocked() {
+	usesGrant := r.q.grantedTotal.Load() < math.MaxInt64
+	if r.q.cfg.WaitMax < 0 && usesGrant && !s.emptyCheckPendingLocked() {
 		return 0 // a fetch that outlasted the check for an empty queue (queue_poll.go) could take a message that nobody wants
 	}
-	ahead, limit := r.prefetchLocked(), r.q.cfg.InFlightMax
-	budget, capacity := limit-s.inFlightLocked(), limit
+	prefetchLimit, inFlightMax := r.prefetchLimitLocked(), r.q.cfg.InFlightMax
+	budget, capacity := inFlightMax-s.inFlightLocked(), inFlightMax
 	switch {
-	case limit == 0 && ahead == 0:
+	case inFlightMax == 0 && prefetchLimit == 0:
 		return s.member.demandLocked()
-	case limit == 0:
-		budget, capacity = max(s.member.demandLocked(), 0)+ahead-s.fetched, ahead
+	case inFlightMax == 0:
+		budget, capacity = max(s.member.demandLocked(), 0)+prefetchLimit-s.awaitingHandler, prefetchLimit
 	}
 	switch {
-	case 2*budget < capacity && s.member.fetched > 0:
+	case 2*budget < capacity && s.member.awaitingHandler > 0:
 		return 0
-	case ahead == 0:
+	case prefetchLimit == 0:
 		return min(budget, s.member.demandLocked())
 	}
 	return budget
@@ -151,21 +153,21 @@ func (s *shareSession) budgetLocked() int {
 // first.
 func (s *shareSession) fetchSizeLocked() int {
 	budget := s.budgetLocked()
-	if s.r.prefetchLocked() > 0 || s.r.isolation.active {
+	if s.r.prefetchLimitLocked() > 0 || s.r.isolation.active {
 		return budget
 	}
-	if s.fetch == nil && len(s.assigned) > 0 && s.member.demandLocked() <= 0 {
-		s.expectingSince = time.Now() // messages may arrive while the session does not ask
+	if s.pendingFetch == nil && len(s.assigned) > 0 && s.member.demandLocked() <= 0 {
+		s.backlogExpectedAt = time.Now() // messages may arrive while the session does not ask
 	}
-	if budget <= 0 || s.expectingSince.IsZero() {
+	if budget <= 0 || s.backlogExpectedAt.IsZero() {
 		return budget
 	}
 
 	// The brokers that may have messages are asked one at a time, or the nearest would win every time.
 	for _, other := range s.member.sessions {
 		switch {
-		case other == s || other.expectingSince.IsZero():
-		case other.fetch != nil && time.Since(other.fetch.sent) < sessionTick:
+		case other == s || other.backlogExpectedAt.IsZero():
+		case other.pendingFetch != nil && time.Since(other.pendingFetch.sentAt) < sessionTick:
 			return 0
 		case other.lastFetch < s.lastFetch && other.budgetLocked() > 0:
 			wake.Up(other.wake)
@@ -182,8 +184,8 @@ func (s *shareSession) fetchSizeLocked() int {
 // The wait lasts no longer than the fetch did, which is how long a verdict would have waited behind that request.
 func (s *shareSession) lingerLocked(took time.Duration) {
 	wait := s.r.pace.Gather(took.Microseconds())
-	neverGathers := s.r.q.cfg.InFlightMax > 0 || !s.r.onVivarium || s.r.isolation.active
-	if wait == 0 || neverGathers || settleWaitsFor(s.verdicts) {
+	neverLingers := s.r.q.cfg.InFlightMax > 0 || !s.r.onVivarium || s.r.isolation.active
+	if wait == 0 || neverLingers || settleWaitsFor(s.verdicts) {
 		return
 	}
 	var timer *time.Timer
@@ -209,7 +211,7 @@ func (s *shareSession) endLingerLocked() {
 // passTurnLocked wakes the sessions that may have waited for this one's response.
 func (s *shareSession) passTurnLocked() {
 	for _, other := range s.member.sessions {
-		if other != s && other.fetch == nil {
+		if other != s && other.pendingFetch == nil {
 			wake.Up(other.wake)
 		}
 	}
@@ -218,11 +220,11 @@ func (s *shareSession) passTurnLocked() {
 // awaitsResponseLocked reports whether a receiver with slow handlers is about to learn if this priority has messages.
 // It chooses among the priorities only when it has learned this for all of them, so that each priority gets its turns.
 func (m *shareMember) awaitsResponseLocked() bool {
-	if m.r.prefetchLocked() > 0 {
+	if m.r.prefetchLimitLocked() > 0 {
 		return false
 	}
 	for _, s := range m.sessions {
-		if limit := m.r.q.cfg.InFlightMax; time.Since(s.expectingSince) < expectMax && (limit == 0 || s.inFlightLocked() < limit) {
+		if limit := m.r.q.cfg.InFlightMax; time.Since(s.backlogExpectedAt) < backlogWaitMax && (limit == 0 || s.inFlightLocked() < limit) {
 			return true
 		}
 	}
@@ -232,38 +234,38 @@ func (m *shareMember) awaitsResponseLocked() bool {
 // unwantedFetchLocked reports whether the fetch in flight should be ended, so that idle receivers get the next message
 // or the check for an empty queue can begin.
 func (s *shareSession) unwantedFetchLocked() bool {
-	if s.fetch.interrupted || !s.r.onVivarium || s.r.isolation.fetcher == s {
+	if s.pendingFetch.interrupted || !s.r.onVivarium || s.r.isolation.fetcher == s {
 		return false
 	}
-	predatesPoll := s.lastFetch < s.r.poll.firstFetch
+	predatesPoll := s.lastFetch < s.r.emptyCheck.firstFetch
 	if s.r.stopped() || s.r.isolation.active || predatesPoll {
 		return true
 	}
-	return s.r.prefetchLocked() == 0 && s.member.demandLocked() <= 0
+	return s.r.prefetchLimitLocked() == 0 && s.member.demandLocked() <= 0
 }
 
 // releaseSurplusLocked runs at each tick. It releases the newest messages that no handler will take soon, once they
 // have waited for a whole tick.
 func (s *shareSession) releaseSurplusLocked() {
 	r, surplus := s.r, 0
-	switch ahead := r.prefetchLocked(); {
+	switch ahead := r.prefetchLimitLocked(); {
 	case r.stopped():
-		surplus = s.fetched
-	case !r.onVivarium:
+		surplus = s.awaitingHandler
+	case !r.onVivarium: // Apache Kafka would count each release as a delivery
 	case ahead == 0:
 		surplus = -s.member.demandLocked()
 	case r.q.cfg.InFlightMax == 0:
-		surplus = s.fetched - 2*ahead - r.idleHandlers
+		surplus = s.awaitingHandler - 2*ahead - r.idleHandlers
 	}
 
 	for _, l := range slices.Backward(s.member.ready) {
 		if l.session != s || l.state != leaseFetched {
 			continue
 		}
-		if surplus > 0 && (l.waited || r.stopped()) {
+		if surplus > 0 && (l.waitedAtLastTick || r.stopped()) {
 			l.releaseLocked(true)
 			surplus--
 		}
-		l.waited = true
+		l.waitedAtLastTick = true
 	}
 }

@@ -75,9 +75,9 @@ func TestQueueFetchesAheadByThePaceOfItsHandlers(t *testing.T) {
 			}
 			m.lease.session.r.mu.Lock()
 			defer m.lease.session.r.mu.Unlock()
-			most = max(most, m.lease.session.fetched)
+			most = max(most, m.lease.session.awaitingHandler)
 			if n > 2000 && ctx.Err() == nil {
-				require.Zero(t, m.lease.session.fetched, "a handler that has turned slow keeps nothing")
+				require.Zero(t, m.lease.session.awaitingHandler, "a handler that has turned slow keeps nothing")
 			}
 			return nil
 		})

@@ -14,6 +14,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
+// A receiver is one call of Receive or Messages. It goes through these steps:
+//
+//  1. Queue.receive stores the queue's settings, and starts a group member for each priority.
+//  2. The members' sessions fetch messages in the background. Each message comes as a lease, which tracks its lock.
+//  3. Handlers call next, which chooses a priority and hands out its oldest message.
+//  4. When the queue begins to drain, watch ends the receiver as soon as the handed-out messages are settled.
+//  5. end waits for the last verdicts to be sent, and for the members to leave the group.
+
 // Receive calls handle for messages, on QueueConfig.Concurrency goroutines, until ctx ends. The result of handle is the
 // message's verdict:
 //
@@ -46,19 +54,19 @@ func (q *Queue) Receive(ctx context.Context, handle func(ctx context.Context, m 
 
 	r, err := q.receive(ctx, q.cfg.Concurrency)
 	if r == nil {
-		return q.c.unlessShutDown(err)
+		return q.c.ignoreClosedInShutdown(err)
 	}
 	w := &workers{r: r, handle: q.c.withHandleHook(OperationQueue, q.cfg.Name, handle), done: make(chan struct{})}
-	w.left.Store(int32(q.cfg.Concurrency))
+	w.running.Store(int32(q.cfg.Concurrency))
 	for range q.cfg.Concurrency {
 		go w.run()
 	}
 
 	select {
 	case <-w.done:
-	case <-q.abandon:
-		q.c.cfg.Logger.Error("a queue closes without the handlers that ignore their contexts", "queue", q.cfg.Name, "handlers", w.left.Load())
-		r.abandoned = true
+	case <-q.abandonHandlers:
+		q.c.cfg.Logger.Error("a queue closes without the handlers that ignore their contexts", "queue", q.cfg.Name, "handlers", w.running.Load())
+		r.handlersAbandoned = true
 	}
 	return r.stop()
 }
@@ -77,7 +85,7 @@ func (q *Queue) Messages(ctx context.Context) iter.Seq2[*Message, error] {
 		r, err := q.receive(ctx, 1)
 		if r != nil {
 			defer r.stop()
-			defer context.AfterFunc(q.open, func() { // Close and Shutdown do not wait for the loop's body
+			defer context.AfterFunc(q.untilDrain, func() { // Close and Shutdown do not wait for the loop's body
 				<-r.ctx.Done()
 				_ = r.stop()
 			})()
@@ -92,7 +100,7 @@ func (q *Queue) Messages(ctx context.Context) iter.Seq2[*Message, error] {
 	}
 }
 
-// yield returns false if the loop was left.
+// yield runs the loop of Messages until the receiver stops. It returns false if the caller has left the loop.
 func (r *receiver) yield(yield func(*Message, error) bool) bool {
 	for done := false; ; {
 		l, err := r.next(done)
@@ -109,7 +117,7 @@ func (r *receiver) yield(yield func(*Message, error) bool) bool {
 			return false
 		default:
 			r.mu.Lock()
-			l.unattended = r.q.cfg.Credit == 0
+			l.bodyReturned = r.q.cfg.Credit == 0
 			r.mu.Unlock()
 		}
 	}
@@ -119,12 +127,12 @@ func (r *receiver) yield(yield func(*Message, error) bool) bool {
 // each broker that leads a partition. mu guards the mutable fields of all of these and of their leases.
 type receiver struct {
 	q             *Queue
-	onVivarium    bool            // see configsByName.vivarium
+	onVivarium    bool            // the brokers are vivarium's, not Apache Kafka's
 	hasLetters    bool            // the queue names a dead-letter topic, and the brokers support that
 	deliveriesMax atomic.Int32    // 0: not known
 	members       []*shareMember  // by priority; guarded by mu
-	agreed        share.Agreement // belongs to the member of priority 0
-	caller        context.Context
+	lastAgreement share.Agreement // the combined configuration of all receivers; belongs to the member of priority 0
+	callerCtx     context.Context
 	// ctx ends when handlers are to stop, netCtx when no more requests may be sent.
 	ctx, netCtx       context.Context
 	cancel, cancelNet context.CancelFunc
@@ -132,34 +140,34 @@ type receiver struct {
 	stopping          chan struct{} // closed when no more verdicts come
 	stop              func() error
 	// These fields are set before stopping is closed. wasStopped is false if the caller merely left the loop of
-	// Messages. abandoned is true if handlers are still running.
-	wasStopped, abandoned             bool
+	// Messages. handlersAbandoned is true if handlers are still running.
+	wasStopped, handlersAbandoned     bool
 	topicRedeclarer, letterRedeclarer redeclarer
 
-	mu        sync.Mutex
-	changed   sync.Cond
-	err       error
-	unsettled []error
-	turns     share.Turns
-	clock     brokerClock
-	// stalled is set when fetched messages were released because no handler took them. Fetching stops until a handler
-	// asks for a message.
-	stalled        bool
-	idleHandlers   int   // goroutines that wait for a message
-	handedOut      int   // leases in leaseHanded
-	handedOutTotal int64 // see Queue.Grant
-	sessions       int
-	fetches        int // numbers the sessions' turns
-	poll           poll
-	isolation      isolation
-	pace           share.Pace
-	started        time.Time // the origin of pace's clock
+	mu            sync.Mutex
+	wakeHandlers  sync.Cond
+	err           error
+	unsettledErrs []error // for the loop of Messages: locks that expired without a Settle
+	priorityTurns share.Turns
+	clock         brokerClock
+	// handlersStalled is set when fetched messages were released because no handler took them. Fetching stops until a
+	// handler asks for a message.
+	handlersStalled bool
+	idleHandlers    int   // goroutines that wait for a message
+	handedOut       int   // leases in leaseHandedOut
+	handedOutTotal  int64 // since the start; Queue.Grant limits it
+	sessionCount    int
+	fetchCount      int // of all sessions; it gives each fetch its number
+	emptyCheck      emptyCheck
+	isolation       isolation
+	pace            share.Pace // measures the handlers' speed, to size the prefetch
+	started         time.Time  // the origin of pace's clock
 }
 
 // receive starts a receiver for the given number of handler goroutines. It returns nil, nil if ctx has ended.
 func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
 	q.mu.Lock()
-	if q.open.Err() != nil {
+	if q.untilDrain.Err() != nil {
 		q.mu.Unlock()
 		return nil, ErrClosed
 	}
@@ -167,9 +175,9 @@ func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
 	q.wg.Add(1)
 	q.mu.Unlock()
 	running := q.c.loops.begin(ctx, "receiving from queue "+q.cfg.Name)
-	r := &receiver{q: q, caller: ctx, stopping: make(chan struct{}), pace: share.Pace{Handlers: handlers}, started: time.Now()}
-	r.changed.L = &r.mu
-	r.ctx, r.cancel = context.WithCancel(running.work)
+	r := &receiver{q: q, callerCtx: ctx, stopping: make(chan struct{}), pace: share.Pace{Handlers: handlers}, started: time.Now()}
+	r.wakeHandlers.L = &r.mu
+	r.ctx, r.cancel = context.WithCancel(running.handlerCtx)
 	r.netCtx, r.cancelNet = context.WithCancel(q.c.ctx)
 	unhook := context.AfterFunc(q.ctx, func() { r.fail(ErrClosed) })
 	var once wake.Once // a second caller that waited in sync.Once would stop the clock of a synctest bubble
@@ -179,7 +187,7 @@ func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
 			defer q.wg.Done()
 			defer q.c.loops.end(running)
 			unhook()
-			ended = q.c.unlessShutDown(r.end())
+			ended = q.c.ignoreClosedInShutdown(r.end())
 			q.mu.Lock()
 			defer q.mu.Unlock()
 			q.mu.receivers = slices.DeleteFunc(slices.Clone(q.mu.receivers), func(other *receiver) bool { return other == r })
@@ -187,7 +195,7 @@ func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
 		return ended
 	}
 
-	unhookDrain := context.AfterFunc(q.open, func() { r.fail(ErrClosed) }) // no handler runs yet
+	unhookDrain := context.AfterFunc(q.untilDrain, func() { r.fail(ErrClosed) }) // no handler runs yet
 	configs, limits, err := q.enroll(r.ctx)
 	unhookDrain()
 	if err != nil {
@@ -195,7 +203,7 @@ func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
 		return nil, r.stop()
 	}
 
-	r.onVivarium, r.agreed.Limits, r.clock.reported = configs.vivarium(), limits, configs.hasRegistry()
+	r.onVivarium, r.lastAgreement.Limits, r.clock.reported = configs.vivarium(), limits, configs.hasRegistry()
 	supported, _ := q.cfg.supportedBy(configs)
 	r.hasLetters = supported.DeadLetters != ""
 	r.noteDeliveriesMax(configs.deliveriesMax())
@@ -226,7 +234,7 @@ func (r *receiver) watchAfterStop() {
 		defer r.wg.Done()
 		r.watch()
 	})
-	unhookWatch := context.AfterFunc(r.q.open, watch)
+	unhookWatch := context.AfterFunc(r.q.untilDrain, watch)
 	context.AfterFunc(r.ctx, func() {
 		unhookWatch()
 		watch()
@@ -239,7 +247,7 @@ func (r *receiver) watch() {
 	for {
 		r.mu.Lock()
 		r.wakeIdleLocked()
-		r.changed.Broadcast()
+		r.wakeHandlers.Broadcast()
 		if r.handedOut == 0 && !r.settlingLocked() {
 			r.failLocked(ErrClosed)
 		}
@@ -254,7 +262,7 @@ func (r *receiver) watch() {
 func (r *receiver) settlingLocked() bool {
 	for _, m := range r.members {
 		for _, s := range m.sessions {
-			inFlight := (s.fetch != nil && settleWaitsFor(s.fetch.verdicts)) || (s.ack != nil && settleWaitsFor(s.ack.verdicts))
+			inFlight := (s.pendingFetch != nil && settleWaitsFor(s.pendingFetch.verdicts)) || (s.pendingAck != nil && settleWaitsFor(s.pendingAck.verdicts))
 			if settleWaitsFor(s.verdicts) || inFlight {
 				return true
 			}
@@ -280,12 +288,12 @@ func (r *receiver) loseVerdict(v *verdict, cause error) {
 }
 
 // stopped reports whether no more messages may be fetched or handed out.
-func (r *receiver) stopped() bool { return r.ctx.Err() != nil || r.q.open.Err() != nil }
+func (r *receiver) stopped() bool { return r.ctx.Err() != nil || r.q.untilDrain.Err() != nil }
 
 // interrupted reports whether handlers were told to stop. It does not rely on r.ctx alone: a handler may see the
 // caller's context end, or the client's producers close, a moment earlier.
 func (r *receiver) interrupted() bool {
-	cancelled := r.ctx.Err() != nil || r.caller.Err() != nil || r.q.ctx.Err() != nil
+	cancelled := r.ctx.Err() != nil || r.callerCtx.Err() != nil || r.q.ctx.Err() != nil
 	return cancelled || r.q.c.isClosed()
 }
 
@@ -305,7 +313,7 @@ func (r *receiver) failLocked(err error) {
 
 // end waits while the sessions send their last verdicts and the members leave the group.
 func (r *receiver) end() error {
-	if r.q.open.Err() != nil {
+	if r.q.untilDrain.Err() != nil {
 		r.fail(ErrClosed)
 	}
 	r.wasStopped = r.interrupted()
@@ -326,7 +334,7 @@ func (r *receiver) end() error {
 	r.wg.Wait()
 	r.cancelNet()
 	if r.isolation.active {
-		r.q.c.isolating.Store(nil)
+		r.q.c.isolatingSince.Store(nil)
 	}
 
 	for _, m := range r.members {
@@ -363,21 +371,21 @@ func (r *receiver) routeLocked() {
 func (r *receiver) next(done bool) (*lease, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	defer r.endPollLocked()
+	defer r.endEmptyCheckLocked()
 	r.pace.Done += btoi(done)
 	for !r.stopped() {
-		if len(r.unsettled) > 0 {
-			err := r.unsettled[0]
-			r.unsettled = r.unsettled[1:]
+		if len(r.unsettledErrs) > 0 {
+			err := r.unsettledErrs[0]
+			r.unsettledErrs = r.unsettledErrs[1:]
 			return nil, err
 		}
-		if r.stalled {
-			r.stalled = false
+		if r.handlersStalled {
+			r.handlersStalled = false
 			r.routeLocked()
 		}
 
 		if r.atUnsettledLimitLocked() {
-			r.changed.Wait()
+			r.wakeHandlers.Wait()
 			continue
 		}
 		r.isolation.stuck = false
@@ -392,7 +400,7 @@ func (r *receiver) next(done bool) (*lease, error) {
 
 		l := m.ready[0]
 		m.ready[0], m.ready = nil, m.ready[1:]
-		if l.beginLocked() {
+		if l.handOutLocked() {
 			r.handedOutTotal++
 			return l, nil
 		}
@@ -406,13 +414,13 @@ func (r *receiver) waitLocked() {
 	r.reportBusyLocked()
 	for _, m := range r.members {
 		for _, s := range m.sessions {
-			s.awaitsHandler = false
-			if s.fetch == nil {
+			s.pausedForBusyHandlers = false
+			if s.pendingFetch == nil {
 				s.sendLocked()
 			}
 		}
 	}
-	r.changed.Wait()
+	r.wakeHandlers.Wait()
 	r.idleHandlers--
 	r.reportBusyLocked()
 }
@@ -420,30 +428,30 @@ func (r *receiver) waitLocked() {
 // nextMemberLocked returns the member whose message is next, or nil if none is ready or a higher priority is expected.
 func (r *receiver) nextMemberLocked() *shareMember {
 	if r.isolation.active {
-		if l := r.isolation.lease; l != nil && l.state == leaseFetched {
+		if l := r.isolation.suspect; l != nil && l.state == leaseFetched {
 			return l.session.member
 		}
 		return nil
 	}
-	if r.yieldsToSuspects() {
+	if r.pausedForOtherIsolation() {
 		return nil
 	}
 
-	var ready, expected uint
+	var ready, expected uint // one bit for each priority
 	for level, m := range r.members {
 		if len(m.ready) > 0 {
 			ready |= 1 << level
 		} else if len(r.members) > 1 && m.awaitsResponseLocked() {
 			return nil
-		} else if ready != 0 && m.expectsLocked() {
+		} else if ready != 0 && m.expectsMessagesLocked() {
 			expected |= 1 << level
 		}
 	}
 
 	if r.q.cfg.StrictPriorities {
-		r.turns = share.Turns{}
+		r.priorityTurns = share.Turns{} // without a count of past turns, the highest priority always wins
 	}
-	if level, ok := r.turns.Next(ready, expected); ok {
+	if level, ok := r.priorityTurns.Next(ready, expected); ok {
 		return r.members[level]
 	}
 	return nil

@@ -138,8 +138,8 @@ func (q *Queue) eachLetterPartition(ctx context.Context, sends bool, do func(*re
 
 	bytesMax := 0
 	if sends {
-		q.sending.Add(1)
-		defer q.sending.Add(-1)
+		q.activeSends.Add(1)
+		defer q.activeSends.Add(-1)
 		if err := q.createTopics(ctx); err != nil {
 			return 0, err
 		}
@@ -151,12 +151,12 @@ func (q *Queue) eachLetterPartition(ctx context.Context, sends bool, do func(*re
 		return 0, nil
 	}
 	for _, index := range slices.Sorted(maps.Keys(ends)) {
-		d := &redriver{q: q, tp: TopicPartition{q.cfg.DeadLetters, index}, end: ends[index].Offset, sends: sends, vivarium: configs.vivarium(), bytesMax: bytesMax}
-		d.done = states[d.tp]
+		d := &redriver{q: q, tp: TopicPartition{q.cfg.DeadLetters, index}, end: ends[index].Offset, resends: sends, vivarium: configs.vivarium(), bytesMax: bytesMax}
+		d.marks = states[d.tp]
 		err = oneLine(err, do(d), d.refusal)
-		n += d.sent
-		if err == nil && d.sent > 0 && d.vivarium {
-			q.deleteLetters(ctx, d.tp, d.done.Next(0))
+		n += d.handledCount
+		if err == nil && d.handledCount > 0 && d.vivarium {
+			q.deleteLetters(ctx, d.tp, d.marks.Next(0))
 		}
 	}
 	return n, err
@@ -192,7 +192,7 @@ func (d *redriver) save(caller context.Context) error {
 		cancel()
 	})()
 	q, tp := d.q, d.tp
-	offset, metadata := d.done.Encode()
+	offset, metadata := d.marks.Encode()
 	d.marksBytesMax = metadataBytesMax
 	if d.vivarium {
 		r, err := q.atCoordinator(ctx, "joining offsets", q.cfg.Name+share.RedriveSuffix, queueadmin.MarkLetters, queueadmin.Queue{
@@ -229,14 +229,14 @@ type redriver struct {
 	q        *Queue
 	tp       TopicPartition
 	end      int64
-	sends    bool
+	resends  bool
 	vivarium bool // letters carry their messages' headers
 	bytesMax int  // a larger message is sent alone
 
-	done    share.Redriven
-	sent    int   // or dropped
-	refusal error // about the first letter that its topic has refused
-	// marksBytesMax limits the encoded size of done. It is 0 until the first save.
+	marks        share.Redriven
+	handledCount int   // letters that were resent or dropped
+	refusal      error // about the first letter that its topic has refused
+	// marksBytesMax limits the encoded size of marks. It is 0 until the first save.
 	marksBytesMax int
 }
 
@@ -276,27 +276,27 @@ func (d *redriver) runChosen(ctx context.Context, chosen []int64) error {
 // resendOrDrop resends or drops chosen letters, unless their marks could not be saved.
 func (d *redriver) resendOrDrop(ctx context.Context, letters []*Record, marks *share.Redriven) error {
 	var after share.Redriven
-	after.Join(&d.done)
+	after.Join(&d.marks)
 	after.Join(marks)
-	_, before := d.done.Encode()
+	_, before := d.marks.Encode()
 	switch free, err := d.freeBytes(ctx, &after); {
 	case err != nil:
 		return err
-	case free < min(spareBytes, d.marksBytesMax-len(before)):
+	case free < min(spareBytes, d.marksBytesMax-len(before)): // the marks would grow, and leave less than spareBytes
 		return fmt.Errorf("the letters of %s that are dealt with are too scattered to add those from %s on; redrive or drop older ones first: %w",
 			d.tp, refOf(d.tp.Partition, letters[0].Offset), ErrOffsetMetadataTooLarge)
-	case d.sends:
+	case d.resends:
 		return d.resend(ctx, letters, marks)
 	}
-	d.done = after
-	d.sent += len(letters)
+	d.marks = after
+	d.handledCount += len(letters)
 	return d.save(ctx)
 }
 
 // scan passes the queue's open letters to take in batches, each with the range of offsets that was read for it. It
 // stops when take returns false or an error.
 func (d *redriver) scan(ctx context.Context, take func(letters []*Record, from, to int64) (bool, error)) error {
-	at := d.done.Next(0)
+	at := d.marks.Next(0)
 	if at >= d.end {
 		return nil
 	}
@@ -307,20 +307,21 @@ func (d *redriver) scan(ctx context.Context, take func(letters []*Record, from, 
 	defer c.Close()
 
 	for at < d.end {
-		// Each refused letter splits a range. A batch is small enough that its outcome can always be saved.
-		most := math.MaxInt
-		if d.sends {
-			free, err := d.freeBytes(ctx, &d.done)
+		// Each refused letter splits a range of marks, for which 16 bytes are reserved. The batch is small enough that
+		// its marks can be saved even if all its letters are refused.
+		lettersMax := math.MaxInt
+		if d.resends {
+			free, err := d.freeBytes(ctx, &d.marks)
 			if err != nil {
 				return err
 			}
-			most = free/16 - 2
+			lettersMax = free/16 - 2
 		}
 
-		if most <= 0 {
+		if lettersMax <= 0 {
 			return fmt.Errorf("too many letters of %s are refused to go on beyond offset %d", d.tp, at)
 		}
-		letters, err := d.read(ctx, c, most)
+		letters, err := d.read(ctx, c, lettersMax)
 		if err != nil {
 			return err
 		}
@@ -332,7 +333,7 @@ func (d *redriver) scan(ctx context.Context, take func(letters []*Record, from, 
 		if more, err := take(letters, at, next); err != nil || !more {
 			return err
 		}
-		if at = d.done.Next(next); at > next && at < d.end {
+		if at = d.marks.Next(next); at > next && at < d.end {
 			if err := c.Seek(d.tp, at); err != nil {
 				return err
 			}
@@ -353,7 +354,7 @@ func (d *redriver) read(ctx context.Context, c *Consumer, most int) (letters []*
 		if letter.Offset >= d.end {
 			break
 		}
-		if !d.done.Has(letter.Offset) && headerText(letter, share.LetterGroup) == d.q.cfg.Name {
+		if !d.marks.Has(letter.Offset) && headerText(letter, share.LetterGroup) == d.q.cfg.Name {
 			letters = append(letters, letter)
 		}
 		size += recordSizeBound(letter)
@@ -378,7 +379,7 @@ func (d *redriver) resend(ctx context.Context, letters []*Record, marks *share.R
 
 	for i, err := range d.q.producer.sendEach(ctx, records, d.bytesMax) {
 		if err == nil {
-			d.sent++
+			d.handledCount++
 			continue
 		}
 		marks.Remove(letters[i].Offset)
@@ -389,7 +390,7 @@ func (d *redriver) resend(ctx context.Context, letters []*Record, marks *share.R
 			failure = cmp.Or(failure, err)
 		}
 	}
-	d.done.Join(marks)
+	d.marks.Join(marks)
 	return oneLine(failure, d.save(ctx))
 }
 

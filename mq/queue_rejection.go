@@ -28,22 +28,22 @@ func (l *lease) sendRejection(v *verdict) {
 		reason = v.Reason
 	}
 	r.mu.Lock()
-	held := l.state == leaseHanded
+	holdsLock := l.state == leaseHandedOut
 	r.mu.Unlock()
 	record, err := l.message.replyRecord(l.session.member.topic, &Message{Key: []byte(r.q.cfg.Name), Value: []byte(reason)})
-	if !held || err != nil {
+	if !holdsLock || err != nil {
 		return
 	}
 
-	record.Headers[0].Key = headerRejected
-	failed := func(_ *Record, err error) {
+	record.Headers[0].Key = headerRejected // replaces headerReplyID, the only header
+	logFailure := func(_ *Record, err error) {
 		if err != nil && !r.stopped() {
 			r.q.c.cfg.Logger.Warn("a requester cannot be told that its request is given up", "queue", r.q.cfg.Name, "message", l.String(), "err", err)
 		}
 	}
 	ctx, cancel := context.WithTimeout(r.ctx, closeTimeout)
 	defer cancel()
-	failed(record, r.q.producer.Send(ctx, record, failed))
+	logFailure(record, r.q.producer.Send(ctx, record, logFailure))
 }
 
 // noteRejection records a queue's rejection of a request that still waits for its first reply. It reports whether the

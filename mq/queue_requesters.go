@@ -36,8 +36,8 @@ type requester struct {
 
 func newRequester() *requester { return &requester{wake: make(chan struct{}, 1)} }
 
-// expect registers w and returns its request id, which is never 0.
-func (a *requesters) expect(w *requester) uint64 {
+// register registers w and returns its request id, which is never 0.
+func (a *requesters) register(w *requester) uint64 {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.waiting == nil {
@@ -48,7 +48,7 @@ func (a *requesters) expect(w *requester) uint64 {
 	return w.id
 }
 
-func (a *requesters) forget(w *requester) {
+func (a *requesters) unregister(w *requester) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	delete(a.waiting, w.id)

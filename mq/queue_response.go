@@ -25,7 +25,7 @@ func (call *shareCall) handleResponse(body []byte, err error) {
 	s := call.s
 	fetched, _ := resp.(*kmsg.ShareFetchResponse)
 	if fetched != nil {
-		result.withheld = call.opens && fetched.ThrottleMillis > 0
+		result.throttledAtOpen = call.opensSession && fetched.ThrottleMillis > 0
 		err = s.unpackAll(&result, fetched)
 	}
 
@@ -36,7 +36,8 @@ func (call *shareCall) handleResponse(body []byte, err error) {
 		return
 	case err != nil:
 	case fetched != nil:
-		call.sent = call.sent.Add(min(result.waited, time.Since(call.sent)))
+		// Locks count from this time, and the broker locked nothing while the fetch was waiting.
+		call.sentAt = call.sentAt.Add(min(result.waited, time.Since(call.sentAt)))
 		err = s.applyFetchLocked(call, &result, fetched.AcquisitionLockTimeoutMillis)
 	default:
 		err = s.applyAckLocked(call, resp.(*kmsg.ShareAcknowledgeResponse))
@@ -70,7 +71,7 @@ func (s *shareSession) applyAckLocked(call *shareCall, acked *kmsg.ShareAcknowle
 			refused.note(share.Part{Topic: t.TopicID, Index: p.Partition}, codeErrorWithText(p.ErrorCode, p.ErrorMessage))
 		}
 	}
-	s.ack = nil
+	s.pendingAck = nil
 	if acked.UnknownTags.Len() > 0 {
 		s.applyNoticeLocked(wire.Tagged(&acked.UnknownTags, share.NoticeTag))
 	}
@@ -81,7 +82,8 @@ func (s *shareSession) applyAckLocked(call *shareCall, acked *kmsg.ShareAcknowle
 	return err
 }
 
-// applyNoticeLocked acts on the value of share.NoticeTag, which may be missing.
+// applyNoticeLocked acts on a notice, in which a vivarium broker reports the delivery limit, a missing dead-letter
+// topic, and suspects (messages that may have caused a crash). value is empty if the response has no notice.
 func (s *shareSession) applyNoticeLocked(value []byte) {
 	if len(value) == 0 {
 		return
@@ -104,12 +106,12 @@ func (s *shareSession) finishCallLocked(call *shareCall, refused partErrors, loc
 		v := &call.verdicts[i]
 		cause := refused[v.Part]
 		if cause == nil {
-			if v.failed != nil {
-				v.failed.reportLocked(v)
+			if v.failedLease != nil {
+				v.failedLease.logIfGivenUpLocked(v)
 			}
 			v.finish(nil)
-			if v.renews != nil {
-				v.renews.lockedAt, v.renews.renewing = call.sent, false
+			if v.renewedLease != nil {
+				v.renewedLease.lockedAt, v.renewedLease.renewing = call.sentAt, false
 			}
 			continue
 		}
@@ -118,8 +120,8 @@ func (s *shareSession) finishCallLocked(call *shareCall, refused partErrors, loc
 		if i == 0 || call.verdicts[i-1].Part != v.Part {
 			s.partitionFailedLocked(v.Part, cause)
 		}
-		if v.renews != nil {
-			v.renews.renewing = false
+		if v.renewedLease != nil {
+			v.renewedLease.renewing = false
 		}
 		if errors.Is(cause, ErrInvalidRecordState) { // the verdicts sent with the bad one were refused too, and their locks would stay
 			err = fmt.Errorf("%w: %s", ErrLockLost, cause.Error())
@@ -133,9 +135,11 @@ func (s *shareSession) finishCallLocked(call *shareCall, refused partErrors, loc
 	return err
 }
 
+// partitionFailedLocked pauses fetching and refreshes the metadata. If the broker no longer leads the partition, the
+// session drops that partition's locks.
 func (s *shareSession) partitionFailedLocked(part share.Part, cause error) {
-	s.paused = true
-	s.r.reportLasting(&s.partitionFailures, fmt.Errorf("%s: %w", TopicPartition{s.member.topic, part.Index}, cause))
+	s.pausedUntilTick = true
+	s.r.logIfPersistent(&s.partitionFailures, fmt.Errorf("%s: %w", TopicPartition{s.member.topic, part.Index}, cause))
 	s.r.q.c.cluster.RefreshSoon(s.member.topic)
 	switch code, _ := errors.AsType[Error](cause); code {
 	case ErrTopicAuthorizationFailed, ErrCorruptMessage:

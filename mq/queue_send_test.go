@@ -130,7 +130,7 @@ func TestCheckOfStagedDelaysPassesOverASilentBroker(t *testing.T) {
 		network.Partition("app", "mq-2")
 		ctx, cancel := context.WithTimeout(t.ctx, 3*time.Second)
 		defer cancel()
-		require.NoError(t, t.queue(QueueConfig{}).checkStagedDelays(ctx))
+		require.NoError(t, t.queue(QueueConfig{}).checkTxnDelaySupport(ctx))
 		require.NoError(t, ctx.Err())
 	})
 }
@@ -175,7 +175,7 @@ func TestSendInCreatesADeletedTopic(t *testing.T) {
 			require.NoError(t, p.Transact(t.ctx, func(tx *Transaction) error { return q.SendIn(tx, m) }))
 			require.Equal(t, []string{string(m.Value) + "/1"}, t.receive(q, 3*time.Second, nil))
 		}
-		require.Zero(t, q.sending.Load())
+		require.Zero(t, q.activeSends.Load())
 	})
 }
 

@@ -30,11 +30,12 @@ import (
 const (
 	// sessionTick is how often a session checks its locks.
 	sessionTick = 100 * time.Millisecond
-	// pollWait is how long a broker holds a fetch. Vivarium brokers end the fetch when an acknowledgement follows.
+	// longPollWait is how long a broker holds a fetch. Vivarium brokers end the fetch when an acknowledgement follows.
 	// Apache Kafka makes the acknowledgement wait, so its fetches use sessionTick while one may follow.
-	pollWait = time.Second
-	// idleWait replaces pollWait on a shared connection while the session holds no lock. See transport.Link.
-	idleWait = 2 * time.Minute
+	longPollWait = time.Second
+	// idleLongPollWait replaces longPollWait on a shared connection while the session holds no lock. See
+	// transport.Link.
+	idleLongPollWait = 2 * time.Minute
 	// shareBytesMax bounds the records of one response, and verdictsMax the acknowledgements of one request.
 	shareBytesMax = 8 << 20
 	verdictsMax   = 1000
@@ -50,42 +51,42 @@ type shareSession struct {
 	wake   chan struct{}
 
 	// receiver.mu guards all further fields. The link and its requests:
-	conn              *transport.Link              // nil unless requests may be sent
-	err               error                        // why conn became nil
-	epoch             int32                        // of the next request
-	fetch, ack        *shareCall                   // the requests in flight, or nil
-	fetchRequest      kmsg.ShareFetchRequest       // reused, since a request is encoded at once
-	ackRequest        kmsg.ShareAcknowledgeRequest // likewise
-	stopping          bool                         // the session is to be closed
-	failures          retry.Lasting                // for how long the session has been failing
-	partitionFailures retry.Lasting                // likewise for its partitions
+	conn                     *transport.Link              // nil unless requests may be sent
+	err                      error                        // why conn became nil
+	epoch                    int32                        // of the next request
+	pendingFetch, pendingAck *shareCall                   // the requests in flight, or nil
+	fetchRequest             kmsg.ShareFetchRequest       // reused, since a request is encoded at once
+	ackRequest               kmsg.ShareAcknowledgeRequest // likewise
+	stopping                 bool                         // the session is to be closed
+	failures                 retry.Lasting                // for how long the session has been failing
+	partitionFailures        retry.Lasting                // likewise for its partitions
 
 	// What the broker knows and has reported:
-	assigned     []share.Part // the partitions to fetch from
-	atBroker     []share.Part // the partitions in the broker's copy of the session
-	mode         share.Mode   // the mode that the broker was last sent
-	sendsNotices bool         // the broker sends share.NoticeTag
-	hasSuspects  bool         // the broker has messages that must run alone; see queue_isolation.go
-	lockDuration time.Duration
-	clock        brokerClock
+	assigned           []share.Part // the partitions to fetch from
+	partitionsAtBroker []share.Part // the partitions in the broker's copy of the session
+	mode               share.Mode   // how the broker was last told to treat suspects
+	sendsNotices       bool         // the broker reports the queue's state in responses; earlier releases do not
+	hasSuspects        bool         // the broker has messages that must run alone; see queue_isolation.go
+	lockDuration       time.Duration
+	clock              brokerClock
 
 	// The locked messages:
-	leases     map[leaseKey]*lease
-	fetched    int       // how many of them wait for a handler
-	backingOff int       // how many of them wait for a retry
-	verdicts   []verdict // not sent yet
-	ticker     *time.Ticker
-	ticking    bool // ticker runs; see idleLocked
+	leases          map[leaseKey]*lease
+	awaitingHandler int       // how many of them wait for a handler
+	backingOff      int       // how many of them wait for a retry
+	verdicts        []verdict // not sent yet
+	ticker          *time.Ticker
+	ticking         bool // ticker runs; see idleLocked
 
 	// When to fetch; see queue_prefetch.go:
-	lastFetch      int         // the number of the session's last fetch, from receiver.fetches
-	lastEmptyFetch int         // the number of its last fetch that found nothing
-	expectingSince time.Time   // since when the broker is expected to have messages; zero if it is not
-	lingerTimer    *time.Timer // runs while requests are held back, to collect verdicts
-	paused         bool        // a partition has failed, or the client is full: no fetch until the next tick
-	// awaitsHandler is set when the broker is drained and every handler is busy: no fetch until one is idle, or the
-	// next tick. Meanwhile new messages go to idle receivers, and the next verdict has no long poll to interrupt.
-	awaitsHandler bool
+	lastFetch         int         // the number of the session's last fetch, from receiver.fetchCount
+	lastEmptyFetch    int         // the number of its last fetch that found nothing
+	backlogExpectedAt time.Time   // since when the broker is expected to have messages; zero if it is not
+	lingerTimer       *time.Timer // runs while requests are held back, to collect verdicts
+	pausedUntilTick   bool        // a partition has failed, or the client buffers too much: no fetch until the next tick
+	// pausedForBusyHandlers is set when the broker is drained and every handler is busy: no fetch until one is idle, or
+	// the next tick. Meanwhile new messages go to idle receivers, and the next verdict has no long poll to interrupt.
+	pausedForBusyHandlers bool
 }
 
 // shareCall is a request in flight.
@@ -95,15 +96,15 @@ type shareCall struct {
 	req          kmsg.Request // until it is encoded
 	key, version int16
 	verdicts     []verdict
-	records      int
+	recordsMax   int
 	wait         time.Duration // how long the broker may hold a fetch
-	opens        bool          // the session's first fetch
+	opensSession bool          // the session's first fetch
 	interrupted  bool          // an acknowledgement was sent behind this fetch, to end its wait
-	sent         time.Time
+	sentAt       time.Time
 }
 
 func newShareSession(m *shareMember, broker int32) *shareSession {
-	return &shareSession{r: m.r, member: m, broker: broker, wake: make(chan struct{}, 1), leases: map[leaseKey]*lease{}, expectingSince: time.Now()}
+	return &shareSession{r: m.r, member: m, broker: broker, wake: make(chan struct{}, 1), leases: map[leaseKey]*lease{}, backlogExpectedAt: time.Now()}
 }
 
 // run opens the session again whenever it fails, until the receiver stops.
@@ -113,7 +114,7 @@ func (s *shareSession) run() {
 		addr, _ := c.cluster.View().Brokers[s.broker]
 		err := s.serve(addr)
 		r.mu.Lock()
-		if s.epoch > 1 {
+		if s.epoch > 1 { // the session got beyond its first request, so the backoff starts again
 			failures = 1
 		}
 
@@ -121,11 +122,11 @@ func (s *shareSession) run() {
 		retired := len(s.assigned) == 0
 		if retired {
 			delete(s.member.sessions, s.broker)
-			r.sessions--
+			r.sessionCount--
 		} else if errors.Is(err, ErrShareSessionLimitReached) {
-			r.reportLasting(&s.failures, fmt.Errorf("broker %d has reached group.share.max.share.sessions: %w", s.broker, err))
+			r.logIfPersistent(&s.failures, fmt.Errorf("broker %d has reached group.share.max.share.sessions: %w", s.broker, err))
 		} else if err != nil {
-			r.reportLasting(&s.failures, fmt.Errorf("broker %d: %w", s.broker, err))
+			r.logIfPersistent(&s.failures, fmt.Errorf("broker %d: %w", s.broker, err))
 		}
 		r.mu.Unlock()
 		if retired || err == nil {
@@ -147,7 +148,7 @@ func (s *shareSession) resetLocked(cause error) {
 	for _, l := range s.leases {
 		l.loseLocked()
 	}
-	for _, call := range []*shareCall{s.fetch, s.ack} {
+	for _, call := range []*shareCall{s.pendingFetch, s.pendingAck} {
 		if call != nil {
 			s.verdicts = append(s.verdicts, call.verdicts...)
 		}
@@ -158,9 +159,9 @@ func (s *shareSession) resetLocked(cause error) {
 	s.verdicts = nil
 
 	s.epoch = 0
-	s.fetch, s.ack = nil, nil
-	s.atBroker = nil
-	s.expectingSince = time.Time{}
+	s.pendingFetch, s.pendingAck = nil, nil
+	s.partitionsAtBroker = nil
+	s.backlogExpectedAt = time.Time{}
 	s.hasSuspects, s.mode = false, share.Plain
 	if s.r.isolation.fetcher == s {
 		s.r.isolation.fetcher = nil
@@ -233,8 +234,8 @@ func (s *shareSession) sendLocked() {
 		err := s.conn.SetVersion(call.req)
 		if err == nil {
 			call.key, call.version = call.req.Key(), call.req.GetVersion()
-			call.s, call.conn, call.sent = s, s.conn, time.Now()
-			err = s.conn.SendNow(call.req, max(call.wait, pollWait), call.handleResponse)
+			call.s, call.conn, call.sentAt = s, s.conn, time.Now()
+			err = s.conn.SendNow(call.req, max(call.wait, longPollWait), call.handleResponse)
 		}
 		if err != nil {
 			s.disconnectLocked(err)
@@ -244,9 +245,9 @@ func (s *shareSession) sendLocked() {
 
 // idleLocked reports whether the session only waits for its long poll, so that a tick would find nothing to do.
 func (s *shareSession) idleLocked() bool {
-	longPolling := s.fetch != nil && s.fetch.wait == idleWait && !s.fetch.interrupted
-	hasWork := s.ack != nil || len(s.leases)+len(s.member.ready)+s.r.handedOut != 0
-	suspended := s.paused || s.awaitsHandler || s.r.stalled
+	longPolling := s.pendingFetch != nil && s.pendingFetch.wait == idleLongPollWait && !s.pendingFetch.interrupted
+	hasWork := s.pendingAck != nil || len(s.leases)+len(s.member.ready)+s.r.handedOut != 0
+	suspended := s.pausedUntilTick || s.pausedForBusyHandlers || s.r.handlersStalled
 	needsTick := suspended || s.hasSuspects || s.r.isolation.active
 	return longPolling && !hasWork && !needsTick
 }
@@ -292,9 +293,9 @@ func (s *shareSession) tick() {
 	}
 
 	s.member.ready = slices.DeleteFunc(s.member.ready, func(l *lease) bool { return l.state != leaseFetched })
-	s.paused, s.awaitsHandler = false, false
-	if len(s.member.ready) > 0 || s.r.stalled || s.r.isolation.active { // handlers may have waited long enough for higher priorities
-		s.r.changed.Broadcast()
+	s.pausedUntilTick, s.pausedForBusyHandlers = false, false
+	if len(s.member.ready) > 0 || s.r.handlersStalled || s.r.isolation.active { // handlers may have waited long enough for higher priorities
+		s.r.wakeHandlers.Broadcast()
 	}
 }
 
@@ -309,21 +310,22 @@ func (s *shareSession) nextRequestLocked() (_ *shareCall, over bool) {
 
 	budget := s.fetchSizeLocked()
 	fetch := budget > 0
-	partitionsChanged := !slices.Equal(s.assigned, s.atBroker)
+	partitionsChanged := !slices.Equal(s.assigned, s.partitionsAtBroker)
 
 	// Verdicts piggyback on a fetch, unless Settle waits for one and the fetch may be a long poll.
 	plainFetch := fetch && !partitionsChanged
 	mayCarry := plainFetch && (!settleWaitsFor(s.verdicts) || s.hasBacklogLocked())
-	piggyback := mayCarry && !slices.ContainsFunc(s.verdicts, func(v verdict) bool { return v.renews != nil })
+	piggyback := mayCarry && !slices.ContainsFunc(s.verdicts, func(v verdict) bool { return v.renewedLease != nil })
 
 	// An acknowledgement carries the other verdicts. Even an empty one ends the fetch that waits at the broker.
 	needsAck := len(s.verdicts) > 0 && !piggyback
-	mustEndFetch := func() bool { return s.fetch != nil && (partitionsChanged || s.unwantedFetchLocked()) }
+	mustEndFetch := func() bool { return s.pendingFetch != nil && (partitionsChanged || s.unwantedFetchLocked()) }
+	// With Credit, a released message must come again before later ones, so no fetch may overtake a verdict.
 	keepsOrder := piggyback || len(s.verdicts) == 0 || s.r.q.cfg.Credit == 0
 	switch {
-	case s.ack == nil && (needsAck || mustEndFetch()):
+	case s.pendingAck == nil && (needsAck || mustEndFetch()):
 		return s.buildAckLocked(s.nextEpoch()), false
-	case fetch && keepsOrder: // or the fetch would overtake a release
+	case fetch && keepsOrder:
 		return s.buildFetchLocked(budget, piggyback), false
 	}
 	return nil, false
@@ -335,25 +337,27 @@ func settleWaitsFor(verdicts []verdict) bool {
 }
 
 // hasBacklogLocked reports whether a fetch without a wait is likely to return messages.
-func (s *shareSession) hasBacklogLocked() bool { return s.r.onVivarium && !s.expectingSince.IsZero() }
+func (s *shareSession) hasBacklogLocked() bool {
+	return s.r.onVivarium && !s.backlogExpectedAt.IsZero()
+}
 
 // closeLocked releases the held messages, including those of the last fetch, and then closes the session.
 func (s *shareSession) closeLocked() (_ *shareCall, over bool) {
 	for _, l := range s.leases {
-		interrupted := l.state == leaseHanded && s.r.wasStopped
-		remark := share.Remark{Untouched: l.state == leaseFetched || l.uncounted || interrupted}
-		if l.state == leaseHanded && s.r.abandoned && s.r.q.cfg.DurableLocks { // its handler is still running
+		interrupted := l.state == leaseHandedOut && s.r.wasStopped
+		remark := share.Remark{Untouched: l.state == leaseFetched || l.releaseUncounted || interrupted}
+		if l.state == leaseHandedOut && s.r.handlersAbandoned && s.r.q.cfg.DurableLocks { // its handler is still running
 			remark.Wait = millisUp(s.lockDuration)
 		}
 		l.queueVerdictLocked(verdict{kind: share.Release, Remark: remark})
 		l.state = leaseLost
 	}
 	switch {
-	case s.ack != nil:
+	case s.pendingAck != nil:
 		return nil, false
-	case s.epoch == 0:
+	case s.epoch == 0: // the session was never opened, or its closing request is done
 		return nil, true
-	case s.fetch != nil || len(s.verdicts) > verdictsMax:
+	case s.pendingFetch != nil || len(s.verdicts) > verdictsMax:
 		return s.buildAckLocked(s.nextEpoch()), false
 	}
 	s.epoch = 0

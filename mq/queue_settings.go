@@ -32,7 +32,8 @@ func byName(entries []ConfigEntry) configsByName {
 	return out
 }
 
-// vivarium reports whether a group's configuration comes from brokers that support delays and share.Remark.
+// vivarium reports whether a group's configuration comes from vivarium's brokers. Only those can delay messages and
+// retries.
 func (c configsByName) vivarium() bool { return c[share.KeyFilter].Name != "" }
 
 func (q *Queue) groupSettings(ctx context.Context) (configsByName, error) {
@@ -187,7 +188,7 @@ func (q *Queue) missingSettings(ctx context.Context, asks int, skipNonLeaders bo
 	if err := asking.Wait(); err != nil {
 		return nil, nil, err
 	}
-	listKnown := true // a broker of an earlier release would refuse the key
+	allKnowLettersFrom := true // a broker of an earlier release would refuse the key
 	for i := range all {
 		if all[i] == nil {
 			continue
@@ -196,13 +197,13 @@ func (q *Queue) missingSettings(ctx context.Context, asks int, skipNonLeaders bo
 		if len(lacks[i]) > 0 {
 			missing = lacks[i]
 		}
-		listKnown = listKnown && configs[share.KeyLettersFrom].Name != ""
+		allKnowLettersFrom = allKnowLettersFrom && configs[share.KeyLettersFrom].Name != ""
 	}
 
-	if passed := skipper.skipped.Load(); passed != nil && !configs.hasRegistry() { // the skipped broker may run an earlier release
-		return nil, nil, *passed
+	if skippedErr := skipper.skipped.Load(); skippedErr != nil && !configs.hasRegistry() { // the skipped broker may run an earlier release
+		return nil, nil, *skippedErr
 	}
-	return configs, slices.DeleteFunc(missing, func(c ConfigChange) bool { return c.Name == share.KeyLettersFrom && !listKnown }), nil
+	return configs, slices.DeleteFunc(missing, func(c ConfigChange) bool { return c.Name == share.KeyLettersFrom && !allKnowLettersFrom }), nil
 }
 
 // configsAt describes a resource's configuration at one broker, without retries.
@@ -224,6 +225,7 @@ type queueLimit struct {
 	value, least, most       int64
 }
 
+// wide reports whether the value is outside Kafka's default bounds.
 func (l queueLimit) wide() bool { return l.value < l.least || l.value > l.most }
 
 func (q *Queue) limits() []queueLimit {

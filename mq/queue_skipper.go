@@ -18,8 +18,8 @@ const nonLeaderWait = 500 * time.Millisecond
 // the others resigns but stays registered, and clients on the other machines cannot reach it. Skipping that broker is
 // safe, because it reads the queue's settings before it can lead again.
 type brokerSkipper struct {
-	leaders func() []int32 // returns nil if the leaders are unknown, or no broker may be skipped
-	skipped atomic.Pointer[error]
+	leaders func() []int32        // returns nil if the leaders are unknown, or no broker may be skipped
+	skipped atomic.Pointer[error] // the failure of the last broker that was skipped; nil if none was
 }
 
 func (c *Client) newBrokerSkipper(ctx context.Context, topics []string, skipNonLeaders bool) *brokerSkipper {
@@ -33,6 +33,7 @@ func (c *Client) newBrokerSkipper(ctx context.Context, topics []string, skipNonL
 	}}
 }
 
+// leadersOf returns the leaders of all partitions of the topics, or nil if any leader is unknown.
 func (c *Client) leadersOf(ctx context.Context, topics []string) (ids []int32) {
 	resp, err := c.cluster.Metadata(ctx, topics, false)
 	if err != nil {

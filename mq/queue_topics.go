@@ -118,8 +118,8 @@ func (q *Queue) createTopics(ctx context.Context) error {
 
 // metadataChanged creates deleted topics for the messages that wait for them. An idle queue leaves them deleted.
 func (q *Queue) metadataChanged() {
-	if q.sending.Load() > 0 && q.c.missing(q.topics...) {
-		q.topicsAgain.start(q.ctx, q.c, q.topics, q.createTopics)
+	if q.activeSends.Load() > 0 && q.c.missing(q.topics...) {
+		q.topicRedeclarer.start(q.ctx, q.c, q.topics, q.createTopics)
 	}
 }
 

@@ -23,7 +23,7 @@ import (
 // takeVerdictsLocked removes and returns the verdicts for one request, in the order that the protocol requires.
 func (s *shareSession) takeVerdictsLocked() []verdict {
 	n := min(len(s.verdicts), verdictsMax)
-	taken := slices.DeleteFunc(s.verdicts[:n:n], func(v verdict) bool { return v.renews != nil && v.renews.state >= leaseSettled })
+	taken := slices.DeleteFunc(s.verdicts[:n:n], func(v verdict) bool { return v.renewedLease != nil && v.renewedLease.state >= leaseSettled })
 	s.verdicts = s.verdicts[n:]
 	slices.SortFunc(taken, func(a, b verdict) int { return cmp.Or(a.Compare(b.Part), cmp.Compare(a.offset, b.offset)) })
 	return taken
@@ -32,18 +32,19 @@ func (s *shareSession) takeVerdictsLocked() []verdict {
 // verdictKinds holds each kind at its own index, so that a one-element list needs no allocation.
 var verdictKinds = [...]int8{share.Gap, share.Accept, share.Release, share.Reject, share.Renew}
 
-// acknowledgements yields verdicts as batches, merging equal neighbours. Only vivarium brokers accept remarks.
+// acknowledgements yields verdicts as batches, merging equal neighbours. With remarks it adds each verdict's retry
+// delay and reason, which only vivarium's brokers accept.
 func acknowledgements(verdicts []verdict, remarks bool, yield func(share.Part, kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch)) {
 	for len(verdicts) > 0 {
 		v := &verdicts[0]
-		b := kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch{FirstOffset: v.offset, LastOffset: v.last, AcknowledgeTypes: verdictKinds[v.kind:][:1]}
+		b := kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch{FirstOffset: v.offset, LastOffset: v.lastOffset, AcknowledgeTypes: verdictKinds[v.kind:][:1]}
 		for verdicts = verdicts[1:]; len(verdicts) > 0; verdicts = verdicts[1:] {
 			next := &verdicts[0]
 			apart := next.Part != v.Part || next.offset != b.LastOffset+1
 			if apart || next.kind != v.kind || next.Remark != v.Remark {
 				break
 			}
-			b.LastOffset = next.last
+			b.LastOffset = next.lastOffset
 		}
 		if remarks && v.Remark != (share.Remark{}) {
 			b.UnknownTags.Set(share.RemarkTag, v.Encode())
@@ -69,15 +70,15 @@ func partitionEntry(topics *[]kmsg.ShareFetchRequestTopic, part share.Part) *kms
 func (s *shareSession) buildAckLocked(epoch int32) *shareCall {
 	req := &s.ackRequest
 	*req = kmsg.ShareAcknowledgeRequest{GroupID: &s.r.q.cfg.Name, MemberID: &s.member.id, ShareSessionEpoch: epoch, Topics: req.Topics[:0]}
-	s.ack = &shareCall{req: req, verdicts: s.takeVerdictsLocked()}
-	if s.fetch != nil {
-		s.fetch.interrupted = true
+	s.pendingAck = &shareCall{req: req, verdicts: s.takeVerdictsLocked()}
+	if s.pendingFetch != nil {
+		s.pendingFetch.interrupted = true
 	}
 
-	req.IsRenewAck = slices.ContainsFunc(s.ack.verdicts, func(v verdict) bool { return v.renews != nil })
+	req.IsRenewAck = slices.ContainsFunc(s.pendingAck.verdicts, func(v verdict) bool { return v.renewedLease != nil })
 	var t *kmsg.ShareAcknowledgeRequestTopic
 	var p *kmsg.ShareAcknowledgeRequestTopicPartition
-	acknowledgements(s.ack.verdicts, s.r.onVivarium, func(part share.Part, b kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch) {
+	acknowledgements(s.pendingAck.verdicts, s.r.onVivarium, func(part share.Part, b kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch) {
 		if t == nil || t.TopicID != part.Topic {
 			t = wire.Extend(&req.Topics)
 			p = nil
@@ -89,30 +90,30 @@ func (s *shareSession) buildAckLocked(epoch int32) *shareCall {
 		}
 		p.AcknowledgementBatches = append(p.AcknowledgementBatches, kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch(b))
 	})
-	return s.ack
+	return s.pendingAck
 }
 
 // fetchWaitLocked returns how long the broker may hold the next fetch. With piggyback, that fetch carries verdicts.
 func (s *shareSession) fetchWaitLocked(piggyback bool) time.Duration {
-	wait := min(pollWait, max(s.lockDuration/10, sessionTick))
-	takesTurns := s.r.sessions > 1 && s.r.prefetchLocked() == 0
-	responseAwaited := func() bool { return s.member.level > 0 || (piggyback && settleWaitsFor(s.verdicts)) || takesTurns }
-	mayIdle := len(s.leases) == 0 && (s.expectingSince.IsZero() || len(s.r.members) == 1)
+	wait := min(longPollWait, max(s.lockDuration/10, sessionTick))
+	takesTurns := s.r.sessionCount > 1 && s.r.prefetchLimitLocked() == 0
+	responseAwaited := func() bool { return s.member.priority > 0 || (piggyback && settleWaitsFor(s.verdicts)) || takesTurns }
+	mayIdle := len(s.leases) == 0 && (s.backlogExpectedAt.IsZero() || len(s.r.members) == 1)
 	switch {
-	case s.r.isolation.active || (s.owesPollLocked() && s.r.onVivarium):
+	case s.r.isolation.active || (s.emptyCheckPendingLocked() && s.r.onVivarium):
 		wait = 0
-	case s.owesPollLocked(): // Apache Kafka needs a moment to load a partition's state
+	case s.emptyCheckPendingLocked(): // Apache Kafka needs a moment to load a partition's state
 		wait = sessionTick
 	case s.hasBacklogLocked() && responseAwaited():
 		// Lower priorities, Settle or other sessions wait for the response.
 		wait = 0
-	case !s.expectingSince.IsZero() && s.epoch > 0 && takesTurns: // likewise on Apache Kafka
+	case !s.backlogExpectedAt.IsZero() && s.epoch > 0 && takesTurns: // likewise on Apache Kafka
 		wait = turnWait
-	case !s.r.onVivarium && (len(s.leases) > 0 || !s.expectingSince.IsZero()):
+	case !s.r.onVivarium && (len(s.leases) > 0 || !s.backlogExpectedAt.IsZero()):
 		wait = sessionTick
 	case s.conn.Shared() && mayIdle &&
-		!slices.ContainsFunc(s.verdicts, func(v verdict) bool { return v.failed != nil }): // a failure is logged only after the response
-		wait = idleWait
+		!slices.ContainsFunc(s.verdicts, func(v verdict) bool { return v.failedLease != nil }): // a failure is logged only after the response
+		wait = idleLongPollWait
 	}
 	return wait
 }
@@ -134,36 +135,36 @@ func (s *shareSession) buildFetchLocked(records int, piggyback bool) *shareCall 
 		s.mode = mode
 		req.UnknownTags.Set(share.ModeTag, []byte{byte(mode)})
 	}
-	s.r.fetches++
-	s.lastFetch = s.r.fetches
-	s.fetch = &shareCall{req: req, records: records, wait: wait, opens: req.ShareSessionEpoch == 0}
+	s.r.fetchCount++
+	s.lastFetch = s.r.fetchCount
+	s.pendingFetch = &shareCall{req: req, recordsMax: records, wait: wait, opensSession: req.ShareSessionEpoch == 0}
 	if piggyback {
-		s.fetch.verdicts = s.takeVerdictsLocked()
-		acknowledgements(s.fetch.verdicts, s.r.onVivarium, func(part share.Part, b kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch) {
+		s.pendingFetch.verdicts = s.takeVerdictsLocked()
+		acknowledgements(s.pendingFetch.verdicts, s.r.onVivarium, func(part share.Part, b kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch) {
 			p := partitionEntry(&req.Topics, part)
 			p.AcknowledgementBatches = append(p.AcknowledgementBatches, b)
 		})
-		for i := range s.fetch.verdicts { // naming a partition adds it to the session again
-			if part := s.fetch.verdicts[i].Part; !s.wants(part) && !slices.Contains(s.atBroker, part) {
-				s.atBroker = append(slices.Clip(s.atBroker), part)
+		for i := range s.pendingFetch.verdicts { // naming a partition adds it to the session again
+			if part := s.pendingFetch.verdicts[i].Part; !s.isAssigned(part) && !slices.Contains(s.partitionsAtBroker, part) {
+				s.partitionsAtBroker = append(slices.Clip(s.partitionsAtBroker), part)
 			}
 		}
-		return s.fetch
+		return s.pendingFetch
 	}
 
 	for _, part := range s.assigned {
 		partitionEntry(&req.Topics, part)
 	}
-	for _, part := range s.atBroker {
-		if !s.wants(part) {
+	for _, part := range s.partitionsAtBroker {
+		if !s.isAssigned(part) {
 			req.ForgottenTopicsData = append(req.ForgottenTopicsData, kmsg.ShareFetchRequestForgottenTopicsData{TopicID: part.Topic, Partitions: []int32{part.Index}})
 		}
 	}
-	s.atBroker = s.assigned
-	return s.fetch
+	s.partitionsAtBroker = s.assigned
+	return s.pendingFetch
 }
 
-func (s *shareSession) wants(part share.Part) bool {
+func (s *shareSession) isAssigned(part share.Part) bool {
 	_, ok := slices.BinarySearchFunc(s.assigned, part, share.Part.Compare)
 	return ok
 }
@@ -172,13 +173,13 @@ func (s *shareSession) wants(part share.Part) bool {
 type fetchResult struct {
 	leases  []lease
 	skipped []verdict
-	// refused holds the errors of piggybacked verdicts, failed those of the fetch itself.
-	refused, failed partErrors
-	notice          []byte        // the value of share.NoticeTag
-	waited          time.Duration // see wire.WaitedTag
-	clock           brokerClock   // from share.TimeTag
-	// withheld reports that the broker may not have looked for messages, since the session began over its quota.
-	withheld bool
+	// verdictErrs holds the errors of piggybacked verdicts, and fetchErrs those of the fetch itself.
+	verdictErrs, fetchErrs partErrors
+	notice                 []byte        // the value of share.NoticeTag
+	waited                 time.Duration // how long the fetch waited at the broker before it locked anything
+	clock                  brokerClock   // from share.TimeTag
+	// throttledAtOpen reports that the broker may not have looked for messages, since the session began over its quota.
+	throttledAtOpen bool
 }
 
 func (s *shareSession) unpackAll(result *fetchResult, resp *kmsg.ShareFetchResponse) error {
@@ -200,11 +201,11 @@ func (s *shareSession) unpackAll(result *fetchResult, resp *kmsg.ShareFetchRespo
 		for i := range t.Partitions {
 			p := &t.Partitions[i]
 			part := share.Part{Topic: t.TopicID, Index: t.Partitions[i].Partition}
-			result.refused.note(part, codeErrorWithText(p.AcknowledgeErrorCode, p.AcknowledgeErrorMessage))
+			result.verdictErrs.note(part, codeErrorWithText(p.AcknowledgeErrorCode, p.AcknowledgeErrorMessage))
 			if p.ErrorCode != 0 {
-				result.failed.note(part, codeErrorWithText(p.ErrorCode, p.ErrorMessage))
+				result.fetchErrs.note(part, codeErrorWithText(p.ErrorCode, p.ErrorMessage))
 			} else if err := s.unpack(result, part, p.Records, p.AcquiredRecords); err != nil {
-				result.failed.note(part, fmt.Errorf("%w: %w", ErrCorruptMessage, err))
+				result.fetchErrs.note(part, fmt.Errorf("%w: %w", ErrCorruptMessage, err))
 			}
 		}
 	}
@@ -231,28 +232,34 @@ func countAcquired(resp *kmsg.ShareFetchResponse) (n uint64) {
 // message then gets memory of its own, so that it does not keep the whole fetch response alive.
 func (cfg *QueueConfig) copiesMessages() bool { return cfg.Credit > 0 && cfg.IgnoreSuspects }
 
-// applyFetchLocked applies the result of a fetch.
+// applyFetchLocked applies the result of a fetch:
+//
+//  1. It completes the verdicts that the fetch carried, and handles the errors of partitions.
+//  2. It records whether the broker is empty, or probably has more messages.
+//  3. It makes the new leases ready for the handlers.
+//  4. It decides whether the session pauses, lets another session fetch, or collects verdicts before its next fetch.
 func (s *shareSession) applyFetchLocked(call *shareCall, result *fetchResult, lockMillis int32) error {
-	expected, backlog := s.expectingSince, !s.expectingSince.IsZero() // the fetch has not waited for messages to be sent
-	s.fetch = nil
-	s.expectingSince = time.Time{}
-	if len(result.leases)+len(result.skipped) >= call.records {
-		s.expectingSince = time.Now()
+	expectedAt := s.backlogExpectedAt
+	hadBacklog := !expectedAt.IsZero() // then the fetch's duration includes no wait for new messages
+	s.pendingFetch = nil
+	s.backlogExpectedAt = time.Time{}
+	if len(result.leases)+len(result.skipped) >= call.recordsMax { // a full fetch: the broker probably has more
+		s.backlogExpectedAt = time.Now()
 	}
 
 	s.applyNoticeLocked(result.notice)
 	if result.clock.brokerMillis != 0 {
 		s.clock = result.clock
 	}
-	if err := s.finishCallLocked(call, result.refused, lockMillis); err != nil {
+	if err := s.finishCallLocked(call, result.verdictErrs, lockMillis); err != nil {
 		return err
 	}
 
 	s.failures = retry.Lasting{}
-	if len(result.failed)+len(result.refused) == 0 && s.expectingSince.IsZero() { // the broker has tried every partition
+	if len(result.fetchErrs)+len(result.verdictErrs) == 0 && s.backlogExpectedAt.IsZero() { // the broker has tried every partition
 		s.partitionFailures = retry.Lasting{}
 	}
-	for part, cause := range result.failed {
+	for part, cause := range result.fetchErrs {
 		s.partitionFailedLocked(part, cause)
 	}
 
@@ -260,19 +267,19 @@ func (s *shareSession) applyFetchLocked(call *shareCall, result *fetchResult, lo
 		call.conn.NoteRecordsFetched()
 	} else if s.provesEmptyLocked(call, result) {
 		s.lastEmptyFetch = s.lastFetch
-		if s.r.poll.firstFetch > 0 {
-			s.r.changed.Broadcast()
+		if s.r.emptyCheck.firstFetch > 0 {
+			s.r.wakeHandlers.Broadcast()
 		}
-	} else if s.r.q.cfg.StrictPriorities && s.member.level > 0 { // the level is not known to be empty, so lower ones go on waiting
+	} else if s.r.q.cfg.StrictPriorities && s.member.priority > 0 { // the level is not known to be empty, so lower ones go on waiting
 		if call.interrupted {
-			s.expectingSince = time.Now()
-		} else if time.Since(expected) < expectMax {
-			s.expectingSince = expected
+			s.backlogExpectedAt = time.Now()
+		} else if time.Since(expectedAt) < backlogWaitMax {
+			s.backlogExpectedAt = expectedAt
 		}
 	}
 
 	s.verdicts = append(s.verdicts, result.skipped...)
-	s.limitForwardableLocked(result)
+	s.limitUnforwardedLocked(result)
 	for i := range result.leases {
 		l := &result.leases[i]
 		if s.r.q.cfg.copiesMessages() {
@@ -282,39 +289,39 @@ func (s *shareSession) applyFetchLocked(call *shareCall, result *fetchResult, lo
 			old.loseLocked()
 		}
 		// Count the lock from when the request was sent: the response may have waited for verdicts to be saved.
-		l.lockedAt, l.message.lease, s.leases[l.leaseKey] = call.sent, l, l
-		l.countLocked(1)
+		l.lockedAt, l.message.lease, s.leases[l.leaseKey] = call.sentAt, l, l
+		l.addToCountsLocked(1)
 		s.member.ready = append(s.member.ready, l)
-		s.r.changed.Signal()
+		s.r.wakeHandlers.Signal()
 	}
 	s.isolateAfterFetchLocked(result)
-	drained := len(result.leases) > 0 && s.expectingSince.IsZero()
-	s.awaitsHandler = s.member.level == 0 && drained && s.r.idleHandlers <= len(s.member.ready)
-	if len(s.r.members) > 1 && s.expectingSince.IsZero() {
-		s.r.changed.Broadcast()
+	brokerHasNoMore := len(result.leases) > 0 && s.backlogExpectedAt.IsZero()
+	s.pausedForBusyHandlers = s.member.priority == 0 && brokerHasNoMore && s.r.idleHandlers <= len(s.member.ready)
+	if len(s.r.members) > 1 && s.backlogExpectedAt.IsZero() {
+		s.r.wakeHandlers.Broadcast()
 	}
 	s.r.updatePaceLocked()
-	if s.r.prefetchLocked() == 0 {
+	if s.r.prefetchLimitLocked() == 0 {
 		s.passTurnLocked()
-	} else if backlog && len(result.leases) >= call.records {
-		s.lingerLocked(time.Since(call.sent))
+	} else if hadBacklog && len(result.leases) >= call.recordsMax {
+		s.lingerLocked(time.Since(call.sentAt))
 	}
 	return nil
 }
 
 const (
-	// forwardableMax bounds Client.forwardable. A gateway has thousands of receivers, and each fetch may bring
-	// shareBytesMax for a peer that has stopped reading.
-	forwardableMax = 16 << 20
-	// smallFetchBytes is how much of a fetch passes all the same, so that small messages keep moving.
+	// unforwardedBytesMax bounds the messages that a client's forwarding receivers have fetched and not yet handed out.
+	// A gateway has thousands of receivers, and each fetch may bring shareBytesMax for a peer that has stopped reading.
+	unforwardedBytesMax = 16 << 20
+	// smallFetchBytes is how much of a fetch is kept even beyond that bound, so that small messages keep moving.
 	smallFetchBytes = 8 << 10
 	// leaseBytes is roughly the memory of a lease with an empty message.
 	leaseBytes = 512
 )
 
-// limitForwardableLocked sets the sizes of fetched leases. If the client holds too much already, it releases those
+// limitUnforwardedLocked sets the sizes of fetched leases. If the client holds too much already, it releases those
 // beyond smallFetchBytes, and pauses the session. Apache Kafka would count that as a delivery, so there it keeps all.
-func (s *shareSession) limitForwardableLocked(result *fetchResult) {
+func (s *shareSession) limitUnforwardedLocked(result *fetchResult) {
 	if !s.r.q.cfg.copiesMessages() {
 		return
 	}
@@ -328,7 +335,7 @@ func (s *shareSession) limitForwardableLocked(result *fetchResult) {
 			kept++
 		}
 	}
-	if kept == len(result.leases) || !s.r.onVivarium || s.r.q.c.forwardable.Load() < forwardableMax {
+	if kept == len(result.leases) || !s.r.onVivarium || s.r.q.c.unforwardedBytes.Load() < unforwardedBytesMax {
 		return
 	}
 
@@ -337,26 +344,27 @@ func (s *shareSession) limitForwardableLocked(result *fetchResult) {
 		if old := s.leases[key]; old != nil {
 			old.loseLocked()
 		}
-		s.verdicts = append(s.verdicts, verdict{leaseKey: key, last: key.offset, kind: share.Release, Remark: share.Remark{Untouched: true}})
+		s.verdicts = append(s.verdicts, verdict{leaseKey: key, lastOffset: key.offset, kind: share.Release, Remark: share.Remark{Untouched: true}})
 	}
 	result.leases = result.leases[:kept]
-	s.paused = true
-	s.expectingSince = time.Now() // lower priorities must not overtake
+	s.pausedUntilTick = true
+	s.backlogExpectedAt = time.Now() // lower priorities must not overtake
 }
 
 // provesEmptyLocked reports whether a fetch without records shows that the broker has no message for the session.
 func (s *shareSession) provesEmptyLocked(call *shareCall, result *fetchResult) bool {
-	searchedAll := len(result.failed) == 0 && !result.withheld && slices.Equal(s.assigned, s.atBroker)
+	searchedAll := len(result.fetchErrs) == 0 && !result.throttledAtOpen && slices.Equal(s.assigned, s.partitionsAtBroker)
 	noSuspects := !share.ParseNotice(result.notice).Suspects && s.r.isolation.fetcher != s
 	ranToEnd := !call.interrupted || !s.r.onVivarium
 	return searchedAll && noSuspects && ranToEnd
 }
 
-// unpack reads the locked records of one partition. Batches may hold other records too.
+// unpack reads the locked records of one partition. Batches may hold other records too. A locked offset without a
+// record is acknowledged as a gap, and a record that is addressed to another queue is accepted unhandled.
 func (s *shareSession) unpack(result *fetchResult, part share.Part, records []byte, locked []kmsg.ShareFetchResponseTopicPartitionAcquiredRecord) error {
-	pass := func(first, last int64, kind int8) {
+	skip := func(first, last int64, kind int8) {
 		if first <= last {
-			result.skipped = append(result.skipped, verdict{leaseKey: leaseKey{part, first}, last: last, kind: kind})
+			result.skipped = append(result.skipped, verdict{leaseKey: leaseKey{part, first}, lastOffset: last, kind: kind})
 		}
 	}
 
@@ -377,17 +385,17 @@ func (s *shareSession) unpack(result *fetchResult, part share.Part, records []by
 				rec = rec.Clone()
 			}
 			for ; len(locked) > 0 && locked[0].LastOffset < rec.Offset; locked = locked[1:] {
-				pass(locked[0].FirstOffset, locked[0].LastOffset, share.Gap)
+				skip(locked[0].FirstOffset, locked[0].LastOffset, share.Gap)
 			}
 			if len(locked) == 0 || rec.Offset < locked[0].FirstOffset {
 				continue
 			}
-			pass(locked[0].FirstOffset, rec.Offset-1, share.Gap)
+			skip(locked[0].FirstOffset, rec.Offset-1, share.Gap)
 			locked[0].FirstOffset = rec.Offset + 1
-			m := Message{Topic: s.member.topic, Partition: part.Index, Priority: s.member.level, Deliveries: int(locked[0].DeliveryCount)}
+			m := Message{Topic: s.member.topic, Partition: part.Index, Priority: s.member.priority, Deliveries: int(locked[0].DeliveryCount)}
 			m.Suspect = wire.Tagged(&locked[0].UnknownTags, share.SuspectTag) != nil
 			if queue := m.read(&rec); queue != nil && string(queue) != s.r.q.cfg.Name {
-				pass(rec.Offset, rec.Offset, share.Accept)
+				skip(rec.Offset, rec.Offset, share.Accept)
 			} else {
 				result.leases = append(result.leases, lease{message: m, leaseKey: leaseKey{part, rec.Offset}, session: s, deliveries: m.Deliveries})
 			}
@@ -396,7 +404,7 @@ func (s *shareSession) unpack(result *fetchResult, part share.Part, records []by
 	})
 
 	for i := 0; err == nil && i < len(locked); i++ {
-		pass(locked[i].FirstOffset, locked[i].LastOffset, share.Gap)
+		skip(locked[i].FirstOffset, locked[i].LastOffset, share.Gap)
 	}
 	return err
 }

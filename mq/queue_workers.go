@@ -19,7 +19,7 @@ const abandonedMax = 100
 type workers struct {
 	r         *receiver
 	handle    func(context.Context, *Message) error
-	left      atomic.Int32
+	running   atomic.Int32
 	done      chan struct{} // closed when none is left
 	abandoned int           // guarded by receiver.mu
 }
@@ -28,7 +28,7 @@ type workers struct {
 func (w *workers) run() {
 	r, replaced := w.r, false
 	defer func() {
-		if !replaced && w.left.Add(-1) == 0 {
+		if !replaced && w.running.Add(-1) == 0 {
 			close(w.done)
 		}
 	}()

@@ -16,6 +16,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/relay"
 )
 
+// A Relay works in one of two modes, which the leader of its topic decides:
+//
+//   - Over a link, a connection on which the broker passes messages on in memory (relay_link.go).
+//   - As a fallback, with messages that a producer stores in the topic as records (relay_stored.go).
+//
+// Each method that sends first waits in lockConnected until one of the modes is ready.
+
 var (
 	// ErrNoResponders is returned by Relay.Request when no subscription matches the request.
 	ErrNoResponders = errors.New("mq: no subscription wants the question")
@@ -39,34 +46,34 @@ type Relay struct {
 	wake       chan struct{}  // for run
 	wg         sync.WaitGroup // run, and the subscriptions
 	handlers   callback
-	end        ending
+	closing    closeState
 	requesters requesters
 
 	mu struct {
 		sync.Mutex
 		closed bool
-		// A connected relay has either link or producer. Otherwise err says why it is not connected.
-		link     *relayLink
-		producer *Producer
-		err      error
-		changed  chan struct{} // closed when these change or the link's buffer drains; nil unless a caller waits
-		subs     map[uint64]*Subscription
-		builder  batch.Builder
-		lost     error // for the next Flush
+		// A connected relay has either link or fallbackProducer. Otherwise connectErr says why it is not connected.
+		link             *relayLink
+		fallbackProducer *Producer
+		connectErr       error
+		changed          chan struct{} // closed when these change or the link's buffer drains; nil unless a caller waits
+		subs             map[uint64]*Subscription
+		builder          batch.Builder
+		lossErr          error // why published messages may be lost; the next Flush returns it
 	}
 }
 
 // OpenRelay returns a relay once it is connected. The topic is created if it is missing. ctx bounds only the call.
 // Errors: ctx's, ErrClosed, those of CreateTopic.
 func (c *Client) OpenRelay(ctx context.Context, topic string) (*Relay, error) {
-	r := &Relay{c: c, topic: topic, class: c.pool.NewClass(), wake: make(chan struct{}, 1), end: newEnding()}
+	r := &Relay{c: c, topic: topic, class: c.pool.NewClass(), wake: make(chan struct{}, 1), closing: newCloseState()}
 	r.mu.subs = map[uint64]*Subscription{}
 	if err := c.ensureTopic(ctx, topic, nil); err != nil {
 		return nil, r.failed("open", err)
 	}
 	r.ctx, r.cancel = context.WithCancel(c.ctx)
 	r.wg.Go(r.run)
-	err := c.adopt(r)
+	err := c.addChild(r)
 	if err == nil {
 		err = r.lockConnected(ctx)
 	}
@@ -83,9 +90,9 @@ func (c *Client) OpenRelay(ctx context.Context, topic string) (*Relay, error) {
 // reuse it at once. Errors: ctx's, ErrClosed, ErrMessageTooLarge above 1 MiB, ErrTopicAuthorizationFailed.
 func (r *Relay) Publish(ctx context.Context, m *Message) error {
 	m, call := r.c.beginSendMessage(ctx, OperationRelay, r.topic, m)
-	stored, err := r.send(ctx, relay.Op{Kind: relay.Publish}, m, nil)
-	if stored != nil {
-		err = r.store(ctx, stored, m)
+	fallback, err := r.send(ctx, relay.Op{Kind: relay.Publish}, m, nil)
+	if fallback != nil {
+		err = r.publishStored(ctx, fallback, m)
 	}
 	call.end(err)
 	return r.failed("publish to", err)
@@ -98,14 +105,14 @@ func (r *Relay) Flush(ctx context.Context) error {
 	if err != nil {
 		return r.failed("flush", err)
 	}
-	if stored := r.mu.producer; stored != nil {
+	if fallback := r.mu.fallbackProducer; fallback != nil {
 		r.mu.Unlock()
-		err = r.storeError(stored.Flush(ctx))
+		err = r.storeError(fallback.Flush(ctx))
 	} else {
 		w := newRequester()
 		confirmed := false
-		defer r.requesters.forget(w)
-		r.mu.link.addLocked(relay.Op{Kind: relay.Flush, ID: r.requesters.expect(w)})
+		defer r.requesters.unregister(w)
+		r.mu.link.addLocked(relay.Op{Kind: relay.Flush, ID: r.requesters.register(w)})
 		r.mu.Unlock()
 		err = r.requesters.await(ctx, w, func(*Message, error) bool { confirmed = true; return false })
 		if !confirmed {
@@ -115,7 +122,7 @@ func (r *Relay) Flush(ctx context.Context) error {
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	err, r.mu.lost = cmp.Or(r.mu.lost, err), nil
+	err, r.mu.lossErr = cmp.Or(r.mu.lossErr, err), nil
 	return r.failed("flush", err)
 }
 
@@ -146,12 +153,12 @@ func (r *Relay) request(ctx context.Context, request *Message, yield func(*Messa
 	defer func() { h.end(ctx, err) }()
 	reply := func(m *Message, _ error) bool { h.replied = true; return yield(m, nil) }
 	w := newRequester()
-	defer r.requesters.forget(w)
-	switch stored, err := r.send(ctx, relay.Op{Kind: relay.Publish}, request, w); {
+	defer r.requesters.unregister(w)
+	switch fallback, err := r.send(ctx, relay.Op{Kind: relay.Publish}, request, w); {
 	case err != nil:
 		return err
-	case stored != nil:
-		return r.requestStored(ctx, stored, request, reply)
+	case fallback != nil:
+		return r.requestStored(ctx, fallback, request, reply)
 	}
 	return r.requesters.await(ctx, w, reply)
 }
@@ -169,11 +176,11 @@ func (from *relayed) reply(ctx context.Context, request, reply *Message) error {
 	}
 	reply, call := r.c.beginSendMessage(ctx, OperationReply, r.topic, reply)
 	// If the leader has changed since the request arrived, the reply finds no requester and is dropped.
-	stored, err := r.send(ctx, relay.Op{Kind: relay.Reply, ID: from.requestID, Peer: from.peer}, reply, nil)
-	if stored != nil && request.replyTo != "" {
+	fallback, err := r.send(ctx, relay.Op{Kind: relay.Reply, ID: from.requestID, Peer: from.peer}, reply, nil)
+	if fallback != nil && request.replyTo != "" {
 		var record *Record
 		if record, err = request.replyRecord(r.topic, reply); err == nil {
-			err = r.storeError(stored.SendSync(ctx, record))
+			err = r.storeError(fallback.SendSync(ctx, record))
 		}
 	}
 	call.end(err)
@@ -205,13 +212,13 @@ func (r *Relay) send(ctx context.Context, op relay.Op, m *Message, w *requester)
 	defer r.mu.Unlock()
 	switch l := r.mu.link; {
 	case l == nil:
-		return r.mu.producer, nil
+		return r.mu.fallbackProducer, nil
 	case op.Kind == relay.Publish && l.refusals.Publish != kerr.None:
 		return nil, Error(l.refusals.Publish)
 	case op.Kind == relay.Reply && l.refusals.Reply != kerr.None:
 		return nil, fmt.Errorf("%s: %w", r.topic+relay.RepliesSuffix, Error(l.refusals.Reply))
 	case w != nil:
-		op.ID = r.requesters.expect(w)
+		op.ID = r.requesters.register(w)
 	}
 	op.Body = relay.Encode(&r.mu.builder, m.Key, m.Value, headers)
 	r.mu.link.addLocked(op)
@@ -235,14 +242,14 @@ func (r *Relay) lockConnected(ctx context.Context) error {
 		}
 
 		r.mu.Lock()
-		if r.mu.producer != nil || (r.mu.link != nil && len(r.mu.link.next.Ops) < relayUnsentBytes) {
+		if r.mu.fallbackProducer != nil || (r.mu.link != nil && len(r.mu.link.nextRequest.Ops) < relayUnsentBytes) {
 			return nil
 		}
 		if r.mu.changed == nil {
 			r.mu.changed = make(chan struct{})
 		}
 
-		changed, why := r.mu.changed, r.mu.err
+		changed, why := r.mu.changed, r.mu.connectErr
 		r.mu.Unlock()
 		if why != nil && !transport.Temporary(why) {
 			return why
@@ -260,7 +267,7 @@ func (r *Relay) lockConnected(ctx context.Context) error {
 	}
 }
 
-func (r *Relay) changedLocked() {
+func (r *Relay) wakeSendersLocked() {
 	if r.mu.changed != nil {
 		close(r.mu.changed)
 		r.mu.changed = nil
@@ -271,20 +278,20 @@ func (r *Relay) changedLocked() {
 // handler, it returns at once and finishes in the background. It is idempotent.
 func (r *Relay) Close() error {
 	r.mu.Lock()
-	again := r.mu.closed
+	alreadyClosed := r.mu.closed
 	r.mu.closed = true
 	r.mu.Unlock()
-	if again {
-		r.end.awaitFirst()
+	if alreadyClosed {
+		r.closing.awaitBackgroundClose()
 		return nil
 	}
-	r.end.run([]*callback{&r.handlers}, func() {
+	r.closing.run([]*callback{&r.handlers}, func() {
 		ctx, cancel := context.WithTimeout(r.ctx, closeTimeout)
 		defer cancel()
 		_ = r.flushIfConnected(ctx) // a caller that needs the result calls Flush itself
 		r.cancel()
 		r.wg.Wait()
-		r.c.disown(r)
+		r.c.removeChild(r)
 	})
 	return nil
 }
@@ -311,7 +318,7 @@ func (r *Relay) drain(ctx context.Context) error {
 
 func (r *Relay) flushIfConnected(ctx context.Context) error {
 	r.mu.Lock()
-	connected := r.mu.link != nil || r.mu.producer != nil
+	connected := r.mu.link != nil || r.mu.fallbackProducer != nil
 	r.mu.Unlock()
 	if !connected {
 		return nil
@@ -319,7 +326,7 @@ func (r *Relay) flushIfConnected(ctx context.Context) error {
 	return r.Flush(ctx)
 }
 
-func (r *Relay) called() *callback { return &r.handlers }
+func (r *Relay) awaitedCallback() *callback { return &r.handlers }
 
 // failed wraps a non-nil error with the relay's topic.
 func (r *Relay) failed(op string, err error) error {

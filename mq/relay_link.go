@@ -39,19 +39,19 @@ func (r *Relay) run() {
 	c.cluster.Track(r.ctx, false, r.metadataChanged, r.topic)
 	defer c.pool.CloseClass(r.class)
 	var streak retry.Lasting
-	var again redeclarer
+	var topicRedeclarer redeclarer
 	for failures := 1; ; failures++ {
 		began := time.Now()
 		err := r.connect()
 		r.mu.Lock()
-		r.mu.err = err
+		r.mu.connectErr = err
 		for _, s := range r.mu.subs {
 			if !transport.Temporary(err) && !errors.Is(err, ErrClosed) {
 				s.subscribedLocked(err)
 			}
 		}
 
-		r.changedLocked()
+		r.wakeSendersLocked()
 		r.mu.Unlock()
 		c.cluster.RefreshSoon(r.topic)
 		if time.Since(began) > relayPoll {
@@ -59,11 +59,11 @@ func (r *Relay) run() {
 			streak = retry.Lasting{}
 		}
 		if c.missing(r.topic) {
-			again.start(r.ctx, c, []string{r.topic}, func(ctx context.Context) error { return c.ensureTopic(ctx, r.topic, nil) })
+			topicRedeclarer.start(r.ctx, c, []string{r.topic}, func(ctx context.Context) error { return c.ensureTopic(ctx, r.topic, nil) })
 		}
 
 		if r.ctx.Err() == nil {
-			c.reportLasting(&streak, "a relay cannot connect, and keeps trying", r.topic, err)
+			c.logIfPersistent(&streak, "a relay cannot connect, and keeps trying", r.topic, err)
 		}
 		if retry.Sleep(r.ctx, c.backoff(failures)) != nil {
 			return
@@ -98,7 +98,7 @@ func (r *Relay) connect() error {
 		return r.runStored()
 	}
 
-	l := &relayLink{r: r, conn: conn, next: relay.Request{Topic: []byte(r.topic)}}
+	l := &relayLink{r: r, conn: conn, nextRequest: relay.Request{Topic: []byte(r.topic)}}
 	l.done = l.handleResponse
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -123,21 +123,21 @@ func (r *Relay) connect() error {
 // relayLink is a connection to a broker that relays, guarded by the relay's mutex. Callers send the requests, and the
 // connection's reader handles the responses.
 type relayLink struct {
-	r        *Relay
-	conn     *transport.Conn
-	done     func([]byte, error) // handleResponse, bound once
-	next     relay.Request
-	refusals relay.Refusals
-	// Requests are numbered from 1. published is the last one that carries a message, and may be the request that is
-	// still being built in next.
-	sent, responded, published int64
-	err                        error
+	r           *Relay
+	conn        *transport.Conn
+	done        func([]byte, error) // handleResponse, bound once
+	nextRequest relay.Request
+	refusals    relay.Refusals
+	// Requests are numbered from 1. lastWithMessage is the last one that carries a message, and may be the request that
+	// is still being built in nextRequest.
+	sent, responded, lastWithMessage int64
+	err                              error
 }
 
 func (l *relayLink) addLocked(op relay.Op) {
-	l.next.Ops.Add(op)
-	if op.Kind == relay.Publish && op.ID == 0 {
-		l.published = l.sent + 1
+	l.nextRequest.Ops.Add(op)
+	if op.Kind == relay.Publish && op.ID == 0 { // a request has an ID, and its caller learns of a loss directly
+		l.lastWithMessage = l.sent + 1
 	}
 	l.sendLocked()
 }
@@ -145,17 +145,17 @@ func (l *relayLink) addLocked(op relay.Op) {
 // sendLocked sends the queued operations, or a poll if no request is in flight.
 func (l *relayLink) sendLocked() {
 	inFlight := l.sent - l.responded
-	nothingToSend := inFlight > 0 && len(l.next.Ops) == 0
+	nothingToSend := inFlight > 0 && len(l.nextRequest.Ops) == 0
 	if l.err != nil || inFlight == relayInFlightMax || nothingToSend {
 		return
 	}
-	err := l.conn.SendNow(&l.next, relayPoll, l.done)
-	l.next.Ops = l.next.Ops[:0]
+	err := l.conn.SendNow(&l.nextRequest, relayPoll, l.done)
+	l.nextRequest.Ops = l.nextRequest.Ops[:0]
 	l.sent++
 	if err != nil {
 		l.failLocked(err)
 	}
-	l.r.changedLocked()
+	l.r.wakeSendersLocked()
 }
 
 func (l *relayLink) failLocked(err error) {
@@ -167,8 +167,8 @@ func (l *relayLink) failLocked(err error) {
 	if !errors.Is(err, ErrClosed) {
 		err = oneLine(ErrMessagesLost, err)
 	}
-	if l.published > l.responded {
-		r.mu.lost = err
+	if l.lastWithMessage > l.responded {
+		r.mu.lossErr = err
 	}
 	r.requesters.fail(err)
 	wake.Up(r.wake)
@@ -195,29 +195,32 @@ func (l *relayLink) handleResponse(body []byte, err error) {
 		return
 	}
 
-	if refused := codeError(int16(resp.Refusals.Publish)); refused != nil && l.published > l.responded {
-		r.mu.lost = oneLine(ErrMessagesLost, refused)
+	if refused := codeError(int16(resp.Refusals.Publish)); refused != nil && l.lastWithMessage > l.responded {
+		r.mu.lossErr = oneLine(ErrMessagesLost, refused)
 	}
-	if l.refusals, l.responded = resp.Refusals, l.responded+1; l.responded == 1 {
-		r.mu.link, r.mu.err = l, nil
+	l.refusals = resp.Refusals
+	l.responded++
+	if l.responded == 1 { // the broker has accepted the link
+		r.mu.link, r.mu.connectErr = l, nil
 		for _, s := range r.mu.subs {
-			l.next.Ops.Add(s.op)
+			l.nextRequest.Ops.Add(s.subscribeOp)
 		}
 	}
 
 	l.sendLocked()
 	for op, ok := resp.Ops.Next(); ok; op, ok = resp.Ops.Next() {
-		if len(body) > 2*len(op.Body)+messageBytes { // a pending message must not pin the memory of many others
+		if len(body) > 2*len(op.Body)+messageOverheadBytes { // a pending message must not pin the memory of many others
 			op.Body = bytes.Clone(op.Body)
 		}
 		r.receiveLocked(op)
 	}
 }
 
+// receiveLocked passes an operation from the broker to the subscriptions or the waiting call that it is for.
 func (r *Relay) receiveLocked(op relay.Op) {
 	switch op.Kind {
-	case relay.Deliver:
-		m := r.message(op)
+	case relay.Deliver: // Meta lists the ids of the matching subscriptions
+		m := r.decodeMessage(op)
 		for id, n := binary.Uvarint(op.Meta); n > 0; id, n = binary.Uvarint(op.Meta) {
 			op.Meta = op.Meta[n:]
 			if r.mu.subs[id] != nil {
@@ -225,10 +228,10 @@ func (r *Relay) receiveLocked(op relay.Op) {
 			}
 		}
 	case relay.Reply:
-		r.requesters.deliver(op.ID, r.message(relay.Op{Body: op.Body}), nil)
+		r.requesters.deliver(op.ID, r.decodeMessage(relay.Op{Body: op.Body}), nil)
 	case relay.Unheard:
 		r.requesters.deliver(op.ID, nil, ErrNoResponders)
-	case relay.Done:
+	case relay.Done: // the outcome of a Subscribe or another awaited operation, with the error code in Peer
 		err := codeError(int16(op.Peer))
 		if r.mu.subs[op.ID] != nil {
 			r.mu.subs[op.ID].subscribedLocked(err)
@@ -242,8 +245,8 @@ func (r *Relay) receiveLocked(op relay.Op) {
 	}
 }
 
-// message decodes an operation's message, which keeps a reference to op.Body.
-func (r *Relay) message(op relay.Op) *Message {
+// decodeMessage decodes an operation's message, which keeps a reference to op.Body.
+func (r *Relay) decodeMessage(op relay.Op) *Message {
 	both := &struct {
 		Message
 		from relayed

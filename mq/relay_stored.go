@@ -24,7 +24,7 @@ func (r *Relay) runStored() error {
 	if err != nil {
 		return err
 	}
-	r.c.disown(producer) // Client.Close would close it before the relay has flushed
+	r.c.removeChild(producer) // Client.Close would close it before the relay has flushed
 	defer producer.Close()
 
 	r.setProducer(producer)
@@ -59,8 +59,8 @@ func (r *Relay) runStored() error {
 func (r *Relay) setProducer(p *Producer) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.mu.producer, r.mu.err = p, nil
-	r.changedLocked()
+	r.mu.fallbackProducer, r.mu.connectErr = p, nil
+	r.wakeSendersLocked()
 }
 
 func (r *Relay) leaderRelays() bool {
@@ -79,8 +79,8 @@ func (r *Relay) confirmStored(reading bool) (waiting bool) {
 	defer r.mu.Unlock()
 	for _, s := range r.mu.subs {
 		switch {
-		case s.producer == r.mu.producer:
-		case s.cfg.Group != "" && s.begun: // it resumes under the next leader that relays
+		case s.confirmedFor == r.mu.fallbackProducer: // this call of runStored has already dealt with the subscription
+		case s.cfg.Group != "" && s.resultSent: // it resumes under the next leader that relays
 			s.push(arrival{err: oneLine(ErrMessagesLost, unsupported("SubscriptionConfig.Group"))})
 		case s.cfg.Group != "":
 			s.subscribedLocked(unsupported("SubscriptionConfig.Group"))
@@ -90,7 +90,7 @@ func (r *Relay) confirmStored(reading bool) (waiting bool) {
 			waiting = true
 			continue
 		}
-		s.producer = r.mu.producer
+		s.confirmedFor = r.mu.fallbackProducer
 	}
 	return waiting
 }
@@ -128,7 +128,7 @@ func (r *Relay) deliverStored(record *Record) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	body := bytes.Clone(relay.Encode(&r.mu.builder, record.Key, record.Value, recordHeaders(nil, record.Headers)))
-	m := r.message(relay.Op{Body: body})
+	m := r.decodeMessage(relay.Op{Body: body})
 	headers := relay.Decode(body).Headers
 	subject := share.SubjectOf(headers)
 	for _, s := range r.mu.subs {
@@ -138,7 +138,7 @@ func (r *Relay) deliverStored(record *Record) {
 	}
 }
 
-func (r *Relay) store(ctx context.Context, producer *Producer, m *Message) error {
+func (r *Relay) publishStored(ctx context.Context, producer *Producer, m *Message) error {
 	record, err := m.record(r.topic)
 	if err != nil {
 		return err
@@ -148,7 +148,7 @@ func (r *Relay) store(ctx context.Context, producer *Producer, m *Message) error
 		if err != nil {
 			r.mu.Lock()
 			defer r.mu.Unlock()
-			r.mu.lost = oneLine(ErrMessagesLost, r.storeError(err))
+			r.mu.lossErr = oneLine(ErrMessagesLost, r.storeError(err))
 		}
 	}))
 }

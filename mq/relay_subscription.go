@@ -33,16 +33,16 @@ type SubscriptionConfig struct {
 
 // Subscription calls a handler for the messages of a Relay.
 type Subscription struct {
-	r        *Relay
-	cfg      SubscriptionConfig
-	op       relay.Op // the Subscribe operation
-	filter   share.Filter
-	ctx      context.Context // ends with the subscription
-	cancel   context.CancelFunc
-	done     chan struct{}
-	result   chan error // the first outcome, for Subscribe
-	begun    bool       // result was sent; guarded by the relay's mutex, as is producer
-	producer *Producer  // of the runStored that last served the subscription
+	r            *Relay
+	cfg          SubscriptionConfig
+	subscribeOp  relay.Op // the Subscribe operation
+	filter       share.Filter
+	ctx          context.Context // ends with the subscription
+	cancel       context.CancelFunc
+	done         chan struct{}
+	result       chan error // the first outcome, for Subscribe
+	resultSent   bool       // guarded by the relay's mutex, as is confirmedFor
+	confirmedFor *Producer  // the relay's fallback producer when confirmStored last saw the subscription
 
 	mu struct {
 		sync.Mutex
@@ -60,8 +60,8 @@ type arrival struct {
 	err     error
 }
 
-// messageBytes is roughly a message's memory overhead beyond its record.
-const messageBytes = 320
+// messageOverheadBytes is roughly a message's memory overhead beyond its record.
+const messageOverheadBytes = 320
 
 var (
 	errHandlerBehind = fmt.Errorf("%w: more than SubscriptionConfig.PendingBytesMax waited for the handler", ErrMessagesLost)
@@ -95,7 +95,7 @@ func (r *Relay) Subscribe(ctx context.Context, cfg SubscriptionConfig, handle fu
 
 	setDefault(&cfg.PendingBytesMax, 64<<20)
 	s := &Subscription{r: r, cfg: cfg, done: make(chan struct{}), result: make(chan error, 1)}
-	s.op = relay.Op{Kind: relay.Subscribe, ID: r.requesters.ids.Add(1), Meta: []byte(cfg.Group), Body: []byte(filter)}
+	s.subscribeOp = relay.Op{Kind: relay.Subscribe, ID: r.requesters.ids.Add(1), Meta: []byte(cfg.Group), Body: []byte(filter)}
 	s.filter, _ = share.ParseFilter(filter) // a copy that the caller cannot change
 	s.mu.arrived.L = &s.mu
 	if err := s.start(ctx, handle); err != nil {
@@ -131,9 +131,9 @@ func (s *Subscription) start(ctx context.Context, handle func(context.Context, *
 	}
 	s.ctx, s.cancel = context.WithCancel(r.ctx)
 	r.wg.Go(func() { r.handlers.run(func() { s.run(r.c.withHandleHook(OperationRelay, s.cfg.Group, handle)) }) })
-	r.mu.subs[s.op.ID] = s
+	r.mu.subs[s.subscribeOp.ID] = s
 	if r.mu.link != nil {
-		r.mu.link.addLocked(s.op)
+		r.mu.link.addLocked(s.subscribeOp)
 	} else {
 		wake.Up(r.wake)
 	}
@@ -143,11 +143,11 @@ func (s *Subscription) start(ctx context.Context, handle func(context.Context, *
 // subscribedLocked handles the outcome of subscribing, on the first connection or a later one.
 func (s *Subscription) subscribedLocked(err error) {
 	if err != nil {
-		delete(s.r.mu.subs, s.op.ID)
+		delete(s.r.mu.subs, s.subscribeOp.ID)
 	}
 	switch {
-	case !s.begun:
-		s.begun = true
+	case !s.resultSent:
+		s.resultSent = true
 		s.result <- err
 	case err != nil:
 		s.push(arrival{err: err})
@@ -161,13 +161,13 @@ func (s *Subscription) push(a arrival) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if a.message != nil {
-		a.bytes += messageBytes
+		a.bytes += messageOverheadBytes
 		if s.mu.bytes > 0 && s.mu.bytes+a.bytes > s.cfg.PendingBytesMax {
 			a = arrival{err: errHandlerBehind}
 		}
 	}
 	if n := len(s.mu.pending); n > 0 && errors.Is(a.err, ErrMessagesLost) && s.mu.pending[n-1].err != nil {
-		return
+		return // one error is enough for consecutive losses
 	}
 	s.mu.pending = append(s.mu.pending, a)
 	s.mu.bytes += a.bytes
@@ -236,10 +236,10 @@ func (s *Subscription) unsubscribe() {
 	r := s.r
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.mu.subs[s.op.ID] != nil && r.mu.link != nil {
-		r.mu.link.addLocked(relay.Op{Kind: relay.Unsubscribe, ID: s.op.ID})
+	if r.mu.subs[s.subscribeOp.ID] != nil && r.mu.link != nil {
+		r.mu.link.addLocked(relay.Op{Kind: relay.Unsubscribe, ID: s.subscribeOp.ID})
 	}
-	delete(r.mu.subs, s.op.ID)
+	delete(r.mu.subs, s.subscribeOp.ID)
 }
 
 // Close ends the subscription and drops its pending messages. It waits for the handler, unless it is called from a

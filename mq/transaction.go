@@ -16,30 +16,30 @@ import (
 //  1. begin completes the abort of the previous transaction if necessary, and makes sure of a producer id and epoch.
 //  2. The caller's function sends and consumes. The first failure rules out the commit.
 //  3. commit writes the records and offsets, and sends EndTxn. After a failure, abort ends the transaction instead.
-//  4. release tells the consumers the outcome, so that they advance or rewind.
+//  4. releaseConsumers tells the consumers the outcome, so that they advance or rewind.
 
 // Transaction is what Producer.Transact and Producer.Process pass to their function. It is valid until that function
 // returns. Its methods are safe for concurrent use.
 type Transaction struct {
-	t      *transactor
-	ctx    context.Context // ends with the transaction or the producer
-	cancel context.CancelFunc
-	unlink func() bool // detaches ctx from the producer's context
-	// implicit is set if partitions join by being written to (KIP-890), not by AddPartitionsToTxn.
-	implicit bool
-	joining  chan struct{}  // a lock: holds a value while no AddPartitionsToTxn is in flight
-	sending  sync.WaitGroup // calls of Send
-	users    sync.WaitGroup // sinks that are building a request for it
+	transactor *transactor
+	ctx        context.Context // ends with the transaction or the producer
+	cancel     context.CancelFunc
+	unlink     func() bool // detaches ctx from the producer's context
+	// joinsImplicitly is set if partitions join by being written to (KIP-890), not by AddPartitionsToTxn.
+	joinsImplicitly bool
+	joinLock        chan struct{}  // a lock: holds a value while no AddPartitionsToTxn is in flight
+	sending         sync.WaitGroup // calls of Send
+	activeSinks     sync.WaitGroup // sinks that are building a request for it
 
 	mu struct {
 		sync.Mutex
-		ended     bool                        // it accepts nothing more
-		err       error                       // why it cannot be committed
-		begun     bool                        // the coordinator may know of it
-		joined    map[*producerPartition]bool // the partitions with records; true once the coordinator has added them
-		consumers []*Consumer                 // whose records it consumes
-		handling  *Record                     // the record that is being processed, if OnHandle has seen it
-		sent      []hookedRecord              // for OnSend, which learns the transaction's outcome
+		ended              bool                        // it accepts nothing more
+		err                error                       // why it cannot be committed
+		mayBeAtCoordinator bool                        // the coordinator may know of it
+		joined             map[*producerPartition]bool // the partitions with records; true once the coordinator has added them
+		consumers          []*Consumer                 // whose records it consumes
+		handling           *Record                     // the record that is being processed, if OnHandle has seen it
+		hookedRecords      []hookedRecord              // for OnSend, which learns the transaction's outcome
 	}
 }
 
@@ -66,7 +66,7 @@ type hookedRecord struct {
 func (p *Producer) Transact(ctx context.Context, fn func(tx *Transaction) error) error {
 	running := p.beginLoop(ctx)
 	defer p.c.loops.end(running)
-	_, err := p.transact(running.work, fn)
+	_, err := p.transact(running.handlerCtx, fn)
 	return err
 }
 
@@ -85,11 +85,11 @@ func (p *Producer) Process(ctx context.Context, c *Consumer, fn func(tx *Transac
 	running := p.beginLoop(ctx)
 	defer p.c.loops.end(running)
 
-	err := p.process(running.work, c, fn)
-	if running.work.Err() != nil && ctx.Err() == nil { // Client.Shutdown has cut the transaction short, and reports that
+	err := p.process(running.handlerCtx, c, fn)
+	if running.handlerCtx.Err() != nil && ctx.Err() == nil { // Client.Shutdown has cut the transaction short, and reports that
 		return nil
 	}
-	return p.c.unlessShutDown(err)
+	return p.c.ignoreClosedInShutdown(err)
 }
 
 func (p *Producer) beginLoop(ctx context.Context) *loop {
@@ -98,7 +98,7 @@ func (p *Producer) beginLoop(ctx context.Context) *loop {
 
 func (p *Producer) process(ctx context.Context, c *Consumer, fn func(*Transaction, *Record) error) error {
 	for failures := 0; ; {
-		again, err := p.transact(ctx, func(tx *Transaction) error {
+		transient, err := p.transact(ctx, func(tx *Transaction) error {
 			var failure error
 			tx.records(c, func(r *Record, err error) bool {
 				failure = err
@@ -115,7 +115,7 @@ func (p *Producer) process(ctx context.Context, c *Consumer, fn func(*Transactio
 		case err == nil:
 			failures = 0
 			continue
-		case !again:
+		case !transient:
 			return err
 		}
 
@@ -131,7 +131,8 @@ func (p *Producer) process(ctx context.Context, c *Consumer, fn func(*Transactio
 // aborted. The transaction owns the records until it has ended; see Record. For messages, see Queue.SendIn.
 func (tx *Transaction) Send(records ...*Record) error { return tx.send(records, false, nil) }
 
-// send is Send. With ofMessages the records are those of Queue.SendIn, which has begun their calls of OnSend, if any.
+// send adds records to the transaction. ofMessages is set for Queue.SendIn, whose records are partitioned as messages
+// are. SendIn has already called the OnSend hook, and calls has the results.
 func (tx *Transaction) send(records []*Record, ofMessages bool, calls hookCalls) error {
 	tx.mu.Lock()
 	err := tx.mu.err
@@ -144,7 +145,7 @@ func (tx *Transaction) send(records []*Record, ofMessages bool, calls hookCalls)
 	}
 
 	for i, call := range calls {
-		tx.mu.sent = append(tx.mu.sent, hookedRecord{records[i], call})
+		tx.mu.hookedRecords = append(tx.mu.hookedRecords, hookedRecord{records[i], call})
 	}
 	tx.sending.Add(1)
 	tx.mu.Unlock()
@@ -158,9 +159,9 @@ func (tx *Transaction) send(records []*Record, ofMessages bool, calls hookCalls)
 		headers, partitioner := r.Headers, messagePartitioner
 		if !ofMessages {
 			headers = tx.beginSend(r)
-			partitioner = tx.t.p.cfg.Partitioner
+			partitioner = tx.transactor.p.cfg.Partitioner
 		}
-		if err := tx.t.p.sendBy(tx.ctx, partitioner, r, headers, producerEntry{record: r}); err != nil {
+		if err := tx.transactor.p.sendBy(tx.ctx, partitioner, r, headers, producerEntry{record: r}); err != nil {
 			tx.fail(err)
 			return err
 		}
@@ -170,13 +171,13 @@ func (tx *Transaction) send(records []*Record, ofMessages bool, calls hookCalls)
 
 // beginSend calls OnSend if the producer has that hook, and returns the headers to send.
 func (tx *Transaction) beginSend(r *Record) []Header {
-	if !tx.t.p.hasHook() {
+	if !tx.transactor.p.hasHook() {
 		return r.Headers
 	}
-	h := tx.t.p.c.beginSend(tx.hookContext(), r.operation())
+	h := tx.transactor.p.c.beginSend(tx.hookContext(), r.operation())
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
-	tx.mu.sent = append(tx.mu.sent, hookedRecord{r, h})
+	tx.mu.hookedRecords = append(tx.mu.hookedRecords, hookedRecord{r, h})
 	return h.op.Headers
 }
 
@@ -200,7 +201,7 @@ func (tx *Transaction) handle(c *Consumer, r *Record, fn func() error) error {
 		defer tx.mu.Unlock()
 		tx.mu.handling = r
 	}
-	return c.handling(tx.ctx, r, 0, func(context.Context) error {
+	return c.withinHandleHook(tx.ctx, r, 0, func(context.Context) error {
 		set(r)
 		defer set(nil)
 		return fn()
@@ -239,13 +240,13 @@ func (tx *Transaction) records(c *Consumer, yield func(*Record, error) bool) {
 
 	intake, cancel := context.WithCancel(tx.ctx)
 	defer cancel()
-	defer context.AfterFunc(c.c.accepting, cancel)()
+	defer context.AfterFunc(c.client.untilShutdown, cancel)()
 	var until time.Time
 	c.records(intake, true, func(r *Record, err error) bool {
 		if until.IsZero() {
 			until = time.Now().Add(transactionSpan)
 		}
-		return yield(r, err) && time.Now().Before(until) && !c.c.stopping()
+		return yield(r, err) && time.Now().Before(until) && !c.client.stopping()
 	})
 }
 
@@ -258,7 +259,7 @@ func (tx *Transaction) enlist(c *Consumer) error {
 		return &OpError{Op: "consume", Err: errors.New("mq: the transaction has ended")}
 	case slices.Contains(tx.mu.consumers, c):
 		return nil
-	case c.c.stopping():
+	case c.client.stopping():
 		return &OpError{Op: "consume in a transaction", Err: ErrClosed}
 	}
 	if err := c.enlist(); err != nil {
@@ -297,16 +298,16 @@ func (tx *Transaction) end() {
 	tx.sending.Wait()
 }
 
-// transact is Transact. again reports that the failure was transient, so that a new transaction may succeed.
-func (p *Producer) transact(ctx context.Context, fn func(*Transaction) error) (again bool, err error) {
-	if p.txns == nil {
+// transact runs one transaction. After a failure, transient reports that a new transaction may succeed.
+func (p *Producer) transact(ctx context.Context, fn func(*Transaction) error) (transient bool, err error) {
+	if p.transactor == nil {
 		return false, &OpError{Op: "begin a transaction", Err: errors.New("mq: the producer has no TransactionalID")}
 	}
-	tx, err := p.txns.begin(ctx)
+	tx, err := p.transactor.begin(ctx)
 	if err != nil {
 		return false, &OpError{Op: "begin a transaction of", Subject: p.cfg.TransactionalID, Err: err}
 	}
-	defer p.txns.cleanUp(tx)
+	defer p.transactor.cleanUp(tx)
 
 	returned := false
 	defer func() {
@@ -315,7 +316,7 @@ func (p *Producer) transact(ctx context.Context, fn func(*Transaction) error) (a
 			tx.abort(ctx)
 			err = errNoReturn
 		}
-		for _, r := range tx.mu.sent { // no Send runs any more
+		for _, r := range tx.mu.hookedRecords { // no Send runs any more
 			r.call.endSend(r.Record, err)
 		}
 	}()
@@ -323,9 +324,9 @@ func (p *Producer) transact(ctx context.Context, fn func(*Transaction) error) (a
 	err = fn(tx)
 	returned = true
 	tx.end()
-	if own := tx.failure(); err != nil && (own == nil || !errors.Is(err, own)) {
+	if txnErr := tx.failure(); err != nil && (txnErr == nil || !errors.Is(err, txnErr)) { // fn has failed for a reason of its own
 		tx.abort(ctx)
-		if p.txns.fenced {
+		if p.transactor.fenced {
 			return false, oneLine(err, ErrProducerFenced)
 		}
 		return false, err
@@ -334,21 +335,21 @@ func (p *Producer) transact(ctx context.Context, fn func(*Transaction) error) (a
 	if err = tx.commit(ctx); err == nil {
 		return false, nil
 	}
-	if p.txns.fenced && !errors.Is(err, ErrProducerFenced) {
+	if p.transactor.fenced && !errors.Is(err, ErrProducerFenced) {
 		err = oneLine(ErrProducerFenced, err)
 	}
 	if ended := ctx.Err(); ended != nil && !errors.Is(err, ended) {
 		err = oneLine(ended, err)
 	}
-	again = !p.txns.fenced && ctx.Err() == nil && transientTxnError(err)
-	return again, &OpError{Op: "commit a transaction of", Subject: p.cfg.TransactionalID, Err: err}
+	transient = !p.transactor.fenced && ctx.Err() == nil && transientTxnError(err)
+	return transient, &OpError{Op: "commit a transaction of", Subject: p.cfg.TransactionalID, Err: err}
 }
 
 // transientTxnError reports whether err affects only the transaction that it failed.
 func transientTxnError(err error) bool {
 	code, ok := errors.AsType[Error](err)
 	abortable := code == ErrTransactionAbortable || code == ErrInvalidTxnState
-	return ok && (rebalanced(err) || sequenceError(code) || abortable)
+	return ok && (isRebalanceError(err) || sequenceError(code) || abortable)
 }
 
 // commit writes all records and offsets, then commits. After any error but ErrUnknownOutcome the transaction is
@@ -359,7 +360,7 @@ func (tx *Transaction) commit(ctx context.Context) error {
 		for _, c := range tx.mu.consumers {
 			wg.Go(func() { tx.fail(c.commitIn(ctx, tx)) })
 		}
-		tx.fail(tx.t.p.awaitWritten(ctx))
+		tx.fail(tx.transactor.p.awaitWritten(ctx))
 		wg.Wait()
 	}
 
@@ -367,19 +368,19 @@ func (tx *Transaction) commit(ctx context.Context) error {
 		tx.abort(ctx)
 		return err
 	}
-	if !tx.begun() {
-		tx.release(txnCommitted)
+	if !tx.mayBeAtCoordinator() {
+		tx.releaseConsumers(txnCommitted)
 		return nil
 	}
 
-	maybeDone, err := tx.t.endTxn(ctx, true)
+	maybeDone, err := tx.transactor.endTxn(ctx, true)
 	if err == nil {
-		tx.release(txnCommitted)
+		tx.releaseConsumers(txnCommitted)
 		return nil
 	}
 
-	tx.t.maybeCommitted = maybeDone && !errors.Is(err, ErrInvalidTxnState) // that code means "not committed"
-	switch tx.abort(ctx) {
+	tx.transactor.maybeCommitted = maybeDone && !errors.Is(err, ErrInvalidTxnState) // that code means "not committed"
+	switch tx.abort(ctx) {                                                          // the response to an abort tells whether the commit took effect
 	case txnCommitted:
 		return nil
 	case txnUnknown:
@@ -388,36 +389,36 @@ func (tx *Transaction) commit(ctx context.Context) error {
 	return err
 }
 
-// begun reports whether the coordinator may know of the transaction.
-func (tx *Transaction) begun() bool {
+// mayBeAtCoordinator reports whether the coordinator may know of the transaction.
+func (tx *Transaction) mayBeAtCoordinator() bool {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
-	return tx.mu.begun
+	return tx.mu.mayBeAtCoordinator
 }
 
 // abort fails the unwritten records and aborts the transaction. It may outlast ctx a little, since readers wait for the
 // end of every transaction. If that time is not enough, the next transaction completes the abort first.
 func (tx *Transaction) abort(ctx context.Context) txnOutcome {
 	tx.cancel()
-	limit := tx.t.p.c.cfg.RequestTimeout
+	limit := tx.transactor.p.c.cfg.RequestTimeout
 	if ctx.Err() != nil {
 		limit = min(limit, closeTimeout)
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), limit)
 	defer cancel()
-	tx.t.p.abandon(ctx)
-	tx.t.detach(tx)
+	tx.transactor.p.abortBatches(ctx)
+	tx.transactor.detachSinks(tx)
 	outcome := txnAborted
-	if tx.begun() {
-		tx.t.open = true
-		outcome, _ = tx.t.abortOpen(ctx)
+	if tx.mayBeAtCoordinator() {
+		tx.transactor.endUnconfirmed = true
+		outcome, _ = tx.transactor.abortOpen(ctx)
 	}
-	tx.release(outcome)
+	tx.releaseConsumers(outcome)
 	return outcome
 }
 
-// release tells the consumers the transaction's outcome.
-func (tx *Transaction) release(outcome txnOutcome) {
+// releaseConsumers tells the consumers the transaction's outcome.
+func (tx *Transaction) releaseConsumers(outcome txnOutcome) {
 	for _, c := range tx.mu.consumers {
 		c.leaveTransaction(outcome)
 	}

@@ -34,10 +34,10 @@ const (
 // The request versions with which partitions join a transaction implicitly, and each transaction gets its own epoch
 // (KIP-890). Brokers treat them so once the cluster has finalized transaction.version at level 2.
 const (
-	produceVersionV2         = 12
-	txnOffsetCommitVersionV2 = 5
-	endTxnVersionV2          = 5
-	initProducerIDRenews     = 3 // the first to tell a recovering producer from a new one (KIP-360, Kafka 2.5)
+	produceVersionV2            = 12
+	txnOffsetCommitVersionV2    = 5
+	endTxnVersionV2             = 5
+	initProducerIDVersionKIP360 = 3 // the first to tell a recovering producer from a new one (KIP-360, Kafka 2.5)
 )
 
 // transactor is a transactional producer's side of the protocol with the coordinator of its TransactionalID.
@@ -50,10 +50,10 @@ type transactor struct {
 	busy        atomic.Bool // a transaction is in progress
 
 	// Owned by the goroutine that set busy:
-	fenced         bool // permanent
-	open           bool // the coordinator has not confirmed the end of the last transaction
-	maybeCommitted bool // a commit of that transaction may have been executed
-	implicit       bool // its partitions joined implicitly
+	fenced          bool // permanent
+	endUnconfirmed  bool // the coordinator has not confirmed the end of the last transaction
+	maybeCommitted  bool // a commit of that transaction may have been executed
+	joinsImplicitly bool // its partitions joined implicitly
 
 	mu struct {
 		sync.Mutex
@@ -81,12 +81,12 @@ func (t *transactor) begin(ctx context.Context) (*Transaction, error) {
 		t.busy.Store(false)
 		return nil, err
 	}
-	tx := &Transaction{t: t, implicit: implicit, joining: make(chan struct{}, 1)}
-	tx.joining <- struct{}{}
+	tx := &Transaction{transactor: t, joinsImplicitly: implicit, joinLock: make(chan struct{}, 1)}
+	tx.joinLock <- struct{}{}
 	tx.ctx, tx.cancel = context.WithCancel(ctx)
 	tx.unlink = context.AfterFunc(t.p.ctx, tx.cancel)
 	tx.mu.joined = make(map[*producerPartition]bool)
-	t.implicit = implicit
+	t.joinsImplicitly = implicit
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.mu.tx = tx
@@ -97,19 +97,19 @@ func (t *transactor) begin(ctx context.Context) (*Transaction, error) {
 func (t *transactor) cleanUp(tx *Transaction) {
 	tx.unlink()
 	tx.cancel()
-	t.detach(tx)
+	t.detachSinks(tx)
 	t.busy.Store(false)
 	if t.p.isClosed() {
 		t.close()
 	}
 }
 
-// detach waits until no sink sends anything more for the transaction.
-func (t *transactor) detach(tx *Transaction) {
+// detachSinks waits until no sink sends anything more for the transaction.
+func (t *transactor) detachSinks(tx *Transaction) {
 	t.mu.Lock()
 	t.mu.tx = nil
 	t.mu.Unlock()
-	tx.users.Wait()
+	tx.activeSinks.Wait()
 }
 
 // close closes the connection to the coordinator, unless a transaction still needs it.
@@ -124,7 +124,7 @@ func (t *transactor) prepare(ctx context.Context) (implicit bool, err error) {
 	if t.p.isClosed() {
 		return false, ErrClosed
 	}
-	if t.open && !t.fenced {
+	if t.endUnconfirmed && !t.fenced {
 		if _, err := t.abortOpen(ctx); err != nil {
 			return false, err
 		}
@@ -144,7 +144,7 @@ func (t *transactor) prepare(ctx context.Context) (implicit bool, err error) {
 	if ready {
 		return conn.TransactionsV2(), nil
 	}
-	if versions, _ := conn.Versions(kmsg.InitProducerID.Int16()); renewal && versions.Max < initProducerIDRenews {
+	if versions, _ := conn.Versions(kmsg.InitProducerID.Int16()); renewal && versions.Max < initProducerIDVersionKIP360 {
 		return false, fmt.Errorf("%w: to go on after an error takes a broker of Kafka 2.5", ErrVersion)
 	}
 	return conn.TransactionsV2(), t.initProducerID(ctx)
@@ -209,19 +209,20 @@ func (t *transactor) current() *Transaction {
 	return t.mu.tx
 }
 
-// use is current for a sink, which must call tx.users.Done afterwards.
-func (t *transactor) use() *Transaction {
+// acquireForSink returns the transaction in progress, or nil. The transaction cannot end before the sink has called
+// tx.activeSinks.Done.
+func (t *transactor) acquireForSink() *Transaction {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.mu.tx != nil {
-		t.mu.tx.users.Add(1)
+		t.mu.tx.activeSinks.Add(1)
 	}
 	return t.mu.tx
 }
 
 // request sends req to the coordinator, and retries temporary errors until ctx ends.
 func (t *transactor) request(ctx context.Context, req kmsg.Request, check func(kmsg.Response) error) error {
-	_, err := t.coordinator.try(ctx, ctx, req, check)
+	_, err := t.coordinator.doReportingLoss(ctx, ctx, req, check)
 	return t.noteFenced(err)
 }
 
@@ -239,11 +240,11 @@ func (t *transactor) endTxn(ctx context.Context, commit bool) (maybeDone bool, e
 	req := kmsg.NewPtrEndTxnRequest()
 	req.TransactionalID, req.Commit = t.p.cfg.TransactionalID, commit
 	req.ProducerID, req.ProducerEpoch = t.identity()
-	if t.implicit {
+	if t.joinsImplicitly {
 		req.SetVersion(endTxnVersionV2)
 	}
 
-	lost, err := t.coordinator.try(ctx, ctx, req, func(resp kmsg.Response) error {
+	lost, err := t.coordinator.doReportingLoss(ctx, ctx, req, func(resp kmsg.Response) error {
 		r := resp.(*kmsg.EndTxnResponse)
 		if err := codeError(r.ErrorCode); err != nil {
 			maybeDone = maybeDone || transport.Temporary(err) || r.ErrorCode == ErrUnknownServerError.Code() // the coordinator may have logged the decision
@@ -255,7 +256,7 @@ func (t *transactor) endTxn(ctx context.Context, commit bool) (maybeDone bool, e
 		return nil
 	})
 	if err == nil {
-		t.open, t.maybeCommitted = false, false
+		t.endUnconfirmed, t.maybeCommitted = false, false
 	}
 	return maybeDone || lost, t.noteFenced(err)
 }
@@ -277,7 +278,7 @@ func (t *transactor) abortOpen(ctx context.Context) (txnOutcome, error) {
 		}
 		fallthrough
 	case errors.Is(err, ErrInvalidProducerIDMapping): // the coordinator no longer knows this producer
-		t.open, t.maybeCommitted = false, false
+		t.endUnconfirmed, t.maybeCommitted = false, false
 		t.needNewEpoch()
 		return outcome, nil
 	}
@@ -287,39 +288,39 @@ func (t *transactor) abortOpen(ctx context.Context) (txnOutcome, error) {
 // join adds partitions to the transaction before their records are sent, and returns the identity for those records.
 // One request adds all partitions that have records by then.
 func (tx *Transaction) join(ready []*producerPartition) (id int64, epoch int16, err error) {
-	id, epoch = tx.t.identity()
+	id, epoch = tx.transactor.identity()
 	if tx.haveJoined(ready) {
 		return id, epoch, nil
 	}
 	select {
-	case <-tx.joining:
+	case <-tx.joinLock:
 	case <-tx.ctx.Done():
 		return id, epoch, tx.ctx.Err()
 	}
-	defer func() { tx.joining <- struct{}{} }()
+	defer func() { tx.joinLock <- struct{}{} }()
 	if tx.haveJoined(ready) {
 		return id, epoch, nil
 	}
 
-	var fresh []*producerPartition
+	var unjoined []*producerPartition
 	tx.mu.Lock()
 	for pp, joined := range tx.mu.joined {
 		if !joined {
-			fresh = append(fresh, pp)
+			unjoined = append(unjoined, pp)
 		}
 	}
 	tx.mu.Unlock()
-	if len(fresh) == 0 {
+	if len(unjoined) == 0 {
 		return id, epoch, nil
 	}
 
-	if err := tx.addPartitions(id, epoch, fresh); err != nil {
+	if err := tx.addPartitions(id, epoch, unjoined); err != nil {
 		return id, epoch, err
 	}
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
 
-	for _, pp := range fresh {
+	for _, pp := range unjoined {
 		tx.mu.joined[pp] = true
 	}
 	return id, epoch, nil
@@ -328,7 +329,7 @@ func (tx *Transaction) join(ready []*producerPartition) (id int64, epoch int16, 
 // joinedOf returns those of ready that have joined. The others, which got their first record after join or have none,
 // are scheduled again.
 func (tx *Transaction) joinedOf(s *producerSink, ready []*producerPartition) []*producerPartition {
-	if tx.implicit {
+	if tx.joinsImplicitly {
 		return ready
 	}
 	var joined, others []*producerPartition
@@ -351,8 +352,8 @@ func (tx *Transaction) joinedOf(s *producerSink, ready []*producerPartition) []*
 func (tx *Transaction) haveJoined(ready []*producerPartition) bool {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
-	tx.mu.begun = true
-	return tx.implicit || !slices.ContainsFunc(ready, func(pp *producerPartition) bool { return !tx.mu.joined[pp] })
+	tx.mu.mayBeAtCoordinator = true
+	return tx.joinsImplicitly || !slices.ContainsFunc(ready, func(pp *producerPartition) bool { return !tx.mu.joined[pp] })
 }
 
 // notePartition notes that a partition has records.
@@ -365,20 +366,20 @@ func (tx *Transaction) notePartition(pp *producerPartition) {
 }
 
 // addPartitions sends AddPartitionsToTxn.
-func (tx *Transaction) addPartitions(id int64, epoch int16, fresh []*producerPartition) error {
+func (tx *Transaction) addPartitions(id int64, epoch int16, unjoined []*producerPartition) error {
 	req := kmsg.NewPtrAddPartitionsToTxnRequest()
-	req.TransactionalID = tx.t.p.cfg.TransactionalID
+	req.TransactionalID = tx.transactor.p.cfg.TransactionalID
 	req.ProducerID = id
 	req.ProducerEpoch = epoch
-	partitions := make([]TopicPartition, 0, len(fresh))
-	for _, pp := range fresh {
+	partitions := make([]TopicPartition, 0, len(unjoined))
+	for _, pp := range unjoined {
 		partitions = append(partitions, TopicPartition{pp.topic.name, pp.number})
 	}
 
 	for topic, numbers := range byTopic(partitions) {
 		req.Topics = append(req.Topics, kmsg.AddPartitionsToTxnRequestTopic{Topic: topic, Partitions: numbers})
 	}
-	return tx.request(tx.ctx, &tx.t.coordinator, req, func(resp kmsg.Response) error {
+	return tx.request(tx.ctx, &tx.transactor.coordinator, req, func(resp kmsg.Response) error {
 		var first error
 		for _, t := range resp.(*kmsg.AddPartitionsToTxnResponse).Topics {
 			for _, part := range t.Partitions {
@@ -398,10 +399,10 @@ func (tx *Transaction) request(ctx context.Context, k *groupClient, req kmsg.Req
 	attempt, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	defer context.AfterFunc(ctx, func() {
-		_ = tx.t.p.c.sleep(attempt, closeTimeout)
+		_ = tx.transactor.p.c.sleep(attempt, closeTimeout)
 		cancel()
 	})()
-	_, err := k.try(ctx, attempt, req, check)
+	_, err := k.doReportingLoss(ctx, attempt, req, check)
 	return err
 }
 
@@ -425,9 +426,9 @@ func (pp *producerPartition) unschedule(s *producerSink) {
 	}
 }
 
-// failed fails the transaction because records will not be written. If they had sequence numbers, nothing can follow
-// them under this epoch. The partition's mutex is held.
-func (t *transactor) failed(sequenced bool, err error) {
+// noteBatchFailed fails the transaction because records will not be written. If they had sequence numbers, nothing can
+// follow them under this epoch. The partition's mutex is held.
+func (t *transactor) noteBatchFailed(sequenced bool, err error) {
 	if sequenced {
 		t.needNewEpoch()
 	}
@@ -436,13 +437,13 @@ func (t *transactor) failed(sequenced bool, err error) {
 	}
 }
 
-// abandon fails the transaction's unsent batches and waits for the outcome of the others, because no request may reach
-// a broker after the transaction's end. Batches that are still open when ctx ends fail as well.
-func (p *Producer) abandon(ctx context.Context) {
+// abortBatches fails the transaction's unsent batches and waits for the outcome of the others, because no request may
+// reach a broker after the transaction's end. Batches that are still open when ctx ends fail as well.
+func (p *Producer) abortBatches(ctx context.Context) {
 	for _, all := range []bool{false, true} {
 		for _, t := range p.topics.Load().All() {
 			for _, pp := range *t.partitions.Load() {
-				pp.abandon(all)
+				pp.abortBatches(all)
 			}
 		}
 		if p.awaitWritten(ctx) == nil {
@@ -451,13 +452,13 @@ func (p *Producer) abandon(ctx context.Context) {
 	}
 }
 
-// abandon fails the batches that were never sent, or all of them.
-func (pp *producerPartition) abandon(all bool) {
+// abortBatches fails the batches that were never sent, or all of them.
+func (pp *producerPartition) abortBatches(all bool) {
 	pp.mu.Lock()
 	defer pp.mu.Unlock()
 	if all {
 		for len(pp.sent) > 0 {
-			pp.finishLocked(0, -1, -1, ErrTransactionAbortable)
+			pp.finishSentLocked(0, -1, -1, ErrTransactionAbortable)
 		}
 		pp.inFlight, pp.recovering = 0, false
 	}

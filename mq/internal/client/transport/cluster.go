@@ -37,14 +37,14 @@ const (
 // Cluster keeps the cluster's metadata fresh, and routes requests by it. It refreshes when the view is older than
 // Config.MetadataMaxAge and when a caller asks, and backs off while callers keep asking. It is safe for concurrent use.
 type Cluster struct {
-	pool   *Pool
-	view   atomic.Pointer[View]
-	wake   chan struct{} // capacity 1: a refresh is wanted
-	urgent chan struct{} // capacity 1: the refresh should not wait for a long pause
-	first  chan struct{} // capacity 1: the refresh should not wait at all; see scope.first
-	lost   atomic.Bool   // a connection has broken since the last pause began
-	rotate atomic.Bool   // the next refresh goes to the broker whose turn it is
-	digest atomic.Uint64 // the wire.DigestTag that holds for all topics of the view; 0 if none does
+	pool            *Pool
+	view            atomic.Pointer[View]
+	wake            chan struct{} // capacity 1: a refresh is wanted
+	shortenPause    chan struct{} // capacity 1: the refresh should not wait for a long pause
+	skipPause       chan struct{} // capacity 1: the refresh should not wait at all, because it is a topic's first
+	connectionBroke atomic.Bool   // a connection has broken since the last pause began
+	rotateNext      atomic.Bool   // the next refresh goes to the broker whose turn it is
+	digest          atomic.Uint64 // the brokers' hash of the metadata that all topics of the view come from; 0 if there is none
 
 	// lastResponder is the address that last responded to RequestAny. The view may lack it: a broker that has not yet
 	// registered lists neither itself nor, after a restart of the whole cluster, any running broker.
@@ -52,27 +52,27 @@ type Cluster struct {
 
 	mu struct {
 		sync.Mutex
-		topics    map[string]*trackedTopic
-		wanted    scope                // of the next refresh
-		suspected map[string]time.Time // by address
-		listed    map[string]bool      // the addresses that any view has had
-		turns     map[string]uint64    // by address: the last turn that it had
-		turn      uint64               // the newest of those
-		updated   chan struct{}        // closed and replaced when finished or rejected changes
-		started   uint64               // the number of the newest attempt
-		finished  uint64               // the number of the last attempt that succeeded
-		rejected  uint64               // the number of the last attempt that failed permanently
-		confirmed time.Time            // when a response last had the view's brokers and controller
-		last      error                // why the last attempt failed; nil if it succeeded
+		topics           map[string]*trackedTopic
+		wanted           refreshScope         // of the next refresh
+		suspectedAt      map[string]time.Time // by address
+		everListed       map[string]bool      // the addresses that any view has had
+		lastTurn         map[string]uint64    // by address: the value of turn when the broker was last asked
+		turn             uint64               // counts the turns of the rotation among brokers (route.go)
+		updated          chan struct{}        // closed and replaced when an attempt succeeds or fails permanently
+		startedAttempt   uint64               // the number of the newest attempt
+		succeededAttempt uint64               // the number of the last attempt that succeeded
+		rejectedAttempt  uint64               // the number of the last attempt that failed permanently
+		confirmedAt      time.Time            // when a response last had the view's brokers and controller
+		lastErr          error                // why the last attempt failed; nil if it succeeded
 	}
 }
 
 func newCluster(p *Pool) *Cluster {
-	c := &Cluster{pool: p, wake: make(chan struct{}, 1), urgent: make(chan struct{}, 1), first: make(chan struct{}, 1)}
+	c := &Cluster{pool: p, wake: make(chan struct{}, 1), shortenPause: make(chan struct{}, 1), skipPause: make(chan struct{}, 1)}
 	c.view.Store(&View{Controller: -1})
 	c.mu.topics = make(map[string]*trackedTopic)
-	c.mu.suspected = make(map[string]time.Time)
-	c.mu.listed, c.mu.turns = make(map[string]bool), make(map[string]uint64)
+	c.mu.suspectedAt = make(map[string]time.Time)
+	c.mu.everListed, c.mu.lastTurn = make(map[string]bool), make(map[string]uint64)
 	c.mu.updated = make(chan struct{})
 	return c
 }
@@ -98,31 +98,31 @@ func (c *Cluster) refreshPeriodically() {
 // connectionLost makes the pauses short again. A broker may have died, and the client must learn that quickly however
 // long another problem has lasted.
 func (c *Cluster) connectionLost() {
-	c.lost.Store(true)
-	wake.Up(c.urgent)
+	c.connectionBroke.Store(true)
+	wake.Up(c.shortenPause)
 }
 
 // Refresh is RefreshSoon that waits until a refresh which began after the call has succeeded. It returns early if an
 // attempt fails permanently. If ctx ends first, the error wraps both ctx's error and that of the last attempt.
 func (c *Cluster) Refresh(ctx context.Context, topics ...string) error {
 	c.mu.Lock()
-	after := c.mu.started
-	for c.mu.finished <= after {
-		if err := c.mu.last; c.mu.rejected > after && c.permanentLocked(err) {
+	after := c.mu.startedAttempt
+	for c.mu.succeededAttempt <= after {
+		if err := c.mu.lastErr; c.mu.rejectedAttempt > after && c.permanentLocked(err) {
 			c.mu.Unlock()
 			return err
 		}
 		updated := c.mu.updated
-		if c.mu.started == after { // otherwise an attempt already includes the topics, and a failed one asks for all
+		if c.mu.startedAttempt == after { // otherwise an attempt already includes the topics, and a failed one asks for all
 			c.wantLocked(topics)
 		}
 		c.mu.Unlock()
-		wake.Up(c.urgent)
+		wake.Up(c.shortenPause)
 		select {
 		case <-updated:
 		case <-ctx.Done():
 			c.mu.Lock()
-			err := c.mu.last
+			err := c.mu.lastErr
 			c.mu.Unlock()
 			if err == nil {
 				return ctx.Err()
@@ -142,7 +142,7 @@ func (c *Cluster) Refresh(ctx context.Context, topics ...string) error {
 // accepts them, and no error tells an idle client of it. If the check fails, the caller's own request finds out why.
 func (c *Cluster) Confirm(ctx context.Context) {
 	c.mu.Lock()
-	v, age := c.View(), time.Since(c.mu.confirmed)
+	v, age := c.View(), time.Since(c.mu.confirmedAt)
 	c.mu.Unlock()
 	if len(v.Brokers) <= 1 || age < confirmedTime {
 		return
@@ -157,29 +157,29 @@ func (c *Cluster) Confirm(ctx context.Context) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.mu.confirmed = time.Now()
+	c.mu.confirmedAt = time.Now()
 }
 
 // run refreshes until the pool's context ends.
 func (c *Cluster) run() {
 	ctx := c.pool.ctx
 	streak := 0 // refreshes in quick succession, failed ones included
-	for last, began, complete := time.Now(), time.Now(), time.Now(); ; {
-		c.awaitDue(ctx, complete)
-		if time.Since(last) > refreshQuietTime {
+	for lastRefresh, streakBegan, lastFullRefresh := time.Now(), time.Now(), time.Now(); ; {
+		c.awaitDue(ctx, lastFullRefresh)
+		if time.Since(lastRefresh) > refreshQuietTime {
 			streak = 0
 		}
-		if c.lost.Swap(false) || streak == 0 {
-			began = time.Now()
+		if c.connectionBroke.Swap(false) || streak == 0 {
+			streakBegan = time.Now()
 		}
 		if streak > 0 {
-			c.pause(ctx, streak, time.Since(began))
+			c.pause(ctx, streak, time.Since(streakBegan))
 		}
 		if ctx.Err() != nil {
 			return
 		}
 		// If refreshes have not helped for a while, their responder may have old metadata.
-		w, err := c.attempt(ctx, c.rotate.Swap(false) || time.Since(began) > refreshQuietTime)
+		wanted, err := c.attempt(ctx, c.rotateNext.Swap(false) || time.Since(streakBegan) > refreshQuietTime)
 		if err != nil {
 			if ctx.Err() != nil {
 				return
@@ -187,22 +187,22 @@ func (c *Cluster) run() {
 			c.pool.cfg.Logger.LogAttrs(ctx, slog.LevelDebug, "mq client: metadata refresh failed", slog.Any("err", err))
 			c.RefreshSoon()
 		}
-		if w.all || w.periodic {
-			complete = time.Now()
+		if wanted.all || wanted.periodic {
+			lastFullRefresh = time.Now()
 		}
-		last, streak = time.Now(), streak+1
-		if err == nil && w.first && !w.all {
+		lastRefresh, streak = time.Now(), streak+1
+		if err == nil && wanted.hasNewTopic && !wanted.all {
 			streak = 0 // a new topic may take a moment to reach all brokers, whatever went before
 		}
 	}
 }
 
-// awaitDue returns when a refresh is due or ctx has ended. complete is the time of the last one for all topics.
+// awaitDue returns when a refresh is due or ctx has ended. lastFullRefresh is when all topics were last refreshed.
 //
 // While the client knows only one broker, it polls for more. No error would tell it that the cluster has grown, and if
 // that broker died there would be no other to ask.
-func (c *Cluster) awaitDue(ctx context.Context, complete time.Time) {
-	left := c.pool.cfg.MetadataMaxAge - time.Since(complete)
+func (c *Cluster) awaitDue(ctx context.Context, lastFullRefresh time.Time) {
+	left := c.pool.cfg.MetadataMaxAge - time.Since(lastFullRefresh)
 	if left <= 0 { // frequent refreshes of single topics must not postpone the full one
 		c.refreshPeriodically()
 		return
@@ -254,25 +254,25 @@ func (c *Cluster) pause(ctx context.Context, streak int, age time.Duration) {
 	least := c.pool.cfg.RefreshBackoff(streak)
 	select {
 	case <-time.After(max(least, 1)):
-	case <-c.first:
+	case <-c.skipPause:
 		return
 	case <-ctx.Done():
 	}
 	select {
 	case <-timer.After(min(age/20, refreshPauseMax) - least):
-	case <-c.urgent:
-	case <-c.first:
+	case <-c.shortenPause:
+	case <-c.skipPause:
 	case <-ctx.Done():
 	}
 }
 
 // attempt makes one attempt to fetch the metadata of the wanted topics, and publishes the new view. With rotate it
 // asks the broker whose turn it is.
-func (c *Cluster) attempt(ctx context.Context, rotate bool) (scope, error) {
+func (c *Cluster) attempt(ctx context.Context, rotate bool) (refreshScope, error) {
 	c.mu.Lock()
-	c.mu.started++
-	number := c.mu.started
-	w, topics, create := c.takeWantedLocked()
+	c.mu.startedAttempt++
+	number := c.mu.startedAttempt
+	wanted, topics, create := c.takeWantedLocked()
 	c.mu.Unlock()
 
 	if len(create) > 0 {
@@ -281,26 +281,26 @@ func (c *Cluster) attempt(ctx context.Context, rotate bool) (scope, error) {
 			req.AllowAutoTopicCreation = true
 			return req
 		}); err != nil {
-			return w, c.failed(err)
+			return wanted, c.failed(err)
 		}
 	}
 	candidates := c.candidates
 	if rotate {
-		candidates = c.rotated
+		candidates = c.rotatedCandidates
 	}
 	resp, from, digest, err := c.requestMetadata(ctx, candidates(), topics)
 	if err != nil {
-		return w, c.failed(err)
+		return wanted, c.failed(err)
 	}
 	was := c.View().ClusterID
 	c.mu.Lock()
-	users, stale := c.publishLocked(w, topics, resp)
+	users, stale := c.publishLocked(wanted, topics, resp)
 	c.takeTurnLocked(from)
 	if stale {
-		c.mu.suspected[from] = time.Now()
+		c.mu.suspectedAt[from] = time.Now()
 	}
-	partial := !w.all && !w.periodic
-	if stale || (partial && digest != c.digest.Load()) {
+	partial := !wanted.all && !wanted.periodic
+	if stale || (partial && digest != c.digest.Load()) { // the view may now mix different states of the cluster
 		digest = 0
 	}
 	c.digest.Store(digest)
@@ -316,13 +316,14 @@ func (c *Cluster) attempt(ctx context.Context, rotate bool) (scope, error) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.mu.finished, c.mu.last, c.mu.confirmed = number, nil, time.Now()
+	c.mu.succeededAttempt, c.mu.lastErr, c.mu.confirmedAt = number, nil, time.Now()
 	close(c.mu.updated)
 	c.mu.updated = make(chan struct{})
-	return w, nil
+	return wanted, nil
 }
 
-// requestMetadata is requestFirst for Metadata. It also returns the response's wire.DigestTag, or 0.
+// requestMetadata asks the brokers at addrs for metadata, and returns the first response with its sender. digest is
+// that broker's hash of all its metadata, or 0 if it sends none.
 func (c *Cluster) requestMetadata(ctx context.Context, addrs, topics []string) (resp *kmsg.MetadataResponse, from string, digest uint64, err error) {
 	r, from, err := c.requestFirst(ctx, addrs, func() kmsg.Request {
 		req := metadataRequest(topics)
@@ -343,9 +344,9 @@ func (c *Cluster) requestMetadata(ctx context.Context, addrs, topics []string) (
 func (c *Cluster) failed(err error) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.mu.last = err
+	c.mu.lastErr = err
 	if c.permanentLocked(err) {
-		c.mu.rejected = c.mu.started
+		c.mu.rejectedAttempt = c.mu.startedAttempt
 		close(c.mu.updated)
 		c.mu.updated = make(chan struct{})
 	}
@@ -355,7 +356,7 @@ func (c *Cluster) failed(err error) error {
 // permanentLocked reports whether Refresh should return err instead of waiting for another attempt. A broker's
 // connection limit is permanent only for a client that has never connected.
 func (c *Cluster) permanentLocked(err error) bool {
-	return AuthenticationFailed(err) || (c.mu.finished == 0 && errors.Is(err, errBrokerFull))
+	return AuthenticationFailed(err) || (c.mu.succeededAttempt == 0 && errors.Is(err, errBrokerFull))
 }
 
 // Metadata asks any broker for the metadata of the given topics, or of all topics. It does not change the view.

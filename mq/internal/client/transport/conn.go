@@ -41,16 +41,16 @@ type Conn struct {
 	nonblocking  nowait.Conn      // writes to conn without blocking; nil if conn cannot do that
 	decodeMemory wire.FastDecoder // for Decode, which runs on the reading goroutine
 
-	heard   atomic.Bool  // bytes have arrived since Pool.watch looked
-	silence atomic.Int64 // a time.Duration: for how long a response was awaited and nothing arrived
-	fed     atomic.Bool  // a fetch has brought records since Pool.watch looked
+	gotBytes   atomic.Bool  // bytes have arrived since Pool.watch looked
+	silence    atomic.Int64 // a time.Duration: for how long a response was awaited and nothing arrived
+	gotRecords atomic.Bool  // a fetch has brought records since Pool.watch looked
 
 	// negotiate sets these before the connection is shared.
 	versions       map[int16]VersionRange
 	transactionsV2 bool
-	sharing        bool // the broker has repeated wire.SharedTag
+	brokerCanShare bool // the broker lets many share sessions use one connection (shared.go)
 
-	pinged time.Time // belongs to Pool.watch; see keepAlive
+	lastPingAt time.Time // belongs to Pool.watch; see keepAlive
 
 	mu struct {
 		sync.Mutex
@@ -58,7 +58,7 @@ type Conn struct {
 		correlation int32
 		out         []*Frame // not yet written, in order
 		flushing    bool
-		fetched     bool          // see starved
+		sentFetch   bool          // a fetch was in flight since the last call of fetchedNothing
 		pending     []pendingCall // queued or written, in order
 		head        int           // pending[:head] have had their responses
 		// unordered are the calls whose responses may overtake others, by correlation id. One that has timed out is
@@ -66,7 +66,7 @@ type Conn struct {
 		unordered      map[int32]pendingCall
 		throttledUntil time.Time  // until then the broker throttles the connection and reads nothing
 		reauthAt       time.Time  // from then on requests wait for a new login; zero: never
-		held           []outgoing // the requests that wait for it
+		awaitingLogin  []outgoing // the requests that wait for that login
 	}
 }
 
@@ -124,7 +124,7 @@ func (c *Conn) Throttle(d time.Duration) {
 // start begins to read responses.
 func (c *Conn) start() {
 	c.nonblocking, _ = nowait.New(c.conn)
-	if c.key.class < 0 {
+	if c.key.class.isShared() {
 		c.mu.unordered = map[int32]pendingCall{}
 	}
 	c.pool.wg.Go(c.read)
@@ -147,7 +147,7 @@ func (c *Conn) submit(req outgoing, writeNow bool) error {
 		f.release()
 		return err
 	}
-	if c.mu.reauthAt.IsZero() || !c.holdLocked(req, now) {
+	if c.mu.reauthAt.IsZero() || !c.queueForLoginLocked(req, now) {
 		mayWrite := c.nonblocking != nil && req.done != nil && !c.mu.flushing
 		urgent := writeNow || len(c.mu.pending) == 0
 		if mayWrite && urgent && len(f.b) <= coalesceBytes {
@@ -165,12 +165,13 @@ func (c *Conn) submit(req outgoing, writeNow bool) error {
 func (c *Conn) writeNowLocked(req outgoing, now time.Time) {
 	c.mu.flushing = true
 	c.enqueueLocked(req, now)
-	c.mu.out = slices.Delete(c.mu.out, 0, 1)
+	c.mu.out = slices.Delete(c.mu.out, 0, 1) // the queue has only this frame, since no flush was running
 	c.mu.Unlock()
 	n, _ := c.nonblocking.WriteNow(req.f.b)
 	c.mu.Lock()
 	c.mu.flushing = false
-	if req.f.b = req.f.b[:copy(req.f.b, req.f.b[n:])]; len(req.f.b) > 0 && c.mu.err == nil {
+	req.f.b = req.f.b[:copy(req.f.b, req.f.b[n:])] // keeps the unwritten bytes
+	if len(req.f.b) > 0 && c.mu.err == nil {
 		c.mu.out = slices.Insert(c.mu.out, 0, req.f)
 	} else {
 		req.f.release()
@@ -186,7 +187,7 @@ func (c *Conn) enqueueLocked(req outgoing, now time.Time) {
 	}
 	c.mu.correlation++
 	if key := f.key(); key == kmsg.Fetch || key == kmsg.ShareFetch {
-		c.mu.fetched = true
+		c.mu.sentFetch = true
 	}
 
 	binary.BigEndian.PutUint32(f.b[correlationOffset:], uint32(c.mu.correlation))
@@ -195,7 +196,7 @@ func (c *Conn) enqueueLocked(req outgoing, now time.Time) {
 	if req.done != nil {
 		f.timeout = 0 // the pool watches the deadline of the pending call instead
 		call := pendingCall{c.mu.correlation, now.Add(req.slow), now.Add(req.timeout), req.done}
-		if c.overtakes(f.key()) {
+		if c.mayRespondOutOfOrder(f.key()) {
 			c.mu.unordered[call.correlation] = call
 		} else {
 			c.mu.pending = append(c.mu.pending, call)
@@ -290,7 +291,7 @@ func (c *Conn) read() {
 		size := int(int32(binary.BigEndian.Uint32(head[:])))
 		if size < 4 || size > limit {
 			err := fmt.Errorf("%w: %s announced a response of %d bytes; the limit is %d", ErrProtocol, c.key.addr, size, limit)
-			if c.skip(r, size, err) {
+			if c.skipOversized(r, size, err) {
 				continue
 			}
 			c.Fail(err)
@@ -302,7 +303,7 @@ func (c *Conn) read() {
 			return
 		}
 		trusted = max(trusted, size+size/2)
-		call, ok := c.take(int32(binary.BigEndian.Uint32(body)))
+		call, ok := c.takeCall(int32(binary.BigEndian.Uint32(body)))
 		if !ok {
 			c.Fail(fmt.Errorf("%w: %s answered out of order", ErrProtocol, c.key.addr))
 			return
@@ -331,8 +332,8 @@ func readBody(r io.Reader, size, trusted int) ([]byte, error) {
 	}
 }
 
-// take removes the call with the given correlation id, if its response may come now.
-func (c *Conn) take(correlation int32) (pendingCall, bool) {
+// takeCall removes the call with the given correlation id, if its response may come now.
+func (c *Conn) takeCall(correlation int32) (pendingCall, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if call, ok := c.mu.unordered[correlation]; ok {
@@ -371,8 +372,8 @@ func (c *Conn) Fail(err error) {
 		}
 	}
 	c.mu.pending, c.mu.head, c.mu.unordered = nil, 0, nil
-	out, held := c.mu.out, c.mu.held
-	c.mu.out, c.mu.held = nil, nil
+	out, held := c.mu.out, c.mu.awaitingLogin
+	c.mu.out, c.mu.awaitingLogin = nil, nil
 	c.mu.Unlock()
 
 	_ = c.conn.Close()
@@ -402,7 +403,7 @@ func (c *Conn) Err() error {
 func (c *Conn) inFlight() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.mu.head < len(c.mu.pending) || len(c.mu.held) > 0
+	return c.mu.head < len(c.mu.pending) || len(c.mu.awaitingLogin) > 0
 }
 
 // overdue reports whether the oldest pending request is slow, and whether it has passed its deadline.

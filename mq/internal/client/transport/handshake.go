@@ -48,7 +48,7 @@ func (p *Pool) dial(ctx context.Context, key connKey, version int16) (*Conn, err
 
 	c := &Conn{pool: p, key: key, conn: nc}
 	c.start()
-	mayRetryOlder, err := c.negotiate(ctx, version, p.cluster.expectedAt(key))
+	mayRetryOlder, err := c.negotiate(ctx, version, p.cluster.expectedBroker(key))
 	if err == nil && p.login != nil {
 		err = c.logIn(ctx)
 	}
@@ -65,7 +65,8 @@ func (p *Pool) dial(ctx context.Context, key connKey, version int16) (*Conn, err
 	return nil, err
 }
 
-// ProcessToken stands for this process in wire.LifeTag.
+// ProcessToken is a random name for this process. A client sends it in ApiVersions, so that a broker in the same
+// process knows that the client cannot outlive the process.
 var ProcessToken = rand.Text()
 
 // negotiate learns the broker's versions. mayRetryOlder reports that an older ApiVersions on a new connection may
@@ -76,7 +77,7 @@ func (c *Conn) negotiate(ctx context.Context, version int16, want brokerIdentity
 	req.ClientSoftwareName, req.ClientSoftwareVersion = "vivarium", "0"
 	req.UnknownTags.Set(wire.LifeTag, []byte(cmp.Or(cfg.LifeToken, ProcessToken)))
 	req.UnknownTags.Set(wire.SharedTag, []byte{wire.SharedAsk})
-	if c.key.class < 0 {
+	if c.key.class.isShared() {
 		req.UnknownTags.Set(wire.SharedTag, []byte{wire.SharedBegin})
 	}
 	if want.cluster != "" && version >= apiVersionsDefault {
@@ -118,7 +119,7 @@ func (c *Conn) negotiate(ctx context.Context, version int16, want brokerIdentity
 		for _, k := range resp.ApiKeys {
 			c.versions[k.ApiKey] = VersionRange{k.MinVersion, k.MaxVersion}
 		}
-		c.sharing = wire.Tagged(&resp.UnknownTags, wire.SharedTag) != nil
+		c.brokerCanShare = wire.Tagged(&resp.UnknownTags, wire.SharedTag) != nil
 		c.transactionsV2 = slices.ContainsFunc(resp.FinalizedFeatures, func(f kmsg.ApiVersionsResponseFinalizedFeature) bool {
 			return f.Name == "transaction.version" && f.MaxVersionLevel >= 2
 		})
@@ -140,17 +141,17 @@ func (c *Conn) logIn(ctx context.Context) error {
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, req := range c.mu.held {
+	for _, req := range c.mu.awaitingLogin {
 		c.enqueueLocked(req, time.Now())
 	}
-	c.mu.held, c.mu.reauthAt = nil, reauthAt
+	c.mu.awaitingLogin, c.mu.reauthAt = nil, reauthAt
 	return nil
 }
 
 // reauthenticate logs in again (KIP-368). Its requests queue behind those in flight, such as a join, which may take
-// until last.
-func (c *Conn) reauthenticate(last time.Time) {
-	ctx, cancel := context.WithDeadline(c.pool.ctx, last.Add(c.pool.cfg.RequestTimeout))
+// until lastDeadline.
+func (c *Conn) reauthenticate(lastDeadline time.Time) {
+	ctx, cancel := context.WithDeadline(c.pool.ctx, lastDeadline.Add(c.pool.cfg.RequestTimeout))
 	defer cancel()
 	if err := c.logIn(ctx); err != nil {
 		// Only the text is kept, so that requests in flight see an ordinary broken connection and are retried. The
@@ -159,23 +160,23 @@ func (c *Conn) reauthenticate(last time.Time) {
 	}
 }
 
-// holdLocked holds a request back, and returns true, if the SASL session is about to expire. The first such request
-// starts the new login.
-func (c *Conn) holdLocked(req outgoing, now time.Time) bool {
+// queueForLoginLocked holds a request back, and returns true, if the SASL session is about to expire. The first such
+// request starts the new login.
+func (c *Conn) queueForLoginLocked(req outgoing, now time.Time) bool {
 	if key := req.f.key(); now.Before(c.mu.reauthAt) || key == kmsg.SASLHandshake || key == kmsg.SASLAuthenticate {
 		return false
 	}
-	if c.mu.held = append(c.mu.held, req); len(c.mu.held) == 1 {
-		last := now
+	if c.mu.awaitingLogin = append(c.mu.awaitingLogin, req); len(c.mu.awaitingLogin) == 1 {
+		lastDeadline := now
 		for _, call := range c.mu.pending[c.mu.head:] {
-			if call.deadline.After(last) {
-				last = call.deadline
+			if call.deadline.After(lastDeadline) {
+				lastDeadline = call.deadline
 			}
 		}
-		if c.mu.throttledUntil.After(last) {
-			last = c.mu.throttledUntil
+		if c.mu.throttledUntil.After(lastDeadline) {
+			lastDeadline = c.mu.throttledUntil
 		}
-		c.pool.wg.Go(func() { c.reauthenticate(last) })
+		c.pool.wg.Go(func() { c.reauthenticate(lastDeadline) })
 	}
 	return true
 }

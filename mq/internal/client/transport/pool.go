@@ -22,7 +22,7 @@ import (
 // Config is what the transport needs from a client. Only TLS and SASL may be nil, and nothing has a default. Fields
 // without a comment are those of mq.ClientConfig.
 type Config struct {
-	Pace *beat.Pace // nil outside of tests
+	Pace *beat.Pace // slows periodic work while a test's cluster is idle; nil outside of tests
 
 	Seeds []string // as ParseSeeds returns them
 	Dial  func(ctx context.Context, network, address string) (net.Conn, error)
@@ -30,7 +30,7 @@ type Config struct {
 	SASL  *sasl.Login
 
 	ClientID                                    string
-	LifeToken                                   string // see wire.LifeTag; empty: the process's
+	LifeToken                                   string // names the cluster or node with which the client ends; empty: ProcessToken
 	DialTimeout, RequestTimeout, MetadataMaxAge time.Duration
 	ResponseBytesMax                            int
 	Logger                                      *slog.Logger
@@ -60,7 +60,7 @@ const (
 	QuickClass                // for requests that brokers respond to at once
 )
 
-// slowAfter is how late a response may be before its broker becomes a suspect.
+// slowAfter is how late a response may be before the client asks other brokers for the metadata.
 const slowAfter = time.Second
 
 // connKey identifies a connection in the pool.
@@ -200,8 +200,8 @@ func (p *Pool) onFail(c *Conn, err error) {
 	}
 }
 
-// watch checks all connections periodically. It fails those whose oldest request has timed out, reports slow and
-// starved ones to the cluster, and starts a probe for silent ones.
+// watch checks all connections periodically. It fails those whose oldest request has timed out, and starts a probe for
+// silent ones. If a response is late or fetches bring no records, it has the metadata checked with another broker.
 //
 // A client that knows only one broker has no other to turn to. It checks once in a beat.QuietPeriod until a response is
 // late, which it notices before that request times out.
@@ -216,7 +216,7 @@ func (p *Pool) watch() {
 		now := time.Now()
 		if now.Sub(crossChecked) >= crossCheckPeriod {
 			crossChecked = now
-			p.crossCheckIfStarved()
+			p.crossCheckAfterEmptyFetches()
 		}
 		anyLate := p.checkConns(now, waited)
 
@@ -230,13 +230,13 @@ func (p *Pool) watch() {
 	}
 }
 
-// crossCheckIfStarved asks another broker for the metadata if some connection's fetches bring no records.
-func (p *Pool) crossCheckIfStarved() {
-	starved := false
+// crossCheckAfterEmptyFetches asks another broker for the metadata if some connection's fetches bring no records.
+func (p *Pool) crossCheckAfterEmptyFetches() {
+	anyEmpty := false
 	for _, c := range p.conns() {
-		starved = c.starved() || starved
+		anyEmpty = c.fetchedNothing() || anyEmpty
 	}
-	if starved {
+	if anyEmpty {
 		p.cluster.crossCheck()
 	}
 }
@@ -244,7 +244,7 @@ func (p *Pool) crossCheckIfStarved() {
 // checkConns checks each connection after a tick of the given length, and reports whether any response is late.
 func (p *Pool) checkConns(now time.Time, tick time.Duration) (anyLate bool) {
 	for _, c := range p.conns() {
-		if c.age(tick) >= silentAfter {
+		if c.advanceSilence(tick) >= silentAfter {
 			p.startProbe(c.key.addr)
 		}
 		c.keepAlive(now)

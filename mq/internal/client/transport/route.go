@@ -49,15 +49,15 @@ func (c *Cluster) RequestAny(ctx context.Context, build func() kmsg.Request) (km
 // the others, connected or not: one that is cut off from its cluster responds promptly, but with stale metadata.
 func (c *Cluster) RequestOther(ctx context.Context, addr string, build func() kmsg.Request) (kmsg.Response, error) {
 	addrs := c.candidates()
-	best := c.rotationSize(addrs)
+	choices := c.rotationSize(addrs)
 	if i := slices.Index(addrs, addr); i >= 0 {
 		addrs = append(slices.Delete(addrs, i, i+1), addr)
-		if i < best {
-			best--
+		if i < choices {
+			choices--
 		}
 	}
-	if best > 1 {
-		first := c.pool.cfg.IntN(best)
+	if choices > 1 {
+		first := c.pool.cfg.IntN(choices)
 		addrs[0], addrs[first] = addrs[first], addrs[0]
 	}
 	resp, _, err := c.requestFirst(ctx, addrs, build)
@@ -69,19 +69,20 @@ func (c *Cluster) rotationSize(addrs []string) int {
 	return min(len(addrs), max(len(c.View().Brokers), 1), rotationMax)
 }
 
-// rotated returns the candidates for a refresh, starting with the broker in the rotation that was asked least recently.
-func (c *Cluster) rotated() []string {
+// rotatedCandidates returns the candidates for a refresh, starting with the broker in the rotation that was asked least
+// recently.
+func (c *Cluster) rotatedCandidates() []string {
 	addrs := c.candidates()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	slices.SortStableFunc(addrs[:c.rotationSize(addrs)], func(a, b string) int { return cmp.Compare(c.mu.turns[a], c.mu.turns[b]) })
+	slices.SortStableFunc(addrs[:c.rotationSize(addrs)], func(a, b string) int { return cmp.Compare(c.mu.lastTurn[a], c.mu.lastTurn[b]) })
 	c.takeTurnLocked(addrs[0]) // also if it does not respond
 	return addrs
 }
 
 func (c *Cluster) takeTurnLocked(addr string) {
 	c.mu.turn++
-	c.mu.turns[addr] = c.mu.turn
+	c.mu.lastTurn[addr] = c.mu.turn
 }
 
 // requestFirst is RequestAny with the given order of addresses. It also returns the one that has responded.
@@ -112,7 +113,7 @@ func (c *Cluster) requestFirst(ctx context.Context, addrs []string, build func()
 
 	hedge := time.NewTicker(hedgeAfter)
 	defer hedge.Stop()
-	var last error = c.pool.cfg.CodeError(kerr.BrokerNotAvailable)
+	var lastErr error = c.pool.cfg.CodeError(kerr.BrokerNotAvailable)
 	for asked, failed := 0, 0; failed < len(addrs); {
 		if asked < len(addrs) {
 			if !ask(addrs[asked]) {
@@ -126,19 +127,19 @@ func (c *Cluster) requestFirst(ctx context.Context, addrs []string, build func()
 				c.lastResponder.Store(&r.addr)
 				return r.resp, r.addr, nil
 			}
-			if !AuthenticationFailed(last) { // that error tells the user more than an unreachable broker does
-				last = r.err
+			if !AuthenticationFailed(lastErr) { // that error tells the user more than an unreachable broker does
+				lastErr = r.err
 			}
 			failed++
 		case <-hedge.C:
 		case <-ctx.Done():
 			if failed == 0 {
-				last = ctx.Err()
+				lastErr = ctx.Err()
 			}
-			return nil, "", last
+			return nil, "", lastErr
 		}
 	}
-	return nil, "", last
+	return nil, "", lastErr
 }
 
 // AnyConn returns a connection of QuickClass to the broker that RequestAny would ask first.
@@ -150,17 +151,18 @@ func (c *Cluster) AnyConn(ctx context.Context) (*Conn, error) {
 // cut off from the cluster, and so have stale metadata. topics are those of RefreshSoon.
 func (c *Cluster) RefreshAvoiding(addr string, topics ...string) {
 	c.mu.Lock()
-	c.mu.suspected[addr] = time.Now()
+	c.mu.suspectedAt[addr] = time.Now()
 	c.mu.Unlock()
 	c.RefreshSoon(topics...)
 }
 
 // crossCheck asks for a refresh soon, from the broker whose turn it is. A single broker has nobody to contradict it.
 //
-// If the view has a digest, crossCheck first compares only that, which costs the same however many topics there are.
+// If the view has a digest (a hash of the cluster's metadata), crossCheck first compares only that, which costs the
+// same however many topics there are.
 func (c *Cluster) crossCheck() {
 	refresh := func() {
-		c.rotate.Store(true)
+		c.rotateNext.Store(true)
 		c.refreshPeriodically()
 	}
 	switch known := c.digest.Load(); {
@@ -169,9 +171,9 @@ func (c *Cluster) crossCheck() {
 		refresh()
 	default:
 		c.pool.Go(func() {
-			if _, from, digest, _ := c.requestMetadata(c.pool.ctx, c.rotated(), nil); digest != known {
+			if _, from, digest, _ := c.requestMetadata(c.pool.ctx, c.rotatedCandidates(), nil); digest != known {
 				c.mu.Lock()
-				delete(c.mu.turns, from) // so that the refresh goes to the same broker
+				delete(c.mu.lastTurn, from) // so that the refresh goes to the same broker
 				c.mu.Unlock()
 				refresh()
 			}
@@ -184,7 +186,7 @@ func (c *Cluster) crossCheck() {
 func (c *Cluster) hasLeft(addr string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.mu.listed[addr] || time.Since(c.mu.suspected[addr]) < suspectTime
+	return c.mu.everListed[addr] || time.Since(c.mu.suspectedAt[addr]) < suspectTime
 }
 
 // The ranks of addresses; lower ones are asked first. rankUnconnected is added to the others.
@@ -203,7 +205,7 @@ func (c *Cluster) candidates() []string {
 	c.mu.Lock()
 	for _, id := range slices.Sorted(maps.Keys(brokers)) {
 		addrs = append(addrs, brokers[id])
-		if time.Since(c.mu.suspected[brokers[id]]) < suspectTime {
+		if time.Since(c.mu.suspectedAt[brokers[id]]) < suspectTime {
 			rank[brokers[id]] = rankSuspected
 		}
 	}
@@ -235,9 +237,9 @@ func (c *Cluster) candidates() []string {
 	return addrs
 }
 
-// expectedAt returns the broker that the metadata lists at a connection's address. For QuickClass, which carries the
-// refreshes, a seed may be any broker: that is how the client recovers when all its addresses are out of date.
-func (c *Cluster) expectedAt(key connKey) brokerIdentity {
+// expectedBroker returns the broker that the metadata lists at a connection's address. For QuickClass, which carries
+// the refreshes, a seed may be any broker: that is how the client recovers when all its addresses are out of date.
+func (c *Cluster) expectedBroker(key connKey) brokerIdentity {
 	if key.class == QuickClass && slices.Contains(c.pool.cfg.Seeds, key.addr) {
 		return brokerIdentity{}
 	}

@@ -28,6 +28,8 @@ const sharedClasses = 4
 // shared returns the class of shared connections that stands in for a private one. Those classes are negative.
 func (c Class) shared() Class { return -1 - c%sharedClasses }
 
+func (c Class) isShared() bool { return c < 0 }
+
 // Link connects one share session to its broker, over either a shared connection (see wire.SharedTag) or a connection
 // of its own.
 type Link struct {
@@ -41,12 +43,12 @@ func (p *Pool) Link(ctx context.Context, addr string, class Class) (*Link, error
 	if err != nil {
 		return nil, err
 	}
-	if conn.sharing {
-		l := &Link{slot: p.join(connKey{addr, class.shared()})}
-		if l.Conn, err = p.Get(ctx, addr, class.shared()); err == nil && l.sharing {
+	if conn.brokerCanShare {
+		l := &Link{slot: p.addLink(connKey{addr, class.shared()})}
+		if l.Conn, err = p.Get(ctx, addr, class.shared()); err == nil && l.brokerCanShare {
 			return l, nil
 		}
-		p.leave(connKey{addr, class.shared()}, l.slot)
+		p.removeLink(connKey{addr, class.shared()}, l.slot)
 		if err != nil { // without an error, the address now has an older broker that cannot share
 			return nil, err
 		}
@@ -57,8 +59,8 @@ func (p *Pool) Link(ctx context.Context, addr string, class Class) (*Link, error
 	return &Link{Conn: conn}, nil
 }
 
-// join counts a link of a shared connection.
-func (p *Pool) join(key connKey) *connSlot {
+// addLink counts a link of a shared connection.
+func (p *Pool) addLink(key connKey) *connSlot {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.mu.slots[key] == nil {
@@ -68,8 +70,8 @@ func (p *Pool) join(key connKey) *connSlot {
 	return p.mu.slots[key]
 }
 
-// leave undoes join, and closes the connection after its last link.
-func (p *Pool) leave(key connKey, slot *connSlot) {
+// removeLink undoes addLink, and closes the connection after its last link.
+func (p *Pool) removeLink(key connKey, slot *connSlot) {
 	var unused *Conn
 	p.mu.Lock()
 	slot.links--
@@ -93,7 +95,7 @@ func (l *Link) Close(group, member string, open bool) {
 		l.Fail(kerr.ErrClosed)
 		return
 	}
-	l.pool.leave(l.key, l.slot)
+	l.pool.removeLink(l.key, l.slot)
 	req := &kmsg.ShareAcknowledgeRequest{GroupID: &group, MemberID: &member}
 	req.UnknownTags.Set(wire.DropTag, []byte{0})
 	if open && l.SetVersion(req) == nil {
@@ -101,9 +103,9 @@ func (l *Link) Close(group, member string, open bool) {
 	}
 }
 
-// overtakes reports whether the response to a request may come before those to earlier ones.
-func (c *Conn) overtakes(key kmsg.Key) bool {
-	return c.key.class < 0 && (key == kmsg.ShareFetch || key == kmsg.ShareAcknowledge)
+// mayRespondOutOfOrder reports whether the response to a request may come before those to earlier ones.
+func (c *Conn) mayRespondOutOfOrder(key kmsg.Key) bool {
+	return c.key.class.isShared() && (key == kmsg.ShareFetch || key == kmsg.ShareAcknowledge)
 }
 
 // keepAlive runs at each tick of Pool.watch. While share requests wait on a shared connection, it sends pings. They
@@ -112,10 +114,10 @@ func (c *Conn) overtakes(key kmsg.Key) bool {
 func (c *Conn) keepAlive(now time.Time) {
 	// All connections ping at the tick that begins a second, which may come a little early by the wall clock.
 	second := now.Add(beat.IdlePeriod).Truncate(wire.PingMillis * time.Millisecond)
-	if c.key.class >= 0 || second.Equal(c.pinged) {
+	if !c.key.class.isShared() || second.Equal(c.lastPingAt) {
 		return
 	}
-	c.pinged = second
+	c.lastPingAt = second
 
 	var overdue []pendingCall
 	slow := false
@@ -141,17 +143,17 @@ func (c *Conn) keepAlive(now time.Time) {
 	}
 }
 
-// skip skips a response that is too long, and fails its request alone with err. It returns false if the
+// skipOversized skips a response that is too long, and fails its request alone with err. It returns false if the
 // connection has to fail instead.
-func (c *Conn) skip(r *bufio.Reader, size int, err error) bool {
+func (c *Conn) skipOversized(r *bufio.Reader, size int, err error) bool {
 	var id [4]byte
-	if c.key.class >= 0 || size < len(id) {
+	if !c.key.class.isShared() || size < len(id) {
 		return false
 	}
 	if _, err := io.ReadFull(r, id[:]); err != nil {
 		return false
 	}
-	call, ok := c.take(int32(binary.BigEndian.Uint32(id[:])))
+	call, ok := c.takeCall(int32(binary.BigEndian.Uint32(id[:])))
 	if !ok {
 		return false
 	}

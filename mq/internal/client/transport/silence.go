@@ -31,15 +31,15 @@ const (
 )
 
 // NoteRecordsFetched records that a fetch on this connection has brought records, so its broker still leads.
-func (c *Conn) NoteRecordsFetched() { c.fed.Store(true) }
+func (c *Conn) NoteRecordsFetched() { c.gotRecords.Store(true) }
 
-// starved reports whether the connection has carried fetches since the last call, and none has brought records.
-func (c *Conn) starved() bool {
+// fetchedNothing reports whether the connection has carried fetches since the last call, and none has brought records.
+func (c *Conn) fetchedNothing() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	fetched := c.mu.fetched
-	c.mu.fetched = fetched && (c.mu.head < len(c.mu.pending) || len(c.mu.unordered) > 0)
-	return !c.fed.Swap(false) && fetched
+	fetched := c.mu.sentFetch
+	c.mu.sentFetch = fetched && (c.mu.head < len(c.mu.pending) || len(c.mu.unordered) > 0)
+	return !c.gotRecords.Swap(false) && fetched
 }
 
 // socketReader is what a connection reads its responses from.
@@ -48,14 +48,14 @@ type socketReader struct{ c *Conn }
 // Read reads from the socket, and counts that as a sign of life.
 func (r socketReader) Read(b []byte) (int, error) {
 	n, err := r.c.conn.Read(b)
-	r.c.heard.Store(true)
+	r.c.gotBytes.Store(true)
 	return n, err
 }
 
-// age adds a tick of Pool.watch to the connection's silence, or ends the silence, and returns its length. A pause of
-// this process counts as one tick.
-func (c *Conn) age(tick time.Duration) time.Duration {
-	if c.heard.Swap(false) || !c.inFlight() {
+// advanceSilence adds a tick of Pool.watch to the connection's silence, or ends the silence, and returns its length. A
+// pause of this process counts as one tick.
+func (c *Conn) advanceSilence(tick time.Duration) time.Duration {
+	if c.gotBytes.Swap(false) || !c.inFlight() {
 		c.silence.Store(0)
 		return 0
 	}
@@ -65,7 +65,7 @@ func (c *Conn) age(tick time.Duration) time.Duration {
 // silent returns the connections to addr that have been silent for silentAfter.
 func (p *Pool) silent(addr string) []*Conn {
 	return slices.DeleteFunc(p.conns(), func(c *Conn) bool {
-		return c.key.addr != addr || c.heard.Load() || time.Duration(c.silence.Load()) < silentAfter
+		return c.key.addr != addr || c.gotBytes.Load() || time.Duration(c.silence.Load()) < silentAfter
 	})
 }
 

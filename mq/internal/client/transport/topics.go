@@ -25,12 +25,12 @@ type topicUser struct {
 	changed func()
 }
 
-// scope says which topics a refresh is wanted for.
-type scope struct {
+// refreshScope says which topics a refresh is wanted for.
+type refreshScope struct {
 	all    bool
 	topics map[string]struct{}
-	// first reports that one of topics has never been requested. Such a refresh is no retry, and needs no pause.
-	first bool
+	// hasNewTopic reports that one of topics has never been requested. Such a refresh is no retry, and needs no pause.
+	hasNewTopic bool
 	// periodic makes the refresh include all topics, although no user waits for them.
 	periodic bool
 }
@@ -80,34 +80,34 @@ func (c *Cluster) untrack(user *topicUser, topics []string) {
 
 // wantLocked asks for a refresh of some tracked topics, or of all if none is named.
 func (c *Cluster) wantLocked(topics []string) {
-	w := &c.mu.wanted
-	w.all = w.all || len(topics) == 0
+	wanted := &c.mu.wanted
+	wanted.all = wanted.all || len(topics) == 0
 	for _, name := range topics {
 		if t := c.mu.topics[name]; t != nil {
-			if w.topics == nil {
-				w.topics = map[string]struct{}{}
+			if wanted.topics == nil {
+				wanted.topics = map[string]struct{}{}
 			}
-			w.topics[name], w.first = struct{}{}, w.first || !t.requested
+			wanted.topics[name], wanted.hasNewTopic = struct{}{}, wanted.hasNewTopic || !t.requested
 		}
 	}
 	wake.Up(c.wake)
-	if w.first {
-		wake.Up(c.first)
+	if wanted.hasNewTopic {
+		wake.Up(c.skipPause)
 	}
 }
 
 // takeWantedLocked returns the scope of the next refresh, its topics, and those of them that brokers are to create.
-func (c *Cluster) takeWantedLocked() (w scope, topics, create []string) {
-	w, c.mu.wanted = c.mu.wanted, scope{}
-	for _, signal := range []chan struct{}{c.wake, c.first} { // this refresh serves all who have asked so far
+func (c *Cluster) takeWantedLocked() (wanted refreshScope, topics, create []string) {
+	wanted, c.mu.wanted = c.mu.wanted, refreshScope{}
+	for _, signal := range []chan struct{}{c.wake, c.skipPause} { // this refresh serves all who have asked so far
 		select {
 		case <-signal:
 		default:
 		}
 	}
 
-	names, view := maps.Keys(w.topics), c.View()
-	if w.all || w.periodic {
+	names, view := maps.Keys(wanted.topics), c.View()
+	if wanted.all || wanted.periodic {
 		names = maps.Keys(c.mu.topics)
 	}
 	for name := range names {
@@ -123,7 +123,7 @@ func (c *Cluster) takeWantedLocked() (w scope, topics, create []string) {
 
 	slices.Sort(topics)
 	slices.Sort(create)
-	return w, topics, create
+	return wanted, topics, create
 }
 
 func (t *trackedTopic) creates() bool {
@@ -135,21 +135,22 @@ func (t *trackedTopic) creates() bool {
 	return false
 }
 
-// publishLocked merges a response into the view, and returns the users to notify. stale comes from View.merge.
-func (c *Cluster) publishLocked(w scope, requested []string, resp *kmsg.MetadataResponse) (users map[*topicUser]struct{}, stale bool) {
+// publishLocked merges a response into the view, and returns the users to notify. stale reports that the response has
+// an older leader epoch than the view.
+func (c *Cluster) publishLocked(wanted refreshScope, requested []string, resp *kmsg.MetadataResponse) (users map[*topicUser]struct{}, stale bool) {
 	resp.Topics = slices.DeleteFunc(resp.Topics, func(t kmsg.MetadataResponseTopic) bool { return t.Topic == nil || c.mu.topics[*t.Topic] == nil })
 	before := c.View()
 	v, stale := before.merge(resp)
 	c.view.Store(v)
 	for _, addr := range v.Brokers {
-		c.mu.listed[addr] = true
+		c.mu.everListed[addr] = true
 	}
 
 	if !maps.Equal(before.Brokers, v.Brokers) || before.ClusterID != v.ClusterID {
-		if len(requested) < len(c.mu.topics) && !w.all && !w.periodic { // the other topics may have new leaders too
+		if len(requested) < len(c.mu.topics) && !wanted.all && !wanted.periodic { // the other topics may have new leaders too
 			c.wantLocked(nil)
 		}
-		w.all, requested = true, slices.Collect(maps.Keys(c.mu.topics))
+		wanted.all, requested = true, slices.Collect(maps.Keys(c.mu.topics))
 	}
 
 	users = map[*topicUser]struct{}{}
@@ -158,7 +159,7 @@ func (c *Cluster) publishLocked(w scope, requested []string, resp *kmsg.Metadata
 		if t == nil {
 			continue
 		}
-		if _, asked := w.topics[name]; asked || w.all || v.Topics.Get(name) != before.Topics.Get(name) {
+		if _, asked := wanted.topics[name]; asked || wanted.all || v.Topics.Get(name) != before.Topics.Get(name) {
 			maps.Copy(users, t.users)
 		}
 	}
