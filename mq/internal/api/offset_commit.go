@@ -20,7 +20,7 @@ const commitEpochsVersion = 9
 func (s *Server) offsetCommit(cl *call, req *kmsg.OffsetCommitRequest) {
 	c := s.newCommit(cl.version >= apimsg.OffsetIDsVersion, classicgroup.Commit{
 		Group: req.Group, Member: req.MemberID, Instance: apimsg.Text(req.InstanceID), Generation: req.Generation,
-		Retention: req.RetentionTimeMillis, Epochs: cl.version >= commitEpochsVersion,
+		Retention: req.RetentionTimeMillis, KnowsMemberEpochs: cl.version >= commitEpochsVersion,
 		Renewal: wire.Tagged(&req.UnknownTags, wire.RenewalTag) != nil,
 	})
 	for _, t := range req.Topics {

@@ -49,19 +49,19 @@ type Broker struct {
 	dialer    *peer.Dialer
 	view      *zksession.View
 	listeners *listeners.Set
-	host      *replicahost.Host
+	replicas  *replicahost.Host
 	admin     *admin.Admin
 	txns      *txnhost.Host
 	queues    *queueHost
 	groups    *grouphost.Host
 	server    *api.Server
 
-	began    time.Time
-	events   events
-	changes  *changelog.Log
-	clocks   *clockwatch.Watch
-	stopLog  func()
-	stopping atomic.Bool // Shutdown has begun
+	began      time.Time
+	events     events
+	changeLog  *changelog.Log
+	clockWatch *clockwatch.Watch
+	stopLog    func()
+	stopping   atomic.Bool // Shutdown has begun
 
 	// onRegistered is called when the broker has registered, before it stands for controller.
 	onRegistered func()
@@ -103,7 +103,7 @@ func StartWith(ctx context.Context, cfg brokercfg.Config, registered func()) (*B
 	}
 
 	b.cfg.Clock = clock.New(memnet.Attached[clock.Machines](b.cfg.Network)[int64(cfg.BrokerID)], b.alerts)
-	b.changes = changelog.New(cfg.BrokerID, b.cfg.Logger)
+	b.changeLog = changelog.New(cfg.BrokerID, b.cfg.Logger)
 	if id := b.cfg.NodeID; id != brokercfg.AnyID && id != cfg.BrokerID {
 		b.cfg.Logger.Warn("node.id has no effect: the broker has another id, from BrokerID or from its data directory", "node.id", id)
 	}
@@ -131,22 +131,22 @@ func (b *Broker) start(ctx context.Context) error {
 		return err
 	}
 
-	b.host = replicahost.New(b.ctx, &b.cfg, b.dirs, b.dialer, b.view)
+	b.replicas = replicahost.New(b.ctx, &b.cfg, b.dirs, b.dialer, b.view)
 	b.admin = admin.New(b.ctx, &b.cfg, b.view, b.dialer)
 	b.wireCoordinators()
-	b.clocks = clockwatch.New(b.ctx, clockwatch.Config{
+	b.clockWatch = clockwatch.New(b.ctx, clockwatch.Config{
 		BrokerID: b.cfg.BrokerID, Clock: b.cfg.Clock, Dialer: b.dialer, Pace: memnet.Pace(b.cfg.Network), Alerts: b.alerts,
 		Image: b.view.Image, Stepped: b.queues.ClockStepped,
 	})
-	b.host.Hooks = replicahost.Hooks{ConfirmTxn: b.txns.Confirm, TxnEnded: b.groups.TxnEnded, RoleChanged: b.roleChanged}
-	b.host.KeepsUnfinished = b.queues.KeepsUnfinished
-	b.host.Unblock = func() { b.server.Disconnect() } // called only after a replica has served, so there is a server
+	b.replicas.Hooks = replicahost.Hooks{ConfirmTxn: b.txns.Confirm, TxnEnded: b.groups.TxnEnded, RoleChanged: b.roleChanged}
+	b.replicas.KeepsUnfinished = b.queues.KeepsUnfinished
+	b.replicas.Unblock = func() { b.server.Disconnect() } // called only after a replica has served, so there is a server
 
 	b.groups.Start()
 	b.txns.Start()
-	b.host.Start()
-	b.wg.Go(func() { b.changes.Run(b.ctx) })
-	b.wg.Go(b.clocks.Run)
+	b.replicas.Start()
+	b.wg.Go(func() { b.changeLog.Run(b.ctx) })
+	b.wg.Go(b.clockWatch.Run)
 
 	session, err := b.firstSession(ctx)
 	if err != nil {
@@ -168,12 +168,12 @@ func (b *Broker) start(ctx context.Context) error {
 
 // wireCoordinators makes the hosts of transactions, queues and groups.
 func (b *Broker) wireCoordinators() {
-	finder := locate.Finder{View: b.view, EnsureTopic: b.admin.EnsureStateTopic, ClientImage: b.host.ClientImage}
-	b.txns = txnhost.New(b.ctx, txnhost.Config{Broker: &b.cfg, View: b.view, Finder: finder, Dialer: b.dialer, FindPartition: b.host.Find})
+	finder := locate.Finder{View: b.view, EnsureTopic: b.admin.EnsureStateTopic, ClientImage: b.replicas.ClientImage}
+	b.txns = txnhost.New(b.ctx, txnhost.Config{Broker: &b.cfg, View: b.view, Finder: finder, Dialer: b.dialer, FindPartition: b.replicas.Find})
 	b.queues = b.startQueues()
 	b.groups = grouphost.New(grouphost.Config{
 		Broker: &b.cfg, Finder: finder, Configs: b.admin, Queues: b.queues.Service,
-		Image: b.view.Image, FindPartition: b.host.Find, Rand: b.random.source(),
+		Image: b.view.Image, FindPartition: b.replicas.Find, Rand: b.random.source(),
 	})
 	b.queues.groups = b.groups
 }
@@ -197,15 +197,15 @@ func (b *Broker) roleChanged(p *replicahost.Replica, role replicastate.Role) {
 // imageChanged passes a new image on to the replicas, the counters, the log and the groups.
 func (b *Broker) imageChanged(before, img *metadata.Image, changed []string) {
 	if was, now := b.cfg.Dynamic(before), b.cfg.Dynamic(img); was.Equal(&now) {
-		b.host.Changed(changed)
+		b.replicas.Changed(changed)
 	} else {
-		b.host.ChangedAll() // the defaults of all topics have changed
+		b.replicas.ChangedAll() // the defaults of all topics have changed
 	}
 	b.events.count(b.cfg.BrokerID, before, img, changed)
-	b.changes.ImageChanged(before, img, changed)
+	b.changeLog.ImageChanged(before, img, changed)
 	b.groups.ImageChanged(before, img, changed)
 	b.queues.ImageChanged()
-	b.clocks.ImageChanged(before, img)
+	b.clockWatch.ImageChanged(before, img)
 }
 
 // ID is the broker's id.
@@ -301,8 +301,8 @@ func (b *Broker) end(why error, clean bool) error {
 			b.txns.Close()
 			b.queues.close()
 		}
-		if b.host != nil {
-			err = b.host.Close(clean)
+		if b.replicas != nil {
+			err = b.replicas.Close(clean)
 			b.txns.Wait() // closing the replicas has failed the markers that were being written
 		}
 		if b.server != nil {
@@ -325,7 +325,7 @@ func (b *Broker) end(why error, clean bool) error {
 func (b *Broker) handOver(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, handOverMax)
 	defer cancel()
-	b.host.Retire()
+	b.replicas.Retire()
 	for try := 0; try < handOverTries && ctx.Err() == nil; try++ {
 		session := b.view.Session()
 		if session == nil || len(b.view.Image().Brokers) <= 1 {

@@ -20,7 +20,7 @@
 //
 // # Start
 //
-// A broker locks and identifies its directories, connects to ZooKeeper, checks /cluster/id (R12) and reads the
-// metadata. It raises its incarnation, so that no leader counts on the former registration, leaves the ISRs for which
-// its data cannot be trusted (R9), opens the replicas, records the machine's boot, and registers (join.go).
+// A broker locks and identifies its directories, connects to ZooKeeper, checks that they belong to this cluster, and
+// reads the metadata. It raises its incarnation, so that no leader counts on the former registration, leaves the ISRs
+// for which its data cannot be trusted, opens the replicas, records the machine's boot, and registers (join.go).
 package broker

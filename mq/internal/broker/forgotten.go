@@ -10,17 +10,18 @@ import (
 )
 
 // A topic is forgotten if a broker has its logs, but the ensemble has neither its znodes nor a tombstone. That happens
-// when the ensemble has lost data. The broker keeps such logs (R12), reports them, and recovers the topic on request.
+// when the ensemble has lost data. Only a tombstone, the znode that records a deletion, lets a broker delete a topic's
+// data. So the broker keeps such logs, reports them, and recovers the topic on request.
 
 // recoverTopics creates the znodes of forgotten topics, if a repair has asked for that. It runs before the replicas are
 // opened, which gives the partitions their states. After a crash the next start goes on.
 //
 // One broker of several must not do it: the others would delete their copies, as replicas that are not assigned.
 func (b *Broker) recoverTopics(ctx context.Context, s *zksession.Session) error {
-	if !b.dirs.RecoversTopics() || !b.host.IsOnlyBroker() {
+	if !b.dirs.RecoversTopics() || !b.replicas.IsOnlyBroker() {
 		return nil
 	}
-	for _, f := range b.host.FindForgotten() {
+	for _, f := range b.replicas.FindForgotten() {
 		var err error
 		if t := b.view.Image().TopicByID(f.ID); t != nil {
 			err = b.admin.RecoverPartitions(ctx, s, t, f.Partitions)
@@ -47,16 +48,16 @@ func (b *Broker) recoverTopics(ctx context.Context, s *zksession.Session) error 
 
 // reportForgotten logs each forgotten topic, also if the program has set no logger.
 func (b *Broker) reportForgotten() {
-	for topics := range slices.Chunk(b.host.Forgotten(), 1) {
-		b.alerts.Error(b.host.DescribeForgotten(topics))
+	for topics := range slices.Chunk(b.replicas.Forgotten(), 1) {
+		b.alerts.Error(b.replicas.DescribeForgotten(topics))
 	}
 }
 
 // forgottenFault describes the forgotten topics if they fail Health, and otherwise returns "". With several brokers or
 // directories, files may also be left of a topic that was deleted while their directory was away.
 func (b *Broker) forgottenFault() string {
-	if b.dirs.Several() || !b.host.IsOnlyBroker() {
+	if b.dirs.Several() || !b.replicas.IsOnlyBroker() {
 		return ""
 	}
-	return b.host.DescribeForgotten(b.host.Forgotten())
+	return b.replicas.DescribeForgotten(b.replicas.Forgotten())
 }

@@ -32,7 +32,7 @@ func (b *Broker) HealthDetails() (details []string) {
 	if ahead := b.ClockOffset(); ahead != 0 {
 		details = append(details, fmt.Sprintf("broker %d: %s", b.cfg.BrokerID, describeClock(ahead)))
 	}
-	if forgotten := b.host.DescribeForgotten(b.host.Forgotten()); forgotten != "" {
+	if forgotten := b.replicas.DescribeForgotten(b.replicas.Forgotten()); forgotten != "" {
 		details = append(details, fmt.Sprintf("broker %d: %s", b.cfg.BrokerID, forgotten))
 	}
 	return details
@@ -79,7 +79,7 @@ func (b *Broker) checkServing(inSync bool) error {
 		return kerr.ErrClosed
 	}
 	img, session := b.view.Image(), b.view.Session()
-	self, why := img.Brokers[b.cfg.BrokerID], b.host.Sickness()
+	self, why := img.Brokers[b.cfg.BrokerID], b.replicas.Sickness()
 	switch {
 	case b.stopping.Load():
 		why = "it is shutting down"
@@ -93,7 +93,7 @@ func (b *Broker) checkServing(inSync bool) error {
 	case inSync && img.Brokers[img.Controller] == nil:
 		why = "the cluster has no controller"
 	default:
-		if why = cmp.Or(b.host.Faults(img, inSync), b.forgottenFault()); why == "" {
+		if why = cmp.Or(b.replicas.Faults(img, inSync), b.forgottenFault()); why == "" {
 			return nil
 		}
 	}

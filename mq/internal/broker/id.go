@@ -43,7 +43,7 @@ func findID(ctx context.Context, cfg brokercfg.Config) (int32, error) {
 	}
 	for {
 		id, err := zksession.GenerateBrokerID(ctx, &cfg)
-		if !interrupted(err) || retry.Sleep(ctx, zksession.RetryPause) != nil {
+		if !lostEnsemble(err) || retry.Sleep(ctx, zksession.RetryPause) != nil {
 			return id, err
 		}
 		cfg.ZookeeperConnectionTimeout = 0 // the ensemble has responded

@@ -42,7 +42,7 @@ func (b *Broker) firstSession(ctx context.Context) (*zksession.Session, error) {
 			}
 			b.view.End(true)
 		}
-		retriable := interrupted(err) || (reached && errors.Is(err, zksession.ErrConnectTimeout))
+		retriable := lostEnsemble(err) || (reached && errors.Is(err, zksession.ErrConnectTimeout))
 		if !retriable || ctx.Err() != nil {
 			return nil, err
 		}
@@ -51,8 +51,8 @@ func (b *Broker) firstSession(ctx context.Context) (*zksession.Session, error) {
 	}
 }
 
-// interrupted reports whether err says that a call lost its connection, its session or the quorum.
-func interrupted(err error) bool {
+// lostEnsemble reports whether err says that a call lost its connection, its session or the quorum.
+func lostEnsemble(err error) bool {
 	return slices.ContainsFunc([]error{
 		zk.ErrConnectionLoss, zk.ErrSessionExpired, zk.ErrSessionMoved, zk.ErrOperationTimeout, zk.ErrRequestTimeout,
 	}, func(target error) bool { return errors.Is(err, target) })
@@ -107,12 +107,13 @@ func (b *Broker) join(ctx context.Context, s *zksession.Session, first bool) err
 	if err := b.register(ctx, s, first); err != nil {
 		return fmt.Errorf("registering: %w", err)
 	}
-	b.host.Register(s.Incarnation())
+	b.replicas.Register(s.Incarnation())
 	if first {
+		// What an operator's repair has allowed holds for one start only.
 		if err := b.dirs.Each((*logdir.Dir).EndConsent); err != nil {
 			return err
 		}
-		b.host.ResumeMoves()
+		b.replicas.ResumeMoves()
 	}
 	b.onRegistered()
 	if first {
@@ -137,7 +138,7 @@ func (b *Broker) register(ctx context.Context, s *zksession.Session, first bool)
 		err = b.recoverTopics(ctx, s)
 	}
 	if err == nil && first {
-		err = b.host.Recover(ctx, s, former.Directories, int64(version)+1)
+		err = b.replicas.Recover(ctx, s, former.Directories, int64(version)+1)
 	}
 	if err != nil {
 		return err
@@ -145,7 +146,7 @@ func (b *Broker) register(ctx context.Context, s *zksession.Session, first bool)
 
 	// Clients come as soon as the broker is registered, so the replicas first forget the former incarnation, in which
 	// they led: their partitions may have other leaders by now, or be deleted.
-	b.host.Register(zklayout.NoIncarnation)
+	b.replicas.Register(zklayout.NoIncarnation)
 	return s.Register(ctx, zksession.Registration{
 		Endpoints: endpoints, Lock: lock, Version: version, FormerDead: b.dirs.SurvivedAmong(former.Directories),
 		Incarnation: zklayout.Incarnation{Directories: b.dirs.Registration(), Features: zklayout.Features{

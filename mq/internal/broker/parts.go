@@ -34,7 +34,7 @@ func (b *Broker) Dialer() *peer.Dialer { return b.dialer }
 func (b *Broker) Dirs() *logdir.Set { return b.dirs }
 
 // ReplicaHost returns the part that runs the replicas.
-func (b *Broker) ReplicaHost() *replicahost.Host { return b.host }
+func (b *Broker) ReplicaHost() *replicahost.Host { return b.replicas }
 
 // Groups returns the group coordinator.
 func (b *Broker) Groups() *grouphost.Host { return b.groups }

@@ -39,7 +39,7 @@ func (b *Broker) startQueues() *queueHost {
 	q.storeCalls = peer.NewSender(b.ctx, b.dialer, b.view.Image, peer.Pipeline)
 	q.otherCalls = peer.NewSender(b.ctx, b.dialer, b.view.Image, peer.Pipeline)
 	q.Service = queuehost.Start(b.ctx, queuehost.Config{
-		Self: b.cfg.BrokerID, Cluster: q, Logs: b.host, CatchUp: b.admin.AwaitGroupConfig, GroupsMax: b.cfg.GroupsMax,
+		Self: b.cfg.BrokerID, Cluster: q, Logs: b.replicas, CatchUp: b.admin.AwaitGroupConfig, GroupsMax: b.cfg.GroupsMax,
 		Pace: memnet.Pace(b.cfg.Network), Clock: b.cfg.Clock,
 		SessionsMax: b.cfg.ShareSessionsMax, CacheBytesMax: b.cfg.QueuedRequestBytesMax, Logger: b.cfg.Logger, Alerts: b.alerts,
 	})

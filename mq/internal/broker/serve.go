@@ -18,7 +18,7 @@ const stallMax = 30 * time.Second
 func (b *Broker) serve() {
 	parts := backend.Backend{
 		Metadata: b.admin, Admin: b.admin, Placement: b.admin, Security: b.admin, ZnodeOffsets: b.admin,
-		Logs: b.host, Dirs: b.host, Txns: b.txns, ShareStates: b.queues, Queues: b.queues, Backups: b.newBackup, QueueAdmin: b.groups,
+		Logs: b.replicas, Dirs: b.replicas, Txns: b.txns, ShareStates: b.queues, Queues: b.queues, Backups: b.newBackup, QueueAdmin: b.groups,
 		Members: b.groups, Offsets: b.groups, Groups: b.groups, Consumers: b.groups, ShareMembers: b.groups,
 	}
 	b.server = api.New(api.Config{
@@ -27,7 +27,7 @@ func (b *Broker) serve() {
 		HostConnectionsMax: b.cfg.HostLimits(b.ctx),
 		IdleMax:            b.cfg.ConnectionsIdleMax, StallMax: stallMax, Logger: b.cfg.Logger,
 		ConnectionRate: b.connectionRate, QuotaWindow: b.cfg.QuotaWindow, Authorizer: b.cfg.Authorizer, AutoCreates: b.cfg.AutoCreateTopicsEnable,
-		ClientImage: b.host.ClientImage, FollowerFetched: b.host.FollowerFetched,
+		ClientImage: b.replicas.ClientImage, FollowerFetched: b.replicas.FollowerFetched,
 		IsBrokerPass: b.isPass, Clock: b.cfg.Clock,
 		Pace: memnet.Pace(b.cfg.Network), Hook: memnet.Attached[intercept.Hook](b.cfg.Network),
 		AwaitFailover: b.view.AwaitFailover, OffsetsRetention: b.cfg.OffsetsRetention,
@@ -38,7 +38,7 @@ func (b *Broker) serve() {
 
 // newBackup implements backend.Backend.Backups.
 func (b *Broker) newBackup(ctx context.Context, privileged bool) backend.Backup {
-	return backuphost.New(ctx, &b.cfg, b.view, b.host, privileged)
+	return backuphost.New(ctx, &b.cfg, b.view, b.replicas, privileged)
 }
 
 // connectionsMax implements api.Config.
@@ -47,8 +47,9 @@ func (b *Broker) connectionsMax() (all, host int) {
 	return now.ConnectionLimits()
 }
 
-// isPass implements api.Config.IsBrokerPass. It accepts any correlation id while other brokers may not know the right
-// one: while a broker of an earlier release runs, or while this broker is not registered.
+// isPass implements api.Config.IsBrokerPass. Other brokers open a connection with a secret correlation id, the pass, to
+// get a connection slot that clients cannot take. isPass accepts any id while other brokers may not know the right one:
+// while a broker of an earlier release runs, or while this broker is not registered.
 func (b *Broker) isPass(corr int32) bool {
 	img := b.view.Image()
 	return corr == img.Pass(b.cfg.BrokerID) || !img.Passes() || img.Brokers[b.cfg.BrokerID] == nil

@@ -90,18 +90,18 @@ func (b *Broker) Stats() Stats {
 	img, session := b.view.Image(), b.view.Session()
 	s := Stats{
 		Uptime: time.Since(b.began), Controller: session != nil && session.Controller.Active(),
-		Connections: b.server.ListenerConnections(), Requests: b.server.Requests(), Compaction: b.host.CompactionStats(),
+		Connections: b.server.ListenerConnections(), Requests: b.server.Requests(), Compaction: b.replicas.CompactionStats(),
 		ISRShrinks: b.events.shrinks.Load(), ISRExpands: b.events.expands.Load(), UncleanElections: b.events.unclean.Load(),
-		SessionsExpired: b.events.sessionsExpired.Load(), RecordsSetAside: b.host.RecordsSetAside(), QueueMessagesLost: b.queues.Lost(), Repair: b.host.RepairStats(),
+		SessionsExpired: b.events.sessionsExpired.Load(), RecordsSetAside: b.replicas.RecordsSetAside(), QueueMessagesLost: b.queues.Lost(), Repair: b.replicas.RepairStats(),
 	}
 
 	for _, l := range b.cfg.Listeners {
 		s.Connections[l.Name] += 0 // a listener without connections is listed too
 	}
-	s.Resignations, s.Disks = b.host.Resignations(), b.disks()
+	s.Resignations, s.Disks = b.replicas.Resignations(), b.disks()
 	s.RefusedLogins = b.server.RefusedLogins()
 	s.ClockOffset = b.ClockOffset()
-	s.Traffic, s.Topics = b.host.Traffic()
+	s.Traffic, s.Topics = b.replicas.Traffic()
 	for _, name := range img.TopicNames() {
 		t := img.Topics.Get(name)
 		for i := range t.Partitions {
@@ -110,7 +110,7 @@ func (b *Broker) Stats() Stats {
 			if !slices.Contains(mp.Replicas, b.cfg.BrokerID) {
 				continue
 			}
-			r := b.host.Stats(t, int32(i))
+			r := b.replicas.Stats(t, int32(i))
 			s.Replicas = append(s.Replicas, r)
 			s.Leaders += oneIf(r.Leads)
 			s.UnderReplicated += oneIf(r.Leads && r.InSync < r.Replicas)
@@ -130,8 +130,8 @@ func oneIf(ok bool) int {
 
 // Replicas returns what the broker holds of a topic's partitions, as [replicahost.Host.Status] does.
 func (b *Broker) Replicas(topic string) ([]replicahost.ReplicaStatus, error) {
-	return b.host.Status(topic)
+	return b.replicas.Status(topic)
 }
 
 // CompactionStats returns the progress of compaction.
-func (b *Broker) CompactionStats() replicahost.CompactionStats { return b.host.CompactionStats() }
+func (b *Broker) CompactionStats() replicahost.CompactionStats { return b.replicas.CompactionStats() }

@@ -43,9 +43,9 @@ type Coordinator[M fsm.Machine] struct {
 	wake  chan struct{}
 	ended chan struct{} // closed by Close
 
-	alarm  wake.Alarm    // brings the next tick forward, at most once between two ticks
-	rung   chan struct{} // the alarm signals it
-	rungAt time.Time     // belongs to tick
+	alarm           wake.Alarm    // brings the next tick forward, at most once between two ticks
+	tickRequested   chan struct{} // the alarm signals it
+	tickRequestedAt time.Time     // belongs to tick
 
 	mu struct {
 		sync.RWMutex
@@ -70,7 +70,7 @@ type role struct {
 func New[M fsm.Machine](cfg Config[M]) *Coordinator[M] {
 	c := &Coordinator[M]{cfg: cfg, wake: make(chan struct{}, 1), ended: make(chan struct{})}
 	c.mu.shards, c.roles.m = map[int32]*Shard[M]{}, map[int32]role{}
-	c.rung, c.mu.added = make(chan struct{}, 1), make(chan struct{})
+	c.tickRequested, c.mu.added = make(chan struct{}, 1), make(chan struct{})
 	return c
 }
 

@@ -66,13 +66,13 @@ func (s *Shard[M]) load() error {
 	if s.cfg.Loaded != nil {
 		s.cfg.Loaded(m, now)
 	}
-	for _, report := range s.mu.reports {
+	for _, report := range s.mu.deferredReports {
 		report(m, now)
 	}
 
-	s.mu.machine, s.mu.loaded, s.mu.reports = m, true, nil
+	s.mu.machine, s.mu.loaded, s.mu.deferredReports = m, true, nil
 	close(s.loaded)
-	s.unlock()
+	s.unlockAndDeliver()
 	return nil
 }
 

@@ -66,18 +66,18 @@ func (s *Shard[M]) run() {
 func (s *Shard[M]) appendQueued() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if len(s.mu.queue) > 0 {
-		n, bytes := 1, size(s.mu.queue[0])
-		for n < len(s.mu.queue) {
-			transactional := s.mu.queue[0].Txn != nil || s.mu.queue[n].Txn != nil
-			if transactional || bytes+size(s.mu.queue[n]) > batchBytes {
+	if len(s.mu.queuedWrites) > 0 {
+		n, bytes := 1, size(s.mu.queuedWrites[0])
+		for n < len(s.mu.queuedWrites) {
+			transactional := s.mu.queuedWrites[0].Txn != nil || s.mu.queuedWrites[n].Txn != nil
+			if transactional || bytes+size(s.mu.queuedWrites[n]) > batchBytes {
 				break
 			}
-			bytes += size(s.mu.queue[n])
+			bytes += size(s.mu.queuedWrites[n])
 			n++
 		}
-		writes := s.mu.queue[:n:n]
-		s.mu.queue = s.mu.queue[n:]
+		writes := s.mu.queuedWrites[:n:n]
+		s.mu.queuedWrites = s.mu.queuedWrites[n:]
 		s.mu.Unlock()
 		s.appendBatch(writes)
 		s.mu.Lock()
@@ -150,7 +150,7 @@ func (s *Shard[M]) written(a *appended, offset int64, code kerr.Code) {
 		s.reportWrittenLocked(s.mu.appended[0], kerr.None)
 		s.mu.appended = s.mu.appended[1:]
 	}
-	s.unlock()
+	s.unlockAndDeliver()
 }
 
 // reportWrittenLocked reports the outcome of a batch's writes to the machine.

@@ -32,17 +32,17 @@ type Shard[M fsm.Machine] struct {
 		token   fsm.Token
 		// waiting holds the callbacks of requests that await their replies.
 		waiting map[fsm.Token]func(any)
-		// queue holds the writes to append, oldest first.
-		queue []fsm.Write
-		// appending is set while a goroutine drains queue; it checks queue again before it stops.
+		// queuedWrites holds the writes to append, oldest first.
+		queuedWrites []fsm.Write
+		// appending is set while a goroutine drains queuedWrites; it checks them again before it stops.
 		appending bool
 		// appended holds, in log order, the batches whose outcome the machine has not been told yet.
 		appended []*appended
-		// reports wait for the machine to be loaded.
-		reports []func(m M, now int64)
-		// effects are pending, oldest first; acting is set while a goroutine runs them.
-		effects []any
-		acting  bool
+		// deferredReports wait for the machine to be loaded.
+		deferredReports []func(m M, now int64)
+		// effects are pending, oldest first; runningEffects is set while a goroutine runs them.
+		effects        []any
+		runningEffects bool
 	}
 }
 
@@ -92,7 +92,7 @@ func (s *Shard[M]) Do(fn func(m M, now int64)) kerr.Code {
 		return code
 	}
 	fn(s.mu.machine, s.readClock(s.mu.machine))
-	s.unlock()
+	s.unlockAndDeliver()
 	return kerr.None
 }
 
@@ -108,7 +108,7 @@ func (s *Shard[M]) readClock(m M) (now int64) {
 func (s *Shard[M]) Report(fn func(m M, now int64)) {
 	s.mu.Lock()
 	if !s.mu.closed && !s.mu.loaded {
-		s.mu.reports = append(s.mu.reports, fn)
+		s.mu.deferredReports = append(s.mu.deferredReports, fn)
 		s.mu.Unlock()
 		return
 	}
@@ -124,12 +124,12 @@ func Ask[R any, M fsm.Machine](s *Shard[M], request func(m M, now int64, token f
 
 // AskNow is like Ask for a caller that may block on the disk: it appends a batch itself if no other goroutine does.
 func AskNow[R any, M fsm.Machine](s *Shard[M], request func(m M, now int64, token fsm.Token), done func(R)) kerr.Code {
-	mine := false
+	callerAppends := false
 	code := s.Do(func(m M, now int64) {
-		mine, s.mu.appending = !s.mu.appending, true
+		callerAppends, s.mu.appending = !s.mu.appending, true
 		request(m, now, expectLocked(s, done))
 	})
-	if mine {
+	if callerAppends {
 		s.appendQueued()
 	}
 	return code
@@ -143,14 +143,14 @@ func expectLocked[R any, M fsm.Machine](s *Shard[M], done func(R)) fsm.Token {
 
 // wakeLocked makes run append the queued writes, unless a goroutine is already appending.
 func (s *Shard[M]) wakeLocked() {
-	if len(s.mu.queue) > 0 && !s.mu.appending {
+	if len(s.mu.queuedWrites) > 0 && !s.mu.appending {
 		s.mu.appending = true
 		s.wake <- struct{}{} // never blocks: run took the last signal before appending was cleared
 	}
 }
 
-// unlock queues the machine's writes, releases the mutex, and then delivers the replies and runs the effects.
-func (s *Shard[M]) unlock() {
+// unlockAndDeliver queues the machine's writes, releases the mutex, and then delivers the replies and runs the effects.
+func (s *Shard[M]) unlockAndDeliver() {
 	type reply struct {
 		deliver func(any)
 		value   any
@@ -169,7 +169,7 @@ func (s *Shard[M]) unlock() {
 		}
 		s.mu.effects = append(s.mu.effects, rd.Effects...)
 		if len(rd.Writes) > 0 {
-			s.mu.queue = append(s.mu.queue, rd.Writes...)
+			s.mu.queuedWrites = append(s.mu.queuedWrites, rd.Writes...)
 			s.wakeLocked()
 		}
 	}
@@ -181,17 +181,18 @@ func (s *Shard[M]) unlock() {
 	for _, r := range replies {
 		r.deliver(r.value)
 	}
-	s.act()
+	s.runEffects()
 }
 
-// act runs the pending effects, unless another call, possibly up this stack, is running them: that keeps their order.
-func (s *Shard[M]) act() {
+// runEffects runs the pending effects, unless another call, possibly up this stack, is running them: that keeps their
+// order.
+func (s *Shard[M]) runEffects() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.mu.acting {
+	if s.mu.runningEffects {
 		return
 	}
-	s.mu.acting = true
+	s.mu.runningEffects = true
 	for len(s.mu.effects) > 0 {
 		effect := s.mu.effects[0]
 		s.mu.effects = s.mu.effects[1:]
@@ -199,7 +200,7 @@ func (s *Shard[M]) act() {
 		s.cfg.Effect(s, effect)
 		s.mu.Lock()
 	}
-	s.mu.acting = false
+	s.mu.runningEffects = false
 }
 
 // Close ends the shard, and tells waiting requests that the coordinator has moved. It is idempotent.
@@ -209,8 +210,8 @@ func (s *Shard[M]) Close() {
 		s.mu.Unlock()
 		return
 	}
-	s.mu.closed, s.mu.queue, s.mu.appended, s.mu.reports, s.mu.effects = true, nil, nil, nil, nil
+	s.mu.closed, s.mu.queuedWrites, s.mu.appended, s.mu.deferredReports, s.mu.effects = true, nil, nil, nil, nil
 	close(s.done)
 	s.mu.machine.Fail(kerr.NotCoordinator)
-	s.unlock()
+	s.unlockAndDeliver()
 }

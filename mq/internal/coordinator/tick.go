@@ -26,7 +26,7 @@ func (c *Coordinator[M]) tick() {
 	t := time.NewTimer(beat.IdlePeriod)
 	defer t.Stop()
 	for more := true; more; more = c.awaitTick(t) {
-		c.alarm.Arm(c.rung) // before visiting the shards: one with a waiting request fires the alarm when ticked
+		c.alarm.Arm(c.tickRequested) // before visiting the shards: one with a waiting request fires the alarm when ticked
 		shards, due := c.Shards(), int64(math.MaxInt64)
 		for _, s := range shards {
 			s.Do(func(m M, now int64) {
@@ -41,8 +41,8 @@ func (c *Coordinator[M]) tick() {
 		}
 		if len(shards) > 0 {
 			now := c.cfg.Clock.Steady()
-			left := time.Duration(min(due, now+beat.RoundMax.Milliseconds())-now) * time.Millisecond
-			c.cfg.Pace.ResetWithin(t, c.untilTick(left), left)
+			untilDeadline := time.Duration(min(due, now+beat.RoundMax.Milliseconds())-now) * time.Millisecond
+			c.cfg.Pace.ResetWithin(t, c.untilTick(untilDeadline), untilDeadline)
 		} else {
 			t.Stop()
 		}
@@ -55,8 +55,8 @@ func (c *Coordinator[M]) awaitTick(t *time.Timer) bool {
 		select {
 		case <-t.C:
 			return true
-		case <-c.rung:
-			c.rungAt = time.Now()
+		case <-c.tickRequested:
+			c.tickRequestedAt = time.Now()
 			t.Reset(beat.Next(0, TickPeriod))
 		case <-c.ended:
 			return false
@@ -64,14 +64,16 @@ func (c *Coordinator[M]) awaitTick(t *time.Timer) bool {
 	}
 }
 
-// untilTick is the time until the next beat, or until the first tick after left if that comes sooner.
-func (c *Coordinator[M]) untilTick(left time.Duration) time.Duration {
+// untilTick returns the time until the next periodic tick, or until the first tick after the next deadline if that
+// comes sooner. untilDeadline is the time until that deadline. Package beat aligns the ticks, so that the timers of a
+// process fire together.
+func (c *Coordinator[M]) untilTick(untilDeadline time.Duration) time.Duration {
 	period := beat.QuietPeriod
-	if time.Since(c.rungAt) < followUpTime {
+	if time.Since(c.tickRequestedAt) < followUpTime {
 		period = beat.IdlePeriod
 	}
 
-	const near = TickPeriod / 8
-	left = min(left, period) - time.Millisecond // the machines' time is rounded down
-	return min(beat.Next(near, period), beat.Next(max(left, near), TickPeriod))
+	const waitMin = TickPeriod / 8
+	untilDeadline = min(untilDeadline, period) - time.Millisecond // the machines' time is rounded down
+	return min(beat.Next(waitMin, period), beat.Next(max(untilDeadline, waitMin), TickPeriod))
 }

@@ -24,10 +24,18 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// A backup must show all logs as of one moment. The client leads every broker through these steps:
+//
+//  1. Begin pins the logs that the broker leads: retention and compaction keep their segments.
+//  2. Hold makes new appends wait, for backupwire.Lease at most.
+//  3. Snapshot, on one broker, fixes the state of the znodes (znodes.go).
+//  4. Cut notes the end offsets of the logs, which are called the cut, and lets appends go on.
+//  5. Znodes, Producers and Batches read the backup's contents.
+
 const (
 	// readBytes is how much of a log one response has, unless a batch is larger.
 	readBytes = 1 << 20
-	// checkPeriod is how often the bounds of a backup are checked.
+	// checkPeriod is how often the limits of a backup are checked.
 	checkPeriod = 250 * time.Millisecond
 	// commitPause is how often a cut looks whether its ends are committed.
 	commitPause = 5 * time.Millisecond
@@ -56,24 +64,24 @@ type backup struct {
 	privileged bool
 	wg         sync.WaitGroup // the copier and the writer of the znodes
 
-	// lock is held while a request is served or the bounds are checked, and guards the rest.
-	lock    chan struct{}
-	next    backupwire.Op // the first of the steps Begin to Cut that may still come
-	bounds  backupwire.Args
-	began   time.Time
-	logs    map[backupwire.Part]*pinnedLog
-	release func() bool // lets appends go on; nil before the step Hold
-	copy    *znodeCopy  // nil before the step Copy
-	znodes  *backupfile.Reader
-	ended   error // why nothing is pinned any more
+	// lock is held while a request is served or the limits are checked, and guards the rest.
+	lock          chan struct{}
+	nextStep      backupwire.Op // the first of the steps Begin to Cut that may still come
+	limits        backupwire.Args
+	began         time.Time
+	logs          map[backupwire.Part]*pinnedLog
+	resumeAppends func() bool // lets appends go on; nil before the step Hold
+	treeCopy      *znodeCopy  // nil before the step Copy
+	znodes        *backupfile.Reader
+	ended         error // why nothing is pinned any more
 }
 
 // pinnedLog is a partition that the broker leads.
 type pinnedLog struct {
 	backupwire.Log
-	replica *replicahost.Replica // nil, like pin, if the replica did not lead
-	pin     *partition.Pin
-	done    bool // the pin is released
+	replica  *replicahost.Replica // nil, like pin, if the replica did not lead
+	pin      *partition.Pin
+	unpinned bool // the pin is released
 }
 
 // finalError is an error that another attempt would get too, so the client gives up.
@@ -98,7 +106,7 @@ func (b *backup) Run() {
 		b.lock <- struct{}{}
 		if !live {
 			b.end(kerr.ErrClosed)
-		} else if err := b.checkBounds(); err != nil {
+		} else if err := b.checkLimits(); err != nil {
 			b.cfg.Logger.Warn("a backup is given up", "err", err)
 			b.end(finalError{kerr.PolicyViolation, err})
 		}
@@ -112,39 +120,39 @@ func (b *backup) Run() {
 func (b *backup) end(why error) {
 	b.cancel()
 	b.ended = why
-	if b.release != nil {
-		b.release()
+	if b.resumeAppends != nil {
+		b.resumeAppends()
 	}
 	for _, l := range b.logs {
 		l.unpin()
 	}
 	clear(b.logs)
-	b.copy = nil
+	b.treeCopy = nil
 }
 
 func (l *pinnedLog) unpin() {
-	l.done = true
+	l.unpinned = true
 	if l.pin != nil {
 		l.pin.Release()
 	}
 }
 
-// checkBounds returns why the backup cannot go on, or nil. The time counts even if no log is pinned, since a client
+// checkLimits returns why the backup cannot go on, or nil. The time counts even if no log is pinned, since a client
 // that hangs would keep the snapshot of the znodes, and its place among the backups that a broker serves.
-func (b *backup) checkBounds() error {
-	if b.next > backupwire.Begin && time.Since(b.began).Milliseconds() > b.bounds.KeepMillis {
-		return fmt.Errorf("it has taken longer than the %v for which segments are kept (KeepMax, --keep-ms)", time.Duration(b.bounds.KeepMillis)*time.Millisecond)
+func (b *backup) checkLimits() error {
+	if b.nextStep > backupwire.Begin && time.Since(b.began).Milliseconds() > b.limits.KeepMillis {
+		return fmt.Errorf("it has taken longer than the %v for which segments are kept (KeepMax, --keep-ms)", time.Duration(b.limits.KeepMillis)*time.Millisecond)
 	}
 	kept := int64(0)
 	for _, l := range b.logs {
-		if l.done || l.pin == nil {
+		if l.unpinned || l.pin == nil {
 			continue
 		}
 		n := l.pin.Kept()
 		kept += n
 		switch {
-		case kept > b.bounds.KeepBytes:
-			return fmt.Errorf("it keeps more than %d bytes from retention and compaction (KeepBytesMax, --keep-bytes)", b.bounds.KeepBytes)
+		case kept > b.limits.KeepBytes:
+			return fmt.Errorf("it keeps more than %d bytes from retention and compaction (KeepBytesMax, --keep-bytes)", b.limits.KeepBytes)
 		case n > 0 && l.replica.Dir().Full():
 			return fmt.Errorf("it keeps segments from retention, and the disk of %s is full", l.replica.Dir().Label())
 		}
@@ -168,8 +176,8 @@ func (b *backup) Serve(dst []byte, req *backupwire.Args) []byte {
 }
 
 func (b *backup) serve(dst []byte, req *backupwire.Args) ([]byte, error) {
-	repeated := req.Op <= backupwire.Cut && req.Op < b.next
-	notBegun := req.Op != backupwire.Begin && b.next == backupwire.Begin
+	repeated := req.Op <= backupwire.Cut && req.Op < b.nextStep
+	notBegun := req.Op != backupwire.Begin && b.nextStep == backupwire.Begin
 	switch {
 	case b.ended != nil:
 		return nil, b.ended
@@ -178,12 +186,12 @@ func (b *backup) serve(dst []byte, req *backupwire.Args) ([]byte, error) {
 	case req.Op == backupwire.Copy:
 		return b.awaitCopy(dst)
 	}
-	b.next = max(b.next, min(req.Op, backupwire.Cut)+1)
+	b.nextStep = max(b.nextStep, min(req.Op, backupwire.Cut)+1)
 	switch req.Op {
 	case backupwire.Begin:
 		return b.begin(dst, req)
 	case backupwire.Hold:
-		if b.release = b.replicas.HoldAppends(backupwire.Lease); b.release == nil {
+		if b.resumeAppends = b.replicas.HoldAppends(backupwire.Lease); b.resumeAppends == nil {
 			return nil, errors.New("another backup is taking its cut")
 		}
 		b.pinLeaders()
@@ -202,7 +210,7 @@ func (b *backup) serve(dst []byte, req *backupwire.Args) ([]byte, error) {
 		return nil, fmt.Errorf("partition %d of topic %v is not in the cut", req.Part.Index, req.Part.Topic)
 	case req.Op == backupwire.Producers:
 		return append(dst, l.pin.Producers...), nil
-	case req.Op == backupwire.Batches && !l.done:
+	case req.Op == backupwire.Batches && !l.unpinned:
 		return l.read(dst, req.From)
 	}
 	return nil, fmt.Errorf("step %d of a backup is unknown, or out of order", req.Op)
@@ -214,7 +222,7 @@ func appendJSON[T any](dst []byte, value T) ([]byte, error) {
 }
 
 func (b *backup) begin(dst []byte, req *backupwire.Args) ([]byte, error) {
-	b.bounds, b.began = *req, time.Now()
+	b.limits, b.began = *req, time.Now()
 	if s := b.view.Session(); s == nil || s.ZK.State() != zk.StateConnected {
 		return nil, errors.New("it has no connection to the ensemble")
 	}
@@ -260,7 +268,7 @@ func (b *backup) cut(dst []byte) ([]byte, error) {
 			l.End, waiting = l.replica.Log().LEO(), append(waiting, l)
 		}
 	}
-	if b.release == nil || !b.release() {
+	if b.resumeAppends == nil || !b.resumeAppends() {
 		return nil, fmt.Errorf("the brokers did not all respond within the %v for which appends are held", backupwire.Lease)
 	}
 

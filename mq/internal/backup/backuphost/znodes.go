@@ -20,6 +20,13 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// One broker supplies the backup's znodes. They must be those of a moment in the step Hold, while all brokers make
+// appends wait. A ZooKeeper server in this process can take such a snapshot at once. Any other ensemble must be copied:
+//
+//  1. Before Hold, awaitCopy reads the tree, and watches it for changes.
+//  2. During Hold, snapshot calls freezeCopy, which reads only the changed znodes again.
+//  3. readZnodes streams the server's snapshot, or the copy, to the client.
+
 // copyPause is how long a request waits for the copy of the znodes.
 const copyPause = 100 * time.Millisecond
 
@@ -34,21 +41,21 @@ type znodeCopy struct {
 
 // awaitCopy begins to copy the znodes at its first call, and appends whether that has ended.
 func (b *backup) awaitCopy(dst []byte) ([]byte, error) {
-	if b.next != backupwire.Hold {
+	if b.nextStep != backupwire.Hold {
 		return nil, errors.New("the copy of the znodes comes before the hold")
 	}
-	if b.copy == nil {
+	if b.treeCopy == nil {
 		c := &znodeCopy{walked: make(chan struct{})}
-		b.copy = c
+		b.treeCopy = c
 		b.wg.Go(func() {
-			c.err = b.copyZnodes(c, b.cfg.Chroot())
+			c.err = b.copyZnodes(c, wholeEnsemble)
 			close(c.walked)
 		})
 	}
 	select {
-	case <-b.copy.walked:
-		if b.copy.err != nil {
-			return nil, classifyCopyError(b.copy.err)
+	case <-b.treeCopy.walked:
+		if b.treeCopy.err != nil {
+			return nil, classifyCopyError(b.treeCopy.err)
 		}
 		return appendJSON(dst, true)
 	case <-time.After(copyPause):
@@ -56,14 +63,25 @@ func (b *backup) awaitCopy(dst []byte) ([]byte, error) {
 	}
 }
 
+// copyScope says which znodes a copy has.
+type copyScope int
+
+const (
+	wholeEnsemble copyScope = iota // all znodes, also those outside the brokers' chroot
+	chrootOnly                     // only the tree that the brokers see, with paths relative to their chroot
+)
+
 // copyZnodes fills c through a new session, since a long list of children may break a session's connection.
-//
-// chroot is the path that the brokers' znodes have in the copy. If it is the brokers' chroot, the session drops its own
-// chroot and copies the ensemble's whole tree. If it is "", the session copies only the tree that the brokers see.
-func (b *backup) copyZnodes(c *znodeCopy, chroot string) (err error) {
+func (b *backup) copyZnodes(c *znodeCopy, scope copyScope) (err error) {
+	brokersRoot := "" // the path of the brokers' znodes in the copy
+	if scope == wholeEnsemble {
+		brokersRoot = b.cfg.Chroot()
+	}
+
 	cfg := *b.cfg
 	cfg.Znodes, cfg.Zookeeper.ShowKinds = nil, true
-	if chroot != "" {
+	if brokersRoot != "" {
+		// To see the whole tree, the session drops the chroot, which the list of servers may name too.
 		if cfg.Zookeeper.Servers, _, err = zk.ParseConnectString(strings.Join(cfg.Zookeeper.Servers, ",")); err != nil {
 			return err
 		}
@@ -82,7 +100,7 @@ func (b *backup) copyZnodes(c *znodeCopy, chroot string) (err error) {
 		}
 		c.client.Abandon() // it has no ephemerals
 	})
-	c.Mirror = zkmirror.New(c.client, zkmirror.Config{Chroot: chroot, Public: !b.privileged, BytesMax: b.bounds.KeepBytes})
+	c.Mirror = zkmirror.New(c.client, zkmirror.Config{Chroot: brokersRoot, Public: !b.privileged, BytesMax: b.limits.KeepBytes})
 	return c.Walk(b.ctx)
 }
 
@@ -109,7 +127,7 @@ func classifyCopyError(err error) error {
 
 // freezeCopy brings the copy up to date, and returns the function that writes it.
 func (b *backup) freezeCopy(ctx context.Context) (func(context.Context, io.Writer) error, error) {
-	c, h := b.copy, backupfile.Header{ID: rand.Text(), Time: time.Now()}
+	c, h := b.treeCopy, backupfile.Header{ID: rand.Text(), Time: time.Now()}
 	select {
 	case <-c.walked:
 	default:
@@ -126,15 +144,15 @@ func (b *backup) freezeCopy(ctx context.Context) (func(context.Context, io.Write
 	}, classifyCopyError(err)
 }
 
-// copyLate serves a backup client of an earlier release, which sends no Copy and shows no warning. Such a client
-// expects a copy of the chroot alone, made after the cut.
-func (b *backup) copyLate(ctx context.Context, w io.Writer, zxid int64) error {
+// copyForEarlierClient serves a backup client of an earlier release, which sends no Copy and shows no warning. Such a
+// client expects a copy of the chroot alone, made after appends have resumed.
+func (b *backup) copyForEarlierClient(ctx context.Context, w io.Writer, zxid int64) error {
 	out, c := backupfile.NewWriter(w), new(znodeCopy)
 	defer out.Abort()
 	if err := backupfile.JSON(out, backupfile.KindHeader, &backupfile.Header{ID: rand.Text(), Time: time.Now(), Zxid: zxid}); err != nil {
 		return err
 	}
-	if err := b.copyZnodes(c, ""); err != nil {
+	if err := b.copyZnodes(c, chrootOnly); err != nil {
 		return err
 	}
 	if _, _, err := c.Freeze(ctx); err != nil {
@@ -143,7 +161,7 @@ func (b *backup) copyLate(ctx context.Context, w io.Writer, zxid int64) error {
 	return c.write(out)
 }
 
-// snapshot syncs with the ensemble, and then pins the znodes: those of the server in this process, or else the copy.
+// snapshot syncs with the ensemble, fixes the state of the znodes, and appends the backup's header to dst.
 func (b *backup) snapshot(dst []byte) (_ []byte, err error) {
 	session := b.view.Session()
 	if session == nil {
@@ -156,13 +174,13 @@ func (b *backup) snapshot(dst []byte) (_ []byte, err error) {
 	}
 
 	synced, write, chroot := session.ZK.LastZxid(), b.cfg.BackUpZnodes, b.cfg.Chroot()
-	if b.copy != nil {
+	if b.treeCopy != nil {
 		if write, err = b.freezeCopy(ctx); err != nil {
 			return nil, err
 		}
-		b.copy = nil // the writer has it for as long as it is needed
-	} else if write == nil {
-		write, chroot = func(ctx context.Context, w io.Writer) error { return b.copyLate(ctx, w, synced) }, ""
+		b.treeCopy = nil // the writer has it for as long as it is needed
+	} else if write == nil { // this process has no server, and the client has not asked for a copy
+		write, chroot = func(ctx context.Context, w io.Writer) error { return b.copyForEarlierClient(ctx, w, synced) }, ""
 	}
 
 	r, w := io.Pipe()

@@ -2,6 +2,9 @@
 // backup sends it, and package backuphost serves it. The broker keeps a backup's state with its connection, and drops
 // it when that ends.
 //
+// A cut is an end offset for every log, together with one state of the znodes. To pin data is to keep it from being
+// deleted until the backup has read it.
+//
 //  1. Begin, to every broker: pin the logs that you lead. If the broker of step 3 has no ZooKeeper server in its
 //     process, then Copy, to that one: walk the znodes, and watch them (package zkmirror).
 //  2. Hold, to every leader: make new appends wait. A lease ends that by itself.

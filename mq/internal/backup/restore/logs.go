@@ -17,6 +17,12 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 )
 
+// This file writes one partition of a backup, a Section, to each of its replicas:
+//
+//  1. withLogs opens the replicas' logs, and startAt gives them the section's start offset.
+//  2. The batches are appended unchanged. Those of the coordinators' topics are also scanned.
+//  3. Further records abort the open transactions and remove the group members that clientScan has found.
+
 // writePartition writes the replicas that a partition has in the plan's directories, as followers would copy it.
 func (w *restorer) writePartition(s *Section, blocks <-chan []byte) error {
 	clients, offsets := newClientScan(s.Topic, w.header.Time.UnixMilli()), newOffsetScan(s.Topic, w.catalog)
@@ -30,7 +36,7 @@ func (w *restorer) writePartition(s *Section, blocks <-chan []byte) error {
 			}
 			w.recycle(b)
 		}
-		return logs.appendRecords(clients.now, clients.ends)
+		return logs.appendRecords(clients.now, clients.endingValues)
 	})
 	if found := offsets.staleCandidates(); len(found) > 0 {
 		w.mu.Lock()
@@ -89,7 +95,7 @@ func (w *restorer) withLogs(s *Section, write func(*logSet) error) (err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for id, log := range set.logs {
-		w.ends[replicaID{id, key}] = log.LEO()
+		w.logEnds[replicaID{id, key}] = log.LEO()
 	}
 	return nil
 }
@@ -143,12 +149,12 @@ type clientScan struct {
 	now int64
 	// end returns the value that ends a record's transaction or membership, or false if there is nothing to end. The
 	// function is nil for topics that have neither.
-	end  func(now int64, key, value []byte) (next []byte, ok bool)
-	ends map[string][]byte // by key
+	end          func(now int64, key, value []byte) (next []byte, ok bool)
+	endingValues map[string][]byte // by key
 }
 
 func newClientScan(topic string, now int64) *clientScan {
-	l := &clientScan{now: now, ends: map[string][]byte{}}
+	l := &clientScan{now: now, endingValues: map[string][]byte{}}
 	switch topic {
 	case backend.TxnTopic:
 		l.end = txn.Abort
@@ -187,9 +193,9 @@ func (l *clientScan) scan(batches []byte, start int64) error {
 		if !h.IsTransactional() {
 			_ = codec.Records(h, b, start, func(_ int64, key, value []byte) {
 				if next, ok := l.end(l.now, key, value); ok {
-					l.ends[string(key)] = next
+					l.endingValues[string(key)] = next
 				} else {
-					delete(l.ends, string(key))
+					delete(l.endingValues, string(key))
 				}
 			})
 		}

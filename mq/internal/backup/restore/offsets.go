@@ -118,11 +118,12 @@ func (s *offsetScan) staleCandidates() staleCandidates {
 
 // deleteStaleOffsets appends tombstones for the candidates that belong to deleted topics. It needs the ends of all
 // logs. A commit time before the topic's creation is no proof, since the two times come from different clocks. So the
-// offset must also lie beyond the log's end, or an earlier topic of that name must have left a tombstone.
+// offset must also lie beyond the log's end, or an earlier topic of that name must have left the znode that records its
+// deletion.
 func (w *restorer) deleteStaleOffsets(s *Section, found staleCandidates) error {
 	tombstones := map[string][]byte{}
 	for key, p := range found {
-		if w.catalog.isDeleted(p) || w.catalog.tombstoned[p.Topic] || p.offset > w.catalog.Topics[p.Topic].ends[p.Partition] {
+		if w.catalog.isDeleted(p) || w.catalog.tombstoned[p.Topic] || p.offset > w.catalog.Topics[p.Topic].logEnds[p.Partition] {
 			tombstones[key] = nil
 		}
 	}

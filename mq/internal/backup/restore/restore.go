@@ -61,12 +61,12 @@ type Dir struct {
 
 // restorer writes the contents of a backup to directories.
 type restorer struct {
-	plan     Plan
-	verifies bool // it writes no logs, and leaves out the data of the znodes
-	fail     context.CancelCauseFunc
-	defaults brokercfg.Config
-	dirs     map[int32]*logdir.Restoring
-	free     chan []byte // buffers
+	plan        Plan
+	verifyOnly  bool // it writes no logs, and leaves out the data of the znodes
+	fail        context.CancelCauseFunc
+	defaults    brokercfg.Config
+	dirs        map[int32]*logdir.Restoring
+	freeBuffers chan []byte // buffers
 
 	// These fields are reset by each header in the stream.
 	*rewriter
@@ -76,7 +76,7 @@ type restorer struct {
 	blocks  chan []byte // feeds the writer of the current partition; nil when that is complete
 
 	mu              sync.Mutex
-	ends            map[replicaID]int64
+	logEnds         map[replicaID]int64
 	staleCandidates map[*Section]staleCandidates // by partition of __consumer_offsets
 }
 
@@ -91,7 +91,7 @@ func Run(ctx context.Context, r io.Reader, plan Plan) (Info, error) {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	w := &restorer{plan: plan, fail: fail, defaults: brokercfg.Config{}.WithDefaults(), dirs: map[int32]*logdir.Restoring{}}
-	w.free = make(chan []byte, partitionsAtOnce)
+	w.freeBuffers = make(chan []byte, partitionsAtOnce)
 	w.writers.SetLimit(partitionsAtOnce)
 
 	info, err := w.write(ctx, r)
@@ -118,7 +118,7 @@ func Run(ctx context.Context, r io.Reader, plan Plan) (Info, error) {
 
 // Verify is backup.Verify. ensemble is like Plan.Ensemble, but gets the znodes without their data.
 func Verify(ctx context.Context, r io.Reader, ensemble func(znodes []byte) error) (Info, error) {
-	w := &restorer{plan: Plan{Brokers: 1}, verifies: true}
+	w := &restorer{plan: Plan{Brokers: 1}, verifyOnly: true}
 	info, err := w.write(ctx, r)
 	if err == nil {
 		err = ensemble(w.znodes.Bytes())
@@ -157,7 +157,7 @@ func (w *restorer) write(ctx context.Context, r io.Reader) (Info, error) {
 		names[t.ID] = name
 	}
 	ends := map[int32][]partition.Offset{}
-	for id, end := range w.ends {
+	for id, end := range w.logEnds {
 		ends[id.broker] = append(ends[id.broker], partition.Offset{TopicID: id.Topic, Partition: id.Index, Offset: end})
 	}
 	for id, d := range w.dirs {
@@ -198,7 +198,7 @@ func (w *restorer) begin(h *backupfile.Header, c *Catalog) error {
 	}
 	w.znodes.Reset()
 	w.staleCandidates = map[*Section]staleCandidates{}
-	w.rewriter, w.out, w.ends = newRewriter(*h, c, &w.plan), backupfile.NewWriter(&w.znodes), map[replicaID]int64{}
+	w.rewriter, w.out, w.logEnds = newRewriter(*h, c, &w.plan), backupfile.NewWriter(&w.znodes), map[replicaID]int64{}
 	return backupfile.JSON(w.out, backupfile.KindHeader, h)
 }
 
@@ -206,7 +206,7 @@ func (w *restorer) begin(h *backupfile.Header, c *Catalog) error {
 func (w *restorer) znode(z *backupfile.Znode) error { return w.rewrite(z, w.emit) }
 
 func (w *restorer) emit(z *backupfile.Znode) error {
-	if w.verifies {
+	if w.verifyOnly {
 		z.Data = nil
 	}
 	return w.out.Znode(z)
@@ -214,7 +214,7 @@ func (w *restorer) emit(z *backupfile.Znode) error {
 
 func (w *restorer) partition(s *Section) {
 	w.endPartition()
-	if w.verifies {
+	if w.verifyOnly {
 		return
 	}
 	blocks := make(chan []byte, 1)
@@ -233,7 +233,7 @@ func (w *restorer) partition(s *Section) {
 // batches hands a buffer to the current partition's writer, and returns a free buffer for the next frame. It waits
 // until a large buffer is written, so that only one exists at a time.
 func (w *restorer) batches(buf []byte) (free []byte) {
-	if w.verifies {
+	if w.verifyOnly {
 		return buf
 	}
 	w.blocks <- buf
@@ -245,7 +245,7 @@ func (w *restorer) batches(buf []byte) (free []byte) {
 		}
 	}
 	select {
-	case free = <-w.free:
+	case free = <-w.freeBuffers:
 	default:
 	}
 	return free
@@ -256,7 +256,7 @@ func (w *restorer) recycle(buf []byte) {
 		return
 	}
 	select {
-	case w.free <- buf:
+	case w.freeBuffers <- buf:
 	default:
 	}
 }

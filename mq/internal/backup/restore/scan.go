@@ -15,6 +15,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
 )
 
+// A backup is a stream of frames: a header, the znodes, and then for each partition a Section followed by its batches.
+// Another header starts the backup over. scan reads the frames, builds a Catalog of the topics from the znodes, and
+// checks that every partition is present once and complete.
+
 const (
 	// metadataBytesMax bounds a znode of the brokers before it is decoded, which takes many times its size.
 	metadataBytesMax = 8 << 20
@@ -39,7 +43,7 @@ type Section struct {
 	Partition int32  `json:"partition"`
 	Start     int64  `json:"start"`
 	End       int64  `json:"end"`
-	Producers []byte `json:"producers,omitempty"` // see partition.ProducersBelow
+	Producers []byte `json:"producers,omitempty"` // the producers' state from the records below Start
 }
 
 // Catalog is what the znodes of a backup say about its cluster.
@@ -48,9 +52,9 @@ type Catalog struct {
 	Info   Info
 	Topics map[string]*Topic
 
-	deleting   map[string]bool // topics whose deletion is certain
-	tombstoned map[string]bool // names of topics that have tombstones
-	ofCluster  bool            // false for the backup of an ensemble, whose znodes mean nothing here
+	deleting        map[string]bool // topics whose deletion is certain
+	tombstoned      map[string]bool // names of topics that have tombstones
+	isClusterBackup bool            // false for the backup of an ensemble, whose znodes mean nothing here
 }
 
 // Topic is a topic of a Catalog.
@@ -58,7 +62,7 @@ type Topic struct {
 	zklayout.Topic
 	Config  map[string]string
 	created int64           // in milliseconds, by the ensemble's clock
-	ends    map[int32]int64 // of the sections so far
+	logEnds map[int32]int64 // of the sections so far
 	// States has the partitions that have ever had a leader. Each of these has a Section.
 	States map[int32]zklayout.PartitionState
 }
@@ -67,13 +71,13 @@ type Topic struct {
 func NewCatalog(h *backupfile.Header) *Catalog {
 	return &Catalog{
 		Info: Info{Time: h.Time, Chroot: h.Chroot, Warning: h.Warning}, Topics: map[string]*Topic{},
-		deleting: map[string]bool{}, tombstoned: map[string]bool{}, ofCluster: h.Brokers > 0,
+		deleting: map[string]bool{}, tombstoned: map[string]bool{}, isClusterBackup: h.Brokers > 0,
 	}
 }
 
 // relative returns a znode's path as the brokers see it, or "" if it is outside their chroot.
 func (c *Catalog) relative(path string) string {
-	if rest, ok := strings.CutPrefix(path, c.Info.Chroot); ok && c.ofCluster && strings.HasPrefix(rest, "/") {
+	if rest, ok := strings.CutPrefix(path, c.Info.Chroot); ok && c.isClusterBackup && strings.HasPrefix(rest, "/") {
 		return rest
 	}
 	return ""
@@ -96,7 +100,7 @@ func (c *Catalog) AddZnode(z *backupfile.Znode) (err error) {
 		c.Info.Cluster, err = zklayout.DecodeClusterID(z.Data)
 	case ref.Kind == zklayout.KindTopic && t == nil:
 		if topic, err := zklayout.DecodeTopic(z.Data); err == nil {
-			c.Topics[ref.Topic] = &Topic{Topic: topic, States: map[int32]zklayout.PartitionState{}, created: z.Ctime, ends: map[int32]int64{}}
+			c.Topics[ref.Topic] = &Topic{Topic: topic, States: map[int32]zklayout.PartitionState{}, created: z.Ctime, logEnds: map[int32]int64{}}
 			c.Info.Topics++
 		}
 	case ref.Kind == zklayout.KindTopicConfig && t != nil:
@@ -112,7 +116,7 @@ func (c *Catalog) AddZnode(z *backupfile.Znode) (err error) {
 
 // AddSection counts a partition of one of the Topics.
 func (c *Catalog) AddSection(s *Section) {
-	c.Topics[s.Topic].ends[s.Partition] = s.End
+	c.Topics[s.Topic].logEnds[s.Partition] = s.End
 	c.Info.Partitions++
 	c.Info.Offsets += s.End - s.Start
 }
@@ -245,7 +249,7 @@ func (s *scanner) checkSection() error {
 }
 
 func (s *scanner) checkComplete() error {
-	if s.catalog.ofCluster && s.catalog.Info.Cluster == "" {
+	if s.catalog.isClusterBackup && s.catalog.Info.Cluster == "" {
 		return backupfile.Damaged("it lacks the cluster's id")
 	}
 	for name, t := range s.catalog.Topics {

@@ -15,6 +15,12 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
+// A restored cluster is a new cluster, which may have another number of brokers. So the restore rewrites the znodes:
+//
+//  1. newRewriter derives the ids of the cluster and its directories from the backup and the plan.
+//  2. rewrite drops the old brokers' znodes, assigns the partitions to the new brokers, and leaves them leaderless.
+//  3. finish adds the znodes that the backup lacks.
+
 // The original cluster has continued after its backup, and clients may remember leader epochs and producer ids from
 // that time. The restored cluster therefore skips this many of each.
 const (
@@ -27,16 +33,16 @@ const systemPath = "/zookeeper"
 
 // rewriter turns the znodes of a backup into those of the new cluster.
 type rewriter struct {
-	header      backupfile.Header
-	catalog     *Catalog
-	cluster     string
-	keepExpired bool
-	directories []zklayout.ID        // by broker, from 1
-	replicas    map[string][][]int32 // by topic and partition
-	placed      int                  // partitions so far
-	hasIDs      bool                 // the backup has a block of producer ids
-	hasSystem   bool                 // the backup has systemPath
-	clusterID   backupfile.Znode     // without its data
+	header         backupfile.Header
+	catalog        *Catalog
+	cluster        string
+	keepExpired    bool
+	directories    []zklayout.ID        // by broker, from 1
+	replicas       map[string][][]int32 // by topic and partition
+	placed         int                  // partitions so far
+	hasProducerIDs bool                 // the backup has a block of producer ids
+	hasSystem      bool                 // the backup has systemPath
+	clusterIDZnode backupfile.Znode     // without its data
 }
 
 func newRewriter(h backupfile.Header, c *Catalog, plan *Plan) *rewriter {
@@ -66,18 +72,18 @@ func (w *rewriter) rewrite(z *backupfile.Znode, emit func(*backupfile.Znode) err
 	path := w.catalog.relative(z.Path)
 	ref := zklayout.ParsePath(path)
 	switch t := w.catalog.Topics[ref.Topic]; {
-	case ofOldBrokers(path), z.Path == zklayout.ChrootPath && w.catalog.ofCluster:
+	case ofOldBrokers(path), z.Path == zklayout.ChrootPath && w.catalog.isClusterBackup:
 		return nil
 	case path == zklayout.IncarnationsPath:
 		return w.register(z, emit)
 	case z.Path == systemPath:
 		w.hasSystem = true
 	case ref.Kind == zklayout.KindClusterID:
-		w.clusterID = *z
-		w.clusterID.Data, w.clusterID.ACL = nil, slices.Clone(z.ACL)
+		w.clusterIDZnode = *z
+		w.clusterIDZnode.Data, w.clusterIDZnode.ACL = nil, slices.Clone(z.ACL)
 		z.Data = zklayout.EncodeClusterID(w.cluster)
 	case ref.Kind == zklayout.KindProducerID:
-		w.hasIDs = true
+		w.hasProducerIDs = true
 		z.Data, err = skipProducerIDs(z.Data)
 	case ref.Kind == zklayout.KindGroupConfig:
 		if config, err := zklayout.DecodeConfig(z.Data); err == nil && share.MoveRegistry(config, w.catalog.Info.Cluster, w.cluster) {
@@ -118,7 +124,7 @@ func (w *rewriter) register(parent *backupfile.Znode, emit func(*backupfile.Znod
 // finish emits the znode that names the chroot, and a block of producer ids if the original had given out none at the
 // time of the backup.
 func (w *rewriter) finish(emit func(*backupfile.Znode) error) error {
-	if !w.catalog.ofCluster {
+	if !w.catalog.isClusterBackup {
 		return nil
 	}
 	if w.header.Chroot != "" {
@@ -127,16 +133,16 @@ func (w *rewriter) finish(emit func(*backupfile.Znode) error) error {
 				return err
 			}
 		}
-		z := w.clusterID // the new znodes inherit its ACL
+		z := w.clusterIDZnode // the new znodes inherit its ACL
 		z.Path, z.Data = zklayout.ChrootPath, []byte(w.header.Chroot)
 		if err := emit(&z); err != nil {
 			return err
 		}
 	}
-	if w.hasIDs {
+	if w.hasProducerIDs {
 		return nil
 	}
-	z := w.clusterID
+	z := w.clusterIDZnode
 	z.Path, z.Data = w.header.Chroot+zklayout.ProducerIDPath, zklayout.EncodeProducerIDBlock(zklayout.ProducerIDBlock{End: producerIDsSkipped - 1})
 	return emit(&z)
 }

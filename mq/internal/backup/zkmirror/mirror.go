@@ -1,7 +1,8 @@
 // Package zkmirror gives a backup the znodes of an ensemble that runs in other processes.
 //
-// A client cannot ask for a snapshot, and a walk takes longer than appends may be held. So a Mirror walks the tree
-// before the cut, while a recursive watch notes what changes. During the cut it reads only those znodes again.
+// A client cannot ask for a snapshot, and a walk takes longer than the cut may last: the time for which the backup
+// makes all appends wait. So a Mirror walks the tree before the cut, while a recursive watch notes what changes. During
+// the cut it reads only those znodes again.
 //
 // # Why the copy is of one moment
 //
@@ -176,8 +177,8 @@ func (m *Mirror) Freeze(ctx context.Context) (zxid int64, warning string, _ erro
 	}
 }
 
-// refresh reads the paths in toRead and those that have changed. It returns the paths that changed meanwhile without
-// being covered by the read, which make the copy inconsistent. It leaves in toRead the paths for the next call.
+// refresh reads the paths in toRead and those that have changed. It returns the paths that changed meanwhile and were
+// not read, which make the copy inconsistent. It leaves in toRead the paths for the next call.
 func (m *Mirror) refresh(ctx context.Context, toRead map[string]bool) (missed []string, _ error) {
 	changed, err := m.takeChanged()
 	maps.Copy(toRead, changed)
@@ -190,6 +191,7 @@ func (m *Mirror) refresh(ctx context.Context, toRead map[string]bool) (missed []
 		return nil, err
 	}
 
+	// This request only waits for the events of all writes that came before the read.
 	if err := m.await(ctx, zk.ExistsOp(m.cfg.Chroot+zklayout.BrokersPath)); err != nil {
 		return nil, err
 	}
@@ -197,7 +199,7 @@ func (m *Mirror) refresh(ctx context.Context, toRead map[string]bool) (missed []
 		return nil, err
 	}
 
-	if !atOnce {
+	if !atOnce { // several requests may have seen different states, so every change counts as missed
 		clear(toRead)
 	}
 	for p := range changed {

@@ -15,6 +15,12 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// This file reads znodes into a Mirror's copy of the tree:
+//
+//  1. fetch reads their data, by one request if that fits, so that all are of the same moment.
+//  2. complete adds each znode's ACL, and its children during the first walk.
+//  3. store puts the results into the copy. An unreadable znode is an error only within the brokers' chroot.
+
 const (
 	// requestPaths and requestBytes bound the paths of one request.
 	requestPaths, requestBytes = 1000, 512 << 10
@@ -177,7 +183,8 @@ func ReadableByAll(acl []backupfile.ACL) bool {
 	return len(acl) == 0 || slices.ContainsFunc(acl, func(a backupfile.ACL) bool { return a.Scheme == "world" && zk.Perm(a.Perms)&zk.PermRead != 0 })
 }
 
-// kindOf decodes the owner in a Stat, see zk.ClientConfig.ShowKinds.
+// kindOf reports whether a znode is a container, and returns its time to live or 0. For a client with ShowKinds, the
+// server encodes both in the Stat's EphemeralOwner.
 func kindOf(st *zk.Stat) (container bool, ttl int64) {
 	const ttlBits = 40
 	if uint64(st.EphemeralOwner)>>ttlBits == 0xff0000 {

@@ -138,12 +138,12 @@ func (c *Log) compareBrokersLocked(old, img *metadata.Image) {
 		}
 	}
 	if old.Controller != img.Controller {
-		c.pending = append(c.pending, &change{kind: controllerMoved, from: known(old.Controller), to: known(img.Controller)})
+		c.pending = append(c.pending, &change{kind: controllerMoved, from: asList(old.Controller), to: asList(img.Controller)})
 	}
 }
 
-// known returns a broker as a list, which is empty for NoLeader.
-func known(broker int32) []int32 {
+// asList returns a broker as a list, which is empty for NoLeader.
+func asList(broker int32) []int32 {
 	if broker == zklayout.NoLeader {
 		return nil
 	}
@@ -155,7 +155,7 @@ func serving(s *zklayout.PartitionState) []int32 {
 	if s.Pending != "" {
 		return nil
 	}
-	return known(s.Leader)
+	return asList(s.Leader)
 }
 
 // without returns the brokers that are not among others.

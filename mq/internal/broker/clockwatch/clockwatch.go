@@ -17,6 +17,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
 )
 
+// A broker checks its clock against reports of the other brokers' time. A witness is a broker whose report is
+// independent evidence: it runs in another process, and its release sends reports.
+
 // clockPeriod is the time between two comparisons of clocks.
 const clockPeriod = 2 * time.Second
 
@@ -29,26 +32,26 @@ type Config struct {
 	Alerts   *slog.Logger
 	// Image returns the newest metadata.
 	Image func() *metadata.Image
-	// Stepped is called after each step of the clock.
+	// Stepped is called after each jump of the wall clock.
 	Stepped func()
 }
 
-// Watch gets the reports for this broker's clock that its fetches do not bring, since it does not follow every
-// other broker. A report is always part of a response, so only registered brokers have a vote.
+// Watch asks other brokers for their time. Fetch responses bring such reports too, but only from the brokers that this
+// one follows. A report is always part of a response, so only registered brokers can influence the clock.
 type Watch struct {
 	ctx  context.Context
 	cfg  Config
 	wake chan struct{}
-	// mute maps the brokers that give no independent clock report to their sessions. They run in this process, or
-	// are of an earlier release.
-	mute map[int32]int64
-	// named has the brokers whose clocks the log has named as wrong.
-	named map[int32]bool
+	// nonWitnesses maps the brokers that give no independent clock report to their sessions. They run in this process,
+	// or are of an earlier release.
+	nonWitnesses map[int32]int64
+	// loggedAsWrong has the brokers whose clocks the log has named as wrong.
+	loggedAsWrong map[int32]bool
 }
 
 // New returns a watch, which compares nothing until Run is called. ctx ends with the broker.
 func New(ctx context.Context, cfg Config) *Watch {
-	return &Watch{ctx: ctx, cfg: cfg, wake: make(chan struct{}, 1), mute: map[int32]int64{}, named: map[int32]bool{}}
+	return &Watch{ctx: ctx, cfg: cfg, wake: make(chan struct{}, 1), nonWitnesses: map[int32]int64{}, loggedAsWrong: map[int32]bool{}}
 }
 
 // ImageChanged triggers a comparison when the registered brokers have changed.
@@ -78,7 +81,7 @@ func (w *Watch) Run() {
 		}
 		if img := w.cfg.Image(); len(img.Brokers) > 0 {
 			w.compare(sender, img, ageMax)
-			w.nameWrongClocks()
+			w.logWrongClocks()
 		}
 	}
 }
@@ -95,7 +98,7 @@ func (w *Watch) compare(sender *peer.Sender[*peer.Call], img *metadata.Image, ag
 	var asked []*clockResponse
 	var wg sync.WaitGroup
 	for id, b := range img.Brokers {
-		if id != w.cfg.BrokerID && w.mute[id] != b.Owner && !w.cfg.Clock.HeardWithin(int64(id), ageMax) {
+		if id != w.cfg.BrokerID && w.nonWitnesses[id] != b.Owner && !w.cfg.Clock.HeardWithin(int64(id), ageMax) {
 			r := &clockResponse{broker: id, session: b.Owner}
 			asked = append(asked, r)
 			wg.Go(func() { r.heard, r.witness = w.ask(sender, id) })
@@ -109,13 +112,13 @@ func (w *Watch) compare(sender *peer.Sender[*peer.Call], img *metadata.Image, ag
 		case !r.heard:
 			absent++
 		case r.witness:
-			delete(w.mute, r.broker)
+			delete(w.nonWitnesses, r.broker)
 		default:
-			w.mute[r.broker] = r.session
+			w.nonWitnesses[r.broker] = r.session
 		}
 	}
-	for id := range img.Features {
-		if id != w.cfg.BrokerID && img.Brokers[id] == nil && w.mute[id] == 0 {
+	for id := range img.Features { // every broker that has ever registered
+		if id != w.cfg.BrokerID && img.Brokers[id] == nil && w.nonWitnesses[id] == 0 {
 			absent++
 		}
 	}
@@ -138,13 +141,13 @@ func (w *Watch) ask(sender *peer.Sender[*peer.Call], broker int32) (heard, witne
 	return true, ok && w.cfg.Clock.Hear(int64(broker), report)
 }
 
-// nameWrongClocks logs each broker once when its clock begins to differ from the time that this one goes by.
-func (w *Watch) nameWrongClocks() {
+// logWrongClocks logs each broker once when its clock begins to differ from the time that this one goes by.
+func (w *Watch) logWrongClocks() {
 	_, offsets := w.cfg.Clock.Offsets()
-	maps.DeleteFunc(w.named, func(id int32, _ bool) bool { return offsets[int64(id)] == 0 })
+	maps.DeleteFunc(w.loggedAsWrong, func(id int32, _ bool) bool { return offsets[int64(id)] == 0 })
 	for id, ahead := range offsets {
-		if !w.named[int32(id)] {
-			w.named[int32(id)] = true
+		if !w.loggedAsWrong[int32(id)] {
+			w.loggedAsWrong[int32(id)] = true
 			w.cfg.Alerts.Warn("the clock of another broker differs", "other broker", id, "ahead by", ahead)
 		}
 	}

@@ -180,7 +180,9 @@ func TestThousandMembersSettle(t *testing.T) {
 		run := func() (beats int) {
 			for slices.ContainsFunc(members, func(c *rawConsumer) bool { return len(c.owned) < 2 || c.epoch != int32(len(members)) }) {
 				c := slices.MinFunc(members, func(a, b *rawConsumer) int { return a.due.Compare(b.due) })
-				time.Sleep(time.Until(c.due)) // to the nanosecond, which pause is not
+				// The helper pause sleeps one nanosecond too long, and this heartbeat must be sent exactly when it is
+				// due.
+				time.Sleep(time.Until(c.due))
 				require.NoError(t, ctx.Err())
 				require.Zero(t, c.beat(true))
 				beats++

@@ -26,13 +26,13 @@ import (
 
 // Cluster implements mq.Cluster, except for its clients.
 type Cluster struct {
-	cfg      Config
-	network  brokercfg.Network
-	memory   *zk.MemoryNetwork // the same as network, if that is in memory
-	ensemble *zk.Ensemble      // nil if the ensemble runs in another process
-	chroot   string            // of the brokers in that ensemble; empty unless their backup had one
-	owned    bool              // the ensemble is closed with the cluster
-	token    string            // see brokercfg.Owner
+	cfg           Config
+	network       brokercfg.Network
+	memoryNetwork *zk.MemoryNetwork // the same as network, if that is in memory
+	ensemble      *zk.Ensemble      // nil if the ensemble runs in another process
+	chroot        string            // of the brokers in that ensemble; empty unless their backup had one
+	ownsEnsemble  bool              // the ensemble is closed with the cluster
+	token         string            // identifies the clients that end together with the cluster
 	// serverRoot and brokerRoot hold the directories zk-ID and mq-ID.
 	serverRoot, brokerRoot string
 
@@ -48,12 +48,12 @@ type Cluster struct {
 // clusterBroker is one broker of a cluster, running or not.
 type clusterBroker struct {
 	id int32
-	// op is held while the broker is started or stopped.
-	op     chan struct{}
-	disk   *vfs.Mem // nil: not in memory; changed under op and the cluster's mutex
-	listen []brokercfg.Listener
-	hasRun bool           // changed under op
-	b      *broker.Broker // nil: not running; guarded by the cluster's mutex
+	// startStopLock is held while the broker is started or stopped.
+	startStopLock chan struct{}
+	disk          *vfs.Mem // nil: not in memory; changed under startStopLock and the cluster's mutex
+	listeners     []brokercfg.Listener
+	hasRun        bool           // changed under startStopLock
+	running       *broker.Broker // nil: not running; guarded by the cluster's mutex
 }
 
 // Start starts a cluster and returns when every broker is registered, knows the others and serves clients. ctx
@@ -62,7 +62,7 @@ func Start(ctx context.Context, cfg Config) (*Cluster, error) {
 	if cfg.Brokers < 0 || cfg.Servers < 0 {
 		return nil, fmt.Errorf("mq: a cluster of %d brokers on %d servers", cfg.Brokers, cfg.Servers)
 	}
-	if err := cfg.takeNested(); err != nil {
+	if err := cfg.reconcileNested(); err != nil {
 		return nil, fmt.Errorf("mq: invalid configuration of the cluster: %w", err)
 	}
 	cfg.Brokers = cmp.Or(cfg.Brokers, 3)
@@ -134,11 +134,11 @@ func (c *Cluster) useEnsemble(ctx context.Context, znodes io.Reader) error {
 		if err != nil {
 			return ensembleError{err, c.cfg.DataDir, c.serverRoot}
 		}
-		c.ensemble, c.owned = ens, true
+		c.ensemble, c.ownsEnsemble = ens, true
 	case c.network == nil:
 		c.network = zk.NewMemoryNetwork()
 	}
-	c.memory, _ = c.network.(*zk.MemoryNetwork)
+	c.memoryNetwork, _ = c.network.(*zk.MemoryNetwork)
 	return nil
 }
 
@@ -183,7 +183,7 @@ func (c *Cluster) Broker(id int32) *broker.Broker {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if m := c.mu.brokers[id]; m != nil {
-		return m.b
+		return m.running
 	}
 	return nil
 }
@@ -296,7 +296,7 @@ func (c *Cluster) lockBroker(id int32) (*clusterBroker, error) {
 	if m == nil {
 		return nil, fmt.Errorf("mq: the cluster has no broker %d", id)
 	}
-	m.op <- struct{}{}
+	m.startStopLock <- struct{}{}
 	return m, nil
 }
 
@@ -304,8 +304,8 @@ func (c *Cluster) lockBroker(id int32) (*clusterBroker, error) {
 func (c *Cluster) detach(m *clusterBroker) *broker.Broker {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	b := m.b
-	m.b = nil
+	b := m.running
+	m.running = nil
 	return b
 }
 
@@ -316,7 +316,7 @@ func (c *Cluster) Kill(id int32) error {
 	if err != nil {
 		return err
 	}
-	defer func() { <-m.op }()
+	defer func() { <-m.startStopLock }()
 	b := c.detach(m)
 	if b == nil {
 		return nil
@@ -338,7 +338,7 @@ func (c *Cluster) Stop(ctx context.Context, id int32) error {
 	if err != nil {
 		return err
 	}
-	defer func() { <-m.op }()
+	defer func() { <-m.startStopLock }()
 	if b := c.detach(m); b != nil {
 		c.resumeDisk(id)
 		return b.Shutdown(ctx)
@@ -355,7 +355,7 @@ func (c *Cluster) restart(ctx context.Context, id int32, registered func()) erro
 	if err != nil {
 		return err
 	}
-	defer func() { <-m.op }()
+	defer func() { <-m.startStopLock }()
 	if c.Broker(id) != nil {
 		return nil
 	}
@@ -371,22 +371,22 @@ func (c *Cluster) restart(ctx context.Context, id int32, registered func()) erro
 	if err != nil {
 		return err
 	}
-	for i := range m.listen {
-		m.listen[i].Address = b.BoundAddr(i)
+	for i := range m.listeners {
+		m.listeners[i].Address = b.BoundAddr(i)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	m.b, m.hasRun = b, true
+	m.running, m.hasRun = b, true
 	return nil
 }
 
 // AddStopped adds a broker that does not run yet.
 func (c *Cluster) AddStopped() int32 {
-	m := &clusterBroker{id: c.lastID.Add(1), op: make(chan struct{}, 1)}
+	m := &clusterBroker{id: c.lastID.Add(1), startStopLock: make(chan struct{}, 1)}
 	if c.cfg.DataDir == "" {
 		m.disk = vfs.NewMem()
 	}
-	m.listen = c.listeners(m.id)
+	m.listeners = c.listeners(m.id)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.mu.brokers[m.id] = m
@@ -399,7 +399,7 @@ func (c *Cluster) forget(id int32) error {
 	if err != nil {
 		return err
 	}
-	defer func() { <-m.op }()
+	defer func() { <-m.startStopLock }()
 	if b := c.detach(m); b != nil {
 		c.resumeDisk(id)
 		err = b.Close()
@@ -441,7 +441,7 @@ func (c *Cluster) Remove(ctx context.Context, id int32, drain func() error) erro
 		if err := c.Stop(ctx, id); err != nil {
 			return err
 		}
-		if !ran || !c.assigned(ctx, id) {
+		if !ran || !c.mayHaveReplicas(ctx, id) {
 			defer c.saveMembers()
 			return c.forget(id)
 		}
@@ -451,8 +451,8 @@ func (c *Cluster) Remove(ctx context.Context, id int32, drain func() error) erro
 	}
 }
 
-// assigned reports whether a stopped broker may still have replicas, going by metadata from after its end.
-func (c *Cluster) assigned(ctx context.Context, id int32) bool {
+// mayHaveReplicas reports whether a stopped broker may still have replicas, going by metadata from after its end.
+func (c *Cluster) mayHaveReplicas(ctx context.Context, id int32) bool {
 	for _, other := range c.IDs() {
 		b := c.Broker(other)
 		if b == nil || b.View().Await(ctx, func(img *metadata.Image) bool { return img.Brokers[id] == nil }) != nil {
@@ -485,7 +485,7 @@ func (c *Cluster) Shutdown(ctx context.Context) error {
 	for _, id := range c.IDs() {
 		errs = append(errs, c.Stop(ctx, id))
 	}
-	if c.owned {
+	if c.ownsEnsemble {
 		errs = append(errs, c.ensemble.Shutdown(ctx))
 	}
 	return errors.Join(errs...)
@@ -512,9 +512,9 @@ func (c *Cluster) Close() error {
 		if b := c.detach(m); b != nil {
 			errs = append(errs, b.Close())
 		}
-		<-m.op
+		<-m.startStopLock
 	}
-	if c.owned {
+	if c.ownsEnsemble {
 		errs = append(errs, c.ensemble.Close())
 	}
 	return errors.Join(errs...)

@@ -37,8 +37,9 @@ type Config struct {
 	MemoryBytesMax int64
 }
 
-// takeNested uses or refuses the directory in Broker, and warns of its other fields that the cluster sets.
-func (c *Config) takeNested() error {
+// reconcileNested reconciles the nested Broker configuration with the cluster's. It adopts Broker.DataDir if the
+// cluster has no directory, refuses one that conflicts, and warns of the other fields that the cluster overrides.
+func (c *Config) reconcileNested() error {
 	b := &c.Broker
 	if c.DataDir == "" && b.DataDir != "" {
 		c.DataDir, c.FS = b.DataDir, cmp.Or(c.FS, b.FS)
@@ -68,7 +69,7 @@ func (c *Cluster) listeners(id int32) []brokercfg.Listener {
 	switch {
 	case c.cfg.Listen != nil:
 		return c.cfg.Listen(id)
-	case c.memory != nil:
+	case c.memoryNetwork != nil:
 		return []brokercfg.Listener{{Address: fmt.Sprintf("%s:9092", datadir.BrokerName(id))}}
 	}
 	return []brokercfg.Listener{{Address: "127.0.0.1:0"}}
@@ -78,7 +79,7 @@ func (c *Cluster) listeners(id int32) []brokercfg.Listener {
 func (c *Cluster) ensembleClient() zk.ClientConfig {
 	cfg := c.ensemble.ClientConfig()
 	cfg.Auth = c.cfg.Zookeeper.Auth
-	if !c.owned { // the cluster's own ensemble has no SASL users
+	if !c.ownsEnsemble { // the cluster's own ensemble has no SASL users
 		cfg.SASL = c.cfg.Zookeeper.SASL
 	}
 	return cfg
@@ -87,7 +88,7 @@ func (c *Cluster) ensembleClient() zk.ClientConfig {
 // config is one broker's configuration.
 func (c *Cluster) config(m *clusterBroker) brokercfg.Config {
 	cfg := c.cfg.Broker
-	cfg.BrokerID, cfg.Listeners, cfg.Logger = m.id, m.listen, c.cfg.Logger
+	cfg.BrokerID, cfg.Listeners, cfg.Logger = m.id, m.listeners, c.cfg.Logger
 	cfg.Properties = map[string]string{"controlled.shutdown.linger.ms": "0"} // tests stop brokers often
 	maps.Copy(cfg.Properties, c.cfg.Broker.Properties)
 	cfg.Network, cfg.Owner = c.network, c.owner()
@@ -100,9 +101,9 @@ func (c *Cluster) config(m *clusterBroker) brokercfg.Config {
 		cfg.Zookeeper, cfg.BackUpZnodes = c.ensembleClient(), c.backUpEnsemble
 		cfg.Zookeeper.Chroot = c.chroot
 	}
-	if c.memory != nil {
-		cfg.Network = c.memory.Host(datadir.BrokerName(m.id))
-		if cfg.Zookeeper.Network == zk.Network(c.memory) {
+	if c.memoryNetwork != nil {
+		cfg.Network = c.memoryNetwork.Host(datadir.BrokerName(m.id))
+		if cfg.Zookeeper.Network == zk.Network(c.memoryNetwork) {
 			cfg.Zookeeper.Network = cfg.Network
 		}
 	}
@@ -137,7 +138,7 @@ func (c *Cluster) owner() brokercfg.Owner {
 		Token: c.token, Cluster: true,
 		OwnNetwork: c.cfg.Network == nil && c.cfg.Ensemble == nil && c.cfg.Listen == nil,
 	}
-	if c.owned && cmp.Or(c.cfg.FS, vfs.OS) == vfs.OS {
+	if c.ownsEnsemble && cmp.Or(c.cfg.FS, vfs.OS) == vfs.OS {
 		o.Root = c.cfg.DataDir
 	}
 	if c.cfg.MemoryBytesMax > 0 {

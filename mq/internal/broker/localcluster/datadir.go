@@ -70,11 +70,11 @@ func (c *Cluster) resumeEnsemble(ctx context.Context) {
 	if c.chroot == "" {
 		c.chroot, _ = zksession.RestoredChroot(ctx, z)
 	}
-	if !c.owned && c.ensembleConnections() > 1 { // another client may be a live broker whose data this cluster has copied
+	if !c.ownsEnsemble && c.ensembleConnections() > 1 { // another client may be a live broker whose data this cluster has copied
 		return
 	}
 	for _, id := range c.IDs() {
-		zksession.DropRegistration(ctx, z, c.chroot, id, func(st zk.Stat) bool { return c.owned || c.leftBehind(ctx, z, id, st) })
+		zksession.DropRegistration(ctx, z, c.chroot, id, func(st zk.Stat) bool { return c.ownsEnsemble || c.leftBehind(ctx, z, id, st) })
 	}
 }
 
@@ -92,7 +92,7 @@ func (c *Cluster) ensembleConnections() (n int) {
 // registration predates the ensemble's last start or election, and names an idle directory of this cluster.
 func (c *Cluster) leftBehind(ctx context.Context, z *zk.Client, id int32, registration zk.Stat) bool {
 	data, _, err := z.Get(ctx, c.chroot+zklayout.IncarnationPath(id))
-	if err != nil || registration.Czxid>>32 == z.LastZxid()>>32 {
+	if err != nil || registration.Czxid>>32 == z.LastZxid()>>32 { // the upper half of a zxid is the leader's epoch
 		return false
 	}
 	former, err := zklayout.DecodeIncarnation(data)

@@ -19,7 +19,7 @@ func (c *Cluster) ReplaceDisk(id int32, disk *vfs.Mem) {
 func (c *Cluster) SetAddress(id int32, address string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.mu.brokers[id].listen[0].Address = address
+	c.mu.brokers[id].listeners[0].Address = address
 }
 
 // BrokerConfig returns the configuration with which the cluster would start a broker. An unknown id gets an empty disk
@@ -30,7 +30,7 @@ func (c *Cluster) BrokerConfig(id int32) brokercfg.Config {
 	c.mu.Unlock()
 
 	if m == nil {
-		m = &clusterBroker{id: id, disk: vfs.NewMem(), listen: c.listeners(id)}
+		m = &clusterBroker{id: id, disk: vfs.NewMem(), listeners: c.listeners(id)}
 	}
 	return c.config(m)
 }
@@ -39,5 +39,5 @@ func (c *Cluster) BrokerConfig(id int32) brokercfg.Config {
 func (c *Cluster) Adopt(b *broker.Broker) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.mu.brokers[b.ID()].b = b
+	c.mu.brokers[b.ID()].running = b
 }

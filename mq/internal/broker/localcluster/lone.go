@@ -16,7 +16,7 @@ const loneSessionTimeout = 6 * time.Second
 // hasLoneSession reports whether loneSessionTimeout applies to a broker.
 func (c *Cluster) hasLoneSession(id int32) bool {
 	startedAlone := c.cfg.Brokers == 1 && c.cfg.Servers == 1 && id == 1
-	private := c.owned && c.cfg.Network == nil
+	private := c.ownsEnsemble && c.cfg.Network == nil
 	return startedAlone && private && c.cfg.Broker.ZookeeperSessionTimeout == 0
 }
 

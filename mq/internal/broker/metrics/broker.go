@@ -12,6 +12,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/replication/replicahost"
 )
 
+// This file lists the metrics of a single broker. A column is a metric family: its name, its help text, and a function
+// that reads its value from a row. A row is a broker, a disk, a topic or a replica, with its labels.
+
 const (
 	replicaManager = "kafka_server_replicamanager_"
 	topicMetrics   = "kafka_server_brokertopicmetrics_"
@@ -105,9 +108,9 @@ func appendRows[T any](rows []row[T], l promtext.Labels, label string, m map[str
 	return rows
 }
 
-// counts writes a family whose rows are plain numbers.
-func counts(p *page, name, help string, rows []row[int]) {
-	table(p, rows, []column[int]{{name, help, func(n int) int64 { return int64(n) }}})
+// writeCounts writes a family whose rows are plain numbers.
+func writeCounts(p *page, name, help string, rows []row[int]) {
+	writeTable(p, rows, []column[int]{{name, help, func(n int) int64 { return int64(n) }}})
 }
 
 func (p *page) brokers(all []*broker.Broker, labelled bool) {
@@ -121,7 +124,7 @@ func (p *page) brokers(all []*broker.Broker, labelled bool) {
 		disks       []row[broker.DiskStats]
 	)
 	for _, b := range all {
-		s, l := &brokerState{b.Stats(), b.Health() == nil}, none
+		s, l := &brokerState{b.Stats(), b.Health() == nil}, noLabels
 		if labelled {
 			l = l.With("broker", strconv.Itoa(int(b.ID())))
 		}
@@ -144,33 +147,33 @@ func (p *page) brokers(all []*broker.Broker, labelled bool) {
 		}
 	}
 
-	table(p, states, brokerColumns)
-	p.family("vivarium_compaction_seconds_total", "Time of the compactions that ended.")
+	writeTable(p, states, brokerColumns)
+	p.beginFamily("vivarium_compaction_seconds_total", "Time of the compactions that ended.")
 	for _, s := range states {
-		p.float(s.labels, s.of.Compaction.Time.Seconds())
+		p.writeFloat(s.labels, s.of.Compaction.Time.Seconds())
 	}
-	counts(p, "kafka_server_socket_server_metrics_connection_count", "Open connections.", connections)
+	writeCounts(p, "kafka_server_socket_server_metrics_connection_count", "Open connections.", connections)
 	if len(expiries) > 0 {
-		table(p, expiries, certificateColumns)
+		writeTable(p, expiries, certificateColumns)
 	}
-	table(p, disks, diskColumns)
+	writeTable(p, disks, diskColumns)
 	if known := slices.DeleteFunc(disks, func(d row[broker.DiskStats]) bool { return d.of.TotalBytes < 0 }); len(known) > 0 {
-		table(p, known, spaceColumns)
+		writeTable(p, known, spaceColumns)
 	}
 	p.requests(requests)
-	table(p, traffic, trafficColumns)
-	table(p, hosted, replicaColumns)
+	writeTable(p, traffic, trafficColumns)
+	writeTable(p, hosted, replicaColumns)
 }
 
 func (p *page) requests(rows []row[api.RequestStats]) {
-	p.family(requestMetrics+"requests_total", "Requests answered.")
+	p.beginFamily(requestMetrics+"requests_total", "Requests answered.")
 	for _, r := range rows {
-		p.int(r.labels, r.of.Count)
+		p.writeInt(r.labels, r.of.Count)
 	}
-	p.family(requestMetrics+"totaltimems", "Milliseconds until recent requests had their answers.")
+	p.beginFamily(requestMetrics+"totaltimems", "Milliseconds until recent requests had their answers.")
 	for _, r := range rows {
 		for i, took := range []time.Duration{r.of.P50, r.of.P95, r.of.P99, r.of.P999} {
-			p.float(r.labels.With("quantile", []string{"0.50", "0.95", "0.99", "0.999"}[i]), float64(took.Microseconds())/1000)
+			p.writeFloat(r.labels.With("quantile", []string{"0.50", "0.95", "0.99", "0.999"}[i]), float64(took.Microseconds())/1000)
 		}
 	}
 }

@@ -13,6 +13,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
 )
 
+// This file writes the metrics of the whole cluster, from the responses of all brokers (scrape.go). A column is a
+// metric family, with a function that reads its value from a row. A series with the value unknown is left out.
+
 type partition struct {
 	*metadata.Partition
 	leader         int32
@@ -53,32 +56,32 @@ func (o offsets) of(topic string, index int32) int64 {
 
 func (p *page) cluster(s clusterScrape) {
 	oldest, newest := offsets{}, offsets{}
-	p.family("vivarium_cluster_scrape_complete", "1 if the broker answered all questions of this scrape.")
+	p.beginFamily("vivarium_cluster_scrape_complete", "1 if the broker answered all questions of this scrape.")
 	for _, b := range s.Brokers {
-		p.int(none.With("id", strconv.Itoa(int(b.ID))), oneIf(b.Err == nil))
+		p.writeInt(noLabels.With("id", strconv.Itoa(int(b.ID))), oneIf(b.Err == nil))
 		maps.Copy(oldest, b.Oldest)
 		maps.Copy(newest, b.Newest)
 	}
 
-	p.family("kafka_brokers", "Live brokers.")
-	p.int(none, int64(len(s.Brokers)))
-	p.family("kafka_broker_info", "The address of each live broker.")
+	p.beginFamily("kafka_brokers", "Live brokers.")
+	p.writeInt(noLabels, int64(len(s.Brokers)))
+	p.beginFamily("kafka_broker_info", "The address of each live broker.")
 	for _, b := range s.Brokers {
 		if e, ok := s.Image.Brokers[b.ID].Endpoint(s.Listener); ok {
-			p.int(none.With("address", net.JoinHostPort(e.Host, strconv.Itoa(int(e.Port)))).With("id", strconv.Itoa(int(b.ID))), 1)
+			p.writeInt(noLabels.With("address", net.JoinHostPort(e.Host, strconv.Itoa(int(e.Port)))).With("id", strconv.Itoa(int(b.ID))), 1)
 		}
 	}
 
 	var rows []row[partition]
-	p.family("kafka_topic_partitions", "Partitions of the topic.")
+	p.beginFamily("kafka_topic_partitions", "Partitions of the topic.")
 	for _, name := range s.Image.TopicNames() {
 		all := s.Image.Topics.Get(name).Partitions
-		p.int(none.With("topic", name), int64(len(all)))
+		p.writeInt(noLabels.With("topic", name), int64(len(all)))
 		for i := range int32(len(all)) {
-			rows = append(rows, row[partition]{withPartition(none, name, i), partition{&all[i], s.Image.Leader(&all[i]), oldest.of(name, i), newest.of(name, i)}})
+			rows = append(rows, row[partition]{withPartition(noLabels, name, i), partition{&all[i], s.Image.Leader(&all[i]), oldest.of(name, i), newest.of(name, i)}})
 		}
 	}
-	table(p, rows, partitionColumns)
+	writeTable(p, rows, partitionColumns)
 	p.groups(s, newest)
 	p.shareGroups(s)
 	p.queues(s.Queues)
@@ -96,7 +99,7 @@ func (p *page) groups(s clusterScrape, newest offsets) {
 	}
 
 	var each, sums []row[progress]
-	for _, g := range appendRows(nil, none, "consumergroup", committed) {
+	for _, g := range appendRows(nil, noLabels, "consumergroup", committed) {
 		for _, t := range g.of {
 			sum, whole := progress{}, true
 			for _, part := range t.Partitions {
@@ -116,9 +119,9 @@ func (p *page) groups(s clusterScrape, newest offsets) {
 			sums = append(sums, row[progress]{g.labels.With("topic", t.Topic), sum})
 		}
 	}
-	counts(p, "kafka_consumergroup_members", "Members of the group.", appendRows(nil, none, "consumergroup", members))
-	table(p, each, progressColumns)
-	table(p, sums, progressSumColumns)
+	writeCounts(p, "kafka_consumergroup_members", "Members of the group.", appendRows(nil, noLabels, "consumergroup", members))
+	writeTable(p, each, progressColumns)
+	writeTable(p, sums, progressSumColumns)
 }
 
 func (p *page) shareGroups(s clusterScrape) {
@@ -129,13 +132,13 @@ func (p *page) shareGroups(s clusterScrape) {
 			shared[g.GroupID] = g.Topics
 		}
 	}
-	counts(p, "vivarium_sharegroup_members", "Members of the share group, or receivers of the queue.", appendRows(nil, none, "sharegroup", members))
-	p.family("vivarium_sharegroup_lag", "Messages that the share group has not finished.")
-	for _, g := range appendRows(nil, none, "sharegroup", shared) {
+	writeCounts(p, "vivarium_sharegroup_members", "Members of the share group, or receivers of the queue.", appendRows(nil, noLabels, "sharegroup", members))
+	p.beginFamily("vivarium_sharegroup_lag", "Messages that the share group has not finished.")
+	for _, g := range appendRows(nil, noLabels, "sharegroup", shared) {
 		for _, t := range g.of {
 			for _, part := range t.Partitions {
 				if part.Lag >= 0 {
-					p.int(withPartition(g.labels, t.Topic, part.Partition), part.Lag)
+					p.writeInt(withPartition(g.labels, t.Topic, part.Partition), part.Lag)
 				}
 			}
 		}
@@ -164,5 +167,5 @@ func (p *page) queues(all []*queueadmin.Info) {
 			complete[q.Name] = q
 		}
 	}
-	table(p, appendRows(nil, none, "queue", complete), queueColumns)
+	writeTable(p, appendRows(nil, noLabels, "queue", complete), queueColumns)
 }

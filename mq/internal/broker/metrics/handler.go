@@ -21,9 +21,9 @@ const (
 )
 
 type handler struct {
-	brokers func() []*broker.Broker
-	several bool
-	turns   chan struct{}
+	brokers       func() []*broker.Broker
+	labelsBrokers bool
+	scrapeSlots   chan struct{}
 }
 
 // Handler serves the metrics of the running brokers. If several is true, the series have a broker label, and the
@@ -34,8 +34,8 @@ func Handler(brokers func() []*broker.Broker, several bool) http.Handler {
 
 func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	select {
-	case h.turns <- struct{}{}:
-		defer func() { <-h.turns }()
+	case h.scrapeSlots <- struct{}{}:
+		defer func() { <-h.scrapeSlots }()
 	case <-r.Context().Done():
 		return
 	}
@@ -67,13 +67,13 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	defer p.w.Flush()
 	if scope != "cluster" {
-		p.brokers(running, h.several)
+		p.brokers(running, h.labelsBrokers)
 	}
 
 	// Only one broker exports the cluster's series, because dashboards either sum them over all targets or expect all
 	// of them on one target.
 	controller := slices.IndexFunc(running, func(b *broker.Broker) bool { return b.Admin().Controls() })
-	exportsCluster := controller >= 0 || h.several
+	exportsCluster := controller >= 0 || h.labelsBrokers
 	if scope == "cluster" || (scope == "" && exportsCluster) {
 		ctx, cancel := context.WithTimeout(r.Context(), scrapeMax)
 		defer cancel()

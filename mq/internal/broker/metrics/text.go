@@ -15,8 +15,8 @@ type page struct {
 	name string
 }
 
-// family starts a metric family. A name that ends in _total is a counter.
-func (p *page) family(name, help string) {
+// beginFamily starts a metric family. A name that ends in _total is a counter.
+func (p *page) beginFamily(name, help string) {
 	kind := "gauge"
 	p.name = name
 	if strings.HasSuffix(name, "_total") {
@@ -29,11 +29,13 @@ func (p *page) sample(l promtext.Labels, value string) {
 	_, _ = p.w.Write(promtext.AppendSample(p.w.AvailableBuffer(), p.name, l, value))
 }
 
-func (p *page) int(l promtext.Labels, v int64)     { p.sample(l, strconv.FormatInt(v, 10)) }
-func (p *page) float(l promtext.Labels, v float64) { p.sample(l, strconv.FormatFloat(v, 'f', -1, 64)) }
+func (p *page) writeInt(l promtext.Labels, v int64) { p.sample(l, strconv.FormatInt(v, 10)) }
+func (p *page) writeFloat(l promtext.Labels, v float64) {
+	p.sample(l, strconv.FormatFloat(v, 'f', -1, 64))
+}
 
-// none is the empty set of labels.
-const none = promtext.NoLabels
+// noLabels is the empty set of labels.
+const noLabels = promtext.NoLabels
 
 func withPartition(l promtext.Labels, topic string, index int32) promtext.Labels {
 	return l.With("topic", topic).With("partition", strconv.Itoa(int(index)))
@@ -61,12 +63,12 @@ type column[T any] struct {
 // unknown is the value with which a column omits the series of a row.
 const unknown = -1 << 63
 
-func table[T any](p *page, rows []row[T], columns []column[T]) {
+func writeTable[T any](p *page, rows []row[T], columns []column[T]) {
 	for _, c := range columns {
-		p.family(c.name, c.help)
+		p.beginFamily(c.name, c.help)
 		for _, r := range rows {
 			if v := c.value(r.of); v != unknown {
-				p.int(r.labels, v)
+				p.writeInt(r.labels, v)
 			}
 		}
 	}

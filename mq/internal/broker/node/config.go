@@ -26,6 +26,12 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// A node is a ZooKeeper server and a broker in one process. complete derives both configurations from the node's:
+//
+//  1. hosts parses the list of all nodes, which is either Hosts or, as in a KRaft file, Voters.
+//  2. fillIn sets their ids, directories and addresses. The broker reaches its own server in memory.
+//  3. requireBrokerLogin reserves the broker's znodes for its login, if ZookeeperSetACL is set.
+
 // Config is mq.NodeConfig, where every field is documented.
 type Config struct {
 	ID            int32
@@ -196,7 +202,7 @@ func (c *Config) parseHosts() (hosts []nodeHost, err error) {
 // fillIn completes Server and Broker.
 func (c *Config) fillIn(hosts []nodeHost, password string) error {
 	own, private := hosts[slices.IndexFunc(hosts, c.isOwn)], zk.NewMemoryNetwork()
-	if err := c.takeNested(); err != nil {
+	if err := c.reconcileNested(); err != nil {
 		return err
 	}
 	c.Logger = cmp.Or(c.Logger, brokercfg.NoLogger)
@@ -225,41 +231,42 @@ func (c *Config) fillIn(hosts []nodeHost, password string) error {
 		b.Listeners = []brokercfg.Listener{{}}
 	}
 	if len(c.Voters) > 0 {
-		return c.placeVoter(own)
+		return c.setVoterAddresses(own)
 	}
-	c.placeHost(own)
+	c.setHostAddresses(own)
 	return nil
 }
 
-// placeHost gives the server and the broker the addresses of the node's entry in Hosts.
-func (c *Config) placeHost(own nodeHost) {
+// setHostAddresses gives the server and the broker the addresses of the node's entry in Hosts.
+func (c *Config) setHostAddresses(own nodeHost) {
 	s, b, listen := &c.Server, &c.Broker, cmp.Or(strings.Trim(c.ListenHost, "[]"), own.name)
 	s.Clients = slices.Insert(s.Clients, 0, zk.Endpoint{Network: c.Network, Address: peer.HostPort(listen, own.zookeeper), TLS: c.TLS})
 	s.PeerListen = peer.HostPort(listen, own.quorum)
 	l := &b.Listeners[0]
 	l.Network, l.Address, l.Advertised, l.TLS = nil, peer.HostPort(listen, own.kafka), peer.HostPort(own.name, own.kafka), cmp.Or(l.TLS, c.TLS)
 	for i := range b.Listeners[1:] {
-		placeListener(&b.Listeners[1+i], listen, own.name)
+		completeListener(&b.Listeners[1+i], listen, own.name)
 	}
 }
 
-// placeListener completes an extra listener of a node that gives only a port, or that listens on all addresses without
-// an advertised one. A node may listen on one host name and be known by another.
-func placeListener(l *brokercfg.Listener, listen, name string) {
+// completeListener completes an extra listener of a node that gives only a port, or that listens on all addresses
+// without an advertised one. A node may listen on one host name and be known by another.
+func completeListener(l *brokercfg.Listener, listen, name string) {
 	host, port, err := net.SplitHostPort(l.Address)
 	if err != nil || l.Network != nil {
 		return
 	}
-	told, toldPort, err := net.SplitHostPort(cmp.Or(l.Advertised, l.Address))
-	if ip, _ := netip.ParseAddr(told); err != nil || (told != "" && !ip.IsUnspecified()) {
+	advertisedHost, advertisedPort, err := net.SplitHostPort(cmp.Or(l.Advertised, l.Address))
+	if ip, _ := netip.ParseAddr(advertisedHost); err != nil || (advertisedHost != "" && !ip.IsUnspecified()) {
 		return
 	}
-	l.Address, l.Advertised = net.JoinHostPort(cmp.Or(host, listen), port), net.JoinHostPort(name, toldPort)
+	l.Address, l.Advertised = net.JoinHostPort(cmp.Or(host, listen), port), net.JoinHostPort(name, advertisedPort)
 }
 
-// takeNested uses or refuses the directories in Broker and Server, and warns of their other fields that the node sets.
-// It leaves the node with a DataDir and an FS.
-func (c *Config) takeNested() error {
+// reconcileNested reconciles the nested Broker and Server configurations with the node's. It adopts their directory if
+// the node has none, refuses one that conflicts, and warns of the other fields that the node overrides. It leaves the
+// node with a DataDir and an FS.
+func (c *Config) reconcileNested() error {
 	b, s, byHosts := &c.Broker, &c.Server, len(c.Voters) == 0
 	if dir := cmp.Or(b.DataDir, s.DataDir); c.DataDir == "" && c.FS == nil && dir != "" {
 		c.DataDir, c.FS, b.DataDir = dir, cmp.Or(b.FS, s.FS), ""

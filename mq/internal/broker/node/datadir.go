@@ -42,7 +42,7 @@ func (c *Config) isFresh() (bool, error) {
 			switch path := filepath.Join(dir, name); {
 			case configkeys.IsApacheData(name):
 				return false, fmt.Errorf("%s is the data of an Apache Kafka (KRaft or ZooKeeper mode), which a node cannot read: name an empty directory, and move the topics with vivarium copy", path)
-			case mergesServers && strings.HasPrefix(name, "zk-"): // see mergeServers
+			case mergesServers && strings.HasPrefix(name, "zk-"): // a former cluster's servers, which the start merges into one
 			case dataPattern.Get().MatchString(name) && !slices.Contains(own, path):
 				return false, fmt.Errorf("%s is not the data of node %d: each node needs a directory of its own, and only a cluster of one broker becomes a node", path, c.ID)
 			}
@@ -52,7 +52,7 @@ func (c *Config) isFresh() (bool, error) {
 }
 
 // The names of the directory that mergeServers makes, while it is written and when it is complete.
-const unitingName, unitedName = "uniting", "united"
+const mergingDirName, mergedDirName = "uniting", "united"
 
 // mergeServers turns the ensemble of a cluster with one broker into the single server of node 1. None of its servers
 // need hold all that was acknowledged, so the ensemble runs once more and its leader's state is kept. The former
@@ -61,9 +61,9 @@ func (c *Config) mergeServers(ctx context.Context) error {
 	root := filepath.Dir(c.Server.DataDir)
 	names, _ := c.FS.ReadDir(root) // isFresh has read it
 	names = slices.DeleteFunc(names, func(name string) bool {
-		return name != unitedName && !(strings.HasPrefix(name, "zk-") && dataPattern.Get().MatchString(name))
+		return name != mergedDirName && !(strings.HasPrefix(name, "zk-") && dataPattern.Get().MatchString(name))
 	})
-	if !slices.Contains(names, unitedName) {
+	if !slices.Contains(names, mergedDirName) {
 		if len(names) < 2 {
 			return nil
 		}
@@ -73,7 +73,7 @@ func (c *Config) mergeServers(ctx context.Context) error {
 	}
 
 	for _, name := range names {
-		if name != unitedName {
+		if name != mergedDirName {
 			if err := c.FS.Rename(filepath.Join(root, name), filepath.Join(root, "former-"+name)); err != nil {
 				return err
 			}
@@ -83,10 +83,10 @@ func (c *Config) mergeServers(ctx context.Context) error {
 		return err
 	}
 	c.Logger.Info("the cluster's ZooKeeper servers have become this node's server: their directories former-zk-* may be deleted", "directory", root)
-	return vfs.Rename(c.FS, filepath.Join(root, unitedName), c.Server.DataDir)
+	return vfs.Rename(c.FS, filepath.Join(root, mergedDirName), c.Server.DataDir)
 }
 
-// snapshotServers runs the ensemble in root, and makes the directory unitedName of its state.
+// snapshotServers runs the ensemble in root, and makes the directory mergedDirName of its state.
 func (c *Config) snapshotServers(ctx context.Context, root string, servers int) error {
 	ensemble, err := zk.StartEnsemble(ctx, zk.EnsembleConfig{Servers: servers, DataDir: root, FS: c.FS})
 	if err != nil {
@@ -97,14 +97,14 @@ func (c *Config) snapshotServers(ctx context.Context, root string, servers int) 
 	if err = errors.Join(err, ensemble.Shutdown(ctx)); err != nil {
 		return err
 	}
-	next := filepath.Join(root, unitingName)
+	next := filepath.Join(root, mergingDirName)
 	if err := packfs.RemoveAll(c.FS, next); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	if _, err := zk.Restore(zk.Config{ID: 1, Servers: []zk.ServerSpec{{ID: 1, Peer: "localhost:0"}}, DataDir: next, FS: c.FS}, &state); err != nil {
 		return err
 	}
-	return vfs.Rename(c.FS, next, filepath.Join(root, unitedName))
+	return vfs.Rename(c.FS, next, filepath.Join(root, mergedDirName))
 }
 
 // inOneDir reports whether the node's server and broker keep their files directly below its DataDir.

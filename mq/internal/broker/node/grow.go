@@ -53,7 +53,7 @@ func (n *Node) maintain() {
 			}
 			st, err := n.readNodesZnode(ctx, members)
 			gone := n.departures.Load()
-			if int(n.grownTo.Load()) < len(members.Servers) || len(gone.leaving) > 0 {
+			if int(n.settledSize.Load()) < len(members.Servers) || len(gone.leaving) > 0 {
 				period = nodeTick // a change is under way, so check more often
 			}
 			if _, member := memberOf(members, n.ownServerSpec().ID); !member && gone.has(n.cfg.ID) {
@@ -76,7 +76,7 @@ func (n *Node) maintain() {
 // readdress changes the address of a member that is down, if a new node with its id has asked for that.
 func (n *Node) readdress(ctx context.Context, members zk.Membership) error {
 	if len(n.cfg.Voters) > 0 {
-		return n.followVoters(ctx, members)
+		return n.readdressFromVoters(ctx, members)
 	}
 	names, _, err := n.superClient.Children(ctx, nodesPath)
 	for _, name := range names {
@@ -130,22 +130,22 @@ func (n *Node) grow(ctx context.Context, members zk.Membership, version int32) e
 		return n.reconfigure(ctx, members, promoted...)
 	}
 
-	grownTo := int(n.grownTo.Load())
-	moves, lacking := planMoreReplicas(n.Broker.Config(), img, grownTo, live)
+	settledSize := int(n.settledSize.Load())
+	moves, lacking := planMoreReplicas(n.Broker.Config(), img, settledSize, live)
 	if len(moves) > 0 {
 		n.log.Info("copying partitions to more nodes", "starting", len(moves), "left", lacking)
 		return n.reassign(ctx, moves)
 	}
-	if lacking > 0 || grownTo >= len(members.Servers) || len(live) < len(members.Servers) {
+	if lacking > 0 || settledSize >= len(members.Servers) || len(live) < len(members.Servers) {
 		return nil
 	}
-	if grownTo == 1 && time.Since(n.secondBrokerSeenAt) < 2*wire.BrokerDiscoveryMillis*time.Millisecond {
+	if settledSize == 1 && time.Since(n.secondBrokerSeenAt) < 2*wire.BrokerDiscoveryMillis*time.Millisecond {
 		return nil // the first node must not fail before its clients know another
 	}
 
 	// A topic may just have been placed on fewer brokers, and not be in the image yet.
 	_ = retry.Sleep(ctx, nodeTick)
-	if _, lacking = planMoreReplicas(n.Broker.Config(), n.Broker.View().Image(), grownTo, live); lacking > 0 {
+	if _, lacking = planMoreReplicas(n.Broker.Config(), n.Broker.View().Image(), settledSize, live); lacking > 0 {
 		return nil
 	}
 	_, err := n.superClient.Set(ctx, nodesPath, fmt.Append(nil, len(live)), version)
@@ -211,10 +211,10 @@ func defaultFactor(c *brokercfg.Config, topic string) int {
 // planMoreReplicas plans more replicas for partitions that have fewer than usual only because the cluster was too
 // small: those with a replica on every node that the cluster had, and those of internal topics. lacking counts all such
 // partitions, including those that are being copied or wait their turn.
-func planMoreReplicas(c *brokercfg.Config, img *metadata.Image, had int, nodes []int32) (moves []controller.Move, lacking int) {
+func planMoreReplicas(c *brokercfg.Config, img *metadata.Image, formerSize int, nodes []int32) (moves []controller.Move, lacking int) {
 	factors := map[string]int{}
 	for name := range img.Topics.Keys() {
-		if !img.Deleting[name] && (had < len(nodes) || backend.InternalTopic(name)) {
+		if !img.Deleting[name] && (formerSize < len(nodes) || backend.InternalTopic(name)) {
 			factors[name] = min(defaultFactor(c, name), len(nodes))
 		}
 	}
@@ -224,7 +224,7 @@ func planMoreReplicas(c *brokercfg.Config, img *metadata.Image, had int, nodes [
 		t := img.Topics.Get(name)
 		for i := range int32(len(t.Partitions)) {
 			p := &t.Partitions[i]
-			lacks := t.Factor(i) < factors[name] && (t.Factor(i) >= had || backend.InternalTopic(name))
+			lacks := t.Factor(i) < factors[name] && (t.Factor(i) >= formerSize || backend.InternalTopic(name))
 			moving := len(t.Adding[i])+len(t.Removing[i]) > 0
 			lacking, copying = lacking+oneIf(lacks), copying+oneIf(lacks && moving)
 			if lacks && !moving && img.Leader(p) >= 0 {

@@ -78,9 +78,9 @@ func (n *Node) checkAlone(ctx context.Context, network brokercfg.Network) error 
 			return ctx.Err()
 		}
 		_ = c.SetReadDeadline(time.Now().Add(nodeTick))
-		spoke, _ := c.Read(make([]byte, 1)) // a port probe sends nothing
+		received, _ := c.Read(make([]byte, 1)) // a port probe sends nothing
 		_ = c.Close()
-		if spoke > 0 {
+		if received > 0 {
 			return fmt.Errorf("it has no data and lists only itself, but another node (%s) looks for it: list all hosts", c.RemoteAddr())
 		}
 	}
@@ -112,7 +112,7 @@ func (n *Node) awaitEnsemble(ctx context.Context, fresh bool) error {
 // same id, or if a fresh node lacks the brokers' login.
 func (n *Node) requestAddress(ctx context.Context, fresh bool) error {
 	if len(n.cfg.Voters) > 0 {
-		return nil // see followVoters
+		return nil // such nodes have no port for clients; the controller's node takes the address from its own list
 	}
 
 	own, cfg := n.ownServerSpec(), n.cfg.Broker.Zookeeper
@@ -204,7 +204,7 @@ func (n *Node) warnOfUnlisted(warned []int64) (unlisted []int64) {
 func (n *Node) awaitFormerBrokers(ctx context.Context) error {
 	movedAt := n.Server.Status().MovedAt
 	var expiry *zksession.Expiry
-	for told := false; movedAt != 0; _ = retry.Sleep(ctx, nodeTick) {
+	for logged := false; movedAt != 0; _ = retry.Sleep(ctx, nodeTick) {
 		former := false
 		err := n.asSuperUser(ctx, func(ctx context.Context, _ zk.Membership) (err error) {
 			if expiry == nil {
@@ -219,8 +219,8 @@ func (n *Node) awaitFormerBrokers(ctx context.Context) error {
 		switch err = cmp.Or(n.Server.Err(), ctx.Err(), err); {
 		case err == nil && !former:
 			return nil
-		case err == nil && !told:
-			told = true
+		case err == nil && !logged:
+			logged = true
 			n.log.Info("waiting for the sessions of the brokers at the former addresses to end")
 		case err != nil && (!isRetriable(err) || stopped()):
 			return fmt.Errorf("waiting for the sessions of the brokers at the former addresses to end: %w", err)

@@ -29,6 +29,12 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// A node starts in these steps. It is "fresh" if its broker has never run on its directory.
+//
+//  1. It starts its ZooKeeper server, and waits until the ensemble has a leader.
+//  2. It becomes a member of the ensemble at its current address (join.go).
+//  3. It starts its broker, and then maintain, which adds and removes nodes (grow.go, remove.go).
+
 // Node implements mq.Node, except for its clients: a server of an ensemble, and a broker on it.
 //
 // It runs two goroutines: maintain and stopOnFailure.
@@ -43,9 +49,9 @@ type Node struct {
 	// password never leaves the process.
 	superClient *zk.Client
 	password    string
-	// grownTo is the number of nodes to which the cluster has finished growing, as last read from nodesPath.
-	grownTo atomic.Int64
-	// departures are the children of nodesPath as last read.
+	// settledSize is the number of nodes to which the cluster has finished growing, as last read from nodesPath.
+	settledSize atomic.Int64
+	// departures has the nodes that are being removed or were removed, as last read.
 	departures atomic.Pointer[departures]
 	// serving is set once Server and Broker are.
 	serving atomic.Bool
@@ -131,15 +137,15 @@ func (n *Node) start(ctx context.Context) error {
 // found its server's files gone.
 func (n *Node) startServer(ctx context.Context, fresh bool) (err error) {
 	c, alone := &n.cfg, len(n.hosts) == 1
-	renewed := alone && !fresh && logdir.ReadConsent(c.FS, c.Broker.DataDir).NewCluster
-	if renewed {
+	lostServerFiles := alone && !fresh && logdir.ReadConsent(c.FS, c.Broker.DataDir).NewCluster
+	if lostServerFiles {
 		if err := n.checkStart(ctx, true); err != nil {
 			return err
 		}
 	}
 
 	mayBootstrap := alone || c.Server.Bootstrap
-	c.Server.Bootstrap = renewed || (fresh && mayBootstrap)
+	c.Server.Bootstrap = lostServerFiles || (fresh && mayBootstrap)
 	n.Server, err = zk.StartServer(ctx, c.Server)
 	if errors.Is(err, zk.ErrNoState) && len(logdir.Members(c.FS, c.DataDir)) > 0 {
 		return fmt.Errorf("%w: restore that directory, or run vivarium repair %s", err, c.DataDir)
@@ -148,11 +154,11 @@ func (n *Node) startServer(ctx context.Context, fresh bool) (err error) {
 }
 
 // awaitBrokers waits, within a limit, for a controller and for the broker of every voter.
-func (n *Node) awaitBrokers(ctx context.Context, limit time.Duration, there func(*metadata.Image, int32) bool) {
+func (n *Node) awaitBrokers(ctx context.Context, limit time.Duration, isPresent func(*metadata.Image, int32) bool) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	_ = n.Broker.View().Await(ctx, func(img *metadata.Image) bool {
-		away := func(s zk.ServerSpec) bool { return !s.Observer && !there(img, n.brokerOf(s)) }
+		away := func(s zk.ServerSpec) bool { return !s.Observer && !isPresent(img, n.brokerOf(s)) }
 		return img.Brokers[img.Controller] != nil && !slices.ContainsFunc(n.Server.Membership().Servers, away)
 	})
 }
@@ -248,7 +254,7 @@ func (n *Node) Ready(ctx context.Context) error {
 			return err
 		}
 		members := n.Server.Membership()
-		if want := len(members.Servers) + n.countUnjoined(members); int(n.grownTo.Load()) < want {
+		if want := len(members.Servers) + n.countUnjoined(members); int(n.settledSize.Load()) < want {
 			return fmt.Errorf("%w: the cluster is growing to %d nodes, of which %d have joined", broker.ErrNotServing, want, len(members.Servers))
 		}
 		// No cluster grows beyond nodesMax, so with that as its former size only internal topics count.

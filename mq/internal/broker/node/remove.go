@@ -74,7 +74,7 @@ func (n *Node) askRemoval(ctx context.Context, c *zk.Client, id int32) (out back
 	if err := c.Sync(ctx, nodesPath); err != nil {
 		return out, err
 	}
-	grownTo, st, err := c.Get(ctx, nodesPath)
+	settledSize, st, err := c.Get(ctx, nodesPath)
 	if err != nil {
 		return out, err
 	}
@@ -99,7 +99,7 @@ func (n *Node) askRemoval(ctx context.Context, c *zk.Client, id int32) (out back
 		}
 		// The check of the version fails one of two concurrent removals, each of which expects the other's node to
 		// stay.
-		ops := []zk.Op{zk.SetOp(nodesPath, grownTo, st.Version), zk.CreateOp(zklayout.LeavingPath(id), nil, zk.Persistent, n.cfg.Broker.Znodes.ACL(nodesPath)...)}
+		ops := []zk.Op{zk.SetOp(nodesPath, settledSize, st.Version), zk.CreateOp(zklayout.LeavingPath(id), nil, zk.Persistent, n.cfg.Broker.Znodes.ACL(nodesPath)...)}
 		if wasRemoved { // it has joined again with an earlier release
 			ops = append(ops, zk.DeleteOp(zklayout.RemovedPath(id), zk.AnyVersion))
 		}
@@ -197,7 +197,7 @@ func (n *Node) forgetBroker(ctx context.Context, img *metadata.Image, id int32, 
 			return err
 		}
 	}
-	_, err := n.superClient.Multi(ctx, zk.SetOp(nodesPath, fmt.Append(nil, min(int(n.grownTo.Load()), members)), version),
+	_, err := n.superClient.Multi(ctx, zk.SetOp(nodesPath, fmt.Append(nil, min(int(n.settledSize.Load()), members)), version),
 		zk.DeleteOp(zklayout.LeavingPath(id), zk.AnyVersion), zk.CreateOp(zklayout.RemovedPath(id), nil, zk.Persistent, acl(nodesPath)...))
 	if err == nil {
 		n.log.Info("a node has been removed", "removed", id, "nodes", members)

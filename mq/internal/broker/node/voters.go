@@ -36,9 +36,9 @@ func (c *Config) voters() (hosts []nodeHost, err error) {
 	return hosts, nil
 }
 
-// placeVoter completes the addresses of the quorum and of the broker's listeners. The error names each one that other
-// machines would reach unsecured.
-func (c *Config) placeVoter(own nodeHost) error {
+// setVoterAddresses completes the addresses of the quorum and of the broker's listeners. The error names each one that
+// other machines would reach unsecured.
+func (c *Config) setVoterAddresses(own nodeHost) error {
 	var errs []error
 	s, b := &c.Server, &c.Broker
 	// place returns the address to listen at. An address without a host means all interfaces. If those are not allowed
@@ -83,9 +83,9 @@ func (c *Config) placeVoter(own nodeHost) error {
 	return errors.Join(errs...)
 }
 
-// followVoters gives a member that is down the address that this node's Voters have for it. Its replacement cannot ask
-// for that itself, because it knows no port for clients.
-func (n *Node) followVoters(ctx context.Context, members zk.Membership) error {
+// readdressFromVoters gives a member that is down the address that this node's Voters have for it. Its replacement
+// cannot ask for that itself, because it knows no port for clients.
+func (n *Node) readdressFromVoters(ctx context.Context, members zk.Membership) error {
 	for _, h := range n.hosts {
 		now := h.spec()
 		was, member := memberOf(members, now.ID)

@@ -25,11 +25,11 @@ func (n *Node) readNodesZnode(ctx context.Context, members zk.Membership) (zk.St
 	for {
 		data, st, err := n.superClient.Get(ctx, nodesPath)
 		if err == nil {
-			grownTo, _ := strconv.Atoi(string(data)) // an unreadable value makes the cluster grow again
+			settledSize, _ := strconv.Atoi(string(data)) // an unreadable value makes the cluster grow again
 			var gone *departures
 			if gone, err = readDepartures(ctx, n.superClient, st); err == nil {
 				n.departures.Store(gone)
-				n.grownTo.Store(int64(grownTo))
+				n.settledSize.Store(int64(settledSize))
 			}
 		}
 		if !errors.Is(err, zk.ErrNoNode) {

@@ -99,8 +99,10 @@ func (n Names) Upper(code int8) string {
 	return b.String()
 }
 
-func (n Names) known(code int8) bool    { return code > 0 && int(code) < len(n) }
-func (n Names) definite(code int8) bool { return code != anything && n.known(code) }
+func (n Names) known(code int8) bool { return code > 0 && int(code) < len(n) }
+
+// isSpecific reports whether a code is a known value other than ANY, which only filters may use.
+func (n Names) isSpecific(code int8) bool { return code != anything && n.known(code) }
 
 // Resource identifies what an ACL protects, such as a topic or all topics with a prefix.
 type Resource struct {
@@ -134,7 +136,7 @@ func CheckPrincipal(p string) error {
 func Created(c *kmsg.CreateACLsRequestCreation) (Binding, error) {
 	b := Binding{Resource{c.ResourceType, c.ResourcePatternType, c.ResourceName}, Entry{c.Principal, c.Host, c.Operation, c.PermissionType}}
 	switch {
-	case !Types.definite(int8(b.Type)):
+	case !Types.isSpecific(int8(b.Type)):
 		return b, errors.New("the ACL names no type of resources")
 	case b.Pattern != Literal && b.Pattern != Prefixed:
 		return b, errors.New("the ACL's pattern is neither LITERAL nor PREFIXED")
@@ -150,9 +152,9 @@ func Created(c *kmsg.CreateACLsRequestCreation) (Binding, error) {
 
 func (e *Entry) check() error {
 	switch {
-	case !Operations.definite(int8(e.Operation)):
+	case !Operations.isSpecific(int8(e.Operation)):
 		return errors.New("the ACL names no operation")
-	case !Permissions.definite(int8(e.Permission)):
+	case !Permissions.isSpecific(int8(e.Permission)):
 		return errors.New("the ACL neither allows nor denies")
 	case !utf8.ValidString(e.Host):
 		return fmt.Errorf("host %.100q is no text", e.Host)

@@ -10,8 +10,8 @@ import (
 
 // List is the ACLs of one resource. It is immutable, and the zero value has none.
 type List struct {
-	// by has the entries by principal and canonical host.
-	by hashtrie.Map[string, hashtrie.Map[string, []Entry]]
+	// byPrincipal has the entries by principal and canonical host.
+	byPrincipal hashtrie.Map[string, hashtrie.Map[string, []Entry]]
 }
 
 // Change describes an update of a list: an optional filter for the entries to remove, and the entries to add.
@@ -32,7 +32,7 @@ func (l List) Select(f *Filter) (found []Entry) {
 	if host != nil {
 		host = new(CanonicalHost(*host))
 	}
-	for _, hosts := range matching(l.by, f.Principal) {
+	for _, hosts := range matching(l.byPrincipal, f.Principal) {
 		for _, entries := range matching(hosts, host) {
 			found = append(found, entries...)
 		}
@@ -88,27 +88,29 @@ func (l List) edited(edits []edit) List {
 	return l
 }
 
-func (l List) empty() bool      { return l.by.Len() == 0 }
+func (l List) empty() bool      { return l.byPrincipal.Len() == 0 }
 func (l List) has(e Entry) bool { return slices.Contains(l.sameClient(e), e) }
 
 // sameClient returns the entries with the same principal and canonical host.
-func (l List) sameClient(e Entry) []Entry { return l.by.Get(e.Principal).Get(CanonicalHost(e.Host)) }
+func (l List) sameClient(e Entry) []Entry {
+	return l.byPrincipal.Get(e.Principal).Get(CanonicalHost(e.Host))
+}
 
 func (l *List) index(e Entry) {
-	hosts := l.by.Get(e.Principal).With(CanonicalHost(e.Host), append(slices.Clip(l.sameClient(e)), e))
-	l.by = l.by.With(e.Principal, hosts)
+	hosts := l.byPrincipal.Get(e.Principal).With(CanonicalHost(e.Host), append(slices.Clip(l.sameClient(e)), e))
+	l.byPrincipal = l.byPrincipal.With(e.Principal, hosts)
 }
 
 func (l *List) unindex(e Entry) {
-	hosts, alike := l.by.Get(e.Principal), l.sameClient(e)
+	hosts, alike := l.byPrincipal.Get(e.Principal), l.sameClient(e)
 	i := slices.Index(alike, e)
 	switch {
 	case len(alike) > 1:
-		l.by = l.by.With(e.Principal, hosts.With(CanonicalHost(e.Host), slices.Concat(alike[:i], alike[i+1:])))
+		l.byPrincipal = l.byPrincipal.With(e.Principal, hosts.With(CanonicalHost(e.Host), slices.Concat(alike[:i], alike[i+1:])))
 	case hosts.Len() > 1:
-		l.by = l.by.With(e.Principal, hosts.Without(CanonicalHost(e.Host)))
+		l.byPrincipal = l.byPrincipal.With(e.Principal, hosts.Without(CanonicalHost(e.Host)))
 	default:
-		l.by = l.by.Without(e.Principal)
+		l.byPrincipal = l.byPrincipal.Without(e.Principal)
 	}
 }
 
@@ -118,7 +120,7 @@ func (l List) judge(c Client, op Operation) Verdict {
 	}
 	v := NotAllowed
 	for _, principal := range [...]string{c.Principal, everybody} {
-		hosts := l.by.Get(principal)
+		hosts := l.byPrincipal.Get(principal)
 		for _, host := range [...]string{c.Host, Wildcard} {
 			for _, e := range hosts.Get(host) {
 				switch about := e.Operation == op || e.Operation == All; {

@@ -31,7 +31,7 @@ func TestResourcesOfAPrincipal(t *testing.T) {
 	require.Equal(t, []Resource{b}, set.Resources(f))
 	set.Put(b, List{})
 	require.Empty(t, set.Resources(f))
-	require.Equal(t, 1, set.named.Len())
+	require.Equal(t, 1, set.resourcesByPrincipal.Len())
 	f.ResourceName = new("b")
 	require.Equal(t, []Resource{b}, before.Resources(f))
 }

@@ -30,10 +30,10 @@ func CanonicalHost(host string) string {
 // Set is all ACLs of a cluster. The zero value has none. A set that is shared does not change: changes go to a Clone.
 type Set struct {
 	lists hashtrie.Map[Resource, List]
-	// named has the resources whose lists name a principal.
-	named hashtrie.Map[string, hashtrie.Map[Resource, bool]]
-	// prefixes are the lengths that prefixes have or had, ascending: a name is looked up once for each.
-	prefixes []int
+	// resourcesByPrincipal has the resources whose lists name a principal.
+	resourcesByPrincipal hashtrie.Map[string, hashtrie.Map[Resource, bool]]
+	// prefixLengths are the lengths that prefixes have or had, ascending: a name is looked up once for each.
+	prefixLengths []int
 }
 
 // Clone returns a set that can be changed. It copies nothing.
@@ -41,14 +41,14 @@ func (s *Set) Clone() *Set { return new(*s) }
 
 // Put replaces the list of a resource.
 func (s *Set) Put(r Resource, l List) {
-	for principal := range l.by.Changed(s.List(r).by) {
-		resources := s.named.Get(principal).Without(r)
-		if l.by.Get(principal).Len() > 0 {
+	for principal := range l.byPrincipal.Changed(s.List(r).byPrincipal) {
+		resources := s.resourcesByPrincipal.Get(principal).Without(r)
+		if l.byPrincipal.Get(principal).Len() > 0 {
 			resources = resources.With(r, true)
 		}
-		s.named = s.named.Without(principal)
+		s.resourcesByPrincipal = s.resourcesByPrincipal.Without(principal)
 		if resources.Len() > 0 {
-			s.named = s.named.With(principal, resources)
+			s.resourcesByPrincipal = s.resourcesByPrincipal.With(principal, resources)
 		}
 	}
 	if l.empty() {
@@ -56,8 +56,8 @@ func (s *Set) Put(r Resource, l List) {
 		return
 	}
 	s.lists = s.lists.With(r, l)
-	if i, known := slices.BinarySearch(s.prefixes, len(r.Name)); r.Pattern == Prefixed && !known {
-		s.prefixes = slices.Insert(slices.Clone(s.prefixes), i, len(r.Name))
+	if i, known := slices.BinarySearch(s.prefixLengths, len(r.Name)); r.Pattern == Prefixed && !known {
+		s.prefixLengths = slices.Insert(slices.Clone(s.prefixLengths), i, len(r.Name))
 	}
 }
 
@@ -70,7 +70,7 @@ func (s *Set) List(r Resource) List { return s.lists.Get(r) }
 // naming yields the resources whose lists name a principal, or all resources if the principal is nil.
 func (s *Set) naming(principal *string) iter.Seq[Resource] {
 	if principal != nil {
-		return s.named.Get(*principal).Keys()
+		return s.resourcesByPrincipal.Get(*principal).Keys()
 	}
 	return s.lists.Keys()
 }
@@ -112,13 +112,13 @@ const (
 
 // Judge says whether a client may do something to a resource. It does not allocate.
 func (s *Set) Judge(c Client, op Operation, t Type, name string) Verdict {
-	return max(s.List(Resource{t, Literal, name}).judge(c, op), s.judgeAll(c, op, t, name))
+	return max(s.List(Resource{t, Literal, name}).judge(c, op), s.judgePrefix(c, op, t, name))
 }
 
-// judgeAll considers only the ACLs that cover every resource whose name begins with prefix.
-func (s *Set) judgeAll(c Client, op Operation, t Type, prefix string) Verdict {
+// judgePrefix considers only the ACLs that cover every resource whose name begins with prefix.
+func (s *Set) judgePrefix(c Client, op Operation, t Type, prefix string) Verdict {
 	v := s.List(Resource{t, Literal, Wildcard}).judge(c, op)
-	for _, n := range s.prefixes {
+	for _, n := range s.prefixLengths {
 		if n > len(prefix) {
 			break
 		}
@@ -129,13 +129,13 @@ func (s *Set) judgeAll(c Client, op Operation, t Type, prefix string) Verdict {
 
 // JudgeSome says whether there can be a resource of a type to which the client may do something (KIP-679).
 func (s *Set) JudgeSome(c Client, op Operation, t Type) Verdict {
-	v := s.judgeAll(c, op, t, "")
+	v := s.judgePrefix(c, op, t, "")
 	if v >= Allowed {
 		return v
 	}
 	for _, principal := range [...]string{c.Principal, everybody} {
-		for r := range s.named.Get(principal).All() {
-			if r.Type == t && s.List(r).judge(c, op) == Allowed && s.judgeAll(c, op, t, r.Name) != Denied {
+		for r := range s.resourcesByPrincipal.Get(principal).All() {
+			if r.Type == t && s.List(r).judge(c, op) == Allowed && s.judgePrefix(c, op, t, r.Name) != Denied {
 				return Allowed
 			}
 		}
@@ -146,12 +146,12 @@ func (s *Set) JudgeSome(c Client, op Operation, t Type) Verdict {
 // JudgeEvery returns Allowed if the client may do something to every resource of a type, whatever its name, and NoACL
 // if the client may do it to every resource that has ACLs.
 func (s *Set) JudgeEvery(c Client, op Operation, t Type) Verdict {
-	rest := s.judgeAll(c, op, t, "")
+	rest := s.judgePrefix(c, op, t, "")
 	if rest != Allowed && rest != NoACL {
 		return rest
 	}
 	for r, l := range s.lists.All() {
-		if r.Type == t && max(l.judge(c, op), s.judgeAll(c, op, t, r.Name)) != Allowed {
+		if r.Type == t && max(l.judge(c, op), s.judgePrefix(c, op, t, r.Name)) != Allowed {
 			return NotAllowed
 		}
 	}
@@ -161,7 +161,7 @@ func (s *Set) JudgeEvery(c Client, op Operation, t Type) Verdict {
 // JudgeNamed is Judge by those ACLs alone that name the resource literally, or by a prefix of more than stem bytes.
 func (s *Set) JudgeNamed(c Client, op Operation, t Type, name string, stem int) Verdict {
 	v := s.List(Resource{t, Literal, name}).judge(c, op)
-	for _, n := range s.prefixes {
+	for _, n := range s.prefixLengths {
 		if stem < n && n <= len(name) {
 			v = max(v, s.List(Resource{t, Prefixed, name[:n]}).judge(c, op))
 		}

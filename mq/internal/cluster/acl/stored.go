@@ -8,6 +8,13 @@ import (
 	"strconv"
 )
 
+// Kafka keeps all ACLs of a resource in one znode. To avoid rewriting a long list, changes go to a second znode, the
+// journal, as lines that add or remove an entry. To fold the journal is to merge it into Kafka's znode.
+//
+// While a journal exists, Kafka's znode has two extra entries, which the journal's first lines remove. The link names
+// the journal, so that it is applied to no other list. The guard denies everything, so that a reader which knows no
+// journals misses no denial.
+
 const (
 	// ShortBytesMax is the size up to which a list has no journal: writing it costs little beside the request itself.
 	ShortBytesMax = 16 << 10
@@ -20,35 +27,35 @@ const (
 // Stored is the two znodes of a resource: Kafka's, and the journal. It is immutable, and in the zero value neither
 // exists. The slices that it is given or returns must not be changed.
 type Stored struct {
-	kafka   text
-	journal []byte
-	edits   []edit // the journal's; nil if it cannot be read
-	list    List   // the entries of Kafka's znode, with the edits applied
+	kafkaZnode text
+	journal    []byte
+	edits      []edit // the journal's; nil if it cannot be read
+	list       List   // the entries of Kafka's znode, with the edits applied
 }
 
 // List returns the ACLs in force.
 func (s Stored) List() List { return s.list }
 
 // Value returns the value of Kafka's znode; nil without entries.
-func (s Stored) Value() []byte { return s.kafka.value }
+func (s Stored) Value() []byte { return s.kafkaZnode.value }
 
 // Journal returns the value of the journal; nil without one.
 func (s Stored) Journal() []byte { return s.journal }
 
 // Journaled reports whether a journal exists and Kafka's znode holds its link.
-func (s Stored) Journaled() bool { return s.edits != nil && s.kafka.has(s.edits[0].Entry) }
+func (s Stored) Journaled() bool { return s.edits != nil && s.kafkaZnode.has(s.edits[0].Entry) }
 
 // Torn reports whether there is a journal without its link, or a link without its journal.
 func (s Stored) Torn() bool {
-	return !s.Journaled() && (s.journal != nil || s.kafka.by.Get(linkPrincipal).Len() > 0)
+	return !s.Journaled() && (s.journal != nil || s.kafkaZnode.byPrincipal.Get(linkPrincipal).Len() > 0)
 }
 
-// WithValue returns s with another value of Kafka's znode. If the value is malformed, the list is Closed.
+// WithValue returns s with another value of Kafka's znode. If the value is malformed, the list denies everything.
 func (s Stored) WithValue(value []byte) (_ Stored, err error) {
-	if bytes.Equal(value, s.kafka.value) {
+	if bytes.Equal(value, s.kafkaZnode.value) {
 		return s, nil
 	}
-	s.kafka, err = s.kafka.read(value)
+	s.kafkaZnode, err = s.kafkaZnode.read(value)
 	return s.replayed(), err
 }
 
@@ -57,7 +64,7 @@ func (s Stored) WithValue(value []byte) (_ Stored, err error) {
 func (s Stored) WithJournal(journal []byte) (_ Stored, err error) {
 	if rest, grown := bytes.CutPrefix(journal, s.journal); grown && s.Journaled() {
 		if more, err := decodeEdits(rest); err == nil {
-			return Stored{s.kafka, journal, slices.Concat(s.edits, more), s.list.edited(more)}, nil
+			return Stored{s.kafkaZnode, journal, slices.Concat(s.edits, more), s.list.edited(more)}, nil
 		}
 	}
 	s.journal, s.edits = nil, nil
@@ -72,7 +79,7 @@ func (s Stored) WithJournal(journal []byte) (_ Stored, err error) {
 }
 
 func (s Stored) replayed() Stored {
-	s.list = s.kafka.List
+	s.list = s.kafkaZnode.List
 	if s.Journaled() {
 		s.list = s.list.edited(s.edits)
 	}
@@ -93,15 +100,15 @@ type Plan struct {
 func (s Stored) Apply(c Change, p Plan) (value, journal []byte, ok bool) {
 	edits := s.list.edits(c)
 	if len(edits) == 0 && (p.JournalID != 0 || !s.Journaled()) {
-		return s.kafka.value, s.journal, true
+		return s.kafkaZnode.value, s.journal, true
 	}
-	before := s.kafka
+	before := s.kafkaZnode
 	if s.Journaled() {
 		journal = appendEdits(slices.Clip(s.journal), edits)
-		fits := len(c.Add) == 0 || len(s.kafka.value)+len(journal) <= p.BytesMax // a line is longer than its entry
+		fits := len(c.Add) == 0 || len(s.kafkaZnode.value)+len(journal) <= p.BytesMax // a line is longer than its entry
 		journalHasSpace := fits && len(journal) <= journalBytesMax
 		if p.JournalID != 0 && journalHasSpace && !slices.ContainsFunc(edits, s.needsFold) {
-			return s.kafka.value, journal, true
+			return s.kafkaZnode.value, journal, true
 		}
 		before = before.edited(s.edits)
 	}
@@ -124,7 +131,7 @@ func (s Stored) Apply(c Change, p Plan) (value, journal []byte, ok bool) {
 // program writes to Kafka's znode: the same denial, or the removal of an entry that is still listed there.
 func (s Stored) needsFold(e edit) bool {
 	if e.add {
-		return s.kafka.has(e.Entry)
+		return s.kafkaZnode.has(e.Entry)
 	}
 	return e.Permission == Deny
 }

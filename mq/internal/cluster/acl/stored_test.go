@@ -95,11 +95,11 @@ func TestStoredAgreesWithItsZnodes(t *testing.T) {
 		mixed := load(t, read, read.Value(), written.Journal())
 		if !bytes.Equal(read.Value(), written.Value()) {
 			require.False(t, mixed.Journaled())
-			requireHolds(t, read.kafka.Select(everything), mixed.List())
+			requireHolds(t, read.kafkaZnode.Select(everything), mixed.List())
 		}
 		if value := bytes.Clone(written.Value()); value != nil && !slices.Contains(model, ballast) {
 			value[rng.IntN(len(value))] = pick[byte](rng, ' ', '"', ',', 'x', '}')
-			requireReads(t, written.kafka, value)
+			requireReads(t, written.kafkaZnode, value)
 		}
 		if rng.IntN(3) > 0 {
 			read = load(t, read, written.Value(), written.Journal())
@@ -188,7 +188,7 @@ func FuzzValue(f *testing.F) {
 	f.Add(Encode(slices.Concat(users(12), users(12))))
 	f.Add([]byte(header + trailer))
 	f.Add(slices.Concat([]byte(header), body(before.Value()), []byte(","+trailer)))
-	f.Fuzz(func(t *testing.T, value []byte) { requireReads(t, before.kafka, value) })
+	f.Fuzz(func(t *testing.T, value []byte) { requireReads(t, before.kafkaZnode, value) })
 }
 
 // A journal is read alike at once and in steps, and one that does not count leaves the resource closed.

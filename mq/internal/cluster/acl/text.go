@@ -49,17 +49,17 @@ func (t text) edited(edits []edit) text {
 		return t
 	}
 	next := t.List.edited(edits)
-	cut, placed := map[string]bool{}, map[Entry]bool{}
+	removed, placed := map[string]bool{}, map[Entry]bool{}
 	var added []Entry
 	for _, e := range edits {
 		if !e.add {
-			cut[string(encodeEntry(e.Entry))] = true
+			removed[string(encodeEntry(e.Entry))] = true
 		}
 	}
 
 	for _, e := range edits {
 		unplaced := next.has(e.Entry) && !placed[e.Entry]
-		if unplaced && (!t.has(e.Entry) || cut[string(encodeEntry(e.Entry))]) {
+		if unplaced && (!t.has(e.Entry) || removed[string(encodeEntry(e.Entry))]) {
 			added, placed[e.Entry] = append(added, e.Entry), true
 		}
 	}
@@ -70,7 +70,7 @@ func (t text) edited(edits []edit) text {
 	tail := Encode(added)
 	value := append(make([]byte, 0, len(t.value)+len(tail)), header...)
 	for entry := range t.encodedEntries() {
-		if !cut[string(entry)] {
+		if !removed[string(entry)] {
 			value = append(append(value, entry...), ',')
 		}
 	}
@@ -80,7 +80,7 @@ func (t text) edited(edits []edit) text {
 	return text{next, append(value, tail[len(header):]...)}
 }
 
-// read returns the text of another value, which it may keep. With an error the list is Closed.
+// read returns the text of another value, which it may keep. With an error the list denies everything.
 func (t text) read(value []byte) (text, error) {
 	if bytes.Equal(value, t.value) {
 		return t, nil

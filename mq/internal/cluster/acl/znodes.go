@@ -51,7 +51,7 @@ func ParsePath(path string) (Resource, bool) {
 	}
 	kind, name, _ := strings.Cut(rest, "/")
 	r.Type, r.Name = Type(slices.Index(Types, kind)), name
-	return r, ok && name != "" && Types.definite(int8(r.Type))
+	return r, ok && name != "" && Types.isSpecific(int8(r.Type))
 }
 
 // Announcement returns the prefix and the value of the sequential znode that tells Apache's authorizers of a change.
@@ -89,7 +89,7 @@ func Encode(entries []Entry) []byte {
 	return data
 }
 
-// Decode reads the value of a resource's znode. With an error it returns Closed.
+// Decode reads the value of a resource's znode. With an error it returns entries that deny everything.
 func Decode(data []byte) ([]Entry, error) {
 	if len(data) == 0 {
 		return nil, nil

@@ -32,15 +32,15 @@ const (
 
 // UpdateACLs implements backend.Security.
 func (a *Admin) UpdateACLs(ctx context.Context, r acl.Resource, change acl.Change) (removed []acl.Entry, _ backend.Outcome) {
-	out := a.update(ctx, r.Path(), func(ctx context.Context, session *zksession.Session) (backend.Outcome, error) {
+	out := a.updateZnode(ctx, r.Path(), func(ctx context.Context, session *zksession.Session) (backend.Outcome, error) {
 		img := a.Image()
 		z, err := readACLs(ctx, session.ZK, r, img)
 		if err != nil {
 			return backend.Outcome{}, err
 		}
 		removed = append(removed, z.List().Removed(change)...)
-		series := z.Journaled() || time.Since(z.kafka.stat.ModifiedAt()) < journalAge
-		if series && img.ACLJournals() {
+		changedRecently := z.Journaled() || time.Since(z.kafka.stat.ModifiedAt()) < journalAge
+		if changedRecently && img.ACLJournals() {
 			if out, err := a.writeACLs(ctx, session, z, change, true); !refusesJournal(err) {
 				return out, err
 			}
@@ -84,7 +84,7 @@ func (a *Admin) FoldACLs(ctx context.Context) bool {
 	defer cancel()
 	all := true
 	for r := range a.Image().Journaled.Keys() {
-		out := a.update(bounded, r.Path(), func(ctx context.Context, session *zksession.Session) (backend.Outcome, error) {
+		out := a.updateZnode(bounded, r.Path(), func(ctx context.Context, session *zksession.Session) (backend.Outcome, error) {
 			z, err := readACLs(ctx, session.ZK, r, a.Image())
 			if err != nil {
 				return backend.Outcome{}, err

@@ -23,8 +23,12 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
 )
 
-// imageLag is how long a response waits for its change to show in this broker's own image.
-const imageLag = 2 * time.Second
+// Only the controller creates and deletes topics, elects leaders and moves replicas. This file passes such a request to
+// the controller in this broker (askController) or in another one (Forward). Most calls then wait until the image, this
+// broker's copy of the metadata, shows the change, so that the client's next request sees it.
+
+// imageWaitMax is how long a response waits for its change to show in this broker's own image.
+const imageWaitMax = 2 * time.Second
 
 // Admin implements the interfaces of package backend that read and change the cluster as a whole. It is safe for
 // concurrent use.
@@ -62,7 +66,7 @@ func (a *Admin) Image() *metadata.Image { return a.view.Image() }
 // Self implements backend.Metadata.
 func (a *Admin) Self() int32 { return a.cfg.BrokerID }
 
-// Controls implements backend.Admin.
+// Controls implements backend.Admin. It reports whether this broker is the controller.
 func (a *Admin) Controls() bool {
 	session := a.view.Session()
 	return session != nil && session.Controller.Active()
@@ -210,7 +214,7 @@ func (a *Admin) CreateTopic(ctx context.Context, t backend.NewTopic) backend.Out
 	if t.Replicas == -1 {
 		spec.Replicas = a.defaultReplicas()
 	}
-	out := outcome(a.ask(ctx, func(c *controller.Controller, token uint64) { c.CreateTopic(token, spec) }))
+	out := outcome(a.askController(ctx, func(c *controller.Controller, token uint64) { c.CreateTopic(token, spec) }))
 	if out.Code == kerr.None && !t.ValidateOnly {
 		a.awaitTopic(ctx, t.Name, true)
 	}
@@ -233,14 +237,14 @@ func (a *Admin) initialConfig(t backend.NewTopic) map[string]string {
 // CreatePartitions implements backend.Topics.
 func (a *Admin) CreatePartitions(ctx context.Context, topic string, total int, assignment [][]int32, validateOnly bool) backend.Outcome {
 	a.awaitBrokers(ctx)
-	return outcome(a.ask(ctx, func(c *controller.Controller, token uint64) {
+	return outcome(a.askController(ctx, func(c *controller.Controller, token uint64) {
 		c.CreatePartitions(token, topic, total, assignment, validateOnly)
 	}))
 }
 
 // DeleteTopic implements backend.Topics.
 func (a *Admin) DeleteTopic(ctx context.Context, topic string, id zklayout.ID) backend.Outcome {
-	out := outcome(a.ask(ctx, func(c *controller.Controller, token uint64) { c.DeleteTopic(token, topic, id) }))
+	out := outcome(a.askController(ctx, func(c *controller.Controller, token uint64) { c.DeleteTopic(token, topic, id) }))
 	if out.Code == kerr.None {
 		a.awaitTopic(ctx, topic, false)
 	}
@@ -253,9 +257,9 @@ func (a *Admin) ElectLeader(ctx context.Context, topic string, partition int32, 
 	if unclean {
 		how = controller.Unclean
 	}
-	out := outcome(a.ask(ctx, func(c *controller.Controller, token uint64) { c.ElectLeader(token, topic, partition, how) }))
+	out := outcome(a.askController(ctx, func(c *controller.Controller, token uint64) { c.ElectLeader(token, topic, partition, how) }))
 	if out.Code == kerr.None {
-		wait := imageLag
+		wait := imageWaitMax
 		if unclean { // the elected replica, and then the best one, may each wait for the others
 			wait += 2 * a.cfg.ReplicaComparisonTimeout
 		}
@@ -274,7 +278,7 @@ func (a *Admin) ElectLeader(ctx context.Context, topic string, partition int32, 
 
 // ControlledShutdown implements backend.Admin.
 func (a *Admin) ControlledShutdown(ctx context.Context, broker int32, incarnation int64) (int, kerr.Code) {
-	r := a.ask(ctx, func(c *controller.Controller, token uint64) { c.ShutDown(token, broker, incarnation) })
+	r := a.askController(ctx, func(c *controller.Controller, token uint64) { c.ShutDown(token, broker, incarnation) })
 	return len(r.Remaining), r.Code
 }
 
@@ -300,8 +304,8 @@ func (a *Admin) AskShutdown(ctx context.Context, session *zksession.Session) (re
 	return len(r.PartitionsRemaining), kerr.Code(r.ErrorCode)
 }
 
-// ask passes a request to this broker's controller core, and returns its reply.
-func (a *Admin) ask(ctx context.Context, request func(c *controller.Controller, token uint64)) controller.Reply {
+// askController passes a request to this broker's controller core, and returns its reply.
+func (a *Admin) askController(ctx context.Context, request func(c *controller.Controller, token uint64)) controller.Reply {
 	session := a.view.Session()
 	if session == nil {
 		return controller.Reply{Code: kerr.NotController}
@@ -309,9 +313,9 @@ func (a *Admin) ask(ctx context.Context, request func(c *controller.Controller, 
 	return session.Controller.Ask(ctx, request)
 }
 
-// awaitImage waits until the image shows a change, or for imageLag.
+// awaitImage waits until the image shows a change, or for imageWaitMax.
 func (a *Admin) awaitImage(ctx context.Context, shows func(*metadata.Image) bool) {
-	ctx, cancel := context.WithTimeout(ctx, imageLag)
+	ctx, cancel := context.WithTimeout(ctx, imageWaitMax)
 	defer cancel()
 	_ = a.view.Await(ctx, shows)
 }

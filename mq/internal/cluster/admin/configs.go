@@ -25,6 +25,13 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// The dynamic configuration of a topic, a group or a broker is one znode, which any broker may change. AlterConfig
+// takes these steps, and starts over if another write has come in between:
+//
+//  1. It reads the znode, applies the changes, and validates the result.
+//  2. It writes the znode, on the condition that its version is the same.
+//  3. It waits until the image, this broker's copy of the metadata, shows the result.
+
 // TopicDefaults implements backend.Metadata.
 func (a *Admin) TopicDefaults(replicas int) []backend.ConfigValue {
 	now := a.cfg.Dynamic(a.Image())

@@ -31,7 +31,7 @@ const (
 
 // nextBlock returns a block that begins a random gap, of fewer than most ids, after the id last.
 //
-// Producers and logs outlive ZooKeeper's record of the last block: a cluster in memory starts again, a repair cuts
+// Producers and logs outlive ZooKeeper's record of the last block: a cluster in memory starts again, a repair truncates
 // ZooKeeper's log, or a backup is restored. If an id were given out twice, a partition would acknowledge the batches of
 // one producer and drop them as duplicates of the other's. A broker cannot always tell that the record has gone back,
 // so every block skips ahead.

@@ -53,7 +53,7 @@ func (a *Admin) soleAssignment(id zklayout.ID, partitions int) []byte {
 // recoveredConfig returns settings under which a topic loses no record. An internal topic gets those that it must have.
 func recoveredConfig(name string) map[string]string {
 	config := map[string]string{"retention.ms": "-1", "retention.bytes": "-1"}
-	backend.GuardConfig(name, config) // it refuses neither of the two
+	backend.GuardConfig(name, config) // adds an internal topic's settings, and never refuses unlimited retention
 	if !backend.InternalTopic(name) {
 		config[backend.CleanupPolicy] = "delete"
 	}

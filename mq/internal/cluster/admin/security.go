@@ -53,7 +53,7 @@ func (a *Admin) UpdateClientConfig(ctx context.Context, e quota.Entity, change f
 		notification := zklayout.EncodeConfigChange(zklayout.ConfigChange{EntityPath: strings.TrimPrefix(z.path, "/config/")})
 		return out, a.writeAndNotify(ctx, session, zklayout.ConfigChangePrefix, notification, znodeWrite{z, data})
 	}
-	return a.update(ctx, e.Path(), try, func(img *metadata.Image) bool { return maps.Equal(img.ClientConfigs.Get(e), next) })
+	return a.updateZnode(ctx, e.Path(), try, func(img *metadata.Image) bool { return maps.Equal(img.ClientConfigs.Get(e), next) })
 }
 
 func tooLarge(path string, size int) backend.Outcome {
@@ -94,9 +94,9 @@ func (w *znodeWrite) op(cfg *brokercfg.Config) zk.Op {
 // attempt reads znodes, and writes them on the condition that they are unchanged.
 type attempt func(context.Context, *zksession.Session) (backend.Outcome, error)
 
-// update retries a change of the znode at path until no other broker's write interferes. It then waits until the image
-// shows the change.
-func (a *Admin) update(ctx context.Context, path string, try attempt, shown func(*metadata.Image) bool) backend.Outcome {
+// updateZnode retries a change of the znode at path until no other broker's write interferes. It then waits until the
+// image shows the change.
+func (a *Admin) updateZnode(ctx context.Context, path string, try attempt, shown func(*metadata.Image) bool) backend.Outcome {
 	if zk.ValidatePath(path) != nil || len(path) > securityPathMax {
 		return backend.Outcome{Code: kerr.InvalidRequest, Text: fmt.Sprintf("the name cannot be kept in ZooKeeper: %.200q is no path, or too long", path)}
 	}

@@ -10,6 +10,11 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 )
 
+// Images are immutable, so the Builder copies each part of the last image before it first changes that part.
+//
+//  1. Set and Remove apply one znode. They only note a topic's changes, and make all others in the next image.
+//  2. Image rebuilds the changed topics, returns the next image, and marks all its parts as shared again.
+
 // Node is a znode as it was read.
 type Node struct {
 	Path  string
@@ -25,9 +30,9 @@ type Node struct {
 
 // Builder turns znodes into Images. The zero value is not usable; see NewBuilder.
 type Builder struct {
-	// seen holds the mzxid of every znode of interest.
-	seen   map[string]int64
-	digest uint64 // of seen; see Image.Digest
+	// mzxids holds the mzxid of every znode of interest.
+	mzxids map[string]int64
+	digest uint64 // of mzxids; see Image.Digest
 	topics map[string]*topicNodes
 	image  *Image
 	dirty  map[string]*changes // of topics to rebuild
@@ -35,7 +40,7 @@ type Builder struct {
 	reports      map[int32]zklayout.Report
 	reportsDirty bool
 	// These flags say which parts have been copied for the next image.
-	brokersDirty, featuresDirty, deletingDirty, tombstonesDirty, configsDirty, otherDirty bool
+	brokersDirty, featuresDirty, deletingDirty, tombstonesDirty, configsDirty, imageCopied bool
 
 	suspicionsDirty bool
 	security        securityChanges
@@ -66,7 +71,7 @@ type stateNode struct {
 // NewBuilder returns a builder whose image is empty.
 func NewBuilder() *Builder {
 	return &Builder{
-		seen: map[string]int64{}, topics: map[string]*topicNodes{}, dirty: map[string]*changes{}, reports: map[int32]zklayout.Report{},
+		mzxids: map[string]int64{}, topics: map[string]*topicNodes{}, dirty: map[string]*changes{}, reports: map[int32]zklayout.Report{},
 		security: securityChanges{torn: map[acl.Resource]bool{}},
 		image: &Image{
 			Controller: zklayout.NoLeader, Brokers: map[int32]*Broker{}, Deleting: map[string]bool{},
@@ -85,7 +90,7 @@ func (b *Builder) Set(n Node) error {
 	if ref.Kind == zklayout.KindOther {
 		return nil
 	}
-	if old, ok := b.seen[n.Path]; ok && old >= n.Mzxid {
+	if old, ok := b.mzxids[n.Path]; ok && old >= n.Mzxid {
 		return nil
 	}
 	b.recordMzxid(n.Path, n.Mzxid)
@@ -101,8 +106,8 @@ func (b *Builder) Set(n Node) error {
 
 // recordMzxid records a znode's mzxid, or 0 if it is unknown, and updates the digest.
 func (b *Builder) recordMzxid(path string, mzxid int64) {
-	b.digest ^= digestOf(path, b.seen[path]) ^ digestOf(path, mzxid)
-	b.seen[path] = mzxid
+	b.digest ^= digestOf(path, b.mzxids[path]) ^ digestOf(path, mzxid)
+	b.mzxids[path] = mzxid
 }
 
 // digestOf returns a znode's part of Image.Digest. It must be the same in every process.
@@ -116,18 +121,18 @@ func digestOf(path string, mzxid int64) uint64 {
 
 // Remove records that a znode does not exist.
 func (b *Builder) Remove(path string) {
-	if _, ok := b.seen[path]; !ok {
+	if _, ok := b.mzxids[path]; !ok {
 		return
 	}
 	b.recordMzxid(path, 0)
-	delete(b.seen, path)
+	delete(b.mzxids, path)
 	b.drop(zklayout.ParsePath(path))
 }
 
 // Missing returns the known znodes that a full scan did not find, sorted. The caller passes each to Remove.
 func (b *Builder) Missing(found map[string]bool) []string {
 	var gone []string
-	for path := range b.seen {
+	for path := range b.mzxids {
 		if !found[path] {
 			gone = append(gone, path)
 		}
@@ -136,20 +141,20 @@ func (b *Builder) Missing(found map[string]bool) []string {
 	return gone
 }
 
-// topic returns what is known of a topic, and has the next image rebuild it.
-func (b *Builder) topic(name string) *topicNodes {
-	b.changed(name).whole = true
-	return b.known(name)
+// topicToRebuild returns what is known of a topic, and has the next image rebuild it.
+func (b *Builder) topicToRebuild(name string) *topicNodes {
+	b.changesOf(name).whole = true
+	return b.nodesOf(name)
 }
 
 // states returns what is known of the states of a topic's partitions, and records that one has changed.
 func (b *Builder) states(ref zklayout.Ref) map[int32]stateNode {
-	c := b.changed(ref.Topic)
+	c := b.changesOf(ref.Topic)
 	c.states = append(c.states, ref.Partition)
-	return b.known(ref.Topic).states
+	return b.nodesOf(ref.Topic).states
 }
 
-func (b *Builder) changed(name string) *changes {
+func (b *Builder) changesOf(name string) *changes {
 	c := b.dirty[name]
 	if c == nil {
 		c = &changes{}
@@ -158,7 +163,7 @@ func (b *Builder) changed(name string) *changes {
 	return c
 }
 
-func (b *Builder) known(name string) *topicNodes {
+func (b *Builder) nodesOf(name string) *topicNodes {
 	t := b.topics[name]
 	if t == nil {
 		t = &topicNodes{states: map[int32]stateNode{}}
@@ -181,10 +186,10 @@ func (b *Builder) put(ref zklayout.Ref, n *Node) error {
 		if err != nil {
 			return err
 		}
-		nodes := b.topic(ref.Topic)
+		nodes := b.topicToRebuild(ref.Topic)
 		nodes.topic, nodes.created, nodes.czxid, nodes.version = &t, n.Ctime, n.Czxid, n.Version
 	case zklayout.KindTopicID:
-		if nodes := b.topic(ref.Topic); n.Czxid >= nodes.lastIDCzxid {
+		if nodes := b.topicToRebuild(ref.Topic); n.Czxid >= nodes.lastIDCzxid {
 			nodes.lastID, nodes.lastIDCzxid = ref.ID, n.Czxid
 		}
 	case zklayout.KindTopicConfig:
@@ -192,7 +197,7 @@ func (b *Builder) put(ref zklayout.Ref, n *Node) error {
 		if err != nil {
 			return err
 		}
-		b.topic(ref.Topic).config = c
+		b.topicToRebuild(ref.Topic).config = c
 	case zklayout.KindBroker:
 		r, err := zklayout.DecodeBroker(n.Data)
 		if err != nil {
@@ -213,13 +218,13 @@ func (b *Builder) putOther(ref zklayout.Ref, n *Node) error {
 		if err != nil {
 			return err
 		}
-		b.other().Controller = c.Broker
+		b.nextImage().Controller = c.Broker
 	case zklayout.KindClusterID:
 		id, err := zklayout.DecodeClusterID(n.Data)
 		if err != nil {
 			return err
 		}
-		b.other().ClusterID = id
+		b.nextImage().ClusterID = id
 	case zklayout.KindIncarnation:
 		inc, err := zklayout.DecodeIncarnation(n.Data)
 		if err != nil {
@@ -268,19 +273,19 @@ func (b *Builder) drop(ref zklayout.Ref) {
 	case zklayout.KindState:
 		delete(b.states(ref), ref.Partition)
 	case zklayout.KindTopic:
-		b.topic(ref.Topic).topic = nil
+		b.topicToRebuild(ref.Topic).topic = nil
 	case zklayout.KindTopicID:
-		if nodes := b.topic(ref.Topic); nodes.lastID == ref.ID {
+		if nodes := b.topicToRebuild(ref.Topic); nodes.lastID == ref.ID {
 			nodes.lastID, nodes.lastIDCzxid = zklayout.ID{}, 0
 		}
 	case zklayout.KindTopicConfig:
-		b.topic(ref.Topic).config = nil
+		b.topicToRebuild(ref.Topic).config = nil
 	case zklayout.KindBroker:
 		delete(b.brokers(), ref.Broker)
 	case zklayout.KindController:
-		b.other().Controller = zklayout.NoLeader
+		b.nextImage().Controller = zklayout.NoLeader
 	case zklayout.KindClusterID:
-		b.other().ClusterID = ""
+		b.nextImage().ClusterID = ""
 	case zklayout.KindIncarnation:
 		if b.image.Features[ref.Broker] != (zklayout.Features{}) {
 			delete(b.features(), ref.Broker)
@@ -307,19 +312,19 @@ func (b *Builder) drop(ref zklayout.Ref) {
 	}
 }
 
-// other returns the next image, so that the caller can change a plain field.
-func (b *Builder) other() *Image {
-	if !b.otherDirty {
+// nextImage returns the next image, so that the caller can change a plain field.
+func (b *Builder) nextImage() *Image {
+	if !b.imageCopied {
 		next := *b.image
 		next.revision = new(byte)
-		b.image, b.otherDirty = &next, true
+		b.image, b.imageCopied = &next, true
 	}
 	return b.image
 }
 
-// own copies one of the next image's maps the first time it changes.
-func own[K comparable, V any](b *Builder, dirty *bool, field func(*Image) *map[K]V) map[K]V {
-	m := field(b.other())
+// copyOnWrite copies one of the next image's maps the first time it changes.
+func copyOnWrite[K comparable, V any](b *Builder, dirty *bool, field func(*Image) *map[K]V) map[K]V {
+	m := field(b.nextImage())
 	if !*dirty {
 		*m, *dirty = maps.Clone(*m), true
 	}
@@ -327,28 +332,28 @@ func own[K comparable, V any](b *Builder, dirty *bool, field func(*Image) *map[K
 }
 
 func (b *Builder) brokers() map[int32]*Broker {
-	return own(b, &b.brokersDirty, func(i *Image) *map[int32]*Broker { return &i.Brokers })
+	return copyOnWrite(b, &b.brokersDirty, func(i *Image) *map[int32]*Broker { return &i.Brokers })
 }
 
 func (b *Builder) features() map[int32]zklayout.Features {
-	return own(b, &b.featuresDirty, func(i *Image) *map[int32]zklayout.Features { return &i.Features })
+	return copyOnWrite(b, &b.featuresDirty, func(i *Image) *map[int32]zklayout.Features { return &i.Features })
 }
 
 func (b *Builder) deleting() map[string]bool {
-	return own(b, &b.deletingDirty, func(i *Image) *map[string]bool { return &i.Deleting })
+	return copyOnWrite(b, &b.deletingDirty, func(i *Image) *map[string]bool { return &i.Deleting })
 }
 
 func (b *Builder) tombstones() map[zklayout.ID]*Tombstone {
-	return own(b, &b.tombstonesDirty, func(i *Image) *map[zklayout.ID]*Tombstone { return &i.Tombstones })
+	return copyOnWrite(b, &b.tombstonesDirty, func(i *Image) *map[zklayout.ID]*Tombstone { return &i.Tombstones })
 }
 
 func (b *Builder) brokerConfigs() map[string]map[string]string {
-	return own(b, &b.configsDirty, func(i *Image) *map[string]map[string]string { return &i.BrokerConfigs })
+	return copyOnWrite(b, &b.configsDirty, func(i *Image) *map[string]map[string]string { return &i.BrokerConfigs })
 }
 
 // setGroupConfig sets a group's configuration, or removes it if c is nil.
 func (b *Builder) setGroupConfig(entity string, c *groupConfig) {
-	next := b.other()
+	next := b.nextImage()
 	before := next.groupConfigs.Len()
 	if c == nil {
 		next.groupConfigs = next.groupConfigs.Without(entity)
@@ -372,7 +377,7 @@ func (b *Builder) tombstone(id zklayout.ID) *Tombstone {
 // Image returns the current image and the sorted topics changed since the last call; the same Image if nothing changed.
 func (b *Builder) Image() (img *Image, changed []string) {
 	if len(b.dirty) > 0 {
-		next := b.other()
+		next := b.nextImage()
 		for name, c := range b.dirty {
 			changed = append(changed, name)
 			if old := next.Topics.Get(name); old != nil && !c.whole {
@@ -388,11 +393,11 @@ func (b *Builder) Image() (img *Image, changed []string) {
 		b.image.brokersRevision = new(byte)
 	}
 	if b.digest != b.image.Digest {
-		b.other().Digest = b.digest
+		b.nextImage().Digest = b.digest
 	}
 
 	b.diagnose()
-	b.brokersDirty, b.featuresDirty, b.deletingDirty, b.tombstonesDirty, b.configsDirty, b.otherDirty = false, false, false, false, false, false
+	b.brokersDirty, b.featuresDirty, b.deletingDirty, b.tombstonesDirty, b.configsDirty, b.imageCopied = false, false, false, false, false, false
 	b.suspicionsDirty = false
 	b.finishSecurity()
 	return b.image, changed

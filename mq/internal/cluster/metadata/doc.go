@@ -3,7 +3,7 @@
 //
 // A Builder is told which znodes were read (Set) or found missing (Remove), in any order, and produces immutable
 // Images. Setting the same znode again, or an older version of it, changes nothing, so the caller may read as often as
-// it likes (R8). On every connect the caller sets one recursive watch, reads all znodes, removes those that Missing
+// it likes. On every connect the caller sets one recursive watch, reads all znodes, removes those that Missing
 // returns, and only then asks for the next Image. Until then the broker keeps using the previous Image. Before
 // any Image the caller also reads what Torn returns.
 //

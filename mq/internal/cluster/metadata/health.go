@@ -7,6 +7,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 )
 
+// Brokers report their failed disks and links in znodes. From those reports each image gets a diagnosis, which says
+// which brokers must give up their leaderships. This file also derives images that hide such leaders from clients.
+
 func (b *Builder) putReport(broker int32, data []byte) error {
 	r, err := zklayout.DecodeReport(data)
 	if err == nil {
@@ -24,12 +27,12 @@ func (b *Builder) diagnose() {
 	for id, broker := range b.image.Brokers {
 		live[id] = broker.Incarnation
 	}
-	b.other().Diagnosis, b.reportsDirty = zklayout.Diagnose(b.reports, live), false
+	b.nextImage().Diagnosis, b.reportsDirty = zklayout.Diagnose(b.reports, live), false
 }
 
 // Resignations reports whether every live broker writes health reports, and acts on them.
 func (img *Image) Resignations() bool {
-	return img.all(func(a zklayout.Features) bool { return a.Resignations })
+	return img.allBrokersHave(func(a zklayout.Features) bool { return a.Resignations })
 }
 
 // WithoutBroker returns an image in which a broker is not registered, and so leads nothing.

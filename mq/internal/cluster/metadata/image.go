@@ -96,7 +96,7 @@ type Partition struct {
 	Version int32
 }
 
-// Leader is the partition's leader if it is alive and nothing is pending, else zklayout.NoLeader.
+// Leader is the partition's leader if it is alive and has begun to serve, else zklayout.NoLeader.
 func (img *Image) Leader(p *Partition) int32 {
 	if p.Version < 0 || img.Brokers[p.State.Leader] == nil || p.State.Pending != "" {
 		return zklayout.NoLeader
@@ -198,57 +198,57 @@ func (img *Image) TopicNames() []string {
 
 // Reassignments reports whether every live broker, and so the controller, supports reassignments.
 func (img *Image) Reassignments() bool {
-	return img.all(func(a zklayout.Features) bool { return a.Reassignments })
+	return img.allBrokersHave(func(a zklayout.Features) bool { return a.Reassignments })
 }
 
 // Transactional reports whether every live broker supports transactions. An older one would expose uncommitted records.
 func (img *Image) Transactional() bool {
-	return img.all(func(a zklayout.Features) bool { return a.Transactions })
+	return img.allBrokersHave(func(a zklayout.Features) bool { return a.Transactions })
 }
 
 // ConsumerGroups reports whether every live broker supports KIP-848 groups. An older coordinator skips their records.
 func (img *Image) ConsumerGroups() bool {
-	return img.all(func(a zklayout.Features) bool { return a.ConsumerGroups })
+	return img.allBrokersHave(func(a zklayout.Features) bool { return a.ConsumerGroups })
 }
 
 // Queues reports whether every live broker supports share groups and delays. An older leader would not serve them.
 func (img *Image) Queues() bool {
-	return img.all(func(a zklayout.Features) bool { return a.Queues })
+	return img.allBrokersHave(func(a zklayout.Features) bool { return a.Queues })
 }
 
 // ReceiverConfigs reports whether every live broker combines what the receivers of a queue ask for.
 func (img *Image) ReceiverConfigs() bool {
-	return img.all(func(a zklayout.Features) bool { return a.ReceiverConfigs })
+	return img.allBrokersHave(func(a zklayout.Features) bool { return a.ReceiverConfigs })
 }
 
 // Management reports whether every live broker can count, purge and delete queues.
 func (img *Image) Management() bool {
-	return img.all(func(a zklayout.Features) bool { return a.Management })
+	return img.allBrokersHave(func(a zklayout.Features) bool { return a.Management })
 }
 
 // StagedDelays reports whether every live broker delivers the delayed messages of transactions.
 func (img *Image) StagedDelays() bool {
-	return img.all(func(a zklayout.Features) bool { return a.StagedDelays })
+	return img.allBrokersHave(func(a zklayout.Features) bool { return a.StagedDelays })
 }
 
-// KeyBacklogs reports whether every live broker knows share.Run.More. An older leader would skip those records.
+// KeyBacklogs reports whether every live broker knows share.Run.HasBacklog. An older leader would skip those records.
 func (img *Image) KeyBacklogs() bool {
-	return img.all(func(a zklayout.Features) bool { return a.KeyBacklogs })
+	return img.allBrokersHave(func(a zklayout.Features) bool { return a.KeyBacklogs })
 }
 
 // LargeQueues reports whether every live broker supports 16 priorities, queue.locks.max and large delayed messages.
 func (img *Image) LargeQueues() bool {
-	return img.all(func(a zklayout.Features) bool { return a.LargeQueues })
+	return img.allBrokersHave(func(a zklayout.Features) bool { return a.LargeQueues })
 }
 
 // Backups reports whether every live broker takes part in backups.
 func (img *Image) Backups() bool {
-	return img.all(func(a zklayout.Features) bool { return a.Backups })
+	return img.allBrokersHave(func(a zklayout.Features) bool { return a.Backups })
 }
 
 // Packs reports whether every live broker supports packed partitions.
 func (img *Image) Packs() bool {
-	return img.all(func(a zklayout.Features) bool { return a.Packs })
+	return img.allBrokersHave(func(a zklayout.Features) bool { return a.Packs })
 }
 
 // Pass returns the correlation id with which other brokers open a connection to this broker, to get one of the
@@ -263,21 +263,21 @@ func (img *Image) Pass(broker int32) int32 {
 
 // Passes reports whether every live broker begins its connections with Pass.
 func (img *Image) Passes() bool {
-	return img.all(func(a zklayout.Features) bool { return a.Passes })
+	return img.allBrokersHave(func(a zklayout.Features) bool { return a.Passes })
 }
 
 // ACLJournals reports whether every live broker reads the journals of ACLs.
 func (img *Image) ACLJournals() bool {
-	return img.all(func(a zklayout.Features) bool { return a.ACLJournals })
+	return img.allBrokersHave(func(a zklayout.Features) bool { return a.ACLJournals })
 }
 
 // PrivateTopics reports whether every live broker knows acl.KeyPrivate.
 func (img *Image) PrivateTopics() bool {
-	return img.all(func(a zklayout.Features) bool { return a.PrivateTopics })
+	return img.allBrokersHave(func(a zklayout.Features) bool { return a.PrivateTopics })
 }
 
-// all reports whether every live broker has a feature.
-func (img *Image) all(has func(a zklayout.Features) bool) bool {
+// allBrokersHave reports whether every live broker has a feature.
+func (img *Image) allBrokersHave(has func(a zklayout.Features) bool) bool {
 	for id := range img.Brokers {
 		if !has(img.Features[id]) {
 			return false
@@ -339,5 +339,5 @@ func (img *Image) anyState(fits func(*zklayout.PartitionState) bool) bool {
 }
 
 func (b *Builder) suspicions() map[int32]int64 {
-	return own(b, &b.suspicionsDirty, func(i *Image) *map[int32]int64 { return &i.suspicions })
+	return copyOnWrite(b, &b.suspicionsDirty, func(i *Image) *map[int32]int64 { return &i.suspicions })
 }

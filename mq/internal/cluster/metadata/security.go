@@ -11,6 +11,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 )
 
+// A resource's ACLs are in up to two znodes: Kafka's list, and a journal of recent changes that is later merged
+// (folded) into the list. This file decodes both into the next image, and also the znodes of users and quotas.
+
 // Security is the part of an image that holds ACLs, users and quotas.
 type Security struct {
 	// ACLs is a new pointer whenever an ACL has changed. It is never nil in an image from a Builder.
@@ -37,9 +40,9 @@ type ACLZnodes struct {
 
 // securityChanges is the Builder's state for Security.
 type securityChanges struct {
-	acls   bool                  // the next image has its own copy
-	hidden map[string]bool       // by path
-	torn   map[acl.Resource]bool // among the resources that have changed since the last image
+	aclsCopied bool                  // the next image has its own copy
+	hidden     map[string]bool       // by path
+	torn       map[acl.Resource]bool // among the resources that have changed since the last image
 }
 
 // Torn returns the resources whose two znodes may have been read on either side of a write to both. The caller reads
@@ -63,9 +66,9 @@ func (b *Builder) Hide(path string) {
 }
 
 func (b *Builder) acls() *acl.Set {
-	if !b.security.acls {
-		next := b.other()
-		next.ACLs, b.security.acls = next.ACLs.Clone(), true
+	if !b.security.aclsCopied {
+		next := b.nextImage()
+		next.ACLs, b.security.aclsCopied = next.ACLs.Clone(), true
 	}
 	return b.image.ACLs
 }
@@ -79,7 +82,7 @@ func (b *Builder) putSecurity(ref zklayout.Ref, n Node) error {
 	if !ok {
 		return nil
 	}
-	next := b.other()
+	next := b.nextImage()
 	config, err := zklayout.DecodeSecretConfig(n.Data)
 	if len(config) > 0 {
 		next.ClientConfigs = next.ClientConfigs.With(e, config)
@@ -92,7 +95,7 @@ func (b *Builder) putSecurity(ref zklayout.Ref, n Node) error {
 
 func (b *Builder) putACLs(path string, n Node) (err error) {
 	delete(b.security.hidden, path)
-	set, next := b.acls(), b.other()
+	set, next := b.acls(), b.nextImage()
 	var z ACLZnodes
 	r, ok := acl.ParsePath(path)
 	if ok {
@@ -126,9 +129,9 @@ func (b *Builder) putACLs(path string, n Node) (err error) {
 
 // finishSecurity computes ACLsHidden for the next image.
 func (b *Builder) finishSecurity() {
-	if b.security.acls {
+	if b.security.aclsCopied {
 		b.image.ACLsHidden = len(b.security.hidden) > 0
 	}
-	b.security.acls = false
+	b.security.aclsCopied = false
 	clear(b.security.torn)
 }

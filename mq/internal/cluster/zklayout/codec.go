@@ -169,7 +169,7 @@ func EncodeTopic(t Topic) []byte {
 	if t.ID.IsZero() {
 		v.Version, v.TopicID = 2, ""
 	}
-	v.Partitions, v.Adding, v.Removing = byName(t.Replicas), byNumber(t.Adding), byNumber(t.Removing)
+	v.Partitions, v.Adding, v.Removing = encodeAssignment(t.Replicas), encodeReplicaMap(t.Adding), encodeReplicaMap(t.Removing)
 	return marshal(v)
 }
 
@@ -191,19 +191,19 @@ func DecodeTopic(data []byte) (Topic, error) {
 		}
 	}
 
-	if t.Replicas, err = fromNames(v.Partitions); err != nil {
+	if t.Replicas, err = decodeAssignment(v.Partitions); err != nil {
 		return Topic{}, decodeError("topic", data, err)
 	}
-	if t.Adding, err = fromNumbers(v.Adding); err != nil {
+	if t.Adding, err = decodeReplicaMap(v.Adding); err != nil {
 		return Topic{}, decodeError("topic", data, err)
 	}
-	if t.Removing, err = fromNumbers(v.Removing); err != nil {
+	if t.Removing, err = decodeReplicaMap(v.Removing); err != nil {
 		return Topic{}, decodeError("topic", data, err)
 	}
 	return t, nil
 }
 
-func byName(replicas [][]int32) map[string][]int32 {
+func encodeAssignment(replicas [][]int32) map[string][]int32 {
 	m := make(map[string][]int32, len(replicas))
 	for p, r := range replicas {
 		m[strconv.Itoa(p)] = slices.Concat([]int32{}, r)
@@ -211,7 +211,7 @@ func byName(replicas [][]int32) map[string][]int32 {
 	return m
 }
 
-func byNumber(replicas map[int32][]int32) map[string][]int32 {
+func encodeReplicaMap(replicas map[int32][]int32) map[string][]int32 {
 	m := make(map[string][]int32, len(replicas))
 	for p, r := range replicas {
 		m[itoa(p)] = slices.Concat([]int32{}, r)
@@ -219,7 +219,7 @@ func byNumber(replicas map[int32][]int32) map[string][]int32 {
 	return m
 }
 
-func fromNames(m map[string][]int32) ([][]int32, error) {
+func decodeAssignment(m map[string][]int32) ([][]int32, error) {
 	all := make([][]int32, len(m))
 	for p := range all {
 		r, ok := m[strconv.Itoa(p)]
@@ -234,7 +234,7 @@ func fromNames(m map[string][]int32) ([][]int32, error) {
 	return all, nil
 }
 
-func fromNumbers(m map[string][]int32) (map[int32][]int32, error) {
+func decodeReplicaMap(m map[string][]int32) (map[int32][]int32, error) {
 	if len(m) == 0 {
 		return nil, nil
 	}
@@ -290,7 +290,7 @@ func EncodeState(s PartitionState) []byte {
 
 // DecodeState reads the value of a partition's state. A state of Apache Kafka has no leader incarnation: NoIncarnation.
 func DecodeState(data []byte) (PartitionState, error) {
-	v, plain := plainState(data)
+	v, plain := decodeStateFast(data)
 	if !plain {
 		var other stateJSON
 		if err := unmarshal("partition state", data, &other); err != nil {
@@ -362,7 +362,7 @@ type tombstoneJSON struct {
 
 // EncodeTombstone returns the value of /brokers/tombstones/ID.
 func EncodeTombstone(t Tombstone) []byte {
-	return marshal(tombstoneJSON{Version: 1, Topic: t.Topic, TopicID: t.ID, Replicas: byName(t.Replicas)})
+	return marshal(tombstoneJSON{Version: 1, Topic: t.Topic, TopicID: t.ID, Replicas: encodeAssignment(t.Replicas)})
 }
 
 // DecodeTombstone reads the value of /brokers/tombstones/ID.
@@ -374,7 +374,7 @@ func DecodeTombstone(data []byte) (Tombstone, error) {
 	if v.Version < 1 || v.TopicID.IsZero() {
 		return Tombstone{}, decodeError("tombstone", data, errUnversioned)
 	}
-	r, err := fromNames(v.Replicas)
+	r, err := decodeAssignment(v.Replicas)
 	if err != nil {
 		return Tombstone{}, decodeError("tombstone", data, err)
 	}
@@ -488,11 +488,11 @@ func DecodeProducerIDBlock(data []byte) (ProducerIDBlock, error) {
 	return ProducerIDBlock{Broker: v.Broker, Start: start, End: end}, nil
 }
 
-// plainState is a fast path for the bytes that EncodeState writes for a healthy partition, ten times as fast as package
-// json. That matters because every broker reads every state at its start and after each election. For any other input
-// ok is false and v is meaningless.
-func plainState(data []byte) (v stateJSON, ok bool) {
-	t := plainText{rest: data}
+// decodeStateFast is a fast path for the bytes that EncodeState writes for a healthy partition, ten times as fast as
+// package json. That matters because every broker reads every state at its start and after each election. For any other
+// input ok is false and v is meaningless.
+func decodeStateFast(data []byte) (v stateJSON, ok bool) {
+	t := fixedJSON{rest: data}
 	v.Version = int(t.number(`{"version":`))
 	v.ControllerEpoch = t.number(`,"controller_epoch":`)
 	v.Leader = new(t.number(`,"leader":`))
@@ -505,14 +505,14 @@ func plainState(data []byte) (v stateJSON, ok bool) {
 	return v, !t.bad && string(t.rest) == "}"
 }
 
-// plainText reads JSON in which only the numbers vary. Its error flag is sticky.
-type plainText struct {
+// fixedJSON reads JSON in which only the numbers vary. Its error flag is sticky.
+type fixedJSON struct {
 	rest []byte
 	bad  bool
 }
 
 // number consumes the text before, and then a number of up to nine digits.
-func (t *plainText) number(before string) (n int32) {
+func (t *fixedJSON) number(before string) (n int32) {
 	rest, found := bytes.CutPrefix(t.rest, []byte(before))
 	digits := 0
 	for ; digits < min(len(rest), 9) && rest[digits]-'0' <= 9; digits++ {

@@ -63,7 +63,7 @@ func TopicPath(topic string) string { return TopicsPath + "/" + topic }
 
 // TopicIDPath is the znode that exists as long as the topic of this name has this id.
 func TopicIDPath(topic string, id ID) string {
-	return TopicPath(topic) + "/" + markPrefix + id.String()
+	return TopicPath(topic) + "/" + topicIDPrefix + id.String()
 }
 
 // PartitionsPath is the parent of a topic's partitions.
@@ -107,7 +107,7 @@ func BrokerEntity(name string) string {
 // ConfigChangePrefix is the prefix of the sequential znodes that announce a changed configuration.
 const ConfigChangePrefix = ConfigChangesPath + "/config_change_"
 
-const markPrefix = "id-"
+const topicIDPrefix = "id-"
 
 // Kind says what a znode is.
 type Kind uint8
@@ -224,7 +224,7 @@ func parseTopic(rest string) Ref {
 		return Ref{Kind: KindPartitions, Topic: topic}
 	}
 
-	if text, ok := strings.CutPrefix(rest, markPrefix); ok {
+	if text, ok := strings.CutPrefix(rest, topicIDPrefix); ok {
 		id, err := ParseID(text)
 		if err != nil {
 			return Ref{}

@@ -11,9 +11,9 @@ import (
 
 var healthyState = EncodeState(PartitionState{ControllerEpoch: 999_999_999, Leader: 10, ISR: []int32{10, 2, 3}, LeaderIncarnation: 4})
 
-// plainAsJSON checks that plainState reads what package json reads, if anything.
+// plainAsJSON checks that decodeStateFast reads what package json reads, if anything.
 func plainAsJSON(t *testing.T, data []byte) bool {
-	got, ok := plainState(data)
+	got, ok := decodeStateFast(data)
 	if ok {
 		var want stateJSON
 		require.NoError(t, json.Unmarshal(data, &want), "%s", data)

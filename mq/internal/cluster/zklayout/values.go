@@ -87,7 +87,7 @@ type Features struct {
 	KeyBacklogs bool `json:"keyBacklogs,omitempty"`
 	// LargeQueues: it knows 16 levels of priority, queue.locks.max, and delayed messages of more than 1 MiB.
 	LargeQueues bool `json:"largeQueues,omitempty"`
-	// Backups: it holds appends for the cut of a backup, and serves its reads.
+	// Backups: it pauses appends while a backup notes the ends of the logs, and serves the backup's reads.
 	Backups bool `json:"backups,omitempty"`
 	// Repairs: it copies its damaged replicas anew, and maintains its entries in PartitionState.Damaged.
 	Repairs bool `json:"repairs,omitempty"`

@@ -19,6 +19,12 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// The core (package controller) is a state machine without I/O. Every input takes the same way:
+//
+//  1. step passes a znode, a request or a result to the core, and collects the core's output.
+//  2. carryOut starts the ZooKeeper writes and reads of that output, and delivers its replies.
+//  3. The result of each write or read goes back to the core through step.
+
 // Controller carries out what the broker's controller core decides, both as the controller and as a candidate. It lasts
 // as long as one ZooKeeper session.
 //
@@ -32,10 +38,10 @@ type Controller struct {
 	ctx    context.Context // ends with the session
 	wg     *sync.WaitGroup
 	began  time.Time
-	// rewatch wakes watchPeers.
-	rewatch chan struct{}
-	// hangUp is the latest closed connection of a watched broker; nil before the first.
-	hangUp atomic.Pointer[hangUp]
+	// peersChanged wakes watchPeers.
+	peersChanged chan struct{}
+	// lastHangUp is the latest closed connection of a watched broker; nil before the first.
+	lastHangUp atomic.Pointer[hangUp]
 
 	mu struct {
 		sync.Mutex
@@ -48,7 +54,7 @@ type Controller struct {
 
 func newController(ctx context.Context, wg *sync.WaitGroup, c *zk.Client, view *View) *Controller {
 	from, cfg := &view.cfg, view.cfg.Broker
-	r := &Controller{zk: c, cfg: cfg, dialer: from.Dialer, image: view.Image, log: cfg.Logger, ctx: ctx, wg: wg, rewatch: make(chan struct{}, 1)}
+	r := &Controller{zk: c, cfg: cfg, dialer: from.Dialer, image: view.Image, log: cfg.Logger, ctx: ctx, wg: wg, peersChanged: make(chan struct{}, 1)}
 	r.began = time.Now()
 	r.mu.core = controller.New(controller.Config{
 		Broker: cfg.BrokerID, Rand: from.Random(), UncleanElection: cfg.UncleanLeaderElectionEnable, ClusterPartitionsMax: cfg.ClusterPartitionsMax,
@@ -149,7 +155,7 @@ func (r *Controller) carryOut(rd *controller.Ready) {
 		r.log.Warn("the controller passes over a znode or a topic", "reason", note)
 	}
 	if rd.Watch {
-		wake.Up(r.rewatch)
+		wake.Up(r.peersChanged)
 	}
 
 	for _, reply := range rd.Replies {

@@ -9,8 +9,8 @@
 // batch of znodes that the controller wants to read again.
 //
 // The incarnation is the data version of /brokers/incarnations/N, which each registration raises. Followers' fetches
-// carry it, and an ISR grows only by a write that checks it (R9). After each new connection the metadata is scanned in
-// full, and the old image holds until the scan ends (R8).
+// carry it, and an ISR grows only by a write that checks it. After each new connection the metadata is scanned in
+// full, and the old image holds until the scan ends.
 //
 // Every broker runs the controller core on the znodes that it reads, and one of them acts. Its writes are multis, sent
 // without waiting; after an unknown outcome it reads the znode again. The controller sends brokers no requests that

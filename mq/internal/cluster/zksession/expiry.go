@@ -37,6 +37,7 @@ func (e *Expiry) Overdue(ctx context.Context) bool {
 	err := e.client.Sync(ctx, "/")
 	step := min(time.Since(e.at), expiryStepMax)
 	e.at = time.Now()
+	// The upper half of a zxid is the epoch, which changes with the ensemble's leader.
 	if epoch := e.client.LastZxid() >> 32; err != nil || epoch != e.epoch {
 		e.epoch, e.waited = epoch, 0
 		return false

@@ -28,14 +28,15 @@ const (
 	RefuteAfter = controller.RefuteMillis * time.Millisecond
 	// failoverWaitMax is how long responses wait for the successors of a broker that has hung up.
 	failoverWaitMax = 250 * time.Millisecond
-	// dyingMax is how long a killed process may still accept connections: the kernel closes its sockets one by one.
-	dyingMax = 30 * time.Millisecond
+	// socketCloseMax is how long a killed process may still accept connections: the kernel closes its sockets one by
+	// one.
+	socketCloseMax = 30 * time.Millisecond
 	// noticeLag is how much later than a client a broker may notice that another has hung up.
 	noticeLag = 4 * time.Millisecond
 )
 
-// hangUp records that a broker has closed its connection and may be dead. Its context ends when a new connection has
-// lasted dyingMax, or after failoverWaitMax.
+// hangUp records that a broker has closed its connection and may be dead. Its context ends when a new connection
+// has lasted socketCloseMax, or after failoverWaitMax.
 type hangUp struct {
 	ctx    context.Context
 	broker int32
@@ -44,7 +45,7 @@ type hangUp struct {
 // noteHangUp records a hang-up, and returns the function that ends it.
 func (r *Controller) noteHangUp(ctx context.Context, broker int32) context.CancelFunc {
 	ctx, cancel := context.WithTimeout(ctx, failoverWaitMax)
-	r.hangUp.Store(&hangUp{ctx, broker})
+	r.lastHangUp.Store(&hangUp{ctx, broker})
 	return cancel
 }
 
@@ -60,7 +61,7 @@ func (v *View) AwaitFailover(working bool) {
 	if working && len(v.Image().Brokers) > 1 && v.cfg.Broker.FastFailoverEnable {
 		_ = retry.Sleep(v.ctx, noticeLag)
 	}
-	if d := session.Controller.hangUp.Load(); d != nil && d.ctx.Err() == nil {
+	if d := session.Controller.lastHangUp.Load(); d != nil && d.ctx.Err() == nil {
 		_ = v.Await(d.ctx, func(img *metadata.Image) bool { return !img.Replaceable(d.broker) })
 	}
 }
@@ -74,7 +75,7 @@ func (r *Controller) watchPeers() {
 		select {
 		case <-r.ctx.Done():
 			return
-		case <-r.rewatch:
+		case <-r.peersChanged:
 		case <-refute:
 			refute = nil
 			r.step((*controller.Controller).Refute)
@@ -121,13 +122,13 @@ func (r *Controller) watchPeer(ctx context.Context, p controller.Peer) {
 		report := func(c *controller.Controller) { c.Dialed(p, dialOutcome(err), time.Since(r.began).Milliseconds()) }
 		r.step(report)
 		if err == nil {
-			since, lasted := time.Now(), time.AfterFunc(dyingMax, endWait)
+			since, lasted := time.Now(), time.AfterFunc(socketCloseMax, endWait)
 			conn.AwaitClose(ctx)
 			lasted.Stop()
 			if time.Since(since) >= RedialPauseMax {
 				failures = 1
 			}
-			if redial.Delay(failures) < dyingMax { // otherwise the broker closes every connection, or has only just become reachable
+			if redial.Delay(failures) < socketCloseMax { // otherwise the broker closes every connection, or has only just become reachable
 				endWait = r.noteHangUp(ctx, p.Broker)
 			}
 			r.step(report)

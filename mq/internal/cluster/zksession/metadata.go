@@ -46,7 +46,7 @@ type znodeSink interface {
 }
 
 // metadataReader keeps a broker's image of the cluster. One recursive watch collects the paths that changed, and one
-// goroutine reads them and publishes the next image (R8). Events are only hints: a dirty path is read whatever the
+// goroutine reads them and publishes the next image. Events are only hints: a dirty path is read whatever the
 // event said. So nothing depends on the order of events and reads, and a burst of changes to one znode costs one read.
 type metadataReader struct {
 	zk      *zk.Client
@@ -62,9 +62,9 @@ type metadataReader struct {
 	wake chan struct{}
 	// lastOwnWrite is this broker's latest write of a large value, until the reader has used it.
 	lastOwnWrite atomic.Pointer[ownWrite]
-	// scanned is closed when the first image is published.
-	scanned chan struct{}
-	once    sync.Once
+	// firstImageReady is closed when the first image is published.
+	firstImageReady chan struct{}
+	once            sync.Once
 }
 
 // ownWrite is a value that this broker writes to a znode.
@@ -84,7 +84,7 @@ type metadataLoop struct {
 func newMetadataReader(c *zk.Client, log *slog.Logger, sink znodeSink, publish func(*metadata.Image, []string)) *metadataReader {
 	r := &metadataReader{
 		zk: c, log: log, sink: sink, publish: publish,
-		wake: make(chan struct{}, 1), scanned: make(chan struct{}),
+		wake: make(chan struct{}, 1), firstImageReady: make(chan struct{}),
 	}
 	r.mu.dirty = map[string]struct{}{}
 	r.mu.rescan = true
@@ -176,7 +176,7 @@ func (r *metadataLoop) run(ctx context.Context) {
 		img, changed := r.builder.Image()
 		took := time.Since(began)
 		r.publish(img, changed)
-		r.once.Do(func() { close(r.scanned) })
+		r.once.Do(func() { close(r.firstImageReady) })
 		quicker := min(took, tookBefore)
 		tookBefore = took
 		if !rescan && quicker > imageCheap {
@@ -275,8 +275,8 @@ func (r *metadataLoop) deliver(path string, res *zk.OpResult) {
 	r.sink.put(controller.Node{Path: path, Data: res.Data, Version: st.Version, Mzxid: st.Mzxid, Owner: st.EphemeralOwner})
 }
 
-// scan reads everything, and removes the znodes that were deleted while there was no watch. The old image holds until
-// the caller publishes the new one.
+// scan reads everything, and removes the znodes that were deleted while there was no watch. The old image stays in use
+// until the caller publishes the new one.
 func (r *metadataLoop) scan(ctx context.Context) error {
 	found := map[string]bool{}
 	level := scanRoots

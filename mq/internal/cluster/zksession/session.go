@@ -158,7 +158,7 @@ func (s *Session) ReadTopic(name string) (zklayout.Topic, error) {
 const readTopicWait = time.Second
 
 // ConfirmDeletion calls remove to delete this broker's data of a deleted topic, and then confirms the deletion to the
-// controller in the background (R12). It does nothing while a confirmation is being written, and calls failed if one
+// controller in the background. It does nothing while a confirmation is being written, and calls failed if one
 // fails.
 func (s *Session) ConfirmDeletion(topic zklayout.ID, remove func() error, failed func()) error {
 	if _, sent := s.confirming.Load(topic); sent {

@@ -85,7 +85,7 @@ func (v *View) Begin(ctx context.Context) (*Session, error) {
 
 	s.wg.Go(func() { s.reader.run(s.ctx) })
 	select {
-	case <-s.reader.scanned:
+	case <-s.reader.firstImageReady:
 		v.session.Store(s)
 		return s, nil
 	case <-ctx.Done():

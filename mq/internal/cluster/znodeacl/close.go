@@ -16,6 +16,12 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// A znode is "closed" if it has the brokers' ACL, so that other clients cannot write it. Keep closes a running cluster:
+//
+//  1. It waits until every broker has the same login. A broker without that login would be locked out.
+//  2. It walks the brokers' znodes, and sets the ACL of each open one.
+//  3. It repeats the walk periodically.
+
 const (
 	// pollPeriod is how often a broker of an open cluster checks the other brokers' logins.
 	pollPeriod = 500 * time.Millisecond
@@ -30,13 +36,13 @@ const (
 // Keep closes the brokers' znodes and keeps them closed until ctx is done. c is the session in which broker self is
 // registered. brokers returns the brokers that must have the login first: the live ones and those that hold replicas.
 func (p *Policy) Keep(ctx context.Context, c *zk.Client, self int32, brokers func() []int32, log *slog.Logger) {
-	for p.waiting.Load() {
+	for p.awaitsLogins.Load() {
 		missing, err := p.withoutLogin(ctx, c, self, brokers())
 		if err == nil && len(missing) > 0 {
-			p.open.Store(new(fmt.Sprintf("brokers %v do not run with ZookeeperSetACL (zookeeper.set.acl) and this broker's login", missing)))
+			p.whyOpen.Store(new(fmt.Sprintf("brokers %v do not run with ZookeeperSetACL (zookeeper.set.acl) and this broker's login", missing)))
 		}
 		if err == nil && len(missing) == 0 {
-			p.waiting.Store(false)
+			p.awaitsLogins.Store(false)
 		} else if retry.Sleep(ctx, pollPeriod) != nil {
 			return
 		}
@@ -46,7 +52,7 @@ func (p *Policy) Keep(ctx context.Context, c *zk.Client, self int32, brokers fun
 		w := walk{policy: p, client: c}
 		delay := recheckDelay
 		if err := w.run(ctx); err == nil {
-			if !first || (w.changed == 0 && p.open.Load() == nil) {
+			if !first || (w.changed == 0 && p.whyOpen.Load() == nil) {
 				delay = auditPeriod
 			}
 			first = false
@@ -98,10 +104,10 @@ type walk struct {
 	policy *Policy
 	client *zk.Client
 
-	mu      sync.Mutex // guards the rest while a level is visited
-	next    []string   // the children of the level
-	changed int
-	foreign []string // znodes whose ACLs keep the brokers out
+	mu           sync.Mutex // guards the rest while a level is visited
+	next         []string   // the children of the level
+	changed      int
+	inaccessible []string // znodes whose ACLs keep the brokers out
 }
 
 // run sets each parent's ACL before it lists the children, so that no other client can add a child that the walk
@@ -117,7 +123,7 @@ func (w *walk) run(ctx context.Context) error {
 		}
 	}
 
-	for level := roots; len(level) > 0; level, w.next = w.next, nil {
+	for level := ownedSubtrees; len(level) > 0; level, w.next = w.next, nil {
 		g, ctx := errgroup.WithContext(ctx)
 		g.SetLimit(walkers)
 		for _, path := range level {
@@ -155,7 +161,7 @@ func (w *walk) closeZnode(ctx context.Context, path string) (zk.Stat, error) {
 		return st, nil
 	}
 	if err == nil {
-		w.policy.open.Store(new("they are being closed"))
+		w.policy.whyOpen.Store(new("they are being closed"))
 		st, err = w.client.SetACL(ctx, path, zk.AnyVersion, w.policy.closedACL(path)...)
 	}
 	w.mu.Lock()
@@ -171,7 +177,7 @@ func (w *walk) closeZnode(ctx context.Context, path string) (zk.Stat, error) {
 func (w *walk) tolerateLocked(path string, err error) error {
 	switch {
 	case errors.Is(err, zk.ErrNoAuth):
-		w.foreign = append(w.foreign, path)
+		w.inaccessible = append(w.inaccessible, path)
 	case !errors.Is(err, zk.ErrNoNode):
 		return err
 	}
@@ -180,11 +186,11 @@ func (w *walk) tolerateLocked(path string, err error) error {
 
 // report publishes the result of a complete walk.
 func (w *walk) report(log *slog.Logger) {
-	if len(w.foreign) > 0 {
-		why := fmt.Sprintf("the brokers may not change the ACL of %s (one of %d): delete it with their login", slices.Min(w.foreign), len(w.foreign))
-		w.policy.open.Store(&why)
+	if len(w.inaccessible) > 0 {
+		why := fmt.Sprintf("the brokers may not change the ACL of %s (one of %d): delete it with their login", slices.Min(w.inaccessible), len(w.inaccessible))
+		w.policy.whyOpen.Store(&why)
 		log.Warn("another client owns znodes among the brokers'", "why", why)
-	} else if w.policy.open.Swap(nil) != nil {
+	} else if w.policy.whyOpen.Swap(nil) != nil {
 		log.Info("the brokers' znodes are closed", "changed", w.changed)
 	}
 }

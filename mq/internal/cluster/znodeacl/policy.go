@@ -12,6 +12,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// A znode is "closed" if it has the brokers' ACL, and "open" if everybody may write it. A cluster is closed if
+// /brokers/ids is. A node is a broker that runs with its own ZooKeeper server.
+
 // Policy decides which ACL a broker gives its znodes. A nil Policy leaves them open. It is safe for concurrent use.
 type Policy struct {
 	chroot atomic.Pointer[string]
@@ -20,8 +23,8 @@ type Policy struct {
 	// passwords.
 	owners []zk.ID
 
-	waiting atomic.Bool            // the cluster is open, and some broker may have no login
-	open    atomic.Pointer[string] // why znodes are open; nil if none is known to be
+	awaitsLogins atomic.Bool            // the cluster is open, and some broker may have no login
+	whyOpen      atomic.Pointer[string] // why znodes are open; nil if none is known to be
 }
 
 // New returns the policy of a broker whose ZooKeeper client has this chroot. A node passes the identities of its
@@ -46,9 +49,10 @@ func (p *Policy) ACL(path string) []zk.ACL {
 	switch {
 	case p == nil:
 		return nil
-	case !p.waiting.Load():
+	case !p.awaitsLogins.Load():
 		return p.closedACL(path)
 	case zklayout.ParsePath(path).Kind == zklayout.KindBroker:
+		// Even in an open cluster the registration is closed: its ACL shows this broker's login to the others.
 		return append(p.ownersACL(), zk.WorldACL(zk.PermRead))
 	}
 	return nil
@@ -109,8 +113,8 @@ func (p *Policy) Probe(ctx context.Context, c *zk.Client) error {
 	if err != nil && !errors.Is(err, zk.ErrNoNode) {
 		return err
 	}
-	if !p.waiting.Swap(worldWrites(list)) && worldWrites(list) {
-		p.open.Store(new("they are closed once all brokers run with ZookeeperSetACL (zookeeper.set.acl) and the same login"))
+	if !p.awaitsLogins.Swap(worldWrites(list)) && worldWrites(list) {
+		p.whyOpen.Store(new("they are closed once all brokers run with ZookeeperSetACL (zookeeper.set.acl) and the same login"))
 	}
 	return nil
 }
@@ -121,7 +125,7 @@ func (p *Policy) WhyOpen() string {
 	if p == nil {
 		return "give all brokers a login to the ensemble, and set ZookeeperSetACL (zookeeper.set.acl)"
 	}
-	if why := p.open.Load(); why != nil {
+	if why := p.whyOpen.Load(); why != nil {
 		return *why
 	}
 	return ""
@@ -131,7 +135,7 @@ func (p *Policy) WhyOpen() string {
 // applications, so no ACL stops an application from creating or deleting /controller, changing the root's ACL, or
 // setting a quota on /brokers.
 func (p *Policy) MayWrite(who []zk.ID, perm zk.Perm, path string) bool {
-	if p.waiting.Load() || slices.ContainsFunc(who, func(id zk.ID) bool { return slices.Contains(p.owners, id) }) {
+	if p.awaitsLogins.Load() || slices.ContainsFunc(who, func(id zk.ID) bool { return slices.Contains(p.owners, id) }) {
 		return true
 	}
 	if path == "/" {
@@ -147,18 +151,18 @@ func (p *Policy) MayWrite(who []zk.ID, perm zk.Perm, path string) bool {
 		return false
 	}
 	path, ok := strings.CutPrefix(path, chroot)
-	return !ok || (!slices.Contains(sharedParents, path) && !slices.ContainsFunc(roots, func(root string) bool { return within(path, root) }))
+	return !ok || (!slices.Contains(sharedParents, path) && !slices.ContainsFunc(ownedSubtrees, func(root string) bool { return within(path, root) }))
 }
 
 // consumersPath is where consumers older than Kafka 0.9 write their own znodes. Only nodes close its descendants.
 const consumersPath = "/consumers"
 
 // sharedParents are znodes of the brokers whose names applications commonly use too. Their children belong to the
-// brokers only if they are in roots.
+// brokers only if they are in ownedSubtrees.
 var sharedParents = []string{"/config", "/admin", "/cluster"}
 
-// roots are the znodes that belong to the brokers together with all their descendants.
-var roots = findRoots()
+// ownedSubtrees are the znodes that belong to the brokers together with all their descendants.
+var ownedSubtrees = findRoots()
 
 func findRoots() (all []string) {
 	single := []string{

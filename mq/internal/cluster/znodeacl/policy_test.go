@@ -18,7 +18,7 @@ func TestEverybodyReadsAllButPasswords(t *testing.T) {
 
 func TestOpenClusterClosesOnlyRegistrations(t *testing.T) {
 	p := New("")
-	p.waiting.Store(true)
+	p.awaitsLogins.Store(true)
 	require.Nil(t, p.ACL(zklayout.TopicPath("t")))
 	require.Equal(t, zk.PermRead, worldPerms(p.ACL(zklayout.BrokerPath(1))))
 }

@@ -25,8 +25,8 @@ type Commit struct {
 	Group, Member, Instance string
 	// Generation is the member's epoch in a group of the consumer protocol.
 	Generation int32
-	// Epochs means that the client knows the consumer protocol and its errors (request version 9 and later).
-	Epochs bool
+	// KnowsMemberEpochs means that the client knows the consumer protocol and its errors (request version 9 and later).
+	KnowsMemberEpochs bool
 	// Retention is how long to keep the offsets, in milliseconds; if not positive, the broker's setting applies.
 	Retention int64
 	// Renewal is set if the client only wants to keep its offsets from expiring. The commit then leaves out the offsets
@@ -80,7 +80,7 @@ func (g *Groups) commit(now int64, token fsm.Token, c Commit, txn *fsm.Txn) {
 	if txn != nil {
 		g.txn(txn.Producer).writes++
 	}
-	w.then = func(offset int64, code kerr.Code) { g.applyCommit(c, txn, offset, code) }
+	w.onDone = func(offset int64, code kerr.Code) { g.applyCommit(c, txn, offset, code) }
 	g.write(w, records...)
 }
 
@@ -105,7 +105,7 @@ func (g *Groups) renewable(name string, offsets []OffsetCommit) []OffsetCommit {
 
 // validateCommit checks whether the offsets may be committed.
 func (g *Groups) validateCommit(now int64, c *Commit, inTxn bool) kerr.Code {
-	if k := g.keeper(c.Group); k != nil {
+	if k := g.nonClassicGroup(c.Group); k != nil {
 		g.now = now
 		return k.ValidateCommit(c, inTxn)
 	}
@@ -114,7 +114,7 @@ func (g *Groups) validateCommit(now int64, c *Commit, inTxn bool) kerr.Code {
 	}
 	e := g.find(now, c.Group, c.Generation < 0)
 	switch {
-	case e == nil && c.Epochs:
+	case e == nil && c.KnowsMemberEpochs:
 		return kerr.GroupIDNotFound
 	case e == nil:
 		return kerr.IllegalGeneration
@@ -128,7 +128,7 @@ func (g *Groups) validateCommit(now int64, c *Commit, inTxn bool) kerr.Code {
 // applyCommit applies the outcome of a commit's write at offset.
 func (g *Groups) applyCommit(c Commit, in *fsm.Txn, offset int64, code kerr.Code) {
 	if code == kerr.None {
-		e := g.entry(c.Group) // an earlier record may have deleted the group
+		e := g.findOrAdd(c.Group) // an earlier record may have deleted the group
 		for i := range c.Offsets {
 			o := &c.Offsets[i]
 			at := offset + int64(i)
@@ -248,7 +248,7 @@ func (g *Groups) deletable(e *entry) kerr.Code {
 		return kerr.GroupIDNotFound
 	}
 	empty := e.group.State() == Empty
-	if k := g.keeper(e.name); k != nil {
+	if k := g.nonClassicGroup(e.name); k != nil {
 		topics, _ := k.Subscribed()
 		empty = topics == nil
 	}
@@ -270,7 +270,7 @@ func (g *Groups) writeTombstones(token fsm.Token, name string, partitions []Topi
 	if whole {
 		records = append(records, fsm.Record{Key: AppendGroupKey(nil, name)})
 	}
-	g.write(&write{token: token, erases: erases, then: func(offset int64, code kerr.Code) {
+	g.write(&write{token: token, erases: erases, onDone: func(offset int64, code kerr.Code) {
 		e := g.byName[name]
 		if code != kerr.None || e == nil {
 			return

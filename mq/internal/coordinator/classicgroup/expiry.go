@@ -31,7 +31,7 @@ func (g *Group) ExpiredOffsets(o *Offsets, now, retention int64) []TopicPartitio
 	switch {
 	case g.state == Empty && g.Idle():
 		if g.protocolType != "" {
-			since = g.stateTime
+			since = g.stateChangedAt
 		}
 	case g.state != Stable:
 		return nil
@@ -88,22 +88,22 @@ func (g *Groups) ForgetTopic(now int64, topic string, deleted int64) {
 // flight or in an open transaction. A tombstone now would delete that commit too, but one is still needed if the commit
 // fails.
 func (g *Groups) forgetTopics() {
-	g.forgetAt = g.now + forgetPeriod
-	newer := g.commitsInFlight()
-	left := map[string]bool{}
-	for _, e := range g.ordered {
+	g.forgetTopicsAt = g.now + forgetPeriod
+	inFlight := g.commitsInFlight()
+	postponed := map[string]bool{}
+	for _, e := range g.sortedGroups {
 		old := slices.DeleteFunc(e.outdated(g.deletedTopics), func(tp TopicPartition) bool {
-			wait := newer[groupPartition{e.name, tp}] || slices.ContainsFunc(e.txnOffsets[tp], func(p pendingOffset) bool {
+			wait := inFlight[groupPartition{e.name, tp}] || slices.ContainsFunc(e.txnOffsets[tp], func(p pendingOffset) bool {
 				return p.CommitTime > g.deletedTopics[tp.Topic]
 			})
-			left[tp.Topic] = left[tp.Topic] || wait
+			postponed[tp.Topic] = postponed[tp.Topic] || wait
 			return wait
 		})
 		if len(old) > 0 {
 			g.writeTombstones(0, e.name, old, false)
 		}
 	}
-	maps.DeleteFunc(g.deletedTopics, func(topic string, _ int64) bool { return !left[topic] })
+	maps.DeleteFunc(g.deletedTopics, func(topic string, _ int64) bool { return !postponed[topic] })
 }
 
 // outdated returns the sorted partitions that have a committed or pending offset from before their topic's deletion.
@@ -133,7 +133,7 @@ func (e *entry) outdated(deleted map[string]int64) []TopicPartition {
 func (g *Groups) Expire(now int64) {
 	g.now = now
 	newer := g.commitsInFlight()
-	for _, e := range g.ordered {
+	for _, e := range g.sortedGroups {
 		g.expire(e, newer)
 	}
 }
@@ -143,8 +143,8 @@ func (g *Groups) Expire(now int64) {
 func (g *Groups) expireAfterLoad() {
 	g.checkedAfterLoad = true
 	newer := g.commitsInFlight()
-	for _, e := range g.ordered {
-		if !e.hasNoOffsets() || g.SafeDate(g.now)-e.group.stateTime >= g.cfg.ExpiryPeriod() {
+	for _, e := range g.sortedGroups {
+		if !e.hasNoOffsets() || g.SafeDate(g.now)-e.group.stateChangedAt >= g.cfg.ExpiryPeriod() {
 			g.expire(e, newer)
 		}
 	}
@@ -153,8 +153,8 @@ func (g *Groups) expireAfterLoad() {
 func (g *Groups) expire(e *entry, newer map[groupPartition]bool) {
 	old := g.expired(e)
 	old = slices.DeleteFunc(old, func(tp TopicPartition) bool { return newer[groupPartition{e.name, tp}] || len(e.txnOffsets[tp]) > 0 })
-	last := len(old) == e.offsets.Len() && len(e.txnOffsets) == 0 && e.hasNoMembers()
-	if len(old) > 0 || last {
-		g.writeTombstones(0, e.name, old, last)
+	deletesGroup := len(old) == e.offsets.Len() && len(e.txnOffsets) == 0 && e.hasNoMembers()
+	if len(old) > 0 || deletesGroup {
+		g.writeTombstones(0, e.name, old, deletesGroup)
 	}
 }

@@ -15,12 +15,12 @@ type Group struct {
 	id    string
 	now   int64
 	state State
-	// stateTime is the date at which state last changed.
-	stateTime    int64
-	generation   int32
-	protocolType string
-	protocol     string
-	leader       string
+	// stateChangedAt is the date at which state last changed.
+	stateChangedAt int64
+	generation     int32
+	protocolType   string
+	protocol       string
+	leader         string
 	// members is in order of first join. Invariant: ids are unique, and so are instance ids that are set.
 	members []*member
 	// pendingMembers holds the new members that must rejoin with the id they were given, with their deadlines.
@@ -32,16 +32,16 @@ type Group struct {
 	syncDeadline int64
 	// inInitialDelay means that this rebalance is the first of an empty group, which waits for more members.
 	inInitialDelay bool
-	// initialEnd is the latest end of an initial rebalance, extensions included.
-	initialEnd int64
+	// initialDelayEnd is the latest end of an initial rebalance, extensions included.
+	initialDelayEnd int64
 
 	ready Ready
-	// persistID numbers writes; outstanding is the newest that is not confirmed, 0 if none.
-	persistID, outstanding uint64
+	// persistID numbers writes; unconfirmedWrite is the newest that is not confirmed, 0 if none.
+	persistID, unconfirmedWrite uint64
 	// onPersist is what the outstanding write completes.
 	onPersist persistPurpose
-	// heldJoins wait for the outstanding write: replies to replaced static members.
-	heldJoins []JoinReply
+	// joinsAwaitingWrite wait for the outstanding write: replies to replaced static members.
+	joinsAwaitingWrite []JoinReply
 }
 
 // persistPurpose says what a confirmed write of the metadata completes.
@@ -74,20 +74,20 @@ type member struct {
 	joined bool
 	// owesSync means that the member has not sent its SyncGroup in this generation.
 	owesSync bool
-	// generationLag is how far the member's generation lags the group's. It is 0 except in the rebalance after
-	// Groups.Adopt.
+	// generationLag is how far the member's generation lags the group's. It is 0 except in the rebalance after the
+	// group has come back from the consumer protocol.
 	generationLag int32
 }
 
 // New returns an empty group. now is the time in milliseconds.
 func New(cfg Config, id string, now int64) *Group {
-	return &Group{cfg: cfg, id: id, now: now, stateTime: cfg.date(now)}
+	return &Group{cfg: cfg, id: id, now: now, stateChangedAt: cfg.date(now)}
 }
 
 // Restore builds a group from its record. Members get a full session timeout to reach the new coordinator.
 func Restore(cfg Config, s Snapshot, now int64) *Group {
 	g := New(cfg, s.Group, now)
-	g.stateTime = s.StateTimestamp
+	g.stateChangedAt = s.StateTimestamp
 	g.generation, g.protocolType = s.Generation, s.ProtocolType
 	if len(s.Members) == 0 {
 		return g
@@ -103,7 +103,7 @@ func Restore(cfg Config, s Snapshot, now int64) *Group {
 			protocols:  []Protocol{{Name: s.Protocol, Metadata: m.Metadata}},
 			assignment: m.Assignment, heartbeatDeadline: now + m.SessionTimeout,
 		})
-		if cfg.Outlived(m.InstanceID, m.ClientHost) {
+		if cfg.DiedWithProcess(m.InstanceID, m.ClientHost) {
 			g.members[len(g.members)-1].heartbeatDeadline = now
 		}
 	}
@@ -140,7 +140,7 @@ func (g *Group) MetadataBytes() int64 {
 func (g *Group) Snapshot() Snapshot {
 	s := Snapshot{
 		Group: g.id, State: g.state, ProtocolType: g.protocolType, Generation: g.generation,
-		Protocol: g.protocol, Leader: g.leader, StateTimestamp: g.stateTime,
+		Protocol: g.protocol, Leader: g.leader, StateTimestamp: g.stateChangedAt,
 	}
 	for _, m := range g.members {
 		s.Members = append(s.Members, MemberSnapshot{
@@ -194,7 +194,7 @@ func (g *Group) Fail(code kerr.Code) {
 		g.failWaiting(m, code)
 	}
 	g.members, g.pendingMembers = nil, nil
-	g.outstanding, g.onPersist = 0, persistNothing
+	g.unconfirmedWrite, g.onPersist = 0, persistNothing
 	g.ready.Persist = nil
 	g.setState(Dead)
 }
@@ -210,7 +210,7 @@ func (g *Group) failWaiting(m *member, code kerr.Code) {
 		g.ready.Syncs = append(g.ready.Syncs, SyncReply{Token: m.syncToken, Code: code})
 	}
 
-	g.heldJoins = slices.DeleteFunc(g.heldJoins, func(r JoinReply) bool {
+	g.joinsAwaitingWrite = slices.DeleteFunc(g.joinsAwaitingWrite, func(r JoinReply) bool {
 		if r.MemberID != m.id {
 			return false
 		}
@@ -221,39 +221,39 @@ func (g *Group) failWaiting(m *member, code kerr.Code) {
 
 func (g *Group) setState(s State) {
 	if g.state != s {
-		g.state, g.stateTime = s, g.cfg.date(g.now)
+		g.state, g.stateChangedAt = s, g.cfg.date(g.now)
 	}
 }
 
 // persist offers the group's metadata for writing. A newer offer supersedes an unconfirmed older one.
 func (g *Group) persist(why persistPurpose) {
 	g.persistID++
-	g.outstanding, g.onPersist = g.persistID, why
+	g.unconfirmedWrite, g.onPersist = g.persistID, why
 	g.ready.Persist = &Persist{ID: g.persistID, Snapshot: g.Snapshot()}
 }
 
 // Persisted reports that write id is replicated (code None) or has failed. Superseded writes are ignored.
 func (g *Group) Persisted(id uint64, code kerr.Code) {
-	if id != g.outstanding || g.state == Dead {
+	if id != g.unconfirmedWrite || g.state == Dead {
 		return
 	}
 	why := g.onPersist
-	g.outstanding, g.onPersist = 0, persistNothing
-	g.releaseHeldJoins(code) // the write that they wait for is this one or an earlier one
+	g.unconfirmedWrite, g.onPersist = 0, persistNothing
+	g.respondToWaitingJoins(code) // the write that they wait for is this one or an earlier one
 	if why == persistAssignment && g.state == CompletingRebalance {
 		g.completeSync(code)
 	}
 }
 
-// releaseHeldJoins responds to static members that came back. After a failed write they must retry.
-func (g *Group) releaseHeldJoins(code kerr.Code) {
-	for _, r := range g.heldJoins {
+// respondToWaitingJoins responds to static members that came back. After a failed write they must retry.
+func (g *Group) respondToWaitingJoins(code kerr.Code) {
+	for _, r := range g.joinsAwaitingWrite {
 		if code != kerr.None {
 			r = JoinReply{Token: r.Token, Code: code, Generation: -1, MemberID: r.MemberID}
 		}
 		g.ready.Joins = append(g.ready.Joins, r)
 	}
-	g.heldJoins = nil
+	g.joinsAwaitingWrite = nil
 }
 
 // find returns the member with this id, or nil.

@@ -28,10 +28,10 @@ type Groups struct {
 	cfg    Config
 	now    int64
 	byName map[string]*entry
-	// ordered holds the same entries sorted by name, so that no map order reaches the log.
-	ordered []*entry
-	// restored holds the latest snapshots during loading, and is nil afterwards.
-	restored map[string]Snapshot
+	// sortedGroups holds the same entries sorted by name, so that no map order reaches the log.
+	sortedGroups []*entry
+	// loadedSnapshots holds the latest snapshots during loading, and is nil afterwards.
+	loadedSnapshots map[string]Snapshot
 	// writes are in flight, oldest first; lastWrite is the newest one's id.
 	writes    []*write
 	lastWrite uint64
@@ -44,10 +44,10 @@ type Groups struct {
 	keepers func(group string) Keeper
 	// deletedTopics maps deleted topics to their deletion dates, while forgetTopics has offsets of theirs left to
 	// remove.
-	deletedTopics map[string]int64
-	forgetAt      int64
-	metadataBytes int64
-	ready         fsm.Ready
+	deletedTopics  map[string]int64
+	forgetTopicsAt int64
+	metadataBytes  int64
+	ready          fsm.Ready
 }
 
 // entry is a group with its offsets.
@@ -57,7 +57,8 @@ type entry struct {
 	offsets Offsets
 	// txnOffsets holds the offsets of open transactions, at most one per producer.
 	txnOffsets map[TopicPartition][]pendingOffset
-	// onFirstRecord is the function that Adopt was given, until it has been called.
+	// onFirstRecord is set when the group comes back from the consumer protocol. It is called once, when the classic
+	// group's first record is replicated.
 	onFirstRecord func()
 }
 
@@ -70,8 +71,8 @@ func (e *entry) hasNoOffsets() bool { return e.offsets.Len() == 0 && len(e.txnOf
 // write is a write in flight, with its completion.
 type write struct {
 	id uint64
-	// then is called when the records are replicated at offset, or have failed.
-	then func(offset int64, code kerr.Code)
+	// onDone is called when the records are replicated at offset, or have failed.
+	onDone func(offset int64, code kerr.Code)
 	// token gets a reply with the outcome, or at the deadline; 0: no client waits.
 	token    fsm.Token
 	deadline int64
@@ -91,7 +92,7 @@ type groupPartition struct {
 // NewGroups returns the groups of an empty partition.
 func NewGroups(cfg Config) *Groups {
 	cfg.OffsetsRetention = cmp.Or(cfg.OffsetsRetention, math.MaxInt64)
-	g := &Groups{cfg: cfg, byName: map[string]*entry{}, restored: map[string]Snapshot{}, txns: map[int64]*txn{}, deletedTopics: map[string]int64{}}
+	g := &Groups{cfg: cfg, byName: map[string]*entry{}, loadedSnapshots: map[string]Snapshot{}, txns: map[int64]*txn{}, deletedTopics: map[string]int64{}}
 	g.cfg.calendar = &g.Calendar
 	return g
 }
@@ -113,25 +114,25 @@ func (g *Groups) Load(offset int64, key, value []byte) error {
 		if err != nil {
 			return err
 		}
-		g.entry(k.Group).offsets.Set(k.TopicPartition, o, offset)
+		g.findOrAdd(k.Group).offsets.Set(k.TopicPartition, o, offset)
 	case value == nil:
-		delete(g.restored, k.Group)
+		delete(g.loadedSnapshots, k.Group)
 	default:
 		s, err := ParseGroupValue(k.Group, value)
 		if err != nil {
 			return err
 		}
-		g.restored[k.Group] = s
-		g.entry(k.Group)
+		g.loadedSnapshots[k.Group] = s
+		g.findOrAdd(k.Group)
 	}
 	return nil
 }
 
 // finishLoading builds the groups after loading.
 func (g *Groups) finishLoading() {
-	slices.SortFunc(g.ordered, func(a, b *entry) int { return cmp.Compare(a.name, b.name) })
-	g.ordered = slices.DeleteFunc(g.ordered, func(e *entry) bool {
-		s, ok := g.restored[e.name]
+	slices.SortFunc(g.sortedGroups, func(a, b *entry) int { return cmp.Compare(a.name, b.name) })
+	g.sortedGroups = slices.DeleteFunc(g.sortedGroups, func(e *entry) bool {
+		s, ok := g.loadedSnapshots[e.name]
 		switch {
 		case ok:
 			e.group = Restore(g.cfg, s, g.now)
@@ -143,19 +144,19 @@ func (g *Groups) finishLoading() {
 		}
 		return false
 	})
-	g.restored = nil
+	g.loadedSnapshots = nil
 	g.expireAt = g.now + ExpiryGrace
 }
 
 // Tick implements fsm.Machine.
 func (g *Groups) Tick(now int64) {
 	g.now = now
-	if g.restored != nil {
+	if g.loadedSnapshots != nil {
 		g.finishLoading()
 	}
 
 	g.metadataBytes = 0
-	for _, e := range g.ordered {
+	for _, e := range g.sortedGroups {
 		if !e.group.Idle() {
 			e.group.Tick(now)
 			g.forwardOutput(e)
@@ -171,7 +172,7 @@ func (g *Groups) Tick(now int64) {
 		}
 		g.expireAt = now + g.cfg.ExpiryPeriod()
 	}
-	if len(g.deletedTopics) > 0 && now >= g.forgetAt {
+	if len(g.deletedTopics) > 0 && now >= g.forgetTopicsAt {
 		g.forgetTopics()
 	}
 
@@ -200,13 +201,13 @@ func (g *Groups) Written(id uint64, offset int64, code kerr.Code) {
 	copy(g.writes[1:i+1], g.writes[:i]) // usually copies nothing: the oldest completes first
 	g.writes[0] = nil
 	g.writes = g.writes[1:]
-	w.then(offset, code)
+	w.onDone(offset, code)
 	g.respond(w, code)
 }
 
 // Fail implements fsm.Machine.
 func (g *Groups) Fail(code kerr.Code) {
-	for _, e := range g.ordered {
+	for _, e := range g.sortedGroups {
 		if e.group != nil {
 			e.group.Fail(code)
 			g.forwardOutput(e)
@@ -239,32 +240,32 @@ func (g *Groups) reply(token fsm.Token, value any) {
 	g.ready.Replies = append(g.ready.Replies, fsm.Reply{Token: token, Value: value})
 }
 
-// entry returns a group's entry, which it creates if necessary.
-func (g *Groups) entry(name string) *entry {
+// findOrAdd returns a group's entry, which it creates if necessary.
+func (g *Groups) findOrAdd(name string) *entry {
 	if e := g.byName[name]; e != nil {
 		return e
 	}
 	e := &entry{name: name}
 	g.byName[name] = e
-	if g.restored != nil {
-		g.ordered = append(g.ordered, e) // Groups.finishLoading creates the group and sorts the list
+	if g.loadedSnapshots != nil {
+		g.sortedGroups = append(g.sortedGroups, e) // Groups.finishLoading creates the group and sorts the list
 		return e
 	}
 	e.group = New(g.cfg, name, g.now)
 	i, _ := g.search(name)
-	g.ordered = slices.Insert(g.ordered, i, e)
+	g.sortedGroups = slices.Insert(g.sortedGroups, i, e)
 	return e
 }
 
-// search finds a name's position in ordered.
+// search finds a name's position in sortedGroups.
 func (g *Groups) search(name string) (int, bool) {
-	return slices.BinarySearchFunc(g.ordered, name, func(e *entry, name string) int { return cmp.Compare(e.name, name) })
+	return slices.BinarySearchFunc(g.sortedGroups, name, func(e *entry, name string) int { return cmp.Compare(e.name, name) })
 }
 
 func (g *Groups) forget(e *entry) {
 	delete(g.byName, e.name)
 	if i, ok := g.search(e.name); ok {
-		g.ordered = slices.Delete(g.ordered, i, i+1)
+		g.sortedGroups = slices.Delete(g.sortedGroups, i, i+1)
 	}
 }
 
@@ -278,7 +279,7 @@ func (g *Groups) find(now int64, name string, create bool) *entry {
 	g.now = now
 	e := g.byName[name]
 	if e == nil && create {
-		e = g.entry(name)
+		e = g.findOrAdd(name)
 	}
 	if e != nil && e.group.Idle() {
 		e.group.Tick(now) // idle groups are not ticked, so a new session would otherwise start in the past
@@ -298,7 +299,7 @@ func (g *Groups) forwardOutput(e *entry) {
 		if p := rd.Persist; p != nil {
 			id, writer := p.ID, e.group
 			then := func(_ int64, code kerr.Code) {
-				if e.group != writer { // a Keeper has taken over
+				if e.group != writer { // the group has switched to the consumer protocol meanwhile
 					return
 				}
 				if code == kerr.None && e.onFirstRecord != nil {
@@ -308,7 +309,7 @@ func (g *Groups) forwardOutput(e *entry) {
 				e.group.Persisted(id, code)
 				g.forwardOutput(e)
 			}
-			g.write(&write{then: then}, fsm.Record{Key: AppendGroupKey(nil, p.Snapshot.Group), Value: AppendGroupValue(nil, p.Snapshot)})
+			g.write(&write{onDone: then}, fsm.Record{Key: AppendGroupKey(nil, p.Snapshot.Group), Value: AppendGroupValue(nil, p.Snapshot)})
 		}
 	}
 }
@@ -376,8 +377,8 @@ func (g *Groups) Describe(name string) Snapshot {
 
 // List describes every group, by name.
 func (g *Groups) List() []Snapshot {
-	out := make([]Snapshot, len(g.ordered))
-	for i, e := range g.ordered {
+	out := make([]Snapshot, len(g.sortedGroups))
+	for i, e := range g.sortedGroups {
 		out[i] = e.group.Snapshot()
 	}
 	return out
@@ -386,7 +387,7 @@ func (g *Groups) List() []Snapshot {
 // Due implements fsm.Timed.
 func (g *Groups) Due() int64 {
 	due := int64(math.MaxInt64)
-	for _, e := range g.ordered {
+	for _, e := range g.sortedGroups {
 		if !e.group.Idle() {
 			due = min(due, e.group.due())
 		}

@@ -107,7 +107,7 @@ func (g *Group) addMember(j *Join, id string) {
 	}
 	g.takeJoin(m, j)
 	if g.state == PreparingRebalance && g.inInitialDelay {
-		g.joinDeadline = min(g.now+g.cfg.InitialRebalanceDelay, g.initialEnd)
+		g.joinDeadline = min(g.now+g.cfg.InitialRebalanceDelay, g.initialDelayEnd)
 	}
 	g.prepareRebalance()
 	g.maybeCompleteJoin()
@@ -176,7 +176,7 @@ func (g *Group) replaceStatic(m *member, j *Join) {
 		}
 		reply := g.currentReply(m, j.Token, leader)
 		reply.SkipAssignment = m.id == leader
-		g.heldJoins = append(g.heldJoins, reply)
+		g.joinsAwaitingWrite = append(g.joinsAwaitingWrite, reply)
 		g.persist(persistNothing)
 		return
 	}
@@ -212,8 +212,8 @@ func (g *Group) prepareRebalance() {
 	g.inInitialDelay = g.state == Empty && g.cfg.InitialRebalanceDelay > 0
 	g.joinDeadline = g.now + g.rebalanceTimeout()
 	if g.inInitialDelay {
-		g.initialEnd = g.joinDeadline
-		g.joinDeadline = min(g.now+g.cfg.InitialRebalanceDelay, g.initialEnd)
+		g.initialDelayEnd = g.joinDeadline
+		g.joinDeadline = min(g.now+g.cfg.InitialRebalanceDelay, g.initialDelayEnd)
 	}
 	g.setState(PreparingRebalance)
 }

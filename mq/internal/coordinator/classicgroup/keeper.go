@@ -22,7 +22,7 @@ type Keeper interface {
 // SetKeepers sets the function that returns the Keeper of a group name, or nil. Call it before any other method.
 func (g *Groups) SetKeepers(find func(group string) Keeper) { g.keepers = find }
 
-func (g *Groups) keeper(name string) Keeper {
+func (g *Groups) nonClassicGroup(name string) Keeper {
 	if g.keepers == nil {
 		return nil
 	}
@@ -34,7 +34,7 @@ func (g *Groups) Has(name string) bool { return g.byName[name] != nil }
 
 // subscribed returns the topics that members of a group subscribe to, or false if they are unknown.
 func (g *Groups) subscribed(e *entry) (map[string]bool, bool) {
-	if k := g.keeper(e.name); k != nil {
+	if k := g.nonClassicGroup(e.name); k != nil {
 		topics, _ := k.Subscribed()
 		return topics, true
 	}
@@ -46,7 +46,7 @@ func (g *Groups) expired(e *entry) []TopicPartition {
 	if g.cfg.KeptSuffix != "" && strings.HasSuffix(e.name, g.cfg.KeptSuffix) {
 		return nil
 	}
-	k := g.keeper(e.name)
+	k := g.nonClassicGroup(e.name)
 	if k == nil {
 		return e.group.ExpiredOffsets(&e.offsets, g.SafeDate(g.now), g.cfg.OffsetsRetention)
 	}

@@ -6,7 +6,7 @@ package classicgroup
 // EachPosition calls keep with every group's committed offsets in the given topics. topics maps names to partition
 // counts. A subscribed partition without a commit is reported at offset 0.
 func (g *Groups) EachPosition(topics map[string]int32, keep func(TopicPartition, int64)) {
-	for _, e := range g.ordered {
+	for _, e := range g.sortedGroups {
 		for tp, c := range e.offsets.byPartition {
 			if topics[tp.Topic] > 0 {
 				keep(tp, c.Offset.Offset)

@@ -35,8 +35,8 @@ type marker struct {
 	commit bool
 }
 
-// CommitTxn is Commit within a transaction (KIP-98, KIP-447): the offsets become visible at the commit marker. guard is
-// fsm.Txn.Guard.
+// CommitTxn is Commit within a transaction (KIP-98, KIP-447): the offsets become visible at the commit marker. guard
+// lets the log refuse the write if the transaction has ended since its coordinator confirmed it.
 func (g *Groups) CommitTxn(now int64, token fsm.Token, producer int64, producerEpoch int16, guard uint64, c Commit) {
 	g.commit(now, token, c, &fsm.Txn{Producer: producer, Epoch: producerEpoch, Guard: guard})
 }
@@ -92,7 +92,7 @@ func (g *Groups) forgetTxn(producer int64, t *txn) {
 // reported.
 func (g *Groups) addPending(producer int64, k groupPartition, c committed) {
 	t := g.txn(producer)
-	e := g.entry(k.group)
+	e := g.findOrAdd(k.group)
 	for _, m := range t.markers {
 		if m.offset > c.recordOffset {
 			if m.commit {

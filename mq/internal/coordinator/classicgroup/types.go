@@ -65,9 +65,9 @@ func (c *Config) date(now int64) int64 {
 	return c.calendar.Date(now)
 }
 
-// Outlived reports whether a member loaded from the log should expire at once, because its process has ended. A static
-// member does not: it keeps its partitions for the restarted process.
-func (c *Config) Outlived(instance, clientHost string) bool {
+// DiedWithProcess reports whether a member loaded from the log should expire at once, because its process has ended. A
+// static member does not: it keeps its partitions for the restarted process.
+func (c *Config) DiedWithProcess(instance, clientHost string) bool {
 	return instance == "" && c.HasEnded != nil && c.HasEnded(clientHost)
 }
 

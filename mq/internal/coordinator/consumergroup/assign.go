@@ -58,7 +58,7 @@ func (g *Group) computeTargets() {
 		return
 	}
 	if g.now < g.assignAt {
-		g.tickBy(g.assignAt)
+		g.scheduleTick(g.assignAt)
 		return
 	}
 	for i, next := range assignorNamed(g.assignor())(g.assignorInput()) {
@@ -114,8 +114,8 @@ type subscribedTopic struct {
 	pool       *pool
 	// subscribers holds the indexes of the subscription classes that include the topic; see Group.assignorInput.
 	subscribers []int
-	// taken marks the partitions that stay with their current member.
-	taken []bool
+	// keptByOwner marks the partitions that stay with their current member.
+	keptByOwner []bool
 }
 
 // assignorInput builds the assignor's input. Members with equal subscriptions form a class, so that each distinct
@@ -125,7 +125,7 @@ func (g *Group) assignorInput() *assignorInput {
 	classes := map[string]int{}
 	classOf := [][]int(nil)
 	for i, m := range g.sortedMembers {
-		key := m.key()
+		key := m.subscriptionKey()
 		class, seen := classes[key]
 		if !seen {
 			class = len(classOf)
@@ -171,7 +171,7 @@ func (p *assignorInput) subscribe(topics Topics, name string, class int) {
 	}
 	t := p.topics[id]
 	if t == nil {
-		t = &subscribedTopic{id: id, partitions: n, taken: make([]bool, n)}
+		t = &subscribedTopic{id: id, partitions: n, keptByOwner: make([]bool, n)}
 		p.topics[id] = t
 	}
 	if k := len(t.subscribers); k == 0 || t.subscribers[k-1] != class {

@@ -8,9 +8,9 @@ import (
 // The uniform assignor is the default of KIP-848. It works on pools: sets of topics with the same subscribers, within
 // which any partition can go to any of those members. Members are identified by their index in the input.
 
-// roundsMax bounds the balancing passes over all pools. One pass is enough if all members have the same subscription.
+// passesMax bounds the balancing passes over all pools. One pass is enough if all members have the same subscription.
 // If subscriptions overlap in a chain, each pass moves partitions one pool further along the chain.
-const roundsMax = 16
+const passesMax = 16
 
 // uniformAssignor is the state of the uniform assignor, which evens out the members' partition counts as far as their
 // subscriptions allow, and moves few partitions.
@@ -33,7 +33,7 @@ func assignUniform(p *assignorInput) [][]Partition {
 	for _, pool := range p.pools {
 		u.assignFree(pool)
 	}
-	for range roundsMax {
+	for range passesMax {
 		moved := false
 		for _, pool := range p.pools {
 			moved = u.rebalancePool(pool) || moved
@@ -62,11 +62,11 @@ func (u *uniformAssignor) keep() {
 	for i, m := range u.members {
 		for _, p := range m.target {
 			t := u.topics[p.Topic]
-			if t == nil || int(p.Index) >= t.partitions || t.taken[p.Index] {
+			if t == nil || int(p.Index) >= t.partitions || t.keptByOwner[p.Index] {
 				continue
 			}
 			if _, subscribes := slices.BinarySearch(t.pool.members, i); subscribes {
-				t.taken[p.Index] = true
+				t.keptByOwner[p.Index] = true
 				u.give(t.pool, i, p)
 			}
 		}
@@ -78,7 +78,7 @@ func (u *uniformAssignor) assignFree(pool *pool) {
 	least := byLoad{load: u.load, members: append([]int(nil), pool.members...), sign: 1}
 	heap.Init(&least)
 	for _, t := range pool.topics {
-		for index, taken := range t.taken {
+		for index, taken := range t.keptByOwner {
 			if !taken {
 				u.give(pool, least.members[0], Partition{t.id, int32(index)})
 				heap.Fix(&least, 0)

@@ -25,7 +25,7 @@ func (g *Groups) Join(now int64, name string, j classicgroup.Join) {
 	e := g.consumerAt(now, name)
 	if e != nil && len(e.sortedMembers) > 0 {
 		g.refreshTopics(e)
-		g.respond(e, j.Token, e.classicJoin(&j))
+		g.respondWhenSaved(e, j.Token, e.classicJoin(&j))
 		return
 	}
 	if e != nil && j.MemberID == "" {
@@ -38,7 +38,7 @@ func (g *Groups) Join(now int64, name string, j classicgroup.Join) {
 func (g *Groups) Sync(now int64, name string, s classicgroup.Sync) {
 	if e := g.consumerAt(now, name); e != nil {
 		g.refreshTopics(e)
-		g.respond(e, s.Token, e.classicSync(&s))
+		g.respondWhenSaved(e, s.Token, e.classicSync(&s))
 		return
 	}
 	g.Groups.Sync(now, name, s)
@@ -214,6 +214,6 @@ func (g *Group) classicHeartbeat(id, instance string, generation int32) kerr.Cod
 		return kerr.None
 	}
 	m.joinOrSyncDeadline = cmp.Or(m.joinOrSyncDeadline, g.now+m.rebalanceTimeout)
-	g.tickBy(m.joinOrSyncDeadline)
+	g.scheduleTick(m.joinOrSyncDeadline)
 	return kerr.RebalanceInProgress
 }

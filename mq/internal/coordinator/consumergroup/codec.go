@@ -134,7 +134,7 @@ func skipTag(uint64, *reader) {}
 // owned decodes the output of appendOwned, and returns the partitions sorted and without duplicates.
 func (r *reader) owned() []ownedPartition {
 	var out []ownedPartition
-	for range r.length(18) {
+	for range r.length(18) { // a topic has at least its id of 16 bytes, a length and a count of tags
 		var id zklayout.ID
 		copy(id[:], r.Bytes(int64(len(id))))
 		var since []int32

@@ -11,6 +11,9 @@ import (
 
 // This file decodes and encodes the subscriptions and assignments that classic consumers embed in their requests. A
 // classic group passes them on unread.
+//
+// Our own client asks for the assignor wire.ClassicRange when its user has chosen no protocol. Such a member can fall
+// back to the classic protocol.
 
 // protocolType is the protocol type with which classic consumers join.
 const protocolType = "consumer"

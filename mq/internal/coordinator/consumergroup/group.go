@@ -72,8 +72,8 @@ func (g *Group) markMemberUnsaved(id string) {
 	g.markUnsaved(keyCurrent, id)
 }
 
-// tickBy makes Tick examine the group no later than at.
-func (g *Group) tickBy(at int64) { g.nextTickAt = min(g.nextTickAt, at) }
+// scheduleTick makes Tick examine the group no later than at.
+func (g *Group) scheduleTick(at int64) { g.nextTickAt = min(g.nextTickAt, at) }
 
 // search returns the position of a member id in sortedMembers.
 func (g *Group) search(id string) (int, bool) {
@@ -138,7 +138,7 @@ func (g *Group) bumpEpoch() {
 	g.epoch++
 	g.topicsHash = g.hashTopics()
 	g.markUnsaved(keyGroup, "")
-	g.tickBy(g.assignAt)
+	g.scheduleTick(g.assignAt)
 }
 
 // Tick advances time to now, in milliseconds. It removes members that missed a deadline, and computes a postponed
@@ -154,7 +154,7 @@ func (g *Group) Tick(now int64) {
 		if at := m.nextDeadline(); at <= g.now {
 			late = append(late, m)
 		} else {
-			g.tickBy(at)
+			g.scheduleTick(at)
 		}
 	}
 	if len(late) > 0 {
@@ -183,7 +183,7 @@ func (g *Group) sessionTimeout(m *member) int64 {
 // restartSession restarts a member's session.
 func (g *Group) restartSession(m *member) {
 	m.sessionDeadline = g.now + g.sessionTimeout(m)
-	g.tickBy(m.nextDeadline())
+	g.scheduleTick(m.nextDeadline())
 }
 
 // blockingOwner returns another member that still owns a partition of m's target, or nil.

@@ -162,8 +162,8 @@ func (g *Groups) Tick(now int64) {
 
 	for _, e := range g.sortedGroups {
 		e.Tick(g.now)
-		if len(e.heldReplies) > 0 && e.heldReplies[0].deadline < g.now {
-			g.fail(e, kerr.CoordinatorNotAvailable)
+		if len(e.pendingReplies) > 0 && e.pendingReplies[0].deadline < g.now {
+			g.failPendingReplies(e, kerr.CoordinatorNotAvailable)
 		}
 		if len(e.unsaved) > 0 && g.now >= e.retryAt {
 			g.save(e)
@@ -207,7 +207,7 @@ func (g *Groups) ConsumerHeartbeat(now int64, name string, hb Heartbeat) {
 		g.reply(hb.Token, refusal)
 		return
 	}
-	g.respond(e, hb.Token, e.heartbeat(&hb))
+	g.respondWhenSaved(e, hb.Token, e.heartbeat(&hb))
 }
 
 // exceedsLimit reports whether no group has this name and the limit on groups has been reached.
@@ -255,7 +255,7 @@ func (g *Groups) Delete(now int64, token fsm.Token, name string) {
 		g.delete(e)
 	default:
 		e.markDeleted()
-		g.respond(e, token, kerr.None)
+		g.respondWhenSaved(e, token, kerr.None)
 		return
 	}
 	g.Groups.Delete(now, token, name)

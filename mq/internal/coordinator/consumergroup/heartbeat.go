@@ -149,7 +149,7 @@ func (g *Group) identify(hb *Heartbeat) (*member, kerr.Code, string) {
 // replaceable reports whether another member may take a static member's instance id. That includes a member that died
 // with the coordinator's previous process, and so could not release the id.
 func (g *Group) replaceable(m *member) bool {
-	return m.epoch == PauseEpoch || m.classic() || g.cfg.classic.Outlived("", m.clientHost)
+	return m.epoch == PauseEpoch || m.classic() || g.cfg.classic.DiedWithProcess("", m.clientHost)
 }
 
 // checkEpoch returns FencedMemberEpoch if a heartbeat has the wrong epoch. A member whose last response was lost may

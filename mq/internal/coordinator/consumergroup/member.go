@@ -110,8 +110,8 @@ func (p *profile) equal(q *profile) bool {
 	return p.assignor == q.assignor && p.sameSubscription(q) && slices.EqualFunc(p.protocols, q.protocols, sameProtocol)
 }
 
-// key is the same for members with the same subscription.
-func (p *profile) key() string { return p.regex + "\x00" + strings.Join(p.topics, "\x00") }
+// subscriptionKey is the same for members with the same subscription.
+func (p *profile) subscriptionKey() string { return p.regex + "\x00" + strings.Join(p.topics, "\x00") }
 
 // nextDeadline returns the member's earliest deadline. The member is removed if it misses it.
 func (m *member) nextDeadline() int64 {

@@ -14,13 +14,15 @@ import (
 //   - Downgrade: when only classic members remain, downgrade hands them to a classic group, which rebalances.
 //
 // The package comment gives the order of the writes.
+//
+// Our own client asks for the assignor wire.ClassicRange when its user has chosen no protocol.
 
 // migrant is a member of a classic group that is being upgraded.
 type migrant struct {
 	*member
-	// given is the assignment from the classic leader. owned holds the partitions that the member had when it joined,
-	// which a cooperative member may not have revoked yet.
-	given, owned []Partition
+	// leaderAssigned is the assignment from the classic leader. owned holds the partitions that the member had when it
+	// joined, which a cooperative member may not have revoked yet.
+	leaderAssigned, owned []Partition
 }
 
 // assignorMismatch is the reply that makes a member with wire.ClassicRange fall back to the classic protocol.
@@ -68,11 +70,11 @@ func (g *Groups) migrants(name string, h *classicgroup.Handover, hb *Heartbeat) 
 	for i := range h.Members {
 		m := &h.Members[i]
 		p, owned, subscribes := classicProfile(g.topics, m)
-		given, plain := decodeAssignment(g.topics, m)
+		given, onlyPartitions := decodeAssignment(g.topics, m)
 		switch {
 		case h.ProtocolType != protocolType || !subscribes:
 			return nil, refused(kerr.GroupIDNotFound, fmt.Sprintf("Group %.100s stays classic: member %.100s has no usable subscription.", name, m.MemberID))
-		case !plain:
+		case !onlyPartitions:
 			return nil, refused(kerr.GroupIDNotFound, fmt.Sprintf("Group %.100s stays classic: its assignor hands out more than partitions.", name))
 		case p.rejectsRange() && hb.classicRange():
 			return nil, assignorMismatch
@@ -101,7 +103,7 @@ func (g *Group) takeOver(generation int32, migrants []migrant) {
 	}
 
 	for _, m := range migrants {
-		m.assigned = claim(m.member, m.given)
+		m.assigned = claim(m.member, m.leaderAssigned)
 		m.target = partitions(m.assigned)
 	}
 	for _, m := range migrants {

@@ -17,9 +17,9 @@ func (g *Group) ValidateCommit(c *classicgroup.Commit, inTxn bool) kerr.Code {
 	switch m := g.members[c.Member]; {
 	case standalone, inTxn && namesNoMember:
 		return kerr.None
-	case inTxn && !c.Epochs, m != nil && m.classic():
+	case inTxn && !c.KnowsMemberEpochs, m != nil && m.classic():
 		stale = kerr.IllegalGeneration // the code that producers before Kafka 4.4 and classic members know
-	case !c.Epochs && m != nil:
+	case !c.KnowsMemberEpochs && m != nil:
 		return kerr.UnsupportedVersion
 	}
 

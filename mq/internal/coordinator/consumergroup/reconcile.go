@@ -27,7 +27,7 @@ func (g *Group) reconcile(m *member, owned []Partition) {
 	m.targetTrimmed = false
 	if mayOwnAny(owned, drop) {
 		m.revokeDeadline = g.now + m.rebalanceTimeout
-		g.tickBy(m.revokeDeadline)
+		g.scheduleTick(m.revokeDeadline)
 		g.setAssignment(m, revoking, m.epoch, keep, drop)
 		return
 	}

@@ -315,9 +315,9 @@ func (g *Group) finishLoading(now int64) {
 		g.epoch = max(g.epoch, g.targetEpoch, m.epoch)
 		m.revokeDeadline = now + m.rebalanceTimeout
 		g.restartSession(m)
-		if g.cfg.classic.Outlived(m.instance, m.clientHost) {
+		if g.cfg.classic.DiedWithProcess(m.instance, m.clientHost) {
 			m.sessionDeadline = now
-			g.tickBy(now)
+			g.scheduleTick(now)
 		}
 		g.add(m)
 	}
@@ -338,6 +338,6 @@ func (g *Group) finishLoading(now int64) {
 		g.bumpEpoch()
 	}
 	if g.targetEpoch < g.epoch {
-		g.tickBy(g.assignAt)
+		g.scheduleTick(g.assignAt)
 	}
 }

@@ -10,7 +10,7 @@ import (
 
 // A member must never act on an assignment that the next coordinator will not load. Each change takes these steps:
 //  1. The request changes the group in memory, which marks record keys in Group.unsaved.
-//  2. save encodes those records from the current state and queues them. respond holds the reply back.
+//  2. save encodes those records from the current state and queues them. respondWhenSaved delays the reply.
 //  3. Written releases the reply once the records are replicated. After a failure it tells the waiting members to
 //     retry, and marks the keys again.
 
@@ -27,10 +27,10 @@ type entry struct {
 	// an upgrade, the keyGroup record waits for the members' records. During a downgrade, the tombstones wait for the
 	// classic group's record.
 	upgrading, downgrading bool
-	// heldReplies holds the replies that depend on unreplicated records, oldest first.
-	heldReplies []heldReply
-	// newest is the group's latest write, and writesInFlight counts its unfinished ones.
-	newest         uint64
+	// pendingReplies holds the replies that depend on unreplicated records, oldest first.
+	pendingReplies []pendingReply
+	// lastWriteID is the group's latest write, and writesInFlight counts its unfinished ones.
+	lastWriteID    uint64
 	writesInFlight int
 	// retryAt is when failed writes are retried.
 	retryAt int64
@@ -47,8 +47,8 @@ func (e *entry) markDeleted() {
 	e.markUnsaved(keyGroup, "")
 }
 
-// heldReply is a reply that waits for a write.
-type heldReply struct {
+// pendingReply is a reply that waits for a write.
+type pendingReply struct {
 	fsm.Reply
 	awaitedWrite uint64
 	deadline     int64
@@ -63,8 +63,8 @@ type write struct {
 }
 
 const (
-	// ownWrites distinguishes this package's write ids from those of the classic groups.
-	ownWrites = 1 << 63
+	// consumerWriteBit distinguishes this package's write ids from those of the classic groups.
+	consumerWriteBit = 1 << 63
 	// writeBytes roughly bounds a write, which must fit into one batch.
 	writeBytes = 128 << 10
 )
@@ -87,8 +87,8 @@ func (g *Groups) save(e *entry) {
 	if e.classicRecordLeft && !e.upgrading {
 		w.deletesClassicRecord, e.classicRecordLeft = true, false
 		records = append(records, fsm.Record{Key: classicgroup.AppendGroupKey(nil, e.name)})
-		for i := range e.heldReplies {
-			e.heldReplies[i].awaitedWrite = (g.lastWrite + 1) | ownWrites
+		for i := range e.pendingReplies {
+			e.pendingReplies[i].awaitedWrite = (g.lastWrite + 1) | consumerWriteBit
 		}
 	}
 
@@ -97,8 +97,8 @@ func (g *Groups) save(e *entry) {
 			return
 		}
 		g.lastWrite++
-		w.id = g.lastWrite | ownWrites
-		e.newest = w.id
+		w.id = g.lastWrite | consumerWriteBit
+		e.lastWriteID = w.id
 		e.writesInFlight++
 		g.writes = append(g.writes, w)
 		g.ready.Writes = append(g.ready.Writes, fsm.Write{ID: w.id, Records: records})
@@ -120,23 +120,23 @@ func (g *Groups) save(e *entry) {
 	queue()
 }
 
-// respond replies once the group's current state is replicated.
-func (g *Groups) respond(e *entry, token fsm.Token, value any) {
+// respondWhenSaved replies once the group's current state is replicated.
+func (g *Groups) respondWhenSaved(e *entry, token fsm.Token, value any) {
 	g.save(e)
 	if e.writesInFlight == 0 {
 		g.reply(token, value)
 		return
 	}
-	e.heldReplies = append(e.heldReplies, heldReply{fsm.Reply{Token: token, Value: value}, e.newest, g.now + replyWaitMax})
+	e.pendingReplies = append(e.pendingReplies, pendingReply{fsm.Reply{Token: token, Value: value}, e.lastWriteID, g.now + replyWaitMax})
 }
 
 func (g *Groups) reply(token fsm.Token, value any) {
 	g.ready.Replies = append(g.ready.Replies, fsm.Reply{Token: token, Value: value})
 }
 
-// fail tells all requests that wait for a group's records that the write may have failed.
-func (g *Groups) fail(e *entry, code kerr.Code) {
-	for _, r := range e.heldReplies {
+// failPendingReplies tells all requests that wait for a group's records that the write may have failed.
+func (g *Groups) failPendingReplies(e *entry, code kerr.Code) {
+	for _, r := range e.pendingReplies {
 		switch v := r.Value.(type) {
 		case HeartbeatReply:
 			g.reply(r.Token, refused(code, ""))
@@ -148,7 +148,7 @@ func (g *Groups) fail(e *entry, code kerr.Code) {
 			g.reply(r.Token, code)
 		}
 	}
-	e.heldReplies = nil
+	e.pendingReplies = nil
 }
 
 // Ready implements fsm.Machine. Own writes come first, so a group's tombstone precedes its classic successor's records.
@@ -165,11 +165,11 @@ func (g *Groups) Ready() (fsm.Ready, bool) {
 
 // Written implements fsm.Machine.
 func (g *Groups) Written(id uint64, offset int64, code kerr.Code) {
-	if id&shareWrites != 0 {
-		g.shares.Written(id&^shareWrites, offset, code)
+	if id&shareWriteBit != 0 {
+		g.shares.Written(id&^shareWriteBit, offset, code)
 		return
 	}
-	if id&ownWrites == 0 {
+	if id&consumerWriteBit == 0 {
 		g.Groups.Written(id, offset, code)
 		return
 	}
@@ -189,7 +189,7 @@ func (g *Groups) Written(id uint64, offset int64, code kerr.Code) {
 		}
 		e.classicRecordLeft = e.classicRecordLeft || (w.deletesClassicRecord && !e.deleted) // otherwise the record may be a new classic group's
 		e.retryAt = g.now + retryPause
-		g.fail(e, code)
+		g.failPendingReplies(e, code)
 		return
 	}
 	if e.upgrading {
@@ -197,9 +197,9 @@ func (g *Groups) Written(id uint64, offset int64, code kerr.Code) {
 		return
 	}
 
-	for len(e.heldReplies) > 0 && e.heldReplies[0].awaitedWrite <= id {
-		g.reply(e.heldReplies[0].Token, e.heldReplies[0].Value)
-		e.heldReplies = e.heldReplies[1:]
+	for len(e.pendingReplies) > 0 && e.pendingReplies[0].awaitedWrite <= id {
+		g.reply(e.pendingReplies[0].Token, e.pendingReplies[0].Value)
+		e.pendingReplies = e.pendingReplies[1:]
 	}
 	g.downgrade(e)
 	if e.deleted && e.saved() {
@@ -213,7 +213,7 @@ func (g *Groups) Written(id uint64, offset int64, code kerr.Code) {
 // Fail implements fsm.Machine.
 func (g *Groups) Fail(code kerr.Code) {
 	for _, e := range g.sortedGroups {
-		g.fail(e, code)
+		g.failPendingReplies(e, code)
 	}
 	g.shares.Fail(code)
 	g.Groups.Fail(code)

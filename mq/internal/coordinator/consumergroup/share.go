@@ -18,10 +18,10 @@ type shareGroup struct {
 	members map[string]*shareMember
 	// hasGroupRecord says that the log had the group's own record when it was loaded.
 	hasGroupRecord bool
-	// writes counts the group's writes, so that a deletion can tell whether one followed it.
-	writes int
-	// plain means that a member without a receiver configuration has joined under this coordinator.
-	plain bool
+	// writeCount counts the group's writes, so that a deletion can tell whether one followed it.
+	writeCount int
+	// hadPlainMember means that a member without a receiver configuration has joined under this coordinator.
+	hadPlainMember bool
 }
 
 type shareMember struct {
@@ -33,7 +33,7 @@ type shareMember struct {
 	saved                      bool
 	renewed                    renewal // the last renewal granted
 	receiverConfig             uint64  // Heartbeat.ReceiverConfig
-	since                      int64   // when this coordinator first heard of the member
+	firstSeenAt                int64   // when this coordinator first heard of the member
 }
 
 // ShareLimits holds the limits of one share group. Times are in milliseconds.
@@ -88,11 +88,11 @@ func (g *Groups) ShareHeartbeat(now int64, name string, hb Heartbeat) {
 		s.epoch++
 	} else {
 		if m.epoch == 0 {
-			m.since = now
+			m.firstSeenAt = now
 		}
 		m.update(&hb)
 		m.receiverConfig = hb.ReceiverConfig
-		s.plain = s.plain || hb.ReceiverConfig == 0
+		s.hadPlainMember = s.hadPlainMember || hb.ReceiverConfig == 0
 		m.deadline = now + limits.SessionTimeout
 		m.timeout = limits.SessionTimeout
 		r.Interval = limits.HeartbeatInterval
@@ -222,15 +222,15 @@ func (g *Groups) RenewShare(now int64, name, member string, topics Topics, stamp
 		return false
 	}
 	m := s.members[member]
-	this := renewal{topics, s.epoch, stamp}
-	if m.renewed != this {
+	requested := renewal{topics, s.epoch, stamp}
+	if m.renewed != requested {
 		if _, steady := g.SteadyShare(name, member, topics); !steady || stampOf(s.epoch) != stamp {
 			m.renewed = renewal{}
 			return false
 		}
 	}
 	m.deadline = now + m.timeout
-	m.renewed = this
+	m.renewed = requested
 	return true
 }
 
@@ -284,11 +284,11 @@ func (g *Groups) ShareMembership(now int64, name, member string) Membership {
 			a.ReceiverConfigs = append(a.ReceiverConfigs, m.receiverConfig)
 		}
 		if id == member {
-			a.Since = m.since
+			a.Since = m.firstSeenAt
 		}
 	}
 	slices.Sort(a.ReceiverConfigs)
-	a.Used = s.hasGroupRecord || s.plain
+	a.Used = s.hasGroupRecord || s.hadPlainMember
 	return a
 }
 
@@ -296,7 +296,7 @@ func (g *Groups) ShareMembership(now int64, name, member string) Membership {
 func (g *Groups) VacantShare(now int64, token fsm.Token, name string, create bool) {
 	if create && g.refusesNewShare(name) {
 		g.shares.Respond(token, kerr.PolicyViolation)
-	} else if s := g.shareGroup(name, create); g.shares.vacant(token, s) {
+	} else if s := g.shareGroup(name, create); g.shares.requireEmpty(token, s) {
 		g.shares.write(now, name, &fsm.PendingWrite{Token: token, Reply: codeReply}, s.record(name))
 	}
 }
@@ -304,12 +304,12 @@ func (g *Groups) VacantShare(now int64, token fsm.Token, name string, create boo
 // DeleteShare deletes an empty share group. The reply is a code.
 func (g *Groups) DeleteShare(now int64, token fsm.Token, name string) {
 	s := g.shares.byName[name]
-	if !g.shares.vacant(token, s) {
+	if !g.shares.requireEmpty(token, s) {
 		return
 	}
-	this := s.writes + 1
+	deletionNumber := s.writeCount + 1
 	g.shares.write(now, name, &fsm.PendingWrite{Token: token, Reply: codeReply, Then: func(_ int64, code kerr.Code) {
-		if code == kerr.None && s.writes == this {
+		if code == kerr.None && s.writeCount == deletionNumber {
 			delete(g.shares.byName, name)
 		}
 	}}, fsm.Record{Key: s.record(name).Key})

@@ -16,8 +16,8 @@ const (
 	// Assignments follow from the subscriptions, and have no records.
 	keyShareMember = 10
 	keyShareGroup  = 11
-	// shareWrites distinguishes the ids of these writes from the others.
-	shareWrites = 1 << 62
+	// shareWriteBit distinguishes the ids of these writes from the others.
+	shareWriteBit = 1 << 62
 	// sharePeriod is how often sessions are checked for expiry, in milliseconds.
 	sharePeriod = 250
 )
@@ -29,8 +29,8 @@ type shareGroups struct {
 	nextCheck     int64 // 0 while the log is being loaded
 	metadataBytes int64 // bytes of member metadata, as of the last check
 	// firstDeadline is no later than the deadline of any member. It is 0 if the last check found none.
-	firstDeadline int64
-	written       bool // a group has changed since the last check
+	firstDeadline     int64
+	changedSinceCheck bool // a group has changed since the last check
 }
 
 func (g *shareGroups) noteDeadline(at int64) {
@@ -49,8 +49,8 @@ func (g *shareGroups) add(name string) *shareGroup {
 	return g.byName[name]
 }
 
-// vacant reports whether a group exists and is empty, and otherwise replies to the request.
-func (g *shareGroups) vacant(token fsm.Token, s *shareGroup) bool {
+// requireEmpty reports whether a group exists and is empty, and otherwise replies to the request.
+func (g *shareGroups) requireEmpty(token fsm.Token, s *shareGroup) bool {
 	switch {
 	case s == nil:
 		g.Respond(token, kerr.GroupIDNotFound)
@@ -63,8 +63,8 @@ func (g *shareGroups) vacant(token fsm.Token, s *shareGroup) bool {
 }
 
 func (g *shareGroups) write(now int64, name string, f *fsm.PendingWrite, records ...fsm.Record) {
-	g.written = true
-	g.byName[name].writes++
+	g.changedSinceCheck = true
+	g.byName[name].writeCount++
 	f.Deadline = now + replyWaitMax
 	g.Send(f, records...)
 }
@@ -73,7 +73,7 @@ func (g *shareGroups) write(now int64, name string, f *fsm.PendingWrite, records
 func (g *shareGroups) drain(rd *fsm.Ready) {
 	own, _ := g.Ready()
 	for _, w := range own.Writes {
-		w.ID |= shareWrites
+		w.ID |= shareWriteBit
 		rd.Writes = append(rd.Writes, w)
 	}
 	rd.Replies = append(rd.Replies, own.Replies...)
@@ -87,7 +87,7 @@ func (g *shareGroups) tick(now int64, cfg *Config) {
 	}
 	if g.nextCheck == 0 {
 		maps.DeleteFunc(g.byName, func(_ string, s *shareGroup) bool { return !s.hasGroupRecord })
-	} else if !g.written && (g.firstDeadline == 0 || g.firstDeadline >= now) {
+	} else if !g.changedSinceCheck && (g.firstDeadline == 0 || g.firstDeadline >= now) {
 		g.nextCheck = now + sharePeriod
 		return
 	}
@@ -95,11 +95,12 @@ func (g *shareGroups) tick(now int64, cfg *Config) {
 	g.nextCheck = now + sharePeriod
 	g.metadataBytes = 0
 	g.firstDeadline = 0
-	g.written = false
+	g.changedSinceCheck = false
 	var expired [][2]string
 	for name, s := range g.byName {
 		for id, m := range s.members {
-			if m.deadline == 0 && !cfg.classic.Outlived("", m.clientHost) {
+			// A member that was just loaded has no deadline. It gets a full session, unless its process has ended.
+			if m.deadline == 0 && !cfg.classic.DiedWithProcess("", m.clientHost) {
 				m.deadline = now + cfg.Share(name).SessionTimeout
 			} else if m.deadline < now {
 				expired = append(expired, [2]string{name, id})

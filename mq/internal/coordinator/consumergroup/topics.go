@@ -149,7 +149,7 @@ func (g *Group) setTopics(topics Topics, names func() []string) {
 	if len(g.sortedMembers) > 0 && g.targetOutdated(loaded) {
 		g.bumpEpoch()
 	}
-	g.tickBy(g.assignAt)
+	g.scheduleTick(g.assignAt)
 }
 
 // targetOutdated reports whether the subscribed topics have changed, or a target that was just loaded is incomplete.

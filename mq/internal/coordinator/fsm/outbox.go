@@ -46,8 +46,8 @@ func (o *Outbox) Respond(token Token, value any) {
 	o.ready.Replies = append(o.ready.Replies, Reply{Token: token, Value: value})
 }
 
-// Want adds an effect.
-func (o *Outbox) Want(effect any) { o.ready.Effects = append(o.ready.Effects, effect) }
+// AddEffect queues work outside the log for the machine's host, such as writing a transaction's markers.
+func (o *Outbox) AddEffect(effect any) { o.ready.Effects = append(o.ready.Effects, effect) }
 
 // PendingWrites returns the number of writes in flight.
 func (o *Outbox) PendingWrites() int { return len(o.pending) }

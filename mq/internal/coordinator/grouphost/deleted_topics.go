@@ -39,13 +39,13 @@ func (g *Host) forgetIfDeleted(img *metadata.Image, name string, id zklayout.ID)
 		at = min(at, current.Created-1) // this broker may learn late, and later commits belong to the new topic
 	}
 	g.mu.Lock()
-	if len(g.mu.deleted) > 2*g.mu.swept {
-		maps.DeleteFunc(g.mu.deleted, func(_ string, t int64) bool { return t < oldest })
-		g.mu.swept = len(g.mu.deleted)
+	if len(g.mu.topicDeletedAt) > 2*g.mu.sizeAfterPruning {
+		maps.DeleteFunc(g.mu.topicDeletedAt, func(_ string, t int64) bool { return t < oldest })
+		g.mu.sizeAfterPruning = len(g.mu.topicDeletedAt)
 	}
-	g.mu.deleted[name] = at
+	g.mu.topicDeletedAt[name] = at
 	g.mu.Unlock()
-	g.forgetting.Go(func() {
+	g.offsetRemovers.Go(func() {
 		for _, s := range g.Shards() {
 			s.Do(func(groups *consumergroup.Groups, now int64) { groups.ForgetTopic(now, name, at) })
 		}
@@ -59,5 +59,5 @@ const deletedKept = time.Hour
 func (g *Host) deletedTopics() map[string]int64 {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
-	return maps.Clone(g.mu.deleted)
+	return maps.Clone(g.mu.topicDeletedAt)
 }

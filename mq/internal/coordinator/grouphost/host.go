@@ -52,7 +52,7 @@ type Queues interface {
 	Manage(ctx context.Context, r *queueadmin.Request, rights backend.Rights) []queueadmin.Result
 }
 
-// Host coordinates the groups in those partitions of __consumer_offsets that this broker leads (R13). It
+// Host coordinates the groups in those partitions of __consumer_offsets that this broker leads. It
 // implements the Members, Offsets, Groups, Consumers and ShareMembers of package backend.
 type Host struct {
 	cfg    Config
@@ -62,14 +62,16 @@ type Host struct {
 
 	mu struct {
 		sync.RWMutex
-		// deleted has the times, in milliseconds, at which topics were deleted. Shards that load later need them.
-		deleted map[string]int64
-		swept   int // the size of deleted after old entries were last removed
+		// topicDeletedAt has the times, in milliseconds, at which topics were deleted. Shards that load later need
+		// them.
+		topicDeletedAt   map[string]int64
+		sizeAfterPruning int // the size of topicDeletedAt after old entries were last removed
 	}
-	// metadata is the size in bytes of all members' metadata: the count of the last tick, plus what has arrived since.
-	metadata atomic.Int64
-	// forgetting are the goroutines that remove the offsets of deleted topics.
-	forgetting sync.WaitGroup
+	// metadataBytes is the size in bytes of all members' metadata: the count of the last tick, plus what has arrived
+	// since.
+	metadataBytes atomic.Int64
+	// offsetRemovers are the goroutines that remove the offsets of deleted topics.
+	offsetRemovers sync.WaitGroup
 	// rngMu guards cfg.Rand.
 	rngMu sync.Mutex
 }
@@ -77,7 +79,7 @@ type Host struct {
 // New returns a host without shards.
 func New(cfg Config) *Host {
 	g := &Host{cfg: cfg, groupLocks: newGroupLocks()}
-	g.mu.deleted = map[string]int64{}
+	g.mu.topicDeletedAt = map[string]int64{}
 	classic := classicgroup.Config{
 		MembersMax: g.cfg.Broker.GroupMaxSize, SessionTimeoutMin: g.cfg.Broker.GroupMinSessionTimeout.Milliseconds(),
 		SessionTimeoutMax: g.cfg.Broker.GroupMaxSessionTimeout.Milliseconds(), InitialRebalanceDelay: g.cfg.Broker.GroupInitialRebalanceDelay.Milliseconds(),
@@ -110,7 +112,7 @@ func (g *Host) countMetadata() {
 			metadata += groups.MetadataBytes()
 		})
 	}
-	g.metadata.Store(metadata)
+	g.metadataBytes.Store(metadata)
 }
 
 // Lead loads a partition of __consumer_offsets, which this broker has begun to lead. It never blocks.
@@ -130,7 +132,7 @@ func (g *Host) Retire() { g.shards.Retire() }
 // Close unloads all shards, and returns when no goroutine is left.
 func (g *Host) Close() {
 	g.shards.Close()
-	g.forgetting.Wait()
+	g.offsetRemovers.Wait()
 }
 
 // Shard has the groups of one partition.
@@ -155,8 +157,8 @@ func (g *Host) Shard(name string) (*Shard, kerr.Code) {
 	return s, s.Available()
 }
 
-// do calls fn with the state of a group's shard, or returns why the shard is not here.
-func (g *Host) do(name string, fn func(groups *consumergroup.Groups, now int64)) kerr.Code {
+// withGroups calls fn with the state of a group's shard, or returns why the shard is not here.
+func (g *Host) withGroups(name string, fn func(groups *consumergroup.Groups, now int64)) kerr.Code {
 	s, code := g.Shard(name)
 	if code != kerr.None {
 		return code
@@ -164,7 +166,7 @@ func (g *Host) do(name string, fn func(groups *consumergroup.Groups, now int64))
 	return s.Do(fn)
 }
 
-// askGroups is do for a request whose reply comes later.
+// askGroups is like withGroups, for a request whose reply comes later.
 func askGroups[R any](g *Host, name string, request func(groups *consumergroup.Groups, now int64, token fsm.Token), done func(R)) kerr.Code {
 	s, code := g.Shard(name)
 	if code != kerr.None {
@@ -210,7 +212,7 @@ func (g *Host) await(ctx context.Context, name string, request func(groups *cons
 // Describe implements backend.Groups. A group that does not exist is described as Dead.
 func (g *Host) Describe(name string) (classicgroup.Snapshot, kerr.Code) {
 	var snap classicgroup.Snapshot
-	code := g.do(name, func(groups *consumergroup.Groups, _ int64) { snap = groups.Describe(name) })
+	code := g.withGroups(name, func(groups *consumergroup.Groups, _ int64) { snap = groups.Describe(name) })
 	return snap, code
 }
 
@@ -250,7 +252,7 @@ func (g *Host) GroupConfigs(name string) []backend.ConfigValue {
 func (g *Host) DescribeConsumer(name string) (consumergroup.Description, kerr.Code) {
 	var d consumergroup.Description
 	known := false
-	code := g.do(name, func(groups *consumergroup.Groups, _ int64) { d, known = groups.DescribeConsumer(name) })
+	code := g.withGroups(name, func(groups *consumergroup.Groups, _ int64) { d, known = groups.DescribeConsumer(name) })
 	if code == kerr.None && !known {
 		code = kerr.GroupIDNotFound
 	}
@@ -259,21 +261,22 @@ func (g *Host) DescribeConsumer(name string) (consumergroup.Description, kerr.Co
 
 // DescribeAsClassic implements backend.Consumers.
 func (g *Host) DescribeAsClassic(name string) (snap classicgroup.Snapshot, code kerr.Code) {
-	code = g.do(name, func(groups *consumergroup.Groups, _ int64) { snap = groups.DescribeAsClassic(name) })
+	code = g.withGroups(name, func(groups *consumergroup.Groups, _ int64) { snap = groups.DescribeAsClassic(name) })
 	return snap, code
 }
 
 // DescribeShare implements backend.ShareMembers.
 func (g *Host) DescribeShare(name string) (d consumergroup.Description, code kerr.Code) {
 	known := false
-	code = g.do(name, func(groups *consumergroup.Groups, _ int64) { d, known = groups.DescribeShare(name) })
+	code = g.withGroups(name, func(groups *consumergroup.Groups, _ int64) { d, known = groups.DescribeShare(name) })
 	if !known {
 		code = cmp.Or(code, kerr.GroupIDNotFound)
 	}
 	return d, code
 }
 
-// VacantShare implements backend.ShareMembers.
+// VacantShare implements backend.ShareMembers. It returns None if the name is that of a share group without members.
+// With create, it first creates a missing group.
 func (g *Host) VacantShare(ctx context.Context, name string, create bool) kerr.Code {
 	return g.await(ctx, name, func(groups *consumergroup.Groups, now int64, token fsm.Token) {
 		groups.VacantShare(now, token, name, create)

@@ -10,6 +10,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
+// This file passes the requests of group members to their group's shard. The members' metadata, such as subscriptions,
+// stays in memory. So a request that would take its total beyond QueuedRequestBytesMax gets a retriable error.
+
 // NewMemberID implements backend.Members: the name and 128 random bits.
 func (g *Host) NewMemberID(name string) string {
 	var b [16]byte
@@ -25,8 +28,8 @@ func (g *Host) NewMemberID(name string) string {
 // Join implements backend.Members.
 func (g *Host) Join(name string, j classicgroup.Join, done func(classicgroup.JoinReply)) {
 	_, code := g.Shard(name)
-	if size := j.MetadataBytes(); code == kerr.None && g.metadata.Add(size) > g.cfg.Broker.QueuedRequestBytesMax {
-		g.metadata.Add(-size)
+	if size := j.MetadataBytes(); code == kerr.None && g.metadataBytes.Add(size) > g.cfg.Broker.QueuedRequestBytesMax {
+		g.metadataBytes.Add(-size)
 		code = kerr.CoordinatorNotAvailable
 	}
 	if code == kerr.None {
@@ -54,7 +57,7 @@ func (g *Host) Sync(name string, sy classicgroup.Sync, done func(classicgroup.Sy
 // Heartbeat implements backend.Members.
 func (g *Host) Heartbeat(name, member, instance string, generation int32) kerr.Code {
 	var response kerr.Code
-	code := g.do(name, func(groups *consumergroup.Groups, now int64) {
+	code := g.withGroups(name, func(groups *consumergroup.Groups, now int64) {
 		response = groups.Heartbeat(now, name, member, instance, generation)
 	})
 	return cmp.Or(code, response)
@@ -63,7 +66,7 @@ func (g *Host) Heartbeat(name, member, instance string, generation int32) kerr.C
 // Leave implements backend.Members.
 func (g *Host) Leave(name string, leavers []classicgroup.Leaver) (kerr.Code, []kerr.Code) {
 	var codes []kerr.Code
-	code := g.do(name, func(groups *consumergroup.Groups, now int64) { codes = groups.Leave(now, name, leavers) })
+	code := g.withGroups(name, func(groups *consumergroup.Groups, now int64) { codes = groups.Leave(now, name, leavers) })
 	return code, codes
 }
 
@@ -80,8 +83,8 @@ func (g *Host) ShareHeartbeat(name string, hb consumergroup.Heartbeat, done func
 // heartbeat passes a heartbeat to take, if the budget for members' metadata allows it.
 func (g *Host) heartbeat(name string, hb consumergroup.Heartbeat, done func(consumergroup.HeartbeatReply), take func(*consumergroup.Groups, int64, string, consumergroup.Heartbeat)) {
 	_, code := g.Shard(name)
-	if size := hb.Bytes(); code == kerr.None && size > 0 && g.metadata.Add(size) > g.cfg.Broker.QueuedRequestBytesMax {
-		g.metadata.Add(-size)
+	if size := hb.Bytes(); code == kerr.None && size > 0 && g.metadataBytes.Add(size) > g.cfg.Broker.QueuedRequestBytesMax {
+		g.metadataBytes.Add(-size)
 		code = kerr.CoordinatorNotAvailable
 	}
 	if code == kerr.None {
@@ -99,7 +102,7 @@ func (g *Host) heartbeat(name string, hb consumergroup.Heartbeat, done func(cons
 // ValidateFetch implements backend.Consumers.
 func (g *Host) ValidateFetch(name, member string, epoch int32) kerr.Code {
 	var response kerr.Code
-	if code := g.do(name, func(groups *consumergroup.Groups, _ int64) { response = groups.ValidateFetch(name, member, epoch) }); code != kerr.None {
+	if code := g.withGroups(name, func(groups *consumergroup.Groups, _ int64) { response = groups.ValidateFetch(name, member, epoch) }); code != kerr.None {
 		return code
 	}
 	return response

@@ -87,7 +87,7 @@ func (g *Host) TxnEnded(partition int32, producer, markerOffset int64, commit bo
 // Fetch implements backend.Offsets.
 func (g *Host) Fetch(name string, partitions []classicgroup.TopicPartition, stable bool) ([]classicgroup.OffsetFetched, kerr.Code) {
 	var offsets []classicgroup.OffsetFetched
-	code := g.do(name, func(groups *consumergroup.Groups, _ int64) { offsets = groups.Committed(name, partitions, stable) })
+	code := g.withGroups(name, func(groups *consumergroup.Groups, _ int64) { offsets = groups.Committed(name, partitions, stable) })
 	return offsets, code
 }
 
@@ -100,7 +100,9 @@ func (g *Host) Delete(ctx context.Context, name string, partitions []classicgrou
 	return codes, code
 }
 
-// Positions is queuehost.Cluster.Positions for the groups of this coordinator.
+// Positions calls keep with the offsets from which consumer groups still need some topics, whose partition counts are
+// given. If except names a queue, the offsets that record its redriven dead letters are left out. Positions returns the
+// partitions of __consumer_offsets whose groups it has reported.
 func (g *Host) Positions(topics map[string]int32, except string, keep func(topic string, index int32, offset int64)) (covered []int32) {
 	for _, s := range g.Shards() {
 		code := s.Do(func(groups *consumergroup.Groups, _ int64) {
@@ -114,7 +116,7 @@ func (g *Host) Positions(topics map[string]int32, except string, keep func(topic
 				if !own[tp] {
 					keep(tp.Topic, tp.Partition, offset)
 				}
-				delete(own, tp)
+				delete(own, tp) // only one position is the queue's own; any further one is another group's
 			})
 		})
 		if code == kerr.None {

@@ -18,6 +18,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
+// This file has the coordinator's part of queue management. It describes queues, checks whether one can be deleted, and
+// records which dead letters were redriven (sent back to the queue) or dropped. That record is kept as the committed
+// offsets of a consumer group, whose name is the queue's with share.RedriveSuffix.
+
 // storeWait bounds how long a description of queues waits for the stores of undeclared ones.
 const storeWait = 500 * time.Millisecond
 

@@ -64,13 +64,13 @@ func (g *Host) Agree(ctx context.Context, name, member string, own *share.Receiv
 
 	a.Limits = own.Limits
 	if set.Registry != nil {
-		a = set.Registry.Agreement(own.Topic, set.Keys(), set.DeadLetters)
+		a = set.Registry.Agreement(own.Topic, set.PlainConfig(), set.DeadLetters)
 	}
 	a.Levels, a.KeepsFinished = levelsOf(img, own.Topic)
-	a.Now, a.Unset = g.cfg.Broker.Clock.Now(), img.GroupConfig(name)[share.KeyReset] == "" || (a.Plain && set.Below(a.Limits))
-	g.do(name, func(groups *consumergroup.Groups, now int64) {
+	a.Now, a.Unset = g.cfg.Broker.Clock.Now(), img.GroupConfig(name)[share.KeyReset] == "" || (a.Plain && set.BelowLimits(a.Limits))
+	g.withGroups(name, func(groups *consumergroup.Groups, now int64) {
 		epoch, steady := groups.SteadyShare(name, member, img)
-		if steady && set.Settled(share.Membership(groups.ShareMembership(now, name, member))) {
+		if steady && set.RegistrySettled(share.Membership(groups.ShareMembership(now, name, member))) {
 			a.Stamp = stampOf(img, name, own.Topic, epoch)
 		}
 	})
@@ -109,7 +109,7 @@ func stampOf(img *metadata.Image, group, topic string, epoch int32) uint64 {
 // Renew implements backend.ShareMembers.
 func (g *Host) Renew(n share.Renewal) (granted bool) {
 	img := g.cfg.Image()
-	g.do(n.Group, func(groups *consumergroup.Groups, now int64) {
+	g.withGroups(n.Group, func(groups *consumergroup.Groups, now int64) {
 		granted = groups.RenewShare(now, n.Group, n.Member, img, n.Stamp, func(epoch int32) uint64 { return stampOf(img, n.Group, n.Topic, epoch) })
 	})
 	return granted
@@ -119,29 +119,31 @@ func (g *Host) Renew(n share.Renewal) (granted bool) {
 type registryChange struct {
 	before   *share.Settings
 	registry *share.Registry
-	keys     share.ReceiverConfig
-	lapsed   []share.ReceiverConfig
-	changes  map[string]*string // empty if there is nothing to write
+	keys     share.ReceiverConfig   // the filter and guarantees for members that send no configuration
+	lapsed   []share.ReceiverConfig // the configurations whose messages no longer wait for a receiver
+	changes  map[string]*string     // empty if there is nothing to write
 }
 
+// planRegistry computes the changes of the group's configuration that a heartbeat calls for, and writes nothing. own is
+// the member's receiver configuration, or nil if the member sends none or leaves.
 func (g *Host) planRegistry(name, member string, own *share.ReceiverConfig) (c registryChange, code kerr.Code) {
 	img := g.cfg.Image()
 	if c.before = g.cfg.Broker.ShareSettings(img, name); !img.ReceiverConfigs() || (own == nil && c.before.Registry == nil) {
 		return c, kerr.None
 	}
-	code = g.do(name, func(groups *consumergroup.Groups, now int64) {
+	code = g.withGroups(name, func(groups *consumergroup.Groups, now int64) {
 		a := groups.ShareMembership(now, name, member)
 		a.Since = groups.Date(a.Since) // other coordinators read the registry, so its times are dates
-		c.registry, c.keys, c.lapsed = c.before.Update(groups.Date(now), own, share.Membership(a))
+		c.registry, c.keys, c.lapsed = c.before.UpdateRegistry(groups.Date(now), own, share.Membership(a))
 	})
 	if code != kerr.None {
 		return c, code
 	}
 
 	c.registry.Cluster = img.ClusterID
-	want, has := c.keys.Keys(), c.before.Keys()
+	want, has := c.keys.GroupSettings(), c.before.PlainConfig()
 	c.changes = map[string]*string{}
-	for key, value := range has.Keys() {
+	for key, value := range has.GroupSettings() {
 		if want[key] != value {
 			c.changes[key] = new(want[key])
 		}
@@ -187,7 +189,7 @@ func (g *Host) logRegistry(name string, c *registryChange) {
 		before = &share.Registry{}
 	}
 	for _, topic := range c.registry.Topics() {
-		switch was, is := before.Agreement(topic, c.before.Keys(), "").Differences, c.registry.Agreement(topic, c.keys, "").Differences; {
+		switch was, is := before.Agreement(topic, c.before.PlainConfig(), "").Differences, c.registry.Agreement(topic, c.keys, "").Differences; {
 		case is == was:
 		case is == "":
 			log.Info("the receivers of a queue agree again", "topic", topic)
@@ -198,6 +200,7 @@ func (g *Host) logRegistry(name string, c *registryChange) {
 
 	for _, l := range c.registry.ReceiverConfigs {
 		filter, _ := l.Filter.Text()
+		// Away starts at 1 ms when the last receiver with this configuration has left.
 		if l.Away == 1 && c.before.Honors(&l.ReceiverConfig) {
 			log.Info("messages wait for a receiver that has left", "topic", l.Topic, "filter", filter, "grace", time.Duration(c.before.Grace)*time.Millisecond)
 		}
@@ -206,7 +209,7 @@ func (g *Host) logRegistry(name string, c *registryChange) {
 		filter, _ := w.Filter.Text()
 		log.Warn("the filter of a queue narrows: messages that only this filter matches are passed over from now on", "topic", w.Topic, "filter", filter)
 	}
-	if keys := c.before.Keys(); before.Plain && !c.keys.Selects(&keys) {
-		log.Warn("settings of a queue that no running member has asked for are replaced by those of its receivers", "were", keys.Keys())
+	if keys := c.before.PlainConfig(); before.Plain && !c.keys.SameSelection(&keys) {
+		log.Warn("settings of a queue that no running member has asked for are replaced by those of its receivers", "were", keys.GroupSettings())
 	}
 }

@@ -75,7 +75,7 @@ func (m *Transactions) Init(now int64, token fsm.Token, r Init) {
 	case e.State == Ongoing:
 		m.fence(e)
 		m.park(e, token, again, refuse)
-	case e.State.ending():
+	case e.State.awaitsMarkers():
 		m.park(e, token, again, refuse)
 	default:
 		next, ok := e.successor(r)
@@ -103,7 +103,7 @@ func (t *Transaction) successor(r Init) (Transaction, bool) {
 	next.Partitions = nil
 	next.PreviousEpoch = r.Epoch
 	switch {
-	case t.Epoch >= LastEpoch && (r.Epoch == None || r.Epoch == t.Epoch), t.awaitsID(r.Epoch):
+	case t.Epoch >= LastEpoch && (r.Epoch == None || r.Epoch == t.Epoch), t.awaitsNewID(r.Epoch):
 		next.PreviousProducer = t.Producer
 		next.Producer = r.Fresh
 		next.Epoch = 0
@@ -116,9 +116,9 @@ func (t *Transaction) successor(r Init) (Transaction, bool) {
 	return next, true
 }
 
-// awaitsID reports whether the coordinator aborted a transaction in the highest epoch on behalf of its producer, which
-// has not yet been given its next id. A fenced producer has no PreviousEpoch.
-func (t *Transaction) awaitsID(epoch int16) bool {
+// awaitsNewID reports whether the coordinator aborted a transaction in the highest epoch on behalf of its producer,
+// which has not yet been given its next id. A fenced producer has no PreviousEpoch.
+func (t *Transaction) awaitsNewID(epoch int16) bool {
 	exhausted := t.Epoch > LastEpoch && t.NextProducer == None
 	return exhausted && t.PreviousEpoch == LastEpoch && epoch == LastEpoch
 }
@@ -146,7 +146,7 @@ func (m *Transactions) Join(now int64, token fsm.Token, r Join) {
 		m.park(e, token, func() { m.Join(m.now, token, r) }, func(code kerr.Code) any { return code })
 		return
 	}
-	if code != kerr.None || (e.State == Ongoing && !slices.ContainsFunc(r.Partitions, func(p Partition) bool { return !e.has(p) })) {
+	if code != kerr.None || (e.State == Ongoing && !slices.ContainsFunc(r.Partitions, func(p Partition) bool { return !e.hasPartition(p) })) {
 		m.Respond(token, code)
 		return
 	}
@@ -156,7 +156,7 @@ func (m *Transactions) Join(now int64, token fsm.Token, r Join) {
 		next.State, next.Start, next.Partitions, next.PreviousEpoch = Ongoing, m.Date(now), nil, None
 		e.began = now
 	}
-	next = next.with(r.Partitions)
+	next = next.withPartitions(r.Partitions)
 	next.Updated = m.Date(now)
 	next.Bumps = r.Bumps
 	m.transition(e, next, token, func(code kerr.Code) any { return code })
@@ -165,7 +165,7 @@ func (m *Transactions) Join(now int64, token fsm.Token, r Join) {
 // admits checks whether a producer may add partitions now.
 func (t *Transaction) admits(producer int64, epoch int16) kerr.Code {
 	switch {
-	case t.isNext(producer, epoch):
+	case t.isForNextTxn(producer, epoch):
 		return kerr.ConcurrentTransactions
 	case t.Producer != producer:
 		return kerr.InvalidProducerIDMapping
@@ -178,13 +178,13 @@ func (t *Transaction) admits(producer int64, epoch int16) kerr.Code {
 // isGrantable reports whether an epoch is one that producers are given.
 func isGrantable(epoch int16) bool { return epoch >= 0 && epoch <= LastEpoch }
 
-// isNext reports whether a request is for the transaction after this one, whose markers are still in flight. The
+// isForNextTxn reports whether a request is for the transaction after this one, whose markers are still in flight. The
 // producer already knows its next id and epoch.
-func (t *Transaction) isNext(producer int64, epoch int16) bool {
+func (t *Transaction) isForNextTxn(producer int64, epoch int16) bool {
 	if t.NextProducer != None {
-		return t.State.ending() && producer == t.NextProducer && epoch == 0
+		return t.State.awaitsMarkers() && producer == t.NextProducer && epoch == 0
 	}
-	return t.State.ending() && producer == t.Producer && epoch == t.Epoch
+	return t.State.awaitsMarkers() && producer == t.Producer && epoch == t.Epoch
 }
 
 // Verify returns, for each partition, whether it takes part in the producer's transaction.
@@ -197,7 +197,7 @@ func (m *Transactions) Verify(r Join) []kerr.Code {
 	}
 	for i, p := range r.Partitions {
 		codes[i] = code
-		if code == kerr.None && !e.has(p) {
+		if code == kerr.None && !e.hasPartition(p) {
 			codes[i] = kerr.TransactionAbortable
 		}
 	}
@@ -224,7 +224,7 @@ func (m *Transactions) End(now int64, token fsm.Token, r End) {
 		m.Respond(token, refused(kerr.InvalidProducerIDMapping))
 		return
 	}
-	code, done := e.mayEnd(r)
+	code, alreadyEnded := e.mayEnd(r)
 	if code != kerr.None {
 		m.Respond(token, refused(code))
 		return
@@ -232,11 +232,11 @@ func (m *Transactions) End(now int64, token fsm.Token, r End) {
 
 	next := e.Transaction
 	switch {
-	case done && e.awaitsID(r.Epoch):
+	case alreadyEnded && e.awaitsNewID(r.Epoch):
 		next.PreviousProducer, next.Producer, next.Epoch, next.Updated = e.Producer, r.Fresh, 0, m.Date(now)
 		m.grant(e, next, token, Granted{kerr.None, r.Fresh, 0})
 		return
-	case done:
+	case alreadyEnded:
 		m.Respond(token, Granted{kerr.None, e.Producer, e.Epoch})
 		return
 	}
@@ -275,10 +275,10 @@ func (m *Transactions) grant(e *entry, next Transaction, token fsm.Token, after 
 }
 
 // mayEnd checks whether a transaction can end as requested, or already has, in which case the request is a retry.
-func (e *entry) mayEnd(r End) (code kerr.Code, done bool) {
+func (e *entry) mayEnd(r End) (code kerr.Code, alreadyEnded bool) {
 	// A retry carries the id and epoch from before its first attempt, which bumped the epoch or replaced the id.
 	oneEpochBehind := e.Producer == r.Producer && e.Epoch == r.Epoch+1
-	mayContinue := r.Epoch < LastEpoch || e.NextProducer != None || e.awaitsID(r.Epoch)
+	mayContinue := r.Epoch < LastEpoch || e.NextProducer != None || e.awaitsNewID(r.Epoch)
 	bumped := r.Bumps && oneEpochBehind && mayContinue
 	oneIDBehind := e.PreviousProducer == r.Producer && r.Epoch == LastEpoch && e.Epoch == 0
 	overflowed := r.Bumps && oneIDBehind
@@ -286,7 +286,7 @@ func (e *entry) mayEnd(r End) (code kerr.Code, done bool) {
 	decided := e.State != Empty && e.State != Ongoing
 
 	switch {
-	case r.Bumps && (e.stateInFlight != nil || e.isNext(r.Producer, r.Epoch)): // checked first: the producer may already know the next state
+	case r.Bumps && (e.stateInFlight != nil || e.isForNextTxn(r.Producer, r.Epoch)): // checked first: the producer may already know the next state
 		return kerr.ConcurrentTransactions, false
 	case e.Producer != r.Producer && !overflowed:
 		return kerr.InvalidProducerIDMapping, false
@@ -296,14 +296,14 @@ func (e *entry) mayEnd(r End) (code kerr.Code, done bool) {
 		return kerr.ConcurrentTransactions, false
 	}
 
-	same := r.Commit == (e.State == PrepareCommit || e.State == CompleteCommit)
-	sameDecision := decided && same
+	sameOutcome := r.Commit == (e.State == PrepareCommit || e.State == CompleteCommit)
+	sameDecision := decided && sameOutcome
 	switch {
 	case e.State == Ongoing:
 		return kerr.None, false
-	case e.State.ending() && same:
+	case e.State.awaitsMarkers() && sameOutcome:
 		return kerr.ConcurrentTransactions, false
-	case e.State.ending():
+	case e.State.awaitsMarkers():
 		return kerr.InvalidTxnState, false
 	case sameDecision && (repeated || !r.Bumps):
 		return kerr.None, true

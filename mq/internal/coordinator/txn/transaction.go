@@ -36,8 +36,8 @@ func ParseState(name string) (State, bool) {
 	return State(i), i >= 0
 }
 
-// ending reports whether the outcome is decided, and markers are to be written.
-func (s State) ending() bool { return s == PrepareCommit || s == PrepareAbort }
+// awaitsMarkers reports whether the outcome is decided, and markers are to be written.
+func (s State) awaitsMarkers() bool { return s == PrepareCommit || s == PrepareAbort }
 
 // Partition names a partition that takes part in a transaction.
 type Partition struct {
@@ -77,14 +77,14 @@ type Transaction struct {
 	Bumps bool
 }
 
-// has reports whether a partition takes part.
-func (t *Transaction) has(p Partition) bool {
+// hasPartition reports whether a partition takes part.
+func (t *Transaction) hasPartition(p Partition) bool {
 	_, ok := slices.BinarySearchFunc(t.Partitions, p, Partition.compare)
 	return ok
 }
 
-// with returns a copy of the transaction with more partitions.
-func (t Transaction) with(more []Partition) Transaction {
+// withPartitions returns a copy of the transaction with more partitions.
+func (t Transaction) withPartitions(more []Partition) Transaction {
 	t.Partitions = slices.Concat(t.Partitions, more)
 	slices.SortFunc(t.Partitions, Partition.compare)
 	t.Partitions = slices.Compact(t.Partitions)
@@ -179,5 +179,5 @@ func parseValue(id string, b []byte) (Transaction, error) {
 			parts = append(parts, Partition{topic.Topic, index})
 		}
 	}
-	return t.with(parts), nil
+	return t.withPartitions(parts), nil
 }

@@ -125,7 +125,7 @@ func (m *Transactions) Tick(now int64) {
 		case e.stateInFlight != nil:
 		case e.State == Ongoing && now-e.began > e.Timeout:
 			m.timeOut(e)
-		case !e.State.ending() && e.State != Ongoing && m.SafeDate(now)-e.Updated > m.cfg.Expiration:
+		case !e.State.awaitsMarkers() && e.State != Ongoing && m.SafeDate(now)-e.Updated > m.cfg.Expiration:
 			e.stateInFlight = &e.Transaction
 			m.Send(&fsm.PendingWrite{Deadline: now + writeTimeout, Then: func(_ int64, code kerr.Code) {
 				e.stateInFlight = nil
@@ -142,7 +142,7 @@ func (m *Transactions) Tick(now int64) {
 func (m *Transactions) Marked(now int64, id string, producer int64, epoch int16) {
 	m.now = now
 	e := m.byID[id]
-	ending := e != nil && e.State.ending()
+	ending := e != nil && e.State.awaitsMarkers()
 	if ending && e.Producer == producer && e.Epoch == epoch {
 		m.complete(e)
 		m.unpark(e, kerr.None)
@@ -175,7 +175,7 @@ func (m *Transactions) transition(e *entry, next Transaction, token fsm.Token, r
 				e.Transaction = next
 				m.requestMarkers(e)
 			}
-			if code != kerr.None || !e.State.ending() {
+			if code != kerr.None || !e.State.awaitsMarkers() {
 				m.unpark(e, code)
 			}
 		},
@@ -191,11 +191,11 @@ func (t *Transaction) record() fsm.Record {
 // once.
 func (m *Transactions) requestMarkers(e *entry) {
 	switch {
-	case !e.State.ending():
+	case !e.State.awaitsMarkers():
 	case len(e.Partitions) == 0:
 		m.complete(e)
 	default:
-		m.Want(Markers{
+		m.AddEffect(Markers{
 			ID: e.ID, Producer: e.Producer, Epoch: e.Epoch, Commit: e.State == PrepareCommit, Bumps: e.Bumps,
 			Partitions: slices.Clone(e.Partitions),
 		})

@@ -12,7 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
 )
 
-// A delayed batch must not open a transaction that has already ended, because no marker would ever close it (K18).
+// A delayed batch must not open a transaction that has already ended, because no marker would ever close it.
 // So a partition accepts a transaction's first batch only after the coordinator has confirmed that the transaction
 // is open and includes the partition. This file carries that request to the coordinator, and translates the response
 // into a code for the producer.
@@ -20,7 +20,7 @@ import (
 // confirmRequest asks the coordinator of a transaction about a partition.
 type confirmRequest struct {
 	join txn.Join
-	add  bool
+	add  bool // the coordinator adds the partition to the transaction, instead of only checking for it
 	done func(kerr.Code)
 }
 
@@ -48,7 +48,7 @@ func (t *Host) Confirm(txnID string, producer int64, epoch int16, topic string, 
 	case leader < 0:
 		p.done(kerr.CoordinatorNotAvailable)
 	case leader != t.cfg.Broker.BrokerID:
-		t.confirms.Send(leader, p)
+		t.confirmSender.Send(leader, p)
 	case add:
 		t.JoinTxn(p.join, p.done)
 	default:

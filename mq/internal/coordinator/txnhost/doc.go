@@ -6,15 +6,15 @@
 // does so again if needed.
 //
 //   - A partition lets a transaction begin only after the coordinator has confirmed it (confirm.go), and forgets
-//     the confirmation at the marker, so a batch that arrives after the end opens nothing (K18). It ignores a
+//     the confirmation at the marker, so a batch that arrives after the end opens nothing. It ignores a
 //     coordinator older than the one that wrote the producer's last marker. Producers of Kafka 4 have an epoch for each
-//     transaction, so a request of one cannot touch the next (K19).
+//     transaction, so a request of one cannot touch the next.
 //   - A producer's next transaction, or a successor, waits at the coordinator for up to 0.5 s for the last markers.
 //     Apache Kafka responds CONCURRENT_TRANSACTIONS at once, and clients then back off for 20 to 100 ms, which is
 //     longer than the markers take.
 //   - A log derives its open and aborted transactions from its batches. A read_committed consumer gets the records
 //     below the last stable offset: the first record of a transaction that is open or whose marker is not replicated
-//     yet (K20). Aborted records come too, with a list by which clients skip them.
+//     yet. Aborted records come too, with a list by which clients skip them.
 //   - Before a coordinator fences a producer or rejects its transaction, ZooKeeper confirms that the coordinator has
 //     not been replaced.
 //   - A new coordinator serves nothing until its whole log is replicated. The log may hold a decision that the next

@@ -39,12 +39,12 @@ type View interface {
 // Host coordinates the transactions in those partitions of __transaction_state that this broker leads. It
 // implements backend.Transactions.
 type Host struct {
-	ctx      context.Context // ends with the broker
-	cfg      Config
-	shards   *coordinator.Coordinator[*txn.Transactions]
-	markers  *peer.Sender[*markerRequest]
-	confirms *peer.Sender[*confirmRequest]
-	ending   sync.WaitGroup // goroutines that write markers
+	ctx           context.Context // ends with the broker
+	cfg           Config
+	shards        *coordinator.Coordinator[*txn.Transactions]
+	markerSender  *peer.Sender[*markerRequest]
+	confirmSender *peer.Sender[*confirmRequest]
+	markerWriters sync.WaitGroup // goroutines that write markers
 }
 
 // txnShard has the transactions of one partition.
@@ -62,8 +62,8 @@ func New(ctx context.Context, cfg Config) *Host {
 		Clock:      cfg.Broker.Clock,
 		Logger:     cfg.Broker.Logger.With("topic", backend.TxnTopic),
 	})
-	t.markers = peer.NewSender(ctx, cfg.Dialer, cfg.View.Image, sendMarkers)
-	t.confirms = peer.NewSender(ctx, cfg.Dialer, cfg.View.Image, sendConfirms)
+	t.markerSender = peer.NewSender(ctx, cfg.Dialer, cfg.View.Image, sendMarkers)
+	t.confirmSender = peer.NewSender(ctx, cfg.Dialer, cfg.View.Image, sendConfirms)
 	return t
 }
 
@@ -86,9 +86,9 @@ func (t *Host) Close() { t.shards.Close() }
 
 // Wait returns when no goroutine is left. The broker's context, the shards and the replicas have ended.
 func (t *Host) Wait() {
-	t.ending.Wait()
-	t.markers.Close()
-	t.confirms.Close()
+	t.markerWriters.Wait()
+	t.markerSender.Close()
+	t.confirmSender.Close()
 }
 
 // TxnCoordinator implements backend.Transactions.

@@ -48,7 +48,7 @@ func (p *markerRequest) Fail(error) {
 
 // complete writes a transaction's markers in the background, and then reports that to the shard.
 func (t *Host) complete(s *txnShard, m txn.Markers) {
-	t.ending.Go(func() {
+	t.markerWriters.Go(func() {
 		began, warned := time.Now(), false
 		left := m.Partitions
 		for failures := 1; ; failures++ {
@@ -99,7 +99,7 @@ func (t *Host) writeMarkers(epoch int32, m *txn.Markers, to []txn.Partition) (le
 		}
 	}
 	for leader, parts := range remote {
-		t.markers.Send(leader, &markerRequest{markers: *m, epoch: epoch, partitions: parts, done: done})
+		t.markerSender.Send(leader, &markerRequest{markers: *m, epoch: epoch, partitions: parts, done: done})
 	}
 
 	for range to {

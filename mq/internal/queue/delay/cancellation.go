@@ -16,7 +16,7 @@ import (
 // offsets. A message either leaves or is cancelled, because the leader takes these steps only between two rounds of
 // delivery:
 //
-//  1. Schedule.Prepare selects the requested messages that still wait.
+//  1. Schedule.PrepareCancellation selects the requested messages that still wait.
 //  2. The leader appends the encoded Cancellation to the log, where the next leader will find it.
 //  3. Schedule.Cancel adds it to the Cancellations in memory, which later rounds consult.
 
@@ -128,16 +128,16 @@ func (s *Cancellations) Headers(offset int64, topic []byte) (headers []batch.Rec
 	return headers
 }
 
-// Prepare returns a cancellation of the given messages that are indexed and have not left. messages must be in offset
-// order. Between rounds, the caller appends the cancellation's record and then calls Cancel.
-func (s *Schedule) Prepare(staging *Staging, queue string, messages []Entry) *Cancellation {
+// PrepareCancellation returns a cancellation of the given messages that are indexed and have not left. messages must be
+// in offset order. Between rounds, the caller appends the cancellation's record and then calls Cancel.
+func (s *Schedule) PrepareCancellation(staging *Staging, queue string, messages []Entry) *Cancellation {
 	cancellation := &Cancellation{Queue: queue}
 	for _, m := range messages {
-		left := s.hasLeft(m.Offset, m.Due)
+		left := s.wasTaken(m.Offset, m.Due)
 		if m.Staged {
-			left = m.Offset < staging.next
+			left = m.Offset < staging.adoptedTo
 		}
-		waiting := m.Offset < s.indexed && !left
+		waiting := m.Offset < s.indexedTo && !left
 		if waiting && !s.Cancellations.hides(m.Offset, queue) && len(cancellation.Offsets) < CancellationOffsetsMax {
 			cancellation.Offsets = append(cancellation.Offsets, m.Offset)
 		}

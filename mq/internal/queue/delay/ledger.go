@@ -10,7 +10,7 @@ import (
 // Ledger tells which messages of a log still wait. The zero value has read nothing.
 type Ledger struct {
 	Cancellations
-	plan    Plan           // the latest
+	plan    Plan           // the leader's last saved progress
 	pending map[int64]bool // the offsets in plan.Pending; built on demand
 	adopted int64          // the messages of transactions below this offset were appended again, or aborted
 }
@@ -37,7 +37,7 @@ func (l *Ledger) Waits(m Entry, queue string) bool {
 			}
 		}
 	}
-	left := l.plan.hasLeft(m.Offset, m.Due)
+	left := l.plan.wasTaken(m.Offset, m.Due)
 	if m.Staged {
 		left = m.Offset < l.adopted
 	}

@@ -46,7 +46,7 @@ type Target struct {
 	Partition int32
 }
 
-// PendingBatch is one batch of messages that the Progress counts as having left.
+// PendingBatch is one batch of messages that were taken from the log for delivery.
 type PendingBatch struct {
 	BatchID share.BatchID
 	Target
@@ -89,7 +89,7 @@ func NewOutbox(now int64, first share.BatchID, pending []*PendingBatch) *Outbox 
 	return &Outbox{pending: pending, nextID: first}
 }
 
-// Plan returns the plan to save. The caller has added all messages that p counts as having left.
+// Plan returns the plan to save. The caller has added all messages that p counts as taken from the log.
 func (o *Outbox) Plan(p Progress) *Plan { return &Plan{p, o.pending} }
 
 // newBatch adds an empty batch with the next batch id.
@@ -103,32 +103,32 @@ func (o *Outbox) newBatch(to Target, notBefore int64) *PendingBatch {
 // Add packs messages into batches within their topics' size limits. Messages for a partition with a batch in doubt go
 // back into the log.
 func (o *Outbox) Add(now int64, out []Leaving, bytesMax func(topic string) int) {
-	type way struct {
+	type destination struct {
 		Target
 		notBefore int64
 	}
-	type filling struct {
+	type openBatch struct {
 		*PendingBatch
 		free int
 	}
 
 	hasPending := map[Target]bool{}
-	open := map[way]filling{}
+	open := map[destination]openBatch{}
 	for _, p := range o.pending {
 		hasPending[p.Target] = true
 	}
 	slices.SortStableFunc(out, func(a, b Leaving) int { return cmp.Compare(a.Due, b.Due) })
 	for _, l := range out {
-		w := way{Target: Target{string(l.Topic), l.Partition}}
-		size := len(l.Raw) + l.Gain + growthMax
+		w := destination{Target: Target{string(l.Topic), l.Partition}}
+		size := len(l.Raw) + l.AddedBytes + growthMax
 		if l.IsDue && hasPending[w.Target] {
-			w = way{notBefore: now + refusedWait}
+			w = destination{notBefore: now + refusedWait}
 		} else if !l.IsDue || len(o.pending) >= pendingMax {
-			w = way{}
+			w = destination{}
 		}
 		f := open[w]
 		if f.free < size {
-			f = filling{o.newBatch(w.Target, w.notBefore), MessageBytesMax}
+			f = openBatch{o.newBatch(w.Target, w.notBefore), MessageBytesMax}
 			if w.Topic != "" {
 				f.free = min(f.free, bytesMax(w.Topic)-batch.HeaderLen)
 			}

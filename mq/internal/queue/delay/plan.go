@@ -66,7 +66,7 @@ func PlanOf(r *batch.Record) (_ Plan, ok bool) {
 	n, err := binary.Decode(r.Value, binary.BigEndian, &p.Progress)
 	b := r.Value[n:]
 	ok = err == nil
-	between := func(least, most int64) int64 {
+	readInRange := func(least, most int64) int64 {
 		v, n := binary.Varint(b)
 		ok = ok && n > 0
 		ok = ok && least <= v && v <= most
@@ -78,11 +78,11 @@ func PlanOf(r *batch.Record) (_ Plan, ok bool) {
 	}
 
 	for ok && len(b) > 0 {
-		s := &PendingBatch{BatchID: share.BatchID(between(1, math.MaxInt64))}
-		s.Partition, s.NotBefore = int32(between(0, math.MaxInt32)), between(0, math.MaxInt64)
-		length, last := between(0, math.MaxInt16), int64(0)
-		for count := between(1, math.MaxInt32); count > 0 && ok; count-- {
-			last += between(-last, math.MaxInt64-last)
+		s := &PendingBatch{BatchID: share.BatchID(readInRange(1, math.MaxInt64))}
+		s.Partition, s.NotBefore = int32(readInRange(0, math.MaxInt32)), readInRange(0, math.MaxInt64)
+		length, last := readInRange(0, math.MaxInt16), int64(0)
+		for count := readInRange(1, math.MaxInt32); count > 0 && ok; count-- {
+			last += readInRange(-last, math.MaxInt64-last)
 			s.Offsets = append(s.Offsets, last)
 		}
 		if ok = ok && length <= int64(len(b)); ok {

@@ -1,12 +1,13 @@
 package delay
 
-// Delayed messages leave the log in the order of their due times, so one offset cannot say which have left. Each round
-// of delivery instead takes all messages within a Cut, and each Cut includes the one before it.
+// A message "leaves" the log when the leader takes it for delivery. Messages leave in the order of their due times, so
+// one offset cannot say which have left. Each round of delivery instead takes all messages within a Cut, and each Cut
+// includes the one before it.
 
 // Cut selects the messages that lie below the offset End and are due by Time, in milliseconds.
 type Cut struct{ End, Time int64 }
 
-func (c Cut) has(offset, due int64) bool { return offset < c.End && due <= c.Time }
+func (c Cut) includes(offset, due int64) bool { return offset < c.End && due <= c.Time }
 
 // Progress says which messages have left the log for delivery. It is stored field by field.
 type Progress struct {
@@ -16,7 +17,7 @@ type Progress struct {
 	At    int64 // the offset that the current round has reached
 }
 
-func (p *Progress) hasLeft(offset, due int64) bool {
-	inRound := offset < p.At && p.Round.has(offset, due)
-	return offset < p.Floor || p.Done.has(offset, due) || inRound
+func (p *Progress) wasTaken(offset, due int64) bool {
+	inRound := offset < p.At && p.Round.includes(offset, due)
+	return offset < p.Floor || p.Done.includes(offset, due) || inRound
 }

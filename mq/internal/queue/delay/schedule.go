@@ -11,9 +11,13 @@ import (
 // offsets. Every indexed message that still waits lies in a span that is due no later than the message.
 //
 //  1. Index adds new messages to the spans.
-//  2. Begin starts a round, which takes the messages that are due by now.
-//  3. Wants and Read visit the due spans page by page, and advance Progress.
-//  4. The last call of Wants drops the empty spans, and ends the round.
+//  2. BeginRound starts a round, which takes the messages that are due by now.
+//  3. NextReadOffset and Read visit the due spans page by page, and advance Progress.
+//  4. The last call of NextReadOffset drops the empty spans, and ends the round.
+//
+// A round is one pass of delivery. Its Cut, an offset and a time, selects the messages below that offset that are due
+// by that time. Progress has the Cuts of the current round (Round) and of the last finished one (Done), the offset that
+// the round has reached (At), and the offset below which no message waits (Floor).
 
 // Limits bound the memory of a Schedule, and the size of its log.
 type Limits struct {
@@ -42,13 +46,13 @@ func (s *span) add(t span) {
 type Schedule struct {
 	Progress
 	// Cancellations holds the log's cancellations. The caller adds the existing ones before it calls Index.
-	Cancellations Cancellations
-	limits        Limits
-	spans         []span // ascending
-	indexed       int64
-	wakeAt        int64 // the earliest due of the spans, between rounds
-	newest        int64 // the latest timestamp since the last Check
-	redate        bool  // see Redate
+	Cancellations   Cancellations
+	limits          Limits
+	spans           []span // ascending
+	indexedTo       int64
+	wakeAt          int64 // the earliest due of the spans, between rounds
+	newestTimestamp int64 // the latest timestamp since the last CheckFutureDates
+	mustRedate      bool  // the clock was set back, so the next round gives all messages new timestamps
 
 	// The state of the current round. It is at offset cursor in spans[spanIndex], and remainder collects the messages
 	// of that span that go on waiting. With movesAll it also takes the messages that are not due, to append them again.
@@ -61,26 +65,26 @@ type Schedule struct {
 // New continues from the last Progress of a log. The caller indexes the log up to that record, or further, before the
 // first round.
 func New(limits Limits, p Progress) *Schedule {
-	return &Schedule{Progress: p, limits: limits, indexed: p.Floor, wakeAt: share.Never}
+	return &Schedule{Progress: p, limits: limits, indexedTo: p.Floor, wakeAt: share.Never}
 }
 
 // Indexed is the offset that the next page for Index begins at.
-func (s *Schedule) Indexed() int64 { return s.indexed }
+func (s *Schedule) Indexed() int64 { return s.indexedTo }
 
 // Index takes note of new messages, between rounds.
 func (s *Schedule) Index(page *share.Page) {
 	for i := range page.Records {
 		r := &page.Records[i]
-		if a, ok := AddressOf(&r.Record); ok && !s.hasLeft(r.Offset, a.Due) && !s.Cancellations.cancelled[r.Offset] {
+		if a, ok := AddressOf(&r.Record); ok && !s.wasTaken(r.Offset, a.Due) && !s.Cancellations.cancelled[r.Offset] {
 			if len(s.spans) == s.limits.Spans {
 				s.coarsen()
 			}
 			s.spans = append(s.spans, span{r.Offset, r.Offset + 1, a.Due, 1})
 			s.wakeAt = min(s.wakeAt, a.Due)
-			s.newest = max(s.newest, r.Timestamp)
+			s.newestTimestamp = max(s.newestTimestamp, r.Timestamp)
 		}
 	}
-	s.indexed = page.To
+	s.indexedTo = page.To
 }
 
 // coarsen joins neighbours until half of the spans are left, keeping them about equally wide, because a round reads a
@@ -99,9 +103,9 @@ func (s *Schedule) coarsen() {
 	}
 }
 
-// WakeAt returns the earliest time at which Begin can start a round.
+// WakeAt returns the earliest time at which BeginRound can start a round.
 func (s *Schedule) WakeAt(now int64) int64 {
-	if s.redate {
+	if s.mustRedate {
 		return now
 	}
 	if now < s.Done.Time-clockSlack {
@@ -110,8 +114,8 @@ func (s *Schedule) WakeAt(now int64) int64 {
 	return max(s.wakeAt, s.Done.Time)
 }
 
-// Begin starts a round if a message is due, or resumes the one that the last leader has left.
-func (s *Schedule) Begin(now int64) bool {
+// BeginRound starts a round if a message is due, or resumes the one that the last leader has left.
+func (s *Schedule) BeginRound(now int64) bool {
 	if now < s.WakeAt(now) {
 		return false
 	}
@@ -127,53 +131,55 @@ func (s *Schedule) Begin(now int64) bool {
 		for _, t := range s.spans {
 			waiting += t.count
 		}
-		s.Round = Cut{s.indexed, now}
-		s.movesAll = s.redate || s.indexed-s.spans[0].first > 2*waiting+s.limits.Slack
+		// If most of the log is delivered, appending the waiting messages again lets its start be deleted.
+		s.Round = Cut{s.indexedTo, now}
+		s.movesAll = s.mustRedate || s.indexedTo-s.spans[0].first > 2*waiting+s.limits.Slack
 	}
-	s.redate = s.redate && !s.movesAll
+	s.mustRedate = s.mustRedate && !s.movesAll
 	return true
 }
 
-// Wants returns the offset that the round's next page has to cover, or ends the round.
-func (s *Schedule) Wants() (int64, bool) {
+// NextReadOffset returns the offset that the round's next page must include. If no due span is left, it ends the round
+// and returns false.
+func (s *Schedule) NextReadOffset() (int64, bool) {
 	for ; s.spanIndex < len(s.spans); s.spanIndex++ {
-		if t := s.spans[s.spanIndex]; s.movesAll || s.Round.has(t.first, t.due) {
+		if t := s.spans[s.spanIndex]; s.movesAll || s.Round.includes(t.first, t.due) {
 			s.cursor = max(s.cursor, t.first)
 			return s.cursor, true
 		}
 	}
 	s.spans = slices.DeleteFunc(s.spans, func(t span) bool { return t.count == 0 })
-	s.Progress = Progress{Floor: s.indexed, Done: s.Round}
+	s.Progress = Progress{Floor: s.indexedTo, Done: s.Round}
 	s.wakeAt = share.Never
 	for _, t := range s.spans {
 		s.Floor, s.wakeAt = min(s.Floor, t.first), min(s.wakeAt, t.due)
 	}
-	s.redate = s.redate && len(s.spans) > 0
+	s.mustRedate = s.mustRedate && len(s.spans) > 0
 	if s.Floor >= s.Done.End {
 		s.Done = Cut{}
 	}
 	return 0, false
 }
 
-// Leaving is a message that counts as having left, for the Outbox. It goes to its topic if IsDue is set, else into this
-// log again.
+// Leaving is a message that a round has taken from the log, and that the Outbox is to send. It goes to its topic if
+// IsDue is set, else into this log again.
 type Leaving struct {
 	*share.Record
 	Address
 	IsDue bool
-	// Gain is the size of the headers that cancellations add.
-	Gain int
+	// AddedBytes is the size of the headers that cancellations add.
+	AddedBytes int
 }
 
-// Read processes the page that Wants has asked for, and appends the departing messages to out.
+// Read processes the page that NextReadOffset has asked for, and appends the departing messages to out.
 func (s *Schedule) Read(out []Leaving, page *share.Page) []Leaving {
 	t := &s.spans[s.spanIndex]
 	records := page.Since(s.cursor)
 	for i := 0; i < len(records) && records[i].Offset < t.end; i++ {
 		r := &records[i]
 		a, ok := AddressOf(&r.Record)
-		switch isDue := s.Round.has(r.Offset, a.Due); {
-		case !ok || s.hasLeft(r.Offset, a.Due) || s.Cancellations.cancelled[r.Offset]:
+		switch isDue := s.Round.includes(r.Offset, a.Due); {
+		case !ok || s.wasTaken(r.Offset, a.Due) || s.Cancellations.cancelled[r.Offset]:
 		case isDue || s.movesAll:
 			out = append(out, Leaving{r, a, isDue, batch.SizeOf(nil, nil, s.Cancellations.Headers(r.Offset, a.Topic)) - batch.SizeOf(nil, nil, nil)})
 		default:

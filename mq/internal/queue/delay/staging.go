@@ -61,10 +61,10 @@ func stagedAddressOf(r *batch.Record) (Address, bool) {
 // appends them again as ordinary messages. So an open transaction holds up only the staged messages behind it, and the
 // Schedule need not know of transactions. The zero value is ready for the start of a log.
 type Staging struct {
-	// The staged messages below next are adopted or aborted, and none has been indexed from end on.
-	next, end int64
-	since     int64 // no staged message from next on was appended earlier
-	unsaved   bool
+	// The staged messages below adoptedTo are adopted or aborted, and none has been indexed from end on.
+	adoptedTo, end int64
+	since          int64 // no staged message from adoptedTo on was appended earlier
+	unsaved        bool
 }
 
 // Index takes note of a page, which may have uncommitted records. A new leader indexes its whole log before it calls
@@ -73,26 +73,26 @@ func (s *Staging) Index(page *share.Page) {
 	for i := range page.Records {
 		r := &page.Records[i].Record
 		if next, ok := adoptedOf(r); ok {
-			s.next = max(s.next, next)
+			s.adoptedTo = max(s.adoptedTo, next)
 		} else if _, staged := stagedAddressOf(r); staged && r.Offset >= s.end {
-			if s.next >= s.end {
-				s.next, s.since = max(s.next, r.Offset), r.Timestamp
+			if s.adoptedTo >= s.end {
+				s.adoptedTo, s.since = max(s.adoptedTo, r.Offset), r.Timestamp
 			}
 			s.end = r.Offset + 1
 		}
 	}
 }
 
-// Wants returns the offset that the next page for Adopt has to cover, and false if no staged message waits. The log
-// must be kept from that offset on.
-func (s *Staging) Wants() (int64, bool) { return s.next, s.next < s.end }
+// NextReadOffset returns the offset that the next page for Adopt must include, and false if no staged message waits.
+// The log must be kept from that offset on.
+func (s *Staging) NextReadOffset() (int64, bool) { return s.adoptedTo, s.adoptedTo < s.end }
 
 // Since returns a lower bound on the append times of the waiting staged messages.
 func (s *Staging) Since() int64 { return s.since }
 
 // Adopt takes a page of committed records, and appends its staged messages to out, for the Outbox.
 func (s *Staging) Adopt(out []Leaving, page *share.Page) []Leaving {
-	records := page.Since(s.next)
+	records := page.Since(s.adoptedTo)
 	for i := range records {
 		r := &records[i]
 		if a, ok := stagedAddressOf(&r.Record); ok {
@@ -101,7 +101,7 @@ func (s *Staging) Adopt(out []Leaving, page *share.Page) []Leaving {
 		}
 		s.since = r.Timestamp
 	}
-	s.next = page.To
+	s.adoptedTo = page.To
 	return out
 }
 
@@ -109,5 +109,5 @@ func (s *Staging) Adopt(out []Leaving, page *share.Page) []Leaving {
 // last call.
 func (s *Staging) Save() (key, value []byte, ok bool) {
 	ok, s.unsaved = s.unsaved, false
-	return []byte(adoptedKey), binary.BigEndian.AppendUint64(nil, uint64(s.next)), ok
+	return []byte(adoptedKey), binary.BigEndian.AppendUint64(nil, uint64(s.adoptedTo)), ok
 }

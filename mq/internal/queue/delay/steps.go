@@ -35,9 +35,9 @@ func (l *Levels) Observe(level, end, floor int64) (back bool) {
 	return back
 }
 
-// Left returns how long a message still has to wait, at a date and level of the clock. The result never exceeds the
-// message's original wait, unless the message has a HeaderAt, which follows the clock.
-func (l *Levels) Left(r *batch.Record, now, level int64) int64 {
+// RemainingWait returns how long a message still has to wait, at a date and level of the clock. The result never
+// exceeds the message's original wait, unless the message has a HeaderAt, which follows the clock.
+func (l *Levels) RemainingWait(r *batch.Record, now, level int64) int64 {
 	due := DueOf(r)
 	if hasAbsoluteTime(r) {
 		return max(due-now, 0)
@@ -59,16 +59,16 @@ func hasAbsoluteTime(r *batch.Record) bool {
 }
 
 // Redate makes the next round come at once, and move all messages.
-func (s *Schedule) Redate() { s.redate = len(s.spans) > 0 }
+func (s *Schedule) Redate() { s.mustRedate = len(s.spans) > 0 }
 
-// Check calls Redate if a message that was indexed since the last call lies in the future, as after a restart with a
-// corrected clock.
-func (s *Schedule) Check(now int64) {
-	if s.newest > now+share.AheadMax {
+// CheckFutureDates calls Redate if a message that was indexed since the last call lies in the future, as after a
+// restart with a corrected clock.
+func (s *Schedule) CheckFutureDates(now int64) {
+	if s.newestTimestamp > now+share.AheadMax {
 		s.Redate()
 	}
-	s.newest = 0
+	s.newestTimestamp = 0
 }
 
-// Pause returns how long the messages of a batch that goes back into the log have to wait at least.
-func (p *PendingBatch) Pause(now int64) int64 { return min(p.NotBefore-now, firstRefusedWait) }
+// MinWait returns how long the messages of a batch that goes back into the log have to wait at least.
+func (p *PendingBatch) MinWait(now int64) int64 { return min(p.NotBefore-now, firstRefusedWait) }

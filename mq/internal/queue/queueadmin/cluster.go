@@ -227,7 +227,9 @@ func (c *Cluster) Count(ctx context.Context, asked ...Queue) (infos []*Info, err
 	return infos, nil
 }
 
-// count adds the counts of each queue to the Info of the same index.
+// count adds the counts of each queue to the Info of the same index. It counts in the order in which messages move, so
+// that none is missed. The first operation also tells which dead letters were resent or dropped (Redriven), and the
+// last needs that to leave them out.
 func (c *Cluster) count(ctx context.Context, queues []Queue, infos []*Info) error {
 	for _, op := range []Op{CountDelayed, CountMessages, CountDead} {
 		results, err := c.Do(ctx, op, slices.DeleteFunc(slices.Clone(queues), func(q Queue) bool { return op == CountDead && q.Redriven == nil })...)

@@ -40,7 +40,7 @@ func (s *Service) ClockStepped() {
 	for _, p := range s.mu.partitions {
 		p.work.Wake()
 	}
-	for _, status := range s.mu.statuses {
+	for _, status := range s.mu.moverStatuses {
 		status.work.Wake()
 	}
 }
@@ -57,20 +57,20 @@ func (p *partition) nowLocked() int64 {
 	return now.Now
 }
 
-// followStep makes all work due after a step, since the dates for which it was put off mean nothing any more.
-func (k *sweeper) followStep(now clock.Reading) {
+// followClockStep makes all work due after a step, since the dates for which it was put off mean nothing any more.
+func (k *sweeper) followClockStep(now clock.Reading) {
 	disputed := now.Expiry != now.Now
 	if now.Level == k.clockLevel && disputed == k.clocksDisagree {
 		return
 	}
 	k.clockLevel = now.Level
 	k.clocksDisagree = disputed
-	k.findAt = 0
+	k.findLogsAt = 0
 	for _, l := range k.logs {
 		l.workAt, l.deleteAt = 0, 0
 		for _, w := range l.watches {
 			w.resetBackoff()
-			w.retryAt, w.recallAt, w.dueAt = 0, 0, 0
+			w.retryAt, w.rereadIDsAt, w.nextExpiryAt = 0, 0, 0
 		}
 	}
 }
@@ -81,7 +81,7 @@ type expiry struct {
 	// date is when the message expires by its timestamp. steadyEnd plus the clock's level is one time to live after the
 	// sweeper first saw the message. That can be earlier than date if the clock was set back after the append.
 	date, steadyEnd int64
-	quiet           bool
+	quiet           bool // the message is meant to expire, so its expiry is not reported
 }
 
 func (s *Service) newExpiry(r *share.Record, date int64) expiry {
@@ -91,6 +91,6 @@ func (s *Service) newExpiry(r *share.Record, date int64) expiry {
 
 // deadline returns the last moment at which the message may be delivered.
 func (e *expiry) deadline(now clock.Reading) int64 {
-	lag := now.Now - now.Expiry
+	lag := now.Now - now.Expiry // while the brokers' clocks disagree, messages expire by an earlier date
 	return min(e.date, e.steadyEnd+now.Level-lag) + lag
 }

@@ -95,14 +95,14 @@ func (m *mover) appendOwn(records []byte) error {
 }
 
 // appendBatch builds a pending batch from its records, and makes one attempt to append it.
-func (m *mover) appendBatch(pending *delay.PendingBatch, read map[int64]*share.Record) (err error) {
+func (m *mover) appendBatch(pending *delay.PendingBatch, inMemory map[int64]*share.Record) (err error) {
 	t := m.s.cfg.Cluster.Image().Topics.Get(pending.Topic)
 	if pending.Topic != "" && (t == nil || len(t.Partitions) == 0) {
 		m.s.cfg.Logger.Info("delayed messages of a deleted topic are dropped", "topic", pending.Topic, "messages", len(pending.Offsets))
 		return nil
 	}
-	if read[pending.Offsets[0]] == nil {
-		if read, err = m.reread(pending.Offsets); err != nil {
+	if inMemory[pending.Offsets[0]] == nil {
+		if inMemory, err = m.reread(pending.Offsets); err != nil {
 			return err
 		}
 	}
@@ -112,21 +112,21 @@ func (m *mover) appendBatch(pending *delay.PendingBatch, read map[int64]*share.R
 	now := reading.Now
 	for _, offset := range pending.Offsets {
 		var next message
-		if r := read[offset]; r == nil { // an administrator has deleted it
+		if r := inMemory[offset]; r == nil { // an administrator has deleted it
 			continue
 		} else if pending.Topic != "" {
 			next = messageOf(r, delay.HeaderPrefix)
 		} else {
 			next = messageOf(r, delay.HeaderWait)
 			next.headers = slices.DeleteFunc(next.headers, func(h batch.RecordHeader) bool { return h.Key == delay.HeaderStaged })
-			next.add(delay.HeaderWait, strconv.FormatInt(max(m.levels.Left(&r.Record, now, reading.Level), pending.Pause(now)), 10))
+			next.add(delay.HeaderWait, strconv.FormatInt(max(m.clockLevels.RemainingWait(&r.Record, now, reading.Level), pending.MinWait(now)), 10))
 			if first, moved := delay.FirstOf(&r.Record); !moved {
 				next.add(delay.HeaderFirst, strconv.FormatInt(first, 10))
 			}
 		}
 
-		next.headers = append(next.headers, m.skipHeaders(read[offset])...)
-		if sent, hasID := share.SentAt(read[offset]); hasID { // duplicates go by the time of sending
+		next.headers = append(next.headers, m.skipHeaders(inMemory[offset])...)
+		if sent, hasID := share.SentAt(inMemory[offset]); hasID { // duplicates go by the time of sending
 			next.headers = slices.DeleteFunc(next.headers, func(h batch.RecordHeader) bool { return h.Key == share.HeaderDelayed })
 			next.add(share.HeaderDelayed, strconv.FormatInt(max(now-sent, 1), 10))
 		}
@@ -159,9 +159,9 @@ func (m *mover) reread(offsets []int64) (map[int64]*share.Record, error) {
 	read := make(map[int64]*share.Record, len(offsets))
 	var pg *page
 	for _, offset := range slices.Sorted(slices.Values(offsets)) {
-		if !pg.covers(offset) {
+		if !pg.includes(offset) {
 			var code kerr.Code
-			if pg, code = readPage(m.log, m.epoch, offset, spanBytes, false); pg == nil {
+			if pg, code = readPage(m.log, m.epoch, offset, smallPageBytes, false); pg == nil {
 				return nil, fmt.Errorf("offset %d cannot be read: %v", offset, code)
 			}
 		}

@@ -15,19 +15,22 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
-// A mover runs package delay against a real log. The log is the only durable state, so after an error or a leader
-// change a new mover rebuilds its memory from the log.
+// A mover is the goroutine that delivers the delayed messages of one log when they are due. The log is the only durable
+// state, so after an error or a leader change a new mover rebuilds its memory from the log.
 //
-//  1. The mover waits until its log is replicated, and scans it for the last plan and the cancellations.
+//  1. The mover waits until its log is replicated, and scans it for the last saved progress (the plan) and the
+//     cancellations.
 //  2. It sends the pending batches, and indexes new messages.
-//  3. It serves a cancellation, adopts the messages of committed transactions, and trims the log.
-//  4. It runs a round if a message is due, or else waits. Then it repeats from step 2.
+//  3. It serves a cancellation, appends the messages of committed transactions again as ordinary ones, and trims the
+//     log.
+//  4. It delivers the due messages, which is called a round, or else waits. Then it repeats from step 2.
 
 var delayLimits = delay.Limits{Spans: 16 << 10, Slack: 10_000}
 
 const (
-	// spanBytes is how much a round reads at a time. It is small because a round mostly needs few of those records.
-	spanBytes = 16 << 10
+	// smallPageBytes is how much a round reads at a time. It is small because a round mostly needs few of those
+	// records.
+	smallPageBytes = 16 << 10
 	// trimPeriod is how often delivered messages are deleted from the log, in milliseconds.
 	trimPeriod = 1000
 )
@@ -42,7 +45,7 @@ type mover struct {
 	outbox          *delay.Outbox
 	staging         delay.Staging
 	status          *moverStatus
-	levels          delay.Levels
+	clockLevels     delay.Levels
 	trimmed, trimAt int64 // the offset of the last trim, and the earliest time of the next
 }
 
@@ -132,14 +135,14 @@ func (m *mover) run(grown *backend.Waiter) error {
 		if err = m.serveCancel(); err != nil {
 			break
 		}
-		m.publish(began)
-		if err = m.adopt(grown); err != nil {
+		m.publishStatus(began)
+		if err = m.unstageCommitted(grown); err != nil {
 			break
 		}
 
 		wakeAt := min(m.trim(), m.WakeAt(m.s.now()), m.outbox.WakeAt(m.s.now()))
-		if m.Begin(m.s.now()) {
-			err = m.round()
+		if m.BeginRound(m.s.now()) {
+			err = m.deliverDue()
 			continue
 		}
 
@@ -156,11 +159,11 @@ func (m *mover) run(grown *backend.Waiter) error {
 // was indexed at the last call.
 func (m *mover) followClock(indexed int64) {
 	now := m.s.cfg.Clock.Read()
-	if m.levels.Observe(now.Level, indexed, m.outbox.Plan(m.Progress).Start()) {
+	if m.clockLevels.Observe(now.Level, indexed, m.outbox.Plan(m.Progress).Start()) {
 		m.Redate()
 		m.trimAt, m.status.pruneAt = 0, 0
 	}
-	m.Check(now.Now)
+	m.CheckFutureDates(now.Now)
 }
 
 // scan reads the log from an offset to its current end.
@@ -177,13 +180,13 @@ func (m *mover) scan(from int64, take func(*share.Page)) error {
 	return cmp.Or(m.s.ctx.Err(), errorOf(end.Code))
 }
 
-// adopt appends the staged messages of committed transactions again, as ordinary ones. After heldBytesMax it stops, and
-// wakes the waiter so that the next call continues.
-func (m *mover) adopt(again *backend.Waiter) error {
+// unstageCommitted appends the staged messages of committed transactions again, as ordinary ones. After
+// bufferedBytesMax it stops, and wakes the waiter so that the next call continues.
+func (m *mover) unstageCommitted(again *backend.Waiter) error {
 	var out []delay.Leaving
-	held := 0
-	for from, ok := m.staging.Wants(); ok; from, ok = m.staging.Wants() {
-		if held >= heldBytesMax {
+	buffered := 0
+	for from, ok := m.staging.NextReadOffset(); ok; from, ok = m.staging.NextReadOffset() {
+		if buffered >= bufferedBytesMax {
 			again.Wake()
 			break
 		}
@@ -194,7 +197,7 @@ func (m *mover) adopt(again *backend.Waiter) error {
 			break
 		}
 		out = m.staging.Adopt(out, &pg.Page)
-		held += pg.bytes
+		buffered += pg.bytes
 	}
 
 	if out = m.Cancellations.Uncancelled(out); len(out) == 0 {
@@ -206,7 +209,7 @@ func (m *mover) adopt(again *backend.Waiter) error {
 // trim deletes the records below the plan's start, and returns when to call it again. The plan's own record stays.
 func (m *mover) trim() int64 {
 	floor := m.outbox.Plan(m.Progress).Start()
-	if staged, ok := m.staging.Wants(); ok {
+	if staged, ok := m.staging.NextReadOffset(); ok {
 		floor = min(floor, staged)
 	}
 	if now := m.s.now(); floor > m.trimmed && now >= m.trimAt {
@@ -222,24 +225,24 @@ func (m *mover) trim() int64 {
 	return share.Never
 }
 
-// round reads the spans of the log that have due messages, and sends those messages.
-func (m *mover) round() error {
+// deliverDue reads the spans of the log that have due messages, and sends those messages.
+func (m *mover) deliverDue() error {
 	var out []delay.Leaving
 	var pg *page
-	held := 0
-	for from, ok := m.Wants(); ok; from, ok = m.Wants() {
-		if !pg.covers(from) {
-			if held >= heldBytesMax {
+	buffered := 0
+	for from, ok := m.NextReadOffset(); ok; from, ok = m.NextReadOffset() {
+		if !pg.includes(from) {
+			if buffered >= bufferedBytesMax {
 				if err := m.send(out); err != nil {
 					return err
 				}
-				out, held = nil, 0
+				out, buffered = nil, 0
 			}
-			read, code := readPage(m.log, m.epoch, from, spanBytes, false)
+			read, code := readPage(m.log, m.epoch, from, smallPageBytes, false)
 			if pg = read; pg == nil {
 				return fmt.Errorf("offset %d cannot be read: %v", from, code)
 			}
-			held += pg.bytes
+			buffered += pg.bytes
 		}
 		out = m.Read(out, &pg.Page)
 	}

@@ -17,7 +17,7 @@ import (
 //
 //  1. sleep registers a group whose fetch has reached the end of the log.
 //  2. dispatch reads new records, and wakes the groups that may want one, or whose settings have changed.
-//  3. catchUp moves a woken group past the records that it has slept through.
+//  3. endSleep moves a woken group past the records that it has slept through.
 
 // dispatchGroupsMin is the number of groups on a log from which a dispatcher saves more than its extra hop costs.
 const dispatchGroupsMin = 8
@@ -78,11 +78,11 @@ const sharedPageRecordsMin = 64
 // read is readPage for one of the log's groups. now is the steady time.
 func (d *dispatcher) read(now, from int64, committed bool) (*page, kerr.Code) {
 	last := d.sharedPage.Load()
-	if last.covers(from) && last.committed == committed && last.readAt > now-pageAgeMax {
+	if last.includes(from) && last.committed == committed && last.readAt > now-pageAgeMax {
 		return last, kerr.None
 	}
 	pg, code := readPage(d.log, d.epoch, from, pageBytes, committed)
-	if pg != nil && !pg.removed {
+	if pg != nil && !pg.belowLogStart {
 		pg.readAt = now
 	}
 	if pg != nil && len(pg.Records) >= sharedPageRecordsMin && d.users.Load() >= dispatchGroupsMin {
@@ -234,7 +234,7 @@ func (d *dispatcher) dispatch(pg *page) {
 	img := d.s.cfg.Cluster.Image() // it has every change of settings that came before the page's records
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if pg == nil || pg.removed || img.BrokersRevision() != d.mu.img.BrokersRevision() {
+	if pg == nil || pg.belowLogStart || img.BrokersRevision() != d.mu.img.BrokersRevision() {
 		for _, sl := range d.mu.sleepers {
 			d.wakeFetchesLocked(sl, d.mu.next)
 		}
@@ -312,17 +312,17 @@ func (p *partition) sleepsThrough(f *share.Fetch) bool {
 	set := p.lock()
 	defer p.mu.Unlock()
 	core := p.mu.core
-	serving := core != nil && core.Has(p.mu.confirmed) && !p.ended.Load()
+	serving := core != nil && core.IsSaved(p.mu.awaitedChange) && !p.ended.Load()
 	if set.KeyPattern == "" || !serving || skipped.to-skipped.from > unsavedMax {
 		return false
 	}
-	offset, wants := core.Wants(f)
+	offset, wants := core.NextReadOffset(f)
 	asleep := skipped != (skippedRange{})
 	return asleep && wants && offset >= skipped.from
 }
 
-// catchUp ends the partition's sleep, and moves the group past the records that the dispatcher has skipped for it.
-func (p *partition) catchUp() {
+// endSleep ends the partition's sleep, and moves the group past the records that the dispatcher has skipped for it.
+func (p *partition) endSleep() {
 	if p.asleep.Load() {
 		p.dispatcher.wake(p)
 	}
@@ -335,6 +335,6 @@ func (p *partition) skip(r *skippedRange) {
 	p.mu.Lock()
 	defer p.unlock()
 	if r != nil && p.mu.core != nil {
-		p.mu.core.Pass(r.from, r.to)
+		p.mu.core.SkipUnwanted(r.from, r.to)
 	}
 }

@@ -21,29 +21,29 @@ import (
 // exchange implements backend.ShareExchange.
 type exchange struct {
 	*backend.ShareRequest
-	s        *Service
-	session  *session
-	parts    []share.Part
-	queuedIn []*partition // for each of parts, the partition in whose wait queue the request is
-	results  []backend.ShareResult
-	named    int // results[:named] are for the partitions that the request names, ascending
-	unsaved  []pendingChange
-	refused  bool // an acknowledgement was refused, which the member should learn soon
+	s          *Service
+	session    *session
+	parts      []share.Part
+	queuedIn   []*partition // for each of parts, the partition in whose wait queue the request is
+	results    []backend.ShareResult
+	namedCount int // results[:namedCount] are for the partitions that the request names, ascending
+	unsaved    []pendingChange
+	refused    bool // an acknowledgement was refused, which the member should learn soon
 	// released is set if the request reports a failed delivery. The response then repeats the delivery limit, which the
 	// member needs to tell whether that delivery was the last. The limit may so far be only in the response to a later
 	// request, which ended first.
 	released bool
 }
 
-// noResult is the unsaved.result of a change that the response waits for, and does not report on.
+// noResult is the pendingChange.result of a change that the response waits for, and does not report on.
 const noResult = -1
 
 // pendingChange is a result whose acknowledgements or locks wait for a state change to be saved.
 type pendingChange struct {
 	p      *partition
-	change int64
-	result int
-	locks  bool
+	change int64 // its number
+	result int   // an index of exchange.results, or noResult
+	locks  bool  // the change saves the locks of fetched records, and not acknowledgements
 }
 
 // Begin implements backend.Queues.
@@ -62,7 +62,7 @@ func (s *Service) Begin(r *backend.ShareRequest) (backend.ShareExchange, kerr.Co
 	}
 	r.Mode = share.Mode(sess.mode.Load())
 	r.Paused = &sess.paused
-	x, _ := r.Ended.(*exchange)
+	x, _ := r.Ended.(*exchange) // the memory of an earlier exchange is reused
 	if x == nil {
 		x = new(exchange)
 	}
@@ -87,7 +87,7 @@ func (s *Service) Begin(r *backend.ShareRequest) (backend.ShareExchange, kerr.Co
 		x.results = append(x.results, result)
 	}
 
-	x.named = len(x.results)
+	x.namedCount = len(x.results)
 	if r.Epoch == backend.ShareClose {
 		x.unsaved = append(x.unsaved, sess.end(true)...)
 	}
@@ -119,6 +119,9 @@ func (x *exchange) acknowledge(named backend.ShareAcks) (kerr.Code, string) {
 
 // Fetch implements backend.ShareExchange. Each request of a session starts at another partition, so that none starves.
 // It hashes the epoch for that, because every second request may be an acknowledgement.
+//
+// due reports that the response has something to tell. unsure reports that a partition may have records which it could
+// not hand out yet.
 func (x *exchange) Fetch(bytesMax int) (bytes int, due, unsure bool) {
 	if x.session.mustAwaitConfig(x.Waiter) {
 		return 0, false, true
@@ -159,7 +162,7 @@ func (x *exchange) Fetch(bytesMax int) (bytes int, due, unsure bool) {
 
 // result returns the index of a partition in results, and adds it if needed.
 func (x *exchange) result(part share.Part) int {
-	if i, ok := slices.BinarySearchFunc(x.results[:x.named], part, backend.ShareResult.Compare); ok {
+	if i, ok := slices.BinarySearchFunc(x.results[:x.namedCount], part, backend.ShareResult.Compare); ok {
 		return i
 	}
 	x.results = append(x.results, backend.ShareResult{Part: part})
@@ -186,7 +189,7 @@ func (x *exchange) Settled() bool {
 		x.enqueue(i, nil)
 	}
 	x.unsaved = slices.DeleteFunc(x.unsaved, func(u pendingChange) bool {
-		code, known := u.p.outcome(u.change, x.Waiter)
+		code, known := u.p.saveOutcome(u.change, x.Waiter)
 		switch {
 		case u.result == noResult:
 		case !u.locks:

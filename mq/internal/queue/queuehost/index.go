@@ -92,10 +92,10 @@ func (l *ledPartition) abortChecker() func(offset int64) bool {
 	stable := l.log.ListOffset(l.epoch, int64(share.Latest), false, true).Offset
 	var pg *page
 	return func(offset int64) bool {
-		if offset < stable && !pg.covers(offset) {
-			pg, _ = readPage(l.log, l.epoch, offset, spanBytes, true)
+		if offset < stable && !pg.includes(offset) {
+			pg, _ = readPage(l.log, l.epoch, offset, smallPageBytes, true)
 		}
-		return pg.covers(offset) && pg.At(offset) == nil
+		return pg.includes(offset) && pg.At(offset) == nil
 	}
 }
 
@@ -172,7 +172,7 @@ type delayList struct {
 
 type delayEntry struct {
 	delay.Entry
-	topic  uint16 // the index in managed.Topics
+	topic  uint16 // the index in managedQueue.Topics
 	wanted bool   // by the queue's filter
 }
 

@@ -16,7 +16,7 @@ import (
 
 // A "source" is a topic whose records end up in a dead-letter topic. Dead letters must not bypass ACLs, so this file
 // has two checks. A reader of the letters needs Read on all their sources (protectLetters). And a member cannot add a
-// source unless somebody with Write on the dead-letter topic has allowed it (mayAddSource).
+// source unless somebody with Write on the dead-letter topic has allowed it (mayAddLetterSource).
 
 // sourceList is a dead-letter topic, and the sources that its brokers are known to list.
 type sourceList struct {
@@ -32,12 +32,12 @@ type sourceList struct {
 func (p *partition) protectLetters(to, from *metadata.Topic) error {
 	want := sourceList{to.ID, share.JoinSources(from.Name, from.Config[share.KeyLetterSources])}
 	if !listsSources(to.Config[share.KeyLetterSources], want.sources) {
-		p.sourceList = sourceList{}
+		p.confirmedSources = sourceList{}
 		if err := errorOf(p.s.cfg.Cluster.AddLetterSources(p.s.ctx, to.Name, want.sources)); err != nil {
 			return fmt.Errorf("%s cannot be changed: %v", share.KeyLetterSources, err)
 		}
 	}
-	if p.sourceList == want {
+	if p.confirmedSources == want {
 		return nil
 	}
 	for _, broker := range to.Partitions[int(p.Index)%len(to.Partitions)].State.ISR {
@@ -45,7 +45,7 @@ func (p *partition) protectLetters(to, from *metadata.Topic) error {
 			return fmt.Errorf("broker %d has not confirmed %s: %v", broker, share.KeyLetterSources, err)
 		}
 	}
-	p.sourceList = want
+	p.confirmedSources = want
 	return nil
 }
 
@@ -86,18 +86,18 @@ func (s *Service) confirmSources(broker int32, topic, sources string) error {
 //   - share.KeyLettersFrom lists it. Changing that list takes Write on the dead-letter topic.
 //   - The group has no such list, and already has a state in the topic.
 
-// mayAddSource reports whether the first or the second rule admits a topic.
-func (s *Service) mayAddSource(rights backend.Rights, set *share.Settings, topic zklayout.ID) bool {
-	return !slices.ContainsFunc(set.LetterTopics, func(name string) bool { return !rights.CanWrite(name) }) || s.isListedSource(set, topic)
+// mayAddLetterSource reports whether the first or the second rule admits a topic.
+func (s *Service) mayAddLetterSource(rights backend.Rights, set *share.Settings, topic zklayout.ID) bool {
+	return !slices.ContainsFunc(set.LetterTopics, func(name string) bool { return !rights.CanWrite(name) }) || s.isListedLetterSource(set, topic)
 }
 
-func (s *Service) isListedSource(set *share.Settings, topic zklayout.ID) bool {
+func (s *Service) isListedLetterSource(set *share.Settings, topic zklayout.ID) bool {
 	t := s.cfg.Cluster.Image().TopicByID(topic)
 	return t != nil && share.HasSource(set.LettersFrom, t.Name)
 }
 
-// admitByState applies the third rule. It returns None, TopicAuthorizationFailed, or the error of the store.
-func (s *Service) admitByState(ctx context.Context, set *share.Settings, group string, topic zklayout.ID) kerr.Code {
+// admitIfGroupHasState applies the third rule. It returns None, TopicAuthorizationFailed, or the error of the store.
+func (s *Service) admitIfGroupHasState(ctx context.Context, set *share.Settings, group string, topic zklayout.ID) kerr.Code {
 	if set.LettersFrom != "" {
 		return kerr.TopicAuthorizationFailed
 	}
@@ -108,8 +108,8 @@ func (s *Service) admitByState(ctx context.Context, set *share.Settings, group s
 	return resp.Code
 }
 
-// denySource logs the right that a client lacks for adding a source, and returns the error code for that client.
-func denySource(rights backend.Rights, set *share.Settings) kerr.Code {
+// denyLetterSource logs the right that a client lacks for adding a source, and returns the error code for that client.
+func denyLetterSource(rights backend.Rights, set *share.Settings) kerr.Code {
 	for _, name := range set.LetterTopics {
 		rights.NeedWrite(name)
 	}
@@ -118,28 +118,28 @@ func denySource(rights backend.Rights, set *share.Settings) kerr.Code {
 
 // AdmitSource implements backend.ShareStates.
 func (s *Service) AdmitSource(ctx context.Context, group string, topic zklayout.ID, rights backend.Rights) kerr.Code {
-	s.catchUp(ctx, group)
+	s.awaitGroupConfig(ctx, group)
 	set := s.cfg.Cluster.Settings(s.cfg.Cluster.Image(), group)
-	if s.mayAddSource(rights, set, topic) {
+	if s.mayAddLetterSource(rights, set, topic) {
 		return kerr.None
 	}
-	if code := s.admitByState(ctx, set, group, topic); code != kerr.TopicAuthorizationFailed {
+	if code := s.admitIfGroupHasState(ctx, set, group, topic); code != kerr.TopicAuthorizationFailed {
 		return code
 	}
-	return denySource(rights, set)
+	return denyLetterSource(rights, set)
 }
 
-// authorizeSource records that a member has admitted the partition as a source for this dead-letter topic.
-func (p *partition) authorizeSource(set *share.Settings) {
+// authorizeLetterSource records that a member has admitted the partition as a source for this dead-letter topic.
+func (p *partition) authorizeLetterSource(set *share.Settings) {
 	if last := p.authorizedUnder.Load(); last == nil || last.DeadLetters != set.DeadLetters {
 		p.authorizedUnder.Store(set)
 	}
 }
 
-// sourceAuthorized reports whether the first or the second rule has admitted the partition under the group's present
-// settings.
-func (p *partition) sourceAuthorized(set *share.Settings) bool {
+// letterSourceAuthorized reports whether the first or the second rule has admitted the partition under the group's
+// present settings.
+func (p *partition) letterSourceAuthorized(set *share.Settings) bool {
 	last := p.authorizedUnder.Load()
 	byMember := last != nil && last.DeadLetters == set.DeadLetters
-	return set.DeadLetters == "" || byMember || p.s.isListedSource(set, p.Topic)
+	return set.DeadLetters == "" || byMember || p.s.isListedLetterSource(set, p.Topic)
 }

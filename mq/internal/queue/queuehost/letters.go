@@ -24,9 +24,10 @@ import (
 //  3. writeLetters appends the batch, and finishes the records.
 
 const (
-	// lettersMax bounds the dead letters in one batch. heldBytesMax bounds their memory, and that of delayed messages.
-	lettersMax   = 1000
-	heldBytesMax = 8 << 20
+	// lettersMax bounds the dead letters in one batch. bufferedBytesMax bounds their memory, and that of delayed
+	// messages.
+	lettersMax       = 1000
+	bufferedBytesMax = 8 << 20
 	// requestBytesMax is the default bound on a request. A larger letter cannot be written, whatever its topic allows.
 	requestBytesMax = 100 << 20
 )
@@ -51,17 +52,17 @@ func (p *partition) writeLetters() {
 		p.lock()
 		switch c, outcome := p.mu.core, outcomeOf(err); {
 		case err == nil && batchID == 0:
-			c.Stamp(n, p.batchID)
+			c.AssignBatchID(n, p.batchID)
 			p.batchID++
 		case err == nil:
 			c.LettersWritten()
 			p.letterFailures = 0
 		case batchID == 0 || outcome == delay.Refused || outcome == delay.Fenced:
-			c.Postpone()
-			p.batchID = p.batchID.Skip()
+			c.PostponeLetters()
+			p.batchID = p.batchID.Skip() // a new producer id, in case the topic has fenced this one
 		}
 
-		p.mu.core.Confirm() // also after a failure: the group may have been deleted
+		p.mu.core.ForceChange() // also after a failure: the group may have been deleted
 		p.unlock()
 		if err == nil {
 			continue
@@ -83,7 +84,7 @@ func (p *partition) writeLetterBatch(set *share.Settings, letters []share.Letter
 	if set.DeadLetters == "" { // the group no longer has a dead-letter topic
 		return len(letters), nil
 	}
-	if set.LettersFrom != "" && !p.sourceAuthorized(set) { // the records were locked before the list was set
+	if set.LettersFrom != "" && !p.letterSourceAuthorized(set) { // the records were locked before the list was set
 		return 0, fmt.Errorf("the topic of the records is not in %s", share.KeyLettersFrom)
 	}
 
@@ -106,10 +107,10 @@ func (p *partition) writeLetterBatch(set *share.Settings, letters []share.Letter
 	var b batch.Builder
 	var pg *page
 	now := p.s.now()
-	bytesMax := min(p.s.cfg.Cluster.Rules(img, to).BatchBytesMax, heldBytesMax)
+	bytesMax := min(p.s.cfg.Cluster.Rules(img, to).BatchBytesMax, bufferedBytesMax)
 	for _, l := range letters {
 		var m message
-		if set.LetterCopies && !pg.covers(l.Offset) {
+		if set.LetterCopies && !pg.includes(l.Offset) {
 			read, code := readPage(p.log, p.epoch, l.Offset, pageBytes, false)
 			if pg = read; pg == nil {
 				return 0, fmt.Errorf("offset %d cannot be read yet: %v", l.Offset, code)
@@ -145,7 +146,7 @@ func (p *partition) sendLetters(set *share.Settings, b *batch.Builder, batchID s
 	img := p.s.cfg.Cluster.Image()
 	records := b.Build(batchID.Spec(0))
 	most := p.s.cfg.Cluster.Rules(img, to).BatchBytesMax
-	if len(records) > min(most, heldBytesMax) {
+	if len(records) > min(most, bufferedBytesMax) {
 		records, err = b.BuildCompressed(batchID.Spec(0), batch.Zstd, func(dst, src []byte) ([]byte, error) { return codec.Compress(dst, src, batch.Zstd, 0) })
 		if err != nil {
 			return err

@@ -130,7 +130,7 @@ type task struct {
 	*ledPartition
 	s        *Service
 	q        *managedQueue
-	set      *share.Settings
+	settings *share.Settings
 	compacts bool
 	deadline time.Time
 	// The results. part is Unfinished until the work has succeeded.
@@ -153,7 +153,7 @@ func (s *Service) eachPart(img *metadata.Image, op queueadmin.Op, queues []*mana
 			var logs []*ledPartition
 			logs, q.result.Sizes[topic] = s.ledPartitions(img, topic, settings[i].Committed)
 			for _, l := range logs {
-				t := &task{ledPartition: l, s: s, q: q, set: settings[i], compacts: s.cfg.Cluster.Rules(img, img.Topics.Get(topic)).NeedsKeys, deadline: deadline}
+				t := &task{ledPartition: l, s: s, q: q, settings: settings[i], compacts: s.cfg.Cluster.Rules(img, img.Topics.Get(topic)).NeedsKeys, deadline: deadline}
 				t.part = queueadmin.Part{Place: queueadmin.Place{Topic: topic, Index: l.Index}, Epoch: l.epoch, Unfinished: true}
 				tasks = append(tasks, t)
 				running.Go(func() error { do(t); return nil })
@@ -183,7 +183,7 @@ func (t *task) withIndex(selection string, from int64, selects func(*share.Recor
 	}
 }
 
-func (t *task) takes(r *share.Record) bool { return t.set.Takes(t.q.name, t.topic, r) }
+func (t *task) takes(r *share.Record) bool { return t.settings.Takes(t.q.name, t.topic, r) }
 
 func (t *task) count(ctx context.Context, op queueadmin.Op) {
 	if op == queueadmin.CountDead {
@@ -191,11 +191,11 @@ func (t *task) count(ctx context.Context, op queueadmin.Op) {
 		return
 	}
 	var tally share.Tally
-	if !t.inspect(ctx, func(core *share.Partition, now int64) { tally = core.Tally(now, t.start) }) {
+	if !t.readState(ctx, func(core *share.Partition, now int64) { tally = core.Tally(now, t.start) }) {
 		return
 	}
 
-	t.withIndex(t.set.Selection(), tally.Next, t.takes, func(x *recordIndex) {
+	t.withIndex(t.settings.Selection(), tally.Next, t.takes, func(x *recordIndex) {
 		unread, first := x.count(tally.Next, t.end)
 		if tally.First >= 0 {
 			first = tally.First
@@ -218,9 +218,9 @@ func (t *task) countUnstable() int64 {
 	return n
 }
 
-// inspect calls read with the queue's state, from memory or else from the store, and reports whether it could. It
+// readState calls read with the queue's state, from memory or else from the store, and reports whether it could. It
 // starts no partition. read must not block.
-func (t *task) inspect(ctx context.Context, read func(core *share.Partition, now int64)) bool {
+func (t *task) readState(ctx context.Context, read func(core *share.Partition, now int64)) bool {
 	t.s.mu.Lock()
 	p := t.s.mu.partitions[partitionKey{t.q.name, t.Part}]
 	t.s.mu.Unlock()
@@ -238,16 +238,16 @@ func (t *task) inspect(ctx context.Context, read func(core *share.Partition, now
 
 	resp := share.Response{Code: kerr.UnknownTopicOrPartition}
 	if t.s.storeOf(t.q.name) >= 0 {
-		resp = t.s.callOnce(ctx, &share.Call{Op: share.Read, Group: t.q.name, Part: t.Part})
+		resp = t.s.callStoreOnce(ctx, &share.Call{Op: share.Read, Group: t.q.name, Part: t.Part})
 	}
 	if resp.Code == kerr.UnknownTopicOrPartition { // the queue has not begun here
-		resp = share.Response{State: share.State{Next: t.s.startOf(t.log, t.epoch, t.set)}}
+		resp = share.Response{State: share.State{Next: t.s.startOf(t.log, t.epoch, t.settings)}}
 	}
 	if resp.Code != kerr.None || resp.State.Next < 0 {
 		return false
 	}
 	now := t.s.now()
-	read(share.NewPartition(now, t.q.name, t.set, resp.State), now)
+	read(share.NewPartition(now, t.q.name, t.settings, resp.State), now)
 	return true
 }
 
@@ -262,6 +262,7 @@ func (t *task) ageOf(offset int64) int64 {
 	return 0
 }
 
+// countDead counts the queue's dead letters in the partition that were neither resent nor dropped.
 func (t *task) countDead() {
 	at := t.q.Redriven[t.Index]
 	done, err := share.ParseRedriven(at.Offset, at.Metadata)
@@ -288,6 +289,7 @@ func isLetterOf(r *share.Record, group string) (is bool) {
 	return is
 }
 
+// purge finishes the queue's waiting messages in the partition, without delivering them.
 func (t *task) purge(ctx context.Context, rights backend.Rights) {
 	if t.end == 0 {
 		t.part.Unfinished = false
@@ -302,9 +304,9 @@ func (t *task) asGuest(ctx context.Context, rights backend.Rights, change func(*
 	guest := t.s.newGuest(t.q.name)
 	defer guest.end(true)
 	p, code := t.s.partitionFor(guest, t.Part, rights)
-	if code == kerr.None && p.epoch == t.epoch && p.await(ctx, func(c *share.Partition) bool { return c.Has(p.mu.confirmed) }) {
+	if code == kerr.None && p.epoch == t.epoch && p.await(ctx, func(c *share.Partition) bool { return c.IsSaved(p.mu.awaitedChange) }) {
 		change(p)
-	} else if code == kerr.TopicAuthorizationFailed || (p != nil && p.sourceDenied.Load()) {
+	} else if code == kerr.TopicAuthorizationFailed || (p != nil && p.letterSourceDenied.Load()) {
 		t.refusal = queueadmin.Refusal(kerr.TopicAuthorizationFailed, "%s is not among the queue's own topics", t.topic)
 	}
 }
@@ -316,7 +318,7 @@ func (t *task) purgeIn(ctx context.Context, p *partition) {
 	p.mu.Unlock()
 	purged := false
 	// The index comes first, since the purge may let the topic delete the records.
-	t.withIndex(t.set.Selection(), next, t.takes, func(x *recordIndex) {
+	t.withIndex(t.settings.Selection(), next, t.takes, func(x *recordIndex) {
 		if purged = x.next >= t.end || x.full(); purged {
 			p.lock()
 			read, from := p.mu.core.Purge(t.end)
@@ -326,23 +328,24 @@ func (t *task) purgeIn(ctx context.Context, p *partition) {
 		}
 	})
 
-	for range 2 { // see share.Partition.Purge
+	// A record whose release was being saved is purged only after that change, so a second change must follow.
+	for range 2 {
 		p.lock()
-		change := p.mu.core.Confirm()
+		change := p.mu.core.ForceChange()
 		p.unlock()
-		purged = purged && p.await(ctx, func(c *share.Partition) bool { return c.Has(change) })
+		purged = purged && p.await(ctx, func(c *share.Partition) bool { return c.IsSaved(change) })
 	}
 	t.part.Unfinished = !purged
 }
 
-// await polls until the partition has its state and holds returns true. It calls holds under the mutex. It gives up
+// await polls until the partition has its state and ready returns true. It calls ready under the mutex. It gives up
 // after requestTimeout, and when the partition ends.
-func (p *partition) await(ctx context.Context, holds func(*share.Partition) bool) bool {
+func (p *partition) await(ctx context.Context, ready func(*share.Partition) bool) bool {
 	backoff := retry.Backoff{First: time.Millisecond, Max: retryPause}
 	deadline := time.Now().Add(requestTimeout)
 	for attempt := 1; ; attempt++ {
 		p.mu.Lock()
-		ok := p.mu.core != nil && holds(p.mu.core)
+		ok := p.mu.core != nil && ready(p.mu.core)
 		p.mu.Unlock()
 		over := ok || p.ended.Load()
 		if over || !time.Now().Before(deadline) || retry.Sleep(ctx, backoff.Delay(attempt)) != nil {

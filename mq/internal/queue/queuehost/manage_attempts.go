@@ -37,7 +37,7 @@ func (t *task) listAttempts(ctx context.Context, op queueadmin.Op, size *atomic.
 		list = (*share.Partition).Running
 	}
 	var attempts []share.Attempt
-	known := t.inspect(ctx, func(core *share.Partition, _ int64) { attempts = list(core, t.part.Cursor, attemptsMax) })
+	known := t.readState(ctx, func(core *share.Partition, _ int64) { attempts = list(core, t.part.Cursor, attemptsMax) })
 	t.part.Unfinished = !known || !t.readAttempts(attempts, size)
 }
 
@@ -46,8 +46,8 @@ func (t *task) listAttempts(ctx context.Context, op queueadmin.Op, size *atomic.
 func (t *task) readAttempts(attempts []share.Attempt, size *atomic.Int64) bool {
 	var pg *page
 	for _, a := range attempts {
-		if !pg.covers(a.Offset) {
-			pg, _ = readPage(t.log, t.epoch, a.Offset, spanBytes, false)
+		if !pg.includes(a.Offset) {
+			pg, _ = readPage(t.log, t.epoch, a.Offset, smallPageBytes, false)
 		}
 		if pg == nil {
 			return false
@@ -88,7 +88,7 @@ func (t *task) retryNow(ctx context.Context, rights backend.Rights) {
 	}
 
 	waits := false
-	if !t.inspect(ctx, func(core *share.Partition, _ int64) { waits = len(core.Retrying(0, 1)) > 0 }) {
+	if !t.readState(ctx, func(core *share.Partition, _ int64) { waits = len(core.Retrying(0, 1)) > 0 }) {
 		return
 	}
 	if !waits {
@@ -107,6 +107,6 @@ func (t *task) retryNow(ctx context.Context, rights backend.Rights) {
 		p.unlock()
 
 		t.part.Changed = retried
-		t.part.Unfinished = !p.await(ctx, func(core *share.Partition) bool { return core.Has(change) })
+		t.part.Unfinished = !p.await(ctx, func(core *share.Partition) bool { return core.IsSaved(change) })
 	})
 }

@@ -93,8 +93,8 @@ func listDelayed(l *ledPartition, entries []delayEntry, q *managedQueue, part *q
 			part.Cursor = e.Offset
 			break
 		}
-		if !pg.covers(e.Offset) {
-			if pg, _ = readPage(l.log, l.epoch, e.Offset, spanBytes, false); pg == nil {
+		if !pg.includes(e.Offset) {
+			if pg, _ = readPage(l.log, l.epoch, e.Offset, smallPageBytes, false); pg == nil {
 				return false
 			}
 		}
@@ -167,7 +167,7 @@ type cancelCall struct {
 
 func (s *Service) askMover(ctx context.Context, l *ledPartition, call *cancelCall) (cancelled int64) {
 	s.mu.Lock()
-	status := s.mu.statuses[l.log]
+	status := s.mu.moverStatuses[l.log]
 	s.mu.Unlock()
 	if status == nil || status.epoch != l.epoch {
 		return 0
@@ -189,7 +189,7 @@ func (s *Service) askMover(ctx context.Context, l *ledPartition, call *cancelCal
 	}
 }
 
-// serveCancel serves the next cancelCall, if there is one. The mover is between rounds.
+// serveCancel serves the next cancelCall, if there is one. The mover must not be in the middle of deliverDue.
 func (m *mover) serveCancel() error {
 	var call *cancelCall
 	select {
@@ -200,7 +200,7 @@ func (m *mover) serveCancel() error {
 	}
 	defer close(call.reply)
 
-	cancellation := m.Prepare(&m.staging, call.queue, call.messages)
+	cancellation := m.PrepareCancellation(&m.staging, call.queue, call.messages)
 	if len(cancellation.Offsets) == 0 {
 		return nil
 	}

@@ -18,7 +18,7 @@ import (
 
 // Before a leader deletes finished records or forgets ids, it must know what other groups and delayed messages still
 // need. That knowledge is spread over the leaders of the internal topics. queryCluster asks them all, and each says
-// which partitions its response covers. Callers act only if every partition is covered.
+// for which partitions it responds (Needs.Covered). Callers act only if no partition is missing.
 
 // transitMillis is how long a message may take from its timestamp until it can be read.
 const transitMillis = 2000
@@ -33,7 +33,9 @@ type moverStatus struct {
 	delay.SendTimes
 	// The mover had read its log up to the offset indexed at the time indexedAt, which is 0 before its first pass.
 	indexed, indexedAt int64
-	delivered, pruneAt int64 // delivered is delay.DeliveredBefore; pruneAt is when publish next applies it
+	// All messages that were due before the time delivered have been delivered. publishStatus next drops their send
+	// times at pruneAt.
+	delivered, pruneAt int64
 }
 
 // register makes the mover visible to QueryNeeds, until unregister is called.
@@ -42,14 +44,14 @@ func (m *mover) register(work *backend.Waiter) (unregister func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	m.status = &moverStatus{epoch: m.epoch, cancellations: make(chan *cancelCall, 1), work: work, SendTimes: delay.SendTimes{}}
-	if last := s.mu.statuses[m.log]; last == nil || last.epoch <= m.epoch {
-		s.mu.statuses[m.log] = m.status
+	if last := s.mu.moverStatuses[m.log]; last == nil || last.epoch <= m.epoch {
+		s.mu.moverStatuses[m.log] = m.status
 	}
 	return func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if s.mu.statuses[m.log] == m.status {
-			delete(s.mu.statuses, m.log)
+		if s.mu.moverStatuses[m.log] == m.status {
+			delete(s.mu.moverStatuses, m.log)
 		}
 	}
 }
@@ -61,16 +63,16 @@ func (m *mover) index(page *share.Page) {
 	m.status.mu.Lock()
 	defer m.status.mu.Unlock()
 	m.status.Index(page)
-	m.status.delivered = 0 // until the next publish
+	m.status.delivered = 0 // until the next publishStatus
 }
 
-// publish tells QueryNeeds that the mover has indexed what its log had at a time.
-func (m *mover) publish(at int64) {
+// publishStatus tells QueryNeeds that the mover has indexed what its log had at a time.
+func (m *mover) publishStatus(at int64) {
 	status := m.status
 	status.mu.Lock()
 	defer status.mu.Unlock()
 	status.indexed, status.indexedAt, status.delivered = m.Indexed(), at, delay.DeliveredBefore(m.Schedule, m.outbox)
-	if staged, ok := m.staging.Wants(); ok { // the send times lack staged messages
+	if staged, ok := m.staging.NextReadOffset(); ok { // the send times lack staged messages
 		status.indexed, status.indexedAt = min(status.indexed, staged), min(at, m.staging.Since())
 	}
 	if at >= status.pruneAt { // a busy mover passes here for every message
@@ -129,7 +131,7 @@ func (s *Service) addStoreNeeds(names map[zklayout.ID]string, except string, n *
 func (s *Service) addDelayNeeds(index int32, topics []string, n *share.Needs) {
 	log, code := s.cfg.Logs.Find(delay.Topic, index)
 	s.mu.Lock()
-	status := s.mu.statuses[log]
+	status := s.mu.moverStatuses[log]
 	s.mu.Unlock()
 	if code != kerr.None || status == nil {
 		return
@@ -148,7 +150,7 @@ func (s *Service) addDelayNeeds(index int32, topics []string, n *share.Needs) {
 
 	status.Delivered(status.delivered)
 	for _, topic := range topics {
-		n.Await(topic, status.Oldest(topic, now))
+		n.NoteWaiting(topic, status.Oldest(topic, now))
 	}
 	n.Covered[delay.Topic] = append(n.Covered[delay.Topic], index)
 }

@@ -30,12 +30,12 @@ const (
 // page is a share.Page with the batches that hold its records. It is immutable.
 type page struct {
 	share.Page
-	batches      []pageBatch
-	committed    bool
-	removed      bool // the page stands for offsets below the start of the log
-	endsMidBatch bool // the page ends within a batch
-	bytes        int
-	readAt       int64 // by the steady clock, if the page may be cached
+	batches       []pageBatch
+	committed     bool
+	belowLogStart bool // the page stands for offsets below the start of the log
+	endsMidBatch  bool // the page ends within a batch
+	bytes         int
+	readAt        int64 // by the steady clock, if the page may be cached
 }
 
 type pageBatch struct {
@@ -51,7 +51,7 @@ func readPage(log backend.Partition, epoch int32, from int64, bytes int, committ
 	case kerr.None:
 	case kerr.OffsetOutOfRange:
 		if start := log.ListOffset(epoch, int64(share.Earliest), false, false).Offset; start > from {
-			return &page{Page: share.Page{From: from, To: start}, committed: committed, removed: true}, kerr.None
+			return &page{Page: share.Page{From: from, To: start}, committed: committed, belowLogStart: true}, kerr.None
 		}
 	case kerr.KafkaStorageError:
 		return nil, res.Code
@@ -138,13 +138,13 @@ func (g *page) add(h batch.Header, b []byte, aborted *[]batch.AbortedTxn) (err e
 	return r.Err()
 }
 
-func (g *page) covers(offset int64) bool { return g != nil && g.From <= offset && offset < g.To }
+func (g *page) includes(offset int64) bool { return g != nil && g.From <= offset && offset < g.To }
 
-// pageLocked returns a page that covers an offset, or nil. It tries read, which may be nil, and then the cache.
+// pageLocked returns a page that includes an offset, or nil. It tries read, which may be nil, and then the cache.
 func (p *partition) pageLocked(offset int64, committed bool, read *page) *page {
-	if read.covers(offset) && read.committed == committed {
+	if read.includes(offset) && read.committed == committed {
 		p.mu.pages = append(p.mu.pages, read)
-		if p.s.cached.Add(int64(read.bytes)) > p.s.cfg.CacheBytesMax {
+		if p.s.cachedPageBytes.Add(int64(read.bytes)) > p.s.cfg.CacheBytesMax {
 			p.keepPagesLocked(0)
 		}
 		p.keepPagesLocked(pagesMax)
@@ -153,7 +153,7 @@ func (p *partition) pageLocked(offset int64, committed bool, read *page) *page {
 
 	fresh := p.s.cfg.Clock.Steady() - pageAgeMax
 	for i, pg := range p.mu.pages {
-		if pg.covers(offset) && pg.committed == committed && pg.readAt > fresh {
+		if pg.includes(offset) && pg.committed == committed && pg.readAt > fresh {
 			p.mu.pages = append(slices.Delete(p.mu.pages, i, i+1), pg)
 			return pg
 		}
@@ -175,7 +175,7 @@ func (p *partition) dropPages() {
 // keepPagesLocked drops all but the n most recently used pages.
 func (p *partition) keepPagesLocked(n int) {
 	for len(p.mu.pages) > n {
-		p.s.cached.Add(-int64(p.mu.pages[0].bytes))
+		p.s.cachedPageBytes.Add(-int64(p.mu.pages[0].bytes))
 		p.mu.pages = slices.Delete(p.mu.pages, 0, 1)
 	}
 }

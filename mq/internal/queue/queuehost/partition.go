@@ -34,41 +34,41 @@ type partitionKey struct {
 // store fences it, or when no session uses it and all changes are saved.
 type partition struct {
 	partitionKey
-	s         *Service
-	log       backend.Partition
-	epoch     int32
-	settings  settingsCache
-	waitQueue waitQueue
-	work      *backend.Waiter // wakes run
-	ended     atomic.Bool
-	dirty     atomic.Bool // see markDirty
+	s               *Service
+	log             backend.Partition
+	epoch           int32
+	settings        settingsCache
+	waitQueue       waitQueue
+	work            *backend.Waiter // wakes run
+	ended           atomic.Bool
+	sweeperNotified atomic.Bool // the next sweep will look at this partition
 	// asleep is set while the dispatcher watches the log for the group, and skipped is the result of the last sleep.
 	dispatcher *dispatcher
 	asleep     atomic.Bool
 	skipped    atomic.Pointer[skippedRange]
 	// authorizedUnder holds the settings under which a member last authorized the topic as a source of dead letters.
-	// sourceDenied is set if the partition ended because nobody did. See letter_sources.go.
-	authorizedUnder atomic.Pointer[share.Settings]
-	sourceDenied    atomic.Bool
+	// letterSourceDenied is set if the partition ended because nobody did. See letter_sources.go.
+	authorizedUnder    atomic.Pointer[share.Settings]
+	letterSourceDenied atomic.Bool
 	// noLetterTopic is set while dead letters wait for their topic. Responses report it, so that members declare the
 	// topic.
 	noLetterTopic atomic.Bool
 	// limitReported is when reportLimit last wrote, or nil.
 	limitReported atomic.Pointer[time.Time]
 	// writeLetters owns these: the next batch id, the consecutive failures, and what protectLetters has confirmed.
-	batchID        share.BatchID
-	letterFailures int
-	sourceList     sourceList
+	batchID          share.BatchID
+	letterFailures   int
+	confirmedSources sourceList
 
 	mu struct {
 		sync.Mutex
-		core  *share.Partition // nil until the state is claimed
-		users map[share.Holder]bool
-		// confirmed is the change that has to be saved before records are handed out.
-		confirmed      int64
+		core     *share.Partition // nil until the state is claimed
+		sessions map[share.Holder]bool
+		// awaitedChange is the change that has to be saved before records are handed out.
+		awaitedChange  int64
 		change         share.Call        // the latest change
-		failed         bool              // change must be sent again
-		saving         []*backend.Waiter // requests that wait for the change in flight, or the next
+		mustResend     bool              // change must be sent again
+		saveWaiters    []*backend.Waiter // requests that wait for the change in flight, or the next
 		wakeAt         int64             // when run wakes by itself
 		forgetAt       int64             // the sweeper leaves the ids alone until then
 		clockLevel     int64             // of the clock, as the core knows it
@@ -83,7 +83,7 @@ const pagesPerFetch = 64
 func newPartition(s *Service, key partitionKey, log backend.Partition, epoch int32) *partition {
 	p := &partition{partitionKey: key, s: s, log: log, epoch: epoch, work: backend.NewWaiter(), batchID: share.FirstBatchID(random())}
 	p.settings.topic = key.Topic
-	p.mu.users = map[share.Holder]bool{}
+	p.mu.sessions = map[share.Holder]bool{}
 	return p
 }
 
@@ -119,9 +119,9 @@ func (p *partition) unlock() {
 		return
 	}
 
-	hasWrites := c.Unsaved() || p.mu.failed
+	hasWrites := c.Unsaved() || p.mu.mustResend
 	hasWrites = hasWrites || (!p.mu.writingLetters && c.HasLetters())
-	if hasWrites || c.WakeAt() < p.mu.wakeAt || len(p.mu.users) == 0 {
+	if hasWrites || c.WakeAt() < p.mu.wakeAt || len(p.mu.sessions) == 0 {
 		p.work.Wake()
 	}
 	p.mu.Unlock()
@@ -129,34 +129,34 @@ func (p *partition) unlock() {
 
 // join adds a session. It returns false if the partition has ended.
 func (p *partition) join(h share.Holder) bool {
-	p.confirm()
+	p.reconfirmState()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.mu.users[h] = true
+	p.mu.sessions[h] = true
 	return !p.ended.Load()
 }
 
-// confirm holds back records until the store has confirmed the state. An administrator may have changed the offsets
-// while the group had no members, and a partition with nothing to save would not notice otherwise.
-func (p *partition) confirm() {
+// reconfirmState holds back records until the store has confirmed the state. An administrator may have changed the
+// offsets while the group had no members, and a partition with nothing to save would not notice otherwise.
+func (p *partition) reconfirmState() {
 	p.mu.Lock()
 	defer p.unlock()
 	if p.mu.core != nil {
-		p.mu.confirmed = p.mu.core.Confirm()
+		p.mu.awaitedChange = p.mu.core.ForceChange()
 	}
 }
 
-// leave removes a session, and returns the change of share.Partition.CloseWindow.
+// leave removes a session, and returns the number of the change which saves that the session fetches no more, or 0.
 func (p *partition) leave(h share.Holder, closed bool, mode share.Mode) (change int64) {
 	p.skip(new(p.dispatcher.skippedSoFar(p)))
 	p.lock()
 	defer p.unlock()
-	delete(p.mu.users, h)
+	delete(p.mu.sessions, h)
 	if p.mu.core == nil {
 		return 0
 	}
 	p.mu.core.Leave(h, closed)
-	if mode == share.Plain {
+	if mode == share.Plain { // the deliveries to such a member never make suspects
 		return 0
 	}
 	return p.mu.core.CloseWindow()
@@ -202,31 +202,31 @@ func (p *partition) changeLocked() *share.Call {
 
 // storeResponded handles the store's response to a change. After a failure, run sends the change again.
 func (p *partition) storeResponded(resp share.Response) {
-	var unjudged []share.GivenUp
+	var givenUp []share.GivenUp
 	p.mu.Lock()
-	if p.mu.failed = resp.Code != kerr.None; !p.mu.failed {
-		unjudged = p.mu.core.Saved(p.nowLocked())
-		p.wakeLocked(p.mu.change.Number == p.mu.confirmed)
+	if p.mu.mustResend = resp.Code != kerr.None; !p.mu.mustResend {
+		givenUp = p.mu.core.Saved(p.nowLocked())
+		p.wakeLocked(p.mu.change.Number == p.mu.awaitedChange)
 	}
 	p.unlock()
-	p.markDirty()
-	for _, g := range unjudged {
+	p.notifySweeper()
+	for _, g := range givenUp {
 		p.s.cfg.Alerts.Warn("the broker gives up messages", "queue", p.group, "topic", p.topicName(), "partition", p.Index,
 			"messages", g.Records, "first offset", g.First, "reason", g.Reason)
 	}
 }
 
-// outcome returns the result of a change. If that is not known yet, it arranges for w to be woken later.
-func (p *partition) outcome(change int64, w *backend.Waiter) (code kerr.Code, known bool) {
+// saveOutcome returns the result of a change. If that is not known yet, it arranges for w to be woken later.
+func (p *partition) saveOutcome(change int64, w *backend.Waiter) (code kerr.Code, known bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {
-	case p.mu.core.Has(change):
+	case p.mu.core.IsSaved(change):
 		return kerr.None, true
 	case p.ended.Load():
 		return kerr.NotLeaderOrFollower, true
-	case !slices.Contains(p.mu.saving, w):
-		p.mu.saving = append(p.mu.saving, w)
+	case !slices.Contains(p.mu.saveWaiters, w):
+		p.mu.saveWaiters = append(p.mu.saveWaiters, w)
 	}
 	return kerr.RequestTimedOut, false
 }
@@ -238,11 +238,11 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 	}
 
 	var read *page
-	p.catchUp()
+	p.endSleep()
 	for range pagesPerFetch {
 		set := p.lock()
-		confirmed := p.mu.core != nil && p.mu.core.Has(p.mu.confirmed)
-		if !confirmed || !p.mu.users[f.Holder] || p.ended.Load() {
+		confirmed := p.mu.core != nil && p.mu.core.IsSaved(p.mu.awaitedChange)
+		if !confirmed || !p.mu.sessions[f.Holder] || p.ended.Load() {
 			p.mu.Unlock()
 			if p.ended.Load() {
 				w.Wake()
@@ -250,11 +250,11 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 			return false, kerr.None
 		}
 
-		offset, wants := p.mu.core.Wants(f)
+		offset, wants := p.mu.core.NextReadOffset(f)
 		if !wants {
 			requeuing := p.mu.core.Requeuing()
-			if requeuing && !slices.Contains(p.mu.saving, w) {
-				p.mu.saving = append(p.mu.saving, w)
+			if requeuing && !slices.Contains(p.mu.saveWaiters, w) {
+				p.mu.saveWaiters = append(p.mu.saveWaiters, w)
 			}
 			atLimit := p.mu.core.AtLimit()
 			p.mu.Unlock()
@@ -273,7 +273,7 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 
 		read = nil
 		if pg != nil {
-			p.markDirty()
+			p.notifySweeper()
 			out.add(pg, f.Got)
 			if pg.endsMidBatch && len(f.Got) > 0 { // a response must not contain a batch twice
 				return true, kerr.None
@@ -288,7 +288,7 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 				code = kerr.None
 			}
 			return true, code
-		} else if read.removed {
+		} else if read.belowLogStart {
 			p.finishRemoved(read.To)
 		}
 	}
@@ -345,7 +345,7 @@ func (p *partition) serve() (owns bool) {
 func (p *partition) claim() bool {
 	// Clients set share.auto.offset.reset and subscribe at once. A leader that had not seen the setting would start at
 	// the end of the log, and skip records for good.
-	p.s.catchUp(p.s.ctx, p.group)
+	p.s.awaitGroupConfig(p.s.ctx, p.group)
 	p.awaitHandOver()
 	p.s.awaitClock()
 	set := p.settings.get(p.s.cfg.Cluster, p.group)
@@ -354,11 +354,11 @@ func (p *partition) claim() bool {
 	for p.alive() {
 		admitted := kerr.None
 		topic := p.topicName()
-		if !p.sourceAuthorized(set) {
-			admitted = p.s.admitByState(p.s.ctx, set, p.group, p.Topic)
+		if !p.letterSourceAuthorized(set) {
+			admitted = p.s.admitIfGroupHasState(p.s.ctx, set, p.group, p.Topic)
 		}
 		if admitted == kerr.TopicAuthorizationFailed {
-			p.sourceDenied.Store(true)
+			p.letterSourceDenied.Store(true)
 			break
 		}
 
@@ -367,8 +367,8 @@ func (p *partition) claim() bool {
 		}
 		ready := admitted == kerr.None && topic != "" && start >= 0
 		if end := logEnd(p.log, p.epoch); ready && end.Code == kerr.None {
-			owner := random() | 1
-			resp := p.s.callOnce(p.s.ctx, &share.Call{
+			owner := random() | 1 // 0 would mean no owner
+			resp := p.s.callStoreOnce(p.s.ctx, &share.Call{
 				Op: share.Claim, Group: p.group, Part: p.Part, LeaderEpoch: p.epoch, Owner: owner, End: end.Offset, State: share.State{Next: start, Recall: start},
 			})
 			if resp.Code == kerr.None {
@@ -416,7 +416,7 @@ func (p *partition) storeFailed(failures *retry.Lasting, code kerr.Code) {
 func (s *Service) startOf(log backend.Partition, epoch int32, set *share.Settings) int64 {
 	latest := log.ListOffset(epoch, int64(share.Latest), false, set.Committed).Offset
 	at := int64(set.Start)
-	if at >= 0 {
+	if at >= 0 { // an age in milliseconds; negative values stand for the earliest or the latest offset
 		at = max(s.now()-at, 0)
 	}
 	if found := log.ListOffset(epoch, at, false, set.Committed); found.Code != kerr.None || found.Offset >= 0 {
@@ -440,13 +440,13 @@ func (p *partition) step() (*share.Call, int64) {
 	}
 
 	p.mu.wakeAt = c.WakeAt()
-	if p.mu.failed {
-		p.mu.failed = false
+	if p.mu.mustResend {
+		p.mu.mustResend = false
 		return &p.mu.change, 0
 	} else if c.Unsaved() {
 		return p.changeLocked(), 0
 	}
-	if len(p.mu.users) == 0 && c.Idle() {
+	if len(p.mu.sessions) == 0 && c.Idle() {
 		p.ended.Store(true)
 		p.work.Wake()
 	}
@@ -456,7 +456,7 @@ func (p *partition) step() (*share.Call, int64) {
 // save sends a change until the store accepts it. It returns false if the partition is to end.
 func (p *partition) save(c *share.Call) bool {
 	var failures retry.Lasting
-	for code := p.s.callOnce(p.s.ctx, c).Code; code != kerr.None; code = p.s.callOnce(p.s.ctx, c).Code {
+	for code := p.s.callStoreOnce(p.s.ctx, c).Code; code != kerr.None; code = p.s.callStoreOnce(p.s.ctx, c).Code {
 		p.storeFailed(&failures, code)
 		if !retriable(code) || !p.alive() || retry.Sleep(p.s.ctx, retryPause) != nil {
 			return false
@@ -468,10 +468,10 @@ func (p *partition) save(c *share.Call) bool {
 
 // wakeLocked wakes the requests that wait for a change, and the first or all of those that wait for records.
 func (p *partition) wakeLocked(all bool) {
-	for _, w := range p.mu.saving {
+	for _, w := range p.mu.saveWaiters {
 		w.Wake()
 	}
-	p.mu.saving = p.mu.saving[:0]
+	p.mu.saveWaiters = p.mu.saveWaiters[:0]
 	if all {
 		p.waitQueue.wakeAll()
 	} else {
@@ -491,7 +491,7 @@ func (p *partition) end() {
 	if p.s.mu.partitions[p.partitionKey] == p {
 		delete(p.s.mu.partitions, p.partitionKey)
 	}
-	p.markDirty()
+	p.notifySweeper()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.keepPagesLocked(0)

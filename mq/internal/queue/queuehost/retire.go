@@ -30,7 +30,7 @@ func (s *Service) Retire(ctx context.Context) {
 
 	w := backend.NewWaiter()
 	for _, u := range changes {
-		for _, known := u.p.outcome(u.change, w); !known; _, known = u.p.outcome(u.change, w) {
+		for _, known := u.p.saveOutcome(u.change, w); !known; _, known = u.p.saveOutcome(u.change, w) {
 			select {
 			case <-w.Woken():
 			case <-ctx.Done():
@@ -127,7 +127,8 @@ func (p *partition) awaitsVerdicts() bool {
 	return !p.ended.Load() && p.mu.core != nil && !p.mu.core.Idle()
 }
 
-// retire returns the change of share.Partition.Retire.
+// retire stops handing out records. It returns the number of the change which saves that the records in flight are no
+// suspects, or 0 if nothing has to be saved.
 func (p *partition) retire() (change int64) {
 	p.lock()
 	defer p.unlock()
@@ -138,11 +139,12 @@ func (p *partition) retire() (change int64) {
 }
 
 // awaitHandOver delays a claim that would make suspects, by 100 ms at most. The previous leader may learn of the
-// election later than this one, and the claim would fence its handOver.
+// election later than this one, and the claim would fence its handOver. A stored Window of 0 means that the previous
+// leader hands out no more records.
 func (p *partition) awaitHandOver() {
 	read := &share.Call{Op: share.Read, Group: p.group, Part: p.Part}
 	for _, pause := range [...]time.Duration{retryPause, 4 * retryPause} {
-		if p.epoch == 0 || p.s.callOnce(p.s.ctx, read).State.Window == 0 || retry.Sleep(p.s.ctx, pause) != nil {
+		if p.epoch == 0 || p.s.callStoreOnce(p.s.ctx, read).State.Window == 0 || retry.Sleep(p.s.ctx, pause) != nil {
 			return
 		}
 	}
@@ -152,12 +154,12 @@ func (p *partition) awaitHandOver() {
 func (p *partition) handOver() {
 	ctx, cancel := context.WithTimeout(p.s.ctx, requestTimeout)
 	defer cancel()
-	for change := p.retire(); change > 0 && !p.has(change); {
+	for change := p.retire(); change > 0 && !p.isSaved(change); {
 		if c, _ := p.step(); c == nil { // an acknowledgement's change is in flight
 			if retry.Sleep(ctx, retryPause) != nil {
 				return
 			}
-		} else if p.s.callOnce(ctx, c).Code == kerr.None {
+		} else if p.s.callStoreOnce(ctx, c).Code == kerr.None {
 			p.storeResponded(share.Response{})
 		} else {
 			return
@@ -165,10 +167,10 @@ func (p *partition) handOver() {
 	}
 }
 
-func (p *partition) has(change int64) bool {
+func (p *partition) isSaved(change int64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.mu.core.Has(change)
+	return p.mu.core.IsSaved(change)
 }
 
 // inheritedEnd returns the first offset that was appended under this leader, or end if that is unknown.

@@ -54,7 +54,7 @@ func (s *Service) review() {
 		for _, p := range due {
 			p.alive() // starts a former leader's handOver, also if no fetch waits
 			p.waitQueue.wakeAll()
-			p.markDirty() // its duplicate window may have changed
+			p.notifySweeper() // its duplicate window may have changed
 		}
 
 		before = img

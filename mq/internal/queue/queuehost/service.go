@@ -78,9 +78,9 @@ type Service struct {
 	cfg                   Config
 	ctx                   context.Context
 	wg                    sync.WaitGroup
-	cached                atomic.Int64 // bytes of pages
-	lost                  atomic.Int64 // see Lost
-	retired               atomic.Bool  // see Retire
+	cachedPageBytes       atomic.Int64 // bytes of pages
+	lost                  atomic.Int64 // unfinished offsets that queues have found removed from their logs
+	retired               atomic.Bool  // the broker is stopping, and hands out no more records
 	declarations          atomic.Pointer[declarations]
 	users                 atomic.Pointer[topicUsers] // see configuredUsers
 	sweepWork, reviewWork *backend.Waiter
@@ -97,15 +97,15 @@ type Service struct {
 	}
 	mu struct {
 		sync.Mutex
-		closed      bool
-		lastHolder  share.Holder
-		full        retry.Lasting // sessions are refused
-		sessions    map[sessionKey]*session
-		partitions  map[partitionKey]*partition
-		demoted     map[zklayout.ID]bool // the topics of Demoted since the last review
-		dispatchers map[dispatcherKey]*dispatcher
-		movers      map[leadership]bool
-		statuses    map[backend.Partition]*moverStatus
+		closed          bool
+		lastHolder      share.Holder
+		sessionRefusals retry.Lasting // sessions are refused
+		sessions        map[sessionKey]*session
+		partitions      map[partitionKey]*partition
+		demoted         map[zklayout.ID]bool // the topics of Demoted since the last review
+		dispatchers     map[dispatcherKey]*dispatcher
+		movers          map[leadership]bool
+		moverStatuses   map[backend.Partition]*moverStatus
 	}
 }
 
@@ -123,7 +123,7 @@ func Start(ctx context.Context, cfg Config) *Service {
 	s := &Service{cfg: cfg, ctx: ctx, sweepWork: backend.NewWaiter(), reviewWork: backend.NewWaiter()}
 	s.mu.dispatchers = map[dispatcherKey]*dispatcher{}
 	s.mu.demoted = map[zklayout.ID]bool{}
-	s.mu.statuses = map[backend.Partition]*moverStatus{}
+	s.mu.moverStatuses = map[backend.Partition]*moverStatus{}
 	s.mu.sessions = map[sessionKey]*session{}
 	s.mu.partitions = map[partitionKey]*partition{}
 	s.mu.movers = map[leadership]bool{}
@@ -157,8 +157,8 @@ func random() uint64 {
 	return binary.BigEndian.Uint64(b[:])
 }
 
-// catchUp calls Config.CatchUp with a timeout.
-func (s *Service) catchUp(ctx context.Context, group string) {
+// awaitGroupConfig waits until the image has the group's latest configuration, for requestTimeout at most.
+func (s *Service) awaitGroupConfig(ctx context.Context, group string) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	s.cfg.CatchUp(ctx, group)

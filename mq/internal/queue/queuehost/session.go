@@ -62,7 +62,7 @@ func (s *Service) sessionFor(r *backend.ShareRequest) (*session, kerr.Code) {
 	case sess == nil && r.Epoch != backend.ShareOpen:
 		return nil, kerr.ShareSessionNotFound
 	case sess == nil && len(s.mu.sessions) >= s.cfg.SessionsMax:
-		if _, report := s.mu.full.Failed(time.Now()); report {
+		if _, report := s.mu.sessionRefusals.Failed(time.Now()); report {
 			s.cfg.Logger.Warn("receivers are refused: the broker has reached group.share.max.share.sessions", "group", r.Group, "sessions", len(s.mu.sessions))
 		}
 		return nil, kerr.ShareSessionLimitReached
@@ -97,7 +97,7 @@ func (s *Service) setReceiverConfig(sess *session, receiverConfig *share.Receive
 	defer s.mu.Unlock()
 	if !s.mu.closed && !sess.catchingUp.Swap(true) {
 		s.wg.Go(func() {
-			s.catchUp(s.ctx, sess.group)
+			s.awaitGroupConfig(s.ctx, sess.group)
 			sess.catchingUp.Store(false)
 			if w := sess.blockedFetch.Swap(nil); w != nil {
 				w.Wake()
@@ -131,7 +131,7 @@ func (m *session) updateParts(r *backend.ShareRequest, img *metadata.Image) []sh
 		if !contains(m.mu.parts, named.Part) {
 			parts = append(parts, named.Part)
 			if p := m.mu.joined[named.Part]; p != nil {
-				p.confirm()
+				p.reconfirmState() // an administrator may have reset the offsets since the member last fetched here
 			}
 		}
 	}
@@ -159,23 +159,22 @@ func contains(ascending []share.Part, p share.Part) bool {
 	return ok
 }
 
-// partitionFor returns a session's partition. It fails if this broker does not lead the partition, or if the client may
-// not make the topic a source of the group's dead letters.
+// partitionFor returns a session's partition, which it joins at the first use. It fails if this broker does not lead
+// the partition.
+//
+// The broker copies a group's failed records to its dead-letter topic, so consuming a topic is a way to write there.
+// The client therefore needs Write on the dead-letter topic, unless the group is already allowed to consume this topic.
 func (s *Service) partitionFor(sess *session, part share.Part, rights backend.Rights) (_ *partition, code kerr.Code) {
 	set := sess.settings.get(s.cfg.Cluster, sess.group)
-	mayAddSource := s.mayAddSource(rights, set, part.Topic)
-	sess.mu.Lock()
-	p := sess.mu.joined[part]
-	refused := p != nil && p.sourceDenied.Load()
-	if refused {
-		delete(sess.mu.joined, part) // the next request asks the store again
-	}
-	sess.mu.Unlock()
+	authorized := s.mayAddLetterSource(rights, set, part.Topic)
+	p, wasDenied := sess.joinedPartition(part)
 
-	// A topic that this client may not add is still admitted if the group has no list of sources (LettersFrom) and
-	// already has a state in the topic. The partition asks the store about that, and sets sourceDenied on a refusal.
-	if !mayAddSource && (refused || set.LettersFrom != "") {
-		return nil, denySource(rights, set)
+	// A group without a list of allowed topics (LettersFrom) may go on in any topic in which it has progress. A
+	// starting partition checks that in the background, so an unauthorized client is refused only after that check has
+	// failed.
+	mayHaveProgress := set.LettersFrom == "" && !wasDenied
+	if !authorized && !mayHaveProgress {
+		return nil, denyLetterSource(rights, set)
 	}
 
 	if p == nil || !p.alive() {
@@ -183,10 +182,25 @@ func (s *Service) partitionFor(sess *session, part share.Part, rights backend.Ri
 			return nil, code
 		}
 	}
-	if mayAddSource {
-		p.authorizeSource(set)
+	if authorized {
+		p.authorizeLetterSource(set)
 	}
 	return p, kerr.None
+}
+
+// joinedPartition returns the partition that the session has joined, or nil. wasDenied reports that the partition has
+// ended because its records may not go to the dead-letter topic. The session then forgets the partition, so that the
+// next request has it checked again.
+func (m *session) joinedPartition(part share.Part) (p *partition, wasDenied bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	p = m.mu.joined[part]
+	wasDenied = p != nil && p.letterSourceDenied.Load()
+	if wasDenied {
+		delete(m.mu.joined, part)
+	}
+	return p, wasDenied
 }
 
 // joinPartition adds a session to a partition, which it starts if no other session uses it.
@@ -215,7 +229,7 @@ func (s *Service) joinPartition(sess *session, part share.Part) (*partition, ker
 		p.join(sess.holder)
 		s.mu.partitions[key], p.dispatcher = p, s.dispatcherLocked(p)
 		s.wg.Go(p.run)
-		p.markDirty()
+		p.notifySweeper()
 	}
 	sess.mu.joined[part] = p
 	return p, kerr.None

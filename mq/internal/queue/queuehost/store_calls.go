@@ -40,7 +40,7 @@ func (s *Service) Serve(c *share.Call, done func(share.Response)) {
 // Call implements backend.ShareStates.
 func (s *Service) Call(ctx context.Context, c *share.Call) share.Response {
 	for {
-		if resp := s.callOnce(ctx, c); !retriable(resp.Code) {
+		if resp := s.callStoreOnce(ctx, c); !retriable(resp.Code) {
 			return resp
 		}
 		if retry.Sleep(ctx, retryPause) != nil {
@@ -54,7 +54,7 @@ func retriable(code kerr.Code) bool {
 	return code == kerr.NotCoordinator || code == kerr.CoordinatorNotAvailable || code == kerr.CoordinatorLoadInProgress
 }
 
-func (s *Service) callOnce(ctx context.Context, c *share.Call) share.Response {
+func (s *Service) callStoreOnce(ctx context.Context, c *share.Call) share.Response {
 	unavailable := share.Response{Code: kerr.CoordinatorNotAvailable}
 	if s.storeOf(c.Group) < 0 && s.cfg.Cluster.Create(ctx, backend.ShareTopic) != kerr.None {
 		return unavailable

@@ -19,12 +19,15 @@ import (
 )
 
 // Messages must expire, and finished records must be deleted, even if no receiver fetches. The sweeper does that work
-// in rounds, and deletes no record that a queue or a consumer group still needs.
+// in periodic sweeps, and deletes no record that a queue or a consumer group still needs.
 //
 //  1. findLogs lists the partitions that this broker leads and that have declared queues.
 //  2. check reads each queue's progress, and gives up its expired messages (watch.go).
-//  3. release asks the cluster what is still needed, and then deletes records and forgets ids.
-//  4. endRound computes when the next round is due.
+//  3. deleteUnneeded asks the cluster what is still needed, and then deletes records and forgets ids.
+//  4. endSweep computes when the next sweep is due.
+//
+// A watch is the sweeper's state for one queue in one log. To change the queue's progress, a watch "visits" the
+// partition as a guest: a member that takes no records. The ids are message ids, by which queues detect duplicates.
 
 const (
 	// sweepPeriod is the shortest pause between two sweeps.
@@ -62,7 +65,7 @@ func (d *declarations) advance(img *metadata.Image, topicsOf func(img *metadata.
 	added := map[string][]string{}
 	for _, group := range groups {
 		for topic := range topicsOf(last.img, group) {
-			added[topic] = slices.Clip(added[topic])
+			added[topic] = slices.Clip(added[topic]) // creates the key, so that the topic's list is rebuilt
 		}
 		for topic := range topicsOf(img, group) {
 			added[topic] = append(added[topic], group)
@@ -123,12 +126,12 @@ func (s *Service) Lost() int64 { return s.lost.Load() }
 type sweeper struct {
 	s    *Service
 	logs map[share.Part]*sweptLog
-	// img is the image from which logs was built. findAt is when the sweeper rebuilds logs even if the image is
+	// img is the image from which logs was built. findLogsAt is when the sweeper rebuilds logs even if the image is
 	// unchanged.
 	img        *metadata.Image
-	findAt     int64
-	clockLevel int64 // of the clock in the last round
-	// clocksDisagree is set if the brokers' clocks disagreed in the last round, so that expiry used an earlier date.
+	findLogsAt int64
+	clockLevel int64 // of the clock in the last sweep
+	// clocksDisagree is set if the brokers' clocks disagreed in the last sweep, so that expiry used an earlier date.
 	clocksDisagree bool
 	// unready lists the topics with a replica that does not lead although the image says so.
 	unready map[string]bool
@@ -139,16 +142,16 @@ type sweeper struct {
 // sweptLog is a partition of a topic with declared queues, for one leader epoch.
 type sweptLog struct {
 	share.Part
-	topic      *metadata.Topic
-	log        backend.Partition
-	epoch      int32
-	start, end int64
-	watches    map[string]*watch // by group
-	deletes    bool              // deletesFinished(topic)
-	workAt     int64             // when the sweeper looks at the log even if it has not changed
-	deleteAt   int64             // no deletion is tried before this time
-	changed    atomic.Bool       // start and end may be out of date
-	work       *backend.Waiter   // wakes the sweeper
+	topic           *metadata.Topic
+	log             backend.Partition
+	epoch           int32
+	start, end      int64
+	watches         map[string]*watch // by group
+	deletesFinished bool              // deletesFinished(topic)
+	workAt          int64             // when the sweeper looks at the log even if it has not changed
+	deleteAt        int64             // no deletion is tried before this time
+	changed         atomic.Bool       // start and end may be out of date
+	work            *backend.Waiter   // wakes the sweeper
 }
 
 // Wake implements backend.Watcher.
@@ -173,7 +176,7 @@ func (s *Service) sweep() {
 
 	timer := time.NewTimer(time.Hour)
 	defer timer.Stop()
-	for wakeAt := int64(share.Never); ; wakeAt = k.round(s.cfg.Cluster.Image()) {
+	for wakeAt := int64(share.Never); ; wakeAt = k.sweepOnce(s.cfg.Cluster.Image()) {
 		if pause := s.until(wakeAt) - sweepPeriod; pause > 0 {
 			timer.Reset(pause)
 			if wakeAt == share.Never {
@@ -192,7 +195,7 @@ func (s *Service) sweep() {
 	}
 }
 
-// waitWhileIdle delays the next round while a test's cluster is idle, but not beyond the expiry of a message.
+// waitWhileIdle delays the next sweep while a test's cluster is idle, but not beyond the expiry of a message.
 func (k *sweeper) waitWhileIdle() {
 	if !k.s.cfg.Pace.Idle() {
 		return
@@ -202,7 +205,7 @@ func (k *sweeper) waitWhileIdle() {
 	for _, l := range k.logs {
 		for _, w := range l.watches {
 			if w.hasState {
-				end = min(end, w.dueAt)
+				end = min(end, w.nextExpiryAt)
 			}
 		}
 	}
@@ -217,9 +220,9 @@ func (s *Service) livePartitions() []*partition {
 	return slices.Collect(maps.Values(s.mu.partitions))
 }
 
-// markDirty makes the next sweep look at the partition, which has read records, saved a change or ended.
-func (p *partition) markDirty() {
-	if p.dirty.Load() || p.dirty.Swap(true) {
+// notifySweeper makes the next sweep look at the partition, which has read records, saved a change or ended.
+func (p *partition) notifySweeper() {
+	if p.sweeperNotified.Load() || p.sweeperNotified.Swap(true) {
 		return
 	}
 	p.s.dirty.Lock()
@@ -228,18 +231,18 @@ func (p *partition) markDirty() {
 	p.s.sweepWork.Wake()
 }
 
-// round does what is due, and returns when the next round is.
-func (k *sweeper) round(img *metadata.Image) (wakeAt int64) {
+// sweepOnce does what is due, and returns when the next sweep is.
+func (k *sweeper) sweepOnce(img *metadata.Image) (wakeAt int64) {
 	reading := k.s.cfg.Clock.Read()
-	k.followStep(reading)
+	k.followClockStep(reading)
 	now := reading.Now
-	if img != k.img || now >= k.findAt || len(k.unready) > 0 {
-		k.findLogs(img, now >= k.findAt)
+	if img != k.img || now >= k.findLogsAt || len(k.unready) > 0 {
+		k.findLogs(img, now >= k.findLogsAt)
 	}
 
 	k.collectDirty()
 	var due []*sweptLog
-	wakeAt = k.findAt
+	wakeAt = k.findLogsAt
 	for _, l := range k.logs {
 		if l.changed.Load() || now >= l.workAt {
 			due = append(due, l)
@@ -249,7 +252,7 @@ func (k *sweeper) round(img *metadata.Image) (wakeAt int64) {
 	}
 
 	k.check(due, now)
-	wakeAt = min(wakeAt, k.release(img, due), k.endRound(due, now))
+	wakeAt = min(wakeAt, k.deleteUnneeded(img, due), k.endSweep(due, now))
 	if len(k.unready) > 0 {
 		return now
 	}
@@ -265,7 +268,7 @@ func (k *sweeper) check(logs []*sweptLog, now int64) {
 			continue
 		}
 		for _, w := range l.watches {
-			if now >= w.workAt() && !w.followSleeper(now) {
+			if now >= w.workAt() && !w.skipUnwanted(now) {
 				due = append(due, w)
 			}
 		}
@@ -283,8 +286,8 @@ func (k *sweeper) check(logs []*sweptLog, now int64) {
 	wg.Wait()
 }
 
-// endRound ends the visits in some logs and prunes the indexes. It returns when the logs or the indexes next need work.
-func (k *sweeper) endRound(logs []*sweptLog, now int64) (wakeAt int64) {
+// endSweep ends the visits in some logs and prunes the indexes. It returns when the logs or the indexes next need work.
+func (k *sweeper) endSweep(logs []*sweptLog, now int64) (wakeAt int64) {
 	records, delays := k.s.recordIndexes.prune(), k.s.delayIndexes.prune()
 	wakeAt = share.Never
 	if records || delays {
@@ -292,7 +295,7 @@ func (k *sweeper) endRound(logs []*sweptLog, now int64) (wakeAt int64) {
 	}
 	for _, l := range logs {
 		l.workAt = share.Never
-		if l.deletes && l.finishedBelow() > l.start {
+		if l.deletesFinished && l.finishedBelow() > l.start {
 			l.workAt = l.deleteAt
 		}
 		for _, w := range l.watches {
@@ -304,14 +307,14 @@ func (k *sweeper) endRound(logs []*sweptLog, now int64) (wakeAt int64) {
 	return wakeAt
 }
 
-// collectDirty ends the backoffs of the watches whose partitions were marked dirty since the last round.
+// collectDirty ends the backoffs of the watches whose partitions were marked dirty since the last sweep.
 func (k *sweeper) collectDirty() {
 	k.s.dirty.Lock()
 	dirty := k.s.dirty.partitions
 	k.s.dirty.partitions = nil
 	k.s.dirty.Unlock()
 	for _, p := range dirty {
-		p.dirty.Store(false)
+		p.sweeperNotified.Store(false)
 		p.dropPages()
 		k.withIDs[p] = struct{}{}
 		if l := k.logs[p.Part]; l != nil && l.watches[p.group] != nil {
@@ -324,6 +327,7 @@ func (k *sweeper) collectDirty() {
 // findLogs brings the list of logs and their watches up to date. Unless all is set, it visits only the topics that have
 // changed, or whose queues have.
 func (k *sweeper) findLogs(img *metadata.Image, all bool) {
+	// The keys of topics are the topics to look at. A value is true if the configuration of one of its queues changed.
 	before, topics := k.img, k.unready
 	k.img = img
 	k.unready = map[string]bool{}
@@ -331,7 +335,7 @@ func (k *sweeper) findLogs(img *metadata.Image, all bool) {
 		topics[name] = false
 	}
 	if all || img.BrokersRevision() != before.BrokersRevision() || img.ClusterID != before.ClusterID {
-		k.findAt = k.s.now() + backoffMillisMax
+		k.findLogsAt = k.s.now() + backoffMillisMax
 		for name := range img.Topics.Keys() {
 			topics[name] = false
 		}
@@ -356,9 +360,9 @@ func (k *sweeper) findLogs(img *metadata.Image, all bool) {
 	for name, reconfigured := range topics {
 		k.findLogsOf(before.Topics.Get(name), img.Topics.Get(name), declared.of(name), reconfigured)
 	}
-	k.findAt = min(k.findAt, k.s.now()+backoffMillisMax)
+	k.findLogsAt = min(k.findLogsAt, k.s.now()+backoffMillisMax)
 	if len(k.logs) == 0 {
-		k.findAt = share.Never
+		k.findLogsAt = share.Never
 	}
 }
 
@@ -421,7 +425,7 @@ func (l *sweptLog) setQueues(s *Service, t *metadata.Topic, groups []string, rec
 			l.watches[group].resetBackoff()
 		}
 	}
-	l.topic, l.deletes = t, deletesFinished(t)
+	l.topic, l.deletesFinished = t, deletesFinished(t)
 	if len(l.watches) > len(groups) {
 		maps.DeleteFunc(l.watches, func(group string, _ *watch) bool { return !slices.Contains(groups, group) })
 	}
@@ -447,19 +451,19 @@ func (l *sweptLog) readBounds() bool {
 func (l *sweptLog) finishedBelow() int64 {
 	floor := l.end
 	for _, w := range l.watches {
-		floor = min(floor, w.state.Needs())
+		floor = min(floor, w.state.FirstNeeded())
 	}
 	return floor
 }
 
-// release asks the cluster what it still needs, and then deletes finished records and forgets old ids. It returns
-// when more ids may be old.
-func (k *sweeper) release(img *metadata.Image, due []*sweptLog) (wakeAt int64) {
+// deleteUnneeded asks the cluster what it still needs, and then deletes finished records and forgets old ids. It
+// returns when more ids may be old.
+func (k *sweeper) deleteUnneeded(img *metadata.Image, due []*sweptLog) (wakeAt int64) {
 	var q share.NeedsQuery
 	var logs []*sweptLog
 	now := k.s.now()
 	for _, l := range due {
-		if l.deletes && now >= l.deleteAt && l.finishedBelow() > l.start {
+		if l.deletesFinished && now >= l.deleteAt && l.finishedBelow() > l.start {
 			logs = append(logs, l)
 			q.Positions = append(q.Positions, l.topic.Name)
 		}
@@ -471,7 +475,7 @@ func (k *sweeper) release(img *metadata.Image, due []*sweptLog) (wakeAt int64) {
 			if w.guest == nil {
 				continue
 			}
-			if p := w.running(); p != nil { // the visit of this round may have recalled ids
+			if p := w.runningPartition(); p != nil { // the visit of this sweep may have recalled ids
 				k.withIDs[p] = struct{}{}
 			}
 		}
@@ -500,9 +504,9 @@ func (k *sweeper) release(img *metadata.Image, due []*sweptLog) (wakeAt int64) {
 	}
 
 	for p, topic := range stale {
-		needs.Await(topic, min(now, k.s.cfg.Clock.Read().Safe))
+		needs.NoteWaiting(topic, min(now, k.s.cfg.Clock.Read().Safe))
 		if !img.ReceiverConfigs() || allResponded(img, needs, delay.Topic) {
-			p.forget(now, needs.Sent[topic]-transitMillis)
+			p.forgetIDs(now, needs.Sent[topic]-transitMillis)
 		}
 	}
 
@@ -533,19 +537,19 @@ func (p *partition) oldIDsAt() int64 {
 	defer p.mu.Unlock()
 	c := p.mu.core
 	stopped := c == nil || p.ended.Load()
-	if stopped || c.ForgetAt() == 0 || c.ForgetAt() >= share.Never-transitMillis {
+	if stopped || c.ForgetIDsAt() == 0 || c.ForgetIDsAt() >= share.Never-transitMillis {
 		return share.Never
 	}
-	return max(p.mu.forgetAt, c.ForgetAt()+transitMillis)
+	return max(p.mu.forgetAt, c.ForgetIDsAt()+transitMillis)
 }
 
-// forget lets the group forget the ids that no message sent at or after the time sent can repeat.
-func (p *partition) forget(now, sent int64) {
+// forgetIDs lets the group forget the ids that no message sent at or after the time sent can repeat.
+func (p *partition) forgetIDs(now, sent int64) {
 	end := logEnd(p.log, p.epoch)
 	p.lock()
 	defer p.unlock()
 	p.mu.forgetAt = now + retryMillis
 	if end.Code == kerr.None {
-		p.mu.core.Forget(end.Offset, sent)
+		p.mu.core.ForgetIDs(end.Offset, sent)
 	}
 }

@@ -17,14 +17,17 @@ import (
 //  2. scan searches the unfinished records for times to live.
 //  3. If messages have expired or were removed, or old ids may be forgotten, visit joins the partition as a guest: a
 //     member that takes no records. expireAndReport then updates the state.
+//
+// The state's Next is the first offset that the queue has not read. If its Recall is below Next, the queue still
+// remembers message ids to detect duplicates, and the log is kept from Recall on.
 
 const (
 	// busyOffsets is the progress since the last sweep at which a group counts as busy. The sweeper does not search a
 	// busy group's backlog, because its fetches soon reach the expired messages.
 	busyOffsets = 1000
 	// The ids of a queue without receivers are read again, to forget the old ones. While that fails, the pauses double
-	// from recallMillis to recallMillisMax, because each attempt writes to the store.
-	recallMillis, recallMillisMax = 60_000, 6 * 3_600_000
+	// from rereadIDsMillis to rereadIDsMillisMax, because each attempt writes to the store.
+	rereadIDsMillis, rereadIDsMillisMax = 60_000, 6 * 3_600_000
 	// backoffMillisMax is the longest time between two reads of the stored progress of a queue that nobody uses. Only
 	// an administrator can change that progress.
 	backoffMillisMax = 5 * 60_000
@@ -43,13 +46,13 @@ type watch struct {
 	// idleChecks counts the consecutive checks that have found no change. The next one is due at backoffUntil.
 	idleChecks   int
 	backoffUntil int64
-	// expiring lists the unfinished messages with a time to live below the offset scanned. dueAt is the earliest expiry
-	// that the sweeper has not acted on.
-	expiring       []expiry
-	scanned, dueAt int64
-	checkedStart   int64 // the log start offset at the last look for lost messages
-	recallAt       int64 // when to read the ids of the duplicate window again
-	recallPause    int64 // the last pause before ids were reread; 0 after any progress
+	// expiring lists the unfinished messages with a time to live below the offset scannedTo. nextExpiryAt is the
+	// earliest expiry that the sweeper has not acted on.
+	expiring                []expiry
+	scannedTo, nextExpiryAt int64
+	checkedStart            int64 // the log start offset at the last look for lost messages
+	rereadIDsAt             int64 // when to read the ids of the duplicate window again
+	rereadIDsPause          int64 // the last pause before ids were reread; 0 after any progress
 	// guest keeps the group's partition running until the end of a sweep after a visit, so that it can forget ids.
 	guest *session
 }
@@ -60,16 +63,16 @@ func (w *watch) workAt() int64 {
 	if w.end == 0 {
 		return at
 	}
-	logMoved := w.scanned < w.end || w.start > w.checkedStart
-	holdsDeletion := w.deletes && w.state.Needs() < w.end
-	if !w.hasState || logMoved || holdsDeletion {
+	logMoved := w.scannedTo < w.end || w.start > w.checkedStart
+	blocksDeletion := w.deletesFinished && w.state.FirstNeeded() < w.end
+	if !w.hasState || logMoved || blocksDeletion {
 		at = w.backoffUntil
 	}
-	if w.hasState && w.dueAt < at {
-		at = w.dueAt + 1
+	if w.hasState && w.nextExpiryAt < at {
+		at = w.nextExpiryAt + 1
 	}
 	if w.state.Recall < w.state.Next {
-		at = min(at, w.recallAt)
+		at = min(at, w.rereadIDsAt)
 	}
 	return max(at, w.retryAt)
 }
@@ -79,9 +82,9 @@ func (w *watch) resetBackoff() { w.idleChecks, w.backoffUntil = 0, 0 }
 
 // checkAndBackOff checks the watch, and doubles its backoff if nothing has changed.
 func (w *watch) checkAndBackOff() {
-	needs, scanned := w.state.Needs(), w.scanned
+	needs, scanned := w.state.FirstNeeded(), w.scannedTo
 	w.check()
-	if w.state.Needs() != needs || w.scanned != scanned {
+	if w.state.FirstNeeded() != needs || w.scannedTo != scanned {
 		w.resetBackoff()
 		return
 	}
@@ -90,25 +93,25 @@ func (w *watch) checkAndBackOff() {
 	w.backoffUntil = w.s.now() + pause.Milliseconds()
 }
 
-// followSleeper moves the scan past the records that a sleeping group does not want, and reports whether that leaves
+// skipUnwanted moves the scan past the records that a sleeping group does not want, and reports whether that leaves
 // nothing to do.
-func (w *watch) followSleeper(now int64) bool {
-	p := w.running()
+func (w *watch) skipUnwanted(now int64) bool {
+	p := w.runningPartition()
 	if p == nil || !p.asleep.Load() {
 		return false
 	}
 	r := p.dispatcher.skippedSoFar(p)
-	if w.deletes || w.start > w.checkedStart { // then its progress matters
+	if w.deletesFinished || w.start > w.checkedStart { // then its progress matters
 		p.skip(&r)
-	} else if w.hasState && max(w.scanned, w.state.Unfinished(w.scanned)) >= r.from {
-		w.scanned = max(w.scanned, r.to)
-		return w.dueAt > now && w.state.Recall >= w.state.Next
+	} else if w.hasState && max(w.scannedTo, w.state.NextUnfinished(w.scannedTo)) >= r.from {
+		w.scannedTo = max(w.scannedTo, r.to)
+		return w.nextExpiryAt > now && w.state.Recall >= w.state.Next
 	}
 	return false
 }
 
-// running returns the group's partition, or nil.
-func (w *watch) running() *partition {
+// runningPartition returns the group's partition, or nil.
+func (w *watch) runningPartition() *partition {
 	w.s.mu.Lock()
 	defer w.s.mu.Unlock()
 	return w.s.mu.partitions[partitionKey{w.group, w.Part}]
@@ -118,17 +121,17 @@ func (w *watch) running() *partition {
 func (w *watch) check() {
 	cache := &w.settings
 	before := w.state
-	if p := w.running(); p != nil {
+	if p := w.runningPartition(); p != nil {
 		cache = &p.settings
 	}
 	set := cache.get(w.s.cfg.Cluster, w.group)
-	live, code := w.readProgress()
+	isRunning, code := w.readProgress()
 	// Only a receiver can add a source of dead letters, so a guest would be refused at every attempt.
-	unlisted := set.DeadLetters != "" && set.LettersFrom != "" && !w.s.isListedSource(set, w.Topic)
+	unlisted := set.DeadLetters != "" && set.LettersFrom != "" && !w.s.isListedLetterSource(set, w.Topic)
 	needsState := code == kerr.UnknownTopicOrPartition && set.Start == share.Earliest
 	if needsState && !unlisted && w.stillDeclared() { // only a stored state reveals later losses
 		w.visit(func(*partition) {})
-		live, code = w.readProgress()
+		isRunning, code = w.readProgress()
 	}
 
 	if w.hasState = code == kerr.None; !w.hasState {
@@ -139,7 +142,7 @@ func (w *watch) check() {
 		return
 	}
 	if w.state.Start() < before.Start() || w.state.Next < before.Next { // an administrator has reset the group
-		w.expiring, w.scanned = nil, 0
+		w.expiring, w.scannedTo = nil, 0
 	}
 
 	if before.Next == 0 || w.state.Next-before.Next < busyOffsets {
@@ -147,34 +150,34 @@ func (w *watch) check() {
 	}
 	reading := w.s.cfg.Clock.Read()
 	now := reading.Now
-	due, fresh := w.expired(reading)
+	due, newlyExpired := w.expired(reading)
 	lost := w.start > w.checkedStart && w.state.Start() < w.start
-	recalls := !live && w.state.Recall < w.state.Next && now >= w.recallAt
-	if live {
-		w.recallAt = now + retryMillis
+	rereadsIDs := !isRunning && w.state.Recall < w.state.Next && now >= w.rereadIDsAt
+	if isRunning {
+		w.rereadIDsAt = now + retryMillis
 	}
 
 	if w.state.Recall != before.Recall || w.state.Next != before.Next {
-		w.recallPause = 0
+		w.rereadIDsPause = 0
 	}
-	if !fresh && !lost && !recalls {
+	if !newlyExpired && !lost && !rereadsIDs {
 		w.checkedStart = w.start
 		return
 	}
 	if !w.visit(func(p *partition) { w.expireAndReport(p, due) }) {
-		w.retryAt, w.dueAt = now+retryMillis, 0
+		w.retryAt, w.nextExpiryAt = now+retryMillis, 0
 	}
 }
 
 // stillDeclared rules out that the group has no state because it has just been deleted.
 func (w *watch) stillDeclared() bool {
-	w.s.catchUp(w.s.ctx, w.group)
+	w.s.awaitGroupConfig(w.s.ctx, w.group)
 	return w.s.cfg.Cluster.Image().GroupConfig(w.group)[share.KeyTopics] != ""
 }
 
 // readProgress reads the group's progress, from memory if its partition is running.
 func (w *watch) readProgress() (live bool, _ kerr.Code) {
-	if p := w.running(); p != nil {
+	if p := w.runningPartition(); p != nil {
 		p.mu.Lock()
 		if live = p.mu.core != nil && !p.ended.Load(); live {
 			w.state = p.mu.core.State()
@@ -184,7 +187,7 @@ func (w *watch) readProgress() (live bool, _ kerr.Code) {
 	if live {
 		return true, kerr.None
 	}
-	resp := w.s.callOnce(w.s.ctx, &share.Call{Op: share.Read, Group: w.group, Part: w.Part})
+	resp := w.s.callStoreOnce(w.s.ctx, &share.Call{Op: share.Read, Group: w.group, Part: w.Part})
 	w.state = resp.State
 	return false, resp.Code
 }
@@ -192,39 +195,39 @@ func (w *watch) readProgress() (live bool, _ kerr.Code) {
 // scan searches the unfinished records for times to live, a bounded number at a time.
 func (w *watch) scan(set *share.Settings) {
 	var unwanted skippedRange
-	if p := w.running(); p != nil {
+	if p := w.runningPartition(); p != nil {
 		unwanted = p.dispatcher.skippedSoFar(p)
 	}
 	for range pagesPerFetch {
-		if w.scanned = w.state.Unfinished(max(w.scanned, w.start)); w.scanned >= unwanted.from {
-			w.scanned = max(w.scanned, unwanted.to)
+		if w.scannedTo = w.state.NextUnfinished(max(w.scannedTo, w.start)); w.scannedTo >= unwanted.from {
+			w.scannedTo = max(w.scannedTo, unwanted.to)
 		}
-		if w.scanned >= w.end || len(w.expiring) >= share.PendingMax {
+		if w.scannedTo >= w.end || len(w.expiring) >= share.PendingMax {
 			return
 		}
-		pg, _ := readPage(w.log, w.epoch, w.scanned, pageBytes, set.Committed)
+		pg, _ := readPage(w.log, w.epoch, w.scannedTo, pageBytes, set.Committed)
 		if pg == nil {
 			return
 		}
 		for i := range pg.Records {
 			if at := set.ExpiresAt(w.group, w.topic.Name, &pg.Records[i]); at != share.Never {
 				w.expiring = append(w.expiring, w.s.newExpiry(&pg.Records[i], at))
-				w.dueAt = min(w.dueAt, at)
+				w.nextExpiryAt = min(w.nextExpiryAt, at)
 			}
 		}
-		w.scanned = pg.To
+		w.scannedTo = pg.To
 	}
 }
 
 // expired returns the unfinished messages that have expired, ascending, and whether any of them has expired since the
 // last call.
 func (w *watch) expired(now clock.Reading) (offsets []int64, fresh bool) {
-	w.expiring = slices.DeleteFunc(w.expiring, func(e expiry) bool { return w.state.Unfinished(e.offset) != e.offset })
-	since := w.dueAt
-	w.dueAt = share.Never
+	w.expiring = slices.DeleteFunc(w.expiring, func(e expiry) bool { return w.state.NextUnfinished(e.offset) != e.offset })
+	since := w.nextExpiryAt
+	w.nextExpiryAt = share.Never
 	for _, e := range w.expiring {
 		if at := e.deadline(now); now.Now <= at {
-			w.dueAt = min(w.dueAt, at)
+			w.nextExpiryAt = min(w.nextExpiryAt, at)
 		} else {
 			offsets = append(offsets, e.offset)
 			fresh = fresh || at >= since
@@ -255,18 +258,18 @@ func (w *watch) expireAndReport(p *partition, due []int64) {
 	c.Expire(due)
 	now := w.s.now()
 	if w.state, w.checkedStart = c.State(), w.start; w.state.Next < end { // the group tracks no more records until some are finished
-		w.dueAt = 0
+		w.nextExpiryAt = 0
 		if w.state.Next == before {
 			w.retryAt = now + retryMillis
 		}
 	}
 
-	w.recallAt = max(c.ForgetAt(), now) + transitMillis
-	if c.ForgetAt() <= now-transitMillis {
-		w.recallPause = min(max(2*w.recallPause, recallMillis), recallMillisMax)
-		w.recallAt = now + w.recallPause // if the sweep cannot forget them now, a delayed message holds them
-	} else if c.ForgetAt() == share.Never {
-		w.recallAt = 0
+	w.rereadIDsAt = max(c.ForgetIDsAt(), now) + transitMillis
+	if c.ForgetIDsAt() <= now-transitMillis {
+		w.rereadIDsPause = min(max(2*w.rereadIDsPause, rereadIDsMillis), rereadIDsMillisMax)
+		w.rereadIDsAt = now + w.rereadIDsPause // if the sweep cannot forget them now, a delayed message may still repeat them
+	} else if c.ForgetIDsAt() == share.Never {
+		w.rereadIDsAt = 0
 	}
 }
 
@@ -276,7 +279,7 @@ func (w *watch) visit(fn func(*partition)) (ok bool) {
 		w.guest = w.s.newGuest(w.group)
 	}
 	p, code := w.s.joinPartition(w.guest, w.Part)
-	if ok = code == kerr.None && p.await(w.s.ctx, func(c *share.Partition) bool { return c.Has(p.mu.confirmed) }); ok {
+	if ok = code == kerr.None && p.await(w.s.ctx, func(c *share.Partition) bool { return c.IsSaved(p.mu.awaitedChange) }); ok {
 		fn(p)
 	}
 	return ok
@@ -292,7 +295,7 @@ func (s *Service) newGuest(group string) *session {
 	return guest
 }
 
-// endVisit ends a visit.
+// endVisit makes the guest leave the group's partition, which then stops unless members use it.
 func (w *watch) endVisit() {
 	if w.guest != nil {
 		w.guest.end(true)
@@ -305,8 +308,8 @@ func (p *partition) readAhead(end int64) {
 	var pg *page
 	for p.s.ctx.Err() == nil {
 		set := p.lock()
-		offset, behind := p.mu.core.Behind(end)
-		if behind && pg.covers(offset) {
+		offset, behind := p.mu.core.ReadAheadOffset(end)
+		if behind && pg.includes(offset) {
 			p.mu.core.ReadAhead(p.nowLocked(), &pg.Page, end)
 			p.unlock()
 			continue
@@ -317,7 +320,7 @@ func (p *partition) readAhead(end int64) {
 		}
 		if pg, _ = readPage(p.log, p.epoch, offset, pageBytes, set.Committed); pg == nil {
 			break
-		} else if pg.removed {
+		} else if pg.belowLogStart {
 			p.finishRemoved(pg.To)
 		}
 	}
@@ -329,7 +332,7 @@ func (p *partition) finishRemoved(logStart int64) {
 	p.skip(new(p.dispatcher.skippedSoFar(p)))
 	p.skip(p.skipped.Swap(nil))
 	p.lock()
-	lost := p.mu.core.Removed(logStart)
+	lost := p.mu.core.FinishRemoved(logStart)
 	p.unlock()
 	if t := p.s.cfg.Cluster.Image().TopicByID(p.Topic); lost > 0 && t != nil {
 		p.s.lost.Add(lost)

@@ -108,7 +108,7 @@ func CheckAcks(acks []Ack, renews bool) error {
 }
 
 // Acknowledge applies all of the acknowledgements, or none. They must have passed CheckAcks. The caller responds to the
-// member once Has reports the returned change as saved.
+// member once IsSaved reports the returned change as saved.
 func (p *Partition) Acknowledge(now int64, h Holder, acks []Ack) (change int64, code kerr.Code, why string) {
 	p.Tick(now)
 	for i := range acks {
@@ -119,14 +119,14 @@ func (p *Partition) Acknowledge(now int64, h Holder, acks []Ack) (change int64, 
 
 	for i := range acks {
 		a := &acks[i]
-		for j := p.index(a.First); j < len(p.entries) && p.entries[j].offset <= a.Last; j++ {
+		for j := p.entryIndex(a.First); j < len(p.entries) && p.entries[j].offset <= a.Last; j++ {
 			switch e := &p.entries[j]; {
 			case !e.heldBy(h):
 			case a.verdict(e.offset) == Renew:
 				change = max(change, p.extendLock(now, e))
 			default:
 				p.applyVerdict(now, e, a)
-				change = p.sent + 1
+				change = p.sentChange + 1
 			}
 		}
 	}
@@ -141,7 +141,7 @@ func (p *Partition) refusal(h Holder, a *Ack) string {
 	if len(a.Verdicts) == 1 && a.Verdicts[0] == Gap {
 		return ""
 	}
-	i := p.index(a.First)
+	i := p.entryIndex(a.First)
 	for offset := a.First; offset <= a.Last && offset >= 0; offset++ {
 		held := false
 		if i < len(p.entries) && p.entries[i].offset == offset {
@@ -180,7 +180,7 @@ func (p *Partition) applyVerdict(now int64, e *entry, a *Ack) {
 		p.unlock(e, Open, due)
 	}
 
-	e.brokerFate = Open
+	e.brokerFate = Open // the member knows of this fate, so the broker need not report it
 	if e.fate > Done && a.Reason != "" {
 		p.reasons[e.offset] = a.Reason
 	}
@@ -194,14 +194,14 @@ func (p *Partition) extendLock(now int64, e *entry) (change int64) {
 		return 0
 	}
 	p.alsoToSave = append(p.alsoToSave, e.offset)
-	return p.Confirm()
+	return p.ForceChange()
 }
 
 // unlock ends a delivery.
 func (p *Partition) unlock(e *entry, fate Fate, due int64) {
-	p.locks--
+	p.lockCount--
 	e.deliveries = min(e.deliveries, countMax-1) + 1
-	p.decide(e, fate, due)
+	p.setFate(e, fate, due)
 }
 
 // Leave releases the records of a session that has ended. If the member has not closed the session, it may still be
@@ -216,7 +216,7 @@ func (p *Partition) Leave(h Holder, closed bool) {
 		case closed:
 			p.unlock(e, Open, 0)
 		default:
-			p.interrupt(e)
+			p.endWithoutVerdict(e)
 		}
 	}
 }

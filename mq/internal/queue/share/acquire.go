@@ -11,12 +11,14 @@ import (
 // A Partition does no I/O, so a fetch alternates between it and the caller. A record is locked by at most one member,
 // and in an ordered group only the first unfinished record of a key can be locked.
 //
-//  1. Wants names the offset that the Partition needs next.
-//  2. The caller reads a Page that covers the offset.
+//  1. NextReadOffset names the offset that the Partition needs next.
+//  2. The caller reads a Page that includes the offset.
 //  3. Acquire uses the page to restore ids, to refill a backlog, or to lock records: free entries before new ones.
-//  4. The caller repeats these steps until Wants returns false.
+//  4. The caller repeats these steps until NextReadOffset returns false.
 //
 // An entry is the in-memory state of an unfinished record. It is "free" while any member may lock it.
+//
+// A "suspect" is a record that may have crashed its receiver. A fetch in the mode Alone takes one suspect only.
 
 // Page is the log from offset From to before To. An offset without a record has none to deliver: it is a marker's, or
 // was aborted, compacted or deleted.
@@ -65,10 +67,10 @@ type Fetch struct {
 	// which may apply a time to live of its own.
 	Expiring bool
 
-	from     int64 // the pass has looked at the free entries below this offset
-	taken    int   // how many records it has locked
-	limit    int   // bounds taken, see throttle; 0: no limit
-	complete bool
+	freeScannedTo int64 // the pass has looked at the free entries below this offset
+	taken         int   // how many records it has locked
+	limit         int   // bounds taken, see throttle; 0: no limit
+	complete      bool
 }
 
 // Delivery is a record that a member has locked, for the Count-th time.
@@ -78,73 +80,73 @@ type Delivery struct {
 	Suspect bool // never in the mode Plain
 }
 
-// Wants returns the offset that the next page of a fetch has to cover; false if the fetch is complete.
-func (p *Partition) Wants(f *Fetch) (int64, bool) {
+// NextReadOffset returns the offset that the next page of a fetch must include, or false if the fetch is complete.
+func (p *Partition) NextReadOffset(f *Fetch) (int64, bool) {
 	suspended := p.settings.Paused || p.Requeuing()
 	if f.complete || !p.hasCapacity(f) || suspended {
 		return 0, false
 	}
-	if p.idsReadTo < p.next {
-		return p.idsReadTo, true
+	if p.idsReadTo < p.firstUnread {
+		return p.idsReadTo, true // a new leader first rereads the ids by which it detects duplicates
 	}
-	if p.backlogs.starving > 0 {
-		return p.backlogs.starvedAt(), true
+	if p.backlogs.starvingCount > 0 {
+		return p.backlogs.starvedAt(), true // a busy key's next records are only in the log, and need entries
 	}
 	if offset, ok := p.firstFree(f); ok {
 		return offset, true
 	}
-	return p.next, !p.full() && (f.Mode != Alone || p.next < p.window.suspectsEnd)
+	return p.firstUnread, !p.mustStopReading() && (f.Mode != Alone || p.firstUnread < p.window.suspectsEnd)
 }
 
 // Requeuing reports whether a release without a wait is being saved. Nothing is handed out meanwhile, so that the
 // record keeps its place.
-func (p *Partition) Requeuing() bool { return !p.Has(p.requeuedIn) }
+func (p *Partition) Requeuing() bool { return !p.IsSaved(p.requeueChange) }
 
 func (p *Partition) hasCapacity(f *Fetch) bool {
 	hasBudget := f.Records > 0 && f.Bytes > 0
-	return hasBudget && p.locks < p.settings.LocksMax && !p.window.retired
+	return hasBudget && p.lockCount < p.settings.LocksMax && !p.window.retired
 }
 
-// Acquire locks records of the page that Wants has just asked for: first those that come again, then new ones.
+// Acquire locks records of the page that NextReadOffset has just asked for: first those that come again, then new ones.
 func (p *Partition) Acquire(now int64, f *Fetch, page *Page) {
 	f.Got = f.Got[:0]
-	if p.idsReadTo < p.next {
+	if p.idsReadTo < p.firstUnread {
 		p.rebuildIDs(now, page)
 		return
 	}
-	if p.backlogs.starving > 0 {
-		p.reread(page)
+	if p.backlogs.starvingCount > 0 {
+		p.refillBacklogs(page)
 		return
 	}
 
 	p.acquireFree(now, f, page)
-	switch next := p.next; {
+	switch next := p.firstUnread; {
 	case f.complete || next >= page.To:
 	case next < p.window.suspectsEnd: // the fetch meets these records again, as free entries
 		p.ReadAhead(now, page, p.window.suspectsEnd)
-		f.from, f.complete = next, len(f.Got) > 0 // a response must not contain a batch twice
+		f.freeScannedTo, f.complete = next, len(f.Got) > 0 // a response must not contain a batch twice
 		return
 	case f.Mode != Alone:
 		p.acquireNew(now, f, page)
 	}
-	f.from = page.To
+	f.freeScannedTo = page.To
 }
 
 // acquireFree locks the free entries of a page.
 func (p *Partition) acquireFree(now int64, f *Fetch, page *Page) {
-	first, _ := slices.BinarySearch(p.free, max(f.from, page.From)) // entries before the page are for other members
+	first, _ := slices.BinarySearch(p.freeOffsets, max(f.freeScannedTo, page.From)) // entries before the page are for other members
 	i, kept := first, first
-	for ; i < len(p.free) && p.free[i] < page.To; i++ {
-		e := p.entryAt(p.free[i])
-		r := page.At(p.free[i])
+	for ; i < len(p.freeOffsets) && p.freeOffsets[i] < page.To; i++ {
+		e := p.entryAt(p.freeOffsets[i])
+		r := page.At(p.freeOffsets[i])
 		if r == nil {
-			p.decide(e, Done, 0)
+			p.setFate(e, Done, 0)
 			continue
 		}
 		headers := queueHeadersOf(r, p.Topic)
-		if f.modeSkips(e) || !p.takes(f, r, headers) {
+		if f.modeSkips(e) || !p.memberWants(f, r, headers) {
 			if f.modeSkips(e) || p.leaveOrDrop(f, e, r, headers) {
-				p.free[kept] = e.offset
+				p.freeOffsets[kept] = e.offset
 				kept++
 			}
 			continue
@@ -155,17 +157,17 @@ func (p *Partition) acquireFree(now int64, f *Fetch, page *Page) {
 		}
 		p.deliver(now, f, e, r, headers, kept)
 	}
-	p.free = slices.Delete(p.free, kept, i)
+	p.freeOffsets = slices.Delete(p.freeOffsets, kept, i)
 }
 
 // acquireNew reads records that the group has not seen.
 func (p *Partition) acquireNew(now int64, f *Fetch, page *Page) {
 	known := len(p.entries)
 	next := page.To
-	records := page.Since(p.next)
+	records := page.Since(p.firstUnread)
 	for i := range records {
 		r := &records[i]
-		if f.complete = p.full() || !p.fits(f, r); f.complete {
+		if f.complete = p.mustStopReading() || !p.fits(f, r); f.complete {
 			next = r.Offset
 			break
 		}
@@ -175,42 +177,42 @@ func (p *Partition) acquireNew(now int64, f *Fetch, page *Page) {
 		if !ok || p.addToBacklog(r, key) {
 			continue
 		}
-		switch e, first := p.add(entry{offset: r.Offset, key: key}); {
+		switch e, first := p.addEntry(entry{offset: r.Offset, key: key}); {
 		case !first:
-		case mine || (headers.queue != nil && p.takes(f, r, headers)):
+		case mine || (headers.onlyForGroup != nil && p.memberWants(f, r, headers)):
 			p.deliver(now, f, e, r, headers, 0)
 		case p.leaveOrDrop(f, e, r, headers):
 			e.phase = free
-			p.free = append(p.free, e.offset)
+			p.freeOffsets = append(p.freeOffsets, e.offset)
 		}
 	}
 
 	added := p.entries[known:]
 	for i := range added {
-		added[i].cohort = int32(len(added))
+		added[i].firstFetchSize = int32(len(added))
 	}
-	if len(added) == 0 && next > p.next { // no verdict will save this progress
+	if len(added) == 0 && next > p.firstUnread { // no verdict will save this progress
 		p.needsSave = true
 	}
-	p.next, p.idsReadTo = next, next
+	p.firstUnread, p.idsReadTo = next, next
 }
 
 // admits reports whether a record is for this group, notes its id, and returns the key that orders it. mine says that
 // the record matches the filter of the fetching member.
 func (p *Partition) admits(now int64, r *Record, headers queueHeaders, mine bool) (key uint64, ok bool) {
-	if headers.queue == nil && !p.settings.KeyPattern.matches(r) {
+	if headers.onlyForGroup == nil && !p.settings.KeyPattern.matches(r) {
 		return 0, false
 	}
 
 	g := p.settings.guarantees()
 	if !mine {
-		g, mine = p.settings.wants(r, headers)
+		g, mine = p.settings.anyReceiverWants(r, headers)
 	}
-	if headers.queue != nil {
-		ok = string(headers.queue) == p.group
-	} else if !headers.skips || !Skips(r, p.group, p.Topic) {
+	if headers.onlyForGroup != nil {
+		ok = string(headers.onlyForGroup) == p.group
+	} else if !headers.hasSkipHeader || !Skips(r, p.group, p.Topic) {
 		noDedup := g.DuplicateWindow == 0 || len(headers.id) == 0
-		ok = mine && (noDedup || !p.ids.addAndCheck(now, r, headers, g))
+		ok = mine && (noDedup || !p.recentIDs.addAndCheck(now, r, headers, g))
 	}
 	if ok && g.Ordered {
 		key = keyOf(r)
@@ -221,10 +223,10 @@ func (p *Partition) admits(now int64, r *Record, headers queueHeaders, mine bool
 // rebuildIDs rebuilds the previous leader's duplicate window from a page.
 func (p *Partition) rebuildIDs(now int64, page *Page) {
 	records := page.Since(p.idsReadTo)
-	for i := 0; i < len(records) && records[i].Offset < p.next; i++ {
+	for i := 0; i < len(records) && records[i].Offset < p.firstUnread; i++ {
 		p.admits(now, &records[i], queueHeadersOf(&records[i], p.Topic), false)
 	}
-	p.idsReadTo = min(page.To, p.next)
+	p.idsReadTo = min(page.To, p.firstUnread)
 }
 
 // keyOf returns the hash by which a record is ordered, or 0 if it has no key. Two keys with the same hash merely wait
@@ -259,28 +261,28 @@ func (p *Partition) throttle(f *Fetch, e *entry) bool {
 		return f.taken == 0
 	}
 	if half := max(2, (most+1)/2); e.deliveries >= half && f.limit == 0 {
-		f.limit = max(1, int(e.cohort)>>(e.deliveries-half+1))
+		f.limit = max(1, int(e.firstFetchSize)>>(e.deliveries-half+1))
 	}
 	return true
 }
 
 // deliver locks a record, unless it has expired. left is the number of lower entries that the fetch has left free.
 func (p *Partition) deliver(now int64, f *Fetch, e *entry, r *Record, headers queueHeaders, left int) {
-	e.quiet = headers.quiet
+	e.expiresQuietly = headers.quiet
 	if headers.ttl > 0 && now-p.ExpiryLag > headers.expiresAt(&r.Record) {
-		p.decide(e, Expired, 0)
+		p.setFate(e, Expired, 0)
 		return
 	}
-	f.Change = max(f.Change, p.coverDelivery(f, e, left))
+	f.Change = max(f.Change, p.prepareForCrash(f, e, left))
 	if e.phase == free {
-		p.window.taken++
+		p.window.entriesTaken++
 	}
 	e.phase = locked
 	e.holder = f.Holder
 	e.since = now
 	e.mode = f.Mode
 	f.Change = max(f.Change, p.extendLock(now, e))
-	p.locks++
+	p.lockCount++
 	f.Expiring = f.Expiring || headers.ttl > 0 || f.Mode == Relaying
 	f.taken++
 	f.Records--

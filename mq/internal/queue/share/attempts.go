@@ -62,7 +62,7 @@ type Attempt struct {
 
 // Running returns the first n locked records from an offset on.
 func (p *Partition) Running(from int64, n int) (list []Attempt) {
-	for i := p.index(from); i < len(p.entries) && len(list) < n; i++ {
+	for i := p.entryIndex(from); i < len(p.entries) && len(list) < n; i++ {
 		if e := &p.entries[i]; e.phase == locked {
 			list = append(list, Attempt{e.offset, e.since, int(e.deliveries) + 1, p.stats.lastError(e.offset)})
 		}
@@ -72,7 +72,7 @@ func (p *Partition) Running(from int64, n int) (list []Attempt) {
 
 // Retrying returns the first n records from an offset on that wait for their next delivery.
 func (p *Partition) Retrying(from int64, n int) (list []Attempt) {
-	for i := p.index(from); i < len(p.entries) && len(list) < n; i++ {
+	for i := p.entryIndex(from); i < len(p.entries) && len(list) < n; i++ {
 		if e := &p.entries[i]; e.phase == waiting {
 			list = append(list, Attempt{e.offset, p.dueOf(e), int(e.deliveries), p.stats.lastError(e.offset)})
 		}
@@ -89,10 +89,10 @@ func (p *Partition) RetryNow(now int64, chosen func(offset int64) bool) (retried
 		if e.phase == waiting && !mayBeLocked && chosen(e.offset) {
 			e.due = 0
 			p.alsoToSave = append(p.alsoToSave, e.offset)
-			p.place(now, e)
+			p.enterPhase(now, e)
 			retried++
 		}
 	}
-	slices.Sort(p.free)
-	return retried, p.Confirm()
+	slices.Sort(p.freeOffsets)
+	return retried, p.ForceChange()
 }

@@ -10,29 +10,29 @@ import (
 //
 // In an ordered group, one busy key could fill all entries with blocked records, and stall the other keys. So once half
 // of the entries are in use, such records stay only in the log, as the key's backlog. A backlog holds all records of
-// its key after the key's last entry, so saving Run.More on that entry is enough.
+// its key after the key's last entry, so saving Run.HasBacklog on that entry is enough.
 //
 //  1. addToBacklog starts or extends a backlog, instead of adding an entry.
 //  2. When the key's last entry reaches the front, it becomes "starved": it is not delivered before step 3.
-//  3. reread finds the key's next records in the log, gives them entries, and frees the starved entry.
+//  3. refillBacklogs finds the key's next records in the log, gives them entries, and frees the starved entry.
 
 // backlog stands for the unfinished records of one key that have no entries.
 type backlog struct {
 	from, to int64 // the records lie in this range of offsets, which is not empty
 	entries  int   // about how many of the key's entries came from the backlog
 	starving bool  // the key's last entry is its only one
-	stopped  bool  // reread has left a record of the current page in the backlog
+	stopped  bool  // refillBacklogs has left a record of the current page in the backlog
 }
 
 // backlogs has a Partition's backlogs.
 type backlogs struct {
-	byKey    map[uint64]*backlog
-	starving int
-	from     int64 // no backlog begins earlier
-	records  int64 // how many they hold; settings that change make it an estimate
-	// From the offset unordered on, every record with a key was ordered by that key. No backlog may follow an entry
+	byKey         map[uint64]*backlog
+	starvingCount int
+	from          int64 // no backlog begins earlier
+	records       int64 // how many they hold; settings that change make it an estimate
+	// From the offset orderedFrom on, every record with a key was ordered by that key. No backlog may follow an entry
 	// below that offset, because the next leader would mistake the unordered records for a part of the backlog.
-	unordered int64
+	orderedFrom int64
 }
 
 // backlogAfter returns the backlog that follows an entry, or nil.
@@ -54,18 +54,18 @@ func (s *backlogs) open(key uint64, from, to int64) {
 
 func (s *backlogs) setStarving(b *backlog, on bool) {
 	if on && !b.starving {
-		s.starving++
+		s.starvingCount++
 	} else if !on && b.starving {
-		s.starving--
+		s.starvingCount--
 	}
 	b.starving = on
 }
 
 // load finds the backlogs of a state.
 func (s *backlogs) load(state *State) {
-	s.records, s.unordered = state.Backlogged, state.Next
+	s.records, s.orderedFrom = state.Backlogged, state.Next
 	for _, r := range state.Runs {
-		if r.Key != 0 && (r.More || s.byKey[r.Key] != nil) {
+		if r.Key != 0 && (r.HasBacklog || s.byKey[r.Key] != nil) {
 			s.open(r.Key, r.Last+1, state.Next)
 		}
 	}
@@ -73,27 +73,27 @@ func (s *backlogs) load(state *State) {
 
 func (s *Settings) pendingMax() int { return cmp.Or(s.EntriesMax, PendingMax) }
 
-// tracked returns the number of entries, plus one in reserve for each backlog, so that reread can always give a
+// tracked returns the number of entries, plus one in reserve for each backlog, so that refillBacklogs can always give a
 // starving backlog an entry.
-func (p *Partition) tracked() int { return len(p.entries) - p.gone + len(p.backlogs.byKey) }
+func (p *Partition) tracked() int { return len(p.entries) - p.goneCount + len(p.backlogs.byKey) }
 
 // AtLimit reports whether the group has as many unfinished records as it can keep track of.
 func (p *Partition) AtLimit() bool { return p.tracked() >= p.settings.pendingMax() }
 
-// full reports whether the group reads no new records. That is also the case if a new id would evict one that reread
-// needs to recognize a duplicate in a backlog.
-func (p *Partition) full() bool {
+// mustStopReading reports whether the group reads no new records. That is also the case if a new id would evict one
+// that refillBacklogs needs to recognize a duplicate in a backlog.
+func (p *Partition) mustStopReading() bool {
 	if p.AtLimit() {
 		return true
 	}
-	return len(p.backlogs.byKey) > 0 && len(p.ids.list) >= dedupEntriesMax && p.ids.list[0].offset >= p.backlogs.from
+	return len(p.backlogs.byKey) > 0 && len(p.recentIDs.list) >= dedupEntriesMax && p.recentIDs.list[0].offset >= p.backlogs.from
 }
 
-// addToBacklog puts a new record into its key's backlog, and reports whether it has. key is what admits has returned,
-// or 0 if the record is not to begin a backlog.
+// addToBacklog puts a new record into its key's backlog, and reports whether it has. key is the hash by which the
+// record is ordered, or 0 if the record is not to begin a backlog.
 func (p *Partition) addToBacklog(r *Record, key uint64) bool {
 	s := &p.backlogs
-	if len(s.byKey) > 0 { // also if the group keeps no order any more, or reread would find the record again
+	if len(s.byKey) > 0 { // also if the group keeps no order any more, or refillBacklogs would find the record again
 		if b := s.byKey[keyOf(r)]; b != nil {
 			b.to = r.Offset + 1
 			s.records++
@@ -102,14 +102,14 @@ func (p *Partition) addToBacklog(r *Record, key uint64) bool {
 	}
 
 	if key == 0 && r.Key != nil {
-		s.unordered = r.Offset + 1
+		s.orderedFrom = r.Offset + 1
 	}
 	if key == 0 || !p.settings.Backlogs || p.tracked() < p.settings.pendingMax()/2 {
 		return false
 	}
 
 	last, ok := p.lastOfKey[key]
-	if !ok || last < s.unordered || p.entryAt(last).phase != blocked {
+	if !ok || last < s.orderedFrom || p.entryAt(last).phase != blocked {
 		return false
 	}
 	s.open(key, r.Offset, r.Offset+1)
@@ -129,9 +129,9 @@ func (s *backlogs) starvedAt() int64 {
 	return offset
 }
 
-// reread gives entries to the records of a page that are next in their backlogs. It serves all keys whose backlogs
-// begin in the page, so that busy keys share the reading.
-func (p *Partition) reread(page *Page) {
+// refillBacklogs gives entries to the records of a page that are next in their backlogs. It serves all keys whose
+// backlogs begin in the page, so that busy keys share the reading.
+func (p *Partition) refillBacklogs(page *Page) {
 	s := &p.backlogs
 	quota := p.settings.pendingMax() / 4 / len(s.byKey)
 	var found []entry
@@ -142,11 +142,11 @@ func (p *Partition) reread(page *Page) {
 		served := b != nil && !b.stopped && b.from >= page.From
 		switch {
 		case !served || r.Offset < b.from || r.Offset >= b.to:
-		case !p.settings.Takes(p.group, p.Topic, r) || p.ids.isDuplicateAt(r.Offset):
+		case !p.settings.Takes(p.group, p.Topic, r) || p.recentIDs.isDuplicateAt(r.Offset):
 		case !b.starving && (b.entries >= quota || p.tracked()+len(found) >= p.settings.pendingMax()):
 			b.from, b.stopped = r.Offset, true
 		default:
-			found = append(found, entry{offset: r.Offset, key: key, cohort: 1})
+			found = append(found, entry{offset: r.Offset, key: key, firstFetchSize: 1})
 			b.entries++
 			s.setStarving(b, false)
 		}
@@ -185,7 +185,7 @@ func (p *Partition) insert(found []entry) {
 func (p *Partition) detachBacklog(e *entry) {
 	p.alsoToSave = append(p.alsoToSave, e.offset)
 	if e.phase == starved {
-		p.place(0, e) // it has never been delivered, and so has no wait
+		p.enterPhase(0, e) // it has never been delivered, and so has no wait
 	}
 }
 
@@ -205,7 +205,7 @@ func (p *Partition) endBacklogs() {
 	if len(s.byKey) == 0 {
 		s.records = 0
 	}
-	slices.Sort(p.free)
+	slices.Sort(p.freeOffsets)
 }
 
 // trimBacklogs drops the records below an offset from the backlogs. It returns their number if no backlog is left, and

@@ -19,7 +19,7 @@ import (
 //	key     format, group, topic id, partition, slot
 //	value   format, leader epoch, owner, number, state, trailer
 //	state   next, next-recall, runs, and for each: distance from the last one, length-1, fate, count, due, key
-//	trailer window, end of the suspects, backlogged, a byte for each run (1 suspect, 2 more), and dropped unless 0
+//	trailer window, end of the suspects, backlogged, a byte for each run (1 suspect, 2 backlog), and dropped unless 0
 //
 // The trailer ends a value, a call or a response, where earlier releases ignore it. It is left out if it is all zeros.
 const format = "v1"
@@ -63,7 +63,7 @@ func (r Run) flags() (m byte) {
 	if r.Suspect {
 		m |= flagSuspect
 	}
-	if r.More {
+	if r.HasBacklog {
 		m |= flagMore
 	}
 	return m
@@ -124,7 +124,7 @@ func (r *reader) trailer(s *State) {
 	}
 	s.Window, s.SuspectsEnd, s.Backlogged = r.UpTo(min(windowMax, math.MaxInt64-s.Next)), r.int64(), r.UpTo(math.MaxInt64-PendingMax)
 	for i, m := range r.Bytes(int64(len(s.Runs))) {
-		s.Runs[i].Suspect, s.Runs[i].More = m&flagSuspect != 0, m&flagMore != 0
+		s.Runs[i].Suspect, s.Runs[i].HasBacklog = m&flagSuspect != 0, m&flagMore != 0
 	}
 	if r.Len() > 0 {
 		s.Dropped = r.int64()
@@ -214,7 +214,7 @@ const StateTag = 10_001
 // Encode returns what ParseState reads. That format has no trailer, so it ends where the first backlog begins: the
 // records from there on count as unread.
 func (s *State) Encode() []byte {
-	if i := slices.IndexFunc(s.Runs, func(r Run) bool { return r.More }); i >= 0 {
+	if i := slices.IndexFunc(s.Runs, func(r Run) bool { return r.HasBacklog }); i >= 0 {
 		s = new(s.truncated(s.Runs[i].Last + 1))
 	}
 	return appendState(newBuffer(), s)

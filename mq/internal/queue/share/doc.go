@@ -2,7 +2,7 @@
 // queuehost runs them.
 //
 // A Partition is one group's progress in one partition, on the broker that leads the partition. It reads the log once,
-// up to an offset called next, and keeps an entry for each record below next that is not finished:
+// up to an offset called firstUnread, and keeps an entry for each record below it that is not finished:
 //
 //	           its key is free              a member fetches            verdict, or the lock ends
 //	blocked ───────────────────► free ───────────────────────► locked ───────────────────────────► saving ──► gone

@@ -7,7 +7,7 @@ import (
 
 // A queue with a duplicate window skips a record if an earlier one with the same id was sent within that time of it. A
 // sliding window counts from every copy, and a fixed window only from the copy that was taken. The leader adds each id
-// as it reads the log (addAndCheck), and drops ids when no record can repeat them any more (Forget).
+// as it reads the log (addAndCheck), and drops ids when no record can repeat them any more (ForgetIDs).
 
 const (
 	// dedupEntriesMax bounds a group's remembered ids per partition; beyond it the oldest are dropped early.
@@ -80,9 +80,9 @@ func (s *dedupWindow) drop(n int) {
 
 // forget drops the first entries that were sent up to a time, as far as no later entry depends on them.
 func (s *dedupWindow) forget(upTo int64) (dropped int) {
-	reach := int64(0)
+	lastDependent := int64(0)
 	for i := 0; i < len(s.list) && (s.list[i].sentByPresentClock() <= upTo || s.list[i].lastDuplicate < 0); i++ {
-		if reach = max(reach, s.list[i].lastDuplicate); reach <= s.first+int64(i) {
+		if lastDependent = max(lastDependent, s.list[i].lastDuplicate); lastDependent <= s.first+int64(i) {
 			dropped = i + 1
 		}
 	}
@@ -134,29 +134,29 @@ func (s *dedupWindow) isDuplicateAt(offset int64) bool {
 	return i < len(s.list) && s.list[i].offset == offset && s.list[i].duplicate
 }
 
-// ForgetAt returns when the window of the oldest id ends, or Never. It returns 0 while ids are still to be reread.
-func (p *Partition) ForgetAt() int64 {
+// ForgetIDsAt returns when the window of the oldest id ends, or Never. It returns 0 while ids are still to be reread.
+func (p *Partition) ForgetIDsAt() int64 {
 	switch {
-	case p.idsReadTo < p.next:
+	case p.idsReadTo < p.firstUnread:
 		return 0
-	case len(p.ids.list) == 0:
+	case len(p.recentIDs.list) == 0:
 		return Never
 	}
-	return p.ids.list[0].sentByPresentClock() + p.settings.longestWindow()
+	return p.recentIDs.list[0].sentByPresentClock() + p.settings.longestWindow()
 }
 
-// Forget drops the ids that no record can repeat any more. The caller knows that no record from the offset end on was
-// sent before the time sent. A delayed message that still waits was sent in the past, so the ids from around its send
-// time must stay.
-func (p *Partition) Forget(end, sent int64) {
-	s := &p.ids
-	if len(p.backlogs.byKey) > 0 { // its records will be judged by these ids
+// ForgetIDs drops the ids that no record can repeat any more. The caller knows that no record from the offset end on
+// was sent before the time sent. A delayed message that still waits was sent in the past, so the ids from around its
+// send time must stay.
+func (p *Partition) ForgetIDs(end, sent int64) {
+	s := &p.recentIDs
+	if len(p.backlogs.byKey) > 0 { // the backlogs' records are read again, and these ids tell which are duplicates
 		return
 	}
-	if s.horizon.end == 0 || end <= p.next { // a group that lags must reach one end before it is given the next
+	if s.horizon.end == 0 || end <= p.firstUnread { // a group that lags must reach one end before it is given the next
 		s.horizon.end, s.horizon.sent = end, sent
 	}
-	if s.horizon.end <= p.next && p.idsReadTo == p.next {
+	if s.horizon.end <= p.firstUnread && p.idsReadTo == p.firstUnread {
 		p.needsSave = s.forget(s.horizon.sent-p.settings.longestWindow()) > 0 || p.needsSave
 		s.horizon.end = 0
 	}

@@ -5,6 +5,9 @@ import (
 	"strings"
 )
 
+// Many groups with filters may wait at the end of one log. The broker then reads each new record once, and wakes only
+// the groups whose Interest includes it. SkipUnwanted later moves a group past the other records.
+
 // Interest says which records a group may want, so that one reader of a log can stand in for many groups that wait.
 type Interest struct {
 	// Subjects select all records with one of these subjects. Filters holds the filters that need more than a lookup by
@@ -53,13 +56,13 @@ func (s *Settings) Interest(member *Filter) (in Interest, selective bool) {
 // whatever its filter.
 func Address(r *Record, topic string) (subject, group []byte) {
 	headers := queueHeadersOf(r, topic)
-	return headers.subject, headers.queue
+	return headers.subject, headers.onlyForGroup
 }
 
-// Pass moves the group from one offset to another, between which no record is in its Interest.
-func (p *Partition) Pass(from, to int64) {
-	if p.idsReadTo == p.next && from <= p.next && p.next < to {
-		p.next = to
+// SkipUnwanted moves the group from one offset to another, between which no record is in its Interest.
+func (p *Partition) SkipUnwanted(from, to int64) {
+	if p.idsReadTo == p.firstUnread && from <= p.firstUnread && p.firstUnread < to {
+		p.firstUnread = to
 		p.idsReadTo = to
 		p.needsSave = true
 	}

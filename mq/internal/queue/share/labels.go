@@ -83,11 +83,11 @@ func (f Fate) Message() string {
 
 // queueHeaders are the parsed queue headers of a record. A time to live that is not a number is ignored.
 type queueHeaders struct {
-	subject, id, queue []byte
-	appended           []byte
-	ttl, delayed       int64
-	skips              bool // there is a HeaderSkip
-	quiet              bool // there is a HeaderQuiet
+	subject, id, onlyForGroup []byte
+	appended                  []byte
+	ttl, delayed              int64
+	hasSkipHeader             bool // there is a HeaderSkip
+	quiet                     bool // there is a HeaderQuiet
 }
 
 // SubjectOf returns the value of HeaderSubject.
@@ -107,13 +107,13 @@ func queueHeadersOf(r *Record, topic string) (headers queueHeaders) {
 		case HeaderID:
 			headers.id = v
 		case HeaderQueue:
-			headers.queue = v
+			headers.onlyForGroup = v
 		case HeaderQueueTopic:
 			if string(v) != topic { // the record is a copy
-				headers.queue = nil
+				headers.onlyForGroup = nil
 			}
 		case HeaderSkip:
-			headers.skips = true
+			headers.hasSkipHeader = true
 		case HeaderTTL:
 			headers.ttl, _ = strconv.ParseInt(string(v), 10, 64)
 		case HeaderQuiet:
@@ -124,7 +124,7 @@ func queueHeadersOf(r *Record, topic string) (headers queueHeaders) {
 			headers.delayed, _ = strconv.ParseInt(string(v), 10, 50)
 		case LetterGroup: // the headers before it were for the queue that has given the record up
 			headers.id = nil
-			headers.queue = nil
+			headers.onlyForGroup = nil
 			headers.ttl = 0
 		}
 	}

@@ -3,9 +3,9 @@ package share
 // A record that a group gives up is "dying" until its dead letter is written. The letter must be written once even if
 // the leader fails, so its batch gets a BatchID, by which the dead-letter topic drops a second copy.
 //
-//  1. Letters returns dying records, and the caller gives some of them a batch id with Stamp.
+//  1. Letters returns dying records, and the caller gives some of them a batch id with AssignBatchID.
 //  2. When that id is saved, Letters returns the same records with it, and the caller writes the batch.
-//  3. LettersWritten finishes the records. If the batch is refused, Postpone lets others go first.
+//  3. LettersWritten finishes the records. If the batch is refused, PostponeLetters lets others go first.
 
 // Letter is a record whose dead letter is to be written.
 type Letter struct {
@@ -46,10 +46,10 @@ func countGivenUp(counts []GivenUp, e *entry) []GivenUp {
 const ReasonExpired = "the time to live has passed"
 
 // Letters returns the next dead letters. If they have a batch id, the caller writes them as one batch and calls
-// LettersWritten. Otherwise Letters returns up to n of the oldest, and the caller calls Stamp for as many as fit into a
-// batch. Only one batch has a batch id at a time.
+// LettersWritten. Otherwise Letters returns up to n of the oldest, and the caller calls AssignBatchID for as many as
+// fit into a batch. Only one batch has a batch id at a time.
 func (p *Partition) Letters(n int) (out []Letter, id BatchID) {
-	offsets := p.stamped
+	offsets := p.dyingWithBatchID
 	if len(offsets) == 0 && p.HasLetters() {
 		offsets = p.dying[:min(n, len(p.dying))]
 	}
@@ -60,42 +60,42 @@ func (p *Partition) Letters(n int) (out []Letter, id BatchID) {
 			l.Reason = ReasonCrashed
 		}
 		out = append(out, l)
-		id = BatchID(e.due)
+		id = BatchID(e.due) // a dying entry keeps its batch id in place of a due time
 	}
 	return out, id
 }
 
 // HasLetters reports whether Letters would return any.
 func (p *Partition) HasLetters() bool {
-	return len(p.stamped) > 0 || (len(p.dying) > 0 && p.Has(p.stampedIn))
+	return len(p.dyingWithBatchID) > 0 || (len(p.dying) > 0 && p.IsSaved(p.batchIDChange))
 }
 
-// Stamp gives the first n Letters a batch id. Letters returns them again once that is saved.
-func (p *Partition) Stamp(n int, id BatchID) {
+// AssignBatchID gives the first n Letters a batch id. Letters returns them again once that is saved.
+func (p *Partition) AssignBatchID(n int, id BatchID) {
 	for _, offset := range p.dying[:n] {
 		e := p.entryAt(offset)
-		p.decide(e, e.fate, int64(id))
+		p.setFate(e, e.fate, int64(id))
 	}
-	p.dying, p.stampedIn = p.dying[n:], p.Confirm()
+	p.dying, p.batchIDChange = p.dying[n:], p.ForceChange()
 }
 
 // LettersWritten records that the Letters with a batch id are written.
 func (p *Partition) LettersWritten() {
-	for _, offset := range p.stamped {
-		p.decide(p.entryAt(offset), Done, 0)
+	for _, offset := range p.dyingWithBatchID {
+		p.setFate(p.entryAt(offset), Done, 0)
 	}
-	p.stamped = nil
+	p.dyingWithBatchID = nil
 }
 
-// Postpone moves the Letters with a batch id, or else the first one, to the back and drops their batch id, so that an
-// unwritable letter blocks no others.
-func (p *Partition) Postpone() {
-	if len(p.stamped) == 0 {
+// PostponeLetters moves the Letters with a batch id, or else the first one, to the back and drops their batch id, so
+// that an unwritable letter blocks no others.
+func (p *Partition) PostponeLetters() {
+	if len(p.dyingWithBatchID) == 0 {
 		p.dying = append(p.dying[1:], p.dying[0])
 	}
-	for _, offset := range p.stamped {
+	for _, offset := range p.dyingWithBatchID {
 		e := p.entryAt(offset)
-		p.decide(e, e.fate, 0)
+		p.setFate(e, e.fate, 0)
 	}
-	p.stamped = nil
+	p.dyingWithBatchID = nil
 }

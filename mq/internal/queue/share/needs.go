@@ -53,8 +53,8 @@ func (n *Needs) Floor(topic string, index int32, offset int64) int64 {
 	return offset
 }
 
-// Await notes that a message for a topic that was sent at a time may still come.
-func (n *Needs) Await(topic string, sent int64) {
+// NoteWaiting notes that a message for a topic that was sent at a time may still come.
+func (n *Needs) NoteWaiting(topic string, sent int64) {
 	if before, ok := n.Sent[topic]; !ok || sent < before {
 		n.Sent[topic] = sent
 	}
@@ -71,7 +71,7 @@ func (n *Needs) Add(m *Needs) {
 		}
 	}
 	for topic, sent := range m.Sent {
-		n.Await(topic, sent)
+		n.NoteWaiting(topic, sent)
 	}
 }
 
@@ -79,8 +79,8 @@ func (n *Needs) Add(m *Needs) {
 func (s *Store) EachNeed(except string, keep func(Part, int64)) {
 	for group, parts := range s.groups {
 		for part, stored := range parts {
-			if !stored.gone && group != except {
-				keep(part, stored.state.current().Needs())
+			if !stored.absent && group != except {
+				keep(part, stored.state.current().FirstNeeded())
 			}
 		}
 	}

@@ -32,11 +32,11 @@ func (p *Pace) Busy(now int64, handlers int) {
 // after as many messages as there are handlers, so that a quick message among slow ones fetches little.
 func (p *Pace) Update(now int64) {
 	p.Busy(now, p.busy)
-	each := p.work / int64(max(p.Done, p.Handlers))
+	measured := p.work / int64(max(p.Done, p.Handlers))
 	if p.Done < p.Handlers {
-		p.perMessage = max(p.perMessage, each)
+		p.perMessage = max(p.perMessage, measured)
 	} else {
-		p.perMessage = max(each, (p.perMessage+each)/2)
+		p.perMessage = max(measured, (p.perMessage+measured)/2)
 		p.ahead = 2 * (p.ahead + p.Handlers)
 		p.work, p.Done = 0, 0
 	}

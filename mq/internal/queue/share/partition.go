@@ -9,9 +9,11 @@ import (
 // Members finish records in any order, and a new leader must continue from what was saved. So an entry's fate takes
 // effect only when the Store has it. The package documentation has the diagram of an entry's phases.
 //
-//  1. decide gives an entry its fate, and the phase saving.
+//  1. setFate gives an entry its fate, and the phase saving.
 //  2. Change collects the decided entries into the next numbered change. At most one change is in flight.
-//  3. Saved calls place for each of them, which frees, delays, dead-letters or removes the entry.
+//  3. Saved calls enterPhase for each of them, which frees, delays, dead-letters or removes the entry.
+//
+// A fate is Open (to be delivered), Done, or one of the reasons for giving a record up, which are all above Done.
 
 // Never is the time of an event that will not happen.
 const Never = math.MaxInt64
@@ -36,21 +38,21 @@ const (
 // entry is a record that is not finished.
 type entry struct {
 	offset    int64
-	due       int64 // locked: when the lock ends; else Run.Due
+	due       int64 // locked: when the lock ends; given up: the letter's batch id; else the time of the retry
 	since     int64 // locked: when the lock began; else Partition.clockLevel when due was set
 	key       uint64
 	nextOfKey int64 // the next entry of the same key, 0 if there is none
 	holder    Holder
-	// excluded has a bit for each filter that is known to exclude the record. See selection.
-	excluded     uint64
-	cohort       int32 // how many records were first delivered together with it
-	deliveries   int16 // deliveries that have ended
-	phase        phase
-	fate         Fate
-	deferredFate Fate // the fate that it gets instead of becoming free; not saved
-	mode         Mode // locked: that of its fetch
-	suspect      bool
-	quiet        bool // the record is known to have HeaderQuiet; not saved
+	// excludingFilters has a bit for each filter that is known to exclude the record. See selection.
+	excludingFilters uint64
+	firstFetchSize   int32 // how many records were first delivered together with it
+	deliveries       int16 // deliveries that have ended
+	phase            phase
+	fate             Fate
+	deferredFate     Fate // the fate that it gets instead of becoming free; not saved
+	mode             Mode // locked: that of its fetch
+	suspect          bool
+	expiresQuietly   bool // the record is known to have HeaderQuiet; not saved
 	// brokerFate is the fate that is being saved, if it gives the record up without a member's verdict.
 	brokerFate Fate
 }
@@ -63,48 +65,48 @@ type Partition struct {
 	// ExpiryLag is subtracted from now when times to live are checked. It is 0 unless the brokers' clocks disagree.
 	ExpiryLag int64
 
-	group    string
-	settings *Settings
-	next     int64 // the first offset that the group has not read
-	// entries is in offset order; gone counts those that await removal, and locks those that are locked.
-	entries     []entry
-	gone, locks int
-	free        []int64          // offsets of the free entries, ascending
-	dying       []int64          // offsets of the dying entries without a batch id, oldest first
-	stamped     []int64          // offsets of the dying entries with a batch id
-	stampedIn   int64            // the change that saves the last batch id
-	reasons     map[int64]string // the members' reasons for dying records
-	lastOfKey   map[uint64]int64
-	backlogs    backlogs
-	window      suspectWindow
-	stats       deliveryStats
-	selection   selection
-	ids         dedupWindow
-	idsReadTo   int64 // ids have been read up to here; below next only after a start
-	wakeAt      int64 // no lock or backoff ends earlier
-	clockLevel  int64 // the sum of all jumps of the wall clock
+	group       string
+	settings    *Settings
+	firstUnread int64 // the first offset that the group has not read
+	// entries is in offset order; goneCount counts those that await removal, and lockCount those that are locked.
+	entries              []entry
+	goneCount, lockCount int
+	freeOffsets          []int64          // offsets of the free entries, ascending
+	dying                []int64          // offsets of the dying entries without a batch id, oldest first
+	dyingWithBatchID     []int64          // offsets of the dying entries with a batch id
+	batchIDChange        int64            // the change that saves the last batch id
+	reasons              map[int64]string // the members' reasons for dying records
+	lastOfKey            map[uint64]int64
+	backlogs             backlogs
+	window               suspectWindow
+	stats                deliveryStats
+	selection            selection
+	recentIDs            dedupWindow
+	idsReadTo            int64 // ids have been read up to here; below firstUnread only after a start
+	wakeAt               int64 // no lock or backoff ends earlier
+	clockLevel           int64 // the sum of all jumps of the wall clock
 
-	// Changes are numbered, and at most one is in flight: sent is saved or saved+1.
-	sent, saved       int64
-	sentNext          int64   // next, as of the last change that was sent
-	requeuedIn        int64   // the last change that frees a record at once
-	needsSave         bool    // another change is to be sent
-	decided, inFlight []int64 // entries being saved: by the next change, and by change sent
-	alsoToSave        []int64 // other entries that the next change saves
+	// Changes are numbered, and at most one is in flight: sentChange is savedChange or savedChange+1.
+	sentChange, savedChange int64
+	sentFirstUnread         int64   // firstUnread, as of the last change that was sent
+	requeueChange           int64   // the last change that frees a record at once
+	needsSave               bool    // another change is to be sent
+	decided, beingSaved     []int64 // entries being saved: by the next change, and by the change in flight
+	alsoToSave              []int64 // other entries that the next change saves
 }
 
 // NewPartition continues from a state that the Store has returned.
 func NewPartition(now int64, group string, set *Settings, s State) *Partition {
 	p := &Partition{
-		group: group, settings: set, next: s.Next, sentNext: s.Next, idsReadTo: s.Recall, wakeAt: Never,
+		group: group, settings: set, firstUnread: s.Next, sentFirstUnread: s.Next, idsReadTo: s.Recall, wakeAt: Never,
 		reasons: map[int64]string{}, lastOfKey: map[uint64]int64{},
 	}
 	p.stats.dropped = s.Dropped
 	var heads []int64
 	for _, r := range s.Runs {
-		e := entry{due: r.Due, key: r.Key, deliveries: r.Count, fate: r.Fate, suspect: r.Suspect, cohort: int32(r.Last - r.First + 1)}
+		e := entry{due: r.Due, key: r.Key, deliveries: r.Count, fate: r.Fate, suspect: r.Suspect, firstFetchSize: int32(r.Last - r.First + 1)}
 		for e.offset = r.First; e.offset <= r.Last; e.offset++ {
-			if _, first := p.add(e); first {
+			if _, first := p.addEntry(e); first {
 				heads = append(heads, e.offset)
 			}
 		}
@@ -114,7 +116,7 @@ func NewPartition(now int64, group string, set *Settings, s State) *Partition {
 	p.backlogs.load(&s)
 	p.endBacklogs()
 	for _, offset := range heads {
-		p.place(now, p.entryAt(offset))
+		p.enterPhase(now, p.entryAt(offset))
 	}
 	return p
 }
@@ -122,8 +124,8 @@ func NewPartition(now int64, group string, set *Settings, s State) *Partition {
 // Configure replaces the settings.
 func (p *Partition) Configure(set *Settings) { p.settings = set }
 
-// add appends a blocked entry, and reports whether it is the first of its key.
-func (p *Partition) add(e entry) (_ *entry, first bool) {
+// addEntry appends a blocked entry, and reports whether it is the first of its key.
+func (p *Partition) addEntry(e entry) (_ *entry, first bool) {
 	first = true
 	if e.key != 0 {
 		if last, ok := p.lastOfKey[e.key]; ok {
@@ -136,16 +138,16 @@ func (p *Partition) add(e entry) (_ *entry, first bool) {
 	return &p.entries[len(p.entries)-1], first
 }
 
-// index returns the position of the first entry at or after an offset.
-func (p *Partition) index(offset int64) int {
+// entryIndex returns the position of the first entry at or after an offset.
+func (p *Partition) entryIndex(offset int64) int {
 	return sort.Search(len(p.entries), func(i int) bool { return p.entries[i].offset >= offset })
 }
 
 // entryAt returns an entry that exists.
-func (p *Partition) entryAt(offset int64) *entry { return &p.entries[p.index(offset)] }
+func (p *Partition) entryAt(offset int64) *entry { return &p.entries[p.entryIndex(offset)] }
 
-// place moves an entry to the phase that its fate calls for. The caller sorts free afterwards.
-func (p *Partition) place(now int64, e *entry) {
+// enterPhase moves an entry to the phase that its fate calls for. The caller sorts freeOffsets afterwards.
+func (p *Partition) enterPhase(now int64, e *entry) {
 	switch b := p.backlogAfter(e); {
 	case b != nil:
 		e.phase = starved
@@ -155,38 +157,38 @@ func (p *Partition) place(now int64, e *entry) {
 			b.entries = max(b.entries-1, 0)
 		}
 		e.phase = gone
-		p.gone++
+		p.goneCount++
 		delete(p.reasons, e.offset)
 		delete(p.stats.lastErrors, e.offset)
 		if e.nextOfKey != 0 {
-			p.place(now, p.entryAt(e.nextOfKey))
+			p.enterPhase(now, p.entryAt(e.nextOfKey))
 		} else if e.key != 0 {
 			delete(p.lastOfKey, e.key)
 		}
 	case e.fate != Open && e.due != 0:
 		e.phase = dying
-		p.stamped = append(p.stamped, e.offset)
+		p.dyingWithBatchID = append(p.dyingWithBatchID, e.offset)
 	case e.fate != Open:
 		e.phase = dying
 		p.dying = append(p.dying, e.offset)
 	case e.deferredFate != Open:
-		p.decide(e, e.deferredFate, 0)
+		p.setFate(e, e.deferredFate, 0)
 	case p.dueOf(e) > now:
 		e.phase, p.wakeAt = waiting, min(p.wakeAt, p.dueOf(e))
 	case (p.settings.DurableLocks || e.suspect) && e.deliveries >= p.settings.DeliveriesMax: // an earlier leader has begun its last delivery
-		p.decide(e, Exhausted, 0)
+		p.setFate(e, Exhausted, 0)
 	default:
 		e.phase = free
-		p.free = append(p.free, e.offset)
+		p.freeOffsets = append(p.freeOffsets, e.offset)
 	}
 }
 
-// decide gives an entry a fate, which takes effect once it is saved.
-func (p *Partition) decide(e *entry, fate Fate, due int64) {
+// setFate gives an entry a fate, which takes effect once it is saved.
+func (p *Partition) setFate(e *entry, fate Fate, due int64) {
 	if fate == Open && e.deliveries >= p.settings.DeliveriesMax {
 		fate, due = Exhausted, 0
 	}
-	givenUp := fate > Done && (fate != Expired || !e.quiet)
+	givenUp := fate > Done && (fate != Expired || !e.expiresQuietly)
 	if givenUp && e.fate == Open {
 		e.brokerFate = fate
 	}
@@ -198,10 +200,10 @@ func (p *Partition) decide(e *entry, fate Fate, due int64) {
 		fate = Done
 	}
 	if fate == Open && due == 0 {
-		p.requeuedIn = p.sent + 1
+		p.requeueChange = p.sentChange + 1
 	}
 	if e.phase == free || e.phase == waiting {
-		p.window.taken++
+		p.window.entriesTaken++
 	}
 	e.phase = saving
 	e.fate = fate
@@ -223,31 +225,32 @@ func (p *Partition) Tick(now int64) {
 	for i := range p.entries {
 		switch e := &p.entries[i]; {
 		case e.phase == waiting:
-			p.place(now, e)
+			p.enterPhase(now, e)
 		case e.phase != locked:
 		case e.due <= now:
-			p.interrupt(e)
+			p.endWithoutVerdict(e)
 		default:
 			p.wakeAt = min(p.wakeAt, e.due)
 		}
 	}
-	slices.Sort(p.free)
+	slices.Sort(p.freeOffsets)
 }
 
-// Confirm forces a change and returns its number: the Store's response shows if this Partition still owns the state.
-func (p *Partition) Confirm() int64 {
+// ForceChange makes sure that another change is sent, even an empty one, and returns its number. The Store's response
+// shows whether this Partition still owns the state.
+func (p *Partition) ForceChange() int64 {
 	p.needsSave = true
-	return p.sent + 1
+	return p.sentChange + 1
 }
 
 // Unsaved reports whether Change has something to return.
-func (p *Partition) Unsaved() bool { return p.needsSave && p.sent == p.saved }
+func (p *Partition) Unsaved() bool { return p.needsSave && p.sentChange == p.savedChange }
 
 // Change returns the next change and its number, if Unsaved. The caller retries until it is stored, then calls Saved.
 func (p *Partition) Change() (State, int64) {
-	s := State{Next: p.next, Recall: p.ids.oldest(p.idsReadTo), Window: p.window.announce(p.next), Backlogged: p.backlogs.records}
+	s := State{Next: p.firstUnread, Recall: p.recentIDs.oldest(p.idsReadTo), Window: p.window.announce(p.firstUnread), Backlogged: p.backlogs.records}
 	s.Dropped = p.stats.dropped
-	if p.window.suspectsEnd > p.next {
+	if p.window.suspectsEnd > p.firstUnread {
 		s.SuspectsEnd = p.window.suspectsEnd
 	}
 
@@ -255,18 +258,18 @@ func (p *Partition) Change() (State, int64) {
 	p.alsoToSave = append(p.alsoToSave, p.decided...)
 	slices.Sort(p.alsoToSave)
 	for _, offset := range slices.Compact(p.alsoToSave) {
-		if offset < p.sentNext {
+		if offset < p.sentFirstUnread {
 			s.add(p.savedForm(p.entryAt(offset)))
 		}
 	}
 
-	for i := p.index(p.sentNext); i < len(p.entries); i++ {
+	for i := p.entryIndex(p.sentFirstUnread); i < len(p.entries); i++ {
 		s.add(p.savedForm(&p.entries[i]))
 	}
-	p.inFlight, p.decided, p.alsoToSave = p.decided, p.inFlight[:0], p.alsoToSave[:0]
-	p.sentNext, p.needsSave = p.next, false
-	p.sent++
-	return s, p.sent
+	p.beingSaved, p.decided, p.alsoToSave = p.decided, p.beingSaved[:0], p.alsoToSave[:0]
+	p.sentFirstUnread, p.needsSave = p.firstUnread, false
+	p.sentChange++
+	return s, p.sentChange
 }
 
 // savedForm returns the saved form of an entry. A locked entry is saved as if its delivery had been cut short. A
@@ -277,7 +280,7 @@ func (p *Partition) savedForm(e *entry) Run {
 		return r
 	}
 	r.Count, r.Key = e.deliveries, e.key
-	r.Suspect, r.More = e.suspect, p.backlogAfter(e) != nil
+	r.Suspect, r.HasBacklog = e.suspect, p.backlogAfter(e) != nil
 	if e.phase == locked && (p.settings.DurableLocks || e.mode.isolates()) {
 		r.Count, r.Suspect = p.stateIfInterrupted(e)
 	} else if e.phase == locked && e.mode == Relaying {
@@ -292,32 +295,32 @@ func (p *Partition) savedForm(e *entry) Run {
 // Saved records that the Store has the last change. It returns what that change has given up without a member's
 // verdict, which no member can therefore report.
 func (p *Partition) Saved(now int64) (unjudged []GivenUp) {
-	p.saved, p.window.saved = p.sent, p.window.sent
-	before := len(p.free)
-	for _, offset := range p.inFlight {
+	p.savedChange, p.window.saved = p.sentChange, p.window.sent
+	before := len(p.freeOffsets)
+	for _, offset := range p.beingSaved {
 		e := p.entryAt(offset)
 		if e.brokerFate != Open {
 			unjudged = countGivenUp(unjudged, e)
 			e.brokerFate = Open
 		}
-		p.place(now, e)
+		p.enterPhase(now, e)
 	}
-	if len(p.free) > before {
-		slices.Sort(p.free)
+	if len(p.freeOffsets) > before {
+		slices.Sort(p.freeOffsets)
 	}
-	if p.gone > len(p.entries)/2 {
-		p.entries, p.gone = slices.DeleteFunc(p.entries, func(e entry) bool { return e.phase == gone }), 0
+	if p.goneCount > len(p.entries)/2 {
+		p.entries, p.goneCount = slices.DeleteFunc(p.entries, func(e entry) bool { return e.phase == gone }), 0
 	}
 	return unjudged
 }
 
-// Has reports whether the change with this number is saved.
-func (p *Partition) Has(change int64) bool { return change <= p.saved }
+// IsSaved reports whether the change with this number is saved.
+func (p *Partition) IsSaved(change int64) bool { return change <= p.savedChange }
 
 // Idle reports whether the Partition can be dropped without losing state or an unwritten dead letter.
 func (p *Partition) Idle() bool {
-	allSaved := !p.needsSave && p.sent == p.saved
-	return p.locks == 0 && allSaved && len(p.dying)+len(p.stamped) == 0
+	allSaved := !p.needsSave && p.sentChange == p.savedChange
+	return p.lockCount == 0 && allSaved && len(p.dying)+len(p.dyingWithBatchID) == 0
 }
 
 // CountsTag is a tagged field of DescribeShareGroupOffsets. In a request it asks about the partitions that the broker

@@ -20,7 +20,7 @@ type Tally struct {
 // Tally counts the records. It leaves out those below the start of the log that no member holds. A record whose
 // verdict is not saved yet counts as locked.
 func (p *Partition) Tally(now, logStart int64) Tally {
-	t := Tally{Blocked: p.backlogs.records, First: -1, Next: max(p.next, logStart), AtLimit: p.AtLimit()}
+	t := Tally{Blocked: p.backlogs.records, First: -1, Next: max(p.firstUnread, logStart), AtLimit: p.AtLimit()}
 	t.Handled, t.Failed, t.Dropped = p.stats.handled, p.stats.failed, p.stats.dropped
 	for i := range p.entries {
 		e := &p.entries[i]
@@ -53,11 +53,11 @@ func (p *Partition) Tally(now, logStart int64) Tally {
 
 // Purge finishes, without dead letters, every record that the group has read or that lies below end, except those that
 // are locked or given up. It returns the number of purged records that the group had read, and the first offset that it
-// had not read. To save the purge, the caller calls Confirm and waits for that change, twice: a record whose release is
-// being saved is finished only after that.
+// had not read. To save the purge, the caller calls ForceChange and waits for that change, twice: a record whose
+// release is being saved is finished only after that.
 func (p *Partition) Purge(end int64) (purged, unread int64) {
 	p.stats.dropped = 0
-	purged = p.trimBacklogs(p.next)
+	purged = p.trimBacklogs(p.firstUnread)
 	for i := range p.entries {
 		e := &p.entries[i]
 		if e.phase == gone {
@@ -66,7 +66,7 @@ func (p *Partition) Purge(end int64) (purged, unread int64) {
 		e.nextOfKey = 0
 		if e.phase == blocked { // finishing it must not free a later record of its key
 			e.key = 0
-			p.decide(e, Done, 0)
+			p.setFate(e, Done, 0)
 			purged++
 			continue
 		}
@@ -74,15 +74,15 @@ func (p *Partition) Purge(end int64) (purged, unread int64) {
 			p.lastOfKey[e.key] = e.offset
 		}
 		if e.phase != locked && e.fate == Open && e.deferredFate != Done {
-			p.decideWhenFree(e, Done)
+			p.setFateWhenFree(e, Done)
 			purged++
 		}
 	}
 
 	p.pruneFree()
-	unread, p.next, p.needsSave = p.next, max(p.next, end), true
+	unread, p.firstUnread, p.needsSave = p.firstUnread, max(p.firstUnread, end), true
 	if p.settings.longestWindow() == 0 { // otherwise the ids of the purged records are still to be read
-		p.idsReadTo = p.next
+		p.idsReadTo = p.firstUnread
 	}
 	return purged, unread
 }
@@ -90,20 +90,20 @@ func (p *Partition) Purge(end int64) (purged, unread int64) {
 // Takes reports whether a record of a topic is for the group, unless it is a duplicate.
 func (s *Settings) Takes(group, topic string, r *Record) bool {
 	headers := queueHeadersOf(r, topic)
-	if headers.queue != nil {
-		return string(headers.queue) == group
+	if headers.onlyForGroup != nil {
+		return string(headers.onlyForGroup) == group
 	}
 	if !s.KeyPattern.matches(r) {
 		return false
 	}
-	_, wanted := s.wants(r, headers)
-	return wanted && !(headers.skips && Skips(r, group, topic))
+	_, wanted := s.anyReceiverWants(r, headers)
+	return wanted && !(headers.hasSkipHeader && Skips(r, group, topic))
 }
 
 // Selection returns a text that differs for settings under which Takes may differ.
 func (s *Settings) Selection() string {
 	filter, _ := s.Filter.Text() // it was checked when it was parsed
-	return strconv.FormatUint(s.selection, 36) + strconv.FormatBool(s.Committed) + filter + string(s.KeyPattern)
+	return strconv.FormatUint(s.configsHash, 36) + strconv.FormatBool(s.Committed) + filter + string(s.KeyPattern)
 }
 
 // Skips reports whether a record of a topic has a HeaderSkip that counts for the group.

@@ -66,8 +66,8 @@ func (l Limits) With(m Limits) Limits {
 	return l
 }
 
-// Below reports whether the settings allow fewer deliveries or shorter locks than the limits ask for.
-func (s *Settings) Below(l Limits) bool {
+// BelowLimits reports whether the settings allow fewer deliveries or shorter locks than the limits ask for.
+func (s *Settings) BelowLimits(l Limits) bool {
 	lacksUnlimited := l.DeliveriesMax < 0 && s.DeliveriesMax < Unlimited
 	return lacksUnlimited || int(s.DeliveriesMax) < l.DeliveriesMax || s.LockDuration < l.LockDuration
 }
@@ -137,8 +137,8 @@ func (w ReceiverConfig) ID() uint64 {
 	return max(h.Sum64(), 1)
 }
 
-// Selects reports whether two receiver configs have the same filter and guarantees.
-func (w *ReceiverConfig) Selects(as *ReceiverConfig) bool {
+// SameSelection reports whether two receiver configs have the same filter and guarantees.
+func (w *ReceiverConfig) SameSelection(as *ReceiverConfig) bool {
 	return w.Guarantees == as.Guarantees && w.Filter.equal(&as.Filter)
 }
 
@@ -147,8 +147,8 @@ func (w *ReceiverConfig) reads(topic string) bool {
 	return w.Topic == topic || w.Topic == BaseTopic(topic)
 }
 
-// Keys returns the group settings that express the receiver config's filter and guarantees.
-func (w *ReceiverConfig) Keys() map[string]string {
+// GroupSettings returns the group settings that express the receiver config's filter and guarantees.
+func (w *ReceiverConfig) GroupSettings() map[string]string {
 	filter, _ := w.Filter.Text() // a receiver config is checked when it is parsed
 	return map[string]string{
 		KeyFilter: filter, KeyOrdered: strconv.FormatBool(w.Ordered), KeyDurableLocks: strconv.FormatBool(w.DurableLocks),
@@ -156,10 +156,10 @@ func (w *ReceiverConfig) Keys() map[string]string {
 	}
 }
 
-func (f *Filter) equal(g *Filter) bool { return f.covers(g) && g.covers(f) }
+func (f *Filter) equal(g *Filter) bool { return f.includes(g) && g.includes(f) }
 
-// covers reports whether f is sure to match whatever g matches.
-func (f *Filter) covers(g *Filter) bool {
+// includes reports whether f is sure to match whatever g matches.
+func (f *Filter) includes(g *Filter) bool {
 	missing := func(pattern string) bool { return !slices.Contains(f.Subjects, pattern) }
 	coversSubjects := len(f.Subjects) == 0 || (len(g.Subjects) > 0 && !slices.ContainsFunc(g.Subjects, missing))
 	if !coversSubjects {
@@ -171,9 +171,9 @@ func (f *Filter) covers(g *Filter) bool {
 // widened returns a filter that matches at least what f or g matches.
 func (f *Filter) widened(g *Filter) (out Filter) {
 	switch {
-	case f.covers(g):
+	case f.includes(g):
 		return *f
-	case g.covers(f):
+	case g.includes(f):
 		return *g
 	case len(f.Subjects) > 0 && len(g.Subjects) > 0:
 		out.Subjects = slices.Compact(slices.Sorted(slices.Values(slices.Concat(f.Subjects, g.Subjects))))

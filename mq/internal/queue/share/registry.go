@@ -10,18 +10,19 @@ import (
 
 // The receivers of a queue may have different filters and guarantees, and come and go during a deploy. A message must
 // not be skipped merely because its receiver is restarting. So a receiver config stays in the Registry for a grace
-// period after its last receiver has left. At a heartbeat, Update takes these steps:
+// period after its last receiver has left. At a heartbeat, UpdateRegistry takes these steps:
 //
 //  1. It adds the member's receiver config.
 //  2. It counts for how long each receiver config has had no member while other receivers ran.
-//  3. It drops an absent one if its grace period is over or revoked, or if a running filter covers its filter.
+//  3. It drops an absent one if its grace period is over or revoked, or if a running filter matches all that its filter
+//     does.
 //  4. If the registry is too large, it merges the newest entries into one overflow entry.
 
 const (
 	// overflowTopic is the Topic of the overflow entry, which stands for the receiver configs that do not fit into a
 	// Registry.
 	overflowTopic = "(others)"
-	// registryBytesMax is the size at which a Registry is full. The caller of Update may still set its Cluster.
+	// registryBytesMax is the size at which a Registry is full. The caller of UpdateRegistry may still set its Cluster.
 	registryBytesMax = SourcesBytesMax - 200
 	// settleMillis is how long the coordinator leaves the keys as somebody else has set them. A receiver of an earlier
 	// release sets them, reads them back, and only then joins.
@@ -114,12 +115,12 @@ type Membership struct {
 	Since int64
 }
 
-// Update returns the registry after a heartbeat, and the keys to store with it. s.Registry may be nil only if own is
-// not. own is nil for a member that is plain or leaves. lapsed lists the receiver configs whose messages no longer
-// wait.
-func (s *Settings) Update(now int64, own *ReceiverConfig, members Membership) (_ *Registry, keys ReceiverConfig, lapsed []ReceiverConfig) {
-	keys = s.Keys()
-	r := Registry{Keys: keys.ID(), Plain: members.Used || !keys.Selects(&ReceiverConfig{})}
+// UpdateRegistry returns the registry after a heartbeat, and the keys to store with it. s.Registry may be nil only if
+// own is not. own is nil for a member that is plain or leaves. lapsed lists the receiver configs whose messages no
+// longer wait.
+func (s *Settings) UpdateRegistry(now int64, own *ReceiverConfig, members Membership) (_ *Registry, keys ReceiverConfig, lapsed []ReceiverConfig) {
+	keys = s.PlainConfig()
+	r := Registry{Keys: keys.ID(), Plain: members.Used || !keys.SameSelection(&ReceiverConfig{})}
 	if s.Registry != nil {
 		r = *s.Registry
 		r.ReceiverConfigs = slices.Clone(r.ReceiverConfigs)
@@ -140,14 +141,14 @@ func (s *Settings) Update(now int64, own *ReceiverConfig, members Membership) (_
 	r.noteAbsences(now, members, s.Grace)
 	running := r.running()
 	r.ReceiverConfigs = slices.DeleteFunc(r.ReceiverConfigs, func(l Listed) bool {
-		keysCover := r.Plain && members.Plain && keys.Filter.covers(&l.Filter)
-		covered := keysCover ||
-			slices.ContainsFunc(running, func(config ReceiverConfig) bool { return config.Topic == l.Topic && config.Filter.covers(&l.Filter) })
+		plainMemberMatches := r.Plain && members.Plain && keys.Filter.includes(&l.Filter)
+		othersMatch := plainMemberMatches ||
+			slices.ContainsFunc(running, func(config ReceiverConfig) bool { return config.Topic == l.Topic && config.Filter.includes(&l.Filter) })
 		inGrace := !l.Revoked && l.Away <= s.Grace
-		if l.Away == 0 || (!covered && inGrace) {
+		if l.Away == 0 || (!othersMatch && inGrace) {
 			return false
 		}
-		if !covered {
+		if !othersMatch {
 			lapsed = append(lapsed, l.ReceiverConfig)
 		}
 		return true
@@ -201,7 +202,7 @@ func (r *Registry) shrink() {
 func (r *Registry) overflowHas(config *ReceiverConfig) bool {
 	overflow := r.overflow()
 	present := overflow != nil && overflow.Away == 0
-	return present && overflow.Filter.covers(&config.Filter) && overflow.with(config.Guarantees) == overflow.Guarantees
+	return present && overflow.Filter.includes(&config.Filter) && overflow.with(config.Guarantees) == overflow.Guarantees
 }
 
 // declare applies an explicit declaration. It leaves the receiver configs for the queue's other topics alone.
@@ -234,30 +235,30 @@ func (r *Registry) notePlain(now int64, keys ReceiverConfig, members Membership,
 
 // noteAbsences counts the time for which receiver configs have had no member while others read their topic.
 func (r *Registry) noteAbsences(now int64, members Membership, grace int64) {
-	read := map[string]bool{}
-	held := make([]bool, len(r.ReceiverConfigs))
+	topicIsRead := map[string]bool{}
+	hasMember := make([]bool, len(r.ReceiverConfigs))
 	unlisted := slices.Clone(members.ReceiverConfigs)
 	for i, l := range r.ReceiverConfigs {
 		id := l.ID()
-		held[i] = slices.Contains(members.ReceiverConfigs, id)
-		read[l.Topic] = read[l.Topic] || held[i] || members.Plain
+		hasMember[i] = slices.Contains(members.ReceiverConfigs, id)
+		topicIsRead[l.Topic] = topicIsRead[l.Topic] || hasMember[i] || members.Plain
 		unlisted = slices.DeleteFunc(unlisted, func(other uint64) bool { return other == id })
 	}
 
 	if r.overflow() != nil {
-		held[0], read[overflowTopic] = len(unlisted) > 0, true
+		hasMember[0], topicIsRead[overflowTopic] = len(unlisted) > 0, true
 	}
 	for i := range r.ReceiverConfigs {
 		l := &r.ReceiverConfigs[i]
 		l.CountedAt = min(l.CountedAt, now)
-		switch more := now - max(l.CountedAt, members.Since); {
-		case held[i]:
+		switch elapsed := now - max(l.CountedAt, members.Since); {
+		case hasMember[i]:
 			*l = Listed{ReceiverConfig: l.ReceiverConfig, Partial: l.Partial}
-		case !read[l.Topic] && !l.Revoked:
+		case !topicIsRead[l.Topic] && !l.Revoked:
 		case l.Away == 0 && !members.Unknown:
 			l.Away, l.CountedAt = 1, now
-		case l.Away > 0 && !members.Unknown && more >= max(grace/graceSteps, 1):
-			l.Away, l.CountedAt = l.Away+more, now
+		case l.Away > 0 && !members.Unknown && elapsed >= max(grace/graceSteps, 1):
+			l.Away, l.CountedAt = l.Away+elapsed, now
 		}
 	}
 }
@@ -313,16 +314,16 @@ func (r *Registry) TopicsWith(declared string, exists func(topic string) bool) s
 	return registered
 }
 
-// Keys returns the receiver config of the plain members. The caller has not applied For.
-func (s *Settings) Keys() ReceiverConfig {
+// PlainConfig returns the receiver config of the plain members. The caller has not applied For.
+func (s *Settings) PlainConfig() ReceiverConfig {
 	return ReceiverConfig{Filter: s.Filter, Guarantees: s.guarantees()}
 }
 
 // Knows reports whether the group's configuration already has a receiver config's filter and guarantees, and limits at
 // least as large. Other receivers would store larger ones under their own rights.
 func (s *Settings) Knows(config *ReceiverConfig) bool {
-	keys := s.Keys()
-	selects := config.Selects(&keys)
+	keys := s.PlainConfig()
+	selects := config.SameSelection(&keys)
 	limits := Limits{DeliveriesMax: int(s.DeliveriesMax), LockDuration: s.LockDuration}
 	if s.DeliveriesMax == Unlimited {
 		limits.DeliveriesMax = -1
@@ -330,7 +331,7 @@ func (s *Settings) Knows(config *ReceiverConfig) bool {
 	if s.Registry != nil {
 		selects = selects || s.Registry.overflowHas(config)
 		for _, l := range s.Registry.ReceiverConfigs {
-			selects, limits = selects || config.Selects(&l.ReceiverConfig), limits.With(l.Limits)
+			selects, limits = selects || config.SameSelection(&l.ReceiverConfig), limits.With(l.Limits)
 		}
 	}
 	return selects && limits.With(config.Limits) == limits
@@ -341,7 +342,7 @@ func (s *Settings) Honors(config *ReceiverConfig) bool {
 	if s.Registry == nil {
 		return false
 	}
-	return slices.ContainsFunc(s.Registry.running(), func(v ReceiverConfig) bool { return v.Topic == config.Topic && v.Selects(config) }) ||
+	return slices.ContainsFunc(s.Registry.running(), func(v ReceiverConfig) bool { return v.Topic == config.Topic && v.SameSelection(config) }) ||
 		(s.Registry.overflowHas(config) && slices.ContainsFunc(s.For(config.Topic).receiverConfigs, func(l Listed) bool { return l.Topic == overflowTopic }))
 }
 
@@ -378,7 +379,7 @@ func (s *Settings) For(topic string) *Settings {
 	if s.Registry == nil {
 		return s
 	}
-	out, keys, g := *s, s.Keys(), s.Registry.Declared
+	out, keys, g := *s, s.PlainConfig(), s.Registry.Declared
 	for _, l := range s.Registry.ReceiverConfigs {
 		if l.reads(topic) {
 			out.receiverConfigs = append(out.receiverConfigs, l)
@@ -393,7 +394,7 @@ func (s *Settings) For(topic string) *Settings {
 	}
 
 	for _, l := range out.receiverConfigs {
-		out.selection = out.selection*31 + l.ID()
+		out.configsHash = out.configsHash*31 + l.ID()
 		if l.Away == 0 {
 			g = g.with(l.Guarantees)
 		}

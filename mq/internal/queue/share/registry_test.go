@@ -18,7 +18,7 @@ func FuzzParseRegistry(f *testing.F) {
 		if err != nil {
 			own = &ReceiverConfig{Topic: "t"}
 		}
-		set.Registry, _, _ = set.Update(1000, own, Membership{ReceiverConfigs: []uint64{own.ID()}})
+		set.Registry, _, _ = set.UpdateRegistry(1000, own, Membership{ReceiverConfigs: []uint64{own.ID()}})
 		require.True(t, set.Honors(own))
 		require.Equal(t, set.For(own.Topic).guarantees(), set.For(own.Topic).guarantees().with(own.Guarantees))
 	})
@@ -29,7 +29,7 @@ func TestMembersOfTheLastCoordinatorMayHaveAnyReceiverConfig(t *testing.T) {
 	set := &Settings{Grace: 100}
 	ordered := func(own *ReceiverConfig, unknown bool) bool {
 		var keys ReceiverConfig
-		set.Registry, keys, _ = set.Update(1000, own, Membership{ReceiverConfigs: []uint64{own.ID()}, Unknown: unknown})
+		set.Registry, keys, _ = set.UpdateRegistry(1000, own, Membership{ReceiverConfigs: []uint64{own.ID()}, Unknown: unknown})
 		set.Ordered = keys.Ordered
 		return set.For("t.priority1").Ordered
 	}

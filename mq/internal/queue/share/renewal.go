@@ -68,9 +68,10 @@ func ParseRenewed(b []byte, n int) (now int64, granted []bool) {
 	return now, granted
 }
 
-// Settled reports whether Update has nothing to do, however much time passes, while the membership stays as it is.
-func (s *Settings) Settled(members Membership) bool {
-	r, keys := s.Registry, s.Keys()
+// RegistrySettled reports whether UpdateRegistry has nothing to do, however much time passes, while the membership
+// stays as it is.
+func (s *Settings) RegistrySettled(members Membership) bool {
+	r, keys := s.Registry, s.PlainConfig()
 	if r == nil || members.Plain || members.Unknown {
 		return false
 	}
@@ -86,12 +87,12 @@ func (s *Settings) Settled(members Membership) bool {
 		}
 	}
 
-	held := map[uint64]bool{}
+	hasMember := map[uint64]bool{}
 	for _, id := range members.ReceiverConfigs {
-		held[id] = true
+		hasMember[id] = true
 		if !listed[id] {
 			return false
 		}
 	}
-	return len(held) == len(listed)
+	return len(hasMember) == len(listed)
 }

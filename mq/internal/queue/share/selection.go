@@ -11,8 +11,8 @@ const ReasonUnwanted = "no receiver's filter matches the message any more"
 // selection remembers which filters exclude which entries, so that a member does not read the records that wait for
 // other members again at every fetch.
 type selection struct {
-	settingsHash uint64    // Settings.selection when filters was last emptied
-	filters      []*Filter // bit i of entry.excluded stands for filters[i]
+	settingsHash uint64    // Settings.configsHash when filters was last emptied
+	filters      []*Filter // bit i of entry.excludingFilters stands for filters[i]
 	used         bool
 }
 
@@ -29,9 +29,9 @@ func (s *Settings) longestWindow() int64 {
 	return window
 }
 
-// wants reports whether any receiver wants a record, and returns the guarantees for it. Those of a receiver that is
-// away hold only for the records that wait for it.
-func (s *Settings) wants(r *Record, headers queueHeaders) (g Guarantees, wanted bool) {
+// anyReceiverWants reports whether any receiver wants a record, and returns the guarantees for it. Those of a receiver
+// that is away hold only for the records that wait for it.
+func (s *Settings) anyReceiverWants(r *Record, headers queueHeaders) (g Guarantees, wanted bool) {
 	g = s.guarantees()
 	if s.receiverConfigs == nil {
 		return g, s.Filter.Matches(headers.subject, r.Headers)
@@ -57,23 +57,23 @@ func (p *Partition) filterOf(f *Fetch) *Filter {
 	return &p.settings.Filter
 }
 
-// takes reports whether a fetch may have a record that has an entry. A group without receiver configs judges a record
-// only once.
-func (p *Partition) takes(f *Fetch, r *Record, headers queueHeaders) bool {
+// memberWants reports whether a fetch may have a record that has an entry. A group without receiver configs judges a
+// record only once.
+func (p *Partition) memberWants(f *Fetch, r *Record, headers queueHeaders) bool {
 	return (f.Filter == nil && p.settings.receiverConfigs == nil) || p.filterOf(f).Matches(headers.subject, r.Headers)
 }
 
-// bitOf returns the bit of entry.excluded for a fetch's filter.
+// bitOf returns the bit of entry.excludingFilters for a fetch's filter.
 func (p *Partition) bitOf(f *Fetch) uint64 {
 	s := &p.selection
 	i := slices.IndexFunc(s.filters, p.filterOf(f).equal)
-	if s.settingsHash != p.settings.selection || (i < 0 && len(s.filters) == 64) { // every entry has to be judged again
-		s.settingsHash = p.settings.selection
+	if s.settingsHash != p.settings.configsHash || (i < 0 && len(s.filters) == 64) { // every entry has to be judged again
+		s.settingsHash = p.settings.configsHash
 		s.filters = nil
 		s.used = false
 		i = -1
 		for j := range p.entries {
-			p.entries[j].excluded = 0
+			p.entries[j].excludingFilters = 0
 		}
 	}
 	if i < 0 {
@@ -85,7 +85,7 @@ func (p *Partition) bitOf(f *Fetch) uint64 {
 // exclude notes that a fetch's filter excludes a free entry.
 func (p *Partition) exclude(f *Fetch, e *entry) {
 	bit := p.bitOf(f)
-	e.excluded |= bit
+	e.excludingFilters |= bit
 	p.selection.used = true
 }
 
@@ -99,16 +99,16 @@ func (p *Partition) excludedBy(f *Fetch) uint64 {
 
 // firstFree returns the first free entry that a fetch has yet to look at.
 func (p *Partition) firstFree(f *Fetch) (offset int64, ok bool) {
-	i, _ := slices.BinarySearch(p.free, f.from)
-	if i == len(p.free) {
+	i, _ := slices.BinarySearch(p.freeOffsets, f.freeScannedTo)
+	if i == len(p.freeOffsets) {
 		return 0, false
 	}
 	bit := p.excludedBy(f)
-	if bit == 0 && !f.modeSkips(p.entryAt(p.free[i])) {
-		return p.free[i], true
+	if bit == 0 && !f.modeSkips(p.entryAt(p.freeOffsets[i])) {
+		return p.freeOffsets[i], true
 	}
-	for j := p.index(p.free[i]); j < len(p.entries); j++ {
-		if e := &p.entries[j]; e.phase == free && e.excluded&bit == 0 && !f.modeSkips(e) {
+	for j := p.entryIndex(p.freeOffsets[i]); j < len(p.entries); j++ {
+		if e := &p.entries[j]; e.phase == free && e.excludingFilters&bit == 0 && !f.modeSkips(e) {
 			return e.offset, true
 		}
 	}
@@ -119,15 +119,15 @@ func (p *Partition) firstFree(f *Fetch) (offset int64, ok bool) {
 // no receiver wants the record any more it is skipped, but one that was delivered before or redriven becomes a dead
 // letter.
 func (p *Partition) leaveOrDrop(f *Fetch, e *entry, r *Record, headers queueHeaders) bool {
-	switch _, wanted := p.settings.wants(r, headers); {
+	switch _, wanted := p.settings.anyReceiverWants(r, headers); {
 	case wanted:
 		p.exclude(f, e)
 		return true
-	case e.deliveries > 0 || headers.queue != nil:
+	case e.deliveries > 0 || headers.onlyForGroup != nil:
 		p.reasons[e.offset] = ReasonUnwanted
-		p.decide(e, Rejected, 0)
+		p.setFate(e, Rejected, 0)
 	default:
-		p.decide(e, Done, 0)
+		p.setFate(e, Done, 0)
 	}
 	return false
 }

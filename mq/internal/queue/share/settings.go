@@ -89,13 +89,13 @@ type Settings struct {
 	Registry *Registry
 	Grace    int64
 
-	// Backlogs reports that every broker knows Run.More. EntriesMax replaces PendingMax in tests, unless it is 0.
+	// Backlogs reports that every broker knows Run.HasBacklog. EntriesMax replaces PendingMax in tests, unless it is 0.
 	Backlogs   bool
 	EntriesMax int
 
 	// For sets these: the receiver configs for one topic, and their hash.
 	receiverConfigs []Listed
-	selection       uint64
+	configsHash     uint64
 }
 
 // LetterTopics returns the dead-letter topics that a group's configuration names. It includes the one that

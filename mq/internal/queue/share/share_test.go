@@ -157,7 +157,7 @@ func TestSavedTellsOnceWhatNoVerdictGaveUp(t *testing.T) {
 		p.Change()
 		require.Equal(t, []GivenUp{{"the last delivery ended without a verdict", 2, 2}}, p.Saved(1))
 		if letters != "" {
-			p.Stamp(4, 1)
+			p.AssignBatchID(4, 1)
 			p.Change()
 			require.Empty(t, p.Saved(1))
 		}
@@ -183,7 +183,7 @@ func TestOneKeyFillsNoMoreThanTheBound(t *testing.T) {
 	require.Len(t, p.entries, PendingMax)
 	_, code, _ := p.Acknowledge(0, 0, []Ack{{First: 0, Last: math.MaxInt64, Verdicts: []int8{Accept}}})
 	require.Equal(t, kerr.InvalidRecordState, code)
-	require.Equal(t, 1, p.locks, "a refused request changes nothing")
+	require.Equal(t, 1, p.lockCount, "a refused request changes nothing")
 }
 
 func TestRecordsCostNoAllocations(t *testing.T) {
@@ -191,11 +191,11 @@ func TestRecordsCostNoAllocations(t *testing.T) {
 	got := make([]Delivery, 0, 1000)
 	require.Less(t, testing.AllocsPerRun(10, func() {
 		p.Acquire(0, &Fetch{Records: 1000, Bytes: 1, Strict: true, Got: got}, g)
-		p.Acknowledge(0, 0, []Ack{{First: p.next - 1000, Last: p.next - 1, Verdicts: []int8{Accept}}})
+		p.Acknowledge(0, 0, []Ack{{First: p.firstUnread - 1000, Last: p.firstUnread - 1, Verdicts: []int8{Accept}}})
 		p.Change()
 		p.Saved(0)
 	}), 10.0)
-	require.EqualValues(t, 11_000, p.next)
+	require.EqualValues(t, 11_000, p.firstUnread)
 }
 
 func TestStoreAdministration(t *testing.T) {

@@ -6,6 +6,9 @@ import (
 	"strings"
 )
 
+// A source of a dead-letter topic is a topic whose records end up there. Dead letters must not let a client get around
+// ACLs, so configurations list the sources, with commas between them. This file reads and joins such lists.
+
 // KeyLetterSources is the configuration of a topic that lists the topics whose records it holds as dead letters.
 // Brokers add a source before they write its first letter. Reading the topic requires Read on every source.
 const KeyLetterSources = "queue.dead.letter.sources"

@@ -44,7 +44,7 @@ type Run struct {
 	Due         int64  // no delivery before this time, in milliseconds; for a dead letter its BatchID
 	Key         uint64 // hash of the key in a group that keeps order, else 0
 	Suspect     bool   // the next delivery runs alone
-	More        bool   // every later record of the key below State.Next is unfinished too, and in no Run
+	HasBacklog  bool   // every later record of the key below State.Next is unfinished too, and in no Run
 }
 
 // State is a group's progress in a partition: every record below Next is finished, except those in Runs. A change is a
@@ -57,7 +57,7 @@ type State struct {
 	// Window is how many more records the leader may have handed out since it saved this state. The records in [Next,
 	// SuspectsEnd) may have been in flight during an earlier crash. See suspect_window.go.
 	Window, SuspectsEnd int64
-	// Backlogged is about how many records Run.More stands for.
+	// Backlogged is about how many records Run.HasBacklog stands for.
 	Backlogged int64
 	// Dropped counts the records that were given up without a dead letter, or left the log unfinished. A purge
 	// resets it.

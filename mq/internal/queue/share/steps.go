@@ -13,7 +13,7 @@ const AheadMax = 2000
 // it passes the new date to any other method.
 func (p *Partition) Step(by int64) {
 	p.clockLevel += by
-	p.ids.step(by)
+	p.recentIDs.step(by)
 	for i := range p.entries {
 		e := &p.entries[i]
 		if e.phase == locked {
@@ -31,8 +31,8 @@ func (p *Partition) Step(by int64) {
 	}
 }
 
-// dueOf returns an entry's Run.Due by the present clock. The entry keeps its original due time, which applies again if
-// the clock is set forward to where it was.
+// dueOf returns an entry's due time, made earlier by as much as the clock was set back since that time was chosen. The
+// entry keeps its original due time, which applies again if the clock is set forward to where it was.
 func (p *Partition) dueOf(e *entry) int64 {
 	if e.phase == locked || e.fate != Open || e.due == 0 {
 		return e.due

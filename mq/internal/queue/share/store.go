@@ -69,12 +69,12 @@ type storedState struct {
 	savedAt           int64 // the date of the last write
 	leaderEpoch       int32
 	owner             uint64
-	number            int64
+	changeNumber      int64
 	state             history
 	formerOwners      []uint64 // the last owners that were replaced, whose claims may still arrive again
 	key               []byte   // of slot 0, once that was written
 	slot, highestSlot int      // the last slot written, and the highest that may have a record
-	gone              bool     // there is no snapshot, or its tombstone is in flight
+	absent            bool     // there is no snapshot, or its tombstone is in flight
 	orphan            bool     // the next sweep deletes it unless the topic exists
 }
 
@@ -86,7 +86,7 @@ func (k *storedState) replaceOwner(owner uint64) {
 	if k.owner != 0 {
 		k.formerOwners = append(k.formerOwners[max(len(k.formerOwners)-formerMax+1, 0):], k.owner)
 	}
-	k.owner, k.number = owner, 0
+	k.owner, k.changeNumber = owner, 0
 }
 
 // recordValue is the value of a record.
@@ -132,13 +132,13 @@ type Store struct {
 // NewStore returns the store of an empty partition.
 func NewStore() *Store { return &Store{groups: map[string]map[Part]*storedState{}} }
 
-// findOrAdd returns a state, which it creates as gone if there was none.
+// findOrAdd returns a state, which it creates as absent if there was none.
 func (s *Store) findOrAdd(group string, part Part) *storedState {
 	if s.groups[group] == nil {
 		s.groups[group] = map[Part]*storedState{}
 	}
 	if s.groups[group][part] == nil {
-		s.groups[group][part] = &storedState{gone: true}
+		s.groups[group][part] = &storedState{absent: true}
 	}
 	return s.groups[group][part]
 }
@@ -174,11 +174,11 @@ func (s *Store) Load(_ int64, key, value []byte) error {
 	if slot == 0 {
 		stored.replaceOwner(v.owner)
 		stored.leaderEpoch = v.leaderEpoch
-		stored.number = v.number
+		stored.changeNumber = v.number
 		stored.state = history{base: v.state}
-		stored.gone = false
-	} else if !stored.gone {
-		stored.number = v.number
+		stored.absent = false
+	} else if !stored.absent {
+		stored.changeNumber = v.number
 		stored.state.add(v.state)
 	}
 	return nil
@@ -212,13 +212,13 @@ func (s *Store) Serve(now int64, token fsm.Token, c *Call) {
 	case c.Op == Reset:
 		stored := s.findOrAdd(c.Group, c.Part)
 		stored.replaceOwner(0)
-		stored.gone = false
+		stored.absent = false
 		stored.state = history{base: c.State}
 		s.write(now, token, c, stored, 0, *stored.state.current())
 	case c.Op == Delete:
 		s.delete(now, token, c.Group, func(p Part) bool { return c.Part.Topic.IsZero() || p.Topic == c.Part.Topic })
 	case c.Op == Read:
-		if stored := s.groups[c.Group][c.Part]; stored != nil && !stored.gone {
+		if stored := s.groups[c.Group][c.Part]; stored != nil && !stored.absent {
 			s.Respond(token, Response{State: *stored.state.current()})
 		} else {
 			s.Respond(token, Response{Code: kerr.UnknownTopicOrPartition})
@@ -226,7 +226,7 @@ func (s *Store) Serve(now int64, token fsm.Token, c *Call) {
 	default:
 		var resp Response
 		for _, part := range s.parts(c.Group) {
-			if stored := s.groups[c.Group][part]; !stored.gone {
+			if stored := s.groups[c.Group][part]; !stored.absent {
 				state := stored.state.current()
 				resp.Progress = append(resp.Progress, Progress{part, stored.leaderEpoch, state.Start(), state.Next - state.Pending()})
 			}
@@ -252,14 +252,15 @@ func (s *Store) claim(now int64, token fsm.Token, c *Call) {
 		return
 	}
 
-	if stored.gone {
-		stored.gone = false
+	if stored.absent {
+		stored.absent = false
 		stored.state = history{base: c.State}
 	}
 	// Within an epoch the log only grows, and the End of a delayed claim is stale.
 	if c.End < stored.state.current().Next && (c.LeaderEpoch > stored.leaderEpoch || stored.owner == 0) {
 		stored.state = history{base: stored.state.current().truncated(c.End)}
 	}
+	// A last write in the future means that the clock was set back, which must not lengthen locks and retry waits.
 	if ahead := stored.savedAt - s.Date(now); ahead > AheadMax {
 		stored.state = history{base: stored.state.current().dueEarlier(ahead)}
 	}
@@ -270,13 +271,13 @@ func (s *Store) claim(now int64, token fsm.Token, c *Call) {
 
 func (s *Store) save(now int64, token fsm.Token, c *Call) {
 	stored := s.groups[c.Group][c.Part]
-	fenced := stored == nil || stored.gone || stored.owner != c.Owner
-	if fenced || (c.Number != stored.number && c.Number != stored.number+1) {
+	fenced := stored == nil || stored.absent || stored.owner != c.Owner
+	if fenced || (c.Number != stored.changeNumber && c.Number != stored.changeNumber+1) {
 		s.Respond(token, Response{Code: kerr.FencedStateEpoch})
 		return
 	}
-	again := c.Number == stored.number
-	stored.number = c.Number
+	again := c.Number == stored.changeNumber
+	stored.changeNumber = c.Number
 	stored.state.add(c.State)
 	if again || stored.slot == slotsMax || stored.state.hasAtMost(smallRuns+len(c.State.Runs)) {
 		s.write(now, token, c, stored, 0, *stored.state.current())
@@ -300,7 +301,7 @@ func (s *Store) write(now int64, token fsm.Token, c *Call, stored *storedState, 
 		}
 	}
 	s.Send(&fsm.PendingWrite{Token: token, Deadline: now + responseWaitMax, Reply: reply},
-		fsm.Record{Key: key, Value: encodeValue(&recordValue{stored.leaderEpoch, stored.owner, stored.number, state})})
+		fsm.Record{Key: key, Value: encodeValue(&recordValue{stored.leaderEpoch, stored.owner, stored.changeNumber, state})})
 }
 
 func codeResponse(code kerr.Code) any {
@@ -321,7 +322,7 @@ func (s *Store) delete(now int64, token fsm.Token, group string, selected func(P
 			continue
 		}
 		stored := s.groups[group][part]
-		stored.gone = true
+		stored.absent = true
 		records := make([]fsm.Record, stored.highestSlot+1)
 		for slot := range records {
 			records[slot].Key = encodeKey(group, part, slot)
@@ -329,7 +330,7 @@ func (s *Store) delete(now int64, token fsm.Token, group string, selected func(P
 		last = &fsm.PendingWrite{Deadline: now + responseWaitMax, Then: func(_ int64, code kerr.Code) {
 			if code != kerr.None {
 				failed = code
-			} else if stored.gone && s.groups[group][part] == stored {
+			} else if stored.absent && s.groups[group][part] == stored {
 				s.forget(group, part)
 			}
 		}}

@@ -12,7 +12,7 @@ import (
 // Invariant: a record that is handed out is listed in the stored state, or lies within that state's window.
 //
 //  1. announce chooses the window of each change, from the size of recent fetches.
-//  2. coverDelivery checks each delivery against the window. One beyond it waits until a new change is saved.
+//  2. prepareForCrash checks each delivery against the window. One beyond it waits until a new change is saved.
 //  3. Recover, on the next leader, makes suspects of the records within the stored window.
 
 // windowMax bounds State.Window.
@@ -21,15 +21,16 @@ const windowMax = 4096
 // suspectWindow is a Partition's account of its window.
 type suspectWindow struct {
 	// saved and sent describe the last change that was saved, and the last that was sent. The store may have either.
-	saved, sent announcement
-	size        int64 // of the next change, unless demand raises it
-	demand      int64 // the window that the deliveries since the last change have needed
-	taken       int64 // counts the entries that have stopped being free or waiting
-	suspectsEnd int64 // the records from Partition.next to this offset are suspects
-	retired     bool  // the leader hands out no more records
+	saved, sent  announcement
+	size         int64 // of the next change, unless demand raises it
+	demand       int64 // the window that the deliveries since the last change have needed
+	entriesTaken int64 // counts the entries that have stopped being free or waiting
+	suspectsEnd  int64 // the records from Partition.firstUnread to this offset are suspects
+	retired      bool  // the leader hands out no more records
 }
 
-// announcement is what one change told the store (State.Next and State.Window), and suspectWindow.taken at that time.
+// announcement is what one change told the store (State.Next and State.Window), and suspectWindow.entriesTaken at that
+// time.
 type announcement struct{ next, window, taken int64 }
 
 // Recover makes suspects of the records that the last leader may have handed out within its window. s is the state of
@@ -59,17 +60,18 @@ func (p *Partition) Recover(s State, end int64) {
 	}
 }
 
-// coverDelivery prepares for a crash during the delivery that is about to begin. left is the number of lower entries
-// that the fetch has left free. It returns the change that has to be saved before the member gets the record, or 0.
-func (p *Partition) coverDelivery(f *Fetch, e *entry, left int) (change int64) {
+// prepareForCrash makes sure that the next leader would suspect a record whose delivery is about to begin. left is the
+// number of lower entries that the fetch has left free. It returns the change that has to be saved before the member
+// gets the record, or 0.
+func (p *Partition) prepareForCrash(f *Fetch, e *entry, left int) (change int64) {
 	if f.Mode == Plain || p.settings.DurableLocks {
 		return 0
 	}
-	if e.offset < p.sentNext {
+	if e.offset < p.sentFirstUnread {
 		p.alsoToSave = append(p.alsoToSave, e.offset)
 	}
 	if f.Mode == Alone {
-		return p.Confirm()
+		return p.ForceChange()
 	}
 
 	w := &p.window
@@ -79,15 +81,15 @@ func (p *Partition) coverDelivery(f *Fetch, e *entry, left int) (change int64) {
 		need := e.offset - announced.next + 1
 		lower := 0
 		if e.offset < announced.next {
-			need = w.taken - announced.taken + 1
+			need = w.entriesTaken - announced.taken + 1
 			lower = left
-			if p.sent > p.saved {
-				need += int64(len(p.inFlight)) // they may be free in the store already
+			if p.sentChange > p.savedChange {
+				need += int64(len(p.beingSaved)) // they may be free in the store already
 			}
 		}
 		w.demand = max(w.demand, need)
 		if need+int64(lower) > announced.window {
-			change = p.Confirm()
+			change = p.ForceChange()
 		}
 	}
 	return change
@@ -99,7 +101,7 @@ func (w *suspectWindow) announce(next int64) int64 {
 	if demand := min(w.demand, windowMax); demand > 0 {
 		w.size = min(max(demand+demand/4+1, w.size-(w.size+31)/32), windowMax)
 	}
-	w.sent = announcement{next, w.size, w.taken}
+	w.sent = announcement{next, w.size, w.entriesTaken}
 	w.demand = 0
 	return w.size
 }
@@ -112,5 +114,5 @@ func (p *Partition) CloseWindow() (change int64) {
 	if w.saved.window+w.sent.window == 0 {
 		return 0
 	}
-	return p.Confirm()
+	return p.ForceChange()
 }

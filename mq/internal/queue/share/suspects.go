@@ -11,14 +11,6 @@ package share
 //
 // suspect_window.go explains how a new leader learns which records were in flight.
 
-// A suspect is a record that may have been in flight when its receiver or its leader ended without warning, and so may
-// be what ended the process. That delivery does not count. The record then goes only to a receiver that runs nothing
-// else, after its count was saved, so a second crash counts against it alone.
-//
-// The next leader has to learn what was in flight, although a fetch writes nothing. So every change, which verdicts
-// cause anyway, marks the records that are locked, and names a window: how many more the leader may hand out before it
-// has saved another change. Only a delivery beyond the window waits for a change.
-
 // Mode says how a fetch treats suspects. The numbers are part of the protocol.
 type Mode uint8
 
@@ -63,7 +55,7 @@ func (p *Partition) Retire() (change int64) {
 	p.window.retired, change = true, p.CloseWindow()
 	for i := range p.entries {
 		if e := &p.entries[i]; e.phase == locked && e.mode != Plain {
-			p.alsoToSave, change = append(p.alsoToSave, e.offset), p.Confirm()
+			p.alsoToSave, change = append(p.alsoToSave, e.offset), p.ForceChange()
 		}
 	}
 	return change
@@ -84,12 +76,12 @@ func (p *Partition) stateIfInterrupted(e *entry) (count int16, suspect bool) {
 	return count, e.suspect || blamed
 }
 
-// interrupt ends a delivery whose receiver has vanished, or whose lock has run out.
-func (p *Partition) interrupt(e *entry) {
+// endWithoutVerdict ends a delivery whose receiver has vanished, or whose lock has run out.
+func (p *Partition) endWithoutVerdict(e *entry) {
 	p.stats.noteFailure(e.offset, "the receiver ended or lost its lock")
 	e.deliveries, e.suspect = p.stateIfInterrupted(e)
-	p.locks--
-	p.decide(e, Open, 0)
+	p.lockCount--
+	p.setFate(e, Open, 0)
 }
 
 // OldestJob returns the age of the oldest lock, or false if there is none. It leaves out Relaying members, whose peers

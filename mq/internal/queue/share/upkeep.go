@@ -7,11 +7,11 @@ import (
 
 // Records expire, and retention removes them, even while no member fetches. The broker's sweeper (package queuehost)
 // then uses these methods to advance a group: ReadAhead gives unread records their entries, Expire gives up the expired
-// ones, and Removed finishes those that the log no longer has.
+// ones, and FinishRemoved finishes those that the log no longer has.
 
 // State returns the group's progress as it is in memory.
 func (p *Partition) State() State {
-	s := State{Next: p.next, Recall: p.ids.oldest(p.idsReadTo)}
+	s := State{Next: p.firstUnread, Recall: p.recentIDs.oldest(p.idsReadTo)}
 	for i := range p.entries {
 		if e := &p.entries[i]; e.fate != Done {
 			s.add(Run{First: e.offset, Last: e.offset})
@@ -20,70 +20,70 @@ func (p *Partition) State() State {
 	return s
 }
 
-// Unfinished returns the first offset from the given one on that is not finished.
-func (s *State) Unfinished(from int64) int64 {
+// NextUnfinished returns the first offset from the given one on that is not finished.
+func (s *State) NextUnfinished(from int64) int64 {
 	if i := sort.Search(len(s.Runs), func(i int) bool { return s.Runs[i].Last >= from }); i < len(s.Runs) {
 		return max(from, s.Runs[i].First)
 	}
 	return max(from, s.Next)
 }
 
-// Needs returns the first offset that the group still has to read, for its record or for its id.
-func (s *State) Needs() int64 { return min(s.Start(), s.Recall) }
+// FirstNeeded returns the first offset that the group still has to read, for its record or for its id.
+func (s *State) FirstNeeded() int64 { return min(s.Start(), s.Recall) }
 
 // ExpiresAt returns the last moment at which a record may be delivered, or Never if it has no time to live or the group
 // does not want it.
 func (s *Settings) ExpiresAt(group, topic string, r *Record) int64 {
 	headers := queueHeadersOf(r, topic)
-	if headers.ttl <= 0 || (headers.queue != nil && string(headers.queue) != group) {
+	if headers.ttl <= 0 || (headers.onlyForGroup != nil && string(headers.onlyForGroup) != group) {
 		return Never
 	}
-	if _, wanted := s.wants(r, headers); !wanted {
+	if _, wanted := s.anyReceiverWants(r, headers); !wanted {
 		return Never
 	}
 	return headers.expiresAt(&r.Record)
 }
 
-// Behind returns the offset that the next page for ReadAhead has to cover, and false if the group has read the records
-// below end or can keep track of no more.
-func (p *Partition) Behind(end int64) (int64, bool) {
-	return p.idsReadTo, p.idsReadTo < p.next || (p.next < end && !p.full())
+// ReadAheadOffset returns the offset that the next page for ReadAhead must include, and false if the group has read the
+// records below end or can keep track of no more.
+func (p *Partition) ReadAheadOffset(end int64) (int64, bool) {
+	return p.idsReadTo, p.idsReadTo < p.firstUnread || (p.firstUnread < end && !p.mustStopReading())
 }
 
 // ReadAhead reads the records of a page below end, and delivers none.
 func (p *Partition) ReadAhead(now int64, page *Page, end int64) {
-	if p.idsReadTo < p.next {
+	if p.idsReadTo < p.firstUnread {
 		p.rebuildIDs(now, page)
 		return
 	}
-	next, records := min(page.To, end), page.Since(p.next)
+	next, records := min(page.To, end), page.Since(p.firstUnread)
 	for i := 0; i < len(records) && records[i].Offset < next; i++ {
 		r := &records[i]
-		if p.full() {
+		if p.mustStopReading() {
 			next = r.Offset
 			break
 		}
 		headers := queueHeadersOf(r, p.Topic)
 		key, ok := p.admits(now, r, headers, false)
-		e := entry{offset: r.Offset, key: key, cohort: 1, quiet: headers.quiet}
+		e := entry{offset: r.Offset, key: key, firstFetchSize: 1, expiresQuietly: headers.quiet}
 		if now-p.ExpiryLag > headers.expiresAt(&r.Record) {
 			e.deferredFate, key = Expired, 0 // in a backlog it would wait for a fetch
 		}
 		if !ok || p.addToBacklog(r, key) {
 			continue
 		}
-		if e, first := p.add(e); first {
+		if e, first := p.addEntry(e); first {
 			e.suspect = e.offset < p.window.suspectsEnd
-			p.place(now, e)
+			p.enterPhase(now, e)
 		}
 	}
-	p.next, p.idsReadTo, p.needsSave = next, next, true
+	p.firstUnread, p.idsReadTo, p.needsSave = next, next, true
 }
 
 // NoteQuiet notes that a record has HeaderQuiet, which an entry from the Store does not know.
 func (p *Partition) NoteQuiet(offset int64) {
-	if i := p.index(offset); i < len(p.entries) && p.entries[i].offset == offset {
-		p.entries[i].quiet = true
+	if i := p.entryIndex(offset); i < len(p.entries) && p.entries[i].offset == offset {
+		p.entries[i].expiresQuietly = true
 	}
 }
 
@@ -91,41 +91,41 @@ func (p *Partition) NoteQuiet(offset int64) {
 // next be free.
 func (p *Partition) Expire(offsets []int64) {
 	for _, offset := range offsets {
-		if i := p.index(offset); i < len(p.entries) && p.entries[i].offset == offset {
-			p.decideWhenFree(&p.entries[i], Expired)
+		if i := p.entryIndex(offset); i < len(p.entries) && p.entries[i].offset == offset {
+			p.setFateWhenFree(&p.entries[i], Expired)
 		}
 	}
 	p.pruneFree()
 }
 
-// Removed finishes the records below the start of the log, and returns how many of those offsets were unfinished. It
-// does not count a locked record, whose member may still handle it.
-func (p *Partition) Removed(logStart int64) (lost int64) {
-	for i := range p.entries[:p.index(logStart)] {
+// FinishRemoved finishes the records below the start of the log, and returns how many of those offsets were unfinished.
+// It does not count a locked record, whose member may still handle it.
+func (p *Partition) FinishRemoved(logStart int64) (lost int64) {
+	for i := range p.entries[:p.entryIndex(logStart)] {
 		if e := &p.entries[i]; e.phase != locked && e.fate == Open && e.deferredFate != Done {
-			p.decideWhenFree(e, Done)
+			p.setFateWhenFree(e, Done)
 			lost++
 		}
 	}
 	p.pruneFree()
 	lost += p.trimBacklogs(logStart)
-	if p.next < logStart {
-		lost, p.next, p.needsSave = lost+logStart-p.next, logStart, true
+	if p.firstUnread < logStart {
+		lost, p.firstUnread, p.needsSave = lost+logStart-p.firstUnread, logStart, true
 	}
 	p.idsReadTo = max(p.idsReadTo, logStart)
 	p.stats.dropped += lost
 	return lost
 }
 
-// decideWhenFree gives an open entry a fate, now or when it would next be free. The caller calls pruneFree afterwards.
-func (p *Partition) decideWhenFree(e *entry, fate Fate) {
+// setFateWhenFree gives an open entry a fate, now or when it would next be free. The caller calls pruneFree afterwards.
+func (p *Partition) setFateWhenFree(e *entry, fate Fate) {
 	if e.phase == free || e.phase == waiting {
-		p.decide(e, fate, 0)
+		p.setFate(e, fate, 0)
 	} else {
 		e.deferredFate = fate
 	}
 }
 
 func (p *Partition) pruneFree() {
-	p.free = slices.DeleteFunc(p.free, func(offset int64) bool { return p.entryAt(offset).phase != free })
+	p.freeOffsets = slices.DeleteFunc(p.freeOffsets, func(offset int64) bool { return p.entryAt(offset).phase != free })
 }

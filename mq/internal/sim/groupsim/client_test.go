@@ -129,7 +129,7 @@ func (c *client) consume() {
 // commit commits the positions, and goes on whatever the response is.
 func (c *client) commit(then func()) {
 	w := c.w
-	req := classicgroup.Commit{Group: name, Member: c.id, Instance: c.instance, Generation: c.epoch, Epochs: c.usesKIP848}
+	req := classicgroup.Commit{Group: name, Member: c.id, Instance: c.instance, Generation: c.epoch, KnowsMemberEpochs: c.usesKIP848}
 	for _, p := range c.owned() {
 		req.Offsets = append(req.Offsets, classicgroup.OffsetCommit{TopicPartition: classicgroup.TopicPartition{Topic: name, Partition: p}, Offset: classicgroup.Offset{Offset: c.positions[p]}})
 	}

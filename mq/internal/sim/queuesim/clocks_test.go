@@ -65,11 +65,11 @@ func (q *queue) sweep() {
 	if p == nil {
 		return
 	}
-	p.Forget(int64(len(q.log)), q.now()-delayMax)
+	p.ForgetIDs(int64(len(q.log)), q.now()-delayMax)
 	var due []int64
 	state := p.State()
 	q.assert(q.settings.EntriesMax == 0 || state.Pending() <= int64(q.settings.EntriesMax), "the leader has %d entries", state.Pending())
-	for offset := state.Start(); offset < int64(len(q.log)); offset = state.Unfinished(offset + 1) {
+	for offset := state.Start(); offset < int64(len(q.log)); offset = state.NextUnfinished(offset + 1) {
 		if q.now() > q.leaderSettings.ExpiresAt(group, p.Topic, &q.log[offset]) {
 			due = append(due, offset)
 		}
@@ -78,7 +78,7 @@ func (q *queue) sweep() {
 		return
 	}
 	end := due[len(due)-1] + 1
-	for from, ok := p.Behind(end); ok; from, ok = p.Behind(end) {
+	for from, ok := p.ReadAheadOffset(end); ok; from, ok = p.ReadAheadOffset(end) {
 		p.ReadAhead(q.now(), q.log.page(q.rng, from), end)
 	}
 	p.Expire(due)

@@ -89,7 +89,7 @@ func (d *delays) stageLast(m *delayed) {
 
 // adopt reads the staged messages as a reader of committed records would.
 func (d *delays) adopt() {
-	from, ok := d.staging.Wants()
+	from, ok := d.staging.NextReadOffset()
 	stable := slices.Min(slices.AppendSeq([]int64{int64(len(d.log))}, maps.Keys(d.open)))
 	if !ok || from >= stable {
 		return
@@ -121,7 +121,7 @@ func (d *delays) load() {
 	d.staging = delay.Staging{}
 	d.staging.Index(whole)
 	start := last.Start()
-	if staged, ok := d.staging.Wants(); ok {
+	if staged, ok := d.staging.NextReadOffset(); ok {
 		start = min(start, staged)
 	}
 	clear(d.log[:start])
@@ -153,7 +153,7 @@ func (d *delays) step() {
 		var out []delay.Leaving
 		for n := 1 + d.rng.IntN(8); n > 0 && d.inRound; n-- {
 			var from int64
-			if from, d.inRound = d.schedule.Wants(); d.inRound {
+			if from, d.inRound = d.schedule.NextReadOffset(); d.inRound {
 				out = d.schedule.Read(out, d.log.page(d.rng, from))
 			}
 		}
@@ -167,10 +167,10 @@ func (d *delays) step() {
 		if d.levels.Observe(d.skew, indexed, d.outbox.Plan(d.schedule.Progress).Start()) {
 			d.schedule.Redate()
 		}
-		d.schedule.Check(d.clock())
+		d.schedule.CheckFutureDates(d.clock())
 		d.cancelSome()
 		d.adopt()
-		d.inRound = d.schedule.Begin(d.clock())
+		d.inRound = d.schedule.BeginRound(d.clock())
 	}
 }
 
@@ -190,7 +190,7 @@ func (d *delays) attempt(s *delay.PendingBatch) delay.Outcome {
 	if s.Topic == "" {
 		return d.own.send(d.world, s.BatchID.Spec(0), len(records), func() {
 			for _, r := range records {
-				d.put(r.Key, max(d.levels.Left(&r.Record, d.clock(), d.skew), s.Pause(d.clock())), d.skipHeaders(&r)...)
+				d.put(r.Key, max(d.levels.RemainingWait(&r.Record, d.clock(), d.skew), s.MinWait(d.clock())), d.skipHeaders(&r)...)
 				if s.NotBefore == 0 {
 					d.engine.Mark("moved")
 				}

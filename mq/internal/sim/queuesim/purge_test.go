@@ -85,7 +85,7 @@ func (u *purges) tickLeader() {
 func (u *purges) fetch() {
 	l, f := u.leader, share.Fetch{Holder: 1, Records: 1 + u.rng.IntN(4), Bytes: 1 << 20, Strict: true}
 	for l.partition != nil {
-		from, ok := l.partition.Wants(&f)
+		from, ok := l.partition.NextReadOffset(&f)
 		g := u.log.page(u.rng, from)
 		if !ok || g == nil {
 			return
@@ -133,7 +133,7 @@ func (u *purges) purge() {
 	n -= before.Ready + before.Retrying + before.Blocked
 	u.assert(unread == before.Next && n >= 0 && n <= before.Locked-int64(len(l.locks)), "a purge counts %d more than %+v", n, before)
 	confirm := func(then func()) {
-		change := l.partition.Confirm()
+		change := l.partition.ForceChange()
 		l.onSaved[change] = append(l.onSaved[change], then)
 	}
 	confirm(func() {
@@ -164,7 +164,7 @@ func (d *delays) cancelSome() {
 			asked = append(asked, e)
 		}
 	}
-	cancellation := d.schedule.Prepare(&d.staging, []string{"", group}[d.rng.IntN(2)], asked)
+	cancellation := d.schedule.PrepareCancellation(&d.staging, []string{"", group}[d.rng.IntN(2)], asked)
 	key, value := cancellation.Encode()
 	d.log.add(d.clock(), key, value)
 	d.schedule.Cancel(cancellation)

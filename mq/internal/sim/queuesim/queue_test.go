@@ -226,9 +226,9 @@ func (q *queue) writeLetters(l *leader) {
 	switch {
 	case len(letters) == 0:
 	case batchID == 0 && q.drawFault(0.5):
-		l.partition.Postpone()
+		l.partition.PostponeLetters()
 	case batchID == 0:
-		l.partition.Stamp(1+q.rng.IntN(len(letters)), l.batchID)
+		l.partition.AssignBatchID(1+q.rng.IntN(len(letters)), l.batchID)
 		l.batchID++
 	case q.deadLetterProducers.send(q.world, batchID.Spec(0), len(letters), func() { q.deadLettered(letters) }) == delay.Arrived:
 		l.partition.LettersWritten()
@@ -257,7 +257,7 @@ func (q *queue) fetch(l *leader, h share.Holder) {
 	}
 	f := share.Fetch{Holder: h, Filter: q.filters[h], Mode: q.mode(), Records: 1 + q.rng.IntN(8), Bytes: 1 << 20, Strict: sim.Chance(q.rng, 0.5)}
 	var offsets []int64
-	for from, ok := l.partition.Wants(&f); ok && from < int64(len(q.log)) && l.epoch == q.epoch; from, ok = l.partition.Wants(&f) {
+	for from, ok := l.partition.NextReadOffset(&f); ok && from < int64(len(q.log)) && l.epoch == q.epoch; from, ok = l.partition.NextReadOffset(&f) {
 		l.partition.Acquire(q.now(), &f, q.log.page(q.rng, from))
 		for _, d := range f.Got {
 			k := q.delivered(l, &f, d)
@@ -278,7 +278,7 @@ func (q *queue) delivered(l *leader, by *share.Fetch, d share.Delivery) *recordL
 	q.assert(!f.finishSaved, "%d comes again, after its verdict was saved or the next of its key was delivered", d.Offset)
 	q.assert(now >= f.savedDue, "%d comes %d ms early", d.Offset, f.savedDue-now)
 	q.assert(f.savedCount < d.Count && d.Count <= min(f.delivered, q.settings.DeliveriesMax), "%d has the count %d after %d", d.Offset, d.Count, f.savedCount)
-	q.assert(l.partition.Has(l.requeuedIn), "%d overtakes a record whose release is being saved", d.Offset)
+	q.assert(l.partition.IsSaved(l.requeuedIn), "%d overtakes a record whose release is being saved", d.Offset)
 	if f.savedDue > 0 {
 		q.engine.Mark("waited")
 	}
@@ -301,7 +301,7 @@ func (q *queue) delivered(l *leader, by *share.Fetch, d share.Delivery) *recordL
 
 // whenSaved tells a member something when a change is saved.
 func (l *leader) whenSaved(change int64, tell func()) {
-	if l.partition.Has(change) {
+	if l.partition.IsSaved(change) {
 		tell()
 	} else {
 		l.onSaved[change] = append(l.onSaved[change], tell)
@@ -364,7 +364,7 @@ func (q *queue) acknowledge(l *leader, h share.Holder, a share.Ack) {
 		q.handle(l, h, a.First)
 		return
 	}
-	q.assert(!l.partition.Has(change), "a verdict counts as saved at once")
+	q.assert(!l.partition.IsSaved(change), "a verdict counts as saved at once")
 	f.ended(k, !a.Untouched)
 	k.holder, f.finished = 0, f.finished || verdict == share.Accept
 	if a.Untouched {

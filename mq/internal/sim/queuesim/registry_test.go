@@ -110,7 +110,7 @@ func (r *registry) heartbeat(i int) {
 		own = &m.receiverConfig
 	}
 	wasPlain := r.settings.Registry != nil && r.settings.Registry.Plain
-	next, keys, lapsed := r.settings.Update(now, own, a)
+	next, keys, lapsed := r.settings.UpdateRegistry(now, own, a)
 	var err error
 	r.settings.Registry, err = share.ParseRegistry(share.JSON(next))
 	r.assert(err == nil, "a registry cannot be read: %v", err)
@@ -141,6 +141,6 @@ func (r *registry) check() {
 
 // final finds the queue as its last receiver asks.
 func (r *registry) final() {
-	keys := r.settings.Keys()
-	r.assert(len(r.settings.Registry.ReceiverConfigs) == 1 && keys.Selects(&r.receivers[1].receiverConfig), "the registry ends as %s", share.JSON(r.settings.Registry))
+	keys := r.settings.PlainConfig()
+	r.assert(len(r.settings.Registry.ReceiverConfigs) == 1 && keys.SameSelection(&r.receivers[1].receiverConfig), "the registry ends as %s", share.JSON(r.settings.Registry))
 }

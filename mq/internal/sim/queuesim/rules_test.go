@@ -35,7 +35,7 @@ func (b *bench) add(n int, key string, headers ...string) {
 
 func (b *bench) fetch(mode share.Mode, records int) (offsets []int64, change int64) {
 	f := share.Fetch{Holder: 1, Mode: mode, Records: records, Bytes: 1 << 20, Strict: true}
-	for from, ok := b.p.Wants(&f); ok && from < int64(len(b.log)); from, ok = b.p.Wants(&f) {
+	for from, ok := b.p.NextReadOffset(&f); ok && from < int64(len(b.log)); from, ok = b.p.NextReadOffset(&f) {
 		b.p.Acquire(0, &f, b.log.page(b.r, from))
 		for _, d := range f.Got {
 			offsets = append(offsets, d.Offset)
@@ -128,7 +128,7 @@ func TestRuleLossesAreCounted(t *testing.T) {
 	b := newBench(share.Settings{Ordered: true, Backlogs: true, EntriesMax: 10}, share.State{})
 	b.add(30, "hot")
 	b.fetch(share.StopAtSuspect, 2)
-	require.EqualValues(t, 39, b.p.Removed(40), "all but the locked one")
+	require.EqualValues(t, 39, b.p.FinishRemoved(40), "all but the locked one")
 }
 
 func TestRuleSlowHandlersFetchNothingAhead(t *testing.T) {
@@ -151,7 +151,7 @@ func TestRuleAFullRegistryHonorsEveryReceiverConfig(t *testing.T) {
 		w.Ordered, receiverConfigs = i == 20, append(receiverConfigs, w)
 		a.ReceiverConfigs = append(a.ReceiverConfigs, w.ID())
 		log.add(0, nil, nil, share.HeaderSubject, w.Filter.Subjects[0])
-		next, keys, _ := set.Update(1000, w, a)
+		next, keys, _ := set.UpdateRegistry(1000, w, a)
 		var err error
 		set.Registry, err = share.ParseRegistry(share.JSON(next))
 		require.NoError(t, err)

@@ -99,7 +99,7 @@ func (q *queue) checkChange(l *leader, change *share.State) {
 	q.assert(l.inFlightAtRetirement == nil || change.Window == 0, "a leader that has retired leaves a window of %d", change.Window)
 	for _, r := range change.Runs {
 		q.assert(!r.Suspect || !l.inFlightAtRetirement[r.First], "%d is a suspect after a graceful end", r.First)
-		if r.More {
+		if r.HasBacklog {
 			q.engine.Mark("backlog")
 		}
 	}
