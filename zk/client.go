@@ -121,7 +121,7 @@ type Client struct {
 	requests sync.Pool // of *request; not global, because their channels belong to a synctest bubble
 
 	features     atomic.Int32 // the servers' featureLevel
-	unanswered   int          // connections closed during detectFeatures; owned by the session goroutine
+	probeHangUps int          // connections closed during detectFeatures; owned by the session goroutine
 	probeRefused bool         // the last server has wanted authentication before the probe; owned by the session goroutine
 
 	timeout   atomic.Int64 // negotiated session timeout, ns

@@ -27,30 +27,30 @@ type clientState struct {
 
 	// Requests move from queue to sent to their callers. queue is not yet sent;
 	// sent is on conn, whose replies come in the same order.
-	queue, sent requestList
-	outstanding int             // requests submitted and not answered
-	waiters     []chan struct{} // calls that wait for outstanding to fall
-	refuseErr   error           // why nothing more is accepted, once closing
-	closeLost   bool            // a connection broke with the request to close on it
+	queue, sent      requestList
+	outstanding      int             // requests submitted and not answered
+	slotWaiters      []chan struct{} // calls that wait for outstanding to fall
+	refuseErr        error           // why nothing more is accepted, once closing
+	closeRequestLost bool            // a connection broke with the request to close on it
 
-	contexts      map[<-chan struct{}]*contextWatch // the watched contexts, by their Done channels
-	unusedContext *contextWatch                     // the entry of contexts that no request uses; may be nil
-	lastDone      <-chan struct{}                   // the Done channel of the last call's context; a context that is used again is worth watching
+	contexts        map[<-chan struct{}]*contextWatch // the watched contexts, by their Done channels
+	unusedContext   *contextWatch                     // the entry of contexts that no request uses; may be nil
+	lastContextDone <-chan struct{}                   // the Done channel of the last call's context
 
-	conn          *clientConn // nil without connection
-	writerIdle    bool        // conn's writer goroutine waits to be woken
-	password      []byte
-	seenWritable  bool // the session is known to a server with a quorum
-	auths         []Auth
-	stateWatchers []*stateWatcher
-	lastErr       error // why there is no connection
-	connected     chan struct{}
-	online        context.Context // of WhileConnected; nil: not asked for, and not connected yet
-	cancelOnline  context.CancelFunc
+	conn             *clientConn // nil without connection
+	writerIdle       bool        // conn's writer goroutine waits to be woken
+	password         []byte
+	sessionResumable bool // the session is known to a server with a quorum
+	auths            []Auth
+	stateWatchers    []*stateWatcher
+	lastErr          error // why there is no connection
+	connected        chan struct{}
+	online           context.Context // of WhileConnected; nil: not asked for, and not connected yet
+	cancelOnline     context.CancelFunc
 }
 
-// read executes an operation that has one result. Its request is recycled.
-func (c *Client) read(ctx context.Context, op Op, opts []ReadOption) (OpResult, error) {
+// doOp executes an operation that has one result. Its request is recycled.
+func (c *Client) doOp(ctx context.Context, op Op, opts []ReadOption) (OpResult, error) {
 	var r *request
 	var err error
 	if len(opts) == 0 {
@@ -67,7 +67,7 @@ func (c *Client) read(ctx context.Context, op Op, opts []ReadOption) (OpResult, 
 		return OpResult{Path: op.path, Err: err}, err
 	}
 	res := r.result()
-	if err == nil && r.typ == jute.OpCreate && !op.bare { // its reply tells no times
+	if err == nil && r.typ == jute.OpCreate && !op.withoutStat { // an older server's reply to create has no Stat
 		if s, err := c.Exists(ctx, res.Path); err == nil && s.Czxid == res.Stat.Czxid {
 			res.Stat.Ctime, res.Stat.Mtime = s.Ctime, s.Ctime
 		}
@@ -125,7 +125,7 @@ func (c *Client) goRequest(ctx context.Context, r *request, err error) {
 		return
 	}
 	r.err = err
-	c.delivery.add([]item{{r: r}})
+	c.delivery.add([]deliveryItem{{r: r}})
 }
 
 // recycle keeps a finished request for another call. One that was abandoned is left to the garbage collector.
@@ -148,7 +148,10 @@ func (c *Client) submit(ctx context.Context, r *request) error {
 
 	c.mu.Lock()
 	full := c.mu.outstanding >= c.cfg.OutstandingMax
-	if (full || r.done == nil) && c.delivery.busy() { // inCallback is slow
+	// A callback that waits, for a slot or for its reply, must not wait behind itself. Finding out whether the caller
+	// is a callback is slow, so submit asks only while one is running.
+	mayWait := full || r.callback == nil
+	if mayWait && c.delivery.runsCallback() {
 		c.mu.Unlock()
 		r.inCallback = c.delivery.inCallback()
 		c.mu.Lock()
@@ -164,17 +167,19 @@ func (c *Client) submit(ctx context.Context, r *request) error {
 		return err
 	}
 
+	// An asynchronous request needs a contextWatch. A waiting caller gets one if it reuses its context, and otherwise
+	// selects on the context itself.
 	done := ctx.Done()
 	switch {
 	case done == nil:
 		r.skipContextSelect = true
-	case r.done != nil:
+	case r.callback != nil:
 		c.watchContextLocked(ctx, r)
-	case done == c.mu.lastDone && r.typ != jute.OpAuth: // abandonAll would miss an auth request, which is not in sent
+	case done == c.mu.lastContextDone && r.typ != jute.OpAuth: // abandonAll would miss an auth request, which is not in sent
 		r.skipContextSelect = true
 		c.watchContextLocked(ctx, r)
 	}
-	c.mu.lastDone = done
+	c.mu.lastContextDone = done
 	c.enqueue(r)
 	return nil
 }
@@ -190,7 +195,7 @@ func (c *Client) enqueue(r *request) {
 	c.mu.Unlock()
 	switch {
 	case idle && alone && cn.direct != nil:
-		cn.writeNow()
+		cn.writeNow() // a lone caller has nothing to batch, and saves waking the writer
 	case idle:
 		cn.wake <- struct{}{}
 	}
@@ -199,7 +204,7 @@ func (c *Client) enqueue(r *request) {
 // waitSlotLocked waits, unlocked, until a request may have been answered.
 func (c *Client) waitSlotLocked(ctx context.Context) error {
 	slotFreed := make(chan struct{})
-	c.mu.waiters = append(c.mu.waiters, slotFreed)
+	c.mu.slotWaiters = append(c.mu.slotWaiters, slotFreed)
 	c.mu.Unlock()
 	var err error
 	select {
@@ -210,9 +215,9 @@ func (c *Client) waitSlotLocked(ctx context.Context) error {
 
 	c.mu.Lock()
 	if err != nil {
-		n := len(c.mu.waiters)
-		c.mu.waiters = slices.DeleteFunc(c.mu.waiters, func(w chan struct{}) bool { return w == slotFreed })
-		if len(c.mu.waiters) == n { // it was our turn: pass it on
+		n := len(c.mu.slotWaiters)
+		c.mu.slotWaiters = slices.DeleteFunc(c.mu.slotWaiters, func(w chan struct{}) bool { return w == slotFreed })
+		if len(c.mu.slotWaiters) == n { // it was our turn: pass it on
 			c.wakeWaiterLocked()
 		}
 	}
@@ -220,13 +225,13 @@ func (c *Client) waitSlotLocked(ctx context.Context) error {
 }
 
 func (c *Client) wakeWaiterLocked() {
-	if len(c.mu.waiters) > 0 {
-		close(c.mu.waiters[0])
-		c.mu.waiters = c.mu.waiters[1:]
+	if len(c.mu.slotWaiters) > 0 {
+		close(c.mu.slotWaiters[0])
+		c.mu.slotWaiters = c.mu.slotWaiters[1:]
 	}
 }
 
-// popAnsweredLocked stops counting a request as outstanding. The caller must finish the request.
+// answeredLocked stops counting a request as outstanding. The caller must finish the request.
 func (c *Client) answeredLocked(r *request) {
 	r.phase = phaseAnswered
 	if w := r.context; w != nil {
@@ -315,15 +320,15 @@ func (c *Client) forgetContextLocked(w *contextWatch) {
 
 // abandonAll is abandon for all requests of a context.
 func (c *Client) abandonAll(w *contextWatch) {
-	var reports []item
+	var reports []deliveryItem
 	abandon := func(r *request, unknown bool) {
 		err := c.giveUpLocked(r, w.ctx.Err(), unknown)
-		if r.done == nil {
+		if r.callback == nil {
 			r.abandonErr = err
 			r.ready <- struct{}{}
 			return
 		}
-		reports = append(reports, item{r: &request{name: r.name, path: r.path, done: r.done, err: err}})
+		reports = append(reports, deliveryItem{r: &request{name: r.name, path: r.path, callback: r.callback, err: err}})
 	}
 
 	c.mu.Lock()
@@ -344,15 +349,15 @@ func (c *Client) abandonAll(w *contextWatch) {
 }
 
 // appendFinished adds a finished request to what is to be delivered, unless nobody waits for it.
-func appendFinished(items []item, r *request) []item {
+func appendFinished(items []deliveryItem, r *request) []deliveryItem {
 	if r.abandoned {
 		return items
 	}
-	return append(items, item{r: r})
+	return append(items, deliveryItem{r: r})
 }
 
 // setStateLocked changes the state. If that is a change, it appends an event for the state watchers to items.
-func (c *Client) setStateLocked(items []item, s State) []item {
+func (c *Client) setStateLocked(items []deliveryItem, s State) []deliveryItem {
 	if State(c.state.Swap(int32(s))) == s {
 		return items
 	}
@@ -365,5 +370,5 @@ func (c *Client) setStateLocked(items []item, s State) []item {
 	if len(c.mu.stateWatchers) == 0 {
 		return items
 	}
-	return append(items, item{ev: Event{Type: EventSession, State: s}, states: c.mu.stateWatchers})
+	return append(items, deliveryItem{ev: Event{Type: EventSession, State: s}, stateWatchers: c.mu.stateWatchers})
 }

@@ -19,6 +19,14 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
+// A connection begins with the handshake, during which nothing else uses it. Then three goroutines share it:
+//
+//  1. The writer sends the queued requests in batches (write). A lone caller may write in its place (writeNow).
+//  2. The reader matches replies to the sent requests (client_read.go).
+//  3. The session goroutine pings, and ends a connection that has fallen silent (keepAlive).
+//
+// A lease is our server's confirmation that the session was renewed at a certain time (client_lease.go).
+
 const (
 	replyHeaderBytes  = 16
 	handshakeBytesMax = 64 << 10
@@ -26,10 +34,10 @@ const (
 	readBytesMax      = 32 << 10
 	writeBatchBytes   = 64 << 10
 
-	// keepAlive looks at a connection at least every lookPeriod, and probes the network if a response is outstanding
+	// keepAlive looks at a connection at least every checkPeriod, and probes the network if a response is outstanding
 	// and nothing was read for probeAfter.
-	lookPeriod = 5 * time.Second
-	probeAfter = 3 * time.Second
+	checkPeriod = 5 * time.Second
+	probeAfter  = 3 * time.Second
 )
 
 // clientConn is one connection of a client.
@@ -38,24 +46,24 @@ type clientConn struct {
 	nc net.Conn
 
 	// Owned by the current reader goroutine; see deliver.
-	turn atomic.Uint64 // number of the reader goroutine << 1 | 1 while it runs callbacks
-	in   []byte        // the part of buf that is not yet parsed
-	skip int           // bytes of an oversize reply still to come
+	readerTurn  atomic.Uint64 // twice the reader's number, plus 1 while it runs callbacks
+	unparsed    []byte        // the part of buf that is not yet parsed
+	bytesToSkip int           // bytes of an oversize reply still to come
 
-	called nowait.Reader // set if the connection calls resume when bytes arrive; nil: reads block
-	resume func(*workers.Worker)
+	callbackReader nowait.Reader // set if the connection calls resume when bytes arrive; nil: reads block
+	resume         func(*workers.Worker)
 
-	replied    bool // the last read contained a reply
-	items      []item
-	replyBytes int    // ClientConfig.ReplyBytesMax
-	chroot     string // ClientConfig.Chroot
-	buf        []byte
-	bufBytes   int // minimum size of buf: grows while reads fill it
+	gotReply      bool // the last read contained a reply
+	items         []deliveryItem
+	replyBytesMax int    // ClientConfig.ReplyBytesMax
+	chroot        string // ClientConfig.Chroot
+	buf           []byte
+	bufBytes      int // minimum size of buf: grows while reads fill it
 
 	server   string
 	readOnly bool
 	timeout  time.Duration
-	begun    time.Time
+	openedAt time.Time
 
 	goroutines sync.WaitGroup
 	failOnce   sync.Once
@@ -78,12 +86,12 @@ type clientConn struct {
 
 func newClientConn(c *Client, nc net.Conn, server string) *clientConn {
 	cn := &clientConn{
-		c: c, nc: nc, server: server, begun: time.Now(), stop: make(chan struct{}), wake: make(chan struct{}, 1),
-		bufBytes: readBytesMin, replyBytes: c.cfg.ReplyBytesMax, chroot: c.cfg.Chroot,
+		c: c, nc: nc, server: server, openedAt: time.Now(), stop: make(chan struct{}), wake: make(chan struct{}, 1),
+		bufBytes: readBytesMin, replyBytesMax: c.cfg.ReplyBytesMax, chroot: c.cfg.Chroot,
 	}
 	cn.direct, _ = nowait.New(nc)
 	if called, ok := nc.(nowait.Reader); ok {
-		cn.called, cn.resume = called, func(h *workers.Worker) { cn.read(cn.turn.Load(), h) }
+		cn.callbackReader, cn.resume = called, func(h *workers.Worker) { cn.read(cn.readerTurn.Load(), h) }
 	} else {
 		cn.buf = make([]byte, cn.bufBytes)
 	}
@@ -99,7 +107,7 @@ func (cn *clientConn) fail(err error) {
 	})
 }
 
-func (cn *clientConn) age() int64 { return int64(time.Since(cn.begun)) }
+func (cn *clientConn) age() int64 { return int64(time.Since(cn.openedAt)) }
 
 // handshake starts or resumes the session, authenticates, and detects the server's features.
 func (cn *clientConn) handshake() error {
@@ -114,7 +122,7 @@ func (cn *clientConn) handshake() error {
 		Reserved:     c.cfg.Reserved,
 		ShowKinds:    c.cfg.ShowKinds,
 	}
-	if c.mu.seenWritable {
+	if c.mu.sessionResumable {
 		q.SessionID = c.sessionID.Load()
 	} else {
 		q.Password = make([]byte, passwordBytes)
@@ -214,14 +222,16 @@ func (cn *clientConn) keepAlive(ctx context.Context) {
 	third := cn.timeout / 3
 	ping := min(third, 10*time.Second)
 	early := beat.Slack(ping) // how early a ping may be sent, to share a timer beat
-	t := time.NewTimer(min(ping-cn.leaseAge(cn.age(), 0), lookPeriod))
+	t := time.NewTimer(min(ping-cn.leaseAge(cn.age(), 0), checkPeriod))
 	defer t.Stop()
 	var probe redial.Probe
 	defer probe.Stop()
 	pace, stretched := memnet.Pace(cn.c.cfg.Network), false
 	pace.Enlist(cn.c.SessionID())
 
-	for pinged, probed, resumed := int64(0), int64(0), int64(0); ; {
+	// These times are ages of the connection: at the last ping, at the last read before a probe began, and at the end
+	// of a test's idle period.
+	for pingedAt, readAtProbe, resumedAt := int64(0), int64(0), int64(0); ; {
 		select {
 		case <-cn.stop:
 			return
@@ -232,31 +242,31 @@ func (cn *clientConn) keepAlive(ctx context.Context) {
 		}
 		now := cn.age()
 		if stretched { // in a test whose servers were silent for as long as this client
-			resumed = now
+			resumedAt = now
 		}
-		unheard := time.Duration(now - max(cn.lastRead.Load(), resumed))
+		unheard := time.Duration(now - max(cn.lastRead.Load(), resumedAt))
 		idle := time.Duration(now - cn.lastWrite.Load())
 		if unheard >= 2*third {
 			cn.fail(fmt.Errorf("nothing heard for %v", unheard))
 			return
 		}
-		if min(idle, time.Duration(now-resumed)) >= 2*third && cn.writing.Load() { // cheaper than a deadline for each write
+		if min(idle, time.Duration(now-resumedAt)) >= 2*third && cn.writing.Load() { // cheaper than a deadline for each write
 			cn.fail(fmt.Errorf("a write is stuck for %v", idle))
 			return
 		}
 		left := 2*third - unheard
-		if leaseLeft := 2*third - cn.leaseAge(now, resumed); leaseLeft > 0 {
+		if leaseLeft := 2*third - cn.leaseAge(now, resumedAt); leaseLeft > 0 {
 			left = min(left, leaseLeft)
 		} else if cn.endLease() {
 			return
 		}
-		idle = max(idle, cn.leaseAge(now, pinged))
+		idle = max(idle, cn.leaseAge(now, pingedAt))
 		read := cn.lastRead.Load()
-		if read != probed {
+		if read != readAtProbe {
 			probe.Stop()
 		}
-		if unheard >= probeAfter && (pinged > read || cn.awaitsResponse()) {
-			probed = read
+		if unheard >= probeAfter && (pingedAt > read || cn.awaitsResponse()) {
+			readAtProbe = read
 			probe.Start(ctx, cn.c.cfg.Network.DialContext, cn.server, func() {
 				if cn.lastRead.Load() == read {
 					cn.fail(errors.New("nothing heard since the network has returned"))
@@ -264,12 +274,12 @@ func (cn *clientConn) keepAlive(ctx context.Context) {
 			})
 		}
 		if idle > ping-early {
-			pinged = now
+			pingedAt = now
 			cn.pingDue.Store(true)
 			cn.wakeIdle()
 			idle = 0
 		}
-		stretched = pace.Reset(t, min(beat.Within(min(ping-idle, lookPeriod)), left))
+		stretched = pace.Reset(t, min(beat.Within(min(ping-idle, checkPeriod)), left))
 	}
 }
 

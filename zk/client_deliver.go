@@ -9,21 +9,21 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/workers"
 )
 
-// holdMax is how long a running callback may delay the replies that arrived after its event; they are released after
-// one to two times holdMax. Callbacks take microseconds: the limit is for one that waits for a lock that a caller
-// holds.
-const holdMax = 100 * time.Millisecond
+// replyDelayMax is how long a running callback may delay the replies that arrived after its event; they are released
+// after one to two times replyDelayMax. Callbacks take microseconds: the limit is for one that waits for a lock that a
+// caller holds.
+const replyDelayMax = 100 * time.Millisecond
 
-// item is one thing to deliver: an event to watches, a state to its watchers, or a finished request to its caller. It
-// is an event if it has watches or state watchers.
-type item struct {
-	ev     Event
-	ws     []*watcher
-	states []*stateWatcher
-	r      *request
+// deliveryItem is one thing to deliver: an event to watches, a state to its watchers, or a finished request to its
+// caller. It is an event if it has watches or state watchers.
+type deliveryItem struct {
+	ev            Event
+	watchers      []*watcher
+	stateWatchers []*stateWatcher
+	r             *request
 }
 
-func (it *item) isEvent() bool { return it.r == nil }
+func (it *deliveryItem) isEvent() bool { return it.r == nil }
 
 // delivery runs a client's callbacks in order, on one goroutine at a time: its own or, while that is idle, a
 // connection's reader; see clientConn.deliver. Its queue is unbounded, so it never blocks the connection and never
@@ -31,14 +31,14 @@ func (it *item) isEvent() bool { return it.r == nil }
 //
 // delivery also orders events before newer data. A reply that arrived after an event is queued behind it, and reaches
 // its caller when the event's callbacks have returned. There are two exceptions: a reply that a callback waits for
-// (request.inCallback), and one that a slow callback has delayed for holdMax.
+// (request.inCallback), and one that a slow callback has delayed for replyDelayMax.
 type delivery struct {
 	gid    atomic.Uint64              // id of the goroutine that runs callbacks, or did last
 	reader atomic.Pointer[clientConn] // the connection whose reader last ran callbacks, if any
 
 	mu struct {
 		sync.Mutex
-		queue         []item
+		queue         []deliveryItem
 		head          int // queue[:head] has been taken
 		events        int // in the queue or running
 		closed        bool
@@ -65,11 +65,11 @@ func (d *delivery) init(c *Client) {
 }
 
 // add delivers, in order, the items from one read of the connection or one change of state. It does not block.
-func (d *delivery) add(items []item) { d.put(items, false) }
+func (d *delivery) add(items []deliveryItem) { d.put(items, false) }
 
 // put is add, but takes ownership of items and returns an empty slice for reuse. A caller that offers to deliver the
 // items itself sets canDrain, and must then call drain if put returns true.
-func (d *delivery) put(items []item, canDrain bool) (spare []item, drain bool) {
+func (d *delivery) put(items []deliveryItem, canDrain bool) (spare []deliveryItem, drain bool) {
 	if len(items) == 0 {
 		return items, false
 	}
@@ -81,7 +81,7 @@ func (d *delivery) put(items []item, canDrain bool) (spare []item, drain bool) {
 		switch it := &items[i]; {
 		case it.isEvent():
 			d.mu.events++
-		case it.r.done != nil:
+		case it.r.callback != nil: // an asynchronous request is always queued, since its callback must run in order
 		case d.mu.events == 0 || it.r.inCallback || skipsQueue:
 			it.r.ready <- struct{}{}
 			continue
@@ -140,7 +140,7 @@ func (d *delivery) checkSlow() {
 		}
 		d.mu.takenAtCheck = d.mu.takenCount
 		d.mu.queuedAtCheck = d.mu.takenCount + uint64(len(d.mu.queue)-d.mu.head)
-		d.mu.timer.Reset(holdMax)
+		d.mu.timer.Reset(replyDelayMax)
 		d.replaceBusyReader()
 	default:
 		d.mu.takenAtCheck, d.mu.slow = 0, true
@@ -160,7 +160,7 @@ func (d *delivery) replaceBusyReader() {
 func (d *delivery) releaseLocked(n int) {
 	kept := d.mu.queue[:d.mu.head]
 	for i, it := range d.mu.queue[d.mu.head:] {
-		if i >= n || it.isEvent() || it.r.done != nil {
+		if i >= n || it.isEvent() || it.r.callback != nil {
 			kept = append(kept, it)
 			continue
 		}
@@ -172,7 +172,7 @@ func (d *delivery) releaseLocked(n int) {
 
 // next takes the next item. If there is none it returns false, and another goroutine may drain. eventDone means that
 // the previous item was an event whose callbacks have returned.
-func (d *delivery) next(eventDone bool) (it item, found bool) {
+func (d *delivery) next(eventDone bool) (it deliveryItem, found bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if eventDone {
@@ -188,7 +188,7 @@ func (d *delivery) next(eventDone bool) (it item, found bool) {
 		if d.mu.closed {
 			d.wakeUp()
 		}
-		return item{}, false
+		return deliveryItem{}, false
 	}
 
 	if d.mu.head >= 1024 && 2*d.mu.head >= len(d.mu.queue) { // the queue may never become empty
@@ -197,15 +197,15 @@ func (d *delivery) next(eventDone bool) (it item, found bool) {
 		d.mu.queue, d.mu.head = d.mu.queue[:n], 0
 	}
 	it = d.mu.queue[d.mu.head]
-	d.mu.queue[d.mu.head] = item{}
+	d.mu.queue[d.mu.head] = deliveryItem{}
 	d.mu.head++
 	d.mu.takenCount++
 	if d.mu.takenAtCheck == 0 {
 		d.mu.takenAtCheck, d.mu.queuedAtCheck = d.mu.takenCount, 0
 		if d.mu.timer == nil {
-			d.mu.timer = time.AfterFunc(holdMax, d.checkSlow)
+			d.mu.timer = time.AfterFunc(replyDelayMax, d.checkSlow)
 		} else {
-			d.mu.timer.Reset(holdMax)
+			d.mu.timer.Reset(replyDelayMax)
 		}
 	}
 	return it, true
@@ -215,7 +215,7 @@ func (d *delivery) next(eventDone bool) (it item, found bool) {
 func (d *delivery) run() {
 	returned := false
 	defer func() {
-		if !returned { // see resumeAfterGoexit
+		if !returned { // a callback has ended this goroutine, as a test's FailNow does
 			go d.run()
 			return
 		}
@@ -250,7 +250,7 @@ func (d *delivery) begin() (drain, ended bool) {
 // drain delivers the queued items. id identifies the calling goroutine.
 func (d *delivery) drain(id uint64) {
 	d.gid.Store(id)
-	var it item
+	var it deliveryItem
 	eventDone, returned := false, false
 	defer func() {
 		if !returned {
@@ -265,11 +265,11 @@ func (d *delivery) drain(id uint64) {
 		case !found:
 			returned = true
 			return
-		case it.r != nil && it.r.done == nil:
+		case it.r != nil && it.r.callback == nil:
 			it.r.ready <- struct{}{}
 		case it.r != nil:
 			it.r.decode(d.c.cfg.Chroot)
-			it.r.done(it.r)
+			it.r.callback(it.r)
 			d.c.recycle(it.r)
 		default:
 			it.call()
@@ -280,7 +280,7 @@ func (d *delivery) drain(id uint64) {
 
 // resumeAfterGoexit lets other goroutines continue after a callback has ended its goroutine, as a test's FailNow does.
 // it is the interrupted item, with the watchers that have not been called yet.
-func (d *delivery) resumeAfterGoexit(it item) {
+func (d *delivery) resumeAfterGoexit(it deliveryItem) {
 	d.mu.Lock()
 	if it.isEvent() {
 		d.mu.head--
@@ -292,15 +292,15 @@ func (d *delivery) resumeAfterGoexit(it item) {
 	d.wakeUp()
 }
 
-func (it *item) call() {
-	for len(it.ws) > 0 {
-		w := it.ws[0]
-		it.ws = it.ws[1:]
+func (it *deliveryItem) call() {
+	for len(it.watchers) > 0 {
+		w := it.watchers[0]
+		it.watchers = it.watchers[1:]
 		w.fn(it.ev)
 	}
-	for len(it.states) > 0 {
-		s := it.states[0]
-		it.states = it.states[1:]
+	for len(it.stateWatchers) > 0 {
+		s := it.stateWatchers[0]
+		it.stateWatchers = it.stateWatchers[1:]
 		if !s.stopped.Load() {
 			s.fn(it.ev.State)
 		}
@@ -315,8 +315,8 @@ func (d *delivery) close() {
 	d.wakeUp()
 }
 
-// busy reports whether a callback may be running.
-func (d *delivery) busy() bool {
+// runsCallback reports whether a callback may be running.
+func (d *delivery) runsCallback() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.mu.running
@@ -325,7 +325,7 @@ func (d *delivery) busy() bool {
 // inCallback reports whether the caller is a callback. If so, the caller is about to wait for a response, so inCallback
 // makes sure that another goroutine reads the connection.
 func (d *delivery) inCallback() bool {
-	if !d.busy() || workers.GoroutineID() != d.gid.Load() {
+	if !d.runsCallback() || workers.GoroutineID() != d.gid.Load() {
 		return false
 	}
 	d.replaceBusyReader()

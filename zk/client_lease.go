@@ -11,13 +11,13 @@ import (
 )
 
 // A response proves only that its server lived when it sent the response. The server may have lost its leader, and the
-// response may have been under way for long. So our servers send leases (R26; see jute.LeasePath): times on this
+// response may have been under way for long. So our servers send leases (see jute.LeasePath): times on this
 // client's clock at which the session was renewed. The client gives a connection up when its lease is two thirds of the
 // session timeout old. With other servers it counts from the last response.
 
 var errLeaseOver = errors.New("the server has not confirmed the session for two thirds of its timeout")
 
-// clientLease is a connection's lease. Its times are nanoseconds since clientConn.begun.
+// clientLease is a connection's lease. Its times are nanoseconds since clientConn.openedAt.
 type clientLease struct {
 	enabled bool  // the server sends leases; the handshake sets enabled and origin
 	origin  int64 // when the client asked for leases: the zero of times on the wire
@@ -92,12 +92,12 @@ func (cn *clientConn) endLease() (ended bool) {
 	return true
 }
 
-// checkLease returns errLeaseOver if the lease has expired, and the response that endLease spared is complete. The
+// checkLease returns errLeaseOver if the lease has expired, and the response that was arriving then is complete. The
 // reader calls it after parsing.
 func (cn *clientConn) checkLease() error {
-	midway := len(cn.in) > 0 || cn.skip > 0
+	midway := len(cn.unparsed) > 0 || cn.bytesToSkip > 0
 	cn.lease.midFrame.Store(midway)
-	if cn.lease.expired.Load() && (cn.replied || !midway) {
+	if cn.lease.expired.Load() && (cn.gotReply || !midway) {
 		return errLeaseOver
 	}
 	return nil

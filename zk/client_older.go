@@ -20,9 +20,9 @@ type featureLevel = int32
 
 const (
 	featuresUnknown featureLevel = iota
-	knowsCreate2                 // and the probe: ZooKeeper 3.5 and later
+	knowsCreate2                 // create2 and the probe: ZooKeeper 3.5 and later
 	knows34                      // the requests of ZooKeeper 3.4
-	knowsSome                    // those, and perhaps others: the server hangs up on the probe
+	knowsSome                    // the requests of 3.4, and perhaps others: the server hangs up on the probe
 )
 
 const (
@@ -57,8 +57,8 @@ func (cn *clientConn) detectFeatures() error {
 	}
 	if level == featuresUnknown && nowait.HungUp(err) {
 		cn.keepSession()
-		c.unanswered++
-		if c.unanswered == unansweredMax {
+		c.probeHangUps++
+		if c.probeHangUps == unansweredMax {
 			c.features.Store(knowsSome)
 		}
 	}
@@ -90,7 +90,7 @@ func (cn *clientConn) detectFeatures() error {
 func (cn *clientConn) keepSession() {
 	cn.c.mu.Lock()
 	defer cn.c.mu.Unlock()
-	cn.c.mu.seenWritable = cn.c.mu.seenWritable || !cn.readOnly
+	cn.c.mu.sessionResumable = cn.c.mu.sessionResumable || !cn.readOnly
 }
 
 // supportedOp returns the opcode under which the servers support op. It returns an error for one that they are known to

@@ -13,27 +13,27 @@ import (
 // Errors: ErrNodeExists, ErrNoNode (the parent), ErrEphemeralParent, ErrInvalidACL, ErrNoAuth, ErrQuotaExceeded.
 func (c *Client) Create(ctx context.Context, path string, data []byte, mode CreateMode, acl ...ACL) (string, error) {
 	op := CreateOp(path, data, mode, acl...)
-	op.bare = true
+	op.withoutStat = true
 	res, err := c.Do(ctx, op)
 	return res.Path, err
 }
 
 // Get reads a znode's data. Errors: ErrNoNode, ErrNoAuth.
 func (c *Client) Get(ctx context.Context, path string, opts ...ReadOption) ([]byte, Stat, error) {
-	res, err := c.read(ctx, GetOp(path), opts)
+	res, err := c.doOp(ctx, GetOp(path), opts)
 	return res.Data, res.Stat, err
 }
 
 // Exists reads a znode's Stat. It returns ErrNoNode if there is none; a watch is still armed, and fires at its
 // creation.
 func (c *Client) Exists(ctx context.Context, path string, opts ...ReadOption) (Stat, error) {
-	res, err := c.read(ctx, ExistsOp(path), opts)
+	res, err := c.doOp(ctx, ExistsOp(path), opts)
 	return res.Stat, err
 }
 
 // Children lists the names of a znode's children, sorted. Errors: ErrNoNode, ErrNoAuth.
 func (c *Client) Children(ctx context.Context, path string, opts ...ReadOption) ([]string, Stat, error) {
-	res, err := c.read(ctx, ChildrenOp(path), opts)
+	res, err := c.doOp(ctx, ChildrenOp(path), opts)
 	return res.Children, res.Stat, err
 }
 
@@ -60,7 +60,7 @@ func (c *Client) Sync(ctx context.Context, path string) error {
 
 // Do executes one operation. Unlike Create, it also returns the Stat of a created znode.
 func (c *Client) Do(ctx context.Context, op Op) (OpResult, error) {
-	return c.read(ctx, op, nil)
+	return c.doOp(ctx, op, nil)
 }
 
 // Go submits one operation and returns. Requests are executed in the order of submission, and none waits for the
@@ -73,7 +73,7 @@ func (c *Client) Go(ctx context.Context, op Op, done func(OpResult)) {
 	if err != nil {
 		r = &request{name: op.name(), path: op.path}
 	}
-	r.done = func(r *request) {
+	r.callback = func(r *request) {
 		if done != nil {
 			done(r.result())
 		}
@@ -94,7 +94,7 @@ func (c *Client) GoMulti(ctx context.Context, done func([]OpResult, error), ops 
 	if err != nil {
 		r = &request{name: "multi"}
 	}
-	r.done = func(r *request) {
+	r.callback = func(r *request) {
 		if done != nil {
 			done(r.results, r.finalErr())
 		}

@@ -12,8 +12,8 @@ import (
 
 // One reader at a time parses a connection's frames, matches replies to the sent requests, and passes events to their
 // watches. The reader may also run the program's callbacks. If a callback is slow or makes a request, a new reader
-// takes over. clientConn.turn numbers the readers in steps of two, and its lowest bit is set while the current reader
-// runs callbacks.
+// takes over. clientConn.readerTurn numbers the readers in steps of two, and its lowest bit is set while the current
+// reader runs callbacks.
 
 // read is the reader loop. It runs on a goroutine that blocks for bytes or, in memory, on the worker that the
 // connection calls when bytes arrive. See deliver for how another goroutine takes over.
@@ -26,24 +26,24 @@ func (cn *clientConn) read(turn uint64, h *workers.Worker) {
 			}
 			buf = h.Buffer
 		}
-		n, err := cn.receive(buf[len(cn.in):])
-		if n == 0 && err == nil && cn.called != nil {
+		n, err := cn.receive(buf[len(cn.unparsed):])
+		if n == 0 && err == nil && cn.callbackReader != nil {
 			return // another goroutine may be reading by now
 		}
 		if err != nil {
 			err = fmt.Errorf("read: %w", err)
 		}
 		if n > 0 {
-			cn.in = buf[:len(cn.in)+n]
-			if cn.buf != nil || len(cn.in) == len(buf) {
+			cn.unparsed = buf[:len(cn.unparsed)+n]
+			if cn.buf != nil || len(cn.unparsed) == len(buf) {
 				h.MayBlock() // a large reply, or many: do not delay other connections
 			}
-			if len(cn.in) == len(buf) {
+			if len(cn.unparsed) == len(buf) {
 				cn.bufBytes = min(2*cn.bufBytes, readBytesMax)
 			}
-			cn.replied = false
+			cn.gotReply = false
 			err = cmp.Or(cn.parse(), err, cn.checkLease())
-			if cn.replied || len(cn.in) > 0 || cn.skip > 0 {
+			if cn.gotReply || len(cn.unparsed) > 0 || cn.bytesToSkip > 0 {
 				cn.lastRead.Store(cn.age()) // complete events alone do not prove that the server hears the client
 			}
 			cn.compact()
@@ -62,8 +62,8 @@ func (cn *clientConn) read(turn uint64, h *workers.Worker) {
 // receive reads into p. On a connection driven by callbacks it returns 0, nil instead of blocking, and the connection
 // calls resume later.
 func (cn *clientConn) receive(p []byte) (int, error) {
-	if cn.called != nil {
-		return cn.called.ReadOr(p, cn.resume)
+	if cn.callbackReader != nil {
+		return cn.callbackReader.ReadOr(p, cn.resume)
 	}
 	return cn.nc.Read(p)
 }
@@ -71,20 +71,20 @@ func (cn *clientConn) receive(p []byte) (int, error) {
 // compact moves the unparsed bytes to the front of the connection's own buffer, and sizes the buffer for the rest of
 // the frame. A connection driven by callbacks keeps no buffer when it is empty.
 func (cn *clientConn) compact() {
-	if cn.called != nil && len(cn.in) == 0 {
-		cn.in, cn.buf = nil, nil
+	if cn.callbackReader != nil && len(cn.unparsed) == 0 {
+		cn.unparsed, cn.buf = nil, nil
 		return
 	}
 	want := cn.bufBytes
-	if len(cn.in) >= 4 {
-		frame := 4 + int(binary.BigEndian.Uint32(cn.in))
-		want = max(want, min(frame, 8*len(cn.in))) // memory grows only with the bytes received
+	if len(cn.unparsed) >= 4 {
+		frame := 4 + int(binary.BigEndian.Uint32(cn.unparsed))
+		want = max(want, min(frame, 8*len(cn.unparsed))) // memory grows only with the bytes received
 	}
 	buf := cn.buf
 	if want > len(buf) || want < len(buf)/4 {
 		cn.buf = make([]byte, want)
 	}
-	cn.in = cn.buf[:copy(cn.buf, cn.in)]
+	cn.unparsed = cn.buf[:copy(cn.buf, cn.unparsed)]
 }
 
 // deliver passes on the items that were read. The reader runs the callbacks itself if no other goroutine is running
@@ -96,55 +96,55 @@ func (cn *clientConn) deliver(turn uint64, h *workers.Worker, err error) bool {
 	if cn.items, drain = d.put(cn.items, err == nil); !drain {
 		return true
 	}
-	cn.turn.Store(turn | 1)
+	cn.readerTurn.Store(turn | 1)
 	d.reader.Store(cn)
 	h.MayBlock()
 	d.drain(h.Goroutine)
-	return cn.turn.CompareAndSwap(turn|1, turn)
+	return cn.readerTurn.CompareAndSwap(turn|1, turn)
 }
 
 // replaceReader starts a new reader goroutine if the current one is running callbacks.
 func (cn *clientConn) replaceReader() {
-	turn := cn.turn.Load()
-	if turn&1 == 1 && cn.turn.CompareAndSwap(turn, turn+1) {
+	turn := cn.readerTurn.Load()
+	if turn&1 == 1 && cn.readerTurn.CompareAndSwap(turn, turn+1) {
 		go func() { cn.read(turn+1, workers.Self()) }()
 	}
 }
 
-// parse consumes all complete frames of cn.in, and appends the resulting items to cn.items.
+// parse consumes all complete frames of cn.unparsed, and appends the resulting items to cn.items.
 func (cn *clientConn) parse() error {
 	c := cn.c
 	var err error
 	c.mu.Lock()
 	c.mu.lastReadReplies = 0
 	for err == nil {
-		if cn.skip > 0 {
-			n := min(cn.skip, len(cn.in))
-			cn.in = cn.in[n:]
-			cn.skip -= n
+		if cn.bytesToSkip > 0 {
+			n := min(cn.bytesToSkip, len(cn.unparsed))
+			cn.unparsed = cn.unparsed[n:]
+			cn.bytesToSkip -= n
 		}
-		if len(cn.in) < 4 {
+		if len(cn.unparsed) < 4 {
 			break
 		}
-		n := int(int32(binary.BigEndian.Uint32(cn.in)))
+		n := int(int32(binary.BigEndian.Uint32(cn.unparsed)))
 		if n < replyHeaderBytes {
 			err = fmt.Errorf("malformed frame: a reply of %d bytes", n)
 			break
 		}
-		if len(cn.in) < 4+replyHeaderBytes {
+		if len(cn.unparsed) < 4+replyHeaderBytes {
 			break
 		}
-		if n > cn.replyBytes {
-			err = cn.oversizeLocked(cn.in[4:4+replyHeaderBytes], n)
-			cn.in = cn.in[4+replyHeaderBytes:]
-			cn.skip = n - replyHeaderBytes
+		if n > cn.replyBytesMax {
+			err = cn.oversizeLocked(cn.unparsed[4:4+replyHeaderBytes], n)
+			cn.unparsed = cn.unparsed[4+replyHeaderBytes:]
+			cn.bytesToSkip = n - replyHeaderBytes
 			continue
 		}
-		if len(cn.in) < 4+n {
+		if len(cn.unparsed) < 4+n {
 			break
 		}
-		err = cn.frameLocked(cn.in[4 : 4+n])
-		cn.in = cn.in[4+n:]
+		err = cn.frameLocked(cn.unparsed[4 : 4+n])
+		cn.unparsed = cn.unparsed[4+n:]
 	}
 	c.mu.Unlock()
 	return err
@@ -162,7 +162,7 @@ func (cn *clientConn) frameLocked(frame []byte) error {
 	if h.Xid == jute.XidNotification { // more events of the same transaction may follow
 		return cn.eventLocked(h.Zxid, &d)
 	}
-	cn.replied = true
+	cn.gotReply = true
 	return cn.replyLocked(h, &d)
 }
 
@@ -259,10 +259,10 @@ func (cn *clientConn) eventLocked(zxid int64, d *jute.Reader) error {
 	if len(ws) == 0 {
 		return nil // the watches have fired already or were abandoned
 	}
-	cn.items = append(cn.items, item{})
+	cn.items = append(cn.items, deliveryItem{})
 	it := &cn.items[len(cn.items)-1]
 	it.ev = Event{Type: EventType(e.Type), State: cn.c.State(), Path: clientPath(cn.chroot, e.Path), Zxid: max(zxid, 0)}
-	it.ws = ws
+	it.watchers = ws
 	return nil
 }
 
@@ -278,7 +278,7 @@ func (cn *clientConn) updateWatchesLocked(r *request) {
 	case r.typ == jute.OpRemoveWatches && r.err == nil:
 		if ws := t.remove(r.removeKind, r.watchPath); len(ws) > 0 {
 			ev := Event{Type: EventWatchRemoved, State: cn.c.State(), Path: r.path}
-			cn.items = append(cn.items, item{ev: ev, ws: ws})
+			cn.items = append(cn.items, deliveryItem{ev: ev, watchers: ws})
 		}
 	}
 }

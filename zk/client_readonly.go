@@ -19,9 +19,9 @@ func (e *writableFoundError) Error() string {
 // probeBackoff spaces the prober's requests.
 var probeBackoff = retry.Backoff{First: 100 * time.Millisecond, Max: time.Minute}
 
-// probe is the prober goroutine of a connection to a read-only server: it asks
+// seekWritableServer is the prober goroutine of a connection to a read-only server: it asks
 // the servers in turn whether they have a quorum, by the four-letter word isro.
-func (cn *clientConn) probe() {
+func (cn *clientConn) seekWritableServer() {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	servers := cn.c.cfg.Servers

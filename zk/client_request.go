@@ -20,8 +20,8 @@ const (
 )
 
 // request is one call in flight. The caller owns it until submit. The client then owns it until it is finished, which
-// is when ready is signalled or done is called. After that the caller owns it again, unless the caller has abandoned
-// it.
+// is when ready is signalled or callback is called. After that the caller owns it again, unless the caller has
+// abandoned it.
 type request struct {
 	next *request // in a requestList
 
@@ -44,15 +44,15 @@ type request struct {
 	removeKind WatchKind
 	auth       *Auth
 
-	ready chan struct{}    // capacity 1
-	done  func(r *request) // asynchronous: called instead, on the delivery goroutine
+	ready    chan struct{}    // capacity 1
+	callback func(r *request) // asynchronous: called instead, on the delivery goroutine
 
 	context           *contextWatch // if its context is watched for it
 	skipContextSelect bool          // the caller need not select on its context
 	abandonErr        error         // why the context's watcher abandoned it; set before ready is signalled
 
 	err            error // why it failed; an Error from the server, too
-	outcomeUnknown bool  // see OpError
+	outcomeUnknown bool  // the server may have executed it despite err
 	zxid           int64
 
 	ops     []Op // of a multi
@@ -154,7 +154,7 @@ func (o Op) code(multi bool) jute.OpCode {
 			return jute.OpCreateContainer
 		case o.mode.hasTTL():
 			return jute.OpCreateTTL
-		case o.bare:
+		case o.withoutStat:
 			return jute.OpCreate
 		}
 		return jute.OpCreate2
@@ -212,7 +212,7 @@ func (c *Client) newRequest(name, path string, typ jute.OpCode) *request {
 	r.name = name
 	r.path = path
 	r.typ = typ
-	r.buf = jute.AppendInt32(append(r.buf[:0], 0, 0, 0, 0, 0, 0, 0, 0), int32(typ))
+	r.buf = jute.AppendInt32(append(r.buf[:0], 0, 0, 0, 0, 0, 0, 0, 0), int32(typ)) // the length and the xid come later
 	return r
 }
 
@@ -235,7 +235,7 @@ func (c *Client) newOpRequest(o Op) (*request, error) {
 	}
 	typ, _ := c.supportedOp(o.code(false)) // submit rejects a type that the server lacks
 	r := c.newRequest(o.name(), o.path, typ)
-	r.resendable = o.kind >= opGet
+	r.resendable = o.kind >= opGet // the kinds from opGet on change no znode
 	if typ == jute.OpCreate {
 		r.res.Stat = c.predictedStat(o)
 	}
@@ -264,7 +264,7 @@ func (c *Client) newReadRequest(o Op, opts []ReadOption) (*request, error) {
 
 // appendOp appends the operation's body.
 func (c *Client) appendOp(b []byte, o Op) []byte {
-	if o.mode.Sequential() { // a prefix: "/" is a name of digits only
+	if o.mode.Sequential() { // the path is a prefix, so even "/" keeps its slash after the chroot
 		b = jute.AppendString(b, c.cfg.Chroot+o.path)
 	} else {
 		b = c.appendPath(b, o.path)
@@ -281,7 +281,7 @@ func (c *Client) appendOp(b []byte, o Op) []byte {
 	case opDelete, opCheck:
 		b = jute.AppendInt32(b, o.version)
 	case opGet, opExists, opChildren:
-		b = append(b, 0)
+		b = append(b, 0) // the watch flag
 	}
 	return b
 }
@@ -336,7 +336,7 @@ func (c *Client) newMultiRequest(ops []Op, read bool) (*request, error) {
 			return nil, &OpError{Op: name + " " + ops[i].name(), Path: ops[i].path, Err: err}
 		}
 		b := jute.AppendInt32(r.buf, int32(code))
-		b = jute.AppendInt32(append(b, 0), -1)
+		b = jute.AppendInt32(append(b, 0), -1) // the rest of the operation's header: not the last, and no error code
 		r.buf = c.appendOp(b, r.ops[i])
 		r.ops[i].data, r.ops[i].acl = nil, nil // do not retain the caller's memory
 	}

@@ -18,7 +18,7 @@ import (
 // connection after the login. Use TLS (ClientConfig.TLS) and long passwords.
 type SASLLogin struct {
 	User     string
-	Password string // a secret; neither is logged
+	Password string // a secret; the client logs neither the user name nor the password
 }
 
 // login authenticates by SASL. No other request may be in flight.

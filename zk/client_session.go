@@ -86,7 +86,7 @@ func newClient(cfg ClientConfig) *Client {
 	if s := cfg.Session; s != nil {
 		c.sessionID.Store(s.ID)
 		c.mu.password = bytes.Clone(s.Password)
-		c.mu.seenWritable = true
+		c.mu.sessionResumable = true
 	}
 
 	if cfg.OnState != nil {
@@ -161,7 +161,7 @@ func (c *Client) run(ctx context.Context) {
 		}
 		err = c.serve(ctx, cn)
 		c.noteFailure(server, err)
-		if time.Since(cn.begun) >= pauseMax {
+		if time.Since(cn.openedAt) >= pauseMax {
 			failed, rounds = 0, 0
 		} else {
 			failed++ // a server that drops each connection soon counts as failed
@@ -270,7 +270,7 @@ func (c *Client) serve(ctx context.Context, cn *clientConn) error {
 	})
 
 	if cn.readOnly {
-		cn.goroutines.Go(cn.probe)
+		cn.goroutines.Go(cn.seekWritableServer)
 	}
 	cn.keepAlive(ctx)
 	c.goOffline() // the reader may be in a callback
@@ -293,7 +293,7 @@ func (c *Client) goOffline() {
 func (c *Client) attachConn(cn *clientConn) {
 	c.mu.Lock()
 	c.mu.conn = cn
-	c.mu.seenWritable = c.mu.seenWritable || !cn.readOnly
+	c.mu.sessionResumable = c.mu.sessionResumable || !cn.readOnly
 	cn.out = c.mu.watches.rearmFrames(c.mu.answeredZxid)
 	state := StateConnected
 	if cn.readOnly {
@@ -303,7 +303,7 @@ func (c *Client) attachConn(cn *clientConn) {
 	items := c.setStateLocked(nil, state)
 	c.mu.watches.each(watchPersistent, watchRecursive, func(path string, ws []*watcher) {
 		ev := Event{Type: EventResync, State: state, Path: clientPath(c.cfg.Chroot, path)}
-		items = append(items, item{ev: ev, ws: ws})
+		items = append(items, deliveryItem{ev: ev, watchers: ws})
 	})
 	select {
 	case <-c.mu.connected:
@@ -325,7 +325,7 @@ func (c *Client) detachConn(cn *clientConn) {
 	c.mu.writerIdle = false
 
 	var resend requestList
-	var items []item
+	var items []deliveryItem
 	lostWrite := false // an earlier write has failed
 	for _, list := range []*requestList{&cn.authSent, &c.mu.sent} {
 		blamed := false // only the oldest read is blamed, since it may be what breaks each connection
@@ -334,7 +334,7 @@ func (c *Client) detachConn(cn *clientConn) {
 				blamed = true
 				r.connsLost++
 			}
-			c.mu.closeLost = c.mu.closeLost || (r.typ == jute.OpCloseSession && !stateAfter(cn.err).Final())
+			c.mu.closeRequestLost = c.mu.closeRequestLost || (r.typ == jute.OpCloseSession && !stateAfter(cn.err).Final())
 			unsupported := c.seemsUnsupported(r)
 			mayResend := r.resendable && !r.abandoned && r.connsLost < connsLostMax
 			if mayResend && !unsupported {
@@ -342,7 +342,7 @@ func (c *Client) detachConn(cn *clientConn) {
 				resend.push(r)
 				continue
 			}
-			asyncWrite := !r.resendable && !r.abandoned && r.done != nil
+			asyncWrite := !r.resendable && !r.abandoned && r.callback != nil
 			lostWrite = lostWrite || asyncWrite
 			c.answeredLocked(r)
 			r.err, r.outcomeUnknown = ErrConnectionLoss, !r.resendable
@@ -373,13 +373,13 @@ func (c *Client) detachConn(cn *clientConn) {
 func (c *Client) end(state State) {
 	c.stopLog()
 	c.mu.Lock()
-	if state == StateExpired && c.mu.closeLost { // servers also report a closed session as expired
+	if state == StateExpired && c.mu.closeRequestLost { // servers also report a closed session as expired
 		state = StateClosed
 	}
 	err := finalError(state)
 	c.mu.refuseErr = err
 
-	var items []item
+	var items []deliveryItem
 	for r := c.mu.queue.pop(); r != nil; r = c.mu.queue.pop() {
 		c.answeredLocked(r)
 		r.err = err
@@ -391,14 +391,14 @@ func (c *Client) end(state State) {
 	items = c.setStateLocked(items, state)
 	c.mu.watches.each(0, watchKinds-1, func(path string, ws []*watcher) {
 		ev := Event{Type: EventSession, State: state, Path: clientPath(c.cfg.Chroot, path)}
-		items = append(items, item{ev: ev, ws: ws})
+		items = append(items, deliveryItem{ev: ev, watchers: ws})
 	})
 	c.mu.watches = watchTable{}
 
-	for _, space := range c.mu.waiters {
+	for _, space := range c.mu.slotWaiters {
 		close(space)
 	}
-	c.mu.waiters = nil
+	c.mu.slotWaiters = nil
 	if w := c.mu.unusedContext; w != nil {
 		w.stop()
 		c.forgetContextLocked(w)

@@ -683,10 +683,10 @@ func FuzzClientBytes(f *testing.F) {
 		}
 		c.mu.conn = cn
 		cn.collect()
-		cn.in = b
-		for len(cn.in) > 0 {
-			before := len(cn.in)
-			if cn.parse() != nil || len(cn.in) == before {
+		cn.unparsed = b
+		for len(cn.unparsed) > 0 {
+			before := len(cn.unparsed)
+			if cn.parse() != nil || len(cn.unparsed) == before {
 				break
 			}
 		}

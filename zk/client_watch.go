@@ -183,19 +183,19 @@ func (t *watchTable) rearmPathFrames(r *request, sent *requestList, seen int64) 
 		return nil
 	}
 
-	var beside watchTable // the paths alone
+	var toRearm watchTable // the watches to arm again, without their callbacks
 	kept := false
 	keep := func(k watchKind) bool {
 		there := len(t[k][r.watchPath]) > 0
 		if there {
-			beside[k] = map[string][]*watcher{r.watchPath: nil}
+			toRearm[k] = map[string][]*watcher{r.watchPath: nil}
 		}
 		kept = kept || there
 		return there
 	}
 
 	kind := r.watchKind
-	if r.watcher == nil {
+	if r.watcher == nil { // of the requests that arm nothing, only the removal of data or child watches matters
 		switch {
 		case r.typ == jute.OpRemoveWatches && r.removeKind == ChildWatches:
 			kind = watchChild
@@ -220,8 +220,8 @@ func (t *watchTable) rearmPathFrames(r *request, sent *requestList, seen int64) 
 
 	for x := sent.head; x != nil; x = x.next {
 		if x.typ == jute.OpRemoveWatches {
-			beside.remove(x.removeKind, x.watchPath)
+			toRearm.remove(x.removeKind, x.watchPath)
 		}
 	}
-	return beside.rearmFrames(seen)
+	return toRearm.rearmFrames(seen)
 }

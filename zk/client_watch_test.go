@@ -58,7 +58,7 @@ func TestWatchBeforeReply(t *testing.T) {
 }
 
 // TestWatchHoldMax has a callback wait for a lock that is held around a call: the
-// reply comes after holdMax.
+// reply comes after replyDelayMax.
 func TestWatchHoldMax(t *testing.T) {
 	inBubble(t, func(t *testing.T, f *fakeServers) {
 		c, s := f.connect(ClientConfig{})
@@ -80,7 +80,7 @@ func TestWatchHoldMax(t *testing.T) {
 		s.replyTo(first, 6)
 		s.replyTo(q, 6, &jute.DataResponse{})
 		require.NoError(t, got())
-		require.Equal(t, holdMax, time.Since(begun))
+		require.Equal(t, replyDelayMax, time.Since(begun))
 		require.Empty(t, done, "asynchronous results keep their place")
 		<-lock
 		synctest.Wait()
@@ -324,7 +324,7 @@ func TestDeliveryOrder(t *testing.T) {
 							next[s]++
 						}
 					}}
-					d.add([]item{{ws: []*watcher{w}}})
+					d.add([]deliveryItem{{watchers: []*watcher{w}}})
 				}
 			})
 		}
@@ -334,7 +334,7 @@ func TestDeliveryOrder(t *testing.T) {
 		for s := range senders {
 			require.Equal(t, each, next[s])
 		}
-		require.False(t, d.busy())
+		require.False(t, d.runsCallback())
 	})
 }
 
@@ -414,7 +414,7 @@ func TestNilCallbacks(t *testing.T) {
 }
 
 // TestWatchBeforeReplyUnderLoad has replies held at all times, each behind an
-// event of its own and for less than holdMax: none comes before its event.
+// event of its own and for less than replyDelayMax: none comes before its event.
 func TestWatchBeforeReplyUnderLoad(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := new(delivery)
@@ -428,7 +428,7 @@ func TestWatchBeforeReplyUnderLoad(t *testing.T) {
 		var wg sync.WaitGroup
 		for i := range int64(5) {
 			r := &request{ready: make(chan struct{}, 1)}
-			d.add([]item{{ws: []*watcher{w}}, {r: r}})
+			d.add([]deliveryItem{{watchers: []*watcher{w}}, {r: r}})
 			wg.Go(func() {
 				<-r.ready
 				if n := fired.Load(); n <= i {

@@ -16,8 +16,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk/zktest"
 )
 
-// goodbyes are requests without a look at their answers: a znode that is to stay, an
-// ephemeral, the end of the session.
+// goodbyes returns the last requests of a client that hangs up without reading the responses. They create a persistent
+// znode, create an ephemeral one, and close the session.
 func goodbyes(i int) []byte {
 	return concat(
 		request(1, jute.OpCreate, &jute.CreateRequest{Path: "/stays-" + strconv.Itoa(i), ACL: openACL}),

@@ -18,13 +18,13 @@ const (
 // DeleteOp, CheckOp, GetOp, ExistsOp, ChildrenOp or SyncOp. The zero value is
 // invalid. It refers to the caller's data until it is passed on.
 type Op struct {
-	kind    opKind
-	path    string
-	data    []byte
-	version int32
-	mode    CreateMode
-	acl     []ACL
-	bare    bool // a create whose Stat nobody asks for
+	kind        opKind
+	path        string
+	data        []byte
+	version     int32
+	mode        CreateMode
+	acl         []ACL
+	withoutStat bool // a create whose Stat nobody asks for
 }
 
 // Path is the path that the operation was made with.

@@ -19,11 +19,12 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// layered lists the packages whose doc.go orders their files in layers, one line a layer, the highest first.
+// layered lists the packages whose doc.go orders their files in layers, one line a layer, the highest first. An
+// indented line continues the layer above it.
 var layered = []string{"zk/internal/server"}
 
 var (
-	layerLine = regexp.MustCompile(`(?m)^//\t.*\.go.*$`)
+	layerLine = regexp.MustCompile(`(?m)^//\t.*\.go.*(\n//\t .*)*$`)
 	fileName  = regexp.MustCompile(`\b[a-z_]+\.go\b`)
 )
 

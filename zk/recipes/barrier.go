@@ -51,7 +51,7 @@ func (b *Barrier) Wait(ctx context.Context) error {
 		_, _, err := b.c.Get(ctx, b.path, w.option)
 		switch {
 		case errors.Is(err, zk.ErrNoNode):
-			w.drop()
+			w.forget()
 			return nil
 		case err != nil:
 			return wrapError("wait at", b.path, err)
@@ -64,10 +64,10 @@ func (b *Barrier) Wait(ctx context.Context) error {
 
 // DoubleBarrier lets a number of parties begin together and end together, again and again.
 //
-// The barrier's znode has a child for each party. Its data says whether the barrier is open, and its version numbers
-// the round. The transaction that opens the barrier checks that every counted party still exists. The transaction by
-// which a party enters checks that the barrier is still closed, so a party of the next round waits until this round's
-// parties have left.
+// The barrier's znode has a child for each party. Its data says whether the barrier is open, and its version identifies
+// the round: one use of the barrier, from entering to leaving. The transaction that opens the barrier checks that every
+// counted party still exists. The transaction by which a party enters checks that the barrier is still closed, so a
+// party of the next round waits until this round's parties have left.
 type DoubleBarrier struct {
 	// ACL is for the znodes made. Empty: zk.WorldACL(zk.PermAll).
 	ACL []zk.ACL
@@ -116,7 +116,7 @@ func (b *DoubleBarrier) Enter(ctx context.Context) (*Party, error) {
 			}
 			g.end(ErrReleased)
 		}
-		if errors.Is(err, errGone) {
+		if errors.Is(err, errZnodeDeleted) {
 			continue
 		}
 		removeLater(b.c, ownZnode{path: path})
@@ -139,7 +139,7 @@ func (b *DoubleBarrier) join(ctx context.Context) (path string, err error) {
 		data, stat, err := b.c.Get(ctx, b.path, state.option)
 		switch {
 		case errors.Is(err, zk.ErrNoNode):
-			state.drop()
+			state.forget()
 			if err := ensurePath(ctx, b.c, b.path, b.ACL); err != nil {
 				return path, err
 			}
@@ -162,7 +162,7 @@ func (b *DoubleBarrier) join(ctx context.Context) (path string, err error) {
 			if err := b.c.Sync(ctx, b.path); err != nil {
 				return path, err
 			}
-			// We may be in, and it may have opened because of us.
+			// The create may have succeeded, and the barrier may have opened since, so look for this party's znode.
 			if _, err := b.c.Exists(ctx, path); !errors.Is(err, zk.ErrNoNode) {
 				return path, err
 			}
@@ -275,7 +275,7 @@ func (p *Party) leave(ctx context.Context) error {
 			err = b.waitGone(ctx, names[len(names)-1])
 		default:
 			p.end(ErrReleased)
-			if err = remove(ctx, b.c, ownZnode{path: p.path}); errors.Is(err, errGone) {
+			if err = remove(ctx, b.c, ownZnode{path: p.path}); errors.Is(err, errZnodeDeleted) {
 				err = nil // the next iteration finds this party's znode gone
 			}
 		}
@@ -292,7 +292,7 @@ func (b *DoubleBarrier) waitGone(ctx context.Context, name string) error {
 	_, _, err := b.c.Get(ctx, path, w.option)
 	switch {
 	case errors.Is(err, zk.ErrNoNode):
-		w.drop()
+		w.forget()
 		return nil
 	case err != nil:
 		return err

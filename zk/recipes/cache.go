@@ -183,12 +183,12 @@ type inbox struct {
 
 	mu struct {
 		sync.Mutex
-		dirty   []string // in the order of their first events
-		has     map[string]bool
-		rescan  bool  // events were missed
-		removed bool  // the watch is not armed any more
-		ended   error // why the session has ended
-		closed  bool
+		dirty        []string // in the order of their first events
+		has          map[string]bool
+		rescan       bool  // events were missed
+		watchRemoved bool  // the watch is not armed any more
+		sessionErr   error // why the session has ended
+		closed       bool
 	}
 }
 
@@ -199,12 +199,12 @@ func (b *inbox) onWatchEvent(ev zk.Event) {
 		b.add("", true)
 	case zk.EventWatchRemoved:
 		b.mu.Lock()
-		b.mu.removed = true
+		b.mu.watchRemoved = true
 		b.mu.Unlock()
 		b.add("", true)
 	case zk.EventSession:
 		b.mu.Lock()
-		b.mu.ended = finalStateError(ev.State)
+		b.mu.sessionErr = finalStateError(ev.State)
 		b.mu.Unlock()
 		b.add("", true)
 	default:
@@ -233,20 +233,20 @@ func (b *inbox) add(path string, rescan bool) {
 
 // pendingChanges is the content that updateLoop has taken from the inbox.
 type pendingChanges struct {
-	dirty           []string
-	rescan, removed bool
-	ended           error
+	dirty                []string
+	rescan, watchRemoved bool
+	sessionErr           error
 }
 
 // take empties the inbox.
 func (b *inbox) take() pendingChanges {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	n := pendingChanges{b.mu.dirty, b.mu.rescan, b.mu.removed, b.mu.ended}
+	n := pendingChanges{b.mu.dirty, b.mu.rescan, b.mu.watchRemoved, b.mu.sessionErr}
 	b.mu.dirty = nil
 	b.mu.has = nil
 	b.mu.rescan = false
-	b.mu.removed = false
+	b.mu.watchRemoved = false
 	return n
 }
 

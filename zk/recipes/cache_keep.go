@@ -29,8 +29,8 @@ func (k *Cache) updateLoop(ctx context.Context) error {
 			return ErrReleased
 		}
 		n := k.inbox.take()
-		if n.ended != nil {
-			return fmt.Errorf("%w: %s: %w", ErrLost, k.path, n.ended)
+		if n.sessionErr != nil {
+			return fmt.Errorf("%w: %s: %w", ErrLost, k.path, n.sessionErr)
 		}
 		err := retryTransient(ctx, func() error { return k.applyChanges(ctx, &n) })
 		switch {
@@ -48,11 +48,11 @@ func (k *Cache) updateLoop(ctx context.Context) error {
 
 // applyChanges updates the parts of the copy that n reports as changed.
 func (k *Cache) applyChanges(ctx context.Context, n *pendingChanges) error {
-	if n.removed { // by somebody else who uses the client
+	if n.watchRemoved { // other code has called RemoveWatches on the same client
 		if err := k.c.AddWatch(ctx, k.path, zk.WatchRecursive, k.inbox.onWatchEvent); err != nil {
 			return err
 		}
-		n.removed = false
+		n.watchRemoved = false
 	}
 
 	if !n.rescan {
@@ -134,7 +134,7 @@ func (k *Cache) refresh(ctx context.Context, paths []string, list func(path stri
 			}
 		}
 		res, err := k.c.MultiRead(ctx, ops...)
-		if (errors.Is(err, zk.ErrTooLarge) || errors.Is(err, zk.ErrBadArguments)) && len(some) > 1 { // for us or for the server
+		if (errors.Is(err, zk.ErrTooLarge) || errors.Is(err, zk.ErrBadArguments)) && len(some) > 1 { // the reply exceeds a limit
 			batch = len(some) / 2
 			continue
 		}
@@ -189,7 +189,7 @@ func (k *Cache) hides(path string, err error) bool {
 		k.hidden[path] = true
 	case k.hidden[path]:
 		delete(k.hidden, path)
-		k.inbox.add("", true) // events below it were passed over
+		k.inbox.add("", true) // rescan, since the changes of its descendants were ignored
 	}
 	belowRoot := func() bool { return path != k.path && path != "/" }
 	for len(k.hidden) > 0 && !k.hidden[path] && belowRoot() {

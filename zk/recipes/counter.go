@@ -47,7 +47,7 @@ func (k *Counter) Add(ctx context.Context, delta int64) (int64, error) {
 	})
 }
 
-// CompareAndSwap sets the number if it is old, and says whether it did. Errors are as of Add.
+// CompareAndSwap sets the number if it is old, and says whether it did. Its errors are those of Add.
 func (k *Counter) CompareAndSwap(ctx context.Context, old, new int64) (bool, error) {
 	swapped := false
 	_, err := k.update(ctx, func(v int64) (int64, bool, error) {
@@ -70,7 +70,7 @@ func (k *Counter) update(ctx context.Context, change func(int64) (int64, bool, e
 			return 0, wrapError("change the counter", k.path, err)
 		}
 		next, ok, err := change(v)
-		if (!ok || err != nil) && stale { // give up only on the newest value
+		if (!ok || err != nil) && stale { // this server may lag, so sync and read again before giving up
 			stale = false
 			if err := k.c.Sync(ctx, k.path); err != nil {
 				return 0, wrapError("change the counter", k.path, err)
@@ -94,7 +94,7 @@ func (k *Counter) set(ctx context.Context, v int64, version int32) error {
 	for lost := false; ; lost = true {
 		_, err := k.c.Set(ctx, k.path, []byte(strconv.FormatInt(v, 10)+" "+tag), version)
 		switch {
-		case lostResponse(ctx, err): // the version lets one of the tries succeed
+		case lostResponse(ctx, err): // a retry is safe: the version lets at most one attempt succeed
 			continue
 		case err == nil || !lost:
 			return err

@@ -138,11 +138,11 @@ func (e *Election) watchLeader(ctx context.Context) (Candidate, *oneShotWatch, e
 			continue
 		}
 		path := zk.JoinPath(e.waiters.path, es[0].name)
-		w := e.waiters.gone.forPath(path)
+		w := e.waiters.deletionWatches.forPath(path)
 		data, stat, err := e.waiters.c.Get(ctx, path, w.option)
 		switch {
 		case errors.Is(err, zk.ErrNoNode):
-			w.drop()
+			w.forget()
 		case err != nil:
 			return Candidate{}, nil, err
 		default:

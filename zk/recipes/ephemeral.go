@@ -81,7 +81,7 @@ func (p *PersistentEphemeral) recreateLoop(ctx context.Context, g *Grant) {
 			p.finish(ErrReleased)
 			return
 		}
-		if err = g.Err(); !errors.Is(err, errGone) {
+		if err = g.Err(); !errors.Is(err, errZnodeDeleted) {
 			break
 		}
 		p.mu.Lock()
@@ -156,7 +156,7 @@ func (p *PersistentEphemeral) SetData(ctx context.Context, data []byte) error {
 		return nil
 	}
 	err := p.write(ctx)
-	if errors.Is(err, errGone) || errors.Is(err, zk.ErrNoNode) {
+	if errors.Is(err, errZnodeDeleted) || errors.Is(err, zk.ErrNoNode) {
 		return nil // recreateLoop is creating the znode again, with this data
 	}
 	return wrapError("set", p.path, err)

@@ -28,8 +28,8 @@ type Grant struct {
 	}
 }
 
-// newGrant returns a Grant for a znode of this session that has won its turn. It returns errGone if the znode was
-// deleted.
+// newGrant returns a Grant for a znode of this session that has won its turn. It returns errZnodeDeleted if the znode
+// was deleted.
 func newGrant(ctx context.Context, c *zk.Client, n ownZnode) (*Grant, error) {
 	g := &Grant{c: c, path: n.path, token: n.czxid, sharedPath: n.sharedPath}
 	g.mu.done = make(chan struct{})
@@ -43,14 +43,14 @@ func newGrant(ctx context.Context, c *zk.Client, n ownZnode) (*Grant, error) {
 	return g, nil
 }
 
-// errGone says that a znode of ours was deleted by somebody else.
-var errGone = errors.New("its znode was deleted")
+// errZnodeDeleted says that a znode of ours was deleted by somebody else.
+var errZnodeDeleted = errors.New("its znode was deleted")
 
 // watch arms a watch on the node, which must be there.
 func (g *Grant) watch(ctx context.Context) error {
 	_, stat, err := g.c.Get(ctx, g.path, zk.Watch(g.onEvent))
 	if errors.Is(err, zk.ErrNoNode) {
-		return errGone
+		return errZnodeDeleted
 	}
 	if err != nil {
 		return err
@@ -62,7 +62,7 @@ func (g *Grant) watch(ctx context.Context) error {
 		g.token = stat.Czxid // some servers return no Stat for a create in a Multi
 	}
 	if stat.Czxid != g.token {
-		return errGone
+		return errZnodeDeleted
 	}
 	return nil
 }
@@ -71,7 +71,7 @@ func (g *Grant) watch(ctx context.Context) error {
 func (g *Grant) onEvent(ev zk.Event) {
 	switch ev.Type {
 	case zk.EventDeleted:
-		g.end(g.lostError(errGone))
+		g.end(g.lostError(errZnodeDeleted))
 	case zk.EventSession:
 		g.end(g.lostError(finalStateError(ev.State)))
 	default: // the data was set, or the watch was removed
@@ -181,7 +181,7 @@ func (g *Grant) Confirm(ctx context.Context) error {
 		var stat zk.Stat
 		stat, err = g.c.Exists(ctx, g.path)
 		if errors.Is(err, zk.ErrNoNode) || (err == nil && stat.Czxid != g.token) {
-			g.end(g.lostError(errGone))
+			g.end(g.lostError(errZnodeDeleted))
 		}
 	}
 
@@ -267,7 +267,7 @@ func (g *Grant) Release(ctx context.Context) error {
 		return nil
 	}
 	err := remove(ctx, g.c, ownZnode{path: g.path, czxid: g.token, sharedPath: g.sharedPath})
-	if errors.Is(err, errGone) || errors.Is(err, zk.ErrSessionExpired) {
+	if errors.Is(err, errZnodeDeleted) || errors.Is(err, zk.ErrSessionExpired) {
 		return g.lostError(err)
 	}
 	return err

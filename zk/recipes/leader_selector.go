@@ -29,8 +29,8 @@ func NewLeaderSelector(connect func(context.Context) (*zk.Client, error), path s
 }
 
 // Run campaigns until ctx ends, and calls lead each time that this candidate leads. The context of lead is the grant's
-// (see Grant.Context): lead must return when it ends. If the leadership has survived a doubt, Run calls lead again with
-// the same grant. If lead returns earlier, Run logs its error, resigns and campaigns again.
+// (see Grant.Context): lead must return when it ends. If the leadership has survived a lost connection, Run calls lead
+// again with the same grant. If lead returns earlier, Run logs its error, resigns and campaigns again.
 //
 // When ctx ends, Run waits for lead, resigns and returns ctx's error. Without a server that takes a second or two. Run
 // returns earlier only with an error that a retry cannot cure: a bad path or configuration, a refused credential, a
@@ -57,8 +57,8 @@ func (s *LeaderSelector) Run(ctx context.Context, lead func(context.Context, *zk
 	})
 }
 
-// whileHeld calls fn with the grant's context, and again after each doubt that the grant survives. It returns fn's
-// error if fn has returned before its context ended.
+// whileHeld calls fn with the grant's context, and again after each lost connection that the grant survives. It returns
+// fn's error if fn has returned before its context ended.
 func whileHeld(ctx context.Context, g *Grant, fn func(context.Context) error) error {
 	for {
 		work, stop := g.Context(ctx)

@@ -54,7 +54,7 @@ func (n *namedEphemerals) create(ctx context.Context, path string, data []byte, 
 			}
 			mayExist = true
 		}
-		if errors.Is(err, errGone) {
+		if errors.Is(err, errZnodeDeleted) {
 			continue
 		}
 		if mayExist {
@@ -126,7 +126,7 @@ func (n *namedEphemerals) adopt(ctx context.Context, own ownZnode, data []byte) 
 	_, stat, err := n.c.Get(ctx, own.path, w.option)
 	switch {
 	case errors.Is(err, zk.ErrNoNode):
-		w.drop()
+		w.forget()
 		return 0, false, nil
 	case err != nil:
 		return 0, false, err

@@ -139,7 +139,7 @@ func (q *queue) claim(ctx context.Context, wait bool, acl []zk.ACL) (*Item, erro
 		it, err := q.claimInTurn(ctx, turn, acl)
 		turn.end(ErrReleased)
 		removeLater(q.c, ownZnode{path: turn.path})
-		if !errors.Is(err, errGone) {
+		if !errors.Is(err, errZnodeDeleted) {
 			return it, wrapError("claim from", q.path, err)
 		}
 	}
@@ -154,7 +154,7 @@ func (q *queue) claimInTurn(ctx context.Context, turn *Grant, acl []zk.ACL) (*It
 			return it, err
 		}
 		if turn.Err() != nil {
-			return nil, errGone
+			return nil, errZnodeDeleted
 		}
 		until, cancel := ctx, context.CancelFunc(func() {})
 		if due > 0 {
@@ -206,10 +206,11 @@ func (q *queue) list(ctx context.Context, path string, w *oneShotWatch) ([]strin
 
 // claimOne claims an item. It returns nil if the item is gone or another consumer holds it.
 func (q *queue) claimOne(ctx context.Context, name string, acl []zk.ACL) (it *Item, err error) {
-	claim, tag, made := zk.JoinPath(q.claims, name), newTag(), false // made: the claim may exist
+	claim, tag := zk.JoinPath(q.claims, name), newTag()
+	mayExist := false // an attempt may have created the claim
 	item := zk.JoinPath(q.items.path, name)
 	defer func() {
-		if made && it == nil {
+		if mayExist && it == nil {
 			q.unclaimLater(claim, tag)
 		}
 	}()
@@ -217,20 +218,20 @@ func (q *queue) claimOne(ctx context.Context, name string, acl []zk.ACL) (it *It
 		res, err := q.c.Multi(ctx, zk.CheckOp(item, zk.AnyVersion), zk.CreateOp(claim, []byte(tag), zk.Ephemeral, acl...))
 		switch {
 		case err == nil:
-			made = true
+			mayExist = true
 			return q.loadClaimed(ctx, item, ownZnode{path: claim, czxid: res[1].Stat.Czxid, sharedPath: true})
 		case errors.Is(err, zk.ErrConnectionLoss):
-			made = true
+			mayExist = true
 			if ctx.Err() == nil {
 				continue
 			}
-		case made && errors.Is(err, zk.ErrNodeExists):
+		case mayExist && errors.Is(err, zk.ErrNodeExists):
 			czxid, err := q.ownClaimCzxid(ctx, claim, tag)
 			if czxid != 0 {
 				return q.loadClaimed(ctx, item, ownZnode{path: claim, czxid: czxid, sharedPath: true})
 			}
 			return nil, err
-		case errors.Is(err, zk.ErrNoNode) && len(res) == 2 && errors.Is(res[1].Err, zk.ErrNoNode):
+		case errors.Is(err, zk.ErrNoNode) && len(res) == 2 && errors.Is(res[1].Err, zk.ErrNoNode): // the parent of the claims is missing
 			if err = ensurePath(ctx, q.c, q.claims, acl); err == nil {
 				continue
 			}
@@ -253,7 +254,8 @@ func (q *queue) ownClaimCzxid(ctx context.Context, claim, tag string) (czxid int
 	return stat.Czxid, nil
 }
 
-// unclaimLater deletes a claim that we may have made, in the background. Others may have one of the same name.
+// unclaimLater deletes a claim that we may have made, in the background. Another consumer's claim has the same name, so
+// it checks the tag first.
 func (q *queue) unclaimLater(claim, tag string) {
 	retryInBackground(q.c, q.c.SessionTimeout(), func(ctx context.Context) error {
 		if err := q.c.Sync(ctx, claim); err != nil {
@@ -273,11 +275,11 @@ func (q *queue) loadClaimed(ctx context.Context, item string, claim ownZnode) (*
 	if err == nil {
 		var data []byte
 		if data, _, err = q.c.Get(ctx, item); err == nil {
-			return &Item{Grant: g, Data: data, path: item}, nil
+			return &Item{Grant: g, Data: data, itemPath: item}, nil
 		}
 		g.end(ErrReleased)
 	}
-	if errors.Is(err, errGone) || errors.Is(err, zk.ErrNoNode) {
+	if errors.Is(err, errZnodeDeleted) || errors.Is(err, zk.ErrNoNode) {
 		return nil, nil // another client has deleted the item or the claim
 	}
 	return nil, err
@@ -297,7 +299,7 @@ func (q *queue) take(ctx context.Context, acl []zk.ACL) ([]byte, error) {
 		case errors.Is(err, ErrLost):
 			continue
 		}
-		removeLater(q.c, ownZnode{path: it.Path(), czxid: it.token}) // if it was not removed, others have it
+		removeLater(q.c, ownZnode{path: it.Path(), czxid: it.token}) // free the claim, in case the item is still there
 		return nil, wrapError("take from", q.path, err)
 	}
 }
@@ -308,7 +310,7 @@ type Item struct {
 	*Grant
 	Data []byte
 
-	path string
+	itemPath string
 }
 
 // Ack removes the item from the queue. After a nil error no other consumer gets the item. ErrLost means that the
@@ -322,11 +324,12 @@ func (it *Item) Ack(ctx context.Context) error {
 	if err != nil && !errors.Is(err, ErrLost) {
 		it.removeLater()
 	}
-	return wrapError("ack", it.path, err)
+	return wrapError("ack", it.itemPath, err)
 }
 
+// ops returns the operations that delete the claim, which is the Grant's znode, and the item.
 func (it *Item) ops() []zk.Op {
-	return []zk.Op{zk.DeleteOp(it.Path(), zk.AnyVersion), zk.DeleteOp(it.path, zk.AnyVersion)}
+	return []zk.Op{zk.DeleteOp(it.Path(), zk.AnyVersion), zk.DeleteOp(it.itemPath, zk.AnyVersion)}
 }
 
 // remove deletes the claim and the item, both or neither.
@@ -335,15 +338,15 @@ func (it *Item) remove(ctx context.Context) error {
 	for lost := false; ; lost = true {
 		_, err := it.c.Multi(ctx, it.ops()...)
 		switch {
-		case errors.Is(err, zk.ErrNoNode) && lost: // only who holds the claim deletes it
+		case errors.Is(err, zk.ErrNoNode) && lost: // the earlier attempt succeeded: only the claim's holder deletes it
 			return nil
 		case errors.Is(err, zk.ErrNoNode):
-			removeIfOursLater(it.c, ownZnode{path: it.Path(), czxid: it.token}) // if it is the item that is gone
-			return it.lostError(errGone)
+			removeIfOursLater(it.c, ownZnode{path: it.Path(), czxid: it.token}) // the claim may remain, if only the item is gone
+			return it.lostError(errZnodeDeleted)
 		case lostResponse(ctx, err):
 			continue
 		case err != nil && lost && !errors.Is(err, zk.ErrConnectionLoss):
-			return &zk.OpError{Op: "remove", Path: it.path, Err: err, Unknown: true}
+			return &zk.OpError{Op: "remove", Path: it.itemPath, Err: err, Unknown: true}
 		}
 		return err
 	}

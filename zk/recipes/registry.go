@@ -31,8 +31,7 @@ func NewRegistry(c *zk.Client, path string) *Registry {
 	return &Registry{path: path, ephemerals: namedEphemerals{c: c}}
 }
 
-// Registration is an instance that is registered. As a Grant it tells when that
-// was lost, and ends it by Release.
+// Registration is a registered instance. Its Grant reports the loss of the registration, and Release ends it.
 type Registration struct {
 	*Grant
 
@@ -170,7 +169,7 @@ func (s *Service) onEvent(ev CacheEvent) {
 	}
 
 	s.mu.instances = slices.Insert(s.mu.instances, i, countedInstance{Instance: in, path: ev.Node.Path})
-	if !wasPickable && !in.Disabled { // a newcomer has nothing to catch up on
+	if !wasPickable && !in.Disabled { // or the new instance would get every pick until its count had caught up
 		s.forgetPicksLocked(math.MaxInt)
 	}
 }

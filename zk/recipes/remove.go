@@ -34,12 +34,12 @@ func lostResponse(ctx context.Context, err error) bool {
 	return errors.Is(err, zk.ErrConnectionLoss) && ctx.Err() == nil
 }
 
-// remove deletes one of our znodes. It returns errGone if another client has done so. After a failure it keeps trying
-// in the background.
+// remove deletes one of our znodes. It returns errZnodeDeleted if another client has done so. After a failure it keeps
+// trying in the background.
 func remove(ctx context.Context, c *zk.Client, n ownZnode) error {
 	if n.sharedPath && c.WhileConnected().Err() != nil { // ours may have been replaced unnoticed
 		err := removeIfOurs(ctx, c, n)
-		if err != nil && !errors.Is(err, errGone) {
+		if err != nil && !errors.Is(err, errZnodeDeleted) {
 			removeIfOursLater(c, n)
 		}
 		return err
@@ -47,7 +47,7 @@ func remove(ctx context.Context, c *zk.Client, n ownZnode) error {
 
 	err := c.Delete(ctx, n.path, zk.AnyVersion)
 	if errors.Is(err, zk.ErrNoNode) {
-		return errGone
+		return errZnodeDeleted
 	}
 	if err != nil && !errors.Is(err, zk.ErrConnectionLoss) {
 		removeLater(c, n)
@@ -57,7 +57,7 @@ func remove(ctx context.Context, c *zk.Client, n ownZnode) error {
 	for lostResponse(ctx, err) {
 		err = removeIfOurs(ctx, c, n)
 	}
-	if errors.Is(err, errGone) { // presumably by our lost request
+	if errors.Is(err, errZnodeDeleted) { // presumably by our lost request
 		return nil
 	}
 	if err != nil {
@@ -79,15 +79,15 @@ func removeLater(c *zk.Client, n ownZnode) {
 // closed when the retries have ended.
 func removeIfOursLater(c *zk.Client, n ownZnode) <-chan struct{} {
 	return retryInBackground(c, 0, func(ctx context.Context) error {
-		if err := removeIfOurs(ctx, c, n); !errors.Is(err, errGone) {
+		if err := removeIfOurs(ctx, c, n); !errors.Is(err, errZnodeDeleted) {
 			return err
 		}
 		return nil
 	})
 }
 
-// removeIfOurs deletes a znode if it is still ours, and otherwise returns errGone. It syncs first, so that the server
-// has applied any request whose response was lost.
+// removeIfOurs deletes a znode if it is still ours, and otherwise returns errZnodeDeleted. It syncs first, so that the
+// server has applied any request whose response was lost.
 func removeIfOurs(ctx context.Context, c *zk.Client, n ownZnode) error {
 	if err := c.Sync(ctx, n.path); err != nil {
 		return err
@@ -95,11 +95,11 @@ func removeIfOurs(ctx context.Context, c *zk.Client, n ownZnode) error {
 	stat, err := c.Exists(ctx, n.path)
 	switch {
 	case errors.Is(err, zk.ErrNoNode):
-		return errGone
+		return errZnodeDeleted
 	case err != nil:
 		return err
 	case !n.matches(c, stat):
-		return errGone // somebody else's is there
+		return errZnodeDeleted // somebody else's is there
 	}
 	return deleteIfExists(ctx, c, n.path)
 }

@@ -28,7 +28,7 @@ type Semaphore struct {
 	waiters *waitQueue
 	leases  *waitQueue
 	changed watches     // of the leases
-	checked atomic.Bool // the number of permits agrees with what others think
+	checked atomic.Bool // permits was found equal to the number in the semaphore's znode
 }
 
 const kindLease = "lease-"
@@ -71,7 +71,7 @@ func (s *Semaphore) acquire(ctx context.Context, try bool) (*Grant, error) {
 		return nil, err
 	}
 	for {
-		turn, err := s.waiters.acquire(ctx, acquireRequest{kind: kindLock, kinds: []string{kindLock}, try: try, data: s.Data, acl: s.ACL})
+		turn, err := s.waiters.acquire(ctx, acquireRequest{kind: kindLock, kinds: []string{kindLock}, noWait: try, data: s.Data, acl: s.ACL})
 		if err != nil {
 			return nil, err
 		}
@@ -88,7 +88,7 @@ func (s *Semaphore) acquire(ctx context.Context, try bool) (*Grant, error) {
 			}
 			s.leases.leave(ctx, n)
 		}
-		if !errors.Is(err, errGone) {
+		if !errors.Is(err, errZnodeDeleted) {
 			return nil, err
 		}
 	}
@@ -124,7 +124,7 @@ func (s *Semaphore) checkPermits(ctx context.Context) error {
 }
 
 // take waits for a free permit, and returns the new lease. turn is the caller's entry at the head of the wait queue.
-// take returns errGone if that entry was lost.
+// take returns errZnodeDeleted if that entry was lost.
 func (s *Semaphore) take(ctx context.Context, turn *Grant, try bool) (ownZnode, error) {
 	c := s.waiters.c
 	for {
@@ -134,7 +134,7 @@ func (s *Semaphore) take(ctx context.Context, turn *Grant, try bool) (ownZnode, 
 			return ownZnode{}, err
 		}
 		if turn.Err() != nil {
-			return ownZnode{}, errGone
+			return ownZnode{}, errZnodeDeleted
 		}
 		if len(sortEntries(names, kindLease)) >= s.permits {
 			if try {
@@ -151,7 +151,7 @@ func (s *Semaphore) take(ctx context.Context, turn *Grant, try bool) (ownZnode, 
 		}
 		// The turn is gone, or there is no znode for the leases yet.
 		if _, err := c.Exists(ctx, turn.path); errors.Is(err, zk.ErrNoNode) {
-			return ownZnode{}, errGone
+			return ownZnode{}, errZnodeDeleted
 		}
 		if err := s.leases.ensure(ctx, s.ACL); err != nil {
 			return ownZnode{}, err
@@ -159,7 +159,8 @@ func (s *Semaphore) take(ctx context.Context, turn *Grant, try bool) (ownZnode, 
 	}
 }
 
-// exchange deletes the turn and creates a lease, both or neither.
+// exchange deletes the caller's entry in the wait queue and creates a lease, in one transaction. After a lost response
+// it finds the lease by the random tag in its name.
 func (s *Semaphore) exchange(ctx context.Context, turn *Grant) (ownZnode, error) {
 	c, tag, lost := s.waiters.c, newTag(), false
 	for {

@@ -8,7 +8,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// RunSessions runs fn with a client and, whenever the session of that expires,
+// RunSessions runs fn with a client and, whenever that client's session expires,
 // again with a new one. fn makes its recipes anew each time: what was held is
 // lost with the session. Its context ends with the session, the cause being
 // zk.ErrSessionExpired.

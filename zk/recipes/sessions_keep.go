@@ -19,7 +19,7 @@ type sessionRunner struct {
 	connect func(context.Context) (*zk.Client, error)
 	log     *slog.Logger
 
-	failures int // rounds in a row that ended soon
+	failures int // attempts in a row that ended soon, for the back-off
 }
 
 func newSessionRunner(connect func(context.Context) (*zk.Client, error), log *slog.Logger, path string) *sessionRunner {

@@ -27,7 +27,7 @@ type waitQueue struct {
 	path         string
 	ensureParent ensureFunc // makes the znode above path
 
-	gone watches // of the znodes that are waited for
+	deletionWatches watches // of the znodes that are waited for
 }
 
 func newWaitQueue(c *zk.Client, path string) *waitQueue {
@@ -204,7 +204,7 @@ func (l *waitQueue) acquire(ctx context.Context, q acquireRequest) (*Grant, erro
 			return nil, err
 		}
 		g, err := l.await(ctx, n, q)
-		if errors.Is(err, errGone) {
+		if errors.Is(err, errZnodeDeleted) {
 			continue // somebody deleted our entry: stand in line again
 		}
 		if err != nil {
@@ -217,13 +217,13 @@ func (l *waitQueue) acquire(ctx context.Context, q acquireRequest) (*Grant, erro
 
 // acquireRequest describes an entry, and the rules by which it waits.
 type acquireRequest struct {
-	kind   string
-	kinds  []string                // the kinds of entries that count, including this entry's
-	blocks func(before entry) bool // nil: every earlier entry blocks
-	passes func(data []byte) bool  // whether one with this data does not block after all; may be nil
-	try    bool                    // ErrTaken instead of waiting
-	data   []byte
-	acl    []zk.ACL
+	kind    string
+	kinds   []string                // the kinds of entries that count, including this entry's
+	blocks  func(before entry) bool // nil: every earlier entry blocks
+	exempts func(data []byte) bool  // exempts an earlier entry by its data; may be nil
+	noWait  bool                    // ErrTaken instead of waiting
+	data    []byte
+	acl     []zk.ACL
 }
 
 // await waits until no earlier entry blocks n. It watches only the nearest blocker, so that a release does not wake
@@ -237,7 +237,7 @@ func (l *waitQueue) await(ctx context.Context, n ownZnode, q acquireRequest) (*G
 		}
 		own := slices.IndexFunc(es, func(e entry) bool { return e.name == zk.BaseName(n.path) })
 		if own < 0 {
-			return nil, errGone
+			return nil, errZnodeDeleted
 		}
 		blocker := own - 1
 		skips := func(i int) bool { return (q.blocks != nil && !q.blocks(es[i])) || slices.Contains(passed, es[i].name) }
@@ -249,10 +249,10 @@ func (l *waitQueue) await(ctx context.Context, n ownZnode, q acquireRequest) (*G
 		}
 		path := zk.JoinPath(l.path, es[blocker].name)
 		var ok bool
-		if q.try {
-			ok, err = l.tryPass(ctx, path, q.passes)
+		if q.noWait {
+			ok, err = l.tryPass(ctx, path, q.exempts)
 		} else {
-			ok, err = l.waitForBlocker(ctx, path, q.passes)
+			ok, err = l.waitForBlocker(ctx, path, q.exempts)
 		}
 		if err != nil {
 			return nil, err
@@ -283,18 +283,18 @@ func (l *waitQueue) leave(ctx context.Context, n ownZnode) {
 		removeLater(l.c, n)
 		return
 	}
-	_ = remove(ctx, l.c, n) // what fails is the end of the session, or goes on in the background
+	_ = remove(ctx, l.c, n) // after a failure, remove keeps trying until the session ends
 }
 
 // waitForBlocker blocks until a znode may have been deleted; the caller must check again. If passes accepts the znode's
 // data, it returns true at once. It watches with Get, because Exists would leave a watch on a znode that is already
 // gone.
 func (l *waitQueue) waitForBlocker(ctx context.Context, path string, passes func(data []byte) bool) (passed bool, err error) {
-	w := l.gone.forPath(path)
+	w := l.deletionWatches.forPath(path)
 	data, _, err := l.c.Get(ctx, path, w.option)
 	switch {
 	case errors.Is(err, zk.ErrNoNode):
-		w.drop()
+		w.forget()
 		return false, nil
 	case err != nil:
 		return false, err

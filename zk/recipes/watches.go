@@ -32,9 +32,9 @@ func (ws *watches) forPath(path string) *oneShotWatch {
 	}
 
 	w := &oneShotWatch{ws: ws, path: path, fired: make(chan struct{})}
-	fire := sync.OnceFunc(func() { close(w.fired) }) // it may be armed again when it has fired
+	fire := sync.OnceFunc(func() { close(w.fired) }) // a caller may arm w again after it has fired
 	w.option = zk.Watch(func(zk.Event) {
-		w.drop()
+		w.forget()
 		fire()
 	})
 
@@ -45,8 +45,8 @@ func (ws *watches) forPath(path string) *oneShotWatch {
 	return w
 }
 
-// drop forgets a watch that has fired or was not armed.
-func (w *oneShotWatch) drop() {
+// forget removes a watch that has fired or was not armed.
+func (w *oneShotWatch) forget() {
 	w.ws.mu.Lock()
 	defer w.ws.mu.Unlock()
 	if w.ws.m[w.path] == w {

@@ -87,7 +87,7 @@ func Recover(cfg servercfg.Config) (Imported, error) {
 
 // foundEnsemble applies the log to t, and stores the result as a snapshot with a new ensemble id and no voters.
 func foundEnsemble(t *tree.Tree, store *txnlog.Store, rec *zab.Recovered) (Imported, error) {
-	if !rec.HasEpochs && !store.Salvaged() {
+	if !rec.HasVoterMark && !store.Salvaged() {
 		return Imported{}, errors.New("it never held all that was acknowledged: its server had not been synchronized")
 	}
 	if t.Applied() == 0 && len(rec.Entries) == 0 {
@@ -116,10 +116,10 @@ func foundEnsemble(t *tree.Tree, store *txnlog.Store, rec *zab.Recovered) (Impor
 	if err := store.InstallSnapshot(z, z, snap.Stream); err != nil {
 		return Imported{}, err
 	}
-	if err := store.SetVoters(nil); err != nil || rec.HasEpochs {
+	if err := store.SetVoters(nil); err != nil || rec.HasVoterMark {
 		return imported(t), err
 	}
-	return imported(t), store.SetEpochs(zab.Epochs{Accepted: rec.AcceptedEpoch, Current: rec.CurrentEpoch, Voter: true})
+	return imported(t), store.SetEpochs(zab.Epochs{Accepted: rec.AcceptedEpoch, Current: rec.CurrentEpoch, VoterMark: true})
 }
 
 // seed makes cfg.DataDir a data directory with the state of t.

@@ -95,7 +95,7 @@ func readState(cfg *servercfg.Config) (t *tree.Tree, epochs zab.Epochs, err erro
 	}, apply)
 	switch {
 	case err != nil:
-	case !rec.HasEpochs:
+	case !rec.HasVoterMark:
 		err = errors.New("it never held all that was acknowledged: its server had not been synchronized")
 	case t.Applied() == 0:
 		err = errors.New("it holds no data")

@@ -11,8 +11,12 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
+// A digest is a hash of the whole tree at a zxid. A server polls the voters for their digests in two cases: when
+// another server's digest differs from its own (a dispute), and before it sends a learner a snapshot. The messages of a
+// poll carry the digest in Work.Seq.
+
 // Kept is the number of recent digests that a server remembers. It is a power of two.
-const Kept = 4096 // a power of two; digests of the newest applied zxids
+const Kept = 4096
 
 // Voters tells whose digests count. *zab.Peer implements it.
 type Voters interface {
@@ -83,13 +87,13 @@ type digestAt struct {
 // poll is the question whether a quorum holds the same digest at a zxid as this
 // server. There is at most one at a time.
 type poll struct {
-	open     bool
-	own      digestAt
-	since    time.Duration           // when it began, counted from Host.Started
-	disputed bool                    // a voter has a different digest, so the poll has a deadline
-	stale    bool                    // a voter no longer has its digest at own.zxid
-	digests  map[zab.ServerID]uint64 // digests at own.zxid, this server's among them
-	covers   int                     // the length of wanted when the poll began
+	open             bool
+	own              digestAt
+	since            time.Duration           // when it began, counted from Host.Started
+	disputed         bool                    // a voter has a different digest, so the poll has a deadline
+	stale            bool                    // a voter no longer has its digest at own.zxid
+	digests          map[zab.ServerID]uint64 // digests at own.zxid, this server's among them
+	snapshotsWaiting int                     // how many learners waited for a snapshot when the poll began
 }
 
 // wantedSnapshot is a learner that waits for this leader's tree.
@@ -143,7 +147,7 @@ func (c *Checker) openPoll(own digestAt, disputed bool) {
 		since = c.poll.since
 	}
 	c.poll = poll{
-		open: true, own: own, since: since, disputed: disputed, covers: len(c.wanted),
+		open: true, own: own, since: since, disputed: disputed, snapshotsWaiting: len(c.wanted),
 		digests: map[zab.ServerID]uint64{c.host.ID: own.digest},
 	}
 	c.sendPoll()
@@ -221,8 +225,8 @@ func (c *Checker) countPoll() {
 		return c.host.Voters().Quorum(func(id zab.ServerID) bool { d, ok := p.digests[id]; return ok && d == digest })
 	}
 	if agree(p.own.digest) {
-		covered := c.wanted[:p.covers]
-		c.wanted = c.wanted[p.covers:]
+		covered := c.wanted[:p.snapshotsWaiting]
+		c.wanted = c.wanted[p.snapshotsWaiting:]
 		c.poll = poll{}
 		c.sendSnapshots(covered)
 		c.OfferSnapshots()
@@ -259,7 +263,7 @@ func (c *Checker) Tick(now time.Duration, hasLeader bool) {
 
 // DropWanted forgets the learners that wait for a snapshot. The server calls it when it stops leading.
 func (c *Checker) DropWanted() {
-	c.wanted, c.poll.covers = nil, 0
+	c.wanted, c.poll.snapshotsWaiting = nil, 0
 	if !c.poll.disputed {
 		c.poll = poll{}
 	}

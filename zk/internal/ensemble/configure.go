@@ -27,7 +27,7 @@ func (e *Ensemble) configure(ctx context.Context, cfg *Config) error {
 	networks := make(map[int64]servercfg.Network)
 	bootstrap, restore := true, datadir.Restorer(cfg.Backup)
 	var blank []int64 // servers that lost their disk or never had one
-	whole := true     // the other servers hold the whole history
+	whole := true     // at most one server has voted, so that server holds the whole history
 	for i := range cfg.Servers {
 		id := int64(i + 1)
 		n, address, err := e.reserveAddress(ctx, id, peerPort)
@@ -67,7 +67,7 @@ func (e *Ensemble) configure(ctx context.Context, cfg *Config) error {
 		return fmt.Errorf("zk: the directories of the servers %v are empty, and those of the others are no majority of %d: an ensemble grows by Client.Reconfig", blank, cfg.Servers)
 	}
 
-	for _, id := range e.IDs() { // mark all before starting any, so an interrupted start has no effect
+	for _, id := range e.IDs() { // mark all directories as new before any server starts, in case of a crash
 		m := e.members[id]
 		if err := txnlog.Create(m.fs, m.cfg.DataDir, bootstrap); err != nil {
 			return err

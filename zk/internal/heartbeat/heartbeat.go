@@ -85,17 +85,18 @@ func repeatDuring(conn net.Conn, last []byte, budget func() int64) int64 {
 
 // Watcher reads the heartbeats of one connection.
 type Watcher struct {
-	// Silence is how long the peer may send none. Less than three Periods count as that.
+	// Silence is how long the peer may send no heartbeat. It is raised to three Periods if it is less.
 	Silence time.Duration
 	// Heard is called with each heartbeat.
 	Heard func(budget int64)
 	// Reported is called with each report of the peer's clock.
 	Reported func(clock.Report)
-	// Unheard is called every one and a half Periods while the peer has never sent one.
+	// Unheard is called every one and a half Periods while the peer has never sent a heartbeat.
 	Unheard func()
-	// Overdue is called as often while a peer that sends them has been silent for three Periods, and less than Silence.
+	// Overdue is called at the same interval while heartbeats have been missing for at least three Periods, but less
+	// than Silence.
 	Overdue func()
-	// Pace may be nil. In idle mode the peer slows down too, and silence does not count.
+	// Pace may be nil. In a test's idle mode the peer slows down too, and silence does not count.
 	Pace *beat.Pace
 }
 

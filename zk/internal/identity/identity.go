@@ -101,6 +101,7 @@ func (i *State) FindID(entries []zab.Entry) {
 			return // applying the entry reports the error
 		}
 		if i.SetAt != 0 {
+			// A Seq marks a client's entry. DigestZxid is an entry that the leader had applied, and so committed.
 			i.Committed = env.Seq != 0 || env.DigestZxid >= i.SetAt
 			continue
 		}

@@ -78,7 +78,8 @@ func (i *State) ApplyMoves(value []byte) {
 	}
 }
 
-// FindMoves looks for moves in log entries. A move counts once a later entry proves that the move was applied.
+// FindMoves looks for moves in log entries. A move counts once a later entry proves that the move was applied: each
+// entry names the last zxid that its leader had applied (DigestZxid).
 func (i *State) FindMoves(entries []zab.Entry) {
 	for k := range entries {
 		env, body, err := logentry.CutEnvelope(entries[k].Data)

@@ -61,7 +61,7 @@ type outputWait struct {
 	h       *OutputAccount
 	bytes   int64
 	queue   *list.List
-	granted chan struct{} // closed when bytes are h's
+	granted chan struct{} // closed when the bytes are reserved for the account
 }
 
 func (b *OutputBudget) reserveLocked(h *OutputAccount, n int64) {

@@ -38,6 +38,7 @@ func (t *Transport) identifyDialer(h *hello) (membership.ServerSpec, error) {
 	}
 	relocation, book := t.host.Members.Relocation.Load(), t.host.Members.AddressBook.Load()
 	spec, member := t.host.Members.Member(int64(h.from))
+	// During a move, the addresses that this server was started with (book) go before those in the history.
 	switch confined := h.flags&helloConfined != 0; {
 	case relocation != membership.InPlace && book.HasAddress(int64(h.from), h.address):
 		if (member && !t.host.Members.IsAt(h.from, h.address)) || relocation == membership.Confined {
@@ -81,20 +82,21 @@ func (t *Transport) acceptInfo(conn net.Conn, h *hello, peer zab.ServerID, their
 // new address. It refuses a dialer that a confined server must not talk to.
 func (t *Transport) checkMove(h *hello, theirs *Info) error {
 	mine, relocation := t.info.Load(), t.host.Members.Relocation.Load()
-	same, later := theirs.Has(InfoCommitted) && theirs.Ensemble == mine.Ensemble, theirs.MovedFrom(mine.Ensemble) != 0
+	sameEnsemble := theirs.Has(InfoCommitted) && theirs.Ensemble == mine.Ensemble
+	movedEnsemble := theirs.MovedFrom(mine.Ensemble) != 0 // a move has given the dialer's ensemble a new id
 	moved := t.host.Members.AddressBook.Load().HasAddress(int64(h.from), h.address) && !t.host.Members.IsAt(h.from, h.address)
-	invites := moved && (same || later)
+	invites := moved && (sameEnsemble || movedEnsemble)
 	peerInPlace := func() bool { return theirs.Has(InfoConfigured) && !theirs.Has(InfoMoving) }
 	switch {
 	case relocation == membership.MayMove && invites:
 		t.deliver(Event{Kind: EventInvited})
 		if h.flags&helloConfined != 0 {
-			return errPeerAgain
+			return errPeerMustRedial
 		}
-	case relocation == membership.Confined && same && peerInPlace():
+	case relocation == membership.Confined && sameEnsemble && peerInPlace():
 		t.deliver(Event{Kind: EventReached})
 	case relocation != membership.Confined && moved && h.flags&helloConfined != 0:
-		return errPeerAgain // identifyDialer took it for an invitation
+		return errPeerMustRedial // identifyDialer took it for an invitation
 	}
 	return t.checkAddress(h.from, h.address)
 }
@@ -160,15 +162,16 @@ func (t *Transport) checkSender(id zab.ServerID, info *Info) error {
 // replaced the identity of one side, the side with the former identity decides whether to follow.
 func (t *Transport) checkInfo(from zab.ServerID, theirs *Info) error {
 	mine := t.info.Load()
-	left, consent := theirs.MovedFrom(mine.Ensemble), t.host.Members.MoveEpochMin.Load()
+	movedAt := theirs.MovedFrom(mine.Ensemble)         // 0 unless the peer's ensemble once had this server's id
+	moveEpochMin := t.host.Members.MoveEpochMin.Load() // negative if this server may join no move
 	peerMayFollow := theirs.Has(InfoMoving) && mine.MovedFrom(theirs.Ensemble) != 0
-	mayFollowPeer := left != 0 && 0 <= consent && consent <= int64(left.Epoch())
+	mayFollowPeer := movedAt != 0 && 0 <= moveEpochMin && moveEpochMin <= int64(movedAt.Epoch())
 	switch {
 	case !mine.foreign(theirs), peerMayFollow, mayFollowPeer:
 		t.foreign.Delete(from)
 		return nil
-	case left != 0 && consent < 0 && mine.Has(InfoMoving):
-		return errPeerAgain // this server follows the move only after an invitation
+	case movedAt != 0 && moveEpochMin < 0 && mine.Has(InfoMoving):
+		return errPeerMustRedial // this server follows the move only after an invitation
 	}
 	address, _ := t.claimedAddresses.Load(from)
 	if spec, ok := t.host.Members.Member(int64(from)); ok {
@@ -176,7 +179,7 @@ func (t *Transport) checkInfo(from zab.ServerID, theirs *Info) error {
 	}
 	err := fmt.Errorf("%w: server %d at %s has it in %s, this server's is in %s", ErrForeign, from, address, theirs.Directory, mine.Directory)
 	t.foreign.Store(from, err.Error())
-	if left != 0 || mine.MovedFrom(theirs.Ensemble) != 0 {
+	if movedAt != 0 || mine.MovedFrom(theirs.Ensemble) != 0 {
 		t.foreign.Store(from, err.Error()+" (one side has moved, or is a copy at new addresses: a server that is to follow it needs the new list of servers)")
 	}
 	if t.refusals.due(fmt.Sprintf("server %d", from)) {

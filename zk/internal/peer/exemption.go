@@ -22,13 +22,13 @@ const (
 // MayVoteWithoutData decides whether this server may vote without data. It needs the Info of every configured server,
 // since an absent one might hold writes that this server has forgotten.
 //
-// A newcomer votes for no candidate that is behind least. A server of a new ensemble follows no epoch up to
-// least.Epoch, because it may have accepted such an epoch and forgotten that.
-func MayVoteWithoutData(cfg *servercfg.Config, own *Info, peers map[zab.ServerID]*Info) (why VoteExemption, least zab.Vote) {
+// A newcomer votes for no candidate that is behind minVote. A server of a new ensemble follows no epoch up to
+// minVote.Epoch, because it may have accepted such an epoch and forgotten that.
+func MayVoteWithoutData(cfg *servercfg.Config, own *Info, peers map[zab.ServerID]*Info) (why VoteExemption, minVote zab.Vote) {
 	var holder *Info // the peer that holds the whole history
-	var given []zab.ServerID
+	var namedVoters []zab.ServerID
 	var accepted uint32
-	begun := !own.Has(InfoEmpty)
+	anyHasData := !own.Has(InfoEmpty)
 
 	for _, spec := range cfg.Servers {
 		if spec.ID == cfg.ID {
@@ -36,9 +36,9 @@ func MayVoteWithoutData(cfg *servercfg.Config, own *Info, peers map[zab.ServerID
 		}
 		info := peers[zab.ServerID(spec.ID)]
 		if info == nil || info.VotersHash != own.VotersHash {
-			return NotExempt, least
+			return NotExempt, minVote
 		}
-		begun = begun || !info.Has(InfoEmpty)
+		anyHasData = anyHasData || !info.Has(InfoEmpty)
 		notSoleVoter := info.Has(InfoConfigured) || !info.Has(InfoVoters) || len(info.Voters) > 1
 		switch {
 		case info.Has(InfoEmpty):
@@ -47,26 +47,28 @@ func MayVoteWithoutData(cfg *servercfg.Config, own *Info, peers map[zab.ServerID
 		case info.Has(InfoPartial):
 			continue
 		case notSoleVoter, holder != nil && holder.Ensemble != info.Ensemble:
-			return NotExempt, least
-		case info.HoldsAll(spec.ID) && (holder == nil || least.Compare(info.vote()) > 0):
-			holder, least = info, info.vote()
+			return NotExempt, minVote
+		case info.HoldsAll(spec.ID) && (holder == nil || minVote.Compare(info.vote()) > 0):
+			holder, minVote = info, info.vote()
 		}
-		given = append(given, info.Voters...)
+		namedVoters = append(namedVoters, info.Voters...)
 	}
 
 	switch {
-	case !begun:
+	case !anyHasData:
 		return ExemptAsFirst, zab.Vote{Epoch: accepted}
 	case holder == nil:
-		return NotExempt, least
+		return NotExempt, minVote
 	}
-	for _, id := range given {
+
+	// The peers with data must all name the same sole voter, if any, and that voter must still hold everything.
+	for _, id := range namedVoters {
 		info := peers[id]
 		lacksData := info == nil || info.Has(InfoEmpty) || info.Has(InfoPartial)
-		if id != given[0] || lacksData || !info.HoldsAll(int64(id)) {
-			return NotExempt, least
+		if id != namedVoters[0] || lacksData || !info.HoldsAll(int64(id)) {
+			return NotExempt, minVote
 		}
-		least = info.vote()
+		minVote = info.vote()
 	}
-	return ExemptAsNewcomer, least
+	return ExemptAsNewcomer, minVote
 }

@@ -62,9 +62,9 @@ const (
 )
 
 var (
-	errPeerRefused = errors.New("zk: peer refused")
-	errPeerOld     = errors.New("zk: peer hung up on this version's hello")
-	errPeerAgain   = errors.New("zk: peer is to dial again") // the event loop must first handle EventInvited
+	errPeerRefused    = errors.New("zk: peer refused")
+	errPeerOld        = errors.New("zk: peer hung up on this version's hello")
+	errPeerMustRedial = errors.New("zk: peer is to dial again") // the event loop must first handle EventInvited
 )
 
 // hello is the dialer's first message.

@@ -23,7 +23,7 @@ import (
 
 // The event loop sends to peers, and must never block on a slow one. Nor may a slow peer use unbounded memory.
 //
-// So sending only appends to the link's queue (send). At the end of its round, the sender writes what the connection
+// So sending only appends to the link's queue (send). When it has no more to add, the sender writes what the connection
 // takes without blocking (flush), and the link's goroutine writes the rest (link_conn.go). Only one of them writes at a
 // time, which keeps the order. If the queue overflows, the link drops it and reconnects.
 
@@ -37,7 +37,7 @@ const (
 	peerEarlyBytesMax = 64 << 10
 	peerWriteBytes    = 1 << 20 // written at a time
 	peerStallMax      = 2 * time.Second
-	peerQueueFactor   = 4 // see overflows
+	peerQueueFactor   = 4 // a peer that keeps reading may have so many times queueMax queued
 )
 
 // Link is the sending side towards one peer: a queue, and the goroutine that dials and drains it. Whatever a broken
@@ -54,9 +54,9 @@ type Link struct {
 	queueMax       int
 	ledger         *space.Ledger
 	pace           *beat.Pace
-	dates          *clock.Clock
-	silence        time.Duration // SyncLimit: how long the peer may be silent
-	heard          atomic.Bool   // frames of the peer have arrived since watch looked
+	wallClock      *clock.Clock
+	silenceMax     time.Duration // SyncLimit: how long the peer may be silent
+	framesArrived  atomic.Bool   // frames of the peer have arrived since watch looked
 	incarnation    atomic.Uint64 // the incarnation of the process that is connected at the peer's address; 0: none is known
 	signsOfLife    atomic.Uint64 // counts the signs of that process's life
 	log            *slog.Logger
@@ -65,25 +65,25 @@ type Link struct {
 
 	mu struct {
 		sync.Mutex
-		cond        sync.Cond
-		addresses   []string // of the peer, tried in turn
-		queue       []outgoing
-		bytes       int
-		allowance   int       // bytes allowed beyond queueMax until all is sent; see RaiseLimit
-		progressAt  time.Time // when the peer last read something
-		connectedAt time.Time // when it was connected
-		connected   bool
-		takesInfo   bool // the peer accepts handshake updates
-		broken      bool // the queue overflowed: start over
-		ended       bool // the peer has closed the connection or fallen silent
-		closed      bool
-		conn        net.Conn
-		dialed      string      // the address that conn was dialled at
-		direct      nowait.Conn // conn; nil: only run's goroutine writes
-		cheap       bool        // see nowait.New
-		writing     bool        // a write is in progress
-		partial     bool        // a direct write was partial: run's goroutine continues it
-		spare       []byte      // a buffer that was sent, for reuse
+		cond              sync.Cond
+		addresses         []string // of the peer, tried in turn
+		queue             []outgoing
+		bytes             int
+		extraBytesAllowed int       // bytes allowed beyond queueMax until all is sent; see RaiseLimit
+		progressAt        time.Time // when the peer last read something
+		connectedAt       time.Time // when it was connected
+		connected         bool
+		takesInfo         bool // the peer accepts handshake updates
+		mustReconnect     bool // the queue overflowed: start over
+		ended             bool // the peer has closed the connection or fallen silent
+		closed            bool
+		conn              net.Conn
+		dialedAddress     string      // the address that conn was dialled at
+		direct            nowait.Conn // conn; nil: only run's goroutine writes
+		noSyscall         bool        // a write needs no system call, as on an in-memory network
+		writing           bool        // a write is in progress
+		partial           bool        // a direct write was partial: run's goroutine continues it
+		spare             []byte      // a buffer that was sent, for reuse
 	}
 	deadline limits.WriteDeadline
 }
@@ -107,8 +107,8 @@ func newLink(s *Transport, spec membership.ServerSpec) *Link {
 			return text
 		},
 		queueMax: s.host.Config.PeerQueueBytesMax, log: s.host.Log.With("peer", spec.ID),
-		silence: s.host.Config.TickTime * time.Duration(s.host.Config.SyncLimit), onDown: s.reportDown, onProgress: s.reportProgress,
-		dates: s.host.Clock, ledger: s.host.Ledger,
+		silenceMax: s.host.Config.TickTime * time.Duration(s.host.Config.SyncLimit), onDown: s.reportDown, onProgress: s.reportProgress,
+		wallClock: s.host.Clock, ledger: s.host.Ledger,
 	}
 	l.mu.cond.L, l.mu.addresses = &l.mu.Mutex, membership.PeerAddresses(spec)
 	return l
@@ -122,11 +122,11 @@ func (l *Link) tryRetarget(addresses []string) bool {
 	if slices.Equal(l.mu.addresses, addresses) {
 		return true
 	}
-	if !l.mu.connected || l.mu.broken {
+	if !l.mu.connected || l.mu.mustReconnect {
 		return false
 	}
 	l.mu.addresses = addresses
-	if !slices.Contains(addresses, l.mu.dialed) {
+	if !slices.Contains(addresses, l.mu.dialedAddress) {
 		l.incarnation.Store(0)
 	}
 	return true
@@ -136,7 +136,7 @@ func (l *Link) tryRetarget(addresses []string) bool {
 func (l *Link) dialsOnly(addresses []string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return slices.Equal(l.mu.addresses, addresses) && (!l.mu.connected || slices.Contains(addresses, l.mu.dialed))
+	return slices.Equal(l.mu.addresses, addresses) && (!l.mu.connected || slices.Contains(addresses, l.mu.dialedAddress))
 }
 
 // Describe names the addresses that the link dials, for people. The link may be nil.
@@ -168,7 +168,7 @@ func (l *Link) send(early bool, snap *snapshot.Handle, add func(dst []byte) []by
 
 func (l *Link) sendLocked(early bool, snap *snapshot.Handle, add func(dst []byte) []byte) {
 	keep := l.mu.connected || (early && l.mu.bytes < peerEarlyBytesMax)
-	if !keep || l.mu.broken || l.mu.closed {
+	if !keep || l.mu.mustReconnect || l.mu.closed {
 		snap.Release()
 		return
 	}
@@ -190,7 +190,7 @@ func (l *Link) sendLocked(early bool, snap *snapshot.Handle, add func(dst []byte
 }
 
 func (l *Link) breakLocked() {
-	l.mu.broken = true
+	l.mu.mustReconnect = true
 	if l.mu.conn != nil {
 		_ = l.mu.conn.Close()
 	}
@@ -205,22 +205,22 @@ func (l *Link) breakLocked() {
 func (l *Link) redialIfStale() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.mu.connected && (time.Since(l.mu.connectedAt) > 2*peerDialTimeout || !membership.HasHost(l.mu.addresses, l.mu.dialed)) {
+	if l.mu.connected && (time.Since(l.mu.connectedAt) > 2*peerDialTimeout || !membership.HasHost(l.mu.addresses, l.mu.dialedAddress)) {
 		l.breakLocked()
 	}
 }
 
 // flush writes as much of the queue as the connection takes without blocking, and wakes the link's goroutine for the
-// rest. It leaves everything to that goroutine unless few is set or writing is cheap.
-func (l *Link) flush(few bool) {
+// rest. It leaves everything to that goroutine unless the batch is small or writing is cheap.
+func (l *Link) flush(smallBatch bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if len(l.mu.queue) == 0 || l.mu.writing {
 		return // nothing to write, or the current writer will do it
 	}
-	needsWriter := l.mu.direct == nil || (!few && !l.mu.cheap) || l.mu.partial
+	needsWriter := l.mu.direct == nil || (!smallBatch && !l.mu.noSyscall) || l.mu.partial
 	hasSnapshot := len(l.mu.queue) > 1 || l.mu.queue[0].snapshot != nil
-	if needsWriter || l.mu.broken || hasSnapshot {
+	if needsWriter || l.mu.mustReconnect || hasSnapshot {
 		l.mu.cond.Broadcast()
 		return
 	}
@@ -258,14 +258,14 @@ func (l *Link) endWriteLocked(frames []byte, n int) {
 	if len(l.mu.queue) > 0 {
 		l.mu.cond.Broadcast()
 	} else {
-		l.mu.allowance = 0
+		l.mu.extraBytesAllowed = 0
 	}
 }
 
 // overflows reports whether too much is queued for the peer. A peer that keeps reading may have several times more: the
 // history that synchronizes it is queued all at once, and reconnecting would queue it all again.
 func (l *Link) overflows() bool {
-	bytes := l.mu.bytes - l.mu.allowance
+	bytes := l.mu.bytes - l.mu.extraBytesAllowed
 	return bytes > peerQueueFactor*l.queueMax || (bytes > l.queueMax && time.Since(l.mu.progressAt) > peerStallMax)
 }
 
@@ -278,7 +278,7 @@ func (l *Link) RaiseLimit(bytes int) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.mu.allowance = max(l.mu.allowance, bytes)
+	l.mu.extraBytesAllowed = max(l.mu.extraBytesAllowed, bytes)
 }
 
 // SendZab queues a message until the next Transport.Flush. The link takes over the message's snapshot, if any.

@@ -36,7 +36,8 @@ func (l *Link) run(ctx context.Context) {
 			_ = conn.Close()
 			watcher.Wait()
 			if time.Since(since) > peerRedialMax { // a short connection may have been rejected
-				failures, l.nextAddress = 1, l.nextAddress-1
+				failures = 1
+				l.nextAddress-- // this address has worked, so dial it again
 			}
 		}
 		l.disconnect()
@@ -71,9 +72,9 @@ func (l *Link) dial(ctx context.Context) (net.Conn, error) {
 		_ = conn.Close()
 		return nil, net.ErrClosed
 	}
-	l.mu.connected, l.mu.broken, l.mu.conn, l.mu.progressAt = true, false, conn, time.Now()
-	l.mu.connectedAt, l.mu.dialed = l.mu.progressAt, address
-	l.mu.direct, l.mu.cheap = nowait.New(conn)
+	l.mu.connected, l.mu.mustReconnect, l.mu.conn, l.mu.progressAt = true, false, conn, time.Now()
+	l.mu.connectedAt, l.mu.dialedAddress = l.mu.progressAt, address
+	l.mu.direct, l.mu.noSyscall = nowait.New(conn)
 	l.deadline = limits.WriteDeadline{}
 
 	if l.mu.takesInfo = infos != nil; !l.mu.takesInfo {
@@ -118,21 +119,21 @@ func (l *Link) watch(ctx context.Context, conn net.Conn) {
 	defer probe.Stop()
 	var settled time.Time // what was written before needs no probe
 	l.mu.Lock()
-	at := l.mu.dialed
+	at := l.mu.dialedAddress
 	l.mu.Unlock()
 	startProbe := func() { probe.Start(ctx, l.network.DialContext, at, func() { _ = conn.Close() }) }
-	err := heartbeat.Watcher{Silence: l.silence, Overdue: startProbe, Heard: func(budget int64) {
+	err := heartbeat.Watcher{Silence: l.silenceMax, Overdue: startProbe, Heard: func(budget int64) {
 		probe.Stop()
 		l.signsOfLife.Add(1)
 		l.ledger.Report(int64(l.peer), budget)
 	}, Reported: func(r clock.Report) {
-		l.dates.Hear(int64(l.peer), r)
+		l.wallClock.Hear(int64(l.peer), r)
 	}, Unheard: func() {
 		l.mu.Lock()
 		wrote := l.mu.writing || l.mu.progressAt.After(settled)
 		l.mu.Unlock()
 		settled = time.Now()
-		if !l.heard.Swap(false) && wrote {
+		if !l.framesArrived.Swap(false) && wrote {
 			startProbe()
 		}
 	}, Pace: l.pace}.Watch(ctx, conn)
@@ -168,14 +169,14 @@ func (l *Link) drain(conn net.Conn) error {
 func (l *Link) take() (batch []outgoing, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	usable := func() bool { return !l.mu.broken && !l.mu.ended && !l.mu.closed }
+	usable := func() bool { return !l.mu.mustReconnect && !l.mu.ended && !l.mu.closed }
 	for usable() && (l.mu.writing || len(l.mu.queue) == 0) {
 		l.mu.cond.Wait()
 		l.mu.Unlock()
 		nowait.Gather()
 		l.mu.Lock()
 	}
-	if l.mu.broken || l.mu.ended || l.mu.closed {
+	if l.mu.mustReconnect || l.mu.ended || l.mu.closed {
 		return nil, false
 	}
 	batch, l.mu.queue, l.mu.bytes = l.mu.queue, nil, 0
@@ -236,7 +237,7 @@ func (l *Link) disconnect() {
 	for _, o := range l.mu.queue {
 		o.snapshot.Release()
 	}
-	l.mu.queue, l.mu.bytes, l.mu.allowance, l.mu.connected, l.mu.conn = nil, 0, 0, false, nil
+	l.mu.queue, l.mu.bytes, l.mu.extraBytesAllowed, l.mu.connected, l.mu.conn = nil, 0, 0, false, nil
 	l.mu.direct, l.mu.writing, l.mu.partial, l.mu.ended = nil, false, false, false
 	l.incarnation.Store(0)
 }

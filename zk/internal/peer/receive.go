@@ -50,7 +50,7 @@ func (t *Transport) receive(conn net.Conn, slot *descriptors.Slot) {
 	err := t.receiveFrom(conn, slot, &from)
 	_ = conn.Close()
 
-	refused := func() bool { return from == 0 && t.ctx.Err() == nil && !errors.Is(err, errPeerAgain) }
+	refused := func() bool { return from == 0 && t.ctx.Err() == nil && !errors.Is(err, errPeerMustRedial) }
 	if t.receivers.remove(from, conn) {
 		t.host.Log.Debug("connection from peer ended", "peer", from, "err", err)
 		t.reportDown(from)
@@ -73,9 +73,9 @@ func (t *Transport) receiveFrom(raw net.Conn, slot *descriptors.Slot, from *zab.
 		t.reportDown(id) // what the older connection had not delivered is lost
 	}
 	t.deliverInfo(id, info)
-	back := t.Link(id)
-	if back != nil {
-		back.redialIfStale()
+	linkToSender := t.Link(id)
+	if linkToSender != nil {
+		linkToSender.redialIfStale()
 	}
 	if info != nil { // a peer of version 2 may never read
 		ctx, cancel := context.WithCancel(t.ctx)
@@ -93,9 +93,9 @@ func (t *Transport) receiveFrom(raw net.Conn, slot *descriptors.Slot, from *zab.
 		waits := r.bufferedFrameBytes() == 0
 		if waits {
 			r.deliver()
-			if back != nil {
-				back.heard.Store(true)
-				back.signsOfLife.Add(1)
+			if linkToSender != nil {
+				linkToSender.framesArrived.Store(true)
+				linkToSender.signsOfLife.Add(1)
 			}
 		}
 		kind, body, err := r.frame()

@@ -148,16 +148,16 @@ func (t *Transport) SendWork(to zab.ServerID, w *Work) {
 	}
 }
 
-// Flush sends what is queued on all links. few means that the caller has handled a small batch, and had better write
-// itself than wake a goroutine. The link to first goes first, since a client is likely to be waiting at that peer.
-func (t *Transport) Flush(few bool, first zab.ServerID) {
+// Flush sends what is queued on all links. After a small batch the caller's goroutine writes, which is cheaper than
+// waking another. The link to first goes first, since a client is likely to be waiting at that peer.
+func (t *Transport) Flush(smallBatch bool, first zab.ServerID) {
 	links := *t.links.Load()
 	if l := links[first]; l != nil {
-		l.flush(few)
+		l.flush(smallBatch)
 	}
 	for id, l := range links {
 		if id != first {
-			l.flush(few)
+			l.flush(smallBatch)
 		}
 	}
 }

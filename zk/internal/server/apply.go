@@ -21,13 +21,13 @@ import (
 
 // batch is what has been applied and not yet published.
 type batch struct {
-	events   []tree.Event
-	frames   []byte // replies to this server's clients, one after the other
-	done     []completion
-	notified []*conn // the connections that got events, possibly more than once
-	closed   []int64 // sessions that ended
-	moved    []int64 // sessions that went to another server
-	zxid     zab.Zxid
+	events      []tree.Event
+	frames      []byte // replies to this server's clients, one after the other
+	completions []completion
+	notified    []*conn // the connections that got events, possibly more than once
+	closed      []int64 // sessions that ended
+	moved       []int64 // sessions that went to another server
+	zxid        zab.Zxid
 }
 
 // completion is the result of one applied request. For a client's write, the reply is batch.frames[from:to]. For any
@@ -46,17 +46,17 @@ const batchFramesKeepMax = 1 << 20
 
 func (b *batch) reset() {
 	clear(b.events)
-	clear(b.done)
+	clear(b.completions)
 	clear(b.notified)
 	if cap(b.frames) > batchFramesKeepMax {
 		b.frames = nil
 	}
-	b.events, b.frames, b.done, b.closed, b.zxid = b.events[:0], b.frames[:0], b.done[:0], b.closed[:0], 0
+	b.events, b.frames, b.completions, b.closed, b.zxid = b.events[:0], b.frames[:0], b.completions[:0], b.closed[:0], 0
 	b.moved, b.notified = b.moved[:0], b.notified[:0]
 }
 
-// apply applies committed entries and publishes them in batches (R4). A batch ends after a write that a client of this
-// server has a read queued behind.
+// apply applies committed entries and publishes them in batches (R4). If a client of this server has queued a read
+// behind its write, the batch ends after that write, so that the read sees no later one.
 func (s *loop) apply(entries []zab.Entry) {
 	s.observeCommitted(entries)
 	if s.rewrite != nil {
@@ -80,10 +80,12 @@ func (s *loop) apply(entries []zab.Entry) {
 		s.publish()
 		s.observeAge(&s.stats.EntryAge.Applied, entries)
 		s.afterApplying()
-		s.clock.step()
+		s.clock.invalidate()
 	}
 }
 
+// applyOne applies an entry to the tree, and adds its effects to the batch. It reports whether a queued read waits for
+// that entry.
 func (s *loop) applyOne(e *zab.Entry) (readWaits bool, err error) {
 	env, txn, err := logentry.CutEnvelope(e.Data)
 	if err == nil {
@@ -94,58 +96,58 @@ func (s *loop) applyOne(e *zab.Entry) (readWaits bool, err error) {
 	}
 
 	s.digests.Compare(&env)
-	if len(s.held) > 0 {
-		s.releaseReplies()
-		s.publish() // reads behind them must not see this entry
+	if len(s.reconfigReplies) > 0 {
+		s.releaseReconfigReplies()
+		s.publish() // reads that are queued behind those reconfigurations must not see this entry
 	}
 	var own *submission
 	if env.Origin == zab.ServerID(s.cfg.ID) {
 		own = s.requests[env.Seq]
 	}
 	if own != nil { // an earlier write of the connection that still has no entry was refused
-		s.refuse(s.requests[own.before])
+		s.refuseForSpace(s.requests[own.previousSeq])
 	}
 
 	t := s.tree.Load()
-	t.Apply(int64(e.Zxid), &s.txn, &s.res)
+	t.Apply(int64(e.Zxid), &s.txn, &s.result)
 	s.digests.Record(e.Zxid, t.Digest())
 	if s.txn.Kind == tree.KindSetProperty {
 		s.noteProperty(s.txn.Name, s.txn.Value)
 	}
 
-	s.disk.ledger.Applied(len(e.Data))
+	s.disk.spaceLedger.Applied(len(e.Data))
 	s.snapshots.countEntry(len(e.Data))
 	s.applied = e.Zxid
 	s.batch.zxid = e.Zxid
-	s.batch.events = append(s.batch.events, s.res.Events...)
+	s.batch.events = append(s.batch.events, s.result.Events...)
 
 	s.followSessions(&env)
 	s.warnOfQuota()
-	if s.res.RefusedBy != "" && s.lead != nil {
-		s.stats.CountQuotaRefusal(s.res.RefusedBy)
+	if s.result.RefusedBy != "" && s.lead != nil {
+		s.stats.CountQuotaRefusal(s.result.RefusedBy)
 	}
 	return own != nil && s.completeRequest(own, e.Zxid), nil
 }
 
 // followSessions updates the leader's session table, and notes which clients to disconnect.
 func (s *loop) followSessions(env *logentry.Envelope) {
-	if s.res.Err != jute.CodeOK {
+	if s.result.Err != jute.CodeOK {
 		if s.lead != nil && s.txn.Kind == tree.KindAttachSession {
-			delete(s.lead.owners, s.txn.Session) // there is no such session
+			delete(s.lead.sessionOwners, s.txn.Session) // there is no such session
 		}
 		return
 	}
 	switch s.txn.Kind {
 	case tree.KindCreateSession:
 		if s.lead != nil {
-			s.lead.addSession(s.txn.Session, s.txn.Timeout, env.Origin, s.now())
+			s.lead.addSession(s.txn.Session, s.txn.Timeout, env.Origin, s.sessionMillis())
 		}
 	case tree.KindAttachSession:
 		if env.Origin != zab.ServerID(s.cfg.ID) {
 			s.batch.moved = append(s.batch.moved, s.txn.Session)
 		}
 		if s.lead != nil {
-			s.lead.moveSession(s.applied, s.txn.Session, s.txn.Timeout, env.Origin, s.now())
+			s.lead.moveSession(s.applied, s.txn.Session, s.txn.Timeout, env.Origin, s.sessionMillis())
 		}
 	case tree.KindCloseSession:
 		if s.lead != nil {
@@ -160,16 +162,16 @@ func (s *loop) followSessions(env *logentry.Envelope) {
 func (s *loop) completeRequest(r *submission, z zab.Zxid) (readWaits bool) {
 	delete(s.requests, r.seq)
 	if r.done != nil {
-		s.batch.done = append(s.batch.done, completion{done: r.done, outcome: outcome{code: s.res.Err, zxid: z}})
+		s.batch.completions = append(s.batch.completions, completion{done: r.done, outcome: outcome{code: s.result.Err, zxid: z}})
 		return false
 	}
-	if r.op.op == jute.OpReconfig && s.res.Err == jute.CodeOK {
-		s.holdReply(r, z)
+	if r.op.op == jute.OpReconfig && s.result.Err == jute.CodeOK {
+		s.deferReconfigReply(r, z)
 		return false
 	}
 	from := len(s.batch.frames)
-	s.batch.frames = appendWriteReply(s.batch.frames, r.op, z, &s.res)
-	s.batch.done = append(s.batch.done, completion{conn: r.conn, op: r.op, from: from, to: len(s.batch.frames)})
+	s.batch.frames = appendWriteReply(s.batch.frames, r.op, z, &s.result)
+	s.batch.completions = append(s.batch.completions, completion{conn: r.conn, op: r.op, from: from, to: len(s.batch.frames)})
 	return r.conn.readWaitsBehind(r.op)
 }
 
@@ -177,21 +179,21 @@ func (s *loop) completeRequest(r *submission, z zab.Zxid) (readWaits bool) {
 // its connection before any reply that shows the change.
 func (s *loop) publish() {
 	b := &s.batch
-	if b.zxid == 0 && len(b.done) == 0 {
+	if b.zxid == 0 && len(b.completions) == 0 {
 		return
 	}
 	if b.zxid != 0 {
-		s.front.pub.Lock()
+		s.front.publishMu.Lock()
 		s.tree.Load().Publish(int64(b.zxid))
 		for i := range b.events {
 			s.notify(&b.events[i])
 		}
-		s.front.pub.Unlock()
+		s.front.publishMu.Unlock()
 	}
-	s.clock.step()
+	s.clock.invalidate()
 	now := s.clock.read().Sub(s.started)
-	for i := range b.done {
-		c := &b.done[i]
+	for i := range b.completions {
+		c := &b.completions[i]
 		if c.done != nil {
 			c.done(c.outcome)
 			continue
@@ -214,30 +216,30 @@ const connsPerSender = 64
 
 // flush sends the batch's output to the clients.
 func (f *frontend) flush(b *batch) {
-	few := len(b.done)+len(b.notified) <= fewAtATime
-	for i := range b.done {
-		if c := b.done[i].conn; c != nil {
-			c.flush(few)
+	smallBatch := len(b.completions)+len(b.notified) <= smallBatchMax
+	for i := range b.completions {
+		if c := b.completions[i].conn; c != nil {
+			c.flush(smallBatch)
 		}
 	}
 	var slow []*conn
 	for _, c := range b.notified {
-		if len(b.notified) < connsPerSender || c.cheap() {
-			c.flush(few)
+		if len(b.notified) < connsPerSender || c.writesWithoutSyscall() {
+			c.flush(smallBatch)
 		} else {
 			slow = append(slow, c)
 		}
 	}
-	for told := range slices.Chunk(slow, connsPerSender) {
+	for chunk := range slices.Chunk(slow, connsPerSender) {
 		f.goroutines.Go(func() {
-			for _, c := range told {
+			for _, c := range chunk {
 				c.flush(true)
 			}
 		})
 	}
 }
 
-// notify queues an event at every connection that watches for it and may read the znode. The caller holds pub.
+// notify queues an event at every connection that watches for it and may read the znode. The caller holds publishMu.
 func (s *loop) notify(e *tree.Event) {
 	s.watchers = s.front.watches.Trigger(s.watchers[:0], e.Type, e.Path)
 	s.stats.CountEvent(e.Type, e.Path, len(s.watchers))
@@ -245,10 +247,10 @@ func (s *loop) notify(e *tree.Event) {
 		return
 	}
 	s.frame = jute.AppendNotification(s.frame[:0], e.Zxid, e.Type, e.Path)
-	open := s.cfg.SkipACL || s.tree.Load().Allowed(e.ACL, jute.PermRead, nil)
+	readableByAll := s.cfg.SkipACL || s.tree.Load().Allowed(e.ACL, jute.PermRead, nil)
 	for _, w := range s.watchers {
 		c := w.Value
-		if !open && !s.tree.Load().Allowed(e.ACL, jute.PermRead, c.identity()) {
+		if !readableByAll && !s.tree.Load().Allowed(e.ACL, jute.PermRead, c.identity()) {
 			continue
 		}
 		c.notify(s.frame)
@@ -271,7 +273,7 @@ func (s *loop) afterApplying() {
 // disconnects them before any can read the new one. Otherwise the new zxid would tell a client that it has received all
 // events up to that zxid.
 func (s *loop) replaceTree(t *tree.Tree) {
-	s.front.pub.Lock()
+	s.front.publishMu.Lock()
 	s.tree.Store(t)
 	s.applied = zab.Zxid(t.Applied())
 	s.digests.Reset()
@@ -285,7 +287,7 @@ func (s *loop) replaceTree(t *tree.Tree) {
 	for _, c := range conns {
 		c.closeOutput()
 	}
-	s.front.pub.Unlock()
+	s.front.publishMu.Unlock()
 	for _, c := range conns {
 		c.HangUp(errTreeReplaced)
 	}
@@ -296,8 +298,8 @@ func (s *loop) replaceTree(t *tree.Tree) {
 		}
 	}
 	s.syncs = s.syncs[:0]
-	clear(s.held)
-	s.held = s.held[:0]
+	clear(s.reconfigReplies)
+	s.reconfigReplies = s.reconfigReplies[:0]
 }
 
 // observeAge records the age of entries in the summary to. It counts only entries of the current epoch, and only once
@@ -307,7 +309,7 @@ func (s *loop) observeAge(to *stats.Summary, entries []zab.Entry) {
 	if len(entries) == 0 || !s.role.Established {
 		return
 	}
-	now := s.clock.readDate(s.dates)
+	now := s.clock.readDate(s.wallClock)
 	for i := 0; i < len(entries); {
 		first := &entries[i]
 		at, ok := logentry.Time(first)

@@ -13,18 +13,18 @@ import (
 // The learner gets a snapshot instead if the entries exceed both a peer's queue and half the tree's size. With a lower
 // limit, the entries that are written while one snapshot is sent could call for the next, without end.
 //
-// If the learner reconnects during the read, the result serves its new session. Otherwise a slow read would be repeated
-// forever.
+// If the learner reconnects during the read with the same log (Base and Tails), the result serves its new session.
+// Otherwise a slow read would be repeated forever.
 func (s *loop) readHistory(w zab.HistoryWanted) {
-	if r := s.reading[w.To]; r != nil && r.Base == w.Base && slices.Equal(r.Tails, w.Tails) {
+	if r := s.historyReads[w.To]; r != nil && r.Base == w.Base && slices.Equal(r.Tails, w.Tails) {
 		r.Session = w.Session
 		return
 	}
-	if s.reading == nil {
-		s.reading = make(map[zab.ServerID]*zab.HistoryWanted)
+	if s.historyReads == nil {
+		s.historyReads = make(map[zab.ServerID]*zab.HistoryWanted)
 	}
 	r := &w
-	s.reading[w.To] = r
+	s.historyReads[w.To] = r
 	bytesMax := max(s.cfg.PeerQueueBytesMax, s.treeBytes()/2)
 	wanted := w
 	s.goroutines.Go(func() {
@@ -33,8 +33,8 @@ func (s *loop) readHistory(w zab.HistoryWanted) {
 			s.log.Warn("log not read for a learner, which gets a snapshot", "peer", wanted.To, "err", err)
 		}
 		s.inbox.push(event{kind: eventCall, call: func(s *loop) {
-			if s.reading[r.To] == r {
-				delete(s.reading, r.To)
+			if s.historyReads[r.To] == r {
+				delete(s.historyReads, r.To)
 			}
 			if len(entries) > 0 {
 				s.peers.Link(r.To).RaiseLimit(bytesMax + s.zab.WindowBytes())

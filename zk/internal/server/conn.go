@@ -35,7 +35,7 @@ var (
 )
 
 const (
-	outputPause        = 1 << 20  // unread bytes above which a client's requests wait
+	outputPauseBytes   = 1 << 20  // unread bytes above which a client's requests wait
 	outputKeepBytesMax = 64 << 10 // the largest buffer that an idle connection keeps
 	clientWriteTimeout = 30 * time.Second
 )
@@ -43,7 +43,7 @@ const (
 const (
 	helloFrameBytesMax = 64 << 10
 	helloTimeout       = 10 * time.Second // how long a client may take to send its first frame
-	trialTimeout       = time.Second      // the same for a connection beyond the limits
+	provisionalTimeout = time.Second      // replaces helloTimeout for a connection beyond the limits
 )
 
 // sessionID prints a session as ZooKeeper's tools do.
@@ -63,7 +63,7 @@ type saslLogin struct {
 // otherwise queues it. The loop serves a queued read when the write before it is published. The writer goroutine sends
 // the output.
 //
-// Lock order: queue, then frontend.pub, then output, then frontend.budget.
+// Lock order: queue, then frontend.publishMu, then output, then frontend.outputBudget.
 type conn struct {
 	// The fields that a watch event needs come first and together, because one event may go to a thousand connections
 	// that are not in the CPU cache.
@@ -71,22 +71,22 @@ type conn struct {
 	watcher watch.Watcher[*conn]
 	output  struct {
 		sync.Mutex
-		closed  bool
-		finish  bool        // close when buf is sent
-		writing bool        // a write is in progress
-		partial bool        // a direct write was short: the writer continues
-		cheap   bool        // see nowait.New
-		direct  nowait.Conn // set by the writer; nil: only the writer writes
-		buf     []byte
-		spare   []byte
+		closed        bool
+		closeWhenSent bool        // close when buf is sent
+		writing       bool        // a write is in progress
+		partial       bool        // a direct write was short: the writer continues
+		noSyscall     bool        // a write needs no system call, as on an in-memory network
+		direct        nowait.Conn // set by the writer; nil: only the writer writes
+		buf           []byte
+		spare         []byte
 
-		covered     int   // how large buf may grow: outputFreeBytes plus its reservation
-		largest     int   // the largest response to a read in buf, which does not count towards OutputBytesMax
-		sent, bytes int64 // replies and events
-		cond        sync.Cond
-		granted     int64 // reserved by waitForGrant for a read that is to be repeated
+		allowedCap            int   // how large buf may grow: outputFreeBytes plus its reservation
+		largestReadReply      int   // the largest response to a read in buf, which does not count towards OutputBytesMax
+		framesSent, bytesSent int64 // replies and events
+		cond                  sync.Cond
+		grantedBytes          int64 // reserved by waitForGrant for a read that is to be repeated
 
-		last, least, most int32 // bytes of a reply; 0: none
+		lastReplyBytes, minReplyBytes, maxReplyBytes int32 // bytes of a reply; 0: none
 	}
 
 	watchRefused, readRefused bool // a refusal was logged; guarded by output
@@ -100,17 +100,17 @@ type conn struct {
 
 	stats connStats
 
-	session   int64 // this and the next two are set before registration
-	timeout   time.Duration
-	readOnly  bool        // see openReadOnly
-	showKinds bool        // see jute.ConnectRequest.ShowKinds; set before the first request
-	local     atomic.Bool // see locals; written by the reader
-	heard     atomic.Bool // the client has sent something since the last touchSessions
-	ids       atomic.Pointer[[]jute.ID]
-	login     atomic.Pointer[saslLogin] // nil without SASL
-	account   limits.OutputAccount
-	lease     lease
-	lastSeq   uint64 // the seq of its newest write; only the loop uses it
+	session         int64 // session, timeout and readOnly are set before the connection is registered
+	timeout         time.Duration
+	readOnly        bool        // the session began or was resumed while the server had no quorum
+	showKinds       bool        // see jute.ConnectRequest.ShowKinds; set before the first request
+	hasLocalSession atomic.Bool // only this server knows the session; written by the reader
+	heardSinceTouch atomic.Bool // the client has sent something since the last touchSessions
+	ids             atomic.Pointer[[]jute.ID]
+	login           atomic.Pointer[saslLogin] // nil without SASL
+	account         limits.OutputAccount
+	lease           lease
+	lastSeq         uint64 // the seq of its newest write; only the loop uses it
 
 	queue struct {
 		sync.Mutex
@@ -123,14 +123,14 @@ type conn struct {
 
 // operation is a request in a connection's queue that has no reply yet.
 type operation struct {
-	next *operation
-	xid  int32
-	op   jute.OpCode
-	read []byte // the body of a read that waits; nil for a write
+	next     *operation
+	xid      int32
+	op       jute.OpCode
+	readBody []byte // the body of a read that waits; nil for a write
 
-	bytes int  // a write's size, or the expected size of a read's reply; see backlog
-	large bool // it also holds a slot of frontend.large
-	at    time.Duration
+	bytes     int  // a write's size, or the expected size of a read's reply; see backlog
+	large     bool // it also holds a slot of frontend.largeRequests
+	arrivedAt time.Duration
 }
 
 func newConn(s *frontend, nc net.Conn, id uint64) *conn {
@@ -141,7 +141,7 @@ func newConn(s *frontend, nc net.Conn, id uint64) *conn {
 	c.ctx, c.end = context.WithCancelCause(s.ctx)
 	c.log = s.log.With("client", nc.RemoteAddr().String())
 	c.queue.idle.L = &c.queue.Mutex
-	c.output.cond.L, c.output.covered = &c.output.Mutex, outputFreeBytes
+	c.output.cond.L, c.output.allowedCap = &c.output.Mutex, outputFreeBytes
 	ip := limits.RemoteIP(nc)
 	if ip == nil {
 		ip = net.IPv4(127, 0, 0, 1) // an in-memory connection is local
@@ -155,7 +155,7 @@ func (c *conn) identity() []jute.ID { return *c.ids.Load() }
 
 // MarkAlive notes that the client is alive, for the next touchSessions. The first connection to do so wakes the loop.
 func (c *conn) MarkAlive() {
-	if !c.heard.Load() && !c.heard.Swap(true) && !c.front.heard.Swap(true) {
+	if !c.heardSinceTouch.Load() && !c.heardSinceTouch.Swap(true) && !c.front.anyClientHeard.Swap(true) {
 		c.front.inbox.push(event{kind: eventClientHeard})
 	}
 }
@@ -270,7 +270,7 @@ func (c *conn) simulatePings() (stop func()) {
 func (c *conn) readWaitsBehind(op *operation) bool {
 	c.queue.Lock()
 	defer c.queue.Unlock()
-	return op.next != nil && op.next.read != nil
+	return op.next != nil && op.next.readBody != nil
 }
 
 // complete sends the reply of the oldest operation, a write, and then serves the reads that waited for it.
@@ -283,7 +283,7 @@ func (c *conn) complete(op *operation, frame []byte, now time.Duration) {
 	c.appendReply(frame, op.op == jute.OpCloseSession && op.next == nil)
 	c.popLocked() // after the reply: Shutdown waits for the slot, then ends the output
 	c.observeLatency(op, now)
-	for c.queue.head != nil && c.queue.head.read != nil {
+	for c.queue.head != nil && c.queue.head.readBody != nil {
 		next := c.queue.head
 		c.serveQueued(next)
 		c.popLocked()
@@ -318,6 +318,6 @@ func (c *conn) reject(_ *operation, _ zab.Zxid, code jute.Code) {
 func (f *frontend) releaseSlots(op *operation) {
 	f.outstanding.Release()
 	if op.large {
-		f.large.Release()
+		f.largeRequests.Release()
 	}
 }

@@ -23,7 +23,7 @@ import (
 // (hello), opens the session, and then serves requests.
 //
 // A connection beyond the limits is not closed at once, because a broker may exceed them, and only the connect request
-// tells whether the client is one. It gets trialTimeout to send that request (admitProvisional).
+// tells whether the client is one. It gets provisionalTimeout to send that request (admitProvisional).
 
 // acceptClients is a goroutine for each client listener.
 func (f *frontend) acceptClients(l net.Listener, at servercfg.Endpoint) {
@@ -56,6 +56,8 @@ func (f *frontend) admitProvisional(nc net.Conn, slot *descriptors.Slot, overLim
 		f.log.Log(f.ctx, f.anonymousLevel(slog.LevelWarn), "client not let in", "remote", nc.RemoteAddr().String(), "err", overLimit)
 		return overLimit
 	}
+
+	// When file descriptors run short, the rank decides which connections may keep theirs.
 	rank := descriptors.NewSession
 	switch {
 	case hello == nil:
@@ -78,16 +80,16 @@ func (f *frontend) serveClient(nc net.Conn, at servercfg.Endpoint, slot *descrip
 	defer f.connections.Leave(nc)
 	c := newConn(f, nc, f.nextConn.Add(1))
 	c.stats.tls = at.TLS != nil
-	f.open.enter(c)
-	defer f.open.leave(c)
+	f.openConns.enter(c)
+	defer f.openConns.leave(c)
 	defer context.AfterFunc(c.ctx, c.abandonQueue)()
 	err := f.serveConn(c, at, slot, overLimit)
-	if c.finishing() {
+	if c.closesAfterOutput() {
 		c.waitClosed() // the last reply goes out before the connection ends
 	}
 	c.close(err)
 	f.unregister(c)
-	f.pace.WakeFor(c.timeout) // its session may expire
+	f.pace.WakeFor(c.timeout) // in a test, timers must keep running until the session can have expired
 	c.abandonQueue()
 	why := c.closeReason()
 	if !errors.Is(why, errSessionClosed) && c.session != 0 {
@@ -124,7 +126,7 @@ func (f *frontend) anonymousLevel(l slog.Level) slog.Level {
 func (f *frontend) serveConn(c *conn, at servercfg.Endpoint, slot *descriptors.Slot, overLimit error) error {
 	wait := helloTimeout
 	if slot.Provisional() {
-		wait = trialTimeout
+		wait = provisionalTimeout
 	}
 	if err := c.net.SetReadDeadline(time.Now().Add(wait)); err != nil {
 		return err
@@ -150,7 +152,7 @@ func (f *frontend) serveConn(c *conn, at servercfg.Endpoint, slot *descriptors.S
 	if err := c.net.SetReadDeadline(time.Time{}); err != nil {
 		return err
 	}
-	f.goroutines.Go(c.write)
+	f.goroutines.Go(c.runWriter)
 	return q.serve()
 }
 
@@ -178,7 +180,7 @@ func (q *requestReader) hello(words bool) (*jute.ConnectRequest, error) {
 				return nil, fmt.Errorf("%w: %d, and a first one has %d at most", errClientFrame, n, helloFrameBytesMax)
 			}
 		}
-		frame, err := q.next()
+		frame, err := q.nextFrame()
 		if err != nil {
 			return nil, err
 		}

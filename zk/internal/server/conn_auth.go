@@ -238,7 +238,7 @@ func (a *saslAttempt) next(token []byte, valid *passwords.Table) (response []byt
 func (f *frontend) watchPasswords() {
 	for retry.Sleep(f.ctx, time.Second) == nil {
 		f.passwords.Refresh()
-		for _, c := range f.open.connections() {
+		for _, c := range f.openConns.connections() {
 			login := c.login.Load()
 			if login == nil || c.ended() {
 				continue
@@ -270,7 +270,7 @@ func (q *requestReader) sasl(h *jute.RequestHeader, body *jute.Reader) error {
 		return io.EOF
 	}
 
-	answer, login, err := q.attempt.next(token.Token, c.front.passwords)
+	answer, login, err := q.saslAttempt.next(token.Token, c.front.passwords)
 	if login != nil {
 		c.login.Store(login)
 		err = c.addSASLIdentity(login.user)
@@ -321,7 +321,9 @@ var errAuthRequired = errors.New("zk: client has shown no credential of a scheme
 // requireLogin returns nil if the client satisfies RequireAuth, or if the request is a login. Otherwise it ends the
 // connection, as Apache ZooKeeper does.
 func (q *requestReader) requireLogin(h *jute.RequestHeader) error {
-	if q.unauthenticated = !q.c.front.cfg.SatisfiesRequireAuth(q.c.identity()); !q.unauthenticated || h.Op == jute.OpAuth || h.Op == jute.OpSASL {
+	q.unauthenticated = !q.c.front.cfg.SatisfiesRequireAuth(q.c.identity())
+	isLogin := h.Op == jute.OpAuth || h.Op == jute.OpSASL
+	if !q.unauthenticated || isLogin {
 		return nil
 	}
 	q.c.noteRefusal(errAuthRequired)

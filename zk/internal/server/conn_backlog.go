@@ -17,13 +17,13 @@ type backlog struct {
 const (
 	// smallResponseBytes bounds a response without data or names.
 	smallResponseBytes = 128
-	// namesShare divides the longest possible name to give the estimate for a child's name. Most names are far shorter
-	// than the estimate, and even the longest still fit into OutputBytesMax.
+	// namesShare sets the estimate for a child's name, which is the longest possible name divided by namesShare. Most
+	// names are far shorter, and even a response with the longest names still fits into OutputBytesMax.
 	namesShare = 16
 )
 
 func (b *backlog) add(op *operation) {
-	if op.read != nil {
+	if op.readBody != nil {
 		b.readBytes += op.bytes
 		return
 	}
@@ -35,17 +35,17 @@ func (b *backlog) remove(op *operation) {
 	switch {
 	case op.next == nil:
 		*b = backlog{}
-	case op.read != nil:
+	case op.readBody != nil:
 		b.readBytes -= op.bytes
 	default:
 		b.writeBytes -= op.bytes
 	}
 }
 
-// expect returns the size that a read's response may have after the queued writes.
-func (b *backlog) expect(s *frontend, op jute.OpCode, body jute.Reader) int {
-	s.pub.RLock()
-	defer s.pub.RUnlock()
+// estimateReply returns the size that a read's response may have after the queued writes.
+func (b *backlog) estimateReply(s *frontend, op jute.OpCode, body jute.Reader) int {
+	s.publishMu.RLock()
+	defer s.publishMu.RUnlock()
 	bytes := 0
 	switch op {
 	case jute.OpGetData:
@@ -59,7 +59,7 @@ func (b *backlog) expect(s *frontend, op jute.OpCode, body jute.Reader) int {
 		}
 		bytes += b.writeBytes / namesShare
 	case jute.OpGetACL, jute.OpGetEphemerals: // rare, and their size is not at hand
-		bytes = outputPause
+		bytes = outputPauseBytes
 	case jute.OpSetWatches, jute.OpSetWatches2: // each path may bring an event
 		bytes = 8 * body.Len()
 	}
@@ -76,7 +76,7 @@ func (c *conn) serveQueued(op *operation) {
 		return
 	}
 
-	body := jute.NewAliasReader(op.read)
+	body := jute.NewAliasReader(op.readBody)
 	c.serveRead(op.xid, op.op, &body, false) // does nothing once the connection is closed
 }
 

@@ -9,18 +9,18 @@ import "github.com/vivarium-go/vivarium/zk/internal/limits"
 // reply, waits (waitForGrant), and repeats the read.
 
 const (
-	outputFreeBytes = outputKeepBytesMax // the capacity of a buffer that needs no reservation
-	outputSmall     = 4 << 10            // a reply up to this size does not wait for space
-	outputChunk     = 256 << 10          // a client that has read this much is making progress
+	outputFreeBytes  = outputKeepBytesMax // the capacity of a buffer that needs no reservation
+	smallReplyBytes  = 4 << 10            // a reply up to this size does not wait for space
+	outputChunkBytes = 256 << 10          // a client that has read this much is making progress
 )
 
 // reserveLocked reserves budget for the growth of the connection's buffer to out. If the budget is short, it returns
 // the missing bytes when canWait is set, and otherwise disconnects the client. The caller holds the output lock.
 func (c *conn) reserveLocked(out []byte, canWait bool) (missing int64) {
-	o, budget := &c.output, &c.front.budget
-	need := int64(cap(out) - o.covered) // above 0
-	granted := o.granted
-	o.granted = 0
+	o, budget := &c.output, &c.front.outputBudget
+	need := int64(cap(out) - o.allowedCap) // above 0
+	granted := o.grantedBytes
+	o.grantedBytes = 0
 	switch {
 	case granted >= need:
 		budget.Release(&c.account, granted-need)
@@ -36,7 +36,7 @@ func (c *conn) reserveLocked(out []byte, canWait bool) (missing int64) {
 			return 0
 		}
 	}
-	o.covered = cap(out)
+	o.allowedCap = cap(out)
 	return 0
 }
 
@@ -49,10 +49,10 @@ func (c *conn) waitForGrant(missing int64) bool {
 	c.output.Lock()
 	defer c.output.Unlock()
 	if c.output.closed {
-		c.front.budget.Release(&c.account, missing)
+		c.front.outputBudget.Release(&c.account, missing)
 		return false
 	}
-	c.output.granted += missing
+	c.output.grantedBytes += missing
 	return true
 }
 
@@ -60,21 +60,21 @@ func (c *conn) waitForGrant(missing int64) bool {
 func (c *conn) releaseGranted() {
 	c.output.Lock()
 	defer c.output.Unlock()
-	c.front.budget.Release(&c.account, c.output.granted)
-	c.output.granted = 0
+	c.front.outputBudget.Release(&c.account, c.output.grantedBytes)
+	c.output.grantedBytes = 0
 }
 
 // writeLarge writes output that holds budget, and then releases the budget.
-func (c *conn) writeLarge(out []byte, taken int64) error {
-	defer c.front.budget.Release(&c.account, taken)
+func (c *conn) writeLarge(out []byte, reserved int64) error {
+	defer c.front.outputBudget.Release(&c.account, reserved)
 	for {
-		n, err := c.net.Write(out[:min(len(out), outputChunk)])
+		n, err := c.net.Write(out[:min(len(out), outputChunkBytes)])
 		if err != nil {
 			return err
 		}
 		out = out[n:]
 		c.MarkAlive() // its requests may have to wait meanwhile, pings too
-		c.front.budget.Progress(&c.account, len(out) == 0)
+		c.front.outputBudget.Progress(&c.account, len(out) == 0)
 		if len(out) == 0 {
 			return nil
 		}
@@ -85,25 +85,25 @@ func (c *conn) writeLarge(out []byte, taken int64) error {
 func (c *conn) closeOutputLocked() {
 	o := &c.output
 	o.closed = true
-	c.front.budget.Release(&c.account, int64(o.covered-outputFreeBytes)+o.granted)
-	o.buf, o.covered, o.granted = nil, outputFreeBytes, 0
+	c.front.outputBudget.Release(&c.account, int64(o.allowedCap-outputFreeBytes)+o.grantedBytes)
+	o.buf, o.allowedCap, o.grantedBytes = nil, outputFreeBytes, 0
 	o.cond.Broadcast()
 }
 
-// fullLocked reports whether the client has so much unread output that its requests must wait.
-func (c *conn) fullLocked() bool {
-	return len(c.output.buf) > c.front.pauseBytes() || (cap(c.output.buf) > outputFreeBytes && c.front.budget.Tight.Load())
+// outputFullLocked reports whether the client has so much unread output that its requests must wait.
+func (c *conn) outputFullLocked() bool {
+	return len(c.output.buf) > c.front.pauseBytes() || (cap(c.output.buf) > outputFreeBytes && c.front.outputBudget.Tight.Load())
 }
 
 // pauseBytes returns the unread output above which a client's requests wait.
-func (f *frontend) pauseBytes() int { return min(outputPause, f.cfg.OutputBytesMax/4) }
+func (f *frontend) pauseBytes() int { return min(outputPauseBytes, f.cfg.OutputBytesMax/4) }
 
 // waitForBudget blocks until it has reserved n bytes, or returns false if the connection ends. It ends the connection
 // itself if n exceeds the whole budget.
 func (c *conn) waitForBudget(n int64) bool {
-	if n > c.front.budget.Max {
+	if n > c.front.outputBudget.Max {
 		c.close(limits.ErrOutputFull)
 		return false
 	}
-	return c.front.budget.Wait(c.ctx, &c.account, n)
+	return c.front.outputBudget.Wait(c.ctx, &c.account, n)
 }

@@ -8,7 +8,8 @@ import (
 )
 
 // A lease tells a client until when its session cannot expire (R26). lease.go gets the leader's confirmation that a
-// session is renewed. This file converts the time of that renewal to the client's clock, and sends it.
+// session is renewed. This file converts the time of that renewal to the client's clock, and sends it. A touch is this
+// server's request to the leader to renew the sessions whose clients it has heard from.
 
 // lease is what a connection knows of its session's renewals; see lease.go. Its times count from env.started.
 type lease struct {
@@ -18,7 +19,7 @@ type lease struct {
 	renewed     time.Duration // a leader with a quorum has restarted the session's timer at this time or later
 	sent        time.Duration // the renewal that the client was last sent
 	unconfirmed bool          // the client was heard from, and no leader has confirmed that yet
-	since       time.Duration // when awaited was set
+	since       time.Duration // when unconfirmed was set
 
 	clock  atomic.Pointer[clientClock] // nil: the client has not asked for leases
 	pinged atomic.Bool                 // the client waits for the response to a ping
@@ -38,8 +39,8 @@ func (l *lease) overdue(now, timeout time.Duration) bool {
 	return l.unconfirmed && now-l.since >= timeout/3 && now-max(l.opened, l.renewed) >= 2*timeout/3
 }
 
-// clientClock relates the client's clock to this server's. At the uptime server, the client's clock showed at least
-// client.
+// clientClock relates the client's clock to this server's. It is a pair of readings: when this server's uptime had the
+// first value, the client's clock showed at least the second.
 type clientClock struct{ server, client time.Duration }
 
 // driftShare bounds the drift of two clocks: their rates differ by at most 1/driftShare.
@@ -62,23 +63,23 @@ func (c *conn) deferPing(body *jute.Reader) (full bool) {
 	c.lease.pinged.Store(true)
 	c.output.Lock()
 	defer c.output.Unlock()
-	return c.output.closed || c.fullLocked()
+	return c.output.closed || c.outputFullLocked()
 }
 
 // extendLease records a renewal. It tells a client that has pinged, and a busy client four times in a timeout, because
 // that client's pings may wait behind its requests. The loop calls it.
-func (c *conn) extendLease(at time.Duration, few bool) {
+func (c *conn) extendLease(at time.Duration, smallBatch bool) {
 	l := &c.lease
 	l.renewed = max(l.renewed, at)
 	l.unconfirmed = l.unconfirmed && at < l.since
 	clock := l.clock.Load()
-	if clock == nil || c.finishing() {
+	if clock == nil || c.closesAfterOutput() {
 		return
 	}
 	if l.pinged.Swap(false) || at-max(l.opened, l.sent) >= c.timeout/4 {
 		l.sent = l.renewed
 		c.reply(jute.XidPing, jute.CodeOK, &jute.LeaseTime{Nanos: int64(clock.at(l.renewed))})
-		c.flush(few)
+		c.flush(smallBatch)
 	}
 }
 
@@ -89,7 +90,7 @@ func (c *conn) ping(body *jute.Reader) (full bool) {
 	} else {
 		full = c.deferPing(body)
 	}
-	c.front.pinged.Store(true)
+	c.front.anyClientPinged.Store(true)
 	if !full { // not if the client has hung up, or reads nothing
 		c.MarkAlive()
 	}
@@ -98,41 +99,41 @@ func (c *conn) ping(body *jute.Reader) (full bool) {
 
 // retouchUnconfirmed puts the sessions that wait for a confirmation into the next touch.
 func (f *frontend) retouchUnconfirmed() {
-	f.pub.RLock()
+	f.publishMu.RLock()
 	for _, c := range f.clients {
 		if c.lease.unconfirmed {
-			c.heard.Store(true)
+			c.heardSinceTouch.Store(true)
 		}
 	}
-	f.pub.RUnlock()
+	f.publishMu.RUnlock()
 }
 
 // extendLeases records at the sessions' connections that the sessions were renewed at the given time or later.
 func (f *frontend) extendLeases(sessions []int64, at time.Duration) {
 	for _, id := range sessions {
-		f.pub.RLock()
+		f.publishMu.RLock()
 		c := f.bySession[id]
-		f.pub.RUnlock()
+		f.publishMu.RUnlock()
 		if c != nil {
-			c.extendLease(at, len(sessions) <= fewAtATime)
+			c.extendLease(at, len(sessions) <= smallBatchMax)
 		}
 	}
 }
 
 // touchLocals keeps the timers of local sessions, which this server alone renews.
 func (f *frontend) touchLocals() {
-	if f.locals.len() == 0 {
+	if f.localSessions.len() == 0 {
 		return
 	}
-	f.pub.RLock()
+	f.publishMu.RLock()
 	var heard []int64
 	for _, c := range f.clients {
-		if c.local.Load() && c.heard.Swap(false) {
+		if c.hasLocalSession.Load() && c.heardSinceTouch.Swap(false) {
 			heard = append(heard, c.session)
 		}
 	}
-	f.pub.RUnlock()
-	for _, id := range f.locals.touch(heard, f.now()) {
+	f.publishMu.RUnlock()
+	for _, id := range f.localSessions.touch(heard, f.sessionMillis()) {
 		f.log.Info("local session expired", "session", sessionID(id))
 		f.endSession(id, errSessionClosed)
 	}

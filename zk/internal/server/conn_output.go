@@ -24,7 +24,7 @@ func (c *conn) notify(frame []byte) {
 	c.enforceLimitsLocked()
 }
 
-func (c *conn) append(frame []byte) { c.appendReply(frame, false) }
+func (c *conn) appendOutput(frame []byte) { c.appendReply(frame, false) }
 
 // appendReply queues a reply. If last is set, the connection ends after the reply. Both happen under one lock,
 // because the client may read the reply and hang up at once.
@@ -36,16 +36,16 @@ func (c *conn) appendReply(frame []byte, last bool) {
 	}
 	c.output.buf = append(c.output.buf, frame...)
 	c.countSentLocked(len(frame), false)
-	c.output.finish = c.output.finish || last
+	c.output.closeWhenSent = c.output.closeWhenSent || last
 	c.enforceLimitsLocked()
 }
 
 // enforceLimitsLocked enforces the output limits after an append to buf. It sends nothing; flush does.
 func (c *conn) enforceLimitsLocked() {
-	if len(c.output.buf)-c.output.largest > c.front.cfg.OutputBytesMax {
+	if len(c.output.buf)-c.output.largestReadReply > c.front.cfg.OutputBytesMax {
 		c.closeLocked(errSlowClient)
 	}
-	if cap(c.output.buf) > c.output.covered {
+	if cap(c.output.buf) > c.output.allowedCap {
 		c.reserveLocked(c.output.buf, false)
 	}
 }
@@ -62,7 +62,7 @@ func (c *conn) closeLocked(why error) {
 func (c *conn) waitForDrain() {
 	c.output.Lock()
 	defer c.output.Unlock()
-	for c.fullLocked() && !c.output.closed {
+	for c.outputFullLocked() && !c.output.closed {
 		c.output.cond.Wait()
 	}
 }
@@ -71,25 +71,25 @@ func (c *conn) waitForDrain() {
 func (c *conn) finishOutput() {
 	c.output.Lock()
 	defer c.output.Unlock()
-	c.output.finish = true
+	c.output.closeWhenSent = true
 	if c.output.closed { // the client has hung up: no writer is there to end the connection
 		c.HangUp(errSessionClosed)
 	}
 	c.output.cond.Broadcast()
 }
 
-// cheap reports whether writing to the connection needs no system call; see nowait.New.
-func (c *conn) cheap() bool {
+// writesWithoutSyscall reports whether writing to the connection needs no system call; see nowait.New.
+func (c *conn) writesWithoutSyscall() bool {
 	c.output.Lock()
 	defer c.output.Unlock()
-	return c.output.cheap
+	return c.output.noSyscall
 }
 
 // flush writes as much output as the connection accepts without blocking, and leaves the rest to the writer
-// goroutine. Unless few is set or writing is cheap, it leaves everything to the writer, so that system calls run in
-// parallel with the handling of requests. A goroutine that adds output must call flush when it has no more to add,
-// and before it blocks.
-func (c *conn) flush(few bool) {
+// goroutine. Unless the caller has handled only a small batch, or writing is cheap, it leaves
+// everything to the writer, so that system calls run in parallel with the handling of requests. A goroutine that adds
+// output must call flush when it has no more to add, and before it blocks.
+func (c *conn) flush(smallBatch bool) {
 	c.output.Lock()
 	defer c.output.Unlock()
 	o := &c.output
@@ -97,8 +97,8 @@ func (c *conn) flush(few bool) {
 		return // nothing to write, or the current writer will do it
 	}
 	large := cap(o.buf) > outputFreeBytes
-	needsWriter := o.direct == nil || (!few && !o.cheap) || large
-	ending := o.finish || o.closed
+	needsWriter := o.direct == nil || (!smallBatch && !o.noSyscall) || large
+	ending := o.closeWhenSent || o.closed
 	if needsWriter || o.partial || ending {
 		o.cond.Broadcast()
 		return
@@ -113,14 +113,14 @@ func (c *conn) flush(few bool) {
 	c.endWriteLocked(out, n)
 }
 
-// takeLocked removes all output, and returns it with the bytes that it holds of frontend.budget. The caller is the
-// only writer until it calls endWriteLocked.
-func (c *conn) takeLocked() (out []byte, taken int64) {
+// takeLocked removes all output, and returns it with the bytes that it holds of frontend.outputBudget. The caller is
+// the only writer until it calls endWriteLocked.
+func (c *conn) takeLocked() (out []byte, reserved int64) {
 	o := &c.output
-	out, taken = o.buf, int64(o.covered-outputFreeBytes)
-	o.buf, o.spare, o.covered = o.spare, nil, outputFreeBytes
-	o.writing, o.partial, o.largest = true, false, 0
-	return out, taken
+	out, reserved = o.buf, int64(o.allowedCap-outputFreeBytes)
+	o.buf, o.spare, o.allowedCap = o.spare, nil, outputFreeBytes
+	o.writing, o.partial, o.largestReadReply = true, false, 0
+	return out, reserved
 }
 
 // endWriteLocked completes a write of the first n bytes of out, and queues the rest again.
@@ -133,25 +133,25 @@ func (c *conn) endWriteLocked(out []byte, n int) {
 	} else if cap(out) <= outputKeepBytesMax {
 		o.spare = out[:0]
 	}
-	if len(o.buf) > 0 || o.finish {
+	if len(o.buf) > 0 || o.closeWhenSent {
 		o.cond.Broadcast()
 	}
 }
 
-// write is the writer goroutine. It sends the queued output in batches.
-func (c *conn) write() {
+// runWriter is the writer goroutine. It sends the queued output in batches.
+func (c *conn) runWriter() {
 	c.output.Lock()
-	c.output.direct, c.output.cheap = nowait.New(c.net)
+	c.output.direct, c.output.noSyscall = nowait.New(c.net)
 	c.output.Unlock()
 	var deadline limits.WriteDeadline
 	for {
-		out, taken, ok := c.takeOutput()
+		out, reserved, ok := c.takeOutput()
 		if !ok {
 			return
 		}
 		err := deadline.Extend(c.net, clientWriteTimeout)
-		if err == nil && taken > 0 {
-			err = c.writeLarge(out, taken)
+		if err == nil && reserved > 0 {
+			err = c.writeLarge(out, reserved)
 		} else if err == nil {
 			_, err = c.net.Write(out)
 		}
@@ -175,17 +175,17 @@ func (c *conn) onClientHangUp(why error) {
 	c.output.Lock()
 	defer c.output.Unlock()
 	c.closeOutputLocked()
-	if c.output.finish {
+	if c.output.closeWhenSent {
 		c.HangUp(why)
 	}
 }
 
 // takeOutput waits for output that nobody else sends.
-func (c *conn) takeOutput() (out []byte, taken int64, ok bool) {
+func (c *conn) takeOutput() (out []byte, reserved int64, ok bool) {
 	c.output.Lock()
 	defer c.output.Unlock()
 	o := &c.output
-	mustWait := func() bool { return o.writing || (len(o.buf) == 0 && !o.finish) }
+	mustWait := func() bool { return o.writing || (len(o.buf) == 0 && !o.closeWhenSent) }
 	for !o.closed && mustWait() {
 		o.cond.Wait()
 		o.Unlock()
@@ -199,32 +199,32 @@ func (c *conn) takeOutput() (out []byte, taken int64, ok bool) {
 		c.closeLocked(errSessionClosed)
 		return nil, 0, false
 	}
-	out, taken = c.takeLocked()
-	o.cond.Broadcast() // there is space
-	return out, taken, true
+	out, reserved = c.takeLocked()
+	o.cond.Broadcast() // the reader may be waiting for the buffer to drain
+	return out, reserved, true
 }
 
-// finishing reports whether the connection ends once its output is sent.
-func (c *conn) finishing() bool {
+// closesAfterOutput reports whether the connection ends once its output is sent.
+func (c *conn) closesAfterOutput() bool {
 	c.output.Lock()
 	defer c.output.Unlock()
-	return c.output.finish
+	return c.output.closeWhenSent
 }
 
 // reply appends a frame at the published zxid.
 func (c *conn) reply(xid int32, code jute.Code, body jute.Record) {
-	c.front.pub.RLock()
-	defer c.front.pub.RUnlock()
+	c.front.publishMu.RLock()
+	defer c.front.publishMu.RUnlock()
 	c.replyAt(c.front.tree.Load().Published(), xid, code, body)
 }
 
-// replyAt appends a reply with the given zxid. The caller holds pub, unless the zxid does not describe data that was
-// read.
+// replyAt appends a reply with the given zxid. The caller holds publishMu, unless the zxid does not describe data that
+// was read.
 func (c *conn) replyAt(zxid int64, xid int32, code jute.Code, body jute.Record) {
 	header := jute.ReplyHeader{Xid: xid, Zxid: zxid, Err: code}
 	frame := header.Append(jute.BeginFrame(nil))
 	if body != nil {
 		frame = body.Append(frame)
 	}
-	c.append(jute.EndFrame(frame, 0))
+	c.appendOutput(jute.EndFrame(frame, 0))
 }

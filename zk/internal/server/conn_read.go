@@ -10,9 +10,15 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/watch"
 )
 
+// A read is served from this server's tree, and its reply is built directly in the connection's output buffer.
+//
+//  1. serveRead takes the publication lock, so the read sees one zxid and its watch misses no change.
+//  2. readOp.reply appends the header, and a method for each operation appends the body and arms the watch.
+//  3. A large reply reserves its memory in the server's output budget (reserveOutput).
+
 const noZxid = -1 // the zxid of a missed event, which the server no longer knows
 
-// readOp is a read in progress: its connection, the tree, and the reply so far. Its user holds frontend.pub for
+// readOp is a read in progress: its connection, the tree, and the reply so far. Its user holds frontend.publishMu for
 // reading, and the connection's output lock.
 type readOp struct {
 	c     *conn
@@ -62,7 +68,7 @@ func (r *readOp) body(op jute.OpCode, body *jute.Reader) jute.Code {
 		return r.removeWatches(body)
 	case jute.OpWhoAmI:
 		return r.whoAmI()
-	case jute.OpSetWatches, jute.OpSetWatches2, jute.OpPing: // nothing, or see renewWatches
+	case jute.OpSetWatches, jute.OpSetWatches2, jute.OpPing: // their replies have no body
 		return jute.CodeOK
 	}
 	return jute.CodeUnimplemented
@@ -73,8 +79,8 @@ func (r *readOp) body(op jute.OpCode, body *jute.Reader) jute.Code {
 // not fit the output budget, serveRead queues nothing and returns the missing bytes. The caller then retries after
 // waitForGrant.
 func (c *conn) serveRead(xid int32, op jute.OpCode, body *jute.Reader, canWait bool) (full bool, missing int64) {
-	c.front.pub.RLock()
-	defer c.front.pub.RUnlock()
+	c.front.publishMu.RLock()
+	defer c.front.publishMu.RUnlock()
 	c.output.Lock()
 	defer c.output.Unlock()
 	if c.output.closed {
@@ -85,10 +91,10 @@ func (c *conn) serveRead(xid int32, op jute.OpCode, body *jute.Reader, canWait b
 	if c.output.closed || !r.reserveOutput() {
 		return true, r.missing
 	}
-	c.output.buf, c.output.largest = r.out, max(c.output.largest, bytes)
+	c.output.buf, c.output.largestReadReply = r.out, max(c.output.largestReadReply, bytes)
 	c.countSentLocked(bytes, false)
 	c.enforceLimitsLocked()
-	return c.fullLocked(), 0
+	return c.outputFullLocked(), 0
 }
 
 // reserveOutput reserves output budget for a large reply that can wait, and reports whether the reply may be sent. A
@@ -97,7 +103,7 @@ func (r *readOp) reserveOutput() bool {
 	if r.exceeded() != nil {
 		return false
 	}
-	if !r.canWait || cap(r.out) <= r.c.output.covered || len(r.out)-len(r.c.output.buf) <= outputSmall {
+	if !r.canWait || cap(r.out) <= r.c.output.allowedCap || len(r.out)-len(r.c.output.buf) <= smallReplyBytes {
 		return true
 	}
 	if r.missing == 0 {
@@ -135,11 +141,11 @@ func (r *readOp) reply(xid int32, op jute.OpCode, body *jute.Reader) (bytes int)
 func (r *readOp) exceeded() *jute.TooLarge {
 	s, bytes := r.c.front, len(r.out)-r.start
 	switch {
-	case bytes <= outputSmall:
+	case bytes <= smallReplyBytes:
 	case bytes > s.cfg.OutputBytesMax:
 		return &jute.TooLarge{Limit: "OutputBytesMax", Bytes: int64(s.cfg.OutputBytesMax)}
-	case int64(cap(r.out)-outputFreeBytes) > s.budget.Max:
-		return &jute.TooLarge{Limit: "OutputBytesTotalMax", Bytes: s.budget.Max}
+	case int64(cap(r.out)-outputFreeBytes) > s.outputBudget.Max:
+		return &jute.TooLarge{Limit: "OutputBytesTotalMax", Bytes: s.outputBudget.Max}
 	}
 	return nil
 }
@@ -174,7 +180,8 @@ func (r *readOp) arm(path string, kind watch.Kind) bool {
 	s, w := r.c.front, &r.c.watcher
 	s.watchesMu.Lock()
 	defer s.watchesMu.Unlock()
-	if w.Bytes()+watch.Cost(path) > limits.WatchBytesMax(s.cfg.WatchBytesMax, s.watches.Stats().Bytes) && !s.watches.Contains(path, jute.WatcherAny, w) {
+	overLimit := w.Bytes()+watch.Cost(path) > limits.WatchBytesMax(s.cfg.WatchBytesMax, s.watches.Stats().Bytes)
+	if overLimit && !s.watches.Contains(path, jute.WatcherAny, w) {
 		return false
 	}
 	s.watches.Add(strings.Clone(path), kind, w)

@@ -20,8 +20,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// A client may send many requests without waiting. They must take effect in that order, and their replies must keep it
-// (R4).
+// A client may send many requests without waiting. They must take effect in that order, and their replies must keep it.
 //
 // The connection's reader decodes each request (serve, dispatch). A write joins the connection's queue and goes to the
 // loop (write). A read is served at once if that queue is empty. Otherwise it joins the queue, and the loop serves it
@@ -40,31 +39,31 @@ var errClientFrame = errors.New("zk: client sent a frame of a length that is not
 
 // requestReader is the state of a connection's reader goroutine.
 type requestReader struct {
-	c       *conn
-	buf     []byte // bytes read and not yet taken: buf[from:]
-	from    int
-	kept    []byte // the buffer that buf has outgrown, while buf is larger than clientKeepBytes
-	filled  bool   // the last read filled the buffer
-	grown   bool   // it holds a slot of frontend.arriving
-	txn     tree.Txn
-	pending []event // writes that the loop has not been told of
-	writes  slab.Values[clientWrite]
-	txns    slab.Bytes
-	tally   tally
-	handled int  // requests handled since the last read from the socket
-	synced  bool // the leader has confirmed a sync sent after the last read
+	c              *conn
+	buf            []byte // bytes read and not yet taken: buf[from:]
+	from           int
+	smallBuf       []byte // the buffer that buf has outgrown, while buf is larger than clientKeepBytes
+	filled         bool   // the last read filled the buffer
+	hasLargeBuffer bool   // it holds a slot of frontend.largeBuffers
+	txn            tree.Txn
+	pending        []event // writes that the loop has not been told of
+	writes         slab.Values[clientWrite]
+	txns           slab.Bytes
+	tally          tally
+	handled        int  // requests handled since the last read from the socket
+	synced         bool // the leader has confirmed a sync sent after the last read
 
 	unauthenticated bool // the client may not satisfy RequireAuth yet; see requireLogin
-	attempt         saslAttempt
+	saslAttempt     saslAttempt
 }
 
 // serve handles requests until the connection ends. Those that arrive in one read from the socket form a batch.
 func (q *requestReader) serve() error {
 	defer q.publishTally()
-	defer q.releaseGrowth()
+	defer q.releaseLargeBuffer()
 	for {
 		for {
-			frame, err := q.next()
+			frame, err := q.nextFrame()
 			if err != nil {
 				return err
 			}
@@ -90,8 +89,8 @@ func (q *requestReader) serve() error {
 	}
 }
 
-// next returns the next frame in the buffer, or nil if that is incomplete. The frame is valid until the next fill.
-func (q *requestReader) next() ([]byte, error) {
+// nextFrame returns the next frame in the buffer, or nil if that is incomplete. The frame is valid until the next fill.
+func (q *requestReader) nextFrame() ([]byte, error) {
 	have := q.buf[q.from:]
 	if len(have) < 4 {
 		return nil, nil
@@ -113,28 +112,28 @@ func (q *requestReader) fill() error {
 	if q.from > 0 {
 		rest := q.buf[q.from:]
 		if cap(q.buf) > clientKeepBytes && len(rest) < clientReadBytes {
-			q.buf, q.kept, q.txn = slices.Grow(q.kept, clientReadBytes), nil, tree.Txn{} // do not keep the memory of a large frame
-			q.releaseGrowth()
+			q.buf, q.smallBuf, q.txn = slices.Grow(q.smallBuf, clientReadBytes), nil, tree.Txn{} // do not keep the memory of a large frame
+			q.releaseLargeBuffer()
 		}
 		q.buf = append(q.buf[:0], rest...)
 		q.from = 0
 	}
 
 	if len(q.buf) == cap(q.buf) || (q.filled && cap(q.buf) < clientReadBytes) {
-		if !q.grown && len(q.buf) > helloFrameBytesMax+4 { // so that incomplete requests cannot fill the heap
-			if q.grown = q.acquireSlot(q.c.front.arriving); !q.grown {
+		if !q.hasLargeBuffer && len(q.buf) > helloFrameBytesMax+4 { // so that incomplete requests cannot fill the heap
+			if q.hasLargeBuffer = q.acquireSlot(q.c.front.largeBuffers); !q.hasLargeBuffer {
 				return io.EOF
 			}
 		}
 		size := len(q.buf) + max(clientReadMin, cap(q.buf))
-		if q.grown { // the slot allows for a whole frame, so fewer steps will do
+		if q.hasLargeBuffer { // the slot allows for a whole frame, so fewer steps will do
 			size = 8 * len(q.buf)
 		}
 		if len(q.buf) >= clientReadBytes { // the start of one frame, whose length next has checked
 			size = min(size, 4+int(binary.BigEndian.Uint32(q.buf)))
 		}
 		if cap(q.buf) <= clientKeepBytes && size > clientKeepBytes {
-			q.kept = q.buf[:0]
+			q.smallBuf = q.buf[:0]
 		}
 		q.buf = append(slices.Grow([]byte(nil), size), q.buf...)
 	}
@@ -154,11 +153,11 @@ func (q *requestReader) fill() error {
 	return err
 }
 
-// releaseGrowth releases the slot that the reader acquired to grow its buffer.
-func (q *requestReader) releaseGrowth() {
-	if q.grown {
-		q.grown = false
-		q.c.front.arriving.Release()
+// releaseLargeBuffer releases the slot that the reader acquired to grow its buffer.
+func (q *requestReader) releaseLargeBuffer() {
+	if q.hasLargeBuffer {
+		q.hasLargeBuffer = false
+		q.c.front.largeBuffers.Release()
 	}
 }
 
@@ -169,15 +168,16 @@ func (q *requestReader) flush() {
 		clear(q.pending)
 		q.pending = q.pending[:0]
 	}
-	q.c.flush(q.handled <= fewAtATime)
+	q.c.flush(q.handled <= smallBatchMax)
 }
 
-// acquire takes a slot for op in frontend.outstanding, and in frontend.large if op is large. It waits for free slots.
+// acquire takes a slot for op in frontend.outstanding, and in frontend.largeRequests if op is large. It waits for free
+// slots.
 func (q *requestReader) acquire(op *operation, bytes int) bool {
 	if !q.acquireSlot(q.c.front.outstanding) {
 		return false
 	}
-	if op.large = bytes > largeRequestBytes; !op.large || q.acquireSlot(q.c.front.large) {
+	if op.large = bytes > largeRequestBytes; !op.large || q.acquireSlot(q.c.front.largeRequests) {
 		return true
 	}
 	q.c.front.outstanding.Release()
@@ -266,7 +266,7 @@ func (q *requestReader) read(h *jute.RequestHeader, body *jute.Reader) error {
 	slow := h.Op == jute.OpGetAllChildrenNumber || h.Op == jute.OpMultiRead || len(body.Rest()) > largeRequestBytes
 	if slow {
 		q.flush()
-		if !q.c.waitIdle() { // the loop must not serve it
+		if !q.c.waitIdle() { // a queued read would run on the loop, which a slow read must not block
 			return io.EOF
 		}
 	}
@@ -309,10 +309,10 @@ func (q *requestReader) serveOrQueue(h *jute.RequestHeader, body *jute.Reader) (
 		defer c.queue.Unlock()
 		return q.serveLocked(h, body)
 	}
-	bytes := c.queue.backlog.expect(c.front, h.Op, *body)
+	bytes := c.queue.backlog.estimateReply(c.front, h.Op, *body)
 	tooMuch := c.queue.backlog.readBytes+bytes > c.front.pauseBytes()
 	c.queue.Unlock()
-	if tooMuch || c.front.budget.Tight.Load() { // the loop could not wait for the client, or for output budget
+	if tooMuch || c.front.outputBudget.Tight.Load() { // the loop could not wait for the client, or for output budget
 		q.flush()
 		if !c.waitIdle() {
 			return false, 0, io.EOF
@@ -321,11 +321,11 @@ func (q *requestReader) serveOrQueue(h *jute.RequestHeader, body *jute.Reader) (
 		defer c.queue.Unlock()
 		return q.serveLocked(h, body)
 	}
-	op := &operation{xid: h.Xid, op: h.Op, at: q.tally.at, bytes: bytes}
+	op := &operation{xid: h.Xid, op: h.Op, arrivedAt: q.tally.at, bytes: bytes}
 	if !q.acquire(op, len(body.Rest())) {
 		return false, 0, io.EOF
 	}
-	op.read = append([]byte{}, body.Rest()...) // non-nil marks a read
+	op.readBody = append([]byte{}, body.Rest()...) // non-nil marks a read
 	c.queue.Lock()
 	defer c.queue.Unlock()
 	if c.queue.head == nil { // answered meanwhile
@@ -347,7 +347,8 @@ func (q *requestReader) serveLocked(h *jute.RequestHeader, body *jute.Reader) (f
 	return full, missing, nil
 }
 
-// write decodes a write whole (R6) and queues it for the loop.
+// write decodes a write and queues it for the loop. It decodes the whole request first, so that no malformed request
+// gets into the log.
 func (q *requestReader) write(h *jute.RequestHeader, body *jute.Reader) error {
 	c, size := q.c, len(body.Rest())
 	q.txn = tree.Txn{Kind: tree.KindOp, Session: c.session, Auth: c.identity(), Op: q.txn.Op}
@@ -357,8 +358,8 @@ func (q *requestReader) write(h *jute.RequestHeader, body *jute.Reader) error {
 		m.Decode(body)
 		q.txn.Kind, q.txn.Ops = tree.KindMulti, m.Ops
 	case jute.OpCloseSession:
-		if c.local.Load() {
-			c.front.locals.remove(c.session)
+		if c.hasLocalSession.Load() {
+			c.front.localSessions.remove(c.session)
 			return q.closeLocalSession(h)
 		}
 		q.txn.Kind = tree.KindCloseSession
@@ -367,7 +368,7 @@ func (q *requestReader) write(h *jute.RequestHeader, body *jute.Reader) error {
 	case jute.OpDeleteContainer: // the leader's own operation; Apache ZooKeeper also rejects it from a client
 		q.txn.Kind, q.txn.Code = tree.KindError, jute.CodeBadArguments
 	default:
-		return q.unknown(h)
+		return q.rejectUnknownOp(h)
 	}
 	if body.Err() != nil {
 		return q.replyInOrder(h, jute.CodeMarshallingError)
@@ -376,13 +377,13 @@ func (q *requestReader) write(h *jute.RequestHeader, body *jute.Reader) error {
 	if c.front.cfg.MayWrite != nil && !c.front.cfg.AllowsWrite(&q.txn) {
 		q.txn.Kind, q.txn.Code = tree.KindError, jute.CodeNoAuth
 	}
-	if c.local.Load() && !q.localWrite() {
+	if c.hasLocalSession.Load() && !q.prepareLocalWrite() {
 		return io.EOF
 	}
 
 	more := (len(q.buf) - q.from) / (4 + size) // writes of this size that may be buffered
 	w := q.writes.Take(more)
-	w.op = operation{xid: h.Xid, op: h.Op, at: q.tally.at, bytes: size}
+	w.op = operation{xid: h.Xid, op: h.Op, arrivedAt: q.tally.at, bytes: size}
 	if !q.acquire(&w.op, size) {
 		return io.EOF
 	}
@@ -406,8 +407,8 @@ type clientWrite struct {
 	submission submission
 }
 
-// unknown answers an operation that does not exist, and ends the connection.
-func (q *requestReader) unknown(h *jute.RequestHeader) error {
+// rejectUnknownOp answers an operation that this server does not know, and ends the connection.
+func (q *requestReader) rejectUnknownOp(h *jute.RequestHeader) error {
 	q.flush()
 	if !q.c.waitIdle() {
 		return io.EOF
@@ -427,7 +428,7 @@ func (q *requestReader) sync(h *jute.RequestHeader, body *jute.Reader) error {
 	if body.Err() != nil {
 		return q.replyInOrder(h, jute.CodeMarshallingError)
 	}
-	if mustWait := !q.synced || !q.c.idle(); mustWait { // otherwise the replies to one read leave in one write
+	if mustWait := !q.synced || !q.c.idle(); mustWait { // otherwise batch the replies to syncs that arrived together
 		q.flush()
 	}
 	if !q.c.waitIdle() {
@@ -501,7 +502,7 @@ func (q *requestReader) reconfig(h *jute.RequestHeader, body *jute.Reader) error
 	case c.front.cfg.IsStandalone():
 		return q.replyInOrder(h, jute.CodeUnimplemented)
 	}
-	op := &operation{xid: h.Xid, op: h.Op, at: q.tally.at}
+	op := &operation{xid: h.Xid, op: h.Op, arrivedAt: q.tally.at}
 	if !q.acquire(op, len(raw)) {
 		return errClosing
 	}
@@ -534,7 +535,7 @@ func (q *requestReader) publishTally() {
 	c.stats.bytesReceived.Add(t.bytes)
 	c.stats.lastXid.Store(t.lastXid)
 	c.stats.lastOp.Store(t.lastOp)
-	c.stats.at.Store(int64(t.at))
+	c.stats.lastRequestAt.Store(int64(t.at))
 	if t.served > 0 {
 		took := (time.Since(c.front.started) - t.at).Microseconds()
 		c.stats.reads.observe(took, t.served)

@@ -52,14 +52,14 @@ func (f *frontend) openSession(ctx context.Context, c *conn, hello *jute.Connect
 		return f.openReadOnly(c, hello)
 	}
 
-	answer := jute.ConnectResponse{Password: make([]byte, passwordBytes), HasReadOnly: hello.HasReadOnly}
+	response := jute.ConnectResponse{Password: make([]byte, passwordBytes), HasReadOnly: hello.HasReadOnly}
 	var timeout int32
 	c.lease.opened = time.Since(f.started)
 	if err = foreign; err == nil {
 		timeout, err = f.negotiate(ctx, c, hello)
 	}
 	if err == nil {
-		answer.Timeout, answer.SessionID, answer.Password = timeout, c.session, f.password(c.session)
+		response.Timeout, response.SessionID, response.Password = timeout, c.session, f.password(c.session)
 		c.timeout = time.Duration(timeout) * time.Millisecond
 		if !f.register(c) {
 			return errSessionClosed
@@ -69,17 +69,17 @@ func (f *frontend) openSession(ctx context.Context, c *conn, hello *jute.Connect
 		return err
 	}
 
-	c.append(jute.EndFrame(answer.Append(jute.BeginFrame(nil)), 0))
+	c.appendOutput(jute.EndFrame(response.Append(jute.BeginFrame(nil)), 0))
 	if err != nil {
 		c.finishOutput()
-		f.goroutines.Go(c.write)
+		f.goroutines.Go(c.runWriter)
 	}
 	return err
 }
 
-// waitForZxid waits until this server has applied the last zxid that the client has seen. It returns foreign if no
-// server has that zxid, so the client's session belongs to a former ensemble. It returns err if another server may have
-// it.
+// waitForZxid waits until this server has applied the last zxid that the client has seen. It returns an error as
+// foreign if no server has that zxid, so the client's session belongs to a former ensemble. It returns err if another
+// server may have it.
 func (f *frontend) waitForZxid(ctx context.Context, c *conn, seen int64, readOnly bool) (foreign, err error) {
 	behind := func() error {
 		if here := f.tree.Load().Published(); seen > here {
@@ -121,11 +121,11 @@ func (f *frontend) negotiate(ctx context.Context, c *conn, hello *jute.ConnectRe
 	}
 	switch {
 	case txn.Kind == tree.KindCreateSession && f.cfg.LocalSessions:
-		f.locals.add(c.session, timeout, f.now())
-		c.local.Store(true)
+		f.localSessions.add(c.session, timeout, f.sessionMillis())
+		c.hasLocalSession.Store(true)
 		return timeout, nil
-	case f.locals.resume(c.session, timeout, f.now()):
-		c.local.Store(true)
+	case f.localSessions.resume(c.session, timeout, f.sessionMillis()):
+		c.hasLocalSession.Store(true)
 		return timeout, nil
 	}
 
@@ -145,7 +145,7 @@ func (f *frontend) negotiate(ctx context.Context, c *conn, hello *jute.ConnectRe
 // Attaching a local session makes no entry, so closePrevious commits an empty entry to wait for the earlier writes.
 func (f *frontend) closePrevious(ctx context.Context, c *conn) error {
 	f.endSession(c.session, errSessionMoved)
-	if !f.locals.has(c.session) {
+	if !f.localSessions.has(c.session) {
 		return nil
 	}
 	none := tree.AppendTxn(nil, &tree.Txn{Kind: tree.KindNone})
@@ -153,14 +153,15 @@ func (f *frontend) closePrevious(ctx context.Context, c *conn) error {
 		return fmt.Errorf("zk: local session not taken up again: %w", o.code)
 	}
 	if f.isGlobal(c.session) { // an upgrade to a global session was in flight
-		f.locals.remove(c.session)
+		f.localSessions.remove(c.session)
 	}
 	return nil
 }
 
-// checkSessionLimits returns an error if a new session would exceed SessionsMax or SessionRateMax.
+// checkSessionLimits returns an error if a new session would exceed SessionsMax or SessionRateMax. reserved marks a
+// broker's session, which has an allowance beyond those limits.
 func (f *frontend) checkSessionLimits(c *conn, reserved bool) error {
-	sessions, extra, newSessions := f.tree.Load().Stats().Sessions+int64(f.locals.len()), int64(0), &f.newSessions
+	sessions, extra, newSessions := f.tree.Load().Stats().Sessions+int64(f.localSessions.len()), int64(0), &f.newSessions
 	if reserved {
 		extra, newSessions = limits.ReservedMax, &f.newReservedSessions
 	}
@@ -199,55 +200,55 @@ func (f *frontend) password(session int64) []byte {
 // the loop has seen them. It returns false if the session has ended meanwhile, because endSession closes only
 // registered connections.
 func (f *frontend) register(c *conn) bool {
-	f.pub.Lock()
+	f.publishMu.Lock()
 	if !f.sessionIsAlive(c) {
-		f.pub.Unlock()
+		f.publishMu.Unlock()
 		return false
 	}
 	old := f.bySession[c.session]
 	f.bySession[c.session] = c
 	f.clients[c.id] = c
 	c.stats.session.Store(c.session)
-	f.pub.Unlock()
+	f.publishMu.Unlock()
 	if old != nil {
 		old.close(errSessionMoved)
 	}
 	return true
 }
 
-// sessionIsAlive reports whether a connection's session has not ended. The caller holds pub.
+// sessionIsAlive reports whether a connection's session has not ended. The caller holds publishMu.
 func (f *frontend) sessionIsAlive(c *conn) bool {
 	switch {
 	case c.readOnly:
 		return f.readOnly.isOpen()
 	case f.steppedAside.isOpen():
 		return false
-	case c.local.Load():
-		return f.locals.has(c.session)
+	case c.hasLocalSession.Load():
+		return f.localSessions.has(c.session)
 	}
 	session, there := f.tree.Load().Session(c.session)
 	return there && session.Owner == uint8(f.cfg.ID) // otherwise the session has ended or moved again
 }
 
 func (f *frontend) unregister(c *conn) {
-	f.pub.Lock()
+	f.publishMu.Lock()
 	delete(f.clients, c.id)
 	if f.bySession[c.session] == c {
 		delete(f.bySession, c.session)
 	}
 	for f.watches.RemoveSome(&c.watcher, watchesAtATime) {
-		f.pub.Unlock() // let the loop publish; events for c are dropped
-		f.pub.Lock()
+		f.publishMu.Unlock() // let the loop publish; events for c are dropped
+		f.publishMu.Lock()
 	}
-	f.pub.Unlock()
+	f.publishMu.Unlock()
 }
 
 const watchesAtATime = 4096
 
-// localWrite prepares a write of a local session. It upgrades the session to a global one if the write creates an
-// ephemeral and upgrading is enabled; otherwise it marks the write as local. It returns false if the connection must
+// prepareLocalWrite prepares a write of a local session. It upgrades the session to a global one if the write creates
+// an ephemeral and upgrading is enabled; otherwise it marks the write as local. It returns false if the connection must
 // end.
-func (q *requestReader) localWrite() bool {
+func (q *requestReader) prepareLocalWrite() bool {
 	c, s := q.c, q.c.front
 	if !s.cfg.LocalSessionsUpgrading || !makesEphemeral(&q.txn) {
 		q.txn.Features |= tree.FeatureLocalSession
@@ -262,8 +263,8 @@ func (q *requestReader) localWrite() bool {
 	if !ok || o.code != jute.CodeOK {
 		return false
 	}
-	c.local.Store(false)
-	s.locals.remove(c.session)
+	c.hasLocalSession.Store(false)
+	s.localSessions.remove(c.session)
 	return true
 }
 
@@ -315,25 +316,25 @@ func (f *frontend) waitServing(ctx context.Context, readOnlyToo bool) (readOnly 
 // response.
 func (f *frontend) openReadOnly(c *conn, hello *jute.ConnectRequest) error {
 	c.readOnly = true
-	answer := jute.ConnectResponse{HasReadOnly: hello.HasReadOnly, ReadOnly: true}
+	response := jute.ConnectResponse{HasReadOnly: hello.HasReadOnly, ReadOnly: true}
 	c.session = hello.SessionID
 	switch {
 	case c.session == 0:
-		c.session, answer.Password = f.newSessionID(), identity.RandomBytes(passwordBytes)
+		c.session, response.Password = f.newSessionID(), identity.RandomBytes(passwordBytes)
 	case !f.passwordMatches(hello):
 		c.delayRefusal()
 		return fmt.Errorf("%w: wrong password for %v", errRefused, sessionID(c.session))
 	case !f.isGlobal(c.session):
 		return fmt.Errorf("%w: %v is not known here", errRefused, sessionID(c.session))
 	default:
-		answer.Password = f.password(c.session)
+		response.Password = f.password(c.session)
 	}
 	c.timeout = f.cfg.ClampTimeout(hello.Timeout)
-	answer.Timeout, answer.SessionID = int32(c.timeout.Milliseconds()), c.session
+	response.Timeout, response.SessionID = int32(c.timeout.Milliseconds()), c.session
 	if !f.register(c) {
 		return errReadOnlyEnds
 	}
-	c.append(jute.EndFrame(answer.Append(jute.BeginFrame(nil)), 0))
+	c.appendOutput(jute.EndFrame(response.Append(jute.BeginFrame(nil)), 0))
 	return nil
 }
 
@@ -355,7 +356,7 @@ func (q *requestReader) handleReadOnly(h *jute.RequestHeader) error {
 		}
 		return q.closeLocalSession(h)
 	}
-	return q.unknown(h)
+	return q.rejectUnknownOp(h)
 }
 
 // closeLocalSession ends a local or read-only session, which needs no entry.

@@ -22,7 +22,7 @@ type connStats struct {
 	received, bytesReceived atomic.Int64
 	session                 atomic.Int64 // once it is registered
 	lastXid, lastOp         atomic.Int32 // lastOp 0: none
-	at                      atomic.Int64 // of the last request, since env.started
+	lastRequestAt           atomic.Int64 // of the last request, since env.started
 	reads, writes           latencies    // written by the reader, and by the loop
 }
 
@@ -50,7 +50,7 @@ func (l *latencies) reset() {
 
 // observeLatency records the latency of a queued operation. The loop calls it.
 func (c *conn) observeLatency(op *operation, now time.Duration) {
-	took := (now - op.at).Microseconds()
+	took := (now - op.arrivedAt).Microseconds()
 	c.stats.writes.observe(took, 1)
 	c.front.stats.Writes.Observe(took)
 }
@@ -58,14 +58,14 @@ func (c *conn) observeLatency(op *operation, now time.Duration) {
 // countSentLocked counts a reply or an event of n bytes at the end of the output.
 func (c *conn) countSentLocked(n int, event bool) {
 	o := &c.output
-	o.sent++
-	o.bytes += int64(n)
+	o.framesSent++
+	o.bytesSent += int64(n)
 	if event {
 		return
 	}
-	o.last, o.most = int32(n), max(o.most, int32(n))
-	if o.least == 0 || int32(n) < o.least {
-		o.least = int32(n)
+	o.lastReplyBytes, o.maxReplyBytes = int32(n), max(o.maxReplyBytes, int32(n))
+	if o.minReplyBytes == 0 || int32(n) < o.minReplyBytes {
+		o.minReplyBytes = int32(n)
 	}
 }
 
@@ -76,7 +76,7 @@ func (c *conn) resetStats() {
 	c.stats.writes.reset()
 	c.output.Lock()
 	defer c.output.Unlock()
-	c.output.sent, c.output.bytes = 0, 0
+	c.output.framesSent, c.output.bytesSent = 0, 0
 }
 
 func (c *conn) info() report.ConnInfo {
@@ -86,7 +86,7 @@ func (c *conn) info() report.ConnInfo {
 		LastXid: c.stats.lastXid.Load(), LastOp: lastOpName(jute.OpCode(c.stats.lastOp.Load())),
 		LastZxid: c.front.tree.Load().Published(), TLS: c.stats.tls,
 	}
-	lastRequest := c.front.started.Add(time.Duration(c.stats.at.Load()))
+	lastRequest := c.front.started.Add(time.Duration(c.stats.lastRequestAt.Load()))
 	if i.Session == 0 {
 		i.Deadline = i.Established.Add(helloTimeout)
 		i.Received = max(i.Received, 1)
@@ -100,7 +100,7 @@ func (c *conn) info() report.ConnInfo {
 	}
 	c.queue.Unlock()
 	c.output.Lock()
-	i.Sent = c.output.sent
+	i.Sent = c.output.framesSent
 	c.output.Unlock()
 	i.LastResponse = lastRequest.UnixMilli()
 	r, w := &c.stats.reads, &c.stats.writes
@@ -123,8 +123,8 @@ func (t *connTotals) add(c *conn) {
 	t.bytesReceived += c.stats.bytesReceived.Load()
 	c.output.Lock()
 	defer c.output.Unlock()
-	t.sent += c.output.sent
-	t.bytesSent += c.output.bytes
+	t.sent += c.output.framesSent
+	t.bytesSent += c.output.bytesSent
 }
 
 // openConns lists all client connections, with or without a session, and sums up their traffic.
@@ -205,12 +205,12 @@ func (o *openConns) fillResponses(out *stats.Stats) {
 	var newest time.Duration
 	for _, c := range o.connections() {
 		c.output.Lock()
-		last, least, most := c.output.last, c.output.least, c.output.most
+		last, least, most := c.output.lastReplyBytes, c.output.minReplyBytes, c.output.maxReplyBytes
 		c.output.Unlock()
 		if last == 0 {
 			continue
 		}
-		if at := time.Duration(c.stats.at.Load()); at >= newest {
+		if at := time.Duration(c.stats.lastRequestAt.Load()); at >= newest {
 			newest, out.LastResponseBytes = at, int64(last)
 		}
 		if out.MinResponseBytes < 0 || int64(least) < out.MinResponseBytes {
@@ -246,8 +246,8 @@ func (o *openConns) resetTotals() {
 // watching returns who watches what: paths by session, and sessions by path.
 func (f *frontend) watching() (bySession map[int64][]string, byPath map[string][]int64) {
 	bySession, byPath = make(map[int64][]string), make(map[string][]int64)
-	f.pub.RLock()
-	defer f.pub.RUnlock()
+	f.publishMu.RLock()
+	defer f.publishMu.RUnlock()
 	f.watchesMu.Lock()
 	defer f.watchesMu.Unlock()
 	f.watches.ByPath(func(path string, watchers []*watch.Watcher[*conn]) {

@@ -46,23 +46,23 @@ func (q *requestReader) serveLarge(word report.Word) error {
 	return c.writeResponse(b.String(), n)
 }
 
-// writeResponse writes a response, and returns the bytes that it has taken to the output budget.
-func (c *conn) writeResponse(text string, taken int64) error {
-	defer c.front.budget.Release(&c.account, taken)
+// writeResponse writes a response, and then releases its reserved bytes to the output budget.
+func (c *conn) writeResponse(text string, reserved int64) error {
+	defer c.front.outputBudget.Release(&c.account, reserved)
 	var deadline limits.WriteDeadline
 	for len(text) > 0 {
 		if err := deadline.Extend(c.net, helloTimeout); err != nil {
 			return err
 		}
-		n, err := io.WriteString(c.net, text[:min(len(text), outputChunk)])
+		n, err := io.WriteString(c.net, text[:min(len(text), outputChunkBytes)])
 		if err != nil {
 			return err
 		}
 		text = text[n:]
-		c.front.budget.Progress(&c.account, false)
+		c.front.outputBudget.Progress(&c.account, false)
 	}
 	c.output.Lock()
 	defer c.output.Unlock()
-	c.output.sent++
+	c.output.framesSent++
 	return nil
 }

@@ -24,7 +24,7 @@ const stallLogInterval = time.Minute
 func (s *loop) writeBlocking(write func() error) error {
 	s.disk.watchdog.Enter()
 	defer s.disk.watchdog.Leave()
-	defer s.clock.step()
+	defer s.clock.invalidate()
 	return s.disk.retryWrite(write)
 }
 
@@ -34,7 +34,7 @@ func (s *Server) onLoopStuck() {
 		s.front.stepAside()
 		s.peers.DropIncoming()
 	}
-	s.disk.condition.SetStalled(true) // last, because checkDisk returns to service when it clears this
+	s.disk.condition.SetStalled(true) // last: when checkDisk clears the flag, it undoes stepAside
 }
 
 // checkDisk records whether the disk has stalled. It makes the server step aside or return, as package zab decides.
@@ -59,10 +59,10 @@ func (s *loop) checkDisk() {
 // startDiskTask has the disk goroutine run task between two writes, and then the loop run done. There is one task at a
 // time.
 func (s *loop) startDiskTask(task func(), done func(*loop)) {
-	s.taskRunning = true
+	s.diskTaskRunning = true
 	s.disk.queue <- diskWrite{task: func() {
 		task()
-		s.inbox.push(event{kind: eventCall, call: func(s *loop) { s.taskRunning = false; done(s) }})
+		s.inbox.push(event{kind: eventCall, call: func(s *loop) { s.diskTaskRunning = false; done(s) }})
 	}}
 }
 

@@ -40,15 +40,15 @@ func gapsOf(snap zab.Snapshot) (gaps []txnlog.Gap) {
 // store's only writer.
 func (d *diskWriter) saveTail(tail txnlog.Tail) error {
 	tail.AppendEntry = logentry.AppendText
-	a, err := d.store.Load().SaveTail(tail, time.Now())
+	saved, err := d.store.Load().SaveTail(tail, time.Now())
 	if err != nil {
-		return fmt.Errorf("setting aside the entries above %v: %w", a.After, err)
+		return fmt.Errorf("setting aside the entries above %v: %w", saved.After, err)
 	}
-	if len(a.Files) == 0 {
+	if len(saved.Files) == 0 {
 		return nil
 	}
-	attrs := []any{"after", a.After.String(), "last", a.Last.String(), "entries", a.Entries, "files", a.Files}
-	if a.Acknowledged {
+	attrs := []any{"after", saved.After.String(), "last", saved.Last.String(), "entries", saved.Entries, "files", saved.Files}
+	if saved.Acknowledged {
 		d.stats.HistoriesSetAside.Add(1)
 		d.log.Error("the ensemble has gone on without writes that this server holds and that may have been acknowledged: they are set aside. "+
 			"Another server may have started from an older copy of its directory, or with a shortened log, while this one was away", attrs...)

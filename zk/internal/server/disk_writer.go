@@ -37,9 +37,9 @@ type diskWriter struct {
 	watchdog  *diskhealth.Watchdog // watches the I/O that the loop performs itself
 	progress  atomic.Bool          // a long write has advanced since the last tick
 
-	space  diskhealth.Space
-	keeper *space.Keeper
-	ledger space.Ledger
+	space       diskhealth.Space
+	reserves    *space.Keeper
+	spaceLedger space.Ledger
 }
 
 // ErrKilled is the error of a write after a test has killed the server.
@@ -155,7 +155,7 @@ func (d *diskWriter) openStore() (*txnlog.Store, zab.Recovered, error) {
 
 func (d *diskWriter) storeConfig() txnlog.Config {
 	cfg := datadir.StoreConfig(&d.cfg, d.tree.Store)
-	cfg.FS = d.keeper.FS()
+	cfg.FS = d.reserves.FS()
 	cfg.Logger = slog.New(untilKilled{d.log.Handler(), d.cfg.Killed})
 	cfg.Progress = func() { d.progress.Store(true) }
 	return cfg

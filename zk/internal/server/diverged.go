@@ -17,22 +17,24 @@ import (
 //
 //  1. Package zab fails with a DivergedError. The server continues only if the leader is of its own ensemble
 //     (mayStartOver).
-//  2. It saves the entries that the leader lacks, and empties its directory and tree (startOver).
+//  2. It saves the entries that the leader lacks, and empties its directory and tree (startOverIfDiverged).
 //  3. It restarts the protocol, and the leader synchronizes it.
 
-// tailPruneInterval is the time between two checks for saved tails that are old enough to delete.
+// tailPruneInterval is the time between two checks for saved tails that are old enough to delete. A tail is the end of
+// a log that the leader lacked.
 const tailPruneInterval = time.Hour
 
 // divergedState is the loop's state for histories that differ between servers.
 type divergedState struct {
-	diverged *zab.DivergedError // why the protocol has failed, until startOver has restarted it
-	pruneAt  time.Duration      // an uptime
-	awaited  []zab.ServerID     // voters that elections have been waiting for since the start
+	diverged     *zab.DivergedError // why the protocol has failed, until startOverIfDiverged has restarted it
+	pruneTailsAt time.Duration      // an uptime
+	awaited      []zab.ServerID     // voters that elections have been waiting for since the start
 }
 
-// proposeGap proposes a record of the gap if a new leader's epoch has skipped others.
-func (s *loop) proposeGap() {
-	last := s.lead.inherited
+// proposeEpochGap records in the history that this new leader's election has skipped epochs, if it has. A server that
+// returns later finds from the record which of its entries the ensemble lacks.
+func (s *loop) proposeEpochGap() {
+	last := s.lead.inheritedZxid
 	if last == 0 || s.role.Epoch-last.Epoch() < zab.EpochGapMin {
 		return
 	}
@@ -44,8 +46,8 @@ func (s *loop) proposeGap() {
 
 // pruneTailsIfDue deletes old saved tails. It first does so right after the start.
 func (s *loop) pruneTailsIfDue(now time.Duration) {
-	if now >= s.pruneAt && !s.taskRunning {
-		s.pruneAt = now + tailPruneInterval
+	if now >= s.pruneTailsAt && !s.diskTaskRunning {
+		s.pruneTailsAt = now + tailPruneInterval
 		s.startDiskTask(s.disk.pruneTails, func(*loop) {})
 	}
 }
@@ -63,7 +65,7 @@ func (s *loop) logAwaitedVoters() {
 }
 
 // mayStartOver reports whether the protocol failed because a leader of this same ensemble has a different history. If
-// so, startOver will run. Nothing is removed for a leader that does not identify its ensemble (R16).
+// so, startOverIfDiverged will run. Nothing is removed for a leader that does not identify its ensemble (R16).
 func (s *loop) mayStartOver(err error) bool {
 	d, ok := errors.AsType[*zab.DivergedError](err)
 	if !ok {
@@ -78,11 +80,13 @@ func (s *loop) mayStartOver(err error) bool {
 }
 
 // storeInUse reports whether a write, a snapshot or a task is in progress.
-func (s *loop) storeInUse() bool { return s.writing != nil || s.snapshots.busy || s.taskRunning }
+func (s *loop) storeInUse() bool {
+	return s.outstandingWrite != nil || s.snapshots.busy || s.diskTaskRunning
+}
 
-// startOver sets aside the entries that the leader lacks, empties the data directory and the tree, and rejoins the
-// ensemble empty. It does nothing while a write or a snapshot is in progress.
-func (s *loop) startOver() {
+// startOverIfDiverged sets aside the entries that the leader lacks, empties the data directory and the tree, and
+// rejoins the ensemble empty. It does nothing while a write or a snapshot is in progress.
+func (s *loop) startOverIfDiverged() {
 	d := s.diverged
 	if d == nil || s.storeInUse() {
 		return
@@ -98,7 +102,9 @@ func (s *loop) startOver() {
 	})
 	if err == nil {
 		// The server keeps its vote: the leader's history is on the disks of a quorum without this server.
-		err = s.writeBlocking(func() error { return s.disk.store.Load().Clear(zab.Epochs{Accepted: d.Epoch, Voter: rec.HasEpochs}) })
+		err = s.writeBlocking(func() error {
+			return s.disk.store.Load().Clear(zab.Epochs{Accepted: d.Epoch, VoterMark: rec.HasVoterMark})
+		})
 	}
 	if s.mayRepair(err) {
 		return
@@ -107,9 +113,9 @@ func (s *loop) startOver() {
 		s.fail(fmt.Errorf("zk: %w: %w", d, err))
 		return
 	}
-	s.accepting = d.Epoch
+	s.acceptingEpoch = d.Epoch
 	s.replaceTree(tree.New(s.cfg.TreeConfig()))
-	s.startProtocol(zab.Recovered{HasEpochs: rec.HasEpochs, AcceptedEpoch: d.Epoch})
+	s.startProtocol(zab.Recovered{HasVoterMark: rec.HasVoterMark, AcceptedEpoch: d.Epoch})
 }
 
 // sameEnsemble reports whether the server may give up its history for that of a peer, whose info may be nil. It may if

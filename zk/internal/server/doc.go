@@ -18,21 +18,23 @@
 //
 // # Layers
 //
-// Each line is a layer. A file uses the functions, fields, constants and variables of its own layer and of those below.
+// Each row is a layer. A file uses the functions, fields, constants and variables of its own layer and of those below.
 // It reaches a higher layer only through the mailbox or a function that it was given. A test in internal/tidy checks
 // this.
 //
 //	server.go startup.go                                          start and stop
 //	stats.go health.go backup.go                                  what a host program asks of a running server
 //	loop.go                                                       event dispatch, ticks and idle periods
-//	loop_state.go request.go leader.go lease_leader.go apply.go reconfig.go relocate.go voting.go catchup.go serving.go disk.go diverged.go repair.go rewrite.go
+//	loop_state.go request.go leader.go lease_leader.go apply.go   the loop's state and its event handlers
+//	  reconfig.go relocate.go voting.go catchup.go serving.go
+//	  disk.go diverged.go repair.go rewrite.go
 //	state.go                                                      type Server, which holds the parts below
 //	lease.go                                                      keeping sessions alive
-//	conn_accept.go conn_session.go conn_request.go conn_auth.go conn_hook.go conn_words.go   client sessions and requests
-//	frontend.go conn.go conn_read.go conn_output.go conn_lease.go conn_backlog.go conn_budget.go conn_stats.go   client connections
+//	conn_accept.go conn_session.go conn_request.go                client sessions and requests
+//	  conn_auth.go conn_hook.go conn_words.go
+//	frontend.go conn.go conn_read.go conn_output.go               client connections
+//	  conn_lease.go conn_backlog.go conn_budget.go conn_stats.go
 //	snapshotter.go space_guard.go                                 when to take snapshots; whether a write fits
 //	disk_writer.go disk_tail.go                                   durable writes
 //	env.go mailbox.go gate.go local.go                            what the parts share
-//
-// The layer of loop_state.go is the loop's state and its event handlers.
 package server

@@ -28,7 +28,7 @@ type env struct {
 	_ [64]byte // keeps the fields above, which every request reads, out of the cache lines that are written below
 
 	goroutines   sync.WaitGroup
-	sessionClock atomic.Int64 // in ns; see now
+	sessionClock atomic.Int64 // in ns; see sessionMillis
 	stats        stats.Counters
 	inbox        mailbox
 }
@@ -41,6 +41,6 @@ func newEnv(ctx context.Context, cfg servercfg.Config, log *slog.Logger) *env {
 	return e
 }
 
-// now returns the session clock, in ms. It advances with the loop's ticks, so a server that was stalled does not expire
-// clients that it could not hear.
-func (e *env) now() int64 { return time.Duration(e.sessionClock.Load()).Milliseconds() }
+// sessionMillis returns the session clock, in ms. It advances with the loop's ticks, so a server that was stalled does
+// not expire clients that it could not hear.
+func (e *env) sessionMillis() int64 { return time.Duration(e.sessionClock.Load()).Milliseconds() }

@@ -18,7 +18,7 @@ import (
 
 // What follows is for the tests of package server_test, which stand outside because their client imports this package.
 const (
-	GatherRounds   = gatherRounds
+	GatherRounds   = yieldsAfterBatch
 	PasswordBytes  = passwordBytes
 	PeerNonceBytes = 16
 	StartWait      = startWait
@@ -69,7 +69,7 @@ func (s *loop) MovePeer(to membership.ServerSpec) { s.peers.Connect(to, true) }
 func (s *loop) Disputed() bool { return s.digests.Disputed() }
 
 // Gathers is how many more rounds begin by yielding.
-func (s *loop) Gathers() int { return s.gathers }
+func (s *loop) Gathers() int { return s.yieldsLeft }
 
 // AppliedBytes is what was applied since the last snapshot.
 func (s *loop) AppliedBytes() int { return s.snapshots.appliedBytes }
@@ -104,8 +104,8 @@ func (s *loop) CopyTree() (*tree.Tree, error) {
 func (s *loop) ReplaceTree(t *tree.Tree, txn *tree.Txn) jute.Code {
 	var res tree.Result
 	t.Apply(int64(s.applied), txn, &res)
-	s.front.pub.Lock()
-	defer s.front.pub.Unlock()
+	s.front.publishMu.Lock()
+	defer s.front.publishMu.Unlock()
 	t.Publish(int64(s.applied))
 	s.tree.Store(t)
 	s.digests.Record(s.applied, t.Digest())
@@ -123,8 +123,8 @@ type Held struct {
 
 // Held returns what the server keeps for its clients by now.
 func (s *Server) Held() Held {
-	s.front.pub.RLock()
-	defer s.front.pub.RUnlock()
+	s.front.publishMu.RLock()
+	defer s.front.publishMu.RUnlock()
 	return Held{s.front.connections.Count(), s.front.outstanding.InUse(), len(s.front.clients), len(s.front.bySession), s.front.watches.Stats()}
 }
 
@@ -153,11 +153,11 @@ func (s *loop) TouchBehindFence() (kept int) {
 	s.fence.passed = false
 	defer s.passFence()
 	for _, c := range s.front.clients {
-		c.heard.Store(true)
+		c.heardSinceTouch.Store(true)
 	}
 	s.leases.touchSessions()
 	for _, c := range s.front.clients {
-		if c.heard.Load() {
+		if c.heardSinceTouch.Load() {
 			kept++
 		}
 	}
@@ -165,7 +165,7 @@ func (s *loop) TouchBehindFence() (kept int) {
 }
 
 // LagBehindHistory makes the leader act as if it had not applied all entries of earlier epochs.
-func (s *loop) LagBehindHistory() { s.lead.inherited = s.applied + 1000 }
+func (s *loop) LagBehindHistory() { s.lead.inheritedZxid = s.applied + 1000 }
 
 // CatchUpWithHistory ends LagBehindHistory.
-func (s *loop) CatchUpWithHistory() { s.lead.inherited = s.applied }
+func (s *loop) CatchUpWithHistory() { s.lead.inheritedZxid = s.applied }

@@ -25,27 +25,27 @@ type frontend struct {
 	readOnly     gate // open in read-only mode
 	steppedAside gate // open while the server refuses clients because of its disk
 
-	nextConn atomic.Uint64
-	open     openConns
-	locals   *locals
-	heard    atomic.Bool // some conn.heard was set since the last touchSessions
-	pinged   atomic.Bool // some client has pinged since the last touchSessions
+	nextConn        atomic.Uint64
+	openConns       openConns
+	localSessions   *localSessions
+	anyClientHeard  atomic.Bool // some client has sent something since the last touchSessions
+	anyClientPinged atomic.Bool // some client has pinged since the last touchSessions
 
 	connections         *limits.Connections
 	outstanding         *limits.Semaphore // requests that have no reply yet
-	large               *limits.Semaphore // those of them that exceed largeRequestBytes
-	arriving            *limits.Semaphore // connections whose buffer has grown to receive a large request
+	largeRequests       *limits.Semaphore // those of them that exceed largeRequestBytes
+	largeBuffers        *limits.Semaphore // connections whose buffer has grown to receive a large request
 	largeResponses      *limits.Semaphore // large responses to four-letter words that are being built
-	slowReads           *limits.Semaphore // see serveInTurn
-	budget              limits.OutputBudget
+	slowReads           *limits.Semaphore // lets only one slow read at a time hold up publishing
+	outputBudget        limits.OutputBudget
 	newSessions         limits.Rate
 	newReservedSessions limits.Rate // the new sessions of brokers
 	anonymousLines      limits.Rate // log lines about unauthenticated clients
 
-	// pub is the publication lock (R4). The loop locks it to make applied entries visible, and a read holds the read
-	// lock. It guards the tree's published zxid, clients, bySession and watches. A holder of the read lock must also
-	// lock watchesMu to use watches.
-	pub       sync.RWMutex
+	// publishMu is the publication lock (R4). The loop locks it to make applied entries visible, and a read holds the
+	// read lock. It guards the tree's published zxid, clients, bySession and watches. A holder of the read lock must
+	// also lock watchesMu to use watches.
+	publishMu sync.RWMutex
 	watchesMu sync.Mutex
 	watches   *watch.Table[*conn]
 	clients   map[uint64]*conn // the connections that have a session, by conn.id
@@ -58,14 +58,14 @@ func newFrontend(e *env) *frontend {
 	f := &frontend{
 		env:            e,
 		passwords:      passwords.New(cfg, e.tree.Load, e.log),
-		locals:         newLocals(cfg),
+		localSessions:  newLocalSessions(cfg),
 		connections:    limits.NewConnections(cfg.ConnectionsMax, cfg.ClientCnxnsMax),
 		outstanding:    limits.NewSemaphore(cfg.OutstandingMax),
-		large:          limits.NewSemaphore(largeMax),
-		arriving:       limits.NewSemaphore(4 * largeMax),
+		largeRequests:  limits.NewSemaphore(largeMax),
+		largeBuffers:   limits.NewSemaphore(4 * largeMax),
 		largeResponses: limits.NewSemaphore(1),
 		slowReads:      limits.NewSemaphore(1),
-		budget:         limits.OutputBudget{Max: int64(cfg.OutputBytesTotalMax)},
+		outputBudget:   limits.OutputBudget{Max: int64(cfg.OutputBytesTotalMax)},
 		watches:        watch.New[*conn](),
 		clients:        make(map[uint64]*conn),
 		bySession:      make(map[int64]*conn),
@@ -78,21 +78,21 @@ func newFrontend(e *env) *frontend {
 
 // sessionConns returns the connections that have a session.
 func (f *frontend) sessionConns() []*conn {
-	f.pub.RLock()
-	defer f.pub.RUnlock()
+	f.publishMu.RLock()
+	defer f.publishMu.RUnlock()
 	return f.clientList()
 }
 
-// clientList is sessionConns for a caller that holds pub.
+// clientList is sessionConns for a caller that holds publishMu.
 func (f *frontend) clientList() []*conn { return slices.Collect(maps.Values(f.clients)) }
 
 // endSession closes the connection of a session that has ended or moved to another server. If the client itself closed
 // the session, the response is sent first.
 func (f *frontend) endSession(session int64, why error) {
-	f.pub.RLock()
+	f.publishMu.RLock()
 	c := f.bySession[session]
-	f.pub.RUnlock()
-	if c != nil && !c.finishing() {
+	f.publishMu.RUnlock()
+	if c != nil && !c.closesAfterOutput() {
 		c.close(why)
 	}
 }
@@ -104,10 +104,10 @@ func (f *frontend) stepAside() {
 		return
 	}
 	f.log.Warn("the server steps aside until its disk completes a write: it does not lead or vote, and sends its clients to the others", "directory", f.cfg.Directory())
-	f.pub.Lock() // nobody registers meanwhile
+	f.publishMu.Lock() // nobody registers meanwhile
 	f.steppedAside.set(true)
 	conns := f.clientList()
-	f.pub.Unlock()
+	f.publishMu.Unlock()
 	for _, c := range conns {
 		if !c.readOnly {
 			c.close(errSteppedAside)

@@ -74,7 +74,7 @@ func (s *Server) diskProblem() error {
 	if err == nil && s.repairing.Load() {
 		err = errors.New("it is under repair")
 	}
-	if err == nil && s.disk.keeper.Exhausted() {
+	if err == nil && s.disk.reserves.Exhausted() {
 		err = errors.New("its disk is full, and it has space only for deletions")
 	}
 	return err

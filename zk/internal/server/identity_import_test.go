@@ -62,7 +62,7 @@ func importedBefore(t *testing.T, id int64, snapshot bool) *vfs.Mem {
 		state.Apply(int64(e.Zxid), &txns[i], &res)
 		require.Zero(t, res.Err)
 	}
-	require.NoError(t, store.SetEpochs(zab.Epochs{Accepted: epoch, Current: epoch, Voter: true}))
+	require.NoError(t, store.SetEpochs(zab.Epochs{Accepted: epoch, Current: epoch, VoterMark: true}))
 	if snapshot {
 		state.Publish(state.Applied())
 		require.NoError(t, store.SaveSnapshot(zab.Zxid(state.Applied()), server.SnapshotOf(state)))

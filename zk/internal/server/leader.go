@@ -23,31 +23,35 @@ import (
 // The leader accepts each server's work in sequence (onWork), and checks that this server may write for the session
 // (admitSession). It adds what could differ between servers, such as the time and the feature flags, and proposes the
 // entry (admitWrite). Work that cannot be proposed yet waits in order of arrival (retryBacklog).
+//
+// Work with a Seq of 0 is the leader's own, such as the expiry of a session. Work with a Nonce of 0 comes from this
+// server.
 
 // entriesAtATime is the number of entries that share an allocation. They also leave the in-memory history together.
 const entriesAtATime = 64
 
 // leadership is an established leader's state other than the history. It ends with the epoch.
 type leadership struct {
-	sessions  *session.Table
-	owners    map[int64]zab.ServerID // the server that a session is attached to, by the newest entry proposed
-	inherited zab.Zxid               // the last entry of earlier epochs
-	origins   map[zab.ServerID]*origin
-	barriers  map[uint64]admitted // by token
-	renewals  map[uint64]admitted // touches that wait for a quorum, by token
-	token     uint64
-	backlog   []admitted // waits for space in the protocol's queue
-	lastTime  int64      // ms, of the newest entry
-	secret    bool       // the session secret was proposed
-	moved     bool       // a new identity was proposed, see relocate
-	entries   slab.Bytes
+	sessions       *session.Table
+	sessionOwners  map[int64]zab.ServerID // the server that a session is attached to, by the newest entry proposed
+	inheritedZxid  zab.Zxid               // the last entry of earlier epochs
+	sequences      map[zab.ServerID]*workSequence
+	syncs          map[uint64]admittedWork // syncs that wait for a quorum, by token
+	renewals       map[uint64]admittedWork // requests to renew sessions (touches) that wait for a quorum, by token
+	barrierToken   uint64                  // of the last call of zab.Peer.Barrier
+	backlog        []admittedWork          // waits for space in the protocol's queue
+	lastTime       int64                   // ms, of the newest entry
+	secretProposed bool                    // the session secret was proposed
+	moveProposed   bool                    // a new identity was proposed, see relocate
+	entries        slab.Bytes
 }
 
-// origin tracks the sequence of work from one server; see fence.
-type origin struct{ nonce, next uint64 }
+// workSequence tracks the sequence of work from one server: the nonce that the server chose when it joined this leader,
+// and the index of its next message.
+type workSequence struct{ nonce, next uint64 }
 
-// admitted is a piece of work that was accepted from a server.
-type admitted struct {
+// admittedWork is a piece of work that was accepted from a server.
+type admittedWork struct {
 	from zab.ServerID
 	work peer.Work
 }
@@ -60,22 +64,22 @@ func (s *loop) becomeLeader() {
 			MinTimeoutMillis: int32(s.cfg.MinSessionTimeout.Milliseconds()),
 			MaxTimeoutMillis: int32(s.cfg.MaxSessionTimeout.Milliseconds()),
 		}),
-		owners:    make(map[int64]zab.ServerID),
-		origins:   make(map[zab.ServerID]*origin),
-		barriers:  make(map[uint64]admitted),
-		renewals:  make(map[uint64]admitted),
-		inherited: s.zab.Status().LastZxid,
+		sessionOwners: make(map[int64]zab.ServerID),
+		sequences:     make(map[zab.ServerID]*workSequence),
+		syncs:         make(map[uint64]admittedWork),
+		renewals:      make(map[uint64]admittedWork),
+		inheritedZxid: s.zab.Status().LastZxid,
 	}
-	s.disk.ledger.Lead()
-	s.guard.inheritedBytes = 0
-	now := s.now()
+	s.disk.spaceLedger.BeginLeadership()
+	s.spaceGuard.inheritedBytes = 0
+	now := s.sessionMillis()
 	for _, e := range s.tree.Load().Sessions(nil) {
 		s.lead.sessions.Add(e.ID, e.Timeout, now)
 		if e.Owner != 0 {
-			s.lead.owners[e.ID] = zab.ServerID(e.Owner)
+			s.lead.sessionOwners[e.ID] = zab.ServerID(e.Owner)
 		}
 	}
-	s.proposeGap()
+	s.proposeEpochGap()
 	s.ensureMembership()
 	s.ensureIdentity()
 	s.ensureSecret()
@@ -92,11 +96,12 @@ func (s *loop) advanceClock(now time.Duration) {
 	s.tickedAt = now
 }
 
+// ensureSecret proposes the key from which session passwords are derived, if the history has none.
 func (s *loop) ensureSecret() {
-	if s.tree.Load().Property(identity.SecretProperty) != nil || s.lead.secret {
+	if s.tree.Load().Property(identity.SecretProperty) != nil || s.lead.secretProposed {
 		return
 	}
-	s.lead.secret = true
+	s.lead.secretProposed = true
 	s.proposeInternal(&tree.Txn{Kind: tree.KindSetProperty, Features: tree.FeatureInternal, Name: identity.SecretProperty, Value: identity.RandomBytes(identity.SecretBytes)})
 }
 
@@ -106,32 +111,32 @@ func (s *loop) proposeInternal(txn *tree.Txn) {
 
 func (l *leadership) addSession(id int64, timeout int32, owner zab.ServerID, now int64) {
 	l.sessions.Add(id, timeout, now)
-	if _, moved := l.owners[id]; !moved {
-		l.owners[id] = owner
+	if _, moved := l.sessionOwners[id]; !moved {
+		l.sessionOwners[id] = owner
 	}
 }
 
 // moveSession records an applied session move. Moves of this epoch were recorded when they were proposed.
 func (l *leadership) moveSession(z zab.Zxid, id int64, timeout int32, owner zab.ServerID, now int64) {
 	l.sessions.Add(id, timeout, now)
-	if z <= l.inherited {
-		l.owners[id] = owner
+	if z <= l.inheritedZxid {
+		l.sessionOwners[id] = owner
 	}
 }
 
 func (l *leadership) removeSession(id int64) {
 	l.sessions.Remove(id)
-	delete(l.owners, id)
+	delete(l.sessionOwners, id)
 }
 
 // onWork accepts work from another server if it is next in that server's sequence.
 func (l *leadership) onWork(s *loop, from zab.ServerID, w *peer.Work) {
 	if w.Kind == peer.WorkFence {
-		l.origins[from] = &origin{nonce: w.Nonce, next: 1}
+		l.sequences[from] = &workSequence{nonce: w.Nonce, next: 1}
 		s.peers.SendWork(from, &peer.Work{Kind: peer.WorkFenced, Nonce: w.Nonce, Session: confirmsTouches, Zxid: s.zab.Status().LastZxid})
 		return
 	}
-	o := l.origins[from]
+	o := l.sequences[from]
 	if o == nil || o.nonce != w.Nonce || o.next != w.Index {
 		return // stale, or after a lost message that the sender will learn of
 	}
@@ -146,9 +151,9 @@ func (l *leadership) onWork(s *loop, from zab.ServerID, w *peer.Work) {
 // admit handles work for the leader in order of arrival.
 func (s *loop) admit(from zab.ServerID, w *peer.Work) {
 	if len(s.lead.backlog) > 0 || !s.tryAdmit(from, w) {
-		s.lead.backlog = append(s.lead.backlog, admitted{from, *w})
+		s.lead.backlog = append(s.lead.backlog, admittedWork{from, *w})
 		if w.Seq != 0 {
-			s.lead.sessions.Touch(w.Session, s.now()) // touches do not wait behind writes
+			s.lead.sessions.Touch(w.Session, s.sessionMillis()) // the client is alive, however long its request waits
 		}
 	}
 }
@@ -171,7 +176,7 @@ func (s *loop) retryBacklog() {
 
 // isCurrent reports whether work belongs to its origin's current sequence.
 func (l *leadership) isCurrent(from zab.ServerID, w *peer.Work) bool {
-	o := l.origins[from]
+	o := l.sequences[from]
 	return w.Nonce == 0 || (o != nil && o.nonce == w.Nonce)
 }
 
@@ -184,10 +189,10 @@ func (s *loop) tryAdmit(from zab.ServerID, w *peer.Work) bool {
 	case peer.WorkReconfig:
 		return s.admitReconfig(from, w)
 	case peer.WorkSync:
-		s.lead.token++
-		s.lead.barriers[s.lead.token] = admitted{from, *w}
-		if err := s.zab.Barrier(s.lead.token); err != nil {
-			delete(s.lead.barriers, s.lead.token) // no longer leading: the sync goes to the next leader
+		s.lead.barrierToken++
+		s.lead.syncs[s.lead.barrierToken] = admittedWork{from, *w}
+		if err := s.zab.Barrier(s.lead.barrierToken); err != nil {
+			delete(s.lead.syncs, s.lead.barrierToken) // no longer leading: the sync goes to the next leader
 		}
 	}
 	return true
@@ -198,9 +203,9 @@ func (s *loop) tryAdmit(from zab.ServerID, w *peer.Work) bool {
 // the move, and the next leader finds the move in the history. An unknown session may be one that this leader has not
 // applied yet, so applying the entry decides.
 func (l *leadership) admitSession(from zab.ServerID, txn *tree.Txn, now int64) jute.Code {
-	switch owner, known := l.owners[txn.Session]; {
+	switch owner, known := l.sessionOwners[txn.Session]; {
 	case txn.Kind == tree.KindAttachSession:
-		l.owners[txn.Session] = from
+		l.sessionOwners[txn.Session] = from
 	case txn.Kind == tree.KindCreateSession, txn.Features&tree.FeatureLocalSession != 0: // no entry records its server
 		return jute.CodeOK
 	case known && owner != from:
@@ -213,25 +218,27 @@ func (l *leadership) admitSession(from zab.ServerID, txn *tree.Txn, now int64) j
 // admitWrite adds the time and the feature flags to a write, so that it has the same effect on every server (R5), and
 // proposes it. It returns false if the write must wait.
 func (s *loop) admitWrite(from zab.ServerID, w *peer.Work) bool {
-	if s.applied < s.lead.inherited {
+	if s.applied < s.lead.inheritedZxid {
 		return false // not all session moves are known yet
 	}
-	if err := tree.DecodeTxn(w.Data, &s.admitting); err != nil {
+	if err := tree.DecodeTxn(w.Data, &s.proposalTxn); err != nil {
 		s.log.Error("undecodable transaction", "from", from, "err", err)
 		s.reply(from, w, peer.Work{Kind: peer.WorkRejected, Code: jute.CodeMarshallingError})
 		return true
 	}
-	txn := &s.admitting
+	txn := &s.proposalTxn
 	if txn.Session != 0 && w.Seq != 0 {
-		if code := s.lead.admitSession(from, txn, s.now()); code != jute.CodeOK {
+		if code := s.lead.admitSession(from, txn, s.sessionMillis()); code != jute.CodeOK {
 			s.reply(from, w, peer.Work{Kind: peer.WorkRejected, Code: code})
 			return true
 		}
 	}
 
 	encoded := w.Data
-	if size := logentry.EnvelopeBytes + len(encoded); !s.guard.hasMemoryFor(txn, size) || (!s.disk.ledger.Covered(size) && !s.guard.hasSpaceFor(txn, size)) {
-		if !s.guard.refusalNeedsEntry(from) {
+	size := logentry.EnvelopeBytes + len(encoded)
+	fits := s.spaceGuard.hasMemoryFor(txn, size) && (s.disk.spaceLedger.FitsVerifiedBudget(size) || s.spaceGuard.hasSpaceFor(txn, size))
+	if !fits {
+		if !s.spaceGuard.refusalNeedsEntry(from) {
 			s.reply(from, w, peer.Work{Kind: peer.WorkRejected, Code: jute.CodeQuotaExceeded})
 			return true
 		}
@@ -246,7 +253,7 @@ func (s *loop) admitWrite(from zab.ServerID, w *peer.Work) bool {
 	_, err := s.zab.Propose(data)
 	if err == nil {
 		s.stats.CountProposal(len(data))
-		s.disk.ledger.Proposed(len(data))
+		s.disk.spaceLedger.Proposed(len(data))
 	}
 	return !mustWait(err)
 }
@@ -261,11 +268,11 @@ func (s *loop) onBarrier(b zab.Barrier) {
 		s.confirmRenewal(&a)
 		return
 	}
-	a, ok := s.lead.barriers[b.Token]
+	a, ok := s.lead.syncs[b.Token]
 	if !ok {
 		return
 	}
-	delete(s.lead.barriers, b.Token)
+	delete(s.lead.syncs, b.Token)
 	s.reply(a.from, &a.work, peer.Work{Kind: peer.WorkSynced, Zxid: b.Zxid})
 }
 
@@ -286,7 +293,7 @@ func (s *loop) expireSessions() {
 	if s.lead == nil {
 		return
 	}
-	s.expired = s.lead.sessions.Expired(s.now(), s.expired[:0])
+	s.expired = s.lead.sessions.Expired(s.sessionMillis(), s.expired[:0])
 	for _, id := range s.expired {
 		s.stats.SessionsExpired.Add(1)
 		s.log.Info("session expired", "session", sessionID(id))
@@ -296,8 +303,8 @@ func (s *loop) expireSessions() {
 
 // expireNow ends a session for a test, see intercept.Hook. Any goroutine may call it.
 func (s *loop) expireNow(ctx context.Context, session int64) (existed bool) {
-	if s.front.locals.has(session) {
-		s.front.locals.remove(session)
+	if s.front.localSessions.has(session) {
+		s.front.localSessions.remove(session)
 		s.front.endSession(session, errSessionClosed)
 		return true
 	}
@@ -332,7 +339,7 @@ func (s *loop) onRole(r *zab.Role) {
 	}
 	s.lead = nil
 	s.fence = fence{}
-	s.reading = nil // the log may lose what was read
+	s.historyReads = nil // the log may lose what was read
 	if r.State != zab.Leading {
 		s.digests.DropWanted()
 	}
@@ -347,11 +354,11 @@ func (s *loop) onRole(r *zab.Role) {
 }
 
 // leaderTime returns the next entry's timestamp, in ms since 1970, by the time that most servers share. Timestamps do
-// not decrease within an epoch, unless the clock is set back by over a second. They then follow it, or TTL znodes would
-// not expire until it had caught up.
+// not decrease within an epoch, unless the clock is set back by over a second. Then they go back too, or no TTL znode
+// would expire until the clock had caught up.
 func (s *loop) leaderTime() int64 {
 	const setBack = 1000
-	if now := s.clock.readDate(s.dates); now > s.lead.lastTime || now < s.lead.lastTime-setBack {
+	if now := s.clock.readDate(s.wallClock); now > s.lead.lastTime || now < s.lead.lastTime-setBack {
 		s.lead.lastTime = now
 	}
 	return s.lead.lastTime
@@ -359,13 +366,13 @@ func (s *loop) leaderTime() int64 {
 
 // warnOfQuota logs which quota is exceeded, at most once a minute.
 func (s *loop) warnOfQuota() {
-	if s.res.OverQuota == "" || s.lead == nil {
+	if s.result.OverQuota == "" || s.lead == nil {
 		return
 	}
 	now := time.Since(s.started)
-	if s.quotaWarned != 0 && now-s.quotaWarned < time.Minute {
+	if s.quotaWarnedAt != 0 && now-s.quotaWarnedAt < time.Minute {
 		return
 	}
-	s.quotaWarned = now
-	s.log.Warn("quota exceeded", "path", s.res.OverQuota)
+	s.quotaWarnedAt = now
+	s.log.Warn("quota exceeded", "path", s.result.OverQuota)
 }

@@ -7,7 +7,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/peer"
 )
 
-// A server keeps a client sure of its session only while a leader with a quorum is known to have renewed it (R26).
+// A connected client assumes that its session is alive. So a server keeps a client's connection only while a leader
+// with a quorum is known to have renewed the session.
 //
 // The server tells the leader which sessions it has heard from (a touch). The leader restarts their timers, has a
 // quorum confirm that it still leads, and responds. Every later leader begins after that confirmation, with fresh
@@ -37,22 +38,22 @@ func (r *renewer) touchSessions() {
 	now := time.Since(r.front.started)
 	hasLeader := r.hasLeader()
 	if hasLeader {
-		r.front.heard.Store(false)
+		r.front.anyClientHeard.Store(false)
 	}
-	r.front.pinged.Store(false)
+	r.front.anyClientPinged.Store(false)
 	r.front.touchLocals()
 
 	var overdue []*conn
 	r.touched = r.touched[:0]
-	r.front.pub.RLock()
+	r.front.publishMu.RLock()
 	for _, c := range r.front.clients {
-		if c.local.Load() { // touchLocals handles local sessions
+		if c.hasLocalSession.Load() { // touchLocals handles local sessions
 			continue
 		}
-		if c.heard.Load() {
+		if c.heardSinceTouch.Load() {
 			c.lease.markUnconfirmed(now)
 			if hasLeader { // otherwise heard stays set until a leader can be told
-				c.heard.Store(false)
+				c.heardSinceTouch.Store(false)
 			}
 			if hasLeader || r.legacyLeader {
 				r.touched = append(r.touched, c.session)
@@ -62,7 +63,7 @@ func (r *renewer) touchSessions() {
 			overdue = append(overdue, c)
 		}
 	}
-	r.front.pub.RUnlock()
+	r.front.publishMu.RUnlock()
 
 	for _, c := range overdue {
 		c.close(errNotRenewed)
@@ -72,7 +73,8 @@ func (r *renewer) touchSessions() {
 	}
 }
 
-// sendTouch sends r.touched to the leader. Under a leader of an earlier release it takes the renewal for granted.
+// sendTouch sends r.touched to the leader, with the time in Seq, which the response repeats. Under a leader of an
+// earlier release it takes the renewal for granted.
 func (r *renewer) sendTouch(now time.Duration) {
 	r.lastTouch = now
 	w := peer.Work{Kind: peer.WorkTouch, Seq: uint64(now), Session: confirmsTouches, Sessions: r.touched}
@@ -83,7 +85,9 @@ func (r *renewer) sendTouch(now time.Duration) {
 }
 
 // touchesDue reports whether touchSessions must run before the next housekeeping.
-func (r *renewer) touchesDue() bool { return r.front.pinged.Load() || r.lastConfirmed < r.lastTouch }
+func (r *renewer) touchesDue() bool {
+	return r.front.anyClientPinged.Load() || r.lastConfirmed < r.lastTouch
+}
 
 // touchAgain repeats the touches that an earlier leader has left unconfirmed.
 func (r *renewer) touchAgain() {
@@ -99,6 +103,6 @@ func (r *renewer) onRenewed(w *peer.Work) {
 	r.front.extendLeases(w.Sessions, at)
 	if len(w.Sessions) == 0 { // the leader may still be applying its history: the next tick asks again
 		r.front.retouchUnconfirmed()
-		r.front.pinged.Store(true)
+		r.front.anyClientPinged.Store(true)
 	}
 }

@@ -7,44 +7,44 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/session"
 )
 
-// locals holds the local sessions, which only this server knows. They have no entries in the history, own no
+// localSessions holds the local sessions, which only this server knows. They have no entries in the history, own no
 // ephemerals, and end with the server. With LocalSessionsUpgrading, one that creates an ephemeral first becomes a
 // global session with the same id.
-type locals struct {
+type localSessions struct {
 	mu    sync.Mutex
 	table *session.Table
 }
 
-func newLocals(cfg *servercfg.Config) *locals {
-	return &locals{table: session.New(session.Config{TickMillis: cfg.TickTime.Milliseconds()})}
+func newLocalSessions(cfg *servercfg.Config) *localSessions {
+	return &localSessions{table: session.New(session.Config{TickMillis: cfg.TickTime.Milliseconds()})}
 }
 
-func (l *locals) add(id int64, timeout int32, now int64) {
+func (l *localSessions) add(id int64, timeout int32, now int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.table.Add(id, timeout, now)
 }
 
-func (l *locals) has(id int64) bool {
+func (l *localSessions) has(id int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.table.Has(id)
 }
 
-func (l *locals) len() int {
+func (l *localSessions) len() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.table.Len()
 }
 
-func (l *locals) remove(id int64) {
+func (l *localSessions) remove(id int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.table.Remove(id)
 }
 
 // resume restarts a session's timer for a new connection. It returns false if the session has ended.
-func (l *locals) resume(id int64, timeout int32, now int64) bool {
+func (l *localSessions) resume(id int64, timeout int32, now int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if !l.table.Touch(id, now) {
@@ -55,7 +55,7 @@ func (l *locals) resume(id int64, timeout int32, now int64) bool {
 }
 
 // touch restarts the timers of the heard sessions. It removes and returns the sessions that have expired.
-func (l *locals) touch(heard []int64, now int64) (expired []int64) {
+func (l *localSessions) touch(heard []int64, now int64) (expired []int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.table.Len() == 0 {

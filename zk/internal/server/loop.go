@@ -10,6 +10,15 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
+// Each iteration of the loop has these steps:
+//
+//  1. It waits for a tick (onTick) or for events in the mailbox (onEvent), and passes them to package zab.
+//  2. It does what zab asks for in return: it sends messages, starts a write and applies entries (drain).
+//  3. It flushes the output to the peers.
+//
+// An idle server saves wake-ups by sleeping through several ticks (scheduleTick), and adds them to its clocks
+// afterwards (countSleptTicks). s.pace exists only in tests, where it stretches the timers of an idle cluster further.
+
 // eventsKeepMax bounds the mailbox capacity that is kept after a burst. sweepPerTick bounds the old versions that an
 // idle server's tree frees at a time.
 const (
@@ -25,50 +34,50 @@ func (s *loop) run() {
 	var events []event
 	s.drain()
 	for {
-		s.clock.step()
-		few, first := true, zab.ServerID(0)
+		s.clock.invalidate()
+		smallBatch, firstPeer := true, zab.ServerID(0)
 		select {
 		case <-s.ctx.Done():
 			return
 		case <-s.ticker.C:
-			s.catchUp()
+			s.countSleptTicks()
 			s.onTick()
-			s.sleep()
+			s.scheduleTick()
 		case <-s.inbox.wake:
 			s.gather()
 			events = s.inbox.take(events[:0])
 			if len(events) > max(1, s.peers.Len()) { // a lone write brings one message of each peer
-				s.gathers = gatherRounds
+				s.yieldsLeft = yieldsAfterBatch
 			}
-			s.catchUp()
+			s.countSleptTicks()
 			for i := range events {
-				s.busy = s.busy || !events[i].signOfLife()
+				s.activeSinceTick = s.activeSinceTick || !events[i].signOfLife()
 				s.onEvent(&events[i])
 			}
-			few = len(events) <= fewAtATime
+			smallBatch = len(events) <= smallBatchMax
 			if len(events) > 0 {
-				first = events[0].fromPeer.Peer
+				firstPeer = events[0].fromPeer.Peer
 			}
 			clear(events)
 			if cap(events) > eventsKeepMax {
 				events = nil
 			}
 		}
-		s.clock.step()
+		s.clock.invalidate()
 		s.drain()
-		s.peers.Flush(few, first)
+		s.peers.Flush(smallBatch, firstPeer)
 		s.wakeIfBusy()
 	}
 }
 
-// gatherRounds is for how many rounds after a batch the loop expects another.
-const gatherRounds = 16
+// yieldsAfterBatch is for how many iterations after a batch of events the loop expects another batch.
+const yieldsAfterBatch = 16
 
 // gather lets runnable goroutines add to the mailbox, if there have been batches lately. A lone client has nothing to
 // add, and yielding would make its writes take a fifth longer.
 func (s *loop) gather() {
-	if s.gathers > 0 {
-		s.gathers--
+	if s.yieldsLeft > 0 {
+		s.yieldsLeft--
 		nowait.Gather()
 	}
 }
@@ -100,7 +109,7 @@ func (s *loop) onPeerEvent(e *peer.Event) {
 		s.sendMembers(e.Message)
 	case peer.EventUnreachable:
 		delete(s.peerInfos, e.Peer)
-		s.disk.ledger.Forget(int64(e.Peer))
+		s.disk.spaceLedger.Forget(int64(e.Peer))
 		s.zab.Unreachable(e.Peer)
 	case peer.EventProgress:
 		s.zab.Heard(e.Peer)
@@ -109,10 +118,10 @@ func (s *loop) onPeerEvent(e *peer.Event) {
 	case peer.EventInfo:
 		s.onPeerInfo(e.Peer, e.Info)
 	case peer.EventReached:
-		s.reached = true
+		s.reachedAtNewAddress = true
 		s.advanceMove()
 	case peer.EventInvited:
-		s.invited = s.invited || !s.role.Established
+		s.invitedToMove = s.invitedToMove || !s.role.Established
 		s.advanceMove()
 	}
 }
@@ -136,7 +145,7 @@ func (s *loop) drain() {
 		}
 		onLoop := rd.Persist != nil && s.writesOnLoop()
 		if rd.Persist != nil {
-			s.writing = rd.Persist
+			s.outstandingWrite = rd.Persist
 			if s.lead == nil {
 				s.observeAge(&s.stats.EntryAge.Proposed, rd.Persist.Entries)
 			}
@@ -145,10 +154,10 @@ func (s *loop) drain() {
 			}
 		}
 		if rd.Memberships != nil {
-			s.onMemberships(rd.Memberships) // first: work that waited for the last one to be applied is decided in apply
+			s.onMemberships(rd.Memberships) // before apply, which may decide the next reconfiguration
 		}
 		if len(rd.Committed) > 1 {
-			s.gathers = gatherRounds
+			s.yieldsLeft = yieldsAfterBatch
 		}
 		s.apply(rd.Committed)
 		for _, b := range rd.Barriers {
@@ -172,7 +181,7 @@ func (s *loop) drain() {
 // writesOnLoop reports whether the next write goes to memory, so that the loop performs it instead of waking the disk
 // goroutine.
 func (s *loop) writesOnLoop() bool {
-	return s.cfg.Memory != nil && !s.taskRunning && !s.cfg.Memory.Hung()
+	return s.cfg.Memory != nil && !s.diskTaskRunning && !s.cfg.Memory.Hung()
 }
 
 // writeOnLoop performs a write to memory. If that fails, the disk goroutine repeats it.
@@ -181,7 +190,7 @@ func (s *loop) writeOnLoop(w diskWrite) {
 	s.disk.watchdog.Enter()
 	err := s.disk.persist(&w)
 	s.disk.watchdog.Leave()
-	s.clock.step()
+	s.clock.invalidate()
 	if err != nil && s.disk.mayRetry(err) {
 		s.disk.queue <- w
 		return
@@ -208,13 +217,13 @@ func (s *loop) sendZab(m *zab.Message) {
 // onPersisted handles a completed durable write. A snapshot's tree goes live first, so that the next committed entries
 // are applied to it.
 func (s *loop) onPersisted(e *event) {
-	w := s.writing
-	s.writing = nil
+	w := s.outstandingWrite
+	s.outstandingWrite = nil
 	if e.err == nil && w.Kind == zab.WriteSnapshot {
 		s.replaceTree(w.Snapshot.(*snapshot.Received).Tree)
 	}
 	if e.err == nil {
-		s.noteHistory(w)
+		s.updateIdentityAfterWrite(w)
 		s.observeAge(&s.stats.EntryAge.Synced, w.Entries)
 	}
 	kind := w.Kind // w belongs to the protocol again after Persisted
@@ -224,9 +233,9 @@ func (s *loop) onPersisted(e *event) {
 		s.endRepair()
 	}
 	if kind == zab.WriteCurrentEpoch && s.peers.Info().Has(peer.InfoPartial) {
-		s.announceInfo()
+		s.announceInfo() // the current epoch is written only when the copy of the history is complete
 	}
-	if s.mustDiscard {
+	if s.mustDiscardHistory {
 		s.reviewVote()
 	}
 	s.rewriteIfDue() // a busy server is between two writes only now
@@ -241,23 +250,23 @@ func (s *loop) onTick() {
 	s.zab.Tick()
 	s.checkDisk()
 	if s.lead != nil {
-		s.stats.SetLeaderGauges(s.zab, len(s.lead.barriers))
+		s.stats.SetLeaderGauges(s.zab, len(s.lead.syncs))
 	}
 	s.digests.OfferSnapshots()
 
 	now := time.Since(s.started)
 	s.advanceClock(now)
 	s.reaper.Tick(now, s.lead != nil)
-	if now-s.housekept < s.cfg.TickTime/2 {
+	if now-s.housekeepingAt < s.cfg.TickTime/2 {
 		if s.leases.touchesDue() {
 			s.leases.touchSessions()
 		}
 		return
 	}
 
-	s.housekept = now
-	s.dates.Read() // logs a step, on followers too
-	s.startOver()
+	s.housekeepingAt = now
+	s.wallClock.Read() // notices and logs a jump of the wall clock, on followers too
+	s.startOverIfDiverged()
 	s.repairIfDue(now)
 	s.rewriteIfDue()
 	s.reviewVote()
@@ -266,12 +275,12 @@ func (s *loop) onTick() {
 	s.logAwaitedVoters()
 	s.repeatInfo()
 	s.reportNoLeader(now)
-	s.unswept = s.tree.Load().Sweep(sweepPerTick)
+	s.hasOldVersions = s.tree.Load().Sweep(sweepPerTick)
 
-	s.forgetClosed()
+	s.dropClosedRequests()
 	s.leases.touchSessions()
 	s.expireSessions()
-	s.dropLeaderless(now)
+	s.dropClientsIfLeaderless(now)
 	s.checkReadOnly(now)
 	s.digests.Tick(now, s.role.Established)
 
@@ -292,15 +301,15 @@ func (s *Server) sleepTicks() int {
 	return int(min(beat.IdlePeriod, s.cfg.TickTime*time.Duration(s.cfg.SyncLimit)/sleepsInSyncLimit) / s.tick)
 }
 
-// sleep sets the timer after a tick.
-func (s *loop) sleep() {
-	busy, n := s.busy, s.sleepTicks()
+// scheduleTick sets the timer after a tick: for the next tick or, if the server is idle, for the end of a sleep.
+func (s *loop) scheduleTick() {
+	busy, n := s.activeSinceTick, s.sleepTicks()
 	hasSlept := s.idleSleep.until != 0
-	s.busy, s.idleSleep = false, idleSleep{}
-	if !s.role.Established || s.writing != nil || s.front.steppedAside.isOpen() {
+	s.activeSinceTick, s.idleSleep = false, idleSleep{}
+	if !s.role.Established || s.outstandingWrite != nil || s.front.steppedAside.isOpen() {
 		s.pace.Wake()
 	}
-	if !busy && n > 1 && !s.pace.Idle() { // in idle mode, all servers count one tick a round
+	if !busy && n > 1 && !s.pace.Idle() { // in a test's idle mode, the pace stretches the ticks instead
 		now, d := time.Since(s.started), beat.Next(s.tick/2, time.Duration(n)*s.tick)
 		if hasSlept && s.maySleepLong() {
 			d = beat.Next(s.tick/2, beat.QuietPeriod)
@@ -309,7 +318,7 @@ func (s *loop) sleep() {
 			d = min(d, s.reaper.IdleFor(now))
 		}
 		if d > s.tick/2 && s.idleFor(d) && s.zab.MaySkipTicks(n) {
-			s.idleSleep = idleSleep{until: now + d, ticks: int((d - s.tick/2) / s.tick), touches: 1 + int(2*d/s.cfg.TickTime)}
+			s.idleSleep = idleSleep{until: now + d, ticksLeft: int((d - s.tick/2) / s.tick), touchesLeft: 1 + int(2*d/s.cfg.TickTime)}
 			s.ticker.Reset(d)
 			return
 		}
@@ -323,17 +332,17 @@ const sleepsInSession = 3
 
 // maySleepLong reports whether a sleep may last for beat.QuietPeriod. Only a server without peers sleeps so long.
 func (s *loop) maySleepLong() bool {
-	if s.lead == nil || s.zab.HasPeers() || s.disk.keeper.Short() {
+	if s.lead == nil || s.zab.HasPeers() || s.disk.reserves.ReserveShort() {
 		return false
 	}
 	deadline, ok := s.lead.sessions.NextDeadline()
-	return !ok || deadline > s.now()+sleepsInSession*beat.QuietPeriod.Milliseconds()
+	return !ok || deadline > s.sessionMillis()+sleepsInSession*beat.QuietPeriod.Milliseconds()
 }
 
 // idleFor reports whether the server's own housekeeping has nothing to do for that long.
 func (s *loop) idleFor(d time.Duration) bool {
-	unfinished := s.unswept || s.mustDiscard || !s.digests.Idle()
-	if s.front.heard.Load() || unfinished || len(s.requests)+len(s.damage) > 0 {
+	unfinished := s.hasOldVersions || s.mustDiscardHistory || !s.digests.Idle()
+	if s.front.anyClientHeard.Load() || unfinished || len(s.requests)+len(s.damageToRewrite) > 0 {
 		return false
 	}
 	if s.lead == nil {
@@ -341,26 +350,26 @@ func (s *loop) idleFor(d time.Duration) bool {
 	}
 	// A late timer can advance the clock by another TickTime before the loop hears from any client.
 	deadline, ok := s.lead.sessions.NextDeadline()
-	return !ok || deadline > s.now()+(d+s.cfg.TickTime).Milliseconds()
+	return !ok || deadline > s.sessionMillis()+(d+s.cfg.TickTime).Milliseconds()
 }
 
-// catchUp advances the clocks by the part of a sleep that has passed.
-func (s *loop) catchUp() {
+// countSleptTicks advances the clocks by the part of a sleep that has passed.
+func (s *loop) countSleptTicks() {
 	if s.idleSleep.until == 0 {
 		return
 	}
 	now := min(time.Since(s.started), s.idleSleep.until)
-	left := min(int((s.idleSleep.until-now-1)/s.tick), s.idleSleep.ticks)
-	s.zab.SkippedTicks(s.idleSleep.ticks - left)
-	s.idleSleep.ticks = left
+	left := min(int((s.idleSleep.until-now-1)/s.tick), s.idleSleep.ticksLeft)
+	s.zab.SkippedTicks(s.idleSleep.ticksLeft - left)
+	s.idleSleep.ticksLeft = left
 	s.sessionClock.Add(int64(now - s.tickedAt))
 	s.tickedAt = now
 }
 
 // wakeIfBusy ends a sleep if events have arrived. The next tick comes when it would have without the sleep.
 func (s *loop) wakeIfBusy() {
-	if s.idleSleep.until != 0 && (s.busy || !s.zab.MaySkipTicks(s.sleepTicks())) {
-		s.ticker.Reset(s.idleSleep.until - time.Duration(s.idleSleep.ticks)*s.tick - time.Since(s.started))
+	if s.idleSleep.until != 0 && (s.activeSinceTick || !s.zab.MaySkipTicks(s.sleepTicks())) {
+		s.ticker.Reset(s.idleSleep.until - time.Duration(s.idleSleep.ticksLeft)*s.tick - time.Since(s.started))
 		s.idleSleep = idleSleep{}
 	}
 }
@@ -376,13 +385,12 @@ func (e *event) signOfLife() bool {
 	return e.kind == eventClientHeard
 }
 
-// onClientHeard touches sessions at the leader at once if the next tick is far away, but no more often than ticks
-// would.
+// onClientHeard has the leader renew the sessions at once if the loop sleeps, but no more often than ticks would.
 func (s *loop) onClientHeard() {
-	if s.idleSleep.touches == 0 {
-		s.busy = true
+	if s.idleSleep.touchesLeft == 0 {
+		s.activeSinceTick = true
 		return
 	}
-	s.idleSleep.touches--
+	s.idleSleep.touchesLeft--
 	s.leases.touchSessions()
 }

@@ -20,60 +20,60 @@ import (
 type loop struct {
 	*Server
 
-	zab             *zab.Peer
-	rand            *rand.Rand
-	role            zab.Role
-	writing         *zab.Write // the write in progress
-	applied         zab.Zxid
-	requests        map[uint64]*submission // without an outcome yet, by seq
-	seq             uint64
-	syncs           []pendingSync
-	refused         []*submission // refused by the leader; they wait for earlier writes of their connections
-	held            []heldReply
-	fence           fence
-	lead            *leadership            // nil unless an established leader
-	pending         *membership.Membership // proposed, not known to be committed; may be nil
-	reported        *membership.Membership // reported by another server; may be nil or out of date
-	configFlawed    bool                   // the active configuration's stored text needs correctMembership
-	batch           batch
-	reading         map[zab.ServerID]*zab.HistoryWanted // log reads for learners, in the current role; may be nil
-	unsentSnapshots []*snapshot.Handle                  // given to the protocol, which may have no use for them
+	zab              *zab.Peer
+	rand             *rand.Rand
+	role             zab.Role
+	outstandingWrite *zab.Write // the write in progress
+	applied          zab.Zxid
+	requests         map[uint64]*submission // without an outcome yet, by seq
+	seq              uint64
+	syncs            []pendingSync
+	refusedForSpace  []*submission // refused by the leader; they wait for earlier writes of their connections
+	reconfigReplies  []reconfigReply
+	fence            fence
+	lead             *leadership            // nil unless an established leader
+	pendingConfig    *membership.Membership // proposed, not known to be committed; may be nil
+	reportedConfig   *membership.Membership // reported by another server; may be nil or out of date
+	configFlawed     bool                   // the active configuration's stored text needs correctMembership
+	batch            batch
+	historyReads     map[zab.ServerID]*zab.HistoryWanted // log reads for learners, in the current role; may be nil
+	unsentSnapshots  []*snapshot.Handle                  // given to the protocol, which may have no use for them
 
-	digests   *digest.Checker
-	reaper    *reaper.Reaper
-	leases    renewer
-	snapshots snapshotter
-	guard     spaceGuard
+	digests    *digest.Checker
+	reaper     *reaper.Reaper
+	leases     renewer
+	snapshots  snapshotter
+	spaceGuard spaceGuard
 
 	votingState
 	moveState
 	divergedState
 	repairState
 
-	clock     stepClock
-	gathers   int // rounds that will still begin by yielding; see gather
-	ticker    beat.Timer
-	ticks     int // the ticks for which the loop has woken up
-	idleSleep idleSleep
-	busy      bool // an event other than a sign of life came since the last tick
-	unswept   bool // the tree has more old versions to free
+	clock           stepClock
+	yieldsLeft      int // iterations that will still begin by yielding; see gather
+	ticker          beat.Timer
+	ticks           int // the ticks for which the loop has woken up
+	idleSleep       idleSleep
+	activeSinceTick bool // an event other than a sign of life came since the last tick
+	hasOldVersions  bool // the tree has more old versions to free
 
-	taskRunning bool // the disk goroutine has a task; see startDiskTask
+	diskTaskRunning bool // the disk goroutine has a task; see startDiskTask
 
 	// These times are uptimes.
 	tickedAt         time.Duration // when the session clock last advanced
-	housekept        time.Duration // when onTick last did its slower work
+	housekeepingAt   time.Duration // when onTick last did its slower work
 	leaderLostAt     time.Duration
 	noLeaderLoggedAt time.Duration
-	quotaWarned      time.Duration // when an exceeded quota was last logged
+	quotaWarnedAt    time.Duration // when an exceeded quota was last logged
 	stallLogAt       time.Duration // when a stalled disk may next be logged
 
 	// These buffers are reused to save allocations.
-	txn, admitting tree.Txn
-	res            tree.Result
-	watchers       []*watch.Watcher[*conn]
-	frame          []byte // of an event
-	expired        []int64
+	txn, proposalTxn tree.Txn
+	result           tree.Result
+	watchers         []*watch.Watcher[*conn]
+	frame            []byte // of an event
+	expired          []int64
 }
 
 // stepClock reads the time at most once for each step of the loop: handling the events, writing, applying. A lone write
@@ -91,7 +91,7 @@ func (c *stepClock) read() time.Time {
 	return c.now
 }
 
-// readDate is read for the date, in ms since 1970.
+// readDate is like read, but returns the wall clock's time in ms since 1970.
 func (c *stepClock) readDate(dates *clock.Clock) int64 {
 	if c.date == 0 {
 		c.date = dates.Now()
@@ -99,13 +99,13 @@ func (c *stepClock) readDate(dates *clock.Clock) int64 {
 	return c.date
 }
 
-// step ends a step.
-func (c *stepClock) step() { *c = stepClock{} }
+// invalidate ends a step, so that the next read asks for the time again.
+func (c *stepClock) invalidate() { *c = stepClock{} }
 
 // idleSleep is a run of ticks that an idle loop sleeps through. The clocks still count them, and a sleep begins only if
 // no timeout can expire during it. Any event other than a sign of life ends it.
 type idleSleep struct {
-	until   time.Duration // the tick that ends it, as an uptime; 0: not sleeping
-	ticks   int           // earlier ticks that the protocol has not been told of
-	touches int           // session touches that may still be sent during it
+	until       time.Duration // the tick that ends it, as an uptime; 0: not sleeping
+	ticksLeft   int           // earlier ticks that the protocol has not been told of
+	touchesLeft int           // session touches that may still be sent during it
 }

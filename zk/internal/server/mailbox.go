@@ -10,9 +10,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// fewAtATime is the largest batch whose output its producer writes to the socket itself. A larger batch goes to the
+// smallBatchMax is the largest batch whose output its producer writes to the socket itself. A larger batch goes to the
 // writer goroutine, which can add the output that arrives until it runs.
-const fewAtATime = 1
+const smallBatchMax = 1
 
 // eventKind is the type of an event. The comments name the fields that each kind sets.
 type eventKind uint8
@@ -40,14 +40,14 @@ type event struct {
 // submission is a request that only the leader can decide: a write or a sync. It stays in the server's table until its
 // outcome is known, across elections too. One that was certainly not proposed is submitted again (R7).
 type submission struct {
-	kind    peer.WorkKind // peer.WorkWrite or peer.WorkSync
-	seq     uint64        // set by the loop
-	before  uint64        // seq of the connection's previous write; 0: none
-	session int64
-	txn     []byte // peer.WorkWrite, peer.WorkReconfig
+	kind        peer.WorkKind // peer.WorkWrite or peer.WorkSync
+	seq         uint64        // set by the loop
+	previousSeq uint64        // seq of the connection's previous write; 0: none
+	session     int64
+	txn         []byte // peer.WorkWrite, peer.WorkReconfig
 
-	conn *conn      // a client's write: op is in its queue
-	op   *operation //
+	conn *conn      // the client's connection; may be nil
+	op   *operation // a client's write, in conn's queue; nil if done is set
 	done func(outcome)
 }
 

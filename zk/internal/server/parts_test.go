@@ -96,12 +96,12 @@ func TestRenewerDisconnectsOnlyUnconfirmedClients(t *testing.T) {
 
 func TestFrontendKeepsOneConnectionForASession(t *testing.T) {
 	front := newFrontend(testEnv(t, servercfg.Config{}))
-	front.locals.add(7, 4000, 0)
+	front.localSessions.add(7, 4000, 0)
 	connect := func() *conn {
 		near, _ := net.Pipe()
 		c := newConn(front, near, front.nextConn.Add(1))
 		c.session = 7
-		c.local.Store(true)
+		c.hasLocalSession.Store(true)
 		return c
 	}
 

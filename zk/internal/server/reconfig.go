@@ -20,7 +20,7 @@ import (
 // The leader applies all earlier proposals, validates the request and proposes the configuration (admitReconfig).
 // Servers connect to the members of both configurations (onMemberships). After the commit, the leader proposes an
 // empty entry as proof for later leaders (proveMembership). Only then does the client get its reply
-// (releaseReplies).
+// (releaseReconfigReplies).
 
 // anyVersion in a reconfiguration request matches any current configuration.
 const anyVersion = -1
@@ -48,6 +48,8 @@ func (s *loop) admitReconfig(from zab.ServerID, w *peer.Work) bool {
 		s.log.Warn("reconfiguration refused", "err", err)
 		code = jute.CodeSystemError
 	}
+
+	// A refusal gets an entry too, so that its reply keeps its place among the client's other replies.
 	e := logentry.Envelope{Origin: from, Seq: w.Seq, DigestZxid: s.applied, Digest: s.tree.Load().Digest()}
 	txn := tree.Txn{Kind: tree.KindError, Time: s.leaderTime(), Code: code}
 	_, err := s.zab.Propose(tree.AppendTxn(logentry.AppendEnvelope(nil, e), &txn))
@@ -106,16 +108,16 @@ func (s *loop) decideReconfig(w *peer.Work) (*membership.Membership, jute.Code) 
 	return m, jute.CodeOK
 }
 
-// proposeMembership proposes a configuration, whose version is the zxid that it gets. If counts is false, the
-// configuration is only published for reading.
-func (s *loop) proposeMembership(m *membership.Membership, e logentry.Envelope, counts bool) error {
-	return s.proposeAsIs(m.WithoutWildcardClients(), e, counts)
+// proposeMembership proposes a configuration, whose version is the zxid that it gets. If decidesQuorum is false, the
+// configuration is only published for reading, and no quorum changes.
+func (s *loop) proposeMembership(m *membership.Membership, e logentry.Envelope, decidesQuorum bool) error {
+	return s.proposeAsIs(m.WithoutWildcardClients(), e, decidesQuorum)
 }
 
-func (s *loop) proposeAsIs(m membership.Membership, e logentry.Envelope, counts bool) error {
+func (s *loop) proposeAsIs(m membership.Membership, e logentry.Envelope, decidesQuorum bool) error {
 	z := s.zab.NextZxid()
 	m.Version = 0
-	if counts {
+	if decidesQuorum {
 		m.Version = int64(z)
 	}
 	txn := tree.Txn{
@@ -123,7 +125,7 @@ func (s *loop) proposeAsIs(m membership.Membership, e logentry.Envelope, counts 
 		Op: jute.Op{Type: jute.OpSetData, Path: tree.ConfigPath, Data: []byte(m.String()), Version: -1},
 	}
 	e.DigestZxid, e.Digest = s.applied, s.tree.Load().Digest()
-	if !counts {
+	if !decidesQuorum {
 		_, err := s.zab.Propose(tree.AppendTxn(logentry.AppendEnvelope(nil, e), &txn))
 		return err
 	}
@@ -186,31 +188,31 @@ func (s *loop) proveMembership() {
 	}
 }
 
-// heldReply is the reply to a reconfiguration. It waits for the next entry, because only then may the removed servers
-// be stopped.
-type heldReply struct {
+// reconfigReply is the reply to a reconfiguration. It waits for the next entry, because only then may the removed
+// servers be stopped.
+type reconfigReply struct {
 	conn  *conn
 	op    *operation
 	frame []byte
 }
 
-func (s *loop) holdReply(r *submission, z zab.Zxid) {
-	header := jute.ReplyHeader{Xid: r.op.xid, Zxid: int64(z), Err: s.res.Err}
+func (s *loop) deferReconfigReply(r *submission, z zab.Zxid) {
+	header := jute.ReplyHeader{Xid: r.op.xid, Zxid: int64(z), Err: s.result.Err}
 	frame := header.Append(jute.BeginFrame(nil))
-	frame = s.res.Stat.Append(jute.AppendBuffer(frame, s.txn.Op.Data))
-	s.held = append(s.held, heldReply{conn: r.conn, op: r.op, frame: jute.EndFrame(frame, 0)})
+	frame = s.result.Stat.Append(jute.AppendBuffer(frame, s.txn.Op.Data))
+	s.reconfigReplies = append(s.reconfigReplies, reconfigReply{conn: r.conn, op: r.op, frame: jute.EndFrame(frame, 0)})
 }
 
-// releaseReplies replies to the reconfigurations that precede an applied entry.
-func (s *loop) releaseReplies() {
-	for i := range s.held {
-		h := &s.held[i]
+// releaseReconfigReplies replies to the reconfigurations that precede an applied entry.
+func (s *loop) releaseReconfigReplies() {
+	for i := range s.reconfigReplies {
+		h := &s.reconfigReplies[i]
 		from := len(s.batch.frames)
 		s.batch.frames = append(s.batch.frames, h.frame...)
-		s.batch.done = append(s.batch.done, completion{conn: h.conn, op: h.op, from: from, to: len(s.batch.frames)})
+		s.batch.completions = append(s.batch.completions, completion{conn: h.conn, op: h.op, from: from, to: len(s.batch.frames)})
 	}
-	clear(s.held)
-	s.held = s.held[:0]
+	clear(s.reconfigReplies)
+	s.reconfigReplies = s.reconfigReplies[:0]
 }
 
 // onMemberships records the active and pending configurations, and connects to all their members.
@@ -219,22 +221,22 @@ func (s *loop) onMemberships(ms *zab.Memberships) {
 		if z == nil {
 			continue
 		}
-		m, misleads := *s.members.Initial.Load(), false
+		m, flawed := *s.members.Initial.Load(), false
 		if z.Version != 0 {
 			var err error
 			if m, err = membership.ParseMembership(z.Spec); err != nil {
 				s.log.Error("configuration not understood", "err", err)
 				continue
 			}
-			misleads = m.LacksElectionPorts() || slices.ContainsFunc(m.Servers, membership.HasWildcardClient)
+			flawed = m.LacksElectionPorts() || slices.ContainsFunc(m.Servers, membership.HasWildcardClient)
 			m.ResolveWildcards(s.members.Initial.Load())
 		}
 		if z == ms.Pending {
-			s.pending = &m
+			s.pendingConfig = &m
 		}
 		if z == ms.Active {
 			s.members.Active.Store(&m)
-			s.pending, s.configFlawed = nil, misleads
+			s.pendingConfig, s.configFlawed = nil, flawed
 			s.log.Info("configuration", "version", fmt.Sprintf("%x", m.Version), "servers", len(m.Servers))
 			if s.cfg.OnMembership != nil {
 				s.cfg.OnMembership(membership.Membership{Servers: slices.Clone(m.Servers), Version: m.Version})
@@ -248,28 +250,28 @@ func (s *loop) onMemberships(ms *zab.Memberships) {
 }
 
 // updateAddressSources records the servers' addresses. The newest configuration decides, committed or not, unless the
-// server is confined.
+// server is confined: started at a new address, it may dial only the addresses that it was given.
 func (s *loop) updateAddressSources() []*membership.Membership {
-	places := []*membership.Membership{s.members.Active.Load()}
-	for _, m := range []*membership.Membership{s.pending, s.reported} {
-		if m != nil && m.Version > places[0].Version {
-			places = slices.Insert(places, 0, m)
+	newestFirst := []*membership.Membership{s.members.Active.Load()}
+	for _, m := range []*membership.Membership{s.pendingConfig, s.reportedConfig} {
+		if m != nil && m.Version > newestFirst[0].Version {
+			newestFirst = slices.Insert(newestFirst, 0, m)
 		}
 	}
 	if s.members.Relocation.Load() == membership.Confined {
-		places = []*membership.Membership{s.members.AddressBook.Load()}
+		newestFirst = []*membership.Membership{s.members.AddressBook.Load()}
 	}
-	s.members.AddressSources.Store(&places)
-	return places
+	s.members.AddressSources.Store(&newestFirst)
+	return newestFirst
 }
 
 // connectMembers opens links to all servers whose addresses are known.
 func (s *loop) connectMembers() {
-	places := s.updateAddressSources()
+	newestFirst := s.updateAddressSources()
 	if s.members.Relocation.Load() == membership.Confined {
-		s.peers.DisconnectExcept(places[0])
+		s.peers.DisconnectExcept(newestFirst[0])
 	}
-	for _, m := range places {
+	for _, m := range newestFirst {
 		for _, spec := range m.Servers {
 			there, _ := s.members.Member(spec.ID)
 			s.peers.Connect(there, true)
@@ -296,18 +298,18 @@ func (s *loop) onMembers(from zab.ServerID, w *peer.Work) {
 		return
 	}
 	m, err := membership.ParseMembership(string(w.Data))
-	alreadyTold := s.reported != nil && m.Version <= s.reported.Version
+	alreadyTold := s.reportedConfig != nil && m.Version <= s.reportedConfig.Version
 	if err != nil || m.Version <= s.members.Active.Load().Version || alreadyTold {
 		return
 	}
 	m.ResolveWildcards(s.members.Initial.Load())
-	s.reported = &m
+	s.reportedConfig = &m
 	s.connectMembers()
 }
 
-// warnOfStored warns if the server was reconfigured earlier but now has reconfiguration disabled, and so follows its
-// file again. If the other servers do not, the ensemble splits in two.
-func (s *loop) warnOfStored(rec *zab.Recovered) {
+// warnOfIgnoredConfig warns if the server was reconfigured earlier but now has reconfiguration disabled, and so follows
+// its file again. If the other servers do not, the ensemble splits in two.
+func (s *loop) warnOfIgnoredConfig(rec *zab.Recovered) {
 	n, _ := s.tree.Load().Lookup(tree.ConfigPath)
 	var stored *zab.Membership
 	if n.Exists() {
@@ -333,7 +335,7 @@ func (s *loop) warnOfStored(rec *zab.Recovered) {
 func (s *loop) initialMembership(rec *zab.Recovered) membership.Membership {
 	m := membership.Membership{}
 	for _, spec := range s.cfg.Servers {
-		lacksVote := !rec.HasEpochs && (rec.Repairing || (!rec.Bootstrap && !rec.Newcomer))
+		lacksVote := !rec.HasVoterMark && (rec.Repairing || (!rec.Bootstrap && !rec.Newcomer))
 		if spec.ID == s.cfg.ID && s.cfg.ReconfigEnabled && lacksVote {
 			spec.Observer = true
 		}

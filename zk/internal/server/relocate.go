@@ -23,10 +23,10 @@ import (
 
 // moveState is the loop's state for Config.Relocate.
 type moveState struct {
-	settled        bool // the server has joined a leader at its stored address, so relocation is over
-	noStoredConfig bool // the server began without a configuration, so those that it replays may be outdated
-	reached        bool // a member that has not moved has dialed this server, so the members know its address
-	invited        bool // a member has dialed from the new address that Config.Servers gives it
+	moveSettled         bool // the server has joined a leader at its stored address, so relocation is over
+	noStoredConfig      bool // the server began without a configuration, so those that it replays may be outdated
+	reachedAtNewAddress bool // a member that has not moved has dialed this server, so the members know its address
+	invitedToMove       bool // a member has dialed from the new address that Config.Servers gives it
 }
 
 // recoverRelocation decides whom the server may dial, before it dials anybody.
@@ -43,8 +43,8 @@ func (s *loop) recoverRelocation() {
 	s.updateAddressSources()
 }
 
-// updateRelocation sets members.Relocation by comparing the configuration in force with members.AddressBook. It reports
-// whether the value has changed.
+// updateRelocation sets members.Relocation by comparing the configuration in force with the addresses that the server
+// was started with (members.AddressBook). It reports whether the value has changed.
 func (s *loop) updateRelocation() bool {
 	if !s.cfg.Relocate {
 		return false
@@ -52,8 +52,11 @@ func (s *loop) updateRelocation() bool {
 	active, book := s.members.Active.Load(), s.members.AddressBook.Load()
 	_, member := active.Member(s.cfg.ID)
 	selfMoved, majorityMoved := active.MovedIn(book, s.cfg.ID)
-	followsMajority := s.invited || ((s.noStoredConfig || !member) && !s.reached)
-	confined := (selfMoved && !s.reached) || (!selfMoved && majorityMoved && followsMajority)
+
+	// A server that has moved is confined until the members know its address. A server that has stayed is confined
+	// only if it takes part in the move of a majority.
+	followsMajority := s.invitedToMove || ((s.noStoredConfig || !member) && !s.reachedAtNewAddress)
+	confined := (selfMoved && !s.reachedAtNewAddress) || (!selfMoved && majorityMoved && followsMajority)
 	leader := s.peerInfos[s.role.Leader]
 	leaderSettled := s.role.Established && leader != nil && !leader.Has(peer.InfoMoving)
 	if !selfMoved && leaderSettled {
@@ -63,14 +66,14 @@ func (s *loop) updateRelocation() bool {
 	// New addresses take effect before their entry is applied, but the new ensemble id only once it is. So a confined
 	// server stays confined until it has applied both.
 	applied := int64(s.applied) >= active.Version
-	confined = confined || (s.members.Relocation.Load() == membership.Confined && !s.reached && !applied)
-	inPlace := !selfMoved && !confined && s.pending == nil
+	confined = confined || (s.members.Relocation.Load() == membership.Confined && !s.reachedAtNewAddress && !applied)
+	inPlace := !selfMoved && !confined && s.pendingConfig == nil
 	caughtUp := s.role.Established && applied
-	s.settled = s.settled || (caughtUp && inPlace)
+	s.moveSettled = s.moveSettled || (caughtUp && inPlace)
 
 	relocation := membership.InPlace
 	switch {
-	case s.settled:
+	case s.moveSettled:
 		s.members.AddressBook.Store(book.OverlaidWith(active))
 	case confined:
 		relocation = membership.Confined
@@ -90,9 +93,9 @@ func (s *loop) updateRelocation() bool {
 func (s *loop) updateMoveEpoch(currentEpoch uint32) {
 	switch relocation := s.members.Relocation.Load(); {
 	case relocation == membership.InPlace, relocation == membership.MayMove && !s.noStoredConfig:
-		s.members.MoveEpochMin.Store(-1)
+		s.members.MoveEpochMin.Store(-1) // no move
 	case s.noStoredConfig || s.identity.PendingMoves != nil:
-		s.members.MoveEpochMin.Store(0)
+		s.members.MoveEpochMin.Store(0) // any move
 	default:
 		s.members.MoveEpochMin.Store(int64(currentEpoch))
 	}
@@ -100,7 +103,7 @@ func (s *loop) updateMoveEpoch(currentEpoch uint32) {
 
 // advanceMove takes the next step of a server that has not settled.
 func (s *loop) advanceMove() {
-	if !s.cfg.Relocate || s.settled {
+	if !s.cfg.Relocate || s.moveSettled {
 		return
 	}
 	if s.updateRelocation() {
@@ -109,7 +112,7 @@ func (s *loop) advanceMove() {
 		s.publishStatus()
 	}
 	leadsMove := s.lead != nil && s.members.Relocation.Load() == membership.Confined && s.identity.Committed
-	if leadsMove && s.pending == nil && s.applied >= s.zab.Status().LastZxid {
+	if leadsMove && s.pendingConfig == nil && s.applied >= s.zab.Status().LastZxid {
 		s.relocate()
 	}
 }
@@ -117,13 +120,13 @@ func (s *loop) advanceMove() {
 // relocate proposes the new ensemble id and, once that is applied, the new addresses. The server must be a confined
 // leader that has applied all its proposals.
 func (s *loop) relocate() {
-	if !s.lead.moved {
-		s.lead.moved = true
+	if !s.lead.moveProposed {
+		s.lead.moveProposed = true
 		value := s.identity.WithMove(identity.EnsembleID(identity.RandomBytes(len(identity.EnsembleID{}))), s.zab.NextZxid())
 		s.proposeInternal(&tree.Txn{Kind: tree.KindSetProperty, Features: tree.FeatureInternal, Name: identity.MovesProperty, Value: value})
 	}
-	if s.identity.MovedAt() <= s.lead.inherited {
-		return
+	if s.identity.MovedAt() <= s.lead.inheritedZxid {
+		return // this leader's new ensemble id is not applied yet
 	}
 	m := membership.Membership{Servers: slices.Clone(s.members.Active.Load().Servers)}
 	for i := range m.Servers {

@@ -21,10 +21,10 @@ import (
 
 // repairState is the loop's state for damaged files.
 type repairState struct {
-	damage   []*txnlog.Damage // damaged files that wait to be rewritten from memory
-	rewrite  *rewrite         // the rewrite in progress, or nil
-	broken   error            // the damage that made the protocol fail, until repairIfDue has restarted it
-	repairAt time.Duration    // the uptime before which no further repair begins
+	damageToRewrite []*txnlog.Damage // damaged files that wait to be rewritten from memory
+	rewrite         *rewrite         // the rewrite in progress, or nil
+	damageToRepair  error            // the damage that made the protocol fail, until repairIfDue has restarted it
+	repairAt        time.Duration    // the uptime before which no further repair begins
 }
 
 // repairPause is the least time between two repairs of a running server, whose disk may spoil every copy.
@@ -33,7 +33,7 @@ const repairPause = 10 * time.Second
 // checkRecovered returns an error if the opened directory is too damaged to start from. A lone server has no peer to
 // copy from, so it refuses an incomplete history unless an operator has salvaged it.
 func (s *loop) checkRecovered(store *txnlog.Store, rec *zab.Recovered) error {
-	s.damage = store.DamageAtOpen()
+	s.damageToRewrite = store.DamageAtOpen()
 	last := rec.Snapshot
 	if n := len(rec.Entries); n > 0 {
 		last = rec.Entries[n-1].Zxid
@@ -42,7 +42,8 @@ func (s *loop) checkRecovered(store *txnlog.Store, rec *zab.Recovered) error {
 		return &txnlog.Damage{Path: s.cfg.DataDir, Err: fmt.Errorf("%s: %s", s.cfg.DataDir, fmt.Sprintf(format, args...))}
 	}
 
-	if (rec.Repairing || last < rec.EpochStart) && datadir.IsOnlyCopy(&s.cfg) {
+	incomplete := rec.Repairing || last < rec.EpochStart // the log is known to have reached EpochStart
+	if incomplete && datadir.IsOnlyCopy(&s.cfg) {
 		voters, _, _ := txnlog.Voters(s.cfg.FS, s.cfg.DataDir) // if unknown, the configuration has decided
 		switch {
 		case len(voters) > 1:
@@ -52,13 +53,13 @@ func (s *loop) checkRecovered(store *txnlog.Store, rec *zab.Recovered) error {
 		case !store.Salvaged():
 			return damaged("damaged files were set aside, and nothing has taken their place")
 		}
-		if err := store.SetEpochs(zab.Epochs{Accepted: rec.AcceptedEpoch, Current: rec.CurrentEpoch, Voter: true}); err != nil {
+		if err := store.SetEpochs(zab.Epochs{Accepted: rec.AcceptedEpoch, Current: rec.CurrentEpoch, VoterMark: true}); err != nil {
 			return err
 		}
-		rec.HasEpochs, rec.Repairing = true, false
+		rec.HasVoterMark, rec.Repairing = true, false
 	}
 
-	mayVote := rec.HasEpochs || rec.Bootstrap || rec.Newcomer
+	mayVote := rec.HasVoterMark || rec.Bootstrap || rec.Newcomer
 	if last != 0 && !mayVote && !s.cfg.OthersVote() {
 		return damaged("the file epochs is missing")
 	}
@@ -87,14 +88,14 @@ func (s *loop) mayRepair(err error) bool {
 	if !txnlog.IsDamage(err) || datadir.IsOnlyCopy(&s.cfg) {
 		return false
 	}
-	s.broken = err
+	s.damageToRepair = err
 	return true
 }
 
 // repairIfDue sets a running server's damaged history aside and restarts the protocol without data. It does nothing
 // while the store is in use.
 func (s *loop) repairIfDue(now time.Duration) {
-	if s.broken == nil || now < s.repairAt || s.storeInUse() {
+	if s.damageToRepair == nil || now < s.repairAt || s.storeInUse() {
 		return
 	}
 	s.repairing.Store(true)
@@ -103,7 +104,7 @@ func (s *loop) repairIfDue(now time.Duration) {
 	s.disk.watchdog.Enter()
 	_ = s.disk.store.Load().Close() // its files are given up
 	s.disk.watchdog.Leave()
-	err := s.writeBlocking(func() error { return s.abandonFiles(s.broken) })
+	err := s.writeBlocking(func() error { return s.abandonFiles(s.damageToRepair) })
 	if err == nil {
 		err = s.writeBlocking(func() error {
 			store, _, err := s.disk.openStore()
@@ -117,8 +118,13 @@ func (s *loop) repairIfDue(now time.Duration) {
 		s.fail(fmt.Errorf("zk: repair of %s: %w", s.cfg.DataDir, err))
 		return
 	}
-	s.broken, s.damage, s.repairAt, s.pruneAt = nil, nil, now+repairPause, now
-	s.voters, s.votersSet, s.accepting, s.bootstrapVote, s.mustDiscard = nil, false, 0, false, false
+
+	s.damageToRepair, s.damageToRewrite = nil, nil
+	s.repairAt = now + repairPause
+	s.pruneTailsAt = now
+	s.voters, s.votersKnown = nil, false
+	s.acceptingEpoch = 0
+	s.bootstrapVote, s.mustDiscardHistory = false, false
 	s.startProtocol(zab.Recovered{})
 }
 

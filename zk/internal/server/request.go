@@ -41,7 +41,7 @@ func (s *loop) onRequest(r *submission) {
 	r.seq = s.seq
 	s.requests[r.seq] = r
 	if r.op != nil {
-		r.before, r.conn.lastSeq = r.conn.lastSeq, r.seq
+		r.previousSeq, r.conn.lastSeq = r.conn.lastSeq, r.seq
 	}
 	if s.lead != nil || s.fence.passed {
 		s.submit(r)
@@ -60,15 +60,15 @@ func (s *loop) submit(r *submission) {
 
 // resubmit sends every request whose outcome is unknown again, in order. It skips those whose client is gone.
 func (s *loop) resubmit() {
-	s.forgetClosed()
-	s.refused = nil // the leader decides anew
+	s.dropClosedRequests()
+	s.refusedForSpace = nil // the leader decides anew
 	for _, r := range slices.SortedFunc(maps.Values(s.requests), func(a, b *submission) int { return cmp.Compare(a.seq, b.seq) }) {
 		s.submit(r)
 	}
 }
 
-// forgetClosed drops the requests of connections that have ended. Without a leader they would pile up.
-func (s *loop) forgetClosed() {
+// dropClosedRequests drops the requests of connections that have ended. Without a leader they would pile up.
+func (s *loop) dropClosedRequests() {
 	maps.DeleteFunc(s.requests, func(_ uint64, r *submission) bool { return r.conn != nil && r.conn.ended() })
 }
 
@@ -127,7 +127,7 @@ func (s *loop) onLeaderResponse(w *peer.Work) {
 	}
 	if w.Kind == peer.WorkRenewed {
 		s.leases.onRenewed(w)
-		s.busy = s.busy || len(w.Sessions) == 0 // the next tick must repeat the touch
+		s.activeSinceTick = s.activeSinceTick || len(w.Sessions) == 0 // nothing was renewed, so the next tick must ask again
 		return
 	}
 	r := s.requests[w.Seq]
@@ -137,7 +137,7 @@ func (s *loop) onLeaderResponse(w *peer.Work) {
 	switch w.Kind {
 	case peer.WorkRejected:
 		if w.Code == jute.CodeQuotaExceeded && r.op != nil {
-			s.refused = append(s.refused, r)
+			s.refusedForSpace = append(s.refusedForSpace, r)
 			s.answerRefused()
 			return
 		}
@@ -164,27 +164,27 @@ func (s *loop) finish(r *submission, o outcome) {
 // answerRefused responds to the writes that the leader had no space for, once the earlier ones of their connections
 // have their responses.
 func (s *loop) answerRefused() {
-	s.refused = slices.DeleteFunc(s.refused, func(r *submission) bool {
-		if s.requests[r.before] != nil {
+	s.refusedForSpace = slices.DeleteFunc(s.refusedForSpace, func(r *submission) bool {
+		if s.requests[r.previousSeq] != nil {
 			return false
 		}
-		s.refuse(s.requests[r.seq])
+		s.refuseForSpace(s.requests[r.seq])
 		return true
 	})
 }
 
-// refuse replies with a quota error to a write that got no entry, and first to the unanswered writes before it on its
-// connection. r may be nil.
-func (s *loop) refuse(r *submission) {
+// refuseForSpace replies with a quota error to a write that got no entry, and first to the unanswered writes before it
+// on its connection. r may be nil.
+func (s *loop) refuseForSpace(r *submission) {
 	if r == nil {
 		return
 	}
-	s.refuse(s.requests[r.before])
-	s.releaseReplies()
+	s.refuseForSpace(s.requests[r.previousSeq])
+	s.releaseReconfigReplies()
 	delete(s.requests, r.seq)
 	from := len(s.batch.frames)
 	s.batch.frames = appendWriteReply(s.batch.frames, r.op, s.applied, &tree.Result{Err: jute.CodeQuotaExceeded})
-	s.batch.done = append(s.batch.done, completion{conn: r.conn, op: r.op, from: from, to: len(s.batch.frames)})
+	s.batch.completions = append(s.batch.completions, completion{conn: r.conn, op: r.op, from: from, to: len(s.batch.frames)})
 	s.publish()
 }
 

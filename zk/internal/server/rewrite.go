@@ -23,8 +23,8 @@ import (
 // onDamage takes note of damaged files whose content the server has in memory.
 func (s *loop) onDamage(found ...*txnlog.Damage) {
 	for _, d := range found {
-		if !slices.ContainsFunc(s.damage, func(known *txnlog.Damage) bool { return known.Path == d.Path }) {
-			s.damage = append(s.damage, d)
+		if !slices.ContainsFunc(s.damageToRewrite, func(known *txnlog.Damage) bool { return known.Path == d.Path }) {
+			s.damageToRewrite = append(s.damageToRewrite, d)
 		}
 	}
 }
@@ -41,37 +41,37 @@ type rewrite struct {
 // rewriteIfDue begins or finishes a rewrite. It does either only while memory holds exactly what is durable. If the
 // rewrite fails, the next scrub finds the damage again.
 func (s *loop) rewriteIfDue() {
-	m := s.rewrite
+	job := s.rewrite
 	untrusted := s.digests.Disputed() || s.role.State == zab.Failed
-	cannotBegin := len(s.damage) == 0 || s.snapshots.busy || untrusted
-	mustAbandon := func() bool { return m.err != nil || m.tree != s.tree.Load() || untrusted }
+	cannotBegin := len(s.damageToRewrite) == 0 || s.snapshots.busy || untrusted
+	mustAbandon := func() bool { return job.err != nil || job.tree != s.tree.Load() || untrusted }
 	switch {
-	case m == nil && cannotBegin:
+	case job == nil && cannotBegin:
 		return
-	case m != nil && !m.saved, s.taskRunning:
+	case job != nil && !job.saved, s.diskTaskRunning:
 		return
-	case m != nil && mustAbandon():
+	case job != nil && mustAbandon():
 		s.rewrite, s.snapshots.busy = nil, false
-		if m.err != nil {
-			s.log.Error(rewriteFailed, "damage", m.damage(), "err", m.err)
+		if job.err != nil {
+			s.log.Error(rewriteFailed, "damage", job.damage(), "err", job.err)
 		}
 		return
 	}
 	rec, idle := s.zab.Recovered()
 	switch {
-	case !idle || rec.Snapshot != s.applied:
-	case m == nil:
+	case !idle || rec.Snapshot != s.applied: // a write is outstanding, or the tree lacks delivered entries
+	case job == nil:
 		s.beginRewrite()
 	default:
-		m.memory.Entries = append(m.memory.Entries, rec.Entries...)
-		s.finishRewrite(m)
+		job.memory.Entries = append(job.memory.Entries, rec.Entries...)
+		s.finishRewrite(job)
 	}
 }
 
 const rewriteFailed = "the server's files are damaged, and it could not write new ones yet"
 
-func (m *rewrite) damage() (all error) {
-	for _, d := range m.found {
+func (job *rewrite) damage() (all error) {
+	for _, d := range job.found {
 		all = errors.Join(all, d)
 	}
 	return all
@@ -79,32 +79,32 @@ func (m *rewrite) damage() (all error) {
 
 // beginRewrite starts the goroutine that saves a rewrite's snapshot. The server keeps acknowledging writes meanwhile.
 func (s *loop) beginRewrite() {
-	m, snap, z := &rewrite{found: s.damage, tree: s.tree.Load()}, s.snapshots.pin(nil), s.applied
-	m.memory.Applied = z
-	s.rewrite, s.damage, s.snapshots.busy = m, nil, true
+	job, snap, z := &rewrite{found: s.damageToRewrite, tree: s.tree.Load()}, s.snapshots.pin(nil), s.applied
+	job.memory.Applied = z
+	s.rewrite, s.damageToRewrite, s.snapshots.busy = job, nil, true
 	s.goroutines.Go(func() {
 		defer snap.Release()
-		err := s.disk.store.Load().PrepareRewrite(m.found, z, snap.Stream, time.Now())
+		err := s.disk.store.Load().PrepareRewrite(job.found, z, snap.Stream, time.Now())
 		s.inbox.push(event{kind: eventCall, call: func(s *loop) {
-			m.saved, m.err = true, err
+			job.saved, job.err = true, err
 			s.rewriteIfDue()
 		}})
 	})
 }
 
 // finishRewrite has the disk goroutine put new files in the place of the damaged ones.
-func (s *loop) finishRewrite(m *rewrite) {
+func (s *loop) finishRewrite(job *rewrite) {
 	s.rewrite = nil
-	damage := m.damage()
-	s.startDiskTask(func() { m.err = s.disk.store.Load().Rewrite(m.found, m.memory, time.Now()) }, func(s *loop) {
+	damage := job.damage()
+	s.startDiskTask(func() { job.err = s.disk.store.Load().Rewrite(job.found, job.memory, time.Now()) }, func(s *loop) {
 		s.snapshots.busy = false
-		if m.err != nil {
-			s.log.Error(rewriteFailed, "damage", damage, "err", m.err)
+		if job.err != nil {
+			s.log.Error(rewriteFailed, "damage", damage, "err", job.err)
 			return
 		}
-		s.damage = nil   // reports made meanwhile concern the old files, or the next scrub repeats them
-		if s.votersSet { // the file of voters may have been among the damaged ones
-			s.votersSet = false
+		s.damageToRewrite = nil // reports made meanwhile concern the old files, or the next scrub repeats them
+		if s.votersKnown {      // the file of voters may have been among the damaged ones
+			s.votersKnown = false
 			s.setVoters(s.voters)
 		}
 		s.stats.Repairs.Add(1)

@@ -35,7 +35,7 @@ func Start(ctx context.Context, cfg servercfg.Config) (*Server, error) {
 	problem := s.recover()
 	if problem != nil && !isTransient(problem) {
 		s.stopLog()
-		_ = s.disk.keeper.Close()
+		_ = s.disk.reserves.Close()
 		return nil, problem
 	}
 	if problem != nil {
@@ -64,12 +64,12 @@ func newServer(cfg servercfg.Config) *loop {
 	log, stopLog := loglimit.Wrap(cfg.Logger.With("server", cfg.ID))
 	ctx, stop := context.WithCancelCause(context.Background())
 	s := &loop{Server: &Server{
-		env:     newEnv(ctx, cfg, log),
-		tick:    cfg.TimerTick(),
-		dates:   clock.New(memnet.Attached[clock.Machines](cfg.Peers)[cfg.ID], log),
-		stop:    stop,
-		stopLog: stopLog,
-		done:    make(chan struct{}),
+		env:       newEnv(ctx, cfg, log),
+		tick:      cfg.TimerTick(),
+		wallClock: clock.New(memnet.Attached[clock.Machines](cfg.Peers)[cfg.ID], log),
+		stop:      stop,
+		stopLog:   stopLog,
+		done:      make(chan struct{}),
 	}}
 	s.end = s.Close
 	s.status.Store(&stats.ServerStatus{ID: cfg.ID, State: "looking"})
@@ -83,11 +83,11 @@ func newServer(cfg servercfg.Config) *loop {
 		env:      s.env,
 		queue:    make(chan diskWrite, 2),
 		watchdog: diskhealth.NewWatchdog(stallLimit, s.onLoopStuck),
-		keeper:   space.Open(cfg.FS, cfg.DataDir, cfg.DataLogDir, func() int64 { return snapshot.EstimateBytes(s.tree.Load()) }),
+		reserves: space.Open(cfg.FS, cfg.DataDir, cfg.DataLogDir, func() int64 { return snapshot.EstimateBytes(s.tree.Load()) }),
 	}
 	s.peers = peer.NewTransport(ctx, peer.Host{
-		Config: &s.cfg, Log: log, Members: s.members, Clock: s.dates, Ledger: &s.disk.ledger, Pace: s.pace,
-		Deliver: s.inbox.pushFromPeers, Go: s.goroutines.Go, DiskBudget: s.disk.keeper.Budget, Serving: s.front.serving.isOpen,
+		Config: &s.cfg, Log: log, Members: s.members, Clock: s.wallClock, Ledger: &s.disk.spaceLedger, Pace: s.pace,
+		Deliver: s.inbox.pushFromPeers, Go: s.goroutines.Go, DiskBudget: s.disk.reserves.Budget, Serving: s.front.serving.isOpen,
 	})
 	s.disk.peers = s.peers
 	s.Listeners = listen.New(ctx, &s.cfg, log, s.members, listen.Acceptors{
@@ -119,17 +119,17 @@ func (s *loop) initLoop() {
 	s.reaper = reaper.New(reaper.Host{
 		Config:  &s.cfg,
 		Tree:    s.tree.Load,
-		Date:    func() int64 { return min(s.leaderTime(), s.dates.Earliest()) },
+		Date:    func() int64 { return min(s.leaderTime(), s.wallClock.Earliest()) },
 		Propose: s.proposeInternal,
 	})
 	s.leases = renewer{front: s.front, hasLeader: s.hasLeader, submit: s.submitTouch}
 	s.snapshots = snapshotter{env: s.env, disk: s.disk, digests: s.digests, fail: s.fail}
-	s.guard = spaceGuard{env: s.env, disk: s.disk, connected: func(id zab.ServerID) bool { return s.peers.Link(id).IsConnected() }}
+	s.spaceGuard = spaceGuard{env: s.env, disk: s.disk, connected: func(id zab.ServerID) bool { return s.peers.Link(id).IsConnected() }}
 }
 
 // start starts every goroutine that lasts as long as the server.
 func (s *loop) start() {
-	s.disk.keeper.Begin()
+	s.disk.reserves.Begin()
 	for _, spec := range s.cfg.Servers {
 		s.peers.Connect(spec, !s.cfg.Relocate) // with Relocate, recoverRelocation has chosen the addresses
 	}
@@ -195,7 +195,7 @@ func (s *Server) release() error {
 		c.close(ErrServerClosed)
 	}
 	s.goroutines.Wait()
-	defer s.disk.keeper.Close() // the reserve holds no data, so an error does not matter
+	defer s.disk.reserves.Close() // the reserve holds no data, so an error does not matter
 	if store := s.disk.store.Load(); store != nil {
 		return store.Close()
 	}

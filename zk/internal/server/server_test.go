@@ -96,8 +96,8 @@ func TestNothingIsPublishedUnderAReader(t *testing.T) {
 	s := alone(t, servercfg.Config{}, vfs.NewMem(), nothing)
 	answered := make(chan outcome, 1)
 	done := func(o outcome) { answered <- o }
-	s.front.pub.RLock()
-	unlock := sync.OnceFunc(s.front.pub.RUnlock)
+	s.front.publishMu.RLock()
+	unlock := sync.OnceFunc(s.front.publishMu.RUnlock)
 	defer unlock()
 	before, commits := s.tree.Load().Published(), s.stats.Commits.Load()
 	s.inbox.push(event{kind: eventSubmission, submission: &submission{kind: peer.WorkWrite, txn: createTxn("/n"), done: done}})

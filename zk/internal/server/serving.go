@@ -25,10 +25,10 @@ func (s *loop) checkReadOnly(now time.Duration) {
 	if open == s.front.readOnly.isOpen() {
 		return
 	}
-	s.front.pub.Lock() // nobody registers meanwhile
+	s.front.publishMu.Lock() // nobody registers meanwhile
 	s.front.readOnly.set(open)
 	conns := s.front.clientList()
-	s.front.pub.Unlock()
+	s.front.publishMu.Unlock()
 	s.log.Info("read-only mode", "on", open)
 	for _, c := range conns {
 		if c.readOnly && !open {
@@ -44,9 +44,9 @@ func (s *loop) checkServing() {
 	s.front.serving.set(s.hasLeader() && hasSecret && s.members.Relocation.Load() != membership.Confined)
 }
 
-// dropLeaderless closes clients' connections when there has been no leader for a
+// dropClientsIfLeaderless closes clients' connections when there has been no leader for a
 // third of their timeout: another server may have one (R7).
-func (s *loop) dropLeaderless(now time.Duration) {
+func (s *loop) dropClientsIfLeaderless(now time.Duration) {
 	if s.role.Established {
 		return
 	}
@@ -58,11 +58,11 @@ func (s *loop) dropLeaderless(now time.Duration) {
 	}
 }
 
-// waitingTicks is how many ticks a server looks for a leader before it logs what may be wrong. It repeats the same
-// message after waitingAgain.
+// noLeaderLogTicks is how many ticks a server looks for a leader before it logs what may be wrong. It repeats the same
+// message after noLeaderLogInterval.
 const (
-	waitingTicks = 5
-	waitingAgain = time.Minute
+	noLeaderLogTicks    = 5
+	noLeaderLogInterval = time.Minute
 )
 
 // publishStatus updates the status that other goroutines read.
@@ -87,14 +87,14 @@ func (s *loop) publishStatus() {
 
 // reportNoLeader reports why there is no leader, in the log and to Health.
 func (s *loop) reportNoLeader(now time.Duration) {
-	if s.role.Established || s.front.steppedAside.isOpen() || now-s.leaderLostAt < waitingTicks*s.cfg.TickTime {
+	if s.role.Established || s.front.steppedAside.isOpen() || now-s.leaderLostAt < noLeaderLogTicks*s.cfg.TickTime {
 		s.noLeaderReason.Store(nil)
 		return
 	}
 	why := s.whyNoLeader()
 	old := s.noLeaderReason.Load()
-	newReason := func() bool { return *old != why && now-s.noLeaderLoggedAt > waitingTicks*s.cfg.TickTime }
-	if old == nil || now-s.noLeaderLoggedAt > waitingAgain || newReason() {
+	newReason := func() bool { return *old != why && now-s.noLeaderLoggedAt > noLeaderLogTicks*s.cfg.TickTime }
+	if old == nil || now-s.noLeaderLoggedAt > noLeaderLogInterval || newReason() {
 		s.log.Warn("no leader yet: "+why, "directory", s.cfg.Directory())
 		s.noLeaderLoggedAt = now
 	}
@@ -107,8 +107,8 @@ func (s *loop) whyNoLeader() string {
 	say := func(format string, args ...any) { why = append(why, fmt.Sprintf(format, args...)) }
 	own := s.peers.Info()
 
-	var missing, without, other, foreign []string
-	holders := 0
+	var missing, withoutData, otherConfig, foreign []string
+	holders := 0 // peers with data that other servers may have voted on too
 	for _, spec := range s.expectedServers() {
 		id := zab.ServerID(spec.ID)
 		if spec.ID == s.cfg.ID {
@@ -123,12 +123,12 @@ func (s *loop) whyNoLeader() string {
 		case !there:
 			missing = append(missing, fmt.Sprintf("%d (%s)", spec.ID, s.peers.Link(id).Describe()))
 		case info != nil && info.VotersHash != own.VotersHash:
-			other = append(other, fmt.Sprint(spec.ID))
+			otherConfig = append(otherConfig, fmt.Sprint(spec.ID))
 		}
 		switch {
 		case info == nil || spec.Observer:
 		case info.Has(peer.InfoEmpty) || info.Has(peer.InfoPartial):
-			without = append(without, fmt.Sprint(spec.ID))
+			withoutData = append(withoutData, fmt.Sprint(spec.ID))
 		case !info.HoldsAll(spec.ID):
 			holders++
 		}
@@ -143,18 +143,18 @@ func (s *loop) whyNoLeader() string {
 	if len(missing) > 0 {
 		say("not heard of yet: server %s, which must run and have this server in its configuration", strings.Join(missing, ", "))
 	}
-	if len(other) > 0 {
-		say("server %s was started with other servers in its configuration than this one", strings.Join(other, ", "))
+	if len(otherConfig) > 0 {
+		say("server %s was started with other servers in its configuration than this one", strings.Join(otherConfig, ", "))
 	}
 
-	lacks := own.Has(peer.InfoEmpty) || own.Has(peer.InfoPartial)
+	lacksData := own.Has(peer.InfoEmpty) || own.Has(peer.InfoPartial)
 	switch damaged := s.underRepair(); {
 	case len(damaged) > 0:
 		say("server %s found damaged files, and votes again when a leader that is elected without it has given it a copy. %s", strings.Join(damaged, ", "), datadir.MajorityRemedy)
-	case !lacks && len(without) > 0:
+	case !lacksData && len(withoutData) > 0:
 		say("server %s has no data, or not all yet, and may have had a vote in what this server holds. If its disk is lost for good, and this server has the newest of what is left, "+
-			"stop this server, make what it holds the whole truth by vivarium zk -survivor (zk.Recover), and start it again", strings.Join(without, ", "))
-	case lacks && !s.zab.Status().Voter && holders > 0:
+			"stop this server, make what it holds the whole truth by vivarium zk -survivor (zk.Recover), and start it again", strings.Join(withoutData, ", "))
+	case lacksData && !s.zab.Status().Voter && holders > 0:
 		say("this server has no data, or not all yet, and may have had a vote: it gets its state from the others before it votes again; they are no majority without it")
 	case own.Has(peer.InfoEmpty) && !s.zab.Status().Voter:
 		say("this server has no data: either the others give it theirs, or the ensemble begins as soon as all of its servers are there and none has any. " +

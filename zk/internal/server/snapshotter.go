@@ -12,7 +12,8 @@ import (
 )
 
 // The log grows with every write, and snapshots let the server delete its old part. Only one goroutine at a time writes
-// or removes snapshots. None is taken while the tree's digest is disputed, since it would make a wrong tree permanent.
+// or removes snapshots. None is taken while the tree's digest differs from another server's, since a snapshot could
+// make a wrong tree permanent.
 //
 // Normally a snapshot follows a number of writes (saveIfDue), and old files go after it or at intervals (purgeIfDue).
 // The server also keeps a reserve of disk space. If it cannot refill that (refillReserve), the disk is full, and one
@@ -105,25 +106,29 @@ func (s *snapshotter) refillReserve(housekeeping bool) {
 		s.compact()
 	}
 
-	step, spent, bytes := s.disk.keeper.Base()/8, s.disk.ledger.Spent(), snapshot.EstimateBytes(s.tree.Load())
+	step := s.disk.reserves.LogReserveBytes() / 8 // an eighth of the log's reserve; a smaller change is not worth the I/O
+	spent := s.disk.spaceLedger.Spent()           // the disk space that all entries applied so far may take
+	bytes := snapshot.EstimateBytes(s.tree.Load())
 	shrunk := housekeeping && s.compactedBytes-bytes >= step
 	littleChanged := spent-s.refilledAt < step && !shrunk
-	reserveShort := func() bool { return housekeeping && s.disk.keeper.Short() }
+	reserveShort := func() bool { return housekeeping && s.disk.reserves.ReserveShort() }
 	if s.refilling || (littleChanged && !reserveShort()) {
 		return
 	}
 
 	// Without purging, the operator has asked to keep all history.
 	mayCompact := s.cfg.PurgeInterval >= 0 && !s.compactDue && !s.busy
-	worthwhile := mayCompact &&
-		(s.compactedBytes == 0 || spent-s.compactedAt >= step || max(bytes-s.compactedBytes, s.compactedBytes-bytes) >= step)
+	treeResized := max(bytes-s.compactedBytes, s.compactedBytes-bytes) >= step
+	logGrown := spent-s.compactedAt >= step
+	worthwhile := mayCompact && (s.compactedBytes == 0 || logGrown || treeResized)
 	s.refilling, s.refilledAt = true, spent
 	s.goroutines.Go(func() {
 		var last zab.Zxid
-		if s.cfg.PurgeInterval >= 0 && s.disk.keeper.Short() {
+		if s.cfg.PurgeInterval >= 0 && s.disk.reserves.ReserveShort() {
 			_ = s.disk.store.Load().FinishCompact() // the next write reports a log that has failed
 		}
-		due := s.disk.keeper.Refill() && worthwhile
+		nearlyFull := s.disk.reserves.Refill()
+		due := nearlyFull && worthwhile
 		if due {
 			var err error
 			last, err = s.disk.store.Load().Roll()
@@ -143,13 +148,13 @@ func (s *snapshotter) refillReserve(housekeeping bool) {
 
 // compact starts a goroutine that replaces the log and all older snapshots by a new snapshot.
 func (s *snapshotter) compact() {
-	s.compactDue, s.compactedAt, s.compactedBytes = false, s.disk.ledger.Spent(), snapshot.EstimateBytes(s.tree.Load())
+	s.compactDue, s.compactedAt, s.compactedBytes = false, s.disk.spaceLedger.Spent(), snapshot.EstimateBytes(s.tree.Load())
 	s.busy, s.appliedSince, s.appliedBytes = true, 0, 0
 	snap := s.pin(nil)
 	s.goroutines.Go(func() {
 		defer snap.Release() // in case writing never began
 		z, began, store := snap.Zxid(), time.Now(), s.disk.store.Load()
-		err := s.disk.keeper.Compact(func() error {
+		err := s.disk.reserves.Compact(func() error {
 			err := store.SaveSnapshot(z, snap.Stream)
 			s.stats.CountSnapshot(z, time.Since(began), err)
 			if err != nil {

@@ -37,7 +37,7 @@ func (g *spaceGuard) needOf(txn *tree.Txn) space.Need {
 // hasMemoryFor reports whether a transaction, in an entry of that size, keeps the tree within TreeBytesMax. Brokers'
 // essential writes may add an eighth of that limit. If the leader has inherited a larger tree, they may add it to that.
 func (g *spaceGuard) hasMemoryFor(txn *tree.Txn, size int) bool {
-	const growthMax = 16 // for each byte of an entry
+	const growthMax = 16 // the most bytes of memory that one byte of an entry can add
 	limit, used := g.cfg.TreeBytesMax, g.tree.Load().Stats().HeapBytes()
 	g.inheritedBytes = cmp.Or(g.inheritedBytes, used)
 	if limit < 0 || used+growthMax*int64(size) <= limit {
@@ -47,7 +47,10 @@ func (g *spaceGuard) hasMemoryFor(txn *tree.Txn, size int) bool {
 	if growth == 0 || used+growth <= limit {
 		return true
 	}
-	if need := g.needOf(txn); need > space.Essential || (need == space.Essential && used+growth-limit/8 <= max(limit, g.inheritedBytes)) {
+
+	need := g.needOf(txn)
+	withinExtra := used+growth-limit/8 <= max(limit, g.inheritedBytes)
+	if need > space.Essential || (need == space.Essential && withinExtra) {
 		return true
 	}
 	if now := time.Since(g.started); now >= g.treeFullLogAt {
@@ -57,10 +60,11 @@ func (g *spaceGuard) hasMemoryFor(txn *tree.Txn, size int) bool {
 	return false
 }
 
-// hasSpaceFor reports whether the leader may propose a transaction in an entry of that size.
+// hasSpaceFor reports whether the leader may propose a transaction in an entry of that size. A transaction of a high
+// priority has an overdraft: it may exceed the disks' budgets by so many bytes.
 func (g *spaceGuard) hasSpaceFor(txn *tree.Txn, size int) bool {
 	need := g.needOf(txn)
-	overdraft := need.Overdraft(g.disk.keeper.Base(), snapshot.EstimateBytes(g.tree.Load()), g.cfg.PurgeInterval >= 0)
+	overdraft := need.Overdraft(g.disk.reserves.LogReserveBytes(), snapshot.EstimateBytes(g.tree.Load()), g.cfg.PurgeInterval >= 0)
 	if overdraft == space.Unlimited {
 		return true
 	}
@@ -76,13 +80,13 @@ func (g *spaceGuard) hasSpaceFor(txn *tree.Txn, size int) bool {
 	}
 	now := time.Since(g.started)
 	g.disk.watchdog.Enter()
-	budget := g.disk.keeper.Budget()
+	budget := g.disk.reserves.Budget()
 	g.disk.watchdog.Leave()
-	if !g.disk.ledger.Admits(size, overdraft, budget, voters, others) {
+	if !g.disk.spaceLedger.Admits(size, overdraft, budget, voters, others) {
 		if g.refusedAt == 0 {
 			g.log.Error("the disks of a quorum are full: writes other than deletions are refused until there is free space")
 		}
-		g.refusedAt = now + 1
+		g.refusedAt = now + 1 // never 0
 		return false
 	}
 	if need == space.Ordinary && g.refusedAt != 0 && now-g.refusedAt > refusalsEnd {
@@ -100,5 +104,5 @@ func (g *spaceGuard) refusalNeedsEntry(origin zab.ServerID) bool {
 		g.refusalEntryAt = now + time.Second
 		return true
 	}
-	return origin != zab.ServerID(g.cfg.ID) && !g.disk.ledger.Reports(int64(origin))
+	return origin != zab.ServerID(g.cfg.ID) && !g.disk.spaceLedger.HasReported(int64(origin))
 }

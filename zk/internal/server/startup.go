@@ -90,7 +90,7 @@ func (s *loop) makeProtocol(store *txnlog.Store, rec zab.Recovered) (err error) 
 	if err := s.checkRecovered(store, &rec); err != nil {
 		return err
 	}
-	unmarked := !rec.HasEpochs && !rec.Bootstrap && !rec.Repairing
+	unmarked := !rec.HasVoterMark && !rec.Bootstrap && !rec.Repairing
 	noHistory := rec.Snapshot == 0 && len(rec.Entries) == 0
 	empty := unmarked && noHistory
 	if empty && s.cfg.Bootstrap {
@@ -99,7 +99,7 @@ func (s *loop) makeProtocol(store *txnlog.Store, rec zab.Recovered) (err error) 
 		return fmt.Errorf("%w: %s", ErrNoState, s.cfg.DataDir)
 	}
 
-	s.peers.OpenAdmission(s.disk.keeper.FS())
+	s.peers.OpenAdmission(s.disk.reserves.FS())
 	if err := s.recoverIdentity(&rec); err != nil {
 		return err
 	}
@@ -137,7 +137,7 @@ func (s *loop) makeProtocol(store *txnlog.Store, rec zab.Recovered) (err error) 
 		pc.Membership = membership.FromEntry
 		rec.Membership = s.cfg.TreeMembership(s.tree.Load())
 	} else {
-		s.warnOfStored(&rec)
+		s.warnOfIgnoredConfig(&rec)
 	}
 
 	s.zabConfig = pc

@@ -25,8 +25,8 @@ var ErrServerClosed = fmt.Errorf("zk: server %w", ErrClosed)
 // Server is one member of an ensemble. Make it with Start. Its methods are safe for concurrent use.
 type Server struct {
 	*env
-	tick  time.Duration // the period of the loop's timer
-	dates *clock.Clock  // gives entries their timestamps
+	tick      time.Duration // the period of the loop's timer
+	wallClock *clock.Clock  // gives entries their timestamps
 
 	front     *frontend
 	peers     *peer.Transport

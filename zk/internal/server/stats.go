@@ -16,7 +16,7 @@ import (
 // ResetStats sets latencies and the counts of packets to zero, as the four-letter word srst does.
 func (s *Server) ResetStats() {
 	s.stats.ResetLatencies()
-	s.front.open.resetTotals()
+	s.front.openConns.resetTotals()
 }
 
 // Stats returns the server's counters. It takes time in proportion to the number of connections, watches and quotas,
@@ -33,21 +33,21 @@ func (s *Server) quickStats() stats.Stats {
 	out := s.stats.Read(time.Since(s.started))
 	out.Status = s.Status()
 
-	totals := s.front.open.totals()
+	totals := s.front.openConns.totals()
 	out.PacketsReceived, out.PacketsSent = totals.received, totals.sent
 	out.BytesReceived, out.BytesSent = totals.bytesReceived, totals.bytesSent
 	out.Connections = s.front.connections.Count()
 	out.Outstanding = s.front.outstanding.InUse()
-	out.UnreadBytes = s.front.budget.Bytes()
-	out.LocalSessions = int64(s.front.locals.len())
+	out.UnreadBytes = s.front.outputBudget.Bytes()
+	out.LocalSessions = int64(s.front.localSessions.len())
 
 	out.Disk, _ = s.disk.condition.State()
-	if out.Disk == diskhealth.OK && s.disk.keeper.Exhausted() {
+	if out.Disk == diskhealth.OK && s.disk.reserves.Exhausted() {
 		out.Disk = diskhealth.Full
 	}
 	out.Repairing = s.repairing.Load()
 
-	s.front.open.fillResponses(&out)
+	s.front.openConns.fillResponses(&out)
 	s.fillState(&out)
 	return out
 }
@@ -56,11 +56,11 @@ func (s *Server) quickStats() stats.Stats {
 func (s *Server) fillState(out *stats.Stats) {
 	t := s.tree.Load().Stats()
 	out.Znodes, out.Ephemerals, out.Sessions, out.DataBytes = t.Znodes, t.Ephemerals, t.Sessions, t.DataBytes
-	s.front.pub.RLock()
+	s.front.publishMu.RLock()
 	s.front.watchesMu.Lock()
 	w := s.front.watches.Stats()
 	s.front.watchesMu.Unlock()
-	s.front.pub.RUnlock()
+	s.front.publishMu.RUnlock()
 	out.Watches, out.WatchedPaths, out.WatchingConnections, out.WatchBytes = w.Data+w.Child, w.Paths, w.Watchers, int64(w.Bytes)
 	learners := s.stats.SyncedLearners()
 	out.Learners = len(learners)
@@ -121,13 +121,13 @@ func (s *Server) treeDigests() []report.TreeDigest {
 	return all[max(0, len(all)-digestsReported):]
 }
 
-// digestsReported is the number of digests that hash reports.
+// digestsReported is the number of digests that the monitoring command "hash" reports.
 const digestsReported = 128
 
 // reportSource gives the reports access to the server's parts.
 func (s *Server) reportSource() report.Source {
 	return report.Source{
-		Config: &s.cfg, Log: s.log, Clock: s.dates,
+		Config: &s.cfg, Log: s.log, Clock: s.wallClock,
 
 		Status: s.Status, Err: s.Err, DiskProblem: s.diskProblem, SteppedAside: s.front.steppedAside.isOpen,
 		Stats: s.Stats, QuickStats: s.quickStats, ResetStats: s.ResetStats,
@@ -135,7 +135,7 @@ func (s *Server) reportSource() report.Source {
 		Membership: s.members.Active.Load, SyncedLearners: s.stats.SyncedLearners,
 		QueuedBytes: func(id zab.ServerID) int { return s.peers.Link(id).QueuedBytes() },
 
-		Addrs: s.Listeners.Addrs, Connections: s.front.open.infos, ResetConnections: s.front.open.resetEach, Watches: s.front.watching,
+		Addrs: s.Listeners.Addrs, Connections: s.front.openConns.infos, ResetConnections: s.front.openConns.resetEach, Watches: s.front.watching,
 		LoginRefused: func(remote string, why error) {
 			s.stats.AuthFailures.Add(1)
 			s.log.Log(s.ctx, s.front.anonymousLevel(slog.LevelWarn), "login refused", "remote", remote, "err", why)

@@ -23,32 +23,32 @@ import (
 
 // votingState is what the loop knows about this server's history and those of its peers.
 type votingState struct {
-	identity      identity.State
-	voters        []zab.ServerID              // the servers whose votes have counted for the history
-	votersSet     bool                        // voters is known
-	peerInfos     map[zab.ServerID]*peer.Info // the newest of each connected peer
-	accepting     uint32                      // the greatest epoch that the disk was told to accept
-	zabConfig     zab.Config                  // the settings of loop.zab, for restarting it
-	mustDiscard   bool                        // discardHistory is due
-	bootstrapVote bool                        // the server votes only because of Config.Bootstrap; see revokeBootstrap
+	identity           identity.State
+	voters             []zab.ServerID              // the servers whose votes have counted for the history
+	votersKnown        bool                        // voters is known
+	peerInfos          map[zab.ServerID]*peer.Info // the newest of each connected peer
+	acceptingEpoch     uint32                      // the greatest epoch that the disk was told to accept
+	zabConfig          zab.Config                  // the settings of loop.zab, for restarting it
+	mustDiscardHistory bool                        // discardHistory is due
+	bootstrapVote      bool                        // the server votes only because of Config.Bootstrap; see revokeBootstrap
 }
 
 // recoverIdentity determines which ensemble the stored history belongs to.
 func (s *loop) recoverIdentity(rec *zab.Recovered) (err error) {
 	s.peerInfos = make(map[zab.ServerID]*peer.Info)
-	s.bootstrapVote = rec.Bootstrap && !rec.HasEpochs && !rec.Repairing
+	s.bootstrapVote = rec.Bootstrap && !rec.HasVoterMark && !rec.Repairing
 	s.identity = identity.OfTree(s.tree.Load())
 	s.identity.FindID(rec.Entries)
 	s.identity.FindMoves(rec.Entries)
-	s.voters, s.votersSet, err = txnlog.Voters(s.cfg.FS, s.cfg.DataDir)
+	s.voters, s.votersKnown, err = txnlog.Voters(s.cfg.FS, s.cfg.DataDir)
 	if d, ok := errors.AsType[*txnlog.Damage](err); ok {
 		s.onDamage(d)
 		return nil // the server learns the voters again from its next leader
 	}
-	if !s.votersSet && s.identity.Imported && len(rec.Entries) == 0 {
-		s.votersSet = true // there has been no leader since the import
+	if !s.votersKnown && s.identity.Imported && len(rec.Entries) == 0 {
+		s.votersKnown = true // there has been no leader since the import
 	}
-	if s.votersSet && len(s.voters) == 0 && s.cfg.OthersVote() {
+	if s.votersKnown && len(s.voters) == 0 && s.cfg.OthersVote() {
 		s.log.Info("this server holds what was imported, restored or recovered (vivarium zk -import, -restore, -survivor), and no ensemble has voted on it yet: servers that start without data take it over")
 	}
 	return err
@@ -59,7 +59,7 @@ func (s *loop) announceInfo() {
 	st := s.zab.Status()
 	info := &peer.Info{
 		Ensemble: s.identity.ID, VotersHash: membership.VotersHash(&membership.Membership{Servers: s.cfg.Servers}), Voters: s.voters,
-		Accepted: max(st.AcceptedEpoch, s.accepting), Current: st.CurrentEpoch, Last: st.LastZxid, Directory: s.cfg.Directory(),
+		Accepted: max(st.AcceptedEpoch, s.acceptingEpoch), Current: st.CurrentEpoch, Last: st.LastZxid, Directory: s.cfg.Directory(),
 		Moves: s.identity.Moves, Features: peer.FeatureClocks,
 	}
 	s.updateMoveEpoch(st.CurrentEpoch)
@@ -69,16 +69,17 @@ func (s *loop) announceInfo() {
 			info.Flags |= flag
 		}
 	}
+	// An imported history without later entries has a certain id, although no entry has committed that id.
 	untouched := s.identity.Imported && s.identity.SetAt == 0 && st.LastZxid == s.applied
 	set(peer.InfoCommitted, s.identity.Committed || untouched)
 	repairing := s.repairing.Load() // it had data, so nobody may take the ensemble for new
 	set(peer.InfoRepairing, repairing)
 	set(peer.InfoEmpty, st.LastZxid == 0 && !repairing)
-	set(peer.InfoVoters, s.votersSet)
+	set(peer.InfoVoters, s.votersKnown)
 	set(peer.InfoMoving, s.members.Relocation.Load() != membership.InPlace)
 	set(peer.InfoJoinSecret, len(s.cfg.PeerJoinSecret) > 0)
 	rec, _ := s.zab.Recovered()
-	set(peer.InfoPartial, (st.LastZxid != 0 && !rec.HasEpochs) || repairing)
+	set(peer.InfoPartial, (st.LastZxid != 0 && !rec.HasVoterMark) || repairing)
 	ms := s.zab.Memberships()
 	set(peer.InfoConfigured, ms.Active.Version != 0 || ms.Pending != nil)
 
@@ -114,13 +115,14 @@ func (s *loop) onPeerInfo(from zab.ServerID, info *peer.Info) {
 	ownUncommitted := !own.Committed && !own.Imported && own.SetAt != 0
 	otherCommitted := info != nil && info.Has(peer.InfoCommitted) && own.ID != info.Ensemble
 	if ownUncommitted && otherCommitted {
-		s.mustDiscard = true
+		s.mustDiscardHistory = true
 	}
 	s.reviewVote()
 }
 
-// noteHistory updates the identity after a durable write, while the ensemble id is uncertain or may still move.
-func (s *loop) noteHistory(w *zab.Write) {
+// updateIdentityAfterWrite updates the identity after a durable write, while the ensemble id is uncertain or may still
+// move.
+func (s *loop) updateIdentityAfterWrite(w *zab.Write) {
 	if s.identity.Committed && s.members.Relocation.Load() == membership.InPlace {
 		return
 	}
@@ -174,12 +176,13 @@ func (s *loop) recordBeforeActing(rd *zab.Ready) {
 	if w == nil {
 		return
 	}
+	// A server that copies a leader's history must not pass for that history's only voter, so it names the leader.
 	if !role.Established && len(s.voters) <= 1 {
 		if st := s.zab.Status(); st.State == zab.Following {
 			s.setVoters([]zab.ServerID{st.Leader}) // the leader knows the real voters
 		}
 	}
-	s.accepting = max(s.accepting, w.Epochs.Accepted)
+	s.acceptingEpoch = max(s.acceptingEpoch, w.Epochs.Accepted)
 	if s.peers.Info().Has(peer.InfoEmpty) {
 		s.announceInfo()
 	}
@@ -201,33 +204,33 @@ func (s *loop) recordVoters() {
 }
 
 func (s *loop) setVoters(ids []zab.ServerID) {
-	if s.votersSet && slices.Equal(ids, s.voters) {
+	if s.votersKnown && slices.Equal(ids, s.voters) {
 		return
 	}
 	if err := s.writeBlocking(func() error { return s.disk.store.Load().SetVoters(ids) }); err != nil {
 		s.fail(fmt.Errorf("zk: whose votes count: %w", err))
 		return
 	}
-	s.voters, s.votersSet = ids, true
+	s.voters, s.votersKnown = ids, true
 	s.announceInfo()
 }
 
-// reviewVote decides whether a server without clients' writes may vote. It discards the server's history if a peer has
-// committed another ensemble id. It grants the vote if the server cannot have forgotten an acknowledgement (R3). It
-// does nothing while a write is in progress.
+// reviewVote decides whether a server that has no vote, or no committed ensemble id, may vote. It discards the server's
+// history if a peer has committed another ensemble id. It grants the vote if the server cannot have forgotten an
+// acknowledgement (R3). It does nothing while a write is in progress.
 func (s *loop) reviewVote() {
 	st := s.zab.Status()
-	if st.State != zab.Looking && !s.mustDiscard {
+	if st.State != zab.Looking && !s.mustDiscardHistory {
 		return
 	}
-	rec, idle := s.zab.Recovered()
-	yieldMustWait := s.mustDiscard && (s.taskRunning || s.rewrite != nil)
-	awaitsRepair := st.State == zab.Failed && s.broken != nil
-	if !idle || yieldMustWait || awaitsRepair {
+	rec, noWriteOutstanding := s.zab.Recovered()
+	discardMustWait := s.mustDiscardHistory && (s.diskTaskRunning || s.rewrite != nil)
+	awaitsRepair := st.State == zab.Failed && s.damageToRepair != nil
+	if !noWriteOutstanding || discardMustWait || awaitsRepair {
 		return
 	}
 
-	if s.mustDiscard {
+	if s.mustDiscardHistory {
 		s.discardHistory(&st)
 		st = s.zab.Status()
 		rec, _ = s.zab.Recovered()
@@ -241,15 +244,15 @@ func (s *loop) reviewVote() {
 	if st.Voter || !s.cfg.Votes() || s.repairing.Load() {
 		return
 	}
-	why, least := peer.MayVoteWithoutData(&s.cfg, s.peers.Info(), s.peerInfos)
+	why, minVote := peer.MayVoteWithoutData(&s.cfg, s.peers.Info(), s.peerInfos)
 	switch why {
 	case peer.ExemptAsFirst:
 		s.log.Info("every server is there and has no data: the ensemble begins")
 		rec.Bootstrap = true
-		rec.AcceptedEpoch = max(rec.AcceptedEpoch, least.Epoch)
+		rec.AcceptedEpoch = max(rec.AcceptedEpoch, minVote.Epoch)
 	case peer.ExemptAsNewcomer:
 		s.log.Info("this server never had a vote in what the others hold: it takes that over")
-		rec.Newcomer, rec.Least = true, least
+		rec.Newcomer, rec.NewcomerMinVote = true, minVote
 	case peer.NotExempt:
 		return
 	}
@@ -276,7 +279,7 @@ func (s *loop) revokeBootstrap(st *zab.Status) bool {
 // discardHistory discards a history without writes of clients, because a peer has committed a different ensemble id.
 // This happens within one ensemble if its first leader died early and the others started again without it.
 func (s *loop) discardHistory(st *zab.Status) {
-	s.mustDiscard = false
+	s.mustDiscardHistory = false
 	s.log.Warn("this server's history, which no client has written to, gives way to that of another server", "zxid", st.LastZxid.String())
 	epochs := zab.Epochs{Accepted: st.AcceptedEpoch, Current: st.CurrentEpoch} // no vote: what it acknowledged is gone
 	err := s.writeBlocking(func() error {

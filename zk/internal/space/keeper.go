@@ -58,6 +58,7 @@ func Open(disk vfs.FS, dataDir, logDir string, snapshot func() int64) *Keeper {
 	for i, path := range paths {
 		r := reserve.Open(disk, filepath.Join(path, reserve.FileName), func(error) { k.short.Store(true) })
 		k.dirs = append(k.dirs, &reservedDir{Reserve: r, path: path, holdsSnapshots: i == 0})
+		// The function returns how much of the reserve a write must leave. Only this directory's files may use it.
 		k.guarded = r.Guard(k.guarded, func(name string, _ int) int64 {
 			if containingDir(paths, name) != i {
 				return reserve.All
@@ -105,11 +106,11 @@ func (k *Keeper) Close() (err error) {
 	return err
 }
 
-// Base returns the size of the reserve for the log.
-func (k *Keeper) Base() int64 { return k.dirs[len(k.dirs)-1].base }
+// LogReserveBytes returns the size of the reserve for the log.
+func (k *Keeper) LogReserveBytes() int64 { return k.dirs[len(k.dirs)-1].base }
 
-// Short reports whether a reserve lacks space that Refill should try to get. It does not wait for the disk.
-func (k *Keeper) Short() bool { return k.short.Load() }
+// ReserveShort reports whether a reserve lacks space that Refill should try to get. It does not wait for the disk.
+func (k *Keeper) ReserveShort() bool { return k.short.Load() }
 
 func (k *Keeper) target(d *reservedDir) int64 {
 	if d.holdsSnapshots {
@@ -127,7 +128,7 @@ func (k *Keeper) Refill() (tight bool) {
 		switch {
 		case d.Size() > target+d.base/8:
 			d.Shrink(target)
-		case d.Size() >= target-d.base/16:
+		case d.Size() >= target-d.base/16: // close enough to the target
 		case reserve.NoSpace(d.Grow(target)): // the server's own writes report other errors
 			refused = true
 			k.short.Store(true)
@@ -136,8 +137,8 @@ func (k *Keeper) Refill() (tight bool) {
 		d.overstated.Store(refused && free >= d.base)
 		tight = tight || (err == nil && free < d.base)
 	}
-	k.exhausted.Store(k.Short() && k.Budget() < reserve.Step)
-	return tight || k.Short()
+	k.exhausted.Store(k.ReserveShort() && k.Budget() < reserve.Step)
+	return tight || k.ReserveShort()
 }
 
 // Exhausted reports whether the last Refill found almost no budget left. It does not wait for the disk.
@@ -149,7 +150,7 @@ func (k *Keeper) Budget() int64 {
 	compacting := k.compacting.Load()
 	for _, d := range k.dirs {
 		_, free, err := vfs.Space(k.disk, d.path)
-		if err != nil && !k.Short() {
+		if err != nil && !k.ReserveShort() {
 			continue
 		}
 		if d.overstated.Load() {

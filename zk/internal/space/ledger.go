@@ -46,8 +46,8 @@ func (l *Ledger) Forget(server int64) {
 	delete(l.limits, server)
 }
 
-// Lead begins a leadership.
-func (l *Ledger) Lead() { l.pendingCost, l.verifiedCost = 0, 0 }
+// BeginLeadership forgets the proposals and the verified budget of an earlier leadership.
+func (l *Ledger) BeginLeadership() { l.pendingCost, l.verifiedCost = 0, 0 }
 
 // Proposed counts an entry of this leader.
 func (l *Ledger) Proposed(entryBytes int) { l.pendingCost += Cost(entryBytes) }
@@ -61,13 +61,14 @@ func (l *Ledger) Applied(entryBytes int) {
 // Spent returns the cost of all entries that this process has applied.
 func (l *Ledger) Spent() int64 { return l.appliedCost.Load() }
 
-// Covered is the fast path of admission. It reports whether an entry fits the budget that Admits last verified.
-func (l *Ledger) Covered(entryBytes int) bool {
+// FitsVerifiedBudget is the fast path of admission. It reports whether an entry fits the budget that Admits last
+// verified.
+func (l *Ledger) FitsVerifiedBudget(entryBytes int) bool {
 	return l.appliedCost.Load()+l.pendingCost+Cost(entryBytes) <= l.verifiedCost
 }
 
-// Reports reports whether a server has sent its budget. One of an earlier release does not.
-func (l *Ledger) Reports(server int64) bool {
+// HasReported reports whether a server has sent its budget. One of an earlier release does not.
+func (l *Ledger) HasReported(server int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	_, known := l.limits[server]
@@ -91,7 +92,8 @@ func (l *Ledger) Admits(entryBytes int, overdraft, own int64, voters int, others
 	}
 	l.mu.Unlock()
 	slices.Sort(limits)
-	limit, spent := limits[max(len(limits)-voters/2-1, 0)], l.appliedCost.Load()+l.pendingCost
+	limit := limits[max(len(limits)-voters/2-1, 0)] // the highest limit that a majority reaches
+	spent := l.appliedCost.Load() + l.pendingCost
 	l.verifiedCost = min(limit, spent+measureBytes)
 	if overdraft > 0 { // reports may be a heartbeat old, and brokers do not expect a refusal
 		limit = max(limit, own)

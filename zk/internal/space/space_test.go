@@ -30,7 +30,7 @@ func TestLedgerFollowsTheMajority(t *testing.T) {
 			l.Report(int64(2+i), budget)
 		}
 		require.Equal(t, c.admits, l.Admits(100, 0, c.own, 3, []int64{2, 3}), name)
-		require.Equal(t, c.admits, l.Covered(100), name)
+		require.Equal(t, c.admits, l.FitsVerifiedBudget(100), name)
 	}
 }
 
@@ -49,7 +49,7 @@ func TestLedgerChargesWhatFollowsAReport(t *testing.T) {
 		require.True(t, l.Admits(100, 0, Unlimited, 2, others))
 		l.Proposed(100)
 	}
-	require.False(t, l.Covered(100))
+	require.False(t, l.FitsVerifiedBudget(100))
 	require.False(t, l.Admits(100, 0, Unlimited, 2, others))
 	l.Applied(100)
 	require.False(t, l.Admits(100, 0, Unlimited, 2, others))
@@ -97,7 +97,7 @@ func TestKeeperHasAReserveInEachDirectory(t *testing.T) {
 	require.EqualValues(t, 2<<20, k.Budget())
 
 	require.NoError(t, vfs.WriteFile(k.FS(), "data/logs/entries", make([]byte, 3<<20)))
-	require.True(t, k.Short())
+	require.True(t, k.ReserveShort())
 	require.Negative(t, k.Budget())
 	require.Error(t, vfs.WriteFile(k.FS(), "data/logs/more", make([]byte, 2<<20)), "the log does not get the snapshots' reserve")
 	require.NoError(t, vfs.WriteFile(k.FS(), "data/snapshot", make([]byte, 4<<20)))

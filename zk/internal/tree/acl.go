@@ -253,7 +253,7 @@ func (t *Tree) resolveACL(list []jute.ACL, ids []jute.ID) (*ACL, jute.Code) {
 	if len(out) == 0 || len(out) > aclEntriesMax {
 		return nil, jute.CodeInvalidACL
 	}
-	return t.intern(out), jute.CodeOK
+	return t.internACL(out), jute.CodeOK
 }
 
 // same reports whether two lists have the same entries.
@@ -284,8 +284,8 @@ const (
 	internedBytesMax = 1024 // of one list; longer ones are not shared
 )
 
-// intern returns an ACL with these entries, shared with other znodes if possible. It does not retain entries.
-func (t *Tree) intern(entries []jute.ACL) *ACL {
+// internACL returns an ACL with these entries, shared with other znodes if possible. It does not retain entries.
+func (t *Tree) internACL(entries []jute.ACL) *ACL {
 	if len(entries) == 1 && entries[0] == openACL.entries[0] {
 		return openACL
 	}

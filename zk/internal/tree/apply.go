@@ -15,7 +15,7 @@ func (t *Tree) Apply(zxid int64, txn *Txn, res *Result) {
 	if zxid <= t.applied {
 		invariant.Check(false, "applying zxid %#x after %#x", zxid, t.applied)
 	}
-	if len(t.sweepReady)+len(t.sweepPending)+len(t.pins) > 0 {
+	if len(t.sweepReady)+len(t.sweepPending)+len(t.openSnapshots) > 0 {
 		t.Sweep(sweepPerApply)
 	}
 
@@ -71,7 +71,9 @@ func (t *Tree) applyMulti(txn *Txn, res *Result) {
 	frozen := t.frozenZxid
 	digest := t.digest
 	stats := t.stats
-	t.inMulti, t.frozenZxid = true, max(t.frozenZxid, t.zxid-1) // each entry gets a new version, which rollBack can remove
+	t.inMulti = true
+	// Frozen versions are copied and not changed in place, so each change makes a version that rollBack can remove.
+	t.frozenZxid = max(t.frozenZxid, t.zxid-1)
 
 	failed := -1
 	for i := range txn.Ops {
@@ -89,7 +91,7 @@ func (t *Tree) applyMulti(txn *Txn, res *Result) {
 	res.Path = ""
 	res.Stat = jute.Stat{}
 	t.inMulti, t.frozenZxid = false, frozen
-	t.endQuotas(failed >= 0)
+	t.endMultiForQuotas(failed >= 0)
 	if failed >= 0 {
 		t.rollBack()
 		t.digest, t.stats = digest, stats
@@ -104,13 +106,13 @@ func (t *Tree) applyMulti(txn *Txn, res *Result) {
 		}
 	}
 
-	clear(t.touched)
-	t.touched = t.touched[:0]
+	clear(t.changedByMulti)
+	t.changedByMulti = t.changedByMulti[:0]
 }
 
 // rollBack removes the versions that the current multi created.
 func (t *Tree) rollBack() {
-	for _, e := range slices.Backward(t.touched) {
+	for _, e := range slices.Backward(t.changedByMulti) {
 		old := e.head.Load().prev.Load()
 		if old == nil {
 			t.table.remove(e)
@@ -121,13 +123,13 @@ func (t *Tree) rollBack() {
 
 // checkSession reports whether the caller's session may write.
 func (t *Tree) checkSession(txn *Txn) jute.Code {
-	if txn.Features&(FeatureInternal|FeatureLocalSession) != 0 || txn.Session == 0 || txn.Session == t.lastSession {
+	if txn.Features&(FeatureInternal|FeatureLocalSession) != 0 || txn.Session == 0 || txn.Session == t.lastOpenSession {
 		return jute.CodeOK
 	}
 	if t.session(txn.Session) == nil {
 		return jute.CodeSessionExpired
 	}
-	t.lastSession = txn.Session
+	t.lastOpenSession = txn.Session
 	return jute.CodeOK
 }
 

@@ -37,7 +37,7 @@ func NewBuilder(cfg Config, zxid int64) *Builder {
 	return b
 }
 
-// Session adds a session. Sessions come before their ephemerals.
+// Session adds a session, as a hidden entry whose owner field holds the timeout. Sessions come before their ephemerals.
 func (b *Builder) Session(id int64, timeout int32) error {
 	var key [9]byte
 	t := b.l.t
@@ -54,7 +54,7 @@ func (b *Builder) Znode(n *Znode) error {
 	t := b.l.t
 	v := &version{znode: znode{
 		data: bytes.Clone(n.Data), acl: openACL, czxid: n.Czxid, mzxid: n.Mzxid, pzxid: n.Pzxid, ctime: n.Ctime, mtime: n.Mtime,
-		version: n.Version, creates: n.Creates, aversion: n.Aver,
+		version: n.Version, childrenCreated: n.Creates, aversion: n.Aver,
 	}}
 	switch {
 	case n.Session != 0:
@@ -69,7 +69,7 @@ func (b *Builder) Znode(n *Znode) error {
 		return fmt.Errorf("znode %.200q: %d access control entries, at most %d", n.Path, len(n.ACL), aclEntriesMax)
 	}
 	if len(n.ACL) > 0 {
-		v.acl = t.intern(n.ACL)
+		v.acl = t.internACL(n.ACL)
 	}
 
 	reason := b.l.invalidReason(n.Path, v)

@@ -174,22 +174,22 @@ func DecodeTxn(b []byte, t *Txn) error {
 		d.fail("bytes left over")
 	}
 	if d.err != nil {
-		return fmt.Errorf("%w, %d bytes before its end: %w", ErrMalformed, d.left, d.err)
+		return fmt.Errorf("%w, %d bytes before its end: %w", ErrMalformed, d.bytesLeft, d.err)
 	}
 	return nil
 }
 
 // decoder takes values from the front of buf; after the first error it returns zeros. What it returns aliases buf.
 type decoder struct {
-	buf  []byte
-	left int // bytes not yet taken at the error
-	err  error
+	buf       []byte
+	bytesLeft int // bytes not yet taken at the error
+	err       error
 }
 
 func (d *decoder) fail(reason string) {
 	if d.err == nil {
 		d.err = errors.New(reason)
-		d.left = len(d.buf)
+		d.bytesLeft = len(d.buf)
 		d.buf = nil
 	}
 }

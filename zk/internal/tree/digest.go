@@ -48,7 +48,7 @@ func nodeSum(pathSum, dataSum uint64, v *version) uint64 {
 	h = mix(h^uint64(v.czxid), uint64(v.mzxid)^mixA)
 	h = mix(h^uint64(v.pzxid), uint64(v.ctime)^mixB)
 	h = mix(h^uint64(v.mtime), uint64(v.owner)^mixC)
-	h = mix(h^(uint64(uint32(v.version))<<32|uint64(uint32(v.creates))), uint64(uint32(v.aversion))<<8|uint64(v.kind)^mixA)
+	h = mix(h^(uint64(uint32(v.version))<<32|uint64(uint32(v.childrenCreated))), uint64(uint32(v.aversion))<<8|uint64(v.kind)^mixA)
 	if v.acl != nil {
 		h = mix(h^v.acl.sum, mixC)
 	}

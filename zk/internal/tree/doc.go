@@ -2,7 +2,7 @@
 // replicated log, in order, and that any number of readers read at the published zxid meanwhile.
 //
 //	t := tree.New(tree.Config{})
-//	t.Apply(zxid, &txn, &res)  // the writer: total, deterministic, failures included (R6)
+//	t.Apply(zxid, &txn, &res)  // the writer: any transaction has the same result on every server
 //	t.Publish(zxid)            // the writer: readers now see everything applied so far, at once
 //	n, z := t.Lookup(path)     // readers: an immutable znode and the zxid at which it was read (R4)
 //	s := t.Snapshot()          // the writer: pins the applied state in O(1); any goroutine encodes it while applying goes on
@@ -28,8 +28,8 @@
 //
 // Apply, Publish, Snapshot, Applied and Digest belong to one goroutine at a time, the writer's. The other methods are
 // safe for concurrent use with it and each other. One read is one consistent moment; two reads see the same zxid only
-// if the caller keeps Publish from running in between (the publication lock of R4), so that lock also keeps long reads
-// from starting over.
+// if the caller keeps Publish from running in between (the server's publication lock), so that lock also keeps long
+// reads from starting over.
 //
 // The semantics are those of ZooKeeper 3.9's PrepRequestProcessor and DataTree.
 package tree

@@ -10,6 +10,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
+// The Loader decodes a header, and then chunks of records; snapshot.go has the format. Sessions and properties become
+// hidden entries of the tree. A session's entry keeps its timeout in the field owner, and its server in aversion.
+
 // ErrCorrupt is wrapped by the errors for an undecodable snapshot.
 var ErrCorrupt = errors.New("corrupt snapshot")
 
@@ -143,7 +146,7 @@ func (l *Loader) step(b []byte) int {
 		l.record(&d)
 	}
 	if d.err != nil {
-		l.fail(fmt.Sprintf("record in the chunk of %d bytes, %d before its end: %v", size, d.left, d.err))
+		l.fail(fmt.Sprintf("record in the chunk of %d bytes, %d before its end: %v", size, d.bytesLeft, d.err))
 	}
 	return chunkHeader + int(size)
 }
@@ -242,7 +245,7 @@ func (l *Loader) znode(d *decoder) {
 	for _, n := range []*int64{&v.czxid, &v.mzxid, &v.pzxid, &v.ctime, &v.mtime} {
 		*n = d.varint()
 	}
-	v.version, v.creates, v.aversion, v.owner = d.int32(), d.int32(), d.int32(), d.varint()
+	v.version, v.childrenCreated, v.aversion, v.owner = d.int32(), d.int32(), d.int32(), d.varint()
 	if d.err != nil {
 		return
 	}
@@ -301,6 +304,6 @@ func (l *Loader) znodeACL(d *decoder) *ACL {
 		d.fail("no access control list")
 		return nil
 	}
-	l.acl = l.t.intern(l.aclBuf)
+	l.acl = l.t.internACL(l.aclBuf)
 	return l.acl
 }

@@ -76,7 +76,7 @@ func (t *Tree) create(txn *Txn, op *jute.Op, res *Result) jute.Code {
 
 	path := append(t.pathBuf[:0], op.Path...)
 	if sequential {
-		path = appendSequence(path, parent.creates)
+		path = appendSequence(path, parent.childrenCreated)
 	}
 	t.pathBuf = path
 	e := t.table.find(string(path))
@@ -116,7 +116,7 @@ func (t *Tree) addCreated(e *entry, v *version, res *Result) {
 	size := int64(len(v.data)) // recountQuota may change it
 	t.insert(e, v)
 	parent := t.writable(e.parent)
-	parent.creates++
+	parent.childrenCreated++
 	parent.pzxid = t.zxid
 	t.updateDigest(e.parent, parent)
 	res.Path, res.Stat = e.path, v.stat()
@@ -240,13 +240,14 @@ func (t *Tree) deleteContainer(txn *Txn, op *jute.Op, res *Result) jute.Code {
 	return jute.CodeOK
 }
 
-// reapable reports whether a childless container or TTL znode has expired at now.
+// reapable reports whether a childless container or TTL znode has expired at now. neverUsed is the age in ms at which a
+// container that never had a child expires; 0 means never.
 func reapable(v *version, now, neverUsed int64) bool {
 	switch v.kind {
 	case kindTTL:
-		return elapsed(v.mtime, now, v.owner)
+		return elapsed(v.mtime, now, v.owner) // owner holds the TTL
 	case kindContainer:
-		return v.creates != 0 || (neverUsed > 0 && elapsed(v.mtime, now, neverUsed))
+		return v.childrenCreated != 0 || (neverUsed > 0 && elapsed(v.mtime, now, neverUsed))
 	}
 	return false
 }

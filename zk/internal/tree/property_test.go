@@ -192,7 +192,7 @@ func checkSnapshot(t *testing.T, p pinned, log [][]byte, zxids []int64, live *Tr
 
 // checkSwept checks that only newest versions are left once all is published and no snapshot is open.
 func checkSwept(t *testing.T, tr *Tree) {
-	require.Empty(t, tr.pins)
+	require.Empty(t, tr.openSnapshots)
 	require.Empty(t, tr.heldBySnapshots)
 	require.Empty(t, tr.sweepReady)
 	require.Empty(t, tr.sweepPending)

@@ -57,8 +57,8 @@ func (t *Tree) indexQuota(path string, gone bool) {
 	t.quotas[on] = quota{limits: quotaPath + on + quotaLimitsName, stats: quotaPath + on + quotaStatsName}
 }
 
-// endQuotas ends a multi. If the multi failed, it undoes the changes to the index of quotas.
-func (t *Tree) endQuotas(failed bool) {
+// endMultiForQuotas ends a multi. If the multi failed, it undoes the changes to the index of quotas.
+func (t *Tree) endMultiForQuotas(failed bool) {
 	if failed {
 		for _, u := range slices.Backward(t.quotasUndo) {
 			delete(t.quotas, u.on)

@@ -19,19 +19,19 @@ type QuotaSum struct {
 func (t *Tree) QuotaSums(namespacesMax, visitsLeft int) []QuotaSum {
 	var sums []QuotaSum
 	var paths []string // still to be visited
-	_, top, _ := t.readAt(quotaPath)
+	_, top, _ := t.readPublished(quotaPath)
 	top.children.each(func(e *entry) bool {
 		sum := QuotaSum{Namespace: baseName(e.path)}
 		visitsLeft--
 		for paths = append(paths[:0], e.path); len(paths) > 0 && visitsLeft >= 0; {
 			path := paths[len(paths)-1]
 			paths = paths[:len(paths)-1]
-			_, v, _ := t.readAt(path)
+			_, v, _ := t.readPublished(path)
 			if v == nil {
 				continue
 			}
 			if on, ok := quotaTarget(path, quotaLimitsName); ok && on != "" {
-				_, stats, _ := t.readAt(quotaPath + on + quotaStatsName)
+				_, stats, _ := t.readPublished(quotaPath + on + quotaStatsName)
 				sum.add(v.quotaTrack(), stats)
 			}
 			v.children.each(func(child *entry) bool {

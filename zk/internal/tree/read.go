@@ -7,8 +7,11 @@ import (
 )
 
 // Reads take no lock. A read loads the published zxid, and picks each entry's version at that zxid. If the entry has a
-// newer version, the writer may meanwhile have freed the wanted one, so the result is not sure. The read then checks
-// that the published zxid has not moved, and otherwise starts over.
+// newer version, the writer may meanwhile have freed the wanted one, so entry.at reports the result as not sure. The
+// read then checks that the published zxid has not moved, and otherwise starts over.
+//
+// Sessions and properties are hidden entries of the tree. A session's entry keeps its timeout in the field owner, its
+// server in aversion, and its ephemerals as children. A TTL znode keeps its time to live in owner.
 
 // Node is a znode as it was at some zxid. It never changes. The zero value is a znode that does not exist, of which
 // only Exists may be asked.
@@ -75,7 +78,7 @@ func (n Node) AppendChildrenRecord(dst []byte) []byte {
 func (v *version) stat() jute.Stat {
 	n := int32(v.children.len())
 	s := jute.Stat{
-		Czxid: v.czxid, Mzxid: v.mzxid, Ctime: v.ctime, Mtime: v.mtime, Version: v.version, Cversion: v.creates*2 - n,
+		Czxid: v.czxid, Mzxid: v.mzxid, Ctime: v.ctime, Mtime: v.mtime, Version: v.version, Cversion: v.childrenCreated*2 - n,
 		Aversion: v.aversion, DataLength: int32(len(v.data)), NumChildren: n, Pzxid: v.pzxid,
 	}
 	if v.kind == kindEphemeral {
@@ -84,8 +87,8 @@ func (v *version) stat() jute.Stat {
 	return s
 }
 
-// readAt returns the version of the entry with a path that readers see, and the zxid at which they see it.
-func (t *Tree) readAt(path string) (*entry, *version, int64) {
+// readPublished returns the version of the entry with a path that readers see, and the zxid at which they see it.
+func (t *Tree) readPublished(path string) (*entry, *version, int64) {
 	for {
 		z := t.published.Load()
 		e := t.table.find(path)
@@ -113,7 +116,7 @@ func (t *Tree) Lookup(path string) (Node, int64) {
 	if path[0] != '/' {
 		return Node{}, t.published.Load()
 	}
-	e, v, z := t.readAt(path)
+	e, v, z := t.readPublished(path)
 	if v == nil {
 		return Node{}, z
 	}
@@ -132,7 +135,7 @@ func (t *Tree) CountDescendants(path string) (n int, zxid int64, ok bool) {
 	}
 
 	for {
-		e, v, z := t.readAt(start)
+		e, v, z := t.readPublished(start)
 		if v == nil {
 			return 0, z, false
 		}
@@ -173,7 +176,7 @@ func countBelow(e *entry, z int64) (n int, sure bool) {
 // Ephemerals returns the paths of a session's ephemerals that begin with prefix, in order, at the published zxid.
 func (t *Tree) Ephemerals(session int64, prefix string) ([]string, int64) {
 	var b [9]byte
-	_, v, z := t.readAt(string(sessionPath(&b, session)))
+	_, v, z := t.readPublished(string(sessionPath(&b, session)))
 	if v == nil {
 		return nil, z
 	}
@@ -198,7 +201,7 @@ type Session struct {
 // Session returns a session at the published zxid; ok is false if there is none.
 func (t *Tree) Session(id int64) (s Session, ok bool) {
 	var b [9]byte
-	if _, v, _ := t.readAt(string(sessionPath(&b, id))); v != nil {
+	if _, v, _ := t.readPublished(string(sessionPath(&b, id))); v != nil {
 		return Session{ID: id, Timeout: int32(v.owner), Ephemerals: v.children.len(), Owner: uint8(v.aversion)}, true
 	}
 	return Session{}, false
@@ -218,7 +221,7 @@ func (t *Tree) Sessions(dst []Session) []Session {
 func (t *Tree) eachInSet(set string, reset func(), f func(*entry, *version)) {
 	for {
 		reset()
-		_, v, z := t.readAt(set)
+		_, v, z := t.readPublished(set)
 		sure := true
 		v.children.each(func(e *entry) bool {
 			m, entrySure := e.at(z)
@@ -236,7 +239,7 @@ func (t *Tree) eachInSet(set string, reset func(), f func(*entry, *version)) {
 
 // Property returns the value of a property at the published zxid, nil if it has none. The caller must not change it.
 func (t *Tree) Property(name string) []byte {
-	if _, v, _ := t.readAt(propertiesRoot + name); v != nil {
+	if _, v, _ := t.readPublished(propertiesRoot + name); v != nil {
 		return v.data
 	}
 	return nil

@@ -154,7 +154,7 @@ func (s *story) line(f []string) string {
 		return ""
 	case "wrap": // so many creates take too long
 		e, v := s.tr.lookup(f[1])
-		v.creates = int32(s.num(f[2]))
+		v.childrenCreated = int32(s.num(f[2]))
 		s.tr.updateDigest(e, v)
 		return ""
 	case "open":

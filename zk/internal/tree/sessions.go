@@ -47,7 +47,7 @@ func (t *Tree) closeSession(id int64, res *Result) {
 	if e == nil {
 		return
 	}
-	t.lastSession = 0
+	t.lastOpenSession = 0
 	toDelete := e.head.Load().children.appendAfter(t.toDelete[:0], nil, e.head.Load().children.len()+1)
 	for _, d := range toDelete {
 		t.deleteNode(d, d.head.Load(), res)

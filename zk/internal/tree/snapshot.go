@@ -75,8 +75,8 @@ const walkWindow = 64
 // Snapshot pins the state at Applied, published or not, in O(1). Only the writer may call it.
 func (t *Tree) Snapshot() *Snapshot {
 	s := &Snapshot{t: t, zxid: t.applied, digest: t.digest}
-	t.dropClosedPins()
-	t.pins = append(t.pins, s)
+	t.dropClosedSnapshots()
+	t.openSnapshots = append(t.openSnapshots, s)
 	t.frozenZxid = t.applied
 	return s
 }
@@ -182,7 +182,7 @@ func (s *Snapshot) next() *entry {
 func (s *Snapshot) appendNext(dst []byte) []byte {
 	e := s.next()
 	if e == nil && s.znodes == 0 {
-		e = s.t.root
+		e = s.t.root // the sessions and properties are done, and the znodes begin
 	}
 	if e == nil {
 		s.done = true
@@ -228,13 +228,13 @@ func (s *Snapshot) appendZnode(dst []byte, path string, v *version) []byte {
 		dst = append(dst, 1)
 	default:
 		s.acl = v.acl
-		s.sum += newACL(v.acl.entries).sum - v.acl.sum
+		s.sum += newACL(v.acl.entries).sum - v.acl.sum // adds 0 unless the list is damaged in memory
 		dst = appendACL(dst, v.acl.entries)
 	}
 
 	dst = append(dst, byte(v.kind))
 	for _, n := range [...]int64{
-		v.czxid, v.mzxid, v.pzxid, v.ctime, v.mtime, int64(v.version), int64(v.creates), int64(v.aversion), v.owner,
+		v.czxid, v.mzxid, v.pzxid, v.ctime, v.mtime, int64(v.version), int64(v.childrenCreated), int64(v.aversion), v.owner,
 	} {
 		dst = binary.AppendVarint(dst, n)
 	}
@@ -252,7 +252,7 @@ func (s *Snapshot) Znodes() iter.Seq[*Znode] {
 			v := walk.at(e)
 			z = Znode{
 				Path: e.path, Data: v.data, ACL: v.acl.Entries(), Czxid: v.czxid, Mzxid: v.mzxid, Pzxid: v.pzxid, Ctime: v.ctime, Mtime: v.mtime,
-				Version: v.version, Creates: v.creates, Aver: v.aversion, Container: v.kind == kindContainer,
+				Version: v.version, Creates: v.childrenCreated, Aver: v.aversion, Container: v.kind == kindContainer,
 			}
 			switch v.kind {
 			case kindEphemeral:

@@ -39,15 +39,15 @@ type Tree struct {
 	pathBuf    []byte
 	toDelete   []*entry // the ephemerals that closeSession is deleting
 
-	lastSession int64 // the last one found open, or 0: a session's writes come in runs
+	lastOpenSession int64 // the last one found open, or 0: a session's writes come in runs
 
 	quotas     map[string]quota // by the path that they are on; nil: none
 	quotasUndo []quotaUndo      // of the current multi
 
-	inMulti bool
-	touched []*entry // by the current multi
+	inMulti        bool
+	changedByMulti []*entry // by the current multi
 
-	pins             []*Snapshot // open ones, oldest first
+	openSnapshots    []*Snapshot // open ones, oldest first
 	sweepPending     []*entry    // entries with old versions, to be swept after the next publication
 	sweepPendingZxid int64
 	sweepReady       []*entry
@@ -83,7 +83,7 @@ func (t *Tree) insertSpecial() {
 		}
 		v := &version{znode: znode{data: []byte{}, acl: openACL}}
 		if p == configPath {
-			v.acl = t.intern([]jute.ACL{{Perms: jute.PermRead, ID: jute.ID{Scheme: "world", ID: "anyone"}}})
+			v.acl = t.internACL([]jute.ACL{{Perms: jute.PermRead, ID: jute.ID{Scheme: "world", ID: "anyone"}}})
 			v.aversion = -1
 		}
 		t.insert(t.newEntry(p), v)
@@ -120,12 +120,12 @@ func (t *Tree) insert(e *entry, v *version) {
 		v.prev.Store(old.prev.Load())
 		e.head.Store(v)
 	case old != nil:
-		t.push(e, v)
+		t.pushVersion(e, v)
 	default:
 		e.head.Store(v)
 		t.table.insert(e)
 		if t.inMulti {
-			t.touched = append(t.touched, e)
+			t.changedByMulti = append(t.changedByMulti, e)
 		}
 	}
 	t.updateDigest(e, v)

@@ -51,8 +51,9 @@ type Txn struct {
 	Value    []byte    // KindSetProperty
 }
 
-// ApplyVersion is the newest set of rules that Apply knows, and the newest format of a transaction. So far there is
-// one. With a second, servers have to exchange theirs, and the leader to propose the least of its quorum's (R5).
+// ApplyVersion is the newest set of rules that Apply knows, and the newest format of a transaction. So far there is one
+// version. With a second, the leader must use the lowest version in its quorum, so that all servers get the same
+// result.
 const ApplyVersion = 1
 
 // DefaultPathMax is the limit on the length of created paths, in bytes, if a transaction names none.

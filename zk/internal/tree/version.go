@@ -34,23 +34,23 @@ const (
 
 // znode is the state of an entry in one version.
 type znode struct {
-	data         []byte // nil: null; never changed, shared by versions
-	acl          *ACL
-	children     *childSet // nil: none. Children; of a session, its ephemerals
-	czxid        int64
-	mzxid        int64
-	pzxid        int64
-	ctime        int64 // ms
-	mtime        int64 // ms
-	owner        int64 // ephemeral: session id; TTL: ms; session: timeout in ms; else 0
-	dataSum      uint64
-	sum          uint64 // what this version adds to the digest
-	version      int32
-	creates      int32 // children ever created; the next sequence number
-	aversion     int32 // ACL version; for a session, the server that owns it
-	kind         nodeKind
-	deleted      bool
-	ownsChildren bool // the child set was made for this version, so the writer may change it with the version
+	data            []byte // nil: null; never changed, shared by versions
+	acl             *ACL
+	children        *childSet // nil: none. Children; of a session, its ephemerals
+	czxid           int64
+	mzxid           int64
+	pzxid           int64
+	ctime           int64 // ms
+	mtime           int64 // ms
+	owner           int64 // ephemeral: session id; TTL: ms; session: timeout in ms; else 0
+	dataSum         uint64
+	sum             uint64 // what this version adds to the digest
+	version         int32
+	childrenCreated int32 // children ever created; the next sequence number
+	aversion        int32 // ACL version; for a session, the server that owns it
+	kind            nodeKind
+	deleted         bool
+	ownsChildren    bool // the child set was made for this version, so the writer may change it with the version
 }
 
 // version is a znode between two zxids: its own and the next newer version's. Versions up to the frozen zxid are
@@ -86,14 +86,14 @@ func (e *entry) live() *version {
 	return nil
 }
 
-// push makes v, whose state is set, the newest version of e.
-func (t *Tree) push(e *entry, v *version) {
+// pushVersion makes v, whose state is set, the newest version of e.
+func (t *Tree) pushVersion(e *entry, v *version) {
 	v.zxid = t.zxid
 	old := e.head.Load()
 	v.prev.Store(old)
 	e.head.Store(v)
 	if t.inMulti {
-		t.touched = append(t.touched, e)
+		t.changedByMulti = append(t.changedByMulti, e)
 	}
 	if old != nil || v.deleted {
 		t.scheduleSweep(e)
@@ -108,7 +108,7 @@ func (t *Tree) writable(e *entry) *version {
 	}
 	w := &version{znode: v.znode}
 	w.ownsChildren = false
-	t.push(e, w)
+	t.pushVersion(e, w)
 	return w
 }
 
@@ -141,7 +141,7 @@ const sweepPerApply = 8
 // Sweep unlinks the unreachable versions of up to n entries, and reports whether more entries are ready. Apply sweeps
 // enough to keep up; an idle server may call Sweep to free the rest. Only the writer may call it.
 func (t *Tree) Sweep(n int) bool {
-	t.dropClosedPins()
+	t.dropClosedSnapshots()
 	if len(t.sweepPending) > 0 && t.sweepPendingZxid <= t.published.Load() {
 		t.sweepReady = append(t.sweepReady, t.sweepPending...)
 		clear(t.sweepPending)
@@ -170,6 +170,7 @@ func (t *Tree) sweep(e *entry) {
 		return
 	}
 
+	// Keep the unpublished versions, and the one that readers see.
 	keep, published := head, t.published.Load()
 	for keep.zxid > published {
 		prev := keep.prev.Load()
@@ -179,8 +180,9 @@ func (t *Tree) sweep(e *entry) {
 		keep = prev
 	}
 
-	for i := len(t.pins) - 1; i >= 0; i-- {
-		pin := t.pins[i].zxid
+	// Of the older versions, keep only the one that each open snapshot sees.
+	for i := len(t.openSnapshots) - 1; i >= 0; i-- {
+		pin := t.openSnapshots[i].zxid
 		if keep.zxid <= pin {
 			continue
 		}
@@ -211,20 +213,20 @@ func (t *Tree) sweep(e *entry) {
 	}
 }
 
-// dropClosedPins forgets snapshots that were closed, and lets what they held be swept.
-func (t *Tree) dropClosedPins() {
-	kept := t.pins[:0]
-	for _, p := range t.pins {
+// dropClosedSnapshots forgets snapshots that were closed, and lets what they held be swept.
+func (t *Tree) dropClosedSnapshots() {
+	kept := t.openSnapshots[:0]
+	for _, p := range t.openSnapshots {
 		if !p.closed.Load() {
 			kept = append(kept, p)
 		}
 	}
 
-	if len(kept) == len(t.pins) {
+	if len(kept) == len(t.openSnapshots) {
 		return
 	}
-	clear(t.pins[len(kept):])
-	t.pins = kept
+	clear(t.openSnapshots[len(kept):])
+	t.openSnapshots = kept
 	for _, e := range t.heldBySnapshots {
 		e.held = false
 		if !e.queued {

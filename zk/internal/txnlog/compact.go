@@ -18,11 +18,11 @@ func (s *Store) Roll() (zab.Zxid, error) {
 func (s *Store) Compact(z zab.Zxid) error {
 	zs, err := s.listZxids(snapshotPrefix)
 	if err == nil {
-		err = s.setBase(z)
+		err = s.writeBaseMarker(z)
 	}
 	for _, old := range zs {
 		if err == nil && old < z {
-			s.forget(old) // first, or Scrub would report the file as missing
+			s.forgetSnapshot(old) // first, or Scrub would report the file as missing
 			err = s.remove(s.snapshotPath(old))
 		}
 	}
@@ -32,8 +32,9 @@ func (s *Store) Compact(z zab.Zxid) error {
 	return s.FinishCompact()
 }
 
-// FinishCompact removes the log segments up to the base. The segment with the last entry stays until another entry
-// follows, so a server that is short of space calls FinishCompact again.
+// FinishCompact removes the log segments up to the base, the zxid of the oldest snapshot from which recovery may begin.
+// The segment with the last entry stays until another entry follows, so a server that is short of space calls
+// FinishCompact again.
 func (s *Store) FinishCompact() error {
 	bases, err := s.listZxids(basePrefix)
 	if err != nil || len(bases) == 0 {

@@ -96,7 +96,7 @@ func last(r *zab.Recovered) zab.Zxid {
 // goesOn writes to a recovered store, and recovers it once more.
 func goesOn(t *testing.T, fs vfs.FS, o *opened, at int) {
 	t.Helper()
-	require.NoError(t, o.SetEpochs(zab.Epochs{Accepted: 2, Current: 2, Voter: true}))
+	require.NoError(t, o.SetEpochs(zab.Epochs{Accepted: 2, Current: 2, VoterMark: true}))
 	require.NoError(t, o.Append(entries(2, 1, 2)))
 	require.NoError(t, o.Close())
 	again, err := open(fs, 1)

@@ -20,7 +20,7 @@ import (
 //  1. Abandon creates damaged-<stamp>, and renames the server's files to aside-<stamp>.*.
 //  2. It creates repairing-<stamp> and removes the first marker.
 //  3. The server starts empty and without a vote, and copies the history from a leader.
-//  4. SetEpochs reads the copy back, writes the voter mark, and removes the second marker.
+//  4. SetEpochs reads the copy back, records that the server may vote (the voter mark), and removes the second marker.
 
 // A stamp is a time in stampLayout. It names one set of damaged files.
 const (
@@ -87,8 +87,8 @@ func (s *Store) dirs() []string {
 
 func (s *Store) logPath() string { return filepath.Join(cmp.Or(s.cfg.LogDir, s.cfg.Dir), logDir) }
 
-// stamps returns the stamps that follow one of the prefixes in the names of the server's files, oldest first.
-func (s *Store) stamps(prefixes ...string) (stamps []string, err error) {
+// listStamps returns the stamps that follow one of the prefixes in the names of the server's files, oldest first.
+func (s *Store) listStamps(prefixes ...string) (stamps []string, err error) {
 	for _, dir := range s.dirs() {
 		names, err := s.cfg.FS.ReadDir(dir)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -112,10 +112,10 @@ func (s *Store) stamps(prefixes ...string) (stamps []string, err error) {
 
 // newStamp returns a stamp that is later than all in use, even if the clock has gone back.
 func (s *Store) newStamp(now time.Time) (string, error) {
-	used, err := s.stamps(asidePrefix, damagedPrefix, repairingPrefix)
+	used, err := s.listStamps(asidePrefix, damagedPrefix, repairingPrefix)
 	stamp := now.UTC().Format(stampLayout)
 	if n := len(used); n > 0 && used[n-1] >= stamp {
-		last, _ := time.Parse(stampLayout, used[n-1]) // stamps has parsed it
+		last, _ := time.Parse(stampLayout, used[n-1]) // listStamps has parsed it
 		stamp = last.Add(time.Second).Format(stampLayout)
 	}
 	return stamp, err
@@ -155,6 +155,7 @@ func Abandon(cfg Config, now time.Time) (err error) {
 	defer func() { err = errors.Join(err, s.Close()) }()
 	for _, dir := range s.dirs() {
 		err := s.checkID(dir)
+		// The files of another server must stay. A wrong myid is mere damage if the epochs file names this server.
 		mayBeForeign := err != nil && !IsDamage(err) && !errors.Is(err, fs.ErrNotExist)
 		if mayBeForeign && (dir != cfg.Dir || s.epochsOwner() != cfg.ID) {
 			return err
@@ -189,7 +190,7 @@ func (s *Store) abandon(now time.Time) error {
 // finishAbandon moves the files aside if Abandon's marker exists. The epochs move before the history, so that an older
 // release, which ignores the markers, does not vote either.
 func (s *Store) finishAbandon() error {
-	begun, err := s.stamps(damagedPrefix)
+	begun, err := s.listStamps(damagedPrefix)
 	if err != nil || len(begun) == 0 {
 		return err
 	}
@@ -227,7 +228,7 @@ func (s *Store) finishAbandon() error {
 
 // Repairing reports whether the server of the directory dir is under repair.
 func Repairing(fsys vfs.FS, dir string) (bool, error) {
-	markers, err := (&Store{cfg: Config{FS: fsys, Dir: dir}}).stamps(damagedPrefix, repairingPrefix)
+	markers, err := (&Store{cfg: Config{FS: fsys, Dir: dir}}).listStamps(damagedPrefix, repairingPrefix)
 	return len(markers) > 0, err
 }
 
@@ -239,7 +240,7 @@ func (s *Store) Salvaged() bool {
 
 // finishRepair removes the repair's marker files. The epochs file must already have the voter mark.
 func (s *Store) finishRepair() error {
-	stamps, err := s.stamps(repairingPrefix)
+	stamps, err := s.listStamps(repairingPrefix)
 	for _, stamp := range stamps {
 		err = errors.Join(err, s.remove(s.path(repairingPrefix+stamp)))
 	}
@@ -252,13 +253,13 @@ func (s *Store) finishRepair() error {
 // pruneDamaged removes the sets of damaged files that are too old or too many. During a repair it keeps the set with
 // which the repair began, and all older ones. Newer sets are only copies that have failed.
 func (s *Store) pruneDamaged(now time.Time) error {
-	stamps, err := s.stamps(asidePrefix)
-	markers, merr := s.stamps(damagedPrefix, repairingPrefix)
+	stamps, err := s.listStamps(asidePrefix)
+	markers, merr := s.listStamps(damagedPrefix, repairingPrefix)
 	if err = errors.Join(err, merr); err != nil {
 		return err
 	}
 	for i, stamp := range stamps {
-		at, _ := time.Parse(stampLayout, stamp) // stamps has parsed it
+		at, _ := time.Parse(stampLayout, stamp) // listStamps has parsed it
 		keep := len(stamps)-i <= asideSetsMax && now.Sub(at) < asideAgeMax
 		if keep || (len(markers) > 0 && stamp <= markers[0]) {
 			continue

@@ -26,11 +26,11 @@ func parseEpochs(t *testing.T, text string) (epochsText, error) {
 // The files of all releases are read, and a released server reads today's.
 func TestEpochsOfAllReleases(t *testing.T) {
 	const released = "accepted=7\ncurrent=6\nvoter=true\nstart=25769803779\n"
-	want := epochsText{zab.Epochs{Accepted: 7, Current: 6, Voter: true}, zab.MakeZxid(6, 3), 2}
+	want := epochsText{zab.Epochs{Accepted: 7, Current: 6, VoterMark: true}, zab.MakeZxid(6, 3), 2}
 	forms := want.forms()
 	require.Equal(t, released, forms[1])
 	require.True(t, strings.HasPrefix(forms[2], released+"server=2\ncrc="), forms[2])
-	for i, want := range []epochsText{{Epochs: want.Epochs}, {want.Epochs, want.start, 0}, want} {
+	for i, want := range []epochsText{{Epochs: want.Epochs}, {want.Epochs, want.epochStart, 0}, want} {
 		got, err := parseEpochs(t, forms[i])
 		require.NoError(t, err)
 		require.Equal(t, want, got)
@@ -41,7 +41,7 @@ func TestEpochsOfAllReleases(t *testing.T) {
 func TestEpochsDamageIsNoticed(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	for range 5 {
-		e := epochsText{zab.Epochs{Accepted: rng.Uint32(), Current: rng.Uint32N(99), Voter: rng.IntN(2) == 0}, zab.Zxid(rng.Int64()), zab.ServerID(1 + rng.IntN(254))}
+		e := epochsText{zab.Epochs{Accepted: rng.Uint32(), Current: rng.Uint32N(99), VoterMark: rng.IntN(2) == 0}, zab.Zxid(rng.Int64()), zab.ServerID(1 + rng.IntN(254))}
 		forms := e.forms()
 		for at := range len(forms[2]) {
 			if cut := forms[2][:at]; cut != forms[0] && cut != forms[1] {
@@ -118,7 +118,7 @@ func withHistory(t *testing.T) Config {
 	cfg := Config{FS: vfs.NewMem(), Dir: "d", ID: 1, Logger: slog.New(slog.DiscardHandler), Restore: drain, Check: drain}
 	s, _, err := Open(cfg)
 	require.NoError(t, err)
-	require.NoError(t, s.SetEpochs(zab.Epochs{Accepted: 1, Current: 1, Voter: true}))
+	require.NoError(t, s.SetEpochs(zab.Epochs{Accepted: 1, Current: 1, VoterMark: true}))
 	for n := range uint32(2) {
 		require.NoError(t, s.SaveSnapshot(zab.MakeZxid(1, n+1), func(w io.Writer) error { _, err := fmt.Fprint(w, "tree"); return err }))
 	}

@@ -4,8 +4,8 @@
 //	myid              the server's id; a directory of another server is refused
 //	lock              held while a server runs
 //	initialize        the bootstrap mark (R3): the directory is empty because the ensemble is new
-//	epochs            accepted and current epoch, the voter mark of R3, where the log ended when the current epoch
-//	                  began, the server's id, and a checksum
+//	epochs            accepted and current epoch, whether the server may vote (the voter mark), where the log ended
+//	                  when the current epoch began, the server's id, and a checksum
 //	clearing          the epochs that a Clear in progress will leave
 //	voters            the servers whose votes have counted; no other server has acknowledged anything
 //	snapshot.<zxid>   an exact snapshot: the tree at that zxid, sixteen hex digits

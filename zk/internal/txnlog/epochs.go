@@ -18,21 +18,21 @@ import (
 // The epochs file has three parts, each added by a release. A release ignores the parts that it does not know.
 const (
 	epochsFormat   = "accepted=%d\ncurrent=%d\nvoter=%t\n"
-	startFormat    = "start=%d\n"            // zab.Recovered.EpochStart
+	startFormat    = "start=%d\n"            // the last zxid when the current epoch began
 	checksumFormat = "server=%d\ncrc=%08x\n" // the checksum is of the first two parts and the id
 )
 
 // epochsText is the content of the epochs file.
 type epochsText struct {
 	zab.Epochs
-	start  zab.Zxid
-	server zab.ServerID // 0 if an older release wrote the file
+	epochStart zab.Zxid
+	server     zab.ServerID // 0 if an older release wrote the file
 }
 
 // forms returns the file as each release writes it, oldest first.
 func (e epochsText) forms() [3]string {
-	first := fmt.Sprintf(epochsFormat, e.Accepted, e.Current, e.Voter)
-	second := first + fmt.Sprintf(startFormat, int64(e.start))
+	first := fmt.Sprintf(epochsFormat, e.Accepted, e.Current, e.VoterMark)
+	second := first + fmt.Sprintf(startFormat, int64(e.epochStart))
 	return [...]string{first, second, second + fmt.Sprintf(checksumFormat, e.server, crc32.ChecksumIEEE(fmt.Append(nil, second, e.server)))}
 }
 
@@ -44,7 +44,7 @@ func readEpochs(fsys vfs.FS, path string) (e epochsText, err error) {
 	}
 	text := string(data)
 	// Older files end early; the comparison below validates.
-	_, _ = fmt.Sscanf(text, epochsFormat+startFormat+checksumFormat, &e.Accepted, &e.Current, &e.Voter, &e.start, &e.server, new(uint32))
+	_, _ = fmt.Sscanf(text, epochsFormat+startFormat+checksumFormat, &e.Accepted, &e.Current, &e.VoterMark, &e.epochStart, &e.server, new(uint32))
 	if forms := e.forms(); text != forms[0] && text != forms[1] && !strings.HasPrefix(text, forms[2]) {
 		return epochsText{}, damagef(path, "not an epochs file: %q", data)
 	}
@@ -56,34 +56,35 @@ func (s *Store) recoverEpochs() (rec zab.Recovered, err error) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return rec, err
 	}
-	s.epochs, s.epochStart = e.Epochs, e.start
+	s.epochs, s.epochStart = e.Epochs, e.epochStart
 	s.hasEpochs.Store(err == nil)
-	rec = zab.Recovered{AcceptedEpoch: e.Accepted, CurrentEpoch: e.Current, HasEpochs: e.Voter, EpochStart: e.start}
+	rec = zab.Recovered{AcceptedEpoch: e.Accepted, CurrentEpoch: e.Current, HasVoterMark: e.VoterMark, EpochStart: e.epochStart}
 	if s.repairing, err = Repairing(s.cfg.FS, s.cfg.Dir); err != nil {
 		return rec, err
 	}
-	rec.Repairing = s.repairing && !e.Voter
+	rec.Repairing = s.repairing && !e.VoterMark
 	rec.Bootstrap, err = HasBootstrapMark(s.cfg.FS, s.cfg.Dir)
 	return rec, err
 }
 
 // SetEpochs replaces the epochs file. With a new current epoch it also records the last zxid, so that a later start can
-// detect a log that has lost entries up to there. Writing the voter mark removes the bootstrap mark. A server under
-// repair gets the voter mark only after its new copy has been read back, which ends the repair.
+// detect a log that has lost entries up to there. Writing the voter mark removes the bootstrap mark, the file that lets
+// an empty server of a new ensemble vote. A server under repair gets the voter mark only after its new copy has been
+// read back, which ends the repair.
 func (s *Store) SetEpochs(e zab.Epochs) error {
-	if err := s.reopen(); err != nil {
+	if err := s.reopenIfFailed(); err != nil {
 		return err
 	}
 	start := s.epochStart
 	if e.Current != s.epochs.Current {
-		start = s.last()
+		start = s.lastZxid()
 	}
-	if s.repairing && e.Voter {
-		if err := s.verify(); err != nil {
+	if s.repairing && e.VoterMark {
+		if err := s.verifyHistory(); err != nil {
 			return err
 		}
 	}
-	if err := s.writeEpochs(e, start); err != nil || !e.Voter {
+	if err := s.writeEpochs(e, start); err != nil || !e.VoterMark {
 		return err
 	}
 	if s.repairing {
@@ -106,8 +107,8 @@ func (s *Store) writeEpochs(e zab.Epochs, start zab.Zxid) error {
 	return err
 }
 
-// last returns the zxid at which the history ends.
-func (s *Store) last() zab.Zxid {
+// lastZxid returns the zxid at which the history ends.
+func (s *Store) lastZxid() zab.Zxid {
 	z := s.newestSnapshot()
 	if s.log() != nil {
 		if key, ok := s.log().Last(); ok {
@@ -136,7 +137,7 @@ func (s *Store) finishClear() error {
 		return err
 	}
 
-	if err := s.reset(0); err != nil {
+	if err := s.resetLog(0); err != nil {
 		return err
 	}
 	for _, prefix := range []string{snapshotPrefix, basePrefix} {
@@ -145,14 +146,14 @@ func (s *Store) finishClear() error {
 			return err
 		}
 		for _, z := range zs {
-			s.forget(z)
+			s.forgetSnapshot(z)
 			if err := s.remove(s.zxidPath(prefix, z)); err != nil {
 				return err
 			}
 		}
 	}
 
-	if err := s.setBase(0); err != nil {
+	if err := s.writeBaseMarker(0); err != nil {
 		return err
 	}
 	if err := s.writeEpochs(e.Epochs, 0); err != nil {

@@ -40,15 +40,17 @@ func (s *Store) MissingEntries(w *zab.HistoryWanted, bytesMax int) (from zab.Zxi
 
 // commonPrefix returns the end of the prefix that this log shares with the learner's. Within an epoch, every log is a
 // prefix of that leader's log. So the result lies in the newest epoch that both logs have, and is the lower of their
-// last zxids in it.
+// last zxids in it. The learner's log begins after w.Base, and w.Tails has its last zxid in each epoch.
 func (s *Store) commonPrefix(w *zab.HistoryWanted) (zab.Zxid, bool, error) {
 	for _, t := range slices.Backward(w.Tails) {
-		z, ok, err := s.floor(t)
+		z, ok, err := s.lastZxidUpTo(t)
 		if err != nil || (ok && z.Epoch() == t.Epoch()) {
 			return z, err == nil, err
 		}
 	}
-	z, ok, err := s.floor(w.Base)
+
+	// The logs share no epoch. This log can still continue the learner's base, if it has that entry or the next one.
+	z, ok, err := s.lastZxidUpTo(w.Base)
 	if err != nil || ok {
 		return w.Base, ok && z == w.Base, err
 	}
@@ -58,8 +60,8 @@ func (s *Store) commonPrefix(w *zab.HistoryWanted) (zab.Zxid, bool, error) {
 	return w.Base, ok && followsBase, nil
 }
 
-// floor returns the greatest zxid in the log up to z.
-func (s *Store) floor(z zab.Zxid) (zab.Zxid, bool, error) {
+// lastZxidUpTo returns the greatest zxid in the log up to z.
+func (s *Store) lastZxidUpTo(z zab.Zxid) (zab.Zxid, bool, error) {
 	r := s.log().NewReader(uint64(z) + 1)
 	rec, err := r.Prev()
 	cerr := r.Close()

@@ -30,7 +30,7 @@ func killedInInstall(t *testing.T) *vfs.Mem {
 		return nil
 	}), 1)
 	require.NoError(t, err)
-	require.NoError(t, o.SetEpochs(zab.Epochs{Accepted: 1, Current: 1, Voter: true}))
+	require.NoError(t, o.SetEpochs(zab.Epochs{Accepted: 1, Current: 1, VoterMark: true}))
 	require.NoError(t, o.Append(entries(1, 1, 5)))
 	require.ErrorContains(t, o.InstallSnapshot(z(2, 9), z(2, 9), text(z(2, 9))), "killed")
 	_ = o.Close()
@@ -39,7 +39,7 @@ func killedInInstall(t *testing.T) *vfs.Mem {
 	o, err = open(fs, 1)
 	require.NoError(t, err)
 	require.Equal(t, z(2, 9), o.rec.Snapshot)
-	require.NoError(t, o.SetEpochs(zab.Epochs{Accepted: 3, Current: 3, Voter: true}))
+	require.NoError(t, o.SetEpochs(zab.Epochs{Accepted: 3, Current: 3, VoterMark: true}))
 	require.NoError(t, o.Append(entries(3, 1, 4)))
 	require.NoError(t, o.Close())
 	return fs
@@ -75,7 +75,7 @@ func TestSeededInEpochZero(t *testing.T) {
 	o, err := open(fs, 1)
 	require.NoError(t, err)
 	epoch := o.rec.AcceptedEpoch + 1 // of the first leader
-	require.NoError(t, o.SetEpochs(zab.Epochs{Accepted: epoch, Current: epoch, Voter: true}))
+	require.NoError(t, o.SetEpochs(zab.Epochs{Accepted: epoch, Current: epoch, VoterMark: true}))
 	require.NoError(t, o.Append(entries(epoch, 1, 4)))
 	_, es, err := o.MissingEntries(&zab.HistoryWanted{UpTo: z(epoch, 2)}, 1<<20)
 	require.NoError(t, err)

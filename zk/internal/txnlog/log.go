@@ -12,15 +12,15 @@ import (
 )
 
 // After a failed sync, the kernel may have dropped the written pages, and a second sync would report success without
-// them. So the Store never syncs the same data twice. It records the failure (change). The next write first opens the
-// log again, checks that the durable entries are still there, and cuts off the rest (reopen).
+// them. So the Store never syncs the same data twice. It records the failure (changeLog). The next write first opens
+// the log again, checks that the durable entries are still there, and cuts off the rest (reopenIfFailed).
 
 // newLogSuffix ends the name of a complete log that is to replace a damaged one, see Rewrite.
 const newLogSuffix = ".new"
 
-// failure describes a log that must be reopened after a failed write. The reopened log must reach floor. Entries above
-// ceiling may never have reached the disk, and are truncated.
-type failure struct{ floor, ceiling uint64 }
+// failure describes a log that must be reopened after a failed write. The reopened log must not end before mustReach.
+// Entries above truncateAfter may never have reached the disk, and are truncated.
+type failure struct{ mustReach, truncateAfter uint64 }
 
 // log returns the log, which may be a closed one after a failure. It is nil before the first one is open.
 func (s *Store) log() *wal.Log { return s.opened.Load() }
@@ -37,7 +37,8 @@ func (s *Store) openLog() error {
 	}
 
 	dir := s.logPath()
-	if _, err := s.cfg.FS.ReadDir(dir); (len(bases) > 0 || s.log() != nil) && errors.Is(err, fs.ErrNotExist) {
+	hadLog := len(bases) > 0 || s.log() != nil // a base marker is written only once there is a log
+	if _, err := s.cfg.FS.ReadDir(dir); hadLog && errors.Is(err, fs.ErrNotExist) {
 		return s.missingLog()
 	}
 	if err := vfs.MakeDir(s.cfg.FS, dir); err != nil {
@@ -46,7 +47,7 @@ func (s *Store) openLog() error {
 
 	// A separate LogDir needs its own lock, because two servers on one host may be configured with the same one.
 	cfg := wal.Config{FS: s.cfg.FS, SegmentBytes: s.cfg.SegmentBytes, NoLock: s.cfg.LogDir == ""}
-	if s.failed == nil { // a reopened log stays silent, or each retry would log the same failure
+	if s.logFailure == nil { // a reopened log stays silent, or each retry would log the same failure
 		cfg.Logger = s.cfg.Logger
 	}
 	log, err := wal.Open(dir, cfg)
@@ -83,11 +84,11 @@ func (s *Store) noteLogDir() error {
 	return nil
 }
 
-// change applies f to the log; f must preserve the entries up to keep. If an earlier change has failed, change first
-// reopens the log and truncates what that change may have appended. So a failed sync is never repeated: the caller's
-// next attempt writes the entries again, from memory.
-func (s *Store) change(keep zab.Zxid, f func(*wal.Log) error) error {
-	if err := s.reopen(); err != nil {
+// changeLog applies f to the log; f must preserve the entries up to keep. If an earlier change has failed, changeLog
+// first reopens the log and truncates what that change may have appended. So a failed sync is never repeated: the
+// caller's next attempt writes the entries again, from memory.
+func (s *Store) changeLog(keep zab.Zxid, f func(*wal.Log) error) error {
+	if err := s.reopenIfFailed(); err != nil {
 		return err
 	}
 	log := s.log()
@@ -96,15 +97,16 @@ func (s *Store) change(keep zab.Zxid, f func(*wal.Log) error) error {
 	if err == nil {
 		return nil
 	}
+	// A log that has only run out of resources, such as space, stays usable unless it says otherwise.
 	if errors.Is(err, wal.ErrPoisoned) || !vfs.Exhausted(err) {
-		s.failed = &failure{floor: min(last, uint64(keep)), ceiling: last}
+		s.logFailure = &failure{mustReach: min(last, uint64(keep)), truncateAfter: last}
 	}
 	return classify(s.logPath(), err)
 }
 
-// reopen replaces a log that has failed.
-func (s *Store) reopen() error {
-	if s.failed == nil {
+// reopenIfFailed replaces a log that has failed.
+func (s *Store) reopenIfFailed() error {
+	if s.logFailure == nil {
 		return nil
 	}
 	_ = s.log().Close() // the failure has been reported already
@@ -112,15 +114,15 @@ func (s *Store) reopen() error {
 		return err
 	}
 	last, _ := s.log().Last()
-	if last < s.failed.floor {
-		return damagef(s.logPath(), "the log ends at %v, and was durable up to %v", zab.Zxid(last), zab.Zxid(s.failed.floor))
+	if last < s.logFailure.mustReach {
+		return damagef(s.logPath(), "the log ends at %v, and was durable up to %v", zab.Zxid(last), zab.Zxid(s.logFailure.mustReach))
 	}
-	if last > s.failed.ceiling {
-		if err := s.log().TruncateAfter(s.failed.ceiling); err != nil {
+	if last > s.logFailure.truncateAfter {
+		if err := s.log().TruncateAfter(s.logFailure.truncateAfter); err != nil {
 			return classify(s.logPath(), err)
 		}
 	}
-	s.failed = nil
+	s.logFailure = nil
 	return nil
 }
 
@@ -129,7 +131,7 @@ const zxidMax = zab.Zxid(1<<63 - 1)
 
 // Append makes entries durable. It does not retain them.
 func (s *Store) Append(entries []zab.Entry) error {
-	return s.change(zxidMax, func(log *wal.Log) error { return s.appendTo(log, entries) })
+	return s.changeLog(zxidMax, func(log *wal.Log) error { return s.appendTo(log, entries) })
 }
 
 func (s *Store) appendTo(log *wal.Log, entries []zab.Entry) error {
@@ -155,10 +157,10 @@ func (s *Store) Truncate(z zab.Zxid) error {
 			return err
 		}
 	}
-	return s.change(z, func(log *wal.Log) error { return log.TruncateAfter(uint64(z)) })
+	return s.changeLog(z, func(log *wal.Log) error { return log.TruncateAfter(uint64(z)) })
 }
 
-// reset empties the log. The next entry must be above z.
-func (s *Store) reset(z zab.Zxid) error {
-	return s.change(0, func(log *wal.Log) error { return log.Reset(uint64(z) + 1) })
+// resetLog empties the log. The next entry must be above z.
+func (s *Store) resetLog(z zab.Zxid) error {
+	return s.changeLog(0, func(log *wal.Log) error { return log.Reset(uint64(z) + 1) })
 }

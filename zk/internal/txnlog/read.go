@@ -45,7 +45,7 @@ func Read(cfg Config, apply func(e zab.Entry) error) (rec zab.Recovered, err err
 	}
 	defer func() { err = errors.Join(err, s.log().Close()) }()
 
-	if rec.Snapshot, err = s.restore(bases); err != nil {
+	if rec.Snapshot, err = s.restoreNewestSnapshot(bases); err != nil {
 		return rec, err
 	}
 	for r, err := range s.log().All(uint64(rec.Snapshot) + 1) {
@@ -108,7 +108,7 @@ func Check(cfg Config, checked func(path, summary string, err error)) {
 		report(cfg.Dir, "", err)
 	}
 	for _, z := range snapshots {
-		_, err := s.read(z, cfg.Check)
+		_, err := s.readSnapshot(z, cfg.Check)
 		report(s.snapshotPath(z), fmt.Sprintf("%s: a snapshot\n", s.snapshotPath(z)), err)
 	}
 

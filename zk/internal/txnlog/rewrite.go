@@ -104,7 +104,7 @@ func (s *Store) rewriteHistory(paths []string, m Memory, stamp string) error {
 	}
 	for _, z := range s.validSnapshots() {
 		if z != m.Applied && slices.Contains(paths, s.snapshotPath(z)) {
-			s.forget(z)
+			s.forgetSnapshot(z)
 		}
 	}
 	return nil
@@ -113,7 +113,7 @@ func (s *Store) rewriteHistory(paths []string, m Memory, stamp string) error {
 // replaceLog builds a log of the entries above the snapshot. The rename to newLogSuffix is the commit point: from then
 // on openLog puts it in the old one's place.
 func (s *Store) replaceLog(m Memory) error {
-	building := s.logPath() + temporary
+	building := s.logPath() + tempSuffix
 	if err := s.removeAll(building); err != nil {
 		return err
 	}
@@ -124,17 +124,19 @@ func (s *Store) replaceLog(m Memory) error {
 	if err := errors.Join(s.appendTo(log, m.Entries), log.Close()); err != nil {
 		return err
 	}
-	if err := s.setBase(m.Applied); err != nil {
+	if err := s.writeBaseMarker(m.Applied); err != nil {
 		return err
 	}
-	s.failed = &failure{ceiling: uint64(zxidMax)}
+
+	// Marking the log as failed makes the store open it again, and check that the new log has all entries.
+	s.logFailure = &failure{truncateAfter: uint64(zxidMax)}
 	if n := len(m.Entries); n > 0 {
-		s.failed.floor = uint64(m.Entries[n-1].Zxid)
+		s.logFailure.mustReach = uint64(m.Entries[n-1].Zxid)
 	}
 	if err := s.cfg.FS.Rename(building, s.logPath()+newLogSuffix); err != nil {
 		return err
 	}
-	return s.reopen()
+	return s.reopenIfFailed()
 }
 
 // adoptNewLog finishes replaceLog, if that has reached its commit point. The old log is not open.

@@ -76,7 +76,7 @@ func (r *Salvaged) starts() bool {
 	id, _, _ := r.s.readNumber(r.s.path(myidFile)) // Read reports an error
 	cfg.ID, cfg.Restore = zab.ServerID(id), cfg.Check
 	rec, err := Read(cfg, func(zab.Entry) error { return nil })
-	return err == nil && rec.HasEpochs
+	return err == nil && rec.HasVoterMark
 }
 
 // collectDamage records damage, and returns other errors.
@@ -91,11 +91,11 @@ func (r *Salvaged) collectDamage(err error) error {
 // findSet decides which files to read. If a repair is in progress, those are the files that its first Abandon has moved
 // aside.
 func (r *Salvaged) findSet() error {
-	markers, err := r.s.stamps(damagedPrefix, repairingPrefix)
+	markers, err := r.s.listStamps(damagedPrefix, repairingPrefix)
 	if err != nil || len(markers) == 0 {
 		return err
 	}
-	moving, err := r.s.stamps(damagedPrefix)
+	moving, err := r.s.listStamps(damagedPrefix)
 	r.s.repairing = true
 	if r.Salvaged = r.s.Salvaged() && len(moving) == 0; !r.Salvaged {
 		r.stamp, r.moving = markers[0], slices.Contains(moving, markers[0])
@@ -152,7 +152,7 @@ func (r *Salvaged) read(to Replay) error {
 		return err
 	}
 
-	last, err := r.readHistory(epochs.start, to)
+	last, err := r.readHistory(epochs.epochStart, to)
 	if err != nil {
 		return err
 	}
@@ -201,7 +201,7 @@ func (r *Salvaged) readHistory(durable zab.Zxid, to Replay) (zab.Zxid, error) {
 	for _, z := range slices.Backward(snapshots) {
 		_, err := readSnapshot(s.cfg.FS, r.locate(s.snapshotPath(z)), z, into)
 		if err == nil && w.last == 0 {
-			w.last, into = z, s.cfg.Check
+			w.last, into = z, s.cfg.Check // older snapshots are only checked
 		}
 		if err := r.collectDamage(err); err != nil {
 			return 0, err
@@ -209,7 +209,9 @@ func (r *Salvaged) readHistory(durable zab.Zxid, to Replay) (zab.Zxid, error) {
 		durable = max(durable, z)
 	}
 	if n := len(bases); n > 0 {
-		w.maybeGap, durable = w.last < bases[n-1], max(durable, bases[n-1])
+		base := bases[n-1] // the log may have dropped the entries up to this zxid
+		w.maybeGap = w.last < base
+		durable = max(durable, base)
 	}
 
 	dir := r.locate(s.logPath() + newLogSuffix)
@@ -260,6 +262,8 @@ func (w *logWalk) whole(rec wal.Record) error {
 	return nil
 }
 
+// lost handles a damaged record. It passes on the likely content if there is one, and skips a record that is not needed
+// any more. Any other loss may be a gap.
 func (w *logWalk) lost(l wal.Loss) error {
 	if l.Likely != nil || (l.Payload != nil && zab.Zxid(l.First) <= w.last) {
 		w.entry(zab.Entry{Zxid: zab.Zxid(l.First), Data: l.Likely}, true)
@@ -271,6 +275,7 @@ func (w *logWalk) lost(l wal.Loss) error {
 
 func (w *logWalk) entry(e zab.Entry, guessed bool) {
 	if e.Zxid > w.last {
+		// After a loss, even the first entry of an epoch may follow a gap, unless it begins the whole history.
 		beginsEpoch := e.Zxid.Counter() == 1 && (!w.maybeGap || e.Zxid.Epoch() == 1)
 		if e.Zxid != w.last+1 && !beginsEpoch {
 			w.gap(e.Zxid)

@@ -108,7 +108,7 @@ func (s *Store) scrubEpochs(uncached vfs.FS) error {
 // decodes the tree. It does not add the snapshot to mu.valid, since Purge may have removed the file meanwhile.
 func (s *Store) scrubSnapshot(uncached vfs.FS, z zab.Zxid) error {
 	path, into := s.snapshotPath(z), s.cfg.Check
-	want, known := s.checksum(z)
+	want, known := s.snapshotChecksum(z)
 	if !known {
 		s.mu.Lock()
 		want, known = s.mu.scrubbed[z]
@@ -119,7 +119,7 @@ func (s *Store) scrubSnapshot(uncached vfs.FS, z zab.Zxid) error {
 	}
 
 	sum, err := readSnapshot(uncached, path, z, into)
-	switch _, still := s.checksum(z); {
+	switch _, still := s.snapshotChecksum(z); {
 	case still && errors.Is(err, fs.ErrNotExist):
 		return damagef(path, "the file is missing")
 	case err == nil && known && sum != want:
@@ -159,8 +159,8 @@ func (s *Store) scrubLog(uncached vfs.FS) (err error) {
 	return nil
 }
 
-// verify reads back the newest snapshot and the log. Nothing else may change the log meanwhile.
-func (s *Store) verify() error {
+// verifyHistory reads back the newest snapshot and the log. Nothing else may change the log meanwhile.
+func (s *Store) verifyHistory() error {
 	uncached := uncachedFS{s.cfg.FS, func(int) error { s.progress(); return nil }}
 	if z := s.newestSnapshot(); z != 0 {
 		if err := s.scrubSnapshot(uncached, z); err != nil {
@@ -171,4 +171,4 @@ func (s *Store) verify() error {
 }
 
 // DamageAtOpen returns the damage that Open found but could work around. Pass it to Rewrite.
-func (s *Store) DamageAtOpen() []*Damage { return s.found }
+func (s *Store) DamageAtOpen() []*Damage { return s.damageAtOpen }

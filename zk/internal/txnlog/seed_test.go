@@ -42,10 +42,10 @@ func TestSeedFails(t *testing.T) {
 		require.NoError(t, s.Close())
 		if err == nil {
 			require.Equal(t, zab.MakeZxid(5, 7), rec.Snapshot)
-			require.True(t, rec.HasEpochs)
+			require.True(t, rec.HasVoterMark)
 			continue
 		}
 		require.ErrorIs(t, err, failure)
-		require.True(t, !rec.HasEpochs || rec.Snapshot == zab.MakeZxid(5, 7), "operation %d: a voter without the state", at)
+		require.True(t, !rec.HasVoterMark || rec.Snapshot == zab.MakeZxid(5, 7), "operation %d: a voter without the state", at)
 	}
 }

@@ -34,7 +34,7 @@ func (s *Store) listZxids(prefix string) ([]zab.Zxid, error) {
 	var zs []zab.Zxid
 	for _, n := range names {
 		digits, ok := strings.CutPrefix(n, prefix)
-		if !ok || strings.HasSuffix(n, temporary) {
+		if !ok || strings.HasSuffix(n, tempSuffix) {
 			continue
 		}
 		z, err := strconv.ParseUint(digits, 16, 63)
@@ -103,10 +103,10 @@ func (s *Store) InstallSnapshot(truncate, z zab.Zxid, write func(io.Writer) erro
 	if err := s.SaveSnapshot(z, func(w io.Writer) error { return write(progressWriter{w, s.progress}) }); err != nil {
 		return err
 	}
-	if err := s.setBase(z); err != nil {
+	if err := s.writeBaseMarker(z); err != nil {
 		return err
 	}
-	return s.reset(z)
+	return s.resetLog(z)
 }
 
 // Purge keeps the newest keep readable snapshots and the log after the oldest of them, and removes older files. keep is
@@ -128,11 +128,11 @@ func (s *Store) Purge(keep int) error {
 		}
 	}
 
-	if err := s.setBase(zs[oldest]); err != nil {
+	if err := s.writeBaseMarker(zs[oldest]); err != nil {
 		return err
 	}
 	for _, z := range zs[:oldest] {
-		s.forget(z) // first, or Scrub would report the file as missing
+		s.forgetSnapshot(z) // first, or Scrub would report the file as missing
 		if err := s.remove(s.snapshotPath(z)); err != nil {
 			return err
 		}
@@ -142,10 +142,10 @@ func (s *Store) Purge(keep int) error {
 
 // valid reports whether a snapshot is readable. It remembers a successful read, and does not repeat it.
 func (s *Store) valid(z zab.Zxid) bool {
-	if _, known := s.checksum(z); known || s.cfg.Check == nil {
+	if _, known := s.snapshotChecksum(z); known || s.cfg.Check == nil {
 		return true
 	}
-	sum, err := s.read(z, s.cfg.Check)
+	sum, err := s.readSnapshot(z, s.cfg.Check)
 	if err != nil {
 		s.cfg.Logger.Error("snapshot unreadable", "zxid", z, "err", err)
 		return false
@@ -170,7 +170,7 @@ func (s *Store) validSnapshots() []zab.Zxid {
 	return slices.Sorted(maps.Keys(s.mu.valid))
 }
 
-func (s *Store) checksum(z zab.Zxid) (sum uint32, known bool) {
+func (s *Store) snapshotChecksum(z zab.Zxid) (sum uint32, known bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	sum, known = s.mu.valid[z]
@@ -186,7 +186,7 @@ func (s *Store) noteValid(z zab.Zxid, sum uint32) {
 	s.mu.valid[z] = sum
 }
 
-func (s *Store) forget(z zab.Zxid) {
+func (s *Store) forgetSnapshot(z zab.Zxid) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.mu.valid, z)

@@ -67,54 +67,57 @@ type SavedTail struct {
 
 // SaveTail durably copies the tail into files, and the newest snapshot too if that contains a part of the tail. It
 // changes nothing else. The SavedTail is filled in as far as it is known even after an error.
-func (s *Store) SaveTail(t Tail, now time.Time) (a SavedTail, err error) {
-	if err := s.reopen(); err != nil {
-		return a, err
+func (s *Store) SaveTail(t Tail, now time.Time) (saved SavedTail, err error) {
+	if err := s.reopenIfFailed(); err != nil {
+		return saved, err
 	}
 	defer func() { err = classify(s.logPath(), err) }()
 
 	snapshot := s.newestSnapshot()
-	if a.After, err = s.forkPoint(t, snapshot); err != nil {
+	if saved.After, err = s.forkPoint(t, snapshot); err != nil {
 		return SavedTail{Acknowledged: true}, err
 	}
-	if a.Last = s.last(); a.Last <= a.After {
-		return a, nil
+	if saved.Last = s.lastZxid(); saved.Last <= saved.After {
+		return saved, nil
 	}
 
 	epoch := t.Epoch
 	if epoch == 0 {
 		epoch = s.epochs.Accepted
 	}
-	a.Acknowledged = a.After < max(t.Committed, snapshot) || epoch < s.epochs.Current || epoch-s.epochs.Current >= zab.EpochGapMin
+	knownCommitted := saved.After < max(t.Committed, snapshot)
+	// A leader's epoch is lower, or far higher, only if its election did not hear from all voters.
+	votersUnheard := epoch < s.epochs.Current || epoch-s.epochs.Current >= zab.EpochGapMin
+	saved.Acknowledged = knownCommitted || votersUnheard
 
 	if err := vfs.MakeDir(s.cfg.FS, s.path(tailDir)); err != nil {
-		return a, err
+		return saved, err
 	}
-	stem := filepath.Join(s.path(tailDir), fmt.Sprintf("%s.%x-%x", now.UTC().Format(stampLayout), uint64(a.After), uint64(a.Last)))
-	a.Files = []string{stem + suffixUncommitted}
-	if a.Acknowledged {
-		a.Files[0] = stem + suffixEntries
+	stem := filepath.Join(s.path(tailDir), fmt.Sprintf("%s.%x-%x", now.UTC().Format(stampLayout), uint64(saved.After), uint64(saved.Last)))
+	saved.Files = []string{stem + suffixUncommitted}
+	if saved.Acknowledged {
+		saved.Files[0] = stem + suffixEntries
 	}
 
-	err = s.writeFile(a.Files[0], func(w io.Writer) (err error) {
-		a.Entries, err = s.printEntries(w, a.After, t.AppendEntry)
+	err = s.writeFile(saved.Files[0], func(w io.Writer) (err error) {
+		saved.Entries, err = s.printEntries(w, saved.After, t.AppendEntry)
 		return err
 	})
-	if err == nil && snapshot > a.After {
-		a.Files = append(a.Files, stem+suffixSnapshot)
+	if err == nil && snapshot > saved.After {
+		saved.Files = append(saved.Files, stem+suffixSnapshot)
 		err = s.writeFile(stem+suffixSnapshot, func(w io.Writer) error {
-			_, err := s.read(snapshot, func(_ zab.Zxid, r io.Reader) error { _, err := io.Copy(w, r); return err })
+			_, err := s.readSnapshot(snapshot, func(_ zab.Zxid, r io.Reader) error { _, err := io.Copy(w, r); return err })
 			return err
 		})
 	}
-	return a, err
+	return saved, err
 }
 
 // forkPoint returns the zxid after which this server's history diverges from the leader's.
 func (s *Store) forkPoint(t Tail, snapshot zab.Zxid) (zab.Zxid, error) {
 	for _, g := range t.Gaps {
 		end := zab.MakeZxid(g.Epoch, 0)
-		z, _, err := s.floor(end)
+		z, _, err := s.lastZxidUpTo(end)
 		snapshotInGap := g.After < snapshot && snapshot < end
 		if err != nil || z > g.After || snapshotInGap {
 			return min(g.After, t.After), err
@@ -150,7 +153,7 @@ func (s *Store) writeFile(name string, write func(io.Writer) error) error {
 		return w.Flush()
 	})
 	if err != nil {
-		return errors.Join(err, s.remove(name+temporary))
+		return errors.Join(err, s.remove(name+tempSuffix))
 	}
 	return nil
 }
@@ -172,7 +175,7 @@ func (s *Store) pruneTails(now time.Time) error {
 	var files int
 	var bytes int64
 	var newest string // stem of the newest files that may hold acknowledged entries
-	for _, suffixes := range [][]string{{suffixEntries, suffixSnapshot}, {suffixUncommitted, temporary}} {
+	for _, suffixes := range [][]string{{suffixEntries, suffixSnapshot}, {suffixUncommitted, tempSuffix}} {
 		for _, name := range names {
 			stamp, _, _ := strings.Cut(name, ".")
 			written, perr := time.Parse(stampLayout, stamp)
@@ -187,7 +190,7 @@ func (s *Store) pruneTails(now time.Time) error {
 			size, serr := fileSize(s.cfg.FS, path)
 			err = errors.Join(err, serr)
 			fits := stem == newest || (files < tailFilesMax && bytes+size <= tailBytesMax)
-			if fits && suffix != temporary && now.Sub(written) < asideAgeMax {
+			if fits && suffix != tempSuffix && now.Sub(written) < asideAgeMax {
 				files, bytes = files+1, bytes+size
 			} else {
 				err = errors.Join(err, s.remove(path))

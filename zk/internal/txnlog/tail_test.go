@@ -21,7 +21,7 @@ func twoEpochs(t *testing.T, fs vfs.FS) *opened {
 	require.NoError(t, err)
 	require.NoError(t, o.Append(entries(1, 1, 5)))
 	require.NoError(t, o.SaveSnapshot(zab.MakeZxid(1, 4), text(zab.MakeZxid(1, 4))))
-	require.NoError(t, o.SetEpochs(zab.Epochs{Accepted: 2, Current: 2, Voter: true}))
+	require.NoError(t, o.SetEpochs(zab.Epochs{Accepted: 2, Current: 2, VoterMark: true}))
 	require.NoError(t, o.Append(entries(2, 1, 5)))
 	return o
 }
@@ -114,7 +114,7 @@ func TestClearIsAtomic(t *testing.T) {
 		return nil
 	}))
 	armed = true
-	require.NoError(t, o.Clear(zab.Epochs{Accepted: 1, Voter: true}))
+	require.NoError(t, o.Clear(zab.Epochs{Accepted: 1, VoterMark: true}))
 	armed = false
 	images = append(images, mem.CrashClone(r))
 	require.NoError(t, o.Close())
@@ -122,7 +122,7 @@ func TestClearIsAtomic(t *testing.T) {
 	for _, image := range images {
 		o, err := open(image, 1)
 		require.NoError(t, err)
-		seen[fmt.Sprint(o.rec.AcceptedEpoch, o.rec.CurrentEpoch, o.rec.HasEpochs, o.rec.Snapshot, len(o.rec.Entries))] = true
+		seen[fmt.Sprint(o.rec.AcceptedEpoch, o.rec.CurrentEpoch, o.rec.HasVoterMark, o.rec.Snapshot, len(o.rec.Entries))] = true
 		if len(o.rec.Entries) == 0 {
 			require.NoError(t, o.Append(entries(1, 1, 1)))
 		}
@@ -159,8 +159,8 @@ func TestEpochStart(t *testing.T) {
 	data, err := vfs.ReadFile(fs, "d/epochs", 256)
 	require.NoError(t, err)
 	var e zab.Epochs
-	_, err = fmt.Sscanf(string(data), older, &e.Accepted, &e.Current, &e.Voter)
+	_, err = fmt.Sscanf(string(data), older, &e.Accepted, &e.Current, &e.VoterMark)
 	require.NoError(t, err)
-	require.NoError(t, vfs.WriteFile(fs, "d/epochs", fmt.Appendf(nil, older, e.Accepted, e.Current, e.Voter)))
+	require.NoError(t, vfs.WriteFile(fs, "d/epochs", fmt.Appendf(nil, older, e.Accepted, e.Current, e.VoterMark)))
 	require.Zero(t, start(fs))
 }

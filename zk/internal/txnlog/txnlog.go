@@ -30,7 +30,7 @@ const (
 	elsewhereFile  = "log-elsewhere"
 	snapshotPrefix = "snapshot."
 	basePrefix     = "base."
-	temporary      = ".tmp"
+	tempSuffix     = ".tmp"
 	logDir         = "log"
 	logLockFile    = "LOCK" // package wal makes it in logDir
 
@@ -63,14 +63,14 @@ type Store struct {
 	lock io.Closer
 	recs []wal.Record // reused by Append
 
-	opened atomic.Pointer[wal.Log] // see log
-	failed *failure                // nil while the log works
+	opened     atomic.Pointer[wal.Log] // nil until the log is first opened; replaced after a failed write
+	logFailure *failure                // nil while the log works
 
-	epochs     zab.Epochs  // as in the epochs file
-	epochStart zab.Zxid    // the last zxid when the current epoch began, as in the epochs file
-	hasEpochs  atomic.Bool // the epochs file exists
-	repairing  bool        // there is a marker with repairingPrefix
-	found      []*Damage   // the damage that Open could work around
+	epochs       zab.Epochs  // as in the epochs file
+	epochStart   zab.Zxid    // the last zxid when the current epoch began, as in the epochs file
+	hasEpochs    atomic.Bool // the epochs file exists
+	repairing    bool        // there is a marker with repairingPrefix
+	damageAtOpen []*Damage   // the damage that Open could work around
 
 	mu struct {
 		sync.Mutex
@@ -151,7 +151,7 @@ func Open(cfg Config) (s *Store, rec zab.Recovered, err error) {
 	if rec, err = s.recoverEpochs(); err != nil {
 		return s, rec, err
 	}
-	if s.repairing && rec.HasEpochs { // a crash interrupted SetEpochs
+	if s.repairing && rec.HasVoterMark { // a crash interrupted SetEpochs
 		if err := s.finishRepair(); err != nil {
 			return s, rec, err
 		}
@@ -161,11 +161,11 @@ func Open(cfg Config) (s *Store, rec zab.Recovered, err error) {
 	if err != nil {
 		return s, rec, err
 	}
-	if rec.Snapshot, err = s.restore(bases); err != nil {
+	if rec.Snapshot, err = s.restoreNewestSnapshot(bases); err != nil {
 		return s, rec, err
 	}
 	if len(bases) == 0 {
-		if err := s.setBase(rec.Snapshot); err != nil {
+		if err := s.writeBaseMarker(rec.Snapshot); err != nil {
 			return s, rec, err
 		}
 	}
@@ -184,16 +184,16 @@ func (s *Store) finishInstall(z zab.Zxid) error {
 	if !ok || zab.Zxid(last) >= z {
 		return nil
 	}
-	if err := s.setBase(z); err != nil {
+	if err := s.writeBaseMarker(z); err != nil {
 		return err
 	}
-	return s.reset(z)
+	return s.resetLog(z)
 }
 
-// setBase writes the marker base.<z>, which says that recovery needs a snapshot at z or later. Call it before the log
-// drops entries up to z. Any such marker also proves that a log must exist. The highest marker counts, so concurrent
-// calls are safe.
-func (s *Store) setBase(z zab.Zxid) error {
+// writeBaseMarker writes the marker base.<z>, which says that recovery needs a snapshot at z or later. Call it before
+// the log drops entries up to z. Any such marker also proves that a log must exist. The highest marker counts, so
+// concurrent calls are safe.
+func (s *Store) writeBaseMarker(z zab.Zxid) error {
 	olds, err := s.listZxids(basePrefix)
 	if err != nil {
 		return err
@@ -232,7 +232,7 @@ func (s *Store) checkOwner() error {
 	case unread && !IsDamage(err):
 		return err
 	case s.epochsOwner() == s.cfg.ID:
-		s.found = append(s.found, &Damage{Path: path, Err: err})
+		s.damageAtOpen = append(s.damageAtOpen, &Damage{Path: path, Err: err})
 	case !missing:
 		return err
 	default:
@@ -286,23 +286,23 @@ func (s *Store) writeMyID(dir string) error {
 	return vfs.WriteFile(s.cfg.FS, filepath.Join(dir, myidFile), fmt.Appendf(nil, "%d\n", s.cfg.ID))
 }
 
-// restore loads the newest readable snapshot, and returns its zxid, or 0 if there is none. It fails unless the log
-// continues that snapshot without a gap.
-func (s *Store) restore(bases []zab.Zxid) (zab.Zxid, error) {
+// restoreNewestSnapshot loads the newest readable snapshot, and returns its zxid, or 0 if there is none. It fails
+// unless the log continues that snapshot without a gap.
+func (s *Store) restoreNewestSnapshot(bases []zab.Zxid) (zab.Zxid, error) {
 	zs, err := s.listZxids(snapshotPrefix)
 	if err != nil {
 		return 0, err
 	}
 	var failed []error
 	for _, z := range slices.Backward(zs) {
-		sum, err := s.read(z, s.cfg.Restore)
+		sum, err := s.readSnapshot(z, s.cfg.Restore)
 		if err == nil {
 			s.noteValid(z, sum)
 			return z, s.checkNoGap(z, bases, failed)
 		}
 		failed = append(failed, err)
 		if d, ok := errors.AsType[*Damage](err); ok {
-			s.found = append(s.found, d)
+			s.damageAtOpen = append(s.damageAtOpen, d)
 		} else {
 			s.cfg.Logger.Error("snapshot unreadable", "zxid", z, "err", err)
 		}
@@ -334,7 +334,7 @@ func (s *Store) checkNoGap(z zab.Zxid, bases []zab.Zxid, failed []error) error {
 	return &Damage{Path: s.cfg.Dir, Err: errors.Join(err, errors.Join(failed...))}
 }
 
-func (s *Store) read(z zab.Zxid, into func(z zab.Zxid, r io.Reader) error) (sum uint32, err error) {
+func (s *Store) readSnapshot(z zab.Zxid, into func(z zab.Zxid, r io.Reader) error) (sum uint32, err error) {
 	return readSnapshot(s.cfg.FS, s.snapshotPath(z), z, into)
 }
 
@@ -419,5 +419,5 @@ func Seed(cfg Config, z zab.Zxid, write func(io.Writer) error) (err error) {
 	// A log that begins with epoch 1, counter 1 passes for a complete history, so the entries after a seed need a later
 	// epoch.
 	epoch := max(z.Epoch(), 1)
-	return s.SetEpochs(zab.Epochs{Accepted: epoch, Current: epoch, Voter: true})
+	return s.SetEpochs(zab.Epochs{Accepted: epoch, Current: epoch, VoterMark: true})
 }

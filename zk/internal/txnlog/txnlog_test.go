@@ -62,9 +62,9 @@ func TestRecovers(t *testing.T) {
 	o, err := open(fs, 7)
 	require.NoError(t, err)
 	require.True(t, o.rec.Bootstrap)
-	require.False(t, o.rec.HasEpochs)
+	require.False(t, o.rec.HasVoterMark)
 	require.NoError(t, o.SetEpochs(zab.Epochs{Accepted: 2, Current: 1}))
-	require.NoError(t, o.SetEpochs(zab.Epochs{Accepted: 2, Current: 2, Voter: true}))
+	require.NoError(t, o.SetEpochs(zab.Epochs{Accepted: 2, Current: 2, VoterMark: true}))
 	require.NoError(t, o.Append(entries(1, 1, 5)))
 	require.NoError(t, o.Append(entries(2, 1, 9)))
 	require.NoError(t, o.Truncate(zab.MakeZxid(2, 6)))
@@ -74,7 +74,7 @@ func TestRecovers(t *testing.T) {
 	o, err = open(fs, 7)
 	require.NoError(t, err)
 	require.Equal(t, zab.Recovered{
-		HasEpochs: true, AcceptedEpoch: 2, CurrentEpoch: 2, Snapshot: zab.MakeZxid(2, 3), Entries: entries(2, 4, 6),
+		HasVoterMark: true, AcceptedEpoch: 2, CurrentEpoch: 2, Snapshot: zab.MakeZxid(2, 3), Entries: entries(2, 4, 6),
 	}, o.rec)
 	require.NoError(t, o.InstallSnapshot(zab.MakeZxid(2, 4), zab.MakeZxid(3, 8), text(zab.MakeZxid(3, 8))))
 	require.NoError(t, o.Append(entries(3, 9, 9)))
@@ -97,7 +97,7 @@ func TestDamagedSnapshot(t *testing.T) {
 		fs := vfs.NewMem()
 		o, err := open(fs, 1)
 		require.NoError(t, err)
-		require.NoError(t, o.SetEpochs(zab.Epochs{Accepted: 1, Current: 1, Voter: true}))
+		require.NoError(t, o.SetEpochs(zab.Epochs{Accepted: 1, Current: 1, VoterMark: true}))
 		require.NoError(t, o.Append(entries(1, 1, 9)))
 		require.NoError(t, o.SaveSnapshot(zab.MakeZxid(1, 4), text(zab.MakeZxid(1, 4))))
 		if purged {
@@ -138,7 +138,7 @@ func TestSnapshotIsGone(t *testing.T) {
 				fs := vfs.NewMem()
 				o, err := open(fs, 1)
 				require.NoError(t, err)
-				require.NoError(t, o.SetEpochs(zab.Epochs{Accepted: 2, Current: 2, Voter: true}))
+				require.NoError(t, o.SetEpochs(zab.Epochs{Accepted: 2, Current: 2, VoterMark: true}))
 				require.NoError(t, o.Append(entries(1, 1, 12)))
 				require.NoError(t, c.leave(o))
 				if older {
@@ -159,7 +159,7 @@ func TestLogIsGone(t *testing.T) {
 	fs := vfs.NewMem()
 	o, err := open(fs, 1)
 	require.NoError(t, err)
-	require.NoError(t, o.SetEpochs(zab.Epochs{Accepted: 1, Current: 1, Voter: true}))
+	require.NoError(t, o.SetEpochs(zab.Epochs{Accepted: 1, Current: 1, VoterMark: true}))
 	require.NoError(t, o.Append(entries(1, 1, 5)))
 	require.NoError(t, o.SaveSnapshot(zab.MakeZxid(1, 4), text(zab.MakeZxid(1, 4))))
 	require.NoError(t, o.Close())
@@ -223,8 +223,8 @@ func story(fs vfs.FS, durable *zab.Recovered) error {
 		do   func() error
 		then func()
 	}{
-		{func() error { return o.SetEpochs(zab.Epochs{Accepted: 1, Voter: true}) }, func() { durable.AcceptedEpoch = 1 }},
-		{func() error { return o.SetEpochs(zab.Epochs{Accepted: 1, Current: 1, Voter: true}) }, func() { durable.CurrentEpoch = 1 }},
+		{func() error { return o.SetEpochs(zab.Epochs{Accepted: 1, VoterMark: true}) }, func() { durable.AcceptedEpoch = 1 }},
+		{func() error { return o.SetEpochs(zab.Epochs{Accepted: 1, Current: 1, VoterMark: true}) }, func() { durable.CurrentEpoch = 1 }},
 		{func() error { return o.Append(entries(1, 1, 4)) }, func() { durable.Entries = entries(1, 1, 4) }},
 		{func() error { return o.SaveSnapshot(zab.MakeZxid(1, 3), text(zab.MakeZxid(1, 3))) }, func() { durable.Snapshot = zab.MakeZxid(1, 3) }},
 		{func() error { return o.Append(entries(1, 5, 6)) }, func() { durable.Entries = entries(1, 5, 6) }},

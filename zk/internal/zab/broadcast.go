@@ -6,6 +6,9 @@ package zab
 //  2. flush, called by Ready, sends each learner the entries that it lacks.
 //  3. onAck records how far a learner's log is durable, and advanceCommit commits what a quorum holds.
 //  4. The next PROPOSAL, COMMIT or PING tells the learners.
+//
+// Positions, such as committedPos, count the entries of the history. Pings are numbered, and a ping round is one such
+// number: when a quorum has answered a round, this server still led when it sent that round.
 
 // Propose appends data to the history of an established leader and returns its zxid. The caller must not modify data
 // afterwards. The next Ready sends all new proposals, and Ready.Committed later delivers them. If this peer stops
@@ -15,20 +18,22 @@ func (p *Peer) Propose(data []byte) (Zxid, error) {
 		return 0, ErrNotLeader
 	}
 	switch {
-	case p.ld.draining:
+	case p.leading.steppingDown:
 		return 0, ErrRollover
-	case p.pending != 0:
+	case p.pendingConfigPos != 0:
 		return 0, ErrReconfig
 	}
 
-	if p.win.end()-p.committed >= uint64(p.cfg.InFlightEntriesMax) || p.ld.inFlightBytes >= p.cfg.InFlightBytesMax {
+	if p.window.end()-p.committedPos >= uint64(p.cfg.InFlightEntriesMax) || p.leading.inFlightBytes >= p.cfg.InFlightBytesMax {
 		return 0, ErrFull
 	}
-	p.ld.counter++
-	p.ld.draining = p.ld.counter == p.cfg.CounterMax || p.leaver
-	e := Entry{Zxid: MakeZxid(p.ld.epoch, p.ld.counter), Data: data}
-	p.ld.inFlightBytes += len(data)
-	p.win.append(e)
+
+	p.leading.counter++
+	// This proposal is the last one if it uses up the epoch's zxids, or if a reconfiguration has removed this leader.
+	p.leading.steppingDown = p.leading.counter == p.cfg.CounterMax || p.removedFromVoters
+	e := Entry{Zxid: MakeZxid(p.leading.epoch, p.leading.counter), Data: data}
+	p.leading.inFlightBytes += len(data)
+	p.window.append(e)
 	return e.Zxid, nil
 }
 
@@ -40,9 +45,9 @@ func (p *Peer) Barrier(token uint64) error {
 		return ErrNotLeader
 	}
 	// A follower may already have delivered entries that are durable here but not yet known here to be committed.
-	a := pendingBarrier{token: token, round: p.requestPing(), zxid: p.win.zxid(max(p.committed, p.durable))}
-	p.ld.pendingBarriers = append(p.ld.pendingBarriers, a)
-	if p.alone {
+	a := pendingBarrier{token: token, round: p.requestPing(), zxid: p.window.zxid(max(p.committedPos, p.durablePos))}
+	p.leading.pendingBarriers = append(p.leading.pendingBarriers, a)
+	if p.isQuorumAlone {
 		p.countPongs()
 	}
 	return nil
@@ -50,28 +55,28 @@ func (p *Peer) Barrier(token uint64) error {
 
 // requestPing schedules a ping for the next Ready, and returns its round.
 func (p *Peer) requestPing() uint64 {
-	p.ld.pingWanted = true
-	return p.ld.round + 1
+	p.leading.pingWanted = true
+	return p.leading.pingRound + 1
 }
 
 // ping asks all learners for a sign of life in a fresh round.
 func (p *Peer) ping() {
-	p.ld.pingWanted = false
-	p.ld.round++
-	p.ld.nextPing = p.now + uint64(p.cfg.PingTicks)
-	for i := range p.ld.learners {
-		l := &p.ld.learners[i]
+	p.leading.pingWanted = false
+	p.leading.pingRound++
+	p.leading.nextPing = p.now + uint64(p.cfg.PingTicks)
+	for i := range p.leading.learners {
+		l := &p.leading.learners[i]
 		if l.phase == learnerGone {
 			continue
 		}
-		m := Message{Type: MsgPing, To: p.others[i].id, Session: l.session, Epoch: p.ld.epoch, Round: p.ld.round}
+		m := Message{Type: MsgPing, To: p.others[i].id, Session: l.session, Epoch: p.leading.epoch, Round: p.leading.pingRound}
 		if l.phase >= learnerSyncing {
-			m.Flags, m.Zxid = FlagNewLeader, p.win.zxid(max(l.sent, p.win.start))
+			m.Flags, m.Zxid = FlagNewLeader, p.window.zxid(max(l.sentPos, p.window.start))
 		}
 		if l.phase == learnerSynced && p.established {
 			m.Flags |= FlagEstablished
-			m.Commit = p.win.zxid(p.committed)
-			l.commit = p.committed
+			m.Commit = p.window.zxid(p.committedPos)
+			l.knownCommitPos = p.committedPos
 		}
 		p.send(m)
 	}
@@ -82,22 +87,22 @@ func (p *Peer) ping() {
 func (p *Peer) countPongs() {
 	confirmed := p.quorumValue(func(at int) uint64 {
 		if at == self {
-			return p.ld.round + 1 // alone, a leader confirms itself before it asks
+			return p.leading.pingRound + 1 // the leader confirms every round, even the next, which a lone leader needs
 		}
-		if l := &p.ld.learners[at]; l.phase == learnerSynced {
+		if l := &p.leading.learners[at]; l.phase == learnerSynced {
 			return l.pongRound
 		}
 		return 0
 	})
 
 	n := 0
-	for n < len(p.ld.pendingBarriers) && p.ld.pendingBarriers[n].round <= confirmed {
-		p.barriers = append(p.barriers, Barrier{Token: p.ld.pendingBarriers[n].token, Zxid: p.ld.pendingBarriers[n].zxid})
+	for n < len(p.leading.pendingBarriers) && p.leading.pendingBarriers[n].round <= confirmed {
+		p.barriers = append(p.barriers, Barrier{Token: p.leading.pendingBarriers[n].token, Zxid: p.leading.pendingBarriers[n].zxid})
 		n++
 	}
-	p.ld.pendingBarriers = p.ld.pendingBarriers[:copy(p.ld.pendingBarriers, p.ld.pendingBarriers[n:])]
-	for i := range p.ld.learners {
-		if l := &p.ld.learners[i]; l.phase == learnerWaiting && l.confirmRound != 0 && l.confirmRound <= confirmed {
+	p.leading.pendingBarriers = p.leading.pendingBarriers[:copy(p.leading.pendingBarriers, p.leading.pendingBarriers[n:])]
+	for i := range p.leading.learners {
+		if l := &p.leading.learners[i]; l.phase == learnerWaiting && l.confirmRound != 0 && l.confirmRound <= confirmed {
 			l.phase = learnerInvited
 			p.sendLeaderInfo(i)
 		}
@@ -106,18 +111,18 @@ func (p *Peer) countPongs() {
 
 // onAck records that a learner's log is durable up to m.Zxid. The first ACK of a session acknowledges NEWLEADER.
 func (p *Peer) onAck(i int, m *Message) {
-	l, z := &p.ld.learners[i], m.Zxid
-	if l.phase < learnerSyncing || z > p.win.zxid(max(l.sent, p.win.start)) {
+	l, z := &p.leading.learners[i], m.Zxid
+	if l.phase < learnerSyncing || z > p.window.zxid(max(l.sentPos, p.window.start)) {
 		return
 	}
 
-	if pos := p.win.pos(z); pos > l.acked {
+	if pos := p.window.pos(z); pos > l.ackedPos {
 		l.noteAck(pos)
 	}
 	if l.phase == learnerSyncing {
 		l.phase = learnerSynced
 		if !p.established {
-			p.ld.progress = p.now
+			p.leading.progressAt = p.now
 			p.countSynced()
 			return
 		}
@@ -126,11 +131,12 @@ func (p *Peer) onAck(i int, m *Message) {
 		return
 	}
 
-	if l.acked > p.committed {
+	if l.ackedPos > p.committedPos {
 		p.advanceCommit()
 	}
+	// A follower that forms a quorum with the leader infers commits itself, and reports them in m.Commit.
 	if m.Type == MsgAck && m.Commit <= z {
-		l.commit = max(l.commit, p.win.pos(m.Commit))
+		l.knownCommitPos = max(l.knownCommitPos, p.window.pos(m.Commit))
 		l.infersCommits = p.cfg.PersistFirst && m.Commit == z
 	}
 }
@@ -143,65 +149,65 @@ func (p *Peer) advanceCommit() {
 
 	acked := func(at int) uint64 {
 		if at == self {
-			return p.durable
+			return p.durablePos
 		}
-		if l := &p.ld.learners[at]; l.phase == learnerSynced {
-			return l.acked
+		if l := &p.leading.learners[at]; l.phase == learnerSynced {
+			return l.ackedPos
 		}
 		return 0
 	}
-	to := p.rules[0].quorumValue(acked)
-	if p.pending != 0 && to >= p.pending && p.rules[1].quorumValue(acked) < p.pending {
-		to = p.pending - 1 // a configuration needs its own quorum, too
+	to := p.electorates[0].quorumValue(acked)
+	if p.pendingConfigPos != 0 && to >= p.pendingConfigPos && p.electorates[1].quorumValue(acked) < p.pendingConfigPos {
+		to = p.pendingConfigPos - 1 // a configuration needs its own quorum, too
 	}
-	if to <= p.committed {
+	if to <= p.committedPos {
 		return
 	}
 
-	for _, e := range p.win.slice(max(p.committed, p.ld.initial), max(to, p.ld.initial)) {
-		p.ld.inFlightBytes -= len(e.Data)
+	for _, e := range p.window.slice(max(p.committedPos, p.leading.inheritedPos), max(to, p.leading.inheritedPos)) {
+		p.leading.inFlightBytes -= len(e.Data)
 	}
-	p.committed = to
-	if p.pending != 0 && to >= p.pending {
+	p.committedPos = to
+	if p.pendingConfigPos != 0 && to >= p.pendingConfigPos {
 		p.updateQuorums()
 	}
 }
 
 // flush sends what was proposed since the last Ready, and commits that no proposal carries.
 func (p *Peer) flush() {
-	if p.ld.pingWanted {
+	if p.leading.pingWanted {
 		p.ping()
-		if p.alone {
+		if p.isQuorumAlone {
 			p.countPongs()
 		}
 	}
 
-	end := p.win.end()
+	end := p.window.end()
 	if p.cfg.PersistFirst && !p.writeIsSlow() {
-		end = p.durable
+		end = p.durablePos
 	}
-	for i := range p.ld.learners {
-		l := &p.ld.learners[i]
+	for i := range p.leading.learners {
+		l := &p.leading.learners[i]
 		if l.phase < learnerSyncing {
 			continue
 		}
-		if l.sent < p.win.start {
+		if l.sentPos < p.window.start {
 			l.phase = learnerGone // the entries that the learner lacks are no longer in memory
 			p.send(Message{Type: MsgReset, To: p.others[i].id, Session: l.session})
 			continue
 		}
-		if lags := l.phase == learnerSynced && l.bytes-l.bytesAcked >= lagFactor*p.cfg.InFlightBytesMax; l.sent < end && !lags {
-			p.sendProposals(i, min(end, max(l.acked, l.synced)+uint64(p.cfg.InFlightEntriesMax)))
+		if lags := l.phase == learnerSynced && l.bytesSent-l.bytesAcked >= lagFactor*p.cfg.InFlightBytesMax; l.sentPos < end && !lags {
+			p.sendProposals(i, min(end, max(l.ackedPos, l.newLeaderPos)+uint64(p.cfg.InFlightEntriesMax)))
 		}
-		owesCommit := l.commit < p.committed && !l.infersCommits
+		owesCommit := l.knownCommitPos < p.committedPos && !l.infersCommits
 		if l.phase == learnerSynced && p.established && owesCommit {
-			l.commit = p.committed
+			l.knownCommitPos = p.committedPos
 			p.send(Message{
-				Type: MsgCommit, To: p.others[i].id, Session: l.session, Epoch: p.ld.epoch, Commit: p.win.zxid(p.committed),
+				Type: MsgCommit, To: p.others[i].id, Session: l.session, Epoch: p.leading.epoch, Commit: p.window.zxid(p.committedPos),
 			})
 		}
 	}
 }
 
 // NextZxid returns the zxid that an established leader's next proposal gets.
-func (p *Peer) NextZxid() Zxid { return MakeZxid(p.ld.epoch, p.ld.counter+1) }
+func (p *Peer) NextZxid() Zxid { return MakeZxid(p.leading.epoch, p.leading.counter+1) }

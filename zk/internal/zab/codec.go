@@ -18,7 +18,7 @@ import (
 //
 // Fixed-width integers are big endian. A field is there if and only if it is not zero, and uvarints are minimal, so a
 // message has exactly one encoding. What a later version adds goes into new types or behind new flags; which version a
-// peer speaks is agreed upon when the connection is set up, by the shell.
+// peer speaks is agreed upon when the connection is set up, by the caller.
 
 // Bits of the fields byte.
 const (

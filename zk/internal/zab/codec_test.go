@@ -107,7 +107,7 @@ func FuzzStep(f *testing.F) {
 	f.Add([]byte("\x01\x01\x01\x01\x01\x01\x01\x02\x02\x02\x02\x02\x02\x02"), byte(3))
 	f.Add(bytes.Repeat([]byte{3, 2, 0, 1, 1, 1, 0}, 20), byte(1))
 	f.Fuzz(func(t *testing.T, b []byte, n byte) {
-		p := newTestPeer(t, 1, 1+2*int(n%3), Recovered{HasEpochs: true, AcceptedEpoch: 2, CurrentEpoch: 2, Entries: testEntries(1, 9)})
+		p := newTestPeer(t, 1, 1+2*int(n%3), Recovered{HasVoterMark: true, AcceptedEpoch: 2, CurrentEpoch: 2, Entries: testEntries(1, 9)})
 		var w *Write
 		for ; len(b) >= 7; b = b[7:] {
 			fuzzEvent(p, b)
@@ -147,7 +147,7 @@ func fuzzEvent(p *Peer, b []byte) {
 		p.Unreachable(peer)
 		return
 	case st.State == Following:
-		m.From, m.Session = st.Leader, p.fl.session
+		m.From, m.Session = st.Leader, p.following.session
 	}
 	switch m.Type {
 	case MsgProposal:

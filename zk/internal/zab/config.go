@@ -24,8 +24,7 @@ const (
 	DefaultInFlightBytesMax   = 32 << 20
 )
 
-// Config holds a peer's identity, timeouts and limits. A tick is one call of Peer.Tick; the peer's caller, called the
-// shell, chooses its length.
+// Config holds a peer's identity, timeouts and limits. A tick is one call of Peer.Tick; the caller chooses its length.
 type Config struct {
 	// ID is this server.
 	ID ServerID
@@ -34,7 +33,8 @@ type Config struct {
 	// Initial.
 	Initial Membership
 	// Membership returns the configuration that an entry's data stand for, nil for all other entries. It is a pure
-	// function, called for every entry. The configuration's Version is z. Nil: there is none but Initial.
+	// function, called for every entry. The configuration's Version is z. If the function is nil, Initial is the only
+	// configuration.
 	Membership func(z Zxid, data []byte) *Membership
 	// Rand is where session nonces come from. Required; the peer is its only user from now on. Two incarnations of one
 	// server must not be given equal streams.
@@ -79,32 +79,33 @@ type Config struct {
 	// PersistFirst makes a leader send a proposal only once it is durable locally, which suits a disk in memory. A
 	// follower that forms a quorum with the leader then needs no COMMIT.
 	PersistFirst bool
-	// LogHistory says that the shell answers Ready.HistoryWanted. Without it, a learner that needs more than the window
-	// gets SNAP.
+	// LogHistory says that the caller answers Ready.HistoryWanted. Without it, a learner that needs more than the
+	// window gets SNAP.
 	LogHistory bool
 	// CounterMax is the last counter of an epoch; a leader that reached it stops proposing, waits until all is
 	// committed and stands for a new epoch. 0: 0xffffffff, all that a zxid holds.
 	CounterMax uint32
 }
 
-// Recovered is what a server finds on its disk. The zero value is a server with an empty disk that must not vote (R3).
+// Recovered is what a server finds on its disk. The zero value is a server with an empty disk. It must not vote, since
+// it may have lost entries that it acknowledged.
 type Recovered struct {
-	// HasEpochs is the stored Epochs.Voter. For a server that was wiped and is not yet synchronized, pass the stored
-	// epochs but leave HasEpochs false.
-	HasEpochs bool
+	// HasVoterMark is the stored Epochs.VoterMark. For a server that was wiped and is not yet synchronized, pass the
+	// stored epochs but leave HasVoterMark false.
+	HasVoterMark bool
 	// Bootstrap is the explicit mark that this server is new in a new ensemble and may vote with an empty disk.
-	// It is ignored if HasEpochs is set.
+	// It is ignored if HasVoterMark is set.
 	Bootstrap bool
 	// Newcomer means that this server has never had a vote, and joins a single server that holds the whole history. A
 	// newcomer votes before it is synchronized, but does not lead. Its log is empty or a prefix of that history. The
-	// field is ignored if HasEpochs or Bootstrap is set.
+	// field is ignored if HasVoterMark or Bootstrap is set.
 	Newcomer bool
 	// Repairing says that the server has set damaged files aside, and has not been synchronized since. It did have a
 	// history, so Bootstrap and Newcomer are ignored.
 	Repairing bool
-	// Least is the vote of the server that holds the whole history. A newcomer never votes for a server that is behind
-	// it, such as one restored from an older copy.
-	Least Vote
+	// NewcomerMinVote is the vote of the server that holds the whole history. A newcomer never votes for a server that
+	// is behind it, such as one restored from an older copy.
+	NewcomerMinVote Vote
 	// AcceptedEpoch and CurrentEpoch are the last durable ones; zero if none.
 	AcceptedEpoch, CurrentEpoch uint32
 	// EpochStart is where the log ended when CurrentEpoch was written, or where a truncation has cut it since, if that
@@ -116,8 +117,8 @@ type Recovered struct {
 	Membership *Membership
 	// Entries are the log's entries above Snapshot, committed or not, in order. The peer keeps the slice.
 	Entries []Entry
-	// Committed is a zxid up to which the entries are known to be committed. The peer gives up none of them, whoever
-	// leads. What a snapshot covers is committed anyway.
+	// Committed is a zxid up to which the entries are known to be committed. No leader can make the peer remove them.
+	// What a snapshot covers is committed anyway.
 	Committed Zxid
 }
 

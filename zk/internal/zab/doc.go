@@ -12,23 +12,23 @@
 //		// 3. act on rd.Memberships and rd.Role
 //	}
 //
-// The shell is the caller, which does the I/O. It has these duties:
+// The caller does the I/O. It has these duties:
 //
 //   - Messages to one destination leave in the order handed out. They may be lost, but what one connection
 //     delivers, it delivers in order and unduplicated. Whatever arrives goes to Step; the connection must have
 //     proved that From is true.
 //   - A Write is durable as a whole before AfterSync leaves and Persisted is called. After an error nothing of
-//     AfterSync leaves. The shell either repeats the write, which the peer sees as a stall, or passes the error to
+//     AfterSync leaves. The caller either repeats the write, which the peer sees as a stall, or passes the error to
 //     Persisted: the peer then fails for good, and a new one starts from the disk.
 //   - When a connection to a peer breaks, or a dial is refused, call Unreachable. That makes failover take
 //     milliseconds; without it everything still happens, after SyncLimitTicks.
-//   - MsgSnap carries Message.Snapshot, whose bytes the shell streams. The receiving shell steps the message when all
+//   - MsgSnap carries Message.Snapshot, whose bytes the caller streams. The receiving server steps the message when all
 //     of them have arrived (not yet installed: that is a WriteSnapshot), and calls Heard meanwhile on both sides.
 //   - Recovery yields the newest durable snapshot and the log entries above its zxid, nothing else. Both epochs
 //     and the voter mark live in one file, replaced atomically.
 //   - A peer's process that starts again gets a fresh Rand.
 //   - While Unproven reports true, propose something.
-//   - While MaySkipTicks reports true the shell may sleep through ticks, and report them with SkippedTicks.
+//   - While MaySkipTicks reports true the caller may sleep through ticks, and report them with SkippedTicks.
 //
 // # States
 //
@@ -96,15 +96,16 @@
 // entries exist, since the base is committed. But the removal costs nothing, and recovery then does not depend on that
 // argument.)
 //
-// # R3: servers that forgot
+// # Servers that have lost their disks (R3)
 //
-// A server whose disk was wiped has forgotten what it promised and acknowledged. Without the voter mark it neither
-// votes nor acknowledges; an established leader opens a session with it only after a quorum of *other* voters has
-// confirmed, after the server asked, that they still follow (the round that Barrier uses). Then no leader of a later
-// epoch can have been promised anything by a quorum that the forgotten server was part of: such a quorum shares a
-// server with those that confirmed. The mark is set in the same write as currentEpoch, when all history is durable.
-// That the leader was elected without the server is not enough: it may have been deposed by a quorum that the server
-// was part of before it forgot, and not know it yet (testdata/r3-stale-leader.txt, testdata/mutants/r3confirm.mutant).
+// A server whose disk was wiped has forgotten what it promised and acknowledged. The voter mark (Epochs.VoterMark) is a
+// stored flag which says that a server has forgotten nothing. Without that mark a server neither votes nor
+// acknowledges; an established leader opens a session with it only after a quorum of *other* voters has confirmed,
+// after the server asked, that they still follow (the round that Barrier uses). Then no leader of a later epoch can
+// have been promised anything by a quorum that the forgotten server was part of: such a quorum shares a server with
+// those that confirmed. The mark is set in the same write as currentEpoch, when all history is durable. That the leader
+// was elected without the server is not enough: it may have been deposed by a quorum that the server was part of before
+// it forgot, and not know it yet (testdata/r3-stale-leader.txt, testdata/mutants/r3confirm.mutant).
 //
 // Recovered.Bootstrap exempts the servers of a new ensemble from this rule. The mark on disk must stay until the first
 // epochs are written, and must not outlive them.
@@ -121,7 +122,7 @@
 //
 // # Disks that stall
 //
-// A write that has been outstanding for Config.StallTicks is stalled (R18, stall.go). The server stands aside only on
+// A write that has been outstanding for Config.StallTicks is stalled (stall.go). The server stands aside only on
 // evidence that the others do better without it. It then goes to LOOKING, and has no vote until the write ends.
 //
 //   - An established leader or learner stands aside once a quorum has committed what its disk lacks. It first waits
@@ -135,7 +136,7 @@
 // # What a server does not give up
 //
 // Recovered.Committed is how far a server knows its log to be committed when it starts. TRUNC and SNAP below that are
-// refused, and the peer fails with a DivergedError: the leader that sends them has another history. The shell decides
+// refused, and the peer fails with a DivergedError: the leader that sends them has another history. The caller decides
 // whether to set its own aside and start over with an empty one.
 //
 // # After a start
@@ -196,7 +197,7 @@
 // server may have a vote in a configuration that it has not received yet. So every server with the voter mark votes,
 // though never for a history behind its own, and the receiver decides which votes count. A leader without a vote in the
 // committed configuration accepts one more proposal, delivers it and steps down. Peers answer servers that they have
-// never heard of; the shell decides who may connect.
+// never heard of; the caller decides who may connect.
 //
 // If the quorum of a pending configuration is lost for good, the ensemble is blocked, as in ZooKeeper.
 // ProposeMembership requires a synchronized quorum of the new configuration, so only a loss between proposal and commit

@@ -5,15 +5,18 @@ package zab
 //  1. startElection opens a round, votes for this server, and notifies all others.
 //  2. A server that hears of a later round or a better vote adopts it, and notifies all others again.
 //  3. tally ends the election when a quorum agrees and no better vote is expected, or when a leader already exists.
+//
+// An election round is ZooKeeper's logical clock: only votes of the same round count together. A vote must describe a
+// durable log, so an election waits while a write is outstanding (Peer.afterWrite).
 
 // election is a looking server's view of the present round.
 type election struct {
-	round     uint64 // logical clock
-	vote      Vote   // the current vote; Leader is 0 if this server must not vote
-	firstVote Vote   // its first vote in a round; Leader is 0 if it must not lead
-	minVote   Vote   // the least history that it may vote for; Leader is 0 if it must not vote (R3)
-	finalize  uint64 // tick at which to stop waiting for better votes; 0 while vote has no quorum
-	resend    uint64 // tick of the next notification
+	round      uint64 // logical clock
+	vote       Vote   // the current vote; Leader is 0 if this server must not vote
+	firstVote  Vote   // its first vote in a round; Leader is 0 if it must not lead
+	minVote    Vote   // the oldest history that it may vote for; Leader is 0 if it must not vote
+	finalizeAt uint64 // tick at which to stop waiting for better votes; 0 while vote has no quorum
+	resendAt   uint64 // tick of the next notification
 	// epochSeen is the highest accepted epoch that any server has reported. The next leader's epoch must exceed it.
 	epochSeen uint32
 }
@@ -27,23 +30,27 @@ type ballot struct {
 
 // startElection opens a new round, in which this server votes for itself if it may lead, and asks all others.
 func (p *Peer) startElection() {
-	p.el.round++
-	p.el.firstVote, p.el.minVote = Vote{}, Vote{}
+	p.election.round++
+	p.election.firstVote, p.election.minVote = Vote{}, Vote{}
 	if p.mayVote() {
-		p.el.minVote = Vote{Epoch: p.epochs.Current, Zxid: p.win.zxid(p.durable), Leader: p.cfg.ID}
-		if !p.epochs.Voter && p.least.ahead(p.el.minVote) {
-			p.el.minVote = p.least
+		p.election.minVote = Vote{Epoch: p.epochs.Current, Zxid: p.window.zxid(p.durablePos), Leader: p.cfg.ID}
+		isNewcomer := !p.epochs.VoterMark // it may vote although no leader has synchronized it yet
+		if isNewcomer && p.newcomerMinVote.ahead(p.election.minVote) {
+			p.election.minVote = p.newcomerMinVote
 		}
 	}
 
-	if p.ownVoteCounts() && p.epochs.Voter {
-		p.el.firstVote = p.el.minVote
+	// An observer must not lead. Nor must a newcomer, which may lack a part of the history.
+	if p.isVotingMember() && p.epochs.VoterMark {
+		p.election.firstVote = p.election.minVote
 	}
-	p.beginRound(p.el.firstVote)
+	p.beginRound(p.election.firstVote)
+
+	// Replay the notifications that arrived while the election waited for a write.
 	for i := range p.others {
-		if c := &p.others[i]; c.held.Type != 0 {
-			m := c.held
-			c.held = Message{}
+		if c := &p.others[i]; c.earlyNotification.Type != 0 {
+			m := c.earlyNotification
+			c.earlyNotification = Message{}
 			p.stepNotification(c, i, m)
 			if p.state != Looking {
 				return
@@ -55,22 +62,23 @@ func (p *Peer) startElection() {
 
 // beginRound sets the vote of a new round, forgets all ballots and tells everybody.
 func (p *Peer) beginRound(v Vote) {
-	p.el.vote, p.el.finalize = v, 0
+	p.election.vote, p.election.finalizeAt = v, 0
 	for i := range p.others {
 		p.others[i].ballot = ballot{}
-		p.others[i].offer.Type = 0
+		p.others[i].leaderOffer.Type = 0
 	}
 	p.notifyAll(FlagAsk)
 }
 
 func (p *Peer) notifyAll(flags Flags) {
-	p.el.resend = p.now + uint64(p.cfg.ResendTicks)
+	p.election.resendAt = p.now + uint64(p.cfg.ResendTicks)
 	for i := range p.others {
 		p.notify(p.others[i].id, flags)
 	}
 }
 
-// notify sends this server's state and vote to one server.
+// notify sends this server's state and vote to one server. In a notification, Commit is the version of the active
+// configuration, and Prev packs the sender's current and accepted epochs.
 func (p *Peer) notify(to ServerID, flags Flags) {
 	if p.mayVote() {
 		flags |= FlagVoter
@@ -83,24 +91,25 @@ func (p *Peer) notify(to ServerID, flags Flags) {
 		epoch = p.roleEpoch()
 	}
 	p.send(Message{
-		Type: MsgNotification, To: to, State: p.state, Flags: flags, Round: p.el.round, Epoch: epoch, Vote: p.el.vote,
-		Commit: p.rules[0].m.Version, Prev: MakeZxid(p.epochs.Current, p.epochs.Accepted), Zxid: p.win.last(),
+		Type: MsgNotification, To: to, State: p.state, Flags: flags, Round: p.election.round, Epoch: epoch, Vote: p.election.vote,
+		Commit: p.electorates[0].membership.Version, Prev: MakeZxid(p.epochs.Current, p.epochs.Accepted), Zxid: p.window.lastZxid(),
 	})
 }
 
 func (p *Peer) tickLooking() {
-	if p.drained != drainedNothing {
+	if p.afterWrite != afterWriteNothing {
 		return
 	}
-	if p.now >= p.el.resend {
+	if p.now >= p.election.resendAt {
 		p.notifyAll(FlagAsk)
 	}
 	p.tally()
 }
 
+// stepNotification handles the state and vote of another server. c is that server, and i its index in p.others.
 func (p *Peer) stepNotification(c *contact, i int, m Message) {
 	c.noteReport(&m)
-	if p.noteConfigCommitted(m.Commit) && p.state == Looking && p.drained == drainedNothing {
+	if p.noteConfigCommitted(m.Commit) && p.state == Looking && p.afterWrite == afterWriteNothing {
 		p.startElection() // the quorum has changed
 		if p.state != Looking {
 			p.notify(m.From, 0)
@@ -110,12 +119,12 @@ func (p *Peer) stepNotification(c *contact, i int, m Message) {
 	}
 
 	if m.State == Looking {
-		c.info.Type = 0
-		p.el.epochSeen = max(p.el.epochSeen, min(m.Epoch, epochMax-1))
+		c.earlyFollowerInfo.Type = 0 // a looking server no longer asks to follow this one
+		p.election.epochSeen = max(p.election.epochSeen, min(m.Epoch, epochMax-1))
 	}
 	switch {
-	case p.drained == drainedElect:
-		c.held = m
+	case p.afterWrite == afterWriteElect:
+		c.earlyNotification = m
 	case p.state == Looking:
 		if m.State == Looking {
 			p.onVoteWhileLooking(c, m)
@@ -134,7 +143,7 @@ func (p *Peer) stepNotification(c *contact, i int, m Message) {
 
 // prefers reports whether this server would vote for v rather than w. Even a server that believes it has no vote must
 // choose safely, because a configuration that it has not received may count its vote.
-func (p *Peer) prefers(v, w Vote) bool { return v.Compare(w) > 0 && !p.el.minVote.ahead(v) }
+func (p *Peer) prefers(v, w Vote) bool { return v.Compare(w) > 0 && !p.election.minVote.ahead(v) }
 
 func (p *Peer) onVoteWhileLooking(c *contact, m Message) {
 	if !m.Flags.has(FlagVoter) || !p.mayVote() {
@@ -146,23 +155,23 @@ func (p *Peer) onVoteWhileLooking(c *contact, m Message) {
 	}
 
 	switch {
-	case m.Round < p.el.round:
+	case m.Round < p.election.round:
 		p.notify(m.From, 0)
 		return
-	case m.Vote.Leader == p.cfg.ID && m.Vote.ahead(p.el.minVote):
+	case m.Vote.Leader == p.cfg.ID && m.Vote.ahead(p.election.minVote):
 		// The vote dates from before this server's log was truncated. A new round discards it.
-		p.el.round = m.Round
+		p.election.round = m.Round
 		p.startElection()
 		return
-	case m.Round > p.el.round:
-		p.el.round = m.Round
-		v := p.el.firstVote
+	case m.Round > p.election.round:
+		p.election.round = m.Round
+		v := p.election.firstVote
 		if p.prefers(m.Vote, v) {
 			v = m.Vote
 		}
 		p.beginRound(v)
-	case p.prefers(m.Vote, p.el.vote):
-		p.el.vote, p.el.finalize = m.Vote, 0
+	case p.prefers(m.Vote, p.election.vote):
+		p.election.vote, p.election.finalizeAt = m.Vote, 0
 		p.notifyAll(0)
 	case m.Flags.has(FlagAsk):
 		p.notify(m.From, 0)
@@ -173,30 +182,33 @@ func (p *Peer) onVoteWhileLooking(c *contact, m Message) {
 // onRoleWhileLooking handles the answer of a server that has a leader, or is one.
 func (p *Peer) onRoleWhileLooking(c *contact, m Message) {
 	c.ballot.known = true
-	if m.Round == p.el.round && m.Flags.has(FlagVoter) {
+	if m.Round == p.election.round && m.Flags.has(FlagVoter) {
 		c.ballot = ballot{known: true, voted: true, vote: m.Vote}
 	}
 	if m.State != Leading {
-		if m.State == Following && p.index(m.Vote.Leader) < 0 && p.contact(m.Vote.Leader) >= 0 {
+		if m.State == Following && p.contactIndex(m.Vote.Leader) < 0 && p.ensureContact(m.Vote.Leader) >= 0 {
 			p.notify(m.Vote.Leader, FlagAsk) // the leader is not in any configuration that this server knows
 		}
 		return
 	}
 
-	join := p.mayVote() && !p.el.minVote.ahead(m.Vote)
+	// This server joins a leader in discovery unless it is ahead of that leader. It joins an established leader unless
+	// it has promised a later epoch. If even its current epoch is later, it joins only to check whether the leader
+	// still has a quorum; see takeOffer.
+	join := p.mayVote() && !p.election.minVote.ahead(m.Vote)
 	if m.Flags.has(FlagEstablished) {
 		join = m.Epoch >= p.epochs.Accepted || m.Epoch < p.epochs.Current
 	}
 	if join {
-		c.offer = m // for tally
+		c.leaderOffer = m // tally decides when to join
 	}
 }
 
 // tally ends the election if there is a leader to join, or if a quorum votes as this server does and no better vote is
 // expected.
 func (p *Peer) tally() {
-	p.takeOffers()
-	if p.state != Looking || p.el.vote.Leader == 0 {
+	p.joinOfferedLeader()
+	if p.state != Looking || p.election.vote.Leader == 0 {
 		return
 	}
 
@@ -206,23 +218,23 @@ func (p *Peer) tally() {
 			waiting = true
 		}
 	}
-	elected := p.quorate(func(at int) bool {
-		return at == self || (p.others[at].ballot.voted && p.others[at].ballot.vote == p.el.vote)
+	elected := p.isQuorum(func(at int) bool {
+		return at == self || (p.others[at].ballot.voted && p.others[at].ballot.vote == p.election.vote)
 	})
 	switch {
 	case !elected:
-		p.el.finalize = 0
+		p.election.finalizeAt = 0
 		return
-	case p.el.finalize == 0:
-		p.el.finalize = p.now + uint64(p.cfg.FinalizeTicks)
+	case p.election.finalizeAt == 0:
+		p.election.finalizeAt = p.now + uint64(p.cfg.FinalizeTicks)
 	}
 
-	if !p.maySupport(p.el.vote) || (waiting && p.now < p.el.finalize) {
+	if !p.maySupport(p.election.vote) || (waiting && p.now < p.election.finalizeAt) {
 		return
 	}
-	if p.el.vote.Leader == p.cfg.ID {
+	if p.election.vote.Leader == p.cfg.ID {
 		p.lead()
 	} else {
-		p.follow(p.el.vote.Leader, false)
+		p.follow(p.election.vote.Leader, false)
 	}
 }

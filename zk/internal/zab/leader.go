@@ -29,39 +29,39 @@ const (
 type learnerPhase uint8
 
 const (
-	learnerGone    learnerPhase = iota // no session
-	learnerWaiting                     // FOLLOWERINFO seen
-	learnerInvited                     // LEADERINFO sent
-	learnerAcked                       // ACKEPOCH seen
-	learnerLog                         // waits for the shell's reading of the log
-	learnerSnap                        // waits for the shell's snapshot
-	learnerSyncing                     // NEWLEADER sent
-	learnerSynced                      // NEWLEADER acknowledged: its acknowledgements count
+	learnerGone           learnerPhase = iota // no session
+	learnerWaiting                            // FOLLOWERINFO seen
+	learnerInvited                            // LEADERINFO sent
+	learnerEpochAcked                         // ACKEPOCH seen
+	learnerAwaitsLog                          // waits for the caller's reading of the log
+	learnerAwaitsSnapshot                     // waits for the caller's snapshot
+	learnerSyncing                            // NEWLEADER sent
+	learnerSynced                             // NEWLEADER acknowledged: its acknowledgements count
 )
 
 // learner is a leader's view of one session.
 type learner struct {
-	session       uint64
-	phase         learnerPhase
-	voter         bool // false for a server whose disk was wiped, until it is synchronized (R3)
-	promised      bool
-	accepted      uint32
-	base          Zxid   // start of its log
-	tails         []Zxid // last zxid of each epoch of its log
-	truncate      Zxid   // learnerSnap: what MsgSnap removes first
-	confirmRound  uint64 // for a non-voter, the ping round that a quorum must answer first; 0: not asked yet
-	heard         uint64 // tick
-	pongRound     uint64 // greatest round that it answered
-	sent          uint64 // position up to which history was sent
-	acked         uint64 // position up to which it is durable there, once synced
-	synced        uint64 // position of its NEWLEADER
-	commit        uint64 // position of the last commit that it was told of, or told us of
-	infersCommits bool   // its last ACK shows that it infers commits itself, so it needs no COMMIT
+	session        uint64
+	phase          learnerPhase
+	voter          bool   // false for a server whose disk was wiped, until it is synchronized (R3)
+	promised       bool   // it has accepted the epoch from this very leader, so its ACKEPOCH counts
+	acceptedEpoch  uint32 // as reported in its FOLLOWERINFO
+	logBase        Zxid   // start of its log
+	epochTails     []Zxid // last zxid of each epoch of its log
+	truncateAfter  Zxid   // learnerAwaitsSnapshot: what MsgSnap removes first
+	confirmRound   uint64 // for a non-voter, the ping round that a quorum must answer first; 0: not asked yet
+	heardAt        uint64 // the tick of its last message
+	pongRound      uint64 // greatest round that it answered
+	sentPos        uint64 // position up to which history was sent
+	ackedPos       uint64 // position up to which it is durable there, once synced
+	newLeaderPos   uint64 // position of its NEWLEADER
+	knownCommitPos uint64 // position of the last commit that it was told of, or told us of
+	infersCommits  bool   // its last ACK shows that it infers commits itself, so it needs no COMMIT
 
-	// bytes counts the data sent, and bytesAcked the part known to be durable at the learner. bytesAcked advances to
-	// markBytes when the learner acknowledges position mark.
-	bytes, bytesAcked, markBytes int
-	mark                         uint64
+	// bytesSent counts the data sent, and bytesAcked the part known to be durable at the learner. bytesAcked advances
+	// to markBytes when the learner acknowledges position mark.
+	bytesSent, bytesAcked, markBytes int
+	mark                             uint64
 }
 
 // lagFactor bounds a learner's unacknowledged data, as a multiple of InFlightBytesMax. A learner with a stalled disk
@@ -70,14 +70,14 @@ const lagFactor = 16
 
 // noteAck counts what has become durable at the learner.
 func (l *learner) noteAck(pos uint64) {
-	l.acked = pos
+	l.ackedPos = pos
 	if pos >= l.mark {
 		l.bytesAcked = l.markBytes
-		l.mark = l.sent
-		l.markBytes = l.bytes
+		l.mark = l.sentPos
+		l.markBytes = l.bytesSent
 	}
-	if pos >= l.sent {
-		l.bytesAcked = l.bytes
+	if pos >= l.sentPos {
+		l.bytesAcked = l.bytesSent
 	}
 }
 
@@ -86,15 +86,15 @@ type leading struct {
 	phase           leaderPhase
 	epoch           uint32
 	vote            Vote      // what this server was elected with
-	initial         uint64    // position of the end of the initial history
+	inheritedPos    uint64    // position of the end of the initial history
 	counter         uint32    // of the last proposal
-	draining        bool      // counters are used up
-	progress        uint64    // tick of the last progress towards leaderEstablished
+	steppingDown    bool      // the last proposal is made; the leader steps down once it is delivered
+	progressAt      uint64    // tick of the last progress towards leaderEstablished
 	lastContact     []uint64  // by index in Peer.others: the last tick at which the server was heard as a synchronized learner
 	learners        []learner // as Peer.others
 	inFlightBytes   int       // proposed and not committed
 	nextPing        uint64    // tick of the next ping
-	round           uint64    // of the last ping
+	pingRound       uint64    // of the last ping
 	pingWanted      bool      // a barrier wants a ping of a fresh round
 	pendingBarriers []pendingBarrier
 }
@@ -113,16 +113,16 @@ func (l *leading) reset() {
 
 // lead begins a leadership. No write is outstanding.
 func (p *Peer) lead() {
-	p.ld.reset()
+	p.leading.reset()
 	p.state = Leading
 	p.leader = p.cfg.ID
 	p.established = false
-	p.ld.vote, p.ld.initial, p.ld.progress = p.el.vote, p.win.end(), p.now
-	p.ld.nextPing = p.now + uint64(p.cfg.PingTicks)
+	p.leading.vote, p.leading.inheritedPos, p.leading.progressAt = p.election.vote, p.window.end(), p.now
+	p.leading.nextPing = p.now + uint64(p.cfg.PingTicks)
 	for i := range p.others {
-		if c := &p.others[i]; c.info.Type != 0 {
-			m := c.info
-			c.info = Message{}
+		if c := &p.others[i]; c.earlyFollowerInfo.Type != 0 {
+			m := c.earlyFollowerInfo
+			c.earlyFollowerInfo = Message{}
 			p.stepFollowerInfo(c, i, m)
 			if p.state != Leading {
 				return
@@ -137,12 +137,12 @@ func (p *Peer) stepFollowerInfo(c *contact, i int, m Message) {
 	switch {
 	case p.state == Looking:
 		// The sender has elected this server, which may be about to find out.
-		c.info = m
-		if p.drained != drainedNothing {
+		c.earlyFollowerInfo = m
+		if p.afterWrite != afterWriteNothing {
 			return
 		}
-		if m.Round == p.el.round && m.Flags.has(FlagVoter) && p.el.firstVote.Leader != 0 {
-			c.ballot = ballot{known: true, voted: true, vote: p.el.firstVote}
+		if m.Round == p.election.round && m.Flags.has(FlagVoter) && p.election.firstVote.Leader != 0 {
+			c.ballot = ballot{known: true, voted: true, vote: p.election.firstVote}
 			p.tally()
 		}
 		if p.state == Looking {
@@ -154,9 +154,9 @@ func (p *Peer) stepFollowerInfo(c *contact, i int, m Message) {
 		return
 	}
 
-	l := &p.ld.learners[i]
+	l := &p.leading.learners[i]
 	if l.phase != learnerGone && l.session == m.Session {
-		l.heard = p.now
+		l.heardAt = p.now
 		if l.phase == learnerInvited {
 			p.sendLeaderInfo(i)
 		}
@@ -166,97 +166,97 @@ func (p *Peer) stepFollowerInfo(c *contact, i int, m Message) {
 		return // no epoch could follow
 	}
 
-	*l = learner{session: m.Session, phase: learnerWaiting, voter: m.Flags.has(FlagVoter), accepted: m.Epoch, heard: p.now}
-	p.el.epochSeen = max(p.el.epochSeen, m.Epoch)
+	*l = learner{session: m.Session, phase: learnerWaiting, voter: m.Flags.has(FlagVoter), acceptedEpoch: m.Epoch, heardAt: p.now}
+	p.election.epochSeen = max(p.election.epochSeen, m.Epoch)
 	switch {
-	case p.ld.phase == leaderDiscovery:
+	case p.leading.phase == leaderDiscovery:
 		p.chooseEpoch()
-	case m.Epoch > p.ld.epoch:
+	case m.Epoch > p.leading.epoch:
 		p.becomeLooking() // the learner has promised a later epoch, and could never join this one
-	case p.ld.phase >= leaderPromising:
+	case p.leading.phase >= leaderPromising:
 		p.invite(i)
 	}
 }
 
 // chooseEpoch ends discovery once a quorum has said which epochs it accepted.
 func (p *Peer) chooseEpoch() {
-	if p.ld.phase != leaderDiscovery {
+	if p.leading.phase != leaderDiscovery {
 		return
 	}
-	e := max(p.epochs.Accepted, p.el.epochSeen, p.start.claim)
-	for i := range p.ld.learners {
-		if l := &p.ld.learners[i]; l.phase == learnerWaiting {
-			e = max(e, l.accepted)
+	e := max(p.epochs.Accepted, p.election.epochSeen, p.startup.claimedEpoch)
+	for i := range p.leading.learners {
+		if l := &p.leading.learners[i]; l.phase == learnerWaiting {
+			e = max(e, l.acceptedEpoch)
 		}
 	}
 
-	joined := p.quorate(func(at int) bool {
-		return at == self || (p.ld.learners[at].phase == learnerWaiting && p.ld.learners[at].voter)
+	joined := p.isQuorum(func(at int) bool {
+		return at == self || (p.leading.learners[at].phase == learnerWaiting && p.leading.learners[at].voter)
 	})
 	if !joined || e >= epochMax {
 		return
 	}
-	p.ld.phase = leaderAccepting
-	p.ld.epoch = e + 1
-	p.ld.progress = p.now
+	p.leading.phase = leaderAccepting
+	p.leading.epoch = e + 1
+	p.leading.progressAt = p.now
 	p.acceptedFrom = p.cfg.ID
-	p.issue(Write{Kind: WriteAcceptedEpoch, Epochs: Epochs{Accepted: e + 1, Current: p.epochs.Current, Voter: true}})
+	p.issueWrite(Write{Kind: WriteAcceptedEpoch, Epochs: Epochs{Accepted: e + 1, Current: p.epochs.Current, VoterMark: true}})
 }
 
-// invite sends LEADERINFO to a waiting learner; the new epoch must be durable here. For a learner without the voter
-// mark it first has a quorum confirm this leadership (R3).
+// invite sends LEADERINFO to a waiting learner; the new epoch must be durable here. A learner without a vote may have
+// forgotten its promise to a later leader, so invite first has a quorum confirm this leadership.
 func (p *Peer) invite(i int) {
-	l := &p.ld.learners[i]
+	l := &p.leading.learners[i]
 	switch {
 	case l.voter:
 		l.phase = learnerInvited
 		p.sendLeaderInfo(i)
-	case p.ld.phase == leaderEstablished && l.confirmRound == 0:
+	case p.leading.phase == leaderEstablished && l.confirmRound == 0:
 		l.confirmRound = p.requestPing()
 	}
 }
 
 func (p *Peer) sendLeaderInfo(i int) {
-	p.send(Message{Type: MsgLeaderInfo, To: p.others[i].id, Session: p.ld.learners[i].session, Epoch: p.ld.epoch})
+	p.send(Message{Type: MsgLeaderInfo, To: p.others[i].id, Session: p.leading.learners[i].session, Epoch: p.leading.epoch})
 }
 
 func (p *Peer) leaderPersisted(k WriteKind) {
 	switch {
-	case k == WriteAcceptedEpoch && p.ld.phase == leaderAccepting:
-		p.ld.phase, p.ld.progress = leaderPromising, p.now
-		for i := range p.ld.learners {
-			if p.ld.learners[i].phase == learnerWaiting {
+	case k == WriteAcceptedEpoch && p.leading.phase == leaderAccepting:
+		p.leading.phase, p.leading.progressAt = leaderPromising, p.now
+		for i := range p.leading.learners {
+			if p.leading.learners[i].phase == learnerWaiting {
 				p.invite(i)
 			}
 		}
 		p.countPromises()
-	case k == WriteCurrentEpoch && p.ld.phase == leaderSyncing:
+	case k == WriteCurrentEpoch && p.leading.phase == leaderSyncing:
 		p.countSynced()
 	case k == WriteEntries:
 		p.advanceCommit()
 	}
 }
 
-// stepLearner handles what a learner sends to its leader.
-func (p *Peer) stepLearner(i int, m Message) {
+// stepFromLearner handles what a learner sends to its leader.
+func (p *Peer) stepFromLearner(i int, m Message) {
 	switch {
-	case p.state == Looking && p.drained != drainedNothing:
+	case p.state == Looking && p.afterWrite != afterWriteNothing:
 		return
 	case p.state != Leading:
 		p.notify(m.From, 0)
 		return
 	}
 
-	l := &p.ld.learners[i]
+	l := &p.leading.learners[i]
 	if l.phase == learnerGone || l.session != m.Session {
 		p.send(Message{Type: MsgReset, To: m.From, Session: m.Session})
 		return
 	}
-	if m.Epoch != p.ld.epoch {
+	if m.Epoch != p.leading.epoch {
 		return
 	}
 
-	l.heard = p.now
+	l.heardAt = p.now
 	switch m.Type {
 	case MsgAckEpoch:
 		p.onAckEpoch(i, m)
@@ -266,7 +266,7 @@ func (p *Peer) stepLearner(i int, m Message) {
 		if m.Flags.has(FlagSynced) {
 			p.onAck(i, &m)
 		}
-		newRound := m.Round > l.pongRound && m.Round <= p.ld.round
+		newRound := m.Round > l.pongRound && m.Round <= p.leading.pingRound
 		if p.state == Leading && l.phase == learnerSynced && newRound {
 			l.pongRound = m.Round
 			p.countPongs()
@@ -275,22 +275,23 @@ func (p *Peer) stepLearner(i int, m Message) {
 }
 
 func (p *Peer) onAckEpoch(i int, m Message) {
-	l := &p.ld.learners[i]
+	l := &p.leading.learners[i]
 	if l.phase != learnerInvited {
 		return
 	}
-	ahead := m.Vote.Epoch != p.ld.epoch && m.Vote.ahead(p.ld.vote)
+	// A learner that has this leader's epoch got its history from this leader, so it is not ahead.
+	ahead := m.Vote.Epoch != p.leading.epoch && m.Vote.ahead(p.leading.vote)
 	betterCandidate := l.voter && p.isVoterAt(i) && ahead
-	if p.ld.phase < leaderEstablished && betterCandidate {
+	if p.leading.phase < leaderEstablished && betterCandidate {
 		p.becomeLooking() // the learner should lead instead
 		return
 	}
 
-	l.phase = learnerAcked
-	l.base = m.Prev
-	l.tails = m.Tails
+	l.phase = learnerEpochAcked
+	l.logBase = m.Prev
+	l.epochTails = m.Tails
 	l.promised = l.voter && m.Flags.has(FlagPromise)
-	if p.ld.phase == leaderPromising {
+	if p.leading.phase == leaderPromising {
 		p.countPromises()
 	} else {
 		p.synchronize(i)
@@ -299,16 +300,16 @@ func (p *Peer) onAckEpoch(i int, m Message) {
 
 // countPromises ends discovery for good once a quorum has promised the epoch: this server's history is now the epoch's.
 func (p *Peer) countPromises() {
-	promised := p.quorate(func(at int) bool {
-		return at == self || (p.ld.learners[at].phase == learnerAcked && p.ld.learners[at].promised)
+	promised := p.isQuorum(func(at int) bool {
+		return at == self || (p.leading.learners[at].phase == learnerEpochAcked && p.leading.learners[at].promised)
 	})
 	if !promised {
 		return
 	}
-	p.ld.phase, p.ld.progress = leaderSyncing, p.now
-	p.issue(Write{Kind: WriteCurrentEpoch, Epochs: Epochs{Accepted: p.ld.epoch, Current: p.ld.epoch, Voter: true}})
-	for i := range p.ld.learners {
-		if p.ld.learners[i].phase == learnerAcked {
+	p.leading.phase, p.leading.progressAt = leaderSyncing, p.now
+	p.issueWrite(Write{Kind: WriteCurrentEpoch, Epochs: Epochs{Accepted: p.leading.epoch, Current: p.leading.epoch, VoterMark: true}})
+	for i := range p.leading.learners {
+		if p.leading.learners[i].phase == learnerEpochAcked {
 			p.synchronize(i)
 		}
 	}
@@ -316,23 +317,23 @@ func (p *Peer) countPromises() {
 
 // countSynced establishes the leadership once a quorum, this server included, holds the initial history and the epoch.
 func (p *Peer) countSynced() {
-	if p.ld.phase != leaderSyncing || p.epochs.Current != p.ld.epoch {
+	if p.leading.phase != leaderSyncing || p.epochs.Current != p.leading.epoch {
 		return
 	}
-	if !p.quorate(func(at int) bool { return at == self || p.ld.learners[at].phase == learnerSynced }) {
+	if !p.isQuorum(func(at int) bool { return at == self || p.leading.learners[at].phase == learnerSynced }) {
 		return
 	}
 
-	p.ld.phase, p.established = leaderEstablished, true
-	p.start = startup{}
-	p.ld.lastContact = p.ld.lastContact[:0]
+	p.leading.phase, p.established = leaderEstablished, true
+	p.startup = startup{}
+	p.leading.lastContact = p.leading.lastContact[:0]
 	for range p.others {
-		p.ld.lastContact = append(p.ld.lastContact, p.now)
+		p.leading.lastContact = append(p.leading.lastContact, p.now)
 	}
 
 	p.advanceCommit()
-	for i := range p.ld.learners {
-		switch p.ld.learners[i].phase {
+	for i := range p.leading.learners {
+		switch p.leading.learners[i].phase {
 		case learnerSynced:
 			p.sendUpToDate(i)
 		case learnerWaiting:
@@ -342,10 +343,10 @@ func (p *Peer) countSynced() {
 }
 
 func (p *Peer) sendUpToDate(i int) {
-	l := &p.ld.learners[i]
-	l.commit = p.committed
+	l := &p.leading.learners[i]
+	l.knownCommitPos = p.committedPos
 	p.send(Message{
-		Type: MsgUpToDate, To: p.others[i].id, Session: l.session, Epoch: p.ld.epoch, Commit: p.win.zxid(p.committed),
+		Type: MsgUpToDate, To: p.others[i].id, Session: l.session, Epoch: p.leading.epoch, Commit: p.window.zxid(p.committedPos),
 	})
 }
 
@@ -355,11 +356,11 @@ func (p *Peer) onNotificationAsLeader(i int, m Message) {
 	if m.State != Looking {
 		return
 	}
-	p.ld.learners[i].phase = learnerGone
+	p.leading.learners[i].phase = learnerGone
 
-	voteCounts := p.ld.phase < leaderEstablished && m.Flags.has(FlagVoter) && p.isVoterAt(i)
-	betterCandidate := voteCounts && m.Vote.ahead(p.ld.vote) && m.Vote.Epoch != p.ld.epoch
-	laterEpoch := p.ld.phase > leaderDiscovery && m.Epoch > p.ld.epoch
+	voteCounts := p.leading.phase < leaderEstablished && m.Flags.has(FlagVoter) && p.isVoterAt(i)
+	betterCandidate := voteCounts && m.Vote.ahead(p.leading.vote) && m.Vote.Epoch != p.leading.epoch
+	laterEpoch := p.leading.phase > leaderDiscovery && m.Epoch > p.leading.epoch
 	switch {
 	case betterCandidate, laterEpoch && !p.mayIgnoreLaterEpoch(&m):
 		p.becomeLooking()
@@ -369,36 +370,36 @@ func (p *Peer) onNotificationAsLeader(i int, m Message) {
 }
 
 func (p *Peer) tickLeading() {
-	established := p.ld.phase == leaderEstablished
-	for i := range p.ld.learners {
-		l := &p.ld.learners[i]
+	established := p.leading.phase == leaderEstablished
+	for i := range p.leading.learners {
+		l := &p.leading.learners[i]
 		limit := p.cfg.InitLimitTicks
 		if l.phase == learnerSynced && established {
 			limit = p.cfg.SyncLimitTicks
-			p.ld.lastContact[i] = max(p.ld.lastContact[i], l.heard)
+			p.leading.lastContact[i] = max(p.leading.lastContact[i], l.heardAt)
 		}
-		if l.acked < p.committed {
+		if l.ackedPos < p.committedPos {
 			l.infersCommits = false // a learner with a stalled disk must learn that the others commit
 		}
-		if l.phase != learnerGone && p.now-l.heard > uint64(limit) {
+		if l.phase != learnerGone && p.now-l.heardAt > uint64(limit) {
 			l.phase = learnerGone
 		}
 	}
 
 	switch {
-	case !established && p.now-p.ld.progress > uint64(p.cfg.InitLimitTicks),
+	case !established && p.now-p.leading.progressAt > uint64(p.cfg.InitLimitTicks),
 		// Discovery copies no data, so it gets less time. The voters may have joined another leader without notice.
-		p.ld.phase == leaderDiscovery && p.now-p.ld.progress > uint64(p.cfg.FinalizeTicks+p.cfg.SyncLimitTicks),
+		p.leading.phase == leaderDiscovery && p.now-p.leading.progressAt > uint64(p.cfg.FinalizeTicks+p.cfg.SyncLimitTicks),
 		established && (p.now-p.quorumContact(false) > uint64(p.cfg.SyncLimitTicks) || p.quorumDisconnected()),
-		p.ld.draining && p.delivered == p.win.end():
+		p.leading.steppingDown && p.deliveredPos == p.window.end():
 		p.becomeLooking()
 		return
-	case established && p.committed > p.durable && p.win.bytes >= p.cfg.WindowBytesMax+lagFactor*p.cfg.InFlightBytesMax:
+	case established && p.committedPos > p.durablePos && p.window.bytes >= p.cfg.WindowBytesMax+lagFactor*p.cfg.InFlightBytesMax:
 		p.standAside() // unwritten entries are filling the leader's memory
 		return
 	}
 
-	if p.now >= p.ld.nextPing {
+	if p.now >= p.leading.nextPing {
 		p.ping()
 	}
 }
@@ -410,6 +411,6 @@ func (p *Peer) quorumContact(connected bool) uint64 {
 		if at == self || (connected && !p.others[at].unreachable) {
 			return p.now
 		}
-		return p.ld.lastContact[at]
+		return p.leading.lastContact[at]
 	})
 }

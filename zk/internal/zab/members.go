@@ -9,9 +9,9 @@ import (
 // quorums intersecting, a decision needs a quorum of both configurations until the new one is known to be committed.
 //  1. ProposeMembership appends the new configuration, which is pending and blocks other proposals.
 //  2. Quorums of both configurations commit it, and updateQuorums drops the old one.
-//  3. The shell proposes one more entry (Unproven), which proves the commit to later leaders.
-//
-// "Configurations" in doc.go has the full argument.
+//  3. The caller proposes one more entry (Unproven), which proves the commit to later leaders.
+// Peer.electorates holds the quorum rules of the active configuration, and then those of a pending one. A server is
+// named by its index in Peer.others (at), or by self. "Configurations" in doc.go has the full argument.
 
 // Errors of ProposeMembership.
 var (
@@ -25,8 +25,8 @@ var (
 
 // configAt is a configuration with its position in the history.
 type configAt struct {
-	pos uint64 // after its entry; configs[0]: at or below the window's start
-	e   *electorate
+	pos        uint64 // after its entry; configs[0]: at or below the window's start
+	electorate *electorate
 }
 
 // Memberships holds the configurations whose quorums are required. Pending is nil unless the history has a
@@ -35,20 +35,20 @@ type Memberships struct{ Active, Pending *Membership }
 
 // Memberships returns the configurations that count.
 func (p *Peer) Memberships() Memberships {
-	ms := Memberships{Active: p.rules[0].m}
-	if len(p.rules) > 1 {
-		ms.Pending = p.rules[1].m
+	ms := Memberships{Active: p.electorates[0].membership}
+	if len(p.electorates) > 1 {
+		ms.Pending = p.electorates[1].membership
 	}
 	return ms
 }
 
-// contact returns a server's index in p.others, and adds the server if it is new. It returns -1 for an invalid id, for
-// this server, and for a new server once contactsMax is reached.
-func (p *Peer) contact(id ServerID) int {
+// ensureContact returns a server's index in p.others, and adds the server if it is new. It returns -1 for an invalid
+// id, for this server, and for a new server once contactsMax is reached.
+func (p *Peer) ensureContact(id ServerID) int {
 	if id == p.cfg.ID || id <= 0 {
 		return -1
 	}
-	if i := p.index(id); i >= 0 || len(p.others) >= contactsMax {
+	if i := p.contactIndex(id); i >= 0 || len(p.others) >= contactsMax {
 		return i
 	}
 	return p.newContact(id)
@@ -56,29 +56,29 @@ func (p *Peer) contact(id ServerID) int {
 
 func (p *Peer) newContact(id ServerID) int {
 	p.others = append(p.others, contact{id: id})
-	p.ld.learners = append(p.ld.learners, learner{})
-	p.ld.lastContact = append(p.ld.lastContact, 0)
+	p.leading.learners = append(p.leading.learners, learner{})
+	p.leading.lastContact = append(p.leading.lastContact, 0)
 	return len(p.others) - 1
 }
 
-func (p *Peer) electorate(m *Membership) *electorate {
+func (p *Peer) electorateOf(m *Membership) *electorate {
 	return newElectorate(m, func(id ServerID) int {
 		if id == p.cfg.ID {
 			return self
 		}
-		if i := p.index(id); i >= 0 {
+		if i := p.contactIndex(id); i >= 0 {
 			return i
 		}
 		return p.newContact(id) // members are exempt from contactsMax
 	})
 }
 
-// rebase sets the configuration at the window's base to m, or to Config.Initial if m is nil.
-func (p *Peer) rebase(m *Membership) {
+// resetConfigs sets the configuration at the window's base to m, or to Config.Initial if m is nil.
+func (p *Peer) resetConfigs(m *Membership) {
 	if m == nil {
 		m = &p.cfg.Initial
 	}
-	p.configs = append(p.configs[:0], configAt{pos: p.win.start, e: p.electorate(m)})
+	p.configs = append(p.configs[:0], configAt{pos: p.window.start, electorate: p.electorateOf(m)})
 	p.updateQuorums()
 }
 
@@ -92,17 +92,17 @@ func (p *Peer) noteConfigs(pos uint64, es []Entry) {
 		if m == nil || m.Validate() != nil {
 			continue
 		}
-		p.configs = append(p.configs, configAt{pos: pos + uint64(i) + 1, e: p.electorate(m)})
+		p.configs = append(p.configs, configAt{pos: pos + uint64(i) + 1, electorate: p.electorateOf(m)})
 		p.updateQuorums()
 	}
-	if len(p.rules) > 1 {
+	if len(p.electorates) > 1 {
 		p.updateQuorums() // an entry after a configuration proves that it is committed
 	}
 }
 
-// cut removes all entries after pos.
-func (p *Peer) cut(pos uint64) {
-	p.win.cut(pos)
+// truncateAfter removes all entries after pos.
+func (p *Peer) truncateAfter(pos uint64) {
+	p.window.truncateAfter(pos)
 	n := len(p.configs)
 	for n > 1 && p.configs[n-1].pos > pos {
 		n--
@@ -113,41 +113,40 @@ func (p *Peer) cut(pos uint64) {
 	}
 }
 
-// updateQuorums decides which configurations count.
-// The latest counts alone if it is known to be committed: either this peer
-// was told so, or an entry follows it. Otherwise the previous configuration counts too.
+// updateQuorums decides which configurations count. The latest counts alone if it is known to be committed: either this
+// peer was told so, or an entry follows it. Otherwise the previous configuration counts too.
 func (p *Peer) updateQuorums() {
-	for len(p.configs) > 1 && p.configs[1].pos <= p.win.start {
+	for len(p.configs) > 1 && p.configs[1].pos <= p.window.start {
 		p.configs = p.configs[:copy(p.configs, p.configs[1:])]
 	}
 	n := len(p.configs)
 	last := p.configs[n-1]
-	p.rules, p.pending = p.rules[:0], 0
-	unproven := p.committed < last.pos && p.win.end() == last.pos && p.proven != last.e.m.Version
+	p.electorates, p.pendingConfigPos = p.electorates[:0], 0
+	unproven := p.committedPos < last.pos && p.window.end() == last.pos && p.provenConfigVersion != last.electorate.membership.Version
 	if n > 1 && unproven {
-		p.rules = append(p.rules, p.configs[n-2].e)
-		p.pending = last.pos
+		p.electorates = append(p.electorates, p.configs[n-2].electorate)
+		p.pendingConfigPos = last.pos
 	}
-	p.rules = append(p.rules, last.e)
-	p.alone = p.quorate(func(at int) bool { return at == self })
-	p.leaver = len(p.rules) == 1 && !last.e.votes
-	p.reconfigured = p.reconfigured || p.reportedTo != p.Memberships()
+	p.electorates = append(p.electorates, last.electorate)
+	p.isQuorumAlone = p.isQuorum(func(at int) bool { return at == self })
+	p.removedFromVoters = len(p.electorates) == 1 && !last.electorate.includesSelf
+	p.reconfigured = p.reconfigured || p.reportedMemberships != p.Memberships()
 }
 
 // noteConfigCommitted records another server's report that the configuration of this version is committed. It returns
 // true if that configuration was pending here. The only proof may be on a server that no longer has a vote.
 func (p *Peer) noteConfigCommitted(version Zxid) bool {
-	if p.pending == 0 || version != p.rules[1].m.Version {
+	if p.pendingConfigPos == 0 || version != p.electorates[1].membership.Version {
 		return false
 	}
-	p.proven = version
+	p.provenConfigVersion = version
 	p.updateQuorums()
 	return true
 }
 
-// quorate reports whether the servers that satisfy has form a quorum of every configuration that counts.
-func (p *Peer) quorate(has func(at int) bool) bool {
-	for _, e := range p.rules {
+// isQuorum reports whether the servers that satisfy has form a quorum of every configuration that counts.
+func (p *Peer) isQuorum(has func(at int) bool) bool {
+	for _, e := range p.electorates {
 		if !e.quorum(has) {
 			return false
 		}
@@ -157,20 +156,20 @@ func (p *Peer) quorate(has func(at int) bool) bool {
 
 // quorumValue returns the greatest value that a quorum of every configuration that counts has reached.
 func (p *Peer) quorumValue(value func(at int) uint64) uint64 {
-	v := p.rules[0].quorumValue(value)
-	if len(p.rules) > 1 {
-		v = min(v, p.rules[1].quorumValue(value))
+	v := p.electorates[0].quorumValue(value)
+	if len(p.electorates) > 1 {
+		v = min(v, p.electorates[1].quorumValue(value))
 	}
 	return v
 }
 
-// ownVoteCounts reports whether this peer's vote counts, as far as it knows.
-func (p *Peer) ownVoteCounts() bool {
+// isVotingMember reports whether this server may vote, and is a voter in the active or the pending configuration.
+func (p *Peer) isVotingMember() bool {
 	if !p.mayVote() {
 		return false
 	}
-	for _, e := range p.rules {
-		if e.votes {
+	for _, e := range p.electorates {
+		if e.includesSelf {
 			return true
 		}
 	}
@@ -179,7 +178,7 @@ func (p *Peer) ownVoteCounts() bool {
 
 // isVoterAt reports whether contact i is a voter in the active or the pending configuration.
 func (p *Peer) isVoterAt(i int) bool {
-	for _, e := range p.rules {
+	for _, e := range p.electorates {
 		for _, v := range e.voters {
 			if v.at == i {
 				return true
@@ -191,7 +190,7 @@ func (p *Peer) isVoterAt(i int) bool {
 
 // Quorum reports whether the servers that satisfy has form a quorum of every configuration that counts.
 func (p *Peer) Quorum(has func(id ServerID) bool) bool {
-	return p.quorate(func(at int) bool {
+	return p.isQuorum(func(at int) bool {
 		if at == self {
 			return has(p.cfg.ID)
 		}
@@ -201,7 +200,7 @@ func (p *Peer) Quorum(has func(id ServerID) bool) bool {
 
 // Votes reports whether another server is a voter in the active or the pending configuration.
 func (p *Peer) Votes(id ServerID) bool {
-	i := p.index(id)
+	i := p.contactIndex(id)
 	return i >= 0 && p.isVoterAt(i)
 }
 
@@ -211,14 +210,14 @@ func (p *Peer) CheckMembership(m *Membership) error {
 	switch {
 	case p.state != Leading || !p.established:
 		return ErrNotLeader
-	case p.pending != 0 || p.ld.draining:
+	case p.pendingConfigPos != 0 || p.leading.steppingDown:
 		return ErrReconfig
 	}
 	if err := m.Validate(); err != nil {
 		return err
 	}
-	e := p.electorate(m)
-	if !e.quorum(func(at int) bool { return at == self || p.ld.learners[at].phase == learnerSynced }) {
+	e := p.electorateOf(m)
+	if !e.quorum(func(at int) bool { return at == self || p.leading.learners[at].phase == learnerSynced }) {
 		return ErrNoQuorum
 	}
 	return nil
@@ -229,7 +228,7 @@ func (p *Peer) CheckMembership(m *Membership) error {
 // the new one then accepts one more proposal, delivers it and steps down; see Unproven. The errors are those of
 // CheckMembership and Propose.
 func (p *Peer) ProposeMembership(data []byte) (Zxid, error) {
-	z := MakeZxid(p.ld.epoch, p.ld.counter+1)
+	z := MakeZxid(p.leading.epoch, p.leading.counter+1)
 	m := p.cfg.Membership(z, data)
 	if m == nil {
 		return 0, fmt.Errorf("%w: the data is none", ErrConfig)
@@ -239,19 +238,19 @@ func (p *Peer) ProposeMembership(data []byte) (Zxid, error) {
 	}
 	z, err := p.Propose(data)
 	if err == nil {
-		p.configs = append(p.configs, configAt{pos: p.win.end(), e: p.electorate(m)})
+		p.configs = append(p.configs, configAt{pos: p.window.end(), electorate: p.electorateOf(m)})
 		p.updateQuorums()
 	}
 	return z, err
 }
 
-// Unproven reports whether an established leader's history ends in a committed configuration. The shell should then
+// Unproven reports whether an established leader's history ends in a committed configuration. The caller should then
 // propose an entry, even an empty one. That entry proves the commit to later leaders, so that they need no quorum of
 // the old configuration. The client that asked for the change should get its response once that entry is committed.
 func (p *Peer) Unproven() bool {
-	if p.state != Leading || !p.established || p.pending != 0 {
+	if p.state != Leading || !p.established || p.pendingConfigPos != 0 {
 		return false
 	}
-	v := p.rules[0].m.Version
-	return v != 0 && v == p.win.last()
+	v := p.electorates[0].membership.Version
+	return v != 0 && v == p.window.lastZxid()
 }

@@ -31,7 +31,7 @@ type Member struct {
 type Membership struct {
 	Version Zxid // of the entry that made it; 0: the one that an ensemble begins with
 	Members []Member
-	Spec    string // the shell's own: addresses and the like
+	Spec    string // addresses and the like, which only the caller interprets
 }
 
 // Validate returns the first reason why m is invalid, or nil.
@@ -94,17 +94,17 @@ type voter struct {
 
 // electorate decides which sets of servers are quorums of one configuration.
 type electorate struct {
-	m            *Membership
+	membership   *Membership
 	voters       []voter
 	need         int     // the groups that a quorum needs, or the voters if there are no groups
 	groupWeights []int64 // each group's total weight; nil without groups
-	votes        bool    // the peer itself is a voter
+	includesSelf bool    // the peer itself is a voter
 	ranks        []ranked
 }
 
 // newElectorate returns the electorate of m. index maps a member's id to its value of voter.at.
 func newElectorate(m *Membership, index func(id ServerID) int) *electorate {
-	e := &electorate{m: m}
+	e := &electorate{membership: m}
 	groups := make(map[int64]int)
 	for _, s := range m.Members {
 		if s.Observer || (s.Group != 0 && s.Weight == 0) {
@@ -122,7 +122,7 @@ func newElectorate(m *Membership, index func(id ServerID) int) *electorate {
 			e.groupWeights[g] += s.Weight
 		}
 		e.voters = append(e.voters, v)
-		e.votes = e.votes || v.at == self
+		e.includesSelf = e.includesSelf || v.at == self
 	}
 
 	e.need = len(e.voters)/2 + 1

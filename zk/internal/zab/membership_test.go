@@ -83,7 +83,7 @@ func TestMemberBehindManyNonMembers(t *testing.T) {
 		p.Step(Message{Type: MsgNotification, From: id, To: 1})
 	}
 	require.Len(t, p.others, contactsMax)
-	e := p.electorate(&Membership{Members: []Member{{ID: 1 << 40}}})
-	require.False(t, e.votes)
+	e := p.electorateOf(&Membership{Members: []Member{{ID: 1 << 40}}})
+	require.False(t, e.includesSelf)
 	require.Equal(t, ServerID(1<<40), p.others[e.voters[0].at].id)
 }

@@ -25,7 +25,7 @@ const (
 	// MsgTrunc, leader → learner: remove all above Zxid; the missing entries follow [Session, Epoch, Zxid].
 	MsgTrunc
 	// MsgSnap, leader → learner: remove all above Prev, install the snapshot; later entries follow [Session, Epoch,
-	// Zxid (of the snapshot), Prev, Snapshot]. The shell streams the snapshot's bytes beside the message.
+	// Zxid (of the snapshot), Prev, Snapshot]. The caller streams the snapshot's bytes beside the message.
 	MsgSnap
 	// MsgNewLeader, leader → learner: the history up to Zxid is complete; make it durable, then Epoch current, then
 	// acknowledge [Session, Epoch, Zxid].
@@ -72,15 +72,15 @@ type Flags uint8
 // The flags; MessageType says where each has a meaning.
 const (
 	FlagAsk         Flags = 1 << iota // the sender wants a notification back
-	FlagVoter                         // the sender's vote counts (R3)
+	FlagVoter                         // the sender has forgotten no acknowledgement, so it may vote
 	FlagEstablished                   // the leader is established
 	FlagPromise                       // the epoch was accepted from this very leader
 	FlagSynced                        // the learner has acknowledged MsgNewLeader
 	FlagNewLeader                     // MsgNewLeader was sent
 	FlagDurable                       // the sender's disk holds what it sends
 
-	// FlagAside marks the notification of a server that stands aside. Older releases refuse unknown bits, and
-	// ignore this one in a notification.
+	// FlagAside marks the notification of a server that takes no part while its disk is stalled. Older releases refuse
+	// unknown bits, and ignore this one in a notification.
 	FlagAside = FlagSynced
 
 	flagsAll = FlagAsk | FlagVoter | FlagEstablished | FlagPromise | FlagSynced | FlagNewLeader | FlagDurable
@@ -103,8 +103,8 @@ type Message struct {
 	Commit   Zxid
 	Entries  []Entry
 	Tails    []Zxid
-	// Snapshot is not encoded. At the leader it comes from SnapshotTaken. At the learner the shell sets it once all its
-	// bytes have arrived.
+	// Snapshot is not encoded. At the leader it comes from SnapshotTaken. At the learner the caller sets it once all
+	// its bytes have arrived.
 	Snapshot Snapshot
 }
 

@@ -6,24 +6,25 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/invariant"
 )
 
-// drained says what to do once no write is outstanding.
-type drained uint8
+// afterWriteAction says what to do once no write is outstanding. Votes and handshakes wait for that, because they must
+// describe the durable log.
+type afterWriteAction uint8
 
 const (
-	drainedNothing drained = iota
-	drainedElect
-	drainedJoin
+	afterWriteNothing afterWriteAction = iota
+	afterWriteElect
+	afterWriteJoin
 )
 
 // contact is what a peer knows of another server.
 type contact struct {
-	id          ServerID
-	unreachable bool // its connection broke or was refused, and nothing was heard since
-	ballot      ballot
-	held        Message // a notification that arrived before the local election began; Type 0 if none
-	info        Message // a FOLLOWERINFO that arrived before this peer led; Type 0 if none
-	offer       Message // its last notification, if it leads and this peer has not joined it yet; Type 0 if none
-	report      report
+	id                ServerID
+	unreachable       bool // its connection broke or was refused, and nothing was heard since
+	ballot            ballot
+	earlyNotification Message // a notification that arrived before the local election began; Type 0 if none
+	earlyFollowerInfo Message // a FOLLOWERINFO that arrived before this peer led; Type 0 if none
+	leaderOffer       Message // its last notification, if it leads and this peer has not joined it yet; Type 0 if none
+	report            report
 }
 
 // Peer is one server's part in the protocol. It is a value in memory: it does no I/O and starts nothing. All
@@ -32,58 +33,59 @@ type Peer struct {
 	cfg    Config
 	others []contact // every other server ever seen; entries are never removed or reordered
 
-	configs      []configAt    // the history's configurations that may still matter
-	rules        []*electorate // the active one and, if any, the pending one
-	pending      uint64        // position of the pending one, 0 if none
-	proven       Zxid          // version of a configuration that some server knows to be committed
-	alone        bool          // this server is a quorum
-	leaver       bool          // this server has no vote
-	reconfigured bool          // Ready has not reported the change yet
-	reportedTo   Memberships   // what Ready reported last
-	members      Memberships   // storage for Ready.Memberships
+	configs             []configAt    // the history's configurations that may still matter
+	electorates         []*electorate // the quorum rules of the active configuration and, if any, of the pending one
+	pendingConfigPos    uint64        // position of the pending configuration, 0 if none
+	provenConfigVersion Zxid          // version of a configuration that some server knows to be committed
+	isQuorumAlone       bool          // this server is a quorum
+	removedFromVoters   bool          // the committed configuration gives this server no vote
+	reconfigured        bool          // Ready has not reported the change yet
+	reportedMemberships Memberships   // what Ready reported last
+	members             Memberships   // storage for Ready.Memberships
 
-	now      uint64 // ticks since New
-	restedTo uint64 // the last tick that the shell slept through
-	epochs   Epochs // durable
-	// newcomer is set if the server votes although epochs.Voter is not set; see Recovered.
-	newcomer bool
-	least    Vote // see Recovered
+	now             uint64 // ticks since New
+	lastSkippedTick uint64 // the last tick that the caller slept through
+	epochs          Epochs // durable
+	// newcomer is set if the server votes although epochs.VoterMark is not set; see Recovered.
+	newcomer        bool
+	newcomerMinVote Vote // Recovered.NewcomerMinVote: the oldest history that a newcomer may vote for
 	// acceptedFrom is the leader from which this incarnation accepted epochs.Accepted, or 0 if an earlier incarnation
 	// accepted it.
 	acceptedFrom ServerID
 
-	win window
-	// Positions in win. Invariants: delivered <= durable <= issued <= win.end(), committed <= win.end().
-	issued    uint64 // handed to a write
-	durable   uint64
-	committed uint64 // in state Leading and Following: known to be committed
-	delivered uint64 // handed out in Ready.Committed or covered by a snapshot
+	window window
+	// Positions in window. Invariants: deliveredPos <= durablePos <= issuedPos <= window.end(), committedPos <=
+	// window.end().
+	issuedPos    uint64 // up to here, entries were handed to a write
+	durablePos   uint64
+	committedPos uint64 // in state Leading and Following: known to be committed
+	deliveredPos uint64 // handed out in Ready.Committed or covered by a snapshot
 
-	write     Write // the outstanding write
-	busy      bool  // a write is outstanding
-	handed    bool  // Ready has returned it
-	afterSync []Message
-	lastWrite WriteID
-	disk      diskClock
-	drained   drained
+	write            Write // the outstanding write
+	writeOutstanding bool  // a write is outstanding
+	writeHandedOut   bool  // Ready has returned it
+	afterSync        []Message
+	lastWrite        WriteID
+	disk             diskClock
+	afterWrite       afterWriteAction
 
-	state       State
-	leader      ServerID
-	established bool
-	err         error
-	reported    Role // what Ready last returned
-	role        Role // storage for Ready.Role
+	state        State
+	leader       ServerID
+	established  bool
+	err          error
+	reportedRole Role // what Ready last returned
+	role         Role // storage for Ready.Role
 
-	start startup
+	startup startup
 
-	el election
-	fl following
-	ld leading
+	election  election
+	following following
+	leading   leading
 
-	msgs, msgsSpare         []Message
-	barriers, barriersSpare []Barrier
-	wanted, wantedSpare     []SnapshotWanted
-	history, historySpare   []HistoryWanted
+	msgs, msgsSpare                       []Message
+	barriers, barriersSpare               []Barrier
+	snapshotsWanted, snapshotsWantedSpare []SnapshotWanted
+	historyWanted, historyWantedSpare     []HistoryWanted
 }
 
 // New returns a looking peer with the state recovered from its disk. Its first Ready asks the others for their votes
@@ -101,30 +103,30 @@ func New(cfg Config, rec Recovered) (*Peer, error) {
 	}
 
 	p := &Peer{
-		cfg:      cfg,
-		epochs:   Epochs{Accepted: rec.AcceptedEpoch, Current: rec.CurrentEpoch, Voter: rec.HasEpochs || rec.Bootstrap},
-		newcomer: rec.Newcomer && !rec.HasEpochs && !rec.Bootstrap,
-		least:    rec.Least,
-		win:      window{base: rec.Snapshot, entries: rec.Entries[:len(rec.Entries):len(rec.Entries)]},
+		cfg:             cfg,
+		epochs:          Epochs{Accepted: rec.AcceptedEpoch, Current: rec.CurrentEpoch, VoterMark: rec.HasVoterMark || rec.Bootstrap},
+		newcomer:        rec.Newcomer && !rec.HasVoterMark && !rec.Bootstrap,
+		newcomerMinVote: rec.NewcomerMinVote,
+		window:          window{base: rec.Snapshot, entries: rec.Entries[:len(rec.Entries):len(rec.Entries)]},
 	}
 	for _, e := range rec.Entries {
-		p.win.bytes += len(e.Data)
+		p.window.bytes += len(e.Data)
 	}
 
-	p.start.active = rec.HasEpochs && cfg.StartWaitTicks > 0
-	if last := p.win.last(); last < rec.EpochStart {
+	p.startup.active = rec.HasVoterMark && cfg.StartWaitTicks > 0
+	if last := p.window.lastZxid(); last < rec.EpochStart {
 		// The log has lost part of the current epoch's history, so that epoch must not win the peer an election.
 		p.epochs.Current = min(p.epochs.Current, last.Epoch())
 	}
 	for _, m := range cfg.Initial.Members {
-		p.contact(m.ID) // even a former member may know the current ones
+		p.ensureContact(m.ID) // even a former member may know the current ones
 	}
 
-	p.issued, p.durable = p.win.end(), p.win.end()
-	p.committed, p.delivered = p.win.pos(rec.Committed), p.win.start
-	p.rebase(rec.Membership)
-	p.noteConfigs(p.win.start, p.win.entries)
-	p.reported = Role{State: Looking}
+	p.issuedPos, p.durablePos = p.window.end(), p.window.end()
+	p.committedPos, p.deliveredPos = p.window.pos(rec.Committed), p.window.start
+	p.resetConfigs(rec.Membership)
+	p.noteConfigs(p.window.start, p.window.entries)
+	p.reportedRole = Role{State: Looking}
 	p.startElection()
 	return p, nil
 }
@@ -149,7 +151,7 @@ func (p *Peer) Step(m Message) {
 	if p.state == Failed || m.To != p.cfg.ID {
 		return
 	}
-	i := p.contact(m.From)
+	i := p.ensureContact(m.From)
 	if i < 0 {
 		return
 	}
@@ -161,26 +163,31 @@ func (p *Peer) Step(m Message) {
 	case MsgFollowerInfo:
 		p.stepFollowerInfo(c, i, m)
 	case MsgAckEpoch, MsgAck, MsgPong:
-		p.stepLearner(i, m)
+		p.stepFromLearner(i, m)
 	default:
-		p.stepLeader(m)
+		p.stepFromLeader(m)
 	}
 }
 
 // Unreachable tells the peer that the connection with id broke or was refused. A follower leaves an unreachable leader
 // at once, and an election does not wait for an unreachable server's vote. The next message from id clears the mark.
 func (p *Peer) Unreachable(id ServerID) {
-	i := p.index(id)
+	i := p.contactIndex(id)
 	if p.state == Failed || i < 0 {
 		return
 	}
 	c := &p.others[i]
-	c.unreachable, c.held.Type, c.info.Type, c.offer.Type, c.report.leader = true, 0, 0, 0, 0
+	c.unreachable = true
+	c.earlyNotification.Type = 0
+	c.earlyFollowerInfo.Type = 0
+	c.leaderOffer.Type = 0
+	c.report.leader = 0
+
 	switch {
 	case p.state == Following && p.leader == id:
 		p.becomeLooking()
-	case p.state == Looking && p.drained == drainedNothing:
-		if p.el.vote.Leader == id {
+	case p.state == Looking && p.afterWrite == afterWriteNothing:
+		if p.election.vote.Leader == id {
 			p.startElection()
 			return
 		}
@@ -191,25 +198,25 @@ func (p *Peer) Unreachable(id ServerID) {
 // Heard tells the peer that a long message (a snapshot) from or to id is still in transfer, so id is alive and making
 // progress.
 func (p *Peer) Heard(id ServerID) {
-	i := p.index(id)
+	i := p.contactIndex(id)
 	if i < 0 {
 		return
 	}
 	switch {
 	case p.state == Following && p.leader == id:
-		p.fl.heard, p.fl.progress = p.now, p.now
+		p.following.heardAt, p.following.progressAt = p.now, p.now
 	case p.state == Leading:
-		p.ld.progress = p.now
-		if l := &p.ld.learners[i]; l.phase != learnerGone {
-			l.heard = p.now
+		p.leading.progressAt = p.now
+		if l := &p.leading.learners[i]; l.phase != learnerGone {
+			l.heardAt = p.now
 		}
 	}
 }
 
-// Compact tells the peer that the shell has a durable snapshot up to upTo. The peer drops delivered entries up to there
-// from memory, and a learner that lacks one of them will get SNAP.
+// Compact tells the peer that the caller has a durable snapshot up to upTo. The peer drops delivered entries up to
+// there from memory, and a learner that lacks one of them will get SNAP.
 func (p *Peer) Compact(upTo Zxid) {
-	p.win.trim(min(p.win.pos(upTo), p.delivered))
+	p.window.trim(min(p.window.pos(upTo), p.deliveredPos))
 	if len(p.configs) > 1 {
 		p.updateQuorums()
 	}
@@ -220,11 +227,11 @@ func (p *Peer) Status() Status {
 	s := Status{
 		ID: p.cfg.ID, State: p.state, Leader: p.leader, Established: p.established, Voter: p.mayVote(),
 		Epoch: p.roleEpoch(), AcceptedEpoch: p.epochs.Accepted, CurrentEpoch: p.epochs.Current,
-		Round: p.el.round, Vote: p.el.vote, WindowBase: p.win.base, LastZxid: p.win.last(),
-		Durable: p.win.zxid(p.durable), Committed: p.win.zxid(p.committed), Delivered: p.win.zxid(p.delivered), Err: p.err,
+		Round: p.election.round, Vote: p.election.vote, WindowBase: p.window.base, LastZxid: p.window.lastZxid(),
+		Durable: p.window.zxid(p.durablePos), Committed: p.window.zxid(p.committedPos), Delivered: p.window.zxid(p.deliveredPos), Err: p.err,
 	}
-	for i := range p.ld.learners {
-		if p.ld.learners[i].phase == learnerSynced {
+	for i := range p.leading.learners {
+		if p.leading.learners[i].phase == learnerSynced {
 			s.Learners++
 		}
 	}
@@ -235,25 +242,25 @@ func (p *Peer) Status() Status {
 // while a write is outstanding, because the disk's state is then unknown.
 func (p *Peer) Recovered() (rec Recovered, ok bool) {
 	rec = Recovered{
-		HasEpochs: p.epochs.Voter, AcceptedEpoch: p.epochs.Accepted, CurrentEpoch: p.epochs.Current,
-		Snapshot: p.win.zxid(p.delivered), Entries: p.win.slice(p.delivered, p.durable),
-		Committed: p.win.zxid(max(p.delivered, min(p.committed, p.durable))),
+		HasVoterMark: p.epochs.VoterMark, AcceptedEpoch: p.epochs.Accepted, CurrentEpoch: p.epochs.Current,
+		Snapshot: p.window.zxid(p.deliveredPos), Entries: p.window.slice(p.deliveredPos, p.durablePos),
+		Committed: p.window.zxid(max(p.deliveredPos, min(p.committedPos, p.durablePos))),
 	}
 	for _, c := range p.configs {
-		if c.pos <= p.delivered && c.e.m.Version != 0 {
-			rec.Membership = c.e.m
+		if c.pos <= p.deliveredPos && c.electorate.membership.Version != 0 {
+			rec.Membership = c.electorate.membership
 		}
 	}
-	return rec, !p.busy
+	return rec, !p.writeOutstanding
 }
 
 // WindowBytes returns how many bytes of history are in memory. A learner may be sent that many at once.
-func (p *Peer) WindowBytes() int { return p.win.bytes }
+func (p *Peer) WindowBytes() int { return p.window.bytes }
 
 // AppendSynced appends to dst the learners that this leader has synchronized.
 func (p *Peer) AppendSynced(dst []ServerID) []ServerID {
-	for i := range p.ld.learners {
-		if p.ld.learners[i].phase == learnerSynced {
+	for i := range p.leading.learners {
+		if p.leading.learners[i].phase == learnerSynced {
 			dst = append(dst, p.others[i].id)
 		}
 	}
@@ -262,60 +269,60 @@ func (p *Peer) AppendSynced(dst []ServerID) []ServerID {
 
 // becomeLooking leaves whatever role the peer has and, once no write is outstanding, starts an election.
 func (p *Peer) becomeLooking() {
-	p.leave()
+	p.dropRoleState()
 	p.state, p.leader, p.established = Looking, 0, false
-	p.fl = following{}
-	p.whenDrained(drainedElect)
+	p.following = following{}
+	p.deferUntilWritten(afterWriteElect)
 }
 
-// leave drops the state of the current session or leadership: entries not yet handed to a write, and barriers.
-func (p *Peer) leave() {
-	p.cut(p.issued)
-	p.committed = min(p.committed, p.issued)
-	p.ld.reset()
+// dropRoleState drops the state of the current session or leadership: entries not yet handed to a write, and barriers.
+func (p *Peer) dropRoleState() {
+	p.truncateAfter(p.issuedPos)
+	p.committedPos = min(p.committedPos, p.issuedPos)
+	p.leading.reset()
 }
 
-func (p *Peer) whenDrained(then drained) {
-	p.drained = then
-	if !p.busy {
-		p.runDrained()
+func (p *Peer) deferUntilWritten(then afterWriteAction) {
+	p.afterWrite = then
+	if !p.writeOutstanding {
+		p.runAfterWrite()
 	}
 }
 
-func (p *Peer) runDrained() {
-	then := p.drained
-	p.drained = drainedNothing
+func (p *Peer) runAfterWrite() {
+	then := p.afterWrite
+	p.afterWrite = afterWriteNothing
 	switch then {
-	case drainedElect:
+	case afterWriteElect:
 		p.startElection()
-	case drainedJoin:
+	case afterWriteJoin:
 		p.openSession()
 	}
 }
 
 // fail moves the peer to the final state Failed.
 func (p *Peer) fail(err error) {
-	p.leave()
+	p.dropRoleState()
 	p.state, p.leader, p.established, p.err = Failed, 0, false, err
-	p.drained, p.fl = drainedNothing, following{}
-	p.msgs, p.wanted, p.history = p.msgs[:0], p.wanted[:0], p.history[:0]
+	p.afterWrite, p.following = afterWriteNothing, following{}
+	p.msgs, p.snapshotsWanted, p.historyWanted = p.msgs[:0], p.snapshotsWanted[:0], p.historyWanted[:0]
 }
 
 func (p *Peer) roleEpoch() uint32 {
 	switch p.state {
 	case Following:
-		return p.fl.epoch
+		return p.following.epoch
 	case Leading:
-		return p.ld.epoch
+		return p.leading.epoch
 	}
 	return 0
 }
 
-// mayVote reports whether this server's votes and acks may count (R3).
-func (p *Peer) mayVote() bool { return p.epochs.Voter || p.newcomer }
+// mayVote reports whether this server has forgotten nothing that it acknowledged, so that its votes and ACKs may count.
+func (p *Peer) mayVote() bool { return p.epochs.VoterMark || p.newcomer }
 
-// index returns the index of id in p.others, or -1.
-func (p *Peer) index(id ServerID) int {
+// contactIndex returns the index of id in p.others, or -1.
+func (p *Peer) contactIndex(id ServerID) int {
 	for i := range p.others {
 		if p.others[i].id == id {
 			return i
@@ -330,15 +337,15 @@ func (p *Peer) send(m Message) {
 	p.msgs = append(p.msgs, m)
 }
 
-// check asserts the invariants that hold between any two calls.
-func (p *Peer) check() {
-	appliedInOrder := p.win.start <= p.delivered && p.delivered <= p.durable
-	writtenInOrder := p.durable <= p.issued && p.issued <= p.win.end()
-	positionsOK := appliedInOrder && writtenInOrder && p.committed <= p.win.end()
+// checkInvariants asserts the invariants that hold between any two calls.
+func (p *Peer) checkInvariants() {
+	appliedInOrder := p.window.start <= p.deliveredPos && p.deliveredPos <= p.durablePos
+	writtenInOrder := p.durablePos <= p.issuedPos && p.issuedPos <= p.window.end()
+	positionsOK := appliedInOrder && writtenInOrder && p.committedPos <= p.window.end()
 	ok := positionsOK && p.epochs.Current <= p.epochs.Accepted
 	if !ok {
 		invariant.Check(false, "%s", fmt.Sprintf("positions: start %d delivered %d durable %d issued %d end %d committed %d, epochs %+v",
-			p.win.start, p.delivered, p.durable, p.issued, p.win.end(), p.committed, p.epochs))
+			p.window.start, p.deliveredPos, p.durablePos, p.issuedPos, p.window.end(), p.committedPos, p.epochs))
 	}
 }
 
@@ -347,21 +354,21 @@ func (p *Peer) check() {
 // ping. No limit runs out in those ticks. The result holds until the peer's next event.
 func (p *Peer) MaySkipTicks(n int) bool {
 	silence := uint64(n + p.cfg.PingTicks)
-	hasWork := p.busy || p.pending != 0 || p.delivered != p.win.end()
+	hasWork := p.writeOutstanding || p.pendingConfigPos != 0 || p.deliveredPos != p.window.end()
 	if !p.established || hasWork || silence+uint64(n) > uint64(p.cfg.SyncLimitTicks) {
 		return false
 	}
 	if p.state == Following {
-		return p.now-p.fl.heard <= silence
+		return p.now-p.following.heardAt <= silence
 	}
-	for i := range p.ld.learners {
-		l := &p.ld.learners[i]
-		if l.phase != learnerGone && (l.phase != learnerSynced || p.now-l.heard > silence) {
+	for i := range p.leading.learners {
+		l := &p.leading.learners[i]
+		if l.phase != learnerGone && (l.phase != learnerSynced || p.now-l.heardAt > silence) {
 			return false
 		}
 	}
-	return !p.ld.draining && p.quorate(func(at int) bool {
-		return at == self || (p.ld.learners[at].phase == learnerSynced && !p.others[at].unreachable)
+	return !p.leading.steppingDown && p.isQuorum(func(at int) bool {
+		return at == self || (p.leading.learners[at].phase == learnerSynced && !p.others[at].unreachable)
 	})
 }
 
@@ -369,18 +376,18 @@ func (p *Peer) MaySkipTicks(n int) bool {
 // true result of MaySkipTicks holds for any number of ticks.
 func (p *Peer) HasPeers() bool { return len(p.others) > 0 }
 
-// SkippedTicks tells the peer of n ticks that the shell has slept through, as MaySkipTicks allowed. They count towards
+// SkippedTicks tells the peer of n ticks that the caller has slept through, as MaySkipTicks allowed. They count towards
 // every limit. Call it before the event that ends the sleep. A ping that became due leaves with the next Tick.
 func (p *Peer) SkippedTicks(n int) {
 	if n > 0 {
 		p.now += uint64(n)
-		p.restedTo = p.now
+		p.lastSkippedTick = p.now
 	}
 }
 
-// quorumDisconnected reports whether a leader has been without connections to a quorum for two pings. After a rest it
-// counts from the last ping that it would have sent, so that followers have the usual time to connect again.
+// quorumDisconnected reports whether a leader has been without connections to a quorum for two pings. After skipped
+// ticks it counts from the last ping that it would have sent, so that followers have the usual time to connect again.
 func (p *Peer) quorumDisconnected() bool {
 	ping := uint64(p.cfg.PingTicks)
-	return p.now-p.quorumContact(true) > 2*ping && p.now-p.restedTo > ping
+	return p.now-p.quorumContact(true) > 2*ping && p.now-p.lastSkippedTick > ping
 }

@@ -195,17 +195,17 @@ func TestPersistedError(t *testing.T) {
 func TestAckBeforeNewLeaderAck(t *testing.T) {
 	c := newTrio(t, 3, nil)
 	l := c.leader()
-	i := l.index(1)
-	l.Step(Message{Type: MsgFollowerInfo, From: 1, To: l.cfg.ID, Session: 77, Epoch: l.ld.epoch, Flags: FlagVoter})
-	l.Step(Message{Type: MsgAckEpoch, From: 1, To: l.cfg.ID, Session: 77, Epoch: l.ld.epoch})
-	require.Equal(t, learnerSyncing, l.ld.learners[i].phase)
+	i := l.contactIndex(1)
+	l.Step(Message{Type: MsgFollowerInfo, From: 1, To: l.cfg.ID, Session: 77, Epoch: l.leading.epoch, Flags: FlagVoter})
+	l.Step(Message{Type: MsgAckEpoch, From: 1, To: l.cfg.ID, Session: 77, Epoch: l.leading.epoch})
+	require.Equal(t, learnerSyncing, l.leading.learners[i].phase)
 	z, err := l.Propose([]byte("x"))
 	require.NoError(t, err)
 	l.Ready()
-	l.Step(Message{Type: MsgAck, From: 1, To: l.cfg.ID, Session: 77, Epoch: l.ld.epoch, Zxid: z})
-	require.Equal(t, learnerSynced, l.ld.learners[i].phase)
+	l.Step(Message{Type: MsgAck, From: 1, To: l.cfg.ID, Session: 77, Epoch: l.leading.epoch, Zxid: z})
+	require.Equal(t, learnerSynced, l.leading.learners[i].phase)
 	require.Equal(t, Leading, l.state)
-	l.Step(Message{Type: MsgAck, From: 1, To: l.cfg.ID, Session: 76, Epoch: l.ld.epoch, Zxid: z})
+	l.Step(Message{Type: MsgAck, From: 1, To: l.cfg.ID, Session: 76, Epoch: l.leading.epoch, Zxid: z})
 	rd, _ := l.Ready()
 	var types []MessageType
 	for _, m := range rd.Messages {
@@ -240,8 +240,8 @@ func TestDiverged(t *testing.T) {
 			if c.restart {
 				st := p.Status()
 				rec := Recovered{
-					HasEpochs: true, AcceptedEpoch: st.AcceptedEpoch, CurrentEpoch: st.CurrentEpoch,
-					Entries: slices.Clone(p.win.entries), Committed: MakeZxid(1, 2),
+					HasVoterMark: true, AcceptedEpoch: st.AcceptedEpoch, CurrentEpoch: st.CurrentEpoch,
+					Entries: slices.Clone(p.window.entries), Committed: MakeZxid(1, 2),
 				}
 				var err error
 				p, err = New(p.cfg, rec)
@@ -255,7 +255,7 @@ func TestDiverged(t *testing.T) {
 				Type: MsgNotification, From: 2, To: 1, State: Leading, Flags: FlagVoter | FlagEstablished, Round: 9, Epoch: 9, Vote: Vote{Leader: 2},
 			})
 			step := func(m Message) {
-				m.From, m.To, m.Session, m.Epoch = 2, 1, p.fl.session, 9
+				m.From, m.To, m.Session, m.Epoch = 2, 1, p.following.session, 9
 				p.Step(m)
 				if rd, _ := p.Ready(); rd.Persist != nil {
 					p.Persisted(rd.Persist.ID, nil)
@@ -279,11 +279,11 @@ func TestWindowBounds(t *testing.T) {
 		c.settle()
 	}
 	for _, p := range c.peers {
-		require.Len(t, p.win.entries, 100)
+		require.Len(t, p.window.entries, 100)
 		require.Equal(t, MakeZxid(1, 400), p.Status().WindowBase)
-		require.LessOrEqual(t, cap(p.win.entries), 512)
+		require.LessOrEqual(t, cap(p.window.entries), 512)
 		p.Compact(MakeZxid(1, 480))
-		require.Len(t, p.win.entries, 20)
+		require.Len(t, p.window.entries, 20)
 	}
 	c.cut[1], c.cut[2] = true, true
 	for range 300 {
@@ -291,9 +291,9 @@ func TestWindowBounds(t *testing.T) {
 		require.NoError(t, err)
 		c.settle()
 	}
-	require.Len(t, l.win.entries, 320)
+	require.Len(t, l.window.entries, 320)
 	l.Compact(MakeZxid(1, 790))
-	require.Len(t, l.win.entries, 300, "what is not committed stays")
+	require.Len(t, l.window.entries, 300, "what is not committed stays")
 }
 
 // TestWindowIdle checks that the window keeps more delivered entries while a learner still needs them.
@@ -311,18 +311,18 @@ func TestWindowIdle(t *testing.T) {
 	}
 	propose(50)
 	for _, p := range c.peers {
-		require.Len(t, p.win.entries, 10)
+		require.Len(t, p.window.entries, 10)
 	}
 	c.cut[1] = true
 	propose(70)
-	slow := &l.ld.learners[l.index(1)]
+	slow := &l.leading.learners[l.contactIndex(1)]
 	require.Equal(t, learnerSynced, slow.phase)
-	require.Len(t, l.win.entries, 50, "20 of 70 are on their way")
-	require.Equal(t, slow.sent, l.win.start)
-	require.Len(t, c.peers[1].win.entries, 10, "a follower has no learners")
+	require.Len(t, l.window.entries, 50, "20 of 70 are on their way")
+	require.Equal(t, slow.sentPos, l.window.start)
+	require.Len(t, c.peers[1].window.entries, 10, "a follower has no learners")
 	propose(100)
 	require.Equal(t, learnerGone, slow.phase, "WindowEntriesMax has passed it over")
-	require.Len(t, l.win.entries, 10)
+	require.Len(t, l.window.entries, 10)
 }
 
 // TestSlowLearner: a learner that does not acknowledge is sent no more than the limit, and gets a new session
@@ -336,13 +336,13 @@ func TestSlowLearner(t *testing.T) {
 		_, err := l.Propose([]byte("x"))
 		require.NoError(t, err)
 		c.settle()
-		if i := l.index(1); l.ld.learners[i].phase == learnerSynced {
-			sent = l.ld.learners[i].sent - l.ld.learners[i].acked
+		if i := l.contactIndex(1); l.leading.learners[i].phase == learnerSynced {
+			sent = l.leading.learners[i].sentPos - l.leading.learners[i].ackedPos
 			require.LessOrEqual(t, sent, uint64(20))
 		}
 	}
 	require.Equal(t, uint64(20), sent)
-	require.Equal(t, learnerGone, l.ld.learners[l.index(1)].phase)
+	require.Equal(t, learnerGone, l.leading.learners[l.contactIndex(1)].phase)
 	require.Equal(t, 200, c.applied[1])
 }
 
@@ -387,8 +387,8 @@ func TestSlowDiskWhileSynchronizing(t *testing.T) {
 				q.Persisted(w.ID, nil)
 			}
 		}
-		if p.fl.session != 0 {
-			sessions[p.fl.session] = true
+		if p.following.session != 0 {
+			sessions[p.following.session] = true
 		}
 	}
 	require.Len(t, sessions, 1)
@@ -423,14 +423,14 @@ func TestWindow(t *testing.T) {
 	w.append(testEntries(1, 5)...)
 	w.append(testEntries(3, 4)...)
 	require.Equal(t, uint64(9), w.end())
-	require.Equal(t, []Zxid{MakeZxid(1, 5), MakeZxid(3, 4)}, w.tails())
+	require.Equal(t, []Zxid{MakeZxid(1, 5), MakeZxid(3, 4)}, w.epochTails())
 	for pos := range w.end() + 1 {
 		require.Equal(t, pos, w.pos(w.zxid(pos)))
 	}
 	require.Equal(t, uint64(5), w.pos(MakeZxid(2, 7)))
 	require.Equal(t, uint64(9), w.pos(MakeZxid(4, 1)))
-	require.Equal(t, uint64(3), w.batch(0, 9, 3, 1000))
-	require.Equal(t, uint64(1), w.batch(0, 9, 3, 1))
+	require.Equal(t, uint64(3), w.batchEnd(0, 9, 3, 1000))
+	require.Equal(t, uint64(1), w.batchEnd(0, 9, 3, 1))
 	for _, c := range []struct {
 		base  Zxid
 		tails []Zxid
@@ -457,11 +457,11 @@ func TestWindow(t *testing.T) {
 	require.False(t, ok)
 	_, ok = w.commonPrefixEnd(0, []Zxid{MakeZxid(1, 3), MakeZxid(2, 9)})
 	require.False(t, ok)
-	w.cut(8)
+	w.truncateAfter(8)
 	w.append(testEntries(4, 1)...)
 	require.Equal(t, MakeZxid(3, 4), kept[8].Zxid, "slots are written once")
-	require.Equal(t, MakeZxid(4, 1), w.last())
+	require.Equal(t, MakeZxid(4, 1), w.lastZxid())
 	w.reset(MakeZxid(7, 7))
-	require.Equal(t, MakeZxid(7, 7), w.last())
+	require.Equal(t, MakeZxid(7, 7), w.lastZxid())
 	require.Zero(t, w.bytes)
 }

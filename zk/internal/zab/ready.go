@@ -1,6 +1,6 @@
 package zab
 
-// A Peer does no I/O. These types describe the work that it hands to its caller, which is called the shell.
+// A Peer does no I/O. These types describe the work that it hands to its caller.
 
 // WriteID numbers the durable writes of one Peer, from 1, without gaps.
 type WriteID uint64
@@ -43,12 +43,12 @@ type Epochs struct {
 	Accepted uint32
 	// Current is the greatest epoch whose history this server holds.
 	Current uint32
-	// Voter says that the server holds all that it ever acknowledged, as a wiped one does not (R3). It is read back as
-	// Recovered.HasEpochs.
-	Voter bool
+	// VoterMark says that the server holds all that it ever acknowledged. A wiped server lacks the
+	// mark. It is read back as Recovered.HasVoterMark.
+	VoterMark bool
 }
 
-// Write is one durable write. The shell performs it whole, makes it durable, and calls Peer.Persisted. At most one
+// Write is one durable write. The caller performs it whole, makes it durable, and calls Peer.Persisted. At most one
 // write is outstanding at a time.
 type Write struct {
 	ID       WriteID
@@ -68,17 +68,17 @@ type Barrier struct {
 	Zxid  Zxid
 }
 
-// SnapshotWanted asks the shell for a snapshot of the state machine as it is now, to be handed to
+// SnapshotWanted asks the caller for a snapshot of the state machine as it is now, to be handed to
 // Peer.SnapshotTaken. Until then nothing is sent to that learner. A response may be late or never come.
 type SnapshotWanted struct {
 	To      ServerID
 	Session uint64
 }
 
-// HistoryWanted asks the shell to read the entries below the window that a learner lacks, and to pass them to
+// HistoryWanted asks the caller to read the entries below the window that a learner lacks, and to pass them to
 // Peer.HistoryRead. Until then nothing is sent to that learner. A response may be late or never come.
 //
-// Base and Tails describe the learner's log as in ACKEPOCH. The shell reads from the end of the common prefix: the
+// Base and Tails describe the learner's log as in ACKEPOCH. The caller reads from the end of the common prefix: the
 // highest zxid in its log that shares an epoch with a tail and is not above that tail. If there is none, it reads from
 // Base, provided that its log continues there.
 type HistoryWanted struct {
@@ -101,7 +101,7 @@ type Role struct {
 	Err error
 }
 
-// Ready is the work for the shell. It starts Persist, and sends AfterSync once that is durable. Meanwhile it sends
+// Ready is the work for the caller. It starts Persist, and sends AfterSync once that is durable. Meanwhile it sends
 // Messages, applies Committed, and handles the other fields, in that order.
 //
 // Messages, Committed, Barriers, SnapshotsWanted and HistoryWanted are valid until the next call of Peer.Ready; Persist
@@ -134,7 +134,7 @@ type Status struct {
 	State         State
 	Leader        ServerID
 	Established   bool
-	Voter         bool   // see Epochs.Voter
+	Voter         bool   // see Epochs.VoterMark
 	Epoch         uint32 // of the leader led or followed
 	AcceptedEpoch uint32 // durable
 	CurrentEpoch  uint32 // durable

@@ -178,7 +178,7 @@ func (s *story) server(d *script.Cmd, nd *simNode) {
 
 func (s *story) disk(d *script.Cmd, nd *simNode) {
 	cur := uint32(d.Int("current"))
-	nd.disk = simDisk{has: true, epochs: Epochs{Accepted: uint32(d.IntOr("accepted", int(cur))), Current: cur, Voter: !d.Has("wiped")}}
+	nd.disk = simDisk{has: true, epochs: Epochs{Accepted: uint32(d.IntOr("accepted", int(cur))), Current: cur, VoterMark: !d.Has("wiped")}}
 	if log, ok := d.Lookup("log"); ok {
 		for _, e := range s.entries(log) {
 			if _, ok := s.c.proposed[e.Zxid]; !ok {

@@ -106,7 +106,7 @@ func drawConfig(r *rand.Rand) Config {
 		InFlightEntriesMax: int(sim.LogUniform(r, 4, 500)),
 	}
 	cfg.WindowEntriesIdle = int(sim.LogUniform(r, 2, float64(cfg.WindowEntriesMax)))
-	// With the default spread one pair of skips in 4,096 would meet, which only the shell's digests notice.
+	// With the default spread one pair of skips in 4,096 would meet, which only the server's digests notice.
 	cfg.StartWaitTicks, cfg.EpochGapSpread = 1+r.IntN(20), 1<<22
 	cfg.StallTicks = 6 + r.IntN(10)
 	cfg.LogHistory = sim.Chance(r, 0.6)
@@ -232,8 +232,8 @@ func (c *simCluster) converge(nodes []*simNode, check func() error, who string) 
 			continue
 		}
 		fmt.Fprintf(&b, "\n%+v disk %+v to %v", nd.peer.Status(), nd.disk.epochs, nd.disk.last())
-		for _, e := range nd.peer.rules {
-			fmt.Fprintf(&b, " %+v", *e.m)
+		for _, e := range nd.peer.electorates {
+			fmt.Fprintf(&b, " %+v", *e.membership)
 		}
 	}
 	return fmt.Errorf("liveness: %s did not converge within 200 ticks%s", who, b.String())

@@ -19,7 +19,7 @@ var errSimDisk = errors.New("input/output error")
 type proposal struct {
 	data    []byte
 	prev    Zxid
-	applied Zxid // by the leader at that time: a shell writes it into each entry
+	applied Zxid // by the leader at that time: a server writes it into each entry
 }
 
 // term is an established leadership.
@@ -29,7 +29,7 @@ type term struct {
 	initial     int // entries in its initial history
 }
 
-// simNode is a server: the peer, and a shell around it that does what doc.go says.
+// simNode is a server: the peer, and the code around it that does what doc.go says.
 type simNode struct {
 	id          ServerID
 	disk        simDisk
@@ -131,7 +131,7 @@ func (c *simCluster) start(nd *simNode) {
 	}
 	nd.peer, nd.role, nd.state, nd.writing, nd.fuse, nd.failNext, nd.held = p, Role{}, nd.disk.snap, nil, 0, false, nil
 	nd.proving = false
-	if p.pending != 0 {
+	if p.pendingConfigPos != 0 {
 		c.e.Mark("reconfig.pending-start")
 	}
 	nd.barriers = make(map[uint64]int)

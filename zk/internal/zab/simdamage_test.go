@@ -167,7 +167,7 @@ func (c *simCluster) abandon(nodes []*simNode) []Entry {
 	return lost
 }
 
-// setAsideForSnapshot does what a shell does when its leader sends SNAP: it finds out from the snapshot which of its
+// setAsideForSnapshot does what a server does when its leader sends SNAP: it finds out from the snapshot which of its
 // own entries the history lacks.
 func (c *simCluster) setAsideForSnapshot(nd *simNode) {
 	if nd.disk.abandoned {
@@ -176,7 +176,7 @@ func (c *simCluster) setAsideForSnapshot(nd *simNode) {
 	}
 }
 
-// startOver does what a shell does with a DivergedError: it sets aside what the leader lacks, and empties the disk.
+// startOver does what a server does with a DivergedError: it sets aside what the leader lacks, and empties the disk.
 func (c *simCluster) startOver(nd *simNode, d *DivergedError) {
 	c.e.Mark("late.diverged")
 	if !nd.disk.abandoned && nd.disk.epochs.Current <= d.Epoch {
@@ -191,6 +191,6 @@ func (c *simCluster) startOver(nd *simNode, d *DivergedError) {
 			nd.aside = append(nd.aside, e)
 		}
 	}
-	nd.disk = simDisk{has: true, epochs: Epochs{Accepted: d.Epoch, Voter: true}}
+	nd.disk = simDisk{has: true, epochs: Epochs{Accepted: d.Epoch, VoterMark: true}}
 	c.start(nd)
 }

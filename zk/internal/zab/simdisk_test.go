@@ -65,14 +65,14 @@ func (d *simDisk) claims(epoch uint32) bool {
 	return epoch == d.epochs.Current || (d.damaged && epoch < d.epochs.Current)
 }
 
-func (d *simDisk) voter() bool { return d.boot || (d.has && d.epochs.Voter) }
+func (d *simDisk) voter() bool { return d.boot || (d.has && d.epochs.VoterMark) }
 
 func (c *simCluster) recovered(nd *simNode) Recovered {
 	d := &nd.disk
 	rec := Recovered{
-		HasEpochs: d.has && d.epochs.Voter, Bootstrap: (d.boot || d.repairing) && !d.has, Repairing: d.repairing && !d.voter(),
+		HasVoterMark: d.has && d.epochs.VoterMark, Bootstrap: (d.boot || d.repairing) && !d.has, Repairing: d.repairing && !d.voter(),
 		// Once there is a leader others may count on what it acknowledges, which it would forget with its disk.
-		Newcomer: d.newcomer && len(c.terms) == 0, Least: d.least,
+		Newcomer: d.newcomer && len(c.terms) == 0, NewcomerMinVote: d.least,
 		AcceptedEpoch: d.epochs.Accepted, CurrentEpoch: d.epochs.Current, EpochStart: d.epochStart,
 		Snapshot: d.snap.zxid, Membership: d.snap.Membership(), Entries: slices.Clone(d.log), Committed: d.snap.zxid,
 	}

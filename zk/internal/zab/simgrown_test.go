@@ -9,7 +9,7 @@ import (
 func (c *simCluster) growFromOne(r *rand.Rand) {
 	c.e.Mark("servers.grown")
 	d := &c.nodes[0].disk
-	*d = simDisk{has: true, epochs: Epochs{Accepted: 1, Current: 1, Voter: true}}
+	*d = simDisk{has: true, epochs: Epochs{Accepted: 1, Current: 1, VoterMark: true}}
 	for counter := range uint32(1 + r.IntN(50)) {
 		e := Entry{Zxid: MakeZxid(1, counter+1), Data: binary.BigEndian.AppendUint64(nil, uint64(c.accepted))}
 		c.proposed[e.Zxid] = proposal{data: e.Data, prev: d.last(), applied: d.last()}

@@ -35,7 +35,7 @@ func (c *simCluster) checkEpochs(nd *simNode, w *Write) {
 	if w.Epochs.Accepted < d.epochs.Accepted || (w.Epochs.Current < d.epochs.Current && !d.damaged) || w.Epochs.Current > w.Epochs.Accepted {
 		c.failf("node %d writes epochs %+v over %+v", nd.id, w.Epochs, d.epochs)
 	}
-	if w.Epochs.Voter && !d.voter() {
+	if w.Epochs.VoterMark && !d.voter() {
 		c.e.Mark("r3.synchronized")
 	}
 }
@@ -76,7 +76,7 @@ func (c *simCluster) checkCommit(nd *simNode, e Entry) {
 		}
 	}
 	if p := nd.peer; p.state == Following {
-		if l := c.node(p.leader).peer; l != nil && l.state == Leading && l.win.zxid(l.committed) < e.Zxid {
+		if l := c.node(p.leader).peer; l != nil && l.state == Leading && l.window.zxid(l.committedPos) < e.Zxid {
 			c.e.Mark("committed.follower-first")
 		}
 	}
@@ -140,7 +140,7 @@ func (c *simCluster) electorate(s stateSnap) *electorate {
 func (c *simCluster) checkRole(nd *simNode, r Role) {
 	switch {
 	case r.State == Leading && r.Established:
-		if !nd.peer.ownVoteCounts() && nd.peer.delivered < nd.peer.win.end() {
+		if !nd.peer.isVotingMember() && nd.peer.deliveredPos < nd.peer.window.end() {
 			c.failf("Leadership: node %d leads without a vote", nd.id)
 		}
 		t, ok := c.terms[r.Epoch]

@@ -166,8 +166,8 @@ func (c *simCluster) inPlay() []*electorate {
 		if nd.peer == nil {
 			continue
 		}
-		for _, e := range nd.peer.rules {
-			es = append(es, newElectorate(e.m, func(id ServerID) int { return int(id) - 1 }))
+		for _, e := range nd.peer.electorates {
+			es = append(es, newElectorate(e.membership, func(id ServerID) int { return int(id) - 1 }))
 		}
 	}
 	return es

@@ -10,7 +10,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 )
 
-// hang stops a server's disk for a while. A full or failing disk looks the same to a peer, since the shell repeats the
+// hang stops a server's disk for a while. A full or failing disk looks the same to a peer, since the server repeats the
 // write.
 func (c *simCluster) hang(r *rand.Rand) bool {
 	nd := c.pick(r)

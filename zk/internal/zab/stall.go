@@ -31,28 +31,28 @@ func (p *Peer) Writing() { p.disk.since, p.disk.sample, p.disk.standAsideAt = p.
 
 // Stalled reports whether a write has made no progress for Config.StallTicks.
 func (p *Peer) Stalled() bool {
-	return p.busy && p.cfg.StallTicks > 0 && p.now-p.disk.since >= uint64(p.cfg.StallTicks)
+	return p.writeOutstanding && p.cfg.StallTicks > 0 && p.now-p.disk.since >= uint64(p.cfg.StallTicks)
 }
 
 // Aside reports whether the peer is stalled and has no established role, while the others may have a leader. Its
 // clients are better off elsewhere.
-func (p *Peer) Aside() bool { return p.Stalled() && !p.established && !p.alone }
+func (p *Peer) Aside() bool { return p.Stalled() && !p.established && !p.isQuorumAlone }
 
 // tickDisk makes a server stand aside if its disk has stalled and the others can do without it.
 func (p *Peer) tickDisk() {
 	d := &p.disk
 	limit := uint64(p.cfg.StallTicks)
-	if end := p.win.end(); end != d.newest.pos {
+	if end := p.window.end(); end != d.newest.pos {
 		d.newest = arrival{end, p.now}
 	}
-	if !p.busy || limit == 0 {
+	if !p.writeOutstanding || limit == 0 {
 		return
 	}
 
 	if d.sample == (arrival{}) {
 		d.sample = d.newest
 	}
-	overtaken := p.committed >= d.sample.pos && p.committed > p.durable
+	overtaken := p.committedPos >= d.sample.pos && p.committedPos > p.durablePos
 	if d.standAsideAt == 0 && p.established && overtaken {
 		quorumTicks := p.now - d.sample.tick
 		d.standAsideAt = p.now + limit + min(2*quorumTicks, stallPatience*limit+2*d.lastWriteTicks)
@@ -72,7 +72,7 @@ func (p *Peer) tickDisk() {
 
 // replaceable reports whether the other voters that are known to be there are a quorum.
 func (p *Peer) replaceable() bool {
-	return p.quorate(func(at int) bool {
+	return p.isQuorum(func(at int) bool {
 		return at != self && p.others[at].report.voter && !p.others[at].unreachable
 	})
 }
@@ -81,16 +81,16 @@ func (p *Peer) replaceable() bool {
 // others, so that their election does not wait for it.
 func (p *Peer) standAside() {
 	p.becomeLooking()
-	if p.drained == drainedNothing {
-		return // no write is outstanding, so look has already sent a regular vote
+	if p.afterWrite == afterWriteNothing {
+		return // no write is outstanding, so becomeLooking has already sent a regular vote
 	}
 	for i := range p.others {
 		p.send(Message{
-			Type: MsgNotification, To: p.others[i].id, Flags: FlagAside, Round: p.el.round, Epoch: p.epochs.Accepted, Commit: p.rules[0].m.Version,
+			Type: MsgNotification, To: p.others[i].id, Flags: FlagAside, Round: p.election.round, Epoch: p.epochs.Accepted, Commit: p.electorates[0].membership.Version,
 		})
 	}
 }
 
 // writeIsSlow reports whether the outstanding write has outlasted a whole tick, which a write to a healthy in-memory
 // disk does not.
-func (p *Peer) writeIsSlow() bool { return p.busy && p.now-p.disk.since > 1 }
+func (p *Peer) writeIsSlow() bool { return p.writeOutstanding && p.now-p.disk.since > 1 }

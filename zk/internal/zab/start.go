@@ -28,10 +28,10 @@ type report struct {
 
 // startup is the state of a voter that has not been synchronized since it started.
 type startup struct {
-	active   bool
-	deadline uint64 // tick at which the wait for all voters ends; 0: no election has had to wait yet
-	skipTo   uint32 // the epoch that it claims to have accepted once the wait has failed; 0: not drawn yet
-	claim    uint32 // the lowest accepted epoch that FOLLOWERINFO may report
+	active       bool
+	deadline     uint64 // tick at which the wait for all voters ends; 0: no election has had to wait yet
+	skipTo       uint32 // the epoch that it claims to have accepted once the wait has failed; 0: not drawn yet
+	claimedEpoch uint32 // the lowest accepted epoch that FOLLOWERINFO may report
 }
 
 // DivergedError is the error of a peer whose history conflicts with its leader's. Following the leader would remove
@@ -59,6 +59,7 @@ func (e *DivergedError) Unwrap() error { return ErrDiverged }
 func (c *contact) noteReport(m *Message) {
 	r := report{heard: true, voter: m.Flags.has(FlagVoter), history: m.Vote, accepted: m.Epoch}
 	if m.Prev != 0 { // older releases send only their vote, which is not behind their history while they look
+		// Prev packs the sender's current epoch and its accepted epoch.
 		r.history = Vote{Epoch: m.Prev.Epoch(), Zxid: m.Zxid}
 		r.accepted = max(m.Epoch, m.Prev.Counter())
 	}
@@ -69,22 +70,22 @@ func (c *contact) noteReport(m *Message) {
 	if m.Flags.has(FlagAside) {
 		r = report{} // it has not said what its disk holds
 	}
-	c.report, c.offer.Type = r, 0
+	c.report, c.leaderOffer.Type = r, 0
 }
 
 // othersFollow reports whether a quorum without this server says that it follows or is the given leader.
 func (p *Peer) othersFollow(leader ServerID) bool {
-	return p.quorate(func(at int) bool {
+	return p.isQuorum(func(at int) bool {
 		return at != self && p.others[at].report.voter && p.others[at].report.leader == leader
 	})
 }
 
 // maySupport reports whether this server may lead or follow now, with v as the leader's history. For a freshly started
-// server it also sets start.claim, the epoch that the leader has to exceed.
+// server it also sets startup.claimedEpoch, the epoch that the leader has to exceed.
 func (p *Peer) maySupport(v Vote) bool {
-	s := &p.start
-	s.claim = 0
-	if !s.active || !p.ownVoteCounts() {
+	s := &p.startup
+	s.claimedEpoch = 0
+	if !s.active || !p.isVotingMember() {
 		return true
 	}
 	if v.Leader != p.cfg.ID && p.othersFollow(v.Leader) {
@@ -101,7 +102,7 @@ func (p *Peer) maySupport(v Vote) bool {
 		}
 	}
 	if complete {
-		s.claim = accepted
+		s.claimedEpoch = accepted
 		return true
 	}
 
@@ -119,13 +120,14 @@ func (p *Peer) maySupport(v Vote) bool {
 			s.skipTo = uint32(to)
 		}
 	}
-	s.claim = max(s.skipTo, accepted)
+	s.claimedEpoch = max(s.skipTo, accepted)
 	return true
 }
 
-// takeOffer follows the leader whose notification is in c.offer, unless this server has to wait for other voters first.
+// takeOffer follows the leader whose notification is in c.leaderOffer, unless this server has to wait for other voters
+// first.
 func (p *Peer) takeOffer(c *contact) {
-	m := c.offer
+	m := c.leaderOffer
 	v := Vote{Epoch: m.Vote.Epoch, Zxid: m.Vote.Zxid, Leader: m.From}
 	established := m.Flags.has(FlagEstablished)
 	if established {
@@ -136,15 +138,15 @@ func (p *Peer) takeOffer(c *contact) {
 	if (probe && !p.othersFollow(m.From)) || !p.maySupport(v) {
 		return
 	}
-	c.offer.Type = 0
-	p.el.round, p.el.vote = m.Round, m.Vote
+	c.leaderOffer.Type = 0
+	p.election.round, p.election.vote = m.Round, m.Vote
 	p.follow(m.From, probe)
 }
 
-// takeOffers follows the first leader with a pending offer that this server may now accept.
-func (p *Peer) takeOffers() {
+// joinOfferedLeader follows the first leader with a pending offer that this server may now accept.
+func (p *Peer) joinOfferedLeader() {
 	for i := 0; i < len(p.others) && p.state == Looking; i++ {
-		if c := &p.others[i]; c.offer.Type != 0 {
+		if c := &p.others[i]; c.leaderOffer.Type != 0 {
 			p.takeOffer(c)
 		}
 	}
@@ -154,14 +156,14 @@ func (p *Peer) takeOffers() {
 // current epoch. If the leader was deposed, it loses its quorum by SyncLimitTicks. If it keeps the quorum, the later
 // epoch was abandoned, and that server finds this out by its probe.
 func (p *Peer) mayIgnoreLaterEpoch(m *Message) bool {
-	return p.established && m.Prev.Epoch() > p.ld.epoch && p.quorate(func(at int) bool {
-		return at == self || (p.ld.learners[at].phase == learnerSynced && !p.others[at].unreachable)
+	return p.established && m.Prev.Epoch() > p.leading.epoch && p.isQuorum(func(at int) bool {
+		return at == self || (p.leading.learners[at].phase == learnerSynced && !p.others[at].unreachable)
 	})
 }
 
-// diverged fails the peer because the leader's DIFF, TRUNC or SNAP conflicts with its history.
-func (p *Peer) diverged(m *Message) {
-	err := &DivergedError{Leader: p.leader, Epoch: p.fl.epoch, After: m.Zxid, Committed: p.win.zxid(p.committed)}
+// failDiverged fails the peer because the leader's DIFF, TRUNC or SNAP conflicts with its history.
+func (p *Peer) failDiverged(m *Message) {
+	err := &DivergedError{Leader: p.leader, Epoch: p.following.epoch, After: m.Zxid, Committed: p.window.zxid(p.committedPos)}
 	if m.Type == MsgSnap {
 		err.After, err.Snapshot = m.Prev, m.Snapshot
 	}
@@ -171,7 +173,7 @@ func (p *Peer) diverged(m *Message) {
 // Awaited returns the voters that a server which has just started is waiting for, or has given up waiting for, because
 // it has not heard them yet.
 func (p *Peer) Awaited() (ids []ServerID) {
-	if !p.start.active || p.start.deadline == 0 {
+	if !p.startup.active || p.startup.deadline == 0 {
 		return nil
 	}
 	for i := range p.others {

@@ -5,7 +5,7 @@ import "github.com/vivarium-go/vivarium/internal/base/invariant"
 // Synchronization makes a learner's log equal to the leader's before the learner's ACKs count. The leader finds the end
 // of their common prefix, and takes the missing entries from the first source that has them:
 //  1. the window in memory, after DIFF or TRUNC;
-//  2. the log on disk, which the shell reads (HistoryRead), also after DIFF or TRUNC;
+//  2. the log on disk, which the caller reads (HistoryRead), also after DIFF or TRUNC;
 //  3. a snapshot (SnapshotTaken), sent as SNAP.
 //
 // In each case the rest of the window follows, and then NEWLEADER.
@@ -13,19 +13,20 @@ import "github.com/vivarium-go/vivarium/internal/base/invariant"
 // tailsMax bounds the epochs that ACKEPOCH lists; a log with more of them may need SNAP where DIFF would do.
 const tailsMax = 128
 
-// heldMax bounds the messages kept while a write of acceptedEpoch is outstanding. Dropping the excess is harmless.
-const heldMax = 1024
+// deferredMessagesMax bounds the messages kept while a write of acceptedEpoch is outstanding. Dropping the excess is
+// harmless.
+const deferredMessagesMax = 1024
 
-// synchronize brings a learner in learnerAcked to this server's history: by DIFF or TRUNC if the end of their
+// synchronize brings a learner in learnerEpochAcked to this server's history: by DIFF or TRUNC if the end of their
 // common prefix is in the window, else by SNAP.
 func (p *Peer) synchronize(i int) {
-	l := &p.ld.learners[i]
-	z, ok := p.win.commonPrefixEnd(l.base, l.tails)
+	l := &p.leading.learners[i]
+	z, ok := p.window.commonPrefixEnd(l.logBase, l.epochTails)
 	switch {
 	case !ok && p.cfg.LogHistory:
-		l.phase = learnerLog
-		p.history = append(p.history, HistoryWanted{
-			To: p.others[i].id, Session: l.session, Base: l.base, Tails: l.tails, UpTo: p.win.base,
+		l.phase = learnerAwaitsLog
+		p.historyWanted = append(p.historyWanted, HistoryWanted{
+			To: p.others[i].id, Session: l.session, Base: l.logBase, Tails: l.epochTails, UpTo: p.window.base,
 		})
 		return
 	case !ok:
@@ -33,22 +34,22 @@ func (p *Peer) synchronize(i int) {
 		return
 	}
 	p.sendDiff(i, z)
-	p.sendHistory(i, p.win.pos(z))
+	p.sendHistory(i, p.window.pos(z))
 }
 
 func (p *Peer) wantSnapshot(i int) {
-	l := &p.ld.learners[i]
-	l.phase, l.truncate = learnerSnap, p.win.base
-	p.wanted = append(p.wanted, SnapshotWanted{To: p.others[i].id, Session: l.session})
+	l := &p.leading.learners[i]
+	l.phase, l.truncateAfter = learnerAwaitsSnapshot, p.window.base
+	p.snapshotsWanted = append(p.snapshotsWanted, SnapshotWanted{To: p.others[i].id, Session: l.session})
 }
 
 // sendDiff tells a learner to keep its log up to z: by DIFF if the log ends there, else by TRUNC.
 func (p *Peer) sendDiff(i int, z Zxid) {
-	l := &p.ld.learners[i]
-	m := Message{Type: MsgDiff, To: p.others[i].id, Session: l.session, Epoch: p.ld.epoch, Zxid: z}
-	last := l.base
-	if n := len(l.tails); n > 0 {
-		last = l.tails[n-1]
+	l := &p.leading.learners[i]
+	m := Message{Type: MsgDiff, To: p.others[i].id, Session: l.session, Epoch: p.leading.epoch, Zxid: z}
+	last := l.logBase
+	if n := len(l.epochTails); n > 0 {
+		last = l.epochTails[n-1]
 	}
 	if z != last {
 		m.Type = MsgTrunc
@@ -60,16 +61,16 @@ func (p *Peer) sendDiff(i int, z Zxid) {
 // the slice. If there are none, or they no longer reach the window, the learner gets SNAP. Entries below the window are
 // committed, so it does not matter when they were read.
 func (p *Peer) HistoryRead(to ServerID, session uint64, from Zxid, entries []Entry) {
-	i := p.index(to)
+	i := p.contactIndex(to)
 	if p.state != Leading || i < 0 {
 		return
 	}
-	l := &p.ld.learners[i]
-	if l.phase != learnerLog || l.session != session {
+	l := &p.leading.learners[i]
+	if l.phase != learnerAwaitsLog || l.session != session {
 		return
 	}
 
-	base := p.win.base
+	base := p.window.base
 	last := from
 	n := 0
 	for n < len(entries) && entries[n].Zxid <= base && follows(last, entries[n].Zxid) {
@@ -81,30 +82,30 @@ func (p *Peer) HistoryRead(to ServerID, session uint64, from Zxid, entries []Ent
 		return
 	}
 
-	l.heard = p.now
+	l.heardAt = p.now
 	p.sendDiff(i, from)
 	w := window{base: from, entries: entries[:n:n]}
 	for pos := uint64(0); pos < w.end(); {
-		next := w.batch(pos, w.end(), p.cfg.BatchEntriesMax, p.cfg.BatchBytesMax)
+		next := w.batchEnd(pos, w.end(), p.cfg.BatchEntriesMax, p.cfg.BatchBytesMax)
 		p.send(Message{
-			Type: MsgProposal, To: to, Session: session, Epoch: p.ld.epoch, Prev: w.zxid(pos), Entries: w.slice(pos, next),
+			Type: MsgProposal, To: to, Session: session, Epoch: p.leading.epoch, Prev: w.zxid(pos), Entries: w.slice(pos, next),
 		})
 		pos = next
 	}
-	p.sendHistory(i, p.win.start)
+	p.sendHistory(i, p.window.start)
 }
 
 // SnapshotTaken answers Ready.SnapshotsWanted with a snapshot of at most what was delivered as committed so far. A nil
 // snapshot means that none is available, and ends the learner's session. A call for a session that has ended is
-// ignored. The shell may release the snapshot once it has sent the MsgSnap that carries it, or at once if the next
+// ignored. The caller may release the snapshot once it has sent the MsgSnap that carries it, or at once if the next
 // Ready has no such message.
 func (p *Peer) SnapshotTaken(to ServerID, session uint64, snap Snapshot) {
-	i := p.index(to)
+	i := p.contactIndex(to)
 	if p.state != Leading || i < 0 {
 		return
 	}
-	l := &p.ld.learners[i]
-	if l.phase != learnerSnap || l.session != session {
+	l := &p.leading.learners[i]
+	if l.phase != learnerAwaitsSnapshot || l.session != session {
 		return
 	}
 
@@ -114,54 +115,54 @@ func (p *Peer) SnapshotTaken(to ServerID, session uint64, snap Snapshot) {
 		return
 	}
 	z := snap.Zxid()
-	invariant.Check(z <= p.win.zxid(p.delivered), "snapshot of %v, but only %v was handed out", z, p.win.zxid(p.delivered))
-	if z < p.win.base { // the window has moved on
-		p.wanted = append(p.wanted, SnapshotWanted{To: to, Session: session})
+	invariant.Check(z <= p.window.zxid(p.deliveredPos), "snapshot of %v, but only %v was handed out", z, p.window.zxid(p.deliveredPos))
+	if z < p.window.base { // the window has moved on
+		p.snapshotsWanted = append(p.snapshotsWanted, SnapshotWanted{To: to, Session: session})
 		return
 	}
 
-	l.heard = p.now
+	l.heardAt = p.now
 	p.send(Message{
-		Type: MsgSnap, To: to, Session: session, Epoch: p.ld.epoch, Zxid: z, Prev: min(l.truncate, z), Snapshot: snap,
+		Type: MsgSnap, To: to, Session: session, Epoch: p.leading.epoch, Zxid: z, Prev: min(l.truncateAfter, z), Snapshot: snap,
 	})
-	p.sendHistory(i, p.win.pos(z))
+	p.sendHistory(i, p.window.pos(z))
 }
 
 // sendHistory sends all entries after position from and NEWLEADER; later proposals follow through flush.
 func (p *Peer) sendHistory(i int, from uint64) {
-	l := &p.ld.learners[i]
-	end := p.win.end()
-	l.sent = from
+	l := &p.leading.learners[i]
+	end := p.window.end()
+	l.sentPos = from
 	p.sendProposals(i, end)
 	l.phase = learnerSyncing
-	l.synced = end
-	l.tails = nil
+	l.newLeaderPos = end
+	l.epochTails = nil
 	p.send(Message{
-		Type: MsgNewLeader, To: p.others[i].id, Session: l.session, Epoch: p.ld.epoch, Zxid: p.win.zxid(end),
+		Type: MsgNewLeader, To: p.others[i].id, Session: l.session, Epoch: p.leading.epoch, Zxid: p.window.zxid(end),
 	})
 }
 
-// sendProposals sends the entries after l.sent up to position to.
+// sendProposals sends the entries after l.sentPos up to position to.
 func (p *Peer) sendProposals(i int, to uint64) {
-	l := &p.ld.learners[i]
+	l := &p.leading.learners[i]
 	var commit Zxid
-	for l.sent < to {
+	for l.sentPos < to {
 		if p.established {
-			commit, l.commit = p.win.zxid(p.committed), p.committed
+			commit, l.knownCommitPos = p.window.zxid(p.committedPos), p.committedPos
 		}
-		next := p.win.batch(l.sent, to, p.cfg.BatchEntriesMax, p.cfg.BatchBytesMax)
-		es := p.win.slice(l.sent, next)
+		next := p.window.batchEnd(l.sentPos, to, p.cfg.BatchEntriesMax, p.cfg.BatchBytesMax)
+		es := p.window.slice(l.sentPos, next)
 		for i := range es {
-			l.bytes += len(es[i].Data)
+			l.bytesSent += len(es[i].Data)
 		}
 		var flags Flags
-		if next <= p.durable {
+		if next <= p.durablePos {
 			flags = FlagDurable
 		}
 		p.send(Message{
-			Type: MsgProposal, To: p.others[i].id, Session: l.session, Epoch: p.ld.epoch,
-			Prev: p.win.zxid(l.sent), Commit: commit, Entries: es, Flags: flags,
+			Type: MsgProposal, To: p.others[i].id, Session: l.session, Epoch: p.leading.epoch,
+			Prev: p.window.zxid(l.sentPos), Commit: commit, Entries: es, Flags: flags,
 		})
-		l.sent = next
+		l.sentPos = next
 	}
 }

@@ -20,8 +20,8 @@ type window struct {
 // end returns the position after the last entry.
 func (w *window) end() uint64 { return w.start + uint64(len(w.entries)) }
 
-// last returns the zxid of the last entry.
-func (w *window) last() Zxid { return w.zxid(w.end()) }
+// lastZxid returns the zxid of the last entry.
+func (w *window) lastZxid() Zxid { return w.zxid(w.end()) }
 
 // zxid returns the zxid of the entry before position pos, which lies in the window.
 func (w *window) zxid(pos uint64) Zxid {
@@ -75,8 +75,8 @@ func (w *window) append(es ...Entry) {
 	}
 }
 
-// cut removes all entries after pos.
-func (w *window) cut(pos uint64) {
+// truncateAfter removes all entries after pos.
+func (w *window) truncateAfter(pos uint64) {
 	for _, e := range w.entries[pos-w.start:] {
 		w.bytes -= len(e.Data)
 	}
@@ -104,9 +104,9 @@ func (w *window) reset(base Zxid) {
 	*w = window{base: base, start: w.end() + 1}
 }
 
-// batch returns the end of the longest run of entries between pos and limit that fits maxEntries and maxBytes. The
+// batchEnd returns the end of the longest run of entries between pos and limit that fits maxEntries and maxBytes. The
 // first entry is included even if it exceeds maxBytes.
-func (w *window) batch(pos, limit uint64, maxEntries, maxBytes int) uint64 {
+func (w *window) batchEnd(pos, limit uint64, maxEntries, maxBytes int) uint64 {
 	limit = min(limit, pos+uint64(maxEntries))
 	bytes := 0
 	for i := pos; i < limit; i++ {
@@ -118,8 +118,8 @@ func (w *window) batch(pos, limit uint64, maxEntries, maxBytes int) uint64 {
 	return limit
 }
 
-// tails returns the last zxid of each epoch in the window, ascending, the newest tailsMax of them.
-func (w *window) tails() []Zxid {
+// epochTails returns the last zxid of each epoch in the window, ascending, the newest tailsMax of them.
+func (w *window) epochTails() []Zxid {
 	var ts []Zxid
 	for pos := w.end(); pos > w.start && len(ts) < tailsMax; {
 		z := w.zxid(pos)

@@ -2,17 +2,17 @@ package zab
 
 import "fmt"
 
-// A Peer does no I/O. Its caller, the shell, takes the pending work from Ready, and reports each finished write to
-// Persisted. At most one write is outstanding, and the messages that depend on it leave only once it is durable. The
-// fields issued, durable, committed and delivered are positions in the window, the history in memory.
+// A Peer does no I/O. Its caller takes the pending work from Ready, and reports each finished write to Persisted. At
+// most one write is outstanding, and the messages that depend on it leave only once it is durable. Positions, such as
+// durablePos, count the entries of the history. The window is the part of the history in memory.
 
-// issue hands out a write; no other may be outstanding. The messages in after leave once it is durable.
-func (p *Peer) issue(w Write, after ...Message) {
+// issueWrite hands out a write; no other may be outstanding. The messages in after leave once it is durable.
+func (p *Peer) issueWrite(w Write, after ...Message) {
 	p.lastWrite++
 	w.ID = p.lastWrite
 	p.write = w
-	p.busy = true
-	p.handed = false
+	p.writeOutstanding = true
+	p.writeHandedOut = false
 	p.Writing()
 	clear(p.afterSync)
 	p.afterSync = p.afterSync[:0]
@@ -22,15 +22,15 @@ func (p *Peer) issue(w Write, after ...Message) {
 	}
 }
 
-// Persisted reports that write id is durable, or has failed. After a failure the peer is Failed for good, and the shell
-// must create a new Peer from the disk. Persisted ignores writes that are not outstanding.
+// Persisted reports that write id is durable, or has failed. After a failure the peer is Failed for good, and the
+// caller must create a new Peer from the disk. Persisted ignores writes that are not outstanding.
 func (p *Peer) Persisted(id WriteID, err error) {
-	if !p.busy || id != p.write.ID || p.state == Failed {
+	if !p.writeOutstanding || id != p.write.ID || p.state == Failed {
 		return
 	}
 	w := p.write
 	p.write = Write{}
-	p.busy = false
+	p.writeOutstanding = false
 	p.disk.lastWriteTicks = p.now - p.disk.since
 	if err != nil {
 		p.fail(fmt.Errorf("zab: write of %v failed: %w", w.Kind, err))
@@ -39,12 +39,12 @@ func (p *Peer) Persisted(id WriteID, err error) {
 
 	switch w.Kind {
 	case WriteEntries:
-		p.durable = p.issued
+		p.durablePos = p.issuedPos
 	case WriteAcceptedEpoch, WriteCurrentEpoch:
 		p.epochs = w.Epochs
 	}
-	if p.drained != drainedNothing {
-		p.runDrained()
+	if p.afterWrite != afterWriteNothing {
+		p.runAfterWrite()
 		return
 	}
 
@@ -58,35 +58,35 @@ func (p *Peer) Persisted(id WriteID, err error) {
 
 // issueNextWrite issues the next write if none is outstanding and one is due.
 func (p *Peer) issueNextWrite() {
-	if p.busy || p.drained != drainedNothing {
+	if p.writeOutstanding || p.afterWrite != afterWriteNothing {
 		return
 	}
 	switch p.state {
 	case Following:
 		p.issueFollowerWrite()
 	case Leading:
-		if p.issued < p.win.end() {
-			p.issueEntries(p.win.end())
+		if p.issuedPos < p.window.end() {
+			p.issueEntries(p.window.end())
 		}
 	}
 }
 
 // issueEntries writes entries up to position limit, as many as one write takes.
 func (p *Peer) issueEntries(limit uint64, after ...Message) {
-	to := p.win.batch(p.issued, limit, p.cfg.BatchEntriesMax, p.cfg.BatchBytesMax)
-	es := p.win.slice(p.issued, to)
-	p.issued = to
-	p.issue(Write{Kind: WriteEntries, Entries: es}, after...)
+	to := p.window.batchEnd(p.issuedPos, limit, p.cfg.BatchEntriesMax, p.cfg.BatchBytesMax)
+	es := p.window.slice(p.issuedPos, to)
+	p.issuedPos = to
+	p.issueWrite(Write{Kind: WriteEntries, Entries: es}, after...)
 }
 
-// Ready returns the work for the shell, or false if there is none. The type's comment gives the order of the work and
+// Ready returns the work for the caller, or false if there is none. The type's comment gives the order of the work and
 // the lifetime of the slices.
 func (p *Peer) Ready() (Ready, bool) {
 	if p.state == Leading {
 		p.flush()
 	}
 	p.issueNextWrite()
-	p.check()
+	p.checkInvariants()
 
 	var rd Ready
 	if len(p.msgs) > 0 {
@@ -94,8 +94,8 @@ func (p *Peer) Ready() (Ready, bool) {
 		clear(p.msgsSpare)
 		p.msgs, p.msgsSpare = p.msgsSpare[:0], p.msgs
 	}
-	if p.busy && !p.handed && p.state != Failed {
-		p.handed = true
+	if p.writeOutstanding && !p.writeHandedOut && p.state != Failed {
+		p.writeHandedOut = true
 		rd.Persist, rd.AfterSync = &p.write, p.afterSync
 	}
 	if p.established {
@@ -105,21 +105,21 @@ func (p *Peer) Ready() (Ready, bool) {
 		rd.Barriers = p.barriers
 		p.barriers, p.barriersSpare = p.barriersSpare[:0], p.barriers
 	}
-	if len(p.wanted) > 0 {
-		rd.SnapshotsWanted = p.wanted
-		p.wanted, p.wantedSpare = p.wantedSpare[:0], p.wanted
+	if len(p.snapshotsWanted) > 0 {
+		rd.SnapshotsWanted = p.snapshotsWanted
+		p.snapshotsWanted, p.snapshotsWantedSpare = p.snapshotsWantedSpare[:0], p.snapshotsWanted
 	}
-	if len(p.history) > 0 {
-		rd.HistoryWanted = p.history
-		p.history, p.historySpare = p.historySpare[:0], p.history
+	if len(p.historyWanted) > 0 {
+		rd.HistoryWanted = p.historyWanted
+		p.historyWanted, p.historyWantedSpare = p.historyWantedSpare[:0], p.historyWanted
 	}
-	if r := (Role{State: p.state, Leader: p.leader, Epoch: p.roleEpoch(), Established: p.established, Err: p.err}); r != p.reported {
-		p.reported, p.role = r, r
+	if r := (Role{State: p.state, Leader: p.leader, Epoch: p.roleEpoch(), Established: p.established, Err: p.err}); r != p.reportedRole {
+		p.reportedRole, p.role = r, r
 		rd.Role = &p.role
 	}
 	if p.reconfigured {
 		p.reconfigured, p.members = false, p.Memberships()
-		p.reportedTo = p.members
+		p.reportedMemberships = p.members
 		rd.Memberships = &p.members
 	}
 
@@ -133,14 +133,14 @@ func (p *Peer) Ready() (Ready, bool) {
 
 // deliver returns the entries that are committed and durable but not yet delivered, and trims the window.
 func (p *Peer) deliver() []Entry {
-	to := min(p.committed, p.durable)
-	if to <= p.delivered {
+	to := min(p.committedPos, p.durablePos)
+	if to <= p.deliveredPos {
 		return nil
 	}
-	es := p.win.slice(p.delivered, to)
-	p.delivered = to
+	es := p.window.slice(p.deliveredPos, to)
+	p.deliveredPos = to
 	p.trim()
-	if len(p.configs) > 1 && p.configs[1].pos <= p.win.start {
+	if len(p.configs) > 1 && p.configs[1].pos <= p.window.start {
 		p.updateQuorums()
 	}
 	return es
@@ -148,31 +148,31 @@ func (p *Peer) deliver() []Entry {
 
 // trim drops the oldest delivered entries until the window is within its bounds.
 func (p *Peer) trim() {
-	if n := int(p.delivered - p.win.start); n > p.cfg.WindowEntriesIdle {
-		from := min(p.delivered-uint64(p.cfg.WindowEntriesIdle), p.oldestNeeded())
+	if n := int(p.deliveredPos - p.window.start); n > p.cfg.WindowEntriesIdle {
+		from := min(p.deliveredPos-uint64(p.cfg.WindowEntriesIdle), p.oldestNeeded())
 		if n > p.cfg.WindowEntriesMax {
-			from = max(from, p.delivered-uint64(p.cfg.WindowEntriesMax))
+			from = max(from, p.deliveredPos-uint64(p.cfg.WindowEntriesMax))
 		}
-		p.win.trim(from)
+		p.window.trim(from)
 	}
-	for p.win.bytes > p.cfg.WindowBytesMax && p.win.start < p.delivered {
-		p.win.trim(p.win.start + 1)
+	for p.window.bytes > p.cfg.WindowBytesMax && p.window.start < p.deliveredPos {
+		p.window.trim(p.window.start + 1)
 	}
 }
 
 // oldestNeeded returns the lowest position from which a learner still has to be sent entries. A learner that waits for
-// the shell's log or snapshot needs the whole window.
+// the caller's log or snapshot needs the whole window.
 func (p *Peer) oldestNeeded() uint64 {
-	from := p.win.end()
+	from := p.window.end()
 	if p.state != Leading {
 		return from
 	}
-	for i := range p.ld.learners {
-		switch l := &p.ld.learners[i]; l.phase {
-		case learnerLog, learnerSnap:
-			return p.win.start
+	for i := range p.leading.learners {
+		switch l := &p.leading.learners[i]; l.phase {
+		case learnerAwaitsLog, learnerAwaitsSnapshot:
+			return p.window.start
 		case learnerSyncing, learnerSynced:
-			from = min(from, l.sent)
+			from = min(from, l.sentPos)
 		}
 	}
 	return from
