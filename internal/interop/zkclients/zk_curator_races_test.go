@@ -9,11 +9,13 @@ import (
 	"github.com/vivarium-go/vivarium/internal/interop/harness"
 )
 
-// curatorRaces are Curator's tests that fail by chance on Apache ZooKeeper too. TestCuratorTests leaves them out.
+// curatorRaces are Curator's tests that have a race of their own. TestCuratorTests leaves them out.
 var curatorRaces = []string{
 	// These two read a counter before the callback that raises it has run.
 	"recipes.leader.TestLeaderLatch#testCallbackNotifyLeader",
 	"recipes.leader.TestLeaderLatch#testNoServerAtStart",
+	// The test counts on a new thread resetting the second latch before the server has answered two requests.
+	"recipes.leader.TestLeaderLatch#testResettingOfLeadershipAfterConcurrentLeadershipChange",
 	// NODE_REMOVED can arrive earlier than the test expects.
 	"recipes.cache.TestTreeCache#testKilledSession",
 	// The client takes its new session for lost too, and the cache gets no more events.
@@ -41,6 +43,7 @@ func TestCuratorRaces(t *testing.T) {
 
 	for _, method := range curatorRaces {
 		t.Run(method, func(t *testing.T) {
+			t.Parallel() // the tests mostly sleep
 			harness.CompareRacingTest(t, 20,
 				func(t *testing.T, runs int) int { return ours.Repeat(t, curatorPackage+method, runs) },
 				func(t *testing.T, runs int) int { return apache.Repeat(t, curatorPackage+method, runs) })
