@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"io"
+	"time"
 
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 	"github.com/vivarium-go/vivarium/zk/internal/logentry"
@@ -169,3 +170,13 @@ func (s *loop) LagBehindHistory() { s.lead.inheritedZxid = s.applied + 1000 }
 
 // CatchUpWithHistory ends LagBehindHistory.
 func (s *loop) CatchUpWithHistory() { s.lead.inheritedZxid = s.applied }
+
+// WakeAfter acts as if the process were paused while pause runs, and the timer fired then. It returns how far the
+// session clock has moved.
+func (s *loop) WakeAfter(pause func()) time.Duration {
+	before := s.sessionClock.Load()
+	pause()
+	s.countSleptTicks()
+	s.onTick()
+	return time.Duration(s.sessionClock.Load() - before)
+}

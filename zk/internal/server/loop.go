@@ -311,7 +311,7 @@ func (s *loop) scheduleTick() {
 	}
 	if !busy && n > 1 && !s.pace.Idle() { // in a test's idle mode, the pace stretches the ticks instead
 		now, d := time.Since(s.started), beat.Next(s.tick/2, time.Duration(n)*s.tick)
-		if hasSlept && s.maySleepLong() {
+		if hasSlept && now >= s.shortSleepsUntil && s.maySleepLong() {
 			d = beat.Next(s.tick/2, beat.QuietPeriod)
 		}
 		if s.lead != nil {
@@ -326,8 +326,8 @@ func (s *loop) scheduleTick() {
 	s.ticker.Again()
 }
 
-// sleepsInSession is the least number of long sleeps that fit into the time that any session has left. If the process
-// is paused during a sleep, the session clock counts the rest of that sleep, although no client could be heard.
+// sleepsInSession is the least number of long sleeps that fit into the time that any session has left. A pause that
+// ends within a sleep goes unnoticed, so the clients need time to be heard after it.
 const sleepsInSession = 3
 
 // maySleepLong reports whether a sleep may last for beat.QuietPeriod. Only a server without peers sleeps so long.
@@ -353,16 +353,30 @@ func (s *loop) idleFor(d time.Duration) bool {
 	return !ok || deadline > s.sessionMillis()+(d+s.cfg.TickTime).Milliseconds()
 }
 
+// shortSleepTime is how long a server does without long sleeps after it has woken late. Otherwise timers that are
+// always late would slow the session clock to a tenth.
+const shortSleepTime = time.Minute
+
 // countSleptTicks advances the clocks by the part of a sleep that has passed.
+//
+// If the loop wakes late, the process may have been paused ever since the loop last ran. The session clock then counts
+// no more than a short sleep.
 func (s *loop) countSleptTicks() {
 	if s.idleSleep.until == 0 {
 		return
 	}
-	now := min(time.Since(s.started), s.idleSleep.until)
+	uptime := time.Since(s.started)
+	now := min(uptime, s.idleSleep.until)
 	left := min(int((s.idleSleep.until-now-1)/s.tick), s.idleSleep.ticksLeft)
 	s.zab.SkippedTicks(s.idleSleep.ticksLeft - left)
 	s.idleSleep.ticksLeft = left
-	s.sessionClock.Add(int64(now - s.tickedAt))
+
+	slept := now - s.tickedAt
+	if uptime-s.idleSleep.until > s.cfg.TickTime {
+		slept = min(slept, beat.IdlePeriod)
+		s.shortSleepsUntil = uptime + shortSleepTime
+	}
+	s.sessionClock.Add(int64(slept))
 	s.tickedAt = now
 }
 

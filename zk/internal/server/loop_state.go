@@ -64,6 +64,7 @@ type loop struct {
 	tickedAt         time.Duration // when the session clock last advanced
 	housekeepingAt   time.Duration // when onTick last did its slower work
 	leaderLostAt     time.Duration
+	shortSleepsUntil time.Duration // see shortSleepTime
 	noLeaderLoggedAt time.Duration
 	quotaWarnedAt    time.Duration // when an exceeded quota was last logged
 	stallLogAt       time.Duration // when a stalled disk may next be logged

@@ -85,6 +85,23 @@ func TestLoneServerSleepsLongAndEndsSessionsOnTime(t *testing.T) {
 	})
 }
 
+func TestPauseDuringALongSleepSparesSessions(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFlock(t, nil)
+		f.start(1, true, specs(1)...)
+		f.ready(1)
+		countedOf := func(pause time.Duration) (counted time.Duration) {
+			time.Sleep(beat.Next(3*time.Second, beat.QuietPeriod) + time.Millisecond) // a sleep has just begun
+			f.servers[1].OnLoop(t.Context(), func(l *server.Loop) { counted = l.WakeAfter(func() { time.Sleep(pause) }) })
+			return counted
+		}
+
+		require.Equal(t, beat.QuietPeriod, countedOf(beat.QuietPeriod), "a sleep that ends on time counts")
+		require.Equal(t, beat.IdlePeriod+ensemble.TickTime, countedOf(10*time.Second))
+		require.Less(t, countedOf(beat.QuietPeriod), 2*beat.IdlePeriod, "the next sleeps are short")
+	})
+}
+
 func TestShortestSessionsOutliveRests(t *testing.T) {
 	resting(t, func(t *testing.T, f *flock) {
 		for _, ticks := range []time.Duration{2, 4} {
