@@ -41,6 +41,9 @@ type Config struct {
 	// NoLock leaves out the lock file: the caller holds a lock on an enclosing
 	// directory.
 	NoLock bool
+	// ParentDurable says that the caller has made the directory above the log durable, as vfs.MakeDir does. A new log
+	// then does not sync the directories above that one.
+	ParentDurable bool
 	// ReadOnly opens an existing log without writing anything; calls that would change it fail with ErrReadOnly. The
 	// log takes a shared lock, which excludes writers. A directory without a lock file, such as a copy or one used with
 	// NoLock, is read without a lock. Nothing is synced, so records after the last clean close may exist only in the

@@ -54,7 +54,7 @@ func (l *Log) makeDir() error {
 	known := usableAsMapKey && f.mu.durable[parent]
 	f.mu.Unlock()
 
-	if !known {
+	if !known && !l.parentDurable {
 		// Pass the log's directory, not its parent, because MkdirAll refuses a world-writable directory. The parent's
 		// permissions are not ours to judge: it may be a Kubernetes emptyDir.
 		if err := vfs.MakeDir(l.fs, l.dir); err != nil {

@@ -27,6 +27,7 @@ type Log struct {
 	lock            io.Closer // nil with NoLock
 	newID           func() uint64
 	readOnly        bool
+	parentDurable   bool           // Config.ParentDurable
 	inMemory        bool           // unneeded files are freed at once, not recycled
 	progress        func(Progress) // nil after Open
 

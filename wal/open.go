@@ -54,7 +54,7 @@ func newLog(dir string, cfg Config) (*Log, error) {
 	l := &Log{
 		dir: dir, fs: cfg.FS,
 		preallocStepMax: cfg.PreallocateBytes, flusher: cfg.Flusher, log: cfg.Logger,
-		newID: randomID, readOnly: cfg.ReadOnly, progress: cfg.Progress,
+		newID: randomID, readOnly: cfg.ReadOnly, parentDurable: cfg.ParentDurable, progress: cfg.Progress,
 	}
 
 	if l.fs == nil {

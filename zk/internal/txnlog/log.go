@@ -41,12 +41,15 @@ func (s *Store) openLog() error {
 	if _, err := s.cfg.FS.ReadDir(dir); hadLog && errors.Is(err, fs.ErrNotExist) {
 		return s.missingLog()
 	}
-	if err := vfs.MakeDir(s.cfg.FS, dir); err != nil {
+	if err := s.cfg.FS.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	if err := vfs.SyncDir(s.cfg.FS, filepath.Dir(dir)); err != nil { // Open has synced the directories above
 		return err
 	}
 
 	// A separate LogDir needs its own lock, because two servers on one host may be configured with the same one.
-	cfg := wal.Config{FS: s.cfg.FS, SegmentBytes: s.cfg.SegmentBytes, NoLock: s.cfg.LogDir == ""}
+	cfg := wal.Config{FS: s.cfg.FS, SegmentBytes: s.cfg.SegmentBytes, NoLock: s.cfg.LogDir == "", ParentDurable: true}
 	if s.logFailure == nil { // a reopened log stays silent, or each retry would log the same failure
 		cfg.Logger = s.cfg.Logger
 	}

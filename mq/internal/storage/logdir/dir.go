@@ -177,7 +177,10 @@ func (d *Dir) prepare(cfg *brokercfg.Config, fresh zklayout.ID) (err error) {
 
 	d.flusher = wal.NewFlusher(0)
 	if plain == vfs.OS {
-		if err := vfs.MakeDir(d.fs, d.name(topicsDir)); err != nil {
+		if err := d.fs.MkdirAll(d.name(topicsDir), 0o700); err != nil {
+			return err
+		}
+		if err := vfs.SyncDir(d.fs, d.dir); err != nil { // makeDir has synced the directories above
 			return err
 		}
 		d.bulkFS = bulkio.Open(d.dir)

@@ -147,6 +147,7 @@ const preallocateBytes = 256 << 10
 func (ls *logStore) openLog(at *Config) (*wal.Log, error) {
 	cfg := wal.Config{FS: at.FS, SegmentBytes: ls.segmentBytes(ls.settings.Load()), Flusher: at.Flusher, Logger: ls.cfg.Logger, NoLock: true}
 	cfg.Clock = ls.cfg.Clock
+	cfg.ParentDurable = true // the directory is durable by the time that it has a meta file, or a move begins
 	if !ls.inMemory {
 		cfg.PreallocateBytes = preallocateBytes
 	}
