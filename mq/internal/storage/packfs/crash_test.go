@@ -178,7 +178,8 @@ func TestUnpackSharesItsSyncs(t *testing.T) {
 	}))}
 	defer s.f.Close()
 	s.f.cfg.SyncAll = func(dir string, replaced int) bool {
-		require.Equal(t, 6, replaced)
+		require.Equal(t, 7, replaced)
+		require.NoError(t, disk.SyncDir("root"))
 		syncTree(t, disk, "root/t")
 		return true
 	}

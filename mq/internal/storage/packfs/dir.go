@@ -50,11 +50,6 @@ func (f *FS) Add(name string, size int) (*Dir, error) {
 	if _, err := f.disk.ReadDir(name); !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
-	if len(f.packedIn(path.Dir(at.name), 1)) == 0 {
-		if err := f.MkdirAll(f.path(path.Dir(at.name)), 0o700); err != nil {
-			return nil, err
-		}
-	}
 
 	f.mu.Lock()
 	d := f.insertLocked(at.name)

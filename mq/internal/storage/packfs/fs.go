@@ -165,8 +165,11 @@ func (f *FS) ReadDir(name string) ([]string, error) {
 	}
 
 	packed := f.packedIn(at.name, math.MaxInt) // read first, so that a directory being unpacked is in at least one list
+	if at.depth == 0 {
+		packed = f.packedParents()
+	}
 	names, err := f.disk.ReadDir(name)
-	if f.cfg.ReadOnly && len(packed) > 0 && errors.Is(err, fs.ErrNotExist) { // a parent that Open would have created
+	if len(packed) > 0 && errors.Is(err, fs.ErrNotExist) {
 		err = nil
 	}
 	if err != nil {

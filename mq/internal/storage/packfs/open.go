@@ -161,17 +161,14 @@ func (f *FS) replayRecord(rec wal.Record) error {
 	return nil
 }
 
-// reconcile compares the packed directories with the disk. It creates their parent directories if a crash has lost
-// those, and finishes the calls of Unpack that a crash has interrupted.
+// reconcile compares the packed directories with the disk, and finishes the calls of Unpack that a crash has
+// interrupted.
 func (f *FS) reconcile() error {
 	maps.DeleteFunc(f.mu.parents, func(_ string, p *parent) bool { return len(p.packed) == 0 })
 	for name := range f.mu.parents {
 		onDisk, err := f.disk.ReadDir(f.path(name))
-		if errors.Is(err, fs.ErrNotExist) && f.cfg.ReadOnly {
-			continue
-		}
 		if errors.Is(err, fs.ErrNotExist) {
-			err = f.disk.MkdirAll(f.path(name), 0o700)
+			continue
 		}
 		for _, base := range onDisk {
 			if d := f.mu.dirs[path.Join(name, base)]; d != nil && err == nil {

@@ -167,6 +167,13 @@ func TestBounds(t *testing.T) {
 		require.NoError(t, f.SyncDir("root/t"))
 	}
 	require.Less(t, names.Load(), int64(20), "a packed directory has no name on the disk")
+	onDisk, err := disk.ReadDir("root")
+	require.NoError(t, err)
+	require.Equal(t, []string{JournalDir}, onDisk, "nor has its parent")
+	listed, err := f.ReadDir("root")
+	require.NoError(t, err)
+	require.Equal(t, []string{"t"}, listed)
+
 	large, err := f.Add("root/t/large", 1001)
 	require.NoError(t, err)
 	require.Nil(t, large)

@@ -1,12 +1,14 @@
 package packfs
 
 import (
+	"errors"
+	"io/fs"
 	"path"
 	"sync/atomic"
 )
 
-// parent is a directory above the packed ones: the root, or a topic's directory. It is on the disk, but some of its
-// entries may exist only in the journal.
+// parent is a directory above the packed ones: the root, or a topic's directory. Some of its entries may exist only
+// in the journal. A topic's directory that has no other entries need not be on the disk.
 type parent struct {
 	packed  map[string]struct{} // guarded by FS.mu
 	lastKey atomic.Uint64       // the key of the record that changed packed last
@@ -39,6 +41,18 @@ func (f *FS) packedIn(name string, most int) (names []string) {
 	return names
 }
 
+// packedParents returns the names of the parents that have packed directories.
+func (f *FS) packedParents() (names []string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for name, p := range f.mu.parents {
+		if len(p.packed) > 0 {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
 // noteDiskChange notes that a name on the disk may have come or gone.
 func (f *FS) noteDiskChange(at place) {
 	if at.depth != 1 && at.depth != 2 {
@@ -64,6 +78,9 @@ func (f *FS) syncParent(name string) error {
 		return err
 	}
 	err := f.disk.SyncDir(f.path(name))
+	if errors.Is(err, fs.ErrNotExist) && p.lastKey.Load() > 0 { // all its entries have been in the journal
+		err = nil
+	}
 	if err == nil {
 		raise(&p.synced, changes)
 	}

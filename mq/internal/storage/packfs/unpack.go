@@ -57,7 +57,7 @@ func (d *Dir) copy() error {
 		return &fs.PathError{Op: "unpack", Path: d.path(f.cfg.MarkerFile), Err: fs.ErrNotExist}
 	}
 
-	pending := unsynced{disk: f.disk, dirs: []string{filepath.Dir(d.path(".")), d.path(".")}}
+	pending := unsynced{disk: f.disk, dirs: []string{f.path(), filepath.Dir(d.path(".")), d.path(".")}}
 	err := f.disk.MkdirAll(d.path("."), 0o700)
 	for _, n := range d.tree {
 		switch {
@@ -72,9 +72,6 @@ func (d *Dir) copy() error {
 		}
 	}
 
-	if err == nil {
-		err = vfs.SyncDir(f, f.root)
-	}
 	if err == nil && (f.cfg.SyncAll == nil || !f.cfg.SyncAll(d.path("."), len(pending.files)+len(pending.dirs))) {
 		err = pending.sync()
 	}
