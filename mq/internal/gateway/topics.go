@@ -14,15 +14,17 @@ const usualReplicas = 3
 
 // CreateTopic creates a topic unless it exists, and notes it for WidenTopics.
 func (z *Znodes) CreateTopic(ctx context.Context, kafka *mq.Client, spec mq.TopicSpec) error {
+	return Ignore(z.CreateNewTopic(ctx, kafka, spec), mq.ErrTopicAlreadyExists)
+}
+
+// CreateNewTopic is like CreateTopic, but returns mq.ErrTopicAlreadyExists if the topic exists.
+func (z *Znodes) CreateNewTopic(ctx context.Context, kafka *mq.Client, spec mq.TopicSpec) error {
 	// Brokers may be missing at the moment of the creation, whatever the gateway has seen before: see WidenTopics.
 	_, err := z.Client.Do(ctx, z.NoteOp(spec.Name))
 	if err != nil && !errors.Is(err, zk.ErrNodeExists) {
 		return err
 	}
-	if err := kafka.CreateTopic(ctx, spec); !errors.Is(err, mq.ErrTopicAlreadyExists) {
-		return err
-	}
-	return nil
+	return kafka.CreateTopic(ctx, spec)
 }
 
 // NoteOp returns the write with which CreateTopic begins, for a caller that combines it with other writes.

@@ -281,12 +281,18 @@ func (b *backend) unregister(ctx context.Context, k *consumer) error {
 	if !q.def.AutoDelete {
 		q.awaitSurplus(ctx)
 	}
-	err := b.remove(topology.ConsumersDir, k.znode)
-	mayBeDeleted := err == nil && (q.def.AutoDelete || q.options().ExpiresMillis != topology.None)
-	if mayBeDeleted && b.queue(q.def.VirtualHost, q.def.Name) == q {
-		return b.maintainQueue(ctx, q.znode())
+	mayBeDeleted := q.def.AutoDelete || q.options().ExpiresMillis != topology.None
+	if !mayBeDeleted || b.queue(q.def.VirtualHost, q.def.Name) != q {
+		return b.remove(topology.ConsumersDir, k.znode)
 	}
-	return err
+
+	lock := b.lockOf(topology.QueuesDir, q.znode())
+	if lock.tryAcquire(zk.DeleteOp(b.znodes.Path(topology.ConsumersDir, k.znode), zk.AnyVersion)) != nil {
+		if err := b.remove(topology.ConsumersDir, k.znode); err != nil { // the lock's holder may be waiting for that
+			return err
+		}
+	}
+	return b.maintainQueue(ctx, lock, q.znode())
 }
 
 // awaitSurplus waits until the receivers have given back what they have fetched for the queue's only or active

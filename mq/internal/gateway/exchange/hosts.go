@@ -133,6 +133,6 @@ func (q *queue) prepareForOptions(ctx context.Context, former *topology.Options)
 		if err := q.b.setState(def, topology.Ready); err != nil {
 			return err
 		}
-		return q.provision(ctx, q.b.own)
+		return q.provision(ctx)
 	})
 }

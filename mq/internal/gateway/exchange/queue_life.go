@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
@@ -17,7 +18,7 @@ import (
 // znode records a state, from which any gateway's sweeper can finish the work.
 //
 // Invariant: only a Ready queue is in the routing table, and the state changes only under the znode's lock.
-//  1. Creating: createShared has written the znode, and provision creates the topics and the group.
+//  1. Creating: createShared has written the znode, and creates the topics and the group.
 //  2. Ready: clients use the queue.
 //  3. Deleting: deleteQueue removes the bindings, and finishDeletion deletes the topics, the group and the znode.
 //  4. Deleted: the topics are gone, but the group still has members. A client may declare the name again.
@@ -45,8 +46,10 @@ func (c *Connection) createFromScratch(ctx context.Context, def topology.Queue) 
 	if q.options().Levels() > 1 || z.LaterFeature() != "" {
 		return false, nil
 	}
-	if exists, err := b.topicExists(ctx, def.Topic); exists || err != nil {
-		return false, err
+	if !b.allowsEverything(ctx) { // a sweeper would adopt an existing topic, whatever the user's rights are
+		if exists, err := b.topicExists(ctx, def.Topic); exists || err != nil {
+			return false, err
+		}
 	}
 
 	lock := b.lockOf(topology.QueuesDir, q.znode())
@@ -61,13 +64,13 @@ func (c *Connection) createFromScratch(ctx context.Context, def topology.Queue) 
 
 	err := c.user.kafka.CreateTopic(ctx, newTopic(def.Topic, q.furtherSettings()))
 	if errors.Is(err, mq.ErrTopicAlreadyExists) { // createShared decides whether the queue may adopt the topic
-		return false, b.remove(topology.QueuesDir, q.znode())
-	}
-	if err == nil {
-		err = q.declareGroup(ctx)
+		return false, q.removeZnodes(ctx)
 	}
 	if err != nil {
-		return false, gateway.Ignore(b.undoCreation(ctx, def, err), mq.ErrInvalidTopicException) // see twins.go
+		return false, gateway.Ignore(q.undoCreation(ctx, nil, err), mq.ErrInvalidTopicException) // see twins.go
+	}
+	if err := q.declareGroup(ctx); err != nil {
+		return false, q.undoCreation(ctx, q.topics(), err)
 	}
 
 	if err := lock.release(b.stateOp(def, topology.Ready)); err != nil {
@@ -77,12 +80,25 @@ func (c *Connection) createFromScratch(ctx context.Context, def topology.Queue) 
 }
 
 // undoCreation deletes a queue that the brokers have refused, and returns the refusal. After any other failure a
-// sweeper finishes the creation.
-func (b *backend) undoCreation(ctx context.Context, def topology.Queue, cause error) error {
+// sweeper finishes the creation. created has the topics that this declaration has created. Any other topic stays, even
+// if it was missing a moment ago.
+func (q *queue) undoCreation(ctx context.Context, created []string, cause error) error {
+	b := q.b
 	if AsError(cause).Code == InternalError {
 		return cause
 	}
-	return errors.Join(cause, b.setState(def, topology.Deleting), b.finishDeletion(ctx, &def))
+	if len(created) == len(q.topics()) {
+		return errors.Join(cause, b.setState(*q.def, topology.Deleting), b.finishDeletion(ctx, q.def))
+	}
+	// The state Deleting would let a sweeper delete all the topics.
+	return errors.Join(cause, b.deleteTopics(ctx, created), q.removeZnodes(ctx))
+}
+
+// removeZnodes removes the znode of a queue that never was Ready, and the notes of its topics.
+func (q *queue) removeZnodes(ctx context.Context) error {
+	b := q.b
+	notes, err := b.znodes.RemoveNoteOps(ctx, q.topics())
+	return errors.Join(err, b.writeEach(notes), b.remove(topology.QueuesDir, q.znode()))
 }
 
 // createShared creates a shared queue. The caller holds the lock of its znode, which is missing or Deleted. If the
@@ -90,7 +106,7 @@ func (b *backend) undoCreation(ctx context.Context, def topology.Queue, cause er
 func (c *Connection) createShared(ctx context.Context, def topology.Queue) error {
 	def.State = topology.Creating
 	b, q := c.b, c.b.newQueue(&def, nil)
-	adopts, err := c.checkExistingTopics(ctx, q)
+	existing, err := c.checkExistingTopics(ctx, q)
 	if err == nil {
 		err = b.sync(ctx)
 	}
@@ -110,35 +126,64 @@ func (c *Connection) createShared(ctx context.Context, def topology.Queue) error
 		return err // an exclusive queue has come first
 	}
 	q.applyPolicies(b.host(def.VirtualHost)) // whoever changes them from now on sees the znode
-	switch err = q.provision(ctx, c.user); {
-	case err == nil:
-		return b.setState(def, topology.Ready)
-	case adopts && AsError(err).Code != InternalError:
-		return errors.Join(err, b.remove(topology.QueuesDir, q.znode()))
+
+	created, err := c.createTopics(ctx, q, existing)
+	if err == nil {
+		err = q.declareGroup(ctx)
 	}
-	return b.undoCreation(ctx, def, err)
+	if err != nil {
+		return q.undoCreation(ctx, created, err)
+	}
+	return b.setState(def, topology.Ready)
 }
 
-// checkExistingTopics reports whether a topic of a new queue exists already. Such a topic will lose its acknowledged
-// records and be deleted with the queue, so the user needs the rights to read and delete it. The right to create each
-// topic is checked here too, because a sweeper may finish the creation with the gateway's login.
-func (c *Connection) checkExistingTopics(ctx context.Context, q *queue) (some bool, _ error) {
-	for level := range q.options().Levels() {
-		topic, needed := topology.LevelTopic(q.def.Topic, level), []mq.ACLOperation{mq.ACLCreate}
+// checkExistingTopics returns the topics of a new queue that exist already, and checks the rights to adopt them. The
+// right to create each topic is checked here too, because a sweeper may finish the creation with the gateway's login.
+func (c *Connection) checkExistingTopics(ctx context.Context, q *queue) (existing []string, _ error) {
+	for _, topic := range q.topics() {
 		exists, err := c.b.topicExists(ctx, topic)
-		if exists {
-			some, needed = true, append(needed, mq.ACLRead, mq.ACLDelete)
+		if err == nil {
+			err = c.need(ctx, mq.ACLCreate, "queue", q.def.Name, topic)
 		}
-		for _, op := range needed {
-			if err == nil {
-				err = c.need(ctx, op, "queue", q.def.Name, topic)
-			}
+		if err == nil && exists {
+			existing = append(existing, topic)
+			err = c.needToAdopt(ctx, q, topic)
 		}
 		if err != nil {
-			return false, err
+			return nil, err
 		}
 	}
-	return some, nil
+	return existing, nil
+}
+
+// needToAdopt checks the rights to make an existing topic a part of a queue. The topic will lose its acknowledged
+// records, and be deleted with the queue.
+func (c *Connection) needToAdopt(ctx context.Context, q *queue, topic string) error {
+	return cmp.Or(c.need(ctx, mq.ACLRead, "queue", q.def.Name, topic), c.need(ctx, mq.ACLDelete, "queue", q.def.Name, topic))
+}
+
+// createTopics creates or adopts the topics of a new queue. It returns those that it has created, also with an error.
+func (c *Connection) createTopics(ctx context.Context, q *queue, existing []string) (created []string, _ error) {
+	for _, topic := range q.topics() {
+		if !slices.Contains(existing, topic) {
+			err := c.b.znodes.CreateNewTopic(ctx, c.user.kafka, newTopic(topic, q.furtherSettings()))
+			if err == nil {
+				created = append(created, topic)
+				continue
+			}
+			if errors.Is(err, mq.ErrTopicAlreadyExists) { // another client has just created it
+				err = c.needToAdopt(ctx, q, topic)
+			}
+			if err != nil {
+				return created, err
+			}
+		}
+
+		if err := c.b.ensureTopic(ctx, c.user, topic, q.furtherSettings()...); err != nil {
+			return created, err
+		}
+	}
+	return created, nil
 }
 
 // deleteIfEmpty deletes a shared queue that was empty a moment ago, unless it has got a message since. The caller holds
@@ -269,8 +314,12 @@ func (q *queue) deleteTopics(ctx context.Context) error {
 			return err
 		}
 	}
+	return b.deleteTopics(ctx, q.topics())
+}
 
-	for _, topic := range q.topics() {
+// deleteTopics deletes topics of a queue. The caller holds the lock of its znode.
+func (b *backend) deleteTopics(ctx context.Context, topics []string) error {
+	for _, topic := range topics {
 		// If the session has ended meanwhile, so has the lock, and the topic may be that of a new queue.
 		if err := b.ensureFresh(ctx); err != nil {
 			return err

@@ -124,7 +124,7 @@ func (w *sweeper) sweepQueuesLocked() {
 		n, q := znodeName{topology.QueuesDir, key}, b.mu.queues[e.Queue.ID]
 		needsWatching := func() bool { return q.broken || e.Queue.Consumed || q.options().ExpiresMillis != topology.None }
 		var due, dueSoon bool
-		task := func(ctx context.Context) error { return b.maintainQueue(ctx, key) }
+		task := func(ctx context.Context) error { return b.maintainQueue(ctx, b.lockOf(topology.QueuesDir, key), key) }
 		switch {
 		case e.Queue.State != topology.Ready || e.Queue.Closing:
 			due, dueSoon = e.olderThan(graceTime), true
@@ -160,9 +160,9 @@ func (q *queue) dueLocked(e *entry, within time.Duration) bool {
 	return e.Queue.Consumed || e.olderThan(life-within)
 }
 
-// maintainQueue does what is due for the shared queue with a znode.
-func (b *backend) maintainQueue(ctx context.Context, key string) error {
-	return b.change(ctx, topology.QueuesDir, key, func(lock *znodeLock, e *entry) error {
+// maintainQueue does what is due for the shared queue with a znode. The caller may have taken its lock already.
+func (b *backend) maintainQueue(ctx context.Context, lock *znodeLock, key string) error {
+	return b.changeUnder(ctx, lock, topology.QueuesDir, key, func(lock *znodeLock, e *entry) error {
 		if e == nil || e.Queue == nil || e.Queue.Topic == "" {
 			return nil
 		}
@@ -187,7 +187,7 @@ func (b *backend) maintainQueue(ctx context.Context, key string) error {
 		case due:
 			return b.deleteQueue(ctx, lock, q)
 		case broken:
-			return q.provision(ctx, b.own)
+			return q.provision(ctx)
 		}
 		return nil
 	})
@@ -201,7 +201,7 @@ func (b *backend) finishStateChange(ctx context.Context, def *topology.Queue) er
 		}
 		return b.finishDeletion(ctx, def)
 	}
-	switch err := b.newQueue(def, b.host(def.VirtualHost)).provision(ctx, b.own); {
+	switch err := b.newQueue(def, b.host(def.VirtualHost)).provision(ctx); {
 	case err == nil:
 		return b.setState(*def, topology.Ready)
 	case AsError(err).Code == InternalError:

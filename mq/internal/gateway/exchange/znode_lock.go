@@ -96,7 +96,11 @@ func (b *backend) locked(ctx context.Context, l *znodeLock, fn func() error) err
 
 // change takes a znode's lock, syncs the catalog, and calls fn with the znode, or with nil if the znode does not exist.
 func (b *backend) change(ctx context.Context, dir, name string, fn func(*znodeLock, *entry) error) error {
-	lock := b.lockOf(dir, name)
+	return b.changeUnder(ctx, b.lockOf(dir, name), dir, name, fn)
+}
+
+// changeUnder is change with the znode's lock, which may be held already.
+func (b *backend) changeUnder(ctx context.Context, lock *znodeLock, dir, name string, fn func(*znodeLock, *entry) error) error {
 	return b.locked(ctx, lock, func() error {
 		if err := b.sync(ctx); err != nil {
 			return err

@@ -1,0 +1,60 @@
+package exchange_test
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange"
+	"github.com/vivarium-go/vivarium/mq/mqtest"
+)
+
+// loseRace acts as if another client had created a topic just before the next request to create it, which gets an
+// error.
+func (s *stage) loseRace(topic string, code mq.Error) {
+	s.cluster.Inject(kmsg.CreateTopics, mqtest.Fault{Topic: topic, Err: code, Applied: true})
+}
+
+func (s *stage) hasTopic(name string) bool {
+	_, err := s.kafka.DescribeTopic(s.ctx, name)
+	if err != nil {
+		require.ErrorIs(s, err, mq.ErrUnknownTopicOrPartition)
+	}
+	return err == nil
+}
+
+func TestRefusedDeclarationDeletesOnlyItsOwnTopics(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		c := s.start().connect()
+		refuse := func(name string, arguments ...any) {
+			_, err := c.DeclareQueue(s.ctx, exchange.QueueSpec{Name: name, Arguments: table(arguments...)})
+			s.refused(exchange.PreconditionFailed, "amqp."+name, err)
+			s.awaitZnodes(0, "queues", "narrow", "locks")
+		}
+
+		s.loseRace("amqp.a", mq.ErrPolicyViolation)
+		refuse("a")
+		require.True(s, s.hasTopic("amqp.a"))
+
+		s.loseRace("amqp.b.priority1", mq.ErrTopicAlreadyExists)
+		s.cluster.Inject(kmsg.CreateTopics, mqtest.Fault{Topic: "amqp.b.priority2", Err: mq.ErrPolicyViolation})
+		refuse("b", "x-max-priority", 2)
+		require.True(s, s.hasTopic("amqp.b.priority1"))
+		require.False(s, s.hasTopic("amqp.b"))
+	})
+}
+
+func TestAdoptingATopicThatWasJustCreatedNeedsRights(t *testing.T) {
+	withUsers(t, func(s *stage, g *gateway) {
+		const topic = "amqp.ann.q.priority1"
+		deny := mq.ACL{Principal: "User:ann", Operation: mq.ACLDelete, Permission: mq.ACLDeny, Resource: mq.ACLTopic, Name: topic}
+		require.NoError(s, s.kafka.CreateACLs(s.ctx, deny))
+
+		s.loseRace(topic, mq.ErrTopicAlreadyExists)
+		_, err := g.connectAs("ann", "/").DeclareQueue(s.ctx, exchange.QueueSpec{Name: "ann.q", Arguments: table("x-max-priority", 1)})
+		s.refused(exchange.AccessRefused, topic, err)
+		require.True(s, s.hasTopic(topic))
+	})
+}
