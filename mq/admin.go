@@ -105,6 +105,15 @@ func (c *Client) DeleteTopics(ctx context.Context, names ...string) error {
 // deletionWaitMax bounds the wait for a broker to learn that a topic is deleted.
 const deletionWaitMax = 2 * time.Second
 
+// hasLoneVivariumBroker reports whether the cluster is known to have one broker, which is not Apache Kafka.
+func (c *Client) hasLoneVivariumBroker(ctx context.Context) bool {
+	if len(c.cluster.View().Brokers) != 1 {
+		return false
+	}
+	conn, err := c.cluster.AnyConn(ctx)
+	return err == nil && conn.IsVivarium()
+}
+
 // awaitDeletion waits until no broker shows the topics. The controller responds before the leaders know, and until then
 // they acknowledge records that are lost with the topic.
 func (c *Client) awaitDeletion(ctx context.Context, deleted []string) {
@@ -113,6 +122,9 @@ func (c *Client) awaitDeletion(ctx context.Context, deleted []string) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, deletionWaitMax)
 	defer cancel()
+	if c.hasLoneVivariumBroker(ctx) { // it has waited for its own metadata before it responded
+		return
+	}
 
 	shown := func(t kmsg.MetadataResponseTopic) bool { return len(t.Partitions) > 0 }
 	var wg sync.WaitGroup

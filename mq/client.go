@@ -96,6 +96,8 @@ type Client struct {
 	unforwardedBytes atomic.Int64
 	timestampClock   *clock.Clock // gives records their timestamps: a node's clock, or nil for the machine's
 	renewals         renewals
+	// lastCoordinator is the coordinator that was last found for any queue, or nil after a request to one has failed.
+	lastCoordinator atomic.Pointer[coordinatorAddr]
 
 	untilShutdown context.Context // ends when Shutdown begins
 	stopAccepting context.CancelFunc

@@ -23,6 +23,7 @@ type groupClient struct {
 	c            *Client
 	group        string
 	transactions bool // group is a TransactionalID
+	queue        bool // group is a queue's share group, of which a client may use thousands
 	class        transport.Class
 	// expiresOffsets is set if the coordinator lets offsets expire even while members subscribe to the topic.
 	expiresOffsets atomic.Bool
@@ -58,18 +59,40 @@ func (k *groupClient) find(ctx context.Context) (string, error) {
 		return addr, nil
 	}
 
-	k.forget()
-	broker, addr, err := k.lookUp(ctx, askOtherBroker, addr)
-	if err != nil {
-		return "", err
+	found := k.c.lastCoordinator.Load()
+	if !k.queue || askOtherBroker || !found.isOnlyBroker(view) {
+		k.forget()
+		broker, addr, err := k.lookUp(ctx, askOtherBroker, addr)
+		if err != nil {
+			return "", err
+		}
+		found = &coordinatorAddr{broker, addr}
+		if k.queue {
+			k.c.lastCoordinator.Store(found)
+		}
 	}
 
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.mu.known = true
-	k.mu.broker = broker
-	k.mu.addr = addr
-	return addr, nil
+	k.mu.broker = found.broker
+	k.mu.addr = found.addr
+	return found.addr, nil
+}
+
+// coordinatorAddr is the result of looking up a coordinator.
+type coordinatorAddr struct {
+	broker int32
+	addr   string
+}
+
+// isOnlyBroker reports whether the cluster has no other broker, so that this one coordinates every group. a may be nil.
+func (a *coordinatorAddr) isOnlyBroker(view *transport.View) bool {
+	if a == nil {
+		return false
+	}
+	_, listed := view.Brokers[a.broker]
+	return listed && len(view.Brokers) == 1
 }
 
 // lookUp asks a broker for the coordinator. If other is set, it avoids the broker at the address former.
@@ -160,6 +183,7 @@ func (k *groupClient) once(ctx context.Context, wait time.Duration, req kmsg.Req
 	}
 	if err != nil && lostCoordinator(err) {
 		k.forget()
+		k.c.lastCoordinator.Store(nil)
 	}
 	return err
 }

@@ -229,7 +229,7 @@ func (q *Queue) tryAtCoordinator(ctx context.Context, op queueadmin.Op, queue qu
 
 	queue.Name = queueadmin.Name(q.cfg.Name)
 	request := &queueadmin.Request{Op: op, Queues: []queueadmin.Queue{queue}}
-	coordinator := &groupClient{c: q.c, group: q.cfg.Name, class: transport.ProduceClass}
+	coordinator := &groupClient{c: q.c, group: q.cfg.Name, queue: true, class: transport.ProduceClass}
 	return coordinator.once(ctx, 0, request.Message(), func(resp kmsg.Response) error {
 		results, err := queueadmin.Results(resp)
 		if err != nil || len(results) != 1 {

@@ -59,7 +59,7 @@ func newShareMember(r *receiver, level int) *shareMember {
 	c := r.q.c
 	return &shareMember{
 		r: r, priority: level, topic: share.LevelTopic(r.q.cfg.Topic, level), id: base64.RawURLEncoding.EncodeToString(id[:]), class: c.pool.NewClass(),
-		coordinator: groupClient{c: c, group: r.q.cfg.Name, class: transport.ProduceClass}, sessions: map[int32]*shareSession{}, started: time.Now(),
+		coordinator: groupClient{c: c, group: r.q.cfg.Name, queue: true, class: transport.ProduceClass}, sessions: map[int32]*shareSession{}, started: time.Now(),
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
 )
 
@@ -44,5 +45,29 @@ func (s *Server) manageQueues(ctx context.Context, cl *call, img *metadata.Image
 	for i := range results {
 		cl.access.ScreenQueue(img, &allowed[0], &results[i])
 	}
+	if r.Op == queueadmin.Describe && len(results) == 1 && allowed[0].WithCounts {
+		s.addCounts(ctx, cl, allowed[0], &results[0])
+	}
 	return &queueadmin.Response{Results: append(results, refused...)}
+}
+
+// addCounts adds the result of CountMessages to a queue's description, if that is all there is to count. Otherwise the
+// client sends its further requests.
+func (s *Server) addCounts(ctx context.Context, cl *call, q queueadmin.Queue, described *queueadmin.Result) {
+	img, d := s.backend.Metadata.Image(), described.Definition
+	if described.Name != q.Name || described.Error != nil || d == nil {
+		return
+	}
+	if len(img.Brokers) > 1 || d.DeadLetters != "" || img.Topics.Get(delay.Topic) != nil {
+		return
+	}
+	q.Topics = d.Topics
+	if cl.access.NeedQueue(img, queueadmin.CountMessages, &q) != nil {
+		return
+	}
+
+	count := &queueadmin.Request{Op: queueadmin.CountMessages, Queues: []queueadmin.Queue{q}}
+	*described = s.backend.QueueAdmin.Manage(ctx, count, cl)[0]
+	described.Definition = d
+	d.Counted = true
 }

@@ -10,10 +10,18 @@ import (
 
 // A broker may be down while a topic is deleted, and must later be able to tell a deleted topic from lost metadata. So
 // brokers delete a topic's data only when they see its tombstone, and the tombstone stays until all have done so (R12).
-//  1. A client's request, or one of Kafka's tools, creates /admin/delete_topics/TOPIC.
+//  1. A client's request, or one of Kafka's tools, creates /admin/delete_topics/TOPIC. The request skips this step
+//     if the next one is a single write.
 //  2. planDeletion creates the tombstone, and deletes the topic's znodes.
 //  3. Each assigned broker deletes its data, and creates a confirmation below the tombstone.
 //  4. planTombstone deletes the tombstone once all confirmations exist.
+
+// deletableAtOnce reports whether planDeletion would now delete a topic in one multi, which leaves nothing for a later
+// controller to finish. A pending creation would create the topic again, unless it sees the topic marked for deletion.
+func (c *Controller) deletableAtOnce(t *topic) bool {
+	settled := t.partitionWrites == 0 && c.creations[t.name] == nil && !t.value.ID.IsZero()
+	return settled && len(sortedParts(t)) <= c.cfg.ChunkMax
+}
 
 // planDeletion replaces a topic by its tombstone. A large topic takes several multis, of which the last deletes the
 // topic's own znode.

@@ -311,6 +311,10 @@ func (c *Controller) planCreations() {
 			continue
 		}
 		r.tries++
+		if r.tries == 1 && c.deletableAtOnce(t) {
+			c.planDeletion(t)
+			continue
+		}
 		t.writingTopic = true
 		c.writeFenced("mark topic "+name+" for deletion", pendingWrite{topic: name},
 			zklayout.Check(zklayout.TopicPath(name), t.version), zklayout.Create(zklayout.DeleteTopicPath(name), nil))

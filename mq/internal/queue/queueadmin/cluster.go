@@ -173,6 +173,12 @@ type Info struct {
 	Error *Error
 }
 
+func (info *Info) addParts(r *Result) {
+	for i := range r.Parts {
+		info.add(&r.Parts[i].Counts)
+	}
+}
+
 // Bases returns the queue's topics of priority 0, and the number of priorities that have a topic.
 func (d *Definition) Bases() (bases []string, priorities int) {
 	for _, topic := range d.Topics {
@@ -189,6 +195,10 @@ func (d *Definition) Bases() (bases []string, priorities int) {
 // Count counts the messages of some queues, or of all if none is given, and returns them sorted by name. With an
 // error about the list of all queues it returns those that it has found.
 func (c *Cluster) Count(ctx context.Context, asked ...Queue) (infos []*Info, err error) {
+	if len(asked) == 1 && len(c.Brokers) == 1 {
+		asked = slices.Clone(asked)
+		asked[0].WithCounts = true
+	}
 	if len(asked) == 0 {
 		asked = []Queue{{}}
 	}
@@ -206,6 +216,11 @@ func (c *Cluster) Count(ctx context.Context, asked ...Queue) (infos []*Info, err
 		}
 		info := &Info{Name: string(name), Error: r.Error}
 		infos = append(infos, info)
+		if r.Definition != nil && r.Definition.Counted {
+			info.Definition = *r.Definition
+			info.addParts(r)
+			continue
+		}
 		if r.Error != nil || r.Definition == nil {
 			continue
 		}
@@ -241,9 +256,7 @@ func (c *Cluster) count(ctx context.Context, queues []Queue, infos []*Info) erro
 			if r == nil {
 				continue
 			}
-			for j := range r.Parts {
-				info.add(&r.Parts[j].Counts)
-			}
+			info.addParts(r)
 			info.Error = cmp.Or(info.Error, r.Error)
 			if op == CountDelayed && info.DeadLetters != "" {
 				queues[i].Redriven = r.Redriven

@@ -104,6 +104,8 @@ type Queue struct {
 	Chosen ByPartition[[]int64] `json:"chosen,omitempty"`
 	// Deleting makes Users check that the queue can be deleted, and PurgeDelayed disregard the queue's filter.
 	Deleting bool `json:"deleting,omitempty"`
+	// WithCounts asks Describe to count the messages too, if its broker has all of them. See Definition.Counted.
+	WithCounts bool `json:"withCounts,omitempty"`
 	// Limits are those of the queue that Create declares.
 	Limits share.Limits `json:"limits,omitzero"`
 }
@@ -222,6 +224,8 @@ type Definition struct {
 	DeadLetters string   `json:"deadLetters,omitempty"`
 	Paused      bool     `json:"paused,omitempty"`
 	Receivers   int      `json:"receivers,omitempty"`
+	// Counted says that the Result is also that of CountMessages, and that there are no delayed messages or dead letters.
+	Counted bool `json:"counted,omitempty"`
 }
 
 // Place is a partition.
