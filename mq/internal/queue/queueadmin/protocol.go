@@ -224,7 +224,7 @@ type Definition struct {
 	DeadLetters string   `json:"deadLetters,omitempty"`
 	Paused      bool     `json:"paused,omitempty"`
 	Receivers   int      `json:"receivers,omitempty"`
-	// Counted says that the Result is also that of CountMessages, and that there are no delayed messages or dead letters.
+	// Counted says that the Result is also that of CountMessages, and that there is nothing else to count.
 	Counted bool `json:"counted,omitempty"`
 }
 
