@@ -1,6 +1,7 @@
 package mq_test
 
 import (
+	"fmt"
 	"context"
 	"log/slog"
 	"net"
@@ -148,6 +149,115 @@ func TestInlinePasswordIsWithdrawn(t *testing.T) {
 
 		write(`user_ann="ne`) // a half-written file changes nothing
 		requireWithdrawal(t, l, "PLAIN", func() { write(`user_ann="new";` + "\nnum.partitions=many") })
+	})
+}
+
+func TestBrokersFollowTheirEditedPasswords(t *testing.T) {
+	for name, users := range map[string][]string{"one user": {"a", "a"}, "a user each": {"a", "b"}} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) { editPasswordsOfBrokers(t, users) })
+		})
+	}
+}
+
+// editPasswordsOfBrokers runs a broker for each user, and replaces its passwords for the others and for ZooKeeper.
+func editPasswordsOfBrokers(t *testing.T, users []string) {
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+	defer cancel()
+	dir := t.TempDir()
+	editFiles := func(password string) {
+		const text = `KafkaServer { org.apache.kafka.common.security.plain.PlainLoginModule required
+			username=%q password=%[2]q user_a=%[2]q user_b=%[2]q user_app="secret"; };
+			Client { org.apache.zookeeper.server.auth.DigestLoginModule required username="kafka" password=%[2]q; };`
+		for _, user := range users {
+			require.NoError(t, os.WriteFile(filepath.Join(dir, user), fmt.Appendf(nil, text, user, password), 0o600))
+		}
+	}
+	editFiles("old")
+
+	var atZookeeper atomic.Value
+	atZookeeper.Store("old")
+	server := zk.Config{SASLPassword: func(string) (string, bool) { return atZookeeper.Load().(string), true }}
+	ensemble, err := zk.StartEnsemble(ctx, zk.EnsembleConfig{Servers: 1, Server: server})
+	require.NoError(t, err)
+	defer ensemble.Close()
+	for id, user := range users {
+		startBrokerWithJAAS(t, ensemble, id, filepath.Join(dir, user))
+	}
+
+	connect := func(user, password string) (*mq.Client, error) {
+		login := &mq.SASLLogin{Mechanism: "PLAIN", User: user, Password: password}
+		return mq.Connect(ctx, mq.ClientConfig{Seeds: []string{"mq-0:9092"}, Network: ensemble.Network(), SASL: login})
+	}
+	client, err := connect("app", "secret")
+	require.NoError(t, err)
+	defer client.Close()
+	producer, err := client.NewProducer(mq.ProducerConfig{})
+	require.NoError(t, err)
+	requireReplication := func(topic string) {
+		require.NoError(t, client.CreateTopic(ctx, mq.TopicSpec{Name: topic, Replicas: 2}))
+		require.NoError(t, producer.SendSync(ctx, &mq.Record{Topic: topic}))
+	}
+
+	editFiles("new")
+	atZookeeper.Store("new")
+	testwait.Sleep(3 * time.Second)
+	requireReplication("first")
+	for _, user := range users {
+		_, err = connect(user, "old")
+		require.ErrorIs(t, err, mq.ErrSASLAuthenticationFailed)
+	}
+
+	// If ZooKeeper's password changes first, the brokers lose their sessions until their files are edited too.
+	atZookeeper.Store("newest")
+	testwait.Sleep(10 * time.Second)
+	editFiles("newest")
+	testwait.Sleep(10 * time.Second)
+	requireReplication("second")
+}
+
+func startBrokerWithJAAS(t *testing.T, ensemble *zk.Ensemble, id int, jaasFile string) {
+	file, err := mq.ParseConfig("server.properties", strings.NewReader(fmt.Sprintf(`
+		broker.id=%d
+		listeners=SASL_PLAINTEXT://localhost:9092
+		security.inter.broker.protocol=SASL_PLAINTEXT
+		sasl.enabled.mechanisms=PLAIN
+		sasl.mechanism.inter.broker.protocol=PLAIN
+		min.insync.replicas=2
+		zookeeper.session.timeout.ms=3000
+		zookeeper.connect=%s`, id, ensemble.Addrs()[0])))
+	require.NoError(t, err)
+	file.JAASFile = jaasFile
+	cfg, err := file.BrokerConfig()
+	require.NoError(t, err)
+
+	cfg.DataDir = ""
+	cfg.Logger = slog.New(slog.DiscardHandler)
+	cfg.Network = ensemble.Network()
+	cfg.Zookeeper.Network = ensemble.Network()
+	cfg.Listeners[0].Address = fmt.Sprintf("mq-%d:9092", id)
+	cfg.Listeners[0].Advertised = cfg.Listeners[0].Address
+	broker, err := mq.StartBroker(t.Context(), cfg)
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = broker.Close() })
+}
+
+func TestClientLogsInWithItsNewSCRAMPassword(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var password atomic.Value
+		current := func() string { return password.Load().(string) }
+		password.Store("old")
+		users := &mq.SASLConfig{SCRAMPassword: func(string) (string, bool) { return current(), true }}
+		cluster, _ := startWithListener(t, mq.Listener{SASL: users})
+		login := &mq.SASLLogin{User: "ann", Password: "old", NewPassword: current}
+		client, err := mq.Connect(t.Context(), mq.ClientConfig{Seeds: []string{"mq-1:9094"}, Network: cluster.Network, SASL: login})
+		require.NoError(t, err)
+		defer client.Close()
+
+		password.Store("new")
+		testwait.Sleep(3 * time.Second)
+		_, err = client.Quotas(t.Context())
+		require.NoError(t, err)
 	})
 }
 

@@ -42,7 +42,8 @@ type Config struct {
 	// InterBrokerTLS is used to dial other brokers if the inter-broker listener has TLS. Nil: that listener's TLS.
 	InterBrokerTLS *tls.Config
 	// InterBrokerSASL (sasl.mechanism.inter.broker.protocol) is the broker's login at other brokers, if the
-	// inter-broker listener has SASL.
+	// inter-broker listener has SASL. When that listener's PlainPassword or SCRAMPassword replaces the password of this
+	// user, the broker logs in with the new one.
 	InterBrokerSASL *SASLLogin
 	// Authorizer (authorizer.class.name) makes the broker check requests against ACLs. Nil: every client may do
 	// everything, and calls about ACLs fail with ErrSecurityDisabled.

@@ -316,15 +316,19 @@ func (c *Config) setListeners(f *configkeys.File, hostname func() string) {
 	}
 }
 
+// setZookeeperLogin sets the login at a server in the broker's own process, which keeps that password until it ends.
 func (c *Config) setZookeeperLogin(f *configkeys.File) {
-	if user, password := f.ZookeeperLogin(); user != "" {
+	if user, password, _ := f.ZookeeperLogin(); user != "" {
 		c.Zookeeper.SASL = &zk.SASLLogin{User: user, Password: password}
 	}
 }
 
 func (c *Config) setZookeeper(f *configkeys.File) {
 	c.Zookeeper.TLS = f.ZookeeperTLS()
-	c.setZookeeperLogin(f)
+	if user, password, newPassword := f.ZookeeperLogin(); user != "" {
+		c.Zookeeper.SASL = &zk.SASLLogin{User: user, Password: password}
+		c.Zookeeper.SASLNewPassword = newPassword
+	}
 	if c.ZookeeperSetACL && c.Zookeeper.SASL == nil && c.Zookeeper.TLS == nil {
 		f.Fail("zookeeper.set.acl", "needs a login: the section Client of a JAAS file, or a certificate by zookeeper.ssl.*")
 	}

@@ -67,6 +67,9 @@ type SASLLogin struct {
 	// User and Password are for PLAIN and SCRAM; with TokenURL they are the client's id and secret. OAUTHBEARER with
 	// nothing but User sends an unsigned token, as Kafka's default login does.
 	User, Password string
+	// NewPassword replaces the Password for PLAIN and SCRAM, unless it returns "". It is called for each login,
+	// concurrently. Nil: the password never changes.
+	NewPassword func() string
 	// Token returns a bearer token. It is called for each login, concurrently.
 	Token func(ctx context.Context) (string, error)
 	// TokenURL (sasl.oauthbearer.token.endpoint.url) issues tokens for client credentials (RFC 6749 4.4), of Scope if

@@ -58,6 +58,11 @@ type ClientConfig struct {
 	// SASL is the login for the scheme sasl, performed first on every connection. nil: no SASL.
 	SASL *SASLLogin
 
+	// SASLNewPassword lets the session outlast a change of that login's password. It returns the new password, or ""
+	// while there is none, and is called before each connection. If a server refuses the new password, the client tries
+	// the one that was last accepted. It is not called without SASL. nil: the password never changes.
+	SASLNewPassword func() string
+
 	// Session resumes a session of an earlier client (Client.Session) instead of
 	// starting one. If it has expired, Connect fails with ErrSessionExpired.
 	Session *Session

@@ -109,8 +109,8 @@ func (cn *clientConn) fail(err error) {
 
 func (cn *clientConn) age() int64 { return int64(time.Since(cn.openedAt)) }
 
-// handshake starts or resumes the session, authenticates, and detects the server's features.
-func (cn *clientConn) handshake() error {
+// handshake starts or resumes the session, authenticates, and detects the server's features. login may be nil.
+func (cn *clientConn) handshake(login *SASLLogin) error {
 	c := cn.c
 	c.mu.Lock()
 	q := jute.ConnectRequest{
@@ -159,8 +159,8 @@ func (cn *clientConn) handshake() error {
 	c.sessionID.Store(p.SessionID)
 	c.mu.password = append([]byte(nil), p.Password...)
 	c.mu.Unlock()
-	if l := c.cfg.SASL; l != nil {
-		if err := cn.login(l); err != nil {
+	if login != nil {
+		if err := cn.login(login); err != nil {
 			return fmt.Errorf("SASL: %w", err)
 		}
 	}

@@ -201,6 +201,24 @@ func (c *Client) noteFailure(server string, err error) {
 
 // connect dials a server and creates or resumes the session there. wait is the caller's current handshakeWait.
 func (c *Client) connect(ctx context.Context, server string, wait *time.Duration) (*clientConn, error) {
+	accepted := c.cfg.SASL // the client's own copy, which only the session goroutine uses
+	if accepted == nil || c.cfg.SASLNewPassword == nil {
+		return c.connectAs(ctx, server, accepted, wait)
+	}
+
+	newest := SASLLogin{User: accepted.User, Password: cmp.Or(c.cfg.SASLNewPassword(), accepted.Password)}
+	cn, err := c.connectAs(ctx, server, &newest, wait)
+	if errors.Is(err, ErrAuthFailed) && newest != *accepted { // the server may not have the new password yet
+		return c.connectAs(ctx, server, accepted, wait)
+	}
+	if err == nil {
+		*accepted = newest
+	}
+	return cn, err
+}
+
+// connectAs is connect with one SASL login, which may be nil.
+func (c *Client) connectAs(ctx context.Context, server string, login *SASLLogin, wait *time.Duration) (*clientConn, error) {
 	timeout := max(c.SessionTimeout()/time.Duration(len(c.cfg.Servers)), 10*time.Millisecond)
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -216,7 +234,7 @@ func (c *Client) connect(ctx context.Context, server string, wait *time.Duration
 	nc, err := c.secure(ctx, plain, server)
 	if err == nil {
 		cn = newClientConn(c, nc, server)
-		err = cn.handshake()
+		err = cn.handshake(login)
 	}
 
 	if !stop() {

@@ -156,9 +156,6 @@ type Config struct {
 	// and an empty one withdraws the user. The server asks at each login and every second, and closes the connections
 	// whose password is another by then. It is called concurrently and must not block. FileConfig.SASLUsers sets one
 	// that follows the JAAS file. Nil: SASLUsers alone count.
-	//
-	// A replaced password of a user who may write the registration of a running Kafka broker stays valid beside the new
-	// one, until the server restarts or the user is withdrawn. The server logs that.
 	SASLPassword func(user string) (password string, ok bool)
 	// SASLSuperUsers are those of SASLUsers who pass every ACL (superUser, superUser.N).
 	SASLSuperUsers []string

@@ -93,54 +93,58 @@ func TestServerFollowsItsJAASFile(t *testing.T) {
 	})
 }
 
-func TestBrokersOutlastAChangeOfTheirPassword(t *testing.T) {
-	for _, closed := range []bool{true, false} {
+func TestClientCannotKeepAReplacedPasswordValid(t *testing.T) {
+	for _, acl := range []zk.ACL{zk.WorldACL(zk.PermAll), zk.AuthACL(zk.PermAll)} {
 		synctest.Test(t, func(t *testing.T) {
-			var password atomic.Value // of both users
-			change := func(to string) {
-				password.Store(to)
-				testwait.Sleep(3 * time.Second)
-			}
-			change("old")
-			_, log, cfg := startLogged(t, zk.Config{SASLPassword: func(string) (string, bool) { return password.Load().(string), true }})
-			connect := func(user, password string) (*zk.Client, error) {
-				cfg.SASL = &zk.SASLLogin{User: user, Password: password}
-				client, err := zk.Connect(t.Context(), cfg)
-				if err == nil {
-					t.Cleanup(func() { _ = client.Close() })
-				}
-				return client, err
-			}
-			admits := func(user, password string) bool {
-				_, err := connect(user, password)
-				return err == nil
-			}
-
-			broker, err := connect("kafka", "old")
+			var password atomic.Value
+			password.Store("old")
+			_, _, cfg := startLogged(t, zk.Config{SASLPassword: func(string) (string, bool) { return password.Load().(string), true }})
+			cfg.SASL = &zk.SASLLogin{User: "app", Password: "old"}
+			client, err := zk.Connect(t.Context(), cfg)
 			require.NoError(t, err)
-			var acl []zk.ACL
-			if closed {
-				acl = []zk.ACL{zk.AuthACL(zk.PermAll), zk.WorldACL(zk.PermRead)}
-			}
-			require.NoError(t, broker.EnsurePath(t.Context(), "/shop/brokers/ids"))
-			_, err = broker.Create(t.Context(), "/shop/brokers/ids/1", nil, zk.Ephemeral, acl...)
+			defer client.Close()
+
+			// Any client can look like a Kafka broker.
+			require.NoError(t, client.EnsurePath(t.Context(), "/brokers/ids"))
+			_, err = client.Create(t.Context(), "/brokers/ids/1", nil, zk.Ephemeral, acl)
 			require.NoError(t, err)
-			require.True(t, admits("app", "old"))
 
-			change("new")
-			require.NoError(t, broker.Sync(t.Context(), "/"))
-			require.True(t, admits("kafka", "old"), "a broker that has not restarted may need a new session")
-			require.True(t, admits("kafka", "new"))
-			require.False(t, admits("kafka", "wrong"))
-			require.Equal(t, !closed, admits("app", "old"))
-			require.Regexp(t, "stays valid.*user=kafka", log.String())
-
-			change("")
-			change("new")
-			require.ErrorIs(t, broker.Sync(t.Context(), "/"), zk.ErrAuthFailed)
-			require.False(t, admits("kafka", "old"))
+			password.Store("new")
+			testwait.Sleep(2 * time.Second)
+			require.ErrorIs(t, client.Sync(t.Context(), "/"), zk.ErrAuthFailed)
+			_, err = zk.Connect(t.Context(), cfg)
+			require.ErrorIs(t, err, zk.ErrAuthFailed)
 		})
 	}
+}
+
+func TestSessionOutlastsChangesOfItsPassword(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var atServer, atClient atomic.Value
+		atServer.Store("first")
+		atClient.Store("second") // the client learns each password before the server does
+		_, _, cfg := startLogged(t, zk.Config{
+			SASLPassword: func(string) (string, bool) { return atServer.Load().(string), true },
+			RequireAuth:  []string{"sasl"},
+		})
+		cfg.SASL = &zk.SASLLogin{User: "app", Password: "first"}
+		cfg.SASLNewPassword = func() string { return atClient.Load().(string) }
+		client, err := zk.Connect(t.Context(), cfg)
+		require.NoError(t, err)
+		defer client.Close()
+
+		for _, password := range []string{"second", "third"} {
+			atClient.Store(password)
+			atServer.Store(password)
+			testwait.Sleep(3 * time.Second)
+			require.NoError(t, client.Sync(t.Context(), "/"))
+		}
+		require.Equal(t, "first", cfg.SASL.Password, "the caller's login is not changed")
+
+		atServer.Store("unknown to the client")
+		testwait.Sleep(3 * time.Second)
+		require.ErrorIs(t, client.Sync(t.Context(), "/"), zk.ErrAuthFailed)
+	})
 }
 
 func TestJoinSecretOfAFile(t *testing.T) {

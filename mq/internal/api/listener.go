@@ -39,8 +39,8 @@ type Listener struct {
 	Unmetered bool
 	// InterBroker says that other brokers connect here. They are admitted while clients are refused.
 	InterBroker bool
-	// BrokerUser is the SASL user of those brokers. Their connections outlast a change of the password, which a
-	// broker learns only at its next start.
+	// BrokerUser is the SASL user of those brokers. Their open connections outlast a change of the password, because
+	// the brokers do not all learn the new one at the same time.
 	BrokerUser string
 }
 

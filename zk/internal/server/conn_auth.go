@@ -20,7 +20,6 @@ import (
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 	"github.com/vivarium-go/vivarium/zk/internal/limits"
-	"github.com/vivarium-go/vivarium/zk/internal/passwords"
 	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 )
@@ -206,44 +205,43 @@ type saslAttempt struct {
 	over  bool
 }
 
-// next takes the client's next token, and returns the server's token and, at the end, the login. As in Apache
-// ZooKeeper, the first token is ignored.
-func (a *saslAttempt) next(token []byte, valid *passwords.Table) (response []byte, _ *saslLogin, err error) {
+// next takes the client's next token, and returns the server's token and, at the end, the user. As in Apache ZooKeeper,
+// the first token is ignored.
+func (a *saslAttempt) next(token []byte, users map[string]digestmd5.Key) (response []byte, user string, err error) {
 	switch {
 	case len(token) > digestmd5.ResponseBytesMax:
-		return nil, nil, fmt.Errorf("a token of %d bytes", len(token))
+		return nil, "", fmt.Errorf("a token of %d bytes", len(token))
 	case a.over:
-		return nil, nil, errSASLAgain
+		return nil, "", errSASLAgain
 	case a.nonce == "":
 		a.nonce = crand.Text()
-		return digestmd5.Challenge(a.nonce), nil, nil
+		return digestmd5.Challenge(a.nonce), "", nil
 	}
 	a.over = true
+	user, response, err = digestmd5.Verify(a.nonce, token, users)
+	return response, user, err
+}
 
-	user := digestmd5.User(token)
-	keys := valid.Keys(user)
-	if len(keys) == 0 { // an unknown user gets the error of a wrong password, after the same work
-		_, _, err = digestmd5.Verify(a.nonce, token, nil)
-	}
-	for _, key := range keys {
-		_, response, err = digestmd5.Verify(a.nonce, token, map[string]digestmd5.Key{user: key})
-		if err == nil {
-			return response, &saslLogin{user, key}, nil
+// saslKey returns the key of a user's present password.
+func (f *frontend) saslKey(user string) (_ digestmd5.Key, known bool) {
+	if f.cfg.SASLPassword != nil && user != "" {
+		if password, ok := f.cfg.SASLPassword(user); ok {
+			return digestmd5.NewKey(user, digestmd5.Realm, password), password != ""
 		}
 	}
-	return nil, nil, err
+	key, known := f.saslUsers[user]
+	return key, known
 }
 
 // watchPasswords is the goroutine that closes the connections whose password Config.SASLPassword has changed.
 func (f *frontend) watchPasswords() {
 	for retry.Sleep(f.ctx, time.Second) == nil {
-		f.passwords.Refresh()
 		for _, c := range f.openConns.connections() {
 			login := c.login.Load()
 			if login == nil || c.ended() {
 				continue
 			}
-			if !slices.Contains(f.passwords.Keys(login.user), login.key) {
+			if key, known := f.saslKey(login.user); !known || key != login.key {
 				c.log.Info("client disconnected", "user", login.user, "err", errPasswordChanged)
 				c.close(errPasswordChanged)
 			}
@@ -270,10 +268,15 @@ func (q *requestReader) sasl(h *jute.RequestHeader, body *jute.Reader) error {
 		return io.EOF
 	}
 
-	answer, login, err := q.saslAttempt.next(token.Token, c.front.passwords)
-	if login != nil {
-		c.login.Store(login)
-		err = c.addSASLIdentity(login.user)
+	claimed := digestmd5.User(token.Token)
+	keys := map[string]digestmd5.Key{}
+	if key, known := c.front.saslKey(claimed); known {
+		keys[claimed] = key
+	}
+	answer, user, err := q.saslAttempt.next(token.Token, keys)
+	if err == nil && user != "" {
+		c.login.Store(&saslLogin{user, keys[user]})
+		err = c.addSASLIdentity(user)
 	}
 	if err != nil {
 		return q.refuseSASL(h, err)

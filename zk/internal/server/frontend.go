@@ -6,9 +6,9 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/vivarium-go/vivarium/internal/security/digestmd5"
 	"github.com/vivarium-go/vivarium/zk/internal/intercept"
 	"github.com/vivarium-go/vivarium/zk/internal/limits"
-	"github.com/vivarium-go/vivarium/zk/internal/passwords"
 	"github.com/vivarium-go/vivarium/zk/internal/report"
 	"github.com/vivarium-go/vivarium/zk/internal/watch"
 )
@@ -19,7 +19,7 @@ type frontend struct {
 	*env
 	reports   *report.Reporter // responds to four-letter words
 	hook      intercept.Hook   // nil outside of tests
-	passwords *passwords.Table
+	saslUsers map[string]digestmd5.Key
 
 	serving      gate // open while the server has a leader and can take writes
 	readOnly     gate // open in read-only mode
@@ -57,7 +57,7 @@ func newFrontend(e *env) *frontend {
 	largeMax := max(1, cfg.OutstandingBytesMax/cfg.FrameBytesMax)
 	f := &frontend{
 		env:            e,
-		passwords:      passwords.New(cfg, e.tree.Load, e.log),
+		saslUsers:      cfg.SASLKeys(),
 		localSessions:  newLocalSessions(cfg),
 		connections:    limits.NewConnections(cfg.ConnectionsMax, cfg.ClientCnxnsMax),
 		outstanding:    limits.NewSemaphore(cfg.OutstandingMax),

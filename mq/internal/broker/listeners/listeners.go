@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/loopback"
-	"github.com/vivarium-go/vivarium/internal/security/jaas"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
@@ -149,13 +148,10 @@ func (s *Set) secure(ctx context.Context, l *brokercfg.Listener) (security api.L
 	security = api.Listener{Name: l.Name, TLS: l.TLS, InterBroker: l.Name == s.cfg.InterBrokerListenerName}
 	security.Unmetered = security.InterBroker && len(s.cfg.Listeners) > 1
 	if security.Rules, err = tlsconn.ParseRules(l.PrincipalMappingRules); err == nil && l.SASL != nil {
-		logins := *l.SASL
 		if own := s.cfg.InterBrokerSASL; own != nil && security.InterBroker {
 			security.BrokerUser = own.User
-			logins.PlainPassword = jaas.Except(logins.PlainPassword, own.User)
-			logins.SCRAMPassword = jaas.Except(logins.SCRAMPassword, own.User)
 		}
-		security.SASL, err = sasl.NewServer(ctx, logins, func(user string) map[string]string {
+		security.SASL, err = sasl.NewServer(ctx, *l.SASL, func(user string) map[string]string {
 			return s.image().ClientConfigs.Get(quota.Entity{User: quota.Named(user)})
 		})
 	}

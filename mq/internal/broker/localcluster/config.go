@@ -81,6 +81,7 @@ func (c *Cluster) ensembleClient() zk.ClientConfig {
 	cfg.Auth = c.cfg.Zookeeper.Auth
 	if !c.ownsEnsemble { // the cluster's own ensemble has no SASL users
 		cfg.SASL = c.cfg.Zookeeper.SASL
+		cfg.SASLNewPassword = c.cfg.Zookeeper.SASLNewPassword
 	}
 	return cfg
 }

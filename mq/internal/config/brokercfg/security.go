@@ -36,8 +36,8 @@ func (c *Config) Credentials(listener string) (secure *tls.Config, login *sasl.L
 		if l.Name == listener && l.TLS != nil {
 			secure = cmp.Or(c.InterBrokerTLS, l.TLS)
 		}
-		if l.Name == listener && l.SASL != nil {
-			login = c.InterBrokerSASL
+		if l.Name == listener && l.SASL != nil && c.InterBrokerSASL != nil {
+			login = c.InterBrokerSASL.Following(l.SASL)
 		}
 	}
 	return secure, login

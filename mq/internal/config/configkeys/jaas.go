@@ -1,6 +1,7 @@
 package configkeys
 
 import (
+	"log/slog"
 	"bytes"
 	"cmp"
 	"errors"
@@ -133,15 +134,26 @@ func readJAAS(path string) (jaas.File, error) {
 }
 
 // ZookeeperLogin returns the broker's credentials for ZooKeeper from the JAAS section Client, or empty strings.
-func (f *File) ZookeeperLogin() (user, secret string) {
+// newSecret, which may be nil, tells the password that the section has for the same user later.
+func (f *File) ZookeeperLogin() (user, secret string, newSecret func() string) {
 	l := f.login("", "Client")
 	if l == nil {
-		return "", ""
+		return "", "", nil
 	}
 	if user = l.option("", "username"); user == "" {
 		f.failAt(l.place, errors.New("username is not set"))
 	}
-	return user, l.option("", "password")
+
+	passwordOf := l.follow(f.Logger, func(present *login) map[string]string {
+		return map[string]string{present.option("", "username"): present.option("", "password")}
+	})
+	if passwordOf != nil {
+		newSecret = func() string {
+			password, _ := passwordOf(user)
+			return password
+		}
+	}
+	return user, l.option("", "password"), newSecret
 }
 
 // ZookeeperUsers returns the users and passwords of the JAAS section Server, and a function that tells their later
@@ -157,21 +169,25 @@ func (f *File) ZookeeperUsers() (map[string]string, func(user string) (string, b
 // users returns the passwords in a login's modules of a class. If they stand in a file, it also returns the function of
 // jaas.Follow.
 func (f *File) users(l *login, class string) (map[string]string, func(user string) (string, bool)) {
-	const prefix = "user_"
-	loaded := l.prefixed(class, prefix)
+	passwords := func(l *login) map[string]string { return l.prefixed(class, "user_") }
+	loaded := passwords(l)
 	inProperties := f.OnDisk && f.sources[l.place.Key] == ""
 	inFile := l.isSection || inProperties
 	if !inFile || len(loaded) == 0 {
 		return loaded, nil
 	}
+	return loaded, l.follow(f.Logger, passwords)
+}
 
-	return loaded, jaas.Follow(l.place.File, loaded, func() (map[string]string, error) {
+// follow is jaas.Follow for the login's file. passwords extracts the passwords of a login, by user.
+func (l *login) follow(log *slog.Logger, passwords func(*login) map[string]string) func(user string) (string, bool) {
+	return jaas.Follow(l.place.File, passwords(l), func() (map[string]string, error) {
 		present, err := l.reread()
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", l.place.File, err)
 		}
-		return present.prefixed(class, prefix), nil
-	}, f.Logger)
+		return passwords(present), nil
+	}, log)
 }
 
 // reread returns the login as its file has it now.

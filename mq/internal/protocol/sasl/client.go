@@ -1,6 +1,7 @@
 package sasl
 
 import (
+	"cmp"
 	"bytes"
 	"context"
 	"crypto/rand"
@@ -21,6 +22,7 @@ import (
 type Login struct {
 	Mechanism       string
 	User, Password  string
+	NewPassword func() string
 	Token           func(ctx context.Context) (string, error)
 	TokenURL, Scope string
 	TokenTLS        *tls.Config
@@ -39,11 +41,49 @@ func (l *Login) Name() string {
 	return SCRAMSHA512
 }
 
+// password returns the password for the next login by PLAIN or SCRAM.
+func (l *Login) password() string {
+	if l.NewPassword == nil {
+		return l.Password
+	}
+	return cmp.Or(l.NewPassword(), l.Password)
+}
+
+// Following returns a broker's login that changes its password when the broker's own listener does. All brokers list
+// the same passwords, so the others then expect the new one too.
+func (l *Login) Following(listener *Config) *Login {
+	if l.NewPassword != nil || !l.usesPassword() {
+		return l
+	}
+
+	configured, changes := listener.SCRAMUsers, listener.SCRAMPassword
+	if l.Name() == Plain {
+		configured, changes = listener.PlainUsers, listener.PlainPassword
+	}
+	listed := configured[l.User]
+	overridden := listed != "" && listed != l.Password // by a SCRAM password that the cluster stores
+	if changes == nil || overridden {
+		return l
+	}
+
+	following := *l
+	following.NewPassword = func() string {
+		password, _ := currentPassword(l.User, nil, changes)
+		return password
+	}
+	return &following
+}
+
+// usesPassword reports whether the mechanism is the built-in PLAIN or SCRAM.
+func (l *Login) usesPassword() bool { return l.Custom == nil && l.Name() != OAuthBearer }
+
 // Validate returns an error if the login is incomplete or inconsistent.
 func (l *Login) Validate() error {
 	switch name := l.Name(); {
 	case l.TokenTLS != nil && !IsHTTPS(l.TokenURL):
 		return errors.New("TokenTLS is set, but TokenURL is not https")
+	case l.NewPassword != nil && !l.usesPassword():
+		return errors.New("NewPassword is only for PLAIN and SCRAM")
 	case l.Custom != nil && l.Mechanism == "":
 		return errors.New("a custom mechanism needs its name")
 	case l.Custom != nil:
@@ -135,7 +175,7 @@ func (c *Client) run(ctx context.Context, exchange func([]byte) ([]byte, error))
 	case c.Custom != nil:
 		return c.Custom(ctx, exchange)
 	case c.Name() == Plain:
-		_, err := exchange([]byte("\x00" + c.User + "\x00" + c.Password))
+		_, err := exchange([]byte("\x00" + c.User + "\x00" + c.password()))
 		return err
 	case c.Name() == OAuthBearer:
 		return c.bearer(ctx, exchange)

@@ -296,9 +296,13 @@ func (s *scramServer) final(message string) (Result, error) {
 
 // saltedPassword is a password hashed with a server's salt and iteration count.
 type saltedPassword struct {
-	salt       string
-	iterations int
-	hashed     []byte
+	input  saltingInput
+	hashed []byte
+}
+
+type saltingInput struct {
+	password, salt string
+	iterations     int
 }
 
 // scram performs the client's side of SCRAM. It also verifies that the server knows the password.
@@ -318,11 +322,13 @@ func (c *Client) scram(ctx context.Context, m *SCRAM, nonce string, exchange fun
 	if err != nil || iterations < IterationsMin || iterations > askedIterationsMax {
 		return failed(fmt.Sprintf("the broker's salt is malformed, or its %.20q iterations are not %d to %d", v[2], IterationsMin, askedIterationsMax))
 	}
+
+	input := saltingInput{password: c.password(), salt: v[1], iterations: iterations}
 	salted := c.salted.Load()
-	if salted == nil || salted.salt != v[1] || salted.iterations != iterations {
-		salted = &saltedPassword{salt: v[1], iterations: iterations}
+	if salted == nil || salted.input != input {
+		salted = &saltedPassword{input: input}
 		err = hashing.Do(ctx, func() (err error) { // the gateways check their clients' passwords here
-			salted.hashed, err = m.Salted(c.Password, salt, iterations)
+			salted.hashed, err = m.Salted(input.password, salt, iterations)
 			return err
 		})
 		if err != nil {
