@@ -24,6 +24,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/sasl"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
+	"github.com/vivarium-go/vivarium/mq/internal/client/fetchlimit"
 )
 
 // ClientConfig says how to reach a cluster. Only Seeds has no default.
@@ -93,7 +94,7 @@ type Client struct {
 	// handedOut counts the messages that all receivers have given to the program, and that are not settled.
 	handedOut atomic.Int64
 	// unforwardedBytes is the size of the messages that forwarding receivers have fetched, and not yet handed out.
-	unforwardedBytes atomic.Int64
+	unforwardedBytes *fetchlimit.Limit
 	timestampClock   *clock.Clock // gives records their timestamps: a node's clock, or nil for the machine's
 	renewals         renewals
 	// lastCoordinator is the coordinator that was last found for any queue, or nil after a request to one has failed.
@@ -144,7 +145,7 @@ func connect(ctx context.Context, cfg ClientConfig, lifeToken string) (*Client, 
 	}
 	var stopLog func()
 	cfg.Logger, stopLog = loglimit.Wrap(cfg.Logger)
-	c := &Client{cfg: cfg, closing: newCloseState(), stopLog: stopLog}
+	c := &Client{cfg: cfg, closing: newCloseState(), stopLog: stopLog, unforwardedBytes: fetchlimit.FromContext(ctx)}
 	c.alerts.Logger, c.alerts.usesDefaultLogger = cfg.Logger, unlogged
 	if unlogged {
 		c.alerts.Logger, c.stopLog = loglimit.Wrap(slog.Default())

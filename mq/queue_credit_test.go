@@ -12,6 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 	"github.com/vivarium-go/vivarium/zk"
+	"github.com/vivarium-go/vivarium/mq/internal/client/fetchlimit"
 )
 
 func TestCreditBoundsUnsettledMessagesAndRenewsThem(t *testing.T) {
@@ -169,12 +170,12 @@ func TestForwardingReceiversShareABoundOnFetchedBytes(t *testing.T) {
 		}
 
 		testwait.Sleep(500 * time.Millisecond)
-		held := int(t.c.unforwardedBytes.Load())
+		held := int(t.c.unforwardedBytes.Bytes())
 		close(resume)
-		require.InDelta(t, unforwardedBytesMax, held, 4*size)
+		require.InDelta(t, fetchlimit.ClientBytesMax, held, 4*size)
 		for range receivers {
 			require.Equal(t, []int64{0, 1, 2, 3}, <-received)
 		}
-		require.Zero(t, t.c.unforwardedBytes.Load())
+		require.Zero(t, t.c.unforwardedBytes.Bytes())
 	})
 }

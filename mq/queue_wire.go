@@ -310,10 +310,8 @@ func (s *shareSession) applyFetchLocked(call *shareCall, result *fetchResult, lo
 }
 
 const (
-	// unforwardedBytesMax bounds the messages that a client's forwarding receivers have fetched and not yet handed out.
-	// A gateway has thousands of receivers, and each fetch may bring shareBytesMax for a peer that has stopped reading.
-	unforwardedBytesMax = 16 << 20
-	// smallFetchBytes is how much of a fetch is kept even beyond that bound, so that small messages keep moving.
+	// smallFetchBytes is how much of a fetch passes although Client.unforwardedBytes is full, so that small messages
+	// keep moving.
 	smallFetchBytes = 8 << 10
 	// leaseBytes is roughly the memory of a lease with an empty message.
 	leaseBytes = 512
@@ -335,7 +333,7 @@ func (s *shareSession) limitUnforwardedLocked(result *fetchResult) {
 			kept++
 		}
 	}
-	if kept == len(result.leases) || !s.r.onVivarium || s.r.q.c.unforwardedBytes.Load() < unforwardedBytesMax {
+	if kept == len(result.leases) || !s.r.onVivarium || s.r.q.c.unforwardedBytes.AdmitFetch() {
 		return
 	}
 

@@ -90,6 +90,7 @@ var layers = map[string][]string{
 	"mq/crashtest": {"mq", "mq/mqtest", "zk", "internal/base/memnet", "internal/base/retry", "internal/testtools/stacks"},
 
 	"mq/internal/client/address": {},
+	"mq/internal/client/fetchlimit": {},
 
 	"mq/periodic": {"mq", "internal/base/retry"},
 
@@ -109,7 +110,7 @@ var layers = map[string][]string{
 
 	"mq/internal/gateway/exchange/definitions": {"mq/internal/gateway/amqpfield", "mq/internal/gateway/exchange/topology", "internal/base/properties"},
 
-	"mq/internal/gateway": {"mq/internal/cluster/acl", "mq/internal/protocol/wire", "mq", "zk", "internal/base"},
+	"mq/internal/gateway": {"mq/internal/client/fetchlimit", "mq/internal/cluster/acl", "mq/internal/protocol/wire", "mq", "zk", "internal/base"},
 
 	"mq/mqtt":                  {"mq", "zk", "mq/internal/gateway", "mq/mqtt/internal", "internal/mqtt", "internal/base"},
 	"mq/mqtt/internal/backlog": {"internal/mqtt", "mq/mqtt/internal/session"},

@@ -74,7 +74,8 @@ type Config struct {
 	// MemoryBytesMax bounds the sum of what clients make this gateway hold: connections, channels, consumers,
 	// declarations and messages. Near it the gateway refuses new ones, and ends connections whose messages stay
 	// incomplete. Declarations may take half. One connection may take a quarter for its exclusive queues and open
-	// transactions, and half for its unacknowledged deliveries. 0: 512 MiB, plus what TLS needs.
+	// transactions, and half for its unacknowledged deliveries. 0: 512 MiB, plus what ConnectionsMax, QueuesMax and
+	// BindingsMax need, which messages cannot take.
 	MemoryBytesMax int
 	// UserMemoryBytesMax is the share of MemoryBytesMax that the clients of one user may take. 0: all of it.
 	UserMemoryBytesMax int

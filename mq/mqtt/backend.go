@@ -108,7 +108,8 @@ func (b *backend) Open() error {
 
 	b.store.Client, b.store.Root, b.store.Wanted = client, "/"+b.cfg.Name, b.cfg.ACL
 	b.wg.Go(func() { b.cancel(gateway.WatchSession(b.ctx, client)) })
-	if b.kafka, err = b.cfg.cluster().ConnectKafka(ctx, b.cfg.Name); err != nil {
+	fetches := gateway.NewFetches(b.g.limits)
+	if b.kafka, err = b.cfg.cluster().ConnectKafka(fetches.ForUser(ctx, ""), b.cfg.Name); err != nil {
 		return err
 	}
 	if err := b.store.Prepare(ctx, b.kafka, clientsDir, fencesDir, sessionsDir, progressDir, sharesDir, routesDir); err != nil {

@@ -53,8 +53,8 @@ type Config struct {
 	QueuesMax int
 	// BindingsMax bounds the bindings of all gateways, and likewise the consumers. 0: 100,000.
 	BindingsMax int
-	// MemoryBytesMax bounds the sum of what clients make this gateway hold. 0: 512 MiB, plus what TLS and
-	// WebSockets need.
+	// MemoryBytesMax bounds the sum of what clients make this gateway hold. 0: 512 MiB, plus what ConnectionsMax,
+	// QueuesMax and BindingsMax need, which messages cannot take.
 	MemoryBytesMax int
 	// UserMemoryBytesMax is the share of MemoryBytesMax that the clients of one user may take. 0: all of it.
 	UserMemoryBytesMax int

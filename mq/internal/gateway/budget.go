@@ -21,6 +21,7 @@ var (
 type Budget struct {
 	bytesMax     int
 	userBytesMax int // 0: users have no shares
+	growthMax int // see Growing
 	limits       *LimitLog
 	configured   int    // MemoryBytesMax, for the log
 	part         string // what the budget holds, if it is only a part of MemoryBytesMax
@@ -29,6 +30,7 @@ type Budget struct {
 	mu struct {
 		sync.Mutex
 		bytes     int
+		objectBytes int // the part of bytes that is in accounts for objects
 		userBytes map[string]int // without the users who hold nothing
 	}
 }
@@ -46,6 +48,19 @@ func (b *Budget) AsPart(name string, memoryBytesMax int) *Budget {
 	return b
 }
 
+// Growing makes a new budget grow by what its accounts for objects hold, up to growthMax. That much of them thus takes
+// no space from other accounts. The users' shares do not grow. Growing returns the budget.
+func (b *Budget) Growing(growthMax int) *Budget {
+	b.growthMax = growthMax
+	return b
+}
+
+// growthLocked returns how far the budget has grown beyond bytesMax.
+func (b *Budget) growthLocked() int { return min(b.mu.objectBytes, b.growthMax) }
+
+// usedLocked returns how much of bytesMax is in use.
+func (b *Budget) usedLocked() int { return b.mu.bytes - b.growthLocked() }
+
 // Bytes returns the sum of all accounts.
 func (b *Budget) Bytes() int {
 	b.mu.Lock()
@@ -53,11 +68,13 @@ func (b *Budget) Bytes() int {
 	return b.mu.bytes
 }
 
-// Metrics returns the budget's use and its size.
+// Metrics returns the budget's use and its present size.
 func (b *Budget) Metrics() []Metric {
+	b.mu.Lock()
+	defer b.mu.Unlock()
 	return []Metric{
-		Gauge("memory_bytes", int64(b.Bytes()), "Memory that clients make the gateway hold."),
-		Gauge("memory_bytes_max", int64(b.bytesMax), "The bound of that memory."),
+		Gauge("memory_bytes", int64(b.mu.bytes), "Memory that clients make the gateway hold."),
+		Gauge("memory_bytes_max", int64(b.bytesMax+b.growthLocked()), "The bound of that memory."),
 	}
 }
 
@@ -74,12 +91,20 @@ type Account struct {
 	budget   *Budget
 	user     string
 	hasShare bool
+	forObjects bool
 
 	bytes  int
 	closed bool
 }
 
-// Grant counts the bytes of something that stays, such as a connection, a subscription or a binding. It leaves an
+// ForObjects marks a new account as one for long-lived objects, such as connections or declarations, and returns it.
+// A Growing budget grows with such an account.
+func (a *Account) ForObjects() *Account {
+	a.forObjects = true
+	return a
+}
+
+// Grant counts the bytes of something long-lived, such as a connection, a subscription or a binding. It leaves an
 // eighth of the budget and of the share to Reserve, so that the messages of admitted clients still pass when nothing
 // more is granted. If the bytes do not fit, it counts nothing, reports the limit and returns its error.
 func (a *Account) Grant(bytes int) error {
@@ -95,7 +120,7 @@ func (a *Account) Regrant(bytes int) error {
 
 func regrantMax(whole int) int { return whole - whole/8 + whole/32 }
 
-// Reserve is Grant for something that passes, such as an incomplete packet. It may use the whole budget and share.
+// Reserve is Grant for something short-lived, such as an incomplete packet. It may use the whole budget and share.
 func (a *Account) Reserve(bytes int) error {
 	return a.report(a.addWithin(bytes, a.budget.bytesMax, a.budget.userBytesMax))
 }
@@ -143,7 +168,7 @@ func (a *Account) Tight() bool {
 	if a.hasShare && b.mu.userBytes[a.user] >= b.userBytesMax/4*3 {
 		return true
 	}
-	return b.mu.bytes >= b.bytesMax/4*3
+	return b.usedLocked() >= b.bytesMax/4*3
 }
 
 // Exhausted reports whether the budget or the user's share has so little left that grants are being refused, or soon.
@@ -153,7 +178,7 @@ func (a *Account) Exhausted() bool {
 	defer b.mu.Unlock()
 
 	shareExhausted := a.hasShare && b.mu.userBytes[a.user] > b.userBytesMax-b.userBytesMax/7
-	return shareExhausted || b.mu.bytes > b.bytesMax-b.bytesMax/7
+	return shareExhausted || b.usedLocked() > b.bytesMax-b.bytesMax/7
 }
 
 // Charge counts bytes that cannot be refused, such as those of a binding that another gateway has granted.
@@ -183,7 +208,7 @@ func (a *Account) addWithin(bytes, bytesMax, userBytesMax int) error {
 	case bytes <= 0: // what does not grow always fits
 	case a.hasShare && bytes > userBytesMax-b.mu.userBytes[a.user]:
 		return ErrUserMemory
-	case bytes > bytesMax-b.mu.bytes:
+	case bytes > bytesMax-b.usedLocked():
 		return ErrMemory
 	}
 	a.addLocked(bytes)
@@ -198,6 +223,9 @@ func (a *Account) addLocked(bytes int) {
 	b := a.budget
 	a.bytes += bytes
 	b.mu.bytes += bytes
+	if a.forObjects {
+		b.mu.objectBytes += bytes
+	}
 	if !a.hasShare {
 		return
 	}

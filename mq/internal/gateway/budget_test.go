@@ -46,6 +46,24 @@ func TestShareCoversAllAccountsOfAUser(t *testing.T) {
 	require.Equal(t, map[string]int{"other": 70}, b.mu.userBytes)
 }
 
+func TestBudgetGrowsOnlyForObjects(t *testing.T) {
+	b := quietBudget(800, 0).Growing(1000)
+	objects, messages := b.Account("").ForObjects(), b.Account("")
+	require.ErrorIs(t, messages.Reserve(801), ErrMemory)
+	for range 10 {
+		require.NoError(t, objects.Grant(100))
+	}
+	require.False(t, messages.Tight())
+
+	require.NoError(t, objects.Grant(700))
+	require.ErrorIs(t, objects.Grant(1), ErrMemory)
+	require.Equal(t, 1700, b.Bytes())
+
+	objects.Close()
+	require.ErrorIs(t, messages.Reserve(801), ErrMemory)
+	require.NoError(t, messages.Reserve(800))
+}
+
 func TestAwaitEndsWithFreeSpaceOrItsContext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := quietBudget(800, 0)

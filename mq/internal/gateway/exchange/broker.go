@@ -168,7 +168,8 @@ func (br *Broker) Metrics() []gateway.Metric {
 }
 
 func (br *Broker) newBudget() *gateway.Budget {
-	return gateway.NewBudget(br.cfg.budgetBytes(), br.cfg.UserMemoryBytesMax, br.limits)
+	budget := gateway.NewBudget(br.cfg.budgetBytes(), br.cfg.UserMemoryBytesMax, br.limits)
+	return budget.Growing(br.cfg.growth.connectionBytes + br.cfg.growth.catalogBytes)
 }
 
 // backend is all that a broker has for the life of one ZooKeeper session.
@@ -188,6 +189,7 @@ type backend struct {
 	peers     peers
 	delays    delayWriter
 	budget    *gateway.Budget
+	fetches *gateway.Fetches
 	sweepWake chan struct{} // see sweepSoon
 
 	// mu also guards the mutable fields of connections, channels, consumers, users, queues and sources.
@@ -229,9 +231,10 @@ func (br *Broker) newBackend() *backend {
 		br.limits.Reached("steps of selectors", topology.SelectorSteps, slow.Principal, "vhost", slow.VirtualHost, "queue", slow.Destination)
 	}
 	b.budget = br.newBudget()
+	b.fetches = gateway.NewFetches(br.limits)
 	b.mu.catalogMemory = catalogMemory{
 		budget: b.budget, limits: br.limits, userBytes: map[string]int{},
-		bytesMax: br.cfg.budgetBytes() / 2, userBytesMax: br.cfg.UserMemoryBytesMax / 2,
+		bytesMax: max(br.cfg.budgetBytes()/2, br.cfg.growth.catalogBytes), userBytesMax: br.cfg.UserMemoryBytesMax / 2,
 	}
 	b.mu.usages = map[string]*usage{}
 	return b
@@ -248,7 +251,7 @@ func (b *backend) Open() error {
 
 	b.znodes.Client, b.znodes.Root, b.znodes.Wanted = client, "/"+b.cfg.Name, b.cfg.ACL
 	b.wg.Go(func() { b.cancel(gateway.WatchSession(b.ctx, client)) })
-	if b.own, err = b.connect(ctx, b.cfg.Kafka); err != nil {
+	if b.own, err = b.connect(ctx, "", b.cfg.Kafka); err != nil {
 		return err
 	}
 	if b.delays.producer, err = newProducer(b.own.kafka); err != nil {

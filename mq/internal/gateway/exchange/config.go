@@ -49,10 +49,7 @@ type Settings struct {
 	gatewayName string       // in the znodes of the gateway's connections
 	limitLogger *slog.Logger // the Logger as it was configured; nil stands for slog.Default
 	defined     *definitions.File
-
-	// freeTransportBytes is how much of a connection's TLS and WebSocket is bounded by ConnectionsMax instead of the
-	// budget. It is 0 if MemoryBytesMax was set.
-	freeTransportBytes int
+	growth budgetGrowth // zero if MemoryBytesMax was set
 }
 
 // Check returns the settings of a gateway for a protocol. It reports every violation that shows without listening or
@@ -62,9 +59,6 @@ func (c Config) Check(protocol string) (Settings, error) {
 	cfg.Name = cmp.Or(c.Name, "amqp")
 	cfg.ACL = c.cluster().ACL(c.ACL)
 	cfg.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
-	if c.MemoryBytesMax == 0 {
-		cfg.freeTransportBytes = gateway.UsualTransportBytes
-	}
 
 	pkg := cfg.packageName()
 	errs := []error{cfg.endpoint().Check(), gateway.CheckName(pkg, cfg.Name), gateway.FillLimits(pkg, []gateway.Limit{
@@ -74,6 +68,9 @@ func (c Config) Check(protocol string) (Settings, error) {
 		{Name: "BindingsMax", Value: &cfg.BindingsMax, Default: 100_000, Least: 1, Most: 1 << 30},
 		{Name: "MemoryBytesMax", Value: &cfg.MemoryBytesMax, Default: 512 << 20, Least: 4 << 10, Most: 1<<31 - 1},
 	})}
+	if c.MemoryBytesMax == 0 {
+		cfg.growth = cfg.defaultGrowth()
+	}
 	if cfg.UserMemoryBytesMax != 0 {
 		share := gateway.Limit{Name: "UserMemoryBytesMax", Value: &cfg.UserMemoryBytesMax, Least: 1 << 20, Most: cfg.MemoryBytesMax}
 		errs = append(errs, gateway.FillLimits(pkg, []gateway.Limit{share}))

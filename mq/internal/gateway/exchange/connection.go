@@ -33,7 +33,8 @@ type Connection struct {
 	closing   wake.Once
 	busy      wake.Mutex // held by do, so that Close cleans up after it
 	info      ClientInfo
-	account   *gateway.Account
+	// socketAccount counts the connection itself, with its TLS and WebSocket. account counts all that it holds.
+	socketAccount, account *gateway.Account
 	// incompleteSince is set while the Intake waits for the rest of a message.
 	incompleteSince atomic.Pointer[time.Time]
 
@@ -79,8 +80,7 @@ func (br *Broker) Login(ctx context.Context, who Credentials) (_ *Connection, er
 	}
 
 	c := b.newConnection(u, principal, who.User)
-	transportBytes := max(who.TransportBytes-b.cfg.freeTransportBytes, 0)
-	if err := c.account.Grant(connectionBytes + transportBytes); err != nil {
+	if err := c.socketAccount.Grant(connectionBytes + who.TransportBytes); err != nil {
 		c.cancel(nil)
 		b.releaseLocked(u)
 		return nil, Refuse(NotAllowed, "%v", err)
@@ -95,6 +95,7 @@ func (b *backend) newConnection(u *user, principal, name string) *Connection {
 	c := &Connection{b: b, user: u, principal: principal, channels: map[*Channel]struct{}{}, queues: map[*queue]struct{}{}}
 	c.info = ClientInfo{ID: rand.Text(), Protocol: b.cfg.protocol, Gateway: b.cfg.gatewayName, User: name, Since: time.Now()}
 	c.ctx, c.cancel = context.WithCancelCause(b.ctx)
+	c.socketAccount = c.NewAccount().ForObjects()
 	c.account = c.NewAccount()
 	c.messages = c.NewHolding()
 	return c
@@ -212,6 +213,7 @@ func (c *Connection) Close(ctx context.Context) {
 			b.mu.Lock()
 			defer b.mu.Unlock()
 			delete(b.mu.conns, c)
+			c.socketAccount.Close()
 			c.account.Close()
 			b.releaseLocked(c.user)
 			return errors.Join(errs...)

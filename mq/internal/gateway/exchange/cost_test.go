@@ -1,6 +1,7 @@
 package exchange_test
 
 import (
+	"net/http/httptest"
 	"fmt"
 	"strings"
 	"testing"
@@ -14,6 +15,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 	"github.com/vivarium-go/vivarium/zk"
+	common "github.com/vivarium-go/vivarium/mq/internal/gateway"
 )
 
 // cost is what a step takes: requests to the first broker, and transactions of ZooKeeper.
@@ -168,6 +170,8 @@ func TestDefaultBudgetAdmitsConnectionsMaxWebSockets(t *testing.T) {
 			_, err := g.Login(s.ctx, browser)
 			require.NoError(s, err)
 		}
+		used, _ := g.memory()
+		require.Greater(s, used, connections*browser.TransportBytes)
 
 		g = s.startWith(exchange.Config{MemoryBytesMax: 16 << 20})
 		var err error
@@ -175,5 +179,28 @@ func TestDefaultBudgetAdmitsConnectionsMaxWebSockets(t *testing.T) {
 			_, err = g.Login(s.ctx, browser)
 		}
 		s.refused(exchange.NotAllowed, "MemoryBytesMax", err)
+	})
+}
+
+// memory returns the metrics of the budget's use and size.
+func (g *gateway) memory() (used, size int) {
+	page := httptest.NewRecorder()
+	common.WriteMetrics(page, "", g.Metrics())
+	for line := range strings.Lines(page.Body.String()) {
+		_, _ = fmt.Sscanf(line, "memory_bytes %d", &used) // most lines do not match
+		_, _ = fmt.Sscanf(line, "memory_bytes_max %d", &size)
+	}
+	return used, size
+}
+
+func TestConsumingConnectionLeavesTheDefaultBudgetToMessages(t *testing.T) {
+	withUsers(t, func(s *stage, g *gateway) {
+		c := g.connectAs("root", "/")
+		c.declare("q")
+		c.consume("q")
+
+		used, size := g.memory()
+		require.Greater(s, used, 200<<10, "the connection, its user's Kafka client and its receiver are counted")
+		require.InDelta(s, 512<<20, size-used, 1<<10)
 	})
 }

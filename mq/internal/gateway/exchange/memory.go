@@ -1,6 +1,7 @@
 package exchange
 
 import (
+	"math"
 	"cmp"
 	"strings"
 
@@ -41,6 +42,24 @@ func (l *logins) clientBytes() int {
 // budgetBytes returns the size of the budget, through which the largest message must be able to pass.
 func (cfg *Settings) budgetBytes() int {
 	return max(cfg.MemoryBytesMax, 2*cfg.MessageBytesMax+amqpfield.SizeMax)
+}
+
+// budgetGrowth is how far the default budget grows, so that clients of usual sizes meet the limits on counts before the
+// limit on memory. Messages never get that space.
+type budgetGrowth struct {
+	connectionBytes int // for connections, their users' Kafka clients and their receivers
+	catalogBytes    int
+}
+
+func (cfg *Settings) defaultGrowth() budgetGrowth {
+	const usualZnodeBytes = znodeBytes + 512
+	times := func(count, bytes int) int { return min(count, math.MaxInt/8/bytes) * bytes } // no sum of these overflows
+
+	// QueuesMax also bounds the exchanges, and BindingsMax the consumers.
+	return budgetGrowth{
+		connectionBytes: times(cfg.ConnectionsMax, connectionBytes+gateway.UsualTransportBytes) + times(cfg.QueuesMax, receiverBytes),
+		catalogBytes:    times(cfg.QueuesMax, 2*usualZnodeBytes) + times(cfg.BindingsMax, 2*usualZnodeBytes),
+	}
 }
 
 // Holding counts one kind of a connection's memory. It is not safe for concurrent use.
@@ -122,7 +141,8 @@ func accountOf(budget *gateway.Budget, user string) *gateway.Account {
 }
 
 // catalogMemory counts the znodes of the catalog. They outlast their connections, so they get only half of the budget
-// and of a share: a client must always be able to connect and delete them. The backend's mutex guards it.
+// and of a share, or their part of the budget's growth: a client must always be able to connect and delete them. The
+// backend's mutex guards it.
 type catalogMemory struct {
 	budget                 *gateway.Budget
 	limits                 *gateway.LimitLog
@@ -166,7 +186,7 @@ func (m *catalogMemory) admit(z topology.Znode) error {
 		return noMemory("the exchanges, queues, bindings and consumers take " + limit)
 	}
 
-	trial := accountOf(m.budget, user)
+	trial := accountOf(m.budget, user).ForObjects()
 	defer trial.Close()
 	return trial.Grant(bytes)
 }
@@ -187,7 +207,7 @@ func (m *catalogMemory) replace(before, after *entry) {
 }
 
 func (m *catalogMemory) charge(user string, bytes int) {
-	accountOf(m.budget, user).Charge(bytes)
+	accountOf(m.budget, user).ForObjects().Charge(bytes)
 	m.bytes += bytes
 	m.userBytes[user] += bytes
 	if m.userBytes[user] == 0 {

@@ -70,7 +70,7 @@ func (b *backend) checkPassword(ctx context.Context, l *logins, who Credentials)
 
 		cfg := l.cfg
 		cfg.SASL = &mq.SASLLogin{Mechanism: mechanism, User: who.User, Password: who.Password}
-		u, err = b.connect(ctx, cfg)
+		u, err = b.connect(ctx, who.User, cfg)
 		if !isRefusedLogin(err) {
 			break
 		}

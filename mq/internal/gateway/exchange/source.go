@@ -72,8 +72,9 @@ type source struct {
 	granted         int64
 	held            int   // locks
 	receivedAtCheck int64 // see watchLocksLocked
-	// account counts the memory of the receiver and of the unsettled messages. After the account has refused a message,
-	// the source fetches nothing before pausedUntil.
+	receiverAccount *gateway.Account
+	// account counts the memory of the unsettled messages. After the account has refused a message, the source fetches
+	// nothing before pausedUntil.
 	account     *gateway.Account
 	pausedUntil time.Time
 	// rejected has the messages that a client has got, while their dead letters are routed.
@@ -117,10 +118,11 @@ func (q *queue) sourceLocked(u *user, polls bool) (*source, error) {
 	} else if q.gone || q.exclusive() {
 		return nil, q.notFound()
 	}
-	account := accountOf(b.budget, u.key.name)
+
+	receiverAccount := accountOf(b.budget, u.key.name).ForObjects()
 	if !polls { // admitConsumer has checked it
-		account.Charge(q.receiverBytes())
-	} else if err := account.Reserve(q.receiverBytes()); err != nil {
+		receiverAccount.Charge(q.receiverBytes())
+	} else if err := receiverAccount.Reserve(q.receiverBytes()); err != nil {
 		return nil, err
 	}
 
@@ -134,11 +136,14 @@ func (q *queue) sourceLocked(u *user, polls bool) (*source, error) {
 		err = receiver.Grant(0)
 	}
 	if err != nil {
-		account.Close()
+		receiverAccount.Close()
 		return nil, err
 	}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(b.ctx)) // backend.Close first requeues what clients have seen
-	s := &source{q: q, sourceKey: key, receiver: receiver, account: account, cancel: cancel, rejected: map[*item]struct{}{}, active: time.Now()}
+	s := &source{
+		q: q, sourceKey: key, receiver: receiver, cancel: cancel, rejected: map[*item]struct{}{}, active: time.Now(),
+		receiverAccount: receiverAccount, account: accountOf(b.budget, u.key.name),
+	}
 	if q.sources == nil {
 		q.sources = map[sourceKey]*source{}
 	}
@@ -432,7 +437,8 @@ func (s *source) endLocked(err error) {
 			_ = it.stored.Settle(cancelled, mq.RetryAfter(0, nil))
 		}
 		s.cancel()
-		s.account.Release(s.q.receiverBytes() + bytesOf(s.drainLocked()))
+		s.receiverAccount.Close()
+		s.account.Release(bytesOf(s.drainLocked()))
 	}
 
 	if s.expiry != nil {

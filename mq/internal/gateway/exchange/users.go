@@ -47,10 +47,11 @@ const (
 	recordBytesMax = messageBytesMax + amqpfield.SizeMax + 4*textBytesMax
 )
 
-func (b *backend) connect(ctx context.Context, cfg mq.ClientConfig) (*user, error) {
+// connect opens a Kafka client for a user, whose name is empty for the gateway itself.
+func (b *backend) connect(ctx context.Context, name string, cfg mq.ClientConfig) (*user, error) {
 	cluster := b.cfg.cluster()
 	cluster.Kafka = cfg
-	kafka, err := cluster.ConnectKafka(ctx, b.cfg.Name)
+	kafka, err := cluster.ConnectKafka(b.fetches.ForUser(ctx, name), b.cfg.Name)
 	if err != nil {
 		return nil, err
 	}
@@ -266,7 +267,7 @@ func (b *backend) login(ctx context.Context, who Credentials) (u *user, principa
 	b.mu.users[u.key] = shared
 	shared.refs++
 	if shared == u {
-		u.account = b.budget.Account(who.User)
+		u.account = b.budget.Account(who.User).ForObjects()
 		u.account.Charge(l.clientBytes()) // if that is too much, Login refuses the connection
 		u.usage = cmp.Or(b.mu.usages[who.User], u.usage)
 		b.mu.usages[who.User] = u.usage
