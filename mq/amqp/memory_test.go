@@ -1,6 +1,7 @@
 package amqp_test
 
 import (
+	"testing/synctest"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -120,7 +121,7 @@ func (s *stage) startWorker() (work func()) {
 func (s *stage) connectGreeds(n int) (clients []*greedy, take func()) {
 	var steps []func(i int) bool
 	for _, name := range slices.Repeat(slices.Sorted(maps.Keys(greeds)), n) {
-		g := s.connectGreedy("greedy")
+		g := s.connectGreedy(name)
 		g.queue = testamqp.Call[*frame.QueueDeclareOK](g.Client, &frame.QueueDeclare{Exclusive: true}).Queue
 		clients = append(clients, g)
 		steps = append(steps, func(i int) bool { return greeds[name](g, i) })
@@ -165,7 +166,7 @@ func TestAllLimitsAtOnceStayWithinTheBudget(t *testing.T) {
 }
 
 // everyLimit is small enough for a test, and has space for the limits that are constants.
-var everyLimit = amqp.Config{ConnectionsMax: 150, QueuesMax: 200, BindingsMax: 600, MemoryBytesMax: 80 << 20}
+var everyLimit = amqp.Config{ConnectionsMax: 150, QueuesMax: 200, BindingsMax: 600, MemoryBytesMax: 80 << 20, UserMemoryBytesMax: 24 << 20}
 
 func longName(i int) string { return fmt.Sprintf("%0255d", i) }
 
@@ -185,7 +186,7 @@ func (s *stage) fillCounts() {
 	queues := g.untilRefused(func(i int) frame.Method { return &frame.QueueDeclare{Queue: longName(i), Exclusive: true} })
 	exchanges := g.untilRefused(func(i int) frame.Method { return &frame.ExchangeDeclare{Exchange: longName(i), Type: "topic"} })
 	require.Equal(s, everyLimit.QueuesMax, s.metric("queues"))
-	require.Equal(s, everyLimit.QueuesMax, exchanges)
+	require.Equal(s, everyLimit.QueuesMax-1, exchanges, "the selector has one")
 
 	// Large bindings fill the declarations' half of the budget. Some of them then give way to small ones.
 	g.untilRefused(func(i int) frame.Method {
@@ -243,6 +244,34 @@ func (s *stage) exceedSizes() {
 	require.NoError(s, g.Conn.Close())
 }
 
+// exceedSelectorSteps binds a slow selector, and publishes a message on which it runs out of steps.
+func (s *stage) exceedSelectorSteps() {
+	g := s.connectGreedy("greedy")
+	slow := `{'like',{'ident',<<"text">>},<<"%` + largeBody[:1000] + `y">>,'no_escape'}.`
+	arguments := amqpfield.Table{{Name: "rjms_erlang_selector", Value: amqpfield.String(slow)}}
+	require.True(s, g.granted(&frame.ExchangeDeclare{Exchange: "jms", Type: "x-jms-topic"}))
+	require.True(s, g.granted(&frame.QueueBind{Queue: "quiet", Exchange: "jms", Arguments: arguments.Append(nil)}))
+
+	properties := amqpfield.Properties{Headers: amqpfield.Table{{Name: "text", Value: amqpfield.String(largeBody[:10_000])}}}
+	g.SendMessage(&frame.Publish{Exchange: "jms"}, properties.Append(nil), "")
+}
+
+// fillLogins takes every place for pending logins, each with an incomplete frame of nearly the largest size. One more
+// connection waits for a place.
+func (s *stage) fillLogins() {
+	login := wire(method(0, testamqp.Plain("greedy", largeBody[:7<<10])))
+	for range 1024 + 1 {
+		near, far := net.Pipe()
+		go s.ServeConn(far)
+		go func() { // these calls fail only when the gateway closes the connection
+			_, _ = near.Write([]byte(frame.Protocol))
+			_, _ = near.Read(make([]byte, 1<<10)) // connection.start
+			_, _ = near.Write(login[:len(login)-1])
+		}()
+	}
+	synctest.Wait()
+}
+
 func TestEveryLimitIsReachedUnderACap(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it moves megabytes")
@@ -252,7 +281,7 @@ func TestEveryLimitIsReachedUnderACap(t *testing.T) {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 		withStage(t, cfg, func(s *stage) {
 			work := s.startWorker()
-			hoarder := s.connectGreedy("greedy")
+			hoarder := s.connectGreedy("hoarder")
 			hoarder.Declare("quiet")
 			hoarder.Declare("many")
 			hoarder.queue = testamqp.Call[*frame.QueueDeclareOK](hoarder.Client, &frame.QueueDeclare{Exclusive: true}).Queue
@@ -260,13 +289,16 @@ func TestEveryLimitIsReachedUnderACap(t *testing.T) {
 			_, takeTheRest := s.connectGreeds(4)
 
 			s.exceedSizes()
+			s.exceedSelectorSteps()
 			work()
 			s.fillCounts()
 			work()
-			for s.connectGreedy("greedy") != nil {
-			}
 			for range cfg.MemoryBytesMax/4/len(largeBody) + 1 {
 				hoarder.Write(publication(hoarder.queue, largeBody))
+			}
+			for s.connectGreedy("hoarder") != nil { // fills this user's share
+			}
+			for s.connectGreedy("latecomer") != nil {
 			}
 			takeTheRest()
 			work()
@@ -274,11 +306,15 @@ func TestEveryLimitIsReachedUnderACap(t *testing.T) {
 			grown := testheap.Live() - heapBefore
 			s.Logf("%d bytes counted, and the process has grown by %d", s.metric("memory_bytes"), grown)
 			require.Less(s, grown, cfg.MemoryBytesMax*5/4, "the broker and the clients are in this process too")
+
+			s.fillLogins()
+			work()
 			for _, limit := range []string{
 				"ConnectionsMax", "ChannelsMax", "MessageBytesMax", "QueuesMax", "BindingsMax", "MemoryBytesMax",
 				"consumers of a connection", "incomplete bytes of a connection", "unacknowledged messages of a queue",
 				"unacknowledged bytes within MemoryBytesMax", "a connection's quarter of MemoryBytesMax",
-				"the declarations' half of MemoryBytesMax",
+				"the declarations' half of MemoryBytesMax", "UserMemoryBytesMax", "steps of selectors",
+				"connections before their login",
 			} {
 				require.Positive(s, s.metric(fmt.Sprintf("limit_reached_total{limit=%q}", limit)))
 			}

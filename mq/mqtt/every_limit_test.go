@@ -46,7 +46,7 @@ func fillEveryLimit(s *stage) {
 	s.Logf("the gateway counts %d MiB; with its cluster and its clients it holds %d MiB", g.metric("memory_bytes")>>20, liveHeap()>>20)
 	for _, limit := range []string{
 		"MemoryBytesMax", "UserMemoryBytesMax", "RetainedBytesMax", "PacketBytesMax", "StoredFilterBytes",
-		"ConnectionsMax", "SessionsMax", "SubscriptionsMax", "SharedSubscriptionsMax",
+		"ConnectionsMax", "SessionsMax", "SubscriptionsMax", "SharedSubscriptionsMax", "connections before their login",
 	} {
 		require.Positive(s, g.timesReached(limit), limit)
 	}
@@ -203,12 +203,13 @@ func (f *limitFiller) incompletePackets() {
 	}
 }
 
-// logins takes every place for connections that have not logged in, each with an incomplete CONNECT.
+// logins takes every place for pending logins, each with an incomplete CONNECT whose user name and
+// password are large. One more connection waits for a place.
 func (f *limitFiller) logins() {
-	hello := as(largeText, clean("stranger"))
+	hello := as(largeText, clean("pending"))
 	hello.Password = []byte(largeText)
 	data := packet.Append(nil, packet.V5, hello)
-	for range 1024 {
+	for range 1024 + 1 {
 		go f.pipe(f.g.ServeConn).sendAllButLastByte(data)
 	}
 }

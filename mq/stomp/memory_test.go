@@ -17,14 +17,18 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/testheap"
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/mq/stomp"
+	"github.com/vivarium-go/vivarium/mq/amqp"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
+	"github.com/vivarium-go/vivarium/internal/testtools/testamqp"
+	amqpframe "github.com/vivarium-go/vivarium/internal/amqp/frame"
 )
 
 // connectOverPipe returns nil if the gateway refuses the connection. A pipe has no buffer to be measured.
-func (g *gateway) connectOverPipe() *client {
+func (g *gateway) connectOverPipe(user string) *client {
 	near, far := net.Pipe()
 	go g.ServeConn(far)
 	c := g.s.over(near)
-	if !c.granted("CONNECT|accept-version:1.2||") {
+	if !c.granted("CONNECT|accept-version:1.2|login:" + user + "||") {
 		return nil
 	}
 	return c
@@ -94,8 +98,8 @@ func (g *gateway) startWorker() (worker *client, work func()) {
 // connectGreeds connects n clients for each of the greeds. take lets them take turns until none gets more.
 func (g *gateway) connectGreeds(n int) (clients []*client, take func()) {
 	var steps []func(i int) bool
-	for _, greed := range slices.Repeat(greeds, n) {
-		c := g.connectOverPipe()
+	for user, greed := range slices.Repeat(greeds, n) {
+		c := g.connectOverPipe(fmt.Sprint(user))
 		c.do(greed.first)
 		clients = append(clients, c)
 		steps = append(steps, func(i int) bool { return greed.step(c, i) })
@@ -120,7 +124,7 @@ func TestAllLimitsAtOnceStayWithinTheBudget(t *testing.T) {
 
 		clients, take := g.connectGreeds(8)
 		take()
-		for c := g.connectOverPipe(); c != nil; c = g.connectOverPipe() {
+		for c := g.connectOverPipe("greedy"); c != nil; c = g.connectOverPipe("greedy") {
 			clients = append(clients, c)
 		}
 
@@ -141,7 +145,7 @@ func TestAllLimitsAtOnceStayWithinTheBudget(t *testing.T) {
 }
 
 // everyLimit is small enough for a test, and has space for the limits that are constants.
-var everyLimit = stomp.Config{ConnectionsMax: 150, QueuesMax: 100, BindingsMax: 200, MemoryBytesMax: 48 << 20}
+var everyLimit = stomp.Config{ConnectionsMax: 150, QueuesMax: 100, BindingsMax: 200, MemoryBytesMax: 64 << 20, UserMemoryBytesMax: 20 << 20}
 
 // untilRefused sends a frame with rising numbers in it, and returns how many were granted.
 func (c *client) untilRefused(format string) (n int) {
@@ -154,13 +158,13 @@ func (c *client) untilRefused(format string) (n int) {
 // fillCounts reaches each limit on a count, and keeps what it has got. Where a refusal ends the connection, another
 // connection meets it.
 func (g *gateway) fillCounts() {
-	c := g.connectOverPipe()
+	c := g.connectOverPipe("greedy")
 	require.Equal(g.s, 2047, c.untilRefused("SUBSCRIBE|id:%01024d|destination:/queue/own|exclusive:true||"))
 	require.Equal(g.s, 1000, c.untilRefused("BEGIN|transaction:%01024d||"))
 
 	var ack string
 	for range 2 {
-		c = g.connectOverPipe()
+		c = g.connectOverPipe("greedy")
 		c.do("SUBSCRIBE|id:1|ack:client|destination:/queue/acks|prefetch-count:1||")
 		c.do("BEGIN|transaction:t||")
 		c.send("SEND|destination:/queue/acks||a")
@@ -172,14 +176,53 @@ func (g *gateway) fillCounts() {
 	require.False(g.s, c.granted(ack))
 
 	fill := func(metric string, limit int, format string) {
-		c, i := g.connectOverPipe(), 0
+		c, i := g.connectOverPipe("greedy"), 0
 		for ; g.metric(metric) != fmt.Sprint(limit); i++ {
 			c.do(fmt.Sprintf(format, i))
 		}
-		require.False(g.s, g.connectOverPipe().granted(fmt.Sprintf(format, i)))
+		require.False(g.s, g.connectOverPipe("greedy").granted(fmt.Sprintf(format, i)))
 	}
 	fill("bindings", everyLimit.BindingsMax, "SUBSCRIBE|id:%[1]d|destination:/topic/%0255[1]d|x-queue-name:bound||")
 	fill("queues", everyLimit.QueuesMax, "SEND|destination:/queue/%0255d|exclusive:true||")
+}
+
+// fillDeclarations meets the limits on selectors and on the memory of declarations. STOMP can declare nothing slow or
+// large, so a client of an AMQP gateway does. It then deletes enough to leave space for fillCounts.
+func (g *gateway) fillDeclarations() {
+	neighbour, err := amqp.Start(g.s.ctx, amqp.Config{Cluster: g.s.cluster.Cluster})
+	require.NoError(g.s, err)
+	defer neighbour.Close()
+	near, far := net.Pipe()
+	go neighbour.ServeConn(far)
+	a := testamqp.Connect(g.s, near, "guest", "guest")
+
+	slow := `{'like',{'ident',<<"text">>},<<"%` + long[:1000] + `y">>,'no_escape'}.`
+	selector := amqpfield.Table{{Name: "rjms_erlang_selector", Value: amqpfield.String(slow)}}
+	a.Do(&amqpframe.ExchangeDeclare{Exchange: "jms", Type: "x-jms-topic"}, amqpframe.ExchangeDeclareOK)
+	a.Do(&amqpframe.QueueBind{Queue: "work", Exchange: "jms", Arguments: selector.Append(nil)}, amqpframe.QueueBindOK)
+	g.connectOverPipe("greedy").do("SEND|destination:/exchange/jms/any|text:" + long[:10_000] + "||")
+
+	const exchangeBytes = 96 << 10 // a little less than the gateway counts for these arguments
+	arguments := make(amqpfield.Table, 1000).Append(nil)
+	for i := range everyLimit.MemoryBytesMax / 2 / exchangeBytes {
+		a.Do(&amqpframe.ExchangeDeclare{Exchange: fmt.Sprint(i), Type: "topic", Arguments: arguments}, amqpframe.ExchangeDeclareOK)
+	}
+	require.False(g.s, g.connectOverPipe("greedy").granted("SUBSCRIBE|id:1|destination:/topic/refused||"))
+	for i := range 120 {
+		a.Do(&amqpframe.ExchangeDelete{Exchange: fmt.Sprint(i)}, amqpframe.ExchangeDeleteOK)
+	}
+}
+
+// fillLogins takes every place for pending logins, each with an incomplete frame of nearly the largest size. One more
+// connection waits for a place.
+func (g *gateway) fillLogins() {
+	login := []byte("CONNECT\npasscode:" + long)
+	for range 1024 + 1 {
+		near, far := net.Pipe()
+		go g.ServeConn(far)
+		go func() { _, _ = near.Write(login) }() // it fails only when the gateway closes the connection
+	}
+	synctest.Wait()
 }
 
 func TestEveryLimitIsReachedUnderACap(t *testing.T) {
@@ -192,18 +235,22 @@ func TestEveryLimitIsReachedUnderACap(t *testing.T) {
 			cfg.Logger = slog.New(slog.DiscardHandler)
 			g := s.start(1, cfg)
 			_, work := g.startWorker()
-			hoarder, reader := g.connectOverPipe(), g.connectOverPipe()
+			hoarder, reader := g.connectOverPipe("hoarder"), g.connectOverPipe("reader")
 			hoarder.do("SEND|destination:/queue/hoard|exclusive:true||")
 			reader.do("SUBSCRIBE|id:1|ack:client|destination:/queue/unacknowledged||")
 			heapBefore := testheap.Live()
 			_, takeTheRest := g.connectGreeds(8)
 
-			require.False(s, g.connectOverPipe().granted("SEND|destination:/queue/work|content-length:6291457||"))
+			require.False(s, g.connectOverPipe("greedy").granted("SEND|destination:/queue/work|content-length:6291457||"))
+			g.fillDeclarations()
+			work()
 			g.fillCounts()
 			work()
-			for g.connectOverPipe() != nil {
-			}
 			hoarder.untilRefused("SEND|destination:/queue/hoard||%d" + long)
+			for g.connectOverPipe("hoarder") != nil { // fills this user's share
+			}
+			for g.connectOverPipe("latecomer") != nil {
+			}
 			takeTheRest()
 			for range 20 {
 				hoarder.do("SEND|destination:/amq/queue/unacknowledged||" + long[:5000])
@@ -214,10 +261,15 @@ func TestEveryLimitIsReachedUnderACap(t *testing.T) {
 			grown := testheap.Live() - heapBefore
 			s.Logf("%s bytes counted, and the process has grown by %d", g.metric("memory_bytes"), grown)
 			require.Less(s, grown, cfg.MemoryBytesMax*5/4, "the broker and the clients are in this process too")
+
+			g.fillLogins()
+			work()
 			for _, limit := range []string{
 				"ConnectionsMax", "MessageBytesMax", "QueuesMax", "BindingsMax", "MemoryBytesMax",
 				"subscriptions of a connection", "transactions of a connection", "acknowledgements in transactions",
 				"unacknowledged bytes within MemoryBytesMax", "a connection's quarter of MemoryBytesMax",
+				"the declarations' half of MemoryBytesMax", "UserMemoryBytesMax", "steps of selectors",
+				"connections before their login",
 			} {
 				require.NotEqual(s, "0", g.metric(fmt.Sprintf("limit_reached_total{limit=%q}", limit)))
 			}
