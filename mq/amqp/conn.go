@@ -103,6 +103,10 @@ func (c *conn) write() {
 		return
 	}
 	c.noteTimeout(err, "it does not read")
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		c.model.Reached(gateway.UnreadLimit, int(writeTimeout.Seconds()))
+	}
+
 	select {
 	case <-c.ctx.Done():
 	case <-time.After(gateway.FarewellTimeout):

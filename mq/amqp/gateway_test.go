@@ -60,6 +60,7 @@ func TestClientThatDoesNotReadDelaysNobody(t *testing.T) {
 		require.Len(s, s.Clients(), 3)
 		time.Sleep(20 * time.Second)
 		require.Equal(s, 1, s.metric("timeouts_total"))
+		require.Equal(s, 1, s.metric(`limit_reached_total{limit="seconds for a client to read"}`))
 		require.Len(s, s.Clients(), 2)
 		require.Equal(s, messages+1, publisher.Declare("stuck"))
 	})

@@ -232,8 +232,11 @@ func (s *stage) fillCounts() {
 	require.Zero(s, g.untilRefused(func(int) frame.Method { return &frame.Get{Queue: "many"} }))
 }
 
-// exceedSizes sends a message that is too large, and more incomplete ones than a connection may have.
+// exceedSizes sends arguments and a message that are too large, and more incomplete messages than a connection may have.
 func (s *stage) exceedSizes() {
+	arguments := amqpfield.Table{{Name: "large", Value: amqpfield.String(largeBody[:4<<10])}}
+	require.False(s, s.connectGreedy("greedy").granted(&frame.QueueDeclare{Arguments: arguments.Append(nil)}))
+
 	g := s.connectGreedy("greedy")
 	g.Write(wire(method(1, &frame.Publish{}), header(1, 6<<20+1)))
 	require.False(s, g.granted())
@@ -314,7 +317,7 @@ func TestEveryLimitIsReachedUnderACap(t *testing.T) {
 				"consumers of a connection", "incomplete bytes of a connection", "unacknowledged messages of a queue",
 				"unacknowledged bytes within MemoryBytesMax", "a connection's quarter of MemoryBytesMax",
 				"the declarations' half of MemoryBytesMax", "UserMemoryBytesMax", "steps of selectors",
-				"connections before their login",
+				"connections before their login", "bytes of a declaration's arguments",
 			} {
 				require.Positive(s, s.metric(fmt.Sprintf("limit_reached_total{limit=%q}", limit)))
 			}

@@ -263,7 +263,11 @@ func (c *conn) awaitReplies() error {
 	}
 	ctx, cancel := context.WithTimeoutCause(c.ctx, unreadTimeout, refusal(packet.QuotaExceeded, "the client does not read"))
 	defer cancel()
-	return c.awaitLocked(ctx, fewReplies)
+	err := c.awaitLocked(ctx, fewReplies)
+	if err != nil && c.ctx.Err() == nil {
+		c.b.g.limits.Reached(gateway.UnreadLimit, int(unreadTimeout.Seconds()), c.info.User, "client", c.info.ID)
+	}
+	return err
 }
 
 // stop ends the connection. If reason is a *packet.Error, an MQTT 5 client receives it.

@@ -1,6 +1,8 @@
 package mqtt_test
 
 import (
+	"time"
+	"io"
 	"fmt"
 	"net"
 	"net/http/httptest"
@@ -216,3 +218,20 @@ func (f *limitFiller) logins() {
 
 // sendAllButLastByte returns when the gateway has read those bytes, or the connection has ended.
 func (c *client) sendAllButLastByte(data []byte) { _, _ = c.conn.Write(data[:len(data)-1]) }
+
+func TestUnreadRepliesShowAsALimit(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		g := s.start(1, mqtt.Config{})
+		near, far := net.Pipe()
+		go g.ServeConn(far)
+		c := s.over(near, packet.V5)
+		c.send(clean("never reads"))
+		expect[*packet.Connack](c)
+
+		pings := strings.Repeat("\xc0\x00", 64<<10)
+		require.NoError(s, near.SetWriteDeadline(time.Time{}))
+		_, err := io.WriteString(near, pings)
+		require.ErrorIs(s, err, io.ErrClosedPipe)
+		require.Equal(s, 1, g.timesReached("seconds for a client to read"))
+	})
+}

@@ -365,6 +365,9 @@ func (c *conn) writeAll(out []byte) error {
 		}
 		c.mu.Unlock()
 		if _, err := c.socket.Write(part); errors.Is(err, os.ErrDeadlineExceeded) {
+			if c.stopped() == nil { // the last deadline of an ending connection is no limit
+				c.session.Reached(gateway.UnreadLimit, int(writeTimeout.Seconds()))
+			}
 			c.stop(fatal(limitExceeded, "the client does not read"))
 			return err
 		} else if err != nil {

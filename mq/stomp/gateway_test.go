@@ -186,6 +186,7 @@ func TestClientThatDoesNotReadGetsLittle(t *testing.T) {
 		sender.do("SEND|destination:a||unread")
 		time.Sleep(2 * time.Minute)
 		slow.closed()
+		require.Equal(g.s, "1", g.metric(`limit_reached_total{limit="seconds for a client to read"}`))
 		c = g.connect()
 		c.do("SUBSCRIBE|id:1|destination:a||")
 		c.message(body, "redelivered:true")

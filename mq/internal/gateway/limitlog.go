@@ -15,6 +15,9 @@ import (
 // limitLogPeriod is the least time between two warnings about one limit.
 const limitLogPeriod = time.Minute
 
+// UnreadLimit names the time for which each gateway lets a client leave its output unread.
+const UnreadLimit = "seconds for a client to read"
+
 // LimitLog shows an operator the limits that clients reach, in the log and the metrics. It is safe for concurrent use.
 type LimitLog struct {
 	protocol string

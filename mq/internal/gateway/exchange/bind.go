@@ -29,7 +29,7 @@ func (ch *Channel) binding(ctx context.Context, spec BindingSpec) (_ *topology.B
 	if binding.Source == "" || binding.Destination == "" {
 		return nil, nil, 0, errDefaultExchange
 	}
-	if err := cmp.Or(checkStorable(binding.Key, spec.Arguments), c.needExchange(ctx, mq.ACLRead, binding.Source)); err != nil {
+	if err := cmp.Or(c.checkStorable(binding.Key, spec.Arguments), c.needExchange(ctx, mq.ACLRead, binding.Source)); err != nil {
 		return nil, nil, 0, err
 	}
 	if source = c.b.exchange(vhost, binding.Source); source == nil {

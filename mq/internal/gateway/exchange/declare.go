@@ -16,7 +16,10 @@ import (
 )
 
 // checkStorable returns an error if a znode cannot hold a name and arguments.
-func checkStorable(name string, arguments amqpfield.Table) error {
+func (c *Connection) checkStorable(name string, arguments amqpfield.Table) error {
+	if arguments.Size() > topology.ArgumentsBytesMax {
+		c.Reached("bytes of a declaration's arguments", topology.ArgumentsBytesMax)
+	}
 	if err := cmp.Or(topology.CheckName(name), topology.Arguments{Table: arguments}.CheckSize()); err != nil {
 		return Refuse(PreconditionFailed, "%v", err)
 	}
@@ -87,7 +90,7 @@ func (c *Connection) createExchange(ctx context.Context, x *topology.Exchange) e
 		return invalidArgument(invalid, describe("exchange", x.Name, x.VirtualHost))
 	}
 
-	err := cmp.Or(checkPrefix("exchange", x.Name), checkStorable(x.Name, x.Arguments.Table),
+	err := cmp.Or(checkPrefix("exchange", x.Name), c.checkStorable(x.Name, x.Arguments.Table),
 		c.needExchange(ctx, mq.ACLCreate, x.Name), c.checkSpace(topology.ExchangesDir, topology.Znode{Exchange: x}))
 	if alternate, ok := x.Alternate(); ok && err == nil {
 		err = cmp.Or(c.needExchange(ctx, mq.ACLRead, x.Name), c.needExchange(ctx, mq.ACLWrite, alternate))
@@ -306,7 +309,7 @@ func (ch *Channel) redeclare(ctx context.Context, def *topology.Queue, passive b
 
 // checkQueue returns an error if the connection cannot create a queue.
 func (c *Connection) checkQueue(ctx context.Context, def *topology.Queue, generated bool) error {
-	err := cmp.Or(checkStorable(def.Name, def.Arguments.Table), c.needName(ctx, mq.ACLCreate, def.Name))
+	err := cmp.Or(c.checkStorable(def.Name, def.Arguments.Table), c.needName(ctx, mq.ACLCreate, def.Name))
 	if !generated {
 		err = cmp.Or(err, checkPrefix("queue", def.Name))
 	}

@@ -89,13 +89,13 @@ type Arguments struct{ amqpfield.Table }
 // IsZero reports whether the table is empty.
 func (a Arguments) IsZero() bool { return len(a.Table) == 0 }
 
-// argumentsBytesMax bounds the arguments of a declaration or a binding, which every gateway keeps.
-const argumentsBytesMax = 4 << 10
+// ArgumentsBytesMax bounds the arguments of a declaration or a binding, which every gateway keeps.
+const ArgumentsBytesMax = 4 << 10
 
 // CheckSize returns an error if a znode cannot hold the arguments.
 func (a Arguments) CheckSize() error {
-	if size := a.Size(); size > argumentsBytesMax {
-		return fmt.Errorf("the arguments have %d bytes, want %d at most", size, argumentsBytesMax)
+	if size := a.Size(); size > ArgumentsBytesMax {
+		return fmt.Errorf("the arguments have %d bytes, want %d at most", size, ArgumentsBytesMax)
 	}
 	return nil
 }
