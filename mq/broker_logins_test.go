@@ -1,8 +1,8 @@
 package mq_test
 
 import (
-	"fmt"
 	"context"
+	"fmt"
 	"log/slog"
 	"net"
 	"os"

@@ -10,9 +10,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
+	"github.com/vivarium-go/vivarium/mq/internal/client/fetchlimit"
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 	"github.com/vivarium-go/vivarium/zk"
-	"github.com/vivarium-go/vivarium/mq/internal/client/fetchlimit"
 )
 
 func TestCreditBoundsUnsettledMessagesAndRenewsThem(t *testing.T) {

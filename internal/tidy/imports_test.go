@@ -89,7 +89,7 @@ var layers = map[string][]string{
 
 	"mq/crashtest": {"mq", "mq/mqtest", "zk", "internal/base/memnet", "internal/base/retry", "internal/testtools/stacks"},
 
-	"mq/internal/client/address": {},
+	"mq/internal/client/address":    {},
 	"mq/internal/client/fetchlimit": {},
 
 	"mq/periodic": {"mq", "internal/base/retry"},

@@ -1,7 +1,6 @@
 package amqp_test
 
 import (
-	"testing/synctest"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -9,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -232,7 +232,8 @@ func (s *stage) fillCounts() {
 	require.Zero(s, g.untilRefused(func(int) frame.Method { return &frame.Get{Queue: "many"} }))
 }
 
-// exceedSizes sends arguments and a message that are too large, and more incomplete messages than a connection may have.
+// exceedSizes sends arguments and a message that are too large, and more incomplete messages than a connection may
+// have.
 func (s *stage) exceedSizes() {
 	arguments := amqpfield.Table{{Name: "large", Value: amqpfield.String(largeBody[:4<<10])}}
 	require.False(s, s.connectGreedy("greedy").granted(&frame.QueueDeclare{Arguments: arguments.Append(nil)}))

@@ -1,14 +1,14 @@
 package mqtt_test
 
 import (
-	"time"
-	"io"
 	"fmt"
+	"io"
 	"net"
 	"net/http/httptest"
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 

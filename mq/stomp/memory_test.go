@@ -14,13 +14,13 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	amqpframe "github.com/vivarium-go/vivarium/internal/amqp/frame"
+	"github.com/vivarium-go/vivarium/internal/testtools/testamqp"
 	"github.com/vivarium-go/vivarium/internal/testtools/testheap"
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
-	"github.com/vivarium-go/vivarium/mq/stomp"
 	"github.com/vivarium-go/vivarium/mq/amqp"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
-	"github.com/vivarium-go/vivarium/internal/testtools/testamqp"
-	amqpframe "github.com/vivarium-go/vivarium/internal/amqp/frame"
+	"github.com/vivarium-go/vivarium/mq/stomp"
 )
 
 // connectOverPipe returns nil if the gateway refuses the connection. A pipe has no buffer to be measured.

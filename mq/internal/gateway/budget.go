@@ -21,7 +21,7 @@ var (
 type Budget struct {
 	bytesMax     int
 	userBytesMax int // 0: users have no shares
-	growthMax int // see Growing
+	growthMax    int // see Growing
 	limits       *LimitLog
 	configured   int    // MemoryBytesMax, for the log
 	part         string // what the budget holds, if it is only a part of MemoryBytesMax
@@ -29,9 +29,9 @@ type Budget struct {
 	// mu also guards the mutable fields of the accounts.
 	mu struct {
 		sync.Mutex
-		bytes     int
-		objectBytes int // the part of bytes that is in accounts for objects
-		userBytes map[string]int // without the users who hold nothing
+		bytes       int
+		objectBytes int            // the part of bytes that is in accounts for objects
+		userBytes   map[string]int // without the users who hold nothing
 	}
 }
 
@@ -88,9 +88,9 @@ func (b *Budget) CommonAccount() *Account { return &Account{budget: b} }
 
 // Account is the part of a Budget that one holder has, such as a connection.
 type Account struct {
-	budget   *Budget
-	user     string
-	hasShare bool
+	budget     *Budget
+	user       string
+	hasShare   bool
 	forObjects bool
 
 	bytes  int

@@ -1,11 +1,11 @@
 package configkeys
 
 import (
-	"log/slog"
 	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 

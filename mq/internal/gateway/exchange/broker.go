@@ -189,7 +189,7 @@ type backend struct {
 	peers     peers
 	delays    delayWriter
 	budget    *gateway.Budget
-	fetches *gateway.Fetches
+	fetches   *gateway.Fetches
 	sweepWake chan struct{} // see sweepSoon
 
 	// mu also guards the mutable fields of connections, channels, consumers, users, queues and sources.

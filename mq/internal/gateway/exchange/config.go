@@ -49,7 +49,7 @@ type Settings struct {
 	gatewayName string       // in the znodes of the gateway's connections
 	limitLogger *slog.Logger // the Logger as it was configured; nil stands for slog.Default
 	defined     *definitions.File
-	growth budgetGrowth // zero if MemoryBytesMax was set
+	growth      budgetGrowth // zero if MemoryBytesMax was set
 }
 
 // Check returns the settings of a gateway for a protocol. It reports every violation that shows without listening or

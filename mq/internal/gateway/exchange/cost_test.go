@@ -1,8 +1,8 @@
 package exchange_test
 
 import (
-	"net/http/httptest"
 	"fmt"
+	"net/http/httptest"
 	"strings"
 	"testing"
 	"time"
@@ -12,10 +12,10 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testheap"
 	"github.com/vivarium-go/vivarium/mq"
+	common "github.com/vivarium-go/vivarium/mq/internal/gateway"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 	"github.com/vivarium-go/vivarium/zk"
-	common "github.com/vivarium-go/vivarium/mq/internal/gateway"
 )
 
 // cost is what a step takes: requests to the first broker, and transactions of ZooKeeper.

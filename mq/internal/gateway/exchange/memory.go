@@ -1,8 +1,8 @@
 package exchange
 
 import (
-	"math"
 	"cmp"
+	"math"
 	"strings"
 
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"

@@ -1,8 +1,8 @@
 package sasl
 
 import (
-	"cmp"
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/tls"
@@ -22,7 +22,7 @@ import (
 type Login struct {
 	Mechanism       string
 	User, Password  string
-	NewPassword func() string
+	NewPassword     func() string
 	Token           func(ctx context.Context) (string, error)
 	TokenURL, Scope string
 	TokenTLS        *tls.Config
