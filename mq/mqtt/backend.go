@@ -293,7 +293,7 @@ func (b *backend) saveSessions() {
 	for retry.Sleep(b.ctx, checkPeriod) == nil {
 		var saving errgroup.Group
 		saving.SetLimit(workers)
-		progress := b.feed.progress.Load()
+		progress := b.feed.tailRecords.Load()
 		for _, c := range b.conns() {
 			if c.wantsSave(progress) {
 				saving.Go(func() error { return c.save(c.ctx) })

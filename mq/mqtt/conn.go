@@ -85,7 +85,7 @@ type conn struct {
 		changed  bool // acknowledgements have come since the last save
 		split    bool // the last save has left the session split
 		saved    time.Time
-		progress int64 // feed.progress at the last save
+		progress int64 // feed.tailRecords at the last save
 
 		writing          bool // the writing goroutine runs, or has closed the socket
 		broken           bool // a write or a save has failed, so later output must not follow
@@ -124,7 +124,7 @@ func (c *conn) run() {
 	c.mu.Unlock()
 	c.leave()
 	c.writing.Wait()
-	c.uncount()
+	c.uncountQueue()
 	c.b.remove(c)
 }
 
@@ -209,7 +209,7 @@ func (c *conn) handle(p packet.Packet) error {
 	}
 
 	c.mu.changed = true
-	c.countLocked()
+	c.recountQueueLocked()
 	c.wakeSharesLocked()
 	if !c.mu.s.Idle() {
 		c.flushLocked()
@@ -256,7 +256,7 @@ func (c *conn) awaitReplies() error {
 		return nil
 	}
 
-	c.countLocked()
+	c.recountQueueLocked()
 	fewReplies := func() bool { return c.mu.s.ReplyBytes() < c.b.queues.pressure().writeBytes() }
 	if fewReplies() {
 		return nil

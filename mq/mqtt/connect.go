@@ -327,7 +327,7 @@ func (c *conn) resume(ctx context.Context, state *session.State) (_ *session.Ses
 	}
 
 	found := f.ends.find()
-	c.position.absent = f.startAt(found)
+	c.position.absentUntil = f.startAt(found)
 	if s.AwaitsRetained() {
 		f.mu.Lock()
 		c.position.backlog = f.backlogLocked(found)
@@ -336,7 +336,7 @@ func (c *conn) resume(ctx context.Context, state *session.State) (_ *session.Ses
 			sub.Backlog = c.position.backlog
 		}
 	}
-	return s, f.locate(ctx, state.Next, found), nil
+	return s, f.resumeOffsets(ctx, state.Next, found), nil
 }
 
 // checkWill returns the stored form of a will, or refuses one that could not be sent.

@@ -35,16 +35,16 @@ const positionPoll = 50 * time.Millisecond
 
 // feed reads the topics of publications, and offers each record to the clients whose subscriptions match it.
 type feed struct {
-	b          *backend
-	logs       map[string]string // the logName of each topic
-	origin     session.Offsets   // where the logs ended when a gateway first read them
-	leaderless session.Epochs    // the partitions that had no leader at the start; the tail reads them from offset 0
-	ends       offsetFinder
-	starts     offsetFinder    // where the logs begin
-	subscribed chan struct{}   // capacity 1: a subscription has been added
-	loading    context.Context // ends when the index has the filters of the stored sessions
-	loaded     context.CancelFunc
-	progress   atomic.Int64 // counts the tail's records
+	b            *backend
+	logs         map[string]string // the logName of each topic
+	routeStarts  session.Offsets   // where the logs ended when a gateway first read them
+	leaderless   session.Epochs    // the partitions that had no leader at the start; the tail reads them from offset 0
+	ends         offsetFinder
+	starts       offsetFinder    // where the logs begin
+	subscribed   chan struct{}   // capacity 1: a subscription has been added
+	indexLoading context.Context // ends when the index has the filters of the stored sessions
+	indexLoaded  context.CancelFunc
+	tailRecords  atomic.Int64 // counts the tail's records
 
 	mu struct { // also guards each conn's position; taken before a conn's mutex
 		sync.Mutex
@@ -61,26 +61,26 @@ type feed struct {
 
 // reader is the tail or a replay.
 type reader struct {
-	next    session.Offsets
-	members map[*conn]struct{}
-	behind  map[mq.TopicPartition]bool // the partitions in which a replay has not reached the tail
-	until   session.Offsets            // a replay may stop here, since the index has the later matches
+	next        session.Offsets
+	members     map[*conn]struct{}
+	behind      map[mq.TopicPartition]bool // the partitions in which a replay has not reached the tail
+	indexedFrom session.Offsets            // a replay may stop here, since the index has the later matches
 }
 
 // feedPosition is a client's position in the feed.
 type feedPosition struct {
-	reader  *reader          // nil while no reader serves the client
-	floor   session.Offsets  // the client needs no record below these offsets
-	absent  session.Offsets  // records below these offsets came while the client was away, so QoS 0 is skipped
-	backlog session.Offsets  // the Backlog of its latest subscription; nil if that needed none
-	match   session.Delivery // scratch space in which offerLocked merges the matching subscriptions
+	reader      *reader          // nil while no reader serves the client
+	floor       session.Offsets  // the client needs no record below these offsets
+	absentUntil session.Offsets  // records below these offsets came while the client was away, so QoS 0 is skipped
+	backlog     session.Offsets  // records below these offsets precede its latest retained messages; may be nil
+	match       session.Delivery // scratch space in which offerLocked merges the matching subscriptions
 }
 
 func startFeed(ctx context.Context, b *backend, topics []mq.TopicInfo, deadline time.Time) (*feed, error) {
-	f := &feed{b: b, logs: map[string]string{}, origin: session.Offsets{}, leaderless: session.Epochs{}, subscribed: make(chan struct{}, 1)}
+	f := &feed{b: b, logs: map[string]string{}, routeStarts: session.Offsets{}, leaderless: session.Epochs{}, subscribed: make(chan struct{}, 1)}
 	f.ends = offsetFinder{b: b, logs: f.logs, at: mq.OffsetLatest}
 	f.starts = offsetFinder{b: b, logs: f.logs, at: mq.OffsetEarliest}
-	f.loading, f.loaded = context.WithTimeout(b.ctx, loadWait)
+	f.indexLoading, f.indexLoaded = context.WithTimeout(b.ctx, loadWait)
 	f.mu.index = backlog.New(b.g.memory.index)
 	f.mu.tail = reader{next: session.Offsets{}, members: map[*conn]struct{}{}}
 	for _, info := range topics {
@@ -97,7 +97,7 @@ func startFeed(ctx context.Context, b *backend, topics []mq.TopicInfo, deadline 
 		if err != nil {
 			return nil, err
 		}
-		f.origin[log] = origin[log] // nil if the topic was created anew, which means its start
+		f.routeStarts[log] = origin[log] // nil if the topic was created anew, which means its start
 	}
 	b.wg.Go(f.follow)
 	return f, nil
@@ -141,7 +141,7 @@ func (f *feed) follow() {
 		f.mu.grown = false
 		f.mu.Unlock()
 		if !needed {
-			f.skip()
+			f.skipWhileUnneeded()
 			continue
 		}
 		consumer, err := f.b.consumer(starts)
@@ -162,9 +162,9 @@ func (f *feed) follow() {
 // neededLocked reports whether a record could match a connected client or a stored session.
 func (f *feed) neededLocked() bool { return f.mu.subs > 0 || !f.mu.index.Empty() }
 
-// skip waits a second for a subscription. If none comes, it moves the tail to the ends of the logs without reading,
-// since no record would match. A gateway whose clients only publish thus fetches nothing.
-func (f *feed) skip() {
+// skipWhileUnneeded waits a second for a subscription. If none comes, it moves the tail to the ends of the logs without
+// reading, since no record would match. A gateway whose clients only publish thus fetches nothing.
+func (f *feed) skipWhileUnneeded() {
 	select {
 	case <-f.subscribed:
 		return
@@ -224,12 +224,12 @@ func (f *feed) takeTail(r *mq.Record) bool {
 	f.offerLocked(&f.mu.tail, log, r)
 	f.mu.index.Scanned(backlog.Partition{Log: log, Number: r.Partition}, *next, r.Offset+1)
 	*next = r.Offset + 1
-	f.progress.Add(1)
+	f.tailRecords.Add(1)
 	return f.neededLocked()
 }
 
-// sourceLocked returns the reader that offers a client the records of a partition, or nil.
-func (f *feed) sourceLocked(c *conn, tp mq.TopicPartition) *reader {
+// readerOfLocked returns the reader that offers a client the records of a partition, or nil.
+func (f *feed) readerOfLocked(c *conn, tp mq.TopicPartition) *reader {
 	if r := c.position.reader; r == nil || r.behind[tp] {
 		return r
 	}
@@ -252,7 +252,7 @@ func (f *feed) offerLocked(from *reader, log string, r *mq.Record) {
 
 	for _, subscribers := range f.mu.filters.Matching(name) {
 		for c, sub := range subscribers {
-			if f.sourceLocked(c, tp) != from || c.position.floor.Covers(at) || !sub.Takes(decode(), c.info.ID) {
+			if f.readerOfLocked(c, tp) != from || c.position.floor.Covers(at) || !sub.Takes(decode(), c.info.ID) {
 				continue
 			}
 			if c.position.match.Message == nil {
@@ -286,7 +286,7 @@ func (f *feed) deliverLocked(c *conn, d session.Delivery, level pressure) bool {
 
 	// A client skips the messages of QoS 0 from its absence. The exception is a retained publication that is newer than
 	// the retained messages that the client gets, because the client must end up with the current state.
-	missed := d.QoS == 0 && (c.position.absent.Covers(m.Position) || f.leaderless.Covers(m.Position, m.Epoch))
+	missed := d.QoS == 0 && (c.position.absentUntil.Covers(m.Position) || f.leaderless.Covers(m.Position, m.Epoch))
 	restoresState := afterRetained && m.Retain
 	if missed && !restoresState {
 		return true
@@ -306,7 +306,7 @@ func (f *feed) offeredLocked(c *conn) session.Offsets {
 		// Another gateway may have seen partitions that this one has not.
 		list := append(offered[log], make([]int64, max(len(f.mu.tail.next[log])-len(offered[log]), 0))...)
 		for p := range int32(len(list)) {
-			if r := f.sourceLocked(c, mq.TopicPartition{Topic: topic, Partition: p}); r != nil {
+			if r := f.readerOfLocked(c, mq.TopicPartition{Topic: topic, Partition: p}); r != nil {
 				list[p] = max(list[p], r.next.At(log, p))
 			}
 		}
@@ -339,7 +339,7 @@ func (f *feed) joinLocked(c *conn, subs []*session.Subscription, from session.Of
 	if from == nil {
 		f.moveLocked(c, &f.mu.tail)
 	} else if !f.offerIndexedLocked(c) {
-		f.waitLocked(c)
+		f.requestReplayLocked(c)
 	}
 }
 
@@ -383,10 +383,10 @@ func (f *feed) unsubscribeLocked(c *conn, topicFilter string) {
 	}
 }
 
-// start returns the offsets at which a new subscription begins. found has the logs' current ends, which the tail may
-// not have reached. The epochs are nil unless a partition had no leader at the gateway's start and its end is still
-// unknown. The caller must not change the results.
-func (f *feed) start(found session.Offsets) (session.Offsets, session.Epochs) {
+// subscriptionStart returns the offsets at which a new subscription begins. found has the logs' current ends, which the
+// tail may not have reached. The epochs are nil unless a partition had no leader at the gateway's start and its end is
+// still unknown. The caller must not change the results.
+func (f *feed) subscriptionStart(found session.Offsets) (session.Offsets, session.Epochs) {
 	for log, partitions := range f.leaderless {
 		for p := range partitions {
 			if endIn(found, log, p) == math.MaxInt64 {
@@ -431,11 +431,12 @@ func (f *feed) shed(c *conn) {
 	}
 	c.mu.s.Shed(c.position.floor)
 	c.mu.s.Offered = c.position.floor.Clone()
-	c.countLocked()
+	c.recountQueueLocked()
 }
 
-// locate returns the offsets from which a stored session continues in the current logs. found has the logs' ends.
-func (f *feed) locate(ctx context.Context, saved, found session.Offsets) session.Offsets {
+// resumeOffsets returns the offsets from which a stored session continues in the current logs. found has the logs'
+// ends.
+func (f *feed) resumeOffsets(ctx context.Context, saved, found session.Offsets) session.Offsets {
 	from := saved.Clone()
 	maps.DeleteFunc(from, func(log string, _ []int64) bool { // a topic that was created anew
 		current, known := f.logs[topicOf(log)]
@@ -443,7 +444,7 @@ func (f *feed) locate(ctx context.Context, saved, found session.Offsets) session
 	})
 	for _, log := range f.logs {
 		if _, known := from[log]; !known { // the topic or its route is new
-			from[log] = slices.Clone(f.origin[log])
+			from[log] = slices.Clone(f.routeStarts[log])
 		}
 		for p, offset := range from[log] {
 			last := session.Position{Log: log, Partition: int32(p), Offset: offset - 1}

@@ -156,7 +156,7 @@ func (c *conn) send(pub *publication) error {
 	c.mu.pendingBytes += pub.size
 	if pub.qos == 2 {
 		c.mu.s.Receive(pub.id, nil)
-		c.countLocked()
+		c.recountQueueLocked()
 	}
 	staged := c.stageLocked(pub)
 	c.mu.Unlock()

@@ -14,7 +14,8 @@ import (
 // gateway can refuse to queue one and offer it again later.
 //
 // Invariant: once the queues have used their part of the budget, a client's output grows only to about smallBytes.
-//  1. countLocked adds up what each client holds: messages, replies, unacknowledged deliveries and its write buffer.
+//  1. recountQueueLocked adds up what each client holds: messages, replies, unacknowledged deliveries and its write
+//     buffer.
 //  2. That sum sets the pressure. The higher the pressure, the less offer queues and the less the writer copies.
 //  3. Under pressure, checkQueue disconnects a client that holds more than its allowance and takes no message.
 
@@ -161,7 +162,7 @@ func (c *conn) offer(d session.Delivery, level pressure) bool {
 		return false
 	}
 
-	c.countLocked()
+	c.recountQueueLocked()
 	if !c.mu.writing && !c.mu.s.Idle() {
 		c.flushLocked()
 	}
@@ -181,13 +182,13 @@ func (c *conn) offerShared(d session.Delivery, credit int) bool {
 	}
 
 	c.mu.s.Offer(d, math.MaxInt)
-	c.countLocked()
+	c.recountQueueLocked()
 	c.flushLocked()
 	return true
 }
 
-// countLocked brings the client's part of the queues up to date.
-func (c *conn) countLocked() {
+// recountQueueLocked brings the client's part of the queues up to date.
+func (c *conn) recountQueueLocked() {
 	bytes := c.mu.s.HeldBytes() + c.mu.queue.bufferBytes
 	if first := c.mu.s.First(); first != nil && first.Size > ordinaryBytes {
 		c.setCountLocked(bytes-first.Size, first)
@@ -204,8 +205,8 @@ func (c *conn) setCountLocked(bytes int, first *session.Message) {
 	}
 }
 
-// uncount removes a client from the queues, after its last write.
-func (c *conn) uncount() {
+// uncountQueue removes a client from the queues, after its last write.
+func (c *conn) uncountQueue() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.setCountLocked(0, nil)

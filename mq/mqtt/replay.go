@@ -13,7 +13,7 @@ import (
 // thousands of times, so clients share a few readers, the replays.
 //
 // Invariant: in each partition a replay offers only the records below the tail's offset. The tail offers all others.
-//  1. waitLocked puts the client on the waiting list, and starts a goroutine unless replaysMax are running.
+//  1. requestReplayLocked puts the client on the waiting list, and starts a goroutine unless replaysMax are running.
 //  2. nextReplay groups the longest waiting client with the clients that are about as far behind.
 //  3. replay reads until the tail or the index can take over, or until its turn ends while others wait.
 //  4. endReplay passes each member to the index and the tail, or puts it back on the waiting list.
@@ -33,16 +33,16 @@ func (f *feed) catchUp(c *conn) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if c.ctx.Err() == nil && !f.offerIndexedLocked(c) {
-		f.waitLocked(c)
+		f.requestReplayLocked(c)
 	}
 }
 
-func (f *feed) waitLocked(c *conn) {
+func (f *feed) requestReplayLocked(c *conn) {
 	f.mu.waiting = append(f.mu.waiting, c)
 	if f.mu.replays < replaysMax {
 		f.mu.replays++
 		f.b.wg.Go(func() {
-			<-f.loading.Done()
+			<-f.indexLoading.Done()
 			for r, starts := f.nextReplay(); r != nil; r, starts = f.nextReplay() {
 				f.replay(r, starts)
 			}
@@ -72,8 +72,8 @@ func (f *feed) nextReplay() (*reader, map[mq.TopicPartition]int64) {
 	}
 
 	r := &reader{next: f.mu.tail.next.Clone(), members: map[*conn]struct{}{}, behind: map[mq.TopicPartition]bool{}}
-	r.until = f.mu.tail.next.Clone()
-	for _, list := range r.until {
+	r.indexedFrom = f.mu.tail.next.Clone()
+	for _, list := range r.indexedFrom {
 		clear(list)
 	}
 
@@ -88,7 +88,7 @@ func (f *feed) nextReplay() (*reader, map[mq.TopicPartition]int64) {
 			for p := range list {
 				list[p] = min(list[p], c.position.floor.At(log, int32(p)))
 				indexed := f.mu.index.Since(subs, backlog.Partition{Log: log, Number: int32(p)}, f.mu.tail.next[log][p])
-				r.until[log][p] = max(r.until[log][p], indexed)
+				r.indexedFrom[log][p] = max(r.indexedFrom[log][p], indexed)
 			}
 		}
 		return true
@@ -148,7 +148,7 @@ func (f *feed) unfinishedLocked(r *reader) bool {
 	for tp := range r.behind {
 		p := backlog.Partition{Log: f.logs[tp.Topic], Number: tp.Partition}
 		next := r.next.At(p.Log, p.Number)
-		if next < r.until.At(p.Log, p.Number) && (len(r.members) > 0 || f.mu.index.Lacks(p, next)) {
+		if next < r.indexedFrom.At(p.Log, p.Number) && (len(r.members) > 0 || f.mu.index.Lacks(p, next)) {
 			return true
 		}
 	}

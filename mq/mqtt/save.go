@@ -63,7 +63,7 @@ func (c *conn) snapshot(maySplit bool) (_ *session.State, whole bool) {
 	offered := f.offeredLocked(c)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.mu.changed, c.mu.saved, c.mu.progress = false, now, f.progress.Load()
+	c.mu.changed, c.mu.saved, c.mu.progress = false, now, f.tailRecords.Load()
 	f.mu.Unlock()
 
 	s := c.mu.s

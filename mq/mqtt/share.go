@@ -97,7 +97,7 @@ func (b *backend) joinShare(ctx context.Context, l *lock, subscription string) (
 	maps.Copy(start, data.Start)
 	for topic, log := range b.feed.logs {
 		if _, known := start[log]; !known { // the topic or its route is newer than the subscription
-			start[log] = b.feed.origin[log]
+			start[log] = b.feed.routeStarts[log]
 		} else if version > 0 {
 			continue
 		}
@@ -129,7 +129,7 @@ func (b *backend) createShare(ctx context.Context, name, subscription, owner str
 		b.g.limits.Reached("SharedSubscriptionsMax", b.cfg.SharedSubscriptionsMax, owner, "remedy", sessionsRemedy)
 		return refusal(packet.QuotaExceeded, "there are %d shared subscriptions, which is SharedSubscriptionsMax", count)
 	}
-	start, epochs := b.feed.start(b.feed.ends.find())
+	start, epochs := b.feed.subscriptionStart(b.feed.ends.find())
 	if epochs != nil { // its queues need offsets, and would otherwise hand out the partition's history
 		return errors.New("a new shared subscription needs the end of a partition that has no leader")
 	}

@@ -31,7 +31,7 @@ func (c *conn) subscribe(p *packet.Subscribe) error {
 		return err
 	}
 	found := c.b.feed.ends.find()
-	from, epochs := c.b.feed.start(found)
+	from, epochs := c.b.feed.subscriptionStart(found)
 	if c.hasPassed(from) {
 		from = nil
 	}

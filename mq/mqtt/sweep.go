@@ -99,7 +99,7 @@ func (s *sweeper) run() {
 				return nil
 			})
 		}
-		s.b.feed.loaded()
+		s.b.feed.indexLoaded()
 		if len(names) == 0 {
 			select {
 			case <-s.more:

@@ -32,7 +32,7 @@ func (c *conn) flushRepliesLocked() {
 	if replies := c.mu.s.SendableReplies(); len(replies) > 0 && socketIdle && c.nowait != nil {
 		written, _ := c.nowait.WriteNow(replies) // the writing goroutine meets the error again
 		c.mu.s.DropReplies(written)
-		c.countLocked()
+		c.recountQueueLocked()
 	}
 	if !c.mu.s.Idle() {
 		c.flushLocked()
@@ -190,7 +190,7 @@ func (c *conn) collectLocked(out []byte) []byte {
 	if len(out) > 0 {
 		c.mu.queue.bufferBytes = cap(out)
 	}
-	c.countLocked()
+	c.recountQueueLocked()
 	if sent+skipped > 0 && !c.mu.stopped {
 		c.mu.queue.stalled = 0
 		c.wakeSharesLocked()

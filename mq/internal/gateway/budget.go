@@ -19,12 +19,12 @@ var (
 // Budget bounds the sum of the memory that clients make a gateway hold, and optionally each user's share of it. It only
 // counts: the callers estimate what they allocate. All methods of it and of its accounts are safe for concurrent use.
 type Budget struct {
-	bytesMax     int
-	userBytesMax int // 0: users have no shares
-	growthMax    int // see Growing
-	limits       *LimitLog
-	configured   int    // MemoryBytesMax, for the log
-	part         string // what the budget holds, if it is only a part of MemoryBytesMax
+	bytesMax       int
+	userBytesMax   int // 0: users have no shares
+	growthMax      int // see Growing
+	limits         *LimitLog
+	memoryBytesMax int    // MemoryBytesMax, for the log
+	part           string // what the budget holds, if it is only a part of MemoryBytesMax
 
 	// mu also guards the mutable fields of the accounts.
 	mu struct {
@@ -37,14 +37,14 @@ type Budget struct {
 
 // NewBudget returns the budget for a Config's MemoryBytesMax and UserMemoryBytesMax, which is 0 for no shares.
 func NewBudget(bytesMax, userBytesMax int, limits *LimitLog) *Budget {
-	b := &Budget{bytesMax: bytesMax, userBytesMax: userBytesMax, limits: limits, configured: bytesMax}
+	b := &Budget{bytesMax: bytesMax, userBytesMax: userBytesMax, limits: limits, memoryBytesMax: bytesMax}
 	b.mu.userBytes = map[string]int{}
 	return b
 }
 
 // AsPart makes a new budget appear in the log as a named part of a larger MemoryBytesMax. It returns the budget.
 func (b *Budget) AsPart(name string, memoryBytesMax int) *Budget {
-	b.part, b.configured = name, memoryBytesMax
+	b.part, b.memoryBytesMax = name, memoryBytesMax
 	return b
 }
 
@@ -241,7 +241,7 @@ func (a *Account) report(err error) error {
 	b := a.budget
 	switch err {
 	case ErrMemory:
-		b.limits.Reached("MemoryBytesMax", b.configured, a.user, "part", cmp.Or(b.part, "all"))
+		b.limits.Reached("MemoryBytesMax", b.memoryBytesMax, a.user, "part", cmp.Or(b.part, "all"))
 	case ErrUserMemory:
 		b.limits.Reached("UserMemoryBytesMax", b.userBytesMax, a.user)
 	}

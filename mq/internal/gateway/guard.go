@@ -37,7 +37,7 @@ const (
 
 // ACL returns the ACL of a new znode.
 func (z *Znodes) ACL() []zk.ACL {
-	if z.open.Load() {
+	if z.createsOpen.Load() {
 		return nil
 	}
 	return z.Wanted
@@ -91,7 +91,7 @@ func (z *Znodes) adopt(ctx context.Context, kafka TopicLister) error {
 	}
 	if slices.Contains(list, everybody) {
 		used, err := z.wasUsedUnguarded(ctx, kafka)
-		z.open.Store(used)
+		z.createsOpen.Store(used)
 		if used || err != nil {
 			return err
 		}
@@ -231,14 +231,14 @@ func (z *Znodes) closeOne(ctx context.Context, path string, wanted []zk.ACL) (ch
 // Guard closes the znodes that Prepare has left open, once no gateway needs them open. It returns then, or when ctx
 // ends. If it may not close one, it calls stop, which must end the gateway's service.
 func (z *Znodes) Guard(ctx context.Context, protocol string, log *slog.Logger, stop context.CancelCauseFunc) {
-	if !z.open.Load() {
+	if !z.createsOpen.Load() {
 		return
 	}
 
 	log.Warn("the "+protocol+" gateway's znodes are open to everybody, until no gateway without an ACL is running", "root", z.Root)
 	for retry.Sleep(ctx, guardPeriod) == nil {
-		if z.open.Load() { // the znodes that are being created open get a period to arrive
-			z.open.Store(z.mayHaveUnguarded(ctx))
+		if z.createsOpen.Load() { // the znodes that are being created open get a period to arrive
+			z.createsOpen.Store(z.mayHaveUnguarded(ctx))
 			continue
 		}
 

@@ -36,8 +36,8 @@ type PendingConn struct {
 	loginLimiter *loginLimiter
 	since        time.Time
 	evict        context.CancelFunc
-	spare        func() bool
-	silent       *list.Element
+	stopClosing  func() bool   // keeps the end of Context from closing the socket; false if it is too late
+	silentEntry  *list.Element // its entry in loginLimiter.silent
 }
 
 func newLoginLimiter(limits *LimitLog) *loginLimiter {
@@ -52,10 +52,10 @@ func (l *loginLimiter) enter(ctx context.Context, c net.Conn) *PendingConn {
 	}
 	g := &PendingConn{Socket: c, loginLimiter: l, since: time.Now()}
 	g.Context, g.evict = context.WithTimeout(ctx, loginTimeout)
-	g.spare = context.AfterFunc(g.Context, func() { _ = c.Close() })
+	g.stopClosing = context.AfterFunc(g.Context, func() { _ = c.Close() })
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	g.silent = l.silent.PushBack(g)
+	g.silentEntry = l.silent.PushBack(g)
 	return g
 }
 
@@ -96,13 +96,13 @@ func (g *PendingConn) Origin() (Origin, error) {
 func (g *PendingConn) LoginReceived() {
 	g.loginLimiter.mu.Lock()
 	defer g.loginLimiter.mu.Unlock()
-	g.loginLimiter.silent.Remove(g.silent)
+	g.loginLimiter.silent.Remove(g.silentEntry)
 }
 
 // Finish stops the login's timeout, and reports whether the connection is still open. The connection keeps its place.
 func (g *PendingConn) Finish() bool {
 	g.LoginReceived()
-	open := g.spare()
+	open := g.stopClosing()
 	g.evict()
 	return open
 }

@@ -21,7 +21,7 @@ type Znodes struct {
 	Root   string
 	Wanted []zk.ACL // from Cluster.ACL
 
-	open atomic.Bool // new znodes are open to all, whatever is wanted
+	createsOpen atomic.Bool // new znodes are open to all, whatever is wanted
 }
 
 // Path returns the path of a znode under the root.

@@ -13,22 +13,23 @@ import (
 
 // Channel is a channel of a Connection. After an error the caller closes it.
 type Channel struct {
-	c *Connection
-	h Handler
+	c       *Connection
+	handler Handler
 
 	// These belong to the caller's goroutine.
 	lastQueue     string
 	prefetch      int
 	transactional bool
 
-	// stopped is set once the channel has no more consumers or deliveries. closed is set once h must not be called.
+	// stopped is set once the channel has no more consumers or deliveries. closed is set once the handler must not
+	// be called.
 	stopped, closed, failed bool
 	consumers               map[string]*consumer
 	replies                 *queue // of the consumer of direct replies
 	lastTag                 uint64
 	unacked                 []*delivery // by tag
-	// globalPrefetch bounds consumed, which counts the unacknowledged deliveries to consumers.
-	globalPrefetch, consumed int
+	// globalPrefetch bounds consumerUnacked, which counts the unacknowledged deliveries to consumers.
+	globalPrefetch, consumerUnacked int
 	// starved is a consumer whose message went back to the brokers for lack of global credit. The channel reserves one
 	// credit for that consumer until reservedUntil. reservedUntil is zero until a credit is free.
 	starved       *consumer
@@ -73,7 +74,7 @@ type transaction struct {
 
 // Channel opens a channel.
 func (c *Connection) Channel(h Handler) *Channel {
-	ch := &Channel{c: c, h: h, consumers: map[string]*consumer{}, copies: map[target]int{}}
+	ch := &Channel{c: c, handler: h, consumers: map[string]*consumer{}, copies: map[target]int{}}
 	c.b.mu.Lock()
 	defer c.b.mu.Unlock()
 	c.channels[ch] = struct{}{}
@@ -83,7 +84,7 @@ func (c *Connection) Channel(h Handler) *Channel {
 func (ch *Channel) failLocked(err error) {
 	if !ch.closed && !ch.failed {
 		ch.failed = true
-		ch.h.Fail(AsError(ch.c.reply(err)))
+		ch.handler.Fail(AsError(ch.c.reply(err)))
 	}
 }
 
@@ -157,7 +158,7 @@ const reservationTime = 100 * time.Millisecond
 
 // globalCreditLocked returns what a consumer may use of the channel's prefetch count.
 func (ch *Channel) globalCreditLocked(k *consumer) int {
-	free := ch.globalPrefetch - ch.consumed
+	free := ch.globalPrefetch - ch.consumerUnacked
 	if ch.starved == nil || ch.starved == k || free <= 0 {
 		return free
 	}
@@ -176,7 +177,7 @@ func (ch *Channel) globalCreditLocked(k *consumer) int {
 // that consumer. A channel with free credit fetches from all its queues, so otherwise the queue on the nearest broker
 // would always win.
 func (ch *Channel) reserveCreditLocked(k *consumer) {
-	outOfCredit := ch.globalPrefetch > 0 && ch.consumed >= ch.globalPrefetch
+	outOfCredit := ch.globalPrefetch > 0 && ch.consumerUnacked >= ch.globalPrefetch
 	if outOfCredit && (ch.starved == nil || k.lastTag < ch.starved.lastTag) {
 		ch.starved, ch.reservedUntil = k, time.Time{}
 	}
@@ -230,7 +231,7 @@ func (ch *Channel) newDeliveryLocked(it *item, k *consumer, noAck bool) Delivery
 
 	ch.unacked = append(ch.unacked, held)
 	ch.countLocked(held, 1)
-	if it.stored != nil && c.fullLocked() {
+	if it.stored != nil && c.atUnackedLimitLocked() {
 		c.Reached("unacknowledged bytes within MemoryBytesMax", c.unackedBytes)
 	}
 	return d
@@ -238,7 +239,7 @@ func (ch *Channel) newDeliveryLocked(it *item, k *consumer, noAck bool) Delivery
 
 func (ch *Channel) countLocked(d *delivery, n int) {
 	if d.k != nil {
-		d.k.unacked, ch.consumed = d.k.unacked+n, ch.consumed+n
+		d.k.unacked, ch.consumerUnacked = d.k.unacked+n, ch.consumerUnacked+n
 	}
 	if d.stored != nil {
 		ch.c.unackedBytes += n * d.size
@@ -291,7 +292,7 @@ func (ch *Channel) acknowledge(tag uint64, multiple bool, v verdict) error {
 
 // applyVerdictLocked applies a verdict to deliveries that are no longer in unacked.
 func (ch *Channel) applyVerdictLocked(j acknowledgement) {
-	c, full := ch.c, ch.c.fullLocked()
+	c, full := ch.c, ch.c.atUnackedLimitLocked()
 	bySource := make(map[*source][]*item, 1)
 	for _, d := range j.deliveries {
 		ch.countLocked(d, -1)
@@ -392,7 +393,7 @@ func (ch *Channel) Commit(ctx context.Context) error {
 	tx := ch.tx
 	if tx.failed = tx.failed || ch.stopped; !tx.failed { // stopLocked has dropped the verdicts, and any failure
 		ch.tx = transaction{}
-		c.messages.Release(tx.bytes)
+		c.messageMemory.Release(tx.bytes)
 		for _, j := range tx.acknowledgements {
 			ch.applyVerdictLocked(j)
 		}
@@ -421,6 +422,6 @@ func (ch *Channel) rollbackLocked() {
 		ch.unacked = append(ch.unacked, j.deliveries...)
 	}
 	slices.SortFunc(ch.unacked, func(a, b *delivery) int { return cmp.Compare(a.tag, b.tag) })
-	ch.c.messages.Release(ch.tx.bytes)
+	ch.c.messageMemory.Release(ch.tx.bytes)
 	ch.tx = transaction{}
 }

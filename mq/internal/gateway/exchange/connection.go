@@ -41,12 +41,12 @@ type Connection struct {
 	channels map[*Channel]struct{}
 	queues   map[*queue]struct{} // the exclusive ones
 	// Both flags stop deliveries. paused is set when Handler.Deliver returns false. throttled is set by a quota, by
-	// fullLocked or for a starved consumer, and the sweeper clears it.
+	// atUnackedLimitLocked or for a starved consumer, and the sweeper clears it.
 	paused, throttled     bool
 	pending, pendingBytes int           // publications without an outcome
 	settling              int           // verdicts that the brokers have not saved
 	unackedBytes          int           // of messages in topics
-	messages              Holding       // of exclusive queues and open transactions
+	messageMemory         Holding       // of exclusive queues and open transactions
 	changed               chan struct{} // closed when pending or settling falls; nil unless somebody waits
 }
 
@@ -97,7 +97,7 @@ func (b *backend) newConnection(u *user, principal, name string) *Connection {
 	c.ctx, c.cancel = context.WithCancelCause(b.ctx)
 	c.socketAccount = c.NewAccount().ForObjects()
 	c.account = c.NewAccount()
-	c.messages = c.NewHolding()
+	c.messageMemory = c.NewHolding()
 	return c
 }
 

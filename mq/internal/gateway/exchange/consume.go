@@ -46,16 +46,16 @@ func (k *consumer) creditLocked() int {
 	switch {
 	case c.paused || (k.q.options().SingleActive && !k.activeLocked()):
 		return 0
-	case ch.globalPrefetch > 0 && ch.consumed >= ch.globalPrefetch && k.q != ch.replies: // also with noAck
+	case ch.globalPrefetch > 0 && ch.consumerUnacked >= ch.globalPrefetch && k.q != ch.replies: // also with noAck
 		return 0
 	case k.noAck:
-		return window
-	case k.s.receiver != nil && c.fullLocked():
+		return creditWindow
+	case k.s.receiver != nil && c.atUnackedLimitLocked():
 		c.throttleLocked()
 		return 0
 	}
 
-	credit := window
+	credit := creditWindow
 	if k.prefetch > 0 {
 		credit = min(credit, k.prefetch-k.unacked)
 	}
@@ -86,7 +86,7 @@ func (k *consumer) deliverLocked(it *item) {
 		k.ch.starved = nil
 	}
 	d.Consumer = k.tag
-	if !k.ch.h.Deliver(d) {
+	if !k.ch.handler.Deliver(d) {
 		k.ch.c.paused = true
 	}
 	if it.stored == nil || k.ch.c.usesGatewayLogin() {
@@ -101,7 +101,7 @@ func (k *consumer) endLocked() {
 	k.ch.c.account.Release(k.bytes())
 	s.consumers = slices.DeleteFunc(s.consumers, func(other *consumer) bool { return other == k })
 	k.q.used = time.Now()
-	s.active = k.q.used
+	s.lastUsed = k.q.used
 	k.q.b.sweepSoon()
 	if k.ch.replies == k.q {
 		k.ch.replies = nil
@@ -150,7 +150,7 @@ func (ch *Channel) Consume(ctx context.Context, spec ConsumerSpec, ok func(tag s
 		}
 		if !k.q.exclusive() {
 			if err = b.register(ctx, k); err == nil {
-				err = k.q.awaitOthers(ctx, sourceKey{c.user, false})
+				err = k.q.awaitOtherSources(ctx, sourceKey{c.user, false})
 			}
 		}
 		if err == nil {
@@ -196,7 +196,7 @@ func (k *consumer) start(ok func(tag string)) (err error) {
 	}
 	ch.c.account.Charge(k.bytes())
 	ch.consumers[k.tag], k.s.consumers = k, append(k.s.consumers, k)
-	q.counted, q.consumerStarted = 0, time.Now()
+	q.cachedCount, q.consumerStarted = 0, time.Now()
 	ok(k.tag)
 	k.s.dispatchLocked()
 	return nil
@@ -338,7 +338,7 @@ func (ch *Channel) Get(ctx context.Context, name string, noAck bool, ok func(d D
 		if len(taken) == 0 {
 			return err
 		}
-		left, err := q.left(ctx, taken[0])
+		left, err := q.readyAfterGet(ctx, taken[0])
 		b.mu.Lock()
 		defer b.mu.Unlock()
 		if err == nil && ch.stopped {
@@ -357,7 +357,7 @@ func (ch *Channel) Get(ctx context.Context, name string, noAck bool, ok func(d D
 func (ch *Channel) takeOne(ctx context.Context, q *queue, noAck bool) ([]*item, error) {
 	c, b := ch.c, ch.c.b
 	b.mu.Lock()
-	full, throttle := c.fullLocked(), time.Until(c.user.consumedUntil)
+	full, throttle := c.atUnackedLimitLocked(), time.Until(c.user.consumedUntil)
 	b.mu.Unlock()
 
 	if full && !noAck && !q.exclusive() {
@@ -365,7 +365,7 @@ func (ch *Channel) takeOne(ctx context.Context, q *queue, noAck bool) ([]*item, 
 	}
 	err := b.touch(ctx, q)
 	if err == nil && !q.exclusive() {
-		err = cmp.Or(q.awaitNewConsumer(ctx), q.awaitOthers(ctx, sourceKey{c.user, true}))
+		err = cmp.Or(q.awaitNewConsumer(ctx), q.awaitOtherSources(ctx, sourceKey{c.user, true}))
 	} else if err == nil && throttle > 0 {
 		err = retry.Sleep(ctx, throttle)
 	}
@@ -399,7 +399,7 @@ func (q *queue) awaitNewConsumer(ctx context.Context) error {
 
 	for attempts := 1; time.Until(deadline) > 0; attempts++ {
 		q.b.mu.Lock()
-		wanted := slices.ContainsFunc(slices.Collect(maps.Values(q.sources)), (*source).wantedLocked)
+		wanted := slices.ContainsFunc(slices.Collect(maps.Values(q.sources)), (*source).hasCreditLocked)
 		q.b.mu.Unlock()
 		if !wanted {
 			return nil

@@ -476,7 +476,7 @@ func (ch *Channel) Purge(ctx context.Context, name string) (messages int, _ erro
 		}
 		b.mu.Lock()
 		defer b.mu.Unlock()
-		q.counted = 0
+		q.cachedCount = 0
 		for _, s := range q.sources {
 			messages += s.purgeLocked()
 			s.dispatchLocked()

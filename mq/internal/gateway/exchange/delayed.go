@@ -129,5 +129,5 @@ func (b *backend) takeDelayedLocked(stored *mq.Message, from origin) {
 	if from.served != nil {
 		l.Served = from.served
 	}
-	b.postLocked(l)
+	b.queueLetterLocked(l)
 }

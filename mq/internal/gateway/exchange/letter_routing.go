@@ -77,8 +77,8 @@ const unstoredPause = 5 * time.Second
 
 var errNoRoute = errors.New("no queue takes the dead letter, and its x-dead-letter-strategy is at-least-once")
 
-// postLocked queues a letter for routing. Letters keep their order, unless one fails.
-func (b *backend) postLocked(l *letter) {
+// queueLetterLocked queues a letter for routing. Letters keep their order, unless one fails.
+func (b *backend) queueLetterLocked(l *letter) {
 	b.mu.letters = append(b.mu.letters, l)
 	if !b.mu.routing {
 		b.mu.routing = true
@@ -104,10 +104,10 @@ func (b *backend) routeLetters() {
 // attempt gathers the outcomes of one attempt to route a letter. The mutex guards it.
 type attempt struct {
 	*letter
-	kept    bool // the queue of KeptFor exists
-	left    int  // outcomes
-	reached int
-	failure error
+	kept            bool // the queue of KeptFor exists
+	pendingOutcomes int
+	reached         int
+	failure         error
 }
 
 // routeLetter begins an attempt. It waits for no destination.
@@ -120,8 +120,8 @@ func (b *backend) routeLetter(l *letter) {
 	if b.mu.closed { // the catalog has lost its queues, which must not pass for a letter without a route
 		return
 	}
-	a := &attempt{letter: l, kept: b.mu.queues[l.KeptFor] != nil, left: len(queues) + len(delaying)}
-	if a.left == 0 {
+	a := &attempt{letter: l, kept: b.mu.queues[l.KeptFor] != nil, pendingOutcomes: len(queues) + len(delaying)}
+	if a.pendingOutcomes == 0 {
 		if err != nil {
 			a.failure = err
 		} else if a.kept && len(l.Served) == 0 {
@@ -131,7 +131,7 @@ func (b *backend) routeLetter(l *letter) {
 	}
 
 	for _, q := range queues {
-		q.offerLocked(put{b.own, m, func(err error) {
+		q.offerLetterLocked(put{b.own, m, func(err error) {
 			if err == nil {
 				b.chargeLetterLocked(l.Principal, m.size-m.overhead())
 			}
@@ -162,8 +162,8 @@ func (b *backend) noteOutcomeLocked(a *attempt, to destination, err error) {
 		a.Served = append(a.Served, to)
 	}
 
-	a.left--
-	if a.left == 0 {
+	a.pendingOutcomes--
+	if a.pendingOutcomes == 0 {
 		b.endAttemptLocked(a)
 	}
 }
@@ -202,7 +202,7 @@ func (b *backend) postpone(l *letter) {
 				if retry.Sleep(b.ctx, unstoredPause) == nil {
 					b.mu.Lock()
 					defer b.mu.Unlock()
-					b.postLocked(l)
+					b.queueLetterLocked(l)
 				}
 			})
 		}

@@ -28,9 +28,9 @@ const (
 
 var errStalled = errors.New("the queue does not respond")
 
-// offerLocked queues a letter in the letter writer without blocking. The put fails if the queue takes nothing for
+// offerLetterLocked queues a letter in the letter writer without blocking. The put fails if the queue takes nothing for
 // stallTime.
-func (q *queue) offerLocked(p put) {
+func (q *queue) offerLetterLocked(p put) {
 	w := &q.letterWriter
 	if w.stalled {
 		p.done(errStalled)

@@ -60,7 +60,7 @@ func (q *queue) deadLetterLocked(original *Message, reason string, from origin) 
 	if o.KeepsLetters {
 		env.KeptFor = q.def.ID
 	}
-	q.b.postLocked(&letter{envelope: env, message: &m, origin: from})
+	q.b.queueLetterLocked(&letter{envelope: env, message: &m, origin: from})
 }
 
 // lettersTopic is where the brokers put the messages that expire in the shared queues with a dead-letter exchange, and
@@ -158,7 +158,7 @@ func grantLetters(records *mq.Queue, settled int64, heldBytes int, account *gate
 	if heldBytes >= 1<<20 && account.Tight() {
 		total = settled + 4
 	}
-	_ = records.Grant(total) // it has Credit
+	_ = records.Grant(total) // it fails only without QueueConfig.Credit
 }
 
 func (b *backend) takeLetterLocked(stored *mq.Message, from origin) {

@@ -16,12 +16,12 @@ import (
 // turns under a lock, because two gateways that each dropped the same excess would lose confirmed messages.
 type limiter struct {
 	waiting []put
-	check   bool // messages were requeued
+	recheck bool // messages were requeued
 	running bool
 
-	// These fields belong to the running goroutine. sizes has the body sizes of the last records before offset next.
-	sizes []int32
-	next  int64
+	// These fields belong to the running goroutine. sizes has the body sizes of the last records before sizesEnd.
+	sizes    []int32
+	sizesEnd int64
 	// account counts sizes between two batches. It may be nil.
 	account *gateway.Account
 }
@@ -34,20 +34,23 @@ const (
 	drainTime = 50 * time.Millisecond
 )
 
-func (q *queue) admitLocked(p put) {
+// putLimitedLocked queues a message for the limiter's next batch.
+func (q *queue) putLimitedLocked(p put) {
 	q.limiter.waiting = append(q.limiter.waiting, p)
-	q.limitLocked()
+	q.startLimiterLocked()
 }
 
-func (q *queue) requeuedLocked() {
+// recheckLimitLocked has the limiter drop the excess that requeued messages may have caused.
+func (q *queue) recheckLimitLocked() {
 	if q.options().Limited() && q.options().Overflow == topology.DropHead && !q.gone {
-		q.limiter.check = true
-		q.limitLocked()
+		q.limiter.recheck = true
+		q.startLimiterLocked()
 	}
 }
 
-// refusedLocked dead-letters a message that a full queue has refused, if x-overflow asks for that and memory allows.
-func (q *queue) refusedLocked(m *encodedMessage) {
+// deadLetterRefusedLocked dead-letters a message that a full queue has refused, if x-overflow asks for that and memory
+// allows.
+func (q *queue) deadLetterRefusedLocked(m *encodedMessage) {
 	if q.options().Overflow != topology.RejectPublishDLX {
 		return
 	}
@@ -56,7 +59,8 @@ func (q *queue) refusedLocked(m *encodedMessage) {
 	}
 }
 
-func (q *queue) limitLocked() {
+// startLimiterLocked starts the limiter's goroutine, unless it runs. The goroutine ends when no work is left.
+func (q *queue) startLimiterLocked() {
 	b, l := q.b, &q.limiter
 	if l.running {
 		return
@@ -65,19 +69,19 @@ func (q *queue) limitLocked() {
 	b.goLocked(func() {
 		for {
 			b.mu.Lock()
-			batch, check := l.waiting, l.check
-			l.waiting, l.check, l.running = nil, false, len(batch) > 0 || check
+			batch, check := l.waiting, l.recheck
+			l.waiting, l.recheck, l.running = nil, false, len(batch) > 0 || check
 			b.mu.Unlock()
 			if len(batch) == 0 && !check {
 				return
 			}
-			q.limit(batch)
+			q.storeWithinLimits(batch)
 		}
 	})
 }
 
-// limit appends a batch of messages within the limits, and reports their outcomes.
-func (q *queue) limit(batch []put) {
+// storeWithinLimits appends a batch of messages within the limits, and reports their outcomes.
+func (q *queue) storeWithinLimits(batch []put) {
 	b := q.b
 	ctx, cancel := context.WithTimeout(b.ctx, requestTimeout)
 	defer cancel()
@@ -111,7 +115,7 @@ func (q *queue) limit(batch []put) {
 			continue
 		}
 		if errors.Is(outcomes[i], errOverflow) {
-			q.refusedLocked(p.encodedMessage)
+			q.deadLetterRefusedLocked(p.encodedMessage)
 		}
 		p.done(outcomes[i])
 	}
@@ -185,7 +189,7 @@ func (q *queue) hasReadyConsumer() bool {
 	elsewhere := q.consumersLocked()
 	for _, s := range q.sources {
 		elsewhere -= len(s.consumers)
-		if s.wantedLocked() {
+		if s.hasCreditLocked() {
 			return true
 		}
 	}
@@ -205,11 +209,11 @@ func (q *queue) dropHead(ctx context.Context) error {
 				continue
 			}
 		}
-		taken, err := q.take(ctx, q.b.own, min(excess, window))
+		taken, err := q.take(ctx, q.b.own, min(excess, creditWindow))
 		if len(taken) == 0 {
 			return err
 		}
-		if before, err = 0, q.dropExcess(ctx, taken); err != nil || excess <= window {
+		if before, err = 0, q.dropExcess(ctx, taken); err != nil || excess <= creditWindow {
 			return err
 		}
 	}
@@ -244,7 +248,7 @@ func (q *queue) countNewerThan(ctx context.Context, head *mq.Message) (messages 
 		return q.measure(ctx)
 	}
 	l := &q.limiter
-	for _, size := range l.sizes[len(l.sizes)-min(max(int(l.next-head.Offset-1), 0), len(l.sizes)):] {
+	for _, size := range l.sizes[len(l.sizes)-min(max(int(l.sizesEnd-head.Offset-1), 0), len(l.sizes)):] {
 		bytes += int64(size)
 	}
 	return int(ends[0].Offset - head.Offset - 1), bytes, nil
@@ -290,19 +294,19 @@ func (q *queue) readSizes(ctx context.Context, n int) error {
 	}
 
 	end, n := ends[0].Offset, min(n, sizesMax)
-	if fresh := end - l.next; fresh < 0 || fresh >= int64(n) || len(l.sizes)+int(fresh) < n {
-		l.sizes, l.next = nil, max(end-int64(n), 0)
+	if fresh := end - l.sizesEnd; fresh < 0 || fresh >= int64(n) || len(l.sizes)+int(fresh) < n {
+		l.sizes, l.sizesEnd = nil, max(end-int64(n), 0)
 	}
 
-	if l.next < end {
+	if l.sizesEnd < end {
 		consumer, err := kafka.NewConsumer(mq.ConsumerConfig{
-			Partitions: map[mq.TopicPartition]int64{partition: l.next}, AutoOffsetReset: mq.ResetEarliest, PrefetchBytesMax: 4 << 20, DisableHooks: true,
+			Partitions: map[mq.TopicPartition]int64{partition: l.sizesEnd}, AutoOffsetReset: mq.ResetEarliest, PrefetchBytesMax: 4 << 20, DisableHooks: true,
 		})
 		if err != nil {
 			return err
 		}
 		defer consumer.Close()
-		for l.next < end && ctx.Err() == nil {
+		for l.sizesEnd < end && ctx.Err() == nil {
 			// The consumer passes over the markers of transactions without yielding anything.
 			reading, cancel := context.WithTimeout(ctx, drainTime)
 			for r, err := range consumer.Records(reading) {
@@ -316,10 +320,10 @@ func (q *queue) readSizes(ctx context.Context, n int) error {
 			cancel()
 			at, err := consumer.Position(partition)
 			if err != nil {
-				l.sizes, l.next = nil, 0
+				l.sizes, l.sizesEnd = nil, 0
 				return err
 			}
-			l.next = min(max(at, l.next), end)
+			l.sizesEnd = min(max(at, l.sizesEnd), end)
 		}
 	}
 	l.sizes = l.sizes[max(len(l.sizes)-n, 0):]
@@ -349,6 +353,7 @@ const (
 	expiriesMax = 128
 )
 
+// noteExpiryLocked plans a poll of the queue for when a message with this time to live has expired.
 func (q *queue) noteExpiryLocked(ttl time.Duration) {
 	at := time.Now().Add(ttl + 2*time.Millisecond + expiryStep/2)
 	if len(q.expiries) > 0 { // rounding the time itself would put it on the wall clock
@@ -385,6 +390,7 @@ func (q *queue) noteExpiryLocked(ttl time.Duration) {
 	})
 }
 
+// expire polls the queue once, which makes the brokers give up the expired messages at its head.
 func (q *queue) expire() {
 	b := q.b
 	ctx, cancel := context.WithTimeout(b.ctx, time.Second)

@@ -79,7 +79,7 @@ func (q *queue) checkLocks(ctx context.Context, user string) (mq.QueueInfo, erro
 
 // needsLockCheckLocked reports whether the source holds many locks, and has got more since the last check.
 func (s *source) needsLockCheckLocked() bool {
-	return s.held >= manyLocks && s.received != s.receivedAtCheck
+	return s.heldLocks >= manyLocks && s.received != s.receivedAtCheck
 }
 
 // watchLocksLocked starts checkLocks if the source needs it.

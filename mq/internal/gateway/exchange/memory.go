@@ -109,20 +109,22 @@ func (h *Holding) Release(bytes int) {
 	h.account.Release(bytes)
 }
 
-// holdLocked counts a message of an exclusive queue or a transaction. passes says that a consumer takes it now.
-func (c *Connection) holdLocked(bytes int, passes bool) error {
-	if most := c.b.cfg.MemoryBytesMax / 4; c.messages.bytes+bytes > most {
+// reserveMessageLocked counts a message of an exclusive queue or a transaction. deliveredNow says that a consumer takes
+// it now.
+func (c *Connection) reserveMessageLocked(bytes int, deliveredNow bool) error {
+	if most := c.b.cfg.MemoryBytesMax / 4; c.messageMemory.bytes+bytes > most {
 		c.Reached("a connection's quarter of MemoryBytesMax", most)
 		return Refuse(PreconditionFailed, "the connection's transactions and exclusive queues exceed its share of the gateway's MemoryBytesMax")
 	}
-	if passes {
-		return c.messages.reserve(bytes)
+	if deliveredNow {
+		return c.messageMemory.reserve(bytes)
 	}
-	return c.messages.Grant(bytes)
+	return c.messageMemory.Grant(bytes)
 }
 
-// fullLocked reports whether the connection holds so many bytes of the messages in topics that it gets no more.
-func (c *Connection) fullLocked() bool {
+// atUnackedLimitLocked reports whether the connection holds so many bytes of the messages in topics that it gets no
+// more.
+func (c *Connection) atUnackedLimitLocked() bool {
 	if c.unackedBytes >= c.b.cfg.MemoryBytesMax/2 {
 		return true
 	}

@@ -121,7 +121,7 @@ func (b *backend) responds(id string, within time.Duration) bool {
 	ctx, cancel := context.WithTimeout(b.ctx, within)
 	defer cancel()
 	value, _ := json.Marshal(request{Probe: id}) // no field can fail
-	_, err := b.ask(ctx, id, value)
+	_, err := b.callOnce(ctx, id, value)
 	return err == nil
 }
 
@@ -143,30 +143,31 @@ func (b *backend) startEviction(id string) {
 	})
 }
 
+// evict takes the steps above, and reports whether it has deleted the suspect's znode.
 func (b *backend) evict(id string) bool {
 	const step = 250 * time.Millisecond
 	client, path := b.znodes.Client, b.znodes.Path(topology.GatewaysDir, id)
-	connected, asked, relayed := client.WhileConnected(), time.Now(), time.Now()
+	connected, connectedSince, relayWorksSince := client.WhileConnected(), time.Now(), time.Now()
 	for {
 		e := b.entry(topology.GatewaysDir, id)
 		// While this gateway cannot reach ZooKeeper, the suspect may be unable to as well. So the wait starts again.
 		if connected.Err() != nil {
-			connected, asked = client.WhileConnected(), time.Now()
+			connected, connectedSince = client.WhileConnected(), time.Now()
 		}
 		switch {
 		case e == nil:
 			return false
 		case e.stat.Version%2 == 0:
 			_ = b.bumpVersion(id, e) // fails if another gateway has written first
-		case min(time.Since(asked), time.Since(e.seen)) > suspectTime && client.Delete(b.ctx, path, e.stat.Version) == nil:
+		case min(time.Since(connectedSince), time.Since(e.seen)) > suspectTime && client.Delete(b.ctx, path, e.stat.Version) == nil:
 			return true
 		}
 		if retry.Sleep(b.ctx, step) != nil || b.responds(id, step) {
 			return false
 		}
 		if !b.responds(b.id, step) {
-			relayed = time.Now()
-		} else if time.Since(relayed) > silenceMax {
+			relayWorksSince = time.Now()
+		} else if time.Since(relayWorksSince) > silenceMax {
 			return !b.responds(id, callTimeout) && b.remove(topology.GatewaysDir, id) == nil
 		}
 	}
@@ -179,7 +180,7 @@ func (b *backend) joinRelay(ctx context.Context) error {
 		return err
 	}
 	b.peers.opening = true
-	return b.subscribe()
+	return b.subscribeToRelay()
 }
 
 // checkRelay returns an error if the gateway has a relay, and that does not work.
@@ -192,7 +193,7 @@ func (b *backend) checkRelay() error {
 
 func (b *backend) openRelay() {
 	for failures := 1; ; failures++ {
-		err := b.subscribe()
+		err := b.subscribeToRelay()
 		if err == nil {
 			return
 		}
@@ -203,7 +204,8 @@ func (b *backend) openRelay() {
 	}
 }
 
-func (b *backend) subscribe() error {
+// subscribeToRelay opens the relay, and subscribes to the requests for this gateway.
+func (b *backend) subscribeToRelay() error {
 	ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
 	defer cancel()
 	topic := b.cfg.Name + "--relay"
@@ -224,7 +226,7 @@ func (b *backend) subscribe() error {
 		if !errors.Is(err, mq.ErrMessagesLost) { // the senders repeat those
 			b.cancel(err)
 		}
-	}}, b.serve)
+	}}, b.servePeer)
 	if err != nil {
 		return errors.Join(err, relay.Close())
 	}
@@ -232,7 +234,8 @@ func (b *backend) subscribe() error {
 	return nil
 }
 
-func (b *backend) serve(ctx context.Context, m *mq.Message) error {
+// servePeer responds to another gateway's request. Without a response the sender repeats it.
+func (b *backend) servePeer(ctx context.Context, m *mq.Message) error {
 	var req request
 	if err := json.Unmarshal(m.Value, &req); err != nil {
 		return err
@@ -308,7 +311,7 @@ func (b *backend) receivePart(req *request) *response {
 	return in.response
 }
 
-func (b *backend) ask(ctx context.Context, id string, value []byte) (*mq.Message, error) {
+func (b *backend) callOnce(ctx context.Context, id string, value []byte) (*mq.Message, error) {
 	relay := b.peers.relay.Load()
 	if relay == nil {
 		return nil, mq.ErrNoResponders
@@ -322,7 +325,7 @@ func (b *backend) call(ctx context.Context, id string, req *request) (resp respo
 	began := time.Now()
 	for attempts := 1; b.entry(topology.GatewaysDir, id) != nil; attempts++ {
 		asking, cancel := context.WithTimeout(ctx, callTimeout)
-		reply, err := b.ask(asking, id, value)
+		reply, err := b.callOnce(asking, id, value)
 		cancel()
 		if err == nil {
 			return resp, json.Unmarshal(reply.Value, &resp)

@@ -64,9 +64,9 @@ type publication struct {
 	targets   []target
 	delaying  []*topology.Exchange
 
-	number uint64 // 0 without confirms
-	left   int    // copies without an outcome
-	err    error
+	number        uint64 // 0 without confirms
+	pendingCopies int    // copies without an outcome
+	err           error
 	// copiedBytes is the size of its copies in the buffers of producers. stalledBytes is the part of it that
 	// awaitCopies no longer waits for.
 	copiedBytes, stalledBytes int
@@ -100,7 +100,7 @@ func (ch *Channel) Publish(ctx context.Context, m *Message, mandatory bool) erro
 	c.b.mu.Lock()
 	defer c.b.mu.Unlock()
 	size := p.size + 16*(len(p.targets)+len(p.delaying))
-	if err := c.holdLocked(size, false); err != nil {
+	if err := c.reserveMessageLocked(size, false); err != nil {
 		return AsError(err)
 	}
 	ch.tx.publications, ch.tx.bytes = append(ch.tx.publications, p), ch.tx.bytes+size
@@ -216,7 +216,7 @@ func (ch *Channel) send(ctx context.Context, p *publication) error {
 	}
 
 	done := func(err error) {
-		p.left--
+		p.pendingCopies--
 		if err != nil {
 			p.err = err
 		}
@@ -229,12 +229,12 @@ func (ch *Channel) send(ctx context.Context, p *publication) error {
 		p.number = ch.published
 	}
 
-	p.left, ch.pending = len(targets)+len(p.delaying)+1, append(ch.pending, p)
+	p.pendingCopies, ch.pending = len(targets)+len(p.delaying)+1, append(ch.pending, p)
 	c.pending, c.pendingBytes = c.pending+1, c.pendingBytes+p.size
 	if len(targets)+len(p.delaying) == 0 {
 		b.br.unroutable.Add(1)
 		if p.mandatory && !ch.closed {
-			ch.h.Return(p.Message)
+			ch.handler.Return(p.Message)
 		}
 	}
 
@@ -304,7 +304,7 @@ func (c *Connection) putCopy(ctx context.Context, p *publication, t target, done
 // confirmLocked reports the outcomes of the oldest publications, as far as they have one.
 func (ch *Channel) confirmLocked() {
 	c := ch.c
-	for run := 0; len(ch.pending) > 0 && ch.pending[0].left == 0; {
+	for run := 0; len(ch.pending) > 0 && ch.pending[0].pendingCopies == 0; {
 		p := ch.pending[0]
 		ch.pending[0], ch.pending = nil, ch.pending[1:]
 		c.pending, c.pendingBytes = c.pending-1, c.pendingBytes-p.size
@@ -328,7 +328,7 @@ func (ch *Channel) confirmLocked() {
 		ch.tx.failed = ch.tx.failed || p.err != nil
 
 		unexpected := p.err != nil && !declined && !errors.Is(p.err, errMemory)
-		nextSucceeded := len(ch.pending) > 0 && ch.pending[0].left == 0 && ch.pending[0].err == nil
+		nextSucceeded := len(ch.pending) > 0 && ch.pending[0].pendingCopies == 0 && ch.pending[0].err == nil
 		switch {
 		case ch.closed:
 		case p.err != nil && AsError(p.err).Code == AccessRefused:
@@ -339,7 +339,7 @@ func (ch *Channel) confirmLocked() {
 		case nextSucceeded && p.err == nil:
 			run++
 		default:
-			ch.h.Confirm(p.number, run > 0, p.err == nil)
+			ch.handler.Confirm(p.number, run > 0, p.err == nil)
 			run = 0
 		}
 	}
@@ -375,7 +375,7 @@ func (q *queue) put(ctx context.Context, p put) {
 	case p.ttlIn(q) == 0 && q.consumersLocked() == 0 && !p.dead: // dead letters that multiply must wait in topics
 		q.deadLetterLocked(p.Message, topology.Expired, origin{done: func() { p.done(nil) }})
 	case q.options().Limited():
-		q.admitLocked(p)
+		q.putLimitedLocked(p)
 	default:
 		defer q.store(ctx, p)
 	}
@@ -385,21 +385,21 @@ func (q *queue) put(ctx context.Context, p put) {
 // reportLocked tells the outcome of a put. While the queue is closing, a success waits for the outcome of the deletion,
 // whose count may have missed the message.
 func (q *queue) reportLocked(done func(error), err error) {
-	q.counted = 0
+	q.cachedCount = 0
 	switch {
 	case err != nil || !q.closing:
 		done(err)
 	case q.gone:
 		done(errDeleted)
 	default:
-		q.withheld = append(q.withheld, done)
+		q.withheldOutcomes = append(q.withheldOutcomes, done)
 	}
 }
 
 // reportWithheldLocked tries again to report the withheld outcomes. It is called after q.closing or q.gone has changed.
 func (q *queue) reportWithheldLocked() {
-	withheld := q.withheld
-	q.withheld = nil
+	withheld := q.withheldOutcomes
+	q.withheldOutcomes = nil
 	for _, done := range withheld {
 		q.reportLocked(done, nil)
 	}
@@ -413,14 +413,14 @@ func (q *queue) appendInMemoryLocked(m *encodedMessage) error {
 	}
 
 	s.expireLocked()
-	full := o.Overflow != topology.DropHead && o.Exceeded(int64(len(s.ready)+1), s.bytes+int64(len(m.Body)))
-	if full && (len(s.ready) > 0 || !s.wantedLocked()) {
-		q.refusedLocked(m)
+	full := o.Overflow != topology.DropHead && o.Exceeded(int64(len(s.ready)+1), s.readyBodyBytes+int64(len(m.Body)))
+	if full && (len(s.ready) > 0 || !s.hasCreditLocked()) {
+		q.deadLetterRefusedLocked(m)
 		return errOverflow
 	}
 
-	passes := len(s.ready) == 0 && s.wantedLocked()
-	if q.owner.holdLocked(m.size, passes) != nil {
+	deliveredNow := len(s.ready) == 0 && s.hasCreditLocked()
+	if q.owner.reserveMessageLocked(m.size, deliveredNow) != nil {
 		return errMemory
 	}
 
@@ -430,8 +430,8 @@ func (q *queue) appendInMemoryLocked(m *encodedMessage) error {
 		it.expires = time.Now().Add(millis(ttl))
 	}
 
-	if passes { // even if its time to live is 0
-		s.nextLocked().deliverLocked(it)
+	if deliveredNow { // even if its time to live is 0
+		s.nextConsumerLocked().deliverLocked(it)
 		return nil
 	}
 	s.pushLocked(it)

@@ -24,12 +24,13 @@ type queue struct {
 	owner   *Connection // of an exclusive queue in this gateway
 	gone    bool
 	broken  bool // a topic or the share group is missing, or has other settings
-	// closing follows the znode until the queue is gone. withheld has the outcomes that wait: see reportLocked.
-	closing  bool
-	withheld []func(error)
-	// counted caches the number of ready messages for Get, as of countedAt. It is 0 or less if the number is unknown.
-	counted   int
-	countedAt time.Time
+	// closing follows the znode until the queue is gone. withheldOutcomes wait meanwhile: see reportLocked.
+	closing          bool
+	withheldOutcomes []func(error)
+	// cachedCount caches the number of ready messages for Get, as of countedAt. It is 0 or less if the number is
+	// unknown.
+	cachedCount int
+	countedAt   time.Time
 	// used is when a client last declared an exclusive queue, got from it or stopped consuming it.
 	used            time.Time
 	limiter         limiter
@@ -144,9 +145,9 @@ func (q *queue) surplusUntilLocked(except sourceKey) (until time.Time) {
 	return until
 }
 
-// awaitOthers waits until the gateway's other sources have given back their surplus messages, so that a source
+// awaitOtherSources waits until the gateway's other sources have given back their surplus messages, so that a source
 // does not hand out later messages first. A source that has lost its consumers waits for itself too.
-func (q *queue) awaitOthers(ctx context.Context, key sourceKey) (err error) {
+func (q *queue) awaitOtherSources(ctx context.Context, key sourceKey) (err error) {
 	q.b.mu.Lock()
 	if s := q.sources[key]; s != nil && !key.polls && len(s.consumers) == 0 {
 		key = sourceKey{}
@@ -180,7 +181,7 @@ func (q *queue) count(ctx context.Context, exact bool) (int, error) {
 		b.mu.Lock()
 		held, spare, gone := 0, 0, q.gone
 		for _, s := range q.sources {
-			held, spare = held+s.held-s.releasing, spare+len(s.ready)
+			held, spare = held+s.heldLocks-s.releasing, spare+len(s.ready)
 		}
 		b.mu.Unlock()
 		switch {
@@ -257,15 +258,15 @@ func (b *backend) countsSlowly() bool {
 // way.
 const longQueue, countLasts = 100, 100 * time.Millisecond
 
-// left returns the number of ready messages after Get has taken one.
-func (q *queue) left(ctx context.Context, taken *item) (n int, err error) {
+// readyAfterGet returns the number of ready messages after Get has taken one.
+func (q *queue) readyAfterGet(ctx context.Context, taken *item) (n int, err error) {
 	b := q.b
 	if q.exclusive() {
 		return q.count(ctx, false)
 	}
 	b.mu.Lock()
-	q.counted--
-	n, slow := q.counted, b.mu.countsSlowly
+	q.cachedCount--
+	n, slow := q.cachedCount, b.mu.countsSlowly
 	known := n >= longQueue && time.Since(q.countedAt) < countLasts && q.consumersLocked() == 0
 	b.mu.Unlock()
 	if known {
@@ -276,7 +277,7 @@ func (q *queue) left(ctx context.Context, taken *item) (n int, err error) {
 	n, err = q.count(ctx, false)
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	q.counted, q.countedAt = n, time.Now()
+	q.cachedCount, q.countedAt = n, time.Now()
 	return n, err
 }
 

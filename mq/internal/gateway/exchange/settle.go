@@ -19,7 +19,7 @@ func (s *source) acceptLocked(all []*item, c *Connection) {
 		return
 	}
 	for _, it := range all {
-		s.q.owner.messages.Release(it.size)
+		s.q.owner.messageMemory.Release(it.size)
 	}
 }
 
@@ -74,7 +74,7 @@ func (s *source) settleLocked(all []*item, verdict error, c *Connection) {
 		return
 	}
 	if verdict != nil {
-		s.releasing, s.q.counted = s.releasing+len(all), 0
+		s.releasing, s.q.cachedCount = s.releasing+len(all), 0
 		s.surplusUntil = time.Now().Add(giveBackTime)
 	}
 	s.account.Release(bytesOf(all))
@@ -101,7 +101,7 @@ func (s *source) settle() {
 		b.mu.Lock()
 		released := 0
 		for _, v := range batch {
-			s.held -= len(v.items)
+			s.heldLocks -= len(v.items)
 			if v.verdict != nil {
 				released += len(v.items)
 			}
@@ -111,7 +111,7 @@ func (s *source) settle() {
 		s.releasing -= released
 		if released > 0 {
 			s.dispatchLocked()
-			s.q.requeuedLocked()
+			s.q.recheckLimitLocked()
 		}
 		b.mu.Unlock()
 	}

@@ -14,6 +14,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 )
 
+// A message of a shared queue takes this way to a consumer:
+//
+//  1. dispatchLocked grants the consumers' credit to the receiver, an mq.Queue, which fetches and locks that many.
+//  2. receivedLocked counts each message in the budget. It gives the message back, makes a dead letter of it, or adds
+//     it to the ready ones.
+//  3. dispatchLocked passes the ready messages to the consumers in turn, or to a waiting poll.
+//  4. The client's verdict goes to the brokers (settle.go). The sweeper gives back what no consumer has taken.
+
 // item is a message of a queue that is in the gateway's memory.
 type item struct {
 	*Message
@@ -60,17 +68,17 @@ type source struct {
 	q *queue
 	sourceKey
 
-	consumers []*consumer // the one whose turn is next comes first
-	ready     items
-	bytes     int64 // in the bodies of ready
-	received  int64
-	ended     bool
-	expiry    *time.Timer
+	consumers      []*consumer // the one whose turn is next comes first
+	ready          items
+	readyBodyBytes int64
+	received       int64 // counts all messages since the source's start
+	ended          bool
+	expiry         *time.Timer
 
 	receiver        *mq.Queue
 	cancel          context.CancelFunc
-	granted         int64
-	held            int   // locks
+	grantedTotal    int64 // the last total that was passed to Queue.Grant
+	heldLocks       int   // the messages whose locks the receiver has
 	receivedAtCheck int64 // see watchLocksLocked
 	receiverAccount *gateway.Account
 	// account counts the memory of the unsettled messages. After the account has refused a message, the source fetches
@@ -82,13 +90,13 @@ type source struct {
 	// releasing counts the messages whose return is not saved yet. Meanwhile nothing newer is handed out.
 	releasing   int
 	settlements []settlement
-	settling    bool      // settle runs
-	active      time.Time // when it last had a consumer, a lock or a poll
-	filled      time.Time // when ready last got an item
+	settling    bool      // the goroutine of settle runs
+	lastUsed    time.Time // when it last had a consumer, a lock or a poll
+	lastPushed  time.Time // when ready last got an item
 	// surplusUntil is when the receiver will have given back the messages that no consumer has taken.
 	surplusUntil time.Time
 
-	polling wake.Mutex
+	polling wake.Mutex // orders the calls of take
 	poll    *poll
 }
 
@@ -100,8 +108,8 @@ type poll struct {
 }
 
 const (
-	// window is how many messages a consumer without a lower prefetch count asks for at a time.
-	window = 512
+	// creditWindow is how many messages a consumer without a lower prefetch count asks for at a time.
+	creditWindow = 512
 	// lingerTime is how long a receiver outlasts its use.
 	lingerTime = 5 * time.Second
 )
@@ -113,14 +121,14 @@ func (q *queue) sourceLocked(u *user, polls bool) (*source, error) {
 		key = sourceKey{}
 	}
 	if s := q.sources[key]; s != nil && !q.gone {
-		s.active = time.Now()
+		s.lastUsed = time.Now()
 		return s, nil
 	} else if q.gone || q.exclusive() {
 		return nil, q.notFound()
 	}
 
 	receiverAccount := accountOf(b.budget, u.key.name).ForObjects()
-	if !polls { // admitConsumer has checked it
+	if !polls { // admitConsumer has checked that the receiver fits
 		receiverAccount.Charge(q.receiverBytes())
 	} else if err := receiverAccount.Reserve(q.receiverBytes()); err != nil {
 		return nil, err
@@ -141,7 +149,7 @@ func (q *queue) sourceLocked(u *user, polls bool) (*source, error) {
 	}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(b.ctx)) // backend.Close first requeues what clients have seen
 	s := &source{
-		q: q, sourceKey: key, receiver: receiver, cancel: cancel, rejected: map[*item]struct{}{}, active: time.Now(),
+		q: q, sourceKey: key, receiver: receiver, cancel: cancel, rejected: map[*item]struct{}{}, lastUsed: time.Now(),
 		receiverAccount: receiverAccount, account: accountOf(b.budget, u.key.name),
 	}
 	if q.sources == nil {
@@ -196,14 +204,14 @@ func (s *source) receive(ctx context.Context) {
 func (s *source) receivedLocked(it *item) {
 	o, stored := s.q.options(), it.stored
 	s.received++
-	s.held++
+	s.heldLocks++
 	it.number, it.deliveries = s.received, stored.Deliveries-1
 	if o.Levels() > 1 {
 		s.surplusUntil = time.Now().Add(giveBackTime) // the other levels have been asked too
 	}
 	switch {
 	case s.ended:
-	case !s.admitLocked(it):
+	case !s.reserveMemoryLocked(it):
 		it.Message, stored.Value, stored.Headers = nil, nil, nil // frees them before the brokers have responded
 		s.giveBackLocked([]*item{it}, nil)
 	case s.q.expiredLocked(stored):
@@ -217,9 +225,9 @@ func (s *source) receivedLocked(it *item) {
 	}
 }
 
-// admitLocked counts the memory of a fetched message, and reports whether it fits. After one refusal the following
-// messages are refused too, which keeps them in order.
-func (s *source) admitLocked(it *item) bool {
+// reserveMemoryLocked counts the memory of a fetched message, and reports whether it fits. After one refusal the
+// following messages are refused too, which keeps them in order.
+func (s *source) reserveMemoryLocked(it *item) bool {
 	if s.pausedUntil.IsZero() && !s.account.Tight() { // even a message that is larger than the whole share
 		s.account.Charge(it.size)
 		return true
@@ -237,7 +245,7 @@ func (s *source) admitLocked(it *item) bool {
 		}
 		s.endPollLocked(err)
 	}
-	s.account.Charge(it.size) // until its verdict, like any other
+	s.account.Charge(it.size) // settleLocked releases the size of a refused message too
 	return false
 }
 
@@ -245,12 +253,12 @@ func millis(n int64) time.Duration { return time.Duration(n) * time.Millisecond 
 
 func (s *source) pushLocked(it *item) {
 	heap.Push(&s.ready, it)
-	s.bytes, s.filled = s.bytes+int64(len(it.Body)), time.Now()
+	s.readyBodyBytes, s.lastPushed = s.readyBodyBytes+int64(len(it.Body)), time.Now()
 }
 
 func (s *source) popLocked() *item {
 	it := heap.Pop(&s.ready).(*item)
-	s.bytes -= int64(len(it.Body))
+	s.readyBodyBytes -= int64(len(it.Body))
 	return it
 }
 
@@ -269,7 +277,7 @@ func (s *source) dispatchLocked() {
 		if s.expireLocked() {
 			continue
 		}
-		k := s.nextLocked()
+		k := s.nextConsumerLocked()
 		if k == nil {
 			break
 		}
@@ -281,7 +289,7 @@ func (s *source) dispatchLocked() {
 		return
 	}
 
-	if !s.quietLocked() {
+	if !s.needsNoSweepLocked() {
 		s.q.b.sweepSoon()
 	}
 
@@ -300,22 +308,22 @@ func (s *source) dispatchLocked() {
 	if s.releasing > 0 || !s.pausedUntil.IsZero() {
 		demand = 0
 	}
-	if total := s.received + int64(demand); total != s.granted {
-		if total < s.granted {
+	if total := s.received + int64(demand); total != s.grantedTotal {
+		if total < s.grantedTotal {
 			s.surplusUntil = time.Now().Add(giveBackTime)
 		}
-		s.granted = total
-		_ = s.receiver.Grant(total) // it has Credit
+		s.grantedTotal = total
+		_ = s.receiver.Grant(total) // it fails only without QueueConfig.Credit
 	}
 }
 
-// wantedLocked reports whether a consumer takes a message now.
-func (s *source) wantedLocked() bool {
+// hasCreditLocked reports whether a consumer takes a message now.
+func (s *source) hasCreditLocked() bool {
 	return slices.ContainsFunc(s.consumers, func(k *consumer) bool { return k.creditLocked() > 0 })
 }
 
-// nextLocked returns the consumer whose turn it is among those with credit and the highest priority, or nil.
-func (s *source) nextLocked() *consumer {
+// nextConsumerLocked returns the consumer whose turn it is among those with credit and the highest priority, or nil.
+func (s *source) nextConsumerLocked() *consumer {
 	best := -1
 	for i, k := range s.consumers {
 		if (best < 0 || k.priority > s.consumers[best].priority) && k.creditLocked() > 0 {
@@ -344,7 +352,7 @@ func (s *source) expireLocked() (some bool) {
 // trimLocked applies the limits of an exclusive queue, and sets the timer for its head.
 func (s *source) trimLocked() {
 	o := s.q.options()
-	for s.expireLocked(); o.Overflow == topology.DropHead && o.Exceeded(int64(len(s.ready)), s.bytes); s.expireLocked() {
+	for s.expireLocked(); o.Overflow == topology.DropHead && o.Exceeded(int64(len(s.ready)), s.readyBodyBytes); s.expireLocked() {
 		s.deadLetterItemLocked(s.popLocked(), topology.MaxLength, nil)
 	}
 	if len(s.ready) == 0 || s.ready[0].expires.IsZero() {
@@ -420,7 +428,7 @@ func (s *source) endLocked(err error) {
 		if err != nil {
 			k.ch.failLocked(err)
 		} else {
-			k.ch.h.Cancel(k.tag)
+			k.ch.handler.Cancel(k.tag)
 		}
 		s.q.b.goLocked(func() { s.q.b.warn("cannot remove a consumer", s.q.b.unregister(s.q.b.ctx, k)) })
 	}
@@ -462,8 +470,9 @@ func (s *source) purgeLocked() int {
 	return len(all)
 }
 
-// quietLocked reports whether the source has no work for the sweeper, and gets none before the next dispatchLocked.
-func (s *source) quietLocked() bool {
+// needsNoSweepLocked reports whether the source has no work for the sweeper, and gets none before the next
+// dispatchLocked.
+func (s *source) needsNoSweepLocked() bool {
 	onlyWaits := len(s.consumers) > 0 && len(s.ready) == 0
 	return onlyWaits && s.pausedUntil.IsZero() && !s.needsLockCheckLocked()
 }
@@ -475,15 +484,15 @@ func (s *source) releaseUnusedLocked() {
 		s.pausedUntil = time.Time{}
 		s.dispatchLocked()
 	}
-	if len(s.ready) > 0 && (len(s.consumers) == 0 || time.Since(s.filled) > giveBackTime) {
+	if len(s.ready) > 0 && (len(s.consumers) == 0 || time.Since(s.lastPushed) > giveBackTime) {
 		for _, k := range s.consumers {
 			k.ch.reserveCreditLocked(k)
 		}
 		s.giveBackLocked(s.drainLocked(), nil)
 	}
-	if len(s.consumers)+s.held > 0 || s.poll != nil {
-		s.active = time.Now()
-	} else if time.Since(s.active) > lingerTime {
+	if len(s.consumers)+s.heldLocks > 0 || s.poll != nil {
+		s.lastUsed = time.Now()
+	} else if time.Since(s.lastUsed) > lingerTime {
 		s.endLocked(nil)
 	}
 }

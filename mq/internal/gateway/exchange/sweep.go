@@ -33,12 +33,12 @@ type sweeper struct {
 // sweepSoon tells the sweeper that it may have work. It does not block.
 func (b *backend) sweepSoon() { wake.Up(b.sweepWake) }
 
-// sweep runs a round in each sweepPeriod while there is work, and otherwise in each checkPeriod.
+// sweep runs sweepOnceLocked in each sweepPeriod while there is work, and otherwise in each checkPeriod.
 func (b *backend) sweep() {
 	w := &sweeper{b: b, notBefore: map[znodeName]time.Time{}}
 	for b.ctx.Err() == nil {
 		b.mu.Lock()
-		w.roundLocked()
+		w.sweepOnceLocked()
 		b.mu.Unlock()
 
 		select {
@@ -50,11 +50,11 @@ func (b *backend) sweep() {
 	}
 }
 
-// roundLocked does what is due. It calls sweepSoon if anything may become due within a checkPeriod.
-func (w *sweeper) roundLocked() {
+// sweepOnceLocked does what is due. It calls sweepSoon if anything may become due within a checkPeriod.
+func (w *sweeper) sweepOnceLocked() {
 	b := w.b
 	for s := range b.mu.sources {
-		if !s.quietLocked() {
+		if !s.needsNoSweepLocked() {
 			s.releaseUnusedLocked()
 			b.sweepSoon()
 		}

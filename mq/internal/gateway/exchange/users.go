@@ -120,7 +120,7 @@ func (b *backend) findLogins(ctx context.Context) error {
 // backend's start it also fails if it finds no SASL listener while an unresponsive broker may have one.
 func (b *backend) findListeners(ctx context.Context, brokers []mq.BrokerInfo, cfg *mq.ClientConfig) error {
 	failure := errors.New("the cluster has no brokers")
-	takes := map[string]bool{} // by the ids of the brokers that have told
+	takesPasswords := map[string]bool{} // by the ids of the brokers that have responded
 	var silent []mq.BrokerInfo
 	for _, broker := range brokers {
 		ctx, cancel := context.WithTimeout(ctx, time.Second)
@@ -134,7 +134,7 @@ func (b *backend) findListeners(ctx context.Context, brokers []mq.BrokerInfo, cf
 			failure = err
 		}
 		if err == nil {
-			takes[fmt.Sprint(broker.ID)] = address != ""
+			takesPasswords[fmt.Sprint(broker.ID)] = address != ""
 		} else {
 			silent = append(silent, broker)
 		}
@@ -154,7 +154,7 @@ func (b *backend) findListeners(ctx context.Context, brokers []mq.BrokerInfo, cf
 	if failure != nil {
 		return fmt.Errorf("cannot tell whether the brokers take passwords, and Config.Users has no Seeds: %w", failure)
 	}
-	noted, err := b.notePasswords(ctx, takes)
+	noted, err := b.notePasswords(ctx, takesPasswords)
 	switch {
 	case err != nil || len(cfg.Seeds) > 0 || b.logins.Load() != nil:
 		return err
@@ -172,19 +172,19 @@ func (b *backend) findListeners(ctx context.Context, brokers []mq.BrokerInfo, cf
 }
 
 // notePasswords keeps a znode for each broker that takes passwords, since one that is down leaves no other trace of its
-// listeners. It returns the ids of the brokers that have a znode and are not in takes.
-func (b *backend) notePasswords(ctx context.Context, takes map[string]bool) (others []string, _ error) {
+// listeners. It returns the ids of the brokers that have a znode and are not in takesPasswords.
+func (b *backend) notePasswords(ctx context.Context, takesPasswords map[string]bool) (others []string, _ error) {
 	noted, err := b.znodes.Children(ctx, topology.PasswordsDir)
-	for id, does := range takes {
+	for id, takesThem := range takesPasswords {
 		switch {
-		case err != nil || does == slices.Contains(noted, id):
-		case does:
+		case err != nil || takesThem == slices.Contains(noted, id):
+		case takesThem:
 			err = b.create(topology.PasswordsDir, id, topology.Znode{}, zk.Persistent)
 		default:
 			err = b.remove(topology.PasswordsDir, id)
 		}
 	}
-	return slices.DeleteFunc(noted, func(id string) bool { _, told := takes[id]; return told }), err
+	return slices.DeleteFunc(noted, func(id string) bool { _, responded := takesPasswords[id]; return responded }), err
 }
 
 // registeredWithoutSASL reports whether a broker's registration, in Kafka's format, shows that it takes no passwords.
