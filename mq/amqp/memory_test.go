@@ -166,7 +166,7 @@ func TestAllLimitsAtOnceStayWithinTheBudget(t *testing.T) {
 }
 
 // everyLimit is small enough for a test, and has space for the limits that are constants.
-var everyLimit = amqp.Config{ConnectionsMax: 150, QueuesMax: 200, BindingsMax: 600, MemoryBytesMax: 80 << 20, UserMemoryBytesMax: 24 << 20}
+var everyLimit = amqp.Config{ConnectionsMax: 150, QueuesMax: 200, BindingsMax: 600, MemoryBytesMax: 80 << 20, UserMemoryBytesMax: 70 << 20}
 
 func longName(i int) string { return fmt.Sprintf("%0255d", i) }
 
@@ -242,10 +242,21 @@ func (s *stage) exceedSizes() {
 	g.Write(wire(method(1, &frame.Publish{}), header(1, 6<<20+1)))
 	require.False(s, g.granted())
 
+	clients := []*greedy{g}
 	for g.Channel++; g.granted(&frame.ChannelOpen{}); g.Channel++ {
 		g.Write(wire(method(g.Channel, &frame.Publish{}), header(g.Channel, 6<<20), payload(frame.TypeBody, g.Channel, largeBody)))
+		if g.Channel == 66 { // the messages take 61 MiB by now, and a few more connections fill the user's share
+			synctest.Wait()
+			for other := s.connectGreedy("greedy"); other != nil; other = s.connectGreedy("greedy") {
+				clients = append(clients, other)
+			}
+		}
 	}
-	require.NoError(s, g.Conn.Close())
+
+	for _, c := range clients {
+		require.NoError(s, c.Conn.Close())
+	}
+	synctest.Wait()
 }
 
 // exceedSelectorSteps binds a slow selector, and publishes a message on which it runs out of steps.
@@ -285,7 +296,7 @@ func TestEveryLimitIsReachedUnderACap(t *testing.T) {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 		withStage(t, cfg, func(s *stage) {
 			work := s.startWorker()
-			hoarder := s.connectGreedy("hoarder")
+			hoarder := s.connectGreedy("greedy")
 			hoarder.Declare("quiet")
 			hoarder.Declare("many")
 			hoarder.queue = testamqp.Call[*frame.QueueDeclareOK](hoarder.Client, &frame.QueueDeclare{Exclusive: true}).Queue
@@ -297,12 +308,10 @@ func TestEveryLimitIsReachedUnderACap(t *testing.T) {
 			work()
 			s.fillCounts()
 			work()
+			for s.connectGreedy("greedy") != nil {
+			}
 			for range cfg.MemoryBytesMax/4/len(largeBody) + 1 {
 				hoarder.Write(publication(hoarder.queue, largeBody))
-			}
-			for s.connectGreedy("hoarder") != nil { // fills this user's share
-			}
-			for s.connectGreedy("latecomer") != nil {
 			}
 			takeTheRest()
 			work()

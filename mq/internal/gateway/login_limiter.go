@@ -61,10 +61,14 @@ func (l *loginLimiter) enter(ctx context.Context, c net.Conn) *PendingConn {
 
 func (l *loginLimiter) takePlace(ctx context.Context) bool {
 	for began := time.Now(); ctx.Err() == nil && time.Since(began) < loginTimeout; {
-		if len(l.places) == cap(l.places) {
+		select {
+		case l.places <- struct{}{}:
+			return true
+		default:
 			l.limits.Reached("connections before their login", cap(l.places), "")
 			l.evictOldest()
 		}
+
 		select {
 		case l.places <- struct{}{}:
 			return true
