@@ -242,8 +242,11 @@ func (s *stage) exceedSizes() {
 	g.Write(wire(method(1, &frame.Publish{}), header(1, 6<<20+1)))
 	require.False(s, g.granted())
 
+	for g.Channel < 80 { // a full share would refuse them later
+		g.OpenChannel(g.Channel + 1)
+	}
 	clients := []*greedy{g}
-	for g.Channel++; g.granted(&frame.ChannelOpen{}); g.Channel++ {
+	for g.Channel = 2; g.granted(&frame.Qos{}); g.Channel++ {
 		g.Write(wire(method(g.Channel, &frame.Publish{}), header(g.Channel, 6<<20), payload(frame.TypeBody, g.Channel, largeBody)))
 		if g.Channel == 66 { // the messages take 61 MiB by now, and a few more connections fill the user's share
 			synctest.Wait()
