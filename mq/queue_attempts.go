@@ -65,7 +65,7 @@ func (q *Queue) yieldAttempts(ctx context.Context, what string, op queueadmin.Op
 
 // RetryNow makes messages ready at once, by the Refs that Retrying has yielded, and returns how many were still
 // waiting. The delivery counts like any other. After a failure of a broker the number may be inexact. With
-// DurableLocks it exempts a message that an earlier leader may have locked.
+// DurableLocks RetryNow skips a message that an earlier leader may have locked.
 //
 // Errors: ErrInvalidRequest for a malformed Ref; ErrClosed; errors.ErrUnsupported as for Client.Queues.
 func (q *Queue) RetryNow(ctx context.Context, refs ...string) (int, error) {

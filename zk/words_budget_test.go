@@ -14,9 +14,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk/zktest"
 )
 
-// Who asks for a list of all watches again and again, and reads none, has no more
-// of the server's memory than unread replies may have; who reads gets the list, and
-// small words do not wait for large ones (S10, S16).
+// A client that keeps asking for all watches and reads no answer stays within the limit on unread replies. A client
+// that reads gets its list, and small answers do not wait for large ones (S10, S16).
 func TestAnswersOfWordsHaveALimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const conns, paths, total = 8, 1500, 8 << 20

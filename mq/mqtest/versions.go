@@ -21,7 +21,7 @@ func MaxVersions(lookup func(key int16) (version int16, ok bool)) mq.ClusterConf
 	return mq.ClusterConfig{Network: &versionLimits{lookup: lookup}}
 }
 
-// versionLimits enforces MaxVersions. It embeds mq.Network only so that it can reach Start in ClusterConfig.Network.
+// versionLimits enforces MaxVersions. It embeds mq.Network only to be passed to Start as ClusterConfig.Network.
 type versionLimits struct {
 	mq.Network
 	lookup func(key int16) (version int16, ok bool)

@@ -72,8 +72,8 @@ func (a *Admin) Controls() bool {
 	return session != nil && session.Controller.Active()
 }
 
-// Forward implements backend.Admin. It sends the request to the current controller, and waits until this broker's image
-// shows the change.
+// Forward implements backend.Admin. It sends the request to the current controller. If the request creates or deletes
+// topics, Forward then waits until this broker's image shows that.
 func (a *Admin) Forward(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
 	for {
 		if a.Controls() {
@@ -142,7 +142,7 @@ func (a *Admin) forwardOnce(ctx context.Context, req kmsg.Request) (kmsg.Respons
 	return resp, nil
 }
 
-// awaitChange waits until the image shows what a forwarded request changed.
+// awaitChange waits until the image shows the topics that a forwarded request created or deleted.
 func (a *Admin) awaitChange(ctx context.Context, resp kmsg.Response) {
 	switch r := resp.(type) {
 	case *kmsg.CreateTopicsResponse:

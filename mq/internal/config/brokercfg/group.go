@@ -187,6 +187,7 @@ func (c *Config) ShareSettings(img *metadata.Image, group string) *share.Setting
 	if topic := g.value(share.KeyDeadLetters); topic != "" {
 		s.LetterTopicGrows = true
 		s.DeadLetters, s.LetterCopies = topic, true
+		// Only a prefix that the operator has set restricts the name. A topic outside the default prefix must exist.
 		if !prefixSet && !strings.HasPrefix(topic, prefix) {
 			s.LetterPrefix, s.LetterCreates = "", false
 		}

@@ -28,8 +28,9 @@ func (p *Pace) Busy(now int64, handlers int) {
 	p.at, p.busy = now, handlers
 }
 
-// Update revises the estimate. It rises at once, also while no handler finishes. It falls by half at most, and only
-// after as many messages as there are handlers, so that a quick message among slow ones fetches little.
+// Update revises the estimated time per message. The estimate rises at once, also while no handler finishes. It falls
+// by half at most, and only after as many messages as there are handlers. So a quick message among slow ones
+// fetches little.
 func (p *Pace) Update(now int64) {
 	p.Busy(now, p.busy)
 	measured := p.work / int64(max(p.Done, p.Handlers))

@@ -74,8 +74,8 @@ func (p *Replica) Patch(req replicastate.FetchRequest, rp *kmsg.FetchResponseTop
 	}
 }
 
-// preparePatch looks in the old files for the batches that the leader cannot read. erased is Partition.Erased of the
-// new copy. It reports whether it has more to read at once.
+// preparePatch looks in the old files for the batches that the leader cannot read, to fill that gap in this
+// follower's new copy. erased is Partition.Erased of the new copy. It reports whether it has more to read at once.
 func (c *newCopy) preparePatch(erased int64, log *slog.Logger) (more bool) {
 	ps := &c.patches
 	ps.mu.Lock()

@@ -24,11 +24,11 @@ func (h *Host) Recover(ctx context.Context, s *zksession.Session, former []zklay
 	if err := h.dirs.MendIdentities(former, h.trust.lastCopy); err != nil {
 		return err
 	}
-	h.forgotten.set(h.FindForgotten())
+	h.forgotten.set(h.FindForgotten()) // topics that are on the disk, but unknown to ZooKeeper
 	if err := h.trust.leaveUntrusted(ctx, s, h.dirs.Scan(former, incarnation).Judge); err != nil {
 		return err
 	}
-	if err := h.dirs.ForgetLostRelaxed(); err != nil {
+	if err := h.dirs.ClearLostRelaxed(); err != nil {
 		return err
 	}
 

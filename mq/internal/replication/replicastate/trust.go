@@ -21,7 +21,8 @@ type trust struct {
 	goal int64
 	// lostHighWatermark is a saved high watermark beyond the log's end, or 0.
 	lostHighWatermark int64
-	// registeredAt and electedAt are the ticks of the broker's first registration (-1 before) and of the last election.
+	// registeredAt and electedAt are the ticks of the broker's first registration (-1 before) and of the last
+	// election after which this replica compared logs.
 	registeredAt, electedAt int
 	// inherited is the tail that the leader has to record in the state before it commits it. Zero: there is none.
 	inherited zklayout.Tail

@@ -171,9 +171,9 @@ func (set *Set) ForgetRelaxed(topics []zklayout.ID) error {
 	return set.Each(func(d *Dir) error { return d.relaxed.forget(topics) })
 }
 
-// ForgetLostRelaxed empties the list in each directory whose page cache was lost. The caller has taken the replicas of
+// ClearLostRelaxed empties the list in each directory whose page cache was lost. The caller has taken the replicas of
 // those topics out of their ISRs.
-func (set *Set) ForgetLostRelaxed() error {
+func (set *Set) ClearLostRelaxed() error {
 	return set.Each(func(d *Dir) error {
 		if d.pageCacheSurvived {
 			return nil
