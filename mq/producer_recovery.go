@@ -81,7 +81,8 @@ func (pp *producerPartition) handleResult(b *producerBatch, attempt int, r produ
 	default:
 		pp.rejectLocked(i, r)
 	}
-	pp.recovering = pp.recovering || pp.needsEpochBump // the batch that delayed the bump may have finished
+	// An epoch bump may have waited for this batch. Bumps happen at the end of a recovery, so begin one.
+	pp.recovering = pp.recovering || pp.needsEpochBump
 	pp.endRecoveryLocked()
 	pp.scheduleLocked()
 }

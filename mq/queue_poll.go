@@ -28,7 +28,8 @@ type emptyCheck struct {
 func (r *receiver) emptyLocked() bool {
 	switch wait := r.q.cfg.WaitMax; {
 	case wait == 0:
-	case r.emptyCheck.firstFetch > 0 && r.isolation.active: // a suspect comes only when the loop has settled what it has
+	case r.emptyCheck.firstFetch > 0 && r.isolation.active:
+		// A suspect is fetched only after the loop has settled its other messages, so the loop must not wait for it.
 		return r.handedOut > 0
 	case r.emptyCheck.firstFetch > 0:
 		return !slices.ContainsFunc(r.members, func(m *shareMember) bool { return !m.emptyLocked() })

@@ -15,8 +15,8 @@ import (
 const (
 	phaseNew      uint8 = iota
 	phaseQueued         // in clientState.queue; not sent
-	phaseSent           // in clientState.sent; a response is due
-	phaseAnswered       // in neither list; the goroutine that removed it finishes it
+	phaseSent           // in clientState.sent, or in the connection's authSent; a response is due
+	phaseAnswered       // in no list; the goroutine that removed it finishes it
 )
 
 // request is one call in flight. The caller owns it until submit. The client then owns it until it is finished, which

@@ -25,5 +25,5 @@ func StartFrom(t testing.TB, file string, cfg ...mq.ClusterConfig) *Cluster {
 	c, _ := configOf(cfg)
 	const century = 100 * 365 * 24 * time.Hour
 	c.Backup, c.Broker.LogRetention, c.Broker.OffsetsRetention = f, cmp.Or(c.Broker.LogRetention, -1), cmp.Or(c.Broker.OffsetsRetention, century)
-	return Start(t, append([]mq.ClusterConfig{c}, cfg...)...) // an option counts wherever it stands
+	return Start(t, append([]mq.ClusterConfig{c}, cfg...)...) // Start takes the settings from c, and only options from cfg
 }

@@ -186,7 +186,7 @@ func (l *lock) evictHolder(ctx context.Context, info ClientInfo) error {
 		if now, err := l.s.Client.Exists(ctx, path); err != nil || now.Czxid != stat.Czxid {
 			return err
 		}
-		return l.s.Client.Delete(ctx, path, zk.AnyVersion) // a person has deleted the fence alone
+		return l.s.Client.Delete(ctx, path, zk.AnyVersion) // a person has deleted the fence, but not this znode
 	} else if err != nil {
 		return err
 	}

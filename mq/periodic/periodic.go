@@ -323,8 +323,8 @@ func (r *runner) sendDue(ctx context.Context, tx *mq.Transaction) (through time.
 	return through, skipped, r.queue.SendIn(tx, messages...)
 }
 
-// checkWritten returns an error if a state must not be committed, by the offset and the time that the broker has given
-// its record. end is how far the log was read.
+// checkWritten returns an error if the record of a new state must not be committed. The record's offset shows whether
+// the log had states beyond end, where reading stopped. Its timestamp shows whether this process's clock is ahead.
 func checkWritten(record *mq.Record, end int64, through time.Time) error {
 	if record.Offset > end+1 { // one marker may come late, but a state and its marker take two offsets
 		return errors.New("the state was read from a broker that no longer leads its partition")

@@ -66,7 +66,8 @@ func (c *Clock) readMachine() (wall, steady int64) {
 	return now.UnixMilli() + c.machine.errorMillis.Load(), c.originMillis + now.Sub(c.origin).Milliseconds()
 }
 
-// Read returns the time. It takes no lock and allocates nothing, unless the machine's clock has stepped.
+// Read returns the time. It takes no lock and allocates nothing, unless the machine's clock has stepped or the verdict
+// is due for review.
 func (c *Clock) Read() Reading {
 	if c == nil {
 		now := time.Now().UnixMilli()

@@ -56,7 +56,8 @@ type ownLogin struct {
 // HasAuthorizer reports whether Protect has found brokers that can close the topics.
 func (p *PrivateTopics) HasAuthorizer() bool { return p.noted.principal != "" }
 
-// Protect brings the notes and the setting up to date. The caller calls it before it serves, and then periodically.
+// Protect records this gateway's login in loginsDir if the login relies on a wildcard. It copies all recorded logins
+// into the topic config acl.KeyPrivate, which exempts them. The gateway calls it before serving, and then periodically.
 func (p *PrivateTopics) Protect(ctx context.Context) error {
 	login, err := p.describeLogin(ctx)
 	if err != nil || login.principal == "" {

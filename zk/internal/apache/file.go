@@ -27,7 +27,7 @@ const (
 	growStep      = 1 << 20
 
 	headerBytes         = 4 + 4 + 8
-	transactionBytesMin = 8 + 4 + 32 + 1 // of a header alone
+	transactionBytesMin = 8 + 4 + 32 + 1 // checksum, length, header and end marker, with an empty body
 )
 
 // ErrCorrupt is wrapped by the errors for an undecodable file.

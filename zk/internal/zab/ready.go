@@ -14,7 +14,7 @@ const (
 	WriteEntries WriteKind = iota + 1
 	// WriteAcceptedEpoch stores Epochs, whose Accepted is new.
 	WriteAcceptedEpoch
-	// WriteCurrentEpoch stores Epochs, whose Current, and after a wipe Voter, is new.
+	// WriteCurrentEpoch stores Epochs, whose Current is new. After a wipe, its VoterMark is new too.
 	WriteCurrentEpoch
 	// WriteTruncate removes from the log all entries above Truncate. None of them was ever handed out as committed.
 	WriteTruncate

@@ -13,8 +13,8 @@ type Epochs interface {
 	// LatestEpoch returns the epoch of the newest entry of the cache, -1 if there is none.
 	LatestEpoch() int32
 	// EndOffsetFor returns the largest epoch <= asked, and where it ends: the start of the next epoch, or the log's end
-	// for the newest one. Implementations may differ at both ends. For an epoch older than all, the result is -1 and -1,
-	// or that epoch and the start of the first one. For an epoch newer than all, it may be -1 and -1.
+	// for the newest one. Implementations may differ at both ends. For an epoch older than all, the result is -1 and
+	// -1, or that epoch and the start of the first one. For an epoch newer than all, it may be -1 and -1.
 	EndOffsetFor(asked int32) (epoch int32, end int64)
 }
 
