@@ -196,3 +196,29 @@ func TestNoDirSync(t *testing.T) {
 	require.Equal(t, 1, strings.Count(out.String(), "cannot sync directories"), out.String())
 	require.Contains(t, out.String(), "dir=data ")
 }
+
+func TestNewLogSyncsNothingAboveADurableParent(t *testing.T) {
+	disk := vfs.NewMem()
+	parent := filepath.Join("volume", "data")
+	require.NoError(t, vfs.MakeDir(disk, parent))
+	guarded := vfs.Inject(disk, func(op vfs.Op) error {
+		if op.Kind == vfs.OpSyncDir && !strings.HasPrefix(op.Name, parent) {
+			t.Errorf("%s is synced again", op.Name)
+		}
+		return nil
+	})
+
+	dir := filepath.Join(parent, "log")
+	l, err := Open(dir, Config{FS: guarded, ParentDurable: true})
+	require.NoError(t, err)
+	require.NoError(t, l.Append(recs(0, 10, l.Next())...))
+	require.NoError(t, l.Sync())
+
+	for seed := range uint64(20) {
+		recovered, err := Open(dir, Config{FS: disk.CrashClone(rand.New(rand.NewPCG(seed, 0)))})
+		require.NoError(t, err)
+		require.Len(t, contents(t, recovered), 1)
+		require.NoError(t, recovered.Close())
+	}
+	require.NoError(t, l.Close())
+}
