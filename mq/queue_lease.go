@@ -48,7 +48,7 @@ type lease struct {
 	leaseKey
 	session    *shareSession
 	deliveries int
-	size       int32 // its part of Client.unforwardedBytes
+	size       int32 // its part of Client.unforwardedBytes while in leaseFetched
 	state      leaseState
 	// lockedAt is roughly when the broker granted or renewed the lock; retryAt is when leaseBackoff ends.
 	lockedAt, retryAt time.Time
@@ -335,6 +335,9 @@ func (l *lease) setStateLocked(state leaseState) {
 	if l.state == leaseHandedOut && l.session.r.atUnsettledLimitLocked() {
 		l.session.r.wakeHandlers.Signal()
 	}
+	if l.state == leaseFetched && l.size > 0 {
+		l.session.r.q.c.unforwardedBytes.Add(-int64(l.size))
+	}
 	l.addToCountsLocked(-1)
 	l.state = state
 	l.addToCountsLocked(1)
@@ -347,9 +350,6 @@ func (l *lease) addToCountsLocked(n int) {
 	case leaseFetched:
 		s.awaitingHandler += n
 		s.member.awaitingHandler += n
-		if l.size > 0 {
-			s.r.q.c.unforwardedBytes.Add(int64(n) * int64(l.size))
-		}
 	case leaseHandedOut:
 		s.r.handedOut += n
 		s.r.q.c.handedOut.Add(int64(n))

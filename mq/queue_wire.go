@@ -317,23 +317,27 @@ const (
 	leaseBytes = 512
 )
 
-// limitUnforwardedLocked sets the sizes of fetched leases. If the client holds too much already, it releases those
+// limitUnforwardedLocked counts the bytes of fetched leases. If the client holds too much already, it releases those
 // beyond smallFetchBytes, and pauses the session. Apache Kafka would count that as a delivery, so there it keeps all.
 func (s *shareSession) limitUnforwardedLocked(result *fetchResult) {
 	if !s.r.q.cfg.copiesMessages() {
 		return
 	}
 
-	total, kept := 0, 0
+	var total, keptBytes int64
+	kept := 0
 	for i := range result.leases {
 		l := &result.leases[i]
 		l.size = int32(leaseBytes + sizeBound(l.message.Key, l.message.Value, l.message.Headers))
-		total += int(l.size)
-		if total <= smallFetchBytes {
+		total += int64(l.size)
+		if total <= smallFetchBytes || !s.r.onVivarium {
 			kept++
+			keptBytes = total
 		}
 	}
-	if kept == len(result.leases) || !s.r.onVivarium || s.r.q.c.unforwardedBytes.AdmitFetch() {
+	limit := s.r.q.c.unforwardedBytes
+	limit.Add(keptBytes)
+	if kept == len(result.leases) || limit.Admit(total-keptBytes) {
 		return
 	}
 

@@ -24,9 +24,11 @@ func TestAllUsersShareABoundOnFetchedBytes(t *testing.T) {
 
 		var log testlog.Buffer
 		fetches := NewFetches(NewLimitLog("AMQP", log.Logger()))
+		var clients []*mq.Client
 		for i, user := range []string{"ann", "bob", "cy", "dee", "eve"} {
 			client, err := Cluster{Cluster: cluster}.ConnectKafka(fetches.ForUser(ctx, user), "amqp")
 			require.NoError(t, err)
+			clients = append(clients, client)
 			for j, queue := range []string{"-a", "-b", "-c", "-d"} {
 				q, err := client.NewQueue(mq.QueueConfig{Name: user + queue, Topic: "t", Credit: messages, IgnoreSuspects: true})
 				require.NoError(t, err)
@@ -48,9 +50,10 @@ func TestAllUsersShareABoundOnFetchedBytes(t *testing.T) {
 		require.Contains(t, log.String(), `limit="fetched bytes of a user" value=16777216 user=ann`)
 		require.Contains(t, log.String(), `limit="fetched bytes of all users"`)
 
-		cancel()
-		require.NoError(t, cluster.Close())
-		synctest.Wait()
-		require.Zero(t, fetches.all.Bytes(), "closed clients leave the space to others")
+		for _, client := range clients[1:] {
+			require.NoError(t, client.Close())
+		}
+		testwait.Sleep(time.Minute)
+		require.Zero(t, fetches.all.Bytes(), "closed clients and stalled receivers leave the space to others")
 	})
 }

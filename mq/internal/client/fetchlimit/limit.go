@@ -28,12 +28,17 @@ func (l *Limit) Add(bytes int64) {
 // Bytes returns what the limit counts.
 func (l *Limit) Bytes() int64 { return l.bytes.Load() }
 
-// AdmitFetch reports whether the limit and its parent have any space left. The fetch may then be of any size.
-func (l *Limit) AdmitFetch() bool {
-	if l.Bytes() < l.BytesMax {
-		return l.Parent == nil || l.Parent.AdmitFetch()
+// Admit counts a fetch of any size if the limit and its parent have any space left, and reports whether it did. It
+// counts before it checks, so that only one of several concurrent fetches can take the last space.
+func (l *Limit) Admit(bytes int64) bool {
+	before := l.bytes.Add(bytes) - bytes
+	full := before >= l.BytesMax
+	if !full && (l.Parent == nil || l.Parent.Admit(bytes)) {
+		return true
 	}
-	if l.OnFull != nil {
+
+	l.bytes.Add(-bytes)
+	if full && l.OnFull != nil {
 		l.OnFull()
 	}
 	return false
