@@ -16,6 +16,8 @@ var curatorRaces = []string{
 	"recipes.leader.TestLeaderLatch#testNoServerAtStart",
 	// The test counts on a new thread resetting the second latch before the server has answered two requests.
 	"recipes.leader.TestLeaderLatch#testResettingOfLeadershipAfterConcurrentLeadershipChange",
+	// The test adds its listener for CONNECTED after it has started the client, which may have connected by then.
+	"recipes.cache.TestPathChildrenCache#testParentContainerMissing",
 	// NODE_REMOVED can arrive earlier than the test expects.
 	"recipes.cache.TestTreeCache#testKilledSession",
 	// The client takes its new session for lost too, and the cache gets no more events.
