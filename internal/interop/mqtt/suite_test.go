@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -21,9 +22,13 @@ import (
 // envSuite holds the folder of Paho's test binary during the second run of TestPahoSuite, inside the namespace.
 const envSuite = "MQTT_PAHO_SUITE"
 
-// pahoRace is the test of Paho that fails by chance on Mosquitto too. It expects a publish to fail, but the publish can
-// complete before the client disconnects.
-const pahoRace = "Test_cleanUpMids_2"
+// pahoRaces are Paho's tests that have a race of their own.
+var pahoRaces = []string{
+	// The test expects a publish to fail, but the publish can complete before the client disconnects.
+	"Test_cleanUpMids_2",
+	// One client publishes without waiting for the other's SUBACK.
+	"Test_Ack_After_Disconnect",
+}
 
 // TestPahoSuite runs the tests of paho.mqtt.golang that need a server. They dial the ports 1883 and 10000 of loopback
 // and look up a name, so they run in a network namespace that leads nowhere.
@@ -39,7 +44,9 @@ func TestPahoSuite(t *testing.T) {
 				runPahoSuite(t, dir)
 			})
 		}
-		t.Run(pahoRace, func(t *testing.T) { comparePahoRace(t, dir) })
+		for _, name := range pahoRaces {
+			t.Run(name, func(t *testing.T) { comparePahoRace(t, dir, name) })
+		}
 		return
 	}
 	isolated := &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNET, Pdeathsig: syscall.SIGKILL}
@@ -66,7 +73,7 @@ func runPahoSuite(t *testing.T, dir string) {
 	require.NoError(t, err)
 	var names []string
 	for _, match := range regexp.MustCompile(`(?m)^func (Test\w+)`).FindAllSubmatch(source, -1) {
-		if name := string(match[1]); name != pahoRace {
+		if name := string(match[1]); !slices.Contains(pahoRaces, name) {
 			names = append(names, name)
 		}
 	}
@@ -78,11 +85,11 @@ func runPahoSuite(t *testing.T, dir string) {
 	t.Logf("%d of %d passed", passed, len(names))
 }
 
-func comparePahoRace(t *testing.T, dir string) {
+func comparePahoRace(t *testing.T, dir, name string) {
 	repeatOn := func(start func(*testing.T, int) string) func(*testing.T, int) int {
 		return func(t *testing.T, runs int) int {
 			start(t, 1883)
-			out, _ := runPaho(t, dir, "-test.run=^"+pahoRace+"$", fmt.Sprint("-test.count=", runs))
+			out, _ := runPaho(t, dir, "-test.run=^"+name+"$", fmt.Sprint("-test.count=", runs))
 			passes, failures := bytes.Count(out, []byte("--- PASS")), bytes.Count(out, []byte("--- FAIL"))
 			require.Equal(t, runs, passes+failures, harness.LastLines(out, 100))
 			return failures
