@@ -135,7 +135,7 @@ func (c *chromium) until(condition string, values ...any) {
 // sees waits for an element that shows all the texts.
 func (c *chromium) sees(selector string, texts ...string) {
 	c.t.Helper()
-	c.until(`all(%s).some(e => %s.every(text => e.innerText.includes(text)))`, selector, append(texts, ""))
+	c.until(`all(%s).some(e => %s.every(text => e.innerText?.includes(text)))`, selector, append(texts, ""))
 }
 
 func (c *chromium) focus(selector, text string) {

@@ -147,7 +147,7 @@ var scriptValues = []scriptMask{
 	masking(`(successfully: .*), '\n`, "$1\n"),            // a slip of 3.9.1
 	masking(`"log_dirs":\["/[^"]*"`, `"log_dirs":["any"`), // we do not name them
 	masking(`(Cluster ID): \S+`, "$1"),
-	masking(`\t[\d ]{10}(\tCompleteCommit)`, "\tPRODUCER$1"),
+	masking(`\t[\d ]{10,}(\tCompleteCommit)`, "\tPRODUCER$1"),
 	masking(`Time:\d{13}`, "Time:NOW"),
 	masking(`(member|static)-[-0-9a-f]{32,36}`, "$1-ID"),
 	masking(`(?m)^(\S+ +(?:\S+ +)*?)[-\w+/=]{22,24}( +/127)`, "${1}ID$2"),
@@ -158,7 +158,8 @@ var scriptValues = []scriptMask{
 // brokerValues differ between brokers.
 var brokerValues = []scriptMask{
 	masking(`127.0.0.1:\d+`, "ADDRESS"),
-	masking(`  +`, "  "), // columns grow with the ids of members, and ours are shorter
+	masking(`  +`, "  "),  // columns grow with the ids of members, and ours are shorter
+	masking(` +\t`, "\t"), // and with the ids of producers, and ours are longer
 	masking(`"logDir":"[^"]*"`, "DIR"),
 	masking(`Elr: N/A`, "Elr: "),                                  // Apache's on ZooKeeper
 	masking(`,min.insync.replicas=1|min.insync.replicas=1,?`, ""), // 4.4 sets it for the cluster
