@@ -140,3 +140,30 @@ func TestReadOnlyModeIsOff(t *testing.T) {
 		require.NoError(t, e.Close())
 	})
 }
+
+func TestStoppingLeaderLeavesItsCommitsToReadOnlyServers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		// In an ensemble of five, only the leader can tell a follower that an entry is committed.
+		e := zktest.Start(t, zk.EnsembleConfig{Servers: 5, Server: zk.Config{ReadOnlyMode: true}})
+		leader, others := e.Leader(), followers(e)
+		for _, id := range others[2:] { // the remaining two will have no quorum
+			require.NoError(t, e.Server(id).Close())
+		}
+		others = others[:2]
+		c := e.ConnectTo(leader)
+		for _, id := range others {
+			e.Memory.Delay(zktest.Host(leader), zktest.Host(id), 10*time.Millisecond)
+		}
+		_, err := c.Create(t.Context(), "/x", nil, zk.Persistent)
+		require.NoError(t, err)
+		stat, err := c.Exists(t.Context(), "/x")
+		require.NoError(t, err)
+
+		require.NoError(t, e.Server(leader).Shutdown(t.Context()))
+		time.Sleep(20 * time.Second)
+		for _, id := range others {
+			require.Equal(t, "read-only", e.Server(id).Status().State)
+			require.GreaterOrEqual(t, e.Server(id).Status().Zxid, stat.Czxid)
+		}
+	})
+}

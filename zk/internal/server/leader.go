@@ -38,11 +38,12 @@ type leadership struct {
 	sequences      map[zab.ServerID]*workSequence
 	syncs          map[uint64]admittedWork // syncs that wait for a quorum, by token
 	renewals       map[uint64]admittedWork // requests to renew sessions (touches) that wait for a quorum, by token
-	barrierToken   uint64                  // of the last call of zab.Peer.Barrier
-	backlog        []admittedWork          // waits for space in the protocol's queue
-	lastTime       int64                   // ms, of the newest entry
-	secretProposed bool                    // the session secret was proposed
-	moveProposed   bool                    // a new identity was proposed, see relocate
+	stopBarrier    stopBarrier
+	barrierToken   uint64         // of the last call of zab.Peer.Barrier
+	backlog        []admittedWork // waits for space in the protocol's queue
+	lastTime       int64          // ms, of the newest entry
+	secretProposed bool           // the session secret was proposed
+	moveProposed   bool           // a new identity was proposed, see relocate
 	entries        slab.Bytes
 }
 
@@ -261,6 +262,10 @@ func (s *loop) admitWrite(from zab.ServerID, w *peer.Work) bool {
 // onBarrier responds to a sync or a touch, once it is confirmed that this server was the leader when that arrived.
 func (s *loop) onBarrier(b zab.Barrier) {
 	if s.lead == nil {
+		return
+	}
+	if b.Token == s.lead.stopBarrier.token {
+		close(s.lead.stopBarrier.passed)
 		return
 	}
 	if a, ok := s.lead.renewals[b.Token]; ok {

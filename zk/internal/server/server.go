@@ -170,6 +170,9 @@ func (s *Server) Quiesce(ctx context.Context) {
 	}
 	// Send peers the commits that were acknowledged here. Afterwards they may have no quorum, and serve only reads.
 	s.onLoop(ctx, func(s *loop) { s.peers.Flush(true, 0) })
+	if s.cfg.ReadOnlyMode {
+		s.awaitCommitsReceived(ctx)
+	}
 }
 
 // Close stops the server at once and waits until it has. What was acknowledged is durable already. Idempotent.

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"strings"
@@ -18,6 +19,33 @@ import (
 // (ClientConfig.ReadOnly). Its tree is a prefix of the history, so a client sees no zxid twice. Writes fail with code
 // -119. Its sessions are not replicated and end with their connection. When the server has a leader again it closes
 // them, as Apache ZooKeeper does.
+
+// stopBarrier is the round of pings that a stopping leader waits for. Its token is 0 until then.
+type stopBarrier struct {
+	token  uint64
+	passed chan struct{}
+}
+
+// awaitCommitsReceived has a leader wait, for a tick at most, until a quorum has received its commits. A follower that
+// notices the closed connection first would ignore the last commit, and serve reads without that write.
+func (s *Server) awaitCommitsReceived(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, s.cfg.TickTime)
+	defer cancel()
+	passed := make(chan struct{})
+	s.onLoop(ctx, func(s *loop) {
+		if s.lead == nil || s.zab.Barrier(s.lead.barrierToken+1) != nil {
+			close(passed)
+			return
+		}
+		s.lead.barrierToken++
+		s.lead.stopBarrier = stopBarrier{token: s.lead.barrierToken, passed: passed}
+	})
+
+	select {
+	case <-passed:
+	case <-ctx.Done():
+	}
+}
 
 // checkReadOnly opens or closes the gate for clients that only read. It opens when there has been no leader for a tick.
 func (s *loop) checkReadOnly(now time.Duration) {
