@@ -70,7 +70,7 @@ func TestBatchInDoubtGoesBackInTheEnd(t *testing.T) {
 		for _, l := range lines {
 			l.Send(func(s *PendingBatch) Outcome { to = append(to, s.Topic); return Away })
 		}
-		o.Report(now, lines)
+		o.Report(now, now, lines)
 	}
 	require.Equal(t, []string{"t", "t", ""}, to)
 }
@@ -103,4 +103,15 @@ func TestAMillionWaitInFewSpans(t *testing.T) {
 		waiting += span.count
 	}
 	require.Equal(t, g.To, waiting)
+}
+
+func TestBatchInDoubtKeepsItsIDWhenTheClockSteps(t *testing.T) {
+	const hour = 3_600_000
+	inDoubt := &PendingBatch{BatchID: 7, Target: Target{Topic: "t"}, Offsets: []int64{3}}
+	o := NewOutbox(1, 50, []*PendingBatch{inDoubt})
+
+	queues := o.SendQueues(hour)
+	queues[0].Send(func(*PendingBatch) Outcome { return Unknown })
+	o.Report(hour, 2, queues)
+	require.Equal(t, []*PendingBatch{inDoubt}, o.pending)
 }

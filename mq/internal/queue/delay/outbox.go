@@ -16,7 +16,8 @@ import (
 //  3. SendQueue.Send appends each target's batches in order.
 //  4. Report drops the batches that have arrived, keeps those in doubt, and returns the others to the log.
 //
-// A batch is "in doubt" if an attempt to append it may have succeeded, as after a timeout.
+// A batch is "in doubt" if an attempt to append it may have succeeded, as after a timeout. The time in doubt is measured
+// on the steady clock: a step of the wall clock would end it early, and the messages could then arrive twice.
 
 // Times are in milliseconds.
 const (
@@ -54,7 +55,7 @@ type PendingBatch struct {
 	NotBefore int64
 	Offsets   []int64
 
-	inDoubtSince int64 // since when the batch may have arrived; 0: it certainly has not
+	inDoubtSince int64 // the steady time since which the batch may have arrived; 0: it certainly has not
 	inherited    bool  // from an earlier leader
 	ended        bool
 }
@@ -82,9 +83,9 @@ type Outbox struct {
 }
 
 // NewOutbox continues with the pending batches of a log's last Plan.
-func NewOutbox(now int64, first share.BatchID, pending []*PendingBatch) *Outbox {
+func NewOutbox(steady int64, first share.BatchID, pending []*PendingBatch) *Outbox {
 	for _, p := range pending {
-		p.inDoubtSince, p.inherited = now, true
+		p.inDoubtSince, p.inherited = steady, true
 	}
 	return &Outbox{pending: pending, nextID: first}
 }
@@ -188,7 +189,7 @@ func (q *SendQueue) Send(attempt func(*PendingBatch) Outcome) {
 
 // Report applies the outcomes of sent queues. Messages that certainly did not arrive go back into the log, so that an
 // unavailable partition blocks no other.
-func (o *Outbox) Report(now int64, queues []*SendQueue) {
+func (o *Outbox) Report(now, steady int64, queues []*SendQueue) {
 	inDoubt := 0
 	for _, q := range queues {
 		for i, p := range q.pending {
@@ -197,10 +198,10 @@ func (o *Outbox) Report(now int64, queues []*SendQueue) {
 			if failed && q.outcome == Fenced {
 				o.nextID = o.nextID.Skip()
 			} else if failed && p.inDoubtSince == 0 && mustResend {
-				p.inDoubtSince = now
+				p.inDoubtSince = steady
 			}
 			forOwnLog := p.Topic == "" && q.outcome != Fenced
-			keepInDoubt := p.inDoubtSince != 0 && now-p.inDoubtSince < inDoubtWaitMax && inDoubt < inDoubtMax
+			keepInDoubt := p.inDoubtSince != 0 && steady-p.inDoubtSince < inDoubtWaitMax && inDoubt < inDoubtMax
 			switch {
 			case i < q.arrived:
 			case forOwnLog || keepInDoubt:

@@ -78,7 +78,7 @@ func (m *mover) flush(read map[int64]*share.Record) error {
 		if ownLogErr != nil {
 			return ownLogErr
 		}
-		m.outbox.Report(m.s.now(), queues)
+		m.outbox.Report(m.s.now(), m.s.cfg.Clock.Steady(), queues)
 	}
 }
 

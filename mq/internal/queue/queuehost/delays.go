@@ -116,7 +116,8 @@ func (m *mover) run(grown *backend.Waiter) error {
 		}
 	})
 
-	m.Schedule, m.outbox = delay.New(delayLimits, last.Progress), delay.NewOutbox(m.s.now(), share.FirstBatchID(random()), last.Pending)
+	m.Schedule = delay.New(delayLimits, last.Progress)
+	m.outbox = delay.NewOutbox(m.s.cfg.Clock.Steady(), share.FirstBatchID(random()), last.Pending)
 	m.Cancellations = cancellations
 	defer m.register(grown)()
 	alarm := time.NewTimer(time.Hour)

@@ -128,7 +128,7 @@ func (d *delays) load() {
 	if last.At > 0 {
 		d.engine.Mark("round resumed")
 	}
-	d.schedule, d.outbox, d.inRound = delay.New(limits, last.Progress), delay.NewOutbox(d.clock(), share.FirstBatchID(d.rng.Uint64()), last.Pending), false
+	d.schedule, d.outbox, d.inRound = delay.New(limits, last.Progress), delay.NewOutbox(d.now(), share.FirstBatchID(d.rng.Uint64()), last.Pending), false
 	d.schedule.Cancellations, d.levels = cancellations, delay.Levels{}
 }
 
@@ -148,7 +148,7 @@ func (d *delays) step() {
 		for _, l := range lines {
 			l.Send(d.attempt)
 		}
-		d.outbox.Report(d.clock(), lines)
+		d.outbox.Report(d.clock(), d.now(), lines)
 	case d.inRound:
 		var out []delay.Leaving
 		for n := 1 + d.rng.IntN(8); n > 0 && d.inRound; n-- {
