@@ -11,5 +11,5 @@ import (
 //
 //	go test ./mq/internal/broker/clustertest -run TestMutants -v -mutants all
 func TestMutants(t *testing.T) {
-	sim.Mutants{Dir: ".", Tests: "Test(OffsetsAreCompacted|OnlyRefusalsRaiseSuspicions|SharedStallEnds)"}.Test(t)
+	sim.Mutants{Dir: ".", Tests: "Test(JoiningTransactions|OffsetsAreCompacted|OnlyRefusalsRaiseSuspicions|SharedStallEnds)"}.Test(t)
 }
