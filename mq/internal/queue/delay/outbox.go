@@ -16,8 +16,8 @@ import (
 //  3. SendQueue.Send appends each target's batches in order.
 //  4. Report drops the batches that have arrived, keeps those in doubt, and returns the others to the log.
 //
-// A batch is "in doubt" if an attempt to append it may have succeeded, as after a timeout. The time in doubt is measured
-// on the steady clock: a step of the wall clock would end it early, and the messages could then arrive twice.
+// A batch is "in doubt" if an attempt to append it may have succeeded, as after a timeout. The time in doubt is
+// measured on the steady clock: a step of the wall clock would end it early, and messages could then arrive twice.
 
 // Times are in milliseconds.
 const (
