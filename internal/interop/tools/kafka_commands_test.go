@@ -158,11 +158,11 @@ var scriptValues = []scriptMask{
 // brokerValues differ between brokers.
 var brokerValues = []scriptMask{
 	masking(`127.0.0.1:\d+`, "ADDRESS"),
-	masking(`  +`, "  "),  // columns grow with the ids of members, and ours are shorter
-	masking(` +\t`, "\t"), // and with the ids of producers, and ours are longer
+	masking(`  +`, "  "), // columns grow with the ids of members, and ours are shorter
 	masking(`"logDir":"[^"]*"`, "DIR"),
 	masking(`Elr: N/A`, "Elr: "),                                  // Apache's on ZooKeeper
 	masking(`,min.insync.replicas=1|min.insync.replicas=1,?`, ""), // 4.4 sets it for the cluster
+	masking(` +\t`, "\t"),                                         // columns grow with the ids of producers, and ours are longer
 }
 
 var (
