@@ -57,6 +57,8 @@ func runChild(t *testing.T) (string, error) {
 	// With cgo, the whole stack of each thread counts towards the cap. So the child gets few threads and small stacks.
 	child := exec.Command("sh", append([]string{"-c", `ulimit -s 1024 && exec "$0" "$@"`}, args...)...)
 	child.Env = append(os.Environ(), childVariable+"="+t.Name(), "GOMAXPROCS=2")
+	// On a busy machine a concurrent collector can fall behind, and garbage would then reach the cap.
+	child.Env = append(child.Env, "GODEBUG=gcstoptheworld=2")
 	output, err := child.CombinedOutput()
 	if err == nil && !strings.Contains(string(output), "--- PASS: "+t.Name()+" ") {
 		err = errors.New("the child process has not run the test")
