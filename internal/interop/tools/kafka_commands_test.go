@@ -143,7 +143,7 @@ func masking(expr, with string) scriptMask { return scriptMask{regexp.MustCompil
 
 // scriptValues differ from run to run; the last is Kafka's notices about flags that it will remove, which we do not print.
 var scriptValues = []scriptMask{
-	masking(`TopicId: \S{22}`, "TopicId: ID"),
+	masking(`TopicId: (\S{22}|\S*@\S*)`, "TopicId: ID"),   // a random id can contain the prefix, which has become @
 	masking(`(successfully: .*), '\n`, "$1\n"),            // a slip of 3.9.1
 	masking(`"log_dirs":\["/[^"]*"`, `"log_dirs":["any"`), // we do not name them
 	masking(`(Cluster ID): \S+`, "$1"),
