@@ -50,12 +50,14 @@ type sweeper struct {
 		left     map[string]bool  // sessions to visit now, because their lock was released
 		due      map[string]int64 // when to visit the other sessions, in monotonic milliseconds
 		earliest int64            // no entry of due is handled before this
+		visiting map[string]bool  // sessions being visited; true if another visit must follow
 	}
 }
 
 func startSweeper(b *backend) error {
 	s := &sweeper{b: b, more: make(chan struct{}, 1)}
 	s.mu.scan, s.mu.left, s.mu.due = true, map[string]bool{}, map[string]int64{}
+	s.mu.visiting = map[string]bool{}
 	if err := b.store.Client.AddWatch(b.ctx, b.store.Path(clientsDir), zk.WatchRecursive, s.clientChanged); err != nil {
 		return err
 	}
@@ -95,7 +97,7 @@ func (s *sweeper) run() {
 		}
 		for name := range names { // in random order, so that gateways rarely compete
 			visits.Go(func() error {
-				s.visit(name)
+				s.visitInTurn(name)
 				return nil
 			})
 		}
@@ -140,13 +142,35 @@ func (s *sweeper) schedule(name string, wait int64) {
 	due := s.b.dates.local.Steady() + wait
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if known, ok := s.mu.due[name]; !ok || due < known { // two visits may end in either order
+	if known, ok := s.mu.due[name]; !ok || due < known {
 		s.mu.due[name] = due
 	}
 	if due < s.mu.earliest {
 		s.mu.earliest = due
 		wake.Up(s.more)
 	}
+}
+
+// visitInTurn keeps the visits of one session from overlapping. Otherwise an earlier read could end last, and put a
+// deleted session back into the index.
+func (s *sweeper) visitInTurn(name string) {
+	s.mu.Lock()
+	_, busy := s.mu.visiting[name]
+	s.mu.visiting[name] = busy
+	s.mu.Unlock()
+	if busy {
+		return
+	}
+
+	s.visit(name)
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.mu.visiting[name] {
+		s.mu.left[name] = true
+		wake.Up(s.more)
+	}
+	delete(s.mu.visiting, name)
 }
 
 // visit handles a session if its will or its expiry is due, and otherwise schedules the next visit. It skips a locked
