@@ -11,6 +11,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/client/fetchlimit"
 )
 
 func TestAllUsersShareABoundOnFetchedBytes(t *testing.T) {
@@ -25,8 +26,11 @@ func TestAllUsersShareABoundOnFetchedBytes(t *testing.T) {
 		var log testlog.Buffer
 		fetches := NewFetches(NewLimitLog("AMQP", log.Logger()))
 		var clients []*mq.Client
+		var limits []*fetchlimit.Limit
 		for i, user := range []string{"ann", "bob", "cy", "dee", "eve"} {
-			client, err := Cluster{Cluster: cluster}.ConnectKafka(fetches.ForUser(ctx, user), "amqp")
+			userCtx := fetches.ForUser(ctx, user)
+			limits = append(limits, fetchlimit.FromContext(userCtx))
+			client, err := Cluster{Cluster: cluster}.ConnectKafka(userCtx, "amqp")
 			require.NoError(t, err)
 			clients = append(clients, client)
 			for j, queue := range []string{"-a", "-b", "-c", "-d"} {
@@ -53,7 +57,10 @@ func TestAllUsersShareABoundOnFetchedBytes(t *testing.T) {
 		for _, client := range clients[1:] {
 			require.NoError(t, client.Close())
 		}
+		synctest.Wait()
+		require.Equal(t, limits[0].Bytes(), fetches.all.Bytes(), "closed clients leave the space to others at once")
+
 		testwait.Sleep(time.Minute)
-		require.Zero(t, fetches.all.Bytes(), "closed clients and stalled receivers leave the space to others")
+		require.Zero(t, fetches.all.Bytes(), "stalled receivers leave the space to others")
 	})
 }
