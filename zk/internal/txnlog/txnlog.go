@@ -105,14 +105,14 @@ func HasBootstrapMark(fsys vfs.FS, dir string) (bool, error) {
 	return slices.Contains(names, initializeFile), err
 }
 
-// Fresh reports whether dir holds nothing that a server wrote.
+// Fresh reports whether dir holds no state. A bootstrap mark is no state, nor is one that a crash has left unfinished.
 func Fresh(fsys vfs.FS, dir string) (bool, error) {
 	names, err := fsys.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return true, nil
 	}
 	for _, n := range names {
-		if n != lockFile && n != initializeFile && n != reserve.FileName {
+		if n != lockFile && strings.TrimSuffix(n, tempSuffix) != initializeFile && n != reserve.FileName {
 			return false, err
 		}
 	}
