@@ -166,6 +166,21 @@ func TestRedriveProgressDoesNotExpire(t *testing.T) {
 	})
 }
 
+func TestRedriveKeepsThePriority(t *testing.T) {
+	withQueues(t, 1, func(t *queueTest) {
+		q := t.queue(QueueConfig{DeadLetters: "dead", Priorities: 3})
+		require.NoError(t, q.Send(t.ctx, &Message{Priority: 2}))
+		t.receive(q, time.Second, rejectAll)
+		t.redrive(q, 1)
+		var priorities []int
+		t.receive(q, time.Second, func(_ context.Context, m *Message) error {
+			priorities = append(priorities, m.Priority)
+			return nil
+		})
+		require.Equal(t, []int{2}, priorities)
+	})
+}
+
 func TestCopyOfRedrivenRecordIsForEveryQueue(t *testing.T) {
 	withQueues(t, 1, func(t *queueTest) {
 		q, second := t.queue(QueueConfig{DeadLetters: "dead"}), t.queue(QueueConfig{Name: "second", Topic: "out"})

@@ -207,6 +207,17 @@ func TestPrefetchAndNack(t *testing.T) {
 	})
 }
 
+func TestUnsubscribeRequeuesWhatAnAbortedTransactionAcknowledged(t *testing.T) {
+	withGateway(t, func(g *gateway) {
+		g.fill("/queue/in", "a")
+		c := g.connect()
+		c.do("SUBSCRIBE|id:1|destination:/queue/in|ack:client-individual||")
+		c.send("BEGIN|transaction:t||", "ACK|transaction:t"+c.message("a"), "ABORT|transaction:t||")
+		c.do("UNSUBSCRIBE|id:1||")
+		g.holds("in", "a")
+	})
+}
+
 func TestTransactions(t *testing.T) {
 	withGateway(t, func(g *gateway) {
 		g.fill("/queue/in", "abc")
