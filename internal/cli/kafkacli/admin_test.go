@@ -37,7 +37,8 @@ func TestMistakesAreNamed(t *testing.T) {
 
 			"topics $B --list --command-config " + sh.file("#\nrequest.timeout.ms=soon"): "file:2: request.timeout.ms",
 
-			"delete-records $B --offset-json-file " + sh.file("{\"partitions\":\n[{\"offset\": \"1\"}]}"): `line 2: "partitions.offset"`,
+			"delete-records $B --offset-json-file " + sh.file("{\"partitions\":\n[{\"offset\": \"1\"}]}"): `.offset" cannot be this string`,
+			"delete-records $B --offset-json-file " + sh.file("{\"partitions\":\n\"1\"}"):                 `line 2: "partitions" cannot be this string`,
 		} {
 			sh.fails(line, why)
 		}
