@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
@@ -245,9 +246,9 @@ type Header struct {
 
 // Header returns the value of the last header with the given key, and whether there is one.
 func (r *Record) Header(key string) ([]byte, bool) {
-	for i := len(r.Headers) - 1; i >= 0; i-- {
-		if r.Headers[i].Key == key {
-			return r.Headers[i].Value, true
+	for _, header := range slices.Backward(r.Headers) {
+		if header.Key == key {
+			return header.Value, true
 		}
 	}
 	return nil, false

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"iter"
+	"slices"
 	"sync/atomic"
 
 	"github.com/vivarium-go/vivarium/internal/base/invariant"
@@ -142,8 +143,8 @@ func (s *Snapshot) appendHeader(dst []byte) []byte {
 
 // push schedules the child sets of entries for the walk, in the order given.
 func (s *Snapshot) push(entries ...*entry) {
-	for i := len(entries) - 1; i >= 0; i-- {
-		if kids := s.at(entries[i]).children; kids.len() > 0 {
+	for _, e := range slices.Backward(entries) {
+		if kids := s.at(e).children; kids.len() > 0 {
 			s.walk = append(s.walk, walkFrame{set: kids})
 		}
 	}

@@ -1,6 +1,9 @@
 package tree
 
-import "sync/atomic"
+import (
+	"slices"
+	"sync/atomic"
+)
 
 // Readers take no locks, so the writer must never change a version that a reader or a snapshot can see.
 //  1. writable copies an entry's newest version if it is visible, and links the copy in front of it.
@@ -181,8 +184,8 @@ func (t *Tree) sweep(e *entry) {
 	}
 
 	// Of the older versions, keep only the one that each open snapshot sees.
-	for i := len(t.openSnapshots) - 1; i >= 0; i-- {
-		pin := t.openSnapshots[i].zxid
+	for _, snapshot := range slices.Backward(t.openSnapshots) {
+		pin := snapshot.zxid
 		if keep.zxid <= pin {
 			continue
 		}

@@ -83,8 +83,7 @@ func (a *Admin) Forward(ctx context.Context, req kmsg.Request) (kmsg.Response, e
 		if err == nil || ctx.Err() != nil {
 			return resp, err
 		}
-		var gone *noControllerError
-		if !errors.As(err, &gone) {
+		if _, ok := errors.AsType[*noControllerError](err); !ok {
 			return nil, err
 		}
 		_ = retry.Sleep(ctx, zksession.RetryPause)

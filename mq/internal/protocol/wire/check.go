@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -105,8 +106,8 @@ type walker struct {
 
 func (w *walker) err() error {
 	var path strings.Builder
-	for i := len(w.path) - 1; i >= 0; i-- {
-		path.WriteString(w.path[i] + ": ")
+	for _, name := range slices.Backward(w.path) {
+		path.WriteString(name + ": ")
 	}
 	return errors.New("wire: " + path.String() + w.why)
 }

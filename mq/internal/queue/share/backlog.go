@@ -167,11 +167,11 @@ func (p *Partition) refillBacklogs(page *Page) {
 func (p *Partition) insert(found []entry) {
 	old := len(p.entries) - 1
 	p.entries = append(p.entries, found...)
-	for i := len(found) - 1; i >= 0; i-- {
-		for ; old >= 0 && p.entries[old].offset > found[i].offset; old-- {
+	for i, e := range slices.Backward(found) {
+		for ; old >= 0 && p.entries[old].offset > e.offset; old-- {
 			p.entries[old+i+1] = p.entries[old]
 		}
-		p.entries[old+i+1] = found[i]
+		p.entries[old+i+1] = e
 	}
 	for _, e := range found {
 		last := p.entryAt(p.lastOfKey[e.key])

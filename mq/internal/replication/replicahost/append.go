@@ -131,8 +131,7 @@ func (p *Replica) failedAppend(err error) backend.AppendResult {
 	default:
 		res.LogStart = p.log.LogStart()
 	}
-	var records *partition.RecordsError
-	if errors.As(err, &records) {
+	if records, ok := errors.AsType[*partition.RecordsError](err); ok {
 		res.Records = records.Records
 	}
 	return res

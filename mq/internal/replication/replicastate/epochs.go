@@ -52,14 +52,14 @@ func (l *EpochList) LatestEpoch() int32 {
 
 // EndOffsetFor implements Epochs.
 func (l *EpochList) EndOffsetFor(asked int32) (int32, int64) {
-	for i := len(l.Starts) - 1; i >= 0; i-- {
-		if l.Starts[i].Epoch > asked {
+	for i, entry := range slices.Backward(l.Starts) {
+		if entry.Epoch > asked {
 			continue
 		}
 		if i+1 < len(l.Starts) {
-			return l.Starts[i].Epoch, l.Starts[i+1].Start
+			return entry.Epoch, l.Starts[i+1].Start
 		}
-		return l.Starts[i].Epoch, l.End
+		return entry.Epoch, l.End
 	}
 	return -1, -1
 }

@@ -71,9 +71,9 @@ func (e epochs) endFor(epoch int32, leo int64) (int32, int64) {
 
 // at returns the epoch of an offset, or -1 if the offset lies before the first epoch.
 func (e epochs) at(offset int64) int32 {
-	for i := len(e) - 1; i >= 0; i-- {
-		if e[i].Start <= offset {
-			return e[i].Epoch
+	for _, entry := range slices.Backward(e) {
+		if entry.Start <= offset {
+			return entry.Epoch
 		}
 	}
 	return -1
@@ -81,9 +81,9 @@ func (e epochs) at(offset int64) int32 {
 
 // startOf returns where epoch begins.
 func (e epochs) startOf(epoch int32) (int64, bool) {
-	for i := len(e) - 1; i >= 0; i-- {
-		if e[i].Epoch == epoch {
-			return e[i].Start, true
+	for _, entry := range slices.Backward(e) {
+		if entry.Epoch == epoch {
+			return entry.Start, true
 		}
 	}
 	return 0, false
