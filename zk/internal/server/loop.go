@@ -341,8 +341,9 @@ func (s *loop) maySleepLong() bool {
 
 // idleFor reports whether the server's own housekeeping has nothing to do for that long.
 func (s *loop) idleFor(d time.Duration) bool {
-	unfinished := s.hasOldVersions || s.mustDiscardHistory || !s.digests.Idle()
-	if s.front.anyClientHeard.Load() || unfinished || len(s.requests)+len(s.damageToRewrite) > 0 {
+	unfinished := s.hasOldVersions || s.mustDiscardHistory || s.snapshots.compactDue || !s.digests.Idle()
+	damaged := len(s.damageToRewrite) > 0 || s.rewrite != nil || s.damageToRepair != nil
+	if s.front.anyClientHeard.Load() || unfinished || damaged || len(s.requests) > 0 {
 		return false
 	}
 	if s.lead == nil {

@@ -21,6 +21,7 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 	"github.com/vivarium-go/vivarium/zk/internal/datadir"
+	"github.com/vivarium-go/vivarium/zk/internal/ensemble"
 	"github.com/vivarium-go/vivarium/zk/internal/server"
 	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 )
@@ -569,6 +570,31 @@ func TestDamageIsMendedOnce(t *testing.T) {
 		require.NoError(t, vfs.Remove(w.disks[1], "data/myid"))
 		time.Sleep(time.Minute)
 		w.heal()
+		require.EqualValues(t, 1, w.servers[1].Stats().Repairs)
+	})
+}
+
+// The disk goroutine has another task when a mend's snapshot is ready. An idle server does not sleep on the mend.
+func TestIdleServerFinishesAMend(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := story(t, 1, nil)
+		stop(w)
+		harms[0].do(w, 1, w.file(1, "snapshot"))
+		pruning := make(chan struct{})
+		w.hook.Store(new(func(_ int64, op vfs.Op) error {
+			switch {
+			case op.Name == "data/set-aside":
+				close(pruning)
+				time.Sleep(time.Millisecond)
+			case op.Kind == vfs.OpWrite && strings.Contains(op.Name, "snapshot"):
+				<-pruning
+			}
+			return nil
+		}))
+		w.up(1)
+		<-pruning
+		time.Sleep(ensemble.TickTime)
+		synctest.Wait()
 		require.EqualValues(t, 1, w.servers[1].Stats().Repairs)
 	})
 }
