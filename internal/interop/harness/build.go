@@ -28,7 +28,9 @@ func Build(t testing.TB, root, name, source string, flags ...string) string {
 	defer lockCache(t, "build-"+version+"-"+name)()
 	cached := filepath.Join(cacheDir(t), "programs", version, name)
 	args := slices.Concat([]string{"build", "-trimpath", "-buildvcs=false", "-o", cached}, flags, []string{source})
-	out, err := Command(root, "go", args...).CombinedOutput()
+	build := Command(root, "go", args...)
+	build.Env = append(build.Environ(), "GOWORK=off") // no workspace lists the checkout of a release
+	out, err := build.CombinedOutput()
 	require.NoError(t, err, "%s", out)
 	// Not written by this process: a child that another test forks meanwhile would inherit the open file, and running
 	// the copy would fail with ETXTBSY.
