@@ -93,6 +93,17 @@ run_part() (
 report=()
 gotest() { go test -json -vet=off -count=1 -timeout 30m "$@" | "$work/report" "${report[@]}"; }
 
+# tool NAME ARG... runs a tool in the version that .ci/tools pins.
+tool() { GOGC=400 GOMEMLIMIT=4GiB "$(GOWORK=off go tool -C "$root/.ci/tools" -n "$1")" "${@:2}"; }
+
+# none TITLE COMMAND... fails if the command fails or prints anything.
+none() {
+  local out
+  out=$("${@:2}" 2>&1 | sed '/^go: downloading /d') && [ -z "$out" ] && return
+  printf 'FAIL %s:\n%s\n' "$1" "$out"
+  return 1
+}
+
 # install_packages PACKAGE... installs those that are missing. It changes the machine only where CI=true.
 install_packages() {
   local missing=() package apt=(env DEBIAN_FRONTEND=noninteractive apt-get -qy -o DPkg::Lock::Timeout=60) why
