@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
 // An elected replica may have lost records while its broker was down, and its followers would truncate their logs to
@@ -61,15 +62,20 @@ func (r *Replica) handleElection() {
 	r.forgetMembers()
 }
 
-// noteReport takes a follower's fetch as its part in the comparison.
-func (r *Replica) noteReport(req FetchRequest) {
-	m := r.member(req.Replica)
-	if m == nil || req.Incarnation < m.incarnation {
-		return
+// noteReport takes a follower's fetch as its part in the comparison, and returns the code that refuses the fetch.
+//
+// After NotLeaderOrFollower the broker holds the fetch until the role changes. So a fetch that does not count needs
+// another code, or its follower would never report. That happens to a new replica if the state of a reassignment
+// arrives here before the assignment does.
+func (r *Replica) noteReport(req FetchRequest) kerr.Code {
+	if code := r.checkMember(req); code != kerr.None {
+		return code
 	}
+	m := r.member(req.Replica)
 	m.reported, m.incarnation = true, req.Incarnation
 	m.log, m.start = Position{req.LastEpoch, req.Offset}, req.LogStart
 	r.reviewTrust()
+	return kerr.NotLeaderOrFollower
 }
 
 // reviewTrust takes the next step of a replica that does not lead. If the log has lost records, the replica leaves the

@@ -6,6 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
 func TestBestLog(t *testing.T) {
@@ -124,4 +125,21 @@ func TestLogStartOfAnotherHistoryDeletesNothing(t *testing.T) {
 			require.Equal(t, c.want, commit(t, r).State.LogStart)
 		})
 	}
+}
+
+// The broker holds a fetch that is refused with NotLeaderOrFollower, so only a fetch that counts may get that code.
+func TestNewReplicaFetchesBeforeItsAssignmentArrives(t *testing.T) {
+	r := restarted(1, 0, 10, 10)
+	r.SetState(state(1, 1, 1), 0)
+	fetch := FetchRequest{Replica: 4, Incarnation: 40, LeaderEpoch: 1, LastEpoch: -1}
+	require.Equal(t, kerr.UnknownServerError, r.Fetch(fetch).Code)
+
+	grown := config(1)
+	grown.Replicas = []int32{1, 2, 3, 4}
+	r.Configure(grown)
+	hear(r, 2, r.Position(), 0)
+	hear(r, 3, r.Position(), 0)
+	require.Equal(t, Comparing, r.Role().Kind)
+	require.Equal(t, kerr.NotLeaderOrFollower, r.Fetch(fetch).Code)
+	require.Equal(t, Leader, r.Role().Kind)
 }

@@ -137,7 +137,7 @@ func (r *Replica) Fetch(req FetchRequest) FetchResponse {
 	resp := FetchResponse{LeaderEpoch: req.LeaderEpoch, Offset: req.Offset, LastEpoch: req.LastEpoch, DivergingEpoch: -1, DivergingEnd: -1}
 	resp.Code = r.checkFetch(req)
 	if r.role.Kind == Comparing && req.LeaderEpoch == r.role.Epoch {
-		r.noteReport(req)
+		resp.Code = r.noteReport(req)
 	}
 	if resp.Code != kerr.None {
 		return resp
@@ -170,6 +170,11 @@ func (r *Replica) checkFetch(req FetchRequest) kerr.Code {
 		}
 		return code
 	}
+	return r.checkMember(req)
+}
+
+// checkMember checks that a fetch comes from an assigned replica, in its newest known incarnation.
+func (r *Replica) checkMember(req FetchRequest) kerr.Code {
 	m := r.member(req.Replica)
 	if m == nil {
 		return kerr.UnknownServerError
