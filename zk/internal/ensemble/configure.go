@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"net"
 	"path/filepath"
 	"slices"
@@ -130,8 +131,16 @@ func checkNoOtherServers(cfg *Config) error {
 	if fsys == nil {
 		fsys = vfs.OS
 	}
+	names, listErr := fsys.ReadDir(cfg.DataDir) // a directory that cannot be listed may still be entered
+	if errors.Is(listErr, fs.ErrNotExist) {
+		return nil
+	}
 	for id := cfg.Servers + 1; id <= membership.ServerIDMax; id++ {
-		dir := filepath.Join(cfg.DataDir, "zk-"+strconv.Itoa(id))
+		name := "zk-" + strconv.Itoa(id)
+		if listErr == nil && !slices.Contains(names, name) {
+			continue
+		}
+		dir := filepath.Join(cfg.DataDir, name)
 		if fresh, err := txnlog.Fresh(fsys, dir); err != nil || !fresh {
 			return errors.Join(err, fmt.Errorf("zk: an ensemble of %d servers, and there is %s: without it what was acknowledged may be lost; an ensemble shrinks by Client.Reconfig", cfg.Servers, dir))
 		}
