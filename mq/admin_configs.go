@@ -37,13 +37,20 @@ func (c *Client) DescribeBrokerConfigs(ctx context.Context, broker int32) ([]Con
 	})
 }
 
+// topicConfigs describes only some keys of a topic, which is much cheaper than all.
+func (c *Client) topicConfigs(ctx context.Context, topic string, keys ...string) (configsByName, error) {
+	entries, err := c.describeConfigs(ctx, kmsg.ConfigResourceTypeTopic, topic, c.cluster.RequestAny, keys...)
+	return byName(entries), err
+}
+
+// describeConfigs describes some keys of a resource, or all if none are given.
 func (c *Client) describeConfigs(ctx context.Context, kind kmsg.ConfigResourceType, name string,
-	send func(context.Context, func() kmsg.Request) (kmsg.Response, error),
+	send func(context.Context, func() kmsg.Request) (kmsg.Response, error), keys ...string,
 ) ([]ConfigEntry, error) {
 	build := func() kmsg.Request {
 		req := kmsg.NewPtrDescribeConfigsRequest()
 		res := kmsg.NewDescribeConfigsRequestResource()
-		res.ResourceType, res.ResourceName = kind, name
+		res.ResourceType, res.ResourceName, res.ConfigNames = kind, name, keys
 		req.Resources = append(req.Resources, res)
 		return req
 	}

@@ -182,8 +182,8 @@ func (q *Queue) declareAs(ctx context.Context, cfg QueueConfig, current configsB
 // AlterConfigs permission.
 func (c *Client) deleteFinished(ctx context.Context, topic string) error {
 	return c.retry(ctx, func() error {
-		entries, err := c.DescribeTopicConfigs(ctx, topic)
-		switch configs := byName(entries); {
+		configs, err := c.topicConfigs(ctx, topic, share.KeyDeleteFinished, "cleanup.policy")
+		switch {
 		case err != nil || strings.EqualFold(configs[share.KeyDeleteFinished].Value, "true"):
 			return err
 		case !strings.Contains(configs["cleanup.policy"].Value, "delete"):

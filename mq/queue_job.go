@@ -105,13 +105,12 @@ func (q *Queue) ensureTopic(ctx context.Context, topic string, configs map[strin
 
 // turnRetentionOff lifts the limits that a topic has from the brokers' defaults, and warns of those that are its own.
 func (c *Client) turnRetentionOff(ctx context.Context, topic string) error {
-	entries, err := c.DescribeTopicConfigs(ctx, topic)
+	configs, err := c.topicConfigs(ctx, topic, retentionKeys...)
 	if err != nil {
 		return err
 	}
 
 	var changes []ConfigChange
-	configs := byName(entries)
 	for _, key := range retentionKeys {
 		switch entry := configs[key]; {
 		case entry.Value == unlimitedRetention:

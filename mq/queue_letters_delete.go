@@ -13,8 +13,8 @@ import (
 
 // allowDeletingLetters turns share.KeyDeleteLetters on, unless somebody has set it.
 func (q *Queue) allowDeletingLetters(ctx context.Context) {
-	entries, err := q.c.DescribeTopicConfigs(ctx, q.cfg.DeadLetters)
-	if err == nil && byName(entries)[share.KeyDeleteLetters].Value == "" {
+	configs, err := q.c.topicConfigs(ctx, q.cfg.DeadLetters, share.KeyDeleteLetters)
+	if err == nil && configs[share.KeyDeleteLetters].Value == "" {
 		// Earlier releases refuse the key, and a worker may lack the right. The next declaration tries again.
 		_ = q.c.AlterTopicConfigs(ctx, q.cfg.DeadLetters, ConfigChange{Name: share.KeyDeleteLetters, Value: "true"})
 	}

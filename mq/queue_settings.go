@@ -206,15 +206,15 @@ func (q *Queue) missingSettings(ctx context.Context, asks int, skipNonLeaders bo
 	return configs, slices.DeleteFunc(missing, func(c ConfigChange) bool { return c.Name == share.KeyLettersFrom && !allKnowLettersFrom }), nil
 }
 
-// configsAt describes a resource's configuration at one broker, without retries.
-func (q *Queue) configsAt(ctx context.Context, broker int32, kind kmsg.ConfigResourceType, name string) (configsByName, error) {
+// configsAt is describeConfigs at one broker, without retries.
+func (q *Queue) configsAt(ctx context.Context, broker int32, kind kmsg.ConfigResourceType, name string, keys ...string) (configsByName, error) {
 	entries, err := q.c.describeConfigs(ctx, kind, name, func(ctx context.Context, build func() kmsg.Request) (kmsg.Response, error) {
 		resp, err := q.c.cluster.Request(ctx, broker, transport.QuickClass, build(), 0)
 		if err != nil {
 			q.c.cluster.RefreshSoon()
 		}
 		return resp, final(err)
-	})
+	}, keys...)
 	return byName(entries), err
 }
 

@@ -173,8 +173,8 @@ const keyBatchBytesMax = "max.message.bytes"
 
 // batchBytesMax returns a topic's max.message.bytes, or about Kafka's default if the client cannot learn it.
 func (c *Client) batchBytesMax(ctx context.Context, topic string) int {
-	entries, _ := c.DescribeTopicConfigs(ctx, topic)
-	size, _ := strconv.ParseInt(byName(entries)[keyBatchBytesMax].Value, 10, 32)
+	configs, _ := c.topicConfigs(ctx, topic, keyBatchBytesMax)
+	size, _ := strconv.ParseInt(configs[keyBatchBytesMax].Value, 10, 32)
 	return min(cmp.Or(int(size), 1<<20), math.MaxInt32-letterBytes)
 }
 
@@ -187,22 +187,24 @@ func (q *Queue) declareLetters(ctx context.Context, vivarium bool) error {
 	skipper := q.c.newBrokerSkipper(ctx, q.topics, vivarium)
 	for id := range q.c.cluster.View().Brokers {
 		asking, end := skipper.ask(ctx, id)
-		configs, _ := q.configsAt(asking, id, kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(id))) // most clients lack the permission
+		configs, _ := q.configsAt(asking, id, kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(id)), share.KeyLetterPrefix) // most clients lack the permission
 		_ = end(nil, configs != nil)
 		if prefix := configs[share.KeyLetterPrefix]; !(vivarium && prefix.Default) && !strings.HasPrefix(name, prefix.Value) {
 			return fmt.Errorf("QueueConfig.DeadLetters is %q, and the brokers' %s is %q: %w", name, prefix.Name, prefix.Value, ErrInvalidConfig)
 		}
 	}
 
-	if err := q.ensureTopic(ctx, name, q.c.letterConfigs(ctx, q.cfg.Topic)); err != nil {
+	initial := q.c.letterConfigs(ctx, q.cfg.Topic)
+	initial[share.KeyTakesLetters] = "true"
+	if err := q.ensureTopic(ctx, name, initial); err != nil {
 		return fmt.Errorf("QueueConfig.DeadLetters: %w", err)
 	}
 	if vivarium && q.cfg.jobQueue && q.cfg.DeleteFinished {
 		q.allowDeletingLetters(ctx)
 	}
 	return q.c.retry(ctx, func() error {
-		entries, err := q.c.DescribeTopicConfigs(ctx, name)
-		if err != nil || slices.ContainsFunc(entries, func(e ConfigEntry) bool { return e.Name == share.KeyTakesLetters && e.Value == "true" }) {
+		configs, err := q.c.topicConfigs(ctx, name, share.KeyTakesLetters)
+		if err != nil || configs[share.KeyTakesLetters].Value == "true" {
 			return err
 		}
 		return q.c.AlterTopicConfigs(ctx, name, ConfigChange{Name: share.KeyTakesLetters, Value: "true"})
