@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"time"
 
-	amqp091 "github.com/rabbitmq/amqp091-go"
-
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 )
 
@@ -41,14 +39,18 @@ func amqpQueueRows() (rows []Row) {
 	}
 	for _, nodes := range []int{1, 3} {
 		for step := range queueSteps {
+			subjects := []Subject{
+				{Name: "gateway", Start: costOfStep(step, fmt.Sprint("gateway ", nodes), ourNodes(nodes), overAMQP(false))},
+				{Name: "RabbitMQ", Role: Peer, Start: costOfStep(step, fmt.Sprint("RabbitMQ ", nodes), rabbitNodes(nodes), overAMQP(nodes > 1))},
+			}
+			if nodes == 1 {
+				subjects = append(subjects, Subject{Name: "its broker alone", Role: Ceiling, Start: costOfStep(step, "broker", ourNodes(1), overKafka)})
+			}
 			rows = append(rows, Row{
 				Name:  fmt.Sprintf("amqp-queues/R%d/%s", nodes, steps[step].name),
 				Title: fmt.Sprintf("%s, processor time, R%d", steps[step].title, nodes),
 				Unit:  steps[step].unit, Lower: true, Durs: 300,
-				Subjects: []Subject{
-					{Name: "gateway", Start: costOfStep(step, fmt.Sprint("gateway ", nodes), ourNodes(nodes), false)},
-					{Name: "RabbitMQ", Role: Peer, Start: costOfStep(step, fmt.Sprint("RabbitMQ ", nodes), rabbitNodes(nodes), nodes > 1)},
-				},
+				Subjects: subjects,
 			})
 		}
 	}
@@ -56,33 +58,34 @@ func amqpQueueRows() (rows []Row) {
 }
 
 // costOfStep reports one step of a run that the rows share. Each repetition has a run on a new cluster.
-func costOfStep(step queueStep, cluster string, start amqpStarter, quorum bool) func(context.Context, *Env) (*Bench, error) {
+func costOfStep(step queueStep, cluster string, start amqpStarter, dial queueDialer) func(context.Context, *Env) (*Bench, error) {
 	repetition := 0
 	return func(_ context.Context, env *Env) (*Bench, error) {
 		repetition++
 		return &Bench{Run: func(ctx context.Context) (float64, error) {
 			costs, err := shared(env, fmt.Sprint("queues of ", cluster, ", run ", repetition), func() (queueCosts, error) {
-				return measureQueues(ctx, env, start, quorum)
+				return measureQueues(ctx, env, start, dial)
 			})
 			return costs[step], err
 		}}, nil
 	}
 }
 
-func measureQueues(ctx context.Context, env *Env, start amqpStarter, quorum bool) (costs queueCosts, err error) {
+func measureQueues(ctx context.Context, env *Env, start amqpStarter, dial queueDialer) (costs queueCosts, err error) {
 	server, err := start(ctx, env)
 	if err != nil {
 		return costs, err
 	}
 	defer func() { err = errors.Join(err, server.Close()) }()
 
-	client, err := dialAMQP(ctx, server.addr)
+	client, err := dial(ctx, server)
 	if err != nil {
 		return costs, err
 	}
+	defer client.Close()
 
 	// The first run creates our internal topics, and loads RabbitMQ's modules.
-	load := queueLoad{servers: server.processes, client: client, quorum: quorum, prefix: "warm", queues: 8}
+	load := queueLoad{servers: server.processes, client: client, prefix: "warm", queues: 8}
 	if _, err := load.run(ctx); err != nil {
 		return costs, err
 	}
@@ -93,19 +96,18 @@ func measureQueues(ctx context.Context, env *Env, start amqpStarter, quorum bool
 // queueLoad takes queues through the steps, one request at a time.
 type queueLoad struct {
 	servers *processes
-	client  *amqpClient
-	quorum  bool // RabbitMQ replicates only quorum queues, whereas the gateway replicates every shared queue
+	client  queueClient
 	prefix  string
 	queues  int
 }
 
 func (l queueLoad) run(ctx context.Context) (costs queueCosts, err error) {
 	steps := [queueSteps]func() (float64, error){
-		stepDeclare:      func() (float64, error) { return l.costOfEach(ctx, l.queues, l.declare) },
+		stepDeclare:      func() (float64, error) { return l.costOfEach(ctx, l.queues, l.client.declare) },
 		stepFirstMessage: func() (float64, error) { return l.costOfEach(ctx, l.queues, l.client.publishOne) },
 		stepIdle:         func() (float64, error) { return l.idleCost(ctx) },
-		stepReply:        func() (float64, error) { return l.costOfEach(ctx, l.queues/4, l.reply) },
-		stepDelete:       func() (float64, error) { return l.costOfEach(ctx, l.queues, l.delete) },
+		stepReply:        func() (float64, error) { return l.costOfEach(ctx, l.queues/4, l.client.reply) },
+		stepDelete:       func() (float64, error) { return l.costOfEach(ctx, l.queues, l.client.delete) },
 	}
 	for step, measure := range steps {
 		if costs[step], err = measure(); err != nil {
@@ -138,7 +140,7 @@ func (l queueLoad) costOfEach(ctx context.Context, n int, operation func(queue s
 
 func (l queueLoad) idleCost(ctx context.Context) (float64, error) {
 	for i := range l.queues / 4 {
-		if err := l.consumeOne(l.name(i), func() error { return nil }); err != nil {
+		if err := l.client.consumeOne(l.name(i), func() error { return nil }); err != nil {
 			return 0, err
 		}
 	}
@@ -150,50 +152,6 @@ func (l queueLoad) idleCost(ctx context.Context) (float64, error) {
 	began := time.Now()
 	used, err := l.servers.processorTimeOf(func() error { return l.pause(ctx, 10*time.Millisecond) })
 	return 100 * used.Seconds() / time.Since(began).Seconds(), err
-}
-
-func (l queueLoad) declare(queue string) error {
-	if l.quorum {
-		return l.client.declare(queue)
-	}
-	_, err := l.client.QueueDeclare(queue, true, false, false, false, nil)
-	return err
-}
-
-func (l queueLoad) delete(queue string) error {
-	_, err := l.client.QueueDelete(queue, false, false, false)
-	return err
-}
-
-// reply takes one message through a new auto-delete queue. A quorum queue cannot be one, so the client deletes it.
-func (l queueLoad) reply(queue string) error {
-	queue += "-reply"
-	var arguments amqp091.Table
-	if l.quorum {
-		arguments = amqp091.Table{"x-queue-type": "quorum"}
-	}
-	if _, err := l.client.QueueDeclare(queue, true, !l.quorum, false, false, arguments); err != nil {
-		return err
-	}
-	if err := l.consumeOne(queue, func() error { return l.client.publishOne(queue) }); err != nil {
-		return err
-	}
-	if err := l.client.Cancel(queue, false); err != nil || !l.quorum {
-		return err
-	}
-	return l.delete(queue)
-}
-
-// consumeOne starts a consumer whose tag is the queue's name, calls publish, and acknowledges one delivery.
-func (l queueLoad) consumeOne(queue string, publish func() error) error {
-	deliveries, err := l.client.Consume(queue, queue, false, false, false, false, nil)
-	if err != nil {
-		return err
-	}
-	if err := publish(); err != nil {
-		return err
-	}
-	return (<-deliveries).Ack(false) // which fails if the channel has closed
 }
 
 // processorTimeOf returns the processor time that all processes use while fn runs.
