@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -15,6 +16,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -36,10 +38,16 @@ func processes(n int64) clock.Machines {
 }
 
 func withClocks(t *testing.T, clocks clock.Machines, fn func(t *clockTest)) {
+	withDistantClocks(t, clocks, 0, fn)
+}
+
+// withDistantClocks is withClocks with a latency between brokers 1 and 3.
+func withDistantClocks(t *testing.T, clocks clock.Machines, latency time.Duration, fn func(t *clockTest)) {
 	inBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
 		network, log := zk.NewMemoryNetwork(), new(testlog.Buffer)
 		memnet.Attach(memnet.Of(network), clocks)
 		memnet.Of(network).EnableIdleMode()
+		memnet.Of(network).Delay("mq-1", "mq-3", latency)
 		cluster := startTestCluster(ctx, t, ClusterConfig{Brokers: len(clocks), Servers: 1, Network: network, Logger: log.Logger(), Broker: Config{
 			LogRetentionCheckInterval: time.Second, OffsetsTopicNumPartitions: 1, TxnTopicNumPartitions: 1,
 			Properties: map[string]string{"offsets.retention.check.interval.ms": "1000"},
@@ -119,6 +127,28 @@ func TestOneWrongClockDeletesNothing(t *testing.T) {
 			require.Empty(t, t.cluster.HealthDetails())
 		})
 	}
+}
+
+func TestBrokerComparesClocksBeforeItDatesRecords(t *testing.T) {
+	clocks := processes(3)
+	clocks[1].Set(-200 * time.Hour)
+	withDistantClocks(t, clocks, 200*time.Millisecond, func(t *clockTest) {
+		t.fill("started", nil, 1)
+		t.elapse(5 * time.Second)
+		require.Equal(t, []int64{0}, t.starts("started"))
+
+		require.NoError(t, t.cluster.Kill(1))
+		t.elapse(5 * time.Second)
+		restarted := make(chan error, 1)
+		go func() { restarted <- t.cluster.Restart(t.ctx, 1) }()
+		registered := func(img *metadata.Image) bool { return img.Brokers[1] != nil }
+		require.NoError(t, t.cluster.Broker(2).broker.View().Await(t.ctx, registered))
+		synctest.Wait()
+		t.fill("restarted", nil, 1) // clients do not wait for the end of a start
+		require.NoError(t, <-restarted)
+		t.elapse(5 * time.Second)
+		require.Equal(t, []int64{0}, t.starts("restarted"))
+	})
 }
 
 func TestFollowerTrimsNoFurtherThanItsLeader(t *testing.T) {

@@ -118,6 +118,7 @@ func (b *Broker) join(ctx context.Context, s *zksession.Session, first bool) err
 	b.onRegistered()
 	if first {
 		s.AwaitRegistrations(ctx)
+		b.clockWatch.AwaitComparison(ctx) // with the brokers that start at the same time
 	}
 	s.Start()
 	return nil
@@ -135,6 +136,8 @@ func (b *Broker) register(ctx context.Context, s *zksession.Session, first bool)
 
 	former, version, err := s.Fence(ctx)
 	if err == nil && first {
+		// The replicas date their appends. Retention would delete early what a slow clock has dated.
+		b.clockWatch.AwaitComparison(ctx)
 		err = b.recoverTopics(ctx, s)
 	}
 	if err == nil && first {

@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"maps"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -47,11 +48,43 @@ type Watch struct {
 	nonWitnesses map[int32]int64
 	// loggedAsWrong has the brokers whose clocks the log has named as wrong.
 	loggedAsWrong map[int32]bool
+	// compared is the image of the last finished comparison, and finished is signalled after each.
+	compared atomic.Pointer[metadata.Image]
+	finished chan struct{}
 }
 
 // New returns a watch, which compares nothing until Run is called. ctx ends with the broker.
 func New(ctx context.Context, cfg Config) *Watch {
-	return &Watch{ctx: ctx, cfg: cfg, wake: make(chan struct{}, 1), nonWitnesses: map[int32]int64{}, loggedAsWrong: map[int32]bool{}}
+	return &Watch{
+		ctx: ctx, cfg: cfg, wake: make(chan struct{}, 1), finished: make(chan struct{}, 1),
+		nonWitnesses: map[int32]int64{}, loggedAsWrong: map[int32]bool{},
+	}
+}
+
+// AwaitComparison waits until each other registered broker has told its time or failed to, or until ctx or the broker
+// ends. It is for one caller at a time.
+func (w *Watch) AwaitComparison(ctx context.Context) {
+	for !w.askedAll() {
+		select {
+		case <-w.finished:
+		case <-ctx.Done():
+			return
+		case <-w.ctx.Done():
+			return
+		}
+	}
+}
+
+// askedAll reports whether the last comparison included the present registration of each other broker.
+func (w *Watch) askedAll() bool {
+	compared := w.compared.Load()
+	for id, b := range w.cfg.Image().Brokers {
+		asked := compared != nil && compared.Brokers[id] != nil && compared.Brokers[id].Owner == b.Owner
+		if !asked && id != w.cfg.BrokerID {
+			return false
+		}
+	}
+	return true
 }
 
 // ImageChanged triggers a comparison when the registered brokers have changed.
@@ -79,10 +112,13 @@ func (w *Watch) Run() {
 		case <-w.ctx.Done():
 			return
 		}
-		if img := w.cfg.Image(); len(img.Brokers) > 0 {
+		img := w.cfg.Image()
+		if len(img.Brokers) > 0 {
 			w.compare(sender, img, ageMax)
 			w.logWrongClocks()
 		}
+		w.compared.Store(img)
+		wake.Up(w.finished)
 	}
 }
 
