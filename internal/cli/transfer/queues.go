@@ -248,12 +248,21 @@ func (c *copier) copyQueue(ctx context.Context, q *queue) error {
 	changes, err := c.settingChanges(ctx, q)
 	if usedInTarget && len(changes) > 0 {
 		c.leftBehind.add(Queues, int64(len(changes)), fmt.Sprintf("%s of queue %q", partSettings, q.name), "it is in use in the target")
-	} else if len(changes) > 0 && c.Target.AlterGroupConfigs(ctx, q.name, changes...) != nil { // tried together first, since some settings bound others
+	} else if len(changes) > 0 && c.alterQueue(ctx, q, changes...) != nil { // tried together first, since some settings bound others
 		for _, change := range changes {
-			err = errors.Join(err, c.reportQueueRefusal(q, 1, "setting "+change.Name, "target", c.Target.AlterGroupConfigs(ctx, q.name, change)))
+			err = errors.Join(err, c.reportQueueRefusal(q, 1, "setting "+change.Name, "target", c.alterQueue(ctx, q, change)))
 		}
 	}
 	return errors.Join(err, c.countDeadLetters(ctx, q), c.countPriorities(ctx, q))
+}
+
+// alterQueue changes settings of a queue in the target.
+func (c *copier) alterQueue(ctx context.Context, q *queue, changes ...mq.ConfigChange) error {
+	if err := c.Target.AlterGroupConfigs(ctx, q.name, changes...); err != nil {
+		return err
+	}
+	c.settingsAltered = true
+	return nil
 }
 
 // verifyQueue notes a queue's differences as left behind.

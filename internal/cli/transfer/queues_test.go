@@ -179,13 +179,27 @@ func TestPrioritiesThatAreNotChosen(t *testing.T) {
 	})
 }
 
+func TestCopyEndsWhenASlowBrokerHasTheSettings(t *testing.T) {
+	for _, slow := range []string{"mq-1", "mq-2"} {
+		withPair(t, mq.Config{}, mq.Config{}, func(t *testing.T, p *pair) {
+			require.NoError(t, p.queue(p.Source, mq.QueueConfig{DuplicateWindow: time.Minute}).Declare(t.Context()))
+			p.target.Network.Delay(slow, "zk-1", 20*time.Millisecond)
+			p.copy()
+			for range 8 { // a new client may ask another broker
+				p.Target = p.target.Connect()
+				p.verified()
+			}
+		})
+	}
+}
+
 func TestCopyKeepsTheTimesOfSending(t *testing.T) {
 	withPair(t, mq.Config{}, mq.Config{}, func(t *testing.T, p *pair) {
 		cfg := mq.QueueConfig{DeadLetters: "t.dead", DuplicateWindow: 2 * time.Second}
 		// Not whole seconds, or the copy would begin just as the source's sweep gives the queue its first state.
 		q, pass := p.queue(p.Source, cfg), func() { testwait.Sleep(3200 * time.Millisecond) } // of virtual time
 		require.NoError(t, q.Declare(t.Context()))
-		require.NoError(t, q.Send(t.Context(), &mq.Message{ID: "x", Value: []byte("first")}, &mq.Message{Value: []byte("expires"), TTL: 8 * time.Second}))
+		require.NoError(t, q.Send(t.Context(), &mq.Message{ID: "x", Value: []byte("first")}, &mq.Message{Value: []byte("expires"), TTL: 9 * time.Second}))
 		pass()
 		require.NoError(t, q.Send(t.Context(), &mq.Message{ID: "x", Value: []byte("second")}))
 		pass()

@@ -165,6 +165,15 @@ func (c *copier) alterSetting(ctx context.Context, t *topic, change mq.ConfigCha
 	return err
 }
 
+// awaitSettings gives all brokers of the target time to apply the settings that have changed since the last call.
+func (c *copier) awaitSettings(ctx context.Context) error {
+	if !c.settingsAltered {
+		return nil
+	}
+	c.settingsAltered = false
+	return retry.Sleep(ctx, settleTime)
+}
+
 // sameValue reports whether two values are equal apart from formatting: Apache Kafka shows a value as it has parsed it.
 func sameValue(a, b string) bool {
 	x, errX := strconv.ParseFloat(a, 64)

@@ -109,7 +109,9 @@ func Copy(ctx context.Context, cfg Config) (Summary, error) {
 		if ctx.Err() != nil && c.workCtx.Err() == nil && errors.Is(err, ctx.Err()) {
 			err = nil
 		}
-		return errors.Join(err, c.restoreSettings(c.workCtx))
+		err = errors.Join(err, c.restoreSettings(c.workCtx))
+		_ = c.awaitSettings(c.workCtx) // the settings are stored, even if Timeout ends the wait
+		return err
 	})
 }
 
@@ -192,11 +194,8 @@ func (c *copier) copyPass(ctx context.Context) error {
 		}
 	}
 
-	if c.settingsAltered { // the target's leaders need time to apply the new settings
-		c.settingsAltered = false
-		if err := retry.Sleep(ctx, settleTime); err != nil {
-			return err
-		}
+	if err := c.awaitSettings(ctx); err != nil {
+		return err
 	}
 
 	if err := c.copyMessages(ctx, chosen); err != nil {
