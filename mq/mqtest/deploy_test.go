@@ -2,6 +2,7 @@ package mqtest_test
 
 import (
 	"context"
+	"errors"
 	"strconv"
 	"sync"
 	"testing"
@@ -114,4 +115,42 @@ func TestOtherQueuesGoOnWhileABrokerWaitsForAJob(t *testing.T) {
 			break
 		}
 	})
+}
+
+// A job that began so late would outlast the broker's wait, and run twice.
+func TestStoppingBrokerBeginsNoJobInAnotherPartitionOfASlowQueue(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := leaderCluster(t)
+		require.NoError(t, c.Connect().CreateTopic(t.Context(), mq.TopicSpec{Name: "u", Assignment: [][]int32{{3, 1, 2}}}))
+		c.Produce("u", "late")
+		early, err := c.Connect().NewQueue(mq.QueueConfig{Name: "slow", Topic: "t"})
+		require.NoError(t, err)
+		late, err := c.Connect().NewQueue(mq.QueueConfig{Name: "slow", Topic: "u"})
+		require.NoError(t, err)
+
+		var wg sync.WaitGroup
+		defer wg.Wait()
+		for job, err := range early.Messages(t.Context()) {
+			require.NoError(t, err)
+			wg.Go(func() { assert.NoError(t, c.Cluster.Stop(t.Context(), 3)) })
+			testwait.Sleep(20 * time.Second)
+
+			wg.Go(func() { assert.NoError(t, runOneJob(t.Context(), late, 15*time.Second)) })
+			testwait.Sleep(5 * time.Second)
+			require.NoError(t, job.Settle(t.Context(), nil))
+			break
+		}
+	})
+}
+
+// runOneJob holds the queue's next message for some time, and acknowledges it.
+func runOneJob(ctx context.Context, q *mq.Queue, length time.Duration) error {
+	for job, err := range q.Messages(ctx) {
+		if err != nil {
+			return err
+		}
+		testwait.Sleep(length)
+		return job.Settle(ctx, nil)
+	}
+	return errors.New("the queue has delivered no job")
 }

@@ -3,6 +3,7 @@ package queuehost
 import (
 	"context"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
@@ -14,6 +15,27 @@ import (
 // After a leader has crashed, the records that it had in flight become suspects and run one at a time
 // (share/suspects.go). A leader that stops in an orderly way avoids that cost. It first ends all deliveries, and then
 // saves a change that marks no new suspects. Retire does this before a stop, and handOver after an election.
+
+// queueSet is a set of queues' names that is safe for concurrent use. No other lock is taken while its mutex is held.
+type queueSet struct {
+	mu    sync.Mutex
+	names map[string]bool
+}
+
+func (s *queueSet) add(name string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.names == nil {
+		s.names = map[string]bool{}
+	}
+	s.names[name] = true
+}
+
+func (s *queueSet) has(name string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.names[name]
+}
 
 // Retire ends all deliveries before a graceful stop, and waits until the stores know that the records in flight are no
 // suspects. It gives up when ctx ends, or after requestTimeout.
@@ -83,16 +105,15 @@ func (s *Service) Drain(ctx context.Context) {
 // drainSlowQueues retires the queues that have a long job, and waits for their jobs. The other queues keep delivering
 // meanwhile, so that one long job does not hold them all up.
 func (s *Service) drainSlowQueues(ctx context.Context, began time.Time) {
-	slow := map[string]bool{}
 	retired := map[*partition]bool{}
 	for {
 		busy := false
 		for _, p := range s.livePartitions() {
 			age, awaited := p.awaitedJob(began)
 			if awaited && age >= longJob {
-				slow[p.group] = true
+				s.retiredQueues.add(p.group)
 			}
-			if slow[p.group] && !retired[p] {
+			if s.retiredQueues.has(p.group) && !retired[p] {
 				p.retire()
 				retired[p] = true
 			}
