@@ -30,8 +30,8 @@ func TestBrokerHealth(t *testing.T) {
 		})
 		require.ErrorContains(t, b.Health(), "no connection to the ensemble")
 
-		network.Heal()
-		network.Partition(host, fmt.Sprint("mq-", leader))
+		network.Partition(host, fmt.Sprint("mq-", leader)) // first, or the replica could catch up in between
+		network.Join(host, "zk-1")
 		testwait.Until(t, "back", func() bool { return b.Health() == nil })
 		short, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
