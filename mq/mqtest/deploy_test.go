@@ -117,15 +117,25 @@ func TestOtherQueuesGoOnWhileABrokerWaitsForAJob(t *testing.T) {
 	})
 }
 
-// A job that began so late would outlast the broker's wait, and run twice.
-func TestStoppingBrokerBeginsNoJobInAnotherPartitionOfASlowQueue(t *testing.T) {
+func TestJobThatComesLateInAStopKeepsItsLock(t *testing.T) {
+	for name, late := range map[string]mq.QueueConfig{
+		"another partition of the slow queue": {Name: "slow", Topic: "u"},
+		"another queue":                       {Name: "other", Topic: "u"},
+		"a queue with shorter locks":          {Name: "other", Topic: "u", LockDuration: 16 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) { receiveLateInAStop(t, late) })
+	}
+}
+
+// receiveLateInAStop asks for a job of 15 s when the broker has waited 20 s for a job of the queue "slow".
+func receiveLateInAStop(t *testing.T, cfg mq.QueueConfig) {
 	synctest.Test(t, func(t *testing.T) {
 		c := leaderCluster(t)
 		require.NoError(t, c.Connect().CreateTopic(t.Context(), mq.TopicSpec{Name: "u", Assignment: [][]int32{{3, 1, 2}}}))
 		c.Produce("u", "late")
 		early, err := c.Connect().NewQueue(mq.QueueConfig{Name: "slow", Topic: "t"})
 		require.NoError(t, err)
-		late, err := c.Connect().NewQueue(mq.QueueConfig{Name: "slow", Topic: "u"})
+		late, err := c.Connect().NewQueue(cfg)
 		require.NoError(t, err)
 
 		var wg sync.WaitGroup

@@ -379,7 +379,7 @@ func (p *partition) claim() bool {
 				p.mu.clockLevel = now.Level
 				p.mu.core.Topic = topic
 				p.mu.core.Recover(resp.State, inherited)
-				if p.s.retired.Load() || p.s.retiredQueues.has(p.group) {
+				if p.s.retirement.isRetired(p.group) {
 					p.mu.core.Retire()
 				}
 				p.mu.change = share.Call{Op: share.Save, Group: p.group, Part: p.Part, Owner: owner}

@@ -3,7 +3,6 @@ package queuehost
 import (
 	"context"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
@@ -16,33 +15,12 @@ import (
 // (share/suspects.go). A leader that stops in an orderly way avoids that cost. It first ends all deliveries, and then
 // saves a change that marks no new suspects. Retire does this before a stop, and handOver after an election.
 
-// queueSet is a set of queues' names that is safe for concurrent use. No other lock is taken while its mutex is held.
-type queueSet struct {
-	mu    sync.Mutex
-	names map[string]bool
-}
-
-func (s *queueSet) add(name string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.names == nil {
-		s.names = map[string]bool{}
-	}
-	s.names[name] = true
-}
-
-func (s *queueSet) has(name string) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.names[name]
-}
-
 // Retire ends all deliveries before a graceful stop, and waits until the stores know that the records in flight are no
 // suspects. It gives up when ctx ends, or after requestTimeout.
 func (s *Service) Retire(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	s.retired.Store(true)
+	s.retirement.retireAll()
 	var changes []pendingChange
 	for _, p := range s.livePartitions() {
 		if change := p.retire(); change > 0 {
@@ -70,16 +48,15 @@ const (
 )
 
 // Drain is Retire for a broker that is about to hand its partitions over. Locks end with the leadership, so it also
-// waits for the verdicts on running jobs, which would otherwise run twice. It waits for a queue's lock duration at
-// most, and leaves a third of ctx's time for the rest of the stop. It does not wait after Retire: the whole cluster is
-// stopping.
+// waits for the verdicts on running jobs, which would otherwise run twice. It waits for a queue until one lock duration
+// after that queue's retirement, and leaves a third of ctx's time for the rest of the stop. It does not wait after
+// Retire: the whole cluster is stopping.
 func (s *Service) Drain(ctx context.Context) {
-	if s.retired.Load() {
+	if s.retirement.allRetired() {
 		s.Retire(ctx)
 		return
 	}
 
-	began := time.Now()
 	waiting := ctx
 	if deadline, ok := ctx.Deadline(); ok {
 		var cancel context.CancelFunc
@@ -87,12 +64,12 @@ func (s *Service) Drain(ctx context.Context) {
 		defer cancel()
 	}
 
-	s.drainSlowQueues(waiting, began)
+	s.drainSlowQueues(waiting)
 	s.Retire(ctx)
 
 	retiredAt := time.Now()
 	busy := func(p *partition) bool {
-		_, awaited := p.awaitedJob(began)
+		_, awaited := p.awaitedJob()
 		return awaited || (time.Since(retiredAt) < drainMin && p.awaitsVerdicts())
 	}
 	for slices.ContainsFunc(s.livePartitions(), busy) {
@@ -104,16 +81,17 @@ func (s *Service) Drain(ctx context.Context) {
 
 // drainSlowQueues retires the queues that have a long job, and waits for their jobs. The other queues keep delivering
 // meanwhile, so that one long job does not hold them all up.
-func (s *Service) drainSlowQueues(ctx context.Context, began time.Time) {
+func (s *Service) drainSlowQueues(ctx context.Context) {
+	began := time.Now()
 	retired := map[*partition]bool{}
 	for {
 		busy := false
 		for _, p := range s.livePartitions() {
-			age, awaited := p.awaitedJob(began)
+			age, awaited := p.awaitedJob()
 			if awaited && age >= longJob {
-				s.retiredQueues.add(p.group)
+				s.retirement.retire(p.group)
 			}
-			if s.retiredQueues.has(p.group) && !retired[p] {
+			if s.retirement.isRetired(p.group) && !retired[p] {
 				p.retire()
 				retired[p] = true
 			}
@@ -129,12 +107,14 @@ func (s *Service) drainSlowQueues(ctx context.Context, began time.Time) {
 	}
 }
 
-// awaitedJob returns the age of the partition's oldest running job. It returns false if there is none, or if a drain
-// that began at the given time has waited for the lock duration.
-func (p *partition) awaitedJob(began time.Time) (age time.Duration, awaited bool) {
+// awaitedJob returns the age of the partition's oldest running job. It returns false if there is none, or if the queue
+// has been retired for its lock duration.
+func (p *partition) awaitedJob() (age time.Duration, awaited bool) {
 	set := p.lock()
 	defer p.mu.Unlock()
-	if p.ended.Load() || p.mu.core == nil || time.Since(began).Milliseconds() >= set.LockDuration {
+	retiredAt, retired := p.s.retirement.since(p.group)
+	overdue := retired && time.Since(retiredAt).Milliseconds() >= set.LockDuration
+	if p.ended.Load() || p.mu.core == nil || overdue {
 		return 0, false
 	}
 	millis, running := p.mu.core.OldestJob(p.nowLocked())

@@ -80,8 +80,7 @@ type Service struct {
 	wg                    sync.WaitGroup
 	cachedPageBytes       atomic.Int64 // bytes of pages
 	lost                  atomic.Int64 // unfinished offsets that queues have found removed from their logs
-	retired               atomic.Bool  // the broker is stopping, and hands out no more records
-	retiredQueues         queueSet     // the slow queues, which a stopping broker retires ahead of the others
+	retirement            retirement
 	declarations          atomic.Pointer[declarations]
 	users                 atomic.Pointer[topicUsers] // see configuredUsers
 	sweepWork, reviewWork *backend.Waiter
