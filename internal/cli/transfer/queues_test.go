@@ -193,6 +193,14 @@ func TestCopyEndsWhenASlowBrokerHasTheSettings(t *testing.T) {
 	}
 }
 
+func TestInterruptedWaitForSettingsIsRepeated(t *testing.T) {
+	ended, cancel := context.WithCancel(t.Context())
+	cancel()
+	c := &copier{settingsAltered: true}
+	require.ErrorIs(t, c.awaitSettings(ended), context.Canceled)
+	require.ErrorIs(t, c.awaitSettings(ended), context.Canceled)
+}
+
 func TestCopyKeepsTheTimesOfSending(t *testing.T) {
 	withPair(t, mq.Config{}, mq.Config{}, func(t *testing.T, p *pair) {
 		cfg := mq.QueueConfig{DeadLetters: "t.dead", DuplicateWindow: 2 * time.Second}

@@ -170,8 +170,11 @@ func (c *copier) awaitSettings(ctx context.Context) error {
 	if !c.settingsAltered {
 		return nil
 	}
+	if err := retry.Sleep(ctx, settleTime); err != nil {
+		return err
+	}
 	c.settingsAltered = false
-	return retry.Sleep(ctx, settleTime)
+	return nil
 }
 
 // sameValue reports whether two values are equal apart from formatting: Apache Kafka shows a value as it has parsed it.
