@@ -79,6 +79,33 @@ func TestMetadataHedge(t *testing.T) {
 	})
 }
 
+// The race detector reports it if Close waits for a consumer's goroutines before they are counted.
+func TestClientClosesAConsumerThatIsStarting(t *testing.T) {
+	inBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
+		cluster := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Servers: 1})
+		for range 100 {
+			client, err := cluster.Connect(ctx)
+			require.NoError(t, err)
+			go client.Close()
+
+			var consumers []*Consumer
+			for range 5 {
+				consumer, err := client.NewConsumer(ConsumerConfig{Topics: []string{"t"}})
+				if err != nil {
+					require.ErrorIs(t, err, ErrClosed)
+					break
+				}
+				consumers = append(consumers, consumer)
+			}
+
+			<-client.closing.done
+			for _, consumer := range consumers {
+				require.Error(t, consumer.ctx.Err())
+			}
+		}
+	})
+}
+
 // TestClientClose checks that Close ends the calls in progress.
 func TestClientClose(t *testing.T) {
 	bubble(t, func(t *testing.T) {

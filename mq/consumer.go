@@ -226,6 +226,9 @@ func (c *Client) NewConsumer(cfg ConsumerConfig) (*Consumer, error) {
 		consumer.group = newConsumerGroup(consumer)
 	}
 
+	// From addChild on, the client may close the consumer. That must wait for the goroutines that start below.
+	consumer.wg.Add(1)
+	defer consumer.wg.Done()
 	if err := c.addChild(consumer); err != nil {
 		consumer.cancel()
 		return nil, err
