@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/spawn"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/controller"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
@@ -36,7 +37,7 @@ type Controller struct {
 	image  func() *metadata.Image
 	log    *slog.Logger
 	ctx    context.Context // ends with the session
-	wg     *sync.WaitGroup
+	wg     *spawn.Group
 	began  time.Time
 	// peersChanged wakes watchPeers.
 	peersChanged chan struct{}
@@ -52,7 +53,7 @@ type Controller struct {
 	}
 }
 
-func newController(ctx context.Context, wg *sync.WaitGroup, c *zk.Client, view *View) *Controller {
+func newController(ctx context.Context, wg *spawn.Group, c *zk.Client, view *View) *Controller {
 	from, cfg := &view.cfg, view.cfg.Broker
 	r := &Controller{zk: c, cfg: cfg, dialer: from.Dialer, image: view.Image, log: cfg.Logger, ctx: ctx, wg: wg, peersChanged: make(chan struct{}, 1)}
 	r.began = time.Now()

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/spawn"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
@@ -29,7 +30,7 @@ type Session struct {
 	cfg         *brokercfg.Config
 	ctx         context.Context
 	cancel      context.CancelFunc
-	wg          sync.WaitGroup
+	wg          spawn.Group
 	reader      *metadataReader
 	incarnation atomic.Int64
 	// confirming has the ids of deleted topics whose confirmations are being written.
@@ -98,7 +99,7 @@ func (s *Session) end(closeSession bool) {
 	} else {
 		s.ZK.Abandon()
 	}
-	s.wg.Wait()
+	s.wg.Close()
 }
 
 // AmendState changes a partition's state by conditional write. It returns the state that it wrote, or nil if nothing

@@ -3,9 +3,9 @@ package txnhost
 import (
 	"context"
 	"slices"
-	"sync"
 
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
+	"github.com/vivarium-go/vivarium/internal/base/spawn"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
@@ -44,7 +44,7 @@ type Host struct {
 	shards        *coordinator.Coordinator[*txn.Transactions]
 	markerSender  *peer.Sender[*markerRequest]
 	confirmSender *peer.Sender[*confirmRequest]
-	markerWriters sync.WaitGroup // goroutines that write markers
+	markerWriters spawn.Group // goroutines that write markers
 }
 
 // txnShard has the transactions of one partition.
@@ -86,7 +86,7 @@ func (t *Host) Close() { t.shards.Close() }
 
 // Wait returns when no goroutine is left. The broker's context, the shards and the replicas have ended.
 func (t *Host) Wait() {
-	t.markerWriters.Wait()
+	t.markerWriters.Close()
 	t.markerSender.Close()
 	t.confirmSender.Close()
 }

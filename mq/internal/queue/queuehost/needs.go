@@ -172,8 +172,10 @@ func (s *Service) queryCluster(img *metadata.Image, q *share.NeedsQuery) *share.
 	defer cancel()
 	text, _ := json.Marshal(q) // lists of strings always encode
 	responses := make(chan *share.Needs, len(leaders))
+	var asking sync.WaitGroup
+	defer asking.Wait()
 	for broker := range leaders {
-		s.wg.Go(func() {
+		asking.Go(func() {
 			if broker == s.cfg.Self {
 				responses <- s.QueryNeeds(q)
 			} else {

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
+	"github.com/vivarium-go/vivarium/internal/base/spawn"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
@@ -46,8 +47,8 @@ type env struct {
 	log  *slog.Logger
 	dirs *logdir.Set
 	view *zksession.View
-	pace *beat.Pace      // nil outside of tests
-	wg   *sync.WaitGroup // all goroutines of the host and its parts
+	pace *beat.Pace   // nil outside of tests
+	wg   *spawn.Group // all goroutines of the host and its parts
 }
 
 // assigned returns a partition and its topic, or nil if this broker has no replica of it.
@@ -231,7 +232,7 @@ func (h *Host) Close(clean bool) error {
 		closing.Go(func() { errs[i] = p.close(clean) })
 	}
 	closing.Wait()
-	h.wg.Wait()
+	h.wg.Close()
 	return errors.Join(errs...)
 }
 

@@ -2,9 +2,9 @@ package replicahost
 
 import (
 	"context"
-	"sync"
 
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
+	"github.com/vivarium-go/vivarium/internal/base/spawn"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
@@ -19,7 +19,7 @@ import (
 
 // New returns a host without replicas, which works until ctx ends.
 func New(ctx context.Context, cfg *brokercfg.Config, dirs *logdir.Set, dialer *peer.Dialer, view *zksession.View) *Host {
-	e := env{ctx: ctx, cfg: cfg, self: cfg.BrokerID, log: cfg.Logger, dirs: dirs, view: view, pace: memnet.Pace(cfg.Network), wg: new(sync.WaitGroup)}
+	e := env{ctx: ctx, cfg: cfg, self: cfg.BrokerID, log: cfg.Logger, dirs: dirs, view: view, pace: memnet.Pace(cfg.Network), wg: new(spawn.Group)}
 	replicas := newRegistry()
 	h := &Host{
 		env: e, replicas: replicas,

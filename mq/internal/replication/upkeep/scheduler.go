@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
+	"github.com/vivarium-go/vivarium/internal/base/spawn"
 	"github.com/vivarium-go/vivarium/internal/base/timer"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
@@ -101,7 +102,7 @@ func New(ctx context.Context, cfg Config) *Scheduler {
 }
 
 // Start starts the scheduler's goroutines in wg.
-func (s *Scheduler) Start(wg *sync.WaitGroup) {
+func (s *Scheduler) Start(wg *spawn.Group) {
 	wg.Go(s.run)
 	wg.Go(s.expire)
 	wg.Go(s.settleLogs)

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"math"
 	"math/rand/v2"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -13,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/base/spawn"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
@@ -75,11 +75,11 @@ func withScheduler(t *testing.T, settings brokercfg.TopicSettings, fn func(t *te
 			KeepsUnfinished: func(string) bool { return p.unfinished.Load() }, AfterCheckpoint: func() {},
 		})
 		s.Configure(&p.Replica, &settings)
-		var wg sync.WaitGroup
+		var wg spawn.Group
 		s.Start(&wg)
 		defer func() {
 			cancel()
-			wg.Wait()
+			wg.Close()
 			require.NoError(t, errors.Join(p.Log.Close(), dirs.Close(false)))
 		}()
 		fn(t, s, p)
