@@ -211,6 +211,18 @@ func TestHeldRequestsLetBrokersEnd(t *testing.T) {
 	})
 }
 
+func TestMoveLeaderWaitsUntilASlowBrokerLeads(t *testing.T) {
+	inBubble(t, mq.ClusterConfig{Servers: 1}, func(t *testing.T, c *mqtest.Cluster) {
+		controller := c.Controller()
+		slow := controller%3 + 1
+		require.NoError(t, c.Connect().CreateTopic(t.Context(), mq.TopicSpec{Name: "t", Assignment: [][]int32{{controller, slow}}}))
+		c.Produce("t", "a")
+		c.Network.Delay(mqtest.Host(slow), "zk-1", 100*time.Millisecond)
+		c.MoveLeader("t", 0, slow)
+		require.EqualValues(t, 1, c.Broker(slow).Stats().Leaders)
+	})
+}
+
 func TestLeaderMovesWithinARequest(t *testing.T) {
 	inBubble(t, mq.ClusterConfig{Broker: mq.Config{DefaultReplicationFactor: 1}}, func(t *testing.T, c *mqtest.Cluster) {
 		c.Produce("orders", "a")

@@ -93,9 +93,27 @@ func (c *Cluster) elect(what string, preferred map[mq.TopicPartition]int32) {
 			if leader := c.Leader(tp.Topic, tp.Partition); leader != wanted {
 				return errors.Join(fmt.Errorf("the leader is %d, and %v are in sync in %v", leader, c.InSync(tp.Topic, tp.Partition), tp), err)
 			}
+			if deniesLeading(ctx, client, wanted, tp) {
+				return fmt.Errorf("broker %d is elected, but does not lead %v yet", wanted, tp)
+			}
 		}
 		return nil
 	})
+}
+
+// deniesLeading reports whether a broker responds that it does not lead a partition. Until an elected broker knows of
+// its election it keeps following, so the former leader may still acknowledge records.
+func deniesLeading(ctx context.Context, client *mq.Client, broker int32, tp mq.TopicPartition) bool {
+	partition := kmsg.NewListOffsetsRequestTopicPartition()
+	partition.Partition, partition.Timestamp = tp.Partition, mq.OffsetEarliest
+	req := kmsg.NewPtrListOffsetsRequest()
+	req.Topics = []kmsg.ListOffsetsRequestTopic{{Topic: tp.Topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{partition}}}
+	resp, err := client.RoundTrip(ctx, broker, req)
+	if err != nil { // the test may have cut the broker off
+		return false
+	}
+	code := resp.(*kmsg.ListOffsetsResponse).Topics[0].Partitions[0].ErrorCode
+	return mq.Error(code) == mq.ErrNotLeaderOrFollower
 }
 
 // Coordinator returns the broker that coordinates a group.
