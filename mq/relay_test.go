@@ -149,6 +149,7 @@ func TestRelayFollowsItsLeader(t *testing.T) {
 			t.publish(a, "after")
 			require.Equal(t, "before lost after", heard())
 			require.NoError(t, t.cluster.Restart(t.ctx, id))
+			require.NoError(t, t.cluster.Ready(t.ctx)) // a replica that is elected earlier waits to compare its log
 		}
 		require.Len(t, t.records("news"), 1)
 	})
