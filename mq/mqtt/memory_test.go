@@ -104,7 +104,7 @@ func TestIncompletePacketTimesOutOnlyWhenMemoryIsShort(t *testing.T) {
 		g := s.start(1, withLeastMemory(mqtt.Config{}))
 		slow := g.connect(clean("slow"))
 		slow.beginPacket(60 << 10)
-		slow.quiet(20 * time.Second)
+		slow.quiet(20500 * time.Millisecond) // at each whole second the gateway reclaims memory, and would admit "new"
 
 		for i := range 3 {
 			g.connect(clean(fmt.Sprint(i))).beginPacket(60 << 10)
