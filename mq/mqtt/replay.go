@@ -23,6 +23,8 @@ const (
 	replaysMax, replayTurn = 4, time.Second
 	// Two clients share a replay if the greater lag is at most twice the smaller lag plus replaySlack.
 	replaySlack = 10_000
+	// shortReplayMax is the number of records up to which a replay uses small fetches.
+	shortReplayMax = 100
 	// loadWait bounds how long the first replays wait until the index has the stored sessions' filters. For a filter
 	// that comes later, the log must be read again.
 	loadWait = 10 * time.Second
@@ -111,7 +113,7 @@ func (f *feed) replay(r *reader, starts map[mq.TopicPartition]int64) {
 		return
 	}
 
-	consumer, err := f.b.consumer(starts)
+	consumer, err := f.replayConsumer(r, starts)
 	if err != nil {
 		f.b.cancel(err)
 		return
@@ -139,6 +141,17 @@ func (f *feed) replay(r *reader, starts map[mq.TopicPartition]int64) {
 		more = f.unfinishedLocked(r) && (len(f.mu.waiting) == 0 || time.Since(began) < replayTurn)
 		f.mu.Unlock()
 	}
+}
+
+// replayConsumer returns a consumer for a replay. If the index lacks only a few records, a fetch of the usual size
+// would mostly bring those that it has.
+func (f *feed) replayConsumer(r *reader, starts map[mq.TopicPartition]int64) (*mq.Consumer, error) {
+	for tp, start := range starts {
+		if r.indexedFrom.At(f.logs[tp.Topic], tp.Partition)-start > shortReplayMax {
+			return f.b.consumer(starts)
+		}
+	}
+	return f.b.smallConsumer(starts)
 }
 
 // unfinishedLocked reports whether a replay still has records that neither the tail nor the index can offer. A replay

@@ -5,7 +5,6 @@ import (
 	"maps"
 	"slices"
 	"sync"
-	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq"
@@ -20,9 +19,6 @@ import (
 //  1. findSent takes the messages that the index has.
 //  2. readSent groups the other positions by partition, and adds them to that partition's next batch.
 //  3. readResends reads one batch after another, and wakes the sessions that wait for each.
-
-// resendFetchBytes bounds a fetch for unacknowledged messages. It is small, because they are scattered over the log.
-const resendFetchBytes = 16 << 10
 
 // resendSkipMax is the distance between two wanted records from which the consumer seeks, instead of reading on.
 const resendSkipMax = 100
@@ -183,10 +179,7 @@ func (b *backend) readAt(ctx context.Context, tp mq.TopicPartition, offsets []in
 	if len(offsets) == 0 {
 		return nil
 	}
-	consumer, err := b.kafka.NewConsumer(mq.ConsumerConfig{
-		Partitions: map[mq.TopicPartition]int64{tp: offsets[0]}, Isolation: mq.ReadCommitted,
-		PartitionBytesMax: resendFetchBytes, PrefetchBytesMax: 1, FetchWaitMax: 10 * time.Millisecond, DisableHooks: true,
-	})
+	consumer, err := b.smallConsumer(map[mq.TopicPartition]int64{tp: offsets[0]}) // the offsets are scattered over the log
 	if err != nil {
 		return err
 	}

@@ -336,6 +336,14 @@ func (b *backend) consumer(starts map[mq.TopicPartition]int64) (*mq.Consumer, er
 	})
 }
 
+// smallConsumer is like consumer, but for a few records: its fetches are small, and it does not read ahead.
+func (b *backend) smallConsumer(starts map[mq.TopicPartition]int64) (*mq.Consumer, error) {
+	return b.kafka.NewConsumer(mq.ConsumerConfig{
+		Partitions: starts, Isolation: mq.ReadCommitted,
+		PartitionBytesMax: 16 << 10, PrefetchBytesMax: 1, FetchWaitMax: 10 * time.Millisecond, DisableHooks: true,
+	})
+}
+
 // readFor passes records to take until take returns false, ctx ends or d has passed. The consumer skips transaction
 // markers and gaps silently, so afterwards its Position may be beyond the last record.
 func (b *backend) readFor(ctx context.Context, d time.Duration, c *mq.Consumer, take func(*mq.Record) bool) {
