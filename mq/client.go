@@ -97,6 +97,7 @@ type Client struct {
 	unforwardedBytes *fetchlimit.Limit
 	timestampClock   *clock.Clock // gives records their timestamps: a node's clock, or nil for the machine's
 	renewals         renewals
+	spareIDs         spareIDs
 	// lastCoordinator is the coordinator that was last found for any queue, or nil after a request to one has failed.
 	lastCoordinator atomic.Pointer[coordinatorAddr]
 
@@ -110,6 +111,8 @@ type Client struct {
 		closed   bool
 		release  func() bool              // undoes endWith; may be nil
 		children map[clientChild]struct{} // producers and consumers, closed with the client
+		// childrenChecked is how many children there were when warnOfOpenQueues last counted them.
+		childrenChecked int
 	}
 }
 

@@ -47,6 +47,55 @@ func (c *Client) warnOfUnit(m mistake, d time.Duration) {
 	}
 }
 
+// openQueuesWarning is how many open Queues may repeat the name of another without a warning.
+const openQueuesWarning = 1000
+
+// warnOfOpenQueues logs that the program seems to make Queues without closing them. Queues that receive do not count.
+func (c *Client) warnOfOpenQueues() {
+	open := map[string]int{}
+	repeats := 0
+	commonest := ""
+	for _, q := range c.queuesIfGrown() {
+		q.mu.Lock()
+		receives := len(q.mu.receivers) > 0
+		q.mu.Unlock()
+		if receives {
+			continue
+		}
+
+		name := q.cfg.Name
+		open[name]++
+		if open[name] > 1 {
+			repeats++
+		}
+		if open[name] > open[commonest] {
+			commonest = name
+		}
+	}
+
+	if repeats >= openQueuesWarning {
+		c.warnOnce("Client.NewQueue", "has made many Queues that are not closed, and each takes memory; call Queue.Close, or share one Queue",
+			"open", repeats+len(open), "commonest queue", commonest)
+	}
+}
+
+// queuesIfGrown returns the open Queues if the client has gained many children since it last returned them.
+func (c *Client) queuesIfGrown() (queues []*Queue) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.mu.children) < max(c.mu.childrenChecked*5/4, openQueuesWarning) {
+		return nil
+	}
+
+	c.mu.childrenChecked = len(c.mu.children)
+	for child := range c.mu.children {
+		if q, ok := child.(*Queue); ok {
+			queues = append(queues, q)
+		}
+	}
+	return queues
+}
+
 // warnOfPartition logs a Record.Partition that the default partitioner is about to ignore. A record that was sent or
 // consumed before has a Partition that the caller has not chosen, and also a Timestamp or an Offset.
 func (p *Producer) warnOfPartition(r *Record) {

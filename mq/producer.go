@@ -128,6 +128,7 @@ type Producer struct {
 	lastFailure      atomic.Pointer[error]
 	finisher         producerFinisher
 	identity         producerIdentity
+	spareIDs         *spareIDs   // nil unless the producer belongs to a Queue
 	transactor       *transactor // nil without a TransactionalID
 	compressionLevel int         // of the compression; 0: the codec's default
 	syncWaitPool     sync.Pool   // of *syncWait; per producer, since channels belong to a synctest bubble
@@ -150,13 +151,16 @@ type Producer struct {
 }
 
 // NewProducer returns a producer, which connects on first use. It fails if cfg is invalid, or with ErrClosed.
-func (c *Client) NewProducer(cfg ProducerConfig) (*Producer, error) {
+func (c *Client) NewProducer(cfg ProducerConfig) (*Producer, error) { return c.newProducer(cfg, nil) }
+
+// newProducer implements NewProducer. If spares is not nil, the producer takes its id from there, and puts it back.
+func (c *Client) newProducer(cfg ProducerConfig, spares *spareIDs) (*Producer, error) {
 	cfg, err := cfg.withDefaults()
 	if err != nil {
 		return nil, err
 	}
 	c.warnOfUnits(reflect.ValueOf(cfg))
-	p := &Producer{c: c, cfg: cfg, closing: newCloseState(), partitionsByKey: isDefaultPartitioner(cfg.Partitioner)}
+	p := &Producer{c: c, cfg: cfg, spareIDs: spares, closing: newCloseState(), partitionsByKey: isDefaultPartitioner(cfg.Partitioner)}
 	p.ctx, p.cancel = context.WithCancel(context.Background())
 	p.topics.Store(&producerTopics{})
 	p.buffered.init(int64(cfg.BufferBytesMax))
@@ -388,6 +392,9 @@ func (p *Producer) Close() error {
 		p.wg.Wait()
 		if p.transactor != nil {
 			p.transactor.close()
+		}
+		if p.spareIDs != nil {
+			p.releaseID()
 		}
 		p.c.removeChild(p)
 	})

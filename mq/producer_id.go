@@ -17,6 +17,8 @@ type producerIdentity struct {
 	known bool
 	id    int64
 	epoch int16
+	// highestEpoch is the highest epoch that any partition has reached under id.
+	highestEpoch int16
 }
 
 func (i *producerIdentity) init() {
@@ -87,6 +89,7 @@ func (i *producerIdentity) obtain(ctx context.Context, c *Client) (int64, int16,
 		i.known = true
 		i.id = r.ProducerID
 		i.epoch = r.ProducerEpoch
+		i.highestEpoch = r.ProducerEpoch
 		return nil
 	})
 	if err != nil {

@@ -134,6 +134,7 @@ func (pp *producerPartition) bumpEpochLocked() {
 		pp.pid, pp.needsNewID = -1, false
 	} else {
 		pp.epoch++
+		pp.p.identity.noteEpoch(pp.pid, pp.epoch)
 	}
 
 	pp.nextSequence, pp.knownToBroker = 0, false

@@ -236,6 +236,9 @@ func (t *producerTopic) metadataChanged() {
 func (p *Producer) noteClusterLocked(id string) {
 	was := p.mu.clusterID
 	p.mu.clusterID = id
+	if was == "" && p.spareIDs != nil {
+		p.identity.adoptSpare(p.spareIDs, id)
+	}
 	if was == "" || was == id || p.transactor != nil {
 		return
 	}

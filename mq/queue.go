@@ -225,7 +225,8 @@ type Queue struct {
 	}
 }
 
-// NewQueue returns a queue, which contacts the cluster on first use. Errors: an invalid configuration, ErrClosed.
+// NewQueue returns a queue, which contacts the cluster on first use. A Queue is cheap enough to make for each request,
+// but the client keeps it in memory until it is closed. Errors: an invalid configuration, ErrClosed.
 func (c *Client) NewQueue(cfg QueueConfig) (*Queue, error) {
 	cfg, err := cfg.withDefaults()
 	if err != nil {
@@ -237,7 +238,7 @@ func (c *Client) NewQueue(cfg QueueConfig) (*Queue, error) {
 		return nil, fmt.Errorf("mq: QueueConfig.Filter: %w", err)
 	}
 
-	if q.producer, err = c.NewProducer(ProducerConfig{Partitioner: messagePartitioner, DisableHooks: true}); err != nil {
+	if q.producer, err = c.newProducer(ProducerConfig{Partitioner: messagePartitioner, DisableHooks: true}, &c.spareIDs); err != nil {
 		return nil, err
 	}
 	q.ctx, q.cancel = context.WithCancel(context.Background())
@@ -248,6 +249,7 @@ func (c *Client) NewQueue(cfg QueueConfig) (*Queue, error) {
 		q.beginDrain()
 		return nil, err
 	}
+	c.warnOfOpenQueues()
 	return q, nil
 }
 

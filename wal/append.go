@@ -31,6 +31,8 @@ const (
 	preallocMin     = 64 << 10
 	preallocDefault = 4 << 20
 	preallocUpTo    = 256 << 10
+	// After Roll has sealed a short segment, the steps begin at its size instead, or at preallocPage.
+	preallocPage = 4 << 10
 	// The disk writes each preallocated byte twice: as a zero, then as a record. That costs more than it saves while
 	// syncs carry more than bulkSyncBytes, averaged over about syncsAveraged syncs.
 	bulkSyncBytes = 96 << 10
@@ -524,7 +526,7 @@ func (l *Log) preallocate(w *writer, stepMax int64) error {
 		return nil
 	}
 	invariant.Check(s.fileSize == w.pos, "wal: records end at %d, zeros would begin at %d", w.pos, s.fileSize)
-	end := min(w.pos+min(max(w.pos, preallocMin), stepMax), l.segmentBytes)
+	end := min(w.pos+min(max(w.pos, l.preallocStepMin), stepMax), l.segmentBytes)
 	if r, ok := w.f.(vfs.Reserver); ok {
 		_ = r.Reserve(end - s.fileSize) // the writes below report a full disk
 	}

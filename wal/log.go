@@ -20,6 +20,7 @@ type Log struct {
 	fs              vfs.FS
 	segmentBytes    int64
 	clock           Clock // may be nil
+	preallocStepMin int64 // first step of a segment; changed only with exclusive access
 	preallocStepMax int64 // greatest step; 0: none
 	flusher         *Flusher
 	ownFlusher      bool

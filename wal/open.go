@@ -53,7 +53,7 @@ var memoryIsDisk = false
 func newLog(dir string, cfg Config) (*Log, error) {
 	l := &Log{
 		dir: dir, fs: cfg.FS,
-		preallocStepMax: cfg.PreallocateBytes, flusher: cfg.Flusher, log: cfg.Logger,
+		preallocStepMin: preallocMin, preallocStepMax: cfg.PreallocateBytes, flusher: cfg.Flusher, log: cfg.Logger,
 		newID: randomID, readOnly: cfg.ReadOnly, parentDurable: cfg.ParentDurable, progress: cfg.Progress,
 	}
 

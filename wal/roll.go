@@ -24,6 +24,7 @@ func (l *Log) Roll() error {
 	}
 
 	s.sealed = true // the manifest says so when the next segment has begun
+	l.preallocStepMin = min(max(s.end, preallocPage), preallocMin)
 	if s.fileSize != s.end {
 		l.trimFileLocked(s)
 	}

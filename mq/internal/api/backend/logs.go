@@ -69,6 +69,8 @@ type Leader interface {
 	EpochEnd(currentEpoch, asked int32) (code kerr.Code, epoch int32, end int64)
 	// DeleteRecords deletes the records before offset (-1: the high watermark), and returns the new log start offset.
 	DeleteRecords(offset int64) (logStart int64, code kerr.Code)
+	// DeletionCost estimates the bytes that DeleteRecords would cause to be written. See partition.Eraser.Cost.
+	DeletionCost(offset int64) (own, journal int64)
 	// AwaitDeleted waits until the in-sync replicas have also deleted the records before logStart.
 	AwaitDeleted(ctx context.Context, logStart int64) kerr.Code
 }

@@ -47,6 +47,7 @@ type mover struct {
 	status          *moverStatus
 	clockLevels     delay.Levels
 	trimmed, trimAt int64 // the offset of the last trim, and the earliest time of the next
+	trimBudget      writeBudget
 }
 
 // LeadDelays starts a mover for a partition of delay.Topic, which runs until the epoch ends. It does not block.
@@ -213,16 +214,30 @@ func (m *mover) trim() int64 {
 	if staged, ok := m.staging.NextReadOffset(); ok {
 		floor = min(floor, staged)
 	}
-	if now := m.s.now(); floor > m.trimmed && now >= m.trimAt {
-		if _, code := m.log.DeleteRecords(floor); code == kerr.None {
-			m.trimmed = floor
-			m.Cancellations.Trim(floor)
-		}
-		m.trimAt = now + trimPeriod
+	if floor <= m.trimmed {
+		return share.Never
 	}
-	if floor > m.trimmed {
+	now := m.s.now()
+	if now < m.trimAt {
 		return m.trimAt
 	}
+	m.trimAt = now + trimPeriod
+
+	start, _ := m.appender.Bounds()
+	own, journal := m.log.DeletionCost(floor)
+	allowance := (floor - start) * bytesPerDelayRecord
+	if floor > start {
+		if !m.trimBudget.allows(now, own+journal, allowance) {
+			return m.trimBudget.deadline
+		}
+		if _, code := m.log.DeleteRecords(floor); code != kerr.None {
+			return m.trimAt
+		}
+		m.trimBudget.spend(own+journal, allowance)
+	}
+
+	m.trimmed = floor
+	m.Cancellations.Trim(floor)
 	return share.Never
 }
 

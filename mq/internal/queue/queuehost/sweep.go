@@ -14,7 +14,6 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
@@ -23,7 +22,8 @@ import (
 //
 //  1. findLogs lists the partitions that this broker leads and that have declared queues.
 //  2. check reads each queue's progress, and gives up its expired messages (watch.go).
-//  3. deleteUnneeded asks the cluster what is still needed, and then deletes records and forgets ids.
+//  3. forgetOldIDs (sweep_ids.go) and deleteFinished (sweep_delete.go) ask the cluster what is still needed, and drop
+//     the rest.
 //  4. endSweep computes when the next sweep is due.
 //
 // A watch is the sweeper's state for one queue in one log. To change the queue's progress, a watch "visits" the
@@ -137,6 +137,9 @@ type sweeper struct {
 	unready map[string]bool
 	// withIDs has the running partitions that may have ids to forget.
 	withIDs map[*partition]struct{}
+	// packed has the packed logs whose deletions wait for journalBudget, with the size of their journal.
+	packed        map[*sweptLog]int64
+	journalBudget writeBudget
 }
 
 // sweptLog is a partition of a topic with declared queues, for one leader epoch.
@@ -150,6 +153,7 @@ type sweptLog struct {
 	deletesFinished bool              // deletesFinished(topic)
 	workAt          int64             // when the sweeper looks at the log even if it has not changed
 	deleteAt        int64             // no deletion is tried before this time
+	budget          writeBudget       // for deletions
 	changed         atomic.Bool       // start and end may be out of date
 	work            *backend.Waiter   // wakes the sweeper
 }
@@ -167,7 +171,10 @@ func (l *sweptLog) Note() {}
 
 // sweep runs the sweeper until the service ends.
 func (s *Service) sweep() {
-	k := &sweeper{s: s, img: &metadata.Image{}, logs: map[share.Part]*sweptLog{}, unready: map[string]bool{}, withIDs: map[*partition]struct{}{}}
+	k := &sweeper{
+		s: s, img: &metadata.Image{}, logs: map[share.Part]*sweptLog{}, unready: map[string]bool{},
+		withIDs: map[*partition]struct{}{}, packed: map[*sweptLog]int64{},
+	}
 	defer func() {
 		for part := range k.logs {
 			k.setLog(part, nil)
@@ -252,7 +259,7 @@ func (k *sweeper) sweepOnce(img *metadata.Image) (wakeAt int64) {
 	}
 
 	k.check(due, now)
-	wakeAt = min(wakeAt, k.deleteUnneeded(img, due), k.endSweep(due, now))
+	wakeAt = min(wakeAt, k.forgetOldIDs(img, due), k.deleteFinished(img, due), k.endSweep(due, now))
 	if len(k.unready) > 0 {
 		return now
 	}
@@ -294,10 +301,7 @@ func (k *sweeper) endSweep(logs []*sweptLog, now int64) (wakeAt int64) {
 		wakeAt = now + indexIdleMillis
 	}
 	for _, l := range logs {
-		l.workAt = share.Never
-		if l.deletesFinished && l.finishedBelow() > l.start {
-			l.workAt = l.deleteAt
-		}
+		l.workAt = k.nextDeletion(l, now)
 		for _, w := range l.watches {
 			w.endVisit()
 			l.workAt = min(l.workAt, w.workAt())
@@ -391,6 +395,7 @@ func (k *sweeper) findLogsOf(before, t *metadata.Topic, groups []string, reconfi
 func (k *sweeper) setLog(part share.Part, l *sweptLog) {
 	if old := k.logs[part]; old != nil && old != l {
 		old.log.Unwatch(old)
+		delete(k.packed, old)
 	}
 	k.logs[part] = l
 	if l == nil {
@@ -445,111 +450,4 @@ func (l *sweptLog) readBounds() bool {
 	}
 	l.start, l.end = start.Offset, end.Offset
 	return true
-}
-
-// finishedBelow returns the offset below which the log's declared queues need nothing.
-func (l *sweptLog) finishedBelow() int64 {
-	floor := l.end
-	for _, w := range l.watches {
-		floor = min(floor, w.state.FirstNeeded())
-	}
-	return floor
-}
-
-// deleteUnneeded asks the cluster what it still needs, and then deletes finished records and forgets old ids. It
-// returns when more ids may be old.
-func (k *sweeper) deleteUnneeded(img *metadata.Image, due []*sweptLog) (wakeAt int64) {
-	var q share.NeedsQuery
-	var logs []*sweptLog
-	now := k.s.now()
-	for _, l := range due {
-		if l.deletesFinished && now >= l.deleteAt && l.finishedBelow() > l.start {
-			logs = append(logs, l)
-			q.Positions = append(q.Positions, l.topic.Name)
-		}
-	}
-
-	stale := map[*partition]string{}
-	for _, l := range due {
-		for _, w := range l.watches {
-			if w.guest == nil {
-				continue
-			}
-			if p := w.runningPartition(); p != nil { // the visit of this sweep may have recalled ids
-				k.withIDs[p] = struct{}{}
-			}
-		}
-	}
-
-	wakeAt = share.Never
-	for p := range k.withIDs {
-		at := p.oldIDsAt()
-		wakeAt = min(wakeAt, at)
-		if at == share.Never {
-			delete(k.withIDs, p)
-		} else if t := img.TopicByID(p.Topic); t != nil && now >= at {
-			stale[p] = t.Name
-			q.Delays = append(q.Delays, t.Name)
-		}
-	}
-
-	if len(logs)+len(stale) == 0 {
-		return wakeAt
-	}
-	needs := share.NewNeeds()
-	if img.ReceiverConfigs() { // a broker of an earlier release would not respond, and its delayed messages have no send time
-		slices.Sort(q.Positions)
-		slices.Sort(q.Delays)
-		needs = k.s.queryCluster(img, &share.NeedsQuery{Positions: slices.Compact(q.Positions), Delays: slices.Compact(q.Delays)})
-	}
-
-	for p, topic := range stale {
-		needs.NoteWaiting(topic, min(now, k.s.cfg.Clock.Read().Safe))
-		if !img.ReceiverConfigs() || allResponded(img, needs, delay.Topic) {
-			p.forgetIDs(now, needs.Sent[topic]-transitMillis)
-		}
-	}
-
-	for _, l := range logs {
-		if allResponded(img, needs, backend.OffsetsTopic, backend.ShareTopic) {
-			k.deleteBelow(l, needs.Floor(l.topic.Name, l.Index, l.finishedBelow()))
-		}
-	}
-	return wakeAt
-}
-
-func (k *sweeper) deleteBelow(l *sweptLog, floor int64) {
-	if floor <= l.start {
-		l.deleteAt = k.s.now() + retryMillis
-		return
-	}
-	img := k.s.cfg.Cluster.Image() // a queue may have been declared during the query
-	unknown := slices.ContainsFunc(k.s.declared(img).of(l.topic.Name), func(group string) bool { return l.watches[group] == nil })
-	if t := img.TopicByID(l.Topic); !unknown && deletesFinished(t) && k.s.cfg.Cluster.Rules(img, t).Deletes {
-		_, _ = l.log.DeleteRecords(floor) // the next sweep tries again
-	}
-}
-
-// oldIDsAt returns when the sweeper should next try to make the group forget ids whose window has ended. It returns
-// share.Never if the group remembers none.
-func (p *partition) oldIDsAt() int64 {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	c := p.mu.core
-	stopped := c == nil || p.ended.Load()
-	if stopped || c.ForgetIDsAt() == 0 || c.ForgetIDsAt() >= share.Never-transitMillis {
-		return share.Never
-	}
-	return max(p.mu.forgetAt, c.ForgetIDsAt()+transitMillis)
-}
-
-// forgetIDs lets the group forget the ids that no message sent at or after the time sent can repeat.
-func (p *partition) forgetIDs(now, sent int64) {
-	end := logEnd(p.log, p.epoch)
-	p.lock()
-	defer p.unlock()
-	p.mu.forgetAt = now + retryMillis
-	if end.Code == kerr.None {
-		p.mu.core.ForgetIDs(end.Offset, sent)
-	}
 }

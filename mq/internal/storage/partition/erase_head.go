@@ -23,7 +23,7 @@ import (
 // small steps, only one of those is copied again.
 const (
 	headPieces   = 16
-	headPieceMin = 1 << 20
+	headPieceMin = 64 << 10
 )
 
 // withoutDead returns a batch without its records below start, and whether it had any. Markers stay, and so does a

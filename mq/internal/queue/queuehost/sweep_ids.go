@@ -1,0 +1,87 @@
+package queuehost
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// A queue with a duplicate window keeps the records whose ids it remembers. This file has the step of a sweep that lets
+// queues forget the ids which no message can repeat any more, not even a delayed one.
+
+// forgetOldIDs asks the cluster when its delayed messages were sent, and lets the queues forget older ids. It returns
+// when more ids may be old.
+func (k *sweeper) forgetOldIDs(img *metadata.Image, due []*sweptLog) (wakeAt int64) {
+	k.noteVisited(due)
+
+	now := k.s.now()
+	topics := map[*partition]string{}
+	wakeAt = share.Never
+	for p := range k.withIDs {
+		at := p.oldIDsAt()
+		wakeAt = min(wakeAt, at)
+		if at == share.Never {
+			delete(k.withIDs, p)
+		} else if t := img.TopicByID(p.Topic); t != nil && now >= at {
+			topics[p] = t.Name
+		}
+	}
+	if len(topics) == 0 {
+		return wakeAt
+	}
+
+	needs := share.NewNeeds()
+	if img.ReceiverConfigs() { // a broker of an earlier release would not respond, and its delayed messages have no send time
+		needs = k.s.queryCluster(img, &share.NeedsQuery{Delays: slices.Compact(slices.Sorted(maps.Values(topics)))})
+		if !allResponded(img, needs, delay.Topic) {
+			return wakeAt
+		}
+	}
+	for p, topic := range topics {
+		needs.NoteWaiting(topic, min(now, k.s.cfg.Clock.Read().Safe))
+		p.forgetIDs(now, needs.Sent[topic]-transitMillis)
+	}
+	return wakeAt
+}
+
+// noteVisited adds the partitions that this sweep has visited to withIDs, since a visit rereads the ids.
+func (k *sweeper) noteVisited(logs []*sweptLog) {
+	for _, l := range logs {
+		for _, w := range l.watches {
+			if w.guest == nil {
+				continue
+			}
+			if p := w.runningPartition(); p != nil {
+				k.withIDs[p] = struct{}{}
+			}
+		}
+	}
+}
+
+// oldIDsAt returns when the sweeper should next try to make the group forget ids whose window has ended. It returns
+// share.Never if the group remembers none.
+func (p *partition) oldIDsAt() int64 {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	c := p.mu.core
+	stopped := c == nil || p.ended.Load()
+	if stopped || c.ForgetIDsAt() == 0 || c.ForgetIDsAt() >= share.Never-transitMillis {
+		return share.Never
+	}
+	return max(p.mu.forgetAt, c.ForgetIDsAt()+transitMillis)
+}
+
+// forgetIDs lets the group forget the ids that no message sent at or after the time sent can repeat.
+func (p *partition) forgetIDs(now, sent int64) {
+	end := logEnd(p.log, p.epoch)
+	p.lock()
+	defer p.unlock()
+	p.mu.forgetAt = now + retryMillis
+	if end.Code == kerr.None {
+		p.mu.core.ForgetIDs(end.Offset, sent)
+	}
+}
