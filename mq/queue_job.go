@@ -15,9 +15,9 @@ import (
 // JobQueue returns the configuration of a queue that drops no job. Its fields may be changed before [Client.NewQueue].
 //
 // A job stays in the topic of that name until it is finished, whatever its age. One that fails is tried 150 times in
-// about a day, with waits that double from a second to ten minutes. Then it becomes a dead letter in "dlq." + name,
-// where it waits for [Queue.Redrive] or [Queue.DropLetters]. The queue turns the retention of these topics off, unless
-// a topic has its own setting. So without DeleteFinished it keeps all jobs.
+// about a day, with waits that double from a second to ten minutes, each shortened at random by up to a fifth. Then it
+// becomes a dead letter in "dlq." + name, where it waits for [Queue.Redrive] or [Queue.DropLetters]. The queue turns
+// the retention of these topics off, unless a topic has its own setting. So without DeleteFinished it keeps all jobs.
 //
 // Redriven and dropped letters are deleted up to the oldest one that is still open, unless anything else uses their
 // topic. The topic's setting queue.delete.letters=false keeps them.

@@ -53,6 +53,7 @@ type lease struct {
 	// lockedAt is roughly when the broker granted or renewed the lock; retryAt is when leaseBackoff ends.
 	lockedAt, retryAt time.Time
 	renewing          bool
+	retry             bool // the message comes after a wait
 	bodyReturned      bool // the loop body of Messages has returned, so the lock is not renewed
 	releaseUncounted  bool // the release after leaseBackoff uses up no delivery
 	waitedAtLastTick  bool // it was waiting for a handler at the last tick
@@ -217,12 +218,17 @@ func (l *lease) verdictOf(failure error) verdict {
 		return verdict{kind: share.Accept}
 	}
 	reject, wait := retryPolicy(failure, l.deliveries, q.cfg.RetryBackoff, q.cfg.RetryBackoffMax)
+	_, handlerChoseWait := errors.AsType[*verdictError](failure)
+	if !handlerChoseWait {
+		wait = q.jitter(wait)
+	}
+
 	// A stop of the receiver may have caused the failure, whatever its type, so the failure uses up no delivery. A
 	// Reject still counts, unless it wraps the error of the stop.
 	failedInStop := !reject && (r.interrupted() || r.stopped())
 	causedByStop := failedInStop || (r.interrupted() && r.wrapsStopError(failure))
 	if postponed(failure) || causedByStop {
-		if _, asked := errors.AsType[*verdictError](failure); !asked {
+		if !handlerChoseWait {
 			wait = 0
 		}
 		return verdict{kind: share.Release, Remark: share.Remark{Untouched: true, Wait: millisUp(wait)}}
@@ -291,7 +297,7 @@ func (l *lease) failLocked(v verdict, postponed bool) {
 
 // releaseLocked gives the message back for redelivery at once. If uncounted is set, that uses up no delivery.
 func (l *lease) releaseLocked(uncounted bool) {
-	l.queueVerdictLocked(verdict{kind: share.Release, Remark: share.Remark{Untouched: uncounted}})
+	l.queueVerdictLocked(verdict{kind: share.Release, Remark: share.Remark{Untouched: uncounted, Surplus: l.state == leaseFetched}})
 }
 
 func (l *lease) String() string {
@@ -350,7 +356,9 @@ func (l *lease) addToCountsLocked(n int) {
 	case leaseFetched:
 		s.awaitingHandler += n
 		s.member.awaitingHandler += n
+		s.supply.fetchedRetries += n * btoi(l.retry)
 	case leaseHandedOut:
+		s.member.balance.Running(l.retry, n)
 		s.r.handedOut += n
 		s.r.q.c.handedOut.Add(int64(n))
 	case leaseBackoff:

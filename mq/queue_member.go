@@ -46,6 +46,7 @@ type shareMember struct {
 	ready           []*lease // fetched, oldest first
 	awaitingHandler int      // leases in leaseFetched; ready also has some that have ended
 	started         time.Time
+	balance         share.Balance
 	topicRefused    bool  // the brokers refuse this priority, which the receiver has not asked for, so it is not fetched
 	routeErr        error // why an assigned partition has no session
 }
@@ -60,6 +61,7 @@ func newShareMember(r *receiver, level int) *shareMember {
 	return &shareMember{
 		r: r, priority: level, topic: share.LevelTopic(r.q.cfg.Topic, level), id: base64.RawURLEncoding.EncodeToString(id[:]), class: c.pool.NewClass(),
 		coordinator: groupClient{c: c, group: r.q.cfg.Name, queue: true, class: transport.ProduceClass}, sessions: map[int32]*shareSession{}, started: time.Now(),
+		balance: share.Balance{Now: func() int64 { return time.Since(r.started).Microseconds() }},
 	}
 }
 

@@ -123,7 +123,7 @@ func (s *shareSession) budgetLocked() int {
 	suspended := s.pausedUntilTick || s.pausedForBusyHandlers || r.handlersStalled
 	cannotSend := s.conn == nil || s.pendingFetch != nil
 	nothingToFetch := len(s.assigned)+len(s.partitionsAtBroker) == 0
-	blocked := cannotSend || suspended
+	blocked := cannotSend || suspended || s.runsRetriesFirstLocked()
 	if blocked || nothingToFetch || r.stopped() {
 		return 0
 	}

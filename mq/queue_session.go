@@ -69,6 +69,7 @@ type shareSession struct {
 	hasSuspects        bool         // the broker has messages that must run alone; see queue_isolation.go
 	lockDuration       time.Duration
 	clock              brokerClock
+	supply             supply
 
 	// The locked messages:
 	leases          map[leaseKey]*lease
@@ -97,6 +98,7 @@ type shareCall struct {
 	key, version int16
 	verdicts     []verdict
 	recordsMax   int
+	prefers      share.Preference
 	wait         time.Duration // how long the broker may hold a fetch
 	opensSession bool          // the session's first fetch
 	interrupted  bool          // an acknowledgement was sent behind this fetch, to end its wait
@@ -345,7 +347,7 @@ func (s *shareSession) hasBacklogLocked() bool {
 func (s *shareSession) closeLocked() (_ *shareCall, over bool) {
 	for _, l := range s.leases {
 		interrupted := l.state == leaseHandedOut && s.r.wasStopped
-		remark := share.Remark{Untouched: l.state == leaseFetched || l.releaseUncounted || interrupted}
+		remark := share.Remark{Untouched: l.state == leaseFetched || l.releaseUncounted || interrupted, Surplus: l.state == leaseFetched}
 		if l.state == leaseHandedOut && s.r.handlersAbandoned && s.r.q.cfg.DurableLocks { // its handler is still running
 			remark.Wait = millisUp(s.lockDuration)
 		}

@@ -120,7 +120,8 @@ func (s *shareSession) fetchWaitLocked(piggyback bool) time.Duration {
 
 // buildFetchLocked builds a fetch with a strict record limit. It carries either verdicts or the session's partitions.
 func (s *shareSession) buildFetchLocked(records int, piggyback bool) *shareCall {
-	wait := s.fetchWaitLocked(piggyback)
+	prefers, waitMax := s.preferenceLocked()
+	wait := min(s.fetchWaitLocked(piggyback), waitMax)
 	req := &s.fetchRequest
 	*req = kmsg.ShareFetchRequest{
 		GroupID: &s.r.q.cfg.Name, MemberID: &s.member.id, ShareSessionEpoch: s.nextEpoch(), MaxWaitMillis: int32(wait.Milliseconds()), MinBytes: 1,
@@ -135,9 +136,13 @@ func (s *shareSession) buildFetchLocked(records int, piggyback bool) *shareCall 
 		s.mode = mode
 		req.UnknownTags.Set(share.ModeTag, []byte{byte(mode)})
 	}
+	if prefers != share.InTurn {
+		req.UnknownTags.Set(share.PreferenceTag, []byte{byte(prefers)})
+	}
+
 	s.r.fetchCount++
 	s.lastFetch = s.r.fetchCount
-	s.pendingFetch = &shareCall{req: req, recordsMax: records, wait: wait, opensSession: req.ShareSessionEpoch == 0}
+	s.pendingFetch = &shareCall{req: req, recordsMax: records, prefers: prefers, wait: wait, opensSession: req.ShareSessionEpoch == 0}
 	if piggyback {
 		s.pendingFetch.verdicts = s.takeVerdictsLocked()
 		acknowledgements(s.pendingFetch.verdicts, s.r.onVivarium, func(part share.Part, b kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch) {
@@ -172,6 +177,7 @@ func (s *shareSession) isAssigned(part share.Part) bool {
 // fetchResult is a decoded fetch: messages, and verdicts for locked offsets that hold no message for this queue.
 type fetchResult struct {
 	leases  []lease
+	retries int // how many of the leases are retries
 	skipped []verdict
 	// verdictErrs holds the errors of piggybacked verdicts, and fetchErrs those of the fetch itself.
 	verdictErrs, fetchErrs partErrors
@@ -180,6 +186,12 @@ type fetchResult struct {
 	clock                  brokerClock   // from share.TimeTag
 	// throttledAtOpen reports that the broker may not have looked for messages, since the session began over its quota.
 	throttledAtOpen bool
+}
+
+// suggestsMore reports whether the broker probably has more messages: the fetch was full, or took only one kind.
+func (result *fetchResult) suggestsMore(call *shareCall) bool {
+	leftRetries := len(result.leases) > 0 && share.ParseNotice(result.notice).Retries
+	return len(result.leases)+len(result.skipped) >= call.recordsMax || result.retries > 0 || leftRetries
 }
 
 func (s *shareSession) unpackAll(result *fetchResult, resp *kmsg.ShareFetchResponse) error {
@@ -243,9 +255,10 @@ func (s *shareSession) applyFetchLocked(call *shareCall, result *fetchResult, lo
 	hadBacklog := !expectedAt.IsZero() // then the fetch's duration includes no wait for new messages
 	s.pendingFetch = nil
 	s.backlogExpectedAt = time.Time{}
-	if len(result.leases)+len(result.skipped) >= call.recordsMax { // a full fetch: the broker probably has more
+	if result.suggestsMore(call) {
 		s.backlogExpectedAt = time.Now()
 	}
+	s.balanceAfterFetchLocked(call, result)
 
 	s.applyNoticeLocked(result.notice)
 	if result.clock.brokerMillis != 0 {
@@ -281,18 +294,7 @@ func (s *shareSession) applyFetchLocked(call *shareCall, result *fetchResult, lo
 	s.verdicts = append(s.verdicts, result.skipped...)
 	s.limitUnforwardedLocked(result)
 	for i := range result.leases {
-		l := &result.leases[i]
-		if s.r.q.cfg.copiesMessages() {
-			l = &lease{message: l.message, leaseKey: l.leaseKey, session: s, deliveries: l.deliveries, size: l.size}
-		}
-		if old := s.leases[l.leaseKey]; old != nil {
-			old.loseLocked()
-		}
-		// Count the lock from when the request was sent: the response may have waited for verdicts to be saved.
-		l.lockedAt, l.message.lease, s.leases[l.leaseKey] = call.sentAt, l, l
-		l.addToCountsLocked(1)
-		s.member.ready = append(s.member.ready, l)
-		s.r.wakeHandlers.Signal()
+		s.addLeaseLocked(&result.leases[i], call)
 	}
 	s.isolateAfterFetchLocked(result)
 	brokerHasNoMore := len(result.leases) > 0 && s.backlogExpectedAt.IsZero()
@@ -307,6 +309,23 @@ func (s *shareSession) applyFetchLocked(call *shareCall, result *fetchResult, lo
 		s.lingerLocked(time.Since(call.sentAt))
 	}
 	return nil
+}
+
+// addLeaseLocked makes a fetched message ready for the handlers.
+func (s *shareSession) addLeaseLocked(l *lease, call *shareCall) {
+	if s.r.q.cfg.copiesMessages() {
+		l = &lease{message: l.message, leaseKey: l.leaseKey, session: s, deliveries: l.deliveries, size: l.size, retry: l.retry}
+	}
+	if old := s.leases[l.leaseKey]; old != nil {
+		old.loseLocked()
+	}
+
+	l.lockedAt = call.sentAt // not now: the response may have waited for verdicts to be saved
+	l.message.lease = l
+	s.leases[l.leaseKey] = l
+	l.addToCountsLocked(1)
+	s.member.ready = append(s.member.ready, l)
+	s.r.wakeHandlers.Signal()
 }
 
 const (
@@ -346,7 +365,7 @@ func (s *shareSession) limitUnforwardedLocked(result *fetchResult) {
 		if old := s.leases[key]; old != nil {
 			old.loseLocked()
 		}
-		s.verdicts = append(s.verdicts, verdict{leaseKey: key, lastOffset: key.offset, kind: share.Release, Remark: share.Remark{Untouched: true}})
+		s.verdicts = append(s.verdicts, verdict{leaseKey: key, lastOffset: key.offset, kind: share.Release, Remark: share.Remark{Untouched: true, Surplus: true}})
 	}
 	result.leases = result.leases[:kept]
 	s.pausedUntilTick = true
@@ -358,7 +377,8 @@ func (s *shareSession) provesEmptyLocked(call *shareCall, result *fetchResult) b
 	searchedAll := len(result.fetchErrs) == 0 && !result.throttledAtOpen && slices.Equal(s.assigned, s.partitionsAtBroker)
 	noSuspects := !share.ParseNotice(result.notice).Suspects && s.r.isolation.fetcher != s
 	ranToEnd := !call.interrupted || !s.r.onVivarium
-	return searchedAll && noSuspects && ranToEnd
+	tookAnyKind := noSuspects && call.prefers != share.NewOnly
+	return searchedAll && tookAnyKind && ranToEnd
 }
 
 // unpack reads the locked records of one partition. Batches may hold other records too. A locked offset without a
@@ -399,7 +419,9 @@ func (s *shareSession) unpack(result *fetchResult, part share.Part, records []by
 			if queue := m.read(&rec); queue != nil && string(queue) != s.r.q.cfg.Name {
 				skip(rec.Offset, rec.Offset, share.Accept)
 			} else {
-				result.leases = append(result.leases, lease{message: m, leaseKey: leaseKey{part, rec.Offset}, session: s, deliveries: m.Deliveries})
+				retry := wire.Tagged(&locked[0].UnknownTags, share.RetryTag) != nil
+				result.retries += btoi(retry)
+				result.leases = append(result.leases, lease{message: m, leaseKey: leaseKey{part, rec.Offset}, session: s, deliveries: m.Deliveries, retry: retry})
 			}
 		}
 		return r.Err()

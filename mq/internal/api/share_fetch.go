@@ -1,8 +1,6 @@
 package api
 
 import (
-	"encoding/binary"
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -22,7 +20,7 @@ import (
 //  1. run applies the acknowledgements on the connection's reader, by Queues.Begin.
 //  2. advance acquires records, and checks whether the acknowledgements are saved.
 //  3. If either needs more time, wait repeats advance on another goroutine.
-//  4. respond ends the exchange, and sends the results.
+//  4. respond ends the exchange, and sends the results (share_response.go).
 
 // shareSettleMax is how long a response waits for the share store, beyond the client's own wait time.
 const shareSettleMax = 5 * time.Second
@@ -36,9 +34,9 @@ type shareOp struct {
 	backend.ShareExchange
 	cl       *call
 	bytesMax int
-	fetching bool
-	notice   bool // the request has share.NoticeTag
-	cutShort atomic.Bool
+	fetching bool          // the request still looks for records
+	notice   bool          // the request has share.NoticeTag
+	cutShort atomic.Bool   // set by endWait
 	waited   time.Duration // before the last pass over the partitions; see wire.WaitedTag
 	// Reused memory for responses.
 	fetched kmsg.ShareFetchResponse
@@ -54,8 +52,18 @@ func newShareOp(cl *call, r backend.ShareRequest) *shareOp {
 	if op == nil {
 		op = &shareOp{ShareRequest: backend.ShareRequest{Waiter: backend.NewWaiter()}}
 	}
-	r.Conn, r.Waiter, r.Rights, r.Parts, r.Ended = cl.conn, op.Waiter, cl, op.Parts[:0], op.ShareExchange
-	op.ShareRequest, op.cl, op.fetching, op.waited = r, cl, false, 0
+
+	r.Conn = cl.conn
+	r.Rights = cl
+	r.Waiter = op.Waiter
+	r.Parts = op.Parts[:0]
+	r.Ended = op.ShareExchange
+
+	op.ShareRequest = r
+	op.cl = cl
+	op.fetching = false
+	op.notice = false
+	op.waited = 0
 	op.cutShort.Store(false)
 	return op
 }
@@ -63,7 +71,8 @@ func newShareOp(cl *call, r backend.ShareRequest) *shareOp {
 // addPartition adds a partition without acknowledgements.
 func (op *shareOp) addPartition(topic zklayout.ID, index int32) *backend.ShareAcks {
 	named := wire.Extend(&op.Parts)
-	named.Part, named.Acks = share.Part{Topic: topic, Index: index}, named.Acks[:0]
+	named.Part = share.Part{Topic: topic, Index: index}
+	named.Acks = named.Acks[:0]
 	return named
 }
 
@@ -86,12 +95,6 @@ func (s *Server) shareFetch(cl *call, req *kmsg.ShareFetchRequest) {
 		Group: apimsg.Text(req.GroupID), Member: apimsg.Text(req.MemberID), Epoch: req.ShareSessionEpoch, Adds: true, Renews: req.IsRenewAck,
 		Records: int(req.MaxRecords), Batch: int(req.BatchSize), Strict: req.ShareAcquireMode == 1,
 	})
-	op.notice = op.Epoch == backend.ShareOpen && wire.Tagged(&req.UnknownTags, share.NoticeTag) != nil
-	if req.UnknownTags.Len() > 0 {
-		if mode := wire.Tagged(&req.UnknownTags, share.ModeTag); len(mode) > 0 && share.Mode(mode[0]) <= share.Relaying {
-			op.Mode = share.Mode(mode[0])
-		}
-	}
 	op.bytesMax = min(int(req.MaxBytes), s.cfg.FetchBytesMax)
 
 	acks := 0
@@ -110,10 +113,7 @@ func (s *Server) shareFetch(cl *call, req *kmsg.ShareFetchRequest) {
 		}
 	}
 
-	var malformed string
-	if op.Epoch == backend.ShareOpen {
-		op.ReceiverConfig, malformed = apimsg.ReceiverConfigOf(&req.UnknownTags)
-	}
+	malformed := op.readFetchTags(&req.UnknownTags)
 	switch {
 	case malformed != "":
 		op.refuse(kerr.InvalidRequest, malformed)
@@ -125,6 +125,25 @@ func (s *Server) shareFetch(cl *call, req *kmsg.ShareFetchRequest) {
 		op.fetching = op.Records > 0 && op.Epoch != backend.ShareClose
 		op.run(min(time.Duration(req.MaxWaitMillis)*time.Millisecond, fetchWaitMax))
 	}
+}
+
+// readFetchTags reads what our client adds to a ShareFetch, and says what is wrong with it.
+func (op *shareOp) readFetchTags(tags *kmsg.Tags) (malformed string) {
+	if tags.Len() == 0 {
+		return ""
+	}
+	if mode := wire.Tagged(tags, share.ModeTag); len(mode) > 0 && share.Mode(mode[0]) <= share.Relaying {
+		op.Mode = share.Mode(mode[0])
+	}
+	if prefers := wire.Tagged(tags, share.PreferenceTag); len(prefers) > 0 && share.Preference(prefers[0]) <= share.NewOnly {
+		op.Prefers = share.Preference(prefers[0])
+	}
+
+	if op.Epoch == backend.ShareOpen {
+		op.notice = wire.Tagged(tags, share.NoticeTag) != nil
+		op.ReceiverConfig, malformed = apimsg.ReceiverConfigOf(tags)
+	}
+	return malformed
 }
 
 func (s *Server) shareAcknowledge(cl *call, req *kmsg.ShareAcknowledgeRequest) {
@@ -164,18 +183,26 @@ func (op *shareOp) run(wait time.Duration) {
 		return
 	}
 
-	var code kerr.Code
-	if op.ShareExchange, code = s.backend.Queues.Begin(&op.ShareRequest); code != kerr.None {
+	exchange, code := s.backend.Queues.Begin(&op.ShareRequest)
+	if code != kerr.None {
 		op.refuse(code, "")
 		return
 	}
-	parked, pause := cl.decodedBytes, op.quotaPause()
-	if (pause <= 0 && op.advance(wait <= 0)) || !s.parkingBudget.tryTake(parked) {
+	op.ShareExchange = exchange
+
+	pause := op.quotaPause()
+	if pause <= 0 && op.advance(wait <= 0) {
+		op.respond()
+		return
+	}
+	parked := cl.decodedBytes
+	if !s.parkingBudget.tryTake(parked) { // waiting requests hold too much memory already
 		op.respond()
 		return
 	}
 
-	cl.waiting, cl.inline = op, false
+	cl.waiting = op
+	cl.inline = false
 	cl.conn.shares.run(s, func() {
 		defer s.parkingBudget.put(parked)
 		if pause > 0 {
@@ -219,7 +246,10 @@ func (w *shareWaits) next() func() {
 
 // advance reports whether the response is complete. over means that the client's wait time has passed.
 func (op *shareOp) advance(over bool) bool {
-	if op.fetching = op.fetching && !op.cutShort.Load(); op.fetching {
+	if op.cutShort.Load() {
+		op.fetching = false
+	}
+	if op.fetching {
 		responses := &op.cl.conn.server.responseBudget
 		free := responses.takeUpTo(int64(max(op.bytesMax, 1)))
 		bytes, due, unsure := op.Fetch(max(int(free), 1))
@@ -274,7 +304,7 @@ func (op *shareOp) wait(wait time.Duration) {
 	}
 	timer := time.NewTimer(wait)
 	defer timer.Stop()
-	for done := false; !done; done = op.advance(over) {
+	for {
 		if op.Notice.NoLetterTopic && wait > noticeWaitMax && !over {
 			wait = noticeWaitMax
 			timer.Reset(wait)
@@ -290,116 +320,22 @@ func (op *shareOp) wait(wait time.Duration) {
 		case <-op.cl.conn.server.ctx.Done():
 			return
 		}
-		if cl := op.cl; cl.session != nil && op.fetching {
-			op.waited, op.fetching = time.Since(cl.conn.server.meter.began)-cl.arrived, !cl.conn.missedPing()
+
+		op.recheckClient()
+		if op.advance(over) {
+			return
 		}
-		op.cl.access.Renew() // Fetch checks only the topics
-		op.fetching = op.fetching && op.cl.access.Can(acl.Read, acl.Group, op.Group)
 	}
 }
 
-func (op *shareOp) respond() {
-	results, lock := op.End()
-	// An empty response starts no pause, or a session could wait forever for what others have fetched.
-	acquired := func(r backend.ShareResult) bool { return len(r.Acquired) > 0 }
-	if m := op.cl.metered; m != nil && (op.Epoch == backend.ShareOpen || slices.ContainsFunc(results, acquired)) {
-		m.sessionPausedUntil = op.Paused
+// recheckClient runs after a wait. It ends the search for records if the client has gone silent, or has lost its right
+// to the group. Fetch checks only the topics.
+func (op *shareOp) recheckClient() {
+	cl := op.cl
+	if cl.session != nil && op.fetching {
+		op.waited = time.Since(cl.conn.server.meter.began) - cl.arrived
+		op.fetching = !cl.conn.missedPing()
 	}
-	if op.Adds {
-		op.cl.reply(op.fetchResponse(results, lock))
-		for i := range op.fetched.Topics {
-			clear(op.fetched.Topics[i].Partitions)
-		}
-	} else {
-		op.cl.reply(op.acknowledgeResponse(results, lock))
-	}
-	clear(results)
-	if op.cl.fastDecoded && len(results) <= keptPartsMax {
-		shares := op.cl.conn.shares
-		op.cl, op.Rights = nil, nil
-		shares.spare.Store(op)
-	}
-}
-
-func (op *shareOp) fetchResponse(results []backend.ShareResult, lock int32) *kmsg.ShareFetchResponse {
-	resp := &op.fetched
-	*resp = kmsg.ShareFetchResponse{AcquisitionLockTimeoutMillis: lock, Topics: resp.Topics[:0]}
-	if op.waited >= wire.WaitedMinMillis*time.Millisecond && len(results) > 0 {
-		resp.UnknownTags.Set(wire.WaitedTag, binary.BigEndian.AppendUint32(nil, uint32(op.waited.Milliseconds())))
-	}
-	if op.notice || op.Notice != (share.Notice{}) {
-		resp.UnknownTags.Set(share.NoticeTag, op.Notice.Encode())
-	}
-	if slices.ContainsFunc(results, func(r backend.ShareResult) bool { return r.Expiring }) {
-		date := max(op.cl.conn.server.cfg.Clock.Read().Expiry, 1) // the client takes 0 for none
-		resp.UnknownTags.Set(share.TimeTag, binary.BigEndian.AppendUint64(nil, uint64(date)))
-	}
-
-	for i, r := range results {
-		if i == 0 || results[i-1].Topic != r.Topic {
-			t := wire.Extend(&resp.Topics)
-			t.TopicID, t.Partitions = r.Topic, t.Partitions[:0]
-		}
-		p := kmsg.ShareFetchResponseTopicPartition{
-			Partition: r.Index, ErrorCode: int16(r.Code), AcknowledgeErrorCode: int16(r.AckCode), AcknowledgeErrorMessage: apimsg.Optional(r.AckMessage),
-			Records: r.Records, AcquiredRecords: r.Acquired, CurrentLeader: op.leaderOf(&r, &resp.NodeEndpoints),
-		}
-		if p.Records == nil {
-			p.Records = []byte{}
-		}
-		t := &resp.Topics[len(resp.Topics)-1]
-		t.Partitions = append(t.Partitions, p)
-	}
-	return resp
-}
-
-func (op *shareOp) acknowledgeResponse(results []backend.ShareResult, lock int32) *kmsg.ShareAcknowledgeResponse {
-	resp := &op.acked
-	*resp = kmsg.ShareAcknowledgeResponse{AcquisitionLockTimeoutMillis: lock, Topics: resp.Topics[:0]}
-	if op.Notice != (share.Notice{}) {
-		resp.UnknownTags.Set(share.NoticeTag, op.Notice.Encode())
-	}
-	var nodes []kmsg.ShareFetchResponseNodeEndpoint
-	for i, r := range results {
-		if i == 0 || results[i-1].Topic != r.Topic {
-			t := wire.Extend(&resp.Topics)
-			t.TopicID, t.Partitions = r.Topic, t.Partitions[:0]
-		}
-		t := &resp.Topics[len(resp.Topics)-1]
-		t.Partitions = append(t.Partitions, kmsg.ShareAcknowledgeResponseTopicPartition{
-			Partition: r.Index, ErrorCode: int16(r.AckCode), ErrorMessage: apimsg.Optional(r.AckMessage),
-			CurrentLeader: kmsg.ShareAcknowledgeResponseTopicPartitionCurrentLeader(op.leaderOf(&r, &nodes)),
-		})
-	}
-	for _, n := range nodes {
-		resp.NodeEndpoints = append(resp.NodeEndpoints, kmsg.ShareAcknowledgeResponseNodeEndpoint(n))
-	}
-	return resp
-}
-
-// leaderOf returns the leader of a partition that this broker refused, if that is another one, and adds it to nodes.
-func (op *shareOp) leaderOf(r *backend.ShareResult, nodes *[]kmsg.ShareFetchResponseNodeEndpoint) (out kmsg.ShareFetchResponseTopicPartitionCurrentLeader) {
-	out.LeaderID, out.LeaderEpoch = -1, -1
-	if r.Code != kerr.NotLeaderOrFollower && r.AckCode != kerr.NotLeaderOrFollower {
-		return out
-	}
-	metadata := op.cl.conn.server.backend.Metadata
-	img := metadata.Image()
-	t := img.TopicByID(r.Topic)
-	if t == nil || img.Partition(t.Name, r.Index) == nil {
-		return out
-	}
-
-	p := &t.Partitions[r.Index]
-	b := img.Brokers[img.Leader(p)]
-	if b == nil || b.ID == metadata.Self() {
-		return out
-	}
-	if e, ok := b.Endpoint(op.cl.conn.listener); ok {
-		out.LeaderID, out.LeaderEpoch = b.ID, p.State.LeaderEpoch
-		if !slices.ContainsFunc(*nodes, func(n kmsg.ShareFetchResponseNodeEndpoint) bool { return n.NodeID == b.ID }) {
-			*nodes = append(*nodes, kmsg.ShareFetchResponseNodeEndpoint{NodeID: b.ID, Host: e.Host, Port: e.Port, Rack: apimsg.Optional(b.Rack)})
-		}
-	}
-	return out
+	cl.access.Renew()
+	op.fetching = op.fetching && cl.access.Can(acl.Read, acl.Group, op.Group)
 }

@@ -103,6 +103,8 @@ type ShareRequest struct {
 	Ended ShareExchange
 	// Mode replaces the session's, unless it is share.Plain in a request that does not open the session.
 	Mode share.Mode
+	// Prefers chooses between retries and new records, for this request.
+	Prefers share.Preference
 	// Notice is set by the exchange.
 	Notice share.Notice
 	// Paused points to the time until which a quota withholds records from the session. Begin sets the pointer, and

@@ -117,53 +117,85 @@ func (x *exchange) acknowledge(named backend.ShareAcks) (kerr.Code, string) {
 	return code, why
 }
 
-// Fetch implements backend.ShareExchange. Each request of a session starts at another partition, so that none starves.
-// It hashes the epoch for that, because every second request may be an acknowledgement.
-//
-// due reports that the response has something to tell. unsure reports that a partition may have records which it could
-// not hand out yet.
+// Fetch implements backend.ShareExchange.
 func (x *exchange) Fetch(bytesMax int) (bytes int, due, unsure bool) {
 	if x.session.mustAwaitConfig(x.Waiter) {
 		return 0, false, true
 	}
-	records, turn := x.Records, int(uint32(x.Epoch)*2654435761>>16)
-	hasBudget := func() bool { return records > 0 && bytes < bytesMax }
-	for n := 0; n < len(x.parts) && hasBudget() && !x.Notice.Suspects; n++ {
-		i := (turn + n) % len(x.parts)
-		out := packer{rangeRecords: x.Batch}
-		p, code := x.partitionFor(x.parts[i])
-		f := share.Fetch{Holder: x.session.holder, Filter: x.session.filter.Load(), Mode: x.Mode, Records: records, Bytes: bytesMax - bytes, Strict: x.Strict}
-		if code == kerr.None {
-			x.enqueue(i, p)
-			x.Notice.NoLetterTopic = x.Notice.NoLetterTopic || p.noLetterTopic.Load()
-			var sure bool
-			sure, code = p.fetch(&f, &out, x.Waiter)
-			records, bytes, unsure = f.Records, bytes+len(out.records), unsure || !sure
-			x.Notice.Suspects, due = f.Suspects, due || f.Suspects
-			if code != kerr.None || len(out.records) > 0 {
-				p.log.Fetched(len(out.records), code)
-			}
+
+	// Each request of a session starts at another partition, so that none starves. The epoch is hashed for that,
+	// because every second request may be an acknowledgement.
+	first := int(uint32(x.Epoch) * 2654435761 >> 16)
+	progress := fetchProgress{recordsLeft: x.Records, bytesLeft: bytesMax}
+	x.Prefers.Passes(func(prefers share.Preference) (got, retriesLeft bool) {
+		for n := 0; n < len(x.parts) && progress.hasBudget() && !x.Notice.Suspects; n++ {
+			x.fetchFrom((first+n)%len(x.parts), prefers, &progress)
 		}
-		if code != kerr.None || len(out.acquired) > 0 {
-			at := x.result(x.parts[i])
-			r := &x.results[at]
-			r.Code = code
-			r.Records = out.records
-			r.Acquired = out.acquired
-			due = true
-			r.Expiring = f.Expiring
-			if f.Change > 0 {
-				x.unsaved = append(x.unsaved, pendingChange{p, f.Change, at, true})
-			}
-		}
+		return progress.recordsLeft < x.Records || x.Notice.Suspects, progress.retriesLeft
+	})
+	x.Notice.Retries = progress.retriesLeft && x.Mode != share.Plain
+	return bytesMax - progress.bytesLeft, progress.hasResults || x.Notice.Suspects || x.refused, progress.unsure
+}
+
+// fetchProgress is how far a call of Fetch has come.
+type fetchProgress struct {
+	recordsLeft, bytesLeft int
+	hasResults             bool // records or errors
+	unsure                 bool // a partition may have records which it could not hand out yet
+	retriesLeft            bool // see share.Fetch
+}
+
+func (g *fetchProgress) hasBudget() bool { return g.recordsLeft > 0 && g.bytesLeft > 0 }
+
+// fetchFrom makes one pass over the session's ith partition.
+func (x *exchange) fetchFrom(i int, prefers share.Preference, progress *fetchProgress) {
+	p, code := x.partitionFor(x.parts[i])
+	if code != kerr.None {
+		at := x.result(x.parts[i])
+		x.results[at].Code = code
+		progress.hasResults = true
+		return
 	}
-	return bytes, due || x.refused, unsure
+	x.enqueue(i, p)
+	x.Notice.NoLetterTopic = x.Notice.NoLetterTopic || p.noLetterTopic.Load()
+
+	out := packer{rangeRecords: x.Batch}
+	f := share.Fetch{
+		Holder: x.session.holder, Filter: x.session.filter.Load(), Mode: x.Mode, Prefers: prefers,
+		Records: progress.recordsLeft, Bytes: progress.bytesLeft, Strict: x.Strict,
+	}
+	sure, code := p.fetch(&f, &out, x.Waiter)
+	progress.recordsLeft = f.Records
+	progress.bytesLeft -= len(out.records)
+	progress.unsure = progress.unsure || !sure
+	progress.retriesLeft = progress.retriesLeft || f.RetriesLeft
+	x.Notice.Suspects = f.Suspects
+	if code == kerr.None && len(out.acquired) == 0 {
+		return
+	}
+
+	p.log.Fetched(len(out.records), code)
+	progress.hasResults = true
+	at := x.result(x.parts[i])
+	r := &x.results[at]
+	r.Code = code
+	r.Records = out.records
+	r.Acquired = out.acquired
+	r.Expiring = f.Expiring
+	if f.Change > 0 {
+		x.unsaved = append(x.unsaved, pendingChange{p, f.Change, at, true})
+	}
 }
 
 // result returns the index of a partition in results, and adds it if needed.
 func (x *exchange) result(part share.Part) int {
 	if i, ok := slices.BinarySearchFunc(x.results[:x.namedCount], part, backend.ShareResult.Compare); ok {
 		return i
+	}
+	for i := x.namedCount; i < len(x.results); i++ {
+		if x.results[i].Part == part { // an earlier pass has failed there
+			return i
+		}
 	}
 	x.results = append(x.results, backend.ShareResult{Part: part})
 	return len(x.results) - 1
@@ -226,6 +258,6 @@ func (x *exchange) End() ([]backend.ShareResult, int32) {
 // withdraw releases records that their member will not get, so that an unavailable store uses up no deliveries.
 func (p *partition) withdraw(h share.Holder, acquired []kmsg.ShareFetchResponseTopicPartitionAcquiredRecord) {
 	for _, a := range acquired {
-		p.acknowledge(h, []share.Ack{{First: a.FirstOffset, Last: a.LastOffset, Verdicts: []int8{share.Release}, Remark: share.Remark{Untouched: true}}}, false)
+		p.acknowledge(h, []share.Ack{{First: a.FirstOffset, Last: a.LastOffset, Verdicts: []int8{share.Release}, Remark: share.Remark{Untouched: true, Surplus: true}}}, false)
 	}
 }

@@ -18,6 +18,7 @@ type packer struct {
 	records      []byte
 	acquired     []kmsg.ShareFetchResponseTopicPartitionAcquiredRecord
 	section      []byte
+	last         share.Delivery // of the last range
 }
 
 func (k *packer) add(pg *page, got []share.Delivery) {
@@ -60,14 +61,19 @@ func (k *packer) addToRanges(d share.Delivery, firstOfBatch bool) {
 	if n := len(k.acquired); n > 0 {
 		last := &k.acquired[n-1]
 		full := firstOfBatch && k.rangeRecords > 0 && d.Offset-last.FirstOffset >= int64(k.rangeRecords)
-		sameDelivery := last.DeliveryCount == d.Count && d.Suspect == (last.UnknownTags.Len() > 0)
+		sameDelivery := last.DeliveryCount == d.Count && d.Suspect == k.last.Suspect && d.Retry == k.last.Retry
 		if last.LastOffset+1 == d.Offset && sameDelivery && !full {
 			last.LastOffset++
 			return
 		}
 	}
 	k.acquired = append(k.acquired, kmsg.ShareFetchResponseTopicPartitionAcquiredRecord{FirstOffset: d.Offset, LastOffset: d.Offset, DeliveryCount: d.Count})
+	k.last = d
+	tags := &k.acquired[len(k.acquired)-1].UnknownTags
 	if d.Suspect {
-		k.acquired[len(k.acquired)-1].UnknownTags.Set(share.SuspectTag, []byte{1})
+		tags.Set(share.SuspectTag, []byte{1})
+	}
+	if d.Retry {
+		tags.Set(share.RetryTag, []byte{1})
 	}
 }

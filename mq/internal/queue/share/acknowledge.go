@@ -35,6 +35,8 @@ type Remark struct {
 	Untouched bool
 	// Reason is for the dead letter, and for Attempt.LastError.
 	Reason string
+	// Surplus says that no handler has seen the released record, which is also Untouched. A retry then stays one.
+	Surplus bool
 }
 
 const (
@@ -57,6 +59,8 @@ type Notice struct {
 	// DeliveriesMax is the group's limit if the session has not been told it yet, or the request reports a failed
 	// delivery. Otherwise it is 0.
 	DeliveriesMax int16
+	// Retries reports that the fetch has left retries.
+	Retries bool
 }
 
 // Encode returns a byte of flags and two of DeliveriesMax.
@@ -68,6 +72,9 @@ func (n Notice) Encode() []byte {
 	if n.Suspects {
 		b[0] |= 2
 	}
+	if n.Retries {
+		b[0] |= 4
+	}
 	return b
 }
 
@@ -75,7 +82,7 @@ func (n Notice) Encode() []byte {
 func ParseNotice(value []byte) Notice {
 	var b [3]byte
 	copy(b[:], value)
-	return Notice{b[0]&1 != 0, b[0]&2 != 0, int16(b[1]&0x7f)<<8 | int16(b[2])}
+	return Notice{NoLetterTopic: b[0]&1 != 0, Suspects: b[0]&2 != 0, Retries: b[0]&4 != 0, DeliveriesMax: int16(b[1]&0x7f)<<8 | int16(b[2])}
 }
 
 func (a *Ack) verdict(offset int64) int8 {
@@ -173,6 +180,11 @@ func (p *Partition) applyVerdict(now int64, e *entry, a *Ack) {
 		due := int64(0)
 		if a.Wait > 0 {
 			due = now + a.Wait + 1 // now is rounded down
+		} else if a.Surplus && e.retry {
+			due = dueInThisRound
+		}
+		if !a.Surplus {
+			e.requeued = due == 0
 		}
 		if a.Untouched {
 			e.deliveries--

@@ -53,6 +53,8 @@ type Fetch struct {
 	// Filter is the member's own. If it is nil, that of the Settings applies.
 	Filter *Filter
 	Mode   Mode
+	// Prefers is given by Preference.Passes. Unless it is InTurn, the pass takes only the preferred kind.
+	Prefers Preference
 	// Records and Bytes are what the fetch may still take. Unless it is Strict it finishes the batch that it has begun
 	// (KIP-1206).
 	Records, Bytes int
@@ -63,14 +65,18 @@ type Fetch struct {
 	Change int64
 	// Suspects reports that a StopAtSuspect fetch has stopped at a suspect.
 	Suspects bool
+	// RetriesLeft reports that the partition may have retries which the pass has not taken.
+	RetriesLeft bool
 	// Expiring reports that the member has got a record with a time to live. It is also set for a Relaying member,
 	// which may apply a time to live of its own.
 	Expiring bool
 
-	freeScannedTo int64 // the pass has looked at the free entries below this offset
-	taken         int   // how many records it has locked
-	limit         int   // bounds taken, see throttle; 0: no limit
-	complete      bool
+	freeScannedTo    int64 // the pass has looked at the free entries below this offset
+	retriesScannedTo int64 // likewise for the retries of the current round
+	takesRetries     bool  // the last page was asked for because of a retry
+	taken            int   // how many records it has locked
+	limit            int   // bounds taken, see throttle; 0: no limit
+	complete         bool
 }
 
 // Delivery is a record that a member has locked, for the Count-th time.
@@ -78,6 +84,7 @@ type Delivery struct {
 	*Record
 	Count   int16
 	Suspect bool // never in the mode Plain
+	Retry   bool // likewise
 }
 
 // NextReadOffset returns the offset that the next page of a fetch must include, or false if the fetch is complete.
@@ -92,6 +99,16 @@ func (p *Partition) NextReadOffset(f *Fetch) (int64, bool) {
 	if p.backlogs.starvingCount > 0 {
 		return p.backlogs.starvedAt(), true // a busy key's next records are only in the log, and need entries
 	}
+
+	if offset, ok := p.nextRetry(f); ok {
+		f.takesRetries = true
+		return offset, true
+	}
+	if f.Prefers == RetriesFirst || (f.takesRetries && f.taken > 0) {
+		return 0, false
+	}
+
+	f.takesRetries = false
 	if offset, ok := p.firstFree(f); ok {
 		return offset, true
 	}
@@ -107,7 +124,8 @@ func (p *Partition) hasCapacity(f *Fetch) bool {
 	return hasBudget && p.lockCount < p.settings.LocksMax && !p.window.retired
 }
 
-// Acquire locks records of the page that NextReadOffset has just asked for: first those that come again, then new ones.
+// Acquire locks records of the page that NextReadOffset has just asked for: retries, or else free entries and then
+// unread records.
 func (p *Partition) Acquire(now int64, f *Fetch, page *Page) {
 	f.Got = f.Got[:0]
 	if p.idsReadTo < p.firstUnread {
@@ -119,7 +137,13 @@ func (p *Partition) Acquire(now int64, f *Fetch, page *Page) {
 		return
 	}
 
-	p.acquireFree(now, f, page)
+	if f.takesRetries {
+		p.retries.round = p.acquireListed(now, f, page, p.retries.round, f.retriesScannedTo)
+		f.retriesScannedTo = page.To
+		return
+	}
+
+	p.freeOffsets = p.acquireListed(now, f, page, p.freeOffsets, f.freeScannedTo)
 	switch next := p.firstUnread; {
 	case f.complete || next >= page.To:
 	case next < p.window.suspectsEnd: // the fetch meets these records again, as free entries
@@ -132,13 +156,14 @@ func (p *Partition) Acquire(now int64, f *Fetch, page *Page) {
 	f.freeScannedTo = page.To
 }
 
-// acquireFree locks the free entries of a page.
-func (p *Partition) acquireFree(now int64, f *Fetch, page *Page) {
-	first, _ := slices.BinarySearch(p.freeOffsets, max(f.freeScannedTo, page.From)) // entries before the page are for other members
+// acquireListed locks entries of a page, from an offset on. offsets lists the candidates, ascending, and the result
+// lists those that are left.
+func (p *Partition) acquireListed(now int64, f *Fetch, page *Page, offsets []int64, from int64) []int64 {
+	first, _ := slices.BinarySearch(offsets, max(from, page.From)) // entries before the page are for other members
 	i, kept := first, first
-	for ; i < len(p.freeOffsets) && p.freeOffsets[i] < page.To; i++ {
-		e := p.entryAt(p.freeOffsets[i])
-		r := page.At(p.freeOffsets[i])
+	for ; i < len(offsets) && offsets[i] < page.To; i++ {
+		e := p.entryAt(offsets[i])
+		r := page.At(offsets[i])
 		if r == nil {
 			p.setFate(e, Done, 0)
 			continue
@@ -146,18 +171,23 @@ func (p *Partition) acquireFree(now int64, f *Fetch, page *Page) {
 		headers := queueHeadersOf(r, p.Topic)
 		if f.modeSkips(e) || !p.memberWants(f, r, headers) {
 			if f.modeSkips(e) || p.leaveOrDrop(f, e, r, headers) {
-				p.freeOffsets[kept] = e.offset
+				offsets[kept] = e.offset
 				kept++
 			}
 			continue
 		}
 		f.Suspects = e.suspect && f.Mode == StopAtSuspect
-		if f.complete = f.Suspects || !p.fits(f, r) || !p.throttle(f, e); f.complete {
+		f.complete = f.Suspects || !p.fits(f, r) || !p.throttle(f, e)
+		if f.complete {
 			break
 		}
 		p.deliver(now, f, e, r, headers, kept)
 	}
-	p.freeOffsets = slices.Delete(p.freeOffsets, kept, i)
+
+	if kept == 0 && i < len(offsets)/2 { // spares moving a long list
+		return offsets[i:]
+	}
+	return slices.Delete(offsets, kept, i)
 }
 
 // acquireNew reads records that the group has not seen.
@@ -277,6 +307,9 @@ func (p *Partition) deliver(now int64, f *Fetch, e *entry, r *Record, headers qu
 	if e.phase == free {
 		p.window.entriesTaken++
 	}
+	e.retry = e.phase == retryable
+	p.retries.hadTurn = e.retry
+
 	e.phase = locked
 	e.holder = f.Holder
 	e.since = now
@@ -287,5 +320,5 @@ func (p *Partition) deliver(now int64, f *Fetch, e *entry, r *Record, headers qu
 	f.taken++
 	f.Records--
 	f.Bytes -= len(r.Raw)
-	f.Got = append(f.Got, Delivery{r, e.deliveries + 1, e.suspect && f.Mode != Plain})
+	f.Got = append(f.Got, Delivery{r, e.deliveries + 1, e.suspect && f.Mode != Plain, e.retry && f.Mode != Plain})
 }

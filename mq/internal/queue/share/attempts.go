@@ -87,7 +87,7 @@ func (p *Partition) RetryNow(now int64, chosen func(offset int64) bool) (retried
 		// An earlier leader's durable lock was saved as a wait, and its member may still be at work.
 		mayBeLocked := p.settings.DurableLocks && e.holder == 0 && p.dueOf(e) <= now+p.settings.LockDuration
 		if e.phase == waiting && !mayBeLocked && chosen(e.offset) {
-			e.due = 0
+			e.due = now
 			p.alsoToSave = append(p.alsoToSave, e.offset)
 			p.enterPhase(now, e)
 			retried++

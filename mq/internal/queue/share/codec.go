@@ -192,13 +192,20 @@ func (m *Remark) Encode() []byte {
 	if m.Untouched {
 		untouched = 1
 	}
-	return appendText(appendNumbers(newBuffer(), m.Wait, untouched), m.Reason)
+	b := appendText(appendNumbers(newBuffer(), m.Wait, untouched), m.Reason)
+	if m.Surplus { // earlier releases ignore it
+		b = append(b, 1)
+	}
+	return b
 }
 
 // ParseRemark reads the tagged field RemarkTag.
 func ParseRemark(b []byte) (Remark, error) {
 	r := newReader(b)
-	m := Remark{r.UpTo(waitMax), r.UpTo(1) == 1, r.text(ReasonBytesMax)}
+	m := Remark{Wait: r.UpTo(waitMax), Untouched: r.UpTo(1) == 1, Reason: r.text(ReasonBytesMax)}
+	if r.Len() > 0 {
+		m.Surplus = r.UpTo(1) == 1
+	}
 	return m, r.Err()
 }
 

@@ -12,13 +12,15 @@
 //
 // A verdict takes effect when it is saved: only then is the record redelivered, or the next one of its key delivered.
 // Locks end with the leader, unless they are durable: then each is saved before its member gets the record. An entry is
-// starved instead of free while the log is searched for the next record of its key's backlog.
+// starved instead of free while the log is searched for the next record of its key's backlog, and retryable instead of
+// free after a wait.
 //
 // The Store keeps what Partitions save, as the state machine of __share_group_state (package coordinator). A Partition
 // begins by claiming its State, which fences the one before it.
 //
 //	partition.go    entries, time, saving
 //	acquire.go      fetches
+//	retries.go      the turns of records whose wait is over; balance.go divides a receiver's time
 //	acknowledge.go  verdicts
 //	suspects.go     what a crash may have had in flight, and runs alone afterwards; suspect_window.go bounds it
 //	backlog.go      the records of busy keys, which have no entries

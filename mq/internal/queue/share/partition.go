@@ -25,14 +25,15 @@ type Holder uint64
 type phase uint8
 
 const (
-	blocked phase = iota // behind an earlier record of its key
-	starved              // first of its key, but the key's next records must be read from the log first
-	free                 // any member may lock it
-	locked               // a member has it
-	saving               // its new fate is on the way to the Store
-	waiting              // for the time of its retry
-	dying                // given up; its dead letter is not written yet
-	gone                 // finished; the entry awaits removal
+	blocked   phase = iota // behind an earlier record of its key
+	starved                // first of its key, but the key's next records must be read from the log first
+	free                   // any member may lock it
+	retryable              // like free, after a wait; see retries.go
+	locked                 // a member has it
+	saving                 // its new fate is on the way to the Store
+	waiting                // for the time of its retry
+	dying                  // given up; its dead letter is not written yet
+	gone                   // finished; the entry awaits removal
 )
 
 // entry is a record that is not finished.
@@ -52,6 +53,8 @@ type entry struct {
 	deferredFate     Fate // the fate that it gets instead of becoming free; not saved
 	mode             Mode // locked: that of its fetch
 	suspect          bool
+	retry            bool // locked: it was retryable
+	requeued         bool // a handler has released it without a wait; not saved
 	expiresQuietly   bool // the record is known to have HeaderQuiet; not saved
 	// brokerFate is the fate that is being saved, if it gives the record up without a member's verdict.
 	brokerFate Fate
@@ -78,6 +81,7 @@ type Partition struct {
 	reasons              map[int64]string // the members' reasons for dying records
 	lastOfKey            map[uint64]int64
 	backlogs             backlogs
+	retries              retries
 	window               suspectWindow
 	stats                deliveryStats
 	selection            selection
@@ -177,6 +181,9 @@ func (p *Partition) enterPhase(now int64, e *entry) {
 		e.phase, p.wakeAt = waiting, min(p.wakeAt, p.dueOf(e))
 	case (p.settings.DurableLocks || e.suspect) && e.deliveries >= p.settings.DeliveriesMax: // an earlier leader has begun its last delivery
 		p.setFate(e, Exhausted, 0)
+	case e.due != 0 && !e.suspect:
+		e.phase = retryable
+		p.retries.add(e)
 	default:
 		e.phase = free
 		p.freeOffsets = append(p.freeOffsets, e.offset)
@@ -199,10 +206,10 @@ func (p *Partition) setFate(e *entry, fate Fate, due int64) {
 	if fate != Open && p.settings.DeadLetters == "" {
 		fate = Done
 	}
-	if fate == Open && due == 0 {
+	if fate == Open && (due == 0 || due == dueInThisRound) {
 		p.requeueChange = p.sentChange + 1
 	}
-	if e.phase == free || e.phase == waiting {
+	if e.phase == free {
 		p.window.entriesTaken++
 	}
 	e.phase = saving

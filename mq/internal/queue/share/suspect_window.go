@@ -1,10 +1,5 @@
 package share
 
-import (
-	"slices"
-	"sort"
-)
-
 // After a leader has crashed, the next one must know which records may have been in flight, to treat them as suspects
 // (suspects.go). A write for each fetch would be too slow. Instead every saved change of the state lists the locked
 // records, and announces a window: how many more records the leader may hand out.
@@ -13,6 +8,7 @@ import (
 //
 //  1. announce chooses the window of each change, from the size of recent fetches.
 //  2. prepareForCrash checks each delivery against the window. One beyond it waits until a new change is saved.
+//     So does a retry, which does not go by the order of offsets.
 //  3. Recover, on the next leader, makes suspects of the records within the stored window.
 
 // windowMax bounds State.Window.
@@ -24,7 +20,7 @@ type suspectWindow struct {
 	saved, sent  announcement
 	size         int64 // of the next change, unless demand raises it
 	demand       int64 // the window that the deliveries since the last change have needed
-	entriesTaken int64 // counts the entries that have stopped being free or waiting
+	entriesTaken int64 // counts the entries that have stopped being free
 	suspectsEnd  int64 // the records from Partition.firstUnread to this offset are suspects
 	retired      bool  // the leader hands out no more records
 }
@@ -41,22 +37,20 @@ func (p *Partition) Recover(s State, end int64) {
 	}
 	p.window.suspectsEnd = max(p.window.suspectsEnd, min(s.Next+s.Window, end))
 	p.needsSave = true
-	// A leader hands out the lowest free offset first. So it cannot have reached an entry if at least s.Window lower
-	// entries were due no later than that entry.
-	var dues []int64 // the earliest due times of the lower entries, ascending
-	for i := range p.entries {
+
+	// A leader hands out the lowest free offset first, so it cannot have reached an entry behind s.Window others.
+	ahead := int64(0)
+	for i := 0; i < len(p.entries) && ahead < s.Window; i++ {
 		e := &p.entries[i]
-		ahead := sort.Search(len(dues), func(i int) bool { return dues[i] > e.due })
-		undeliverable := e.phase != free && e.phase != starved
-		if e.suspect || int64(ahead) >= s.Window || undeliverable {
+		deliverable := e.phase == free || e.phase == starved
+		if e.suspect || !deliverable {
 			continue
+		}
+		if e.phase == free {
+			ahead++
 		}
 		e.suspect = true
 		p.alsoToSave = append(p.alsoToSave, e.offset)
-		if e.phase == free {
-			dues = slices.Insert(dues, ahead, e.due)
-			dues = dues[:min(int64(len(dues)), s.Window)]
-		}
 	}
 }
 
@@ -70,7 +64,7 @@ func (p *Partition) prepareForCrash(f *Fetch, e *entry, left int) (change int64)
 	if e.offset < p.sentFirstUnread {
 		p.alsoToSave = append(p.alsoToSave, e.offset)
 	}
-	if f.Mode == Alone {
+	if e.phase == retryable || f.Mode == Alone {
 		return p.ForceChange()
 	}
 

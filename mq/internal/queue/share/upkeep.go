@@ -119,13 +119,17 @@ func (p *Partition) FinishRemoved(logStart int64) (lost int64) {
 
 // setFateWhenFree gives an open entry a fate, now or when it would next be free. The caller calls pruneFree afterwards.
 func (p *Partition) setFateWhenFree(e *entry, fate Fate) {
-	if e.phase == free || e.phase == waiting {
+	if e.phase == free || e.phase == retryable || e.phase == waiting {
 		p.setFate(e, fate, 0)
 	} else {
 		e.deferredFate = fate
 	}
 }
 
+// pruneFree drops the entries that have got a fate from the lists of those that may be locked.
 func (p *Partition) pruneFree() {
-	p.freeOffsets = slices.DeleteFunc(p.freeOffsets, func(offset int64) bool { return p.entryAt(offset).phase != free })
+	decided := func(offset int64) bool { return p.entryAt(offset).phase == saving }
+	p.freeOffsets = slices.DeleteFunc(p.freeOffsets, decided)
+	p.retries.round = slices.DeleteFunc(p.retries.round, decided)
+	p.retries.nextRound = slices.DeleteFunc(p.retries.nextRound, decided)
 }

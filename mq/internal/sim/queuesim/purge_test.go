@@ -84,6 +84,7 @@ func (u *purges) tickLeader() {
 
 func (u *purges) fetch() {
 	l, f := u.leader, share.Fetch{Holder: 1, Records: 1 + u.rng.IntN(4), Bytes: 1 << 20, Strict: true}
+	f.Prefers = share.Preference(u.rng.IntN(int(share.NewOnly)))
 	for l.partition != nil {
 		from, ok := l.partition.NextReadOffset(&f)
 		g := u.log.page(u.rng, from)

@@ -256,6 +256,7 @@ func (q *queue) fetch(l *leader, h share.Holder) {
 		q.leave(l, h, closed)
 	}
 	f := share.Fetch{Holder: h, Filter: q.filters[h], Mode: q.mode(), Records: 1 + q.rng.IntN(8), Bytes: 1 << 20, Strict: sim.Chance(q.rng, 0.5)}
+	f.Prefers = []share.Preference{share.InTurn, share.InTurn, share.RetriesFirst, share.NewFirst}[q.rng.IntN(4)]
 	var offsets []int64
 	for from, ok := l.partition.NextReadOffset(&f); ok && from < int64(len(q.log)) && l.epoch == q.epoch; from, ok = l.partition.NextReadOffset(&f) {
 		l.partition.Acquire(q.now(), &f, q.log.page(q.rng, from))
@@ -338,7 +339,7 @@ func (q *queue) handle(l *leader, h share.Holder, offset int64) {
 	}
 	if q.drawFault(0.5) {
 		a.Verdicts[0] = []int8{share.Release, share.Release, share.Release, share.Renew, share.Renew, share.Reject}[q.rng.IntN(6)]
-		a.Remark = []share.Remark{{}, {Wait: q.rng.Int64N(1500)}, {Untouched: true}, {Untouched: true, Wait: q.rng.Int64N(1500)}}[q.rng.IntN(4)]
+		a.Remark = []share.Remark{{}, {Wait: q.rng.Int64N(1500)}, {Untouched: true, Surplus: sim.Chance(q.rng, 0.5)}, {Untouched: true, Wait: q.rng.Int64N(1500)}}[q.rng.IntN(4)]
 	}
 	q.engine.After(sim.Exp(q.rng, takes), func() {
 		if l.partition != nil {

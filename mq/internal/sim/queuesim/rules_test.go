@@ -20,6 +20,7 @@ type bench struct {
 	p   *share.Partition
 	log topic
 	r   *rand.Rand
+	now int64
 }
 
 func newBench(set share.Settings, s share.State) *bench {
@@ -34,23 +35,32 @@ func (b *bench) add(n int, key string, headers ...string) {
 }
 
 func (b *bench) fetch(mode share.Mode, records int) (offsets []int64, change int64) {
-	f := share.Fetch{Holder: 1, Mode: mode, Records: records, Bytes: 1 << 20, Strict: true}
-	for from, ok := b.p.NextReadOffset(&f); ok && from < int64(len(b.log)); from, ok = b.p.NextReadOffset(&f) {
-		b.p.Acquire(0, &f, b.log.page(b.r, from))
-		for _, d := range f.Got {
-			offsets = append(offsets, d.Offset)
-		}
+	f := share.Fetch{Mode: mode, Records: records}
+	for _, d := range b.take(&f) {
+		offsets = append(offsets, d.Offset)
 	}
 	return offsets, f.Change
+}
+
+// take makes a strict pass for holder 1.
+func (b *bench) take(f *share.Fetch) (got []share.Delivery) {
+	f.Holder = 1
+	f.Bytes = 1 << 20
+	f.Strict = true
+	for from, ok := b.p.NextReadOffset(f); ok && from < int64(len(b.log)); from, ok = b.p.NextReadOffset(f) {
+		b.p.Acquire(b.now, f, b.log.page(b.r, from))
+		got = append(got, f.Got...)
+	}
+	return got
 }
 
 // accept accepts records, and returns the change that saves it.
 func (b *bench) accept(offsets ...int64) share.State {
 	for _, offset := range offsets {
-		b.p.Acknowledge(0, 1, []share.Ack{{First: offset, Last: offset, Verdicts: []int8{share.Accept}}})
+		b.p.Acknowledge(b.now, 1, []share.Ack{{First: offset, Last: offset, Verdicts: []int8{share.Accept}}})
 	}
 	change, _ := b.p.Change()
-	b.p.Saved(0)
+	b.p.Saved(b.now)
 	return change
 }
 

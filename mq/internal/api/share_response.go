@@ -1,0 +1,126 @@
+package api
+
+import (
+	"encoding/binary"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// This file builds the responses to ShareFetch and ShareAcknowledge, in memory that a shareOp reuses.
+
+// respond ends the exchange, sends its results, and keeps the op for the connection's next request.
+func (op *shareOp) respond() {
+	results, lock := op.End()
+	// An empty response starts no pause, or a session could wait forever for what others have fetched.
+	acquired := func(r backend.ShareResult) bool { return len(r.Acquired) > 0 }
+	if m := op.cl.metered; m != nil && (op.Epoch == backend.ShareOpen || slices.ContainsFunc(results, acquired)) {
+		m.sessionPausedUntil = op.Paused
+	}
+	if op.Adds {
+		op.cl.reply(op.fetchResponse(results, lock))
+		for i := range op.fetched.Topics {
+			clear(op.fetched.Topics[i].Partitions)
+		}
+	} else {
+		op.cl.reply(op.acknowledgeResponse(results, lock))
+	}
+	clear(results)
+	if op.cl.fastDecoded && len(results) <= keptPartsMax {
+		shares := op.cl.conn.shares
+		op.cl, op.Rights = nil, nil
+		shares.spare.Store(op)
+	}
+}
+
+func (op *shareOp) fetchResponse(results []backend.ShareResult, lock int32) *kmsg.ShareFetchResponse {
+	resp := &op.fetched
+	*resp = kmsg.ShareFetchResponse{AcquisitionLockTimeoutMillis: lock, Topics: resp.Topics[:0]}
+	if op.waited >= wire.WaitedMinMillis*time.Millisecond && len(results) > 0 {
+		resp.UnknownTags.Set(wire.WaitedTag, binary.BigEndian.AppendUint32(nil, uint32(op.waited.Milliseconds())))
+	}
+	if op.notice || op.Notice != (share.Notice{}) {
+		resp.UnknownTags.Set(share.NoticeTag, op.Notice.Encode())
+	}
+	if slices.ContainsFunc(results, func(r backend.ShareResult) bool { return r.Expiring }) {
+		date := max(op.cl.conn.server.cfg.Clock.Read().Expiry, 1) // the client takes 0 for none
+		resp.UnknownTags.Set(share.TimeTag, binary.BigEndian.AppendUint64(nil, uint64(date)))
+	}
+
+	for i, r := range results {
+		if i == 0 || results[i-1].Topic != r.Topic {
+			t := wire.Extend(&resp.Topics)
+			t.TopicID = r.Topic
+			t.Partitions = t.Partitions[:0]
+		}
+		p := kmsg.ShareFetchResponseTopicPartition{
+			Partition: r.Index, ErrorCode: int16(r.Code), AcknowledgeErrorCode: int16(r.AckCode), AcknowledgeErrorMessage: apimsg.Optional(r.AckMessage),
+			Records: r.Records, AcquiredRecords: r.Acquired, CurrentLeader: op.leaderOf(&r, &resp.NodeEndpoints),
+		}
+		if p.Records == nil {
+			p.Records = []byte{}
+		}
+		t := &resp.Topics[len(resp.Topics)-1]
+		t.Partitions = append(t.Partitions, p)
+	}
+	return resp
+}
+
+func (op *shareOp) acknowledgeResponse(results []backend.ShareResult, lock int32) *kmsg.ShareAcknowledgeResponse {
+	resp := &op.acked
+	*resp = kmsg.ShareAcknowledgeResponse{AcquisitionLockTimeoutMillis: lock, Topics: resp.Topics[:0]}
+	if op.Notice != (share.Notice{}) {
+		resp.UnknownTags.Set(share.NoticeTag, op.Notice.Encode())
+	}
+	var nodes []kmsg.ShareFetchResponseNodeEndpoint
+	for i, r := range results {
+		if i == 0 || results[i-1].Topic != r.Topic {
+			t := wire.Extend(&resp.Topics)
+			t.TopicID = r.Topic
+			t.Partitions = t.Partitions[:0]
+		}
+		t := &resp.Topics[len(resp.Topics)-1]
+		t.Partitions = append(t.Partitions, kmsg.ShareAcknowledgeResponseTopicPartition{
+			Partition: r.Index, ErrorCode: int16(r.AckCode), ErrorMessage: apimsg.Optional(r.AckMessage),
+			CurrentLeader: kmsg.ShareAcknowledgeResponseTopicPartitionCurrentLeader(op.leaderOf(&r, &nodes)),
+		})
+	}
+	for _, n := range nodes {
+		resp.NodeEndpoints = append(resp.NodeEndpoints, kmsg.ShareAcknowledgeResponseNodeEndpoint(n))
+	}
+	return resp
+}
+
+// leaderOf returns the leader of a partition that this broker refused, if that is another one, and adds it to nodes.
+func (op *shareOp) leaderOf(r *backend.ShareResult, nodes *[]kmsg.ShareFetchResponseNodeEndpoint) (out kmsg.ShareFetchResponseTopicPartitionCurrentLeader) {
+	out.LeaderID, out.LeaderEpoch = -1, -1
+	if r.Code != kerr.NotLeaderOrFollower && r.AckCode != kerr.NotLeaderOrFollower {
+		return out
+	}
+	metadata := op.cl.conn.server.backend.Metadata
+	img := metadata.Image()
+	t := img.TopicByID(r.Topic)
+	if t == nil || img.Partition(t.Name, r.Index) == nil {
+		return out
+	}
+
+	p := &t.Partitions[r.Index]
+	b := img.Brokers[img.Leader(p)]
+	if b == nil || b.ID == metadata.Self() {
+		return out
+	}
+	if e, ok := b.Endpoint(op.cl.conn.listener); ok {
+		out.LeaderID, out.LeaderEpoch = b.ID, p.State.LeaderEpoch
+		if !slices.ContainsFunc(*nodes, func(n kmsg.ShareFetchResponseNodeEndpoint) bool { return n.NodeID == b.ID }) {
+			*nodes = append(*nodes, kmsg.ShareFetchResponseNodeEndpoint{NodeID: b.ID, Host: e.Host, Port: e.Port, Rack: apimsg.Optional(b.Rack)})
+		}
+	}
+	return out
+}

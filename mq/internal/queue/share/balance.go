@@ -1,0 +1,70 @@
+package share
+
+// Taking turns is not fair enough: it would let one quick job through for each retry that fails slowly. So a receiver
+// measures its handlers' time, over all partitions and brokers, and prefers the kind of message that has had less.
+
+// Balance divides the time of a receiver's handlers equally between retries and new messages. Times are in
+// microseconds. It reads the clock only from the first retry until retries have run out.
+type Balance struct {
+	// Now returns the time.
+	Now func() int64
+
+	runningRetries, runningNew int
+	measuring                  bool
+	at                         int64 // lead is as of this time
+	lead                       int64 // how much more time retries have had than new messages
+}
+
+// Running adds n to the running handlers of one kind.
+func (b *Balance) Running(retry bool, n int) {
+	b.advance(retry)
+	if retry {
+		b.runningRetries += n
+	} else {
+		b.runningNew += n
+	}
+}
+
+// Waited adds time for which handlers have waited for a fetch of one kind. Retries that fail at once cost only that.
+func (b *Balance) Waited(retry bool, micros int64) {
+	b.advance(retry)
+	if retry {
+		b.lead += micros
+	} else if b.measuring {
+		b.lead -= micros
+	}
+}
+
+// advance brings lead up to date. With begin it starts to measure, if it has not yet.
+func (b *Balance) advance(begin bool) {
+	if !b.measuring && !begin {
+		return
+	}
+	now := b.Now()
+	if b.measuring {
+		b.lead += int64(b.runningRetries-b.runningNew) * (now - b.at)
+	}
+	b.at = now
+	b.measuring = true
+}
+
+// Preference returns which kind the next fetch should prefer. It is never NewOnly.
+func (b *Balance) Preference() Preference {
+	b.advance(false)
+	switch {
+	case b.lead > 0:
+		return NewFirst
+	case b.lead < 0:
+		return RetriesFirst
+	}
+	return InTurn
+}
+
+// Lacking records that no broker has what a fetch has preferred. A kind without messages saves up no time, with which
+// it could later hold up the other kind.
+func (b *Balance) Lacking(preferred Preference) {
+	if b.Preference() == preferred {
+		b.lead = 0
+		b.measuring = b.runningRetries > 0
+	}
+}

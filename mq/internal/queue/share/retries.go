@@ -1,0 +1,129 @@
+package share
+
+import "slices"
+
+// A retry is a record whose wait is over. Retries have lower offsets than new records, so in the order of offsets a few
+// jobs that keep failing would take every turn. A Partition therefore keeps retries apart, and one pass of a fetch
+// takes either retries or other records. The receiver says which it prefers (balance.go).
+//
+// Among themselves, retries go in rounds. One that becomes due during a round waits for the next round, so it cannot
+// come twice before another has come once. A round goes by offsets, and so reads each page of the log once.
+
+// Preference says whether a fetch takes retries or new records. All deliverable records but retries count as new. The
+// numbers are part of the protocol.
+type Preference uint8
+
+const (
+	// InTurn lets each partition alternate between the two kinds.
+	InTurn Preference = iota
+	// RetriesFirst takes new records only if no partition has a retry.
+	RetriesFirst
+	// NewFirst takes retries only if no partition has a new record.
+	NewFirst
+	// NewOnly takes no retries.
+	NewOnly
+)
+
+// PreferenceTag is a tagged field of ShareFetch that holds one byte: the Preference of this fetch.
+const PreferenceTag = 10_170
+
+// RetryTag is a tagged field of a ShareFetch response's acquired records. It holds the byte 1 if they are retries.
+const RetryTag = 10_171
+
+// Passes makes the passes of one fetch. pass goes over all partitions with the given Fetch.Prefers. It reports whether
+// the fetch has got something, and whether a partition has set Fetch.RetriesLeft.
+func (prefers Preference) Passes(pass func(Preference) (got, retriesLeft bool)) {
+	got, retriesLeft := pass(prefers)
+	if !got && prefers == RetriesFirst {
+		got, retriesLeft = pass(NewFirst)
+	}
+	if !got && retriesLeft && prefers != NewOnly {
+		pass(RetriesFirst)
+	}
+}
+
+// dueInThisRound is the due time of a retry that a member has fetched, and given back unhandled.
+const dueInThisRound = 1
+
+// retries lists the offsets of a Partition's entries in the phase retryable.
+type retries struct {
+	round     []int64 // ascending, unless unsorted is set
+	nextRound []int64
+	unsorted  bool
+	hadTurn   bool // the partition's last delivery was a retry
+}
+
+func (r *retries) add(e *entry) {
+	if e.due != dueInThisRound {
+		r.nextRound = append(r.nextRound, e.offset)
+		return
+	}
+	r.round = append(r.round, e.offset)
+	r.unsorted = true
+}
+
+// nextRetry returns the retry that a pass is to look at next. It returns false if there is none, or the pass takes new
+// records.
+func (p *Partition) nextRetry(f *Fetch) (offset int64, ok bool) {
+	f.RetriesLeft = len(p.retries.round)+len(p.retries.nextRound) > 0 && f.Mode != Alone
+	if !f.RetriesLeft {
+		return 0, false
+	}
+	if f.taken > 0 && !f.takesRetries {
+		return 0, false
+	}
+	if f.taken > 0 {
+		return p.firstOfRound(f)
+	}
+
+	retriesHaveTurn := f.Prefers == RetriesFirst || (f.Prefers == InTurn && !p.retries.hadTurn)
+	if !retriesHaveTurn || p.requeuedComesFirst(f) {
+		return 0, false
+	}
+	f.retriesScannedTo = 0
+	if offset, ok := p.firstOfRound(f); ok {
+		return offset, true
+	}
+	p.beginRound(f)
+	return p.firstOfRound(f)
+}
+
+// requeuedComesFirst reports whether the first free record was released without a wait, and so keeps its place.
+func (p *Partition) requeuedComesFirst(f *Fetch) bool {
+	offset, ok := p.firstFree(f)
+	return ok && p.entryAt(offset).requeued
+}
+
+// firstOfRound returns the first retry of the current round that a pass has yet to look at.
+func (p *Partition) firstOfRound(f *Fetch) (offset int64, ok bool) {
+	r := &p.retries
+	if r.unsorted {
+		slices.Sort(r.round)
+		r.unsorted = false
+	}
+
+	bit := p.excludedBy(f)
+	first, _ := slices.BinarySearch(r.round, f.retriesScannedTo)
+	for _, offset := range r.round[first:] {
+		if p.entryAt(offset).excludingFilters&bit == 0 {
+			return offset, true
+		}
+	}
+	return 0, false
+}
+
+// beginRound begins the next round for the retries that a fetch may want. Members with other filters go on with theirs.
+func (p *Partition) beginRound(f *Fetch) {
+	r := &p.retries
+	bit := p.excludedBy(f)
+	left := r.nextRound[:0]
+	for _, offset := range r.nextRound {
+		if bit != 0 && p.entryAt(offset).excludingFilters&bit != 0 {
+			left = append(left, offset)
+			continue
+		}
+		r.round = append(r.round, offset)
+		r.unsorted = true
+	}
+	r.nextRound = left
+}

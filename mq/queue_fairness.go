@@ -1,0 +1,110 @@
+package mq
+
+import (
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// Within a priority, retries and new messages share the handlers' time. The member's share.Balance says which kind has
+// had less, and each fetch asks its broker for that kind first. A broker knows only its own partitions, so this file
+// also keeps one broker's retries from taking the turn of another broker's new messages.
+
+// supply is what a session knows of its broker's messages. A kind is lacking from when a fetch has preferred it in
+// vain until a fetch brings it.
+type supply struct {
+	lacksNew, lacksRetries bool
+	fetchedRetries         int // how many retries wait for a handler
+}
+
+// preferenceLocked returns the preference of the fetch that the session is about to send, and how long that fetch may
+// wait at most.
+func (s *shareSession) preferenceLocked() (_ share.Preference, waitMax time.Duration) {
+	if s.r.isolation.active {
+		return share.InTurn, 0
+	}
+	prefers := s.member.balance.Preference()
+	newHaveTurn := prefers == share.NewFirst
+	waitMax = idleLongPollWait
+
+	// A level that leaves its retries looks empty, and lower levels would overtake it.
+	mayLeaveRetries := !s.r.q.cfg.StrictPriorities || s.member.priority == 0
+	if newHaveTurn && mayLeaveRetries && s.otherMayHaveNewLocked() {
+		prefers = share.NewOnly
+		waitMax = sessionTick
+	}
+	if newHaveTurn && !s.supply.lacksNew { // other sessions may wait for the result
+		waitMax = 0
+	}
+	return prefers, waitMax
+}
+
+// runsRetriesFirstLocked reports whether the session is to fetch nothing until handlers have taken its retries. Further
+// retries could be of the next round, and new messages would take the turn of those.
+func (s *shareSession) runsRetriesFirstLocked() bool {
+	return s.supply.fetchedRetries > 0 && s.member.demandLocked() <= 0
+}
+
+// otherMayHaveNewLocked reports whether another broker is likely to deliver new messages soon.
+func (s *shareSession) otherMayHaveNewLocked() bool {
+	for _, other := range s.member.sessions {
+		if other != s && !other.supply.lacksNew && other.maySupplyLocked() {
+			return true
+		}
+	}
+	return false
+}
+
+// maySupplyLocked reports false if the session cannot fetch, or its fetch has brought nothing for a while.
+func (s *shareSession) maySupplyLocked() bool {
+	longPolling := s.pendingFetch != nil && time.Since(s.pendingFetch.sentAt) >= sessionTick
+	return s.conn != nil && len(s.assigned) > 0 && !longPolling
+}
+
+// balanceAfterFetchLocked applies the result of a fetch to the session's supply and the member's balance.
+func (s *shareSession) balanceAfterFetchLocked(call *shareCall, result *fetchResult) {
+	gotRetries := result.retries > 0
+	gotNew := len(result.leases) > result.retries
+	if gotRetries || call.prefers == share.RetriesFirst {
+		s.supply.lacksRetries = !gotRetries
+	}
+	if gotNew || call.prefers == share.NewFirst || call.prefers == share.NewOnly {
+		s.supply.lacksNew = !gotNew
+	}
+	if call.prefers == share.InTurn && !gotRetries {
+		return
+	}
+
+	if s.member.allLackLocked(call.prefers) {
+		s.member.balance.Lacking(call.prefers)
+	}
+	if gotRetries || gotNew {
+		took := min(time.Since(call.sentAt), sessionTick) // beyond that, the fetch has waited for messages
+		s.member.balance.Waited(gotRetries, int64(s.r.idleHandlers)*took.Microseconds())
+	}
+}
+
+// allLackLocked reports whether no broker is known to have the kind of message that a fetch has asked for first.
+func (m *shareMember) allLackLocked(preferred share.Preference) bool {
+	if preferred != share.NewFirst && preferred != share.RetriesFirst {
+		return false
+	}
+	for _, s := range m.sessions {
+		lacks := s.supply.lacksNew
+		if preferred == share.RetriesFirst {
+			lacks = s.supply.lacksRetries
+		}
+		if !lacks && s.maySupplyLocked() {
+			return false
+		}
+	}
+	return true
+}
+
+// jitter shortens the backoff of a job by up to a fifth, so that jobs that have failed together come back apart.
+func (q *Queue) jitter(backoff time.Duration) time.Duration {
+	if !q.cfg.jobQueue {
+		return backoff
+	}
+	return backoff - time.Duration(q.c.random.int64N(int64(backoff/5)+1))
+}
