@@ -18,18 +18,33 @@ import (
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 )
 
-// The release e7f2238f wrote this archive, which never changes. It has a data directory with version 1 of the gateways'
-// state, and a backup of that directory.
-const releasedGateways = "testdata/gateways-e7f2238f.zip"
+// storedState is something that a release has stored, and that every later release must find.
+type storedState struct {
+	populate, check func(*testing.T, gatewayCluster)
+}
 
-var writeGateways = flag.String("write-gateways", "", "a file for a new archive of the gateways' state")
+// archives lists what each release wrote into its archive, which never changes. An archive has a data directory, and a
+// backup of that directory.
+var archives = map[string][]storedState{
+	"gateways-e7f2238f.zip": {gatewaysVersion1},
+	"bus-9cc9fadb.zip":      {gatewaysVersion1, amqpVersion2, mqttVersion2, groupOffsets, jobsInEveryState},
+}
 
-func TestGatewaysOfARelease(t *testing.T) {
-	archive := releasedGateways
-	if *writeGateways != "" {
-		archive = *writeGateways
-		synctest.Test(t, func(t *testing.T) { archiveGateways(t, archive) })
+var writeArchive = flag.String("write-archive", "", "the name of an entry of archives to write, in a checkout of its release")
+
+func TestDataOfReleases(t *testing.T) {
+	for name, states := range archives {
+		t.Run(name, func(t *testing.T) {
+			archive := filepath.Join("testdata", name)
+			if name == *writeArchive {
+				synctest.Test(t, func(t *testing.T) { archiveStates(t, archive, states) })
+			}
+			checkArchive(t, archive, states)
+		})
 	}
+}
+
+func checkArchive(t *testing.T, archive string, states []storedState) {
 	files := must(zip.OpenReader(archive))(t)
 	defer files.Close()
 	dir := t.TempDir()
@@ -43,20 +58,33 @@ func TestGatewaysOfARelease(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				time.Sleep(10 * time.Minute) // every bubble begins at the instant at which the archive was begun
-				startGateways(mqtest.Start(t, cfg)).Check(t)
+				c := startWithGateways(t, cfg)
+				for _, state := range states {
+					state.check(t, c)
+				}
 			})
 		})
 	}
 }
 
-func startGateways(c *mqtest.Cluster) gatewaystate.Gateways {
-	return gatewaystate.Gateways{MQTT: c.MQTT().Addr(), AMQP: c.AMQP().Addr(), Dial: c.Dial}
+// gatewayCluster is a cluster with gateways for MQTT and AMQP.
+type gatewayCluster struct {
+	*mqtest.Cluster
+	gateways gatewaystate.Gateways
 }
 
-func archiveGateways(t *testing.T, archive string) {
+func startWithGateways(t *testing.T, cfg mq.ClusterConfig) gatewayCluster {
+	c := mqtest.Start(t, cfg)
+	return gatewayCluster{c, gatewaystate.Gateways{MQTT: c.MQTT().Addr(), AMQP: c.AMQP().Addr(), Dial: c.Dial}}
+}
+
+func archiveStates(t *testing.T, archive string, states []storedState) {
 	dir := t.TempDir()
-	c := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1, DataDir: filepath.Join(dir, "data")})
-	startGateways(c).Populate(t)
+	c := startWithGateways(t, mq.ClusterConfig{Brokers: 1, Servers: 1, DataDir: filepath.Join(dir, "data")})
+	for _, state := range states {
+		state.populate(t, c)
+	}
+
 	var stream bytes.Buffer
 	must(backup.Write(t.Context(), c.Connect(), &stream, backup.Config{}))(t)
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "backup"), stream.Bytes(), 0o600))

@@ -44,6 +44,13 @@ func (c *Client) Publish(topic, payload string) packet.ReasonCode {
 	return exchange[*packet.Puback](c, &packet.Publish{Topic: topic, Payload: []byte(payload), ID: 1, QoS: 1}).Code
 }
 
+// PublishExactlyOnce is Publish with QoS 2. It returns the code of the PUBCOMP.
+func (c *Client) PublishExactlyOnce(topic, payload string) packet.ReasonCode {
+	c.t.Helper()
+	exchange[*packet.Pubrec](c, &packet.Publish{Topic: topic, Payload: []byte(payload), ID: 1, QoS: 2})
+	return exchange[*packet.Pubcomp](c, &packet.Pubrel{ID: 1}).Code
+}
+
 // Retain is Publish with the retain flag.
 func (c *Client) Retain(topic, payload string) packet.ReasonCode {
 	c.t.Helper()
