@@ -155,7 +155,7 @@ func (b *Broker) register(ctx context.Context, s *zksession.Session, first bool)
 		Incarnation: zklayout.Incarnation{Directories: b.dirs.Registration(), Features: zklayout.Features{
 			Sparse: true, Packs: true, OfflineReplicas: true, Reassignments: true, Envelopes: true, Transactions: true,
 			Resignations: true, FollowerReads: true, Queues: true, ReceiverConfigs: true, Comparisons: true, Repairs: true,
-			Management: true, Passes: true, Removals: true, LargeQueues: true, PrivateTopics: true,
+			Management: true, Passes: true, Removals: true, LargeQueues: true, PrivateTopics: true, GatewayQueues: true,
 			ConsumerGroups: b.offersConsumerGroups(), Failover: b.cfg.FastFailoverEnable,
 			StagedDelays: true, KeyBacklogs: true, Backups: true, ACLJournals: true,
 		}},

@@ -14,6 +14,8 @@ const (
 	RelaySuffix = "--relay"
 	// KeyPrivate is the topic configuration whose value PrivateValue returns.
 	KeyPrivate = "gateway.private"
+	// KeyQueue is the topic configuration that holds the id of the gateways' queue to which the topic belongs.
+	KeyQueue = "gateway.queue"
 )
 
 // privateSuffixes are the private resources of a gateway, without the gateway's name at the beginning.

@@ -16,6 +16,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
@@ -57,6 +58,9 @@ func (a *Admin) CheckConfig(kind kmsg.ConfigResourceType, config map[string]stri
 			return fmt.Errorf("configuration %s cannot be set while a broker of an earlier release runs", share.KeyQueueLocks)
 		}
 		return a.cfg.CheckGroup(config)
+	}
+	if _, set := config[acl.KeyQueue]; set && !a.Image().GatewayQueues() {
+		return fmt.Errorf("configuration %s cannot be set while a broker of an earlier release runs", acl.KeyQueue)
 	}
 	return cmp.Or(brokercfg.CheckTopic(config), a.checkBatchLimit(config, "max.message.bytes"))
 }

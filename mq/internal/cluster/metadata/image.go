@@ -271,6 +271,11 @@ func (img *Image) ACLJournals() bool {
 	return img.allBrokersHave(func(a zklayout.Features) bool { return a.ACLJournals })
 }
 
+// GatewayQueues reports whether every live broker knows acl.KeyQueue.
+func (img *Image) GatewayQueues() bool {
+	return img.allBrokersHave(func(a zklayout.Features) bool { return a.GatewayQueues })
+}
+
 // PrivateTopics reports whether every live broker knows acl.KeyPrivate.
 func (img *Image) PrivateTopics() bool {
 	return img.allBrokersHave(func(a zklayout.Features) bool { return a.PrivateTopics })

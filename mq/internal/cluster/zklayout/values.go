@@ -93,6 +93,8 @@ type Features struct {
 	Repairs bool `json:"repairs,omitempty"`
 	// PrivateTopics: it closes the private topics and groups of gateways to wildcards.
 	PrivateTopics bool `json:"privateTopics,omitempty"`
+	// GatewayQueues: it knows the topic configuration gateway.queue.
+	GatewayQueues bool `json:"gatewayQueues,omitempty"`
 	// Passes: it opens each connection to another broker with the correlation id from metadata.Image.Pass.
 	Passes bool `json:"passes,omitempty"`
 	// Removals: as the controller it gives a node that is being removed no new replicas, and its node completes

@@ -307,6 +307,7 @@ var dynamicOnlyKeys = []Key{
 // topicOnlyKeys are the topic configs that have no broker-wide default.
 var topicOnlyKeys = []Key{
 	{Topic: "follower.replication.throttled.replicas", Type: list, Doc: throttledDoc + "follower.replication.throttled.rate holds"},
+	{Topic: acl.KeyQueue, Type: text, Internal: true, Doc: "the id of the AMQP or STOMP queue that the topic is deleted with; gateways set it"},
 	{Topic: acl.KeyPrivate, Type: text, Internal: true, Doc: "closes the topics and groups that gateways keep for themselves to wildcards; gateways set it"},
 	{Topic: "internal.segment.bytes", Type: int32s, topicMin: math.MinInt32, Internal: true, Doc: "overrides segment.bytes; tests for Kafka 4 use it for small segments"},
 	{Topic: "leader.replication.throttled.replicas", Type: list, Doc: throttledDoc + "leader.replication.throttled.rate holds"},

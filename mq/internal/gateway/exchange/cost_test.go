@@ -62,11 +62,11 @@ func TestRequestsInTheLifeOfAQueue(t *testing.T) {
 		}{
 			{"declare", cost{3, 4}, func(name string) { c.declare(name) }},
 			{"first message", cost{2, 0}, func(name string) { c.send(name, "a") }},
-			{"delete", cost{3, 7}, func(name string) {
+			{"delete", cost{4, 7}, func(name string) {
 				_, err := c.DeleteQueue(s.ctx, name, false, false)
 				require.NoError(s, err)
 			}},
-			{"reply queue", cost{18, 13}, reply},
+			{"reply queue", cost{19, 13}, reply},
 		} {
 			const queues = 30
 			all := s.costOf(func() {

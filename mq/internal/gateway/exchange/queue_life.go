@@ -41,12 +41,13 @@ func (b *backend) stateOp(def topology.Queue, state topology.State) zk.Op {
 func (c *Connection) createFromScratch(ctx context.Context, def topology.Queue) (created bool, _ error) {
 	b := c.b
 	def.State = topology.Creating
+	def.Marked = true
 	def.Topic = topology.QueueTopic(b.cfg.Name, def.VirtualHost, def.Name, false)
 	q, z := b.newQueue(&def, nil), topology.Znode{Queue: &def}
 	if q.options().Levels() > 1 || z.LaterFeature() != "" {
 		return false, nil
 	}
-	if !b.allowsEverything(ctx) { // a sweeper would adopt an existing topic, whatever the user's rights are
+	if !b.allowsEverything(ctx) { // an earlier release's sweeper would adopt an existing topic, whatever the user's rights are
 		if exists, err := b.topicExists(ctx, def.Topic); exists || err != nil {
 			return false, err
 		}
@@ -62,7 +63,9 @@ func (c *Connection) createFromScratch(ctx context.Context, def topology.Queue) 
 	}
 	q.applyPolicies(b.host(def.VirtualHost)) // whoever changes them from now on sees the znode
 
-	err := c.user.kafka.CreateTopic(ctx, newTopic(def.Topic, q.furtherSettings()))
+	err := q.writeMarked(func(settings []mq.ConfigChange) error {
+		return c.user.kafka.CreateTopic(ctx, newTopic(def.Topic, settings))
+	})
 	if errors.Is(err, mq.ErrTopicAlreadyExists) { // createShared decides whether the queue may adopt the topic
 		return false, q.removeZnodes(ctx)
 	}
@@ -88,6 +91,7 @@ func (q *queue) undoCreation(ctx context.Context, created []string, cause error)
 		return cause
 	}
 	if len(created) == len(q.topics()) {
+		q.def.State = topology.Deleting
 		return errors.Join(cause, b.setState(*q.def, topology.Deleting), b.finishDeletion(ctx, q.def))
 	}
 	// The state Deleting would let a sweeper delete all the topics.
@@ -105,6 +109,7 @@ func (q *queue) removeZnodes(ctx context.Context) error {
 // gateway ends halfway, a sweeper goes on.
 func (c *Connection) createShared(ctx context.Context, def topology.Queue) error {
 	def.State = topology.Creating
+	def.Marked = true
 	b, q := c.b, c.b.newQueue(&def, nil)
 	existing, err := c.checkExistingTopics(ctx, q)
 	if err == nil {
@@ -166,7 +171,7 @@ func (c *Connection) needToAdopt(ctx context.Context, q *queue, topic string) er
 func (c *Connection) createTopics(ctx context.Context, q *queue, existing []string) (created []string, _ error) {
 	for _, topic := range q.topics() {
 		if !slices.Contains(existing, topic) {
-			err := c.b.znodes.CreateNewTopic(ctx, c.user.kafka, newTopic(topic, q.furtherSettings()))
+			err := q.createTopic(ctx, c.user, topic)
 			if err == nil {
 				created = append(created, topic)
 				continue
@@ -179,7 +184,7 @@ func (c *Connection) createTopics(ctx context.Context, q *queue, existing []stri
 			}
 		}
 
-		if err := c.b.ensureTopic(ctx, c.user, topic, q.furtherSettings()...); err != nil {
+		if err := q.adoptTopic(ctx, c.user, topic); err != nil {
 			return created, err
 		}
 	}
@@ -285,8 +290,12 @@ func (b *backend) writeEach(writes []zk.Op) error {
 // deleteStorage deletes the topics and the share group of a queue, and returns the writes that record the outcome.
 func (b *backend) deleteStorage(ctx context.Context, def *topology.Queue) ([]zk.Op, error) {
 	q := b.newQueue(def, b.host(def.VirtualHost))
+	own, err := q.ownTopics(ctx)
+	if err != nil {
+		return nil, err
+	}
 	if def.State != topology.Deleted {
-		if err := q.deleteTopics(ctx); err != nil {
+		if err := q.deleteTopics(ctx, own); err != nil {
 			return nil, err
 		}
 	}
@@ -295,7 +304,10 @@ func (b *backend) deleteStorage(ctx context.Context, def *topology.Queue) ([]zk.
 		return nil, err
 	}
 
-	switch err := q.deleteGroup(ctx); {
+	if len(own) == len(q.topics()) { // the group of a foreign topic's name may be foreign too
+		err = q.deleteGroup(ctx)
+	}
+	switch {
 	case err == nil:
 		return append(writes, zk.DeleteOp(b.znodes.Path(topology.QueuesDir, q.znode()), zk.AnyVersion)), nil
 	case !errors.Is(err, mq.ErrNonEmptyGroup):
@@ -307,14 +319,14 @@ func (b *backend) deleteStorage(ctx context.Context, def *topology.Queue) ([]zk.
 	return append(writes, b.stateOp(*def, topology.Deleted)), nil
 }
 
-func (q *queue) deleteTopics(ctx context.Context) error {
+func (q *queue) deleteTopics(ctx context.Context, topics []string) error {
 	b := q.b
 	if q.options().DeadLetterExchange != nil {
 		if err := b.awaitLetters(ctx, q.def.Topic); err != nil {
 			return err
 		}
 	}
-	return b.deleteTopics(ctx, q.topics())
+	return b.deleteTopics(ctx, topics)
 }
 
 // deleteTopics deletes topics of a queue. The caller holds the lock of its znode.

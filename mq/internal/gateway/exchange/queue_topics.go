@@ -140,7 +140,7 @@ func (b *backend) topicExists(ctx context.Context, topic string) (bool, error) {
 // provision creates what the brokers lack of a shared queue. The caller holds the lock of its znode.
 func (q *queue) provision(ctx context.Context) error {
 	for _, topic := range q.topics() {
-		if err := q.b.ensureTopic(ctx, q.b.own, topic, q.furtherSettings()...); err != nil {
+		if err := q.provisionTopic(ctx, topic); err != nil {
 			return err
 		}
 	}

@@ -201,6 +201,8 @@ func (b *backend) finishStateChange(ctx context.Context, def *topology.Queue) er
 		}
 		return b.finishDeletion(ctx, def)
 	}
+
+	def = new(*def) // provision may change it
 	switch err := b.newQueue(def, b.host(def.VirtualHost)).provision(ctx); {
 	case err == nil:
 		return b.setState(*def, topology.Ready)

@@ -154,6 +154,8 @@ type Queue struct {
 	State       State     `json:"state"`
 	// Topic is also the name of the share group. It is empty for an exclusive queue.
 	Topic string `json:"topic,omitempty"`
+	// Marked says that each of the queue's topics has the queue's ID in its configuration.
+	Marked bool `json:"marked,omitempty"`
 	// Levels has the lowest priority of each of the queue's topics. Empty: see Options.Level.
 	Levels []int `json:"levels,omitempty"`
 	// Gateway and Connection are the ids of an exclusive queue's owner.
