@@ -145,7 +145,8 @@ func (c *Client) awaitDeletion(ctx context.Context, deleted []string) {
 	wg.Wait()
 }
 
-// CreatePartitions raises a topic's number of partitions to count.
+// CreatePartitions raises a topic's number of partitions to count. It returns when the cluster shows the new partitions
+// with leaders, and this client's producers can use them.
 func (c *Client) CreatePartitions(ctx context.Context, topic string, count int) error {
 	req := kmsg.NewPtrCreatePartitionsRequest()
 	req.TimeoutMillis = c.adminTimeoutMillis()
@@ -162,7 +163,32 @@ func (c *Client) CreatePartitions(ctx context.Context, topic string, count int) 
 	if err != nil {
 		return err
 	}
-	return c.awaitTopics(ctx, []string{topic})
+
+	if err := c.awaitPartitions(ctx, topic, count); err != nil {
+		return &OpError{Op: "wait for the partitions of", Subject: topic, Err: err}
+	}
+	if err := c.awaitTopics(ctx, []string{topic}); err != nil {
+		return err
+	}
+	if c.cluster.View().Topics.Get(topic) != nil {
+		_ = c.cluster.Refresh(ctx, topic) // the partitions exist, and a failed refresh is repeated
+	}
+	return nil
+}
+
+// awaitPartitions waits until a broker shows count partitions of a topic. Apache Kafka responds to a change before its
+// brokers know it.
+func (c *Client) awaitPartitions(ctx context.Context, topic string, count int) error {
+	return c.retry(ctx, func() error {
+		info, err := c.DescribeTopic(ctx, topic)
+		if err != nil {
+			return final(err)
+		}
+		if len(info.Partitions) < count {
+			return ErrLeaderNotAvailable
+		}
+		return nil
+	})
 }
 
 // controllerChange sends a change to the controller. results extracts a response's errors, each an *OpError. If all are

@@ -141,7 +141,7 @@ func sortedACLs(all []ACL) []ACL {
 }
 
 // CreateACLs adds ACLs; an existing one is not an error. If one is malformed none is sent; otherwise each succeeds or
-// fails independently, and the errors are joined. Brokers other than the controller apply them a moment later. Errors:
+// fails independently, and the errors are joined. Apache Kafka's brokers apply them a moment later. Errors:
 // ErrSecurityDisabled, ErrClusterAuthorizationFailed, ErrInvalidRequest.
 func (c *Client) CreateACLs(ctx context.Context, acls ...ACL) error {
 	req := kmsg.NewPtrCreateACLsRequest()

@@ -131,7 +131,7 @@ var layers = map[string][]string{
 	"mq/internal/replication/health":      {"internal/base", "mq/internal/cluster/metadata", "mq/internal/cluster/zklayout", "mq/internal/cluster/zksession", "mq/internal/config/brokercfg", "mq/internal/replication/peer", "mq/internal/replication/replicastate", "mq/internal/storage/logdir", "zk"},
 	"mq/internal/replication/repair":      {"internal/base", "mq/internal/cluster/metadata", "mq/internal/cluster/zklayout", "mq/internal/cluster/zksession", "mq/internal/config/brokercfg", "mq/internal/protocol/kerr", "mq/internal/replication/replicastate", "mq/internal/storage/bulkio", "mq/internal/storage/damagedlog", "mq/internal/storage/logdir", "mq/internal/storage/partition", "mq/internal/storage/setaside"},
 	"mq/internal/replication/upkeep":      {"internal/base", "mq/internal/cluster/metadata", "mq/internal/config/brokercfg", "mq/internal/storage/logdir", "mq/internal/storage/partition"},
-	"mq/internal/cluster/admin":           {"mq/internal/cluster/acl", "mq/internal/api/backend", "mq/internal/config/brokercfg", "mq/internal/cluster/controller", "mq/internal/queue/delay", "mq/internal/coordinator/classicgroup", "mq/internal/protocol/kerr", "mq/internal/cluster/zklayout", "mq/internal/cluster/metadata", "mq/internal/replication/peer", "mq/internal/cluster/quota", "mq/internal/queue/share", "mq/internal/cluster/zksession", "zk", "internal/base"},
+	"mq/internal/cluster/admin":           {"mq/internal/protocol/wire", "mq/internal/cluster/acl", "mq/internal/api/backend", "mq/internal/config/brokercfg", "mq/internal/cluster/controller", "mq/internal/queue/delay", "mq/internal/coordinator/classicgroup", "mq/internal/protocol/kerr", "mq/internal/cluster/zklayout", "mq/internal/cluster/metadata", "mq/internal/replication/peer", "mq/internal/cluster/quota", "mq/internal/queue/share", "mq/internal/cluster/zksession", "zk", "internal/base"},
 
 	"mq/backup":                     {"mq", "mq/internal/api/backend", "mq/internal/backup/backupwire", "mq/internal/protocol/kerr", "mq/internal/replication/peer", "mq/internal/backup/restore", "mq/internal/protocol/sasl", "mq/internal/protocol/tlsconn", "zk", "wal/vfs", "internal/base", "internal/storage"},
 	"mq/internal/backup/zkmirror":   {"mq/internal/cluster/zklayout", "zk", "internal/storage"},
@@ -159,7 +159,7 @@ var layers = map[string][]string{
 
 	"internal/cli/command":  {"internal/base/escape", "internal/cli/cmdline", "internal/cli/daemon", "internal/cli/kafkacli", "internal/cli/mqttcli", "internal/cli/nodecli", "internal/cli/queuecli", "internal/cli/walcli", "internal/cli/zkcli", "zk"},
 	"internal/cli/cmdline":  {"internal/base/properties", "mq", "zk"},
-	"internal/cli/daemon":   {"internal/cli/cmdline", "internal/cli/gatewayfile", "internal/cli/mqttcli", "internal/base/descriptors", "internal/storage/clusterdir", "mq", "mq/amqp", "mq/console", "mq/mqtt", "mq/stomp", "wal/vfs", "zk", "internal/security/jaas", "internal/cli/wsport"},
+	"internal/cli/daemon":   {"internal/cli/cmdline", "internal/cli/gatewayfile", "internal/cli/mqttcli", "internal/base/descriptors", "internal/storage/clusterdir", "wal/vfs", "mq", "mq/amqp", "mq/console", "mq/mqtt", "mq/stomp", "wal/vfs", "zk", "internal/security/jaas", "internal/cli/wsport"},
 	"internal/cli/kafkacli": {"internal/cli/cmdline", "mq/backup", "internal/cli/transfer", "internal/base/placement", "internal/base/properties", "internal/base/retry", "mq", "wal", "zk", "internal/base/escape"},
 	"internal/cli/transfer": {"internal/base/retry", "mq", "wal", "wal/vfs"},
 	"internal/cli/mqttcli":  {"internal/mqtt/sessionadmin", "internal/base/retry", "zk", "internal/base/hashing", "internal/cli/cmdline", "internal/cli/gatewayfile", "internal/base/properties", "internal/mqtt/filter", "mq/mqtt"},
@@ -174,7 +174,7 @@ var layers = map[string][]string{
 	"mq/internal/backup/backuphost":             {"internal/base", "internal/storage/backupfile", "mq/internal/api/backend", "mq/internal/backup/backupwire", "mq/internal/backup/zkmirror", "mq/internal/cluster/metadata", "mq/internal/cluster/zklayout", "mq/internal/cluster/zksession", "mq/internal/config/brokercfg", "mq/internal/protocol/batch", "mq/internal/protocol/kerr", "mq/internal/replication/replicahost", "mq/internal/storage/partition", "zk"},
 	"mq/internal/broker/changelog":              {"internal/base", "mq/internal/cluster/metadata", "mq/internal/cluster/zklayout"},
 	"mq/internal/broker/clockwatch":             {"internal/base", "mq/internal/cluster/metadata", "mq/internal/protocol/wire", "mq/internal/replication/peer"},
-	"mq/internal/broker/datadir":                {"internal/storage/clusterdir", "mq/internal/config/configkeys", "mq/internal/storage/logdir", "wal/vfs", "zk"},
+	"mq/internal/broker/datadir":                {"internal/storage/clusterdir", "mq/internal/config/configkeys", "mq/internal/storage/logdir", "wal/vfs"},
 	"mq/internal/broker/listeners":              {"internal/base", "internal/security/tlsrenew", "mq/internal/api", "mq/internal/cluster/metadata", "mq/internal/cluster/quota", "mq/internal/cluster/zklayout", "mq/internal/config/brokercfg", "mq/internal/protocol/sasl", "mq/internal/protocol/tlsconn", "mq/internal/replication/peer", "zk"},
 	"mq/internal/broker/localcluster":           {"mq/internal/backup/restore", "mq/internal/broker", "mq/internal/broker/datadir", "mq/internal/broker/faultproxy", "mq/internal/cluster/metadata", "mq/internal/cluster/zklayout", "mq/internal/cluster/zksession", "mq/internal/config/brokercfg", "mq/internal/config/nestedcfg", "mq/internal/protocol/kerr", "mq/internal/protocol/sasl", "mq/internal/storage/logdir", "wal/vfs", "zk"},
 	"mq/internal/broker/node":                   {"internal/base", "internal/security/jaas", "mq/internal/api/backend", "mq/internal/broker", "mq/internal/broker/datadir", "mq/internal/cluster/controller", "mq/internal/cluster/metadata", "mq/internal/cluster/zklayout", "mq/internal/cluster/zksession", "mq/internal/cluster/znodeacl", "mq/internal/config/brokercfg", "mq/internal/config/configkeys", "mq/internal/config/nestedcfg", "mq/internal/protocol/kerr", "mq/internal/protocol/sasl", "mq/internal/protocol/wire", "mq/internal/replication/peer", "mq/internal/storage/logdir", "mq/internal/storage/packfs", "wal/vfs", "zk"},
@@ -235,6 +235,9 @@ func mayImport(dir, target string) bool {
 		return true
 	}
 	if target == "internal/base/binread" { // it stands for encoding/binary
+		return true
+	}
+	if target == "internal/base/abspath" { // it stands for filepath.Abs
 		return true
 	}
 	best, allowed := "", []string(nil)

@@ -10,8 +10,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kmsg"
-
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/testtools/inject"
 	"github.com/vivarium-go/vivarium/mq"
@@ -79,31 +77,8 @@ func (c *Cluster) await(what string, check func(ctx context.Context, client *mq.
 func (c *Cluster) CreateTopic(name string, partitions int) {
 	c.t.Helper()
 	c.mustDo("create topic", func(ctx context.Context, client *mq.Client) error {
-		err := client.CreateTopic(ctx, mq.TopicSpec{Name: name, Partitions: partitions})
-		if err == nil {
-			c.awaitTopic(ctx, client, name)
-		}
-		return err
+		return client.CreateTopic(ctx, mq.TopicSpec{Name: name, Partitions: partitions})
 	})
-}
-
-// awaitTopic waits until the running brokers know a new topic, since some clients give up at the first that does not.
-// It waits for a second at most: the test may have cut a broker off.
-func (c *Cluster) awaitTopic(ctx context.Context, client *mq.Client, name string) {
-	ctx, cancel := context.WithTimeout(ctx, time.Second)
-	defer cancel()
-	lags := func(id int32) bool {
-		req := &kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{{Topic: &name}}}
-		resp, err := client.RoundTrip(ctx, id, req)
-		return err == nil && len(resp.(*kmsg.MetadataResponse).Topics[0].Partitions) == 0
-	}
-	for _, id := range c.IDs() {
-		for polls := 1; c.Broker(id) != nil && lags(id); polls++ {
-			if retry.Sleep(ctx, inject.Poll.Delay(polls)) != nil {
-				return
-			}
-		}
-	}
 }
 
 // Produce writes one record for each value to partition 0 of a topic, like ProduceRecords.

@@ -88,7 +88,7 @@ func (s *Server) createACLs(cl *call, req *kmsg.CreateACLsRequest) {
 			})
 		}
 		_ = updates.Wait() // each result has its own error
-		cl.reply(resp)
+		s.replyToChange(cl, resp)
 	})
 }
 
@@ -107,7 +107,7 @@ func (s *Server) deleteACLs(cl *call, req *kmsg.DeleteACLsRequest) {
 			}
 			resp.Results = append(resp.Results, result)
 		}
-		cl.reply(resp)
+		s.replyToChange(cl, resp)
 	})
 }
 

@@ -35,7 +35,7 @@ func (s *Server) alterConfigs(cl *call, req *kmsg.AlterConfigsRequest) {
 			r := kmsg.AlterConfigsResponseResource{ResourceType: rr.ResourceType, ResourceName: rr.ResourceName, ErrorCode: int16(out.Code), ErrorMessage: apimsg.Optional(out.Text)}
 			resp.Resources = append(resp.Resources, r)
 		}
-		cl.reply(resp)
+		s.replyToChange(cl, resp)
 	})
 }
 

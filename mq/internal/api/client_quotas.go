@@ -100,7 +100,7 @@ func (s *Server) alterClientQuotas(cl *call, req *kmsg.AlterClientQuotasRequest)
 		for i := range req.Entries {
 			resp.Entries = append(resp.Entries, apimsg.AlteredQuota(&req.Entries[i], s.alterQuota(&req.Entries[i], req.ValidateOnly)))
 		}
-		cl.reply(resp)
+		s.replyToChange(cl, resp)
 	})
 }
 

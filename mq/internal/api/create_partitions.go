@@ -38,6 +38,6 @@ func (s *Server) createPartitions(cl *call, req *kmsg.CreatePartitionsRequest) {
 			}
 			one(t.Topic, s.backend.Admin.CreatePartitions(ctx, t.Topic, int(t.Count), assignment, req.ValidateOnly))
 		}
-		cl.reply(resp)
+		s.replyToChange(cl, resp)
 	})
 }

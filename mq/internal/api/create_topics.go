@@ -75,7 +75,7 @@ func (s *Server) createTopics(cl *call, req *kmsg.CreateTopicsRequest) {
 			n++
 		}
 		creating.Wait()
-		cl.reply(resp)
+		s.replyToChange(cl, resp)
 	})
 }
 

@@ -44,7 +44,7 @@ func (s *Server) deleteTopics(cl *call, req *kmsg.DeleteTopicsRequest) {
 		for i := range topics {
 			one(&topics[i], outcomes[i])
 		}
-		cl.reply(resp)
+		s.replyToChange(cl, resp)
 	})
 }
 

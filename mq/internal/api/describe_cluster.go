@@ -1,12 +1,16 @@
 package api
 
 import (
+	"context"
 	"fmt"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
 // The endpoint types of DescribeCluster (KIP-919).
@@ -15,9 +19,19 @@ const (
 	endpointControllers = 2
 )
 
+// catchUpTimeout bounds the wait of a request with wire.CatchUpTag.
+const catchUpTimeout = 5 * time.Second
+
 // describeCluster handles DescribeCluster. It lists no fenced brokers, since a registration ends with its session.
 func (s *Server) describeCluster(cl *call, req *kmsg.DescribeClusterRequest) {
 	resp := response[*kmsg.DescribeClusterResponse](cl)
+	if wire.Tagged(&req.UnknownTags, wire.CatchUpTag) != nil && cl.access.CanCluster(acl.ClusterAction) {
+		cl.backgroundFor(catchUpTimeout, func(ctx context.Context) {
+			s.backend.Admin.CatchUp(ctx)
+			cl.reply(resp)
+		})
+		return
+	}
 	if kind := req.EndpointType; kind != endpointBrokers {
 		resp.ErrorCode = int16(kerr.UnsupportedEndpointType)
 		if kind == endpointControllers {

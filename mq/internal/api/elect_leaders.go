@@ -49,7 +49,7 @@ func (s *Server) electLeaders(cl *call, req *kmsg.ElectLeadersRequest) {
 				})
 			}
 		}
-		cl.reply(resp)
+		s.replyToChange(cl, resp)
 	})
 }
 

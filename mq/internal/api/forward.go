@@ -77,3 +77,10 @@ func (s *Server) forward(ctx context.Context, cl *call, fail func(kerr.Code)) bo
 	cl.reply(resp)
 	return true
 }
+
+// replyToChange responds to a request that may have changed the metadata, once the other brokers show the change. A
+// refusal waits too: a client that is told that its topic exists already goes on to use that topic.
+func (s *Server) replyToChange(cl *call, resp kmsg.Response) {
+	s.backend.Admin.Announce(s.ctx)
+	cl.reply(resp)
+}

@@ -34,7 +34,7 @@ func (s *Server) incrementalAlterConfigs(cl *call, req *kmsg.IncrementalAlterCon
 			r := kmsg.IncrementalAlterConfigsResponseResource{ResourceType: rr.ResourceType, ResourceName: rr.ResourceName, ErrorCode: int16(out.Code), ErrorMessage: apimsg.Optional(out.Text)}
 			resp.Resources = append(resp.Resources, r)
 		}
-		cl.reply(resp)
+		s.replyToChange(cl, resp)
 	})
 }
 

@@ -39,6 +39,9 @@ func (s *Server) manageQueues(ctx context.Context, cl *call, img *metadata.Image
 		return &queueadmin.Response{Results: refused}
 	}
 	results := s.backend.QueueAdmin.Manage(ctx, r, cl)
+	if r.Op == queueadmin.Create || r.Op == queueadmin.Delete || r.Op == queueadmin.DeleteOrphan {
+		s.backend.Admin.Announce(ctx) // the group's configuration has changed
+	}
 	results = slices.DeleteFunc(results, func(r queueadmin.Result) bool {
 		return r.Name != "" && r.Definition != nil && !cl.access.Can(acl.Describe, acl.Group, string(r.Name))
 	})

@@ -35,7 +35,7 @@ func (s *Server) alterReassignments(cl *call, req *kmsg.AlterPartitionAssignment
 			}
 		}
 		moving.Wait()
-		cl.reply(resp)
+		s.replyToChange(cl, resp)
 	})
 }
 

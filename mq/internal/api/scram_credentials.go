@@ -124,6 +124,6 @@ func (s *Server) alterUserSCRAMCredentials(cl *call, req *kmsg.AlterUserSCRAMCre
 			}
 			resp.Results = append(resp.Results, kmsg.AlterUserSCRAMCredentialsResponseResult{User: user, ErrorCode: int16(out.Code), ErrorMessage: apimsg.Optional(out.Text)})
 		}
-		cl.reply(resp)
+		s.replyToChange(cl, resp)
 	})
 }

@@ -20,12 +20,21 @@ type Admin interface {
 	Controls() bool
 	Forward(ctx context.Context, req kmsg.Request) (kmsg.Response, error)
 	Topics
+	Changes
 	// ProducerID returns a producer id that has never been used.
 	ProducerID(ctx context.Context) (int64, error)
 	// ElectLeader elects the preferred leader, or with unclean any live replica of a partition that has no leader.
 	ElectLeader(ctx context.Context, topic string, partition int32, unclean bool) Outcome
 	// ControlledShutdown moves leadership off a broker, and returns how many partitions that broker still leads.
 	ControlledShutdown(ctx context.Context, broker int32, incarnation int64) (remaining int, code kerr.Code)
+}
+
+// Changes makes the changes of the metadata visible at every broker.
+type Changes interface {
+	// Announce waits until the other brokers have caught up. It gives up on a sick broker after a second.
+	Announce(ctx context.Context)
+	// CatchUp waits until this broker's image has every change from before the call.
+	CatchUp(ctx context.Context)
 }
 
 // Topics changes topics. Only the controller may call its methods, except for AlterConfig.

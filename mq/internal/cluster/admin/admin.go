@@ -33,12 +33,13 @@ const imageWaitMax = 2 * time.Second
 // Admin implements the interfaces of package backend that read and change the cluster as a whole. It is safe for
 // concurrent use.
 type Admin struct {
-	ctx         context.Context // the broker's
-	cfg         *brokercfg.Config
-	view        *zksession.View
-	dialer      *peer.Dialer
-	wg          sync.WaitGroup // goroutines of AutoCreate
-	producerIDs producerIDs
+	ctx           context.Context // the broker's
+	cfg           *brokercfg.Config
+	view          *zksession.View
+	dialer        *peer.Dialer
+	wg            sync.WaitGroup // goroutines of AutoCreate and Announce
+	announcements *peer.Sender[*peer.Call]
+	producerIDs   producerIDs
 
 	mu sync.Mutex
 	// creating are the topics that this broker is creating automatically.
@@ -47,18 +48,25 @@ type Admin struct {
 	warnedAt map[string]time.Time
 	// notifications are the names of change notifications that were listed and have not expired, by their parent.
 	notifications map[string][]string
+	// overdue has, by broker, the last announcement that took too long. Its channel is closed when it ends.
+	overdue map[int32]chan struct{}
 }
 
 // New returns an admin that works until ctx ends.
 func New(ctx context.Context, cfg *brokercfg.Config, view *zksession.View, dialer *peer.Dialer) *Admin {
 	a := &Admin{ctx: ctx, cfg: cfg, view: view, dialer: dialer, creating: map[string]bool{}, warnedAt: map[string]time.Time{}}
 	a.notifications = map[string][]string{}
+	a.overdue = map[int32]chan struct{}{}
+	a.announcements = peer.NewSender(ctx, dialer, view.Image, peer.Pipeline)
 	a.producerIDs.lock = make(chan struct{}, 1)
 	return a
 }
 
 // Wait returns when no goroutine is left. The context must have ended, and no other method may be called meanwhile.
-func (a *Admin) Wait() { a.wg.Wait() }
+func (a *Admin) Wait() {
+	a.wg.Wait()
+	a.announcements.Close()
+}
 
 // Image implements backend.Metadata.
 func (a *Admin) Image() *metadata.Image { return a.view.Image() }
@@ -164,16 +172,17 @@ func (a *Admin) awaitChange(ctx context.Context, resp kmsg.Response) {
 func (a *Admin) awaitTopic(ctx context.Context, name string, exists bool) {
 	a.awaitImage(ctx, func(img *metadata.Image) bool {
 		t := img.Topics.Get(name)
-		if t == nil || !exists {
-			return (t != nil) == exists
+		if !exists {
+			return t == nil
 		}
-		for i := range t.Partitions {
-			if t.Partitions[i].Version < 0 {
-				return false
-			}
-		}
-		return true
+		return hasPartitions(t, 0)
 	})
+}
+
+// hasPartitions reports whether a topic exists with at least n partitions, and all its partitions have their states.
+func hasPartitions(t *metadata.Topic, n int) bool {
+	lacksState := func(p metadata.Partition) bool { return p.Version < 0 }
+	return t != nil && len(t.Partitions) >= n && !slices.ContainsFunc(t.Partitions, lacksState)
 }
 
 // replicationFactor returns the configured factor, or else the default for the number of live brokers.
@@ -236,9 +245,13 @@ func (a *Admin) initialConfig(t backend.NewTopic) map[string]string {
 // CreatePartitions implements backend.Topics.
 func (a *Admin) CreatePartitions(ctx context.Context, topic string, total int, assignment [][]int32, validateOnly bool) backend.Outcome {
 	a.awaitBrokers(ctx)
-	return outcome(a.askController(ctx, func(c *controller.Controller, token uint64) {
+	out := outcome(a.askController(ctx, func(c *controller.Controller, token uint64) {
 		c.CreatePartitions(token, topic, total, assignment, validateOnly)
 	}))
+	if out.Code == kerr.None && !validateOnly {
+		a.awaitImage(ctx, func(img *metadata.Image) bool { return hasPartitions(img.Topics.Get(topic), total) })
+	}
+	return out
 }
 
 // DeleteTopic implements backend.Topics.

@@ -58,6 +58,8 @@ type metadataReader struct {
 		sync.Mutex
 		dirty  map[string]struct{}
 		rescan bool
+		// flushed is closed when an image has what is dirty now. It is nil unless somebody waits for that.
+		flushed chan struct{}
 	}
 	wake chan struct{}
 	// lastOwnWrite is this broker's latest write of a large value, until the reader has used it.
@@ -79,6 +81,8 @@ type ownWrite struct {
 type metadataLoop struct {
 	*metadataReader
 	builder *metadata.Builder
+	// flushes wait for the image that is being read.
+	flushes []chan struct{}
 }
 
 func newMetadataReader(c *zk.Client, log *slog.Logger, sink znodeSink, publish func(*metadata.Image, []string)) *metadataReader {
@@ -125,6 +129,17 @@ func (r *metadataReader) invalidate(paths ...string) {
 	r.wakeUp()
 }
 
+// flush returns a channel that is closed when the image has every change whose event has arrived.
+func (r *metadataReader) flush() <-chan struct{} {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.mu.flushed == nil {
+		r.mu.flushed = make(chan struct{})
+	}
+	r.wakeUp()
+	return r.mu.flushed
+}
+
 func (r *metadataReader) wakeUp() {
 	wake.Up(r.wake)
 }
@@ -136,10 +151,7 @@ func (r *metadataReader) run(ctx context.Context) {
 
 func (r *metadataLoop) run(ctx context.Context) {
 	for tookBefore := time.Duration(0); ; {
-		r.mu.Lock()
-		dirty, rescan := r.mu.dirty, r.mu.rescan
-		r.mu.dirty, r.mu.rescan = map[string]struct{}{}, false
-		r.mu.Unlock()
+		dirty, rescan := r.takeWork()
 		var err error
 		switch {
 		case rescan:
@@ -151,6 +163,7 @@ func (r *metadataLoop) run(ctx context.Context) {
 			}
 			err = r.read(ctx, paths)
 		default:
+			r.finishFlushes()
 			select {
 			case <-r.wake:
 				continue
@@ -176,6 +189,7 @@ func (r *metadataLoop) run(ctx context.Context) {
 		img, changed := r.builder.Image()
 		took := time.Since(began)
 		r.publish(img, changed)
+		r.finishFlushes()
 		r.once.Do(func() { close(r.firstImageReady) })
 		quicker := min(took, tookBefore)
 		tookBefore = took
@@ -183,6 +197,28 @@ func (r *metadataLoop) run(ctx context.Context) {
 			_ = retry.Sleep(ctx, min(imagePauseFactor*quicker, RetryPause))
 		}
 	}
+}
+
+// takeWork returns what must be read for the next image.
+func (r *metadataLoop) takeWork() (dirty map[string]struct{}, rescan bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	dirty, rescan = r.mu.dirty, r.mu.rescan
+	r.mu.dirty = map[string]struct{}{}
+	r.mu.rescan = false
+
+	if r.mu.flushed != nil {
+		r.flushes = append(r.flushes, r.mu.flushed)
+		r.mu.flushed = nil
+	}
+	return dirty, rescan
+}
+
+func (r *metadataLoop) finishFlushes() {
+	for _, flushed := range r.flushes {
+		close(flushed)
+	}
+	r.flushes = nil
 }
 
 // read reads znodes and passes them to the builder and the sink.
@@ -327,4 +363,17 @@ func (r *metadataLoop) scanChunk(ctx context.Context, paths []string, found map[
 		}
 	}
 	return children, nil
+}
+
+// CatchUp waits until the image has every change that was committed before the call. It returns earlier if ctx or the
+// session ends, or the connection is lost.
+func (s *Session) CatchUp(ctx context.Context) {
+	if s.ZK.Sync(ctx, "/") != nil { // its response follows the events of those changes
+		return
+	}
+	select {
+	case <-s.reader.flush():
+	case <-ctx.Done():
+	case <-s.ctx.Done():
+	}
 }

@@ -38,6 +38,10 @@ const (
 	BarredTag = 10_133
 )
 
+// CatchUpTag is a tagged field of a broker's DescribeCluster request. The other broker responds once its metadata has
+// every change from before the request.
+const CatchUpTag = 10_190
+
 // ClockTag is a tagged field of ApiVersions, with one byte in the request. The response has the broker's clock.Report.
 // So has a response in a follower's fetch session about once a second, unasked.
 const ClockTag = 10_140
