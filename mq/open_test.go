@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
+	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -125,7 +126,21 @@ func TestOpenedDirectoryGrowsIntoNodes(t *testing.T) {
 				defer client.Close()
 			}
 			require.ErrorContains(t, err, "one node of several")
+
+			for _, cfg := range []ClusterConfig{{}, {Brokers: 1, Servers: 1}, {Brokers: 1, Servers: 1, FS: struct{ vfs.FS }{vfs.OS}}} {
+				cfg.DataDir = dir
+				cluster, err := StartCluster(ctx, cfg)
+				if err == nil {
+					defer cluster.Close()
+				}
+				require.ErrorContains(t, err, "one node of several")
+			}
 		}
+
+		// A survivor holds the whole truth.
+		_, err = zk.Recover(zk.Config{ID: 1, Servers: []zk.ServerSpec{{ID: 1, Peer: "localhost:0"}}, DataDir: filepath.Join(dirs[0], "zk-1")})
+		require.NoError(t, err)
+		startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Servers: 1, DataDir: dirs[0]})
 	})
 }
 

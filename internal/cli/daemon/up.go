@@ -21,6 +21,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/security/jaas"
 	"github.com/vivarium-go/vivarium/internal/storage/clusterdir"
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -87,7 +88,7 @@ func (f *upFlags) adoptStoredSize(set *flag.FlagSet) {
 		return
 	}
 
-	names := clusterdir.Names(f.data)
+	names := clusterdir.Names(vfs.OS, f.data)
 	stored := clusterdir.SizeOf(names)
 	isWhole := slices.Contains(names, "members") // a node with peers has no such file
 	if !isWhole || stored.Servers != 1 || stored.Brokers == 0 {

@@ -2,6 +2,7 @@ package clusterdir
 
 import (
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -16,9 +17,9 @@ type Size struct{ Brokers, Servers int }
 
 // Names lists dir, and its subdirectories mq and zk, in which an earlier release of "vivarium up" kept the members. It
 // passes over a directory that it cannot read, which the cluster's start reports.
-func Names(dir string) (names []string) {
+func Names(disk vfs.FS, dir string) (names []string) {
 	for _, subdirectory := range []string{".", "mq", "zk"} {
-		found, _ := vfs.OS.ReadDir(filepath.Join(dir, subdirectory))
+		found, _ := disk.ReadDir(filepath.Join(dir, subdirectory))
 		names = append(names, found...)
 	}
 	return names
@@ -40,4 +41,36 @@ func idOf(name, prefix string) int {
 		return 0
 	}
 	return id
+}
+
+// Members counts the brokers and the servers among the names.
+func Members(names []string) (brokers, servers int) {
+	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
+		if idOf(name, "mq-") > 0 {
+			brokers++
+		}
+		if idOf(name, "zk-") > 0 {
+			servers++
+		}
+	}
+	return brokers, servers
+}
+
+const (
+	// VotersFile is the file in a server's directory that has the ids of its ensemble's voters, separated by blanks.
+	VotersFile = "voters"
+	// VotersBytesMax bounds that file.
+	VotersBytesMax = 4 << 10
+)
+
+// Voters returns how many voters a server's directory lists, or 0 if the list cannot be read.
+func Voters(disk vfs.FS, serverDir string) int {
+	data, _ := vfs.ReadFile(disk, filepath.Join(serverDir, VotersFile), VotersBytesMax) // the server's start reports it
+	ids := strings.Fields(string(data))
+	for _, id := range ids {
+		if _, err := strconv.ParseUint(id, 10, 8); err != nil {
+			return 0
+		}
+	}
+	return len(ids)
 }

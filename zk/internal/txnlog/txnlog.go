@@ -14,6 +14,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/vivarium-go/vivarium/internal/storage/clusterdir"
 	"github.com/vivarium-go/vivarium/internal/storage/reserve"
 	"github.com/vivarium-go/vivarium/wal"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -26,7 +27,7 @@ const (
 	initializeFile = "initialize"
 	epochsFile     = "epochs"
 	clearFile      = "clearing"
-	votersFile     = "voters"
+	votersFile     = clusterdir.VotersFile
 	elsewhereFile  = "log-elsewhere"
 	snapshotPrefix = "snapshot."
 	basePrefix     = "base."

@@ -10,12 +10,10 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/storage/clusterdir"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
-
-// votersBytesMax bounds the file of voters.
-const votersBytesMax = 4 << 10
 
 // Voters returns the servers whose votes have counted for the history in dir. known is false for a directory from an
 // older release, until its server has met a leader.
@@ -24,7 +22,7 @@ func Voters(fsys vfs.FS, dir string) (ids []zab.ServerID, known bool, err error)
 }
 
 func readVoters(fsys vfs.FS, path string) (ids []zab.ServerID, known bool, err error) {
-	data, err := readSmall(fsys, path, votersBytesMax)
+	data, err := readSmall(fsys, path, clusterdir.VotersBytesMax)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, false, nil
 	}

@@ -10,7 +10,6 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 	"github.com/vivarium-go/vivarium/wal/vfs"
-	"github.com/vivarium-go/vivarium/zk"
 )
 
 // BrokerName is the name of a broker's directory. It is also the broker's host name on a network in memory.
@@ -40,7 +39,7 @@ func Roots(disk vfs.FS, dir string) (servers, brokers string) {
 // refuses a directory with only a part of a cluster, since new members would start empty beside that part.
 func StoredSize(dir string) (clusterdir.Size, error) {
 	members := logdir.Members(vfs.OS, dir)
-	names := append(clusterdir.Names(dir), members...)
+	names := append(clusterdir.Names(vfs.OS, dir), members...)
 	size := clusterdir.SizeOf(names)
 	hasFirst := slices.Contains(names, BrokerName(1)) || slices.Contains(names, ServerName(1))
 	looksAlone := size.Servers == 1 && len(members) == 0
@@ -51,16 +50,36 @@ func StoredSize(dir string) (clusterdir.Size, error) {
 		return size, fmt.Errorf("%s is the directory of one broker: name the directory that holds mq-1 and zk-1", dir)
 	case size.Brokers > 0 && size.Servers == 0:
 		return size, fmt.Errorf("%s has brokers but no directory zk-1: restore that, or give StartCluster the brokers' ensemble", dir)
-	case size.Servers > 0 && !hasFirst, looksAlone && hasOtherVoters(dir):
-		return size, fmt.Errorf("%s belongs to one node of several: start the nodes, and open kafka://HOST:PORT", dir)
+	case size.Servers > 0 && !hasFirst, looksAlone && hasOtherVoters(vfs.OS, dir, 1):
+		return size, oneNodeError(dir)
 	}
 	return clusterdir.Size{Brokers: max(size.Brokers, 1), Servers: max(size.Servers, 1)}, nil
 }
 
-// hasOtherVoters reports whether the files of server 1 in dir say that its ensemble has further voters. It reads the
-// server's whole log, and changes nothing. The start reports files that cannot be read.
-func hasOtherVoters(dir string) bool {
-	serverRoot, _ := Roots(vfs.OS, dir)
-	found, _ := zk.RepairDataDir(filepath.Join(serverRoot, ServerName(1)), "", false)
-	return found.Voters > 1
+// RefuseOneNode returns an error if dir belongs to one node among several. A cluster that started there would
+// acknowledge writes that the other nodes undo. disk may be nil.
+func RefuseOneNode(disk vfs.FS, dir string) error {
+	disk = cmp.Or(disk, vfs.OS)
+	members := logdir.Members(disk, dir)
+	names := append(clusterdir.Names(disk, dir), members...)
+	if brokers, servers := clusterdir.Members(names); brokers > 1 || servers != 1 {
+		return nil
+	}
+
+	id := int32(clusterdir.SizeOf(names).Servers)
+	hasJoined := id > 1 && len(members) == 0 // it may have no vote yet
+	if hasJoined || hasOtherVoters(disk, dir, id) {
+		return oneNodeError(dir)
+	}
+	return nil
+}
+
+func oneNodeError(dir string) error {
+	return fmt.Errorf("%s belongs to one node of several: start the nodes, and open kafka://HOST:PORT", dir)
+}
+
+// hasOtherVoters reports whether the files of a server in dir say that its ensemble has further voters.
+func hasOtherVoters(disk vfs.FS, dir string, id int32) bool {
+	serverRoot, _ := Roots(disk, dir)
+	return clusterdir.Voters(disk, filepath.Join(serverRoot, ServerName(id))) > 1
 }

@@ -124,6 +124,11 @@ func (c *Cluster) useEnsemble(ctx context.Context, znodes io.Reader) error {
 			c.network = c.ensemble.Network()
 		}
 	case len(c.cfg.Zookeeper.Servers) == 0:
+		if c.cfg.DataDir != "" {
+			if err := datadir.RefuseOneNode(c.cfg.FS, c.cfg.DataDir); err != nil {
+				return fmt.Errorf("mq: %w", err)
+			}
+		}
 		if c.network == nil {
 			c.network = zk.NewMemoryNetwork()
 		}
