@@ -31,6 +31,7 @@ type ClusterConfig struct {
 	// 127.0.0.1.
 	Network Network
 	// DataDir holds a directory mq-ID for each broker and the directories of the cluster's own ensemble. Empty: memory.
+	// A relative path is resolved at the start. The directory of one node among several is refused.
 	DataDir string
 	// FS is the disk under DataDir. Nil: the operating system's. Ignored if DataDir is empty.
 	FS vfs.FS

@@ -16,7 +16,7 @@ import (
 //	kafka://a:9092,b:9092  any Kafka cluster, ours or Apache's
 //
 // A broker in this process opens no port, and ends with the client. DIR is created if it is missing. A directory of
-// [StartCluster] or "vivarium up" opens with all its brokers.
+// [StartCluster] or "vivarium up" opens with all its brokers. A relative DIR or FILE is resolved once, by this call.
 //
 // A secured cluster's address is like kafka://user:password@a:9093?tls=true. In the login, write ? as %3F and % as %25.
 // No error or log line shows the password. The options are:

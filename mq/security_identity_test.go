@@ -19,6 +19,7 @@ import (
 	"github.com/golang-jwt/jwt/v5"
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/base/abspath"
 	"github.com/vivarium-go/vivarium/internal/testtools/platform"
 	"github.com/vivarium-go/vivarium/internal/testtools/testcert"
 	"github.com/vivarium-go/vivarium/zk"
@@ -72,7 +73,7 @@ func TestIdentityProviderWithPrivateAuthority(t *testing.T) {
 	}
 	require.NoError(t, connect(good))
 	require.ErrorContains(t, connect(foreign), "unknown authority")
-	require.ErrorContains(t, connect(options("missing.pem")), "sasl.jaas.config: option ssl.truststore.location: stat missing.pem")
+	require.ErrorContains(t, connect(options("missing.pem")), "sasl.jaas.config: option ssl.truststore.location: stat "+abspath.Of("missing.pem"))
 
 	_, err = Connect(t.Context(), ClientConfig{Seeds: []string{"mq-1:9093"}, Network: cluster.Network(), SASL: &SASLLogin{TokenURL: "file:token", TokenTLS: provider.TLS}})
 	require.ErrorContains(t, err, "TokenURL is not https")

@@ -25,7 +25,8 @@ import (
 // Open opens the log in dir, or a new empty log if there is none. With NoLock a new log creates nothing before its
 // first record, and with ReadOnly the directory must exist. After a crash Open drops a torn tail and syncs the
 // remaining records. It returns ErrLocked, ErrCorrupt or an error of the file system. Apart from creating the directory
-// and the lock file it modifies nothing, so a failed Open leaves the files for inspection.
+// and the lock file it modifies nothing, so a failed Open leaves the files for inspection. A relative dir keeps its
+// meaning if the program changes its working directory later.
 func Open(dir string, cfg Config) (*Log, error) {
 	l, err := newLog(dir, cfg)
 	if err != nil {
@@ -52,7 +53,7 @@ var memoryIsDisk = false
 
 func newLog(dir string, cfg Config) (*Log, error) {
 	l := &Log{
-		dir: dir, fs: cfg.FS,
+		dir: vfs.Abs(cfg.FS, dir), fs: cfg.FS,
 		preallocStepMin: preallocMin, preallocStepMax: cfg.PreallocateBytes, flusher: cfg.Flusher, log: cfg.Logger,
 		newID: randomID, readOnly: cfg.ReadOnly, parentDurable: cfg.ParentDurable, progress: cfg.Progress,
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/mqtt/packet"
 	"github.com/vivarium-go/vivarium/internal/testtools/testamqp"
 	"github.com/vivarium-go/vivarium/internal/testtools/testmqtt"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
@@ -96,7 +97,7 @@ var jobsInEveryState = storedState{
 			return verdicts[string(m.Value)]
 		})
 		c.WaitRecords("dlq.mail", 1)
-		time.Sleep(time.Second)
+		testwait.Sleep(time.Second)
 	},
 	check: func(t *testing.T, c gatewayCluster) {
 		ctx, cancel := context.WithTimeout(t.Context(), 11*time.Minute)

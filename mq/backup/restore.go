@@ -78,6 +78,7 @@ const nodesMax = 254
 // complete fills in the defaults, validates the configuration, and checks that DataDir is empty.
 func (c *RestoreConfig) complete() error {
 	c.FS, c.Nodes = cmp.Or(c.FS, vfs.OS), cmp.Or(c.Nodes, 1)
+	c.DataDir = vfs.Abs(c.FS, c.DataDir)
 	switch {
 	case c.DataDir == "":
 		return errors.New("DataDir is not set")

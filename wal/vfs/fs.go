@@ -69,12 +69,13 @@ var ErrLocked = errors.New("locked by another holder")
 // call is a harmless open for reading.
 const flagLocate = 1 << 27
 
-// located tells Lock and Space which file system is behind any wrappers, and the file's name there. It is passed as an
-// error because a wrapper would hide a File inside one of its own.
+// located tells Lock, Space and Abs which file system is behind any wrappers, and the file's name there. It is passed
+// as an error because a wrapper would hide a File inside one of its own.
 type located struct {
 	lock  func(name string, shared bool) (io.Closer, error)
 	space func(dir string) (total, free int64, err error)
 	name  string
+	onOS  bool
 }
 
 func (l *located) Error() string { return "vfs: located " + l.name + " for a lock" }

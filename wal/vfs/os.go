@@ -17,7 +17,7 @@ type osFS struct{}
 
 func (osFS) OpenFile(name string, flag int, perm fs.FileMode) (File, error) {
 	if flag&flagLocate != 0 {
-		return nil, &located{lockFile, volumeSpace, name}
+		return nil, &located{lock: lockFile, space: volumeSpace, name: name, onOS: true}
 	}
 	f, err := openFile(name, flag|openFlags, perm)
 	if err != nil {

@@ -7,6 +7,8 @@ import (
 	"os"
 	"sync"
 	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/abspath"
 )
 
 // followPeriod is how long Follow trusts what it has read.
@@ -19,19 +21,20 @@ const followPeriod = time.Second
 // the former users stay, and log gets one warning. A nil log is slog.Default.
 //
 // Follow returns nil unless path is a regular file, because a second read of a pipe would block.
-func Follow(path string, loaded map[string]string, read func() (map[string]string, error), log *slog.Logger) func(user string) (password string, changed bool) {
+func Follow(path string, loaded map[string]string, read func(path string) (map[string]string, error), log *slog.Logger) func(user string) (password string, changed bool) {
 	if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() {
 		return nil
 	}
 
-	f := &follower{loaded: maps.Clone(loaded), read: read, log: cmp.Or(log, slog.Default())}
+	f := &follower{path: abspath.Of(path), loaded: maps.Clone(loaded), read: read, log: cmp.Or(log, slog.Default())}
 	f.mu.users = f.loaded
 	return f.password
 }
 
 type follower struct {
+	path   string
 	loaded map[string]string
-	read   func() (map[string]string, error)
+	read   func(path string) (map[string]string, error)
 	log    *slog.Logger
 
 	mu struct {
@@ -45,7 +48,7 @@ type follower struct {
 
 func (f *follower) password(user string) (password string, changed bool) {
 	if f.beginRead() {
-		users, err := f.read()
+		users, err := f.read(f.path)
 		if f.endRead(users, err) {
 			f.log.Warn("a file of passwords cannot be read again, so the former passwords stay in use", "err", err)
 		}

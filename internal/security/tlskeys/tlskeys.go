@@ -8,9 +8,11 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/base/abspath"
 	"github.com/vivarium-go/vivarium/internal/base/properties"
 	"github.com/vivarium-go/vivarium/internal/security/keystore"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
@@ -84,7 +86,13 @@ func (k Keys) load(f tlsrenew.Files) (*tls.Config, error) {
 
 // store describes the key store or the trust store of the keys.
 func store[T any](k Keys, kind string, parse func(data []byte, password string) (T, error)) tlsrenew.Store[T] {
-	path := k[kind+".location"]
+	path := abspath.Of(k[kind+".location"])
+	if path != "" {
+		k = maps.Clone(k)
+		k[kind+".location"] = path
+		k[kind+".passwordPath"] = abspath.Of(k[kind+".passwordPath"])
+	}
+
 	return tlsrenew.Store[T]{
 		Name: path,
 		Read: func() (tlsrenew.Raw, error) {

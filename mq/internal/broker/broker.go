@@ -83,6 +83,7 @@ func Start(ctx context.Context, cfg brokercfg.Config) (*Broker, error) {
 
 // StartWith is Start with a function that the broker calls whenever it has registered, before it stands for controller.
 func StartWith(ctx context.Context, cfg brokercfg.Config, registered func()) (*Broker, error) {
+	cfg.ResolveDirs(cfg.FS)
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}

@@ -89,7 +89,7 @@ func ExplainDamage(cfg *servercfg.Config, err error) error {
 	if !txnlog.IsDamage(err) {
 		return err
 	}
-	dirs := cfg.Directory()
+	dirs := cfg.DataDir
 	if cfg.DataLogDir != "" { // without it the command would give up the whole log
 		dirs += " " + cfg.DataLogDir
 	}

@@ -85,6 +85,11 @@ func Start(ctx context.Context, cfg Config) (*Ensemble, error) {
 	if cfg.Seed == 0 {
 		cfg.Seed = rand.Uint64()
 	}
+	if cfg.DataDir != "" {
+		cfg.DataDir = vfs.Abs(cfg.FS, cfg.DataDir)
+		cfg.Server.DataLogDir = vfs.Abs(cfg.FS, cfg.Server.DataLogDir)
+	}
+
 	e := &Ensemble{
 		network: cfg.Network, log: cfg.Logger, diskHook: cfg.DiskHook, hasDataDir: cfg.DataDir != "",
 		members: make(map[int64]*member), rng: rand.New(rand.NewPCG(cfg.Seed, 0)),

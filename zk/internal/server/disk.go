@@ -48,7 +48,7 @@ func (s *loop) checkDisk() {
 		state, _ := s.disk.condition.State()
 		if now := time.Since(s.started); changed && state == diskhealth.Stalled && now >= s.stallLogAt {
 			s.stallLogAt = now + stallLogInterval
-			s.log.Warn("the server's disk has stalled: writes wait for it", "for", stallLimit, "directory", s.cfg.Directory())
+			s.log.Warn("the server's disk has stalled: writes wait for it", "for", stallLimit, "directory", s.cfg.DataDir)
 		}
 	case changed && s.front.steppedAside.isOpen():
 		s.front.steppedAside.set(false)

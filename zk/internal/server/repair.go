@@ -79,7 +79,7 @@ func (s *Server) abandonFiles(damage error) error {
 	}
 	s.repairing.Store(true)
 	s.log.Error("the server's files are damaged: it has set them aside, and copies the znodes from a leader that is elected without it",
-		"damage", damage, "directory", s.cfg.Directory())
+		"damage", damage, "directory", s.cfg.DataDir)
 	return nil
 }
 

@@ -108,7 +108,7 @@ func (s *loop) finishRewrite(job *rewrite) {
 			s.setVoters(s.voters)
 		}
 		s.stats.Repairs.Add(1)
-		s.log.Error("the server's files were damaged: it has set them aside, and written new ones from memory", "damage", damage, "directory", s.cfg.Directory())
+		s.log.Error("the server's files were damaged: it has set them aside, and written new ones from memory", "damage", damage, "directory", s.cfg.DataDir)
 	})
 }
 

@@ -123,7 +123,7 @@ func (s *loop) reportNoLeader(now time.Duration) {
 	old := s.noLeaderReason.Load()
 	newReason := func() bool { return *old != why && now-s.noLeaderLoggedAt > noLeaderLogTicks*s.cfg.TickTime }
 	if old == nil || now-s.noLeaderLoggedAt > noLeaderLogInterval || newReason() {
-		s.log.Warn("no leader yet: "+why, "directory", s.cfg.Directory())
+		s.log.Warn("no leader yet: "+why, "directory", s.cfg.DataDir)
 		s.noLeaderLoggedAt = now
 	}
 	s.noLeaderReason.Store(&why)

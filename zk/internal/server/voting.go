@@ -59,7 +59,7 @@ func (s *loop) announceInfo() {
 	st := s.zab.Status()
 	info := &peer.Info{
 		Ensemble: s.identity.ID, VotersHash: membership.VotersHash(&membership.Membership{Servers: s.cfg.Servers}), Voters: s.voters,
-		Accepted: max(st.AcceptedEpoch, s.acceptingEpoch), Current: st.CurrentEpoch, Last: st.LastZxid, Directory: s.cfg.Directory(),
+		Accepted: max(st.AcceptedEpoch, s.acceptingEpoch), Current: st.CurrentEpoch, Last: st.LastZxid, Directory: s.cfg.DataDir,
 		Moves: s.identity.Moves, Features: peer.FeatureClocks,
 	}
 	s.updateMoveEpoch(st.CurrentEpoch)

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"sync/atomic"
@@ -165,6 +164,8 @@ func (c Config) WithDefaults() (Config, error) {
 	if c.DataDir == "" {
 		c.DataDir = "zk-" + strconv.FormatInt(c.ID, 10)
 	}
+	c.DataDir = vfs.Abs(c.FS, c.DataDir)
+	c.DataLogDir = vfs.Abs(c.FS, c.DataLogDir)
 	return c, errors.Join(append(c.validate(), negative...)...)
 }
 
@@ -251,18 +252,6 @@ func (c *Config) IsStandalone() bool {
 
 // Votes reports whether Servers gives this server a vote.
 func (c *Config) Votes() bool { return !c.Self().Observer }
-
-// Directory returns the data directory as messages to operators name it: by its absolute path, if it has one.
-func (c *Config) Directory() string {
-	if c.FS != vfs.OS {
-		return c.DataDir
-	}
-	dir, err := filepath.Abs(c.DataDir)
-	if err != nil {
-		return c.DataDir
-	}
-	return dir
-}
 
 // ClampTimeout returns the session timeout that the server grants to a client that asks for ms milliseconds.
 func (c *Config) ClampTimeout(ms int32) time.Duration {

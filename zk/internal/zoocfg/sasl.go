@@ -122,7 +122,8 @@ func (f *FileConfig) SASLUsers() (map[string]string, error) {
 		f.warn("%s: section %s has no %sNAME: clients cannot authenticate by SASL", f.JAASFile, section, jaasUserPrefix)
 	}
 	if len(users) > 0 && f.Server.SASLPassword == nil {
-		f.Server.SASLPassword = jaas.Follow(f.JAASFile, users, func() (map[string]string, error) { return f.rereadUsers(section) }, f.Server.Logger)
+		reread := func(path string) (map[string]string, error) { return f.rereadUsers(path, section) }
+		f.Server.SASLPassword = jaas.Follow(f.JAASFile, users, reread, f.Server.Logger)
 	}
 	return users, nil
 }
@@ -138,8 +139,8 @@ func (f *FileConfig) usersOf(j *jaasFile, section string) (map[string]string, er
 }
 
 // rereadUsers returns the present users of a section, for a running server.
-func (f *FileConfig) rereadUsers(section string) (map[string]string, error) {
-	j, err := loadJAAS(f.JAASFile)
+func (f *FileConfig) rereadUsers(path, section string) (map[string]string, error) {
+	j, err := loadJAAS(path)
 	if err != nil {
 		return nil, err
 	}

@@ -65,6 +65,10 @@ func Start(ctx context.Context, cfg Config) (*Cluster, error) {
 	if err := cfg.reconcileNested(); err != nil {
 		return nil, fmt.Errorf("mq: invalid configuration of the cluster: %w", err)
 	}
+	if cfg.DataDir != "" {
+		cfg.DataDir = vfs.Abs(cfg.FS, cfg.DataDir)
+		cfg.Broker.ResolveDirs(cfg.FS)
+	}
 	cfg.Brokers = cmp.Or(cfg.Brokers, 3)
 	if cfg.Seed == 0 {
 		cfg.Seed = rand.Uint64() //nolint:gosec // backoffs and crash simulation

@@ -299,7 +299,8 @@ func (c *Config) reconcileNested() error {
 	if c.FS == nil && c.DataDir == "" {
 		c.FS = vfs.NewMem()
 	}
-	c.FS, c.DataDir = cmp.Or(c.FS, vfs.OS), cmp.Or(c.DataDir, "node")
+	c.FS = cmp.Or(c.FS, vfs.OS)
+	c.DataDir = vfs.Abs(c.FS, cmp.Or(c.DataDir, "node"))
 	servers, brokers := datadir.Roots(c.FS, c.DataDir)
 	serverDir, brokerDir := filepath.Join(servers, datadir.ServerName(c.ID)), datadir.BrokerDir(brokers, c.ID)
 	err := nestedcfg.CheckDir("Server.DataDir", s.DataDir, c.DataDir, serverDir)
@@ -308,5 +309,7 @@ func (c *Config) reconcileNested() error {
 		b.DataDir = brokerDir
 	}
 	s.DataDir, s.FS, b.FS = serverDir, c.FS, c.FS
+	s.DataLogDir = vfs.Abs(c.FS, s.DataLogDir)
+	b.ResolveDirs(c.FS)
 	return err
 }

@@ -7,6 +7,7 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"slices"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/clock"
@@ -216,10 +217,25 @@ func (c Config) WithDefaults() Config {
 // the program has set a logger.
 var NoLogger = slog.New(slog.DiscardHandler)
 
+// defaultDataDir is the data directory on an FS that is given without one.
+const defaultDataDir = "broker"
+
+// ResolveDirs makes the data directories on a disk independent of the working directory.
+func (c *Config) ResolveDirs(disk vfs.FS) {
+	if c.DataDir == "" && c.FS != nil && !vfs.InMemory(c.FS) {
+		c.DataDir = defaultDataDir
+	}
+	c.DataDir = vfs.Abs(disk, c.DataDir)
+	c.ExtraDataDirs = slices.Clone(c.ExtraDataDirs)
+	for i, dir := range c.ExtraDataDirs {
+		c.ExtraDataDirs[i] = vfs.Abs(disk, dir)
+	}
+}
+
 // Storage returns the broker's file system and its data directories. Without FS and DataDir, each call returns a new
 // in-memory file system.
 func (c *Config) Storage() (vfs.FS, []string) {
-	dirs := append([]string{cmp.Or(c.DataDir, "broker")}, c.ExtraDataDirs...)
+	dirs := append([]string{cmp.Or(c.DataDir, defaultDataDir)}, c.ExtraDataDirs...)
 	switch {
 	case c.FS != nil:
 		return c.FS, dirs

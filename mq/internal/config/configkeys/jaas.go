@@ -181,8 +181,8 @@ func (f *File) users(l *login, class string) (map[string]string, func(user strin
 
 // follow is jaas.Follow for the login's file. passwords extracts the passwords of a login, by user.
 func (l *login) follow(log *slog.Logger, passwords func(*login) map[string]string) func(user string) (string, bool) {
-	return jaas.Follow(l.place.File, passwords(l), func() (map[string]string, error) {
-		present, err := l.reread()
+	return jaas.Follow(l.place.File, passwords(l), func(path string) (map[string]string, error) {
+		present, err := l.reread(path)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", l.place.File, err)
 		}
@@ -191,8 +191,8 @@ func (l *login) follow(log *slog.Logger, passwords func(*login) map[string]strin
 }
 
 // reread returns the login as its file has it now.
-func (l *login) reread() (*login, error) {
-	path, name := l.place.File, l.place.Key
+func (l *login) reread(path string) (*login, error) {
+	name := l.place.Key
 	var again File
 	var present *login
 	if l.isSection {

@@ -8,19 +8,33 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+
+	"github.com/vivarium-go/vivarium/internal/base/abspath"
 )
 
 // CheckDir refuses a directory in a nested configuration unless it is empty or one of allowed. The first of those is
 // the outer directory.
 func CheckDir(field, nested string, allowed ...string) error {
-	absolute := func(dir string) string {
-		full, _ := filepath.Abs(dir) // empty without a working directory
-		return cmp.Or(full, filepath.Clean(dir))
-	}
-	if nested == "" || slices.ContainsFunc(allowed, func(dir string) bool { return absolute(dir) == absolute(nested) }) {
+	isNested := func(dir string) bool { return isSameDir(dir, nested) }
+	if nested == "" || slices.ContainsFunc(allowed, isNested) {
 		return nil
 	}
 	return fmt.Errorf("%s is %q, but the data is in %q: set only the outer DataDir", field, nested, allowed[0])
+}
+
+// isSameDir reports whether two paths are equal once the links in their existing parts are resolved.
+func isSameDir(a, b string) bool { return physical(abspath.Of(a)) == physical(abspath.Of(b)) }
+
+func physical(path string) string {
+	path = filepath.Clean(path)
+	if resolved, err := filepath.EvalSymlinks(path); err == nil {
+		return resolved
+	}
+	parent := filepath.Dir(path)
+	if parent == path {
+		return path
+	}
+	return filepath.Join(physical(parent), filepath.Base(path))
 }
 
 // Overridden collects the fields of a nested configuration that have no effect.

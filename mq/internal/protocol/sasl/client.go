@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net/url"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -104,8 +105,9 @@ func (l *Login) Validate() error {
 // expensive to obtain.
 type Client struct {
 	Login
-	salted atomic.Pointer[saltedPassword]
-	issued atomic.Pointer[issuedToken]
+	tokenURL *url.URL // parsed once, since a file may be named relative to the working directory
+	salted   atomic.Pointer[saltedPassword]
+	issued   atomic.Pointer[issuedToken]
 }
 
 // NewClient returns a client for a valid login, or nil if l is nil.
@@ -115,6 +117,7 @@ func NewClient(l *Login) *Client {
 	}
 	c := &Client{Login: *l}
 	c.Extensions = maps.Clone(l.Extensions)
+	c.tokenURL, _ = parseURL(l.TokenURL) // a valid login has a valid URL, or none
 	return c
 }
 

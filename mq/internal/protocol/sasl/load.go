@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/abspath"
 	"github.com/vivarium-go/vivarium/internal/security/tlskeys"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 )
@@ -31,6 +32,9 @@ func parseURL(text string) (*url.URL, error) {
 	if err != nil || (u.Scheme != "file" && !isWeb()) {
 		return nil, errors.New("the URL is not https://HOST/…, http://HOST/… or file:PATH")
 	}
+	if u.Scheme == "file" {
+		u.Path = abspath.Of(cmp.Or(u.Path, u.Opaque))
+	}
 	return u, nil
 }
 
@@ -45,7 +49,7 @@ func IsHTTPS(text string) bool {
 // authorities.
 func load(ctx context.Context, u *url.URL, secure *tls.Config, form url.Values) ([]byte, error) {
 	if u.Scheme == "file" {
-		return tlskeys.ReadFile(cmp.Or(u.Path, u.Opaque))
+		return tlskeys.ReadFile(u.Path)
 	}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, u.String(), strings.NewReader(form.Encode()))
 	if err != nil {

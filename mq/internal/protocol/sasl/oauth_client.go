@@ -75,17 +75,14 @@ func (c *Client) token(ctx context.Context) (string, error) {
 	switch t := c.issued.Load(); {
 	case c.Token != nil:
 		return c.Token(ctx)
-	case c.TokenURL == "":
+	case c.tokenURL == nil:
 		claims := jwt.MapClaims{"sub": c.User, "iat": now.Unix(), "exp": now.Add(time.Hour).Unix()}
 		return jwt.NewWithClaims(jwt.SigningMethodNone, claims).SignedString(jwt.UnsafeAllowNoneSignatureType)
 	case t != nil && now.Before(t.until):
 		return t.text, nil
 	}
 
-	u, err := parseURL(c.TokenURL)
-	if err != nil {
-		return "", err
-	}
+	u := new(*c.tokenURL)
 	if u.Scheme == "file" {
 		data, err := load(ctx, u, nil, nil)
 		return strings.TrimSpace(string(data)), err

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/base/abspath"
 	"github.com/vivarium-go/vivarium/internal/base/lazy"
 	"github.com/vivarium-go/vivarium/internal/security/keystore"
 	"github.com/vivarium-go/vivarium/internal/security/tlskeys"
@@ -40,6 +41,10 @@ func Load(s Stores) (*tls.Config, error) {
 		return nil, errors.Unwrap(err)
 	}
 	c.ClientAuth = s.ClientAuth
+
+	s.KeyStore = abspath.Of(s.KeyStore)
+	s.KeyFile = abspath.Of(s.KeyFile)
+	s.TrustStore = abspath.Of(s.TrustStore)
 	err = tlsrenew.Load(c, tlsrenew.Files{
 		Keys:         tlsrenew.Store[tls.Certificate]{Name: s.KeyStore, Read: s.readKeys, Parse: s.parseKeys},
 		Trust:        tlsrenew.Store[*x509.CertPool]{Name: s.TrustStore, Read: s.readTrust, Parse: s.parseTrust},

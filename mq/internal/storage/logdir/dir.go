@@ -123,9 +123,6 @@ func newDir(disk vfs.FS, dir string) *Dir {
 	d.watermarks, d.foundAtOpen, d.unreadableTopics = map[Key]int64{}, map[Key]bool{}, map[zklayout.ID]error{}
 	d.configuredPath, d.salvageLock, d.deletedWhileOffline = dir, make(chan struct{}, 1), map[zklayout.ID]bool{}
 	d.updates.watermarks, d.updates.quarantined = map[Key]int64{}, map[Key]bool{}
-	if abs, err := filepath.Abs(dir); err == nil && disk == vfs.OS {
-		d.label = abs
-	}
 	return d
 }
 
