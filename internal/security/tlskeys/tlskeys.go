@@ -8,7 +8,6 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"maps"
 	"os"
 	"strings"
 
@@ -86,17 +85,13 @@ func (k Keys) load(f tlsrenew.Files) (*tls.Config, error) {
 
 // store describes the key store or the trust store of the keys.
 func store[T any](k Keys, kind string, parse func(data []byte, password string) (T, error)) tlsrenew.Store[T] {
-	path := abspath.Of(k[kind+".location"])
-	if path != "" {
-		k = maps.Clone(k)
-		k[kind+".location"] = path
-		k[kind+".passwordPath"] = abspath.Of(k[kind+".passwordPath"])
-	}
-
+	path := k[kind+".location"]
+	storeFile := abspath.Of(path)
+	passwordFile := abspath.Of(k[kind+".passwordPath"])
 	return tlsrenew.Store[T]{
 		Name: path,
 		Read: func() (tlsrenew.Raw, error) {
-			data, password, err := k.read(kind)
+			data, password, err := k.read(kind, storeFile, passwordFile)
 			return tlsrenew.Raw{Data: string(data), Password: password}, err
 		},
 		Parse: func(raw tlsrenew.Raw) (T, error) {
@@ -183,12 +178,12 @@ var errNoCertificate = errors.New("no trusted certificate in it")
 
 // read returns the contents and the password of the key store or trust store. data is nil if the keys name no such
 // store. The error is an *Error.
-func (k Keys) read(kind string) (data []byte, password string, err error) {
+func (k Keys) read(kind, storeFile, passwordFile string) (data []byte, password string, err error) {
 	path := k[kind+".location"]
 	if path == "" {
 		return nil, "", nil
 	}
-	if data, err = ReadFile(path); err != nil {
+	if data, err = ReadFile(storeFile); err != nil {
 		return nil, "", &Error{kind + ".location", err}
 	}
 
@@ -204,8 +199,8 @@ func (k Keys) read(kind string) (data []byte, password string, err error) {
 	}
 
 	password = k[kind+".password"]
-	if file := k[kind+".passwordPath"]; file != "" { // overrides the password, as in ZooKeeper
-		text, err := ReadFile(file)
+	if passwordFile != "" { // overrides the password, as in ZooKeeper
+		text, err := ReadFile(passwordFile)
 		if err != nil {
 			return nil, "", &Error{kind + ".passwordPath", err}
 		}
