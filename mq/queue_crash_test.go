@@ -104,6 +104,7 @@ func TestJobThatEndsTheProcessIsGivenUp(t *testing.T) {
 		"ordered":      {&crashingProgram{cfg: QueueConfig{DeliveriesMax: 2, Concurrency: 8, OrderByKey: true}}, "1/1 2/1"},
 		"Messages":     {&crashingProgram{cfg: QueueConfig{DeliveriesMax: 2, Concurrency: 3}, iterate: true}, "1/1 2/1"},
 		"durable":      {&crashingProgram{cfg: QueueConfig{DeliveriesMax: 1, Concurrency: 8, DurableLocks: true, LockDuration: time.Second}}, "1/1"},
+		"job queue":    {&crashingProgram{cfg: QueueConfig{DeliveriesMax: 150, Concurrency: 8, jobQueue: true}}, "1/1 2/1 3/1"},
 		"two queues":   {&crashingProgram{cfg: QueueConfig{DeliveriesMax: 2, Concurrency: 4}, queues: []string{"returns"}}, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -123,13 +124,14 @@ func TestJobThatEndsTheProcessIsGivenUp(t *testing.T) {
 					}
 				}
 			})
-			for range p.cfg.DeliveriesMax + 1 {
+			crashes := share.CrashesToIsolate + min(p.cfg.DeliveriesMax, 3)
+			for range crashes {
 				require.Empty(t, dead)
 				dead = p.live(t, nil)
 			}
 			require.Equal(t, []string{"poison: " + share.ReasonCrashed}, dead, p.starts)
-			require.Len(t, p.starts, p.cfg.DeliveriesMax+1)
-			require.True(t, c.starts == "" || c.starts == strings.Join(p.starts[1:], " "), p.starts)
+			require.Len(t, p.starts, crashes)
+			require.True(t, c.starts == "" || c.starts == strings.Join(p.starts[share.CrashesToIsolate:], " "), p.starts)
 			require.Len(t, p.handled, jobs*len(p.queues)-1)
 		})
 	}
@@ -156,7 +158,7 @@ func TestJobThatEndsItsWorkerTakesNoNeighbour(t *testing.T) {
 			t.pass(50 * time.Millisecond)
 			r := m.lease.session.r
 			r.mu.Lock()
-			require.True(t, len(starts) == 0 || r.members[0].awaitingHandler == 0, "a message is fetched behind a suspect")
+			require.True(t, len(starts) < share.CrashesToIsolate || r.members[0].awaitingHandler == 0, "a message is fetched behind a suspect")
 			sessions := slices.Collect(maps.Values(r.members[0].sessions))
 			r.mu.Unlock()
 			starts = append(starts, m.Deliveries)
@@ -167,14 +169,14 @@ func TestJobThatEndsItsWorkerTakesNoNeighbour(t *testing.T) {
 			t.pass(time.Millisecond) // until the other sessions have ended too, as they do with a process
 			return nil
 		})
-		require.Equal(t, []int{1, 1, 2}, starts)
+		require.Equal(t, []int{1, 1, 1, 2}, starts)
 		slices.Sort(got)
-		require.Equal(t, strings.Fields("0/1 0/1 1/1 1/1 1/1 1/2 2/1 2/1"), got)
+		require.Equal(t, strings.Fields("0/1 0/1 1/1 1/1 1/1 1/1 1/2 2/1 2/1"), got)
 		require.Len(t, t.records("dead"), 1)
 	})
 }
 
-// suspect sends a message to a queue, and leaves it a suspect.
+// suspect sends a message to a queue, and leaves it a suspect that must run alone.
 func (t *queueTest) suspect(q *Queue) {
 	require.NoError(t, q.Send(t.ctx, &Message{Value: []byte("suspect")}))
 	ctx, cancel := context.WithCancel(t.ctx)
@@ -182,7 +184,9 @@ func (t *queueTest) suspect(q *Queue) {
 	require.NoError(t, q.Receive(ctx, func(ctx context.Context, m *Message) error {
 		m.lease.session.breakConnection()
 		<-ctx.Done()
-		cancel()
+		if m.Suspect {
+			cancel()
+		}
 		return nil
 	}))
 }
@@ -237,42 +241,49 @@ func TestStuckReceiverHoldsUpNoOtherQueuesSuspects(t *testing.T) {
 	})
 }
 
+// endlessJobs counts handlers that run until their contexts end.
+type endlessJobs struct{ running, suspects atomic.Int32 }
+
+func (j *endlessJobs) handle(ctx context.Context, m *Message) error {
+	j.suspects.Add(int32(btoi(m.Suspect)))
+	j.running.Add(1)
+	defer j.running.Add(-1)
+	return hang(ctx, m)
+}
+
 func TestOnlyAnUncleanEndLeavesSuspects(t *testing.T) {
 	for name, c := range map[string]struct {
-		end     func(t *queueTest)
-		running int
+		end      func(t *queueTest)
+		suspects int
 	}{
-		"kill": {(*queueTest).restartBroker, 1},
+		"kill": {(*queueTest).restartBroker, 4},
 		"stop": {func(t *queueTest) {
 			require.NoError(t, t.cluster.Stop(t.ctx, 1))
 			require.NoError(t, t.cluster.Restart(t.ctx, 1))
-		}, 4},
+		}, 0},
 		"election": {func(t *queueTest) {
 			require.NoError(t, t.c.Reassign(t.ctx, map[TopicPartition][]int32{{"orders", 0}: {2}}))
-		}, 4},
-		"receiver first": {nil, 4},
+		}, 0},
+		"receiver first": {nil, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withQueues(t, 1+btoi(name == "election"), func(t *queueTest) {
 				require.NoError(t, t.c.CreateTopic(t.ctx, TopicSpec{Name: "orders", Assignment: [][]int32{{1}}}))
 				q := t.queue(QueueConfig{Concurrency: 4})
 				require.NoError(t, q.Send(t.ctx, numbered(20)...))
+				var jobs endlessJobs
 				if c.end == nil {
 					t.receive(q, time.Second, hang)
 					t.restartBroker()
-					require.Len(t, t.receive(q, 3*time.Second, hang), c.running)
-					return
 				}
-				var running atomic.Int32
-				t.beginHandling(q, func(ctx context.Context, m *Message) error {
-					running.Add(1)
-					defer running.Add(-1)
-					return hang(ctx, m)
-				})
+				t.beginHandling(q, jobs.handle)
 				t.pass(time.Second)
-				c.end(t)
+				if c.end != nil {
+					c.end(t)
+				}
 				t.pass(5 * time.Second)
-				require.EqualValues(t, c.running, running.Load())
+				require.EqualValues(t, 4, jobs.running.Load())
+				require.EqualValues(t, c.suspects, jobs.suspects.Load())
 			})
 		})
 	}
@@ -285,17 +296,14 @@ func TestNextLeaderWaitsForTheHandOver(t *testing.T) {
 		require.NoError(t, t.c.CreateTopics(t.ctx, TopicSpec{Name: "orders", Assignment: [][]int32{{1}}}, TopicSpec{Name: backend.ShareTopic, Assignment: [][]int32{{2}}}))
 		q := t.queue(QueueConfig{Concurrency: 4})
 		require.NoError(t, q.Send(t.ctx, numbered(20)...))
-		var running atomic.Int32
-		t.beginHandling(q, func(ctx context.Context, m *Message) error {
-			running.Add(1)
-			defer running.Add(-1)
-			return hang(ctx, m)
-		})
+		var jobs endlessJobs
+		t.beginHandling(q, jobs.handle)
 		t.pass(time.Second)
 		network.Delay("mq-1", "mq-2", 10*time.Millisecond)
 		require.NoError(t, t.c.Reassign(t.ctx, map[TopicPartition][]int32{{"orders", 0}: {2}}))
 		t.pass(5 * time.Second)
-		require.EqualValues(t, 4, running.Load(), "suspects would run one at a time")
+		require.EqualValues(t, 4, jobs.running.Load())
+		require.Zero(t, jobs.suspects.Load())
 	})
 }
 

@@ -7,8 +7,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
-// A suspect is a message that may have been running when a process crashed. It runs alone, so that another crash counts
-// against the right message. A receiver does that in an isolation:
+// A suspect is a message that may have been running when a process crashed. After a second crash it runs alone, so
+// that a further one counts against the right message. A receiver does that in an isolation:
 //
 //  1. A broker reports a suspect. The receiver releases what it has fetched, and waits for its running handlers.
 //  2. One of its sessions fetches a single suspect, and a handler runs it.
@@ -152,8 +152,8 @@ func (s *shareSession) isolateAfterFetchLocked(result *fetchResult) {
 		if len(result.leases) > 0 {
 			iso.suspect = &result.leases[0]
 		}
-		if l := iso.suspect; l != nil && l.deliveries >= int(s.r.deliveriesMax.Load()) {
-			s.r.q.c.alerts.Warn("a message runs alone for the last time, and is given up if the process ends", "queue", s.r.q.cfg.Name, "message", l.String())
+		if l := iso.suspect; l != nil && l.lastChance() {
+			s.r.q.c.alerts.Warn("a message runs alone for the last time, and is given up if the process ends", "queue", s.r.q.cfg.Name, "message", l.String(), "id", l.message.ID)
 		}
 	}
 	if iso.active {
@@ -162,4 +162,11 @@ func (s *shareSession) isolateAfterFetchLocked(result *fetchResult) {
 	if iso.active || s.hasSuspects {
 		s.r.advanceIsolationLocked()
 	}
+}
+
+// lastChance reports whether a message that runs alone is given up after another crash.
+func (l *lease) lastChance() bool {
+	r := l.session.r
+	lastCrash := r.hasLetters && l.crashes+1 == r.q.cfg.crashesMax()
+	return lastCrash || l.deliveries >= int(r.deliveriesMax.Load())
 }

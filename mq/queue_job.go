@@ -19,6 +19,9 @@ import (
 // becomes a dead letter in "dlq." + name, where it waits for [Queue.Redrive] or [Queue.DropLetters]. The queue turns
 // the retention of these topics off, unless a topic has its own setting. So without DeleteFinished it keeps all jobs.
 //
+// A job that keeps ending its process becomes a dead letter after five crashes, during the last three of which it ran
+// alone.
+//
 // Redriven and dropped letters are deleted up to the oldest one that is still open, unless anything else uses their
 // topic. The topic's setting queue.delete.letters=false keeps them.
 //
@@ -34,6 +37,14 @@ func JobQueue(name string) QueueConfig {
 		RetryBackoffMax: 10 * time.Minute,
 		jobQueue:        true,
 	}
+}
+
+// crashesMax returns after how many crashes a message becomes a dead letter, or 0 if only DeliveriesMax counts.
+func (cfg *QueueConfig) crashesMax() uint8 {
+	if !cfg.jobQueue {
+		return 0
+	}
+	return share.CrashesToIsolate + 3
 }
 
 // kafkaDeliveriesMax is the highest DeliveriesMax that Apache Kafka allows by default.

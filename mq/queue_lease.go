@@ -48,6 +48,7 @@ type lease struct {
 	leaseKey
 	session    *shareSession
 	deliveries int
+	crashes    uint8 // during which the message may have been in flight
 	size       int32 // its part of Client.unforwardedBytes while in leaseFetched
 	state      leaseState
 	// lockedAt is roughly when the broker granted or renewed the lock; retryAt is when leaseBackoff ends.

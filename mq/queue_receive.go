@@ -37,7 +37,7 @@ import (
 // or ErrClosed. To let running handlers finish, keep ctx alive and call Client.Shutdown, after which Receive returns
 // nil, or Queue.Shutdown.
 //
-// After a receiver or a broker has ended without warning, the messages that may have been in flight run one at a time.
+// Messages that were in flight twice when a receiver or a broker ended without warning run one at a time afterwards.
 // Only such a delivery counts if the process ends again, so a message that keeps ending it is given up, and no other.
 //
 // Receive survives broker failures, and logs those that last. When ctx ends it waits for the handlers, takes up to 2 s

@@ -134,7 +134,7 @@ func (s *shareSession) buildFetchLocked(records int, piggyback bool) *shareCall 
 
 	if mode := s.modeLocked(); mode != s.mode && s.r.onVivarium {
 		s.mode = mode
-		req.UnknownTags.Set(share.ModeTag, []byte{byte(mode)})
+		req.UnknownTags.Set(share.ModeTag, []byte{byte(mode), s.r.q.cfg.crashesMax()})
 	}
 	if prefers != share.InTurn {
 		req.UnknownTags.Set(share.PreferenceTag, []byte{byte(prefers)})
@@ -314,7 +314,7 @@ func (s *shareSession) applyFetchLocked(call *shareCall, result *fetchResult, lo
 // addLeaseLocked makes a fetched message ready for the handlers.
 func (s *shareSession) addLeaseLocked(l *lease, call *shareCall) {
 	if s.r.q.cfg.copiesMessages() {
-		l = &lease{message: l.message, leaseKey: l.leaseKey, session: s, deliveries: l.deliveries, size: l.size, retry: l.retry}
+		l = &lease{message: l.message, leaseKey: l.leaseKey, session: s, deliveries: l.deliveries, size: l.size, retry: l.retry, crashes: l.crashes}
 	}
 	if old := s.leases[l.leaseKey]; old != nil {
 		old.loseLocked()
@@ -415,13 +415,14 @@ func (s *shareSession) unpack(result *fetchResult, part share.Part, records []by
 			skip(locked[0].FirstOffset, rec.Offset-1, share.Gap)
 			locked[0].FirstOffset = rec.Offset + 1
 			m := Message{Topic: s.member.topic, Partition: part.Index, Priority: s.member.priority, Deliveries: int(locked[0].DeliveryCount)}
-			m.Suspect = wire.Tagged(&locked[0].UnknownTags, share.SuspectTag) != nil
+			crashes := taggedByte(&locked[0].UnknownTags, share.SuspectTag)
+			m.Suspect = crashes > 0
 			if queue := m.read(&rec); queue != nil && string(queue) != s.r.q.cfg.Name {
 				skip(rec.Offset, rec.Offset, share.Accept)
 			} else {
-				retry := wire.Tagged(&locked[0].UnknownTags, share.RetryTag) != nil
+				retry := taggedByte(&locked[0].UnknownTags, share.RetryTag) != 0
 				result.retries += btoi(retry)
-				result.leases = append(result.leases, lease{message: m, leaseKey: leaseKey{part, rec.Offset}, session: s, deliveries: m.Deliveries, retry: retry})
+				result.leases = append(result.leases, lease{message: m, leaseKey: leaseKey{part, rec.Offset}, session: s, deliveries: m.Deliveries, retry: retry, crashes: crashes})
 			}
 		}
 		return r.Err()
@@ -431,4 +432,12 @@ func (s *shareSession) unpack(result *fetchResult, part share.Part, records []by
 		skip(locked[i].FirstOffset, locked[i].LastOffset, share.Gap)
 	}
 	return err
+}
+
+// taggedByte returns the first byte of a tagged field, or 0.
+func taggedByte(tags *kmsg.Tags, tag uint32) byte {
+	if value := wire.Tagged(tags, tag); len(value) > 0 {
+		return value[0]
+	}
+	return 0
 }

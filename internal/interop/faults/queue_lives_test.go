@@ -292,7 +292,7 @@ func runLives(t *testing.T, ends int, live func(life int, l *jobLedger)) {
 		kind := kindOf(name)
 		require.True(t, j.handled || j.dead || !j.sent, "%s is lost: %+v", name, j)
 		require.True(t, !j.dead || j.failures+j.lone >= deliveriesLeast, "%s is given up too early: %+v", name, j)
-		require.LessOrEqual(t, j.kills, deliveriesLeast+2, "%s has ended too many lives", name)
+		require.LessOrEqual(t, j.kills, deliveriesLeast+3, "%s has ended too many lives", name) // two in company, and DeliveriesMax alone
 		if j.dead {
 			dead[kind]++
 		}

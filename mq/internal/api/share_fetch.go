@@ -134,6 +134,9 @@ func (op *shareOp) readFetchTags(tags *kmsg.Tags) (malformed string) {
 	}
 	if mode := wire.Tagged(tags, share.ModeTag); len(mode) > 0 && share.Mode(mode[0]) <= share.Relaying {
 		op.Mode = share.Mode(mode[0])
+		if len(mode) > 1 {
+			op.CrashesMax = mode[1]
+		}
 	}
 	if prefers := wire.Tagged(tags, share.PreferenceTag); len(prefers) > 0 && share.Preference(prefers[0]) <= share.NewOnly {
 		op.Prefers = share.Preference(prefers[0])

@@ -103,6 +103,8 @@ type ShareRequest struct {
 	Ended ShareExchange
 	// Mode replaces the session's, unless it is share.Plain in a request that does not open the session.
 	Mode share.Mode
+	// CrashesMax replaces the session's whenever Mode does. See share.Fetch.
+	CrashesMax uint8
 	// Prefers chooses between retries and new records, for this request.
 	Prefers share.Preference
 	// Notice is set by the exchange.

@@ -59,6 +59,7 @@ func (s *Service) Begin(r *backend.ShareRequest) (backend.ShareExchange, kerr.Co
 
 	if r.Epoch == backend.ShareOpen || r.Mode != share.Plain {
 		sess.mode.Store(int32(r.Mode))
+		sess.crashesMax.Store(int32(r.CrashesMax))
 	}
 	r.Mode = share.Mode(sess.mode.Load())
 	r.Paused = &sess.paused
@@ -162,7 +163,7 @@ func (x *exchange) fetchFrom(i int, prefers share.Preference, progress *fetchPro
 	out := packer{rangeRecords: x.Batch}
 	f := share.Fetch{
 		Holder: x.session.holder, Filter: x.session.filter.Load(), Mode: x.Mode, Prefers: prefers,
-		Records: progress.recordsLeft, Bytes: progress.bytesLeft, Strict: x.Strict,
+		Records: progress.recordsLeft, Bytes: progress.bytesLeft, Strict: x.Strict, CrashesMax: uint8(x.session.crashesMax.Load()),
 	}
 	sure, code := p.fetch(&f, &out, x.Waiter)
 	progress.recordsLeft = f.Records

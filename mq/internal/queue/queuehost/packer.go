@@ -61,7 +61,7 @@ func (k *packer) addToRanges(d share.Delivery, firstOfBatch bool) {
 	if n := len(k.acquired); n > 0 {
 		last := &k.acquired[n-1]
 		full := firstOfBatch && k.rangeRecords > 0 && d.Offset-last.FirstOffset >= int64(k.rangeRecords)
-		sameDelivery := last.DeliveryCount == d.Count && d.Suspect == k.last.Suspect && d.Retry == k.last.Retry
+		sameDelivery := last.DeliveryCount == d.Count && d.Crashes == k.last.Crashes && d.Retry == k.last.Retry
 		if last.LastOffset+1 == d.Offset && sameDelivery && !full {
 			last.LastOffset++
 			return
@@ -70,8 +70,8 @@ func (k *packer) addToRanges(d share.Delivery, firstOfBatch bool) {
 	k.acquired = append(k.acquired, kmsg.ShareFetchResponseTopicPartitionAcquiredRecord{FirstOffset: d.Offset, LastOffset: d.Offset, DeliveryCount: d.Count})
 	k.last = d
 	tags := &k.acquired[len(k.acquired)-1].UnknownTags
-	if d.Suspect {
-		tags.Set(share.SuspectTag, []byte{1})
+	if d.Crashes > 0 {
+		tags.Set(share.SuspectTag, []byte{d.Crashes})
 	}
 	if d.Retry {
 		tags.Set(share.RetryTag, []byte{1})

@@ -11,8 +11,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
-// After a leader has crashed, the records that it had in flight become suspects and run one at a time
-// (share/suspects.go). A leader that stops in an orderly way avoids that cost. It first ends all deliveries, and then
+// After a leader has crashed, the records that it had in flight become suspects, and count a crash
+// (share/suspects.go). A leader that stops in an orderly way avoids that. It first ends all deliveries, and then
 // saves a change that marks no new suspects. Retire does this before a stop, and handOver after an election.
 
 // Retire ends all deliveries before a graceful stop, and waits until the stores know that the records in flight are no

@@ -37,6 +37,7 @@ type session struct {
 	catchingUp        atomic.Bool
 	blockedFetch      atomic.Pointer[backend.Waiter]
 	mode              atomic.Int32 // a share.Mode
+	crashesMax        atomic.Int32 // see share.Fetch
 	sentDeliveriesMax atomic.Int32 // the delivery limit that the member was last sent
 	paused            atomic.Int64 // until when a quota pauses the session; see backend.ShareRequest.Paused
 	// Service.mu guards conn and epoch, which is the epoch of the next request.

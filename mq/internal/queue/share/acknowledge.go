@@ -170,7 +170,9 @@ func (p *Partition) applyVerdict(now int64, e *entry, a *Ack) {
 	v := a.verdict(e.offset)
 	p.stats.note(e.offset, v, &a.Remark)
 	unhandled := v == Release && a.Untouched && a.Wait == 0
-	e.suspect = e.suspect && unhandled // otherwise its handler has returned
+	if !unhandled { // its handler has returned
+		e.crashes = 0
+	}
 	switch {
 	case v == Reject:
 		p.unlock(e, Rejected, 0)

@@ -53,6 +53,8 @@ type Fetch struct {
 	// Filter is the member's own. If it is nil, that of the Settings applies.
 	Filter *Filter
 	Mode   Mode
+	// CrashesMax is the crash count at which the fetch gives a record up. 0: none.
+	CrashesMax uint8
 	// Prefers is given by Preference.Passes. Unless it is InTurn, the pass takes only the preferred kind.
 	Prefers Preference
 	// Records and Bytes are what the fetch may still take. Unless it is Strict it finishes the batch that it has begun
@@ -83,8 +85,8 @@ type Fetch struct {
 type Delivery struct {
 	*Record
 	Count   int16
-	Suspect bool // never in the mode Plain
-	Retry   bool // likewise
+	Crashes uint8 // not set in the mode Plain
+	Retry   bool  // likewise
 }
 
 // NextReadOffset returns the offset that the next page of a fetch must include, or false if the fetch is complete.
@@ -176,7 +178,12 @@ func (p *Partition) acquireListed(now int64, f *Fetch, page *Page, offsets []int
 			}
 			continue
 		}
-		f.Suspects = e.suspect && f.Mode == StopAtSuspect
+		if p.crashedTooOften(f, e) {
+			p.setFate(e, Exhausted, 0)
+			continue
+		}
+
+		f.Suspects = e.runsAlone() && f.Mode == StopAtSuspect
 		f.complete = f.Suspects || !p.fits(f, r) || !p.throttle(f, e)
 		if f.complete {
 			break
@@ -320,5 +327,11 @@ func (p *Partition) deliver(now int64, f *Fetch, e *entry, r *Record, headers qu
 	f.taken++
 	f.Records--
 	f.Bytes -= len(r.Raw)
-	f.Got = append(f.Got, Delivery{r, e.deliveries + 1, e.suspect && f.Mode != Plain, e.retry && f.Mode != Plain})
+
+	d := Delivery{Record: r, Count: e.deliveries + 1}
+	if f.Mode != Plain {
+		d.Crashes = e.crashes
+		d.Retry = e.retry
+	}
+	f.Got = append(f.Got, d)
 }

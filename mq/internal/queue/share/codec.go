@@ -1,6 +1,7 @@
 package share
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"math"
@@ -20,6 +21,9 @@ import (
 //	value   format, leader epoch, owner, number, state, trailer
 //	state   next, next-recall, runs, and for each: distance from the last one, length-1, fate, count, due, key
 //	trailer window, end of the suspects, backlogged, a byte for each run (1 suspect, 2 backlog), and dropped unless 0
+//
+// The bits 4 to 32 of a suspect's byte hold its crash count. Earlier releases drop them, and run every suspect alone,
+// so 0 stands for CrashesToIsolate.
 //
 // The trailer ends a value, a call or a response, where earlier releases ignore it. It is left out if it is all zeros.
 const format = "v1"
@@ -59,9 +63,19 @@ const (
 	flagMore
 )
 
+const crashesShift = 2
+
+// crashesOf returns the crash count in a run's byte.
+func crashesOf(flags byte) uint8 {
+	if flags&flagSuspect == 0 {
+		return 0
+	}
+	return cmp.Or(flags>>crashesShift&crashCountMax, CrashesToIsolate)
+}
+
 func (r Run) flags() (m byte) {
-	if r.Suspect {
-		m |= flagSuspect
+	if r.Crashes > 0 {
+		m |= flagSuspect | r.Crashes<<crashesShift
 	}
 	if r.HasBacklog {
 		m |= flagMore
@@ -124,7 +138,8 @@ func (r *reader) trailer(s *State) {
 	}
 	s.Window, s.SuspectsEnd, s.Backlogged = r.UpTo(min(windowMax, math.MaxInt64-s.Next)), r.int64(), r.UpTo(math.MaxInt64-PendingMax)
 	for i, m := range r.Bytes(int64(len(s.Runs))) {
-		s.Runs[i].Suspect, s.Runs[i].HasBacklog = m&flagSuspect != 0, m&flagMore != 0
+		s.Runs[i].Crashes = crashesOf(m)
+		s.Runs[i].HasBacklog = m&flagMore != 0
 	}
 	if r.Len() > 0 {
 		s.Dropped = r.int64()

@@ -22,7 +22,7 @@
 //	acquire.go      fetches
 //	retries.go      the turns of records whose wait is over; balance.go divides a receiver's time
 //	acknowledge.go  verdicts
-//	suspects.go     what a crash may have had in flight, and runs alone afterwards; suspect_window.go bounds it
+//	suspects.go     what a crash may have had in flight, and when it runs alone; suspect_window.go bounds it
 //	backlog.go      the records of busy keys, which have no entries
 //	letters.go      dead letters; batch_id.go has them written once; sources.go lists whose letters a topic holds
 //	labels.go       the headers that mean something to a queue; filter.go and duplicates.go go by them

@@ -30,7 +30,7 @@ func countGivenUp(counts []GivenUp, e *entry) []GivenUp {
 		reason = ReasonExpired
 	case e.brokerFate == Rejected:
 		reason = ReasonUnwanted
-	case e.suspect:
+	case e.suspect():
 		reason = ReasonCrashed
 	}
 	for i := range counts {
@@ -56,7 +56,7 @@ func (p *Partition) Letters(n int) (out []Letter, id BatchID) {
 	for _, offset := range offsets {
 		e := p.entryAt(offset)
 		l := Letter{offset, e.fate, int(e.deliveries), p.reasons[offset]}
-		if e.suspect && e.fate == Exhausted {
+		if e.suspect() && e.fate == Exhausted {
 			l.Reason = ReasonCrashed
 		}
 		out = append(out, l)

@@ -50,12 +50,12 @@ type entry struct {
 	deliveries       int16 // deliveries that have ended
 	phase            phase
 	fate             Fate
-	deferredFate     Fate // the fate that it gets instead of becoming free; not saved
-	mode             Mode // locked: that of its fetch
-	suspect          bool
-	retry            bool // locked: it was retryable
-	requeued         bool // a handler has released it without a wait; not saved
-	expiresQuietly   bool // the record is known to have HeaderQuiet; not saved
+	deferredFate     Fate  // the fate that it gets instead of becoming free; not saved
+	mode             Mode  // locked: that of its fetch
+	crashes          uint8 // see suspects.go
+	retry            bool  // locked: it was retryable
+	requeued         bool  // a handler has released it without a wait; not saved
+	expiresQuietly   bool  // the record is known to have HeaderQuiet; not saved
 	// brokerFate is the fate that is being saved, if it gives the record up without a member's verdict.
 	brokerFate Fate
 }
@@ -108,7 +108,7 @@ func NewPartition(now int64, group string, set *Settings, s State) *Partition {
 	p.stats.dropped = s.Dropped
 	var heads []int64
 	for _, r := range s.Runs {
-		e := entry{due: r.Due, key: r.Key, deliveries: r.Count, fate: r.Fate, suspect: r.Suspect, firstFetchSize: int32(r.Last - r.First + 1)}
+		e := entry{due: r.Due, key: r.Key, deliveries: r.Count, fate: r.Fate, crashes: r.Crashes, firstFetchSize: int32(r.Last - r.First + 1)}
 		for e.offset = r.First; e.offset <= r.Last; e.offset++ {
 			if _, first := p.addEntry(e); first {
 				heads = append(heads, e.offset)
@@ -179,9 +179,9 @@ func (p *Partition) enterPhase(now int64, e *entry) {
 		p.setFate(e, e.deferredFate, 0)
 	case p.dueOf(e) > now:
 		e.phase, p.wakeAt = waiting, min(p.wakeAt, p.dueOf(e))
-	case (p.settings.DurableLocks || e.suspect) && e.deliveries >= p.settings.DeliveriesMax: // an earlier leader has begun its last delivery
+	case (p.settings.DurableLocks || e.suspect()) && e.deliveries >= p.settings.DeliveriesMax: // an earlier leader has begun its last delivery
 		p.setFate(e, Exhausted, 0)
-	case e.due != 0 && !e.suspect:
+	case e.due != 0 && !e.suspect():
 		e.phase = retryable
 		p.retries.add(e)
 	default:
@@ -287,11 +287,13 @@ func (p *Partition) savedForm(e *entry) Run {
 		return r
 	}
 	r.Count, r.Key = e.deliveries, e.key
-	r.Suspect, r.HasBacklog = e.suspect, p.backlogAfter(e) != nil
+	r.Crashes = e.crashes
+	r.HasBacklog = p.backlogAfter(e) != nil
 	if e.phase == locked && (p.settings.DurableLocks || e.mode.isolates()) {
-		r.Count, r.Suspect = p.stateIfInterrupted(e)
+		r.Count = p.deliveriesIfInterrupted(e)
+		r.Crashes = p.crashesIfInterrupted(e)
 	} else if e.phase == locked && e.mode == Relaying {
-		r.Suspect = true
+		r.Crashes = max(e.crashes, 1)
 	}
 	if e.phase != locked || p.settings.DurableLocks {
 		r.Due = p.dueOf(e)

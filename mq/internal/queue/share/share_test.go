@@ -255,3 +255,11 @@ func TestStoreAdministration(t *testing.T) {
 	require.Empty(t, run(false, sweepGrace), "a process that lives for less than a period sweeps too")
 	require.Empty(t, reloaded())
 }
+
+func TestCrashCountsAreStoredBesideTheMarkOfEarlierReleases(t *testing.T) {
+	require.EqualValues(t, CrashesToIsolate, crashesOf(flagSuspect))
+	require.EqualValues(t, 0b1101, Run{Crashes: 3}.flags())
+	for crashes := range uint8(crashCountMax + 1) {
+		require.Equal(t, crashes, crashesOf(Run{Crashes: crashes, HasBacklog: true}.flags()))
+	}
+}

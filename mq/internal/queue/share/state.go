@@ -43,7 +43,7 @@ type Run struct {
 	Count       int16  // deliveries that have ended
 	Due         int64  // no delivery before this time, in milliseconds; for a dead letter its BatchID
 	Key         uint64 // hash of the key in a group that keeps order, else 0
-	Suspect     bool   // the next delivery runs alone
+	Crashes     uint8  // during which the record may have been in flight; see suspects.go
 	HasBacklog  bool   // every later record of the key below State.Next is unfinished too, and in no Run
 }
 

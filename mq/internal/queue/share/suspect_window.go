@@ -8,7 +8,7 @@ package share
 //
 //  1. announce chooses the window of each change, from the size of recent fetches.
 //  2. prepareForCrash checks each delivery against the window. One beyond it waits until a new change is saved.
-//     So does a retry, which does not go by the order of offsets.
+//     So does a retry, which does not go by the order of offsets, and a suspect, whose count must be exact.
 //  3. Recover, on the next leader, makes suspects of the records within the stored window.
 
 // windowMax bounds State.Window.
@@ -43,13 +43,13 @@ func (p *Partition) Recover(s State, end int64) {
 	for i := 0; i < len(p.entries) && ahead < s.Window; i++ {
 		e := &p.entries[i]
 		deliverable := e.phase == free || e.phase == starved
-		if e.suspect || !deliverable {
+		if e.suspect() || !deliverable {
 			continue
 		}
 		if e.phase == free {
 			ahead++
 		}
-		e.suspect = true
+		e.crashes = 1
 		p.alsoToSave = append(p.alsoToSave, e.offset)
 	}
 }
@@ -64,7 +64,7 @@ func (p *Partition) prepareForCrash(f *Fetch, e *entry, left int) (change int64)
 	if e.offset < p.sentFirstUnread {
 		p.alsoToSave = append(p.alsoToSave, e.offset)
 	}
-	if e.phase == retryable || f.Mode == Alone {
+	if e.phase == retryable || (e.suspect() && f.Mode.isolates()) {
 		return p.ForceChange()
 	}
 

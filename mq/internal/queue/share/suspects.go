@@ -1,17 +1,30 @@
 package share
 
-// A message that crashes its process must use up its own deliveries, but not those of the messages that ran beside it.
-// After a crash nobody knows which one was the cause. So:
+// A message that crashes its process must be given up, but not the messages that ran beside it. After a crash nobody
+// knows which one was the cause, and mostly none was. So each record counts the crashes, of its receiver or its leader,
+// during which it may have been in flight. A record with a count is a "suspect". The count ends when a handler returns.
 //
-//  1. Every record that may have been in flight when its receiver or its leader crashed becomes a "suspect". The
-//     interrupted delivery does not count.
-//  2. A fetch in the mode StopAtSuspect stops at a suspect and reports it. The receiver lets its handlers finish.
-//  3. The receiver fetches one suspect in the mode Alone. This delivery is counted and saved before it begins.
-//  4. If the handler returns, the record is no longer a suspect. Another crash counts against this record only.
+//	crashes  the next delivery                        if a crash cuts that delivery short
+//	0        needs no write                           it does not count as a delivery
+//	1        is saved first, and runs beside others   likewise
+//	more     is saved first, and runs alone           it counts
+//
+// To run a suspect alone, a receiver takes these steps:
+//
+//  1. Its fetch in the mode StopAtSuspect stops at the suspect, and reports it.
+//  2. It lets its handlers finish.
+//  3. It fetches the suspect in the mode Alone.
 //
 // suspect_window.go explains how a new leader learns which records were in flight.
 
-// Mode says how a fetch treats suspects. The numbers are part of the protocol.
+const (
+	// CrashesToIsolate is the crash count from which a record runs alone.
+	CrashesToIsolate = 2
+	// crashCountMax is where crash counts stop.
+	crashCountMax = 15
+)
+
+// Mode says how a fetch treats the suspects that must run alone. The numbers are part of the protocol.
 type Mode uint8
 
 const (
@@ -32,18 +45,30 @@ const (
 // isolates reports whether the member runs suspects alone.
 func (m Mode) isolates() bool { return m != Plain && m != Relaying }
 
-// ModeTag is a tagged field of ShareFetch that holds one byte: the Mode of this fetch and of the session's later ones.
+// ModeTag is a tagged field of ShareFetch. Its first byte is the Mode of this fetch and of the session's later ones. A
+// second byte is their Fetch.CrashesMax.
 const ModeTag = 10_050
 
-// SuspectTag is a tagged field of a ShareFetch response's acquired records. It holds the byte 1 if they are suspects.
+// SuspectTag is a tagged field of a ShareFetch response's acquired records. It holds a byte with their crash count,
+// if they are suspects. Earlier releases always send 1.
 const SuspectTag = 10_051
 
-// ReasonCrashed is the LetterReason of a suspect that has used up its deliveries.
+// ReasonCrashed is the LetterReason of a suspect that has used up its deliveries, or has reached Fetch.CrashesMax.
 const ReasonCrashed = "the receiver ended or lost its lock while the message ran alone"
+
+func (e *entry) suspect() bool   { return e.crashes > 0 }
+func (e *entry) runsAlone() bool { return e.crashes >= CrashesToIsolate }
+
+// crashedTooOften reports whether a fetch gives a record up instead of running it again. Without dead letters that
+// would drop the record, which therefore keeps all its deliveries.
+func (p *Partition) crashedTooOften(f *Fetch, e *entry) bool {
+	limited := f.CrashesMax > CrashesToIsolate && p.settings.DeadLetters != ""
+	return limited && e.crashes >= f.CrashesMax
+}
 
 // modeSkips reports whether a fetch leaves a free entry to others because of its mode.
 func (f *Fetch) modeSkips(e *entry) bool {
-	if e.suspect {
+	if e.runsAlone() {
 		return f.Mode == SkipSuspects
 	}
 	return f.Mode == Alone
@@ -52,34 +77,46 @@ func (f *Fetch) modeSkips(e *entry) bool {
 // Retire stops handing out records, because the broker is stopping or no longer leads. No record has caused that, so
 // the locked ones are saved again without the blame for a crash. Retire returns the number of that change, or 0.
 func (p *Partition) Retire() (change int64) {
-	p.window.retired, change = true, p.CloseWindow()
+	p.window.retired = true
+	change = p.CloseWindow()
 	for i := range p.entries {
 		if e := &p.entries[i]; e.phase == locked && e.mode != Plain {
-			p.alsoToSave, change = append(p.alsoToSave, e.offset), p.ForceChange()
+			p.alsoToSave = append(p.alsoToSave, e.offset)
+			change = p.ForceChange()
 		}
 	}
 	return change
 }
 
-// stateIfInterrupted returns the delivery count that a locked entry would have, and whether it would be a suspect, if
-// its delivery ended now without an acknowledgement.
-func (p *Partition) stateIfInterrupted(e *entry) (count int16, suspect bool) {
-	blamed := e.mode.isolates() && !p.window.retired
-	count = min(e.deliveries, countMax-1) + 1
-	switch {
-	case !e.mode.isolates() || (e.mode == Alone && blamed):
-	case p.settings.DurableLocks: // it counts, but a record is not given up for what may be another's crash
-		count = max(e.deliveries, min(count, p.settings.DeliveriesMax-1))
-	default:
-		count = e.deliveries
+// blames reports whether a locked entry would be charged with a crash if its delivery ended now without a verdict.
+func (p *Partition) blames(e *entry) bool { return e.mode.isolates() && !p.window.retired }
+
+// crashesIfInterrupted returns the crash count that a locked entry would then have.
+func (p *Partition) crashesIfInterrupted(e *entry) uint8 {
+	if !p.blames(e) {
+		return e.crashes
 	}
-	return count, e.suspect || blamed
+	return min(e.crashes+1, crashCountMax)
+}
+
+// deliveriesIfInterrupted returns the delivery count that a locked entry would then have.
+func (p *Partition) deliveriesIfInterrupted(e *entry) int16 {
+	counted := min(e.deliveries, countMax-1) + 1
+	crashedAlone := e.mode == Alone && p.blames(e)
+	if crashedAlone || !e.mode.isolates() {
+		return counted
+	}
+	if p.settings.DurableLocks { // it counts, but a record is not given up for what may be another's crash
+		return max(e.deliveries, min(counted, p.settings.DeliveriesMax-1))
+	}
+	return e.deliveries
 }
 
 // endWithoutVerdict ends a delivery whose receiver has vanished, or whose lock has run out.
 func (p *Partition) endWithoutVerdict(e *entry) {
 	p.stats.noteFailure(e.offset, "the receiver ended or lost its lock")
-	e.deliveries, e.suspect = p.stateIfInterrupted(e)
+	e.deliveries = p.deliveriesIfInterrupted(e)
+	e.crashes = p.crashesIfInterrupted(e)
 	p.lockCount--
 	p.setFate(e, Open, 0)
 }

@@ -73,7 +73,9 @@ func (p *Partition) ReadAhead(now int64, page *Page, end int64) {
 			continue
 		}
 		if e, first := p.addEntry(e); first {
-			e.suspect = e.offset < p.window.suspectsEnd
+			if e.offset < p.window.suspectsEnd {
+				e.crashes = 1
+			}
 			p.enterPhase(now, e)
 		}
 	}

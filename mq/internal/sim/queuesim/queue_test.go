@@ -71,9 +71,9 @@ type leader struct {
 	onSaved    map[int64][]func()
 	// requeuedIn is the change that saves the last release without a wait.
 	requeuedIn int64
-	// inFlightAtRetirement has the records that were in flight, and not alone, when the leader retired. It is nil until
-	// then.
-	inFlightAtRetirement map[int64]bool
+	// inFlightAtRetirement has the crash counts of the records that were in flight when the leader retired. It is nil
+	// until then.
+	inFlightAtRetirement map[int64]uint8
 }
 
 type recordLock struct {
@@ -83,6 +83,7 @@ type recordLock struct {
 	count       int16
 	epoch       int32
 	mode        share.Mode
+	crashes     uint8
 	interrupted bool // it has ended without a verdict, and count says how that counts
 }
 
@@ -295,7 +296,7 @@ func (q *queue) delivered(l *leader, by *share.Fetch, d share.Delivery) *recordL
 		f.previousOfKey.finishSaved = true
 		q.engine.Mark("behind its key")
 	}
-	l.locks[d.Offset] = &recordLock{holder: h, until: now + lockMillis, knownUntil: now + lockMillis, count: d.Count, epoch: l.epoch, mode: by.Mode}
+	l.locks[d.Offset] = &recordLock{holder: h, until: now + lockMillis, knownUntil: now + lockMillis, count: d.Count, epoch: l.epoch, mode: by.Mode, crashes: d.Crashes}
 	q.checkSuspectRunsAlone(d, l.locks[d.Offset])
 	return l.locks[d.Offset]
 }

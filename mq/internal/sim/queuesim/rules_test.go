@@ -87,14 +87,26 @@ func TestRuleANewLeadersWindowIgnoresFinishedRecords(t *testing.T) {
 
 func TestRuleACrashSuspectsNoMoreThanTheWindow(t *testing.T) {
 	s := share.State{Next: 100, Recall: 100, Window: 4, Runs: []share.Run{{First: 0, Last: 99, Count: 1}}}
-	b, alone := newBench(share.Settings{}, s), []int64(nil)
+	b := newBench(share.Settings{}, s)
 	b.add(200, "")
 	b.p.Recover(s, 102)
-	for got, _ := b.fetch(share.Alone, 8); len(got) > 0; got, _ = b.fetch(share.Alone, 8) {
-		alone = append(alone, got...)
-		b.accept(got...)
+	require.Equal(t, []int64{0, 1, 2, 3, 100, 101}, b.drainSuspects())
+}
+
+// drainSuspects accepts all records, and returns those that were suspects.
+func (b *bench) drainSuspects() (suspects []int64) {
+	for {
+		got := b.take(&share.Fetch{Mode: share.StopAtSuspect, Records: 8})
+		if len(got) == 0 {
+			return suspects
+		}
+		for _, d := range got {
+			if d.Crashes > 0 {
+				suspects = append(suspects, d.Offset)
+			}
+			b.accept(d.Offset)
+		}
 	}
-	require.Equal(t, []int64{0, 1, 2, 3, 100, 101}, alone)
 }
 
 func TestRuleSuspectsOutlastACrashDuringRecovery(t *testing.T) {
@@ -103,8 +115,7 @@ func TestRuleSuspectsOutlastACrashDuringRecovery(t *testing.T) {
 	first.p.Recover(s, 10)
 	second := newBench(share.Settings{}, first.accept())
 	second.add(10, "")
-	got, _ := second.fetch(share.SkipSuspects, 2)
-	require.Equal(t, []int64{4, 5}, got)
+	require.Equal(t, []int64{0, 1, 2, 3}, second.drainSuspects())
 }
 
 func TestRuleBusyKeysHoldUpNoOther(t *testing.T) {
@@ -207,4 +218,24 @@ func TestRuleLateCopiesOfAClaimAndAChangeRewindNothing(t *testing.T) {
 			require.EqualValues(t, 20, serve(share.Call{Op: share.Read}).State.Next, name)
 		}
 	}
+}
+
+func TestRuleOnlyTheRecordThatKeepsCrashingIsGivenUp(t *testing.T) {
+	b := newBench(share.Settings{DeadLetters: "dead"}, share.State{})
+	b.add(4, "")
+	var running []int
+	for !b.p.HasLetters() {
+		got := b.take(&share.Fetch{Mode: share.StopAtSuspect, Records: 4, CrashesMax: 5})
+		if len(got) == 0 {
+			got = b.take(&share.Fetch{Mode: share.Alone, Records: 4, CrashesMax: 5})
+		}
+		if got[0].Offset == 0 {
+			running = append(running, len(got))
+			b.p.Leave(1, false)
+		}
+		b.accept()
+	}
+	require.Equal(t, []int{4, 4, 1, 1, 1}, running)
+	letters, _ := b.p.Letters(4)
+	require.Equal(t, []share.Letter{{Fate: share.Exhausted, Count: 3, Reason: share.ReasonCrashed}}, letters)
 }

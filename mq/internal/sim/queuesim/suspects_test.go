@@ -7,15 +7,15 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
-// A record is a suspect if it was in flight when its member or leader crashed. A suspect is next delivered alone, so
-// that a further crash can be blamed on it. This file checks that, and that no record is given up for the crashes of
+// A record is a suspect if it was in flight when its member or leader crashed. After two crashes it is delivered alone,
+// so that a further one can be blamed on it. This file checks that, and that no record is given up for the crashes of
 // others.
 
 // suspicion is what an observer knows about a record's deliveries to members that know suspects.
 type suspicion struct {
 	last *recordLock // the newest delivery
-	// inFlight is set from when a member has begun that until a verdict or a retirement.
-	inFlight         bool
+	// inFlight counts the deliveries that members have begun since the last verdict or retirement.
+	inFlight         int
 	lastAloneCount   int16 // the count of the last delivery that has begun alone, unless it was given back
 	blamedDeliveries int16 // deliveries that may count against the record
 }
@@ -25,7 +25,7 @@ func (s *suspicion) ended(k *recordLock, counts bool) {
 	if counts && k.mode != share.Alone {
 		s.blamedDeliveries++
 	}
-	s.inFlight = false
+	s.inFlight = 0
 	if !counts {
 		s.lastAloneCount = min(s.lastAloneCount, k.count-1)
 	}
@@ -84,10 +84,10 @@ func (q *queue) retire(l *leader) {
 	if l.partition == nil {
 		return
 	}
-	l.inFlightAtRetirement = map[int64]bool{}
+	l.inFlightAtRetirement = map[int64]uint8{}
 	for _, offset := range slices.Sorted(maps.Keys(l.locks)) {
 		if k := l.locks[offset]; k.holder != 0 && !k.interrupted {
-			l.inFlightAtRetirement[offset] = k.mode != share.Alone
+			l.inFlightAtRetirement[offset] = k.crashes
 			q.facts[offset].ended(k, false)
 			q.engine.Mark("retired")
 		}
@@ -98,7 +98,8 @@ func (q *queue) retire(l *leader) {
 func (q *queue) checkChange(l *leader, change *share.State) {
 	q.assert(l.inFlightAtRetirement == nil || change.Window == 0, "a leader that has retired leaves a window of %d", change.Window)
 	for _, r := range change.Runs {
-		q.assert(!r.Suspect || !l.inFlightAtRetirement[r.First], "%d is a suspect after a graceful end", r.First)
+		crashes, inFlight := l.inFlightAtRetirement[r.First]
+		q.assert(!inFlight || r.Crashes <= crashes, "%d counts a crash for a graceful end", r.First)
 		if r.HasBacklog {
 			q.engine.Mark("backlog")
 		}
@@ -108,9 +109,11 @@ func (q *queue) checkChange(l *leader, change *share.State) {
 // checkSuspectRunsAlone checks a new delivery against the one before it.
 func (q *queue) checkSuspectRunsAlone(d share.Delivery, k *recordLock) {
 	f := q.facts[d.Offset]
-	q.assert(!f.inFlight || k.mode == share.Alone, "%d was in flight, and comes again in company", d.Offset)
+	q.assert(f.inFlight == 0 || d.Crashes > 0, "%d was in flight, and is no suspect", d.Offset)
+	q.assert(f.inFlight < share.CrashesToIsolate || k.mode == share.Alone, "%d was in flight twice, and comes again in company", d.Offset)
+	q.assert(k.mode != share.Alone || f.delivered > 1, "%d runs alone, and was never locked", d.Offset)
 	q.assert(d.Count > f.lastAloneCount, "%d has the count %d again after it ran alone", d.Offset, d.Count)
-	if f.inFlight && f.last.epoch != k.epoch {
+	if f.inFlight >= share.CrashesToIsolate && f.last.epoch != k.epoch {
 		q.engine.Mark("alone after a leader")
 	}
 	f.last = k
@@ -125,7 +128,7 @@ func (q *queue) began(l *leader, d share.Delivery, k *recordLock) {
 	if k.mode == share.Plain || f.last != k || k.holder == 0 || l.inFlightAtRetirement != nil {
 		return
 	}
-	f.inFlight = true
+	f.inFlight++
 	if k.mode == share.Alone {
 		f.lastAloneCount = d.Count
 		q.engine.Mark("alone")
