@@ -11,6 +11,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
 	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
 // DelayedMessage is a message that waits in __delayed_messages until it is due.
@@ -44,9 +45,12 @@ func (c *Client) DelayedMessages(ctx context.Context, wanted func(topic string) 
 		err = c.readBacklog(ctx, i, &backlog)
 		for _, w := range backlog.Messages() {
 			m := DelayedMessage{Record: decodedRecord(w.Record), WaitsIn: i, Due: time.UnixMilli(w.Due), Moved: w.Moved}
+			if deadline := delay.KeptDeadline(&w.Record); deadline != share.Never {
+				m.Due = time.UnixMilli(deadline)
+			}
 			m.Topic = string(w.Topic)
 			m.Partition = w.Partition
-			m.Headers = slices.DeleteFunc(m.Headers, func(h Header) bool { return h.Key == delay.HeaderFirst })
+			m.Headers = slices.DeleteFunc(m.Headers, func(h Header) bool { return h.Key == delay.HeaderFirst || h.Key == delay.HeaderDue })
 			for _, h := range w.Gains { // headers that the broker will add on delivery, because of cancellations
 				m.Headers = append(m.Headers, Header(h))
 			}

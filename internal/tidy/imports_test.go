@@ -148,11 +148,11 @@ var layers = map[string][]string{
 	"mq/internal/client/transport": {"mq/internal/protocol/kerr", "mq/internal/protocol/relay", "mq/internal/protocol/sasl", "mq/internal/protocol/tlsconn", "mq/internal/protocol/wire", "internal/base/beat", "internal/base/hashtrie", "internal/base/nowait", "internal/base/redial", "internal/base/retry", "internal/base/wake", "internal/base/timer"},
 
 	"mq/internal/coordinator":               {"internal/base/clock", "mq/internal/protocol/batch", "mq/internal/protocol/codec", "mq/internal/coordinator/fsm", "mq/internal/protocol/kerr", "internal/base/beat", "internal/base/retry", "internal/base/wake"},
-	"mq/internal/coordinator/fsm":           {"mq/internal/protocol/kerr"},
+	"mq/internal/coordinator/fsm":           {"internal/base/slowclock", "mq/internal/protocol/kerr"},
 	"mq/internal/coordinator/consumergroup": {"mq/internal/coordinator/fsm", "mq/internal/coordinator/classicgroup", "mq/internal/protocol/kerr", "mq/internal/cluster/zklayout", "mq/internal/protocol/wire", "internal/base/invariant"},
 
-	"mq/internal/queue/share":      {"internal/mqtt/filter", "mq/internal/protocol/batch", "mq/internal/coordinator/fsm", "mq/internal/protocol/kerr", "mq/internal/cluster/zklayout"},
-	"mq/internal/queue/delay":      {"mq/internal/protocol/batch", "mq/internal/queue/share"},
+	"mq/internal/queue/share":      {"internal/base/slowclock", "internal/mqtt/filter", "mq/internal/protocol/batch", "mq/internal/coordinator/fsm", "mq/internal/protocol/kerr", "mq/internal/cluster/zklayout"},
+	"mq/internal/queue/delay":      {"internal/base/slowclock", "mq/internal/protocol/batch", "mq/internal/queue/share"},
 	"mq/internal/protocol/relay":   {"mq/internal/protocol/batch", "mq/internal/protocol/kerr", "mq/internal/queue/share"},
 	"mq/internal/queue/queueadmin": {"mq/internal/protocol/kerr", "mq/internal/queue/share", "mq/internal/protocol/wire"},
 	"mq/internal/queue/queuehost":  {"internal/mqtt/filter", "internal/base/clock", "internal/base/timer", "internal/base/hashtrie", "internal/base/beat", "mq/internal/queue/queueadmin", "internal/base/retry", "mq/internal/api/backend", "mq/internal/protocol/wire", "mq/internal/protocol/batch", "mq/internal/protocol/codec", "mq/internal/coordinator", "mq/internal/coordinator/fsm", "mq/internal/queue/delay", "mq/internal/coordinator/classicgroup", "mq/internal/protocol/kerr", "mq/internal/cluster/zklayout", "mq/internal/cluster/metadata", "mq/internal/queue/share", "internal/base/retry"},
@@ -173,7 +173,7 @@ var layers = map[string][]string{
 	"mq/internal/api/apimsg":                    {"mq/internal/api/backend", "mq/internal/cluster/metadata", "mq/internal/protocol/kerr", "mq/internal/protocol/wire", "mq/internal/queue/share"},
 	"mq/internal/backup/backuphost":             {"internal/base", "internal/storage/backupfile", "mq/internal/api/backend", "mq/internal/backup/backupwire", "mq/internal/backup/zkmirror", "mq/internal/cluster/metadata", "mq/internal/cluster/zklayout", "mq/internal/cluster/zksession", "mq/internal/config/brokercfg", "mq/internal/protocol/batch", "mq/internal/protocol/kerr", "mq/internal/replication/replicahost", "mq/internal/storage/partition", "zk"},
 	"mq/internal/broker/changelog":              {"internal/base", "mq/internal/cluster/metadata", "mq/internal/cluster/zklayout"},
-	"mq/internal/broker/clockwatch":             {"internal/base", "mq/internal/cluster/metadata", "mq/internal/protocol/wire", "mq/internal/replication/peer"},
+	"mq/internal/broker/clockwatch":             {"zk", "mq/internal/cluster/zklayout", "internal/base", "mq/internal/cluster/metadata", "mq/internal/protocol/wire", "mq/internal/replication/peer"},
 	"mq/internal/broker/datadir":                {"internal/storage/clusterdir", "mq/internal/config/configkeys", "mq/internal/storage/logdir", "wal/vfs"},
 	"mq/internal/broker/listeners":              {"internal/base", "internal/security/tlsrenew", "mq/internal/api", "mq/internal/cluster/metadata", "mq/internal/cluster/quota", "mq/internal/cluster/zklayout", "mq/internal/config/brokercfg", "mq/internal/protocol/sasl", "mq/internal/protocol/tlsconn", "mq/internal/replication/peer", "zk"},
 	"mq/internal/broker/localcluster":           {"mq/internal/backup/restore", "mq/internal/broker", "mq/internal/broker/datadir", "mq/internal/broker/faultproxy", "mq/internal/cluster/metadata", "mq/internal/cluster/zklayout", "mq/internal/cluster/zksession", "mq/internal/config/brokercfg", "mq/internal/config/nestedcfg", "mq/internal/protocol/kerr", "mq/internal/protocol/sasl", "mq/internal/storage/logdir", "wal/vfs", "zk"},
@@ -199,7 +199,7 @@ var pure = []string{
 	"zk/internal/jute", "zk/internal/tree", "zk/internal/session", "zk/internal/watch", "zk/internal/zab", "internal/security/digestmd5", "internal/security/keystore", "mq/internal/cluster/acl", "mq/internal/cluster/quota",
 	"mq/internal/protocol/batch", "mq/internal/coordinator/fsm", "mq/internal/replication/replicastate", "mq/internal/cluster/controller", "mq/internal/coordinator/classicgroup", "mq/internal/protocol/kerr", "mq/internal/cluster/zklayout", "mq/internal/coordinator/txn", "mq/internal/protocol/wire",
 	"mq/internal/coordinator/consumergroup", "mq/stomp/internal/frame", "internal/base/placement", "internal/base/hashtrie",
-	"mq/internal/queue/share", "mq/internal/queue/delay", "mq/internal/protocol/relay",
+	"mq/internal/queue/share", "mq/internal/queue/delay", "mq/internal/protocol/relay", "internal/base/slowclock",
 	"internal/mqtt/filter", "internal/mqtt/packet", "mq/mqtt/internal/backlog", "mq/mqtt/internal/session",
 	"internal/amqp/frame", "mq/internal/gateway/amqpfield",
 }

@@ -68,6 +68,8 @@ const (
 	attemptTimeout = 10 * time.Second
 	// failuresMax bounds the doublings of the pause after a failure.
 	failuresMax = 4
+	// outageMax is the age beyond which a state is taken for the work of a clock that had been reset, as to 1970.
+	outageMax = 10 * 365 * 24 * time.Hour
 )
 
 // Run sends cfg.Message to a queue of the client at each tick, until ctx ends or the client's Shutdown begins, and then
@@ -282,9 +284,15 @@ func (r *runner) validateMessage(ctx context.Context) error {
 }
 
 // resumeAfter returns the time after which ticks are still to be sent. If the schedule has changed, its ticks from well
-// before this process started do not count as missed.
+// before this process started do not count as missed. Nor do the decades that the correction of a clock skips.
 func (r *runner) resumeAfter(stored *state) time.Time {
-	if begin := r.started.Add(-lateMax / 2); stored.Schedule != r.schedule.text && stored.Through.Before(begin) {
+	now := time.Now()
+	if now.Sub(stored.Through) > outageMax {
+		return now.Add(-lateMax / 2)
+	}
+
+	started := now.Add(-now.Sub(r.started)) // by the present clock
+	if begin := started.Add(-lateMax / 2); stored.Schedule != r.schedule.text && stored.Through.Before(begin) {
 		return begin
 	}
 	return stored.Through
@@ -303,7 +311,7 @@ func (r *runner) sendDue(ctx context.Context, tx *mq.Transaction) (through time.
 	if stored != nil {
 		last := r.resumeAfter(stored)
 		ticks, through, skipped = r.schedule.due(last, through, r.cfg.Missed)
-		if through.Equal(last) && stored.Schedule == r.schedule.text { // a change is stored at once: the first tick may be missed
+		if through.Equal(stored.Through) && stored.Schedule == r.schedule.text { // a change is stored at once: the first tick may be missed
 			return last, false, nil
 		}
 	}

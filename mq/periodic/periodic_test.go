@@ -227,3 +227,24 @@ func TestInvalidConfigFailsAtTheStart(t *testing.T) {
 		}
 	})
 }
+
+func TestScheduleThatBeganIn1970MissesNoDecades(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1})
+		cfg := Config{Every: 365 * 24 * time.Hour, Missed: SendAll}
+		s, err := newSchedule(&cfg)
+		require.NoError(t, err)
+		stored := store{c.Connect(), topicPrefix + "report"}
+		require.NoError(t, stored.ensureTopic(t.Context()))
+		require.NoError(t, jobs(t, stored.client).Declare(t.Context()))
+		producer, err := stored.client.NewProducer(mq.ProducerConfig{})
+		require.NoError(t, err)
+		defer producer.Close()
+		require.NoError(t, producer.SendSync(t.Context(), stored.record(&state{Through: time.Unix(8, 0), Schedule: s.text})))
+
+		defer start(t, c, cfg)()
+		testwait.Sleep(5 * time.Second)
+		ticks, _ := sent(t, c, mq.ReadCommitted)
+		require.Empty(t, ticks)
+	})
+}

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/slowclock"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 )
 
@@ -26,6 +27,8 @@ type Reading struct {
 	Steady, Now, Expiry, Safe int64
 	// Level is the sum of the steps that Now has made. It is exactly the same in all readings between two steps.
 	Level int64
+	// History tells which stored dates may come from a slow clock. It is nil before Resume.
+	History *slowclock.History
 }
 
 // Clock tells the time by the machine's wall clock, unless the clocks of other processes outvote it.
@@ -83,7 +86,7 @@ func (c *Clock) Read() Reading {
 		if v.outvoted {
 			now = steady + v.level
 		}
-		return Reading{Steady: steady, Now: now, Expiry: max(now-v.expiryLag, 0), Safe: max(now-v.safeLag, 0), Level: v.level}
+		return Reading{Steady: steady, Now: now, Expiry: max(now-v.expiryLag, 0), Safe: max(now-v.safeLag, 0), Level: v.level, History: v.history}
 	}
 }
 
@@ -146,7 +149,8 @@ func (c *Clock) Compared() bool {
 	return c.mu.absentPeers >= 0
 }
 
-// Stepped is signalled when the machine's clock, Now or Expiry has stepped. It is for one receiver.
+// Stepped is signalled when the machine's clock, Now or Expiry has stepped, or the History has changed. It is for one
+// receiver.
 func (c *Clock) Stepped() <-chan struct{} { return c.stepped }
 
 // Offsets returns by how much the machine's clock, and those of its peers, are ahead of Now. Clocks that agree with
@@ -180,6 +184,7 @@ func (c *Clock) update(change func(v *votes, steady int64)) {
 		change(&c.mu.votes, steady)
 	}
 	c.mu.decide(steady, own)
+	c.mu.track(steady, &was.verdict)
 	is := c.mu.votes
 	c.verdict.Store(new(is.verdict))
 	c.mu.Unlock()
@@ -195,7 +200,10 @@ func (c *Clock) update(change func(v *votes, steady int64)) {
 	} else if was.outvoted && !is.outvoted {
 		c.log.Info("the clock of this machine is used again")
 	}
-	if is.ownLevel != was.ownLevel || is.level != was.level || is.expiryLag != was.expiryLag {
+	c.logSuspicion(&was.verdict, &is.verdict)
+
+	stepped := is.ownLevel != was.ownLevel || is.level != was.level || is.expiryLag != was.expiryLag
+	if stepped || is.history != was.history {
 		wake.Up(c.stepped)
 	}
 }

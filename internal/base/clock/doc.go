@@ -12,7 +12,10 @@
 // When Now steps forward by more than a minute and no other process confirms it, Safe goes on from before the step
 // for ten minutes, so that a correction can come first.
 //
-//	clock.go    readings
-//	votes.go    the decisions, as a pure state machine
-//	machine.go  the wall clock itself, which tests can set
+// What a slow clock has dated seems old after the correction. So the age of a stored date counts from Reading.Correct.
+//
+//	clock.go      readings
+//	votes.go      the decisions, as a pure state machine
+//	suspicion.go  whether the clock may be slow; see package slowclock
+//	machine.go    the wall clock itself, which tests can set
 package clock

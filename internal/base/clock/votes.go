@@ -3,6 +3,8 @@ package clock
 import (
 	"maps"
 	"slices"
+
+	"github.com/vivarium-go/vivarium/internal/base/slowclock"
 )
 
 // A wrong wall clock must not make a broker delete data early. So processes report their clocks to one another, and a
@@ -45,12 +47,17 @@ type verdict struct {
 	expiryLag     int64 // Now minus Expiry
 	safeLag       int64 // Now minus Safe
 	reviewAt      int64 // when the verdict is out of date even if nothing happens
+
+	tied        bool  // the two middle votes are far apart
+	behindUntil int64 // the date below which the clock is suspect
+	history     *slowclock.History
 }
 
 // votes decides what time it is.
 type votes struct {
 	verdict
-	byPeer map[int64]vote
+	tracker *slowclock.Tracker // nil before Resume
+	byPeer  map[int64]vote
 	// absentPeers counts the peers that could still outvote this clock. It is negative until they have been asked.
 	absentPeers int
 	startedAt   int64
@@ -65,6 +72,7 @@ func (v *votes) decide(steady, own int64) {
 	levels := v.levels()
 	low, high := levels[(len(levels)-1)/2], levels[len(levels)/2]
 	median := min(max(own, low), high) // between two middle votes, the level nearest to this machine's
+	v.tied = high-low > largeStepMin
 	v.outvoted = distance(own, median) > tolerance
 	if !v.outvoted {
 		median = own

@@ -50,7 +50,11 @@ func (op *shareOp) fetchResponse(results []backend.ShareResult, lock int32) *kms
 		resp.UnknownTags.Set(share.NoticeTag, op.Notice.Encode())
 	}
 	if slices.ContainsFunc(results, func(r backend.ShareResult) bool { return r.Expiring }) {
-		date := max(op.cl.conn.server.cfg.Clock.Read().Expiry, 1) // the client takes 0 for none
+		lag := int64(0)
+		for i := range results {
+			lag = max(lag, results[i].ClockLag)
+		}
+		date := max(op.cl.conn.server.cfg.Clock.Read().Expiry-lag, 1) // the client takes 0 for none
 		resp.UnknownTags.Set(share.TimeTag, binary.BigEndian.AppendUint64(nil, uint64(date)))
 	}
 

@@ -137,7 +137,7 @@ func (b *Broker) start(ctx context.Context) error {
 	b.wireCoordinators()
 	b.clockWatch = clockwatch.New(b.ctx, clockwatch.Config{
 		BrokerID: b.cfg.BrokerID, Clock: b.cfg.Clock, Dialer: b.dialer, Pace: memnet.Pace(b.cfg.Network), Alerts: b.alerts,
-		Image: b.view.Image, Stepped: b.queues.ClockStepped,
+		Image: b.view.Image, Stepped: b.queues.ClockStepped, ACL: b.cfg.Znodes.ACL,
 	})
 	b.replicas.Hooks = replicahost.Hooks{ConfirmTxn: b.txns.Confirm, TxnEnded: b.groups.TxnEnded, RoleChanged: b.roleChanged}
 	b.replicas.KeepsUnfinished = b.queues.KeepsUnfinished
@@ -260,6 +260,7 @@ func (b *Broker) Shutdown(ctx context.Context) error {
 	b.groups.Retire() // or Drain would wait for joins, which last as long as members like
 	b.txns.Retire()
 	err := b.server.Drain(ctx)
+	b.clockWatch.Leave(ctx)
 	b.admin.FoldACLs(ctx) // an earlier release may be the next to start
 	return errors.Join(err, b.end(kerr.ErrClosed, err == nil))
 }

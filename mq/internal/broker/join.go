@@ -134,17 +134,30 @@ func (b *Broker) register(ctx context.Context, s *zksession.Session, first bool)
 		}
 	}
 
+	lastStart, err := s.ZK.Exists(ctx, zklayout.IncarnationPath(b.cfg.BrokerID))
+	if err != nil && !errors.Is(err, zk.ErrNoNode) {
+		return err
+	}
 	former, version, err := s.Fence(ctx)
-	if err == nil && first {
-		// The replicas date their appends. Retention would delete early what a slow clock has dated.
-		b.clockWatch.AwaitComparison(ctx)
-		err = b.recoverTopics(ctx, s)
-	}
-	if err == nil && first {
-		err = b.replicas.Recover(ctx, s, former.Directories, int64(version)+1)
-	}
 	if err != nil {
 		return err
+	}
+
+	// The replicas date their appends, so the broker first finds out whether its clock is slow.
+	if first {
+		b.clockWatch.AwaitComparison(ctx)
+	}
+	if err := b.clockWatch.Join(ctx, s.ZK, lastStart.Mtime); err != nil {
+		return err
+	}
+
+	if first {
+		if err := b.recoverTopics(ctx, s); err != nil {
+			return err
+		}
+		if err := b.replicas.Recover(ctx, s, former.Directories, int64(version)+1); err != nil {
+			return err
+		}
 	}
 
 	// Clients come as soon as the broker is registered, so the replicas first forget the former incarnation, in which

@@ -99,7 +99,7 @@ func (s *Shard[M]) Do(fn func(m M, now int64)) kerr.Code {
 // readClock sets a machine's calendar, and returns its time.
 func (s *Shard[M]) readClock(m M) (now int64) {
 	r := s.cfg.Clock.Read()
-	m.SetCalendar(fsm.Calendar{DateLead: r.Now - r.Steady, SafeLead: r.Safe - r.Steady})
+	m.SetCalendar(fsm.Calendar{DateLead: r.Now - r.Steady, SafeLead: r.Safe - r.Steady, History: r.History})
 	return r.Steady
 }
 

@@ -2,6 +2,7 @@ package reaper
 
 import (
 	"math"
+	"slices"
 	"time"
 
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
@@ -31,6 +32,12 @@ type Reaper struct {
 	overdue []tree.ExpiringNode
 	seen    map[int64]time.Duration
 	tokens  float64 // how many deletions may be proposed now
+
+	// misdated is nil until a scan needs it, and again after a step of the clock. clockLevel is the date minus the
+	// uptime.
+	misdated    misdated
+	clockLevel  int64
+	checkedZxid int64 // the last zxid that misdated knows of
 }
 
 // New returns a Reaper, whose Tick the server must call once in each Config.TimerTick.
@@ -61,9 +68,7 @@ func (r *Reaper) Tick(now time.Duration, leads bool) {
 	}
 	if !r.busy() && now >= r.scanAt {
 		r.scanAt = now + min(cfg.ContainerCheckInterval, math.MaxInt64-now)
-		date := r.host.Date()
-		r.due = r.host.Tree().Reapable(nil, date, neverUsed)
-		r.findOverdue(r.host.Tree().ExpiringNodes(date, neverUsed), now)
+		r.scan(now, neverUsed)
 	}
 	r.tokens = min(r.tokens, 1) + float64(cfg.ContainersPerMinute)*float64(cfg.TimerTick())/float64(time.Minute)
 	for ; r.tokens >= 1 && len(r.due) > 0; r.tokens-- {
@@ -78,11 +83,43 @@ func (r *Reaper) Tick(now time.Duration, leads bool) {
 	}
 }
 
+// scan finds the znodes to delete.
+func (r *Reaper) scan(now time.Duration, neverUsed int64) {
+	date := r.host.Date()
+	if level := date - now.Milliseconds(); max(level-r.clockLevel, r.clockLevel-level) > disorderMax {
+		r.clockLevel = level
+		r.misdated = nil
+	}
+
+	t := r.host.Tree()
+	var waiting []tree.ExpiringNode
+	spared := map[string]bool{}
+	for _, n := range t.ExpiringNodes(date, neverUsed) {
+		_, seenBefore := r.seen[n.Mzxid]
+		// The clock may have stepped back and forth since the last scan.
+		unchecked := !seenBefore && n.Mzxid > r.checkedZxid
+		if n.Due && (r.misdated == nil || unchecked) {
+			r.misdated = findMisdated(t.DatedWrites(sampleMax))
+			r.checkedZxid = t.Published()
+		}
+
+		if !n.Due {
+			waiting = append(waiting, n)
+		} else if r.misdated.spares(n, date) {
+			waiting = append(waiting, n)
+			spared[n.Path] = true
+		}
+	}
+
+	r.due = slices.DeleteFunc(t.Reapable(nil, date, neverUsed), func(path string) bool { return spared[path] })
+	r.findOverdue(waiting, now)
+}
+
 // busy reports whether the last scan has left something to propose.
 func (r *Reaper) busy() bool { return len(r.due)+len(r.overdue) > 0 }
 
 // findOverdue lists the znodes that this leader has seen unchanged for their whole time to live, although their mtime
-// looks recent. That happens if the clock was set back after their last change.
+// looks recent or is not trusted. That happens if the clock was set back before or after their last change.
 func (r *Reaper) findOverdue(expiring []tree.ExpiringNode, now time.Duration) {
 	seen := make(map[int64]time.Duration, len(expiring))
 	for _, m := range expiring {

@@ -116,3 +116,28 @@ func TestTTLsGoOnAfterACorrection(t *testing.T) {
 		require.ElementsMatch(t, []string{"refreshed", "zookeeper"}, t.after(3*time.Second))
 	})
 }
+
+func TestTTLsOfASlowClockOutlastItsCorrection(t *testing.T) {
+	for _, restart := range []bool{false, true} {
+		withClocks(t, 1, func(t *clockTest) {
+			_, err := t.c.Create(t.Context(), "/earlier", nil, zk.Persistent)
+			require.NoError(t, err)
+			t.clocks[1].Set(-48 * time.Hour)
+			t.create("/brief", 5*time.Second)
+			t.create("/hour", time.Hour)
+			t.after(time.Second)
+
+			t.clocks[1].Set(0)
+			t.create("/later", 24*time.Hour)
+			if restart {
+				require.NoError(t, t.e.Kill(1))
+				require.NoError(t, t.e.Restart(t.Context(), 1))
+			}
+			require.ElementsMatch(t, []string{"earlier", "brief", "hour", "later", "zookeeper"}, t.after(2*time.Second))
+			require.ElementsMatch(t, []string{"earlier", "hour", "later", "zookeeper"}, t.after(6*time.Second))
+
+			t.clocks[1].Set(time.Hour)
+			require.ElementsMatch(t, []string{"earlier", "later", "zookeeper"}, t.after(time.Second))
+		})
+	}
+}

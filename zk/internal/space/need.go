@@ -50,7 +50,7 @@ const essentialBytesMax = 16 << 10
 // kafkaPaths are parts of the paths at which Kafka's brokers keep their state, under any chroot. A broker is a client
 // like any other, so only the path tells its writes apart.
 var kafkaPaths = []string{
-	"/brokers/", "/controller", "/admin/delete_topics/", "/config/topics/", "/config/changes/", "/cluster/nodes",
+	"/brokers/", "/controller", "/admin/delete_topics/", "/config/topics/", "/config/changes/", "/cluster/nodes", "/cluster/clocks",
 	"/latest_producer_id_block",
 }
 

@@ -250,17 +250,19 @@ type ExpiringNode struct {
 	Path        string
 	Mzxid, Span int64
 	Version     int32
+	Due         bool // Reapable names it already
 }
 
-// ExpiringNodes returns the znodes that Reapable will name at a later time than now, if nothing changes.
+// ExpiringNodes returns the znodes that Reapable names for their age, at now or later if nothing changes.
 func (t *Tree) ExpiringNodes(now, neverUsed int64) (all []ExpiringNode) {
 	t.eachInSet(reapRoot, func() { all = all[:0] }, func(e *entry, v *version) {
 		span := neverUsed
 		if v.kind == kindTTL {
 			span = v.owner
 		}
-		if span > 0 && v.children.len() == 0 && !reapable(v, now, neverUsed) {
-			all = append(all, ExpiringNode{Path: e.path, Mzxid: v.mzxid, Span: span, Version: v.version})
+		goesByAge := span > 0 && (v.kind == kindTTL || v.childrenCreated == 0)
+		if goesByAge && v.children.len() == 0 {
+			all = append(all, ExpiringNode{Path: e.path, Mzxid: v.mzxid, Span: span, Version: v.version, Due: reapable(v, now, neverUsed)})
 		}
 	})
 	return all
@@ -277,4 +279,29 @@ func (t *Tree) Reapable(dst []string, now, neverUsed int64) []string {
 		}
 	})
 	return dst
+}
+
+// DatedWrite is the zxid of a znode's creation or last change, with its date in ms since 1970.
+type DatedWrite struct{ Zxid, Date int64 }
+
+// DatedWrites returns the writes of all containers and TTL znodes, and of up to othersMax znodes near the root. Only
+// the goroutine that applies transactions may call it.
+func (t *Tree) DatedWrites(othersMax int) (all []DatedWrite) {
+	add := func(_ *entry, v *version) {
+		all = append(all, DatedWrite{v.czxid, v.ctime}, DatedWrite{v.mzxid, v.mtime})
+	}
+	t.eachInSet(reapRoot, func() { all = all[:0] }, add)
+
+	_, root, z := t.readPublished("/")
+	found := []*version{root}
+	for i := 0; i < len(found) && len(found) <= othersMax; i++ {
+		found[i].children.each(func(e *entry) bool {
+			if v, _ := e.at(z); v != nil {
+				add(e, v)
+				found = append(found, v)
+			}
+			return len(found) <= othersMax
+		})
+	}
+	return all
 }

@@ -136,7 +136,8 @@ type ShareResult struct {
 	share.Part
 	Code, AckCode kerr.Code
 	AckMessage    string
-	Expiring      bool // see share.Fetch
+	Expiring      bool  // see share.Fetch
+	ClockLag      int64 // see share.Fetch
 	Records       []byte
 	Acquired      []kmsg.ShareFetchResponseTopicPartitionAcquiredRecord
 }

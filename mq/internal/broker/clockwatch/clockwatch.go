@@ -16,6 +16,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
+	"github.com/vivarium-go/vivarium/zk"
 )
 
 // A broker checks its clock against reports of the other brokers' time. A witness is a broker whose report is
@@ -35,6 +36,8 @@ type Config struct {
 	Image func() *metadata.Image
 	// Stepped is called after each jump of the wall clock.
 	Stepped func()
+	// ACL returns the ACL for a new znode.
+	ACL func(path string) []zk.ACL
 }
 
 // Watch asks other brokers for their time. Fetch responses bring such reports too, but only from the brokers that this
@@ -51,13 +54,19 @@ type Watch struct {
 	// compared is the image of the last finished comparison, and finished is signalled after each.
 	compared atomic.Pointer[metadata.Image]
 	finished chan struct{}
+
+	// These fields belong to store.go. client is that of the newest session, and nil before Join.
+	client         atomic.Pointer[zk.Client]
+	saved          atomic.Pointer[savedRecord]
+	mustReread     atomic.Bool
+	recordsChanged chan struct{}
 }
 
 // New returns a watch, which compares nothing until Run is called. ctx ends with the broker.
 func New(ctx context.Context, cfg Config) *Watch {
 	return &Watch{
 		ctx: ctx, cfg: cfg, wake: make(chan struct{}, 1), finished: make(chan struct{}, 1),
-		nonWitnesses: map[int32]int64{}, loggedAsWrong: map[int32]bool{},
+		nonWitnesses: map[int32]int64{}, loggedAsWrong: map[int32]bool{}, recordsChanged: make(chan struct{}, 1),
 	}
 }
 
@@ -90,6 +99,7 @@ func (w *Watch) askedAll() bool {
 // ImageChanged triggers a comparison when the registered brokers have changed.
 func (w *Watch) ImageChanged(before, img *metadata.Image) {
 	if before.BrokersRevision() != img.BrokersRevision() {
+		w.mustReread.Store(true)
 		wake.Up(w.wake)
 	}
 }
@@ -107,6 +117,9 @@ func (w *Watch) Run() {
 			tick.Again()
 			ageMax = clockPeriod * 3 / 4
 		case <-w.wake:
+		case <-w.recordsChanged:
+			w.syncRecords()
+			continue
 		case <-w.cfg.Clock.Stepped():
 			w.cfg.Stepped()
 		case <-w.ctx.Done():
@@ -119,6 +132,7 @@ func (w *Watch) Run() {
 		}
 		w.compared.Store(img)
 		wake.Up(w.finished)
+		w.syncRecords()
 	}
 }
 

@@ -21,6 +21,7 @@ const (
 	ConfigChangesPath   = "/config/changes"
 	ClusterIDPath       = "/cluster/id"
 	NodesPath           = "/cluster/nodes"
+	ClocksPath          = "/cluster/clocks"
 	ProducerIDPath      = "/latest_producer_id_block"
 	FeaturePath         = "/feature"
 	// DefaultEntity is the name of the znode under /config/brokers that speaks for every broker.

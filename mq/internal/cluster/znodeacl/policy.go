@@ -166,7 +166,8 @@ var ownedSubtrees = findRoots()
 
 func findRoots() (all []string) {
 	single := []string{
-		zklayout.ControllerPath, zklayout.ControllerEpochPath, zklayout.ClusterIDPath, zklayout.NodesPath, zklayout.ProducerIDPath, zklayout.FeaturePath,
+		zklayout.ControllerPath, zklayout.ControllerEpochPath, zklayout.ClusterIDPath, zklayout.NodesPath, zklayout.ClocksPath,
+		zklayout.ProducerIDPath, zklayout.FeaturePath,
 	}
 	for _, path := range slices.Concat(acl.Parents(), zklayout.RootPaths(), single) {
 		top, _, _ := strings.Cut(path[1:], "/")

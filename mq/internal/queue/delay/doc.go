@@ -16,7 +16,7 @@
 // A message that waits for a year would pin a year of log. So when most of the log has been delivered, a round appends
 // the remaining messages again, and the log start offset advances.
 //
-// After the clock was set back, such a round gives all messages new timestamps. See Levels.
+// After the clock was set back or corrected, such a round gives all messages new timestamps. See steps.go.
 //
 // A message of a transaction is staged, and is appended again as an ordinary one after the commit. See Staging.
 package delay

@@ -32,6 +32,8 @@ const (
 	HeaderAt = HeaderPrefix + "at"
 	// HeaderFirst holds Entry.First of a message that a broker has moved. Clients may not set it.
 	HeaderFirst = HeaderPrefix + "first"
+	// HeaderDue holds the date at which a message was due before a clock that may be wrong gave it a new timestamp.
+	HeaderDue = HeaderPrefix + "due"
 )
 
 // Address says where a message goes, and when.

@@ -46,13 +46,13 @@ func (s *span) add(t span) {
 type Schedule struct {
 	Progress
 	// Cancellations holds the log's cancellations. The caller adds the existing ones before it calls Index.
-	Cancellations   Cancellations
-	limits          Limits
-	spans           []span // ascending
-	indexedTo       int64
-	wakeAt          int64 // the earliest due of the spans, between rounds
-	newestTimestamp int64 // the latest timestamp since the last CheckFutureDates
-	mustRedate      bool  // the clock was set back, so the next round gives all messages new timestamps
+	Cancellations Cancellations
+	limits        Limits
+	spans         []span // ascending
+	indexedTo     int64
+	wakeAt        int64          // the earliest due of the spans, between rounds
+	timestamps    timestampRange // of the messages that were indexed since CheckDates last found fault
+	mustRedate    bool           // the clock was set back or corrected, so the next round gives all messages new timestamps
 
 	// The state of the current round. It is at offset cursor in spans[spanIndex], and remainder collects the messages
 	// of that span that go on waiting. With movesAll it also takes the messages that are not due, to append them again.
@@ -81,7 +81,7 @@ func (s *Schedule) Index(page *share.Page) {
 			}
 			s.spans = append(s.spans, span{r.Offset, r.Offset + 1, a.Due, 1})
 			s.wakeAt = min(s.wakeAt, a.Due)
-			s.newestTimestamp = max(s.newestTimestamp, r.Timestamp)
+			s.timestamps.add(r.Timestamp)
 		}
 	}
 	s.indexedTo = page.To
@@ -124,7 +124,7 @@ func (s *Schedule) BeginRound(now int64) bool {
 	s.movesAll = false
 	switch {
 	case s.At > 0: // the previous leader's round continues
-	case now < s.Done.Time: // the clock was set back
+	case now < s.Done.Time || s.mustRedate: // the due times mean nothing by this clock
 		s.Round, s.movesAll = s.Done, true
 	default:
 		waiting := int64(0)
@@ -133,7 +133,7 @@ func (s *Schedule) BeginRound(now int64) bool {
 		}
 		// If most of the log is delivered, appending the waiting messages again lets its start be deleted.
 		s.Round = Cut{s.indexedTo, now}
-		s.movesAll = s.mustRedate || s.indexedTo-s.spans[0].first > 2*waiting+s.limits.Slack
+		s.movesAll = s.indexedTo-s.spans[0].first > 2*waiting+s.limits.Slack
 	}
 	s.mustRedate = s.mustRedate && !s.movesAll
 	return true
@@ -181,6 +181,7 @@ func (s *Schedule) Read(out []Leaving, page *share.Page) []Leaving {
 		switch isDue := s.Round.includes(r.Offset, a.Due); {
 		case !ok || s.wasTaken(r.Offset, a.Due) || s.Cancellations.cancelled[r.Offset]:
 		case isDue || s.movesAll:
+			isDue = isDue && !clockSkippedSpan(&r.Record, a.Due, s.Round.Time)
 			out = append(out, Leaving{r, a, isDue, batch.SizeOf(nil, nil, s.Cancellations.Headers(r.Offset, a.Topic)) - batch.SizeOf(nil, nil, nil)})
 		default:
 			s.remainder.add(span{r.Offset, r.Offset + 1, a.Due, 1})

@@ -17,6 +17,8 @@ import (
 // now returns the date in milliseconds.
 func (s *Service) now() int64 { return s.cfg.Clock.Now() }
 
+func dateOf(r clock.Reading) share.Date { return share.Date{Now: r.Now, History: r.History} }
+
 // until returns the duration until a date in milliseconds, and a minute at most.
 func (s *Service) until(at int64) time.Duration {
 	return time.Duration(min(at-s.now(), 60_000)) * time.Millisecond
@@ -48,6 +50,7 @@ func (s *Service) ClockStepped() {
 // nowLocked returns the date to pass to the core. If the clock has stepped, it tells the core first.
 func (p *partition) nowLocked() int64 {
 	now := p.s.cfg.Clock.Read()
+	p.mu.core.Date = dateOf(now)
 	if now.Level != p.mu.clockLevel {
 		p.mu.core.Step(now.Level - p.mu.clockLevel)
 		p.mu.clockLevel, p.mu.forgetAt = now.Level, 0
@@ -81,16 +84,19 @@ type expiry struct {
 	// date is when the message expires by its timestamp. steadyEnd plus the clock's level is one time to live after the
 	// sweeper first saw the message. That can be earlier than date if the clock was set back after the append.
 	date, steadyEnd int64
+	ttl             int64
 	quiet           bool // the message is meant to expire, so its expiry is not reported
 }
 
 func (s *Service) newExpiry(r *share.Record, date int64) expiry {
 	now := s.cfg.Clock.Read()
-	return expiry{offset: r.Offset, date: date, steadyEnd: now.Now - now.Level + min(r.TTL(), share.Never/4), quiet: r.Quiet()}
+	return expiry{offset: r.Offset, date: date, ttl: r.TTL(), steadyEnd: now.Now - now.Level + min(r.TTL(), share.Never/4), quiet: r.Quiet()}
 }
 
 // deadline returns the last moment at which the message may be delivered.
 func (e *expiry) deadline(now clock.Reading) int64 {
 	lag := now.Now - now.Expiry // while the brokers' clocks disagree, messages expire by an earlier date
-	return min(e.date, e.steadyEnd+now.Level-lag) + lag
+	appended := e.date - e.ttl
+	date := min(e.date, share.Never/2) + now.Correct(appended) - appended
+	return min(date, e.steadyEnd+now.Level-lag) + lag
 }

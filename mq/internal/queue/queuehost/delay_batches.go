@@ -118,17 +118,27 @@ func (m *mover) appendBatch(pending *delay.PendingBatch, inMemory map[int64]*sha
 			next = messageOf(r, delay.HeaderPrefix)
 		} else {
 			next = messageOf(r, delay.HeaderWait)
-			next.headers = slices.DeleteFunc(next.headers, func(h batch.RecordHeader) bool { return h.Key == delay.HeaderStaged })
-			next.add(delay.HeaderWait, strconv.FormatInt(max(m.clockLevels.RemainingWait(&r.Record, now, reading.Level), pending.MinWait(now)), 10))
+			next.headers = slices.DeleteFunc(next.headers, func(h batch.RecordHeader) bool {
+				return h.Key == delay.HeaderStaged || h.Key == delay.HeaderDue
+			})
+			wait, due := m.clockLevels.Remaining(&r.Record, dateOf(reading), reading.Level)
+			next.add(delay.HeaderWait, strconv.FormatInt(max(wait, pending.MinWait(now)), 10))
+			if due != share.Never {
+				next.add(delay.HeaderDue, strconv.FormatInt(due, 10))
+			}
 			if first, moved := delay.FirstOf(&r.Record); !moved {
 				next.add(delay.HeaderFirst, strconv.FormatInt(first, 10))
 			}
 		}
 
 		next.headers = append(next.headers, m.skipHeaders(inMemory[offset])...)
-		if sent, hasID := share.SentAt(inMemory[offset]); hasID { // duplicates go by the time of sending
+		if sent, hasID := share.DelayedSince(inMemory[offset]); hasID { // duplicates go by the time of sending
 			next.headers = slices.DeleteFunc(next.headers, func(h batch.RecordHeader) bool { return h.Key == share.HeaderDelayed })
-			next.add(share.HeaderDelayed, strconv.FormatInt(max(now-sent, 1), 10))
+			waited := now - reading.Correct(sent)
+			if pending.Topic != "" {
+				waited = max(waited, 1)
+			}
+			next.add(share.HeaderDelayed, strconv.FormatInt(waited, 10))
 		}
 		if err := b.Append(now, next.key, next.value, next.headers); err != nil {
 			return err

@@ -133,7 +133,6 @@ func (m *mover) run(grown *backend.Waiter) error {
 			break
 		}
 
-		m.followClock(indexed)
 		if err = m.serveCancel(); err != nil {
 			break
 		}
@@ -142,8 +141,9 @@ func (m *mover) run(grown *backend.Waiter) error {
 			break
 		}
 
-		wakeAt := min(m.trim(), m.WakeAt(m.s.now()), m.outbox.WakeAt(m.s.now()))
-		if m.BeginRound(m.s.now()) {
+		now := m.followClock(indexed)
+		wakeAt := min(m.trim(), m.WakeAt(now), m.outbox.WakeAt(now))
+		if m.BeginRound(now) {
 			err = m.deliverDue()
 			continue
 		}
@@ -157,15 +157,16 @@ func (m *mover) run(grown *backend.Waiter) error {
 	return err
 }
 
-// followClock schedules new timestamps for the waiting messages if the clock was set back. indexed is how far the log
-// was indexed at the last call.
-func (m *mover) followClock(indexed int64) {
+// followClock schedules new timestamps for the waiting messages if the clock was set back or corrected, and returns the
+// date for the next round. indexed is how far the log was indexed at the last call.
+func (m *mover) followClock(indexed int64) int64 {
 	now := m.s.cfg.Clock.Read()
 	if m.clockLevels.Observe(now.Level, indexed, m.outbox.Plan(m.Progress).Start()) {
 		m.Redate()
 		m.trimAt, m.status.pruneAt = 0, 0
 	}
-	m.CheckFutureDates(now.Now)
+	m.CheckDates(dateOf(now))
+	return now.Now
 }
 
 // scan reads the log from an offset to its current end.

@@ -183,6 +183,7 @@ func (x *exchange) fetchFrom(i int, prefers share.Preference, progress *fetchPro
 	r.Records = out.records
 	r.Acquired = out.acquired
 	r.Expiring = f.Expiring
+	r.ClockLag = f.ClockLag
 	if f.Change > 0 {
 		x.unsaved = append(x.unsaved, pendingChange{p, f.Change, at, true})
 	}

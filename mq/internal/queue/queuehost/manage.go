@@ -246,8 +246,8 @@ func (t *task) readState(ctx context.Context, read func(core *share.Partition, n
 	if resp.Code != kerr.None || resp.State.Next < 0 {
 		return false
 	}
-	now := t.s.now()
-	read(share.NewPartition(now, t.q.name, t.settings, resp.State), now)
+	date := dateOf(t.s.cfg.Clock.Read())
+	read(share.NewPartition(date.Now, t.q.name, t.settings, resp.State.Corrected(date)), date.Now)
 	return true
 }
 

@@ -375,7 +375,7 @@ func (p *partition) claim() bool {
 				inherited := p.inheritedEnd(end.Offset)
 				p.mu.Lock()
 				now := p.s.cfg.Clock.Read()
-				p.mu.core = share.NewPartition(now.Now, p.group, set, resp.State)
+				p.mu.core = share.NewPartition(now.Now, p.group, set, resp.State.Corrected(dateOf(now)))
 				p.mu.clockLevel = now.Level
 				p.mu.core.Topic = topic
 				p.mu.core.Recover(resp.State, inherited)

@@ -72,6 +72,8 @@ type Fetch struct {
 	// Expiring reports that the member has got a record with a time to live. It is also set for a Relaying member,
 	// which may apply a time to live of its own.
 	Expiring bool
+	// ClockLag is the most by which a slow clock has made one of those records seem older, in milliseconds.
+	ClockLag int64
 
 	freeScannedTo    int64 // the pass has looked at the free entries below this offset
 	retriesScannedTo int64 // likewise for the retries of the current round
@@ -249,7 +251,7 @@ func (p *Partition) admits(now int64, r *Record, headers queueHeaders, mine bool
 		ok = string(headers.onlyForGroup) == p.group
 	} else if !headers.hasSkipHeader || !Skips(r, p.group, p.Topic) {
 		noDedup := g.DuplicateWindow == 0 || len(headers.id) == 0
-		ok = mine && (noDedup || !p.recentIDs.addAndCheck(now, r, headers, g))
+		ok = mine && (noDedup || !p.recentIDs.addAndCheck(Date{now, p.Date.History}, r, headers, g))
 	}
 	if ok && g.Ordered {
 		key = keyOf(r)
@@ -306,7 +308,7 @@ func (p *Partition) throttle(f *Fetch, e *entry) bool {
 // deliver locks a record, unless it has expired. left is the number of lower entries that the fetch has left free.
 func (p *Partition) deliver(now int64, f *Fetch, e *entry, r *Record, headers queueHeaders, left int) {
 	e.expiresQuietly = headers.quiet
-	if headers.ttl > 0 && now-p.ExpiryLag > headers.expiresAt(&r.Record) {
+	if p.expired(now, r, headers) {
 		p.setFate(e, Expired, 0)
 		return
 	}
@@ -323,7 +325,10 @@ func (p *Partition) deliver(now int64, f *Fetch, e *entry, r *Record, headers qu
 	e.mode = f.Mode
 	f.Change = max(f.Change, p.extendLock(now, e))
 	p.lockCount++
-	f.Expiring = f.Expiring || headers.ttl > 0 || f.Mode == Relaying
+	if headers.ttl > 0 || f.Mode == Relaying {
+		f.Expiring = true
+		f.ClockLag = max(f.ClockLag, p.ttlLag(r, headers))
+	}
 	f.taken++
 	f.Records--
 	f.Bytes -= len(r.Raw)

@@ -70,6 +70,14 @@ func SentAt(r *Record) (at int64, hasID bool) {
 	return headers.sentAt(&r.Record), len(headers.id) > 0
 }
 
+// DelayedSince is SentAt for a message that still waits. Its HeaderDelayed is negative after the clock was set back.
+func DelayedSince(r *Record) (at int64, hasID bool) {
+	if headers := queueHeadersOf(r, ""); headers.delayed < 0 {
+		return r.Timestamp - headers.delayed, len(headers.id) > 0
+	}
+	return SentAt(r)
+}
+
 // Stamp returns a batch's records with a HeaderAppended on each that needs one, or nil if nothing changes. section is
 // decompressed and valid. Stamp trusts a header that the sender provides, as in a copied record, but removes one that
 // only repeats the timestamp.

@@ -20,7 +20,8 @@ import (
 //	key     format, group, topic id, partition, slot
 //	value   format, leader epoch, owner, number, state, trailer
 //	state   next, next-recall, runs, and for each: distance from the last one, length-1, fate, count, due, key
-//	trailer window, end of the suspects, backlogged, a byte for each run (1 suspect, 2 backlog), and dropped unless 0
+//	trailer window, end of the suspects, backlogged, a byte for each run (1 suspect, 2 backlog, 128 as of), dropped
+//	        unless it is 0 and last, and "as of" for each run with that flag
 //
 // The bits 4 to 32 of a suspect's byte hold its crash count. Earlier releases drop them, and run every suspect alone,
 // so 0 stands for CrashesToIsolate.
@@ -61,6 +62,7 @@ func appendState(b []byte, s *State) []byte {
 const (
 	flagSuspect = 1 << iota
 	flagMore
+	flagAsOf = 128
 )
 
 const crashesShift = 2
@@ -80,6 +82,9 @@ func (r Run) flags() (m byte) {
 	if r.HasBacklog {
 		m |= flagMore
 	}
+	if r.AsOf > 0 {
+		m |= flagAsOf
+	}
 	return m
 }
 
@@ -88,13 +93,17 @@ func appendTrailer(b []byte, s *State) []byte {
 		return b
 	}
 	b = appendNumbers(b, s.Window, s.SuspectsEnd, s.Backlogged)
+	var dates []int64
 	for _, r := range s.Runs {
 		b = append(b, r.flags())
+		if r.AsOf > 0 {
+			dates = append(dates, r.AsOf)
+		}
 	}
-	if s.Dropped > 0 {
+	if s.Dropped > 0 || len(dates) > 0 {
 		b = appendNumbers(b, s.Dropped)
 	}
-	return b
+	return appendNumbers(b, dates...)
 }
 
 // reader decodes the formats above.
@@ -137,12 +146,18 @@ func (r *reader) trailer(s *State) {
 		return
 	}
 	s.Window, s.SuspectsEnd, s.Backlogged = r.UpTo(min(windowMax, math.MaxInt64-s.Next)), r.int64(), r.UpTo(math.MaxInt64-PendingMax)
-	for i, m := range r.Bytes(int64(len(s.Runs))) {
+	flags := r.Bytes(int64(len(s.Runs)))
+	for i, m := range flags {
 		s.Runs[i].Crashes = crashesOf(m)
 		s.Runs[i].HasBacklog = m&flagMore != 0
 	}
 	if r.Len() > 0 {
 		s.Dropped = r.int64()
+	}
+	for i, m := range flags {
+		if m&flagAsOf != 0 {
+			s.Runs[i].AsOf = r.int64()
+		}
 	}
 }
 

@@ -53,10 +53,20 @@ func (e *dedupEntry) gapTo(next *dedupEntry) int64 {
 }
 
 // step adjusts the entries after the wall clock has jumped by some milliseconds.
-func (s *dedupWindow) step(by int64) {
+func (s *dedupWindow) step(by int64, date Date) {
 	for i := range s.list {
 		s.list[i].clockSetBack -= by
+		s.list[i].correct(date)
 	}
+}
+
+// correct moves the times that a slow clock has dated to the present clock.
+func (e *dedupEntry) correct(date Date) {
+	if sent := date.Correct(e.sent); sent != e.sent {
+		e.sent = sent
+		e.clockSetBack = setBackSince(sent, date.Now)
+	}
+	e.appended = date.Correct(e.appended)
 }
 
 // oldest returns the offset of the first entry, or none if the window is empty.
@@ -92,16 +102,15 @@ func (s *dedupWindow) forget(upTo int64) (dropped int) {
 
 // addAndCheck adds a record's id, and reports whether an earlier record with that id was sent less than the duplicate
 // window before or after it.
-func (s *dedupWindow) addAndCheck(now int64, r *Record, headers queueHeaders, g Guarantees) (duplicate bool) {
+func (s *dedupWindow) addAndCheck(date Date, r *Record, headers queueHeaders, g Guarantees) (duplicate bool) {
 	if len(s.list) >= dedupEntriesMax {
 		s.drop(1)
 	}
 	sum := sha256.Sum256(headers.id)
 	number := s.first + int64(len(s.list))
 	e := dedupEntry{id: [16]byte(sum[:]), offset: r.Offset, sent: headers.sentAt(&r.Record), appended: headers.appendedAt(&r.Record), previous: -1}
-	if e.appended > now+AheadMax {
-		e.clockSetBack = e.appended - now
-	}
+	e.correct(date)
+	e.clockSetBack = setBackSince(e.appended, date.Now)
 
 	if at, seen := s.newest[e.id]; seen {
 		e.previous = at

@@ -41,6 +41,7 @@ type entry struct {
 	offset    int64
 	due       int64 // locked: when the lock ends; given up: the letter's batch id; else the time of the retry
 	since     int64 // locked: when the lock began; else Partition.clockLevel when due was set
+	asOf      int64 // see Run.AsOf
 	key       uint64
 	nextOfKey int64 // the next entry of the same key, 0 if there is none
 	holder    Holder
@@ -67,6 +68,8 @@ type Partition struct {
 	Topic string
 	// ExpiryLag is subtracted from now when times to live are checked. It is 0 unless the brokers' clocks disagree.
 	ExpiryLag int64
+	// Date is the last reading of the clock. Without it, no stored date counts as coming from a slow clock.
+	Date Date
 
 	group       string
 	settings    *Settings
@@ -109,6 +112,8 @@ func NewPartition(now int64, group string, set *Settings, s State) *Partition {
 	var heads []int64
 	for _, r := range s.Runs {
 		e := entry{due: r.Due, key: r.Key, deliveries: r.Count, fate: r.Fate, crashes: r.Crashes, firstFetchSize: int32(r.Last - r.First + 1)}
+		e.asOf = r.AsOf
+		e.since = setBackSince(r.AsOf, now)
 		for e.offset = r.First; e.offset <= r.Last; e.offset++ {
 			if _, first := p.addEntry(e); first {
 				heads = append(heads, e.offset)
@@ -216,6 +221,7 @@ func (p *Partition) setFate(e *entry, fate Fate, due int64) {
 	e.fate = fate
 	e.due = due
 	e.since = p.clockLevel
+	e.asOf = p.Date.asOf()
 	p.decided = append(p.decided, e.offset)
 	p.needsSave = true
 }
@@ -296,7 +302,13 @@ func (p *Partition) savedForm(e *entry) Run {
 		r.Crashes = max(e.crashes, 1)
 	}
 	if e.phase != locked || p.settings.DurableLocks {
-		r.Due = p.dueOf(e)
+		r.Due = e.due
+	}
+	if r.Fate == Open && r.Due != 0 {
+		r.AsOf = e.asOf
+		if e.phase == locked {
+			r.AsOf = p.Date.asOf()
+		}
 	}
 	return r
 }

@@ -45,6 +45,9 @@ type Run struct {
 	Key         uint64 // hash of the key in a group that keeps order, else 0
 	Crashes     uint8  // during which the record may have been in flight; see suspects.go
 	HasBacklog  bool   // every later record of the key below State.Next is unfinished too, and in no Run
+	// AsOf is 0 unless the clock that chose Due may be wrong. Then it is a date of that clock at which the wait had
+	// begun.
+	AsOf int64
 }
 
 // State is a group's progress in a partition: every record below Next is finished, except those in Runs. A change is a

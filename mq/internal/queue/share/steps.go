@@ -1,33 +1,80 @@
 package share
 
-import "slices"
+import (
+	"cmp"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/internal/base/slowclock"
+)
 
 // A Partition uses the wall clock (the date), since its times are stored and compared with timestamps. When the date
-// steps (jumps), the caller calls Step. Locks keep their remaining duration. Retry waits and duplicate windows are
-// shortened by a forward step, since the machine may have been suspended, and are never lengthened by a backward step.
+// steps (jumps), locks keep their remaining duration.
+//
+// A retry's wait ends at its stored date, or when its span has passed. So a forward step shortens it, since the machine
+// may have been suspended. A backward step moves its end in memory only, since the new date may be the wrong one. A
+// wait that began under a slow clock moves with the correction. Run.AsOf carries both cases to the next leader.
 
 // AheadMax is by how many milliseconds a stored date may lie in the future before the clock counts as set back.
 const AheadMax = 2000
 
-// Step tells the partition that the date has stepped by the given number of milliseconds. The caller calls Step before
-// it passes the new date to any other method.
+// Date is a reading of the wall clock in milliseconds, with what is known of slow clocks at that moment.
+type Date struct {
+	Now     int64
+	History *slowclock.History
+}
+
+// Correct returns a stored date as this clock would have written it.
+func (d Date) Correct(stored int64) int64 { return d.History.Correct(stored, d.Now) }
+
+// asOf returns Run.AsOf for a due time that is chosen now.
+func (d Date) asOf() int64 {
+	if !d.History.Suspect() {
+		return 0
+	}
+	return max(d.Now, 1)
+}
+
+// correctWait returns Run.Due and Run.AsOf by this clock. They change only if a slow clock has chosen them.
+func (d Date) correctWait(due, asOf int64) (newDue, newAsOf int64) {
+	corrected := d.Correct(asOf)
+	if asOf == 0 || corrected == asOf {
+		return due, asOf
+	}
+	return due + min(corrected, d.Now) - asOf, d.asOf()
+}
+
+// Step tells the partition that the date has stepped by the given number of milliseconds. The caller sets Date, and
+// calls Step before it passes the new date to any other method.
 func (p *Partition) Step(by int64) {
 	p.clockLevel += by
-	p.recentIDs.step(by)
+	p.recentIDs.step(by, p.Date)
 	for i := range p.entries {
 		e := &p.entries[i]
+		if e.fate != Open || e.due == 0 {
+			continue
+		}
+
 		if e.phase == locked {
-			e.due, e.since = e.due+by, e.since+by
+			e.due += by
+			e.since += by
+		} else {
+			p.stepWait(e)
 		}
-		if e.phase == locked || e.phase == waiting {
-			p.wakeAt = min(p.wakeAt, p.dueOf(e))
-		}
-		durableLock := e.phase == locked && p.settings.DurableLocks
-		stored := e.phase == waiting || e.phase == saving || durableLock
-		if stored && e.fate == Open && e.due != 0 {
-			p.alsoToSave = append(p.alsoToSave, e.offset)
-			p.needsSave = true
-		}
+		p.wakeAt = min(p.wakeAt, p.dueOf(e))
+		p.alsoToSave = append(p.alsoToSave, e.offset)
+		p.needsSave = true
+	}
+}
+
+// stepWait adjusts the wait of an entry that is not locked.
+func (p *Partition) stepWait(e *entry) {
+	if due, asOf := p.Date.correctWait(e.due, e.asOf); due != e.due {
+		e.due = due
+		e.asOf = asOf
+		e.since = p.clockLevel
+	}
+	if setBack := e.since - p.clockLevel; setBack > 0 && e.asOf == 0 {
+		e.asOf = p.Date.Now + setBack
 	}
 }
 
@@ -40,16 +87,45 @@ func (p *Partition) dueOf(e *entry) int64 {
 	return max(e.due+min(p.clockLevel-e.since, 0), 1)
 }
 
-// dueEarlier returns the state with its locks and retries due the given number of milliseconds earlier.
-func (s *State) dueEarlier(by int64) State {
+// setBackSince returns by how much the clock was set back since it showed a stored date, at least.
+func setBackSince(stored, now int64) int64 {
+	if stored <= now+AheadMax {
+		return 0
+	}
+	return stored - now
+}
+
+// Corrected returns the state with the waits that a slow clock has dated moved to the present clock.
+func (s *State) Corrected(now Date) State {
+	return s.withWaits(func(r *Run) { r.Due, r.AsOf = now.correctWait(r.Due, r.AsOf) })
+}
+
+// savedAt returns the state with an AsOf in all its waits, given the date of its last write.
+func (s *State) savedAt(date int64) State {
+	return s.withWaits(func(r *Run) { r.AsOf = cmp.Or(r.AsOf, date) })
+}
+
+// withWaits returns a copy of the state, with change applied to each run that waits for a retry or a lock's end.
+func (s *State) withWaits(change func(*Run)) State {
 	out := *s
 	out.Runs = slices.Clone(s.Runs)
 	for i := range out.Runs {
 		if r := &out.Runs[i]; r.Fate == Open && r.Due != 0 {
-			r.Due = max(r.Due-by, 1)
+			change(r)
 		}
 	}
 	return out
+}
+
+// ttlLag returns by how many milliseconds the clock was slow that dated a record's append.
+func (p *Partition) ttlLag(r *Record, headers queueHeaders) int64 {
+	at := headers.appendedAt(&r.Record)
+	return p.Date.Correct(at) - at
+}
+
+// expired reports whether a record's time to live is over.
+func (p *Partition) expired(now int64, r *Record, headers queueHeaders) bool {
+	return headers.ttl > 0 && now-p.ExpiryLag-p.ttlLag(r, headers) > headers.expiresAt(&r.Record)
 }
 
 // TTL returns the record's time to live in milliseconds, or 0.

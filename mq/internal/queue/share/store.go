@@ -261,9 +261,10 @@ func (s *Store) claim(now int64, token fsm.Token, c *Call) {
 		stored.state = history{base: stored.state.current().truncated(c.End)}
 	}
 	// A last write in the future means that the clock was set back, which must not lengthen locks and retry waits.
-	if ahead := stored.savedAt - s.Date(now); ahead > AheadMax {
-		stored.state = history{base: stored.state.current().dueEarlier(ahead)}
+	if setBackSince(stored.savedAt, s.Date(now)) > 0 {
+		stored.state = history{base: stored.state.current().savedAt(stored.savedAt)}
 	}
+	stored.state = history{base: stored.state.current().Corrected(Date{s.Date(now), s.History})}
 	stored.replaceOwner(c.Owner)
 	stored.leaderEpoch = c.LeaderEpoch
 	s.write(now, token, c, stored, 0, *stored.state.current())

@@ -66,7 +66,7 @@ func (p *Partition) ReadAhead(now int64, page *Page, end int64) {
 		headers := queueHeadersOf(r, p.Topic)
 		key, ok := p.admits(now, r, headers, false)
 		e := entry{offset: r.Offset, key: key, firstFetchSize: 1, expiresQuietly: headers.quiet}
-		if now-p.ExpiryLag > headers.expiresAt(&r.Record) {
+		if p.expired(now, r, headers) {
 			e.deferredFate, key = Expired, 0 // in a backlog it would wait for a fetch
 		}
 		if !ok || p.addToBacklog(r, key) {

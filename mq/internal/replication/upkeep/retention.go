@@ -87,7 +87,8 @@ func (s *Scheduler) retainOne(p *Replica) {
 // expireSetAside deletes old files of records that were set aside.
 func (s *Scheduler) expireSetAside() {
 	for _, d := range s.cfg.Dirs.Online() {
-		deleted, err := d.Aside().Expire(time.UnixMilli(s.cfg.Broker.Clock.Read().Safe))
+		now := s.cfg.Broker.Clock.Read()
+		deleted, err := d.Aside().Expire(time.UnixMilli(now.Safe), now.Correct)
 		for _, name := range deleted {
 			s.log.Info("deleted records that were set aside", "file", name)
 		}

@@ -167,7 +167,7 @@ func (d *delays) step() {
 		if d.levels.Observe(d.skew, indexed, d.outbox.Plan(d.schedule.Progress).Start()) {
 			d.schedule.Redate()
 		}
-		d.schedule.CheckFutureDates(d.clock())
+		d.schedule.CheckDates(share.Date{Now: d.clock()})
 		d.cancelSome()
 		d.adopt()
 		d.inRound = d.schedule.BeginRound(d.clock())
@@ -190,7 +190,8 @@ func (d *delays) attempt(s *delay.PendingBatch) delay.Outcome {
 	if s.Topic == "" {
 		return d.own.send(d.world, s.BatchID.Spec(0), len(records), func() {
 			for _, r := range records {
-				d.put(r.Key, max(d.levels.RemainingWait(&r.Record, d.clock(), d.skew), s.MinWait(d.clock())), d.skipHeaders(&r)...)
+				wait, _ := d.levels.Remaining(&r.Record, share.Date{Now: d.clock()}, d.skew)
+				d.put(r.Key, max(wait, s.MinWait(d.clock())), d.skipHeaders(&r)...)
 				if s.NotBefore == 0 {
 					d.engine.Mark("moved")
 				}

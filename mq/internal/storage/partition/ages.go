@@ -16,7 +16,7 @@ import (
 
 // Retention and the expiry of producers need to know when batches were appended, but the batches' timestamps come from
 // the producers and may be anything. The ages file adds what the broker's clock has said. Invariant: if the file is
-// lost, records and producers only stay longer.
+// lost, records and producers only stay longer, except the records of a slow clock (retention_holds.go).
 
 const (
 	agesFile  = "ages"
@@ -38,6 +38,8 @@ type ages struct {
 	// batches below it were stored by an earlier release, which kept them until their date.
 	clampFrom int64
 	stamps    []stamp // ascending in both fields
+	// holds end the file, if there are any. A release that does not know them ignores such a file as damaged.
+	holds []hold
 }
 
 // stamp says that every batch below the offset end was appended at or before a time, in milliseconds.
@@ -45,12 +47,25 @@ type stamp struct{ end, time int64 }
 
 func noAges() *ages { return &ages{clampFrom: math.MaxInt64} }
 
+func (a *ages) clone() *ages {
+	return &ages{a.clampFrom, slices.Clone(a.stamps), slices.Clone(a.holds)}
+}
+
 func (a *ages) encode() []byte {
 	return frameFile(agesMagic, formatV1, func(b []byte) []byte {
 		b = binary.AppendVarint(b, a.clampFrom)
 		b = binary.AppendUvarint(b, uint64(len(a.stamps)))
 		for _, s := range a.stamps {
 			b = binary.AppendVarint(binary.AppendVarint(b, s.end), s.time)
+		}
+		for _, h := range a.holds {
+			pending := byte(0)
+			if h.pending {
+				pending = 1
+			}
+			b = binary.AppendVarint(b, h.from)
+			b = binary.AppendVarint(b, h.correctedAt)
+			b = append(b, pending)
 		}
 		return b
 	})
@@ -67,6 +82,9 @@ func decodeAges(b []byte) (*ages, error) {
 		s := stamp{f.Varint(), f.Varint()}
 		f.Require(s.end > before.end && s.time >= before.time)
 		a.stamps, before = append(a.stamps, s), s
+	}
+	for f.Err() == nil && f.Len() > 0 && len(a.holds) < holdsMax {
+		a.holds = append(a.holds, hold{from: f.Varint(), correctedAt: f.Varint(), pending: f.UpTo(1) == 1})
 	}
 	if f.Err() != nil || f.Len() != 0 || a.clampFrom < 0 {
 		return nil, fmt.Errorf("%w: ages file", ErrCorrupt)
@@ -124,9 +142,9 @@ func (store *ageStore) update(change func(*ages)) error {
 		return err
 	}
 
-	a := &ages{was.clampFrom, slices.Clone(was.stamps)}
+	a := was.clone()
 	change(a)
-	if a.clampFrom == was.clampFrom && slices.Equal(a.stamps, was.stamps) {
+	if a.clampFrom == was.clampFrom && slices.Equal(a.stamps, was.stamps) && slices.Equal(a.holds, was.holds) {
 		return nil
 	}
 	if err := vfs.WriteFile(store.dir.cfg.FS, store.dir.path(agesFile), a.encode()); err != nil {

@@ -335,7 +335,7 @@ func TestDamagedAges(t *testing.T) {
 }
 
 func FuzzAges(f *testing.F) {
-	for _, a := range []*ages{noAges(), {7, []stamp{{1, -5}, {math.MaxInt64, year}}}} {
+	for _, a := range []*ages{noAges(), {7, []stamp{{1, -5}, {math.MaxInt64, year}}, []hold{{3, year, false}, {9, year, true}}}} {
 		b := a.encode()
 		f.Add(b[5 : len(b)-4])
 	}

@@ -38,14 +38,41 @@ type segmentTimes struct {
 // lastAppend returns the time of the last append to segments[0]. segments must reach to the log's end. If that time
 // lies in the future, it returns the time of a later append: the wal begins a new segment when the clock goes back.
 func (t *segmentTimes) lastAppend(segments []wal.SegmentInfo) int64 {
-	now := t.clock.Now()
-	if !datedAhead(segments[0].LastAppend, now) {
-		return segments[0].LastAppend
+	now := t.clock.Read()
+	if last := now.Correct(segments[0].LastAppend); !datedAhead(last, now.Now) {
+		return last
 	}
 	for i := 1; i < len(segments); i++ {
-		if !datedAhead(segments[i].LastAppend, now) {
-			return min(segments[i].FirstAppend, segments[i].LastAppend)
+		if last := now.Correct(segments[i].LastAppend); !datedAhead(last, now.Now) {
+			return min(now.Correct(segments[i].FirstAppend), last)
 		}
 	}
-	return t.appendAhead.of(segments[len(segments)-1].LastAppend, now)
+	return now.Correct(t.appendAhead.of(now.Correct(segments[len(segments)-1].LastAppend), now.Now))
+}
+
+// tombstonesSince returns the date from which the waiting tombstones age. The caller holds upkeepMu.
+func (co *Compactor) tombstonesSince(now int64) int64 {
+	m := co.store.meta.compacted
+	if m.tombstonesBelow == 0 {
+		return 0
+	}
+
+	history := co.store.cfg.Clock.History()
+	since := history.Correct(m.tombstonesSince, now)
+	if since != m.tombstonesSince && !history.Suspect() {
+		// The next slow start may show the same dates, and its correction would postpone these tombstones again.
+		co.saveTombstonesSince(min(since, now))
+	}
+	return history.Correct(co.tombstonesAhead.of(since, now), now)
+}
+
+// saveTombstonesSince stores a corrected date. If that fails, the next compaction tries again.
+func (co *Compactor) saveTombstonesSince(since int64) {
+	if co.store.markDirty() != nil {
+		return
+	}
+
+	m := co.store.meta
+	m.tombstonesSince = since
+	_ = co.store.writeMeta(m)
 }

@@ -133,6 +133,9 @@ func (p *Partition) write(s *Settings, now int64, syncNow bool) error {
 	if err := p.ages.clampFuture(p.headers, now); err != nil {
 		return p.store.failUnlessExhausted(err)
 	}
+	if err := p.ages.holdMisdated(s, p.headers, now == timeUnknown); err != nil {
+		return p.store.failUnlessExhausted(err)
+	}
 	if err := l.Append(p.records...); err != nil {
 		return p.store.failUnlessExhausted(err)
 	}

@@ -103,7 +103,7 @@ func (co *Compactor) plan(now, upTo int64) (*compaction, error) {
 	}
 
 	stored := co.store.meta.compacted
-	stored.tombstonesSince = co.tombstonesAhead.of(stored.tombstonesSince, now)
+	stored.tombstonesSince = co.tombstonesSince(now)
 	expiredBelow := stored.expiredBelow(now, s.Compaction.DeleteRetention)
 	if expiredBelow == 0 && co.store.meta.compactedBelow >= co.live.leo.Load() {
 		return nil, nil

@@ -33,7 +33,7 @@ func (ex *ProducerExpiry) Expire(now, idleMax int64) error {
 	if newest < 0 || !stored || ex.store.usable() != nil {
 		return nil
 	}
-	err := ex.dropStampsAhead()
+	err := ex.dropMisdatedStamps()
 	if err != nil {
 		return err
 	}
@@ -48,11 +48,15 @@ func (ex *ProducerExpiry) Expire(now, idleMax int64) error {
 	return err
 }
 
-// dropStampsAhead removes the stamps of a clock that was ahead. No producer would expire until their date.
-func (ex *ProducerExpiry) dropStampsAhead() error {
-	now := ex.store.cfg.Clock.Now()
+// dropMisdatedStamps removes the stamps of a clock that was ahead, by which no producer would expire until their date,
+// and those of a slow clock after its correction, by which producers would expire early.
+func (ex *ProducerExpiry) dropMisdatedStamps() error {
+	now := ex.store.cfg.Clock.Read()
 	return ex.ages.update(func(a *ages) {
-		a.stamps = slices.DeleteFunc(a.stamps, func(s stamp) bool { return datedAhead(s.time, now) })
+		a.stamps = slices.DeleteFunc(a.stamps, func(s stamp) bool {
+			corrected := !now.History.Suspect() && now.Correct(s.time) > s.time
+			return corrected || datedAhead(s.time, now.Now)
+		})
 	})
 }
 

@@ -114,10 +114,20 @@ func (ret *Retention) warnOfEarlyExpiry(s *Settings, seg *wal.SegmentInfo, now i
 // firstExpired reports whether segments[0] has expired, even if its times lie in the future. segments must reach to the
 // log's end.
 func (ret *Retention) firstExpired(l *wal.Log, segments []wal.SegmentInfo, next, cutoff int64) (bool, error) {
-	if last := ret.times.lastAppend(segments); last != segments[0].LastAppend && last < cutoff {
-		return true, nil
+	last := ret.times.lastAppend(segments)
+	if datedAhead(cutoff, ret.store.cfg.Clock.Now()) && ret.store.cfg.Clock.History().Suspect() {
+		return false, nil // the clock has stepped back since the caller read it
 	}
-	return ret.expired(l, &segments[0], next, cutoff)
+
+	if last == segments[0].LastAppend || last >= cutoff {
+		expired, err := ret.expired(l, &segments[0], next, cutoff)
+		if err != nil || !expired {
+			return false, err
+		}
+	}
+
+	held, err := ret.held(segments, next, cutoff)
+	return err == nil && !held, err
 }
 
 // SaveLastAppend stores the time of the last append if retention or compaction goes by it. After a kill the wal would

@@ -163,10 +163,14 @@ func (s *Store) excess() func(file) bool {
 }
 
 // Expire deletes the files that are too old or beyond the limit, and returns their paths.
-func (s *Store) Expire(now time.Time) (deleted []string, err error) {
+// A file ages from the date that correct returns for its own, which a slow clock may have written.
+func (s *Store) Expire(now time.Time, correct func(millis int64) int64) (deleted []string, err error) {
 	err = s.locked(func() (err error) {
 		excess := s.excess()
-		deleted, err = s.remove(func(f file) bool { return excess(f) || now.Sub(time.UnixMilli(f.millis)) > s.ageMax })
+		deleted, err = s.remove(func(f file) bool {
+			saved := time.UnixMilli(correct(f.millis))
+			return excess(f) || now.Sub(saved) > s.ageMax
+		})
 		return err
 	})
 	return deleted, err

@@ -82,7 +82,7 @@ func TestExpiryAndDeletionLeaveOtherFiles(t *testing.T) {
 	}
 	require.NoError(t, vfs.WriteFile(disk, "data/set-aside/notes.log", nil))
 	s := New(disk, "data", 1<<20, time.Hour)
-	deleted, err := s.Expire(day.Add(2 * time.Hour))
+	deleted, err := s.Expire(day.Add(2*time.Hour), func(millis int64) int64 { return millis })
 	require.NoError(t, err)
 	require.Equal(t, paths[:1], deleted)
 	require.NoError(t, s.DeleteTopic(zklayout.ID{3}))

@@ -1,0 +1,86 @@
+package clock
+
+import (
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/slowclock"
+)
+
+// This file connects a Clock to its slowclock.Tracker. The Clock's owner saves the Tracker's record.
+
+// Resume makes the clock watch for signs that it is slow, given what the last process has saved. The owner calls it
+// before it stores a date. Later calls do nothing.
+func (c *Clock) Resume(saved slowclock.Record) {
+	c.Read() // an earlier step must not count twice
+	c.update(func(v *votes, steady int64) {
+		if v.tracker == nil {
+			v.tracker = slowclock.Resume(saved, v.observation(steady))
+		}
+	})
+}
+
+// Learn takes the records of the peers' clocks, and returns this clock's. Resume has been called.
+func (c *Clock) Learn(peers []slowclock.Record) slowclock.Record {
+	c.update(nil) // the tracker compares their dates with the present one
+	c.update(func(v *votes, _ int64) { v.tracker.Learn(peers) })
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.mu.tracker.Record()
+}
+
+// History returns the History of the last Read, and costs no reading of the machine's clock.
+func (c *Clock) History() *slowclock.History {
+	if c == nil {
+		return nil
+	}
+	return c.verdict.Load().history
+}
+
+// Correct returns a stored date as this reading's clock would have written it. That is later if a slow clock wrote it.
+func (r Reading) Correct(date int64) int64 { return r.History.Correct(date, r.Now) }
+
+// observation describes the verdict to the tracker.
+func (v *verdict) observation(steady int64) slowclock.Observation {
+	o := slowclock.Observation{Now: steady + v.level, Tied: v.tied}
+	if lead := v.level - v.earliestLevel; v.tied && lead > tolerance {
+		o.Lead = lead
+	}
+	o.Trusted = o.Now - max(v.safeLag, o.Lead)
+	return o
+}
+
+// track passes a new verdict on to the tracker.
+func (v *votes) track(steady int64, before *verdict) {
+	if v.tracker == nil {
+		return
+	}
+
+	o := v.observation(steady)
+	o.Step = v.level - before.level
+	o.Trusted = max(o.Trusted, before.observation(steady).Trusted)
+	v.tracker.Observe(o)
+
+	v.history = v.tracker.History()
+	v.behindUntil = v.tracker.BehindUntil()
+	if o.Now < v.behindUntil {
+		v.reviewAt = min(v.reviewAt, steady+min(v.behindUntil-o.Now, voteLifeMillis))
+	}
+}
+
+// logSuspicion logs the beginning and the end of a suspicion.
+func (c *Clock) logSuspicion(was, is *verdict) {
+	if was.history.Suspect() == is.history.Suspect() {
+		return
+	}
+
+	switch {
+	case !is.history.Suspect():
+		c.log.Info("the clock is no longer suspected of being slow")
+	case is.tied:
+		c.log.Warn("the vote of the clocks is tied; new records and waits will not age by a correction")
+	default:
+		c.log.Warn("the clock lies behind a date that it has shown before; new records and waits will not age by a correction",
+			"date", time.UnixMilli(is.behindUntil).UTC())
+	}
+}

@@ -1,0 +1,162 @@
+package slowclock
+
+import (
+	"cmp"
+	"slices"
+)
+
+const (
+	// tolerance is how far a clock may lie behind a date that it has reached without becoming suspect.
+	tolerance = 2000
+	// margin widens a period at both ends, since smaller steps of a clock go unnoticed.
+	margin = 1000
+	// reportDelay is how long a peer's clock may have been slow before the vote shows it.
+	reportDelay = 10_000
+	// unsavedMax is how long a killed process is assumed to have run after it saved its Record.
+	unsavedMax = 15 * 60_000
+	// periodsMax bounds each list of periods. The oldest go first.
+	periodsMax = 32
+)
+
+// Record is the state of a Tracker that outlives its process.
+type Record struct {
+	// Date is the clock's last reading, and Reached the latest date by which data could be deleted.
+	Date    int64 `json:"date"`
+	Reached int64 `json:"reached"`
+	// Open has the periods of a suspicion that goes on. Their lags are relative to the clock at Date.
+	Open []Period `json:"open,omitempty"`
+	// Closed has the periods of earlier suspicions, of which the last ended at CorrectedAt.
+	Closed      []Period `json:"closed,omitempty"`
+	CorrectedAt int64    `json:"correctedAt,omitempty"`
+}
+
+// Observation is the state of a clock at one moment.
+type Observation struct {
+	Now int64
+	// Step is by how much the clock has jumped since the last Observation.
+	Step int64
+	// Trusted is the latest date by which data could be deleted since the last Observation.
+	Trusted int64
+	// Tied says that the vote is tied. Lead is then how far this clock is ahead of the slower half.
+	Tied bool
+	Lead int64
+}
+
+// Tracker follows one clock. It is not safe for concurrent use.
+type Tracker struct {
+	record      Record
+	since       int64 // see History
+	peerSuspect bool
+	history     *History
+}
+
+// Resume continues from the Record of the last process, which is zero if there was none.
+func Resume(saved Record, o Observation) *Tracker {
+	t := &Tracker{record: saved.clone()}
+	lastDate := saved.Date + unsavedMax
+	if o.Now > saved.Date {
+		lastDate = min(lastDate, o.Now-margin)
+	}
+	t.endPeriod(lastDate, o.Now-saved.Date)
+
+	t.Observe(o)
+	t.publish()
+	return t
+}
+
+// Observe takes the clock's present state.
+func (t *Tracker) Observe(o Observation) {
+	r := &t.record
+	r.Date = o.Now
+	r.Reached = max(r.Reached, o.Trusted)
+	suspect := o.Tied || o.Now < t.BehindUntil()
+	if len(r.Open) == 0 && !suspect {
+		return
+	}
+	goesOn := slices.ContainsFunc(r.Open, func(p Period) bool { return p.Running && p.Lag == o.Lead })
+	if suspect && goesOn && o.Step == 0 {
+		return
+	}
+
+	t.endPeriod(o.Now-o.Step, o.Step)
+	if suspect {
+		t.beginPeriod(o)
+	} else {
+		t.addClosed(r.Open)
+		r.Open = nil
+		r.CorrectedAt = o.Now
+	}
+	t.publish()
+}
+
+// BehindUntil returns the date below which the clock is suspect.
+func (t *Tracker) BehindUntil() int64 { return t.record.Reached - tolerance }
+
+// beginPeriod opens a period. In a tie it has the dates of the slower clock, whose data this process may take over.
+func (t *Tracker) beginPeriod(o Observation) {
+	t.since = o.Now - margin
+	p := Period{From: t.since, Lag: o.Lead, Running: true}
+	if o.Lead > 0 {
+		p.From = o.Now - o.Lead - reportDelay
+	}
+	t.record.Open = newest(append(t.record.Open, p))
+}
+
+// endPeriod ends the running period at the last date before a step, and adds the step to the lags of the open periods.
+func (t *Tracker) endPeriod(lastDate, step int64) {
+	for i, p := range t.record.Open {
+		t.record.Open[i] = Period{From: p.From, To: p.end(lastDate), Lag: p.Lag + step}
+	}
+}
+
+// addClosed keeps those of the periods whose clock has turned out slow.
+func (t *Tracker) addClosed(periods []Period) {
+	all := slices.Concat(t.record.Closed, periods)
+	all = slices.DeleteFunc(all, func(p Period) bool { return p.Lag <= tolerance || p.Running })
+	slices.SortFunc(all, func(a, b Period) int {
+		return cmp.Or(cmp.Compare(a.To+a.Lag, b.To+b.Lag), cmp.Compare(a.From, b.From), cmp.Compare(a.Lag, b.Lag))
+	})
+	t.record.Closed = newest(slices.Compact(all))
+}
+
+func newest(periods []Period) []Period { return periods[max(len(periods)-periodsMax, 0):] }
+
+// Learn takes the Records of the peers, whose data this process may take over. A peer that is down has no Open periods
+// there.
+func (t *Tracker) Learn(peers []Record) {
+	r := &t.record
+	before := *t
+	t.peerSuspect = false
+	for _, peer := range peers {
+		t.peerSuspect = t.peerSuspect || len(peer.Open) > 0
+		t.addClosed(peer.Closed)
+		if peer.CorrectedAt <= r.Date+tolerance {
+			r.CorrectedAt = max(r.CorrectedAt, peer.CorrectedAt)
+		}
+	}
+
+	samePast := r.CorrectedAt == before.record.CorrectedAt && slices.Equal(r.Closed, before.record.Closed)
+	if !samePast || t.peerSuspect != before.peerSuspect {
+		t.publish()
+	}
+}
+
+func (t *Tracker) publish() {
+	r := &t.record
+	t.history = &History{
+		periods: slices.Concat(r.Closed, r.Open), suspect: len(r.Open) > 0, since: t.since,
+		peerSuspect: t.peerSuspect, correctedAt: r.CorrectedAt,
+	}
+}
+
+// History returns the same pointer until something changes.
+func (t *Tracker) History() *History { return t.history }
+
+// Record returns the state to save.
+func (t *Tracker) Record() Record { return t.record.clone() }
+
+func (r Record) clone() Record {
+	r.Open = slices.Clone(r.Open)
+	r.Closed = slices.Clone(r.Closed)
+	return r
+}
