@@ -24,7 +24,8 @@ import (
 
 // clientVersions lists the request versions that this client supports. The highest are mostly those of Kafka 2.8, which
 // all later brokers understand; they are higher where groups of newer protocols or static leaders (KIP-814) need it.
-// The lowest are those that require record batches of format 2.
+// The lowest are those that require record batches of format 2. The versions with topic ids are chosen for each request
+// (consumer_topic_id.go).
 var clientVersions = map[kmsg.Key]transport.VersionRange{
 	kmsg.Produce:                 {Min: 3, Max: 9},
 	kmsg.Fetch:                   {Min: 4, Max: 12},

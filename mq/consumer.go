@@ -156,11 +156,13 @@ type Consumer struct {
 	untilClose context.Context
 	stop       context.CancelFunc
 
-	commitsAtClose atomic.Bool // Handle has left its last commit to Shutdown
+	// handleCalls counts the calls of Handle for a Group that are running, or have left their last commit to Shutdown.
+	handleCalls atomic.Int32
 
 	iterating           atomic.Bool
 	warnedOfUncommitted atomic.Bool                       // the log has said that a transaction reads uncommitted records
 	yieldingPartition   atomic.Pointer[consumerPartition] // whose records are being yielded
+	yieldingTopicID     [16]byte                          // of those records; only the iterating goroutine uses it
 	bodyEnded           chan struct{}                     // capacity 1: a chunk's last loop body or a transaction has ended
 	readyToYield        chan struct{}                     // capacity 1: there is something to yield
 	metadataUpdated     chan struct{}                     // capacity 1: the topics' partitions may have changed
@@ -283,12 +285,34 @@ func (c *Consumer) Seek(tp TopicPartition, offset int64) error {
 	return c.seekToLocked(tp, offset)
 }
 
+// seekToLocked implements Seek. A partition that is being revoked still moves back, although the result is
+// ErrNotAssigned: its last commit must not cover a record that the caller wants again.
 func (c *Consumer) seekToLocked(tp TopicPartition, offset int64) error {
 	pp := c.mu.partitions[tp]
-	if pp == nil || pp.revoked.Load() {
-		return &OpError{Op: "seek", Subject: tp.String(), Err: ErrNotAssigned}
+	if pp != nil && !pp.revoked.Load() {
+		c.moveLocked(pp, offset)
+		return nil
 	}
+	if pp != nil && 0 <= offset && offset < pp.position.Load() {
+		c.moveLocked(pp, offset)
+	}
+	return &OpError{Op: "seek", Subject: tp.String(), Err: ErrNotAssigned}
+}
 
+// seekBackLocked is seekToLocked for the offset of a record that was yielded. A partition that has meanwhile moved
+// further back stays there, as after its topic was created again.
+func (c *Consumer) seekBackLocked(tp TopicPartition, offset int64) error {
+	if pp := c.mu.partitions[tp]; pp != nil && !pp.revoked.Load() {
+		position := pp.position.Load()
+		if position == OffsetEarliest || (0 <= position && position < offset) {
+			return nil
+		}
+	}
+	return c.seekToLocked(tp, offset)
+}
+
+// moveLocked makes a partition continue at an offset, and counts exactly the records before it as consumed.
+func (c *Consumer) moveLocked(pp *consumerPartition, offset int64) {
 	// An abort must yield the transaction's records again. So its rewind offset follows a seek only if no such record
 	// was yielded, or if the seek goes further back.
 	if pp.position.Load() <= max(pp.txnRewindOffset, 0) || (offset >= 0 && offset < pp.txnRewindOffset) {
@@ -297,12 +321,12 @@ func (c *Consumer) seekToLocked(tp TopicPartition, offset int64) error {
 	c.seekLocked(pp, offset, -1)
 	c.setConsumedLocked(pp, offset)
 	c.wakeFetcherLocked(pp)
-	return nil
 }
 
 // Rewind seeks back to a record that could not be processed, so that it does not count as consumed and is yielded
 // again. The partition first pauses, longer with each consecutive Rewind of the record, up to five times
-// ClientConfig.RetryBackoffMax. It returns ErrNotAssigned if the consumer no longer has the partition.
+// ClientConfig.RetryBackoffMax. Rewind never seeks forward. It returns ErrNotAssigned if the consumer no longer has the
+// partition or is giving it up; the next owner then gets the record.
 func (c *Consumer) Rewind(r *Record) error {
 	if r == nil {
 		return &OpError{Op: "rewind", Detail: "the record is nil", Err: ErrInvalidRecord}
@@ -310,7 +334,7 @@ func (c *Consumer) Rewind(r *Record) error {
 	tp := TopicPartition{r.Topic, r.Partition}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if err := c.seekToLocked(tp, r.Offset); err != nil {
+	if err := c.seekBackLocked(tp, r.Offset); err != nil {
 		return err
 	}
 	pp := c.mu.partitions[tp]
@@ -322,8 +346,9 @@ func (c *Consumer) Rewind(r *Record) error {
 	return nil
 }
 
-// Shutdown makes a last automatic commit if AutoCommitInterval is set, leaves the group, and closes. ctx bounds the
-// commit and the leaving. It does not wait for the loop's body. From OnAssigned, OnRevoked, OnLost or an Assignor it
+// Shutdown makes a last automatic commit if AutoCommitInterval is set or Handle runs, leaves the group, and closes. ctx
+// bounds the commit and the leaving. A running handler of Handle gets half of ctx's time to finish, or a second if ctx
+// has no deadline; Shutdown does not wait for the body of a loop. From OnAssigned, OnRevoked, OnLost or an Assignor it
 // only commits; the consumer leaves and closes once that callback has returned.
 func (c *Consumer) Shutdown(ctx context.Context) error {
 	c.mu.Lock()
@@ -342,6 +367,7 @@ func (c *Consumer) Shutdown(ctx context.Context) error {
 
 	c.commitReminder.remind()
 	c.stop()
+	c.awaitHandler(ctx)
 	err := c.commitLast(ctx)
 	c.cancel()
 	c.closing.run([]*callback{&c.callback}, func() {

@@ -3,11 +3,9 @@ package mq
 import (
 	"cmp"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"log/slog"
-	"math"
 	"slices"
 	"time"
 
@@ -32,7 +30,8 @@ const (
 	// period stays between renewalMin and renewalMax.
 	renewalsPerRetention   = 4
 	renewalMin, renewalMax = 100 * time.Millisecond, time.Hour
-	// retentionAssumed stands in for a retention that the coordinator does not report. Apache Kafka allows no less.
+	// retentionAssumed stands in for a retention that the coordinator does not report. Apache Kafka keeps offsets no
+	// shorter.
 	retentionAssumed = time.Minute
 	// commitBytesMax bounds one request's records in __consumer_offsets, which form one batch; brokers limit that to 1
 	// MB.
@@ -54,11 +53,16 @@ const (
 type commitItem struct {
 	pp               *consumerPartition
 	tp               TopicPartition
+	topicID          [16]byte // of the topic that the offset belongs to, if known
 	o                CommittedOffset
 	uncommittedReset CommittedOffset // pp.uncommittedReset when the commit began
 	// renews is set if the commit only repeats the group's stored offset, to keep it from expiring. The field is the
 	// same for all items of a request.
 	renews bool
+}
+
+func (pp *consumerPartition) commitItemLocked(o CommittedOffset) commitItem {
+	return commitItem{pp: pp, tp: pp.tp, topicID: pp.topicID, o: o, uncommittedReset: pp.uncommittedReset}
 }
 
 // Commit commits, for every assigned partition, the offset after the last record whose loop body has ended. In the
@@ -67,8 +71,9 @@ type commitItem struct {
 //
 // ErrIllegalGeneration, ErrUnknownMemberID and ErrRebalanceInProgress mean that the group has rebalanced, and the
 // records may be delivered again, to any member. ErrUnknownTopicOrPartition means that a topic was deleted; all other
-// partitions are committed. Commit also returns the broker's other errors, ErrClosed, and ctx's error, which wraps
-// ErrUnknownOutcome if a commit was sent.
+// partitions are committed. If the topic has been created again, its old offsets are dropped without an error. Commit
+// also returns the broker's other errors, ErrClosed, and ctx's error, which wraps ErrUnknownOutcome if a commit was
+// sent.
 func (c *Consumer) Commit(ctx context.Context) error {
 	if c.group == nil {
 		return &OpError{Op: "commit", Err: errors.New("mq: the consumer has no Group")}
@@ -103,12 +108,12 @@ func (c *Consumer) commit(ctx context.Context, scope commitScope) error {
 	}
 	items := c.commitItemsLocked(scope)
 	c.mu.Unlock()
-	return c.sendCommits(ctx, generation, member, items, (*commitItem).markCommittedLocked)
+	return c.sendCommits(ctx, generation, member, items, commitItem.markCommittedLocked)
 }
 
 // sendCommits commits the items in as few requests as it can, and calls onSuccessLocked for each that has succeeded.
 // The caller holds c.commitLock.
-func (c *Consumer) sendCommits(ctx context.Context, generation int32, member string, items []commitItem, onSuccessLocked func(*commitItem)) error {
+func (c *Consumer) sendCommits(ctx context.Context, generation int32, member string, items []commitItem, onSuccessLocked func(commitItem)) error {
 	var unknownTopicErr error
 	for len(items) > 0 {
 		n := c.countFittingItems(items)
@@ -127,7 +132,7 @@ func (c *Consumer) sendCommits(ctx context.Context, generation int32, member str
 
 		c.mu.Lock()
 		for i := range n {
-			onSuccessLocked(&items[i])
+			onSuccessLocked(items[i])
 		}
 		c.mu.Unlock()
 		items = items[n:]
@@ -138,7 +143,7 @@ func (c *Consumer) sendCommits(ctx context.Context, generation int32, member str
 // commitItemsLocked returns the offsets to commit, sorted by partition.
 func (c *Consumer) commitItemsLocked(scope commitScope) []commitItem {
 	var items []commitItem
-	for tp, pp := range c.mu.partitions {
+	for _, pp := range c.mu.partitions {
 		o := pp.uncommittedReset
 		if scope >= commitConsumed {
 			o = CommittedOffset{Offset: pp.consumedOffset.Load(), LeaderEpoch: pp.yieldedEpoch.Load()}
@@ -146,7 +151,7 @@ func (c *Consumer) commitItemsLocked(scope commitScope) []commitItem {
 			continue
 		}
 		if o.Offset >= 0 && o.Offset != pp.committed.Offset {
-			items = append(items, commitItem{pp: pp, tp: tp, o: o, uncommittedReset: pp.uncommittedReset})
+			items = append(items, pp.commitItemLocked(o))
 		}
 	}
 	slices.SortFunc(items, func(a, b commitItem) int { return compareTopicPartitions(a.tp, b.tp) })
@@ -174,11 +179,11 @@ func (c *Consumer) forgetProgress() {
 	}
 }
 
-// commitLast makes the automatic commit before partitions are given up. Without AutoCommitInterval it commits only
-// start offsets, and does not report a failure.
+// commitLast makes the automatic commit before partitions are given up. Without AutoCommitInterval or Handle it commits
+// only start offsets, and does not report a failure.
 func (c *Consumer) commitLast(ctx context.Context) error {
-	if c.cfg.AutoCommitInterval > 0 || c.commitsAtClose.Load() {
-		return c.commit(ctx, commitConsumed)
+	if c.cfg.AutoCommitInterval > 0 || c.commitsForHandle() {
+		return ignoreTopicGone(c.commit(ctx, commitConsumed))
 	}
 	if c.group == nil {
 		return nil
@@ -220,7 +225,7 @@ func (c *Consumer) commitInBackground() {
 		}
 
 		ctx, cancel := context.WithTimeout(c.ctx, max(c.cfg.AutoCommitInterval, c.client.cfg.RequestTimeout))
-		err := c.commit(ctx, scope)
+		err := ignoreTopicGone(c.commit(ctx, scope))
 		cancel()
 		if scope != commitConsumed {
 			c.handleResetCommitError(err)
@@ -256,11 +261,6 @@ func renewalPeriod(retention time.Duration) time.Duration {
 	return min(max(retention/renewalsPerRetention, renewalMin), renewalMax)
 }
 
-// offsetRetention returns for how long the coordinator keeps an offset that is not renewed.
-func (k *groupClient) offsetRetention() time.Duration {
-	return cmp.Or(time.Duration(k.retention.Load()), retentionAssumed)
-}
-
 // lapsed reports whether renewals have stopped for so long that an offset may have expired. It allows for one more
 // period, because the last renewal skipped recently committed offsets. Round(0) selects the wall clock, by which
 // offsets expire also while this machine sleeps.
@@ -284,7 +284,7 @@ func (c *Consumer) renew(r *offsetRenewal) {
 		r.succeeded = began
 	}
 
-	wait := renewalPeriod(coordinator.offsetRetention())
+	wait := renewalPeriod(coordinator.keepsFor())
 	r.seen = seen
 	if err == nil || isRebalanceError(err) || c.untilClose.Err() != nil {
 		r.failures, r.due = 0, time.After(wait)
@@ -322,32 +322,34 @@ func (c *Consumer) recommit(ctx context.Context, r *offsetRenewal) (map[TopicPar
 	// Close ends the fetch, which waits for open transactions, but not the commit, which could then arrive late.
 	fetching, cancel := context.WithTimeout(c.untilClose, c.client.cfg.RequestTimeout)
 	defer cancel()
-	stored, err := c.group.coordinator.fetchCommitted(fetching, partitions)
+	stored, ids, err := c.fetchCommitted(fetching, partitions)
 	if err != nil {
 		return nil, err
 	}
 
 	var renewed, restored []commitItem
-	lapsed := r.lapsed(c.group.coordinator.offsetRetention())
+	lapsed := r.lapsed(c.group.coordinator.keepsFor())
 	c.mu.Lock()
 	for _, tp := range partitions {
 		pp := c.mu.partitions[tp]
-		if pp == nil {
+		if pp == nil || !ids.match(pp) {
 			continue
 		}
 		o, ok := stored[tp]
 		pp.commitDeleted = !ok && (pp.commitDeleted || !lapsed)
 		switch {
 		case ok && (r.seen == nil || o == r.seen[tp]):
-			renewed = append(renewed, commitItem{pp: pp, tp: tp, o: o, renews: true})
+			item := pp.commitItemLocked(o)
+			item.renews = true
+			renewed = append(renewed, item)
 		case !ok && !pp.commitDeleted && pp.committed.Offset >= 0:
-			restored = append(restored, commitItem{pp: pp, tp: tp, o: pp.committed})
+			restored = append(restored, pp.commitItemLocked(pp.committed))
 		}
 	}
 	c.mu.Unlock()
 
 	for _, items := range [][]commitItem{renewed, restored} {
-		if err := c.sendCommits(ctx, generation, member, items, func(*commitItem) {}); err != nil {
+		if err := c.sendCommits(ctx, generation, member, items, func(commitItem) {}); err != nil {
 			return nil, err
 		}
 	}
@@ -378,6 +380,33 @@ func isRebalanceError(err error) bool {
 
 // commit sends the offsets to the coordinator as the given member.
 func (g *consumerGroup) commit(ctx context.Context, generation int32, member string, items []commitItem) error {
+	build := func(items []commitItem, byID bool) kmsg.Request {
+		return g.commitRequest(generation, member, items, byID)
+	}
+	for failures := 1; ; failures++ {
+		err := g.coordinator.retry(ctx, func() error { return g.coordinator.commitOnce(ctx, items, true, build) })
+		if errors.Is(err, ErrStaleMemberEpoch) { // the heartbeat response with the next epoch has come, or soon will
+			if err := g.consumer.client.sleep(ctx, g.consumer.client.backoff(failures)); err != nil {
+				return err
+			}
+			generation, _ = g.membership()
+			if generation >= 0 && g.consumer.stillHas(items) {
+				continue
+			}
+		}
+		return asRebalanceError(err)
+	}
+}
+
+// asRebalanceError gives the errors of the consumer protocol the code that Commit promises under either protocol.
+func asRebalanceError(err error) error {
+	if errors.Is(err, ErrStaleMemberEpoch) || errors.Is(err, ErrGroupIDNotFound) {
+		return fmt.Errorf("%w: %w", ErrIllegalGeneration, err)
+	}
+	return err
+}
+
+func (g *consumerGroup) commitRequest(generation int32, member string, items []commitItem, byID bool) kmsg.Request {
 	req := kmsg.NewPtrOffsetCommitRequest()
 	req.Group = g.consumer.cfg.Group
 	req.Generation, req.MemberID = generation, member
@@ -385,9 +414,9 @@ func (g *consumerGroup) commit(ctx context.Context, generation int32, member str
 		req.InstanceID = &id
 	}
 
-	for _, it := range items {
-		if n := len(req.Topics); n == 0 || req.Topics[n-1].Topic != it.tp.Topic {
-			req.Topics = append(req.Topics, kmsg.OffsetCommitRequestTopic{Topic: it.tp.Topic})
+	for i, it := range items {
+		if i == 0 || it.topic() != items[i-1].topic() {
+			req.Topics = append(req.Topics, kmsg.OffsetCommitRequestTopic{Topic: it.tp.Topic, TopicID: it.topicID})
 		}
 		part := kmsg.NewOffsetCommitRequestTopicPartition()
 		part.Partition = it.tp.Partition
@@ -401,25 +430,12 @@ func (g *consumerGroup) commit(ctx context.Context, generation int32, member str
 	if items[0].renews {
 		req.UnknownTags.Set(wire.RenewalTag, []byte{1})
 	}
-	if g.incremental.Load() != nil {
+	if byID {
+		req.SetVersion(offsetCommitVersionByID)
+	} else if g.incremental.Load() != nil {
 		req.SetVersion(offsetCommitVersionKIP848)
 	}
-
-	for failures := 1; ; failures++ {
-		err := g.coordinator.do(ctx, req, func(resp kmsg.Response) error { return commitError(resp.(*kmsg.OffsetCommitResponse)) })
-		if errors.Is(err, ErrStaleMemberEpoch) { // the heartbeat response with the next epoch has come, or soon will
-			if err := g.consumer.client.sleep(ctx, g.consumer.client.backoff(failures)); err != nil {
-				return err
-			}
-			if req.Generation, _ = g.membership(); req.Generation >= 0 && g.consumer.stillHas(items) {
-				continue
-			}
-		}
-		if errors.Is(err, ErrStaleMemberEpoch) || errors.Is(err, ErrGroupIDNotFound) {
-			return fmt.Errorf("%w: %w", ErrIllegalGeneration, err) // what Commit promises under either protocol
-		}
-		return err
-	}
+	return req
 }
 
 // offsetCommitVersionKIP848 is the first version of OffsetCommit for members of the consumer protocol.
@@ -430,49 +446,4 @@ func (c *Consumer) stillHas(items []commitItem) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.ctx.Err() == nil && !slices.ContainsFunc(items, func(it commitItem) bool { return c.mu.partitions[it.tp] != it.pp })
-}
-
-// fetchCommitted asks for the group's offsets of the given partitions, or of all for nil.
-func (k *groupClient) fetchCommitted(ctx context.Context, partitions []TopicPartition) (map[TopicPartition]CommittedOffset, error) {
-	req := kmsg.NewPtrOffsetFetchRequest()
-	req.Group = k.group
-	req.RequireStable = true
-	req.UnknownTags.Set(wire.RetentionTag, []byte{1})
-	if partitions != nil {
-		req.Topics = []kmsg.OffsetFetchRequestTopic{}
-		for topic, numbers := range byTopic(partitions) {
-			req.Topics = append(req.Topics, kmsg.OffsetFetchRequestTopic{Topic: topic, Partitions: numbers})
-		}
-	}
-
-	found := make(map[TopicPartition]CommittedOffset)
-	err := k.do(ctx, req, func(resp kmsg.Response) error {
-		r := resp.(*kmsg.OffsetFetchResponse)
-		if err := codeError(r.ErrorCode); err != nil {
-			return err
-		}
-		millis := uint64(0)
-		if tag := wire.Tagged(&r.UnknownTags, wire.RetentionTag); len(tag) == 8 {
-			millis = min(binary.BigEndian.Uint64(tag), math.MaxInt64/uint64(time.Millisecond))
-		}
-		k.retention.Store(int64(millis) * int64(time.Millisecond))
-		clear(found)
-		for _, t := range r.Topics {
-			for _, part := range t.Partitions {
-				if err := codeError(part.ErrorCode); err != nil {
-					return fmt.Errorf("%s: %w", TopicPartition{t.Topic, part.Partition}, err)
-				}
-				if part.Offset < 0 {
-					continue
-				}
-				o := CommittedOffset{Offset: part.Offset, LeaderEpoch: part.LeaderEpoch, Metadata: deref(part.Metadata)}
-				found[TopicPartition{t.Topic, part.Partition}] = o
-			}
-		}
-		return nil
-	})
-	if err == nil {
-		k.expiresOffsets.Store(req.GetVersion() < offsetFetchVersionKIP211)
-	}
-	return found, err
 }

@@ -3,8 +3,10 @@ package mq
 import (
 	"cmp"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"math"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -12,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
 // Each group and each TransactionalID has one broker as its coordinator, which changes when brokers fail. A groupClient
@@ -27,7 +30,7 @@ type groupClient struct {
 	class        transport.Class
 	// expiresOffsets is set if the coordinator lets offsets expire even while members subscribe to the topic.
 	expiresOffsets atomic.Bool
-	// retention is the time.Duration for which the coordinator keeps offsets, or 0 if it has not said so.
+	// retention is the time.Duration for which the coordinator keeps offsets or the TransactionalID; 0: unknown.
 	retention atomic.Int64
 	mu        struct {
 		sync.Mutex
@@ -190,20 +193,30 @@ func (k *groupClient) once(ctx context.Context, wait time.Duration, req kmsg.Req
 
 // do sends req, and retries temporary errors until ctx ends or retryLimit is reached.
 func (k *groupClient) do(ctx context.Context, req kmsg.Request, check func(kmsg.Response) error) error {
-	lost, err := k.doReportingLoss(ctx, ctx, req, check)
+	return k.retry(ctx, func() error { return k.once(ctx, 0, req, check) })
+}
+
+// doReportingLoss sends and retries as do does, but adds no ErrUnknownOutcome. Instead, lost reports that an attempt
+// got no response.
+func (k *groupClient) doReportingLoss(ctx context.Context, req kmsg.Request, check func(kmsg.Response) error) (lost bool, err error) {
+	return k.retryReportingLoss(ctx, func() error { return k.once(ctx, 0, req, check) })
+}
+
+// retry is do for a request that each attempt builds anew.
+func (k *groupClient) retry(ctx context.Context, attempt func() error) error {
+	lost, err := k.retryReportingLoss(ctx, attempt)
 	if err != nil && lost && ctx.Err() != nil {
 		err = unknownOutcome(err)
 	}
 	return err
 }
 
-// doReportingLoss sends and retries as do does, but adds no ErrUnknownOutcome. Instead, lost reports that an attempt
-// got no response. ctx bounds the retries, and attemptCtx each request.
-func (k *groupClient) doReportingLoss(ctx, attemptCtx context.Context, req kmsg.Request, check func(kmsg.Response) error) (lost bool, err error) {
+// retryReportingLoss is doReportingLoss for a request that each attempt builds anew.
+func (k *groupClient) retryReportingLoss(ctx context.Context, attempt func() error) (lost bool, err error) {
 	var lastCode Error
 	var lastCodeSince time.Time
 	err = k.c.retry(ctx, func() error {
-		err := k.once(attemptCtx, 0, req, check)
+		err := attempt()
 		code, responded := errors.AsType[Error](err)
 		unanswered := err != nil && !responded && transport.WasSent(err)
 		lost = err != nil && (lost || unanswered)
@@ -217,6 +230,20 @@ func (k *groupClient) doReportingLoss(ctx, attemptCtx context.Context, req kmsg.
 		return err
 	})
 	return lost, err
+}
+
+// noteRetention takes k.retention from a tagged field of a response.
+func (k *groupClient) noteRetention(tags *kmsg.Tags, tag uint32) {
+	millis := uint64(0)
+	if b := wire.Tagged(tags, tag); len(b) == 8 {
+		millis = min(binary.BigEndian.Uint64(b), math.MaxInt64/uint64(time.Millisecond))
+	}
+	k.retention.Store(int64(millis) * int64(time.Millisecond))
+}
+
+// keepsFor returns for how long the coordinator keeps an offset or a TransactionalID that is not renewed.
+func (k *groupClient) keepsFor() time.Duration {
+	return cmp.Or(time.Duration(k.retention.Load()), retentionAssumed)
 }
 
 // retryLimit returns how long to retry a retriable code that may last forever: a topic may have been deleted, and a
@@ -254,7 +281,7 @@ func commitError(resp *kmsg.OffsetCommitResponse) error {
 func lostCoordinator(err error) bool {
 	code, responded := errors.AsType[Error](err)
 	if !responded {
-		return true
+		return !errors.Is(err, ErrVersion) // the caller tries an older version at the same broker
 	}
 	return code == ErrNotCoordinator || code == ErrCoordinatorNotAvailable || code == ErrBrokerNotAvailable
 }

@@ -168,13 +168,17 @@ func (c *Consumer) metadataChanged() {
 
 // updateLeaderLocked points the partition to its leader. It returns false if there is none.
 func (c *Consumer) updateLeaderLocked(v *transport.View, pp *consumerPartition) bool {
+	if tv := v.Topics.Get(pp.tp.Topic); tv != nil && !c.followTopicIDLocked(pp, tv.ID) {
+		pp.leader = -1
+		pp.follower = readReplica{}
+		return false
+	}
 	id, epoch, ok := v.Leader(pp.tp.Topic, pp.tp.Partition)
 	if !ok {
 		pp.leader = -1
 		return false
 	}
 
-	c.setTopicIDLocked(pp, v.Topics.Get(pp.tp.Topic).ID)
 	if epoch != pp.leaderEpoch && pp.fetchedEpoch >= 0 && pp.fetchOffset >= 0 {
 		pp.needsTruncationCheck = true
 	}
@@ -206,22 +210,6 @@ func (c *Consumer) startFetcherLocked(id int32) {
 		f := &consumerFetcher{consumer: c, broker: id, wake: make(chan struct{}, 1)}
 		c.mu.fetchers[id] = f
 		c.wg.Go(f.run)
-	}
-}
-
-// setTopicIDLocked records the partition's topic id. If it changed, the topic was recreated and is read from its start.
-func (c *Consumer) setTopicIDLocked(pp *consumerPartition, topic [16]byte) {
-	previousID := pp.topicID
-	if topic == previousID || topic == [16]byte{} {
-		return
-	}
-	pp.topicID = topic
-	if previousID != [16]byte{} {
-		c.seekLocked(pp, OffsetEarliest, -1)
-		c.setConsumedLocked(pp, -1)
-		pp.committed = noOffset
-		pp.commitNextReset = true
-		pp.txnRewindOffset = -1
 	}
 }
 
@@ -342,18 +330,20 @@ func (f *consumerFetcher) plan() (req *kmsg.FetchRequest, items []fetchItem, pau
 		return cmp.Or(cmp.Compare(a.pp.bufferedChunks, b.pp.bufferedChunks), compareTopicPartitions(a.pp.tp, b.pp.tp))
 	})
 
-	topics := make(map[string]int) // the index in req.Topics
+	topics := make(map[topicRef]int) // the index in req.Topics
 	for _, it := range items {
 		rp := kmsg.NewFetchRequestTopicPartition()
 		rp.Partition, rp.FetchOffset = it.pp.tp.Partition, it.offset
 		rp.CurrentLeaderEpoch = it.pp.leaderEpoch
 		rp.PartitionMaxBytes = int32(c.cfg.PartitionBytesMax)
-		i, ok := topics[it.pp.tp.Topic]
+		topic := topicRef{it.pp.tp.Topic, it.pp.topicID}
+		i, ok := topics[topic]
 		if !ok {
 			t := wire.Extend(&req.Topics)
 			t.Topic, t.Partitions = it.pp.tp.Topic, t.Partitions[:0]
+			t.TopicID = it.pp.topicID
 			i = len(req.Topics) - 1
-			topics[t.Topic] = i
+			topics[topic] = i
 		}
 		req.Topics[i].Partitions = append(req.Topics[i].Partitions, rp)
 	}
@@ -374,7 +364,28 @@ func (f *consumerFetcher) request(req kmsg.Request, wait time.Duration) (kmsg.Re
 		return nil, err
 	}
 	f.conn = conn
+	if fetch, ok := req.(*kmsg.FetchRequest); ok && canFetchByID(conn, fetch) {
+		fetch.SetVersion(fetchVersionByID)
+	}
 	return f.poller.RoundTrip(f.ctx, conn, req, wait)
+}
+
+// canFetchByID reports whether the broker takes topic ids, and the request has one for each topic.
+func canFetchByID(conn *transport.Conn, req *kmsg.FetchRequest) bool {
+	versions, _ := conn.Versions(req.Key())
+	lacksID := func(t kmsg.FetchRequestTopic) bool { return t.TopicID == noTopicID }
+	return versions.Max >= fetchVersionByID && !slices.ContainsFunc(req.Topics, lacksID)
+}
+
+// fetchedTopicName returns the name that a request has for a topic id, or "". Brokers keep the request's order, so the
+// search begins at the topic's index in the response.
+func fetchedTopicName(req *kmsg.FetchRequest, id [16]byte, index int) string {
+	for i := range req.Topics {
+		if t := &req.Topics[(index+i)%len(req.Topics)]; t.TopicID == id {
+			return t.Topic
+		}
+	}
+	return ""
 }
 
 // fetch sends the request and stores the response.
@@ -395,9 +406,13 @@ func (f *consumerFetcher) fetch(req *kmsg.FetchRequest, items []fetchItem) error
 	var stale []string
 	for ti := range r.Topics {
 		t := &r.Topics[ti]
+		topic := t.Topic
+		if req.Version >= fetchVersionByID {
+			topic = fetchedTopicName(req, t.TopicID, ti)
+		}
 		for pi := range t.Partitions {
 			part := &t.Partitions[pi]
-			if pp := f.unchangedPartitionLocked(items, t.Topic, part.Partition); pp != nil && f.storeLocked(pp, part) {
+			if pp := f.unchangedPartitionLocked(items, topic, part.Partition); pp != nil && f.storeLocked(pp, part) {
 				stale = append(stale, pp.tp.Topic)
 			}
 		}

@@ -83,7 +83,7 @@ func (g *consumerGroup) runClassic(ctx context.Context) {
 			err = &OpError{Op: "join", Subject: "group " + g.consumer.cfg.Group, Detail: g.refusalDetail(ctx, err), Err: err}
 		} else {
 			g.withHeartbeats(ctx, func() {
-				if err = g.consumer.assign(ctx, partitions, nil); err == nil && g.resumedTopics != nil {
+				if err = g.consumer.assign(ctx, partitions, nil, nil); err == nil && g.resumedTopics != nil {
 					g.resumeLead(ctx)
 				}
 			})

@@ -37,7 +37,7 @@ const handleCommitPeriod = time.Second
 // Handle calls handle for one record at a time until ctx ends or Client.Shutdown begins, and then returns nil. The
 // handler's result has the same meaning as in Queue.Receive, but order is kept: while a record waits for a retry, its
 // partition pauses and the others continue. With a Group, handled and dead-lettered records are committed every second,
-// and when Handle returns.
+// before a partition goes to another member, and when Handle returns.
 //
 // Handle returns the first error that Records yields, the error of a record that is given up and cannot be
 // dead-lettered, or the error of the last commit. It may be called again afterwards.
@@ -70,6 +70,8 @@ func (c *Consumer) handleAndCommit(running *loop, cfg HandleConfig, handle func(
 	if c.cfg.Group == "" {
 		return h.run(ctx, running.intakeCtx)
 	}
+
+	c.handleCalls.Add(1)
 	committing, stop := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -82,13 +84,41 @@ func (c *Consumer) handleAndCommit(running *loop, cfg HandleConfig, handle func(
 	stop()
 	wg.Wait()
 	if c.client.stopping() { // the client commits after it has flushed what the handler has sent
-		c.commitsAtClose.Store(true)
 		return err
 	}
 
 	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 	defer cancel()
-	return cmp.Or(err, c.Commit(last))
+	commitErr := ignoreTopicGone(c.Commit(last))
+	if !errors.Is(commitErr, ErrClosed) { // else Consumer.Shutdown commits
+		c.handleCalls.Add(-1)
+	}
+	return cmp.Or(err, commitErr)
+}
+
+// commitsForHandle reports whether the consumer must commit for Handle before it gives up partitions. It must not
+// during Client.Close, which drops the records that the handler has left with producers.
+func (c *Consumer) commitsForHandle() bool {
+	c.client.mu.Lock()
+	defer c.client.mu.Unlock()
+	return c.handleCalls.Load() > 0 && !c.client.mu.closed
+}
+
+// awaitHandler lets a running handler finish, so that the last commit covers its record. It leaves half of
+// ctx's time for that commit.
+func (c *Consumer) awaitHandler(ctx context.Context) {
+	hadItsTime := c.client.stopping()
+	if !c.commitsForHandle() || hadItsTime || c.client.loops.hasCaller() {
+		return
+	}
+
+	limit := closeTimeout
+	if deadline, ok := ctx.Deadline(); ok {
+		limit = time.Until(deadline)
+	}
+	ctx, cancel := context.WithTimeout(ctx, limit/2)
+	defer cancel()
+	c.awaitBody(ctx)
 }
 
 // recordHandler is one call of Handle.
@@ -103,6 +133,7 @@ type recordHandler struct {
 
 // failingRecord is the last record of a partition that has failed.
 type failingRecord struct {
+	topicID    [16]byte
 	offset     int64
 	deliveries int
 	due        time.Time
@@ -126,8 +157,9 @@ func (h *recordHandler) handleRecord(ctx context.Context, r *Record) error {
 	tp := TopicPartition{r.Topic, r.Partition}
 	f, failedBefore := h.failing[tp]
 	delete(h.failing, tp)
-	if !failedBefore || f.offset != r.Offset {
-		f = failingRecord{offset: r.Offset}
+	topicID := h.consumer.yieldingTopicID
+	if !failedBefore || f.offset != r.Offset || f.topicID != topicID {
+		f = failingRecord{topicID: topicID, offset: r.Offset}
 	} else if time.Now().Before(f.due) { // a new leader or a rebalance has ended the pause
 		h.retry(tp, f)
 		return nil
@@ -163,12 +195,13 @@ func (h *recordHandler) handleRecord(ctx context.Context, r *Record) error {
 	return &OpError{Op: "handle", Subject: fmt.Sprintf("%s at offset %d", tp, f.offset), Err: failure}
 }
 
-// retry pauses the partition and seeks back to the record, unless the partition has been revoked.
+// retry pauses the partition and seeks back to the record. If the partition is being revoked, its next owner gets the
+// record.
 func (h *recordHandler) retry(tp TopicPartition, f failingRecord) {
 	h.failing[tp] = f
 	h.consumer.mu.Lock()
 	defer h.consumer.mu.Unlock()
-	if h.consumer.seekToLocked(tp, f.offset) == nil {
+	if h.consumer.seekBackLocked(tp, f.offset) == nil {
 		h.consumer.mu.partitions[tp].backoffUntil = f.due
 	}
 }

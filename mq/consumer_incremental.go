@@ -274,9 +274,9 @@ func (m *incrementalMember) step(ctx context.Context) {
 			return revoked
 		})
 	case len(added) > 0:
-		m.owned = want
+		m.owned = maps.Clone(want)
 		m.startStep(ctx, func(ctx context.Context) []TopicPartition {
-			if err := c.assign(ctx, added, nil); err != nil {
+			if err := c.assign(ctx, added, nil, want); err != nil {
 				m.report(ctx, err)
 				_ = retry.Sleep(ctx, c.client.cfg.RetryBackoffMax)
 				return added

@@ -73,7 +73,7 @@ func (c *Consumer) lagStartOffsets(ctx context.Context) (map[TopicPartition]int6
 		return from, err
 	}
 	awaited = slices.DeleteFunc(awaited, func(tp TopicPartition) bool { _, assigned := from[tp]; return assigned })
-	committed, err := c.committedFor(ctx, awaited, c.cfg.Partitions)
+	committed, _, err := c.committedFor(ctx, awaited, c.cfg.Partitions)
 	if err != nil {
 		return from, err
 	}

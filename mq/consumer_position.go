@@ -1,6 +1,7 @@
 package mq
 
 import (
+	"cmp"
 	"errors"
 	"log/slog"
 	"slices"
@@ -83,8 +84,9 @@ func (c *Consumer) setStartOffsetLocked(pp *consumerPartition, offsets map[Topic
 		pp.fetchOffset, pp.fetchedEpoch = o.Offset, o.LeaderEpoch
 		pp.consumedOffset.Store(o.Offset)
 		pp.yieldedEpoch.Store(o.LeaderEpoch)
-	case former != nil: // its start was never committed; updateLeaderLocked notices if the topic was recreated
-		pp.topicID, pp.commitNextReset = former.topicID, true
+	case former != nil && !differentTopics(former.topicID, pp.topicID): // its start was never committed
+		pp.topicID = cmp.Or(pp.topicID, former.topicID)
+		pp.commitNextReset = true
 		c.setResolvedOffsetLocked(pp, former.uncommittedReset)
 	case c.cfg.AutoOffsetReset == ResetNone:
 		pp.fetchOffset = OffsetCommitted

@@ -48,7 +48,8 @@ type consumerPartition struct {
 	seekCount            int             // counts seeks; responses to earlier fetches are dropped
 	fetchOffset          int64           // offset to fetch, or OffsetEarliest or OffsetLatest until resolved
 	fetchedEpoch         int32           // leader epoch of the record before fetchOffset; -1: unknown
-	topicID              [16]byte        // id, if known
+	topicID              [16]byte        // of the topic that the offsets belong to, if known
+	assignedByID         bool            // the group has assigned the partition of just that topic
 	leader               int32           // -1: none known
 	leaderEpoch          int32
 	follower             readReplica
@@ -176,6 +177,7 @@ func (c *Consumer) nextChunk(ctx context.Context, transaction bool) (*consumerCh
 			}
 			chunk.pp.repositioned.Store(false)
 			c.yieldingPartition.Store(chunk.pp)
+			c.yieldingTopicID = chunk.pp.topicID
 			c.txn.hasRecords = c.txn.enlisted
 			c.mu.Unlock()
 			return chunk, nil

@@ -1,8 +1,10 @@
 package mq
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"maps"
 	"slices"
@@ -33,7 +35,7 @@ func (c *Consumer) run() {
 func (c *Consumer) runFixed() {
 	partitions := slices.SortedFunc(maps.Keys(c.cfg.Partitions), compareTopicPartitions)
 	for failures := 1; c.ctx.Err() == nil; failures++ {
-		err := c.assign(c.ctx, partitions, c.cfg.Partitions)
+		err := c.assign(c.ctx, partitions, c.cfg.Partitions, nil)
 		if err == nil || c.ctx.Err() != nil {
 			return
 		}
@@ -65,7 +67,7 @@ func (c *Consumer) runTopics() {
 		}
 
 		if len(offsets) > 0 {
-			_ = c.assign(c.ctx, slices.SortedFunc(maps.Keys(offsets), compareTopicPartitions), offsets)
+			_ = c.assign(c.ctx, slices.SortedFunc(maps.Keys(offsets), compareTopicPartitions), offsets, nil)
 		}
 		var retryMissing <-chan time.Time
 		if missing {
@@ -82,12 +84,19 @@ func (c *Consumer) runTopics() {
 	}
 }
 
-// assign adds partitions. offsets says where they start; nil means at the committed offsets.
-func (c *Consumer) assign(ctx context.Context, partitions []TopicPartition, offsets map[TopicPartition]int64) error {
-	committed, err := c.committedFor(ctx, partitions, offsets)
+// assign adds partitions. offsets says where they start; nil means at the committed offsets. assignedIDs has the
+// partitions' topic ids if the group assigns by id.
+func (c *Consumer) assign(ctx context.Context, partitions []TopicPartition, offsets map[TopicPartition]int64, assignedIDs map[TopicPartition][16]byte) error {
+	committed, ids, err := c.committedFor(ctx, partitions, offsets)
 	if err != nil {
 		return err
 	}
+	for _, tp := range partitions {
+		if differentTopics(assignedIDs[tp], ids[tp.Topic]) { // the group will soon change the assignment
+			return fmt.Errorf("%s: %w", tp, ErrUnknownTopicID)
+		}
+	}
+
 	c.mu.Lock()
 	if c.mu.closed {
 		c.mu.Unlock()
@@ -95,8 +104,11 @@ func (c *Consumer) assign(ctx context.Context, partitions []TopicPartition, offs
 	}
 
 	v := c.client.cluster.View()
+	c.noteTopicsLocked(v, true) // metadataChanged may not have seen this view yet
 	for _, tp := range partitions {
 		pp := &consumerPartition{tp: tp, committed: noOffset, uncommittedReset: noOffset, leader: -1, leaderEpoch: -1, fetchedEpoch: -1, paused: true}
+		pp.topicID = cmp.Or(assignedIDs[tp], ids[tp.Topic])
+		pp.assignedByID = assignedIDs != nil
 		c.setStartOffsetLocked(pp, offsets, committed)
 		c.mu.partitions[tp] = pp
 		c.updateLeaderLocked(v, pp)
@@ -133,8 +145,8 @@ func (c *Consumer) call(ctx context.Context, callback func(context.Context, *Con
 	wg.Wait()
 }
 
-// committedFor fetches the committed offsets of those partitions that start from one.
-func (c *Consumer) committedFor(ctx context.Context, partitions []TopicPartition, offsets map[TopicPartition]int64) (map[TopicPartition]CommittedOffset, error) {
+// committedFor fetches the committed offsets of those partitions that start from one, with their topics' ids.
+func (c *Consumer) committedFor(ctx context.Context, partitions []TopicPartition, offsets map[TopicPartition]int64) (map[TopicPartition]CommittedOffset, topicIDs, error) {
 	var ask []TopicPartition
 	for _, tp := range partitions {
 		if o, ok := offsets[tp]; c.group != nil && (!ok || o == OffsetCommitted) {
@@ -142,15 +154,15 @@ func (c *Consumer) committedFor(ctx context.Context, partitions []TopicPartition
 		}
 	}
 	if len(ask) == 0 {
-		return nil, nil
+		return nil, nil, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.SessionTimeout)
 	defer cancel()
-	committed, err := c.group.coordinator.fetchCommitted(ctx, ask)
+	committed, ids, err := c.fetchCommitted(ctx, ask)
 	if err != nil {
-		return nil, &OpError{Op: "fetch committed offsets of", Subject: "group " + c.cfg.Group, Err: err}
+		return nil, nil, &OpError{Op: "fetch committed offsets of", Subject: "group " + c.cfg.Group, Err: err}
 	}
-	return committed, nil
+	return committed, ids, nil
 }
 
 // unassign revokes partitions: it stops yielding their records, waits for the running loop body, and calls the
@@ -214,6 +226,7 @@ func (c *Consumer) awaitBody(ctx context.Context) {
 		txnHasRecords := c.txn.hasRecords
 		c.mu.Unlock()
 		if pp := c.yieldingPartition.Load(); !txnHasRecords && (pp == nil || !pp.revoked.Load()) {
+			wake.Up(c.bodyEnded) // a rebalance and Shutdown may both wait
 			return
 		}
 		select {

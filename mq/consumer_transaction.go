@@ -25,7 +25,10 @@ func (pp *consumerPartition) yieldedSinceCommit() bool {
 }
 
 // markCommittedLocked records that the offset is committed.
-func (it *commitItem) markCommittedLocked() {
+func (it commitItem) markCommittedLocked() {
+	if it.outdatedLocked() {
+		return
+	}
 	it.pp.committed = it.o
 	if it.pp.uncommittedReset == it.uncommittedReset {
 		it.pp.uncommittedReset = noOffset
@@ -70,10 +73,10 @@ func (c *Consumer) commitIn(ctx context.Context, tx *Transaction) error {
 		return &OpError{Op: "commit", Subject: "group " + c.cfg.Group, Err: ErrIllegalGeneration}
 	}
 
-	for tp, pp := range c.mu.partitions {
+	for _, pp := range c.mu.partitions {
 		if pp.yieldedSinceCommit() {
 			o := CommittedOffset{Offset: pp.position.Load(), LeaderEpoch: pp.yieldedEpoch.Load()}
-			c.txn.items = append(c.txn.items, commitItem{pp: pp, tp: tp, o: o, uncommittedReset: pp.uncommittedReset})
+			c.txn.items = append(c.txn.items, pp.commitItemLocked(o))
 		}
 	}
 
@@ -106,6 +109,10 @@ func (c *Consumer) commitIn(ctx context.Context, tx *Transaction) error {
 
 // addOffsets adds the group's offsets to the transaction.
 func (tx *Transaction) addOffsets(group string) error {
+	if err := tx.renewID(); err != nil {
+		return err
+	}
+
 	tx.mu.Lock()
 	tx.mu.mayBeAtCoordinator = true
 	tx.mu.Unlock()
@@ -115,13 +122,23 @@ func (tx *Transaction) addOffsets(group string) error {
 	req := kmsg.NewPtrAddOffsetsToTxnRequest()
 	req.TransactionalID, req.Group = tx.transactor.p.cfg.TransactionalID, group
 	req.ProducerID, req.ProducerEpoch = tx.transactor.identity()
-	return tx.request(tx.ctx, &tx.transactor.coordinator, req, func(resp kmsg.Response) error {
+	return tx.request(req, func(resp kmsg.Response) error {
 		return codeError(resp.(*kmsg.AddOffsetsToTxnResponse).ErrorCode)
 	})
 }
 
 // commitIn sends the offsets to the group's coordinator, which holds them back until the transaction commits.
 func (g *consumerGroup) commitIn(ctx context.Context, tx *Transaction, generation int32, member string, items []commitItem) error {
+	build := func(items []commitItem, byID bool) kmsg.Request {
+		return g.txnCommitRequest(tx, generation, member, items, byID)
+	}
+	mayUseIDs := tx.joinsImplicitly // the version with ids also joins the transaction
+	return asRebalanceError(tx.retry(ctx, &g.coordinator, func(ctx context.Context) error {
+		return g.coordinator.commitOnce(ctx, items, mayUseIDs, build)
+	}))
+}
+
+func (g *consumerGroup) txnCommitRequest(tx *Transaction, generation int32, member string, items []commitItem, byID bool) kmsg.Request {
 	req := kmsg.NewPtrTxnOffsetCommitRequest()
 	req.TransactionalID, req.Group = tx.transactor.p.cfg.TransactionalID, g.consumer.cfg.Group
 	req.ProducerID, req.ProducerEpoch = tx.transactor.identity()
@@ -129,13 +146,15 @@ func (g *consumerGroup) commitIn(ctx context.Context, tx *Transaction, generatio
 	if id := g.consumer.cfg.InstanceID; id != "" && generation >= 0 {
 		req.InstanceID = &id
 	}
-	if tx.joinsImplicitly {
+	if byID {
+		req.SetVersion(txnOffsetCommitVersionByID)
+	} else if tx.joinsImplicitly {
 		req.SetVersion(txnOffsetCommitVersionV2)
 	}
 
-	for _, it := range items {
-		if n := len(req.Topics); n == 0 || req.Topics[n-1].Topic != it.tp.Topic {
-			req.Topics = append(req.Topics, kmsg.TxnOffsetCommitRequestTopic{Topic: it.tp.Topic})
+	for i, it := range items {
+		if i == 0 || it.topic() != items[i-1].topic() {
+			req.Topics = append(req.Topics, kmsg.TxnOffsetCommitRequestTopic{Topic: it.tp.Topic, TopicID: it.topicID})
 		}
 		part := kmsg.NewTxnOffsetCommitRequestTopicPartition()
 		part.Partition = it.tp.Partition
@@ -146,16 +165,7 @@ func (g *consumerGroup) commitIn(ctx context.Context, tx *Transaction, generatio
 		t.Partitions = append(t.Partitions, part)
 	}
 
-	return tx.request(ctx, &g.coordinator, req, func(resp kmsg.Response) error {
-		for _, t := range resp.(*kmsg.TxnOffsetCommitResponse).Topics {
-			for _, part := range t.Partitions {
-				if err := codeError(part.ErrorCode); err != nil {
-					return err
-				}
-			}
-		}
-		return nil
-	})
+	return req
 }
 
 // leaveTransaction undoes enlist. After an abort it rewinds the consumer to where the transaction began.
@@ -166,7 +176,7 @@ func (c *Consumer) leaveTransaction(outcome txnOutcome) {
 	case txnCommitted:
 		for _, it := range c.txn.items {
 			it.markCommittedLocked()
-			if it.pp.consumedOffset.Load() < it.o.Offset {
+			if !it.outdatedLocked() && it.pp.consumedOffset.Load() < it.o.Offset {
 				c.setConsumedLocked(it.pp, it.o.Offset)
 			}
 		}
@@ -221,7 +231,7 @@ func (c *Consumer) reloadOffsetsLocked() {
 	}
 	c.wg.Go(func() {
 		for failures := 1; c.ctx.Err() == nil; failures++ {
-			committed, err := c.group.coordinator.fetchCommitted(c.ctx, partitions)
+			committed, ids, err := c.fetchCommitted(c.ctx, partitions)
 			if err != nil {
 				_ = retry.Sleep(c.ctx, c.client.longBackoff(failures))
 				continue
@@ -232,7 +242,7 @@ func (c *Consumer) reloadOffsetsLocked() {
 				pp.paused, pp.txnOutcomeUnknown = false, false
 				o, ok := committed[pp.tp]
 				// Ignore the stored offset if it is still the out-of-range one that made the consumer reset.
-				if ok && (pp.uncommittedReset.Offset < 0 || o.Offset != pp.committed.Offset) {
+				if ok && ids.match(pp) && (pp.uncommittedReset.Offset < 0 || o.Offset != pp.committed.Offset) {
 					pp.committed, pp.uncommittedReset = o, noOffset
 				} else {
 					o = CommittedOffset{Offset: pp.txnRewindOffset, LeaderEpoch: -1}

@@ -7,6 +7,7 @@ import (
 	"iter"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -27,7 +28,8 @@ type Transaction struct {
 	unlink     func() bool // detaches ctx from the producer's context
 	// joinsImplicitly is set if partitions join by being written to (KIP-890), not by AddPartitionsToTxn.
 	joinsImplicitly bool
-	joinLock        chan struct{}  // a lock: holds a value while no AddPartitionsToTxn is in flight
+	joinLock        chan struct{}  // a lock: holds a value while no AddPartitionsToTxn or renewID is in progress
+	idChecked       atomic.Bool    // renewID has succeeded
 	sending         sync.WaitGroup // calls of Send
 	activeSinks     sync.WaitGroup // sinks that are building a request for it
 
@@ -75,9 +77,9 @@ func (p *Producer) Transact(ctx context.Context, fn func(tx *Transaction) error)
 //
 // Process runs until ctx ends, and then returns ctx's error, or until fn, the consumer or the cluster returns an error.
 // That aborts the transaction and rewinds the consumer to the transaction's start, so the next call, in any process,
-// consumes those records again. A rebalance does the same, but Process continues by itself. So fn may see a record more
-// than once, and its side effects other than sending are repeated. During Client.Shutdown, Process commits its
-// transaction and returns nil.
+// consumes those records again. A rebalance or the deletion of a consumed topic may do the same, but Process continues
+// by itself. So fn may see a record more than once, and its side effects other than sending are repeated. During
+// Client.Shutdown, Process commits its transaction and returns nil.
 //
 // The consumer needs a Group, no AutoCommitInterval, and ReadCommitted where its topics are written in transactions;
 // without that, the first record of a transaction causes a warning. Process must be the consumer's only loop.
@@ -153,6 +155,12 @@ func (tx *Transaction) send(records []*Record, ofMessages bool, calls hookCalls)
 	if slices.Contains(records, nil) {
 		tx.fail(errNilRecord)
 		return errNilRecord
+	}
+	if len(records) == 0 {
+		return nil
+	}
+	if err := tx.renewID(); err != nil {
+		return err
 	}
 
 	for _, r := range records {
@@ -349,7 +357,7 @@ func (p *Producer) transact(ctx context.Context, fn func(*Transaction) error) (t
 func transientTxnError(err error) bool {
 	code, ok := errors.AsType[Error](err)
 	abortable := code == ErrTransactionAbortable || code == ErrInvalidTxnState
-	return ok && (isRebalanceError(err) || sequenceError(code) || abortable)
+	return ok && (isRebalanceError(err) || sequenceError(code) || abortable || errors.Is(err, errTopicGone))
 }
 
 // commit writes all records and offsets, then commits. After any error but ErrUnknownOutcome the transaction is

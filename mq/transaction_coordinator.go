@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
 // This file has a transactional producer's requests to its coordinator. No transaction begins before the coordinator
@@ -48,8 +49,9 @@ type transactor struct {
 	p           *Producer
 	coordinator groupClient
 	busy        atomic.Bool // a transaction is in progress
+	renewable   atomic.Bool // the coordinator can tell this producer's InitProducerID from a new producer's
 
-	// Owned by the goroutine that set busy:
+	// Owned by the goroutine that set busy, and by renewID, for which the end of its transaction waits:
 	fenced          bool // permanent
 	endUnconfirmed  bool // the coordinator has not confirmed the end of the last transaction
 	maybeCommitted  bool // a commit of that transaction may have been executed
@@ -61,6 +63,8 @@ type transactor struct {
 		ready bool         // id and epoch are valid for the next transaction
 		id    int64        // -1: none yet
 		epoch int16
+		// usedAt is when the last request began that kept the TransactionalID from expiring.
+		usedAt time.Time
 	}
 }
 
@@ -171,12 +175,17 @@ func (t *transactor) initProducerID(ctx context.Context) error {
 	req.TransactionalID = &t.p.cfg.TransactionalID
 	req.TransactionTimeoutMillis = int32(t.p.cfg.TransactionTimeout / time.Millisecond)
 	req.ProducerID, req.ProducerEpoch = t.identity()
+	req.UnknownTags.Set(wire.TxnIDExpirationTag, []byte{1})
+	began := time.Now()
 	return t.request(ctx, req, func(resp kmsg.Response) error {
 		r := resp.(*kmsg.InitProducerIDResponse)
 		if err := codeError(r.ErrorCode); err != nil {
 			return err
 		}
+		t.coordinator.noteRetention(&r.UnknownTags, wire.TxnIDExpirationTag)
+		t.renewable.Store(r.Version >= initProducerIDVersionKIP360)
 		t.setIdentity(r.ProducerID, r.ProducerEpoch)
+		t.noteUse(began)
 		return nil
 	})
 }
@@ -222,7 +231,7 @@ func (t *transactor) acquireForSink() *Transaction {
 
 // request sends req to the coordinator, and retries temporary errors until ctx ends.
 func (t *transactor) request(ctx context.Context, req kmsg.Request, check func(kmsg.Response) error) error {
-	_, err := t.coordinator.doReportingLoss(ctx, ctx, req, check)
+	_, err := t.coordinator.doReportingLoss(ctx, req, check)
 	return t.noteFenced(err)
 }
 
@@ -244,7 +253,8 @@ func (t *transactor) endTxn(ctx context.Context, commit bool) (maybeDone bool, e
 		req.SetVersion(endTxnVersionV2)
 	}
 
-	lost, err := t.coordinator.doReportingLoss(ctx, ctx, req, func(resp kmsg.Response) error {
+	began := time.Now()
+	lost, err := t.coordinator.doReportingLoss(ctx, req, func(resp kmsg.Response) error {
 		r := resp.(*kmsg.EndTxnResponse)
 		if err := codeError(r.ErrorCode); err != nil {
 			maybeDone = maybeDone || transport.Temporary(err) || r.ErrorCode == ErrUnknownServerError.Code() // the coordinator may have logged the decision
@@ -257,6 +267,9 @@ func (t *transactor) endTxn(ctx context.Context, commit bool) (maybeDone bool, e
 	})
 	if err == nil {
 		t.endUnconfirmed, t.maybeCommitted = false, false
+	}
+	if err == nil && commit { // an abort may only confirm a timeout that happened long ago
+		t.noteUse(began)
 	}
 	return maybeDone || lost, t.noteFenced(err)
 }
@@ -379,7 +392,7 @@ func (tx *Transaction) addPartitions(id int64, epoch int16, unjoined []*producer
 	for topic, numbers := range byTopic(partitions) {
 		req.Topics = append(req.Topics, kmsg.AddPartitionsToTxnRequestTopic{Topic: topic, Partitions: numbers})
 	}
-	return tx.request(tx.ctx, &tx.transactor.coordinator, req, func(resp kmsg.Response) error {
+	return tx.request(req, func(resp kmsg.Response) error {
 		var first error
 		for _, t := range resp.(*kmsg.AddPartitionsToTxnResponse).Topics {
 			for _, part := range t.Partitions {
@@ -393,16 +406,22 @@ func (tx *Transaction) addPartitions(id int64, epoch int16, unjoined []*producer
 	})
 }
 
-// request sends a request of the transaction to a coordinator. When ctx ends, it waits a little longer for an attempt
-// in flight, which must not arrive after the transaction's end.
-func (tx *Transaction) request(ctx context.Context, k *groupClient, req kmsg.Request, check func(kmsg.Response) error) error {
-	attempt, cancel := context.WithCancel(context.WithoutCancel(ctx))
+// request sends a request of the transaction to its coordinator.
+func (tx *Transaction) request(req kmsg.Request, check func(kmsg.Response) error) error {
+	k := &tx.transactor.coordinator
+	return tx.retry(tx.ctx, k, func(ctx context.Context) error { return k.once(ctx, 0, req, check) })
+}
+
+// retry repeats an attempt at a coordinator after temporary errors. When ctx ends, it waits a little longer for an
+// attempt in flight, which must not arrive after the transaction's end.
+func (tx *Transaction) retry(ctx context.Context, k *groupClient, attempt func(context.Context) error) error {
+	attemptCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	defer context.AfterFunc(ctx, func() {
-		_ = tx.transactor.p.c.sleep(attempt, closeTimeout)
+		_ = tx.transactor.p.c.sleep(attemptCtx, closeTimeout)
 		cancel()
 	})()
-	_, err := k.doReportingLoss(ctx, attempt, req, check)
+	_, err := k.retryReportingLoss(ctx, func() error { return attempt(attemptCtx) })
 	return err
 }
 

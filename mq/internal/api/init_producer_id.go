@@ -1,11 +1,14 @@
 package api
 
 import (
+	"encoding/binary"
+
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/txn"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
 // initProducerID handles InitProducerID. As in Kafka, a producer without a transactional id always gets a new id.
@@ -14,9 +17,13 @@ func (s *Server) initProducerID(cl *call, req *kmsg.InitProducerIDRequest) {
 	if cl.version >= 3 {
 		r.Producer, r.Epoch = req.ProducerID, req.ProducerEpoch
 	}
+	asksExpiration := wire.Tagged(&req.UnknownTags, wire.TxnIDExpirationTag) != nil
 	reply := func(g txn.Granted) {
 		resp := response[*kmsg.InitProducerIDResponse](cl)
 		resp.ErrorCode, resp.ProducerID, resp.ProducerEpoch = int16(fencedBefore(cl, 4, g.Code)), g.Producer, g.Epoch
+		if asksExpiration {
+			resp.UnknownTags.Set(wire.TxnIDExpirationTag, binary.BigEndian.AppendUint64(nil, uint64(s.cfg.TxnIDExpiration.Milliseconds())))
+		}
 		cl.reply(resp)
 	}
 	if (req.TransactionalID != nil && r.ID == "") || (r.Producer == txn.None) != (r.Epoch == txn.None) {

@@ -84,6 +84,7 @@ func (c *commit) add(topic string, id zklayout.ID, partition int32, o classicgro
 	case len(o.Metadata) > c.metadataMax:
 		code, c.anyExists = kerr.OffsetMetadataTooLarge, true
 	default:
+		o.TopicID = c.img.OffsetTopicID(topic)
 		c.Offsets = append(c.Offsets, classicgroup.OffsetCommit{TopicPartition: classicgroup.TopicPartition{Topic: topic, Partition: partition}, Offset: o})
 		c.anyExists = true
 	}

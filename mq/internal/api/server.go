@@ -57,6 +57,8 @@ type Config struct {
 	QuotaWindow time.Duration
 	// OffsetsRetention is reported to consumers that renew their commits.
 	OffsetsRetention time.Duration
+	// TxnIDExpiration is reported to producers that renew their transactional ids.
+	TxnIDExpiration time.Duration
 	// Authorizer is nil if every client may do everything.
 	Authorizer *acl.Authorizer
 	// AutoCreates reports whether Admin.AutoCreate creates topics.

@@ -169,6 +169,7 @@ func (b *Broker) register(ctx context.Context, s *zksession.Session, first bool)
 			Sparse: true, Packs: true, OfflineReplicas: true, Reassignments: true, Envelopes: true, Transactions: true,
 			Resignations: true, FollowerReads: true, Queues: true, ReceiverConfigs: true, Comparisons: true, Repairs: true,
 			Management: true, Passes: true, Removals: true, LargeQueues: true, PrivateTopics: true, GatewayQueues: true,
+			OffsetTopicIDs: true,
 			ConsumerGroups: b.offersConsumerGroups(), Failover: b.cfg.FastFailoverEnable,
 			StagedDelays: true, KeyBacklogs: true, Backups: true, ACLJournals: true,
 		}},

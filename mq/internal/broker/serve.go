@@ -30,7 +30,7 @@ func (b *Broker) serve() {
 		ClientImage: b.replicas.ClientImage, FollowerFetched: b.replicas.FollowerFetched,
 		IsBrokerPass: b.isPass, Clock: b.cfg.Clock,
 		Pace: memnet.Pace(b.cfg.Network), Hook: memnet.Attached[intercept.Hook](b.cfg.Network),
-		AwaitFailover: b.view.AwaitFailover, OffsetsRetention: b.cfg.OffsetsRetention,
+		AwaitFailover: b.view.AwaitFailover, OffsetsRetention: b.cfg.OffsetsRetention, TxnIDExpiration: b.cfg.TxnIDExpiration,
 		RemoveNode: b.cfg.Owner.RemoveNode, ProcessOf: b.groups.ProcessOf, MemoryFull: b.cfg.Owner.MemoryFull,
 	}, parts)
 	b.listeners.Serve(b.server)

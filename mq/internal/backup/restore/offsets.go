@@ -69,7 +69,9 @@ func (s *offsetScan) record(h *batch.Header, key, value []byte) {
 	}
 	var candidate *committedOffset
 	if o, err := classicgroup.ParseOffsetValue(value); value != nil && err == nil {
-		if p := (&committedOffset{k.TopicPartition, o.Offset, o.CommitTime}); s.catalog.isDeleted(p) || p.time < s.catalog.Topics[p.Topic].created {
+		p := &committedOffset{k.TopicPartition, o.Offset, o.CommitTime}
+		byName := o.TopicID == [16]byte{} // by an id, the restored coordinator itself tells two topics of one name apart
+		if s.catalog.isDeleted(p) || (byName && p.time < s.catalog.Topics[p.Topic].created) {
 			candidate = p
 		}
 	}

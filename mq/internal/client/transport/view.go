@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"cmp"
 	"net"
 	"slices"
 	"strconv"
@@ -28,7 +29,8 @@ type Topic struct {
 	ID         [16]byte
 	ErrorCode  int16
 	Partitions []Partition
-	rewinds    []int // by partition: how many older leader epochs were ignored in a row
+	rewinds    []int    // by partition: how many older leader epochs were ignored in a row
+	formerID   [16]byte // of the last topic that had this name before, if the client has seen one
 }
 
 func (t *Topic) equal(other *Topic) bool {
@@ -119,9 +121,14 @@ func mergeTopic(old *Topic, t *kmsg.MetadataResponseTopic) *Topic {
 
 	next := &Topic{ID: t.TopicID, ErrorCode: t.ErrorCode, Partitions: Partitions(t)}
 	next.rewinds = make([]int, len(next.Partitions))
-	if old == nil || old.ID != next.ID {
+	if old == nil {
 		return next
 	}
+	if old.ID != next.ID {
+		return replaceTopic(old, next)
+	}
+
+	next.formerID = old.formerID
 	for i := range min(len(old.Partitions), len(next.Partitions)) {
 		epoch := next.Partitions[i].LeaderEpoch
 		rewound := epoch >= 0 && epoch < old.Partitions[i].LeaderEpoch
@@ -130,6 +137,19 @@ func mergeTopic(old *Topic, t *kmsg.MetadataResponseTopic) *Topic {
 		}
 	}
 	return next
+}
+
+// replaceTopic returns a topic's state after a response with another id. The id of the topic's predecessor comes from a
+// broker with stale metadata, and would make consumers start over. So it is ignored as an older leader epoch is.
+func replaceTopic(old, next *Topic) *Topic {
+	wentBack := next.ID == old.formerID && next.ID != [16]byte{}
+	if !wentBack || len(old.rewinds) == 0 || old.rewinds[0] >= epochRewindsMax {
+		next.formerID = cmp.Or(old.ID, old.formerID)
+		return next
+	}
+	kept := *old
+	kept.rewinds = slices.Repeat([]int{old.rewinds[0] + 1}, len(old.rewinds))
+	return &kept
 }
 
 // Partitions returns the partitions of a topic in a response, indexed by number. If the numbers have gaps, the result

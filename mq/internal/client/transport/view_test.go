@@ -43,6 +43,12 @@ func TestMetadataEpochs(t *testing.T) {
 	require.EqualValues(t, 1, leader(v))
 	v = view(v, 8, 3, 0)
 	require.EqualValues(t, 3, leader(v), "another id, another topic")
+	for range epochRewindsMax {
+		v = view(v, 7, 1, 9)
+		require.EqualValues(t, 3, leader(v), "a broker that still has the deleted topic")
+	}
+	v = view(v, 7, 1, 9)
+	require.EqualValues(t, 1, leader(v), "the deleted topic was restored")
 	_, _, ok := v.Leader("t", 1)
 	require.False(t, ok)
 	_, _, ok = v.Leader("u", 0)

@@ -246,6 +246,16 @@ func (img *Image) Backups() bool {
 	return img.allBrokersHave(func(a zklayout.Features) bool { return a.Backups })
 }
 
+// OffsetTopicID returns the id to store with an offset that is committed for a topic. It is zero until every live
+// broker reads such ids.
+func (img *Image) OffsetTopicID(topic string) zklayout.ID {
+	if !img.allBrokersHave(func(a zklayout.Features) bool { return a.OffsetTopicIDs }) {
+		return zklayout.ID{}
+	}
+	id, _, _ := img.Topic(topic)
+	return id
+}
+
 // Packs reports whether every live broker supports packed partitions.
 func (img *Image) Packs() bool {
 	return img.allBrokersHave(func(a zklayout.Features) bool { return a.Packs })

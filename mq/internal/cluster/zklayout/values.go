@@ -87,6 +87,8 @@ type Features struct {
 	KeyBacklogs bool `json:"keyBacklogs,omitempty"`
 	// LargeQueues: it knows 16 levels of priority, queue.locks.max, and delayed messages of more than 1 MiB.
 	LargeQueues bool `json:"largeQueues,omitempty"`
+	// OffsetTopicIDs: it reads a committed offset's topic id, and the expiry time in a record that has such an id.
+	OffsetTopicIDs bool `json:"offsetTopicIds,omitempty"`
 	// Backups: it pauses appends while a backup notes the ends of the logs, and serves the backup's reads.
 	Backups bool `json:"backups,omitempty"`
 	// Repairs: it copies its damaged replicas anew, and maintains its entries in PartitionState.Damaged.

@@ -65,14 +65,21 @@ func (g *Groups) commit(now int64, token fsm.Token, c Commit, txn *fsm.Txn) {
 		return
 	}
 
-	w := &write{token: token, txn: txn}
-	records := make([]fsm.Record, len(c.Offsets))
 	for i := range c.Offsets {
 		o := &c.Offsets[i]
 		o.CommitTime = g.Date(now)
 		if c.Retention > 0 {
 			o.ExpireTime = o.CommitTime + min(c.Retention, math.MaxInt64-o.CommitTime)
 		}
+	}
+	g.writeOffsets(token, c, txn)
+}
+
+// writeOffsets writes the offsets of a commit as they are.
+func (g *Groups) writeOffsets(token fsm.Token, c Commit, txn *fsm.Txn) {
+	w := &write{token: token, txn: txn}
+	records := make([]fsm.Record, len(c.Offsets))
+	for i, o := range c.Offsets {
 		records[i] = fsm.Record{Key: AppendOffsetKey(nil, c.Group, o.TopicPartition), Value: AppendOffsetValue(nil, o.Offset)}
 		w.commits = append(w.commits, groupPartition{c.Group, o.TopicPartition})
 	}
@@ -90,14 +97,9 @@ func (g *Groups) renewable(name string, offsets []OffsetCommit) []OffsetCommit {
 	if e == nil {
 		return nil
 	}
-	changing := g.commitsInFlight()
-	for _, w := range g.writes {
-		for _, erased := range w.erases {
-			changing[erased] = true
-		}
-	}
+	changing := g.changesInFlight()
 	return slices.DeleteFunc(offsets, func(o OffsetCommit) bool {
-		stored, ok := e.offsets.Lookup(o.TopicPartition)
+		stored, ok := g.lookup(e, o.TopicPartition)
 		same := ok && stored.Offset == o.Offset.Offset && stored.Metadata == o.Metadata
 		return !same || changing[groupPartition{name, o.TopicPartition}]
 	})
@@ -168,7 +170,9 @@ func (g *Groups) Committed(name string, partitions []TopicPartition, stable bool
 	}
 
 	if partitions == nil {
-		partitions = e.offsets.Partitions()
+		partitions = slices.DeleteFunc(e.offsets.Partitions(), func(tp TopicPartition) bool {
+			return g.topicIsGone(e.offsets.byPartition[tp].Offset)
+		})
 		partitions = slices.AppendSeq(partitions, maps.Keys(unstable))
 		slices.SortFunc(partitions, TopicPartition.compare)
 		partitions = slices.Compact(partitions)
@@ -176,10 +180,36 @@ func (g *Groups) Committed(name string, partitions []TopicPartition, stable bool
 	out := make([]OffsetFetched, len(partitions))
 	for i, tp := range partitions {
 		out[i].TopicPartition = tp
-		out[i].Offset, out[i].Known = e.offsets.Lookup(tp)
+		out[i].Offset, out[i].Known = g.lookup(e, tp)
 		out[i].Unstable = unstable[tp]
 	}
 	return out
+}
+
+// lookup returns a group's offset in a partition, unless the offset's topic is gone. The coordinator may have been down
+// when that topic was deleted, and then has not removed the offset.
+func (g *Groups) lookup(e *entry, tp TopicPartition) (Offset, bool) {
+	o, ok := e.offsets.Lookup(tp)
+	if g.topicIsGone(o) {
+		return Offset{}, false
+	}
+	return o, ok
+}
+
+// topicIsGone reports whether an offset has the id of a topic that no longer exists.
+func (g *Groups) topicIsGone(o Offset) bool {
+	return o.TopicID != [16]byte{} && g.cfg.TopicExists != nil && !g.cfg.TopicExists(o.TopicID)
+}
+
+// changesInFlight returns the offsets that are being committed or deleted.
+func (g *Groups) changesInFlight() map[groupPartition]bool {
+	changing := g.commitsInFlight()
+	for _, w := range g.writes {
+		for _, erased := range w.erases {
+			changing[erased] = true
+		}
+	}
+	return changing
 }
 
 // commitsInFlight returns the offsets being committed, which a tombstone queued now would follow in the log.

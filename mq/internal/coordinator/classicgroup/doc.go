@@ -29,5 +29,5 @@
 // __consumer_offsets, and their offsets. Offsets are committed at once (commits.go) or within transactions (txns.go).
 //
 // Offsets holds the committed offsets of a group; ParseKey and the Append functions are Kafka's formats of the records
-// of __consumer_offsets (GroupMetadataManager in Kafka 2.8: key versions 0-2, offset value 3, group value 3).
+// of __consumer_offsets (key versions 0-2, offset value 3 and 4, group value 3).
 package classicgroup

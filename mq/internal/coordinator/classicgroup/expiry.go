@@ -76,8 +76,8 @@ func (g *Group) subscribed() (map[string]bool, bool) {
 	return topics, true
 }
 
-// ForgetTopic deletes the offsets that were committed for a topic up to the date of its deletion. In a new topic of the
-// same name they would make consumers skip records.
+// ForgetTopic deletes the offsets of a deleted topic. Of the offsets without a topic id, those are the ones that were
+// committed up to the date of the deletion.
 func (g *Groups) ForgetTopic(now int64, topic string, deleted int64) {
 	g.now = now
 	g.deletedTopics[topic] = max(g.deletedTopics[topic], deleted)
@@ -92,9 +92,9 @@ func (g *Groups) forgetTopics() {
 	inFlight := g.commitsInFlight()
 	postponed := map[string]bool{}
 	for _, e := range g.sortedGroups {
-		old := slices.DeleteFunc(e.outdated(g.deletedTopics), func(tp TopicPartition) bool {
+		old := slices.DeleteFunc(g.outdated(e), func(tp TopicPartition) bool {
 			wait := inFlight[groupPartition{e.name, tp}] || slices.ContainsFunc(e.txnOffsets[tp], func(p pendingOffset) bool {
-				return p.CommitTime > g.deletedTopics[tp.Topic]
+				return !g.ofDeletedTopic(tp.Topic, p.Offset)
 			})
 			postponed[tp.Topic] = postponed[tp.Topic] || wait
 			return wait
@@ -106,20 +106,28 @@ func (g *Groups) forgetTopics() {
 	maps.DeleteFunc(g.deletedTopics, func(topic string, _ int64) bool { return !postponed[topic] })
 }
 
-// outdated returns the sorted partitions that have a committed or pending offset from before their topic's deletion.
-func (e *entry) outdated(deleted map[string]int64) []TopicPartition {
+// ofDeletedTopic reports whether an offset belongs to one of deletedTopics, and not to a later topic of that name.
+func (g *Groups) ofDeletedTopic(topic string, o Offset) bool {
+	deletedAt, deleted := g.deletedTopics[topic]
+	if o.TopicID == [16]byte{} {
+		return deleted && o.CommitTime <= deletedAt
+	}
+	return deleted && g.topicIsGone(o)
+}
+
+// outdated returns the sorted partitions in which a group has a committed or pending offset of a deleted topic.
+func (g *Groups) outdated(e *entry) []TopicPartition {
 	var out []TopicPartition
 	for tp, c := range e.offsets.byPartition {
-		if at, ok := deleted[tp.Topic]; ok && c.CommitTime <= at {
+		if g.ofDeletedTopic(tp.Topic, c.Offset) {
 			out = append(out, tp)
 		}
 	}
 	for tp, pending := range e.txnOffsets {
-		at, ok := deleted[tp.Topic]
-		if c, known := e.offsets.byPartition[tp]; !ok || (known && c.CommitTime > at) {
+		if c, known := e.offsets.byPartition[tp]; known && !g.ofDeletedTopic(tp.Topic, c.Offset) {
 			continue // a commit after the deletion supersedes any pending offset from before it
 		}
-		if slices.ContainsFunc(pending, func(p pendingOffset) bool { return p.CommitTime <= at }) {
+		if slices.ContainsFunc(pending, func(p pendingOffset) bool { return g.ofDeletedTopic(tp.Topic, p.Offset) }) {
 			out = append(out, tp)
 		}
 	}
@@ -132,9 +140,9 @@ func (e *entry) outdated(deleted map[string]int64) []TopicPartition {
 // open transaction.
 func (g *Groups) Expire(now int64) {
 	g.now = now
-	newer := g.commitsInFlight()
+	changing := g.changesInFlight()
 	for _, e := range g.sortedGroups {
-		g.expire(e, newer)
+		g.expire(e, changing)
 	}
 }
 
@@ -142,17 +150,20 @@ func (g *Groups) Expire(now int64) {
 // group was in use within the last interval: Kafka has no check at that time, so clients expect to find the group.
 func (g *Groups) expireAfterLoad() {
 	g.checkedAfterLoad = true
-	newer := g.commitsInFlight()
+	changing := g.changesInFlight()
 	for _, e := range g.sortedGroups {
 		if !e.hasNoOffsets() || g.SafeDate(g.now)-e.group.stateChangedAt >= g.cfg.ExpiryPeriod() {
-			g.expire(e, newer)
+			g.expire(e, changing)
 		}
 	}
 }
 
-func (g *Groups) expire(e *entry, newer map[groupPartition]bool) {
-	old := g.expired(e)
-	old = slices.DeleteFunc(old, func(tp TopicPartition) bool { return newer[groupPartition{e.name, tp}] || len(e.txnOffsets[tp]) > 0 })
+// expire checks one group. changing is the result of changesInFlight.
+func (g *Groups) expire(e *entry, changing map[groupPartition]bool) {
+	busy := func(tp TopicPartition) bool { return changing[groupPartition{e.name, tp}] || len(e.txnOffsets[tp]) > 0 }
+	g.grantGrace(e, busy)
+
+	old := slices.DeleteFunc(g.expired(e, g.SafeDate(g.now)), func(tp TopicPartition) bool { return busy(tp) || g.inGrace(e, tp) })
 	deletesGroup := len(old) == e.offsets.Len() && len(e.txnOffsets) == 0 && e.hasNoMembers()
 	if len(old) > 0 || deletesGroup {
 		g.writeTombstones(0, e.name, old, deletesGroup)

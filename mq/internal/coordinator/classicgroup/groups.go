@@ -32,6 +32,8 @@ type Groups struct {
 	sortedGroups []*entry
 	// loadedSnapshots holds the latest snapshots during loading, and is nil afterwards.
 	loadedSnapshots map[string]Snapshot
+	// loadedAt is when loading ended, and loadedEnd the log offset after the last record that was loaded.
+	loadedAt, loadedEnd int64
 	// writes are in flight, oldest first; lastWrite is the newest one's id.
 	writes    []*write
 	lastWrite uint64
@@ -99,6 +101,7 @@ func NewGroups(cfg Config) *Groups {
 
 // Load implements fsm.Machine. Unknown record types are errors.
 func (g *Groups) Load(offset int64, key, value []byte) error {
+	g.loadedEnd = offset + 1
 	k, err := ParseKey(key)
 	if err != nil {
 		return err
@@ -145,6 +148,7 @@ func (g *Groups) finishLoading() {
 		return false
 	})
 	g.loadedSnapshots = nil
+	g.loadedAt = g.now
 	g.expireAt = g.now + ExpiryGrace
 }
 

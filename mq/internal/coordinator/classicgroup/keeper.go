@@ -41,20 +41,21 @@ func (g *Groups) subscribed(e *entry) (map[string]bool, bool) {
 	return e.group.subscribed()
 }
 
-// expired returns the partitions whose offsets have expired. The rules of Group.ExpiredOffsets apply to a Keeper too.
-func (g *Groups) expired(e *entry) []TopicPartition {
+// expired returns the partitions whose offsets are past their retention at a date. The rules of Group.ExpiredOffsets
+// apply to a Keeper too.
+func (g *Groups) expired(e *entry, date int64) []TopicPartition {
 	if g.cfg.KeptSuffix != "" && strings.HasSuffix(e.name, g.cfg.KeptSuffix) {
 		return nil
 	}
 	k := g.nonClassicGroup(e.name)
 	if k == nil {
-		return e.group.ExpiredOffsets(&e.offsets, g.SafeDate(g.now), g.cfg.OffsetsRetention)
+		return e.group.ExpiredOffsets(&e.offsets, date, g.cfg.OffsetsRetention)
 	}
 	topics, since := k.Subscribed()
 	if topics != nil {
 		since = 0
 	}
-	old := e.offsets.expired(g.SafeDate(g.now), since, g.cfg.OffsetsRetention)
+	old := e.offsets.expired(date, since, g.cfg.OffsetsRetention)
 	left := old[:0]
 	for _, tp := range old {
 		if !topics[tp.Topic] {

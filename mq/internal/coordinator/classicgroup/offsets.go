@@ -29,6 +29,11 @@ type Offset struct {
 	// ExpireTime is an expiry date in milliseconds, which clients before Kafka 2.1 can request. If it is 0, the
 	// retention decides.
 	ExpireTime int64
+	// TopicID is the id of the topic that the offset belongs to (R28). It is zero if the offset was committed while a
+	// broker of an earlier release ran; such an offset belongs to whichever topic has the name.
+	TopicID [16]byte
+	// GraceStart is the date of the coordinator's start that has postponed the offset's expiry, or 0. See grace.go.
+	GraceStart int64
 }
 
 // Offsets holds the committed offsets of one group. The zero value is empty. A commit becomes visible when its record

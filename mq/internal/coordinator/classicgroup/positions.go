@@ -8,7 +8,7 @@ package classicgroup
 func (g *Groups) EachPosition(topics map[string]int32, keep func(TopicPartition, int64)) {
 	for _, e := range g.sortedGroups {
 		for tp, c := range e.offsets.byPartition {
-			if topics[tp.Topic] > 0 {
+			if topics[tp.Topic] > 0 && !g.topicIsGone(c.Offset) {
 				keep(tp, c.Offset.Offset)
 			}
 		}
@@ -26,7 +26,7 @@ func (g *Groups) EachUncommitted(name string, subscribed map[string]bool, topics
 	for topic := range subscribed {
 		for index := range topics[topic] {
 			tp := TopicPartition{Topic: topic, Partition: index}
-			if _, known := e.offsets.Lookup(tp); !known {
+			if _, known := g.lookup(e, tp); !known {
 				keep(tp, 0)
 			}
 		}

@@ -15,10 +15,18 @@ const (
 	offsetKeyVersion   = 1
 	groupKeyVersion    = 2
 	offsetValueVersion = 3
-	// offsetValueExpiring is the only version with an expiry time. It lacks the leader epoch, but so do the requests
-	// that can set an expiry time.
+	// offsetValueExpiring is the only version with a field for an expiry time. It lacks the leader epoch, but so do the
+	// requests that can set an expiry time.
 	offsetValueExpiring = 1
-	groupValueVersion   = 3
+	// offsetValueTagged has tagged fields, among them the topic's id.
+	offsetValueTagged = 4
+	groupValueVersion = 3
+)
+
+// Our tagged fields of an offset's value. Each has a date in milliseconds, as a big-endian int64.
+const (
+	expireTimeTag = 10_150
+	graceStartTag = 10_151
 )
 
 // Key is the key of a record of __consumer_offsets: of a committed offset, or of a group's metadata.
@@ -69,10 +77,33 @@ func AppendOffsetValue(dst []byte, o Offset) []byte {
 	v.Offset = o.Offset
 	v.LeaderEpoch = o.LeaderEpoch
 	v.Metadata, v.CommitTimestamp = o.Metadata, o.CommitTime
-	if o.ExpireTime > 0 {
-		v.Version, v.ExpireTimestamp = offsetValueExpiring, o.ExpireTime
+	switch {
+	case o.TopicID != [16]byte{} || o.GraceStart > 0:
+		v.Version = offsetValueTagged
+		v.TopicID = o.TopicID
+		setDateTag(&v.UnknownTags, expireTimeTag, o.ExpireTime)
+		setDateTag(&v.UnknownTags, graceStartTag, o.GraceStart)
+	case o.ExpireTime > 0:
+		v.Version = offsetValueExpiring
+		v.ExpireTimestamp = o.ExpireTime
 	}
 	return v.AppendTo(dst)
+}
+
+// setDateTag adds a tagged field with a date, unless the date is 0.
+func setDateTag(tags *kmsg.Tags, tag uint32, date int64) {
+	if date > 0 {
+		tags.Set(tag, binary.BigEndian.AppendUint64(nil, uint64(date)))
+	}
+}
+
+// dateTag returns the date that setDateTag has added, or 0.
+func dateTag(tags *kmsg.Tags, tag uint32) int64 {
+	b := wire.Tagged(tags, tag)
+	if len(b) != 8 {
+		return 0
+	}
+	return max(int64(binary.BigEndian.Uint64(b)), 0)
 }
 
 // ParseOffsetValue reads the value of a committed offset.
@@ -81,7 +112,10 @@ func ParseOffsetValue(b []byte) (Offset, error) {
 	if err := wire.Decode(&v, b); err != nil {
 		return Offset{}, fmt.Errorf("group: offset value: %w", err)
 	}
-	o := Offset{Offset: v.Offset, LeaderEpoch: v.LeaderEpoch, Metadata: v.Metadata, CommitTime: v.CommitTimestamp}
+	o := Offset{
+		Offset: v.Offset, LeaderEpoch: v.LeaderEpoch, Metadata: v.Metadata, CommitTime: v.CommitTimestamp, TopicID: v.TopicID,
+		ExpireTime: dateTag(&v.UnknownTags, expireTimeTag), GraceStart: dateTag(&v.UnknownTags, graceStartTag),
+	}
 	if v.Version < 3 {
 		o.LeaderEpoch = -1
 	}

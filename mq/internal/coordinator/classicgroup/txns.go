@@ -49,6 +49,7 @@ func (g *Groups) EndTxn(now int64, producer int64, markerOffset int64, commit bo
 
 // LoadTxn implements fsm.Transactional.
 func (g *Groups) LoadTxn(offset, producer int64, key, value []byte) error {
+	g.loadedEnd = offset + 1
 	k, err := ParseKey(key)
 	if err != nil {
 		return err

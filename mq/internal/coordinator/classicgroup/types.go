@@ -47,12 +47,17 @@ type Config struct {
 	InitialRebalanceDelay int64
 	// OffsetsRetention in milliseconds is how long Groups keep offsets that no member needs. 0: for ever.
 	OffsetsRetention int64
+	// OffsetsGrace in milliseconds is how long after loading a group may still claim offsets that are past their
+	// retention. It must not exceed OffsetsRetention.
+	OffsetsGrace int64
 	// KeptSuffix, unless it is empty, ends the names of the groups whose offsets never expire.
 	KeptSuffix string
 	// ExpiryCheckInterval is how often offsets and groups are checked for expiry, in milliseconds. 0: 10 minutes.
 	ExpiryCheckInterval int64
 	// HasEnded reports whether the process with this stored client host is known to have ended. It may be nil.
 	HasEnded func(clientHost string) bool
+	// TopicExists reports whether the topic with this id exists. Nil: all do.
+	TopicExists func(id [16]byte) bool
 
 	calendar *fsm.Calendar // of the Groups; nil for a Group by itself
 }
@@ -72,7 +77,7 @@ func (c *Config) DiedWithProcess(instance, clientHost string) bool {
 }
 
 // ExpiryGrace is the time from loading a partition to its first check for expiry, in milliseconds. It is short, since
-// the process may not live for a whole interval, but lets consumers that start with the broker claim their offsets.
+// the process may not live for a whole interval.
 const ExpiryGrace = 10_000
 
 // ExpiryPeriod returns ExpiryCheckInterval or its default.

@@ -11,6 +11,9 @@ import (
 
 // A topic's committed offsets must go with the topic, or a new topic of that name would inherit them. Loaded shards
 // remove the offsets at once. The host also remembers each deletion for a while, for the shards that it loads later.
+// A coordinator may still miss a deletion. The offsets then stay until they expire, but their topic id hides them.
+
+func (g *Host) topicExists(id [16]byte) bool { return g.cfg.Image().TopicByID(id) != nil }
 
 // ImageChanged removes the offsets of topics that a new image has deleted. In the first image, those are the topics
 // with tombstones: the cluster may have been killed before its coordinators heard of them.

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -24,6 +25,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
+
+// offsetsGraceMax is how long after a coordinator's start the groups that were stopped with it have to come back.
+const offsetsGraceMax = 24 * time.Hour
 
 // Config is what a Host needs from its broker.
 type Config struct {
@@ -85,7 +89,8 @@ func New(cfg Config) *Host {
 		SessionTimeoutMax: g.cfg.Broker.GroupMaxSessionTimeout.Milliseconds(), InitialRebalanceDelay: g.cfg.Broker.GroupInitialRebalanceDelay.Milliseconds(),
 		KeptSuffix:       share.RedriveSuffix,
 		OffsetsRetention: g.cfg.Broker.OffsetsRetention.Milliseconds(), ExpiryCheckInterval: g.cfg.Broker.OffsetsRetentionCheckInterval.Milliseconds(),
-		GroupsMax: g.cfg.Broker.GroupsMax, HasEnded: g.hasEnded,
+		GroupsMax: g.cfg.Broker.GroupsMax, HasEnded: g.hasEnded, TopicExists: g.topicExists,
+		OffsetsGrace: min(offsetsGraceMax, g.cfg.Broker.OffsetsRetention).Milliseconds(),
 	}
 
 	g.shards = coordinator.New(coordinator.Config[*consumergroup.Groups]{

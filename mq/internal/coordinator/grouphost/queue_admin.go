@@ -168,6 +168,7 @@ func (g *Host) commitRedriven(ctx context.Context, q *queueadmin.Queue) *queuead
 		return queueadmin.Refusal(kerr.CoordinatorNotAvailable, "the coordinator is busy")
 	}
 
+	topicID := g.cfg.Image().OffsetTopicID(q.DeadLetters)
 	stored, code := g.redriven(q)
 	if code != kerr.None {
 		return queueadmin.Refusal(code, "reading the offsets of group %s", name)
@@ -180,7 +181,7 @@ func (g *Host) commitRedriven(ctx context.Context, q *queueadmin.Queue) *queuead
 			return queueadmin.Refusal(kerr.InvalidRequest, "the progress in partition %d is malformed or too long (%v)", index, err)
 		}
 		done.Join(&more)
-		o := classicgroup.Offset{LeaderEpoch: -1}
+		o := classicgroup.Offset{LeaderEpoch: -1, TopicID: topicID}
 		if o.Offset, o.Metadata = done.Encode(); len(o.Metadata) > share.RedrivenBytesMax {
 			return queueadmin.Refusal(kerr.OffsetMetadataTooLarge, "the progress in partition %d", index)
 		}

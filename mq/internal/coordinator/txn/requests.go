@@ -92,7 +92,13 @@ func (m *Transactions) Init(now int64, token fsm.Token, r Init) {
 func (t *Transaction) mayBeOwner(producer int64, epoch int16) bool {
 	overflowed := producer == t.PreviousProducer && epoch >= LastEpoch
 	unassigned := epoch == None || t.Epoch == None
-	return unassigned || producer == t.Producer || overflowed
+	return unassigned || producer == t.Producer || overflowed || t.resumedAfterExpiry(producer, epoch)
+}
+
+// resumedAfterExpiry reports whether the transactional id had expired, and the last change was that the producer with
+// this id and epoch got a new id.
+func (t *Transaction) resumedAfterExpiry(producer int64, epoch int16) bool {
+	return t.Epoch == 0 && epoch != None && producer == t.PreviousProducer && epoch == t.PreviousEpoch
 }
 
 // successor returns the transaction for the next producer, or for a resuming one; false if another has taken over.
@@ -102,12 +108,19 @@ func (t *Transaction) successor(r Init) (Transaction, bool) {
 	next.Start = None
 	next.Partitions = nil
 	next.PreviousEpoch = r.Epoch
+	if t.resumedAfterExpiry(r.Producer, r.Epoch) { // the response to the first attempt was lost
+		return next, true
+	}
+
 	switch {
+	case t.Epoch == None:
+		next.PreviousProducer = r.Producer
+		next.Epoch = 0
 	case t.Epoch >= LastEpoch && (r.Epoch == None || r.Epoch == t.Epoch), t.awaitsNewID(r.Epoch):
 		next.PreviousProducer = t.Producer
 		next.Producer = r.Fresh
 		next.Epoch = 0
-	case t.Epoch == None || r.Epoch == None || r.Epoch == t.Epoch:
+	case r.Epoch == None || r.Epoch == t.Epoch:
 		next.Epoch = t.Epoch + 1
 	case r.Epoch == t.PreviousEpoch: // the response to the first attempt was lost
 	default:

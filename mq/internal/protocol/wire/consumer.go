@@ -37,6 +37,10 @@ func SessionTimeout(tags *kmsg.Tags) (millis int32, ok bool) {
 // the response it has that time in milliseconds, as a big-endian int64.
 const RetentionTag = 10_000
 
+// TxnIDExpirationTag is a tagged field of InitProducerID, in the format of RetentionTag. It tells how long an idle
+// transactional id is kept.
+const TxnIDExpirationTag = 10_152
+
 // RenewalTag is a tagged field of an OffsetCommit request, with one byte. The coordinator then commits only the offsets
 // that the group has already, so that a renewal undoes neither a deletion nor another commit.
 const RenewalTag = 10_143

@@ -1,0 +1,244 @@
+package mq
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
+)
+
+// A topic may be deleted and created again while a consumer reads it. A position in the old topic would skip records of
+// the new one, so every position belongs to a topic's id (R28).
+//
+//  1. A partition gets its id together with its start offset.
+//  2. Fetches and commits name that id. A broker refuses it once the topic is gone, and the client asks for metadata.
+//  3. When the metadata has a new id, the partition starts over. Under the consumer protocol it stops instead, since
+//     the coordinator assigns the new topic's partitions, perhaps to other members.
+
+// The first request versions that name topics by id. The client uses them only if it knows the ids.
+const (
+	fetchVersionByID           = 13
+	offsetCommitVersionByID    = 10
+	offsetFetchVersionByID     = 10
+	txnOffsetCommitVersionByID = 6
+)
+
+// noTopicID stands for an id that is not known. Brokers before Kafka 2.8 have none.
+var noTopicID [16]byte
+
+// errTopicGone is the error of a commit for a topic that the coordinator does not know.
+var errTopicGone = fmt.Errorf("the consumed topic is gone: %w", ErrUnknownTopicOrPartition)
+
+// ignoreTopicGone filters the error of an automatic commit. A deleted topic needs no offsets, and must not end the loop
+// that waits for its successor.
+func ignoreTopicGone(err error) error {
+	if errors.Is(err, errTopicGone) {
+		return nil
+	}
+	return err
+}
+
+// differentTopics reports whether two ids are known and differ.
+func differentTopics(a, b [16]byte) bool { return a != b && a != noTopicID && b != noTopicID }
+
+// topicIDs has the known ids of some topics, by name.
+type topicIDs map[string][16]byte
+
+func topicIDsIn(v *transport.View, topics []string) topicIDs {
+	ids := topicIDs{}
+	for _, topic := range topics {
+		if tv := v.Topics.Get(topic); tv != nil && tv.ID != noTopicID {
+			ids[topic] = tv.ID
+		}
+	}
+	return ids
+}
+
+// match reports whether offsets that were fetched for these ids apply to a partition. The consumer's mutex is held.
+func (ids topicIDs) match(pp *consumerPartition) bool {
+	return !differentTopics(ids[pp.tp.Topic], pp.topicID)
+}
+
+// topicsOf returns the sorted topics of some partitions.
+func topicsOf(partitions []TopicPartition) []string {
+	topics := make([]string, len(partitions))
+	for i, tp := range partitions {
+		topics[i] = tp.Topic
+	}
+	slices.Sort(topics)
+	return slices.Compact(topics)
+}
+
+func hasPartitions(v *transport.View, topic string) bool {
+	tv := v.Topics.Get(topic)
+	return tv != nil && len(tv.Partitions) > 0
+}
+
+// followTopicIDLocked gives a partition the id that its topic has now. If the id has changed, the new topic is read
+// from its start. It returns false if the new topic is not this consumer's to read.
+func (c *Consumer) followTopicIDLocked(pp *consumerPartition, id [16]byte) bool {
+	if !differentTopics(pp.topicID, id) {
+		pp.topicID = cmp.Or(pp.topicID, id)
+		return true
+	}
+	if pp.assignedByID {
+		return false
+	}
+
+	c.client.cfg.Logger.LogAttrs(c.ctx, slog.LevelInfo, "mq consumer: the topic was created again, and is read from its start",
+		slog.String("partition", pp.tp.String()))
+	pp.topicID = id
+	c.seekLocked(pp, OffsetEarliest, -1)
+	c.setConsumedLocked(pp, -1)
+	pp.committed = noOffset
+	pp.commitNextReset = true
+	pp.txnRewindOffset = -1
+	return true
+}
+
+// topicRef names a topic by its name, its id or both.
+type topicRef struct {
+	name string
+	id   [16]byte
+}
+
+func (it commitItem) topic() topicRef { return topicRef{it.tp.Topic, it.topicID} }
+
+// outdatedLocked reports whether the item's partition has started over in a new topic since the commit began.
+func (it commitItem) outdatedLocked() bool { return differentTopics(it.topicID, it.pp.topicID) }
+
+// commitBuilder builds an OffsetCommit or a TxnOffsetCommit request.
+type commitBuilder func(items []commitItem, byID bool) kmsg.Request
+
+// commitOnce makes one attempt to commit offsets, each to the topic that it belongs to. Unless mayUseIDs is set, the
+// request names the topics by name.
+func (k *groupClient) commitOnce(ctx context.Context, items []commitItem, mayUseIDs bool, build commitBuilder) error {
+	check := func(resp kmsg.Response) error { return k.checkCommit(resp, items) }
+	if mayUseIDs && !slices.ContainsFunc(items, func(it commitItem) bool { return it.topicID == noTopicID }) {
+		if err := k.once(ctx, 0, build(items, true), check); !errors.Is(err, ErrVersion) {
+			return err
+		}
+	}
+
+	// The coordinator cannot check the ids, so the client does it just before the commit.
+	gone, err := k.goneTopics(ctx, items)
+	if err != nil {
+		return transport.NotSent(err)
+	}
+	var valid []commitItem
+	var goneErr error
+	for _, it := range items {
+		if gone[it.topic()] {
+			goneErr = cmp.Or(goneErr, k.topicGoneError(it))
+		} else {
+			valid = append(valid, it)
+		}
+	}
+
+	if len(valid) == 0 {
+		return goneErr
+	}
+	return cmp.Or(k.once(ctx, 0, build(valid, false), check), goneErr)
+}
+
+// goneTopics asks the coordinator which of the items' topics with ids are deleted or replaced.
+func (k *groupClient) goneTopics(ctx context.Context, items []commitItem) (map[topicRef]bool, error) {
+	req := kmsg.NewPtrMetadataRequest()
+	current := map[string]kmsg.MetadataResponseTopic{}
+	for _, it := range items {
+		if _, listed := current[it.tp.Topic]; !listed && it.topicID != noTopicID {
+			current[it.tp.Topic] = kmsg.MetadataResponseTopic{}
+			req.Topics = append(req.Topics, kmsg.MetadataRequestTopic{Topic: new(it.tp.Topic)})
+		}
+	}
+	if len(req.Topics) == 0 {
+		return nil, nil
+	}
+
+	err := k.once(ctx, 0, req, func(resp kmsg.Response) error {
+		for _, t := range resp.(*kmsg.MetadataResponse).Topics {
+			current[deref(t.Topic)] = t
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+
+	gone := map[topicRef]bool{}
+	for _, it := range items {
+		t := current[it.tp.Topic]
+		gone[it.topic()] = Error(t.ErrorCode) == ErrUnknownTopicOrPartition || differentTopics(t.TopicID, it.topicID)
+	}
+	return gone, nil
+}
+
+// topicGoneError returns the error for an offset whose topic the coordinator does not know. It is nil if the client
+// knows the topic's successor, so that the offset is void. Otherwise the coordinator's metadata may just be behind.
+func (k *groupClient) topicGoneError(it commitItem) error {
+	if tv := k.c.cluster.View().Topics.Get(it.tp.Topic); tv != nil && differentTopics(tv.ID, it.topicID) {
+		return nil
+	}
+	k.c.cluster.RefreshSoon(it.tp.Topic)
+	return fmt.Errorf("%s: %w", it.tp, errTopicGone)
+}
+
+// checkCommit returns the first error in the response to a commit. An unknown topic ranks last, since the other offsets
+// are committed.
+func (k *groupClient) checkCommit(resp kmsg.Response, items []commitItem) error {
+	var goneErr error
+	for _, refusal := range commitRefusals(resp) {
+		i := slices.IndexFunc(items, refusal.concerns)
+		if i < 0 {
+			return refusal.code
+		}
+		if refusal.code != ErrUnknownTopicOrPartition && refusal.code != ErrUnknownTopicID {
+			return fmt.Errorf("%s: %w", items[i].tp, refusal.code)
+		}
+		goneErr = cmp.Or(goneErr, k.topicGoneError(items[i]))
+	}
+	return goneErr
+}
+
+// commitRefusal is a partition with an error in the response to a commit.
+type commitRefusal struct {
+	topic     topicRef // has a name or an id
+	partition int32
+	code      Error
+}
+
+func (r commitRefusal) concerns(it commitItem) bool {
+	sameID := r.topic.id != noTopicID && r.topic.id == it.topicID
+	return r.partition == it.tp.Partition && (sameID || r.topic.name == it.tp.Topic)
+}
+
+// commitRefusals returns the errors of an OffsetCommit or a TxnOffsetCommit response.
+func commitRefusals(resp kmsg.Response) (refusals []commitRefusal) {
+	add := func(topic topicRef, partition int32, code int16) {
+		if code != 0 {
+			refusals = append(refusals, commitRefusal{topic, partition, Error(code)})
+		}
+	}
+
+	switch r := resp.(type) {
+	case *kmsg.OffsetCommitResponse:
+		for _, t := range r.Topics {
+			for _, part := range t.Partitions {
+				add(topicRef{t.Topic, t.TopicID}, part.Partition, part.ErrorCode)
+			}
+		}
+	case *kmsg.TxnOffsetCommitResponse:
+		for _, t := range r.Topics {
+			for _, part := range t.Partitions {
+				add(topicRef{t.Topic, t.TopicID}, part.Partition, part.ErrorCode)
+			}
+		}
+	}
+	return refusals
+}

@@ -1,0 +1,46 @@
+package mq
+
+import "time"
+
+// A coordinator forgets a TransactionalID that has been idle for long, and then refuses its producer's records. So a
+// producer that has been idle first repeats InitProducerID with its id and epoch (KIP-360), which fences no successor.
+// It does so at a transaction's first record or offset, since a transaction may wait for its input for weeks.
+
+// renewID renews the TransactionalID if it may have expired. Only a transaction's first call has an effect, and
+// concurrent calls wait for it. A failure fails the transaction.
+func (tx *Transaction) renewID() error {
+	if tx.idChecked.Load() {
+		return nil
+	}
+	<-tx.joinLock // its holder gives up when tx.ctx ends
+	defer func() { tx.joinLock <- struct{}{} }()
+	if err := tx.failure(); err != nil {
+		return err
+	}
+
+	t := tx.transactor
+	if !tx.idChecked.Load() && t.renewable.Load() && t.mayHaveExpired() {
+		t.needNewEpoch() // in case the response is lost
+		if err := t.initProducerID(tx.ctx); err != nil {
+			tx.fail(err)
+			return err
+		}
+	}
+	tx.idChecked.Store(true)
+	return nil
+}
+
+// mayHaveExpired reports whether the TransactionalID has been idle for half of the time that the coordinator keeps it.
+// Round(0) selects the wall clock, by which the id expires also while this machine sleeps.
+func (t *transactor) mayHaveExpired() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	idle := max(time.Since(t.mu.usedAt), time.Since(t.mu.usedAt.Round(0)))
+	return idle >= t.coordinator.keepsFor()/2
+}
+
+func (t *transactor) noteUse(at time.Time) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.mu.usedAt = at
+}
