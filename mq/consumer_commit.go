@@ -183,7 +183,7 @@ func (c *Consumer) forgetProgress() {
 // only start offsets, and does not report a failure.
 func (c *Consumer) commitLast(ctx context.Context) error {
 	if c.cfg.AutoCommitInterval > 0 || c.commitsForHandle() {
-		return ignoreTopicGone(c.commit(ctx, commitConsumed))
+		return c.ignoreTopicGone(c.commit(ctx, commitConsumed))
 	}
 	if c.group == nil {
 		return nil
@@ -225,7 +225,7 @@ func (c *Consumer) commitInBackground() {
 		}
 
 		ctx, cancel := context.WithTimeout(c.ctx, max(c.cfg.AutoCommitInterval, c.client.cfg.RequestTimeout))
-		err := ignoreTopicGone(c.commit(ctx, scope))
+		err := c.ignoreTopicGone(c.commit(ctx, scope))
 		cancel()
 		if scope != commitConsumed {
 			c.handleResetCommitError(err)

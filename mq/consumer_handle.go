@@ -89,7 +89,7 @@ func (c *Consumer) handleAndCommit(running *loop, cfg HandleConfig, handle func(
 
 	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 	defer cancel()
-	commitErr := ignoreTopicGone(c.Commit(last))
+	commitErr := c.ignoreTopicGone(c.Commit(last))
 	if !errors.Is(commitErr, ErrClosed) { // else Consumer.Shutdown commits
 		c.handleCalls.Add(-1)
 	}

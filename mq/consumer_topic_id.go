@@ -37,8 +37,9 @@ var errTopicGone = fmt.Errorf("the consumed topic is gone: %w", ErrUnknownTopicO
 
 // ignoreTopicGone filters the error of an automatic commit. A deleted topic needs no offsets, and must not end the loop
 // that waits for its successor.
-func ignoreTopicGone(err error) error {
+func (c *Consumer) ignoreTopicGone(err error) error {
 	if errors.Is(err, errTopicGone) {
+		c.client.cfg.Logger.Warn("mq consumer: an offset is not committed, because the coordinator does not know its topic", "group", c.cfg.Group, "err", err)
 		return nil
 	}
 	return err

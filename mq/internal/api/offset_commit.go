@@ -85,6 +85,7 @@ func (c *commit) add(topic string, id zklayout.ID, partition int32, o classicgro
 		code, c.anyExists = kerr.OffsetMetadataTooLarge, true
 	default:
 		o.TopicID = c.img.OffsetTopicID(topic)
+		o.ByName = !c.byID
 		c.Offsets = append(c.Offsets, classicgroup.OffsetCommit{TopicPartition: classicgroup.TopicPartition{Topic: topic, Partition: partition}, Offset: o})
 		c.anyExists = true
 	}

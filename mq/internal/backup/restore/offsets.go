@@ -70,8 +70,8 @@ func (s *offsetScan) record(h *batch.Header, key, value []byte) {
 	var candidate *committedOffset
 	if o, err := classicgroup.ParseOffsetValue(value); value != nil && err == nil {
 		p := &committedOffset{k.TopicPartition, o.Offset, o.CommitTime}
-		byName := o.TopicID == [16]byte{} // by an id, the restored coordinator itself tells two topics of one name apart
-		if s.catalog.isDeleted(p) || (byName && p.time < s.catalog.Topics[p.Topic].created) {
+		lacksID := o.TopicID == [16]byte{} // by an id, the restored coordinator itself tells two topics of one name apart
+		if s.catalog.isDeleted(p) || (lacksID && p.time < s.catalog.Topics[p.Topic].created) {
 			candidate = p
 		}
 	}

@@ -115,7 +115,7 @@ func TestRetryStaysInItsTopic(t *testing.T) {
 
 // The coordinator never hears of the deletion: it is down meanwhile, and then all brokers lose their power.
 func TestRecreationThatTheCoordinatorMisses(t *testing.T) {
-	for _, w := range []way{{name: "Handle", run: handle}, {name: "Process", run: process, transactional: true}} {
+	for _, w := range []way{{name: "Handle", run: handle}, {name: "by name", run: handle}, {name: "Process", run: process, transactional: true}} {
 		inBubble(t, w.name, func(t *testing.T) {
 			s := startService(t, w, mq.ClusterConfig{Brokers: 2, Broker: mq.Config{OffsetsTopicReplicationFactor: 1}})
 			coordinator := s.Coordinator(group)
@@ -130,6 +130,11 @@ func TestRecreationThatTheCoordinatorMisses(t *testing.T) {
 			s.startWorker()
 			s.requireEachOnce()
 			require.EqualValues(t, 20, s.offsets(group))
+
+			byName := map[mq.TopicPartition]mq.CommittedOffset{{Topic: input}: {Offset: 20}}
+			if w.name == "by name" {
+				require.NoError(t, s.admin.CommitOffsets(t.Context(), group, byName))
+			}
 
 			s.Stop(coordinator)
 			replaceInput(30)

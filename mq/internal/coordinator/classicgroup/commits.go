@@ -171,7 +171,7 @@ func (g *Groups) Committed(name string, partitions []TopicPartition, stable bool
 
 	if partitions == nil {
 		partitions = slices.DeleteFunc(e.offsets.Partitions(), func(tp TopicPartition) bool {
-			return g.topicIsGone(e.offsets.byPartition[tp].Offset)
+			return g.topicIsGone(tp.Topic, e.offsets.byPartition[tp].Offset)
 		})
 		partitions = slices.AppendSeq(partitions, maps.Keys(unstable))
 		slices.SortFunc(partitions, TopicPartition.compare)
@@ -190,15 +190,15 @@ func (g *Groups) Committed(name string, partitions []TopicPartition, stable bool
 // when that topic was deleted, and then has not removed the offset.
 func (g *Groups) lookup(e *entry, tp TopicPartition) (Offset, bool) {
 	o, ok := e.offsets.Lookup(tp)
-	if g.topicIsGone(o) {
+	if g.topicIsGone(tp.Topic, o) {
 		return Offset{}, false
 	}
 	return o, ok
 }
 
 // topicIsGone reports whether an offset has the id of a topic that no longer exists.
-func (g *Groups) topicIsGone(o Offset) bool {
-	return o.TopicID != [16]byte{} && g.cfg.TopicExists != nil && !g.cfg.TopicExists(o.TopicID)
+func (g *Groups) topicIsGone(topic string, o Offset) bool {
+	return o.TopicID != [16]byte{} && g.cfg.TopicIsGone != nil && g.cfg.TopicIsGone(topic, o)
 }
 
 // changesInFlight returns the offsets that are being committed or deleted.

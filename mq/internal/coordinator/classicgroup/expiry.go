@@ -112,7 +112,7 @@ func (g *Groups) ofDeletedTopic(topic string, o Offset) bool {
 	if o.TopicID == [16]byte{} {
 		return deleted && o.CommitTime <= deletedAt
 	}
-	return deleted && g.topicIsGone(o)
+	return deleted && g.topicIsGone(topic, o)
 }
 
 // outdated returns the sorted partitions in which a group has a committed or pending offset of a deleted topic.

@@ -32,6 +32,8 @@ type Offset struct {
 	// TopicID is the id of the topic that the offset belongs to (R28). It is zero if the offset was committed while a
 	// broker of an earlier release ran; such an offset belongs to whichever topic has the name.
 	TopicID [16]byte
+	// ByName means that TopicID comes from the coordinator's metadata, because the client gave only a name.
+	ByName bool
 	// GraceStart is the date of the coordinator's start that has postponed the offset's expiry, or 0. See grace.go.
 	GraceStart int64
 }

@@ -8,7 +8,7 @@ package classicgroup
 func (g *Groups) EachPosition(topics map[string]int32, keep func(TopicPartition, int64)) {
 	for _, e := range g.sortedGroups {
 		for tp, c := range e.offsets.byPartition {
-			if topics[tp.Topic] > 0 && !g.topicIsGone(c.Offset) {
+			if topics[tp.Topic] > 0 && !g.topicIsGone(tp.Topic, c.Offset) {
 				keep(tp, c.Offset.Offset)
 			}
 		}

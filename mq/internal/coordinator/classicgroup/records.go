@@ -23,10 +23,11 @@ const (
 	groupValueVersion = 3
 )
 
-// Our tagged fields of an offset's value. Each has a date in milliseconds, as a big-endian int64.
+// Our tagged fields of an offset's value. A date is in milliseconds, as a big-endian int64.
 const (
 	expireTimeTag = 10_150
 	graceStartTag = 10_151
+	byNameTag     = 10_153 // has one byte
 )
 
 // Key is the key of a record of __consumer_offsets: of a committed offset, or of a group's metadata.
@@ -83,6 +84,9 @@ func AppendOffsetValue(dst []byte, o Offset) []byte {
 		v.TopicID = o.TopicID
 		setDateTag(&v.UnknownTags, expireTimeTag, o.ExpireTime)
 		setDateTag(&v.UnknownTags, graceStartTag, o.GraceStart)
+		if o.ByName {
+			v.UnknownTags.Set(byNameTag, []byte{1})
+		}
 	case o.ExpireTime > 0:
 		v.Version = offsetValueExpiring
 		v.ExpireTimestamp = o.ExpireTime
@@ -115,6 +119,7 @@ func ParseOffsetValue(b []byte) (Offset, error) {
 	o := Offset{
 		Offset: v.Offset, LeaderEpoch: v.LeaderEpoch, Metadata: v.Metadata, CommitTime: v.CommitTimestamp, TopicID: v.TopicID,
 		ExpireTime: dateTag(&v.UnknownTags, expireTimeTag), GraceStart: dateTag(&v.UnknownTags, graceStartTag),
+		ByName: wire.Tagged(&v.UnknownTags, byNameTag) != nil,
 	}
 	if v.Version < 3 {
 		o.LeaderEpoch = -1

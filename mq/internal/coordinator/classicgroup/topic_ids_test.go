@@ -10,9 +10,9 @@ import (
 )
 
 func TestOffsetValueWithTags(t *testing.T) {
-	o := classicgroup.Offset{Offset: 1, LeaderEpoch: 2, Metadata: "m", CommitTime: 3, TopicID: [16]byte{4}, ExpireTime: 5, GraceStart: 6}
-	const golden = "0004" + "0000000000000001" + "00000002" + "026d" + "0000000000000003" + "03" +
-		"001004000000000000000000000000000000" + "a64f080000000000000005" + "a74f080000000000000006"
+	o := classicgroup.Offset{Offset: 1, LeaderEpoch: 2, Metadata: "m", CommitTime: 3, TopicID: [16]byte{4}, ExpireTime: 5, GraceStart: 6, ByName: true}
+	const golden = "0004" + "0000000000000001" + "00000002" + "026d" + "0000000000000003" + "04" +
+		"001004000000000000000000000000000000" + "a64f080000000000000005" + "a74f080000000000000006" + "a94f0101"
 	value := classicgroup.AppendOffsetValue(nil, o)
 	require.Equal(t, golden, hex.EncodeToString(value))
 
@@ -24,7 +24,7 @@ func TestOffsetValueWithTags(t *testing.T) {
 // An offset counts if it has its topic's present id, or no id. The date of a deletion decides only about the latter.
 func TestOffsetsBelongToTopicIDs(t *testing.T) {
 	present, deleted := [16]byte{1}, [16]byte{2}
-	groups := classicgroup.NewGroups(classicgroup.Config{TopicExists: func(id [16]byte) bool { return id == present }})
+	groups := classicgroup.NewGroups(classicgroup.Config{TopicIsGone: func(_ string, o classicgroup.Offset) bool { return o.TopicID != present }})
 	var keys [][]byte
 	for i, id := range [][16]byte{present, deleted, {}} {
 		keys = append(keys, classicgroup.AppendOffsetKey(nil, "g", classicgroup.TopicPartition{Topic: "t", Partition: int32(i)}))

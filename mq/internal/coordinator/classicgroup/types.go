@@ -56,8 +56,8 @@ type Config struct {
 	ExpiryCheckInterval int64
 	// HasEnded reports whether the process with this stored client host is known to have ended. It may be nil.
 	HasEnded func(clientHost string) bool
-	// TopicExists reports whether the topic with this id exists. Nil: all do.
-	TopicExists func(id [16]byte) bool
+	// TopicIsGone reports whether an offset with a topic id belongs to a topic that no longer exists. It may be nil.
+	TopicIsGone func(topic string, o Offset) bool
 
 	calendar *fsm.Calendar // of the Groups; nil for a Group by itself
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/consumergroup"
 )
 
@@ -13,7 +14,16 @@ import (
 // remove the offsets at once. The host also remembers each deletion for a while, for the shards that it loads later.
 // A coordinator may still miss a deletion. The offsets then stay until they expire, but their topic id hides them.
 
-func (g *Host) topicExists(id [16]byte) bool { return g.cfg.Image().TopicByID(id) != nil }
+// topicIsGone implements classicgroup.Config.TopicIsGone. A coordinator whose metadata is behind gives a commit by name
+// the id of the deleted topic. Such an offset belongs to the new topic if it was committed after that one's creation.
+func (g *Host) topicIsGone(topic string, o classicgroup.Offset) bool {
+	current := g.cfg.Image().Topics.Get(topic)
+	if current == nil {
+		return true
+	}
+	meantForCurrent := o.ByName && o.CommitTime > current.Created
+	return current.ID != o.TopicID && !meantForCurrent
+}
 
 // ImageChanged removes the offsets of topics that a new image has deleted. In the first image, those are the topics
 // with tombstones: the cluster may have been killed before its coordinators heard of them.

@@ -89,7 +89,7 @@ func New(cfg Config) *Host {
 		SessionTimeoutMax: g.cfg.Broker.GroupMaxSessionTimeout.Milliseconds(), InitialRebalanceDelay: g.cfg.Broker.GroupInitialRebalanceDelay.Milliseconds(),
 		KeptSuffix:       share.RedriveSuffix,
 		OffsetsRetention: g.cfg.Broker.OffsetsRetention.Milliseconds(), ExpiryCheckInterval: g.cfg.Broker.OffsetsRetentionCheckInterval.Milliseconds(),
-		GroupsMax: g.cfg.Broker.GroupsMax, HasEnded: g.hasEnded, TopicExists: g.topicExists,
+		GroupsMax: g.cfg.Broker.GroupsMax, HasEnded: g.hasEnded, TopicIsGone: g.topicIsGone,
 		OffsetsGrace: min(offsetsGraceMax, g.cfg.Broker.OffsetsRetention).Milliseconds(),
 	}
 

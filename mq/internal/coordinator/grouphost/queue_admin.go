@@ -181,7 +181,7 @@ func (g *Host) commitRedriven(ctx context.Context, q *queueadmin.Queue) *queuead
 			return queueadmin.Refusal(kerr.InvalidRequest, "the progress in partition %d is malformed or too long (%v)", index, err)
 		}
 		done.Join(&more)
-		o := classicgroup.Offset{LeaderEpoch: -1, TopicID: topicID}
+		o := classicgroup.Offset{LeaderEpoch: -1, TopicID: topicID, ByName: true}
 		if o.Offset, o.Metadata = done.Encode(); len(o.Metadata) > share.RedrivenBytesMax {
 			return queueadmin.Refusal(kerr.OffsetMetadataTooLarge, "the progress in partition %d", index)
 		}
