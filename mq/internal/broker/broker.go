@@ -140,7 +140,7 @@ func (b *Broker) start(ctx context.Context) error {
 		Image: b.view.Image, Stepped: b.queues.ClockStepped, ACL: b.cfg.Znodes.ACL,
 	})
 	b.replicas.Hooks = replicahost.Hooks{ConfirmTxn: b.txns.Confirm, TxnEnded: b.groups.TxnEnded, RoleChanged: b.roleChanged}
-	b.replicas.KeepsUnfinished = b.queues.KeepsUnfinished
+	b.replicas.Queues = b.queues
 	b.replicas.Unblock = func() { b.server.Disconnect() } // called only after a replica has served, so there is a server
 
 	b.groups.Start()

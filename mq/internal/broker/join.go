@@ -166,7 +166,7 @@ func (b *Broker) register(ctx context.Context, s *zksession.Session, first bool)
 	return s.Register(ctx, zksession.Registration{
 		Endpoints: endpoints, Lock: lock, Version: version, FormerDead: b.dirs.SurvivedAmong(former.Directories),
 		Incarnation: zklayout.Incarnation{Directories: b.dirs.Registration(), Features: zklayout.Features{
-			Sparse: true, Packs: true, OfflineReplicas: true, Reassignments: true, Envelopes: true, Transactions: true,
+			Sparse: true, Thinning: true, Packs: true, OfflineReplicas: true, Reassignments: true, Envelopes: true, Transactions: true,
 			Resignations: true, FollowerReads: true, Queues: true, ReceiverConfigs: true, Comparisons: true, Repairs: true,
 			Management: true, Passes: true, Removals: true, LargeQueues: true, PrivateTopics: true, GatewayQueues: true,
 			OffsetTopicIDs: true,

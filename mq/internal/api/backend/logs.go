@@ -6,6 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/intervals"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
@@ -71,6 +72,8 @@ type Leader interface {
 	DeleteRecords(offset int64) (logStart int64, code kerr.Code)
 	// DeletionCost estimates the bytes that DeleteRecords would cause to be written. See partition.Eraser.Cost.
 	DeletionCost(offset int64) (own, journal int64)
+	// Gaps returns offsets whose records are missing from the middle of the log. See partition.Thinner.Gaps.
+	Gaps() intervals.Set
 	// AwaitDeleted waits until the in-sync replicas have also deleted the records before logStart.
 	AwaitDeleted(ctx context.Context, logStart int64) kerr.Code
 }

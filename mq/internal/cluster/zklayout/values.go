@@ -55,6 +55,8 @@ type Incarnation struct {
 type Features struct {
 	// Sparse: it replicates logs with the offset gaps that compaction leaves.
 	Sparse bool `json:"sparse,omitempty"`
+	// Thinning: it removes the finished messages that its leader has removed, and takes their gaps for no loss.
+	Thinning bool `json:"thinning,omitempty"`
 	// OfflineReplicas: it maintains PartitionState.Offline, and honors it as the controller.
 	OfflineReplicas bool `json:"offlineReplicas,omitempty"`
 	// Envelopes: as the controller it accepts forwarded requests in an Envelope, with their principals.

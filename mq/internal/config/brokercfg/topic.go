@@ -19,6 +19,10 @@ import (
 
 // TopicSettings are the typed values of a topic's configs, with the broker's defaults applied.
 type TopicSettings struct {
+	// Thins says that finished messages are removed from the middle of the log too. A compacted log must keep its
+	// tombstones.
+	Thins bool
+
 	Log       partition.Settings
 	MinInsync int
 	Durable   bool // records are synced before they are acknowledged
@@ -160,6 +164,7 @@ func (c *Config) PartitionSettings(img *metadata.Image, t *metadata.Topic, repli
 	}
 
 	s.Retains = backend.DeletesRecords(t, value("cleanup.policy"))
+	s.Thins = s.Retains && !s.Log.Compacts && share.DeletesFinished(t.Config)
 	if retention := s.Log.RetentionMillis; s.Retains && s.Log.Compacts && retention > 0 {
 		s.Log.Compaction.MergeSpan = min(retention, cmp.Or(s.Log.SegmentMillis, retention))
 	}

@@ -13,7 +13,7 @@
 // A Cancellation, another record of the log, cancels waiting messages or hides them from one queue. The leader writes
 // it between rounds, so a message either leaves or is cancelled.
 //
-// A message that waits for a year would pin a year of log. So when most of the log has been delivered, a round appends
+// A message that waits for a year would pin a year of log. So when most of its bytes are delivered, a round appends
 // the remaining messages again, and the log start offset advances.
 //
 // After the clock was set back or corrected, such a round gives all messages new timestamps. See steps.go.

@@ -21,25 +21,41 @@ import (
 
 // Limits bound the memory of a Schedule, and the size of its log.
 type Limits struct {
-	// Spans is the maximum number of spans, which take 32 bytes each. It must be at least 4.
+	// Spans is the maximum number of spans, which take 40 bytes each. It must be at least 4.
 	Spans int
-	// Slack is how many records the log may have beyond twice those that wait.
-	Slack int64
+	// SlackBytes is how much the log may have beyond twice the size of the waiting messages.
+	SlackBytes int64
 }
 
 // clockSlack is how long a Schedule waits for a clock that is behind the last cut, in milliseconds. If the clock is
 // further behind, a round moves all messages beyond the cut instead.
 const clockSlack = 10_000
 
-// span summarizes the waiting messages in the offsets [first, end): their earliest due time, and their number.
-type span struct{ first, end, due, count int64 }
+// span summarizes the waiting messages in the offsets [first, end).
+type span struct {
+	first, end int64
+	due        int64 // the earliest due time
+	bytes      int64 // their size; 0 if none is left
+	position   int64 // at most the size of the indexed records below first
+}
+
+// recordOverhead stands for a record's share of its batch's header and frame.
+const recordOverhead = 64
+
+func sizeOf(r *share.Record) int64 { return int64(len(r.Raw)) + recordOverhead }
+
+func spanOf(r *share.Record, due, position int64) span {
+	return span{first: r.Offset, end: r.Offset + 1, due: due, bytes: sizeOf(r), position: position}
+}
 
 func (s *span) add(t span) {
-	if s.count == 0 {
+	if s.bytes == 0 {
 		*s = t
 		return
 	}
-	s.end, s.due, s.count = t.end, min(s.due, t.due), s.count+t.count
+	s.end = t.end
+	s.due = min(s.due, t.due)
+	s.bytes += t.bytes
 }
 
 // Schedule is one partition of Topic. Times are in milliseconds. It is not safe for concurrent use.
@@ -50,6 +66,8 @@ type Schedule struct {
 	limits        Limits
 	spans         []span // ascending
 	indexedTo     int64
+	indexedBytes  int64          // the size of all records that were indexed
+	waitingBytes  int64          // the sum over the spans, between rounds
 	wakeAt        int64          // the earliest due of the spans, between rounds
 	timestamps    timestampRange // of the messages that were indexed since CheckDates last found fault
 	mustRedate    bool           // the clock was set back or corrected, so the next round gives all messages new timestamps
@@ -79,10 +97,12 @@ func (s *Schedule) Index(page *share.Page) {
 			if len(s.spans) == s.limits.Spans {
 				s.coarsen()
 			}
-			s.spans = append(s.spans, span{r.Offset, r.Offset + 1, a.Due, 1})
+			s.spans = append(s.spans, spanOf(r, a.Due, s.indexedBytes))
+			s.waitingBytes += sizeOf(r)
 			s.wakeAt = min(s.wakeAt, a.Due)
 			s.timestamps.add(r.Timestamp)
 		}
+		s.indexedBytes += sizeOf(r)
 	}
 	s.indexedTo = page.To
 }
@@ -103,9 +123,14 @@ func (s *Schedule) coarsen() {
 	}
 }
 
+// mostlyDelivered reports whether appending the waiting messages again would free most of the log.
+func (s *Schedule) mostlyDelivered() bool {
+	return len(s.spans) > 0 && s.indexedBytes-s.spans[0].position > 2*s.waitingBytes+s.limits.SlackBytes
+}
+
 // WakeAt returns the earliest time at which BeginRound can start a round.
 func (s *Schedule) WakeAt(now int64) int64 {
-	if s.mustRedate {
+	if s.mustRedate || s.mostlyDelivered() {
 		return now
 	}
 	if now < s.Done.Time-clockSlack {
@@ -114,7 +139,7 @@ func (s *Schedule) WakeAt(now int64) int64 {
 	return max(s.wakeAt, s.Done.Time)
 }
 
-// BeginRound starts a round if a message is due, or resumes the one that the last leader has left.
+// BeginRound starts a round if a message is due or all are to be moved, or resumes the round of the last leader.
 func (s *Schedule) BeginRound(now int64) bool {
 	if now < s.WakeAt(now) {
 		return false
@@ -127,13 +152,8 @@ func (s *Schedule) BeginRound(now int64) bool {
 	case now < s.Done.Time || s.mustRedate: // the due times mean nothing by this clock
 		s.Round, s.movesAll = s.Done, true
 	default:
-		waiting := int64(0)
-		for _, t := range s.spans {
-			waiting += t.count
-		}
-		// If most of the log is delivered, appending the waiting messages again lets its start be deleted.
 		s.Round = Cut{s.indexedTo, now}
-		s.movesAll = s.indexedTo-s.spans[0].first > 2*waiting+s.limits.Slack
+		s.movesAll = s.mostlyDelivered()
 	}
 	s.mustRedate = s.mustRedate && !s.movesAll
 	return true
@@ -148,11 +168,14 @@ func (s *Schedule) NextReadOffset() (int64, bool) {
 			return s.cursor, true
 		}
 	}
-	s.spans = slices.DeleteFunc(s.spans, func(t span) bool { return t.count == 0 })
+	s.spans = slices.DeleteFunc(s.spans, func(t span) bool { return t.bytes == 0 })
 	s.Progress = Progress{Floor: s.indexedTo, Done: s.Round}
 	s.wakeAt = share.Never
+	s.waitingBytes = 0
 	for _, t := range s.spans {
-		s.Floor, s.wakeAt = min(s.Floor, t.first), min(s.wakeAt, t.due)
+		s.Floor = min(s.Floor, t.first)
+		s.wakeAt = min(s.wakeAt, t.due)
+		s.waitingBytes += t.bytes
 	}
 	s.mustRedate = s.mustRedate && len(s.spans) > 0
 	if s.Floor >= s.Done.End {
@@ -184,7 +207,7 @@ func (s *Schedule) Read(out []Leaving, page *share.Page) []Leaving {
 			isDue = isDue && !clockSkippedSpan(&r.Record, a.Due, s.Round.Time)
 			out = append(out, Leaving{r, a, isDue, batch.SizeOf(nil, nil, s.Cancellations.Headers(r.Offset, a.Topic)) - batch.SizeOf(nil, nil, nil)})
 		default:
-			s.remainder.add(span{r.Offset, r.Offset + 1, a.Due, 1})
+			s.remainder.add(spanOf(r, a.Due, t.position))
 		}
 	}
 

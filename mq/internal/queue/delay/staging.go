@@ -33,7 +33,7 @@ func adoptedOf(r *batch.Record) (next int64, ok bool) {
 func Stage(r *batch.Record) bool {
 	for k, _, rest, ok := r.Headers.Next(); ok; k, _, rest, ok = rest.Next() {
 		if string(k) == HeaderWait {
-			copy(k, HeaderStaged)
+			copy(k, HeaderStaged) // k points into the batch
 		}
 	}
 	_, ok := stagedAddressOf(r)
@@ -57,35 +57,45 @@ func stagedAddressOf(r *batch.Record) (Address, bool) {
 	return addressOf(r, HeaderStaged)
 }
 
-// Staging follows the staged messages of a log. When their transaction has committed they are adopted: the Outbox
-// appends them again as ordinary messages. So an open transaction holds up only the staged messages behind it, and the
-// Schedule need not know of transactions. The zero value is ready for the start of a log.
+// Staging follows the staged messages of a log. To "adopt" one is to append it again as an ordinary message, once its
+// transaction has committed. So an open transaction holds up only the staged messages behind it, and the Schedule need
+// not know of transactions. The zero value is ready for the start of a log.
 type Staging struct {
-	// The staged messages below adoptedTo are adopted or aborted, and none has been indexed from end on.
-	adoptedTo, end int64
-	since          int64 // no staged message from adoptedTo on was appended earlier
-	unsaved        bool
+	// The staged messages that are neither adopted nor aborted lie in the offsets [adoptedTo, stagedEnd).
+	adoptedTo, stagedEnd int64
+	since                int64 // none of those messages was appended before this time
+	unsaved              bool  // a message was adopted since the last Save
 }
+
+// hasWaiting reports whether a staged message may still have to be adopted.
+func (s *Staging) hasWaiting() bool { return s.adoptedTo < s.stagedEnd }
 
 // Index takes note of a page, which may have uncommitted records. A new leader indexes its whole log before it calls
 // Adopt. Pages may be indexed again.
 func (s *Staging) Index(page *share.Page) {
 	for i := range page.Records {
 		r := &page.Records[i].Record
-		if next, ok := adoptedOf(r); ok {
-			s.adoptedTo = max(s.adoptedTo, next)
-		} else if _, staged := stagedAddressOf(r); staged && r.Offset >= s.end {
-			if s.adoptedTo >= s.end {
-				s.adoptedTo, s.since = max(s.adoptedTo, r.Offset), r.Timestamp
-			}
-			s.end = r.Offset + 1
+		if saved, ok := adoptedOf(r); ok {
+			s.adoptedTo = max(s.adoptedTo, saved)
+			continue
 		}
+
+		_, staged := stagedAddressOf(r)
+		indexedBefore := r.Offset < s.stagedEnd
+		if !staged || indexedBefore {
+			continue
+		}
+		if !s.hasWaiting() { // Adopt need not read the ordinary messages before this one
+			s.adoptedTo = max(s.adoptedTo, r.Offset)
+			s.since = r.Timestamp
+		}
+		s.stagedEnd = r.Offset + 1
 	}
 }
 
 // NextReadOffset returns the offset that the next page for Adopt must include, and false if no staged message waits.
 // The log must be kept from that offset on.
-func (s *Staging) NextReadOffset() (int64, bool) { return s.adoptedTo, s.adoptedTo < s.end }
+func (s *Staging) NextReadOffset() (int64, bool) { return s.adoptedTo, s.hasWaiting() }
 
 // Since returns a lower bound on the append times of the waiting staged messages.
 func (s *Staging) Since() int64 { return s.since }
@@ -108,6 +118,9 @@ func (s *Staging) Adopt(out []Leaving, page *share.Page) []Leaving {
 // Save returns the record that has to be in one batch with the next Plan, or false if nothing was adopted since the
 // last call.
 func (s *Staging) Save() (key, value []byte, ok bool) {
-	ok, s.unsaved = s.unsaved, false
-	return []byte(adoptedKey), binary.BigEndian.AppendUint64(nil, uint64(s.adoptedTo)), ok
+	if !s.unsaved {
+		return nil, nil, false
+	}
+	s.unsaved = false
+	return []byte(adoptedKey), binary.BigEndian.AppendUint64(nil, uint64(s.adoptedTo)), true
 }

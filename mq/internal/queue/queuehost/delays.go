@@ -25,7 +25,7 @@ import (
 //     log.
 //  4. It delivers the due messages, which is called a round, or else waits. Then it repeats from step 2.
 
-var delayLimits = delay.Limits{Spans: 16 << 10, Slack: 10_000}
+var delayLimits = delay.Limits{Spans: 16 << 10, SlackBytes: 1 << 20}
 
 const (
 	// smallPageBytes is how much a round reads at a time. It is small because a round mostly needs few of those

@@ -95,7 +95,12 @@ func (s *Service) QueryNeeds(q *share.NeedsQuery) *share.Needs {
 	}
 	if len(q.Positions) > 0 {
 		n.Covered[backend.OffsetsTopic] = s.cfg.Cluster.Positions(partitions, string(q.Except), n.Keep)
-		s.addStoreNeeds(names, string(q.Except), n)
+		s.addStoreNeeds(names, q, n)
+	}
+	if q.Gaps != nil {
+		if log := s.cfg.Logs.Replica(q.Gaps.Topic, q.Gaps.Index); log != nil {
+			n.Gaps = log.Gaps()
+		}
 	}
 
 	if len(q.Except) > 0 { // a coordinator's image is the first to have its declarations
@@ -110,17 +115,15 @@ func (s *Service) QueryNeeds(q *share.NeedsQuery) *share.Needs {
 	return n
 }
 
-func (s *Service) addStoreNeeds(names map[zklayout.ID]string, except string, n *share.Needs) {
+func (s *Service) addStoreNeeds(names map[zklayout.ID]string, q *share.NeedsQuery, n *share.Needs) {
+	selected := func(group string, part share.Part) bool { return names[part.Topic] != "" && group != string(q.Except) }
 	for _, shard := range s.Stores.Shards() {
 		code := shard.Do(func(store *share.Store, _ int64) {
-			if len(names) == 0 { // the topics are deleted
-				return
+			if q.Progress != nil {
+				n.Groups = append(n.Groups, store.GroupNeeds(*q.Progress)...)
+			} else if len(names) > 0 { // otherwise the topics are deleted
+				store.EachNeed(selected, func(part share.Part, offset int64) { n.Keep(names[part.Topic], part.Index, offset) })
 			}
-			store.EachNeed(except, func(part share.Part, offset int64) {
-				if name := names[part.Topic]; name != "" {
-					n.Keep(name, part.Index, offset)
-				}
-			})
 		})
 		if code == kerr.None {
 			n.Covered[backend.ShareTopic] = append(n.Covered[backend.ShareTopic], shard.Partition())
@@ -150,7 +153,7 @@ func (s *Service) addDelayNeeds(index int32, topics []string, n *share.Needs) {
 
 	status.Delivered(status.delivered)
 	for _, topic := range topics {
-		n.NoteWaiting(topic, status.Oldest(topic, now))
+		n.NoteWaiting(topic, status.Of(topic, now))
 	}
 	n.Covered[delay.Topic] = append(n.Covered[delay.Topic], index)
 }

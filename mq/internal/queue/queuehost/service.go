@@ -87,6 +87,7 @@ type Service struct {
 	// The indexes by which queues are counted: of their records and dead letters, and of delayed messages.
 	recordIndexes indexCache[partitionKey, recordIndex]
 	delayIndexes  indexCache[share.Part, delayIndex]
+	idNeeds       idNeedsTable
 	// Stores runs the partitions of backend.ShareTopic. The broker tells it which of them it leads.
 	Stores *coordinator.Coordinator[*share.Store]
 

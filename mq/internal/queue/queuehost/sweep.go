@@ -396,6 +396,7 @@ func (k *sweeper) setLog(part share.Part, l *sweptLog) {
 	if old := k.logs[part]; old != nil && old != l {
 		old.log.Unwatch(old)
 		delete(k.packed, old)
+		k.s.idNeeds.drop(part)
 	}
 	k.logs[part] = l
 	if l == nil {

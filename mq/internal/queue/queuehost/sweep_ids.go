@@ -4,6 +4,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/internal/base/intervals"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
@@ -42,10 +43,46 @@ func (k *sweeper) forgetOldIDs(img *metadata.Image, due []*sweptLog) (wakeAt int
 		}
 	}
 	for p, topic := range topics {
-		needs.NoteWaiting(topic, min(now, k.s.cfg.Clock.Read().Safe))
+		needs.NoteWaiting(topic, intervals.From(min(now, k.s.cfg.Clock.Read().Safe)))
 		p.forgetIDs(now, needs.Sent[topic]-transitMillis)
+		if l := k.logs[p.Part]; l != nil && l.deletesFinished && l.watches[p.group] != nil {
+			l.watches[p.group].publishIDNeeds(p, needs.SendTimes[topic])
+		}
 	}
 	return wakeAt
+}
+
+// idNeedsPeriod is how often a queue's ids are searched for those that delayed messages may repeat, in milliseconds.
+const idNeedsPeriod = 20_000
+
+// publishIDNeeds tells thinning which ids the queue needs. A queue forgets its ids in order, so one that a delayed
+// message may repeat keeps all later ones. sent has the send times of the messages that are not in the log yet.
+func (w *watch) publishIDNeeds(p *partition, sent intervals.Set) {
+	steady := w.s.cfg.Clock.Steady()
+	end := logEnd(w.log, w.epoch)
+	if len(sent) < 2 || steady < w.idNeedsAt || end.Code != kerr.None { // with one interval, forgetting in order is enough
+		return
+	}
+	w.idNeedsAt = steady + idNeedsPeriod
+
+	latest := share.Horizon{End: end.Offset}
+	for _, in := range sent {
+		latest.Sent = latest.Sent.Append(in.From-transitMillis, min(in.End, share.Never-transitMillis)+transitMillis)
+	}
+	if w.horizon.End == 0 {
+		w.horizon = latest
+	}
+
+	p.lock()
+	needs, ok := p.mu.core.IDNeeds(latest)
+	if !ok {
+		needs, ok = p.mu.core.IDNeeds(w.horizon)
+	}
+	p.unlock()
+	if ok {
+		w.horizon = latest
+		w.s.idNeeds.put(p.partitionKey, needs)
+	}
 }
 
 // noteVisited adds the partitions that this sweep has visited to withIDs, since a visit rereads the ids.

@@ -25,6 +25,9 @@ const (
 	// busyOffsets is the progress since the last sweep at which a group counts as busy. The sweeper does not search a
 	// busy group's backlog, because its fetches soon reach the expired messages.
 	busyOffsets = 1000
+	// A check copies the group's unfinished records. Unless one expires, the next check waits a millisecond for each
+	// checkedPerMilli of them.
+	checkedPerMilli = 25
 	// The ids of a queue without receivers are read again, to forget the old ones. While that fails, the pauses double
 	// from rereadIDsMillis to rereadIDsMillisMax, because each attempt writes to the store.
 	rereadIDsMillis, rereadIDsMillisMax = 60_000, 6 * 3_600_000
@@ -53,6 +56,10 @@ type watch struct {
 	checkedStart            int64 // the log start offset at the last look for lost messages
 	rereadIDsAt             int64 // when to read the ids of the duplicate window again
 	rereadIDsPause          int64 // the last pause before ids were reread; 0 after any progress
+	// horizon is an earlier end of the log, which a queue that lags has to reach. publishIDNeeds runs again at idNeedsAt,
+	// by the steady clock.
+	horizon   share.Horizon
+	idNeedsAt int64
 	// guest keeps the group's partition running until the end of a sweep after a visit, so that it can forget ids.
 	guest *session
 }
@@ -84,6 +91,10 @@ func (w *watch) resetBackoff() { w.idleChecks, w.backoffUntil = 0, 0 }
 func (w *watch) checkAndBackOff() {
 	needs, scanned := w.state.FirstNeeded(), w.scannedTo
 	w.check()
+	if pause := (w.state.Pending() - w.state.Backlogged) / checkedPerMilli; pause > sweepPeriod.Milliseconds() {
+		w.retryAt = max(w.retryAt, min(w.s.now()+pause, w.nextExpiryAt))
+	}
+
 	if w.state.FirstNeeded() != needs || w.scannedTo != scanned {
 		w.resetBackoff()
 		return

@@ -2,6 +2,8 @@ package share
 
 import (
 	"slices"
+
+	"github.com/vivarium-go/vivarium/internal/base/intervals"
 )
 
 // A partition's leader may delete a record only if no group needs it, and forget a message id only if no delayed
@@ -20,6 +22,11 @@ type NeedsQuery struct {
 	// Except names a queue whose own positions do not count. The query then asks only whether the topics are used at
 	// all, which includes being named in another group's configuration.
 	Except []byte `json:"except,omitempty"`
+	// Progress names a partition of the only topic in Positions. Share groups then report their progress in it as
+	// Needs.Groups, instead of Needs.Offsets.
+	Progress *Part `json:"progress,omitempty"`
+	// Gaps names a partition whose leader is to report Needs.Gaps.
+	Gaps *Part `json:"gaps,omitempty"`
 }
 
 // Needs is the response to a NeedsQuery.
@@ -30,11 +37,20 @@ type Needs struct {
 	Offsets map[string]map[int32]int64 `json:"offsets"`
 	// Sent has, by topic, a lower bound on the send times of the waiting delayed messages that have an id.
 	Sent map[string]int64 `json:"sent"`
+	// SendTimes has, by topic, a superset of those send times. Earlier releases report only Sent.
+	SendTimes map[string]intervals.Set `json:"sendTimes,omitempty"`
+	// Groups has the share groups with a state in the partition NeedsQuery.Progress.
+	Groups []GroupNeeds `json:"groups,omitempty"`
+	// Gaps has offsets whose records are missing from the middle of the leader's log.
+	Gaps intervals.Set `json:"gaps,omitempty"`
 }
 
 // NewNeeds returns empty needs.
 func NewNeeds() *Needs {
-	return &Needs{Covered: map[string][]int32{}, Offsets: map[string]map[int32]int64{}, Sent: map[string]int64{}}
+	return &Needs{
+		Covered: map[string][]int32{}, Offsets: map[string]map[int32]int64{},
+		Sent: map[string]int64{}, SendTimes: map[string]intervals.Set{},
+	}
 }
 
 // Keep notes that a group needs a partition from an offset on.
@@ -53,11 +69,13 @@ func (n *Needs) Floor(topic string, index int32, offset int64) int64 {
 	return offset
 }
 
-// NoteWaiting notes that a message for a topic that was sent at a time may still come.
-func (n *Needs) NoteWaiting(topic string, sent int64) {
-	if before, ok := n.Sent[topic]; !ok || sent < before {
-		n.Sent[topic] = sent
+// NoteWaiting notes that messages for a topic that were sent at some times may still come.
+func (n *Needs) NoteWaiting(topic string, sent intervals.Set) {
+	if len(sent) == 0 {
+		return
 	}
+	n.SendTimes[topic] = n.SendTimes[topic].Union(sent)
+	n.Sent[topic] = n.SendTimes[topic][0].From
 }
 
 // Add adds another broker's needs.
@@ -71,15 +89,20 @@ func (n *Needs) Add(m *Needs) {
 		}
 	}
 	for topic, sent := range m.Sent {
-		n.NoteWaiting(topic, sent)
+		times := m.SendTimes[topic]
+		if len(times) == 0 {
+			times = intervals.From(sent)
+		}
+		n.NoteWaiting(topic, times)
 	}
+	n.Groups = append(n.Groups, m.Groups...)
 }
 
-// EachNeed calls keep with the first offset that each group but one needs of each partition, in any order.
-func (s *Store) EachNeed(except string, keep func(Part, int64)) {
+// EachNeed calls keep with the first offset that each selected group needs of each partition, in any order.
+func (s *Store) EachNeed(selected func(group string, part Part) bool, keep func(Part, int64)) {
 	for group, parts := range s.groups {
 		for part, stored := range parts {
-			if !stored.absent && group != except {
+			if !stored.absent && selected(group, part) {
 				keep(part, stored.state.current().FirstNeeded())
 			}
 		}

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/intervals"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
@@ -49,6 +50,8 @@ type Config struct {
 	Session func() Session
 	// Find returns the open replica of a partition, or nil.
 	Find func(logdir.Key) *Replica
+	// Finished returns the offsets of a partition that thinning may have removed. It may wait for other brokers.
+	Finished func(logdir.Key) (intervals.Set, error)
 	// AmendSoon asks the broker to write the amendments that Due returns.
 	AmendSoon func()
 	// ApplySoon asks the broker to call QuarantineGranted and DiscardJournals.

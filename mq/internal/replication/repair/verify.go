@@ -113,6 +113,18 @@ func (r *Repairer) saveMissing(c *newCopy, p *Replica, mp *metadata.Partition) (
 		}
 	}
 
+	if old.missing.Gaps && !old.saved && len(old.missing.Finished) == 0 {
+		finished, err := r.cfg.Finished(c.key)
+		if err != nil {
+			return false, err
+		}
+		if len(finished) > 0 { // thinning may explain the gaps, so the comparison begins again
+			old.missing = damagedlog.Missing{Finished: finished}
+			old.comparedOffset = 0
+			return false, nil
+		}
+	}
+
 	// A replica that has joined the ISR may have been overruled before: joining removes it from that list.
 	overruled := slices.Contains(mp.State.Overruled, r.self) || slices.Contains(mp.State.ISR, r.self)
 	leaderIncomplete := slices.Contains(mp.State.Damaged, mp.State.Leader) || old.missing.Gaps

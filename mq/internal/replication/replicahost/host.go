@@ -33,8 +33,8 @@ type Hooks struct {
 	ConfirmTxn func(txnID string, producer int64, epoch int16, topic string, partition int32, add bool, done func(code kerr.Code, coordinator int32))
 	// TxnEnded reports that a marker is replicated in a partition of __consumer_offsets.
 	TxnEnded func(partition int32, producer, markerOffset int64, commit bool)
-	// KeepsUnfinished reports whether a topic's records stay until its queues have finished them, whatever their age.
-	KeepsUnfinished func(topic string) bool
+	// Queues knows which records the queues have finished. It may be nil.
+	Queues upkeep.Queues
 	// Unblock closes all connections, because requests on some may be waiting for a disk that hangs.
 	Unblock func()
 }

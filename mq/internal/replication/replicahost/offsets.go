@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/intervals"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
@@ -91,6 +92,9 @@ func (p *Replica) EpochEnd(currentEpoch, asked int32) (kerr.Code, int32, int64) 
 	code, epoch, end := p.mu.core.OffsetForEpoch(currentEpoch, asked)
 	return code, epoch, end
 }
+
+// Gaps implements backend.Leader.
+func (p *Replica) Gaps() intervals.Set { return p.log.Thinner.Gaps() }
 
 // DeletionCost implements backend.Leader.
 func (p *Replica) DeletionCost(offset int64) (own, journal int64) { return p.log.Eraser.Cost(offset) }

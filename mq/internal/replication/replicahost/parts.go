@@ -3,6 +3,7 @@ package replicahost
 import (
 	"context"
 
+	"github.com/vivarium-go/vivarium/internal/base/intervals"
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/internal/base/spawn"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
@@ -38,7 +39,7 @@ func New(ctx context.Context, cfg *brokercfg.Config, dirs *logdir.Set, dialer *p
 
 	h.repairs = repair.New(ctx, repair.Config{
 		Broker: cfg, Dirs: dirs, Image: view.Image, Session: e.repairSession, Find: replicas.findForRepair,
-		AmendSoon: func() { h.offline.updateSoon() }, ApplySoon: h.wakeUp,
+		AmendSoon: func() { h.offline.updateSoon() }, ApplySoon: h.wakeUp, Finished: h.finishedOffsets,
 	})
 	h.offline = &offlineReporter{env: e, replicas: replicas, repairs: h.repairs, wake: make(chan struct{}, 1)}
 	h.reopener = &reopener{env: e, replicas: replicas, repairs: h.repairs, offline: h.offline, applySoon: h.wakeUp, openFailed: make(chan struct{}, 1)}
@@ -56,7 +57,8 @@ func New(ctx context.Context, cfg *brokercfg.Config, dirs *logdir.Set, dialer *p
 	})
 	h.upkeep = upkeep.New(ctx, upkeep.Config{
 		Broker: cfg, Dirs: dirs, Pace: e.pace, Image: view.Image, Replicas: replicas.forUpkeep,
-		KeepsUnfinished: func(topic string) bool { return h.KeepsUnfinished != nil && h.KeepsUnfinished(topic) },
+		KeepsUnfinished: func(topic string) bool { return h.Queues != nil && h.Queues.KeepsUnfinished(topic) },
+		Queues:          func() upkeep.Queues { return h.Queues },
 		AfterCheckpoint: func() {
 			h.watermarks.saveIfDirty()
 			h.relaxed.syncHardened()
@@ -134,6 +136,7 @@ func (p control) UpkeepStatus() upkeep.Status {
 	hw, _ := p.mu.core.HighWatermark()
 	return upkeep.Status{
 		Closed: p.mu.closed, Retains: p.mu.retains, Compacts: p.mu.settings.Log.Compacts, FlushMillis: p.mu.flushMillis, HighWatermark: hw,
+		Thins: p.mu.settings.Thins,
 	}
 }
 
@@ -144,4 +147,12 @@ func (p control) Retained(logStart int64, raised bool) {
 			p.wakeLocked(false) // the queues' sweeper then reports the messages that retention has removed
 		}
 	})
+}
+
+// finishedOffsets implements repair.Config.Finished.
+func (h *Host) finishedOffsets(key logdir.Key) (intervals.Set, error) {
+	if h.Queues == nil {
+		return nil, nil
+	}
+	return h.Queues.Finished(key.Topic, key.Index)
 }

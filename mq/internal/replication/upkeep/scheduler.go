@@ -22,6 +22,7 @@ import (
 type Status struct {
 	Closed            bool
 	Retains, Compacts bool  // whether cleanup.policy includes delete, and compact
+	Thins             bool  // see brokercfg.TopicSettings
 	FlushMillis       int64 // flush.ms, or 0
 	HighWatermark     int64
 }
@@ -65,6 +66,8 @@ type Config struct {
 	Replicas func() []*Replica
 	// KeepsUnfinished reports whether a topic's records stay until its queues have finished them, whatever their age.
 	KeepsUnfinished func(topic string) bool
+	// Queues returns nil if the broker runs no queues.
+	Queues func() Queues
 	// AfterCheckpoint is called once in each CheckpointPeriod, after the logs have written their checkpoints.
 	AfterCheckpoint func()
 }
@@ -78,6 +81,7 @@ type Scheduler struct {
 
 	used    wake.Set[*Replica] // read or written since the last checkpoint
 	flushed wake.Set[*Replica] // their topics may set flush.ms
+	thinned wake.Set[*Replica] // their topics may delete finished messages
 	// grown are the replicas that RetainSoon has queued, usually because they have grown by a segment.
 	grown struct {
 		sync.Mutex
@@ -109,6 +113,7 @@ func (s *Scheduler) Start(wg *spawn.Group) {
 	wg.Go(s.retainGrown)
 	wg.Go(s.eraser.run)
 	wg.Go(s.flush)
+	wg.Go(s.thinLogs)
 	if s.cfg.Broker.LogCleanerEnable {
 		wg.Go(s.compactor.run)
 	}
@@ -122,6 +127,9 @@ func (s *Scheduler) Configure(p *Replica, settings *brokercfg.TopicSettings) {
 	}
 	if settings.Log.Compacts {
 		s.compactor.replicas.Add(p)
+	}
+	if settings.Thins {
+		s.thinned.Add(p)
 	}
 	s.eraser.noteEraseWait(settings)
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
-var limits = delay.Limits{Spans: 8, Slack: 50}
+var limits = delay.Limits{Spans: 8, SlackBytes: 6000}
 
 // delays is one partition of the topic of delayed messages.
 type delays struct {

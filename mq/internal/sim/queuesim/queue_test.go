@@ -33,6 +33,7 @@ type queue struct {
 	log                 topic
 	facts               []*fact
 	sent                map[string][]int64 // by id, when the copies that open a window were sent
+	reminders           []int64            // when the waiting messages with long delays were sent
 	lastKey             map[string]*fact
 	leaders             []*leader // the newest, and the one before it, which has not heard of that
 	epoch               int32

@@ -30,7 +30,7 @@ func TestSim(t *testing.T) {
 			"fenced", "write failed", "compacted", "change in a slot", "lock ran out", "renewed", "refused", "waited", "letter 2", "letter 3", "letter 4",
 			"duplicate", "filtered", "behind its key", "round resumed", "moved", "clock set back", "batch id fenced", "batch id repeated", "lock inherited",
 			"requeued", "adopted", "staged aborted", "turn left", "waited for urgent", "answered", "unheard", "dropped", "late answer",
-			"purged", "purge spared", "cancelled", "hidden",
+			"thinned", "purged", "purge spared", "cancelled", "hidden",
 			"alone", "alone after a leader", "retired", "backlog",
 			"for one member", "receiver config waits", "receiver config lapsed", "keys restored", "skewed", "window not extended", "swept",
 		},
@@ -69,7 +69,7 @@ func run(e *sim.Engine) error {
 		}
 	} else {
 		q, d, r := newQueue(w, nil), newDelays(w), newRegistry(w)
-		finals, faults = []func(){q.final, d.final, r.final}, []sim.Fault{
+		finals, faults = []func(){q.final, d.final, newThinning(q, d).final, r.final}, []sim.Fault{
 			fault("coordinator", 3*time.Second, r.move),
 			fault("leader", time.Second, q.elect), fault("store", time.Second, q.store.failOver), fault("compaction", time.Second, q.store.compact),
 			fault("mover", time.Second, d.load), fault("clock", 2*time.Second, d.stepClock),

@@ -5,15 +5,17 @@ import (
 	"math"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/internal/base/intervals"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/codec"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/superseded"
 )
 
-// A new copy may have gaps for two reasons: its leader has compacted its log, or that log stems from a salvaged one.
-// Only the second is a loss. Compaction removes a record if it is aborted, if a later record has its key, or if it is a
-// tombstone below Erased. Invariant: a record whose absence none of these explains counts as missing.
+// A new copy may have gaps because its leader has compacted or thinned its log, or because that log stems from a
+// salvaged one. Only the last is a loss. Compaction removes a record if it is aborted, if a later record has its key,
+// or if it is a tombstone below Erased. Thinning removes what all queues have finished. Invariant: a record whose
+// absence none of these explains counts as missing.
 //
 //  1. Compare checks each old batch against the new copy, and remembers the keys of the absent records.
 //  2. search reads the new copy for later records with those keys. The records whose keys it does not find are missing.
@@ -27,6 +29,8 @@ type Missing struct {
 	partition.Range
 	// Gaps says that some of them are missing from the middle of a history that both logs share.
 	Gaps bool
+	// Finished has the offsets that thinning may have removed. The caller sets it before the comparison.
+	Finished intervals.Set
 
 	// absent maps a key to the offset of its last old record that the new copy lacks. search removes the key when it
 	// finds a later record.
@@ -51,8 +55,8 @@ func (m *Missing) addGap(r partition.Range) {
 }
 
 // Compare compares about bytesMax of the batches from an offset on with a log, and adds to missing. It returns the
-// offset at which to continue, or math.MaxInt64 when it is done. compacts says that compaction may have thinned the
-// log.
+// offset at which to continue, or math.MaxInt64 when it is done. compacts says that compaction may have left gaps
+// in the log.
 func (r *Reader) Compare(log *partition.Partition, missing *Missing, offset, bytesMax int64, compacts bool) (next int64, err error) {
 	if missing.absent == nil {
 		missing.absent, missing.aborted, missing.searched = map[superseded.Hash]int64{}, map[int64]bool{}, math.MaxInt64
@@ -88,8 +92,8 @@ func (r *Reader) Compare(log *partition.Partition, missing *Missing, offset, byt
 	return math.MaxInt64, nil
 }
 
-// explains reports whether the new copy holds the old batch want, or may have lost its records to compaction. has is
-// the new copy's first batch from that offset on. Absent records with a key are left to search.
+// explains reports whether the new copy holds the old batch want, or may have lost its records to compaction or
+// thinning. has is the new copy's first batch from that offset on. Absent records with a key are left to search.
 func (m *Missing) explains(log *partition.Partition, h *batch.Header, want, has []byte, compacts bool) bool {
 	start := log.LogStart()
 	if h.NextOffset() <= start { // retention has deleted it meanwhile
@@ -103,7 +107,8 @@ func (m *Missing) explains(log *partition.Partition, h *batch.Header, want, has 
 		reversed := marker.Type == batch.Commit && m.aborted[h.ProducerID]
 		delete(m.aborted, h.ProducerID)
 		if reversed || !there {
-			return !reversed && compacts && h.BaseOffset < log.Erased()
+			compacted := compacts && h.BaseOffset < log.Erased()
+			return !reversed && (compacted || m.Finished.Contains(h.BaseOffset))
 		}
 		other, err := batch.ParseMarker(got, has)
 		sameProducer := got.IsControl() && got.ProducerID == h.ProducerID
@@ -121,8 +126,8 @@ func (m *Missing) explains(log *partition.Partition, h *batch.Header, want, has 
 		return false
 	case there && (complete || erased):
 		return true
-	case !compacts || aborted:
-		return compacts
+	case compacts && aborted:
+		return true
 	}
 
 	held := map[int64]bool{}
@@ -131,9 +136,11 @@ func (m *Missing) explains(log *partition.Partition, h *batch.Header, want, has 
 	}
 	explained := true
 	return eachRecord(h, want, func(rec batch.Record) {
+		if held[rec.Offset] || rec.Offset < start || m.Finished.Contains(rec.Offset) {
+			return
+		}
 		switch {
-		case held[rec.Offset] || rec.Offset < start:
-		case rec.Key == nil || len(m.absent) >= absentKeysMax:
+		case !compacts || rec.Key == nil || len(m.absent) >= absentKeysMax:
 			explained = false
 		case rec.Value == nil && rec.Offset < log.Erased():
 			delete(m.absent, m.hasher.Hash(rec.Key))

@@ -23,7 +23,7 @@
 // The state consists of the leader epochs, each producer's last batches, the open and aborted transactions, and a
 // sparse time index. Invariant: replaying the batches' headers in order rebuilds it. So checkpoints of the state only
 // save time. Open ignores a checkpoint that is missing, damaged or ahead of the log, and a truncation first removes the
-// checkpoints above the new end. Compaction keeps the headers that a replay needs.
+// checkpoints above the new end. Compaction and thinning keep the headers that a replay needs.
 //
 // The one exception is the start of an epoch without batches. Only that epoch's leader needs it, and records it anew.
 //

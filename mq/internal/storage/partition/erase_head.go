@@ -36,18 +36,30 @@ func withoutDead(h *batch.Header, b []byte, start int64) ([]byte, bool) {
 		return batch.AppendReduced(nil, *h, nil, batch.None, 0, 0), true
 	}
 
-	section, use := batch.Section(b), batch.None
-	if h.Codec() != batch.None {
-		var err error
-		if section, err = codec.Decompress(nil, section, h.Codec(), 0); err != nil {
-			return b, false
-		}
+	return retainRecords(h, b, func(r *batch.Record) bool { return r.Offset >= start })
+}
+
+// uncompressed returns the records of a batch.
+func uncompressed(h *batch.Header, b []byte) ([]byte, error) {
+	if h.Codec() == batch.None {
+		return batch.Section(b), nil
 	}
-	records, n, latest, err := batch.Retain(nil, h, section, func(r *batch.Record) bool { return r.Offset >= start })
+	return codec.Decompress(nil, batch.Section(b), h.Codec(), 0)
+}
+
+// retainRecords returns a batch with only the records that keep selects, and whether it had others. A batch that cannot
+// be decoded stays as it is.
+func retainRecords(h *batch.Header, b []byte, keep func(*batch.Record) bool) ([]byte, bool) {
+	section, err := uncompressed(h, b)
+	if err != nil {
+		return b, false
+	}
+	records, n, latest, err := batch.Retain(nil, h, section, keep)
 	if err != nil || n == h.Count {
 		return b, false
 	}
 
+	use := batch.None
 	if n > 0 && h.Codec() != batch.None {
 		if packed, err := codec.Compress(nil, records, h.Codec(), 0); err == nil && len(packed) < len(records) {
 			use, records = h.Codec(), packed

@@ -24,6 +24,7 @@ type Partition struct {
 	Retention      Retention
 	Compactor      Compactor
 	Eraser         Eraser
+	Thinner        Thinner
 	Integrity      Integrity
 
 	store   *logStore
@@ -65,6 +66,7 @@ func newPartition(cfg Config) *Partition {
 		store: store, live: live, checkpoints: checkpoints, cursors: cursors, pins: pins, times: times, lastStable: p.Txns.LastStable,
 	}
 	p.Eraser = Eraser{store: store, live: live, checkpoints: checkpoints, cursors: cursors, pins: pins}
+	p.Thinner = Thinner{store: store, live: live, checkpoints: checkpoints, cursors: cursors, pins: pins, lastStable: p.Txns.LastStable}
 	p.Integrity = Integrity{store: store, live: live, checkpoints: checkpoints, ages: ages}
 	return p
 }

@@ -11,7 +11,7 @@ import (
 var errPinCut = errors.New("partition: the log was truncated after it was pinned")
 
 // Pin keeps a log's batches on disk for a backup that reads them in order. Retention and deletion still raise the log
-// start, so clients see no difference. Compaction and erasure wait. One goroutine at a time uses a Pin.
+// start, so clients see no difference. Compaction, thinning and erasure wait. A Pin is for one goroutine at a time.
 //
 // A compaction that is already under way does no harm. It works below an earlier high watermark, and removes a
 // tombstone only if an earlier compaction has removed the key's values.

@@ -21,7 +21,7 @@ type logStore struct {
 	settings atomic.Pointer[Settings]
 	live     *liveState
 
-	compactMu ioMutex // for a compaction or an erasure
+	compactMu ioMutex // for a compaction, a thinning or an erasure
 	upkeepMu  ioMutex // for checkpoints, the log start and truncation
 	changeMu  ioMutex // for appends, truncation and epochs
 	openMu    ioMutex // for opening the wal

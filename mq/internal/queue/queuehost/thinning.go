@@ -1,0 +1,95 @@
+package queuehost
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"maps"
+	"sync"
+
+	"github.com/vivarium-go/vivarium/internal/base/intervals"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// The sweeper deletes only a prefix of a log. Package upkeep removes the finished records behind an unfinished one,
+// which is called thinning. This file tells it which records those are.
+
+var errNeedsUnknown = errors.New("not every coordinator has said which records its groups need")
+
+// Finished returns the offsets of a partition that all its groups have finished. It returns none unless the topic
+// deletes finished records.
+func (s *Service) Finished(topic zklayout.ID, index int32) (intervals.Set, error) {
+	finished, _, err := s.queryProgress(share.Part{Topic: topic, Index: index})
+	return finished, err
+}
+
+// Unneeded is like Finished, but leaves out the records whose ids a queue needs. It is for the partition's leader.
+func (s *Service) Unneeded(topic zklayout.ID, index int32) (intervals.Set, error) {
+	part := share.Part{Topic: topic, Index: index}
+	ids := s.idNeeds.of(part)
+	finished, needs, err := s.queryProgress(part)
+	if err != nil || len(finished) == 0 {
+		return nil, err
+	}
+	return finished.Without(needs.Remembered(ids)), nil
+}
+
+func (s *Service) queryProgress(part share.Part) (finished intervals.Set, _ *share.Needs, _ error) {
+	img := s.cfg.Cluster.Image()
+	t := img.TopicByID(part.Topic)
+	if !deletesFinished(t) || !img.ReceiverConfigs() {
+		return nil, nil, nil
+	}
+	needs := s.queryCluster(img, &share.NeedsQuery{Positions: []string{t.Name}, Progress: &part})
+
+	img = s.cfg.Cluster.Image() // a queue may have been declared during the query
+	if !allResponded(img, needs, backend.OffsetsTopic, backend.ShareTopic) {
+		return nil, nil, errNeedsUnknown
+	}
+	declared := s.declared(img).of(t.Name)
+	if len(declared) == 0 || !deletesFinished(img.TopicByID(part.Topic)) {
+		return nil, nil, nil
+	}
+	return needs.Unfinished(t.Name, part.Index, declared).Complement(), needs, nil
+}
+
+// LeaderGaps returns the offsets that are missing from the middle of a leader's log, or none if the leader does not
+// respond.
+func (s *Service) LeaderGaps(leader int32, topic zklayout.ID, index int32) intervals.Set {
+	ctx, cancel := context.WithTimeout(s.ctx, requestTimeout)
+	defer cancel()
+	query, _ := json.Marshal(&share.NeedsQuery{Gaps: &share.Part{Topic: topic, Index: index}}) // an id always encodes
+	return s.queryBroker(ctx, leader, query).Gaps
+}
+
+// idNeedsTable passes the share.IDNeeds of queues from the sweeper to thinning. The zero value is empty.
+type idNeedsTable struct {
+	mu     sync.Mutex
+	byPart map[share.Part]map[string]share.IDNeeds
+}
+
+func (t *idNeedsTable) put(key partitionKey, needs share.IDNeeds) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.byPart == nil {
+		t.byPart = map[share.Part]map[string]share.IDNeeds{}
+	}
+	if t.byPart[key.Part] == nil {
+		t.byPart[key.Part] = map[string]share.IDNeeds{}
+	}
+	t.byPart[key.Part][key.group] = needs
+}
+
+func (t *idNeedsTable) of(part share.Part) map[string]share.IDNeeds {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return maps.Clone(t.byPart[part])
+}
+
+func (t *idNeedsTable) drop(part share.Part) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	delete(t.byPart, part)
+}

@@ -1,0 +1,107 @@
+package upkeep
+
+import (
+	"slices"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/beat"
+	"github.com/vivarium-go/vivarium/internal/base/intervals"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+)
+
+// One unfinished message keeps a queue's log from being deleted beyond it. Thinning removes the finished records behind
+// it. Invariant: no replica removes a record that a group has not finished.
+//
+//  1. The leader asks which offsets nobody needs, and rewrites the segments that consist mostly of those.
+//  2. Each follower asks the leader for the gaps in its log, and removes the same records. So what consumers can no
+//     longer read leaves every disk, whichever segments a follower has, and however long it was away.
+//  3. A salvaged leader has gaps too. So before a follower removes a record, it asks whether that is finished.
+
+// thinPeriod is how often the logs of queues are checked.
+const thinPeriod = 10 * time.Second
+
+// Queues knows which records a broker's queues need. Package queuehost documents the methods.
+type Queues interface {
+	KeepsUnfinished(topic string) bool
+	Finished(topic zklayout.ID, index int32) (intervals.Set, error)
+	Unneeded(topic zklayout.ID, index int32) (intervals.Set, error)
+	LeaderGaps(leader int32, topic zklayout.ID, index int32) intervals.Set
+}
+
+// thinLogs thins one log after the other, until the context ends.
+func (s *Scheduler) thinLogs() {
+	tick := time.NewTimer(thinPeriod)
+	defer tick.Stop()
+	for wake.Wait(s.ctx, tick.C) {
+		s.cfg.Pace.Reset(tick, beat.Within(thinPeriod))
+
+		// The logs take turns, with one rewrite each. After a period, those that had no work are checked again.
+		began := time.Now()
+		logs := s.toThin()
+		for len(logs) > 0 && time.Since(began) < thinPeriod {
+			logs = slices.DeleteFunc(logs, func(p *Replica) bool { return !s.thin(p) })
+		}
+	}
+}
+
+// toThin returns the replicas that may have records to remove, and drops those of other topics from the set.
+func (s *Scheduler) toThin() (due []*Replica) {
+	for p := range s.thinned.Take() {
+		if status := p.UpkeepStatus(); status.Closed || !status.Thins {
+			continue
+		}
+		s.thinned.Add(p)
+		if p.Dir().Failure() == nil && p.Log.Thinner.Due() {
+			due = append(due, p)
+		}
+	}
+	return due
+}
+
+// thin rewrites a few segments of a log if that is due, and reports whether it has.
+func (s *Scheduler) thin(p *Replica) (rewritten bool) {
+	queues := s.cfg.Queues()
+	img := s.cfg.Image()
+	mp := s.thinnable(img, p)
+	if queues == nil || mp == nil || s.ctx.Err() != nil {
+		return false
+	}
+
+	// The pass begins before the requests, so it covers only records that were committed when they were sent.
+	budget := &eraseBudget{ctx: s.ctx, dir: p.Dir(), since: time.Now()}
+	pass := p.Log.Thinner.Begin(func() int64 { return p.UpkeepStatus().HighWatermark }, budget)
+
+	// The errors of the requests are not logged: a coordinator without a leader is reported elsewhere.
+	var err error
+	if leader := img.Leader(mp); leader == s.cfg.Broker.BrokerID {
+		unneeded, _ := queues.Unneeded(p.Key.Topic, p.Key.Index)
+		rewritten, err = pass.AsLeader(unneeded)
+	} else {
+		rewritten, err = pass.AsFollower(queues.LeaderGaps(leader, p.Key.Topic, p.Key.Index), func() intervals.Set {
+			finished, _ := queues.Finished(p.Key.Topic, p.Key.Index)
+			return finished
+		})
+	}
+
+	if p.isNewError(err) && s.ctx.Err() == nil && !p.ReportDamage(err) {
+		s.log.Warn("finished messages cannot be removed from the files yet", "topic", p.Topic, "partition", p.Key.Index, "err", err)
+	}
+	return rewritten
+}
+
+// thinnable returns the replica's partition if the replica is in sync with a leader, and the brokers of all replicas
+// know thinning, even those that are down. Otherwise it returns nil.
+func (s *Scheduler) thinnable(img *metadata.Image, p *Replica) *metadata.Partition {
+	t := img.TopicByID(p.Key.Topic)
+	if t == nil || int(p.Key.Index) >= len(t.Partitions) {
+		return nil
+	}
+	mp := &t.Partitions[p.Key.Index]
+	inSync := img.Leader(mp) != zklayout.NoLeader && slices.Contains(mp.State.ISR, s.cfg.Broker.BrokerID)
+	if !inSync || slices.ContainsFunc(mp.Replicas, func(b int32) bool { return !img.Features[b].Thinning }) {
+		return nil
+	}
+	return mp
+}

@@ -1,0 +1,138 @@
+package queuesim
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/intervals"
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// This file removes from a queue's log whatever thinning may remove, as early as it may. The queue's own checks then
+// show that no message is lost, and that new leaders still tell duplicates. A reminder is a message with an id and a
+// long delay. The file also bounds the bytes that stay, in the log of delayed messages too.
+
+// thinning is what the replicas of a queue's partition know.
+type thinning struct {
+	*queue
+	horizon share.Horizon
+	ids     map[string]share.IDNeeds
+}
+
+func newThinning(q *queue, d *delays) *thinning {
+	t := &thinning{queue: q, ids: map[string]share.IDNeeds{}}
+	q.every(100*time.Millisecond, t.thin)
+	q.every(100*time.Millisecond, d.checkBytes)
+	if q.settings.DuplicateWindow > 0 && sim.Chance(q.rng, 0.7) {
+		q.reminders = []int64{q.now()} // it is never due
+		q.engine.After(sim.Exp(q.rng, 2*time.Second), t.sendReminders)
+	}
+	return t
+}
+
+// sendReminders sends some messages that are due shortly before the faults end.
+func (t *thinning) sendReminders() {
+	sent := t.now()
+	wait := faultPhase - 500*time.Millisecond - t.engine.Now()
+	if wait < time.Second {
+		return
+	}
+
+	t.reminders = append(t.reminders, sent)
+	t.engine.After(wait, func() {
+		t.reminders = t.reminders[:1]
+		for range 40 {
+			id := fmt.Sprint(t.rng.IntN(200))
+			f := &fact{wanted: !t.noteID(id, sent), subject: "orders.new.eu", expires: share.Never}
+			t.facts = append(t.facts, f)
+			t.log.add(t.now(), nil, nil, share.HeaderSubject, f.subject, share.HeaderID, id, share.HeaderDelayed, fmt.Sprint(t.now()-sent))
+		}
+	})
+}
+
+// sendTimes returns when the messages that are not in the log yet were sent, or will be.
+func (q *queue) sendTimes() intervals.Set {
+	times := intervals.From(q.now() - delayMax)
+	for _, sent := range q.reminders {
+		times = times.Union(intervals.Of(sent, sent+1))
+	}
+	return times
+}
+
+func (t *thinning) thin() {
+	if p := t.leaders[0].partition; p != nil && len(t.reminders) > 0 {
+		if ids, ok := p.IDNeeds(t.horizon); ok {
+			t.ids[group] = ids
+			t.horizon = share.Horizon{End: int64(len(t.log)), Sent: t.sendTimes()}
+		}
+	}
+
+	needs := share.NewNeeds()
+	needs.Groups = t.store.machine.GroupNeeds(share.Part{})
+	needed := needs.Unfinished(topicName, 0, []string{group}).Union(needs.Remembered(t.ids))
+
+	kept, unsettled := 0, 0
+	for offset, f := range t.facts {
+		r := &t.log[offset]
+		if r.Raw != nil && !needed.Contains(int64(offset)) {
+			t.assert(f.finished || !f.wanted, "%d is thinned away, and is not finished", offset)
+			t.engine.Mark("thinned")
+			*r = share.Record{}
+		}
+		kept += len(r.Raw)
+		if !f.finishSaved || !f.finished || f.deadLettered {
+			unsettled += len(r.Raw)
+		}
+	}
+
+	if t.settings.DuplicateWindow == 0 && !t.settings.Backlogs {
+		t.assert(kept <= 2*unsettled+500, "the log keeps %d bytes for %d unfinished ones", kept, unsettled)
+	}
+}
+
+// final checks that the reminder which is never due keeps only ids from around its sending.
+func (t *thinning) final() {
+	for i := range t.log {
+		r := &t.log[i]
+		if r.Raw == nil {
+			continue
+		}
+		sent, _ := share.SentAt(r)
+		near := func(sent int64) bool {
+			return len(t.reminders) > 0 && sent <= t.reminders[0]+t.settings.DuplicateWindow
+		}
+		hasNearCopy := t.settings.FixedWindow && slices.ContainsFunc(t.sent[idOf(r)], func(first int64) bool { return near(first - t.settings.DuplicateWindow) })
+		t.assert(near(sent) || hasNearCopy, "%d stays in the log, and nobody needs it", i)
+	}
+}
+
+func idOf(r *share.Record) string {
+	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
+		if string(k) == share.HeaderID {
+			return string(v)
+		}
+	}
+	return ""
+}
+
+// checkBytes bounds the log whenever its leader has nothing to do.
+func (d *delays) checkBytes() {
+	wakeAt := d.schedule.WakeAt(d.clock())
+	if d.inRound || d.schedule.At > 0 || wakeAt <= d.clock() || wakeAt == share.Never {
+		return
+	}
+
+	var kept, waiting int64
+	for _, r := range d.log[d.schedule.Floor:d.schedule.Indexed()] {
+		size := int64(len(r.Raw)) + 64
+		if m := d.messages[string(r.Key)]; m != nil && m.arrivals == 0 {
+			waiting += size
+		}
+		if waiting > 0 {
+			kept += size
+		}
+	}
+	d.assert(kept <= 2*(waiting+limits.SlackBytes), "the log of delayed messages keeps %d bytes for %d that wait", kept, waiting)
+}

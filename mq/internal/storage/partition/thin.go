@@ -1,0 +1,306 @@
+package partition
+
+import (
+	"cmp"
+	"errors"
+	"math"
+	"slices"
+	"sync/atomic"
+
+	"github.com/vivarium-go/vivarium/internal/base/intervals"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/packfs"
+	"github.com/vivarium-go/vivarium/wal"
+)
+
+// Thinning removes records from the middle of a log by their offsets, which the caller names. Invariant: every other
+// record stays at its offset, with the outcome of its transaction, and a replay gives the same leader epochs,
+// producers' sequences and log end.
+//
+//  1. measure finds out how many bytes of each segment can be removed (thin_measure.go).
+//  2. chooseRun picks a few neighbouring segments.
+//  3. rewrite copies what stays of them (thin_copy.go), and commit swaps the copy in. Appends and reads go on.
+
+// Thinner thins one log. One goroutine at a time makes passes.
+type Thinner struct {
+	store       *logStore
+	live        *liveState
+	checkpoints *Checkpointer
+	cursors     *cursorCache
+	pins        *pinSet
+	lastStable  func(hw int64) int64
+
+	gaps      atomic.Pointer[intervals.Set] // as of the last pass; nil unless that was a leader's
+	requested atomic.Bool                   // another pass is due, however small the log is
+	measured  map[uint64]*measurement       // by the id of the segment; guarded by compactMu
+}
+
+func (th *Thinner) segmentBytes() int64 {
+	return cmp.Or(th.store.segmentBytes(th.store.settings.Load()), wal.SegmentBytesDefault)
+}
+
+// Due reports whether a pass may have work. A leader removes nothing until that frees a segment, so small logs need no
+// passes.
+func (th *Thinner) Due() bool {
+	if th.live.leo.Load() == th.live.logStart.Load() {
+		return false
+	}
+	l, err := th.store.wal()
+	return err == nil && (th.requested.Swap(false) || l.Size() >= th.segmentBytes()/2)
+}
+
+// Gaps returns the offsets that the last pass of a leader has found missing from the log. The caller must not change
+// them. Gaps makes another pass due, since a new leader knows none.
+func (th *Thinner) Gaps() intervals.Set {
+	th.requested.Store(true)
+	if gaps := th.gaps.Load(); gaps != nil {
+		return *gaps
+	}
+	return nil
+}
+
+// ThinPass is one attempt to thin a log. After an error or a crash the log is either unchanged or thinned.
+type ThinPass struct {
+	th         *Thinner
+	budget     packfs.Budget
+	generation uint64 // of the log
+	stableEnd  int64
+
+	log       *wal.Log
+	limit     int64 // the batches from this offset on stay as they are
+	removable intervals.Set
+}
+
+// Begin begins a pass over the records that are committed now. The pass does nothing if the log is truncated meanwhile.
+func (th *Thinner) Begin(highWatermark func() int64, budget packfs.Budget) *ThinPass {
+	generation := th.generation()
+	return &ThinPass{th: th, budget: budget, generation: generation, stableEnd: th.lastStable(highWatermark())}
+}
+
+func (th *Thinner) generation() uint64 {
+	th.live.mu.Lock()
+	defer th.live.mu.Unlock()
+	return th.live.generation
+}
+
+// AsLeader rewrites some segments that are at least half unneeded, if all such segments together free one. It leaves
+// the records before the first needed one to DeleteRecordsBefore, which is cheaper. If it returns true, more may be
+// left.
+func (p *ThinPass) AsLeader(unneeded intervals.Set) (rewritten bool, err error) {
+	if len(unneeded) > 0 && unneeded[0].From <= p.th.live.logStart.Load() {
+		unneeded = unneeded[1:]
+	}
+
+	return p.run(unneeded, func() ([]thinSegment, error) {
+		if p.th.gaps.Load() == nil {
+			p.th.measured = nil // as a follower, the log may have copied gaps since it was measured
+		}
+		segments, err := p.measure(false)
+		if err != nil {
+			return nil, err
+		}
+		p.th.gaps.Store(new(p.th.gapsOf(segments)))
+
+		worthwhile := func(s thinSegment) bool { return 2*s.freed >= s.Bytes }
+		return chooseRun(segments, worthwhile, p.th.segmentBytes(), p.th.segmentBytes()), nil
+	})
+}
+
+// AsFollower rewrites some segments that have records in the leader's gaps. It removes only finished records, and calls
+// finished only if it has found any such segment. If it returns true, more may be left.
+func (p *ThinPass) AsFollower(gaps intervals.Set, finished func() intervals.Set) (rewritten bool, err error) {
+	p.th.gaps.Store(nil)
+	hasRemovable := func(s thinSegment) bool { return s.freed > 0 }
+
+	return p.run(gaps, func() ([]thinSegment, error) {
+		segments, err := p.measure(true)
+		if err != nil || !slices.ContainsFunc(segments, hasRemovable) {
+			return nil, err
+		}
+
+		p.th.requested.Store(true)
+		p.removable = p.removable.Without(finished().Complement())
+		segments, err = p.measure(true)
+		return chooseRun(segments, hasRemovable, 1, p.th.segmentBytes()), err
+	})
+}
+
+// run rewrites the segments that choose returns.
+func (p *ThinPass) run(offsets intervals.Set, choose func() ([]thinSegment, error)) (rewritten bool, err error) {
+	store := p.th.store
+	store.compactMu.lock()
+	defer store.compactMu.unlock()
+	if err := store.usable(); err != nil || p.stableEnd <= 0 || p.interrupted() {
+		return false, err
+	}
+	if err := p.setRemovable(offsets); err != nil {
+		return false, p.failure(err)
+	}
+
+	run, err := choose()
+	if err != nil || len(run) == 0 {
+		return false, p.failure(err)
+	}
+	if err := p.rewrite(run); err != nil {
+		return false, p.failure(err)
+	}
+	return true, nil
+}
+
+// failure returns the error that the caller of a pass gets.
+func (p *ThinPass) failure(err error) error {
+	if errors.Is(err, wal.ErrPoisoned) {
+		return p.th.store.fail(err)
+	}
+	if errors.Is(err, wal.ErrGone) { // a deletion, a truncation or a backup came between
+		return nil
+	}
+	return err
+}
+
+// interrupted reports whether the log was truncated since Begin, or is pinned. A backup holds the queues' progress as
+// of its start, and so needs records that have been finished since.
+func (p *ThinPass) interrupted() bool {
+	return p.th.generation() != p.generation || p.th.pins.lowest() != math.MaxInt64
+}
+
+// setRemovable opens the log, and limits the offsets to those that the pass may remove. The last stable batch stays, so
+// that neither a reader nor a truncation finds the log ending in a gap.
+func (p *ThinPass) setRemovable(offsets intervals.Set) (err error) {
+	if p.log, err = p.th.store.wal(); err != nil || len(offsets) == 0 {
+		return err
+	}
+	lastStable, found, err := p.log.Floor(uint64(p.stableEnd - 1))
+	if err != nil || !found {
+		return err
+	}
+	p.limit = int64(lastStable)
+	p.removable = offsets.Without(intervals.Of(p.th.live.logStart.Load(), p.limit).Complement())
+	return nil
+}
+
+// runSegmentsMax bounds how many full segments one rewrite reads.
+const runSegmentsMax = 8
+
+// chooseRun returns the first selected segment with some of its neighbours, or nil if all selected segments together
+// free less than freedMin. Small neighbours are merged in, or each rewrite would leave another file.
+func chooseRun(segments []thinSegment, selected func(thinSegment) bool, freedMin, segmentBytes int64) []thinSegment {
+	freed := int64(0)
+	for _, s := range segments {
+		if selected(s) {
+			freed += s.freed
+		}
+	}
+	if freed < freedMin {
+		return nil
+	}
+	small := func(s thinSegment) bool { return s.Sealed && s.Bytes < segmentBytes/8 }
+
+	first := slices.IndexFunc(segments, selected)
+	end := first + 1
+	read := segments[first].Bytes
+	written := read - segments[first].freed
+	for ; end < len(segments) && read < runSegmentsMax*segmentBytes && written < segmentBytes; end++ {
+		s := segments[end]
+		if !selected(s) && !(small(s) && 2*written+s.Bytes <= read) {
+			break
+		}
+		read += s.Bytes
+		written += s.Bytes - s.freed
+	}
+
+	if first > 0 && small(segments[first-1]) && segments[first-1].Bytes <= read {
+		first--
+	}
+	return segments[first:end]
+}
+
+// rewrite replaces neighbouring segments with a copy that lacks the removable records.
+func (p *ThinPass) rewrite(run []thinSegment) error {
+	kept := int64(0)
+	for _, s := range run {
+		kept += s.Bytes - s.freed
+	}
+	if err := p.budget.Reserve(kept); err != nil {
+		return err
+	}
+	if err := p.th.store.markDirty(); err != nil {
+		return err
+	}
+
+	r, err := p.beginReplacement(run)
+	if err != nil {
+		return err
+	}
+	defer r.Abort()
+
+	old := r.Segments()
+	batches := Range{int64(old[0].First), int64(old[len(old)-1].Last) + 1}
+	c := p.newCopy(batches)
+	if err := c.fill(r); err != nil {
+		return err
+	}
+	if !c.removedAny {
+		return wal.ErrGone
+	}
+	return p.commit(r, c)
+}
+
+// beginReplacement seals and syncs the segments, as a replacement requires.
+func (p *ThinPass) beginReplacement(run []thinSegment) (*wal.Replacement, error) {
+	last := run[len(run)-1]
+	if last.Sealed {
+		if err := p.log.Sync(); err != nil {
+			return nil, err
+		}
+		return p.log.NewTailReplacement(run[0].First, last.Last)
+	}
+
+	if err := p.log.Roll(); err != nil {
+		return nil, err
+	}
+	return p.log.NewTailReplacement(run[0].First, wal.KeyMax)
+}
+
+// commit swaps the replacement in.
+func (p *ThinPass) commit(r *wal.Replacement, c *thinCopy) error {
+	th := p.th
+	th.store.upkeepMu.lock()
+	defer th.store.upkeepMu.unlock()
+	if p.interrupted() {
+		return wal.ErrGone
+	}
+
+	// The last checkpoint may end with a batch that is removed now, which would make it unusable.
+	th.pruneTimeIndex(c.batches, c.written)
+	if err := th.checkpoints.writeNow(); err != nil {
+		return err
+	}
+	if err := r.Commit(); err != nil {
+		return err
+	}
+
+	th.cursors.closeIdle()
+	th.requested.Store(true)
+	th.store.notifyDiscard()
+	return nil
+}
+
+// pruneTimeIndex leaves a range of offsets only as many entries as its remaining bytes call for.
+func (th *Thinner) pruneTimeIndex(within Range, bytes int64) {
+	th.store.changeMu.lock()
+	defer th.store.changeMu.unlock()
+	th.live.mu.Lock()
+	defer th.live.mu.Unlock()
+
+	st := th.live.state
+	byOffset := func(e indexEntry, offset int64) int { return cmp.Compare(e.Offset, offset) }
+	first, _ := slices.BinarySearchFunc(st.timeIndex, within.From, byOffset)
+	end, _ := slices.BinarySearchFunc(st.timeIndex, within.End, byOffset)
+
+	stride := max((end-first)/int(bytes/st.indexEvery+1), 1)
+	var kept []indexEntry
+	for i := first; i < end; i += stride {
+		kept = append(kept, st.timeIndex[i])
+	}
+	st.timeIndex = slices.Replace(st.timeIndex, first, end, kept...)
+}

@@ -1,0 +1,104 @@
+package partition
+
+import (
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/wal"
+)
+
+// A batch whose records are all removed keeps its header if it is the first of the copy or of a leader epoch, or among
+// its producer's last ones.
+//
+// An abort marker always stays. A commit marker is removed if nothing is left of its transaction, and its producer has
+// an earlier and a later marker in the copy. The earlier one shows that the whole transaction was seen. The later one
+// ends the transaction for a follower that has copied its records, but not yet its marker; those records are finished,
+// so their outcome no longer matters.
+
+// thinCopy copies what stays of a range of batches.
+type thinCopy struct {
+	pass    *ThinPass
+	batches Range
+
+	lastBatches lastBatches
+	lastMarkers map[int64]int64 // by producer, the offset of its last marker in the range, below the pass's limit
+	txnRemoved  map[int64]bool  // by producer: the copy has passed a marker, and kept no batch since
+	epoch       int32           // the leader epoch of the previous batch
+
+	written    int64 // bytes
+	removedAny bool
+}
+
+func (p *ThinPass) newCopy(batches Range) *thinCopy {
+	live := p.th.live
+	live.mu.Lock()
+	defer live.mu.Unlock()
+	return &thinCopy{
+		pass: p, batches: batches, lastBatches: newLastBatches(live.state.producers, p.limit),
+		lastMarkers: map[int64]int64{}, txnRemoved: map[int64]bool{}, epoch: noEpoch - 1,
+	}
+}
+
+// fill reads the batches twice: to find each producer's last ones, and to append those that stay to the replacement.
+func (c *thinCopy) fill(r *wal.Replacement) error {
+	p := c.pass
+	stable := Range{c.batches.From, min(c.batches.End, p.limit)}
+	err := eachBatch(p.log, stable, p.th.store.isClosed, p.budget.Pace, func(h *batch.Header, _ []byte) (bool, error) {
+		c.lastBatches.see(h)
+		if h.IsControl() {
+			c.lastMarkers[h.ProducerID] = h.BaseOffset
+		}
+		return true, nil
+	})
+	if err != nil {
+		return err
+	}
+
+	return eachBatch(p.log, c.batches, p.th.store.isClosed, p.budget.Pace, func(h *batch.Header, b []byte) (bool, error) {
+		kept := c.reduce(h, b)
+		if kept == nil {
+			return true, nil
+		}
+		c.written += int64(len(kept))
+		return true, r.Append(wal.Record{Key: uint64(h.BaseOffset), Payload: kept})
+	})
+}
+
+// reduce returns the next batch without its removable records, or nil to remove the whole batch.
+func (c *thinCopy) reduce(h *batch.Header, b []byte) []byte {
+	beginsEpoch := h.LeaderEpoch != c.epoch
+	c.epoch = h.LeaderEpoch
+
+	if h.IsControl() {
+		removed := !beginsEpoch && c.removesMarker(h, b)
+		c.txnRemoved[h.ProducerID] = true
+		if removed {
+			return nil
+		}
+		return b
+	}
+
+	kept := c.withoutRemovable(h, b)
+	emptied := len(kept) == batch.HeaderLen && c.pass.removable.Contains(h.BaseOffset)
+	if emptied && !beginsEpoch && !c.lastBatches.has(h) {
+		return nil
+	}
+	delete(c.txnRemoved, h.ProducerID)
+	return kept
+}
+
+func (c *thinCopy) removesMarker(h *batch.Header, b []byte) bool {
+	marker, err := batch.ParseMarker(*h, b)
+	if err != nil || marker.Type != batch.Commit || !c.pass.removable.Contains(h.BaseOffset) {
+		return false
+	}
+	return c.txnRemoved[h.ProducerID] && h.BaseOffset < c.lastMarkers[h.ProducerID]
+}
+
+func (c *thinCopy) withoutRemovable(h *batch.Header, b []byte) []byte {
+	removable := c.pass.removable
+	if removable.Count(h.BaseOffset, h.NextOffset()) == 0 {
+		return b
+	}
+	kept, reduced := retainRecords(h, b, func(r *batch.Record) bool { return !removable.Contains(r.Offset) })
+	c.removedAny = c.removedAny || reduced
+	return kept
+}

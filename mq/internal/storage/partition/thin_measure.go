@@ -1,0 +1,141 @@
+package partition
+
+import (
+	"github.com/vivarium-go/vivarium/internal/base/intervals"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/wal"
+)
+
+// Offsets do not tell how many bytes thinning would free: a few large records may lie among many small ones. So a
+// segment with removable offsets is read, and read again only when enough has changed to make a difference.
+
+// frameBytes is about what the wal adds to each batch.
+const frameBytes = 24
+
+// thinSegment is a segment, with about how many bytes a rewrite would free.
+type thinSegment struct {
+	wal.SegmentInfo
+	freed int64
+}
+
+// measurement is the result of reading a segment.
+type measurement struct {
+	bytes     int64 // the size of the segment at that time
+	from      int64 // its first offset that could be removable
+	removable int64 // how many of its offsets were
+	freed     int64
+	largest   int64         // the most that one more removable offset can add to freed
+	gaps      intervals.Set // the offsets without a record or marker, up to the next segment
+}
+
+// measure returns the log's segments. Unless exact is set, freed may be too low for a segment that is less than half
+// removable, and is 0 for an active segment of the usual size.
+func (p *ThinPass) measure(exact bool) ([]thinSegment, error) {
+	infos := p.log.Segments()
+	segments := make([]thinSegment, len(infos))
+	measured := map[uint64]*measurement{}
+	for i, info := range infos {
+		segments[i].SegmentInfo = info
+		offsets := Range{int64(info.First), p.limit}
+		if i+1 < len(infos) {
+			offsets.End = int64(infos[i+1].First)
+		}
+		m := p.th.measured[info.ID]
+		if m != nil {
+			measured[info.ID] = m
+		}
+
+		now := &measurement{bytes: info.Bytes, removable: p.removable.Count(offsets.From, offsets.End)}
+		if now.removable == 0 {
+			continue
+		}
+		now.from = max(offsets.From, p.removable[0].From)
+
+		// The active segment may be large if it was begun before the topic had a queue.
+		eligible := exact || info.Sealed || info.Bytes > 2*p.th.segmentBytes()
+		if m == nil || (eligible && m.outdated(now, exact)) {
+			if err := p.read(offsets, now); err != nil {
+				return nil, err
+			}
+			m = now
+			measured[info.ID] = m
+		}
+		if eligible {
+			segments[i].freed = min(m.freed, info.Bytes)
+		}
+	}
+	p.th.measured = measured
+	return segments, nil
+}
+
+// outdated reports whether the segment has to be read again.
+func (m *measurement) outdated(now *measurement, exact bool) bool {
+	added := now.removable - m.removable
+	if added < 0 || now.from > m.from {
+		return true
+	}
+	if added == 0 {
+		return false
+	}
+	mayBeHalf := 2*(m.freed+min(added, m.bytes)*m.largest) >= m.bytes
+	return exact || now.bytes != m.bytes || mayBeHalf
+}
+
+// read completes a measurement from the batches in a range.
+func (p *ThinPass) read(offsets Range, m *measurement) error {
+	var present intervals.Set
+	err := eachBatch(p.log, offsets, p.th.store.isClosed, p.budget.Pace, func(h *batch.Header, b []byte) (bool, error) {
+		present = p.measureBatch(h, b, m, present)
+		return true, nil
+	})
+	m.gaps = intervals.Of(offsets.From, offsets.End).Without(present)
+	return err
+}
+
+// measureBatch adds a batch to a measurement, and appends its records' offsets to present.
+func (p *ThinPass) measureBatch(h *batch.Header, b []byte, m *measurement, present intervals.Set) intervals.Set {
+	section, err := uncompressed(h, b)
+	if h.IsControl() || err != nil {
+		return present.Append(h.BaseOffset, h.NextOffset())
+	}
+	overhead := int64(batch.HeaderLen + frameBytes)
+	if h.IsTransactional() {
+		overhead *= 2 // its marker may go with it
+	}
+
+	removed := int64(0)
+	r := batch.NewReader(*h, section)
+	for rest := section; r.Next(); rest = r.Rest() {
+		offset := r.Record().Offset
+		size := int64(len(rest) - len(r.Rest()))
+		present = present.Append(offset, offset+1)
+		if p.removable.Contains(offset) {
+			removed += size
+		} else {
+			m.largest = max(m.largest, size+overhead)
+		}
+	}
+	if r.Err() != nil || removed == 0 {
+		return present
+	}
+
+	m.freed += max(removed*int64(len(batch.Section(b)))/int64(len(section)), 1)
+	if removed == int64(len(section)) {
+		m.freed += overhead
+	}
+	return present
+}
+
+// gapsOf returns the gaps of the segments that have been measured.
+func (th *Thinner) gapsOf(segments []thinSegment) (gaps intervals.Set) {
+	for _, s := range segments {
+		m := th.measured[s.ID]
+		if m == nil {
+			continue
+		}
+		for _, gap := range m.gaps {
+			gaps = gaps.Append(gap.From, gap.End)
+		}
+	}
+	return gaps
+}
