@@ -106,7 +106,14 @@ func TestSlowQueueWritesLittle(t *testing.T) {
 	run("a backlog in large batches", nil, func(t *diskTest, q *Queue, _ func(*Message)) {
 		require.NoError(t, q.Send(t.ctx, jobsOfSize(300, 1000)...))
 		t.requireCheapJobs(q, nil)
-		require.Less(t, len(t.records("mail")), 300)
+		left := len(t.records("mail"))
+		require.Less(t, left, 300)
+		require.NoError(t, q.Close())
+
+		require.NoError(t, t.cluster.Stop(t.ctx, 1))
+		require.NoError(t, t.cluster.Restart(t.ctx, 1))
+		testwait.Sleep(10 * time.Second)
+		require.Less(t, len(t.records("mail")), left, "a restart ends the wait")
 	})
 	run("a backlog of delayed jobs", nil, func(t *diskTest, q *Queue, _ func(*Message)) {
 		jobs := jobsOfSize(300, 1000)
@@ -128,7 +135,7 @@ func TestSlowQueueWritesLittle(t *testing.T) {
 			require.NoError(t, t.queue(JobQueue(fmt.Sprint("other", i))).Send(t.ctx, jobsOfSize(1, 40_000)...))
 		}
 		t.requireCheapJobs(q, send)
-		require.Less(t, len(t.records("mail")), 25)
+		require.Empty(t, t.records("mail"))
 	})
 }
 

@@ -71,7 +71,7 @@ type Leader interface {
 	// DeleteRecords deletes the records before offset (-1: the high watermark), and returns the new log start offset.
 	DeleteRecords(offset int64) (logStart int64, code kerr.Code)
 	// DeletionCost estimates the bytes that DeleteRecords would cause to be written. See partition.Eraser.Cost.
-	DeletionCost(offset int64) (own, journal int64)
+	DeletionCost(offset int64) int64
 	// Gaps returns offsets whose records are missing from the middle of the log. See partition.Thinner.Gaps.
 	Gaps() intervals.Set
 	// AwaitDeleted waits until the in-sync replicas have also deleted the records before logStart.

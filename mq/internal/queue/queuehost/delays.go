@@ -65,7 +65,7 @@ func (s *Service) LeadDelays(log backend.Partition, own coordinator.Log, epoch i
 		defer log.Unwatch(grown)
 		for failures := 1; ; failures++ {
 			// After an error the mover's memory is ahead of the log, so a new mover starts over from the log.
-			err := (&mover{s: s, log: log, appender: own, epoch: epoch}).run(grown)
+			err := (&mover{s: s, log: log, appender: own, epoch: epoch, trimBudget: newWriteBudget(epoch)}).run(grown)
 			if retry.Sleep(s.ctx, writeBackoff.Delay(failures)) != nil || s.leadershipEnded(leadership{log, epoch}) {
 				return
 			}
@@ -225,16 +225,16 @@ func (m *mover) trim() int64 {
 	m.trimAt = now + trimPeriod
 
 	start, _ := m.appender.Bounds()
-	own, journal := m.log.DeletionCost(floor)
+	cost := m.log.DeletionCost(floor)
 	allowance := (floor - start) * bytesPerDelayRecord
 	if floor > start {
-		if !m.trimBudget.allows(now, own+journal, allowance) {
+		if !m.trimBudget.allows(now, cost, allowance) {
 			return m.trimBudget.deadline
 		}
 		if _, code := m.log.DeleteRecords(floor); code != kerr.None {
 			return m.trimAt
 		}
-		m.trimBudget.spend(own+journal, allowance)
+		m.trimBudget.spend(cost, allowance)
 	}
 
 	m.trimmed = floor

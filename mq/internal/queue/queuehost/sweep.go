@@ -137,9 +137,6 @@ type sweeper struct {
 	unready map[string]bool
 	// withIDs has the running partitions that may have ids to forget.
 	withIDs map[*partition]struct{}
-	// packed has the packed logs whose deletions wait for journalBudget, with the size of their journal.
-	packed        map[*sweptLog]int64
-	journalBudget writeBudget
 }
 
 // sweptLog is a partition of a topic with declared queues, for one leader epoch.
@@ -173,7 +170,7 @@ func (l *sweptLog) Note() {}
 func (s *Service) sweep() {
 	k := &sweeper{
 		s: s, img: &metadata.Image{}, logs: map[share.Part]*sweptLog{}, unready: map[string]bool{},
-		withIDs: map[*partition]struct{}{}, packed: map[*sweptLog]int64{},
+		withIDs: map[*partition]struct{}{},
 	}
 	defer func() {
 		for part := range k.logs {
@@ -259,7 +256,9 @@ func (k *sweeper) sweepOnce(img *metadata.Image) (wakeAt int64) {
 	}
 
 	k.check(due, now)
-	wakeAt = min(wakeAt, k.forgetOldIDs(img, due), k.deleteFinished(img, due), k.endSweep(due, now))
+	wakeAt = min(wakeAt, k.forgetOldIDs(img, due))
+	k.deleteFinished(img, due)
+	wakeAt = min(wakeAt, k.endSweep(due, now))
 	if len(k.unready) > 0 {
 		return now
 	}
@@ -301,7 +300,7 @@ func (k *sweeper) endSweep(logs []*sweptLog, now int64) (wakeAt int64) {
 		wakeAt = now + indexIdleMillis
 	}
 	for _, l := range logs {
-		l.workAt = k.nextDeletion(l, now)
+		l.workAt = l.nextDeletion(now)
 		for _, w := range l.watches {
 			w.endVisit()
 			l.workAt = min(l.workAt, w.workAt())
@@ -395,7 +394,6 @@ func (k *sweeper) findLogsOf(before, t *metadata.Topic, groups []string, reconfi
 func (k *sweeper) setLog(part share.Part, l *sweptLog) {
 	if old := k.logs[part]; old != nil && old != l {
 		old.log.Unwatch(old)
-		delete(k.packed, old)
 		k.s.idNeeds.drop(part)
 	}
 	k.logs[part] = l
@@ -417,6 +415,7 @@ func (k *sweeper) logOf(part share.Part) *sweptLog {
 	}
 	if l == nil || l.log != log || l.epoch != end.LeaderEpoch {
 		l = &sweptLog{Part: part, log: log, epoch: end.LeaderEpoch, watches: map[string]*watch{}, work: k.s.sweepWork}
+		l.budget = newWriteBudget(l.epoch)
 		log.Watch(l, false)
 	}
 	l.changed.Store(true)

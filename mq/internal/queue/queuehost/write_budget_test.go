@@ -20,3 +20,14 @@ func TestCostlyDeletionWaitsForADayAtMost(t *testing.T) {
 	require.False(t, b.allows(deferMillisMax+2, 100, 0))
 	require.True(t, b.allows(deferMillisMax+2, 100, 100), "the debt is bounded")
 }
+
+func TestBusyPeriodPaysForItsLastDeletion(t *testing.T) {
+	var b writeBudget
+	b.spend(0, 1<<30)
+	require.False(t, b.allows(1, 1<<20, 0))
+	require.True(t, b.allows(1+savingsWaitMillis, 1<<20, 0))
+	b.spend(1<<20, 0)
+
+	require.False(t, b.allows(2*savingsWaitMillis, 1<<20, 0))
+	require.False(t, b.allows(9*savingsWaitMillis, 1<<20, 0))
+}

@@ -97,7 +97,7 @@ func (p *Replica) EpochEnd(currentEpoch, asked int32) (kerr.Code, int32, int64) 
 func (p *Replica) Gaps() intervals.Set { return p.log.Thinner.Gaps() }
 
 // DeletionCost implements backend.Leader.
-func (p *Replica) DeletionCost(offset int64) (own, journal int64) { return p.log.Eraser.Cost(offset) }
+func (p *Replica) DeletionCost(offset int64) int64 { return p.log.Eraser.Cost(offset) }
 
 // DeleteRecords implements backend.Leader.
 func (p *Replica) DeleteRecords(offset int64) (int64, kerr.Code) {

@@ -73,15 +73,6 @@ func (d *Dir) Outgrows(size int) bool {
 	return packed && size > 0 && !d.fs.fits(d.bytes.Load(), size)
 }
 
-// JournalBytes returns how much Erase writes after the directory has lost data: the size of all packed directories, or
-// 0 if this one is not packed. d may be nil.
-func (d *Dir) JournalBytes() int64 {
-	if d == nil || d.leftJournal.Load() {
-		return 0
-	}
-	return d.fs.bytes.Load()
-}
-
 func (f *FS) insertLocked(name string) *Dir {
 	d := &Dir{fs: f, name: name, ioMu: make(ioMutex, 1)}
 	f.mu.dirs[name] = d

@@ -25,6 +25,20 @@ func (t tree) discards(c change) bool {
 	return false
 }
 
+// rewriteShareMax is how many bytes of a rewrite of the journal one directory's erasure may cause.
+const rewriteShareMax = 16 << 10
+
+// NoteErasure notes that the directory is about to lose data, and reports whether it should be unpacked first. That is
+// the case if too few directories share the next rewrite of the journal: one busy directory would have all the others
+// written again and again. d may be nil.
+func (d *Dir) NoteErasure() (unpack bool) {
+	if d == nil || d.leftJournal.Load() {
+		return false
+	}
+	sharing := max(d.fs.erasures.Add(1), d.fs.lastErasures.Load())
+	return d.fs.bytes.Load()-d.bytes.Load() > sharing*rewriteShareMax
+}
+
 // Erase removes deleted and overwritten data from the journal's files. If there is such data, Erase appends every
 // directory anew and deletes all earlier segments. Changes go on meanwhile, and a crash loses nothing. f may be nil.
 func (f *FS) Erase(budget Budget) error {
@@ -34,6 +48,7 @@ func (f *FS) Erase(budget Budget) error {
 	var err error
 	if f.hasDeadData.Load() && !f.trimming.Swap(true) {
 		f.hasDeadData.Store(false) // first, so that what is discarded from now on sets it again
+		f.lastErasures.Store(f.erasures.Swap(0))
 		if err = f.rewriteIntoNewSegments(budget); err != nil {
 			f.hasDeadData.Store(true)
 		}

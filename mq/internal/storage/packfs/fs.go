@@ -25,10 +25,12 @@ type FS struct {
 	flusher *wal.Flusher
 	journal journal
 
-	bytes            atomic.Int64 // of all packed directories
-	trimming         atomic.Bool
-	hasDeadData      atomic.Bool  // the journal may hold data that no file has any more
-	retryTrimAtBytes atomic.Int64 // after a failed trim: the journal size at which to retry
+	bytes       atomic.Int64 // of all packed directories
+	trimming    atomic.Bool
+	hasDeadData atomic.Bool // the journal may hold data that no file has any more
+	// erasures counts the calls of NoteErasure since the last rewrite, and lastErasures those that led to it.
+	erasures, lastErasures atomic.Int64
+	retryTrimAtBytes       atomic.Int64 // after a failed trim: the journal size at which to retry
 
 	mu struct {
 		sync.Mutex

@@ -158,6 +158,10 @@ func (er *Eraser) eraseHead(l *wal.Log, start int64, budget packfs.Budget) (rewr
 		return false, err
 	}
 
+	if err := er.leaveJournalIfCostly(); err != nil {
+		return false, err
+	}
+
 	r, err := replaceHead(l, start)
 	if err != nil {
 		return false, err

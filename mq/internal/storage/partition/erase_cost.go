@@ -2,21 +2,20 @@ package partition
 
 // About how many bytes a deletion and its erasure write for each item that a log keeps track of.
 const (
-	costPerProducerBatch = 400 // up to two stubs, which are never freed, and its place in the checkpoints
+	costPerProducerBatch = 256 // up to two stubs, and its place in the checkpoints
 	costPerIndexEntry    = 40  // of the time index or the aborted transactions, in the checkpoints
 	costPerSegment       = 128 // in the manifests
 )
 
-// Cost estimates the writes that follow if the log start is raised to an offset. own is by how many bytes the writes to
-// the log's own files exceed the deleted bytes. journal is the size of the journal that is rewritten if the log is
-// packed; one such rewrite serves all logs in it. Cost reads no records.
-func (er *Eraser) Cost(offset int64) (own, journal int64) {
+// Cost estimates by how many bytes the writes that follow a deletion up to an offset exceed the deleted bytes. It reads
+// no records.
+func (er *Eraser) Cost(offset int64) int64 {
 	l, err := er.store.wal()
 	if err != nil {
-		return 0, 0 // the deletion reports the error
+		return 0 // the deletion reports the error
 	}
 	segments := l.Segments()
-	own = er.stateCost() + int64(len(segments))*costPerSegment
+	cost := er.stateCost() + int64(len(segments))*costPerSegment
 
 	start := er.live.logStart.Load()
 	for i, s := range segments {
@@ -35,9 +34,12 @@ func (er *Eraser) Cost(offset int64) (own, journal int64) {
 		// The segment's records are taken to be equally large.
 		deleted := float64(min(offset, end)-first) / float64(end-first)
 		copied := 1 - deleted
-		own += int64(float64(s.Bytes) * (copied - deleted))
+		if int64(s.First) < start { // its bytes may be stubs, which stay
+			deleted = min(deleted, copied)
+		}
+		cost += int64(float64(s.Bytes) * (copied - deleted))
 	}
-	return max(own, 0), er.store.packed.Load().JournalBytes()
+	return max(cost, 0)
 }
 
 // stateCost returns the part of Cost that depends on the size of the state.
@@ -48,7 +50,25 @@ func (er *Eraser) stateCost() int64 {
 	st := er.live.state
 	cost := int64(len(st.timeIndex)+len(st.txns.aborted)) * costPerIndexEntry
 	for _, p := range st.producers {
-		cost += int64(max(p.batchCount, 1)) * costPerProducerBatch
+		batches := max(p.batchCount, 1)
+		if p.epoch > 0 { // the batches of earlier epochs leave stubs too
+			batches = windowLen
+		}
+		cost += int64(batches) * costPerProducerBatch
 	}
 	return cost
+}
+
+// leaveJournalIfCostly gives a packed log its own files, if its erasures would rewrite much of other logs.
+func (er *Eraser) leaveJournalIfCostly() error {
+	er.store.changeMu.lock()
+	defer er.store.changeMu.unlock()
+	packed := er.store.packed.Load()
+	if err := er.store.usable(); err != nil || !packed.NoteErasure() {
+		return err
+	}
+	if err := packed.Unpack(); err != nil {
+		return er.store.failUnlessExhausted(err)
+	}
+	return nil
 }
