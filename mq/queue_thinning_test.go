@@ -67,6 +67,12 @@ func TestRemindersKeepOnlyTheIDsThatTheyMayRepeat(t *testing.T) {
 			require.NoError(t, q.Send(t.ctx, &Message{ID: id}, &Message{ID: id, Delay: 5 * time.Minute}))
 		}
 
+		require.NoError(t, q.Send(t.ctx, &Message{ID: "alone", Delay: month}))
+		testwait.Sleep(15 * time.Second)
+		t.sendNumbered(q, 5)
+		require.Len(t, t.receive(q, time.Minute, nil), 5)
+		require.Empty(t, t.records("mail"))
+
 		remind("before")
 		testwait.Sleep(15 * time.Second)
 		t.sendNumbered(q, 150)

@@ -74,12 +74,13 @@ func (w *watch) publishIDNeeds(p *partition, sent intervals.Set) {
 	}
 
 	p.lock()
+	defer p.unlock()
 	needs, ok := p.mu.core.IDNeeds(latest)
 	if !ok {
 		needs, ok = p.mu.core.IDNeeds(w.horizon)
 	}
-	p.unlock()
 	if ok {
+		p.mu.core.ForgetIDsBefore(needs)
 		w.horizon = latest
 		w.s.idNeeds.put(p.partitionKey, needs)
 	}

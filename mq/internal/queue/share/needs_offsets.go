@@ -1,6 +1,10 @@
 package share
 
-import "github.com/vivarium-go/vivarium/internal/base/intervals"
+import (
+	"sort"
+
+	"github.com/vivarium-go/vivarium/internal/base/intervals"
+)
 
 // Thinning removes finished records from the middle of a log. A queue takes a missing record for a finished one, so a
 // mistake here loses a message without a trace. This file computes the offsets that must stay.
@@ -115,4 +119,21 @@ func (p *Partition) IDNeeds(h Horizon) (IDNeeds, bool) {
 		}
 	}
 	return needs, true
+}
+
+// ForgetIDsBefore drops the ids before the first needed one, so that the start of the log can be deleted.
+func (p *Partition) ForgetIDsBefore(needs IDNeeds) {
+	if len(p.backlogs.byKey) > 0 { // the ids tell which records of the backlogs are duplicates
+		return
+	}
+	first := needs.Below
+	if len(needs.Offsets) > 0 {
+		first = min(first, needs.Offsets[0].From)
+	}
+
+	list := p.recentIDs.list
+	if n := sort.Search(len(list), func(i int) bool { return list[i].offset >= first }); n > 0 {
+		p.recentIDs.drop(n)
+		p.needsSave = true
+	}
 }

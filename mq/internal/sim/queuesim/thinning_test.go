@@ -26,7 +26,7 @@ func newThinning(q *queue, d *delays) *thinning {
 	q.every(100*time.Millisecond, t.thin)
 	q.every(100*time.Millisecond, d.checkBytes)
 	if q.settings.DuplicateWindow > 0 && sim.Chance(q.rng, 0.7) {
-		q.reminders = []int64{q.now()} // it is never due
+		q.reminders = []int64{q.now() - q.rng.Int64N(2)*60_000} // it is never due
 		q.engine.After(sim.Exp(q.rng, 2*time.Second), t.sendReminders)
 	}
 	return t
@@ -64,6 +64,7 @@ func (q *queue) sendTimes() intervals.Set {
 func (t *thinning) thin() {
 	if p := t.leaders[0].partition; p != nil && len(t.reminders) > 0 {
 		if ids, ok := p.IDNeeds(t.horizon); ok {
+			p.ForgetIDsBefore(ids)
 			t.ids[group] = ids
 			t.horizon = share.Horizon{End: int64(len(t.log)), Sent: t.sendTimes()}
 		}
