@@ -99,8 +99,8 @@ func TestAMillionWaitInFewSpans(t *testing.T) {
 	require.LessOrEqual(t, len(s.spans), 1000)
 	waiting := int64(0)
 	for _, span := range s.spans {
-		require.LessOrEqual(t, span.count, int64(4096))
-		waiting += span.count
+		require.LessOrEqual(t, span.bytes/recordOverhead, int64(4096))
+		waiting += span.bytes / recordOverhead
 	}
 	require.Equal(t, g.To, waiting)
 }
