@@ -120,7 +120,7 @@ func (c *Client) awaitDeletion(ctx context.Context, deleted []string) {
 	if len(deleted) == 0 {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, deletionWaitMax)
+	ctx, cancel := c.running().WithTimeout(ctx, deletionWaitMax)
 	defer cancel()
 	if c.hasLoneVivariumBroker(ctx) { // it has waited for its own metadata before it responded
 		return

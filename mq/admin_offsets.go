@@ -164,7 +164,7 @@ func (c *Client) eachLeader(ctx context.Context, topic string, only []int32, ask
 		} else if errors.Is(err, ErrUnknownTopicOrPartition) {
 			err = ErrUnknownTopicOrPartition // the caller names the topic
 		}
-		if errors.Is(err, ErrUnknownTopicOrPartition) && lastsFor(&unknownSince, newTopicWaitMax) {
+		if errors.Is(err, ErrUnknownTopicOrPartition) && c.lastsFor(&unknownSince, newTopicWaitMax) {
 			return final(err)
 		}
 		if err != nil {
@@ -187,7 +187,7 @@ func (c *Client) eachLeader(ctx context.Context, topic string, only []int32, ask
 		err = joinPermanentFirst(errs)
 		if leaderlessErr == nil {
 			leaderlessSince = time.Time{}
-		} else if lastsFor(&leaderlessSince, c.cfg.RequestTimeout) {
+		} else if c.lastsFor(&leaderlessSince, c.cfg.RequestTimeout) {
 			return final(err)
 		}
 		return err
@@ -195,11 +195,11 @@ func (c *Client) eachLeader(ctx context.Context, topic string, only []int32, ask
 }
 
 // lastsFor reports whether more than limit has passed since *since, which it sets to now if it is zero.
-func lastsFor(since *time.Time, limit time.Duration) bool {
+func (c *Client) lastsFor(since *time.Time, limit time.Duration) bool {
 	if since.IsZero() {
-		*since = time.Now()
+		*since = c.running().Now()
 	}
-	return time.Since(*since) > limit
+	return c.running().Since(*since) > limit
 }
 
 // joinPermanentFirst joins errors with the permanent ones first, because the first error decides whether to retry.

@@ -18,6 +18,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/clock"
 	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
+	"github.com/vivarium-go/vivarium/internal/base/pause"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 	"github.com/vivarium-go/vivarium/mq/internal/client/fetchlimit"
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
@@ -183,6 +184,9 @@ func (c *Client) Config() ClientConfig { return c.cfg }
 // Logger returns the logger for warnings that the program must see: ClientConfig.Logger, or slog.Default if that was
 // nil. Packages that build on a client log there.
 func (c *Client) Logger() *slog.Logger { return c.alerts.Logger }
+
+// running returns the time on which the client's own timeouts, sessions and locks count (R29).
+func (c *Client) running() *pause.Clock { return c.pool.Running() }
 
 // protocol returns Kafka's name of the client's security protocol.
 func (cfg *ClientConfig) protocol() string { return sasl.Protocol(cfg.TLS != nil, cfg.SASL != nil) }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 )
 
@@ -221,7 +222,7 @@ func BenchmarkDecode(b *testing.B) {
 
 // TestSendAllocations checks that Send allocates nothing for a record that finds an open batch.
 func TestSendAllocations(t *testing.T) {
-	c := &Client{cfg: ClientConfig{}}
+	c := &Client{pool: new(transport.Pool)}
 	p := &Producer{c: c, cfg: ProducerConfig{Partitioner: DefaultPartitioner, BatchBytesMax: 1 << 20}}
 	p.buffered.init(1 << 30)
 	p.expiry.set.Store(true)

@@ -156,7 +156,7 @@ func (g *consumerGroup) refusalDetail(ctx context.Context, err error) string {
 	if !errors.Is(err, ErrInconsistentGroupProtocol) && !errors.Is(err, ErrGroupIDNotFound) {
 		return ""
 	}
-	ctx, cancel := context.WithTimeout(ctx, g.consumer.client.cfg.RequestTimeout)
+	ctx, cancel := g.consumer.client.running().WithTimeout(ctx, g.consumer.client.cfg.RequestTimeout)
 	defer cancel()
 	info, failed := g.consumer.client.DescribeGroup(ctx, g.consumer.cfg.Group)
 	switch {

@@ -44,7 +44,7 @@ func (c *Client) SendSequenced(ctx context.Context, r *Record, producerID int64,
 		err = c.retry(ctx, func() error {
 			sent, err := c.produceBatch(ctx, tp, records)
 			maybeWritten = maybeWritten || sent
-			if errors.Is(err, ErrUnknownTopicOrPartition) && lastsFor(&unknownSince, newTopicWaitMax) {
+			if errors.Is(err, ErrUnknownTopicOrPartition) && c.lastsFor(&unknownSince, newTopicWaitMax) {
 				return final(err)
 			}
 			if err != nil && transport.Temporary(err) {

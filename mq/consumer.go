@@ -374,7 +374,7 @@ func (c *Consumer) Shutdown(ctx context.Context) error {
 		c.wg.Wait()
 		if c.group != nil {
 			if c.closing.background.Load() { // the caller has returned, so ctx may have ended
-				after, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
+				after, cancel := c.client.running().WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 				defer cancel()
 				ctx = after
 			}
@@ -402,7 +402,7 @@ const closeTimeout = 2 * time.Second
 
 // Close is Shutdown within 2 seconds. It is idempotent.
 func (c *Consumer) Close() error {
-	ctx, cancel := context.WithTimeout(context.Background(), min(closeTimeout, c.client.cfg.RequestTimeout))
+	ctx, cancel := c.client.running().WithTimeout(context.Background(), min(closeTimeout, c.client.cfg.RequestTimeout))
 	defer cancel()
 	return c.Shutdown(ctx)
 }

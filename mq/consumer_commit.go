@@ -194,7 +194,7 @@ func (c *Consumer) commitLast(ctx context.Context) error {
 	if !pending {
 		return nil // without waiting for a commit that the caller has begun
 	}
-	ctx, cancel := context.WithTimeout(ctx, closeTimeout)
+	ctx, cancel := c.client.running().WithTimeout(ctx, closeTimeout)
 	defer cancel()
 	c.handleResetCommitError(c.commit(ctx, commitResets))
 	return nil
@@ -224,7 +224,7 @@ func (c *Consumer) commitInBackground() {
 			return
 		}
 
-		ctx, cancel := context.WithTimeout(c.ctx, max(c.cfg.AutoCommitInterval, c.client.cfg.RequestTimeout))
+		ctx, cancel := c.client.running().WithTimeout(c.ctx, max(c.cfg.AutoCommitInterval, c.client.cfg.RequestTimeout))
 		err := c.ignoreTopicGone(c.commit(ctx, scope))
 		cancel()
 		if scope != commitConsumed {
@@ -276,7 +276,7 @@ func (c *Consumer) renew(r *offsetRenewal) {
 		return
 	}
 
-	ctx, cancel := context.WithTimeout(c.ctx, c.client.cfg.RequestTimeout)
+	ctx, cancel := c.client.running().WithTimeout(c.ctx, c.client.cfg.RequestTimeout)
 	defer cancel()
 	began := time.Now()
 	seen, err := c.recommit(ctx, r)
@@ -320,7 +320,7 @@ func (c *Consumer) recommit(ctx context.Context, r *offsetRenewal) (map[TopicPar
 	}
 
 	// Close ends the fetch, which waits for open transactions, but not the commit, which could then arrive late.
-	fetching, cancel := context.WithTimeout(c.untilClose, c.client.cfg.RequestTimeout)
+	fetching, cancel := c.client.running().WithTimeout(c.untilClose, c.client.cfg.RequestTimeout)
 	defer cancel()
 	stored, ids, err := c.fetchCommitted(fetching, partitions)
 	if err != nil {

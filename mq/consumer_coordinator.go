@@ -222,9 +222,9 @@ func (k *groupClient) retryReportingLoss(ctx context.Context, attempt func() err
 		lost = err != nil && (lost || unanswered)
 		if code != lastCode {
 			lastCode = code
-			lastCodeSince = time.Now()
+			lastCodeSince = k.c.running().Now()
 		}
-		if limit := k.c.retryLimit(code); limit > 0 && time.Since(lastCodeSince) >= limit {
+		if limit := k.c.retryLimit(code); limit > 0 && k.c.running().Since(lastCodeSince) >= limit {
 			return final(err)
 		}
 		return err

@@ -106,7 +106,7 @@ func (g *consumerGroup) runClassic(ctx context.Context) {
 
 // revokeAll gives up all partitions before the next join.
 func (g *consumerGroup) revokeAll(ctx context.Context, lost bool) {
-	limit, cancel := context.WithTimeout(ctx, g.consumer.cfg.RebalanceTimeout/2)
+	limit, cancel := g.consumer.client.running().WithTimeout(ctx, g.consumer.cfg.RebalanceTimeout/2)
 	defer cancel()
 	if lost {
 		g.consumer.unassign(limit, g.consumer.Assignment(), false)
@@ -227,7 +227,7 @@ func (g *consumerGroup) rejoinOn(err error) error {
 func (g *consumerGroup) assignAll(ctx context.Context, joined *kmsg.JoinGroupResponse) ([]kmsg.SyncGroupRequestGroupAssignment, error) {
 	members, topics := g.members(ctx, joined)
 	g.track(topics)
-	attempt, cancel := context.WithTimeout(ctx, g.consumer.client.cfg.RequestTimeout)
+	attempt, cancel := g.consumer.client.running().WithTimeout(ctx, g.consumer.client.cfg.RequestTimeout)
 	defer cancel()
 	if err := g.consumer.client.cluster.Refresh(attempt, topics...); err != nil {
 		return nil, err
@@ -275,7 +275,7 @@ const joinGroupVersionKIP814 = 9
 // without knowing it, because older coordinators hide that fact to keep it from assigning. When the topics have
 // unassigned partitions the member joins again, which starts a rebalance if it is the leader.
 func (g *consumerGroup) resumeLead(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, g.consumer.client.cfg.RequestTimeout)
+	ctx, cancel := g.consumer.client.running().WithTimeout(ctx, g.consumer.client.cfg.RequestTimeout)
 	defer cancel()
 	info, err := g.consumer.client.DescribeGroup(ctx, g.consumer.cfg.Group)
 	if err != nil { // assume that nothing has changed
@@ -330,7 +330,7 @@ func existing(counts map[string]int32) map[string]int32 {
 // keepSession sends heartbeats until the group rebalances, the group removes this member (lost), or ctx ends.
 func (g *consumerGroup) keepSession(ctx context.Context) (lost bool) {
 	cfg := &g.consumer.cfg
-	lastHeartbeatAt := time.Now()
+	lastHeartbeatAt := g.consumer.client.running().Now()
 	timer := time.NewTimer(cfg.HeartbeatInterval)
 	defer timer.Stop()
 	for failures := 0; ; {
@@ -353,7 +353,7 @@ func (g *consumerGroup) keepSession(ctx context.Context) (lost bool) {
 		wait := cfg.HeartbeatInterval
 		switch {
 		case err == nil:
-			lastHeartbeatAt = time.Now()
+			lastHeartbeatAt = g.consumer.client.running().Now()
 			failures = 0
 		case errors.Is(err, ErrRebalanceInProgress):
 			g.reason = "the group rebalances"
@@ -362,7 +362,7 @@ func (g *consumerGroup) keepSession(ctx context.Context) (lost bool) {
 			g.reason = "the group gave this member up: " + err.Error()
 			_ = g.rejoinOn(err)
 			return true
-		case time.Since(lastHeartbeatAt) > cfg.SessionTimeout:
+		case g.consumer.client.running().Since(lastHeartbeatAt) > cfg.SessionTimeout:
 			g.reason = "the coordinator could not be reached for a session"
 			return true // the session has expired, or will before a heartbeat arrives
 		default:
@@ -374,7 +374,7 @@ func (g *consumerGroup) keepSession(ctx context.Context) (lost bool) {
 }
 
 func (g *consumerGroup) heartbeat(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, min(g.consumer.client.cfg.RequestTimeout, g.consumer.cfg.SessionTimeout/2))
+	ctx, cancel := g.consumer.client.running().WithTimeout(ctx, min(g.consumer.client.cfg.RequestTimeout, g.consumer.cfg.SessionTimeout/2))
 	defer cancel()
 	req := kmsg.NewPtrHeartbeatRequest()
 	req.Group = g.consumer.cfg.Group

@@ -87,7 +87,7 @@ func (c *Consumer) handleAndCommit(running *loop, cfg HandleConfig, handle func(
 		return err
 	}
 
-	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
+	last, cancel := c.client.running().WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 	defer cancel()
 	commitErr := c.ignoreTopicGone(c.Commit(last))
 	if !errors.Is(commitErr, ErrClosed) { // else Consumer.Shutdown commits
@@ -116,7 +116,7 @@ func (c *Consumer) awaitHandler(ctx context.Context) {
 	if deadline, ok := ctx.Deadline(); ok {
 		limit = time.Until(deadline)
 	}
-	ctx, cancel := context.WithTimeout(ctx, limit/2)
+	ctx, cancel := c.client.running().WithTimeout(ctx, limit/2)
 	defer cancel()
 	c.awaitBody(ctx)
 }

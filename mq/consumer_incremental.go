@@ -129,7 +129,7 @@ func (m *incrementalMember) handleError(ctx context.Context, err error, failures
 	case joining:
 		m.report(ctx, err)
 		return client.longBackoff(failures)
-	case time.Since(m.lastHeartbeatAt) >= m.sessionTimeout: // the session has expired, or will before a heartbeat arrives
+	case m.consumer.client.running().Since(m.lastHeartbeatAt) >= m.sessionTimeout: // the session has expired, or will before a heartbeat arrives
 		m.losePartitions(ctx)
 	}
 	return min(m.interval, client.backoff(failures))
@@ -181,7 +181,7 @@ func (m *incrementalMember) addFullState(req *kmsg.ConsumerGroupHeartbeatRequest
 func (m *incrementalMember) sendHeartbeat(ctx context.Context) error {
 	req := m.request(m.epoch)
 	limit := m.consumer.client.cfg.RequestTimeout
-	sent := time.Now()
+	sent := m.consumer.client.running().Now()
 	if !m.fullStateSent {
 		m.addFullState(req)
 	}
@@ -189,7 +189,7 @@ func (m *incrementalMember) sendHeartbeat(ctx context.Context) error {
 		limit = min(limit, m.sessionTimeout/2, m.sessionTimeout-sent.Sub(m.lastHeartbeatAt))
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, limit)
+	ctx, cancel := m.consumer.client.running().WithTimeout(ctx, limit)
 	defer cancel()
 	r := &kmsg.ConsumerGroupHeartbeatResponse{}
 	err := m.coordinator.once(ctx, 0, req, func(resp kmsg.Response) error {
@@ -268,7 +268,7 @@ func (m *incrementalMember) step(ctx context.Context) {
 	switch revoked, added := without(m.owned, want), without(want, m.owned); {
 	case len(revoked) > 0:
 		m.startStep(ctx, func(ctx context.Context) []TopicPartition {
-			ctx, cancel := context.WithTimeout(ctx, c.cfg.RebalanceTimeout/2)
+			ctx, cancel := m.consumer.client.running().WithTimeout(ctx, c.cfg.RebalanceTimeout/2)
 			defer cancel()
 			c.unassign(ctx, revoked, true)
 			return revoked

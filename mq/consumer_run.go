@@ -156,7 +156,7 @@ func (c *Consumer) committedFor(ctx context.Context, partitions []TopicPartition
 	if len(ask) == 0 {
 		return nil, nil, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, c.cfg.SessionTimeout)
+	ctx, cancel := c.client.running().WithTimeout(ctx, c.cfg.SessionTimeout)
 	defer cancel()
 	committed, ids, err := c.fetchCommitted(ctx, ask)
 	if err != nil {

@@ -34,6 +34,7 @@ type producerBatch struct {
 	entries []producerEntry
 
 	created       time.Time
+	waitsSince    time.Time     // created, in the running time; DeliveryTimeout counts from it
 	stamp         time.Time     // the cached result of now
 	stampUntil    time.Duration // how long after created the cache is valid
 	size          int64         // accounted in the producer's buffer
@@ -66,6 +67,7 @@ func newProducerBatch(pp *producerPartition) *producerBatch {
 	b := batchPool.Get().(*producerBatch)
 	b.pp = pp
 	b.created = time.Now()
+	b.waitsSince = pp.p.c.running().Now()
 	return b
 }
 

@@ -62,7 +62,7 @@ func (pp *producerPartition) expire(now time.Time) {
 	pp.mu.Lock()
 	defer pp.mu.Unlock()
 	limit := now.Add(-pp.p.cfg.DeliveryTimeout)
-	late := func(b *producerBatch) bool { return b.created.Before(limit) }
+	late := func(b *producerBatch) bool { return b.waitsSince.Before(limit) }
 	var sentExpired bool
 	if slices.ContainsFunc(pp.sent, late) {
 		sentExpired = true
@@ -128,7 +128,7 @@ func (p *Producer) startExpiryTimer() {
 // expire fails the records that have passed DeliveryTimeout. If no record waits, it ends the goroutines of the sinks.
 func (p *Producer) expire() {
 	p.expiry.set.Store(false)
-	now := time.Now()
+	now := p.c.running().Now()
 	waiting := false
 	for _, t := range p.topics.Load().All() {
 		for _, pp := range *t.partitions.Load() {

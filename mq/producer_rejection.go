@@ -4,7 +4,6 @@ import (
 	"maps"
 	"math"
 	"slices"
-	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
@@ -35,9 +34,9 @@ func (pp *producerPartition) unknownForLongLocked(r producerResult) bool {
 	exists := tv != nil && tv.ErrorCode == 0 && int(pp.number) < len(tv.Partitions)
 	aboutTarget := pp.topic.name == delay.Topic && r.message != "" // the broker names a delayed message's own topic
 	if pp.unknownSince.IsZero() || (exists && !aboutTarget) {
-		pp.unknownSince = time.Now()
+		pp.unknownSince = pp.p.c.running().Now()
 	}
-	return time.Since(pp.unknownSince) > pp.p.cfg.UnknownTopicTimeout
+	return pp.p.c.running().Since(pp.unknownSince) > pp.p.cfg.UnknownTopicTimeout
 }
 
 // outOfSequenceLocked handles a broker that rejects the sequence number of sent[i].
@@ -99,6 +98,7 @@ func (pp *producerPartition) splitLocked(i, limit int, bad map[int]string) (firs
 		} else {
 			last = newProducerBatch(pp)
 			last.created = b.created
+			last.waitsSince = b.waitsSince
 			last.state = batchFailed
 			last.sealed = true
 			last.sequenced = b.sequenced

@@ -57,7 +57,7 @@ func (p *Producer) topic(ctx context.Context, name string) (*producerTopic, erro
 	if err := checkTopicNames(name); err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, p.cfg.UnknownTopicTimeout, ErrUnknownTopicOrPartition)
+	ctx, cancel := p.c.running().WithTimeoutCause(ctx, p.cfg.UnknownTopicTimeout, ErrUnknownTopicOrPartition)
 	defer cancel()
 	defer context.AfterFunc(p.ctx, cancel)()
 	tracked, untrack := context.WithCancel(p.ctx) // not ctx: after a timeout the view still tells its cause
@@ -92,7 +92,7 @@ func (p *Producer) awaitPartition(ctx context.Context, t *producerTopic, number 
 	if number < 0 {
 		return nil, ErrUnknownTopicOrPartition
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, p.cfg.UnknownTopicTimeout, ErrUnknownTopicOrPartition)
+	ctx, cancel := p.c.running().WithTimeoutCause(ctx, p.cfg.UnknownTopicTimeout, ErrUnknownTopicOrPartition)
 	defer cancel()
 	defer context.AfterFunc(p.ctx, cancel)()
 	for {
@@ -172,11 +172,11 @@ func (t *producerTopic) missingForLongLocked(tv *transport.Topic) bool {
 		return false
 	}
 	if t.missingSince.IsZero() {
-		t.missingSince = time.Now()
+		t.missingSince = t.p.c.running().Now()
 		cluster, name := t.p.c.cluster, t.name
-		time.AfterFunc(t.p.cfg.UnknownTopicTimeout+time.Millisecond, func() { cluster.RefreshSoon(name) }) // an idle topic is not polled
+		t.p.c.running().AfterFunc(t.p.cfg.UnknownTopicTimeout+time.Millisecond, func() { cluster.RefreshSoon(name) }) // an idle topic is not polled
 	}
-	return time.Since(t.missingSince) > t.p.cfg.UnknownTopicTimeout
+	return t.p.c.running().Since(t.missingSince) > t.p.cfg.UnknownTopicTimeout
 }
 
 // dropLocked fails the records of a deleted topic, to free the buffer for other topics. The producer's mutex is held.

@@ -310,7 +310,7 @@ func (q *Queue) close(grace time.Duration) {
 		return
 	}
 	q.closing.run([]*callback{&q.handlers}, func() {
-		defer time.AfterFunc(max(grace, timer.Soonest), func() { close(q.abandonHandlers) }).Stop()
+		defer q.c.running().AfterFunc(max(grace, timer.Soonest), func() { close(q.abandonHandlers) }).Stop()
 		q.wg.Wait()
 		_ = q.producer.Close()
 		q.c.removeChild(q)

@@ -246,7 +246,7 @@ const agreeTimeout = 3 * time.Second
 // limits that the running receivers ask for, and starts reading the priorities that senders have added. It returns
 // false if it has left something for the next heartbeat.
 func (r *receiver) applyAgreement(a share.Agreement, hasAgreement bool) (complete bool) {
-	ctx, cancel := context.WithTimeout(r.ctx, agreeTimeout)
+	ctx, cancel := r.q.c.running().WithTimeout(r.ctx, agreeTimeout)
 	defer cancel()
 	q := r.q
 	last := r.lastAgreement

@@ -57,7 +57,7 @@ func (s *shareSession) otherMayHaveNewLocked() bool {
 
 // maySupplyLocked reports false if the session cannot fetch, or its fetch has brought nothing for a while.
 func (s *shareSession) maySupplyLocked() bool {
-	longPolling := s.pendingFetch != nil && time.Since(s.pendingFetch.sentAt) >= sessionTick
+	longPolling := s.pendingFetch != nil && s.r.q.c.running().Since(s.pendingFetch.sentAt) >= sessionTick
 	return s.conn != nil && len(s.assigned) > 0 && !longPolling
 }
 
@@ -79,7 +79,7 @@ func (s *shareSession) balanceAfterFetchLocked(call *shareCall, result *fetchRes
 		s.member.balance.Lacking(call.prefers)
 	}
 	if gotRetries || gotNew {
-		took := min(time.Since(call.sentAt), sessionTick) // beyond that, the fetch has waited for messages
+		took := min(s.r.q.c.running().Since(call.sentAt), sessionTick) // beyond that, the fetch has waited for messages
 		s.member.balance.Waited(gotRetries, int64(s.r.idleHandlers)*took.Microseconds())
 	}
 }

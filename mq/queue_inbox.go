@@ -121,8 +121,8 @@ func (c *Client) checkRequestTopic(ctx context.Context, topic string) error {
 		case !missing || c.hasQueueOn(topic):
 			return nil
 		case since.IsZero():
-			since = time.Now()
-		case time.Since(since) >= responderGrace:
+			since = c.running().Now()
+		case c.running().Since(since) >= responderGrace:
 			return ErrUnknownTopicOrPartition
 		}
 		_ = c.sleep(ctx, responderGrace/15) // the next iteration sees the end of ctx

@@ -122,7 +122,7 @@ func (l *lease) handOutLocked() bool {
 	m := &l.message
 	switch {
 	case l.state != leaseFetched:
-	case l.aboutToExpire(time.Now()):
+	case l.aboutToExpire(l.session.r.q.c.running().Now()):
 		l.loseLocked()
 	case l.session.expiredLocked(m):
 		v := verdict{kind: share.Reject, Remark: share.Remark{Reason: share.Expired.Message()}}
@@ -156,9 +156,9 @@ func (q *Queue) abandonAfter() time.Duration {
 // limitTime applies QueueConfig.HandlerTimeout to a message that is about to be handed out.
 func (l *lease) limitTime() {
 	r := l.session.r
-	ctx, cancel := context.WithTimeoutCause(r.ctx, r.q.cfg.HandlerTimeout, errHandlerTimeout)
+	ctx, cancel := r.q.c.running().WithTimeoutCause(r.ctx, r.q.cfg.HandlerTimeout, errHandlerTimeout)
 	l.ctx.Context = ctx
-	overrun := time.AfterFunc(r.q.abandonAfter(), func() {
+	overrun := r.q.c.running().AfterFunc(r.q.abandonAfter(), func() {
 		r.q.c.cfg.Logger.Error("a handler ignores its context beyond QueueConfig.HandlerTimeout", "queue", r.q.cfg.Name, "message", l.String())
 		l.settle(errHandlerTimeout, nil)
 		r.mu.Lock()
@@ -287,7 +287,7 @@ func (l *lease) failLocked(v verdict, postponed bool) {
 		}
 	case v.Wait > 0 && clientMustWait:
 		l.setStateLocked(leaseBackoff)
-		l.retryAt = time.Now().Add(time.Duration(min(v.Wait, math.MaxInt64/int64(time.Millisecond))) * time.Millisecond)
+		l.retryAt = l.session.r.q.c.running().Now().Add(time.Duration(min(v.Wait, math.MaxInt64/int64(time.Millisecond))) * time.Millisecond)
 		l.bodyReturned, l.releaseUncounted = false, v.Untouched
 		v.finish(nil)
 		l.ctx.end(nil)

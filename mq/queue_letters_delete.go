@@ -23,7 +23,7 @@ func (q *Queue) allowDeletingLetters(ctx context.Context) {
 // deleteLetters deletes the queue's dead letters below end, if their topic has share.KeyDeleteLetters. It only logs a
 // failure, because the letters are dealt with, and the next redrive or drop deletes them too.
 func (q *Queue) deleteLetters(ctx context.Context, tp TopicPartition, end int64) {
-	ctx, cancel := context.WithTimeout(ctx, q.c.cfg.RequestTimeout)
+	ctx, cancel := q.c.running().WithTimeout(ctx, q.c.cfg.RequestTimeout)
 	defer cancel()
 	entries, _ := q.c.DescribeTopicConfigs(ctx, tp.Topic) // a redrive does not need this right
 	if !strings.EqualFold(byName(entries)[share.KeyDeleteLetters].Value, "true") {

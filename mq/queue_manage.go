@@ -131,7 +131,7 @@ func (c *Client) countQueues(ctx context.Context, asked ...queueadmin.Queue) (in
 				err = fmt.Errorf("queue %s: %w", info.Name, info.Err)
 			}
 		}
-		if err != nil && lastsFor(&since, c.cfg.RequestTimeout) {
+		if err != nil && c.lastsFor(&since, c.cfg.RequestTimeout) {
 			return final(err)
 		}
 		return err
@@ -156,7 +156,7 @@ func (c *Client) manage(ctx context.Context, what string, readOnly bool, attempt
 			timeout = min(timeout, 2*nonLeaderWait)
 			readOnly = false
 		}
-		ctx, cancel := context.WithTimeout(ctx, timeout)
+		ctx, cancel := c.running().WithTimeout(ctx, timeout)
 		defer cancel()
 		err = attempt(ctx, &queueadmin.Cluster{Brokers: slices.Sorted(maps.Keys(c.cluster.View().Brokers)), Send: c.RoundTrip})
 		if err != nil {

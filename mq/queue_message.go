@@ -331,7 +331,7 @@ const txnDelayCheckTimeout = time.Second
 // checkTxnDelaySupport returns an error if a broker is of a release that refuses delayed messages in transactions. It
 // passes over a broker that does not respond: the leader checks too, only with a less specific error.
 func (q *Queue) checkTxnDelaySupport(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, txnDelayCheckTimeout)
+	ctx, cancel := q.c.running().WithTimeout(ctx, txnDelayCheckTimeout)
 	defer cancel()
 	var g errgroup.Group
 	for id := range q.c.cluster.View().Brokers {

@@ -167,7 +167,7 @@ func (s *shareSession) fetchSizeLocked() int {
 	for _, other := range s.member.sessions {
 		switch {
 		case other == s || other.backlogExpectedAt.IsZero():
-		case other.pendingFetch != nil && time.Since(other.pendingFetch.sentAt) < sessionTick:
+		case other.pendingFetch != nil && s.r.q.c.running().Since(other.pendingFetch.sentAt) < sessionTick:
 			return 0
 		case other.lastFetch < s.lastFetch && other.budgetLocked() > 0:
 			wake.Up(other.wake)

@@ -329,7 +329,7 @@ func (r *receiver) end() error {
 	if r.q.c.stopping() { // the client's Shutdown has a deadline of its own
 		timeout = max(timeout, r.q.c.cfg.RequestTimeout)
 	}
-	defer time.AfterFunc(timeout, r.cancelNet).Stop()
+	defer r.q.c.running().AfterFunc(timeout, r.cancelNet).Stop()
 
 	r.wg.Wait()
 	r.cancelNet()

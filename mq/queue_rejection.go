@@ -41,7 +41,7 @@ func (l *lease) sendRejection(v *verdict) {
 			r.q.c.cfg.Logger.Warn("a requester cannot be told that its request is given up", "queue", r.q.cfg.Name, "message", l.String(), "err", err)
 		}
 	}
-	ctx, cancel := context.WithTimeout(r.ctx, closeTimeout)
+	ctx, cancel := r.q.c.running().WithTimeout(r.ctx, closeTimeout)
 	defer cancel()
 	logFailure(record, r.q.producer.Send(ctx, record, logFailure))
 }

@@ -37,7 +37,7 @@ func (call *shareCall) handleResponse(body []byte, err error) {
 	case err != nil:
 	case fetched != nil:
 		// Locks count from this time, and the broker locked nothing while the fetch was waiting.
-		call.sentAt = call.sentAt.Add(min(result.waited, time.Since(call.sentAt)))
+		call.sentAt = call.sentAt.Add(min(result.waited, call.s.r.q.c.running().Since(call.sentAt)))
 		err = s.applyFetchLocked(call, &result, fetched.AcquisitionLockTimeoutMillis)
 	default:
 		err = s.applyAckLocked(call, resp.(*kmsg.ShareAcknowledgeResponse))

@@ -236,7 +236,7 @@ func (s *shareSession) sendLocked() {
 		err := s.conn.SetVersion(call.req)
 		if err == nil {
 			call.key, call.version = call.req.Key(), call.req.GetVersion()
-			call.s, call.conn, call.sentAt = s, s.conn, time.Now()
+			call.s, call.conn, call.sentAt = s, s.conn, s.r.q.c.running().Now()
 			err = s.conn.SendNow(call.req, max(call.wait, longPollWait), call.handleResponse)
 		}
 		if err != nil {
@@ -284,7 +284,7 @@ func (s *shareSession) tick() {
 		s.r.wakeIdleLocked()
 	}
 
-	now := time.Now()
+	now := s.r.q.c.running().Now()
 	for _, l := range s.leases {
 		l.tickLocked(now)
 	}

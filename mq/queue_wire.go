@@ -306,7 +306,7 @@ func (s *shareSession) applyFetchLocked(call *shareCall, result *fetchResult, lo
 	if s.r.prefetchLimitLocked() == 0 {
 		s.passTurnLocked()
 	} else if hadBacklog && len(result.leases) >= call.recordsMax {
-		s.lingerLocked(time.Since(call.sentAt))
+		s.lingerLocked(s.r.q.c.running().Since(call.sentAt))
 	}
 	return nil
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"sync/atomic"
-	"time"
 )
 
 // Queue.Receive runs QueueConfig.Concurrency workers. Each takes the next message with its lock (a lease), calls the
@@ -65,7 +64,7 @@ func (w *workers) handleOrLeave(l *lease) bool {
 	r := w.r
 	returned := false
 	replaced := false
-	defer time.AfterFunc(r.q.abandonAfter(), func() {
+	defer r.q.c.running().AfterFunc(r.q.abandonAfter(), func() {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		if replaced = !returned && w.abandoned < max(abandonedMax, r.q.cfg.Concurrency); replaced {

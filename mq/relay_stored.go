@@ -96,7 +96,7 @@ func (r *Relay) confirmStored(reading bool) (waiting bool) {
 }
 
 func (r *Relay) consumeFromEnd() (*Consumer, error) {
-	ctx, cancel := context.WithTimeout(r.ctx, r.c.cfg.RequestTimeout)
+	ctx, cancel := r.c.running().WithTimeout(r.ctx, r.c.cfg.RequestTimeout)
 	defer cancel()
 	ends, err := r.c.ListOffsets(ctx, r.topic, OffsetLatest)
 	end, ok := ends[0]

@@ -185,3 +185,18 @@ func TestWaitsOutlastASlowClock(t *testing.T) {
 		want(5*time.Second, "days retried", "days delayed")
 	})
 }
+
+func TestOffsetsOfASlowClockKeepTheirAge(t *testing.T) {
+	withClocks(t, processes(1), func(t *clockTest) {
+		t.fill("orders", nil, 1)
+		t.reboot(to1970())
+		t.commit("group", "orders")
+		t.clocks[1].Set(0)
+		t.elapse(11 * time.Minute)
+		require.Equal(t, 1, t.committed("group"))
+
+		t.clocks[1].Set(7 * slowDay)
+		t.elapse(11 * time.Minute)
+		require.Zero(t, t.committed("group"))
+	})
+}

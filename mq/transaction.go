@@ -412,7 +412,7 @@ func (tx *Transaction) abort(ctx context.Context) txnOutcome {
 	if ctx.Err() != nil {
 		limit = min(limit, closeTimeout)
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), limit)
+	ctx, cancel := tx.transactor.p.c.running().WithTimeout(context.WithoutCancel(ctx), limit)
 	defer cancel()
 	tx.transactor.p.abortBatches(ctx)
 	tx.transactor.detachSinks(tx)

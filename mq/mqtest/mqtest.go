@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
+	"github.com/vivarium-go/vivarium/internal/base/pause"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/testtools/inject"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwatch"
@@ -131,8 +132,11 @@ func CheckClosed(t testing.TB) { testwatch.Watch(t, true) }
 // context returns the context for one step.
 func (c *Cluster) context() (context.Context, context.CancelFunc) {
 	c.leaveIdleMode()
-	return context.WithTimeout(context.WithoutCancel(c.t.Context()), c.patience())
+	return c.running().WithTimeout(context.WithoutCancel(c.t.Context()), c.patience())
 }
+
+// running returns the time on which Patience counts, so that a breakpoint fails no test.
+func (c *Cluster) running() *pause.Clock { return memnet.Attached[*pause.Clock](c.Network) }
 
 func (c *Cluster) patience() time.Duration { return cmp.Or(c.Patience, 30*time.Second) }
 

@@ -168,7 +168,7 @@ func (i *Injected) Requests() []*Request { return i.fault.Requests() }
 // Wait waits until the fault has hit n requests.
 func (i *Injected) Wait(n int) {
 	i.e.t.Helper()
-	i.fault.Wait(n, i.e.patience())
+	i.fault.Wait(n, nil, i.e.patience())
 }
 
 // Remove ends the fault. The requests that it holds or delays go on.

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/pause"
 	"github.com/vivarium-go/vivarium/internal/base/slowclock"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 )
@@ -36,6 +37,7 @@ type Reading struct {
 // tests of single parts.
 type Clock struct {
 	machine *Machine
+	running *pause.Clock
 	log     *slog.Logger
 	// Steady is originMillis at origin.
 	origin       time.Time
@@ -87,6 +89,28 @@ func (c *Clock) Read() Reading {
 			now = steady + v.level
 		}
 		return Reading{Steady: steady, Now: now, Expiry: max(now-v.expiryLag, 0), Safe: max(now-v.safeLag, 0), Level: v.level, History: v.history}
+	}
+}
+
+// SetRunning gives the clock the detector of pauses, which may be nil. The owner calls it before it shares the clock.
+func (c *Clock) SetRunning(running *pause.Clock) { c.running = running }
+
+// Running returns the time for timeouts between parties in this process (R29).
+func (c *Clock) Running() *pause.Clock {
+	if c == nil {
+		return nil
+	}
+	return c.running
+}
+
+// ReadPaused is Read that also returns how many milliseconds of Steady the running time leaves out.
+func (c *Clock) ReadPaused() (_ Reading, paused int64) {
+	for {
+		before := c.Running().Paused()
+		r := c.Read()
+		if c.Running().Paused() == before {
+			return r, before.Milliseconds()
+		}
 	}
 }
 

@@ -1,6 +1,6 @@
 // Package clock is a broker's or a server's source of time (R23). One Read gives four times, in milliseconds:
 //
-//	Steady  never steps. Sessions, locks and timeouts run on it.
+//	Steady  never steps. Sessions, locks and timeouts run on it, within one process less the pauses (ReadPaused).
 //	Now     is the date. Stamps and delays go by it, so they count time asleep.
 //	Expiry  is the date by which times to live end. It is Now, unless peers that are absent could outvote Now.
 //	Safe    is the date up to which old data may be deleted. It is Expiry, unless Now has just stepped forward.

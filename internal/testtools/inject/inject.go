@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/pause"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 )
 
@@ -212,9 +213,9 @@ func (f *Fault[R, E]) Requests() []R {
 }
 
 // Wait waits until n requests have hit the fault, and ends the test if that takes longer than patience.
-func (f *Fault[R, E]) Wait(n int, patience time.Duration) {
+func (f *Fault[R, E]) Wait(n int, running *pause.Clock, patience time.Duration) {
 	f.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := running.WithTimeout(context.Background(), patience)
 	defer cancel()
 	for polls := 1; f.Hits() < n; polls++ {
 		if retry.Sleep(ctx, Poll.Delay(polls)) != nil {

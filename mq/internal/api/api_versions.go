@@ -7,6 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/pause"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
@@ -37,6 +38,7 @@ func (cl *call) apiVersions(body []byte) error {
 		cl.conn.offerSharing(cl.req.(*kmsg.ApiVersionsRequest), resp)
 		cl.conn.server.reportClock(cl.req.(*kmsg.ApiVersionsRequest), resp)
 		cl.conn.noteProcess(cl.req.(*kmsg.ApiVersionsRequest))
+		cl.conn.offerRunning(cl.req.(*kmsg.ApiVersionsRequest), resp)
 	}
 	if cl.version < 4 { // Java clients before Kafka 3.9 fail on a feature that may be switched off (KAFKA-17011)
 		resp.SupportedFeatures = slices.DeleteFunc(resp.SupportedFeatures, func(f kmsg.ApiVersionsResponseSupportedFeature) bool { return f.MinVersion == 0 })
@@ -102,6 +104,27 @@ func (c *conn) noteProcess(req *kmsg.ApiVersionsRequest) {
 		}
 	})
 	c.process.Store(new(c.server.cfg.ProcessOf(token, c.nc.RemoteAddr())))
+}
+
+// inProcess reports whether the client runs in this broker's process.
+func (c *conn) inProcess() bool {
+	process := c.process.Load()
+	return process != nil && *process != ""
+}
+
+// running returns the time for the client's timeouts. Towards another process a pause counts in full (R29).
+func (c *conn) running() *pause.Clock {
+	if !c.inProcess() {
+		return nil
+	}
+	return c.server.cfg.Clock.Running()
+}
+
+// offerRunning shares that time with our own client.
+func (c *conn) offerRunning(req *kmsg.ApiVersionsRequest, resp *kmsg.ApiVersionsResponse) {
+	if running := c.running(); running != nil && wire.Tagged(&req.UnknownTags, wire.LifeTag) != nil {
+		resp.UnknownTags.Set(wire.RunningTag, []byte(running.Name()))
+	}
 }
 
 // memberHost is the client's host as the records of groups have it: Java's form NAME/ADDRESS, where the name is what

@@ -236,7 +236,7 @@ func (cl *call) background(fn func()) {
 // backgroundFor is background with a context that ends after timeout, or with the server.
 func (cl *call) backgroundFor(timeout time.Duration, fn func(context.Context)) {
 	cl.background(func() {
-		ctx, cancel := context.WithTimeout(cl.conn.server.ctx, timeout)
+		ctx, cancel := cl.conn.running().WithTimeout(cl.conn.server.ctx, timeout)
 		defer cancel()
 		fn(ctx)
 	})

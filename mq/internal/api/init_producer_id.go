@@ -14,6 +14,7 @@ import (
 // initProducerID handles InitProducerID. As in Kafka, a producer without a transactional id always gets a new id.
 func (s *Server) initProducerID(cl *call, req *kmsg.InitProducerIDRequest) {
 	r := txn.Init{ID: apimsg.Text(req.TransactionalID), Timeout: int64(req.TransactionTimeoutMillis), Producer: txn.None, Epoch: txn.None}
+	r.InProcess = cl.conn.inProcess()
 	if cl.version >= 3 {
 		r.Producer, r.Epoch = req.ProducerID, req.ProducerEpoch
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/pause"
 	"github.com/vivarium-go/vivarium/internal/base/timer"
 	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
@@ -28,7 +29,7 @@ type produceOp struct {
 	mu      sync.Mutex
 	left    int  // pending partitions, plus one for the handler itself
 	replied bool // the timeout has sent the response
-	timer   *time.Timer
+	timer   *pause.Timer
 }
 
 // pendingCode marks a partition whose append has not completed. It is not a code of the protocol.
@@ -101,7 +102,7 @@ func (s *Server) produce(cl *call, req *kmsg.ProduceRequest) {
 		return
 	}
 	timeout := min(time.Duration(req.TimeoutMillis)*time.Millisecond, produceTimeoutMax)
-	op.timer = time.AfterFunc(max(timeout, timer.Soonest), op.expire)
+	op.timer = cl.conn.running().AfterFunc(max(timeout, timer.Soonest), op.expire)
 	op.mu.Unlock()
 }
 

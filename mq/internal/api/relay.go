@@ -200,7 +200,7 @@ func (l *relayLink) authorizeLocked(a *authz.Access) {
 func (l *relayLink) takeLocked() (*call, []byte) {
 	cl, resp := l.poll, relay.Response{Refusals: l.rights.Refusals}
 	resp.Ops, cl.relayedBytes = l.hub.core.Take(l.member)
-	l.poll, l.responded = nil, time.Now()
+	l.poll, l.responded = nil, l.c.running().Now()
 	return cl, resp.AppendTo(cl.beginResponse())
 }
 
@@ -246,10 +246,10 @@ func (l *relayLink) expire() {
 	l.respondLocked()
 	l.c.mu.Lock()
 	if time.Now().Before(l.c.mu.mutedUntil) { // a quota keeps the client's polls from being read
-		l.responded = time.Now()
+		l.responded = l.c.running().Now()
 	}
 	l.c.mu.Unlock()
-	silent := !l.responded.IsZero() && time.Since(l.responded) > relaySilenceMax
+	silent := !l.responded.IsZero() && l.c.running().Since(l.responded) > relaySilenceMax
 	l.timer.Reset(relayPoll)
 	l.hub.mu.Unlock()
 	if silent {

@@ -54,6 +54,7 @@ func newShareOp(cl *call, r backend.ShareRequest) *shareOp {
 	}
 
 	r.Conn = cl.conn
+	r.InProcess = cl.conn.inProcess()
 	r.Rights = cl
 	r.Waiter = op.Waiter
 	r.Parts = op.Parts[:0]

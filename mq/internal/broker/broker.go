@@ -104,6 +104,7 @@ func StartWith(ctx context.Context, cfg brokercfg.Config, registered func()) (*B
 	}
 
 	b.cfg.Clock = clock.New(memnet.Attached[clock.Machines](b.cfg.Network)[int64(cfg.BrokerID)], b.alerts)
+	b.cfg.Clock.SetRunning(b.cfg.Owner.Running)
 	b.changeLog = changelog.New(cfg.BrokerID, b.cfg.Logger)
 	if id := b.cfg.NodeID; id != brokercfg.AnyID && id != cfg.BrokerID {
 		b.cfg.Logger.Warn("node.id has no effect: the broker has another id, from BrokerID or from its data directory", "node.id", id)
@@ -207,6 +208,27 @@ func (b *Broker) imageChanged(before, img *metadata.Image, changed []string) {
 	b.groups.ImageChanged(before, img, changed)
 	b.queues.ImageChanged()
 	b.clockWatch.ImageChanged(before, img)
+	if running := b.cfg.Owner.Running; running != nil {
+		running.SetAlone(b.ownerHoldsCluster(img))
+	}
+}
+
+// ownerHoldsCluster reports whether the whole cluster stands still when this process does.
+func (b *Broker) ownerHoldsCluster(img *metadata.Image) bool {
+	owner := &b.cfg.Owner
+	for id := range img.Brokers {
+		if !owner.Holds(id) {
+			return false
+		}
+	}
+
+	// The server of another node may run without its broker.
+	for id := range img.Features {
+		if !owner.Cluster && !owner.Holds(id) {
+			return false
+		}
+	}
+	return true
 }
 
 // ID is the broker's id.

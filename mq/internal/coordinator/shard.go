@@ -22,6 +22,7 @@ type Shard[M fsm.Machine] struct {
 	wake      chan struct{}
 	done      chan struct{} // closed by Close
 	loaded    chan struct{} // closed when the machine is loaded
+	paused    int64         // the sum of the pauses at the last readClock, in milliseconds
 	builder   batch.Builder // belongs to the goroutine that is appending
 
 	mu struct {
@@ -48,6 +49,7 @@ type Shard[M fsm.Machine] struct {
 
 func newShard[M fsm.Machine](cfg *Config[M], alarm *wake.Alarm, partition int32, r role) *Shard[M] {
 	s := &Shard[M]{role: r, cfg: cfg, alarm: alarm, partition: partition, wake: make(chan struct{}, 1), done: make(chan struct{}), loaded: make(chan struct{})}
+	s.paused = cfg.Clock.Running().Paused().Milliseconds()
 	s.mu.machine, s.mu.waiting = cfg.New(), map[fsm.Token]func(any){}
 	return s
 }
@@ -96,11 +98,17 @@ func (s *Shard[M]) Do(fn func(m M, now int64)) kerr.Code {
 	return kerr.None
 }
 
-// readClock sets a machine's calendar, and returns its time.
+// readClock sets a machine's calendar, tells the machine of a pause, and returns its time. The caller holds mu.
 func (s *Shard[M]) readClock(m M) (now int64) {
-	r := s.cfg.Clock.Read()
-	m.SetCalendar(fsm.Calendar{DateLead: r.Now - r.Steady, SafeLead: r.Safe - r.Steady, History: r.History})
-	return r.Steady
+	r, paused := s.cfg.Clock.ReadPaused()
+	if pausable, ok := any(m).(fsm.Pausable); ok && paused != s.paused {
+		pausable.Paused(paused - s.paused)
+	}
+	s.paused = paused
+
+	now = r.Steady - paused
+	m.SetCalendar(fsm.Calendar{DateLead: r.Now - now, SafeLead: r.Safe - now, History: r.History, ReadAt: r.Now})
+	return now
 }
 
 // Report is like Do for news about the partition's records, which must not be lost. During loading fn is deferred, and

@@ -40,7 +40,7 @@ func (c *Coordinator[M]) tick() {
 			c.cfg.Ticked()
 		}
 		if len(shards) > 0 {
-			now := c.cfg.Clock.Steady()
+			now := c.cfg.Clock.Steady() - c.cfg.Clock.Running().Paused().Milliseconds()
 			untilDeadline := time.Duration(min(due, now+beat.RoundMax.Milliseconds())-now) * time.Millisecond
 			c.cfg.Pace.ResetWithin(t, c.untilTick(untilDeadline), untilDeadline)
 		} else {

@@ -85,6 +85,7 @@ type ShareRequest struct {
 	Group, Member string
 	Epoch         int32
 	Conn          any
+	InProcess     bool // the member runs in the broker's process
 	// ReceiverConfig is nil unless the request opens a session and has a share.ReceiverConfigTag.
 	ReceiverConfig *share.ReceiverConfig
 	// Parts are added to the session if Adds is set. Forgotten are removed from it.

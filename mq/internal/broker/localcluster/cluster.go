@@ -14,6 +14,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/vivarium-go/vivarium/internal/base/pause"
 	"github.com/vivarium-go/vivarium/mq/internal/broker"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/datadir"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
@@ -33,6 +34,7 @@ type Cluster struct {
 	chroot        string            // of the brokers in that ensemble; empty unless their backup had one
 	ownsEnsemble  bool              // the ensemble is closed with the cluster
 	token         string            // identifies the clients that end together with the cluster
+	runningTime   *pause.Clock      // see detectPauses
 	// serverRoot and brokerRoot hold the directories zk-ID and mq-ID.
 	serverRoot, brokerRoot string
 
@@ -88,6 +90,7 @@ func (c *Cluster) start(ctx context.Context) error {
 	if err := c.prepare(ctx); err != nil {
 		return err
 	}
+	c.detectPauses()
 	c.saveMembers()
 	c.resumeEnsemble(ctx)
 	errs := make(chan error, c.cfg.Brokers)
@@ -479,6 +482,7 @@ func (c *Cluster) mayHaveReplicas(ctx context.Context, id int32) bool {
 
 // Shutdown ends every broker gracefully, then the cluster's own ensemble. If ctx ends first the rest is ended abruptly.
 func (c *Cluster) Shutdown(ctx context.Context) error {
+	defer c.runningTime.Close()
 	c.ending.Store(true)
 	// Queues retire first: they must record that their open deliveries did not end in a crash, and the last brokers to
 	// stop would have too few replicas for that write.
@@ -502,6 +506,7 @@ func (c *Cluster) Shutdown(ctx context.Context) error {
 
 // Close ends every broker and the cluster's own ensemble abruptly. It may be called again, and after Shutdown.
 func (c *Cluster) Close() error {
+	defer c.runningTime.Close()
 	for _, id := range c.IDs() { // or the last broker would take over from the others, and lead everything after a restart
 		c.resumeDisk(id)
 		if b := c.Broker(id); b != nil {

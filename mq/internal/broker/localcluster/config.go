@@ -136,7 +136,7 @@ func (c *Cluster) Token() string { return c.token }
 // owner is what the cluster adds to each broker.
 func (c *Cluster) owner() brokercfg.Owner {
 	o := brokercfg.Owner{
-		Token: c.token, Cluster: true,
+		Token: c.token, Cluster: true, Running: c.runningTime, Holds: c.holds,
 		OwnNetwork: c.cfg.Network == nil && c.cfg.Ensemble == nil && c.cfg.Listen == nil,
 	}
 	if c.ownsEnsemble && cmp.Or(c.cfg.FS, vfs.OS) == vfs.OS {

@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/loglimit"
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
+	"github.com/vivarium-go/vivarium/internal/base/pause"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/broker"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
@@ -80,6 +82,11 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 	n.departures.Store(new(departures))
 	n.log, n.stopLog = loglimit.Wrap(n.cfg.Logger.With("node", cfg.ID))
 	n.ctx, n.cancel = context.WithCancelCause(context.Background())
+	if len(n.hosts) == 1 {
+		n.cfg.Broker.Owner.Running = pause.Start(rand.Text(), memnet.Pace(n.cfg.Network), n.log)
+		n.cfg.Broker.Owner.Holds = func(id int32) bool { return id == n.cfg.Broker.BrokerID }
+	}
+
 	if err := n.start(ctx); err != nil {
 		_ = n.Close()
 		return nil, fmt.Errorf("mq: starting node %d: %w", cfg.ID, err)
@@ -308,6 +315,7 @@ func (n *Node) Close() (err error) {
 		if n.Server != nil {
 			err = errors.Join(err, n.Server.Close())
 		}
+		n.cfg.Broker.Owner.Running.Close()
 		n.stopLog()
 		close(n.ended)
 	})

@@ -112,7 +112,7 @@ func (c *Conn) SendNow(req kmsg.Request, wait time.Duration, done func(body []by
 func (c *Conn) Throttle(d time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if until := time.Now().Add(d); until.After(c.mu.throttledUntil) {
+	if until := c.pool.Running().Now().Add(d); until.After(c.mu.throttledUntil) {
 		c.mu.throttledUntil = until
 	}
 	for i := range c.mu.pending[c.mu.head:] {
@@ -138,7 +138,7 @@ func (c *Conn) submit(req outgoing, writeNow bool) error {
 		return f.err
 	}
 	binary.BigEndian.PutUint32(f.b, uint32(len(f.b)-frameHeaderBytes))
-	now := time.Now()
+	now := c.pool.Running().Now()
 
 	c.mu.Lock()
 	if c.mu.err != nil {

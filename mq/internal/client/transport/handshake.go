@@ -13,6 +13,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/pause"
 	"github.com/vivarium-go/vivarium/internal/base/redial"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/sasl"
@@ -119,6 +120,7 @@ func (c *Conn) negotiate(ctx context.Context, version int16, want brokerIdentity
 		for _, k := range resp.ApiKeys {
 			c.versions[k.ApiKey] = VersionRange{k.MinVersion, k.MaxVersion}
 		}
+		c.pool.running.CompareAndSwap(nil, pause.Find(string(wire.Tagged(&resp.UnknownTags, wire.RunningTag))))
 		c.brokerCanShare = wire.Tagged(&resp.UnknownTags, wire.SharedTag) != nil
 		c.transactionsV2 = slices.ContainsFunc(resp.FinalizedFeatures, func(f kmsg.ApiVersionsResponseFinalizedFeature) bool {
 			return f.Name == "transaction.version" && f.MaxVersionLevel >= 2
@@ -142,7 +144,7 @@ func (c *Conn) logIn(ctx context.Context) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, req := range c.mu.awaitingLogin {
-		c.enqueueLocked(req, time.Now())
+		c.enqueueLocked(req, c.pool.Running().Now())
 	}
 	c.mu.awaitingLogin, c.mu.reauthAt = nil, reauthAt
 	return nil
@@ -151,7 +153,8 @@ func (c *Conn) logIn(ctx context.Context) error {
 // reauthenticate logs in again (KIP-368). Its requests queue behind those in flight, such as a join, which may take
 // until lastDeadline.
 func (c *Conn) reauthenticate(lastDeadline time.Time) {
-	ctx, cancel := context.WithDeadline(c.pool.ctx, lastDeadline.Add(c.pool.cfg.RequestTimeout))
+	running := c.pool.Running()
+	ctx, cancel := running.WithTimeout(c.pool.ctx, c.pool.cfg.RequestTimeout-running.Since(lastDeadline))
 	defer cancel()
 	if err := c.logIn(ctx); err != nil {
 		// Only the text is kept, so that requests in flight see an ordinary broken connection and are retried. The
@@ -163,7 +166,7 @@ func (c *Conn) reauthenticate(lastDeadline time.Time) {
 // queueForLoginLocked holds a request back, and returns true, if the SASL session is about to expire. The first such
 // request starts the new login.
 func (c *Conn) queueForLoginLocked(req outgoing, now time.Time) bool {
-	if key := req.f.key(); now.Before(c.mu.reauthAt) || key == kmsg.SASLHandshake || key == kmsg.SASLAuthenticate {
+	if key := req.f.key(); time.Now().Before(c.mu.reauthAt) || key == kmsg.SASLHandshake || key == kmsg.SASLAuthenticate {
 		return false
 	}
 	if c.mu.awaitingLogin = append(c.mu.awaitingLogin, req); len(c.mu.awaitingLogin) == 1 {

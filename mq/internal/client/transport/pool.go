@@ -9,11 +9,13 @@ import (
 	"net"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
+	"github.com/vivarium-go/vivarium/internal/base/pause"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/sasl"
@@ -76,7 +78,8 @@ type Pool struct {
 	cluster *Cluster        // is told of slow and lost connections, and knows which broker an address should reach
 	ctx     context.Context // ends at Close at the latest
 	cancel  context.CancelFunc
-	wg      sync.WaitGroup // counts all goroutines of this package
+	wg      sync.WaitGroup              // counts all goroutines of this package
+	running atomic.Pointer[pause.Clock] // set at most once; see Running
 
 	mu struct {
 		sync.Mutex
@@ -110,6 +113,10 @@ func Open(ctx context.Context, cfg Config) (*Pool, *Cluster) {
 
 // Pace returns Config.Pace.
 func (p *Pool) Pace() *beat.Pace { return p.cfg.Pace }
+
+// Running returns the time for the client's timeouts and locks. It is that of the first broker which the client has met
+// in its own process, so both leave out the same pauses (R29). Without such a broker it is nil, and leaves out none.
+func (p *Pool) Running() *pause.Clock { return p.running.Load() }
 
 // Request is Get followed by Conn.RoundTrip.
 func (p *Pool) Request(ctx context.Context, addr string, class Class, req kmsg.Request, wait time.Duration) (kmsg.Response, error) {
@@ -160,7 +167,7 @@ func (p *Pool) Get(ctx context.Context, addr string, class Class) (*Conn, error)
 
 // connect makes one attempt to fill the slot.
 func (p *Pool) connect(key connKey, slot *connSlot, dialing chan struct{}) {
-	ctx, cancel := context.WithTimeout(p.ctx, p.cfg.DialTimeout)
+	ctx, cancel := p.Running().WithTimeout(p.ctx, p.cfg.DialTimeout)
 	slow := time.AfterFunc(slowAfter, func() {
 		if key.class != QuickClass { // RequestAny moves on by itself
 			p.cluster.RefreshAvoiding(key.addr)
@@ -218,7 +225,7 @@ func (p *Pool) watch() {
 			crossChecked = now
 			p.crossCheckAfterEmptyFetches()
 		}
-		anyLate := p.checkConns(now, waited)
+		anyLate := p.checkConns(p.Running().Now(), waited)
 
 		if mayBeQuiet && !anyLate && len(p.cluster.View().Brokers) == 1 {
 			waited = beat.QuietPeriod

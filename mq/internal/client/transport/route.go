@@ -87,7 +87,7 @@ func (c *Cluster) takeTurnLocked(addr string) {
 
 // requestFirst is RequestAny with the given order of addresses. It also returns the one that has responded.
 func (c *Cluster) requestFirst(ctx context.Context, addrs []string, build func() kmsg.Request) (kmsg.Response, string, error) {
-	ctx, cancel := context.WithTimeout(ctx, c.pool.cfg.RequestTimeout)
+	ctx, cancel := c.pool.Running().WithTimeout(ctx, c.pool.cfg.RequestTimeout)
 	defer cancel()
 	if len(addrs) == 1 { // there is no other broker to ask meanwhile
 		resp, err := c.pool.Request(ctx, addrs[0], QuickClass, build(), 0)

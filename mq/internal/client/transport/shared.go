@@ -113,7 +113,7 @@ func (c *Conn) mayRespondOutOfOrder(key kmsg.Key) bool {
 // request fails without closing the connection.
 func (c *Conn) keepAlive(now time.Time) {
 	// All connections ping at the tick that begins a second, which may come a little early by the wall clock.
-	second := now.Add(beat.IdlePeriod).Truncate(wire.PingMillis * time.Millisecond)
+	second := now.Add(c.pool.Running().Paused() + beat.IdlePeriod).Truncate(wire.PingMillis * time.Millisecond)
 	if !c.key.class.isShared() || second.Equal(c.lastPingAt) {
 		return
 	}

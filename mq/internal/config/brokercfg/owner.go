@@ -3,6 +3,7 @@ package brokercfg
 import (
 	"context"
 
+	"github.com/vivarium-go/vivarium/internal/base/pause"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 )
 
@@ -13,6 +14,10 @@ type Owner struct {
 	Token string
 	// Cluster says that all brokers are in this process.
 	Cluster bool
+	// Running leaves out the pauses of the process. It is nil unless the owner has a ZooKeeper server in this process.
+	Running *pause.Clock
+	// Holds reports whether a broker is one of those that the owner runs. It is set with Running.
+	Holds func(id int32) bool
 	// Root is the owner's DataDir if that has the files of ZooKeeper too, and vivarium repair can read them.
 	Root string
 	// OwnNetwork says that the network in memory, and so each client on it, ends with the owner.

@@ -36,7 +36,7 @@ func (g *Group) ExpiredOffsets(o *Offsets, now, retention int64) []TopicPartitio
 	case g.state != Stable:
 		return nil
 	}
-	old := o.expired(now, since, retention)
+	old := o.expired(now, since, retention, g.cfg.corrected)
 	if g.state == Empty || len(old) == 0 {
 		return old
 	}
@@ -48,13 +48,15 @@ func (g *Group) ExpiredOffsets(o *Offsets, now, retention int64) []TopicPartitio
 }
 
 // expired returns the partitions whose offsets are older than the retention, counted from since at the earliest.
-func (o *Offsets) expired(now, since, retention int64) []TopicPartition {
+// corrected is Config.corrected.
+func (o *Offsets) expired(now, since, retention int64, corrected func(stored int64) int64) []TopicPartition {
 	return slices.DeleteFunc(o.Partitions(), func(tp TopicPartition) bool {
 		c := o.byPartition[tp]
+		committed := corrected(c.CommitTime)
 		if c.ExpireTime > 0 {
-			return now < c.ExpireTime
+			return now-committed < c.ExpireTime-c.CommitTime
 		}
-		return now-max(c.CommitTime, since) < retention
+		return now-max(committed, corrected(since)) < retention
 	})
 }
 

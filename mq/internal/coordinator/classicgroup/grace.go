@@ -43,7 +43,7 @@ func (g *Groups) inGrace(e *entry, tp TopicPartition) bool {
 		return true
 	}
 	o, _ := e.offsets.Lookup(tp)
-	return o.GraceStart > 0 && g.SafeDate(g.now)-o.GraceStart < g.cfg.OffsetsGrace
+	return o.GraceStart > 0 && g.SafeDate(g.now)-g.Corrected(o.GraceStart) < g.cfg.OffsetsGrace
 }
 
 func (g *Groups) startedRecently() bool { return g.now-g.loadedAt < g.cfg.OffsetsGrace }

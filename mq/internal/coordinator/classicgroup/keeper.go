@@ -55,7 +55,7 @@ func (g *Groups) expired(e *entry, date int64) []TopicPartition {
 	if topics != nil {
 		since = 0
 	}
-	old := e.offsets.expired(date, since, g.cfg.OffsetsRetention)
+	old := e.offsets.expired(date, since, g.cfg.OffsetsRetention, g.cfg.corrected)
 	left := old[:0]
 	for _, tp := range old {
 		if !topics[tp.Topic] {

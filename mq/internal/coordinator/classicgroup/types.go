@@ -219,3 +219,11 @@ type Snapshot struct {
 	StateTimestamp int64
 	Members        []MemberSnapshot
 }
+
+// corrected is fsm.Calendar.Corrected.
+func (c *Config) corrected(stored int64) int64 {
+	if c.calendar == nil {
+		return stored
+	}
+	return c.calendar.Corrected(stored)
+}

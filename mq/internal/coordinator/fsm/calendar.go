@@ -8,8 +8,9 @@ import "github.com/vivarium-go/vivarium/internal/base/slowclock"
 type Calendar struct {
 	// DateLead is the date minus the time, and SafeLead the same for SafeDate, in milliseconds.
 	DateLead, SafeLead int64
-	// History tells which stored dates may come from a slow clock.
+	// History tells which stored dates may come from a slow clock, as of the date ReadAt.
 	History *slowclock.History
+	ReadAt  int64
 }
 
 // SetCalendar implements Machine.
@@ -22,4 +23,4 @@ func (c *Calendar) Date(now int64) int64 { return now + c.DateLead }
 func (c *Calendar) SafeDate(now int64) int64 { return now + c.SafeLead }
 
 // Corrected returns the date from which a stored date ages. It is later than the stored one if a slow clock wrote that.
-func (c *Calendar) Corrected(stored, now int64) int64 { return c.History.Correct(stored, c.Date(now)) }
+func (c *Calendar) Corrected(stored int64) int64 { return c.History.Correct(stored, c.ReadAt) }

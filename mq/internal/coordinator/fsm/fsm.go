@@ -28,6 +28,13 @@ type Timed interface {
 	Due() int64
 }
 
+// Pausable is a Machine that times clients out. A machine's time leaves out the pauses of a process that holds the
+// whole cluster, but towards clients in other processes they count in full (R29).
+type Pausable interface {
+	// Paused brings the deadlines of those clients forward by the length of a pause.
+	Paused(millis int64)
+}
+
 // Dated is a Machine that needs to know when its records were written.
 type Dated interface {
 	// LoadDate is called before the records of each batch are loaded, with the date of the batch.

@@ -26,6 +26,8 @@ type Init struct {
 	Epoch    int16
 	// Fresh is a producer id never used before.
 	Fresh int64
+	// InProcess says that the producer runs in the coordinator's process.
+	InProcess bool
 }
 
 // Granted is the reply to Init and End: the id and epoch that the producer continues with.
@@ -83,6 +85,7 @@ func (m *Transactions) Init(now int64, token fsm.Token, r Init) {
 			m.Respond(token, refused(kerr.ProducerFenced))
 			return
 		}
+		e.inOtherProcess = !r.InProcess
 		next.Timeout, next.Updated = r.Timeout, m.Date(now)
 		m.grant(e, next, token, Granted{kerr.None, next.Producer, next.Epoch})
 	}

@@ -63,10 +63,11 @@ type Transactions struct {
 type entry struct {
 	Transaction
 	// stateInFlight is the state in the record in flight, or nil if there is none.
-	stateInFlight *Transaction
-	began         int64 // when the open transaction began, in the machine's time
-	index         int   // index in all
-	parked        []*parked
+	stateInFlight  *Transaction
+	began          int64 // when the open transaction began, in the machine's time
+	inOtherProcess bool  // the producer is known to run elsewhere; not stored
+	index          int   // index in all
+	parked         []*parked
 }
 
 // New returns the transactions of an empty partition.
@@ -101,6 +102,15 @@ func (m *Transactions) Load(_ int64, key, value []byte) error {
 	return nil
 }
 
+// Paused implements fsm.Pausable.
+func (m *Transactions) Paused(millis int64) {
+	for _, e := range m.all {
+		if e.inOtherProcess {
+			e.began -= millis
+		}
+	}
+}
+
 // Tick implements fsm.Machine.
 func (m *Transactions) Tick(now int64) {
 	m.now = now
@@ -109,7 +119,7 @@ func (m *Transactions) Tick(now int64) {
 	if !m.loaded {
 		m.loaded = true
 		for _, e := range m.all {
-			e.began = now - max(m.Date(now)-e.Start, 0) // the clock may have been ahead
+			e.began = now - max(m.Date(now)-m.Corrected(e.Start), 0) // the clock may have been ahead
 			m.requestMarkers(e)
 		}
 	}
@@ -125,7 +135,7 @@ func (m *Transactions) Tick(now int64) {
 		case e.stateInFlight != nil:
 		case e.State == Ongoing && now-e.began > e.Timeout:
 			m.timeOut(e)
-		case !e.State.awaitsMarkers() && e.State != Ongoing && m.SafeDate(now)-e.Updated > m.cfg.Expiration:
+		case !e.State.awaitsMarkers() && e.State != Ongoing && m.SafeDate(now)-m.Corrected(e.Updated) > m.cfg.Expiration:
 			e.stateInFlight = &e.Transaction
 			m.Send(&fsm.PendingWrite{Deadline: now + writeTimeout, Then: func(_ int64, code kerr.Code) {
 				e.stateInFlight = nil

@@ -47,13 +47,19 @@ func (s *Service) ClockStepped() {
 	}
 }
 
-// nowLocked returns the date to pass to the core. If the clock has stepped, it tells the core first.
+// nowLocked returns the date to pass to the core. If the clock has stepped or the process has stood still, it tells the
+// core first.
 func (p *partition) nowLocked() int64 {
-	now := p.s.cfg.Clock.Read()
+	now, paused := p.s.cfg.Clock.ReadPaused()
 	p.mu.core.Date = dateOf(now)
 	if now.Level != p.mu.clockLevel {
 		p.mu.core.Step(now.Level - p.mu.clockLevel)
 		p.mu.clockLevel, p.mu.forgetAt = now.Level, 0
+		p.work.Wake()
+	}
+	if paused != p.mu.paused {
+		p.mu.core.Paused(paused - p.mu.paused)
+		p.mu.paused = paused
 		p.work.Wake()
 	}
 	p.mu.core.ExpiryLag = now.Now - now.Expiry

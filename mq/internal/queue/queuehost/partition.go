@@ -72,6 +72,7 @@ type partition struct {
 		wakeAt         int64             // when run wakes by itself
 		forgetAt       int64             // the sweeper leaves the ids alone until then
 		clockLevel     int64             // of the clock, as the core knows it
+		paused         int64             // the sum of the pauses of the process, likewise
 		writingLetters bool
 		pages          []*page // least recently used first
 	}
@@ -374,9 +375,10 @@ func (p *partition) claim() bool {
 			if resp.Code == kerr.None {
 				inherited := p.inheritedEnd(end.Offset)
 				p.mu.Lock()
-				now := p.s.cfg.Clock.Read()
+				now, paused := p.s.cfg.Clock.ReadPaused()
 				p.mu.core = share.NewPartition(now.Now, p.group, set, resp.State.Corrected(dateOf(now)))
 				p.mu.clockLevel = now.Level
+				p.mu.paused = paused
 				p.mu.core.Topic = topic
 				p.mu.core.Recover(resp.State, inherited)
 				if p.s.retirement.isRetired(p.group) {

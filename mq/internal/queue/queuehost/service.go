@@ -160,7 +160,7 @@ func random() uint64 {
 
 // awaitGroupConfig waits until the image has the group's latest configuration, for requestTimeout at most.
 func (s *Service) awaitGroupConfig(ctx context.Context, group string) {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	ctx, cancel := s.cfg.Clock.Running().WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	s.cfg.CatchUp(ctx, group)
 }
@@ -182,7 +182,7 @@ func (s *Service) requestLeader(ctx context.Context, topic string, index int32, 
 	if leader < 0 {
 		return nil, fmt.Errorf("partition %d of %s %w", index, topic, errNoLeader)
 	}
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	ctx, cancel := s.cfg.Clock.Running().WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	watch := time.AfterFunc(leaderCheckPeriod, func() {
 		defer cancel()

@@ -70,6 +70,9 @@ func (s *Service) sessionFor(r *backend.ShareRequest) (*session, kerr.Code) {
 	case sess == nil:
 		s.mu.lastHolder++
 		sess = &session{sessionKey: key, holder: s.mu.lastHolder}
+		if r.InProcess {
+			sess.holder |= share.InProcess
+		}
 		sess.mu.joined, s.mu.sessions[key] = map[share.Part]*partition{}, sess
 	case r.Epoch == backend.ShareClose:
 		delete(s.mu.sessions, key)

@@ -66,6 +66,27 @@ func (p *Partition) Step(by int64) {
 	}
 }
 
+// InProcess is the bit of a Holder whose member runs in the broker's process.
+const InProcess Holder = 1 << 63
+
+// Paused extends the locks of the members that have stood still together with the broker for so many milliseconds
+// (R29).
+func (p *Partition) Paused(millis int64) {
+	for i := range p.entries {
+		e := &p.entries[i]
+		if e.phase != locked || e.holder&InProcess == 0 {
+			continue
+		}
+
+		e.due += millis
+		e.since += millis
+		if p.settings.DurableLocks {
+			p.alsoToSave = append(p.alsoToSave, e.offset)
+			p.needsSave = true
+		}
+	}
+}
+
 // stepWait adjusts the wait of an entry that is not locked.
 func (p *Partition) stepWait(e *entry) {
 	if due, asOf := p.Date.correctWait(e.due, e.asOf); due != e.due {

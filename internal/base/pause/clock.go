@@ -1,0 +1,175 @@
+package pause
+
+import (
+	"context"
+	"log/slog"
+	"math"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/beat"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+)
+
+const (
+	// tolerance is how late the timer may be without a pause.
+	tolerance = 250 * time.Millisecond
+	// grain is how long a check for a pause holds. So much of each pause counts as running time.
+	grain = 50 * time.Millisecond
+	// alertTime is how long after a pause the timer fires every beat.IdlePeriod, to notice a debugger's short steps
+	// too.
+	alertTime = time.Minute
+	// loggedMin is the shortest pause that is logged, and that begins an alertTime.
+	loggedMin = 2 * time.Second
+	// never is the due time of a timer that does not run.
+	never = time.Duration(math.MaxInt64 / 2)
+)
+
+// Clock is the monotonic clock without the pauses of the process. A nil Clock leaves nothing out. It is safe for
+// concurrent use.
+type Clock struct {
+	name   string
+	origin time.Time
+	alone  atomic.Bool
+	stop   context.CancelFunc
+	done   chan struct{}
+
+	// paused is the sum of the pauses up to the uptime checkedUntil. They are stored in this order, under mu.
+	paused, checkedUntil atomic.Int64
+
+	mu struct {
+		sync.Mutex
+		due time.Duration // the uptime at which the timer fires
+	}
+}
+
+// running maps names to the Clocks that have not been closed.
+var running sync.Map
+
+// Start returns a Clock, which leaves out no pause before SetAlone. name must be unique among all processes.
+// With a pace Start returns nil: idle mode runs in virtual time, which has no pauses and must not pay for a timer.
+func Start(name string, pace *beat.Pace, log *slog.Logger) *Clock {
+	if pace != nil {
+		return nil
+	}
+
+	ctx, stop := context.WithCancel(context.Background())
+	c := &Clock{name: name, origin: time.Now(), stop: stop, done: make(chan struct{})}
+	c.mu.due = never
+	running.Store(name, c)
+	go c.run(ctx, log)
+	return c
+}
+
+// Find returns the Clock of a name, or nil if it does not run in this process.
+func Find(name string) *Clock {
+	found, _ := running.Load(name)
+	c, _ := found.(*Clock)
+	return c
+}
+
+// Name returns what Find takes.
+func (c *Clock) Name() string { return c.name }
+
+// Close ends the Clock's goroutine. Later pauses count in full.
+func (c *Clock) Close() {
+	if c == nil {
+		return
+	}
+	running.Delete(c.name)
+	c.stop()
+	<-c.done
+}
+
+// SetAlone says whether the whole cluster is in this process. Otherwise pauses count in full, since others go on.
+func (c *Clock) SetAlone(alone bool) {
+	if c != nil {
+		c.alone.Store(alone)
+	}
+}
+
+func (c *Clock) run(ctx context.Context, log *slog.Logger) {
+	defer close(c.done)
+	defer c.expect(never)
+	tick := time.NewTimer(never)
+	defer tick.Stop()
+
+	var alertUntil time.Time
+	for ctx.Err() == nil {
+		period := beat.QuietPeriod
+		if time.Now().Before(alertUntil) {
+			period = beat.IdlePeriod
+		}
+
+		before := c.Paused()
+		wait := beat.Next(period/8, period)
+		c.expect(wait)
+		tick.Reset(wait)
+		wake.Wait(ctx, tick.C)
+
+		if length := c.Paused() - before; length >= loggedMin {
+			alertUntil = time.Now().Add(alertTime)
+			log.Info("the process has stood still; its own locks, sessions and timeouts leave that time out", "for", length.Round(time.Second))
+		}
+	}
+}
+
+// expect notes when the timer fires next.
+func (c *Clock) expect(wait time.Duration) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.mu.due = c.checkLocked() + wait
+}
+
+// checkLocked adds a pause that has just ended, and returns the uptime.
+func (c *Clock) checkLocked() time.Duration {
+	uptime := time.Since(c.origin)
+	lastRan := time.Duration(c.checkedUntil.Load())
+	if uptime > max(c.mu.due, lastRan)+tolerance && c.alone.Load() {
+		c.paused.Add(int64(uptime - lastRan))
+	}
+	c.checkedUntil.Store(int64(uptime + grain))
+	return uptime
+}
+
+// read returns the uptime, and the sum of the pauses within it.
+func (c *Clock) read() (uptime, paused time.Duration) {
+	checkedUntil := time.Duration(c.checkedUntil.Load())
+	paused = time.Duration(c.paused.Load())
+	uptime = time.Since(c.origin) // last, so that a pause between these lines is noticed
+	if uptime <= checkedUntil {
+		return uptime, paused
+	}
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	uptime = c.checkLocked()
+	return uptime, time.Duration(c.paused.Load())
+}
+
+// Paused returns the sum of the pauses so far.
+func (c *Clock) Paused() time.Duration {
+	if c == nil {
+		return 0
+	}
+	_, paused := c.read()
+	return paused
+}
+
+// Now returns the running time. It is no date: compare it only with other results of Now.
+func (c *Clock) Now() time.Time {
+	if c == nil {
+		return time.Now()
+	}
+	uptime, paused := c.read()
+	return c.origin.Add(uptime - paused)
+}
+
+// Since returns for how long the process has run since a result of Now.
+func (c *Clock) Since(t time.Time) time.Duration {
+	if c == nil {
+		return time.Since(t)
+	}
+	return c.Now().Sub(t)
+}
