@@ -20,6 +20,7 @@ var wallClockReaders = map[string]string{
 	"internal/base/beat/pace.go":                    "aligns the rounds of a test",
 	"internal/base/clock/clock.go":                  "the source of time itself",
 	"mq/internal/storage/dircheck/repair.go":        "names a directory",
+	"mq/internal/gateway/exchange/catalog.go":       "judges a znode's date, which only delays a deletion",
 	"mq/internal/gateway/exchange/letters.go":       "dates a header for people",
 	"mq/internal/storage/logdir/damage.go":          "names a directory",
 	"mq/internal/broker/metrics/broker.go":          "certificates go by the machine's clock, as crypto/tls does",

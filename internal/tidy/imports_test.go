@@ -92,7 +92,7 @@ var layers = map[string][]string{
 	"mq/internal/client/address":    {},
 	"mq/internal/client/fetchlimit": {},
 
-	"mq/periodic": {"mq", "internal/base/retry"},
+	"mq/periodic": {"internal/base/slowclock", "mq", "internal/base/retry"},
 
 	"mq/table": {"mq", "mq/typed", "internal/base/retry", "internal/base/wake"},
 	"mq/typed": {"mq"},
@@ -104,7 +104,7 @@ var layers = map[string][]string{
 
 	"internal/testtools/gatewaystate": {"internal/amqp/frame", "internal/mqtt/packet", "internal/testtools"},
 
-	"mq/internal/gateway/exchange":          {"mq", "zk", "mq/internal/gateway/exchange/definitions", "mq/internal/gateway/exchange/topology", "mq/internal/gateway/amqpfield", "mq/internal/gateway", "internal/base"},
+	"mq/internal/gateway/exchange":          {"internal/base/slowclock", "mq", "zk", "mq/internal/gateway/exchange/definitions", "mq/internal/gateway/exchange/topology", "mq/internal/gateway/amqpfield", "mq/internal/gateway", "internal/base"},
 	"mq/internal/gateway/exchange/topology": {"mq/internal/gateway/amqpfield", "mq/internal/gateway/exchange/selector"},
 	"mq/internal/gateway/exchange/selector": {"mq/internal/gateway/amqpfield"},
 
@@ -112,9 +112,9 @@ var layers = map[string][]string{
 
 	"mq/internal/gateway": {"mq/internal/client/fetchlimit", "mq/internal/cluster/acl", "mq/internal/protocol/wire", "mq", "zk", "internal/base"},
 
-	"mq/mqtt":                  {"mq", "zk", "mq/internal/gateway", "mq/mqtt/internal", "internal/mqtt", "internal/base"},
+	"mq/mqtt":                  {"internal/base/slowclock", "mq", "zk", "mq/internal/gateway", "mq/mqtt/internal", "internal/mqtt", "internal/base"},
 	"mq/mqtt/internal/backlog": {"internal/mqtt", "mq/mqtt/internal/session"},
-	"mq/mqtt/internal/session": {"internal/mqtt"},
+	"mq/mqtt/internal/session": {"internal/base/slowclock", "internal/mqtt"},
 
 	"mq/stomp":                {"mq", "zk", "mq/internal/gateway/exchange", "mq/internal/gateway/amqpfield", "mq/internal/gateway", "mq/stomp/internal", "internal/base"},
 	"mq/stomp/internal/frame": {},

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"github.com/vivarium-go/vivarium/internal/base/clock"
+	"github.com/vivarium-go/vivarium/internal/base/slowclock"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 	"github.com/vivarium-go/vivarium/mq/mqtt/internal/session"
 	"github.com/vivarium-go/vivarium/zk"
@@ -26,7 +27,8 @@ type dates struct {
 	ensemble atomic.Pointer[ensembleReading]
 
 	mu sync.Mutex
-	// ahead has the sessions, by name, whose disconnection time was in the future when this gateway first saw it.
+	// ahead has the sessions, by name, whose disconnection time was in the future, or decades ago, when this gateway
+	// first saw it.
 	ahead map[string]futureDisconnect
 }
 
@@ -37,7 +39,8 @@ type ensembleReading struct {
 	agree bool  // the two clocks differed by at most dateSlack
 }
 
-// futureDisconnect is a State.Left that lay in the future, and the monotonic time at which the gateway first saw it.
+// futureDisconnect is a State.Left that lay in the future or decades ago, and the monotonic time at which the gateway
+// first saw it.
 type futureDisconnect struct{ left, seen int64 }
 
 // now returns the time by all clocks. The ensemble's date ignores a step of the local clock until refresh is called.
@@ -93,16 +96,20 @@ func (d *dates) refresh(ctx context.Context, s *store) error {
 }
 
 // nowFor returns the current date for judging a session's deadlines. If the session's disconnection time was in the
-// future, the deadlines count from when this gateway first saw that time. state is nil if the session has gone.
+// future, or comes from a clock that was reset, the deadlines count from when this gateway first saw that time. state
+// is nil if the session has gone.
 func (d *dates) nowFor(name string, state *session.State) int64 {
 	now, steady := d.earlier(), d.local.Steady()
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	s, known := d.ahead[name]
+	reset := state != nil && state.Left != 0 && slowclock.LooksReset(state.Left, now)
 	switch {
+	case reset && known && s.left == state.Left:
+		return s.left + steady - s.seen
 	case state != nil && known && s.left == state.Left:
 		return max(now, s.left+steady-s.seen)
-	case state != nil && state.Left > now+dateSlack:
+	case reset, state != nil && state.Left > now+dateSlack:
 		d.ahead[name] = futureDisconnect{state.Left, steady}
 		return state.Left
 	}

@@ -48,9 +48,17 @@ func TestGatewayWithAWrongClockEndsNoSession(t *testing.T) {
 }
 
 func TestSessionLeftInTheFutureEndsAfterItsSpan(t *testing.T) {
+	checkSessionEndsAfterItsSpan(t, 48*time.Hour)
+}
+
+func TestSessionLeftUnderAResetClockEndsAfterItsSpan(t *testing.T) {
+	checkSessionEndsAfterItsSpan(t, -29*365*24*time.Hour)
+}
+
+func checkSessionEndsAfterItsSpan(t *testing.T, clockError time.Duration) {
 	withStage(t, 1, func(s *stage) {
 		require.NoError(s, s.start(1, mqtt.Config{}).Close())
-		state := session.State{ClientID: "ahead", Expiry: 10, Left: time.Now().Add(48 * time.Hour).UnixMilli()}
+		state := session.State{ClientID: "ahead", Expiry: 10, Left: time.Now().Add(clockError).UnixMilli()}
 		_, err := s.zookeeper().Create(s.ctx, "/mqtt/sessions/ahead", state.Encode(), zk.Persistent)
 		require.NoError(s, err)
 		s.start(2, mqtt.Config{})

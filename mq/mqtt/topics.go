@@ -190,6 +190,7 @@ func (b *backend) widenTopics(ctx context.Context) error { return b.store.WidenT
 
 // watchTopics follows new partitions, and ends the backend when a topic has been deleted or a leader is out of reach.
 func (b *backend) watchTopics() {
+	failedBefore := false // one failed check is no outage: the process may have stood still during it
 	for reached := time.Now(); retry.Sleep(b.ctx, checkPeriod) == nil; {
 		ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
 		failure := b.checkTopic(ctx, b.cfg.retainedTopic(), b.retained.log)
@@ -198,9 +199,10 @@ func (b *backend) watchTopics() {
 		}
 		if ctx.Err() == nil {
 			reached = time.Now()
-		} else if time.Since(reached) >= outageMax {
+		} else if failedBefore && time.Since(reached) >= outageMax {
 			b.cancel(fmt.Errorf("brokers have not responded for %v: %w", outageMax, failure))
 		}
+		failedBefore = ctx.Err() != nil
 		cancel()
 		b.setTopicsErr(failure)
 	}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/slowclock"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -68,8 +69,6 @@ const (
 	attemptTimeout = 10 * time.Second
 	// failuresMax bounds the doublings of the pause after a failure.
 	failuresMax = 4
-	// outageMax is the age beyond which a state is taken for the work of a clock that had been reset, as to 1970.
-	outageMax = 10 * 365 * 24 * time.Hour
 )
 
 // Run sends cfg.Message to a queue of the client at each tick, until ctx ends or the client's Shutdown begins, and then
@@ -287,7 +286,7 @@ func (r *runner) validateMessage(ctx context.Context) error {
 // before this process started do not count as missed. Nor do the decades that the correction of a clock skips.
 func (r *runner) resumeAfter(stored *state) time.Time {
 	now := time.Now()
-	if now.Sub(stored.Through) > outageMax {
+	if slowclock.LooksReset(stored.Through.UnixMilli(), now.UnixMilli()) {
 		return now.Add(-lateMax / 2)
 	}
 

@@ -69,3 +69,10 @@ func (h *History) Lag(first, last, now int64) int64 {
 	}
 	return lag
 }
+
+// resetAge is the age of ten years, for which no service is switched off.
+const resetAge = 10 * 365 * 24 * 3_600_000
+
+// LooksReset reports whether a stored date is so old that its clock must have been reset, as to 1970. It serves the
+// brokers' clients, which have no History.
+func LooksReset(stored, now int64) bool { return stored < now-resetAge }

@@ -21,8 +21,15 @@ func (g *Host) topicIsGone(topic string, o classicgroup.Offset) bool {
 	if current == nil {
 		return true
 	}
-	meantForCurrent := o.ByName && o.CommitTime > current.Created
-	return current.ID != o.TopicID && !meantForCurrent
+	if current.ID == o.TopicID {
+		return false
+	}
+
+	// A slow clock may have dated the topic. While that clock runs, older commits lie in the future.
+	now := g.cfg.Broker.Clock.Read()
+	precedesSlowClock := now.History.Suspect() && o.CommitTime > now.Now
+	meantForCurrent := o.ByName && !precedesSlowClock && now.Correct(o.CommitTime) > now.Correct(current.Created)
+	return !meantForCurrent
 }
 
 // ImageChanged removes the offsets of topics that a new image has deleted. In the first image, those are the topics

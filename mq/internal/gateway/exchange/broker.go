@@ -335,6 +335,7 @@ func (b *backend) warn(what string, err error, args ...any) {
 
 // watchBrokers follows the brokers' settings, and ends the backend when they are out of reach.
 func (b *backend) watchBrokers() {
+	failedBefore := false // one failed check is no outage: the process may have stood still during it
 	for reached := time.Now(); retry.Sleep(b.ctx, checkPeriod) == nil; {
 		ctx, cancel := context.WithTimeout(b.ctx, stepTimeout)
 		brokersErr := b.findLogins(ctx)
@@ -354,9 +355,10 @@ func (b *backend) watchBrokers() {
 				b.warn("cannot set up the topic of the dead letters", b.ensureLetters(ctx))
 			}
 			b.warn("cannot add replicas to its topics", gateway.Ignore(b.znodes.WidenTopics(ctx, b.own.kafka), mq.ErrClusterAuthorizationFailed))
-		case errors.Is(brokersErr, mq.ErrClosed) || time.Since(reached) >= outageMax:
+		case errors.Is(brokersErr, mq.ErrClosed), failedBefore && time.Since(reached) >= outageMax:
 			b.cancel(fmt.Errorf("the brokers do not respond: %w", brokersErr))
 		}
+		failedBefore = brokersErr != nil
 		cancel()
 	}
 }

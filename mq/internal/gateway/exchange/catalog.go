@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/slowclock"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
@@ -51,7 +52,8 @@ const trustedAfter = 10 * time.Minute
 // modification time, because otherwise a gateway that restarts daily would never see an age of several days.
 func (e *entry) olderThan(d time.Duration) bool {
 	age := time.Since(e.seen)
-	return age > d || (age > trustedAfter && time.Since(e.stat.ModifiedAt()) > d)
+	trusted := age > trustedAfter && !slowclock.LooksReset(e.stat.Mtime, time.Now().UnixMilli())
+	return age > d || (trusted && time.Since(e.stat.ModifiedAt()) > d)
 }
 
 // catalog is a gateway's copy of the znodes.

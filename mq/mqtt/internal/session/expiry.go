@@ -1,5 +1,7 @@
 package session
 
+import "github.com/vivarium-go/vivarium/internal/base/slowclock"
+
 // SlackMillis is by how much two clocks may differ and still count as agreeing.
 const SlackMillis = 2000
 
@@ -23,6 +25,10 @@ func (e *Expiry) Left(now Time) int64 {
 	age := min(local, ensemble)
 	if age < -SlackMillis {
 		age = max(local, ensemble)
+	}
+
+	if slowclock.LooksReset(max(e.Since.Local, e.Since.Ensemble), min(now.Local, now.Ensemble)) {
+		age = 0
 	}
 
 	age = max(age, now.Steady-e.Since.Steady, 0)
