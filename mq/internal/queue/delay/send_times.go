@@ -26,7 +26,7 @@ const (
 func (s SendTimes) Index(page *share.Page) {
 	for i := range page.Records {
 		r := &page.Records[i]
-		sent, hasID := share.SentAt(r)
+		sent, hasID := share.DelayedSince(r)
 		if !hasID {
 			continue
 		}
