@@ -154,7 +154,7 @@ func (b *Broker) Health() error { return b.broker.Health() }
 // HealthDetails returns warnings that need not affect Health, one sentence each: the broker has an Authorizer, but its
 // znodes are open to other clients of the ensemble ([the page on security]); the clock of its machine differs from most
 // brokers' ([the page on faults]); ZooKeeper has forgotten topics whose records are on the disk
-// ([the page on repairs]). It does not block.
+// ([the page on repairs]); a limit holds a queue up, or has refused a receiver in the last minute. It does not block.
 //
 // [the page on security]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/security.md
 // [the page on faults]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/operations/faults.md

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
@@ -172,6 +173,7 @@ func TestLimitOfUnfinishedMessagesIsLogged(t *testing.T) {
 		require.NoError(t, q.Send(ctx, messages[:6]...))
 		t.elapse(time.Minute)
 		require.Equal(t, 1, strings.Count(log.Take(), line))
+		t.requireLimit(q.cfg.Name, line, queueadmin.LimitUnfinished)
 		require.Len(t, t.listed(q.Retrying(ctx)), share.PendingMax)
 		receiver.stop()
 		t.changed(share.PendingMax)(q.RetryAllNow(ctx))

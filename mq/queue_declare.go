@@ -317,7 +317,7 @@ func (m *shareMember) failLocked(err error) {
 	if m.priority < len(q.topics) || (!errors.Is(err, ErrTopicAuthorizationFailed) && !errors.Is(err, ErrGroupMaxSizeReached)) {
 		m.r.failLocked(err)
 	} else if !m.topicRefused {
-		q.c.cfg.Logger.Error("a priority of the queue cannot be read, and its messages wait", "queue", q.cfg.Name, "topic", m.topic, "err", err)
+		q.c.alerts.Error("a priority of the queue cannot be read, and its messages wait", "queue", q.cfg.Name, "topic", m.topic, "err", err)
 		m.topicRefused = true
 		m.routeLocked()
 	}

@@ -126,7 +126,7 @@ func (s *shareSession) run() {
 			delete(s.member.sessions, s.broker)
 			r.sessionCount--
 		} else if errors.Is(err, ErrShareSessionLimitReached) {
-			r.logIfPersistent(&s.failures, fmt.Errorf("broker %d has reached group.share.max.share.sessions: %w", s.broker, err))
+			s.warnOfSessionLimit()
 		} else if err != nil {
 			r.logIfPersistent(&s.failures, fmt.Errorf("broker %d: %w", s.broker, err))
 		}
@@ -370,4 +370,12 @@ func (s *shareSession) nextEpoch() int32 {
 	epoch := s.epoch
 	s.epoch = epoch%math.MaxInt32 + 1
 	return epoch
+}
+
+// warnOfSessionLimit logs that the broker keeps refusing the session, even if the client has no Logger.
+func (s *shareSession) warnOfSessionLimit() {
+	if lasted, report := s.failures.Failed(time.Now()); report {
+		s.r.q.c.alerts.Warn("a receiver waits, because a broker has reached group.share.max.share.sessions",
+			"queue", s.r.q.cfg.Name, "broker", s.broker, "for", lasted)
+	}
 }

@@ -93,8 +93,8 @@ func alertsOf(info *queueadmin.Info) (alerts []string) {
 		alerts = append(alerts, "handler busy for "+formatDuration(held))
 	}
 
-	if info.AtLimit {
-		alerts = append(alerts, "too many unfinished")
+	for _, limit := range info.Limits().Texts() {
+		alerts = append(alerts, limit.Label)
 	}
 	return alerts
 }

@@ -35,7 +35,18 @@ func (b *Broker) HealthDetails() (details []string) {
 	if forgotten := b.replicas.DescribeForgotten(b.replicas.Forgotten()); forgotten != "" {
 		details = append(details, fmt.Sprintf("broker %d: %s", b.cfg.BrokerID, forgotten))
 	}
+
+	limits, _ := b.queues.DescribeLimits()
+	for _, limit := range limits {
+		details = append(details, fmt.Sprintf("broker %d: %s", b.cfg.BrokerID, limit))
+	}
 	return details
+}
+
+// QueuesAtLimit returns how many queues a limit of this broker holds up.
+func (b *Broker) QueuesAtLimit() int {
+	_, queues := b.queues.DescribeLimits()
+	return queues
 }
 
 // openZnodesWarning describes the risk if the broker has an authorizer that other clients of the ensemble can get

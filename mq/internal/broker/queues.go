@@ -15,6 +15,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/grouphost"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
 	"github.com/vivarium-go/vivarium/mq/internal/queue/queuehost"
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 	"github.com/vivarium-go/vivarium/mq/internal/replication/peer"
@@ -43,6 +44,7 @@ func (b *Broker) startQueues() *queueHost {
 		Pace: memnet.Pace(b.cfg.Network), Clock: b.cfg.Clock,
 		SessionsMax: b.cfg.ShareSessionsMax, CacheBytesMax: b.cfg.QueuedRequestBytesMax, Logger: b.cfg.Logger, Alerts: b.alerts,
 	})
+	b.admin.GroupRefused = func(group string) { q.Refused(group, queueadmin.LimitGroups) }
 	return q
 }
 

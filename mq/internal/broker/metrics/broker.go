@@ -24,7 +24,8 @@ const (
 
 type brokerState struct {
 	broker.Stats
-	healthy bool
+	healthy       bool
+	queuesAtLimit int
 }
 
 var brokerColumns = []column[*brokerState]{
@@ -53,6 +54,7 @@ var brokerColumns = []column[*brokerState]{
 	{"vivarium_scrub_read_bytes_total", "Bytes of logs that the scrub has verified.", func(s *brokerState) int64 { return s.Repair.ScrubbedBytes }},
 	{"vivarium_scrub_passes_total", "Passes of the scrub over a data directory.", func(s *brokerState) int64 { return s.Repair.ScrubPasses }},
 	{"vivarium_queue_messages_lost_total", "Records removed before a queue had finished them.", func(s *brokerState) int64 { return s.QueueMessagesLost }},
+	{"vivarium_queues_at_limit", "Queues that a limit of this broker holds up.", func(s *brokerState) int64 { return int64(s.queuesAtLimit) }},
 	{"vivarium_compaction_running", "1 while a log is being compacted.", func(s *brokerState) int64 { return oneIf(s.Compaction.Topic != "") }},
 	{"vivarium_compaction_dirty_bytes", "Size of the full segments that are not compacted.", func(s *brokerState) int64 { return s.Compaction.DirtyBytes }},
 	{"vivarium_compaction_runs_total", "Compactions that ended.", func(s *brokerState) int64 { return s.Compaction.Runs }},
@@ -124,7 +126,7 @@ func (p *page) brokers(all []*broker.Broker, labelled bool) {
 		disks       []row[broker.DiskStats]
 	)
 	for _, b := range all {
-		s, l := &brokerState{b.Stats(), b.Health() == nil}, noLabels
+		s, l := &brokerState{b.Stats(), b.Health() == nil, b.QueuesAtLimit()}, noLabels
 		if labelled {
 			l = l.With("broker", strconv.Itoa(int(b.ID())))
 		}

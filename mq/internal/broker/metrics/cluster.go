@@ -156,6 +156,7 @@ var queueColumns = []column[*queueadmin.Info]{
 	{"vivarium_queue_oldest_message_age_seconds", "The age of the oldest unfinished message that is due.", func(q *queueadmin.Info) int64 { return q.OldestMillis / 1000 }},
 	{"vivarium_queue_counts_estimated", "1 while the brokers have not read the whole backlog.", func(q *queueadmin.Info) int64 { return oneIf(q.Estimated) }},
 	{"vivarium_queue_receivers", "Running receivers.", func(q *queueadmin.Info) int64 { return int64(q.Receivers) }},
+	{"vivarium_queue_at_limit", "1 while a limit holds the queue up.", func(q *queueadmin.Info) int64 { return oneIf(q.Limits() != 0) }},
 	{"vivarium_queue_paused", "1 if the queue is paused.", func(q *queueadmin.Info) int64 { return oneIf(q.Paused) }},
 }
 

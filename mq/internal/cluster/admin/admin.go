@@ -33,6 +33,9 @@ const imageWaitMax = 2 * time.Second
 // Admin implements the interfaces of package backend that read and change the cluster as a whole. It is safe for
 // concurrent use.
 type Admin struct {
+	// GroupRefused is told of each group that gets no configuration because of max.groups. Set it before any request.
+	GroupRefused func(group string)
+
 	ctx           context.Context // the broker's
 	cfg           *brokercfg.Config
 	view          *zksession.View
@@ -55,6 +58,7 @@ type Admin struct {
 // New returns an admin that works until ctx ends.
 func New(ctx context.Context, cfg *brokercfg.Config, view *zksession.View, dialer *peer.Dialer) *Admin {
 	a := &Admin{ctx: ctx, cfg: cfg, view: view, dialer: dialer, creating: map[string]bool{}, warnedAt: map[string]time.Time{}}
+	a.GroupRefused = func(string) {}
 	a.notifications = map[string][]string{}
 	a.overdue = map[int32]chan struct{}{}
 	a.announcements = peer.NewSender(ctx, dialer, view.Image, peer.Pipeline)

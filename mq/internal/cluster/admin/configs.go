@@ -190,6 +190,9 @@ func (a *Admin) AlterConfig(ctx context.Context, of backend.Resource, changes ma
 			}
 			if version == noZnode && len(next) > 0 {
 				if err := a.cfg.AdmitGroup(a.Image()); err != nil {
+					if !validateOnly {
+						a.GroupRefused(node.group)
+					}
 					return backend.Outcome{Code: kerr.PolicyViolation, Text: err.Error()}
 				}
 			}

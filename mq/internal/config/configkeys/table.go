@@ -273,7 +273,7 @@ var propertyKeys = []Key{
 	{Name: "group.share.session.timeout.ms", Type: int32s, Default: "45000", min: "1"},
 	{Name: "group.share.min.session.timeout.ms", Type: int32s, Default: "45000", min: "1"},
 	{Name: "group.share.max.session.timeout.ms", Type: int32s, Default: "60000", min: "1"},
-	{Name: "group.share.max.share.sessions", Type: int32s, Default: "2000", min: "1", Field: "ShareSessionsMax"},
+	{Name: "group.share.max.share.sessions", Type: int32s, Default: "2000", min: "1", Field: "ShareSessionsMax", ours: "100000"},
 	{Name: "group.share.max.size", Type: int32s, Default: "200", min: "1", Field: "ShareGroupMaxSize"},
 	{Name: "share.coordinator.state.topic.min.isr", Type: int16s, Default: "2", min: "1"},
 	{Name: "share.coordinator.state.topic.num.partitions", Type: int32s, min: "1", Field: "ShareTopicNumPartitions"},

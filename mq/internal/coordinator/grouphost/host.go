@@ -54,6 +54,8 @@ type Configs interface {
 type Queues interface {
 	Call(ctx context.Context, c *share.Call) share.Response
 	Manage(ctx context.Context, r *queueadmin.Request, rights backend.Rights) []queueadmin.Result
+	Refused(queue string, limit queueadmin.Limits)
+	LimitsOf(queue string) queueadmin.Limits
 }
 
 // Host coordinates the groups in those partitions of __consumer_offsets that this broker leads. It

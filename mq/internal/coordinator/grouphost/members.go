@@ -8,6 +8,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/consumergroup"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
 )
 
 // This file passes the requests of group members to their group's shard. The members' metadata, such as subscriptions,
@@ -77,7 +78,18 @@ func (g *Host) ConsumerHeartbeat(name string, hb consumergroup.Heartbeat, done f
 
 // ShareHeartbeat implements backend.ShareMembers.
 func (g *Host) ShareHeartbeat(name string, hb consumergroup.Heartbeat, done func(consumergroup.HeartbeatReply)) {
-	g.heartbeat(name, hb, done, (*consumergroup.Groups).ShareHeartbeat)
+	reportLimits := func(reply consumergroup.HeartbeatReply) {
+		switch {
+		case reply.Code == kerr.GroupMaxSizeReached:
+			g.cfg.Queues.Refused(name, queueadmin.LimitMembers)
+		case reply.Code == kerr.PolicyViolation:
+			g.cfg.Queues.Refused(name, queueadmin.LimitGroups)
+		case reply.Code == kerr.CoordinatorNotAvailable && g.metadataBytes.Load()+hb.Bytes() > g.cfg.Broker.QueuedRequestBytesMax:
+			g.cfg.Queues.Refused(name, queueadmin.LimitMemberBytes)
+		}
+		done(reply)
+	}
+	g.heartbeat(name, hb, reportLimits, (*consumergroup.Groups).ShareHeartbeat)
 }
 
 // heartbeat passes a heartbeat to take, if the budget for members' metadata allows it.

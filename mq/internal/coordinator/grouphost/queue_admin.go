@@ -108,6 +108,7 @@ func (g *Host) describeQueue(ctx context.Context, img *metadata.Image, q *queuea
 	name := string(q.Name)
 	set, declared := g.cfg.Broker.ShareSettings(img, name), img.GroupConfig(name)[share.KeyTopics]
 	d := &queueadmin.Definition{Exists: declared != "", DeadLetters: cmp.Or(set.DeadLetters, q.DeadLetters), Paused: set.Paused}
+	d.CoordinatorLimits = g.cfg.Queues.LimitsOf(name)
 	r, readers := queueadmin.Result{Name: q.Name, Definition: d}, map[string]int{}
 	for _, base := range slices.AppendSeq(slices.Clone(q.Topics), share.Sources(declared)) {
 		for level := range share.PrioritiesMax {

@@ -224,6 +224,8 @@ type Definition struct {
 	DeadLetters string   `json:"deadLetters,omitempty"`
 	Paused      bool     `json:"paused,omitempty"`
 	Receivers   int      `json:"receivers,omitempty"`
+	// CoordinatorLimits are the limits that hold the queue up at its coordinator.
+	CoordinatorLimits Limits `json:"coordinatorLimits,omitempty"`
 	// Counted says that the Result is also that of CountMessages, and that there is nothing else to count.
 	Counted bool `json:"counted,omitempty"`
 }
@@ -266,6 +268,8 @@ type Counts struct {
 	Failed     int64 `json:"failed,omitempty"`
 	LockMillis int64 `json:"lockMs,omitempty"`
 	AtLimit    bool  `json:"atLimit,omitempty"`
+	// LeaderLimits are the limits that hold the queue up at the leaders of its partitions.
+	LeaderLimits Limits `json:"limits,omitempty"`
 }
 
 func (c *Counts) add(d *Counts) {
@@ -284,6 +288,7 @@ func (c *Counts) add(d *Counts) {
 	c.LockMillis = max(c.LockMillis, d.LockMillis)
 	c.Estimated = c.Estimated || d.Estimated
 	c.AtLimit = c.AtLimit || d.AtLimit
+	c.LeaderLimits |= d.LeaderLimits
 }
 
 // Message is a listed message. For a delayed one Place is where it goes, and First is delay.Entry.First. For any other

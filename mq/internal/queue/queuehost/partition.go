@@ -12,6 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
@@ -53,8 +54,6 @@ type partition struct {
 	// noLetterTopic is set while dead letters wait for their topic. Responses report it, so that members declare the
 	// topic.
 	noLetterTopic atomic.Bool
-	// limitReported is when reportLimit last wrote, or nil.
-	limitReported atomic.Pointer[time.Time]
 	// writeLetters owns these: the next batch id, the consecutive failures, and what protectLetters has confirmed.
 	batchID          share.BatchID
 	letterFailures   int
@@ -73,6 +72,7 @@ type partition struct {
 		forgetAt       int64             // the sweeper leaves the ids alone until then
 		clockLevel     int64             // of the clock, as the core knows it
 		paused         int64             // the sum of the pauses of the process, likewise
+		checkLocksAt   int64             // by the steady clock; see atLimitLocked
 		writingLetters bool
 		pages          []*page // least recently used first
 	}
@@ -257,10 +257,10 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 			if requeuing && !slices.Contains(p.mu.saveWaiters, w) {
 				p.mu.saveWaiters = append(p.mu.saveWaiters, w)
 			}
-			atLimit := p.mu.core.AtLimit()
+			atLimit := p.atLimitLocked()
 			p.mu.Unlock()
 			if atLimit {
-				p.reportLimit()
+				p.reportLimits()
 			}
 			return !requeuing, kerr.None
 		}
@@ -295,19 +295,6 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 	}
 	w.Wake()
 	return false, kerr.None
-}
-
-// limitReportPeriod is how often a partition that stays at its limit says so.
-const limitReportPeriod = 10 * time.Minute
-
-// reportLimit logs that the queue reads no new records here. Its members only see fetches without records.
-func (p *partition) reportLimit() {
-	last := p.limitReported.Load()
-	due := last == nil || time.Since(*last) >= limitReportPeriod
-	if due && p.limitReported.CompareAndSwap(last, new(time.Now())) {
-		p.s.cfg.Alerts.Warn("a queue has reached its limit of unfinished messages in a partition; newer ones wait until some are finished",
-			"queue", p.group, "topic", p.topicName(), "partition", p.Index, "limit", share.PendingMax)
-	}
 }
 
 // run is the partition's goroutine.
@@ -408,6 +395,9 @@ func (p *partition) topicName() string {
 
 // storeFailed logs a store that keeps failing. Members only see fetches without records meanwhile.
 func (p *partition) storeFailed(failures *retry.Lasting, code kerr.Code) {
+	if code == kerr.PolicyViolation {
+		p.s.Refused(p.group, queueadmin.LimitGroups)
+	}
 	if lasted, report := failures.Failed(time.Now()); report {
 		p.s.cfg.Logger.Warn("a queue is held up, because its progress cannot be read or saved",
 			"group", p.group, "topic", p.topicName(), "partition", p.Index, "for", lasted, "err", code.String())
@@ -483,6 +473,7 @@ func (p *partition) wakeLocked(all bool) {
 
 func (p *partition) end() {
 	p.ended.Store(true)
+	p.s.limits.forget(p)
 	p.dispatcher.wake(p)
 	p.log.Unwatch(&p.waitQueue)
 	p.s.mu.Lock()

@@ -67,7 +67,8 @@ type Config struct {
 	// CacheBytesMax bounds the pages that are kept between fetches.
 	CacheBytesMax int64
 	Logger        *slog.Logger
-	// Alerts is told of messages that end without a handler's verdict. It writes even if the program has set no Logger.
+	// Alerts is told of messages that end without a handler's verdict, and of limits that hold a queue up. It writes
+	// even if the program has set no Logger.
 	Alerts *slog.Logger
 	Pace   *beat.Pace // nil outside of tests
 	Clock  *clock.Clock
@@ -88,6 +89,7 @@ type Service struct {
 	recordIndexes indexCache[partitionKey, recordIndex]
 	delayIndexes  indexCache[share.Part, delayIndex]
 	idNeeds       idNeedsTable
+	limits        limitTable
 	// Stores runs the partitions of backend.ShareTopic. The broker tells it which of them it leads.
 	Stores *coordinator.Coordinator[*share.Store]
 
@@ -98,15 +100,14 @@ type Service struct {
 	}
 	mu struct {
 		sync.Mutex
-		closed          bool
-		lastHolder      share.Holder
-		sessionRefusals retry.Lasting // sessions are refused
-		sessions        map[sessionKey]*session
-		partitions      map[partitionKey]*partition
-		demoted         map[zklayout.ID]bool // the topics of Demoted since the last review
-		dispatchers     map[dispatcherKey]*dispatcher
-		movers          map[leadership]bool
-		moverStatuses   map[backend.Partition]*moverStatus
+		closed        bool
+		lastHolder    share.Holder
+		sessions      map[sessionKey]*session
+		partitions    map[partitionKey]*partition
+		demoted       map[zklayout.ID]bool // the topics of Demoted since the last review
+		dispatchers   map[dispatcherKey]*dispatcher
+		movers        map[leadership]bool
+		moverStatuses map[backend.Partition]*moverStatus
 	}
 }
 

@@ -5,11 +5,11 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
@@ -63,9 +63,7 @@ func (s *Service) sessionFor(r *backend.ShareRequest) (*session, kerr.Code) {
 	case sess == nil && r.Epoch != backend.ShareOpen:
 		return nil, kerr.ShareSessionNotFound
 	case sess == nil && len(s.mu.sessions) >= s.cfg.SessionsMax:
-		if _, report := s.mu.sessionRefusals.Failed(time.Now()); report {
-			s.cfg.Logger.Warn("receivers are refused: the broker has reached group.share.max.share.sessions", "group", r.Group, "sessions", len(s.mu.sessions))
-		}
+		s.Refused(r.Group, queueadmin.LimitSessions)
 		return nil, kerr.ShareSessionLimitReached
 	case sess == nil:
 		s.mu.lastHolder++

@@ -121,3 +121,6 @@ func Skips(r *Record, group, topic string) (skips bool) {
 
 // ArrivedAt returns when a record was appended, as far as it tells.
 func ArrivedAt(r *Record) int64 { return queueHeadersOf(r, "").appendedAt(&r.Record) }
+
+// AtLockLimit reports whether the group's members hold as many locks as they may.
+func (p *Partition) AtLockLimit() bool { return p.lockCount >= p.settings.LocksMax }
