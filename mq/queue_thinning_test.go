@@ -112,3 +112,19 @@ func TestOneDelayedMessageKeepsNoDeliveredOnes(t *testing.T) {
 		require.Len(t, t.receive(q, 2*time.Minute, nil), 1)
 	})
 }
+
+func TestThinningFreesAFullDisk(t *testing.T) {
+	withDisk(t, 1, nil, func(t *diskTest) {
+		q := t.thinnedQueue(JobQueue("mail"))
+		require.NoError(t, q.Send(t.ctx, &Message{}))
+		require.Len(t, t.receive(q, time.Second, func(context.Context, *Message) error { return Postpone(month) }), 1)
+		for _, job := range jobsOfSize(100, 60_000) {
+			require.NoError(t, q.Send(t.ctx, job))
+		}
+
+		t.disk.Fill()
+		require.Len(t, t.receive(q, time.Minute, nil), 100)
+		require.Less(t, len(t.records("mail")), 10)
+		require.NoError(t, q.Send(t.ctx, jobsOfSize(1, 200_000)...))
+	})
+}

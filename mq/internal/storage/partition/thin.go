@@ -214,13 +214,32 @@ func chooseRun(segments []thinSegment, selected func(thinSegment) bool, freedMin
 	return segments[first:end]
 }
 
-// rewrite replaces neighbouring segments with a copy that lacks the removable records.
-func (p *ThinPass) rewrite(run []thinSegment) error {
+// fullDiskCopyMax is the largest copy that thinning tries on a full disk, where small writes can draw on a reserve.
+const fullDiskCopyMax = 1 << 20
+
+// fitToSpace returns the run if there is space for its copy. Otherwise it returns the segment that frees the most, if
+// little stays of that: only thinning can free a disk that has filled up behind an unfinished record.
+func (p *ThinPass) fitToSpace(run []thinSegment) ([]thinSegment, error) {
 	kept := int64(0)
 	for _, s := range run {
 		kept += s.Bytes - s.freed
 	}
-	if err := p.budget.Reserve(kept); err != nil {
+	err := p.budget.Reserve(kept)
+	if err == nil {
+		return run, nil
+	}
+
+	best := slices.MaxFunc(run, func(a, b thinSegment) int { return cmp.Compare(a.freed, b.freed) })
+	if best.Bytes-best.freed > fullDiskCopyMax {
+		return nil, err
+	}
+	return []thinSegment{best}, nil
+}
+
+// rewrite replaces neighbouring segments with a copy that lacks the removable records.
+func (p *ThinPass) rewrite(run []thinSegment) error {
+	run, err := p.fitToSpace(run)
+	if err != nil {
 		return err
 	}
 	if err := p.th.store.markDirty(); err != nil {
@@ -239,7 +258,8 @@ func (p *ThinPass) rewrite(run []thinSegment) error {
 	if err := c.fill(r); err != nil {
 		return err
 	}
-	if !c.removedAny {
+	if !c.removedAny { // the measurements are out of date
+		p.th.measured = nil
 		return wal.ErrGone
 	}
 	return p.commit(r, c)
