@@ -1,0 +1,168 @@
+package mq
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/relay"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// This file purges and deletes queues.
+
+// Purge finishes the queue's messages without handling them, and returns their number: those that are ready, retrying,
+// blocked by their key or delayed. It skips locked messages and dead letters, and works while receivers run. Messages
+// that are sent during the call, or wait for a transaction, may be purged or not. A queue that is not set up yet is
+// declared first.
+//
+// Other queues and consumer groups on the topic keep their messages, also the delayed ones. After a failure of a
+// broker the number may be too low. Errors: ErrClosed; errors.ErrUnsupported as for Client.Queues.
+func (q *Queue) Purge(ctx context.Context) (int64, error) {
+	purged, err := q.purge(ctx)
+	return purged, q.failed("purge", err)
+}
+
+func (q *Queue) purge(ctx context.Context) (int64, error) {
+	const what = "purging a queue"
+	queue, known, err := q.lookUp(ctx, what)
+	if err != nil {
+		return 0, err
+	}
+	if !known {
+		if err := q.Declare(ctx); err != nil {
+			return 0, err
+		}
+	}
+
+	users, err := q.atCoordinator(ctx, what, q.cfg.Name, queueadmin.Users, queue)
+	if err != nil {
+		return 0, err
+	}
+	queue.Unused = users.Unused
+
+	// The delayed messages go first, so that the second step catches one that becomes due meanwhile.
+	_, delayed, err := q.atAllBrokers(ctx, what, queueadmin.PurgeDelayed, queue)
+	if err != nil {
+		return delayed, err
+	}
+	_, due, err := q.atAllBrokers(ctx, what, queueadmin.Purge, queue)
+	return delayed + due, err
+}
+
+// Delete deletes the queue from the cluster: its progress, settings and delayed messages, and its topics with those of
+// its priorities, dead letters and replies. It keeps and returns the topics that another queue or a consumer group
+// uses, and those that no queue has created: they lack the configuration queue.owned=true. Their delayed messages
+// still arrive, but for no queue of this name. Like any new queue, a later one of this name reads a kept topic from its
+// oldest record. To empty a queue, call Purge.
+//
+// After a failure, call Delete again. A later Send or Receive creates the queue anew. Errors: ErrNonEmptyGroup while
+// the queue has receivers; ErrClosed; errors.ErrUnsupported as for Client.Queues.
+func (q *Queue) Delete(ctx context.Context) (kept []string, _ error) {
+	kept, err := q.delete(ctx)
+	return kept, q.failed("delete", err)
+}
+
+func (q *Queue) delete(ctx context.Context) (kept []string, _ error) {
+	const what = "deleting a queue"
+
+	// One request deletes a queue whose topics are gone. After most refusals the single steps follow.
+	if q.cfg.DeadLetters == "" {
+		err := q.tryAtCoordinator(ctx, queueadmin.DeleteOrphan, queueadmin.Queue{Topics: q.topics[:1]})
+		if errors.Is(err, ErrNonEmptyGroup) {
+			return nil, err
+		}
+		if err == nil {
+			q.forgetTopics()
+			return nil, nil
+		}
+	}
+
+	queue, _, err := q.lookUp(ctx, what)
+	if err != nil {
+		return nil, err
+	}
+	queue.Deleting = true
+
+	users, err := q.atCoordinator(ctx, what, q.cfg.Name, queueadmin.Users, withRepliesAndLetters(queue))
+	if err != nil {
+		return nil, err
+	}
+	queue.Unused = users.Unused
+
+	if _, _, err := q.atAllBrokers(ctx, what, queueadmin.PurgeDelayed, queue); err != nil {
+		return nil, err
+	}
+	if err := q.deleteUnusedTopics(ctx, queue, users.Used); err != nil {
+		return nil, err
+	}
+	q.forgetTopics()
+
+	// Without dead letters the client needs no right on the group of redrives.
+	err = q.deleteRedriven(ctx)
+	excused := queue.DeadLetters == "" && errors.Is(err, ErrGroupAuthorizationFailed)
+	if err != nil && !excused {
+		return nil, err
+	}
+
+	// The group is deleted last, because a repeated call needs it to find the topics.
+	_, err = q.atCoordinator(ctx, what, q.cfg.Name, queueadmin.Delete, queueadmin.Queue{Name: queue.Name})
+	return users.Used, err
+}
+
+// withRepliesAndLetters adds the topics of a queue's replies and dead letters to its Topics.
+func withRepliesAndLetters(queue queueadmin.Queue) queueadmin.Queue {
+	all := slices.Clone(queue.Topics)
+	for _, topic := range queue.Topics {
+		replies := topic + relay.RepliesSuffix
+		if share.BaseTopic(topic) == topic && backend.CheckTopicName(replies) == "" {
+			all = append(all, replies)
+		}
+	}
+	if queue.DeadLetters != "" {
+		all = append(all, queue.DeadLetters)
+	}
+
+	queue.Topics = all
+	return queue
+}
+
+// deleteUnusedTopics deletes the topics in queue.Unused, except those for the replies of a topic that is kept.
+func (q *Queue) deleteUnusedTopics(ctx context.Context, queue queueadmin.Queue, kept []string) error {
+	for _, topic := range queue.Unused {
+		base, hasSuffix := strings.CutSuffix(topic, relay.RepliesSuffix)
+		holdsReplies := hasSuffix && !slices.Contains(queue.Topics, topic)
+		if holdsReplies && slices.Contains(kept, base) {
+			continue
+		}
+		if err := q.c.DeleteTopics(ctx, topic); err != nil && !errors.Is(err, ErrUnknownTopicOrPartition) {
+			return err
+		}
+	}
+	return nil
+}
+
+// forgetTopics makes the next use of the Queue create its topics anew.
+func (q *Queue) forgetTopics() {
+	q.created.done.Store(false)
+	q.deletesFinished.Store(false)
+}
+
+// deleteRedriven deletes the group that holds the progress of redrives, but not a queue that has its name.
+func (q *Queue) deleteRedriven(ctx context.Context) error {
+	name := q.cfg.Name + share.RedriveSuffix
+	if len(name) > backend.GroupNameMax {
+		return nil
+	}
+	info, err := q.c.DescribeGroup(ctx, name)
+	if err == nil && info.Type != "share" {
+		err = q.c.DeleteGroups(ctx, name)
+	}
+	if errors.Is(err, ErrGroupIDNotFound) {
+		return nil
+	}
+	return err
+}
