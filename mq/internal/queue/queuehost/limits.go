@@ -20,7 +20,7 @@ const (
 	refusalLasts   = time.Minute
 	// limitedQueuesMax bounds the listed queues, since a refused client may choose any name.
 	limitedQueuesMax = 10_000
-	// lockLimitMillis is how old a lock must be before the limit of locks counts. Quick receivers reach it all the time.
+	// lockLimitMillis is how old a lock must be before the limit of locks counts. Quick receivers often reach it.
 	lockLimitMillis = 10_000
 	// limitCheckMillis is how often fetches look at a partition that is at its limit of locks.
 	limitCheckMillis = 5000

@@ -56,8 +56,8 @@ type watch struct {
 	checkedStart            int64 // the log start offset at the last look for lost messages
 	rereadIDsAt             int64 // when to read the ids of the duplicate window again
 	rereadIDsPause          int64 // the last pause before ids were reread; 0 after any progress
-	// horizon is an earlier end of the log, which a queue that lags has to reach. publishIDNeeds runs again at idNeedsAt,
-	// by the steady clock.
+	// horizon is an earlier end of the log, which a queue that lags has to reach. publishIDNeeds runs again at
+	// idNeedsAt, by the steady clock.
 	horizon   share.Horizon
 	idNeedsAt int64
 	// guest keeps the group's partition running until the end of a sweep after a visit, so that it can forget ids.
