@@ -91,7 +91,7 @@ type comparison struct {
 	*partition
 	from                     int64
 	sourceRange, targetRange offsetRange // the offsets that each cluster holds
-	compacted                bool        // compaction may have removed any record from either side
+	*settings
 }
 
 // progressEvery is how many records are compared between two reports.
@@ -129,6 +129,7 @@ func (c *copier) compare(ctx context.Context, p comparison) (equal int64, err er
 
 	target.skips = func(r *mq.Record) bool { return !p.isCopy(r.Offset) }
 
+	mayBeRemoved := p.compacted || p.deletesFinished // any record, from either side
 	original, copied := source.next(ctx), target.next(ctx)
 	readable := func() bool { return source.err == nil && target.err == nil }
 	for (original != nil || copied != nil) && readable() {
@@ -138,12 +139,14 @@ func (c *copier) compare(ctx context.Context, p comparison) (equal int64, err er
 		}
 		switch {
 		case copied != nil && copied.Offset < targetOffset:
-			if !p.compacted {
+			if !mayBeRemoved {
 				return equal, fmt.Errorf("partition %d: the source lacks the record at offset %d of the target", p.Partition, copied.Offset)
 			}
 			copied = target.next(ctx)
 		case copied == nil || copied.Offset > targetOffset || !isMapped:
-			if !p.compacted || (!isMapped && original.Key != nil) {
+			removed := isMapped && mayBeRemoved
+			refused := p.compacted && original.Key == nil
+			if !removed && !refused {
 				return equal, fmt.Errorf("partition %d: the target lacks the record at offset %d of the source", p.Partition, original.Offset)
 			}
 			original = source.next(ctx)

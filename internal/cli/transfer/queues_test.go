@@ -2,6 +2,7 @@ package transfer
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"slices"
@@ -216,4 +217,43 @@ func TestCopyKeepsTheTimesOfSending(t *testing.T) {
 		pass()
 		require.Equal(t, []string{"first/1", "second/1"}, p.receive(p.queue(p.Target, cfg), nil))
 	})
+}
+
+// Each side removes the finished jobs behind a postponed one. The copy has not seen its last writes acknowledged.
+func TestFinishedJobsAreRemovedDuringACopy(t *testing.T) {
+	for _, side := range []string{"source", "target"} {
+		t.Run(side, func(t *testing.T) {
+			withPair(t, mq.Config{}, mq.Config{}, func(t *testing.T, p *pair) {
+				p.Groups = func(string) bool { return false }
+				for _, c := range []*mq.Client{p.Source, p.Target} {
+					p.create(c, 1, map[string]string{"internal.segment.bytes": "16384", "queue.delete.finished": "true"})
+				}
+				p.copy()
+
+				for range 40 {
+					job := mq.Record{Topic: "t", Value: make([]byte, 2000), Timestamp: time.Now()}
+					_, _ = rand.Read(job.Value)
+					p.send(p.Source, new(job))
+					p.send(p.Target, new(job))
+				}
+				_, err := withCopier(t.Context(), p.Config, false, func(_ context.Context, c *copier) error { return c.plan(p.records(p.Source, "")) })
+				require.NoError(t, err)
+
+				thinned := map[string]*mq.Client{"source": p.Source, "target": p.Target}[side]
+				p.receive(p.queue(thinned, mq.QueueConfig{DeleteFinished: true}), func(m *mq.Message) error {
+					if m.Offset == 0 {
+						return mq.Postpone(time.Hour)
+					}
+					return nil
+				})
+				testwait.Sleep(30 * time.Second)
+
+				require.Zero(t, p.copy().Records)
+				sum, err := Verify(t.Context(), p.Config)
+				require.NoError(t, err)
+				require.Positive(t, sum.Removed)
+				require.Len(t, p.records(thinned, ""), int(sum.Records))
+			})
+		})
+	}
 }

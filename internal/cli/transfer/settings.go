@@ -48,6 +48,7 @@ type settings struct {
 	targetSettings   map[string]mq.ConfigEntry // in the target
 	restoreAfterCopy []mq.ConfigChange         // undoes the lenient settings
 	compacted        bool
+	deletesFinished  bool // queues have their finished messages removed, also from the middle of the log
 	batchBytes       int
 }
 
@@ -81,6 +82,7 @@ func (c *copier) readSettings(ctx context.Context, target mq.TopicInfo) (s setti
 
 	s.wantedSettings = map[string]string{}
 	s.compacted = strings.Contains(source["cleanup.policy"].Value, "compact")
+	s.deletesFinished = sameValue(source["queue.delete.finished"].Value, "true")
 	for name, e := range source {
 		actual, known := s.targetSettings[name]
 		needsOverride := isTopicOverride(actual) || actual.Value != e.Value

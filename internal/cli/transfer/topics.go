@@ -215,7 +215,7 @@ func (c *copier) resume(ctx context.Context, t *topic, target mq.TopicInfo) erro
 		default:
 			// The target has only copies. Those that were never acknowledged are checked against the source.
 			p.truncate(targetRange.to)
-			if _, err := c.compare(ctx, comparison{p, p.confirmedEnd, sourceRanges[i], targetRange, t.compacted}); err != nil {
+			if _, err := c.compare(ctx, comparison{p, p.confirmedEnd, sourceRanges[i], targetRange, &t.settings}); err != nil {
 				return fmt.Errorf("%w: %s", err, startOverAdvice)
 			}
 			p.confirmedEnd = p.targetEnd

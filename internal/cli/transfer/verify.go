@@ -83,11 +83,11 @@ func (c *copier) verifyTopic(ctx context.Context, source mq.TopicInfo) (errs []e
 	}
 	c.topics[source.Name].settings = s
 	c.summary.Topics++
-	return append(errs, c.verifyRecords(ctx, source, target, s.compacted)...)
+	return append(errs, c.verifyRecords(ctx, source, target, &s)...)
 }
 
 // verifyRecords compares the copied records of each partition, and adds their numbers to the summary.
-func (c *copier) verifyRecords(ctx context.Context, source, target mq.TopicInfo, compacted bool) (errs []error) {
+func (c *copier) verifyRecords(ctx context.Context, source, target mq.TopicInfo, s *settings) (errs []error) {
 	sourceRanges, err := offsetRanges(ctx, c.Source, source)
 	if err != nil {
 		return []error{inSource(err)}
@@ -116,11 +116,11 @@ func (c *copier) verifyRecords(ctx context.Context, source, target mq.TopicInfo,
 			continue
 		}
 
-		equal, err := c.compare(ctx, comparison{p, p.targetStart, sourceRanges[i], targetRange, compacted})
+		equal, err := c.compare(ctx, comparison{p, p.targetStart, sourceRanges[i], targetRange, s})
 		if err == nil {
 			err = c.countBehind(ctx, p, sourceRanges[i])
 		}
-		if err == nil && compacted {
+		if err == nil && s.compacted {
 			err = c.countOvertaken(ctx, p, sourceRanges[i], targetRange)
 		}
 		if err != nil {
