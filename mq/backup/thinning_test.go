@@ -3,6 +3,7 @@ package backup_test
 import (
 	"bytes"
 	"context"
+	"crypto/rand"
 	"fmt"
 	"maps"
 	"os"
@@ -35,9 +36,23 @@ type postponer struct {
 
 const thinSegmentBytes = 64 << 10
 
+// startPostponer starts a cluster in which broker 1 leads the queue.
+func startPostponer(t *testing.T) *postponer {
+	c := mqtest.Start(t, mq.ClusterConfig{Brokers: 3, Servers: 1, Broker: mq.Config{OffsetsTopicNumPartitions: 1}})
+	p := &postponer{T: t, cluster: c, client: c.Connect()}
+	configs := map[string]string{"internal.segment.bytes": fmt.Sprint(thinSegmentBytes)}
+	require.NoError(t, p.client.CreateTopic(t.Context(), mq.TopicSpec{Name: "mail", Partitions: 1, Configs: configs}))
+	p.queue = must(p.client.NewQueue(mq.JobQueue("mail")))(t)
+	c.MoveLeader("mail", 0, 1)
+	return p
+}
+
 // work sends jobs of seven segments, and handles each once.
-func (p *postponer) work() {
-	for range 20 {
+func (p *postponer) work() { p.workBatches(20) }
+
+// workBatches sends batches of ten jobs, two of which fill a segment, and handles each job once.
+func (p *postponer) workBatches(n int) {
+	for range n {
 		var jobs []*mq.Message
 		for range 10 {
 			subject := fmt.Sprint("now.", p.sent)
@@ -122,12 +137,8 @@ func finishAll(t *testing.T, q *mq.Queue) (subjects []string) {
 
 func TestThinnedQueueThroughKillsARepairAndABackup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := mqtest.Start(t, mq.ClusterConfig{Brokers: 3, Servers: 1, Broker: mq.Config{OffsetsTopicNumPartitions: 1}})
-		p := &postponer{T: t, cluster: c, client: c.Connect()}
-		configs := map[string]string{"internal.segment.bytes": fmt.Sprint(thinSegmentBytes)}
-		require.NoError(t, p.client.CreateTopic(t.Context(), mq.TopicSpec{Name: "mail", Partitions: 1, Configs: configs}))
-		p.queue = must(p.client.NewQueue(mq.JobQueue("mail")))(t)
-		c.MoveLeader("mail", 0, 1)
+		p := startPostponer(t)
+		c := p.cluster
 		p.work()
 		p.requireThinned(1, 2, 3)
 
@@ -156,5 +167,26 @@ func TestThinnedQueueThroughKillsARepairAndABackup(t *testing.T) {
 		}))(t)
 		again := must(restored(t, stream).Connect().NewQueue(mq.JobQueue("mail")))(t)
 		require.ElementsMatch(t, p.waiting, finishAll(t, again))
+	})
+}
+
+// The follower's log never grows to a size at which a leader would thin it.
+func TestSmallFollowerErasesWhatWasThinnedInItsAbsence(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := startPostponer(t)
+		p.workBatches(1)
+		p.cluster.Stop(2)
+
+		p.workBatches(3)
+		filler := make([]byte, thinSegmentBytes-500) // leaves the next job a segment of its own
+		_, _ = rand.Read(filler)
+		require.NoError(t, p.queue.Send(t.Context(), &mq.Message{Value: filler}))
+		require.NoError(t, p.queue.Send(t.Context(), &mq.Message{Value: append([]byte("<job>"), filler[:1000]...)}))
+		p.workBatches(0)
+		p.requireThinned(1, 3)
+
+		p.cluster.MoveLeader("mail", 0, 3) // which knows no gaps until it is asked
+		p.cluster.Restart(2)
+		p.requireThinned(1, 2, 3)
 	})
 }

@@ -49,6 +49,7 @@ type Replica struct {
 	retentionOwed atomic.Bool // the replica did not lead at the last check of retention
 	flushedAt     int64       // when flush.ms last caused a flush; Scheduler.flush owns it
 	eraseAfter    time.Time   // when to try again after erasure has failed; the eraser owns it
+	gapChecks     gapChecks   // Scheduler.thinLogs owns it
 }
 
 // isNewError reports whether err is an error other than that the log is closed or has failed.

@@ -53,11 +53,40 @@ func (s *Scheduler) toThin() (due []*Replica) {
 			continue
 		}
 		s.thinned.Add(p)
-		if p.Dir().Failure() == nil && p.Log.Thinner.Due() {
+		if p.Dir().Failure() == nil && s.thinDue(p) {
 			due = append(due, p)
 		}
 	}
 	return due
+}
+
+// gapChecksMax is how often a follower with a small log asks for the leader's gaps. A new leader begins to search for
+// them at the first request, and takes up to a period.
+const gapChecksMax = 3
+
+// gapChecks counts those requests, since the log was last due or the partition's leader or ISR has changed.
+type gapChecks struct {
+	version int32 // of the partition's state
+	count   int
+}
+
+// thinDue reports whether a replica gets a pass in this period. Small logs get none, so that idle queues cost nothing.
+// But a follower that was away, or whose log has just shrunk, may still have records that its leader has removed.
+func (s *Scheduler) thinDue(p *Replica) bool {
+	mp := s.thinnable(s.cfg.Image(), p)
+	if mp == nil {
+		return false
+	}
+	due := p.Log.Thinner.Due()
+	if due || p.gapChecks.version != mp.Version {
+		p.gapChecks = gapChecks{version: mp.Version}
+	}
+	if due || p.gapChecks.count == gapChecksMax {
+		return due
+	}
+
+	p.gapChecks.count++
+	return !p.Leads() && p.Log.LEO()-p.Log.LogStart() > 1 // the last record always stays
 }
 
 // thin rewrites a few segments of a log if that is due, and reports whether it has.
