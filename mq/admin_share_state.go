@@ -20,7 +20,7 @@ type ShareState struct {
 	Start int64
 	// Detailed reports that the other fields are known. Apache Kafka and earlier releases support only Start.
 	Detailed bool
-	// Every record below Next is finished except those in Unfinished, which is sorted and has at most 20,000 entries.
+	// Every record below Next is finished except those in Unfinished, which is sorted and has at most 250,000 entries.
 	Next       int64
 	Unfinished []ShareRecord
 	// Recall is the first offset whose id counts for QueueConfig.DuplicateWindow. It is at most Next.
@@ -44,7 +44,7 @@ type ShareRecord struct {
 // Errors: ErrVersion from brokers without share groups; ErrGroupAuthorizationFailed.
 func (c *Client) ShareStates(ctx context.Context, group string) (map[TopicPartition]ShareState, error) {
 	req := &kmsg.DescribeShareGroupOffsetsRequest{Groups: []kmsg.DescribeShareGroupOffsetsRequestGroup{{GroupID: group}}}
-	req.UnknownTags.Set(share.StateTag, []byte{1})
+	req.UnknownTags.Set(share.StateTag, []byte{share.WantsLargeStates})
 	all := map[TopicPartition]ShareState{}
 	k := &groupClient{c: c, group: group, class: transport.QuickClass}
 	err := k.do(ctx, req, func(resp kmsg.Response) (err error) {

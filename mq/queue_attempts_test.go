@@ -151,6 +151,9 @@ func TestDroppedMessagesAreCounted(t *testing.T) {
 }
 
 func TestLimitOfUnfinishedMessagesIsLogged(t *testing.T) {
+	if testing.Short() {
+		t.Skip("makes 250,000 deliveries")
+	}
 	var log testlog.Buffer
 	defer slog.SetDefault(slog.Default())
 	slog.SetDefault(slog.New(slog.NewTextHandler(&log, nil)))
@@ -177,7 +180,7 @@ func TestLimitOfUnfinishedMessagesIsLogged(t *testing.T) {
 		require.Len(t, t.listed(q.Retrying(ctx)), share.PendingMax)
 		receiver.stop()
 		t.changed(share.PendingMax)(q.RetryAllNow(ctx))
-		require.Equal(t, "ready=20005", t.counts(q))
+		require.Equal(t, "ready=250005", t.counts(q))
 	})
 }
 

@@ -354,7 +354,7 @@ func TestHealthyQueueWritesOnlyItsVerdicts(t *testing.T) {
 func TestHotKeyHoldsUpNoOther(t *testing.T) {
 	withQueues(t, 1, func(t *queueTest) {
 		q := t.queue(QueueConfig{OrderByKey: true, Concurrency: 2})
-		messages := numbered(share.PendingMax + 1000)
+		messages := numbered(share.EarlierPendingMax + 1000)
 		for _, m := range messages {
 			m.Key = []byte("hot")
 		}

@@ -84,3 +84,33 @@ func TestJobsThatFailTogetherComeBackApart(t *testing.T) {
 		}
 	})
 }
+
+// The state is larger than a segment of its topic, and than the batches that other topics take.
+func TestNewJobRunsBehindManyWaitingOnes(t *testing.T) {
+	if testing.Short() {
+		t.Skip("sends 200,000 messages")
+	}
+	withQueues(t, 3, func(t *queueTest) {
+		const waiting = 200_000
+		q, tp := t.queue(QueueConfig{}), TopicPartition{"orders", 0}
+		require.NoError(t, q.Send(t.ctx, numbered(waiting)...))
+		state := ShareState{Detailed: true, Next: waiting, Recall: waiting}
+		due := time.Now().Add(time.Hour).UnixMilli()
+		for offset := range int64(waiting) {
+			state.Unfinished = append(state.Unfinished, ShareRecord{Offset: offset, Deliveries: 200, DueMillis: due + offset, KeyHash: ^uint64(offset)})
+		}
+		_, err := t.c.SetShareStates(t.ctx, q.cfg.Name, map[TopicPartition]ShareState{tp: state})
+		require.NoError(t, err)
+
+		for id := int32(1); id <= 3; id++ {
+			require.NoError(t, t.cluster.Kill(id))
+			require.NoError(t, t.cluster.Restart(t.ctx, id))
+			t.pass(3 * time.Second)
+			require.NoError(t, q.Send(t.ctx, &Message{Value: []byte("new")}))
+			require.Equal(t, []string{"new/1"}, t.receive(q, 2*time.Second, nil))
+		}
+		states, err := t.c.ShareStates(t.ctx, q.cfg.Name)
+		require.NoError(t, err)
+		require.Equal(t, waiting, len(states[tp].Unfinished))
+	})
+}

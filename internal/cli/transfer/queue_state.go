@@ -14,7 +14,7 @@ import (
 // records that the queue has read in the source need not be a prefix of the target's log.
 
 // unfinishedMax bounds mq.ShareState.Unfinished.
-const unfinishedMax = 20_000
+const unfinishedMax = 250_000
 
 // selectingKeys are the settings by which a queue may skip or hold back a record when it first reads it.
 var selectingKeys = []string{"queue.filter", "queue.key.pattern", "queue.order.by.key", "queue.duplicate.window.ms"}

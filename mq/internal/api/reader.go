@@ -2,6 +2,7 @@ package api
 
 import (
 	"bufio"
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -129,8 +130,8 @@ func (r *reader) readOne() error {
 			return err
 		}
 	}
-	if limit := a.requestBytesMax; limit >= 0 && size > apiRequestBytesMax {
-		return fmt.Errorf("request of api key %d has %d bytes, limit is %d", key, size, apiRequestBytesMax)
+	if limit := cmp.Or(a.requestBytesMax, apiRequestBytesMax); limit >= 0 && size > int64(limit) {
+		return fmt.Errorf("request of api key %d has %d bytes, limit is %d", key, size, limit)
 	}
 	r.noteWriter(key, now)
 	r.noteOffsets(key)

@@ -51,8 +51,8 @@ func (s *Server) describeShareGroupOffsets(cl *call, req *kmsg.DescribeShareGrou
 			for _, rt := range rg.Topics {
 				t := s.shareOffsetsOf(ctx, img, rt, a.Progress)
 				// A state has the hashes of keys, so Describe on the topic is not enough.
-				if wire.Tagged(&req.UnknownTags, share.StateTag) != nil && cl.access.Can(acl.Read, acl.Topic, t.Topic) {
-					s.addShareStates(ctx, rg.GroupID, &t)
+				if tag := wire.Tagged(&req.UnknownTags, share.StateTag); tag != nil && cl.access.Can(acl.Read, acl.Topic, t.Topic) {
+					s.addShareStates(ctx, rg.GroupID, &t, slices.Contains(tag, share.WantsLargeStates))
 				}
 				g.Topics = append(g.Topics, t)
 			}
@@ -94,8 +94,9 @@ func (s *Server) shareOffsetsOf(ctx context.Context, img *metadata.Image, rt kms
 	return t
 }
 
-// addShareStates adds the whole state to each partition in which the group has one.
-func (s *Server) addShareStates(ctx context.Context, group string, t *kmsg.DescribeShareGroupOffsetsResponseGroupTopic) {
+// addShareStates adds the whole state to each partition in which the group has one. Unless large is set, it cuts a
+// state to what clients of earlier releases read.
+func (s *Server) addShareStates(ctx context.Context, group string, t *kmsg.DescribeShareGroupOffsetsResponseGroupTopic, large bool) {
 	for i := range t.Partitions {
 		p := &t.Partitions[i]
 		if p.StartOffset < 0 {
@@ -103,6 +104,9 @@ func (s *Server) addShareStates(ctx context.Context, group string, t *kmsg.Descr
 		}
 		switch a := s.backend.ShareStates.Call(ctx, &share.Call{Op: share.Read, Group: group, Part: share.Part{Topic: t.TopicID, Index: p.Partition}}); a.Code {
 		case kerr.None:
+			if !large {
+				a.State = a.State.Limited(share.EarlierPendingMax)
+			}
 			p.UnknownTags.Set(share.StateTag, a.State.Encode())
 		case kerr.CoordinatorNotAvailable:
 			p.ErrorCode = int16(a.Code)
@@ -157,6 +161,11 @@ func (s *Server) resetShare(ctx context.Context, group string, topic zklayout.ID
 		var err error
 		if state, err = share.ParseState(tag); err != nil || state.Start() != rp.StartOffset {
 			p.ErrorCode, p.ErrorMessage = int16(kerr.InvalidRequest), apimsg.Optional("the state is malformed, or has another start offset")
+			return p
+		}
+		if state.Pending() > share.EarlierPendingMax && !s.backend.Metadata.Image().LongJobs(backend.ShareTopic) {
+			p.ErrorCode = int16(kerr.InvalidRequest)
+			p.ErrorMessage = apimsg.Optional("the state has more unfinished records than a broker of an earlier release reads")
 			return p
 		}
 		p.UnknownTags.Set(share.StateTag, []byte{1})

@@ -5,6 +5,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/lazy"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
 // api is one Kafka API: the versions served, and its handler.
@@ -14,13 +15,13 @@ type api struct {
 	hidden bool
 	// needs, if set, reports whether the API is advertised in a cluster.
 	needs func(img *metadata.Image) bool
-	// requestBytesMax is negative for an API that is exempt from apiRequestBytesMax.
+	// requestBytesMax replaces apiRequestBytesMax unless it is 0. Negative: only Config.RequestBytesMax applies.
 	requestBytesMax int
 	handle          func(*Server, *call)
 }
 
-// apiRequestBytesMax bounds the frames of every API but Produce, whatever Config.RequestBytesMax allows. No other API
-// carries records, and an assignment of 50,000 partitions fits.
+// apiRequestBytesMax bounds the frames of every API that carries neither records nor a queue's state, whatever
+// Config.RequestBytesMax allows. An assignment of 50,000 partitions fits.
 const apiRequestBytesMax = 4 << 20
 
 // apis lists the supported APIs, up to the versions of Kafka 4.4. Like Apache Kafka 4 it lists Produce from version 0,
@@ -88,9 +89,9 @@ var apis = lazy.Value[map[kmsg.Key]*api]{New: func() map[kmsg.Key]*api {
 		kmsg.ShareGroupDescribe:        {min: 1, max: 1, needs: (*metadata.Image).Queues, handle: handler((*Server).shareGroupDescribe)},
 		kmsg.ShareFetch:                {min: 1, max: 2, needs: (*metadata.Image).Queues, handle: handler((*Server).shareFetch)},
 		kmsg.ShareAcknowledge:          {min: 1, max: 2, needs: (*metadata.Image).Queues, handle: handler((*Server).shareAcknowledge)},
-		kmsg.WriteShareGroupState:      {hidden: true, handle: handler((*Server).writeShareGroupState)},
+		kmsg.WriteShareGroupState:      {hidden: true, requestBytesMax: share.StateBytesMax, handle: handler((*Server).writeShareGroupState)},
 		kmsg.DescribeShareGroupOffsets: {max: 1, needs: (*metadata.Image).Queues, handle: handler((*Server).describeShareGroupOffsets)},
-		kmsg.AlterShareGroupOffsets:    {needs: (*metadata.Image).Queues, handle: handler((*Server).alterShareGroupOffsets)},
+		kmsg.AlterShareGroupOffsets:    {needs: (*metadata.Image).Queues, requestBytesMax: share.StateBytesMax, handle: handler((*Server).alterShareGroupOffsets)},
 		kmsg.DeleteShareGroupOffsets:   {needs: (*metadata.Image).Queues, handle: handler((*Server).deleteShareGroupOffsets)},
 
 		keyRelay:  {handle: handler((*Server).relay)},

@@ -171,7 +171,7 @@ func (b *Broker) register(ctx context.Context, s *zksession.Session, first bool)
 			Management: true, Passes: true, Removals: true, LargeQueues: true, PrivateTopics: true, GatewayQueues: true,
 			OffsetTopicIDs: true,
 			ConsumerGroups: b.offersConsumerGroups(), Failover: b.cfg.FastFailoverEnable,
-			StagedDelays: true, KeyBacklogs: true, Backups: true, ACLJournals: true,
+			StagedDelays: true, KeyBacklogs: true, LongJobs: true, Backups: true, ACLJournals: true,
 		}},
 	})
 }

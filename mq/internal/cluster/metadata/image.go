@@ -236,6 +236,23 @@ func (img *Image) KeyBacklogs() bool {
 	return img.allBrokersHave(func(a zklayout.Features) bool { return a.KeyBacklogs })
 }
 
+// LongJobs reports whether every live broker has that feature, and so has every replica of the topic that stores the
+// queues' states. A replica that came back without it could not load them.
+func (img *Image) LongJobs(stateTopic string) bool {
+	lacks := func(id int32) bool {
+		features, known := img.Features[id]
+		return known && !features.LongJobs
+	}
+	if t := img.Topics.Get(stateTopic); t != nil {
+		for i := range t.Partitions {
+			if slices.ContainsFunc(t.Partitions[i].Replicas, lacks) {
+				return false
+			}
+		}
+	}
+	return img.allBrokersHave(func(a zklayout.Features) bool { return a.LongJobs })
+}
+
 // LargeQueues reports whether every live broker supports 16 priorities, queue.locks.max and large delayed messages.
 func (img *Image) LargeQueues() bool {
 	return img.allBrokersHave(func(a zklayout.Features) bool { return a.LargeQueues })

@@ -87,6 +87,8 @@ type Features struct {
 	StagedDelays bool `json:"stagedDelays,omitempty"`
 	// KeyBacklogs: it knows that a queue's state may leave out the later records of a busy key.
 	KeyBacklogs bool `json:"keyBacklogs,omitempty"`
+	// LongJobs: it reads a queue's state of up to 250,000 unfinished records, and lets receivers reclaim their locks.
+	LongJobs bool `json:"longJobs,omitempty"`
 	// LargeQueues: it knows 16 levels of priority, queue.locks.max, and delayed messages of more than 1 MiB.
 	LargeQueues bool `json:"largeQueues,omitempty"`
 	// OffsetTopicIDs: it reads a committed offset's topic id, and the expiry time in a record that has such an id.

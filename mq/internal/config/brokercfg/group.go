@@ -181,6 +181,7 @@ func (c *Config) ShareSettings(img *metadata.Image, group string) *share.Setting
 	}
 
 	s.Backlogs = img.KeyBacklogs()
+	s.LongJobs = img.LongJobs(backend.ShareTopic)
 	s.Start, _ = share.ParseStart(g.value(share.KeyReset)) // g.value returns only valid values
 	s.KeyPattern = share.KeyPattern(g.value(share.KeyKeyPattern))
 	s.Filter, _ = share.ParseFilter(g.value(share.KeyFilter))

@@ -70,7 +70,7 @@ var groupKeys = lazy.Value[[]groupKey]{New: func() []groupKey {
 		boundedKey(share.KeyLockDuration, "", "how long a member has a record to itself, unless it renews the lock"),
 		wideKey(share.KeyQueueDeliveries, share.KeyDeliveriesMax, 1, share.Unlimited),
 		wideKey(share.KeyQueueLock, share.KeyLockDuration, share.LockMin, share.LockMax),
-		wideKey(share.KeyQueueLocks, shareLocksMax, 1, share.PendingMax),
+		wideKey(share.KeyQueueLocks, shareLocksMax, 1, share.QueueLocksMax),
 		boundedKey(shareLocksMax, "", "how many records of a partition may be locked at a time"),
 		boundedKey(shareHeartbeatInterval, shareSessionTimeout, "how often members of a share group send heartbeats"),
 		boundedKey(shareSessionTimeout, "", "how long a member of a share group may be silent before it is removed"),

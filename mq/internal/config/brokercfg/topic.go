@@ -118,11 +118,7 @@ func (c *Config) PartitionSettings(img *metadata.Image, t *metadata.Topic, repli
 		s.MinInsync = min(s.MinInsync, replicas) // a higher minimum would refuse every write
 	}
 
-	s.Log.MaxMessageBytes = max(int(integer("max.message.bytes")), 1)
-	if t.Name == delay.Topic { // its stored value is the one that brokers of earlier releases insist on
-		s.Log.MaxMessageBytes = 2 * delay.LargeMessageBytesMax
-	}
-
+	s.Log.MaxMessageBytes = batchBytesMax(t.Name, int(integer("max.message.bytes")))
 	s.Log.Topic = t.Name
 	s.Log.Compacts = slices.ContainsFunc(strings.Split(value("cleanup.policy"), ","), func(v string) bool { return strings.TrimSpace(v) == "compact" })
 	ratio, _ := strconv.ParseFloat(value("min.cleanable.dirty.ratio"), 64)
@@ -169,4 +165,15 @@ func (c *Config) PartitionSettings(img *metadata.Image, t *metadata.Topic, repli
 		s.Log.Compaction.MergeSpan = min(retention, cmp.Or(s.Log.SegmentMillis, retention))
 	}
 	return s
+}
+
+// batchBytesMax returns the limit on a topic's batches, given its max.message.bytes.
+func batchBytesMax(topic string, configured int) int {
+	switch topic {
+	case delay.Topic: // its stored value is the one that brokers of earlier releases insist on
+		return 2 * delay.LargeMessageBytesMax
+	case backend.ShareTopic:
+		return max(configured, share.StateBytesMax)
+	}
+	return max(configured, 1)
 }

@@ -88,6 +88,23 @@ func (r *Reader) Next() bool {
 	return r.readShort() || r.read()
 }
 
+// SkipTo passes over the records before an offset by their lengths alone. In a batch with gaps it does nothing.
+func (r *Reader) SkipTo(offset int64) {
+	if r.err != nil || r.h.Count-1 != r.h.LastOffsetDelta {
+		return
+	}
+	for r.left > 0 && r.h.BaseOffset+r.last+1 < offset {
+		n := r.d.varint()
+		if r.d.bad || n < 0 || n > int64(len(r.d.b)) {
+			r.fail("record length", n)
+			return
+		}
+		r.d.b = r.d.b[n:]
+		r.left--
+		r.last++
+	}
+}
+
 // Record returns the record that Next found. It is valid until the section's
 // owner reuses its bytes.
 func (r *Reader) Record() Record { return r.rec }

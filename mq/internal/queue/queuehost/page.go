@@ -45,6 +45,11 @@ type pageBatch struct {
 
 // readPage reads a page from an offset on. It returns nil at the end of the log, and on an error.
 func readPage(log backend.Partition, epoch int32, from int64, bytes int, committed bool) (*page, kerr.Code) {
+	return readPageOf(log, epoch, from, bytes, committed, nil)
+}
+
+// readPageOf is readPage with a share.Page.Only.
+func readPageOf(log backend.Partition, epoch int32, from int64, bytes int, committed bool, only []int64) (*page, kerr.Code) {
 	buf, res := log.Read(nil, &backend.Read{Follower: -1, Offset: from, MaxBytes: bytes, Whole: true, CurrentEpoch: epoch, LastEpoch: -1, Committed: committed})
 	log.Fetched(len(buf), res.Code)
 	switch res.Code {
@@ -62,8 +67,10 @@ func readPage(log backend.Partition, epoch int32, from int64, bytes int, committ
 	if len(buf) == 0 {
 		return nil, kerr.None
 	}
-	pg := &page{Page: share.Page{From: from, To: from}, committed: committed, bytes: cap(buf)}
-	pg.presize(buf)
+	pg := &page{Page: share.Page{From: from, To: from, Only: only}, committed: committed, bytes: cap(buf)}
+	if only == nil {
+		pg.presize(buf)
+	}
 	for most := pg.bytes + bytes; len(buf) > 0 && !pg.endsMidBatch && pg.bytes < most; {
 		h, b, rest, err := batch.Cut(buf)
 		if err == nil {
@@ -102,7 +109,9 @@ func (g *page) add(h batch.Header, b []byte, aborted *[]batch.AbortedTxn) (err e
 	if h.IsControl() {
 		*aborted = slices.DeleteFunc(*aborted, begun)
 	}
-	noRecords := h.IsControl() || h.Count == 0
+	listed := g.listedIn(&h)
+	unwanted := g.Only != nil && len(listed) == 0
+	noRecords := h.IsControl() || h.Count == 0 || unwanted
 	if noRecords || (h.IsTransactional() && slices.ContainsFunc(*aborted, begun)) {
 		g.To = h.NextOffset()
 		return nil
@@ -114,6 +123,10 @@ func (g *page) add(h batch.Header, b []byte, aborted *[]batch.AbortedTxn) (err e
 			return err
 		}
 		g.bytes += cap(section)
+	}
+
+	if g.Only != nil {
+		return g.addListed(pageBatch{h, b}, section, listed)
 	}
 
 	records := slices.Grow(g.Records, min(int(h.Count), pageRecordsMax))
@@ -138,11 +151,59 @@ func (g *page) add(h batch.Header, b []byte, aborted *[]batch.AbortedTxn) (err e
 	return r.Err()
 }
 
-func (g *page) includes(offset int64) bool { return g != nil && g.From <= offset && offset < g.To }
+// listedIn returns the offsets of Only that lie in a batch.
+func (g *page) listedIn(h *batch.Header) []int64 {
+	first, _ := slices.BinarySearch(g.Only, h.BaseOffset)
+	end, _ := slices.BinarySearch(g.Only, h.NextOffset())
+	return g.Only[first:end]
+}
+
+// addListed appends some records of the next batch. section has its records, decompressed.
+func (g *page) addListed(b pageBatch, section []byte, offsets []int64) error {
+	records := g.Records
+	r := batch.NewReader(b.Header, section)
+	for len(offsets) > 0 {
+		r.SkipTo(offsets[0])
+		raw := r.Rest()
+		if !r.Next() {
+			break
+		}
+		passed, listed := slices.BinarySearch(offsets, r.Record().Offset)
+		if listed {
+			records = append(records, share.Record{Record: r.Record(), Raw: raw[:len(raw)-len(r.Rest())], Batch: len(g.batches)})
+			passed++
+		}
+		offsets = offsets[passed:]
+	}
+	if r.Err() != nil {
+		return r.Err()
+	}
+
+	g.Records = records
+	g.To = b.NextOffset()
+	g.batches = append(g.batches, b)
+	return nil
+}
+
+func (g *page) includes(offset int64) bool {
+	inRange := g != nil && g.From <= offset && offset < g.To
+	return inRange && g.Covers(offset)
+}
+
+// readForFetch reads the page that a fetch needs. retries is from share.Partition.RetriesToRead.
+func (p *partition) readForFetch(from int64, committed bool, retries []int64) (*page, kerr.Code) {
+	if retries != nil {
+		return readPageOf(p.log, p.epoch, from, pageBytes, committed, retries)
+	}
+	return p.dispatcher.read(p.s.cfg.Clock.Steady(), from, committed)
+}
 
 // pageLocked returns a page that includes an offset, or nil. It tries read, which may be nil, and then the cache.
 func (p *partition) pageLocked(offset int64, committed bool, read *page) *page {
 	if read.includes(offset) && read.committed == committed {
+		if read.Only != nil { // of no use to the next fetch
+			return read
+		}
 		p.mu.pages = append(p.mu.pages, read)
 		if p.s.cachedPageBytes.Add(int64(read.bytes)) > p.s.cfg.CacheBytesMax {
 			p.keepPagesLocked(0)

@@ -265,6 +265,7 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 			return !requeuing, kerr.None
 		}
 
+		retries := p.mu.core.RetriesToRead(f, offset)
 		pg := p.pageLocked(offset, set.Committed, read)
 		if pg != nil {
 			p.mu.core.Acquire(p.nowLocked(), f, &pg.Page)
@@ -284,7 +285,7 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 				p.dispatcher.sleep(p, f, offset)
 			}
 			return true, kerr.None
-		} else if read, code = p.dispatcher.read(p.s.cfg.Clock.Steady(), offset, set.Committed); read == nil {
+		} else if read, code = p.readForFetch(offset, set.Committed, retries); read == nil {
 			if len(out.acquired) > 0 { // the next fetch reports the error
 				code = kerr.None
 			}

@@ -25,6 +25,14 @@ import (
 type Page struct {
 	From, To int64
 	Records  []Record
+	// Only, unless it is nil, is from Partition.RetriesToRead. The page then says nothing about other offsets.
+	Only []int64
+}
+
+// Covers reports whether the page tells if an offset in its range has a record.
+func (g *Page) Covers(offset int64) bool {
+	_, listed := slices.BinarySearch(g.Only, offset)
+	return listed || g.Only == nil
 }
 
 // Record is a record of a Page.
@@ -116,7 +124,7 @@ func (p *Partition) NextReadOffset(f *Fetch) (int64, bool) {
 	if offset, ok := p.firstFree(f); ok {
 		return offset, true
 	}
-	return p.firstUnread, !p.mustStopReading() && (f.Mode != Alone || p.firstUnread < p.window.suspectsEnd)
+	return p.firstUnread, !p.AtLimit() && (f.Mode != Alone || p.firstUnread < p.window.suspectsEnd)
 }
 
 // Requeuing reports whether a release without a wait is being saved. Nothing is handed out meanwhile, so that the
@@ -132,6 +140,9 @@ func (p *Partition) hasCapacity(f *Fetch) bool {
 // unread records.
 func (p *Partition) Acquire(now int64, f *Fetch, page *Page) {
 	f.Got = f.Got[:0]
+	if page.Only != nil && !p.readsRetries(f) { // the partition has changed while the page was read
+		return
+	}
 	if p.idsReadTo < p.firstUnread {
 		p.rebuildIDs(now, page)
 		return
@@ -166,6 +177,12 @@ func (p *Partition) acquireListed(now int64, f *Fetch, page *Page, offsets []int
 	first, _ := slices.BinarySearch(offsets, max(from, page.From)) // entries before the page are for other members
 	i, kept := first, first
 	for ; i < len(offsets) && offsets[i] < page.To; i++ {
+		if !page.Covers(offsets[i]) {
+			offsets[kept] = offsets[i]
+			kept++
+			continue
+		}
+
 		e := p.entryAt(offsets[i])
 		r := page.At(offsets[i])
 		if r == nil {
@@ -206,7 +223,7 @@ func (p *Partition) acquireNew(now int64, f *Fetch, page *Page) {
 	records := page.Since(p.firstUnread)
 	for i := range records {
 		r := &records[i]
-		if f.complete = p.mustStopReading() || !p.fits(f, r); f.complete {
+		if f.complete = p.AtLimit() || !p.fits(f, r); f.complete {
 			next = r.Offset
 			break
 		}
@@ -250,8 +267,12 @@ func (p *Partition) admits(now int64, r *Record, headers queueHeaders, mine bool
 	if headers.onlyForGroup != nil {
 		ok = string(headers.onlyForGroup) == p.group
 	} else if !headers.hasSkipHeader || !Skips(r, p.group, p.Topic) {
-		noDedup := g.DuplicateWindow == 0 || len(headers.id) == 0
-		ok = mine && (noDedup || !p.recentIDs.addAndCheck(Date{now, p.Date.History}, r, headers, g))
+		ok = mine
+		checksID := mine && g.DuplicateWindow > 0 && len(headers.id) > 0
+		if checksID && p.recentIDs.addAndCheck(Date{now, p.Date.History}, r, headers, g) {
+			p.backlogs.noteDuplicate(r)
+			return 0, false
+		}
 	}
 	if ok && g.Ordered {
 		key = keyOf(r)

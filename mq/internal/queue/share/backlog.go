@@ -1,15 +1,14 @@
 package share
 
 import (
-	"cmp"
 	"math"
 	"slices"
 )
 
 // An entry is the in-memory state of an unfinished record, and a Partition has a limited number of them.
 //
-// In an ordered group, one busy key could fill all entries with blocked records, and stall the other keys. So once half
-// of the entries are in use, such records stay only in the log, as the key's backlog. A backlog holds all records of
+// In an ordered group, one busy key could fill all entries with blocked records, and stall the other keys. So once many
+// entries are in use, such records stay only in the log, as the key's backlog. A backlog holds all records of
 // its key after the key's last entry, so saving Run.HasBacklog on that entry is enough.
 //
 //  1. addToBacklog starts or extends a backlog, instead of adding an entry.
@@ -28,8 +27,9 @@ type backlog struct {
 type backlogs struct {
 	byKey         map[uint64]*backlog
 	starvingCount int
-	from          int64 // no backlog begins earlier
-	records       int64 // how many they hold; settings that change make it an estimate
+	from          int64   // no backlog begins earlier
+	records       int64   // how many they hold; settings that change make it an estimate
+	duplicates    []int64 // the offsets within backlogs that are to be skipped, ascending
 	// From the offset orderedFrom on, every record with a key was ordered by that key. No backlog may follow an entry
 	// below that offset, because the next leader would mistake the unordered records for a part of the backlog.
 	orderedFrom int64
@@ -71,22 +71,38 @@ func (s *backlogs) load(state *State) {
 	}
 }
 
-func (s *Settings) pendingMax() int { return cmp.Or(s.EntriesMax, PendingMax) }
+// PendingLimit returns how many unfinished records the group keeps track of in a partition.
+func (s *Settings) PendingLimit() int {
+	switch {
+	case s.EntriesMax > 0:
+		return s.EntriesMax
+	case s.LongJobs:
+		return PendingMax
+	}
+	return EarlierPendingMax
+}
+
+// backlogThreshold returns the number of entries from which busy keys get backlogs.
+func (s *Settings) backlogThreshold() int { return min(s.PendingLimit(), EarlierPendingMax) / 2 }
 
 // tracked returns the number of entries, plus one in reserve for each backlog, so that refillBacklogs can always give a
 // starving backlog an entry.
 func (p *Partition) tracked() int { return len(p.entries) - p.goneCount + len(p.backlogs.byKey) }
 
-// AtLimit reports whether the group has as many unfinished records as it can keep track of.
-func (p *Partition) AtLimit() bool { return p.tracked() >= p.settings.pendingMax() }
+// AtLimit reports whether the group has as many unfinished records as it can keep track of, and so reads no new ones.
+func (p *Partition) AtLimit() bool { return p.tracked() >= p.settings.PendingLimit() }
 
-// mustStopReading reports whether the group reads no new records. That is also the case if a new id would evict one
-// that refillBacklogs needs to recognize a duplicate in a backlog.
-func (p *Partition) mustStopReading() bool {
-	if p.AtLimit() {
-		return true
+// noteDuplicate remembers a duplicate if it lies in a backlog. The duplicate window may have moved on by the time that
+// refillBacklogs reads the record again.
+func (s *backlogs) noteDuplicate(r *Record) {
+	if s.byKey[keyOf(r)] != nil && len(s.duplicates) < dedupEntriesMax {
+		s.duplicates = append(s.duplicates, r.Offset)
 	}
-	return len(p.backlogs.byKey) > 0 && len(p.recentIDs.list) >= dedupEntriesMax && p.recentIDs.list[0].offset >= p.backlogs.from
+}
+
+func (s *backlogs) isDuplicate(offset int64) bool {
+	_, found := slices.BinarySearch(s.duplicates, offset)
+	return found
 }
 
 // addToBacklog puts a new record into its key's backlog, and reports whether it has. key is the hash by which the
@@ -104,7 +120,7 @@ func (p *Partition) addToBacklog(r *Record, key uint64) bool {
 	if key == 0 && r.Key != nil {
 		s.orderedFrom = r.Offset + 1
 	}
-	if key == 0 || !p.settings.Backlogs || p.tracked() < p.settings.pendingMax()/2 {
+	if key == 0 || !p.settings.Backlogs || p.tracked() < p.settings.backlogThreshold() {
 		return false
 	}
 
@@ -133,7 +149,7 @@ func (s *backlogs) starvedAt() int64 {
 // backlogs begin in the page, so that busy keys share the reading.
 func (p *Partition) refillBacklogs(page *Page) {
 	s := &p.backlogs
-	quota := p.settings.pendingMax() / 4 / len(s.byKey)
+	quota := p.settings.backlogThreshold() / 2 / len(s.byKey)
 	var found []entry
 	for i := range page.Records {
 		r := &page.Records[i]
@@ -142,8 +158,8 @@ func (p *Partition) refillBacklogs(page *Page) {
 		served := b != nil && !b.stopped && b.from >= page.From
 		switch {
 		case !served || r.Offset < b.from || r.Offset >= b.to:
-		case !p.settings.Takes(p.group, p.Topic, r) || p.recentIDs.isDuplicateAt(r.Offset):
-		case !b.starving && (b.entries >= quota || p.tracked()+len(found) >= p.settings.pendingMax()):
+		case !p.settings.Takes(p.group, p.Topic, r) || s.isDuplicate(r.Offset):
+		case !b.starving && (b.entries >= quota || p.tracked()+len(found) >= p.settings.PendingLimit()):
 			b.from, b.stopped = r.Offset, true
 		default:
 			found = append(found, entry{offset: r.Offset, key: key, firstFetchSize: 1})
@@ -204,7 +220,10 @@ func (p *Partition) endBacklogs() {
 	}
 	if len(s.byKey) == 0 {
 		s.records = 0
+		s.duplicates = nil
 	}
+	passed, _ := slices.BinarySearch(s.duplicates, s.from)
+	s.duplicates = s.duplicates[passed:]
 	slices.Sort(p.freeOffsets)
 }
 

@@ -248,6 +248,10 @@ const CallTag = 10_000
 // In a partition of AlterShareGroupOffsets it replaces the start offset, and the response has it to confirm that.
 const StateTag = 10_001
 
+// WantsLargeStates is the byte in a request's StateTag by which a client says that it reads states of more than
+// EarlierPendingMax records.
+const WantsLargeStates = 2
+
 // Encode returns what ParseState reads. That format has no trailer, so it ends where the first backlog begins: the
 // records from there on count as unread.
 func (s *State) Encode() []byte {

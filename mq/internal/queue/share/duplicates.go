@@ -2,7 +2,6 @@ package share
 
 import (
 	"crypto/sha256"
-	"sort"
 )
 
 // A queue with a duplicate window skips a record if an earlier one with the same id was sent within that time of it. A
@@ -37,7 +36,6 @@ type dedupEntry struct {
 	lastDuplicate int64
 	// clockSetBack is how far the clock was set back since it dated the record, as far as that is known.
 	clockSetBack int64
-	duplicate    bool
 }
 
 // sentByPresentClock returns the time of sending, as if the clock had not been set back since.
@@ -132,15 +130,8 @@ func (s *dedupWindow) addAndCheck(date Date, r *Record, headers queueHeaders, g 
 	if e.lastDuplicate == 0 {
 		s.newest[e.id] = number
 	}
-	e.duplicate = duplicate
 	s.list = append(s.list, e)
 	return duplicate
-}
-
-// isDuplicateAt reports whether the record at an offset was found to be a duplicate.
-func (s *dedupWindow) isDuplicateAt(offset int64) bool {
-	i := sort.Search(len(s.list), func(i int) bool { return s.list[i].offset >= offset })
-	return i < len(s.list) && s.list[i].offset == offset && s.list[i].duplicate
 }
 
 // ForgetIDsAt returns when the window of the oldest id ends, or Never. It returns 0 while ids are still to be reread.
@@ -159,7 +150,7 @@ func (p *Partition) ForgetIDsAt() int64 {
 // send time must stay.
 func (p *Partition) ForgetIDs(end, sent int64) {
 	s := &p.recentIDs
-	if len(p.backlogs.byKey) > 0 { // the backlogs' records are read again, and these ids tell which are duplicates
+	if len(p.backlogs.byKey) > 0 { // the next leader needs these ids to find the duplicates in the backlogs
 		return
 	}
 	if s.horizon.end == 0 || end <= p.firstUnread { // a group that lags must reach one end before it is given the next

@@ -91,6 +91,7 @@ type Partition struct {
 	recentIDs            dedupWindow
 	idsReadTo            int64 // ids have been read up to here; below firstUnread only after a start
 	wakeAt               int64 // no lock or backoff ends earlier
+	nextScanAt           int64 // backoffs wake Tick no earlier; without clockLevel
 	clockLevel           int64 // the sum of all jumps of the wall clock
 
 	// Changes are numbered, and at most one is in flight: sentChange is savedChange or savedChange+1.
@@ -183,7 +184,8 @@ func (p *Partition) enterPhase(now int64, e *entry) {
 	case e.deferredFate != Open:
 		p.setFate(e, e.deferredFate, 0)
 	case p.dueOf(e) > now:
-		e.phase, p.wakeAt = waiting, min(p.wakeAt, p.dueOf(e))
+		e.phase = waiting
+		p.wakeForRetry(e)
 	case (p.settings.DurableLocks || e.suspect()) && e.deliveries >= p.settings.DeliveriesMax: // an earlier leader has begun its last delivery
 		p.setFate(e, Exhausted, 0)
 	case e.due != 0 && !e.suspect():
@@ -229,21 +231,32 @@ func (p *Partition) setFate(e *entry, fate Fate, due int64) {
 // WakeAt returns the earliest time at which Tick has work.
 func (p *Partition) WakeAt() int64 { return p.wakeAt }
 
+// entriesPerMilli bounds the rate at which backoffs make Tick scan the entries. So in a full partition a retry may be a
+// second late, and those of one second share their reads and writes.
+const entriesPerMilli = 256
+
+func (p *Partition) wakeForRetry(e *entry) {
+	p.wakeAt = min(p.wakeAt, max(p.dueOf(e), p.nextScanAt+p.clockLevel))
+}
+
 // Tick ends the locks and backoffs that are due.
 func (p *Partition) Tick(now int64) {
 	if now < p.wakeAt {
 		return
 	}
 	p.wakeAt = Never
+	p.nextScanAt = now - p.clockLevel + int64((len(p.entries)-p.goneCount)/entriesPerMilli)
+
 	for i := range p.entries {
 		switch e := &p.entries[i]; {
+		case e.phase == waiting && p.dueOf(e) > now:
+			p.wakeForRetry(e)
 		case e.phase == waiting:
 			p.enterPhase(now, e)
-		case e.phase != locked:
-		case e.due <= now:
-			p.endWithoutVerdict(e)
-		default:
+		case e.phase == locked && e.due > now:
 			p.wakeAt = min(p.wakeAt, e.due)
+		case e.phase == locked:
+			p.endWithoutVerdict(e)
 		}
 	}
 	slices.Sort(p.freeOffsets)

@@ -102,14 +102,8 @@ func (p *Partition) firstOfRound(f *Fetch) (offset int64, ok bool) {
 		r.unsorted = false
 	}
 
-	bit := p.excludedBy(f)
 	first, _ := slices.BinarySearch(r.round, f.retriesScannedTo)
-	for _, offset := range r.round[first:] {
-		if p.entryAt(offset).excludingFilters&bit == 0 {
-			return offset, true
-		}
-	}
-	return 0, false
+	return p.firstWanted(f, r.round[first:])
 }
 
 // beginRound begins the next round for the retries that a fetch may want. Members with other filters go on with theirs.
@@ -126,4 +120,23 @@ func (p *Partition) beginRound(f *Fetch) {
 		r.unsorted = true
 	}
 	r.nextRound = left
+}
+
+// retriesPerPage bounds the result of RetriesToRead.
+const retriesPerPage = 1024
+
+// RetriesToRead returns the only offsets that matter in the page that NextReadOffset has just asked for, or nil if all
+// do. The retries of one moment are scattered over the log, and decoding all records between them would be costly.
+func (p *Partition) RetriesToRead(f *Fetch, from int64) []int64 {
+	if !p.readsRetries(f) {
+		return nil
+	}
+	first, _ := slices.BinarySearch(p.retries.round, from)
+	rest := p.retries.round[first:]
+	return slices.Clone(rest[:min(len(rest), retriesPerPage)])
+}
+
+// readsRetries reports whether Acquire would look for retries in the next page.
+func (p *Partition) readsRetries(f *Fetch) bool {
+	return f.takesRetries && p.idsReadTo >= p.firstUnread && p.backlogs.starvingCount == 0
 }

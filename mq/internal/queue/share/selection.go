@@ -100,17 +100,24 @@ func (p *Partition) excludedBy(f *Fetch) uint64 {
 // firstFree returns the first free entry that a fetch has yet to look at.
 func (p *Partition) firstFree(f *Fetch) (offset int64, ok bool) {
 	i, _ := slices.BinarySearch(p.freeOffsets, f.freeScannedTo)
-	if i == len(p.freeOffsets) {
+	return p.firstWanted(f, p.freeOffsets[i:])
+}
+
+// firstWanted returns the first of some entries, given by ascending offsets, that a fetch does not pass by.
+func (p *Partition) firstWanted(f *Fetch, offsets []int64) (offset int64, ok bool) {
+	if len(offsets) == 0 {
 		return 0, false
 	}
 	bit := p.excludedBy(f)
-	if bit == 0 && !f.modeSkips(p.entryAt(p.freeOffsets[i])) {
-		return p.freeOffsets[i], true
-	}
-	for j := p.entryIndex(p.freeOffsets[i]); j < len(p.entries); j++ {
-		if e := &p.entries[j]; e.phase == free && e.excludingFilters&bit == 0 && !f.modeSkips(e) {
-			return e.offset, true
+	i := 0
+	for _, offset := range offsets {
+		if p.entries[i].offset != offset { // neighbours need no search
+			i = p.entryIndex(offset)
 		}
+		if e := &p.entries[i]; e.excludingFilters&bit == 0 && !f.modeSkips(e) {
+			return offset, true
+		}
+		i++
 	}
 	return 0, false
 }

@@ -38,9 +38,12 @@ const (
 	KeyQueueLock       = "queue.lock.duration.ms"
 )
 
-// KeyQueueLocks likewise overrides share.partition.max.record.locks, up to PendingMax. Brokers describe and accept it
-// only when all have the feature LargeQueues, so clients use the key to detect that feature.
+// KeyQueueLocks likewise overrides share.partition.max.record.locks, up to QueueLocksMax. Brokers describe and accept
+// it only when all have the feature LargeQueues, so clients use the key to detect that feature.
 const KeyQueueLocks = "queue.locks.max"
+
+// QueueLocksMax bounds KeyQueueLocks.
+const QueueLocksMax = 20_000
 
 const (
 	// Unlimited is the Settings.DeliveriesMax of a group that gives no record up for its delivery count.
@@ -92,6 +95,8 @@ type Settings struct {
 	// Backlogs reports that every broker knows Run.HasBacklog. EntriesMax replaces PendingMax in tests, unless it is 0.
 	Backlogs   bool
 	EntriesMax int
+	// LongJobs reports that the brokers have the feature of that name.
+	LongJobs bool
 
 	// For sets these: the receiver configs for one topic, and their hash.
 	receiverConfigs []Listed

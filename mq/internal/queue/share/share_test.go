@@ -47,12 +47,12 @@ func TestStoredFormat(t *testing.T) {
 }
 
 func TestLargestStateFitsABatch(t *testing.T) {
-	s := State{Next: 1 << 50}
+	s := State{Next: 1 << 54}
 	for i := range int64(PendingMax) {
 		s.Runs = append(s.Runs, Run{First: i << 35, Last: i << 35, Count: math.MaxInt16 - 1, Due: 2 * waitMax, Key: math.MaxUint64})
 	}
 	b := encodeValue(&recordValue{state: s})
-	require.Less(t, len(b), 1_000_000)
+	require.Less(t, len(b), StateBytesMax*3/4)
 	_, err := parseValue(b)
 	require.NoError(t, err)
 }
@@ -178,9 +178,9 @@ func TestOnlyTheFirstRecordExceedsTheBytesOfAFetch(t *testing.T) {
 
 func TestOneKeyFillsNoMoreThanTheBound(t *testing.T) {
 	p, f := NewPartition(0, "", &Settings{LocksMax: 100, Ordered: true, LockDuration: 1}, State{}), Fetch{Records: 10, Bytes: 1}
-	p.Acquire(0, &f, oneBatch(PendingMax+5))
+	p.Acquire(0, &f, oneBatch(EarlierPendingMax+5))
 	require.Len(t, f.Got, 1)
-	require.Len(t, p.entries, PendingMax)
+	require.Len(t, p.entries, EarlierPendingMax)
 	_, code, _ := p.Acknowledge(0, 0, []Ack{{First: 0, Last: math.MaxInt64, Verdicts: []int8{Accept}}})
 	require.Equal(t, kerr.InvalidRecordState, code)
 	require.Equal(t, 1, p.lockCount, "a refused request changes nothing")
@@ -262,4 +262,10 @@ func TestCrashCountsAreStoredBesideTheMarkOfEarlierReleases(t *testing.T) {
 	for crashes := range uint8(crashCountMax + 1) {
 		require.Equal(t, crashes, crashesOf(Run{Crashes: crashes, HasBacklog: true}.flags()))
 	}
+}
+
+func TestStateIsCutForEarlierClients(t *testing.T) {
+	require.Equal(t, sample, sample.Limited(6))
+	require.Equal(t, State{Next: 200, Recall: 7, Runs: sample.Runs[:1]}, sample.Limited(5))
+	require.EqualValues(t, 8, sample.Limited(3).Next)
 }

@@ -9,9 +9,15 @@ import (
 
 // This file defines what a partition's leader saves of a group's progress, and how a change is applied to it.
 
-// PendingMax bounds the unfinished records that a group keeps track of in one partition, so that its State fits into a
-// batch. At the bound the group reads no further until some are finished. Records in a backlog do not count.
-const PendingMax = 20_000
+const (
+	// PendingMax bounds the unfinished records that a group keeps track of in one partition. At the bound the group
+	// reads no further until some are finished. Records in a backlog do not count.
+	PendingMax = 250_000
+	// EarlierPendingMax is that bound while a broker lacks the feature LongJobs. It could not read a larger State.
+	EarlierPendingMax = 20_000
+	// StateBytesMax bounds a batch or a request with the largest State.
+	StateBytesMax = 16 << 20
+)
 
 // Part names a partition of a topic.
 type Part struct {
@@ -90,6 +96,17 @@ func (s *State) truncated(end int64) State {
 	change.Next, change.Runs = end, nil
 	change.Recall, change.SuspectsEnd = min(s.Recall, end), min(s.SuspectsEnd, end)
 	return s.withChange(&change)
+}
+
+// Limited returns the state with n records in Runs at most. From the next such record on, all count as unread.
+func (s *State) Limited(n int64) State {
+	for _, r := range s.Runs {
+		if r.Last-r.First >= n {
+			return s.truncated(r.First + n)
+		}
+		n -= r.Last - r.First + 1
+	}
+	return *s
 }
 
 // attributes returns the run without its offsets.

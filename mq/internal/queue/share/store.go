@@ -66,16 +66,17 @@ type Progress struct {
 // Its records are a snapshot in slot 0, and later changes in slots 1, 2 and so on. The slot is part of the key, so
 // compaction keeps the last snapshot and every change after it. Leftover older changes precede that snapshot.
 type storedState struct {
-	savedAt           int64 // the date of the last write
-	leaderEpoch       int32
-	owner             uint64
-	changeNumber      int64
-	state             history
-	formerOwners      []uint64 // the last owners that were replaced, whose claims may still arrive again
-	key               []byte   // of slot 0, once that was written
-	slot, highestSlot int      // the last slot written, and the highest that may have a record
-	absent            bool     // there is no snapshot, or its tombstone is in flight
-	orphan            bool     // the next sweep deletes it unless the topic exists
+	savedAt                   int64 // the date of the last write
+	leaderEpoch               int32
+	owner                     uint64
+	changeNumber              int64
+	state                     history
+	formerOwners              []uint64 // the last owners that were replaced, whose claims may still arrive again
+	key                       []byte   // of slot 0, once that was written
+	slot, highestSlot         int      // the last slot written, and the highest that may have a record
+	snapshotRuns, changedRuns int      // the sizes of the last snapshot, and of all changes since
+	absent                    bool     // there is no snapshot, or its tombstone is in flight
+	orphan                    bool     // the next sweep deletes it unless the topic exists
 }
 
 // replaceOwner makes owner the only writer, and fences the previous owner if that is a different one.
@@ -89,6 +90,26 @@ func (k *storedState) replaceOwner(owner uint64) {
 	k.owner, k.changeNumber = owner, 0
 }
 
+// noteRecord notes a snapshot or a change that is written or loaded.
+func (k *storedState) noteRecord(slot int, state *State) {
+	k.slot = slot
+	k.highestSlot = max(k.highestSlot, slot)
+	k.changedRuns += len(state.Runs)
+	if slot == 0 {
+		k.snapshotRuns = len(state.Runs)
+		k.changedRuns = 0
+	}
+}
+
+// snapshotDue reports whether the slots are used up. A large state has more of them, or its snapshots would cost each
+// change many kilobytes. Only brokers that read such a state have to read its slots.
+func (k *storedState) snapshotDue() bool {
+	if k.snapshotRuns > EarlierPendingMax {
+		return k.slot >= slotsMax || k.changedRuns >= k.snapshotRuns
+	}
+	return k.slot >= earlierSlotsMax
+}
+
 // recordValue is the value of a record.
 type recordValue struct {
 	leaderEpoch int32
@@ -99,8 +120,10 @@ type recordValue struct {
 
 const (
 	// slotsMax is how many changes follow a snapshot at most; a state of smallRuns runs is always written whole.
-	slotsMax  = 255
+	slotsMax  = 4095
 	smallRuns = 4
+	// earlierSlotsMax is the highest slot that brokers without the feature LongJobs read.
+	earlierSlotsMax = 255
 	// formerMax bounds storedState.formerOwners.
 	formerMax = 16
 	// responseWaitMax is how long a Call waits for its records to be replicated, in milliseconds.
@@ -169,7 +192,8 @@ func (s *Store) Load(_ int64, key, value []byte) error {
 		return err
 	}
 	stored := s.findOrAdd(group, part)
-	stored.slot, stored.highestSlot, stored.orphan = slot, max(stored.highestSlot, slot), true // its topic is older than this leadership
+	stored.noteRecord(slot, &v.state)
+	stored.orphan = true // its topic is older than this leadership
 	stored.savedAt = s.loadDate
 	if slot == 0 {
 		stored.replaceOwner(v.owner)
@@ -280,7 +304,7 @@ func (s *Store) save(now int64, token fsm.Token, c *Call) {
 	again := c.Number == stored.changeNumber
 	stored.changeNumber = c.Number
 	stored.state.add(c.State)
-	if again || stored.slot == slotsMax || stored.state.hasAtMost(smallRuns+len(c.State.Runs)) {
+	if again || stored.snapshotDue() || stored.state.hasAtMost(smallRuns+len(c.State.Runs)) {
 		s.write(now, token, c, stored, 0, *stored.state.current())
 	} else {
 		s.write(now, token, c, stored, stored.slot+1, c.State)
@@ -289,7 +313,8 @@ func (s *Store) save(now int64, token fsm.Token, c *Call) {
 
 // write puts a snapshot or a change into a slot.
 func (s *Store) write(now int64, token fsm.Token, c *Call, stored *storedState, slot int, state State) {
-	stored.slot, stored.highestSlot, stored.savedAt = slot, max(stored.highestSlot, slot), s.Date(now)
+	stored.noteRecord(slot, &state)
+	stored.savedAt = s.Date(now)
 	reply := codeResponse
 	if c.Op == Claim {
 		reply = func(code kerr.Code) any { return Response{Code: code, State: state} }

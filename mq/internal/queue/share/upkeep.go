@@ -47,7 +47,7 @@ func (s *Settings) ExpiresAt(group, topic string, r *Record) int64 {
 // ReadAheadOffset returns the offset that the next page for ReadAhead must include, and false if the group has read the
 // records below end or can keep track of no more.
 func (p *Partition) ReadAheadOffset(end int64) (int64, bool) {
-	return p.idsReadTo, p.idsReadTo < p.firstUnread || (p.firstUnread < end && !p.mustStopReading())
+	return p.idsReadTo, p.idsReadTo < p.firstUnread || (p.firstUnread < end && !p.AtLimit())
 }
 
 // ReadAhead reads the records of a page below end, and delivers none.
@@ -59,7 +59,7 @@ func (p *Partition) ReadAhead(now int64, page *Page, end int64) {
 	next, records := min(page.To, end), page.Since(p.firstUnread)
 	for i := 0; i < len(records) && records[i].Offset < next; i++ {
 		r := &records[i]
-		if p.mustStopReading() {
+		if p.AtLimit() {
 			next = r.Offset
 			break
 		}

@@ -261,7 +261,12 @@ func (q *queue) fetch(l *leader, h share.Holder) {
 	f.Prefers = []share.Preference{share.InTurn, share.InTurn, share.RetriesFirst, share.NewFirst}[q.rng.IntN(4)]
 	var offsets []int64
 	for from, ok := l.partition.NextReadOffset(&f); ok && from < int64(len(q.log)) && l.epoch == q.epoch; from, ok = l.partition.NextReadOffset(&f) {
-		l.partition.Acquire(q.now(), &f, q.log.page(q.rng, from))
+		page := q.log.page(q.rng, from)
+		if retries := l.partition.RetriesToRead(&f, from); retries != nil {
+			page.Only = retries[:1+q.rng.IntN(len(retries))] // as if the others had become due during the read
+			page.Records = slices.DeleteFunc(page.Records, func(r share.Record) bool { return !page.Covers(r.Offset) })
+		}
+		l.partition.Acquire(q.now(), &f, page)
 		for _, d := range f.Got {
 			k := q.delivered(l, &f, d)
 			l.whenSaved(f.Change, func() { q.deliverToMember(l, h, d, k) })

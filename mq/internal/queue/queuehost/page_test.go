@@ -1,0 +1,51 @@
+package queuehost
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// The bits of kept are the records that compaction has left in a batch, and those of listed the offsets of Page.Only.
+func FuzzPageOfListedRecords(f *testing.F) {
+	f.Add(uint16(0xffff), uint16(0x8125))
+	f.Add(uint16(0x5a72), uint16(0xc3a7))
+	f.Fuzz(func(t *testing.T, kept, listed uint16) {
+		decode := func(b []byte, only []int64) *page {
+			h, whole, _, err := batch.Cut(b)
+			require.NoError(t, err)
+			pg := &page{Page: share.Page{Only: only}}
+			require.NoError(t, pg.add(h, whole, new([]batch.AbortedTxn)))
+			require.EqualValues(t, 116, pg.To)
+			return pg
+		}
+		var b batch.Builder
+		for i := range 16 {
+			require.NoError(t, b.Append(0, nil, fmt.Appendf(nil, "%*d", 10*i, i), nil))
+		}
+		full := decode(b.Build(batch.Spec{BaseOffset: 100}), nil)
+
+		var section []byte
+		var count int32
+		var want []share.Record
+		only := []int64{5}
+		for i, r := range full.Records {
+			if kept>>i&1 != 0 {
+				section = append(section, r.Raw...)
+				count++
+			}
+			if listed>>i&1 != 0 {
+				only = append(only, r.Offset)
+			}
+			if (kept&listed)>>i&1 != 0 {
+				want = append(want, r)
+			}
+		}
+		reduced := batch.AppendReduced(nil, full.batches[0].Header, section, batch.None, count, 0)
+		require.Equal(t, want, decode(reduced, only).Records)
+	})
+}
