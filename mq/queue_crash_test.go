@@ -276,12 +276,14 @@ func TestOnlyAnUncleanEndLeavesSuspects(t *testing.T) {
 					t.receive(q, time.Second, hang)
 					t.restartBroker()
 				}
-				t.beginHandling(q, jobs.handle)
+				t.beginHandling(q, hang)
 				t.pass(time.Second)
 				if c.end != nil {
 					c.end(t)
 				}
-				t.pass(5 * time.Second)
+				t.pass(6 * time.Second)
+				t.beginHandling(q, jobs.handle) // it gets the next messages, which were in the window
+				t.pass(time.Second)
 				require.EqualValues(t, 4, jobs.running.Load())
 				require.EqualValues(t, c.suspects, jobs.suspects.Load())
 			})
@@ -297,11 +299,13 @@ func TestNextLeaderWaitsForTheHandOver(t *testing.T) {
 		q := t.queue(QueueConfig{Concurrency: 4})
 		require.NoError(t, q.Send(t.ctx, numbered(20)...))
 		var jobs endlessJobs
-		t.beginHandling(q, jobs.handle)
+		t.beginHandling(q, hang)
 		t.pass(time.Second)
 		network.Delay("mq-1", "mq-2", 10*time.Millisecond)
 		require.NoError(t, t.c.Reassign(t.ctx, map[TopicPartition][]int32{{"orders", 0}: {2}}))
-		t.pass(5 * time.Second)
+		t.pass(6 * time.Second)
+		t.beginHandling(q, jobs.handle)
+		t.pass(time.Second)
 		require.EqualValues(t, 4, jobs.running.Load())
 		require.Zero(t, jobs.suspects.Load())
 	})
@@ -320,7 +324,7 @@ func TestLeaderWithoutAWaitingFetchHandsOver(t *testing.T) {
 		require.EqualValues(t, 1, t.cluster.Leader(tp.Topic, 0))
 		require.NoError(t, t.c.ElectLeaders(t.ctx, ElectPreferred, tp))
 		var suspects atomic.Int32
-		got := t.receive(t.queue(QueueConfig{}), 2*time.Second, func(_ context.Context, m *Message) error {
+		got := t.receive(t.queue(QueueConfig{}), 5*time.Second, func(_ context.Context, m *Message) error {
 			suspects.Add(int32(btoi(m.Suspect)))
 			return nil
 		})

@@ -166,7 +166,7 @@ func (s *shareSession) isolateAfterFetchLocked(result *fetchResult) {
 
 // lastChance reports whether a message that runs alone is given up after another crash.
 func (l *lease) lastChance() bool {
-	r := l.session.r
+	r := l.member.r
 	lastCrash := r.hasLetters && l.crashes+1 == r.q.cfg.crashesMax()
 	return lastCrash || l.deliveries >= int(r.deliveriesMax.Load())
 }

@@ -16,10 +16,11 @@ import (
 
 // A broker locks each message that it delivers, and redelivers the message when the lock expires. A lease tracks one
 // such lock in the client, so that a handler's context ends before the lock expires. A lease is in its session's leases
-// map exactly while it is in one of the first three states below. The states only advance.
+// map exactly while it is in one of the first three states below, and is no orphan (queue_reclaim.go). The states only
+// advance.
 //
 //  1. leaseFetched: the message waits for a handler.
-//  2. leaseHandedOut: the application has the message. The session renews the lock after a third of its duration.
+//  2. leaseHandedOut: the application has the message. The session renews the lock before a third of it is over.
 //  3. leaseBackoff: the client waits out a retry's delay, for a broker that cannot do so itself.
 //  4. leaseSettled or leaseLost: a verdict is queued for the broker, or the lock is gone.
 //
@@ -46,7 +47,10 @@ type leaseKey struct {
 type lease struct {
 	message Message // belongs to the application once handed out
 	leaseKey
-	session    *shareSession
+	member     *shareMember
+	session    *shareSession // changes when the lock is reclaimed
+	lock       share.Lock
+	orphaned   bool // session no longer has the lease
 	deliveries int
 	crashes    uint8 // during which the message may have been in flight
 	size       int32 // its part of Client.unforwardedBytes while in leaseFetched
@@ -66,6 +70,7 @@ type verdict struct {
 	leaseKey
 	lastOffset int64
 	kind       int8
+	lock       share.Lock
 	share.Remark
 	renewedLease *lease // set if the verdict only renews this lease's lock
 	// failedLease and failure are set for a failure that uses up a delivery.
@@ -80,7 +85,8 @@ type verdict struct {
 func (v *verdict) canMerge(next *verdict) bool {
 	bothAccept := v.kind == share.Accept && next.kind == share.Accept
 	adjacent := v.lastOffset+1 == next.offset && v.Part == next.Part
-	return bothAccept && next.result == nil && adjacent
+	alike := bothAccept && v.lock == next.lock
+	return alike && next.result == nil && adjacent
 }
 
 // finish passes the outcome to the call of Settle that waits for it, if there is one.
@@ -110,10 +116,10 @@ func (m *Message) Age() time.Duration {
 	if m.lease == nil {
 		return 0
 	}
-	s := m.lease.session
-	s.r.mu.Lock()
-	defer s.r.mu.Unlock()
-	return max(s.clockLocked().age(m), 0)
+	r := m.lease.member.r
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return max(m.lease.session.clockLocked().age(m), 0)
 }
 
 // handOutLocked prepares a fetched message for its handler, or reports false if it must no longer be handed
@@ -122,7 +128,7 @@ func (l *lease) handOutLocked() bool {
 	m := &l.message
 	switch {
 	case l.state != leaseFetched:
-	case l.aboutToExpire(l.session.r.q.c.running().Now()):
+	case l.aboutToExpire(l.member.r.q.c.running().Now()):
 		l.loseLocked()
 	case l.session.expiredLocked(m):
 		v := verdict{kind: share.Reject, Remark: share.Remark{Reason: share.Expired.Message()}}
@@ -132,8 +138,8 @@ func (l *lease) handOutLocked() bool {
 		l.queueVerdictLocked(v)
 	default:
 		l.setStateLocked(leaseHandedOut)
-		l.ctx.Context = l.session.r.ctx
-		if l.session.r.q.cfg.HandlerTimeout > 0 {
+		l.ctx.Context = l.member.r.ctx
+		if l.member.r.q.cfg.HandlerTimeout > 0 {
 			l.limitTime()
 		}
 		return true
@@ -155,7 +161,7 @@ func (q *Queue) abandonAfter() time.Duration {
 
 // limitTime applies QueueConfig.HandlerTimeout to a message that is about to be handed out.
 func (l *lease) limitTime() {
-	r := l.session.r
+	r := l.member.r
 	ctx, cancel := r.q.c.running().WithTimeoutCause(r.ctx, r.q.cfg.HandlerTimeout, errHandlerTimeout)
 	l.ctx.Context = ctx
 	overrun := r.q.c.running().AfterFunc(r.q.abandonAfter(), func() {
@@ -180,7 +186,7 @@ func (l *lease) aboutToExpire(now time.Time) bool {
 
 // settle records a handler's result, and sends the outcome to result unless that is nil.
 func (l *lease) settle(failure error, result chan<- error) {
-	r := l.session.r
+	r := l.member.r
 	v := l.verdictOf(failure)
 	v.result, v.ctx = result, &l.ctx
 	if failure != nil && l.message.replyTo != "" && l.givenUp(&v) {
@@ -214,7 +220,7 @@ func (l *lease) settle(failure error, result chan<- error) {
 
 // verdictOf turns a handler's result into a verdict.
 func (l *lease) verdictOf(failure error) verdict {
-	r, q := l.session.r, l.session.r.q
+	r, q := l.member.r, l.member.r.q
 	if failure == nil {
 		return verdict{kind: share.Accept}
 	}
@@ -253,7 +259,7 @@ func (r *receiver) wrapsStopError(failure error) bool {
 // givenUp reports whether the verdict ends the message's deliveries: it rejects the message, or fails the last
 // delivery.
 func (l *lease) givenUp(v *verdict) bool {
-	most := int(l.session.r.deliveriesMax.Load())
+	most := int(l.member.r.deliveriesMax.Load())
 	lastDelivery := most > 0 && l.deliveries >= most
 	return v.kind == share.Reject || (!v.Untouched && lastDelivery)
 }
@@ -261,7 +267,7 @@ func (l *lease) givenUp(v *verdict) bool {
 // logIfGivenUpLocked logs the message if the verdict has given it up. It runs after the broker's response, which
 // carries the delivery limit that applied.
 func (l *lease) logIfGivenUpLocked(v *verdict) {
-	q := l.session.r.q
+	q := l.member.r.q
 	if l.givenUp(v) {
 		q.c.alerts.Warn("a message is given up", "queue", q.cfg.Name, "message", l.String(), "deliveries", l.deliveries, "err", v.failure)
 	}
@@ -269,12 +275,12 @@ func (l *lease) logIfGivenUpLocked(v *verdict) {
 
 // failLocked applies a verdict other than an acceptance, and makes up for what the broker cannot do.
 func (l *lease) failLocked(v verdict, postponed bool) {
-	r := l.session.r
+	r := l.member.r
 	if postponed && l == r.isolation.suspect { // a wait tells the broker that the handler has returned
 		v.Wait = max(v.Wait, 1)
 	}
 	// Apache Kafka cannot delay a redelivery. Earlier releases, which send no notices, cannot delay an uncounted one.
-	clientMustWait := !r.onVivarium || (v.Untouched && !l.session.sendsNotices)
+	clientMustWait := !r.onVivarium || (v.Untouched && !l.session.sendsNotices && !l.orphaned)
 	switch {
 	case postponed && !r.onVivarium:
 		v.finish(unsupported("Postpone"))
@@ -287,7 +293,7 @@ func (l *lease) failLocked(v verdict, postponed bool) {
 		}
 	case v.Wait > 0 && clientMustWait:
 		l.setStateLocked(leaseBackoff)
-		l.retryAt = l.session.r.q.c.running().Now().Add(time.Duration(min(v.Wait, math.MaxInt64/int64(time.Millisecond))) * time.Millisecond)
+		l.retryAt = l.member.r.q.c.running().Now().Add(time.Duration(min(v.Wait, math.MaxInt64/int64(time.Millisecond))) * time.Millisecond)
 		l.bodyReturned, l.releaseUncounted = false, v.Untouched
 		v.finish(nil)
 		l.ctx.end(nil)
@@ -302,12 +308,24 @@ func (l *lease) releaseLocked(uncounted bool) {
 }
 
 func (l *lease) String() string {
-	return fmt.Sprintf("%s at offset %d", TopicPartition{l.session.member.topic, l.Index}, l.offset)
+	return fmt.Sprintf("%s at offset %d", TopicPartition{l.member.topic, l.Index}, l.offset)
+}
+
+// address makes a verdict one on this lease.
+func (l *lease) address(v verdict) verdict {
+	v.leaseKey = l.leaseKey
+	v.lastOffset = l.offset
+	v.lock = l.lock
+	return v
 }
 
 func (l *lease) queueVerdictLocked(v verdict) {
-	v.leaseKey, v.lastOffset = l.leaseKey, l.offset
-	if n := len(l.session.verdicts); n > 0 && l.session.verdicts[n-1].canMerge(&v) {
+	v = l.address(v)
+	if l.orphaned {
+		o := l.member.orphans[l.leaseKey]
+		o.lease = nil
+		o.verdict = v
+	} else if n := len(l.session.verdicts); n > 0 && l.session.verdicts[n-1].canMerge(&v) {
 		l.session.verdicts[n-1].lastOffset = v.lastOffset
 	} else {
 		l.session.verdicts = append(l.session.verdicts, v)
@@ -320,7 +338,7 @@ func (l *lease) queueVerdictLocked(v verdict) {
 
 // loseLocked records that the lock is gone, and ends the handler's context with ErrLockLost.
 func (l *lease) loseLocked() {
-	r := l.session.r
+	r := l.member.r
 	if l.state == leaseHandedOut && l.bodyReturned {
 		r.unsettledErrs = append(r.unsettledErrs, &OpError{Op: "settle", Subject: l.String(), Detail: errUnsettled.Error(), Err: ErrLockLost})
 		r.wakeHandlers.Signal()
@@ -331,6 +349,9 @@ func (l *lease) loseLocked() {
 
 func (l *lease) endLocked(state leaseState) {
 	l.setStateLocked(state)
+	if l.orphaned {
+		return
+	}
 	delete(l.session.leases, l.leaseKey)
 	if len(l.session.leases) == 0 {
 		l.session.endLingerLocked()
@@ -339,11 +360,11 @@ func (l *lease) endLocked(state leaseState) {
 
 // setStateLocked changes the lease's state, and the counts of leases by state.
 func (l *lease) setStateLocked(state leaseState) {
-	if l.state == leaseHandedOut && l.session.r.atUnsettledLimitLocked() {
-		l.session.r.wakeHandlers.Signal()
+	if l.state == leaseHandedOut && l.member.r.atUnsettledLimitLocked() {
+		l.member.r.wakeHandlers.Signal()
 	}
 	if l.state == leaseFetched && l.size > 0 {
-		l.session.r.q.c.unforwardedBytes.Add(-int64(l.size))
+		l.member.r.q.c.unforwardedBytes.Add(-int64(l.size))
 	}
 	l.addToCountsLocked(-1)
 	l.state = state
@@ -375,19 +396,27 @@ func (l *lease) tickLocked(now time.Time) {
 		l.loseLocked()
 		if neverSettled && l.session.sendsNotices && lockTimeLeft > 0 { // the broker would take an expired lock for a crash, and not count the delivery
 			remark := share.Remark{Wait: millisUp(lockTimeLeft), Reason: errUnsettled.Error()}
-			l.session.verdicts = append(l.session.verdicts, verdict{leaseKey: l.leaseKey, lastOffset: l.offset, kind: share.Release, Remark: remark, failedLease: l, failure: errUnsettled})
+			l.session.verdicts = append(l.session.verdicts, l.address(verdict{kind: share.Release, Remark: remark, failedLease: l, failure: errUnsettled}))
 		}
 	case l.state == leaseBackoff && !now.Before(l.retryAt):
 		l.releaseLocked(l.releaseUncounted)
-	case l.state == leaseFetched && l.session.r.onVivarium && now.Sub(l.lockedAt) >= min(l.session.lockDuration/3, fetchedWaitMax):
+	case l.state == leaseFetched && l.member.r.onVivarium && now.Sub(l.lockedAt) >= min(l.session.lockDuration/3, fetchedWaitMax):
 		// Stuck handlers must not keep the message from other receivers forever.
-		l.session.r.handlersStalled = true
+		l.member.r.handlersStalled = true
 		l.releaseLocked(true)
-	case l.renewing || l.bodyReturned || now.Sub(l.lockedAt) < l.session.lockDuration/3:
-	default:
+	case !l.renewing && !l.bodyReturned && now.Sub(l.lockedAt) >= l.renewPeriod():
 		l.renewing = true
-		l.session.verdicts = append(l.session.verdicts, verdict{leaseKey: l.leaseKey, lastOffset: l.offset, kind: share.Renew, renewedLease: l})
+		l.session.verdicts = append(l.session.verdicts, l.address(verdict{kind: share.Renew, renewedLease: l}))
 	}
+}
+
+// renewPeriod returns after how long the lock is renewed. A durable lock is reserved to its end, and costs a write.
+func (l *lease) renewPeriod() time.Duration {
+	period := l.session.lockDuration / 3
+	if l.state == leaseHandedOut && l.lock.Reclaimable() && !l.member.r.q.cfg.DurableLocks {
+		return min(period, reclaimRenewPeriod)
+	}
+	return period
 }
 
 // leaseContext is a lazy context.WithCancelCause: a handler that calls neither Done nor Value costs no allocation.

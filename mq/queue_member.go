@@ -43,8 +43,9 @@ type shareMember struct {
 
 	assigned        []share.Part
 	sessions        map[int32]*shareSession
-	ready           []*lease // fetched, oldest first
-	awaitingHandler int      // leases in leaseFetched; ready also has some that have ended
+	orphans         map[leaseKey]*orphan // not nil while tendOrphans runs
+	ready           []*lease             // fetched, oldest first
+	awaitingHandler int                  // leases in leaseFetched; ready also has some that have ended
 	started         time.Time
 	balance         share.Balance
 	topicRefused    bool  // the brokers refuse this priority, which the receiver has not asked for, so it is not fetched

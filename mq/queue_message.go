@@ -69,7 +69,7 @@ const headerReplyTo = share.HeaderPrefix + "reply.to"
 func (m *Message) Header(key string) ([]byte, bool) { return (&Record{Headers: m.Headers}).Header(key) }
 
 // ErrLockLost means that a receiver no longer holds a message, which another receiver may have by now: the lock
-// expired, or was lost with a connection or with the partition's leader.
+// expired, was lost with a connection, or could not be reclaimed from the partition's next leader.
 var ErrLockLost = errors.New("mq: the lock of the message is lost")
 
 var errNotReceived = errors.New("mq: the message was not received from a queue")

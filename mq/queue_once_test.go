@@ -98,10 +98,11 @@ func writesOnce(t *queueTest, seed uint64) {
 	}
 }
 
-// The first delivery loses its leader after a renewal, the second its connection, and the last its leader again.
+// The first delivery loses its leader after a renewal, the second its connection, and the last its leader again. The
+// receiver is of a kind that reclaims no lock.
 func TestQueueDurableLocks(t *testing.T) {
 	withQueues(t, 3, func(t *queueTest) {
-		q := t.queue(QueueConfig{DurableLocks: true, DeliveriesMax: 3, DeadLetters: "dead", Concurrency: 2})
+		q := t.queue(QueueConfig{DurableLocks: true, DeliveriesMax: 3, DeadLetters: "dead", Concurrency: 2, IgnoreSuspects: true})
 		require.NoError(t, q.Send(t.ctx, numbered(1)...))
 		var working sync.Mutex
 		got := t.receive(q, 20*time.Second, func(ctx context.Context, m *Message) error {

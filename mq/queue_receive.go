@@ -40,6 +40,8 @@ import (
 // Messages that were in flight twice when a receiver or a broker ended without warning run one at a time afterwards.
 // Only such a delivery counts if the process ends again, so a message that keeps ending it is given up, and no other.
 //
+// A running handler keeps its message when the partition gets another leader, if the receiver reaches that within 5 s.
+//
 // Receive survives broker failures, and logs those that last. When ctx ends it waits for the handlers, takes up to 2 s
 // to send their verdicts, and returns nil. Errors: ErrClosed, errors.ErrUnsupported, and permanent errors such as
 // ErrInvalidConfig or ErrGroupAuthorizationFailed. A handler that calls runtime.Goexit, as t.Fatal does, fails its
@@ -248,7 +250,7 @@ func (r *receiver) watch() {
 		r.mu.Lock()
 		r.wakeIdleLocked()
 		r.wakeHandlers.Broadcast()
-		if r.handedOut == 0 && !r.settlingLocked() {
+		if r.handedOut == 0 && !r.settlingLocked() && !r.awaitsConfirmationLocked() {
 			r.failLocked(ErrClosed)
 		}
 		r.mu.Unlock()
@@ -314,6 +316,7 @@ func (r *receiver) failLocked(err error) {
 // end waits while the sessions send their last verdicts and the members leave the group.
 func (r *receiver) end() error {
 	if r.q.untilDrain.Err() != nil {
+		r.awaitConfirmations()
 		r.fail(ErrClosed)
 	}
 	r.wasStopped = r.interrupted()
@@ -429,7 +432,7 @@ func (r *receiver) waitLocked() {
 func (r *receiver) nextMemberLocked() *shareMember {
 	if r.isolation.active {
 		if l := r.isolation.suspect; l != nil && l.state == leaseFetched {
-			return l.session.member
+			return l.member
 		}
 		return nil
 	}

@@ -23,14 +23,14 @@ import (
 // sendRejection sends the rejection of a request that the verdict gives up. If that fails the requester waits until its
 // context ends. Only Reject discloses the handler's error.
 func (l *lease) sendRejection(v *verdict) {
-	r, reason := l.session.r, "its last delivery has failed"
+	r, reason := l.member.r, "its last delivery has failed"
 	if v.kind == share.Reject {
 		reason = v.Reason
 	}
 	r.mu.Lock()
 	holdsLock := l.state == leaseHandedOut
 	r.mu.Unlock()
-	record, err := l.message.replyRecord(l.session.member.topic, &Message{Key: []byte(r.q.cfg.Name), Value: []byte(reason)})
+	record, err := l.message.replyRecord(l.member.topic, &Message{Key: []byte(r.q.cfg.Name), Value: []byte(reason)})
 	if !holdsLock || err != nil {
 		return
 	}

@@ -97,10 +97,10 @@ func (m *Message) Reply(ctx context.Context, reply *Message) (err error) {
 		return errNotReceived
 	}
 
-	q := m.lease.session.r.q
+	q := m.lease.member.r.q
 	reply, call := q.c.beginSendMessage(ctx, OperationReply, m.Topic, reply)
 	defer func() { call.end(err) }()
-	r, err := m.replyRecord(m.lease.session.member.topic, reply)
+	r, err := m.replyRecord(m.lease.member.topic, reply)
 	if err == nil {
 		err = checkMessageSize(r)
 	}

@@ -35,6 +35,8 @@ func (call *shareCall) handleResponse(body []byte, err error) {
 	case s.conn != call.conn:
 		return
 	case err != nil:
+	case call.reclaims != nil:
+		err = s.applyReclaimLocked(call, &result, fetched.AcquisitionLockTimeoutMillis)
 	case fetched != nil:
 		// Locks count from this time, and the broker locked nothing while the fetch was waiting.
 		call.sentAt = call.sentAt.Add(min(result.waited, call.s.r.q.c.running().Since(call.sentAt)))
@@ -110,20 +112,26 @@ func (s *shareSession) finishCallLocked(call *shareCall, refused partErrors, loc
 				v.failedLease.logIfGivenUpLocked(v)
 			}
 			v.finish(nil)
-			if v.renewedLease != nil {
-				v.renewedLease.lockedAt, v.renewedLease.renewing = call.sentAt, false
+			if l := v.renewedLease; l != nil && s.leases[l.leaseKey] == l {
+				l.lockedAt = call.sentAt
+				l.renewing = false
 			}
 			continue
 		}
 
-		s.r.loseVerdict(v, cause)
 		if i == 0 || call.verdicts[i-1].Part != v.Part {
 			s.partitionFailedLocked(v.Part, cause)
 		}
-		if v.renewedLease != nil {
-			v.renewedLease.renewing = false
+		if l := v.renewedLease; l != nil && l.session == s {
+			l.renewing = false
 		}
-		if errors.Is(cause, ErrInvalidRecordState) { // the verdicts sent with the bad one were refused too, and their locks would stay
+		if locksInDoubt(cause) {
+			s.orphanVerdictLocked(*v, cause)
+		} else {
+			s.r.loseVerdict(v, cause)
+		}
+		// The verdicts sent with the bad one were refused too. Unless they are reclaimed, their locks would stay.
+		if errors.Is(cause, ErrInvalidRecordState) && !v.lock.Reclaimable() {
 			err = fmt.Errorf("%w: %s", ErrLockLost, cause.Error())
 		}
 	}
@@ -135,20 +143,25 @@ func (s *shareSession) finishCallLocked(call *shareCall, refused partErrors, loc
 	return err
 }
 
-// partitionFailedLocked pauses fetching and refreshes the metadata. If the broker no longer leads the partition, the
-// session drops that partition's locks.
+// partitionFailedLocked pauses fetching and refreshes the metadata. The session gives up the partition's locks if they
+// are in doubt.
 func (s *shareSession) partitionFailedLocked(part share.Part, cause error) {
 	s.pausedUntilTick = true
 	s.r.logIfPersistent(&s.partitionFailures, fmt.Errorf("%s: %w", TopicPartition{s.member.topic, part.Index}, cause))
 	s.r.q.c.cluster.RefreshSoon(s.member.topic)
-	switch code, _ := errors.AsType[Error](cause); code {
-	case ErrTopicAuthorizationFailed, ErrCorruptMessage:
+	if errors.Is(cause, ErrTopicAuthorizationFailed) || errors.Is(cause, ErrCorruptMessage) {
 		s.member.failLocked(fmt.Errorf("%s: %w", TopicPartition{s.member.topic, part.Index}, cause))
-	case ErrNotLeaderOrFollower, ErrFencedLeaderEpoch, ErrUnknownTopicID, ErrUnknownTopicOrPartition:
-		for _, l := range s.leases {
-			if l.Part == part {
-				l.loseLocked()
-			}
-		}
 	}
+	if locksInDoubt(cause) {
+		s.orphanLocked(func(other share.Part, _ share.Lock) bool { return other == part }, cause)
+	}
+}
+
+// locksInDoubt reports whether an error says that the broker may not have the session's locks in a partition.
+func locksInDoubt(cause error) bool {
+	switch code, _ := errors.AsType[Error](cause); code {
+	case ErrNotLeaderOrFollower, ErrFencedLeaderEpoch, ErrUnknownTopicID, ErrUnknownTopicOrPartition, ErrInvalidRecordState:
+		return true
+	}
+	return false
 }

@@ -20,7 +20,8 @@ import (
 // handlers.
 //
 // A broker ties its locks to a share session, whose requests carry consecutive epochs. Client and broker must agree on
-// which locks the session holds, so after a failure the client drops them all and starts a new session.
+// which locks the session holds, so after a failure the client starts a new session. That reclaims the locks if it can
+// (queue_reclaim.go).
 //
 //  1. serve opens a link (a connection, or a share of one), and the first fetch opens the session with epoch 0.
 //  2. After each event, nextRequestLocked chooses a fetch, an acknowledgement or nothing. Verdicts travel with either.
@@ -76,6 +77,7 @@ type shareSession struct {
 	awaitingHandler int       // how many of them wait for a handler
 	backingOff      int       // how many of them wait for a retry
 	verdicts        []verdict // not sent yet
+	reclaimedInTick bool      // the session has asked for the member's orphans since their last tick
 	ticker          *time.Ticker
 	ticking         bool // ticker runs; see idleLocked
 
@@ -97,6 +99,7 @@ type shareCall struct {
 	req          kmsg.Request // until it is encoded
 	key, version int16
 	verdicts     []verdict
+	reclaims     []share.Reclaim
 	recordsMax   int
 	prefers      share.Preference
 	wait         time.Duration // how long the broker may hold a fetch
@@ -145,20 +148,9 @@ func (s *shareSession) run() {
 	}
 }
 
-// resetLocked drops the session's locks and fails its pending verdicts.
+// resetLocked gives up the session's locks and its pending verdicts.
 func (s *shareSession) resetLocked(cause error) {
-	for _, l := range s.leases {
-		l.loseLocked()
-	}
-	for _, call := range []*shareCall{s.pendingFetch, s.pendingAck} {
-		if call != nil {
-			s.verdicts = append(s.verdicts, call.verdicts...)
-		}
-	}
-	for i := range s.verdicts {
-		s.r.loseVerdict(&s.verdicts[i], cause)
-	}
-	s.verdicts = nil
+	s.orphanWithSentLocked(func(share.Part, share.Lock) bool { return true }, cause)
 
 	s.epoch = 0
 	s.pendingFetch, s.pendingAck = nil, nil
@@ -284,6 +276,7 @@ func (s *shareSession) tick() {
 		s.r.wakeIdleLocked()
 	}
 
+	s.followLeadersLocked()
 	now := s.r.q.c.running().Now()
 	for _, l := range s.leases {
 		l.tickLocked(now)
@@ -310,6 +303,15 @@ func (s *shareSession) nextRequestLocked() (_ *shareCall, over bool) {
 		return nil, false
 	}
 
+	if reclaims := s.reclaimsDueLocked(); len(reclaims) > 0 {
+		if s.pendingFetch == nil {
+			return s.buildReclaimLocked(reclaims), false
+		}
+		if s.pendingAck == nil && !s.pendingFetch.interrupted {
+			return s.buildAckLocked(s.nextEpoch()), false // it ends the fetch's wait
+		}
+	}
+
 	budget := s.fetchSizeLocked()
 	fetch := budget > 0
 	partitionsChanged := !slices.Equal(s.assigned, s.partitionsAtBroker)
@@ -321,7 +323,10 @@ func (s *shareSession) nextRequestLocked() (_ *shareCall, over bool) {
 
 	// An acknowledgement carries the other verdicts. Even an empty one ends the fetch that waits at the broker.
 	needsAck := len(s.verdicts) > 0 && !piggyback
-	mustEndFetch := func() bool { return s.pendingFetch != nil && (partitionsChanged || s.unwantedFetchLocked()) }
+	mustEndFetch := func() bool {
+		mayWait := s.pendingFetch != nil && s.pendingFetch.reclaims == nil
+		return mayWait && (partitionsChanged || s.unwantedFetchLocked())
+	}
 	// With Credit, a released message must come again before later ones, so no fetch may overtake a verdict.
 	keepsOrder := piggyback || len(s.verdicts) == 0 || s.r.q.cfg.Credit == 0
 	switch {

@@ -162,7 +162,7 @@ func TestQueueLockLost(t *testing.T) {
 		var cause error
 		got := t.receive(q, 5*time.Second, func(ctx context.Context, m *Message) error {
 			if cause == nil {
-				require.NoError(t, t.cluster.Kill(t.cluster.Leader("orders", 0)))
+				m.lease.session.breakConnection()
 				<-ctx.Done()
 				cause = context.Cause(ctx)
 				require.ErrorIs(t, m.Settle(t.ctx, nil), ErrLockLost)

@@ -118,19 +118,33 @@ func (s *shareSession) fetchWaitLocked(piggyback bool) time.Duration {
 	return wait
 }
 
+// newFetchRequestLocked returns the session's next request, as a fetch for no records.
+func (s *shareSession) newFetchRequestLocked() *kmsg.ShareFetchRequest {
+	req := &s.fetchRequest
+	*req = kmsg.ShareFetchRequest{
+		GroupID: &s.r.q.cfg.Name, MemberID: &s.member.id, ShareSessionEpoch: s.nextEpoch(), MinBytes: 1, MaxBytes: shareBytesMax,
+		ShareAcquireMode: 1, Topics: req.Topics[:0],
+	}
+	if req.ShareSessionEpoch != 0 || !s.r.onVivarium {
+		return req
+	}
+
+	s.r.addReceiverConfig(&req.UnknownTags)
+	req.UnknownTags.Set(share.NoticeTag, []byte{0})
+	if s.r.reclaims() {
+		req.UnknownTags.Set(share.ReclaimTag, share.EncodeReclaims(nil))
+	}
+	return req
+}
+
 // buildFetchLocked builds a fetch with a strict record limit. It carries either verdicts or the session's partitions.
 func (s *shareSession) buildFetchLocked(records int, piggyback bool) *shareCall {
 	prefers, waitMax := s.preferenceLocked()
 	wait := min(s.fetchWaitLocked(piggyback), waitMax)
-	req := &s.fetchRequest
-	*req = kmsg.ShareFetchRequest{
-		GroupID: &s.r.q.cfg.Name, MemberID: &s.member.id, ShareSessionEpoch: s.nextEpoch(), MaxWaitMillis: int32(wait.Milliseconds()), MinBytes: 1,
-		MaxBytes: shareBytesMax, MaxRecords: int32(records), BatchSize: int32(records), ShareAcquireMode: 1, Topics: req.Topics[:0],
-	}
-	if req.ShareSessionEpoch == 0 && s.r.onVivarium {
-		s.r.addReceiverConfig(&req.UnknownTags)
-		req.UnknownTags.Set(share.NoticeTag, []byte{0})
-	}
+	req := s.newFetchRequestLocked()
+	req.MaxWaitMillis = int32(wait.Milliseconds())
+	req.MaxRecords = int32(records)
+	req.BatchSize = int32(records)
 
 	if mode := s.modeLocked(); mode != s.mode && s.r.onVivarium {
 		s.mode = mode
@@ -182,6 +196,7 @@ type fetchResult struct {
 	// verdictErrs holds the errors of piggybacked verdicts, and fetchErrs those of the fetch itself.
 	verdictErrs, fetchErrs partErrors
 	notice                 []byte        // the value of share.NoticeTag
+	outcomes               []byte        // the value of share.ReclaimTag
 	waited                 time.Duration // how long the fetch waited at the broker before it locked anything
 	clock                  brokerClock   // from share.TimeTag
 	// throttledAtOpen reports that the broker may not have looked for messages, since the session began over its quota.
@@ -200,6 +215,7 @@ func (s *shareSession) unpackAll(result *fetchResult, resp *kmsg.ShareFetchRespo
 	}
 	if resp.UnknownTags.Len() > 0 {
 		result.notice = wire.Tagged(&resp.UnknownTags, share.NoticeTag)
+		result.outcomes = wire.Tagged(&resp.UnknownTags, share.ReclaimTag)
 		if now := wire.Tagged(&resp.UnknownTags, share.TimeTag); len(now) == 8 {
 			result.clock = brokerClock{brokerMillis: int64(binary.BigEndian.Uint64(now)), local: time.Now()}
 		}
@@ -216,7 +232,7 @@ func (s *shareSession) unpackAll(result *fetchResult, resp *kmsg.ShareFetchRespo
 			result.verdictErrs.note(part, codeErrorWithText(p.AcknowledgeErrorCode, p.AcknowledgeErrorMessage))
 			if p.ErrorCode != 0 {
 				result.fetchErrs.note(part, codeErrorWithText(p.ErrorCode, p.ErrorMessage))
-			} else if err := s.unpack(result, part, p.Records, p.AcquiredRecords); err != nil {
+			} else if err := s.unpack(result, part, p); err != nil {
 				result.fetchErrs.note(part, fmt.Errorf("%w: %w", ErrCorruptMessage, err))
 			}
 		}
@@ -278,6 +294,8 @@ func (s *shareSession) applyFetchLocked(call *shareCall, result *fetchResult, lo
 
 	if len(result.leases)+len(result.skipped) > 0 {
 		call.conn.NoteRecordsFetched()
+	} else if s.emptyCheckPendingLocked() && share.ParseNotice(result.notice).Reserved {
+		s.pausedUntilTick = true // the check goes on until those messages are reclaimed or free
 	} else if s.provesEmptyLocked(call, result) {
 		s.lastEmptyFetch = s.lastFetch
 		if s.r.emptyCheck.firstFetch > 0 {
@@ -314,11 +332,12 @@ func (s *shareSession) applyFetchLocked(call *shareCall, result *fetchResult, lo
 // addLeaseLocked makes a fetched message ready for the handlers.
 func (s *shareSession) addLeaseLocked(l *lease, call *shareCall) {
 	if s.r.q.cfg.copiesMessages() {
-		l = &lease{message: l.message, leaseKey: l.leaseKey, session: s, deliveries: l.deliveries, size: l.size, retry: l.retry, crashes: l.crashes}
+		l = &lease{message: l.message, leaseKey: l.leaseKey, member: s.member, session: s, deliveries: l.deliveries, size: l.size, retry: l.retry, crashes: l.crashes}
 	}
 	if old := s.leases[l.leaseKey]; old != nil {
 		old.loseLocked()
 	}
+	s.member.loseOrphanLocked(l.leaseKey)
 
 	l.lockedAt = call.sentAt // not now: the response may have waited for verdicts to be saved
 	l.message.lease = l
@@ -383,14 +402,16 @@ func (s *shareSession) provesEmptyLocked(call *shareCall, result *fetchResult) b
 
 // unpack reads the locked records of one partition. Batches may hold other records too. A locked offset without a
 // record is acknowledged as a gap, and a record that is addressed to another queue is accepted unhandled.
-func (s *shareSession) unpack(result *fetchResult, part share.Part, records []byte, locked []kmsg.ShareFetchResponseTopicPartitionAcquiredRecord) error {
+func (s *shareSession) unpack(result *fetchResult, part share.Part, p *kmsg.ShareFetchResponseTopicPartition) error {
+	locked := p.AcquiredRecords
+	reclaimable := s.r.onVivarium && p.CurrentLeader.LeaderID == s.broker && p.CurrentLeader.LeaderEpoch >= 0
 	skip := func(first, last int64, kind int8) {
 		if first <= last {
 			result.skipped = append(result.skipped, verdict{leaseKey: leaseKey{part, first}, lastOffset: last, kind: kind})
 		}
 	}
 
-	_, err := codec.EachBatch(records, 0, func(header *batch.Header, b []byte) (err error) {
+	_, err := codec.EachBatch(p.Records, 0, func(header *batch.Header, b []byte) (err error) {
 		if err := header.VerifyCRC(b); err != nil || header.IsControl() {
 			return err
 		}
@@ -422,7 +443,13 @@ func (s *shareSession) unpack(result *fetchResult, part share.Part, records []by
 			} else {
 				retry := taggedByte(&locked[0].UnknownTags, share.RetryTag) != 0
 				result.retries += btoi(retry)
-				result.leases = append(result.leases, lease{message: m, leaseKey: leaseKey{part, rec.Offset}, session: s, deliveries: m.Deliveries, retry: retry, crashes: crashes})
+				var lock share.Lock
+				if reclaimable {
+					lock = share.Lock{LeaderEpoch: p.CurrentLeader.LeaderEpoch, Count: locked[0].DeliveryCount, Crashes: crashes}
+				}
+				result.leases = append(result.leases, lease{
+					message: m, leaseKey: leaseKey{part, rec.Offset}, member: s.member, session: s, deliveries: m.Deliveries, retry: retry, crashes: crashes, lock: lock,
+				})
 			}
 		}
 		return r.Err()

@@ -84,8 +84,7 @@ func TestBrokerStopsBesideAHandlerThatDoesNotReturn(t *testing.T) {
 		for m, err := range q.Messages(t.Context()) {
 			require.NoError(t, err)
 			require.NoError(t, c.Cluster.Stop(t.Context(), 3)) // without a deadline
-			<-m.Context().Done()
-			require.ErrorIs(t, context.Cause(m.Context()), mq.ErrLockLost)
+			require.NoError(t, m.Settle(t.Context(), nil))
 			break
 		}
 	})

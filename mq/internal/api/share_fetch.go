@@ -143,6 +143,15 @@ func (op *shareOp) readFetchTags(tags *kmsg.Tags) (malformed string) {
 		op.Prefers = share.Preference(prefers[0])
 	}
 
+	if tag := wire.Tagged(tags, share.ReclaimTag); tag != nil {
+		reclaims, err := share.ParseReclaims(tag)
+		if err != nil {
+			return "the list of locks to reclaim is malformed"
+		}
+		op.Reclaims = reclaims
+		op.Claimant = share.ClaimantOf(op.Member)
+	}
+
 	if op.Epoch == backend.ShareOpen {
 		op.notice = wire.Tagged(tags, share.NoticeTag) != nil
 		op.ReceiverConfig, malformed = apimsg.ReceiverConfigOf(tags)

@@ -46,6 +46,9 @@ func (op *shareOp) fetchResponse(results []backend.ShareResult, lock int32) *kms
 	if op.waited >= wire.WaitedMinMillis*time.Millisecond && len(results) > 0 {
 		resp.UnknownTags.Set(wire.WaitedTag, binary.BigEndian.AppendUint32(nil, uint32(op.waited.Milliseconds())))
 	}
+	if len(op.Outcomes) > 0 {
+		resp.UnknownTags.Set(share.ReclaimTag, share.EncodeOutcomes(op.Outcomes))
+	}
 	if op.notice || op.Notice != (share.Notice{}) {
 		resp.UnknownTags.Set(share.NoticeTag, op.Notice.Encode())
 	}
@@ -67,6 +70,10 @@ func (op *shareOp) fetchResponse(results []backend.ShareResult, lock int32) *kms
 		p := kmsg.ShareFetchResponseTopicPartition{
 			Partition: r.Index, ErrorCode: int16(r.Code), AcknowledgeErrorCode: int16(r.AckCode), AcknowledgeErrorMessage: apimsg.Optional(r.AckMessage),
 			Records: r.Records, AcquiredRecords: r.Acquired, CurrentLeader: op.leaderOf(&r, &resp.NodeEndpoints),
+		}
+		if r.Reclaimable && len(r.Acquired) > 0 {
+			p.CurrentLeader.LeaderID = op.cl.conn.server.backend.Metadata.Self()
+			p.CurrentLeader.LeaderEpoch = r.LeaderEpoch
 		}
 		if p.Records == nil {
 			p.Records = []byte{}

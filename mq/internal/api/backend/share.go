@@ -108,6 +108,10 @@ type ShareRequest struct {
 	CrashesMax uint8
 	// Prefers chooses between retries and new records, for this request.
 	Prefers share.Preference
+	// Claimant counts in a request that opens a session. The exchange sets Outcomes, one for each of Reclaims.
+	Claimant share.Claimant
+	Reclaims []share.Reclaim
+	Outcomes []int32
 	// Notice is set by the exchange.
 	Notice share.Notice
 	// Paused points to the time until which a quota withholds records from the session. Begin sets the pointer, and
@@ -139,6 +143,8 @@ type ShareResult struct {
 	AckMessage    string
 	Expiring      bool  // see share.Fetch
 	ClockLag      int64 // see share.Fetch
+	Reclaimable   bool  // likewise
+	LeaderEpoch   int32 // in which the records were acquired
 	Records       []byte
 	Acquired      []kmsg.ShareFetchResponseTopicPartitionAcquiredRecord
 }

@@ -35,15 +35,22 @@ type exchange struct {
 	released bool
 }
 
-// noResult is the pendingChange.result of a change that the response waits for, and does not report on.
-const noResult = -1
+// changePurpose says what a response learns from a state change.
+type changePurpose uint8
 
-// pendingChange is a result whose acknowledgements or locks wait for a state change to be saved.
+const (
+	savesLeave    changePurpose = iota // nothing; the response only waits for it
+	savesVerdicts                      // whether acknowledgements have succeeded
+	savesLocks                         // whether the member gets its fetched records
+	savesReclaim                       // whether a lock is reclaimed
+)
+
+// pendingChange is a part of a response that waits for a state change to be saved.
 type pendingChange struct {
 	p      *partition
 	change int64 // its number
-	result int   // an index of exchange.results, or noResult
-	locks  bool  // the change saves the locks of fetched records, and not acknowledgements
+	result int   // an index of exchange.results, or with savesReclaim of Outcomes
+	saves  changePurpose
 }
 
 // Begin implements backend.Queues.
@@ -55,6 +62,7 @@ func (s *Service) Begin(r *backend.ShareRequest) (backend.ShareExchange, kerr.Co
 	if r.Epoch == backend.ShareOpen {
 		s.setReceiverConfig(sess, r.ReceiverConfig)
 		sess.sentDeliveriesMax.Store(0)
+		sess.claimant.Store(uint32(r.Claimant))
 	}
 
 	if r.Epoch == backend.ShareOpen || r.Mode != share.Plain {
@@ -89,6 +97,9 @@ func (s *Service) Begin(r *backend.ShareRequest) (backend.ShareExchange, kerr.Co
 	}
 
 	x.namedCount = len(x.results)
+	if len(r.Reclaims) > 0 {
+		x.reclaim()
+	}
 	if r.Epoch == backend.ShareClose {
 		x.unsaved = append(x.unsaved, sess.end(true)...)
 	}
@@ -112,7 +123,7 @@ func (x *exchange) acknowledge(named backend.ShareAcks) (kerr.Code, string) {
 	}
 	change, code, why := p.acknowledge(x.session.holder, named.Acks, len(x.Parts) == 1) // the changes of several partitions are better appended together
 	if change > 0 {
-		x.unsaved = append(x.unsaved, pendingChange{p, change, len(x.results), false})
+		x.unsaved = append(x.unsaved, pendingChange{p, change, len(x.results), savesVerdicts})
 	}
 	x.released = x.released || slices.ContainsFunc(named.Acks, func(a share.Ack) bool { return !a.Untouched && slices.Contains(a.Verdicts, share.Release) })
 	return code, why
@@ -135,6 +146,7 @@ func (x *exchange) Fetch(bytesMax int) (bytes int, due, unsure bool) {
 		return progress.recordsLeft < x.Records || x.Notice.Suspects, progress.retriesLeft
 	})
 	x.Notice.Retries = progress.retriesLeft && x.Mode != share.Plain
+	x.Notice.Reserved = progress.reserved && x.Mode != share.Plain
 	return bytesMax - progress.bytesLeft, progress.hasResults || x.Notice.Suspects || x.refused, progress.unsure
 }
 
@@ -143,7 +155,7 @@ type fetchProgress struct {
 	recordsLeft, bytesLeft int
 	hasResults             bool // records or errors
 	unsure                 bool // a partition may have records which it could not hand out yet
-	retriesLeft            bool // see share.Fetch
+	retriesLeft, reserved  bool // see share.Fetch
 }
 
 func (g *fetchProgress) hasBudget() bool { return g.recordsLeft > 0 && g.bytesLeft > 0 }
@@ -162,7 +174,8 @@ func (x *exchange) fetchFrom(i int, prefers share.Preference, progress *fetchPro
 
 	out := packer{rangeRecords: x.Batch}
 	f := share.Fetch{
-		Holder: x.session.holder, Filter: x.session.filter.Load(), Mode: x.Mode, Prefers: prefers,
+		Holder: x.session.holder, Claimant: share.Claimant(x.session.claimant.Load()),
+		Filter: x.session.filter.Load(), Mode: x.Mode, Prefers: prefers,
 		Records: progress.recordsLeft, Bytes: progress.bytesLeft, Strict: x.Strict, CrashesMax: uint8(x.session.crashesMax.Load()),
 	}
 	sure, code := p.fetch(&f, &out, x.Waiter)
@@ -171,6 +184,7 @@ func (x *exchange) fetchFrom(i int, prefers share.Preference, progress *fetchPro
 	progress.unsure = progress.unsure || !sure
 	progress.retriesLeft = progress.retriesLeft || f.RetriesLeft
 	x.Notice.Suspects = f.Suspects
+	progress.reserved = progress.reserved || f.Reserved
 	if code == kerr.None && len(out.acquired) == 0 {
 		return
 	}
@@ -184,8 +198,10 @@ func (x *exchange) fetchFrom(i int, prefers share.Preference, progress *fetchPro
 	r.Acquired = out.acquired
 	r.Expiring = f.Expiring
 	r.ClockLag = f.ClockLag
+	r.Reclaimable = f.Reclaimable
+	r.LeaderEpoch = p.epoch
 	if f.Change > 0 {
-		x.unsaved = append(x.unsaved, pendingChange{p, f.Change, at, true})
+		x.unsaved = append(x.unsaved, pendingChange{p, f.Change, at, savesLocks})
 	}
 }
 
@@ -225,10 +241,11 @@ func (x *exchange) Settled() bool {
 	x.unsaved = slices.DeleteFunc(x.unsaved, func(u pendingChange) bool {
 		code, known := u.p.saveOutcome(u.change, x.Waiter)
 		switch {
-		case u.result == noResult:
-		case !u.locks:
+		case u.saves == savesReclaim && code == kerr.None:
+			x.Outcomes[u.result] = u.p.epoch
+		case u.saves == savesVerdicts:
 			x.results[u.result].AckCode = code
-		case known && code != kerr.None:
+		case u.saves == savesLocks && known && code != kerr.None:
 			r := &x.results[u.result]
 			r.Code = code
 			r.Records = nil
@@ -243,7 +260,7 @@ func (x *exchange) Settled() bool {
 func (x *exchange) End() ([]backend.ShareResult, int32) {
 	x.Settled()
 	for _, u := range x.unsaved {
-		if u.locks {
+		if u.saves == savesLocks {
 			r := &x.results[u.result]
 			u.p.withdraw(x.session.holder, r.Acquired)
 			r.Records, r.Acquired = nil, nil

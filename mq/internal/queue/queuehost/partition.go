@@ -368,8 +368,8 @@ func (p *partition) claim() bool {
 				p.mu.clockLevel = now.Level
 				p.mu.paused = paused
 				p.mu.core.Topic = topic
-				p.mu.core.Recover(resp.State, inherited)
-				if p.s.retirement.isRetired(p.group) {
+				p.mu.core.Recover(now.Now, resp.State, inherited)
+				if p.s.retired.Load() {
 					p.mu.core.Retire()
 				}
 				p.mu.change = share.Call{Op: share.Save, Group: p.group, Part: p.Part, Owner: owner}

@@ -20,7 +20,7 @@ import (
 func (s *Service) Retire(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	s.retirement.retireAll()
+	s.retired.Store(true)
 	var changes []pendingChange
 	for _, p := range s.livePartitions() {
 		if change := p.retire(); change > 0 {
@@ -43,16 +43,15 @@ func (s *Service) Retire(ctx context.Context) {
 const (
 	// drainMin is how long a stopping broker waits for any verdict or dead letter. Only jobs can make it wait longer.
 	drainMin = 2 * time.Second
-	// longJob is the age of a running job from which a stopping broker retires its queue ahead of the others.
+	// longJob is the age from which a stopping broker expects no quick verdict on a job.
 	longJob = 500 * time.Millisecond
 )
 
-// Drain is Retire for a broker that is about to hand its partitions over. Locks end with the leadership, so it also
-// waits for the verdicts on running jobs, which would otherwise run twice. It waits for a queue until one lock duration
-// after that queue's retirement, and leaves a third of ctx's time for the rest of the stop. It does not wait after
-// Retire: the whole cluster is stopping.
+// Drain is Retire for a broker that is about to hand its partitions over. It also waits for the jobs whose locks would
+// end with the leadership, and which would then run twice. It leaves a third of ctx's time for the rest of the stop. It
+// does not wait after Retire: the whole cluster is stopping.
 func (s *Service) Drain(ctx context.Context) {
-	if s.retirement.allRetired() {
+	if s.retired.Load() {
 		s.Retire(ctx)
 		return
 	}
@@ -64,68 +63,64 @@ func (s *Service) Drain(ctx context.Context) {
 		defer cancel()
 	}
 
-	s.drainSlowQueues(waiting)
+	// The partitions that will take long go first, while the others still deliver.
+	slow := slices.DeleteFunc(s.livePartitions(), func(p *partition) bool { return !p.hasLongBoundJob() })
+	for _, p := range slow {
+		p.retire()
+	}
+	awaitVerdicts(waiting, slow)
+
 	s.Retire(ctx)
-
-	retiredAt := time.Now()
-	busy := func(p *partition) bool {
-		_, awaited := p.awaitedJob()
-		return awaited || (time.Since(retiredAt) < drainMin && p.awaitsVerdicts())
-	}
-	for slices.ContainsFunc(s.livePartitions(), busy) {
-		if retry.Sleep(waiting, retryPause) != nil {
-			return
-		}
-	}
+	awaitVerdicts(waiting, slices.DeleteFunc(s.livePartitions(), func(p *partition) bool { return slices.Contains(slow, p) }))
 }
 
-// drainSlowQueues retires the queues that have a long job, and waits for their jobs. The other queues keep delivering
-// meanwhile, so that one long job does not hold them all up.
-func (s *Service) drainSlowQueues(ctx context.Context) {
+// awaitVerdicts waits for partitions that have just been retired, for one lock duration at most.
+func awaitVerdicts(ctx context.Context, partitions []*partition) {
 	began := time.Now()
-	retired := map[*partition]bool{}
-	for {
-		busy := false
-		for _, p := range s.livePartitions() {
-			age, awaited := p.awaitedJob()
-			if awaited && age >= longJob {
-				s.retirement.retire(p.group)
+	for _, p := range partitions {
+		for p.holdsUpStop(time.Since(began)) {
+			if retry.Sleep(ctx, retryPause) != nil {
+				return
 			}
-			if s.retirement.isRetired(p.group) && !retired[p] {
-				p.retire()
-				retired[p] = true
-			}
-
-			mayBecomeLong := time.Since(began) <= longJob+retryPause
-			if awaited && (retired[p] || mayBecomeLong) {
-				busy = true
-			}
-		}
-		if !busy || retry.Sleep(ctx, retryPause) != nil {
-			return
 		}
 	}
 }
 
-// awaitedJob returns the age of the partition's oldest running job. It returns false if there is none, or if the queue
-// has been retired for its lock duration.
-func (p *partition) awaitedJob() (age time.Duration, awaited bool) {
+// isBoundJob reports whether a lock is that of a job which cannot go on under another leader.
+func (p *partition) isBoundJob(l share.HeldLock) bool {
+	if !l.Reclaimable {
+		return !l.Relayed
+	}
+	replicas := p.s.cfg.Cluster.Image().Partition(p.topicName(), p.Index)
+	return replicas != nil && len(replicas.State.ISR) < 2
+}
+
+func (p *partition) hasLongBoundJob() bool {
+	p.lock()
+	defer p.mu.Unlock()
+	return p.mu.core != nil && p.mu.core.HasLock(p.nowLocked(), func(l share.HeldLock) bool {
+		return l.Age >= longJob.Milliseconds() && p.isBoundJob(l)
+	})
+}
+
+// holdsUpStop reports whether a broker that has waited for some time goes on waiting for the partition.
+func (p *partition) holdsUpStop(waited time.Duration) bool {
 	set := p.lock()
 	defer p.mu.Unlock()
-	retiredAt, retired := p.s.retirement.since(p.group)
-	overdue := retired && time.Since(retiredAt).Milliseconds() >= set.LockDuration
-	if p.ended.Load() || p.mu.core == nil || overdue {
-		return 0, false
+	if p.ended.Load() || p.mu.core == nil {
+		return false
 	}
-	millis, running := p.mu.core.OldestJob(p.nowLocked())
-	return time.Duration(millis) * time.Millisecond, running
-}
+	if waited < drainMin && !p.mu.core.AllWritten() {
+		return true
+	}
 
-// awaitsVerdicts reports whether the partition has locks, or changes that are not saved.
-func (p *partition) awaitsVerdicts() bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return !p.ended.Load() && p.mu.core != nil && !p.mu.core.Idle()
+	return p.mu.core.HasLock(p.nowLocked(), func(l share.HeldLock) bool {
+		if p.isBoundJob(l) {
+			return waited.Milliseconds() < set.LockDuration
+		}
+		mayEndSoon := l.Relayed || l.Age < longJob.Milliseconds()
+		return mayEndSoon && waited < drainMin
+	})
 }
 
 // retire stops handing out records. It returns the number of the change which saves that the records in flight are no

@@ -81,7 +81,7 @@ type Service struct {
 	wg                    sync.WaitGroup
 	cachedPageBytes       atomic.Int64 // bytes of pages
 	lost                  atomic.Int64 // unfinished offsets that queues have found removed from their logs
-	retirement            retirement
+	retired               atomic.Bool  // the broker stops, and hands out no more records
 	declarations          atomic.Pointer[declarations]
 	users                 atomic.Pointer[topicUsers] // see configuredUsers
 	sweepWork, reviewWork *backend.Waiter

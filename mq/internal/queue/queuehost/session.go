@@ -36,10 +36,11 @@ type session struct {
 	// for it.
 	catchingUp        atomic.Bool
 	blockedFetch      atomic.Pointer[backend.Waiter]
-	mode              atomic.Int32 // a share.Mode
-	crashesMax        atomic.Int32 // see share.Fetch
-	sentDeliveriesMax atomic.Int32 // the delivery limit that the member was last sent
-	paused            atomic.Int64 // until when a quota pauses the session; see backend.ShareRequest.Paused
+	mode              atomic.Int32  // a share.Mode
+	claimant          atomic.Uint32 // a share.Claimant
+	crashesMax        atomic.Int32  // see share.Fetch
+	sentDeliveriesMax atomic.Int32  // the delivery limit that the member was last sent
+	paused            atomic.Int64  // until when a quota pauses the session; see backend.ShareRequest.Paused
 	// Service.mu guards conn and epoch, which is the epoch of the next request.
 	conn  any
 	epoch int32
@@ -245,7 +246,7 @@ func (m *session) end(closed bool) (changes []pendingChange) {
 	m.ended.Store(true)
 	for _, p := range m.mu.joined {
 		if change := p.leave(m.holder, closed, share.Mode(m.mode.Load())); change > 0 {
-			changes = append(changes, pendingChange{p: p, change: change, result: noResult})
+			changes = append(changes, pendingChange{p: p, change: change, saves: savesLeave})
 		}
 	}
 	clear(m.mu.joined)

@@ -61,6 +61,8 @@ type Notice struct {
 	DeliveriesMax int16
 	// Retries reports that the fetch has left retries.
 	Retries bool
+	// Reserved is Fetch.Reserved: the queue is not known to be empty.
+	Reserved bool
 }
 
 // Encode returns a byte of flags and two of DeliveriesMax.
@@ -75,6 +77,9 @@ func (n Notice) Encode() []byte {
 	if n.Retries {
 		b[0] |= 4
 	}
+	if n.Reserved {
+		b[0] |= 8
+	}
 	return b
 }
 
@@ -82,7 +87,10 @@ func (n Notice) Encode() []byte {
 func ParseNotice(value []byte) Notice {
 	var b [3]byte
 	copy(b[:], value)
-	return Notice{NoLetterTopic: b[0]&1 != 0, Suspects: b[0]&2 != 0, Retries: b[0]&4 != 0, DeliveriesMax: int16(b[1]&0x7f)<<8 | int16(b[2])}
+	return Notice{
+		NoLetterTopic: b[0]&1 != 0, Suspects: b[0]&2 != 0, Retries: b[0]&4 != 0, Reserved: b[0]&8 != 0,
+		DeliveriesMax: int16(b[1]&0x7f)<<8 | int16(b[2]),
+	}
 }
 
 func (a *Ack) verdict(offset int64) int8 {
@@ -219,17 +227,20 @@ func (p *Partition) unlock(e *entry, fate Fate, due int64) {
 }
 
 // Leave releases the records of a session that has ended. If the member has not closed the session, it may still be
-// handling the records, so durable locks are left to expire.
+// handling the records, so durable locks are left to expire. A broker that stops ends its connections itself, and
+// keeps the locks that can be reclaimed.
 func (p *Partition) Leave(h Holder, closed bool) {
 	if p.settings.DurableLocks && !closed {
 		return
 	}
 	for i := range p.entries {
-		switch e := &p.entries[i]; {
-		case !e.heldBy(h):
-		case closed:
+		e := &p.entries[i]
+		if !e.heldBy(h) {
+			continue
+		}
+		if closed {
 			p.unlock(e, Open, 0)
-		default:
+		} else if e.claimant == 0 || !p.window.retired {
 			p.endWithoutVerdict(e)
 		}
 	}

@@ -57,7 +57,8 @@ func (g *Page) At(offset int64) *Record {
 
 // Fetch is one pass of a member over a partition, by ascending offsets.
 type Fetch struct {
-	Holder Holder
+	Holder   Holder
+	Claimant Claimant
 	// Filter is the member's own. If it is nil, that of the Settings applies.
 	Filter *Filter
 	Mode   Mode
@@ -75,6 +76,10 @@ type Fetch struct {
 	Change int64
 	// Suspects reports that a StopAtSuspect fetch has stopped at a suspect.
 	Suspects bool
+	// Reclaimable reports that the member can reclaim the locks that it has got.
+	Reclaimable bool
+	// Reserved reports that records which no member has may be reserved, after a leader's crash.
+	Reserved bool
 	// RetriesLeft reports that the partition may have retries which the pass has not taken.
 	RetriesLeft bool
 	// Expiring reports that the member has got a record with a time to live. It is also set for a Relaying member,
@@ -101,6 +106,7 @@ type Delivery struct {
 
 // NextReadOffset returns the offset that the next page of a fetch must include, or false if the fetch is complete.
 func (p *Partition) NextReadOffset(f *Fetch) (int64, bool) {
+	f.Reserved = p.window.reservedUntil != 0
 	suspended := p.settings.Paused || p.Requeuing()
 	if f.complete || !p.hasCapacity(f) || suspended {
 		return 0, false
@@ -342,6 +348,8 @@ func (p *Partition) deliver(now int64, f *Fetch, e *entry, r *Record, headers qu
 
 	e.phase = locked
 	e.holder = f.Holder
+	e.claimant = p.claimantOf(f)
+	f.Reclaimable = e.claimant != 0
 	e.since = now
 	e.mode = f.Mode
 	f.Change = max(f.Change, p.extendLock(now, e))

@@ -73,7 +73,7 @@ func (p *Partition) Running(from int64, n int) (list []Attempt) {
 // Retrying returns the first n records from an offset on that wait for their next delivery.
 func (p *Partition) Retrying(from int64, n int) (list []Attempt) {
 	for i := p.entryIndex(from); i < len(p.entries) && len(list) < n; i++ {
-		if e := &p.entries[i]; e.phase == waiting {
+		if e := &p.entries[i]; e.phase == waiting && !e.reserved() {
 			list = append(list, Attempt{e.offset, p.dueOf(e), int(e.deliveries), p.stats.lastError(e.offset)})
 		}
 	}
@@ -86,7 +86,8 @@ func (p *Partition) RetryNow(now int64, chosen func(offset int64) bool) (retried
 		e := &p.entries[i]
 		// An earlier leader's durable lock was saved as a wait, and its member may still be at work.
 		mayBeLocked := p.settings.DurableLocks && e.holder == 0 && p.dueOf(e) <= now+p.settings.LockDuration
-		if e.phase == waiting && !mayBeLocked && chosen(e.offset) {
+		backsOff := e.phase == waiting && !e.reserved()
+		if backsOff && !mayBeLocked && chosen(e.offset) {
 			e.due = now
 			p.alsoToSave = append(p.alsoToSave, e.offset)
 			p.enterPhase(now, e)

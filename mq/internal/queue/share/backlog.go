@@ -201,7 +201,7 @@ func (p *Partition) insert(found []entry) {
 func (p *Partition) detachBacklog(e *entry) {
 	p.alsoToSave = append(p.alsoToSave, e.offset)
 	if e.phase == starved {
-		p.enterPhase(0, e) // it has never been delivered, and so has no wait
+		p.enterPhase(0, e) // it has no backoff; if it is reserved, Tick ends that
 	}
 }
 

@@ -20,8 +20,9 @@ import (
 //	key     format, group, topic id, partition, slot
 //	value   format, leader epoch, owner, number, state, trailer
 //	state   next, next-recall, runs, and for each: distance from the last one, length-1, fate, count, due, key
-//	trailer window, end of the suspects, backlogged, a byte for each run (1 suspect, 2 backlog, 128 as of), dropped
-//	        unless it is 0 and last, and "as of" for each run with that flag
+//	trailer window, end of the suspects, backlogged, a byte for each run (1 suspect, 2 backlog, 64 claimant, 128 as
+//	        of), dropped, "as of" and claimant of each run with those flags, reclaimable, and reserved until. From dropped
+//	        on, zeros at the end are left out
 //
 // The bits 4 to 32 of a suspect's byte hold its crash count. Earlier releases drop them, and run every suspect alone,
 // so 0 stands for CrashesToIsolate.
@@ -62,7 +63,8 @@ func appendState(b []byte, s *State) []byte {
 const (
 	flagSuspect = 1 << iota
 	flagMore
-	flagAsOf = 128
+	flagClaimant = 64
+	flagAsOf     = 128
 )
 
 const crashesShift = 2
@@ -82,6 +84,9 @@ func (r Run) flags() (m byte) {
 	if r.HasBacklog {
 		m |= flagMore
 	}
+	if r.Claimant != 0 {
+		m |= flagClaimant
+	}
 	if r.AsOf > 0 {
 		m |= flagAsOf
 	}
@@ -89,21 +94,35 @@ func (r Run) flags() (m byte) {
 }
 
 func appendTrailer(b []byte, s *State) []byte {
-	if s.Window|s.SuspectsEnd|s.Backlogged|s.Dropped == 0 && !slices.ContainsFunc(s.Runs, func(r Run) bool { return r.flags() != 0 }) {
+	allZero := s.Window|s.SuspectsEnd|s.Backlogged|s.Dropped|s.ReservedUntil == 0 && !s.Reclaimable
+	if allZero && !slices.ContainsFunc(s.Runs, func(r Run) bool { return r.flags() != 0 }) {
 		return b
 	}
 	b = appendNumbers(b, s.Window, s.SuspectsEnd, s.Backlogged)
-	var dates []int64
 	for _, r := range s.Runs {
 		b = append(b, r.flags())
+	}
+
+	optionalFrom := len(b)
+	b = appendNumbers(b, s.Dropped)
+	for _, r := range s.Runs {
 		if r.AsOf > 0 {
-			dates = append(dates, r.AsOf)
+			b = appendNumbers(b, r.AsOf)
+		}
+		if r.Claimant != 0 {
+			b = appendNumbers(b, int64(r.Claimant))
 		}
 	}
-	if s.Dropped > 0 || len(dates) > 0 {
-		b = appendNumbers(b, s.Dropped)
+	reclaimable := int64(0)
+	if s.Reclaimable {
+		reclaimable = 1
 	}
-	return appendNumbers(b, dates...)
+	b = appendNumbers(b, reclaimable, s.ReservedUntil)
+
+	for len(b) > optionalFrom && b[len(b)-1] == 0 { // no other number ends with this byte
+		b = b[:len(b)-1]
+	}
+	return b
 }
 
 // reader decodes the formats above.
@@ -158,6 +177,15 @@ func (r *reader) trailer(s *State) {
 		if m&flagAsOf != 0 {
 			s.Runs[i].AsOf = r.int64()
 		}
+		if m&flagClaimant != 0 {
+			s.Runs[i].Claimant = Claimant(r.UpTo(math.MaxUint32))
+		}
+	}
+	if r.Len() > 0 {
+		s.Reclaimable = r.UpTo(1) == 1
+	}
+	if r.Len() > 0 {
+		s.ReservedUntil = r.int64()
 	}
 }
 

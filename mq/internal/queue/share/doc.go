@@ -11,7 +11,7 @@
 //	                                    due                                                          dying
 //
 // A verdict takes effect when it is saved: only then is the record redelivered, or the next one of its key delivered.
-// Locks end with the leader, unless they are durable: then each is saved before its member gets the record. An entry is
+// Locks end with the leader, unless they are reclaimed. A durable one is saved before the record goes out. An entry is
 // starved instead of free while the log is searched for the next record of its key's backlog, and retryable instead of
 // free after a wait.
 //
@@ -23,6 +23,7 @@
 //	retries.go      the turns of records whose wait is over; balance.go divides a receiver's time
 //	acknowledge.go  verdicts
 //	suspects.go     what a crash may have had in flight, and when it runs alone; suspect_window.go bounds it
+//	reclaim.go      locks that outlive their leader
 //	backlog.go      the records of busy keys, which have no entries
 //	letters.go      dead letters; batch_id.go has them written once; sources.go lists whose letters a topic holds
 //	labels.go       the headers that mean something to a queue; filter.go and duplicates.go go by them

@@ -45,6 +45,7 @@ type entry struct {
 	key       uint64
 	nextOfKey int64 // the next entry of the same key, 0 if there is none
 	holder    Holder
+	claimant  Claimant // of the last delivery, until that has ended
 	// excludingFilters has a bit for each filter that is known to exclude the record. See selection.
 	excludingFilters uint64
 	firstFetchSize   int32 // how many records were first delivered together with it
@@ -112,7 +113,7 @@ func NewPartition(now int64, group string, set *Settings, s State) *Partition {
 	p.stats.dropped = s.Dropped
 	var heads []int64
 	for _, r := range s.Runs {
-		e := entry{due: r.Due, key: r.Key, deliveries: r.Count, fate: r.Fate, crashes: r.Crashes, firstFetchSize: int32(r.Last - r.First + 1)}
+		e := entry{due: r.Due, key: r.Key, deliveries: r.Count, fate: r.Fate, crashes: r.Crashes, claimant: r.Claimant, firstFetchSize: int32(r.Last - r.First + 1)}
 		e.asOf = r.AsOf
 		e.since = setBackSince(r.AsOf, now)
 		for e.offset = r.First; e.offset <= r.Last; e.offset++ {
@@ -126,7 +127,9 @@ func NewPartition(now int64, group string, set *Settings, s State) *Partition {
 	p.backlogs.load(&s)
 	p.endBacklogs()
 	for _, offset := range heads {
-		p.enterPhase(now, p.entryAt(offset))
+		e := p.entryAt(offset)
+		p.reserveInherited(now, e)
+		p.enterPhase(now, e)
 	}
 	return p
 }
@@ -181,6 +184,9 @@ func (p *Partition) enterPhase(now int64, e *entry) {
 	case e.fate != Open:
 		e.phase = dying
 		p.dying = append(p.dying, e.offset)
+	case e.claimant != 0 && p.dueOf(e) > now: // reserved; its time to live does not end a running job
+		e.phase = waiting
+		p.wakeForRetry(e)
 	case e.deferredFate != Open:
 		p.setFate(e, e.deferredFate, 0)
 	case p.dueOf(e) > now:
@@ -188,7 +194,7 @@ func (p *Partition) enterPhase(now int64, e *entry) {
 		p.wakeForRetry(e)
 	case (p.settings.DurableLocks || e.suspect()) && e.deliveries >= p.settings.DeliveriesMax: // an earlier leader has begun its last delivery
 		p.setFate(e, Exhausted, 0)
-	case e.due != 0 && !e.suspect():
+	case e.due != 0 && !e.suspect() && e.claimant == 0:
 		e.phase = retryable
 		p.retries.add(e)
 	default:
@@ -220,6 +226,7 @@ func (p *Partition) setFate(e *entry, fate Fate, due int64) {
 		p.window.entriesTaken++
 	}
 	e.phase = saving
+	e.claimant = 0
 	e.fate = fate
 	e.due = due
 	e.since = p.clockLevel
@@ -246,6 +253,7 @@ func (p *Partition) Tick(now int64) {
 	}
 	p.wakeAt = Never
 	p.nextScanAt = now - p.clockLevel + int64((len(p.entries)-p.goneCount)/entriesPerMilli)
+	p.reserveWindow(now, p.window.reservedUntil)
 
 	for i := range p.entries {
 		switch e := &p.entries[i]; {
@@ -276,6 +284,8 @@ func (p *Partition) Unsaved() bool { return p.needsSave && p.sentChange == p.sav
 func (p *Partition) Change() (State, int64) {
 	s := State{Next: p.firstUnread, Recall: p.recentIDs.oldest(p.idsReadTo), Window: p.window.announce(p.firstUnread), Backlogged: p.backlogs.records}
 	s.Dropped = p.stats.dropped
+	s.Reclaimable = p.window.sent.reclaimable
+	s.ReservedUntil = p.window.reservedUntil
 	if p.window.suspectsEnd > p.firstUnread {
 		s.SuspectsEnd = p.window.suspectsEnd
 	}
@@ -307,6 +317,7 @@ func (p *Partition) savedForm(e *entry) Run {
 	}
 	r.Count, r.Key = e.deliveries, e.key
 	r.Crashes = e.crashes
+	r.Claimant = e.claimant
 	r.HasBacklog = p.backlogAfter(e) != nil
 	if e.phase == locked && (p.settings.DurableLocks || e.mode.isolates()) {
 		r.Count = p.deliveriesIfInterrupted(e)
@@ -352,9 +363,12 @@ func (p *Partition) Saved(now int64) (unjudged []GivenUp) {
 func (p *Partition) IsSaved(change int64) bool { return change <= p.savedChange }
 
 // Idle reports whether the Partition can be dropped without losing state or an unwritten dead letter.
-func (p *Partition) Idle() bool {
+func (p *Partition) Idle() bool { return p.lockCount == 0 && p.AllWritten() }
+
+// AllWritten reports whether every change is saved, and every dead letter written.
+func (p *Partition) AllWritten() bool {
 	allSaved := !p.needsSave && p.sentChange == p.savedChange
-	return p.lockCount == 0 && allSaved && len(p.dying)+len(p.dyingWithBatchID) == 0
+	return allSaved && len(p.dying)+len(p.dyingWithBatchID) == 0
 }
 
 // CountsTag is a tagged field of DescribeShareGroupOffsets. In a request it asks about the partitions that the broker

@@ -18,7 +18,7 @@ type Tally struct {
 }
 
 // Tally counts the records. It leaves out those below the start of the log that no member holds. A record whose
-// verdict is not saved yet counts as locked.
+// verdict is not saved yet, or which is reserved, counts as locked.
 func (p *Partition) Tally(now, logStart int64) Tally {
 	t := Tally{Blocked: p.backlogs.records, First: -1, Next: max(p.firstUnread, logStart), AtLimit: p.AtLimit()}
 	t.Handled, t.Failed, t.Dropped = p.stats.handled, p.stats.failed, p.stats.dropped
@@ -33,7 +33,7 @@ func (p *Partition) Tally(now, logStart int64) Tally {
 		case e.phase == locked:
 			t.Locked++
 			t.LockMillis = max(t.LockMillis, now-e.since)
-		case e.phase == saving:
+		case e.phase == saving || e.reserved():
 			t.Locked++
 		case e.offset < logStart:
 			continue

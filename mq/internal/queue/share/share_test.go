@@ -44,12 +44,18 @@ func TestStoredFormat(t *testing.T) {
 	parsed, err := parseValue(encodeValue(&dropped))
 	require.NoError(t, err)
 	require.Equal(t, dropped, parsed)
+
+	locked := recordValue{1, 2, 3, State{Next: 9, Recall: 9, Window: 4, Reclaimable: true, ReservedUntil: 6, Runs: []Run{{Crashes: 1, Claimant: 7}}}}
+	require.Equal(t, "7631"+"010203"+"090001"+"000000000000"+"040000"+"45"+"00"+"07"+"0106", hex.EncodeToString(encodeValue(&locked)))
+	parsed, err = parseValue(encodeValue(&locked))
+	require.NoError(t, err)
+	require.Equal(t, locked, parsed)
 }
 
 func TestLargestStateFitsABatch(t *testing.T) {
 	s := State{Next: 1 << 54}
 	for i := range int64(PendingMax) {
-		s.Runs = append(s.Runs, Run{First: i << 35, Last: i << 35, Count: math.MaxInt16 - 1, Due: 2 * waitMax, Key: math.MaxUint64})
+		s.Runs = append(s.Runs, Run{First: i << 35, Last: i << 35, Count: math.MaxInt16 - 1, Due: 2 * waitMax, Key: math.MaxUint64, AsOf: waitMax, Claimant: math.MaxUint32})
 	}
 	b := encodeValue(&recordValue{state: s})
 	require.Less(t, len(b), StateBytesMax*3/4)
@@ -62,6 +68,7 @@ func FuzzParse(f *testing.F) {
 	f.Add((&Response{Code: -1, State: sample, Progress: []Progress{{Start: 1}}}).Encode())
 	f.Add((&Remark{Wait: 5, Reason: "no"}).Encode())
 	f.Add([]byte(`{"subjects":["a.*.>"],"headers":{"k":"v"}}`))
+	f.Add(EncodeReclaims([]Reclaim{{Offset: 5, Lock: Lock{LeaderEpoch: 2, Count: 1}}}))
 	f.Add([]byte("by_duration:P1DT2.5S"))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if c, err := ParseCall(b); err == nil {
@@ -78,6 +85,12 @@ func FuzzParse(f *testing.F) {
 		}
 		_, _ = ParseResponse(b)
 		_, _ = ParseRemark(b)
+		if reclaims, err := ParseReclaims(b); err == nil {
+			again, _ := ParseReclaims(EncodeReclaims(reclaims))
+			require.Equal(t, reclaims, again)
+		}
+		outcomes := ParseOutcomes(b, 3)
+		require.Equal(t, outcomes, ParseOutcomes(EncodeOutcomes(outcomes), 3))
 		_, _ = ParseStart(string(b))
 		_ = NewStore().Load(0, b, b)
 	})

@@ -45,6 +45,7 @@ const (
 // Run is a range of records, from First to Last, that all have the same state.
 type Run struct {
 	First, Last int64
+	Claimant    Claimant // who may reclaim the lock; see reclaim.go
 	Fate        Fate
 	Count       int16  // deliveries that have ended
 	Due         int64  // no delivery before this time, in milliseconds; for a dead letter its BatchID
@@ -66,6 +67,10 @@ type State struct {
 	// Window is how many more records the leader may have handed out since it saved this state. The records in [Next,
 	// SuspectsEnd) may have been in flight during an earlier crash. See suspect_window.go.
 	Window, SuspectsEnd int64
+	// Reclaimable says that the records of the Window may have gone to members that reclaim their locks. ReservedUntil
+	// is until when the records in [Next, SuspectsEnd) wait for those, or 0.
+	Reclaimable   bool
+	ReservedUntil int64
 	// Backlogged is about how many records Run.HasBacklog stands for.
 	Backlogged int64
 	// Dropped counts the records that were given up without a dead letter, or left the log unfinished. A purge

@@ -47,6 +47,7 @@ func (d Date) correctWait(due, asOf int64) (newDue, newAsOf int64) {
 // calls Step before it passes the new date to any other method.
 func (p *Partition) Step(by int64) {
 	p.clockLevel += by
+	p.stepWindow(by)
 	p.recentIDs.step(by, p.Date)
 	for i := range p.entries {
 		e := &p.entries[i]

@@ -17,40 +17,81 @@ const windowMax = 4096
 // suspectWindow is a Partition's account of its window.
 type suspectWindow struct {
 	// saved and sent describe the last change that was saved, and the last that was sent. The store may have either.
-	saved, sent  announcement
-	size         int64 // of the next change, unless demand raises it
-	demand       int64 // the window that the deliveries since the last change have needed
-	entriesTaken int64 // counts the entries that have stopped being free
-	suspectsEnd  int64 // the records from Partition.firstUnread to this offset are suspects
-	retired      bool  // the leader hands out no more records
+	saved, sent   announcement
+	size          int64 // of the next change, unless demand raises it
+	demand        int64 // the window that the deliveries since the last change have needed
+	entriesTaken  int64 // counts the entries that have stopped being free
+	suspectsEnd   int64 // the records from Partition.firstUnread to this offset are suspects
+	retired       bool  // the leader hands out no more records
+	reclaimable   bool  // State.Reclaimable of the next change
+	reservedUntil int64 // see State.ReservedUntil
 }
 
-// announcement is what one change told the store (State.Next and State.Window), and suspectWindow.entriesTaken at that
-// time.
-type announcement struct{ next, window, taken int64 }
+// announcement is what one change told the store (State.Next, Window and Reclaimable), and
+// suspectWindow.entriesTaken at that time.
+type announcement struct {
+	next, window, taken int64
+	reclaimable         bool
+}
 
 // Recover makes suspects of the records that the last leader may have handed out within its window. s is the state of
 // NewPartition, and the records from the offset end on were appended after that leader's time.
-func (p *Partition) Recover(s State, end int64) {
+func (p *Partition) Recover(now int64, s State, end int64) {
+	p.reserveWindow(now, s.ReservedUntil)
 	if s.Window == 0 {
 		return
 	}
 	p.window.suspectsEnd = max(p.window.suspectsEnd, min(s.Next+s.Window, end))
 	p.needsSave = true
+	if s.Reclaimable && (p.window.suspectsEnd > s.Next || len(s.Runs) > 0) {
+		p.reserveWindow(now, Never)
+	}
 
 	// A leader hands out the lowest free offset first, so it cannot have reached an entry behind s.Window others.
 	ahead := int64(0)
 	for i := 0; i < len(p.entries) && ahead < s.Window; i++ {
 		e := &p.entries[i]
 		deliverable := e.phase == free || e.phase == starved
-		if e.suspect() || !deliverable {
+		if e.suspect() || e.claimant != 0 || !deliverable {
 			continue
 		}
 		if e.phase == free {
 			ahead++
 		}
-		e.crashes = 1
+		p.suspectInWindow(e)
 		p.alsoToSave = append(p.alsoToSave, e.offset)
+		if e.phase == free && e.due > now {
+			p.enterPhase(now, e)
+		}
+	}
+	p.pruneFree()
+}
+
+// suspectInWindow marks an entry that an earlier leader may have handed out without saving that.
+func (p *Partition) suspectInWindow(e *entry) {
+	e.crashes = 1
+	if p.settings.LongJobs {
+		e.claimant = anyClaimant
+		e.due = max(p.window.reservedUntil, 1) // with 0, the next leader would begin a reservation
+		e.since = p.clockLevel
+	}
+}
+
+// reserveWindow sets until when the records of an earlier leader's window are reserved, within one reservation's time.
+func (p *Partition) reserveWindow(now, until int64) {
+	if until <= now {
+		p.window.reservedUntil = 0
+		return
+	}
+	p.window.reservedUntil = min(until, p.reservationEnd(now))
+	p.wakeAt = min(p.wakeAt, p.window.reservedUntil)
+}
+
+// stepWindow lets that reservation keep its remaining time when the clock steps.
+func (p *Partition) stepWindow(by int64) {
+	if p.window.reservedUntil != 0 {
+		p.window.reservedUntil += by
+		p.wakeAt = min(p.wakeAt, p.window.reservedUntil)
 	}
 }
 
@@ -64,11 +105,13 @@ func (p *Partition) prepareForCrash(f *Fetch, e *entry, left int) (change int64)
 	if e.offset < p.sentFirstUnread {
 		p.alsoToSave = append(p.alsoToSave, e.offset)
 	}
-	if e.phase == retryable || (e.suspect() && f.Mode.isolates()) {
+	outsideWindow := e.phase == retryable || e.claimant != 0
+	if outsideWindow || (e.suspect() && f.Mode.isolates()) {
 		return p.ForceChange()
 	}
 
 	w := &p.window
+	w.reclaimable = w.reclaimable || p.claimantOf(f) != 0
 	w.demand = max(w.demand, int64(min(f.taken+f.Records, p.settings.LocksMax)))
 	// New records count by their distance from the announced offset, and earlier ones by how many were taken since.
 	for _, announced := range [...]announcement{w.saved, w.sent} {
@@ -82,7 +125,7 @@ func (p *Partition) prepareForCrash(f *Fetch, e *entry, left int) (change int64)
 			}
 		}
 		w.demand = max(w.demand, need)
-		if need+int64(lower) > announced.window {
+		if need+int64(lower) > announced.window || (w.reclaimable && !announced.reclaimable) {
 			change = p.ForceChange()
 		}
 	}
@@ -95,7 +138,7 @@ func (w *suspectWindow) announce(next int64) int64 {
 	if demand := min(w.demand, windowMax); demand > 0 {
 		w.size = min(max(demand+demand/4+1, w.size-(w.size+31)/32), windowMax)
 	}
-	w.sent = announcement{next, w.size, w.entriesTaken}
+	w.sent = announcement{next, w.size, w.entriesTaken, w.reclaimable}
 	w.demand = 0
 	return w.size
 }
@@ -105,6 +148,7 @@ func (w *suspectWindow) announce(next int64) int64 {
 func (p *Partition) CloseWindow() (change int64) {
 	w := &p.window
 	w.size, w.demand = 0, 0
+	w.reclaimable = false
 	if w.saved.window+w.sent.window == 0 {
 		return 0
 	}

@@ -1,5 +1,7 @@
 package share
 
+import "slices"
+
 // A message that crashes its process must be given up, but not the messages that ran beside it. After a crash nobody
 // knows which one was the cause, and mostly none was. So each record counts the crashes, of its receiver or its leader,
 // during which it may have been in flight. A record with a count is a "suspect". The count ends when a handler returns.
@@ -121,14 +123,17 @@ func (p *Partition) endWithoutVerdict(e *entry) {
 	p.setFate(e, Open, 0)
 }
 
-// OldestJob returns the age of the oldest lock, or false if there is none. It leaves out Relaying members, whose peers
-// may hold a message for as long as they like.
-func (p *Partition) OldestJob(now int64) (age int64, found bool) {
-	for i := range p.entries {
-		if e := &p.entries[i]; e.phase == locked && e.mode != Relaying {
-			age = max(age, now-e.since)
-			found = true
-		}
-	}
-	return age, found
+// HeldLock describes a lock to a broker that is about to stop.
+type HeldLock struct {
+	Age         int64
+	Reclaimable bool
+	// Relayed is set for a Relaying member, whose peer may hold a message for as long as it likes.
+	Relayed bool
+}
+
+// HasLock reports whether any lock matches.
+func (p *Partition) HasLock(now int64, matches func(HeldLock) bool) bool {
+	return p.lockCount > 0 && slices.ContainsFunc(p.entries, func(e entry) bool {
+		return e.phase == locked && matches(HeldLock{Age: now - e.since, Reclaimable: e.claimant != 0, Relayed: e.mode == Relaying})
+	})
 }

@@ -74,7 +74,7 @@ func (p *Partition) ReadAhead(now int64, page *Page, end int64) {
 		}
 		if e, first := p.addEntry(e); first {
 			if e.offset < p.window.suspectsEnd {
-				e.crashes = 1
+				p.suspectInWindow(e)
 			}
 			p.enterPhase(now, e)
 		}
@@ -121,17 +121,21 @@ func (p *Partition) FinishRemoved(logStart int64) (lost int64) {
 
 // setFateWhenFree gives an open entry a fate, now or when it would next be free. The caller calls pruneFree afterwards.
 func (p *Partition) setFateWhenFree(e *entry, fate Fate) {
-	if e.phase == free || e.phase == retryable || e.phase == waiting {
+	unheld := e.phase == free || e.phase == retryable || e.phase == waiting
+	mayBeRunning := fate == Expired && e.reserved()
+	if unheld && !mayBeRunning {
 		p.setFate(e, fate, 0)
 	} else {
 		e.deferredFate = fate
 	}
 }
 
-// pruneFree drops the entries that have got a fate from the lists of those that may be locked.
+// pruneFree drops the entries that have changed their phase from the lists of those that may be locked.
 func (p *Partition) pruneFree() {
-	decided := func(offset int64) bool { return p.entryAt(offset).phase == saving }
-	p.freeOffsets = slices.DeleteFunc(p.freeOffsets, decided)
-	p.retries.round = slices.DeleteFunc(p.retries.round, decided)
-	p.retries.nextRound = slices.DeleteFunc(p.retries.nextRound, decided)
+	prune := func(offsets []int64, listed phase) []int64 {
+		return slices.DeleteFunc(offsets, func(offset int64) bool { return p.entryAt(offset).phase != listed })
+	}
+	p.freeOffsets = prune(p.freeOffsets, free)
+	p.retries.round = prune(p.retries.round, retryable)
+	p.retries.nextRound = prune(p.retries.nextRound, retryable)
 }

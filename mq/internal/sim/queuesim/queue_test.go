@@ -218,7 +218,7 @@ func (q *queue) claim(l *leader) {
 		if a.Code == kerr.None && l.owner == owner && l.partition == nil {
 			l.partition, l.locks, l.onSaved = share.NewPartition(q.now(), group, q.leaderSettings, a.State), map[int64]*recordLock{}, map[int64][]func(){}
 			l.partition.Topic = topicName
-			l.partition.Recover(a.State, int64(len(q.log)))
+			l.partition.Recover(q.now(), a.State, int64(len(q.log)))
 		}
 	})
 }

@@ -89,7 +89,7 @@ func TestRuleACrashSuspectsNoMoreThanTheWindow(t *testing.T) {
 	s := share.State{Next: 100, Recall: 100, Window: 4, Runs: []share.Run{{First: 0, Last: 99, Count: 1}}}
 	b := newBench(share.Settings{}, s)
 	b.add(200, "")
-	b.p.Recover(s, 102)
+	b.p.Recover(0, s, 102)
 	require.Equal(t, []int64{0, 1, 2, 3, 100, 101}, b.drainSuspects())
 }
 
@@ -112,7 +112,7 @@ func (b *bench) drainSuspects() (suspects []int64) {
 func TestRuleSuspectsOutlastACrashDuringRecovery(t *testing.T) {
 	s := share.State{Window: 4}
 	first := newBench(share.Settings{}, s)
-	first.p.Recover(s, 10)
+	first.p.Recover(0, s, 10)
 	second := newBench(share.Settings{}, first.accept())
 	second.add(10, "")
 	require.Equal(t, []int64{0, 1, 2, 3}, second.drainSuspects())

@@ -1,0 +1,88 @@
+package queuehost
+
+import (
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// A member reclaims the locks that it had from an earlier leader (share/reclaim.go). Whatever this broker cannot decide
+// at once gets share.ReclaimLater, and the member asks again.
+
+// reclaim decides the request's Reclaims. Settled turns a grant into its outcome once it is saved.
+func (x *exchange) reclaim() {
+	claimant := share.Claimant(x.session.claimant.Load())
+	readsLeft := pagesPerFetch
+	x.Outcomes = make([]int32, len(x.Reclaims))
+	for i, r := range x.Reclaims {
+		x.Outcomes[i] = share.ReclaimLater
+		p, code := x.partitionFor(r.Part)
+		if code == kerr.TopicAuthorizationFailed {
+			x.Outcomes[i] = share.ReclaimRefused
+		}
+		if code != kerr.None {
+			continue
+		}
+
+		same, known := p.hasRecordOf(r)
+		if !known || !p.readForReclaim(r.Offset, &readsLeft) {
+			continue
+		}
+		if !same {
+			x.Outcomes[i] = share.ReclaimRefused
+			continue
+		}
+
+		change, granted := p.reclaim(x.session.holder, claimant, r)
+		if !granted {
+			x.Outcomes[i] = share.ReclaimRefused
+			continue
+		}
+		x.unsaved = append(x.unsaved, pendingChange{p: p, change: change, result: i, saves: savesReclaim})
+	}
+}
+
+// hasRecordOf reports whether the log still has the record that a member got. After an unclean election its offset may
+// hold another record, which the member's verdict would finish.
+func (p *partition) hasRecordOf(r share.Reclaim) (same, known bool) {
+	if r.LeaderEpoch >= p.epoch {
+		return true, r.LeaderEpoch == p.epoch
+	}
+	code, _, end := p.log.EpochEnd(p.epoch, r.LeaderEpoch)
+	return r.Offset < end, code == kerr.None
+}
+
+// readForReclaim reads as much of the log as the core needs to decide on an offset, and reports whether that is done.
+func (p *partition) readForReclaim(offset int64, readsLeft *int) bool {
+	var pg *page
+	for {
+		set := p.lock()
+		core := p.mu.core
+		if core == nil {
+			p.unlock()
+			return false
+		}
+		if from, needed := core.ReclaimReadOffset(offset); needed && pg.includes(from) {
+			core.ReadForReclaim(p.nowLocked(), offset, &pg.Page)
+		}
+		from, needed := core.ReclaimReadOffset(offset)
+		p.unlock()
+		if !needed || *readsLeft == 0 {
+			return !needed
+		}
+
+		*readsLeft--
+		pg, _ = readPage(p.log, p.epoch, from, pageBytes, set.Committed)
+		if pg == nil {
+			return false
+		}
+		if pg.belowLogStart {
+			p.finishRemoved(pg.To)
+		}
+	}
+}
+
+func (p *partition) reclaim(h share.Holder, claimant share.Claimant, r share.Reclaim) (change int64, granted bool) {
+	p.lock()
+	defer p.unlock()
+	return p.mu.core.Reclaim(p.nowLocked(), h, claimant, r)
+}

@@ -1,0 +1,207 @@
+package share
+
+import (
+	"hash/fnv"
+	"math"
+	"slices"
+)
+
+// Locks are in the leader's memory, but a job should outlive that leader. So its receiver reclaims the lock:
+//
+//  1. A locked record is saved with its Claimant. Who has a record within the window (suspect_window.go) is not
+//     known, so any receiver may reclaim that.
+//  2. The next leader reserves these records: they wait for ReclaimWait, or to the end of a durable lock.
+//  3. Reclaim locks a record again, and undoes the counts that were saved for the case of a crash. That also works
+//     after the wait, until the record is delivered again.
+//
+// A record with a claimant is saved before its next delivery, so the store never names a former holder of a running
+// job.
+
+// ReclaimWait is how long a new leader reserves records, in milliseconds, unless locks are shorter.
+const ReclaimWait = 5000
+
+// Claimant identifies a member to all brokers. It is 0 for a member that reclaims no locks.
+type Claimant uint32
+
+// anyClaimant stands for whichever member has got a record within the window.
+const anyClaimant Claimant = 1
+
+// ClaimantOf returns the Claimant of a member id.
+func ClaimantOf(member string) Claimant {
+	h := fnv.New32a()
+	_, _ = h.Write([]byte(member))
+	return max(Claimant(h.Sum32()), anyClaimant+1)
+}
+
+// Lock is what a member has to remember of a delivery to reclaim it. It is zero if that is not possible.
+type Lock struct {
+	LeaderEpoch int32
+	// Count and Crashes are those of the Delivery.
+	Count   int16
+	Crashes uint8
+}
+
+// Reclaimable reports whether the lock can outlive its leader.
+func (l Lock) Reclaimable() bool { return l.Count > 0 }
+
+// Reclaim asks for the lock of one record.
+type Reclaim struct {
+	Part
+	Offset int64
+	Lock
+}
+
+// The outcome of a Reclaim is one of these, or else the leader epoch in which it was granted.
+const (
+	ReclaimRefused int32 = -1
+	ReclaimLater   int32 = -2 // the broker cannot tell yet, or does not lead
+)
+
+// reserved reports whether an entry waits for its claimant, and not for a retry.
+func (e *entry) reserved() bool { return e.phase == waiting && e.claimant != 0 }
+
+// reservationEnd returns the end of a reservation that begins now.
+func (p *Partition) reservationEnd(now int64) int64 {
+	return now + min(ReclaimWait, p.settings.LockDuration)
+}
+
+// reserveInherited reserves an entry that the last leader had locked. The end is saved, so that leaders that come and
+// go do not keep the record from everybody.
+func (p *Partition) reserveInherited(now int64, e *entry) {
+	if e.claimant != 0 && e.due == 0 && e.fate == Open {
+		e.due = p.reservationEnd(now)
+		p.alsoToSave = append(p.alsoToSave, e.offset)
+		p.needsSave = true
+	}
+}
+
+// claimantOf returns the claimant of the records that a fetch locks.
+func (p *Partition) claimantOf(f *Fetch) Claimant {
+	if p.settings.LongJobs && p.settings.Renew && f.Mode.isolates() {
+		return f.Claimant
+	}
+	return 0
+}
+
+// ReclaimReadOffset returns the offset of the page that ReadForReclaim needs before a record can be reclaimed. It
+// returns false if none is needed.
+func (p *Partition) ReclaimReadOffset(offset int64) (int64, bool) {
+	e := p.findEntry(offset)
+	unread := offset >= p.firstUnread && offset < p.window.suspectsEnd && !p.AtLimit()
+	starving := e != nil && e.phase == starved
+	if starving && p.idsReadTo >= p.firstUnread {
+		return p.backlogs.starvedAt(), true
+	}
+	return p.idsReadTo, unread || starving
+}
+
+// ReadForReclaim reads the page that ReclaimReadOffset has just asked for.
+func (p *Partition) ReadForReclaim(now, offset int64, page *Page) {
+	if offset < p.firstUnread && p.idsReadTo >= p.firstUnread {
+		p.refillBacklogs(page)
+		return
+	}
+	p.ReadAhead(now, page, p.window.suspectsEnd)
+}
+
+// findEntry returns the entry of an offset, or nil.
+func (p *Partition) findEntry(offset int64) *entry {
+	if i := p.entryIndex(offset); i < len(p.entries) && p.entries[i].offset == offset {
+		return &p.entries[i]
+	}
+	return nil
+}
+
+// Reclaim gives a member's session the lock that the member had from an earlier leader or session. It returns the
+// change that has to be saved before the member is told, or false if the delivery is over. It may be repeated.
+func (p *Partition) Reclaim(now int64, h Holder, claimant Claimant, r Reclaim) (change int64, granted bool) {
+	e := p.findEntry(r.Offset)
+	if e == nil || !p.settings.Renew || !e.reclaimableBy(claimant, r.Lock) {
+		return 0, false
+	}
+
+	if i, isFree := slices.BinarySearch(p.freeOffsets, e.offset); isFree {
+		p.freeOffsets = slices.Delete(p.freeOffsets, i, i+1)
+	}
+	if e.phase != locked {
+		p.lockCount++
+		e.phase = locked
+		e.since = now
+		e.deliveries = r.Count - 1
+		e.crashes = min(e.crashes, r.Crashes)
+	}
+	e.holder = h
+	e.claimant = claimant
+	e.mode = StopAtSuspect
+	if e.runsAlone() {
+		e.mode = Alone
+	}
+
+	p.extendLock(now, e)
+	p.alsoToSave = append(p.alsoToSave, e.offset)
+	return p.ForceChange(), true
+}
+
+// reclaimableBy reports whether a member's lock is that of the entry's last delivery.
+func (e *entry) reclaimableBy(claimant Claimant, lock Lock) bool {
+	undecided := e.phase == waiting || e.phase == free || e.phase == locked
+	if !undecided || claimant == 0 || !lock.Reclaimable() {
+		return false
+	}
+	if e.claimant == anyClaimant {
+		return e.deliveries == lock.Count-1
+	}
+	savedAsInterrupted := e.phase != locked && e.deliveries == lock.Count
+	return e.claimant == claimant && (e.deliveries == lock.Count-1 || savedAsInterrupted)
+}
+
+// ReclaimTag is a tagged field of ShareFetch. In a request it holds Reclaims, and in the response their outcomes. A
+// member that will reclaim its locks opens each session with the tag, even if the list is empty. Responses then name
+// the leader epoch of such locks in the partition's CurrentLeader.
+const ReclaimTag = 10_172
+
+// ReclaimsMax bounds the Reclaims of one request.
+const ReclaimsMax = 1000
+
+// EncodeReclaims returns what ParseReclaims reads.
+func EncodeReclaims(list []Reclaim) []byte {
+	b := appendNumbers(newBuffer(), int64(len(list)))
+	for _, r := range list {
+		b = appendPart(b, r.Part)
+		b = appendNumbers(b, r.Offset, int64(r.LeaderEpoch), int64(r.Count), int64(r.Crashes))
+	}
+	return b
+}
+
+// ParseReclaims reads the value of ReclaimTag in a request.
+func ParseReclaims(b []byte) (list []Reclaim, err error) {
+	r := newReader(b)
+	for n := r.UpTo(ReclaimsMax); n > 0 && r.Err() == nil; n-- {
+		one := Reclaim{Part: r.part(), Offset: r.int64()}
+		one.Lock = Lock{LeaderEpoch: r.int32(), Count: int16(r.UpTo(math.MaxInt16)), Crashes: uint8(r.UpTo(math.MaxUint8))}
+		list = append(list, one)
+	}
+	return list, r.Err()
+}
+
+// EncodeOutcomes returns what ParseOutcomes reads.
+func EncodeOutcomes(outcomes []int32) []byte {
+	b := newBuffer()
+	for _, outcome := range outcomes {
+		b = appendNumbers(b, int64(outcome)-int64(ReclaimLater))
+	}
+	return b
+}
+
+// ParseOutcomes reads the response to n Reclaims. Those without an outcome, as from an earlier release, are refused.
+func ParseOutcomes(b []byte, n int) []int32 {
+	r := newReader(b)
+	outcomes := make([]int32, n)
+	for i := range outcomes {
+		outcomes[i] = r.int32() + ReclaimLater
+		if r.Err() != nil {
+			outcomes[i] = ReclaimRefused
+		}
+	}
+	return outcomes
+}

@@ -1,0 +1,196 @@
+package queuesim
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// succession is a partition whose leaders stop or are killed, at any point of a save, while its members' jobs run. The
+// members reach each new leader in time, unless they have died too.
+type succession struct {
+	*testing.T
+	rng      *rand.Rand
+	settings share.Settings
+	log      topic
+	store    *share.Store
+	now      int64
+	epoch    int32
+	leader   *share.Partition
+	saving   bool // the store has a change, and the leader does not know that yet
+	jobs     []*runningJob
+	finished map[int64]bool
+}
+
+// runningJob is a delivery. Its member has it from the time that change is saved.
+type runningJob struct {
+	share.Reclaim
+	member  share.Holder
+	change  int64
+	begun   bool
+	expires int64
+}
+
+func claimantOf(member share.Holder) share.Claimant { return share.ClaimantOf(fmt.Sprint(member)) }
+
+func (s *succession) call(c share.Call) share.State {
+	c.LeaderEpoch = s.epoch
+	c.Owner = uint64(s.epoch)
+	c, err := share.ParseCall(c.Encode())
+	require.NoError(s, err)
+	s.store.Serve(s.now, 1, &c)
+	ready, _ := s.store.Ready()
+	s.store.Written(ready.Writes[0].ID, 0, kerr.None)
+	ready, _ = s.store.Ready()
+	return ready.Replies[0].Value.(share.Response).State
+}
+
+// save takes one half of a save, and reports whether there was any to take.
+func (s *succession) save() bool {
+	if s.saving {
+		s.leader.Saved(s.now)
+	} else if s.leader.Unsaved() {
+		change, number := s.leader.Change()
+		s.call(share.Call{Op: share.Save, Number: number, State: change})
+	} else {
+		return false
+	}
+	s.saving = !s.saving
+	return true
+}
+
+func (s *succession) saveAll() {
+	for s.save() {
+	}
+}
+
+func (s *succession) startLeader() {
+	s.epoch++
+	s.saving = false
+	state := s.call(share.Call{Op: share.Claim, End: int64(len(s.log))})
+	s.leader = share.NewPartition(s.now, group, &s.settings, state)
+	s.leader.Recover(s.now, state, int64(len(s.log)))
+}
+
+func (s *succession) replaceLeader() {
+	if sim.Chance(s.rng, 0.5) {
+		s.leader.Retire()
+		s.leader.Leave(1, false)
+		s.saveAll()
+	}
+	s.jobs = slices.DeleteFunc(s.jobs, func(j *runningJob) bool { return !j.begun || sim.Chance(s.rng, 0.1) })
+	s.startLeader()
+	if sim.Chance(s.rng, 0.3) { // this leader is replaced before any member has reached it
+		s.save()
+		s.startLeader()
+	}
+
+	s.now += s.rng.Int64N(share.ReclaimWait)
+	s.leader.Tick(s.now)
+	for _, j := range s.jobs {
+		if j.expires < s.now {
+			s.leader.Expire([]int64{j.Offset})
+		}
+		if sim.Chance(s.rng, 0.3) {
+			s.fetch()
+		}
+		s.reclaim(j)
+	}
+	s.saveAll()
+}
+
+func (s *succession) reclaim(j *runningJob) {
+	for from, needed := s.leader.ReclaimReadOffset(j.Offset); needed; from, needed = s.leader.ReclaimReadOffset(j.Offset) {
+		s.leader.ReadForReclaim(s.now, j.Offset, s.log.page(s.rng, from))
+	}
+	_, granted := s.leader.Reclaim(s.now, j.member, claimantOf(j.member), j.Reclaim)
+	require.True(s, granted, "%+v loses its lock", j)
+	_, granted = s.leader.Reclaim(s.now, 9, claimantOf(9), j.Reclaim)
+	require.False(s, granted, "%+v has two holders", j)
+	require.EqualValues(s, j.Count, s.leader.Running(j.Offset, 1)[0].Deliveries)
+}
+
+func (s *succession) fetch() {
+	member := share.Holder(1 + s.rng.IntN(3))
+	f := share.Fetch{Holder: member, Claimant: claimantOf(member), Records: 1 + s.rng.IntN(3), Bytes: 1 << 20, Strict: true}
+	f.Mode = []share.Mode{share.SkipSuspects, share.SkipSuspects, share.Alone}[s.rng.IntN(3)]
+	f.Prefers = share.Preference(s.rng.IntN(int(share.NewOnly)))
+	for from, ok := s.leader.NextReadOffset(&f); ok && from < int64(len(s.log)); from, ok = s.leader.NextReadOffset(&f) {
+		s.leader.Acquire(s.now, &f, s.log.page(s.rng, from))
+		for _, d := range f.Got {
+			require.False(s, slices.ContainsFunc(s.jobs, func(j *runningJob) bool { return j.Offset == d.Offset }), "%d starts while it runs", d.Offset)
+			lock := share.Lock{Count: d.Count, Crashes: d.Crashes}
+			expires := s.settings.ExpiresAt(group, "", d.Record)
+			s.jobs = append(s.jobs, &runningJob{Reclaim: share.Reclaim{Offset: d.Offset, Lock: lock}, member: member, change: f.Change, expires: expires})
+		}
+	}
+}
+
+// work lets jobs begin, and ends some.
+func (s *succession) work() {
+	s.jobs = slices.DeleteFunc(s.jobs, func(j *runningJob) bool {
+		j.begun = j.begun || s.leader.IsSaved(j.change)
+		if !j.begun || sim.Chance(s.rng, 0.8) {
+			return false
+		}
+		ack := share.Ack{First: j.Offset, Last: j.Offset, Verdicts: []int8{share.Release}, Remark: share.Remark{Wait: s.rng.Int64N(2) * 20}}
+		if sim.Chance(s.rng, 0.7) {
+			ack.Verdicts[0] = share.Accept
+			s.finished[j.Offset] = true
+		}
+		_, code, why := s.leader.Acknowledge(s.now, j.member, []share.Ack{ack})
+		require.Zero(s, code, why)
+		return true
+	})
+}
+
+func (s *succession) step() {
+	s.now += 10
+	s.leader.Tick(s.now)
+	s.fetch()
+	if sim.Chance(s.rng, 0.6) {
+		s.save()
+	}
+	s.work()
+}
+
+func TestRuleRunningJobsOutliveTheirLeaders(t *testing.T) {
+	for seed := range uint64(60) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			s := &succession{T: t, rng: rand.New(rand.NewPCG(seed, 2)), store: share.NewStore(), now: 1e9, finished: map[int64]bool{}}
+			s.settings = share.Settings{
+				DeliveriesMax: 100, LockDuration: 30_000, LocksMax: 100, Renew: true, LongJobs: true, Backlogs: true,
+				DurableLocks: seed%3 == 0, Ordered: seed%2 == 0, EntriesMax: 20 + s.rng.IntN(100),
+			}
+			s.startLeader()
+			for range 300 {
+				s.log.add(s.now, fmt.Append(nil, s.rng.IntN(8)), nil, share.HeaderTTL, fmt.Sprint(s.rng.IntN(5)/4*1000))
+				s.step()
+				if sim.Chance(s.rng, 0.04) {
+					s.replaceLeader()
+				}
+			}
+
+			for range 10_000 {
+				s.step()
+			}
+			for _, r := range s.log {
+				require.True(t, s.finished[r.Offset] || r.TTL() > 0, "%d is lost", r.Offset)
+			}
+		})
+	}
+}
+
+func TestRuleAReclaimedRecordCountsNoCrash(t *testing.T) {
+	b := newBench(share.Settings{Renew: true}, share.State{Next: 1, Recall: 1, Runs: []share.Run{{Count: 1, Crashes: 3, Claimant: 7}}})
+	b.p.Reclaim(0, 1, 7, share.Reclaim{Lock: share.Lock{Count: 1, Crashes: 2}})
+	b.p.Retire()
+	require.Equal(t, []share.Run{{Crashes: 2, Claimant: 7}}, b.accept().Runs)
+}

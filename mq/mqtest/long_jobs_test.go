@@ -1,0 +1,127 @@
+package mqtest_test
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/mqtest"
+)
+
+// longJobs has handlers that run until they are told to finish.
+type longJobs struct {
+	begun, cancelled, suspects atomic.Int32
+	finish                     chan struct{}
+}
+
+func (j *longJobs) handle(ctx context.Context, m *mq.Message) error {
+	j.begun.Add(1)
+	if m.Suspect {
+		j.suspects.Add(1)
+	}
+	select {
+	case <-j.finish:
+	case <-ctx.Done():
+		j.cancelled.Add(1)
+	}
+	return ctx.Err()
+}
+
+// receive starts a receiver of the topic "t" on a client of its own.
+func (j *longJobs) receive(t *testing.T, c *mqtest.Cluster, cfg mq.QueueConfig) *mq.Queue {
+	cfg.Name = "q"
+	cfg.Topic = "t"
+	q, err := c.Connect().NewQueue(cfg)
+	require.NoError(t, err)
+	go func() { _ = q.Receive(t.Context(), j.handle) }()
+	testwait.Sleep(time.Second)
+	return q
+}
+
+func TestRunningJobsOutliveTheirLeader(t *testing.T) {
+	for name, fault := range map[string]func(*mqtest.Cluster){
+		"election":      func(c *mqtest.Cluster) { c.MoveLeader("t", 0, 1) },
+		"away and back": func(c *mqtest.Cluster) { c.MoveLeader("t", 0, 1); c.MoveLeader("t", 0, 3) },
+		"stop":          func(c *mqtest.Cluster) { c.Stop(3) },
+		"kill":          func(c *mqtest.Cluster) { c.Kill(3) },
+		"isolation":     func(c *mqtest.Cluster) { c.Isolate(3) },
+		"follower":      func(c *mqtest.Cluster) { c.Kill(1) },
+	} {
+		for _, durable := range []bool{false, true} {
+			t.Run(fmt.Sprint(name, ", durable ", durable), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					c := leaderCluster(t)
+					jobs := longJobs{finish: make(chan struct{})}
+					cfg := mq.QueueConfig{Concurrency: 3, DurableLocks: durable, LockDuration: 15 * time.Second}
+					busy := jobs.receive(t, c, cfg)
+					c.Produce("t", "second", "third")
+					jobs.receive(t, c, cfg) // it would take whatever becomes free
+					require.EqualValues(t, 3, jobs.begun.Load())
+
+					began := time.Now()
+					fault(c)
+					assert.Less(t, time.Since(began), 5*time.Second, "nothing waits for the jobs")
+					jobs.finish <- struct{}{} // this verdict has to follow the leader
+					testwait.Sleep(20 * time.Second)
+					require.Zero(t, jobs.cancelled.Load())
+
+					close(jobs.finish)
+					require.NoError(t, busy.Shutdown(t.Context()))
+					c.WaitQueueEmpty("q")
+					require.EqualValues(t, 3, jobs.begun.Load())
+				})
+			})
+		}
+	}
+}
+
+func TestLastVerdictOfAShutdownFollowsTheLeader(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := leaderCluster(t)
+		jobs := longJobs{finish: make(chan struct{})}
+		q := jobs.receive(t, c, mq.QueueConfig{})
+		c.MoveLeader("t", 0, 1)
+		close(jobs.finish)
+		require.NoError(t, q.Shutdown(t.Context()))
+		c.WaitQueueEmpty("q")
+	})
+}
+
+func TestOutageEndsAHandlerAndIsNoCrashOfItsJob(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1})
+		c.CreateTopic("t", 1)
+		c.Produce("t", "job")
+		var jobs longJobs
+		jobs.receive(t, c, mq.QueueConfig{DeliveriesMax: 1, LockDuration: 3 * time.Second})
+		for outages := int32(1); outages <= 4; outages++ {
+			c.Kill(1)
+			testwait.Sleep(3 * time.Second)
+			require.Equal(t, outages, jobs.cancelled.Load())
+			c.Restart(1)
+			testwait.Until(t, "the job runs again", func() bool { return jobs.begun.Load() > outages })
+		}
+		require.Zero(t, jobs.suspects.Load())
+	})
+}
+
+func TestStopWaitsForAJobThatHasNoNextLeader(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := mqtest.Start(t, mq.ClusterConfig{Brokers: 3, Servers: 1})
+		require.NoError(t, c.Connect().CreateTopic(t.Context(), mq.TopicSpec{Name: "t", Assignment: [][]int32{{3}}}))
+		c.Produce("t", "job")
+		var jobs longJobs
+		jobs.receive(t, c, mq.QueueConfig{LockDuration: 10 * time.Second})
+		began := time.Now()
+		require.NoError(t, c.Cluster.Stop(t.Context(), 3))
+		require.InDelta(t, 12, time.Since(began).Seconds(), 2)
+	})
+}

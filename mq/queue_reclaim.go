@@ -1,0 +1,300 @@
+package mq
+
+import (
+	"slices"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// A running job outlives the leader that has delivered it, because the receiver reclaims its lock at the next leader
+// (share/reclaim.go). Until then the delivery is an orphan, which belongs to the member and to no session.
+//
+//  1. A session fails, has a verdict refused, or sees a later leader epoch. Its deliveries become orphans, and their
+//     handlers go on.
+//  2. The session with the partition's leader sends a fetch for no records, which lists the orphans.
+//  3. That session adopts each orphan that is granted, and sends its verdict if it has one. A refused one is lost.
+//
+// If the lock expires first, the handler's context ends. The orphan stays, as a release that does not count, so that a
+// long outage of the brokers is not taken for a crash of the job.
+
+// reclaimRenewPeriod is how often a lock is renewed that can be reclaimed. A receiver whose handlers are all busy
+// learns of a new leader that way, well within share.ReclaimWait.
+const reclaimRenewPeriod = 2 * time.Second
+
+// orphan is a delivery whose lock is to be reclaimed.
+type orphan struct {
+	lock    share.Lock
+	lease   *lease  // nil once the delivery has its verdict
+	verdict verdict // on this one offset
+	// waitUntil is when Settle and Shutdown stop waiting for the verdict. It is zero afterwards.
+	waitUntil time.Time
+}
+
+// reclaims reports whether the receiver asks for locks that it can reclaim. A client that has opened its only broker
+// itself ends with that broker, which should not wait for it at the next start.
+func (r *receiver) reclaims() bool {
+	endsWithBroker := r.q.c.embedded != nil && len(r.q.c.cluster.View().Brokers) == 1
+	return r.onVivarium && !r.q.cfg.IgnoreSuspects && !endsWithBroker
+}
+
+// lockFilter selects locks of a session.
+type lockFilter func(share.Part, share.Lock) bool
+
+// orphanLocked takes the selected leases and unsent verdicts from the session. Those that cannot be reclaimed are lost.
+func (s *shareSession) orphanLocked(selected lockFilter, cause error) {
+	for _, l := range s.leases {
+		if selected(l.Part, l.lock) {
+			s.orphanLeaseLocked(l)
+		}
+	}
+	s.verdicts = s.orphanVerdictsLocked(s.verdicts, selected, cause)
+}
+
+// orphanWithSentLocked is orphanLocked that also takes the verdicts whose responses are outstanding.
+func (s *shareSession) orphanWithSentLocked(selected lockFilter, cause error) {
+	s.orphanLocked(selected, cause)
+	for _, call := range [...]*shareCall{s.pendingFetch, s.pendingAck} {
+		if call != nil {
+			call.verdicts = s.orphanVerdictsLocked(call.verdicts, selected, cause)
+		}
+	}
+}
+
+// followLeadersLocked orphans the deliveries of leaders that have been replaced. Such a leader may never respond.
+func (s *shareSession) followLeadersLocked() {
+	view := s.r.q.c.cluster.View()
+	s.orphanWithSentLocked(func(part share.Part, lock share.Lock) bool {
+		if !lock.Reclaimable() {
+			return false
+		}
+		_, epoch, _ := view.Leader(s.member.topic, max(part.Index, 0))
+		return epoch > lock.LeaderEpoch
+	}, ErrNotLeaderOrFollower)
+}
+
+func (s *shareSession) orphanLeaseLocked(l *lease) {
+	if l.lock.Reclaimable() && l.state == leaseFetched {
+		l.releaseLocked(true) // the verdict becomes the orphan
+		return
+	}
+
+	delete(s.leases, l.leaseKey)
+	l.renewing = false
+	l.orphaned = l.state == leaseHandedOut && s.addOrphanLocked(l.leaseKey, &orphan{lock: l.lock, lease: l})
+	if !l.orphaned {
+		l.loseLocked()
+	}
+}
+
+// orphanVerdictsLocked orphans the selected verdicts, and returns the others.
+func (s *shareSession) orphanVerdictsLocked(verdicts []verdict, selected lockFilter, cause error) []verdict {
+	return slices.DeleteFunc(verdicts, func(v verdict) bool {
+		if !selected(v.Part, v.lock) {
+			return false
+		}
+		s.orphanVerdictLocked(v, cause)
+		return true
+	})
+}
+
+// orphanVerdictLocked makes an orphan of each offset of a verdict.
+func (s *shareSession) orphanVerdictLocked(v verdict, cause error) {
+	if !v.lock.Reclaimable() || v.kind == share.Renew {
+		s.r.loseVerdict(&v, cause)
+		return
+	}
+	for last := v.lastOffset; v.offset <= last; v.offset++ {
+		v.lastOffset = v.offset
+		if !s.addOrphanLocked(v.leaseKey, &orphan{lock: v.lock, verdict: v}) {
+			s.r.loseVerdict(&v, cause)
+		}
+		v.result = nil // only the first of merged verdicts has one
+	}
+}
+
+// addOrphanLocked reports false if the lock cannot be reclaimed, or the member has got the message again.
+func (s *shareSession) addOrphanLocked(key leaseKey, o *orphan) bool {
+	m := s.member
+	if !o.lock.Reclaimable() || s.r.ctx.Err() != nil || m.orphans[key] != nil {
+		return false
+	}
+	for _, other := range m.sessions {
+		if other.leases[key] != nil {
+			return false
+		}
+	}
+
+	if m.orphans == nil {
+		m.orphans = map[leaseKey]*orphan{}
+		s.r.wg.Go(m.tendOrphans) // the session's goroutine keeps the count above zero
+	}
+	o.waitUntil = m.r.q.c.running().Now().Add(s.lockDuration)
+	m.orphans[key] = o
+	return true
+}
+
+// loseOrphanLocked gives up the orphan of a message, if there is one.
+func (m *shareMember) loseOrphanLocked(key leaseKey) {
+	o := m.orphans[key]
+	if o == nil {
+		return
+	}
+	delete(m.orphans, key)
+	if o.lease != nil {
+		o.lease.loseLocked()
+	} else {
+		m.r.loseVerdict(&o.verdict, nil)
+	}
+}
+
+// tendOrphans runs while the member has orphans.
+func (m *shareMember) tendOrphans() {
+	for m.tickOrphans() {
+		m.r.q.c.cluster.RefreshSoon(m.topic)
+		_ = retry.Sleep(m.r.ctx, sessionTick) // the next tick sees the end of ctx
+	}
+}
+
+// tickOrphans expires orphans, and lets the sessions ask for the others. It reports whether any is left.
+func (m *shareMember) tickOrphans() bool {
+	m.r.mu.Lock()
+	defer m.r.mu.Unlock()
+	now := m.r.q.c.running().Now()
+	for key, o := range m.orphans {
+		if m.r.ctx.Err() != nil || m.topicGone(key.Part) {
+			m.loseOrphanLocked(key)
+		} else {
+			m.expireOrphanLocked(o, now)
+		}
+	}
+	if len(m.orphans) == 0 {
+		m.orphans = nil
+		return false
+	}
+
+	for _, s := range m.sessions {
+		s.reclaimedInTick = false
+		wake.Up(s.wake)
+	}
+	return true
+}
+
+// topicGone reports whether a partition's topic has been deleted, or replaced by another of its name.
+func (m *shareMember) topicGone(part share.Part) bool {
+	t := m.r.q.c.cluster.View().Topics.Get(m.topic)
+	replaced := t != nil && len(t.Partitions) > 0 && t.ID != part.Topic
+	return replaced || m.r.q.c.missing(m.topic)
+}
+
+// expireOrphanLocked ends the handler's context, or the wait for the verdict, when the lock's time is over.
+func (m *shareMember) expireOrphanLocked(o *orphan, now time.Time) {
+	if l := o.lease; l != nil && l.aboutToExpire(now) {
+		l.loseLocked()
+		lockTimeLeft := max(l.session.lockDuration-now.Sub(l.lockedAt), 0) // for the handler to return
+		o.lease = nil
+		o.verdict = l.address(verdict{kind: share.Release, Remark: share.Remark{Untouched: true, Wait: millisUp(lockTimeLeft)}})
+		o.waitUntil = time.Time{}
+	}
+	if o.lease == nil && !o.waitUntil.IsZero() && now.After(o.waitUntil) {
+		m.r.loseVerdict(&o.verdict, nil)
+		o.verdict.result = nil
+		o.waitUntil = time.Time{}
+	}
+}
+
+// reclaimsDueLocked returns the orphans that the session is to ask its broker for now.
+func (s *shareSession) reclaimsDueLocked() (list []share.Reclaim) {
+	if s.reclaimedInTick || len(s.member.orphans) == 0 {
+		return nil
+	}
+	for key, o := range s.member.orphans {
+		if s.isAssigned(key.Part) && len(list) < share.ReclaimsMax {
+			list = append(list, share.Reclaim{Part: key.Part, Offset: key.offset, Lock: o.lock})
+		}
+	}
+	return list
+}
+
+// buildReclaimLocked builds a fetch for no records. Unlike an acknowledgement, that can open the session.
+func (s *shareSession) buildReclaimLocked(list []share.Reclaim) *shareCall {
+	req := s.newFetchRequestLocked()
+	req.UnknownTags.Set(share.ReclaimTag, share.EncodeReclaims(list))
+	s.reclaimedInTick = true
+	s.pendingFetch = &shareCall{req: req, reclaims: list}
+	return s.pendingFetch
+}
+
+// applyReclaimLocked adopts the orphans that the broker has granted, and gives up those that it has refused.
+func (s *shareSession) applyReclaimLocked(call *shareCall, result *fetchResult, lockMillis int32) error {
+	s.pendingFetch = nil
+	s.applyNoticeLocked(result.notice)
+	for i, outcome := range share.ParseOutcomes(result.outcomes, len(call.reclaims)) {
+		key := leaseKey{call.reclaims[i].Part, call.reclaims[i].Offset}
+		o := s.member.orphans[key]
+		if o == nil || outcome == share.ReclaimLater {
+			continue
+		}
+		if outcome == share.ReclaimRefused {
+			s.member.loseOrphanLocked(key)
+			continue
+		}
+
+		delete(s.member.orphans, key)
+		o.lock.LeaderEpoch = outcome
+		s.adoptLocked(o, call.sentAt)
+	}
+	return s.finishCallLocked(call, nil, lockMillis)
+}
+
+func (s *shareSession) adoptLocked(o *orphan, lockedAt time.Time) {
+	l := o.lease
+	if l == nil {
+		o.verdict.lock = o.lock
+		s.verdicts = append(s.verdicts, o.verdict)
+		return
+	}
+
+	l.orphaned = false
+	l.lock = o.lock
+	l.session = s
+	s.leases[l.leaseKey] = l
+	if !l.bodyReturned {
+		l.lockedAt = lockedAt
+	}
+}
+
+// awaitsConfirmationLocked reports whether a verdict is unconfirmed that could follow its partition to a new leader.
+func (r *receiver) awaitsConfirmationLocked() bool {
+	movable := func(v verdict) bool { return v.lock.Reclaimable() && v.kind != share.Renew }
+	carries := func(call *shareCall) bool { return call != nil && slices.ContainsFunc(call.verdicts, movable) }
+	for _, m := range r.members {
+		for _, o := range m.orphans {
+			if o.lease == nil && !o.waitUntil.IsZero() {
+				return true
+			}
+		}
+		for _, s := range m.sessions {
+			if slices.ContainsFunc(s.verdicts, movable) || carries(s.pendingFetch) || carries(s.pendingAck) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// awaitConfirmations lets the last verdicts of a Shutdown reach their leaders. A receiver that has ended follows none.
+func (r *receiver) awaitConfirmations() {
+	const pause = 5 * time.Millisecond
+	for range closeTimeout / pause {
+		r.mu.Lock()
+		waits := r.awaitsConfirmationLocked()
+		r.routeLocked() // wakes the sessions, which end the long polls that carry verdicts
+		r.mu.Unlock()
+		if !waits || retry.Sleep(r.ctx, pause) != nil {
+			return
+		}
+	}
+}
