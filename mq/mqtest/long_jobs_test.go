@@ -125,3 +125,52 @@ func TestStopWaitsForAJobThatHasNoNextLeader(t *testing.T) {
 		require.InDelta(t, 12, time.Since(began).Seconds(), 2)
 	})
 }
+
+// Each broker leads partitions of the queue, and one stores its state, while jobs of all lengths begin and end.
+func TestEachJobRunsOnceThroughFaultsOfAllBrokers(t *testing.T) {
+	for name, cfg := range map[string]mq.QueueConfig{"plain": {}, "ordered": {OrderByKey: true}, "durable": {DurableLocks: true}} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) { runJobsThroughFaults(t, cfg) })
+		})
+	}
+}
+
+func runJobsThroughFaults(t *testing.T, cfg mq.QueueConfig) {
+	c := mqtest.Start(t, mq.ClusterConfig{Brokers: 3, Servers: 1})
+	c.CreateTopic("t", 6)
+	var runs [200]atomic.Int32
+	var records []*mq.Record
+	for i := range runs {
+		records = append(records, &mq.Record{Topic: "t", Key: []byte{byte(i % 50)}, Value: []byte{byte(i)}})
+	}
+	c.ProduceRecords(records...)
+
+	handle := func(ctx context.Context, m *mq.Message) error {
+		job := int(m.Value[0])
+		assert.EqualValues(t, 1, runs[job].Add(1), "job %d begins again", job)
+		testwait.Sleep(23 * time.Millisecond << (job % 10))
+		assert.NoError(t, context.Cause(ctx), "job %d", job)
+		return nil
+	}
+	cfg.Name = "q"
+	cfg.Topic = "t"
+	cfg.Concurrency = 4
+	for range 2 {
+		q, err := c.Connect().NewQueue(cfg)
+		require.NoError(t, err)
+		go func() { _ = q.Receive(t.Context(), handle) }()
+	}
+
+	for _, end := range []func(int32){c.Stop, c.Kill} {
+		for _, id := range c.IDs() {
+			testwait.Sleep(2 * time.Second)
+			end(id)
+			testwait.Sleep(3 * time.Second)
+			c.Restart(id)
+			testwait.Sleep(3 * time.Second)
+			c.MoveAllLeaders()
+		}
+	}
+	c.Patience = 5 * time.Minute
+	c.WaitQueueEmpty("q")
+}
