@@ -200,3 +200,43 @@ func TestOffsetsOfASlowClockKeepTheirAge(t *testing.T) {
 		require.Zero(t, t.committed("group"))
 	})
 }
+
+// Broker 1 leads everything with its slow clock, and dies before the tie is broken.
+func TestWaitsOfATiedVoteSurviveTheNextLeader(t *testing.T) {
+	clocks := processes(3)
+	clocks[1].Set(-9 * slowDay)
+	withClocks(t, clocks, func(t *clockTest) {
+		var came lines
+		require.NoError(t, t.c.CreateTopic(t.ctx, TopicSpec{Name: "orders", Assignment: [][]int32{{1, 2, 3}}}))
+		receiver := t.start(QueueConfig{}, func(m *Message) error {
+			if string(m.Value) == "retried" && m.Deliveries == 1 {
+				return RetryAfter(30*time.Second, errors.New("not yet"))
+			}
+			_, _ = came.Write(m.Value)
+			return nil
+		})
+		defer receiver.stop()
+		q := t.queue(QueueConfig{})
+		require.NoError(t, q.Send(t.ctx, &Message{Value: []byte("first"), Delay: time.Second}))
+		t.elapse(2 * time.Second)
+
+		require.NoError(t, t.cluster.Kill(3))
+		t.elapse(2 * time.Second)
+		t.reboot(-9 * slowDay) // it forgets the third vote
+		t.elapse(3 * time.Second)
+		require.NoError(t, t.cluster.Kill(2))
+		t.elapse(2 * time.Second)
+		require.NoError(t, t.cluster.Restart(t.ctx, 2))
+		t.elapse(3 * time.Second)
+		require.EqualValues(t, 1, t.cluster.Leader("orders", 0))
+		require.NoError(t, q.Send(t.ctx, &Message{Value: []byte("retried")}, &Message{Value: []byte("delayed"), Delay: 30 * time.Second}))
+		t.elapse(3 * time.Second)
+
+		require.NoError(t, t.cluster.Kill(1))
+		require.NoError(t, t.cluster.Restart(t.ctx, 3))
+		t.elapse(20 * time.Second)
+		require.Equal(t, []string{"first"}, came.take())
+		t.elapse(20 * time.Second)
+		require.ElementsMatch(t, []string{"retried", "delayed"}, came.take())
+	})
+}
