@@ -80,6 +80,7 @@ type Service struct {
 	ctx                   context.Context
 	wg                    sync.WaitGroup
 	cachedPageBytes       atomic.Int64 // bytes of pages
+	unknownParts          atomic.Int64 // how many of unknownPartsShared the sessions use
 	lost                  atomic.Int64 // unfinished offsets that queues have found removed from their logs
 	retired               atomic.Bool  // the broker stops, and hands out no more records
 	declarations          atomic.Pointer[declarations]

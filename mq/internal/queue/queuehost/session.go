@@ -30,6 +30,8 @@ type session struct {
 	holder   share.Holder
 	settings settingsCache
 	ended    atomic.Bool
+	// unknownParts is Service.unknownParts. It is nil for a guest, which lists no partitions.
+	unknownParts *atomic.Int64
 	// filter is the member's own filter, or nil.
 	filter atomic.Pointer[share.Filter]
 	// catchingUp is set while the image lacks the member's receiver config. blockedFetch is the last fetch that waits
@@ -48,6 +50,8 @@ type session struct {
 	mu struct {
 		sync.Mutex
 		parts []share.Part // to fetch from, ascending; replaced, never changed
+		// borrowed is the session's part of unknownParts.
+		borrowed int64
 		// joined has the partitions that the session has joined. It keeps those that the member has removed from parts,
 		// since the member may still hold locks there.
 		joined map[share.Part]*partition
@@ -68,7 +72,7 @@ func (s *Service) sessionFor(r *backend.ShareRequest) (*session, kerr.Code) {
 		return nil, kerr.ShareSessionLimitReached
 	case sess == nil:
 		s.mu.lastHolder++
-		sess = &session{sessionKey: key, holder: s.mu.lastHolder}
+		sess = &session{sessionKey: key, holder: s.mu.lastHolder, unknownParts: &s.unknownParts}
 		if r.InProcess {
 			sess.holder |= share.InProcess
 		}
@@ -118,9 +122,6 @@ func (m *session) mustAwaitConfig(w *backend.Waiter) bool {
 	return false
 }
 
-// unknownPartsMax bounds a session's partitions that are not in the image. Some are allowed, since the image may lag.
-const unknownPartsMax = 1000
-
 // updateParts adds and removes the partitions that a fetch names, and returns all of the session's.
 func (m *session) updateParts(r *backend.ShareRequest, img *metadata.Image) []share.Part {
 	m.mu.Lock()
@@ -143,17 +144,9 @@ func (m *session) updateParts(r *backend.ShareRequest, img *metadata.Image) []sh
 		return parts
 	}
 	slices.SortFunc(r.Forgotten, share.Part.Compare)
-	unknown := 0
 	parts = slices.Compact(slices.SortedFunc(slices.Values(parts), share.Part.Compare))
-	m.mu.parts = slices.DeleteFunc(parts, func(p share.Part) bool {
-		if t := img.TopicByID(p.Topic); t == nil || img.Partition(t.Name, p.Index) == nil {
-			unknown++
-			if unknown > unknownPartsMax {
-				return true
-			}
-		}
-		return contains(r.Forgotten, p)
-	})
+	parts = slices.DeleteFunc(parts, func(p share.Part) bool { return contains(r.Forgotten, p) })
+	m.mu.parts = slices.Clone(m.limitUnknownLocked(parts, img)) // parts has the capacity of the whole request
 	return m.mu.parts
 }
 
@@ -250,6 +243,7 @@ func (m *session) end(closed bool) (changes []pendingChange) {
 		}
 	}
 	clear(m.mu.joined)
+	m.returnUnknownLocked()
 	return changes
 }
 
