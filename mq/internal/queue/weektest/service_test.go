@@ -1,0 +1,148 @@
+package weektest
+
+import (
+	"bytes"
+	"context"
+	"log/slog"
+	"math/rand/v2"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/backup"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+var hosts = []string{"a", "b", "c"}
+
+// outsideHost is where the clients run that belong to no node.
+const outsideHost = "outside"
+
+// service is three processes, each with a node and workers. Only the test's goroutine uses it.
+type service struct {
+	*testing.T
+	rng     *rand.Rand
+	log     *slog.Logger
+	network *zk.MemoryNetwork
+	// startWorkers is called for each new process.
+	startWorkers func(*process)
+
+	disks     [3]*vfs.Mem
+	processes [3]*process
+}
+
+// process is one run of the service's program.
+type process struct {
+	index  int
+	node   *mq.Node
+	client *mq.Client
+	// life ends when the process is killed.
+	life context.Context
+	end  context.CancelFunc
+}
+
+// start starts the processes that do not run, and waits until all are ready.
+func (s *service) start() {
+	ctx, cancel := context.WithTimeout(s.Context(), 2*time.Minute)
+	defer cancel()
+	var starting errgroup.Group
+	for i := range hosts {
+		if s.processes[i] == nil {
+			starting.Go(func() error { return s.startProcess(ctx, i) })
+		}
+	}
+	require.NoError(s, starting.Wait())
+	for _, p := range s.processes {
+		require.NoError(s, p.node.Ready(ctx))
+	}
+}
+
+func (s *service) startProcess(ctx context.Context, i int) error {
+	node, err := mq.StartNode(ctx, mq.NodeConfig{
+		ID: int32(i + 1), Hosts: hosts, DataDir: "data", FS: s.disks[i], Network: s.network.Host(hosts[i]), Logger: s.log,
+	})
+	if err != nil {
+		return err
+	}
+	p := &process{index: i, node: node}
+	p.life, p.end = context.WithCancel(s.Context())
+	s.processes[i] = p
+
+	p.client, err = node.ConnectWith(ctx, mq.ClientConfig{Logger: s.log})
+	if err != nil {
+		return err
+	}
+	s.startWorkers(p)
+	return nil
+}
+
+// stop ends some processes together, as a deploy does.
+func (s *service) stop(indexes ...int) {
+	ctx, cancel := context.WithTimeout(s.Context(), 3*time.Minute)
+	defer cancel()
+	var stopping errgroup.Group
+	for _, i := range indexes {
+		stopping.Go(func() error { return s.processes[i].client.Shutdown(ctx) })
+	}
+	require.NoError(s, stopping.Wait())
+
+	for _, i := range indexes {
+		require.NoError(s, s.processes[i].node.Shutdown(ctx))
+		s.processes[i].end()
+		s.processes[i] = nil
+	}
+}
+
+// kill ends a process so that neither its disk nor another host hears its last words.
+func (s *service) kill(i int) {
+	p := s.processes[i]
+	if p == nil {
+		return
+	}
+	everybody := append([]string{outsideHost}, hosts...)
+	for _, other := range everybody {
+		s.network.Partition(hosts[i], other)
+	}
+	s.disks[i] = s.disks[i].CrashClone(s.rng)
+
+	p.end()
+	require.NoError(s, p.node.Close())
+	s.processes[i] = nil
+	for _, other := range everybody {
+		s.network.Reset(hosts[i], other)
+	}
+	s.network.Heal()
+}
+
+func (s *service) killAll() {
+	for i := range hosts {
+		s.kill(i)
+	}
+}
+
+// connect returns a client on outsideHost.
+func (s *service) connect() *mq.Client {
+	client, err := mq.OpenWith(s.Context(), "kafka://a,b,c", mq.ClientConfig{Network: s.network.Host(outsideHost), Logger: s.log})
+	require.NoError(s, err)
+	s.Cleanup(func() { _ = client.Close() })
+	return client
+}
+
+// restoreFromBackup takes a backup of the running service, ends the service, and gives it new disks from the backup.
+func (s *service) restoreFromBackup() {
+	var stream bytes.Buffer
+	_, err := backup.Write(s.Context(), s.processes[0].client, &stream, backup.Config{})
+	require.NoError(s, err)
+	s.killAll()
+
+	for i := range hosts {
+		s.disks[i] = vfs.NewMem()
+		cfg := backup.RestoreConfig{DataDir: "data", FS: s.disks[i], Nodes: len(hosts), Node: int32(i + 1), Name: "restored"}
+		_, err := backup.Restore(s.Context(), bytes.NewReader(stream.Bytes()), cfg)
+		require.NoError(s, err)
+	}
+}
