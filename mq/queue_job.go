@@ -20,7 +20,7 @@ import (
 // the retention of these topics off, unless a topic has its own setting. So without DeleteFinished it keeps all jobs.
 //
 // A job that keeps ending its process becomes a dead letter after five crashes, during the last three of which it ran
-// alone.
+// alone in its queue. The client's other queues pause only for the first 5 s of such a run.
 //
 // Redriven and dropped letters are deleted up to the oldest one that is still open, unless anything else uses their
 // topic. The topic's setting queue.delete.letters=false keeps them.

@@ -62,6 +62,8 @@ type conn struct {
 	fetch           *fetchOp
 	// shares is set if share sessions may depend on the connection. The reader owns it.
 	shares *shareWaits
+	// brokerFailed is set if the server closes all its connections, which says nothing about their clients.
+	brokerFailed atomic.Bool
 	// shared is set if the connection carries many share sessions (shared.go). The reader owns it. On such a
 	// connection, lastRequestAt is the arrival time of the latest request.
 	shared        bool

@@ -77,7 +77,7 @@ func (r *reader) read() {
 	}
 	if r.shares != nil {
 		close(r.shares.work)
-		r.server.backend.Queues.Disconnected(r.conn)
+		r.server.backend.Queues.Disconnected(r.conn, r.brokerFailed.Load())
 	}
 
 	r.endConsumerSession()

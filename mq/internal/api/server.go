@@ -167,9 +167,7 @@ func (s *Server) Drop() {
 	for _, l := range s.mu.listeners {
 		_ = l.Close()
 	}
-	for c := range s.mu.conns {
-		c.close()
-	}
+	s.disconnectLocked()
 	s.mu.Unlock()
 	s.cancel()
 	s.frameBudget.close()
@@ -180,7 +178,12 @@ func (s *Server) Drop() {
 func (s *Server) Disconnect() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.disconnectLocked()
+}
+
+func (s *Server) disconnectLocked() {
 	for c := range s.mu.conns {
+		c.brokerFailed.Store(true)
 		c.close()
 	}
 }

@@ -58,8 +58,9 @@ type QueueAdmin interface {
 type Queues interface {
 	// Begin advances a share session and applies the request's acknowledgements. On success the caller must call End.
 	Begin(r *ShareRequest) (ShareExchange, kerr.Code)
-	// Disconnected ends the sessions whose last request came over a connection.
-	Disconnected(conn any)
+	// Disconnected ends the sessions whose last request came over a connection. If the broker has closed it because of
+	// its own failure, the locks that can be reclaimed stay.
+	Disconnected(conn any, brokerFailed bool)
 	// Drop is Disconnected for one member's session.
 	Drop(conn any, group, member string)
 	// CheckDelayed checks a client's batch for delay.Topic. It returns the zero value if the batch may be appended.

@@ -86,3 +86,16 @@ func (p *partition) reclaim(h share.Holder, claimant share.Claimant, r share.Rec
 	defer p.unlock()
 	return p.mu.core.Reclaim(p.nowLocked(), h, claimant, r)
 }
+
+// detachLocks lets the locks that the member can reclaim outlast the session.
+func (m *session) detachLocks() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, p := range m.mu.joined {
+		p.mu.Lock()
+		if p.mu.core != nil {
+			p.mu.core.DetachLocks(m.holder)
+		}
+		p.mu.Unlock()
+	}
+}

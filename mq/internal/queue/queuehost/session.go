@@ -248,7 +248,7 @@ func (m *session) end(closed bool) (changes []pendingChange) {
 }
 
 // Disconnected implements backend.Queues.
-func (s *Service) Disconnected(conn any) {
+func (s *Service) Disconnected(conn any, brokerFailed bool) {
 	var ended []*session
 	s.mu.Lock()
 	for key, sess := range s.mu.sessions {
@@ -259,6 +259,9 @@ func (s *Service) Disconnected(conn any) {
 	}
 	s.mu.Unlock()
 	for _, sess := range ended {
+		if brokerFailed {
+			sess.detachLocks()
+		}
 		sess.end(false)
 	}
 }

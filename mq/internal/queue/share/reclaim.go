@@ -142,6 +142,16 @@ func (p *Partition) Reclaim(now int64, h Holder, claimant Claimant, r Reclaim) (
 	return p.ForceChange(), true
 }
 
+// DetachLocks takes the locks that can be reclaimed from a session, so that Leave does not end them. They last until
+// they are reclaimed or expire.
+func (p *Partition) DetachLocks(h Holder) {
+	for i := range p.entries {
+		if e := &p.entries[i]; e.heldBy(h) && e.claimant != 0 {
+			e.holder = 0
+		}
+	}
+}
+
 // reclaimableBy reports whether a member's lock is that of the entry's last delivery.
 func (e *entry) reclaimableBy(claimant Claimant, lock Lock) bool {
 	undecided := e.phase == waiting || e.phase == free || e.phase == locked
