@@ -77,7 +77,7 @@ var layers = map[string][]string{
 	"zk/internal/logentry":   {"zk/internal/jute", "zk/internal/tree", "zk/internal/zab"},
 	"zk/internal/membership": {"internal/base", "zk/internal/jute", "zk/internal/logentry", "zk/internal/tree", "zk/internal/zab"},
 	"zk/internal/peer":       {"internal/base", "internal/security", "wal/vfs", "zk/internal/admission", "zk/internal/heartbeat", "zk/internal/identity", "zk/internal/jute", "zk/internal/limits", "zk/internal/listen", "zk/internal/membership", "zk/internal/servercfg", "zk/internal/slab", "zk/internal/snapshot", "zk/internal/space", "zk/internal/tree", "zk/internal/zab"},
-	"zk/internal/reaper":     {"zk/internal/jute", "zk/internal/servercfg", "zk/internal/tree"},
+	"zk/internal/reaper":     {"internal/base/slowclock", "zk/internal/jute", "zk/internal/servercfg", "zk/internal/tree"},
 	"zk/internal/report":     {"internal/base", "internal/security", "internal/storage", "zk/internal/diskhealth", "zk/internal/jute", "zk/internal/membership", "zk/internal/servercfg", "zk/internal/stats", "zk/internal/tree", "zk/internal/zab"},
 	"zk/internal/servercfg":  {"internal/base", "internal/security", "wal/vfs", "zk/internal/jute", "zk/internal/membership", "zk/internal/tree", "zk/internal/zab"},
 	"zk/internal/slab":       {},

@@ -5,6 +5,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/internal/base/slowclock"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 )
 
@@ -22,15 +23,23 @@ const (
 // misdated maps the zxids whose dates are out of order to a date by which they had been written, or to math.MaxInt64.
 type misdated map[int64]int64
 
-// findMisdated sorts the writes, and returns those whose dates are out of order.
-func findMisdated(writes []tree.DatedWrite) misdated {
+// findMisdated sorts the writes, and returns those whose dates are out of order. now is the present date.
+func findMisdated(writes []tree.DatedWrite, now int64) misdated {
 	slices.SortFunc(writes, func(a, b tree.DatedWrite) int { return cmp.Compare(a.Zxid, b.Zxid) })
 
 	found := misdated{}
 	latest := int64(0)
+	anyAhead := false
 	var uncorrected []int64
 	for _, w := range writes {
-		if w.Date < latest-disorderMax {
+		// A clock that was ahead may have dated this write, and then no later date would ever be in order.
+		if w.Date > now+disorderMax {
+			anyAhead = true
+			continue
+		}
+
+		partlyCorrected := anyAhead && slowclock.LooksReset(w.Date, now)
+		if w.Date < latest-disorderMax || partlyCorrected {
 			found[w.Zxid] = math.MaxInt64
 			uncorrected = append(uncorrected, w.Zxid)
 			continue

@@ -99,7 +99,7 @@ func (r *Reaper) scan(now time.Duration, neverUsed int64) {
 		// The clock may have stepped back and forth since the last scan.
 		unchecked := !seenBefore && n.Mzxid > r.checkedZxid
 		if n.Due && (r.misdated == nil || unchecked) {
-			r.misdated = findMisdated(t.DatedWrites(sampleMax))
+			r.misdated = findMisdated(t.DatedWrites(sampleMax), date)
 			r.checkedZxid = t.Published()
 		}
 

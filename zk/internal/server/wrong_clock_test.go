@@ -141,3 +141,21 @@ func TestTTLsOfASlowClockOutlastItsCorrection(t *testing.T) {
 		})
 	}
 }
+
+// No leader runs for a whole time to live.
+func TestTTLsGoOnBehindAZnodeThatIsDatedAhead(t *testing.T) {
+	withClocks(t, 1, func(t *clockTest) {
+		t.clocks[1].Set(1000 * time.Hour)
+		_, err := t.c.Create(t.Context(), "/ahead", nil, zk.Persistent)
+		require.NoError(t, err)
+		t.clocks[1].Set(0)
+		t.create("/brief", 5*time.Second)
+
+		for range 3 {
+			t.after(3 * time.Second)
+			require.NoError(t, t.e.Kill(1))
+			require.NoError(t, t.e.Restart(t.Context(), 1))
+		}
+		require.ElementsMatch(t, []string{"ahead", "zookeeper"}, t.after(2*time.Second))
+	})
+}
