@@ -227,6 +227,9 @@ func applyChanges(config map[string]string, changes map[string]*string, replace 
 	if !replace {
 		maps.Copy(next, config)
 	}
+	if mark, ok := config[acl.KeyQueue]; ok { // a tool that replaces the settings does not mean to disown the topic
+		next[acl.KeyQueue] = mark
+	}
 	for name, v := range changes {
 		if v == nil {
 			delete(next, name)

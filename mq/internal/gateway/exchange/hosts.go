@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -133,6 +134,12 @@ func (q *queue) prepareForOptions(ctx context.Context, former *topology.Options)
 		if err := q.b.setState(def, topology.Ready); err != nil {
 			return err
 		}
-		return q.provision(ctx)
+
+		err := q.provision(ctx)
+		if errors.Is(err, errForeignTopic) { // the other queues get their policies all the same
+			q.b.warn("cannot apply all of a policy to a queue", err, "vhost", def.VirtualHost, "queue", def.Name)
+			return nil
+		}
+		return err
 	})
 }

@@ -3,6 +3,7 @@ package exchange
 import (
 	"context"
 	"errors"
+	"fmt"
 
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
@@ -69,8 +70,11 @@ func (q *queue) ownTopics(ctx context.Context) (own []string, _ error) {
 	return own, nil
 }
 
+var errForeignTopic = errors.New("foreign topic")
+
 func (q *queue) foreignTopicError(topic string) error {
-	return Refuse(PreconditionFailed, "the topic %s was not created for %s: delete the topic, or delete and declare the queue to adopt the topic", topic, q)
+	refusal := Refuse(PreconditionFailed, "the topic %s was not created for %s: delete the topic, or delete and declare the queue to adopt the topic", topic, q)
+	return fmt.Errorf("%w: %w", errForeignTopic, refusal)
 }
 
 // provisionTopic creates a missing topic of the queue, or restores the settings of its own. It refuses a foreign topic.

@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/exchange/topology"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 	"github.com/vivarium-go/vivarium/zk"
@@ -71,6 +72,37 @@ func TestQueueOnBrokersThatRefuseTheMark(t *testing.T) {
 		require.True(s, s.hasTopic("amqp.q"))
 
 		s.awaitZnodes(0, "queues")
+		require.False(s, s.hasTopic("amqp.q"))
+	})
+}
+
+func TestForeignTopicHoldsUpNoPolicy(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		c := s.start().connect()
+		c.declare("q")
+		c.declare("other")
+		require.NoError(s, s.kafka.DeleteTopics(s.ctx, "amqp.q"))
+		s.cluster.CreateTopic("amqp.q", 1)
+
+		policy := `{"policies": [{"vhost": "/", "name": "all", "pattern": ".", "definition": {"expires": 30000}}]}`
+		s.startWith(exchange.Config{Definitions: []byte(policy)})
+		s.awaitZnodes(0, "queues")
+		require.True(s, s.hasTopic("amqp.q"))
+	})
+}
+
+// The older request AlterConfigs replaces all settings of a topic.
+func TestMarkOutlastsAReplacedConfiguration(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		c := s.start().connect()
+		c.declare("q")
+		topic := kmsg.AlterConfigsRequestResource{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: "amqp.q"}
+		resp, err := s.kafka.RoundTrip(s.ctx, 1, &kmsg.AlterConfigsRequest{Resources: []kmsg.AlterConfigsRequestResource{topic}})
+		require.NoError(s, err)
+		require.Zero(s, resp.(*kmsg.AlterConfigsResponse).Resources[0].ErrorCode)
+
+		_, err = c.DeleteQueue(s.ctx, "q", false, false)
+		require.NoError(s, err)
 		require.False(s, s.hasTopic("amqp.q"))
 	})
 }
