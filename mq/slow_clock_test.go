@@ -240,3 +240,45 @@ func TestWaitsOfATiedVoteSurviveTheNextLeader(t *testing.T) {
 		require.ElementsMatch(t, []string{"retried", "delayed"}, came.take())
 	})
 }
+
+// A machine without a battery boots with a date from shortly before it was switched off.
+func TestSlowClockPassesItsSavedDateBeforeTheCorrection(t *testing.T) {
+	withClocks(t, processes(1), func(t *clockTest) {
+		t.reboot(-20 * time.Second)
+		t.fill("meanwhile", nil, 1)
+		q := t.queue(QueueConfig{})
+		require.NoError(t, q.Send(t.ctx, &Message{Value: []byte("delayed"), Delay: slowDay}))
+		t.elapse(30 * time.Second)
+		require.Positive(t, t.log.Count("no longer suspected"))
+
+		t.clocks[1].Set(30 * slowDay)
+		t.elapse(11 * time.Minute)
+		require.Zero(t, t.logStart("meanwhile"))
+		require.Empty(t, t.receive(q, 2*time.Second, nil))
+
+		t.clocks[1].Set(37 * slowDay)
+		t.elapse(11 * time.Minute)
+		require.EqualValues(t, 1, t.logStart("meanwhile"))
+		require.Equal(t, []string{"delayed/1"}, t.receive(q, 2*time.Second, nil))
+	})
+}
+
+// The slow broker is left alone, which ends the tie without a correction.
+func TestRecordsOfATiedVoteSurviveTheSoundBroker(t *testing.T) {
+	clocks := processes(2)
+	clocks[1].Set(-9 * slowDay)
+	withClocks(t, clocks, func(t *clockTest) {
+		t.elapse(5 * time.Second)
+		t.writeOld("meanwhile", 1)
+		require.NoError(t, t.cluster.Kill(2))
+		t.elapse(11 * time.Minute) // its vote runs out
+
+		t.clocks[1].Set(0)
+		t.elapse(11 * time.Minute)
+		require.Zero(t, t.logStart("meanwhile"))
+
+		t.clocks[1].Set(7 * slowDay)
+		t.elapse(11 * time.Minute)
+		require.EqualValues(t, 1, t.logStart("meanwhile"))
+	})
+}

@@ -57,6 +57,7 @@ func (v *votes) track(steady int64, before *verdict) {
 	}
 
 	o := v.observation(steady)
+	o.Alone = len(v.byPeer) == 0
 	o.Step = v.level - before.level
 	o.Trusted = max(o.Trusted, before.observation(steady).Trusted)
 	v.tracker.Observe(o)

@@ -14,6 +14,8 @@ const (
 	reportDelay = 10_000
 	// unsavedMax is how long a killed process is assumed to have run after it saved its Record.
 	unsavedMax = 15 * 60_000
+	// correctionMin is the least jump that counts as a correction after the suspicion has lapsed.
+	correctionMin = 60_000
 	// periodsMax bounds each list of periods. The oldest go first.
 	periodsMax = 32
 )
@@ -40,6 +42,8 @@ type Observation struct {
 	// Tied says that the vote is tied. Lead is then how far this clock is ahead of the slower half.
 	Tied bool
 	Lead int64
+	// Alone says that no other process has a vote.
+	Alone bool
 }
 
 // Tracker follows one clock. It is not safe for concurrent use.
@@ -48,6 +52,9 @@ type Tracker struct {
 	since       int64 // see History
 	peerSuspect bool
 	history     *History
+	// lapsed has the periods of suspicions that ended although nothing corrected the clock: it passed the date that it
+	// had reached before, or the other side of a tie fell silent. Its next jump in this process is their correction.
+	lapsed []Period
 }
 
 // Resume continues from the Record of the last process, which is zero if there was none.
@@ -67,6 +74,10 @@ func Resume(saved Record, o Observation) *Tracker {
 // Observe takes the clock's present state.
 func (t *Tracker) Observe(o Observation) {
 	r := &t.record
+	behindUntil := t.BehindUntil()
+	wasBehind := r.Date < behindUntil
+	t.correctLapsed(o)
+
 	r.Date = o.Now
 	r.Reached = max(r.Reached, o.Trusted)
 	suspect := o.Tied || o.Now < t.BehindUntil()
@@ -78,14 +89,38 @@ func (t *Tracker) Observe(o Observation) {
 		return
 	}
 
-	t.endPeriod(o.Now-o.Step, o.Step)
+	lapses := !suspect && goesOn && o.Step == 0 && (wasBehind || o.Alone)
+	endedAt := o.Now
+	if lapses && wasBehind {
+		endedAt = behindUntil
+	}
+	t.endPeriod(endedAt-o.Step, o.Step)
+	if lapses {
+		t.lapsed = newest(append(t.lapsed, r.Open...))
+	}
+
 	if suspect {
 		t.beginPeriod(o)
 	} else {
 		t.addClosed(r.Open)
 		r.Open = nil
-		r.CorrectedAt = o.Now
+		r.CorrectedAt = endedAt
 	}
+	t.publish()
+}
+
+// correctLapsed adds a step to the lags of the lapsed periods, and closes them once the clock has jumped ahead.
+func (t *Tracker) correctLapsed(o Observation) {
+	for i := range t.lapsed {
+		t.lapsed[i].Lag += o.Step
+	}
+	if len(t.lapsed) == 0 || t.lapsed[len(t.lapsed)-1].Lag < correctionMin {
+		return
+	}
+
+	t.addClosed(t.lapsed)
+	t.lapsed = nil
+	t.record.CorrectedAt = o.Now
 	t.publish()
 }
 

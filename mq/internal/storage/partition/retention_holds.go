@@ -98,8 +98,10 @@ func (ret *Retention) held(segments []wal.SegmentInfo, next, cutoff int64) (bool
 
 	// Retention must work on a full disk, so it goes by a copy. The next call repeats a write that has failed.
 	review := func(a *ages) {
-		a.settleHolds(ret.store.cfg.Clock.Read())
-		a.holds = slices.DeleteFunc(a.holds, func(h hold) bool { return !h.pending && h.correctedAt < cutoff })
+		now := ret.store.cfg.Clock.Read()
+		a.settleHolds(now)
+		// A suspicion may have ended while the clock was still slow.
+		a.holds = slices.DeleteFunc(a.holds, func(h hold) bool { return !h.pending && now.Correct(h.correctedAt) < cutoff })
 	}
 	_ = ret.ages.update(review)
 	a := stored.clone()
