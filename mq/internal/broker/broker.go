@@ -162,10 +162,18 @@ func (b *Broker) start(ctx context.Context) error {
 
 	b.wg.Go(func() { b.keepAlive(session) })
 	b.wg.Go(func() { b.admin.KeepFoldingACLs(b.ctx) })
-	return b.view.Await(ctx, func(img *metadata.Image) bool {
+	err = b.view.Await(ctx, func(img *metadata.Image) bool {
 		self, now := img.Brokers[b.cfg.BrokerID], b.view.Session() // perhaps no longer the first session
 		return self != nil && now != nil && self.Owner == now.ZK.SessionID()
 	})
+	if err != nil {
+		return err
+	}
+
+	if !b.cfg.Clock.Compared() { // a step back would go unnoticed
+		b.clockWatch.AwaitComparison(ctx)
+	}
+	return nil
 }
 
 // wireCoordinators makes the hosts of transactions, queues and groups.

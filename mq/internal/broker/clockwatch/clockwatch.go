@@ -84,12 +84,14 @@ func (w *Watch) AwaitComparison(ctx context.Context) {
 	}
 }
 
-// askedAll reports whether the last comparison included the present registration of each other broker.
+// askedAll reports whether the last comparison included the present registration of each other broker. A lone
+// broker needs one comparison too, since its date is not trusted before.
 func (w *Watch) askedAll() bool {
 	compared := w.compared.Load()
 	for id, b := range w.cfg.Image().Brokers {
 		asked := compared != nil && compared.Brokers[id] != nil && compared.Brokers[id].Owner == b.Owner
-		if !asked && id != w.cfg.BrokerID {
+		needed := id != w.cfg.BrokerID || !w.cfg.Clock.Compared()
+		if needed && !asked {
 			return false
 		}
 	}

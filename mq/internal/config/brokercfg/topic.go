@@ -160,6 +160,7 @@ func (c *Config) PartitionSettings(img *metadata.Image, t *metadata.Topic, repli
 	}
 
 	s.Retains = backend.DeletesRecords(t, value("cleanup.policy"))
+	s.Log.NoRetention = !s.Retains
 	s.Thins = s.Retains && !s.Log.Compacts && share.DeletesFinished(t.Config)
 	if retention := s.Log.RetentionMillis; s.Retains && s.Log.Compacts && retention > 0 {
 		s.Log.Compaction.MergeSpan = min(retention, cmp.Or(s.Log.SegmentMillis, retention))

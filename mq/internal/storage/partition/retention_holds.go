@@ -28,8 +28,7 @@ type hold struct {
 func (store *ageStore) holdMisdated(s *Settings, headers []batch.Header, copied bool) error {
 	history := store.dir.cfg.Clock.History()
 	alwaysSound := !history.AnySuspect() && history.CorrectedAt() == 0
-	onlyCompacts := s.Compacts && s.RetentionMillis <= 0
-	if alwaysSound || onlyCompacts {
+	if alwaysSound || s.NoRetention { // groups must be able to commit on a full disk
 		return nil
 	}
 
