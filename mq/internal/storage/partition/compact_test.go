@@ -81,6 +81,24 @@ func compactingBy(seed uint64) func(*Config) {
 	}
 }
 
+// The first append after a start writes the meta file, whose content a compaction reads. The race detector checks that.
+func TestCompactionBesideTheFirstAppend(t *testing.T) {
+	fsys := vfs.NewMem()
+	for round := range 20 {
+		b := newBench(t, fsys, compacting).lead(1)
+		compacted := make(chan error)
+		go func() {
+			_, err := b.Compactor.Compact(0, 0, free)
+			compacted <- err
+		}()
+
+		b.add(1, keyed(batch.NewSpec(), batch.None, [2]string{"key", "value"}))
+		require.NoError(t, <-compacted)
+		require.EqualValues(t, round+1, b.LEO())
+		require.NoError(t, b.Close())
+	}
+}
+
 func TestCompact(t *testing.T) {
 	b := newBench(t, vfs.NewMem(), compacting).lead(1)
 	for i := range 40 {

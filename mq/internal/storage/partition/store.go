@@ -34,7 +34,8 @@ type logStore struct {
 	fresh     bool        // the wal is new, and has yet to be reset to the log end
 	dirty     atomic.Bool // meta says that the log may have changed; Cold reads it without the lock
 
-	meta   meta         // guarded by changeMu until dirty is set, and then by upkeepMu
+	// changeMu guards meta until dirty is set, and then upkeepMu does. To read meta.compacted, upkeepMu always suffices.
+	meta   meta
 	erased atomic.Int64 // a copy of meta.erased
 
 	mu struct {
@@ -93,11 +94,16 @@ func (ls *logStore) prepareWrite(size int) (*wal.Log, error) {
 	}
 
 	if !ls.dirty.Load() {
+		// This leaves meta.compacted alone, which a compaction may be reading.
 		m := ls.meta
-		m.dirty, m.logStart = true, ls.live.logStart.Load()
-		if err := ls.writeMeta(m); err != nil {
+		m.dirty = true
+		m.logStart = ls.live.logStart.Load()
+		if err := ls.storeMeta(m); err != nil {
 			return nil, err
 		}
+
+		ls.meta.dirty = true
+		ls.meta.logStart = m.logStart
 		ls.dirExists = true
 		ls.dirty.Store(true)
 	}
@@ -191,9 +197,14 @@ func (ls *logStore) segmentBytes(s *Settings) int64 {
 	return n
 }
 
-// writeMeta replaces the meta file. The caller holds the lock that guards ls.meta.
+// storeMeta replaces the meta file.
+func (ls *logStore) storeMeta(m meta) error {
+	return vfs.WriteFile(ls.cfg.FS, ls.dir.path(metaFile), m.encode())
+}
+
+// writeMeta replaces the meta file and ls.meta. The caller holds upkeepMu, and also changeMu unless dirty is set.
 func (ls *logStore) writeMeta(m meta) error {
-	if err := vfs.WriteFile(ls.cfg.FS, ls.dir.path(metaFile), m.encode()); err != nil {
+	if err := ls.storeMeta(m); err != nil {
 		return err
 	}
 	ls.meta = m
