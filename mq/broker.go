@@ -7,9 +7,8 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/testtools/testwatch"
+	"github.com/vivarium-go/vivarium/internal/base/starthook"
 	"github.com/vivarium-go/vivarium/mq/internal/broker"
-	"github.com/vivarium-go/vivarium/mq/internal/broker/metrics"
 	"github.com/vivarium-go/vivarium/mq/internal/replication/replicahost"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/dircheck"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -18,7 +17,7 @@ import (
 // Broker is one server of a cluster: it keeps replicas of partitions, serves clients over the Kafka protocol, and takes
 // part in the election of the cluster's controller. It is one of several that share an ensemble; StartCluster starts
 // them together. All methods are safe for concurrent use.
-type Broker struct{ broker *broker.Broker }
+type Broker struct{ broker brokerImpl }
 
 // StartBroker starts a broker and returns when it is registered, has the cluster's metadata and serves clients. ctx
 // bounds only the start. A broker that restarts before its previous session has expired waits for that, also while
@@ -31,8 +30,8 @@ func StartBroker(ctx context.Context, cfg Config) (*Broker, error) {
 	if err != nil {
 		return nil, err
 	}
-	testwatch.Started("broker", b.Err, b.Close)
-	return &Broker{b}, nil
+	starthook.Started("broker", b.Err, b.Close)
+	return &Broker{brokerAdapter{b}}, nil
 }
 
 // ID returns the broker's id.
@@ -212,19 +211,10 @@ func (c *Cluster) Ready(ctx context.Context) error {
 // The handler has no authentication, and reveals the names of all topics and groups.
 //
 // [The page on metrics]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/reference/metrics.md
-func (b *Broker) MetricsHandler() http.Handler {
-	return metrics.Handler(func() []*broker.Broker { return []*broker.Broker{b.broker} }, false)
-}
+func (b *Broker) MetricsHandler() http.Handler { return b.broker.metricsHandler() }
 
 // MetricsHandler is Broker.MetricsHandler for all running brokers, whose series have a label broker.
-func (c *Cluster) MetricsHandler() http.Handler {
-	return metrics.Handler(func() (all []*broker.Broker) {
-		for _, id := range c.IDs() {
-			all = append(all, c.cluster.Broker(id))
-		}
-		return all
-	}, true)
-}
+func (c *Cluster) MetricsHandler() http.Handler { return c.cluster.metricsHandler() }
 
 // BrokerStats holds a broker's counters and state. Counters begin at zero when it starts.
 type BrokerStats struct {

@@ -1,10 +1,11 @@
 package mq
 
 import (
-	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
+
+	"github.com/vivarium-go/vivarium/internal/base/goid"
 )
 
 // Close waits for the program's running callbacks, but a callback may itself call Close. To avoid that deadlock, this
@@ -26,7 +27,7 @@ var callbacks sync.Map
 
 // run calls fn, and registers this goroutine as running cb meanwhile.
 func (cb *callback) run(fn func()) {
-	id := goroutineID()
+	id := goid.Current()
 	callbacks.Store(id, cb)
 	defer callbacks.Delete(id)
 	fn()
@@ -34,23 +35,9 @@ func (cb *callback) run(fn func()) {
 
 // currentCallback returns the callback that this goroutine runs, nil if it runs none.
 func currentCallback() *callback {
-	cb, _ := callbacks.Load(goroutineID())
+	cb, _ := callbacks.Load(goid.Current())
 	current, _ := cb.(*callback)
 	return current
-}
-
-// goroutineID returns the id in the first line of this goroutine's stack trace: "goroutine 18 [running]: …".
-func goroutineID() uint64 {
-	const prefix = len("goroutine ")
-	var b [prefix + 20]byte
-	id := uint64(0)
-	for _, c := range b[prefix:max(runtime.Stack(b[:], false), prefix)] {
-		if c < '0' || c > '9' {
-			break
-		}
-		id = id*10 + uint64(c-'0')
-	}
-	return id
 }
 
 // mayAwait reports whether a Close within cb may wait until others have returned. cb is nil outside of callbacks, where

@@ -5,6 +5,8 @@ import (
 	"maps"
 	"slices"
 	"sync"
+
+	"github.com/vivarium-go/vivarium/internal/base/goid"
 )
 
 // loop is a running call that passes work to the program's code: Receive, Messages, Handle, Records or a transaction.
@@ -29,7 +31,7 @@ type loopSet struct {
 
 // begin adds a loop, which the caller must pass to end. After stop, the new loop's intake has ended already.
 func (s *loopSet) begin(ctx context.Context, name string) *loop {
-	l := &loop{name: name, goroutine: goroutineID(), done: make(chan struct{})}
+	l := &loop{name: name, goroutine: goid.Current(), done: make(chan struct{})}
 	l.handlerCtx, l.cancelHandlers = context.WithCancel(ctx)
 	l.intakeCtx, l.stopIntake = context.WithCancel(l.handlerCtx)
 
@@ -67,7 +69,7 @@ func (s *loopSet) stop() []*loop {
 
 // hasCaller reports whether the calling goroutine is inside one of the loops.
 func (s *loopSet) hasCaller() bool {
-	id := goroutineID()
+	id := goid.Current()
 
 	s.mu.Lock()
 	defer s.mu.Unlock()

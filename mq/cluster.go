@@ -6,7 +6,7 @@ import (
 	"log/slog"
 	"sync"
 
-	"github.com/vivarium-go/vivarium/internal/testtools/testwatch"
+	"github.com/vivarium-go/vivarium/internal/base/starthook"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/localcluster"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -59,7 +59,7 @@ type ClusterConfig struct {
 // Cluster is a set of brokers in this process, with or without an ensemble of their own. All methods are safe for
 // concurrent use.
 type Cluster struct {
-	cluster *localcluster.Cluster
+	cluster clusterImpl
 	logger  *slog.Logger
 	ctx     context.Context // ends when the cluster was closed, and the clients of Connect with it
 	cancel  context.CancelFunc
@@ -78,9 +78,9 @@ func StartCluster(ctx context.Context, cfg ClusterConfig) (*Cluster, error) {
 	if err != nil {
 		return nil, err
 	}
-	out := &Cluster{cluster: c, logger: cfg.Logger, brokers: map[int32]*Broker{}}
+	out := &Cluster{cluster: clusterAdapter{c}, logger: cfg.Logger, brokers: map[int32]*Broker{}}
 	out.ctx, out.cancel = newLifetimeContext(c.Token())
-	testwatch.Started("cluster", out.ctx.Err, out.Close)
+	starthook.Started("cluster", out.ctx.Err, out.Close)
 	return out, nil
 }
 
@@ -176,7 +176,7 @@ func (c *Cluster) IDs() []int32 { return c.cluster.IDs() }
 func (c *Cluster) Broker(id int32) *Broker {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	b := c.cluster.Broker(id)
+	b := c.cluster.runningBroker(id)
 	if b == nil {
 		delete(c.brokers, id)
 		return nil

@@ -5,7 +5,7 @@ import (
 	"crypto/tls"
 	"log/slog"
 
-	"github.com/vivarium-go/vivarium/internal/testtools/testwatch"
+	"github.com/vivarium-go/vivarium/internal/base/starthook"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/node"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
@@ -85,7 +85,8 @@ var ErrNodeRemoved = node.ErrRemoved
 // Node is a ZooKeeper server and a broker that share a process and a data directory. If one of them ends, the whole
 // node ends. All methods are safe for concurrent use.
 type Node struct {
-	node   *node.Node
+	node   nodeImpl
+	server *zk.Server
 	broker Broker
 	logger *slog.Logger
 	ctx    context.Context // ends when the node was closed, and the clients of Connect with it
@@ -112,9 +113,9 @@ func StartNode(ctx context.Context, cfg NodeConfig) (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	out := &Node{node: n, broker: Broker{n.Broker}, logger: cfg.Logger}
+	out := &Node{node: n, server: n.Server, broker: Broker{brokerAdapter{n.Broker}}, logger: cfg.Logger}
 	out.ctx, out.cancel = newLifetimeContext(n.Token())
-	testwatch.Started("node", out.Err, out.Close)
+	starthook.Started("node", out.Err, out.Close)
 	return out, nil
 }
 
@@ -122,7 +123,7 @@ func StartNode(ctx context.Context, cfg NodeConfig) (*Node, error) {
 func (n *Node) Broker() *Broker { return &n.broker }
 
 // Server returns the node's ZooKeeper server.
-func (n *Node) Server() *zk.Server { return n.node.Server }
+func (n *Node) Server() *zk.Server { return n.server }
 
 // Connect returns a client of the whole cluster, with the broker's own certificate and login. Shutdown and Close close
 // it if it is still open.
@@ -137,7 +138,7 @@ func (n *Node) ConnectWith(ctx context.Context, cfg ClientConfig) (*Client, erro
 	if err != nil {
 		return nil, err
 	}
-	client.timestampClock = n.node.Broker.Clock()
+	client.timestampClock = n.broker.broker.Clock()
 	return client, nil
 }
 

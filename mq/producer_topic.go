@@ -2,6 +2,7 @@ package mq
 
 import (
 	"context"
+	"iter"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -15,7 +16,13 @@ import (
 // topic that grows, is deleted or is created again.
 
 // producerTopics has the topics of a producer by name. Adding one to thousands copies only a few.
-type producerTopics = hashtrie.Map[string, *producerTopic]
+type producerTopics struct {
+	byName hashtrie.Map[string, *producerTopic]
+}
+
+func (m producerTopics) Get(name string) *producerTopic         { return hashtrie.Get(m.byName, name) }
+func (m producerTopics) All() iter.Seq2[string, *producerTopic] { return hashtrie.All(m.byName) }
+func (m producerTopics) Keys() iter.Seq[string]                 { return hashtrie.Keys(m.byName) }
 
 // producerTopic holds a topic's partitions.
 type producerTopic struct {
@@ -125,7 +132,7 @@ func (p *Producer) addTopic(name string, v *transport.View) (*producerTopic, err
 		t.partitions.Store(&[]*producerPartition{})
 		t.growLocked(len(v.Topics.Get(name).Partitions))
 		t.sticky.Store(int32(p.c.random.intN(len(v.Topics.Get(name).Partitions))))
-		p.topics.Store(new(p.topics.Load().With(name, t)))
+		p.topics.Store(&producerTopics{hashtrie.With(p.topics.Load().byName, name, t)})
 		var tracked context.Context
 		tracked, t.untrack = context.WithCancel(p.ctx)
 		p.c.cluster.Track(tracked, p.cfg.AutoCreateTopics, t.metadataChanged, name)
@@ -182,7 +189,7 @@ func (t *producerTopic) missingForLongLocked(tv *transport.Topic) bool {
 // dropLocked fails the records of a deleted topic, to free the buffer for other topics. The producer's mutex is held.
 func (p *Producer) dropLocked(t *producerTopic) {
 	t.untrack()
-	p.topics.Store(new(p.topics.Load().Without(t.name)))
+	p.topics.Store(&producerTopics{hashtrie.Without(p.topics.Load().byName, t.name)})
 	for _, pp := range *t.partitions.Load() {
 		pp.close(ErrUnknownTopicOrPartition)
 	}

@@ -142,7 +142,7 @@ func TestBrokerComparesClocksBeforeItDatesRecords(t *testing.T) {
 		restarted := make(chan error, 1)
 		go func() { restarted <- t.cluster.Restart(t.ctx, 1) }()
 		registered := func(img *metadata.Image) bool { return img.Brokers[1] != nil }
-		require.NoError(t, t.cluster.Broker(2).broker.View().Await(t.ctx, registered))
+		require.NoError(t, t.cluster.Broker(2).broker.(brokerAdapter).View().Await(t.ctx, registered))
 		synctest.Wait()
 		t.fill("restarted", nil, 1) // clients do not wait for the end of a start
 		require.NoError(t, <-restarted)

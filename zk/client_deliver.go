@@ -5,8 +5,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/goid"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
-	"github.com/vivarium-go/vivarium/internal/base/workers"
 )
 
 // replyDelayMax is how long a running callback may delay the replies that arrived after its event; they are released
@@ -221,7 +221,7 @@ func (d *delivery) run() {
 		}
 		d.endOnce.Do(func() { close(d.done) })
 	}()
-	id := workers.GoroutineID()
+	id := goid.Current()
 	for {
 		drain, ended := d.begin()
 		if ended {
@@ -325,7 +325,7 @@ func (d *delivery) runsCallback() bool {
 // inCallback reports whether the caller is a callback. If so, the caller is about to wait for a response, so inCallback
 // makes sure that another goroutine reads the connection.
 func (d *delivery) inCallback() bool {
-	if !d.runsCallback() || workers.GoroutineID() != d.gid.Load() {
+	if !d.runsCallback() || goid.Current() != d.gid.Load() {
 		return false
 	}
 	d.replaceBusyReader()

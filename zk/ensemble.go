@@ -7,7 +7,7 @@ import (
 	"log/slog"
 	"sync"
 
-	"github.com/vivarium-go/vivarium/internal/testtools/testwatch"
+	"github.com/vivarium-go/vivarium/internal/base/starthook"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/ensemble"
 )
@@ -51,7 +51,7 @@ func (c EnsembleConfig) internal() ensemble.Config {
 // Ensemble is a running ensemble in this process. Its methods are safe for concurrent use, except that Kill, Stop and
 // Restart must not overlap for one server.
 type Ensemble struct {
-	ensemble *ensemble.Ensemble
+	ensemble ensembleImpl
 	network  Network
 	log      *slog.Logger
 
@@ -83,8 +83,8 @@ func StartEnsemble(ctx context.Context, cfg EnsembleConfig) (*Ensemble, error) {
 	if err != nil {
 		return nil, err
 	}
-	testwatch.Started("ensemble", e.Err, e.Close)
-	return &Ensemble{ensemble: e, network: cfg.Network, log: cfg.Logger, servers: make(map[int64]*Server)}, nil
+	starthook.Started("ensemble", e.Err, e.Close)
+	return &Ensemble{ensemble: ensembleAdapter{e}, network: cfg.Network, log: cfg.Logger, servers: make(map[int64]*Server)}, nil
 }
 
 // Ready waits until every server that has not been stopped serves clients.
@@ -100,7 +100,7 @@ func (e *Ensemble) IDs() []int64 { return e.ensemble.IDs() }
 func (e *Ensemble) Server(id int64) *Server {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	s := e.ensemble.Server(id)
+	s := e.ensemble.latestServer(id)
 	if s == nil {
 		return nil
 	}

@@ -6,7 +6,7 @@ import (
 	"net"
 	"net/http"
 
-	"github.com/vivarium-go/vivarium/internal/testtools/testwatch"
+	"github.com/vivarium-go/vivarium/internal/base/starthook"
 	"github.com/vivarium-go/vivarium/zk/internal/report"
 	"github.com/vivarium-go/vivarium/zk/internal/server"
 )
@@ -26,7 +26,7 @@ var ErrNoState = server.ErrNoState
 var ErrNotServing = server.ErrNotServing
 
 // Server is one member of an ensemble, created by StartServer. Its methods are safe for concurrent use.
-type Server struct{ server *server.Server }
+type Server struct{ server serverImpl }
 
 // ServerStatus is a server's own view of its role and progress.
 type ServerStatus struct {
@@ -49,8 +49,8 @@ func StartServer(ctx context.Context, cfg Config) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
-	testwatch.Started("server", s.Err, s.Close)
-	return &Server{s}, nil
+	starthook.Started("server", s.Err, s.Close)
+	return &Server{serverAdapter{s}}, nil
 }
 
 // ID returns the server's id.
@@ -89,11 +89,11 @@ func (s *Server) ResetStats() { s.server.ResetStats() }
 // The command snapshot streams the input of Restore. Its Authorization header must identify the super user, or a user
 // to whom the ACL of / grants all permissions. There is no command restore: see Restore. The command disk, which
 // ZooKeeper lacks, gives the state of the disk, its free space and the repairs, also while the server does not serve.
-func (s *Server) AdminHandler() http.Handler { return s.server.Reports().AdminHandler() }
+func (s *Server) AdminHandler() http.Handler { return s.server.adminHandler() }
 
 // MetricsHandler serves the server's metrics in Prometheus' text format, under the names that ZooKeeper's own provider
 // uses. ZooKeeper mounts them at /metrics.
-func (s *Server) MetricsHandler() http.Handler { return s.server.Reports().MetricsHandler() }
+func (s *Server) MetricsHandler() http.Handler { return s.server.metricsHandler() }
 
 // WriteSnapshot writes the server's state to w, as input for Restore, and returns the zxid of that state. The server
 // keeps running. WriteSnapshot stops at an error from w, or between two writes if ctx has ended.

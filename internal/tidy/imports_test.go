@@ -22,7 +22,7 @@ var layers = map[string][]string{
 	"zk":                                   {"zk/internal", "wal/vfs", "internal", "internal/base/wake"},
 	"zk/recipes":                           {"zk", "internal/base/retry", "internal/base/wake"},
 	"zk/zktest":                            {"internal/testtools/inject", "internal/base/memnet", "zk/internal/intercept", "zk/internal/jute", "internal/testtools/testwatch", "zk", "wal/vfs", "internal/base/retry"},
-	"mq":                                   {"internal/base/pause", "internal/base/beat", "internal/base/clock", "internal/base/hashtrie", "internal/base/memnet", "internal/base/timer", "internal/testtools/testwatch", "mq/internal", "internal/security/tlsrenew", "zk", "wal/vfs", "internal/base/loglimit", "internal/base/nowait", "internal/base/retry", "internal/base/placement", "internal/base/wake"},
+	"mq":                                   {"internal/base/pause", "internal/base/beat", "internal/base/clock", "internal/base/hashtrie", "internal/base/memnet", "internal/base/timer", "internal/base/goid", "internal/base/starthook", "mq/internal", "internal/security/tlsrenew", "zk", "wal/vfs", "internal/base/loglimit", "internal/base/nowait", "internal/base/retry", "internal/base/placement", "internal/base/wake"},
 	"mq/mqtest":                            {"internal/base/pause", "internal/testtools/inject", "internal/base/memnet", "mq/internal/api/backend", "mq/internal/coordinator/classicgroup", "mq/internal/api/intercept", "mq/internal/protocol/kerr", "mq/internal/protocol/relay", "internal/testtools/testwatch", "mq", "mq/amqp", "mq/mqtt", "mq/stomp", "zk", "wal/vfs", "internal/base/retry"},
 	"mq/internal/broker":                   {"mq/internal", "zk", "wal", "internal"},
 	"mq/internal/api/backend":              {"internal/base/intervals", "mq/internal/backup/backupwire", "mq/internal/queue/queueadmin", "mq/internal/cluster/acl", "mq/internal/protocol/batch", "mq/internal/protocol/codec", "mq/internal/coordinator/consumergroup", "mq/internal/queue/delay", "mq/internal/coordinator/classicgroup", "mq/internal/protocol/kerr", "mq/internal/cluster/zklayout", "mq/internal/cluster/metadata", "mq/internal/cluster/quota", "mq/internal/queue/share", "mq/internal/coordinator/txn", "mq/internal/protocol/wire", "internal/base/wake"},
@@ -87,7 +87,7 @@ var layers = map[string][]string{
 	"internal/mqtt/sessionadmin": {"internal/mqtt/filter", "zk"},
 	"internal/mqtt":              {"internal/mqtt", "internal/base/invariant"},
 
-	"mq/crashtest": {"mq", "mq/mqtest", "zk", "internal/base/memnet", "internal/base/retry", "internal/testtools/stacks"},
+	"mq/crashtest": {"mq", "mq/mqtest", "zk", "internal/base/memnet", "internal/base/goid", "internal/base/retry", "internal/testtools"},
 
 	"mq/internal/client/address":    {},
 	"mq/internal/client/fetchlimit": {},
@@ -230,7 +230,16 @@ func TestLayers(t *testing.T) {
 	}
 }
 
+// isLibrary reports whether a directory is part of what a service links. The test kits' names end in "test".
+func isLibrary(dir string) bool {
+	top, _, _ := strings.Cut(dir, "/")
+	return slices.Contains([]string{"mq", "zk", "wal"}, top) && !strings.HasSuffix(dir, "test")
+}
+
 func mayImport(dir, target string) bool {
+	if isLibrary(dir) && strings.HasPrefix(target, "internal/testtools/") {
+		return false
+	}
 	if target == "internal/base/lazy" { // it stands for an initialized variable, which any package may have
 		return true
 	}

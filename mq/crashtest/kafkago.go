@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/goid"
 	"github.com/vivarium-go/vivarium/internal/testtools/stacks"
 )
 
@@ -29,13 +30,13 @@ type serialConn struct {
 }
 
 type pendingRequest struct {
-	goroutine string // a request may take several writes, all from this one
+	goroutine uint64 // a request may take several writes, all from this one
 	sent      time.Time
 	responded chan struct{}
 }
 
 func (c *serialConn) Write(b []byte) (int, error) {
-	goroutine := stacks.Current().ID
+	goroutine := goid.Current()
 	if first := c.pending.Load(); first != nil && first.goroutine != goroutine && !first.await() {
 		_ = c.Close() // both requests fail
 	}
@@ -49,7 +50,7 @@ func (c *serialConn) Write(b []byte) (int, error) {
 
 func (c *serialConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
-	if request := c.pending.Load(); request != nil && request.goroutine == stacks.Current().ID {
+	if request := c.pending.Load(); request != nil && request.goroutine == goid.Current() {
 		c.pending.CompareAndSwap(request, nil)
 		close(request.responded)
 	}

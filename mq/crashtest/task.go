@@ -3,21 +3,22 @@ package crashtest
 import (
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/goid"
 	"github.com/vivarium-go/vivarium/internal/testtools/stacks"
 )
 
 // task is a goroutine that runs the test's code. The cluster's timers run for ever, so the bubble reports no deadlock
 // if that code hangs. Every wait for a task therefore has a limit.
 type task struct {
-	goroutine string
+	goroutine uint64
 	done      chan struct{}
 }
 
 func startTask(run func()) *task {
-	id, done := make(chan string), make(chan struct{})
+	id, done := make(chan uint64), make(chan struct{})
 	go func() {
 		defer close(done)
-		id <- stacks.Current().ID
+		id <- goid.Current()
 		run()
 	}()
 	return &task{goroutine: <-id, done: done}

@@ -20,6 +20,8 @@ var seed = maphash.MakeSeed()
 
 // Map is an immutable map, which is safe for concurrent use. The zero value is empty. Two Maps are == only if they have
 // the same entries, and a Map is == to its copies.
+//
+// Its operations are functions, since methods would be compiled again in every importer: see mq/fronts.go.
 type Map[K comparable, V any] struct {
 	root *node[K, V]
 	len  int
@@ -38,10 +40,10 @@ type entry[K comparable, V any] struct {
 }
 
 // Len returns the number of entries.
-func (m Map[K, V]) Len() int { return m.len }
+func Len[K comparable, V any](m Map[K, V]) int { return m.len }
 
 // Lookup returns the value of a key, and whether the map has it. It does not allocate.
-func (m Map[K, V]) Lookup(key K) (value V, ok bool) {
+func Lookup[K comparable, V any](m Map[K, V], key K) (value V, ok bool) {
 	n := m.root
 	if n == nil {
 		return value, false
@@ -52,53 +54,53 @@ func (m Map[K, V]) Lookup(key K) (value V, ok bool) {
 			return value, false
 		}
 	}
-	if i := n.index(hash, key); i >= 0 {
+	if i := index(n, hash, key); i >= 0 {
 		return n.entries[i].value, true
 	}
 	return value, false
 }
 
 // Get returns the value of a key, or the zero value.
-func (m Map[K, V]) Get(key K) V {
-	value, _ := m.Lookup(key)
+func Get[K comparable, V any](m Map[K, V], key K) V {
+	value, _ := Lookup(m, key)
 	return value
 }
 
 // With returns a map in which the key has this value.
-func (m Map[K, V]) With(key K, value V) Map[K, V] {
-	if _, ok := m.Lookup(key); !ok {
+func With[K comparable, V any](m Map[K, V], key K, value V) Map[K, V] {
+	if _, ok := Lookup(m, key); !ok {
 		m.len++
 	}
-	m.root = m.root.with(&entry[K, V]{maphash.Comparable(seed, key), key, value}, 0)
+	m.root = with(m.root, &entry[K, V]{maphash.Comparable(seed, key), key, value}, 0)
 	return m
 }
 
 // Without returns a map that lacks the key.
-func (m Map[K, V]) Without(key K) Map[K, V] {
-	if _, ok := m.Lookup(key); ok {
-		m.root = m.root.without(maphash.Comparable(seed, key), key, 0)
+func Without[K comparable, V any](m Map[K, V], key K) Map[K, V] {
+	if _, ok := Lookup(m, key); ok {
+		m.root = without(m.root, maphash.Comparable(seed, key), key, 0)
 		m.len--
 	}
 	return m
 }
 
 // All yields the entries in no particular order.
-func (m Map[K, V]) All() iter.Seq2[K, V] {
+func All[K comparable, V any](m Map[K, V]) iter.Seq2[K, V] {
 	return func(yield func(K, V) bool) {
-		m.root.each(func(e *entry[K, V]) bool { return yield(e.key, e.value) })
+		each(m.root, func(e *entry[K, V]) bool { return yield(e.key, e.value) })
 	}
 }
 
 // Keys yields the keys in no particular order.
-func (m Map[K, V]) Keys() iter.Seq[K] { return m.Changed(Map[K, V]{}) }
+func Keys[K comparable, V any](m Map[K, V]) iter.Seq[K] { return Changed(m, Map[K, V]{}) }
 
 // Changed yields each key that only one of two maps has, or that was set between them, even to the same value. If one
 // map was made from the other, the cost is that of the changes.
-func (m Map[K, V]) Changed(other Map[K, V]) iter.Seq[K] {
-	return func(yield func(K) bool) { m.root.changed(other.root, yield) }
+func Changed[K comparable, V any](m Map[K, V], other Map[K, V]) iter.Seq[K] {
+	return func(yield func(K) bool) { changed(m.root, other.root, yield) }
 }
 
-func (n *node[K, V]) index(hash uint64, key K) int {
+func index[K comparable, V any](n *node[K, V], hash uint64, key K) int {
 	for i, e := range n.entries {
 		if e.hash == hash && e.key == key {
 			return i
@@ -108,12 +110,12 @@ func (n *node[K, V]) index(hash uint64, key K) int {
 }
 
 // with returns a copy of the node that has the entry. The levels above have used shift bits of the hash.
-func (n *node[K, V]) with(e *entry[K, V], shift uint) *node[K, V] {
+func with[K comparable, V any](n *node[K, V], e *entry[K, V], shift uint) *node[K, V] {
 	if n == nil {
 		return &node[K, V]{entries: []*entry[K, V]{e}}
 	}
 	var children [fanout]*node[K, V]
-	switch i := n.index(e.hash, e.key); {
+	switch i := index(n, e.hash, e.key); {
 	case i >= 0:
 		return &node[K, V]{entries: slices.Concat(n.entries[:i], n.entries[i+1:], []*entry[K, V]{e})}
 	case n.children != nil:
@@ -125,29 +127,29 @@ func (n *node[K, V]) with(e *entry[K, V], shift uint) *node[K, V] {
 	// The new entry goes into a child. If n is a full leaf, so do its entries, which splits it.
 	for _, e := range append(slices.Clip(n.entries), e) {
 		child := &children[e.hash>>shift%fanout]
-		*child = (*child).with(e, shift+levelBits)
+		*child = with(*child, e, shift+levelBits)
 	}
 	return &node[K, V]{children: new(children)}
 }
 
 // without returns a copy of the node without a key that it has, or nil if that was its last.
-func (n *node[K, V]) without(hash uint64, key K, shift uint) *node[K, V] {
+func without[K comparable, V any](n *node[K, V], hash uint64, key K, shift uint) *node[K, V] {
 	if n.children == nil {
 		if len(n.entries) == 1 {
 			return nil
 		}
-		i := n.index(hash, key)
+		i := index(n, hash, key)
 		return &node[K, V]{entries: slices.Concat(n.entries[:i], n.entries[i+1:])}
 	}
 	children, i := *n.children, hash>>shift%fanout
-	children[i] = children[i].without(hash, key, shift+levelBits)
+	children[i] = without(children[i], hash, key, shift+levelBits)
 	if children == [fanout]*node[K, V]{} {
 		return nil
 	}
 	return &node[K, V]{children: &children}
 }
 
-func (n *node[K, V]) each(yield func(*entry[K, V]) bool) bool {
+func each[K comparable, V any](n *node[K, V], yield func(*entry[K, V]) bool) bool {
 	if n == nil {
 		return true
 	}
@@ -156,18 +158,18 @@ func (n *node[K, V]) each(yield func(*entry[K, V]) bool) bool {
 			return false
 		}
 	}
-	return n.children == nil || !slices.ContainsFunc(n.children[:], func(child *node[K, V]) bool { return !child.each(yield) })
+	return n.children == nil || !slices.ContainsFunc(n.children[:], func(child *node[K, V]) bool { return !each(child, yield) })
 }
 
 // changed compares two nodes at the same place of their trees.
-func (n *node[K, V]) changed(other *node[K, V], yield func(K) bool) bool {
+func changed[K comparable, V any](n *node[K, V], other *node[K, V], yield func(K) bool) bool {
 	if n == other {
 		return true
 	}
 	bothExist := n != nil && other != nil
 	if bothExist && n.children != nil && other.children != nil {
 		for i, child := range n.children {
-			if !child.changed(other.children[i], yield) {
+			if !changed(child, other.children[i], yield) {
 				return false
 			}
 		}
@@ -182,10 +184,11 @@ func (n *node[K, V]) changed(other *node[K, V], yield func(K) bool) bool {
 	if n != nil {
 		few = slices.Clone(n.entries)
 	}
-	more := other.each(func(e *entry[K, V]) bool {
+	more := each(other, func(e *entry[K, V]) bool {
 		same := slices.Contains(few, e)
 		few = slices.DeleteFunc(few, func(f *entry[K, V]) bool { return f.key == e.key })
 		return same || yield(e.key)
 	})
+
 	return more && !slices.ContainsFunc(few, func(e *entry[K, V]) bool { return !yield(e.key) })
 }

@@ -19,9 +19,9 @@ func TestVersionsAgreeWithGoMaps(t *testing.T) {
 	for step := range 4000 {
 		key := strconv.Itoa(rng.IntN(keys))
 		if rng.IntN(4000) > step {
-			m, model[key] = m.With(key, step), step
+			m, model[key] = With(m, key, step), step
 		} else {
-			m = m.Without(key)
+			m = Without(m, key)
 			delete(model, key)
 		}
 		if step%200 == 0 {
@@ -29,30 +29,30 @@ func TestVersionsAgreeWithGoMaps(t *testing.T) {
 		}
 	}
 	for version, want := range versions {
-		require.Equal(t, want, maps.Collect(version.All()))
-		require.Equal(t, len(want), version.Len())
+		require.Equal(t, want, maps.Collect(All(version)))
+		require.Equal(t, len(want), Len(version))
 		var changed []string
 		for i := range keys {
 			value, had := want[strconv.Itoa(i)]
 			if now, has := model[strconv.Itoa(i)]; now != value || has != had {
 				changed = append(changed, strconv.Itoa(i))
 			}
-			if got, ok := version.Lookup(strconv.Itoa(i)); got != value || ok != had {
+			if got, ok := Lookup(version, strconv.Itoa(i)); got != value || ok != had {
 				t.Fatalf("key %d: got %d, %v, want %d, %v", i, got, ok, value, had)
 			}
 		}
 		slices.Sort(changed)
-		require.Equal(t, changed, slices.Sorted(m.Changed(version)))
-		require.Equal(t, changed, slices.Sorted(version.Changed(m)))
+		require.Equal(t, changed, slices.Sorted(Changed(m, version)))
+		require.Equal(t, changed, slices.Sorted(Changed(version, m)))
 	}
-	for range m.Changed(Map[string, int]{}) {
+	for range Changed(m, Map[string, int]{}) {
 		break
 	}
-	for range m.All() {
+	for range All(m) {
 		break
 	}
-	for key := range m.All() {
-		m = m.Without(key)
+	for key := range All(m) {
+		m = Without(m, key)
 	}
 	require.Zero(t, m)
 }
@@ -60,11 +60,11 @@ func TestVersionsAgreeWithGoMaps(t *testing.T) {
 func TestEqualHashes(t *testing.T) {
 	var root *node[int, int]
 	for key := range 2 * leafMax {
-		root = root.with(&entry[int, int]{7, key, key}, 0)
+		root = with(root, &entry[int, int]{7, key, key}, 0)
 	}
-	require.Len(t, maps.Collect(Map[int, int]{root: root}.All()), 2*leafMax)
+	require.Len(t, maps.Collect(All(Map[int, int]{root: root})), 2*leafMax)
 	for key := range 2 * leafMax {
-		root = root.without(7, key, 0)
+		root = without(root, 7, key, 0)
 	}
 	require.Nil(t, root)
 }

@@ -1,11 +1,11 @@
 package workers
 
 import (
-	"bytes"
 	"runtime"
-	"strconv"
 	"sync"
 	"sync/atomic"
+
+	"github.com/vivarium-go/vivarium/internal/base/goid"
 )
 
 const (
@@ -36,7 +36,7 @@ type Pool struct {
 
 // Worker is one of a pool's goroutines, or any other one that does the same work.
 type Worker struct {
-	// Goroutine is the worker's GoroutineID.
+	// Goroutine is the id of the worker's goroutine.
 	Goroutine uint64
 	// Buffer is scratch space for reads on this goroutine, and is free again while callbacks run. For a worker without
 	// a pool it is nil until a user allocates it.
@@ -54,7 +54,7 @@ func New() *Pool {
 }
 
 // Self returns the calling goroutine as a worker without a pool.
-func Self() *Worker { return &Worker{Goroutine: GoroutineID()} }
+func Self() *Worker { return &Worker{Goroutine: goid.Current()} }
 
 // Join adds a member, which may call Run until it leaves.
 func (p *Pool) Join() {
@@ -114,7 +114,7 @@ func (w *Worker) MayBlock() {
 
 // work is a goroutine of the pool. It holds no lock around fn, which may panic or end the goroutine.
 func (p *Pool) work() {
-	w := &Worker{Goroutine: GoroutineID(), Buffer: make([]byte, bufferBytes), pool: p}
+	w := &Worker{Goroutine: goid.Current(), Buffer: make([]byte, bufferBytes), pool: p}
 	for fn := p.next(w); fn != nil; fn = p.next(w) {
 		fn(w)
 	}
@@ -169,16 +169,4 @@ func (p *Pool) waitLocked() bool {
 	}
 	p.mu.signalled--
 	return true
-}
-
-// GoroutineID returns the caller's number, as in "goroutine 17 [running]:". It takes about a microsecond.
-func GoroutineID() uint64 {
-	var buf [48]byte
-	b := bytes.TrimPrefix(buf[:runtime.Stack(buf[:], false)], []byte("goroutine "))
-	if i := bytes.IndexByte(b, ' '); i > 0 {
-		if id, err := strconv.ParseUint(string(b[:i]), 10, 64); err == nil {
-			return id
-		}
-	}
-	return 0
 }

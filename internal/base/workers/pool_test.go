@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/base/goid"
 	"github.com/vivarium-go/vivarium/internal/base/workers"
 )
 
@@ -89,11 +90,11 @@ func TestHandKnowsItsGoroutine(t *testing.T) {
 	ids := make(chan [2]uint64)
 	c.Run(func(h *workers.Worker) {
 		h.MayBlock()
-		ids <- [2]uint64{h.Goroutine, workers.GoroutineID()}
+		ids <- [2]uint64{h.Goroutine, goid.Current()}
 	})
 	got := <-ids
 	require.Equal(t, got[1], got[0])
-	require.NotEqual(t, workers.GoroutineID(), got[0])
+	require.NotEqual(t, goid.Current(), got[0])
 	workers.Self().MayBlock() // harmless without a pool
-	require.Equal(t, workers.GoroutineID(), workers.Self().Goroutine)
+	require.Equal(t, goid.Current(), workers.Self().Goroutine)
 }

@@ -161,7 +161,7 @@ func isBusy(g stacks.Goroutine) bool {
 func report(out io.Writer, test string, culprits []stacks.Goroutine) {
 	fmt.Fprintf(out, "%s: virtual time stands still in its synctest bubble.\n", test)
 	for _, g := range culprits[:min(len(culprits), culpritsShownMax)] {
-		fmt.Fprintf(out, "Goroutine %s %s.\n%v\n\n", g.ID, diagnose(g), g)
+		fmt.Fprintf(out, "Goroutine %d %s.\n%v\n\n", g.ID, diagnose(g), g)
 	}
 }
 

@@ -7,19 +7,22 @@ import (
 	"runtime"
 	"runtime/debug"
 	"strings"
+
+	"github.com/vivarium-go/vivarium/internal/base/goid"
 )
 
 // Goroutine is one goroutine at one moment.
 type Goroutine struct {
-	ID     string
-	State  string // such as "running", "sync.Mutex.Lock" or "select (durable)"
-	Bubble string // the number of its bubble, or ""
-	Frames string
+	ID      uint64
+	Creator uint64 // the id of the goroutine that started it, or 0
+	State   string // such as "running", "sync.Mutex.Lock" or "select (durable)"
+	Bubble  string // the number of its bubble, or ""
+	Frames  string
 }
 
 // String returns the goroutine's stack trace.
 func (g Goroutine) String() string {
-	return fmt.Sprintf("goroutine %s [%s]:\n%s", g.ID, g.State, g.Frames)
+	return fmt.Sprintf("goroutine %d [%s]:\n%s", g.ID, g.State, g.Frames)
 }
 
 // Current returns the calling goroutine.
@@ -45,7 +48,9 @@ func All() []Goroutine {
 func parse(trace string) (g Goroutine) {
 	header, frames, _ := strings.Cut(trace, "\n")
 	g.Frames = strings.TrimSpace(frames)
-	g.ID, _, _ = strings.Cut(strings.TrimPrefix(header, "goroutine "), " ")
+	g.ID = goid.Parse([]byte(header))
+	_, creation, _ := strings.Cut(frames, "\ncreated by ")
+	g.Creator = goid.Parse([]byte(creation))
 
 	_, status, _ := strings.Cut(header, "[")
 	status, _, _ = strings.Cut(status, "]")

@@ -1,18 +1,18 @@
 // Package testwatch holds what mqtest and zktest share: a logger that writes to the test's output, and a check for
-// servers that a test starts and does not close. It does not import testing, because mq and zk report every start to
-// it. Outside tests that costs a lookup in an empty map.
+// servers that a test starts and does not close.
 package testwatch
 
 import (
 	"fmt"
 	"io"
 	"runtime"
-	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
 
-	"github.com/vivarium-go/vivarium/internal/base/lazy"
+	"github.com/vivarium-go/vivarium/internal/base/goid"
+	"github.com/vivarium-go/vivarium/internal/base/starthook"
+	"github.com/vivarium-go/vivarium/internal/testtools/stacks"
 )
 
 // Test is the subset of testing.TB that this package needs.
@@ -40,23 +40,16 @@ type watch struct {
 // watches is keyed by the test's goroutine, so that parallel tests are not blamed for each other's servers.
 var watches = struct {
 	sync.Mutex
-	m map[string]*watch
-}{m: map[string]*watch{}}
-
-var goroutinePattern = lazy.Regexp{Expr: `(?m)^(?:created by .* in )?goroutine (\d+)`}
-
-// goroutines returns the number of the calling goroutine, and then that of its creator.
-func goroutines() (numbers []string) {
-	for _, m := range goroutinePattern.Get().FindAllSubmatch(debug.Stack(), 2) {
-		numbers = append(numbers, string(m[1]))
-	}
-	return numbers
-}
+	m map[uint64]*watch
+}{m: map[uint64]*watch{}}
 
 // Watch reports, at the end of the test, the servers that were started after this call and still run. It covers the
 // test's goroutine and the goroutines that it creates. With strict, such a server fails the test and is closed.
 func Watch(t Test, strict bool) {
-	id, w := goroutines()[0], &watch{strict: strict}
+	starthook.Set(record)
+	id := goid.Current()
+	w := &watch{strict: strict}
+
 	watches.Lock()
 	defer watches.Unlock()
 	outer := watches.m[id]
@@ -95,14 +88,15 @@ func (w *watch) report(t Test) {
 	}
 }
 
-// Started records that a server was started. ended must return an error once the server has stopped.
-func Started(what string, ended, close func() error) {
+// record adds a server to the watch of the test that has started it.
+func record(what string, ended, close func() error) {
 	watches.Lock()
 	defer watches.Unlock()
 	if len(watches.m) == 0 {
 		return
 	}
-	for _, id := range goroutines() {
+	g := stacks.Current()
+	for _, id := range []uint64{g.ID, g.Creator} {
 		if w := watches.m[id]; w != nil {
 			w.started = append(w.started, started{what, Caller(), ended, close})
 			return

@@ -7,6 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/hashtrie"
 	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/quota"
@@ -50,14 +51,14 @@ func (s *Server) quotaCandidates(req *kmsg.DescribeClientQuotasRequest) iter.Seq
 	var e quota.Entity
 	for _, c := range req.Components {
 		if c.MatchType != kmsg.QuotasMatchTypeExact {
-			return configs.All()
+			return hashtrie.All(configs)
 		}
 		*e.Part(c.EntityType) = quota.Named(*c.Match)
 	}
 	if !req.Strict {
-		return configs.All()
+		return hashtrie.All(configs)
 	}
-	return func(yield func(quota.Entity, map[string]string) bool) { yield(e, configs.Get(e)) }
+	return func(yield func(quota.Entity, map[string]string) bool) { yield(e, hashtrie.Get(configs, e)) }
 }
 
 func checkQuotaFilter(req *kmsg.DescribeClientQuotasRequest) backend.Outcome {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/hashtrie"
 	"github.com/vivarium-go/vivarium/mq/internal/api/apimsg"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/quota"
@@ -23,7 +24,7 @@ func (s *Server) describeUserSCRAMCredentials(cl *call, req *kmsg.DescribeUserSC
 		requested[u.Name]++
 	}
 	if len(req.Users) == 0 {
-		for e := range configs.All() {
+		for e := range hashtrie.All(configs) {
 			requested[e.User.Name] = 0
 		}
 	}
@@ -31,7 +32,7 @@ func (s *Server) describeUserSCRAMCredentials(cl *call, req *kmsg.DescribeUserSC
 	for _, user := range slices.Sorted(maps.Keys(requested)) {
 		r := kmsg.DescribeUserSCRAMCredentialsResponseResult{User: user}
 		for _, m := range sasl.SCRAMs {
-			if c, ok := sasl.ParseCredential(configs.Get(quota.Entity{User: quota.Named(user)})[m.Name]); ok {
+			if c, ok := sasl.ParseCredential(hashtrie.Get(configs, quota.Entity{User: quota.Named(user)})[m.Name]); ok {
 				r.CredentialInfos = append(r.CredentialInfos, kmsg.DescribeUserSCRAMCredentialsResponseResultCredentialInfo{Mechanism: m.Code, Iterations: int32(c.Iterations)})
 			}
 		}

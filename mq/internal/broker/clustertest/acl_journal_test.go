@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/hashtrie"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/datadir"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/localcluster"
@@ -253,6 +254,6 @@ func TestLongListOfACLsIsNotReadBack(t *testing.T) {
 		_, err = l.zk.Set(l.ctx, path, other, stat.Version)
 		require.NoError(t, err)
 		time.Sleep(time.Second) // the reader may rest between images
-		require.Equal(t, other, b.View().Image().ACLZnodes.Get(longResource).Value())
+		require.Equal(t, other, hashtrie.Get(b.View().Image().ACLZnodes, longResource).Value())
 	})
 }

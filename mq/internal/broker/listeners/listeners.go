@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/hashtrie"
 	"github.com/vivarium-go/vivarium/internal/base/loopback"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 	"github.com/vivarium-go/vivarium/mq/internal/api"
@@ -152,7 +153,7 @@ func (s *Set) secure(ctx context.Context, l *brokercfg.Listener) (security api.L
 			security.BrokerUser = own.User
 		}
 		security.SASL, err = sasl.NewServer(ctx, *l.SASL, func(user string) map[string]string {
-			return s.image().ClientConfigs.Get(quota.Entity{User: quota.Named(user)})
+			return hashtrie.Get(s.image().ClientConfigs, quota.Entity{User: quota.Named(user)})
 		})
 	}
 	return security, err

@@ -8,7 +8,6 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/internal/base/hashtrie"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 )
 
@@ -18,10 +17,10 @@ const epochRewindsMax = 5
 
 // View is the cluster's metadata at one moment. It is shared, and nothing in it may be modified.
 type View struct {
-	ClusterID  string                       // empty: not known
-	Controller int32                        // broker id; -1: none
-	Brokers    map[int32]string             // addresses by broker id
-	Topics     hashtrie.Map[string, *Topic] // those given to Cluster.Track
+	ClusterID  string           // empty: not known
+	Controller int32            // broker id; -1: none
+	Brokers    map[int32]string // addresses by broker id
+	Topics     Topics           // those given to Cluster.Track
 }
 
 // Topic is a topic's metadata. A topic that does not exist has an ErrorCode and no partitions.

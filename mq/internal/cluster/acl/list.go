@@ -47,9 +47,9 @@ func (l List) Select(f *Filter) (found []Entry) {
 // matching yields the value of a key, or all values if the key is nil.
 func matching[V any](m hashtrie.Map[string, V], key *string) iter.Seq2[string, V] {
 	if key == nil {
-		return m.All()
+		return hashtrie.All(m)
 	}
-	return func(yield func(string, V) bool) { yield(*key, m.Get(*key)) }
+	return func(yield func(string, V) bool) { yield(*key, hashtrie.Get(m, *key)) }
 }
 
 // Removed returns the entries that a change would remove.
@@ -88,29 +88,29 @@ func (l List) edited(edits []edit) List {
 	return l
 }
 
-func (l List) empty() bool      { return l.byPrincipal.Len() == 0 }
+func (l List) empty() bool      { return hashtrie.Len(l.byPrincipal) == 0 }
 func (l List) has(e Entry) bool { return slices.Contains(l.sameClient(e), e) }
 
 // sameClient returns the entries with the same principal and canonical host.
 func (l List) sameClient(e Entry) []Entry {
-	return l.byPrincipal.Get(e.Principal).Get(CanonicalHost(e.Host))
+	return hashtrie.Get(hashtrie.Get(l.byPrincipal, e.Principal), CanonicalHost(e.Host))
 }
 
 func (l *List) index(e Entry) {
-	hosts := l.byPrincipal.Get(e.Principal).With(CanonicalHost(e.Host), append(slices.Clip(l.sameClient(e)), e))
-	l.byPrincipal = l.byPrincipal.With(e.Principal, hosts)
+	hosts := hashtrie.With(hashtrie.Get(l.byPrincipal, e.Principal), CanonicalHost(e.Host), append(slices.Clip(l.sameClient(e)), e))
+	l.byPrincipal = hashtrie.With(l.byPrincipal, e.Principal, hosts)
 }
 
 func (l *List) unindex(e Entry) {
-	hosts, alike := l.byPrincipal.Get(e.Principal), l.sameClient(e)
+	hosts, alike := hashtrie.Get(l.byPrincipal, e.Principal), l.sameClient(e)
 	i := slices.Index(alike, e)
 	switch {
 	case len(alike) > 1:
-		l.byPrincipal = l.byPrincipal.With(e.Principal, hosts.With(CanonicalHost(e.Host), slices.Concat(alike[:i], alike[i+1:])))
-	case hosts.Len() > 1:
-		l.byPrincipal = l.byPrincipal.With(e.Principal, hosts.Without(CanonicalHost(e.Host)))
+		l.byPrincipal = hashtrie.With(l.byPrincipal, e.Principal, hashtrie.With(hosts, CanonicalHost(e.Host), slices.Concat(alike[:i], alike[i+1:])))
+	case hashtrie.Len(hosts) > 1:
+		l.byPrincipal = hashtrie.With(l.byPrincipal, e.Principal, hashtrie.Without(hosts, CanonicalHost(e.Host)))
 	default:
-		l.byPrincipal = l.byPrincipal.Without(e.Principal)
+		l.byPrincipal = hashtrie.Without(l.byPrincipal, e.Principal)
 	}
 }
 
@@ -120,9 +120,9 @@ func (l List) judge(c Client, op Operation) Verdict {
 	}
 	v := NotAllowed
 	for _, principal := range [...]string{c.Principal, everybody} {
-		hosts := l.byPrincipal.Get(principal)
+		hosts := hashtrie.Get(l.byPrincipal, principal)
 		for _, host := range [...]string{c.Host, Wildcard} {
-			for _, e := range hosts.Get(host) {
+			for _, e := range hashtrie.Get(hosts, host) {
 				switch about := e.Operation == op || e.Operation == All; {
 				case e.Permission == Deny && about:
 					return Denied

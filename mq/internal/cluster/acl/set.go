@@ -41,21 +41,21 @@ func (s *Set) Clone() *Set { return new(*s) }
 
 // Put replaces the list of a resource.
 func (s *Set) Put(r Resource, l List) {
-	for principal := range l.byPrincipal.Changed(s.List(r).byPrincipal) {
-		resources := s.resourcesByPrincipal.Get(principal).Without(r)
-		if l.byPrincipal.Get(principal).Len() > 0 {
-			resources = resources.With(r, true)
+	for principal := range hashtrie.Changed(l.byPrincipal, s.List(r).byPrincipal) {
+		resources := hashtrie.Without(hashtrie.Get(s.resourcesByPrincipal, principal), r)
+		if hashtrie.Len(hashtrie.Get(l.byPrincipal, principal)) > 0 {
+			resources = hashtrie.With(resources, r, true)
 		}
-		s.resourcesByPrincipal = s.resourcesByPrincipal.Without(principal)
-		if resources.Len() > 0 {
-			s.resourcesByPrincipal = s.resourcesByPrincipal.With(principal, resources)
+		s.resourcesByPrincipal = hashtrie.Without(s.resourcesByPrincipal, principal)
+		if hashtrie.Len(resources) > 0 {
+			s.resourcesByPrincipal = hashtrie.With(s.resourcesByPrincipal, principal, resources)
 		}
 	}
 	if l.empty() {
-		s.lists = s.lists.Without(r)
+		s.lists = hashtrie.Without(s.lists, r)
 		return
 	}
-	s.lists = s.lists.With(r, l)
+	s.lists = hashtrie.With(s.lists, r, l)
 	if i, known := slices.BinarySearch(s.prefixLengths, len(r.Name)); r.Pattern == Prefixed && !known {
 		s.prefixLengths = slices.Insert(slices.Clone(s.prefixLengths), i, len(r.Name))
 	}
@@ -65,14 +65,14 @@ func (s *Set) Put(r Resource, l List) {
 func Closed() []Entry { return []Entry{{everybody, Wildcard, All, Deny}} }
 
 // List returns the ACLs of a resource.
-func (s *Set) List(r Resource) List { return s.lists.Get(r) }
+func (s *Set) List(r Resource) List { return hashtrie.Get(s.lists, r) }
 
 // naming yields the resources whose lists name a principal, or all resources if the principal is nil.
 func (s *Set) naming(principal *string) iter.Seq[Resource] {
 	if principal != nil {
-		return s.resourcesByPrincipal.Get(*principal).Keys()
+		return hashtrie.Keys(hashtrie.Get(s.resourcesByPrincipal, *principal))
 	}
-	return s.lists.Keys()
+	return hashtrie.Keys(s.lists)
 }
 
 // Resources returns the resources that may have ACLs which a filter selects, sorted.
@@ -134,7 +134,7 @@ func (s *Set) JudgeSome(c Client, op Operation, t Type) Verdict {
 		return v
 	}
 	for _, principal := range [...]string{c.Principal, everybody} {
-		for r := range s.resourcesByPrincipal.Get(principal).All() {
+		for r := range hashtrie.All(hashtrie.Get(s.resourcesByPrincipal, principal)) {
 			if r.Type == t && s.List(r).judge(c, op) == Allowed && s.judgePrefix(c, op, t, r.Name) != Denied {
 				return Allowed
 			}
@@ -150,7 +150,7 @@ func (s *Set) JudgeEvery(c Client, op Operation, t Type) Verdict {
 	if rest != Allowed && rest != NoACL {
 		return rest
 	}
-	for r, l := range s.lists.All() {
+	for r, l := range hashtrie.All(s.lists) {
 		if r.Type == t && max(l.judge(c, op), s.judgePrefix(c, op, t, r.Name)) != Allowed {
 			return NotAllowed
 		}

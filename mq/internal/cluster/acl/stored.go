@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+
+	"github.com/vivarium-go/vivarium/internal/base/hashtrie"
 )
 
 // Kafka keeps all ACLs of a resource in one znode. To avoid rewriting a long list, changes go to a second znode, the
@@ -47,7 +49,7 @@ func (s Stored) Journaled() bool { return s.edits != nil && s.kafkaZnode.has(s.e
 
 // Torn reports whether there is a journal without its link, or a link without its journal.
 func (s Stored) Torn() bool {
-	return !s.Journaled() && (s.journal != nil || s.kafkaZnode.byPrincipal.Get(linkPrincipal).Len() > 0)
+	return !s.Journaled() && (s.journal != nil || hashtrie.Len(hashtrie.Get(s.kafkaZnode.byPrincipal, linkPrincipal)) > 0)
 }
 
 // WithValue returns s with another value of Kafka's znode. If the value is malformed, the list denies everything.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/hashtrie"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
@@ -59,7 +60,7 @@ func refusesJournal(err error) bool {
 // KeepFoldingACLs brings Kafka's znodes up to date, for the programs that know no journals, until ctx ends. Every
 // broker does that, since the one that began a journal may be gone.
 func (a *Admin) KeepFoldingACLs(ctx context.Context) {
-	for a.view.Await(ctx, func(img *metadata.Image) bool { return img.Journaled.Len() > 0 }) == nil {
+	for a.view.Await(ctx, func(img *metadata.Image) bool { return hashtrie.Len(img.Journaled) > 0 }) == nil {
 		aging, cancel := context.WithTimeout(ctx, journalAge)
 		// A broker that reads no journals needs the fold at once.
 		_ = a.view.Await(aging, func(img *metadata.Image) bool { return !img.ACLJournals() })
@@ -83,7 +84,7 @@ func (a *Admin) FoldACLs(ctx context.Context) bool {
 	bounded, cancel := context.WithTimeout(ctx, most)
 	defer cancel()
 	all := true
-	for r := range a.Image().Journaled.Keys() {
+	for r := range hashtrie.Keys(a.Image().Journaled) {
 		out := a.updateZnode(bounded, r.Path(), func(ctx context.Context, session *zksession.Session) (backend.Outcome, error) {
 			z, err := readACLs(ctx, session.ZK, r, a.Image())
 			if err != nil {
@@ -108,7 +109,7 @@ type aclZnodes struct {
 
 // readACLs reads the znodes of a resource. It does not transfer a long list that the image has.
 func readACLs(ctx context.Context, c *zk.Client, r acl.Resource, img *metadata.Image) (_ *aclZnodes, err error) {
-	known := img.ACLZnodes.Get(r)
+	known := hashtrie.Get(img.ACLZnodes, r)
 	var found []zk.OpResult
 	if len(known.Value()) > acl.ShortBytesMax {
 		// Read the journal first. If Kafka's znode then still matches the image, the two values are consistent.

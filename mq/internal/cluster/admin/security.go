@@ -9,6 +9,7 @@ import (
 	"path"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/base/hashtrie"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
@@ -53,7 +54,7 @@ func (a *Admin) UpdateClientConfig(ctx context.Context, e quota.Entity, change f
 		notification := zklayout.EncodeConfigChange(zklayout.ConfigChange{EntityPath: strings.TrimPrefix(z.path, "/config/")})
 		return out, a.writeAndNotify(ctx, session, zklayout.ConfigChangePrefix, notification, znodeWrite{z, data})
 	}
-	return a.updateZnode(ctx, e.Path(), try, func(img *metadata.Image) bool { return maps.Equal(img.ClientConfigs.Get(e), next) })
+	return a.updateZnode(ctx, e.Path(), try, func(img *metadata.Image) bool { return maps.Equal(hashtrie.Get(img.ClientConfigs, e), next) })
 }
 
 func tooLarge(path string, size int) backend.Outcome {

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/internal/base/hashtrie"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 )
@@ -354,13 +355,13 @@ func (b *Builder) brokerConfigs() map[string]map[string]string {
 // setGroupConfig sets a group's configuration, or removes it if c is nil.
 func (b *Builder) setGroupConfig(entity string, c *groupConfig) {
 	next := b.nextImage()
-	before := next.groupConfigs.Len()
+	before := hashtrie.Len(next.groupConfigs)
 	if c == nil {
-		next.groupConfigs = next.groupConfigs.Without(entity)
+		next.groupConfigs = hashtrie.Without(next.groupConfigs, entity)
 	} else {
-		next.groupConfigs = next.groupConfigs.With(entity, c)
+		next.groupConfigs = hashtrie.With(next.groupConfigs, entity, c)
 	}
-	next.groupNameBytes += (next.groupConfigs.Len() - before) * len(entity)
+	next.groupNameBytes += (hashtrie.Len(next.groupConfigs) - before) * len(entity)
 }
 
 // tombstone returns a copy of a tombstone that the next image owns.
@@ -408,7 +409,7 @@ func (b *Builder) rebuild(next *Image, name string) {
 	if old := next.Topics.Get(name); old != nil {
 		next.Topics = next.Topics.Without(name)
 		if next.TopicByID(old.ID) == old {
-			next.byID = next.byID.Without(old.ID)
+			next.byID = hashtrie.Without(next.byID, old.ID)
 		}
 	}
 
@@ -457,6 +458,6 @@ func (n *topicNodes) partition(i int32, replicas []int32) Partition {
 func (img *Image) put(t *Topic) {
 	img.Topics = img.Topics.With(t.Name, t)
 	if !t.ID.IsZero() {
-		img.byID = img.byID.With(t.ID, t)
+		img.byID = hashtrie.With(img.byID, t.ID, t)
 	}
 }

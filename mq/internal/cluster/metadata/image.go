@@ -18,7 +18,7 @@ type Image struct {
 	// Brokers are the live brokers.
 	Brokers map[int32]*Broker
 	// Topics by name; those without a readable assignment are left out.
-	Topics hashtrie.Map[string, *Topic]
+	Topics Topics
 	// Deleting are the topics whose deletion was asked for.
 	Deleting map[string]bool
 	// Tombstones of deleted topics.
@@ -112,7 +112,7 @@ type Tombstone struct {
 
 // GroupConfig returns a group's own configuration, or nil.
 func (img *Image) GroupConfig(group string) map[string]string {
-	if c := img.groupConfigs.Get(zklayout.GroupEntity(group)); c != nil {
+	if c := hashtrie.Get(img.groupConfigs, zklayout.GroupEntity(group)); c != nil {
 		return c.values
 	}
 	return nil
@@ -120,7 +120,7 @@ func (img *Image) GroupConfig(group string) map[string]string {
 
 // GroupVersion returns a number that changes whenever a group's own configuration does. It is 0 without one.
 func (img *Image) GroupVersion(group string) int64 {
-	if c := img.groupConfigs.Get(zklayout.GroupEntity(group)); c != nil {
+	if c := hashtrie.Get(img.groupConfigs, zklayout.GroupEntity(group)); c != nil {
 		return c.mzxid
 	}
 	return 0
@@ -137,7 +137,7 @@ func (img *Image) Revision() Revision { return img.revision }
 
 // ChangedGroups returns the sorted groups whose configurations may differ from those in another image.
 func (img *Image) ChangedGroups(other *Image) (groups []string) {
-	for entity := range img.groupConfigs.Changed(other.groupConfigs) {
+	for entity := range hashtrie.Changed(img.groupConfigs, other.groupConfigs) {
 		if group, err := url.PathUnescape(entity); err == nil {
 			groups = append(groups, group)
 		}
@@ -148,7 +148,7 @@ func (img *Image) ChangedGroups(other *Image) (groups []string) {
 
 // ChangedTopics returns the sorted names of the topics with ids that may differ from those in another image.
 func (img *Image) ChangedTopics(other *Image) (names []string) {
-	for id := range img.byID.Changed(other.byID) {
+	for id := range hashtrie.Changed(img.byID, other.byID) {
 		names = append(names, cmp.Or(img.TopicByID(id), other.TopicByID(id)).Name)
 	}
 	slices.Sort(names)
@@ -156,7 +156,7 @@ func (img *Image) ChangedTopics(other *Image) (names []string) {
 }
 
 // TopicByID returns the topic with this id, or nil.
-func (img *Image) TopicByID(id zklayout.ID) *Topic { return img.byID.Get(id) }
+func (img *Image) TopicByID(id zklayout.ID) *Topic { return hashtrie.Get(img.byID, id) }
 
 // Topic returns a topic's id and how many partitions it has; false if there is none of this name.
 func (img *Image) Topic(name string) (id zklayout.ID, partitions int, ok bool) {
@@ -320,7 +320,7 @@ func (img *Image) allBrokersHave(has func(a zklayout.Features) bool) bool {
 
 // ConfiguredGroups returns the groups that have a configuration of their own, in order.
 func (img *Image) ConfiguredGroups() (groups []string) {
-	for entity := range img.groupConfigs.All() {
+	for entity := range hashtrie.All(img.groupConfigs) {
 		if group, err := url.PathUnescape(entity); err == nil && len(img.GroupConfig(group)) > 0 {
 			groups = append(groups, group)
 		}
@@ -331,7 +331,7 @@ func (img *Image) ConfiguredGroups() (groups []string) {
 
 // CountGroupConfigs returns how many groups have a configuration, and the bytes of their znodes' names.
 func (img *Image) CountGroupConfigs() (groups, nameBytes int) {
-	return img.groupConfigs.Len(), img.groupNameBytes
+	return hashtrie.Len(img.groupConfigs), img.groupNameBytes
 }
 
 // Suspected reports whether a registered broker is presumed dead because it refuses connections.

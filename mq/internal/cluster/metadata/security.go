@@ -85,9 +85,9 @@ func (b *Builder) putSecurity(ref zklayout.Ref, n Node) error {
 	next := b.nextImage()
 	config, err := zklayout.DecodeSecretConfig(n.Data)
 	if len(config) > 0 {
-		next.ClientConfigs = next.ClientConfigs.With(e, config)
+		next.ClientConfigs = hashtrie.With(next.ClientConfigs, e, config)
 	} else {
-		next.ClientConfigs = next.ClientConfigs.Without(e)
+		next.ClientConfigs = hashtrie.Without(next.ClientConfigs, e)
 	}
 	next.Quotas = next.Quotas.With(e, config)
 	return err
@@ -99,11 +99,11 @@ func (b *Builder) putACLs(path string, n Node) (err error) {
 	var z ACLZnodes
 	r, ok := acl.ParsePath(path)
 	if ok {
-		z = next.ACLZnodes.Get(r)
+		z = hashtrie.Get(next.ACLZnodes, r)
 		z.Stored, err = z.WithValue(n.Data)
 		z.Mzxid = n.Mzxid
 	} else if r, ok = acl.ParseJournalPath(path); ok {
-		z = next.ACLZnodes.Get(r)
+		z = hashtrie.Get(next.ACLZnodes, r)
 		z.Stored, err = z.WithJournal(n.Data)
 	} else {
 		return nil
@@ -111,14 +111,14 @@ func (b *Builder) putACLs(path string, n Node) (err error) {
 
 	set.Put(r, z.List())
 	if z.Value() == nil && z.Journal() == nil {
-		next.ACLZnodes = next.ACLZnodes.Without(r)
+		next.ACLZnodes = hashtrie.Without(next.ACLZnodes, r)
 	} else {
-		next.ACLZnodes = next.ACLZnodes.With(r, z)
+		next.ACLZnodes = hashtrie.With(next.ACLZnodes, r, z)
 	}
 
-	next.Journaled = next.Journaled.Without(r)
+	next.Journaled = hashtrie.Without(next.Journaled, r)
 	if z.Journaled() {
-		next.Journaled = next.Journaled.With(r, true)
+		next.Journaled = hashtrie.With(next.Journaled, r, true)
 	}
 	delete(b.security.torn, r)
 	if z.Torn() {

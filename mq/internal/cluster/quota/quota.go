@@ -86,14 +86,14 @@ func (t *Table) With(e Entity, config map[string]string) *Table {
 	}
 
 	for k := range Kind(len(Keys)) {
-		limits := slices.DeleteFunc(slices.Clone(next[k].Get(e)), func(s znodeLimit) bool { return s.address == address })
+		limits := slices.DeleteFunc(slices.Clone(hashtrie.Get(next[k], e)), func(s znodeLimit) bool { return s.address == address })
 		if limit, ok := k.In(config); ok {
 			limits = append(limits, znodeLimit{address, limit})
 		}
 		if len(limits) > 0 {
-			next[k] = next[k].With(e, limits)
+			next[k] = hashtrie.With(next[k], e, limits)
 		} else {
-			next[k] = next[k].Without(e)
+			next[k] = hashtrie.Without(next[k], e)
 		}
 	}
 	if next == (Table{}) {
@@ -103,7 +103,7 @@ func (t *Table) With(e Entity, config map[string]string) *Table {
 }
 
 func (t *Table) limit(k Kind, e Entity) (least float64, ok bool) {
-	for _, s := range t[k].Get(e) {
+	for _, s := range hashtrie.Get(t[k], e) {
 		if !ok || s.limit < least {
 			least, ok = s.limit, true
 		}
@@ -114,7 +114,7 @@ func (t *Table) limit(k Kind, e Entity) (least float64, ok bool) {
 // Find returns the limit that applies to a client, trying the most specific entity first, as Kafka does. Clients for
 // which it returns the same sharers share that limit.
 func (t *Table) Find(k Kind, user, client string) (limit float64, sharers Entity, ok bool) {
-	if t[k].Len() == 0 {
+	if hashtrie.Len(t[k]) == 0 {
 		return 0, sharers, false
 	}
 	for _, u := range [...]Part{Named(user), Default, {}} {

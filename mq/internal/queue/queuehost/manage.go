@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/vivarium-go/vivarium/internal/base/hashtrie"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
@@ -381,7 +382,7 @@ func (s *Service) addConfigNeeds(img *metadata.Image, q *share.NeedsQuery, n *sh
 	users := s.configuredUsers(img)
 	isOther := func(group string) bool { return group != string(q.Except) }
 	for _, topic := range q.Positions {
-		if slices.ContainsFunc(users.readers.of(topic), isOther) || slices.ContainsFunc(users.writers.queues.Get(topic), isOther) {
+		if slices.ContainsFunc(users.readers.of(topic), isOther) || slices.ContainsFunc(hashtrie.Get(users.writers.queues, topic), isOther) {
 			n.Keep(topic, 0, 0)
 		}
 	}

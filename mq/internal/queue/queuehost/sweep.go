@@ -74,16 +74,16 @@ func (d *declarations) advance(img *metadata.Image, topicsOf func(img *metadata.
 
 	queues := last.queues
 	for topic, list := range added {
-		for _, group := range last.queues.Get(topic) {
+		for _, group := range hashtrie.Get(last.queues, topic) {
 			if _, changed := slices.BinarySearch(groups, group); !changed {
 				list = append(list, group)
 			}
 		}
 		slices.Sort(list)
 		if len(list) == 0 || backend.InternalTopic(topic) {
-			queues = queues.Without(topic)
-		} else if !slices.Equal(list, last.queues.Get(topic)) {
-			queues = queues.With(topic, list)
+			queues = hashtrie.Without(queues, topic)
+		} else if !slices.Equal(list, hashtrie.Get(last.queues, topic)) {
+			queues = hashtrie.With(queues, topic, list)
 		}
 	}
 	return &declarations{img, queues}
@@ -96,9 +96,9 @@ func declaredTopics(img *metadata.Image, group string) iter.Seq[string] {
 // of returns the declared queues that read a topic.
 func (d *declarations) of(topic string) []string {
 	if base := share.BaseTopic(topic); base != topic {
-		return slices.Concat(d.queues.Get(base), d.queues.Get(topic))
+		return slices.Concat(hashtrie.Get(d.queues, base), hashtrie.Get(d.queues, topic))
 	}
-	return d.queues.Get(topic)
+	return hashtrie.Get(d.queues, topic)
 }
 
 func deletesFinished(t *metadata.Topic) bool { return t != nil && share.DeletesFinished(t.Config) }
