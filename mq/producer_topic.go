@@ -24,6 +24,14 @@ func (m producerTopics) Get(name string) *producerTopic         { return hashtri
 func (m producerTopics) All() iter.Seq2[string, *producerTopic] { return hashtrie.All(m.byName) }
 func (m producerTopics) Keys() iter.Seq[string]                 { return hashtrie.Keys(m.byName) }
 
+func (m producerTopics) With(name string, t *producerTopic) producerTopics {
+	return producerTopics{hashtrie.With(m.byName, name, t)}
+}
+
+func (m producerTopics) Without(name string) producerTopics {
+	return producerTopics{hashtrie.Without(m.byName, name)}
+}
+
 // producerTopic holds a topic's partitions.
 type producerTopic struct {
 	p            *Producer
@@ -132,7 +140,7 @@ func (p *Producer) addTopic(name string, v *transport.View) (*producerTopic, err
 		t.partitions.Store(&[]*producerPartition{})
 		t.growLocked(len(v.Topics.Get(name).Partitions))
 		t.sticky.Store(int32(p.c.random.intN(len(v.Topics.Get(name).Partitions))))
-		p.topics.Store(&producerTopics{hashtrie.With(p.topics.Load().byName, name, t)})
+		p.topics.Store(new(p.topics.Load().With(name, t)))
 		var tracked context.Context
 		tracked, t.untrack = context.WithCancel(p.ctx)
 		p.c.cluster.Track(tracked, p.cfg.AutoCreateTopics, t.metadataChanged, name)
@@ -189,7 +197,7 @@ func (t *producerTopic) missingForLongLocked(tv *transport.Topic) bool {
 // dropLocked fails the records of a deleted topic, to free the buffer for other topics. The producer's mutex is held.
 func (p *Producer) dropLocked(t *producerTopic) {
 	t.untrack()
-	p.topics.Store(&producerTopics{hashtrie.Without(p.topics.Load().byName, t.name)})
+	p.topics.Store(new(p.topics.Load().Without(t.name)))
 	for _, pp := range *t.partitions.Load() {
 		pp.close(ErrUnknownTopicOrPartition)
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/hashtrie"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -236,7 +237,7 @@ func TestTrafficDoesNotGrowWithTopics(t *testing.T) {
 		require.Less(t, costs[22]+costs[23], (costs[4]+costs[5])*11/10)
 		time.Sleep(6 * time.Second)
 		require.Equal(t, 12, t.c.cluster.View().Topics.Len())
-		require.Equal(t, 12, lasting.topics.Load().Len())
+		require.Equal(t, 12, hashtrie.Len(lasting.topics.Load().byName))
 	})
 }
 

@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/base/hashtrie"
 )
 
 var everything = &Filter{Operation: anything, PermissionType: anything}
@@ -31,7 +33,7 @@ func TestResourcesOfAPrincipal(t *testing.T) {
 	require.Equal(t, []Resource{b}, set.Resources(f))
 	set.Put(b, List{})
 	require.Empty(t, set.Resources(f))
-	require.Equal(t, 1, set.resourcesByPrincipal.Len())
+	require.Equal(t, 1, hashtrie.Len(set.resourcesByPrincipal))
 	f.ResourceName = new("b")
 	require.Equal(t, []Resource{b}, before.Resources(f))
 }
