@@ -58,9 +58,9 @@ type ClientConfig struct {
 	// ResponseBytesMax bounds one response; a longer one closes the connection before memory is allocated for it.
 	// 0: 128 MiB.
 	ResponseBytesMax int
-	// Logger receives what an operator should know. Its handler must not call the client. Nil: only likely mistakes
-	// and losses are reported, each once, to slog.Default: a handler's panic, a message that is given up, a doubtful
-	// setting, a missing topic, a changed cluster id. To silence those too, use slog.DiscardHandler.
+	// Logger receives what an operator should know. Its handler must not call the client. Nil: only warnings and
+	// errors are logged, to slog.Default: likely mistakes, losses, and whatever holds up work for more than a few
+	// seconds. To silence those too, use slog.DiscardHandler.
 	Logger *slog.Logger
 
 	// OnSend is called for each record or message that the program sends, on the sender's goroutine and with its
@@ -137,7 +137,6 @@ func Connect(ctx context.Context, cfg ClientConfig) (*Client, error) { return co
 
 // connect implements Connect. If lifeToken is not empty, it identifies the cluster or node with which the client ends.
 func connect(ctx context.Context, cfg ClientConfig, lifeToken string) (*Client, error) {
-	unlogged := cfg.Logger == nil
 	cfg, err := cfg.withDefaults()
 	if err != nil {
 		return nil, err
@@ -150,10 +149,8 @@ func connect(ctx context.Context, cfg ClientConfig, lifeToken string) (*Client, 
 	var stopLog func()
 	cfg.Logger, stopLog = loglimit.Wrap(cfg.Logger)
 	c := &Client{cfg: cfg, closing: newCloseState(), stopLog: stopLog, unforwardedBytes: fetchlimit.FromContext(ctx)}
-	c.alerts.Logger, c.alerts.usesDefaultLogger = cfg.Logger, unlogged
-	if unlogged {
-		c.alerts.Logger, c.stopLog = loglimit.Wrap(slog.Default())
-	}
+	c.alerts.Logger = cfg.Logger
+	c.alerts.usesDefaultLogger = loglimit.IsDefault(cfg.Logger)
 
 	c.warnOfUnits(reflect.ValueOf(cfg))
 	c.mu.children = make(map[clientChild]struct{})
@@ -164,7 +161,7 @@ func connect(ctx context.Context, cfg ClientConfig, lifeToken string) (*Client, 
 		Seeds: cfg.Seeds, Dial: cfg.Network.DialContext, TLS: cfg.TLS, SASL: (*sasl.Login)(cfg.SASL), ClientID: cfg.ClientID,
 		LifeToken:   lifeToken,
 		DialTimeout: cfg.DialTimeout, RequestTimeout: cfg.RequestTimeout, MetadataMaxAge: cfg.MetadataMaxAge,
-		ResponseBytesMax: cfg.ResponseBytesMax, Logger: cfg.Logger, Alerts: c.alerts.Logger,
+		ResponseBytesMax: cfg.ResponseBytesMax, Logger: cfg.Logger, Cure: c.cfg.cure,
 		Versions: clientVersions, IntN: c.random.intN,
 		Pace:           memnet.Pace(cfg.Network),
 		RefreshBackoff: func(n int) time.Duration { return c.backoffUpTo(n, cfg.RetryBackoffMax/4) },
@@ -181,9 +178,9 @@ func connect(ctx context.Context, cfg ClientConfig, lifeToken string) (*Client, 
 // Config returns the client's configuration, with the defaults filled in. The caller must not change what it refers to.
 func (c *Client) Config() ClientConfig { return c.cfg }
 
-// Logger returns the logger for warnings that the program must see: ClientConfig.Logger, or slog.Default if that was
-// nil. Packages that build on a client log there.
-func (c *Client) Logger() *slog.Logger { return c.alerts.Logger }
+// Logger returns ClientConfig.Logger or, if that was nil, a logger that passes warnings and errors to slog.Default. It
+// leaves out lines that repeat too often. Packages that build on a client log there.
+func (c *Client) Logger() *slog.Logger { return c.cfg.Logger }
 
 // running returns the time on which the client's own timeouts, sessions and locks count (R29).
 func (c *Client) running() *pause.Clock { return c.pool.Running() }
@@ -235,9 +232,7 @@ func (cfg ClientConfig) withDefaults() (ClientConfig, error) {
 		cfg.Network = &tcpNetwork{}
 	}
 
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
+	cfg.Logger = loglimit.OrDefault(cfg.Logger)
 	setDefault(&cfg.ClientID, "vivarium")
 	setDefault(&cfg.DialTimeout, 5*time.Second)
 	setDefault(&cfg.RequestTimeout, 10*time.Second)

@@ -10,7 +10,7 @@ import (
 	"sync"
 )
 
-// A handler's panic fails only its own message. It is logged as an alert: a line that is written even without a Logger.
+// A handler's panic fails only its own message.
 
 // panicError is a handler's panic as its result.
 type panicError string
@@ -34,7 +34,7 @@ func callRecovering[T any](ctx context.Context, c *Client, handle func(context.C
 // panicsKept bounds the different panics that a client remembers.
 const panicsKept = 1024
 
-// alerts logs the warnings that a program must see even if it has set no Logger.
+// alerts is the client's logger, with a memory of the mistakes and panics that it logs only once.
 type alerts struct {
 	*slog.Logger
 	usesDefaultLogger bool     // the logger is slog's default

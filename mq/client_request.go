@@ -159,7 +159,7 @@ func (c *Client) logIfPersistent(streak *retry.Lasting, what, subject string, er
 		if subject != "" {
 			err = fmt.Errorf("%s: %w", subject, err)
 		}
-		c.cfg.Logger.Warn(what, "for", lasted, "err", err)
+		c.cfg.Logger.Warn(what, "for", lasted, "err", err, "cure", c.cfg.cure(err))
 	}
 }
 

@@ -205,9 +205,8 @@ type Config struct {
 
 	// Seed seeds the broker's random choices (backoff, member ids). 0: a random seed.
 	Seed uint64
-	// Logger receives messages for the operator. Nil: only data that a start cannot reach, and the messages that a
-	// queue gives up without a handler's verdict, are reported, to slog.Default. To silence those too, use
-	// slog.DiscardHandler.
+	// Logger receives messages for the operator. Nil: only warnings and errors are logged, to slog.Default.
+	// To silence those too, use slog.DiscardHandler.
 	Logger *slog.Logger
 
 	// file describes the server.properties that the configuration was read from, if any.

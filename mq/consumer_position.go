@@ -3,12 +3,12 @@ package mq
 import (
 	"cmp"
 	"errors"
-	"log/slog"
 	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
 )
@@ -46,7 +46,7 @@ func (c *Consumer) noteTopicsLocked(v *transport.View, viewIsOld bool) {
 		switch {
 		case !known:
 			if tv.ErrorCode != 0 {
-				c.client.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, unknownTopicText, slog.String("topic", topic))
+				loglimit.IfSet(c.client.cfg.Logger).Warn(unknownTopicText, "topic", topic)
 			}
 			c.mu.firstSeenTopics[topic] = firstSeenTopic{tv.ID, len(tv.Partitions)}
 		case len(tv.Partitions) == 0 || tv.ID == firstSeen.id:

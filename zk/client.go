@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 )
 
@@ -84,7 +85,7 @@ type ClientConfig struct {
 	// Seed seeds the order of servers and the jitter of retries. 0: random.
 	Seed uint64
 
-	// Logger records connections gained and lost. nil: discard.
+	// Logger records connections gained and lost. Nil: only an outage of over 5 s is logged, to slog.Default.
 	Logger *slog.Logger
 }
 
@@ -203,9 +204,7 @@ func (cfg *ClientConfig) setDefaults() error {
 	cfg.RequestBytesMax = cmp.Or(cfg.RequestBytesMax, 0xfffff)
 	cfg.ReplyBytesMax = cmp.Or(cfg.ReplyBytesMax, 64<<20)
 	cfg.OutstandingMax = cmp.Or(cfg.OutstandingMax, 4096)
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
+	cfg.Logger = loglimit.OrDefault(cfg.Logger)
 	return errors.Join(errs...)
 }
 

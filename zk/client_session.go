@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
+	"os"
 	"slices"
 	"time"
 
@@ -142,6 +143,8 @@ func (c *Client) run(ctx context.Context) {
 
 	backoff := retry.Backoff{First: pauseMin, Max: pauseMax}
 	wait := handshakeWait
+	stopWarning := retry.WhileWaiting(c.warnOfOutage)
+	defer func() { stopWarning() }()
 	for next, failed, rounds := 0, 0, 0; ctx.Err() == nil; next++ {
 		if failed == len(servers) {
 			failed, rounds = 0, rounds+1
@@ -159,7 +162,9 @@ func (c *Client) run(ctx context.Context) {
 			}
 			continue
 		}
+		stopWarning()
 		err = c.serve(ctx, cn)
+		stopWarning = retry.WhileWaiting(c.warnOfOutage)
 		c.noteFailure(server, err)
 		if time.Since(cn.openedAt) >= pauseMax {
 			failed, rounds = 0, 0
@@ -197,6 +202,19 @@ func (c *Client) noteFailure(server string, err error) {
 	if !errors.Is(err, context.Canceled) && !errors.Is(err, ErrClosed) {
 		c.log.Info("zk: no connection", "server", server, "err", err)
 	}
+}
+
+// warnOfOutage logs that the client has had no connection for a while.
+func (c *Client) warnOfOutage(waited time.Duration) {
+	c.mu.Lock()
+	err := cmp.Or(c.mu.lastErr, os.ErrDeadlineExceeded) // the first attempt may still be running
+	c.mu.Unlock()
+
+	cure := "check that a majority of the servers runs, and that this machine reaches them"
+	if nowait.HungUp(err) {
+		cure += "; a server also hangs up if ClientConfig.TLS does not fit its port, or if it has too many connections"
+	}
+	c.log.Warn("zk: waiting for a server to respond", "servers", c.cfg.Servers, "for", waited, "err", err, "cure", cure)
 }
 
 // connect dials a server and creates or resumes the session there. wait is the caller's current handshakeWait.

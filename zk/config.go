@@ -199,7 +199,7 @@ type Config struct {
 
 	// AllowInsecure permits addresses without TLS that other machines can reach. The server logs a warning for each.
 	AllowInsecure bool
-	// Logger receives what an operator should know; nil: nothing is logged.
+	// Logger receives what an operator should know. Nil: only warnings and errors are logged, to slog.Default.
 	Logger *slog.Logger
 }
 

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"sync"
 
+	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/internal/base/starthook"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/ensemble"
@@ -35,7 +36,7 @@ type EnsembleConfig struct {
 	// empty, or not set. Nil: the ensemble starts from what DataDir holds.
 	Backup io.Reader
 	Seed   uint64       // decides which unsynced writes survive a Kill in memory; 0: random
-	Logger *slog.Logger // nil: nothing is logged
+	Logger *slog.Logger // nil: only warnings and errors are logged, to slog.Default
 }
 
 // internal converts the configuration for package ensemble.
@@ -69,9 +70,7 @@ func StartEnsemble(ctx context.Context, cfg EnsembleConfig) (*Ensemble, error) {
 	if cfg.Network == nil {
 		cfg.Network = NewMemoryNetwork()
 	}
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
+	cfg.Logger = loglimit.OrDefault(cfg.Logger)
 	switch nested := cfg.Server.DataDir; {
 	case nested == "" || nested == cfg.DataDir:
 	case cfg.DataDir == "":

@@ -249,6 +249,9 @@ func mayImport(dir, target string) bool {
 	if target == "internal/base/abspath" { // it stands for filepath.Abs
 		return true
 	}
+	if target == "internal/base/loglimit" { // it stands for slog.Default
+		return true
+	}
 	best, allowed := "", []string(nil)
 	for prefix, list := range layers {
 		if (dir == prefix || strings.HasPrefix(dir, prefix+"/")) && len(prefix) > len(best) {

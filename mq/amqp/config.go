@@ -80,7 +80,7 @@ type Config struct {
 	// UserMemoryBytesMax is the share of MemoryBytesMax that the clients of one user may take. 0: all of it.
 	UserMemoryBytesMax int
 
-	// Logger receives what an operator should know. Nil: only limits that are reached are logged, to slog.Default.
+	// Logger receives what an operator should know. Nil: only warnings and errors are logged, to slog.Default.
 	Logger *slog.Logger
 }
 

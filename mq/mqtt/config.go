@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/descriptors"
+	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/internal/mqtt/filter"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
@@ -93,7 +94,7 @@ type Config struct {
 	// take as much again. 0: no bound.
 	UserMemoryBytesMax int
 
-	// Logger receives what an operator should know. Nil: slog.Default gets only panics of hooks and reached limits.
+	// Logger receives what an operator should know. Nil: only warnings and errors are logged, to slog.Default.
 	Logger *slog.Logger
 }
 
@@ -170,7 +171,7 @@ func (c Config) withDefaults() (Config, error) {
 		}
 	}
 	c.ACL = c.cluster().ACL(c.ACL)
-	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
+	c.Logger = loglimit.OrDefault(c.Logger)
 	return c, errors.Join(errs...)
 }
 

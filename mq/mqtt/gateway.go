@@ -48,7 +48,6 @@ type Gateway struct {
 // Errors: a Config that is invalid or insecure, an address that cannot be listened on, credentials or rights that the
 // cluster refuses, and ctx's.
 func Start(ctx context.Context, cfg Config) (*Gateway, error) {
-	alerts := cmp.Or(cfg.Logger, slog.Default())
 	cfg, err := cfg.withDefaults()
 	if err = errors.Join(err, cfg.cluster().Check("mqtt")); err != nil {
 		return nil, err
@@ -61,9 +60,9 @@ func Start(ctx context.Context, cfg Config) (*Gateway, error) {
 
 	g := &Gateway{cfg: cfg, topics: cfg.topics()}
 	g.log, g.stopLog = loglimit.Wrap(cfg.Logger)
-	g.hooks.log, g.hooks.stopLog = loglimit.Wrap(alerts)
+	g.hooks.log = g.log
 	g.hooks.wrap(&g.cfg)
-	g.limits = gateway.NewLimitLog("MQTT", alerts)
+	g.limits = gateway.NewLimitLog("MQTT", cfg.Logger)
 	g.openBudgets()
 	g.ctx, g.cancel = context.WithCancel(context.Background())
 	g.addr, g.name = gateway.Names(l)
@@ -173,7 +172,6 @@ func (g *Gateway) end() {
 	g.cancel()
 	g.backends.Wait()
 	g.stopLog()
-	g.hooks.stopLog()
 }
 
 // Close ends the gateway without saving anything. Other gateways, or the next one, send its clients' wills, and those

@@ -21,7 +21,6 @@ var (
 // hooks protects the gateway from an Authenticate or Authorize that panics or never returns.
 type hooks struct {
 	log     *slog.Logger
-	stopLog func()
 	running atomic.Int64
 }
 

@@ -1,5 +1,5 @@
 // Package loglimit keeps repeated lines from flooding a log. Every server, broker and client passes its logger through
-// it.
+// it. [OrDefault] gives a nil logger its meaning.
 //
 // Within a minute a logger writes the same line five times, and lines with the same message a hundred times (errors a
 // thousand times). At the minute's end it writes the last line that it left out of each message, with the attribute

@@ -32,25 +32,3 @@ func (b Backoff) Delay(failures int) time.Duration {
 func Jitter(d time.Duration, int64N func(n int64) int64) time.Duration {
 	return d - time.Duration(int64N(int64(d)/2+1))
 }
-
-const (
-	// A failure is lasting after lastingAfter, and is then reported once in each lastingPeriod.
-	lastingAfter  = 5 * time.Second
-	lastingPeriod = time.Minute
-)
-
-// Lasting tells when an operation has been failing for long enough to be reported. The zero value has seen no failure,
-// and the caller resets a Lasting to it after a success. A minute without failures also resets it.
-type Lasting struct{ first, last, due time.Time }
-
-// Failed records a failure. It returns how long the failures have lasted, and whether to report this one.
-func (l *Lasting) Failed(now time.Time) (lasted time.Duration, report bool) {
-	if l.first.IsZero() || now.Sub(l.last) > lastingPeriod {
-		l.first, l.due = now, now.Add(lastingAfter)
-	}
-	l.last = now
-	if report = !now.Before(l.due); report {
-		l.due = now.Add(lastingPeriod)
-	}
-	return now.Sub(l.first).Round(time.Second), report
-}

@@ -8,6 +8,8 @@ import (
 	"reflect"
 	"slices"
 	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 )
 
 // Callers clone and edit the tls.Config that Load has filled, and each copy must still get renewed certificates. So
@@ -73,12 +75,17 @@ func Load(c *tls.Config, f Files) error {
 	return nil
 }
 
-// LogTo gives a logger to a configuration that was loaded without one. c may be nil. LogTo ignores a logger that
-// discards its output, because another user of c may have given a real one.
+// LogTo gives a logger to a configuration that was loaded without one. c may be nil. A logger that discards its
+// output, or is the default, does not replace one that another user of c has given.
 func LogTo(c *tls.Config, log *slog.Logger) {
-	if c != nil && originOf(c) != nil && log.Handler() != slog.DiscardHandler {
-		originOf(c).fallbackLog.Store(log)
+	if c == nil || originOf(c) == nil || log.Handler() == slog.DiscardHandler {
+		return
 	}
+	if loglimit.IsDefault(log) {
+		originOf(c).fallbackLog.CompareAndSwap(nil, log)
+		return
+	}
+	originOf(c).fallbackLog.Store(log)
 }
 
 // renewed returns a copy of c in which the values that came from files are what the files hold now.

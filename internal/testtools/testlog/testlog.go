@@ -2,6 +2,7 @@
 package testlog
 
 import (
+	"log"
 	"log/slog"
 	"strings"
 	"sync"
@@ -40,3 +41,17 @@ func (b *Buffer) Count(s string) int { return strings.Count(b.String(), s) }
 
 // Logger returns a logger that writes text to the buffer, from level Info on.
 func (b *Buffer) Logger() *slog.Logger { return slog.New(slog.NewTextHandler(b, nil)) }
+
+// Default collects what is logged to slog.Default until the test ends. The test must not be parallel.
+func Default(t interface{ Cleanup(func()) }) *Buffer {
+	former, output, flags := slog.Default(), log.Writer(), log.Flags()
+	t.Cleanup(func() {
+		slog.SetDefault(former)
+		log.SetOutput(output) // SetDefault has redirected package log too
+		log.SetFlags(flags)
+	})
+
+	b := new(Buffer)
+	slog.SetDefault(b.Logger())
+	return b
+}

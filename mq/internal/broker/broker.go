@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -38,7 +37,6 @@ import (
 // them together. All methods are safe for concurrent use.
 type Broker struct {
 	cfg    brokercfg.Config
-	alerts *slog.Logger // cfg.Logger, or the default logger if the program has set none
 	random *random
 	ctx    context.Context // ends with the broker
 	cancel context.CancelFunc
@@ -95,17 +93,11 @@ func StartWith(ctx context.Context, cfg brokercfg.Config, registered func()) (*B
 	}
 
 	b := &Broker{cfg: cfg.WithDefaults(), random: newRandom(cfg.Seed, cfg.BrokerID), onRegistered: registered, ended: make(chan struct{})}
-	id := slog.Int("broker", int(cfg.BrokerID))
-	if b.cfg.Logger == brokercfg.NoLogger {
-		b.alerts, b.stopLog = loglimit.Wrap(slog.Default().With(id))
-	} else {
-		b.cfg.Logger, b.stopLog = loglimit.Wrap(b.cfg.Logger.With(id))
-		b.alerts = b.cfg.Logger
-	}
+	b.cfg.Logger, b.stopLog = loglimit.Wrap(b.cfg.Logger.With("broker", int(cfg.BrokerID)))
 
-	b.cfg.Clock = clock.New(memnet.Attached[clock.Machines](b.cfg.Network)[int64(cfg.BrokerID)], b.alerts)
+	b.cfg.Clock = clock.New(memnet.Attached[clock.Machines](b.cfg.Network)[int64(cfg.BrokerID)], b.cfg.Logger)
 	b.cfg.Clock.SetRunning(b.cfg.Owner.Running)
-	b.changeLog = changelog.New(cfg.BrokerID, b.cfg.Logger)
+	b.changeLog = changelog.New(cfg.BrokerID, loglimit.IfSet(b.cfg.Logger)) // each deploy changes leaders
 	if id := b.cfg.NodeID; id != brokercfg.AnyID && id != cfg.BrokerID {
 		b.cfg.Logger.Warn("node.id has no effect: the broker has another id, from BrokerID or from its data directory", "node.id", id)
 	}
@@ -137,7 +129,7 @@ func (b *Broker) start(ctx context.Context) error {
 	b.admin = admin.New(b.ctx, &b.cfg, b.view, b.dialer)
 	b.wireCoordinators()
 	b.clockWatch = clockwatch.New(b.ctx, clockwatch.Config{
-		BrokerID: b.cfg.BrokerID, Clock: b.cfg.Clock, Dialer: b.dialer, Pace: memnet.Pace(b.cfg.Network), Alerts: b.alerts,
+		BrokerID: b.cfg.BrokerID, Clock: b.cfg.Clock, Dialer: b.dialer, Pace: memnet.Pace(b.cfg.Network), Logger: b.cfg.Logger,
 		Image: b.view.Image, Stepped: b.queues.ClockStepped, ACL: b.cfg.Znodes.ACL,
 	})
 	b.replicas.Hooks = replicahost.Hooks{ConfirmTxn: b.txns.Confirm, TxnEnded: b.groups.TxnEnded, RoleChanged: b.roleChanged}
@@ -157,7 +149,7 @@ func (b *Broker) start(ctx context.Context) error {
 	b.listeners.LogListening(b.began)
 	b.reportForgotten()
 	if open := b.openZnodesWarning(); open != "" {
-		b.cfg.Logger.Warn(open)
+		loglimit.IfSet(b.cfg.Logger).Warn(open)
 	}
 
 	b.wg.Go(func() { b.keepAlive(session) })

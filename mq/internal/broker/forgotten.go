@@ -41,7 +41,7 @@ func (b *Broker) recoverTopics(ctx context.Context, s *zksession.Session) error 
 		if err != nil {
 			return err
 		}
-		b.alerts.Warn("a forgotten topic is recovered", "topic", b.view.Image().TopicByID(f.ID).Name, "partitions", f.Partitions)
+		b.cfg.Logger.Warn("a forgotten topic is recovered", "topic", b.view.Image().TopicByID(f.ID).Name, "partitions", f.Partitions)
 	}
 	return nil
 }
@@ -49,7 +49,7 @@ func (b *Broker) recoverTopics(ctx context.Context, s *zksession.Session) error 
 // reportForgotten logs each forgotten topic, also if the program has set no logger.
 func (b *Broker) reportForgotten() {
 	for topics := range slices.Chunk(b.replicas.Forgotten(), 1) {
-		b.alerts.Error(b.replicas.DescribeForgotten(topics))
+		b.cfg.Logger.Error(b.replicas.DescribeForgotten(topics))
 	}
 }
 

@@ -1,7 +1,6 @@
 package gateway
 
 import (
-	"cmp"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -30,10 +29,9 @@ type LimitLog struct {
 	}
 }
 
-// NewLimitLog returns the LimitLog of a gateway. protocol is a name such as "MQTT". log is the Logger of the user's
-// Config: if that is nil, the warnings go to slog.Default.
+// NewLimitLog returns the LimitLog of a gateway. protocol is a name such as "MQTT".
 func NewLimitLog(protocol string, log *slog.Logger) *LimitLog {
-	l := &LimitLog{protocol: protocol, log: cmp.Or(log, slog.Default())}
+	l := &LimitLog{protocol: protocol, log: log}
 	l.mu.times = map[string]int64{}
 	l.mu.warned = map[string]time.Time{}
 	return l

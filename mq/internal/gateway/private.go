@@ -11,6 +11,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
@@ -138,7 +139,7 @@ func (p *PrivateTopics) warnOfWildcard(principal string) {
 	for _, r := range acl.Private(p.Name) {
 		names = append(names, acl.Types[r.Type]+":"+r.Name)
 	}
-	p.Log.Warn("the "+p.Protocol+" gateway's login reaches its private topics only by a wildcard or the lack of an ACL",
+	loglimit.IfSet(p.Log).Warn("the "+p.Protocol+" gateway's login reaches its private topics only by a wildcard or the lack of an ACL",
 		"principal", principal, "remedy", "make it a super user, or allow it All on these by their literal names", "resources", names)
 }
 

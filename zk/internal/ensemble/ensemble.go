@@ -14,6 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/datadir"
@@ -79,9 +80,7 @@ func Start(ctx context.Context, cfg Config) (*Ensemble, error) {
 	if cfg.Network == nil {
 		cfg.Network = memnet.New()
 	}
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
+	cfg.Logger = loglimit.OrDefault(cfg.Logger)
 	if cfg.Seed == 0 {
 		cfg.Seed = rand.Uint64()
 	}

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/internal/base/loopback"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
@@ -148,7 +149,7 @@ func (s *Set) Open(ctx context.Context) error {
 func (s *Set) warnOfOpenJoining() {
 	hasSecret := len(s.cfg.PeerJoinSecret) > 0 || len(s.cfg.PeerSecret) > 0
 	if s.cfg.ReconfigEnabled && s.cfg.PeerTLS != nil && !hasSecret {
-		s.log.Warn("whoever has a certificate of the servers' authority can join the ensemble and read every znode, also a client",
+		loglimit.IfSet(s.log).Warn("whoever has a certificate of the servers' authority can join the ensemble and read every znode, also a client",
 			"remedy", "set peerJoinSecretPath (Config.PeerJoinSecret), or on nodes zookeeper.set.acl")
 	}
 }
@@ -209,7 +210,7 @@ func (s *Set) checkListener(whose string, at net.Addr) error {
 	if !s.cfg.AllowInsecure {
 		return servercfg.ErrExposed
 	}
-	s.log.Warn("INSECURE: other machines reach this address without TLS that authenticates them", "of", whose, "address", at.String())
+	loglimit.IfSet(s.log).Warn("INSECURE: other machines reach this address without TLS that authenticates them", "of", whose, "address", at.String())
 	return nil
 }
 

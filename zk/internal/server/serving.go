@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/zk/internal/datadir"
 	"github.com/vivarium-go/vivarium/zk/internal/identity"
 	"github.com/vivarium-go/vivarium/zk/internal/membership"
@@ -86,8 +87,9 @@ func (s *loop) dropClientsIfLeaderless(now time.Duration) {
 	}
 }
 
-// noLeaderLogTicks is how many ticks a server looks for a leader before it logs what may be wrong. It repeats the same
-// message after noLeaderLogInterval.
+// noLeaderLogTicks is how many ticks a server looks for a leader before Health says what may be wrong. The log also
+// waits for retry.LastingAfter, since an election on a slow disk takes many ticks. It repeats the same message after
+// noLeaderLogInterval.
 const (
 	noLeaderLogTicks    = 5
 	noLeaderLogInterval = time.Minute
@@ -120,13 +122,18 @@ func (s *loop) reportNoLeader(now time.Duration) {
 		return
 	}
 	why := s.whyNoLeader()
-	old := s.noLeaderReason.Load()
-	newReason := func() bool { return *old != why && now-s.noLeaderLoggedAt > noLeaderLogTicks*s.cfg.TickTime }
-	if old == nil || now-s.noLeaderLoggedAt > noLeaderLogInterval || newReason() {
+	old := s.noLeaderReason.Swap(&why)
+	if now-s.leaderLostAt < retry.LastingAfter {
+		return
+	}
+
+	first := s.noLeaderLoggedAt <= s.leaderLostAt
+	sinceLogged := now - s.noLeaderLoggedAt
+	newReason := (old == nil || *old != why) && sinceLogged > noLeaderLogTicks*s.cfg.TickTime
+	if first || newReason || sinceLogged > noLeaderLogInterval {
 		s.log.Warn("no leader yet: "+why, "directory", s.cfg.DataDir)
 		s.noLeaderLoggedAt = now
 	}
-	s.noLeaderReason.Store(&why)
 }
 
 // whyNoLeader describes what is missing and, where only an operator can decide, the remedies.

@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 	"github.com/vivarium-go/vivarium/zk/internal/membership"
@@ -147,9 +148,7 @@ func (c Config) WithDefaults() (Config, error) {
 			c.Clients[i].Network = tcp{}
 		}
 	}
-	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
-	}
+	c.Logger = loglimit.OrDefault(c.Logger)
 
 	if c.FS == nil && c.DataDir != "" {
 		c.FS = vfs.OS

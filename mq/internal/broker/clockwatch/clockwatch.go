@@ -31,7 +31,7 @@ type Config struct {
 	Clock    *clock.Clock
 	Dialer   *peer.Dialer
 	Pace     *beat.Pace
-	Alerts   *slog.Logger
+	Logger   *slog.Logger
 	// Image returns the newest metadata.
 	Image func() *metadata.Image
 	// Stepped is called after each jump of the wall clock.
@@ -200,7 +200,7 @@ func (w *Watch) logWrongClocks() {
 	for id, ahead := range offsets {
 		if !w.loggedAsWrong[int32(id)] {
 			w.loggedAsWrong[int32(id)] = true
-			w.cfg.Alerts.Warn("the clock of another broker differs", "other broker", id, "ahead by", ahead)
+			w.cfg.Logger.Warn("the clock of another broker differs", "other broker", id, "ahead by", ahead)
 		}
 	}
 }

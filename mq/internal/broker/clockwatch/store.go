@@ -147,7 +147,7 @@ func (w *Watch) saveDue() bool {
 // warnOfSave logs a failed save if a suspicion depends on it.
 func (w *Watch) warnOfSave(err error) {
 	if err != nil && w.ctx.Err() == nil && w.cfg.Clock.History().Suspect() {
-		w.cfg.Alerts.Warn("the broker cannot save that its clock may be slow; after a restart, new waits may end early", "err", err)
+		w.cfg.Logger.Warn("the broker cannot save that its clock may be slow; after a restart, new waits may end early", "err", err)
 	}
 }
 
@@ -166,7 +166,7 @@ func (w *Watch) read(ctx context.Context, client *zk.Client) (records, int32, er
 
 	all, err := decodeRecords(data)
 	if err != nil {
-		w.cfg.Alerts.Warn("the saved dates of the brokers' clocks are ignored", "znode", zklayout.ClocksPath, "err", err)
+		w.cfg.Logger.Warn("the saved dates of the brokers' clocks are ignored", "znode", zklayout.ClocksPath, "err", err)
 	}
 	return all, stat.Version, nil
 }

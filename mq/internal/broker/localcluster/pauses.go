@@ -1,13 +1,12 @@
 package localcluster
 
 import (
-	"cmp"
 	"crypto/rand"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/internal/base/pause"
-	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 )
 
 // detectPauses starts the clock that the brokers and their clients share (R29), if the ensemble is in this process. A
@@ -17,7 +16,7 @@ func (c *Cluster) detectPauses() {
 		return
 	}
 
-	c.runningTime = pause.Start(rand.Text(), memnet.Pace(c.network), cmp.Or(c.cfg.Logger, brokercfg.NoLogger))
+	c.runningTime = pause.Start(rand.Text(), memnet.Pace(c.network), loglimit.OrDefault(c.cfg.Logger))
 	if network := memnet.Of(c.network); network != nil {
 		memnet.Attach(network, c.runningTime)
 	}

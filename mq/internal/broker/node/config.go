@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/lazy"
+	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/internal/base/loopback"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/datadir"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
@@ -205,7 +206,7 @@ func (c *Config) fillIn(hosts []nodeHost, password string) error {
 	if err := c.reconcileNested(); err != nil {
 		return err
 	}
-	c.Logger = cmp.Or(c.Logger, brokercfg.NoLogger)
+	c.Logger = loglimit.OrDefault(c.Logger)
 	if memory, ok := c.Network.(*zk.MemoryNetwork); ok {
 		c.Network = memory.Host(own.name)
 	}

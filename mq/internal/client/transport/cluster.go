@@ -1,18 +1,21 @@
 package transport
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
+	"os"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/timer"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
@@ -163,6 +166,10 @@ func (c *Cluster) Confirm(ctx context.Context) {
 // run refreshes until the pool's context ends.
 func (c *Cluster) run() {
 	ctx := c.pool.ctx
+	stopWarning := func() {}
+	defer func() { stopWarning() }()
+
+	failing := false
 	streak := 0 // refreshes in quick succession, failed ones included
 	for lastRefresh, streakBegan, lastFullRefresh := time.Now(), time.Now(), time.Now(); ; {
 		c.awaitDue(ctx, lastFullRefresh)
@@ -178,14 +185,20 @@ func (c *Cluster) run() {
 		if ctx.Err() != nil {
 			return
 		}
+		if !failing {
+			stopWarning = retry.WhileWaiting(c.warnOfOutage)
+		}
 		// If refreshes have not helped for a while, their responder may have old metadata.
 		wanted, err := c.attempt(ctx, c.rotateNext.Swap(false) || time.Since(streakBegan) > refreshQuietTime)
-		if err != nil {
+		failing = err != nil
+		if failing {
 			if ctx.Err() != nil {
 				return
 			}
 			c.pool.cfg.Logger.LogAttrs(ctx, slog.LevelDebug, "mq client: metadata refresh failed", slog.Any("err", err))
 			c.RefreshSoon()
+		} else {
+			stopWarning()
 		}
 		if wanted.all || wanted.periodic {
 			lastFullRefresh = time.Now()
@@ -195,6 +208,16 @@ func (c *Cluster) run() {
 			streak = 0 // a new topic may take a moment to reach all brokers, whatever went before
 		}
 	}
+}
+
+// warnOfOutage logs that no broker has given the metadata for a while.
+func (c *Cluster) warnOfOutage(waited time.Duration) {
+	c.mu.Lock()
+	err := cmp.Or(c.mu.lastErr, os.ErrDeadlineExceeded) // the first attempt may still be running
+	c.mu.Unlock()
+
+	cfg := &c.pool.cfg
+	cfg.Logger.Warn("mq client: waiting for a broker to respond", "seeds", cfg.Seeds, "for", waited, "err", err, "cure", cfg.Cure(err))
 }
 
 // awaitDue returns when a refresh is due or ctx has ended. lastFullRefresh is when all topics were last refreshed.
@@ -306,7 +329,7 @@ func (c *Cluster) attempt(ctx context.Context, rotate bool) (refreshScope, error
 	c.digest.Store(digest)
 	c.mu.Unlock()
 	if now := c.View().ClusterID; was != "" && now != was {
-		c.pool.cfg.Alerts.Warn("the brokers belong to another cluster than before, which may lack the earlier records and offsets",
+		c.pool.cfg.Logger.Warn("the brokers belong to another cluster than before, which may lack the earlier records and offsets",
 			"was", was, "now", now)
 	}
 	for user := range users {

@@ -36,8 +36,8 @@ type Config struct {
 	DialTimeout, RequestTimeout, MetadataMaxAge time.Duration
 	ResponseBytesMax                            int
 	Logger                                      *slog.Logger
-	// Alerts receives what a program must hear of even if it has set no Logger.
-	Alerts *slog.Logger
+	// Cure says what a person can do about an error that lasts.
+	Cure func(error) string
 
 	// Versions lists the versions that the client supports of each request, Metadata and the SASL requests included.
 	Versions map[kmsg.Key]VersionRange

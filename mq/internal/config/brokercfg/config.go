@@ -12,6 +12,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/clock"
 	"github.com/vivarium-go/vivarium/internal/base/lazy"
+	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/znodeacl"
 	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
@@ -209,13 +210,9 @@ func (c Config) WithDefaults() Config {
 			k.Set(&c.Settings, c.property(k))
 		}
 	}
-	c.Logger = cmp.Or(c.Logger, NoLogger)
+	c.Logger = loglimit.OrDefault(c.Logger)
 	return c
 }
-
-// NoLogger replaces a nil Logger, and discards its output. A broker compares its logger with NoLogger to learn whether
-// the program has set a logger.
-var NoLogger = slog.New(slog.DiscardHandler)
 
 // defaultDataDir is the data directory on an FS that is given without one.
 const defaultDataDir = "broker"

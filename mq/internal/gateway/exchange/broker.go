@@ -48,7 +48,7 @@ type Broker struct {
 
 // New returns a broker that connects to its cluster in the background.
 func New(cfg Settings) *Broker {
-	br := &Broker{cfg: cfg, limits: gateway.NewLimitLog(cfg.protocol, cfg.limitLogger)}
+	br := &Broker{cfg: cfg, limits: gateway.NewLimitLog(cfg.protocol, cfg.Logger)}
 	br.cfg.VirtualHosts = append([]string{"/"}, cfg.VirtualHosts...)
 	br.ctx, br.cancel = context.WithCancel(context.Background())
 	br.backends = gateway.NewSupervisor(cfg.protocol, cfg.Logger, br.newBackend)

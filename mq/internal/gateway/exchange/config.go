@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/vivarium-go/vivarium/internal/base/descriptors"
+	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway"
 	"github.com/vivarium-go/vivarium/mq/internal/gateway/amqpfield"
@@ -45,9 +46,8 @@ type Config struct {
 // Settings is a Config that has been checked, with its defaults filled in.
 type Settings struct {
 	Config
-	protocol    string       // "AMQP" or "STOMP"
-	gatewayName string       // in the znodes of the gateway's connections
-	limitLogger *slog.Logger // the Logger as it was configured; nil stands for slog.Default
+	protocol    string // "AMQP" or "STOMP"
+	gatewayName string // in the znodes of the gateway's connections
 	defined     *definitions.File
 	growth      budgetGrowth // zero if MemoryBytesMax was set
 }
@@ -55,10 +55,10 @@ type Settings struct {
 // Check returns the settings of a gateway for a protocol. It reports every violation that shows without listening or
 // connecting, but does not ask for a cluster.
 func (c Config) Check(protocol string) (Settings, error) {
-	cfg := Settings{Config: c, protocol: protocol, limitLogger: c.Logger}
+	cfg := Settings{Config: c, protocol: protocol}
 	cfg.Name = cmp.Or(c.Name, "amqp")
 	cfg.ACL = c.cluster().ACL(c.ACL)
-	cfg.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
+	cfg.Logger = loglimit.OrDefault(c.Logger)
 
 	pkg := cfg.packageName()
 	errs := []error{cfg.endpoint().Check(), gateway.CheckName(pkg, cfg.Name), gateway.FillLimits(pkg, []gateway.Limit{

@@ -1,10 +1,8 @@
 package exchange
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
-	"log/slog"
 	"maps"
 	"slices"
 	"strings"
@@ -230,6 +228,6 @@ func (b *backend) importError(place string, err error) error {
 	case AsError(err).Fatal():
 		return fmt.Errorf("%s: %w", place, err)
 	}
-	cmp.Or(b.cfg.limitLogger, slog.Default()).Error("the "+b.cfg.protocol+" gateway serves without an object of its definitions", "place", place, "err", err)
+	b.log.Error("the "+b.cfg.protocol+" gateway serves without an object of its definitions", "place", place, "err", err)
 	return nil
 }

@@ -2,6 +2,7 @@ package exchange
 
 import (
 	"crypto/rand"
+	"log/slog"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -14,7 +15,7 @@ import (
 func TestDefaultBudgetHasSpaceForEveryCountAtOnce(t *testing.T) {
 	cfg, err := Config{ConnectionsMax: 10_000}.Check("AMQP")
 	require.NoError(t, err)
-	b := (&Broker{cfg: cfg, ctx: t.Context(), limits: gateway.NewLimitLog("AMQP", nil)}).newBackend()
+	b := (&Broker{cfg: cfg, ctx: t.Context(), limits: gateway.NewLimitLog("AMQP", slog.Default())}).newBackend()
 	objects, others := b.budget.Account("").ForObjects(), b.budget.Account("")
 
 	for range cfg.ConnectionsMax {

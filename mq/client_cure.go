@@ -1,0 +1,46 @@
+package mq
+
+import (
+	"errors"
+)
+
+// cure says what a person can do about an error that the client keeps retrying.
+func (cfg *ClientConfig) cure(err error) string {
+	if code, ok := errors.AsType[Error](err); ok {
+		return cureOfCode(code)
+	}
+
+	const reach = "check that the brokers run, and that this machine reaches their addresses"
+	if cfg.protocolHint(err) == "" {
+		return reach
+	}
+
+	// A listener with another security protocol just hangs up.
+	doubt := "the listener may need TLS (tls=true in the address, or ClientConfig.TLS)"
+	if cfg.TLS != nil {
+		doubt = "the listener may have no TLS, or need a certificate (cert=FILE in the address)"
+	}
+	if cfg.SASL == nil {
+		doubt += " or a login (user:password@ in the address, or ClientConfig.SASL)"
+	}
+	return doubt + "; otherwise " + reach
+}
+
+func cureOfCode(code Error) string {
+	switch code {
+	case ErrUnknownTopicOrPartition, ErrUnknownTopicID:
+		return "create the topic, or correct its name"
+	case ErrNotEnoughReplicas, ErrNotEnoughReplicasAfterAppend:
+		return "start the brokers that are down, or lower the topic's min.insync.replicas"
+	case ErrKafkaStorageError:
+		return "check the free space and the health of the broker's disk"
+	case ErrUnstableOffsetCommit, ErrConcurrentTransactions:
+		return "end the open transaction, or wait for its timeout"
+	case ErrRebalanceInProgress:
+		return "look for a member of the group that is stuck in its handler, or keeps restarting"
+	case ErrUnreleasedInstanceID:
+		return "stop the other consumer with this InstanceID, or give each its own"
+	default:
+		return "start the brokers that are down; if all run, their log or Health has the reason"
+	}
+}
