@@ -3,6 +3,7 @@ package mq
 import (
 	"context"
 	"log/slog"
+	"sync"
 	"testing"
 	"time"
 
@@ -68,13 +69,7 @@ func TestHealthyProgramIsSilentOnASlowDisk(t *testing.T) {
 	log := testlog.Default(t)
 	for _, size := range []int{1, 3} {
 		inBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
-			disk := vfs.Inject(vfs.NewMem(), func(op vfs.Op) error {
-				if op.Kind == vfs.OpSync || op.Kind == vfs.OpSyncDir {
-					<-time.After(30 * time.Millisecond)
-				}
-				return nil
-			})
-
+			disk := diskWithSlowSyncs()
 			for range 2 {
 				cluster, err := StartCluster(ctx, ClusterConfig{Brokers: size, Servers: size, DataDir: "/bus", FS: disk})
 				require.NoError(t, err)
@@ -91,4 +86,52 @@ func TestHealthyProgramIsSilentOnASlowDisk(t *testing.T) {
 			require.Empty(t, log.String())
 		})
 	}
+}
+
+func diskWithSlowSyncs() vfs.FS {
+	return vfs.Inject(vfs.NewMem(), func(op vfs.Op) error {
+		if op.Kind == vfs.OpSync || op.Kind == vfs.OpSyncDir {
+			testwait.Sleep(30 * time.Millisecond)
+		}
+		return nil
+	})
+}
+
+// What a stop interrupts is no fault.
+func TestStopAtAnyMomentIsSilent(t *testing.T) {
+	log := testlog.Default(t)
+	for round := range 8 {
+		inBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
+			size := 1 + round&2
+			cluster, err := StartCluster(ctx, ClusterConfig{Brokers: size, Servers: size, DataDir: "/bus", FS: diskWithSlowSyncs()})
+			require.NoError(t, err)
+			client, err := cluster.Connect(ctx)
+			require.NoError(t, err)
+			require.NoError(t, client.CreateTopic(ctx, TopicSpec{Name: "events"}))
+			jobs, err := client.NewQueue(JobQueue("mail"))
+			require.NoError(t, err)
+			events, err := client.NewConsumer(ConsumerConfig{Group: "g", Topics: []string{"events"}})
+			require.NoError(t, err)
+			producer, err := client.NewProducer(ProducerConfig{TransactionalID: "p"})
+			require.NoError(t, err)
+
+			var work sync.WaitGroup
+			work.Go(func() { _ = jobs.Send(ctx, &Message{}, &Message{Delay: time.Hour}) })
+			work.Go(func() { _ = jobs.Receive(ctx, func(context.Context, *Message) error { return nil }) })
+			work.Go(func() { _ = events.Handle(ctx, HandleConfig{}, func(context.Context, *Record) error { return nil }) })
+			work.Go(func() {
+				_ = producer.Transact(ctx, func(tx *Transaction) error { return tx.Send(&Record{Topic: "events"}) })
+			})
+
+			testwait.Sleep(time.Duration(round) * 170 * time.Millisecond)
+			if round%2 == 0 {
+				require.NoError(t, cluster.Close())
+			} else {
+				require.NoError(t, client.Shutdown(ctx))
+				require.NoError(t, cluster.Shutdown(ctx))
+			}
+			work.Wait()
+		})
+	}
+	require.Empty(t, log.String())
 }

@@ -237,7 +237,8 @@ func (c *Consumer) commitInBackground() {
 
 // handleResetCommitError logs the failure of a commit that the caller did not ask for, and retries it if that may help.
 func (c *Consumer) handleResetCommitError(err error) {
-	if err == nil || c.ctx.Err() != nil || isRebalanceError(err) {
+	closing := c.ctx.Err() != nil || errors.Is(err, ErrClosed)
+	if err == nil || closing || isRebalanceError(err) {
 		return
 	}
 	c.client.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, "mq consumer: where the group starts could not be committed", slog.Any("err", err))

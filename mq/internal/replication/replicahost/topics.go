@@ -8,6 +8,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/bulkio"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 )
@@ -156,7 +157,9 @@ func (h *Host) applyPartition(img *metadata.Image, t *metadata.Topic, i int32, s
 		p, err = h.open(t.Name, key, s, mp.Replicas, incarnation)
 		h.replicas.recordOpenResult(key, err)
 		if err != nil {
-			if !h.repairs.OpenFailed(t.Name, key, err) && !errors.Is(err, logdir.ErrOffline) { // an offline directory is logged once, not for each replica
+			// An offline directory is logged once, not for each replica.
+			expected := errors.Is(err, logdir.ErrOffline) || errors.Is(err, kerr.ErrClosed)
+			if !h.repairs.OpenFailed(t.Name, key, err) && !expected {
 				h.log.Error("a partition cannot be opened", "topic", t.Name, "partition", i, "err", err)
 				wake.Up(h.reopener.openFailed)
 			}
