@@ -300,3 +300,23 @@ func check(err error) {
 		panic(err)
 	}
 }
+
+// A test calls a handler directly, and checks what its error asks of the queue.
+func ExampleVerdictOf() {
+	for _, err := range []error{
+		fmt.Errorf("sending: %w", mq.Reject(errors.New("no address"))),
+		mq.RetryAfter(time.Minute, nil),
+		mq.Postpone(time.Hour),
+		errors.New("no route"),
+		nil,
+	} {
+		verdict, ok := mq.VerdictOf(err)
+		fmt.Printf("%+v %t\n", verdict, ok)
+	}
+	// Output:
+	// {Reject:true Postpone:false Wait:0s} true
+	// {Reject:false Postpone:false Wait:1m0s} true
+	// {Reject:false Postpone:true Wait:1h0m0s} true
+	// {Reject:false Postpone:false Wait:0s} false
+	// {Reject:false Postpone:false Wait:0s} false
+}

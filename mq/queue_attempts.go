@@ -13,54 +13,14 @@ import (
 // Running yields the messages that receivers are handling or have fetched ahead, in no particular order. DeliverAt says
 // since when. An error is the last value. Errors: ErrClosed; errors.ErrUnsupported as for Client.Queues.
 func (q *Queue) Running(ctx context.Context) iter.Seq2[*ListedMessage, error] {
-	return q.attempts(ctx, "running", queueadmin.ListRunning)
+	return q.listAll(ctx, queueadmin.ListRunning)
 }
 
 // Retrying yields the messages that have failed or were postponed, in no particular order. DeliverAt is the time of the
 // next try, and Reason the last error. A partition's leader has that error only in memory, and only while the queue has
 // a receiver. An error is the last value. Errors: ErrClosed; errors.ErrUnsupported as for Client.Queues.
 func (q *Queue) Retrying(ctx context.Context) iter.Seq2[*ListedMessage, error] {
-	return q.attempts(ctx, "retrying", queueadmin.ListRetrying)
-}
-
-// attempts yields the messages in one state.
-func (q *Queue) attempts(ctx context.Context, state string, op queueadmin.Op) iter.Seq2[*ListedMessage, error] {
-	return func(yield func(*ListedMessage, error) bool) {
-		if err := q.yieldAttempts(ctx, "listing "+state+" messages", op, yield); err != nil {
-			yield(nil, q.failed("list the "+state+" messages of", err))
-		}
-	}
-}
-
-// yieldAttempts asks all brokers for one page of messages after another. Each partition's part of a page has the offset
-// at which its next page begins, or a negative one after the last page. what names the feature in errors.
-func (q *Queue) yieldAttempts(ctx context.Context, what string, op queueadmin.Op, yield func(*ListedMessage, error) bool) error {
-	queue, _, err := q.lookUp(ctx, what)
-	if err != nil {
-		return err
-	}
-
-	queue.From = queueadmin.ByPartition[int64]{}
-	for more := true; more; {
-		page, _, err := q.atAllBrokers(ctx, what, op, queue)
-		if err != nil {
-			return err
-		}
-
-		more = false
-		for _, part := range page.Parts {
-			queue.From.Set(part.Topic, part.Index, part.Cursor)
-			more = more || part.Cursor >= 0
-			for _, listed := range part.Messages {
-				m := listedMessage(part.Topic+":"+refOf(part.Index, listed.First), &listed)
-				m.Offset = listed.First
-				if !yield(m, nil) {
-					return nil
-				}
-			}
-		}
-	}
-	return nil
+	return q.listAll(ctx, queueadmin.ListRetrying)
 }
 
 // RetryNow makes messages ready at once, by the Refs that Retrying has yielded, and returns how many were still
@@ -125,7 +85,7 @@ func parseAttemptRefs(refs []string) (queueadmin.ByPartition[[]int64], error) {
 		topic, rest, _ := strings.Cut(ref, ":")
 		partition, offset, ok := parseRef(rest)
 		if !ok || topic == "" {
-			return nil, fmt.Errorf("%.300q is not the Ref of a retrying message, such as mail:0-17: %w", ref, ErrInvalidRequest)
+			return nil, fmt.Errorf("%.300q is not the Ref of a message in a topic, such as mail:0-17: %w", ref, ErrInvalidRequest)
 		}
 		chosen.Set(topic, partition, append(chosen[topic][partition], offset))
 	}

@@ -40,13 +40,25 @@ func requireAttemptsFail(t *queueTest, q *Queue, want error) {
 	t.Helper()
 	_, err := q.RetryAllNow(t.ctx)
 	require.ErrorIs(t, err, want)
-	for _, list := range []iter.Seq2[*ListedMessage, error]{q.Running(t.ctx), q.Retrying(t.ctx)} {
-		var last error
-		for _, err := range list {
-			last = err
-		}
-		require.ErrorIs(t, last, want)
+	require.ErrorIs(t, lastErrorOf(q.Running(t.ctx)), want)
+	require.ErrorIs(t, lastErrorOf(q.Retrying(t.ctx)), want)
+	requireFindAndCancelFail(t, q, want)
+}
+
+func requireFindAndCancelFail(t *queueTest, q *Queue, want error) {
+	t.Helper()
+	require.ErrorIs(t, lastErrorOf(q.Find(t.ctx, "x")), want)
+	_, err := q.Cancel(t.ctx, "x")
+	require.ErrorIs(t, err, want)
+	_, err = q.CancelListed(t.ctx, "orders:0-0")
+	require.ErrorIs(t, err, want)
+}
+
+func lastErrorOf(list messageList) (last error) {
+	for _, err := range list {
+		last = err
 	}
+	return last
 }
 
 func TestRetryNow(t *testing.T) {

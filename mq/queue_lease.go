@@ -59,7 +59,8 @@ type lease struct {
 	lockedAt, retryAt time.Time
 	renewing          bool
 	retry             bool // the message comes after a wait
-	bodyReturned      bool // the loop body of Messages has returned, so the lock is not renewed
+	bodyReturned      bool // the loop body of Messages has returned
+	cancelled         bool // the broker finishes the message, whatever its verdict
 	releaseUncounted  bool // the release after leaseBackoff uses up no delivery
 	waitedAtLastTick  bool // it was waiting for a handler at the last tick
 	ctx               leaseContext
@@ -268,7 +269,7 @@ func (l *lease) givenUp(v *verdict) bool {
 // carries the delivery limit that applied.
 func (l *lease) logIfGivenUpLocked(v *verdict) {
 	q := l.member.r.q
-	if l.givenUp(v) {
+	if l.givenUp(v) && !l.cancelled {
 		q.c.alerts.Warn("a message is given up", "queue", q.cfg.Name, "message", l.String(), "deliveries", l.deliveries, "err", v.failure)
 	}
 }
@@ -339,7 +340,7 @@ func (l *lease) queueVerdictLocked(v verdict) {
 // loseLocked records that the lock is gone, and ends the handler's context with ErrLockLost.
 func (l *lease) loseLocked() {
 	r := l.member.r
-	if l.state == leaseHandedOut && l.bodyReturned {
+	if l.state == leaseHandedOut && !l.renews() && !l.cancelled {
 		r.unsettledErrs = append(r.unsettledErrs, &OpError{Op: "settle", Subject: l.String(), Detail: errUnsettled.Error(), Err: ErrLockLost})
 		r.wakeHandlers.Signal()
 	}
@@ -392,7 +393,7 @@ func (l *lease) addToCountsLocked(n int) {
 func (l *lease) tickLocked(now time.Time) {
 	switch {
 	case l.aboutToExpire(now):
-		neverSettled, lockTimeLeft := l.state == leaseHandedOut && l.bodyReturned, l.session.lockDuration-now.Sub(l.lockedAt)
+		neverSettled, lockTimeLeft := l.state == leaseHandedOut && !l.renews(), l.session.lockDuration-now.Sub(l.lockedAt)
 		l.loseLocked()
 		if neverSettled && l.session.sendsNotices && lockTimeLeft > 0 { // the broker would take an expired lock for a crash, and not count the delivery
 			remark := share.Remark{Wait: millisUp(lockTimeLeft), Reason: errUnsettled.Error()}
@@ -404,10 +405,16 @@ func (l *lease) tickLocked(now time.Time) {
 		// Stuck handlers must not keep the message from other receivers forever.
 		l.member.r.handlersStalled = true
 		l.releaseLocked(true)
-	case !l.renewing && !l.bodyReturned && now.Sub(l.lockedAt) >= l.renewPeriod():
+	case !l.renewing && l.renews() && now.Sub(l.lockedAt) >= l.renewPeriod():
 		l.renewing = true
 		l.session.verdicts = append(l.session.verdicts, l.address(verdict{kind: share.Renew, renewedLease: l}))
 	}
+}
+
+// renews reports whether the lock is renewed. After the loop body of Messages that takes QueueConfig.Credit, and ends
+// with a cancellation: a program need not settle a message whose context has ended.
+func (l *lease) renews() bool {
+	return !l.bodyReturned || (l.member.r.q.cfg.Credit > 0 && !l.cancelled)
 }
 
 // renewPeriod returns after how long the lock is renewed. A durable lock is reserved to its end, and costs a write.
@@ -431,15 +438,20 @@ type leaseContext struct {
 }
 
 func (c *leaseContext) end(cause error) {
+	c.interrupt(cause)
+	if c.release != nil {
+		c.release()
+	}
+}
+
+// interrupt ends the context, and leaves the time limit in force.
+func (c *leaseContext) interrupt(cause error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.made != nil {
 		c.cancel(cause)
 	} else if c.Context != nil && c.Context.Err() == nil {
 		c.cause = cmp.Or(c.cause, cause, context.Canceled)
-	}
-	if c.release != nil {
-		c.release()
 	}
 }
 

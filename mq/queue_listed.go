@@ -1,6 +1,7 @@
 package mq
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"iter"
@@ -9,30 +10,53 @@ import (
 	"strings"
 	"time"
 
+	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
-// This file has the listed form of a message, and lists and cancels delayed messages.
+// This file has the listed form of a message, reads lists from the brokers, and cancels delayed messages.
 
-// ListedMessage is a delayed, running or retrying message, or a dead letter, of a queue. It cannot be settled.
+// ListedMessage is an unfinished message or a dead letter of a queue. It cannot be settled.
 type ListedMessage struct {
 	// Message has the Topic and Partition that a delayed message goes to, and in DeliverAt when. For a dead letter
 	// Topic, Partition and Offset say where the message was, Deliveries how often it was delivered, and Timestamp when
-	// it was given up. A running or retrying message has its place and Deliveries too, and no Timestamp.
+	// it was given up. Any other message has its place and Deliveries too, and no Timestamp. Its DeliverAt is when its
+	// running delivery began, or when its retry is due, or else zero.
 	Message
-	// Ref names the message for CancelDelayed or RetryNow, or the letter for RedriveLetters and DropLetters, in any
-	// process.
+	// Ref names a delayed message for CancelDelayed, a dead letter for RedriveLetters and DropLetters, and any other
+	// message for RetryNow and CancelListed, in any process.
 	Ref string
 	// Cause is the broker's sentence on why it gave the message up. Reason is the handler's error, if that is known.
 	Cause, Reason string
+	State         MessageState
 }
 
-func listedMessage(ref string, in *queueadmin.Message) *ListedMessage {
-	m := &ListedMessage{Ref: ref, Reason: in.LastError, Message: Message{
-		Key: in.Key, Value: in.Value, Topic: in.Topic, Partition: in.Index, Priority: levelOf(in.Topic),
-		DeliverAt: time.UnixMilli(in.Due), Deliveries: in.Deliveries,
+// messageList yields messages. An error is the last value.
+type messageList = iter.Seq2[*ListedMessage, error]
+
+// listedStates has the state of all messages that an operation lists.
+var listedStates = map[queueadmin.Op]MessageState{
+	queueadmin.ListDelayed:  StateDelayed,
+	queueadmin.FindDelayed:  StateDelayed,
+	queueadmin.ListRunning:  StateRunning,
+	queueadmin.ListRetrying: StateRetrying,
+}
+
+// listedMessage converts a message that an operation has found in a partition.
+func listedMessage(op queueadmin.Op, place queueadmin.Place, in *queueadmin.Message) *ListedMessage {
+	m := &ListedMessage{Ref: refOf(place.Index, in.First), Reason: in.LastError, Message: Message{
+		Key: in.Key, Value: in.Value, Topic: in.Topic, Partition: in.Index, Priority: levelOf(in.Topic), Deliveries: in.Deliveries,
 	}}
+	m.State = cmp.Or(listedStates[op], MessageState(in.Status))
+	if m.State != StateDelayed {
+		m.Ref = place.Topic + ":" + m.Ref
+		m.Offset = in.First
+	}
+	if in.Due != 0 {
+		m.DeliverAt = time.UnixMilli(in.Due)
+	}
+
 	for _, h := range in.Headers {
 		m.readHeader(string(h.Key), h.Value)
 	}
@@ -76,37 +100,50 @@ func levelOf(topic string) int {
 // twice, with the same Ref. Unlike Client.DelayedMessages it needs Read only on the queue's topics. An error is the
 // last value. Errors: ErrClosed; errors.ErrUnsupported as for Client.Queues.
 func (q *Queue) Delayed(ctx context.Context) iter.Seq2[*ListedMessage, error] {
+	return q.listAll(ctx, queueadmin.ListDelayed)
+}
+
+// listAll yields the queue's messages in one of listedStates.
+func (q *Queue) listAll(ctx context.Context, op queueadmin.Op) messageList {
+	what := fmt.Sprintf("listing %s messages", listedStates[op])
+	action := fmt.Sprintf("list the %s messages of", listedStates[op])
 	return func(yield func(*ListedMessage, error) bool) {
-		if err := q.listDelayed(ctx, yield); err != nil {
-			yield(nil, q.failed("list the delayed messages of", err))
+		queue, _, err := q.lookUp(ctx, what)
+		if err != nil {
+			yield(nil, q.failed(action, err))
+			return
+		}
+		for m, err := range q.list(ctx, what, op, queue) {
+			if !yield(m, q.failed(action, err)) {
+				return
+			}
 		}
 	}
 }
 
-// listDelayed yields messages page by page, until every partition has returned a negative cursor.
-func (q *Queue) listDelayed(ctx context.Context, yield func(*ListedMessage, error) bool) error {
-	const what = "listing delayed messages"
-	queue, _, err := q.lookUp(ctx, what)
-	if err != nil {
-		return err
-	}
+// list asks all brokers for one page of messages after another. Each partition's part of a page has the offset at which
+// its next page begins, or a negative one after the last page. what names the feature in errors.
+func (q *Queue) list(ctx context.Context, what string, op queueadmin.Op, queue queueadmin.Queue) messageList {
+	return func(yield func(*ListedMessage, error) bool) {
+		queue.From = queueadmin.ByPartition[int64]{}
+		for more := true; more; {
+			queue.Cursor = queue.From[delay.Topic]
+			page, _, err := q.atAllBrokers(ctx, what, op, queue)
+			if err != nil {
+				yield(nil, err)
+				return
+			}
 
-	queue.Cursor = map[int32]int64{}
-	for {
-		page, _, err := q.atAllBrokers(ctx, what, queueadmin.ListDelayed, queue)
-		if err != nil {
-			return err
-		}
-		for _, part := range page.Parts {
-			queue.Cursor[part.Index] = part.Cursor
-			for _, m := range part.Messages {
-				if !yield(listedMessage(refOf(part.Index, m.First), &m), nil) {
-					return nil
+			more = false
+			for _, part := range page.Parts {
+				queue.From.Set(part.Topic, part.Index, part.Cursor)
+				more = more || part.Cursor >= 0
+				for i := range part.Messages {
+					if !yield(listedMessage(op, part.Place, &part.Messages[i]), nil) {
+						return
+					}
 				}
 			}
-		}
-		if !slices.ContainsFunc(page.Parts, func(part queueadmin.Part) bool { return part.Cursor >= 0 }) {
-			return nil
 		}
 	}
 }

@@ -381,6 +381,9 @@ func TestManagingNeedsRights(t *testing.T) {
 		require.ErrorIs(t, err, ErrTopicAuthorizationFailed)
 		n, err := q.Purge(ctx)
 		t.changed(2)(int(n), err)
+
+		require.NoError(t, own.Send(ctx, &Message{ID: "x"}, &Message{ID: "x", Delay: time.Hour}))
+		t.changed(2)(q.Cancel(ctx, "x"))
 	})
 }
 
@@ -470,6 +473,13 @@ func TestManagingBesideAnEarlierRelease(t *testing.T) {
 		require.Less(t, time.Since(began), time.Second, "in the bubble's time: nothing was retried")
 		t.changed(1)(q.DropLetters(t.ctx, "0-1"))
 		t.changed(1)(q.Redrive(t.ctx))
+
+		earlier.Features.Management = true
+		_, err = z.Set(t.ctx, zklayout.IncarnationPath(1), zklayout.EncodeIncarnation(earlier), zk.AnyVersion)
+		require.NoError(t, err)
+		t.elapse(time.Second)
+		require.NoError(t, second(q.Info(t.ctx)))
+		requireFindAndCancelFail(t, q, errors.ErrUnsupported)
 	})
 }
 
@@ -479,6 +489,8 @@ func TestManagingOnOtherBrokers(t *testing.T) {
 		_, err := c.Queues(ctx)
 		require.ErrorIs(t, err, errors.ErrUnsupported)
 		require.ErrorContains(t, err, "counting the messages of queues")
+		other := &queueTest{T: t, ctx: ctx, c: c}
+		requireFindAndCancelFail(other, other.queue(QueueConfig{}), errors.ErrUnsupported)
 		require.NoError(t, ctx.Err(), "it was retried")
 	})
 }

@@ -74,8 +74,8 @@ var ErrLockLost = errors.New("mq: the lock of the message is lost")
 
 var errNotReceived = errors.New("mq: the message was not received from a queue")
 
-// Context returns the context that a handler is given. It ends when the message is settled, when receiving ends, or,
-// with the cause ErrLockLost, when the message's lock is lost.
+// Context returns the context that a handler is given. It ends when the message is settled, when receiving ends, with
+// the cause ErrLockLost when the message's lock is lost, and with the cause ErrCancelled after Queue.Cancel.
 func (m *Message) Context() context.Context {
 	if m.hook != nil {
 		return m.hook.ctx

@@ -14,7 +14,8 @@ import (
 //  3. When each session has had an empty response to that fetch or a later one, the loop gets ErrNoMessage.
 
 // ErrNoMessage is what Queue.Messages yields when QueueConfig.WaitMax has passed and the brokers have no message to
-// hand out. Messages may still be locked, delayed or waiting for a retry. The loop may continue.
+// hand out. Messages may still be locked, delayed or waiting for a retry. The loop may continue. Queue.Cancel returns
+// it if there is nothing to cancel.
 var ErrNoMessage = errors.New("mq: the queue has no message ready")
 
 // emptyCheck is how a loop with QueueConfig.WaitMax learns that the queue is empty. Every session must get an empty

@@ -32,10 +32,10 @@ import (
 //	Reject(err)         it is given up, and becomes a dead letter
 //
 // The message's lock is renewed while handle runs. The handler's context ends with ctx or Close, after
-// QueueConfig.HandlerTimeout, or with the cause ErrLockLost. A failure after ctx has ended, or after Close has begun,
-// releases the message without using up a delivery. Only Reject still gives it up, unless it wraps the context's error
-// or ErrClosed. To let running handlers finish, keep ctx alive and call Client.Shutdown, after which Receive returns
-// nil, or Queue.Shutdown.
+// QueueConfig.HandlerTimeout, or with the cause ErrLockLost or ErrCancelled. A failure after ctx has ended, or after
+// Close has begun, releases the message without using up a delivery. Only Reject still gives it up, unless it wraps the
+// context's error or ErrClosed. To let running handlers finish, keep ctx alive and call Client.Shutdown, after which
+// Receive returns nil, or Queue.Shutdown.
 //
 // Messages that were in flight twice when a receiver or a broker ended without warning run one at a time afterwards.
 // Only such a delivery counts if the process ends again, so a message that keeps ending it is given up, and no other.
@@ -119,7 +119,7 @@ func (r *receiver) yield(yield func(*Message, error) bool) bool {
 			return false
 		default:
 			r.mu.Lock()
-			l.bodyReturned = r.q.cfg.Credit == 0
+			l.bodyReturned = true
 			r.mu.Unlock()
 		}
 	}

@@ -261,7 +261,7 @@ func (s *shareSession) adoptLocked(o *orphan, lockedAt time.Time) {
 	l.lock = o.lock
 	l.session = s
 	s.leases[l.leaseKey] = l
-	if !l.bodyReturned {
+	if l.renews() {
 		l.lockedAt = lockedAt
 	}
 }

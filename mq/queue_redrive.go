@@ -110,6 +110,7 @@ func listedLetter(r *Record) *ListedMessage {
 	m.Offset, _ = strconv.ParseInt(headerText(r, share.LetterOffset), 10, 64)
 	m.Deliveries, _ = strconv.Atoi(headerText(r, share.LetterCount))
 	m.Priority = levelOf(m.Topic)
+	m.State = StateDead
 	for _, h := range ownHeaders(r) {
 		m.readHeader(h.Key, h.Value)
 	}

@@ -44,6 +44,7 @@ func (call *shareCall) handleResponse(body []byte, err error) {
 	default:
 		err = s.applyAckLocked(call, resp.(*kmsg.ShareAcknowledgeResponse))
 	}
+	s.applyCancellationsLocked(result.cancelled)
 	if err != nil {
 		s.disconnectLocked(err)
 	}
@@ -76,6 +77,7 @@ func (s *shareSession) applyAckLocked(call *shareCall, acked *kmsg.ShareAcknowle
 	s.pendingAck = nil
 	if acked.UnknownTags.Len() > 0 {
 		s.applyNoticeLocked(wire.Tagged(&acked.UnknownTags, share.NoticeTag))
+		s.applyCancellationsLocked(wire.Tagged(&acked.UnknownTags, share.CancelledTag))
 	}
 	err := s.finishCallLocked(call, refused, acked.AcquisitionLockTimeoutMillis)
 	if s.r.isolation.active {

@@ -56,6 +56,7 @@ type shareSession struct {
 	err                      error                        // why conn became nil
 	epoch                    int32                        // of the next request
 	pendingFetch, pendingAck *shareCall                   // the requests in flight, or nil
+	lastSentAt               time.Time                    // of the last request
 	fetchRequest             kmsg.ShareFetchRequest       // reused, since a request is encoded at once
 	ackRequest               kmsg.ShareAcknowledgeRequest // likewise
 	stopping                 bool                         // the session is to be closed
@@ -229,6 +230,7 @@ func (s *shareSession) sendLocked() {
 		if err == nil {
 			call.key, call.version = call.req.Key(), call.req.GetVersion()
 			call.s, call.conn, call.sentAt = s, s.conn, s.r.q.c.running().Now()
+			s.lastSentAt = call.sentAt
 			err = s.conn.SendNow(call.req, max(call.wait, longPollWait), call.handleResponse)
 		}
 		if err != nil {
@@ -334,6 +336,8 @@ func (s *shareSession) nextRequestLocked() (_ *shareCall, over bool) {
 		return s.buildAckLocked(s.nextEpoch()), false
 	case fetch && keepsOrder:
 		return s.buildFetchLocked(budget, piggyback), false
+	case s.cancelPollDueLocked():
+		return s.buildAckLocked(s.nextEpoch()), false
 	}
 	return nil, false
 }

@@ -197,6 +197,7 @@ type fetchResult struct {
 	verdictErrs, fetchErrs partErrors
 	notice                 []byte        // the value of share.NoticeTag
 	outcomes               []byte        // the value of share.ReclaimTag
+	cancelled              []byte        // the value of share.CancelledTag
 	waited                 time.Duration // how long the fetch waited at the broker before it locked anything
 	clock                  brokerClock   // from share.TimeTag
 	// throttledAtOpen reports that the broker may not have looked for messages, since the session began over its quota.
@@ -216,6 +217,7 @@ func (s *shareSession) unpackAll(result *fetchResult, resp *kmsg.ShareFetchRespo
 	if resp.UnknownTags.Len() > 0 {
 		result.notice = wire.Tagged(&resp.UnknownTags, share.NoticeTag)
 		result.outcomes = wire.Tagged(&resp.UnknownTags, share.ReclaimTag)
+		result.cancelled = wire.Tagged(&resp.UnknownTags, share.CancelledTag)
 		if now := wire.Tagged(&resp.UnknownTags, share.TimeTag); len(now) == 8 {
 			result.clock = brokerClock{brokerMillis: int64(binary.BigEndian.Uint64(now)), local: time.Now()}
 		}

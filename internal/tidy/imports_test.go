@@ -119,9 +119,10 @@ var layers = map[string][]string{
 	"mq/stomp":                {"mq", "zk", "mq/internal/gateway/exchange", "mq/internal/gateway/amqpfield", "mq/internal/gateway", "mq/stomp/internal", "internal/base"},
 	"mq/stomp/internal/frame": {},
 
-	"examples/bus":  {"mq", "mq/table", "mq/typed"},
-	"examples/shop": {"mq", "mq/periodic", "mq/table", "mq/typed"},
-	"examples/mqtt": {"mq", "mq/mqtt"},
+	"examples/bus":    {"mq", "mq/table", "mq/typed"},
+	"examples/export": {"mq", "mq/table"},
+	"examples/shop":   {"mq", "mq/periodic", "mq/table", "mq/typed"},
+	"examples/mqtt":   {"mq", "mq/mqtt"},
 
 	"mq/internal/storage/logdir":          {"mq/internal/storage/damagedlog", "mq/internal/storage/setaside", "mq/internal/api/backend", "mq/internal/config/brokercfg", "mq/internal/storage/bulkio", "mq/internal/cluster/zklayout", "mq/internal/storage/mountid", "mq/internal/storage/packfs", "mq/internal/storage/partition", "wal", "internal/base", "internal/storage"},
 	"mq/internal/replication/peer":        {"mq/internal/config/brokercfg", "mq/internal/cluster/metadata", "mq/internal/protocol/sasl", "mq/internal/protocol/tlsconn", "mq/internal/protocol/wire", "internal/base"},

@@ -130,6 +130,7 @@ var routes = map[string]struct {
 	"tail":    {http.MethodGet, (*backend).serveTail},
 	"search":  {http.MethodPost, (*backend).serveSearch}, // a cursor over many partitions does not fit into an address
 	"record":  {http.MethodGet, (*backend).serveRecord},
+	"find":    {http.MethodGet, (*backend).serveFind},
 	"produce": {http.MethodPost, (*backend).serveProduce},
 	"redrive": {http.MethodPost, (*backend).serveRedrive},
 	"queue":   {http.MethodPost, (*backend).serveQueue},

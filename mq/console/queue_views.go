@@ -127,12 +127,13 @@ func (be *backend) allQueues(ctx context.Context, _ url.Values) (any, error) {
 
 // listedRow is an mq.ListedMessage.
 type listedRow struct {
-	Ref        string    `json:"ref"`
-	Time       jsonInt64 `json:"time"` // when it is due, began to run, or was given up
-	Deliveries int       `json:"deliveries"`
-	Reason     *blob     `json:"reason"`
-	Key        *blob     `json:"key"`
-	Value      *blob     `json:"value"`
+	Ref        string          `json:"ref"`
+	Time       jsonInt64       `json:"time"` // when it is due, began to run, or was given up; negative if it has no such time
+	Deliveries int             `json:"deliveries"`
+	Reason     *blob           `json:"reason"`
+	Key        *blob           `json:"key"`
+	Value      *blob           `json:"value"`
+	State      mq.MessageState `json:"state"`
 }
 
 type messageList struct {
@@ -146,7 +147,12 @@ func listOf(ctx context.Context, count int64, list func(context.Context) iter.Se
 	}
 	ctx, cancel := context.WithTimeout(ctx, listingWait)
 	defer cancel()
-	for m, err := range list(ctx) {
+	return collect(list(ctx))
+}
+
+// collect returns the first listedMax messages of a list.
+func collect(list iter.Seq2[*mq.ListedMessage, error]) (out messageList) {
+	for m, err := range list {
 		out.Problem = errorText(err)
 		if err != nil || len(out.Messages) == listedMax {
 			break
@@ -157,7 +163,7 @@ func listOf(ctx context.Context, count int64, list func(context.Context) iter.Se
 		}
 		out.Messages = append(out.Messages, listedRow{
 			m.Ref, jsonInt64(cmp.Or(m.DeliverAt, m.Timestamp).UnixMilli()), m.Deliveries, reason,
-			newBlob(m.Key, listedBytesMax), newBlob(m.Value, listedBytesMax),
+			newBlob(m.Key, listedBytesMax), newBlob(m.Value, listedBytesMax), m.State,
 		})
 	}
 	return out
@@ -214,25 +220,36 @@ type queueOutcome struct {
 	Kept  []string `json:"kept,omitempty"`
 }
 
-func (be *backend) serveQueue(w http.ResponseWriter, r *http.Request) error {
-	var in struct {
-		Queue, Action string
-		Refs          []string
-	}
+// queueAction is a viewer's request for an action on a queue.
+type queueAction struct {
+	Queue, Action, ID string
+	Refs              []string
+}
 
+// requireQueue is openQueue that returns an error unless it has opened the queue.
+func (be *backend) requireQueue(ctx context.Context, shown string) (*queueRow, *mq.Queue, error) {
+	row, q, err := be.openQueue(ctx, shown)
+	switch {
+	case err != nil:
+		return nil, nil, err
+	case row == nil:
+		return nil, nil, statusError(http.StatusNotFound, "there is no queue %q", shown)
+	case q == nil:
+		return nil, nil, statusError(http.StatusConflict, "the queue's topic is not known: %s", cmp.Or(row.Problem, "it has read nothing yet"))
+	}
+	return row, q, nil
+}
+
+func (be *backend) serveQueue(w http.ResponseWriter, r *http.Request) error {
+	var in queueAction
 	if _, err := be.beginWrite(w, r, &in); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(be.ctx, actionTimeout) // it goes on if the viewer leaves
 	defer cancel()
-	row, q, err := be.openQueue(ctx, in.Queue)
-	switch {
-	case err != nil:
+	row, q, err := be.requireQueue(ctx, in.Queue)
+	if err != nil {
 		return err
-	case row == nil:
-		return statusError(http.StatusNotFound, "there is no queue %q", in.Queue)
-	case q == nil:
-		return statusError(http.StatusConflict, "the queue's topic is not known: %s", cmp.Or(row.Problem, "it has read nothing yet"))
 	}
 	defer q.Close()
 	if in.Action == "redrive" {
@@ -245,7 +262,7 @@ func (be *backend) serveQueue(w http.ResponseWriter, r *http.Request) error {
 		defer be.endRedrive()
 	}
 
-	out, err := applyQueueAction(ctx, q, in.Action, in.Refs)
+	out, err := applyQueueAction(ctx, q, in)
 	be.settingsChanged.Add(1) // a pause is a setting
 	if err != nil && out.Count > 0 {
 		return statusError(http.StatusBadGateway, "after %d messages: %s", out.Count, errorText(err))
@@ -255,9 +272,9 @@ func (be *backend) serveQueue(w http.ResponseWriter, r *http.Request) error {
 	return err
 }
 
-func applyQueueAction(ctx context.Context, q *mq.Queue, action string, refs []string) (out queueOutcome, err error) {
+func applyQueueAction(ctx context.Context, q *mq.Queue, in queueAction) (out queueOutcome, err error) {
 	n := 0
-	switch action {
+	switch in.Action {
 	case "pause":
 		err = q.Pause(ctx)
 	case "resume":
@@ -267,17 +284,21 @@ func applyQueueAction(ctx context.Context, q *mq.Queue, action string, refs []st
 	case "delete":
 		out.Kept, err = q.Delete(ctx)
 	case "retry":
-		n, err = q.RetryNow(ctx, refs...)
+		n, err = q.RetryNow(ctx, in.Refs...)
 	case "retryAll":
 		n, err = q.RetryAllNow(ctx)
 	case "cancel":
-		n, err = q.CancelDelayed(ctx, refs...)
+		n, err = q.CancelDelayed(ctx, in.Refs...)
+	case "cancelListed":
+		n, err = q.CancelListed(ctx, in.Refs...)
+	case "cancelID":
+		n, err = q.Cancel(ctx, in.ID)
 	case "redrive":
-		n, err = q.RedriveLetters(ctx, refs...)
+		n, err = q.RedriveLetters(ctx, in.Refs...)
 	case "drop":
-		n, err = q.DropLetters(ctx, refs...)
+		n, err = q.DropLetters(ctx, in.Refs...)
 	default:
-		err = badRequest("there is no action %.40q", action)
+		err = badRequest("there is no action %.40q", in.Action)
 	}
 	out.Count += int64(n)
 	return out, err

@@ -47,11 +47,12 @@ var verbs = []verb{
 	{"resume", "NAME", "continue them", topicFlags, onQueue(func(c *call, q *mq.Queue) error { return c.printDone(q.Resume(c.ctx), "resumed") })},
 	{"purge", "NAME", "discard the messages that no receiver holds, also delayed ones", topicFlags, onQueue((*call).purge)},
 	{"delete", "NAME", "delete the queue, and the topics that queues have created for it and no other group uses", topicFlags, onQueue((*call).delete)},
+	{"find", "NAME -id ID", "list the unfinished messages and dead letters with an ID, and their states", topicFlagsAnd("id", "json", "limit"), onQueue((*call).find)},
 	{"running", "NAME", "list the messages that receivers hold", topicFlagsAnd("json", "limit"), onQueue((*call).running)},
 	{"retrying", "NAME", "list the messages that wait for a retry, with their last errors", topicFlagsAnd("json", "limit"), onQueue((*call).retrying)},
 	{"retry", withRefs, "retry them now", topicFlagsAnd("all"), onQueue((*call).retry)},
 	{"delayed", "NAME", "list delayed messages", topicFlagsAnd("json", "limit"), onQueue((*call).delayed)},
-	{"cancel", withRefs, "cancel delayed messages, for all readers of the topic", topicFlagsAnd("all"), onQueue((*call).cancel)},
+	{"cancel", "NAME -id ID | REF… | -all", "cancel unfinished messages; -all: the delayed ones. Without -id, a delayed one reaches no reader of the topic", topicFlagsAnd("all", "id"), onQueue((*call).cancel)},
 	{"dead", "NAME", "list dead letters with their reasons", topicFlagsAnd("json", "limit"), onQueue((*call).dead)},
 	{"redrive", withRefs, "send dead letters back to the queue", topicFlagsAnd("all"), onQueue((*call).redrive)},
 	{"drop", withRefs, "discard dead letters", topicFlagsAnd("all"), onQueue((*call).drop)},
@@ -70,6 +71,7 @@ type call struct {
 	server, commandConfig *string
 	timeout               time.Duration
 	json, all             bool
+	id                    string
 	limit                 uint
 	queueConfig           mq.QueueConfig
 }
@@ -119,9 +121,10 @@ func (c *call) flags() *flag.FlagSet {
 	c.server = cmdline.ServerFlag(set, "127.0.0.1:9092", "host:port[,host:port…] of Kafka brokers")
 	c.commandConfig = set.String("command-config", "", cmdline.CommandConfigUsage)
 	set.DurationVar(&c.timeout, "timeout", 5*time.Minute, "give up after this long")
-	set.BoolVar(&c.json, "json", false, "list, running, retrying, delayed, dead: print JSON, with whole keys and values")
-	set.UintVar(&c.limit, "limit", 0, "running, retrying, delayed, dead: print this many at most; 0: all")
-	set.BoolVar(&c.all, "all", false, "retry, cancel, redrive, drop: all that the queue lists")
+	set.BoolVar(&c.json, "json", false, "list, find, running, retrying, delayed, dead: print JSON, with whole keys and values")
+	set.UintVar(&c.limit, "limit", 0, "find, running, retrying, delayed, dead: print this many at most; 0: all")
+	set.BoolVar(&c.all, "all", false, "retry, redrive, drop: all that the queue lists; cancel: all delayed messages")
+	set.StringVar(&c.id, "id", "", "find, cancel: the `ID` that the sender gave the message")
 	set.StringVar(&cfg.Topic, "topic", "", "the queue's topic; without it the brokers are asked for this and the next two")
 	set.IntVar(&cfg.Priorities, "priorities", 0, "with -topic: the number of priorities")
 	set.StringVar(&cfg.DeadLetters, "dead-letters", "", "with -topic: the `topic` for messages that are given up")
@@ -176,7 +179,7 @@ func (c *call) parse(args []string, stderr io.Writer) error {
 	if errors.Is(err, flag.ErrHelp) {
 		fmt.Fprintln(stderr, "usage: vivarium queues [VERB [NAME]] [FLAGS]")
 		for _, v := range verbs {
-			fmt.Fprintf(stderr, "  %-30s %s\n", v.name+" "+v.synopsis, v.about)
+			fmt.Fprintf(stderr, "  %-33s %s\n", v.name+" "+v.synopsis, v.about)
 		}
 		set.SetOutput(stderr)
 		set.PrintDefaults()
@@ -199,6 +202,8 @@ func (c *call) parse(args []string, stderr io.Writer) error {
 			err = usagef("queues %s takes no -%s", c.verb.name, f.Name)
 		} else if slices.Contains(topicFlags, f.Name) && c.queueConfig.Topic == "" {
 			err = usagef("-%s needs a -topic", f.Name)
+		} else if f.Name == "id" && c.id == "" {
+			err = usagef("-id is empty")
 		}
 	})
 	if err != nil || c.verb.name == "list" {
@@ -206,12 +211,23 @@ func (c *call) parse(args []string, stderr io.Writer) error {
 	}
 
 	lacksTopic := c.verb.name == "declare" && c.queueConfig.Topic == ""
-	needsRefs := c.verb.synopsis == withRefs && !c.all
-	if len(c.operands) == 0 || lacksTopic || (len(c.operands) > 1) != needsRefs {
+	if len(c.operands) == 0 || lacksTopic || !c.choosesAsNeeded() {
 		return usagef("queues %s %s", c.verb.name, c.verb.synopsis)
 	}
 	c.queueConfig.Name, c.operands = c.operands[0], c.operands[1:]
 	return nil
+}
+
+// choosesAsNeeded reports whether messages are chosen in exactly one way, or in none if the verb takes no choice.
+func (c *call) choosesAsNeeded() bool {
+	hasRefs := len(c.operands) > 1
+	switch {
+	case c.id != "":
+		return !hasRefs && !c.all
+	case slices.Contains(c.verb.flags, "all"):
+		return hasRefs != c.all
+	}
+	return !hasRefs && c.verb.name != "find"
 }
 
 // onQueue makes a verb of a function that needs the named queue.

@@ -19,6 +19,7 @@ import (
 func TestWrongUse(t *testing.T) {
 	for line, why := range map[string]string{
 		"empty mail": "no verb", "purge": "purge NAME", "purge a b": "purge NAME", "drop mail": "REF", "retry mail": "REF", "drop mail 0-1 -all": "REF", "declare mail": "-topic",
+		"find mail": "-id ID", "find mail 7": "-id ID", "cancel mail -id 7 -all": "-id ID", "cancel mail -id 7 0-1": "-id ID", "cancel mail -id= -all": "is empty",
 		"purge mail -json": "takes no -json", "dead mail -dead-letters d": "needs a -topic", "declare q -topic t -header x": "name=value",
 	} {
 		err := Run(t.Context(), strings.Fields(line), nil, nil)
@@ -92,6 +93,16 @@ func TestAQueueFromDeclareToDelete(t *testing.T) {
 		_, err = try("retry mail orders:0-5")
 		require.ErrorContains(t, err, "1 of the 1")
 		require.Equal(t, "retried 1", ok("retry mail -all"))
+
+		require.NoError(t, q.Send(t.Context(), &mq.Message{ID: "\x1b7"}, &mq.Message{ID: "\x1b7", Delay: time.Hour}))
+		require.Regexp(t, `STATE .* delayed \S+Z 0 - "\\x1b7" - - orders:0-7 ready - 0 - "\\x1b7"`, ok("find mail -id \x1b7"))
+		require.Contains(t, ok("find mail -json -limit 1 -id \x1b7"), `"state":"delayed"`)
+		require.Equal(t, "cancelled 2", ok("cancel mail -id \x1b7"))
+		require.Equal(t, "cancelled 1", ok("cancel mail orders:0-5"))
+		for _, verb := range []string{"find", "cancel"} {
+			_, err = try(verb + " mail -id \x1b7")
+			require.ErrorContains(t, err, "never sent")
+		}
 
 		require.Equal(t, "deleted mail", ok("delete mail"))
 		_, err = try("purge mail")

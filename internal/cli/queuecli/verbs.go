@@ -104,11 +104,20 @@ func (c *call) printChanged(done string, n int, failure error) error {
 }
 
 func (c *call) cancel(q *mq.Queue) error {
+	if c.id != "" {
+		n, err := q.Cancel(c.ctx, c.id)
+		return c.printCount("cancelled", int64(n), err)
+	}
 	refs, err := c.chosenRefs(q.Delayed(c.ctx))
 	if err != nil {
 		return err
 	}
-	n, err := q.CancelDelayed(c.ctx, refs...)
+
+	cancel := q.CancelDelayed
+	if len(refs) > 0 && strings.Contains(refs[0], ":") { // only a message in a topic has the topic in its reference
+		cancel = q.CancelListed
+	}
+	n, err := cancel(c.ctx, refs...)
 	return c.printChanged("cancelled", n, err)
 }
 
@@ -273,19 +282,20 @@ type headerJSON struct {
 
 // messageJSON is a message in the output of -json. For a message that a receiver holds, Due is when its delivery began.
 type messageJSON struct {
-	Ref        string       `json:"ref"`
-	Topic      string       `json:"topic"`
-	Priority   int          `json:"priority"`
-	Due        time.Time    `json:"due,omitzero"`
-	GivenUp    time.Time    `json:"givenUp,omitzero"`
-	Deliveries int          `json:"deliveries,omitempty"`
-	Cause      string       `json:"cause,omitempty"`
-	Reason     string       `json:"reason,omitempty"`
-	ID         string       `json:"id,omitempty"`
-	Subject    string       `json:"subject,omitempty"`
-	Key        *bytesJSON   `json:"key"`
-	Value      *bytesJSON   `json:"value"`
-	Headers    []headerJSON `json:"headers,omitempty"`
+	Ref        string          `json:"ref"`
+	State      mq.MessageState `json:"state"`
+	Topic      string          `json:"topic"`
+	Priority   int             `json:"priority"`
+	Due        time.Time       `json:"due,omitzero"`
+	GivenUp    time.Time       `json:"givenUp,omitzero"`
+	Deliveries int             `json:"deliveries,omitempty"`
+	Cause      string          `json:"cause,omitempty"`
+	Reason     string          `json:"reason,omitempty"`
+	ID         string          `json:"id,omitempty"`
+	Subject    string          `json:"subject,omitempty"`
+	Key        *bytesJSON      `json:"key"`
+	Value      *bytesJSON      `json:"value"`
+	Headers    []headerJSON    `json:"headers,omitempty"`
 }
 
 // clampedUTC returns a time in UTC. It limits the year to what JSON takes.
@@ -298,13 +308,38 @@ func clampedUTC(t time.Time) time.Time {
 
 func messageOf(m *mq.ListedMessage) messageJSON {
 	out := messageJSON{
-		m.Ref, m.Topic, m.Priority, clampedUTC(m.DeliverAt), clampedUTC(m.Timestamp), m.Deliveries, m.Cause, m.Reason, m.ID, m.Subject,
+		m.Ref, m.State, m.Topic, m.Priority, clampedUTC(m.DeliverAt), clampedUTC(m.Timestamp), m.Deliveries, m.Cause, m.Reason, m.ID, m.Subject,
 		bytesOf(m.Key), bytesOf(m.Value), nil,
 	}
 	for _, h := range m.Headers {
 		out.Headers = append(out.Headers, headerJSON{h.Key, bytesOf(h.Value)})
 	}
 	return out
+}
+
+// find prints the messages with an ID, and fails if there is none.
+func (c *call) find(q *mq.Queue) error {
+	found := false
+	list := func(yield func(*mq.ListedMessage, error) bool) {
+		for m, err := range q.Find(c.ctx, c.id) {
+			found = true
+			if !yield(m, err) {
+				return
+			}
+		}
+	}
+	if err := c.printMessages(list, "STATE\tTIME\tDELIVERIES\tLAST-ERROR", foundCells); err != nil || found {
+		return err
+	}
+	return fmt.Errorf("the message with ID %q has finished, was cancelled, or was never sent", c.id)
+}
+
+func foundCells(m *mq.ListedMessage) string {
+	when := "-"
+	if at := cmp.Or(m.DeliverAt, m.Timestamp); !at.IsZero() {
+		when = clampedUTC(at).Format(time.RFC3339)
+	}
+	return fmt.Sprintf("%s\t%s\t%d\t%s", m.State, when, m.Deliveries, truncated(cmp.Or(m.Reason, m.Cause)))
 }
 
 func (c *call) running(q *mq.Queue) error {

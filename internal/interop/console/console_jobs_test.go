@@ -55,3 +55,62 @@ func TestConsoleShowsFailingJobs(t *testing.T) {
 		s.until(`/,\d\d?\./.test(all("[aria-label='Per second'] path.good")[0].getAttribute('d'))`) // above the base line
 	})
 }
+
+func TestConsoleFindsAndCancelsJobs(t *testing.T) {
+	s := newConsoleStage(t, startChromium(t), 1)
+	s.run(t, "find", s.url, func(t *testing.T) {
+		cfg := mq.JobQueue("mail")
+		cfg.OrderByKey = true
+		q, err := s.client.NewQueue(cfg)
+		require.NoError(t, err)
+		defer q.Close()
+		require.NoError(t, q.Declare(t.Context()))
+		require.NoError(t, q.Send(t.Context(),
+			&mq.Message{ID: markup, Subject: "reject"},
+			&mq.Message{ID: markup, Subject: "fail", Key: []byte("k")},
+			&mq.Message{Subject: "fail"},
+			&mq.Message{ID: markup, Key: []byte("k")},
+			&mq.Message{ID: markup, Value: []byte("hang")},
+			&mq.Message{ID: markup, Delay: time.Hour}))
+		causes := make(chan error, 4)
+		go q.Receive(t.Context(), func(ctx context.Context, m *mq.Message) error {
+			switch m.Subject {
+			case "reject":
+				return mq.Reject(nil)
+			case "fail":
+				return mq.RetryAfter(time.Hour, errors.New("because "+markup))
+			}
+			<-ctx.Done()
+			causes <- context.Cause(ctx)
+			return nil
+		})
+
+		const card, retries = "[aria-label='Find a message']", "[aria-label='Waiting for a retry']"
+		s.visit("queue", "mail")
+		s.sees("[aria-label='Running'] tr", "hang")
+		s.sees("[aria-label='Dead letters'] tr", "rejected")
+		s.sees(retries+" tr", "mail:0-2")
+		require.NoError(t, q.Pause(t.Context()))
+		require.NoError(t, q.Send(t.Context(), &mq.Message{ID: markup}))
+
+		s.submit("Find by ID", "Find", map[string]string{"message": "unknown"})
+		s.sees(card, "was never sent")
+		s.submit("Find by ID", "Find", map[string]string{"message": markup})
+		s.sees(card, "with the ID "+markup, "delayed", "ready", "blocked", "running", "dead")
+		s.sees(card+" tr", "retrying", "next try", "because "+markup)
+		s.sound()
+
+		s.eval(`window.confirm = () => true`)
+		s.use("button", "Cancel by ID")
+		s.sees(card+" .good", "Cancelled 5 messages")
+		s.sees("[aria-label='Running']", "No receiver holds")
+		require.ErrorIs(t, <-causes, mq.ErrCancelled)
+
+		s.focus(retries+" input", "")
+		s.press(" ")
+		s.eval(`new Promise(requestAnimationFrame)`)
+		s.use(retries+" button", "Cancel these")
+		s.sees(retries, "Cancelled 1 message", "No message waits")
+		s.sound()
+	})
+}

@@ -61,6 +61,16 @@ func (j *jobsByState) finished() map[string]int {
 	return maps.Clone(j.done)
 }
 
+func requireNoFindOrCancel(ctx context.Context, t *testing.T, q *mq.Queue) {
+	var last error
+	for _, err := range q.Find(ctx, "retrying") {
+		last = err
+	}
+	require.ErrorIs(t, last, errors.ErrUnsupported)
+	_, err := q.Cancel(ctx, "retrying")
+	require.ErrorIs(t, err, errors.ErrUnsupported)
+}
+
 // TestUpgradeOfQueuesWithJobsInEveryState replaces the brokers of 9cc9fad one by one, and one of them back.
 func TestUpgradeOfQueuesWithJobsInEveryState(t *testing.T) {
 	if testing.Short() {
@@ -118,7 +128,10 @@ func TestUpgradeOfQueuesWithJobsInEveryState(t *testing.T) {
 		member int
 		to     build
 	}{{0, now}, {1, now}, {0, old}, {2, now}, {0, now}, {1, now}}
-	for _, step := range steps {
+	for i, step := range steps {
+		if i < len(steps)-1 { // a broker of the release still runs
+			requireNoFindOrCancel(ctx, t, busy)
+		}
 		c.members[step.member].Stop(t)
 		c.start(step.to, c.members[step.member])
 		duplicate := &mq.Message{ID: "done", Key: []byte("done"), Subject: "done"}
@@ -126,13 +139,17 @@ func TestUpgradeOfQueuesWithJobsInEveryState(t *testing.T) {
 		awaitCounts(busy, everyState)
 	}
 
+	cancelled, err := busy.Cancel(ctx, "delayed")
+	require.NoError(t, err)
+	require.Equal(t, 1, cancelled)
+
 	close(jobs.upgraded)
 	receive(idle)
-	_, err := busy.RetryAllNow(ctx)
+	_, err = busy.RetryAllNow(ctx)
 	require.NoError(t, err)
 	_, err = busy.Redrive(ctx)
 	require.NoError(t, err)
-	awaitCounts(busy, counts{delayed: 1})
+	awaitCounts(busy, counts{})
 	awaitCounts(idle, counts{})
 	want := map[string]int{"retrying": 1, "postponed": 1, "done": 1, "dead": 1, "running": 1, "blocked": 1, "ready": 1, "new": len(steps)}
 	require.Equal(t, want, jobs.finished())

@@ -81,6 +81,12 @@ func flowManaging(t *testing.T, tg *harness.KafkaTarget) {
 	for _, err := range []error{second(q.Info(ctx)), second(q.Purge(ctx)), second(q.Delete(ctx)), second(q.CancelDelayed(ctx, "0-0"))} {
 		require.ErrorIs(t, err, errors.ErrUnsupported)
 	}
+	require.ErrorIs(t, second(q.Cancel(ctx, "a")), errors.ErrUnsupported)
+	var notFound error
+	for _, err := range q.Find(ctx, "a") {
+		notFound = err
+	}
+	require.ErrorIs(t, notFound, errors.ErrUnsupported)
 	rejected := 0
 	for m, err := range q.Messages(ctx) {
 		require.NoError(t, errors.Join(err, m.Settle(ctx, mq.Reject(nil))))

@@ -4,6 +4,7 @@ import { Action } from './action.js';
 import { inline } from './bytes.js';
 import { h, redraw } from './dom.js';
 import { age, count, plural, time } from './format.js';
+import { findCard } from './queue-find.js';
 import { QueueHistory } from './queue-history.js';
 import { offers, row, watch } from './store.js';
 import { Table } from './table.js';
@@ -24,7 +25,7 @@ function buttons(queue, outcome) {
   });
 }
 
-/** A list of messages. If there is tools(button, refs, outcome), they can be chosen, and it gives the buttons for that. */
+/** A list of messages. tools(button, refs, outcome) gives the buttons for those that are chosen. */
 function messageCard(queue, title, none, columns, tools) {
   const chosen = new Set();
   const outcome = new Action();
@@ -34,7 +35,7 @@ function messageCard(queue, title, none, columns, tools) {
       else chosen.delete(ref);
       redraw();
     };
-    return tools && offers('writes') ? h('label.check', h('input', { type: 'checkbox', checked: chosen.has(ref), onchange }), ref) : ref;
+    return offers('writes') ? h('label.check', h('input', { type: 'checkbox', checked: chosen.has(ref), onchange }), ref) : ref;
   };
   const table = new Table({
     key: m => m.ref,
@@ -47,7 +48,7 @@ function messageCard(queue, title, none, columns, tools) {
     ],
   });
   return ({ messages = [], problem }, total = 0) => card(title,
-    tools && offers('writes') && h('span.buttons', tools(buttons(queue, outcome), messages.map(m => m.ref).filter(ref => chosen.has(ref)), outcome)),
+    offers('writes') && h('span.buttons', tools(buttons(queue, outcome), messages.map(m => m.ref).filter(ref => chosen.has(ref)), outcome)),
     h('div.outcomes', notice(problem), outcome.draw()),
     table.draw(messages),
     messages.length > 0 && total > messages.length && h('footer', `${count(messages.length)} of ${count(total)}. The command vivarium queues lists all.`));
@@ -61,14 +62,17 @@ const attemptColumns = [
   { title: 'Last error', classes: 'name', cell: m => (m.reason ? inline(m.reason) : '–') },
 ];
 
+const cancelButton = (button, refs) => button('Cancel these', 'cancelListed', answer => `Cancelled ${plural(answer.count, 'message')}.`,
+  refs.length > 0 && `Cancel ${plural(refs.length, 'message')}?`, refs);
+
 const runningCard = queue => messageCard(queue, 'Running', 'No receiver holds a message.',
-  [{ title: 'For', classes: 'whole', cell: m => span(m, -1) }, ...attemptColumns]);
+  [{ title: 'For', classes: 'whole', cell: m => span(m, -1) }, ...attemptColumns], cancelButton);
 
 const retryingCard = queue => messageCard(queue, 'Waiting for a retry', 'No message waits for a retry.',
   [{ title: 'Next try', classes: 'whole', cell: m => ['in ', span(m, 1)] }, ...attemptColumns],
   (button, refs) => {
     const success = answer => `Made ${plural(answer.count, 'message')} ready.`;
-    return [button('Retry chosen now', 'retry', success, null, refs), button('Retry all now', 'retryAll', success)];
+    return [button('Retry chosen now', 'retry', success, null, refs), cancelButton(button, refs), button('Retry all now', 'retryAll', success)];
   });
 
 const delayedCard = queue => messageCard(queue, 'Delayed messages', 'No message is delayed.',
@@ -117,6 +121,7 @@ export function queue(query) {
   const name = query.get('name') ?? '';
   const outcome = new Action();
   const history = new QueueHistory();
+  const find = findCard(name);
   const running = runningCard(name);
   const retrying = retryingCard(name);
   const delayed = delayedCard(name);
@@ -136,6 +141,7 @@ export function queue(query) {
       shown && [
         tiles(shown),
         history.draw(),
+        find(),
         retrying(page.retrying, shown.retrying),
         delayed(page.delayed, shown.delayed),
         shown.deadLetters && letters(page.dead, shown.dead),

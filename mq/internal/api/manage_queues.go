@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
@@ -16,7 +17,7 @@ import (
 func (s *Server) manageQueues(ctx context.Context, cl *call, img *metadata.Image, text []byte) *queueadmin.Response {
 	r, err := queueadmin.ParseRequest(text)
 	switch {
-	case !img.Management():
+	case !img.Management(), err == nil && r.Op.NeedsLongJobs() && !img.LongJobs(backend.ShareTopic):
 		return &queueadmin.Response{Error: queueadmin.Refusal(kerr.UnsupportedVersion, "some brokers are of an earlier release")}
 	case errors.Is(err, errors.ErrUnsupported):
 		return &queueadmin.Response{Error: queueadmin.Refusal(kerr.UnsupportedVersion, "%v", err)}

@@ -49,6 +49,7 @@ func (op *shareOp) fetchResponse(results []backend.ShareResult, lock int32) *kms
 	if len(op.Outcomes) > 0 {
 		resp.UnknownTags.Set(share.ReclaimTag, share.EncodeOutcomes(op.Outcomes))
 	}
+	op.addCancelled(&resp.UnknownTags)
 	if op.notice || op.Notice != (share.Notice{}) {
 		resp.UnknownTags.Set(share.NoticeTag, op.Notice.Encode())
 	}
@@ -90,6 +91,7 @@ func (op *shareOp) acknowledgeResponse(results []backend.ShareResult, lock int32
 	if op.Notice != (share.Notice{}) {
 		resp.UnknownTags.Set(share.NoticeTag, op.Notice.Encode())
 	}
+	op.addCancelled(&resp.UnknownTags)
 	var nodes []kmsg.ShareFetchResponseNodeEndpoint
 	for i, r := range results {
 		if i == 0 || results[i-1].Topic != r.Topic {
@@ -107,6 +109,12 @@ func (op *shareOp) acknowledgeResponse(results []backend.ShareResult, lock int32
 		resp.NodeEndpoints = append(resp.NodeEndpoints, kmsg.ShareAcknowledgeResponseNodeEndpoint(n))
 	}
 	return resp
+}
+
+func (op *shareOp) addCancelled(tags *kmsg.Tags) {
+	if len(op.Cancelled) > 0 {
+		tags.Set(share.CancelledTag, share.EncodeReclaims(op.Cancelled))
+	}
 }
 
 // leaderOf returns the leader of a partition that this broker refused, if that is another one, and adds it to nodes.

@@ -47,10 +47,12 @@ func (a *Access) NeedQueue(img *metadata.Image, op queueadmin.Op, q *queueadmin.
 		needs = append(needs, topics(acl.Read))
 	case queueadmin.CancelDelayed:
 		needs = append(needs, group(acl.Read), topics(acl.Read), topics(acl.Delete))
-	case queueadmin.PurgeDelayed, queueadmin.Purge: // any member could accept these messages unhandled
+	case queueadmin.PurgeDelayed, queueadmin.Purge, queueadmin.PurgeChosenDelayed, queueadmin.Cancel:
+		// Any member could accept these messages unhandled.
 		needs = append(needs, group(acl.Read), topics(acl.Read))
 		q.Unused = slices.DeleteFunc(q.Unused, func(topic string) bool { return !a.Can(acl.Delete, acl.Topic, topic) })
-	case queueadmin.ListRunning, queueadmin.ListRetrying, queueadmin.RetryNow: // the lists have the errors of its members
+	case queueadmin.ListRunning, queueadmin.ListRetrying, queueadmin.RetryNow, queueadmin.FindDelayed, queueadmin.Find:
+		// The lists have the errors of its members.
 		needs = append(needs, group(acl.Read), topics(acl.Read))
 	case queueadmin.Create:
 		needs = append(needs, group(acl.Read), group(acl.DescribeConfigs), group(acl.AlterConfigs), topics(acl.Read))

@@ -113,8 +113,9 @@ type ShareRequest struct {
 	Claimant share.Claimant
 	Reclaims []share.Reclaim
 	Outcomes []int32
-	// Notice is set by the exchange.
-	Notice share.Notice
+	// Notice and Cancelled are set by the exchange. See share.CancelledTag.
+	Notice    share.Notice
+	Cancelled []share.Reclaim
 	// Paused points to the time until which a quota withholds records from the session. Begin sets the pointer, and
 	// the caller stores the time, which lasts across the session's requests.
 	Paused *atomic.Int64

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
+	"slices"
 	"strings"
 
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
@@ -24,6 +25,8 @@ const (
 	topicsMax       = 1000
 	// RefsMax bounds Queue.Cancel and Queue.Chosen.
 	RefsMax = 50_000
+	// CancelsMax bounds Queue.Chosen for Cancel, which reads each record.
+	CancelsMax = 1000
 )
 
 // Op is the operation of a Request.
@@ -50,6 +53,13 @@ const (
 	ListRetrying Op = "listRetrying"
 	// RetryNow ends the waits of Queue.Chosen.
 	RetryNow Op = "retryNow"
+	// FindDelayed and Find return a page of the messages with Queue.ID: the delayed ones, or the other unfinished ones.
+	FindDelayed Op = "findDelayed"
+	Find        Op = "find"
+	// PurgeChosenDelayed is PurgeDelayed for the messages of Queue.Cancel.
+	PurgeChosenDelayed Op = "purgeChosenDelayed"
+	// Cancel cancels the messages of Queue.Chosen for this queue. If Queue.ID is set, they must have that id.
+	Cancel Op = "cancel"
 	// MarkLetters adds Queue.Redriven to what the coordinator of the queue's redrive group has.
 	MarkLetters Op = "markLetters"
 	// Delete has the coordinator delete the group with its progress and its configuration.
@@ -61,6 +71,11 @@ const (
 	// delayed messages. Earlier releases lack this operation.
 	DeleteOrphan Op = "deleteOrphan"
 )
+
+// NeedsLongJobs reports whether an operation came with the feature of that name, and waits until all brokers have it.
+func (op Op) NeedsLongJobs() bool {
+	return slices.Contains([]Op{FindDelayed, Find, PurgeChosenDelayed, Cancel}, op)
+}
 
 // Name is a text that need not be UTF-8, which JSON would alter.
 type Name string
@@ -92,16 +107,18 @@ type Queue struct {
 	Assumed *share.Filter `json:"assumed,omitempty"`
 	// Redriven says which dead letters were already resent or dropped, by partition of DeadLetters.
 	Redriven map[int32]Position `json:"redriven,omitempty"`
-	// Cursor has the offsets from which ListDelayed goes on, by partition. A negative one means the end.
+	// Cursor has the offsets from which ListDelayed and FindDelayed go on, by partition. Negative: the end.
 	Cursor map[int32]int64 `json:"cursor,omitempty"`
 	// Cancel has delay.Entry.First of messages, by partition.
 	Cancel map[int32][]int64 `json:"cancel,omitempty"`
 	// Unused lists the topics that no other group uses, as the operation Users has reported them.
 	Unused []string `json:"unused,omitempty"`
-	// From is like Cursor, for ListRunning and ListRetrying. RetryNow skips the partitions with a negative one.
+	// From is like Cursor, for the other lists. RetryNow skips the partitions with a negative one.
 	From ByPartition[int64] `json:"from,omitempty"`
-	// Chosen has the offsets for RetryNow. Empty: all.
+	// Chosen has the offsets for Cancel and RetryNow. If it is empty, RetryNow takes all.
 	Chosen ByPartition[[]int64] `json:"chosen,omitempty"`
+	// ID is the value of share.HeaderID to look for.
+	ID Name `json:"id,omitempty"`
 	// Deleting makes Users check that the queue can be deleted, and PurgeDelayed disregard the queue's filter.
 	Deleting bool `json:"deleting,omitempty"`
 	// WithCounts asks Describe to count the messages too, if its broker has all of them. See Definition.Counted.
@@ -145,7 +162,8 @@ func ParseRequest(b []byte) (*Request, error) {
 	switch r.Op {
 	case Describe, CountDelayed, CountMessages, CountDead:
 		most = queuesMax
-	case Users, ListDelayed, CancelDelayed, PurgeDelayed, Purge, ListRunning, ListRetrying, RetryNow, MarkLetters, Delete, Create, DeleteOrphan:
+	case Users, ListDelayed, CancelDelayed, PurgeDelayed, Purge, ListRunning, ListRetrying, RetryNow, MarkLetters, Delete, Create, DeleteOrphan,
+		FindDelayed, Find, PurgeChosenDelayed, Cancel:
 	default:
 		return nil, fmt.Errorf("operation %.40q: %w", r.Op, errors.ErrUnsupported)
 	}
@@ -153,12 +171,24 @@ func ParseRequest(b []byte) (*Request, error) {
 	if len(r.Queues) == 0 || len(r.Queues) > most {
 		return nil, fmt.Errorf("%d queues, want 1 to %d", len(r.Queues), most)
 	}
+	if n := r.Queues[0].countChosen(); r.Op == Cancel && n > CancelsMax {
+		return nil, fmt.Errorf("%d offsets, want %d at most", n, CancelsMax)
+	}
 	for i := range r.Queues {
 		if err := r.Queues[i].check(r.Op == Describe && len(r.Queues) == 1); err != nil {
 			return nil, err
 		}
 	}
 	return r, nil
+}
+
+func (q *Queue) countChosen() (n int) {
+	for _, partitions := range q.Chosen {
+		for _, offsets := range partitions {
+			n += len(offsets)
+		}
+	}
+	return n
 }
 
 func (q *Queue) check(mayBeAll bool) (err error) {
@@ -246,6 +276,8 @@ type Part struct {
 	Counts     Counts `json:"counts,omitzero"`
 	// Changed counts the messages that were purged, cancelled or retried.
 	Changed int64 `json:"changed,omitempty"`
+	// Refusal says why Cancel has left a message as it was.
+	Refusal *Error `json:"refusal,omitempty"`
 	// Messages and Cursor are a page of a list.
 	Messages []Message `json:"messages,omitempty"`
 	Cursor   int64     `json:"cursor,omitempty"`
@@ -302,6 +334,8 @@ type Message struct {
 	Headers    []Header `json:"headers,omitempty"`
 	Deliveries int      `json:"deliveries,omitempty"`
 	LastError  string   `json:"lastError,omitempty"`
+	// Status is set only by Find.
+	Status share.Status `json:"status,omitempty"`
 }
 
 // Header is a header of a message.

@@ -271,6 +271,9 @@ func (x *exchange) End() ([]backend.ShareResult, int32) {
 	if x.Mode != share.Plain && (x.session.sentDeliveriesMax.Swap(int32(set.DeliveriesMax)) != int32(set.DeliveriesMax) || x.released) {
 		x.Notice.DeliveriesMax = set.DeliveriesMax
 	}
+	if x.Mode != share.Plain || x.session.claimant.Load() != 0 { // the member is our client
+		x.Cancelled = x.session.cancelledLocks()
+	}
 	return x.results, int32(set.LockDuration)
 }
 

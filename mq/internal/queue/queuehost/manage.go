@@ -87,6 +87,11 @@ func (s *Service) Manage(ctx context.Context, r *queueadmin.Request, rights back
 	case queueadmin.ListRunning, queueadmin.ListRetrying:
 		var size atomic.Int64
 		s.eachPart(img, r.Op, queues, time.Now().Add(countTime), func(t *task) { t.listAttempts(ctx, r.Op, &size) })
+	case queueadmin.Find:
+		var size atomic.Int64
+		s.eachPart(img, r.Op, queues, time.Now().Add(countTime), func(t *task) { t.find(ctx, rights, &size) })
+	case queueadmin.Cancel:
+		s.eachPart(img, r.Op, queues, deadline, func(t *task) { t.cancel(ctx, rights) })
 	case queueadmin.RetryNow:
 		s.eachPart(img, r.Op, queues, deadline, func(t *task) { t.retryNow(ctx, rights) })
 	case queueadmin.Users:

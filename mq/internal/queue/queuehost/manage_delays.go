@@ -64,10 +64,12 @@ func (s *Service) changeDelayed(ctx context.Context, img *metadata.Image, op que
 	q.cacheable = true // a long log takes several requests
 	s.eachDelayIndex(img, []*managedQueue{q}, func(l *ledPartition, x *delayIndex) {
 		part := queueadmin.Part{Place: queueadmin.Place{Topic: delay.Topic, Index: l.Index}, Epoch: l.epoch, Cursor: -1}
+		lists := op == queueadmin.ListDelayed || op == queueadmin.FindDelayed
+		cancelsChosen := op == queueadmin.CancelDelayed || op == queueadmin.PurgeChosenDelayed
 		switch {
-		case op == queueadmin.ListDelayed && q.Cursor[l.Index] >= 0:
-			part.Unfinished = !x.catchUp(l, q, deadline) || !listDelayed(l, x.queues[q.name].entries, q, &part)
-		case op == queueadmin.PurgeDelayed || (op == queueadmin.CancelDelayed && len(q.Cancel[l.Index]) > 0):
+		case lists && q.Cursor[l.Index] >= 0:
+			part.Unfinished = !x.catchUp(l, q, deadline) || !listDelayed(l, x.queues[q.name].entries, q, &part, deadline)
+		case op == queueadmin.PurgeDelayed || (cancelsChosen && len(q.Cancel[l.Index]) > 0):
 			part.Changed, part.Unfinished = s.cancelAll(ctx, l, x, q, chooser(op, q, l), deadline)
 		}
 		q.result.Parts = append(q.result.Parts, part)
@@ -81,15 +83,17 @@ func (x *delayIndex) catchUp(l *ledPartition, q *managedQueue, deadline time.Tim
 	return end.Code == kerr.None && x.update(l, []*managedQueue{q}, deadline) == kerr.None && x.queues[q.name].next >= l.end
 }
 
-// listDelayed adds a page of messages to part. It returns false if the log cannot be read.
-func listDelayed(l *ledPartition, entries []delayEntry, q *managedQueue, part *queueadmin.Part) bool {
+// listDelayed adds a page of messages to part: of those with the request's id, if it has one. It returns false if the
+// log cannot be read.
+func listDelayed(l *ledPartition, entries []delayEntry, q *managedQueue, part *queueadmin.Part, deadline time.Time) bool {
 	var pg *page
 	size := 0
 	for _, e := range entries[sort.Search(len(entries), func(i int) bool { return entries[i].Offset >= q.Cursor[l.Index] }):] {
 		if !e.wanted {
 			continue
 		}
-		if len(part.Messages) == listedMax || size >= listedBytesMax {
+		outOfTime := pg != nil && !pg.includes(e.Offset) && time.Now().After(deadline)
+		if len(part.Messages) == listedMax || size >= listedBytesMax || outOfTime {
 			part.Cursor = e.Offset
 			break
 		}
@@ -103,7 +107,10 @@ func listDelayed(l *ledPartition, entries []delayEntry, q *managedQueue, part *q
 		if r == nil { // it has just been delivered or moved
 			return false
 		}
-		a, _ := delay.AddressOf(&r.Record)
+		if q.ID != "" && !r.HasID(string(q.ID)) {
+			continue
+		}
+		_, a, _ := delay.EntryOf(&r.Record)
 		m := queueadmin.Message{
 			Place: queueadmin.Place{Topic: string(a.Topic), Index: a.Partition}, First: e.First, Due: e.Due, Key: slices.Clone(r.Key), Value: slices.Clone(r.Value),
 		}
@@ -124,11 +131,12 @@ func listDelayed(l *ledPartition, entries []delayEntry, q *managedQueue, part *q
 func chooser(op queueadmin.Op, q *managedQueue, l *ledPartition) func(*delayEntry) (affected, forAll bool) {
 	end, named := l.end, slices.Sorted(slices.Values(q.Cancel[l.Index]))
 	return func(e *delayEntry) (bool, bool) {
-		if op == queueadmin.CancelDelayed {
-			_, found := slices.BinarySearch(named, e.First)
-			return found && e.wanted, true
+		forAll := op == queueadmin.CancelDelayed || slices.Contains(q.Unused, q.Topics[e.topic])
+		if op == queueadmin.PurgeDelayed {
+			return e.First < end && (e.wanted || q.Deleting), forAll
 		}
-		return e.First < end && (e.wanted || q.Deleting), slices.Contains(q.Unused, q.Topics[e.topic])
+		_, found := slices.BinarySearch(named, e.First)
+		return found && e.wanted, forAll
 	}
 }
 

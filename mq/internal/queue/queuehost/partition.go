@@ -54,6 +54,8 @@ type partition struct {
 	// noLetterTopic is set while dead letters wait for their topic. Responses report it, so that members declare the
 	// topic.
 	noLetterTopic atomic.Bool
+	// hasCancelledLocks follows the core's method of that name, so that a response need not lock every partition.
+	hasCancelledLocks atomic.Bool
 	// writeLetters owns these: the next batch id, the consecutive failures, and what protectLetters has confirmed.
 	batchID          share.BatchID
 	letterFailures   int
@@ -120,6 +122,7 @@ func (p *partition) unlock() {
 		return
 	}
 
+	p.hasCancelledLocks.Store(c.HasCancelledLocks())
 	hasWrites := c.Unsaved() || p.mu.mustResend
 	hasWrites = hasWrites || (!p.mu.writingLetters && c.HasLetters())
 	if hasWrites || c.WakeAt() < p.mu.wakeAt || len(p.mu.sessions) == 0 {

@@ -176,6 +176,10 @@ func (p *Partition) refusal(h Holder, a *Ack) string {
 // applyVerdict ends a delivery as its member says.
 func (p *Partition) applyVerdict(now int64, e *entry, a *Ack) {
 	v := a.verdict(e.offset)
+	if e.cancelled {
+		p.unlock(e, Done, 0)
+		return
+	}
 	p.stats.note(e.offset, v, &a.Remark)
 	unhandled := v == Release && a.Untouched && a.Wait == 0
 	if !unhandled { // its handler has returned

@@ -73,7 +73,7 @@ func (p *Partition) Running(from int64, n int) (list []Attempt) {
 // Retrying returns the first n records from an offset on that wait for their next delivery.
 func (p *Partition) Retrying(from int64, n int) (list []Attempt) {
 	for i := p.entryIndex(from); i < len(p.entries) && len(list) < n; i++ {
-		if e := &p.entries[i]; e.phase == waiting && !e.reserved() {
+		if e := &p.entries[i]; e.phase == waiting && !e.reserved() && !e.cancelled {
 			list = append(list, Attempt{e.offset, p.dueOf(e), int(e.deliveries), p.stats.lastError(e.offset)})
 		}
 	}
@@ -84,10 +84,8 @@ func (p *Partition) Retrying(from int64, n int) (list []Attempt) {
 func (p *Partition) RetryNow(now int64, chosen func(offset int64) bool) (retried, change int64) {
 	for i := range p.entries {
 		e := &p.entries[i]
-		// An earlier leader's durable lock was saved as a wait, and its member may still be at work.
-		mayBeLocked := p.settings.DurableLocks && e.holder == 0 && p.dueOf(e) <= now+p.settings.LockDuration
 		backsOff := e.phase == waiting && !e.reserved()
-		if backsOff && !mayBeLocked && chosen(e.offset) {
+		if backsOff && !p.mayHaveDurableLock(now, e) && chosen(e.offset) {
 			e.due = now
 			p.alsoToSave = append(p.alsoToSave, e.offset)
 			p.enterPhase(now, e)
@@ -96,4 +94,9 @@ func (p *Partition) RetryNow(now int64, chosen func(offset int64) bool) (retried
 	}
 	slices.Sort(p.freeOffsets)
 	return retried, p.ForceChange()
+}
+
+// mayHaveDurableLock reports whether an entry's wait may be an earlier leader's durable lock, which is saved as one.
+func (p *Partition) mayHaveDurableLock(now int64, e *entry) bool {
+	return p.settings.DurableLocks && e.holder == 0 && p.dueOf(e) <= now+p.settings.LockDuration
 }

@@ -21,8 +21,8 @@ import (
 //	value   format, leader epoch, owner, number, state, trailer
 //	state   next, next-recall, runs, and for each: distance from the last one, length-1, fate, count, due, key
 //	trailer window, end of the suspects, backlogged, a byte for each run (1 suspect, 2 backlog, 64 claimant, 128 as
-//	        of), dropped, "as of" and claimant of each run with those flags, reclaimable, and reserved until. From dropped
-//	        on, zeros at the end are left out
+//	        of), dropped, "as of" and claimant of each run with those flags, reclaimable, reserved until, and the number
+//	        and positions of the cancelled runs, counted from 1. From dropped on, zeros at the end are left out
 //
 // The bits 4 to 32 of a suspect's byte hold its crash count. Earlier releases drop them, and run every suspect alone,
 // so 0 stands for CrashesToIsolate.
@@ -95,7 +95,7 @@ func (r Run) flags() (m byte) {
 
 func appendTrailer(b []byte, s *State) []byte {
 	allZero := s.Window|s.SuspectsEnd|s.Backlogged|s.Dropped|s.ReservedUntil == 0 && !s.Reclaimable
-	if allZero && !slices.ContainsFunc(s.Runs, func(r Run) bool { return r.flags() != 0 }) {
+	if allZero && !slices.ContainsFunc(s.Runs, func(r Run) bool { return r.flags() != 0 || r.Cancelled }) {
 		return b
 	}
 	b = appendNumbers(b, s.Window, s.SuspectsEnd, s.Backlogged)
@@ -118,11 +118,24 @@ func appendTrailer(b []byte, s *State) []byte {
 		reclaimable = 1
 	}
 	b = appendNumbers(b, reclaimable, s.ReservedUntil)
+	b = appendCancelled(b, s.Runs)
 
 	for len(b) > optionalFrom && b[len(b)-1] == 0 { // no other number ends with this byte
 		b = b[:len(b)-1]
 	}
 	return b
+}
+
+// appendCancelled appends the number of cancelled runs, and their positions.
+func appendCancelled(b []byte, runs []Run) []byte {
+	var positions []int64
+	for i := range runs {
+		if runs[i].Cancelled {
+			positions = append(positions, int64(i+1))
+		}
+	}
+	b = appendNumbers(b, int64(len(positions)))
+	return appendNumbers(b, positions...)
 }
 
 // reader decodes the formats above.
@@ -186,6 +199,21 @@ func (r *reader) trailer(s *State) {
 	}
 	if r.Len() > 0 {
 		s.ReservedUntil = r.int64()
+	}
+	if r.Len() > 0 {
+		r.cancelled(s.Runs)
+	}
+}
+
+// cancelled reads what appendCancelled has written.
+func (r *reader) cancelled(runs []Run) {
+	for range r.UpTo(int64(len(runs))) {
+		position := r.UpTo(int64(len(runs)))
+		r.Require(position > 0)
+		if r.Err() != nil {
+			return
+		}
+		runs[position-1].Cancelled = true
 	}
 }
 
@@ -281,12 +309,14 @@ const StateTag = 10_001
 const WantsLargeStates = 2
 
 // Encode returns what ParseState reads. That format has no trailer, so it ends where the first backlog begins: the
-// records from there on count as unread.
+// records from there on count as unread. Cancelled records before that count as finished.
 func (s *State) Encode() []byte {
 	if i := slices.IndexFunc(s.Runs, func(r Run) bool { return r.HasBacklog }); i >= 0 {
 		s = new(s.truncated(s.Runs[i].Last + 1))
 	}
-	return appendState(newBuffer(), s)
+	out := *s
+	out.Runs = slices.DeleteFunc(slices.Clone(s.Runs), func(r Run) bool { return r.Cancelled })
+	return appendState(newBuffer(), &out)
 }
 
 // ParseState reads the value of StateTag. It drops the batch ids of dead letters, which mean nothing in another

@@ -31,6 +31,7 @@
 //	upkeep.go       expiry and losses without a fetch; what groups still need of a log
 //	purge.go        counts and purges
 //	attempts.go     lists of running and retrying records, their last errors, and retries ahead of time
+//	status.go       what has become of one record; cancel.go cancels it
 //	state.go        what is saved; store.go keeps it, with history.go; codec.go has its formats
 //	turns.go        which priority a receiver serves next; pace.go says how much it fetches ahead, and when
 //	redriven.go     which dead letters were sent back

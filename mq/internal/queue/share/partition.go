@@ -55,6 +55,7 @@ type entry struct {
 	deferredFate     Fate  // the fate that it gets instead of becoming free; not saved
 	mode             Mode  // locked: that of its fetch
 	crashes          uint8 // see suspects.go
+	cancelled        bool  // see cancel.go
 	retry            bool  // locked: it was retryable
 	requeued         bool  // a handler has released it without a wait; not saved
 	expiresQuietly   bool  // the record is known to have HeaderQuiet; not saved
@@ -83,6 +84,7 @@ type Partition struct {
 	dyingWithBatchID     []int64          // offsets of the dying entries with a batch id
 	batchIDChange        int64            // the change that saves the last batch id
 	reasons              map[int64]string // the members' reasons for dying records
+	cancelledLocks       map[int64]int64  // by the offset of a locked entry, the change that saves its cancellation
 	lastOfKey            map[uint64]int64
 	backlogs             backlogs
 	retries              retries
@@ -115,6 +117,7 @@ func NewPartition(now int64, group string, set *Settings, s State) *Partition {
 	for _, r := range s.Runs {
 		e := entry{due: r.Due, key: r.Key, deliveries: r.Count, fate: r.Fate, crashes: r.Crashes, claimant: r.Claimant, firstFetchSize: int32(r.Last - r.First + 1)}
 		e.asOf = r.AsOf
+		e.cancelled = r.Cancelled
 		e.since = setBackSince(r.AsOf, now)
 		for e.offset = r.First; e.offset <= r.Last; e.offset++ {
 			if _, first := p.addEntry(e); first {
@@ -187,6 +190,8 @@ func (p *Partition) enterPhase(now int64, e *entry) {
 	case e.claimant != 0 && p.dueOf(e) > now: // reserved; its time to live does not end a running job
 		e.phase = waiting
 		p.wakeForRetry(e)
+	case e.cancelled && !p.mayBeRunning(now, e):
+		p.setFate(e, Done, 0)
 	case e.deferredFate != Open:
 		p.setFate(e, e.deferredFate, 0)
 	case p.dueOf(e) > now:
@@ -205,6 +210,10 @@ func (p *Partition) enterPhase(now int64, e *entry) {
 
 // setFate gives an entry a fate, which takes effect once it is saved.
 func (p *Partition) setFate(e *entry, fate Fate, due int64) {
+	if e.cancelled {
+		fate = Done
+		delete(p.cancelledLocks, e.offset)
+	}
 	if fate == Open && e.deliveries >= p.settings.DeliveriesMax {
 		fate, due = Exhausted, 0
 	}
@@ -316,6 +325,7 @@ func (p *Partition) savedForm(e *entry) Run {
 		return r
 	}
 	r.Count, r.Key = e.deliveries, e.key
+	r.Cancelled = e.cancelled
 	r.Crashes = e.crashes
 	r.Claimant = e.claimant
 	r.HasBacklog = p.backlogAfter(e) != nil
@@ -407,7 +417,9 @@ func (p *Partition) Counts(now int64) (c Counts, oldest Holder) {
 				c.RetryMillis = p.dueOf(e) - now
 			}
 		case blocked:
-			c.Blocked++
+			if !e.cancelled {
+				c.Blocked++
+			}
 		case dying:
 			c.Dying++
 		}

@@ -25,7 +25,7 @@ func (p *Partition) Tally(now, logStart int64) Tally {
 	for i := range p.entries {
 		e := &p.entries[i]
 		switch {
-		case e.phase == gone:
+		case e.phase == gone, e.cancelled && e.phase != locked:
 			continue
 		case e.fate > Done:
 			t.Dying++
@@ -67,13 +67,15 @@ func (p *Partition) Purge(end int64) (purged, unread int64) {
 		if e.phase == blocked { // finishing it must not free a later record of its key
 			e.key = 0
 			p.setFate(e, Done, 0)
-			purged++
+			if !e.cancelled {
+				purged++
+			}
 			continue
 		}
 		if e.key != 0 {
 			p.lastOfKey[e.key] = e.offset
 		}
-		if e.phase != locked && e.fate == Open && e.deferredFate != Done {
+		if e.awaitsDelivery() {
 			p.setFateWhenFree(e, Done)
 			purged++
 		}

@@ -137,6 +137,9 @@ func (p *Partition) Reclaim(now int64, h Holder, claimant Claimant, r Reclaim) (
 		e.mode = Alone
 	}
 
+	if e.cancelled {
+		p.noteCancelledLock(e)
+	}
 	p.extendLock(now, e)
 	p.alsoToSave = append(p.alsoToSave, e.offset)
 	return p.ForceChange(), true

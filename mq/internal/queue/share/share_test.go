@@ -50,12 +50,22 @@ func TestStoredFormat(t *testing.T) {
 	parsed, err = parseValue(encodeValue(&locked))
 	require.NoError(t, err)
 	require.Equal(t, locked, parsed)
+
+	cancelled := recordValue{1, 2, 3, State{Next: 9, Recall: 9, Runs: []Run{{Cancelled: true}}}}
+	require.Equal(t, "7631"+"010203"+"090001"+"000000000000"+"000000"+"00"+"000000"+"0101", hex.EncodeToString(encodeValue(&cancelled)))
+	parsed, err = parseValue(encodeValue(&cancelled))
+	require.NoError(t, err)
+	require.Equal(t, cancelled, parsed)
+	exported, err := ParseState(cancelled.state.Encode())
+	require.NoError(t, err)
+	require.Empty(t, exported.Runs, "a copy of the queue must not run the record")
 }
 
 func TestLargestStateFitsABatch(t *testing.T) {
 	s := State{Next: 1 << 54}
 	for i := range int64(PendingMax) {
 		s.Runs = append(s.Runs, Run{First: i << 35, Last: i << 35, Count: math.MaxInt16 - 1, Due: 2 * waitMax, Key: math.MaxUint64, AsOf: waitMax, Claimant: math.MaxUint32})
+		s.Runs[i].Cancelled = true
 	}
 	b := encodeValue(&recordValue{state: s})
 	require.Less(t, len(b), StateBytesMax*3/4)

@@ -52,6 +52,7 @@ type Run struct {
 	Key         uint64 // hash of the key in a group that keeps order, else 0
 	Crashes     uint8  // during which the record may have been in flight; see suspects.go
 	HasBacklog  bool   // every later record of the key below State.Next is unfinished too, and in no Run
+	Cancelled   bool   // the record is not to be delivered again; see cancel.go
 	// AsOf is 0 unless the clock that chose Due may be wrong. Then it is a date of that clock at which the wait had
 	// begun.
 	AsOf int64

@@ -104,7 +104,7 @@ func (p *Partition) Expire(offsets []int64) {
 // It does not count a locked record, whose member may still handle it.
 func (p *Partition) FinishRemoved(logStart int64) (lost int64) {
 	for i := range p.entries[:p.entryIndex(logStart)] {
-		if e := &p.entries[i]; e.phase != locked && e.fate == Open && e.deferredFate != Done {
+		if e := &p.entries[i]; e.awaitsDelivery() {
 			p.setFateWhenFree(e, Done)
 			lost++
 		}
@@ -117,6 +117,12 @@ func (p *Partition) FinishRemoved(logStart int64) (lost int64) {
 	p.idsReadTo = max(p.idsReadTo, logStart)
 	p.stats.dropped += lost
 	return lost
+}
+
+// awaitsDelivery reports whether an entry is neither locked nor about to be finished.
+func (e *entry) awaitsDelivery() bool {
+	finishing := e.fate != Open || e.deferredFate == Done || e.cancelled
+	return e.phase != locked && !finishing
 }
 
 // setFateWhenFree gives an open entry a fate, now or when it would next be free. The caller calls pruneFree afterwards.

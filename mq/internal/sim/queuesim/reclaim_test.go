@@ -27,6 +27,8 @@ type succession struct {
 	saving   bool // the store has a change, and the leader does not know that yet
 	jobs     []*runningJob
 	finished map[int64]bool
+	// cancelled has the records that were asked to be cancelled. A value is true once that was confirmed.
+	cancelled map[int64]bool
 }
 
 // runningJob is a delivery. Its member has it from the time that change is saved.
@@ -126,6 +128,9 @@ func (s *succession) fetch() {
 		s.leader.Acquire(s.now, &f, s.log.page(s.rng, from))
 		for _, d := range f.Got {
 			require.False(s, slices.ContainsFunc(s.jobs, func(j *runningJob) bool { return j.Offset == d.Offset }), "%d starts while it runs", d.Offset)
+			require.False(s, s.cancelled[d.Offset], "%d starts after its cancellation", d.Offset)
+			sameKey := func(j *runningJob) bool { return string(s.log[j.Offset].Key) == string(d.Key) }
+			require.False(s, s.settings.Ordered && slices.ContainsFunc(s.jobs, sameKey), "%d starts while another of its key runs", d.Offset)
 			lock := share.Lock{Count: d.Count, Crashes: d.Crashes}
 			expires := s.settings.ExpiresAt(group, "", d.Record)
 			s.jobs = append(s.jobs, &runningJob{Reclaim: share.Reclaim{Offset: d.Offset, Lock: lock}, member: member, change: f.Change, expires: expires})
@@ -151,7 +156,29 @@ func (s *succession) work() {
 	})
 }
 
+// cancel cancels a recent record. The leader may be replaced before it has saved that.
+func (s *succession) cancel() {
+	r := &s.log[max(len(s.log)-1-s.rng.IntN(30), 0)]
+	for from, behind := s.leader.ReadAheadOffset(r.Offset + 1); behind; from, behind = s.leader.ReadAheadOffset(r.Offset + 1) {
+		s.leader.ReadAhead(s.now, s.log.page(s.rng, from), r.Offset+1)
+	}
+	if _, _, refusal := s.leader.Cancel(s.now, []share.Target{s.settings.TargetOf(group, "", r)}); refusal != nil {
+		return
+	}
+
+	s.cancelled[r.Offset] = s.cancelled[r.Offset] || sim.Chance(s.rng, 0.5)
+	if s.cancelled[r.Offset] {
+		s.saveAll()
+	}
+}
+
 func (s *succession) step() {
+	for _, j := range s.jobs {
+		if s.cancelled[j.Offset] {
+			require.Contains(s, s.leader.CancelledLocks(j.member), j.Offset, "its member is not told")
+		}
+	}
+
 	s.now += 10
 	s.leader.Tick(s.now)
 	s.fetch()
@@ -162,17 +189,21 @@ func (s *succession) step() {
 }
 
 func TestRuleRunningJobsOutliveTheirLeaders(t *testing.T) {
-	for seed := range uint64(60) {
+	for seed := range uint64(120) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			s := &succession{T: t, rng: rand.New(rand.NewPCG(seed, 2)), store: share.NewStore(), now: 1e9, finished: map[int64]bool{}}
 			s.settings = share.Settings{
 				DeliveriesMax: 100, LockDuration: 30_000, LocksMax: 100, Renew: true, LongJobs: true, Backlogs: true,
 				DurableLocks: seed%3 == 0, Ordered: seed%2 == 0, EntriesMax: 20 + s.rng.IntN(100),
 			}
+			s.cancelled = map[int64]bool{}
 			s.startLeader()
 			for range 300 {
 				s.log.add(s.now, fmt.Append(nil, s.rng.IntN(8)), nil, share.HeaderTTL, fmt.Sprint(s.rng.IntN(5)/4*1000))
 				s.step()
+				if seed >= 60 && sim.Chance(s.rng, 0.2) {
+					s.cancel()
+				}
 				if sim.Chance(s.rng, 0.04) {
 					s.replaceLeader()
 				}
@@ -182,7 +213,8 @@ func TestRuleRunningJobsOutliveTheirLeaders(t *testing.T) {
 				s.step()
 			}
 			for _, r := range s.log {
-				require.True(t, s.finished[r.Offset] || r.TTL() > 0, "%d is lost", r.Offset)
+				_, cancelled := s.cancelled[r.Offset]
+				require.True(t, s.finished[r.Offset] || r.TTL() > 0 || cancelled, "%d is lost", r.Offset)
 			}
 		})
 	}

@@ -1,0 +1,142 @@
+// Export is an HTTP service whose customers start, watch and cancel exports. Each customer has one export running at a
+// time, and all exports of a process together keep within a third party's rate limit.
+//
+//	BUS=file:data go run ./examples/export
+//	curl -X POST localhost:8080/exports/alice         # prints the export's path
+//	curl localhost:8080/exports/alice/ID
+//	curl -X DELETE localhost:8080/exports/alice/ID
+//
+// A real service takes the customer from its login, and stops in order as examples/shop does.
+package main
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"log"
+	"net/http"
+	"os"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/table"
+)
+
+const (
+	pages          = 50
+	callsPerSecond = 5 // with several processes, give each its share of the limit
+)
+
+// exporter names an export by its path, which is the job's ID and its key in the table.
+type exporter struct {
+	jobs      *mq.Queue
+	progress  *table.Table[string]
+	limiter   <-chan time.Time
+	fetchPage func(ctx context.Context, export string, page int) error // calls the third party
+}
+
+func main() {
+	ctx := context.Background()
+	bus, err := mq.Open(ctx, os.Getenv("BUS"))
+	if err != nil {
+		log.Fatal(err)
+	}
+	e, err := newExporter(ctx, bus)
+	if err != nil {
+		log.Fatal(err)
+	}
+
+	go func() { log.Fatal(e.jobs.Receive(ctx, e.run)) }()
+	server := &http.Server{Addr: "localhost:8080", Handler: e.routes(), ReadTimeout: 10 * time.Second}
+	log.Fatal(server.ListenAndServe())
+}
+
+func newExporter(ctx context.Context, bus *mq.Client) (*exporter, error) {
+	cfg := mq.JobQueue("exports")
+	cfg.OrderByKey = true // the key is the customer
+	cfg.Concurrency = 8
+	jobs, err := bus.NewQueue(cfg)
+	if err != nil {
+		return nil, err
+	}
+	progress, err := table.Open(ctx, bus, table.Config[string]{Topic: "export-progress"})
+	return &exporter{jobs: jobs, progress: progress, limiter: time.Tick(time.Second / callsPerSecond), fetchPage: printPage}, err
+}
+
+func printPage(_ context.Context, export string, page int) error {
+	_, err := fmt.Printf("fetching page %d for %q\n", page, export)
+	return err
+}
+
+func (e *exporter) routes() http.Handler {
+	routes := http.NewServeMux()
+	routes.Handle("POST /exports/{customer}", textHandler(e.start))
+	routes.Handle("GET /exports/{customer}/{id}", textHandler(e.watch))
+	routes.Handle("DELETE /exports/{customer}/{id}", textHandler(e.cancel))
+	return routes
+}
+
+func (e *exporter) start(r *http.Request) (string, error) {
+	export := r.URL.EscapedPath() + "/" + rand.Text()
+	if err := e.progress.Put(r.Context(), export, "waiting"); err != nil {
+		return "", err
+	}
+	return export, e.jobs.Send(r.Context(), &mq.Message{ID: export, Key: []byte(r.PathValue("customer"))})
+}
+
+// watch reads the table, which is in memory. Queue.Find would search the queue at every poll.
+func (e *exporter) watch(r *http.Request) (string, error) {
+	if state, err := e.progress.Get("cancelled" + r.URL.EscapedPath()); err == nil {
+		return state, nil
+	}
+	return e.progress.Get(r.URL.EscapedPath())
+}
+
+// cancel writes a key of its own, since the handler may report progress for another moment.
+func (e *exporter) cancel(r *http.Request) (string, error) {
+	export := r.URL.EscapedPath()
+	if _, err := e.progress.Get(export); err != nil {
+		return "", err
+	}
+	ctx, stop := context.WithTimeout(context.WithoutCancel(r.Context()), time.Minute) // the customer may hang up
+	defer stop()
+	if _, err := e.jobs.Cancel(ctx, export); err != nil {
+		return "", err
+	}
+	return "cancelled", e.progress.Put(ctx, "cancelled"+export, "cancelled")
+}
+
+// run handles an export. After a failure or a restart it begins again.
+func (e *exporter) run(ctx context.Context, m *mq.Message) error {
+	for page := 1; page <= pages; page++ {
+		if err := e.progress.Put(ctx, m.ID, fmt.Sprintf("page %d of %d", page, pages)); err != nil {
+			return err
+		}
+		select {
+		case <-e.limiter:
+		case <-ctx.Done():
+			return context.Cause(ctx) // mq.ErrCancelled after a DELETE
+		}
+		if err := e.fetchPage(ctx, m.ID, page); err != nil {
+			return errors.Join(err, e.progress.Put(ctx, m.ID, fmt.Sprintf("attempt %d has failed", m.Deliveries)))
+		}
+	}
+	return e.progress.Put(ctx, m.ID, "done")
+}
+
+// textHandler responds with a line of text, or with an error.
+type textHandler func(*http.Request) (string, error)
+
+func (handle textHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	switch text, err := handle(r); {
+	case err == nil:
+		fmt.Fprintln(w, text)
+	case errors.Is(err, table.ErrNotFound):
+		http.NotFound(w, r)
+	case errors.Is(err, mq.ErrNoMessage):
+		http.Error(w, "the export is over", http.StatusConflict)
+	default:
+		http.Error(w, err.Error(), http.StatusServiceUnavailable)
+	}
+}

@@ -1,0 +1,74 @@
+package main
+
+import (
+	"context"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+func TestExports(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		bus, err := mq.Open(t.Context(), "mem:")
+		require.NoError(t, err)
+		defer bus.Close()
+		e, err := newExporter(t.Context(), bus)
+		require.NoError(t, err)
+
+		var mu sync.Mutex
+		calls := map[string][]time.Time{}
+		callsBySecond := map[int64]int{}
+		e.fetchPage = func(_ context.Context, export string, _ int) error {
+			mu.Lock()
+			defer mu.Unlock()
+			calls[export] = append(calls[export], time.Now())
+			callsBySecond[time.Now().Unix()]++
+			return nil
+		}
+		go e.jobs.Receive(t.Context(), e.run)
+
+		ask := func(method, path string, status int) string {
+			t.Helper()
+			response := httptest.NewRecorder()
+			e.routes().ServeHTTP(response, httptest.NewRequest(method, path, nil))
+			require.Equal(t, status, response.Code, response.Body.String())
+			return strings.TrimSpace(response.Body.String())
+		}
+		first := ask("POST", "/exports/alice", http.StatusOK)
+		second := ask("POST", "/exports/alice", http.StatusOK)
+		third := ask("POST", "/exports/alice", http.StatusOK)
+		other := ask("POST", "/exports/bob%20&%20co", http.StatusOK)
+
+		time.Sleep(3 * time.Second)
+		require.Contains(t, ask("GET", first, http.StatusOK), "of 50")
+		require.Contains(t, ask("GET", other, http.StatusOK), "of 50")
+		require.Equal(t, "waiting", ask("GET", second, http.StatusOK))
+		ask("DELETE", strings.Replace(first, "alice", "bob", 1), http.StatusNotFound)
+		ask("DELETE", second, http.StatusOK)
+		ask("DELETE", first, http.StatusOK)
+
+		time.Sleep(time.Minute)
+		for export, want := range map[string]string{first: "cancelled", second: "cancelled", third: "done", other: "done"} {
+			require.Equal(t, want, ask("GET", export, http.StatusOK))
+			ask("DELETE", export, http.StatusConflict)
+		}
+
+		mu.Lock()
+		defer mu.Unlock()
+		require.Less(t, len(calls[first]), pages/2)
+		require.Empty(t, calls[second])
+		require.Len(t, calls[third], pages)
+		require.True(t, calls[third][0].After(calls[first][len(calls[first])-1]), "one export of a customer at a time")
+		for _, n := range callsBySecond {
+			require.LessOrEqual(t, n, callsPerSecond)
+		}
+	})
+}

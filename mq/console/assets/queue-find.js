@@ -1,0 +1,63 @@
+// The card that finds a queue's messages by their ID, and cancels them.
+
+import { Action } from './action.js';
+import { get } from './api.js';
+import { inline } from './bytes.js';
+import { h, redraw } from './dom.js';
+import { count, plural, time } from './format.js';
+import { offers } from './store.js';
+import { Table } from './table.js';
+import { badge, card, field, loading, notice, verbatim } from './widgets.js';
+
+const timeLabels = { delayed: 'due', running: 'since', retrying: 'next try', dead: 'given up' };
+const beyondCancelling = ['cancelled', 'dying', 'dead'];
+
+const when = m => (timeLabels[m.state] && m.time > 0 ? `${timeLabels[m.state]} ${time(m.time, true)}` : '–');
+
+/** Returns the function that draws the card. */
+export function findCard(queue) {
+  const table = new Table({
+    key: m => `${m.state} ${m.ref}`,
+    none: 'None. The message has finished, was cancelled, or was never sent.',
+    columns: [
+      { title: 'State', classes: 'whole', cell: m => badge(m.state), order: (a, b) => a.time - b.time },
+      { title: 'When', cell: when },
+      { title: 'Deliveries', classes: 'number wide', cell: m => count(m.deliveries) },
+      { title: 'Last error', classes: 'name', cell: m => (m.reason ? inline(m.reason) : '–') },
+      { title: 'Ref', classes: 'wide whole', cell: m => m.ref },
+      { title: 'Value', classes: 'wide name', cell: m => inline(m.value) },
+    ],
+  });
+  let search; // the last one: {id, outcome, result}
+
+  const load = async current => {
+    current.result = await get('find', { queue, id: current.id }).catch(error => ({ problem: error.message }));
+    redraw();
+  };
+  const onsubmit = event => {
+    event.preventDefault();
+    search = { id: event.target.elements.message.value, outcome: new Action() };
+    redraw();
+    load(search);
+  };
+  const cancel = async current => {
+    const { id, outcome } = current;
+    if (outcome.busy || !confirm(`Cancel the unfinished messages with the ID ${id}?`)) return;
+    await outcome.run('queue', () => ({ queue, action: 'cancelID', id }), answer => `Cancelled ${plural(answer.count, 'message')}.`);
+    await load(current);
+  };
+
+  const found = current => {
+    const { messages = [], problem } = current.result;
+    const cancellable = offers('writes') && messages.some(m => !beyondCancelling.includes(m.state));
+    return [
+      h('div.body', h('p.name', 'Messages with the ID ', h('b', current.id)),
+        cancellable && current.outcome.button('Cancel by ID', { onclick: () => cancel(current) }), notice(problem), current.outcome.draw()),
+      (messages.length > 0 || !problem) && table.draw(messages),
+    ];
+  };
+  return () => card('Find a message', null,
+    h('form.body', { 'aria-label': 'Find by ID', onsubmit },
+      h('div.fields', field('ID', h('input', { name: 'message', required: true, ...verbatim })), h('button.primary', 'Find'))),
+    search && (search.result ? found(search) : loading()));
+}

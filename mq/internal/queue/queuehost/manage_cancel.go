@@ -1,0 +1,140 @@
+package queuehost
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// This file cancels a queue's messages in one partition (share/cancel.go), and tells the members that hold them.
+
+// cancel cancels the chosen messages, and waits until that is saved.
+func (t *task) cancel(ctx context.Context, rights backend.Rights) {
+	offsets := slices.Sorted(slices.Values(t.q.Chosen[t.topic][t.Index]))
+	t.awaitTransactions(ctx, offsets)
+
+	targets, readable := t.readTargets(offsets)
+	if !readable || len(offsets) == 0 {
+		t.part.Unfinished = !readable
+		return
+	}
+	t.asGuest(ctx, rights, func(p *partition) { t.cancelIn(ctx, p, targets) })
+}
+
+// awaitTransactions gives the transactions that hold up some offsets a moment to end. The markers of one that has just
+// been committed are still on their way.
+func (t *task) awaitTransactions(ctx context.Context, offsets []int64) {
+	for slices.ContainsFunc(offsets, t.awaitsTransaction) && time.Now().Before(t.deadline) {
+		if retry.Sleep(ctx, retryPause) != nil {
+			return
+		}
+		t.end = max(t.end, t.log.ListOffset(t.epoch, int64(share.Latest), false, t.committed).Offset)
+	}
+}
+
+// readTargets reads the records at some ascending offsets. If the request has an id, it leaves out those with another.
+func (t *task) readTargets(offsets []int64) (targets []share.Target, readable bool) {
+	var pg *page
+	for _, offset := range offsets {
+		if t.awaitsTransaction(offset) {
+			t.refuseCancel(fmt.Errorf("the message at offset %d waits for an open transaction; cancel it when that has ended", offset))
+		}
+		if offset < t.start || offset >= t.end {
+			continue
+		}
+		if !pg.includes(offset) {
+			pg, _ = readPage(t.log, t.epoch, offset, smallPageBytes, t.committed)
+		}
+		if pg == nil {
+			return nil, false
+		}
+
+		if r := pg.At(offset); r != nil && (t.q.ID == "" || r.HasID(string(t.q.ID))) {
+			targets = append(targets, t.settings.TargetOf(t.q.name, t.topic, r))
+		}
+	}
+	return targets, true
+}
+
+func (t *task) refuseCancel(why error) {
+	t.part.Refusal = queueadmin.Refusal(kerr.InvalidRecordState, "partition %d of %s: %v", t.Index, t.topic, why)
+}
+
+func (t *task) cancelIn(ctx context.Context, p *partition, targets []share.Target) {
+	p.finishRemoved(t.start)
+	end, known := t.reachableEnd(p, targets)
+	if !known {
+		return
+	}
+	p.readAhead(end)
+
+	p.lock()
+	if _, behind := p.mu.core.ReadAheadOffset(end); behind { // the log was not readable
+		p.unlock()
+		return
+	}
+	cancelled, change, refusal := p.mu.core.Cancel(p.nowLocked(), targets)
+	p.unlock()
+
+	if !p.await(ctx, func(core *share.Partition) bool { return core.IsSaved(change) }) {
+		return
+	}
+	t.part.Unfinished = false
+	t.part.Changed = cancelled
+	if refusal != nil {
+		t.refuseCancel(refusal)
+	}
+}
+
+// reachableEnd returns the offset after the last target that the queue can read up to. Reading towards a later one
+// would bring the queue to its limit of unfinished messages for nothing. known is false if the caller is to ask again.
+func (t *task) reachableEnd(p *partition, targets []share.Target) (end int64, known bool) {
+	if len(targets) == 0 {
+		return 0, true
+	}
+	p.lock()
+	next := p.mu.core.Tally(p.nowLocked(), t.start).Next
+	capacity := int64(p.mu.core.Capacity())
+	p.unlock()
+
+	last := targets[len(targets)-1].Offset
+	if last < next+capacity {
+		return last + 1, true
+	}
+	t.withIndex(t.settings.Selection(), next, t.takes, func(x *recordIndex) {
+		known = x.next > last || x.full()
+		for _, target := range targets {
+			if unread, _ := x.count(next, target.Offset+1); unread > capacity {
+				return
+			}
+			end = target.Offset + 1
+		}
+	})
+	return end, known
+}
+
+// cancelledLocks returns as many of the session's cancelled records as fit into a response.
+func (m *session) cancelledLocks() (list []share.Reclaim) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, p := range m.mu.joined {
+		if !p.hasCancelledLocks.Load() {
+			continue
+		}
+		p.mu.Lock()
+		offsets := p.mu.core.CancelledLocks(m.holder)
+		p.mu.Unlock()
+
+		for _, offset := range offsets[:min(len(offsets), share.ReclaimsMax-len(list))] {
+			list = append(list, share.Reclaim{Part: p.Part, Offset: offset})
+		}
+	}
+	return list
+}

@@ -1,0 +1,106 @@
+package queuehost
+
+import (
+	"context"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// No index has the ids of messages, so a search reads the unfinished records of a partition. Its results come in pages,
+// as in manage_attempts.go.
+
+// match is a record with the id that a request looks for.
+type match struct {
+	target  share.Target
+	message queueadmin.Message
+}
+
+// find lists a page of the unfinished messages with the request's id. size counts the bytes of the whole response.
+func (t *task) find(ctx context.Context, rights backend.Rights, size *atomic.Int64) {
+	t.part.Cursor = t.q.From[t.topic][t.Index]
+	if t.part.Cursor < 0 || size.Load() >= attemptsBytesMax {
+		t.part.Unfinished = false
+		return
+	}
+
+	var candidates share.State
+	if !t.readState(ctx, func(core *share.Partition, _ int64) { candidates = core.Candidates() }) {
+		return
+	}
+	matches, readable := t.search(&candidates, size)
+	if !readable || len(matches) == 0 {
+		t.part.Unfinished = !readable
+		return
+	}
+
+	t.part.Unfinished = !t.readState(ctx, func(core *share.Partition, now int64) {
+		for _, m := range matches {
+			status, attempt := core.StatusOf(now, m.target)
+			t.addMatch(m.message, status, attempt)
+		}
+	})
+
+	// The time to reclaim an earlier leader's lock counts from the partition's start. If no receiver is left to start
+	// the partition, the message would seem to run for ever.
+	unlocked := func(m queueadmin.Message) bool { return m.Status == share.StatusRunning && m.Due == 0 }
+	if slices.ContainsFunc(t.part.Messages, unlocked) {
+		t.asGuest(ctx, rights, func(*partition) {})
+	}
+}
+
+// search reads candidates from the cursor on, and moves the cursor. It reads at least one page of the log.
+func (t *task) search(candidates *share.State, size *atomic.Int64) (matches []match, readable bool) {
+	for more := true; more; more = time.Now().Before(t.deadline) {
+		from := candidates.NextUnfinished(max(t.part.Cursor, t.start))
+		if from >= t.highWatermark {
+			t.part.Cursor = -1
+			break
+		}
+		pg, code := readPage(t.log, t.epoch, from, pageBytes, t.committed && from < t.end)
+		if pg == nil {
+			t.part.Cursor = -1
+			return matches, code == kerr.None
+		}
+
+		for i := range pg.Records {
+			r := &pg.Records[i]
+			if !r.HasID(string(t.q.ID)) || candidates.NextUnfinished(r.Offset) != r.Offset {
+				continue
+			}
+			message := listedAttempt(t.part.Place, share.Attempt{Offset: r.Offset}, r)
+			matches = append(matches, match{t.settings.TargetOf(t.q.name, t.topic, r), message})
+			if size.Add(int64(len(r.Raw)+attemptBytes)) >= attemptsBytesMax {
+				t.part.Cursor = r.Offset + 1
+				return matches, true
+			}
+		}
+		t.part.Cursor = pg.To
+	}
+	return matches, true
+}
+
+func (t *task) addMatch(m queueadmin.Message, status share.Status, attempt share.Attempt) {
+	if status == share.StatusFinished {
+		return
+	}
+	if status == share.StatusReady && t.awaitsTransaction(m.First) {
+		status = share.StatusBlocked
+	}
+
+	m.Status = status
+	m.Due = attempt.At
+	m.Deliveries = attempt.Deliveries
+	m.LastError = attempt.LastError
+	t.part.Messages = append(t.part.Messages, m)
+}
+
+// awaitsTransaction reports whether an offset is in an open transaction, or behind one.
+func (l *ledPartition) awaitsTransaction(offset int64) bool {
+	return l.end <= offset && offset < l.highWatermark
+}

@@ -1,0 +1,87 @@
+package share
+
+import (
+	"cmp"
+	"fmt"
+)
+
+// A cancelled record is never delivered again. It may not be finished at once, because that would free the next record
+// of its key while a handler still runs. So its entry gets a mark, which is saved:
+//
+//   - A record that no member can have is finished now, or when its turn within its key comes.
+//   - A locked record keeps its lock, which can be renewed and reclaimed. Responses tell its holder of the mark.
+//     However the delivery ends, the record is then finished.
+
+// CancelledTag is a tagged field of the responses to ShareFetch and ShareAcknowledge. It lists the cancelled records
+// that the session holds, as Reclaims without a Lock.
+const CancelledTag = 10_200
+
+// Capacity returns how many more unfinished records the group can keep track of.
+func (p *Partition) Capacity() int { return p.settings.PendingLimit() - p.tracked() }
+
+// Cancel cancels records, and returns their number and the change that saves this. It passes over those that are
+// finished or cancelled. refusal says why the first of the others was not cancelled. Only a record with an entry can
+// be cancelled, so the caller first calls ReadAhead, as far as Capacity allows.
+func (p *Partition) Cancel(now int64, targets []Target) (cancelled, change int64, refusal error) {
+	change = p.ForceChange()
+	for _, t := range targets {
+		e := p.findEntry(t.Offset)
+		if e == nil || e.fate != Open || e.cancelled {
+			refusal = cmp.Or(refusal, p.cancelRefusal(now, t))
+			continue
+		}
+
+		cancelled++
+		e.cancelled = true
+		p.alsoToSave = append(p.alsoToSave, e.offset)
+		if e.phase == locked {
+			p.noteCancelledLock(e)
+		} else if !p.mayBeRunning(now, e) {
+			p.setFateWhenFree(e, Done)
+		}
+	}
+	p.pruneFree()
+	return cancelled, change, refusal
+}
+
+// cancelRefusal returns why Cancel cannot mark a record, or nil if the record needs no mark.
+func (p *Partition) cancelRefusal(now int64, t Target) error {
+	status, _ := p.StatusOf(now, t)
+	switch {
+	case status == StatusDying:
+		return fmt.Errorf("the message at offset %d is given up, and becomes a dead letter", t.Offset)
+	case status == StatusFinished || p.findEntry(t.Offset) != nil:
+		return nil
+	case p.inBacklog(t):
+		return fmt.Errorf("the message at offset %d waits behind its key among more than %d unfinished messages; cancel it when its turn is nearer",
+			t.Offset, p.settings.backlogThreshold())
+	}
+	return fmt.Errorf("the message at offset %d is not among the first %d unfinished messages; cancel it when its turn is nearer",
+		t.Offset, p.settings.PendingLimit())
+}
+
+// mayBeRunning reports whether a member may still handle an unlocked record, under the lock of an earlier leader.
+func (p *Partition) mayBeRunning(now int64, e *entry) bool {
+	return p.dueOf(e) > now && (e.claimant != 0 || p.mayHaveDurableLock(now, e))
+}
+
+// noteCancelledLock has the holder of a cancelled entry told once the next change is saved.
+func (p *Partition) noteCancelledLock(e *entry) {
+	if p.cancelledLocks == nil {
+		p.cancelledLocks = map[int64]int64{}
+	}
+	p.cancelledLocks[e.offset] = p.ForceChange()
+}
+
+// HasCancelledLocks reports whether CancelledLocks may return anything, now or after the next save.
+func (p *Partition) HasCancelledLocks() bool { return len(p.cancelledLocks) > 0 }
+
+// CancelledLocks returns the offsets that a session holds, and whose cancellation is saved, in any order.
+func (p *Partition) CancelledLocks(h Holder) (offsets []int64) {
+	for offset, change := range p.cancelledLocks {
+		if p.IsSaved(change) && p.entryAt(offset).heldBy(h) {
+			offsets = append(offsets, offset)
+		}
+	}
+	return offsets
+}

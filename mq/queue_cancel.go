@@ -1,0 +1,190 @@
+package mq
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
+)
+
+// ErrCancelled is the cause with which a handler's context ends when its message is cancelled. The message does not
+// come again, whatever the handler returns.
+var ErrCancelled = errors.New("mq: the message is cancelled")
+
+// Cancel cancels the queue's unfinished messages with this Message.ID, and returns their number when that is
+// replicated. They are not delivered again, and leave no dead letters. Other queues and consumer groups on the topic
+// still get them. Cancel searches as [Queue.Find] does. Like [Queue.Purge], whose rights it needs, it first declares
+// a queue that is not set up yet.
+//
+// A receiver that holds such a message learns of the cancellation within about a second, and ends the handler's context
+// with the cause ErrCancelled. Until then the handler may start, or complete its work. Cancel does not wait for the
+// handler, but with OrderByKey the next message of the key does.
+//
+// The number leaves out messages that were cancelled before or have finished during the call, and may be too low after
+// a failure of a broker. The ID of a message that was due still counts for the DuplicateWindow.
+//
+// Errors, whose texts say more:
+//
+//   - ErrNoMessage if no unfinished message has the ID.
+//   - ErrInvalidRecordState if one cannot be cancelled now: it waits for an open transaction, behind 250,000 unfinished
+//     messages of its partition, or behind its key among more than 10,000. The others are cancelled.
+//   - Those of Find.
+func (q *Queue) Cancel(ctx context.Context, id string) (int, error) {
+	c := &canceller{q: q}
+	err := c.cancelID(ctx, id)
+	return c.cancelled, q.failed("cancel a message of", err)
+}
+
+// CancelListed is Cancel for the messages with these values of ListedMessage.Ref, which need no ID. It passes over
+// those that have finished. Errors: those of Cancel but ErrNoMessage; ErrInvalidRequest for a malformed Ref, and for
+// that of a delayed message or a dead letter, which take CancelDelayed and DropLetters.
+func (q *Queue) CancelListed(ctx context.Context, refs ...string) (int, error) {
+	c := &canceller{q: q}
+	err := c.cancelRefs(ctx, refs)
+	return c.cancelled, q.failed("cancel messages of", err)
+}
+
+// cancelling names the feature in errors.
+const cancelling = "cancelling a message"
+
+// canceller is one call of Cancel or CancelListed.
+type canceller struct {
+	q        *Queue
+	queue    queueadmin.Queue
+	declared bool
+
+	found     bool // an unfinished message has the ID
+	givenUp   bool // a message with the ID is dying
+	cancelled int
+	refusal   error // about the first message that cannot be cancelled now
+}
+
+func (c *canceller) cancelID(ctx context.Context, id string) (err error) {
+	if id == "" {
+		return errEmptyID
+	}
+	c.queue, c.declared, err = c.q.lookUp(ctx, cancelling)
+	if err != nil {
+		return err
+	}
+	c.queue.ID = queueadmin.Name(id)
+
+	// The delayed messages go first, so that the second search finds one that becomes due meanwhile.
+	if err := c.search(ctx, queueadmin.FindDelayed, c.cancelDelayed); err != nil {
+		return err
+	}
+	if err := c.search(ctx, queueadmin.Find, c.cancelDue); err != nil {
+		return err
+	}
+	if !c.found {
+		return c.absenceError(ctx)
+	}
+	return c.refusal
+}
+
+func (c *canceller) cancelRefs(ctx context.Context, refs []string) (err error) {
+	if _, err := parseAttemptRefs(refs); err != nil {
+		return err
+	}
+	c.queue, c.declared, err = c.q.lookUp(ctx, cancelling)
+	if err != nil {
+		return err
+	}
+
+	for some := range slices.Chunk(refs, queueadmin.CancelsMax) {
+		if err := c.cancelDue(ctx, some); err != nil {
+			return err
+		}
+	}
+	return c.refusal
+}
+
+// search passes the Refs that an operation finds to cancel, a bounded number at a time.
+func (c *canceller) search(ctx context.Context, op queueadmin.Op, cancel func(context.Context, []string) error) error {
+	var refs []string
+	for m, err := range c.q.list(ctx, cancelling, op, c.queue) {
+		if err != nil {
+			return err
+		}
+		if m.State == StateDying {
+			c.givenUp = true
+			continue
+		}
+
+		if len(refs) == queueadmin.CancelsMax {
+			if err := cancel(ctx, refs); err != nil {
+				return err
+			}
+			refs = nil
+		}
+		refs = append(refs, m.Ref) // also if the message is cancelled, since that may not be replicated yet
+	}
+
+	if len(refs) == 0 {
+		return nil
+	}
+	c.found = true
+	return cancel(ctx, refs)
+}
+
+func (c *canceller) cancelDelayed(ctx context.Context, refs []string) error {
+	queue := c.queue
+	users, err := c.q.atCoordinator(ctx, cancelling, c.q.cfg.Name, queueadmin.Users, queue)
+	if err != nil {
+		return err
+	}
+	queue.Unused = users.Unused
+	queue.Cancel, err = parseRefs(refs)
+	if err != nil {
+		return err
+	}
+
+	_, n, err := c.q.atAllBrokers(ctx, cancelling, queueadmin.PurgeChosenDelayed, queue)
+	c.cancelled += int(n)
+	return err
+}
+
+// cancelDue cancels messages that are in their topics.
+func (c *canceller) cancelDue(ctx context.Context, refs []string) (err error) {
+	queue := c.queue
+	queue.Chosen, err = parseAttemptRefs(refs)
+	if err != nil {
+		return err
+	}
+	if !c.declared {
+		if err := c.q.Declare(ctx); err != nil {
+			return err
+		}
+		c.declared = true
+	}
+
+	result, n, err := c.q.atAllBrokers(ctx, cancelling, queueadmin.Cancel, queue)
+	c.cancelled += int(n)
+	if err != nil {
+		return err
+	}
+	for i := range result.Parts {
+		c.refusal = cmp.Or(c.refusal, manageError(cancelling, result.Parts[i].Refusal))
+	}
+	return nil
+}
+
+// absenceError says why no unfinished message has the ID.
+func (c *canceller) absenceError(ctx context.Context) error {
+	const isDead = "is given up; drop its dead letter instead"
+	why := "has finished, was cancelled before, or was never sent"
+	for _, err := range c.q.findLetters(ctx, c.queue) {
+		why = isDead
+		if err != nil { // Cancel needs no right to read dead letters
+			why = "has finished, was cancelled or given up, or was never sent"
+		}
+		break
+	}
+	if c.givenUp {
+		why = isDead
+	}
+	return &renamedError{fmt.Sprintf("the message with ID %.100q %s", c.queue.ID, why), ErrNoMessage}
+}
