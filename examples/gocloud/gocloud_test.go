@@ -5,7 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
+	"sync"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"gocloud.dev/pubsub"
@@ -42,6 +46,40 @@ func TestRegisteredScheme(t *testing.T) {
 		_, err := pubsub.OpenTopic(ctx, bad)
 		require.ErrorContains(t, err, bad)
 	}
+}
+
+func TestSubscribersShareABacklog(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), 25*time.Second)
+		defer cancel()
+		client, err := mq.Open(ctx, "mem:")
+		require.NoError(t, err)
+		defer client.Close()
+
+		opener, address := &URLOpener{Client: client}, &url.URL{Host: "orders"}
+		orders, err := opener.OpenTopicURL(ctx, address)
+		require.NoError(t, err)
+		for range 60 {
+			require.NoError(t, orders.Send(ctx, &pubsub.Message{}))
+		}
+
+		var handled atomic.Int64
+		var workers sync.WaitGroup
+		for range 3 {
+			s, err := opener.OpenSubscriptionURL(ctx, address)
+			require.NoError(t, err)
+			defer s.Shutdown(t.Context())
+			workers.Go(func() {
+				for m, err := s.Receive(ctx); err == nil; m, err = s.Receive(ctx) {
+					time.Sleep(time.Second)
+					m.Ack()
+					handled.Add(1)
+				}
+			})
+		}
+		workers.Wait()
+		require.EqualValues(t, 60, handled.Load())
+	})
 }
 
 // harness implements [drivertest.Harness] on a bus of its own.

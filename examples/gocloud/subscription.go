@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"gocloud.dev/pubsub/driver"
@@ -29,7 +30,8 @@ type subscription struct {
 	start    func()
 	stop     context.CancelFunc
 	messages chan *mq.Message
-	err      error // why messages is closed
+	err      error        // why messages is closed
+	passedOn atomic.Int64 // counts the messages that Go CDK has taken, or that were dropped before
 }
 
 // newSubscription declares the queue, so that the topic keeps messages for it from now on. Go CDK wants a missing topic
@@ -65,21 +67,29 @@ func (s *subscription) receive(ctx context.Context) error {
 		select {
 		case s.messages <- m:
 		case <-m.Context().Done(): // the lock is lost, or the subscription closes
+			s.passedOn.Add(1)
 		case <-s.client.Stopping():
 			_ = m.Settle(ctx, mq.ErrClosed) // gives the message back
+			s.passedOn.Add(1)
 		}
 	}
 	return mq.ErrClosed
 }
 
-// ReceiveBatch returns one message at a time, since the queue fetches ahead by itself.
-func (s *subscription) ReceiveBatch(ctx context.Context, _ int) ([]*driver.Message, error) {
+// ReceiveBatch returns one message at a time, since the queue fetches ahead by itself. It may fetch only the wanted
+// number, which Go CDK derives from this subscriber's pace, so the rest of a backlog is left to the other subscribers.
+func (s *subscription) ReceiveBatch(ctx context.Context, wanted int) ([]*driver.Message, error) {
+	if err := s.queue.Grant(s.passedOn.Load() + int64(wanted)); err != nil {
+		return nil, err
+	}
 	s.start()
+
 	select {
 	case m, ok := <-s.messages:
 		if !ok {
 			return nil, s.err
 		}
+		s.passedOn.Add(1)
 		return []*driver.Message{portable(m)}, nil
 	case <-time.After(pollTime):
 		return nil, nil
