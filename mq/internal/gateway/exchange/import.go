@@ -169,6 +169,9 @@ func (b *backend) warnOfSkipped(file *definitions.File) {
 	for _, place := range file.Skipped {
 		b.log.Warn(subject+"skips the limits of a virtual host in its definitions", "place", place)
 	}
+	for _, place := range file.Mirrored {
+		b.log.Warn(subject+"skips ha-mode and the other ha- keys of a policy, since the brokers replicate every queue", "place", place)
+	}
 	for name, host := range file.Hosts {
 		for _, stored := range b.host(name).Updated(host).Policies {
 			if !slices.ContainsFunc(host.Policies, func(p topology.Policy) bool { return p.Name == stored.Name }) {

@@ -132,3 +132,25 @@ func TestClientCannotKeepAGatewayFromItsRestart(t *testing.T) {
 		require.Regexp(s, `ERROR.*place=queues\[0\].*QueuesMax`, log.String())
 	})
 }
+
+func TestMirroringPoliciesLoadWithAWarning(t *testing.T) {
+	var log testlog.Buffer
+	withStage(t, 1, func(s *stage) {
+		g := s.startWith(exchange.Config{Logger: log.Logger(), Definitions: []byte(`{"policies": [
+			{"name": "all", "pattern": "", "definition": {"ha-mode": "exactly", "ha-params": 2, "message-ttl": 500}},
+			{"name": "kept", "pattern": "^kept", "priority": 1, "definition": {"ha-mode": "all", "ha-sync-mode": "automatic"}}
+		]}`)})
+		require.Equal(s, 2, log.Count("skips ha-mode"))
+
+		c := g.connectAs("guest", "/")
+		for _, queue := range []string{"brief", "kept"} {
+			c.declare(queue)
+			c.send(queue, queue)
+		}
+		s.pass(5 * time.Second)
+		c.consume("brief")
+		s.pass(time.Second)
+		c.consume("kept")
+		c.expect("kept")
+	})
+}

@@ -21,6 +21,8 @@ type File struct {
 	HasUsers bool
 	// Skipped has the places of the limits of virtual hosts, which are not read either.
 	Skipped []string
+	// Mirrored has the places of the policies whose keys for mirroring were dropped.
+	Mirrored []string
 }
 
 // Entry is an object with its place in the file, such as "queues[3]".
@@ -148,7 +150,7 @@ func (p *parser) addParameter(place string, e parameterEntry) error {
 	return nil
 }
 
-func (p *parser) addPolicy(_ string, e policyEntry) error {
+func (p *parser) addPolicy(place string, e policyEntry) error {
 	host, err := p.host(e.Vhost)
 	switch {
 	case err != nil:
@@ -169,6 +171,9 @@ func (p *parser) addPolicy(_ string, e policyEntry) error {
 	policy.Definition, err = decodeArguments(e.Definition)
 	if err != nil {
 		return at("definition", err)
+	}
+	if policy.DropMirroring() {
+		p.Mirrored = append(p.Mirrored, place)
 	}
 	if invalid := policy.Check(); invalid != nil {
 		return at("definition", fmt.Errorf("%w (policy %q)", invalid, e.Name))

@@ -59,7 +59,7 @@ func TestFaultsNameTheirPlace(t *testing.T) {
 		{`"ann"}]`, `"ann"},]`, "line 3"},
 		{`"quorum"`, `"stream"`, `metadata.default_queue_type: "stream"`},
 		{"vhost-limits", "operator_policy", `parameters[0].component: "operator_policy"`},
-		{"message-ttl", "ha-mode", "policies[0].definition: ha-mode"},
+		{"message-ttl", "federation-upstream", "policies[0].definition: federation-upstream"},
 		{": 5}", ": 5.0}", "policies[0].definition: message-ttl: expected integer"},
 		{": 5}", `: "5"}`, "policies[0].definition: message-ttl: expected integer"},
 		{"^(?!", "a(?=", "policies[0].pattern"},

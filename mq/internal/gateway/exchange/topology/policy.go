@@ -39,6 +39,33 @@ var policyKeys = map[string]string{
 	"queue-master-locator": Classic, "queue-mode": Classic, "queue-version": Classic,
 }
 
+// mirroringKeys are the keys with which RabbitMQ 3 replicates classic queues.
+var mirroringKeys = []string{
+	"ha-mode", "ha-params", "ha-sync-mode", "ha-sync-batch-size", "ha-promote-on-shutdown", "ha-promote-on-failure",
+}
+
+// DropMirroring removes the mirroringKeys, and reports whether there were any.
+//
+// The policy must still cover the same queues and outrank the same policies, or a queue could get a time to live that
+// it never had. So another key for classic queues, which has no effect and which every release knows, replaces them.
+func (p *Policy) DropMirroring() bool {
+	var kept amqpfield.Table
+	for _, e := range p.Definition.Table {
+		if !slices.Contains(mirroringKeys, e.Name) {
+			kept = append(kept, e)
+		}
+	}
+	if len(kept) == len(p.Definition.Table) {
+		return false
+	}
+
+	if _, set := kept.Get("queue-mode"); !set {
+		kept = kept.With("queue-mode", amqpfield.String("default"))
+	}
+	p.Definition.Table = kept
+	return true
+}
+
 // Check checks the policy's definition.
 func (p *Policy) Check() *ArgumentError {
 	for _, e := range p.Definition.Table {
