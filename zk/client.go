@@ -85,7 +85,8 @@ type ClientConfig struct {
 	// Seed seeds the order of servers and the jitter of retries. 0: random.
 	Seed uint64
 
-	// Logger records connections gained and lost. Nil: only an outage of over 5 s is logged, to slog.Default.
+	// Logger records connections gained and lost. Nil: only warnings, such as that of an outage of over 5 s, are
+	// logged, to slog.Default.
 	Logger *slog.Logger
 }
 
@@ -207,6 +208,10 @@ func (cfg *ClientConfig) setDefaults() error {
 	cfg.Logger = loglimit.OrDefault(cfg.Logger)
 	return errors.Join(errs...)
 }
+
+// Logger returns ClientConfig.Logger or, if that was nil, a logger that passes warnings and errors to slog.Default. It
+// leaves out lines that repeat too often. Recipes log there.
+func (c *Client) Logger() *slog.Logger { return c.log }
 
 // SessionID returns the session's id, as in Stat.EphemeralOwner.
 func (c *Client) SessionID() int64 { return c.sessionID.Load() }

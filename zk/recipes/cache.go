@@ -32,6 +32,8 @@ type Cache struct {
 	done   chan struct{}   // closed when updateLoop has ended
 	hidden map[string]bool // znodes that the client may not read; owned by updateLoop
 
+	staleReads staleReads
+
 	mu struct {
 		sync.RWMutex
 		nodes    map[string]CacheNode
@@ -99,6 +101,7 @@ func (k *Cache) Start(ctx context.Context) error {
 		defer close(k.done)
 		err := fmt.Errorf("%w: %s: OnEvent has ended its goroutine", ErrLost, k.path)
 		defer func() {
+			k.staleReads.begin()
 			k.unwatch()
 			k.mu.Lock()
 			defer k.mu.Unlock()
@@ -139,7 +142,8 @@ func (k *Cache) Err() error {
 }
 
 // Stale reports whether the copy may lag by more than an event's delay. That is so during the first load, without a
-// connection, during the rescan after a reconnect, and after the cache has ended.
+// connection, during the rescan after a reconnect, and after the cache has ended. Reads of a copy that has had no
+// connection or no session for 5 s are logged, once a minute.
 func (k *Cache) Stale() bool {
 	k.mu.RLock()
 	defer k.mu.RUnlock()
@@ -148,6 +152,7 @@ func (k *Cache) Stale() bool {
 
 // Node reads a znode from the copy.
 func (k *Cache) Node(path string) (CacheNode, bool) {
+	k.warnIfStale()
 	k.mu.RLock()
 	defer k.mu.RUnlock()
 	n, ok := k.mu.nodes[path]
@@ -156,6 +161,7 @@ func (k *Cache) Node(path string) (CacheNode, bool) {
 
 // Children lists the names of a znode's children in the copy, sorted.
 func (k *Cache) Children(path string) []string {
+	k.warnIfStale()
 	k.mu.RLock()
 	defer k.mu.RUnlock()
 	return slices.Sorted(maps.Keys(k.mu.children[path]))
@@ -170,6 +176,7 @@ func (k *Cache) Len() int {
 
 // All gives the copy at this moment, in the order of paths.
 func (k *Cache) All() iter.Seq[CacheNode] {
+	k.warnIfStale()
 	k.mu.RLock()
 	defer k.mu.RUnlock()
 	all := slices.SortedFunc(maps.Values(k.mu.nodes), func(a, b CacheNode) int { return strings.Compare(a.Path, b.Path) })

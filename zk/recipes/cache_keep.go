@@ -67,6 +67,7 @@ func (k *Cache) applyChanges(ctx context.Context, n *pendingChanges) error {
 		k.mu.Lock()
 		k.mu.online = online
 		k.mu.Unlock()
+		k.staleReads.end()
 	}
 	return err
 }

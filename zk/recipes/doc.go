@@ -65,5 +65,11 @@
 //
 // [The design] is for those who change this package.
 //
+// # Logging
+//
+// Recipes warn through [zk.Client.Logger]: after 5 s of waiting for an id that another session holds, after a minute of
+// waiting for a lock or a permit, and when a [Cache] or [Service] is read that has been stale for 5 s. Elections,
+// barriers and empty queues wait in silence.
+//
 // [The design]: https://github.com/vivarium-go/vivarium/blob/main/zk/recipes/DESIGN.md
 package recipes

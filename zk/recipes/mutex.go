@@ -55,7 +55,7 @@ func (m *Mutex) TryLock(ctx context.Context) (*Grant, error) {
 }
 
 func (m *Mutex) request(try bool) acquireRequest {
-	return acquireRequest{kind: kindLock, kinds: []string{kindLock, kindKazoo}, noWait: try, data: m.Data, acl: m.ACL}
+	return acquireRequest{kind: kindLock, kinds: []string{kindLock, kindKazoo}, isLock: true, noWait: try, data: m.Data, acl: m.ACL}
 }
 
 // wrapError adds the operation and the path to an error.
@@ -127,7 +127,7 @@ func (m *RWMutex) Downgrade(ctx context.Context, g *Grant) error {
 const downgraded = "\x00downgraded to reading"
 
 func (m *RWMutex) request(kind string, try bool) acquireRequest {
-	q := acquireRequest{kind: kind, kinds: []string{kindRead, kindWrite}, noWait: try, data: m.Data, acl: m.ACL}
+	q := acquireRequest{kind: kind, kinds: []string{kindRead, kindWrite}, isLock: true, noWait: try, data: m.Data, acl: m.ACL}
 	if kind == kindRead {
 		q.blocks = func(before entry) bool { return before.kind == kindWrite }
 		q.exempts = func(data []byte) bool { return string(data) == downgraded }

@@ -3,6 +3,7 @@ package recipes
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"sync"
 
 	"github.com/vivarium-go/vivarium/zk"
@@ -12,6 +13,7 @@ import (
 // client, or to an earlier session of this program.
 type namedEphemerals struct {
 	c    *zk.Client
+	log  *slog.Logger // nil: the client's
 	gone watches
 
 	mu    sync.Mutex
@@ -133,6 +135,7 @@ func (n *namedEphemerals) adopt(ctx context.Context, own ownZnode, data []byte) 
 	case stat.EphemeralOwner == 0:
 		return 0, false, &zk.OpError{Op: "create", Path: own.path, Err: zk.ErrNodeExists} // a persistent znode does not go with a session
 	case !own.matches(n.c, stat):
+		defer n.warnOfOwner(own.path, stat.EphemeralOwner)()
 		return 0, false, w.wait(ctx, nil)
 	}
 

@@ -14,7 +14,8 @@ import (
 type Registrar struct {
 	// ACL is for the znodes made. Empty: zk.WorldACL(zk.PermAll).
 	ACL []zk.ACL
-	// Logger gets the errors after which Run tries again. Nil: slog.Default.
+	// Logger gets the errors after which Run tries again, and a long wait for an ID that another session holds. Nil:
+	// slog.Default for the errors, and the client's logger for the wait.
 	Logger *slog.Logger
 
 	connect     func(context.Context) (*zk.Client, error)
@@ -46,6 +47,7 @@ func (r *Registrar) Run(ctx context.Context) error {
 	return newSessionRunner(r.connect, r.Logger, r.path).run(ctx, func(c *zk.Client) func(context.Context) error {
 		registry := NewRegistry(c, r.path)
 		registry.ACL = r.ACL
+		registry.ephemerals.log = r.Logger
 		return func(ctx context.Context) error { return r.register(ctx, registry) }
 	})
 }

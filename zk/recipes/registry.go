@@ -210,6 +210,7 @@ func (s *Service) Close() { s.cache.Close() }
 // Instances lists the instances by ID. Their Metadata and Payload are shared: not to
 // be changed.
 func (s *Service) Instances() []Instance {
+	s.cache.warnIfStale()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var all []Instance
@@ -248,8 +249,9 @@ func (s *Service) Watch(ctx context.Context) iter.Seq2[[]Instance, error] {
 // Every pick counts as one unit of load until the instance records a new one, so
 // that between records the picks spread, and all pickers do not rush to one. Picks
 // that all instances have had alike are forgotten, and so are all picks when an
-// instance joins: it gets its share from then on.
+// instance joins: it gets its share from then on. Pick also chooses from a Stale view, and logs that.
 func (s *Service) Pick() (Instance, error) {
+	s.cache.warnIfStale()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var least *countedInstance

@@ -70,6 +70,8 @@ func (s *Semaphore) acquire(ctx context.Context, try bool) (*Grant, error) {
 	if err := s.checkPermits(ctx); err != nil {
 		return nil, err
 	}
+
+	defer warnOfHolder(s.waiters.c, s.path)()
 	for {
 		turn, err := s.waiters.acquire(ctx, acquireRequest{kind: kindLock, kinds: []string{kindLock}, noWait: try, data: s.Data, acl: s.ACL})
 		if err != nil {

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -41,6 +42,10 @@ func isPermanent(err error) bool {
 // run connects, calls begin with the new client, and repeats the function that begin returns while the session lasts.
 // Then it connects again. It returns ctx's error, a permanent error, or zk.ErrClosed from connect.
 func (k *sessionRunner) run(ctx context.Context, begin func(*zk.Client) (round func(context.Context) error)) error {
+	var stopLog func()
+	k.log, stopLog = loglimit.Wrap(k.log)
+	defer stopLog()
+
 	return k.repeat(ctx, func(ctx context.Context) error {
 		c, err := k.connect(ctx)
 		if err != nil {

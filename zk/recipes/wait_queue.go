@@ -198,6 +198,10 @@ func (l *waitQueue) removeTagged(ctx context.Context, tag, keep string) error {
 
 // acquire joins the queue, waits until no earlier entry blocks the new one, and returns its grant.
 func (l *waitQueue) acquire(ctx context.Context, q acquireRequest) (*Grant, error) {
+	if q.isLock {
+		defer warnOfHolder(l.c, l.path)()
+	}
+
 	for {
 		n, err := l.enter(ctx, q.kind, q.data, zk.EphemeralSequential, q.acl)
 		if err != nil {
@@ -221,6 +225,7 @@ type acquireRequest struct {
 	kinds   []string                // the kinds of entries that count, including this entry's
 	blocks  func(before entry) bool // nil: every earlier entry blocks
 	exempts func(data []byte) bool  // exempts an earlier entry by its data; may be nil
+	isLock  bool                    // a long wait is logged
 	noWait  bool                    // ErrTaken instead of waiting
 	data    []byte
 	acl     []zk.ACL
