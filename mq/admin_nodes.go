@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/placement"
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
 )
 
@@ -25,6 +26,7 @@ import (
 // release; ErrInvalidRequest from a broker that is not part of a node.
 func (c *Client) RemoveNode(ctx context.Context, id int32) error {
 	failure := &OpError{Op: "remove", Subject: fmt.Sprint("node ", id)}
+	var streak retry.Lasting
 	for turn := 0; failure.Err == nil; {
 		view := c.cluster.View()
 		others := slices.DeleteFunc(slices.Sorted(maps.Keys(view.Brokers)), func(b int32) bool { return b == id })
@@ -47,6 +49,7 @@ func (c *Client) RemoveNode(ctx context.Context, id int32) error {
 			_ = c.cluster.Refresh(ctx) // to forget the node now, if that works
 			return nil
 		case errors.Is(err, ErrReassignmentInProgress), transport.Temporary(err), ctx.Err() != nil:
+			c.logIfPersistent(&streak, "RemoveNode waits", failure.Detail, err)
 			failure.Err = c.sleep(ctx, drainPeriod)
 		case errors.Is(err, transport.ErrVersion):
 			failure.Err = ErrUnsupportedVersion
@@ -129,11 +132,13 @@ func (c *Client) planSpread(ctx context.Context) (map[TopicPartition][]int32, er
 
 // awaitReassignments returns when no reassignment is in progress.
 func (c *Client) awaitReassignments(ctx context.Context) error {
+	var streak retry.Lasting
 	for {
 		moving, err := c.Reassignments(ctx)
 		if err != nil || len(moving) == 0 {
 			return err
 		}
+		c.logIfPersistent(&streak, "SpreadPartitions waits", fmt.Sprint(len(moving), " partitions"), ErrReassignmentInProgress)
 		if err := c.sleep(ctx, drainPeriod); err != nil {
 			return &OpError{Op: "spread partitions", Detail: fmt.Sprintf("%d partitions are still moving", len(moving)), Err: err}
 		}

@@ -1,6 +1,7 @@
 package mq
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/placement"
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
 )
 
@@ -25,6 +27,7 @@ const drainPeriod = 250 * time.Millisecond
 // Errors: ErrInvalidReplicationFactor if the other brokers are too few for some partition; those of Reassign.
 func (c *Client) DrainBroker(ctx context.Context, broker int32) error {
 	targets := map[TopicPartition][]int32{}
+	var streak retry.Lasting
 	for {
 		remaining, err := c.drainOnce(ctx, broker, targets)
 		if err == nil && len(remaining) == 0 {
@@ -32,6 +35,7 @@ func (c *Client) DrainBroker(ctx context.Context, broker int32) error {
 		}
 		failure := &OpError{Op: "drain", Subject: fmt.Sprint("broker ", broker), Err: err}
 		if err == nil || errors.Is(err, ErrUnknownTopicOrPartition) || errors.Is(err, ErrUnknownOutcome) { // the next attempt sees the outcome
+			c.logIfPersistent(&streak, "DrainBroker waits", fmt.Sprint(len(remaining), " partitions"), cmp.Or[error](err, ErrReassignmentInProgress))
 			failure.Err = c.sleep(ctx, drainPeriod)
 		}
 		if failure.Err == nil {

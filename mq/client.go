@@ -149,6 +149,7 @@ func connect(ctx context.Context, cfg ClientConfig, lifeToken string) (*Client, 
 	var stopLog func()
 	cfg.Logger, stopLog = loglimit.Wrap(cfg.Logger)
 	c := &Client{cfg: cfg, closing: newCloseState(), stopLog: stopLog, unforwardedBytes: fetchlimit.FromContext(ctx)}
+	c.loops.log = cfg.Logger
 	c.alerts.Logger = cfg.Logger
 	c.alerts.usesDefaultLogger = loglimit.IsDefault(cfg.Logger)
 

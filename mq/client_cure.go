@@ -2,7 +2,24 @@ package mq
 
 import (
 	"errors"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 )
+
+const cureOfOpenTransaction = "end the open transaction, or wait for its TransactionTimeout"
+
+// warnWhileWaiting logs a wait that lasts, until stop is called.
+func (c *Client) warnWhileWaiting(what, subject, cure string) (stop func()) {
+	return retry.WhileWaiting(func(waited time.Duration) {
+		c.cfg.Logger.Warn(what, "subject", subject, "for", waited, "cure", cure)
+	})
+}
+
+// warnWhileClosing logs a Close that takes long, until stop is called.
+func (c *Client) warnWhileClosing(subject string) (stop func()) {
+	return c.warnWhileWaiting("Close waits for a callback, a handler or a broker", subject, "let callbacks and handlers return when their context ends")
+}
 
 // cure says what a person can do about an error that the client keeps retrying.
 func (cfg *ClientConfig) cure(err error) string {
@@ -35,11 +52,15 @@ func cureOfCode(code Error) string {
 	case ErrKafkaStorageError:
 		return "check the free space and the health of the broker's disk"
 	case ErrUnstableOffsetCommit, ErrConcurrentTransactions:
-		return "end the open transaction, or wait for its timeout"
+		return cureOfOpenTransaction
 	case ErrRebalanceInProgress:
 		return "look for a member of the group that is stuck in its handler, or keeps restarting"
 	case ErrUnreleasedInstanceID:
 		return "stop the other consumer with this InstanceID, or give each its own"
+	case ErrReassignmentInProgress:
+		return "wait while replicas are copied; a copy needs its leader and its new broker to run"
+	case ErrTopicAuthorizationFailed, ErrGroupAuthorizationFailed:
+		return "give this client's user the right by an ACL"
 	default:
 		return "start the brokers that are down; if all run, their log or Health has the reason"
 	}

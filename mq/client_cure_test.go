@@ -54,7 +54,7 @@ func TestStartsSayWhatTheyWaitFor(t *testing.T) {
 		_, err := StartNode(ctx, NodeConfig{ID: 1, Hosts: []string{"a", "b", "c"}, Network: zk.NewMemoryNetwork()})
 		require.Error(t, err)
 		require.Equal(t, 1, log.Count("\n"), log.String())
-		require.Regexp(t, `not heard of yet: server 2 \(b:2888.*c:2888.*must run`, log.Take())
+		require.Regexp(t, `not heard of yet: server 2 \(b:2888.*c:2888.*must run.*refused`, log.Take())
 	})
 
 	inBubble(t, 20*time.Second, func(ctx context.Context, t *testing.T) {

@@ -2,11 +2,13 @@ package mq
 
 import (
 	"context"
+	"log/slog"
 	"maps"
 	"slices"
 	"sync"
 
 	"github.com/vivarium-go/vivarium/internal/base/goid"
+	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 )
 
 // loop is a running call that passes work to the program's code: Receive, Messages, Handle, Records or a transaction.
@@ -24,6 +26,8 @@ type loop struct {
 
 // loopSet holds a client's running loops. The zero value is ready for use.
 type loopSet struct {
+	log *slog.Logger // for the handlers' contexts
+
 	mu      sync.Mutex
 	stopped bool
 	running map[*loop]struct{}
@@ -32,7 +36,7 @@ type loopSet struct {
 // begin adds a loop, which the caller must pass to end. After stop, the new loop's intake has ended already.
 func (s *loopSet) begin(ctx context.Context, name string) *loop {
 	l := &loop{name: name, goroutine: goid.Current(), done: make(chan struct{})}
-	l.handlerCtx, l.cancelHandlers = context.WithCancel(ctx)
+	l.handlerCtx, l.cancelHandlers = context.WithCancel(loglimit.NewContext(ctx, s.log))
 	l.intakeCtx, l.stopIntake = context.WithCancel(l.handlerCtx)
 
 	s.mu.Lock()

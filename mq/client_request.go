@@ -155,7 +155,7 @@ func (c *Client) retry(ctx context.Context, op func() error) error {
 // logIfPersistent records a failure that is retried, and logs it if such failures have gone on for long. The subject
 // may be empty.
 func (c *Client) logIfPersistent(streak *retry.Lasting, what, subject string, err error) {
-	if lasted, report := streak.Failed(time.Now()); report {
+	if lasted, report := streak.Failed(c.running().Now()); report {
 		if subject != "" {
 			err = fmt.Errorf("%s: %w", subject, err)
 		}

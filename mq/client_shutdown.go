@@ -36,7 +36,7 @@ func (c *Client) Shutdown(ctx context.Context) error {
 		return &OpError{Op: "shut down", Err: errors.New("called from a handler, for which it would wait")}
 	}
 
-	s := shutdown{}
+	s := shutdown{client: c}
 	if c.beginShutdown() {
 		s.finishHandlers(ctx, c.loops.stop(), childrenOf[*Relay](c))
 		flushed := s.flush(ctx, childrenOf[*Producer](c))
@@ -116,7 +116,10 @@ func childrenOf[T clientChild](c *Client) (children []T) {
 }
 
 // shutdown has the steps of Client.Shutdown, and collects their errors.
-type shutdown struct{ errs []error }
+type shutdown struct {
+	client *Client
+	errs   []error
+}
 
 // shutdownTask is a call that may block on the program's code or on a broker.
 type shutdownTask struct {
@@ -126,6 +129,12 @@ type shutdownTask struct {
 
 func (s *shutdown) noteCutShort(name string, cause error) {
 	s.errs = append(s.errs, fmt.Errorf("%s was cut short: %w", name, cause))
+}
+
+// await is awaitClosed that logs a long wait.
+func (s *shutdown) await(ctx context.Context, name string, done <-chan struct{}) bool {
+	defer s.client.warnWhileWaiting("Shutdown waits for unfinished work", name, "a deadline in Shutdown's context bounds the wait")()
+	return awaitClosed(ctx, done)
 }
 
 // run runs the tasks concurrently, and waits for them until ctx ends. It reports whether all have succeeded.
@@ -142,7 +151,7 @@ func (s *shutdown) run(ctx context.Context, tasks ...shutdownTask) bool {
 	}
 
 	for i, task := range tasks {
-		if !awaitClosed(ctx, done[i]) {
+		if !s.await(ctx, task.name, done[i]) {
 			s.noteCutShort(task.name, ctx.Err())
 		} else if errs[i] != nil && !errors.Is(errs[i], ErrClosed) { // the program may close things itself meanwhile
 			s.noteCutShort(task.name, errs[i])
@@ -164,7 +173,7 @@ func (s *shutdown) finishHandlers(ctx context.Context, loops []*loop, relays []*
 	}
 
 	for _, l := range loops {
-		if !awaitClosed(finishing, l.done) {
+		if !s.await(finishing, l.name, l.done) {
 			s.noteCutShort(l.name, finishing.Err())
 			l.cancelHandlers()
 		}

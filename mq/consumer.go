@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
@@ -176,6 +177,8 @@ type Consumer struct {
 		partitions        map[TopicPartition]*consumerPartition
 		revokedWithReset  map[TopicPartition]*consumerPartition // revoked before their start offset was committed
 		firstSeenTopics   map[string]firstSeenTopic             // the configured topics that the consumer has seen
+		leaderless        retry.Lasting                         // for how long some partition has had no leader
+		bodyWatch         bodyWatch
 		fetchers          map[int32]*consumerFetcher
 		chunks            []*consumerChunk   // fetched and not yet yielded, in order of arrival
 		bufferedBytes     int                // bytes of chunks, those of the one being yielded included
@@ -359,6 +362,7 @@ func (c *Consumer) Shutdown(ctx context.Context) error {
 	}
 
 	c.mu.closed = true
+	c.mu.bodyWatch.stop()
 	for _, pp := range c.mu.partitions {
 		pp.revoked.Store(true)
 	}
@@ -371,6 +375,7 @@ func (c *Consumer) Shutdown(ctx context.Context) error {
 	err := c.commitLast(ctx)
 	c.cancel()
 	c.closing.run([]*callback{&c.callback}, func() {
+		defer c.client.warnWhileClosing(c.name())()
 		c.wg.Wait()
 		if c.group != nil {
 			if c.closing.background.Load() { // the caller has returned, so ctx may have ended

@@ -158,11 +158,15 @@ func (c *Consumer) metadataChanged() {
 	v := c.client.cluster.View()
 	c.noteTopicsLocked(v, false)
 	c.reportDeniedTopicsLocked(v)
+
+	var leaderless *consumerPartition
 	for _, pp := range c.mu.partitions {
 		if !c.updateLeaderLocked(v, pp) {
+			leaderless = pp
 			c.client.cluster.RefreshSoon(pp.tp.Topic)
 		}
 	}
+	c.noteLeaderlessLocked(v, leaderless)
 	wake.Up(c.metadataUpdated)
 }
 
@@ -475,6 +479,7 @@ func (f *consumerFetcher) storeLocked(pp *consumerPartition, part *kmsg.FetchRes
 		c.handleTruncationLocked(pp, part.DivergingEpoch.EndOffset)
 		return false
 	}
+	c.noteOpenTransactionLocked(pp, part)
 	chunk := &consumerChunk{pp: pp, seekCount: pp.seekCount, bytes: part.RecordBatches}
 	next, rest := pp.fetchOffset, part.RecordBatches
 	for {
@@ -525,7 +530,8 @@ func offsetIn(b []byte) int64 {
 // resetLocked handles an offset that is out of range.
 func (c *Consumer) resetLocked(pp *consumerPartition) {
 	c.client.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, "mq consumer: offset out of range",
-		slog.String("partition", pp.tp.String()), slog.Int64("offset", pp.fetchOffset))
+		slog.String("partition", pp.tp.String()), slog.Int64("offset", pp.fetchOffset),
+		slog.String("cure", "if retention has removed unread records, raise the topic's retention.ms or retention.bytes"))
 	startOffset := pp.committed.Offset
 	if pp.uncommittedReset.Offset >= 0 {
 		startOffset = pp.uncommittedReset.Offset

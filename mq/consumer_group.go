@@ -161,6 +161,7 @@ func (g *consumerGroup) joinOnce(ctx context.Context) ([]TopicPartition, error) 
 	}
 
 	var joined *kmsg.JoinGroupResponse
+	stopWarning := g.consumer.warnWhileJoining()
 	err := g.coordinator.once(ctx, cfg.RebalanceTimeout, req, func(resp kmsg.Response) error {
 		joined = resp.(*kmsg.JoinGroupResponse)
 		if Error(joined.ErrorCode) == ErrMemberIDRequired { // KIP-394
@@ -169,6 +170,7 @@ func (g *consumerGroup) joinOnce(ctx context.Context) ([]TopicPartition, error) 
 		}
 		return codeError(joined.ErrorCode)
 	})
+	stopWarning()
 	if err != nil {
 		return nil, g.rejoinOn(err)
 	}
@@ -509,6 +511,6 @@ func (g *consumerGroup) report(ctx context.Context, err error) {
 	} else if ctx.Err() == nil {
 		g.consumer.mu.Lock()
 		defer g.consumer.mu.Unlock()
-		g.consumer.client.logIfPersistent(&g.failureStreak, "mq consumer: the group is held up", "", err)
+		g.consumer.client.logIfPersistent(&g.failureStreak, "mq consumer: the group is held up", g.consumer.name(), err)
 	}
 }

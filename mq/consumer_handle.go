@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
@@ -74,11 +75,7 @@ func (c *Consumer) handleAndCommit(running *loop, cfg HandleConfig, handle func(
 	c.handleCalls.Add(1)
 	committing, stop := context.WithCancel(ctx)
 	var wg sync.WaitGroup
-	wg.Go(func() {
-		for c.client.sleep(committing, handleCommitPeriod) == nil {
-			_ = c.Commit(committing) // after a failure, the next commit covers the same records
-		}
-	})
+	wg.Go(func() { c.keepCommitting(committing) })
 
 	err = h.run(ctx, running.intakeCtx)
 	stop()
@@ -94,6 +91,19 @@ func (c *Consumer) handleAndCommit(running *loop, cfg HandleConfig, handle func(
 		c.handleCalls.Add(-1)
 	}
 	return cmp.Or(err, commitErr)
+}
+
+// keepCommitting commits periodically until ctx ends. After a failure, the next commit covers the same records.
+func (c *Consumer) keepCommitting(ctx context.Context) {
+	var streak retry.Lasting
+	for c.client.sleep(ctx, handleCommitPeriod) == nil {
+		err := c.Commit(ctx)
+		if err == nil || isRebalanceError(err) || errors.Is(err, ErrClosed) {
+			streak = retry.Lasting{}
+			continue
+		}
+		c.client.logIfPersistent(&streak, "mq consumer: commits keep failing, so handled records may come again", c.name(), err)
+	}
 }
 
 // commitsForHandle reports whether the consumer must commit for Handle before it gives up partitions. It must not
@@ -137,6 +147,7 @@ type failingRecord struct {
 	offset     int64
 	deliveries int
 	due        time.Time
+	logAt      time.Time // a failure is logged if the next try is due then or later
 }
 
 // run handles records until intake ends. ctx is for the handler.
@@ -178,6 +189,9 @@ func (h *recordHandler) handleRecord(ctx context.Context, r *Record) error {
 	deliveriesLeft := h.cfg.DeliveriesMax < 0 || f.deliveries < cmp.Or(h.cfg.DeliveriesMax, 5)
 	if uncounted || (!reject && deliveriesLeft) {
 		f.due = time.Now().Add(wait)
+		if !uncounted {
+			h.logIfPersistent(tp, &f, failure)
+		}
 		h.retry(tp, f)
 		return nil
 	}
@@ -193,6 +207,21 @@ func (h *recordHandler) handleRecord(ctx context.Context, r *Record) error {
 	}
 	h.retry(tp, f)
 	return &OpError{Op: "handle", Subject: fmt.Sprintf("%s at offset %d", tp, f.offset), Err: failure}
+}
+
+// logIfPersistent logs a record whose failures hold up its partition for long, at most once a minute.
+func (h *recordHandler) logIfPersistent(tp TopicPartition, f *failingRecord, failure error) {
+	if f.logAt.IsZero() {
+		f.logAt = time.Now().Add(retry.LastingAfter)
+	}
+	if f.due.Before(f.logAt) {
+		return
+	}
+
+	f.logAt = f.due.Add(time.Minute)
+	h.consumer.client.cfg.Logger.Warn("mq consumer: a record fails, and holds up its partition",
+		"group", h.consumer.cfg.Group, "partition", tp.String(), "offset", f.offset, "deliveries", f.deliveries, "next try", f.due, "err", failure,
+		"cure", "mend the cause, or set HandleConfig.DeadLetters and return mq.Reject")
 }
 
 // retry pauses the partition and seeks back to the record. If the partition is being revoked, its next owner gets the

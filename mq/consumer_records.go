@@ -56,6 +56,7 @@ type consumerPartition struct {
 	needsTruncationCheck bool // the leader changed: check for truncation (KIP-320)
 	paused               bool // not to be fetched yet, as while OnAssigned runs
 	failureStreak        retry.Lasting
+	behindTransaction    retry.Lasting
 	needsSeek            bool // it has no valid offset: not to be fetched before a Seek
 	bufferedChunks       int  // fetched and not yet yielded
 	failures             int
@@ -177,6 +178,7 @@ func (c *Consumer) nextChunk(ctx context.Context, transaction bool) (*consumerCh
 			}
 			chunk.pp.repositioned.Store(false)
 			c.yieldingPartition.Store(chunk.pp)
+			c.watchBodyLocked()
 			c.yieldingTopicID = chunk.pp.topicID
 			c.txn.hasRecords = c.txn.enlisted
 			c.mu.Unlock()

@@ -103,6 +103,10 @@ func (c *Consumer) assign(ctx context.Context, partitions []TopicPartition, offs
 		return ErrClosed
 	}
 
+	if c.group != nil {
+		c.group.failureStreak = retry.Lasting{}
+	}
+
 	v := c.client.cluster.View()
 	c.noteTopicsLocked(v, true) // metadataChanged may not have seen this view yet
 	for _, tp := range partitions {
@@ -140,6 +144,8 @@ func (c *Consumer) call(ctx context.Context, callback func(context.Context, *Con
 	if callback == nil {
 		return
 	}
+	defer c.client.warnWhileWaiting("mq consumer: waiting for OnAssigned, OnRevoked or OnLost", c.name(), "keep these callbacks short")()
+
 	var wg sync.WaitGroup
 	wg.Go(func() { c.callback.run(func() { callback(ctx, c, partitions) }) })
 	wg.Wait()
@@ -173,7 +179,11 @@ func (c *Consumer) unassign(ctx context.Context, partitions []TopicPartition, ma
 	}
 	c.stopYielding(partitions)
 	if mayCommit {
+		stopWarning := c.client.warnWhileWaiting("mq consumer: a rebalance waits for the running handler or loop body", c.name(),
+			"run long work from a job queue")
 		c.awaitBody(ctx)
+		stopWarning()
+
 		if err := c.commitLast(ctx); err != nil && !isRebalanceError(err) && !errors.Is(err, context.Canceled) {
 			c.queueError(err)
 		}

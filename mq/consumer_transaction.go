@@ -230,9 +230,11 @@ func (c *Consumer) reloadOffsetsLocked() {
 		return
 	}
 	c.wg.Go(func() {
+		var streak retry.Lasting
 		for failures := 1; c.ctx.Err() == nil; failures++ {
 			committed, ids, err := c.fetchCommitted(c.ctx, partitions)
 			if err != nil {
+				c.client.logIfPersistent(&streak, "mq consumer: partitions wait for their committed offsets", c.name(), err)
 				_ = retry.Sleep(c.ctx, c.client.longBackoff(failures))
 				continue
 			}

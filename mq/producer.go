@@ -147,7 +147,8 @@ type Producer struct {
 		timer *time.Timer
 		set   atomic.Bool
 	}
-	flushing atomic.Int32 // calls of Flush in progress: nothing lingers meanwhile
+	flushing       atomic.Int32 // calls of Flush in progress: nothing lingers meanwhile
+	heldUpLoggedAt atomic.Pointer[time.Time]
 }
 
 // NewProducer returns a producer, which connects on first use. It fails if cfg is invalid, or with ErrClosed.
@@ -389,6 +390,7 @@ func (p *Producer) Close() error {
 
 	p.expiry.timer.Stop()
 	p.closing.run([]*callback{&p.finisher.callback}, func() {
+		defer p.c.warnWhileClosing("a producer")()
 		p.wg.Wait()
 		if p.transactor != nil {
 			p.transactor.close()

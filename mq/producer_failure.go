@@ -3,6 +3,8 @@ package mq
 import (
 	"slices"
 	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 )
 
 // This file fails a partition's batches without a response from the broker: after DeliveryTimeout, when the producer
@@ -120,7 +122,7 @@ func (pp *producerPartition) close(cause error) {
 func (p *Producer) startExpiryTimer() {
 	if !p.expiry.set.Load() && !p.expiry.set.Swap(true) {
 		now := time.Now()
-		period := max(p.cfg.DeliveryTimeout/20, 10*time.Millisecond)
+		period := min(max(p.cfg.DeliveryTimeout/20, 10*time.Millisecond), retry.LastingAfter)
 		p.expiry.timer.Reset(now.Truncate(period).Add(period).Sub(now))
 	}
 }
@@ -132,6 +134,7 @@ func (p *Producer) expire() {
 	waiting := false
 	for _, t := range p.topics.Load().All() {
 		for _, pp := range *t.partitions.Load() {
+			p.warnIfHeldUp(pp, now)
 			pp.expire(now)
 			waiting = waiting || pp.unfinished()
 		}

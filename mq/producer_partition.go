@@ -46,7 +46,8 @@ type producerPartition struct {
 	resumeTimer       *time.Timer      // ends the backoff, or the linger of the first batch
 	failures          int              // in a row
 	lastCode          Error            // of the leader's last response
-	unknownSince      time.Time        // since when the leader reports the partition as unknown
+	progress          partitionProgress
+	unknownSince      time.Time // since when the leader reports the partition as unknown
 	attempts          int
 	lastRequest       int64                // number of the last request with a batch of this partition
 	headers           []batch.RecordHeader // reused by headersOf

@@ -1,6 +1,7 @@
 package mq
 
 import (
+	"cmp"
 	"math"
 	"slices"
 	"time"
@@ -36,6 +37,7 @@ func (pp *producerPartition) handleResult(b *producerBatch, attempt int, r produ
 		return
 	}
 
+	pp.progress.noteAttempt(cmp.Or(r.transportErr, codeError(int16(r.code))))
 	pp.inFlight--
 	b.state = batchFailed // until found otherwise
 	if r.transportErr != nil {
@@ -196,12 +198,13 @@ func (pp *producerPartition) noteTopicRecreated() {
 }
 
 // backOffAfterDialError starts a backoff after a failed connect to the leader. Nothing was sent.
-func (pp *producerPartition) backOffAfterDialError(s *producerSink) {
+func (pp *producerPartition) backOffAfterDialError(s *producerSink, err error) {
 	pp.mu.Lock()
 	defer pp.mu.Unlock()
 	if pp.sink != s {
 		return
 	}
+	pp.progress.noteAttempt(err)
 	pp.scheduled = false
 	pp.failures++
 	pp.backOffLocked(pp.p.c.backoff(pp.failures))

@@ -179,7 +179,7 @@ func (s *producerSink) sendRequest(ready []*producerPartition) (rest []*producer
 	if err != nil {
 		p.c.cluster.RefreshSoon()
 		for _, pp := range ready {
-			pp.backOffAfterDialError(s)
+			pp.backOffAfterDialError(s, err)
 		}
 		s.freeSlot()
 		return nil

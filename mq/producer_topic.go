@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/hashtrie"
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
 )
 
@@ -78,6 +79,8 @@ func (p *Producer) topic(ctx context.Context, name string) (*producerTopic, erro
 	tracked, untrack := context.WithCancel(p.ctx) // not ctx: after a timeout the view still tells its cause
 	defer untrack()
 	p.c.cluster.Track(tracked, p.cfg.AutoCreateTopics, nil, name)
+
+	var streak retry.Lasting
 	for refreshed := false; ; refreshed = true { // a cached error may be stale: permissions change
 		v := p.c.cluster.View()
 		if tv := v.Topics.Get(name); tv != nil {
@@ -89,6 +92,7 @@ func (p *Producer) topic(ctx context.Context, name string) (*producerTopic, erro
 			if refreshed && permanent {
 				return nil, code
 			}
+			p.c.logIfPersistent(&streak, "mq producer: waiting for a topic", name, code)
 		}
 		if err := p.c.cluster.Refresh(ctx, name); err != nil {
 			if p.ctx.Err() != nil {
@@ -110,10 +114,13 @@ func (p *Producer) awaitPartition(ctx context.Context, t *producerTopic, number 
 	ctx, cancel := p.c.running().WithTimeoutCause(ctx, p.cfg.UnknownTopicTimeout, ErrUnknownTopicOrPartition)
 	defer cancel()
 	defer context.AfterFunc(p.ctx, cancel)()
+
+	var streak retry.Lasting
 	for {
 		if partitions := *t.partitions.Load(); int(number) < len(partitions) {
 			return partitions, nil
 		}
+		p.c.logIfPersistent(&streak, "mq producer: waiting for a partition", TopicPartition{t.name, number}.String(), ErrUnknownTopicOrPartition)
 		if err := p.c.cluster.Refresh(ctx, t.name); err != nil {
 			switch {
 			case p.ctx.Err() != nil:

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"math"
 	"reflect"
 	"slices"
@@ -256,6 +257,9 @@ func (c *Client) NewQueue(cfg QueueConfig) (*Queue, error) {
 // Config returns the queue's configuration, with the defaults of NewQueue filled in. The caller must not change its
 // slices and maps.
 func (q *Queue) Config() QueueConfig { return q.cfg }
+
+// Logger returns the [Client.Logger] of the queue's client, for packages that build on a queue.
+func (q *Queue) Logger() *slog.Logger { return q.c.Logger() }
 
 const (
 	// handlerGrace is how long a handler has to return after Close or its time limit has ended its context.

@@ -286,6 +286,7 @@ func (r *Relay) Close() error {
 		return nil
 	}
 	r.closing.run([]*callback{&r.handlers}, func() {
+		defer r.c.warnWhileClosing("relay " + r.topic)()
 		ctx, cancel := r.c.running().WithTimeout(r.ctx, closeTimeout)
 		defer cancel()
 		_ = r.flushIfConnected(ctx) // a caller that needs the result calls Flush itself

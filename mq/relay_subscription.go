@@ -8,6 +8,8 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/vivarium-go/vivarium/internal/base/loglimit"
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/relay"
 	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
@@ -47,7 +49,8 @@ type Subscription struct {
 	mu struct {
 		sync.Mutex
 		arrived sync.Cond
-		pending []arrival // oldest first, from head on
+		losing  retry.Lasting // for how long every message has been lost
+		pending []arrival     // oldest first, from head on
 		head    int
 		bytes   int
 	}
@@ -167,8 +170,14 @@ func (s *Subscription) push(a arrival) {
 		}
 	}
 	if n := len(s.mu.pending); n > 0 && errors.Is(a.err, ErrMessagesLost) && s.mu.pending[n-1].err != nil {
+		if lasted, report := s.mu.losing.Failed(s.r.c.running().Now()); report {
+			s.r.c.cfg.Logger.Warn("a subscription's handler has not returned, and messages are dropped", "relay", s.r.topic, "for", lasted,
+				"cure", "give its calls a timeout, or run long work from a job queue")
+		}
 		return // one error is enough for consecutive losses
 	}
+
+	s.mu.losing = retry.Lasting{}
 	s.mu.pending = append(s.mu.pending, a)
 	s.mu.bytes += a.bytes
 	s.mu.arrived.Signal()
@@ -205,10 +214,12 @@ func (s *Subscription) run(handle func(context.Context, *Message) error) {
 		defer s.mu.Unlock()
 		s.mu.arrived.Signal()
 	})()
+
+	handlerCtx := loglimit.NewContext(s.ctx, r.c.cfg.Logger)
 	for a, ok := s.next(); ok; a, ok = s.next() {
 		switch {
 		case a.err == nil:
-			if err := callRecovering(s.ctx, r.c, handle, new(*a.message)); err != nil && s.ctx.Err() == nil {
+			if err := callRecovering(handlerCtx, r.c, handle, new(*a.message)); err != nil && s.ctx.Err() == nil {
 				if _, reported := errors.AsType[panicError](err); !reported {
 					r.c.alerts.Warn("a subscription's handler has failed", "relay", r.topic, "err", err)
 				}

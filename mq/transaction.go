@@ -9,6 +9,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 )
 
 // A transaction makes records in several partitions, and consumed offsets, visible together or not at all. The commit
@@ -99,6 +101,7 @@ func (p *Producer) beginLoop(ctx context.Context) *loop {
 }
 
 func (p *Producer) process(ctx context.Context, c *Consumer, fn func(*Transaction, *Record) error) error {
+	var streak retry.Lasting
 	for failures := 0; ; {
 		transient, err := p.transact(ctx, func(tx *Transaction) error {
 			var failure error
@@ -116,12 +119,14 @@ func (p *Producer) process(ctx context.Context, c *Consumer, fn func(*Transactio
 			return nil
 		case err == nil:
 			failures = 0
+			streak = retry.Lasting{}
 			continue
 		case !transient:
 			return err
 		}
 
 		failures++
+		p.c.logIfPersistent(&streak, "transactions keep being aborted, and are tried again", p.cfg.TransactionalID, err)
 		if err := p.c.sleep(ctx, p.c.backoff(failures)); err != nil {
 			return err
 		}

@@ -233,5 +233,5 @@ func (c *Config) endpoint() gateway.Endpoint {
 }
 
 func (c *Config) cluster() gateway.Cluster {
-	return gateway.Cluster{Cluster: c.Cluster, Node: c.Node, Kafka: c.Kafka, Zookeeper: c.Zookeeper}
+	return gateway.Cluster{Cluster: c.Cluster, Node: c.Node, Kafka: c.Kafka, Zookeeper: c.Zookeeper, Logger: c.Logger}
 }

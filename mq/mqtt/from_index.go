@@ -102,6 +102,7 @@ func (f *feed) offerIndexedPartitionLocked(c *conn, subs []*session.Subscription
 		return true
 	}
 
+	f.checkMissedLocked(c, subs, p)
 	for m, matching := range f.mu.index.Read(subs, p, *floor) {
 		if m.Offset >= until {
 			break

@@ -113,6 +113,7 @@ func (f *feed) replay(r *reader, starts map[mq.TopicPartition]int64) {
 		return
 	}
 
+	f.noteUnreadable(r, starts)
 	consumer, err := f.replayConsumer(r, starts)
 	if err != nil {
 		f.b.cancel(err)

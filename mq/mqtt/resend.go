@@ -38,8 +38,13 @@ func (c *conn) findSent(ctx context.Context, sent []session.Sent) (map[session.P
 		}
 	}
 	read, err := c.b.readSent(ctx, missing)
+	if err != nil {
+		return nil, err
+	}
+
 	maps.Copy(found, read)
-	return found, err
+	c.checkResendable(missing, found)
+	return found, nil
 }
 
 // readSent returns the messages whose PUBLISH must be repeated, as far as their logs still have them.

@@ -89,6 +89,7 @@ func (s *store) close() error {
 
 // follow compares the table with its topic, and replaces an outdated reader, until the table ends.
 func (s *store) follow() {
+	var streak retry.Lasting
 	for s.ctx.Err() == nil {
 		r := s.reader()
 		_ = retry.Sleep(r.ctx, checkPeriod)
@@ -104,9 +105,16 @@ func (s *store) follow() {
 			s.cancel(mq.ErrClosed)
 		}
 		s.setErr(r, err)
-		if err != nil {
-			_ = retry.Sleep(s.ctx, time.Second)
+		if err == nil {
+			streak = retry.Lasting{}
+			continue
 		}
+
+		if lasted, report := streak.Failed(time.Now()); report && s.ctx.Err() == nil {
+			s.client.Logger().Warn("a table cannot follow its topic, and serves old rows", "topic", s.topic, "for", lasted, "err", err,
+				"cure", "check that the topic exists, that its brokers run, and that this client may read it")
+		}
+		_ = retry.Sleep(s.ctx, time.Second)
 	}
 }
 

@@ -16,6 +16,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 	"github.com/vivarium-go/vivarium/mq/table"
@@ -359,5 +361,18 @@ func TestSlowWatcher(t *testing.T) {
 		}
 		require.Len(s, seen, 1+1024+2)
 		require.Equal(s, []table.Entry[int]{{Key: "k/n", Value: 1023}, {Key: "k/gone", Deleted: true}, {Key: "k/n", Value: 2999}}, seen[1024:])
+	})
+}
+
+func TestTableThatCannotFollowIsLogged(t *testing.T) {
+	withStage(t, 1, func(s *stage) {
+		var log testlog.Buffer
+		client := must(s.cluster.Cluster.ConnectWith(s.ctx, mq.ClientConfig{Logger: log.Logger()}))
+		defer client.Close()
+		s.openWith(client)
+
+		require.NoError(s, s.client.DeleteTopics(s.ctx, "t"))
+		testwait.Sleep(time.Minute)
+		require.Equal(s, 1, log.Count("serves old rows"), log.String())
 	})
 }

@@ -2,7 +2,8 @@
 //
 // An [Adapter] encodes the values of one type, as JSON unless it has a [Codec]. It holds no connection, so one variable
 // serves queues, relays, requests, producers and consumers. A message that cannot be decoded never reaches the handler:
-// it is rejected, and its dead letter and the client's log have the reason.
+// it is rejected, and its dead letter and the client's log have the reason. A struct of which JSON encodes or decodes
+// nothing causes a warning.
 package typed
 
 import (
@@ -13,6 +14,7 @@ import (
 	"fmt"
 	"reflect"
 
+	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -39,6 +41,14 @@ func (a Adapter[T]) codec() Codec[T] {
 
 // Encode returns the bytes of v. They are never nil, which would be a tombstone.
 func (a Adapter[T]) Encode(v T) ([]byte, error) {
+	data, err := a.encode(v)
+	if a.encodedNothing(v, data) {
+		warn[T](nil, nothingEncoded)
+	}
+	return data, err
+}
+
+func (a Adapter[T]) encode(v T) ([]byte, error) {
 	data, err := a.codec().Marshal(v)
 	switch {
 	case err != nil:
@@ -51,9 +61,17 @@ func (a Adapter[T]) Encode(v T) ([]byte, error) {
 
 // Decode returns the value in data, such as the Value of a reply.
 func (a Adapter[T]) Decode(data []byte) (v T, _ error) {
+	return a.decode(context.Background(), data)
+}
+
+// decode is Decode that warns through the logger in a handler's context.
+func (a Adapter[T]) decode(ctx context.Context, data []byte) (v T, _ error) {
 	decoded, err := a.codec().Unmarshal(data)
 	if err != nil {
 		return v, fmt.Errorf("cannot decode %v: %w", reflect.TypeFor[T](), err)
+	}
+	if a.decodedNothing(decoded, data) {
+		warn[T](loglimit.FromContext(ctx), nothingDecoded)
 	}
 	return decoded, nil
 }
@@ -78,12 +96,17 @@ func (a Adapter[T]) Record(topic string, key []byte, v T) (*mq.Record, error) {
 }
 
 // Send sends one message for each value, as Queue.Send does. If a value cannot be encoded, none is sent.
-func (a Adapter[T]) Send(ctx context.Context, q *mq.Queue, values ...T) (err error) {
+func (a Adapter[T]) Send(ctx context.Context, q *mq.Queue, values ...T) error {
 	messages := make([]*mq.Message, len(values))
 	for i, v := range values {
-		if messages[i], err = a.Message(v); err != nil {
+		data, err := a.encode(v)
+		if err != nil {
 			return err
 		}
+		if a.encodedNothing(v, data) {
+			warn[T](q.Logger(), nothingEncoded)
+		}
+		messages[i] = &mq.Message{Value: data}
 	}
 	return q.Send(ctx, messages...)
 }
@@ -91,7 +114,7 @@ func (a Adapter[T]) Send(ctx context.Context, q *mq.Queue, values ...T) (err err
 // Handler returns a handler for Queue.Receive or Relay.Subscribe. It rejects a message that cannot be decoded.
 func (a Adapter[T]) Handler(handle func(ctx context.Context, v T, m *mq.Message) error) func(context.Context, *mq.Message) error {
 	return func(ctx context.Context, m *mq.Message) error {
-		v, err := a.Decode(m.Value)
+		v, err := a.decode(ctx, m.Value)
 		if err != nil {
 			return mq.Reject(err)
 		}
@@ -103,7 +126,7 @@ func (a Adapter[T]) Handler(handle func(ctx context.Context, v T, m *mq.Message)
 // tombstone, so use ChangeHandler for a topic that has some.
 func (a Adapter[T]) RecordHandler(handle func(ctx context.Context, v T, r *mq.Record) error) func(context.Context, *mq.Record) error {
 	return func(ctx context.Context, r *mq.Record) error {
-		v, err := a.Decode(r.Value)
+		v, err := a.decode(ctx, r.Value)
 		if err != nil && r.Value == nil {
 			err = fmt.Errorf("the record is a tombstone, which Adapter.ChangeHandler can handle: %w", err)
 		}

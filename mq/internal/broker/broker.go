@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/abspath"
 	"github.com/vivarium-go/vivarium/internal/base/clock"
 	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
@@ -94,6 +95,7 @@ func StartWith(ctx context.Context, cfg brokercfg.Config, registered func()) (*B
 
 	b := &Broker{cfg: cfg.WithDefaults(), random: newRandom(cfg.Seed, cfg.BrokerID), onRegistered: registered, ended: make(chan struct{})}
 	b.cfg.Logger, b.stopLog = loglimit.Wrap(b.cfg.Logger.With("broker", int(cfg.BrokerID)))
+	abspath.WarnOfVariables(b.cfg.Logger, append([]string{cfg.DataDir}, cfg.ExtraDataDirs...)...)
 
 	b.cfg.Clock = clock.New(memnet.Attached[clock.Machines](b.cfg.Network)[int64(cfg.BrokerID)], b.cfg.Logger)
 	b.cfg.Clock.SetRunning(b.cfg.Owner.Running)

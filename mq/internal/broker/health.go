@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
@@ -64,14 +65,15 @@ func (b *Broker) openZnodesWarning() string {
 
 // Ready waits until the broker is healthy and has caught up.
 func (b *Broker) Ready(ctx context.Context) error {
-	return AwaitServing(ctx, b.CaughtUp)
+	return AwaitServing(ctx, b.cfg.Logger, b.CaughtUp)
 }
 
 // CaughtUp is nil while the broker is healthy, its replicas are in sync and the cluster has a controller.
 func (b *Broker) CaughtUp() error { return b.checkServing(true) }
 
 // AwaitServing repeats a check while it returns an ErrNotServing. It checks once even if ctx has ended.
-func AwaitServing(ctx context.Context, check func() error) error {
+func AwaitServing(ctx context.Context, log *slog.Logger, check func() error) error {
+	var streak retry.Lasting
 	for {
 		err := check()
 		if !errors.Is(err, ErrNotServing) {
@@ -79,6 +81,9 @@ func AwaitServing(ctx context.Context, check func() error) error {
 		}
 		if ctx.Err() != nil {
 			return fmt.Errorf("%w (%w)", err, ctx.Err())
+		}
+		if lasted, report := streak.Failed(time.Now()); report {
+			log.Warn("Ready waits", "for", lasted, "err", err, "cure", "start all brokers of the cluster, and let them catch up")
 		}
 		_ = retry.Sleep(ctx, zksession.RetryPause)
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
@@ -26,6 +27,7 @@ import (
 // only if the ensemble has never responded. A node has already reached its own server, so the timeout never ends its
 // start.
 func (b *Broker) firstSession(ctx context.Context) (*zksession.Session, error) {
+	var streak retry.Lasting
 	for reached := slices.Contains(b.cfg.Zookeeper.Servers, brokercfg.OwnServer); ; reached = true {
 		session, err := b.view.Begin(ctx)
 		if err == nil {
@@ -47,6 +49,10 @@ func (b *Broker) firstSession(ctx context.Context) (*zksession.Session, error) {
 			return nil, err
 		}
 		b.cfg.Logger.Info("starting again", "err", err)
+		if lasted, report := streak.Failed(time.Now()); report {
+			b.cfg.Logger.Warn("the start keeps losing its ZooKeeper session", "for", lasted, "err", err,
+				"cure", "check that a majority of the servers runs; on a slow machine raise ZookeeperSessionTimeout")
+		}
 		_ = retry.Sleep(ctx, zksession.RetryPause)
 	}
 }

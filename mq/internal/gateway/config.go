@@ -6,6 +6,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"regexp"
 
@@ -117,6 +118,7 @@ type Cluster struct {
 	Node      *mq.Node
 	Kafka     mq.ClientConfig
 	Zookeeper zk.ClientConfig
+	Logger    *slog.Logger // the gateway's, for clients that have none
 }
 
 // Check reports every violation that shows without connecting.
@@ -161,6 +163,7 @@ func (c Cluster) ConnectKafka(ctx context.Context, name string) (*mq.Client, err
 	case c.Node != nil:
 		return c.Node.ConnectWith(ctx, cfg)
 	}
+	cfg.Logger = cmp.Or(cfg.Logger, c.Logger)
 	return mq.Connect(ctx, cfg)
 }
 
@@ -179,5 +182,6 @@ func (c Cluster) ConnectZookeeper(ctx context.Context) (*zk.Client, error) {
 			cfg.Network = own.Network
 		}
 	}
+	cfg.Logger = cmp.Or(cfg.Logger, c.Logger)
 	return zk.Connect(ctx, cfg)
 }

@@ -59,9 +59,12 @@ type Link struct {
 	framesArrived  atomic.Bool   // frames of the peer have arrived since watch looked
 	incarnation    atomic.Uint64 // the incarnation of the process that is connected at the peer's address; 0: none is known
 	signsOfLife    atomic.Uint64 // counts the signs of that process's life
-	log            *slog.Logger
-	onDown         func(peer zab.ServerID) // the connection broke or was refused
-	onProgress     func(peer zab.ServerID) // bytes of a snapshot were sent
+
+	lastErr atomic.Pointer[error] // why the last dial or connection failed
+
+	log        *slog.Logger
+	onDown     func(peer zab.ServerID) // the connection broke or was refused
+	onProgress func(peer zab.ServerID) // bytes of a snapshot were sent
 
 	mu struct {
 		sync.Mutex

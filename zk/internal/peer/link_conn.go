@@ -44,10 +44,19 @@ func (l *Link) run(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
+		l.lastErr.Store(&err)
 		l.log.Debug("no connection to peer", "err", err)
 		l.onDown(l.peer)
 		_ = retry.Sleep(ctx, retry.Backoff{First: peerRedialMin, Max: peerRedialMax}.Delay(failures))
 	}
+}
+
+// LastErr returns why the last dial or connection failed, or nil. l may be nil.
+func (l *Link) LastErr() error {
+	if l == nil || l.lastErr.Load() == nil {
+		return nil
+	}
+	return *l.lastErr.Load()
 }
 
 func (l *Link) dial(ctx context.Context) (net.Conn, error) {

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/descriptors"
+	"github.com/vivarium-go/vivarium/internal/base/loglimit"
+	"github.com/vivarium-go/vivarium/internal/base/nowait"
 	"github.com/vivarium-go/vivarium/zk/internal/heartbeat"
 	"github.com/vivarium-go/vivarium/zk/internal/limits"
 	"github.com/vivarium-go/vivarium/zk/internal/listen"
@@ -55,7 +57,11 @@ func (t *Transport) receive(conn net.Conn, slot *descriptors.Slot) {
 		t.host.Log.Debug("connection from peer ended", "peer", from, "err", err)
 		t.reportDown(from)
 	} else if refused() && t.refusals.shouldLog(conn.RemoteAddr(), err) {
-		t.host.Log.Warn("connection to the peer port refused", "remote", conn.RemoteAddr().String(), "err", err)
+		log := t.host.Log
+		if nowait.HungUp(err) { // a port probe, or a peer that stops
+			log = loglimit.IfSet(log)
+		}
+		log.Warn("connection to the peer port refused", "remote", conn.RemoteAddr().String(), "err", err)
 	}
 }
 

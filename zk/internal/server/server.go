@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/abspath"
 	"github.com/vivarium-go/vivarium/internal/base/clock"
 	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
@@ -62,6 +63,7 @@ func Start(ctx context.Context, cfg servercfg.Config) (*Server, error) {
 // newServer builds a server's parts and connects them. It starts no goroutine.
 func newServer(cfg servercfg.Config) *loop {
 	log, stopLog := loglimit.Wrap(cfg.Logger.With("server", cfg.ID))
+	abspath.WarnOfVariables(log, cfg.DataDir, cfg.DataLogDir)
 	ctx, stop := context.WithCancelCause(context.Background())
 	s := &loop{Server: &Server{
 		env:       newEnv(ctx, cfg, log),

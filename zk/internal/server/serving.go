@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -131,9 +132,25 @@ func (s *loop) reportNoLeader(now time.Duration) {
 	sinceLogged := now - s.noLeaderLoggedAt
 	newReason := (old == nil || *old != why) && sinceLogged > noLeaderLogTicks*s.cfg.TickTime
 	if first || newReason || sinceLogged > noLeaderLogInterval {
-		s.log.Warn("no leader yet: "+why, "directory", s.cfg.DataDir)
+		log := s.log
+		if err := s.missingPeerErrs(); err != nil {
+			log = log.With("err", err)
+		}
+		log.Warn("no leader yet: "+why, "directory", s.cfg.DataDir)
 		s.noLeaderLoggedAt = now
 	}
+}
+
+// missingPeerErrs returns why the servers that have not been heard of cannot be reached.
+func (s *loop) missingPeerErrs() error {
+	var errs []error
+	for _, spec := range s.expectedServers() {
+		id := zab.ServerID(spec.ID)
+		if _, heard := s.peerInfos[id]; !heard && spec.ID != s.cfg.ID {
+			errs = append(errs, s.peers.Link(id).LastErr())
+		}
+	}
+	return errors.Join(errs...)
 }
 
 // whyNoLeader describes what is missing and, where only an operator can decide, the remedies.

@@ -203,6 +203,8 @@ func (n *Node) warnOfUnlisted(warned []int64) (unlisted []int64) {
 // the original's brokers, from which this node's broker would fetch, and to which it would send its clients.
 func (n *Node) awaitFormerBrokers(ctx context.Context) error {
 	movedAt := n.Server.Status().MovedAt
+	defer zksession.WarnOfFormerSession(n.log)()
+
 	var expiry *zksession.Expiry
 	for logged := false; movedAt != 0; _ = retry.Sleep(ctx, nodeTick) {
 		former := false
@@ -249,6 +251,7 @@ func (n *Node) registeredBefore(ctx context.Context, zxid int64) (bool, error) {
 // becomeMember makes the node a member at its current address. A new member is an observer, on which no quorum depends,
 // until grow gives it a vote.
 func (n *Node) becomeMember(ctx context.Context, fresh bool) error {
+	var streak retry.Lasting
 	for ; ; _ = retry.Sleep(ctx, zksession.RetryPause) {
 		err := n.asSuperUser(ctx, func(ctx context.Context, members zk.Membership) error {
 			if found, err := n.findChroot(ctx, n.superClient); err != nil || found {
@@ -280,6 +283,10 @@ func (n *Node) becomeMember(ctx context.Context, fresh bool) error {
 		}
 		if err = cmp.Or(n.Server.Err(), ctx.Err(), err); !isRetriable(err) || n.Server.Err() != nil || ctx.Err() != nil {
 			return fmt.Errorf("joining the ensemble: %w", err)
+		}
+		if lasted, report := streak.Failed(time.Now()); report {
+			n.log.Warn("the node waits to become a member", "for", lasted, "err", err,
+				"cure", "check that the other nodes run, and that they reach this one")
 		}
 	}
 }

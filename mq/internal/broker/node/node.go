@@ -256,7 +256,7 @@ func (n *Node) Health() error {
 
 // Ready waits until the broker is ready, and the cluster has finished growing.
 func (n *Node) Ready(ctx context.Context) error {
-	return broker.AwaitServing(ctx, func() error {
+	return broker.AwaitServing(ctx, n.log, func() error {
 		if err := n.Health(); err != nil {
 			return err
 		}

@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/nowait"
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/wire"
 )
 
@@ -110,6 +111,11 @@ func (c *Conn) SendNow(req kmsg.Request, wait time.Duration, done func(body []by
 // Throttle extends the timeouts of all requests by d, for which the broker reads nothing from this connection
 // (KIP-219). The methods that decode a response call it themselves.
 func (c *Conn) Throttle(d time.Duration) {
+	if d >= retry.LastingAfter {
+		c.pool.cfg.Logger.Warn("mq client: a broker makes this client wait, because it is over its quota", "broker", c.key.addr, "for", d,
+			"cure", "raise the quota of this user or client id")
+	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if until := c.pool.Running().Now().Add(d); until.After(c.mu.throttledUntil) {

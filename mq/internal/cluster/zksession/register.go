@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"math"
 	"slices"
 	"strconv"
@@ -99,6 +100,7 @@ func (s *Session) Register(ctx context.Context, r Registration) error {
 		case gerr == nil || errors.Is(gerr, zk.ErrNoNode):
 			if gerr == nil && !logged {
 				logged = true
+				defer WarnOfFormerSession(s.cfg.Logger)()
 				other, _ := zklayout.DecodeBroker(data)
 				s.cfg.Logger.Info("waiting for the session of this broker's former process to end", "registered at", other.Endpoints)
 			}
@@ -181,6 +183,7 @@ func (s *Session) awaitDuplicateID(ctx context.Context, r *Registration, owns fu
 		return err
 	}
 
+	defer WarnOfFormerSession(s.cfg.Logger)()
 	own := owns(former.Directories)
 	for expiry, logged := NewExpiry(s.ZK, s.cfg.ZookeeperSessionTimeout), false; ctx.Err() == nil; logged = true {
 		overdue := expiry.Overdue(ctx)
@@ -257,4 +260,12 @@ func GenerateBrokerID(ctx context.Context, cfg *brokercfg.Config) (int32, error)
 			return 0, err
 		}
 	}
+}
+
+// WarnOfFormerSession logs a long wait for the end of an earlier registration, until stop is called.
+func WarnOfFormerSession(log *slog.Logger) (stop func()) {
+	return retry.WhileWaiting(func(waited time.Duration) {
+		log.Warn("the broker waits for the ZooKeeper session of an earlier process to end", "for", waited,
+			"cure", "stop that process if it runs; after a kill the wait ends within ZookeeperSessionTimeout")
+	})
 }

@@ -92,7 +92,7 @@ func (c Config) Check(protocol string) (Settings, error) {
 func (cfg *Settings) CheckCluster() error { return cfg.cluster().Check(cfg.packageName()) }
 
 func (c *Config) cluster() gateway.Cluster {
-	return gateway.Cluster{Cluster: c.Cluster, Node: c.Node, Kafka: c.Kafka, Zookeeper: c.Zookeeper}
+	return gateway.Cluster{Cluster: c.Cluster, Node: c.Node, Kafka: c.Kafka, Zookeeper: c.Zookeeper, Logger: c.Logger}
 }
 
 // packageName returns the name of the gateway's package, with which its errors begin.

@@ -81,9 +81,13 @@ func (b *backend) unlock(l *znodeLock) {
 
 // locked waits for a lock, and calls fn under it. As its last step, fn may release the lock.
 func (b *backend) locked(ctx context.Context, l *znodeLock, fn func() error) error {
+	var streak retry.Lasting
 	for attempts := 1; !l.held; attempts++ {
 		err := l.tryAcquire()
 		if errors.Is(err, zk.ErrNodeExists) {
+			if lasted, report := streak.Failed(time.Now()); report {
+				b.warn("waits for a lock", err, "for", lasted, "cure", "stop a gateway that hangs; a dead one's locks end with its ZooKeeper session")
+			}
 			err = retry.Sleep(ctx, lockBackoff.Delay(attempts))
 		}
 		if err != nil {

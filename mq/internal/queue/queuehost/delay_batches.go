@@ -65,10 +65,11 @@ func (m *mover) flush(read map[int64]*share.Record) error {
 					err := m.appendBatch(pending, read)
 					switch outcome := outcomeOf(err); {
 					case outcome == delay.Arrived || outcome == delay.Fenced:
+						m.failing.succeeded(pending.Target)
 					case pending.Topic == "":
 						ownLogErr = err
 					case m.s.ctx.Err() == nil:
-						m.s.cfg.Logger.Warn("delayed messages cannot be appended, and are tried again", "topic", pending.Topic, "partition", pending.Partition, "err", err)
+						m.failing.logIfPersistent(m.s.cfg.Logger, pending.Target, err)
 					}
 					return outcomeOf(err)
 				})

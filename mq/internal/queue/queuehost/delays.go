@@ -43,6 +43,7 @@ type mover struct {
 	epoch    int32
 	*delay.Schedule
 	outbox          *delay.Outbox
+	failing         failingTargets
 	staging         delay.Staging
 	status          *moverStatus
 	clockLevels     delay.Levels

@@ -108,12 +108,15 @@ func newFetchLoop(f *fetcher) *fetchLoop {
 func (f *fetchLoop) run(ctx context.Context) {
 	defer f.disconnect()
 	defer f.retry.Stop()
+
+	var streak retry.Lasting
 	for ctx.Err() == nil {
 		f.inspectDirty()
 		if len(f.syncing) > 0 {
 			f.waitSynced(ctx)
 		}
 		if len(f.sent)+len(f.unsent) == 0 {
+			streak = retry.Lasting{}
 			f.requestedAt.Store(0)
 			f.await(ctx, nil)
 			continue
@@ -124,8 +127,14 @@ func (f *fetchLoop) run(ctx context.Context) {
 			if ctx.Err() == nil {
 				f.log.Debug("fetching from a leader failed", "leader", f.leader, "err", err)
 			}
+			if lasted, report := streak.Failed(time.Now()); report && ctx.Err() == nil {
+				f.log.Warn("replicas cannot fetch from their leader", "leader", f.leader, "for", lasted, "err", err,
+					"cure", "check that the leader runs, and that this broker reaches its advertised address")
+			}
 			f.disconnect()
 			_ = retry.Sleep(ctx, fetchRetryPause)
+		} else {
+			streak = retry.Lasting{}
 		}
 		f.pace.WaitWhileIdle(ctx)
 	}

@@ -53,9 +53,10 @@ type entry struct {
 // partition is what the index knows of a Partition.
 type partition struct {
 	Partition
-	start    int64 // the log has deleted the records below this offset
-	scans    scans
-	messages map[int64]listed // by offset
+	start      int64 // the log has deleted the records below this offset
+	unreadable int64 // records below this offset were deleted, perhaps before a scan saw them
+	scans      scans
+	messages   map[int64]listed // by offset
 }
 
 // listed is a message, and the number of lists that have it.
@@ -179,6 +180,12 @@ func (x *Index) Scanned(name Partition, from, to int64) {
 	if from < to && !x.Empty() {
 		x.partition(name).scans.add(scan{from, to, x.generation})
 	}
+}
+
+// Unreadable records that a scan has found the records below an offset deleted, so their matches are unknown.
+func (x *Index) Unreadable(name Partition, start int64) {
+	p := x.partition(name)
+	p.unreadable = max(p.unreadable, start)
 }
 
 // Deleted hides the messages below an offset, which their log no longer has.

@@ -58,6 +58,31 @@ func (x *Index) HasMessages(name string) bool {
 	return slices.ContainsFunc(x.sessions[name], func(e *entry) bool { return slices.ContainsFunc(e.lists, filled) })
 }
 
+// Missed reports whether deleted records from an offset on may have matched a subscription with a QoS above 0.
+func (x *Index) Missed(subs []*session.Subscription, name Partition, from int64) bool {
+	p := x.partition(name)
+	if from >= max(p.start, p.unreadable) {
+		return false
+	}
+
+	return slices.ContainsFunc(subs, func(sub *session.Subscription) bool {
+		if sub.QoS == 0 {
+			return false
+		}
+		e, known := x.filters.Get(sub.Filter)
+		if !known || from < p.unreadable {
+			return true
+		}
+
+		l := e.listOf(p)
+		if l == nil {
+			return false
+		}
+		deleted := l.messages[l.countBelow(from):l.countBelow(p.start)]
+		return slices.ContainsFunc(deleted, func(m *session.Message) bool { return m.QoS > 0 })
+	})
+}
+
 // Message returns the message at a position, or nil if the index does not have it.
 func (x *Index) Message(at session.Position) *session.Message {
 	p := x.partitions[Partition{at.Log, at.Partition}]

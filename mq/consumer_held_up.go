@@ -1,0 +1,110 @@
+package mq
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
+)
+
+// This file logs what holds up a consumer although no request fails.
+
+// whyNoLeader returns why a view has no leader for a partition.
+func whyNoLeader(v *transport.View, tp TopicPartition) error {
+	tv := v.Topics.Get(tp.Topic)
+	if tv != nil && tv.ErrorCode != 0 {
+		return Error(tv.ErrorCode)
+	}
+	if tv == nil || tp.Partition < 0 || int(tp.Partition) >= len(tv.Partitions) {
+		return ErrUnknownTopicOrPartition
+	}
+	if reason := PartitionInfo(tv.Partitions[tp.Partition]).noLeaderReason(); reason != "" {
+		return fmt.Errorf("%w: %s", ErrLeaderNotAvailable, reason)
+	}
+	return ErrLeaderNotAvailable
+}
+
+// noteLeaderlessLocked logs if the consumer has had partitions without a leader for a while. pp is one of them, or nil
+// if there is none.
+func (c *Consumer) noteLeaderlessLocked(v *transport.View, pp *consumerPartition) {
+	if pp == nil {
+		c.mu.leaderless = retry.Lasting{}
+		return
+	}
+	c.client.logIfPersistent(&c.mu.leaderless, "mq consumer: a partition is held up", pp.tp.String(), whyNoLeader(v, pp.tp))
+}
+
+// noteOpenTransactionLocked logs if a partition's fetches keep ending at an open transaction.
+func (c *Consumer) noteOpenTransactionLocked(pp *consumerPartition, part *kmsg.FetchResponseTopicPartition) {
+	hidesRecords := part.LastStableOffset >= 0 && part.LastStableOffset < part.HighWatermark
+	if c.cfg.Isolation != ReadCommitted || !hidesRecords || pp.fetchOffset < part.LastStableOffset {
+		pp.behindTransaction = retry.Lasting{}
+		return
+	}
+
+	if lasted, report := pp.behindTransaction.Failed(c.client.running().Now()); report {
+		c.client.cfg.Logger.Warn("mq consumer: records wait behind an open transaction", "partition", pp.tp.String(),
+			"offset", part.LastStableOffset, "for", lasted, "cure", cureOfOpenTransaction)
+	}
+}
+
+// warnWhileJoining logs a JoinGroup request that the coordinator holds for long, until stop is called.
+func (c *Consumer) warnWhileJoining() (stop func()) {
+	return c.client.warnWhileWaiting("mq consumer: waiting for the group's other members to join", c.name(),
+		"close consumers before their process ends; the group waits SessionTimeout for a dead member, and RebalanceTimeout for a busy one")
+}
+
+// bodyCheckPeriod is how often a consumer looks at its running loop body. It warns at every second look that finds the
+// same record, so a body may take a minute.
+const bodyCheckPeriod = 30 * time.Second
+
+// bodyWatch notices a handler or loop body that does not return. It samples the position, so it costs a record nothing,
+// and its timer runs only while records come. Consumer.mu guards it.
+type bodyWatch struct {
+	timer    *time.Timer // nil while it does not run
+	position int64       // at the last check; -1 if a chunk has begun since then
+	repeats  int         // how many checks in a row have found that position again
+}
+
+// watchBodyLocked is called before each chunk is yielded.
+func (c *Consumer) watchBodyLocked() {
+	w := &c.mu.bodyWatch
+	w.position = -1
+	if w.timer == nil {
+		w.timer = time.AfterFunc(bodyCheckPeriod, c.checkBody)
+	}
+}
+
+func (w *bodyWatch) stop() {
+	if w.timer != nil {
+		w.timer.Stop()
+	}
+}
+
+func (c *Consumer) checkBody() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	w := &c.mu.bodyWatch
+	pp := c.yieldingPartition.Load()
+	if pp == nil || c.mu.closed {
+		w.timer = nil
+		return
+	}
+	w.timer.Reset(bodyCheckPeriod)
+
+	if position := pp.position.Load(); position != w.position || position < 0 {
+		w.position = position
+		w.repeats = 0
+		return
+	}
+
+	w.repeats++
+	if w.repeats%2 == 0 {
+		c.client.cfg.Logger.Warn("mq consumer: a handler or loop body has not returned, and later records wait",
+			"group", c.cfg.Group, "partition", pp.tp.String(), "offset", w.position-1, "for", time.Duration(w.repeats)*bodyCheckPeriod,
+			"cure", "give its calls a timeout, or run long work from a job queue")
+	}
+}

@@ -1,0 +1,70 @@
+package mq
+
+import (
+	"cmp"
+	"errors"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+)
+
+// This file logs records that cannot be written, long before DeliveryTimeout fails them. The producer's expiry timer
+// does the checks.
+
+var errNoResponse = errors.New("the leader has not responded")
+
+// partitionProgress tells a partition that is held up from one that works through a long queue. The partition's mutex
+// guards it.
+type partitionProgress struct {
+	lastErr   error     // of the last attempt, if that failed
+	written   bool      // a batch was written since the last check
+	writtenAt time.Time // the last check that found written set
+}
+
+func (p *partitionProgress) noteAttempt(err error) {
+	p.lastErr = err
+	p.written = p.written || err == nil
+}
+
+// heldUp returns for how long and why the partition has written none of its records. The cause is nil unless that has
+// lasted.
+func (pp *producerPartition) heldUp(now time.Time) (waited time.Duration, cause error) {
+	pp.mu.Lock()
+	defer pp.mu.Unlock()
+	if pp.progress.written {
+		pp.progress.written = false
+		pp.progress.writtenAt = now
+	}
+
+	batches := pp.sent
+	if len(batches) == 0 {
+		batches = pp.queue
+	}
+	if len(batches) == 0 {
+		return 0, nil
+	}
+
+	waited = min(now.Sub(batches[0].waitsSince)-pp.p.cfg.Linger, now.Sub(pp.progress.writtenAt))
+	if waited < retry.LastingAfter {
+		return 0, nil
+	}
+	if pp.sink == nil {
+		return waited, whyNoLeader(pp.p.c.cluster.View(), TopicPartition{pp.topic.name, pp.number})
+	}
+	return waited, cmp.Or(pp.progress.lastErr, errNoResponse)
+}
+
+// warnIfHeldUp logs a partition that is held up, unless the producer has logged one within a minute.
+func (p *Producer) warnIfHeldUp(pp *producerPartition, now time.Time) {
+	waited, cause := pp.heldUp(now)
+	if cause == nil {
+		return
+	}
+	if last := p.heldUpLoggedAt.Load(); last != nil && now.Sub(*last) < time.Minute {
+		return
+	}
+
+	p.heldUpLoggedAt.Store(new(now))
+	p.c.cfg.Logger.Warn("mq producer: records are held up", "partition", pp.name(), "for", waited.Round(time.Second),
+		"err", cause, "cure", p.c.cfg.cure(cause))
+}
