@@ -12,13 +12,13 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/clock"
 	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/internal/base/pause"
+	"github.com/vivarium-go/vivarium/internal/base/syserr"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 	"github.com/vivarium-go/vivarium/mq/internal/client/fetchlimit"
 	"github.com/vivarium-go/vivarium/mq/internal/client/transport"
@@ -192,7 +192,7 @@ func (cfg *ClientConfig) protocol() string { return sasl.Protocol(cfg.TLS != nil
 // protocolHint suggests checking the security protocol if err is a closed connection or garbage, which is all that a
 // listener with another protocol gives the client.
 func (cfg *ClientConfig) protocolHint(err error) string {
-	if errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, ErrProtocol) {
+	if errors.Is(err, io.EOF) || syserr.HungUp.Has(err) || errors.Is(err, ErrProtocol) {
 		return "is the listener's protocol " + cfg.protocol() + "?"
 	}
 	return ""

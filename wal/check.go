@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/base/litter"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -187,6 +188,7 @@ func (c *checker) run() error {
 	if err != nil {
 		return err
 	}
+	names = litter.Without(names)
 
 	m, err := l.readManifest()
 	if errors.Is(err, fs.ErrNotExist) {

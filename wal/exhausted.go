@@ -3,10 +3,10 @@ package wal
 import (
 	"errors"
 	"fmt"
-	"syscall"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/syserr"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -57,7 +57,7 @@ func (l *Log) rollBack(w *writer, cause error) (error, bool) {
 // giveUpZeros releases the preallocated zeros, which are only an optimization, when there is no space for more. The
 // records may still fit.
 func (w *writer) giveUpZeros(cause error) error {
-	if !vfs.Exhausted(cause) && !errors.Is(cause, syscall.EFBIG) {
+	if !vfs.Exhausted(cause) && !syserr.TooLarge.Has(cause) {
 		return cause
 	}
 	w.zerosErr, w.seg.noZerosAhead = cause, true

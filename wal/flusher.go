@@ -55,8 +55,6 @@ func (l *Log) makeDir() error {
 	f.mu.Unlock()
 
 	if !known && !l.parentDurable {
-		// Pass the log's directory, not its parent, because MkdirAll refuses a world-writable directory. The parent's
-		// permissions are not ours to judge: it may be a Kubernetes emptyDir.
 		if err := vfs.MakeDir(l.fs, l.dir); err != nil {
 			return err
 		}

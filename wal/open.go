@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/internal/storage/opendir"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -169,6 +170,12 @@ func (l *Log) takeLock() error {
 		return err
 	}
 
+	if !l.parentDurable { // whoever has prepared the parent answers for the modes
+		if err := opendir.Check(l.fs, l.dir, isLogFile); err != nil {
+			return err
+		}
+		opendir.Warn(l.fs, l.dir, l.log)
+	}
 	if err := l.makeDir(); err != nil {
 		return err
 	}

@@ -11,10 +11,11 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"syscall"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/crcfix"
+	"github.com/vivarium-go/vivarium/internal/base/litter"
+	"github.com/vivarium-go/vivarium/internal/base/syserr"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -93,6 +94,7 @@ func openSalvage(fsys vfs.FS, dir string, lock func(vfs.FS, string) (io.Closer, 
 	if s.fileNames, err = s.fs.ReadDir(dir); err != nil {
 		return nil, err
 	}
+	s.fileNames = litter.Without(s.fileNames)
 	if len(s.fileNames) > 0 && !slices.ContainsFunc(s.fileNames, isLogFile) {
 		return nil, errNoLog
 	}
@@ -257,13 +259,13 @@ const pageBytes = 4096
 
 func (f badSectors) ReadAt(p []byte, off int64) (int, error) {
 	n, err := f.File.ReadAt(p, off)
-	if !errors.Is(err, syscall.EIO) {
+	if !syserr.IO.Has(err) {
 		return n, err
 	}
 	for n < len(p) {
 		at := off + int64(n)
 		page := p[n:min(len(p), n+int(pageBytes-at%pageBytes))]
-		if got, err := f.File.ReadAt(page, at); errors.Is(err, syscall.EIO) {
+		if got, err := f.File.ReadAt(page, at); syserr.IO.Has(err) {
 			clear(page)
 		} else if got < len(page) {
 			return n + got, err

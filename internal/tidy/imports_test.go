@@ -11,7 +11,7 @@ import (
 // prefix of a package's path decides.
 var layers = map[string][]string{
 	"wal/vfs":                              {"internal/base/descriptors", "internal/base/invariant", "internal/base/retry"},
-	"wal":                                  {"wal/vfs", "internal/base/crcfix", "internal/base/descriptors", "internal/base/invariant", "internal/base/sendfile", "internal/base/retry", "internal/base/uncached"},
+	"wal":                                  {"wal/vfs", "internal/storage/opendir", "internal/base/crcfix", "internal/base/descriptors", "internal/base/invariant", "internal/base/sendfile", "internal/base/retry", "internal/base/uncached"},
 	"internal/base":                        {"internal/base"},
 	"internal/security":                    {"internal/base", "internal/security"},
 	"internal/testtools":                   {"internal/base", "internal/security", "internal/testtools"},
@@ -70,7 +70,7 @@ var layers = map[string][]string{
 
 	"zk/internal/datadir":    {"internal/base", "internal/storage", "wal/vfs", "zk/internal/identity", "zk/internal/jute", "zk/internal/logentry", "zk/internal/migrate", "zk/internal/servercfg", "zk/internal/snapshot", "zk/internal/tree", "zk/internal/txnlog", "zk/internal/zab"},
 	"zk/internal/digest":     {"zk/internal/logentry", "zk/internal/peer", "zk/internal/zab"},
-	"zk/internal/ensemble":   {"internal/base", "wal/vfs", "zk/internal/datadir", "zk/internal/membership", "zk/internal/server", "zk/internal/servercfg", "zk/internal/txnlog"},
+	"zk/internal/ensemble":   {"internal/base", "internal/storage", "wal/vfs", "zk/internal/datadir", "zk/internal/membership", "zk/internal/server", "zk/internal/servercfg", "zk/internal/txnlog"},
 	"zk/internal/identity":   {"zk/internal/logentry", "zk/internal/tree", "zk/internal/zab"},
 	"zk/internal/limits":     {"internal/base"},
 	"zk/internal/listen":     {"internal/base", "internal/security", "zk/internal/membership", "zk/internal/servercfg"},
@@ -141,6 +141,8 @@ var layers = map[string][]string{
 
 	"mq/internal/storage/superseded": {"wal/vfs"},
 
+	"internal/storage/opendir": {"internal/storage/clusterdir", "wal/vfs"},
+
 	"mq/internal/cluster/acl":      {"mq/internal/cluster/zklayout", "internal/base/hashtrie"},
 	"mq/internal/cluster/quota":    {"mq/internal/cluster/zklayout", "internal/base/hashtrie"},
 	"mq/internal/protocol/sasl":    {"internal/base/hashing", "mq/internal/protocol/kerr", "internal/security/tlskeys", "internal/security/tlsrenew"},
@@ -160,7 +162,7 @@ var layers = map[string][]string{
 
 	"internal/cli/command":  {"internal/base/escape", "internal/cli/cmdline", "internal/cli/daemon", "internal/cli/kafkacli", "internal/cli/mqttcli", "internal/cli/nodecli", "internal/cli/queuecli", "internal/cli/walcli", "internal/cli/zkcli", "zk"},
 	"internal/cli/cmdline":  {"internal/base/properties", "mq", "zk"},
-	"internal/cli/daemon":   {"internal/cli/cmdline", "internal/cli/gatewayfile", "internal/cli/mqttcli", "internal/base/descriptors", "internal/storage/clusterdir", "wal/vfs", "mq", "mq/amqp", "mq/console", "mq/mqtt", "mq/stomp", "wal/vfs", "zk", "internal/security/jaas", "internal/cli/wsport"},
+	"internal/cli/daemon":   {"internal/storage", "internal/cli/cmdline", "internal/cli/gatewayfile", "internal/cli/mqttcli", "internal/base/descriptors", "internal/storage/clusterdir", "wal/vfs", "mq", "mq/amqp", "mq/console", "mq/mqtt", "mq/stomp", "wal/vfs", "zk", "internal/security/jaas", "internal/cli/wsport"},
 	"internal/cli/kafkacli": {"internal/cli/cmdline", "mq/backup", "internal/cli/transfer", "internal/base/placement", "internal/base/properties", "internal/base/retry", "mq", "wal", "zk", "internal/base/escape"},
 	"internal/cli/transfer": {"internal/base/retry", "mq", "wal", "wal/vfs"},
 	"internal/cli/mqttcli":  {"internal/mqtt/sessionadmin", "internal/base/retry", "zk", "internal/base/hashing", "internal/cli/cmdline", "internal/cli/gatewayfile", "internal/base/properties", "internal/mqtt/filter", "mq/mqtt"},
@@ -177,8 +179,8 @@ var layers = map[string][]string{
 	"mq/internal/broker/clockwatch":             {"zk", "mq/internal/cluster/zklayout", "internal/base", "mq/internal/cluster/metadata", "mq/internal/protocol/wire", "mq/internal/replication/peer"},
 	"mq/internal/broker/datadir":                {"internal/storage/clusterdir", "mq/internal/config/configkeys", "mq/internal/storage/logdir", "wal/vfs"},
 	"mq/internal/broker/listeners":              {"internal/base", "internal/security/tlsrenew", "mq/internal/api", "mq/internal/cluster/metadata", "mq/internal/cluster/quota", "mq/internal/cluster/zklayout", "mq/internal/config/brokercfg", "mq/internal/protocol/sasl", "mq/internal/protocol/tlsconn", "mq/internal/replication/peer", "zk"},
-	"mq/internal/broker/localcluster":           {"internal/base/pause", "internal/base/memnet", "mq/internal/backup/restore", "mq/internal/broker", "mq/internal/broker/datadir", "mq/internal/broker/faultproxy", "mq/internal/cluster/metadata", "mq/internal/cluster/zklayout", "mq/internal/cluster/zksession", "mq/internal/config/brokercfg", "mq/internal/config/nestedcfg", "mq/internal/protocol/kerr", "mq/internal/protocol/sasl", "mq/internal/storage/logdir", "wal/vfs", "zk"},
-	"mq/internal/broker/node":                   {"internal/base", "internal/security/jaas", "mq/internal/api/backend", "mq/internal/broker", "mq/internal/broker/datadir", "mq/internal/cluster/controller", "mq/internal/cluster/metadata", "mq/internal/cluster/zklayout", "mq/internal/cluster/zksession", "mq/internal/cluster/znodeacl", "mq/internal/config/brokercfg", "mq/internal/config/configkeys", "mq/internal/config/nestedcfg", "mq/internal/protocol/kerr", "mq/internal/protocol/sasl", "mq/internal/protocol/wire", "mq/internal/replication/peer", "mq/internal/storage/logdir", "mq/internal/storage/packfs", "wal/vfs", "zk"},
+	"mq/internal/broker/localcluster":           {"internal/storage", "internal/base/pause", "internal/base/memnet", "mq/internal/backup/restore", "mq/internal/broker", "mq/internal/broker/datadir", "mq/internal/broker/faultproxy", "mq/internal/cluster/metadata", "mq/internal/cluster/zklayout", "mq/internal/cluster/zksession", "mq/internal/config/brokercfg", "mq/internal/config/nestedcfg", "mq/internal/protocol/kerr", "mq/internal/protocol/sasl", "mq/internal/storage/logdir", "wal/vfs", "zk"},
+	"mq/internal/broker/node":                   {"internal/storage", "internal/base", "internal/security/jaas", "mq/internal/api/backend", "mq/internal/broker", "mq/internal/broker/datadir", "mq/internal/cluster/controller", "mq/internal/cluster/metadata", "mq/internal/cluster/zklayout", "mq/internal/cluster/zksession", "mq/internal/cluster/znodeacl", "mq/internal/config/brokercfg", "mq/internal/config/configkeys", "mq/internal/config/nestedcfg", "mq/internal/protocol/kerr", "mq/internal/protocol/sasl", "mq/internal/protocol/wire", "mq/internal/replication/peer", "mq/internal/storage/logdir", "mq/internal/storage/packfs", "wal/vfs", "zk"},
 	"mq/internal/config/nestedcfg":              {},
 	"mq/internal/coordinator/grouphost":         {"internal/base", "mq/internal/api/backend", "mq/internal/client/transport", "mq/internal/cluster/metadata", "mq/internal/cluster/zklayout", "mq/internal/cluster/zksession", "mq/internal/config/brokercfg", "mq/internal/coordinator", "mq/internal/coordinator/classicgroup", "mq/internal/coordinator/consumergroup", "mq/internal/coordinator/fsm", "mq/internal/coordinator/locate", "mq/internal/protocol/kerr", "mq/internal/protocol/relay", "mq/internal/queue/delay", "mq/internal/queue/queueadmin", "mq/internal/queue/share"},
 	"mq/internal/coordinator/locate":            {"mq/internal/cluster/metadata", "mq/internal/coordinator/classicgroup", "mq/internal/protocol/kerr"},
@@ -251,6 +253,12 @@ func mayImport(dir, target string) bool {
 		return true
 	}
 	if target == "internal/base/loglimit" { // it stands for slog.Default
+		return true
+	}
+	if target == "internal/base/syserr" { // it stands for the errors of package syscall
+		return true
+	}
+	if target == "internal/base/litter" { // whoever lists a directory needs it
 		return true
 	}
 	best, allowed := "", []string(nil)

@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/litter"
 	"github.com/vivarium-go/vivarium/internal/base/owner"
 	"github.com/vivarium-go/vivarium/internal/storage/backupfile"
 	"github.com/vivarium-go/vivarium/mq/internal/backup/restore"
@@ -93,7 +94,7 @@ func (c *RestoreConfig) complete() error {
 	c.Name = cmp.Or(c.Name, rand.Text())
 	names, err := c.FS.ReadDir(c.DataDir)
 	for _, name := range names {
-		if name != "lost+found" {
+		if !litter.Is(name) {
 			return fmt.Errorf("%s is not empty: it has %s", c.DataDir, name)
 		}
 	}

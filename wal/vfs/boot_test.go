@@ -2,6 +2,8 @@ package vfs_test
 
 import (
 	"math/rand/v2"
+	"runtime"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -12,6 +14,9 @@ import (
 // The boot ID is the same through Inject, and changes with each crash.
 func TestBoot(t *testing.T) {
 	require.Equal(t, vfs.Boot(vfs.OS), vfs.Boot(vfs.OS))
+	if slices.Contains([]string{"linux", "darwin", "windows"}, runtime.GOOS) {
+		require.NotEmpty(t, vfs.Boot(vfs.OS))
+	}
 	disk := vfs.NewMem()
 	before := vfs.Boot(disk)
 	require.NotEmpty(t, before)

@@ -1,24 +1,19 @@
 package vfs
 
 import (
-	"errors"
-	"slices"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/descriptors"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/syserr"
 )
 
 // Exhausted reports whether err means that the system ran out of a resource that may soon be available again: disk
 // space, file descriptors or memory.
-func Exhausted(err error) bool { return OutOfFiles(err) || isOneOf(err, noSpace) }
+func Exhausted(err error) bool { return OutOfFiles(err) || syserr.NoSpace.Has(err) }
 
 // OutOfFiles reports whether err means that the process or the system had no file descriptor left.
-func OutOfFiles(err error) bool { return isOneOf(err, noDescriptor) }
-
-func isOneOf(err error, targets []error) bool {
-	return slices.ContainsFunc(targets, func(t error) bool { return errors.Is(err, t) })
-}
+func OutOfFiles(err error) bool { return syserr.NoDescriptor.Has(err) }
 
 // withDescriptor calls open, and retries it if it lacked a descriptor and a cached file could be closed.
 func withDescriptor(open func() error) error { return descriptors.Retry(open, OutOfFiles) }

@@ -10,6 +10,8 @@ import (
 	"runtime"
 	"strconv"
 	"syscall"
+
+	"github.com/vivarium-go/vivarium/internal/base/syserr"
 )
 
 // FS is a file system. Names are slash or OS paths as package path/filepath
@@ -251,7 +253,7 @@ func MakeDir(fsys FS, name string) error {
 			return nil
 		}
 		err := fsys.SyncDir(up)
-		cannotSync := errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS) || NoDirSync(err)
+		cannotSync := errors.Is(err, fs.ErrPermission) || syserr.ReadOnly.Has(err) || NoDirSync(err)
 		if err != nil && !cannotSync {
 			return err
 		}
@@ -274,7 +276,7 @@ func Boot(fsys FS) string {
 	return ""
 }
 
-// Boot implements Booter. The ID is known on Linux and macOS.
+// Boot implements Booter. The ID is known on Linux, macOS and Windows.
 func (osFS) Boot() string { return bootID() }
 
 // Boot implements Booter. A crash clone has another ID than its original.

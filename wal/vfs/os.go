@@ -9,8 +9,7 @@ import (
 const createFlags = os.O_CREATE | os.O_TRUNC
 
 // OS is the operating system's file system. Where the system allows, it does not follow a symbolic link in the last
-// element of a file's path. MkdirAll refuses a world-writable directory unless it is sticky, since anybody could
-// replace the files in it.
+// element of a file's path.
 var OS FS = osFS{}
 
 type osFS struct{}
@@ -50,13 +49,10 @@ func (osFS) ReadDir(name string) ([]string, error) {
 }
 
 func (osFS) MkdirAll(name string, perm fs.FileMode) error {
-	if perm&0o002 == 0 && os.Mkdir(name, perm) == nil {
-		return nil // one call instead of four
+	if os.Mkdir(name, perm) == nil {
+		return nil // one call instead of three
 	}
-	if err := os.MkdirAll(name, perm); err != nil {
-		return err
-	}
-	return checkDir(name)
+	return os.MkdirAll(name, perm)
 }
 
 func (osFS) SyncDir(name string) error { return syncDir(name) }

@@ -13,17 +13,6 @@ import (
 
 const openFlags = syscall.O_NOFOLLOW
 
-var errWorldWritable = errors.New("everybody may write to it")
-
-// checkDir refuses a directory in which any user could replace files: one that is world-writable and not sticky.
-func checkDir(name string) error {
-	st, err := os.Stat(name)
-	if err == nil && st.Mode()&0o002 != 0 && st.Mode()&fs.ModeSticky == 0 {
-		err = &fs.PathError{Op: "mkdir", Path: name, Err: fmt.Errorf("%w: mode %v", errWorldWritable, st.Mode())}
-	}
-	return err
-}
-
 // sysOpen is like os.OpenFile, without the five system calls that os spends on learning that a file cannot be polled.
 func sysOpen(name string, flag int, perm fs.FileMode) (*os.File, error) {
 	for {

@@ -13,18 +13,6 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// MkdirAll refuses a world-writable directory and names it. It accepts a sticky one, and one below a world-writable
-// one.
-func TestWorldWritableDirectory(t *testing.T) {
-	open := filepath.Join(t.TempDir(), "open")
-	require.NoError(t, vfs.OS.MkdirAll(open, 0o700))
-	require.NoError(t, os.Chmod(open, 0o777)) //nolint:gosec // the point
-	require.ErrorContains(t, vfs.MakeDir(vfs.OS, open), open+": everybody may write to it")
-	require.NoError(t, vfs.MakeDir(vfs.OS, filepath.Join(open, "own")))
-	require.NoError(t, os.Chmod(open, 0o777|os.ModeSticky)) //nolint:gosec // as /tmp is
-	require.NoError(t, vfs.MakeDir(vfs.OS, open))
-}
-
 // Opening, replacing and locking never follow a symbolic link that was put in a file's place.
 func TestSymbolicLinksAreNotFollowed(t *testing.T) {
 	dir := t.TempDir()

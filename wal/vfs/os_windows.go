@@ -9,6 +9,8 @@ import (
 	"strings"
 	"syscall"
 	"unsafe"
+
+	"github.com/vivarium-go/vivarium/internal/base/syserr"
 )
 
 const openFlags = 0
@@ -21,15 +23,12 @@ func dropCache(f *os.File) error {
 	return &fs.PathError{Op: "drop cache", Path: f.Name(), Err: errors.ErrUnsupported}
 }
 
-// checkDir does nothing: on Windows a file's mode does not say who may write.
-func checkDir(string) error { return nil }
-
 var moveFileEx = syscall.NewLazyDLL("kernel32.dll").NewProc("MoveFileExW")
 
 // rename is like os.Rename, but returns only when the rename is on the disk. Windows cannot replace an open file, so
 // rename retries briefly in that case.
 func rename(oldName, newName string) error {
-	return retryBusy(inUse, func() error { return moveFile(oldName, newName) })
+	return retryBusy(syserr.InUse.Has, func() error { return moveFile(oldName, newName) })
 }
 
 func moveFile(oldName, newName string) error {

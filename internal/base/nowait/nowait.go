@@ -8,6 +8,7 @@ import (
 	"runtime"
 	"syscall"
 
+	"github.com/vivarium-go/vivarium/internal/base/syserr"
 	"github.com/vivarium-go/vivarium/internal/base/workers"
 )
 
@@ -73,5 +74,5 @@ func Gather() { runtime.Gosched() }
 // HungUp reports whether a connection's error means that the peer has closed it. A server still executes the requests
 // that it has read: the C client closes its session, and with it its ephemerals, without waiting for the response.
 func HungUp(err error) bool {
-	return errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
+	return errors.Is(err, io.EOF) || syserr.HungUp.Has(err)
 }

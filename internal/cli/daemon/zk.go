@@ -10,10 +10,12 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
-	"runtime"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/base/litter"
 	"github.com/vivarium-go/vivarium/internal/cli/cmdline"
+	"github.com/vivarium-go/vivarium/internal/storage/opendir"
+	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -93,8 +95,12 @@ func runServer(ctx context.Context, file *zk.FileConfig, cfg zk.Config, isNew bo
 		return err
 	}
 
-	if st, err := os.Stat(file.DataDir); err == nil && anyoneMayReplace(st.Mode()) {
-		log.Warn("everybody may replace what is in dataDir", "dir", file.DataDir, "mode", st.Mode())
+	if opendir.KindOf(vfs.OS, file.DataDir) == opendir.Open { // the server reports a volume without modes
+		isOwn := func(name string) bool { return name == filepath.Base(cfg.DataDir) }
+		if err := opendir.Check(vfs.OS, file.DataDir, isOwn); err != nil {
+			return err
+		}
+		log.Warn("everybody may replace what is in dataDir", "dir", file.DataDir, "cure", "chmod o-w "+file.DataDir)
 	}
 
 	keeper := newMemberKeeper(file, log)
@@ -243,11 +249,6 @@ func sameDir(a, b string) bool {
 }
 
 func isEmpty(dir string) bool {
-	names, err := os.ReadDir(dir)
-	return errors.Is(err, fs.ErrNotExist) || (err == nil && len(names) == 0)
-}
-
-// anyoneMayReplace reports whether every user may replace the files in a directory with this mode.
-func anyoneMayReplace(mode fs.FileMode) bool {
-	return runtime.GOOS != "windows" && mode&0o002 != 0 && mode&fs.ModeSticky == 0
+	names, err := vfs.OS.ReadDir(dir)
+	return errors.Is(err, fs.ErrNotExist) || (err == nil && len(litter.Without(names)) == 0)
 }

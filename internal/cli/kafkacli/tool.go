@@ -14,6 +14,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/syserr"
 	"github.com/vivarium-go/vivarium/internal/cli/cmdline"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/zk"
@@ -120,7 +121,7 @@ func (t *tool) exec(ctx context.Context, args []string, env environment) int {
 	switch writeErr := c.outputError(); {
 	case ctx.Err() != nil:
 		return interrupted
-	case errors.Is(writeErr, syscall.EPIPE): // the reader has seen enough, as head does
+	case syserr.HungUp.Has(writeErr): // the reader has seen enough, as head does
 		return 0
 	case writeErr != nil:
 		err = writeErr

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/base/litter"
 	"github.com/vivarium-go/vivarium/internal/cli/cmdline"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/zk"
@@ -203,7 +204,7 @@ func (r *dataRepair) findDataDirs(dir string) error {
 	for _, e := range entries {
 		path := filepath.Join(dir, e.Name())
 		isDataContent := isDataDir && (e.Name() == "topics" || e.Name() == "set-aside" || strings.HasPrefix(e.Name(), "aside-"))
-		searchable := !isDataContent && e.Name() != "lost+found"
+		searchable := !isDataContent && !litter.Is(e.Name())
 		if info, err := os.Stat(path); err == nil && info.IsDir() && searchable {
 			if err := r.findDataDirs(path); err != nil {
 				return err

@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/base/litter"
 	"github.com/vivarium-go/vivarium/internal/cli/cmdline"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/wal"
@@ -179,13 +180,16 @@ func (c *dataCheck) descend(dir string, inBrokerDir bool) {
 func (c *dataCheck) visitEntries(dir string, entries []fs.DirEntry, inBrokerDir, isWAL bool) {
 	var unread []string
 	for _, e := range entries {
+		if litter.Is(e.Name()) {
+			continue
+		}
 		path := filepath.Join(dir, e.Name())
 		reported := isWAL || c.checked[path]
 		mayHoldData := e.Name() != "lock" && e.Name() != membersFile
 		switch info, err := os.Stat(path); {
 		case err != nil:
 			c.recordResult(path, "", err)
-		case info.IsDir() && e.Name() != "lost+found":
+		case info.IsDir():
 			c.descend(path, inBrokerDir)
 		case !reported && info.Size() > 0 && mayHoldData:
 			unread = append(unread, e.Name())
@@ -207,7 +211,7 @@ func (c *dataCheck) checkLog(dir string) {
 
 func hasFile(dir string, named func(name string) bool) bool {
 	entries, _ := os.ReadDir(dir) // whoever reads the files reports an error
-	return slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return !e.IsDir() && named(e.Name()) })
+	return slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return !e.IsDir() && !litter.Is(e.Name()) && named(e.Name()) })
 }
 
 // isWALDir reports whether dir has files of package wal. Other stores have a LOCK too, so LOCK counts only if it is the

@@ -145,8 +145,9 @@ func TestFilesAreTheOwners(t *testing.T) {
 
 	open := filepath.Join(dir, "zk-1")
 	require.NoError(t, os.Chmod(open, 0o777))
+	require.NoError(t, os.Symlink(t.TempDir(), filepath.Join(open, "set-aside")))
 	_, err = zk.StartEnsemble(ctx, zk.EnsembleConfig{Servers: 1, DataDir: dir})
-	require.ErrorContains(t, err, open+": everybody may write to it")
+	require.ErrorContains(t, err, "chmod o-w "+open)
 }
 
 // TestSessionsCannotBeGuessed: neither ids nor passwords follow from one another,

@@ -43,6 +43,22 @@ func idOf(name, prefix string) int {
 	return id
 }
 
+// MembersFile lists the directories of a cluster's brokers and servers, one on each line, if they all belong to one
+// process. It lets a repair notice that one of them is gone.
+const MembersFile = "members"
+
+// IsMember reports whether name is that of a broker's or a server's directory.
+func IsMember(name string) bool {
+	kind, id, _ := strings.Cut(name, "-")
+	_, err := strconv.ParseUint(id, 10, 31)
+	return err == nil && (kind == "mq" || kind == "zk")
+}
+
+// IsOwnName reports whether a cluster may keep a file or a directory of this name in its directory.
+func IsOwnName(name string) bool {
+	return IsMember(name) || slices.Contains([]string{MembersFile, "mq", "zk"}, name)
+}
+
 // Members counts the brokers and the servers among the names.
 func Members(names []string) (brokers, servers int) {
 	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {

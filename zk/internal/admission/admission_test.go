@@ -53,7 +53,7 @@ func TestLedgerOutlivesARestart(t *testing.T) {
 	require.NoError(t, openGate(disk).Admit(Peer{ID: 2, Listed: true}))
 	openGate(disk).record(2, certNamesHash{}, nil)
 	require.ErrorContains(t, openGate(disk).Admit(Peer{ID: 2, Listed: true}), "has not proved")
-	require.NoError(t, vfs.WriteFile(disk, ledgerFile, []byte("damaged")))
+	require.NoError(t, vfs.WriteFile(disk, LedgerFile, []byte("damaged")))
 	require.Empty(t, openGate(disk).ledger())
 }
 

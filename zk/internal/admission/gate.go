@@ -23,7 +23,8 @@ import (
 // posing as a member, the Gate keeps a ledger: the ids that have proved the secret, with their certificates' names.
 
 const (
-	ledgerFile = "proved"
+	// LedgerFile is the ledger's name in a server's directory.
+	LedgerFile = "proved"
 	nonceBytes = 16
 
 	roleDialer   = "vivarium zk join dialer"
@@ -60,7 +61,7 @@ type Gate struct {
 
 // Open reads the ledger. A damaged ledger counts as empty, and is refilled from the other servers.
 func Open(cfg Config) *Gate {
-	g := &Gate{cfg: cfg, path: filepath.Join(cfg.Dir, ledgerFile)}
+	g := &Gate{cfg: cfg, path: filepath.Join(cfg.Dir, LedgerFile)}
 	var err error
 	if g.mu.ledger, err = loadLedger(cfg.FS, g.path); err != nil {
 		cfg.Logger.Warn("the list of servers that have proved the join secret cannot be read", "file", g.path, "err", err)

@@ -16,6 +16,8 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
+	"github.com/vivarium-go/vivarium/internal/storage/clusterdir"
+	"github.com/vivarium-go/vivarium/internal/storage/opendir"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/datadir"
 	"github.com/vivarium-go/vivarium/zk/internal/membership"
@@ -93,6 +95,11 @@ func Start(ctx context.Context, cfg Config) (*Ensemble, error) {
 		network: cfg.Network, log: cfg.Logger, diskHook: cfg.DiskHook, hasDataDir: cfg.DataDir != "",
 		members: make(map[int64]*member), rng: rand.New(rand.NewPCG(cfg.Seed, 0)),
 	}
+	if err := opendir.Check(cfg.FS, cfg.DataDir, clusterdir.IsOwnName); err != nil {
+		return nil, errors.Join(fmt.Errorf("zk: %w", err), e.Close())
+	}
+	opendir.Warn(cfg.FS, cfg.DataDir, e.log)
+
 	if err := e.configure(ctx, &cfg); err != nil {
 		return nil, errors.Join(err, e.Close())
 	}

@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/vivarium-go/vivarium/internal/base/litter"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/apache"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
@@ -30,7 +31,7 @@ func CheckEmpty(dir string) error {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("zk: export: %w", err)
 	}
-	for _, n := range names {
+	for _, n := range litter.Without(names) {
 		if n != apacheMyID {
 			return fmt.Errorf("zk: export: %s: directory is not empty: it has %s", dir, n)
 		}

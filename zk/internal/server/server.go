@@ -32,6 +32,9 @@ func Start(ctx context.Context, cfg servercfg.Config) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := checkOpenDirs(&cfg); err != nil {
+		return nil, err
+	}
 	s := newServer(cfg)
 	problem := s.recover()
 	if problem != nil && !isTransient(problem) {

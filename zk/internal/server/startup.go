@@ -5,11 +5,13 @@ import (
 	"fmt"
 	"io/fs"
 	"slices"
-	"syscall"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/syserr"
+	"github.com/vivarium-go/vivarium/internal/storage/opendir"
 	"github.com/vivarium-go/vivarium/wal/vfs"
+	"github.com/vivarium-go/vivarium/zk/internal/admission"
 	"github.com/vivarium-go/vivarium/zk/internal/datadir"
 	"github.com/vivarium-go/vivarium/zk/internal/logentry"
 	"github.com/vivarium-go/vivarium/zk/internal/membership"
@@ -36,7 +38,25 @@ var ErrNoState = errors.New("zk: the data directory holds no state, and no other
 func isTransient(err error) bool {
 	failed, _ := errors.AsType[*fs.PathError](err)
 	ofWrite := failed != nil && slices.Contains([]string{"write", "sync", "syncdir"}, failed.Op)
-	return !txnlog.IsDamage(err) && !errors.Is(err, ErrKilled) && (ofWrite || vfs.Exhausted(err) || errors.Is(err, syscall.EIO))
+	return !txnlog.IsDamage(err) && !errors.Is(err, ErrKilled) && (ofWrite || vfs.Exhausted(err) || syserr.IO.Has(err))
+}
+
+// checkOpenDirs examines the server's directories if every user may write to them, and warns of the first such one.
+func checkOpenDirs(cfg *servercfg.Config) error {
+	dirs := []string{cfg.DataDir, cfg.DataLogDir}
+	isOwn := func(name string) bool { return txnlog.IsOwnName(name) || name == admission.LedgerFile }
+	for _, dir := range dirs {
+		if err := opendir.Check(cfg.FS, dir, isOwn); err != nil {
+			return fmt.Errorf("zk: %w", err)
+		}
+	}
+	for _, dir := range dirs {
+		if opendir.KindOf(cfg.FS, dir) != opendir.Closed {
+			opendir.Warn(cfg.FS, dir, cfg.Logger)
+			break
+		}
+	}
+	return nil
 }
 
 // startLate is the goroutine that starts a server once its disk lets it open the data directory.

@@ -8,9 +8,10 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/syserr"
+	"github.com/vivarium-go/vivarium/internal/storage/sweep"
 	"github.com/vivarium-go/vivarium/wal"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
@@ -58,7 +59,7 @@ func classify(path string, err error) error {
 		return err
 	}
 	failed, _ := errors.AsType[*fs.PathError](err)
-	badSector := failed != nil && failed.Op == "read" && errors.Is(err, syscall.EIO)
+	badSector := failed != nil && failed.Op == "read" && syserr.IO.Has(err)
 	if errors.Is(err, wal.ErrCorrupt) || badSector {
 		return &Damage{Path: path, Err: err}
 	}
@@ -277,16 +278,10 @@ func (s *Store) pruneDamaged(now time.Time) error {
 	return err
 }
 
-// removeAll removes a file, or a directory of files.
+// removeAll removes a file, or the directory of a log.
 func (s *Store) removeAll(path string) error {
-	if s.remove(path) == nil {
-		return nil
+	if _, err := s.cfg.FS.ReadDir(path); err != nil {
+		return s.remove(path)
 	}
-	names, _ := s.cfg.FS.ReadDir(path) // if it fails, so does the last removal
-	for _, name := range names {
-		if err := s.remove(filepath.Join(path, name)); err != nil {
-			return err
-		}
-	}
-	return s.remove(path)
+	return sweep.Dir(s.cfg.FS, path, sweep.LogFile)
 }

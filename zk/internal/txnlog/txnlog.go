@@ -14,8 +14,10 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/vivarium-go/vivarium/internal/base/litter"
 	"github.com/vivarium-go/vivarium/internal/storage/clusterdir"
 	"github.com/vivarium-go/vivarium/internal/storage/reserve"
+	"github.com/vivarium-go/vivarium/internal/storage/sweep"
 	"github.com/vivarium-go/vivarium/wal"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
@@ -37,6 +39,17 @@ const (
 
 	smallFileMax = 256 // bytes of a file that holds a few numbers
 )
+
+// IsOwnName reports whether a server may keep a file or a directory of this name in its directories.
+func IsOwnName(name string) bool {
+	name = sweep.WithoutTemp(name)
+	fixed := []string{
+		myidFile, lockFile, initializeFile, epochsFile, clearFile, votersFile, elsewhereFile, salvagedFile,
+		logDir, logDir + newLogSuffix, tailDir, reserve.FileName,
+	}
+	prefixes := []string{snapshotPrefix, basePrefix, asidePrefix, damagedPrefix, repairingPrefix}
+	return slices.Contains(fixed, name) || slices.ContainsFunc(prefixes, func(p string) bool { return strings.HasPrefix(name, p) })
+}
 
 // Config names a Store's directories, and the server that owns them.
 type Config struct {
@@ -112,7 +125,7 @@ func Fresh(fsys vfs.FS, dir string) (bool, error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		return true, nil
 	}
-	for _, n := range names {
+	for _, n := range litter.Without(names) {
 		if n != lockFile && strings.TrimSuffix(n, tempSuffix) != initializeFile && n != reserve.FileName {
 			return false, err
 		}
@@ -204,7 +217,7 @@ func (s *Store) writeBaseMarker(z zab.Zxid) error {
 		err = f.Close()
 	}
 	if err == nil {
-		err = vfs.SyncDir(s.cfg.FS, s.cfg.Dir)
+		err = vfs.SyncName(s.cfg.FS, s.zxidPath(basePrefix, z))
 	}
 	for _, old := range olds {
 		if err == nil && old < z {
@@ -398,7 +411,7 @@ func Seed(cfg Config, z zab.Zxid, write func(io.Writer) error) (err error) {
 	if err == nil { // the entries of an old log would be replayed on top of the seed
 		dir := s.logPath()
 		names, derr := cfg.FS.ReadDir(dir)
-		if derr == nil && len(names) > 0 {
+		if derr == nil && len(litter.Without(names)) > 0 {
 			err = fmt.Errorf("%s: there is a log", dir)
 		} else if !errors.Is(derr, fs.ErrNotExist) {
 			err = derr

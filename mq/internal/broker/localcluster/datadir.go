@@ -3,12 +3,15 @@ package localcluster
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"log/slog"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/storage/clusterdir"
+	"github.com/vivarium-go/vivarium/internal/storage/opendir"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/datadir"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
@@ -33,6 +36,17 @@ func (c *Cluster) saveMembers() {
 		names = append(names, datadir.ServerName(int32(id)))
 	}
 	_ = logdir.SaveMembers(vfs.OS, c.cfg.DataDir, names) // a full disk must not fail the start
+}
+
+// checkOpenDir examines the cluster's directory if every user may write to it.
+func (c *Cluster) checkOpenDir() error {
+	if err := opendir.Check(c.cfg.FS, c.cfg.DataDir, clusterdir.IsOwnName); err != nil {
+		return fmt.Errorf("mq: %w", err)
+	}
+	if c.cfg.Ensemble != nil || len(c.cfg.Zookeeper.Servers) > 0 { // the cluster's own ensemble warns otherwise
+		opendir.Warn(c.cfg.FS, c.cfg.DataDir, cmp.Or(c.cfg.Logger, slog.Default()))
+	}
+	return nil
 }
 
 // warnOfOtherBrokers logs the directories of brokers beyond those that the cluster starts. They are no error, since

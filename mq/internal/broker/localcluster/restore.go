@@ -14,6 +14,10 @@ import (
 
 // prepare finds or starts the ensemble, and adds the brokers without starting them.
 func (c *Cluster) prepare(ctx context.Context) (err error) {
+	if err := c.checkOpenDir(); err != nil {
+		return err
+	}
+
 	var restored map[int32]*vfs.Mem
 	if c.cfg.Backup != nil {
 		restored, err = c.restore(ctx)

@@ -83,7 +83,15 @@ func (c *Config) mergeServers(ctx context.Context) error {
 		return err
 	}
 	c.Logger.Info("the cluster's ZooKeeper servers have become this node's server: their directories former-zk-* may be deleted", "directory", root)
-	return vfs.Rename(c.FS, filepath.Join(root, mergedDirName), c.Server.DataDir)
+	return c.renameDir(filepath.Join(root, mergedDirName), c.Server.DataDir)
+}
+
+// renameDir renames a directory. Where directories cannot be synced, the next new file makes that durable.
+func (c *Config) renameDir(from, to string) error {
+	if err := c.FS.Rename(from, to); err != nil {
+		return err
+	}
+	return vfs.SyncDir(c.FS, filepath.Dir(to))
 }
 
 // snapshotServers runs the ensemble in root, and makes the directory mergedDirName of its state.
@@ -104,7 +112,7 @@ func (c *Config) snapshotServers(ctx context.Context, root string, servers int) 
 	if _, err := zk.Restore(zk.Config{ID: 1, Servers: []zk.ServerSpec{{ID: 1, Peer: "localhost:0"}}, DataDir: next, FS: c.FS}, &state); err != nil {
 		return err
 	}
-	return vfs.Rename(c.FS, next, filepath.Join(root, mergedDirName))
+	return c.renameDir(next, filepath.Join(root, mergedDirName))
 }
 
 // inOneDir reports whether the node's server and broker keep their files directly below its DataDir.

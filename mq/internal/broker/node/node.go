@@ -18,6 +18,8 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/internal/base/pause"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/internal/storage/clusterdir"
+	"github.com/vivarium-go/vivarium/internal/storage/opendir"
 	"github.com/vivarium-go/vivarium/mq/internal/broker"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zksession"
@@ -97,6 +99,11 @@ func Start(ctx context.Context, cfg Config) (*Node, error) {
 
 // start starts the parts. If it fails, the caller ends those that have started.
 func (n *Node) start(ctx context.Context) error {
+	if err := opendir.Check(n.cfg.FS, n.cfg.DataDir, clusterdir.IsOwnName); err != nil {
+		return err
+	}
+	opendir.Warn(n.cfg.FS, n.cfg.DataDir, n.log)
+
 	fresh, err := n.cfg.isFresh()
 	if err != nil {
 		return err

@@ -158,16 +158,15 @@ func (s *Session) ReadTopic(name string) (zklayout.Topic, error) {
 // readTopicWait bounds ReadTopic, which the replicas' loop waits for.
 const readTopicWait = time.Second
 
-// ConfirmDeletion calls remove to delete this broker's data of a deleted topic, and then confirms the deletion to the
-// controller in the background. It does nothing while a confirmation is being written, and calls failed if one
-// fails.
-func (s *Session) ConfirmDeletion(topic zklayout.ID, remove func() error, failed func()) error {
-	if _, sent := s.confirming.Load(topic); sent {
-		return nil
-	}
-	if err := remove(); err != nil {
-		return err
-	}
+// ConfirmingDeletion reports whether the confirmation of a topic's deletion is being written.
+func (s *Session) ConfirmingDeletion(topic zklayout.ID) bool {
+	_, sent := s.confirming.Load(topic)
+	return sent
+}
+
+// ConfirmDeletion tells the controller in the background that this broker's data of a deleted topic is durably gone. It
+// calls failed if that cannot be written.
+func (s *Session) ConfirmDeletion(topic zklayout.ID, failed func()) {
 	s.confirming.Store(topic, nil)
 	op := CreateOp(s.cfg, zklayout.TombstoneConfirmPath(topic, s.cfg.BrokerID), nil, zk.Persistent)
 	s.ZK.Go(s.ctx, op, func(r zk.OpResult) {
@@ -176,5 +175,4 @@ func (s *Session) ConfirmDeletion(topic zklayout.ID, remove func() error, failed
 			failed()
 		}
 	})
-	return nil
 }

@@ -8,10 +8,10 @@ import (
 	"net"
 	"strconv"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/redial"
+	"github.com/vivarium-go/vivarium/internal/base/syserr"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/sasl"
@@ -23,8 +23,6 @@ const (
 	DialTimeout = 3 * time.Second
 	// ResponseBytesMax bounds the responses of other brokers, except those to a follower's fetch.
 	ResponseBytesMax = 64 << 20
-	// errWindowsRefused is WSAECONNREFUSED, which package syscall does not map to ECONNREFUSED.
-	errWindowsRefused = syscall.Errno(10061)
 )
 
 // Dialer connects to the inter-broker listeners of other brokers. It is safe for concurrent use.
@@ -99,7 +97,7 @@ func (e handshakeError) Unwrap() error { return e.error }
 // connection during the handshake does not count: it is to another server, such as a token's issuer.
 func PortRefused(err error) bool {
 	_, later := errors.AsType[handshakeError](err)
-	return !later && (errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, errWindowsRefused))
+	return !later && syserr.Refused.Has(err)
 }
 
 // HostPort joins a host and a port.

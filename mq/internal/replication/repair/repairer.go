@@ -189,18 +189,22 @@ func (r *Repairer) endRepair(key logdir.Key, d *damage, c *newCopy) {
 }
 
 // DiscardJournals deletes each damaged journal once every replica that may be in it has a verified copy. hasUnopened
-// reports whether an assigned replica cannot be opened, in which case it may be in such a journal.
-func (r *Repairer) DiscardJournals(hasUnopened func() bool) {
+// reports whether an assigned replica cannot be opened, in which case it may be in such a journal. done is false if a
+// deletion has failed.
+func (r *Repairer) DiscardJournals(hasUnopened func() bool) (done bool) {
+	done = true
 	for _, dir := range r.cfg.Dirs.Online() {
 		if !dir.JournalDamaged() || r.needsJournal(dir) || hasUnopened() {
 			continue
 		}
 		if err := r.cfg.Dirs.DiscardJournal(dir); err != nil {
-			r.log.Warn("a damaged journal cannot be deleted", "dir", dir.Path(), "err", err) // tried again with the next image
+			r.log.Warn("a damaged journal cannot be deleted", "dir", dir.Path(), "err", err)
+			done = false
 		} else {
 			r.log.Info("the partitions of a damaged journal are repaired", "dir", dir.Path())
 		}
 	}
+	return done
 }
 
 // needsJournal reports whether a replica may still have records only in a directory's damaged journal. With two such

@@ -4,11 +4,10 @@ import (
 	"errors"
 	"io"
 	"math"
-	"strings"
-	"syscall"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/syserr"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 )
 
@@ -33,7 +32,7 @@ func (r *reread) later() {
 // copy from. It reports whether it has more to read at once.
 func (r *Repairer) reread(img *metadata.Image, d *damage) (more bool) {
 	s := &d.reread
-	if !strings.Contains(d.cause.Error(), syscall.EIO.Error()) { // after a restart the cause is known only as text
+	if !syserr.IO.InText(d.cause.Error()) { // after a restart the cause is known only as text
 		return false
 	}
 

@@ -1,9 +1,13 @@
 package replicahost
 
 import (
+	"errors"
+	"fmt"
 	"maps"
 	"slices"
+	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/metadata"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
@@ -22,21 +26,69 @@ type deleter struct {
 	release    func(p *Replica, clean bool) // closes a replica
 	applySoon  func()                       // wakes Host.run, which calls the deleter again
 
-	toCheck wake.Set[string] // the topics that may have strays
+	toCheck wake.Set[string]      // the topics that may have strays
+	missed  wake.Set[zklayout.ID] // the topics that were deleted while a directory was offline
 }
 
-// dropStrays deletes the data of partitions that were reassigned to other brokers. It retries failures with the next
-// image.
-func (del *deleter) dropStrays(img *metadata.Image, session *zksession.Session) {
+// removalBackoff paces the attempts to delete files. On Windows a scanner or a backup may hold a file for a while.
+var removalBackoff = retry.Backoff{First: 250 * time.Millisecond, Max: 30 * time.Second}
+
+// removalRetry wakes a loop again while its removals fail. It belongs to that loop's goroutine.
+type removalRetry struct {
+	failures int
+	timer    *time.Timer
+}
+
+// note takes the outcome of an attempt.
+func (r *removalRetry) note(done bool, wakeUp func()) {
+	r.stop()
+	if done {
+		r.failures = 0
+		return
+	}
+	r.failures++
+	r.timer = time.AfterFunc(removalBackoff.Delay(r.failures), wakeUp)
+}
+
+func (r *removalRetry) stop() {
+	if r.timer != nil {
+		r.timer.Stop()
+	}
+}
+
+// dropAll deletes all data that is due. It logs failures, and reports whether there was none.
+func (del *deleter) dropAll(img *metadata.Image, session *zksession.Session) (done bool) {
+	err := errors.Join(del.dropTombstoned(img, session), del.dropMissed(), del.dropStrays(img, session))
+	if err != nil && session.Context().Err() == nil {
+		del.log.Warn("the data of a deleted topic or a reassigned partition cannot be deleted yet: the broker keeps trying", "err", err)
+	}
+	return err == nil
+}
+
+// dropMissed deletes topics from the directories that were offline at their deletion. It returns the last failure.
+func (del *deleter) dropMissed() (failure error) {
+	for id := range del.missed.Take() {
+		err := del.dirs.Each(func(d *logdir.Dir) error { return errors.Join(d.RemoveTopic(id), d.SyncRemovals()) })
+		if err != nil {
+			failure = fmt.Errorf("topic with id %s: %w", id, err)
+			del.missed.Add(id)
+		}
+	}
+	return failure
+}
+
+// dropStrays deletes the data of partitions that were reassigned to other brokers. It returns the last failure.
+func (del *deleter) dropStrays(img *metadata.Image, session *zksession.Session) (failure error) {
 	for _, name := range slices.Sorted(maps.Keys(del.toCheck.Take())) {
 		if t := img.Topics.Get(name); t != nil {
 			err := del.dirs.Each(func(d *logdir.Dir) error { return del.dropStraysOf(d, t, session) })
-			if err != nil && session.Context().Err() == nil {
-				del.log.Warn("the data of reassigned partitions cannot be deleted", "topic", name, "err", err)
+			if err != nil {
+				failure = fmt.Errorf("topic %s: %w", name, err)
 				del.mayHaveStrays(name)
 			}
 		}
 	}
+	return failure
 }
 
 // mayHaveStrays makes dropStrays check a topic.
@@ -69,22 +121,36 @@ func (del *deleter) dropStraysOf(d *logdir.Dir, t *metadata.Topic, session *zkse
 	}
 
 	if len(del.replicas.ofTopic(t.Name)) == 0 {
-		d.RemoveTopicIfEmpty(t.ID)
+		_ = d.RemoveTopicIfEmpty(t.ID) // an empty folder does no harm
 	}
-	return nil
+	return d.SyncRemovals() // the topic's deletion will not involve this broker
 }
 
-// dropTombstoned deletes the data of deleted topics, and confirms each deletion (R12).
-func (del *deleter) dropTombstoned(img *metadata.Image, session *zksession.Session) {
+// dropTombstoned deletes the data of deleted topics, and confirms each deletion once it is durable (R12): the broker is
+// not asked again. It returns the last failure.
+func (del *deleter) dropTombstoned(img *metadata.Image, session *zksession.Session) (failure error) {
+	var deleted []zklayout.ID
 	for id, t := range img.Tombstones {
-		if t.Confirmed[del.self] || !slices.Contains(t.Brokers(), del.self) {
+		if t.Confirmed[del.self] || !slices.Contains(t.Brokers(), del.self) || session.ConfirmingDeletion(id) {
 			continue
 		}
-		remove := func() error { return del.deleteTopic(t.Topic, id, len(t.Replicas)) }
-		if err := session.ConfirmDeletion(id, remove, del.applySoon); err != nil {
-			del.log.Error("a deleted topic's data cannot be deleted", "topic", t.Topic, "id", id.String(), "err", err)
+		if err := del.deleteTopic(t.Topic, id, len(t.Replicas)); err != nil {
+			failure = fmt.Errorf("topic %s: %w", t.Topic, err)
+			continue
 		}
+		deleted = append(deleted, id)
 	}
+	if len(deleted) == 0 {
+		return failure
+	}
+
+	if err := del.dirs.Each((*logdir.Dir).SyncRemovals); err != nil {
+		return err
+	}
+	for _, id := range deleted {
+		session.ConfirmDeletion(id, del.applySoon)
+	}
+	return failure
 }
 
 // deleteTopic deletes the data of a topic's partitions. An offline directory keeps its files until it returns: waiting

@@ -150,6 +150,8 @@ func (h *Host) wakeUp() {
 
 // run applies each new image to the replicas, until the host ends.
 func (h *Host) run() {
+	var removals removalRetry
+	defer removals.stop()
 	for wake.Wait(h.ctx, h.wake) {
 		session := h.registeredSession()
 		if session == nil {
@@ -186,9 +188,9 @@ func (h *Host) run() {
 		}
 		h.replicas.progressed()
 
-		h.deleter.dropTombstoned(img, session)
-		h.deleter.dropStrays(img, session)
-		h.repairs.DiscardJournals(func() bool { return h.replicas.hasBroken(img, h.self) })
+		deleted := h.deleter.dropAll(img, session)
+		discarded := h.repairs.DiscardJournals(func() bool { return h.replicas.hasBroken(img, h.self) })
+		removals.note(deleted && discarded, h.wakeUp)
 		h.watchdog.EndApply()
 		resume()
 	}

@@ -143,8 +143,12 @@ func (ms *mover) resume() {
 
 // run carries out moves until the host ends.
 func (ms *mover) run() {
+	var removals removalRetry
+	defer removals.stop()
 	for wake.Wait(ms.ctx, ms.wake) {
-		if err := ms.dirs.Each(ms.sweep); err != nil && ms.ctx.Err() == nil {
+		err := ms.dirs.Each(ms.sweep)
+		removals.note(err == nil, func() { wake.Up(ms.wake) })
+		if err != nil && ms.ctx.Err() == nil {
 			ms.log.Warn("the copy that a move between data directories has left cannot be deleted", "err", err)
 		}
 		if all := ms.all(); len(all) > 0 && ms.ctx.Err() == nil {
@@ -174,8 +178,8 @@ func (ms *mover) sweep(d *logdir.Dir) error {
 			return err
 		}
 		if ms.view.Image().TopicByID(key.Topic) == nil {
-			d.RemoveTopicIfEmpty(key.Topic)
-			ms.applySoon() // the copy may have blocked the topic's deletion
+			_ = d.RemoveTopicIfEmpty(key.Topic) // an empty folder does no harm
+			ms.applySoon()                      // the copy may have blocked the topic's deletion
 		}
 	}
 	return nil

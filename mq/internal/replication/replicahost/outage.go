@@ -208,6 +208,9 @@ func (sup *dirSupervisor) admit(o *outage, session *zksession.Session, back *log
 	for name := range sup.view.Image().Topics.Keys() {
 		sup.deleter.mayHaveStrays(name)
 	}
+	for _, id := range deleted {
+		sup.deleter.missed.Add(id)
+	}
 	sup.loop.ChangedAll()
 	resume()
 	sup.moveSoon()
@@ -215,11 +218,6 @@ func (sup *dirSupervisor) admit(o *outage, session *zksession.Session, back *log
 	sup.log.Info("a data directory is online again", "dir", back.Dir.Label())
 	if twice != nil {
 		sup.log.Error("replicas are in two data directories: remove the older copies before the next start", "err", twice)
-	}
-	for _, id := range deleted {
-		if err := back.Dir.RemoveTopic(id); err != nil {
-			sup.log.Warn("a deleted topic's data cannot be deleted", "id", id.String(), "dir", back.Dir.Label(), "err", err)
-		}
 	}
 	return nil
 }

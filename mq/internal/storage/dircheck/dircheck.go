@@ -18,6 +18,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/base/litter"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/packfs"
@@ -190,7 +191,10 @@ func (c *checker) partitions(watermarks map[string]int64) {
 // isPartition reports whether a directory has a partition's files, or may have. A crash may leave it without any.
 func isPartition(disk vfs.FS, dir string) bool {
 	names, err := disk.ReadDir(dir)
-	return err != nil || slices.Contains(names, partition.MarkerFile) || slices.Contains(names, "log")
+	if err != nil || slices.Contains(names, partition.MarkerFile) {
+		return true
+	}
+	return slices.Contains(names, partition.LogDir) && !partition.OnlyForeign(disk, dir)
 }
 
 // list returns the paths in a directory that overlap the scope, and for whose names named returns true.
@@ -200,7 +204,7 @@ func (c *checker) list(disk vfs.FS, dir string, named func(string) bool) (paths 
 		c.checked(dir, "", err)
 	}
 	for _, name := range names {
-		if path := filepath.Join(dir, name); named(name) && c.overlapsScope(path) {
+		if path := filepath.Join(dir, name); named(name) && !litter.Is(name) && c.overlapsScope(path) {
 			paths = append(paths, path)
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strconv"
 
+	"github.com/vivarium-go/vivarium/internal/base/litter"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/packfs"
@@ -59,7 +60,7 @@ func List(disk vfs.FS, dir string) (all []Replica, err error) {
 		}
 		for _, number := range numbers {
 			n, err := strconv.ParseUint(number, 10, 31)
-			if err != nil {
+			if err != nil || partition.OnlyForeign(logs, filepath.Join(topics, text, number)) {
 				continue
 			}
 			r := Replica{Topic: names[id], Partition: int32(n), Path: filepath.Join(topics, text, number)}
@@ -89,7 +90,7 @@ func treeBytes(disk vfs.FS, path string) (total int64, _ error) {
 		defer f.Close()
 		return f.Size()
 	}
-	for _, name := range names {
+	for _, name := range litter.Without(names) {
 		n, err := treeBytes(disk, filepath.Join(path, name))
 		if err != nil {
 			return 0, err

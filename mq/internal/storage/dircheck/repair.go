@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/litter"
 	"github.com/vivarium-go/vivarium/internal/base/owner"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
@@ -193,7 +194,7 @@ func (r *repair) planOwnFiles() error {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	for _, name := range names {
+	for _, name := range litter.Without(names) {
 		if name := path.Join(setAsideDir, name); strings.HasSuffix(name, ".log") {
 			_, err := checkBatches(r.disk, r.path(name))
 			if _, ofSystem := errors.AsType[*fs.PathError](err); ofSystem && !partition.IsDamage(err) {
@@ -225,7 +226,7 @@ func (r *repair) findPartitions() (map[logdir.Key]partition.SalvageConfig, error
 		if err != nil {
 			return nil, err
 		}
-		for _, name := range names {
+		for _, name := range litter.Without(names) {
 			index, copying := strings.CutSuffix(name, ".damaged") // the broker is copying it anew
 			if key, ok := parsePartitionName(path.Join(topic, index)); ok && copying {
 				replaced[key] = true

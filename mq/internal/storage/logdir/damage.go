@@ -1,6 +1,7 @@
 package logdir
 
 import (
+	"crypto/rand"
 	"errors"
 	"io/fs"
 	"maps"
@@ -12,6 +13,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/litter"
+	"github.com/vivarium-go/vivarium/internal/storage/sweep"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/damagedlog"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/packfs"
@@ -114,7 +117,7 @@ func (d *Dir) removeKept(topic zklayout.ID) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	for _, name := range names {
+	for _, name := range litter.Without(names) {
 		if err == nil && strings.Contains(name, KeptInfix) {
 			err = d.removeQuarantine(d.name(topicsDir, topic.String(), name))
 		}
@@ -122,14 +125,22 @@ func (d *Dir) removeKept(topic zklayout.ID) error {
 	return err
 }
 
-// removeQuarantine deletes a directory of damaged files.
+// removeQuarantine deletes a directory of damaged files. If foreign files are left in it, it gets another name, since
+// its own would announce a repair.
 func (d *Dir) removeQuarantine(dir string) error {
-	if names, _ := d.disk.ReadDir(dir); slices.Contains(names, setaside.DirName) {
-		if err := partition.Remove(d.disk, path.Join(dir, setaside.DirName)); err != nil {
-			return err
-		}
+	if err := sweep.Dir(d.disk, path.Join(dir, setaside.DirName), setaside.IsOwnFile); err != nil {
+		return err
 	}
-	return partition.Remove(d.disk, dir)
+	if err := partition.Remove(d.disk, dir); err != nil {
+		return err
+	}
+	if left, _ := d.disk.ReadDir(dir); len(left) == 0 {
+		return nil
+	}
+
+	to := path.Join(path.Dir(dir), "foreign-"+rand.Text())
+	d.log.Warn(foreignMessage, "dir", to)
+	return d.renameOrCreate(dir, to)
 }
 
 // StoredBytes returns about how much space a replica's files take, without opening its log.

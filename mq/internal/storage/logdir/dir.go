@@ -7,7 +7,6 @@ import (
 	"io"
 	"io/fs"
 	"log/slog"
-	"os"
 	"path"
 	"path/filepath"
 	"slices"
@@ -16,7 +15,9 @@ import (
 	"sync/atomic"
 
 	"github.com/vivarium-go/vivarium/internal/base/descriptors"
+	"github.com/vivarium-go/vivarium/internal/storage/opendir"
 	"github.com/vivarium-go/vivarium/internal/storage/reserve"
+	"github.com/vivarium-go/vivarium/internal/storage/sweep"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/config/brokercfg"
@@ -39,6 +40,7 @@ const (
 	relaxedFile  = "relaxed" // see relaxedTopics
 	offsetsFile  = "offsets" // high watermarks
 	probeFile    = "probe"   // written to find out whether the directory works
+	barrierFile  = "barrier" // see SyncRemovals
 	topicsDir    = "topics"  // topics/<topic id>/<partition>
 
 	privateDir = "vivarium-broker" // holds all the others if the directory is world-writable
@@ -189,26 +191,39 @@ func (d *Dir) prepare(cfg *brokercfg.Config, fresh zklayout.ID) (err error) {
 	return nil
 }
 
-// makeDir creates the directory. In a world-writable one, as the volumes of containers are, the broker uses a
-// subdirectory of its own, and keeps it even if the mode changes. Data that others could have replaced is refused.
+// makeDir creates the directory. In a new one that is world-writable, as the volumes of containers are, the broker uses
+// a subdirectory of its own, and keeps it even if the mode changes.
 func (d *Dir) makeDir(log *slog.Logger) error {
-	refused := vfs.MakeDir(d.fs, d.dir)
+	if err := vfs.MakeDir(d.fs, d.dir); err != nil {
+		return err
+	}
+	if err := opendir.Check(d.fs, d.dir, isOwnName); err != nil {
+		return err
+	}
+	opendir.Warn(d.fs, d.dir, log)
+
 	names, err := d.fs.ReadDir(d.dir)
 	if err != nil || slices.Contains(names, identityFile) {
-		return cmp.Or(refused, err)
+		return err
 	}
-
-	if refused != nil {
-		st, err := os.Stat(d.dir)
-		if err != nil || st.Mode()&0o002 == 0 {
-			return refused
-		}
-		log.Warn("everybody may write to the data directory: the broker uses one of its own in it", "dir", d.name(privateDir))
-	} else if !slices.Contains(names, privateDir) {
+	isNew := !slices.Contains(names, topicsDir)
+	needsPrivate := isNew && opendir.KindOf(d.fs, d.dir) == opendir.Open
+	if !needsPrivate && !slices.Contains(names, privateDir) {
 		return nil
 	}
 	d.dir = d.name(privateDir)
-	return vfs.MakeDir(d.fs, d.dir)
+	if err := vfs.MakeDir(d.fs, d.dir); err != nil {
+		return err
+	}
+	return opendir.Check(d.fs, d.dir, isOwnName)
+}
+
+// isOwnName reports whether a broker may keep a file or a directory of this name in its data directory.
+func isOwnName(name string) bool {
+	return slices.Contains([]string{
+		lockFile, identityFile, cleanFile, bootFile, mountFile, relaxedFile, offsetsFile, probeFile, barrierFile, consentFile,
+		namesFile, restoringFile, scrubFile, stagesFile, topicsDir, privateDir, reserve.FileName, setaside.DirName,
+	}, sweep.WithoutTemp(name))
 }
 
 // name is the path of a file in the directory.

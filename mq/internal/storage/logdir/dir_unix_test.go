@@ -36,8 +36,13 @@ func TestDataDirThatEverybodyMayWriteTo(t *testing.T) {
 		require.Equal(t, first, again)
 	}
 	own := t.TempDir()
-	_, err = open(own, 0o700)
+	first, err = open(own, 0o700)
 	require.NoError(t, err)
+	again, err := open(own, 0o777)
+	require.NoError(t, err)
+	require.Equal(t, first, again)
+
+	require.NoError(t, os.Symlink(volume, filepath.Join(own, offsetsFile)))
 	_, err = open(own, 0o777)
-	require.ErrorContains(t, err, own+": everybody may write to it")
+	require.ErrorContains(t, err, "offsets is a link")
 }

@@ -5,19 +5,15 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/storage/clusterdir"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// membersFile lists the directories of a cluster's brokers and servers, one on each line, if they all belong to one
-// process. It lets a repair notice that one of them is gone.
-const (
-	membersFile     = "members"
-	membersBytesMax = 1 << 20
-)
+const membersBytesMax = 1 << 20
 
 // Members returns the names that SaveMembers has saved in a cluster's directory, as far as they are readable.
 func Members(disk vfs.FS, root string) []string {
-	data, _ := vfs.ReadFile(disk, filepath.Join(root, membersFile), membersBytesMax) // a repair works without the file
+	data, _ := vfs.ReadFile(disk, filepath.Join(root, clusterdir.MembersFile), membersBytesMax) // a repair works without the file
 	return strings.Fields(string(data))
 }
 
@@ -28,7 +24,7 @@ func SaveMembers(disk vfs.FS, root string, names []string) error {
 		return nil
 	}
 	if len(names) == 0 {
-		return vfs.Remove(disk, filepath.Join(root, membersFile))
+		return vfs.Remove(disk, filepath.Join(root, clusterdir.MembersFile))
 	}
-	return vfs.WriteFile(disk, filepath.Join(root, membersFile), []byte(strings.Join(names, "\n")+"\n"))
+	return vfs.WriteFile(disk, filepath.Join(root, clusterdir.MembersFile), []byte(strings.Join(names, "\n")+"\n"))
 }

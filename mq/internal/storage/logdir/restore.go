@@ -8,6 +8,7 @@ import (
 	"path"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/internal/base/litter"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 	"github.com/vivarium-go/vivarium/wal"
@@ -35,7 +36,7 @@ func BeginRestore(disk vfs.FS, dir string, flusher *wal.Flusher) (*Restoring, er
 	if err := vfs.MakeDir(disk, dir); err != nil {
 		return nil, err
 	}
-	if names, err := disk.ReadDir(dir); err != nil || len(names) > 0 {
+	if names, err := disk.ReadDir(dir); err != nil || len(litter.Without(names)) > 0 {
 		return nil, errors.Join(err, fmt.Errorf("%s is not empty", dir))
 	}
 

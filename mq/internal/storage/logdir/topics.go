@@ -2,11 +2,14 @@ package logdir
 
 import (
 	"errors"
+	"fmt"
 	"io/fs"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/storage/sweep"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -29,7 +32,9 @@ func (d *Dir) listReplicas() error {
 			d.unreadableTopics[id] = err
 		}
 		for _, key := range keys {
-			d.foundAtOpen[key] = true
+			if slices.Contains(damaged, key) || !d.onlyForeign(key) {
+				d.foundAtOpen[key] = true
+			}
 		}
 		for _, key := range damaged {
 			d.noteQuarantined(key, true)
@@ -72,7 +77,12 @@ func (d *Dir) listTopic(topic zklayout.ID) (keys, damaged []Key, err error) {
 	return slices.Compact(keys), damaged, nil
 }
 
-// RemoveTopic deletes a topic's files without opening them, since they may be damaged.
+// onlyForeign reports whether a replica's directory is there only for the sake of foreign files.
+func (d *Dir) onlyForeign(key Key) bool { return partition.OnlyForeign(d.fs, d.PartitionDir(key)) }
+
+const foreignMessage = "a directory of deleted data stays, because it has files that are not the broker's: move or delete them"
+
+// RemoveTopic deletes a topic's files without opening them, since they may be damaged. SyncRemovals makes that durable.
 func (d *Dir) RemoveTopic(topic zklayout.ID) error {
 	if err := errors.Join(d.aside.DeleteTopic(topic), d.removeKept(topic)); err != nil {
 		return err
@@ -85,17 +95,47 @@ func (d *Dir) RemoveTopic(topic zklayout.ID) error {
 		return err
 	}
 
-	if err := d.fs.Remove(d.name(topicsDir, topic.String())); errors.Is(err, fs.ErrNotExist) {
-		return nil
-	} else if err != nil {
+	if err := d.RemoveTopicIfEmpty(topic); err != nil {
 		return err
 	}
-	return vfs.SyncDir(d.fs, d.name(topicsDir)) // the broker is not asked again once it has confirmed the deletion
+	keys, err = d.PartitionsOf(topic)
+	if err != nil {
+		return err
+	}
+	dir := d.name(topicsDir, topic.String())
+	if slices.ContainsFunc(keys, func(key Key) bool { return !d.onlyForeign(key) }) {
+		return fmt.Errorf("%s: a move between directories has written there again", dir)
+	}
+	if left, _ := d.fs.ReadDir(dir); len(left) > 0 {
+		d.log.Warn(foreignMessage, "dir", dir)
+	}
+	return nil
 }
 
-// RemoveTopicIfEmpty removes a topic's folder unless a partition is left in it.
-func (d *Dir) RemoveTopicIfEmpty(topic zklayout.ID) {
-	_ = d.fs.Remove(d.name(topicsDir, topic.String()))
+// RemoveTopicIfEmpty removes a topic's folder, unless more than litter is left in it.
+func (d *Dir) RemoveTopicIfEmpty(topic zklayout.ID) error {
+	return sweep.Dir(d.fs, d.name(topicsDir, topic.String()), func(string) bool { return false })
+}
+
+// SyncRemovals makes the earlier removals of topics and partitions durable, also those of a process that was killed.
+// Windows and shared folders cannot sync a directory. They store the changes of names in order, so there the sync of a
+// new file does it. That file stays empty, since the disk may be full.
+func (d *Dir) SyncRemovals() error {
+	if err := vfs.SyncDir(d.fs, d.name(topicsDir)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+
+	d.saveLock <- struct{}{}
+	defer func() { <-d.saveLock }()
+	name := d.name(barrierFile)
+	if err := d.unshared.Remove(name); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	f, err := d.unshared.OpenFile(name, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return err
+	}
+	return errors.Join(f.Sync(), f.Close())
 }
 
 // RemovePartition deletes a partition's files, if there are any, and those that are quarantined.

@@ -7,8 +7,9 @@ import (
 	"maps"
 	"path/filepath"
 	"slices"
-	"syscall"
 
+	"github.com/vivarium-go/vivarium/internal/base/syserr"
+	"github.com/vivarium-go/vivarium/internal/storage/sweep"
 	"github.com/vivarium-go/vivarium/wal"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
@@ -26,7 +27,7 @@ func IsDamage(err error) bool {
 		return false
 	}
 	op, ok := errors.AsType[*fs.PathError](err)
-	unreadable := ok && op.Op == "read" && errors.Is(op.Err, syscall.EIO)
+	unreadable := ok && op.Op == "read" && syserr.IO.Has(op.Err)
 	return unreadable || errors.Is(err, wal.ErrCorrupt)
 }
 
@@ -76,6 +77,9 @@ func (f *FS) Discard() error {
 		return err
 	}
 	for _, name := range names { // the manifest sorts last, so a crash leaves a journal that is damaged or empty
+		if !sweep.LogFile(name) {
+			continue
+		}
 		if err := vfs.Remove(f.disk, filepath.Join(dir, name)); err != nil {
 			return err
 		}

@@ -18,8 +18,8 @@ import (
 //  2. It writes and syncs all files, and then renames the marker file into place.
 //  3. It switches the open files to their copies, and drops the directory from the journal.
 
-// markerTempName is the marker file's name while it is written.
-const markerTempName = "unpacking"
+// MarkerTempName is the marker file's name while it is written.
+const MarkerTempName = "unpacking"
 
 // Unpack moves the directory to the disk, durably. After an error it is packed as before.
 func (d *Dir) Unpack() error {
@@ -66,7 +66,7 @@ func (d *Dir) copy() error {
 			pending.dirs = append(pending.dirs, d.path(n.name))
 			err = f.disk.MkdirAll(d.path(n.name), 0o700)
 		case n == marker:
-			err = pending.write(n, d.path(markerTempName))
+			err = pending.write(n, d.path(MarkerTempName))
 		default:
 			err = pending.write(n, d.path(n.name))
 		}
@@ -78,7 +78,7 @@ func (d *Dir) copy() error {
 	if err := errors.Join(err, pending.close()); err != nil {
 		return err
 	}
-	return vfs.Rename(f.disk, d.path(markerTempName), d.path(marker.name))
+	return vfs.Rename(f.disk, d.path(MarkerTempName), d.path(marker.name))
 }
 
 // unsynced is what copy has written and not yet synced. The files stay open, because the kernel may report a failed

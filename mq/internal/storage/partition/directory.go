@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/internal/storage/sweep"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/packfs"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -31,26 +33,34 @@ func removeFile(fsys vfs.FS, name string) error {
 	return nil
 }
 
+// isOwnFile reports whether a partition may have a file of this name beside its log.
+func isOwnFile(name string) bool {
+	own := []string{metaFile, stateFile, oldStateFile, inheritedFile, agesFile, DamagedFile, packfs.MarkerTempName}
+	return name == keysFile || slices.Contains(own, sweep.WithoutTemp(name))
+}
+
 // Remove permanently deletes a partition's directory, which must not be open. The caller must know that the files are
-// obsolete, for example from the topic's tombstone. A topic's mere absence from ZooKeeper does not prove that.
+// obsolete, for example from the topic's tombstone. A topic's mere absence from ZooKeeper does not prove that. Foreign
+// files stay, with the directories that hold them.
 func Remove(fsys vfs.FS, dir string) error {
-	logs := filepath.Join(dir, logDir)
-	for _, d := range []string{logs, dir} {
-		names, err := fsys.ReadDir(d)
-		if errors.Is(err, fs.ErrNotExist) {
-			continue
-		}
-		if err != nil {
-			return err
-		}
-		for _, n := range names {
-			if err := removeFile(fsys, filepath.Join(d, n)); err != nil {
-				return err
-			}
-		}
-		if err := removeFile(fsys, d); err != nil {
-			return err
-		}
+	if err := sweep.Dir(fsys, filepath.Join(dir, logDir), sweep.LogFile); err != nil {
+		return err
+	}
+	if err := sweep.Dir(fsys, dir, isOwnFile); err != nil {
+		return err
 	}
 	return vfs.SyncDir(fsys, filepath.Dir(dir))
+}
+
+// OnlyForeign reports whether a directory has foreign files and none of a partition, as Remove may leave it.
+func OnlyForeign(fsys vfs.FS, dir string) bool {
+	names, err := fsys.ReadDir(dir)
+	if err != nil || slices.ContainsFunc(names, isOwnFile) {
+		return false
+	}
+	if !slices.Contains(names, logDir) {
+		return len(names) > 0
+	}
+	names, err = fsys.ReadDir(filepath.Join(dir, logDir))
+	return err == nil && len(names) > 0 && !slices.ContainsFunc(names, sweep.LogFile)
 }

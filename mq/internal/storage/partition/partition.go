@@ -4,8 +4,10 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"slices"
 	"sync/atomic"
 
+	"github.com/vivarium-go/vivarium/internal/storage/sweep"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/wal"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -93,7 +95,7 @@ func (p *Partition) load() error {
 	b, err := vfs.ReadFile(p.store.cfg.FS, p.store.dir.path(metaFile), smallFileMax)
 	if errors.Is(err, fs.ErrNotExist) {
 		// The meta file is created before the log, and removed after it.
-		if names, err := p.store.cfg.FS.ReadDir(p.store.dir.path(logDir)); err == nil && len(names) > 0 {
+		if names, err := p.store.cfg.FS.ReadDir(p.store.dir.path(logDir)); err == nil && slices.ContainsFunc(names, sweep.LogFile) {
 			return fmt.Errorf("%w: there is a log but no meta file", ErrCorrupt)
 		}
 		return nil

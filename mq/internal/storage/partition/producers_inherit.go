@@ -165,14 +165,10 @@ func (d *directory) saveInherited(in inherited) error {
 		d.cfg.Logger.Warn("the producers of deleted batches cannot be saved", "dir", d.cfg.Dir, "err", err)
 	}
 
-	err := d.cfg.FS.Remove(name)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	if err != nil {
+	if err := vfs.Remove(d.cfg.FS, name); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	return vfs.SyncDir(d.cfg.FS, d.cfg.Dir)
+	return nil
 }
 
 // readInherited returns the content of the file. A missing one has no producers.

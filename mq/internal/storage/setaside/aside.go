@@ -190,7 +190,11 @@ func (s *Store) remove(due func(file) bool) (deleted []string, err error) {
 			return false
 		}
 		name := path.Join(s.dir, f.name)
-		switch failed := vfs.Remove(s.fs, name); {
+		failed := vfs.Remove(s.fs, name)
+		if errors.Is(failed, fs.ErrNotExist) { // an earlier attempt may have only renamed the file
+			failed = s.fs.Remove(name + ".tmp")
+		}
+		switch {
 		case failed == nil:
 			deleted = append(deleted, name)
 		case !errors.Is(failed, fs.ErrNotExist):
@@ -238,6 +242,12 @@ func (s *Store) size(name string) (int64, error) {
 	}
 	defer f.Close()
 	return f.Size()
+}
+
+// IsOwnFile reports whether a Store may have made a file of this name.
+func IsOwnFile(name string) bool {
+	_, ok := parseName(strings.TrimSuffix(name, ".tmp"))
+	return ok
 }
 
 func parseName(name string) (f file, ok bool) {
