@@ -35,7 +35,7 @@ func TestCheck(t *testing.T) {
 	require.True(t, r.Clean)
 	require.Empty(t, lines)
 	require.Equal(t, len(want), r.Records())
-	require.Contains(t, r.String(), filepath.FromSlash("d/log")+": 150 records in 5 segments, closed\n  00000001.seg: keys 1 to 33, 33 records, 4024 bytes, sealed, indexed\n")
+	require.Contains(t, filepath.ToSlash(r.String()), "d/log: 150 records in 5 segments, closed\n  00000001.seg: keys 1 to 33, 33 records, 4024 bytes, sealed, indexed\n")
 
 	second := sound[segs[1]]
 	cases := map[string]struct {

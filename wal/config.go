@@ -45,6 +45,9 @@ type Config struct {
 	// ParentDurable says that the caller has made the directory above the log durable, as vfs.MakeDir does. A new log
 	// then does not sync the directories above that one.
 	ParentDurable bool
+	// DirDurable says that the caller makes the log's own directory durable before the first change of the log. With
+	// NoLock a new log then syncs no directory above its own.
+	DirDurable bool
 	// ReadOnly opens an existing log without writing anything; calls that would change it fail with ErrReadOnly. The
 	// log takes a shared lock, which excludes writers. A directory without a lock file, such as a copy or one used with
 	// NoLock, is read without a lock. Nothing is synced, so records after the last clean close may exist only in the

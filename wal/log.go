@@ -375,7 +375,7 @@ func (l *Log) closeCleanlyLocked() error {
 	}
 	if a := l.activeLocked(); a != nil && a.fileSize != a.end {
 		l.mu.Unlock()
-		err := l.truncateToRecords(a, true)
+		err := l.truncateToRecords(a, false) // if a crash undoes this, Open searches the zeros for records
 		l.mu.Lock()
 		if err != nil {
 			l.poisonLocked(err)

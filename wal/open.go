@@ -58,6 +58,7 @@ func newLog(dir string, cfg Config) (*Log, error) {
 		preallocStepMin: preallocMin, preallocStepMax: cfg.PreallocateBytes, flusher: cfg.Flusher, log: cfg.Logger,
 		newID: randomID, readOnly: cfg.ReadOnly, parentDurable: cfg.ParentDurable, progress: cfg.Progress,
 	}
+	l.hasDir = cfg.DirDurable
 
 	if l.fs == nil {
 		l.fs = vfs.OS
@@ -176,7 +177,7 @@ func (l *Log) takeLock() error {
 		}
 		opendir.Warn(l.fs, l.dir, l.log)
 	}
-	if err := l.makeDir(); err != nil {
+	if err := l.makeDir(); err != nil { // for the lock file
 		return err
 	}
 	lock, err := vfs.Lock(l.fs, name)

@@ -68,9 +68,9 @@ func timeFirstJob(open openBus) func(context.Context, *Env) (*Bench, error) {
 
 // Our bus makes these durable changes one after the other before its first job. README.md lists them.
 const (
-	startDirs    = 7
-	startFiles   = 17 // two syncs each
-	startAppends = 21
+	startDirs    = 19
+	startFiles   = 12 // two syncs each
+	startAppends = 22
 )
 
 // timeSyncs measures as many durable changes without a bus.

@@ -68,9 +68,8 @@ func (e *Ensemble) configure(ctx context.Context, cfg *Config) error {
 		return fmt.Errorf("zk: the directories of the servers %v are empty, and those of the others are no majority of %d: an ensemble grows by Client.Reconfig", blank, cfg.Servers)
 	}
 
-	for _, id := range e.IDs() { // mark all directories as new before any server starts, in case of a crash
-		m := e.members[id]
-		if err := txnlog.Create(m.fs, m.cfg.DataDir, bootstrap); err != nil {
+	if bootstrap && cfg.Servers > 1 {
+		if err := e.markNew(); err != nil {
 			return err
 		}
 	}
@@ -119,6 +118,20 @@ func (e *Ensemble) setPublished(specs []membership.ServerSpec, placed bool) {
 	for _, m := range e.members {
 		m.cfg.Published = specs
 	}
+}
+
+// markNew durably marks all directories as new before any server starts, in case of a crash.
+func (e *Ensemble) markNew() error {
+	for _, id := range e.IDs() {
+		m := e.members[id]
+		if err := vfs.MakeDir(m.fs, m.cfg.DataDir); err != nil {
+			return err
+		}
+		if err := txnlog.Create(m.fs, m.cfg.DataDir, true); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // checkNoOtherServers returns an error if there are directories of servers outside the ensemble. They may hold entries

@@ -49,7 +49,7 @@ func (s *Store) openLog() error {
 	}
 
 	// A separate LogDir needs its own lock, because two servers on one host may be configured with the same one.
-	cfg := wal.Config{FS: s.cfg.FS, SegmentBytes: s.cfg.SegmentBytes, NoLock: s.cfg.LogDir == "", ParentDurable: true}
+	cfg := wal.Config{FS: s.cfg.FS, SegmentBytes: s.cfg.SegmentBytes, NoLock: s.cfg.LogDir == "", ParentDurable: true, DirDurable: true}
 	if s.logFailure == nil { // a reopened log stays silent, or each retry would log the same failure
 		cfg.Logger = s.cfg.Logger
 	}

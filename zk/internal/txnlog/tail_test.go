@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"path/filepath"
 	"testing"
 	"time"
 
@@ -70,7 +71,7 @@ func TestPruneAside(t *testing.T) {
 		now = now.Add(time.Minute)
 		a, err := o.SaveTail(txnlog.Tail{After: after, Committed: zab.MakeZxid(2, 4), AppendEntry: appendData}, now)
 		require.NoError(t, err)
-		return a.Files[0]
+		return filepath.ToSlash(a.Files[0])
 	}
 	left := func() (paths []string) {
 		require.NoError(t, o.PruneSaved(now))

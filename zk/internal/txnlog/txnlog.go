@@ -94,19 +94,28 @@ type Store struct {
 }
 
 // Create prepares dir for the first start of a new ensemble by writing the bootstrap mark. It does nothing unless
-// bootstrap is set and dir is Fresh.
+// bootstrap is set and dir is Fresh. The directory itself becomes durable with Open.
 func Create(fsys vfs.FS, dir string, bootstrap bool) error {
 	fresh, err := Fresh(fsys, dir)
 	if err != nil || !fresh || !bootstrap {
 		return err
 	}
-	if marked, _ := HasBootstrapMark(fsys, dir); marked { // after an error the mark is written again
-		return vfs.SyncDir(fsys, dir) // its writer may have ended before this step
-	}
-	if err := vfs.MakeDir(fsys, dir); err != nil {
+	if err := fsys.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	return vfs.WriteFile(fsys, filepath.Join(dir, initializeFile), nil)
+	return writeMarker(fsys, filepath.Join(dir, initializeFile))
+}
+
+// writeMarker durably creates an empty file, unless it exists.
+func writeMarker(fsys vfs.FS, path string) error {
+	f, err := fsys.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
+	if err != nil {
+		return err
+	}
+	if err := f.Close(); err != nil {
+		return err
+	}
+	return vfs.SyncName(fsys, path)
 }
 
 // HasBootstrapMark reports whether dir has the bootstrap mark, which lets a server of a new ensemble vote although it
@@ -212,13 +221,7 @@ func (s *Store) writeBaseMarker(z zab.Zxid) error {
 	if err != nil {
 		return err
 	}
-	f, err := s.cfg.FS.OpenFile(s.zxidPath(basePrefix, z), os.O_CREATE|os.O_RDWR, 0o600)
-	if err == nil {
-		err = f.Close()
-	}
-	if err == nil {
-		err = vfs.SyncName(s.cfg.FS, s.zxidPath(basePrefix, z))
-	}
+	err = writeMarker(s.cfg.FS, s.zxidPath(basePrefix, z))
 	for _, old := range olds {
 		if err == nil && old < z {
 			err = s.remove(s.zxidPath(basePrefix, old))

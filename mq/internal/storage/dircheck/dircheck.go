@@ -194,7 +194,7 @@ func isPartition(disk vfs.FS, dir string) bool {
 	if err != nil || slices.Contains(names, partition.MarkerFile) {
 		return true
 	}
-	return slices.Contains(names, partition.LogDir) && !partition.OnlyForeign(disk, dir)
+	return partition.HasLog(disk, dir)
 }
 
 // list returns the paths in a directory that overlap the scope, and for whose names named returns true.

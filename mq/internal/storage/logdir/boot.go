@@ -3,6 +3,7 @@ package logdir
 import (
 	"errors"
 	"io/fs"
+	"os"
 
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
@@ -35,7 +36,7 @@ func (d *Dir) loadBoot() {
 // not gone down, and the disk has neither failed nor been mounted anew.
 func (d *Dir) PageCacheSurvived() bool { return d.pageCacheSurvived }
 
-// NoteBoot records durably the boot during which partitions are written from now on. The broker calls it before the
+// NoteBoot records the boot during which partitions are written from now on. The broker calls it before the
 // first append, but after it has left the ISRs of the replicas that may have lost records. If it crashes before that,
 // the next start must find the old boot and leave them.
 func (d *Dir) NoteBoot() error {
@@ -50,13 +51,23 @@ func (d *Dir) NoteBoot() error {
 	if err := d.noteMount(); err != nil {
 		return err
 	}
-	if err := vfs.WriteFile(d.fs, d.name(bootFile), []byte(boot)); err != nil {
+	if err := d.writeBoot(boot); err != nil {
 		return err
 	}
 	if d.writeFailed.Load() { // NoteFailedWrite may have removed the file before it was written here
 		return d.forgetBoot()
 	}
 	return nil
+}
+
+// writeBoot does not sync. Whatever loses or tears the file has also emptied the page cache, which a wrong file says.
+func (d *Dir) writeBoot(boot string) error {
+	f, err := d.fs.OpenFile(d.name(bootFile), os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = f.WriteAt([]byte(boot), 0)
+	return errors.Join(err, f.Close())
 }
 
 func (d *Dir) noteMount() error {

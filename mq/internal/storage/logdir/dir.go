@@ -64,6 +64,7 @@ type Dir struct {
 	pageCacheSurvived bool
 	lockID            string // see mountid.File; empty unless the disk is the operating system's
 	mount             string // see mountid.ID
+	topicsDurable     bool   // topicsDir was made durable at the start
 	bootRecorded      bool   // the files boot and mount are up to date
 	aside             *setaside.Store
 	flusher           *wal.Flusher
@@ -138,7 +139,7 @@ func (d *Dir) open(cfg *brokercfg.Config, fresh zklayout.ID) (err error) {
 	}()
 
 	d.log = cfg.Logger
-	if err := cmp.Or(refuseUnfinished(d.fs, d.dir), d.makeDir(cfg.Logger)); err != nil {
+	if err := cmp.Or(refuseUnfinished(d.fs, d.dir), d.makeDir(cfg)); err != nil {
 		return err
 	}
 	if d.lock, err = vfs.Lock(d.fs, d.name(lockFile)); err != nil {
@@ -175,13 +176,16 @@ func (d *Dir) prepare(cfg *brokercfg.Config, fresh zklayout.ID) (err error) {
 	}
 
 	d.flusher = wal.NewFlusher(0)
-	if plain == vfs.OS {
+	if !vfs.InMemory(plain) {
 		if err := d.fs.MkdirAll(d.name(topicsDir), 0o700); err != nil {
 			return err
 		}
 		if err := vfs.SyncDir(d.fs, d.dir); err != nil { // makeDir has synced the directories above
 			return err
 		}
+		d.topicsDurable = true
+	}
+	if plain == vfs.OS {
 		d.bulkFS = bulkio.Open(d.dir)
 		d.fs = d.reserve.guard(d.condition.watchShared(d.bulkFS))
 		d.flusher.SetNewLogsMax(descriptors.Burst())
@@ -193,14 +197,19 @@ func (d *Dir) prepare(cfg *brokercfg.Config, fresh zklayout.ID) (err error) {
 
 // makeDir creates the directory. In a new one that is world-writable, as the volumes of containers are, the broker uses
 // a subdirectory of its own, and keeps it even if the mode changes.
-func (d *Dir) makeDir(log *slog.Logger) error {
-	if err := vfs.MakeDir(d.fs, d.dir); err != nil {
+func (d *Dir) makeDir(cfg *brokercfg.Config) error {
+	disk := d.fs
+	root := filepath.Dir(d.dir)
+	if cfg.Owner.Cluster && cfg.Owner.Root == root {
+		disk = below{disk, root} // the cluster's ensemble has made the root durable
+	}
+	if err := vfs.MakeDir(disk, d.dir); err != nil {
 		return err
 	}
 	if err := opendir.Check(d.fs, d.dir, isOwnName); err != nil {
 		return err
 	}
-	opendir.Warn(d.fs, d.dir, log)
+	opendir.Warn(d.fs, d.dir, cfg.Logger)
 
 	names, err := d.fs.ReadDir(d.dir)
 	if err != nil || slices.Contains(names, identityFile) {

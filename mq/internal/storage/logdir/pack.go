@@ -60,22 +60,24 @@ func (d *Dir) markPacked() bool {
 
 // logs returns the file system that partitions use.
 func (d *Dir) logs() vfs.FS {
-	if d.bulkFS == nil {
+	if !d.topicsDurable {
 		return d.fs
 	}
-	return belowTopics{d.fs, filepath.Clean(d.dir)}
+	return below{d.fs, filepath.Clean(d.name(topicsDir))}
 }
 
-// belowTopics is a file system that skips syncs of the data directory itself. Each new partition would ask for one,
-// although topicsDir is durable there already.
-type belowTopics struct {
+// below is a file system for the files in a durable directory. It skips the syncs of that directory's ancestors, which
+// vfs.MakeDir asks for.
+type below struct {
 	vfs.FS
-	dir string
+	durable string
 }
 
-func (b belowTopics) SyncDir(name string) error {
-	if name == b.dir {
-		return nil
+func (b below) SyncDir(name string) error {
+	for dir := b.durable; dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
+		if name == filepath.Dir(dir) {
+			return nil
+		}
 	}
 	return b.FS.SyncDir(name)
 }

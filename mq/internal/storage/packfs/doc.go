@@ -1,6 +1,6 @@
 // Package packfs keeps the directories of small partitions in one journal.
 //
-// A replica with files of its own costs five inodes and some ten syncs for its first record, and some forty system
+// A replica with files of its own costs five inodes and five syncs for its first record, and some forty system
 // calls at a start after a kill. That is most of the work of a broker with thousands of nearly empty partitions. An
 // [FS] holds such directories in memory, and appends every change to one wal.Log, whose syncs they share. Packages
 // partition and wal see the same files either way.

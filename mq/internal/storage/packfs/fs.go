@@ -149,6 +149,7 @@ func (f *FS) Remove(name string) error {
 // beforeRemoval syncs the journal before a parent or a marker file is removed from the disk. Otherwise a crash could
 // bring back a packed directory whose drop was not durable yet.
 func (f *FS) beforeRemoval(at place) error {
+	f.forgetCreation(at)
 	if at.depth == 1 || at.inside == f.cfg.MarkerFile {
 		return f.journal.flush()
 	}
@@ -191,6 +192,10 @@ func (f *FS) MkdirAll(name string, perm fs.FileMode) error {
 		return pathError("mkdir", name, at.dir.mkdirAll(at.inside))
 	}
 	err := f.disk.MkdirAll(name, perm)
+	if err == nil && at.depth >= 2 {
+		f.noteMkdirAll(at)
+		return nil
+	}
 	for ; at.depth > 0; at.name, at.depth = path.Dir(at.name), at.depth-1 {
 		f.noteDiskChange(at)
 	}

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"io/fs"
 	"path"
+	"strings"
 	"sync/atomic"
 )
 
@@ -15,12 +16,14 @@ type parent struct {
 	// changes counts the changes of its entries on the disk, and synced those that are durable. Every new directory
 	// syncs all its ancestors, and the counts let syncParent skip the needless syncs.
 	changes, synced atomic.Uint64
+	syncing         ioMutex // held during a sync, which the callers that wait may share
+	created         bool    // its creation on the disk has been counted as a change of the root; guarded by FS.mu
 }
 
 func (f *FS) parentLocked(name string) *parent {
 	p := f.mu.parents[name]
 	if p == nil {
-		p = &parent{packed: map[string]struct{}{}}
+		p = &parent{packed: map[string]struct{}{}, syncing: make(ioMutex, 1)}
 		p.changes.Store(1) // the last process may have left an unsynced change
 		f.mu.parents[name] = p
 	}
@@ -69,6 +72,29 @@ func (f *FS) noteDiskChange(at place) {
 	}
 }
 
+// noteMkdirAll notes the names that a successful MkdirAll two or more levels below the root may have added. Only the
+// first one in a parent can have created that parent.
+func (f *FS) noteMkdirAll(at place) {
+	name, _, _ := strings.Cut(at.name, "/")
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	p := f.parentLocked(name)
+	p.changes.Add(1)
+	if !p.created {
+		p.created = true
+		f.parentLocked(".").changes.Add(1)
+	}
+}
+
+// forgetCreation is called before a name is removed from the disk. A parent of that name may then be created again.
+func (f *FS) forgetCreation(at place) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if p := f.mu.parents[at.name]; p != nil {
+		p.created = false
+	}
+}
+
 func (f *FS) syncParent(name string) error {
 	f.mu.Lock()
 	p := f.parentLocked(name)
@@ -77,6 +103,13 @@ func (f *FS) syncParent(name string) error {
 	if err := f.journal.sync(p.lastKey.Load()); err != nil || p.synced.Load() >= changes {
 		return err
 	}
+
+	p.syncing.lock()
+	defer p.syncing.unlock()
+	if p.synced.Load() >= changes {
+		return nil
+	}
+	changes = p.changes.Load()
 	err := f.disk.SyncDir(f.path(name))
 	if errors.Is(err, fs.ErrNotExist) && p.lastKey.Load() > 0 { // all its entries have been in the journal
 		err = nil

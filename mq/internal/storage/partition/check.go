@@ -15,7 +15,7 @@ import (
 // changes nothing. replicated is the high watermark that the broker has saved, which the log must reach; 0 if unknown.
 func Check(fsys vfs.FS, dir string, replicated int64, checked func(path, summary string, err error)) {
 	name := filepath.Join(dir, metaFile)
-	b, err := vfs.ReadFile(fsys, name, smallFileMax)
+	b, _, err := readMetaFile(fsys, dir, [16]byte{})
 	var m meta
 	if err == nil {
 		m, err = decodeMeta(b)

@@ -42,8 +42,9 @@ func (c *checkpointFiles) read(name string) (*state, error) {
 }
 
 // write stores b, the encoded state at end, as the newest checkpoint. The previous one becomes the older one.
-func (c *checkpointFiles) write(b []byte, end int64) error {
-	fsys := c.dir.cfg.FS
+func (c *checkpointFiles) write(b []byte, end int64) error { return c.writeOn(c.dir.cfg.FS, b, end) }
+
+func (c *checkpointFiles) writeOn(fsys vfs.FS, b []byte, end int64) error {
 	if c.newestEnd >= 0 && c.newestEnd != end {
 		err := fsys.Rename(c.dir.path(stateFile), c.dir.path(oldStateFile))
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -97,14 +98,23 @@ func (cp *Checkpointer) appended(bytes int64) {
 // makeDue records that the state differs from the last checkpoint even without an append. The caller holds changeMu.
 func (cp *Checkpointer) makeDue() { cp.sinceCheckpoint = max(cp.sinceCheckpoint, 1) }
 
-// writeLast leaves a checkpoint at the end of a log that has been closed.
+// writeLast leaves a checkpoint at the end of a log that has been closed. The caller then writes the meta file.
 func (cp *Checkpointer) writeLast() error {
 	st := cp.live.state
-	if cp.files.newestEnd == st.end && cp.sinceCheckpoint == 0 {
+	if cp.files.newestEnd != st.end {
+		// One sync of the directory serves both files. If a crash keeps only meta, Open sees that the ends differ.
+		return cp.files.writeOn(withoutDirSync{cp.store.cfg.FS}, st.encode(), st.end)
+	}
+	if cp.sinceCheckpoint == 0 {
 		return nil
 	}
 	return cp.files.write(st.encode(), st.end)
 }
+
+// withoutDirSync is a file system for a change whose directory the caller syncs later.
+type withoutDirSync struct{ vfs.FS }
+
+func (withoutDirSync) SyncDir(string) error { return nil }
 
 // readState returns a checkpoint as a state to which batches can be applied, or nil if the file does not exist.
 func (cp *Checkpointer) readState(name string) (*state, error) {

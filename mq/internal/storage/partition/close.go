@@ -1,6 +1,9 @@
 package partition
 
-import "github.com/vivarium-go/vivarium/wal"
+import (
+	"github.com/vivarium-go/vivarium/wal"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
 
 // shut closes the partition to all calls, and waits for the work under way, so that the caller is its only user. It
 // returns the log, or nil if that was not open. ok is false if the partition was shut before.
@@ -41,7 +44,11 @@ func (p *Partition) Close() error {
 
 	m := p.store.meta
 	m.dirty, m.end, m.logStart = false, p.live.state.end, p.live.logStart.Load()
-	return p.store.writeMeta(m)
+	if err := vfs.WriteFile(p.store.cfg.FS, p.store.dir.path(metaFile), m.encode()); err != nil {
+		return err
+	}
+	// A crash may bring newFile back. That is harmless, since only the dirty flag and the end have changed.
+	return removeFile(p.store.cfg.FS, p.store.dir.path(newFile))
 }
 
 // Abort closes the log and leaves the files as a kill would. It is also for a partition whose disk has failed. It may

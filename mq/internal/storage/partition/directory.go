@@ -33,10 +33,10 @@ func removeFile(fsys vfs.FS, name string) error {
 	return nil
 }
 
-// isOwnFile reports whether a partition may have a file of this name beside its log.
+// isOwnFile reports whether a partition may have a file of this name, in its log or beside it.
 func isOwnFile(name string) bool {
-	own := []string{metaFile, stateFile, oldStateFile, inheritedFile, agesFile, DamagedFile, packfs.MarkerTempName}
-	return name == keysFile || slices.Contains(own, sweep.WithoutTemp(name))
+	own := []string{metaFile, newFile, stateFile, oldStateFile, inheritedFile, agesFile, DamagedFile, packfs.MarkerTempName}
+	return name == keysFile || sweep.LogFile(name) || slices.Contains(own, sweep.WithoutTemp(name))
 }
 
 // Remove permanently deletes a partition's directory, which must not be open. The caller must know that the files are
@@ -50,6 +50,15 @@ func Remove(fsys vfs.FS, dir string) error {
 		return err
 	}
 	return vfs.SyncDir(fsys, filepath.Dir(dir))
+}
+
+// HasLog reports whether a partition's directory has files of a log, or may have.
+func HasLog(fsys vfs.FS, dir string) bool {
+	names, err := fsys.ReadDir(filepath.Join(dir, logDir))
+	if err != nil {
+		return !errors.Is(err, fs.ErrNotExist)
+	}
+	return slices.ContainsFunc(names, sweep.LogFile)
 }
 
 // OnlyForeign reports whether a directory has foreign files and none of a partition, as Remove may leave it.

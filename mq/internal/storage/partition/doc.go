@@ -34,6 +34,7 @@
 //
 //	meta        topic id, log start offset, whether the log may be ahead of state,
 //	            how far it is compacted
+//	new         empty: meta still has its first content, which may not be synced
 //	state       checkpoint of the state at some offset; state.old the one before
 //	producers   what batches below some offset said of their producers, if the log
 //	            was copied or cut after they were deleted

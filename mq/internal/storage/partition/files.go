@@ -18,6 +18,7 @@ const LogDir = logDir
 // Names in a partition's directory.
 const (
 	metaFile     = "meta"
+	newFile      = "new" // see first_meta.go
 	stateFile    = "state"
 	oldStateFile = "state.old"
 	logDir       = "log"

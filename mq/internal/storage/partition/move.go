@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/vivarium-go/vivarium/internal/storage/sweep"
 	"github.com/vivarium-go/vivarium/wal"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
@@ -186,8 +185,7 @@ func (m *move) copyOthers(dir string) error {
 		return err
 	}
 	for _, name := range names {
-		own := isOwnFile(name) || sweep.LogFile(name)
-		if !own || slices.Contains([]string{".seg", ".idx", ".tmp"}, filepath.Ext(name)) {
+		if !isOwnFile(name) || slices.Contains([]string{".seg", ".idx", ".tmp"}, filepath.Ext(name)) {
 			continue
 		}
 		data, err := vfs.ReadFile(m.from.cfg.FS, filepath.Join(m.from.path(dir), name), stateFileMax)

@@ -92,7 +92,7 @@ func Open(cfg Config) (*Partition, error) {
 
 // load reads the meta file, and then the checkpoint or the log.
 func (p *Partition) load() error {
-	b, err := vfs.ReadFile(p.store.cfg.FS, p.store.dir.path(metaFile), smallFileMax)
+	b, derived, err := readMetaFile(p.store.cfg.FS, p.store.cfg.Dir, p.store.cfg.TopicID)
 	if errors.Is(err, fs.ErrNotExist) {
 		// The meta file is created before the log, and removed after it.
 		if names, err := p.store.cfg.FS.ReadDir(p.store.dir.path(logDir)); err == nil && slices.ContainsFunc(names, sweep.LogFile) {
@@ -112,6 +112,13 @@ func (p *Partition) load() error {
 		return fmt.Errorf("%w: %x, not %x", ErrTopicID, m.topicID, p.store.cfg.TopicID)
 	}
 
+	if derived {
+		if err := p.store.storeMeta(m); err != nil && !vfs.Exhausted(err) {
+			return err
+		}
+	}
+
+	p.store.found = true
 	p.store.meta, p.store.dirExists, p.unclean = m, true, m.dirty
 	p.store.dirty.Store(m.dirty)
 	p.store.erased.Store(m.erased)

@@ -121,6 +121,10 @@ func (s *Salvage) readMeta() (closed bool, err error) {
 	if err != nil {
 		return false, err
 	}
+	first, derived, _ := readMetaFile(s.cfg.FS, s.cfg.Dir, s.cfg.TopicID) // errors show below
+	if derived && correctOneByte(b) == nil {                              // no crash leaves one wrong byte, so that is reported
+		b = first
+	}
 	if s.resume(b) {
 		s.noteDamage(metaFile, "an earlier repair was interrupted")
 		return !s.meta.dirty, nil
@@ -321,7 +325,7 @@ func (s *Salvage) repairLog(backupPath func(name string) string) error {
 	if err := s.backUp(metaFile, backupPath); err != nil {
 		return err
 	}
-	if err := vfs.WriteFile(s.cfg.FS, s.path(metaFile), s.encodeBegun()); err != nil {
+	if err := replaceMeta(s.cfg.FS, s.cfg.Dir, s.encodeBegun()); err != nil {
 		return err
 	}
 	cfg := wal.RepairConfig{FS: s.cfg.FS, Put: s.newBatches, Keep: func(key uint64) bool { return !s.drop[key] }}

@@ -18,6 +18,7 @@ type logStore struct {
 	cfg      Config // relocate changes Dir, FS, Pack and Flusher
 	dir      directory
 	inMemory bool
+	found    bool // Open has found the partition's files; constant afterwards
 	settings atomic.Pointer[Settings]
 	live     *liveState
 
@@ -34,7 +35,7 @@ type logStore struct {
 	fresh     bool        // the wal is new, and has yet to be reset to the log end
 	dirty     atomic.Bool // meta says that the log may have changed; Cold reads it without the lock
 
-	// changeMu guards meta until dirty is set, and then upkeepMu does. To read meta.compacted, upkeepMu always suffices.
+	// changeMu guards meta until dirty is set, and then upkeepMu does. To read meta.compacted, upkeepMu suffices.
 	meta   meta
 	erased atomic.Int64 // a copy of meta.erased
 
@@ -76,21 +77,45 @@ func (ls *logStore) markDirty() error {
 	return err
 }
 
+// createDir creates the directories of a partition that is about to take size bytes. The log's directory becomes
+// durable with the meta file, and so does a packed directory. The caller holds changeMu.
+func (ls *logStore) createDir(size int) error {
+	packed, err := ls.cfg.Pack.Add(ls.cfg.Dir, size)
+	if err != nil {
+		return err
+	}
+	ls.packed.Store(packed)
+	if packed == nil {
+		if err := vfs.MakeDir(ls.cfg.FS, ls.cfg.Dir); err != nil {
+			return err
+		}
+	}
+	if err := ls.cfg.FS.MkdirAll(ls.dir.path(logDir), 0o700); err != nil {
+		return err
+	}
+	ls.fresh = true
+
+	isFirstAppend := size > 0 && ls.live.leo.Load() == 0
+	derivable := ls.meta == meta{topicID: ls.cfg.TopicID} // a follower may have taken over its leader's Erased
+	if packed != nil || !isFirstAppend || !derivable {
+		return nil
+	}
+	if err := ls.dir.beginMeta(); err != nil {
+		return err
+	}
+	ls.meta.dirty = true
+	ls.dirExists = true
+	ls.dirty.Store(true)
+	return nil
+}
+
 // prepareWrite returns the log, ready for a change that appends size bytes. It creates the directory if there is none,
 // and sets the meta file's dirty flag. The caller holds changeMu.
 func (ls *logStore) prepareWrite(size int) (*wal.Log, error) {
 	if !ls.dirExists {
-		packed, err := ls.cfg.Pack.Add(ls.cfg.Dir, size)
-		if err != nil {
+		if err := ls.createDir(size); err != nil {
 			return nil, err
 		}
-		ls.packed.Store(packed)
-		if packed == nil { // a packed directory becomes durable with its first file
-			if err := vfs.MakeDir(ls.cfg.FS, ls.cfg.Dir); err != nil {
-				return nil, err
-			}
-		}
-		ls.fresh = true
 	}
 
 	if !ls.dirty.Load() {
@@ -153,7 +178,8 @@ const preallocateBytes = 256 << 10
 func (ls *logStore) openLog(at *Config) (*wal.Log, error) {
 	cfg := wal.Config{FS: at.FS, SegmentBytes: ls.segmentBytes(ls.settings.Load()), Flusher: at.Flusher, Logger: ls.cfg.Logger, NoLock: true}
 	cfg.Clock = ls.cfg.Clock
-	cfg.ParentDurable = true // the directory is durable by the time that it has a meta file, or a move begins
+	cfg.ParentDurable = true   // the directory is durable by the time that it has a meta file, or a move begins
+	cfg.DirDurable = !ls.found // createDir and a move see to that
 	if !ls.inMemory {
 		cfg.PreallocateBytes = preallocateBytes
 	}
@@ -199,7 +225,7 @@ func (ls *logStore) segmentBytes(s *Settings) int64 {
 
 // storeMeta replaces the meta file.
 func (ls *logStore) storeMeta(m meta) error {
-	return vfs.WriteFile(ls.cfg.FS, ls.dir.path(metaFile), m.encode())
+	return replaceMeta(ls.cfg.FS, ls.cfg.Dir, m.encode())
 }
 
 // writeMeta replaces the meta file and ls.meta. The caller holds upkeepMu, and also changeMu unless dirty is set.

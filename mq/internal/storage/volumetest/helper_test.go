@@ -2,6 +2,8 @@ package volumetest
 
 import (
 	"context"
+	"io/fs"
+	"path/filepath"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -13,9 +15,11 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+var models = map[string]vfs.NameSync{"unix": vfs.NamesByDir, "windows": vfs.NamesByRename, "shared": vfs.NamesByFile}
+
 // onEachModel runs a test in virtual time, on each of package vfs's models of a system.
 func onEachModel(t *testing.T, test func(t *testing.T, model vfs.NameSync)) {
-	for name, model := range map[string]vfs.NameSync{"unix": vfs.NamesByDir, "windows": vfs.NamesByRename, "shared": vfs.NamesByFile} {
+	for name, model := range models {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { test(t, model) })
 		})
@@ -26,6 +30,19 @@ func onEachModel(t *testing.T, test func(t *testing.T, model vfs.NameSync)) {
 type realDisk struct{ vfs.FS }
 
 func (d realDisk) Boot() string { return vfs.Boot(d.FS) }
+
+// OpenFile keeps the megabytes of a reserve off the disk, or each image of a crash would copy them.
+func (d realDisk) OpenFile(name string, flag int, perm fs.FileMode) (vfs.File, error) {
+	f, err := d.FS.OpenFile(name, flag, perm)
+	if err == nil && filepath.Base(name) == "reserve" {
+		return discardingFile{f}, nil
+	}
+	return f, err
+}
+
+type discardingFile struct{ vfs.File }
+
+func (discardingFile) WriteAt(p []byte, _ int64) (int, error) { return len(p), nil }
 
 // bus is a cluster of one broker and one server, with a client.
 type bus struct {
