@@ -158,6 +158,9 @@ func (c *compaction) scanKeys(keysMax int) error {
 
 	older := c.lastBatches.older()
 	err = c.each(c.from, func(h *batch.Header, _ []byte) (bool, error) {
+		if h.BaseOffset >= dirty { // it follows a gap, and has been seen above
+			return false, nil
+		}
 		older.see(h)
 		return h.NextOffset() < dirty, nil
 	})
@@ -272,6 +275,9 @@ func splitsByAge(segments []wal.SegmentInfo, span int64) (splits []int64) {
 // reduce returns a batch without the removed records, or nil to remove the whole batch.
 func (c *compaction) reduce(h *batch.Header, b []byte) []byte {
 	needsHeader := h.LeaderEpoch != c.epoch || c.lastBatches.has(h) || h.BaseOffset == c.lastBase
+	if h.BaseOffset >= c.keysScannedTo && h.BaseSequence >= 0 {
+		needsHeader = true // lastBatches has not seen it, and it may be among its producer's last ones
+	}
 	c.epoch = h.LeaderEpoch
 	if h.IsControl() && !needsHeader && c.dropsMarker(h) {
 		return nil
