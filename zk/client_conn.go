@@ -228,6 +228,9 @@ func (cn *clientConn) keepAlive(ctx context.Context) {
 	defer probe.Stop()
 	pace, stretched := memnet.Pace(cn.c.cfg.Network), false
 	pace.Enlist(cn.c.SessionID())
+	grace := memnet.GraceOf(cn.c.cfg.Network)
+	grace.Connected(cn.c.SessionID())
+	defer grace.Disconnected(cn.c.SessionID())
 
 	// These times are ages of the connection: at the last ping, at the last read before a probe began, and at the end
 	// of a test's idle period.
@@ -241,7 +244,7 @@ func (cn *clientConn) keepAlive(ctx context.Context) {
 		case <-t.C:
 		}
 		now := cn.age()
-		if stretched { // in a test whose servers were silent for as long as this client
+		if stretched || grace.Holds() { // in a test whose servers have not counted this silence either
 			resumedAt = now
 		}
 		unheard := time.Duration(now - max(cn.lastRead.Load(), resumedAt))

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
@@ -50,12 +51,13 @@ func (cn *clientConn) leaseAge(now, floor int64) time.Duration {
 func (cn *clientConn) startLeases(asked int64, body *jute.Reader) error {
 	cn.lease.origin = asked
 	cn.lease.enabled = cn.extendLease(body)
-	if cn.leaseAge(cn.age(), 0) >= cn.timeout/2 {
+	timeout := memnet.GraceOf(cn.c.cfg.Network).Extend(cn.timeout)
+	if cn.leaseAge(cn.age(), 0) >= timeout/2 {
 		if err := cn.awaitLease(); err != nil {
 			return fmt.Errorf("first lease: %w", err)
 		}
 	}
-	if cn.leaseAge(cn.age(), 0) >= 2*cn.timeout/3 {
+	if cn.leaseAge(cn.age(), 0) >= 2*timeout/3 {
 		return errLeaseOver
 	}
 	return nil

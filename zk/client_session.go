@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/loglimit"
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/internal/base/nowait"
 	"github.com/vivarium-go/vivarium/internal/base/redial"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
@@ -238,6 +239,7 @@ func (c *Client) connect(ctx context.Context, server string, wait *time.Duration
 // connectAs is connect with one SASL login, which may be nil.
 func (c *Client) connectAs(ctx context.Context, server string, login *SASLLogin, wait *time.Duration) (*clientConn, error) {
 	timeout := max(c.SessionTimeout()/time.Duration(len(c.cfg.Servers)), 10*time.Millisecond)
+	timeout = memnet.GraceOf(c.cfg.Network).Extend(timeout)
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	plain, err := redial.Dial(ctx, c.cfg.Network.DialContext, server)

@@ -5,11 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/inject"
 	"github.com/vivarium-go/vivarium/internal/testtools/stacks"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
@@ -65,25 +65,15 @@ func Run(t *testing.T, cfg Config, round func(t *testing.T, r *Round)) {
 		seed := uint64(i + 1)
 		passed := t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			defer tolerateLeftGoroutines(t)
-			synctest.Test(t, func(t *testing.T) { runRound(t, cfg, seed, round) })
+			synctest.Test(t, func(t *testing.T) {
+				inject.WatchCrashTest(t.Name())
+				runRound(t, cfg, seed, round)
+			})
 		})
 		if !passed {
 			return
 		}
 	}
-}
-
-// tolerateLeftGoroutines recovers from the panic of a bubble that ends with blocked goroutines. They are no mistake of
-// the service: a real crash would have ended them, and a client without a network may wait for ever.
-func tolerateLeftGoroutines(t *testing.T) {
-	reason := recover()
-	if reason == nil {
-		return
-	}
-	if !strings.Contains(fmt.Sprint(reason), "blocked goroutines remain") {
-		panic(reason)
-	}
-	t.Log("crashtest: some goroutines outlive the round, and stay blocked")
 }
 
 // runRound runs one seed inside its bubble.

@@ -10,6 +10,9 @@
 // Brokers and their ensemble are in this process and in memory, and end with the test. A method that fails ends the
 // test, and says what it found instead. See [the page on testing].
 //
+// [Cluster.For] binds a cluster to a subtest, and [StartShared] starts one in TestMain for all tests. [KafkaDefaults]
+// suits tests that were written for Apache Kafka.
+//
 // # Faults
 //
 //   - Requests: [Cluster.Inject] fails, delays, holds, drops or rewrites them, or loses their responses.
@@ -22,8 +25,8 @@
 // # Other clients
 //
 // A client whose dialer can be set reaches the brokers through Cluster.Network.DialContext. Any other, also in another
-// process, needs [RealPorts]. Inside a testing/synctest bubble kafka-go works, and so does franz-go with go test -tags
-// synctests; sarama does not. [MaxVersions] makes the brokers look like an older Kafka.
+// process, needs [RealPorts]. Inside a testing/synctest bubble kafka-go works, and so does franz-go 1.21 or newer with
+// go test -tags synctests; sarama does not. [MaxVersions] makes the brokers look like an older Kafka.
 //
 // [Cluster.MQTT], [Cluster.AMQP] and [Cluster.STOMP] add gateways for those protocols, on the same terms, and
 // [Cluster.AMQPURL] stands in for a RabbitMQ.
@@ -34,7 +37,7 @@
 // down, so that time.Sleep can pass a week in a second or two. A write or a fault restores them at once.
 //
 // A goroutine that waits for a mutex or a socket stops a bubble's time. That goroutine and the cure are printed after
-// about 10 s of real time, and after 45 s more the test binary ends, once no other test runs.
+// about 10 s of real time.
 //
 // [the page on testing]: https://github.com/vivarium-go/vivarium/blob/main/mq/docs/guides/testing.md
 package mqtest

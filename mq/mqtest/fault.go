@@ -258,7 +258,7 @@ func (h hook) faultFor(in *intercept.Request) responder {
 		r.refuse = func(code mq.Error) kmsg.Response {
 			resp, err := f.refusal(&r, code).Refuse(r.Body, r.serve)
 			if err != nil {
-				h.c.t.Errorf("%s cannot fail version %d of %v: %v", hit.Name, r.Body.GetVersion(), &r, err)
+				hit.Errorf("%s cannot fail version %d of %v: %v", hit.Name, r.Body.GetVersion(), &r, err)
 			}
 			return resp
 		}
@@ -303,7 +303,7 @@ func (h hook) handle(r *Request, hit *inject.Fault[*Request, Fault]) kmsg.Respon
 			responses <- serve(req)
 		case resp := <-done:
 			if resp != nil && resp.Key() != key {
-				h.c.t.Errorf("%s: Handle returned a %T", hit.Name, resp)
+				hit.Errorf("%s: Handle returned a %T", hit.Name, resp)
 				return nil
 			}
 			return resp

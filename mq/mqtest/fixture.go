@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/internal/testtools/inject"
 	"github.com/vivarium-go/vivarium/mq"
 )
@@ -33,10 +33,16 @@ func (c *Cluster) ownClient(ctx context.Context) (*mq.Client, error) {
 		return client, nil
 	}
 	client, err := c.ConnectWith(ctx, mq.ClientConfig{ClientID: ownClientID, Network: c.Network.Host(ownClientID)})
-	if err == nil && !c.client.CompareAndSwap(nil, client) {
+	if err != nil {
+		return nil, err
+	}
+
+	if c.client.CompareAndSwap(nil, client) {
+		c.owner.OnClose(func() { _ = client.Close() }) // its brokers are gone
+	} else {
 		_ = client.Close()
 	}
-	return c.client.Load(), err
+	return c.client.Load(), nil
 }
 
 // mustDo runs one step with the client of the fixtures and checks, and ends the test if it fails.
@@ -57,19 +63,7 @@ func (c *Cluster) mustDo(what string, step func(ctx context.Context, client *mq.
 func (c *Cluster) await(what string, check func(ctx context.Context, client *mq.Client) error) {
 	c.t.Helper()
 	c.mustDo(fmt.Sprintf("waited %v for %s", c.patience(), what), func(ctx context.Context, client *mq.Client) error {
-		var last error
-		for polls := 1; ; polls++ {
-			err := check(ctx, client)
-			if err == nil {
-				return nil
-			}
-			if deadline, _ := ctx.Deadline(); last == nil || time.Now().Before(deadline) { // a later error is only the deadline's
-				last = err
-			}
-			if retry.Sleep(ctx, inject.Poll.Delay(polls)) != nil {
-				return last
-			}
-		}
+		return inject.Await(ctx, memnet.Pace(c.Network), inject.RequestPeriod, func() error { return check(ctx, client) })
 	})
 }
 

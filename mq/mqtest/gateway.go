@@ -116,7 +116,7 @@ func startGateway[Config any, G gateway](c *Cluster, start func(context.Context,
 	if err != nil {
 		c.t.Fatalf("mqtest: %v", err)
 	}
-	c.t.Cleanup(func() { _ = g.Close() }) // its brokers may be gone
+	c.closeWithTest(g)
 	for err := g.Health(); err != nil; err = g.Health() {
 		if retry.Sleep(ctx, 2*time.Millisecond) != nil {
 			c.t.Fatalf("mqtest: waited %v for the gateway: %v", c.patience(), err)

@@ -3,28 +3,25 @@ package mqtest
 import (
 	"cmp"
 	"context"
+	"errors"
+	"fmt"
 	"log/slog"
-	"reflect"
 	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
-	"testing"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/internal/base/pause"
-	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/testtools/inject"
-	"github.com/vivarium-go/vivarium/internal/testtools/testwatch"
 	"github.com/vivarium-go/vivarium/mq"
-	"github.com/vivarium-go/vivarium/mq/internal/api/intercept"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// Cluster is a test's cluster. Call its methods only from the goroutine of the test or of a subtest, or from
-// Fault.Handle. A method that fails ends the subtest that has called it, even a parallel one.
+// Cluster is a test's cluster. A method that fails ends that test, so call the methods only from its goroutine, or from
+// Fault.Handle. A subtest gets a Cluster of its own from [Cluster.For].
 type Cluster struct {
 	*mq.Cluster
 	// Network is what everything runs on: broker N is the host mq-N, server N of the ensemble the host zk-N, and
@@ -33,101 +30,22 @@ type Cluster struct {
 	// Patience is how long each method may take or wait; inside a synctest bubble it is virtual time. 0: 30 s.
 	Patience time.Duration
 
-	t      testing.TB
+	t    inject.Test
+	undo *inject.Undo // nil unless the Cluster is a result of For
+	*common
+}
+
+// common is what a Cluster shares with the results of For.
+type common struct {
+	owner  *inject.Owner
 	log    *slog.Logger
 	client atomic.Pointer[mq.Client] // of the fixtures and checks; connected at first use
-	// faults and fetchEnders are pointers so that a Cluster stays comparable.
-	faults *inject.Set[*Request, Fault]
+	faults inject.Set[*Request, Fault]
 	// fetchEnders maps a broker's id to the function that ends its waiting fetches.
-	fetchEnders *sync.Map
+	fetchEnders sync.Map
 	gateways    gatewayCounts
+	missing     missingTopics
 }
-
-// realPorts is a sentinel for ClusterConfig.Network. Start takes only configurations, so an option is a configuration
-// with a sentinel in that field, which configOf removes.
-type realPorts struct{ mq.Network }
-
-// RealPorts is the option of Start that gives brokers and servers TCP ports of 127.0.0.1, for code that takes only
-// addresses and for other processes:
-//
-//	c := mqtest.Start(t, mqtest.RealPorts()) // or Start(t, cfg, mqtest.RealPorts())
-//	brokers := c.Addrs()
-//
-// A broker keeps its port when it restarts. All faults work as before, and such clients are the host "" of Network. It
-// cannot be used inside a synctest bubble.
-func RealPorts() mq.ClusterConfig { return mq.ClusterConfig{Network: realPorts{}} }
-
-// options are what RealPorts and MaxVersions ask for.
-type options struct {
-	realPorts bool
-	versions  *versionLimits // nil: none
-}
-
-// configOf returns the first configuration that is more than an option, and the options of all.
-func configOf(all []mq.ClusterConfig) (cfg mq.ClusterConfig, opts options) {
-	for _, c := range slices.Backward(all) {
-		switch option := c.Network.(type) {
-		case realPorts:
-			opts.realPorts, c.Network = true, nil
-		case *versionLimits:
-			opts.versions, c.Network = option, nil
-		}
-		if !reflect.ValueOf(c).IsZero() {
-			cfg = c
-		}
-	}
-	return cfg, opts
-}
-
-// Start starts a cluster, by default of three brokers and three servers. A Network in the configuration must be a
-// *zk.MemoryNetwork. Without a Logger a failing test prints the servers' log, and a passing one, with -v, only the
-// first warnings. Leaks that CheckClosed would find are logged too.
-func Start(t testing.TB, cfg ...mq.ClusterConfig) *Cluster {
-	t.Helper()
-	c, opts := configOf(cfg)
-	if opts.versions != nil && opts.versions.lookup == nil {
-		t.Fatalf("mqtest: MaxVersions needs a function")
-	}
-
-	tc := &Cluster{t: inject.Shared{TB: t}, faults: new(inject.Set[*Request, Fault]), fetchEnders: new(sync.Map)}
-	switch n := c.Network.(type) {
-	case nil:
-		tc.Network = zk.NewMemoryNetwork()
-		c.Network = tc.Network
-	case *zk.MemoryNetwork:
-		tc.Network = n
-	default:
-		t.Fatalf("mqtest: Network is a %T, not a *zk.MemoryNetwork; for TCP use RealPorts", n)
-	}
-	inject.Prepare(t, memnet.Of(tc.Network), opts.realPorts)
-	memnet.Attach[intercept.Hook](memnet.Of(tc.Network), hook{tc, opts.versions})
-	testwatch.Watch(t, false)
-	log, mute := testwatch.Logger(t)
-	defer t.Cleanup(mute) // runs first, because the servers' shutdown is not part of the test
-	c.Logger = cmp.Or(c.Logger, log)
-	tc.log = c.Logger
-	ctx, cancel := tc.context()
-	defer cancel()
-	var err error
-	tc.Cluster, err = mq.StartCluster(ctx, c)
-	if err != nil {
-		t.Fatalf("mqtest: %v", err)
-	}
-	t.Cleanup(func() {
-		if client := tc.client.Load(); client != nil {
-			_ = client.Close() // its brokers may be gone
-		}
-		if err := tc.Close(); err != nil {
-			t.Errorf("mqtest: close: %v", err)
-		}
-	})
-	return tc
-}
-
-// CheckClosed fails the test if it starts a cluster, node or broker itself and leaves it running. The error names the
-// line that started it, and it is then closed so that a synctest bubble can end. Call CheckClosed first; it covers the
-// test's goroutine and those that it creates.
-func CheckClosed(t testing.TB) { testwatch.Watch(t, true) }
 
 // context returns the context for one step.
 func (c *Cluster) context() (context.Context, context.CancelFunc) {
@@ -155,13 +73,14 @@ func (c *Cluster) Connect() *mq.Client {
 	if err != nil {
 		c.t.Fatalf("mqtest: connect: %v", err)
 	}
-	c.t.Cleanup(func() { _ = client.Close() }) // its brokers may be gone
+	c.closeWithTest(client)
 	return client
 }
 
 // Kill ends a broker without warning.
 func (c *Cluster) Kill(id int32) {
 	c.t.Helper()
+	c.restartAfterTest(id)
 	if err := c.Cluster.Kill(id); err != nil {
 		c.t.Fatalf("mqtest: kill: %v", err)
 	}
@@ -172,6 +91,7 @@ func (c *Cluster) Stop(id int32) {
 	c.t.Helper()
 	ctx, cancel := c.context()
 	defer cancel()
+	c.restartAfterTest(id)
 	if err := c.Cluster.Stop(ctx, id); err != nil {
 		c.t.Fatalf("mqtest: stop: %v", err)
 	}
@@ -187,23 +107,46 @@ func (c *Cluster) Restart(id int32) {
 	}
 }
 
+// restartAfterTest notes that the test is about to stop a broker.
+func (c *Cluster) restartAfterTest(id int32) {
+	if c.Broker(id) == nil {
+		return
+	}
+	c.undo.Restart(func() {
+		ctx, cancel := c.context()
+		defer cancel()
+		if !slices.Contains(c.IDs(), id) { // the test has removed it
+			return
+		}
+		if err := errors.Join(c.Cluster.Restart(ctx, id), c.Settle(ctx)); err != nil {
+			c.t.Errorf("mqtest: restart after the test: %v", err)
+		}
+	})
+}
+
 // Isolate cuts a broker off from the other brokers and the ensemble. Clients can still reach it.
 func (c *Cluster) Isolate(id int32) {
 	for _, o := range c.IDs() {
 		if o != id {
-			c.Network.Partition(Host(id), Host(o))
+			c.partition(Host(id), Host(o))
 		}
 	}
 	if ens := c.Ensemble(); ens != nil {
 		for _, s := range ens.IDs() {
-			c.Network.Partition(Host(id), "zk-"+strconv.FormatInt(s, 10))
+			c.partition(Host(id), "zk-"+strconv.FormatInt(s, 10))
 		}
 	}
 }
 
+func (c *Cluster) partition(a, b string) {
+	c.Network.Partition(a, b)
+	c.undo.Heal(func() { c.Network.Join(a, b) })
+}
+
 // Heal ends every partition and delay, every fault of a broker's disk, and every injected fault that has an effect.
+// It leaves the faults that an unrelated test has injected.
 func (c *Cluster) Heal() {
-	c.faults.Heal()
+	c.faults.Heal(c.t)
 	c.Network.Heal()
 	for _, id := range c.IDs() {
 		c.HealDisk(id)
@@ -234,7 +177,7 @@ func (c *Cluster) FillDisk(id int32) {
 	c.memoryDisk(id).Fill()
 }
 
-// memoryDisk returns a broker's disk, and ends the test if that is not in memory.
+// memoryDisk returns a broker's disk for a fault, and ends the test if that is not in memory.
 func (c *Cluster) memoryDisk(id int32) *vfs.Mem {
 	c.t.Helper()
 	c.mustHaveBroker(id)
@@ -243,6 +186,7 @@ func (c *Cluster) memoryDisk(id int32) *vfs.Mem {
 	if disk == nil {
 		c.t.Fatalf("mqtest: the disk of broker %d cannot hang or be filled: it is not in memory, since DataDir is set", id)
 	}
+	c.undo.Heal(func() { c.HealDisk(id) })
 	return disk
 }
 
@@ -281,10 +225,13 @@ func (c *Cluster) waitForPartition(what, topic string, partition int32, ok func(
 	c.t.Helper()
 	ctx, cancel := c.context()
 	defer cancel()
-	for !ok() {
-		if retry.Sleep(ctx, 2*time.Millisecond) != nil {
-			c.t.Fatalf("mqtest: waited %v for %s of %s-%d: the leader is %d, and %v are in sync",
-				c.patience(), what, topic, partition, c.Leader(topic, partition), c.InSync(topic, partition))
+	err := inject.Await(ctx, memnet.Pace(c.Network), inject.MemoryPeriod, func() error {
+		if ok() {
+			return nil
 		}
+		return fmt.Errorf("the leader is %d, and %v are in sync", c.Leader(topic, partition), c.InSync(topic, partition))
+	})
+	if err != nil {
+		c.t.Fatalf("mqtest: waited %v for %s of %s-%d: %v", c.patience(), what, topic, partition, err)
 	}
 }

@@ -1,6 +1,7 @@
 package mqtest_test
 
 import (
+	"fmt"
 	"math"
 	"testing"
 	"testing/synctest"
@@ -83,11 +84,11 @@ func TestFailedCheckFailsItsSubtest(t *testing.T) {
 	output := failing.Output(t, func() {
 		c := mqtest.Start(t, single)
 		c.Produce("orders", "tea")
-		t.Run("serial", func(*testing.T) { c.Kill(9) })
+		t.Run("serial", func(t *testing.T) { c.For(t).Kill(9) })
 		for _, topic := range []string{"orders", "bad name"} {
 			t.Run(topic, func(t *testing.T) {
 				t.Parallel()
-				c.Produce(topic, "milk")
+				c.For(t).Produce(topic, "milk")
 				t.Log("written to", topic)
 			})
 		}
@@ -97,4 +98,52 @@ func TestFailedCheckFailsItsSubtest(t *testing.T) {
 	require.Contains(t, output, "--- PASS: "+t.Name()+"/orders")
 	require.Regexp(t, `options_test.go:\d+: mqtest: produce: `, output)
 	require.NotContains(t, output, "written to bad")
+}
+
+func TestUnboundSubtestFailsWithItsMessage(t *testing.T) {
+	output := failing.Output(t, func() {
+		c := mqtest.Start(t, single)
+		t.Run("serial", func(*testing.T) { c.Kill(9) })
+	})
+	require.Contains(t, output, "--- FAIL: "+t.Name()+"/serial")
+	require.Regexp(t, `options_test.go:\d+: mqtest: kill: `, output)
+}
+
+// askFor sends a Metadata request that allows the creation of a topic.
+func askFor(t testing.TB, c *mqtest.Cluster, broker int32, topic string) kmsg.MetadataResponseTopic {
+	req := &kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{{Topic: &topic}}, AllowAutoTopicCreation: true}
+	resp, err := c.Connect().RoundTrip(t.Context(), broker, req)
+	require.NoError(t, err)
+	return resp.(*kmsg.MetadataResponse).Topics[0]
+}
+
+func TestKafkaDefaults(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := mqtest.Start(t, mqtest.KafkaDefaults())
+		for _, id := range c.IDs() {
+			topic := askFor(t, c, id, fmt.Sprint("orders-", id))
+			require.Zero(t, topic.ErrorCode)
+			require.Zero(t, topic.Partitions[0].ErrorCode)
+		}
+
+		began := time.Now()
+		c.Produce("orders-1", "tea")
+		consumer, err := c.Connect().NewConsumer(mq.ConsumerConfig{Group: "billing", GroupProtocol: mq.GroupProtocolClassic, Topics: []string{"orders-1"}})
+		require.NoError(t, err)
+		for range consumer.Records(t.Context()) {
+			break
+		}
+		require.GreaterOrEqual(t, time.Since(began), 3*time.Second)
+	})
+}
+
+func TestFailureNamesMissingTopics(t *testing.T) {
+	_, said := overhear(t, func(t *overheard) {
+		c := mqtest.Start(t, single)
+		askFor(t, c, 1, "orders")
+		askFor(t, c, 1, "late")
+		c.CreateTopic("late", 1)
+		t.failed = true
+	})
+	require.Regexp(t, `\["orders"\].*auto.create.topics.enable.*KafkaDefaults`, said)
 }

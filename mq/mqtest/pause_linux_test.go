@@ -64,6 +64,7 @@ func workThroughABreakpoint(t *testing.T) {
 	for _, brokers := range []int{1, 3} {
 		c := mqtest.Start(t, mq.ClusterConfig{Brokers: brokers, Servers: brokers, Broker: mq.Config{
 			GroupConsumerSessionTimeout: pausedTimeout, GroupConsumerHeartbeatInterval: 300 * time.Millisecond,
+			ZookeeperSessionTimeout: time.Second, // the default, but without the kit's grace
 		}})
 		client, err := mq.Connect(t.Context(), mq.ClientConfig{Seeds: c.Addrs(), Network: c.Network, RequestTimeout: pausedTimeout})
 		require.NoError(t, err)

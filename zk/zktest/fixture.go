@@ -6,9 +6,8 @@ import (
 	"fmt"
 	"path"
 	"slices"
-	"time"
 
-	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/internal/testtools/inject"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -22,31 +21,25 @@ func (e *Ensemble) await(what string, check func(ctx context.Context) error) {
 	e.t.Helper()
 	ctx, cancel := e.context()
 	defer cancel()
-	var last error
-	for polls := 1; ; polls++ {
-		err := check(ctx)
-		if err == nil {
-			return
-		}
-		if deadline, _ := ctx.Deadline(); last == nil || time.Now().Before(deadline) { // or the check was cut short
-			last = err
-		}
-		if retry.Sleep(ctx, inject.Poll.Delay(polls)) != nil {
-			e.t.Fatalf("zktest: waited %v for %s: %v", e.patience(), what, last)
-		}
+	err := inject.Await(ctx, memnet.Pace(e.Memory), inject.RequestPeriod, func() error { return check(ctx) })
+	if err != nil {
+		e.t.Fatalf("zktest: waited %v for %s: %v", e.patience(), what, err)
 	}
 }
 
 // own returns the client of the fixtures and checks, up to date with the leader.
-func (e *Ensemble) own(ctx context.Context) (_ *zk.Client, err error) {
-	if e.client == nil || e.client.Err() != nil {
-		if e.client, err = zk.Connect(ctx, zk.ClientConfig{Servers: e.Addrs(), Network: e.Memory.Host(ownHost)}); err != nil {
-			return nil, err
-		}
-		client := e.client
-		e.t.Cleanup(func() { _ = client.Close() }) // its servers may be gone
+func (e *Ensemble) own(ctx context.Context) (*zk.Client, error) {
+	if client := e.client.Load(); client != nil && client.Err() == nil {
+		return client, client.Sync(ctx, "/")
 	}
-	return e.client, e.client.Sync(ctx, "/")
+
+	client, err := zk.Connect(ctx, zk.ClientConfig{Servers: e.Addrs(), Network: e.Memory.Host(ownHost)})
+	if err != nil {
+		return nil, err
+	}
+	e.owner.OnClose(client.Abandon)
+	e.client.Store(client)
+	return client, client.Sync(ctx, "/")
 }
 
 // Put gives a znode its data. It creates the znode and its parents as persistent ones if they are missing.

@@ -5,7 +5,8 @@
 //	e.Kill(e.Leader())
 //
 // Everything is in this process and in memory, ends with the test, and works inside and outside of testing/synctest
-// bubbles. A method that fails ends the test.
+// bubbles. A method that fails ends the test. [Ensemble.For] binds an ensemble to a subtest, and [StartShared] starts
+// one in TestMain for all tests.
 //
 // # Faults
 //
@@ -32,23 +33,21 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"reflect"
+	"fmt"
 	"slices"
 	"strconv"
 	"sync"
-	"testing"
+	"sync/atomic"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
-	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/testtools/inject"
-	"github.com/vivarium-go/vivarium/internal/testtools/testwatch"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
-	"github.com/vivarium-go/vivarium/zk/internal/intercept"
 )
 
 // Ensemble is a test's ensemble. Only the test's goroutine may call its methods; those of Memory are safe anywhere.
+// A subtest gets an Ensemble of its own from [Ensemble.For].
 type Ensemble struct {
 	*zk.Ensemble
 	// Memory is the ensemble's network. Server N is the host zk-N, and each client made by Connect is a separate host;
@@ -57,11 +56,18 @@ type Ensemble struct {
 	// Patience is how long each method may take or wait; inside a synctest bubble it is virtual time. 0: 30 s.
 	Patience time.Duration
 
-	t       testing.TB
+	t    inject.Test
+	undo *inject.Undo // nil unless the Ensemble is a result of For
+	*common
+}
+
+// common is what an Ensemble shares with the results of For.
+type common struct {
+	owner   *inject.Owner
 	disks   disks
 	clients clients
 	hook    hook
-	client  *zk.Client // see own
+	client  atomic.Pointer[zk.Client] // see own
 }
 
 // clients are those that the Ensemble has opened.
@@ -71,32 +77,6 @@ type clients struct {
 	hosts map[*zk.Client]string
 }
 
-// realPorts marks the configuration of RealPorts.
-type realPorts struct{ zk.Network }
-
-// RealPorts is the option of Start that gives the servers TCP ports of 127.0.0.1, for code that takes only addresses
-// and for other processes:
-//
-//	e := zktest.Start(t, zktest.RealPorts()) // or Start(t, cfg, zktest.RealPorts())
-//	servers := e.Addrs()
-//
-// A server keeps its port when it restarts. All faults work as before, and such clients are the host "" of Memory. It
-// cannot be used inside a synctest bubble.
-func RealPorts() zk.EnsembleConfig { return zk.EnsembleConfig{Network: realPorts{}} }
-
-// configOf returns the first configuration other than a plain RealPorts, and whether any asks for real ports.
-func configOf(all []zk.EnsembleConfig) (cfg zk.EnsembleConfig, exposed bool) {
-	for _, c := range slices.Backward(all) {
-		if _, marked := c.Network.(realPorts); marked {
-			exposed, c.Network = true, nil
-		}
-		if !reflect.ValueOf(c).IsZero() {
-			cfg = c
-		}
-	}
-	return cfg, exposed
-}
-
 // disks holds the faults injected into the servers' disks. The servers' goroutines read it.
 type disks struct {
 	sync.Mutex
@@ -104,52 +84,6 @@ type disks struct {
 	fail map[int64]error
 	next func(id int64, op vfs.Op) error // the test's own; may be nil
 }
-
-// Start starts an ensemble, of three servers unless the configuration says otherwise, and returns when every server
-// serves clients. A Network in it must be a *zk.MemoryNetwork.
-//
-// Without a Logger a failing test prints the servers' log, and a passing one, with -v, only the first warnings. Leaks
-// that CheckClosed would find are logged too.
-func Start(t testing.TB, cfg ...zk.EnsembleConfig) *Ensemble {
-	t.Helper()
-	c, exposed := configOf(cfg)
-	e := &Ensemble{t: inject.Shared{TB: t}}
-	e.clients.hosts = make(map[*zk.Client]string)
-	e.disks.slow = make(map[int64]time.Duration)
-	e.disks.fail = make(map[int64]error)
-	e.disks.next = c.DiskHook
-	c.DiskHook = e.disks.hook
-	switch n := c.Network.(type) {
-	case nil:
-		e.Memory = zk.NewMemoryNetwork()
-		c.Network = e.Memory
-	case *zk.MemoryNetwork:
-		e.Memory = n
-	default:
-		t.Fatalf("zktest: Network is a %T, not a *zk.MemoryNetwork; for TCP use RealPorts", n)
-	}
-	inject.Prepare(t, memnet.Of(e.Memory), exposed)
-	e.hook.wake, e.hook.expires = memnet.Pace(e.Memory).Wake, map[int64]func(context.Context, int64) bool{}
-	memnet.Attach[intercept.Hook](memnet.Of(e.Memory), &e.hook)
-	testwatch.Watch(t, false)
-	log, mute := testwatch.Logger(t)
-	defer t.Cleanup(mute) // runs first: the servers' shutdown is not part of the test's log
-	c.Logger = cmp.Or(c.Logger, log)
-	ctx, cancel := e.context()
-	defer cancel()
-	var err error
-	e.Ensemble, err = zk.StartEnsemble(ctx, c)
-	if err != nil {
-		t.Fatalf("zktest: %v", err)
-	}
-	t.Cleanup(func() { _ = e.Close() }) // a killed server may return an error
-	return e
-}
-
-// CheckClosed fails the test if it starts an ensemble or a server by itself and leaves that running. The error names
-// the line that started it. It is then closed, so that a synctest bubble can end. Call CheckClosed first; it sees the
-// test's goroutine and those that this one creates.
-func CheckClosed(t testing.TB) { testwatch.Watch(t, true) }
 
 func (e *Ensemble) context() (context.Context, context.CancelFunc) {
 	e.hook.wake()
@@ -179,7 +113,7 @@ func (e *Ensemble) ConnectTo(ids ...int64) *zk.Client {
 	e.t.Helper()
 	e.mustKnow(ids...)
 	if len(ids) == 0 {
-		e.t.Fatal("zktest: ConnectTo names no server")
+		e.t.Fatalf("zktest: ConnectTo names no server")
 	}
 	var cfg zk.ClientConfig
 	for i, id := range e.IDs() {
@@ -204,6 +138,7 @@ func (e *Ensemble) ConnectConfig(cfg zk.ClientConfig) *zk.Client {
 		e.t.Fatalf("zktest: connect to %v: %v", cfg.Servers, err)
 	}
 	e.t.Cleanup(func() { _ = c.Close() }) // its servers may be gone
+	e.owner.OnClose(c.Abandon)
 	return c
 }
 
@@ -245,7 +180,7 @@ func (e *Ensemble) ClientHost(c *zk.Client) string {
 	host := e.clients.hosts[c]
 	e.clients.Unlock()
 	if host == "" {
-		e.t.Fatal("zktest: the client was not made by Connect, or on a network of the test's own")
+		e.t.Fatalf("zktest: the client was not made by Connect, or on a network of the test's own")
 	}
 	return host
 }
@@ -253,6 +188,7 @@ func (e *Ensemble) ClientHost(c *zk.Client) string {
 // Kill stops a server without warning: what it had not synced is lost.
 func (e *Ensemble) Kill(id int64) {
 	e.t.Helper()
+	e.restartAfterTest(id)
 	if err := e.Ensemble.Kill(id); err != nil {
 		e.t.Fatalf("zktest: kill: %v", err)
 	}
@@ -268,6 +204,24 @@ func (e *Ensemble) Restart(id int64) {
 	}
 }
 
+// restartAfterTest notes that the test is about to kill a server.
+func (e *Ensemble) restartAfterTest(id int64) {
+	victim := e.Server(id)
+	if victim == nil || victim.Err() != nil {
+		return
+	}
+	e.undo.Restart(func() {
+		if e.Server(id) != victim { // the test has restarted it
+			return
+		}
+		ctx, cancel := e.context()
+		defer cancel()
+		if err := e.Ensemble.Restart(ctx, id); err != nil {
+			e.t.Errorf("zktest: restart after the test: %v", err)
+		}
+	})
+}
+
 // Host is the name of a server's host on Memory.
 func Host(id int64) string { return "zk-" + strconv.FormatInt(id, 10) }
 
@@ -278,7 +232,7 @@ func (e *Ensemble) Isolate(ids ...int64) {
 	for _, a := range ids {
 		for _, b := range e.IDs() {
 			if !slices.Contains(ids, b) {
-				e.Memory.Partition(Host(a), Host(b))
+				e.Partition(Host(a), Host(b))
 			}
 		}
 	}
@@ -286,13 +240,16 @@ func (e *Ensemble) Isolate(ids ...int64) {
 
 // Partition cuts two hosts off from each other, by name: see Host and ClientHost. Neither gets an error, and data in
 // flight is held, not lost.
-func (e *Ensemble) Partition(a, b string) { e.Memory.Partition(a, b) }
+func (e *Ensemble) Partition(a, b string) {
+	e.Memory.Partition(a, b)
+	e.undo.Heal(func() { e.Memory.Join(a, b) })
+}
 
 // CutOff cuts a client off from every server until Heal. Neither side gets an error: both notice only by a timeout.
 func (e *Ensemble) CutOff(c *zk.Client) {
 	e.t.Helper()
 	for _, id := range e.IDs() {
-		e.Memory.Partition(e.ClientHost(c), Host(id))
+		e.Partition(e.ClientHost(c), Host(id))
 	}
 }
 
@@ -313,9 +270,10 @@ func (e *Ensemble) LoseReply(c *zk.Client) {
 	}
 }
 
-// Heal ends every partition, delay, and fault of a disk, and every injected fault that has an effect.
+// Heal ends every partition, delay, and fault of a disk, and every injected fault that has an effect. It leaves the
+// faults that an unrelated test has injected.
 func (e *Ensemble) Heal() {
-	e.hook.faults.Heal()
+	e.hook.faults.Heal(e.t)
 	e.Memory.Heal()
 	for _, id := range e.IDs() {
 		e.HealDisk(id)
@@ -325,8 +283,8 @@ func (e *Ensemble) Heal() {
 // HealDisk ends every fault of a server's disk.
 func (e *Ensemble) HealDisk(id int64) {
 	e.t.Helper()
-	e.SlowDisk(id, 0)
-	e.FailDisk(id, nil)
+	e.mustKnow(id)
+	e.disks.heal(id)
 	if disk := e.Disk(id); disk != nil {
 		disk.SetCapacity(-1)
 		disk.Resume()
@@ -347,7 +305,7 @@ func (e *Ensemble) FillDisk(id int64) {
 	e.memoryDisk(id).Fill()
 }
 
-// memoryDisk returns a server's disk, and ends the test if that is not in memory.
+// memoryDisk returns a server's disk for a fault, and ends the test if that is not in memory.
 func (e *Ensemble) memoryDisk(id int64) *vfs.Mem {
 	e.t.Helper()
 	e.mustKnow(id)
@@ -356,6 +314,7 @@ func (e *Ensemble) memoryDisk(id int64) *vfs.Mem {
 	if disk == nil {
 		e.t.Fatalf("zktest: the disk of server %d cannot hang or be filled: it is not in memory, since DataDir is set", id)
 	}
+	e.undo.Heal(func() { e.HealDisk(id) })
 	return disk
 }
 
@@ -363,6 +322,7 @@ func (e *Ensemble) memoryDisk(id int64) *vfs.Mem {
 func (e *Ensemble) SlowDisk(id int64, d time.Duration) {
 	e.t.Helper()
 	e.mustKnow(id)
+	e.undo.Heal(func() { e.disks.heal(id) })
 	e.disks.Lock()
 	defer e.disks.Unlock()
 	e.disks.slow[id] = d
@@ -373,9 +333,17 @@ func (e *Ensemble) SlowDisk(id int64, d time.Duration) {
 func (e *Ensemble) FailDisk(id int64, err error) {
 	e.t.Helper()
 	e.mustKnow(id)
+	e.undo.Heal(func() { e.disks.heal(id) })
 	e.disks.Lock()
 	defer e.disks.Unlock()
 	e.disks.fail[id] = err
+}
+
+func (d *disks) heal(id int64) {
+	d.Lock()
+	defer d.Unlock()
+	delete(d.slow, id)
+	delete(d.fail, id)
 }
 
 // hook runs before each operation on a disk.
@@ -426,12 +394,16 @@ func (e *Ensemble) WaitLeader(but ...int64) int64 {
 	e.t.Helper()
 	ctx, cancel := e.context()
 	defer cancel()
-	for {
-		if id := e.Leader(); id != 0 && !slices.Contains(but, id) {
-			return id
+	var leader int64
+	err := inject.Await(ctx, memnet.Pace(e.Memory), inject.MemoryPeriod, func() error {
+		leader = e.Leader()
+		if leader == 0 || slices.Contains(but, leader) {
+			return fmt.Errorf("no leader but %v", but)
 		}
-		if retry.Sleep(ctx, 5*time.Millisecond) != nil {
-			e.t.Fatalf("zktest: no leader but %v within %v", but, e.patience())
-		}
+		return nil
+	})
+	if err != nil {
+		e.t.Fatalf("zktest: %v within %v", err, e.patience())
 	}
+	return leader
 }

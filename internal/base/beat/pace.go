@@ -32,6 +32,7 @@ type Pace struct {
 	// stretched has the timers that wait for nextIdleTick, with their own periods.
 	stretched     map[*time.Timer]time.Duration
 	woken         chan struct{} // closed by Wake; nil unless a caller waits in WaitWhileIdle
+	written       chan struct{} // closed by Wrote; nil unless NextWrite was called since
 	pacedSessions sync.Map      // its keys are the sessions whose clients use the Pace
 }
 
@@ -65,6 +66,34 @@ func (p *Pace) WakeFor(d time.Duration) {
 		close(p.woken)
 	}
 	p.woken, p.nextIdleTick = nil, time.Time{}
+}
+
+// Wrote is Wake for a write to a log, which may change what a test waits for.
+func (p *Pace) Wrote() {
+	if p == nil {
+		return
+	}
+	p.Wake()
+
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.written != nil {
+		close(p.written)
+		p.written = nil
+	}
+}
+
+// NextWrite returns a channel that the next call of Wrote closes.
+func (p *Pace) NextWrite() <-chan struct{} {
+	if p == nil {
+		return nil
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.written == nil {
+		p.written = make(chan struct{})
+	}
+	return p.written
 }
 
 // Enlist records that a session's client uses the Pace.

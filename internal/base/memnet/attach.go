@@ -48,15 +48,20 @@ func (n *Network) EnableIdleMode() {
 	defer n.mu.Unlock()
 	if len(n.mu.listeners) == 0 && Pace(n) == nil {
 		Attach(n, beat.NewPace())
-		n.updateIdleModeLocked()
+		n.publishFaultsLocked()
 	}
 }
 
-// updateIdleModeLocked keeps the cluster out of idle mode while a host is down or a link has a fault.
-func (n *Network) updateIdleModeLocked() {
-	faulty := len(n.mu.down) > 0
+// publishFaultsLocked keeps the cluster out of idle mode while a host is down or a link has a fault. The fault of a
+// link also suspends the Grace.
+func (n *Network) publishFaultsLocked() {
+	faultyLink := false
 	for _, l := range n.mu.links {
-		faulty = faulty || l != link{}
+		faultyLink = faultyLink || l != link{}
 	}
-	Pace(n).Hold(faulty)
+
+	Pace(n).Hold(faultyLink || len(n.mu.down) > 0)
+	if grace := GraceOf(n); grace != nil {
+		grace.suspended.Store(faultyLink)
+	}
 }

@@ -52,7 +52,7 @@ func (n *Network) setLinks(change func(*link), ds ...direction) {
 }
 
 func (n *Network) applyAllFaultsLocked() {
-	n.updateIdleModeLocked()
+	n.publishFaultsLocked()
 	for c := range n.mu.conns {
 		n.applyFaultsLocked(c)
 	}
@@ -72,7 +72,7 @@ func (n *Network) Reset(a, b string) {
 func (n *Network) Down(host string) {
 	n.mu.Lock()
 	n.mu.down[host] = true
-	n.updateIdleModeLocked()
+	n.publishFaultsLocked()
 	var ls []*listener
 	for _, l := range n.mu.listeners {
 		if l.host == host {
@@ -93,7 +93,7 @@ func (n *Network) Up(host string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	delete(n.mu.down, host)
-	n.updateIdleModeLocked()
+	n.publishFaultsLocked()
 	n.mu.cond.Broadcast()
 }
 

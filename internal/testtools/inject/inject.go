@@ -1,5 +1,11 @@
-// Package inject keeps the faults that a test has injected with mqtest or zktest: which one a request hits, how often
-// each was hit, and what to say about one that never was.
+// Package inject has what mqtest and zktest share.
+//
+//	inject.go      the injected faults: which one a request hits, and what to say about one that none has hit
+//	await.go       waiting for a check to pass
+//	owner.go       the tests that use some servers; shared.go stands in for a test in TestMain
+//	undo.go        ending a test's faults before the next test
+//	standstill.go  the watchdog of virtual time
+//	timeout.go     the logs of a test binary that times out
 package inject
 
 import (
@@ -11,11 +17,11 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
-	"testing"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/pause"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 )
 
 const (
@@ -53,27 +59,30 @@ type Set[R fmt.Stringer, E any] struct {
 type Fault[R fmt.Stringer, E any] struct {
 	Rule[R, E]
 	set     *Set[R, E]
-	t       testing.TB
+	t       Test
 	removed chan struct{}
 
 	// The set's mutex guards these.
 	spent    bool // the fault is removed, or has had all its hits
+	detached bool // its test has ended
 	matches  int
 	hits     int
+	nextHit  chan struct{} // is closed and replaced at each hit
 	requests []R
 	misses   map[string]int // requests that did not hit, by their text, for a failure message
 }
 
 // Add injects a fault until it is removed or the test ends. If by then it was never hit, the test fails.
-func (s *Set[R, E]) Add(t testing.TB, rule Rule[R, E]) *Fault[R, E] {
+func (s *Set[R, E]) Add(t Test, rule Rule[R, E]) *Fault[R, E] {
 	t.Helper()
 	if rule.Times == 0 && !rule.Observes {
 		rule.Times = 1
 	}
-	f := &Fault[R, E]{Rule: rule, set: s, t: t, removed: make(chan struct{}), misses: map[string]int{}}
+	f := &Fault[R, E]{Rule: rule, set: s, t: t, removed: make(chan struct{}), nextHit: make(chan struct{}), misses: map[string]int{}}
 	t.Cleanup(func() {
 		t.Helper()
 		f.Remove()
+		defer f.detach()
 		mustBeHit := !f.Observes && !f.Optional
 		if f.Hits() == 0 && mustBeHit && !t.Skipped() {
 			t.Errorf("%s was never hit; %s", f.Name, f.describeMisses())
@@ -110,10 +119,11 @@ func (s *Set[R, E]) Hit(r R) (hit *Fault[R, E]) {
 	return hit
 }
 
-// Heal removes all faults but the observers.
-func (s *Set[R, E]) Heal() {
+// Heal removes the faults of a test, of its parents and of its subtests, except for observers.
+func (s *Set[R, E]) Heal(t Test) {
 	for _, f := range s.all() {
-		if !f.Observes {
+		related := contains(t, f.t) || contains(f.t, t)
+		if related && !f.Observes {
 			f.Remove()
 		}
 	}
@@ -142,6 +152,8 @@ func (f *Fault[R, E]) count(r R, matches bool) bool {
 	}
 
 	f.hits++
+	close(f.nextHit)
+	f.nextHit = make(chan struct{})
 	if f.hits == f.Times {
 		f.spendLocked()
 	}
@@ -198,6 +210,21 @@ func (f *Fault[R, E]) Remove() {
 	}
 }
 
+// Errorf fails the test that has injected the fault, unless that has ended.
+func (f *Fault[R, E]) Errorf(format string, args ...any) {
+	f.set.mu.Lock()
+	defer f.set.mu.Unlock()
+	if !f.detached {
+		f.t.Errorf(format, args...)
+	}
+}
+
+func (f *Fault[R, E]) detach() {
+	f.set.mu.Lock()
+	defer f.set.mu.Unlock()
+	f.detached = true
+}
+
 // Hits returns how many requests have hit the fault.
 func (f *Fault[R, E]) Hits() int {
 	f.set.mu.Lock()
@@ -217,15 +244,23 @@ func (f *Fault[R, E]) Wait(n int, running *pause.Clock, patience time.Duration) 
 	f.t.Helper()
 	ctx, cancel := running.WithTimeout(context.Background(), patience)
 	defer cancel()
-	for polls := 1; f.Hits() < n; polls++ {
-		if retry.Sleep(ctx, Poll.Delay(polls)) != nil {
+	for hit := f.hitBelow(n); hit != nil; hit = f.hitBelow(n) {
+		if !wake.Wait(ctx, hit) {
 			f.t.Fatalf("%s has %d hits after %v, not %d; %s", f.Name, f.Hits(), patience, n, f.describeMisses())
 		}
+		_ = retry.Sleep(ctx, time.Millisecond) // in virtual time, the hit has then had its effect
 	}
 }
 
-// Poll is how often a test that waits for a condition checks it.
-var Poll = retry.Backoff{First: time.Millisecond, Max: 50 * time.Millisecond}
+// hitBelow returns a channel that the next hit closes, or nil if the fault has n hits already.
+func (f *Fault[R, E]) hitBelow(n int) <-chan struct{} {
+	f.set.mu.Lock()
+	defer f.set.mu.Unlock()
+	if f.hits >= n {
+		return nil
+	}
+	return f.nextHit
+}
 
 // Check returns what is wrong with the rule, or "".
 func (r *Rule[R, E]) Check() string {

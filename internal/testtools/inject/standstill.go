@@ -18,9 +18,9 @@ import (
 // outside, in real time: the bubble's stacks stay the same from one check to the next.
 const (
 	checkPeriod = 3 * time.Second
-	// A bubble in which nothing runs is reported after blockedChecks checks without a change. After fatalChecks the
-	// test binary exits, since go test may show no output before that. The exit is put off while another test runs,
-	// which may hold what the bubble waits for.
+	// A bubble in which nothing runs is reported after blockedChecks checks without a change. If it is a crash test's,
+	// the test binary exits after fatalChecks, since go test may show no output before that. The exit is put off while
+	// another test runs, which may hold what the bubble waits for.
 	blockedChecks, fatalChecks = 1, 15
 	// A bubble in which a goroutine runs may just have much to do. It is reported later, and ended only if that
 	// goroutine is a service of package crashtest.
@@ -58,14 +58,19 @@ type watchdog struct {
 // bubble is what the watchdog knows of one bubble.
 type bubble struct {
 	id, test  string
+	crashTest bool   // package crashtest has made it
 	blocked   uint64 // a hash of the stacks of its blocked goroutines
 	unchanged int    // how many checks in a row have found the same hash
 }
 
-func (w *watchdog) watch(id, test string) {
+// WatchCrashTest marks the caller's bubble as one that package crashtest has made. Only such a bubble can end the test
+// binary. It must be called before servers start in the bubble.
+func WatchCrashTest(test string) { bubbles.watch(stacks.Current().Bubble, test, true) }
+
+func (w *watchdog) watch(id, test string, crashTest bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.mu.added = append(w.mu.added, &bubble{id: strings.Clone(id), test: test})
+	w.mu.added = append(w.mu.added, &bubble{id: strings.Clone(id), test: test, crashTest: crashTest})
 }
 
 // adopt takes over the bubbles that were added, and reports whether there were any.
@@ -79,7 +84,9 @@ func (w *watchdog) adopt() bool {
 		w.watched = map[string]*bubble{}
 	}
 	for _, b := range added {
-		w.watched[b.id] = b
+		if w.watched[b.id] == nil {
+			w.watched[b.id] = b
+		}
 	}
 	return len(added) > 0
 }
@@ -103,8 +110,8 @@ func (w *watchdog) check(out io.Writer) (hungTest string) {
 		case len(culprits) == 0 && b.unchanged > 0: // the bubble has ended
 			delete(w.watched, id)
 		case busy && b.unchanged == busyChecks, !busy && b.unchanged == blockedChecks:
-			report(out, b.test, culprits)
-		case b.unchanged >= fatalChecks && (!busy || slices.ContainsFunc(culprits, isCrashTestService)):
+			b.report(out, culprits)
+		case b.crashTest && b.unchanged >= fatalChecks && (!busy || slices.ContainsFunc(culprits, isCrashTestService)):
 			hungTest = b.test
 			delete(members, id)
 		}
@@ -158,10 +165,15 @@ func isBusy(g stacks.Goroutine) bool {
 	return !isDurablyBlocked(g) && !slices.ContainsFunc(waits, func(w string) bool { return strings.HasPrefix(g.State, w) })
 }
 
-func report(out io.Writer, test string, culprits []stacks.Goroutine) {
-	fmt.Fprintf(out, "%s: virtual time stands still in its synctest bubble.\n", test)
+func (b *bubble) report(out io.Writer, culprits []stacks.Goroutine) {
+	fmt.Fprintf(out, "%s: virtual time stands still in its synctest bubble.\n", b.test)
 	for _, g := range culprits[:min(len(culprits), culpritsShownMax)] {
 		fmt.Fprintf(out, "Goroutine %d %s.\n%v\n\n", g.ID, diagnose(g), g)
+	}
+	if b.crashTest {
+		fmt.Fprintln(out, "For code that cannot live in a bubble, set crashtest.Config.RealTime.")
+	} else {
+		fmt.Fprintln(out, "For code that cannot live in a bubble, start the servers outside of one, with RealPorts if it needs sockets.")
 	}
 }
 
@@ -171,15 +183,15 @@ func diagnose(g stacks.Goroutine) string {
 	case isBusy(g):
 		return "keeps running. If it is in a loop, make the loop wait, and end with its context"
 	case strings.Contains(g.Frames, "/sarama") || strings.Contains(g.Frames, "rcrowley/go-metrics"):
-		return "belongs to sarama, which does not work in a bubble. Use RealPorts outside of one"
+		return "belongs to sarama, which does not work in a bubble"
 	case strings.Contains(g.State, "Mutex") && strings.Contains(waiter(g), "twmb/franz-go"):
-		return "waits for a mutex of franz-go. Run go test with -tags synctests, which gives franz-go locks that work in a bubble"
+		return "waits for a mutex of franz-go. Its locks work in a bubble only with franz-go 1.21 or newer, and go test -tags synctests"
 	case strings.Contains(g.State, "Mutex") && strings.Contains(waiter(g), "segmentio/kafka-go"):
-		return "waits for a mutex that kafka-go holds until a broker responds. Drop that request instead of holding it up, or leave the bubble"
+		return "waits for a mutex that kafka-go holds until a broker responds. Drop that request instead of holding it up"
 	case strings.Contains(g.State, "Mutex"):
 		return "waits for a mutex. Do not hold that across a sleep or a request, or use a channel as the lock"
 	case g.State == "IO wait":
-		return "waits for a real socket or pipe. Dial through the test's network and use fakes, or use RealPorts outside a bubble"
+		return "waits for a real socket or pipe. Dial through the test's network and use fakes"
 	}
 	return "waits for a channel or a WaitGroup from outside the bubble. Create that inside"
 }

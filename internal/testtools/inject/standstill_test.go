@@ -14,7 +14,7 @@ import (
 )
 
 // watchStuck runs stuck in a bubble, and looks at that until it is reported and fatalChecks times more.
-func watchStuck(t *testing.T, stuck, release func(), want string) (said, hungTest string) {
+func watchStuck(t *testing.T, crashTest bool, stuck, release func(), want string) (said, hungTest string) {
 	var w watchdog
 	var out strings.Builder
 	var looking sync.WaitGroup
@@ -31,7 +31,8 @@ func watchStuck(t *testing.T, stuck, release func(), want string) (said, hungTes
 		}
 	})
 	synctest.Test(t, func(t *testing.T) {
-		w.watch(stacks.Current().Bubble, t.Name())
+		w.watch(stacks.Current().Bubble, t.Name(), crashTest)
+		w.watch(stacks.Current().Bubble, t.Name(), false) // its servers start
 		stuck()
 	})
 	looking.Wait()
@@ -47,15 +48,22 @@ func watchStuck(t *testing.T, stuck, release func(), want string) (said, hungTes
 func TestBubbleThatWaitsForAMutex(t *testing.T) {
 	var mu sync.Mutex
 	mu.Lock()
-	said, hungTest := watchStuck(t, mu.Lock, mu.Unlock, "waits for a mutex. Do not")
-	require.Regexp(t, `(?s)^TestBubbleThatWaitsForAMutex: virtual time stands still.*\[sync.Mutex.Lock\].*standstill_test.go`, said)
+	said, hungTest := watchStuck(t, true, mu.Lock, mu.Unlock, "waits for a mutex. Do not")
+	require.Regexp(t, `(?s)^TestBubbleThatWaitsForAMutex: virtual time stands still.*\[sync.Mutex.Lock\].*standstill_test.go.*Config.RealTime`, said)
 	require.Equal(t, t.Name(), hungTest)
 }
 
 func TestBubbleThatWaitsForAnOuterChannel(t *testing.T) {
 	outer := make(chan struct{})
-	_, hungTest := watchStuck(t, func() { <-outer }, func() { close(outer) }, "from outside the bubble")
+	_, hungTest := watchStuck(t, true, func() { <-outer }, func() { close(outer) }, "from outside the bubble")
 	require.Equal(t, t.Name(), hungTest)
+}
+
+func TestUsersBubbleIsReportedButNotEnded(t *testing.T) {
+	var mu sync.Mutex
+	mu.Lock()
+	_, hungTest := watchStuck(t, false, mu.Lock, mu.Unlock, "waits for a mutex")
+	require.Empty(t, hungTest)
 }
 
 func TestBubbleMayWaitForAnotherTest(t *testing.T) {
@@ -71,7 +79,7 @@ func TestBubbleMayWaitForAnotherTest(t *testing.T) {
 		})
 	})
 	<-locked
-	_, hungTest := watchStuck(t, mu.Lock, func() { close(release) }, "waits for a mutex")
+	_, hungTest := watchStuck(t, true, mu.Lock, func() { close(release) }, "waits for a mutex")
 	other.Wait()
 	require.Empty(t, hungTest)
 }
@@ -83,7 +91,7 @@ func TestBusyBubbleIsReportedButNotEnded(t *testing.T) {
 			runtime.Gosched()
 		}
 	}
-	_, hungTest := watchStuck(t, spin, func() { released.Store(true) }, "keeps running")
+	_, hungTest := watchStuck(t, true, spin, func() { released.Store(true) }, "keeps running")
 	require.Empty(t, hungTest)
 }
 
@@ -93,6 +101,6 @@ func TestOnlyAMutexOfFranzGoNeedsItsTag(t *testing.T) {
 		user  = "shop.onRevoked()\n\tshop/billing.go:12\n"
 		franz = "github.com/twmb/franz-go/pkg/kgo.(*Client).CommitOffsetsSync()\n\tkgo/consumer_group.go:1\n"
 	)
-	require.Contains(t, diagnose(stacks.Goroutine{State: "sync.RWMutex.RLock", Frames: lock + franz + user}), "-tags synctests")
+	require.Contains(t, diagnose(stacks.Goroutine{State: "sync.RWMutex.RLock", Frames: lock + franz + user}), "1.21 or newer, and go test -tags synctests")
 	require.NotContains(t, diagnose(stacks.Goroutine{State: "sync.RWMutex.RLock", Frames: lock + user + franz}), "synctests")
 }

@@ -81,13 +81,51 @@ func (l *testLog) end(failed bool) {
 // Logger returns a log of which a passing test prints the first warnings, and a failing one everything. end must be
 // called before the test ends. A benchmark, whose output is always printed, gets no log.
 func Logger(t Test) (log *slog.Logger, end func()) {
+	l, end := startLog(t)
+	if l == nil {
+		return nil, end
+	}
+	return slog.New(slog.NewTextHandler(l, nil)), end
+}
+
+// startLog returns a nil log for a benchmark.
+func startLog(t Test) (l *testLog, end func()) {
 	if _, benchmark := t.(interface{ ResetTimer() }); benchmark {
 		return nil, func() {}
 	}
-	l := &testLog{test: t.Name(), out: t.Output()}
+	l = &testLog{test: t.Name(), out: t.Output()}
 	running.Store(l, true)
-	return slog.New(slog.NewTextHandler(l, nil)), func() {
+	return l, func() {
 		running.Delete(l)
 		l.end(t.Failed() || bytes.Contains(debug.Stack(), []byte("\npanic("))) // a panic fails the test only after its cleanups
+	}
+}
+
+// SharedLog is the log of servers that several tests use. The zero value is ready to use.
+type SharedLog struct {
+	copies sync.Map // its keys are of type *testLog
+}
+
+// Logger returns the logger for the servers.
+func (s *SharedLog) Logger() *slog.Logger { return slog.New(slog.NewTextHandler(s, nil)) }
+
+// Write takes one line.
+func (s *SharedLog) Write(line []byte) (int, error) {
+	for l := range s.copies.Range {
+		_, _ = l.(*testLog).Write(line) // a test's output does not fail
+	}
+	return len(line), nil
+}
+
+// CopyTo gives a test the lines from now on, as the function Logger does.
+func (s *SharedLog) CopyTo(t Test) (end func()) {
+	l, endLog := startLog(t)
+	if l == nil {
+		return endLog
+	}
+	s.copies.Store(l, true)
+	return func() {
+		s.copies.Delete(l)
+		endLog()
 	}
 }

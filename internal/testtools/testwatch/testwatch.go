@@ -98,14 +98,14 @@ func record(what string, ended, close func() error) {
 	g := stacks.Current()
 	for _, id := range []uint64{g.ID, g.Creator} {
 		if w := watches.m[id]; w != nil {
-			w.started = append(w.started, started{what, Caller(), ended, close})
+			w.started = append(w.started, started{what, caller(), ended, close})
 			return
 		}
 	}
 }
 
-// Caller returns the innermost call site outside the libraries.
-func Caller() string {
+// caller returns the innermost call site outside the libraries.
+func caller() string {
 	pcs := make([]uintptr, 32)
 	frames := runtime.CallersFrames(pcs[:runtime.Callers(1, pcs)])
 	for {

@@ -22,6 +22,11 @@ func (s *Server) metadata(cl *call, req *kmsg.MetadataRequest) {
 		s.cfg.AwaitFailover(cl.conn.hasMovedRecords)
 	}
 
+	create := req.AllowAutoTopicCreation || cl.version < 4
+	if create && s.cfg.Hook != nil {
+		s.createForTest(cl, req)
+	}
+
 	img := cl.clientImage()
 	resp.ControllerID = img.Controller
 	if wire.Tagged(&req.UnknownTags, wire.DigestTag) != nil && img == s.backend.Metadata.Image() {
@@ -42,7 +47,6 @@ func (s *Server) metadata(cl *call, req *kmsg.MetadataRequest) {
 			resp.Topics = append(resp.Topics, topicFor(img, img.Topics.Get(name), cl.conn.listener))
 		}
 	}
-	create := req.AllowAutoTopicCreation || cl.version < 4
 	type subject struct {
 		name string
 		id   [16]byte

@@ -144,7 +144,7 @@ func (f *frontend) serveConn(c *conn, at servercfg.Endpoint, slot *descriptors.S
 	if err = cmp.Or(f.admitProvisional(nc, slot, overLimit, hello), err); err != nil || hello == nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(f.ctx, f.cfg.ClampTimeout(hello.Timeout)/3)
+	ctx, cancel := context.WithTimeout(f.ctx, f.grace.Extend(f.cfg.ClampTimeout(hello.Timeout)/3))
 	defer cancel()
 	if err := f.openSession(ctx, c, hello); err != nil {
 		return err

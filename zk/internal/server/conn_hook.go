@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net"
@@ -111,10 +112,11 @@ func failedMulti(ops int, v intercept.Verdict) *jute.MultiResponse {
 	return &jute.MultiResponse{Results: results}
 }
 
-// attachTestHooks adopts the pace and the hook that a test has attached to the server's network, if any.
+// attachTestHooks adopts the pace, grace and hook that a test has attached to the server's network, if any.
 func (f *frontend) attachTestHooks(expire func(ctx context.Context, session int64) bool) {
 	f.pace, f.hook = memnet.Pace(f.cfg.Peers), memnet.Attached[intercept.Hook](f.cfg.Peers)
 	for _, at := range f.cfg.Clients {
+		f.grace = cmp.Or(f.grace, memnet.GraceOf(at.Network))
 		if f.pace == nil { // a standalone server may have no network for peers
 			f.pace = memnet.Pace(at.Network)
 		}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/zk/internal/membership"
 	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
 	"github.com/vivarium-go/vivarium/zk/internal/stats"
@@ -21,6 +22,7 @@ type env struct {
 	started time.Time                 // the origin of every time that is called an uptime
 	tree    atomic.Pointer[tree.Tree] // only the loop changes or replaces it
 	pace    *beat.Pace                // nil outside of tests
+	grace   *memnet.Grace             // nil outside of tests
 	members *membership.View
 	log     *slog.Logger
 	ctx     context.Context // ends when the server stops

@@ -298,6 +298,12 @@ func (s *loop) expireSessions() {
 	if s.lead == nil {
 		return
 	}
+	if deadline, _ := s.lead.sessions.NextDeadline(); deadline <= s.sessionMillis() {
+		for id := range s.grace.Excused {
+			s.lead.sessions.Touch(id, s.sessionMillis())
+		}
+	}
+
 	s.expired = s.lead.sessions.Expired(s.sessionMillis(), s.expired[:0])
 	for _, id := range s.expired {
 		s.stats.SessionsExpired.Add(1)

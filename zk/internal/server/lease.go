@@ -59,7 +59,7 @@ func (r *renewer) touchSessions() {
 				r.touched = append(r.touched, c.session)
 			}
 		}
-		if !c.readOnly && !r.legacyLeader && c.lease.overdue(now, c.timeout) {
+		if !c.readOnly && !r.legacyLeader && c.lease.overdue(now, r.front.grace.Extend(c.timeout)) {
 			overdue = append(overdue, c)
 		}
 	}

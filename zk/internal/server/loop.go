@@ -83,7 +83,7 @@ func (s *loop) gather() {
 }
 
 func (s *loop) onEvent(e *event) {
-	if e.kind == eventSubmission || e.kind == eventPersisted {
+	if e.kind == eventSubmission {
 		s.pace.Wake()
 	}
 	switch e.kind {
@@ -94,6 +94,7 @@ func (s *loop) onEvent(e *event) {
 	case eventSubmission:
 		s.onRequest(e.submission)
 	case eventPersisted:
+		s.pace.Wrote()
 		s.onPersisted(e)
 	case eventSnapshotted:
 		s.onSnapshotted(e)

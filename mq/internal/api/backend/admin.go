@@ -45,8 +45,15 @@ type Topics interface {
 	DeleteTopic(ctx context.Context, topic string, id zklayout.ID) Outcome
 	// AlterConfig replaces or changes the configuration of a resource. A nil value removes its key.
 	AlterConfig(ctx context.Context, of Resource, changes map[string]*string, replace, validateOnly bool) Outcome
+	AutoCreation
+}
+
+// AutoCreation creates topics at their first use. Any broker may call its methods.
+type AutoCreation interface {
 	// AutoCreate starts to create a topic that a client has requested, if the broker allows that. It does not wait.
 	AutoCreate(topic string) bool
+	// EnsureDefaultTopic creates a topic with default settings, unless it exists, and waits for it.
+	EnsureDefaultTopic(ctx context.Context, topic string) kerr.Code
 }
 
 // Placement assigns replicas to brokers.

@@ -14,6 +14,8 @@ type Hook interface {
 	// Started is told of a broker that begins to serve. endFetches makes the fetches that wait there respond, so that
 	// their clients send new ones. It returns when they have responded, or when ctx ends.
 	Started(broker int32, endFetches func(ctx context.Context))
+	// NotCreated is told of a topic that a client wanted to have created, while auto.create.topics.enable is off.
+	NotCreated(topic string)
 	// Watching reports whether Intercept wants to see requests at the moment.
 	Watching() bool
 	// Intercept returns nil to leave a request alone. Otherwise the broker calls respond once all earlier requests of

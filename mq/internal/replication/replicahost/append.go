@@ -81,7 +81,7 @@ func (p *Replica) appendToLog(epoch int32, in partition.Inspected) (partition.Ap
 
 // appendWith calls change between the core's BeginAppend and EndAppend.
 func (p *Replica) appendWith(epoch int32, acks int16, change func(epoch int32) (partition.Appended, error), done func(backend.AppendResult)) {
-	p.shared.pace.Wake()
+	p.shared.pace.Wrote()
 	if p.skipsHungDisk() { // the connection may carry records for other directories
 		p.traffic.produced(kerr.KafkaStorageError)
 		done(refused(kerr.KafkaStorageError))

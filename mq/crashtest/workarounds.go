@@ -1,14 +1,33 @@
 package crashtest
 
 import (
+	"fmt"
 	"net"
 	"strings"
 	"sync/atomic"
+	"testing"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/goid"
 	"github.com/vivarium-go/vivarium/internal/testtools/stacks"
 )
+
+// Rounds in virtual time depend on two texts that their owners may change: that of a panic of package synctest, and the
+// name of a type of kafka-go. TestCrashedProcessesMayHang pins the first, and TestKafkaGoGroupIsRecognized in
+// internal/interop/testkit the second.
+
+// tolerateLeftGoroutines recovers from the panic of a bubble that ends with blocked goroutines. They are no mistake of
+// the service: a real crash would have ended them, and a client without a network may wait for ever.
+func tolerateLeftGoroutines(t *testing.T) {
+	reason := recover()
+	if reason == nil {
+		return
+	}
+	if !strings.Contains(fmt.Sprint(reason), "blocked goroutines remain") {
+		panic(reason)
+	}
+	t.Log("crashtest: some goroutines outlive the round, and stay blocked")
+}
 
 // A group member of kafka-go sends heartbeats and commits over one connection, and holds a mutex while it waits for a
 // response. If a fault holds that response up, the next request waits for the mutex, and virtual time stops for ever.

@@ -1,0 +1,55 @@
+package memnet
+
+import (
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// graceTimeout is the least time that Grace allows for a handshake or a renewal.
+const graceTimeout = 30 * time.Second
+
+// Grace lets a test's ZooKeeper sessions survive a starved machine, and yet expire quickly after a fault. While no link
+// of the network has a fault, an open connection is silent only because its goroutines wait for a processor. So neither
+// end counts that silence.
+//
+// A nil Grace never holds, and that is what clients and servers have outside of tests. It is safe for concurrent use.
+type Grace struct {
+	suspended atomic.Bool
+	connected sync.Map // its keys are the ids of sessions
+}
+
+// GraceOf returns the Grace that is attached to a network, or nil.
+func GraceOf(network any) *Grace { return Attached[*Grace](network) }
+
+// Holds reports whether silence is excused at the moment.
+func (g *Grace) Holds() bool { return g != nil && !g.suspended.Load() }
+
+// Extend returns the timeout to use for a handshake or a renewal.
+func (g *Grace) Extend(timeout time.Duration) time.Duration {
+	if g.Holds() {
+		return max(timeout, graceTimeout)
+	}
+	return timeout
+}
+
+// Connected records that the client of a session has an open connection.
+func (g *Grace) Connected(session int64) {
+	if g != nil {
+		g.connected.Store(session, true)
+	}
+}
+
+// Disconnected undoes Connected.
+func (g *Grace) Disconnected(session int64) {
+	if g != nil {
+		g.connected.Delete(session)
+	}
+}
+
+// Excused yields the sessions that count as alive at the moment.
+func (g *Grace) Excused(yield func(session int64) bool) {
+	if g.Holds() {
+		g.connected.Range(func(session, _ any) bool { return yield(session.(int64)) })
+	}
+}

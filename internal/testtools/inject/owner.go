@@ -1,0 +1,127 @@
+package inject
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
+	"github.com/vivarium-go/vivarium/internal/testtools/stacks"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwatch"
+)
+
+// peerPort is where the servers of an ensemble in memory listen for one another. No client needs it.
+const peerPort = 2888
+
+// StartTimeout bounds the start of servers. It is long, since parallel tests all start theirs at once.
+const StartTimeout = 2 * time.Minute
+
+// Test is the part of testing.TB that the kits' methods use.
+type Test interface {
+	reporter
+	Cleanup(func())
+	Context() context.Context
+	Name() string
+	Skipped() bool
+}
+
+type reporter interface {
+	Helper()
+	Logf(format string, args ...any)
+	Errorf(format string, args ...any)
+	Fatalf(format string, args ...any)
+}
+
+// contains reports whether inner is the test outer, or one of its subtests.
+func contains(outer, inner Test) bool {
+	return outer.Name() == "" || strings.HasPrefix(inner.Name()+"/", outer.Name()+"/")
+}
+
+// Owner is the test, or TestMain, that has started some servers. After Prepare it is safe for concurrent use.
+type Owner struct {
+	// Test gets the failures of methods that are bound to no other test.
+	Test Test
+	// Log is for the servers. It may be nil.
+	Log *slog.Logger
+
+	main    *mainTest // the same as Test, or nil
+	bubble  string
+	network *memnet.Network
+	bound   atomic.Int64 // how many running tests have called Bind
+	closed  atomic.Bool
+	closers cleanups
+}
+
+// NewOwner returns the owner of a test's servers. The test must call mute before it ends, to end the log.
+func NewOwner(t testing.TB) (o *Owner, mute func()) {
+	testwatch.Watch(t, false)
+	log, mute := testwatch.Logger(t)
+	return &Owner{Test: t, Log: log}, mute
+}
+
+// NewSharedOwner returns the owner of servers that outlive the tests which use them.
+func NewSharedOwner() *Owner {
+	main := new(mainTest)
+	return &Owner{Test: main, Log: main.log.Logger(), main: main}
+}
+
+// Prepare sets up the servers' network. Inside a synctest bubble, it enables the network's idle mode and has the bubble
+// watched for hangs. With realPorts, it exposes the servers on TCP ports until Close.
+func (o *Owner) Prepare(n *memnet.Network, realPorts bool) error {
+	o.network = n
+	o.bubble = stacks.Current().Bubble
+	switch inBubble := o.bubble != ""; {
+	case inBubble && realPorts:
+		return errors.New("RealPorts cannot be used inside a synctest bubble: its time stands still while a goroutine waits for a socket")
+	case inBubble:
+		n.EnableIdleMode()
+		memnet.Pace(n).Wake() // other servers may be idling on it
+		bubbles.watch(o.bubble, o.Test.Name(), false)
+	case realPorts:
+		o.OnClose(n.Expose(peerPort))
+	}
+	return nil
+}
+
+// Bind lets another test use the servers, and returns where that test notes how to undo its faults. If the servers are
+// TestMain's, the test gets their log, and the last of the tests that run at one time heals the network.
+func (o *Owner) Bind(t testing.TB) (*Undo, error) {
+	if stacks.Current().Bubble != o.bubble {
+		return nil, errors.New("the test and the servers are not in the same synctest bubble: call Start inside it")
+	}
+	if o.main != nil {
+		t.Cleanup(o.main.log.CopyTo(t))
+	}
+
+	undo := new(Undo)
+	o.bound.Add(1)
+	t.Cleanup(func() {
+		last := o.bound.Add(-1) == 0
+		if o.closed.Load() {
+			return
+		}
+		if last && o.main != nil {
+			o.network.Heal()
+		}
+		undo.run()
+	})
+	return undo, nil
+}
+
+// OnClose adds a function that Close calls.
+func (o *Owner) OnClose(fn func()) { o.closers.add(fn) }
+
+// Close follows the end of the servers. It ends what the kit has started beside them, and returns the errors that no
+// test has got. It may be called again.
+func (o *Owner) Close() error {
+	o.closed.Store(true)
+	o.closers.run()
+	if o.main == nil {
+		return nil
+	}
+	return o.main.end()
+}

@@ -1,0 +1,61 @@
+package inject
+
+import (
+	"slices"
+	"sync"
+)
+
+// Undo ends the faults that a test has made in servers that other tests use after it. A nil Undo does nothing.
+type Undo struct{ heals, restarts cleanups }
+
+// Heal adds a function that ends the fault of a link or a disk.
+func (u *Undo) Heal(fn func()) {
+	if u != nil {
+		u.heals.add(fn)
+	}
+}
+
+// Restart adds a function that restarts a server. These run after those of Heal, since a start needs links and disks,
+// and all at once, since it may need a quorum.
+func (u *Undo) Restart(fn func()) {
+	if u != nil {
+		u.restarts.add(fn)
+	}
+}
+
+func (u *Undo) run() {
+	u.heals.run()
+
+	var restarting sync.WaitGroup
+	for _, restart := range u.restarts.take() {
+		restarting.Go(restart)
+	}
+	restarting.Wait()
+}
+
+// cleanups is a stack of functions. It is safe for concurrent use.
+type cleanups struct {
+	mu    sync.Mutex
+	stack []func()
+}
+
+func (c *cleanups) add(fn func()) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.stack = append(c.stack, fn)
+}
+
+func (c *cleanups) take() []func() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	stack := c.stack
+	c.stack = nil
+	return stack
+}
+
+// run calls and removes the functions, the newest first.
+func (c *cleanups) run() {
+	for _, fn := range slices.Backward(c.take()) {
+		fn()
+	}
+}

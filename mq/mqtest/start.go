@@ -1,0 +1,138 @@
+package mqtest
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"sync"
+	"testing"
+
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
+	"github.com/vivarium-go/vivarium/internal/testtools/inject"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwatch"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/api/intercept"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// Start starts a cluster, by default of three brokers and three servers. A Network in the configuration must be a
+// *zk.MemoryNetwork. Without a Logger a failing test prints the servers' log, and a passing one, with -v, only the
+// first warnings. Leaks that CheckClosed would find are logged too.
+func Start(t testing.TB, cfg ...mq.ClusterConfig) *Cluster {
+	t.Helper()
+	owner, mute := inject.NewOwner(t)
+	defer t.Cleanup(mute) // runs first, because the servers' shutdown is not part of the test
+	c, err := start(owner, cfg)
+	if err != nil {
+		t.Fatalf("mqtest: %v", err)
+	}
+
+	t.Cleanup(func() {
+		c.explainMissingTopics(t)
+		if err := c.Close(); err != nil {
+			t.Errorf("mqtest: close: %v", err)
+		}
+	})
+	return c
+}
+
+// StartShared is Start for TestMain. The cluster runs until Close, and each test uses it through [Cluster.For]. Its own
+// methods, with which TestMain can fill it, panic if they fail.
+func StartShared(cfg ...mq.ClusterConfig) (*Cluster, error) {
+	c, err := start(inject.NewSharedOwner(), cfg)
+	if err != nil {
+		return nil, fmt.Errorf("mqtest: %w", err)
+	}
+	return c, nil
+}
+
+func start(owner *inject.Owner, configs []mq.ClusterConfig) (*Cluster, error) {
+	cfg, opts := configOf(configs)
+	if opts.versions != nil && opts.versions.lookup == nil {
+		return nil, errors.New("MaxVersions needs a function")
+	}
+	if opts.kafkaDefaults {
+		applyKafkaDefaults(&cfg.Broker)
+	}
+
+	network, err := networkFor(&cfg)
+	if err != nil {
+		return nil, err
+	}
+	if err := owner.Prepare(memnet.Of(network), opts.realPorts); err != nil {
+		return nil, err
+	}
+	if needsGrace(&cfg) && memnet.Pace(network) == nil { // nothing starves in virtual time
+		memnet.Attach(memnet.Of(network), new(memnet.Grace))
+	}
+	cfg.Network = network
+	cfg.Logger = cmp.Or(cfg.Logger, owner.Log)
+
+	c := &Cluster{Network: network, t: owner.Test, common: &common{owner: owner, log: cfg.Logger}}
+	memnet.Attach[intercept.Hook](memnet.Of(network), hook{c, opts.versions})
+	ctx, cancel := context.WithTimeout(context.Background(), inject.StartTimeout)
+	defer cancel()
+	c.Cluster, err = mq.StartCluster(ctx, cfg)
+	if err != nil {
+		return nil, errors.Join(err, owner.Close())
+	}
+	return c, nil
+}
+
+func networkFor(cfg *mq.ClusterConfig) (*zk.MemoryNetwork, error) {
+	switch n := cfg.Network.(type) {
+	case nil:
+		return zk.NewMemoryNetwork(), nil
+	case *zk.MemoryNetwork:
+		return n, nil
+	}
+	return nil, fmt.Errorf("ClusterConfig.Network is a %T, not a *zk.MemoryNetwork; for TCP use RealPorts", cfg.Network)
+}
+
+// needsGrace reports whether the brokers have their short default session, and a network and an ensemble of their own.
+func needsGrace(cfg *mq.ClusterConfig) bool {
+	private := cfg.Network == nil && cfg.Ensemble == nil && len(cfg.Zookeeper.Servers) == 0
+	return private && cfg.Broker.ZookeeperSessionTimeout == 0
+}
+
+// For returns the same cluster for use by another test: a subtest, or any test after [StartShared]. Any goroutine may
+// call it.
+//
+//	t.Run("refund", func(t *testing.T) {
+//		c := c.For(t)
+//
+// The result's methods fail t. What they start ends with t: clients, gateways, injected faults, and the effects of Kill,
+// Stop, Isolate, HangDisk and FillDisk. Topics and groups stay. A fault hits the clients of all tests that run at the
+// time, so parallel tests should select requests by topics and groups of their own.
+func (c *Cluster) For(t testing.TB) *Cluster {
+	t.Helper()
+	undo, err := c.owner.Bind(t)
+	if err != nil {
+		t.Fatalf("mqtest: For: %v", err)
+	}
+	t.Cleanup(func() { c.explainMissingTopics(t) })
+	return &Cluster{Cluster: c.Cluster, Network: c.Network, Patience: c.Patience, t: t, undo: undo, common: c.common}
+}
+
+// Close ends the cluster abruptly, with its clients, gateways and ports, so that no goroutine is left. The end of the
+// test that has called Start does the same. It may be called again.
+func (c *Cluster) Close() error { return errors.Join(c.Cluster.Close(), c.owner.Close()) }
+
+// Shutdown is Close, but ends the brokers gracefully.
+func (c *Cluster) Shutdown(ctx context.Context) error {
+	return errors.Join(c.Cluster.Shutdown(ctx), c.owner.Close())
+}
+
+// closeWithTest closes a client or a gateway when the test or the cluster ends.
+func (c *Cluster) closeWithTest(closer io.Closer) {
+	end := sync.OnceFunc(func() { _ = closer.Close() }) // its brokers may be gone
+	c.t.Cleanup(end)
+	c.owner.OnClose(end)
+}
+
+// CheckClosed fails the test if it starts a cluster, node or broker itself and leaves it running. The error names the
+// line that started it, and it is then closed so that a synctest bubble can end. Call CheckClosed first; it covers the
+// test's goroutine and those that it creates.
+func CheckClosed(t testing.TB) { testwatch.Watch(t, true) }

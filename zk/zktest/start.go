@@ -1,0 +1,135 @@
+package zktest
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"reflect"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
+	"github.com/vivarium-go/vivarium/internal/testtools/inject"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwatch"
+	"github.com/vivarium-go/vivarium/zk"
+	"github.com/vivarium-go/vivarium/zk/internal/intercept"
+)
+
+// realPorts marks the configuration of RealPorts.
+type realPorts struct{ zk.Network }
+
+// RealPorts is the option of Start that gives the servers TCP ports of 127.0.0.1, for code that takes only addresses
+// and for other processes:
+//
+//	e := zktest.Start(t, zktest.RealPorts()) // or Start(t, cfg, zktest.RealPorts())
+//	servers := e.Addrs()
+//
+// A server keeps its port when it restarts. All faults work as before, and such clients are the host "" of Memory. It
+// cannot be used inside a synctest bubble.
+func RealPorts() zk.EnsembleConfig { return zk.EnsembleConfig{Network: realPorts{}} }
+
+// configOf returns the first configuration other than a plain RealPorts, and whether any asks for real ports.
+func configOf(all []zk.EnsembleConfig) (cfg zk.EnsembleConfig, exposed bool) {
+	for _, c := range slices.Backward(all) {
+		if _, marked := c.Network.(realPorts); marked {
+			exposed, c.Network = true, nil
+		}
+		if !reflect.ValueOf(c).IsZero() {
+			cfg = c
+		}
+	}
+	return cfg, exposed
+}
+
+// Start starts an ensemble, of three servers unless the configuration says otherwise, and returns when every server
+// serves clients. A Network in it must be a *zk.MemoryNetwork.
+//
+// Without a Logger a failing test prints the servers' log, and a passing one, with -v, only the first warnings. Leaks
+// that CheckClosed would find are logged too.
+func Start(t testing.TB, cfg ...zk.EnsembleConfig) *Ensemble {
+	t.Helper()
+	owner, mute := inject.NewOwner(t)
+	defer t.Cleanup(mute) // runs first: the servers' shutdown is not part of the test's log
+	e, err := start(owner, cfg)
+	if err != nil {
+		t.Fatalf("zktest: %v", err)
+	}
+	t.Cleanup(func() { _ = e.Close() }) // a killed server may return an error
+	return e
+}
+
+// StartShared is Start for TestMain. The ensemble runs until Close, and each test uses it through [Ensemble.For]. Its
+// own methods, with which TestMain can fill it, panic if they fail.
+func StartShared(cfg ...zk.EnsembleConfig) (*Ensemble, error) {
+	e, err := start(inject.NewSharedOwner(), cfg)
+	if err != nil {
+		return nil, fmt.Errorf("zktest: %w", err)
+	}
+	return e, nil
+}
+
+func start(owner *inject.Owner, configs []zk.EnsembleConfig) (_ *Ensemble, err error) {
+	cfg, exposed := configOf(configs)
+	e := &Ensemble{t: owner.Test, common: &common{owner: owner}}
+	e.clients.hosts = make(map[*zk.Client]string)
+	e.disks.slow = make(map[int64]time.Duration)
+	e.disks.fail = make(map[int64]error)
+	e.disks.next = cfg.DiskHook
+	cfg.DiskHook = e.disks.hook
+	cfg.Logger = cmp.Or(cfg.Logger, owner.Log)
+
+	switch n := cfg.Network.(type) {
+	case nil:
+		e.Memory = zk.NewMemoryNetwork()
+		cfg.Network = e.Memory
+	case *zk.MemoryNetwork:
+		e.Memory = n
+	default:
+		return nil, fmt.Errorf("EnsembleConfig.Network is a %T, not a *zk.MemoryNetwork; for TCP use RealPorts", n)
+	}
+	if err := owner.Prepare(memnet.Of(e.Memory), exposed); err != nil {
+		return nil, err
+	}
+	e.hook.wake = memnet.Pace(e.Memory).Wake
+	e.hook.expires = map[int64]func(context.Context, int64) bool{}
+	memnet.Attach[intercept.Hook](memnet.Of(e.Memory), &e.hook)
+
+	ctx, cancel := context.WithTimeout(context.Background(), inject.StartTimeout)
+	defer cancel()
+	e.Ensemble, err = zk.StartEnsemble(ctx, cfg)
+	if err != nil {
+		return nil, errors.Join(err, owner.Close())
+	}
+	return e, nil
+}
+
+// For returns the same ensemble for use by another test: a subtest, or any test after [StartShared]. Any goroutine may
+// call it.
+//
+// The result's methods fail t. What they start ends with t: clients, injected faults, kills, partitions and the faults
+// of disks. Znodes stay. A fault hits the clients of all tests that run at the time, so parallel tests should select
+// requests by paths of their own.
+func (e *Ensemble) For(t testing.TB) *Ensemble {
+	t.Helper()
+	undo, err := e.owner.Bind(t)
+	if err != nil {
+		t.Fatalf("zktest: For: %v", err)
+	}
+	return &Ensemble{Ensemble: e.Ensemble, Memory: e.Memory, Patience: e.Patience, t: t, undo: undo, common: e.common}
+}
+
+// Close ends the ensemble abruptly, with its ports and the clients of Connect, so that no goroutine is left. The end of
+// the test that has called Start does the same. It may be called again.
+func (e *Ensemble) Close() error { return errors.Join(e.Ensemble.Close(), e.owner.Close()) }
+
+// Shutdown is Close, but ends the servers gracefully.
+func (e *Ensemble) Shutdown(ctx context.Context) error {
+	return errors.Join(e.Ensemble.Shutdown(ctx), e.owner.Close())
+}
+
+// CheckClosed fails the test if it starts an ensemble or a server by itself and leaves that running. The error names
+// the line that started it. It is then closed, so that a synctest bubble can end. Call CheckClosed first; it sees the
+// test's goroutine and those that this one creates.
+func CheckClosed(t testing.TB) { testwatch.Watch(t, true) }
