@@ -103,9 +103,9 @@ func needsGrace(cfg *mq.ClusterConfig) bool {
 //	t.Run("refund", func(t *testing.T) {
 //		c := c.For(t)
 //
-// The result's methods fail t. What they start ends with t: clients, gateways, injected faults, and the effects of Kill,
-// Stop, Isolate, HangDisk and FillDisk. Topics and groups stay. A fault hits the clients of all tests that run at the
-// time, so parallel tests should select requests by topics and groups of their own.
+// The result's methods fail t. What they start ends with t: clients, gateways, injected faults, and the effects of
+// Kill, Stop, Isolate, HangDisk and FillDisk. Topics and groups stay. A fault hits the clients of all tests that run at
+// the time, so parallel tests should select requests by topics and groups of their own.
 func (c *Cluster) For(t testing.TB) *Cluster {
 	t.Helper()
 	undo, err := c.owner.Bind(t)

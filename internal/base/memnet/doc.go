@@ -12,7 +12,7 @@
 // dies and its kernel resets the connections.
 //
 // For mqtest and zktest a network can also open TCP ports (Expose), slow down an idle cluster's timers
-// (EnableIdleMode), and hand values to the servers on it (Attach).
+// (EnableIdleMode), keep sessions alive on a starved machine (Grace), and hand values to the servers on it (Attach).
 //
 // # Locks
 //

@@ -9,9 +9,10 @@ import (
 )
 
 const (
-	// RequestPeriod is the period of Await for a check that sends requests, and MemoryPeriod for one that does not.
+	// RequestPeriod is the period of Await for a check that sends requests.
 	RequestPeriod = 50 * time.Millisecond
-	MemoryPeriod  = 2 * time.Millisecond
+	// MemoryPeriod is that for a check that only reads memory.
+	MemoryPeriod = 2 * time.Millisecond
 	// While nothing is written, each wait of Await is quietGrowth times the last. The longest lets idle mode begin.
 	quietGrowth = 4
 	quietMax    = 2 * beat.AwakeFor
