@@ -8,9 +8,6 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// checkPeriod is how often a check looks for outputs that are still missing.
-const checkPeriod = 10 * time.Second
-
 // copiesMax is how many inputs may have the same id on average. Beyond it, a lost input would hardly ever show.
 const copiesMax = 4
 
@@ -65,7 +62,7 @@ func (r *Round) awaitOutputs(flow Flow) *comparison {
 		if !time.Now().Before(deadline) {
 			r.t.Fatalf("crashtest: %v", err)
 		}
-		time.Sleep(checkPeriod)
+		time.Sleep(r.timing.check)
 	}
 }
 

@@ -2,6 +2,7 @@ package crashtest
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 	"time"
 
@@ -9,39 +10,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 )
 
-const (
-	// cutOffTime exceeds the usual session timeout, so that the group goes on without the process.
-	cutOffTime = time.Minute
-	// unreplicatedTime is how long a broker is cut off from its followers before it dies. It is too short for the
-	// broker to resign.
-	unreplicatedTime = 100 * time.Millisecond
-)
-
-// faultKinds lists the faults. A fault with an aim, which is a class of requests, stops the service's next such request
-// at its broker and then begins. The other faults begin while the service works on a burst of inputs.
-var faultKinds = []struct {
-	aim   *requestClass
-	apply func(*fault)
-}{
-	{nil, (*fault).crashOne},
-	{nil, (*fault).crashOne}, // twice, since a handler can crash in many places
-	{nil, (*fault).crashAll},
-	{nil, (*fault).deploy},
-	{nil, (*fault).cutOff},
-	{nil, (*fault).killBroker},
-	{nil, (*fault).moveLeaders},
-	{outputRequests, (*fault).crashBeforeRequest},
-	{outputRequests, (*fault).crashAfterRequest},
-	{outputRequests, (*fault).deployDuringRequest},
-	{outputRequests, (*fault).delayRequest},
-	{outputRequests, (*fault).refuseRequest},
-	{outputRequests, (*fault).refuseRequest}, // twice, since nothing else reaches the code that handles errors
-	{outputRequests, (*fault).loseResponse},
-	{outputRequests, (*fault).killBrokerBeforeReplication},
-	{commitRequests, (*fault).crashBeforeRequest},
-	{commitRequests, (*fault).crashAfterRequest},
-	{commitRequests, (*fault).loseResponse},
-}
+// unreplicatedTime is how long a broker is cut off from its followers before it dies. It is too short for the broker to
+// resign.
+const unreplicatedTime = 100 * time.Millisecond
 
 // fault carries out one step of a plan, on the round's goroutine. It leaves brokers and links as it has found them.
 type fault struct {
@@ -49,29 +20,43 @@ type fault struct {
 	cluster  *mqtest.Cluster
 	service  *service
 	story    *story
+	timing   *timing
 	burstFed <-chan struct{} // signals that the load has sent a burst of inputs
 
 	victim  *Process
 	request *heldRequest // nil unless the kind has an aim
+	call    *caughtCall  // nil unless the kind has atCall
 }
 
 func (f *fault) run() {
-	kind := faultKinds[f.kindIndex]
-	if kind.aim == nil {
+	kinds := kindsFor(f.service)
+	kind := kinds[kindAt(f.position, len(kinds))]
+	switch {
+	case kind.aim != nil:
+		f.request = holdNextRequest(f.cluster, f.service, kind.aim, f.skipCount)
+		if f.request == nil {
+			f.crashInstead(kind.aim.name)
+			return
+		}
+		f.victim = f.request.sender
+	case kind.atCall:
+		f.call = f.service.callTrap.await(f.skipCount, f.timing.recovery)
+		if f.call == nil {
+			f.crashInstead("Call")
+			return
+		}
+		f.victim = f.call.caller
+	default:
 		f.victim = f.awaitBusyProcess()
-		kind.apply(f)
-		return
 	}
-
-	f.request = holdNextRequest(f.cluster, f.service, kind.aim, f.skipCount)
-	if f.request == nil {
-		f.story.add("no hit: a fault has waited %v for a %s of %s", recoveryTime, kind.aim.name, f.service.name)
-		f.victim = f.awaitBusyProcess()
-		f.crashOne()
-		return
-	}
-	f.victim = f.request.sender
 	kind.apply(f)
+}
+
+// crashInstead follows a wait in vain.
+func (f *fault) crashInstead(awaited string) {
+	f.story.add("no hit: a fault has waited %v for a %s of %s", f.timing.recovery, awaited, f.service.name)
+	f.victim = f.awaitBusyProcess()
+	f.crashOne()
 }
 
 // awaitBusyProcess waits until the service works and has just got inputs, and picks a process. It prefers one that
@@ -83,7 +68,7 @@ func (f *fault) awaitBusyProcess() *Process {
 	}
 	select {
 	case <-f.burstFed:
-	case <-time.After(recoveryTime):
+	case <-time.After(f.timing.recovery):
 	}
 	time.Sleep(f.delayAfterBurst)
 
@@ -98,11 +83,11 @@ func (f *fault) awaitBusyProcess() *Process {
 	return candidates[f.victimChoice%len(candidates)]
 }
 
-// crashOne crashes a process in one of its next calls of Process.Alive, which a fake database makes before a write. If
+// crashOne crashes a process in one of its next calls of Process.Alive or Process.Call, which fakes make. If
 // the service makes no such call, crashOne kills the victim.
 func (f *fault) crashOne() {
-	if p := f.service.crashPoint.crashAfter(f.skipCount); p != nil {
-		f.story.add("%s crashes as it calls Alive", p.Name)
+	if call := f.service.crashTrap.await(f.skipCount, f.timing.recovery); call != nil {
+		f.story.add("%s crashes as it calls %s", call.caller.Name, call.name)
 		return
 	}
 	f.story.add("%s crashes", f.victim.Name)
@@ -123,18 +108,44 @@ func (f *fault) deploy() {
 }
 
 func (f *fault) awaitStop() {
-	if !f.victim.task.wait(gracePeriod) {
-		f.story.add("%s has not stopped within %v, and is killed", f.victim.Name, gracePeriod)
+	if !f.victim.task.wait(f.timing.gracePeriod) {
+		f.story.add("%s has not stopped within %v, and is killed", f.victim.Name, f.timing.gracePeriod)
 		f.victim.kill()
 	}
 }
 
 func (f *fault) cutOff() {
-	f.story.add("%s is cut off from the brokers", f.victim.Name)
-	join := f.partition(f.victim.host)
-	time.Sleep(cutOffTime)
+	join := f.awaitTakeover()
+	join()
+}
 
-	f.story.add("%s reaches the brokers again", f.victim.Name)
+// awaitTakeover cuts the victim off until join is called, and waits while other processes take its work over.
+func (f *fault) awaitTakeover() (join func()) {
+	f.story.add("%s is cut off from the brokers", f.victim.Name)
+	endPartition := f.partition(f.victim.host)
+	f.victim.cutOff.Store(true)
+	time.Sleep(f.timing.takeover)
+
+	return func() {
+		f.story.add("%s reaches the brokers again", f.victim.Name)
+		f.victim.cutOff.Store(false)
+		endPartition()
+	}
+}
+
+func (f *fault) failCall() {
+	f.story.add("%v fails", f.call)
+	f.call.result <- fmt.Errorf("crashtest: %s has failed", f.call.name)
+}
+
+// stallCall cuts the process off too, since its client's heartbeats would keep its partitions.
+func (f *fault) stallCall() {
+	f.story.add("%v stalls", f.call)
+	join := f.awaitTakeover()
+
+	f.story.add("that call goes on")
+	f.call.result <- nil
+	time.Sleep(f.timing.pause) // so that the process acts before it learns of the takeover
 	join()
 }
 
@@ -166,10 +177,6 @@ func (f *fault) restartLater(broker int32) {
 }
 
 func (f *fault) moveLeaders() {
-	if len(f.cluster.IDs()) == 1 {
-		f.story.add("no hit: leaders cannot move in a cluster of one broker")
-		return
-	}
 	f.story.add("all leaders and coordinators move")
 	f.cluster.MoveAllLeaders()
 }

@@ -9,10 +9,7 @@ import (
 )
 
 // The load comes in bursts, so that a service has several inputs in hand when a fault hits it.
-const (
-	burstCallsMax = 8
-	burstPauseMax = 6 * time.Second
-)
+const burstCallsMax = 8
 
 // feeder calls the test's load until it is stopped.
 type feeder struct {
@@ -23,7 +20,7 @@ type feeder struct {
 }
 
 // startFeeder starts the load. The feeder owns random from then on.
-func startFeeder(random *rand.Rand, load func(n int)) *feeder {
+func startFeeder(random *rand.Rand, burstPauseMax time.Duration, load func(n int)) *feeder {
 	ctx, stop := context.WithCancel(context.Background())
 	f := &feeder{stop: stop, fed: make(chan struct{})}
 	f.task = startTask(func() {

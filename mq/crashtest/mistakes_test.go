@@ -32,6 +32,8 @@ const (
 	marksBeforeSending      mistake = "marks a job as done before its output"
 	remembersInMemory       mistake = "remembers duplicates only in memory"
 	writesTwice             mistake = "charges and records that in two writes"
+	ignoresDatabaseError    mistake = "ignores the error of an insert"
+	checksThenInserts       mistake = "checks for a row and then inserts it"
 )
 
 func TestCorrectServicesPass(t *testing.T) {
@@ -39,6 +41,7 @@ func TestCorrectServicesPass(t *testing.T) {
 	t.Run("consumer", func(t *testing.T) { crashtest.Run(t, cfg, none.consumerRound) })
 	t.Run("transactions", func(t *testing.T) { crashtest.Run(t, cfg, none.transactionRound) })
 	t.Run("queue", func(t *testing.T) { crashtest.Run(t, cfg, none.queueRound) })
+	t.Run("database", func(t *testing.T) { crashtest.Run(t, cfg, none.databaseRound) })
 }
 
 func TestMistakesAreFound(t *testing.T) {
@@ -58,6 +61,8 @@ func TestMistakesAreFound(t *testing.T) {
 		{settlesFirst, mistake.queueRound, "are missing in invoices"},
 		{marksBeforeSending, mistake.queueRound, "are missing in invoices"},
 		{remembersInMemory, mistake.queueRound, "charges of order-"},
+		{ignoresDatabaseError, mistake.databaseRound, "has 0 rows"},
+		{checksThenInserts, mistake.databaseRound, "has 2 rows"},
 		{writesTwice, mistake.queueRound, "charges of order-"},
 	} {
 		t.Run(string(c.mistake), func(t *testing.T) {

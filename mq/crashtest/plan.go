@@ -6,10 +6,11 @@ import (
 )
 
 // step is one fault of a plan. All of a plan is drawn before the first fault, so that scheduling cannot change it.
+// Only its kind depends on the service: see kindsFor.
 type step struct {
-	kindIndex    int // in faultKinds
+	position     int // in the sequence of kindAt
 	serviceIndex int
-	// skipCount is how many of the requests that the fault aims at pass before it hits one.
+	// skipCount is how many of the requests or calls that the fault aims at pass before it hits one.
 	skipCount int
 	// victimChoice picks the process or the broker, where no request does.
 	victimChoice int
@@ -23,25 +24,24 @@ type step struct {
 
 // kindAt returns an element of an endless sequence that consists of shuffles of all kinds. Each seed takes the next
 // part of it, so a few seeds try every kind, and equally often. Independent draws would leave some kinds rare.
-func kindAt(position int) int {
-	shuffle := rand.New(rand.NewPCG(uint64(position/len(faultKinds)), 0)).Perm(len(faultKinds))
-	return shuffle[position%len(faultKinds)]
+func kindAt(position, kinds int) int {
+	shuffle := rand.New(rand.NewPCG(uint64(position/kinds), 0)).Perm(kinds)
+	return shuffle[position%kinds]
 }
 
 // drawPlan returns some steps, whose kinds begin at a position of kindAt.
-func drawPlan(random *rand.Rand, position, steps, services int) []step {
+func drawPlan(random *rand.Rand, t *timing, position, steps, services int) []step {
 	plan := make([]step, steps)
 	for i := range plan {
 		plan[i] = step{
-			kindIndex:    kindAt(position + i),
+			position:     position + i,
 			serviceIndex: random.IntN(services),
 			skipCount:    random.IntN(4),
 			victimChoice: random.IntN(1 << 16),
 			// A handler may take a millisecond or a second, so each order of magnitude is as likely.
 			delayAfterBurst: between(random, 0, 2*time.Millisecond<<random.IntN(10)),
-			// Clients commit automatically every 5 s, and give up on a request after 10 s.
-			holdTime: between(random, 6*time.Second, 9*time.Second),
-			pause:    between(random, 2*time.Second, 8*time.Second),
+			holdTime:        between(random, t.hold, t.hold*3/2),
+			pause:           between(random, t.pause, 4*t.pause),
 		}
 	}
 	return plan

@@ -7,14 +7,14 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestThreeSeedsTryEveryKind(t *testing.T) {
+func TestFourSeedsTryEveryKind(t *testing.T) {
 	tried := map[int]bool{}
-	for i := range 3 {
-		draw := func() []step { return drawPlan(rand.New(rand.NewPCG(uint64(i), 1)), 6*i, 6, 2) }
+	for i := range 4 {
+		draw := func() []step { return drawPlan(rand.New(rand.NewPCG(uint64(i), 1)), virtualTime, 6*i, 6, 2) }
 		plan := draw()
 		require.Equal(t, plan, draw())
 		for _, s := range plan {
-			tried[s.kindIndex] = true
+			tried[kindAt(s.position, len(faultKinds))] = true
 		}
 	}
 	require.Len(t, tried, len(faultKinds))

@@ -2,6 +2,7 @@ package crashtest
 
 import (
 	"context"
+	"fmt"
 	"net"
 	"sync/atomic"
 
@@ -18,14 +19,17 @@ type Process struct {
 	// Addrs are the brokers' addresses.
 	Addrs []string
 
-	cluster    *mqtest.Cluster
-	host       string // no other process ever has it
-	crashPoint *crashPoint
-	task       *task
-	cancel     context.CancelFunc // ends the context of the service's function
-	dialed     atomic.Bool
-	killed     atomic.Bool
-	dead       chan struct{} // is closed when the killed process has lost its network
+	cluster   *mqtest.Cluster
+	host      string // no other process ever has it
+	realTime  bool
+	crashTrap *callTrap // for calls of Alive and Call
+	callTrap  *callTrap // for calls of Call
+	task      *task
+	cancel    context.CancelFunc // ends the context of the service's function
+	dialed    atomic.Bool
+	cutOff    atomic.Bool
+	killed    atomic.Bool
+	dead      chan struct{} // is closed when the killed process has lost its network
 }
 
 // Connect returns a client, which is closed after the process has ended. For a configuration of your own, call
@@ -47,10 +51,15 @@ func (p *Process) Connect(ctx context.Context) (*mq.Client, error) {
 func (p *Process) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
 	p.dialed.Store(true)
 	conn, err := p.cluster.Network.Host(p.host).DialContext(ctx, network, address)
-	if err == nil && calledByKafkaGoGroup() {
+	if err == nil && !p.realTime && calledByKafkaGoGroup() {
 		conn = &serialConn{Conn: conn}
 	}
 	return conn, err
+}
+
+// Dial is DialContext without a context. It makes the Process a dialer for sarama's Config.Net.Proxy.
+func (p *Process) Dial(network, address string) (net.Conn, error) {
+	return p.DialContext(context.Background(), network, address)
 }
 
 // Listen opens a listener that ends with the process, at an address such as p.Name+":80". The load reaches it through
@@ -63,9 +72,34 @@ func (p *Process) Listen(ctx context.Context, network, address string) (net.List
 // database should refuse the writes of a process that is not alive, since a real one would never have got them.
 //
 // Some faults crash the process within this call. That finds a mistake between two writes, however close they are.
-func (p *Process) Alive() bool {
-	if !p.killed.Load() {
-		p.crashPoint.pass(p)
+func (p *Process) Alive() bool { return p.survives("Alive") }
+
+// Call stands for a request to a dependency, such as a database. A fake, or a wrapper of the real one, calls it before
+// each read and write, and returns its error. name describes the request in the list of faults.
+//
+// Call does what Alive does, and fails if the process is not alive. Some faults also make it fail in a living process.
+// Others stall it, and cut the process off, until another process has had time to take its work over; then it returns
+// nil. So call it before the fake takes its lock.
+func (p *Process) Call(name string) error {
+	if !p.killed.Load() && p.callTrap.catches() {
+		call := &caughtCall{caller: p, name: name, result: make(chan error, 1)}
+		p.callTrap.caught <- call
+		if err := <-call.result; err != nil {
+			return err
+		}
+	}
+
+	if !p.survives(name) {
+		return fmt.Errorf("crashtest: %s: the process has ended", name)
+	}
+	return nil
+}
+
+// survives lets a fault crash the process at a call, and reports whether the process is alive.
+func (p *Process) survives(call string) bool {
+	if !p.killed.Load() && p.crashTrap.catches() {
+		p.kill()
+		p.crashTrap.caught <- &caughtCall{caller: p, name: call}
 	}
 	if p.killed.Load() {
 		<-p.dead // or the caller could still report its failure to a broker

@@ -2,6 +2,7 @@ package crashtest
 
 import (
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -41,6 +42,19 @@ func isCommit(req kmsg.Request) bool {
 	return false
 }
 
+// observeRequests keeps s.sends up to date.
+func (s *service) observeRequests() {
+	s.sends = map[*requestClass]*atomic.Bool{outputRequests: {}, commitRequests: {}, workRequests: {}}
+	s.cluster.Inject(mqtest.AnyRequest, mqtest.Fault{When: func(r *mqtest.Request) bool {
+		for class, sent := range s.sends {
+			if class.matches(r.Body) && s.processOn(r.Host) != nil {
+				sent.Store(true)
+			}
+		}
+		return false // or the cluster would keep the request
+	}})
+}
+
 // heldRequest is a request that has reached its broker, and waits there for one call of pass, drop or respond.
 type heldRequest struct {
 	*mqtest.Request
@@ -49,8 +63,9 @@ type heldRequest struct {
 }
 
 // holdNextRequest lets skip matching requests of a service pass, and holds the next. It returns nil if none comes
-// within recoveryTime.
+// in the time that a recovery may take.
 func holdNextRequest(cluster *mqtest.Cluster, s *service, aim *requestClass, skip int) *heldRequest {
+	s.sends[aim].Store(false)
 	held, tooLate := make(chan *heldRequest), make(chan struct{})
 	defer close(tooLate)
 
@@ -72,8 +87,9 @@ func holdNextRequest(cluster *mqtest.Cluster, s *service, aim *requestClass, ski
 
 	select {
 	case h := <-held:
+		s.sends[aim].Store(true)
 		return h
-	case <-time.After(recoveryTime):
+	case <-time.After(s.timing.recovery):
 		return nil
 	}
 }

@@ -11,22 +11,16 @@ import (
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 )
 
-const (
-	// settleTime lets a group form before the load begins, so that a member's arrival is no unplanned fault.
-	settleTime = 10 * time.Second
-	// recoveryTime exceeds the usual timeouts of a dead member's session (45 s) and transaction (60 s).
-	recoveryTime = 75 * time.Second
-)
-
 // Round is the run of one seed. Only the round's goroutine may call its own methods; the load may call the Cluster's.
 type Round struct {
-	// Cluster has the fixtures and checks of mqtest. Its Patience starts at three minutes.
+	// Cluster has the fixtures and checks of mqtest. Its Patience starts at three minutes, or 75 s in real time.
 	*mqtest.Cluster
 	// Seed is the round's seed, from which a test can draw its own random choices.
 	Seed uint64
 
 	t            *testing.T
 	story        *story
+	timing       *timing
 	services     []*service
 	faultCount   int    // for each call of Disturb
 	disturbances uint64 // the calls of Disturb so far
@@ -35,8 +29,8 @@ type Round struct {
 // Service starts some instances of a service. run is its main function: it connects through p, works until ctx ends,
 // and returns. ctx ends at a deploy, after a crash, and with the round.
 //
-// A second after a process has crashed or returned, a new one takes its place, as under a supervisor. So run may return
-// any error that it cannot handle. The test fails if run panics, or does not return at the end of the round.
+// Within a second after a process has crashed or returned, a new one takes its place, as under a supervisor. So run may
+// return any error that it cannot handle. The test fails if run panics, or does not return at the end of the round.
 func (r *Round) Service(name string, instances int, run func(ctx context.Context, p *Process) error) {
 	r.t.Helper()
 	switch {
@@ -48,7 +42,7 @@ func (r *Round) Service(name string, instances int, run func(ctx context.Context
 		r.t.Fatalf("crashtest: there is a service %s already", name)
 	}
 
-	s := &service{name: name, run: run, t: r.t, cluster: r.Cluster, addrs: r.Addrs(), story: r.story}
+	s := &service{name: name, run: run, t: r.t, cluster: r.Cluster, addrs: r.Addrs(), story: r.story, timing: r.timing}
 	s.start(instances)
 	r.services = append(r.services, s)
 }
@@ -58,6 +52,8 @@ func (r *Round) Service(name string, instances int, run func(ctx context.Context
 // input, and return. The calls come from one goroutine, and faults of requests spare them.
 //
 // Disturb returns 75 s after the last fault, when dead processes have lost their sessions. The services keep running.
+//
+// With Config.RealTime all this takes about 40 s, and the load is five times as dense.
 func (r *Round) Disturb(load func(n int)) {
 	r.t.Helper()
 	if len(r.services) == 0 || load == nil {
@@ -66,13 +62,16 @@ func (r *Round) Disturb(load func(n int)) {
 	position := int(r.Seed-1+r.disturbances) * r.faultCount
 	r.disturbances++
 	random := rand.New(rand.NewPCG(r.Seed, r.disturbances))
-	plan := drawPlan(random, position, r.faultCount, len(r.services))
+	plan := drawPlan(random, r.timing, position, r.faultCount, len(r.services))
 
-	r.sleep(settleTime)
-	feed := startFeeder(random, load)
+	r.sleep(r.timing.settle)
+	feed := startFeeder(random, 3*r.timing.pause, load)
+	defer feed.task.wait(r.patience()) // a load must not fail a test that has ended
 	defer feed.stop()
+	r.sleep(r.timing.warmUp)
+
 	for _, step := range plan {
-		f := fault{step: step, cluster: r.Cluster, service: r.services[step.serviceIndex], story: r.story, burstFed: feed.fed}
+		f := fault{step: step, cluster: r.Cluster, service: r.services[step.serviceIndex], story: r.story, timing: r.timing, burstFed: feed.fed}
 		f.run()
 		r.sleep(step.pause)
 	}
@@ -88,10 +87,10 @@ func (r *Round) Disturb(load func(n int)) {
 	}
 
 	r.story.add("the faults and the load end, after %d inputs", feed.calls)
-	r.sleep(recoveryTime)
+	r.sleep(r.timing.recovery)
 }
 
-// sleep lets virtual time pass. It ends the round if the load or a service has failed the test.
+// sleep lets time pass. It ends the round if the load or a service has failed the test.
 func (r *Round) sleep(d time.Duration) {
 	time.Sleep(d)
 	if r.t.Failed() {
@@ -99,7 +98,7 @@ func (r *Round) sleep(d time.Duration) {
 	}
 }
 
-func (r *Round) patience() time.Duration { return cmp.Or(r.Patience, patience) }
+func (r *Round) patience() time.Duration { return cmp.Or(r.Patience, r.timing.patience) }
 
 func (r *Round) stopServices() {
 	for _, s := range r.services {

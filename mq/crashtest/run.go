@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -16,20 +18,24 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// patience is the initial Patience of a round's cluster. It covers several session timeouts.
-const patience = 3 * time.Minute
-
 // Config says how much Run tries. The zero value is ready to use.
 type Config struct {
 	// Seeds is how many rounds run. Their seeds are 1, 2, … 0: 20.
 	Seeds int
 	// Faults is how many faults each call of Disturb makes. 0: 6.
 	Faults int
-	// Timeout bounds the virtual time of a round, so that one which hangs fails. 0: an hour, and five minutes a fault.
+	// Timeout bounds a round, so that one which hangs fails. 0: an hour of virtual time, and five minutes a fault; in
+	// real time four minutes, and 30 s a fault.
 	Timeout time.Duration
 	// Cluster configures each round's cluster as for mqtest.Start, except that it has one ZooKeeper server and no log
 	// by default. It must name nothing that rounds would share: no network, ensemble, directory or backup.
 	Cluster mq.ClusterConfig
+	// RealTime runs the rounds outside of synctest bubbles, for code that cannot live in one: a mutex that is held
+	// across a request, sarama, franz-go before 1.21, a real database. Faults are shorter, a dead or cut-off process
+	// loses its partitions within a second, and seeds run side by side.
+	RealTime bool
+	// Parallel is how many seeds run at once in real time. Set it to 1 if rounds share state, such as a table. 0: 20.
+	Parallel int
 }
 
 func (c *Config) check() error {
@@ -41,6 +47,10 @@ func (c *Config) check() error {
 		return fmt.Errorf("Config.Faults is %d, want 0 or more", c.Faults)
 	case c.Timeout < 0:
 		return fmt.Errorf("Config.Timeout is %v, want 0 or more", c.Timeout)
+	case c.Parallel < 0:
+		return fmt.Errorf("Config.Parallel is %d, want 0 or more", c.Parallel)
+	case c.Parallel > 1 && !c.RealTime:
+		return errors.New("Config.Parallel needs RealTime")
 	case sharesNetwork, c.Cluster.Ensemble != nil, len(c.Cluster.Zookeeper.Servers) > 0:
 		return errors.New("Config.Cluster has a Network, an Ensemble or Zookeeper.Servers, but each round needs its own")
 	case c.Cluster.DataDir != "", c.Cluster.Broker.DataDir != "", c.Cluster.Backup != nil:
@@ -58,16 +68,22 @@ func Run(t *testing.T, cfg Config, round func(t *testing.T, r *Round)) {
 		t.Fatalf("crashtest: %v", err)
 	}
 	if stacks.Current().Bubble != "" {
-		t.Fatal("crashtest: Run starts a bubble for each seed: call it outside synctest.Test")
+		t.Fatal("crashtest: Run chooses the time of its rounds itself: call it outside synctest.Test")
 	}
 
-	for i := range cmp.Or(cfg.Seeds, 20) {
+	cfg.Seeds = cmp.Or(cfg.Seeds, 20)
+	if cfg.RealTime {
+		runSideBySide(t, cfg, round)
+		return
+	}
+
+	for i := range cfg.Seeds {
 		seed := uint64(i + 1)
 		passed := t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			defer tolerateLeftGoroutines(t)
 			synctest.Test(t, func(t *testing.T) {
 				inject.WatchCrashTest(t.Name())
-				runRound(t, cfg, seed, round)
+				runRound(t, cfg, virtualTime, seed, round)
 			})
 		})
 		if !passed {
@@ -76,18 +92,41 @@ func Run(t *testing.T, cfg Config, round func(t *testing.T, r *Round)) {
 	}
 }
 
-// runRound runs one seed inside its bubble.
-func runRound(t *testing.T, cfg Config, seed uint64, round func(*testing.T, *Round)) {
-	story := newStory(seed)
+// runSideBySide runs the seeds in real time, and starts none after a failure. It does not use t.Parallel, which would
+// let Run return first, and would allow only one of these mostly idle rounds for each processor.
+func runSideBySide(t *testing.T, cfg Config, round func(*testing.T, *Round)) {
+	var lastSeed atomic.Uint64
+	var failed atomic.Bool
+	var workers sync.WaitGroup
+	for range min(cmp.Or(cfg.Parallel, 20), cfg.Seeds) {
+		workers.Go(func() {
+			for !failed.Load() {
+				seed := lastSeed.Add(1)
+				if seed > uint64(cfg.Seeds) {
+					return
+				}
+				passed := t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { runRound(t, cfg, realTime, seed, round) })
+				if !passed {
+					failed.Store(true)
+				}
+			}
+		})
+	}
+	workers.Wait()
+}
+
+// runRound runs one seed.
+func runRound(t *testing.T, cfg Config, timing *timing, seed uint64, round func(*testing.T, *Round)) {
+	story := newStory(seed, timing)
 	t.Cleanup(func() { fmt.Fprint(t.Output(), story.report(t.Name())) })
 
 	cfg.Cluster.Servers = cmp.Or(cfg.Cluster.Servers, 1)
 	cfg.Cluster.Seed = cmp.Or(cfg.Cluster.Seed, seed)
 	cfg.Cluster.Logger = cmp.Or(cfg.Cluster.Logger, slog.New(slog.DiscardHandler))
 	cluster := mqtest.Start(t, cfg.Cluster)
-	cluster.Patience = patience
+	cluster.Patience = timing.patience
 
-	r := &Round{Cluster: cluster, Seed: seed, t: t, story: story, faultCount: cmp.Or(cfg.Faults, 6)}
+	r := &Round{Cluster: cluster, Seed: seed, t: t, story: story, timing: timing, faultCount: cmp.Or(cfg.Faults, 6)}
 	running := startTask(func() {
 		defer r.stopServices()
 		round(t, r)
@@ -96,8 +135,9 @@ func runRound(t *testing.T, cfg Config, seed uint64, round func(*testing.T, *Rou
 		}
 	})
 
-	timeout := cmp.Or(cfg.Timeout, time.Hour+time.Duration(r.faultCount)*5*time.Minute)
+	timeout := cmp.Or(cfg.Timeout, timing.roundMax+time.Duration(r.faultCount)*timing.faultMax)
 	if !running.wait(timeout) {
-		t.Errorf("crashtest: the round has not ended within Config.Timeout, %v of virtual time:\n%s", timeout, running.stack())
+		t.Errorf("crashtest: the round has not ended within Config.Timeout, %v of %v:\n%s", timeout, timing, running.stack())
+		running.wait(timing.patience) // a round that is only slow notices the failure, and stops its services
 	}
 }

@@ -56,12 +56,12 @@ func TestMisuseIsNamed(t *testing.T) {
 
 func TestRunRefuses(t *testing.T) {
 	output := failing.Output(t, func() {
-		for _, cfg := range []crashtest.Config{{Seeds: -1}, {Faults: -2}, {Cluster: mq.ClusterConfig{DataDir: t.TempDir()}}} {
+		for _, cfg := range []crashtest.Config{{Seeds: -1}, {Faults: -2}, {Parallel: 2}, {Cluster: mq.ClusterConfig{DataDir: t.TempDir()}}} {
 			t.Run("", func(t *testing.T) { crashtest.Run(t, cfg, none.consumerRound) })
 		}
 		synctest.Test(t, func(t *testing.T) { crashtest.Run(t, brief, none.consumerRound) })
 	})
-	require.Regexp(t, "(?s)Seeds is -1.*Faults is -2.*has a DataDir.*outside synctest.Test", output)
+	require.Regexp(t, "(?s)Seeds is -1.*Faults is -2.*needs RealTime.*has a DataDir.*outside synctest.Test", output)
 }
 
 // A record "a1" has the key "a". One that ends in ' goes to partition 2, and the others to partition 1.

@@ -7,18 +7,12 @@ import (
 	"runtime/debug"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
-)
-
-const (
-	// restartDelay is the time from the end of a process to the start of its successor.
-	restartDelay = time.Second
-	// gracePeriod is how long a deploy waits for a process before it kills it, as in Kubernetes.
-	gracePeriod = 30 * time.Second
 )
 
 // service keeps the instances of one service running.
@@ -29,10 +23,14 @@ type service struct {
 	cluster *mqtest.Cluster
 	addrs   []string
 	story   *story
+	timing  *timing
 
 	stop        context.CancelFunc // ends the supervisors, and the contexts of their processes
 	supervisors sync.WaitGroup
-	crashPoint  crashPoint
+
+	// These show which faults can hit the service.
+	crashTrap, callTrap *callTrap
+	sends               map[*requestClass]*atomic.Bool // it has sent such a request since a fault last waited for one in vain
 
 	mu struct {
 		sync.Mutex
@@ -43,7 +41,14 @@ type service struct {
 func (s *service) start(instances int) {
 	ctx, stop := context.WithCancel(context.Background())
 	s.stop = stop
-	s.crashPoint.crashed = make(chan *Process, 1)
+	s.crashTrap = newCallTrap()
+	s.callTrap = newCallTrap()
+	s.observeRequests()
+
+	if s.timing.real {
+		e := evictor{cluster: s.cluster, client: s.cluster.Connect(), service: s}
+		s.supervisors.Go(func() { e.run(ctx) })
+	}
 	for i := range instances {
 		s.supervisors.Go(func() { s.supervise(ctx, fmt.Sprintf("%s-%d", s.name, i+1)) })
 	}
@@ -55,7 +60,7 @@ func (s *service) supervise(ctx context.Context, instance string) {
 		p := s.startProcess(ctx, instance, generation)
 		select {
 		case <-p.dead:
-			_ = retry.Sleep(ctx, restartDelay)
+			_ = retry.Sleep(ctx, s.timing.restart)
 		case <-ctx.Done():
 		}
 	}
@@ -64,15 +69,22 @@ func (s *service) supervise(ctx context.Context, instance string) {
 func (s *service) startProcess(ctx context.Context, instance string, generation int) *Process {
 	ctx, cancel := context.WithCancel(ctx)
 	p := &Process{
-		Name:       instance,
-		Addrs:      slices.Clone(s.addrs),
-		cluster:    s.cluster,
-		host:       fmt.Sprintf("%s.%d", url.QueryEscape(instance), generation),
-		crashPoint: &s.crashPoint,
-		cancel:     cancel,
-		dead:       make(chan struct{}),
+		Name:      instance,
+		Addrs:     slices.Clone(s.addrs),
+		cluster:   s.cluster,
+		host:      fmt.Sprintf("%s.%d", url.QueryEscape(instance), generation),
+		realTime:  s.timing.real,
+		crashTrap: s.crashTrap,
+		callTrap:  s.callTrap,
+		cancel:    cancel,
+		dead:      make(chan struct{}),
 	}
-	p.task = startTask(func() { s.runProcess(ctx, p) })
+	registered := make(chan struct{})
+	defer close(registered)
+	p.task = startTask(func() {
+		<-registered // a fault may catch the process at its first call
+		s.runProcess(ctx, p)
+	})
 
 	s.mu.Lock()
 	defer s.mu.Unlock()

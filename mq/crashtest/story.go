@@ -14,8 +14,9 @@ const exitsShownMax = 10
 
 // story records what happens in a round. Its methods are safe for concurrent use.
 type story struct {
-	seed  uint64
-	began time.Time
+	seed   uint64
+	timing *timing
+	began  time.Time
 
 	mu struct {
 		sync.Mutex
@@ -24,7 +25,7 @@ type story struct {
 	}
 }
 
-func newStory(seed uint64) *story { return &story{seed: seed, began: time.Now()} }
+func newStory(seed uint64, t *timing) *story { return &story{seed: seed, timing: t, began: time.Now()} }
 
 // timeOf formats a time as the seconds since the round began.
 func (s *story) timeOf(t time.Time) string { return fmt.Sprintf("%.3fs", t.Sub(s.began).Seconds()) }
@@ -55,7 +56,7 @@ func (s *story) addExit(name string, err error) {
 func (s *story) report(test string) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return fmt.Sprintf("seed %d, in virtual time:\n%sto run it again: %s\n", s.seed, s.mu.lines.String(), commandFor(test))
+	return fmt.Sprintf("seed %d, in %v:\n%sto run it again: %s\n", s.seed, s.timing, s.mu.lines.String(), commandFor(test))
 }
 
 // commandFor returns the shell command that runs only one test, with the build tags of this binary.

@@ -3,9 +3,11 @@ package testkit
 import (
 	"context"
 	"fmt"
+	"net"
 	"runtime/debug"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -30,6 +32,8 @@ const (
 	readsAndCommits  mistake = "uses ReadMessage"
 	writesBehind     mistake = "has an asynchronous writer"
 	needsNoResponses mistake = "leaves RequiredAcks at none"
+	marksFirst       mistake = "marks a message before the output"
+	ignoresError     mistake = "ignores the error of a send"
 )
 
 func TestCorrectServicesPass(t *testing.T) {
@@ -192,4 +196,24 @@ func (m mistake) billWithKafkaGo(ctx context.Context, p *crashtest.Process) erro
 			return err
 		}
 	}
+}
+
+// Package crashtest knows a group's connection by a name in kafka-go's source.
+func TestKafkaGoGroupIsRecognized(t *testing.T) {
+	crashtest.Run(t, crashtest.Config{Seeds: 1, Faults: 1}, func(t *testing.T, r *crashtest.Round) {
+		var recognized atomic.Bool
+		disturb(r, func(ctx context.Context, p *crashtest.Process) error {
+			dial := func(ctx context.Context, network, address string) (net.Conn, error) {
+				conn, err := p.DialContext(ctx, network, address)
+				if fmt.Sprintf("%T", conn) == "*crashtest.serialConn" {
+					recognized.Store(true)
+				}
+				return conn, err
+			}
+			reader := kafka.NewReader(kafka.ReaderConfig{Brokers: p.Addrs, Topic: "orders", GroupID: "billing", Dialer: &kafka.Dialer{DialFunc: dial}})
+			<-ctx.Done()
+			return reader.Close()
+		})
+		require.True(t, recognized.Load())
+	})
 }

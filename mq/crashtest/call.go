@@ -1,0 +1,53 @@
+package crashtest
+
+import (
+	"fmt"
+	"sync/atomic"
+	"time"
+)
+
+// callTrap catches a chosen call of Process.Alive or Process.Call among those of one service. These calls are where the
+// service has effects outside the cluster, which no request shows.
+type callTrap struct {
+	used      atomic.Bool  // a call has come since the trap last waited in vain
+	countdown atomic.Int64 // the call that takes it to 0 is caught
+	caught    chan *caughtCall
+}
+
+// caughtCall is a call that a fault has hit.
+type caughtCall struct {
+	caller *Process
+	name   string
+	result chan error // takes what a call of Process.Call is to return; nil if the call has crashed its process
+}
+
+func newCallTrap() *callTrap { return &callTrap{caught: make(chan *caughtCall, 1)} }
+
+// catches counts a call. If it returns true, the caller must send that call to c.caught.
+func (c *callTrap) catches() bool {
+	chosen := c.countdown.Add(-1) == 0
+	c.used.Store(true)
+	return chosen
+}
+
+// await lets skip calls pass, and returns the next. It returns nil if the service makes no such calls, or not within
+// the limit.
+func (c *callTrap) await(skip int, limit time.Duration) *caughtCall {
+	if !c.used.Swap(false) {
+		return nil
+	}
+	c.countdown.Store(int64(skip) + 1)
+	select {
+	case call := <-c.caught:
+		return call
+	case <-time.After(limit):
+	}
+
+	if c.countdown.Swap(0) > 0 {
+		return nil
+	}
+	return <-c.caught // the call came at the last moment
+}
+
+// String names the caller and the call.
+func (c *caughtCall) String() string { return fmt.Sprintf("%s's call of %s", c.caller.Name, c.name) }

@@ -1,0 +1,71 @@
+package crashtest
+
+import "time"
+
+// timing has the durations of a round.
+type timing struct {
+	real bool
+	// settle lets a group form before the load begins, so that a member's arrival is no unplanned fault.
+	settle time.Duration
+	// warmUp is how long the load runs before the first fault, to show which requests and calls a service makes.
+	warmUp time.Duration
+	// recovery is how long a service may take to work again after a fault.
+	recovery time.Duration
+	// takeover is how long a process is cut off, so that its group goes on without it.
+	takeover time.Duration
+	// restart is the time from the end of a process to the start of its successor.
+	restart time.Duration
+	// gracePeriod is how long a deploy waits for a process before it kills it.
+	gracePeriod time.Duration
+	// A request is held, or a broker is down, for 1 to 1.5 times hold.
+	hold time.Duration
+	// Faults are 1 to 4 times pause apart, and the load's bursts up to 3 times.
+	pause time.Duration
+	// check is how often a check looks for outputs that are still missing.
+	check time.Duration
+	// patience is the initial Patience of the cluster.
+	patience time.Duration
+	// Config.Timeout defaults to roundMax, and faultMax for each fault.
+	roundMax, faultMax time.Duration
+}
+
+// virtualTime outlasts the usual timeouts of a member's session (45 s) and of a transaction (60 s).
+var virtualTime = &timing{
+	settle:      10 * time.Second,
+	warmUp:      15 * time.Second,
+	recovery:    75 * time.Second,
+	takeover:    time.Minute,
+	restart:     time.Second,
+	gracePeriod: 30 * time.Second, // as in Kubernetes
+	hold:        6 * time.Second,  // clients commit automatically every 5 s, and give up on a request after 10 s
+	pause:       2 * time.Second,
+	check:       10 * time.Second,
+	patience:    3 * time.Minute,
+	roundMax:    time.Hour,
+	faultMax:    5 * time.Minute,
+}
+
+// realTime does not wait for sessions, which the evictor ends. It waits for the next heartbeat, usually 3 s away.
+var realTime = &timing{
+	real:        true,
+	settle:      time.Second,
+	warmUp:      3 * time.Second,
+	recovery:    8 * time.Second,
+	takeover:    6 * time.Second,
+	restart:     250 * time.Millisecond,
+	gracePeriod: 5 * time.Second,
+	hold:        1500 * time.Millisecond,
+	pause:       400 * time.Millisecond,
+	check:       time.Second,
+	patience:    75 * time.Second,
+	roundMax:    4 * time.Minute,
+	faultMax:    30 * time.Second,
+}
+
+// String names the kind of time.
+func (t *timing) String() string {
+	if t.real {
+		return "real time"
+	}
+	return "virtual time"
+}
