@@ -14,8 +14,8 @@
 // failure that depends on a race may take several runs to come again.
 //
 // Go cannot kill goroutines. A crashed process loses its network and its context, but it can still write to a fake
-// database in the test's memory. Make such a fake begin each request with [Process.Call], which fails in a dead process,
-// and which faults also fail and stall.
+// database in the test's memory. Make such a fake begin each request with [Process.Call], which fails in a dead
+// process, and which faults also fail and stall.
 //
 // The service may use package mq, kafka-go, or franz-go 1.21 or newer with go test -tags synctests. sarama, older
 // franz-go and real databases need Config.RealTime. See [the page on crash tests].

@@ -110,10 +110,30 @@ func (n *Network) proxy(ctx context.Context, outer net.Conn, addr Addr) {
 	defer context.AfterFunc(ctx, end)()
 	var sending sync.WaitGroup
 	sending.Go(func() {
-		_, _ = io.Copy(inner, outer)
+		relay(inner, outer)
 		inner.(*conn).out.closeWriter() // a client may close its half, and still read the response
 	})
-	_, _ = io.Copy(outer, inner)
+	relay(outer, inner)
 	end()
 	sending.Wait()
+}
+
+// relayBuffers spares each connection two new buffers, which would be a quarter of what a small test allocates.
+var relayBuffers = sync.Pool{New: func() any { return new([32 << 10]byte) }}
+
+// relay copies until either side fails. io.CopyBuffer would ignore the buffer for a TCP connection.
+func relay(to io.Writer, from io.Reader) {
+	buffer := relayBuffers.Get().(*[32 << 10]byte)
+	defer relayBuffers.Put(buffer)
+	for {
+		n, readErr := from.Read(buffer[:])
+		if n > 0 {
+			if _, err := to.Write(buffer[:n]); err != nil {
+				return
+			}
+		}
+		if readErr != nil {
+			return
+		}
+	}
 }

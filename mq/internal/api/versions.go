@@ -111,7 +111,7 @@ func (a *api) serves(version int16) bool {
 
 // apiVersionsKeys lists what ApiVersions advertises in a cluster, sorted by key.
 func apiVersionsKeys(img *metadata.Image) []kmsg.ApiVersionsResponseApiKey {
-	var keys []kmsg.ApiVersionsResponseApiKey
+	keys := make([]kmsg.ApiVersionsResponseApiKey, 0, kmsg.MaxKey+1)
 	for key := range kmsg.Key(kmsg.MaxKey + 1) {
 		a := apis.Get()[key]
 		unlisted := a == nil || a.hidden
