@@ -99,6 +99,7 @@ type Client struct {
 	timestampClock   *clock.Clock // gives records their timestamps: a node's clock, or nil for the machine's
 	renewals         renewals
 	spareIDs         spareIDs
+	senderChecks     senderChecks
 	// lastCoordinator is the coordinator that was last found for any queue, or nil after a request to one has failed.
 	lastCoordinator atomic.Pointer[coordinatorAddr]
 

@@ -56,10 +56,7 @@ func (c *Client) warnOfOpenQueues() {
 	repeats := 0
 	commonest := ""
 	for _, q := range c.queuesIfGrown() {
-		q.mu.Lock()
-		receives := len(q.mu.receivers) > 0
-		q.mu.Unlock()
-		if receives {
+		if q.receives() {
 			continue
 		}
 

@@ -31,7 +31,8 @@ import (
 // The cluster stores the fields from Filter to LockDuration with the share group Name. Receivers may differ in them,
 // as during a deploy. Then each gets only what its own Filter selects; OrderByKey, DuplicateWindow and DurableLocks
 // hold if any running receiver asks for them; the largest DeliveriesMax and LockDuration count; and the log says so.
-// Receive fails with errors.ErrUnsupported if the cluster does not support a field that is set.
+// Receive fails with errors.ErrUnsupported if the cluster does not support a field that is set. Only Receive and
+// Declare store these fields, so they do nothing in a Queue that just sends.
 type QueueConfig struct {
 	// Name identifies the queue. Receivers with one name share its messages; every other queue on the topic gets them
 	// too.

@@ -34,12 +34,11 @@ func (t *queueTest) states(q *Queue, id string) string {
 	return strings.Join(states, " ")
 }
 
-// killLeader kills the leader of a topic's first partition, and returns its id.
-func (t *queueTest) killLeader(topic string) int32 {
+// killLeader kills the leader of a topic's first partition.
+func (t *queueTest) killLeader(topic string) {
 	require.NoError(t, t.c.cluster.Refresh(t.ctx, topic))
 	leader, _, _ := t.c.cluster.View().Leader(topic, 0)
 	require.NoError(t, t.cluster.Kill(leader))
-	return leader
 }
 
 func keyedJob(id, key string) *Message { return &Message{ID: id, Key: []byte(key), Value: []byte(id)} }
@@ -321,5 +320,37 @@ func TestJobOfADeadReceiverDoesNotStayRunning(t *testing.T) {
 		require.Equal(t, "running", t.states(q, "x"), "its lock may still be reclaimed")
 		t.elapse(10 * time.Second)
 		require.Equal(t, "ready", t.states(q, "x"))
+	})
+}
+
+func TestCancelWhileTheLeaderIsKilled(t *testing.T) {
+	withQueues(t, 3, func(t *queueTest) {
+		const jobs, cancellers = 48, 4
+		q := t.queue(QueueConfig{OrderByKey: true})
+		require.NoError(t, q.Declare(t.ctx))
+		var kept []string
+		for i := range jobs {
+			m := keyedJob(strconv.Itoa(i), strconv.Itoa(i%5))
+			m.Delay = time.Duration(i%3) * time.Second
+			require.NoError(t, q.Send(t.ctx, m, keyedJob("kept"+m.ID, string(m.Key))))
+			kept = append(kept, "kept"+m.ID+"/1")
+		}
+
+		results := make(chan error, jobs)
+		for first := range cancellers {
+			go func() {
+				for i := first; i < jobs; i += cancellers {
+					_, err := q.Cancel(t.ctx, strconv.Itoa(i))
+					results <- err
+				}
+			}()
+		}
+		for i := range jobs {
+			require.NoError(t, <-results)
+			if i == jobs/3 {
+				t.killLeader("orders")
+			}
+		}
+		require.ElementsMatch(t, kept, t.receive(q, 20*time.Second, nil))
 	})
 }

@@ -65,6 +65,9 @@ func (i QueueInfo) Unfinished() int64 {
 // part of the cluster does not respond for ClientConfig.RequestTimeout, it returns what it has with an error, and
 // QueueInfo.Err says which queues that concerns.
 //
+// A queue that has only been sent to is listed under the name of its topic, with no receivers, if a Queue has created
+// that topic and no group reads it.
+//
 // Errors: ErrGroupIDNotFound; errors.ErrUnsupported on Apache Kafka, and beside a broker of an earlier release.
 func (c *Client) Queues(ctx context.Context, names ...string) ([]QueueInfo, error) {
 	var asked []queueadmin.Queue

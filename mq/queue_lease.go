@@ -50,13 +50,15 @@ type lease struct {
 	member     *shareMember
 	session    *shareSession // changes when the lock is reclaimed
 	lock       share.Lock
-	orphaned   bool // session no longer has the lease
+	orphaned   bool   // session no longer has the lease
+	id         string // Message.ID, for the log
 	deliveries int
 	crashes    uint8 // during which the message may have been in flight
 	size       int32 // its part of Client.unforwardedBytes while in leaseFetched
 	state      leaseState
 	// lockedAt is roughly when the broker granted or renewed the lock; retryAt is when leaseBackoff ends.
 	lockedAt, retryAt time.Time
+	handedOutAt       time.Time
 	renewing          bool
 	retry             bool // the message comes after a wait
 	bodyReturned      bool // the loop body of Messages has returned
@@ -88,6 +90,11 @@ func (v *verdict) canMerge(next *verdict) bool {
 	adjacent := v.lastOffset+1 == next.offset && v.Part == next.Part
 	alike := bothAccept && v.lock == next.lock
 	return alike && next.result == nil && adjacent
+}
+
+// waitDuration returns the wait before the retry.
+func (v *verdict) waitDuration() time.Duration {
+	return time.Duration(min(v.Wait, math.MaxInt64/int64(time.Millisecond))) * time.Millisecond
 }
 
 // finish passes the outcome to the call of Settle that waits for it, if there is one.
@@ -127,9 +134,11 @@ func (m *Message) Age() time.Duration {
 // out.
 func (l *lease) handOutLocked() bool {
 	m := &l.message
+	l.id = m.ID
+	now := l.member.r.q.c.running().Now()
 	switch {
 	case l.state != leaseFetched:
-	case l.aboutToExpire(l.member.r.q.c.running().Now()):
+	case l.aboutToExpire(now):
 		l.loseLocked()
 	case l.session.expiredLocked(m):
 		v := verdict{kind: share.Reject, Remark: share.Remark{Reason: share.Expired.Message()}}
@@ -139,6 +148,7 @@ func (l *lease) handOutLocked() bool {
 		l.queueVerdictLocked(v)
 	default:
 		l.setStateLocked(leaseHandedOut)
+		l.handedOutAt = now
 		l.ctx.Context = l.member.r.ctx
 		if l.member.r.q.cfg.HandlerTimeout > 0 {
 			l.limitTime()
@@ -166,7 +176,7 @@ func (l *lease) limitTime() {
 	ctx, cancel := r.q.c.running().WithTimeoutCause(r.ctx, r.q.cfg.HandlerTimeout, errHandlerTimeout)
 	l.ctx.Context = ctx
 	overrun := r.q.c.running().AfterFunc(r.q.abandonAfter(), func() {
-		r.q.c.cfg.Logger.Error("a handler ignores its context beyond QueueConfig.HandlerTimeout", "queue", r.q.cfg.Name, "message", l.String())
+		r.q.c.cfg.Logger.Error("a handler ignores its context beyond QueueConfig.HandlerTimeout", l.attrs("cure", cureIgnoredContext)...)
 		l.settle(errHandlerTimeout, nil)
 		r.mu.Lock()
 		defer r.mu.Unlock()
@@ -265,15 +275,6 @@ func (l *lease) givenUp(v *verdict) bool {
 	return v.kind == share.Reject || (!v.Untouched && lastDelivery)
 }
 
-// logIfGivenUpLocked logs the message if the verdict has given it up. It runs after the broker's response, which
-// carries the delivery limit that applied.
-func (l *lease) logIfGivenUpLocked(v *verdict) {
-	q := l.member.r.q
-	if l.givenUp(v) && !l.cancelled {
-		q.c.alerts.Warn("a message is given up", "queue", q.cfg.Name, "message", l.String(), "deliveries", l.deliveries, "err", v.failure)
-	}
-}
-
 // failLocked applies a verdict other than an acceptance, and makes up for what the broker cannot do.
 func (l *lease) failLocked(v verdict, postponed bool) {
 	r := l.member.r
@@ -293,8 +294,11 @@ func (l *lease) failLocked(v verdict, postponed bool) {
 			r.declareLettersAgain()
 		}
 	case v.Wait > 0 && clientMustWait:
+		if v.failedLease != nil {
+			l.logFailureLocked(&v)
+		}
 		l.setStateLocked(leaseBackoff)
-		l.retryAt = l.member.r.q.c.running().Now().Add(time.Duration(min(v.Wait, math.MaxInt64/int64(time.Millisecond))) * time.Millisecond)
+		l.retryAt = l.member.r.q.c.running().Now().Add(v.waitDuration())
 		l.bodyReturned, l.releaseUncounted = false, v.Untouched
 		v.finish(nil)
 		l.ctx.end(nil)

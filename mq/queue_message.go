@@ -368,6 +368,7 @@ func (q *Queue) recordsOf(ctx context.Context, messages []*Message) ([]*Record, 
 		}
 		records[i] = r
 	}
+	q.checkAfterSend()
 	return records, nil
 }
 

@@ -164,6 +164,8 @@ type receiver struct {
 	isolation       isolation
 	pace            share.Pace // measures the handlers' speed, to size the prefetch
 	started         time.Time  // the origin of pace's clock
+	failureWarnedAt time.Time  // see queue_failures.go
+	watchHandlersAt time.Time  // see queue_hung.go
 }
 
 // receive starts a receiver for the given number of handler goroutines. It returns nil, nil if ctx has ended.
@@ -205,6 +207,9 @@ func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
 		return nil, r.stop()
 	}
 
+	if configs[share.KeyPaused].Value == "true" {
+		q.warnOfPause()
+	}
 	r.onVivarium, r.lastAgreement.Limits, r.clock.reported = configs.vivarium(), limits, configs.hasRegistry()
 	supported, _ := q.cfg.supportedBy(configs)
 	r.hasLetters = supported.DeadLetters != ""

@@ -111,7 +111,7 @@ func (s *shareSession) finishCallLocked(call *shareCall, refused partErrors, loc
 		cause := refused[v.Part]
 		if cause == nil {
 			if v.failedLease != nil {
-				v.failedLease.logIfGivenUpLocked(v)
+				v.failedLease.logFailureLocked(v)
 			}
 			v.finish(nil)
 			if l := v.renewedLease; l != nil && s.leases[l.leaseKey] == l {

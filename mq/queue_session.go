@@ -283,6 +283,7 @@ func (s *shareSession) tick() {
 	for _, l := range s.leases {
 		l.tickLocked(now)
 	}
+	s.r.watchHandlersLocked(now)
 	s.r.updatePaceLocked()
 	s.releaseSurplusLocked()
 	if s.hasSuspects || s.r.isolation.active {

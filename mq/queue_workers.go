@@ -14,6 +14,8 @@ import (
 // handlers are not replaced, so that handlers that never return cannot use up the memory.
 const abandonedMax = 100
 
+const cureIgnoredContext = "pass the handler's context to each call that may block"
+
 // workers are the goroutines that run the handlers of one Receive.
 type workers struct {
 	r         *receiver
@@ -70,6 +72,9 @@ func (w *workers) handleOrLeave(l *lease) bool {
 		if replaced = !returned && w.abandoned < max(abandonedMax, r.q.cfg.Concurrency); replaced {
 			w.abandoned++
 			go w.run()
+		} else if !returned {
+			r.q.c.cfg.Logger.Error("too many handlers hang to replace another, so the queue slows down or stops", "queue", r.q.cfg.Name,
+				"hanging", w.abandoned, "cure", cureIgnoredContext)
 		}
 	}).Stop()
 	l.settle(w.call(l), nil)

@@ -61,7 +61,7 @@ func TestAQueueFromDeclareToDelete(t *testing.T) {
 		require.NoError(t, q.Send(t.Context(), late, late, late, &mq.Message{}))
 		time.Sleep(2 * time.Second)
 		require.Equal(t, "paused mail", ok("pause mail"))
-		require.Contains(t, ok(""), "STATE mail orders 1 0 0 0 3 3 2s 0 paused")
+		require.Contains(t, ok(""), "STATE mail orders 1 0 0 0 3 3 2s 0 paused, no receiver")
 		require.Equal(t, "resumed mail", ok("resume -- mail"))
 
 		require.Regexp(t, `VALUE 0-0 \S+ 1 "no\\nline" - - "a\\x1b\[2J"$`, ok("dead mail -limit 1"))

@@ -217,6 +217,9 @@ func stateOf(i *mq.QueueInfo) string {
 	if i.Paused {
 		state = "paused"
 	}
+	if i.Receivers == 0 && i.Ready+i.Retrying+i.Blocked > 0 {
+		state += ", no receiver"
+	}
 	if i.Dropped > 0 {
 		state += fmt.Sprintf(", %d dropped", i.Dropped)
 	}

@@ -22,7 +22,7 @@ const column = (title, name, classes = 'number wide') => ({ title, classes, cell
 const table = new Table({
   key: queue => queue.name,
   text: queue => [queue.name, ...queue.topics ?? []].join('\n'),
-  none: 'No queue has been declared or received from yet.',
+  none: 'No queue has been declared or used yet.',
   columns: [
     { title: 'Queue', cell: q => [h('b', link('queue', q.name)), ' ', queueState(q)], order: (a, b) => byText(a.name, b.name) },
     column('Ready', 'ready', 'number'), column('Locked', 'locked'), column('Retrying', 'retrying'), column('Blocked', 'blocked'),

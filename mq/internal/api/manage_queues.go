@@ -11,6 +11,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/queue/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/queue/queueadmin"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 )
 
 // manageQueues authorizes and handles the value of queueadmin.Tag.
@@ -44,7 +45,11 @@ func (s *Server) manageQueues(ctx context.Context, cl *call, img *metadata.Image
 		s.backend.Admin.Announce(ctx) // the group's configuration has changed
 	}
 	results = slices.DeleteFunc(results, func(r queueadmin.Result) bool {
-		return r.Name != "" && r.Definition != nil && !cl.access.Can(acl.Describe, acl.Group, string(r.Name))
+		if r.Name == "" || r.Definition == nil {
+			return false
+		}
+		listsHiddenTopic := allowed[0].Name == "" && cl.access.HidesQueueTopic(r.Definition)
+		return listsHiddenTopic || !cl.access.Can(acl.Describe, acl.Group, string(r.Name))
 	})
 	for i := range results {
 		cl.access.ScreenQueue(img, &allowed[0], &results[i])
@@ -66,6 +71,9 @@ func (s *Server) addCounts(ctx context.Context, cl *call, q queueadmin.Queue, de
 		return
 	}
 	q.Topics = d.Topics
+	if d.OnlyTopic {
+		q.Assumed = new(share.Filter)
+	}
 	if cl.access.NeedQueue(img, queueadmin.CountMessages, &q) != nil {
 		return
 	}

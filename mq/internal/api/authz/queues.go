@@ -90,8 +90,16 @@ func countRight(img *metadata.Image, q *queueadmin.Queue) acl.Operation {
 	return acl.Describe
 }
 
+// HidesQueueTopic reports whether a queue is known only by topics that the client may not describe. d may be nil.
+func (a *Access) HidesQueueTopic(d *queueadmin.Definition) bool {
+	return d != nil && d.OnlyTopic && slices.ContainsFunc(d.Topics, func(topic string) bool { return !a.canDescribe(topic) })
+}
+
 // ScreenQueue applies the rights that depend on a result. q is the first queue of the request.
 func (a *Access) ScreenQueue(img *metadata.Image, q *queueadmin.Queue, r *queueadmin.Result) {
+	if a.HidesQueueTopic(r.Definition) {
+		r.Definition = new(queueadmin.Definition)
+	}
 	if d := r.Definition; d != nil && slices.ContainsFunc(d.Topics, func(topic string) bool { return !a.canDescribe(topic) }) {
 		r.Definition, r.Error = nil, queueadmin.Refusal(kerr.TopicAuthorizationFailed, "Describe on the queue's topics")
 	}

@@ -56,6 +56,7 @@ type Queues interface {
 	Manage(ctx context.Context, r *queueadmin.Request, rights backend.Rights) []queueadmin.Result
 	Refused(queue string, limit queueadmin.Limits)
 	LimitsOf(queue string) queueadmin.Limits
+	UnreadTopics(ctx context.Context, img *metadata.Image, names []string) []string
 }
 
 // Host coordinates the groups in those partitions of __consumer_offsets that this broker leads. It

@@ -25,6 +25,9 @@ import (
 // storeWait bounds how long a description of queues waits for the stores of undeclared ones.
 const storeWait = 500 * time.Millisecond
 
+// readersWait bounds how long it waits for other coordinators to say which topics their groups read.
+const readersWait = 250 * time.Millisecond
+
 // Manage implements backend.QueueAdmin. It does the coordinator's part, and leaves the leader's to package queuehost.
 func (g *Host) Manage(ctx context.Context, r *queueadmin.Request, rights backend.Rights) []queueadmin.Result {
 	q := &r.Queues[0]
@@ -58,12 +61,14 @@ func (g *Host) Manage(ctx context.Context, r *queueadmin.Request, rights backend
 func hasGroups(img *metadata.Image) bool { return img.Topics.Get(backend.OffsetsTopic) != nil }
 
 func (g *Host) describeQueues(ctx context.Context, queues []queueadmin.Queue) (results []queueadmin.Result) {
+	img := g.cfg.Image()
+	unread := g.unreadTopics(ctx, img, queues)
+
 	ctx, cancel := context.WithTimeout(ctx, storeWait)
 	defer cancel()
-	img := g.cfg.Image()
 	if queues[0].Name == "" { // an empty name asks for all queues
 		var listing queueadmin.Result
-		queues, listing = g.listQueues(img)
+		queues, listing = g.listQueues(img, unread)
 		results = append(results, listing)
 	}
 	for i := range queues {
@@ -72,15 +77,48 @@ func (g *Host) describeQueues(ctx context.Context, queues []queueadmin.Queue) (r
 		if code == kerr.None || code == kerr.GroupIDNotFound || !hasGroups(img) {
 			r := g.describeQueue(ctx, img, &queues[i], members.Members)
 			r.Definition.Exists = r.Definition.Exists || code == kerr.None
+			if _, found := slices.BinarySearch(unread, name); found && len(r.Definition.Topics) == 0 {
+				r.Definition.Topics = slices.Sorted(slices.Values(levelTopics(img, name)))
+				r.Definition.Exists = true
+				r.Definition.OnlyTopic = true
+			}
 			results = append(results, r)
 		}
 	}
 	return results
 }
 
-// listQueues returns the share groups of this coordinator and all declared queues, and a result that says which
-// partitions of backend.OffsetsTopic that covers.
-func (g *Host) listQueues(img *metadata.Image) (queues []queueadmin.Queue, listing queueadmin.Result) {
+// unreadTopics returns the requested queues that are known only by their topics, sorted.
+func (g *Host) unreadTopics(ctx context.Context, img *metadata.Image, queues []queueadmin.Queue) []string {
+	var names []string
+	for _, q := range queues {
+		if q.OrTopic && q.Name == "" {
+			names = slices.Collect(img.Topics.Keys())
+		} else if q.OrTopic {
+			names = append(names, string(q.Name))
+		}
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, readersWait)
+	defer cancel()
+	names = g.cfg.Queues.UnreadTopics(ctx, img, names)
+	slices.Sort(names)
+	return names
+}
+
+// levelTopics returns a topic of priority 0, and those of its higher priorities that exist.
+func levelTopics(img *metadata.Image, base string) (topics []string) {
+	for level := range share.PrioritiesMax {
+		if topic := share.LevelTopic(base, level); level == 0 || img.Topics.Get(topic) != nil {
+			topics = append(topics, topic)
+		}
+	}
+	return topics
+}
+
+// listQueues returns the share groups of this coordinator, all declared queues and some more, and a result that says
+// which partitions of backend.OffsetsTopic that covers.
+func (g *Host) listQueues(img *metadata.Image, more []string) (queues []queueadmin.Queue, listing queueadmin.Result) {
 	_, size, _ := img.Topic(backend.OffsetsTopic)
 	listing.Sizes = map[string]int32{backend.OffsetsTopic: int32(size)}
 	names := slices.DeleteFunc(img.ConfiguredGroups(), func(name string) bool { return img.GroupConfig(name)[share.KeyTopics] == "" })
@@ -95,6 +133,7 @@ func (g *Host) listQueues(img *metadata.Image) (queues []queueadmin.Queue, listi
 			}
 		}
 	}
+	names = append(names, more...)
 	slices.Sort(names)
 	for _, name := range slices.Compact(names) {
 		queues = append(queues, queueadmin.Queue{Name: queueadmin.Name(name)})
@@ -111,10 +150,8 @@ func (g *Host) describeQueue(ctx context.Context, img *metadata.Image, q *queuea
 	d.CoordinatorLimits = g.cfg.Queues.LimitsOf(name)
 	r, readers := queueadmin.Result{Name: q.Name, Definition: d}, map[string]int{}
 	for _, base := range slices.AppendSeq(slices.Clone(q.Topics), share.Sources(declared)) {
-		for level := range share.PrioritiesMax {
-			if topic := share.LevelTopic(base, level); level == 0 || img.Topics.Get(topic) != nil {
-				readers[topic] = 0
-			}
+		for _, topic := range levelTopics(img, base) {
+			readers[topic] = 0
 		}
 	}
 	if declared == "" && img.Topics.Get(backend.ShareTopic) != nil {

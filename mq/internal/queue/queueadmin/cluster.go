@@ -195,12 +195,15 @@ func (d *Definition) Bases() (bases []string, priorities int) {
 // Count counts the messages of some queues, or of all if none is given, and returns them sorted by name. With an
 // error about the list of all queues it returns those that it has found.
 func (c *Cluster) Count(ctx context.Context, asked ...Queue) (infos []*Info, err error) {
+	asked = slices.Clone(asked)
 	if len(asked) == 1 && len(c.Brokers) == 1 {
-		asked = slices.Clone(asked)
 		asked[0].WithCounts = true
 	}
 	if len(asked) == 0 {
 		asked = []Queue{{}}
+	}
+	for i := range asked {
+		asked[i].OrTopic = len(asked[i].Topics) == 0
 	}
 	described, err := c.Do(ctx, Describe, asked...)
 	if err != nil {
@@ -228,6 +231,9 @@ func (c *Cluster) Count(ctx context.Context, asked ...Queue) (infos []*Info, err
 		q := Queue{Name: name, Topics: info.Topics, DeadLetters: info.DeadLetters}
 		if i := slices.IndexFunc(asked, func(q Queue) bool { return q.Name == name }); i >= 0 {
 			q.Assumed = asked[i].Assumed
+		}
+		if info.OnlyTopic {
+			q.Assumed = new(share.Filter)
 		}
 		queues = append(queues, q)
 		counted = append(counted, info)

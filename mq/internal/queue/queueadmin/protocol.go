@@ -123,6 +123,8 @@ type Queue struct {
 	Deleting bool `json:"deleting,omitempty"`
 	// WithCounts asks Describe to count the messages too, if its broker has all of them. See Definition.Counted.
 	WithCounts bool `json:"withCounts,omitempty"`
+	// OrTopic asks Describe also for the queues that are known only by their topics. See Definition.OnlyTopic.
+	OrTopic bool `json:"orTopic,omitempty"`
 	// Limits are those of the queue that Create declares.
 	Limits share.Limits `json:"limits,omitzero"`
 }
@@ -247,8 +249,10 @@ type Result struct {
 
 // Definition is what a queue's coordinator knows.
 type Definition struct {
-	// Exists is false for a name that no receiver or declaration has used.
+	// Exists is false for a name that no receiver or declaration has used, unless OnlyTopic is set.
 	Exists bool `json:"exists,omitempty"`
+	// OnlyTopic says that the name is that of a topic which a sender has created, and no group reads.
+	OnlyTopic bool `json:"onlyTopic,omitempty"`
 	// Topics has the topics of all priorities, sorted. Those of priority 0 may be missing in the cluster.
 	Topics      []string `json:"topics,omitempty"`
 	DeadLetters string   `json:"deadLetters,omitempty"`

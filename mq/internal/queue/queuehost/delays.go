@@ -70,7 +70,7 @@ func (s *Service) LeadDelays(log backend.Partition, own coordinator.Log, epoch i
 			if retry.Sleep(s.ctx, writeBackoff.Delay(failures)) != nil || s.leadershipEnded(leadership{log, epoch}) {
 				return
 			}
-			s.cfg.Logger.Warn("delayed messages are held up", "err", err)
+			s.cfg.Logger.Warn("delayed messages are held up", "err", err, "cure", cureUnavailable(delay.Topic))
 		}
 	})
 }

@@ -71,7 +71,8 @@ func (p *partition) writeLetters() {
 		p.letterFailures++
 		wait := writeBackoff.Delay(p.letterFailures + 1)
 		if wait > time.Second {
-			p.s.cfg.Logger.Warn("dead letters cannot be written, and are tried again", "group", p.group, "topic", set.DeadLetters, "err", err)
+			p.s.cfg.Logger.Warn("dead letters cannot be written, and are tried again", "group", p.group, "topic", set.DeadLetters, "err", err,
+				"cure", "correct the setting or right that the error names, or "+cureUnavailable(set.DeadLetters))
 		}
 		if retry.Sleep(p.s.ctx, wait) != nil {
 			return

@@ -254,7 +254,9 @@ func (t *task) readState(ctx context.Context, read func(core *share.Partition, n
 		return false
 	}
 	date := dateOf(t.s.cfg.Clock.Read())
-	read(share.NewPartition(date.Now, t.q.name, t.settings, resp.State.Corrected(date)), date.Now)
+	core := share.NewPartition(date.Now, t.q.name, t.settings, resp.State.Corrected(date))
+	t.addLastErrors(core)
+	read(core, date.Now)
 	return true
 }
 
@@ -365,7 +367,7 @@ func (p *partition) await(ctx context.Context, ready func(*share.Partition) bool
 // whoever created it may read it without a group.
 func (s *Service) findUsers(img *metadata.Image, q *managedQueue) {
 	query := &share.NeedsQuery{Positions: q.Topics, Except: []byte(q.name)}
-	needs := s.queryCluster(img, query)
+	needs := s.queryCluster(s.ctx, img, query)
 	s.addConfigNeeds(img, query, needs)
 	if len(q.Topics) > 0 && !allResponded(img, needs, backend.OffsetsTopic, backend.ShareTopic) {
 		q.result.Error = queueadmin.Refusal(kerr.CoordinatorNotAvailable, "some coordinator has not said which topics its groups use")

@@ -160,7 +160,7 @@ func (s *Service) addDelayNeeds(index int32, topics []string, n *share.Needs) {
 
 // queryCluster asks the leaders of the internal topics that a query concerns. Those that do not respond leave it
 // incomplete.
-func (s *Service) queryCluster(img *metadata.Image, q *share.NeedsQuery) *share.Needs {
+func (s *Service) queryCluster(ctx context.Context, img *metadata.Image, q *share.NeedsQuery) *share.Needs {
 	leaders := map[int32]bool{}
 	for name, asked := range map[string][]string{backend.OffsetsTopic: q.Positions, backend.ShareTopic: q.Positions, delay.Topic: q.Delays} {
 		if t := img.Topics.Get(name); t != nil && len(asked) > 0 {
@@ -171,7 +171,7 @@ func (s *Service) queryCluster(img *metadata.Image, q *share.NeedsQuery) *share.
 	}
 
 	delete(leaders, zklayout.NoLeader)
-	ctx, cancel := context.WithTimeout(s.ctx, requestTimeout)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	text, _ := json.Marshal(q) // lists of strings always encode
 	responses := make(chan *share.Needs, len(leaders))

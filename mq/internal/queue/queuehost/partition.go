@@ -1,6 +1,7 @@
 package queuehost
 
 import (
+	"cmp"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -371,6 +372,7 @@ func (p *partition) claim() bool {
 				p.mu.clockLevel = now.Level
 				p.mu.paused = paused
 				p.mu.core.Topic = topic
+				p.inheritLastErrorsLocked()
 				p.mu.core.Recover(now.Now, resp.State, inherited)
 				if p.s.retired.Load() {
 					p.mu.core.Retire()
@@ -381,6 +383,8 @@ func (p *partition) claim() bool {
 				return true
 			}
 			p.storeFailed(&failures, resp.Code)
+		} else {
+			p.storeFailed(&failures, cmp.Or(admitted, end.Code, kerr.OffsetNotAvailable))
 		}
 		if retry.Sleep(p.s.ctx, retryPause) != nil {
 			break
@@ -404,7 +408,7 @@ func (p *partition) storeFailed(failures *retry.Lasting, code kerr.Code) {
 	}
 	if lasted, report := failures.Failed(time.Now()); report {
 		p.s.cfg.Logger.Warn("a queue is held up, because its progress cannot be read or saved",
-			"group", p.group, "topic", p.topicName(), "partition", p.Index, "for", lasted, "err", code.String())
+			"group", p.group, "topic", p.topicName(), "partition", p.Index, "for", lasted, "err", code.String(), "cure", cureUnavailable(backend.ShareTopic))
 	}
 }
 
@@ -443,6 +447,7 @@ func (p *partition) step() (*share.Call, int64) {
 		return p.changeLocked(), 0
 	}
 	if len(p.mu.sessions) == 0 && c.Idle() {
+		p.keepLastErrorsLocked()
 		p.ended.Store(true)
 		p.work.Wake()
 	}

@@ -77,8 +77,13 @@ func (s *Service) Drain(ctx context.Context) {
 // awaitVerdicts waits for partitions that have just been retired, for one lock duration at most.
 func awaitVerdicts(ctx context.Context, partitions []*partition) {
 	began := time.Now()
+	var wait retry.Lasting
 	for _, p := range partitions {
 		for p.holdsUpStop(time.Since(began)) {
+			if lasted, report := wait.Failed(time.Now()); report {
+				p.s.cfg.Logger.Warn("the broker's stop waits for a running job that no other broker can take over", "queue", p.group, "for", lasted,
+					"cure", "stop the queue's receivers first; otherwise the wait ends after its LockDuration")
+			}
 			if retry.Sleep(ctx, retryPause) != nil {
 				return
 			}

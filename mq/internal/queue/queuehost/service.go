@@ -89,6 +89,7 @@ type Service struct {
 	// The indexes by which queues are counted: of their records and dead letters, and of delayed messages.
 	recordIndexes indexCache[partitionKey, recordIndex]
 	delayIndexes  indexCache[share.Part, delayIndex]
+	lastErrors    indexCache[lastErrorsKey, share.LastErrors]
 	idNeeds       idNeedsTable
 	limits        limitTable
 	// Stores runs the partitions of backend.ShareTopic. The broker tells it which of them it leads.

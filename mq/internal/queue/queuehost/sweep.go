@@ -295,8 +295,9 @@ func (k *sweeper) check(logs []*sweptLog, now int64) {
 // endSweep ends the visits in some logs and prunes the indexes. It returns when the logs or the indexes next need work.
 func (k *sweeper) endSweep(logs []*sweptLog, now int64) (wakeAt int64) {
 	records, delays := k.s.recordIndexes.prune(), k.s.delayIndexes.prune()
+	lastErrors := k.s.lastErrors.prune()
 	wakeAt = share.Never
-	if records || delays {
+	if records || delays || lastErrors {
 		wakeAt = now + indexIdleMillis
 	}
 	for _, l := range logs {

@@ -64,7 +64,7 @@ func (k *sweeper) deleteFinished(img *metadata.Image, due []*sweptLog) {
 	}
 	slices.Sort(topics)
 
-	needs := k.s.queryCluster(img, &share.NeedsQuery{Positions: slices.Compact(topics)})
+	needs := k.s.queryCluster(k.s.ctx, img, &share.NeedsQuery{Positions: slices.Compact(topics)})
 	if !allResponded(img, needs, backend.OffsetsTopic, backend.ShareTopic) {
 		return
 	}

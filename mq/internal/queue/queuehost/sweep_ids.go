@@ -37,7 +37,7 @@ func (k *sweeper) forgetOldIDs(img *metadata.Image, due []*sweptLog) (wakeAt int
 
 	needs := share.NewNeeds()
 	if img.ReceiverConfigs() { // a broker of an earlier release would not respond, and its delayed messages have no send time
-		needs = k.s.queryCluster(img, &share.NeedsQuery{Delays: slices.Compact(slices.Sorted(maps.Values(topics)))})
+		needs = k.s.queryCluster(k.s.ctx, img, &share.NeedsQuery{Delays: slices.Compact(slices.Sorted(maps.Values(topics)))})
 		if !allResponded(img, needs, delay.Topic) {
 			return wakeAt
 		}

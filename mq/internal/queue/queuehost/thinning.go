@@ -42,7 +42,7 @@ func (s *Service) queryProgress(part share.Part) (finished intervals.Set, _ *sha
 	if !deletesFinished(t) || !img.ReceiverConfigs() {
 		return nil, nil, nil
 	}
-	needs := s.queryCluster(img, &share.NeedsQuery{Positions: []string{t.Name}, Progress: &part})
+	needs := s.queryCluster(s.ctx, img, &share.NeedsQuery{Positions: []string{t.Name}, Progress: &part})
 
 	img = s.cfg.Cluster.Image() // a queue may have been declared during the query
 	if !allResponded(img, needs, backend.OffsetsTopic, backend.ShareTopic) {

@@ -60,6 +60,9 @@ type watch struct {
 	// idNeedsAt, by the steady clock.
 	horizon   share.Horizon
 	idNeedsAt int64
+	// heldAt is the first offset of the last open transaction that the scan has met.
+	heldAt                  int64
+	heldSince, heldLoggedAt time.Time
 	// guest keeps the group's partition running until the end of a sweep after a visit, so that it can forget ids.
 	guest *session
 }
@@ -217,6 +220,9 @@ func (w *watch) scan(set *share.Settings) {
 			return
 		}
 		pg, _ := readPage(w.log, w.epoch, w.scannedTo, pageBytes, set.Committed)
+		if pg == nil && set.Committed {
+			w.noteEndOfScan()
+		}
 		if pg == nil {
 			return
 		}

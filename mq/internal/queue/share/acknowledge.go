@@ -33,7 +33,8 @@ type Remark struct {
 	// Untouched says that the delivery of the released record does not count. Brokers that send no NoticeTag then
 	// ignore Wait.
 	Untouched bool
-	// Reason is for the dead letter, and for Attempt.LastError.
+	// Reason is for the dead letter, and for Attempt.LastError. A member rejects a record that has expired before a
+	// handler took it with Expired.Message.
 	Reason string
 	// Surplus says that no handler has seen the released record, which is also Untouched. A retry then stays one.
 	Surplus bool
@@ -180,6 +181,10 @@ func (p *Partition) applyVerdict(now int64, e *entry, a *Ack) {
 		p.unlock(e, Done, 0)
 		return
 	}
+	if v == Reject && a.Reason == Expired.Message() {
+		p.expireUnhandled(e)
+		return
+	}
 	p.stats.note(e.offset, v, &a.Remark)
 	unhandled := v == Release && a.Untouched && a.Wait == 0
 	if !unhandled { // its handler has returned
@@ -210,6 +215,13 @@ func (p *Partition) applyVerdict(now int64, e *entry, a *Ack) {
 	if e.fate > Done && a.Reason != "" {
 		p.reasons[e.offset] = a.Reason
 	}
+}
+
+// expireUnhandled gives up a record whose time to live has passed while its member had no handler for it.
+func (p *Partition) expireUnhandled(e *entry) {
+	p.lockCount--
+	p.setFate(e, Expired, 0)
+	e.brokerFate = Open // the member reports it
 }
 
 // extendLock begins or renews a lock. It returns the change that has to be saved before the member is told, or 0.

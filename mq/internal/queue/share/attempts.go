@@ -1,6 +1,7 @@
 package share
 
 import (
+	"maps"
 	"slices"
 	"strings"
 	"unique"
@@ -16,8 +17,19 @@ const lastErrorBytesMax = 256
 type deliveryStats struct {
 	dropped         int64 // see State.Dropped
 	handled, failed int64 // deliveries since NewPartition
-	// lastErrors is by offset. In an outage thousands of records fail with the same text, which they then share.
-	lastErrors map[int64]unique.Handle[string]
+	lastErrors      LastErrors
+}
+
+// LastErrors is by offset. In an outage thousands of records fail with the same text, which they then share.
+type LastErrors map[int64]unique.Handle[string]
+
+// LastErrors returns a copy of the last errors of the unfinished records.
+func (p *Partition) LastErrors() LastErrors { return maps.Clone(p.stats.lastErrors) }
+
+// InheritLastErrors copies the errors of an earlier Partition into a new one, for the records that it still has.
+func (p *Partition) InheritLastErrors(earlier LastErrors) {
+	p.stats.lastErrors = maps.Clone(earlier)
+	maps.DeleteFunc(p.stats.lastErrors, func(offset int64, _ unique.Handle[string]) bool { return p.findEntry(offset) == nil })
 }
 
 // note records a member's verdict on a record.
@@ -34,7 +46,7 @@ func (o *deliveryStats) note(offset int64, verdict int8, remark *Remark) {
 func (o *deliveryStats) noteFailure(offset int64, text string) {
 	o.failed++
 	if o.lastErrors == nil {
-		o.lastErrors = map[int64]unique.Handle[string]{}
+		o.lastErrors = LastErrors{}
 	}
 	if len(text) > lastErrorBytesMax {
 		text = strings.ToValidUTF8(text[:lastErrorBytesMax], "") + "…"
@@ -56,7 +68,7 @@ type Attempt struct {
 	At int64
 	// Deliveries counts those that have begun.
 	Deliveries int
-	// LastError is "" unless a delivery by this Partition has failed.
+	// LastError is "" unless a delivery by this leader has failed.
 	LastError string
 }
 

@@ -59,6 +59,9 @@ func (p *Partition) Letters(n int) (out []Letter, id BatchID) {
 		if e.suspect() && e.fate == Exhausted {
 			l.Reason = ReasonCrashed
 		}
+		if e.fate == Expired {
+			l.Reason = p.stats.lastError(offset)
+		}
 		out = append(out, l)
 		id = BatchID(e.due) // a dying entry keeps its batch id in place of a due time
 	}

@@ -1,0 +1,135 @@
+package mq
+
+import (
+	"context"
+	"errors"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
+)
+
+// Send stores none of a queue's configuration, and succeeds whether or not anybody receives. So a sender looks at its
+// queue afterwards, in the background, and warns of guarantees that only it asks for, and of jobs that nobody takes. A
+// sender that may not describe the queue goes without these warnings.
+
+const (
+	// guaranteesCheckAfter is the time from a Send to the first check, in which a receiver that is starting can join.
+	guaranteesCheckAfter = 2 * time.Second
+	// receiverCheckAfter is the time from there to the second check. A deploy may leave a queue that long alone.
+	receiverCheckAfter = time.Minute
+	// senderChecksMax bounds the queues that a client checks at a time.
+	senderChecksMax = 32
+)
+
+// senderChecks has the names of the queues that a client is checking. A Queue may be closed long before that is done.
+type senderChecks struct {
+	mu      sync.Mutex
+	running map[string]bool
+	denied  bool // the client checks no more, since brokers log each denial
+}
+
+// begin reports whether the caller is to check a queue, and then to call end.
+func (s *senderChecks) begin(queue string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.denied || s.running[queue] || len(s.running) == senderChecksMax {
+		return false
+	}
+	if s.running == nil {
+		s.running = map[string]bool{}
+	}
+	s.running[queue] = true
+	return true
+}
+
+func (s *senderChecks) end(queue string, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.running, queue)
+	if errors.Is(err, ErrGroupAuthorizationFailed) || errors.Is(err, ErrTopicAuthorizationFailed) {
+		s.denied = true
+	}
+}
+
+func (cfg *QueueConfig) asksForGuarantees() bool { return cfg.DuplicateWindow > 0 || cfg.OrderByKey }
+
+func (q *Queue) receives() bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return len(q.mu.receivers) > 0
+}
+
+// checkAfterSend starts the checks, unless they are under way. It does not block.
+func (q *Queue) checkAfterSend() {
+	needed := q.cfg.jobQueue || q.cfg.asksForGuarantees()
+	if needed && !q.receives() && q.c.senderChecks.begin(q.cfg.Name) {
+		q.c.pool.Go(func() { q.c.senderChecks.end(q.cfg.Name, q.runSenderChecks(q.c.untilShutdown)) })
+	}
+}
+
+func (q *Queue) runSenderChecks(ctx context.Context) error {
+	if q.c.sleep(ctx, guaranteesCheckAfter) != nil || q.receives() {
+		return nil
+	}
+	early := q.checkGuarantees(ctx)
+
+	if q.c.sleep(ctx, receiverCheckAfter) != nil || q.receives() {
+		return early
+	}
+	return errors.Join(q.checkGuarantees(ctx), q.checkReceivers(ctx))
+}
+
+// checkGuarantees warns of the guarantees that the sender has set, and the queue's receivers have not.
+func (q *Queue) checkGuarantees(ctx context.Context) error {
+	if !q.cfg.asksForGuarantees() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, diagnosisTimeout)
+	defer cancel()
+	configs, err := q.groupSettings(ctx)
+	if err != nil {
+		return err
+	}
+	if configs.vivarium() && configs[share.KeyTopics].Value == "" { // the first receiver may still ask for them
+		return nil
+	}
+
+	cure := "set it in the receivers' QueueConfig too, or call Queue.Declare"
+	if !configs.vivarium() {
+		cure = "remove it, since these brokers do not support it"
+	}
+	window, _ := strconv.ParseInt(configs[share.KeyDuplicateWindow].Value, 10, 64) // 0 if the key is missing
+	if window < millisUp(q.cfg.DuplicateWindow) {
+		q.c.warnOnce(mistake("QueueConfig.DuplicateWindow of queue "+q.cfg.Name), "does nothing in a sender",
+			"window in force", time.Duration(window)*time.Millisecond, "cure", cure)
+	}
+	if q.cfg.OrderByKey && configs[share.KeyOrdered].Value != "true" {
+		q.c.warnOnce(mistake("QueueConfig.OrderByKey of queue "+q.cfg.Name), "does nothing in a sender", "cure", cure)
+	}
+	return nil
+}
+
+// checkReceivers warns if messages have waited since the Send, and nobody can take them.
+func (q *Queue) checkReceivers(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, diagnosisTimeout)
+	defer cancel()
+	infos, err := q.c.Queues(ctx, q.cfg.Name)
+	if len(infos) == 0 || infos[0].Ready == 0 || infos[0].Oldest < receiverCheckAfter {
+		return err
+	}
+
+	if info := infos[0]; info.Paused {
+		q.warnOfPause()
+	} else if info.Receivers == 0 {
+		q.c.cfg.Logger.Warn("messages wait in a queue that has no receiver", "queue", q.cfg.Name, "messages", info.Ready,
+			"for", info.Oldest.Round(time.Second), "cure", "start its worker, or correct the queue's name")
+	}
+	return err
+}
+
+// warnOfPause logs a pause, which outlasts restarts and so may be forgotten.
+func (q *Queue) warnOfPause() {
+	q.c.cfg.Logger.Warn("a queue is paused, so its messages wait", "queue", q.cfg.Name, "cure", "call Queue.Resume")
+}
