@@ -272,7 +272,18 @@ func (s *consoleStage) testReadOnly(t *testing.T) {
 	require.Empty(t, s.eval(`all('.produce, form[aria-label^=Change]').length`))
 	s.visit("queue", "q"+markup)
 	s.sees(".tile", "Ready")
-	require.Empty(t, s.eval(`all('main button:not(th *), main input').length`))
+	q, err := s.client.NewQueue(mq.JobQueue("unread"))
+	require.NoError(t, err)
+	defer q.Close()
+	require.NoError(t, q.Send(t.Context(), &mq.Message{ID: "7"}))
+	const changingControls = `all('main :is(button, input):not(th *, [aria-label="Find by ID"] *)').length`
+	require.Empty(t, s.eval(changingControls))
+
+	s.visit("queue", "unread")
+	s.sees(".heading", "unread", "no receiver")
+	s.submit("Find by ID", "Find", map[string]string{"message": "7"})
+	s.sees("[aria-label='Find a message'] tr", "ready")
+	require.Empty(t, s.eval(changingControls))
 
 	const brightness = `getComputedStyle(document.body).backgroundColor.match(/\d+/)[0]`
 	s.call("Emulation.setEmulatedMedia", `{"features":[{"name":"prefers-color-scheme","value":"dark"}]}`)
