@@ -1,5 +1,5 @@
 // Package gateway is what the gateways for MQTT, AMQP and STOMP have in common. It knows none of their protocols, and
-// stands on the exported API of mq and zk.
+// reaches the cluster through the clients of mq and zk.
 //
 // Towards clients, an [Endpoint] opens the listener and has the rule for other machines, and a [Server] accepts
 // connections and bounds those that have not logged in. A [Budget] bounds the memory of the others, and a [LimitLog]

@@ -1,5 +1,5 @@
 // Package exchange is the model of RabbitMQ that the gateways for AMQP and STOMP share: virtual hosts, exchanges,
-// bindings, queues, consumers and transactions, without a wire format. It stands on the exported API of mq and zk. All
+// bindings, queues, consumers and transactions, without a wire format. It uses the clients of mq and zk. All
 // gateways with one Config.Name on one cluster behave as one broker.
 //
 // A gateway has a [Broker]. [Broker.Login] returns a [Connection], which has [Channel] values, each with the [Handler]

@@ -1,6 +1,6 @@
 // Package bulkio creates, recovers and closes thousands of partitions at a time.
 //
-// Each of these steps is a chain of syncs of small files and directories, about ten for a partition's first record.
+// Each of these steps is a chain of syncs of small files and directories.
 // Done one after the other, they take milliseconds for each partition. A [Group] runs many such chains concurrently,
 // and an [FS] replaces the syncs that wait at the same moment with one sync of the file system. The order within each
 // chain stays the same, so crash safety is not affected.
