@@ -13,7 +13,7 @@ import (
 
 // Round is the run of one seed. Only the round's goroutine may call its own methods; the load may call the Cluster's.
 type Round struct {
-	// Cluster has the fixtures and checks of mqtest. Its Patience starts at three minutes, or 75 s in real time.
+	// Cluster has the fixtures and checks of mqtest. Its Patience starts at three minutes, or 90 s in real time.
 	*mqtest.Cluster
 	// Seed is the round's seed, from which a test can draw its own random choices.
 	Seed uint64

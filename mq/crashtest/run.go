@@ -34,7 +34,7 @@ type Config struct {
 	// across a request, sarama, franz-go before 1.21, a real database. Faults are shorter, a dead or cut-off process
 	// loses its partitions within a second, and seeds run side by side.
 	RealTime bool
-	// Parallel is how many seeds run at once in real time. Set it to 1 if rounds share state, such as a table. 0: 20.
+	// Parallel is how many seeds run at once in real time. Set it to 1 if rounds share state, such as a table. 0: 10.
 	Parallel int
 }
 
@@ -98,7 +98,7 @@ func runSideBySide(t *testing.T, cfg Config, round func(*testing.T, *Round)) {
 	var lastSeed atomic.Uint64
 	var failed atomic.Bool
 	var workers sync.WaitGroup
-	for range min(cmp.Or(cfg.Parallel, 20), cfg.Seeds) {
+	for range min(cmp.Or(cfg.Parallel, 10), cfg.Seeds) {
 		workers.Go(func() {
 			for !failed.Load() {
 				seed := lastSeed.Add(1)

@@ -57,7 +57,7 @@ var realTime = &timing{
 	hold:        1500 * time.Millisecond,
 	pause:       400 * time.Millisecond,
 	check:       time.Second,
-	patience:    75 * time.Second,
+	patience:    90 * time.Second,
 	roundMax:    4 * time.Minute,
 	faultMax:    30 * time.Second,
 }

@@ -100,7 +100,8 @@ func (c *Cluster) ProduceRecords(records ...*mq.Record) {
 			}
 			checked[r.Topic] = true
 		}
-		p, err := client.NewProducer(mq.ProducerConfig{Partitioner: func(r *mq.Record, n, sticky int32) int32 {
+		metadataWait := c.patience() * 9 / 10 // ends first, so that the error names a missing partition
+		p, err := client.NewProducer(mq.ProducerConfig{UnknownTopicTimeout: metadataWait, Partitioner: func(r *mq.Record, n, sticky int32) int32 {
 			if r.Key != nil && r.Partition == 0 {
 				return mq.DefaultPartitioner(r, n, sticky)
 			}

@@ -9,6 +9,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/testtools/inject"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/api/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
@@ -28,7 +30,7 @@ func (c *Cluster) MoveLeader(topic string, partition, to int32) {
 		if partition < 0 || int(partition) >= len(info.Partitions) {
 			return fmt.Errorf("the topic has %d partitions", len(info.Partitions))
 		}
-		return client.Reassign(ctx, map[mq.TopicPartition][]int32{tp: ledBy(to, info.Partitions[partition].Replicas)})
+		return reassign(ctx, client, map[mq.TopicPartition][]int32{tp: ledBy(to, info.Partitions[partition].Replicas)})
 	})
 	c.elect(fmt.Sprintf("broker %d to lead %v", to, tp), map[mq.TopicPartition]int32{tp: to})
 }
@@ -58,9 +60,20 @@ func (c *Cluster) MoveAllLeaders() {
 		if len(assignments) == 0 {
 			return err
 		}
-		return client.Reassign(ctx, assignments)
+		return reassign(ctx, client, assignments)
 	})
 	c.elect("all leaders to move", leaders)
+}
+
+// reassign repeats a request that has timed out on a busy machine, which is harmless.
+func reassign(ctx context.Context, client *mq.Client, assignments map[mq.TopicPartition][]int32) error {
+	for {
+		err := client.Reassign(ctx, assignments)
+		pending := errors.Is(err, mq.ErrUnknownOutcome) || errors.Is(err, mq.ErrReassignmentInProgress)
+		if !pending || retry.Sleep(ctx, inject.RequestPeriod) != nil {
+			return err
+		}
+	}
 }
 
 // successor picks the next running broker after a leader, in the circle of ids, so that the load stays as even as it

@@ -147,3 +147,20 @@ func TestFailureNamesMissingTopics(t *testing.T) {
 	})
 	require.Regexp(t, `\["orders"\].*auto.create.topics.enable.*KafkaDefaults`, said)
 }
+
+// A silent link and hung disks stand for servers that get no processor.
+func TestFixturesUseAllTheirPatience(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := mqtest.Start(t)
+		c.Patience = 2 * time.Minute
+		c.CreateTopic("orders", 1)
+		c.Network.Isolate("mqtest", "mq-1", "mq-2", "mq-3")
+		time.AfterFunc(25*time.Second, c.Network.Heal)
+		c.Produce("orders", "tea")
+
+		c.Ensemble().Disk(1).Hang()
+		c.Ensemble().Disk(2).Hang()
+		time.AfterFunc(35*time.Second, c.Ensemble().Disk(1).Resume)
+		c.MoveAllLeaders()
+	})
+}

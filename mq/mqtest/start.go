@@ -116,12 +116,14 @@ func (c *Cluster) For(t testing.TB) *Cluster {
 	return &Cluster{Cluster: c.Cluster, Network: c.Network, Patience: c.Patience, t: t, undo: undo, common: c.common}
 }
 
+// Close and Shutdown have value receivers, like the promoted methods that they hide.
+
 // Close ends the cluster abruptly, with its clients, gateways and ports, so that no goroutine is left. The end of the
 // test that has called Start does the same. It may be called again.
-func (c *Cluster) Close() error { return errors.Join(c.Cluster.Close(), c.owner.Close()) }
+func (c Cluster) Close() error { return errors.Join(c.Cluster.Close(), c.owner.Close()) }
 
 // Shutdown is Close, but ends the brokers gracefully.
-func (c *Cluster) Shutdown(ctx context.Context) error {
+func (c Cluster) Shutdown(ctx context.Context) error {
 	return errors.Join(c.Cluster.Shutdown(ctx), c.owner.Close())
 }
 

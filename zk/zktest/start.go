@@ -120,12 +120,14 @@ func (e *Ensemble) For(t testing.TB) *Ensemble {
 	return &Ensemble{Ensemble: e.Ensemble, Memory: e.Memory, Patience: e.Patience, t: t, undo: undo, common: e.common}
 }
 
+// Close and Shutdown have value receivers, like the promoted methods that they hide.
+
 // Close ends the ensemble abruptly, with its ports and the clients of Connect, so that no goroutine is left. The end of
 // the test that has called Start does the same. It may be called again.
-func (e *Ensemble) Close() error { return errors.Join(e.Ensemble.Close(), e.owner.Close()) }
+func (e Ensemble) Close() error { return errors.Join(e.Ensemble.Close(), e.owner.Close()) }
 
 // Shutdown is Close, but ends the servers gracefully.
-func (e *Ensemble) Shutdown(ctx context.Context) error {
+func (e Ensemble) Shutdown(ctx context.Context) error {
 	return errors.Join(e.Ensemble.Shutdown(ctx), e.owner.Close())
 }
 
