@@ -170,6 +170,10 @@ func (b *Broker) Ready(ctx context.Context) error { return b.broker.Ready(ctx) }
 
 // Health joins the Health errors of all brokers, stopped ones included. It returns nil if all serve.
 func (c *Cluster) Health() error {
+	if c.node != nil {
+		return c.node.Health()
+	}
+
 	var errs []error
 	for _, id := range c.IDs() {
 		if b := c.Broker(id); b != nil {
@@ -193,6 +197,10 @@ func (c *Cluster) HealthDetails() (details []string) {
 
 // Ready waits until every broker that runs is Ready. It returns ErrClosed if none runs.
 func (c *Cluster) Ready(ctx context.Context) error {
+	if c.node != nil {
+		return c.node.Ready(ctx)
+	}
+
 	err := ErrClosed
 	for _, id := range c.IDs() {
 		if b := c.Broker(id); b != nil {

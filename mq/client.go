@@ -106,7 +106,8 @@ type Client struct {
 	untilShutdown context.Context // ends when Shutdown begins
 	stopAccepting context.CancelFunc
 	loops         loopSet
-	embedded      embeddedCluster // nil unless Open has started a cluster
+	embedded      embeddedCluster       // nil unless Open has started a cluster
+	nodeErr       atomic.Pointer[error] // see Err
 
 	mu struct {
 		sync.Mutex
@@ -116,12 +117,6 @@ type Client struct {
 		// childrenChecked is how many children there were when warnOfOpenQueues last counted them.
 		childrenChecked int
 	}
-}
-
-// embeddedCluster is a *Cluster. A field of that type would link the broker into programs that only connect.
-type embeddedCluster interface {
-	Shutdown(ctx context.Context) error
-	Close() error
 }
 
 // clientChild is what Client.Close closes first.
@@ -194,7 +189,11 @@ func (cfg *ClientConfig) protocol() string { return sasl.Protocol(cfg.TLS != nil
 // listener with another protocol gives the client.
 func (cfg *ClientConfig) protocolHint(err error) string {
 	if errors.Is(err, io.EOF) || syserr.HungUp.Has(err) || errors.Is(err, ErrProtocol) {
-		return "is the listener's protocol " + cfg.protocol() + "?"
+		hint := "is the listener's protocol " + cfg.protocol() + "?"
+		if cfg.TLS == nil {
+			hint += " Does it need a secret-file?"
+		}
+		return hint
 	}
 	return ""
 }

@@ -33,7 +33,7 @@ func (cfg *ClientConfig) cure(err error) string {
 	}
 
 	// A listener with another security protocol just hangs up.
-	doubt := "the listener may need TLS (tls=true in the address, or ClientConfig.TLS)"
+	doubt := "the listener may need TLS (secret-file=FILE or tls=true in the address, or ClientConfig.TLS)"
 	if cfg.TLS != nil {
 		doubt = "the listener may have no TLS, or need a certificate (cert=FILE in the address)"
 	}

@@ -18,10 +18,10 @@ import (
 
 func TestOpenSaysWhatItWaitsFor(t *testing.T) {
 	for address, cure := range map[string]string{
-		"kafka://mq-1:9092?tls=true": "may have no TLS",
-		"kafka://mq-1:9093":          "a login",
-		"kafka://u:secret@mq-1:9094": "tls=true",
-		"kafka://mq-1:9095":          `cure="check that the brokers run`,
+		"kafka://mq-1:9092?tls=true":  "may have no TLS",
+		"kafka://mq-1:9093":           "a login",
+		"kafka://u:hunter2@mq-1:9094": "tls=true",
+		"kafka://mq-1:9095":           `cure="check that the brokers run`,
 	} {
 		log := testlog.Default(t)
 		inBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
@@ -43,7 +43,7 @@ func TestOpenSaysWhatItWaitsFor(t *testing.T) {
 			require.Error(t, err)
 			require.Equal(t, 2, log.Count(cure), "%s: %s", address, log)
 			require.Equal(t, 2, log.Count("\n"), log.String())
-			require.NotContains(t, log.String(), "secret")
+			require.NotContains(t, log.String(), "hunter2")
 		})
 	}
 }

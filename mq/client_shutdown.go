@@ -14,10 +14,12 @@ const closingTimeMax = 2 * time.Second
 // Shutdown stops all that was made from the client, in this order:
 //
 //  1. Loops take no more work. Running handlers and transactions finish, and may still use the whole client. Their
-//     verdicts are stored. Subscriptions then handle the messages that they have received.
+//     verdicts are stored. Subscriptions then handle the messages that they have received, and the sessions of
+//     [Client.ConnectZookeeper] end.
 //  2. Producers write what they have buffered.
 //  3. If that has succeeded, consumers with Handle or AutoCommitInterval commit, and all leave their groups.
-//  4. The client closes, and then the cluster that [Open] has started.
+//  4. The client closes, and then the cluster that [Open] has started. A node hands its partitions over, and then
+//     stops its ZooKeeper server.
 //
 // [Queue.Receive], [Consumer.Handle], [Producer.Process] and periodic.Run return nil, also if they are called late.
 // Give them a context that the stop signal does not end, or the signal cancels the handlers.
@@ -39,6 +41,7 @@ func (c *Client) Shutdown(ctx context.Context) error {
 	s := shutdown{client: c}
 	if c.beginShutdown() {
 		s.finishHandlers(ctx, c.loops.stop(), childrenOf[*Relay](c))
+		s.releaseSessions(ctx, c.embedded)
 		flushed := s.flush(ctx, childrenOf[*Producer](c))
 		if !flushed { // no commit may cover a record whose output is lost
 			for _, consumer := range childrenOf[*Consumer](c) {
@@ -61,14 +64,19 @@ func (c *Client) Shutdown(ctx context.Context) error {
 	return nil
 }
 
-// Stopping returns a channel that is closed when Shutdown begins, so that the program's own loops can end too.
+// Stopping returns a channel that is closed when Shutdown begins, so that the program's own loops can end too. It is
+// also closed when the client's node ends by itself; see [Client.Err].
 func (c *Client) Stopping() <-chan struct{} { return c.untilShutdown.Done() }
 
 // stopping reports whether Shutdown has begun.
 func (c *Client) stopping() bool { return c.untilShutdown.Err() != nil }
 
 // ignoreClosedInShutdown returns a loop's error, or nil if the error only says that Shutdown has closed something.
+// The error of a node that has ended by itself goes before both.
 func (c *Client) ignoreClosedInShutdown(err error) error {
+	if nodeErr := c.Err(); nodeErr != nil {
+		return nodeErr
+	}
 	if c.stopping() && errors.Is(err, ErrClosed) {
 		return nil
 	}
@@ -193,6 +201,22 @@ func (s *shutdown) finishHandlers(ctx context.Context, loops []*loop, relays []*
 	for _, l := range loops {
 		awaitClosed(grace, l.done)
 	}
+}
+
+// releaseSessions ends the sessions of Client.ConnectZookeeper. Their holders get a third of ctx's time at most, so
+// that a forgotten session does not cost the producers their flush.
+func (s *shutdown) releaseSessions(ctx context.Context, embedded embeddedCluster) {
+	if embedded == nil || ctx.Err() != nil {
+		return // closing the cluster ends them
+	}
+
+	releasing := ctx
+	if deadline, ok := ctx.Deadline(); ok {
+		var cancel context.CancelFunc
+		releasing, cancel = context.WithTimeout(ctx, time.Until(deadline)/3)
+		defer cancel()
+	}
+	s.run(ctx, shutdownTask{"ending the sessions with ZooKeeper", func() error { return embedded.releaseSessions(releasing) }})
 }
 
 // flush reports whether all buffered records were written.

@@ -60,6 +60,7 @@ type ClusterConfig struct {
 // concurrent use.
 type Cluster struct {
 	cluster clusterImpl
+	node    *Node // set if the cluster stands for a node, see Client.Embedded
 	logger  *slog.Logger
 	ctx     context.Context // ends when the cluster was closed, and the clients of Connect with it
 	cancel  context.CancelFunc
@@ -117,6 +118,9 @@ func (c *Cluster) Connect(ctx context.Context) (*Client, error) {
 // ConnectWith is Connect with a configuration. Seeds, Network, TLS, SASL and Logger are those of Connect where they are
 // unset, except that the brokers' certificate and login are never sent to Seeds that the caller names.
 func (c *Cluster) ConnectWith(ctx context.Context, cfg ClientConfig) (*Client, error) {
+	if c.node != nil {
+		return c.node.ConnectWith(ctx, cfg)
+	}
 	secure, login := c.cluster.Credentials()
 	return connectForLifetime(ctx, c.ctx, cfg, ClientConfig{Seeds: c.Addrs(), Network: c.Network(), TLS: secure, SASL: (*SASLLogin)(login), Logger: c.logger})
 }
@@ -168,6 +172,18 @@ func (c *Cluster) Network() Network { return c.cluster.Network() }
 
 // Ensemble returns the brokers' ensemble if it runs in this process, and otherwise nil.
 func (c *Cluster) Ensemble() *zk.Ensemble { return c.cluster.Ensemble() }
+
+// ZookeeperConfig returns what zk.Connect needs to reach the ZooKeeper servers in this process: the Ensemble, or a
+// node's server. Without either it has no Servers. It shares the brokers' root, so set a Chroot for your own znodes.
+func (c *Cluster) ZookeeperConfig() zk.ClientConfig {
+	if c.node != nil {
+		return c.node.ZookeeperConfig()
+	}
+	if ensemble := c.Ensemble(); ensemble != nil {
+		return ensemble.ClientConfig()
+	}
+	return zk.ClientConfig{}
+}
 
 // IDs returns the ids of all brokers, running or not, ascending.
 func (c *Cluster) IDs() []int32 { return c.cluster.IDs() }

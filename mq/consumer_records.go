@@ -1,6 +1,7 @@
 package mq
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -93,7 +94,7 @@ func (c *Consumer) Records(ctx context.Context) iter.Seq2[*Record, error] {
 		intake := ctx
 		if c.group != nil { // other consumers may serve handlers during Client.Shutdown
 			if c.client.stopping() {
-				yield(nil, ErrClosed)
+				yield(nil, cmp.Or(c.client.Err(), ErrClosed))
 				return
 			}
 			running := c.client.loops.begin(ctx, "the loop of "+c.name())
@@ -121,6 +122,7 @@ func (c *Consumer) records(ctx context.Context, transaction bool, yield func(*Re
 		case err != nil && errors.Is(err, ctx.Err()):
 			return
 		case err != nil:
+			err = cmp.Or(c.client.Err(), err)
 			if !yield(nil, err) || errors.Is(err, ErrClosed) {
 				return
 			}

@@ -42,7 +42,8 @@
 // clients work on them, also with TLS, SASL, ACLs and quotas ([the page on security]). They keep their metadata in a
 // ZooKeeper ensemble: package zk's, or any other from 3.6 on.
 //
-//   - [Open] starts one broker, which [Client.Embedded] reaches for health, metrics, the console and gateways.
+//   - [Open] starts one broker, or a node of a cluster that one secret closes. [Client.Embedded] reaches it for health,
+//     metrics, the console and gateways.
 //   - [StartCluster] starts any number in this process, with every setting.
 //   - [StartNode] starts this machine's broker and ZooKeeper server in a cluster of several ([the page on nodes]).
 //   - [StartBroker] starts one broker on an existing ensemble. [LoadConfig] reads its server.properties.

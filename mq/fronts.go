@@ -65,7 +65,7 @@ func (b brokerAdapter) metricsHandler() http.Handler {
 	return metrics.Handler(func() []*broker.Broker { return []*broker.Broker{b.Broker} }, false)
 }
 
-// clusterImpl is a clusterAdapter.
+// clusterImpl is a clusterAdapter or a nodeAsCluster.
 type clusterImpl interface {
 	stoppable
 	clusterAccess

@@ -43,7 +43,7 @@ type NodeConfig struct {
 	// Voters it applies only to addresses without a host.
 	ListenHost string
 	// TLS secures all three ports, and is what the node dials the others with. It must require and verify client
-	// certificates, and its certificate must name the node's host. TLSStores makes one of files.
+	// certificates, and its certificate must name the node's host. SecretTLS and TLSStores make one.
 	TLS *tls.Config
 	// AllowInsecure permits addresses that other machines reach without TLS. Whoever reaches them can read and change
 	// everything.
@@ -143,7 +143,8 @@ func (n *Node) ConnectWith(ctx context.Context, cfg ClientConfig) (*Client, erro
 }
 
 // ZookeeperConfig returns what zk.Connect needs to reach the node's server from within this process, without the
-// brokers' login. Close that client before the node.
+// brokers' login. Close that client before the node. It shares the brokers' root, where /config has the topics'
+// settings, so set a Chroot for your own znodes.
 func (n *Node) ZookeeperConfig() zk.ClientConfig { return n.node.Zookeeper() }
 
 // Health returns nil while the server and the broker serve fully. Otherwise it returns the result of Err, or an

@@ -4,28 +4,42 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/address"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/datadir"
-	"github.com/vivarium-go/vivarium/mq/internal/client/address"
+	"github.com/vivarium-go/vivarium/zk"
 )
 
 // Open returns a client of the bus at an address. Stop it with [Client.Shutdown].
 //
-//	mem:                   a new broker in this process, in memory
-//	file:DIR               a broker in this process, with its data in DIR
-//	kafka://a:9092,b:9092  any Kafka cluster, ours or Apache's
+//	mem:                                   a new broker in this process, in memory
+//	file:DIR                               a broker in this process, with its data in DIR
+//	node:DIR?hosts=a,b,c&secret-file=FILE  this machine's node of a cluster, in this process
+//	kafka://a:9092,b:9092                  any Kafka cluster, ours or Apache's
 //
-// A broker in this process opens no port, and ends with the client. DIR is created if it is missing. A directory of
+// A broker in this process ends with the client, and only a node opens ports. A missing DIR is created. A directory of
 // [StartCluster] or "vivarium up" opens with all its brokers. A relative DIR or FILE is resolved once, by this call.
+//
+// A node's ports admit only those who have the secret, and they may do everything; "vivarium secret" makes one. Without
+// hosts the node is alone on loopback, and keeps a secret in DIR/secret unless it is given one. A directory of file:
+// opens on the first host, and the others copy it. Open waits for the other nodes as [StartNode] does. The options are:
+//
+//	hosts=A,B,C       all nodes, in the same order on each, as in NodeConfig.Hosts
+//	secret-file=FILE  one secret on each line: the first signs, and all are accepted
+//	id=N              this node's place in hosts, from 1; default: the entry with this machine's host name
+//	listen=IP         default: all interfaces, unless the entry is an IP address or localhost
+//	port=PORT         without hosts, the port for Kafka's clients in place of 9092
 //
 // A secured cluster's address is like kafka://user:password@a:9093?tls=true. In the login, write ? as %3F and % as %25.
 // No error or log line shows the password. The options are:
 //
-//	tls=true    use TLS, and trust the operating system's authorities
-//	ca=FILE     use TLS, and trust these authorities
-//	cert=FILE   use TLS, with this certificate for the client
-//	key=FILE    the certificate's key, if that is in a file of its own
-//	sasl=NAME   PLAIN, SCRAM-SHA-256, or the default SCRAM-SHA-512
+//	secret-file=FILE  use TLS, with the secret of such nodes
+//	tls=true          use TLS, and trust the operating system's authorities
+//	ca=FILE           use TLS, and trust these authorities
+//	cert=FILE         use TLS, with this certificate for the client
+//	key=FILE          the certificate's key, if that is in a file of its own
+//	sasl=NAME         PLAIN, SCRAM-SHA-256, or the default SCRAM-SHA-512
 //
 // ctx bounds only the call. As [Connect] does, Open keeps trying to reach a cluster until ctx ends.
 func Open(ctx context.Context, address string) (*Client, error) {
@@ -37,7 +51,7 @@ func Open(ctx context.Context, address string) (*Client, error) {
 // Seeds must be empty. Network, TLS and SASL apply to kafka://, and other addresses log that they do not use them. A
 // login or certificate files may come from the address or from cfg, but not from both.
 func OpenWith(ctx context.Context, addr string, cfg ClientConfig) (*Client, error) {
-	parsed, err := address.Parse(addr)
+	parsed, err := address.MQ.Parse(addr)
 	if err != nil {
 		return nil, fmt.Errorf("mq: open: %w", err)
 	}
@@ -48,14 +62,44 @@ func OpenWith(ctx context.Context, addr string, cfg ClientConfig) (*Client, erro
 	if len(parsed.Seeds) > 0 {
 		return openRemote(ctx, parsed, cfg)
 	}
+	if parsed.Node != nil {
+		return openNode(ctx, parsed, cfg)
+	}
 	return openEmbedded(ctx, parsed.Dir, cfg)
 }
 
 // Embedded returns the cluster that [Open] has started for this client, for its health and metrics, the console and
 // gateways. It returns nil for a kafka:// address, and for a client that Open did not make.
+//
+// Under a node: address the cluster stands for this process's node. It has that one broker, the node's Health and
+// Ready, and no Ensemble. Calls that start or stop one broker return errors.ErrUnsupported.
 func (c *Client) Embedded() *Cluster {
-	cluster, _ := c.embedded.(*Cluster)
-	return cluster
+	owned, _ := c.embedded.(ownedCluster)
+	return owned.cluster
+}
+
+// ConnectZookeeper starts a new session with the ensemble of the bus that [Open] has started, for locks and leaders.
+// Pass the method to the lasting recipes:
+//
+//	selector := recipes.NewLeaderSelector(bus.ConnectZookeeper, "/scheduler")
+//
+// The session's root is the znode /application, so it sees none of the brokers' znodes. Shutdown ends the sessions that
+// are still open after the handlers, as [zk.Connector.Shutdown] does; the recipes then return zk.ErrClosed.
+//
+// Any other client returns errors.ErrUnsupported. A process outside the nodes reaches the same znodes with [zk.Open]
+// and zk://a,b,c/application?secret-file=FILE.
+func (c *Client) ConnectZookeeper(ctx context.Context) (*zk.Client, error) {
+	owned, ok := c.embedded.(ownedCluster)
+	if !ok {
+		err := fmt.Errorf("%w: %w", errors.ErrUnsupported, zk.ErrUnimplemented) // the recipes do not retry the second
+		return nil, &OpError{Op: "connect to ZooKeeper", Detail: "the bus is not in this process, so use zk.Open", Err: err}
+	}
+
+	session, err := owned.sessions.Connect(ctx)
+	if err != nil && c.Err() != nil {
+		return nil, fmt.Errorf("%w: %w", zk.ErrClosed, c.Err())
+	}
+	return session, err
 }
 
 func openRemote(ctx context.Context, addr address.Address, cfg ClientConfig) (_ *Client, err error) {
@@ -68,8 +112,14 @@ func openRemote(ctx context.Context, addr address.Address, cfg ClientConfig) (_ 
 		cfg.SASL = &SASLLogin{Mechanism: addr.Mechanism, User: addr.User, Password: addr.Password}
 	}
 
-	if cfg.TLS != nil && (addr.CA != "" || addr.Cert != "") {
-		return nil, errors.New("mq: open: the address names certificates, and ClientConfig.TLS is set too")
+	if cfg.TLS != nil && (addr.CA != "" || addr.Cert != "" || addr.SecretFile != "") {
+		return nil, errors.New("mq: open: the address names certificates or a secret, and ClientConfig.TLS is set too")
+	}
+	if addr.SecretFile != "" {
+		cfg.TLS, err = SecretTLS(addr.SecretFile)
+		if err != nil {
+			return nil, err
+		}
 	}
 	if cfg.TLS == nil && addr.TLS {
 		cfg.TLS, err = TLSStores{TrustStore: addr.CA, KeyStore: addr.Cert, KeyFile: addr.Key}.Load()
@@ -95,6 +145,18 @@ func openEmbedded(ctx context.Context, dir string, cfg ClientConfig) (*Client, e
 	if err != nil {
 		return nil, err
 	}
+	return connectAsOwner(ctx, cluster, cfg)
+}
+
+// connectAsOwner returns a client with which the cluster ends. After an error it closes the cluster.
+func connectAsOwner(ctx context.Context, cluster *Cluster, cfg ClientConfig) (*Client, error) {
+	ensemble := cluster.ZookeeperConfig()
+	sessions, err := zk.OpenWith(ctx, "zk://"+strings.Join(ensemble.Servers, ",")+applicationRoot,
+		zk.ClientConfig{Network: ensemble.Network, Logger: cfg.Logger})
+	if err != nil {
+		return nil, errors.Join(err, cluster.Close())
+	}
+	owned := ownedCluster{cluster, sessions}
 
 	hasRemoteSettings := cfg.Network != nil || cfg.TLS != nil || cfg.SASL != nil
 	cfg.Network = nil
@@ -102,11 +164,28 @@ func openEmbedded(ctx context.Context, dir string, cfg ClientConfig) (*Client, e
 	cfg.SASL = nil
 	client, err := cluster.ConnectWith(ctx, cfg)
 	if err != nil {
-		return nil, errors.Join(err, cluster.Close())
+		return nil, errors.Join(err, owned.Close())
 	}
-	client.embedded = cluster
+	client.embedded = owned
 	if hasRemoteSettings {
 		client.alerts.Warn("ClientConfig.Network, TLS and SASL are not used, since the bus is in this process")
 	}
 	return client, nil
 }
+
+// applicationRoot is the chroot of Client.ConnectZookeeper. Programs have their znodes there, so it cannot change.
+const applicationRoot = "/application"
+
+// ownedCluster implements embeddedCluster.
+type ownedCluster struct {
+	cluster  *Cluster
+	sessions *zk.Connector
+}
+
+func (o ownedCluster) releaseSessions(ctx context.Context) error { return o.sessions.Shutdown(ctx) }
+
+func (o ownedCluster) Shutdown(ctx context.Context) error {
+	return errors.Join(o.sessions.Close(), o.cluster.Shutdown(ctx))
+}
+
+func (o ownedCluster) Close() error { return errors.Join(o.sessions.Close(), o.cluster.Close()) }

@@ -1,6 +1,7 @@
 package mq
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"iter"
@@ -173,7 +174,7 @@ func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
 	q.mu.Lock()
 	if q.untilDrain.Err() != nil {
 		q.mu.Unlock()
-		return nil, ErrClosed
+		return nil, cmp.Or(q.c.Err(), ErrClosed)
 	}
 
 	q.wg.Add(1)

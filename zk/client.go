@@ -124,6 +124,8 @@ type Client struct {
 	cancel  context.CancelFunc // ends the session goroutine and what it waits for
 	ended   chan struct{}      // closed when the session goroutine has returned
 	done    chan struct{}      // closed when the state is final
+	// closeCalled gets a value when the program calls Close, also on a client that has ended. A Connector reads it.
+	closeCalled chan struct{}
 
 	requests sync.Pool // of *request; not global, because their channels belong to a synctest bubble
 

@@ -20,7 +20,9 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/nowait"
 	"github.com/vivarium-go/vivarium/internal/base/redial"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/internal/base/workers"
+	"github.com/vivarium-go/vivarium/internal/security/secret"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
@@ -77,6 +79,8 @@ func newClient(cfg ClientConfig) *Client {
 		stopLog: stopLog,
 		ended:   make(chan struct{}),
 		done:    make(chan struct{}),
+
+		closeCalled: make(chan struct{}, 1),
 	}
 
 	c.delivery.init(c)
@@ -213,7 +217,7 @@ func (c *Client) warnOfOutage(waited time.Duration) {
 
 	cure := "check that a majority of the servers runs, and that this machine reaches them"
 	if nowait.HungUp(err) {
-		cure += "; a server also hangs up if ClientConfig.TLS does not fit its port, or if it has too many connections"
+		cure += "; a server also hangs up if ClientConfig.TLS or secret-file does not fit its port, or if it has too many connections"
 	}
 	c.log.Warn("zk: waiting for a server to respond", "servers", c.cfg.Servers, "for", waited, "err", err, "cure", cure)
 }
@@ -263,7 +267,7 @@ func (c *Client) connectAs(ctx context.Context, server string, login *SASLLogin,
 	}
 	if err != nil {
 		plain.Close()
-		return nil, err
+		return nil, secret.Explain(c.cfg.TLS, err)
 	}
 	*wait = handshakeWait
 	return cn, nil
@@ -453,6 +457,7 @@ func (c *Client) end(state State) {
 // means that no server is known to have ended the session, which will then expire. Closing again, or after the session
 // has expired, does nothing.
 func (c *Client) Close() error {
+	wake.Up(c.closeCalled)
 	r := c.newRequest("close", "", jute.OpCloseSession)
 	r.resendable = true
 	r.buf = jute.EndFrame(r.buf, 0)

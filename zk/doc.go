@@ -41,6 +41,9 @@
 //
 // # An ensemble in this process
 //
+// [Open] takes one address, for a server in memory or on disk, a member of an ensemble inside each replica of a
+// service, or any ZooKeeper. Its [Connector] hands out sessions.
+//
 // [StartEnsemble] starts an ensemble, by default in memory and on an in-process network. [Ensemble.Connect] opens a
 // client of it; [Connect] opens a client of any ensemble. Package zktest does both for tests.
 //

@@ -22,7 +22,7 @@ var layers = map[string][]string{
 	"zk":                                   {"zk/internal", "wal/vfs", "internal", "internal/base/wake"},
 	"zk/recipes":                           {"zk", "internal/base/retry", "internal/base/wake"},
 	"zk/zktest":                            {"internal/testtools/inject", "internal/base/memnet", "zk/internal/intercept", "zk/internal/jute", "internal/testtools/testwatch", "zk", "wal/vfs", "internal/base/retry"},
-	"mq":                                   {"internal/base/pause", "internal/base/beat", "internal/base/clock", "internal/base/hashtrie", "internal/base/memnet", "internal/base/timer", "internal/base/goid", "internal/base/starthook", "mq/internal", "internal/security/tlsrenew", "zk", "wal/vfs", "internal/base/loglimit", "internal/base/nowait", "internal/base/retry", "internal/base/placement", "internal/base/wake"},
+	"mq":                                   {"internal/security/secret", "internal/address", "internal/base/pause", "internal/base/beat", "internal/base/clock", "internal/base/hashtrie", "internal/base/memnet", "internal/base/timer", "internal/base/goid", "internal/base/starthook", "mq/internal", "internal/security/tlsrenew", "zk", "wal/vfs", "internal/base/loglimit", "internal/base/nowait", "internal/base/retry", "internal/base/placement", "internal/base/wake"},
 	"mq/mqtest":                            {"internal/base/pause", "internal/testtools/inject", "internal/base/memnet", "mq/internal/api/backend", "mq/internal/coordinator/classicgroup", "mq/internal/api/intercept", "mq/internal/protocol/kerr", "mq/internal/protocol/relay", "internal/testtools/testwatch", "mq", "mq/amqp", "mq/mqtt", "mq/stomp", "zk", "wal/vfs", "internal/base/retry"},
 	"mq/internal/broker":                   {"mq/internal", "zk", "wal", "internal"},
 	"mq/internal/api/backend":              {"internal/base/intervals", "mq/internal/backup/backupwire", "mq/internal/queue/queueadmin", "mq/internal/cluster/acl", "mq/internal/protocol/batch", "mq/internal/protocol/codec", "mq/internal/coordinator/consumergroup", "mq/internal/queue/delay", "mq/internal/coordinator/classicgroup", "mq/internal/protocol/kerr", "mq/internal/cluster/zklayout", "mq/internal/cluster/metadata", "mq/internal/cluster/quota", "mq/internal/queue/share", "mq/internal/coordinator/txn", "mq/internal/protocol/wire", "internal/base/wake"},
@@ -89,7 +89,7 @@ var layers = map[string][]string{
 
 	"mq/crashtest": {"mq", "mq/mqtest", "zk", "internal/base/memnet", "internal/base/goid", "internal/base/retry", "internal/testtools"},
 
-	"mq/internal/client/address":    {},
+	"internal/address":              {"internal/base", "internal/security/secret", "internal/storage/clusterdir", "wal/vfs"},
 	"mq/internal/client/fetchlimit": {},
 
 	"mq/periodic": {"internal/base/slowclock", "mq", "internal/base/retry"},
@@ -146,9 +146,9 @@ var layers = map[string][]string{
 	"mq/internal/cluster/acl":      {"mq/internal/cluster/zklayout", "internal/base/hashtrie"},
 	"mq/internal/cluster/quota":    {"mq/internal/cluster/zklayout", "internal/base/hashtrie"},
 	"mq/internal/protocol/sasl":    {"internal/base/hashing", "mq/internal/protocol/kerr", "internal/security/tlskeys", "internal/security/tlsrenew"},
-	"mq/internal/protocol/tlsconn": {"internal/security/keystore", "internal/security/tlskeys", "internal/security/tlsrenew"},
+	"mq/internal/protocol/tlsconn": {"internal/security/secret", "internal/security/keystore", "internal/security/tlskeys", "internal/security/tlsrenew"},
 
-	"mq/internal/client/transport": {"internal/base/pause", "mq/internal/protocol/kerr", "mq/internal/protocol/relay", "mq/internal/protocol/sasl", "mq/internal/protocol/tlsconn", "mq/internal/protocol/wire", "internal/base/beat", "internal/base/hashtrie", "internal/base/nowait", "internal/base/redial", "internal/base/retry", "internal/base/wake", "internal/base/timer"},
+	"mq/internal/client/transport": {"internal/security/secret", "internal/base/pause", "mq/internal/protocol/kerr", "mq/internal/protocol/relay", "mq/internal/protocol/sasl", "mq/internal/protocol/tlsconn", "mq/internal/protocol/wire", "internal/base/beat", "internal/base/hashtrie", "internal/base/nowait", "internal/base/redial", "internal/base/retry", "internal/base/wake", "internal/base/timer"},
 
 	"mq/internal/coordinator":               {"internal/base/clock", "mq/internal/protocol/batch", "mq/internal/protocol/codec", "mq/internal/coordinator/fsm", "mq/internal/protocol/kerr", "internal/base/beat", "internal/base/retry", "internal/base/wake"},
 	"mq/internal/coordinator/fsm":           {"internal/base/slowclock", "mq/internal/protocol/kerr"},
@@ -166,11 +166,11 @@ var layers = map[string][]string{
 	"internal/cli/kafkacli": {"internal/cli/cmdline", "mq/backup", "internal/cli/transfer", "internal/base/placement", "internal/base/properties", "internal/base/retry", "mq", "wal", "zk", "internal/base/escape"},
 	"internal/cli/transfer": {"internal/base/retry", "mq", "wal", "wal/vfs"},
 	"internal/cli/mqttcli":  {"internal/mqtt/sessionadmin", "internal/base/retry", "zk", "internal/base/hashing", "internal/cli/cmdline", "internal/cli/gatewayfile", "internal/base/properties", "internal/mqtt/filter", "mq/mqtt"},
-	"internal/cli/nodecli":  {"internal/cli/cmdline", "mq"},
+	"internal/cli/nodecli":  {"internal/security/secret", "internal/cli/cmdline", "mq"},
 	"internal/cli/queuecli": {"internal/base/escape", "internal/cli/cmdline", "mq"},
 	"internal/cli/walcli":   {"internal/cli/cmdline", "mq", "wal", "zk"},
 	"internal/cli/wsport":   {"internal/base"},
-	"internal/cli/zkcli":    {"internal/base/escape", "internal/cli/cmdline", "zk", "internal/base/wake"},
+	"internal/cli/zkcli":    {"internal/security/secret", "internal/base/escape", "internal/cli/cmdline", "zk", "internal/base/wake"},
 
 	"mq/internal/api/authz":                     {"internal/base", "mq/internal/api/apimsg", "mq/internal/api/backend", "mq/internal/backup/backupwire", "mq/internal/cluster/acl", "mq/internal/cluster/metadata", "mq/internal/protocol/kerr", "mq/internal/protocol/relay", "mq/internal/protocol/wire", "mq/internal/queue/delay", "mq/internal/queue/queueadmin", "mq/internal/queue/share"},
 	"mq/internal/api/apimsg":                    {"mq/internal/api/backend", "mq/internal/cluster/metadata", "mq/internal/protocol/kerr", "mq/internal/protocol/wire", "mq/internal/queue/share"},

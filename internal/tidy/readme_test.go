@@ -11,17 +11,19 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The program in the README is one that the tests run.
+// The programs in the README are ones that the tests run.
 func TestREADMEShowsATestedProgram(t *testing.T) {
 	readme, err := os.ReadFile(filepath.Join(root, "README.md"))
 	require.NoError(t, err)
-	_, rest, ok := strings.Cut(string(readme), "```go\n")
-	require.True(t, ok)
-	shown, _, ok := strings.Cut(rest, "```")
-	require.True(t, ok)
-	program, err := os.ReadFile(filepath.Join(root, "examples/orders/main.go"))
-	require.NoError(t, err)
-	require.Equal(t, string(program), shown)
+	blocks := strings.Split(string(readme), "```go\n")[1:]
+	examples := []string{"orders", "leader"}
+	require.Len(t, blocks, len(examples))
+	for i, example := range examples {
+		shown, _, _ := strings.Cut(blocks[i], "```")
+		program, err := os.ReadFile(filepath.Join(root, "examples", example, "main.go"))
+		require.NoError(t, err)
+		require.Equal(t, string(program), shown)
+	}
 }
 
 // The code in the package's documentation is that of a tested Example.

@@ -103,6 +103,11 @@ func New(cfg Config) (*Handler, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err
 	}
+	if cfg.Cluster != nil && !cfg.hasZookeeper() { // a node has a server, but no Ensemble
+		own := cfg.Cluster.ZookeeperConfig()
+		cfg.Zookeeper.Servers = own.Servers
+		cfg.Zookeeper.Network = own.Network
+	}
 	cfg.RequestsMax = cmp.Or(cfg.RequestsMax, 64)
 	h := &Handler{cfg: cfg, faults: newFaults(cfg.Cluster), redriving: make(chan struct{}, 1)}
 	h.ctx, h.cancel = context.WithCancel(context.Background())

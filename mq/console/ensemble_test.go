@@ -12,6 +12,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/testtools/platform"
 	"github.com/vivarium-go/vivarium/internal/testtools/testcert"
+	"github.com/vivarium-go/vivarium/internal/testtools/testport"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -104,4 +105,17 @@ func TestEnsembleAfterAChangeOfAuthority(t *testing.T) {
 		cfg.TLS = dialing
 		open(t, Config{Zookeeper: cfg}).watch("ensemble").until("server/0", `'zxid':'0x\w+','znodes':'\d`)
 	})
+}
+
+func TestNodeOfAnAddressShowsItsServer(t *testing.T) {
+	ports := testport.Free(t, 3)
+	bus := must(mq.Open(t.Context(), fmt.Sprintf("node:%s?port=%d:%d:%d", t.TempDir(), ports[0], ports[1], ports[2])))
+	t.Cleanup(func() { _ = bus.Close() })
+	require.NoError(t, bus.CreateTopic(t.Context(), mq.TopicSpec{Name: "orders"}))
+
+	b := open(t, Config{Cluster: bus.Embedded()})
+	v := b.watch("znode&name=/brokers/topics")
+	v.until("detail", `\['orders'\]`)
+	v.until("server/0", `'role':'leader'`)
+	b.watch("topics").until("topic/orders", `'records':'0'`)
 }

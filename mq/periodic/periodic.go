@@ -114,7 +114,7 @@ func Run(ctx context.Context, client *mq.Client, queue *mq.Queue, cfg Config) er
 
 	select {
 	case <-client.Stopping():
-		return nil
+		return client.Err()
 	case <-ctx.Done():
 		return nil
 	default:

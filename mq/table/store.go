@@ -1,6 +1,7 @@
 package table
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -138,7 +139,7 @@ func (s *store) failure() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.ctx.Err() != nil {
-		return mq.ErrClosed
+		return cmp.Or(s.client.Err(), mq.ErrClosed)
 	}
 	return s.mu.err
 }

@@ -1,6 +1,7 @@
 package table
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -87,5 +88,5 @@ func (s *store) watch(ctx context.Context, prefix string, yield func(row) bool) 
 	if ctx.Err() != nil {
 		return nil
 	}
-	return mq.ErrClosed
+	return cmp.Or(s.client.Err(), mq.ErrClosed)
 }

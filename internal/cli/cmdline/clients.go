@@ -18,9 +18,9 @@ const (
 
 const commandConfigBytesMax = 16 << 20
 
-// KafkaClient returns the configuration of a client of the comma-separated brokers. file, the value of
-// -command-config, may be empty.
-func KafkaClient(brokers, file string) (cfg mq.ClientConfig, err error) {
+// KafkaClient returns the configuration of a client of the comma-separated brokers. The files of -command-config and
+// -secret-file may have empty names.
+func KafkaClient(brokers, file, secretFile string) (cfg mq.ClientConfig, err error) {
 	if file != "" {
 		if cfg, err = readKafkaClient(file); err != nil {
 			return cfg, fmt.Errorf("-command-config %s: %w", file, err)
@@ -29,7 +29,8 @@ func KafkaClient(brokers, file string) (cfg mq.ClientConfig, err error) {
 	if brokers != "" {
 		cfg.Seeds = strings.Split(brokers, ",")
 	}
-	return cfg, nil
+	cfg.TLS, err = SecretTLS(secretFile, cfg.TLS)
+	return cfg, err
 }
 
 func readKafkaClient(name string) (none mq.ClientConfig, err error) {
@@ -53,15 +54,22 @@ func readKafkaClient(name string) (none mq.ClientConfig, err error) {
 	return mq.ClientConfigFromProperties(values)
 }
 
-// ZookeeperClient returns a client's TLS settings and SASL login, from the files of -client-configuration and -jaas.
-// Either name may be empty.
-func ZookeeperClient(propertiesFile, jaasFile string) (cfg zk.ClientConfig, err error) {
+// ZookeeperClient returns a client's TLS settings and SASL login, from the files of -client-configuration, -jaas and
+// -secret-file. Any name may be empty.
+func ZookeeperClient(propertiesFile, jaasFile, secretFile string) (cfg zk.ClientConfig, err error) {
 	if jaasFile != "" {
 		cfg.SASL, err = zk.SASLLoginFromJAAS(jaasFile, "Client")
+		if err != nil {
+			return cfg, err
+		}
 	}
-	if err == nil && propertiesFile != "" {
+	if propertiesFile != "" {
 		cfg.TLS, err = zk.ClientTLSFromProperties(propertiesFile)
+		if err != nil {
+			return cfg, err
+		}
 	}
+	cfg.TLS, err = SecretTLS(secretFile, cfg.TLS)
 	return cfg, err
 }
 

@@ -32,3 +32,13 @@ func TestInterrupted(t *testing.T) {
 		require.NotContains(t, out.String(), "not running")
 	}
 }
+
+func TestEveryCommandThatConnectsTakesASecret(t *testing.T) {
+	for _, section := range sections() {
+		for _, c := range section.commands {
+			if help := c.describe(t.Context()); strings.Contains(help, "-bootstrap-server") {
+				require.Contains(t, help, "-secret-file", c.name)
+			}
+		}
+	}
+}

@@ -37,7 +37,7 @@ func sections() []section {
 	return []section{
 		{title: "Run servers", serves: true, commands: []subcommand{
 			{"up", daemon.Up, "run a whole cluster in this process, on loopback ports", "-data ./data -console-port 8080"},
-			{"node", daemon.Node, "run one machine's part of a cluster: a ZooKeeper server and a broker", "-id 1 -hosts a,b,c -data ./data -tls-cert a.pem -tls-ca ca.pem"},
+			{"node", daemon.Node, "run one machine's part of a cluster: a ZooKeeper server and a broker", "-id 1 -hosts a,b,c -data ./data -secret-file bus.secret"},
 			{"zk", daemon.Zookeeper, "run a ZooKeeper server from a zoo.cfg", "-config zoo.cfg"},
 			{"broker", daemon.Broker, "run a Kafka broker from a server.properties", "-config server.properties"},
 			{"console", daemon.Console, "serve the web page of a cluster that runs elsewhere", local + "-port 8080"},
@@ -65,6 +65,7 @@ func sections() []section {
 			{"mqtt-user", mqttcli.User, "hash a password, and print the user's line for the file of -mqtt-config", "ann >> mqtt.conf"},
 			{"elect", kafkacli.Elect, "elect preferred leaders, or unclean ones", local + "-all"},
 			script("reassign-partitions", "move replicas between brokers and directories", local+"--list"),
+			{"secret", nodecli.Secret, "make the secret that closes a cluster's ports", "bus.secret"},
 			{"remove-node", nodecli.Remove, "move a node's partitions to the others, and take its vote", local + "-id 4"},
 			{"spread", nodecli.Spread, "even out the partitions over the brokers, as after growth", "-server localhost:9092"},
 			script("log-dirs", "print the size of each replica", local+"--describe"),

@@ -46,6 +46,9 @@ func Broker(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 		}
 		return f.run(ctx, node, stdout, log)
 	}
+	if f.nodeOnly.secretFile != "" || f.nodeOnly.openMetrics {
+		return fmt.Errorf("%w: -secret-file and -metrics-allow-insecure are for vivarium node with -hosts", cmdline.ErrUsage)
+	}
 	if f.nodeOnly != (nodeOnlyFlags{}) {
 		return fmt.Errorf("%w: -listen, -tls-*, -mqtt*, -amqp*, -stomp*, -new and -survivor are for a file with process.roles=broker,controller", cmdline.ErrUsage)
 	}

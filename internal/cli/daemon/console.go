@@ -23,6 +23,8 @@ func Console(ctx context.Context, args []string, stdout, stderr io.Writer) error
 	var cfg console.Config
 	brokers := cmdline.ServerFlag(set, "", "host:port[,host:port…] of Kafka brokers", "kafka")
 	commandConfig := set.String("command-config", "", cmdline.CommandConfigUsage)
+	var secretFile string
+	cmdline.SecretFlag(set, &secretFile)
 	servers := set.String("zookeeper", "", "host:port[,host:port…] of ZooKeeper servers")
 	secure := set.String("client-configuration", "", cmdline.ClientConfigurationUsage)
 	jaas := set.String("jaas", "", "a JAAS file whose section Client is the login at ZooKeeper")
@@ -41,10 +43,10 @@ func Console(ctx context.Context, args []string, stdout, stderr io.Writer) error
 		return fmt.Errorf("%w: -port %d is no port", cmdline.ErrUsage, *port)
 	}
 
-	if cfg.Kafka, err = cmdline.KafkaClient(*brokers, *commandConfig); err != nil {
+	if cfg.Kafka, err = cmdline.KafkaClient(*brokers, *commandConfig, secretFile); err != nil {
 		return err
 	}
-	if cfg.Zookeeper, err = cmdline.ZookeeperClient(*secure, *jaas); err != nil {
+	if cfg.Zookeeper, err = cmdline.ZookeeperClient(*secure, *jaas, secretFile); err != nil {
 		return err
 	}
 

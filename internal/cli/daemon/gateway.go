@@ -61,7 +61,7 @@ func (all *gatewayFlags) addFlags(set *flag.FlagSet) {
 type gateways []*gateway
 
 type gateway struct {
-	name       string
+	protocol
 	gatewayEnv gatewayEnv
 	web        webFlags // start fills in the port that it got
 	config     gatewayConfig
@@ -141,7 +141,7 @@ func (f protocolFlags) load(p protocol, log *slog.Logger) (*gateway, error) {
 	if err := f.web.check(p, config, env); err != nil {
 		return nil, err
 	}
-	return &gateway{name: p.name, gatewayEnv: env, web: f.web, config: config}, nil
+	return &gateway{protocol: p, gatewayEnv: env, web: f.web, config: config}, nil
 }
 
 // forEachConcurrently calls do for all gateways concurrently, so that their waits for an unavailable cluster do not add

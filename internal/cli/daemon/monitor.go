@@ -17,6 +17,8 @@ import (
 type monitor struct {
 	address string // empty if -metrics is not given
 	routes  atomic.Pointer[http.ServeMux]
+	// probesOnly withholds the metrics and the probes' reasons, which name topics, groups and hosts.
+	probesOnly bool
 }
 
 // newMonitor adds the flag -metrics.
@@ -60,10 +62,19 @@ func (m *monitor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		respondToProbe(w, nil)
 	case routes == nil:
 		respondToProbe(w, errors.New("starting"))
-	default:
+	case !m.probesOnly:
 		routes.ServeHTTP(w, r)
+	case r.URL.Path == "/health", r.URL.Path == "/ready":
+		routes.ServeHTTP(withoutBody{w}, r)
+	default:
+		http.Error(w, "a node with -secret-file serves only probes, unless it has -metrics-allow-insecure", http.StatusForbidden)
 	}
 }
+
+// withoutBody passes on only a response's status and header.
+type withoutBody struct{ http.ResponseWriter }
+
+func (withoutBody) Write(body []byte) (int, error) { return len(body), nil }
 
 // healthChecker is the health interface of a broker, a cluster or a node.
 type healthChecker interface {

@@ -32,7 +32,9 @@ type nodeFlags struct {
 // nodeOnlyFlags mean nothing to a broker with zookeeper.connect.
 type nodeOnlyFlags struct {
 	listen, cert, key, ca string
+	secretFile            string
 	isNew, survivor       bool
+	openMetrics           bool
 	gateways              gatewayFlags
 }
 
@@ -42,6 +44,8 @@ func newNodeFlags(set *flag.FlagSet) *nodeFlags {
 	set.BoolVar(&f.allowInsecure, "allow-insecure", false, "let a node serve other machines without TLS")
 	n := &f.nodeOnly
 	set.StringVar(&n.listen, "listen", "", "address for a node to listen at, such as 0.0.0.0; empty: its own in -hosts. With process.roles it applies to listeners without a host")
+	cmdline.SecretFlag(set, &n.secretFile)
+	set.BoolVar(&n.openMetrics, "metrics-allow-insecure", false, "with -secret-file, let -metrics serve more than the status of its probes")
 	set.StringVar(&n.cert, "tls-cert", "", "PEM file with this node's certificate")
 	set.StringVar(&n.key, "tls-key", "", "PEM file with its private key, if -tls-cert has none")
 	set.StringVar(&n.ca, "tls-ca", "", "PEM file with the authorities of all nodes and clients")
@@ -128,6 +132,9 @@ func (f *nodeFlags) run(ctx context.Context, cfg mq.NodeConfig, stdout io.Writer
 	}
 	gateways, err := f.nodeOnly.gateways.load(log)
 	if err != nil {
+		return err
+	}
+	if err := f.closeWithSecret(&cfg, gateways); err != nil {
 		return err
 	}
 

@@ -19,7 +19,7 @@ import (
 var aclsTool = &tool{
 	name: "acls", script: "kafka-acls", about: "adds, lists and removes ACLs", run: acls,
 	flags: []flag{
-		bootstrapFlag, configFileFlag, controllerFlag, zookeeperTLSFlag, jsonFlag,
+		bootstrapFlag, secretFlag, configFileFlag, controllerFlag, zookeeperTLSFlag, jsonFlag,
 		{"authorizer-properties", "KEY=VALUE…", "zookeeper.connect=HOST:PORT, to work on the znodes without a broker"},
 		{"authorizer", "CLASS", "only Kafka's AclAuthorizer"},
 		{"add", "", "add ACLs"},

@@ -19,7 +19,7 @@ import (
 var backupTool = &tool{
 	name: "backup", about: "writes a backup of a running cluster, or verifies one", run: backUp,
 	flags: []flag{
-		bootstrapFlag, configFileFlag,
+		bootstrapFlag, secretFlag, configFileFlag,
 		{"file", "FILE", "the backup, which is replaced only by a complete one; - for standard output or input"},
 		{"verify", "[FILE]", "read a backup and check it, without a cluster"},
 		{"keep-ms", "LONG", "fail if brokers have to keep segments from retention for longer; 3600000"},
@@ -147,7 +147,7 @@ func verifyBackup(c *call) error {
 	case c.hasFlag("bootstrap-server"):
 		return usagef("--verify reads an existing backup, and takes no %s", c.flagAsTyped("bootstrap-server"))
 	}
-	if err := c.excludes("verify", "command-config", "keep-ms", "keep-bytes", "timeout-ms"); err != nil {
+	if err := c.excludes("verify", "command-config", "secret-file", "keep-ms", "keep-bytes", "timeout-ms"); err != nil {
 		return err
 	}
 	info, err := c.readBackup(name, func(r io.Reader) (backup.Info, error) { return backup.Verify(c.ctx, r) })

@@ -21,6 +21,7 @@ func (c *call) clientSettings() (*settings, error) {
 	if err != nil {
 		return nil, err
 	}
+	s.secretFile = c.flagText("secret-file")
 	for _, d := range c.tool.flags {
 		// A flag whose help text is "sets KEY" sets the property KEY.
 		if key, sets := strings.CutPrefix(d.help, "sets "); sets && c.hasFlag(d.name()) {
@@ -40,6 +41,11 @@ func clientConfig(s *settings, clientID string) (mq.ClientConfig, error) {
 	if at, ok := errors.AsType[*mq.ConfigError](err); ok {
 		return cfg, usagef("%s%v", properties.Place(cmp.Or(at.File, s.givenAt[at.Key]), at.Line, at.Key), at.Err)
 	}
+	if err != nil {
+		return cfg, err
+	}
+
+	cfg.TLS, err = cmdline.SecretTLS(s.secretFile, cfg.TLS)
 	cfg.ClientID = cmp.Or(cfg.ClientID, clientID)
 	cfg.RequestTimeout = cmp.Or(cfg.RequestTimeout, 30*time.Second)
 	return cfg, cmp.Or(err, s.err)

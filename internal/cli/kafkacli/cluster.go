@@ -17,6 +17,7 @@ var clusterTool = &tool{
 	flags: []flag{
 		{"bootstrap-server|b|server", bootstrapFlag.arg, bootstrapFlag.help},
 		{"command-config|config|c", configFileFlag.arg, configFileFlag.help},
+		secretFlag,
 		controllerFlag, jsonFlag,
 		{"id|i", "INT", "the broker to unregister"},
 		{"include-fenced-brokers", "", "refused"},

@@ -24,7 +24,7 @@ import (
 var configsTool = &tool{
 	name: "configs", script: "kafka-configs", about: "prints and changes configurations, quotas and SCRAM passwords", run: configs,
 	flags: []flag{
-		bootstrapFlag, zookeeperFlag, configFileFlag, controllerFlag, zookeeperTLSFlag, jsonFlag,
+		bootstrapFlag, secretFlag, zookeeperFlag, configFileFlag, controllerFlag, zookeeperTLSFlag, jsonFlag,
 		{"describe", "", "print what is set"},
 		{"all", "", "print defaults too"},
 		{"alter", "", "change it"},

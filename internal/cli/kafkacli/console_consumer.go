@@ -14,7 +14,7 @@ import (
 var consoleConsumerTool = &tool{
 	name: "console-consumer", script: "kafka-console-consumer", about: "prints the records of topics", run: consoleConsumer,
 	flags: slices.Concat([]flag{
-		bootstrapFlag,
+		bootstrapFlag, secretFlag,
 		{"topic", "NAME", "the topic"},
 		{"include|whitelist", "REGEXP", "all topics that match, also later ones"},
 		{"group", "NAME", "sets group.id"},

@@ -14,7 +14,7 @@ import (
 var consoleProducerTool = &tool{
 	name: "console-producer", script: "kafka-console-producer", about: "writes each line of standard input to a topic", run: consoleProducer,
 	flags: []flag{
-		bootstrapFlag,
+		bootstrapFlag, secretFlag,
 		{"topic", "NAME", "the topic"},
 		{"sync", "", "wait for each record, and end with status 1 at the first that fails"},
 		{"reader-property|property", "KEY=VALUE…", "parse.key, key.separator, parse.headers, headers.delimiter, headers.separator, headers.key.separator, null.marker, ignore.error"},

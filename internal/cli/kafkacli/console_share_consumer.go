@@ -30,7 +30,7 @@ var consoleShareConsumerTool = &tool{
 	name: "console-share-consumer", script: "kafka-console-share-consumer", run: consoleShareConsumer,
 	about: "prints the records of a topic as a member of a share group",
 	flags: slices.Concat([]flag{
-		bootstrapFlag,
+		bootstrapFlag, secretFlag,
 		{"topic", "NAME", "the topic"},
 		{"group", "NAME", "sets group.id"},
 		{"max-messages", "INT", "end after so many records"},

@@ -20,6 +20,8 @@ var copyTool = &tool{
 		{"to", "HOST:PORT", "brokers of the target"},
 		{"from-config", "FILE", "properties of the source's client"},
 		{"to-config", "FILE", "properties of the target's client; compression.type is lz4 unless they say otherwise"},
+		{"from-secret-file|secret-file", "FILE", "the source's secret"},
+		{"to-secret-file", "FILE", "the target's secret"},
 		{"state", "DIR", "where the copy notes its progress; a run with the same directory goes on from there"},
 		{"topics", "PATTERN", "a regular expression for whole names; without it all topics but the internal ones"},
 		{"groups", "PATTERN", "the same for groups; '' for none"},
@@ -149,6 +151,7 @@ func (c *call) readSide(side string) (*settings, error) {
 	if err != nil {
 		return nil, err
 	}
+	s.secretFile = c.flagText(side + "-secret-file")
 	if c.hasFlag(side) {
 		s.set("bootstrap.servers", c.flagText(side), c.flagAsTyped(side))
 	}

@@ -13,7 +13,7 @@ import (
 var deleteRecordsTool = &tool{
 	name: "delete-records", script: "kafka-delete-records", about: "deletes the records of partitions below an offset", run: deleteRecords,
 	flags: []flag{
-		bootstrapFlag, configFileFlag,
+		bootstrapFlag, secretFlag, configFileFlag,
 		{"offset-json-file", "FILE", `{"partitions": [{"topic": "orders", "partition": 0, "offset": 100}]}; the offset -1 means all`},
 	},
 }

@@ -27,6 +27,8 @@ func Elect(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	kind := set.String("type", "preferred", "preferred: the first replica, if it is in sync; unclean: where there is no leader, the live replica with the best log, accepting that what it does not have is lost")
 	all := set.Bool("all", false, "all partitions that need an election of this type")
 	commandConfig := set.String("command-config", "", cmdline.CommandConfigUsage)
+	var secretFile string
+	cmdline.SecretFlag(set, &secretFile)
 	_ = set.Parse(args) // to find out where the flags end
 	flags, names := args[:len(args)-set.NArg()], set.Args()
 	if err := cmdline.Parse(set, flags, stderr); err != nil {
@@ -41,7 +43,7 @@ func Elect(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		return fmt.Errorf("%w: elect [-server HOST:PORT,…] [-type preferred|unclean] -all | TOPIC [PARTITION…]", cmdline.ErrUsage)
 	}
 
-	cfg, err := cmdline.KafkaClient(*server, *commandConfig)
+	cfg, err := cmdline.KafkaClient(*server, *commandConfig, secretFile)
 	if err != nil {
 		return err
 	}

@@ -29,6 +29,7 @@ var (
 	bootstrapFlag    = flag{"bootstrap-server|server|broker-list", "HOST:PORT", "sets bootstrap.servers"}
 	zookeeperFlag    = flag{"zookeeper", "HOST:PORT/CHROOT", "the cluster's ZooKeeper servers"}
 	configFileFlag   = flag{"command-config", "FILE", "properties of the client"}
+	secretFlag       = flag{"secret-file", "FILE", "the cluster's secret"}
 	zookeeperTLSFlag = flag{"zk-tls-config-file", "FILE", "properties for TLS with ZooKeeper"}
 	controllerFlag   = flag{"bootstrap-controller", "HOST:PORT", "refused"}
 	commonFlags      = []flag{{"help|h", "", "print this"}, {"version", "", "print the release of Kafka whose output is printed"}}

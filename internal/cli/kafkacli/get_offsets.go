@@ -16,7 +16,7 @@ import (
 var getOffsetsTool = &tool{
 	name: "get-offsets", script: "kafka-get-offsets", about: "prints offsets of partitions", run: getOffsets,
 	flags: []flag{
-		bootstrapFlag, configFileFlag, jsonFlag,
+		bootstrapFlag, secretFlag, configFileFlag, jsonFlag,
 		{"topic", "REGEXP", "only these topics"},
 		{"partitions", "0,1", "only these partitions"},
 		{"topic-partitions", "a:0,b.*:1-3", "topics with a partition or a range, whose end does not belong to it"},

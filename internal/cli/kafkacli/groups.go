@@ -18,7 +18,7 @@ import (
 var groupsTool = &tool{
 	name: "consumer-groups", script: "kafka-consumer-groups", about: "lists, describes and deletes groups and sets their offsets", run: groups,
 	flags: slices.Concat([]flag{
-		bootstrapFlag, configFileFlag, jsonFlag,
+		bootstrapFlag, secretFlag, configFileFlag, jsonFlag,
 		{"list", "", "print the names of groups"},
 		{"describe", "", "print offsets and lag, members or state"},
 		{"delete", "", "delete groups without members"},
@@ -287,7 +287,7 @@ func printDeletedOffsets(c *call, results map[mq.TopicPartition]error) {
 var allGroupsTool = &tool{
 	name: "groups", script: "kafka-groups", about: "lists the groups of all types", run: listAllGroups,
 	flags: []flag{
-		bootstrapFlag, configFileFlag, jsonFlag,
+		bootstrapFlag, secretFlag, configFileFlag, jsonFlag,
 		{"list", "", "print each group with its type and protocol"},
 		{"group-type", "TYPE", "only groups of this type: classic, consumer, share or streams"},
 		{"protocol", "NAME", "only groups with this protocol type"},

@@ -12,7 +12,7 @@ import (
 var logDirsTool = &tool{
 	name: "log-dirs", script: "kafka-log-dirs", about: "prints the size of each replica", run: logDirs,
 	flags: []flag{
-		serversFlag, configFileFlag, jsonFlag,
+		serversFlag, secretFlag, configFileFlag, jsonFlag,
 		{"describe", "", "print directories and replicas as JSON"},
 		{"broker-list", "1,2", "only these brokers"},
 		{"topic-list", "A,B", "only these topics"},

@@ -19,7 +19,7 @@ import (
 var perfConsumerTool = &tool{
 	name: "perf-consumer", script: "kafka-consumer-perf-test", about: "measures how fast records are read", run: perfConsumer,
 	flags: slices.Concat([]flag{
-		bootstrapFlag,
+		bootstrapFlag, secretFlag,
 		{"topic", "NAME", "the topic"},
 		{"include", "REGEXP", "all topics that match"},
 		{"group", "NAME", "the group; the default is a new one"},
@@ -35,7 +35,7 @@ var perfShareConsumerTool = &tool{
 	name: "perf-share-consumer", script: "kafka-share-consumer-perf-test", run: perfShareConsumer,
 	about: "measures how fast a member of a share group reads and accepts records",
 	flags: slices.Concat([]flag{
-		bootstrapFlag,
+		bootstrapFlag, secretFlag,
 		{"topic", "NAME", "the topic"},
 		{"group", "NAME", "the share group; the default is perf-share-consumer"},
 		{"fetch-size", "INT", "sets fetch.max.bytes"},

@@ -20,7 +20,7 @@ import (
 var perfProducerTool = &tool{
 	name: "perf-producer", script: "kafka-producer-perf-test", about: "measures how fast records are written", run: perfProducer,
 	flags: []flag{
-		bootstrapFlag,
+		bootstrapFlag, secretFlag,
 		{"topic", "NAME", "the topic"},
 		{"num-records", "LONG", "how many records to write"},
 		{"throughput", "RATE", "records a second at most; -1: no limit"},

@@ -23,7 +23,7 @@ import (
 var reassignTool = &tool{
 	name: "reassign-partitions", script: "kafka-reassign-partitions", about: "moves replicas between brokers and between their directories", run: reassign,
 	flags: []flag{
-		serversFlag, configFileFlag, controllerFlag, jsonFlag,
+		serversFlag, secretFlag, configFileFlag, controllerFlag, jsonFlag,
 		{"generate", "", "print a plan that spreads topics over brokers"},
 		{"topics-to-move-json-file", "FILE", `{"topics": [{"topic": "orders"}]}`},
 		{"broker-list", "1,2", "the brokers of the plan"},

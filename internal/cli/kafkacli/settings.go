@@ -36,6 +36,8 @@ type settings struct {
 	values  map[string]string
 	givenAt map[string]string // where each was given: file and line, or flag
 	err     error
+	// secretFile has the secret of the cluster that a client with these properties connects to, or is empty.
+	secretFile string
 }
 
 // readSettings reads the file that fileFlag names, and overrides it with the KEY=VALUE pairs of pairFlag.

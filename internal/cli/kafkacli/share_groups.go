@@ -16,7 +16,7 @@ import (
 var shareGroupsTool = &tool{
 	name: "share-groups", script: "kafka-share-groups", about: "lists, describes and deletes share groups and sets their offsets", run: shareGroups,
 	flags: slices.Concat([]flag{
-		bootstrapFlag, configFileFlag, jsonFlag,
+		bootstrapFlag, secretFlag, configFileFlag, jsonFlag,
 		{"list", "", "print the names of share groups"},
 		{"describe", "", "print start offsets and lag, members or state"},
 		{"delete", "", "delete groups without members"},

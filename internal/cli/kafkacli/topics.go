@@ -17,7 +17,7 @@ import (
 var topicsTool = &tool{
 	name: "topics", script: "kafka-topics", about: "creates, lists, describes, extends and deletes topics", run: topics,
 	flags: []flag{
-		bootstrapFlag, zookeeperFlag, configFileFlag, jsonFlag,
+		bootstrapFlag, secretFlag, zookeeperFlag, configFileFlag, jsonFlag,
 		{"create", "", "create a topic"},
 		{"list", "", "print the names of topics"},
 		{"describe", "", "print partitions, leaders, replicas and configurations"},

@@ -26,7 +26,7 @@ var transactionsTool = &tool{
 		{"forceTerminateTransaction", "fence the producer of --transactional-id, which aborts its transaction"},
 	},
 	flags: []flag{
-		bootstrapFlag, configFileFlag, jsonFlag,
+		bootstrapFlag, secretFlag, configFileFlag, jsonFlag,
 		{"duration-filter", "LONG", "list only transactions that have run for more milliseconds"},
 		{"transactional-id-pattern", "REGEXP", "list only these ids"},
 		{"transactional-id|transactionalId", "ID", "the transactional id"},

@@ -30,7 +30,11 @@ func (c *call) connectZookeeper(servers string) (err error) {
 	}
 
 	hasCertificate := cfg.TLS != nil && (len(cfg.TLS.Certificates) > 0 || cfg.TLS.GetClientCertificate != nil)
-	c.zkAuthenticated = cfg.SASL != nil || hasCertificate
+	c.zkAuthenticated = cfg.SASL != nil || hasCertificate // not with a secret: its nodes' brokers have no login
+	if cfg.TLS, err = cmdline.SecretTLS(c.clientProps.secretFile, cfg.TLS); err != nil {
+		return err
+	}
+
 	c.setActivity("waiting for ZooKeeper at %s", servers)
 	if c.zookeeper, err = zk.Connect(c.stepContext(), cfg); err != nil {
 		return err
@@ -90,6 +94,9 @@ func (c *call) registeredAddrs() (addrs []string, _ error) {
 	}
 
 	protocol := c.clientProps.text("security.protocol", "PLAINTEXT")
+	if c.clientProps.secretFile != "" {
+		protocol = strings.Replace(strings.ToUpper(protocol), "PLAINTEXT", "SSL", 1)
+	}
 	for _, id := range ids {
 		var broker struct {
 			Endpoints []string

@@ -23,6 +23,7 @@ const connectTimeout = 15 * time.Second
 // sessionFlags are the flags of "vivarium mqtt-sessions".
 type sessionFlags struct {
 	servers, properties, jaas, name string
+	secretFile                      string
 	selection                       sessionadmin.Selection
 	delete, all                     bool
 }
@@ -31,6 +32,7 @@ func parseSessionFlags(args []string, stderr io.Writer) (f sessionFlags, err err
 	set := cmdline.NewFlags("mqtt-sessions")
 	servers := cmdline.ServerFlag(set, "127.0.0.1:2181", "the ZooKeeper servers, host:port with commas", "zookeeper")
 	set.StringVar(&f.properties, "client-configuration", "", cmdline.ClientConfigurationUsage)
+	cmdline.SecretFlag(set, &f.secretFile)
 	set.StringVar(&f.jaas, "jaas", "", "a JAAS file whose section Client is the gateways' login at ZooKeeper")
 	set.StringVar(&f.name, "name", "mqtt", "the gateways' Config.Name")
 	set.StringVar(&f.selection.ID, "id", "", "select the session with this client id")
@@ -74,7 +76,7 @@ func Sessions(ctx context.Context, args []string, stdout, stderr io.Writer) erro
 	if err != nil {
 		return err
 	}
-	cfg, err := cmdline.ZookeeperClient(f.properties, f.jaas)
+	cfg, err := cmdline.ZookeeperClient(f.properties, f.jaas, f.secretFile)
 	if err != nil {
 		return err
 	}

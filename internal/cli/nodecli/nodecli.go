@@ -25,15 +25,18 @@ const (
 type connector struct {
 	set            *flag.FlagSet
 	server, config *string
+	secretFile     *string
 }
 
 func newConnector(command string) connector {
 	set := cmdline.NewFlags(command)
-	return connector{set, cmdline.ServerFlag(set, "127.0.0.1:9092", "host:port[,host:port…] of Kafka brokers"), set.String("command-config", "", cmdline.CommandConfigUsage)}
+	secretFile := new(string)
+	cmdline.SecretFlag(set, secretFile)
+	return connector{set, cmdline.ServerFlag(set, "127.0.0.1:9092", "host:port[,host:port…] of Kafka brokers"), set.String("command-config", "", cmdline.CommandConfigUsage), secretFile}
 }
 
 func (f connector) connect(ctx context.Context, stderr io.Writer) (*mq.Client, error) {
-	cfg, err := cmdline.KafkaClient(*f.server, *f.config)
+	cfg, err := cmdline.KafkaClient(*f.server, *f.config, *f.secretFile)
 	if err != nil {
 		return nil, err
 	}

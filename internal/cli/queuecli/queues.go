@@ -27,7 +27,7 @@ type verb struct {
 }
 
 var (
-	commonFlags = []string{"server", "bootstrap-server", "command-config", "timeout"}
+	commonFlags = []string{"server", "bootstrap-server", "command-config", "secret-file", "timeout"}
 	// topicFlags name a queue's topics. Without them the command asks the brokers.
 	topicFlags   = []string{"topic", "priorities", "dead-letters"}
 	declareFlags = []string{
@@ -69,6 +69,7 @@ type call struct {
 	operands []string
 
 	server, commandConfig *string
+	secretFile            string
 	timeout               time.Duration
 	json, all             bool
 	id                    string
@@ -88,7 +89,7 @@ func run(ctx context.Context, network mq.Network, args []string, stdout, stderr 
 		return err
 	}
 
-	cfg, err := cmdline.KafkaClient(*c.server, *c.commandConfig)
+	cfg, err := cmdline.KafkaClient(*c.server, *c.commandConfig, c.secretFile)
 	if err != nil {
 		return err
 	}
@@ -120,6 +121,7 @@ func (c *call) flags() *flag.FlagSet {
 	cfg := &c.queueConfig
 	c.server = cmdline.ServerFlag(set, "127.0.0.1:9092", "host:port[,host:port…] of Kafka brokers")
 	c.commandConfig = set.String("command-config", "", cmdline.CommandConfigUsage)
+	cmdline.SecretFlag(set, &c.secretFile)
 	set.DurationVar(&c.timeout, "timeout", 5*time.Minute, "give up after this long")
 	set.BoolVar(&c.json, "json", false, "list, find, running, retrying, delayed, dead: print JSON, with whole keys and values")
 	set.UintVar(&c.limit, "limit", 0, "find, running, retrying, delayed, dead: print this many at most; 0: all")

@@ -38,6 +38,8 @@ func runCLI(ctx context.Context, args []string, stdin io.Reader, stdout, stderr 
 	readOnly := set.Bool("r", false, "take a server that has lost its quorum, too")
 	wait := set.Bool("waitforconnection", false, "wait for a server that lets the client in before the first command, as long as -timeout")
 	properties := set.String("client-configuration", "", cmdline.ClientConfigurationUsage)
+	var secretFile string
+	cmdline.SecretFlag(set, &secretFile)
 	jaas := set.String("jaas", "", "a JAAS file whose section Client says who to be (SASL)")
 	asJSON := set.Bool("json", false, "print nothing but the list of one ls or getEphemerals, as a JSON array")
 	i := firstCommand(args)
@@ -50,7 +52,7 @@ func runCLI(ctx context.Context, args []string, stdin io.Reader, stdout, stderr 
 		return err
 	}
 
-	security, err := cmdline.ZookeeperClient(*properties, *jaas)
+	security, err := cmdline.ZookeeperClient(*properties, *jaas, secretFile)
 	if err != nil {
 		return err
 	}
@@ -122,7 +124,7 @@ func firstCommand(args []string) int {
 	i := 0
 	for i < len(args) && len(args[i]) > 1 && args[i][0] == '-' {
 		switch strings.TrimLeft(args[i], "-") {
-		case "server", "bootstrap-server", "zookeeper", "timeout", "jaas", "client-configuration":
+		case "server", "bootstrap-server", "zookeeper", "timeout", "jaas", "client-configuration", "secret-file":
 			i++
 		}
 		i++

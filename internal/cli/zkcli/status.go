@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/cli/cmdline"
+	"github.com/vivarium-go/vivarium/internal/security/secret"
 )
 
 const wordTimeout = 5 * time.Second
@@ -21,6 +22,8 @@ const wordTimeout = 5 * time.Second
 func Status(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	set := cmdline.NewFlags("status")
 	properties := set.String("client-configuration", "", cmdline.ClientConfigurationUsage)
+	var secretFile string
+	cmdline.SecretFlag(set, &secretFile)
 	server := cmdline.ServerFlag(set, "127.0.0.1:2181", "host:port for clients", "zookeeper")
 	if err := cmdline.Parse(set, args, stderr); err != nil {
 		return err
@@ -31,7 +34,7 @@ func Status(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 		return fmt.Errorf("%w: -server: %w", cmdline.ErrUsage, err)
 	}
 
-	cfg, err := cmdline.ZookeeperClient(*properties, "")
+	cfg, err := cmdline.ZookeeperClient(*properties, "", secretFile)
 	if err != nil {
 		return err
 	}
@@ -49,7 +52,10 @@ func Status(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 		}
 	}
 	fmt.Fprintln(stdout, "Error contacting service. It is probably not running.")
-	return cmp.Or(err, errors.New(strings.TrimSpace(text)))
+	if cfg.TLS == nil && errors.Is(err, net.ErrClosed) { // a port with TLS waits for more than four bytes
+		return fmt.Errorf("no response in %v; does the port need -secret-file or -client-configuration? %w", wordTimeout, err)
+	}
+	return cmp.Or(secret.Explain(cfg.TLS, err), errors.New(strings.TrimSpace(text)))
 }
 
 // sendFourLetterWord sends a four-letter word and returns the response.

@@ -38,7 +38,7 @@ func TestStatefulSet(t *testing.T) {
 		return
 	}
 	enterSandbox(t, dir)
-	s := newStatefulSet(t, program, dir)
+	s := newStatefulSet(t, "examples/vivarium/service/statefulset.yaml", program, dir)
 	s.start("shop")
 	s.await("livenessProbe", "ok")
 	s.await("readinessProbe", "starting")
@@ -49,8 +49,7 @@ func TestStatefulSet(t *testing.T) {
 
 	pod := s.pods[1] // is killed, and comes back with another address
 	pod.kill()
-	shell(t, `nsenter --net="$1" sh -ec "ip address flush dev eth0; ip address add 198.18.2.3/24 dev eth0; ip route add default via 198.18.2.1"`, pod.netns)
-	pod.host = "198.18.2.3"
+	moveSecondPod(t, pod)
 	pod.start(t)
 	s.await("livenessProbe", "ok")
 	s.resolve("shop")
@@ -63,8 +62,14 @@ func TestStatefulSet(t *testing.T) {
 	s.exchange("mq-3.mq.renamed.svc:9092", "mq-2.mq.renamed.svc", 2)
 }
 
-func newStatefulSet(t *testing.T, program, dir string) *statefulSet {
-	manifest, err := os.ReadFile(filepath.Join(harness.Root, "examples/vivarium/service/statefulset.yaml"))
+// moveSecondPod gives pod 2 another IP address.
+func moveSecondPod(t *testing.T, pod *node) {
+	shell(t, `nsenter --net="$1" sh -ec "ip address flush dev eth0; ip address add 198.18.2.3/24 dev eth0; ip route add default via 198.18.2.1"`, pod.netns)
+	pod.host = "198.18.2.3"
+}
+
+func newStatefulSet(t *testing.T, manifestFile, program, dir string) *statefulSet {
+	manifest, err := os.ReadFile(filepath.Join(harness.Root, manifestFile))
 	require.NoError(t, err)
 	s := &statefulSet{T: t, program: program, manifest: string(manifest), hostsFile: filepath.Join(dir, "hosts")}
 	shell(t, `touch "$1"; mount --bind "$1" /etc/hosts; echo nameserver 127.0.0.1 >"$2"

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/security/secret"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
@@ -139,7 +140,7 @@ func (r *reader) handshake() error {
 	}
 	if err := secure.Handshake(); err != nil {
 		if tlsconn.Refused(err) || !quietEnd(err) {
-			return r.server.refuseLogin("TLS handshake: %v", err)
+			return r.server.refuseLogin("TLS handshake: %v", secret.Explain(r.listenerConfig.TLS, err))
 		}
 		return fmt.Errorf("TLS handshake: %w", err)
 	}

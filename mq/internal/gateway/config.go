@@ -130,7 +130,7 @@ func (c Cluster) Check(pkg string) error {
 	if c.Cluster == nil && c.Node == nil && len(c.Kafka.Seeds) == 0 {
 		errs = append(errs, fmt.Errorf("%s: Config needs Cluster, Node or Kafka.Seeds", pkg))
 	}
-	noOwnEnsemble := c.Node == nil && (c.Cluster == nil || c.Cluster.Ensemble() == nil)
+	noOwnEnsemble := c.Node == nil && (c.Cluster == nil || len(c.Cluster.ZookeeperConfig().Servers) == 0)
 	if len(c.Zookeeper.Servers) == 0 && noOwnEnsemble {
 		errs = append(errs, fmt.Errorf("%s: Config needs Zookeeper.Servers, unless Node or Cluster has the ensemble", pkg))
 	}
@@ -175,7 +175,7 @@ func (c Cluster) ConnectZookeeper(ctx context.Context) (*zk.Client, error) {
 		if c.Node != nil {
 			own = c.Node.ZookeeperConfig()
 		} else {
-			own = c.Cluster.Ensemble().ClientConfig()
+			own = c.Cluster.ZookeeperConfig()
 		}
 		cfg.Servers = own.Servers
 		if cfg.Network == nil {

@@ -14,6 +14,7 @@ import (
 	"os"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/security/secret"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 	"github.com/vivarium-go/vivarium/zk/internal/heartbeat"
 	"github.com/vivarium-go/vivarium/zk/internal/identity"
@@ -216,7 +217,7 @@ func (t *Transport) acceptHello(conn net.Conn) (net.Conn, zab.ServerID, *Info, e
 		cfg.MinVersion = max(cfg.MinVersion, tls.VersionTLS12)
 		secure = tls.Server(conn, tlsrenew.Serving(cfg))
 		if err := secure.HandshakeContext(t.ctx); err != nil {
-			return nil, 0, nil, err
+			return nil, 0, nil, secret.Explain(cfg, err)
 		}
 		if err := tlsrenew.CheckClient(cfg, new(secure.ConnectionState())); err != nil {
 			return nil, 0, nil, fmt.Errorf("%w: %w", errPeerRefused, err)

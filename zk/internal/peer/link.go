@@ -2,6 +2,7 @@ package peer
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"net"
 	"slices"
@@ -13,6 +14,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/beat"
 	"github.com/vivarium-go/vivarium/internal/base/clock"
 	"github.com/vivarium-go/vivarium/internal/base/nowait"
+	"github.com/vivarium-go/vivarium/internal/security/secret"
 	"github.com/vivarium-go/vivarium/zk/internal/limits"
 	"github.com/vivarium-go/vivarium/zk/internal/membership"
 	"github.com/vivarium-go/vivarium/zk/internal/servercfg"
@@ -101,7 +103,12 @@ func newLink(s *Transport, spec membership.ServerSpec) *Link {
 	l := &Link{
 		peer: zab.ServerID(spec.ID), network: s.host.Config.Peers,
 		hello: func(ctx context.Context, conn net.Conn, address string, version byte) (net.Conn, *helloInfos, error) {
-			return s.dialHello(ctx, conn, zab.ServerID(spec.ID), address, version)
+			conn, infos, err := s.dialHello(ctx, conn, zab.ServerID(spec.ID), address, version)
+			err = secret.Explain(s.host.Config.PeerTLS, err)
+			if errors.Is(err, secret.ErrDiffer) && s.refusals.due(address) {
+				s.host.Log.Warn("this server and a peer do not accept each other", "address", address, "err", err)
+			}
+			return conn, infos, err
 		},
 		info: &s.info, pace: s.host.Pace,
 		claimedAddress: func() string {

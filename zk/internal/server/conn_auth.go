@@ -16,6 +16,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/security/digestmd5"
+	"github.com/vivarium-go/vivarium/internal/security/secret"
 	"github.com/vivarium-go/vivarium/internal/security/tlskeys"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
@@ -50,14 +51,14 @@ func (c *conn) startTLS(cfg *tls.Config) error {
 		return nil
 	}
 	t := tls.Server(c.net, cfg)
-	err := t.HandshakeContext(c.ctx)
+	err := secret.Explain(cfg, t.HandshakeContext(c.ctx))
 	state := t.ConnectionState()
 	if err == nil {
 		err = tlsrenew.CheckClient(cfg, &state)
 	}
 	if err != nil {
 		c.front.stats.TLSFailures.Add(1)
-		if !isHangUp(err) {
+		if !isHangUp(err) || errors.Is(err, secret.ErrDiffer) {
 			c.logRefusal(err)
 		}
 		return fmt.Errorf("TLS: %w", err)

@@ -70,6 +70,8 @@ type Log struct {
 	reported *metadata.Image
 	pending  []*change
 	byTopic  map[changeKey]*change
+	// lostSettings has the topics whose settings have vanished since the last write, as they were before.
+	lostSettings []*metadata.Topic
 }
 
 type changeKey struct {
@@ -110,13 +112,16 @@ func (c *Log) ImageChanged(before, img *metadata.Image, topics []string) {
 		if was == nil || now == nil || was.ID != now.ID {
 			continue
 		}
+		if now.ConfigMissing && !was.ConfigMissing {
+			c.lostSettings = append(c.lostSettings, was)
+		}
 		for i := range min(len(was.Partitions), len(now.Partitions)) {
 			if p, q := &was.Partitions[i], &now.Partitions[i]; p.Version >= 0 && q.Version > p.Version {
 				c.compareStatesLocked(name, int32(i), &p.State, &q.State)
 			}
 		}
 	}
-	if len(c.pending) > 0 {
+	if len(c.pending)+len(c.lostSettings) > 0 {
 		wake.Up(c.wake)
 	}
 }
@@ -209,6 +214,8 @@ func (c *Log) Run(ctx context.Context) {
 
 // write logs the pending changes in the order in which they began.
 func (c *Log) write(ctx context.Context) {
+	c.writeLostSettings()
+
 	c.mu.Lock()
 	pending := c.pending
 	c.pending, c.byTopic = nil, map[changeKey]*change{}

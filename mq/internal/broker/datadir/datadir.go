@@ -75,7 +75,7 @@ func RefuseOneNode(disk vfs.FS, dir string) error {
 }
 
 func oneNodeError(dir string) error {
-	return fmt.Errorf("%s belongs to one node of several: start the nodes, and open kafka://HOST:PORT", dir)
+	return fmt.Errorf("%s belongs to one node of several: start the nodes, and open kafka://HOST:PORT; or open node:DIR with hosts= and secret-file=", dir)
 }
 
 // hasOtherVoters reports whether the files of a server in dir say that its ensemble has further voters.

@@ -15,6 +15,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/pause"
 	"github.com/vivarium-go/vivarium/internal/base/redial"
+	"github.com/vivarium-go/vivarium/internal/security/secret"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/sasl"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/tlsconn"
@@ -63,7 +64,7 @@ func (p *Pool) dial(ctx context.Context, key connKey, version int16) (*Conn, err
 	if tryOlder && ctx.Err() == nil && !AuthenticationFailed(err) {
 		return p.dial(ctx, key, 0) // a broker from before KIP-511 closes the connection on an unknown version
 	}
-	return nil, err
+	return nil, secret.Explain(p.cfg.TLS, err) // in TLS 1.3 a refusal arrives after the handshake
 }
 
 // ProcessToken is a random name for this process. A client sends it in ApiVersions, so that a broker in the same

@@ -165,6 +165,7 @@ func (a *Admin) AlterConfig(ctx context.Context, of backend.Resource, changes ma
 			return backend.Outcome{Code: kerr.RequestTimedOut, Text: err.Error()}
 		}
 	}
+	a.recreateConfigZnode(ctx, session.ZK, node.topic)
 
 	for {
 		config, version, err := node.read(ctx, session.ZK)
@@ -219,6 +220,19 @@ func (a *Admin) AlterConfig(ctx context.Context, of backend.Resource, changes ma
 			return backend.Outcome{Code: kerr.RequestTimedOut, Text: err.Error()}
 		}
 	}
+}
+
+// recreateConfigZnode gives a topic an empty configuration if a client of ZooKeeper has deleted its znode, perhaps with
+// all of /config. After a failure the znode is still missing, which the caller's read reports.
+func (a *Admin) recreateConfigZnode(ctx context.Context, c *zk.Client, topic string) {
+	if t := a.Image().Topics.Get(topic); t == nil || !t.ConfigMissing {
+		return
+	}
+	if zksession.EnsurePaths(ctx, a.cfg, c, zklayout.RootPaths()...) != nil {
+		return
+	}
+	create := zksession.CreateOp(a.cfg, zklayout.TopicConfigPath(topic), zklayout.EncodeConfig(map[string]string{}), zk.Persistent)
+	_, _ = c.Multi(ctx, zk.CheckOp(zklayout.TopicPath(topic), zk.AnyVersion), create)
 }
 
 // applyChanges returns a configuration with the changes applied. A change without a value removes its key.

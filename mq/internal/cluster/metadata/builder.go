@@ -428,6 +428,7 @@ func (b *Builder) rebuild(next *Image, name string) {
 	t.Adding, t.Removing = n.topic.Adding, n.topic.Removing
 	if t.Config == nil {
 		t.Config = map[string]string{}
+		t.ConfigMissing = true
 	}
 	for i, replicas := range n.topic.Replicas {
 		t.Partitions[i] = n.partition(int32(i), replicas)

@@ -80,6 +80,8 @@ type Topic struct {
 	Adding, Removing map[int32][]int32
 	// Config is the topic's own configuration; never nil.
 	Config map[string]string
+	// ConfigMissing says that the znode of Config does not exist, or has a value that cannot be read.
+	ConfigMissing bool
 }
 
 // Factor is how many replicas a partition has, without those that are being added.

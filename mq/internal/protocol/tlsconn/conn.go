@@ -9,6 +9,7 @@ import (
 	"net"
 	"sync"
 
+	"github.com/vivarium-go/vivarium/internal/security/secret"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 )
 
@@ -47,7 +48,7 @@ func Client(ctx context.Context, nc net.Conn, addr string, cfg *tls.Config) (*Co
 	}
 	if err != nil {
 		_ = nc.Close()
-		return nil, fmt.Errorf("TLS handshake with %s: %w", addr, err)
+		return nil, fmt.Errorf("TLS handshake with %s: %w", addr, secret.Explain(cfg, err))
 	}
 	return c, nil
 }

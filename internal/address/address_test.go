@@ -22,7 +22,7 @@ func TestForms(t *testing.T) {
 		"kafka://u:p@/+:,#%3F@a":   {Seeds: []string{"a"}, User: "u", Password: "p@/+:,#?"},
 		"kafka://u:p@a?sasl=plain": {Seeds: []string{"a"}, User: "u", Password: "p", Mechanism: "PLAIN"},
 	} {
-		got, err := Parse(text)
+		got, err := MQ.Parse(text)
 		require.NoError(t, err, text)
 		require.Equal(t, want, got, text)
 	}
@@ -30,51 +30,51 @@ func TestForms(t *testing.T) {
 
 func TestErrorsShowTheFormsAndNoPassword(t *testing.T) {
 	for text, want := range map[string]string{
-		"":                            "empty",
-		"host:9092":                   `"host:9092" is no known form`,
-		"kafka:9092":                  `"kafka:9092" is no known form`,
-		"./data":                      `"./data" is no known form`,
-		"mem":                         `"mem" is no known form`,
-		"amqp://u:secret@a":           `"amqp://" is no known form`,
-		"u:secret@a:9092":             "no known form",
-		"u:1secret":                   "no known form",
-		"mem:name":                    "nothing may follow",
-		"file:":                       "directory is missing",
-		"file:~/data":                 "$HOME",
-		"file://u:secret@a/data":      "would name a host",
-		"file:data?password=secret":   "no options",
-		"kafka://":                    "broker 1",
-		"kafka://a,b/topic":           "broker 2",
-		"kafka://u:secret":            "broker 1",
-		"kafka://secret@a":            "a user and a password",
-		"kafka://u:?secret@a":         "%3F",
-		"kafka://u:%secret@a":         "%25",
-		"kafka://a?password=secret":   `"password" is none of`,
-		"kafka://a?tls":               "neither true nor false",
-		"kafka://a?tls=1&tls=0":       "exactly one value",
-		"kafka://a?tls=false&ca=x":    "contradicts",
-		"kafka://a?key=x":             `needs "cert"`,
-		"kafka://a?sasl=PLAIN":        "needs a login",
-		"kafka://u:p@a?sasl=u:secret": "none of PLAIN",
+		"":                             "empty",
+		"host:9092":                    `"host:9092" is no known form`,
+		"kafka:9092":                   `"kafka:9092" is no known form`,
+		"./data":                       `"./data" is no known form`,
+		"mem":                          `"mem" is no known form`,
+		"amqp://u:hunter2@a":           `"amqp://" is no known form`,
+		"u:hunter2@a:9092":             "no known form",
+		"u:1hunter2":                   "no known form",
+		"mem:name":                     "nothing may follow",
+		"file:":                        "directory is missing",
+		"file:~/data":                  "$HOME",
+		"file://u:hunter2@a/data":      "would name a host",
+		"file:data?password=hunter2":   "no options",
+		"kafka://":                     "broker 1",
+		"kafka://a,b/topic":            "broker 2",
+		"kafka://u:hunter2":            "broker 1",
+		"kafka://hunter2@a":            "a user and a password",
+		"kafka://u:?hunter2@a":         "%3F",
+		"kafka://u:%hunter2@a":         "%25",
+		"kafka://a?password=hunter2":   `"password" is none of`,
+		"kafka://a?tls":                "neither true nor false",
+		"kafka://a?tls=1&tls=0":        "exactly one value",
+		"kafka://a?tls=false&ca=x":     "contradicts",
+		"kafka://a?key=x":              `needs "cert"`,
+		"kafka://a?sasl=PLAIN":         "needs a login",
+		"kafka://u:p@a?sasl=u:hunter2": "none of PLAIN",
 	} {
-		_, err := Parse(text)
+		_, err := MQ.Parse(text)
 		require.ErrorContains(t, err, want, text)
-		require.ErrorContains(t, err, forms, text)
-		require.NotContains(t, err.Error(), "secret", text)
+		require.ErrorContains(t, err, MQ.forms, text)
+		require.NotContains(t, err.Error(), "hunter2", text)
 	}
 }
 
 // checkPassword demands that an escaped password arrives unchanged, and that an unescaped one stays out of errors.
 func checkPassword(t *testing.T, before, after string) {
-	password := before + "secret" + after
-	a, err := Parse("kafka://" + url.UserPassword("u", password).String() + "@a")
+	password := before + "hunter2" + after
+	a, err := MQ.Parse("kafka://" + url.UserPassword("u", password).String() + "@a")
 	require.NoError(t, err)
 	require.Equal(t, Address{Seeds: []string{"a"}, User: "u", Password: password}, a)
 
 	for _, scheme := range []string{"kafka://", "kafka:", "kafak://", ""} {
-		a, err := Parse(scheme + "u:" + password + "@a")
+		a, err := MQ.Parse(scheme + "u:" + password + "@a")
 		if err != nil {
-			require.NotContains(t, err.Error(), "secret")
+			require.NotContains(t, err.Error(), "hunter2")
 		} else {
 			require.Equal(t, []string{"a"}, a.Seeds)
 		}
@@ -100,8 +100,8 @@ func FuzzParse(f *testing.F) {
 	f.Add("kafka://u:p@a:1,b?tls=true", "@")
 	f.Add("file:///a%20b", "?")
 	f.Fuzz(func(t *testing.T, text, more string) {
-		if _, err := Parse(text); err != nil {
-			require.ErrorContains(t, err, forms)
+		if _, err := MQ.Parse(text); err != nil {
+			require.ErrorContains(t, err, MQ.forms)
 		}
 		checkPassword(t, text, more)
 	})

@@ -1,0 +1,122 @@
+package address
+
+import (
+	"cmp"
+	"crypto/tls"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/internal/base/loopback"
+	"github.com/vivarium-go/vivarium/internal/security/secret"
+	"github.com/vivarium-go/vivarium/internal/storage/clusterdir"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// ownSecretFile is where a node that is given no secret keeps one, in its directory.
+const ownSecretFile = "secret"
+
+// Member is what a node: address means on this machine.
+type Member struct {
+	ID     int
+	Listen string // the host to listen at
+	TLS    *tls.Config
+}
+
+// Member finds this machine among the hosts of a node: address, checks that the directory is that node's, and loads the
+// secret. If the address names no secret, Member keeps one in the directory. It resolves no name.
+func (a Address) Member() (Member, error) {
+	id, err := a.Node.ownID(os.Hostname)
+	if err != nil {
+		return Member{}, err
+	}
+	if err := a.checkDir(id); err != nil {
+		return Member{}, err
+	}
+
+	file := a.SecretFile
+	if file == "" {
+		file = filepath.Join(a.Dir, ownSecretFile)
+		if err := secret.Keep(file); err != nil {
+			return Member{}, fmt.Errorf("keeping a secret in the directory: %w", err)
+		}
+	}
+	own := a.Node.Hosts[id-1]
+	secure, err := secret.TLS(file, own.Name)
+	if err != nil {
+		return Member{}, err
+	}
+	return Member{ID: id, Listen: cmp.Or(a.Node.Listen, own.listenHost()), TLS: secure}, nil
+}
+
+// ownID returns ID, or else the place of the one entry that has the machine's host name.
+func (n *Node) ownID(hostname func() (string, error)) (int, error) {
+	if n.ID != 0 {
+		return n.ID, nil
+	}
+	const cure = "add id=N to the address, with this machine's place among the hosts, from 1"
+	machine, err := hostname()
+	if err != nil {
+		return 0, fmt.Errorf("this machine's host name is unknown (%w): %s", err, cure)
+	}
+
+	var fitting []int
+	for i, h := range n.Hosts {
+		if h.isMachine(machine) {
+			fitting = append(fitting, i+1)
+		}
+	}
+	if len(fitting) == 0 {
+		return 0, fmt.Errorf("none of the hosts %v has this machine's host name %q: list that name, or %s", n.Hosts, machine, cure)
+	}
+	if len(fitting) > 1 {
+		return 0, fmt.Errorf("the hosts at the places %v all have this machine's host name %q: %s", fitting, machine, cure)
+	}
+	return fitting[0], nil
+}
+
+// isMachine reports whether the entry has a machine's host name. Either of them may go on with a domain.
+func (h Host) isMachine(machine string) bool {
+	if h.isIP() || h.Name == Removed {
+		return false
+	}
+	entry := strings.ToLower(strings.TrimSuffix(h.Name, ".")) + "."
+	machine = strings.ToLower(strings.TrimSuffix(machine, ".")) + "."
+	return strings.HasPrefix(entry, machine) || strings.HasPrefix(machine, entry)
+}
+
+func (h Host) isIP() bool { return net.ParseIP(h.Name) != nil }
+
+// listenHost returns all interfaces for a name, which may resolve only later, or to loopback on its own machine.
+func (h Host) listenHost() string {
+	if h.isIP() || loopback.IsHost(h.Name) {
+		return h.Name
+	}
+	return "0.0.0.0"
+}
+
+// checkDir refuses the directory of another node, and that of one node among several if the address lists no others.
+func (a Address) checkDir(id int) error {
+	names := clusterdir.Names(vfs.OS, a.Dir)
+	_, servers := clusterdir.Members(names)
+	if servers == 0 {
+		return nil
+	}
+	owner := clusterdir.SizeOf(names).Servers
+	if slices.Contains(names, "zk-1") {
+		owner = 1 // also of a cluster in one process, with several servers
+	}
+
+	hasPeers := owner > 1 || (servers == 1 && clusterdir.Voters(vfs.OS, filepath.Join(a.Dir, "zk-1")) > 1)
+	if hasPeers && len(a.Node.Hosts) == 1 {
+		return fmt.Errorf("%s belongs to node %d of several: write hosts= with all nodes, and secret-file=", a.Dir, owner)
+	}
+	if owner != id {
+		return fmt.Errorf("%s has the data of node %d, and the address makes this machine node %d: list this machine at place %[2]d "+
+			"among the hosts on every node (id=%[2]d), or name an empty directory", a.Dir, owner, id)
+	}
+	return nil
+}

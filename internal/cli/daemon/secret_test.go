@@ -1,0 +1,62 @@
+//go:build unix
+
+package daemon_test
+
+import (
+	"fmt"
+	"net/http"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/cli/command"
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
+	"github.com/vivarium-go/vivarium/internal/testtools/testport"
+)
+
+func TestSecretClosesANodeAndAdmitsCommands(t *testing.T) {
+	run := func(code int, line string) string {
+		t.Helper()
+		var output testlog.Buffer
+		require.Equal(t, code, command.Run(t.Context(), strings.Fields(line), &output, &output), "%s: %s", line, &output)
+		return output.String()
+	}
+	dir, ports := t.TempDir(), testport.Free(t, 3)
+	file, other := filepath.Join(dir, "secret"), filepath.Join(dir, "other")
+	require.Empty(t, run(0, "secret "+file)+run(0, "secret "+other))
+	require.Contains(t, run(1, "secret "+file), "exists")
+
+	node := fmt.Sprintf("node -id 1 -hosts 127.0.0.1:%d:%d:%d -data %s -secret-file %s ", ports[0], ports[1], ports[2], dir, file)
+	for flags, want := range map[string]string{
+		"-mqtt 0":     "does not close this port",
+		"-amqp 0":     "does not close this port",
+		"-stomp-ws 0": "does not close this port",
+		"--override listeners=A://:1,B://127.0.0.1:2 --override listener.security.protocol.map=A:PLAINTEXT,B:PLAINTEXT " +
+			"--override inter.broker.listener.name=A": "would admit anybody",
+	} {
+		require.Contains(t, run(1, node+"-check "+flags), want)
+	}
+	run(2, node+"-check -allow-insecure")
+	run(2, node+"-check -secret-file=")
+
+	p := startProcess(t, strings.Fields(node+"-metrics 0 -mqtt 0 -mqtt-allow-insecure")...)
+	require.Empty(t, p.answers(t, "/ready", http.StatusOK))
+	p.answers(t, "/metrics", http.StatusForbidden)
+	p.answers(t, "/metrics/zookeeper", http.StatusForbidden)
+
+	expand := strings.NewReplacer(
+		"KAFKA", fmt.Sprintf("localhost:%d -secret-file %s", ports[0], file),
+		"ZK", fmt.Sprintf("localhost:%d -secret-file %s", ports[1], file))
+	for _, line := range []string{
+		"topics -server KAFKA --list", "topics --zookeeper ZK --create --topic a --partitions 1 --replication-factor 1",
+		"queues -server KAFKA list", "elect -server KAFKA -all", "spread -server KAFKA",
+		"cli -server ZK ls /", "status -server ZK", "mqtt-sessions -server ZK",
+	} {
+		run(0, expand.Replace(line))
+	}
+	for _, line := range []string{"topics -server KAFKA --list", "status -server ZK"} {
+		require.Contains(t, run(1, strings.Replace(expand.Replace(line), file, other, 1)), "the secrets differ")
+	}
+}

@@ -1,0 +1,120 @@
+package secret
+
+import (
+	"crypto/rand"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/internal/base/properties"
+)
+
+const (
+	prefix       = "vivarium_secret_v1_"
+	secretBytes  = 32
+	fileBytesMax = 16 << 10
+)
+
+// New returns a new secret, as a line of its file without the line end.
+func New() string {
+	var random [secretBytes]byte
+	rand.Read(random[:])
+	return prefix + hex.EncodeToString(random[:])
+}
+
+// AppearsIn reports whether text has a secret in it, so that no error may quote the text.
+func AppearsIn(text string) bool { return strings.Contains(text, prefix) }
+
+// read returns the secrets of a file, of which there is at least one.
+func read(name string) ([][]byte, error) {
+	if name == "" {
+		return nil, errors.New("the name of the secret's file is empty")
+	}
+	if AppearsIn(name) {
+		return nil, errors.New("a secret stands in place of a file's name: save it in a file, and name that")
+	}
+
+	file, err := os.Open(name)
+	if err != nil {
+		return nil, fmt.Errorf("the secret's file: %w", err)
+	}
+	defer file.Close()
+	text, err := properties.ReadText(file, fileBytesMax)
+	if err != nil {
+		return nil, fmt.Errorf("the secret's file %s: %w", name, err)
+	}
+
+	secrets, err := parse(text)
+	if err != nil {
+		return nil, fmt.Errorf(`the secret's file %s: %w; "vivarium secret" makes one`, name, err)
+	}
+	return secrets, nil
+}
+
+// parse reads one secret from each line that is not blank. Its errors quote nothing of the text.
+func parse(text string) (secrets [][]byte, _ error) {
+	for i, line := range strings.Split(text, "\n") {
+		line = strings.TrimSpace(line)
+		if line == "" {
+			continue
+		}
+		digits, hasPrefix := strings.CutPrefix(line, prefix)
+		secret, err := hex.DecodeString(digits)
+		if !hasPrefix || err != nil || len(secret) != secretBytes {
+			return nil, fmt.Errorf("line %d is no secret, and a password will not do", i+1)
+		}
+		secrets = append(secrets, secret)
+	}
+
+	if len(secrets) == 0 {
+		return nil, errors.New("it has no secret")
+	}
+	return secrets, nil
+}
+
+// Keep writes a new secret to the file, unless the file exists. Afterwards only its owner may read the file.
+func Keep(name string) error {
+	info, err := os.Lstat(name)
+	if errors.Is(err, fs.ErrNotExist) {
+		return create(name)
+	}
+	if err != nil {
+		return err
+	}
+
+	if !info.Mode().IsRegular() {
+		return fmt.Errorf("%s is not a regular file: to use a secret from elsewhere, write secret-file=FILE", name)
+	}
+	if info.Mode().Perm()&0o077 != 0 { // a copy of the directory, or Kubernetes' fsGroup, has opened it
+		return os.Chmod(name, 0o600)
+	}
+	return nil
+}
+
+// create writes the file whole or not at all. If two processes create it at once, the first secret stays.
+func create(name string) error {
+	dir := filepath.Dir(name)
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	temporary, err := os.CreateTemp(dir, filepath.Base(name)+"-*.tmp")
+	if err != nil {
+		return err
+	}
+	defer os.Remove(temporary.Name())
+
+	_, err = fmt.Fprintln(temporary, New())
+	if err := errors.Join(err, temporary.Sync(), temporary.Close()); err != nil {
+		return err
+	}
+
+	err = os.Link(temporary.Name(), name)
+	if err == nil || errors.Is(err, fs.ErrExist) {
+		return nil
+	}
+	return os.Rename(temporary.Name(), name) // the file system has no hard links
+}

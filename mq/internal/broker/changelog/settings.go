@@ -1,0 +1,28 @@
+package changelog
+
+import "github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
+
+// Brokers delete the znode with a topic's settings only together with the topic. A program that shares their root can
+// delete it alone, by clearing what it takes for its own /config.
+
+// writeLostSettings logs the topics of lostSettings that still exist. That check comes this late because a broker may
+// see the deletions of a topic's znodes in any order.
+func (c *Log) writeLostSettings() {
+	c.mu.Lock()
+	img := c.reported
+	lost := c.lostSettings
+	c.lostSettings = nil
+	c.mu.Unlock()
+
+	for _, was := range lost {
+		name := was.Name
+		now := img.Topics.Get(name)
+		if now == nil || now.ID != was.ID || img.Deleting[name] {
+			continue
+		}
+		c.log.Error("a topic has lost its settings, so the default retention may delete its records: "+
+			"a client of ZooKeeper has deleted or overwritten their znode",
+			"topic", name, "znode", zklayout.TopicConfigPath(name), "settings", was.Config,
+			"cure", "set them again, check those of queues, brokers and users, and give the program's own znodes a Chroot")
+	}
+}

@@ -1,0 +1,187 @@
+package zk_test
+
+import (
+	"context"
+	"fmt"
+	"path/filepath"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/vivarium-go/vivarium/internal/security/secret"
+	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
+	"github.com/vivarium-go/vivarium/internal/testtools/testport"
+	"github.com/vivarium-go/vivarium/internal/testtools/testsecret"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
+	"github.com/vivarium-go/vivarium/zk"
+	"github.com/vivarium-go/vivarium/zk/recipes"
+)
+
+// openAll opens the addresses at the same time, for the rest of the test.
+func openAll(t *testing.T, cfg zk.ClientConfig, addresses ...string) []*zk.Connector {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	all := make([]*zk.Connector, len(addresses))
+	var opening errgroup.Group
+	for i, address := range addresses {
+		opening.Go(func() (err error) {
+			all[i], err = zk.OpenWith(ctx, address, cfg)
+			return err
+		})
+	}
+	require.NoError(t, opening.Wait())
+	for _, c := range all {
+		t.Cleanup(func() { _ = c.Close() })
+	}
+	return all
+}
+
+func sessionFrom(t *testing.T, c *zk.Connector) *zk.Client {
+	t.Helper()
+	session, err := c.Connect(t.Context())
+	require.NoError(t, err)
+	return session
+}
+
+func TestOpenGrowsFromADirectoryToThreeClosedMembers(t *testing.T) {
+	t.Parallel()
+	var log testlog.Buffer
+	cfg := zk.ClientConfig{Logger: log.Logger()}
+	ctx, dir, p := t.Context(), t.TempDir(), testport.Free(t, 6)
+	first := filepath.Join(dir, "1")
+	old, current := secret.New(), secret.New()
+	file := testsecret.File(t, current)
+	hosts := fmt.Sprintf("127.0.0.1:%d:%d,127.0.0.1:%d:%d,127.0.0.1:%d:%d", p[0], p[1], p[2], p[3], p[4], p[5])
+	member := func(id int) string {
+		return fmt.Sprintf("node:%s/%d?id=%[2]d&secret-file=%s&hosts=%s", dir, id, file, hosts)
+	}
+	lone := fmt.Sprintf("node:%s?port=%d:%d", first, p[0], p[1])
+
+	for i, address := range []string{lone, "file:" + first, lone + "&secret-file=" + testsecret.File(t, old)} {
+		c := openAll(t, cfg, address)[0]
+		require.NoError(t, sessionFrom(t, c).EnsurePath(ctx, fmt.Sprint("/kept/", i)))
+		require.NoError(t, c.Close())
+	}
+
+	waiting, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	errs := make(chan error, 2)
+	for _, id := range []int{2, 3} {
+		go func() {
+			_, err := zk.OpenWith(waiting, member(id), cfg)
+			errs <- err
+		}()
+	}
+	for range 2 {
+		require.ErrorIs(t, <-errs, context.DeadlineExceeded, "two empty members wait for the first")
+	}
+
+	members := openAll(t, cfg, member(1), member(2), member(3))
+	for _, port := range p[:2] {
+		testsecret.CheckClosed(t, fmt.Sprint("127.0.0.1:", port), current, old)
+	}
+	require.NoError(t, members[0].Shutdown(ctx))
+	require.Regexp(t, `login refused.*the secrets differ`, log.String())
+
+	outside := openAll(t, cfg, fmt.Sprintf("zk://localhost:%d/kept?secret-file=%s", p[2], file))[0]
+	names, _, err := sessionFrom(t, outside).Children(ctx, "/")
+	require.NoError(t, err)
+	require.ElementsMatch(t, []string{"0", "1", "2"}, names)
+
+	for address, want := range map[string]string{
+		"file:" + first:           "one member of several",
+		"file:" + first + "/zk-1": "directory of one server",
+		lone:                      "write hosts=",
+		member(1) + ",d,e":        "list 3 hosts",
+	} {
+		_, err := zk.Open(ctx, address)
+		require.ErrorContains(t, err, want)
+	}
+}
+
+func TestMembersAndClientsLogThatSecretsDiffer(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithCancel(t.Context())
+	var running errgroup.Group
+	defer running.Wait()
+	defer cancel()
+
+	p := testport.Free(t, 4)
+	hosts := fmt.Sprintf("hosts=127.0.0.1:%d:%d,127.0.0.1:%d:%d&", p[0], p[1], p[2], p[3])
+	var logs [3]testlog.Buffer
+	for i, address := range []string{
+		fmt.Sprintf("node:%s?id=1&%s", t.TempDir(), hosts),
+		fmt.Sprintf("node:%s?id=2&%s", t.TempDir(), hosts),
+		fmt.Sprintf("zk://127.0.0.1:%d?", p[0]),
+	} {
+		address += "secret-file=" + testsecret.File(t, secret.New())
+		running.Go(func() error {
+			c, err := zk.OpenWith(ctx, address, zk.ClientConfig{Logger: logs[i].Logger()})
+			if err != nil {
+				return err
+			}
+			_, _ = c.Connect(ctx)
+			<-ctx.Done()
+			return c.Close()
+		})
+	}
+	testwait.Until(t, "both ends of both ports have logged", func() bool {
+		served := logs[0].Count("login refused") > 0 && logs[0].Count("peer port refused") > 0
+		return served && logs[1].Count("do not accept each other") > 0 && logs[2].Count("the secrets differ") > 0
+	})
+	require.Regexp(t, `login refused.*the secrets differ`, logs[0].String())
+	require.Regexp(t, `peer port refused.*the secrets differ`, logs[0].String())
+}
+
+func TestConnectorHandsALeadershipOnAfterItsWork(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx := t.Context()
+		ensemble, err := zk.StartEnsemble(ctx, zk.EnsembleConfig{Servers: 1})
+		require.NoError(t, err)
+		defer ensemble.Close()
+
+		const address = "zk://zk-1/new/root"
+		connectors := openAll(t, zk.ClientConfig{Network: ensemble.Network()}, address, address)
+		events, ended := make(chan string, 4), make(chan error, 2)
+		for i, c := range connectors {
+			go func() {
+				ended <- recipes.NewLeaderSelector(c.Connect, "/leader").Run(ctx, func(leading context.Context, _ *zk.Client, _ *recipes.Grant) error {
+					events <- fmt.Sprint(i, " leads")
+					<-leading.Done()
+					testwait.Sleep(time.Second)
+					events <- fmt.Sprint(i, " has stopped")
+					return nil
+				})
+			}()
+			testwait.Sleep(time.Second)
+		}
+
+		began := time.Now()
+		require.NoError(t, connectors[0].Shutdown(ctx))
+		require.Equal(t, []string{"0 leads", "0 has stopped", "1 leads"}, []string{<-events, <-events, <-events})
+		require.Less(t, time.Since(began), 2*time.Second)
+		require.ErrorIs(t, <-ended, zk.ErrClosed)
+
+		forgotten := sessionFrom(t, connectors[1])
+		require.NoError(t, connectors[1].Shutdown(ctx))
+		require.ErrorIs(t, forgotten.Err(), zk.ErrClosed)
+		require.ErrorIs(t, <-ended, zk.ErrClosed)
+	})
+}
+
+func TestConnectorEndsWithItsServer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := openAll(t, zk.ClientConfig{}, "mem:")[0]
+		session := sessionFrom(t, c)
+		require.NotEqual(t, session.SessionID(), sessionFrom(t, c).SessionID())
+
+		require.NoError(t, c.Server().Close())
+		<-session.Done()
+		_, err := c.Connect(t.Context())
+		require.ErrorIs(t, err, zk.ErrServerClosed)
+	})
+}
