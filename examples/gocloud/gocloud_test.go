@@ -17,6 +17,7 @@ import (
 	"gocloud.dev/pubsub/drivertest"
 
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/zk"
 )
 
 func TestConformance(t *testing.T) {
@@ -79,6 +80,38 @@ func TestSubscribersShareABacklog(t *testing.T) {
 		}
 		workers.Wait()
 		require.EqualValues(t, 60, handled.Load())
+	})
+}
+
+func TestFastSubscriberFetchesManyAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const backlog, roundTrip = 3000, 20 * time.Millisecond
+		ctx, network := t.Context(), zk.NewMemoryNetwork()
+		cluster, err := mq.StartCluster(ctx, mq.ClusterConfig{Brokers: 1, Servers: 1, Network: network})
+		require.NoError(t, err)
+		defer cluster.Close()
+		client, err := cluster.ConnectWith(ctx, mq.ClientConfig{Network: network.Host("worker")})
+		require.NoError(t, err)
+		defer client.Close()
+
+		opener, address := &URLOpener{Client: client}, &url.URL{Host: "orders"}
+		orders, err := opener.OpenTopicURL(ctx, address)
+		require.NoError(t, err)
+		for range backlog {
+			require.NoError(t, orders.Send(ctx, &pubsub.Message{}))
+		}
+		s, err := opener.OpenSubscriptionURL(ctx, address)
+		require.NoError(t, err)
+		defer s.Shutdown(ctx)
+
+		network.Delay("worker", "mq-1", roundTrip/2)
+		began := time.Now()
+		for range backlog {
+			m, err := s.Receive(ctx)
+			require.NoError(t, err)
+			m.Ack()
+		}
+		require.Less(t, int(time.Since(began)/roundTrip), backlog/40, "round trips")
 	})
 }
 

@@ -19,6 +19,8 @@ const (
 	unacknowledgedMax = 1000
 	// pollTime is how long Go CDK expects ReceiveBatch to wait for a message.
 	pollTime = time.Second
+	// paceWindow is the time over which a subscriber's pace is measured.
+	paceWindow = time.Second
 )
 
 var errNacked = errors.New("the subscriber has called Nack")
@@ -32,6 +34,7 @@ type subscription struct {
 	messages chan *mq.Message
 	err      error        // why messages is closed
 	passedOn atomic.Int64 // counts the messages that Go CDK has taken, or that were dropped before
+	takenAt  []time.Time  // when Go CDK took its latest messages; it calls ReceiveBatch one call at a time
 }
 
 // newSubscription declares the queue, so that the topic keeps messages for it from now on. Go CDK wants a missing topic
@@ -76,10 +79,12 @@ func (s *subscription) receive(ctx context.Context) error {
 	return mq.ErrClosed
 }
 
-// ReceiveBatch returns one message at a time, since the queue fetches ahead by itself. It may fetch only the wanted
-// number, which Go CDK derives from this subscriber's pace, so the rest of a backlog is left to the other subscribers.
+// ReceiveBatch returns one message at a time, since the queue fetches ahead by itself. It may fetch only what this
+// subscriber takes in a second or two, so the rest of a backlog is left to the other subscribers. Go CDK's own
+// estimate, wanted, stays at about 20 with batches of one, however fast the subscriber is.
 func (s *subscription) ReceiveBatch(ctx context.Context, wanted int) ([]*driver.Message, error) {
-	if err := s.queue.Grant(s.passedOn.Load() + int64(wanted)); err != nil {
+	ahead := max(wanted, s.recentlyTaken())
+	if err := s.queue.Grant(s.passedOn.Load() + int64(ahead)); err != nil {
 		return nil, err
 	}
 	s.start()
@@ -90,12 +95,22 @@ func (s *subscription) ReceiveBatch(ctx context.Context, wanted int) ([]*driver.
 			return nil, s.err
 		}
 		s.passedOn.Add(1)
+		s.takenAt = append(s.takenAt, time.Now())
 		return []*driver.Message{portable(m)}, nil
 	case <-time.After(pollTime):
 		return nil, nil
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
+}
+
+// recentlyTaken returns how many messages Go CDK has taken within paceWindow, up to unacknowledgedMax.
+func (s *subscription) recentlyTaken() int {
+	s.takenAt = s.takenAt[max(len(s.takenAt)-unacknowledgedMax, 0):]
+	for len(s.takenAt) > 0 && time.Since(s.takenAt[0]) >= paceWindow {
+		s.takenAt = s.takenAt[1:]
+	}
+	return len(s.takenAt)
 }
 
 func portable(m *mq.Message) *driver.Message {
