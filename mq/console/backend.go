@@ -1,6 +1,7 @@
 package console
 
 import (
+	"cmp"
 	"context"
 	"io"
 	"net/http"
@@ -125,6 +126,7 @@ func (h *Handler) connectZookeeper(ctx context.Context) (*zk.Client, error) {
 	if len(cfg.Servers) == 0 {
 		own := h.cfg.ensemble().ClientConfig()
 		cfg.Servers, cfg.Network = own.Servers, own.Network
+		cfg.Logger = cmp.Or(cfg.Logger, own.Logger)
 	}
 	return zk.Connect(ctx, cfg)
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"path"
 	"slices"
 
@@ -33,7 +34,7 @@ func (e *Ensemble) own(ctx context.Context) (*zk.Client, error) {
 		return client, client.Sync(ctx, "/")
 	}
 
-	client, err := zk.Connect(ctx, zk.ClientConfig{Servers: e.Addrs(), Network: e.Memory.Host(ownHost)})
+	client, err := zk.Connect(ctx, zk.ClientConfig{Servers: e.Addrs(), Network: e.Memory.Host(ownHost), Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		return nil, err
 	}

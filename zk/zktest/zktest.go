@@ -125,7 +125,7 @@ func (e *Ensemble) ConnectTo(ids ...int64) *zk.Client {
 }
 
 // ConnectConfig opens a client with the given settings. Without Servers the client knows all servers. Without a Network
-// the client is a separate host on Memory.
+// the client is a separate host on Memory. Without a Logger it shares the ensemble's.
 func (e *Ensemble) ConnectConfig(cfg zk.ClientConfig) *zk.Client {
 	e.t.Helper()
 	ctx, cancel := e.context()
@@ -156,6 +156,8 @@ func (e *Ensemble) connect(ctx context.Context, cfg zk.ClientConfig) (*zk.Client
 	e.clients.named++
 	host := "zktest-" + strconv.Itoa(e.clients.named)
 	e.clients.Unlock()
+
+	cfg.Logger = cmp.Or(cfg.Logger, e.ClientConfig().Logger)
 	if cfg.Network != nil {
 		return zk.Connect(ctx, cfg)
 	}

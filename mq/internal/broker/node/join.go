@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"path"
 	"slices"
 	"sync"
@@ -116,7 +117,11 @@ func (n *Node) requestAddress(ctx context.Context, fresh bool) error {
 	}
 
 	own, cfg := n.ownServerSpec(), n.cfg.Broker.Zookeeper
-	cfg.Servers, cfg.Network, cfg.TLS, cfg.Logger, cfg.OnState = nil, n.cfg.Network, n.cfg.TLS, nil, nil
+	cfg.Network = n.cfg.Network
+	cfg.TLS = n.cfg.TLS
+	cfg.Logger = slog.New(slog.DiscardHandler) // the other nodes need not be running
+	cfg.OnState = nil
+	cfg.Servers = nil
 	for _, s := range n.cfg.Server.Servers {
 		if s.ID != own.ID {
 			cfg.Servers = append(cfg.Servers, s.Client)

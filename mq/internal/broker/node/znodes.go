@@ -1,9 +1,11 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"path"
 	"slices"
 	"strconv"
@@ -95,6 +97,7 @@ func (n *Node) asSuperUser(ctx context.Context, fn func(context.Context, zk.Memb
 	if n.superClient == nil {
 		cfg := n.cfg.Broker.Zookeeper
 		cfg.Auth, cfg.OnState = append(slices.Clone(cfg.Auth), zk.DigestAuth("node", n.password)), nil
+		cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler)) // the broker's client logs the same outages
 		c, err := zk.Connect(ctx, cfg)
 		if err != nil {
 			return err
