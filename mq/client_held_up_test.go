@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"sync"
 	"testing"
 	"time"
@@ -218,5 +219,59 @@ func TestDelayedMessagesThatCannotArriveAreLogged(t *testing.T) {
 
 		testwait.Sleep(40 * time.Second)
 		require.Equal(t, 1, log.Count("delayed messages cannot be appended"), log.String())
+	})
+}
+
+func TestWaitForADeadMemberIsLogged(t *testing.T) {
+	log := testlog.Default(t)
+	network := zk.NewMemoryNetwork()
+	withClient(t, ClusterConfig{Brokers: 1, Servers: 1, Network: network}, func(ctx context.Context, t *testing.T, c *Cluster, client *Client) {
+		require.NoError(t, client.CreateTopic(ctx, TopicSpec{Name: "t", Partitions: 1}))
+		doomed, err := Connect(ctx, ClientConfig{Seeds: c.Addrs(), Network: network.Host("doomed"), ClientID: "doomed", Logger: slog.New(slog.DiscardHandler)})
+		require.NoError(t, err)
+		defer doomed.Close()
+
+		ctx, cancel := context.WithCancel(ctx)
+		s := &heldUpStage{T: t, ctx: ctx, client: doomed}
+		defer s.work.Wait()
+		defer cancel()
+		cfg := ConsumerConfig{Group: "g", SessionTimeout: 45 * time.Second}
+		s.handle(cfg, s.hang)
+
+		network.Partition("doomed", "mq-1")
+		testwait.Sleep(10 * time.Second)
+		require.Empty(t, log.String(), "nobody waits yet")
+
+		s.client = client
+		s.handle(cfg, s.hang)
+		require.Regexp(t, "stopped its heartbeats.*group=g.*client=doomed.*cure=", log.Take())
+
+		s.handle(cfg, s.hang)
+		testwait.Sleep(time.Minute)
+		require.Empty(t, log.String(), "the line comes once, and never for a live member")
+	})
+}
+
+func TestNodeWithALoggerLogsNowhereElse(t *testing.T) {
+	defaultLog := testlog.Default(t)
+	inBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
+		var log testlog.Buffer
+		network := zk.NewMemoryNetwork()
+		nodes := make([]*Node, 3)
+		var starts errgroup.Group
+		for i := range nodes {
+			starts.Go(func() (err error) {
+				nodes[i], err = StartNode(ctx, NodeConfig{ID: int32(i + 1), Hosts: []string{"a", "b", "c"}, Network: network, Logger: log.Logger()})
+				return err
+			})
+		}
+		require.NoError(t, starts.Wait())
+		defer nodes[0].Close()
+
+		require.NoError(t, nodes[1].Close())
+		require.NoError(t, nodes[2].Close())
+		testwait.Sleep(40 * time.Second)
+		require.Contains(t, log.String(), "no leader yet")
+		require.Empty(t, defaultLog.String())
 	})
 }

@@ -151,6 +151,7 @@ func (g *Group) Tick(now int64) {
 	g.nextTickAt = never
 	var late []*member
 	for _, m := range g.sortedMembers {
+		g.reportIfOverdue(m)
 		if at := m.nextDeadline(); at <= g.now {
 			late = append(late, m)
 		} else {
@@ -183,6 +184,7 @@ func (g *Group) sessionTimeout(m *member) int64 {
 // restartSession restarts a member's session.
 func (g *Group) restartSession(m *member) {
 	m.sessionDeadline = g.now + g.sessionTimeout(m)
+	m.overdueAt = 0
 	g.scheduleTick(m.nextDeadline())
 }
 

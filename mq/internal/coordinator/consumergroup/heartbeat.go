@@ -90,6 +90,7 @@ func (g *Group) heartbeat(hb *Heartbeat) HeartbeatReply {
 	g.restartSession(m)
 
 	r := HeartbeatReply{MemberID: m.id, Epoch: m.epoch, Interval: g.heartbeatInterval(m), SessionTimeout: g.sessionTimeout(m)}
+	g.expectHeartbeat(m, r.Interval)
 	m.nextHeartbeatAt = g.now
 	if m.state != revoking { // a revoking member sends a heartbeat as soon as it has revoked
 		m.nextHeartbeatAt += r.Interval

@@ -43,6 +43,8 @@ type member struct {
 	joinOrSyncDeadline int64
 	// nextHeartbeatAt is when the next heartbeat should arrive, or 0 if that is unknown.
 	nextHeartbeatAt int64
+	// overdueAt is when the member's silence is to be reported; 0: not at all, or not again.
+	overdueAt int64
 	// hasProfile is set during loading, once the record with the member's profile has been read.
 	hasProfile bool
 }

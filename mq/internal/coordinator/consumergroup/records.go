@@ -315,6 +315,7 @@ func (g *Group) finishLoading(now int64) {
 		g.epoch = max(g.epoch, g.targetEpoch, m.epoch)
 		m.revokeDeadline = now + m.rebalanceTimeout
 		g.restartSession(m)
+		g.expectHeartbeat(m, max(g.settings().HeartbeatInterval, g.cfg.HeartbeatInterval))
 		if g.cfg.classic.DiedWithProcess(m.instance, m.clientHost) {
 			m.sessionDeadline = now
 			g.scheduleTick(now)

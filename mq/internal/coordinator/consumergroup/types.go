@@ -36,6 +36,8 @@ type Config struct {
 	HeartbeatIntervalMin int64
 	// Settings returns one group's overrides. Nil: there are none.
 	Settings func(group string) Settings
+	// OnOverdue is told of a member that holds up its partitions; see overdue.go. It may be nil.
+	OnOverdue func(Overdue)
 
 	// classic holds the limits of classic groups, which also apply to members that choose their session timeout.
 	classic  classicgroup.Config

@@ -239,6 +239,7 @@ func (g *Host) List() ([]consumergroup.Listed, kerr.Code) {
 func (g *Host) consumerGroupConfig() consumergroup.Config {
 	cfg := g.cfg.Broker.ConsumerLimits()
 	cfg.Settings = g.consumerGroupSettings
+	cfg.OnOverdue = g.warnOfOverdue
 	cfg.Share = func(group string) consumergroup.ShareLimits { return g.cfg.Broker.ShareLimits(g.cfg.Image(), group) }
 	return cfg
 }

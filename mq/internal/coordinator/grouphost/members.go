@@ -3,6 +3,8 @@ package grouphost
 import (
 	"cmp"
 	"encoding/hex"
+	"fmt"
+	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/classicgroup"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/consumergroup"
@@ -118,4 +120,12 @@ func (g *Host) ValidateFetch(name, member string, epoch int32) kerr.Code {
 		return code
 	}
 	return response
+}
+
+// warnOfOverdue logs a member of the consumer protocol that is probably dead.
+func (g *Host) warnOfOverdue(m consumergroup.Overdue) {
+	g.cfg.Broker.Logger.Warn("a consumer has stopped its heartbeats, and its partitions wait for the end of its session",
+		"group", fmt.Sprintf("%.300s", m.Group), "client", fmt.Sprintf("%.300s", m.ClientID), "partitions", m.Partitions,
+		"ends in", time.Duration(m.SessionLeft)*time.Millisecond,
+		"cure", "close consumers before their process ends, or lower their SessionTimeout")
 }
