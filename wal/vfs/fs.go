@@ -71,13 +71,14 @@ var ErrLocked = errors.New("locked by another holder")
 // call is a harmless open for reading.
 const flagLocate = 1 << 27
 
-// located tells Lock, Space and Abs which file system is behind any wrappers, and the file's name there. It is passed
-// as an error because a wrapper would hide a File inside one of its own.
+// located tells Lock, Space, Abs and SyncName which file system is behind any wrappers, and the file's name there. It
+// is passed as an error because a wrapper would hide a File inside one of its own.
 type located struct {
 	lock  func(name string, shared bool) (io.Closer, error)
 	space func(dir string) (total, free int64, err error)
 	name  string
 	onOS  bool
+	model NameSync // of a Mem
 }
 
 func (l *located) Error() string { return "vfs: located " + l.name + " for a lock" }
@@ -188,16 +189,20 @@ func Rename(fsys FS, oldName, newName string) error {
 // previous process may have died in the middle of Rename.
 func SyncName(fsys FS, name string) error {
 	err := fsys.SyncDir(filepath.Dir(name))
-	if NoDirSync(err) || (err == nil && !dirsSync(fsys)) {
+	if NoDirSync(err) || (err == nil && !dirsSync(fsys, name)) {
 		err = syncFile(fsys, name)
 	}
 	return err
 }
 
-// dirsSync reports whether a successful SyncDir has an effect.
-func dirsSync(fsys FS) bool {
-	if m := unwrapMem(fsys); m != nil {
-		return m.nameSync == NamesByDir
+// dirsSync reports whether a successful SyncDir has an effect on a file's name.
+func dirsSync(fsys FS, name string) bool {
+	f, err := fsys.OpenFile(name, os.O_RDONLY|flagLocate, 0)
+	if err == nil {
+		_ = f.Close()
+	}
+	if l, ok := errors.AsType[*located](err); ok && !l.onOS {
+		return l.model == NamesByDir
 	}
 	return runtime.GOOS != "windows"
 }

@@ -141,7 +141,7 @@ func (m *Mem) parentLocked(name string) (*dirNode, string, error) {
 // OpenFile implements FS. Permissions are not kept.
 func (m *Mem) OpenFile(name string, flag int, _ fs.FileMode) (File, error) {
 	if flag&flagLocate != 0 {
-		return nil, &located{lock: m.lock, space: m.space, name: name}
+		return nil, &located{lock: m.lock, space: m.space, name: name, model: m.nameSync}
 	}
 	if flag&createFlags != 0 {
 		m.waitWhileHung()

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"syscall"
 
+	"github.com/vivarium-go/vivarium/internal/base/litter"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -66,6 +67,9 @@ func giveTo(owner *syscall.Stat_t, dir string) error {
 	defer root.Close()
 	var names []string
 	err = fs.WalkDir(root.FS(), ".", func(name string, d fs.DirEntry, err error) error {
+		if err == nil && d.IsDir() && litter.Is(filepath.Base(name)) { // lost+found stays root's, and a snapshot is read-only
+			return fs.SkipDir
+		}
 		if err == nil && (d.IsDir() || d.Type().IsRegular()) {
 			names = append(names, name)
 		}

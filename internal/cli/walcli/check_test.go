@@ -163,6 +163,10 @@ func TestCheckReadsSnapshots(t *testing.T) {
 	require.NoError(t, s.Shutdown(t.Context()))
 
 	checkPasses(t, dir, logDir)
+	hourly := filepath.Join(t.TempDir(), "hourly") // a file server's copy is no second candidate
+	require.NoError(t, os.CopyFS(hourly, os.DirFS(logDir)))
+	require.NoError(t, os.Rename(hourly, filepath.Join(logDir, ".snapshot")))
+	checkPasses(t, dir, logDir)
 	checkFails(t, "the log is missing", dir)
 	name := oneMatch(t, filepath.Join(dir, "snapshot.*"))
 	flip(t, name, "zookeeper")

@@ -236,6 +236,11 @@ func serverID(dir string) string {
 // findLogDirs records the directories at and below path that have a server's myid and log, but not its other files.
 func (c *dataCheck) findLogDirs(path string) {
 	_ = filepath.WalkDir(path+string(filepath.Separator), func(name string, e fs.DirEntry, err error) error { // descend reports errors
+		isDirBelow := err == nil && e.IsDir() && filepath.Clean(name) != path
+		if isDirBelow && litter.Is(e.Name()) {
+			return fs.SkipDir
+		}
+
 		dir := filepath.Dir(name)
 		isIDFile := err == nil && e.Name() == "myid"
 		if isIDFile && !isServerDir(dir) && isWALDir(filepath.Join(dir, "log")) {

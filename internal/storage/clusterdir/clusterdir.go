@@ -47,6 +47,12 @@ func idOf(name, prefix string) int {
 // process. It lets a repair notice that one of them is gone.
 const MembersFile = "members"
 
+// A node merges the servers of a former cluster into one directory.
+const (
+	MergingDir = "uniting" // its name while it is written
+	MergedDir  = "united"  // its name when it is complete
+)
+
 // IsMember reports whether name is that of a broker's or a server's directory.
 func IsMember(name string) bool {
 	kind, id, _ := strings.Cut(name, "-")
@@ -56,7 +62,7 @@ func IsMember(name string) bool {
 
 // IsOwnName reports whether a cluster may keep a file or a directory of this name in its directory.
 func IsOwnName(name string) bool {
-	return IsMember(name) || slices.Contains([]string{MembersFile, "mq", "zk"}, name)
+	return IsMember(name) || slices.Contains([]string{MembersFile, MergingDir, MergedDir, "mq", "zk"}, name)
 }
 
 // Members counts the brokers and the servers among the names.

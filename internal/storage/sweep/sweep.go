@@ -16,7 +16,7 @@ import (
 func Dir(fsys vfs.FS, dir string, own func(name string) bool) error {
 	names, err := fsys.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil
+		return remove(fsys, dir) // an overlay such as packfs may still keep track of it
 	}
 	if err != nil {
 		return err

@@ -174,6 +174,11 @@ func Open(cfg Config) (s *Store, rec zab.Recovered, err error) {
 	if rec, err = s.recoverEpochs(); err != nil {
 		return s, rec, err
 	}
+	if s.hasEpochs.Load() { // the last process may have died before it synced the name
+		if err := vfs.SyncName(cfg.FS, s.path(epochsFile)); err != nil {
+			return s, rec, err
+		}
+	}
 	if s.repairing && rec.HasVoterMark { // a crash interrupted SetEpochs
 		if err := s.finishRepair(); err != nil {
 			return s, rec, err

@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/vivarium-go/vivarium/internal/base/lazy"
+	"github.com/vivarium-go/vivarium/internal/storage/clusterdir"
 	"github.com/vivarium-go/vivarium/mq/internal/broker/datadir"
 	"github.com/vivarium-go/vivarium/mq/internal/config/configkeys"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
@@ -51,9 +52,6 @@ func (c *Config) isFresh() (bool, error) {
 	return !used, nil
 }
 
-// The names of the directory that mergeServers makes, while it is written and when it is complete.
-const mergingDirName, mergedDirName = "uniting", "united"
-
 // mergeServers turns the ensemble of a cluster with one broker into the single server of node 1. None of its servers
 // need hold all that was acknowledged, so the ensemble runs once more and its leader's state is kept. The former
 // directories stay as former-zk-ID. After a crash the next call continues.
@@ -61,9 +59,9 @@ func (c *Config) mergeServers(ctx context.Context) error {
 	root := filepath.Dir(c.Server.DataDir)
 	names, _ := c.FS.ReadDir(root) // isFresh has read it
 	names = slices.DeleteFunc(names, func(name string) bool {
-		return name != mergedDirName && !(strings.HasPrefix(name, "zk-") && dataPattern.Get().MatchString(name))
+		return name != clusterdir.MergedDir && !(strings.HasPrefix(name, "zk-") && dataPattern.Get().MatchString(name))
 	})
-	if !slices.Contains(names, mergedDirName) {
+	if !slices.Contains(names, clusterdir.MergedDir) {
 		if len(names) < 2 {
 			return nil
 		}
@@ -73,7 +71,7 @@ func (c *Config) mergeServers(ctx context.Context) error {
 	}
 
 	for _, name := range names {
-		if name != mergedDirName {
+		if name != clusterdir.MergedDir {
 			if err := c.FS.Rename(filepath.Join(root, name), filepath.Join(root, "former-"+name)); err != nil {
 				return err
 			}
@@ -83,7 +81,7 @@ func (c *Config) mergeServers(ctx context.Context) error {
 		return err
 	}
 	c.Logger.Info("the cluster's ZooKeeper servers have become this node's server: their directories former-zk-* may be deleted", "directory", root)
-	return c.renameDir(filepath.Join(root, mergedDirName), c.Server.DataDir)
+	return c.renameDir(filepath.Join(root, clusterdir.MergedDir), c.Server.DataDir)
 }
 
 // renameDir renames a directory. Where directories cannot be synced, the next new file makes that durable.
@@ -94,7 +92,7 @@ func (c *Config) renameDir(from, to string) error {
 	return vfs.SyncDir(c.FS, filepath.Dir(to))
 }
 
-// snapshotServers runs the ensemble in root, and makes the directory mergedDirName of its state.
+// snapshotServers runs the ensemble in root, and makes the directory clusterdir.MergedDir of its state.
 func (c *Config) snapshotServers(ctx context.Context, root string, servers int) error {
 	ensemble, err := zk.StartEnsemble(ctx, zk.EnsembleConfig{Servers: servers, DataDir: root, FS: c.FS})
 	if err != nil {
@@ -105,14 +103,14 @@ func (c *Config) snapshotServers(ctx context.Context, root string, servers int) 
 	if err = errors.Join(err, ensemble.Shutdown(ctx)); err != nil {
 		return err
 	}
-	next := filepath.Join(root, mergingDirName)
+	next := filepath.Join(root, clusterdir.MergingDir)
 	if err := packfs.RemoveAll(c.FS, next); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	if _, err := zk.Restore(zk.Config{ID: 1, Servers: []zk.ServerSpec{{ID: 1, Peer: "localhost:0"}}, DataDir: next, FS: c.FS}, &state); err != nil {
 		return err
 	}
-	return c.renameDir(next, filepath.Join(root, mergedDirName))
+	return c.renameDir(next, filepath.Join(root, clusterdir.MergedDir))
 }
 
 // inOneDir reports whether the node's server and broker keep their files directly below its DataDir.

@@ -232,7 +232,7 @@ func (r *repair) findPartitions() (map[logdir.Key]partition.SalvageConfig, error
 				replaced[key] = true
 				r.Left = append(r.Left, fmt.Sprintf("%s: %s has the damaged files of an unfinished repair, and may have records that the replica lacks; "+
 					"the broker goes on with it: start it, and delete nothing", r.label(key), r.path(topicsDir, topic, name)))
-			} else if strings.Contains(name, logdir.KeptInfix) {
+			} else if logdir.IsKept(name) {
 				r.Left = append(r.Left, r.path(topicsDir, topic, name)+" was kept by a repair, and may be the last copy of some records; move it away once you have read it")
 			} else if ok && isPartition(r.disk, r.path(topicsDir, topic, name)) {
 				found[key] = partition.SalvageConfig{FS: r.disk}

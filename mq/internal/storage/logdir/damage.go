@@ -13,7 +13,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/base/litter"
 	"github.com/vivarium-go/vivarium/internal/storage/sweep"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/damagedlog"
@@ -40,6 +39,14 @@ const damagedSuffix = ".damaged"
 
 // KeptInfix stands between a partition's index and a time in the name of damaged files that have outlived their repair.
 const KeptInfix = ".kept-"
+
+// IsKept reports whether KeepDamaged may have made this name. A person's copy or archive of such files has another.
+func IsKept(name string) bool {
+	index, millis, _ := strings.Cut(name, KeptInfix)
+	_, indexErr := strconv.ParseUint(index, 10, 31)
+	_, millisErr := strconv.ParseInt(millis, 10, 64)
+	return indexErr == nil && millisErr == nil
+}
 
 // RepairAdvice returns the command that lists the directory's damage, and keeps what is intact.
 func (d *Dir) RepairAdvice() string { return "vivarium repair " + d.dir }
@@ -117,8 +124,8 @@ func (d *Dir) removeKept(topic zklayout.ID) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	for _, name := range litter.Without(names) {
-		if err == nil && strings.Contains(name, KeptInfix) {
+	for _, name := range names {
+		if err == nil && IsKept(name) {
 			err = d.removeQuarantine(d.name(topicsDir, topic.String(), name))
 		}
 	}

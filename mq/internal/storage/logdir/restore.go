@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"github.com/vivarium-go/vivarium/internal/base/litter"
+	"github.com/vivarium-go/vivarium/internal/storage/sweep"
 	"github.com/vivarium-go/vivarium/mq/internal/cluster/zklayout"
 	"github.com/vivarium-go/vivarium/mq/internal/storage/partition"
 	"github.com/vivarium-go/vivarium/wal"
@@ -76,7 +77,7 @@ func (r *Restoring) Commit() error { return vfs.Remove(r.d.fs, r.d.name(restorin
 func (r *Restoring) Discard() error {
 	d := r.d
 	names, err := d.fs.ReadDir(d.dir)
-	for _, name := range names {
+	for _, name := range litter.Without(names) { // a trash or lost+found may hold a person's files
 		if name != restoringFile {
 			err = errors.Join(err, RemoveAll(d.fs, d.name(name)))
 		}
@@ -84,7 +85,7 @@ func (r *Restoring) Discard() error {
 	if err = errors.Join(err, vfs.SyncDir(d.fs, d.dir)); err != nil {
 		return err
 	}
-	return RemoveAll(d.fs, d.dir)
+	return sweep.Dir(d.fs, d.dir, func(name string) bool { return name == restoringFile })
 }
 
 // RemoveAll removes a file, or a directory with all that is in it. A missing one is no error.

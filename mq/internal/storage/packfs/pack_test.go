@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/vivarium-go/vivarium/internal/storage/sweep"
 	"github.com/vivarium-go/vivarium/wal"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
@@ -247,4 +248,14 @@ func FuzzRecord(f *testing.F) {
 			require.True(t, bytes.Equal(whole, appendRecord(nil, name, second.mu.dirs[name].tree.snapshot()...)))
 		}
 	})
+}
+
+func TestSweptParentIsForgotten(t *testing.T) {
+	f := open(vfs.NewMem())
+	defer f.Close()
+	require.NoError(t, add(f, "root/topic/0"))
+	for _, dir := range []string{"root/topic/0", "root/topic"} {
+		require.NoError(t, sweep.Dir(f, dir, func(string) bool { return true }))
+	}
+	require.NotContains(t, f.mu.parents, "topic")
 }

@@ -28,8 +28,8 @@ func (d *directory) beginMeta() error {
 			return err
 		}
 	}
-	// Where this does nothing, names are stored in order, and the first sync of the log covers them.
-	if err := vfs.SyncDir(d.cfg.FS, d.cfg.Dir); err != nil {
+	// A topic that relaxes flush may never sync its log. Only these names then show that records may be lost (R9).
+	if err := vfs.SyncName(d.cfg.FS, d.path(metaFile)); err != nil {
 		return err
 	}
 	first := firstMeta(d.cfg.TopicID)

@@ -10,7 +10,6 @@ import (
 	"github.com/vivarium-go/vivarium/internal/storage/sweep"
 	"github.com/vivarium-go/vivarium/mq/internal/protocol/batch"
 	"github.com/vivarium-go/vivarium/wal"
-	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
 // noEpoch is the leader epoch before StartEpoch or Follow.
@@ -112,15 +111,14 @@ func (p *Partition) load() error {
 		return fmt.Errorf("%w: %x, not %x", ErrTopicID, m.topicID, p.store.cfg.TopicID)
 	}
 
-	if derived {
-		if err := p.store.storeMeta(m); err != nil && !vfs.Exhausted(err) {
+	if m.dirty {
+		if err := p.store.resumeDirty(m, derived); err != nil {
 			return err
 		}
 	}
 
 	p.store.found = true
 	p.store.meta, p.store.dirExists, p.unclean = m, true, m.dirty
-	p.store.dirty.Store(m.dirty)
 	p.store.erased.Store(m.erased)
 	if !m.dirty {
 		if st, err := p.Checkpoints.readState(stateFile); err == nil && st != nil && st.end == m.end {

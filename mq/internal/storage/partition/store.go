@@ -77,6 +77,26 @@ func (ls *logStore) markDirty() error {
 	return err
 }
 
+// resumeDirty makes a dirty meta file that Open has found durable, since appends will not write it again. The last
+// process may have died before it synced the file's name, and a crash would then bring back a clean one. derived is as
+// in readMetaFile.
+func (ls *logStore) resumeDirty(m meta, derived bool) (err error) {
+	if derived {
+		err = ls.storeMeta(m)
+	} else {
+		err = vfs.SyncName(ls.cfg.FS, ls.dir.path(metaFile))
+	}
+	if vfs.Exhausted(err) {
+		return nil // the log can be read, and prepareWrite stores the file before a change
+	}
+	if err != nil {
+		return err
+	}
+
+	ls.dirty.Store(true)
+	return nil
+}
+
 // createDir creates the directories of a partition that is about to take size bytes. The log's directory becomes
 // durable with the meta file, and so does a packed directory. The caller holds changeMu.
 func (ls *logStore) createDir(size int) error {

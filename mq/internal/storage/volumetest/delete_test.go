@@ -13,6 +13,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwait"
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/storage/logdir"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -59,6 +60,7 @@ func TestForeignFilesOutliveATopic(t *testing.T) {
 		b := startBus(t, disk, "data")
 		b.fill("orders", 2)
 		foreign := scatter(t, disk, topicsDir, "notes.txt")
+		foreign = append(foreign, scatter(t, disk, topicsDir, "0.kept-1.zip")...)
 
 		require.NoError(t, b.client.DeleteTopics(b.ctx, "orders"))
 		require.NoError(t, b.client.CreateTopic(b.ctx, mq.TopicSpec{Name: "orders", Partitions: 1}))
@@ -87,6 +89,18 @@ func TestRestoreBesideLitter(t *testing.T) {
 			require.Equal(t, restores, err == nil, "%s: %v", name, err)
 		}
 	})
+}
+
+func TestFailedRestoreSparesTheTrash(t *testing.T) {
+	disk := vfs.NewMem()
+	require.NoError(t, vfs.MakeDir(disk, "volume/.Trashes"))
+	require.NoError(t, vfs.WriteFile(disk, "volume/.Trashes/thesis", nil))
+
+	restoring, err := logdir.BeginRestore(disk, "volume", nil)
+	require.NoError(t, err)
+	require.NoError(t, restoring.Discard())
+	_, files := walk(disk, "volume")
+	require.Equal(t, []string{"volume/.Trashes/thesis"}, files)
 }
 
 func TestFailedRemovalIsRepeated(t *testing.T) {

@@ -9,11 +9,13 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/base/owner"
 	"github.com/vivarium-go/vivarium/internal/testtools/testlog"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/wal"
@@ -80,5 +82,34 @@ func TestWorldWritableRoot(t *testing.T) {
 				require.ErrorContains(t, start(t.Context(), root, log.Logger()), own+" is a link")
 			})
 		})
+	}
+}
+
+// A node takes the directory "united" for the result of an interrupted merge, and puts it in its server's place.
+func TestLinkAsAMergedServer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		root := t.TempDir()
+		require.NoError(t, os.Chmod(root, 0o777))
+		require.NoError(t, os.Symlink(t.TempDir(), filepath.Join(root, "united")))
+		require.ErrorContains(t, starters["node/zk-1"](t.Context(), root, slog.New(slog.DiscardHandler)), "united is a link")
+	})
+}
+
+func TestLitterKeepsItsOwner(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("only root gives files away")
+	}
+	root := t.TempDir()
+	require.NoError(t, os.Chown(root, 1, 1))
+	owners := map[string]uint32{"mq-1": 1, "lost+found": 0, "lost+found/#12": 0}
+	for name := range owners {
+		require.NoError(t, os.MkdirAll(filepath.Join(root, name), 0o700))
+	}
+
+	require.NoError(t, owner.Keep(vfs.OS, root)())
+	for name, want := range owners {
+		info, err := os.Stat(filepath.Join(root, name))
+		require.NoError(t, err)
+		require.Equal(t, want, info.Sys().(*syscall.Stat_t).Uid, name)
 	}
 }
