@@ -42,7 +42,7 @@ func (b *Broker) startQueues() *queueHost {
 	q.Service = queuehost.Start(b.ctx, queuehost.Config{
 		Self: b.cfg.BrokerID, Cluster: q, Logs: b.replicas, CatchUp: b.admin.AwaitGroupConfig, GroupsMax: b.cfg.GroupsMax,
 		Pace: memnet.Pace(b.cfg.Network), Clock: b.cfg.Clock,
-		SessionsMax: b.cfg.ShareSessionsMax, CacheBytesMax: b.cfg.QueuedRequestBytesMax, Logger: b.cfg.Logger, Alerts: b.cfg.Logger,
+		SessionsMax: b.cfg.ShareSessionsMax, CacheBytesMax: b.cfg.QueuedRequestBytesMax, Logger: b.cfg.Logger,
 	})
 	b.admin.GroupRefused = func(group string) { q.Refused(group, queueadmin.LimitGroups) }
 	return q

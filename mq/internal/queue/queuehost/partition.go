@@ -216,7 +216,7 @@ func (p *partition) storeResponded(resp share.Response) {
 	p.unlock()
 	p.notifySweeper()
 	for _, g := range givenUp {
-		p.s.cfg.Alerts.Warn("the broker gives up messages", "queue", p.group, "topic", p.topicName(), "partition", p.Index,
+		p.s.cfg.Logger.Warn("the broker gives up messages", "queue", p.group, "topic", p.topicName(), "partition", p.Index,
 			"messages", g.Records, "first offset", g.First, "reason", g.Reason)
 	}
 }

@@ -67,11 +67,8 @@ type Config struct {
 	// CacheBytesMax bounds the pages that are kept between fetches.
 	CacheBytesMax int64
 	Logger        *slog.Logger
-	// Alerts is told of messages that end without a handler's verdict, and of limits that hold a queue up. It writes
-	// even if the program has set no Logger.
-	Alerts *slog.Logger
-	Pace   *beat.Pace // nil outside of tests
-	Clock  *clock.Clock
+	Pace          *beat.Pace // nil outside of tests
+	Clock         *clock.Clock
 }
 
 // Service implements backend.Queues and backend.ShareStates. All methods are safe for concurrent use.

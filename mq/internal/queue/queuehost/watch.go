@@ -353,7 +353,7 @@ func (p *partition) finishRemoved(logStart int64) {
 	p.unlock()
 	if t := p.s.cfg.Cluster.Image().TopicByID(p.Topic); lost > 0 && t != nil {
 		p.s.lost.Add(lost)
-		p.s.cfg.Alerts.Error("retention or DeleteRecords has removed messages that a queue had not handled",
+		p.s.cfg.Logger.Error("retention or DeleteRecords has removed messages that a queue had not handled",
 			"queue", p.group, "topic", t.Name, "partition", p.Index, "messages", lost, "below offset", logStart)
 	}
 }
