@@ -3,7 +3,6 @@ package mqtest
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -118,10 +117,20 @@ func (c *Cluster) restartAfterTest(id int32) {
 		if !slices.Contains(c.IDs(), id) { // the test has removed it
 			return
 		}
-		if err := errors.Join(c.Cluster.Restart(ctx, id), c.Settle(ctx)); err != nil {
+		if err := c.Cluster.Restart(ctx, id); err != nil {
 			c.t.Errorf("mqtest: restart after the test: %v", err)
 		}
 	})
+}
+
+// awaitRecovery waits until the running brokers are healthy and in sync, and know one another.
+func (c *Cluster) awaitRecovery() error {
+	ctx, cancel := c.context()
+	defer cancel()
+	if err := c.Ready(ctx); err != nil {
+		return err
+	}
+	return c.Settle(ctx)
 }
 
 // Isolate cuts a broker off from the other brokers and the ensemble. Clients can still reach it.

@@ -27,16 +27,13 @@ func RealPorts() mq.ClusterConfig { return mq.ClusterConfig{Network: realPorts{}
 type kafkaDefaults struct{ mq.Network }
 
 // KafkaDefaults is the option of Start for tests that were written for Apache Kafka. As there, a topic is created at
-// its first use, and the first rebalance of a group waits 3 s for more members. The configuration may override both.
+// its first use, and the first rebalance of a group waits 3 s for more members. The configuration may set another
+// GroupInitialRebalanceDelay.
 func KafkaDefaults() mq.ClusterConfig { return mq.ClusterConfig{Network: kafkaDefaults{}} }
 
 func applyKafkaDefaults(c *mq.Config) {
-	if c.Properties["auto.create.topics.enable"] == "" {
-		c.AutoCreateTopicsEnable = true
-	}
-	if c.Properties["group.initial.rebalance.delay.ms"] == "" {
-		c.GroupInitialRebalanceDelay = cmp.Or(c.GroupInitialRebalanceDelay, 3*time.Second)
-	}
+	c.AutoCreateTopicsEnable = true
+	c.GroupInitialRebalanceDelay = cmp.Or(c.GroupInitialRebalanceDelay, 3*time.Second)
 }
 
 // options are what RealPorts, KafkaDefaults and MaxVersions ask for.

@@ -108,7 +108,7 @@ func needsGrace(cfg *mq.ClusterConfig) bool {
 // the time, so parallel tests should select requests by topics and groups of their own.
 func (c *Cluster) For(t testing.TB) *Cluster {
 	t.Helper()
-	undo, err := c.owner.Bind(t)
+	undo, err := c.owner.Bind(t, c.awaitRecovery)
 	if err != nil {
 		t.Fatalf("mqtest: For: %v", err)
 	}

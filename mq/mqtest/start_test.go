@@ -46,6 +46,38 @@ func TestSharedClusterIsWholeForTheNextTest(t *testing.T) {
 	require.ErrorContains(t, shared.Close(), "never hit")
 }
 
+func TestBrokersServeTheNextTestAtOnce(t *testing.T) {
+	for name, fault := range map[string]func(*mqtest.Cluster, int32){
+		"Isolate":  (*mqtest.Cluster).Isolate,
+		"HangDisk": (*mqtest.Cluster).HangDisk,
+		"FillDisk": (*mqtest.Cluster).FillDisk,
+		"Kill":     (*mqtest.Cluster).Kill,
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				parent := mqtest.Start(t)
+				parent.Produce("orders", "tea")
+				t.Cleanup(func() { // runs after the cleanup of For
+					require.NoError(t, parent.Health())
+					parent.CreateTopic("invoices", 1)
+					parent.WaitInSync("invoices", 0, 3)
+				})
+
+				fault(parent.For(t), 3)
+				testwait.Sleep(15 * time.Second)
+			})
+		})
+	}
+}
+
+func TestFaultOfAnotherTestFailsNoCleanup(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		parent := mqtest.Start(t)
+		parent.Isolate(1)
+		parent.For(t).Kill(2)
+	})
+}
+
 func TestSharedClusterLogsToItsTests(t *testing.T) {
 	output := failing.Output(t, func() {
 		shared, err := mqtest.StartShared(single)
@@ -95,7 +127,7 @@ func TestCloseLeavesNoGoroutine(t *testing.T) {
 	e := zktest.Start(t, zktest.RealPorts())
 	e.Put("/a", "b")
 	e.Connect()
-	require.NoError(t, e.Shutdown(t.Context()))
+	require.NoError(t, e.Close())
 
 	var left []stacks.Goroutine
 	testwait.Holds(30*time.Second, func() bool { // a goroutine returns a moment after it has signalled its end

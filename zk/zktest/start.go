@@ -108,27 +108,36 @@ func start(owner *inject.Owner, configs []zk.EnsembleConfig) (_ *Ensemble, err e
 // For returns the same ensemble for use by another test: a subtest, or any test after [StartShared]. Any goroutine may
 // call it.
 //
-// The result's methods fail t. What they start ends with t: clients, injected faults, kills, partitions and the faults
-// of disks. Znodes stay. A fault hits the clients of all tests that run at the time, so parallel tests should select
-// requests by paths of their own.
+// The result's methods fail t. What they start ends with t: clients, injected faults, kills, stops, partitions and the
+// faults of disks. Znodes stay. A fault hits the clients of all tests that run at the time, so parallel tests should
+// select requests by paths of their own.
 func (e *Ensemble) For(t testing.TB) *Ensemble {
 	t.Helper()
-	undo, err := e.owner.Bind(t)
+	undo, err := e.owner.Bind(t, e.awaitRecovery)
 	if err != nil {
 		t.Fatalf("zktest: For: %v", err)
 	}
 	return &Ensemble{Ensemble: e.Ensemble, Memory: e.Memory, Patience: e.Patience, t: t, undo: undo, common: e.common}
 }
 
-// Close and Shutdown have value receivers, like the promoted methods that they hide.
+// awaitRecovery waits until the running servers serve clients.
+func (e *Ensemble) awaitRecovery() error {
+	ctx, cancel := e.context()
+	defer cancel()
+	return e.Ready(ctx)
+}
+
+// Close and Stop have value receivers, like the promoted methods that they hide.
 
 // Close ends the ensemble abruptly, with its ports and the clients of Connect, so that no goroutine is left. The end of
-// the test that has called Start does the same. It may be called again.
+// the test that has called Start does the same. It may be called again. Shutdown ends only the servers, which Restart
+// can start again.
 func (e Ensemble) Close() error { return errors.Join(e.Ensemble.Close(), e.owner.Close()) }
 
-// Shutdown is Close, but ends the servers gracefully.
-func (e Ensemble) Shutdown(ctx context.Context) error {
-	return errors.Join(e.Ensemble.Shutdown(ctx), e.owner.Close())
+// Stop shuts a server down gracefully.
+func (e Ensemble) Stop(ctx context.Context, id int64) error {
+	e.restartAfterTest(id)
+	return e.Ensemble.Stop(ctx, id)
 }
 
 // CheckClosed fails the test if it starts an ensemble or a server by itself and leaves that running. The error names

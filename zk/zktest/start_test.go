@@ -65,3 +65,32 @@ func TestGraceExcusesSilenceUntilAFault(t *testing.T) {
 		require.Error(t, connected.Err())
 	})
 }
+
+func TestStoppedServerIsBackForTheNextTest(t *testing.T) {
+	e := zktest.Start(t, zk.EnsembleConfig{Servers: 1})
+	t.Run("stop", func(t *testing.T) { require.NoError(t, e.For(t).Stop(t.Context(), 1)) })
+	require.NoError(t, e.Server(1).Err())
+}
+
+func TestIsolatedServerServesTheNextTest(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		parent := zktest.Start(t)
+		t.Cleanup(func() { require.NoError(t, parent.Health()) }) // runs after the cleanup of For
+
+		parent.For(t).Isolate(1)
+		testwait.Sleep(20 * time.Second)
+		require.Error(t, parent.Health())
+	})
+}
+
+func TestSessionOutlivesShutdownAndRestart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := zktest.Start(t, zk.EnsembleConfig{Servers: 1})
+		client := e.Connect()
+		require.NoError(t, e.Shutdown(t.Context()))
+		e.Restart(1)
+
+		testwait.Sleep(2 * time.Second)
+		require.NoError(t, client.Sync(t.Context(), "/"))
+	})
+}

@@ -89,7 +89,10 @@ func (o *Owner) Prepare(n *memnet.Network, realPorts bool) error {
 
 // Bind lets another test use the servers, and returns where that test notes how to undo its faults. If the servers are
 // TestMain's, the test gets their log, and the last of the tests that run at one time heals the network.
-func (o *Owner) Bind(t testing.TB) (*Undo, error) {
+//
+// Once the faults have ended, awaitRecovery waits for the servers, so that the next test can use them at once. Its
+// error fails no test, since the cause may be a fault of a parent or of a parallel test.
+func (o *Owner) Bind(t testing.TB, awaitRecovery func() error) (*Undo, error) {
 	if stacks.Current().Bubble != o.bubble {
 		return nil, errors.New("the test and the servers are not in the same synctest bubble: call Start inside it")
 	}
@@ -101,13 +104,19 @@ func (o *Owner) Bind(t testing.TB) (*Undo, error) {
 	o.bound.Add(1)
 	t.Cleanup(func() {
 		last := o.bound.Add(-1) == 0
-		if o.closed.Load() {
+		healsNetwork := last && o.main != nil
+		hasWork := healsNetwork || !undo.isEmpty()
+		if o.closed.Load() || !hasWork {
 			return
 		}
-		if last && o.main != nil {
+
+		if healsNetwork {
 			o.network.Heal()
 		}
 		undo.run()
+		if err := awaitRecovery(); err != nil {
+			t.Logf("the servers have not recovered for the next test: %v", err)
+		}
 	})
 	return undo, nil
 }

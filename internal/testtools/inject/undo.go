@@ -23,6 +23,8 @@ func (u *Undo) Restart(fn func()) {
 	}
 }
 
+func (u *Undo) isEmpty() bool { return u.heals.isEmpty() && u.restarts.isEmpty() }
+
 func (u *Undo) run() {
 	u.heals.run()
 
@@ -43,6 +45,12 @@ func (c *cleanups) add(fn func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.stack = append(c.stack, fn)
+}
+
+func (c *cleanups) isEmpty() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return len(c.stack) == 0
 }
 
 func (c *cleanups) take() []func() {
