@@ -14,6 +14,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/internal/security/secret"
 	"github.com/vivarium-go/vivarium/internal/storage/clusterdir"
+	"github.com/vivarium-go/vivarium/internal/storage/opendir"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/datadir"
 )
@@ -192,6 +193,7 @@ func memberConfig(addr address.Address, log *slog.Logger) (Config, error) {
 	if err != nil {
 		return Config{}, err
 	}
+	opendir.Warn(vfs.OS, addr.Dir, loglimit.OrDefault(log))
 
 	cfg := Config{
 		ID: int64(member.ID), DataDir: serverDir(addr.Dir, member.ID), PeerTLS: member.TLS, Logger: log,

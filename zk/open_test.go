@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"path/filepath"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -79,6 +80,8 @@ func TestOpenGrowsFromADirectoryToThreeClosedMembers(t *testing.T) {
 	for range 2 {
 		require.ErrorIs(t, <-errs, context.DeadlineExceeded, "two empty members wait for the first")
 	}
+	_, err := zk.Open(ctx, strings.Replace(member(2), "id=2", "id=3", 1))
+	require.ErrorContains(t, err, "only waited")
 
 	members := openAll(t, cfg, member(1), member(2), member(3))
 	for _, port := range p[:2] {
@@ -92,6 +95,8 @@ func TestOpenGrowsFromADirectoryToThreeClosedMembers(t *testing.T) {
 	require.NoError(t, err)
 	require.ElementsMatch(t, []string{"0", "1", "2"}, names)
 
+	_, err = zk.Open(ctx, strings.Replace(member(1), "id=1", "id=3", 1))
+	require.ErrorContains(t, err, "has the data of node 1")
 	for address, want := range map[string]string{
 		"file:" + first:           "one member of several",
 		"file:" + first + "/zk-1": "directory of one server",

@@ -13,6 +13,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/loopback"
 	"github.com/vivarium-go/vivarium/internal/security/secret"
 	"github.com/vivarium-go/vivarium/internal/storage/clusterdir"
+	"github.com/vivarium-go/vivarium/internal/storage/opendir"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -33,6 +34,9 @@ func (a Address) Member() (Member, error) {
 	if err != nil {
 		return Member{}, err
 	}
+	if err := opendir.Check(vfs.OS, a.Dir, a.isOwnName); err != nil {
+		return Member{}, err
+	}
 	if err := a.checkDir(id); err != nil {
 		return Member{}, err
 	}
@@ -50,6 +54,11 @@ func (a Address) Member() (Member, error) {
 		return Member{}, err
 	}
 	return Member{ID: id, Listen: cmp.Or(a.Node.Listen, own.listenHost()), TLS: secure}, nil
+}
+
+// isOwnName reports whether the node would trust a file of this name in its directory.
+func (a Address) isOwnName(name string) bool {
+	return clusterdir.IsOwnName(name) || (name == ownSecretFile && a.SecretFile == "")
 }
 
 // ownID returns ID, or else the place of the one entry that has the machine's host name.
@@ -101,7 +110,7 @@ func (h Host) listenHost() string {
 // checkDir refuses the directory of another node, and that of one node among several if the address lists no others.
 func (a Address) checkDir(id int) error {
 	names := clusterdir.Names(vfs.OS, a.Dir)
-	_, servers := clusterdir.Members(names)
+	brokers, servers := clusterdir.Members(names)
 	if servers == 0 {
 		return nil
 	}
@@ -114,9 +123,25 @@ func (a Address) checkDir(id int) error {
 	if hasPeers && len(a.Node.Hosts) == 1 {
 		return fmt.Errorf("%s belongs to node %d of several: write hosts= with all nodes, and secret-file=", a.Dir, owner)
 	}
+
+	serverDir := filepath.Join(a.Dir, fmt.Sprint("zk-", owner))
+	if owner != id && brokers == 0 && servers == 1 && hasOnlyWaited(serverDir) {
+		return fmt.Errorf("%s is left from a start as node %d (id=%[2]d) that only waited for the others: "+
+			"to make this machine node %d, move it away", serverDir, owner, id)
+	}
 	if owner != id {
 		return fmt.Errorf("%s has the data of node %d, and the address makes this machine node %d: list this machine at place %[2]d "+
 			"among the hosts on every node (id=%[2]d), or name an empty directory", a.Dir, owner, id)
 	}
 	return nil
+}
+
+// hasOnlyWaited reports whether a server's directory has neither the epochs that a leader gives it, nor a snapshot. It
+// only chooses the words of an error.
+func hasOnlyWaited(serverDir string) bool {
+	names, err := vfs.OS.ReadDir(serverDir)
+	isHistory := func(name string) bool {
+		return name == "epochs" || strings.HasPrefix(name, "snapshot.")
+	}
+	return err == nil && !slices.ContainsFunc(names, isHistory)
 }

@@ -75,14 +75,16 @@ func (h Host) String() string {
 	return strings.Join(parts, ":")
 }
 
+var optionPattern = lazy.Regexp{Expr: `hosts=|secret-file=|&(id|listen|port)=`}
+
 // readNode reads what follows "node:", for a node with that many ports.
 func (a *Address) readNode(text string, ports int) (err error) {
 	dir, query, _ := strings.Cut(text, "?")
-	a.Dir, err = parseDir("node:", dir)
+	a.Dir, err = parseDir("node:", strings.TrimRight(dir, " \t\r\n")) // a folded line of YAML leaves a blank
 	if err != nil {
 		return err
 	}
-	if strings.Contains(dir, "hosts=") || strings.Contains(dir, "secret-file=") { // each machine would run alone
+	if optionPattern.Get().MatchString(dir) { // the node would start empty, in another directory
 		return errors.New("write ? between the directory and the options")
 	}
 

@@ -3,6 +3,7 @@ package address
 import (
 	"os"
 	"path/filepath"
+	"runtime"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -14,6 +15,7 @@ func TestNodeAndZookeeperForms(t *testing.T) {
 	for text, want := range map[string]Address{
 		"node:d":                {Dir: "d", Node: &Node{ID: 1, Hosts: []Host{{Name: "127.0.0.1"}}}},
 		"node:///d?port=7:8":    {Dir: "/d", Node: &Node{ID: 1, Hosts: []Host{{"127.0.0.1", []int{7, 8}}}}},
+		"node:d ?id=1":          {Dir: "d", Node: &Node{ID: 1, Hosts: []Host{{Name: "127.0.0.1"}}}},
 		"zk://a:1,b/x/y/":       {Seeds: []string{"a:1", "b"}, Chroot: "/x/y"},
 		"zk://a?secret-file=/s": {Seeds: []string{"a"}, SecretFile: "/s"},
 		"node:d?hosts=a,-,[::1]:7&id=3&listen=::&secret-file=s": {
@@ -32,6 +34,8 @@ func TestNodeErrors(t *testing.T) {
 	for text, want := range map[string]string{
 		"node:?hosts=a":                 "directory is missing",
 		"node:d&hosts=a,b,c":            "write ?",
+		"node:d&port=9093":              "write ?",
+		"node:d&id=2?hosts=a,b":         "write ?",
 		"node:d?hosts=a":                "needs secret-file",
 		"node:d?secret-file=":           "exactly one value",
 		"node:d?id=2":                   `need "hosts"`,
@@ -85,6 +89,51 @@ func TestDirectoryOfAnotherNode(t *testing.T) {
 		require.ErrorContains(t, err, want)
 	}
 	require.NoFileExists(t, filepath.Join(dir, ownSecretFile))
+}
+
+func TestPlantedFilesInAWorldWritableDirectory(t *testing.T) {
+	if runtime.GOOS == "windows" {
+		t.Skip("a mode does not say who may write")
+	}
+	known := filepath.Join(t.TempDir(), "known")
+	require.NoError(t, secret.Keep(known))
+
+	for name, plant := range map[string]func(string) error{
+		ownSecretFile: func(path string) error { return os.Link(known, path) },
+		"zk-1":        func(path string) error { return os.Symlink(t.TempDir(), path) },
+	} {
+		dir := t.TempDir()
+		require.NoError(t, os.Chmod(dir, 0o777))
+		require.NoError(t, plant(filepath.Join(dir, name)))
+		a, err := ZK.Parse("node:" + dir)
+		require.NoError(t, err)
+		_, err = a.Member()
+		require.ErrorContains(t, err, "every user may write", name)
+
+		require.NoError(t, os.Remove(filepath.Join(dir, name)))
+		for range 2 {
+			_, err = a.Member()
+			require.NoError(t, err)
+		}
+	}
+}
+
+// After the hosts were reordered, two machines have a zk-1. The errors must tell which of them has the data.
+func TestDirectoryOfANodeThatOnlyWaited(t *testing.T) {
+	for name, want := range map[string]string{
+		"zk-1/myid":       "only waited",
+		"zk-1/epochs":     "has the data",
+		"zk-1/snapshot.1": "has the data",
+		"mq-1":            "has the data",
+	} {
+		dir := t.TempDir()
+		require.NoError(t, os.MkdirAll(filepath.Join(dir, "zk-1", "log"), 0o700))
+		require.NoError(t, os.WriteFile(filepath.Join(dir, name), nil, 0o600))
+		a, err := MQ.Parse("node:" + dir + "?hosts=b,a,c&id=2&secret-file=s")
+		require.NoError(t, err)
+		_, err = a.Member()
+		require.ErrorContains(t, err, want, name)
+	}
 }
 
 // No accepted address opens a port beyond loopback without a given secret, or has an id outside its hosts.

@@ -89,7 +89,7 @@ var layers = map[string][]string{
 
 	"mq/crashtest": {"mq", "mq/mqtest", "zk", "internal/base/memnet", "internal/base/goid", "internal/base/retry", "internal/testtools"},
 
-	"internal/address":              {"internal/base", "internal/security/secret", "internal/storage/clusterdir", "wal/vfs"},
+	"internal/address":              {"internal/base", "internal/security/secret", "internal/storage/clusterdir", "internal/storage/opendir", "wal/vfs"},
 	"mq/internal/client/fetchlimit": {},
 
 	"mq/periodic": {"internal/base/slowclock", "mq", "internal/base/retry"},
@@ -160,7 +160,7 @@ var layers = map[string][]string{
 	"mq/internal/queue/queueadmin": {"mq/internal/protocol/kerr", "mq/internal/queue/share", "mq/internal/protocol/wire"},
 	"mq/internal/queue/queuehost":  {"mq/internal/cluster/acl", "mq/internal/protocol/relay", "internal/base/intervals", "internal/mqtt/filter", "internal/base/clock", "internal/base/timer", "internal/base/hashtrie", "internal/base/beat", "mq/internal/queue/queueadmin", "internal/base/retry", "mq/internal/api/backend", "mq/internal/protocol/wire", "mq/internal/protocol/batch", "mq/internal/protocol/codec", "mq/internal/coordinator", "mq/internal/coordinator/fsm", "mq/internal/queue/delay", "mq/internal/coordinator/classicgroup", "mq/internal/protocol/kerr", "mq/internal/cluster/zklayout", "mq/internal/cluster/metadata", "mq/internal/queue/share", "internal/base/retry"},
 
-	"internal/cli/command":  {"internal/base/escape", "internal/cli/cmdline", "internal/cli/daemon", "internal/cli/kafkacli", "internal/cli/mqttcli", "internal/cli/nodecli", "internal/cli/queuecli", "internal/cli/walcli", "internal/cli/zkcli", "zk"},
+	"internal/cli/command":  {"internal/security/secret", "internal/base/escape", "internal/cli/cmdline", "internal/cli/daemon", "internal/cli/kafkacli", "internal/cli/mqttcli", "internal/cli/nodecli", "internal/cli/queuecli", "internal/cli/walcli", "internal/cli/zkcli", "zk"},
 	"internal/cli/cmdline":  {"internal/base/properties", "mq", "zk"},
 	"internal/cli/daemon":   {"internal/storage", "internal/cli/cmdline", "internal/cli/gatewayfile", "internal/cli/mqttcli", "internal/base/descriptors", "internal/storage/clusterdir", "wal/vfs", "mq", "mq/amqp", "mq/console", "mq/mqtt", "mq/stomp", "wal/vfs", "zk", "internal/security/jaas", "internal/cli/wsport"},
 	"internal/cli/kafkacli": {"internal/cli/cmdline", "mq/backup", "internal/cli/transfer", "internal/base/placement", "internal/base/properties", "internal/base/retry", "mq", "wal", "zk", "internal/base/escape"},

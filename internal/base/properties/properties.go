@@ -19,6 +19,9 @@ type Property struct {
 	continuations []string // its continuation lines
 }
 
+// SecretPrefix begins a cluster's secret. Parse refuses such a line, since its callers quote unknown keys.
+const SecretPrefix = "vivarium_secret_v1_"
+
 // Parse reads Java's properties syntax from a text that Decode returned: comments that start with # or !, keys that end
 // at the first unescaped =, : or blank, lines continued by a backslash, and the escapes \t \n \r \f and \uXXXX. It
 // returns all entries in order, repeated keys included. The error is an *Error.
@@ -31,6 +34,10 @@ func Parse(text string) ([]Property, error) {
 		if line == "" || line[0] == '#' || line[0] == '!' {
 			continue
 		}
+		if strings.HasPrefix(line, SecretPrefix) {
+			return nil, &Error{Line: p.Line, Err: errors.New("is a cluster's secret, not a property: name its file with -secret-file")}
+		}
+
 		var logical strings.Builder
 		for continues(line) && i+1 < len(lines) {
 			logical.WriteString(line[:len(line)-1])

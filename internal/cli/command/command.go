@@ -19,6 +19,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/cli/cmdline"
 	"github.com/vivarium-go/vivarium/internal/cli/daemon"
 	"github.com/vivarium-go/vivarium/internal/cli/kafkacli"
+	"github.com/vivarium-go/vivarium/internal/security/secret"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -51,6 +52,9 @@ func dispatch(ctx context.Context, args []string, stdout, stderr io.Writer) erro
 	if len(args) == 0 {
 		fmt.Fprint(stderr, overview())
 		return cmdline.ExitCode(2)
+	}
+	if slices.ContainsFunc(args, secret.AppearsIn) { // errors quote arguments
+		return fmt.Errorf("%w: an argument has a secret in it: save that in a file, and write -secret-file FILE", cmdline.ErrUsage)
 	}
 
 	name, args := args[0], args[1:]

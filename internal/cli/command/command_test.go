@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/security/secret"
 )
 
 func TestWrongUse(t *testing.T) {
@@ -40,5 +42,19 @@ func TestEveryCommandThatConnectsTakesASecret(t *testing.T) {
 				require.Contains(t, help, "-secret-file", c.name)
 			}
 		}
+	}
+}
+
+func TestMisplacedSecretsAreRefusedAndNotPrinted(t *testing.T) {
+	for _, args := range [][]string{
+		{"status", "-secret-file", secret.New(), secret.New()}, // as from $(cat FILE)
+		{"topics", "--command-config", secret.New()},
+		{"topics", "--secret-file", ""},
+		{"copy", "--to-secret-file="},
+	} {
+		var out bytes.Buffer
+		require.NotZero(t, Run(t.Context(), args, &out, &out))
+		require.Regexp(t, "save that in a file|secret-file needs a value", out.String())
+		require.False(t, secret.AppearsIn(out.String()))
 	}
 }

@@ -95,6 +95,9 @@ func parseFlags(table []flag, args []string) (*flags, error) {
 			value = next()
 		}
 
+		if value == "" && strings.HasSuffix(name, "secret-file") { // a variable that is not set must not turn TLS off
+			return nil, usagef("%s needs a value", typed)
+		}
 		if err := f.add(d, typed, value); err != nil {
 			return nil, err
 		}

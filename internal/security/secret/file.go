@@ -10,11 +10,12 @@ import (
 	"path/filepath"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/base/litter"
 	"github.com/vivarium-go/vivarium/internal/base/properties"
 )
 
 const (
-	prefix       = "vivarium_secret_v1_"
+	prefix       = properties.SecretPrefix
 	secretBytes  = 32
 	fileBytesMax = 16 << 10
 )
@@ -55,19 +56,18 @@ func read(name string) ([][]byte, error) {
 	return secrets, nil
 }
 
-// parse reads one secret from each line that is not blank. Its errors quote nothing of the text.
+// parse reads a text that has only secrets and white space. Its errors quote nothing of the text.
 func parse(text string) (secrets [][]byte, _ error) {
 	for i, line := range strings.Split(text, "\n") {
-		line = strings.TrimSpace(line)
-		if line == "" {
-			continue
+		// Appending to a file that lacks its last line end puts two secrets on one line.
+		for word := range strings.FieldsSeq(strings.ReplaceAll(line, prefix, " "+prefix)) {
+			digits, hasPrefix := strings.CutPrefix(word, prefix)
+			secret, err := hex.DecodeString(digits)
+			if !hasPrefix || err != nil || len(secret) != secretBytes {
+				return nil, fmt.Errorf("line %d is no secret, and a password will not do", i+1)
+			}
+			secrets = append(secrets, secret)
 		}
-		digits, hasPrefix := strings.CutPrefix(line, prefix)
-		secret, err := hex.DecodeString(digits)
-		if !hasPrefix || err != nil || len(secret) != secretBytes {
-			return nil, fmt.Errorf("line %d is no secret, and a password will not do", i+1)
-		}
-		secrets = append(secrets, secret)
 	}
 
 	if len(secrets) == 0 {
@@ -76,7 +76,8 @@ func parse(text string) (secrets [][]byte, _ error) {
 	return secrets, nil
 }
 
-// Keep writes a new secret to the file, unless the file exists. Afterwards only its owner may read the file.
+// Keep writes a new secret to the file, unless the file exists. Afterwards only its owner may read the file,
+// if its volume keeps modes.
 func Keep(name string) error {
 	info, err := os.Lstat(name)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -89,10 +90,26 @@ func Keep(name string) error {
 	if !info.Mode().IsRegular() {
 		return fmt.Errorf("%s is not a regular file: to use a secret from elsewhere, write secret-file=FILE", name)
 	}
-	if info.Mode().Perm()&0o077 != 0 { // a copy of the directory, or Kubernetes' fsGroup, has opened it
-		return os.Chmod(name, 0o600)
+	if isPrivate(info) || !keepsModes(filepath.Dir(name)) {
+		return nil
 	}
-	return nil
+	return os.Chmod(name, 0o600) // a copy of the directory, or Kubernetes' fsGroup, has opened it
+}
+
+func isPrivate(info fs.FileInfo) bool { return info.Mode().Perm()&0o077 == 0 }
+
+// keepsModes returns false if a new private file in dir shows as open to others, as on exFAT. Such a volume may refuse
+// chmod, and its data is as open as the secret.
+func keepsModes(dir string) bool {
+	probe, err := os.CreateTemp(dir, litter.ProbePrefix)
+	if err != nil {
+		return true
+	}
+	defer os.Remove(probe.Name())
+	defer probe.Close()
+
+	info, err := probe.Stat()
+	return err != nil || isPrivate(info)
 }
 
 // create writes the file whole or not at all. If two processes create it at once, the first secret stays.

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/base/properties"
 )
 
 func save(t *testing.T, text string) string {
@@ -110,7 +112,7 @@ func TestFiles(t *testing.T) {
 	digits := line[len(prefix):]
 	names := []string{"", line, t.TempDir()}
 	for _, text := range []string{
-		"", "\n", digits, line[:len(line)-2], line + "00", line + line, line + "\nhunter2", strings.Repeat(line+"\n", 1000),
+		"", "\n", digits, line[:len(line)-2], line + "00", line + prefix, "x" + line, line + "\nhunter2", strings.Repeat(line+"\n", 1000),
 	} {
 		names = append(names, save(t, text))
 	}
@@ -120,6 +122,23 @@ func TestFiles(t *testing.T) {
 		require.NotContains(t, err.Error(), digits[:16])
 		require.NotContains(t, err.Error(), "hunter2")
 	}
+}
+
+func TestAppendingToAFileWithoutALastLineEnd(t *testing.T) {
+	old, fresh := New(), New()
+	want, err := parse(old + "\n" + fresh)
+	require.NoError(t, err)
+	for _, text := range []string{old + fresh + "\n", "\ufeff" + old + "\ufeff" + fresh, old + " " + fresh} {
+		got, err := read(save(t, text))
+		require.NoError(t, err)
+		require.Equal(t, want, got)
+	}
+}
+
+func TestSecretIsNotTakenForAnUnknownProperty(t *testing.T) {
+	_, err := properties.Parse("\n" + New())
+	require.ErrorContains(t, err, "secret-file")
+	require.False(t, AppearsIn(err.Error()))
 }
 
 func TestKeep(t *testing.T) {
