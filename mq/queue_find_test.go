@@ -119,14 +119,15 @@ func TestCancelledHandlerKeepsItsKeyUntilItReturns(t *testing.T) {
 		cfg := QueueConfig{OrderByKey: true, Concurrency: 3, LockDuration: 10 * time.Second}
 		q := t.queue(cfg)
 		require.NoError(t, q.Send(t.ctx, keyedJob("first", "a"), keyedJob("second", "a"), keyedJob("beside", "b")))
-		release := make(chan struct{})
+		held, release := context.WithCancel(t.ctx)
 		causes := make(chan string, 4)
 		receiver := t.start(cfg, func(m *Message) error {
-			<-release
+			<-held.Done()
 			causes <- fmt.Sprint(m.ID, " ", context.Cause(m.Context()))
 			return m.Context().Err()
 		})
 		defer receiver.stop()
+		defer release()
 
 		t.changed(1)(q.Cancel(t.ctx, "first"))
 		t.killLeader("orders")
@@ -134,7 +135,7 @@ func TestCancelledHandlerKeepsItsKeyUntilItReturns(t *testing.T) {
 		t.changed(0)(q.Cancel(t.ctx, "first"))
 		require.Equal(t, []string{"cancelled", "blocked", "running"}, []string{t.states(q, "first"), t.states(q, "second"), t.states(q, "beside")})
 
-		close(release)
+		release()
 		t.elapse(5 * time.Second)
 		require.Len(t, causes, 3)
 		require.ElementsMatch(t, []string{"first " + ErrCancelled.Error(), "second <nil>", "beside <nil>"}, []string{<-causes, <-causes, <-causes})
