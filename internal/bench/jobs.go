@@ -1,0 +1,234 @@
+package bench
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+const (
+	jobBytes    = 200
+	jobHandlers = 16
+)
+
+// jobRows measure the README's first program: senders wait for each job, while handlers that do nothing are running.
+func jobRows() []Row {
+	bare := Subject{Name: "a bare write and sync", Role: Ceiling, Start: startBareSyncs}
+	return []Row{
+		{Name: "jobs/senders-1", Title: "jobs on disk from one sender", Unit: "jobs/s", Subjects: append(jobLoad{senders: 1}.subjects(), bare)},
+		{Name: "jobs/senders-64", Title: "jobs on disk from 64 senders", Unit: "jobs/s", Subjects: jobLoad{senders: 64}.subjects()},
+		{
+			Name: "jobs/p99-64", Title: "from one of 64 senders to the handler, p99", Unit: "µs",
+			Lower: true, Subjects: jobLoad{senders: 64, p99: true}.subjects(),
+		},
+	}
+}
+
+// jobQueue is a queue on disk whose handlers are running.
+type jobQueue struct {
+	send  func(ctx context.Context, job []byte) error
+	close func() error
+}
+
+// openJobQueue starts a jobQueue on an empty directory.
+type openJobQueue func(ctx context.Context, env *Env, handle func(job []byte)) (*jobQueue, error)
+
+// jobLoad is a workload. Its figure is the rate until the last job is handled, or the p99 of the jobs' delays.
+type jobLoad struct {
+	senders int
+	p99     bool
+}
+
+func (l jobLoad) subjects() []Subject {
+	return []Subject{
+		{Name: "vivarium", Role: Ours, Start: l.start(openOurJobs)},
+		{Name: "JetStream synced", Role: Peer, Start: l.start(openJetStreamJobs(true))},
+		{Name: "JetStream not synced", Role: Peer, Start: l.start(openJetStreamJobs(false))},
+		{Name: "River on SQLite", Role: Peer, Start: l.start(openRiverJobs)},
+	}
+}
+
+func (l jobLoad) start(open openJobQueue) func(context.Context, *Env) (*Bench, error) {
+	return func(ctx context.Context, env *Env) (*Bench, error) {
+		delays := &jobDelays{template: payload(jobBytes), began: time.Now(), handled: make(chan struct{}, 1)}
+		queue, err := open(ctx, env, delays.handle)
+		if err != nil {
+			return nil, err
+		}
+
+		// The first job creates files and waits for the receiver, so it is not measured.
+		if err := queue.send(ctx, delays.newJob()); err != nil {
+			return nil, errors.Join(err, queue.close())
+		}
+		if _, err := delays.take(ctx); err != nil {
+			return nil, errors.Join(err, queue.close())
+		}
+		return &Bench{Close: queue.close, Run: func(ctx context.Context) (float64, error) { return l.run(ctx, env, queue, delays) }}, nil
+	}
+}
+
+func (l jobLoad) run(ctx context.Context, env *Env, queue *jobQueue, delays *jobDelays) (float64, error) {
+	seconds := env.stopwatch()
+	_, err := together(ctx, env, l.senders, func(ctx context.Context, _, _ int) error { return queue.send(ctx, delays.newJob()) })
+	if err != nil {
+		return 0, err
+	}
+	all, err := delays.take(ctx)
+	if err != nil {
+		return 0, err
+	}
+
+	if !l.p99 {
+		return float64(len(all)) / seconds(), nil
+	}
+	slices.Sort(all)
+	return micros(all[len(all)*99/100]), nil
+}
+
+// jobDelays collects the times from the call of send to the handler. Each job carries the time of its sending.
+type jobDelays struct {
+	template []byte
+	began    time.Time
+	pending  atomic.Int64
+	handled  chan struct{}
+
+	mu     sync.Mutex
+	delays []time.Duration
+}
+
+func (d *jobDelays) newJob() []byte {
+	d.pending.Add(1)
+	job := slices.Clone(d.template)
+	binary.BigEndian.PutUint64(job, uint64(time.Since(d.began)))
+	return job
+}
+
+func (d *jobDelays) handle(job []byte) {
+	delay := time.Since(d.began) - time.Duration(binary.BigEndian.Uint64(job))
+	d.mu.Lock()
+	d.delays = append(d.delays, delay)
+	d.mu.Unlock()
+	if d.pending.Add(-1) == 0 {
+		wake.Up(d.handled)
+	}
+}
+
+// take waits until all jobs are handled, and returns the delays since its last call.
+func (d *jobDelays) take(ctx context.Context) ([]time.Duration, error) {
+	for d.pending.Load() > 0 {
+		if !wake.Wait(ctx, d.handled) {
+			return nil, fmt.Errorf("%d jobs are not handled: %w", d.pending.Load(), ctx.Err())
+		}
+	}
+
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	all := d.delays
+	d.delays = nil
+	return all, nil
+}
+
+func startBareSyncs(_ context.Context, env *Env) (*Bench, error) {
+	dir, remove, err := env.TempDir()
+	if err != nil {
+		return nil, err
+	}
+	log, err := openRaw(dir, walOptions{durable: true})
+	if err != nil {
+		return nil, errors.Join(err, remove())
+	}
+
+	job := payload(jobBytes)
+	return &Bench{
+		Run: func(ctx context.Context) (float64, error) {
+			return together(ctx, env, 1, func(context.Context, int, int) error { return log.Put(job) })
+		},
+		Close: func() error { return errors.Join(log.Close(), remove()) },
+	}, nil
+}
+
+func openOurJobs(ctx context.Context, env *Env, handle func([]byte)) (*jobQueue, error) {
+	dir, remove, err := env.TempDir()
+	if err != nil {
+		return nil, err
+	}
+	client, err := mq.Open(ctx, "file:"+dir)
+	if err != nil {
+		return nil, errors.Join(err, remove())
+	}
+	cfg := mq.JobQueue(mqTopic)
+	cfg.Concurrency = jobHandlers
+	jobs, err := client.NewQueue(cfg)
+	if err != nil {
+		return nil, errors.Join(err, client.Close(), remove())
+	}
+
+	ctx, stop := context.WithCancel(ctx)
+	received := make(chan error, 1)
+	go func() {
+		received <- jobs.Receive(ctx, func(_ context.Context, m *mq.Message) error {
+			handle(m.Value)
+			return nil
+		})
+	}()
+	return &jobQueue{
+		send: func(ctx context.Context, job []byte) error { return jobs.Send(ctx, &mq.Message{Value: job}) },
+		close: func() error {
+			stop()
+			return errors.Join(<-received, client.Close(), remove())
+		},
+	}, nil
+}
+
+func openJetStreamJobs(synced bool) openJobQueue {
+	return func(ctx context.Context, env *Env, handle func([]byte)) (*jobQueue, error) {
+		servers, err := startNATS(natsOf{servers: 1, inProcess: true, noPort: true, disk: true, fsync: synced, workQueue: true})(ctx, env)
+		if err != nil {
+			return nil, err
+		}
+		bus := &natsBus{natsServers: servers.(*natsServers)}
+		bus.conn, bus.js, err = bus.connect()
+		if err != nil {
+			return nil, errors.Join(err, servers.Close())
+		}
+		consumer, err := bus.fill(ctx, 0)
+		if err != nil {
+			return nil, errors.Join(err, bus.Close())
+		}
+
+		var handlers sync.WaitGroup
+		ctx, stop := context.WithCancel(ctx)
+		closeAll := func() error {
+			stop()
+			handlers.Wait()
+			return bus.Close()
+		}
+		receiver, err := consumer.Consume(drain{workers: jobHandlers}.spread(ctx, &handlers, func(m jetstream.Msg) {
+			handle(m.Data())
+			_ = m.Ack() // the job would only come again
+		}))
+		if err != nil {
+			return nil, errors.Join(err, closeAll())
+		}
+		return &jobQueue{
+			send: func(ctx context.Context, job []byte) error {
+				_, err := bus.js.Publish(ctx, mqTopic, job)
+				return err
+			},
+			close: func() error {
+				receiver.Stop()
+				return closeAll()
+			},
+		}, nil
+	}
+}
