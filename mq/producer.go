@@ -141,6 +141,7 @@ type Producer struct {
 		clusterID string // of the last metadata; empty: none yet
 		sinks     map[int32]*producerSink
 	}
+	syncSenders  atomic.Int32 // goroutines in sendSync
 	requestCount atomic.Int64 // numbers the produce requests
 	// expiry calls expire periodically while records wait, and once more after the last has finished.
 	expiry struct {
@@ -228,6 +229,8 @@ func (p *Producer) SendSync(ctx context.Context, records ...*Record) error {
 }
 
 func (p *Producer) sendSync(ctx context.Context, records []*Record, calls hookCalls) error {
+	p.syncSenders.Add(1)
+	defer p.syncSenders.Add(-1)
 	if calls != nil {
 		return p.sendSyncHooked(ctx, records, calls)
 	}

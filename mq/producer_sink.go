@@ -70,7 +70,8 @@ func (s *producerSink) startLocked() {
 		s.p.wg.Go(func() {
 			var spare []*producerPartition
 			for range more {
-				if s.p.cfg.AwaitCallbacks { // records sent in reaction to the callbacks may join the batch
+				// Records that are sent in reaction to the last response may join the batch.
+				if s.p.cfg.AwaitCallbacks || s.p.syncSenders.Load() > 1 {
 					nowait.Gather()
 				}
 				spare = s.drain(spare)

@@ -240,7 +240,11 @@ func (c *Client) NewQueue(cfg QueueConfig) (*Queue, error) {
 		return nil, fmt.Errorf("mq: QueueConfig.Filter: %w", err)
 	}
 
-	if q.producer, err = c.newProducer(ProducerConfig{Partitioner: messagePartitioner, DisableHooks: true}, &c.spareIDs); err != nil {
+	sending := ProducerConfig{Partitioner: messagePartitioner, DisableHooks: true}
+	if c.embedded != nil {
+		sending.InFlightMax = 1 // more would only wait at the broker for the running sync, in smaller batches
+	}
+	if q.producer, err = c.newProducer(sending, &c.spareIDs); err != nil {
 		return nil, err
 	}
 	q.ctx, q.cancel = context.WithCancel(context.Background())

@@ -23,9 +23,12 @@ const (
 
 // jobRows measure the README's first program: senders wait for each job, while handlers that do nothing are running.
 func jobRows() []Row {
-	bare := Subject{Name: "a bare write and sync", Role: Ceiling, Start: startBareSyncs}
+	bare := []Subject{
+		{Name: "a bare write and sync", Role: Ceiling, Start: startBareSyncs},
+		{Name: "two files at once", Role: Ceiling, Start: startTwoBareSyncs},
+	}
 	return []Row{
-		{Name: "jobs/senders-1", Title: "jobs on disk from one sender", Unit: "jobs/s", Subjects: append(jobLoad{senders: 1}.subjects(), bare)},
+		{Name: "jobs/senders-1", Title: "jobs on disk from one sender", Unit: "jobs/s", Subjects: append(jobLoad{senders: 1}.subjects(), bare...)},
 		{Name: "jobs/senders-64", Title: "jobs on disk from 64 senders", Unit: "jobs/s", Subjects: jobLoad{senders: 64}.subjects()},
 		{
 			Name: "jobs/p99-64", Title: "from one of 64 senders to the handler, p99", Unit: "µs",
@@ -154,6 +157,31 @@ func startBareSyncs(_ context.Context, env *Env) (*Bench, error) {
 			return together(ctx, env, 1, func(context.Context, int, int) error { return log.Put(job) })
 		},
 		Close: func() error { return errors.Join(log.Close(), remove()) },
+	}, nil
+}
+
+// startTwoBareSyncs measures bare syncs while another file is synced too, as the log of a queue's verdicts is.
+func startTwoBareSyncs(ctx context.Context, env *Env) (*Bench, error) {
+	jobs, err := startBareSyncs(ctx, env)
+	if err != nil {
+		return nil, err
+	}
+	verdicts, err := startBareSyncs(ctx, env)
+	if err != nil {
+		return nil, errors.Join(err, jobs.Close())
+	}
+
+	return &Bench{
+		Run: func(ctx context.Context) (float64, error) {
+			other := make(chan error, 1)
+			go func() {
+				_, err := verdicts.Run(ctx)
+				other <- err
+			}()
+			rate, err := jobs.Run(ctx)
+			return rate, errors.Join(err, <-other)
+		},
+		Close: func() error { return errors.Join(jobs.Close(), verdicts.Close()) },
 	}, nil
 }
 
