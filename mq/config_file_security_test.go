@@ -13,7 +13,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/internal/testtools/platform"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -63,7 +62,6 @@ Client { $PLAIN username="kafka" password="zoo"; };`
 
 // Two brokers configured from a file with TLS, SASL and ACLs admit the same client properties as Apache Kafka does.
 func TestSecuredFile(t *testing.T) {
-	platform.SkipOnWindows(t, platform.PathsInProperties)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	jaas := filepath.Join(t.TempDir(), "jaas.conf")

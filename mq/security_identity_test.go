@@ -11,6 +11,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"path/filepath"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -20,14 +21,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/internal/base/abspath"
-	"github.com/vivarium-go/vivarium/internal/testtools/platform"
 	"github.com/vivarium-go/vivarium/internal/testtools/testcert"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
 // The provider has a private authority and asks for a certificate. Broker and client are configured by properties.
 func TestIdentityProviderWithPrivateAuthority(t *testing.T) {
-	platform.SkipOnWindows(t, platform.PathsInProperties)
 	ca := testcert.New(t.TempDir())
 	public, private, err := ed25519.GenerateKey(nil)
 	require.NoError(t, err)
@@ -41,7 +40,7 @@ func TestIdentityProviderWithPrivateAuthority(t *testing.T) {
 	provider.StartTLS()
 	defer provider.Close()
 	options := func(authority string) string {
-		return fmt.Sprintf(`$OAUTH clientId=a clientSecret=b ssl.keystore.location=%q ssl.truststore.location=%q;`, ca.Issue("app"), authority)
+		return fmt.Sprintf(`$OAUTH clientId=a clientSecret=b ssl.keystore.location=%q ssl.truststore.location=%q;`, filepath.ToSlash(ca.Issue("app")), filepath.ToSlash(authority))
 	}
 	good, foreign := options(ca.File), options(testcert.New(t.TempDir()).File)
 

@@ -11,13 +11,13 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strconv"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/internal/testtools/platform"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -25,14 +25,16 @@ var kills = flag.Int("kills", 3, "wal: how many processes TestKill9 kills")
 
 // TestOnDisk: what the memory tests cannot show, on the real file system.
 func TestOnDisk(t *testing.T) {
-	platform.SkipOnWindows(t, "files have no modes, and a lock does not name its process")
+	onUnix := runtime.GOOS != "windows" // there files have modes, and a lock names its process
 	dir := filepath.Join(t.TempDir(), "a", "log")
 	cfg := Config{SegmentBytes: 256 << 10}
 	l, err := Open(dir, cfg)
 	require.NoError(t, err)
 	_, err = Open(dir, cfg)
 	require.ErrorIs(t, err, ErrLocked)
-	require.ErrorContains(t, err, strconv.Itoa(os.Getpid()))
+	if onUnix {
+		require.ErrorContains(t, err, strconv.Itoa(os.Getpid()))
+	}
 	var want []Record
 	for k := range uint64(500) {
 		rs := recs(0, 600, k)
@@ -55,7 +57,9 @@ func TestOnDisk(t *testing.T) {
 	for _, e := range entries {
 		info, err := e.Info()
 		require.NoError(t, err)
-		require.Zero(t, info.Mode().Perm()&0o077, "%s is for others too", e.Name())
+		if onUnix {
+			require.Zero(t, info.Mode().Perm()&0o077, "%s is for others too", e.Name())
+		}
 	}
 	l, err = Open(dir, cfg)
 	require.NoError(t, err)

@@ -17,7 +17,6 @@ import (
 
 // Errors that only StartServer finds also name file, line and key.
 func TestConfigExplains(t *testing.T) {
-	platform.SkipOnWindows(t, platform.PathsInProperties)
 	dir := t.TempDir()
 	file := filepath.Join(dir, "file")
 	require.NoError(t, os.WriteFile(file, nil, 0o600))
@@ -38,7 +37,7 @@ func TestConfigExplains(t *testing.T) {
 		{"dataDir=" + dir + "\nserver.1=127.0.0.1:1:2;" + foreign + ":1", "zoo.cfg:2: server.1: "},
 		{"dataDir=" + dir + "\nstandaloneEnabled=false\nreconfigEnabled=true\nserver.1=127.0.0.1:" + port + ":2", "zoo.cfg:4: server.1: "},
 	} {
-		f, err := zk.ParseConfig("zoo.cfg", strings.NewReader(c.text))
+		f, err := zk.ParseConfig("zoo.cfg", strings.NewReader(platform.EscapePaths(c.text)))
 		require.NoError(t, err)
 		f.MyID = 1
 		cfg, err := f.ServerConfig()
@@ -52,11 +51,10 @@ func TestConfigExplains(t *testing.T) {
 
 // Messages call a myid of 0 by that number.
 func TestConfigWithoutServerZero(t *testing.T) {
-	platform.SkipOnWindows(t, platform.PathsInProperties)
 	dir := t.TempDir()
 	path := filepath.Join(dir, "zoo.cfg")
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "myid"), []byte("0"), 0o600))
-	require.NoError(t, os.WriteFile(path, fmt.Appendf(nil, "dataDir=%s\nclientPort=1\ninitLimit=5\nsyncLimit=5\nserver.1=a:1:2\nserver.2=b:1:2\nserver.3=c:1:2", dir), 0o600))
+	require.NoError(t, os.WriteFile(path, []byte(platform.EscapePaths(fmt.Sprintf("dataDir=%s\nclientPort=1\ninitLimit=5\nsyncLimit=5\nserver.1=a:1:2\nserver.2=b:1:2\nserver.3=c:1:2", dir))), 0o600))
 	f, err := zk.LoadConfig(path)
 	require.NoError(t, err)
 	_, err = f.ServerConfig()
@@ -66,12 +64,11 @@ func TestConfigWithoutServerZero(t *testing.T) {
 // The file that zkCli takes by -client-configuration says how to speak to a
 // secureClientPort.
 func TestClientTLSFromProperties(t *testing.T) {
-	platform.SkipOnWindows(t, platform.PathsInProperties)
 	dir := t.TempDir()
 	store, trust := writeCertificate(t, dir)
 	load := func(lines ...string) (*tls.Config, error) {
 		path := filepath.Join(dir, "client.properties")
-		require.NoError(t, os.WriteFile(path, []byte(strings.Join(lines, "\n")), 0o600))
+		require.NoError(t, os.WriteFile(path, []byte(platform.EscapePaths(strings.Join(lines, "\n"))), 0o600))
 		return zk.ClientTLSFromProperties(path)
 	}
 	l, err := tls.Listen("tcp", "127.0.0.1:0", &tls.Config{GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {

@@ -19,7 +19,6 @@ import (
 
 // Each port presents the renewed certificate unless its key turns reloading off.
 func TestFileSaysWhetherCertificatesAreReloaded(t *testing.T) {
-	platform.SkipOnWindows(t, platform.PathsInProperties)
 	for setting, want := range map[string]struct{ client, quorum string }{
 		"":                               {"second", "second"},
 		"sslQuorumReloadCertFiles=true":  {"second", "second"},
@@ -32,7 +31,7 @@ func TestFileSaysWhetherCertificatesAreReloaded(t *testing.T) {
 			for _, side := range []string{"ssl", "ssl.quorum"} {
 				text += fmt.Sprintf("\n%[1]s.keyStore.location=%[2]s\n%[1]s.trustStore.location=%[3]s", side, keys, ca.File)
 			}
-			f, err := zk.ParseConfig("zoo.cfg", strings.NewReader(text))
+			f, err := zk.ParseConfig("zoo.cfg", strings.NewReader(platform.EscapePaths(text)))
 			require.NoError(t, err)
 			require.Empty(t, f.Warnings)
 			clients, err := f.ClientTLS()

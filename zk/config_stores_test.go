@@ -80,9 +80,8 @@ func TestConfigStores(t *testing.T) {
 
 // A server with Java key stores serves clients that use such stores too, and never reveals their passwords.
 func TestServerWithJavaStores(t *testing.T) {
-	platform.SkipOnWindows(t, platform.PathsInProperties)
 	dir := t.TempDir()
-	f, err := zk.ParseConfig("zoo.cfg", strings.NewReader("dataDir="+dir+`
+	f, err := zk.ParseConfig("zoo.cfg", strings.NewReader(platform.EscapePaths("dataDir="+dir+`
 clientPort=0
 clientPortAddress=127.0.0.1
 secureClientPort=0
@@ -92,7 +91,7 @@ ssl.keyStore.location=`+storesDir+`java.jks
 ssl.keyStore.password=changeit
 ssl.trustStore.location=`+storesDir+`java_trust.p12
 ssl.trustStore.password=changeit
-`))
+`)))
 	require.NoError(t, err)
 	cfg, err := f.ServerConfig()
 	require.NoError(t, err)
@@ -103,9 +102,9 @@ ssl.trustStore.password=changeit
 	defer s.Close()
 
 	properties := filepath.Join(dir, "client.properties")
-	require.NoError(t, os.WriteFile(properties, []byte("zookeeper.client.secure=true\n"+
+	require.NoError(t, os.WriteFile(properties, []byte(platform.EscapePaths("zookeeper.client.secure=true\n"+
 		"zookeeper.ssl.keyStore.location="+storesDir+"openssl3.p12\nzookeeper.ssl.keyStore.password=changeit\n"+
-		"zookeeper.ssl.trustStore.location="+storesDir+"java_trust.jks\nzookeeper.ssl.trustStore.password=changeit\n"), 0o600))
+		"zookeeper.ssl.trustStore.location="+storesDir+"java_trust.jks\nzookeeper.ssl.trustStore.password=changeit\n")), 0o600))
 	secure, err := zk.ClientTLSFromProperties(properties)
 	require.NoError(t, err)
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
@@ -116,9 +115,9 @@ ssl.trustStore.password=changeit
 	require.NoError(t, err)
 	require.NoError(t, cl.Close())
 
-	require.NoError(t, os.WriteFile(properties, []byte("zookeeper.ssl.client.enable=true\n"+ // as Kafka's scripts take it
+	require.NoError(t, os.WriteFile(properties, []byte(platform.EscapePaths("zookeeper.ssl.client.enable=true\n"+ // as Kafka's scripts take it
 		"zookeeper.ssl.keystore.location="+storesDir+"openssl3.p12\nzookeeper.ssl.keystore.password=changeit\n"+
-		"zookeeper.ssl.truststore.location="+storesDir+"java_trust.jks\nzookeeper.ssl.truststore.password=changeit\n"), 0o600))
+		"zookeeper.ssl.truststore.location="+storesDir+"java_trust.jks\nzookeeper.ssl.truststore.password=changeit\n")), 0o600))
 	secure, err = zk.ClientTLSFromProperties(properties)
 	require.NoError(t, err)
 	require.NotNil(t, secure)

@@ -194,11 +194,10 @@ func TestServerConfigErrors(t *testing.T) {
 }
 
 func TestLoadConfig(t *testing.T) {
-	platform.SkipOnWindows(t, platform.PathsInProperties)
 	dir := t.TempDir()
 	write := func(name, text string) string {
 		path := filepath.Join(dir, name)
-		require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
+		require.NoError(t, os.WriteFile(path, []byte(platform.EscapePaths(text)), 0o600))
 		return path
 	}
 	dynamic := write("zoo.cfg.dynamic", "server.5=localhost:1:2:participant;127.0.0.1:3\nversion=100000003\n")
@@ -232,7 +231,6 @@ func TestLoadConfig(t *testing.T) {
 
 // Files as Apache ZooKeeper and its packages write them, and what it makes of them.
 func TestConfigsInUse(t *testing.T) {
-	platform.SkipOnWindows(t, platform.PathsInProperties)
 	const limits = "initLimit=10\nsyncLimit=5\nclientPort=2181\n"
 	const dynamic = "server.1=127.0.0.1:2888:3888:participant;0.0.0.0:2181\nserver.2=127.0.0.2:2888:3888:participant;0.0.0.0:2181\nserver.3=127.0.0.3:2888:3888:participant;0.0.0.0:2181"
 	for _, c := range []struct {
@@ -295,11 +293,11 @@ func TestConfigsInUse(t *testing.T) {
 			}
 			if c.dynamic != "" {
 				path := filepath.Join(dir, "zoo.cfg.dynamic.300000001")
-				require.NoError(t, os.WriteFile(path, []byte(c.dynamic), 0o600))
+				require.NoError(t, os.WriteFile(path, []byte(platform.EscapePaths(c.dynamic)), 0o600))
 				text += "\ndynamicConfigFile=" + path
 			}
 			path := filepath.Join(dir, "zoo.cfg")
-			require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
+			require.NoError(t, os.WriteFile(path, []byte(platform.EscapePaths(text)), 0o600))
 			f, err := zk.LoadConfig(path)
 			require.NoError(t, err)
 			cfg, err := f.ServerConfig()
@@ -319,7 +317,6 @@ func TestConfigsInUse(t *testing.T) {
 
 // What a dynamic configuration says is written as it was read.
 func TestMembersRoundTrip(t *testing.T) {
-	platform.SkipOnWindows(t, platform.PathsInProperties)
 	f, err := zk.ParseConfig("zoo.cfg", strings.NewReader(zooCfg))
 	require.NoError(t, err)
 	text := zk.FormatMembers(f.Members, 0x100000000)
@@ -331,9 +328,9 @@ func TestMembersRoundTrip(t *testing.T) {
 	}, "\n"), text)
 	dir := t.TempDir()
 	path := filepath.Join(dir, "dynamic")
-	require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
+	require.NoError(t, os.WriteFile(path, []byte(platform.EscapePaths(text)), 0o600))
 	cfg := filepath.Join(dir, "zoo.cfg")
-	require.NoError(t, os.WriteFile(cfg, []byte("dynamicConfigFile="+path), 0o600))
+	require.NoError(t, os.WriteFile(cfg, []byte(platform.EscapePaths("dynamicConfigFile="+path)), 0o600))
 	g, err := zk.LoadConfig(cfg)
 	require.NoError(t, err)
 	require.Equal(t, f.Members, g.Members)
@@ -341,11 +338,10 @@ func TestMembersRoundTrip(t *testing.T) {
 }
 
 func TestConfigTLS(t *testing.T) {
-	platform.SkipOnWindows(t, platform.PathsInProperties)
 	dir := t.TempDir()
 	store, trust := writeCertificate(t, dir)
 	parse := func(lines ...string) (*tls.Config, error) {
-		f, err := zk.ParseConfig("zoo.cfg", strings.NewReader(strings.Join(lines, "\n")))
+		f, err := zk.ParseConfig("zoo.cfg", strings.NewReader(platform.EscapePaths(strings.Join(lines, "\n"))))
 		if err != nil {
 			return nil, err
 		}
@@ -360,7 +356,7 @@ func TestConfigTLS(t *testing.T) {
 	require.EqualValues(t, tls.VersionTLS13, c.MaxVersion)
 	require.Equal(t, []uint16{tls.TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256}, c.CipherSuites)
 
-	f, err := zk.ParseConfig("zoo.cfg", strings.NewReader("sslQuorum=true\nssl.quorum.keyStore.location="+store+"\nssl.quorum.trustStore.location="+trust))
+	f, err := zk.ParseConfig("zoo.cfg", strings.NewReader(platform.EscapePaths("sslQuorum=true\nssl.quorum.keyStore.location="+store+"\nssl.quorum.trustStore.location="+trust)))
 	require.NoError(t, err)
 	c, err = f.PeerTLS()
 	require.NoError(t, err)
@@ -375,7 +371,6 @@ func TestConfigTLS(t *testing.T) {
 // A server configured with secureClientPort and sslQuorum=true uses TLS with clients and peers, and refuses a
 // connection without a certificate.
 func TestConfigSecureEnsemble(t *testing.T) {
-	platform.SkipOnWindows(t, platform.PathsInProperties)
 	dir := t.TempDir()
 	store, trust := writeCertificate(t, dir)
 	var members strings.Builder
@@ -388,8 +383,8 @@ func TestConfigSecureEnsemble(t *testing.T) {
 		require.NoError(t, os.MkdirAll(data, 0o700))
 		require.NoError(t, os.WriteFile(filepath.Join(data, "myid"), []byte(strconv.Itoa(id+1)), 0o600))
 		file := filepath.Join(data, "zoo.cfg")
-		require.NoError(t, os.WriteFile(file, fmt.Appendf(nil, "tickTime=200\ninitLimit=50\nsyncLimit=50\ndataDir=%s\nsecureClientPort=0\nsecureClientPortAddress=127.0.0.1\nsslQuorum=true\n"+
-			"ssl.keyStore.location=%[2]s\nssl.trustStore.location=%[3]s\nssl.quorum.keyStore.location=%[2]s\nssl.quorum.trustStore.location=%[3]s\n%[4]s", data, store, trust, &members), 0o600))
+		require.NoError(t, os.WriteFile(file, []byte(platform.EscapePaths(fmt.Sprintf("tickTime=200\ninitLimit=50\nsyncLimit=50\ndataDir=%s\nsecureClientPort=0\nsecureClientPortAddress=127.0.0.1\nsslQuorum=true\n"+
+			"ssl.keyStore.location=%[2]s\nssl.trustStore.location=%[3]s\nssl.quorum.keyStore.location=%[2]s\nssl.quorum.trustStore.location=%[3]s\n%[4]s", data, store, trust, &members))), 0o600))
 		f, err := zk.LoadConfig(file)
 		require.NoError(t, err)
 		c, err := f.ServerConfig()

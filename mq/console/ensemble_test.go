@@ -87,12 +87,11 @@ func TestEnsembleElsewhere(t *testing.T) {
 
 // The console's own connections to servers use the files as they are now, not as they were loaded.
 func TestEnsembleAfterAChangeOfAuthority(t *testing.T) {
-	platform.SkipOnWindows(t, platform.PathsInProperties)
 	synctest.Test(t, func(t *testing.T) {
 		old, next, network := testcert.New(t.TempDir()), testcert.New(t.TempDir()), zk.NewMemoryNetwork()
 		keys, properties := old.Issue("console"), filepath.Join(t.TempDir(), "client.properties")
 		text := "zookeeper.client.secure=true\nzookeeper.ssl.keyStore.location=" + keys + "\nzookeeper.ssl.trustStore.location=" + old.File
-		require.NoError(t, os.WriteFile(properties, []byte(text), 0o600))
+		require.NoError(t, os.WriteFile(properties, []byte(platform.EscapePaths(text)), 0o600))
 		dialing := must(zk.ClientTLSFromProperties(properties))
 		serving := must(mq.TLSStores{KeyStore: next.Issue("zk", "zk-1"), TrustStore: next.File, ClientAuth: tls.RequireAndVerifyClientCert}.Load())
 		e := must(zk.StartEnsemble(t.Context(), zk.EnsembleConfig{Servers: 1, Network: network, Clients: func(int64) []zk.Endpoint {

@@ -10,6 +10,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -367,7 +368,8 @@ func TestUnusableKeyStores(t *testing.T) {
 		require.NoError(t, os.WriteFile(p.keys, []byte(key+cert), 0o600))
 		stays("another key's")
 		require.NoError(t, os.Remove(p.keys))
-		stays("stat " + p.keys)
+		_, missing := os.Stat(p.keys)
+		stays(strings.Trim(strconv.Quote(missing.Error()), `"`))
 		ca.NotAfter = time.Now().Add(-time.Hour)
 		put(p.keys, ca.Issue("expired", "host"))
 		stays("valid only")

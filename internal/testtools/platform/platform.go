@@ -1,8 +1,9 @@
-// Package platform skips tests that cannot work on this operating system. It has no state and no goroutines.
+// Package platform adapts tests to the operating system. It has no state and no goroutines.
 package platform
 
 import (
 	"runtime"
+	"strings"
 	"testing"
 )
 
@@ -16,3 +17,6 @@ func SkipOnWindows(t testing.TB, reason string) {
 		t.Skip("on Windows: " + reason)
 	}
 }
+
+// EscapePaths doubles the backslashes of Windows' paths in the text of a properties file, which has no other escapes.
+func EscapePaths(text string) string { return strings.ReplaceAll(text, `\`, `\\`) }

@@ -70,6 +70,7 @@ func TestJAASErrors(t *testing.T) {
 }
 
 func configWith(t testing.TB, text string) (*FileConfig, servercfg.Config, error) {
+	text = platform.EscapePaths(text)
 	f, err := Parse("zoo.cfg", strings.NewReader("dataDir=/d\nclientPort=2181\nclientPortAddress=127.0.0.1\n"+text))
 	if err != nil {
 		return nil, servercfg.Config{}, err
@@ -80,7 +81,6 @@ func configWith(t testing.TB, text string) (*FileConfig, servercfg.Config, error
 
 // A zoo.cfg and the system properties that a team runs Apache ZooKeeper with.
 func TestSASLConfig(t *testing.T) {
-	platform.SkipOnWindows(t, platform.PathsInProperties)
 	jaas := writeFile(t, "jaas.conf", jaasServers)
 	f, c, err := configWith(t, "authProvider.1=org.apache.zookeeper.server.auth.SASLAuthenticationProvider\njaasLoginRenew=3600000\nrequireClientAuthScheme=sasl\n"+
 		"java.security.auth.login.config="+jaas+"\nzookeeper.superUser=bob\nsuperUser.1=per@realm\nallowSaslFailedClients=true\n"+
@@ -119,7 +119,6 @@ func TestSASLConfig(t *testing.T) {
 }
 
 func TestSASLConfigFileErrors(t *testing.T) {
-	platform.SkipOnWindows(t, platform.PathsInProperties)
 	jaas := "java.security.auth.login.config=" + writeFile(t, "jaas.conf", jaasServers) + "\n"
 	for text, want := range map[string]string{
 		"java.security.auth.login.config=/nowhere/jaas.conf":                   "zk: zoo.cfg:4: java.security.auth.login.config: open /nowhere/jaas.conf",
