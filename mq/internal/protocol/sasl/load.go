@@ -9,6 +9,7 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"path/filepath"
 	"strings"
 	"time"
 
@@ -33,6 +34,9 @@ func parseURL(text string) (*url.URL, error) {
 		return nil, errors.New("the URL is not https://HOST/…, http://HOST/… or file:PATH")
 	}
 	if u.Scheme == "file" {
+		if rest := strings.TrimPrefix(u.Path, "/"); filepath.VolumeName(rest) != "" { // file:///C:/keys on Windows
+			u.Path = rest
+		}
 		u.Path = abspath.Of(cmp.Or(u.Path, u.Opaque))
 	}
 	return u, nil

@@ -15,6 +15,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -130,7 +131,7 @@ func TestSignedTokens(t *testing.T) {
 		require.True(t, passes(jwt.SigningMethodEdDSA, second, nil))
 		require.False(t, passes(jwt.SigningMethodES256, first, nil))
 
-		s = newServer(t, Config{OAuth: &OAuthConfig{JWKSURL: "file://" + file}})
+		s = newServer(t, Config{OAuth: &OAuthConfig{JWKSURL: "file:///" + strings.TrimPrefix(filepath.ToSlash(file), "/")}})
 		require.False(t, passes(jwt.SigningMethodEdDSA, second, nil), "it is for somebody")
 		require.True(t, passes(jwt.SigningMethodEdDSA, second, jwt.MapClaims{"aud": nil}))
 	})
