@@ -208,7 +208,7 @@ func TestLoadConfig(t *testing.T) {
 	f, err := zk.LoadConfig(path)
 	require.NoError(t, err)
 	require.EqualValues(t, 5, f.MyID)
-	require.EqualValues(t, 0x100000003, f.Version)
+	require.EqualValues(t, int64(0x100000003), f.Version)
 	c, err := f.ServerConfig()
 	require.NoError(t, err)
 	require.Equal(t, "127.0.0.1:3", c.Clients[0].Address)
@@ -304,7 +304,7 @@ func TestConfigsInUse(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, c.id, cfg.ID)
 			if c.dynamic != "" {
-				require.EqualValues(t, 0x300000001, f.Version)
+				require.EqualValues(t, int64(0x300000001), f.Version)
 			}
 			if c.client != "" {
 				require.Equal(t, c.client, cfg.Clients[0].Address)
@@ -334,7 +334,7 @@ func TestMembersRoundTrip(t *testing.T) {
 	g, err := zk.LoadConfig(cfg)
 	require.NoError(t, err)
 	require.Equal(t, f.Members, g.Members)
-	require.EqualValues(t, 0x100000000, g.Version)
+	require.EqualValues(t, int64(0x100000000), g.Version)
 }
 
 func TestConfigTLS(t *testing.T) {

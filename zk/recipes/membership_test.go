@@ -41,7 +41,7 @@ func TestCounter(t *testing.T) {
 		require.ErrorIs(t, err, zk.ErrBadArguments)
 		v, err = k.Value(w.ctx)
 		require.NoError(t, err)
-		require.EqualValues(t, math.MaxInt64, v)
+		require.EqualValues(t, int64(math.MaxInt64), v)
 		_, err = w.Connect().Create(w.ctx, "/k/bad", []byte("x"), zk.Persistent)
 		require.NoError(t, err)
 		_, err = recipes.NewCounter(w.Connect(), "/k/bad").Value(w.ctx)

@@ -20,7 +20,7 @@ func TestObserveAllocatesNothing(t *testing.T) {
 	for i := range 10 {
 		data := make([]byte, logentry.EnvelopeBytes)
 		data = tree.AppendTxn(data, &tree.Txn{Kind: tree.KindOp, Time: time.Now().Add(-time.Duration(i/5) * time.Hour).UnixMilli()})
-		entries = append(entries, zab.Entry{Zxid: zab.Zxid(1<<32 + i), Data: data})
+		entries = append(entries, zab.Entry{Zxid: 1<<32 + zab.Zxid(i), Data: data})
 	}
 	entries = append(entries, zab.Entry{Zxid: 1<<32 + 10}, zab.Entry{Zxid: 5, Data: entries[0].Data})
 	s.observeAge(&s.stats.EntryAge.Applied, entries)

@@ -24,7 +24,7 @@ func TestBuilder(t *testing.T) {
 	}
 	tr, err := b.Finish()
 	require.NoError(t, err)
-	require.EqualValues(t, 0x500000007, tr.Published())
+	require.EqualValues(t, int64(0x500000007), tr.Published())
 	n, _ := tr.Lookup("/a")
 	require.Equal(t, "x", string(n.Data()))
 	require.Equal(t, digest, n.ACL().Entries())

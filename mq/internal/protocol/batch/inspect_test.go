@@ -50,8 +50,8 @@ func TestInspect(t *testing.T) {
 	require.NoError(t, err)
 	earliest, latest, err := batch.Inspect(&h, batch.Section(out))
 	require.NoError(t, err)
-	require.EqualValues(t, 1700000000100, earliest)
-	require.EqualValues(t, 1700000000999, latest)
+	require.EqualValues(t, int64(1700000000100), earliest)
+	require.EqualValues(t, int64(1700000000999), latest)
 
 	batch.SetLogAppendTime(out, 5)
 	h, err = batch.Check(out)
