@@ -109,7 +109,7 @@ func TestDelayedExchange(t *testing.T) {
 		require.Empty(s, c.returns)
 
 		c.bind("x", "q", "") // the bindings count when a message is due
-		c.publish(delayed("x", "0", 0), delayed("x", "1", -5), delayed("x", "2", int64(1<<32)), delayed("x", "3", "soon"))
+		c.publish(delayed("x", "0", 0), delayed("x", "1", -5), delayed("x", "2", amqpfield.Int(1<<32)), delayed("x", "3", "soon"))
 		s.pass(900 * time.Millisecond)
 		require.Equal(s, numbered(4), c.drain("q"))
 		c.consume("q")

@@ -85,6 +85,9 @@ func decompressSnappy(dst, src []byte, limit int, strict strictness) ([]byte, er
 
 func snappyBlock(dst, src []byte, limit int, strict strictness) ([]byte, error) {
 	n, err := s2.DecodedLen(src)
+	if errors.Is(err, s2.ErrTooLarge) { // the length does not fit into an int of 32 bits
+		return dst, ErrTooLarge
+	}
 	if err != nil {
 		return dst, corrupt(batch.Snappy, err)
 	}
