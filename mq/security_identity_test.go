@@ -11,6 +11,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -72,7 +73,8 @@ func TestIdentityProviderWithPrivateAuthority(t *testing.T) {
 	}
 	require.NoError(t, connect(good))
 	require.ErrorContains(t, connect(foreign), "unknown authority")
-	require.ErrorContains(t, connect(options("missing.pem")), "sasl.jaas.config: option ssl.truststore.location: stat "+abspath.Of("missing.pem"))
+	_, missing := os.Stat(abspath.Of("missing.pem"))
+	require.ErrorContains(t, connect(options("missing.pem")), "sasl.jaas.config: option ssl.truststore.location: "+missing.Error())
 
 	_, err = Connect(t.Context(), ClientConfig{Seeds: []string{"mq-1:9093"}, Network: cluster.Network(), SASL: &SASLLogin{TokenURL: "file:token", TokenTLS: provider.TLS}})
 	require.ErrorContains(t, err, "TokenURL is not https")

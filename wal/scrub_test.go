@@ -5,6 +5,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"runtime"
 	"sync"
 	"testing"
 
@@ -69,7 +70,11 @@ func TestScrubOnDisk(t *testing.T) {
 	require.NoError(t, again.Close())
 
 	first := filepath.Join(dir, l.Segments()[0].File)
-	for _, harm := range []func() error{func() error { return os.Truncate(first, 1000) }, func() error { return os.Remove(first) }} {
+	harms := []func() error{func() error { return os.Truncate(first, 1000) }}
+	if runtime.GOOS != "windows" { // which removes no open file
+		harms = append(harms, func() error { return os.Remove(first) })
+	}
+	for _, harm := range harms {
 		require.NoError(t, harm())
 		_, err = scrubWhole(l)
 		require.ErrorIs(t, err, wal.ErrCorrupt)

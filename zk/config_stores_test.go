@@ -16,6 +16,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/base/abspath"
 	"github.com/vivarium-go/vivarium/internal/testtools/platform"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -33,6 +34,7 @@ func TestConfigStores(t *testing.T) {
 		require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
 		return path
 	}
+	_, missing := os.Stat(abspath.Of("/none"))
 	right, wrong := file("right", storePassword+"\n"), file("wrong", "topsecret\r\n")
 	for _, c := range []struct{ keyStore, trustStore, want string }{
 		{"location=java.jks password=changeit type=JKS", "location=java_trust.p12 password=changeit type=pkcs12", ""},
@@ -42,7 +44,7 @@ func TestConfigStores(t *testing.T) {
 		{"location=java.jks password=topsecret passwordPath=" + right, "location=java_trust.jks password=changeit", ""},
 		{"location=java.jks password=changeit", "location=java.p12 password=changeit", "ssl.trustStore.location: " + storesDir + "java.p12: no trusted certificate"}, // a key's alone
 		{"location=java.jks password=changeit passwordPath=" + wrong, "location=ca.pem", "ssl.keyStore.location: " + storesDir + "java.jks: the password is wrong"},
-		{"location=java.jks passwordPath=/none", "location=ca.pem", "ssl.keyStore.passwordPath: stat /none"},
+		{"location=java.jks passwordPath=/none", "location=ca.pem", "ssl.keyStore.passwordPath: " + missing.Error()},
 		{"location=java.jks password=changeit type=PEM", "location=ca.pem", "ssl.keyStore.type: " + storesDir + "java.jks is JKS, not PEM"},
 		{"location=pkcs8.pem", "location=ca.pem type=JKS", "ssl.trustStore.type: " + storesDir + "ca.pem is PEM, not JKS"},
 		{"location=pkcs8.pem", "location=java_trust.p12 password=topsecret", "ssl.trustStore.location: " + storesDir + "java_trust.p12: the password is wrong"},
@@ -57,7 +59,7 @@ func TestConfigStores(t *testing.T) {
 					text.WriteString(side + store + key + "\n")
 				}
 			}
-			f, err := zk.ParseConfig("zoo.cfg", strings.NewReader(text.String()))
+			f, err := zk.ParseConfig("zoo.cfg", strings.NewReader(platform.EscapePaths(text.String())))
 			require.NoError(t, err)
 			build := f.ClientTLS
 			if side == "ssl.quorum." {

@@ -583,7 +583,7 @@ func TestIdleServerFinishesAMend(t *testing.T) {
 		pruning := make(chan struct{})
 		w.hook.Store(new(func(_ int64, op vfs.Op) error {
 			switch {
-			case op.Name == "data/set-aside":
+			case filepath.ToSlash(op.Name) == "data/set-aside":
 				close(pruning)
 				time.Sleep(time.Millisecond)
 			case op.Kind == vfs.OpWrite && strings.Contains(op.Name, "snapshot"):

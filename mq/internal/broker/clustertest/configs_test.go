@@ -188,7 +188,7 @@ func TestSettingsHoldOnceTheyAreShown(t *testing.T) {
 func TestSettingsHoldWhileATopicIsOpened(t *testing.T) {
 	var slow atomic.Bool
 	disk := vfs.Inject(vfs.NewMem(), func(op vfs.Op) error {
-		if strings.HasSuffix(op.Name, "/1/meta") && slow.Swap(false) {
+		if strings.HasSuffix(filepath.ToSlash(op.Name), "/1/meta") && slow.Swap(false) {
 			pause(context.Background(), time.Second)
 		}
 		return nil

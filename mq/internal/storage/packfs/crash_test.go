@@ -8,6 +8,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -171,7 +172,7 @@ func TestUnpackSharesItsSyncs(t *testing.T) {
 	}
 	disk, syncs := vfs.NewMem(), 0
 	s := &story{promised: map[string]int{}, f: open(vfs.Inject(disk, func(op vfs.Op) error {
-		if (op.Kind == vfs.OpSync || op.Kind == vfs.OpSyncDir) && strings.HasPrefix(op.Name, "root/t") {
+		if (op.Kind == vfs.OpSync || op.Kind == vfs.OpSyncDir) && strings.HasPrefix(filepath.ToSlash(op.Name), "root/t") {
 			syncs++
 		}
 		return nil
