@@ -22,6 +22,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/base/abspath"
 	"github.com/vivarium-go/vivarium/internal/testtools/platform"
 	"github.com/vivarium-go/vivarium/internal/testtools/testport"
 	"github.com/vivarium-go/vivarium/zk"
@@ -168,6 +169,7 @@ type failingReader struct{}
 func (failingReader) Read([]byte) (int, error) { return 0, os.ErrPermission }
 
 func TestServerConfigErrors(t *testing.T) {
+	_, missing := os.Stat(abspath.Of("/none"))
 	for _, c := range []struct {
 		text, want string
 		myid       int64
@@ -180,8 +182,8 @@ func TestServerConfigErrors(t *testing.T) {
 		{"dataDir=/d\nclientPort=1\nserver.1=a:1:2;2", "clientPort: is 1, and server.1 says 2", 1},
 		{"dataDir=/d\nsecureClientPort=1", "secureClientPort: is set, but no key ssl.*", 1},
 		{"dataDir=/d\nsecureClientPort=1\nssl.clientAuth=none", "ssl.keyStore.location: is missing", 1},
-		{"dataDir=/d\nsecureClientPort=1\nzookeeper.ssl.keyStore.location=/none", "zoo.cfg:3: zookeeper.ssl.keyStore.location: stat /none", 1},
-		{"dataDir=/d\nsslQuorum=true\nssl.quorum.keyStore.location=/none", "zoo.cfg:3: ssl.quorum.keyStore.location: stat /none", 1},
+		{"dataDir=/d\nsecureClientPort=1\nzookeeper.ssl.keyStore.location=/none", "zoo.cfg:3: zookeeper.ssl.keyStore.location: " + missing.Error(), 1},
+		{"dataDir=/d\nsslQuorum=true\nssl.quorum.keyStore.location=/none", "zoo.cfg:3: ssl.quorum.keyStore.location: " + missing.Error(), 1},
 		{"dataDir=/d\nstandaloneEnabled=false", "zoo.cfg:2: standaloneEnabled: is false, which needs a line server.N", 1},
 		{"dataDir=/d\nclientPort=1\ntickTime=1000\nminSessionTimeout=90000", "minSessionTimeout", 1},
 	} {

@@ -23,13 +23,10 @@ func TestErrorsOfRealSockets(t *testing.T) {
 	_, err = net.Dial("tcp", client.LocalAddr().String()) // the port is taken, and nothing listens there
 	require.True(t, Refused.Has(err), err)
 
-	_, err = client.Write([]byte("unread"))
-	require.NoError(t, err)
-	_, err = server.Read(make([]byte, 1))
-	require.NoError(t, err)
-	require.NoError(t, server.(*net.TCPConn).SetLinger(0))
-	require.NoError(t, server.Close())
-	_, err = client.Read(make([]byte, 1))
+	err = server.Close()
+	for err == nil { // the first write provokes the reset
+		_, err = client.Write([]byte("unread"))
+	}
 	require.True(t, HungUp.Has(err), err)
 	require.False(t, Refused.Has(err), err)
 }
