@@ -2,6 +2,7 @@ package zk_test
 
 import (
 	"fmt"
+	"path/filepath"
 	"strings"
 
 	"github.com/vivarium-go/vivarium/zk"
@@ -29,7 +30,7 @@ server.3=zoo3:2888:3888
 	if err != nil {
 		panic(err)
 	}
-	fmt.Println(cfg.ID, cfg.TickTime, cfg.DataDir, cfg.Clients[0].Address, cfg.Servers[1].Peer)
+	fmt.Println(cfg.ID, cfg.TickTime, filepath.ToSlash(cfg.DataDir), cfg.Clients[0].Address, cfg.Servers[1].Peer)
 	_, err = zk.ParseConfig("zoo.cfg", strings.NewReader("tickTime=fast"))
 	fmt.Println(err)
 	// Output:
