@@ -19,7 +19,8 @@ import (
 // Broker, Cluster and Node hold their implementations by the interfaces of this file, to keep importers quick to
 // compile. For each package, the compiler compiles again every method of each generic type that the package can reach,
 // also through unexported fields and the signatures of methods. A pointer to a server would cost every importer
-// seconds, at every edit. So these interfaces name only plain data. The part "size" of .ci/full watches the result.
+// seconds, at every edit. So these interfaces name only plain data. Even a field of type sync.Map costs each
+// importer half a megabyte. The part "size" of .ci/full watches the result.
 
 // stoppable is a server, or several.
 type stoppable interface {

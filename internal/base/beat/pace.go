@@ -31,14 +31,14 @@ type Pace struct {
 	nextIdleTick time.Time
 	// stretched has the timers that wait for nextIdleTick, with their own periods.
 	stretched     map[*time.Timer]time.Duration
-	woken         chan struct{} // closed by Wake; nil unless a caller waits in WaitWhileIdle
-	written       chan struct{} // closed by Wrote; nil unless NextWrite was called since
-	pacedSessions sync.Map      // its keys are the sessions whose clients use the Pace
+	woken         chan struct{}  // closed by Wake; nil unless a caller waits in WaitWhileIdle
+	written       chan struct{}  // closed by Wrote; nil unless NextWrite was called since
+	pacedSessions map[int64]bool // the sessions whose clients use the Pace
 }
 
 // NewPace returns a Pace that has just been woken.
 func NewPace() *Pace {
-	return &Pace{idleFrom: time.Now().Add(AwakeFor), stretched: map[*time.Timer]time.Duration{}}
+	return &Pace{idleFrom: time.Now().Add(AwakeFor), stretched: map[*time.Timer]time.Duration{}, pacedSessions: map[int64]bool{}}
 }
 
 // Wake reports activity.
@@ -98,9 +98,12 @@ func (p *Pace) NextWrite() <-chan struct{} {
 
 // Enlist records that a session's client uses the Pace.
 func (p *Pace) Enlist(session int64) {
-	if p != nil {
-		p.pacedSessions.Store(session, true)
+	if p == nil {
+		return
 	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.pacedSessions[session] = true
 }
 
 // Heard reports a request or ping of a session. A client that has not enlisted keeps the cluster awake, because servers
@@ -109,7 +112,10 @@ func (p *Pace) Heard(session int64, timeout time.Duration) {
 	if p == nil {
 		return
 	}
-	if _, paced := p.pacedSessions.Load(session); !paced {
+	p.mu.Lock()
+	paced := p.pacedSessions[session]
+	p.mu.Unlock()
+	if !paced {
 		p.WakeFor(timeout)
 	}
 }

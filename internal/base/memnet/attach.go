@@ -1,6 +1,10 @@
 package memnet
 
-import "github.com/vivarium-go/vivarium/internal/base/beat"
+import (
+	"sync"
+
+	"github.com/vivarium-go/vivarium/internal/base/beat"
+)
 
 // All servers of a test share its in-memory network, so the network also carries values from the test to the servers,
 // such as hooks and clocks. One such value is the pace, which slows the timers of an idle cluster.
@@ -24,16 +28,36 @@ func Of(network any) *Network {
 	return nil
 }
 
+// attachments has the values of Attach. Each key is a nil pointer to its value's type.
+type attachments struct {
+	mu     sync.RWMutex
+	values map[any]any
+}
+
+func (a *attachments) store(key, value any) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.values == nil {
+		a.values = map[any]any{}
+	}
+	a.values[key] = value
+}
+
+func (a *attachments) load(key any) any {
+	a.mu.RLock()
+	defer a.mu.RUnlock()
+	return a.values[key]
+}
+
 // Attach leaves a value on a network, in place of an earlier one of its type. That is how a test's tools reach the
 // servers that start on it afterwards.
-func Attach[T any](n *Network, value T) { n.attached.Store((*T)(nil), value) }
+func Attach[T any](n *Network, value T) { n.attached.store((*T)(nil), value) }
 
 // Attached returns what Attach has left on a network. It returns the zero value if there is none, or if the network is
 // not in memory.
 func Attached[T any](network any) (value T) {
 	if n := Of(network); n != nil {
-		stored, _ := n.attached.Load((*T)(nil))
-		value, _ = stored.(T)
+		value, _ = n.attached.load((*T)(nil)).(T)
 	}
 	return value
 }

@@ -35,7 +35,7 @@ type Network struct {
 	}
 	pool     *workers.Pool // runs the callbacks of nowait.Reader
 	backOff  atomic.Bool   // see BackOff
-	attached sync.Map      // see Attach
+	attached attachments
 }
 
 // direction is one way between two hosts.

@@ -34,7 +34,10 @@ type Session struct {
 	reader      *metadataReader
 	incarnation atomic.Int64
 	// confirming has the ids of deleted topics whose confirmations are being written.
-	confirming sync.Map
+	confirming struct {
+		sync.Mutex
+		topics map[zklayout.ID]bool
+	}
 }
 
 // Context ends with the session.
@@ -160,17 +163,33 @@ const readTopicWait = time.Second
 
 // ConfirmingDeletion reports whether the confirmation of a topic's deletion is being written.
 func (s *Session) ConfirmingDeletion(topic zklayout.ID) bool {
-	_, sent := s.confirming.Load(topic)
-	return sent
+	s.confirming.Lock()
+	defer s.confirming.Unlock()
+	return s.confirming.topics[topic]
+}
+
+func (s *Session) beginConfirming(topic zklayout.ID) {
+	s.confirming.Lock()
+	defer s.confirming.Unlock()
+	if s.confirming.topics == nil {
+		s.confirming.topics = map[zklayout.ID]bool{}
+	}
+	s.confirming.topics[topic] = true
+}
+
+func (s *Session) endConfirming(topic zklayout.ID) {
+	s.confirming.Lock()
+	defer s.confirming.Unlock()
+	delete(s.confirming.topics, topic)
 }
 
 // ConfirmDeletion tells the controller in the background that this broker's data of a deleted topic is durably gone. It
 // calls failed if that cannot be written.
 func (s *Session) ConfirmDeletion(topic zklayout.ID, failed func()) {
-	s.confirming.Store(topic, nil)
+	s.beginConfirming(topic)
 	op := CreateOp(s.cfg, zklayout.TombstoneConfirmPath(topic, s.cfg.BrokerID), nil, zk.Persistent)
 	s.ZK.Go(s.ctx, op, func(r zk.OpResult) {
-		s.confirming.Delete(topic)
+		s.endConfirming(topic)
 		if r.Err != nil && !errors.Is(r.Err, zk.ErrNodeExists) && !errors.Is(r.Err, zk.ErrNoNode) {
 			failed()
 		}

@@ -7,6 +7,7 @@ import (
 	"reflect"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 )
 
@@ -18,12 +19,21 @@ import (
 // forever replaces the huge numbers with which files say "never". Adding it to a time does not overflow.
 const forever = 100 * 365 * 24 * time.Hour
 
+// fieldIndexes caches the index of a Key's Field by fieldID.
+var fieldIndexes sync.Map
+
+type fieldID struct {
+	name  string
+	owner reflect.Type
+}
+
 func (k *Key) field(config any) reflect.Value {
 	v := reflect.ValueOf(config).Elem()
-	index, ok := k.fieldIndex.Load(v.Type())
+	id := fieldID{k.Field, v.Type()}
+	index, ok := fieldIndexes.Load(id)
 	if !ok {
 		f, _ := v.Type().FieldByName(k.Field)
-		index, _ = k.fieldIndex.LoadOrStore(v.Type(), f.Index[0])
+		index, _ = fieldIndexes.LoadOrStore(id, f.Index[0])
 	}
 	return v.Field(index.(int))
 }

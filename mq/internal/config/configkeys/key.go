@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -73,8 +72,6 @@ type Key struct {
 	dynamicMax           float64  // the upper bound of a number; 0: none
 	choices              []string // the allowed values, or elements of a list
 	release              bool     // the text is a Kafka version
-
-	fieldIndex sync.Map // caches the index of Field by the reflect.Type of the struct
 }
 
 // These are views of the table, which callers must not modify. Keys has the keys of server.properties and DynamicKeys
