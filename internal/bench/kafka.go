@@ -42,6 +42,7 @@ func kafkaRows() []Row {
 		besideDisk(messageRow("kafka/sync-synced", "produce 100 B one by one, R3, synced, p50", "µs", produceOneByOne, synced, kafka, kafkaSynced), threeSyncs),
 		messageRow("kafka/embedded-produce", "our client in process: produce 100 B, R1", rate, produceMany(100), oursRF1, kfakeInMemory),
 		messageRow("kafka/embedded-consume", "our client in process: consume 100 B, R1", rate, consumeAll(100), oursRF1, kfakeInMemory),
+		unitTestRow(),
 		messageRow("kafka/memory", "resident memory of a broker at 20,000 × 1 KiB a second, R3", "MB", residentUnderLoad, syncedApart, kafka),
 	}, steadyRows()...)
 }
