@@ -27,6 +27,9 @@ const (
 
 // CheckEmpty returns an error if dir contains anything but a myid file.
 func CheckEmpty(dir string) error {
+	if info, err := os.Stat(dir); err == nil && !info.IsDir() { // to ReadDir, Windows reports a file as missing
+		return fmt.Errorf("zk: export: %s: not a directory", dir)
+	}
 	names, err := vfs.OS.ReadDir(dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("zk: export: %w", err)

@@ -98,7 +98,7 @@ func TestImportRefuses(t *testing.T) {
 	_, err = datadir.Import(seedConfig(1, fs), apacheFixture, "")
 	require.NoError(t, err)
 	_, err = datadir.Import(seedConfig(1, fs), apacheFixture, "")
-	require.ErrorContains(t, err, filepath.FromSlash("data/zk-1")+": directory is not empty")
+	require.ErrorContains(t, err, "data/zk-1: directory is not empty")
 	_, err = datadir.Import(servercfg.Config{ID: 4}, apacheFixture, "")
 	require.ErrorContains(t, err, "config")
 }

@@ -71,6 +71,7 @@ func Open(disk vfs.FS, dataDir, logDir string, snapshot func() int64) *Keeper {
 
 // containingDir returns the index of the longest of paths that name lies in, or 0.
 func containingDir(paths []string, name string) (index int) {
+	name = filepath.FromSlash(name)
 	longest := 0
 	for i, path := range paths {
 		if strings.HasPrefix(name, path+string(filepath.Separator)) && len(path) > longest {
