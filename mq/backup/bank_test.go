@@ -17,6 +17,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/backup"
+	"github.com/vivarium-go/vivarium/mq/internal/queue/share"
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -158,7 +159,8 @@ func (s statement) audit(t *testing.T, brokers int) {
 	require.NoError(t, err)
 	require.Contains(t, []int{len(orders) - 1, len(orders) - 2}, number(&mq.Record{Value: data}), "the znodes are of another moment")
 
-	working, stop := context.WithTimeout(ctx, 3*time.Second)
+	// Jobs that were running at the cut are first reserved for their former receiver, as after any change of leader.
+	working, stop := context.WithTimeout(ctx, share.ReclaimWait*time.Millisecond+3*time.Second)
 	defer stop()
 	_ = work(working, must(client.NewQueue(jobsQueue))(t), producer(t, client))
 	finished := map[int]bool{}
