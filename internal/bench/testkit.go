@@ -19,6 +19,7 @@ func unitTestRow() Row {
 		Unit: "ms", Lower: true, Subjects: []Subject{
 			{Name: "mqtest", Role: Ours, Start: timeUnitTests(testOnMqtest)},
 			{Name: "kfake", Role: Peer, Start: timeUnitTests(testOnKfake)},
+			{Name: "mqtest without a client", Role: Ceiling, Start: timeUnitTests(startAndStop)},
 		},
 	}
 }
@@ -41,12 +42,21 @@ func timeUnitTests(test func(context.Context) error) func(context.Context, *Env)
 }
 
 func testOnMqtest(ctx context.Context) error {
+	return withMqtest(func(addrs []string) error { return produceAndConsume(ctx, addrs) })
+}
+
+func startAndStop(context.Context) error {
+	return withMqtest(func([]string) error { return nil })
+}
+
+// withMqtest runs a test on a new broker that has the topic.
+func withMqtest(test func(addrs []string) error) error {
 	c, err := mqtest.StartShared(mq.ClusterConfig{Brokers: 1, Servers: 1}, mqtest.RealPorts())
 	if err != nil {
 		return err
 	}
 	c.CreateTopic(mqTopic, 1)
-	return errors.Join(produceAndConsume(ctx, c.Addrs()), c.Close())
+	return errors.Join(test(c.Addrs()), c.Close())
 }
 
 func testOnKfake(ctx context.Context) error {
