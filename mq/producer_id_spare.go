@@ -5,7 +5,7 @@ import (
 	"sync"
 )
 
-// A partition remembers each producer id for a day. If every Queue took a new id, a program that makes a Queue for
+// A partition remembers each producer id for days. If every Queue took a new id, a program that makes a Queue for
 // each request would leave millions of them. So the producer of a closed Queue leaves its id to the next one, which
 // continues in a higher epoch (KIP-360). Invariant: no two producers use one id with the same epoch. A late
 // batch of the closed producer has an unknown outcome anyway: it is appended before the new epoch begins, or refused.

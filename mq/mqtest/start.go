@@ -29,9 +29,10 @@ func Start(t testing.TB, cfg ...mq.ClusterConfig) *Cluster {
 		t.Fatalf("mqtest: %v", err)
 	}
 
+	end := c.Close // copies c now, before any goroutine of the test can set a field
 	t.Cleanup(func() {
 		c.explainMissingTopics(t)
-		if err := c.Close(); err != nil {
+		if err := end(); err != nil {
 			t.Errorf("mqtest: close: %v", err)
 		}
 	})

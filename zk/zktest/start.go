@@ -56,7 +56,9 @@ func Start(t testing.TB, cfg ...zk.EnsembleConfig) *Ensemble {
 	if err != nil {
 		t.Fatalf("zktest: %v", err)
 	}
-	t.Cleanup(func() { _ = e.Close() }) // a killed server may return an error
+
+	end := e.Close                  // copies e now, before any goroutine of the test can set a field
+	t.Cleanup(func() { _ = end() }) // a killed server may return an error
 	return e
 }
 
