@@ -225,6 +225,7 @@ func TestRuleOnlyTheRecordThatKeepsCrashingIsGivenUp(t *testing.T) {
 	b.add(4, "")
 	var running []int
 	for !b.p.HasLetters() {
+		require.Less(t, len(running), 10, "the record is never given up")
 		got := b.take(&share.Fetch{Mode: share.StopAtSuspect, Records: 4, CrashesMax: 5})
 		if len(got) == 0 {
 			got = b.take(&share.Fetch{Mode: share.Alone, Records: 4, CrashesMax: 5})
