@@ -9,7 +9,6 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -271,7 +270,7 @@ func TestLostSettingsAreLogged(t *testing.T) {
 		defer session.Close()
 
 		forever := map[string]string{"retention.ms": "-1"}
-		for _, name := range strings.Fields("jobs deleted") {
+		for _, name := range []string{"jobs", "deleted"} {
 			require.NoError(t, bus.CreateTopic(ctx, mq.TopicSpec{Name: name, Configs: forever}))
 		}
 		require.NoError(t, bus.DeleteTopics(ctx, "deleted"))
