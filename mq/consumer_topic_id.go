@@ -127,15 +127,16 @@ func (k *groupClient) commitOnce(ctx context.Context, items []commitItem, mayUse
 		}
 	}
 
-	// The coordinator cannot check the ids, so the client does it just before the commit.
-	gone, err := k.goneTopics(ctx, items)
+	// The coordinator cannot check the ids, so the client does it just before and after the commit.
+	current, err := k.currentTopics(ctx, items)
 	if err != nil {
 		return transport.NotSent(err)
 	}
 	var valid []commitItem
 	var goneErr error
 	for _, it := range items {
-		if gone[it.topic()] {
+		t := current[it.tp.Topic]
+		if Error(t.ErrorCode) == ErrUnknownTopicOrPartition || differentTopics(t.TopicID, it.topicID) {
 			goneErr = cmp.Or(goneErr, k.topicGoneError(it))
 		} else {
 			valid = append(valid, it)
@@ -145,11 +146,35 @@ func (k *groupClient) commitOnce(ctx context.Context, items []commitItem, mayUse
 	if len(valid) == 0 {
 		return goneErr
 	}
-	return cmp.Or(k.once(ctx, 0, build(valid, false), check), goneErr)
+	if err := k.once(ctx, 0, build(valid, false), check); err != nil {
+		return err
+	}
+
+	if resets := k.resetsOfReplaced(ctx, valid); len(resets) > 0 {
+		err = k.once(ctx, 0, build(resets, false), check)
+	}
+	return cmp.Or(err, goneErr)
 }
 
-// goneTopics asks the coordinator which of the items' topics with ids are deleted or replaced.
-func (k *groupClient) goneTopics(ctx context.Context, items []commitItem) (map[topicRef]bool, error) {
+// resetsOfReplaced returns the offset 0 for each committed item whose topic has been replaced since it was checked: the
+// commit may have reached the new topic. A failed request returns none, because the commit itself has succeeded.
+func (k *groupClient) resetsOfReplaced(ctx context.Context, committed []commitItem) (resets []commitItem) {
+	current, err := k.currentTopics(ctx, committed)
+	if err != nil {
+		return nil
+	}
+
+	for _, it := range committed {
+		if differentTopics(current[it.tp.Topic].TopicID, it.topicID) {
+			it.o = CommittedOffset{LeaderEpoch: -1}
+			resets = append(resets, it)
+		}
+	}
+	return resets
+}
+
+// currentTopics returns the coordinator's metadata for those of the items' topics that have ids.
+func (k *groupClient) currentTopics(ctx context.Context, items []commitItem) (map[string]kmsg.MetadataResponseTopic, error) {
 	req := kmsg.NewPtrMetadataRequest()
 	current := map[string]kmsg.MetadataResponseTopic{}
 	for _, it := range items {
@@ -171,13 +196,7 @@ func (k *groupClient) goneTopics(ctx context.Context, items []commitItem) (map[t
 	if err != nil {
 		return nil, err
 	}
-
-	gone := map[topicRef]bool{}
-	for _, it := range items {
-		t := current[it.tp.Topic]
-		gone[it.topic()] = Error(t.ErrorCode) == ErrUnknownTopicOrPartition || differentTopics(t.TopicID, it.topicID)
-	}
-	return gone, nil
+	return current, nil
 }
 
 // topicGoneError returns the error for an offset whose topic the coordinator does not know. It is nil if the client

@@ -81,6 +81,34 @@ func TestRecreatedTopic(t *testing.T) {
 	}
 }
 
+// The topic is replaced after the client has checked its id, while the commit by name is on its way.
+func TestRecreationOvertakesACommit(t *testing.T) {
+	ways := map[kmsg.Key]way{
+		kmsg.OffsetCommit:    {name: "Handle", run: handle},
+		kmsg.TxnOffsetCommit: {name: "Process", run: process, transactional: true},
+	}
+	for key, w := range ways {
+		inBubble(t, w.name, func(t *testing.T) {
+			s := startService(t, w, mq.ClusterConfig{Brokers: 1}, commitsByName())
+			s.startWorker()
+			testwait.Sleep(10 * time.Second)
+			held := s.Inject(key, mqtest.Fault{Hold: true})
+			s.send(20)
+			held.Wait(1)
+
+			s.recreateInput(0, 0)
+			held.Remove()
+			synctest.Wait()
+			require.Zero(t, s.offsets(group))
+
+			s.stopWorkers()
+			s.send(40)
+			s.startWorker()
+			s.requireEachOnce()
+		})
+	}
+}
+
 // A record of the deleted topic that fails does not make Handle seek to its offset in the new topic.
 func TestRetryStaysInItsTopic(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
