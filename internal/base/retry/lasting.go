@@ -18,7 +18,8 @@ type Lasting struct{ first, last, due time.Time }
 // Failed records a failure. It returns how long the failures have lasted, and whether to report this one.
 func (l *Lasting) Failed(now time.Time) (lasted time.Duration, report bool) {
 	if l.first.IsZero() || now.Sub(l.last) > lastingPeriod {
-		l.first, l.due = now, now.Add(LastingAfter)
+		l.first = now
+		l.due = now.Add(LastingAfter)
 	}
 	l.last = now
 	if report = !now.Before(l.due); report {
